@@ -15,9 +15,9 @@ build: ## bin/trivet and bin/trivet-bench
 
 gen: ## generated code; must leave a clean tree
 	bash proto/gen.sh
-	bash node/steal/bpf/build.sh
+	bash node/traffic/steal/bpf/build.sh
 	for m in modules/*/module.yaml bench/flood/module.yaml; do $(GO) run ./cmd/trivet module build -f /dev/null "$${m%/*}" || exit; done
-	bash node/visitor/bpf/build.sh
+	bash node/traffic/sourceip/bpf/build.sh
 
 check: ## formatting, vet, staticcheck, dependency rules
 	bash .ci/check

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -64,7 +64,7 @@ func BenchmarkStart(b *testing.B) {
 	} {
 		b.Run(bc.name, func(b *testing.B) {
 			w := crowded(b, bc.sessions, bc.intercepts)
-			sys := rt.NewSystem(rt.Options{})
+			sys := actor.NewSystem(actor.Options{})
 			defer func() { _ = sys.Shutdown(context.Background()) }()
 			var took time.Duration
 			before := heap()
@@ -93,7 +93,7 @@ func BenchmarkStart(b *testing.B) {
 // BenchmarkTouch measures one Remain among 100,000 sessions, from all cores.
 func BenchmarkTouch(b *testing.B) {
 	w := crowded(b, 100_000, 0)
-	sys := rt.NewSystem(rt.Options{})
+	sys := actor.NewSystem(actor.Options{})
 	defer func() { _ = sys.Shutdown(context.Background()) }()
 	l, err := StartLeader(context.Background(), sys, Config{Term: 1, Replicator: w})
 	if err != nil {
@@ -124,7 +124,7 @@ func BenchmarkTouch(b *testing.B) {
 // streams of 33,000 sessions.
 func BenchmarkAttachments(b *testing.B) {
 	w := crowded(b, 100_000, 0)
-	sys := rt.NewSystem(rt.Options{})
+	sys := actor.NewSystem(actor.Options{})
 	defer func() { _ = sys.Shutdown(context.Background()) }()
 	l, err := StartLeader(context.Background(), sys, Config{Term: 1, Replicator: w})
 	if err != nil {
@@ -147,7 +147,7 @@ func BenchmarkAttachments(b *testing.B) {
 func TestStartStaysSmall(t *testing.T) {
 	const sessions = 20_000
 	w := crowded(t, sessions, 0)
-	sys := rt.NewSystem(rt.Options{})
+	sys := actor.NewSystem(actor.Options{})
 	defer func() {
 		if err := sys.Shutdown(context.Background()); err != nil {
 			t.Error(err)

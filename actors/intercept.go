@@ -2,12 +2,12 @@ package actors
 
 import (
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // spawnIntercept starts the actor of an intercept.
-func (l *Leader) spawnIntercept(row *commandv1.InterceptRow) (rt.Ref[rowMsg], error) {
+func (l *Leader) spawnIntercept(row *commandv1.InterceptRow) (actor.Ref[rowMsg], error) {
 	id := row.Id
 	var seen instant
 	if row.CreateRevision > l.startRevision {
@@ -17,7 +17,7 @@ func (l *Leader) spawnIntercept(row *commandv1.InterceptRow) (rt.Ref[rowMsg], er
 		memory := interceptMemory{FirstSeen: seen}
 		return rowSpec{
 			key: rowKey{fsm.TableIntercepts, id}, alive: &l.counters.intercepts,
-			look: func(ctx *rt.Ctx[rowMsg], answer outcome) (d decision) {
+			look: func(ctx *actor.Ctx[rowMsg], answer outcome) (d decision) {
 				row, _ := l.cfg.Replicator.Root().Intercept(id)
 				memory, d = decideIntercept(row, memory, l.clock.now(), interceptEvent{
 					Owner: l.attachments.owner(row.GetSessionId()), Wall: l.sys.Now(), Answer: answer,

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -28,7 +28,7 @@ type (
 	// expiry is a session actor's wish.
 	expiry struct {
 		item *commandv1.ExpireSessions_Item
-		from rt.Ref[sessionMsg]
+		from actor.Ref[sessionMsg]
 	}
 	// gathered ends the wait for more expiries.
 	gathered struct{}
@@ -61,7 +61,7 @@ func (l *Leader) askJanitor(e expiry) bool {
 
 // Start begins to tick. Wishes that an earlier incarnation held are repeated
 // by the actors that had them.
-func (j *janitor) Start(ctx *rt.Ctx[janitorMsg]) error {
+func (j *janitor) Start(ctx *actor.Ctx[janitorMsg]) error {
 	self := ctx.Self()
 	j.l.janitor.Store(&self)
 	j.tick(ctx)
@@ -69,7 +69,7 @@ func (j *janitor) Start(ctx *rt.Ctx[janitorMsg]) error {
 }
 
 // Handle serves one message.
-func (j *janitor) Handle(ctx *rt.Ctx[janitorMsg], m janitorMsg) error {
+func (j *janitor) Handle(ctx *actor.Ctx[janitorMsg], m janitorMsg) error {
 	switch m := m.(type) {
 	case ticked:
 		j.tick(ctx)
@@ -88,11 +88,11 @@ func (j *janitor) Handle(ctx *rt.Ctx[janitorMsg], m janitorMsg) error {
 }
 
 // Stop has nothing to release.
-func (*janitor) Stop(*rt.Ctx[janitorMsg], rt.Reason) {}
+func (*janitor) Stop(*actor.Ctx[janitorMsg], actor.Reason) {}
 
 // tick is the pulse of the leader. A pause comes first: until the clock knows
 // of it, silence may be our own.
-func (j *janitor) tick(ctx *rt.Ctx[janitorMsg]) {
+func (j *janitor) tick(ctx *actor.Ctx[janitorMsg]) {
 	ctx.After(j.l.cfg.Limits.Tick, ticked{})
 	if gap := j.l.clock.tick(); gap > 0 {
 		j.l.counters.pauses.Add(1)
@@ -114,7 +114,7 @@ func (j *janitor) tick(ctx *rt.Ctx[janitorMsg]) {
 
 // gather waits a moment for more wishes, unless there are enough or a batch is
 // on its way.
-func (j *janitor) gather(ctx *rt.Ctx[janitorMsg]) {
+func (j *janitor) gather(ctx *actor.Ctx[janitorMsg]) {
 	switch {
 	case j.proposing || len(j.wishes) == 0:
 	case len(j.wishes) >= maxExpiries:
@@ -126,7 +126,7 @@ func (j *janitor) gather(ctx *rt.Ctx[janitorMsg]) {
 }
 
 // propose sends the next batch on its way.
-func (j *janitor) propose(ctx *rt.Ctx[janitorMsg]) {
+func (j *janitor) propose(ctx *actor.Ctx[janitorMsg]) {
 	if j.proposing || len(j.wishes) == 0 {
 		return
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -36,7 +36,7 @@ type Config struct {
 // Leader is the tree of one term.
 type Leader struct {
 	cfg Config
-	sys *rt.System
+	sys *actor.System
 	log *slog.Logger
 
 	clock         *clock
@@ -55,14 +55,14 @@ type Leader struct {
 	directory  directory // the projector's
 
 	// The groups are set when the root starts, before anything uses them.
-	agents, clients, intercepts, modules *rt.Group
+	agents, clients, intercepts, modules *actor.Group
 
-	projector atomic.Pointer[rt.Ref[projectorMsg]]
-	janitor   atomic.Pointer[rt.Ref[janitorMsg]]
+	projector atomic.Pointer[actor.Ref[projectorMsg]]
+	janitor   atomic.Pointer[actor.Ref[janitorMsg]]
 
 	over   atomic.Bool   // a newer term was seen
 	fenced chan struct{} // closed once over is set
-	root   rt.Ref[rootMsg]
+	root   actor.Ref[rootMsg]
 	ended  chan struct{} // closed when the tree has stopped
 }
 
@@ -71,7 +71,7 @@ type Leader struct {
 // sessions of agents, then those of clients. ctx bounds the call only. The
 // error says what is wrong with cfg, or wraps rt.ErrStopped if sys is shutting
 // down. Whoever starts a leader stops it.
-func StartLeader(ctx context.Context, sys *rt.System, cfg Config) (*Leader, error) {
+func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("start leader of term %d: %w", cfg.Term, err)
 	}
@@ -109,11 +109,11 @@ func StartLeader(ctx context.Context, sys *rt.System, cfg Config) (*Leader, erro
 		},
 	})
 	var err error
-	l.root, err = rt.Spawn(sys, rt.Spec[rootMsg]{
+	l.root, err = actor.Spawn(sys, actor.Spec[rootMsg]{
 		Name:    fmt.Sprintf("leader@%d", cfg.Term),
 		Kind:    "leader",
-		Restart: rt.RestartPolicy{Intensity: rt.NoRestart, OnExceed: rt.Quarantine},
-		New:     func() rt.Behavior[rootMsg] { return &root{l} },
+		Restart: actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.Quarantine},
+		New:     func() actor.Behavior[rootMsg] { return &root{l} },
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start leader of term %d: %w", cfg.Term, err)
@@ -127,12 +127,12 @@ func StartLeader(ctx context.Context, sys *rt.System, cfg Config) (*Leader, erro
 // last goroutine of the leader.
 func (l *Leader) watchEnd(ctx context.Context) {
 	// ctx never ends: the tree does.
-	_ = rt.Await(ctx, l.fenced, l.root.Done())
+	_ = actor.Await(ctx, l.fenced, l.root.Done())
 	l.root.RequestStop()
-	_ = rt.Await(ctx, l.root.Done(), nil)
+	_ = actor.Await(ctx, l.root.Done(), nil)
 	close(l.ended)
 	err := l.root.Err()
-	if !errors.Is(err, rt.ErrFailed) {
+	if !errors.Is(err, actor.ErrFailed) {
 		return
 	}
 	l.log.Error("leader cannot go on", "err", err)

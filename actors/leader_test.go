@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 func TestStartLeaderRefusesWhatItCannotServe(t *testing.T) {
-	sys := rt.NewSystem(rt.Options{})
+	sys := actor.NewSystem(actor.Options{})
 	defer func() {
 		if err := sys.Shutdown(context.Background()); err != nil {
 			t.Error(err)

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 )
 
 // moduleSettle lets the answers of many nodes come together: each look at a
@@ -12,12 +12,12 @@ import (
 const moduleSettle = 20 * time.Millisecond
 
 // spawnModule starts the actor of a module, and of its rollouts.
-func (l *Leader) spawnModule(name string) (rt.Ref[rowMsg], error) {
+func (l *Leader) spawnModule(name string) (actor.Ref[rowMsg], error) {
 	return l.spawnRow(l.modules, name, "module", func() rowSpec {
 		var memory moduleMemory
 		return rowSpec{
 			key: rowKey{fsm.TableModules, name}, alive: &l.counters.modules, settle: moduleSettle,
-			look: func(ctx *rt.Ctx[rowMsg], answer outcome) (d decision) {
+			look: func(ctx *actor.Ctx[rowMsg], answer outcome) (d decision) {
 				memory, d = decideModule(l.cfg.Replicator.Root(), name, memory, l.clock.now(), l.sys.Now(), answer, &l.cfg.Limits)
 				for _, c := range d.Commands {
 					if a := c.GetAdvanceRollout(); a != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -45,7 +45,7 @@ func (retryHints) isProjectorMsg() {}
 
 // rowEntry is a live actor and which row it is of.
 type rowEntry struct {
-	ref     rt.Ref[rowMsg]
+	ref     actor.Ref[rowMsg]
 	created uint64
 }
 
@@ -88,7 +88,7 @@ type projector struct {
 }
 
 // Start reads the whole state and begins to follow it.
-func (p *projector) Start(ctx *rt.Ctx[projectorMsg]) error {
+func (p *projector) Start(ctx *actor.Ctx[projectorMsg]) error {
 	self := ctx.Self()
 	p.l.projector.Store(&self)
 	root := p.l.cfg.Replicator.Root()
@@ -139,7 +139,7 @@ func (p *projector) enlistKnown(root *fsm.Root) {
 }
 
 // Handle serves one message.
-func (p *projector) Handle(ctx *rt.Ctx[projectorMsg], m projectorMsg) error {
+func (p *projector) Handle(ctx *actor.Ctx[projectorMsg], m projectorMsg) error {
 	switch m.(type) {
 	case stateMoved:
 		p.waiting = false
@@ -156,14 +156,14 @@ func (p *projector) Handle(ctx *rt.Ctx[projectorMsg], m projectorMsg) error {
 }
 
 // Stop has nothing to release: the group stops the actors.
-func (*projector) Stop(*rt.Ctx[projectorMsg], rt.Reason) {}
+func (*projector) Stop(*actor.Ctx[projectorMsg], actor.Reason) {}
 
 // follow has the cursor waited for.
-func (p *projector) follow(ctx *rt.Ctx[projectorMsg]) {
+func (p *projector) follow(ctx *actor.Ctx[projectorMsg]) {
 	p.waiting = true
 	moved := p.cursor.Wait()
 	ctx.Go("watch", func(ctx context.Context) projectorMsg {
-		_ = rt.Await(ctx, moved, nil) // an error means that nobody listens
+		_ = actor.Await(ctx, moved, nil) // an error means that nobody listens
 		return stateMoved{}
 	})
 }
@@ -201,7 +201,7 @@ func (p *projector) read() {
 
 // turn works until the budget is spent and arranges for another turn if
 // something is left. What has changed goes before what is still to be loaded.
-func (p *projector) turn(ctx *rt.Ctx[projectorMsg]) {
+func (p *projector) turn(ctx *actor.Ctx[projectorMsg]) {
 	root := p.l.cfg.Replicator.Root()
 	p.lookAtOwners(root)
 	budget := projectorBudget
@@ -294,7 +294,7 @@ func (p *projector) actor(root *fsm.Root, key rowKey) {
 		case err == nil:
 			p.l.counters.hints.Add(1)
 			return
-		case !errors.Is(err, rt.ErrStopped) || !isDone(entry.ref.Done()):
+		case !errors.Is(err, actor.ErrStopped) || !isDone(entry.ref.Done()):
 			// Full, or ending: only when it has ended is it known why.
 			p.l.counters.hintsDeferred.Add(1)
 			p.deferred[key] = struct{}{}
@@ -311,7 +311,7 @@ func (p *projector) spawn(root *fsm.Root, key rowKey, created uint64) {
 	if p.l.quarantine.has(key) {
 		return
 	}
-	var ref rt.Ref[rowMsg]
+	var ref actor.Ref[rowMsg]
 	var err error
 	if key.table == fsm.TableModules {
 		ref, err = p.l.spawnModule(key.id)

@@ -3,7 +3,7 @@ package actors
 import (
 	"time"
 
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 )
 
 const (
@@ -14,10 +14,10 @@ const (
 
 // restartOfOne is how the projector and the janitor come back. Without either
 // the leader does nothing, so they come back soon or not at all.
-var restartOfOne = rt.RestartPolicy{
+var restartOfOne = actor.RestartPolicy{
 	Min: 50 * time.Millisecond, Max: time.Second,
 	Intensity: 5, Window: time.Minute,
-	OnExceed: rt.Escalate,
+	OnExceed: actor.Escalate,
 }
 
 // rootMsg has no values: the root supervises and is told nothing.
@@ -27,39 +27,39 @@ type rootMsg struct{}
 type root struct{ l *Leader }
 
 // Start brings up the groups and then those who fill them.
-func (r *root) Start(ctx *rt.Ctx[rootMsg]) error {
+func (r *root) Start(ctx *actor.Ctx[rootMsg]) error {
 	l := r.l
 	for _, g := range []struct {
 		name string
-		to   **rt.Group
+		to   **actor.Group
 	}{
 		{"intercepts", &l.intercepts},
 		{"modules", &l.modules},
 		{"agents", &l.agents},
 		{"clients", &l.clients},
 	} {
-		group, err := rt.SpawnGroup(ctx, g.name, rt.GroupPolicy{})
+		group, err := actor.SpawnGroup(ctx, g.name, actor.GroupPolicy{})
 		if err != nil {
 			return err
 		}
 		*g.to = group
 	}
-	_, err := rt.Spawn(ctx, rt.Spec[projectorMsg]{
+	_, err := actor.Spawn(ctx, actor.Spec[projectorMsg]{
 		Name: "projector", Kind: "projector", Capacity: projectorCapacity, Restart: restartOfOne,
-		New: func() rt.Behavior[projectorMsg] { return &projector{l: l} },
+		New: func() actor.Behavior[projectorMsg] { return &projector{l: l} },
 	})
 	if err != nil {
 		return err
 	}
-	_, err = rt.Spawn(ctx, rt.Spec[janitorMsg]{
+	_, err = actor.Spawn(ctx, actor.Spec[janitorMsg]{
 		Name: "janitor", Kind: "janitor", Capacity: janitorCapacity, Restart: restartOfOne,
-		New: func() rt.Behavior[janitorMsg] { return &janitor{l: l} },
+		New: func() actor.Behavior[janitorMsg] { return &janitor{l: l} },
 	})
 	return err
 }
 
 // Handle is never called.
-func (*root) Handle(*rt.Ctx[rootMsg], rootMsg) error { return nil }
+func (*root) Handle(*actor.Ctx[rootMsg], rootMsg) error { return nil }
 
 // Stop has nothing to release.
-func (*root) Stop(*rt.Ctx[rootMsg], rt.Reason) {}
+func (*root) Stop(*actor.Ctx[rootMsg], actor.Reason) {}

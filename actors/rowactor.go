@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 )
 
 // rowCapacity bounds the mailbox of a row's actor. Hints say nothing but "look",
@@ -37,7 +37,7 @@ type rowSpec struct {
 	alive *atomic.Int64
 	// look decides about the row, with what it remembers. The answer is how the
 	// commands on their way ended; zero: no news of them.
-	look func(ctx *rt.Ctx[rowMsg], answer outcome) decision
+	look func(ctx *actor.Ctx[rowMsg], answer outcome) decision
 }
 
 // rowActor is the actor of one row: it looks whenever something may have changed,
@@ -45,29 +45,29 @@ type rowSpec struct {
 type rowActor struct {
 	rowSpec
 	l        *Leader
-	wake     *rt.Timer
+	wake     *actor.Timer
 	settling bool // wake is that of a hint
 }
 
 // spawnRow starts the actor of a row. remember makes a spec whose look remembers
 // nothing yet.
-func (l *Leader) spawnRow(group *rt.Group, name, kind string, remember func() rowSpec) (rt.Ref[rowMsg], error) {
-	return rt.Spawn(group, rt.Spec[rowMsg]{
+func (l *Leader) spawnRow(group *actor.Group, name, kind string, remember func() rowSpec) (actor.Ref[rowMsg], error) {
+	return actor.Spawn(group, actor.Spec[rowMsg]{
 		Name: name, Kind: kind, Capacity: rowCapacity,
-		New: func() rt.Behavior[rowMsg] { return &rowActor{l: l, rowSpec: remember()} },
+		New: func() actor.Behavior[rowMsg] { return &rowActor{l: l, rowSpec: remember()} },
 	})
 }
 
 // Start looks at the row: the first incarnation has not seen it yet, and a
 // later one has lost what the one before it had.
-func (a *rowActor) Start(ctx *rt.Ctx[rowMsg]) error {
+func (a *rowActor) Start(ctx *actor.Ctx[rowMsg]) error {
 	a.alive.Add(1)
 	a.execute(ctx, 0)
 	return nil
 }
 
 // Handle looks again, whatever the message.
-func (a *rowActor) Handle(ctx *rt.Ctx[rowMsg], m rowMsg) error {
+func (a *rowActor) Handle(ctx *actor.Ctx[rowMsg], m rowMsg) error {
 	switch m := m.(type) {
 	case answered:
 		a.execute(ctx, m.outcome)
@@ -86,15 +86,15 @@ func (a *rowActor) Handle(ctx *rt.Ctx[rowMsg], m rowMsg) error {
 }
 
 // Stop tells the janitor about an actor that was given up.
-func (a *rowActor) Stop(_ *rt.Ctx[rowMsg], why rt.Reason) {
+func (a *rowActor) Stop(_ *actor.Ctx[rowMsg], why actor.Reason) {
 	a.alive.Add(-1)
-	if why == rt.ReasonFailed {
+	if why == actor.ReasonFailed {
 		a.l.quarantine.add(a.key, a.l.clock.now().add(a.l.cfg.Limits.QuarantineRetry))
 	}
 }
 
 // execute decides and does it.
-func (a *rowActor) execute(ctx *rt.Ctx[rowMsg], answer outcome) {
+func (a *rowActor) execute(ctx *actor.Ctx[rowMsg], answer outcome) {
 	d := a.look(ctx, answer)
 	a.wake.Stop()
 	a.settling = false

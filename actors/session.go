@@ -1,7 +1,7 @@
 package actors
 
 import (
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -17,7 +17,7 @@ type sessionMsg struct{ outcome outcome }
 type sessionActor struct {
 	l        *Leader
 	id       string
-	patience *rt.Timer
+	patience *actor.Timer
 }
 
 // wakeSession starts the actor of a session that the table has marked active.
@@ -26,11 +26,11 @@ func (l *Leader) wakeSession(s dueSession) {
 	if s.kind == commandv1.SessionKind_SESSION_KIND_CLIENT {
 		group, kind = l.clients, "client"
 	}
-	_, err := rt.Spawn(group, rt.Spec[sessionMsg]{
+	_, err := actor.Spawn(group, actor.Spec[sessionMsg]{
 		Name:     s.id,
 		Kind:     kind,
 		Capacity: 1,
-		New: func() rt.Behavior[sessionMsg] {
+		New: func() actor.Behavior[sessionMsg] {
 			return &sessionActor{l: l, id: s.id}
 		},
 	})
@@ -41,7 +41,7 @@ func (l *Leader) wakeSession(s dueSession) {
 
 // Start looks at the session. What an earlier incarnation asked for is taken
 // as unanswered: the state refuses to expire a row twice.
-func (a *sessionActor) Start(ctx *rt.Ctx[sessionMsg]) error {
+func (a *sessionActor) Start(ctx *actor.Ctx[sessionMsg]) error {
 	a.l.counters.awake.Add(1)
 	a.l.sessions.forgetAsked(a.id)
 	a.look(ctx, sessionEvent{Kind: sessionLooked})
@@ -49,26 +49,26 @@ func (a *sessionActor) Start(ctx *rt.Ctx[sessionMsg]) error {
 }
 
 // Handle takes in the answer and looks again.
-func (a *sessionActor) Handle(ctx *rt.Ctx[sessionMsg], m sessionMsg) error {
+func (a *sessionActor) Handle(ctx *actor.Ctx[sessionMsg], m sessionMsg) error {
 	a.patience.Stop()
 	a.look(ctx, sessionEvent{Kind: sessionAnswered, Outcome: m.outcome})
 	return nil
 }
 
 // Stop gives the session back to the table.
-func (a *sessionActor) Stop(_ *rt.Ctx[sessionMsg], why rt.Reason) {
+func (a *sessionActor) Stop(_ *actor.Ctx[sessionMsg], why actor.Reason) {
 	a.l.counters.awake.Add(-1)
 	switch why {
-	case rt.ReasonRestarting:
-	case rt.ReasonFailed:
+	case actor.ReasonRestarting:
+	case actor.ReasonFailed:
 		a.l.sessions.passivate(a.id, a.l.cfg.Limits.QuarantineRetry)
-	case rt.ReasonStopped:
+	case actor.ReasonStopped:
 		a.l.sessions.passivate(a.id, 0)
 	}
 }
 
 // look decides and executes. A session that has to wait does so in the table.
-func (a *sessionActor) look(ctx *rt.Ctx[sessionMsg], ev sessionEvent) {
+func (a *sessionActor) look(ctx *actor.Ctx[sessionMsg], ev sessionEvent) {
 	l := a.l
 	d := l.sessions.step(a.id, l.cfg.Replicator.Root(), ev)
 	if len(d.Commands) == 0 {

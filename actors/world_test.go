@@ -13,7 +13,7 @@ import (
 	"go.uber.org/goleak"
 
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	manager "trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -323,7 +323,7 @@ func (w *world) wantIntercept(id string, d manager.InterceptDispositionType, o c
 // stage is a world with a leader in a synctest bubble.
 type stage struct {
 	*world
-	sys    *rt.System
+	sys    *actor.System
 	leader *Leader
 	limits Limits
 	// escalated gets what the leader escalated.
@@ -349,7 +349,7 @@ func onStageWith(t *testing.T, o fsm.Options, f func(t *testing.T, s *stage)) {
 // newStage makes a stage; it must be closed in the bubble it was made in.
 func newStage(t reporter, o fsm.Options) *stage {
 	return &stage{
-		world: newWorld(t, o), sys: rt.NewSystem(rt.Options{}), limits: DefaultLimits(),
+		world: newWorld(t, o), sys: actor.NewSystem(actor.Options{}), limits: DefaultLimits(),
 		escalated: make(chan error, 4),
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"trivet/internal/fault"
-	"trivet/internal/tunfwd"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/netsim"
 )
 
 // mode is a way to take the leader away.
@@ -129,10 +129,10 @@ func strikePartition(_ context.Context, st *store, _ *trivet, leader int) error 
 	var errs []error
 	for i := range servers {
 		if i != leader {
-			errs = append(errs, st.site.net.SetBoth(hostName(leader), hostName(i), tunfwd.Rule{Cut: true}))
+			errs = append(errs, st.site.net.SetBoth(hostName(leader), hostName(i), netsim.Rule{Cut: true}))
 		}
 	}
-	return errors.Join(append(errs, st.site.net.SetBoth(hostName(leader), clientHost, tunfwd.Rule{Cut: true}))...)
+	return errors.Join(append(errs, st.site.net.SetBoth(hostName(leader), clientHost, netsim.Rule{Cut: true}))...)
 }
 
 func healPartition(_ context.Context, st *store, _ *trivet, _ int) error {

@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/modbundle"
+	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/node/module/probe"
 	"trivet/node/module/worker"
 )
 
@@ -68,7 +68,7 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 	defer host.Close()
 	apart := func(b *modbundle.Bundle) (flooded, error) { return host.Start(ctx, b, func([]byte) {}) }
 	inside := func(b *modbundle.Bundle) (flooded, error) {
-		return instance.Start(ctx, instance.Config{Bundle: b, Loader: probe.NewLoader(), Sink: func([]byte) {}, Say: func(string) {}})
+		return instance.Start(ctx, instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: func([]byte) {}, Say: func(string) {}})
 	}
 	cases := []moduleCase{
 		{"64 B events through a guest", guest, apart},

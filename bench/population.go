@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cmd/trivet/bundles"
+	"trivet/cluster/identity/provision"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -74,7 +74,7 @@ func (p *population) fill(ctx, life context.Context) error {
 		for _, c := range []struct {
 			folder string
 			to     *[]*grpc.ClientConn
-		}{{bundles.NodesDir, &p.nodes}, {bundles.ClientsDir, &p.clients}} {
+		}{{provision.NodesDir, &p.nodes}, {provision.ClientsDir, &p.clients}} {
 			cc, err := p.t.client(i, c.folder)
 			if err != nil {
 				return err

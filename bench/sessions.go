@@ -13,7 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cmd/trivet/bundles"
+	"trivet/cluster/identity/provision"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -169,7 +169,7 @@ type holding struct {
 func hold(ctx context.Context, t *trivet, o SessionsOptions) (*holding, error) {
 	h := &holding{t: t, sessions: o.Sessions}
 	for i := range o.Connections {
-		cc, err := t.client(i%len(t.procs), bundles.ClientsDir)
+		cc, err := t.client(i%len(t.procs), provision.ClientsDir)
 		if err != nil {
 			return nil, errors.Join(err, h.close())
 		}

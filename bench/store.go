@@ -15,7 +15,7 @@ import (
 
 	"trivet/internal/netns"
 	"trivet/internal/spawn"
-	"trivet/internal/tunfwd"
+	"trivet/test/netsim"
 )
 
 const (
@@ -65,7 +65,7 @@ type site struct {
 	hosts []string
 	// spaces are the namespaces of the hosts; nil: here.
 	spaces []*netns.Handle
-	net    *tunfwd.Network
+	net    *netsim.Network
 	// from is where clients dial from, nil: here.
 	from *netns.Handle
 }
@@ -80,7 +80,7 @@ const clientHost = "clients"
 func newSite(dir string, apart bool) (*site, error) {
 	s := &site{dir: dir, spawn: spawn.New()}
 	if apart {
-		s.net = tunfwd.New(tunfwd.Options{})
+		s.net = netsim.New(netsim.Options{})
 	}
 	for i := range servers {
 		if err := s.add(i); err != nil {

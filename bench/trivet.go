@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/engine"
-	"trivet/cmd/trivet/bundles"
+	"trivet/cluster/identity/provision"
 	"trivet/internal/config"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
@@ -94,7 +94,7 @@ func newTrivet(o trivetOptions) (*trivet, error) {
 		name = strings.TrimSpace("trivet " + o.logStore)
 	}
 	t := &trivet{pkiDir: filepath.Join(o.dir, "pki")}
-	want := bundles.Options{
+	want := provision.Options{
 		Dir: t.pkiDir, Cluster: clusterName, Operators: []string{benchName}, Clients: []string{benchName}, Nodes: []string{benchName}, TTL: leafTTL,
 	}
 	for i := range servers {
@@ -103,11 +103,11 @@ func newTrivet(o trivetOptions) (*trivet, error) {
 	if err := os.MkdirAll(t.pkiDir, 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of %s: %w", name, err)
 	}
-	if _, err := bundles.Init(want, time.Now()); err != nil {
+	if _, err := provision.Init(want, time.Now()); err != nil {
 		return nil, err
 	}
 	var err error
-	if t.operator, err = pki.OpenSource(filepath.Join(t.pkiDir, bundles.OperatorDir, benchName)); err != nil {
+	if t.operator, err = pki.OpenSource(filepath.Join(t.pkiDir, provision.OperatorDir, benchName)); err != nil {
 		return nil, err
 	}
 	site, err := newSite(o.dir, o.apart)
@@ -141,7 +141,7 @@ func (t *trivet) configure(o trivetOptions) error {
 		}
 		path := filepath.Join(o.dir, hostName(i)+".yaml")
 		f := trivetFile{
-			Name: hostName(i), DataDir: filepath.Join(o.dir, hostName(i)), Bundle: filepath.Join(t.pkiDir, bundles.ServersDir, hostName(i)),
+			Name: hostName(i), DataDir: filepath.Join(o.dir, hostName(i)), Bundle: filepath.Join(t.pkiDir, provision.ServersDir, hostName(i)),
 			Listen: a[0], Advertise: a[0], Admin: net.JoinHostPort("127.0.0.1", port), Peers: peers, LogStore: o.logStore,
 			Limits: trivetLimits{Connections: unbounded, Calls: unbounded, Watches: unbounded},
 		}
@@ -187,7 +187,7 @@ func (t *trivet) operators() ([]operatorsvc.OperatorClient, func(), error) {
 	}
 	var out []operatorsvc.OperatorClient
 	for i := range t.procs {
-		cc, err := t.client(i, bundles.OperatorDir)
+		cc, err := t.client(i, provision.OperatorDir)
 		if err != nil {
 			end()
 			return nil, nil, err

@@ -14,7 +14,7 @@ import (
 
 	"trivet/bench/ends"
 	"trivet/internal/netns/netnstest"
-	"trivet/internal/tunfwd"
+	"trivet/test/netsim"
 )
 
 // TestMain also plays the parts of designs, as trivet-bench does.
@@ -134,7 +134,7 @@ func TestTheSlowPathIsSlow(t *testing.T) {
 	if took := time.Since(began); took < 3*2*slowDelay {
 		t.Errorf("it took %s", took)
 	}
-	if c := path.net.Counters()[tunfwd.Pair{From: "site", To: "laptop"}]; c.Bytes < 1<<20 || c.Waited != c.Packets {
+	if c := path.net.Counters()[netsim.Pair{From: "site", To: "laptop"}]; c.Bytes < 1<<20 || c.Waited != c.Packets {
 		t.Errorf("%+v", c)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/tunfwd"
+	"trivet/test/netsim"
 )
 
 // The way between a laptop and the cluster that the design asks about: half a round
@@ -30,14 +30,14 @@ const (
 // slowPath is two places with a bad network between them: visitors, node's ends and
 // relays are in site, the application and the client's ends in laptop.
 type slowPath struct {
-	net          *tunfwd.Network
+	net          *netsim.Network
 	site, laptop place
 }
 
 // newSlowPath needs root and TUN devices. The caller closes its net, after all that
 // runs in the places has ended.
 func newSlowPath() (*slowPath, error) {
-	p := &slowPath{net: tunfwd.New(tunfwd.Options{})}
+	p := &slowPath{net: netsim.New(netsim.Options{})}
 	for _, at := range []struct {
 		name string
 		*place
@@ -48,7 +48,7 @@ func newSlowPath() (*slowPath, error) {
 		}
 		*at.place = place{ip: h.Addr.String(), ns: h.NS}
 	}
-	if err := p.net.SetBoth("site", "laptop", tunfwd.Rule{Delay: slowDelay, Loss: slowLoss}); err != nil {
+	if err := p.net.SetBoth("site", "laptop", netsim.Rule{Delay: slowDelay, Loss: slowLoss}); err != nil {
 		return nil, errors.Join(err, p.net.Close())
 	}
 	return p, nil

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cmd/trivet/bundles"
+	"trivet/cluster/identity/provision"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 )
@@ -127,7 +127,7 @@ type audience struct {
 // stage brings the agents that are watched, and returns what changes one of
 // them.
 func (a *audience) stage(ctx context.Context) (change func(context.Context) error, err error) {
-	cc, err := a.t.client(0, bundles.NodesDir)
+	cc, err := a.t.client(0, provision.NodesDir)
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +160,7 @@ func (a *audience) stage(ctx context.Context) (change func(context.Context) erro
 // watch opens the watches and waits until each has shown what is there.
 func (a *audience) watch(ctx context.Context, o WatchOptions, kind watchKind) error {
 	for i := range o.Connections {
-		cc, err := a.t.client(i%len(a.t.procs), bundles.ClientsDir)
+		cc, err := a.t.client(i%len(a.t.procs), provision.ClientsDir)
 		if err != nil {
 			return err
 		}

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"trivet/actors"
+	"trivet/cluster/dns"
 	"trivet/cluster/limits"
-	"trivet/cluster/names"
 	"trivet/internal/loglevel"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
@@ -89,7 +89,7 @@ type Config struct {
 	Version string
 	Logger  *slog.Logger
 	// Lookups answers questions about names; nil: the system's resolver.
-	Lookups names.Lookups
+	Lookups dns.Lookups
 	// TunnelIdle ends published tunnels on which nothing moves.
 	TunnelIdle tunnel.IdleLimits
 	// Level is that of the Logger; the server changes it as operators ask for. Nil:

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"trivet/actors"
-	"trivet/cluster/attach"
 	"trivet/cluster/engine"
+	"trivet/cluster/presence"
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -155,7 +155,7 @@ func (s *Server) handOver() <-chan time.Time {
 // listener passes attachments to the leader's actors.
 type listener struct{ *actors.Leader }
 
-func (l listener) SetAttachments(server, boot string, full bool, atts []attach.Attachment) {
+func (l listener) SetAttachments(server, boot string, full bool, atts []presence.Attachment) {
 	out := make([]actors.Attachment, len(atts))
 	for i, a := range atts {
 		out[i] = actors.Attachment{SessionID: a.SessionID, DialStreams: a.DialStreams, WatchStreams: a.WatchStreams, EndedByPeer: a.EndedByPeer}

@@ -4,21 +4,21 @@ import (
 	"context"
 	"errors"
 
-	"trivet/cluster/names"
+	"trivet/cluster/dns"
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
 // agentNames asks agents about names on whatever server they wait.
 type agentNames struct {
-	*names.Broker
+	*dns.Broker
 	s *Server
 }
 
 // Ask implements managerapi.Agents.
 func (a agentNames) Ask(ctx context.Context, agent string, q *manager.DNSRequest) (*manager.DNSResponse, error) {
 	out, err := a.Broker.Ask(ctx, agent, q)
-	if !errors.Is(err, names.ErrNotHere) {
+	if !errors.Is(err, dns.ErrNotHere) {
 		return out, err
 	}
 	self := a.s.replica.ID()

@@ -24,25 +24,25 @@ import (
 	"trivet/cluster/api/nodeapi"
 	"trivet/cluster/api/operatorapi"
 	"trivet/cluster/api/peerapi"
-	"trivet/cluster/attach"
 	"trivet/cluster/authz"
 	"trivet/cluster/blobs"
 	"trivet/cluster/deathwatch"
+	"trivet/cluster/dns"
 	"trivet/cluster/encoded"
 	"trivet/cluster/engine"
-	"trivet/cluster/exchange"
 	"trivet/cluster/identity"
 	"trivet/cluster/integrity"
 	"trivet/cluster/limits"
 	"trivet/cluster/membership"
-	"trivet/cluster/names"
 	"trivet/cluster/peers"
+	"trivet/cluster/presence"
 	"trivet/cluster/relay"
+	"trivet/cluster/rendezvous"
 	"trivet/cluster/replica"
 	"trivet/fsm"
+	"trivet/internal/actor"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
-	"trivet/internal/rt"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/proto/trivet/module/v1/modulesvc"
@@ -77,20 +77,20 @@ type Server struct {
 	pool      *peers.Pool
 	dir       *directory
 	engine    *engine.Engine
-	registry  *attach.Registry
-	view      *attach.View
-	exchange  *exchange.Exchange
+	registry  *presence.Registry
+	view      *presence.View
+	exchange  *rendezvous.Exchange
 	outbound  *tunnel.Dialer
 	follower  *peers.Follower
 	watch     *deathwatch.Watch
-	actors    *rt.System
+	actors    *actor.System
 	guard     *authz.Guard
 	sealer    *identity.Sealer
 	authority *identity.Authority
 	limiter   *limits.Limiter
 	rpcs      *rpcMetrics
 	mux       *portmux.Mux
-	names     *names.Broker
+	names     *dns.Broker
 	relay     *relay.Relay
 	front     *front
 	compat    *compatListener // nil: there is none
@@ -138,7 +138,7 @@ func Start(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg, log: cfg.Logger, bootID: uuid.NewString(), started: time.Now(),
-		machine: fsm.New(fsm.Options{}), registry: attach.NewRegistry(), view: attach.NewView(),
+		machine: fsm.New(fsm.Options{}), registry: presence.NewRegistry(), view: presence.NewView(),
 		stopping: make(chan struct{}), escalations: make(chan escalation, 1), muxErr: make(chan error, 1),
 		standing: newStanding(), restored: make(chan struct{}, 1),
 	}
@@ -185,8 +185,8 @@ func (s *Server) start(ln net.Listener) error {
 	s.pool = peers.NewPool(dial)
 	s.dir = newDirectory(s.replica.ID(), s.pool)
 	s.engine = engine.New(engine.Config{Replica: gate{s.replica, s.machine, func() bool { return s.monitor.Diverged() }}, Peers: s.pool, Machine: s.machine, BootID: s.bootID, Secrets: s.sealer, Members: s.dir.members, Logger: s.log})
-	s.exchange = exchange.New(exchange.Config{
-		Self: s.replica.ID(), Registry: s.registry, View: s.view, Peers: exchange.WirePeers{Directory: s.dir}, Logger: s.log,
+	s.exchange = rendezvous.New(rendezvous.Config{
+		Self: s.replica.ID(), Registry: s.registry, View: s.view, Peers: rendezvous.WirePeers{Directory: s.dir}, Logger: s.log,
 		Idle:     s.cfg.TunnelIdle,
 		Stopping: s.stopping,
 	})
@@ -204,7 +204,7 @@ func (s *Server) start(ln net.Listener) error {
 			return peers.DialWatch(ctx, address, dial)
 		},
 	})
-	s.actors = rt.NewSystem(rt.Options{Name: s.cfg.Name, Logger: s.log, OnEscalate: func(child string, reason error) {
+	s.actors = actor.NewSystem(actor.Options{Name: s.cfg.Name, Logger: s.log, OnEscalate: func(child string, reason error) {
 		s.escalate(s.replica.LeaderTerm(), fmt.Errorf("actors under %s: %w", child, reason))
 	}})
 	if err = s.openAuthority(); err == nil {
@@ -256,13 +256,13 @@ func (s *Server) services() error {
 	s.guard = &authz.Guard{Denied: s.deniedIdentity, Logger: s.log}
 	s.limiter = limits.New(s.cfg.Quotas)
 	s.rpcs = newRPCMetrics()
-	s.names = names.NewBroker()
+	s.names = dns.NewBroker()
 	s.outbound = &tunnel.Dialer{Idle: s.cfg.TunnelIdle}
 	s.manager = managerapi.New(managerapi.Config{
 		Core: s.engine, Registry: s.registry, Exchange: s.exchange, View: s.view, Outbound: s.outbound, Stopping: s.stopping, Logger: s.log,
 		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Address: s.cfg.Advertise, Compat: s.cfg.Compat.confinement(),
 		SendingAway: s.isSendingAway,
-		Names:       agentNames{s.names, s}, Resolver: names.NewResolver(s.cfg.Lookups),
+		Names:       agentNames{s.names, s}, Resolver: dns.NewResolver(s.cfg.Lookups),
 	})
 	operators := operatorapi.New(operatorapi.Config{
 		Core: s.engine, Cluster: (*clusterView)(s), Creator: s.manager, View: s.view, Stopping: s.stopping, Authority: s.authority,

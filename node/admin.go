@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 
-	"trivet/node/holder"
+	"trivet/node/supervisor"
 )
 
 const (
@@ -46,7 +46,7 @@ type metrics struct {
 func noAdmin() *admin { return &admin{done: make(chan struct{})} }
 
 // openAdmin opens the listener; had is one at the same address that is there already.
-func openAdmin(cfg *Config, had net.Listener, h *holder.Holder, shown *metrics) (*admin, error) {
+func openAdmin(cfg *Config, had net.Listener, h *supervisor.Holder, shown *metrics) (*admin, error) {
 	a := noAdmin()
 	if cfg.Admin == "" {
 		return a, nil

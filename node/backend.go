@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/node/steal"
+	"trivet/node/traffic/steal"
 )
 
 // choose returns how connections are stolen here, and if not by sk_lookup, why. It

@@ -17,7 +17,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/loglevel"
-	"trivet/node/steal"
+	"trivet/node/traffic/steal"
 	"trivet/node/workload/containerd"
 )
 

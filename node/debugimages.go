@@ -5,7 +5,7 @@ import (
 	"io"
 
 	nodedebug "trivet/node/debug"
-	"trivet/node/image"
+	"trivet/node/debug/image"
 )
 
 // images gives archives to the containerd that tells the node what runs.

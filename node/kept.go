@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"trivet/internal/loglevel"
-	"trivet/node/handoff"
+	"trivet/node/ipc"
 	"trivet/node/keep"
 )
 
@@ -66,7 +66,7 @@ func runKept(ctx context.Context, socket *os.File, name string, run func(context
 	registry := prometheus.NewRegistry()
 	prometheus.WrapRegistererWithPrefix("trivet_node_"+name+"_", registry).MustRegister(
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	client, welcome, _, err := handoff.Connect(socket, func(w io.Writer) error { return writeMetrics(w, registry) })
+	client, welcome, _, err := ipc.Connect(socket, func(w io.Writer) error { return writeMetrics(w, registry) })
 	if err != nil {
 		return err
 	}
@@ -92,7 +92,7 @@ func runKept(ctx context.Context, socket *os.File, name string, run func(context
 }
 
 // beat tells the node that this process runs. An error is the node's end.
-func beat(ctx context.Context, client *handoff.Client) {
+func beat(ctx context.Context, client *ipc.Client) {
 	tick := time.NewTicker(beatEvery)
 	defer tick.Stop()
 	for client.Beat() == nil {

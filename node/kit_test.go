@@ -32,7 +32,7 @@ import (
 	"trivet/node"
 	"trivet/node/internal/cgrouptest"
 	"trivet/node/internal/managertest"
-	"trivet/node/steal"
+	"trivet/node/traffic/steal"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
 )

@@ -9,22 +9,22 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/pki"
-	"trivet/node/link"
+	"trivet/node/control"
 )
 
 // toManager connects a kept process to the servers, until ctx ends. The caller closes the
 // pool.
-func toManager(ctx context.Context, cfg *Config, logger *slog.Logger, wg *sync.WaitGroup) (*link.Pool, *pki.Source, error) {
+func toManager(ctx context.Context, cfg *Config, logger *slog.Logger, wg *sync.WaitGroup) (*control.Pool, *pki.Source, error) {
 	certs, err := pki.OpenSource(cfg.Bundle)
 	if err != nil {
 		return nil, nil, err
 	}
 	conf := pki.ClientConfig(certs, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
-	pool, err := link.NewPool(link.PoolConfig{
+	pool, err := control.NewPool(control.PoolConfig{
 		Servers: cfg.Servers, Logger: logger,
 		// The traffic process shows them for the node.
-		Metrics: link.NewMetrics(prometheus.NewRegistry()),
-		Dial:    link.DialTLS(conf, func(err error) error { return pki.ExplainHandshake(err, certs) }),
+		Metrics: control.NewMetrics(prometheus.NewRegistry()),
+		Dial:    control.DialTLS(conf, func(err error) error { return pki.ExplainHandshake(err, certs) }),
 	})
 	if err != nil {
 		return nil, nil, err

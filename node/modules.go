@@ -11,10 +11,10 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/internal/modbundle"
-	"trivet/node/link"
+	"trivet/node/control"
 	"trivet/node/module/deploy"
 	"trivet/node/module/rowapi"
-	"trivet/node/module/store"
+	"trivet/node/module/sink/sqlite"
 	"trivet/node/module/symbols"
 	"trivet/node/module/worker"
 	"trivet/proto/tricorder/deployer"
@@ -76,7 +76,7 @@ func RunModules(ctx context.Context, socket *os.File) error {
 type moduleRunner struct {
 	inProcess
 	symbols *symbols.Table
-	rows    *store.Store
+	rows    *sqlite.Store
 	runs    rowapi.Runs
 	workers *worker.Host
 }
@@ -86,7 +86,7 @@ func (m *moduleRunner) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if m.rows, err = store.Open(filepath.Join(m.cfg.StateDir, rowsFile), store.Options{Logger: m.logger}); err != nil {
+	if m.rows, err = sqlite.Open(filepath.Join(m.cfg.StateDir, rowsFile), sqlite.Options{Logger: m.logger}); err != nil {
 		return err
 	}
 	defer m.rows.Close()
@@ -117,7 +117,7 @@ func (m *moduleRunner) run(ctx context.Context) (err error) {
 			m.logger.Warn("modules did not end well", "err", err)
 		}
 	}()
-	backoff := link.Backoff{Min: reconnectMin, Max: reconnectMax}
+	backoff := control.Backoff{Min: reconnectMin, Max: reconnectMax}
 	for {
 		server := pool.Current()
 		began := time.Now()
@@ -128,14 +128,14 @@ func (m *moduleRunner) run(ctx context.Context) (err error) {
 		if time.Since(began) > reconnectMax {
 			backoff.Reset()
 		}
-		m.logger.Debug("no manager says what is to run", "err", link.Describe(err))
+		m.logger.Debug("no manager says what is to run", "err", control.Describe(err))
 		if backoff.Wait(ctx) != nil {
 			return nil
 		}
 	}
 }
 
-func (m *moduleRunner) serve(ctx context.Context, server *link.Server, agent *deploy.Agent) error {
+func (m *moduleRunner) serve(ctx context.Context, server *control.Server, agent *deploy.Agent) error {
 	conn, err := server.Control()
 	if err != nil {
 		return err

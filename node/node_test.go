@@ -15,7 +15,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/node"
 	"trivet/node/internal/managertest"
-	"trivet/node/steal"
+	"trivet/node/traffic/steal"
 )
 
 func TestInterceptThroughAFront(t *testing.T) {

@@ -8,10 +8,10 @@ import (
 	"sync"
 
 	"trivet/internal/pki"
+	"trivet/node/control"
 	nodedebug "trivet/node/debug"
-	"trivet/node/link"
-	"trivet/node/meet"
 	"trivet/node/module/rowapi"
+	"trivet/node/relayclient"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 )
@@ -24,10 +24,10 @@ type askPasses func(context.Context, carriersvc.CarriersClient) (*carrierv1.GetP
 
 // atRelays returns a listener whose connections are those of people who come to a service
 // through the servers, until ctx ends. TLS is still to be spoken on them.
-func atRelays(ctx context.Context, wg *sync.WaitGroup, pool *link.Pool, logger *slog.Logger, ask askPasses) net.Listener {
-	ln := meet.NewListener()
+func atRelays(ctx context.Context, wg *sync.WaitGroup, pool *control.Pool, logger *slog.Logger, ask askPasses) net.Listener {
+	ln := relayclient.NewListener()
 	wg.Go(func() {
-		meet.New(meet.Config{
+		relayclient.New(relayclient.Config{
 			Offers: peopleOffers, Pool: pool, Serve: ln.Serve, Logger: logger,
 			Ask: func(ctx context.Context, server carriersvc.CarriersClient, _ int32) (*carrierv1.GetPassesResponse, error) {
 				return ask(ctx, server)
@@ -53,7 +53,7 @@ func (d *debugger) serveRelayed(ctx context.Context, service *nodedebug.Service)
 }
 
 // serveRows does the same for the rows of modules. Its error does not end the modules.
-func (m *moduleRunner) serveRows(ctx context.Context, pool *link.Pool, certs *pki.Source) {
+func (m *moduleRunner) serveRows(ctx context.Context, pool *control.Pool, certs *pki.Source) {
 	ln := atRelays(ctx, m.wg, pool, m.logger, func(ctx context.Context, server carriersvc.CarriersClient) (*carrierv1.GetPassesResponse, error) {
 		return server.GetRowPasses(ctx, new(carrierv1.GetRowPassesRequest))
 	})

@@ -13,7 +13,7 @@ import (
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
 	"trivet/node/internal/managertest"
-	"trivet/node/steal"
+	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"

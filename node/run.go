@@ -21,8 +21,8 @@ import (
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
-	"trivet/node/holder"
-	"trivet/node/steal"
+	"trivet/node/supervisor"
+	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 )
 
@@ -113,13 +113,13 @@ func (c *Config) settings() (json.RawMessage, error) {
 // hold makes the holder, or the one that goes on with what another program has left.
 func hold(
 	ctx context.Context, cfg *Config, from *inheritance, pass json.RawMessage, registry *prometheus.Registry, logger *slog.Logger,
-) (*holder.Holder, error) {
-	conf := holder.Config{
+) (*supervisor.Holder, error) {
+	conf := supervisor.Config{
 		Command: cfg.command, BootID: uuid.NewString(), Settings: pass, Listen: cfg.Listen,
 		PIDFile: filepath.Join(cfg.StateDir, pidFile), Logger: logger, Registry: registry,
 	}
 	if from != nil {
-		return holder.Continue(conf, from.Holder, from.files)
+		return supervisor.Continue(conf, from.Holder, from.files)
 	}
 	backend, why, err := choose(cfg.Steal)
 	if err != nil {
@@ -131,11 +131,11 @@ func hold(
 		conf.Tables = tables
 	}
 	conf.Steal, conf.Reason = backend == steal.NameSkLookup, why
-	return holder.New(conf)
+	return supervisor.New(conf)
 }
 
 // serve runs the holder with its admin listener, and does what signals ask for.
-func serve(ctx context.Context, u *upgrade, h *holder.Holder, shown *metrics) error {
+func serve(ctx context.Context, u *upgrade, h *supervisor.Holder, shown *metrics) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	held := make(chan error, 1)

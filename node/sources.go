@@ -7,7 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/node/handoff"
+	"trivet/node/ipc"
 	"trivet/node/workload"
 	"trivet/node/workload/containerd"
 )
@@ -54,13 +54,13 @@ func openSources(
 
 // notices adds to the status of a traffic process what is wrong beside it.
 type notices struct {
-	tell func(handoff.Status) error
+	tell func(ipc.Status) error
 
 	mu  sync.Mutex
-	now handoff.Status // guarded by mu
+	now ipc.Status // guarded by mu
 }
 
-func (n *notices) status(s handoff.Status) error {
+func (n *notices) status(s ipc.Status) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s.Notice = n.now.Notice

@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/node/handoff"
-	"trivet/node/native"
-	"trivet/node/steal"
+	"trivet/node/ipc"
 	"trivet/node/traffic"
+	"trivet/node/traffic/native"
+	"trivet/node/traffic/steal"
 	"trivet/tunnel/carrier"
 )
 
@@ -24,7 +24,7 @@ const passTime = 3 * time.Second
 // succession is what a traffic process and the holder have to say to each other about
 // whose turn it is.
 type succession struct {
-	client *handoff.Client
+	client *ipc.Client
 	// beatMap is what the steal programs read, nil if there are none. Only the process
 	// that serves writes it.
 	beatMap *steal.Beat
@@ -34,7 +34,7 @@ type succession struct {
 	begin, retire chan struct{}
 }
 
-func newSuccession(client *handoff.Client, w handoff.Welcome) *succession {
+func newSuccession(client *ipc.Client, w ipc.Welcome) *succession {
 	s := &succession{client: client, retire: make(chan struct{})}
 	s.serving.Store(!w.Successor)
 	if w.Successor {
@@ -50,7 +50,7 @@ func (s *succession) follow(n *native.Native, logger *slog.Logger) {
 			close(s.begin)
 		}
 	})
-	s.client.On = handoff.Events{
+	s.client.On = ipc.Events{
 		Begin: func(sessions []string) {
 			n.Expect(sessions)
 			s.serving.Store(true)

@@ -21,11 +21,11 @@ import (
 	"trivet/internal/enroll"
 	"trivet/internal/loglevel"
 	"trivet/internal/pki"
-	"trivet/node/handoff"
-	"trivet/node/link"
-	"trivet/node/native"
-	"trivet/node/steal"
+	"trivet/node/control"
+	"trivet/node/ipc"
 	"trivet/node/traffic"
+	"trivet/node/traffic/native"
+	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -56,7 +56,7 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 	own := prometheus.WrapRegistererWithPrefix("trivet_node_traffic_", registry)
 	own.MustRegister(
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	client, welcome, beatFile, err := handoff.Connect(socket, func(w io.Writer) error { return writeMetrics(w, registry) })
+	client, welcome, beatFile, err := ipc.Connect(socket, func(w io.Writer) error { return writeMetrics(w, registry) })
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 
 // carry makes what the traffic process works with, and runs it.
 func carry(
-	ctx context.Context, wg *sync.WaitGroup, set settings, welcome handoff.Welcome, s *succession,
+	ctx context.Context, wg *sync.WaitGroup, set settings, welcome ipc.Welcome, s *succession,
 	listen func(), registry *prometheus.Registry, logger *slog.Logger, level *loglevel.Var,
 ) error {
 	cfg := set.Config
@@ -111,15 +111,15 @@ func carry(
 	if err != nil {
 		return err
 	}
-	metrics := link.NewMetrics(registry)
-	ledger, err := link.OpenLedger(cfg.StateDir, metrics)
+	metrics := control.NewMetrics(registry)
+	ledger, err := control.OpenLedger(cfg.StateDir, metrics)
 	if err != nil {
 		return err
 	}
 	conf := pki.ClientConfig(certs, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
-	pool, err := link.NewPool(link.PoolConfig{
+	pool, err := control.NewPool(control.PoolConfig{
 		Servers: cfg.Servers, Logger: logger, Metrics: metrics,
-		Dial: link.DialTLS(conf, func(err error) error { return pki.ExplainHandshake(err, certs) }),
+		Dial: control.DialTLS(conf, func(err error) error { return pki.ExplainHandshake(err, certs) }),
 	})
 	if err != nil {
 		return err

@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/node/handoff"
-	"trivet/node/holder"
+	"trivet/node/ipc"
+	"trivet/node/supervisor"
 )
 
 const (
@@ -58,9 +58,9 @@ type inheritance struct {
 // estate is the rest, which may be long. All numbers are descriptors but those in Holder,
 // which are places in Files.
 type estate struct {
-	Holder holder.State `json:"holder"`
-	Files  []int        `json:"files"`
-	Lock   int          `json:"lock"`
+	Holder supervisor.State `json:"holder"`
+	Files  []int            `json:"files"`
+	Lock   int              `json:"lock"`
 	// Admin is the listener at AdminAddress, if there is one.
 	Admin        []int  `json:"admin,omitempty"`
 	AdminAddress string `json:"adminAddress,omitempty"`
@@ -104,7 +104,7 @@ func inherited() (*inheritance, error) {
 func (in *inheritance) fits(cfg *Config) error {
 	var why string
 	switch {
-	case in.Version != holder.StateVersion || in.Protocol != handoff.Version:
+	case in.Version != supervisor.StateVersion || in.Protocol != ipc.Version:
 		why = "this program does not understand what the one that runs would leave it"
 	case in.Name != cfg.Name:
 		why = "name has changed"
@@ -172,9 +172,9 @@ func program() (string, error) {
 }
 
 // run returns only if the other program does not take over, and why.
-func (u *upgrade) run(ctx context.Context, h *holder.Holder) error {
+func (u *upgrade) run(ctx context.Context, h *supervisor.Holder) error {
 	in := inheritance{
-		Version: holder.StateVersion, Protocol: handoff.Version, Name: u.cfg.Name, StateDir: u.cfg.StateDir, Steal: u.cfg.Steal,
+		Version: supervisor.StateVersion, Protocol: ipc.Version, Name: u.cfg.Name, StateDir: u.cfg.StateDir, Steal: u.cfg.Steal,
 	}
 	u.logger.Info("the node is being upgraded", "program", u.program)
 	if err := u.try(ctx, in); err != nil {
@@ -185,7 +185,7 @@ func (u *upgrade) run(ctx context.Context, h *holder.Holder) error {
 		k.stop()
 		defer k.start(ctx)
 	}
-	return h.Handover(func(s holder.State, files []*os.File) error { return u.execute(in, s, files) })
+	return h.Handover(func(s supervisor.State, files []*os.File) error { return u.execute(in, s, files) })
 }
 
 // try has the other program say whether it could go on: with this configuration, its
@@ -222,7 +222,7 @@ func (in *inheritance) environment() ([]string, error) {
 }
 
 // execute replaces the program of this process.
-func (u *upgrade) execute(in inheritance, s holder.State, files []*os.File) (err error) {
+func (u *upgrade) execute(in inheritance, s supervisor.State, files []*os.File) (err error) {
 	e := estate{Holder: s}
 	var open []int // what the next program gets
 	defer func() {

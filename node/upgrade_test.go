@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"trivet/node/internal/managertest"
-	"trivet/node/steal"
+	"trivet/node/traffic/steal"
 )
 
 // launch runs the node as a process of its own, which can put another program in its

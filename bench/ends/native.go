@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 	"trivet/cluster/relay"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -44,7 +44,7 @@ func (p Part) keys() ticket.Keys { return ticket.Derive(p.Key) }
 func (p Part) nativeRelay(ctx context.Context) error {
 	keys := p.keys()
 	r := relay.New(relay.Config{
-		Self: p.Listen, Keys: func(time.Time) ticket.Keys { return keys }, Registry: attach.NewRegistry(),
+		Self: p.Listen, Keys: func(time.Time) ticket.Keys { return keys }, Registry: presence.NewRegistry(),
 		Elsewhere: func(string) []relay.Server { return nil }, Denied: func(string) bool { return false },
 		Logger: slog.New(slog.DiscardHandler),
 	})

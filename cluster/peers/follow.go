@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -21,7 +21,7 @@ const again = 50 * time.Millisecond
 // them into a view.
 type Follower struct {
 	pool *Pool
-	view *attach.View
+	view *presence.View
 	log  *slog.Logger
 
 	mu      sync.Mutex
@@ -37,7 +37,7 @@ type followed struct {
 }
 
 // NewFollower feeds view.
-func NewFollower(pool *Pool, view *attach.View, log *slog.Logger) *Follower {
+func NewFollower(pool *Pool, view *presence.View, log *slog.Logger) *Follower {
 	return &Follower{pool: pool, view: view, log: log, streams: make(map[string]*followed)}
 }
 
@@ -118,9 +118,9 @@ func (f *Follower) stream(ctx context.Context, t Target) error {
 		if u.GetServerId() != t.ID {
 			return fmt.Errorf("server %s answers at %s", u.GetServerId(), t.Address)
 		}
-		atts := make([]attach.Attachment, 0, len(u.GetAttachments()))
+		atts := make([]presence.Attachment, 0, len(u.GetAttachments()))
 		for _, a := range u.GetAttachments() {
-			atts = append(atts, attach.Attachment{
+			atts = append(atts, presence.Attachment{
 				SessionID: a.GetSessionId(), DialStreams: int(a.GetDialStreams()),
 				WatchStreams: int(a.GetWatchStreams()), EndedByPeer: a.GetEndedByPeer(),
 			})

@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/api/peerapi"
-	"trivet/cluster/attach"
 	"trivet/cluster/peers"
+	"trivet/cluster/presence"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
@@ -87,7 +87,7 @@ func (w *world) pool() *peers.Pool {
 // server is another server: its main port with the peer service behind it.
 type server struct {
 	t        *testing.T
-	registry *attach.Registry
+	registry *presence.Registry
 	address  string
 	conns    atomic.Int64
 	raft     net.Listener
@@ -104,7 +104,7 @@ func (w *world) serve(address, id, boot string, role pki.Role) *server {
 		ln, err = net.Listen("tcp", address)
 		return err == nil
 	})
-	s := &server{t: w.t, registry: attach.NewRegistry(), address: ln.Addr().String()}
+	s := &server{t: w.t, registry: presence.NewRegistry(), address: ln.Addr().String()}
 	mux := portmux.New(&counting{ln, &s.conns}, pki.ServerConfig(w.source(role, id), pki.Policy{
 		ALPN: []string{"h2", peers.ALPNRaft, peers.ALPNWatch}, Roles: pki.Roles(),
 	}), portmux.Options{})
@@ -264,12 +264,12 @@ func TestStreamLayerAndWatchReachTheirListeners(t *testing.T) {
 type following struct {
 	*peers.Follower
 	ctx  context.Context
-	view *attach.View
+	view *presence.View
 }
 
 func (w *world) follow() *following {
 	ctx, cancel := context.WithCancel(context.Background())
-	f := &following{ctx: ctx, view: attach.NewView()}
+	f := &following{ctx: ctx, view: presence.NewView()}
 	f.Follower = peers.NewFollower(w.pool(), f.view, slog.New(slog.DiscardHandler))
 	w.t.Cleanup(func() { cancel(); f.Wait() })
 	return f

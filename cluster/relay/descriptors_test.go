@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 	"trivet/internal/ticket"
 
 	"golang.org/x/sys/unix"
@@ -46,7 +46,7 @@ func child() int {
 			return err
 		}
 		r := New(Config{
-			Self: "s1", Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: attach.NewRegistry(),
+			Self: "s1", Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: presence.NewRegistry(),
 			Elsewhere: func(string) []Server { return nil }, Denied: func(string) bool { return false },
 			Logger: slog.New(slog.DiscardHandler),
 		})

@@ -8,7 +8,7 @@
 // much, nothing else. Every connection shows a pass (internal/ticket) and is
 // joined once. When the node waits at another server only, the client is
 // forwarded there, one hop at most; which servers nodes wait at is soft state
-// in cluster/attach, under [OfferID].
+// in cluster/presence, under [OfferID].
 //
 // # What a stream costs
 //

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 	"trivet/internal/errs"
 	"trivet/internal/ticket"
 )
@@ -35,7 +35,7 @@ type Config struct {
 	// Keys are those that tickets are made with at a moment.
 	Keys func(now time.Time) ticket.Keys
 	// Registry tells the other servers which nodes wait here.
-	Registry *attach.Registry
+	Registry *presence.Registry
 	// Elsewhere lists the other servers at which a node waits.
 	Elsewhere func(node string) []Server
 	// Denied says whether an identity is on the deny-list.

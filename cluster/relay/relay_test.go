@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 	"trivet/internal/ticket"
 )
 
@@ -100,7 +100,7 @@ func TestDeadOffersAreSkipped(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	for last := (attach.Attachment{WatchStreams: 1}); last.WatchStreams > 0; {
+	for last := (presence.Attachment{WatchStreams: 1}); last.WatchStreams > 0; {
 		changes, err := sub.Next(ctx)
 		if err != nil {
 			t.Fatal(err)

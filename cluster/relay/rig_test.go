@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 	"trivet/internal/ticket"
 
 	"go.uber.org/goleak"
@@ -35,7 +35,7 @@ type rig struct {
 	t       testing.TB
 	id      string
 	address string
-	reg     *attach.Registry
+	reg     *presence.Registry
 	// others are where the relay finds nodes that do not wait at it.
 	others atomic.Pointer[[]Server]
 	denied sync.Map
@@ -47,7 +47,7 @@ func newRig(t testing.TB, id string, tune ...func(*Config)) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := &rig{t: t, id: id, address: ln.Addr().String(), reg: attach.NewRegistry()}
+	g := &rig{t: t, id: id, address: ln.Addr().String(), reg: presence.NewRegistry()}
 	g.others.Store(new([]Server))
 	cfg := Config{
 		Self: id, Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: g.reg, Logger: slog.New(slog.DiscardHandler),

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cmd/trivet/bundles"
+	"trivet/cluster/identity/provision"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 )
@@ -19,7 +19,7 @@ const defaultLeafTTL = 90 * 24 * time.Hour
 
 func newCACmd(app *App) *cobra.Command {
 	cmd := &cobra.Command{Use: "ca", Short: "Make a cluster's certificates, and renew what signs them"}
-	o := bundles.Options{}
+	o := provision.Options{}
 	init := &cobra.Command{
 		Use:   "init --dir DIR --cluster NAME --server-name NAME…",
 		Short: "Make the CA and bundles for servers, nodes, clients and operators",
@@ -31,14 +31,14 @@ func newCACmd(app *App) *cobra.Command {
 				return errs.New(codes.InvalidArgument, "USAGE", "--dir and --cluster must be set").
 					WithHint("for example: trivet ca init --dir pki --cluster prod --server-name server-1 --server-name server-2 --server-name server-3")
 			}
-			made, err := bundles.Init(o, time.Now())
+			made, err := provision.Init(o, time.Now())
 			for _, m := range made {
 				fmt.Fprintf(app.Out, "%-10s %-24s %s (valid until %s)\n", m.ID.Role, m.ID.Name, m.Dir, m.NotAfter.Format(time.DateOnly))
 			}
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(app.Err, "Move %s/%s/root.key to a safe place off this machine; nothing here needs it day to day.\n", o.Dir, bundles.CADir)
+			fmt.Fprintf(app.Err, "Move %s/%s/root.key to a safe place off this machine; nothing here needs it day to day.\n", o.Dir, provision.CADir)
 			return nil
 		},
 	}
@@ -58,7 +58,7 @@ func newCACmd(app *App) *cobra.Command {
 // caDir is where the CA is below what was given to ca init as --dir; the CA's
 // own directory does as well.
 func caDir(dir string) string {
-	below := filepath.Join(dir, bundles.CADir)
+	below := filepath.Join(dir, provision.CADir)
 	if info, err := os.Stat(below); err == nil && info.IsDir() {
 		return below
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/demo"
-	"trivet/cmd/trivet/devenv"
+	"trivet/internal/devenv"
 )
 
 const devStart = time.Minute

@@ -18,14 +18,14 @@ import (
 	"trivet/internal/render"
 	"trivet/node/module/deploy"
 	"trivet/node/module/rowapi"
-	"trivet/node/module/store"
+	"trivet/node/module/sink/sqlite"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 // rowNode is a node of the rig's manager that has rows.
 type rowNode struct {
 	t    *testing.T
-	rows *store.Store
+	rows *sqlite.Store
 	runs rowapi.Runs
 	stop func()
 }
@@ -40,7 +40,7 @@ func (r *rig) rowNode(name string) *rowNode {
 		r.t.Fatal(err)
 	}
 	n := &rowNode{t: r.t}
-	if n.rows, err = store.Open(filepath.Join(r.t.TempDir(), "rows.db"), store.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
+	if n.rows, err = sqlite.Open(filepath.Join(r.t.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
 		r.t.Fatal(err)
 	}
 	r.f.Change(func() {
@@ -73,7 +73,7 @@ type idle struct{ deploy.Running }
 func (idle) Done() <-chan struct{} { return nil }
 
 // start has a module run on a node that has rows of these columns.
-func (n *rowNode) start(columns ...string) *store.Table {
+func (n *rowNode) start(columns ...string) *sqlite.Table {
 	m := &modbundle.Manifest{Name: "exits"}
 	for _, c := range columns {
 		m.Columns = append(m.Columns, modbundle.Column{Name: c, Type: "u64"})
@@ -105,7 +105,7 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 		}
 	}
 	// until has the node make rows until one is shown: those from before the watch began are not.
-	until := func(table *store.Table, row []byte, want string) {
+	until := func(table *sqlite.Table, row []byte, want string) {
 		t.Helper()
 		for {
 			table.Append(row)

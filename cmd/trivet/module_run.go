@@ -17,8 +17,8 @@ import (
 	"trivet/internal/flame"
 	"trivet/internal/modbundle"
 	"trivet/modules"
+	kernel "trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	kernel "trivet/node/module/probe"
 	"trivet/node/module/row"
 	"trivet/node/module/symbols"
 )

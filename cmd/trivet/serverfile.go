@@ -7,8 +7,8 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/cluster"
+	"trivet/cluster/dns"
 	"trivet/cluster/limits"
-	"trivet/cluster/names"
 	"trivet/internal/config"
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
@@ -108,7 +108,7 @@ func (f *serverFile) config(path string) (cluster.Config, error) {
 			WithHint("each is the public half of a key that trivet module key has made")
 	}
 	if len(f.NameServers) > 0 {
-		if cfg.Lookups, err = names.NameServers(f.NameServers); err != nil {
+		if cfg.Lookups, err = dns.NameServers(f.NameServers); err != nil {
 			return cfg, errs.New(codes.InvalidArgument, config.ReasonInvalid, "%s: nameServers: %w", path, err).
 				WithHint("each is host:port, as 10.0.0.53:53")
 		}

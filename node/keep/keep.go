@@ -28,7 +28,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/node/handoff"
+	"trivet/node/ipc"
 )
 
 const (
@@ -71,7 +71,7 @@ type Keeper struct {
 	beat     atomic.Int64 // when it was heard last, in nanoseconds since epoch
 
 	mu     sync.Mutex
-	server *handoff.Server // guarded by mu; nil while no process runs
+	server *ipc.Server // guarded by mu; nil while no process runs
 }
 
 // New makes a keeper.
@@ -116,7 +116,7 @@ func (k *Keeper) Run(ctx context.Context) {
 
 // live is the life of one process, to its end. The error says how it ended.
 func (k *Keeper) live(ctx context.Context) error {
-	server, socket, err := handoff.Pair()
+	server, socket, err := ipc.Pair()
 	if err != nil {
 		return err
 	}
@@ -188,7 +188,7 @@ func ended(err error) error {
 	return err
 }
 
-func (k *Keeper) started(s *handoff.Server, pid int) {
+func (k *Keeper) started(s *ipc.Server, pid int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.server = s
@@ -218,8 +218,8 @@ func (k *Keeper) Metrics(ctx context.Context) ([]byte, error) {
 }
 
 // Welcome implements handoff.Handler.
-func (k *Keeper) Welcome(int) (handoff.Welcome, *os.File, error) {
-	return handoff.Welcome{Settings: k.cfg.Settings}, nil, nil
+func (k *Keeper) Welcome(int) (ipc.Welcome, *os.File, error) {
+	return ipc.Welcome{Settings: k.cfg.Settings}, nil, nil
 }
 
 // Beat implements handoff.Handler.
@@ -232,15 +232,15 @@ func (k *Keeper) Beat() {
 var errNothingHeld = errors.New("nothing is held for this process")
 
 // Attach implements handoff.Handler.
-func (k *Keeper) Attach(context.Context, handoff.Request) (handoff.Attached, []*os.File, error) {
-	return handoff.Attached{}, nil, errNothingHeld
+func (k *Keeper) Attach(context.Context, ipc.Request) (ipc.Attached, []*os.File, error) {
+	return ipc.Attached{}, nil, errNothingHeld
 }
 
 // Detach implements handoff.Handler.
 func (k *Keeper) Detach(string) error { return errNothingHeld }
 
 // Status implements handoff.Handler.
-func (k *Keeper) Status(handoff.Status) {}
+func (k *Keeper) Status(ipc.Status) {}
 
 // Ready implements handoff.Handler.
 func (k *Keeper) Ready() {}

@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 
-	"trivet/node/handoff"
+	"trivet/node/ipc"
 	"trivet/node/keep"
 )
 
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 // child beats until the keeper is gone, and shows its settings as its metrics.
 func child() error {
 	var settings string
-	c, w, _, err := handoff.Connect(os.NewFile(3, "socket"), func(w io.Writer) error {
+	c, w, _, err := ipc.Connect(os.NewFile(3, "socket"), func(w io.Writer) error {
 		_, err := io.WriteString(w, settings)
 		return err
 	})

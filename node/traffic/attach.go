@@ -9,14 +9,14 @@ import (
 	"os"
 	"sync"
 
-	"trivet/node/handoff"
-	"trivet/node/steal"
+	"trivet/node/ipc"
+	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 )
 
 // Attacher gets backends from the holder.
 type Attacher struct {
-	holder *handoff.Client
+	holder *ipc.Client
 	// successor: visitors were served by another process until a moment ago.
 	successor bool
 
@@ -25,7 +25,7 @@ type Attacher struct {
 }
 
 // NewAttacher makes an Attacher, for a process that takes another one's place or not.
-func NewAttacher(holder *handoff.Client, successor bool) *Attacher {
+func NewAttacher(holder *ipc.Client, successor bool) *Attacher {
 	return &Attacher{holder: holder, successor: successor, beating: map[*beating]struct{}{}}
 }
 
@@ -72,7 +72,7 @@ func (b *beating) Close() error {
 // end the attachment; Detach does.
 func (a *Attacher) Attach(ctx context.Context, pod *workload.Pod) (steal.Backend, error) {
 	fronts := frontsOf(pod)
-	req := handoff.Request{UID: pod.UID, Net: pod.Net}
+	req := ipc.Request{UID: pod.UID, Net: pod.Net}
 	for _, f := range fronts {
 		req.Fronts = append(req.Fronts, f.Listen.String())
 	}
@@ -104,7 +104,7 @@ func frontsOf(pod *workload.Pod) []workload.Port {
 }
 
 // open makes the backend of its descriptors, which it owns.
-func (a *Attacher) open(attached handoff.Attached, pod *workload.Pod, fronts []workload.Port, files []*os.File) (steal.Backend, error) {
+func (a *Attacher) open(attached ipc.Attached, pod *workload.Pod, fronts []workload.Port, files []*os.File) (steal.Backend, error) {
 	name := attached.Backend
 	if name == steal.NameNFTables {
 		r, err := steal.AdoptRedirect(files, attached.Table)

@@ -3,7 +3,7 @@ package traffic
 import (
 	"context"
 
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 )
 
 // loopMsg reports that a loop has returned.
@@ -15,17 +15,17 @@ type loopMsg struct{}
 type loops struct{ run []func(context.Context) }
 
 // spawnLoops starts such an actor.
-func spawnLoops(parent rt.Parent, name string, run ...func(context.Context)) error {
-	_, err := rt.Spawn(parent, rt.Spec[loopMsg]{
+func spawnLoops(parent actor.Parent, name string, run ...func(context.Context)) error {
+	_, err := actor.Spawn(parent, actor.Spec[loopMsg]{
 		Name: name, Kind: name,
 		// Without them the node is deaf; give the process a new start then.
-		Restart: rt.RestartPolicy{OnExceed: rt.Escalate},
-		New:     func() rt.Behavior[loopMsg] { return &loops{run: run} },
+		Restart: actor.RestartPolicy{OnExceed: actor.Escalate},
+		New:     func() actor.Behavior[loopMsg] { return &loops{run: run} },
 	})
 	return err
 }
 
-func (l *loops) Start(ctx *rt.Ctx[loopMsg]) error {
+func (l *loops) Start(ctx *actor.Ctx[loopMsg]) error {
 	for _, f := range l.run {
 		ctx.Go(ctx.Name(), func(ctx context.Context) loopMsg {
 			f(ctx)
@@ -35,6 +35,6 @@ func (l *loops) Start(ctx *rt.Ctx[loopMsg]) error {
 	return nil
 }
 
-func (l *loops) Handle(*rt.Ctx[loopMsg], loopMsg) error { return nil }
+func (l *loops) Handle(*actor.Ctx[loopMsg], loopMsg) error { return nil }
 
-func (l *loops) Stop(*rt.Ctx[loopMsg], rt.Reason) {}
+func (l *loops) Stop(*actor.Ctx[loopMsg], actor.Reason) {}

@@ -3,11 +3,11 @@ package traffic
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 )
 
 // actorCollector shows the counters of the actor runtime.
-type actorCollector struct{ system *rt.System }
+type actorCollector struct{ system *actor.System }
 
 func actorDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc("trivet_node_actor_"+name, help, []string{"kind"}, nil)

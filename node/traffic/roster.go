@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"time"
 
-	"trivet/internal/rt"
-	"trivet/node/agent"
+	"trivet/internal/actor"
+	"trivet/node/traffic/agent"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -41,13 +41,13 @@ type agentGone struct {
 }
 
 // dismiss retires all agents for good.
-type dismiss struct{ reply rt.Reply[struct{}] }
+type dismiss struct{ reply actor.Reply[struct{}] }
 
 // yield gives all pods to another process. The agents stay, for what is open.
-type yield struct{ reply rt.Reply[struct{}] }
+type yield struct{ reply actor.Reply[struct{}] }
 
 // newcomers asks for the agents that there are.
-type newcomers struct{ reply rt.Reply[[]*agent.Agent] }
+type newcomers struct{ reply actor.Reply[[]*agent.Agent] }
 
 // nothing: a worker has nothing to say.
 type nothing struct{}
@@ -64,7 +64,7 @@ func (nothing) isRosterMsg()    {}
 // rosterConfig describes the roster.
 type rosterConfig struct {
 	// parent is where agents are spawned.
-	parent rt.Parent
+	parent actor.Parent
 	// agent makes the configuration of a pod's agent.
 	agent func(*workload.Pod) agent.Config
 	// inFront says whether visitors of a pod connect to the node, not to the
@@ -91,7 +91,7 @@ type roster struct {
 	set    *workload.Set
 	agents map[string]*member
 	// closing holds who waits for the end of all agents.
-	closing []rt.Reply[struct{}]
+	closing []actor.Reply[struct{}]
 	closed  bool
 	// yielded: the pods are another process's.
 	yielded bool
@@ -103,7 +103,7 @@ type member struct {
 	retiring bool
 }
 
-func (r *roster) Start(ctx *rt.Ctx[rosterMsg]) error {
+func (r *roster) Start(ctx *actor.Ctx[rosterMsg]) error {
 	r.agents = map[string]*member{}
 	r.orders, r.set = r.cfg.first.orders, r.cfg.set
 	want := r.want()
@@ -116,7 +116,7 @@ func (r *roster) Start(ctx *rt.Ctx[rosterMsg]) error {
 	return nil
 }
 
-func (r *roster) Handle(ctx *rt.Ctx[rosterMsg], m rosterMsg) error {
+func (r *roster) Handle(ctx *actor.Ctx[rosterMsg], m rosterMsg) error {
 	switch m := m.(type) {
 	case newOrders:
 		r.orders = m.orders
@@ -146,9 +146,9 @@ func (r *roster) Handle(ctx *rt.Ctx[rosterMsg], m rosterMsg) error {
 	return nil
 }
 
-func (r *roster) Stop(*rt.Ctx[rosterMsg], rt.Reason) {
+func (r *roster) Stop(*actor.Ctx[rosterMsg], actor.Reason) {
 	for _, w := range r.closing {
-		w.Fail(rt.ErrStopped)
+		w.Fail(actor.ErrStopped)
 	}
 }
 
@@ -179,7 +179,7 @@ func (r *roster) want() map[string]*workload.Pod {
 }
 
 // reconcile starts and retires agents until there are the wanted ones.
-func (r *roster) reconcile(ctx *rt.Ctx[rosterMsg]) {
+func (r *roster) reconcile(ctx *actor.Ctx[rosterMsg]) {
 	want := r.want()
 	for uid, m := range r.agents {
 		if !m.retiring && !want[uid].Equal(m.agent.Pod()) {
@@ -212,7 +212,7 @@ func (r *roster) forgetEnded() {
 }
 
 // spawn starts an agent and a worker that waits for its end.
-func (r *roster) spawn(ctx *rt.Ctx[rosterMsg], uid string, pod *workload.Pod) {
+func (r *roster) spawn(ctx *actor.Ctx[rosterMsg], uid string, pod *workload.Pod) {
 	a, err := agent.Spawn(r.cfg.parent, r.cfg.agent(pod))
 	if err != nil {
 		r.cfg.logger.Error("agent was not started", "pod", pod.Name, "err", err)
@@ -230,7 +230,7 @@ func (r *roster) spawn(ctx *rt.Ctx[rosterMsg], uid string, pod *workload.Pod) {
 }
 
 // retire ends an agent, and its attachment if nobody wants that either.
-func (r *roster) retire(ctx *rt.Ctx[rosterMsg], uid string, m *member, detach bool) {
+func (r *roster) retire(ctx *actor.Ctx[rosterMsg], uid string, m *member, detach bool) {
 	m.retiring = true
 	ctx.Go("retire "+uid, func(ctx context.Context) rosterMsg {
 		if m.agent.Retire(ctx) == nil && detach {
@@ -241,7 +241,7 @@ func (r *roster) retire(ctx *rt.Ctx[rosterMsg], uid string, m *member, detach bo
 }
 
 // detach gives a pod back that nobody wants.
-func (r *roster) detach(ctx *rt.Ctx[rosterMsg], uid string) {
+func (r *roster) detach(ctx *actor.Ctx[rosterMsg], uid string) {
 	ctx.Go("detach "+uid, func(ctx context.Context) rosterMsg {
 		if r.cfg.begun(ctx) {
 			r.detachNow(ctx, uid)
@@ -258,7 +258,7 @@ func (r *roster) detachNow(ctx context.Context, uid string) {
 	}
 }
 
-func (r *roster) onEnded(ctx *rt.Ctx[rosterMsg], m agentEnded) {
+func (r *roster) onEnded(ctx *actor.Ctx[rosterMsg], m agentEnded) {
 	now := r.agents[m.uid]
 	if now == nil || now.agent != m.agent || now.retiring {
 		return

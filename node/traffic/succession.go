@@ -7,8 +7,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"trivet/internal/rt"
-	"trivet/node/agent"
+	"trivet/internal/actor"
+	"trivet/node/traffic/agent"
 )
 
 const (
@@ -62,7 +62,7 @@ func (p *process) getReady() error {
 // informed waits until the agents know what there is to do; false: ctx has ended. Without
 // a manager that takes as long as that is away: the process before this one knows better.
 func (p *process) informed(ctx context.Context) bool {
-	agents, err := rt.Ask(ctx, p.roster, func(r rt.Reply[[]*agent.Agent]) rosterMsg { return newcomers{r} })
+	agents, err := actor.Ask(ctx, p.roster, func(r actor.Reply[[]*agent.Agent]) rosterMsg { return newcomers{r} })
 	if err != nil {
 		return false
 	}
@@ -94,7 +94,7 @@ func (p *process) informed(ctx context.Context) bool {
 func (p *process) retire(ctx context.Context, failed <-chan error) error {
 	p.cfg.Logger.Info("another process takes the place of this one")
 	yctx, cancel := context.WithTimeout(ctx, yieldTimeout)
-	_, err := rt.Ask(yctx, p.roster, func(r rt.Reply[struct{}]) rosterMsg { return yield{r} })
+	_, err := actor.Ask(yctx, p.roster, func(r actor.Reply[struct{}]) rosterMsg { return yield{r} })
 	cancel()
 	if err != nil {
 		p.cfg.Logger.Error("pods were not given up in time", "err", err)
@@ -154,7 +154,7 @@ func (r *roster) list() []*agent.Agent {
 }
 
 // yieldAll has all agents give up their pods.
-func (r *roster) yieldAll(ctx *rt.Ctx[rosterMsg], reply rt.Reply[struct{}]) {
+func (r *roster) yieldAll(ctx *actor.Ctx[rosterMsg], reply actor.Reply[struct{}]) {
 	agents := r.list()
 	ctx.Go("yield", func(ctx context.Context) rosterMsg {
 		var all errgroup.Group

@@ -9,16 +9,16 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"trivet/internal/actor"
 	"trivet/internal/loglevel"
-	"trivet/internal/rt"
-	"trivet/node/agent"
-	"trivet/node/handoff"
-	"trivet/node/heart"
-	"trivet/node/link"
-	"trivet/node/native"
-	"trivet/node/processes"
-	"trivet/node/steal"
+	"trivet/node/control"
+	"trivet/node/ipc"
+	"trivet/node/traffic/agent"
+	"trivet/node/traffic/heartbeat"
+	"trivet/node/traffic/native"
+	"trivet/node/traffic/steal"
 	"trivet/node/workload"
+	"trivet/node/workload/processes"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/tunnel/carrier"
 )
@@ -37,8 +37,8 @@ type Config struct {
 	Hello *nodev1.NodeHello
 	// Source tells what runs here.
 	Source workload.Follower
-	Pool   *link.Pool
-	Ledger *link.Ledger
+	Pool   *control.Pool
+	Ledger *control.Ledger
 	// Attach and Detach are the holder's part.
 	Attach func(context.Context, *workload.Pod) (steal.Backend, error)
 	Detach func(ctx context.Context, uid string) error
@@ -49,7 +49,7 @@ type Config struct {
 	// Beat writes the heartbeat.
 	Beat func() error
 	// Status tells the holder how things are.
-	Status func(handoff.Status) error
+	Status func(ipc.Status) error
 	// AgentPort is where agents serve published clients in their pods; 0: nowhere.
 	AgentPort uint16
 	// Native reaches clients that have carriers; nil: they are not used.
@@ -65,15 +65,15 @@ type Config struct {
 	Level    *loglevel.Var
 	Registry prometheus.Registerer
 	// LinkMetrics are those that Pool and Ledger were made with.
-	LinkMetrics *link.Metrics
+	LinkMetrics *control.Metrics
 }
 
 // process is one call of Run.
 type process struct {
 	cfg     Config
-	system  *rt.System
+	system  *actor.System
 	tunnels *agent.Tunnels
-	roster  rt.Ref[rosterMsg]
+	roster  actor.Ref[rosterMsg]
 	status  statusBoard
 	// here ends when another process has taken this one's place.
 	here  context.Context
@@ -90,7 +90,7 @@ func Run(ctx context.Context, cfg Config) error {
 	p.here, p.leave = context.WithCancel(context.Background())
 	defer p.leave()
 	failed := make(chan error, 1)
-	p.system = rt.NewSystem(rt.Options{
+	p.system = actor.NewSystem(actor.Options{
 		Logger: cfg.Logger,
 		OnEscalate: func(child string, reason error) {
 			select {
@@ -101,7 +101,7 @@ func Run(ctx context.Context, cfg Config) error {
 	})
 	cfg.Registry.MustRegister(actorCollector{p.system})
 
-	pulse := heart.New(cfg.Logger, cfg.Registry)
+	pulse := heartbeat.New(cfg.Logger, cfg.Registry)
 	beating, stopBeating := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() { pulse.Run(beating, cfg.Beat) })
@@ -122,7 +122,7 @@ func Run(ctx context.Context, cfg Config) error {
 }
 
 // spawn makes the tree of actors, owners of others first.
-func (p *process) spawn(pulse *heart.Heart) error {
+func (p *process) spawn(pulse *heartbeat.Heart) error {
 	metrics := agent.NewMetrics(p.cfg.Registry)
 	var err error
 	p.tunnels, err = agent.SpawnTunnels(p.system, agent.TunnelsConfig{
@@ -131,16 +131,16 @@ func (p *process) spawn(pulse *heart.Heart) error {
 	if err != nil {
 		return err
 	}
-	agents, err := rt.SpawnGroup(p.system, "agents", rt.GroupPolicy{})
+	agents, err := actor.SpawnGroup(p.system, "agents", actor.GroupPolicy{})
 	if err != nil {
 		return err
 	}
 	set, changed := p.cfg.Source.Get()
-	p.roster, err = rt.Spawn(p.system, rt.Spec[rosterMsg]{
+	p.roster, err = actor.Spawn(p.system, actor.Spec[rosterMsg]{
 		Name: "roster", Kind: "roster",
 		// Its agents do not restart with it, so it must not.
-		Restart: rt.RestartPolicy{Intensity: rt.NoRestart, OnExceed: rt.Escalate},
-		New: func() rt.Behavior[rosterMsg] {
+		Restart: actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.Escalate},
+		New: func() actor.Behavior[rosterMsg] {
 			return &roster{cfg: rosterConfig{
 				parent: agents,
 				agent: func(pod *workload.Pod) agent.Config {
@@ -208,7 +208,7 @@ func (p *process) followOrders(ctx context.Context) {
 	defer cancel()
 	defer context.AfterFunc(p.here, cancel)()
 	p.useLevel(p.cfg.Ledger.Last().GetLogLevel())
-	control := &link.Control{
+	control := &control.Control{
 		Pool: p.cfg.Pool, Ledger: p.cfg.Ledger, Source: p.cfg.Source, Hello: p.cfg.Hello,
 		Logger: p.cfg.Logger, Metrics: p.cfg.LinkMetrics, Connected: p.status.connected,
 		Orders: func(o *nodev1.NodeOrders) {
@@ -259,13 +259,13 @@ func (p *process) stop(ctx context.Context) error {
 	bound := func(d time.Duration, what string, f func(context.Context) error) {
 		ctx, cancel := context.WithTimeout(ctx, d)
 		defer cancel()
-		if err := f(ctx); err != nil && !errors.Is(err, rt.ErrStopped) {
+		if err := f(ctx); err != nil && !errors.Is(err, actor.ErrStopped) {
 			p.cfg.Logger.Warn("traffic process does not end in order", "step", what, "err", err)
 			problems = append(problems, err)
 		}
 	}
 	bound(retireTimeout, "retire agents", func(ctx context.Context) error {
-		_, err := rt.Ask(ctx, p.roster, func(r rt.Reply[struct{}]) rosterMsg { return dismiss{r} })
+		_, err := actor.Ask(ctx, p.roster, func(r actor.Reply[struct{}]) rosterMsg { return dismiss{r} })
 		return err
 	})
 	if p.tunnels != nil {
@@ -287,14 +287,14 @@ func (p *process) stop(ctx context.Context) error {
 
 // statusBoard collects the status and tells of each change.
 type statusBoard struct {
-	tell   func(handoff.Status) error
+	tell   func(ipc.Status) error
 	logger *slog.Logger
 
 	mu  sync.Mutex
-	now handoff.Status // guarded by mu
+	now ipc.Status // guarded by mu
 }
 
-func (b *statusBoard) connected(is bool) { b.update(func(s *handoff.Status) { s.Connected = is }) }
+func (b *statusBoard) connected(is bool) { b.update(func(s *ipc.Status) { s.Connected = is }) }
 
 func (b *statusBoard) isConnected() bool {
 	b.mu.Lock()
@@ -302,9 +302,9 @@ func (b *statusBoard) isConnected() bool {
 	return b.now.Connected
 }
 
-func (b *statusBoard) agents(n int) { b.update(func(s *handoff.Status) { s.Agents = n }) }
+func (b *statusBoard) agents(n int) { b.update(func(s *ipc.Status) { s.Agents = n }) }
 
-func (b *statusBoard) update(change func(*handoff.Status)) {
+func (b *statusBoard) update(change func(*ipc.Status)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	before := b.now

@@ -20,11 +20,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"trivet/node/handoff"
+	"trivet/node/control"
 	"trivet/node/internal/managertest"
-	"trivet/node/link"
-	"trivet/node/steal"
+	"trivet/node/ipc"
 	"trivet/node/traffic"
+	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -53,7 +53,7 @@ type rig struct {
 	changed  chan struct{} // closed at any change
 	proxies  map[string]*steal.Proxy
 	detached []string
-	status   handoff.Status
+	status   ipc.Status
 	beats    int
 }
 
@@ -87,12 +87,12 @@ func start(t *testing.T, drain time.Duration, held ...string) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
-	metrics := link.NewMetrics(registry)
-	ledger, err := link.OpenLedger(r.dir, metrics)
+	metrics := control.NewMetrics(registry)
+	ledger, err := control.OpenLedger(r.dir, metrics)
 	if err != nil {
 		t.Fatal(err)
 	}
-	pool, err := link.NewPool(link.PoolConfig{Servers: []string{server.Addr}, Dial: plain, Logger: logger, Metrics: metrics})
+	pool, err := control.NewPool(control.PoolConfig{Servers: []string{server.Addr}, Dial: plain, Logger: logger, Metrics: metrics})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +103,7 @@ func start(t *testing.T, drain time.Duration, held ...string) *rig {
 			Hello:  &nodev1.NodeHello{Name: "node-a", Version: "1.0.0"},
 			Source: source, Pool: pool, Ledger: ledger, LinkMetrics: metrics,
 			Attach: r.attach, Detach: r.detach, Held: held, Beat: r.beat,
-			Status: func(s handoff.Status) error { r.update(func() { r.status = s }); return nil },
+			Status: func(s ipc.Status) error { r.update(func() { r.status = s }); return nil },
 			Drain:  drain, Logger: logger, Registry: registry,
 		})
 	}()
@@ -274,7 +274,7 @@ func TestAgentsComeAndGoAsOrdered(t *testing.T) {
 	})
 	r.manager.Order(wanted("u0", "u1", "elsewhere")...)
 	r.awaitAgents("u0", "u1")
-	r.await("the status", func() bool { return r.status == handoff.Status{Connected: true, Agents: 2} })
+	r.await("the status", func() bool { return r.status == ipc.Status{Connected: true, Agents: 2} })
 	r.manager.Order(wanted("u1")...)
 	r.awaitAgents("u1")
 	r.await("the pod to be given back", func() bool { return slices.Contains(r.detached, "u0") })
@@ -296,7 +296,7 @@ func TestOrdersOutliveTheProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.awaitAgents() // it departed
-	ledger, err := link.OpenLedger(r.dir, link.NewMetrics(prometheus.NewRegistry()))
+	ledger, err := control.OpenLedger(r.dir, control.NewMetrics(prometheus.NewRegistry()))
 	if err != nil {
 		t.Fatal(err)
 	}

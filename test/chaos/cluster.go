@@ -10,11 +10,11 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cmd/trivet/bundles"
+	"trivet/cluster/identity/provision"
 	"trivet/internal/config"
 	"trivet/internal/pki"
 	"trivet/internal/spawn"
-	"trivet/internal/tunfwd"
+	"trivet/test/netsim"
 )
 
 const (
@@ -40,9 +40,9 @@ const (
 type Cluster struct {
 	Dir     string
 	Servers []*Server
-	Net     *tunfwd.Network
+	Net     *netsim.Network
 
-	clients *tunfwd.Host
+	clients *netsim.Host
 	access  *access
 	spawn   *spawn.Spawner
 }
@@ -78,7 +78,7 @@ type serverPeer struct {
 // newCluster prepares a cluster in an empty directory; no process runs yet.
 func newCluster(o Options) (*Cluster, error) {
 	reapDisks()
-	c := &Cluster{Dir: o.Dir, Net: tunfwd.New(tunfwd.Options{Seed: o.Seed}), spawn: spawn.New()}
+	c := &Cluster{Dir: o.Dir, Net: netsim.New(netsim.Options{Seed: o.Seed}), spawn: spawn.New()}
 	if err := c.prepare(o); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
@@ -86,7 +86,7 @@ func newCluster(o Options) (*Cluster, error) {
 }
 
 func (c *Cluster) prepare(o Options) error {
-	want := bundles.Options{Dir: filepath.Join(c.Dir, "pki"), Cluster: clusterName, Operators: []string{operatorName}, TTL: leafTTL}
+	want := provision.Options{Dir: filepath.Join(c.Dir, "pki"), Cluster: clusterName, Operators: []string{operatorName}, TTL: leafTTL}
 	if err := os.MkdirAll(want.Dir, 0o700); err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func (c *Cluster) prepare(o Options) error {
 	if c.clients, err = c.Net.Add(clientHost); err != nil {
 		return err
 	}
-	if _, err := bundles.Init(want, time.Now()); err != nil {
+	if _, err := provision.Init(want, time.Now()); err != nil {
 		return err
 	}
 	for _, s := range c.Servers {
@@ -124,7 +124,7 @@ func (c *Cluster) prepare(o Options) error {
 
 func (c *Cluster) configure(s *Server, pkiDir string) error {
 	f := serverFile{
-		Name: s.Name, DataDir: s.dataDir(), Bundle: filepath.Join(pkiDir, bundles.ServersDir, s.Name),
+		Name: s.Name, DataDir: s.dataDir(), Bundle: filepath.Join(pkiDir, provision.ServersDir, s.Name),
 		Listen: mainPort, Advertise: s.Address, Admin: "127.0.0.1:7401",
 		Snapshot: serverSnapshot{Threshold: snapshotThreshold, Interval: config.Duration(snapshotInterval), TrailingLogs: trailingLogs},
 		Log:      serverLog{Level: "info"},
@@ -138,11 +138,11 @@ func (c *Cluster) configure(s *Server, pkiDir string) error {
 }
 
 func (c *Cluster) openAccess(pkiDir string) error {
-	ca, err := pki.LoadCA(filepath.Join(pkiDir, bundles.CADir))
+	ca, err := pki.LoadCA(filepath.Join(pkiDir, provision.CADir))
 	if err != nil {
 		return err
 	}
-	operator, err := pki.OpenSource(filepath.Join(pkiDir, bundles.OperatorDir, operatorName))
+	operator, err := pki.OpenSource(filepath.Join(pkiDir, provision.OperatorDir, operatorName))
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,6 @@
 // Package chaos disturbs a manager of three real server processes and proves
 // that it keeps its promises. A Run starts the servers in network namespaces of
-// their own, joined by a network in user space (internal/tunfwd), with their
+// their own, joined by a network in user space (test/netsim), with their
 // data on small memory disks; it lets clients work (package load) while faults
 // of a seeded schedule come and go; and it judges what everybody saw (package
 // check).

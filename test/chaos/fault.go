@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/internal/tunfwd"
+	"trivet/test/netsim"
 )
 
 // kind is a kind of fault.
@@ -132,7 +132,7 @@ func (x *execution) serve(ctx context.Context) error {
 
 // dropped wants packets of some of the pairs to have met a fate since an
 // earlier reading; two followers have little to say to each other.
-func (x *execution) dropped(before map[tunfwd.Pair]tunfwd.Counters, pairs []tunfwd.Pair, fate string, of func(tunfwd.Counters) uint64) error {
+func (x *execution) dropped(before map[netsim.Pair]netsim.Counters, pairs []netsim.Pair, fate string, of func(netsim.Counters) uint64) error {
 	now := x.c.Net.Counters()
 	var told []string
 	total := uint64(0)

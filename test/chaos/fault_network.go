@@ -6,8 +6,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"trivet/internal/tunfwd"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/netsim"
 )
 
 var networkFaults = []kind{
@@ -24,17 +24,17 @@ var networkFaults = []kind{
 }
 
 // links are the pairs between a server and the other servers, out and in.
-func (c *Cluster) links(s *Server) (out, in []tunfwd.Pair) {
+func (c *Cluster) links(s *Server) (out, in []netsim.Pair) {
 	for _, o := range c.others(s.Index) {
-		out = append(out, tunfwd.Pair{From: s.Name, To: o.Name})
-		in = append(in, tunfwd.Pair{From: o.Name, To: s.Name})
+		out = append(out, netsim.Pair{From: s.Name, To: o.Name})
+		in = append(in, netsim.Pair{From: o.Name, To: s.Name})
 	}
 	return out, in
 }
 
 // between are the pairs of all servers.
-func (c *Cluster) between() []tunfwd.Pair {
-	var pairs []tunfwd.Pair
+func (c *Cluster) between() []netsim.Pair {
+	var pairs []netsim.Pair
 	for _, s := range c.Servers {
 		out, _ := c.links(s)
 		pairs = append(pairs, out...)
@@ -43,7 +43,7 @@ func (c *Cluster) between() []tunfwd.Pair {
 }
 
 // disturbNet sets a rule on pairs, holds, wants it to have been felt and heals.
-func (x *execution) disturbNet(ctx context.Context, pairs []tunfwd.Pair, r tunfwd.Rule, cause string, of func(tunfwd.Counters) uint64) error {
+func (x *execution) disturbNet(ctx context.Context, pairs []netsim.Pair, r netsim.Rule, cause string, of func(netsim.Counters) uint64) error {
 	before := x.c.Net.Counters()
 	defer x.c.Net.Heal()
 	for _, p := range pairs {
@@ -57,17 +57,17 @@ func (x *execution) disturbNet(ctx context.Context, pairs []tunfwd.Pair, r tunfw
 	return x.dropped(before, pairs, cause, of)
 }
 
-func cuts(c tunfwd.Counters) uint64   { return c.Cut }
-func losses(c tunfwd.Counters) uint64 { return c.Lost }
-func waits(c tunfwd.Counters) uint64  { return c.Waited }
+func cuts(c netsim.Counters) uint64   { return c.Cut }
+func losses(c netsim.Counters) uint64 { return c.Lost }
+func waits(c netsim.Counters) uint64  { return c.Waited }
 
-var cut = tunfwd.Rule{Cut: true}
+var cut = netsim.Rule{Cut: true}
 
 func partition(ctx context.Context, x *execution) error {
 	out, in := x.c.links(x.target)
 	pairs := append(out, in...)
 	if x.step.Way == "servers and clients" {
-		pairs = append(pairs, tunfwd.Pair{From: x.target.Name, To: clientHost}, tunfwd.Pair{From: clientHost, To: x.target.Name})
+		pairs = append(pairs, netsim.Pair{From: x.target.Name, To: clientHost}, netsim.Pair{From: clientHost, To: x.target.Name})
 	}
 	return x.disturbNet(ctx, pairs, cut, "cut", cuts)
 }
@@ -83,12 +83,12 @@ func asymmetric(ctx context.Context, x *execution) error {
 // bridge cuts two servers from each other; the third sees both.
 func bridge(ctx context.Context, x *execution) error {
 	other := x.c.others(x.target.Index)[x.rnd.IntN(2)]
-	pairs := []tunfwd.Pair{{From: x.target.Name, To: other.Name}, {From: other.Name, To: x.target.Name}}
+	pairs := []netsim.Pair{{From: x.target.Name, To: other.Name}, {From: other.Name, To: x.target.Name}}
 	return x.disturbNet(ctx, pairs, cut, "cut", cuts)
 }
 
 func loss(ctx context.Context, x *execution) error {
-	return x.disturbNet(ctx, x.c.between(), tunfwd.Rule{Loss: x.step.Size}, "lost", losses)
+	return x.disturbNet(ctx, x.c.between(), netsim.Rule{Loss: x.step.Size}, "lost", losses)
 }
 
 // delay is of so many milliseconds, and up to as many more. Round trips stay
@@ -96,18 +96,18 @@ func loss(ctx context.Context, x *execution) error {
 // Raft multiplier.
 func delay(ctx context.Context, x *execution) error {
 	d := time.Duration(x.step.Size * float64(time.Millisecond))
-	return x.disturbNet(ctx, x.c.between(), tunfwd.Rule{Delay: d, Jitter: d}, "delayed", waits)
+	return x.disturbNet(ctx, x.c.between(), netsim.Rule{Delay: d, Jitter: d}, "delayed", waits)
 }
 
 // slowLink limits what a server and the others exchange to so many bytes per
 // second.
 func slowLink(ctx context.Context, x *execution) error {
 	out, in := x.c.links(x.target)
-	return x.disturbNet(ctx, append(out, in...), tunfwd.Rule{Rate: x.step.Size}, "slowed", waits)
+	return x.disturbNet(ctx, append(out, in...), netsim.Rule{Rate: x.step.Size}, "slowed", waits)
 }
 
 func clientCut(ctx context.Context, x *execution) error {
-	pairs := []tunfwd.Pair{{From: x.target.Name, To: clientHost}, {From: clientHost, To: x.target.Name}}
+	pairs := []netsim.Pair{{From: x.target.Name, To: clientHost}, {From: clientHost, To: x.target.Name}}
 	return x.disturbNet(ctx, pairs, cut, "cut", cuts)
 }
 
@@ -118,7 +118,7 @@ func flapping(ctx context.Context, x *execution) error {
 	out, in := x.c.links(x.target)
 	pairs := append(out, in...)
 	for range int(x.step.Size) {
-		for _, r := range []tunfwd.Rule{cut, {}} {
+		for _, r := range []netsim.Rule{cut, {}} {
 			for _, p := range pairs {
 				if err := x.c.Net.Set(p.From, p.To, r); err != nil {
 					return err

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"trivet/internal/fault"
-	"trivet/internal/tunfwd"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/netsim"
 )
 
 var processFaults = []kind{
@@ -124,7 +124,7 @@ func stop(ctx context.Context, x *execution) error {
 	if x.step.Way == onSlowNetwork {
 		defer x.c.Net.Heal()
 		for _, p := range x.c.between() {
-			if err := x.c.Net.Set(p.From, p.To, tunfwd.Rule{Delay: slowNetwork}); err != nil {
+			if err := x.c.Net.Set(p.From, p.To, netsim.Rule{Delay: slowNetwork}); err != nil {
 				return err
 			}
 		}

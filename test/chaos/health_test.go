@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"trivet/internal/spawn"
-	"trivet/internal/tunfwd"
+	"trivet/test/netsim"
 )
 
 // TestPollTellsWhatWasWrong: the look that the end of the context cuts short
@@ -38,7 +38,7 @@ func TestAServerThatGivesUpLateIsStarted(t *testing.T) {
 	spawner := spawn.New()
 	defer spawner.Close()
 	s := &Server{
-		Name: "server-1", Host: &tunfwd.Host{}, Log: filepath.Join(t.TempDir(), "log"),
+		Name: "server-1", Host: &netsim.Host{}, Log: filepath.Join(t.TempDir(), "log"),
 		spawn: spawner, exe: "sleep", args: []string{"600"},
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -15,7 +15,7 @@ import (
 
 	"trivet/internal/fault"
 	"trivet/internal/spawn"
-	"trivet/internal/tunfwd"
+	"trivet/test/netsim"
 )
 
 // stopTime is how long a server may take to end after SIGTERM.
@@ -28,7 +28,7 @@ type Server struct {
 	Index int
 	Name  string
 	// Host is where it lives, Address where it can be dialled.
-	Host    *tunfwd.Host
+	Host    *netsim.Host
 	Address string
 	// Data is where its memory disk is mounted; Log what it says; Faults the file that disturbs it from inside.
 	Data, Log, Faults string

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestComposition is the life of the composition: it comes up, is disturbed
@@ -88,8 +88,8 @@ func TestComposition(t *testing.T) {
 // intercepted checks that the intercept is there and active.
 func (c *composition) intercepted() {
 	c.t.Helper()
-	systest.Eventually(c.t, settle, "the intercept is active", func() error {
-		r, err := c.all.ListIntercepts(systest.Deadline(c.t, askTime), &operatorv1.ListInterceptsRequest{})
+	harness.Eventually(c.t, settle, "the intercept is active", func() error {
+		r, err := c.all.ListIntercepts(harness.Deadline(c.t, askTime), &operatorv1.ListInterceptsRequest{})
 		if err != nil {
 			return err
 		}

@@ -15,7 +15,7 @@ import (
 	"trivet/cluster/engine"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 const (
@@ -68,7 +68,7 @@ func (c *composition) image(name string) {
 		}
 	}
 	in := func(path string) string { return filepath.Join(c.dir, "image", path) }
-	c.run("cp", systest.Binary(c.t), in("bin/trivet"))
+	c.run("cp", harness.Binary(c.t), in("bin/trivet"))
 	c.run("cp", "-r", "deploy/rootfs", "deploy/Dockerfile", in("deploy"))
 	c.run("docker", "build", "--quiet", "--tag", name, "--file", in("deploy/Dockerfile"), in(""))
 }
@@ -144,8 +144,8 @@ func (c *composition) connect() {
 		x := operator
 		x.Servers = addresses
 		var pool *client.Pool
-		systest.Eventually(c.t, settle, "connect to "+strings.Join(addresses, ", "), func() (err error) {
-			pool, err = client.Dial(systest.Deadline(c.t, askTime), x, client.Options{Dialer: c.dial})
+		harness.Eventually(c.t, settle, "connect to "+strings.Join(addresses, ", "), func() (err error) {
+			pool, err = client.Dial(harness.Deadline(c.t, askTime), x, client.Options{Dialer: c.dial})
 			return err
 		})
 		c.t.Cleanup(pool.Close)
@@ -162,8 +162,8 @@ func (c *composition) connect() {
 // meetNode waits for the node and finds out where visitors have to go.
 func (c *composition) meetNode() {
 	c.t.Helper()
-	systest.Eventually(c.t, settle, "the node is connected", func() error {
-		r, err := c.all.ListNodes(systest.Deadline(c.t, askTime), &operatorv1.ListNodesRequest{})
+	harness.Eventually(c.t, settle, "the node is connected", func() error {
+		r, err := c.all.ListNodes(harness.Deadline(c.t, askTime), &operatorv1.ListNodesRequest{})
 		if err != nil {
 			return err
 		}
@@ -184,9 +184,9 @@ func (c *composition) meetNode() {
 // ready waits until every server says that it is ready.
 func (c *composition) ready(when string) {
 	c.t.Helper()
-	systest.Eventually(c.t, settle, "all servers are ready "+when, func() error {
+	harness.Eventually(c.t, settle, "all servers are ready "+when, func() error {
 		for i, op := range c.ops {
-			st, err := op.Status(systest.Deadline(c.t, askTime), &operatorv1.StatusRequest{})
+			st, err := op.Status(harness.Deadline(c.t, askTime), &operatorv1.StatusRequest{})
 			if err != nil {
 				return err
 			}
@@ -201,10 +201,10 @@ func (c *composition) ready(when string) {
 // agree waits until all servers show one state.
 func (c *composition) agree() {
 	c.t.Helper()
-	systest.Eventually(c.t, settle, "all servers hold one state", func() error {
+	harness.Eventually(c.t, settle, "all servers hold one state", func() error {
 		var first *operatorv1.DigestResponse
 		for i, op := range c.ops {
-			ctx := metadata.AppendToOutgoingContext(systest.Deadline(c.t, askTime), engine.MetaRevision, engine.FormatRevision(first.GetRevision()))
+			ctx := metadata.AppendToOutgoingContext(harness.Deadline(c.t, askTime), engine.MetaRevision, engine.FormatRevision(first.GetRevision()))
 			d, err := op.Digest(ctx, &operatorv1.DigestRequest{})
 			if err != nil {
 				return err
@@ -223,8 +223,8 @@ func (c *composition) agree() {
 func (c *composition) leader(other string) string {
 	c.t.Helper()
 	var leader string
-	systest.Eventually(c.t, settle, "a server other than "+other+" leads", func() error {
-		st, err := c.all.Status(systest.Deadline(c.t, askTime), &operatorv1.StatusRequest{})
+	harness.Eventually(c.t, settle, "a server other than "+other+" leads", func() error {
+		st, err := c.all.Status(harness.Deadline(c.t, askTime), &operatorv1.StatusRequest{})
 		if err != nil {
 			return err
 		}
@@ -239,7 +239,7 @@ func (c *composition) leader(other string) string {
 // sessions are the ids of all sessions.
 func (c *composition) sessions() []string {
 	c.t.Helper()
-	r, err := c.all.ListSessions(systest.Deadline(c.t, settle), &operatorv1.ListSessionsRequest{})
+	r, err := c.all.ListSessions(harness.Deadline(c.t, settle), &operatorv1.ListSessionsRequest{})
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 const (
@@ -72,14 +72,14 @@ func (e *docker) start(dockerd string) {
 	})
 	socket := "unix://" + filepath.Join(dir, "docker.sock")
 	e.env = append(e.env, "DOCKER_HOST="+socket)
-	p := systest.Launch(e.t, systest.Command{
+	p := harness.Launch(e.t, harness.Command{
 		Name: "dockerd", Path: dockerd, Net: e.ns,
 		Args: []string{
 			"--host", socket, "--data-root", filepath.Join(dir, "data"), "--exec-root", filepath.Join(dir, "exec"),
 			"--pidfile", filepath.Join(dir, "pid"),
 		},
 	})
-	err = systest.Poll(systest.Deadline(e.t, engineStart), func() error {
+	err = harness.Poll(harness.Deadline(e.t, engineStart), func() error {
 		if !p.Running() {
 			return nil // it will not answer any more
 		}

@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
-func TestMain(m *testing.M) { os.Exit(systest.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }

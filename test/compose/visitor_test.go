@@ -10,7 +10,7 @@ import (
 	"strings"
 	"syscall"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // interrupted is what a command exits with after Ctrl-C.
@@ -23,7 +23,7 @@ func (c *composition) answeredBy(who, when string) {
 		DisableKeepAlives: true,
 		DialContext:       func(ctx context.Context, _, address string) (net.Conn, error) { return c.dial(ctx, address) },
 	}}
-	systest.Eventually(c.t, settle, who+" answers the visitors "+when, func() error {
+	harness.Eventually(c.t, settle, who+" answers the visitors "+when, func() error {
 		resp, err := visitor.Get("http://" + c.visit + "/")
 		if err != nil {
 			return err
@@ -47,8 +47,8 @@ func (c *composition) intercept(text string) {
 	local.Listener = ln
 	local.Start()
 	c.t.Cleanup(local.Close)
-	p := systest.Launch(c.t, systest.Command{
-		Name: "intercept", Path: systest.Binary(c.t), Net: c.ns, Env: []string{"TRIVET_CONFIG=" + c.contexts},
+	p := harness.Launch(c.t, harness.Command{
+		Name: "intercept", Path: harness.Binary(c.t), Net: c.ns, Env: []string{"TRIVET_CONFIG=" + c.contexts},
 		Args: []string{"--context", "developer", "intercept", "create", "mine", "--workload", "sample", "--port", portOf(ln) + ":http"},
 	})
 	c.t.Cleanup(func() {

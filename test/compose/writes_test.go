@@ -12,7 +12,7 @@ import (
 	"trivet/cluster/engine"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 const (
@@ -90,7 +90,7 @@ func (w *writes) goOn(t testing.TB, when string) {
 	w.epoch++
 	w.since = 0
 	w.mu.Unlock()
-	systest.Eventually(t, resume, "writes are acknowledged "+when, func() error {
+	harness.Eventually(t, resume, "writes are acknowledged "+when, func() error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if w.since < want {
@@ -105,7 +105,7 @@ func (w *writes) goOn(t testing.TB, when string) {
 func (w *writes) kept(t testing.TB, server string, api operatorsvc.OperatorClient) {
 	t.Helper()
 	w.end()
-	ctx := metadata.AppendToOutgoingContext(systest.Deadline(t, settle), engine.MetaConsistency, "linearizable")
+	ctx := metadata.AppendToOutgoingContext(harness.Deadline(t, settle), engine.MetaConsistency, "linearizable")
 	for _, key := range w.acked {
 		got, err := api.GetConfig(ctx, &operatorv1.GetConfigRequest{Key: key})
 		if err != nil || string(got.GetValue()) != key {

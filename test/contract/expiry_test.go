@@ -15,7 +15,7 @@ import (
 	"trivet/cluster/clustertest"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestPeriods holds the released periods to the contract. That a session lives for
@@ -59,7 +59,7 @@ func TestExpiry(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { cc.Close() })
-			s := &site{T: t, ctx: systest.Deadline(t, patience), ns: "default"}
+			s := &site{T: t, ctx: harness.Deadline(t, patience), ns: "default"}
 			s.client = managersvc.NewManagerClient(cc)
 			s.node = s.client
 			sessions := map[string]*manager.SessionInfo{"client": s.arrive(), "newer": s.arriveAgent(s.newerAgent("db", 0))}

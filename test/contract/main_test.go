@@ -15,8 +15,8 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cmd/trivet/bundles"
-	"trivet/cmd/trivet/devenv"
+	"trivet/cluster/identity/provision"
+	"trivet/internal/devenv"
 	"trivet/internal/dnstest"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
@@ -27,8 +27,8 @@ import (
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/harness"
 	"trivet/test/peersim"
-	"trivet/test/systest"
 )
 
 // together is how many cases run at a time: most wait for something.
@@ -38,7 +38,7 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", together); err != nil {
 		panic(err)
 	}
-	os.Exit(systest.Main(m))
+	os.Exit(harness.Main(m))
 }
 
 // patience bounds a case, far above what it takes on an idle machine.
@@ -121,7 +121,7 @@ const kind = "Deployment"
 
 // world is the cluster with a node that reported the workloads of all cases.
 type world struct {
-	c    *systest.Cluster
+	c    *harness.Cluster
 	ca   *pki.CA
 	node grpc.BidiStreamingClient[nodev1.NodeReport, nodev1.NodeOrders]
 	// orders are what the node is to run.
@@ -151,8 +151,8 @@ func newWorld(t *testing.T) *world {
 	} {
 		t.Setenv(variable, value)
 	}
-	c := systest.StartServers(t, all...)
-	ca, err := pki.LoadCA(filepath.Join(c.Dir, bundles.CADir))
+	c := harness.StartServers(t, all...)
+	ca, err := pki.LoadCA(filepath.Join(c.Dir, provision.CADir))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +167,7 @@ func newWorld(t *testing.T) *world {
 		}
 	})
 	for server := range w.nodes {
-		w.nodes[server] = w.dial(t, server, pki.RoleNode, systest.NodeName)
+		w.nodes[server] = w.dial(t, server, pki.RoleNode, harness.NodeName)
 	}
 	if w.node, err = nodesvc.NewNodeControlClient(w.nodes[0]).Sync(ctx); err != nil {
 		t.Fatal(err)
@@ -179,7 +179,7 @@ func newWorld(t *testing.T) *world {
 		}
 	}
 	if err := w.node.Send(&nodev1.NodeReport{
-		Hello:     &nodev1.NodeHello{Name: systest.NodeName, BootId: "boot", Version: "v1", StealBackend: "proxy"},
+		Hello:     &nodev1.NodeHello{Name: harness.NodeName, BootId: "boot", Version: "v1", StealBackend: "proxy"},
 		Workloads: &nodev1.Workloads{Workloads: list},
 	}); err != nil {
 		t.Fatal(err)
@@ -323,7 +323,7 @@ type site struct {
 }
 
 func (w *world) site(t *testing.T, server, place int) *site {
-	s := &site{T: t, ctx: systest.Deadline(t, patience), w: w, at: server, ns: namespace(place)}
+	s := &site{T: t, ctx: harness.Deadline(t, patience), w: w, at: server, ns: namespace(place)}
 	s.client, s.node = s.as(s.user("alice")), managersvc.NewManagerClient(w.nodes[server])
 	return s
 }

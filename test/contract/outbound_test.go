@@ -15,8 +15,8 @@ import (
 
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/test/harness"
 	"trivet/test/peersim"
-	"trivet/test/systest"
 )
 
 // routedNetwork is what the cluster's description has clients route to it: the
@@ -261,7 +261,7 @@ var outboundCases = []assertion{
 		}
 	}},
 	{"a UDP connection on which nothing moves ends after a minute", func(s *site) {
-		s.ctx = systest.Deadline(s, 2*patience)
+		s.ctx = harness.Deadline(s, 2*patience)
 		t := s.dialOut(s.arrive(), from(netip.MustParseAddrPort("127.77.0.1:9"), peersim.UDP), outboundTime)
 		s.code(t, peersim.DialOK, nil)
 		began := time.Now()

@@ -15,8 +15,8 @@ import (
 
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/test/harness"
 	"trivet/test/peersim"
-	"trivet/test/systest"
 )
 
 // visitors numbers the connections of all cases: no two are the same.
@@ -365,7 +365,7 @@ var tunnelCases = []assertion{
 		}
 	})},
 	{"a TCP tunnel on which nothing moves ends after its time", func(s *site) {
-		s.ctx = systest.Deadline(s, 2*patience)
+		s.ctx = harness.Deadline(s, 2*patience)
 		g := s.ground(s.other())
 		up, down := g.joined(visitor(false))
 		began := time.Now()

@@ -36,9 +36,9 @@ import (
 //     in node/module/instance
 //   - loops that read events without rest, and go on after the module is gone: the tests of
 //     node/module/instance, which end only when no goroutine is left
-//   - WebAssembly without bounds: TestGuestsThatDoWrong in node/module/guest
-//   - WebAssembly that sees the agent's environment: TestGuestsSeeNothing in node/module/guest
-//   - memory that published programs lose with each event: TestPublishedProgram in node/module/guest
+//   - WebAssembly without bounds: TestGuestsThatDoWrong in node/module/wasm
+//   - WebAssembly that sees the agent's environment: TestGuestsSeeNothing in node/module/wasm
+//   - memory that published programs lose with each event: TestPublishedProgram in node/module/wasm
 //   - an agent that stops to tell its processes, and has all others stop, or the server end:
 //     TestProcessesOfContainers
 

@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/test/chaos/chaostest"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 const (
@@ -24,7 +24,7 @@ const (
 )
 
 func TestMain(m *testing.M) {
-	code := systest.Main(m)
+	code := harness.Main(m)
 	if err := chaostest.Remove(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		code = 1
@@ -40,11 +40,11 @@ func TestInterceptOutlivesLeaders(t *testing.T) {
 	if os.Getenv("TRIVET_PROOF") != "1" {
 		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
 	}
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
-	p := &proof{c: c, local: systest.StartLocal(t)}
-	p.witness = c.Intercept(t, systest.Create{
-		Name: "witness", Port: systest.AdminPortName, Local: p.local.Port, Context: systest.OtherClientContext,
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	p := &proof{c: c, local: harness.StartLocal(t)}
+	p.witness = c.Intercept(t, harness.Create{
+		Name: "witness", Port: harness.AdminPortName, Local: p.local.Port, Context: harness.OtherClientContext,
 	})
 	for n := range kills {
 		ok := t.Run(fmt.Sprintf("kill %d", n+1), func(t *testing.T) { p.round(t, n) })
@@ -64,9 +64,9 @@ func TestInterceptOutlivesLeaders(t *testing.T) {
 
 // proof is a run of it.
 type proof struct {
-	c       *systest.Cluster
-	local   *systest.Nginx
-	witness *systest.Intercept
+	c       *harness.Cluster
+	local   *harness.Nginx
+	witness *harness.Intercept
 
 	// writes and connections are how long after each kill the first write was
 	// acknowledged and the first new connection was answered.
@@ -78,34 +78,34 @@ func (p *proof) round(t *testing.T, n int) {
 	c := p.c
 	leader, attach := n/3%3, n%3
 	c.Lead(t, leader)
-	i := c.Intercept(t, systest.Create{Name: "main", Local: p.local.Port, Attach: attach})
+	i := c.Intercept(t, harness.Create{Name: "main", Local: p.local.Port, Attach: attach})
 	if got := i.Await(t, settle, "connected", 0).Address; got != c.Dev.Addresses[attach] {
 		t.Fatalf("the client is attached to %s, want %s", got, c.Dev.Addresses[attach])
 	}
 	sessions := c.SessionIDs(t, leader)
 	intercepts := p.agreed(t, i)
 
-	load := systest.StartLoad(c.V4, c.V6)
+	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
-	if err := load.Await(systest.Deadline(t, settle), fresh, systest.Local, time.Time{}); err != nil {
+	if err := load.Await(harness.Deadline(t, settle), fresh, harness.Local, time.Time{}); err != nil {
 		t.Fatal(err)
 	}
 	killed := time.Now()
 	if err := c.Dev.Servers[leader].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	acked, err := c.Ops.FirstWrite(systest.Deadline(t, settle), leader)
+	acked, err := c.Ops.FirstWrite(harness.Deadline(t, settle), leader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := systest.WantAll(systest.Together(t.Context(), fresh, c.V4, c.V6), systest.Local); err != nil {
+	if err := harness.WantAll(harness.Together(t.Context(), fresh, c.V4, c.V6), harness.Local); err != nil {
 		t.Errorf("opened after the first acknowledged write: %v", err)
 	}
-	if err := load.Await(systest.Deadline(t, settle), fresh, systest.Local, acked); err != nil {
+	if err := load.Await(harness.Deadline(t, settle), fresh, harness.Local, acked); err != nil {
 		t.Fatal(err)
 	}
 	visits := load.Stop()
-	if err := systest.WantAll(systest.After(visits, acked), systest.Local); err != nil {
+	if err := harness.WantAll(harness.After(visits, acked), harness.Local); err != nil {
 		t.Errorf("of those who came after the first acknowledged write: %v", err)
 	}
 	p.untouched(t, sessions, intercepts, i)
@@ -124,11 +124,11 @@ func (p *proof) round(t *testing.T, n int) {
 
 // agreed wants every server that runs, each asked by itself, to show the same
 // intercepts, all of them ACTIVE with their owners present, and these two only.
-func (p *proof) agreed(t *testing.T, i *systest.Intercept) []systest.Intercepted {
+func (p *proof) agreed(t *testing.T, i *harness.Intercept) []harness.Intercepted {
 	t.Helper()
 	want := []string{i.ID, p.witness.ID}
 	slices.Sort(want)
-	var first []systest.Intercepted
+	var first []harness.Intercepted
 	for _, s := range p.c.Running() {
 		name := p.c.Dev.Servers[s].Name
 		got := p.c.Intercepts(t, s)
@@ -154,7 +154,7 @@ func (p *proof) agreed(t *testing.T, i *systest.Intercept) []systest.Intercepted
 
 // untouched wants sessions and intercepts as they were, on every server that
 // runs.
-func (p *proof) untouched(t *testing.T, sessions []string, intercepts []systest.Intercepted, i *systest.Intercept) {
+func (p *proof) untouched(t *testing.T, sessions []string, intercepts []harness.Intercepted, i *harness.Intercept) {
 	t.Helper()
 	if diff := cmp.Diff(intercepts, p.agreed(t, i)); diff != "" {
 		t.Errorf("the intercepts before and after differ (-before +after):\n%s", diff)
@@ -164,7 +164,7 @@ func (p *proof) untouched(t *testing.T, sessions []string, intercepts []systest.
 			t.Errorf("%s: the sessions before and after differ (-before +after):\n%s", p.c.Dev.Servers[s].Name, diff)
 		}
 	}
-	if v := p.c.Admin.Visit(t.Context()); v.Err != nil || v.By != systest.Local {
+	if v := p.c.Admin.Visit(t.Context()); v.Err != nil || v.By != harness.Local {
 		t.Errorf("a visitor of the witness's port: %v", v)
 	}
 }
@@ -172,10 +172,10 @@ func (p *proof) untouched(t *testing.T, sessions []string, intercepts []systest.
 // meanwhile says what became of those who were there at the kill or came before
 // the first acknowledged write, and when the first of all who came after the
 // kill was answered by the local process.
-func meanwhile(visits []systest.Visit, killed, acked time.Time) (text string, first time.Time) {
+func meanwhile(visits []harness.Visit, killed, acked time.Time) (text string, first time.Time) {
 	open, came, lost, refused := 0, 0, 0, 0
 	for _, v := range visits {
-		bad := v.Err != nil || v.By != systest.Local
+		bad := v.Err != nil || v.By != harness.Local
 		switch {
 		case v.Start.Before(killed) && v.End.After(killed):
 			open++
@@ -193,7 +193,7 @@ func meanwhile(visits []systest.Visit, killed, acked time.Time) (text string, fi
 		}
 	}
 	return fmt.Sprintf("%d of %d connections open at the kill and %d of %d that came before the write were lost, the longest answer took %s",
-		lost, open, refused, came, ms(systest.Longest(visits))), first
+		lost, open, refused, came, ms(harness.Longest(visits))), first
 }
 
 func ms(d time.Duration) string { return fmt.Sprintf("%.1f ms", float64(d.Microseconds())/1000) }

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/node/image"
+	"trivet/node/debug/image"
 	"trivet/test/containerdtest"
 )
 

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"trivet/test/containerdtest"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // clientMemory is what the whole process of a command may take that sends an image: it
@@ -28,21 +28,21 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
 	}
 	d := containerdtest.Start(t)
-	c := systest.StartServers(t)
+	c := harness.StartServers(t)
 	c.Containerd, c.Debug = d.Address, true
 	c.StartNode(t, 0)
 	small := filepath.Join(t.TempDir(), "small.tar")
 	if err := os.WriteFile(small, containerdtest.Tar(t, containerdtest.Image{Name: "registry.test/small:1"}.Docker(t)...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	systest.Eventually(t, settle, "the node takes an image", func() error {
-		if r := c.Trivet(t, systest.OperatorContext, "debug", "load-image", "--all-nodes", small); r.Code != 0 {
+	harness.Eventually(t, settle, "the node takes an image", func() error {
+		if r := c.Trivet(t, harness.OperatorContext, "debug", "load-image", "--all-nodes", small); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
 		return nil
 	})
 
-	raw, err := os.ReadFile(filepath.Join(c.Dir, systest.NodeName, "debug.pid"))
+	raw, err := os.ReadFile(filepath.Join(c.Dir, harness.NodeName, "debug.pid"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,8 +63,8 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 
 	var out bytes.Buffer
 	began := time.Now()
-	p := systest.Launch(t, systest.Command{
-		Name: "load", Path: systest.Binary(t), Env: c.Env(systest.OperatorContext), Stdout: &out,
+	p := harness.Launch(t, harness.Command{
+		Name: "load", Path: harness.Binary(t), Env: c.Env(harness.OperatorContext), Stdout: &out,
 		Args: []string{"debug", "load-image", "--all-nodes", "-o", "jsonl", large},
 	})
 	client := 0

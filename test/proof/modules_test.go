@@ -21,10 +21,10 @@ import (
 	"trivet/modules"
 	"trivet/node/module/deploy"
 	"trivet/node/module/deploytest"
-	"trivet/node/module/store"
+	"trivet/node/module/sink/sqlite"
 	"trivet/node/module/worker"
 	"trivet/proto/tricorder/deployer"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 const (
@@ -41,8 +41,8 @@ func TestModulesComeAndGo(t *testing.T) {
 	if os.Getenv("TRIVET_PROOF") != "1" {
 		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
 	}
-	binary, logger := systest.Binary(t), slog.New(slog.DiscardHandler)
-	rows, err := store.Open(filepath.Join(t.TempDir(), "rows.db"), store.Options{Logger: logger})
+	binary, logger := harness.Binary(t), slog.New(slog.DiscardHandler)
+	rows, err := sqlite.Open(filepath.Join(t.TempDir(), "rows.db"), sqlite.Options{Logger: logger})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,17 +133,17 @@ func TestBusyGuestBesideTransfers(t *testing.T) {
 	if err := os.CopyFS(dir, os.DirFS("testdata/busy")); err != nil {
 		t.Fatal(err)
 	}
-	c := systest.StartServers(t)
+	c := harness.StartServers(t)
 	c.Modules = true
 	c.StartAppAndNode(t)
-	i := c.Launch(t, systest.Create{Name: "main", Local: systest.StartEcho(t)})
+	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t)})
 	i.Await(t, settle, "active", 0)
-	ctx := systest.Deadline(t, 10*time.Minute)
+	ctx := harness.Deadline(t, 10*time.Minute)
 	// stalls has the longest wait of each transfer for its next bytes.
 	stalls := func() (all []time.Duration) {
 		t.Helper()
 		for range rounds {
-			got, err := systest.StartTransfers(ctx, 1, size, c.V4).Wait()
+			got, err := harness.StartTransfers(ctx, 1, size, c.V4).Wait()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -154,10 +154,10 @@ func TestBusyGuestBesideTransfers(t *testing.T) {
 	}
 	stalls() // what is first is slow
 	alone := stalls()
-	if r := c.Trivet(t, systest.OperatorContext, "module", "deploy", dir); r.Code != 0 {
+	if r := c.Trivet(t, harness.OperatorContext, "module", "deploy", dir); r.Code != 0 {
 		t.Fatal(r.Err)
 	}
-	systest.Eventually(t, settle, "the guest is busy", func() error {
+	harness.Eventually(t, settle, "the guest is busy", func() error {
 		if guestCPU(t) < time.Second {
 			return errors.New("it is not")
 		}

@@ -14,16 +14,16 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cmd/trivet/bundles"
-	"trivet/cmd/trivet/devenv"
+	"trivet/cluster/identity/provision"
+	"trivet/internal/devenv"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
+	"trivet/test/harness"
 	"trivet/test/peersim"
-	"trivet/test/systest"
 )
 
 const (
@@ -54,7 +54,7 @@ func TestPeersOutliveLeaders(t *testing.T) {
 
 // fleet is all peers.
 type fleet struct {
-	c     *systest.Cluster
+	c     *harness.Cluster
 	ca    *pki.CA
 	older []*olderPair
 	newer []*newerPair
@@ -82,17 +82,17 @@ type newerPair struct {
 }
 
 func newFleet(t *testing.T) *fleet {
-	f := &fleet{c: systest.StartServers(t)}
+	f := &fleet{c: harness.StartServers(t)}
 	var err error
-	if f.ca, err = pki.LoadCA(filepath.Join(f.c.Dir, bundles.CADir)); err != nil {
+	if f.ca, err = pki.LoadCA(filepath.Join(f.c.Dir, provision.CADir)); err != nil {
 		t.Fatal(err)
 	}
 	f.report(t)
-	ctx := systest.Deadline(t, settle)
+	ctx := harness.Deadline(t, settle)
 	for i := range pairs {
 		o := &olderPair{spec: wanted("older", i)}
 		o.agent = peersim.StartOlderAgent(t.Context(), peersim.OlderAgentConfig{
-			Dial: f.dialer(t, pki.RoleNode, systest.NodeName, i%3, &o.agentAt), Info: agent("older", i),
+			Dial: f.dialer(t, pki.RoleNode, harness.NodeName, i%3, &o.agentAt), Info: agent("older", i),
 		})
 		t.Cleanup(o.agent.Close)
 		o.client = peersim.StartOlderClient(t.Context(), peersim.OlderClientConfig{
@@ -103,7 +103,7 @@ func newFleet(t *testing.T) *fleet {
 		info := agent("newer", i)
 		info.Kind, info.PodUid = "Deployment", info.GetPodName()
 		n.agent = peersim.StartNewerAgent(t.Context(), peersim.NewerAgentConfig{
-			Dial: f.dialer(t, pki.RoleNode, systest.NodeName, i%3, &n.agentAt), Info: info,
+			Dial: f.dialer(t, pki.RoleNode, harness.NodeName, i%3, &n.agentAt), Info: info,
 		})
 		t.Cleanup(n.agent.Close)
 		n.client = peersim.StartNewerClient(t.Context(), peersim.NewerClientConfig{
@@ -144,12 +144,12 @@ func versionOf(generation string) string {
 
 func laptop(generation string, i int) *manager.ClientInfo {
 	name := workloadOf(generation, i)
-	return &manager.ClientInfo{Name: name, InstallId: name, Product: "telepresence", Version: versionOf(generation), Namespace: systest.Namespace}
+	return &manager.ClientInfo{Name: name, InstallId: name, Product: "telepresence", Version: versionOf(generation), Namespace: harness.Namespace}
 }
 
 func agent(generation string, i int) *manager.AgentInfo {
 	return &manager.AgentInfo{
-		Name: workloadOf(generation, i), Namespace: systest.Namespace, PodName: podOf(generation, i), PodIp: fmt.Sprintf("10.0.0.%d", i+1),
+		Name: workloadOf(generation, i), Namespace: harness.Namespace, PodName: podOf(generation, i), PodIp: fmt.Sprintf("10.0.0.%d", i+1),
 		Product: "telepresence", Version: versionOf(generation),
 		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: "telepresence", Version: versionOf(generation)}},
 	}
@@ -157,8 +157,8 @@ func agent(generation string, i int) *manager.AgentInfo {
 
 func wanted(generation string, i int) *manager.InterceptSpec {
 	return &manager.InterceptSpec{
-		Name: "one", Client: workloadOf(generation, i), Agent: workloadOf(generation, i), Namespace: systest.Namespace, Mechanism: "tcp",
-		PortIdentifier: systest.PortName, TargetHost: "127.0.0.1", TargetPort: 9090,
+		Name: "one", Client: workloadOf(generation, i), Agent: workloadOf(generation, i), Namespace: harness.Namespace, Mechanism: "tcp",
+		PortIdentifier: harness.PortName, TargetHost: "127.0.0.1", TargetPort: 9090,
 	}
 }
 
@@ -208,12 +208,12 @@ func (f *fleet) report(t *testing.T) {
 			a := agent(generation, i)
 			list = append(list, &commandv1.WorkloadReport{Namespace: a.GetNamespace(), Name: a.GetName(), Kind: "Deployment", Pods: []*commandv1.Pod{{
 				Name: a.GetPodName(), Uid: a.GetPodName(), Ip: a.GetPodIp(), Containers: []*commandv1.Container{{
-					Name: "app", Ports: []*commandv1.ContainerPort{{Name: systest.PortName, Port: 8080, Protocol: "TCP"}},
+					Name: "app", Ports: []*commandv1.ContainerPort{{Name: harness.PortName, Port: 8080, Protocol: "TCP"}},
 				}},
 			}}})
 		}
 	}
-	cc, err := f.connect(t, f.source(t, pki.RoleNode, systest.NodeName), 0, new(link))
+	cc, err := f.connect(t, f.source(t, pki.RoleNode, harness.NodeName), 0, new(link))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -233,7 +233,7 @@ func (f *fleet) report(t *testing.T) {
 				continue
 			}
 			_ = stream.Send(&nodev1.NodeReport{ // an error comes with Recv
-				Hello:     &nodev1.NodeHello{Name: systest.NodeName, BootId: "boot", Version: "v1", StealBackend: "proxy"},
+				Hello:     &nodev1.NodeHello{Name: harness.NodeName, BootId: "boot", Version: "v1", StealBackend: "proxy"},
 				Workloads: &nodev1.Workloads{Workloads: list},
 			})
 			for {
@@ -302,7 +302,7 @@ func (f *fleet) round(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.kills++
-	ctx := systest.Deadline(t, settle)
+	ctx := harness.Deadline(t, settle)
 	for i, o := range f.older {
 		f.outlive(t, ctx, o, olderAgents[i].mark, olderAgents[i].hit, olderClients[i].mark)
 	}
@@ -336,7 +336,7 @@ func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMa
 	// A client that ended its session itself, with a Depart that got through, has
 	// lost its intercept; its user makes it again.
 	var departed bool
-	systest.Eventually(t, back, "the client has a session", func() error {
+	harness.Eventually(t, back, "the client has a session", func() error {
 		departed = false
 		for _, e := range o.client.Since(clientMark) {
 			departed = departed || e.Kind == peersim.Departed && e.Err == nil
@@ -350,7 +350,7 @@ func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMa
 		f.gaveUp++
 		o.create(t, ctx)
 	}
-	systest.Eventually(t, back, "the intercept is served", func() error {
+	harness.Eventually(t, back, "the intercept is served", func() error {
 		if own := o.client.Intercepts(); len(own) != 1 || own[0].GetId() != o.id || own[0].GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 			return fmt.Errorf("the client sees %v: %v", own, o.client.Since(clientMark))
 		}
@@ -367,7 +367,7 @@ func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMa
 // goOn waits until a newer pair is as it was. Neither has another session ever.
 func (f *fleet) goOn(t *testing.T, n *newerPair) {
 	t.Helper()
-	systest.Eventually(t, settle, "the newer intercept is served", func() error {
+	harness.Eventually(t, settle, "the newer intercept is served", func() error {
 		if own := n.client.Intercepts(); len(own) != 1 || own[0].GetId() != n.id || own[0].GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 			return fmt.Errorf("the client sees %v", own)
 		}

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestReadersThatStop: 32 visitors read nothing for a minute. Then they get every byte,
@@ -21,15 +21,15 @@ func TestReadersThatStop(t *testing.T) {
 		// and its buffers; slack is for what a collector has not yet given back.
 		perReader, slack = 1 << 20, 48 << 20
 	)
-	c := systest.Start(t)
-	i := c.Launch(t, systest.Create{Name: "main", Local: systest.StartEcho(t), Args: []string{"--path", "relay"}})
+	c := harness.Start(t)
+	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t), Args: []string{"--path", "relay"}})
 	i.Await(t, settle, "active", 0)
 	c.AwaitCarriers(t, 0)
-	ctx := systest.Deadline(t, 5*time.Minute)
+	ctx := harness.Deadline(t, 5*time.Minute)
 	alone := func() time.Duration {
 		t.Helper()
 		began := time.Now()
-		if _, err := systest.StartTransfers(ctx, 1, size, c.V4).Wait(); err != nil {
+		if _, err := harness.StartTransfers(ctx, 1, size, c.V4).Wait(); err != nil {
 			t.Fatal(err)
 		}
 		return time.Since(began)
@@ -45,7 +45,7 @@ func TestReadersThatStop(t *testing.T) {
 		was[name] = resident(t, pid)
 	}
 	gate := make(chan struct{})
-	x := systest.StartStalled(ctx, gate, readers, size, c.V4, c.V6)
+	x := harness.StartStalled(ctx, gate, readers, size, c.V4, c.V6)
 	half := time.NewTicker(stop / 2)
 	defer half.Stop()
 	<-half.C // until then they fill what the kernel keeps for them

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // relayRounds is how often each kind of loss is gone through; TRIVET_ROUNDS
@@ -31,12 +31,12 @@ type loss struct {
 	// leads: it is the leader, too. direct: it is not a server that is lost, but the
 	// way past the servers.
 	leads, direct bool
-	begin         func(t *testing.T, c *systest.Cluster, server int)
-	end           func(t *testing.T, c *systest.Cluster, server int)
+	begin         func(t *testing.T, c *harness.Cluster, server int)
+	end           func(t *testing.T, c *harness.Cluster, server int)
 }
 
-func signal(sig syscall.Signal) func(*testing.T, *systest.Cluster, int) {
-	return func(t *testing.T, c *systest.Cluster, server int) {
+func signal(sig syscall.Signal) func(*testing.T, *harness.Cluster, int) {
+	return func(t *testing.T, c *harness.Cluster, server int) {
 		t.Helper()
 		if err := c.Dev.Servers[server].Signal(sig); err != nil {
 			t.Fatal(err)
@@ -44,23 +44,23 @@ func signal(sig syscall.Signal) func(*testing.T, *systest.Cluster, int) {
 	}
 }
 
-func killed(t *testing.T, c *systest.Cluster, server int) {
+func killed(t *testing.T, c *harness.Cluster, server int) {
 	t.Helper()
 	if err := c.Dev.Servers[server].Kill(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func started(t *testing.T, c *systest.Cluster, server int) { t.Helper(); c.Restart(t, server) }
+func started(t *testing.T, c *harness.Cluster, server int) { t.Helper(); c.Restart(t, server) }
 
-func cutOff(t *testing.T, c *systest.Cluster, server int) {
+func cutOff(t *testing.T, c *harness.Cluster, server int) {
 	t.Helper()
-	systest.CutOff(t, c.Dev.Addresses[server])
+	harness.CutOff(t, c.Dev.Addresses[server])
 }
 
-func joined(t *testing.T, c *systest.Cluster, server int) {
+func joined(t *testing.T, c *harness.Cluster, server int) {
 	t.Helper()
-	systest.Rejoin(t, c.Dev.Addresses[server])
+	harness.Rejoin(t, c.Dev.Addresses[server])
 }
 
 var losses = []loss{
@@ -68,12 +68,12 @@ var losses = []loss{
 	{name: "stopped", begin: signal(syscall.SIGSTOP), end: signal(syscall.SIGCONT)},
 	{name: "cut off", begin: cutOff, end: joined},
 	{name: "killed, being the leader", leads: true, begin: killed, end: started},
-	{name: "cut off from the node itself", direct: true, begin: func(t *testing.T, c *systest.Cluster, _ int) {
+	{name: "cut off from the node itself", direct: true, begin: func(t *testing.T, c *harness.Cluster, _ int) {
 		t.Helper()
-		systest.CutOff(t, c.Direct)
-	}, end: func(t *testing.T, c *systest.Cluster, _ int) {
+		harness.CutOff(t, c.Direct)
+	}, end: func(t *testing.T, c *harness.Cluster, _ int) {
 		t.Helper()
-		systest.Rejoin(t, c.Direct)
+		harness.Rejoin(t, c.Direct)
 	}},
 }
 
@@ -83,8 +83,8 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 	if os.Getenv("TRIVET_PROOF") != "1" {
 		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
 	}
-	c := systest.Start(t)
-	echo := systest.StartEcho(t)
+	c := harness.Start(t)
+	echo := harness.StartEcho(t)
 	for _, l := range losses {
 		t.Run(l.name, func(t *testing.T) {
 			var stalls []time.Duration
@@ -102,7 +102,7 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 	}
 }
 
-func relayRound(t *testing.T, c *systest.Cluster, l loss, server, echo int) ([]time.Duration, error) {
+func relayRound(t *testing.T, c *harness.Cluster, l loss, server, echo int) ([]time.Duration, error) {
 	t.Helper()
 	if l.leads {
 		c.Lead(t, server)
@@ -114,16 +114,16 @@ func relayRound(t *testing.T, c *systest.Cluster, l loss, server, echo int) ([]t
 	if l.direct {
 		path = "auto"
 	}
-	i := c.Launch(t, systest.Create{Name: "main", Local: echo, Attach: server, Args: []string{"--path", path}})
+	i := c.Launch(t, harness.Create{Name: "main", Local: echo, Attach: server, Args: []string{"--path", path}})
 	i.Await(t, settle, "active", 0)
 	defer i.Interrupt(t)
-	ctx := systest.Deadline(t, 3*settle)
+	ctx := harness.Deadline(t, 3*settle)
 	if l.direct {
 		c.AwaitDirect(t)
 	} else {
 		c.AwaitCarriers(t, server)
 	}
-	x := systest.StartTransfers(ctx, relayStreams, relaySize, c.V4, c.V6)
+	x := harness.StartTransfers(ctx, relayStreams, relaySize, c.V4, c.V6)
 	if err := x.AwaitBegun(ctx); err != nil {
 		return nil, err
 	}
@@ -135,7 +135,7 @@ func relayRound(t *testing.T, c *systest.Cluster, l loss, server, echo int) ([]t
 	l.begin(t, c, server)
 	stalls, err := x.Wait()
 	l.end(t, c, server)
-	if err := c.Dev.WaitReady(systest.Deadline(t, settle), server); err != nil {
+	if err := c.Dev.WaitReady(harness.Deadline(t, settle), server); err != nil {
 		return nil, err
 	}
 	return stalls, err

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/cmd/trivet/bundles"
+	"trivet/cluster/identity/provision"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
 	"trivet/proto/tricorder/deployer"
@@ -21,8 +21,8 @@ import (
 	"trivet/proto/trivet/module/v1/modulesvc"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
+	"trivet/test/harness"
 	"trivet/test/peersim"
-	"trivet/test/systest"
 )
 
 const (
@@ -72,9 +72,9 @@ type rollouts struct {
 }
 
 func newRollouts(t *testing.T) *rollouts {
-	f := &rollouts{fleet: &fleet{c: systest.StartServers(t)}, killed: make(chan int, 1), fails: make(map[string]map[int]bool)}
+	f := &rollouts{fleet: &fleet{c: harness.StartServers(t)}, killed: make(chan int, 1), fails: make(map[string]map[int]bool)}
 	var err error
-	if f.ca, err = pki.LoadCA(filepath.Join(f.c.Dir, bundles.CADir)); err != nil {
+	if f.ca, err = pki.LoadCA(filepath.Join(f.c.Dir, provision.CADir)); err != nil {
 		t.Fatal(err)
 	}
 	operator, err := f.connect(t, f.source(t, pki.RoleOperator, "root"), 0, new(link))
@@ -170,10 +170,10 @@ func (f *rollouts) fail(version int, nodes []int) {
 func (f *rollouts) deploy(t *testing.T, version, back int) {
 	t.Helper()
 	path, digest := f.bundle(version)
-	if r := f.c.Trivet(t, systest.OperatorContext, "module", "push", path); r.Code != 0 {
+	if r := f.c.Trivet(t, harness.OperatorContext, "module", "push", path); r.Code != 0 {
 		t.Fatalf("push: exit %d, %s", r.Code, r.Err)
 	}
-	r := f.c.Trivet(t, systest.OperatorContext, "module", "deploy", path, "--waves", "10,50", "--max-failed", "5", "--no-check", "--wait", "--timeout", "30s")
+	r := f.c.Trivet(t, harness.OperatorContext, "module", "deploy", path, "--waves", "10,50", "--max-failed", "5", "--no-check", "--wait", "--timeout", "30s")
 	if back == 0 {
 		if r.Code != 0 {
 			t.Fatalf("version %d: exit %d, %s", version, r.Code, r.Err)
@@ -197,7 +197,7 @@ func (f *rollouts) kill(t *testing.T) int {
 // agree waits until every node runs what is wanted, and the servers say so.
 func (f *rollouts) agree(t *testing.T) {
 	t.Helper()
-	systest.Eventually(t, settle, "servers and nodes agree", func() error {
+	harness.Eventually(t, settle, "servers and nodes agree", func() error {
 		res, err := f.api.List(t.Context(), new(modulev1.ListRequest))
 		if err != nil {
 			return err

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"trivet/cmd/trivet/devenv"
-	"trivet/test/systest"
+	"trivet/internal/devenv"
+	"trivet/test/harness"
 )
 
 const (
@@ -39,7 +39,7 @@ func TestKilledAtAnyStep(t *testing.T) {
 	seed := variable(t, stepSeedVariable, rand.Uint64())
 	rounds := variable(t, stepRoundsVariable, stepRounds)
 	t.Logf("seed %d (%s repeats it), %d rounds of each operation", seed, stepSeedVariable, rounds)
-	s := &steps{c: systest.StartServers(t), rnd: rand.New(rand.NewPCG(seed, 0))}
+	s := &steps{c: harness.StartServers(t), rnd: rand.New(rand.NewPCG(seed, 0))}
 	s.fill(t)
 	s.w = startKeyWriter(s.c)
 	defer s.w.stop()
@@ -82,7 +82,7 @@ func variable(t *testing.T, name string, otherwise uint64) uint64 {
 
 // steps is a run.
 type steps struct {
-	c   *systest.Cluster
+	c   *harness.Cluster
 	rnd *rand.Rand
 	w   *keyWriter
 	// made numbers what has to have a new name.
@@ -152,13 +152,13 @@ func (s *steps) victim(t *testing.T, who int, involved *devenv.Proc) *devenv.Pro
 // toItsEnd repeats a command until it succeeds.
 func (s *steps) toItsEnd(t *testing.T, args func() []string) {
 	t.Helper()
-	var r systest.Result
+	var r harness.Result
 	for try := range stepTries {
 		a := args()
 		if a == nil {
 			return
 		}
-		if r = s.c.Trivet(t, systest.OperatorContext, append(a, "--timeout", "20s")...); r.Code == 0 {
+		if r = s.c.Trivet(t, harness.OperatorContext, append(a, "--timeout", "20s")...); r.Code == 0 {
 			return
 		}
 		t.Logf("attempt %d of %v: %s", try+1, a, r.Err)
@@ -178,7 +178,7 @@ func (s *steps) save(t *testing.T, disturbed func(*devenv.Proc, func() []string)
 		file = filepath.Join(s.c.Dir, s.name("saved"))
 		return []string{"operator", "snapshot", "save", file}
 	})
-	if r := s.c.Trivet(t, systest.OperatorContext, "operator", "snapshot", "inspect", file); r.Code != 0 {
+	if r := s.c.Trivet(t, harness.OperatorContext, "operator", "snapshot", "inspect", file); r.Code != 0 {
 		t.Errorf("what was saved is damaged: %s", r.Err)
 	}
 }

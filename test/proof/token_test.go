@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"trivet/client"
-	"trivet/cmd/trivet/devenv"
+	"trivet/internal/devenv"
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/pki"

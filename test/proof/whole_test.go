@@ -18,7 +18,7 @@ import (
 	"trivet/cluster/engine"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // The state is of a size that takes a while to write.
@@ -43,7 +43,7 @@ func (s *steps) fill(t *testing.T) {
 func (s *steps) put(t *testing.T, key, value string) {
 	t.Helper()
 	n := 0
-	systest.Eventually(t, wholeWithin, "a write is acknowledged", func() error {
+	harness.Eventually(t, wholeWithin, "a write is acknowledged", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), writeWait)
 		defer cancel()
 		n++
@@ -55,7 +55,7 @@ func (s *steps) put(t *testing.T, key, value string) {
 // marker is the marker as all servers have it.
 func (s *steps) marker(t *testing.T) (value string) {
 	t.Helper()
-	systest.Eventually(t, wholeWithin, "the servers have one marker", func() error {
+	harness.Eventually(t, wholeWithin, "the servers have one marker", func() error {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), engine.MetaConsistency, "linearizable")
 		for i, op := range s.c.Ops.Clients {
 			cctx, cancel := context.WithTimeout(ctx, writeWait)
@@ -76,7 +76,7 @@ func (s *steps) marker(t *testing.T) (value string) {
 
 func (s *steps) epoch(t *testing.T) (epoch uint64) {
 	t.Helper()
-	systest.Eventually(t, wholeWithin, "a server tells the restore epoch", func() error {
+	harness.Eventually(t, wholeWithin, "a server tells the restore epoch", func() error {
 		r, err := s.c.Ops.Clients[0].RaftInfo(t.Context(), &operatorv1.RaftInfoRequest{})
 		epoch = r.GetRestoreEpoch()
 		return err
@@ -87,7 +87,7 @@ func (s *steps) epoch(t *testing.T) (epoch uint64) {
 func (s *steps) peers(t *testing.T) (out []*operatorv1.Peer) {
 	t.Helper()
 	n := 0
-	systest.Eventually(t, wholeWithin, "a server lists its peers", func() error {
+	harness.Eventually(t, wholeWithin, "a server lists its peers", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), writeWait)
 		defer cancel()
 		n++
@@ -102,15 +102,15 @@ func (s *steps) peers(t *testing.T) (out []*operatorv1.Peer) {
 // server that is one of them.
 func (s *steps) members(t *testing.T, want int) {
 	t.Helper()
-	if err := s.c.Dev.WaitAllReady(systest.Deadline(t, wholeWithin)); err != nil {
+	if err := s.c.Dev.WaitAllReady(harness.Deadline(t, wholeWithin)); err != nil {
 		t.Fatal(err)
 	}
-	ops, err := s.c.Dev.Operators(systest.Deadline(t, wholeWithin))
+	ops, err := s.c.Dev.Operators(harness.Deadline(t, wholeWithin))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ops.Close()
-	systest.Eventually(t, wholeWithin, fmt.Sprintf("there are %d voters", want), func() error {
+	harness.Eventually(t, wholeWithin, fmt.Sprintf("there are %d voters", want), func() error {
 		first := ""
 		for i, op := range ops.Clients {
 			r, err := op.ListPeers(t.Context(), &operatorv1.ListPeersRequest{})
@@ -137,7 +137,7 @@ func (s *steps) members(t *testing.T, want int) {
 	})
 	s.w.pause()
 	defer s.w.resume()
-	if _, err := ops.SameState(systest.Deadline(t, wholeWithin)); err != nil {
+	if _, err := ops.SameState(harness.Deadline(t, wholeWithin)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -147,14 +147,14 @@ func (s *steps) whole(t *testing.T) {
 	t.Helper()
 	s.members(t, 3)
 	s.kept(t)
-	if r := s.c.Trivet(t, systest.ClientContext, "intercept", "list"); r.Code != 0 {
+	if r := s.c.Trivet(t, harness.ClientContext, "intercept", "list"); r.Code != 0 {
 		t.Errorf("a client's call: %s", r.Err)
 	}
 	s.login(t)
 	for _, p := range s.c.Dev.Servers {
 		dir := s.c.Dev.DataDir(p.Name)
 		// Snapshots are taken all the time: what is being written is not left over.
-		systest.Eventually(t, wholeWithin, "nothing is left over", func() error {
+		harness.Eventually(t, wholeWithin, "nothing is left over", func() error {
 			return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 				if err == nil && (strings.Contains(e.Name(), ".tmp") || strings.HasPrefix(e.Name(), "incoming")) {
 					err = fmt.Errorf("left over: %s", path)
@@ -177,7 +177,7 @@ func (s *steps) kept(t *testing.T) {
 	}
 	for i, op := range s.c.Ops.Clients {
 		for key := range keys {
-			systest.Eventually(t, wholeWithin, "a read is answered", func() error {
+			harness.Eventually(t, wholeWithin, "a read is answered", func() error {
 				_, err := op.GetConfig(ctx, &operatorv1.GetConfigRequest{Key: key})
 				if errs.Code(err) == codes.NotFound {
 					t.Fatalf("%s has lost the acknowledged write %s", s.c.Dev.Servers[i].Name, key)
@@ -191,7 +191,7 @@ func (s *steps) kept(t *testing.T) {
 
 func (s *steps) token(t *testing.T, role, name string) string {
 	t.Helper()
-	r := s.c.Trivet(t, systest.OperatorContext, "token", "create", "--role", role, "--name", name)
+	r := s.c.Trivet(t, harness.OperatorContext, "token", "create", "--role", role, "--name", name)
 	if r.Code != 0 {
 		t.Fatalf("make a token: %s", r.Err)
 	}
@@ -203,11 +203,11 @@ func (s *steps) login(t *testing.T) {
 	t.Helper()
 	token := s.token(t, "viewer", s.name("visitor"))
 	env := []string{"TRIVET_CONFIG=" + filepath.Join(t.TempDir(), "context.yaml")}
-	r := systest.Trivet(t, env, "login", "--token", token, "--server", s.c.Dev.Addresses[s.rnd.IntN(3)])
+	r := harness.Trivet(t, env, "login", "--token", token, "--server", s.c.Dev.Addresses[s.rnd.IntN(3)])
 	if r.Code != 0 {
 		t.Fatalf("log in: %s", r.Err)
 	}
-	if r := systest.Trivet(t, env, "session", "list"); r.Code != 0 {
+	if r := harness.Trivet(t, env, "session", "list"); r.Code != 0 {
 		t.Errorf("use a new certificate: %s", r.Err)
 	}
 }
@@ -222,7 +222,7 @@ type keyWriter struct {
 	keys  map[string]bool // guarded by mu; acknowledged and not looked for yet, and every tenth of those
 }
 
-func startKeyWriter(c *systest.Cluster) *keyWriter {
+func startKeyWriter(c *harness.Cluster) *keyWriter {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	w := &keyWriter{keys: make(map[string]bool)}

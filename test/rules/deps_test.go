@@ -102,7 +102,7 @@ func TestDependencyDirection(t *testing.T) {
 // onlyThere lists third-party modules that may be linked only below some
 // areas, whatever the way.
 var onlyThere = map[string][]string{
-	"github.com/asynkron/protoactor-go": {"internal/rt"},
+	"github.com/asynkron/protoactor-go": {"internal/actor"},
 	"github.com/hashicorp/raft":         {"cluster/logstore", "cluster/replica", "cluster/peers", "cluster"},
 }
 

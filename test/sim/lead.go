@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"trivet/actors"
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 	"trivet/cluster/replica"
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -113,7 +113,7 @@ type listener struct {
 	tree *actors.Leader
 }
 
-func (l listener) SetAttachments(server, boot string, full bool, atts []attach.Attachment) {
+func (l listener) SetAttachments(server, boot string, full bool, atts []presence.Attachment) {
 	var out []actors.Attachment
 	for _, a := range atts {
 		if l.w.Plant == StickyOwner && a.DialStreams == 0 && !full {

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 )
 
 // cut says from which server to which nothing arrives.
@@ -80,8 +80,8 @@ func (h *holdings) at(session string) *holding {
 	return &(*h)[i]
 }
 
-func (h holding) attachment() attach.Attachment {
-	return attach.Attachment{
+func (h holding) attachment() presence.Attachment {
+	return presence.Attachment{
 		SessionID: h.session, DialStreams: h.dial, WatchStreams: h.watch,
 		EndedByPeer: h.ended && h.dial+h.watch == 0,
 	}
@@ -91,7 +91,7 @@ func (h holding) attachment() attach.Attachment {
 func (s *server) hold(session string, dial, watch int, endedByPeer bool) {
 	h := s.held.at(session)
 	h.dial, h.watch, h.ended = dial, watch, endedByPeer
-	a := []attach.Attachment{h.attachment()}
+	a := []presence.Attachment{h.attachment()}
 	s.w.note("streams", s.name+" "+session, uint64(dial), uint64(watch))
 	for _, o := range s.w.servers {
 		if o == s {
@@ -129,7 +129,7 @@ type link struct {
 // report is one message of a link.
 type report struct {
 	full bool
-	atts []attach.Attachment
+	atts []presence.Attachment
 }
 
 // reset lets the link begin anew soon.
@@ -153,7 +153,7 @@ func (l *link) redial() {
 			return
 		}
 		l.up = true
-		var all []attach.Attachment
+		var all []presence.Attachment
 		for _, h := range l.from.held {
 			if h.dial+h.watch > 0 || h.ended {
 				all = append(all, h.attachment())
@@ -165,7 +165,7 @@ func (l *link) redial() {
 
 // say sends a message after those before it. If it cannot arrive, the
 // connection breaks.
-func (l *link) say(full bool, atts []attach.Attachment) {
+func (l *link) say(full bool, atts []presence.Attachment) {
 	if !l.up || !l.to.alive {
 		return
 	}

@@ -8,10 +8,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/actors"
-	"trivet/cluster/attach"
+	"trivet/cluster/presence"
 	"trivet/cluster/replica"
 	"trivet/fsm"
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -23,8 +23,8 @@ type server struct {
 	w       *world
 	i       int
 	name    string
-	stepper *rt.Stepper
-	system  *rt.System
+	stepper *actor.Stepper
+	system  *actor.System
 	skew    time.Duration
 	// lag bounds the time it takes to apply an entry.
 	lag time.Duration
@@ -47,11 +47,11 @@ type server struct {
 	clock   stampClock
 	gateway gateway
 	lead    lead
-	view    *attach.View
+	view    *presence.View
 	held    holdings
 }
 
-func newServer(w *world, i int, st *rt.Stepper, sys *rt.System) *server {
+func newServer(w *world, i int, st *actor.Stepper, sys *actor.System) *server {
 	s := &server{w: w, i: i, name: "s" + fmt.Sprint(i), stepper: st, system: sys}
 	s.skew = w.chance.between(-time.Second, time.Second)
 	st.SetSkew(s.skew)
@@ -95,7 +95,7 @@ func (s *server) start() {
 	s.clock = stampClock{}
 	s.gateway.reset(s)
 	s.lead = lead{s: s}
-	s.view = attach.NewView()
+	s.view = presence.NewView()
 	s.held = nil
 	s.w.connect(s)
 	s.soon(100*time.Millisecond, s.tick)

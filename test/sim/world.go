@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"trivet/internal/rt"
+	"trivet/internal/actor"
 )
 
 const (
@@ -20,16 +20,16 @@ var epoch = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // Rig is what runs share: making a system of actors takes longer than many a
 // run. It belongs to one goroutine.
 type Rig struct {
-	steppers [servers]*rt.Stepper
-	systems  [servers]*rt.System
+	steppers [servers]*actor.Stepper
+	systems  [servers]*actor.System
 }
 
 // NewRig makes a rig.
 func NewRig() *Rig {
 	g := &Rig{}
 	for i := range servers {
-		g.steppers[i] = rt.NewStepper(epoch)
-		g.systems[i] = rt.NewSystem(rt.Options{Stepper: g.steppers[i]})
+		g.steppers[i] = actor.NewStepper(epoch)
+		g.systems[i] = actor.NewSystem(actor.Options{Stepper: g.steppers[i]})
 		g.steppers[i].Settle()
 	}
 	return g

@@ -10,14 +10,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestForegroundIntercept is the command as a developer has it in a terminal.
 func TestForegroundIntercept(t *testing.T) {
-	systest.Require(t, systest.NGINX, systest.Curl)
-	c := systest.Start(t)
-	local := systest.StartLocal(t)
+	harness.Require(t, harness.NGINX, harness.Curl)
+	c := harness.Start(t)
+	local := harness.StartLocal(t)
 	t.Run("nobody listens", func(t *testing.T) { nobodyListens(t, c) })
 	t.Run("Ctrl-C leaves nothing", func(t *testing.T) { interrupted(t, c, local) })
 	// Last, because it leaves a session behind.
@@ -25,9 +25,9 @@ func TestForegroundIntercept(t *testing.T) {
 }
 
 // nobodyListens intercepts for a local process that is not there.
-func nobodyListens(t *testing.T, c *systest.Cluster) {
-	port := systest.FreePort(t)
-	i := c.Launch(t, systest.Create{Name: "main", Local: port})
+func nobodyListens(t *testing.T, c *harness.Cluster) {
+	port := harness.FreePort(t)
+	i := c.Launch(t, harness.Create{Name: "main", Local: port})
 	warning := i.Await(t, settle, "warning", 0)
 	wantText(t, "warning", warning.Message, fmt.Sprintf("nothing listens on 127.0.0.1:%d", port))
 	wantText(t, "hint", warning.Hint, fmt.Sprintf("port %d", port))
@@ -37,17 +37,17 @@ func nobodyListens(t *testing.T, c *systest.Cluster) {
 	i.Await(t, settle, "active", 0)
 	// Active means that new connections are stolen, from the moment on that
 	// the agent has armed the port.
-	systest.Eventually(t, settle, "a visitor is refused", func() error {
+	harness.Eventually(t, settle, "a visitor is refused", func() error {
 		if v := c.V4.Visit(t.Context()); v.Err == nil {
 			return fmt.Errorf("a visit was %v", v)
 		}
 		return nil
 	})
 
-	for _, v := range []*systest.Visitor{c.V4, c.V6} {
+	for _, v := range []*harness.Visitor{c.V4, c.V6} {
 		from := i.Mark()
-		r := c.Curl(systest.Deadline(t, settle), t, v.URL("index.html"))
-		if r.Code != systest.CurlReceiveError && r.Code != systest.CurlEmptyAnswer && r.Code != systest.CurlRefused {
+		r := c.Curl(harness.Deadline(t, settle), t, v.URL("index.html"))
+		if r.Code != harness.CurlReceiveError && r.Code != harness.CurlEmptyAnswer && r.Code != harness.CurlRefused {
 			t.Errorf("curl: exit %d, printed %q, %s; want a reset", r.Code, r.Out, r.Err)
 		}
 		if r.Took > time.Second {
@@ -81,9 +81,9 @@ func wantText(t *testing.T, what, got, want string) {
 }
 
 // interrupted ends the command with Ctrl-C.
-func interrupted(t *testing.T, c *systest.Cluster, local *systest.Nginx) {
+func interrupted(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	before := c.SessionIDs(t, 0)
-	i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port, Attach: 1})
+	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Attach: 1})
 	if !slices.Contains(c.SessionIDs(t, 2), i.Session) {
 		t.Errorf("the session %s is not shown", i.Session)
 	}
@@ -91,7 +91,7 @@ func interrupted(t *testing.T, c *systest.Cluster, local *systest.Nginx) {
 	if removed := i.Events("removed", 0); len(removed) != 1 {
 		t.Errorf("removed was said %d times, want once", len(removed))
 	}
-	answeredBy(t, c, systest.App)
+	answeredBy(t, c, harness.App)
 	c.WantSameState(t)
 	for s := range c.Dev.Servers {
 		if got := c.Intercepts(t, s); len(got) != 0 {
@@ -114,22 +114,22 @@ const (
 )
 
 // ownerVanishes kills the client, as a laptop that loses its power.
-func ownerVanishes(t *testing.T, c *systest.Cluster, local *systest.Nginx) {
-	i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port})
-	load := systest.StartLoad(c.V4, c.V6)
+func ownerVanishes(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
+	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
+	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
 	killed := time.Now()
 	if err := i.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := load.Await(systest.Deadline(t, settle), 20, systest.App, killed); err != nil {
+	if err := load.Await(harness.Deadline(t, settle), 20, harness.App, killed); err != nil {
 		t.Fatal(err)
 	}
 	limit := max(ownerGrace, c.Started.Add(leaderGrace).Sub(killed)) + awayMargin
 	if took := time.Since(killed); took > limit {
 		t.Errorf("the app answered 20 connections only %s after the kill, want at most %s", took, limit)
 	}
-	systest.Eventually(t, limit, "the owner is shown as away", func() error {
+	harness.Eventually(t, limit, "the owner is shown as away", func() error {
 		for _, s := range c.Running() {
 			got := c.Intercepts(t, s)
 			if len(got) != 1 || got[0].ID != i.ID {
@@ -142,19 +142,19 @@ func ownerVanishes(t *testing.T, c *systest.Cluster, local *systest.Nginx) {
 		return nil
 	})
 	away := time.Now()
-	if err := load.Await(systest.Deadline(t, settle), 20, systest.App, away); err != nil {
+	if err := load.Await(harness.Deadline(t, settle), 20, harness.App, away); err != nil {
 		t.Fatal(err)
 	}
-	for _, v := range systest.After(load.Stop(), away) {
-		if v.Err != nil || v.By != systest.App {
+	for _, v := range harness.After(load.Stop(), away) {
+		if v.Err != nil || v.By != harness.App {
 			t.Errorf("a connection that began when the owner was away: %v", v)
 		}
 	}
 
 	// Whoever asks for it may have the port now.
-	other := c.Intercept(t, systest.Create{Name: "mine", Local: local.Port, Context: systest.OtherClientContext, Args: []string{"--force"}})
-	answeredBy(t, c, systest.Local)
+	other := c.Intercept(t, harness.Create{Name: "mine", Local: local.Port, Context: harness.OtherClientContext, Args: []string{"--force"}})
+	answeredBy(t, c, harness.Local)
 	other.Interrupt(t)
-	answeredBy(t, c, systest.App)
+	answeredBy(t, c, harness.App)
 	c.WantSameState(t)
 }

@@ -23,11 +23,11 @@ import (
 
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
-	"trivet/node/image"
+	"trivet/node/debug/image"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/test/containerdtest"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // replica is one of a workload's containers, and where its visitors come from.
@@ -47,7 +47,7 @@ func (r *replica) join(t *testing.T) {
 }
 
 // visitor is one of the container.
-func (r *replica) visitor() *systest.Visitor { return systest.NewVisitor(r.from, r.at) }
+func (r *replica) visitor() *harness.Visitor { return harness.NewVisitor(r.from, r.at) }
 
 // enter opens a connection and returns who has greeted there. An app also says who it
 // takes the visitor for, which has to be right.
@@ -106,8 +106,8 @@ func startReplicas(t *testing.T, d *containerdtest.Daemon) replicas {
 	for i := range 2 {
 		r := &replica{from: visitors, Container: d.Run(t, containerdtest.Spec{
 			Namespace: image.DefaultNamespace, Env: []string{"KNOWS_VISITORS=yes"},
-			ID:     fmt.Sprintf("%s-%d", systest.Workload, i),
-			Labels: map[string]string{"trivet/workload": systest.Workload, "trivet/port." + systest.PortName: "8080"},
+			ID:     fmt.Sprintf("%s-%d", harness.Workload, i),
+			Labels: map[string]string{"trivet/workload": harness.Workload, "trivet/port." + harness.PortName: "8080"},
 		})}
 		r.join(t)
 		out = append(out, r)
@@ -119,7 +119,7 @@ func startReplicas(t *testing.T, d *containerdtest.Daemon) replicas {
 func (rs replicas) answered(t *testing.T, by ...string) {
 	t.Helper()
 	for i, r := range rs {
-		systest.Eventually(t, settle, "visitors of "+r.ID+" are answered by "+by[i], func() error {
+		harness.Eventually(t, settle, "visitors of "+r.ID+" are answered by "+by[i], func() error {
 			got, err := r.visit(t.Context())
 			if err == nil && got != by[i] {
 				err = fmt.Errorf("%q answered", got)
@@ -133,10 +133,10 @@ func (rs replicas) answered(t *testing.T, by ...string) {
 // a restart of everything that can be restarted, a look into the node, and nothing that is
 // left. The node knows nothing but where containerd is.
 func TestContainers(t *testing.T) {
-	systest.Require(t)
+	harness.Require(t)
 	d := containerdtest.Start(t)
 	empty := d.Inventory(t, image.DefaultNamespace)
-	c := systest.StartServers(t, systest.Namespace)
+	c := harness.StartServers(t, harness.Namespace)
 	c.Containerd, c.Debug = d.Address, true
 	c.StartNode(t, 0)
 	loadImage(t, c)
@@ -167,12 +167,12 @@ func TestContainers(t *testing.T) {
 }
 
 // follow has visitors of both answered by the developer, whatever is restarted.
-func (rs replicas) follow(t *testing.T, c *systest.Cluster, d *containerdtest.Daemon) {
+func (rs replicas) follow(t *testing.T, c *harness.Cluster, d *containerdtest.Daemon) {
 	t.Helper()
 	const local = "developer"
 	apps := []string{rs[0].ID, rs[1].ID}
 	rs.answered(t, apps...)
-	i := c.Launch(t, systest.Create{Name: "main", Local: greet(t, local)})
+	i := c.Launch(t, harness.Create{Name: "main", Local: greet(t, local)})
 	i.Await(t, settle, "active", 0)
 	rs.answered(t, local, local)
 
@@ -189,12 +189,12 @@ func (rs replicas) follow(t *testing.T, c *systest.Cluster, d *containerdtest.Da
 }
 
 // speak has the developer answer in what services speak.
-func (rs replicas) speak(t *testing.T, c *systest.Cluster) {
+func (rs replicas) speak(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	i := c.Launch(t, systest.Create{Name: "web", Local: systest.StartWeb(t)})
+	i := c.Launch(t, harness.Create{Name: "web", Local: harness.StartWeb(t)})
 	i.Await(t, settle, "active", 0)
 	for _, r := range rs {
-		if err := r.visitor().Speak(systest.Deadline(t, settle)); err != nil {
+		if err := r.visitor().Speak(harness.Deadline(t, settle)); err != nil {
 			t.Errorf("%s: %v", r.ID, err)
 		}
 	}
@@ -203,7 +203,7 @@ func (rs replicas) speak(t *testing.T, c *systest.Cluster) {
 
 // outliveAnUpgrade has another program take the node's place while connections with the
 // developer and with the apps are at work.
-func (rs replicas) outliveAnUpgrade(t *testing.T, c *systest.Cluster) {
+func (rs replicas) outliveAnUpgrade(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	var apps []net.Conn
 	for _, r := range rs {
@@ -214,9 +214,9 @@ func (rs replicas) outliveAnUpgrade(t *testing.T, c *systest.Cluster) {
 		defer conn.Close()
 		apps = append(apps, conn)
 	}
-	i := c.Launch(t, systest.Create{Name: "echo", Local: systest.StartEcho(t)})
+	i := c.Launch(t, harness.Create{Name: "echo", Local: harness.StartEcho(t)})
 	i.Await(t, settle, "active", 0)
-	talks := systest.StartTalks(t, 20, rs[0].visitor(), rs[1].visitor())
+	talks := harness.StartTalks(t, 20, rs[0].visitor(), rs[1].visitor())
 	talks.GoOn(t, settle)
 	upgrade(t, c)
 	talks.GoOn(t, settle)
@@ -225,7 +225,7 @@ func (rs replicas) outliveAnUpgrade(t *testing.T, c *systest.Cluster) {
 			t.Errorf("the connection with %s: %v", rs[n].ID, err)
 		}
 	}
-	if err := talks.Finish(systest.Deadline(t, settle)); err != nil {
+	if err := talks.Finish(harness.Deadline(t, settle)); err != nil {
 		t.Error(err)
 	}
 	i.Interrupt(t)
@@ -233,7 +233,7 @@ func (rs replicas) outliveAnUpgrade(t *testing.T, c *systest.Cluster) {
 }
 
 // lookAtContainers sees an app's system calls, and in the node's log what became of its pod.
-func lookAtContainers(t *testing.T, c *systest.Cluster, both replicas) {
+func lookAtContainers(t *testing.T, c *harness.Cluster, both replicas) {
 	t.Helper()
 	env := debugger(t, c)
 	ctx, stop := context.WithCancel(t.Context())
@@ -245,20 +245,20 @@ func lookAtContainers(t *testing.T, c *systest.Cluster, both replicas) {
 			_, _ = both[0].visit(ctx) // the app accepts it
 		}
 	})
-	r := systest.Trivet(t, env, "debug", "trace", "--node", systest.NodeName, "--event", "syscalls:sys_enter_accept4", "--for", "2s")
+	r := harness.Trivet(t, env, "debug", "trace", "--node", harness.NodeName, "--event", "syscalls:sys_enter_accept4", "--for", "2s")
 	if r.Code != 0 || !strings.Contains(r.Out, "greeter-") {
 		t.Errorf("trace: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
-	if r := systest.Trivet(t, env, "debug", "logs", "root.traffic", "--node", systest.NodeName); r.Code != 0 || !strings.Contains(r.Out, both[0].ID) {
+	if r := harness.Trivet(t, env, "debug", "logs", "root.traffic", "--node", harness.NodeName); r.Code != 0 || !strings.Contains(r.Out, both[0].ID) {
 		t.Errorf("logs: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 }
 
 // listProcesses sees what runs in the containers by now, of which one has started again.
-func listProcesses(t *testing.T, c *systest.Cluster, both replicas) {
+func listProcesses(t *testing.T, c *harness.Cluster, both replicas) {
 	t.Helper()
-	systest.Eventually(t, settle, "the processes of both containers are listed", func() error {
-		r := c.Trivet(t, systest.OperatorContext, "process", "list", "--node", systest.NodeName)
+	harness.Eventually(t, settle, "the processes of both containers are listed", func() error {
+		r := c.Trivet(t, harness.OperatorContext, "process", "list", "--node", harness.NodeName)
 		for _, x := range both {
 			if r.Code != 0 || !slices.Contains(strings.Fields(r.Out), strconv.Itoa(x.PID)) {
 				return fmt.Errorf("%s has process %d; exit %d, %s%s", x.ID, x.PID, r.Code, r.Out, r.Err)
@@ -269,11 +269,11 @@ func listProcesses(t *testing.T, c *systest.Cluster, both replicas) {
 }
 
 // uninstall has the agents taken away, which no container notices.
-func uninstall(t *testing.T, c *systest.Cluster, both replicas) {
+func uninstall(t *testing.T, c *harness.Cluster, both replicas) {
 	t.Helper()
-	ctx := systest.Deadline(t, settle)
+	ctx := harness.Deadline(t, settle)
 	m := managersvc.NewManagerClient(plainly(t, c, 0))
-	alice, err := m.ArriveAsClient(ctx, published("alice", "2.30.0", systest.Namespace))
+	alice, err := m.ArriveAsClient(ctx, published("alice", "2.30.0", harness.Namespace))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -282,11 +282,11 @@ func uninstall(t *testing.T, c *systest.Cluster, both replicas) {
 			t.Errorf("%s had no agent before", r.ID)
 		}
 	}
-	if _, err := m.UninstallAgents(ctx, &manager.UninstallAgentsRequest{SessionInfo: alice, Agents: []string{systest.Workload}}); err != nil {
+	if _, err := m.UninstallAgents(ctx, &manager.UninstallAgentsRequest{SessionInfo: alice, Agents: []string{harness.Workload}}); err != nil {
 		t.Fatal(err)
 	}
 	for _, r := range both {
-		systest.Eventually(t, settle, "the agent of "+r.ID+" leaves the kernel", func() error {
+		harness.Eventually(t, settle, "the agent of "+r.ID+" leaves the kernel", func() error {
 			if r.stolen(t) {
 				return errors.New("there is still a program")
 			}
@@ -298,14 +298,14 @@ func uninstall(t *testing.T, c *systest.Cluster, both replicas) {
 
 // loadImage loads the image that containers run, as a user does, who reaches the node
 // through the servers.
-func loadImage(t *testing.T, c *systest.Cluster) {
+func loadImage(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "image.tar")
 	if err := os.WriteFile(file, containerdtest.Tar(t, containerdtest.Greeter(t).Docker(t)...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	systest.Eventually(t, settle, "the node takes an image", func() error {
-		r := c.Trivet(t, systest.OperatorContext, "debug", "load-image", file, "--node", systest.NodeName)
+	harness.Eventually(t, settle, "the node takes an image", func() error {
+		r := c.Trivet(t, harness.OperatorContext, "debug", "load-image", file, "--node", harness.NodeName)
 		if r.Code != 0 {
 			return errors.New(r.Err)
 		}

@@ -11,17 +11,17 @@ import (
 	"testing"
 
 	"trivet/internal/render"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // lookInto reads the log of a node that can be debugged, through the servers, with a
 // certificate for that; another one is not enough.
-func lookInto(t *testing.T, c *systest.Cluster) {
+func lookInto(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	env := debugger(t, c)
-	read := []string{"debug", "logs", "root.holder", "--node", systest.NodeName}
-	systest.Eventually(t, settle, "the node's log can be read", func() error {
-		if r := systest.Trivet(t, env, read...); r.Code != 0 || !strings.Contains(r.Out, "node starts") {
+	read := []string{"debug", "logs", "root.holder", "--node", harness.NodeName}
+	harness.Eventually(t, settle, "the node's log can be read", func() error {
+		if r := harness.Trivet(t, env, read...); r.Code != 0 || !strings.Contains(r.Out, "node starts") {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}
 		return nil
@@ -29,18 +29,18 @@ func lookInto(t *testing.T, c *systest.Cluster) {
 	if os.Getuid() == 0 {
 		lookIntoKernel(t, env)
 	}
-	c.Trivet(t, systest.OperatorContext, read...).WantFailure(t, render.ExitDenied, "may not debug nodes", "--role debug")
-	if r := c.Trivet(t, systest.OperatorContext, "audit", "list"); !strings.Contains(r.Out, "node.debug") {
+	c.Trivet(t, harness.OperatorContext, read...).WantFailure(t, render.ExitDenied, "may not debug nodes", "--role debug")
+	if r := c.Trivet(t, harness.OperatorContext, "audit", "list"); !strings.Contains(r.Out, "node.debug") {
 		t.Errorf("the manager's audit does not have it:\n%s%s", r.Out, r.Err)
 	}
 }
 
 // debugger returns the environment of somebody who may debug nodes.
-func debugger(t *testing.T, c *systest.Cluster) (env []string) {
+func debugger(t *testing.T, c *harness.Cluster) (env []string) {
 	t.Helper()
-	token := strings.TrimSpace(c.Trivet(t, systest.OperatorContext, "token", "create", "--role", "debug", "--name", "dora").Out)
+	token := strings.TrimSpace(c.Trivet(t, harness.OperatorContext, "token", "create", "--role", "debug", "--name", "dora").Out)
 	env = []string{"TRIVET_CONFIG=" + filepath.Join(t.TempDir(), "context.yaml")}
-	if r := systest.Trivet(t, env, "login", "--token", token, "--name", "dora", "--server", c.Dev.Addresses[0]); r.Code != 0 {
+	if r := harness.Trivet(t, env, "login", "--token", token, "--name", "dora", "--server", c.Dev.Addresses[0]); r.Code != 0 {
 		t.Fatalf("login: exit %d, %s", r.Code, r.Err)
 	}
 	return env
@@ -57,7 +57,7 @@ func lookIntoKernel(t *testing.T, env []string) {
 			_ = exec.CommandContext(ctx, "/bin/true").Run()
 		}
 	})
-	r := systest.Trivet(t, env, "debug", "trace", "--node", systest.NodeName, "--event", "sched:sched_process_exec", "--max-lines", "3")
+	r := harness.Trivet(t, env, "debug", "trace", "--node", harness.NodeName, "--event", "sched:sched_process_exec", "--max-lines", "3")
 	if r.Code != 0 || strings.Count(r.Out, "sched_process_exec: filename=") != 3 {
 		t.Errorf("trace: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}

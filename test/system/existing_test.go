@@ -4,15 +4,15 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestExistingConnections has visitors who are connected to the app before an
 // intercept begins, and an owner who says what is to become of them.
 func TestExistingConnections(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
-	local := systest.StartLocal(t)
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	local := harness.StartLocal(t)
 	for _, tc := range []struct {
 		mode, told string
 		ends       bool
@@ -21,11 +21,11 @@ func TestExistingConnections(t *testing.T) {
 		{"drain", "2 connections that are open already: ended once idle", true},
 		{"kill", "2 connections that are open already: ended", true},
 	} {
-		early := []*systest.Conn{open(t, c.V4), open(t, c.V6)}
+		early := []*harness.Conn{open(t, c.V4), open(t, c.V6)}
 		for _, conn := range early {
-			ask(t, conn, systest.App)
+			ask(t, conn, harness.App)
 		}
-		i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port, Args: []string{"--existing", tc.mode}})
+		i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Args: []string{"--existing", tc.mode}})
 		if got := i.Events("active", 0)[0].Message; !strings.Contains(got, tc.told) {
 			t.Errorf("%s: the owner was told %q, want %q", tc.mode, got, tc.told)
 		}
@@ -33,11 +33,11 @@ func TestExistingConnections(t *testing.T) {
 			if tc.ends {
 				ends(t, conn, settle)
 			} else {
-				ask(t, conn, systest.App)
+				ask(t, conn, harness.App)
 			}
 			conn.Close()
 		}
-		answeredBy(t, c, systest.Local)
+		answeredBy(t, c, harness.Local)
 		i.Interrupt(t)
 		released(t, c)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // rounds is how many leaders die per case; one of three has to come back
@@ -23,9 +23,9 @@ const rounds = 2
 // TestInterceptSurvivesLeaderLoss kills leaders under an intercept whose client
 // is attached to the leader, and to another server.
 func TestInterceptSurvivesLeaderLoss(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
-	local := systest.StartLocal(t)
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	local := harness.StartLocal(t)
 	for _, tc := range []struct {
 		name   string
 		attach func(leader int) int
@@ -37,7 +37,7 @@ func TestInterceptSurvivesLeaderLoss(t *testing.T) {
 			for range rounds {
 				leader := c.Leader(t)
 				attach := tc.attach(leader)
-				i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port, Attach: attach})
+				i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Attach: attach})
 				if got := i.Await(t, settle, "connected", 0).Address; got != c.Dev.Addresses[attach] {
 					t.Fatalf("the client is attached to %s, want %s", got, c.Dev.Addresses[attach])
 				}
@@ -50,17 +50,17 @@ func TestInterceptSurvivesLeaderLoss(t *testing.T) {
 	for server, p := range c.Dev.Servers {
 		t.Run("the leader is told to stop/"+p.Name, func(t *testing.T) { stopLeader(t, c, local, server) })
 	}
-	answeredBy(t, c, systest.App)
+	answeredBy(t, c, harness.App)
 	c.WantSameState(t)
 }
 
 // stopLeader tells the leader, to which the client is attached, to stop, under
 // load and while somebody writes through another server.
-func stopLeader(t *testing.T, c *systest.Cluster, local *systest.Nginx, leader int) {
+func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader int) {
 	c.Lead(t, leader)
-	i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port, Attach: leader})
+	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Attach: leader})
 	sessions := c.SessionIDs(t, leader)
-	load := systest.StartLoad(c.V4, c.V6)
+	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
 	w := startWriter(c, (leader+1)%3)
 	defer w.stop()
@@ -74,11 +74,11 @@ func stopLeader(t *testing.T, c *systest.Cluster, local *systest.Nginx, leader i
 	}
 	select {
 	case <-stopped.Done():
-	case <-systest.Deadline(t, settle).Done():
+	case <-harness.Deadline(t, settle).Done():
 		t.Fatalf("%s did not end", stopped.Name)
 	}
 	ended := time.Now()
-	if err := load.Await(systest.Deadline(t, settle), 20, systest.Local, ended); err != nil {
+	if err := load.Await(harness.Deadline(t, settle), 20, harness.Local, ended); err != nil {
 		t.Fatal(err)
 	}
 	longest, err := w.stop()
@@ -93,14 +93,14 @@ func stopLeader(t *testing.T, c *systest.Cluster, local *systest.Nginx, leader i
 	}
 	wantLogged(t, stopped.LogFile, "leadership handed over")
 	visits := load.Stop()
-	if err := systest.WantAll(visits, systest.Local); err != nil {
+	if err := harness.WantAll(visits, harness.Local); err != nil {
 		t.Errorf("while the leader stopped: %v", err)
 	}
-	if got := systest.Longest(visits); got > time.Second {
+	if got := harness.Longest(visits); got > time.Second {
 		t.Errorf("a visitor waited for %s while the leader stopped", got)
 	}
 	t.Logf("%s ended %s after SIGTERM, the longest write took %s, the longest visit %s", stopped.Name,
-		ended.Sub(signalled).Round(time.Millisecond), longest.Round(time.Millisecond), systest.Longest(visits).Round(time.Millisecond))
+		ended.Sub(signalled).Round(time.Millisecond), longest.Round(time.Millisecond), harness.Longest(visits).Round(time.Millisecond))
 	wantIntercept(t, c, i)
 	wantSessions(t, c, sessions)
 	c.Restart(t, leader)
@@ -113,7 +113,7 @@ type writer struct {
 	stop func() (longest time.Duration, err error)
 }
 
-func startWriter(c *systest.Cluster, server int) *writer {
+func startWriter(c *harness.Cluster, server int) *writer {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	var longest time.Duration
@@ -152,7 +152,7 @@ func logged(file, text string) error {
 }
 
 // wantSessions wants exactly these sessions on every server that runs.
-func wantSessions(t *testing.T, c *systest.Cluster, want []string) {
+func wantSessions(t *testing.T, c *harness.Cluster, want []string) {
 	t.Helper()
 	for _, s := range c.Running() {
 		if diff := cmp.Diff(want, c.SessionIDs(t, s)); diff != "" {
@@ -163,7 +163,7 @@ func wantSessions(t *testing.T, c *systest.Cluster, want []string) {
 
 // loseLeader kills the leader, checks what must have survived, and starts it
 // again.
-func loseLeader(t *testing.T, c *systest.Cluster, i *systest.Intercept, leader int) {
+func loseLeader(t *testing.T, c *harness.Cluster, i *harness.Intercept, leader int) {
 	t.Helper()
 	sessions := c.SessionIDs(t, leader)
 	if !slices.Contains(sessions, i.Session) {
@@ -173,12 +173,12 @@ func loseLeader(t *testing.T, c *systest.Cluster, i *systest.Intercept, leader i
 	if err := c.Dev.Servers[leader].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	acked, err := c.Ops.FirstWrite(systest.Deadline(t, settle), leader)
+	acked, err := c.Ops.FirstWrite(harness.Deadline(t, settle), leader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	visits := systest.Together(t.Context(), 20, c.V4, c.V6)
-	if err := systest.WantAll(visits, systest.Local); err != nil {
+	visits := harness.Together(t.Context(), 20, c.V4, c.V6)
+	if err := harness.WantAll(visits, harness.Local); err != nil {
 		t.Errorf("after the failover: %v", err)
 	}
 	t.Logf("%s was killed: first write after %s, 20 connections more answered after %s", c.Dev.Servers[leader].Name,
@@ -196,7 +196,7 @@ func loseLeader(t *testing.T, c *systest.Cluster, i *systest.Intercept, leader i
 
 // wantIntercept wants the intercept, and no other, ACTIVE on every server that
 // runs, each asked by itself.
-func wantIntercept(t *testing.T, c *systest.Cluster, i *systest.Intercept) {
+func wantIntercept(t *testing.T, c *harness.Cluster, i *harness.Intercept) {
 	t.Helper()
 	for _, s := range c.Running() {
 		got := c.Intercepts(t, s)

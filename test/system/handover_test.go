@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestConnectionsOutliveUpgradesOfTheNode: three in a row, each to a program that was
@@ -23,17 +23,17 @@ import (
 // although their carriers die between the upgrades, and nobody who comes meanwhile is
 // answered by anybody else.
 func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
-	c := systest.StartServers(t)
+	c := harness.StartServers(t)
 	c.Program = filepath.Join(c.Dir, "trivet")
 	install(t, c.Program)
 	c.StartAppAndNode(t)
-	i := c.Launch(t, systest.Create{Name: "main", Local: systest.StartEcho(t)})
+	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t)})
 	i.Await(t, settle, "active", 0)
 	c.AwaitDirect(t)
 	active := i.Mark()
 
 	const each = 30
-	all := []*systest.Talks{systest.StartTalks(t, each, c.V4, c.V6)}
+	all := []*harness.Talks{harness.StartTalks(t, each, c.V4, c.V6)}
 	goOn := func() {
 		t.Helper()
 		for _, x := range all {
@@ -41,8 +41,8 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 		}
 	}
 	// Much is on its way all the time, to readers who take it at the end.
-	ctx, gate := systest.Deadline(t, 4*settle), make(chan struct{})
-	transfers := systest.StartStalled(ctx, gate, 8, 4<<20, c.V4, c.V6)
+	ctx, gate := harness.Deadline(t, 4*settle), make(chan struct{})
+	transfers := harness.StartStalled(ctx, gate, 8, 4<<20, c.V4, c.V6)
 	if err := transfers.AwaitBegun(ctx); err != nil {
 		t.Fatal(err)
 	}
@@ -51,13 +51,13 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 	holder := c.Node.PID()
 	refuse(t, c)
 	for _, between := range []func(){
-		func() { systest.CutOff(t, c.Direct) }, // everything goes through servers
+		func() { harness.CutOff(t, c.Direct) }, // everything goes through servers
 		func() {
 			if err := c.Dev.Servers[1].Kill(); err != nil {
 				t.Fatal(err)
 			}
 		},
-		func() { c.Restart(t, 1); systest.Rejoin(t, c.Direct) },
+		func() { c.Restart(t, 1); harness.Rejoin(t, c.Direct) },
 	} {
 		goOn()
 		install(t, c.Program)
@@ -65,7 +65,7 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 		between()
 		goOn()
 		calls.goOn(t)
-		all = append(all, systest.StartTalks(t, each, c.V6, c.V4))
+		all = append(all, harness.StartTalks(t, each, c.V6, c.V4))
 	}
 	goOn()
 	close(gate)
@@ -94,11 +94,11 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 	}
 	upgrade(t, c)
 	for _, x := range all {
-		if err := x.Finish(systest.Deadline(t, 2*settle)); err != nil {
+		if err := x.Finish(harness.Deadline(t, 2*settle)); err != nil {
 			t.Error(err)
 		}
 	}
-	if r := c.Trivet(t, systest.ClientContext, "intercept", "delete", "main"); r.Code != 0 {
+	if r := c.Trivet(t, harness.ClientContext, "intercept", "delete", "main"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
 	if err := last.SetReadDeadline(time.Now().Add(settle)); err != nil {
@@ -113,7 +113,7 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 // install puts the program in the place of what is there.
 func install(t *testing.T, path string) {
 	t.Helper()
-	program, err := os.ReadFile(systest.Binary(t))
+	program, err := os.ReadFile(harness.Binary(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,14 +132,14 @@ func put(t *testing.T, path string, program []byte) {
 }
 
 // refuse offers the node a program that does not work, which changes nothing.
-func refuse(t *testing.T, c *systest.Cluster) {
+func refuse(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	before := c.TrafficPID(t)
 	put(t, c.Program, []byte("#!/bin/sh\necho this is broken\nexit 0\n"))
 	if err := c.Node.Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	systest.Eventually(t, settle, "the node says why it goes on as it is", func() error {
+	harness.Eventually(t, settle, "the node says why it goes on as it is", func() error {
 		if !strings.Contains(c.Node.ErrOut(), "this is broken") {
 			return errors.New("it does not")
 		}
@@ -151,13 +151,13 @@ func refuse(t *testing.T, c *systest.Cluster) {
 }
 
 // upgrade has the node do so, and waits until the next traffic process serves.
-func upgrade(t *testing.T, c *systest.Cluster) {
+func upgrade(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	before := c.TrafficPID(t)
 	if err := c.Node.Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	systest.Eventually(t, settle, "another process serves", func() error {
+	harness.Eventually(t, settle, "another process serves", func() error {
 		if c.TrafficPID(t) == before {
 			return errors.New("it is the same")
 		}
@@ -173,7 +173,7 @@ type calls struct {
 	err    error // of the one who was the last because of it
 }
 
-func startCalls(visitors ...*systest.Visitor) *calls {
+func startCalls(visitors ...*harness.Visitor) *calls {
 	ctx, cancel := context.WithCancel(context.Background())
 	x := &calls{cancel: cancel, ended: make(chan struct{})}
 	go func() {
@@ -191,7 +191,7 @@ func startCalls(visitors ...*systest.Visitor) *calls {
 
 var errOther = errors.New("that is no echo")
 
-func call(v *systest.Visitor, n int) error {
+func call(v *harness.Visitor, n int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), settle)
 	defer cancel()
 	conn, err := v.Dial(ctx)
@@ -217,7 +217,7 @@ func call(v *systest.Visitor, n int) error {
 func (x *calls) goOn(t *testing.T) {
 	t.Helper()
 	before := x.count.Load()
-	systest.Eventually(t, settle, "visitors are served", func() error {
+	harness.Eventually(t, settle, "visitors are served", func() error {
 		select {
 		case <-x.ended:
 			t.Fatal(x.err)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestModulesRunOnNodes: deployed by a command, seen in the kernel, through an upgrade of the
@@ -17,13 +17,13 @@ func TestModulesRunOnNodes(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
-	c := systest.StartServers(t)
+	c := harness.StartServers(t)
 	c.Modules = true
 	c.StartAppAndNode(t)
 	list := func(want string) {
 		t.Helper()
-		systest.Eventually(t, settle, "the module is "+want, func() error {
-			r := c.Trivet(t, systest.OperatorContext, "module", "list", "-o", "json")
+		harness.Eventually(t, settle, "the module is "+want, func() error {
+			r := c.Trivet(t, harness.OperatorContext, "module", "list", "-o", "json")
 			if !strings.Contains(strings.Join(strings.Fields(r.Out), ""), want) {
 				return errors.New(r.Out + r.Err)
 			}
@@ -32,18 +32,18 @@ func TestModulesRunOnNodes(t *testing.T) {
 	}
 	ok := func(args ...string) {
 		t.Helper()
-		if r := c.Trivet(t, systest.OperatorContext, args...); r.Code != 0 {
+		if r := c.Trivet(t, harness.OperatorContext, args...); r.Code != 0 {
 			t.Fatalf("%v: exit %d, %s", args, r.Code, r.Err)
 		}
 	}
 	ok("module", "deploy", "exec-snoop")
-	list(`"node":"` + systest.NodeName + `","state":"running"`)
+	list(`"node":"` + harness.NodeName + `","state":"running"`)
 	if n := programs(t, "on_exec"); n != 1 {
 		t.Errorf("the kernel has %d programs of it", n)
 	}
 
 	upgrade(t, c)
-	systest.Eventually(t, settle, "the next process runs it", func() error {
+	harness.Eventually(t, settle, "the next process runs it", func() error {
 		if n := programs(t, "on_exec"); n != 1 {
 			return errors.New("it does not")
 		}
@@ -72,7 +72,7 @@ func TestModulesRunOnNodes(t *testing.T) {
 
 	ok("module", "undeploy", "exec-snoop")
 	list(`"name":"exec-snoop","state":"undeployed"`)
-	systest.Eventually(t, settle, "nothing of it is in the kernel", func() error {
+	harness.Eventually(t, settle, "nothing of it is in the kernel", func() error {
 		if n := programs(t, "on_exec"); n != 0 {
 			return errors.New("there is")
 		}

@@ -9,15 +9,15 @@ import (
 	"testing"
 	"time"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // paths counts how the connections of an intercept come, as the user sees it.
-func paths(t *testing.T, c *systest.Cluster) map[string]int {
+func paths(t *testing.T, c *harness.Cluster) map[string]int {
 	t.Helper()
-	r := c.Trivet(t, systest.ClientContext, "tunnel", "list", "-o", "json")
+	r := c.Trivet(t, harness.ClientContext, "tunnel", "list", "-o", "json")
 	out := make(map[string]int)
-	for _, x := range systest.JSON[struct{ Items []struct{ Path string } }](t, r).Items {
+	for _, x := range harness.JSON[struct{ Items []struct{ Path string } }](t, r).Items {
 		kind, _, _ := strings.Cut(x.Path, " ")
 		out[kind]++
 	}
@@ -26,9 +26,9 @@ func paths(t *testing.T, c *systest.Cluster) map[string]int {
 
 // TestConnectionsOutliveTheDirectWay: they go on through a server.
 func TestConnectionsOutliveTheDirectWay(t *testing.T) {
-	c := systest.Start(t)
+	c := harness.Start(t)
 	const streams = 8
-	i := c.Launch(t, systest.Create{Name: "main", Local: systest.StartEcho(t)})
+	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t)})
 	i.Await(t, settle, "active", 0)
 	c.AwaitDirect(t)
 	var conns []net.Conn
@@ -53,7 +53,7 @@ func TestConnectionsOutliveTheDirectWay(t *testing.T) {
 	if got := paths(t, c); got["direct"] != streams {
 		t.Errorf("paths: %v", got)
 	}
-	systest.CutOff(t, c.Direct)
+	harness.CutOff(t, c.Direct)
 	said("through a server")
 	if got := paths(t, c); got["relay"] != streams {
 		t.Errorf("paths after the direct way was lost: %v", got)
@@ -67,8 +67,8 @@ func TestConnectionsOutliveTheDirectWay(t *testing.T) {
 // carriers. (Where it wakes up it may have another address; carriers are bound to
 // none.)
 func TestConnectionsOutliveALaptopThatSleeps(t *testing.T) {
-	c := systest.Start(t)
-	i := c.Launch(t, systest.Create{Name: "main", Local: systest.StartEcho(t)})
+	c := harness.Start(t)
+	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t)})
 	i.Await(t, settle, "active", 0)
 	c.AwaitDirect(t)
 	conn := open(t, c.V4)
@@ -104,14 +104,14 @@ func TestConnectionsOutliveALaptopThatSleeps(t *testing.T) {
 // TestConnectionsOutliveTheirRelay: transfers go on when the server that relays
 // them dies, and end when their intercept is removed.
 func TestConnectionsOutliveTheirRelay(t *testing.T) {
-	c := systest.Start(t)
+	c := harness.Start(t)
 	const streams, size = 16, 4 << 20
-	echo := systest.StartEcho(t)
-	i := c.Launch(t, systest.Create{Name: "main", Local: echo, Attach: 1, Args: []string{"--path", "relay"}})
+	echo := harness.StartEcho(t)
+	i := c.Launch(t, harness.Create{Name: "main", Local: echo, Attach: 1, Args: []string{"--path", "relay"}})
 	i.Await(t, settle, "active", 0)
 	c.AwaitCarriers(t, 1)
-	ctx := systest.Deadline(t, 2*settle)
-	x := systest.StartTransfers(ctx, streams, size, c.V4, c.V6)
+	ctx := harness.Deadline(t, 2*settle)
+	x := harness.StartTransfers(ctx, streams, size, c.V4, c.V6)
 	if err := x.AwaitMoved(ctx, streams*size/4); err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +141,7 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	removed := time.Now()
-	if r := c.Trivet(t, systest.ClientContext, "intercept", "delete", "main"); r.Code != 0 {
+	if r := c.Trivet(t, harness.ClientContext, "intercept", "delete", "main"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
 	if err := conn.SetReadDeadline(time.Now().Add(settle)); err != nil {

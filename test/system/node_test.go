@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // failOpen is how soon a connection must find the app again once the traffic
@@ -18,14 +18,14 @@ const failOpen = time.Second
 // TestNodeFails stops and kills the node's traffic process in the middle of an
 // intercept, and ends the whole node in order.
 func TestNodeFails(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
-	i := c.Intercept(t, systest.Create{Name: "main", Local: systest.StartLocal(t).Port})
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	i := c.Intercept(t, harness.Create{Name: "main", Local: harness.StartLocal(t).Port})
 	t.Run("the traffic process hangs", func(t *testing.T) {
 		// Who comes while the process hangs unnoticed is caught in its
 		// listener: the first one that the app answers is looked for.
 		loseTraffic(t, c, i, syscall.SIGSTOP, func(ctx context.Context, since time.Time) (time.Duration, error) {
-			v, err := first(ctx, c, func(v systest.Visit) bool { return v.By == systest.App })
+			v, err := first(ctx, c, func(v harness.Visit) bool { return v.By == harness.App })
 			return v.Start.Sub(since), err
 		})
 	})
@@ -33,7 +33,7 @@ func TestNodeFails(t *testing.T) {
 		// The listener survives it, so the next process may serve whoever
 		// waits there before the app gets to see anybody.
 		loseTraffic(t, c, i, syscall.SIGKILL, func(ctx context.Context, since time.Time) (time.Duration, error) {
-			v, err := first(ctx, c, func(systest.Visit) bool { return true })
+			v, err := first(ctx, c, func(harness.Visit) bool { return true })
 			return v.End.Sub(since), err
 		})
 	})
@@ -41,32 +41,32 @@ func TestNodeFails(t *testing.T) {
 	// It comes back.
 	c.Debug = true
 	c.StartNode(t, 1)
-	systest.Eventually(t, settle, "visitors reach the local process again", func() error {
-		return systest.WantAll(systest.Together(t.Context(), 4, c.V4, c.V6), systest.Local)
+	harness.Eventually(t, settle, "visitors reach the local process again", func() error {
+		return harness.WantAll(harness.Together(t.Context(), 4, c.V4, c.V6), harness.Local)
 	})
 	wantIntercept(t, c, i)
-	answeredBy(t, c, systest.Local)
+	answeredBy(t, c, harness.Local)
 	t.Run("people look into it", func(t *testing.T) { lookInto(t, c) })
 	i.Interrupt(t)
-	answeredBy(t, c, systest.App)
+	answeredBy(t, c, harness.App)
 	c.WantSameState(t)
 }
 
 // loseTraffic sends a signal to the traffic process. served waits until new
 // connections are served again and says how long after the signal that was.
-func loseTraffic(t *testing.T, c *systest.Cluster, i *systest.Intercept, sig syscall.Signal,
+func loseTraffic(t *testing.T, c *harness.Cluster, i *harness.Intercept, sig syscall.Signal,
 	served func(context.Context, time.Time) (time.Duration, error),
 ) {
 	conn := open(t, c.V4)
-	ask(t, conn, systest.Local)
+	ask(t, conn, harness.Local)
 	pid := c.TrafficPID(t)
-	load := systest.StartLoad(c.V4, c.V6)
+	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
 	signalled := time.Now()
 	if err := syscall.Kill(pid, sig); err != nil {
 		t.Fatal(err)
 	}
-	took, err := served(systest.Deadline(t, settle), signalled)
+	took, err := served(harness.Deadline(t, settle), signalled)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,10 +77,10 @@ func loseTraffic(t *testing.T, c *systest.Cluster, i *systest.Intercept, sig sys
 	if err := ends(t, conn, 3*time.Second); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("an intercepted connection that was open ended with %v, want a reset", err)
 	}
-	if err := load.Await(systest.Deadline(t, settle), 20, systest.Local, signalled.Add(took)); err != nil {
+	if err := load.Await(harness.Deadline(t, settle), 20, harness.Local, signalled.Add(took)); err != nil {
 		t.Fatalf("the intercept did not come back: %v", err)
 	}
-	for _, v := range systest.After(load.Stop(), signalled.Add(failOpen)) {
+	for _, v := range harness.After(load.Stop(), signalled.Add(failOpen)) {
 		if v.Err != nil {
 			t.Errorf("a connection that began %s after the signal: %v", v.Start.Sub(signalled), v)
 		}
@@ -88,16 +88,16 @@ func loseTraffic(t *testing.T, c *systest.Cluster, i *systest.Intercept, sig sys
 	if got := c.TrafficPID(t); got == pid {
 		t.Errorf("process %d is still the traffic process", pid)
 	}
-	answeredBy(t, c, systest.Local)
+	answeredBy(t, c, harness.Local)
 	wantIntercept(t, c, i)
 	t.Logf("new connections were served %s after the signal", took.Round(time.Millisecond))
 }
 
 // first opens a connection every 20 ms, beside each other, and returns the
 // first visit that was answered and is good.
-func first(ctx context.Context, c *systest.Cluster, good func(systest.Visit) bool) (systest.Visit, error) {
+func first(ctx context.Context, c *harness.Cluster, good func(harness.Visit) bool) (harness.Visit, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	answers := make(chan systest.Visit, 64)
+	answers := make(chan harness.Visit, 64)
 	open := 0
 	defer func() {
 		cancel()
@@ -120,18 +120,18 @@ func first(ctx context.Context, c *systest.Cluster, good func(systest.Visit) boo
 				return v, nil
 			}
 		case <-ctx.Done():
-			return systest.Visit{}, fmt.Errorf("no new connection was answered: %w", ctx.Err())
+			return harness.Visit{}, fmt.Errorf("no new connection was answered: %w", ctx.Err())
 		}
 	}
 }
 
 // stopNode tells the node to stop under load.
-func stopNode(t *testing.T, c *systest.Cluster) {
+func stopNode(t *testing.T, c *harness.Cluster) {
 	conn := open(t, c.V4)
-	ask(t, conn, systest.Local)
-	load := systest.StartLoad(c.V4, c.V6)
+	ask(t, conn, harness.Local)
+	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
-	if err := load.Await(systest.Deadline(t, settle), 20, systest.Local, time.Time{}); err != nil {
+	if err := load.Await(harness.Deadline(t, settle), 20, harness.Local, time.Time{}); err != nil {
 		t.Fatal(err)
 	}
 	signalled := time.Now()
@@ -139,25 +139,25 @@ func stopNode(t *testing.T, c *systest.Cluster) {
 		t.Fatal(err)
 	}
 	// New connections go to the app while those that are open are drained.
-	if err := load.Await(systest.Deadline(t, settle), 20, systest.App, signalled); err != nil {
+	if err := load.Await(harness.Deadline(t, settle), 20, harness.App, signalled); err != nil {
 		t.Fatal(err)
 	}
 	if !c.Node.Running() {
 		t.Error("the node did not wait for a connection that was open")
 	}
-	ask(t, conn, systest.Local)
+	ask(t, conn, harness.Local)
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	code, err := c.Node.Wait(systest.Deadline(t, settle))
+	code, err := c.Node.Wait(harness.Deadline(t, settle))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if code != 0 {
 		t.Errorf("the node ended with %d: %s", code, c.Node.ErrOut())
 	}
-	answeredBy(t, c, systest.App)
-	for _, v := range systest.After(load.Stop(), signalled) {
+	answeredBy(t, c, harness.App)
+	for _, v := range harness.After(load.Stop(), signalled) {
 		if v.Err != nil {
 			t.Errorf("a connection that began %s after the node was told to stop: %v", v.Start.Sub(signalled), v)
 		}

@@ -24,8 +24,8 @@ import (
 
 	"trivet/cluster/engine"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/harness"
 	"trivet/test/metricdoc"
-	"trivet/test/systest"
 )
 
 // The canaries: secrets of the workload, one in its process's environment and
@@ -46,11 +46,11 @@ const maxAttempts = 4
 // two are killed, while clients write and an intercept is up; then everything is
 // collected that one would send to somebody else, and no secret is in it.
 func TestOperations(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
 	plantSecrets(t, c)
-	local := systest.StartLocal(t)
-	i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port})
+	local := harness.StartLocal(t)
+	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
 	ownerHasThem(t, c, local)
 	wantHealthy(t, c)
 	snapshotOften(t, c)
@@ -65,7 +65,7 @@ func TestOperations(t *testing.T) {
 	w.stop()
 	w.wantAll(t, c)
 	wantIntercept(t, c, i)
-	answeredBy(t, c, systest.Local)
+	answeredBy(t, c, harness.Local)
 	wantHealthy(t, c)
 	wantDocumentedMetrics(t, c)
 	wantNoSecrets(t, c)
@@ -74,7 +74,7 @@ func TestOperations(t *testing.T) {
 	if err := i.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := i.Wait(systest.Deadline(t, settle)); err != nil {
+	if _, err := i.Wait(harness.Deadline(t, settle)); err != nil {
 		t.Fatal(err)
 	}
 	c.WantSameState(t)
@@ -91,10 +91,10 @@ func TestOperations(t *testing.T) {
 
 // plantSecrets gives the workload an environment and starts its node again, so
 // that its agent arrives with it.
-func plantSecrets(t *testing.T, c *systest.Cluster) {
+func plantSecrets(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	// nginx overwrites its own environment with its title.
-	holder := systest.Launch(t, systest.Command{
+	holder := harness.Launch(t, harness.Command{
 		Name: "environment", Path: "/bin/sleep", Args: []string{"3600"}, Env: []string{"PROCESS_PASSWORD=" + processCanary},
 	})
 	path := filepath.Join(c.Dir, "workloads.yaml")
@@ -111,10 +111,10 @@ func plantSecrets(t *testing.T, c *systest.Cluster) {
 
 // ownerHasThem wants the environment where it belongs: with the command of who
 // intercepts the workload.
-func ownerHasThem(t *testing.T, c *systest.Cluster, local *systest.Nginx) {
+func ownerHasThem(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	t.Helper()
-	r := c.Trivet(t, systest.ClientContext, "intercept", "create", "second", "--workload", systest.Workload,
-		"--port", fmt.Sprintf("%d:%s", local.Port, systest.AdminPortName), "--", "env")
+	r := c.Trivet(t, harness.ClientContext, "intercept", "create", "second", "--workload", harness.Workload,
+		"--port", fmt.Sprintf("%d:%s", local.Port, harness.AdminPortName), "--", "env")
 	for _, canary := range canaries {
 		if r.Code != 0 || !strings.Contains(r.Out, canary) {
 			t.Fatalf("%s is not in the environment of the owner's command: exit %d, %s%s", canary, r.Code, r.Out, r.Err)
@@ -125,7 +125,7 @@ func ownerHasThem(t *testing.T, c *systest.Cluster, local *systest.Nginx) {
 // snapshotOften changes the servers' configuration so that they take snapshots
 // of their logs under the little that a test writes. It holds from their next
 // start on.
-func snapshotOften(t *testing.T, c *systest.Cluster) {
+func snapshotOften(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	for _, p := range c.Dev.Servers {
 		path := filepath.Join(c.Dir, p.Name+".yaml")
@@ -140,10 +140,10 @@ func snapshotOften(t *testing.T, c *systest.Cluster) {
 
 // wantHealthy wants doctor to find nothing, within the time that servers need to
 // measure and compare each other anew.
-func wantHealthy(t *testing.T, c *systest.Cluster) {
+func wantHealthy(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	systest.Eventually(t, settle, "doctor finds nothing", func() error {
-		r := c.Trivet(t, systest.OperatorContext, "doctor", "-o", "jsonl")
+	harness.Eventually(t, settle, "doctor finds nothing", func() error {
+		r := c.Trivet(t, harness.OperatorContext, "doctor", "-o", "jsonl")
 		seen := map[string]int{}
 		for line := range strings.Lines(r.Out) {
 			var f struct{ Where, Check, Level, Message string }
@@ -164,7 +164,7 @@ func wantHealthy(t *testing.T, c *systest.Cluster) {
 }
 
 // restart stops a server in order and starts it again, in the middle of writes.
-func restart(t *testing.T, c *systest.Cluster, w *writers, server int) {
+func restart(t *testing.T, c *harness.Cluster, w *writers, server int) {
 	t.Helper()
 	p := c.Dev.Servers[server]
 	w.progress(t)
@@ -177,7 +177,7 @@ func restart(t *testing.T, c *systest.Cluster, w *writers, server int) {
 }
 
 // killAndStart kills a server with SIGKILL and starts it again.
-func killAndStart(t *testing.T, c *systest.Cluster, w *writers, server int) {
+func killAndStart(t *testing.T, c *harness.Cluster, w *writers, server int) {
 	t.Helper()
 	w.progress(t)
 	if err := c.Dev.Servers[server].Kill(); err != nil {
@@ -204,7 +204,7 @@ type writers struct {
 	last     error         // guarded by mu; of a failed attempt
 }
 
-func startWriters(c *systest.Cluster) *writers {
+func startWriters(c *harness.Cluster) *writers {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &writers{cancel: cancel}
 	for n := range writersCount {
@@ -218,7 +218,7 @@ func startWriters(c *systest.Cluster) *writers {
 }
 
 // write writes one key, beginning with some server.
-func (w *writers) write(ctx context.Context, c *systest.Cluster, key string, first int) {
+func (w *writers) write(ctx context.Context, c *harness.Cluster, key string, first int) {
 	began := time.Now()
 	for attempt := 1; ctx.Err() == nil; attempt++ {
 		// Long enough for a server that holds a write until there is a leader.
@@ -250,7 +250,7 @@ func (w *writers) count() int {
 func (w *writers) progress(t *testing.T) {
 	t.Helper()
 	from := w.count()
-	systest.Eventually(t, settle, "writes go on", func() error {
+	harness.Eventually(t, settle, "writes go on", func() error {
 		if n := w.count() - from; n < 100 {
 			return fmt.Errorf("%d writes were acknowledged", n)
 		}
@@ -264,7 +264,7 @@ func (w *writers) stop() {
 }
 
 // wantAll wants every acknowledged write on every server.
-func (w *writers) wantAll(t *testing.T, c *systest.Cluster) {
+func (w *writers) wantAll(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	t.Logf("%d writes were acknowledged, the slowest after %s, none with more than %d attempts (the last failure: %v)",
 		len(w.acked), w.slowest.Round(time.Millisecond), w.attempts, w.last)
@@ -272,7 +272,7 @@ func (w *writers) wantAll(t *testing.T, c *systest.Cluster) {
 		t.Errorf("a write took %d attempts, want at most %d", w.attempts, maxAttempts)
 	}
 	c.WantSameState(t)
-	ctx := systest.Deadline(t, 2*time.Minute)
+	ctx := harness.Deadline(t, 2*time.Minute)
 	for i, op := range c.Ops.Clients {
 		// One linearizable look; after it the server's own state is enough.
 		lctx := metadata.AppendToOutgoingContext(ctx, engine.MetaConsistency, "linearizable")
@@ -304,17 +304,17 @@ func scrape(t *testing.T, address string) []byte {
 }
 
 // adminOf is where a process's configuration says that its metrics are.
-func adminOf(t *testing.T, c *systest.Cluster, name string) string {
+func adminOf(t *testing.T, c *harness.Cluster, name string) string {
 	t.Helper()
 	return load(t, filepath.Join(c.Dir, name+".yaml"))["admin"].(string)
 }
 
 // wantDocumentedMetrics compares what the node exposes with the catalogue. The
 // servers' own test does that for theirs; here nothing may be unknown.
-func wantDocumentedMetrics(t *testing.T, c *systest.Cluster) {
+func wantDocumentedMetrics(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	const file = "../../docs/metrics.md"
-	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminOf(t, c, systest.NodeName))))
+	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminOf(t, c, harness.NodeName))))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -348,12 +348,12 @@ func (l look) check(t *testing.T) {
 
 // wantNoSecrets looks at everything that the running cluster shows to anybody
 // but the owner of the intercept.
-func wantNoSecrets(t *testing.T, c *systest.Cluster) {
+func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	dir := t.TempDir()
 	operator := func(args ...string) []byte {
 		t.Helper()
-		r := c.Trivet(t, systest.OperatorContext, args...)
+		r := c.Trivet(t, harness.OperatorContext, args...)
 		if r.Code != 0 {
 			t.Fatalf("trivet %s: exit %d, %s", strings.Join(args, " "), r.Code, r.Err)
 		}
@@ -381,13 +381,13 @@ func wantNoSecrets(t *testing.T, c *systest.Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	look{"the saved snapshot", systest.Workload + "-0", raw}.check(t)
+	look{"the saved snapshot", harness.Workload + "-0", raw}.check(t)
 	look{"the snapshot's inspection", "intercepts", operator("operator", "snapshot", "inspect", snapshot, "-o", "json")}.check(t)
 	for _, list := range [][]string{{"session", "list"}, {"intercept", "list"}, {"workload", "list"}, {"node", "list"}, {"status"}} {
 		look{strings.Join(list, " "), "\"", operator(append(list, "-o", "json")...)}.check(t)
 	}
-	other := c.Trivet(t, systest.OtherClientContext, "workload", "list", "-o", "json")
-	look{"the list of another client", systest.Workload, []byte(other.Out + other.Err)}.check(t)
+	other := c.Trivet(t, harness.OtherClientContext, "workload", "list", "-o", "json")
+	look{"the list of another client", harness.Workload, []byte(other.Out + other.Err)}.check(t)
 	for _, p := range c.Dev.Servers {
 		look{"metrics of " + p.Name, "trivet_build_info", scrape(t, adminOf(t, c, p.Name))}.check(t)
 		log, err := os.ReadFile(p.LogFile)
@@ -396,12 +396,12 @@ func wantNoSecrets(t *testing.T, c *systest.Cluster) {
 		}
 		look{"the log of " + p.Name, `"level"`, log}.check(t)
 	}
-	look{"metrics of the node", "trivet_node", scrape(t, adminOf(t, c, systest.NodeName))}.check(t)
+	look{"metrics of the node", "trivet_node", scrape(t, adminOf(t, c, harness.NodeName))}.check(t)
 }
 
 // wantBundle looks into a support bundle, and into the profiles in it, which
 // are packed once more.
-func wantBundle(t *testing.T, c *systest.Cluster, path string) {
+func wantBundle(t *testing.T, c *harness.Cluster, path string) {
 	t.Helper()
 	f, err := os.Open(path)
 	if err != nil {
@@ -458,7 +458,7 @@ func wantBundle(t *testing.T, c *systest.Cluster, path string) {
 // wantNothingOnDisk looks at every file that the servers and the node keep: the
 // logs and snapshots of Raft, keys, what the node remembers. The workloads file
 // is the source of the secret and no copy of it.
-func wantNothingOnDisk(t *testing.T, c *systest.Cluster) {
+func wantNothingOnDisk(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	for _, p := range c.Dev.Servers {
 		var all []byte
@@ -467,16 +467,16 @@ func wantNothingOnDisk(t *testing.T, c *systest.Cluster) {
 			all = append(all, content...)
 			if strings.Contains(path, "snapshots") && filepath.Base(path) == "state.bin" {
 				snapshots++
-				look{path, systest.Workload + "-0", content}.check(t)
+				look{path, harness.Workload + "-0", content}.check(t)
 			}
 		})
-		look{"the data directory of " + p.Name, systest.Workload + "-0", all}.check(t)
+		look{"the data directory of " + p.Name, harness.Workload + "-0", all}.check(t)
 		if snapshots == 0 {
 			t.Errorf("%s has taken no snapshot", p.Name)
 		}
 	}
 	var all []byte
-	files(t, filepath.Join(c.Dir, systest.NodeName), func(_ string, content []byte) { all = append(all, content...) })
+	files(t, filepath.Join(c.Dir, harness.NodeName), func(_ string, content []byte) { all = append(all, content...) })
 	look{"the state directory of the node", "", all}.check(t)
 	// Not those of commands: the owner's says what the owner was given.
 	logs := []string{c.Node.LogFile}

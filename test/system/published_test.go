@@ -17,12 +17,12 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/harness"
 	"trivet/test/peersim"
-	"trivet/test/systest"
 )
 
 // plainly connects to a server as published peers do.
-func plainly(t *testing.T, c *systest.Cluster, server int) *grpc.ClientConn {
+func plainly(t *testing.T, c *harness.Cluster, server int) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+c.Dev.CompatAddresses[server], grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -39,8 +39,8 @@ func published(name, version, namespace string) *manager.ClientInfo {
 // spec is what a user's client asks for; the process at port gets the traffic.
 func spec(client, name string, port int) *manager.InterceptSpec {
 	return &manager.InterceptSpec{
-		Name: name, Client: client, Agent: systest.Workload, Namespace: systest.Namespace, WorkloadKind: "Deployment", Mechanism: "tcp",
-		PortIdentifier: systest.PortName, TargetHost: "127.0.0.1", TargetPort: int32(port),
+		Name: name, Client: client, Agent: harness.Workload, Namespace: harness.Namespace, WorkloadKind: "Deployment", Mechanism: "tcp",
+		PortIdentifier: harness.PortName, TargetHost: "127.0.0.1", TargetPort: int32(port),
 		RoundtripLatency: int64(2 * time.Second), DialTimeout: int64(3 * time.Second),
 	}
 }
@@ -54,19 +54,19 @@ func dialLocal(ctx context.Context, to peersim.Conn) (io.ReadWriteCloser, error)
 // published contracts, intercept over the listeners that are there for them, and
 // get no further than those let them.
 func TestPublishedPeersInPlainText(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.StartCompat(t)
-	local := systest.StartLocal(t)
+	harness.Require(t, harness.NGINX)
+	c := harness.StartCompat(t)
+	local := harness.StartLocal(t)
 	t.Run("an older client, through the manager", func(t *testing.T) {
 		alice := peersim.StartOlderClient(t.Context(), peersim.OlderClientConfig{
-			Dial: peersim.Shared(plainly(t, c, 1)), Info: published("alice", "2.20.2", systest.Namespace), Target: dialLocal, Root: true,
+			Dial: peersim.Shared(plainly(t, c, 1)), Info: published("alice", "2.20.2", harness.Namespace), Target: dialLocal, Root: true,
 		})
 		defer alice.Close()
 		ready(t, alice.Record)
-		if _, err := alice.Intercept(systest.Deadline(t, settle), spec("alice", "one", local.Port)); err != nil {
+		if _, err := alice.Intercept(harness.Deadline(t, settle), spec("alice", "one", local.Port)); err != nil {
 			t.Fatal(err)
 		}
-		answeredBy(t, c, systest.Local)
+		answeredBy(t, c, harness.Local)
 		if err := alice.Remove(t.Context(), "one"); err != nil {
 			t.Fatal(err)
 		}
@@ -74,36 +74,36 @@ func TestPublishedPeersInPlainText(t *testing.T) {
 	})
 	t.Run("a newer client, at the agent in the pod", func(t *testing.T) {
 		bob := peersim.StartNewerClient(t.Context(), peersim.NewerClientConfig{
-			Dial: peersim.Shared(plainly(t, c, 2)), Info: published("bob", "2.30.0", systest.Namespace), Target: dialLocal, Root: true,
+			Dial: peersim.Shared(plainly(t, c, 2)), Info: published("bob", "2.30.0", harness.Namespace), Target: dialLocal, Root: true,
 			Agents: func(address string) peersim.Dialer { return peersim.Shared(c.Agent(t, address)) },
 		})
 		defer bob.Close()
 		ready(t, bob.Record)
-		if _, err := bob.Intercept(systest.Deadline(t, settle), spec("bob", "one", local.Port)); err != nil {
+		if _, err := bob.Intercept(harness.Deadline(t, settle), spec("bob", "one", local.Port)); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := bob.Wait(systest.Deadline(t, settle), 0, peersim.Is(peersim.Reached)); err != nil {
+		if _, _, err := bob.Wait(harness.Deadline(t, settle), 0, peersim.Is(peersim.Reached)); err != nil {
 			t.Fatal(err)
 		}
-		answeredBy(t, c, systest.Local)
+		answeredBy(t, c, harness.Local)
 
 		// Visitors need no server: their connections outlive the leader.
 		conn := open(t, c.V4)
-		ask(t, conn, systest.Local)
-		leader, err := c.Ops.Leader(systest.Deadline(t, settle))
+		ask(t, conn, harness.Local)
+		leader, err := c.Ops.Leader(harness.Deadline(t, settle))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if err := c.Dev.Servers[leader].Kill(); err != nil {
 			t.Fatal(err)
 		}
-		if err := systest.WantAll(systest.Together(t.Context(), 4, c.V4, c.V6), systest.Local); err != nil {
+		if err := harness.WantAll(harness.Together(t.Context(), 4, c.V4, c.V6), harness.Local); err != nil {
 			t.Errorf("with the leader gone: %v", err)
 		}
-		ask(t, conn, systest.Local)
+		ask(t, conn, harness.Local)
 		conn.Close()
 		c.Restart(t, leader)
-		systest.Eventually(t, settle, "the client takes its intercept away", func() error { return bob.Remove(t.Context(), "one") })
+		harness.Eventually(t, settle, "the client takes its intercept away", func() error { return bob.Remove(t.Context(), "one") })
 		released(t, c)
 	})
 	t.Run("nobody gets further", func(t *testing.T) { confined(t, c) })
@@ -111,13 +111,13 @@ func TestPublishedPeersInPlainText(t *testing.T) {
 
 func ready(t *testing.T, r *peersim.Record) {
 	t.Helper()
-	if _, _, err := r.Wait(systest.Deadline(t, settle), 0, peersim.Is(peersim.Ready)); err != nil {
+	if _, _, err := r.Wait(harness.Deadline(t, settle), 0, peersim.Is(peersim.Ready)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func confined(t *testing.T, c *systest.Cluster) {
-	ctx := systest.Deadline(t, settle)
+func confined(t *testing.T, c *harness.Cluster) {
+	ctx := harness.Deadline(t, settle)
 	conn := plainly(t, c, 0)
 	m := managersvc.NewManagerClient(conn)
 	want := func(what string, err error, code codes.Code) {
@@ -128,7 +128,7 @@ func confined(t *testing.T, c *systest.Cluster) {
 	}
 	_, err := m.ArriveAsClient(ctx, published("eve", "2.30.0", "elsewhere"))
 	want("a session in another namespace", err, codes.FailedPrecondition)
-	eve, err := m.ArriveAsClient(ctx, published("eve", "2.30.0", systest.Namespace))
+	eve, err := m.ArriveAsClient(ctx, published("eve", "2.30.0", harness.Namespace))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +141,7 @@ func confined(t *testing.T, c *systest.Cluster) {
 
 	// With a certificate a session is its owner's alone: its id is no key to the
 	// connections that it intercepts.
-	i := c.Intercept(t, systest.Create{Name: "main", Local: systest.StartLocal(t).Port})
+	i := c.Intercept(t, harness.Create{Name: "main", Local: harness.StartLocal(t).Port})
 	defer i.Interrupt(t)
 	list, err := c.Ops.Clients[0].ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{})
 	if err != nil || len(list.GetIntercepts()) != 1 {
@@ -154,5 +154,5 @@ func confined(t *testing.T, c *systest.Cluster) {
 		_, err := agent.Lookup(ctx, &manager.LookupRequest{Session: &manager.SessionInfo{SessionId: id}, Name: "localhost."})
 		want("the session "+id+" at the agent", err, code)
 	}
-	answeredBy(t, c, systest.Local)
+	answeredBy(t, c, harness.Local)
 }

@@ -13,32 +13,32 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/cmd/trivet/bundles"
-	"trivet/cmd/trivet/devenv"
+	"trivet/cluster/identity/provision"
 	"trivet/internal/config"
+	"trivet/internal/devenv"
 	"trivet/internal/pki"
 	"trivet/internal/render"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestBadInput gives the real binary what it has to refuse: each time with an
 // exit code, one line of cause and one of what to do.
 func TestBadInput(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
-	local := systest.StartLocal(t)
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	local := harness.StartLocal(t)
 	port := strconv.Itoa(local.Port)
 	create := func(args ...string) []string {
 		if !slices.Contains(args, "--port") {
 			args = append(args, "--port", port)
 		}
-		return append([]string{"intercept", "create", "mine", "--workload", systest.Workload}, args...)
+		return append([]string{"intercept", "create", "mine", "--workload", harness.Workload}, args...)
 	}
 	foreignContext(t, c)
 	expiredContext(t, c)
-	c.AddContext(t, "node", c.Bundle(bundles.NodesDir, systest.NodeName))
+	c.AddContext(t, "node", c.Bundle(provision.NodesDir, harness.NodeName))
 
-	main := c.Intercept(t, systest.Create{Name: "main", Local: local.Port})
+	main := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
 	before := c.SessionIDs(t, 0)
 	for _, tc := range []struct {
 		name, context string
@@ -52,7 +52,7 @@ func TestBadInput(t *testing.T) {
 		},
 		{"expired certificate", "expired", create(), render.ExitDenied, "expired at", "trivet login"},
 		{
-			"client's certificate for an operator's rpc", systest.ClientContext,
+			"client's certificate for an operator's rpc", harness.ClientContext,
 			[]string{"session", "list"},
 			render.ExitDenied, "role client may not call", "roles [operator viewer]",
 		},
@@ -67,7 +67,7 @@ func TestBadInput(t *testing.T) {
 			"workload default/wbe not found", "check the name and the namespace",
 		},
 		{
-			"taken port", systest.OtherClientContext, create(), render.ExitConflict,
+			"taken port", harness.OtherClientContext, create(), render.ExitConflict,
 			fmt.Sprintf("conflicts with intercept %q of client", main.ID), "ask",
 		},
 		{
@@ -76,17 +76,17 @@ func TestBadInput(t *testing.T) {
 		},
 		{"several ports and none named", "", create(), render.ExitUsage, "has several ports", "as it declares it"},
 		{"port that is none", "", create("--port", "99999"), render.ExitUsage, `"99999" is not a port`, "LOCAL or LOCAL:REMOTE"},
-		{"unknown context", "nowhere", create(), render.ExitNotFound, `"nowhere"`, systest.ClientContext},
+		{"unknown context", "nowhere", create(), render.ExitNotFound, `"nowhere"`, harness.ClientContext},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if tc.name == "taken port" {
-				tc.args = create("--port", port+":"+systest.PortName)
+				tc.args = create("--port", port+":"+harness.PortName)
 			}
 			c.Trivet(t, tc.context, tc.args...).WantFailure(t, tc.code, tc.cause, tc.hint)
 		})
 	}
 	// Nobody has lost or left anything.
-	answeredBy(t, c, systest.Local)
+	answeredBy(t, c, harness.Local)
 	wantIntercept(t, c, main)
 	wantSessions(t, c, before)
 	c.WantSameState(t)
@@ -112,47 +112,47 @@ func entries(t *testing.T, dir string) map[string]string {
 
 // foreignContext adds a context whose certificate is that of another cluster
 // of the same name.
-func foreignContext(t *testing.T, c *systest.Cluster) {
+func foreignContext(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	dir := filepath.Join(c.Dir, "foreign")
-	if _, err := bundles.Init(bundles.Options{
+	if _, err := provision.Init(provision.Options{
 		Dir: dir, Cluster: devenv.ClusterName, Clients: []string{"mallory"}, TTL: time.Hour,
 	}, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	c.AddContext(t, "foreign", filepath.Join(dir, bundles.ClientsDir, "mallory"))
+	c.AddContext(t, "foreign", filepath.Join(dir, provision.ClientsDir, "mallory"))
 }
 
 // expiredContext adds a context whose certificate ended so long ago that it is
 // not renewed any more. It comes from a CA of that time: this cluster's is too
 // young.
-func expiredContext(t *testing.T, c *systest.Cluster) {
+func expiredContext(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	dir := filepath.Join(c.Dir, "expired")
-	if _, err := bundles.Init(bundles.Options{
+	if _, err := provision.Init(provision.Options{
 		Dir: dir, Cluster: devenv.ClusterName, Clients: []string{"sleeper"}, TTL: time.Minute,
 	}, time.Now().Add(-time.Hour-pki.RefreshWindow(pki.RoleClient))); err != nil {
 		t.Fatal(err)
 	}
-	c.AddContext(t, "expired", filepath.Join(dir, bundles.ClientsDir, "sleeper"))
+	c.AddContext(t, "expired", filepath.Join(dir, provision.ClientsDir, "sleeper"))
 }
 
 // TestDaemonsRefuseBadConfigurations starts servers and a node that must not
 // run.
 func TestDaemonsRefuseBadConfigurations(t *testing.T) {
-	systest.Require(t)
-	c := systest.StartServers(t)
+	harness.Require(t)
+	c := harness.StartServers(t)
 	victim := c.Dev.Servers[2]
 	if err := victim.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	server := func(t *testing.T, change func(f map[string]any)) systest.Result {
+	server := func(t *testing.T, change func(f map[string]any)) harness.Result {
 		t.Helper()
 		f := load(t, filepath.Join(c.Dir, victim.Name+".yaml"))
 		change(f)
-		path := filepath.Join(systest.Dir(t), "server.yaml")
+		path := filepath.Join(harness.Dir(t), "server.yaml")
 		save(t, path, f)
-		return systest.Trivet(t, nil, "server", "run", "--config", path)
+		return harness.Trivet(t, nil, "server", "run", "--config", path)
 	}
 	t.Run("main port in use", func(t *testing.T) {
 		server(t, func(f map[string]any) { f["listen"] = c.Dev.Addresses[0] }).
@@ -167,32 +167,32 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 			WantFailure(t, render.ExitUsage, `advertize: unknown key; did you mean "advertise"?`, "keys allowed")
 	})
 	t.Run("certificate of another server", func(t *testing.T) {
-		server(t, func(f map[string]any) { f["bundle"] = c.Bundle(bundles.ServersDir, c.Dev.Servers[0].Name) }).
+		server(t, func(f map[string]any) { f["bundle"] = c.Bundle(provision.ServersDir, c.Dev.Servers[0].Name) }).
 			WantFailure(t, render.ExitUsage, "the certificate is for server", "correct these keys")
 	})
 	t.Run("certificate of a client for a server", func(t *testing.T) {
-		server(t, func(f map[string]any) { f["bundle"] = c.Bundle(bundles.ClientsDir, systest.OtherClientContext) }).
+		server(t, func(f map[string]any) { f["bundle"] = c.Bundle(provision.ClientsDir, harness.OtherClientContext) }).
 			WantFailure(t, render.ExitUsage, "not for a server", "correct these keys")
 	})
 	t.Run("unknown key of a node", func(t *testing.T) {
 		f := c.NodeConfig(t, 0)
 		f["workloadFile"] = f["workloadsFile"]
-		path := filepath.Join(systest.Dir(t), "node.yaml")
+		path := filepath.Join(harness.Dir(t), "node.yaml")
 		save(t, path, f)
-		systest.Trivet(t, nil, "node", "run", "--config", path).
+		harness.Trivet(t, nil, "node", "run", "--config", path).
 			WantFailure(t, render.ExitUsage, `workloadFile: unknown key; did you mean "workloadsFile"?`, "keys allowed")
 	})
 	t.Run("certificate of a client for a node", func(t *testing.T) {
 		f := c.NodeConfig(t, 0)
-		f["bundle"] = c.Bundle(bundles.ClientsDir, systest.OtherClientContext)
-		path := filepath.Join(systest.Dir(t), "node.yaml")
+		f["bundle"] = c.Bundle(provision.ClientsDir, harness.OtherClientContext)
+		path := filepath.Join(harness.Dir(t), "node.yaml")
 		save(t, path, f)
-		systest.Trivet(t, nil, "node", "run", "--config", path).
+		harness.Trivet(t, nil, "node", "run", "--config", path).
 			WantFailure(t, render.ExitConflict, "not that of node", "bundle to the directory of this node's own")
 	})
 	t.Run("wiped Raft state", func(t *testing.T) {
 		// A copy, so that the server itself can come back.
-		dir := filepath.Join(systest.Dir(t), "data")
+		dir := filepath.Join(harness.Dir(t), "data")
 		if err := os.CopyFS(dir, os.DirFS(filepath.Join(c.Dir, victim.Name))); err != nil {
 			t.Fatal(err)
 		}

@@ -13,7 +13,7 @@ import (
 
 	"trivet/cluster/engine"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // periodOfClients is how long a client may be silent, and less than which no
@@ -24,15 +24,15 @@ const periodOfClients = 15 * time.Second
 // that follow have the same certificates and keys, and nothing else but a
 // snapshot. Node, client and their certificates stay what they are.
 func TestRestoreOnFreshServers(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
-	local := systest.StartLocal(t)
-	i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port})
-	operate := func(args ...string) systest.Result {
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	local := harness.StartLocal(t)
+	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
+	operate := func(args ...string) harness.Result {
 		t.Helper()
-		return c.Trivet(t, systest.OperatorContext, append([]string{"operator", "snapshot"}, args...)...)
+		return c.Trivet(t, harness.OperatorContext, append([]string{"operator", "snapshot"}, args...)...)
 	}
-	ctx := systest.Deadline(t, 2*time.Minute)
+	ctx := harness.Deadline(t, 2*time.Minute)
 	if _, err := c.Ops.Clients[0].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("before")}); err != nil {
 		t.Fatal(err)
 	}
@@ -62,11 +62,11 @@ func TestRestoreOnFreshServers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := c.Dev.WaitAllReady(systest.Deadline(t, settle)); err != nil {
+	if err := c.Dev.WaitAllReady(harness.Deadline(t, settle)); err != nil {
 		t.Fatal(err)
 	}
 	// Who has seen the old state is not shown an older one.
-	fresh, err := c.Dev.Operators(systest.Deadline(t, settle))
+	fresh, err := c.Dev.Operators(harness.Deadline(t, settle))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -107,36 +107,36 @@ func TestRestoreOnFreshServers(t *testing.T) {
 			}
 		}
 	}
-	systest.Eventually(t, settle, "the intercept is active on all servers", func() error {
+	harness.Eventually(t, settle, "the intercept is active on all servers", func() error {
 		for n := range c.Dev.Servers {
 			got := c.Intercepts(t, n)
 			if len(got) != 1 || got[0].Name != i.Name || got[0].Disposition != "ACTIVE" || got[0].OwnerState != "PRESENT" || got[0].ID != i.ID {
 				return fmt.Errorf("server %d shows %+v", n, got)
 			}
 		}
-		return systest.WantAll(systest.Together(t.Context(), 4, c.V4, c.V6), systest.Local)
+		return harness.WantAll(harness.Together(t.Context(), 4, c.V4, c.V6), harness.Local)
 	})
-	answeredBy(t, c, systest.Local)
+	answeredBy(t, c, harness.Local)
 	// It goes on with the session that it had at first, not with a third one.
 	if renewed := i.Events("renewed", again); len(renewed) != 1 {
 		t.Errorf("after the restore the client renewed its session %d times: %+v", len(renewed), renewed)
 	}
 	t.Logf("the intercept was whole %s after the restore", time.Since(restored).Round(time.Millisecond))
 	env := []string{"TRIVET_CONFIG=" + filepath.Join(t.TempDir(), "context.yaml")}
-	if r := systest.Trivet(t, env, "login", "--token", token.GetSecret(), "--name", "visitor", "--server", c.Dev.Addresses[1]); r.Code != 0 {
+	if r := harness.Trivet(t, env, "login", "--token", token.GetSecret(), "--name", "visitor", "--server", c.Dev.Addresses[1]); r.Code != 0 {
 		t.Errorf("a token of the snapshot: %s", r.Err)
 	}
-	if r := systest.Trivet(t, env, "session", "list"); r.Code != 0 {
+	if r := harness.Trivet(t, env, "session", "list"); r.Code != 0 {
 		t.Errorf("a certificate for a token of the snapshot: %s", r.Err)
 	}
 	i.Interrupt(t)
-	answeredBy(t, c, systest.App)
+	answeredBy(t, c, harness.App)
 	c.WantSameState(t)
 }
 
 // damaged flips one byte of a snapshot and wants it refused with nothing
 // changed.
-func damaged(t *testing.T, c *systest.Cluster, file string) {
+func damaged(t *testing.T, c *harness.Cluster, file string) {
 	t.Helper()
 	raw, err := os.ReadFile(file)
 	if err != nil {
@@ -148,7 +148,7 @@ func damaged(t *testing.T, c *systest.Cluster, file string) {
 		t.Fatal(err)
 	}
 	before := info(t, c)
-	r := c.Trivet(t, systest.OperatorContext, "operator", "snapshot", "restore", bad, "--yes", "-o", "json")
+	r := c.Trivet(t, harness.OperatorContext, "operator", "snapshot", "restore", bad, "--yes", "-o", "json")
 	if r.Code == 0 || !strings.Contains(r.Err+r.Out, "SNAPSHOT_DAMAGED") {
 		t.Errorf("a flipped byte: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
@@ -159,18 +159,18 @@ func damaged(t *testing.T, c *systest.Cluster, file string) {
 }
 
 // info is what the first server says of itself, once it can be asked.
-func info(t *testing.T, c *systest.Cluster) (r *operatorv1.RaftInfoResponse) {
+func info(t *testing.T, c *harness.Cluster) (r *operatorv1.RaftInfoResponse) {
 	t.Helper()
-	systest.Eventually(t, settle, "a server tells of itself", func() (err error) {
+	harness.Eventually(t, settle, "a server tells of itself", func() (err error) {
 		r, err = c.Ops.Clients[0].RaftInfo(t.Context(), &operatorv1.RaftInfoRequest{})
 		return err
 	})
 	return r
 }
 
-func serverIDs(t *testing.T, c *systest.Cluster) (ids []string) {
+func serverIDs(t *testing.T, c *harness.Cluster) (ids []string) {
 	t.Helper()
-	systest.Eventually(t, settle, "a server lists its peers", func() error {
+	harness.Eventually(t, settle, "a server lists its peers", func() error {
 		r, err := c.Ops.Clients[0].ListPeers(t.Context(), &operatorv1.ListPeersRequest{})
 		for _, p := range r.GetPeers() {
 			ids = append(ids, p.GetId())

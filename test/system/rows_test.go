@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"trivet/internal/render"
+	"trivet/test/harness"
 	"trivet/test/metricdoc"
-	"trivet/test/systest"
 )
 
 // TestRowsReachPeople: what a module sees on a node is shown to those who may see it, live and
@@ -22,10 +22,10 @@ func TestRowsReachPeople(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
-	c := systest.StartServers(t)
+	c := harness.StartServers(t)
 	c.Modules = true
 	c.StartAppAndNode(t)
-	if r := c.Trivet(t, systest.OperatorContext, "module", "deploy", "exec-snoop"); r.Code != 0 {
+	if r := c.Trivet(t, harness.OperatorContext, "module", "deploy", "exec-snoop"); r.Code != 0 {
 		t.Fatalf("deploy: exit %d, %s", r.Code, r.Err)
 	}
 
@@ -35,12 +35,12 @@ func TestRowsReachPeople(t *testing.T) {
 		t.Fatal(err)
 	}
 	out := new(watched)
-	watch := systest.Launch(t, systest.Command{
-		Name: "rows-watch", Path: systest.Binary(t), Env: c.Env(systest.OperatorContext), Stdout: out,
+	watch := harness.Launch(t, harness.Command{
+		Name: "rows-watch", Path: harness.Binary(t), Env: c.Env(harness.OperatorContext), Stdout: out,
 		Args: []string{"module", "watch", "exec-snoop", "--filter", "arguments~^" + witness + " seen", "--columns", "command,arguments", "-o", "jsonl"},
 	})
 	var row struct{ Node, Arguments string }
-	systest.Eventually(t, settle, "the program is shown", func() error {
+	harness.Eventually(t, settle, "the program is shown", func() error {
 		if err := exec.Command(witness, "seen").Run(); err != nil {
 			t.Fatal(err)
 		}
@@ -52,41 +52,41 @@ func TestRowsReachPeople(t *testing.T) {
 		}
 		return json.Unmarshal(line, &row)
 	})
-	if row.Node != systest.NodeName || row.Arguments != witness+" seen" {
+	if row.Node != harness.NodeName || row.Arguments != witness+" seen" {
 		t.Errorf("it is shown as %+v", row)
 	}
 
 	query := []string{"module", "query", `SELECT DISTINCT arguments FROM "exec-snoop" WHERE arguments LIKE '%rows-witness seen'`, "-o", "jsonl"}
-	systest.Eventually(t, settle, "it can be queried", func() error {
-		if r := c.Trivet(t, systest.OperatorContext, query...); r.Code != 0 || strings.TrimSpace(r.Out) != fmt.Sprintf(`{"arguments":%q,"node":%q}`, witness+" seen", systest.NodeName) {
+	harness.Eventually(t, settle, "it can be queried", func() error {
+		if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != 0 || strings.TrimSpace(r.Out) != fmt.Sprintf(`{"arguments":%q,"node":%q}`, witness+" seen", harness.NodeName) {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}
 		return nil
 	})
-	if r := c.Trivet(t, systest.OperatorContext, "module", "status", "exec-snoop"); r.Code != 0 || !strings.Contains(r.Out, systest.NodeName+"  running  ") || r.Err != "" {
+	if r := c.Trivet(t, harness.OperatorContext, "module", "status", "exec-snoop"); r.Code != 0 || !strings.Contains(r.Out, harness.NodeName+"  running  ") || r.Err != "" {
 		t.Errorf("status: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
-	if r := c.Trivet(t, systest.OperatorContext, "audit", "list"); !strings.Contains(r.Out, "node.rows") {
+	if r := c.Trivet(t, harness.OperatorContext, "audit", "list"); !strings.Contains(r.Out, "node.rows") {
 		t.Errorf("the manager's audit does not have it:\n%s%s", r.Out, r.Err)
 	}
 	wantModuleMetrics(t, c)
-	c.Trivet(t, systest.ClientContext, query[:3]...).WantFailure(t, render.ExitDenied, "role client may not call", "operator")
+	c.Trivet(t, harness.ClientContext, query[:3]...).WantFailure(t, render.ExitDenied, "role client may not call", "operator")
 
 	if err := c.Node.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	systest.Eventually(t, settle, "the watch names the node", func() error {
-		if text := watch.ErrOut(); !strings.Contains(text, "node "+systest.NodeName+" is gone") {
+	harness.Eventually(t, settle, "the watch names the node", func() error {
+		if text := watch.ErrOut(); !strings.Contains(text, "node "+harness.NodeName+" is gone") {
 			return errors.New(text)
 		}
 		return nil
 	})
-	if r := c.Trivet(t, systest.OperatorContext, query...); r.Code != render.ExitUnavailable || !strings.Contains(r.Err, "nothing from node "+systest.NodeName) {
+	if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != render.ExitUnavailable || !strings.Contains(r.Err, "nothing from node "+harness.NodeName) {
 		t.Errorf("a query of a node that is gone: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	c.StartNode(t, 0)
-	systest.Eventually(t, settle, "the node is watched again", func() error {
-		if text := watch.ErrOut(); !strings.Contains(text, "node "+systest.NodeName+" is there now") {
+	harness.Eventually(t, settle, "the node is watched again", func() error {
+		if text := watch.ErrOut(); !strings.Contains(text, "node "+harness.NodeName+" is there now") {
 			return errors.New(text)
 		}
 		return nil
@@ -94,9 +94,9 @@ func TestRowsReachPeople(t *testing.T) {
 }
 
 // wantModuleMetrics compares what a node that runs modules says of them with the catalogue.
-func wantModuleMetrics(t *testing.T, c *systest.Cluster) {
+func wantModuleMetrics(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminOf(t, c, systest.NodeName))))
+	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminOf(t, c, harness.NodeName))))
 	if err != nil {
 		t.Fatal(err)
 	}

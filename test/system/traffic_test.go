@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 const (
@@ -28,26 +28,26 @@ const (
 // TestRealTraffic is the main job on real input: what visitors of an nginx get
 // before, during and after an intercept by another nginx.
 func TestRealTraffic(t *testing.T) {
-	systest.Require(t, systest.NGINX, systest.Curl)
-	c := systest.Start(t)
-	local := systest.StartLocal(t)
+	harness.Require(t, harness.NGINX, harness.Curl)
+	c := harness.Start(t)
+	local := harness.StartLocal(t)
 	bigSum := writeRandom(t, filepath.Join(local.Root, "big"), big)
 	smallSums := make([]string, small)
 	for i := range smallSums {
 		smallSums[i] = writeRandom(t, filepath.Join(local.Root, fmt.Sprintf("small-%d", i)), int64(i*1024+i+1))
 	}
 
-	answeredBy(t, c, systest.App)
+	answeredBy(t, c, harness.App)
 	early4, early6 := open(t, c.V4), open(t, c.V6)
-	ask(t, early4, systest.App)
+	ask(t, early4, harness.App)
 
-	i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port})
-	answeredBy(t, c, systest.Local)
+	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
+	answeredBy(t, c, harness.Local)
 	t.Run("established connections stay with the app", func(t *testing.T) {
-		ask(t, early4, systest.App)
-		ask(t, early6, systest.App)
+		ask(t, early4, harness.App)
+		ask(t, early6, harness.App)
 	})
-	for family, v := range map[string]*systest.Visitor{"IPv4": c.V4, "IPv6": c.V6} {
+	for family, v := range map[string]*harness.Visitor{"IPv4": c.V4, "IPv6": c.V6} {
 		t.Run("keep-alive over "+family, func(t *testing.T) { keepAlive(t, c, v) })
 	}
 	t.Run("big download", func(t *testing.T) { download(t, c, c.V4, i, "big", big, bigSum) })
@@ -55,30 +55,30 @@ func TestRealTraffic(t *testing.T) {
 	t.Run("parallel downloads", func(t *testing.T) { parallel(t, c, smallSums) })
 
 	late := open(t, c.V4)
-	ask(t, late, systest.Local)
+	ask(t, late, harness.Local)
 	i.Interrupt(t)
 	ends(t, late, settle)
-	answeredBy(t, c, systest.App)
-	ask(t, early4, systest.App)
-	ask(t, early6, systest.App)
+	answeredBy(t, c, harness.App)
+	ask(t, early4, harness.App)
+	ask(t, early6, harness.App)
 
 	t.Run("between two servers", func(t *testing.T) {
 		sum := writeRandom(t, filepath.Join(local.Root, "medium"), medium)
-		i := c.Intercept(t, systest.Create{Name: "main", Local: local.Port, Attach: 1})
+		i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Attach: 1})
 		wantAttached(t, c, i)
 		download(t, c, c.V6, i, "medium", medium, sum)
 		upload(t, c, c.V4, i, local, "medium", medium, sum)
 		i.Interrupt(t)
 	})
-	answeredBy(t, c, systest.App)
+	answeredBy(t, c, harness.App)
 	c.WantSameState(t)
 }
 
 // wantAttached wants the client's streams on the second server and the agent's
 // on the first, so that what lies between them is the servers' to carry.
-func wantAttached(t *testing.T, c *systest.Cluster, i *systest.Intercept) {
+func wantAttached(t *testing.T, c *harness.Cluster, i *harness.Intercept) {
 	t.Helper()
-	systest.Eventually(t, settle, "the two ends are on different servers", func() error {
+	harness.Eventually(t, settle, "the two ends are on different servers", func() error {
 		for _, s := range c.Sessions(t, 2) {
 			want := c.Dev.Servers[0].Name
 			if s.ID == i.Session {
@@ -93,22 +93,22 @@ func wantAttached(t *testing.T, c *systest.Cluster, i *systest.Intercept) {
 }
 
 // download has curl fetch a file of the local process.
-func download(t *testing.T, c *systest.Cluster, v *systest.Visitor, i *systest.Intercept, name string, size int64, sum string) {
+func download(t *testing.T, c *harness.Cluster, v *harness.Visitor, i *harness.Intercept, name string, size int64, sum string) {
 	t.Helper()
 	from := i.Mark()
-	r := c.Curl(systest.Deadline(t, transfer), t, "--fail", v.URL(name))
-	if r.Code != systest.CurlOK || r.Size != size || r.SHA256 != sum {
+	r := c.Curl(harness.Deadline(t, transfer), t, "--fail", v.URL(name))
+	if r.Code != harness.CurlOK || r.Size != size || r.SHA256 != sum {
 		t.Fatalf("curl: exit %d, %d bytes with the sum %s, want %d with %s: %s", r.Code, r.Size, r.SHA256, size, sum, r.Err)
 	}
-	wantCounted(t, i, from, func(e systest.Event) bool { return int64(e.BytesOut) >= size })
+	wantCounted(t, i, from, func(e harness.Event) bool { return int64(e.BytesOut) >= size })
 	t.Logf("down %.0f MiB/s", float64(size)/r.Took.Seconds()/(1<<20))
 }
 
 // wantCounted wants a connection to be shown as closed that has moved enough;
 // others may be shown before it.
-func wantCounted(t *testing.T, i *systest.Intercept, from int, enough func(systest.Event) bool) {
+func wantCounted(t *testing.T, i *harness.Intercept, from int, enough func(harness.Event) bool) {
 	t.Helper()
-	systest.Eventually(t, settle, "the connection is counted", func() error {
+	harness.Eventually(t, settle, "the connection is counted", func() error {
 		closed := i.Events("closed", from)
 		if !slices.ContainsFunc(closed, enough) {
 			return fmt.Errorf("closed were %+v", closed)
@@ -118,42 +118,42 @@ func wantCounted(t *testing.T, i *systest.Intercept, from int, enough func(syste
 }
 
 // upload has curl send a file of that name to the local process.
-func upload(t *testing.T, c *systest.Cluster, v *systest.Visitor, i *systest.Intercept, local *systest.Nginx, name string, size int64, sum string) {
+func upload(t *testing.T, c *harness.Cluster, v *harness.Visitor, i *harness.Intercept, local *harness.Nginx, name string, size int64, sum string) {
 	t.Helper()
 	from := i.Mark()
-	r := c.Curl(systest.Deadline(t, transfer), t, "--fail", "-T", filepath.Join(local.Root, name), v.URL("upload/"+name))
-	if r.Code != systest.CurlOK {
+	r := c.Curl(harness.Deadline(t, transfer), t, "--fail", "-T", filepath.Join(local.Root, name), v.URL("upload/"+name))
+	if r.Code != harness.CurlOK {
 		t.Fatalf("curl: exit %d: %s", r.Code, r.Err)
 	}
 	if got := sumFile(t, filepath.Join(local.Root, "upload", name)); got != sum {
 		t.Errorf("what was uploaded has the sum %s, want %s", got, sum)
 	}
-	wantCounted(t, i, from, func(e systest.Event) bool { return int64(e.BytesIn) >= size })
+	wantCounted(t, i, from, func(e harness.Event) bool { return int64(e.BytesIn) >= size })
 	t.Logf("up %.0f MiB/s", float64(size)/r.Took.Seconds()/(1<<20))
 }
 
 // answeredBy wants new connections over both families answered by one.
-func answeredBy(t *testing.T, c *systest.Cluster, by string) {
+func answeredBy(t *testing.T, c *harness.Cluster, by string) {
 	t.Helper()
-	if err := systest.WantAll(systest.Together(t.Context(), 20, c.V4, c.V6), by); err != nil {
+	if err := harness.WantAll(harness.Together(t.Context(), 20, c.V4, c.V6), by); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // released waits until the node has heard that there is no intercept any more; from
 // then on the app answers everybody.
-func released(t *testing.T, c *systest.Cluster) {
+func released(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	systest.Eventually(t, settle, "the app answers", func() error {
-		return systest.WantAll([]systest.Visit{c.V4.Visit(t.Context())}, systest.App)
+	harness.Eventually(t, settle, "the app answers", func() error {
+		return harness.WantAll([]harness.Visit{c.V4.Visit(t.Context())}, harness.App)
 	})
-	answeredBy(t, c, systest.App)
+	answeredBy(t, c, harness.App)
 }
 
 // open opens a connection that lasts as long as the test.
-func open(t *testing.T, v *systest.Visitor) *systest.Conn {
+func open(t *testing.T, v *harness.Visitor) *harness.Conn {
 	t.Helper()
-	conn, err := v.Dial(systest.Deadline(t, settle))
+	conn, err := v.Dial(harness.Deadline(t, settle))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -161,9 +161,9 @@ func open(t *testing.T, v *systest.Visitor) *systest.Conn {
 	return conn
 }
 
-func ask(t *testing.T, conn *systest.Conn, by string) {
+func ask(t *testing.T, conn *harness.Conn, by string) {
 	t.Helper()
-	got, err := conn.Ask(systest.Deadline(t, settle))
+	got, err := conn.Ask(harness.Deadline(t, settle))
 	if err != nil || got != by {
 		t.Fatalf("a request on an open connection was answered by %q (error: %v), want %q", got, err, by)
 	}
@@ -171,7 +171,7 @@ func ask(t *testing.T, conn *systest.Conn, by string) {
 
 // ends wants a connection on which nothing is under way to be ended by the
 // other side, and returns how: io.EOF or a reset.
-func ends(t *testing.T, conn *systest.Conn, within time.Duration) error {
+func ends(t *testing.T, conn *harness.Conn, within time.Duration) error {
 	t.Helper()
 	if err := conn.SetReadDeadline(time.Now().Add(within)); err != nil {
 		t.Fatal(err)
@@ -185,22 +185,22 @@ func ends(t *testing.T, conn *systest.Conn, within time.Duration) error {
 
 // keepAlive has curl send several requests, the first of which opens the
 // connection for all.
-func keepAlive(t *testing.T, c *systest.Cluster, v *systest.Visitor) {
+func keepAlive(t *testing.T, c *harness.Cluster, v *harness.Visitor) {
 	const requests = 5
 	args := []string{"--fail", "--http1.1", "-w", "%{http_version} %{num_connects}\n"}
 	for range requests {
 		args = append(args, v.URL("index.html"))
 	}
-	r := c.Curl(systest.Deadline(t, settle), t, args...)
-	first, more := systest.Local+"\n1.1 1\n", systest.Local+"\n1.1 0\n"
-	if want := first + strings.Repeat(more, requests-1); r.Code != systest.CurlOK || r.Out != want {
+	r := c.Curl(harness.Deadline(t, settle), t, args...)
+	first, more := harness.Local+"\n1.1 1\n", harness.Local+"\n1.1 0\n"
+	if want := first + strings.Repeat(more, requests-1); r.Code != harness.CurlOK || r.Out != want {
 		t.Errorf("curl: exit %d, %s; it printed %q, want %q", r.Code, r.Err, r.Out, want)
 	}
 }
 
 // parallel downloads all small files at the same time, each on a connection of
 // its own.
-func parallel(t *testing.T, c *systest.Cluster, sums []string) {
+func parallel(t *testing.T, c *harness.Cluster, sums []string) {
 	dir := t.TempDir()
 	args := []string{"--fail", "--parallel", "--parallel-immediate", "--parallel-max", fmt.Sprint(len(sums)), "-w", "%{num_connects}\n"}
 	for i := range sums {
@@ -210,8 +210,8 @@ func parallel(t *testing.T, c *systest.Cluster, sums []string) {
 		}
 		args = append(args, "-o", filepath.Join(dir, fmt.Sprint(i)), v.URL(fmt.Sprintf("small-%d", i)))
 	}
-	r := c.Curl(systest.Deadline(t, settle), t, args...)
-	if want := strings.Repeat("1\n", len(sums)); r.Code != systest.CurlOK || r.Out != want {
+	r := c.Curl(harness.Deadline(t, settle), t, args...)
+	if want := strings.Repeat("1\n", len(sums)); r.Code != harness.CurlOK || r.Out != want {
 		t.Errorf("curl: exit %d, %s; connections %q", r.Code, r.Err, strings.Fields(r.Out))
 	}
 	for i, want := range sums {

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 
 	"trivet/internal/dnstest"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // who is the name that each name server gives its own answer for.
@@ -26,7 +26,7 @@ func zone(name string) dnstest.Zone {
 }
 
 // nameServer starts the app's name server, on all addresses of the pod.
-func nameServer(t *testing.T, c *systest.Cluster) {
+func nameServer(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	var conn net.PacketConn
 	err := c.Pod.NS.Do(func() (err error) {
@@ -36,12 +36,12 @@ func nameServer(t *testing.T, c *systest.Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dnstest.Serve(t, conn, zone(systest.App))
+	dnstest.Serve(t, conn, zone(harness.App))
 }
 
 // resolve asks as a visitor's program does, with the resolver's own times and
 // attempts. Each question leaves from a port of its own.
-func resolve(ctx context.Context, c *systest.Cluster, v *systest.Visitor) (string, error) {
+func resolve(ctx context.Context, c *harness.Cluster, v *harness.Visitor) (string, error) {
 	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) { return c.Datagrams(ctx, v) }}
 	txt, err := r.LookupTXT(ctx, who)
 	if err != nil {
@@ -52,13 +52,13 @@ func resolve(ctx context.Context, c *systest.Cluster, v *systest.Visitor) (strin
 
 // resolved wants many questions at the same time, over both families, answered by
 // one.
-func resolved(t *testing.T, c *systest.Cluster, by string) {
+func resolved(t *testing.T, c *harness.Cluster, by string) {
 	t.Helper()
 	var wg sync.WaitGroup
 	for i := range 20 {
 		wg.Go(func() {
-			v := []*systest.Visitor{c.V4, c.V6}[i%2]
-			if got, err := resolve(systest.Deadline(t, settle), c, v); err != nil || got != fmt.Sprint([]string{by}) {
+			v := []*harness.Visitor{c.V4, c.V6}[i%2]
+			if got, err := resolve(harness.Deadline(t, settle), c, v); err != nil || got != fmt.Sprint([]string{by}) {
 				t.Errorf("question %d was answered by %s, %v; want %s", i, got, err, by)
 			}
 		})
@@ -67,10 +67,10 @@ func resolved(t *testing.T, c *systest.Cluster, by string) {
 }
 
 // becomes waits until questions are answered by one.
-func becomes(t *testing.T, c *systest.Cluster, by string) {
+func becomes(t *testing.T, c *harness.Cluster, by string) {
 	t.Helper()
-	systest.Eventually(t, settle, "names are resolved by "+by, func() error {
-		got, err := resolve(systest.Deadline(t, settle), c, c.V4)
+	harness.Eventually(t, settle, "names are resolved by "+by, func() error {
+		got, err := resolve(harness.Deadline(t, settle), c, c.V4)
 		if err == nil && got != fmt.Sprint([]string{by}) {
 			err = fmt.Errorf("answered by %s", got)
 		}
@@ -79,7 +79,7 @@ func becomes(t *testing.T, c *systest.Cluster, by string) {
 }
 
 // launch makes an intercept and waits until the node serves it.
-func launch(t *testing.T, c *systest.Cluster, o systest.Create) *systest.Intercept {
+func launch(t *testing.T, c *harness.Cluster, o harness.Create) *harness.Intercept {
 	t.Helper()
 	i := c.Launch(t, o)
 	i.Await(t, settle, "active", 0)
@@ -90,10 +90,10 @@ func launch(t *testing.T, c *systest.Cluster, o systest.Create) *systest.Interce
 // questions: what visitors get before, during and after it, and in the troubles in
 // which the app has to answer.
 func TestNamesAreResolvedByTheLaptop(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
 	nameServer(t, c)
-	_, port, err := net.SplitHostPort(dnstest.Listen(t, zone(systest.Local)))
+	_, port, err := net.SplitHostPort(dnstest.Listen(t, zone(harness.Local)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,11 +101,11 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 	if _, err := fmt.Sscan(port, &local); err != nil {
 		t.Fatal(err)
 	}
-	resolved(t, c, systest.App)
-	create := systest.Create{Name: "names", Local: local, Port: systest.DatagramPortName}
+	resolved(t, c, harness.App)
+	create := harness.Create{Name: "names", Local: local, Port: harness.DatagramPortName}
 	i := launch(t, c, create)
-	resolved(t, c, systest.Local)
-	answeredBy(t, c, systest.App) // the TCP ports are the app's
+	resolved(t, c, harness.Local)
+	answeredBy(t, c, harness.App) // the TCP ports are the app's
 
 	t.Run("a traffic process that hangs", func(t *testing.T) {
 		pid := c.TrafficPID(t)
@@ -115,21 +115,21 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 		// Whoever asks in the first half second waits for the next process. The
 		// others reach the app; they must not be waiting when that is over.
 		stopped := time.Now()
-		systest.Eventually(t, settle, "names are resolved by the app", func() error {
+		harness.Eventually(t, settle, "names are resolved by the app", func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
-			if got, err := resolve(ctx, c, c.V4); err != nil || got != fmt.Sprint([]string{systest.App}) {
+			if got, err := resolve(ctx, c, c.V4); err != nil || got != fmt.Sprint([]string{harness.App}) {
 				return fmt.Errorf("answered by %s, %w", got, err)
 			}
 			return nil
 		})
 		t.Logf("the app answered after %s", time.Since(stopped).Round(time.Millisecond))
-		becomes(t, c, systest.Local) // the holder starts another one
+		becomes(t, c, harness.Local) // the holder starts another one
 	})
 	t.Run("more questions than a user may have tunnels", func(t *testing.T) {
 		from := i.Mark()
 		for range 20 {
-			resolved(t, c, systest.Local)
+			resolved(t, c, harness.Local)
 		}
 		closed := i.Events("closed", from)
 		for _, e := range closed {
@@ -145,7 +145,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 		if err := c.Dev.Servers[0].Kill(); err != nil { // the one of both ends
 			t.Fatal(err)
 		}
-		becomes(t, c, systest.Local)
+		becomes(t, c, harness.Local)
 		c.Restart(t, 0)
 	})
 	t.Run("an owner that vanishes", func(t *testing.T) {
@@ -153,7 +153,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 			t.Fatal(err)
 		}
 		killed := time.Now()
-		if got, err := resolve(systest.Deadline(t, settle), c, c.V4); err != nil || got != fmt.Sprint([]string{systest.App}) {
+		if got, err := resolve(harness.Deadline(t, settle), c, c.V4); err != nil || got != fmt.Sprint([]string{harness.App}) {
 			t.Errorf("the first question was answered by %s, %v", got, err)
 		}
 		t.Logf("the app answered after %s", time.Since(killed).Round(time.Millisecond))
@@ -161,16 +161,16 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 	t.Run("another spelling", func(t *testing.T) {
 		create.Name, create.Port, create.Attach = "again", "53/UDP", 1
 		create.Args = []string{"--force"}
-		systest.Eventually(t, settle, "the owner is shown as away", func() error {
+		harness.Eventually(t, settle, "the owner is shown as away", func() error {
 			if got := c.Intercepts(t, 0); len(got) != 1 || got[0].OwnerState != "AWAY" {
 				return fmt.Errorf("intercepts: %+v", got)
 			}
 			return nil
 		})
 		i = launch(t, c, create)
-		becomes(t, c, systest.Local)
+		becomes(t, c, harness.Local)
 		i.Interrupt(t)
-		resolved(t, c, systest.App)
+		resolved(t, c, harness.App)
 	})
 	c.WantSameState(t)
 }
@@ -178,8 +178,8 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 // TestLargeDatagramsReachTheLaptop, by a further port of an intercept: what is sent comes back, whole and in datagrams
 // of the same size, to each visitor its own.
 func TestLargeDatagramsReachTheLaptop(t *testing.T) {
-	systest.Require(t, systest.NGINX)
-	c := systest.Start(t)
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
 	echo, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -200,11 +200,11 @@ func TestLargeDatagramsReachTheLaptop(t *testing.T) {
 		}
 	}()
 	t.Cleanup(func() { echo.Close(); <-done })
-	c.Intercept(t, systest.Create{Name: "both", Local: systest.StartLocal(t).Port, Args: []string{
-		"--port", fmt.Sprintf("%d:%s/UDP", echo.LocalAddr().(*net.UDPAddr).Port, systest.DatagramPortName),
+	c.Intercept(t, harness.Create{Name: "both", Local: harness.StartLocal(t).Port, Args: []string{
+		"--port", fmt.Sprintf("%d:%s/UDP", echo.LocalAddr().(*net.UDPAddr).Port, harness.DatagramPortName),
 	}})
 	// Each port is approved by itself.
-	systest.Eventually(t, settle, "datagrams reach the local process", func() error {
+	harness.Eventually(t, settle, "datagrams reach the local process", func() error {
 		conn, err := c.Datagrams(t.Context(), c.V4)
 		if err != nil {
 			return err
@@ -213,8 +213,8 @@ func TestLargeDatagramsReachTheLaptop(t *testing.T) {
 		return exchange(conn, []byte("x"))
 	})
 	var wg sync.WaitGroup
-	for n, v := range []*systest.Visitor{c.V4, c.V6, c.V4, c.V6} {
-		conn, err := c.Datagrams(systest.Deadline(t, settle), v)
+	for n, v := range []*harness.Visitor{c.V4, c.V6, c.V4, c.V6} {
+		conn, err := c.Datagrams(harness.Deadline(t, settle), v)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -245,9 +245,9 @@ const slowQuestion = "how long is a piece of string?"
 
 // anotherWay: the answer to what a visitor has asked directly comes through a server
 // when the direct way to the laptop is lost.
-func anotherWay(t *testing.T, c *systest.Cluster, answer func()) {
+func anotherWay(t *testing.T, c *harness.Cluster, answer func()) {
 	c.AwaitDirect(t)
-	conn, err := c.Datagrams(systest.Deadline(t, settle), c.V4)
+	conn, err := c.Datagrams(harness.Deadline(t, settle), c.V4)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -255,14 +255,14 @@ func anotherWay(t *testing.T, c *systest.Cluster, answer func()) {
 	asked := make(chan error, 1)
 	go func() { asked <- exchange(conn, []byte(slowQuestion)) }()
 	for _, way := range []string{"direct", "relay"} {
-		systest.Eventually(t, settle, "the question is "+way, func() error {
+		harness.Eventually(t, settle, "the question is "+way, func() error {
 			if got := paths(t, c); got[way] != 1 {
 				return fmt.Errorf("paths: %v", got)
 			}
 			return nil
 		})
 		if way == "direct" {
-			systest.CutOff(t, c.Direct)
+			harness.CutOff(t, c.Direct)
 		}
 	}
 	answer()
@@ -274,7 +274,7 @@ func anotherWay(t *testing.T, c *systest.Cluster, answer func()) {
 // twoAddresses has a visitor send to two addresses of the pod from one socket, as
 // forwarders of questions do: tunnels are named by the visitor's address and the
 // laptop's, which are the same for both.
-func twoAddresses(t *testing.T, c *systest.Cluster) {
+func twoAddresses(t *testing.T, c *harness.Cluster) {
 	probe, err := c.Datagrams(t.Context(), c.V4)
 	if err != nil {
 		t.Fatal(err)

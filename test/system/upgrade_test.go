@@ -14,16 +14,16 @@ import (
 	"trivet/internal/errs"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // TestRollingUpgrade replaces the program of one server after the other while
 // writes go on. What only the newer program knows is refused until the last one
 // has it, no acknowledged write is lost, and the servers agree at the end.
 func TestRollingUpgrade(t *testing.T) {
-	newer := systest.Binary(t)
-	c := systest.StartServersOf(t, systest.OlderBinary(t))
-	ctx := systest.Deadline(t, 3*time.Minute)
+	newer := harness.Binary(t)
+	c := harness.StartServersOf(t, harness.OlderBinary(t))
+	ctx := harness.Deadline(t, 3*time.Minute)
 	writes := writeOn(ctx, t, c)
 	for i, server := range c.Dev.Servers {
 		goOn(t, writes)
@@ -41,7 +41,7 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Fatalf("the newer %s: %v", server.Name, err)
 		}
 	}
-	systest.Eventually(t, 30*time.Second, "a new operation is taken", func() error { return setLimits(ctx, c, 0) })
+	harness.Eventually(t, 30*time.Second, "a new operation is taken", func() error { return setLimits(ctx, c, 0) })
 	goOn(t, writes)
 	acked := writes.stop()
 	for i, op := range c.Ops.Clients {
@@ -59,7 +59,7 @@ func TestRollingUpgrade(t *testing.T) {
 
 func key(n int) string { return fmt.Sprintf("write-%05d", n) }
 
-func setLimits(ctx context.Context, c *systest.Cluster, i int) error {
+func setLimits(ctx context.Context, c *harness.Cluster, i int) error {
 	_, err := c.Ops.Clients[i].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &commandv1.Limits{Tokens: 5000}})
 	return err
 }
@@ -69,7 +69,7 @@ func setLimits(ctx context.Context, c *systest.Cluster, i int) error {
 func goOn(t *testing.T, w *keyWriter) {
 	t.Helper()
 	want := w.acked.Load() + 20
-	systest.Eventually(t, 30*time.Second, "writes are acknowledged", func() error {
+	harness.Eventually(t, 30*time.Second, "writes are acknowledged", func() error {
 		if n := w.acked.Load(); n < want {
 			return fmt.Errorf("%d of %d are", n, want)
 		}
@@ -85,7 +85,7 @@ type keyWriter struct {
 	done  chan struct{}
 }
 
-func writeOn(ctx context.Context, t *testing.T, c *systest.Cluster) *keyWriter {
+func writeOn(ctx context.Context, t *testing.T, c *harness.Cluster) *keyWriter {
 	wctx, cancel := context.WithCancel(ctx)
 	w := &keyWriter{end: cancel, done: make(chan struct{})}
 	go func() {

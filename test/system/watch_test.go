@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/test/systest"
+	"trivet/test/harness"
 )
 
 // watched is what a watch command has printed, line by line.
@@ -55,28 +55,28 @@ func (w *watched) changes(t *testing.T) []change {
 }
 
 // watch starts a command that shows what happens, attached to one server first.
-func watch(t *testing.T, c *systest.Cluster, name string, first int, args ...string) (*systest.Process, *watched) {
+func watch(t *testing.T, c *harness.Cluster, name string, first int, args ...string) (*harness.Process, *watched) {
 	t.Helper()
 	out := new(watched)
 	for i := range c.Dev.Addresses {
 		args = append(args, "--server", c.Dev.Addresses[(first+i)%len(c.Dev.Addresses)])
 	}
-	return systest.Launch(t, systest.Command{
-		Name: name, Path: systest.Binary(t), Args: append(args, "-o", "jsonl"), Env: c.Env(systest.OperatorContext), Stdout: out,
+	return harness.Launch(t, harness.Command{
+		Name: name, Path: harness.Binary(t), Args: append(args, "-o", "jsonl"), Env: c.Env(harness.OperatorContext), Stdout: out,
 	}), out
 }
 
 // TestWatchCommandsOutliveTheirServer: each change is shown once and in order,
 // whatever server dies.
 func TestWatchCommandsOutliveTheirServer(t *testing.T) {
-	c := systest.Start(t)
+	c := harness.Start(t)
 	sessions, sessionsOut := watch(t, c, "session-watch", 0, "session", "watch")
 	workloads, workloadsOut := watch(t, c, "workload-watch", 1, "workload", "watch")
 	audit, auditOut := watch(t, c, "audit-follow", 2, "audit", "list", "--follow", "--class", "action")
 
 	put := func(key string) {
 		t.Helper()
-		if r := c.Trivet(t, systest.OperatorContext, "operator", "config", "set", key, "x"); r.Code != 0 {
+		if r := c.Trivet(t, harness.OperatorContext, "operator", "config", "set", key, "x"); r.Code != 0 {
 			t.Fatalf("set %s: %s", key, r.Err)
 		}
 	}
@@ -84,11 +84,11 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 	// watch has no server, or before it has begun, never was for it.
 	seen := func() {
 		t.Helper()
-		i := c.Launch(t, systest.Create{Name: "watched", Local: systest.FreePort(t)})
+		i := c.Launch(t, harness.Create{Name: "watched", Local: harness.FreePort(t)})
 		id := i.Await(t, settle, "created", 0).Session
 		shown := func(want string) {
 			t.Helper()
-			systest.Eventually(t, settle, "the session was shown: "+want, func() error {
+			harness.Eventually(t, settle, "the session was shown: "+want, func() error {
 				var ops []string
 				for _, x := range sessionsOut.changes(t) {
 					if x.Key == id && (len(ops) == 0 || ops[len(ops)-1] != x.Op) {
@@ -116,7 +116,7 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 		c.Restart(t, server)
 		c.WantSameState(t)
 	}
-	systest.Eventually(t, settle, "each record was shown once", func() error {
+	harness.Eventually(t, settle, "each record was shown once", func() error {
 		counts := make(map[uint64]int)
 		for _, x := range auditOut.changes(t) {
 			counts[x.Number]++
@@ -141,10 +141,10 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 		}
 		last = x.Revision
 	}
-	if all := workloadsOut.changes(t); len(all) == 0 || !strings.HasSuffix(all[0].Key, systest.Workload) {
+	if all := workloadsOut.changes(t); len(all) == 0 || !strings.HasSuffix(all[0].Key, harness.Workload) {
 		t.Errorf("workloads: %v", all)
 	}
-	for _, p := range []*systest.Process{sessions, workloads, audit} {
+	for _, p := range []*harness.Process{sessions, workloads, audit} {
 		if err := p.Signal(syscall.SIGINT); err != nil {
 			t.Fatal(err)
 		}
@@ -159,26 +159,26 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 
 // TestLogLevelCommand: what it sets can be seen in the servers' logs.
 func TestLogLevelCommand(t *testing.T) {
-	c := systest.StartServers(t)
-	op := func(args ...string) systest.Result {
+	c := harness.StartServers(t)
+	op := func(args ...string) harness.Result {
 		t.Helper()
-		r := c.Trivet(t, systest.OperatorContext, args...)
+		r := c.Trivet(t, harness.OperatorContext, args...)
 		if r.Code != 0 {
 			t.Fatalf("%v: %s", args, r.Err)
 		}
 		return r
 	}
-	c.Trivet(t, systest.OperatorContext, "loglevel", "set", "loud").WantFailure(t, 2, `log level "loud" is not known`, "use error, warn, info, debug, trace")
+	c.Trivet(t, harness.OperatorContext, "loglevel", "set", "loud").WantFailure(t, 2, `log level "loud" is not known`, "use error, warn, info, debug, trace")
 	op("loglevel", "set", "debug", "--for", "1h")
 	if r := op("loglevel", "list"); !strings.Contains(r.Out, "everything") || !strings.Contains(r.Out, "debug") {
 		t.Errorf("list: %s", r.Out)
 	}
 	for _, s := range c.Dev.Servers {
-		systest.Eventually(t, settle, s.Name+" logs at debug", func() error { return logged(s.LogFile, "the log is at another level") })
+		harness.Eventually(t, settle, s.Name+" logs at debug", func() error { return logged(s.LogFile, "the log is at another level") })
 	}
 	op("loglevel", "reset")
 	for _, s := range c.Dev.Servers {
-		systest.Eventually(t, settle, s.Name+" logs as configured", func() error {
+		harness.Eventually(t, settle, s.Name+" logs as configured", func() error {
 			return logged(s.LogFile, "the log is at its configured level again")
 		})
 	}
@@ -189,8 +189,8 @@ func TestLogLevelCommand(t *testing.T) {
 	if r := op("operator", "config", "get", "telepresence/excluded-environment"); r.Out != "SECRET" {
 		t.Errorf("get: %q", r.Out)
 	}
-	c.Trivet(t, systest.OperatorContext, "operator", "config", "set", "telepresence/cluster.yaml", "podSubnets: [10.0.0.1/8]").
+	c.Trivet(t, harness.OperatorContext, "operator", "config", "set", "telepresence/cluster.yaml", "podSubnets: [10.0.0.1/8]").
 		WantFailure(t, 2, "is no subnet", "did you mean 10.0.0.0/8?")
 	op("operator", "config", "delete", "telepresence/excluded-environment")
-	c.Trivet(t, systest.OperatorContext, "operator", "config", "get", "telepresence/excluded-environment").WantFailure(t, 3, "not found", "trivet operator config list")
+	c.Trivet(t, harness.OperatorContext, "operator", "config", "get", "telepresence/excluded-environment").WantFailure(t, 3, "not found", "trivet operator config list")
 }

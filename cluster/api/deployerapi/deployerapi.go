@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/attach"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
+	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
@@ -45,8 +45,8 @@ type Core interface {
 type Config struct {
 	Core Core
 	// Registry and View know which nodes are connected.
-	Registry *attach.Registry
-	View     *attach.View
+	Registry *presence.Registry
+	View     *presence.View
 	// Message returns the published module in a bundle; nil: there is none.
 	Message func(ctx context.Context, digest string) (*module.Module, error)
 	// Stopping is closed when the server begins to shut down.

@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/authz"
+	"trivet/cluster/egress"
 	"trivet/cluster/engine"
-	"trivet/cluster/outbound"
 	"trivet/internal/errs"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -49,7 +49,7 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	if err != nil {
 		return errs.New(codes.InvalidArgument, "BAD_CONNECTION", "destination: %w", err)
 	}
-	question := outbound.Question{
+	question := egress.Question{
 		Root: s.cfg.Core.Root(), Client: client, To: to, Manages: manages,
 		Dials: func(session string) bool { return session == agent.GetId() },
 	}

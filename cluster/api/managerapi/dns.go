@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"trivet/cluster/dns"
 	"trivet/cluster/engine"
-	"trivet/cluster/names"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
@@ -36,7 +36,7 @@ const (
 // Agents asks agents about names, on whatever server they wait.
 type Agents interface {
 	// Open registers the stream of an agent's session on this server.
-	Open(session string) *names.Stream
+	Open(session string) *dns.Stream
 	// Answer takes an agent's answer.
 	Answer(*manager.DNSAgentResponse) bool
 	// Ask returns an agent's answer, or an error if it gives none before ctx ends.
@@ -110,7 +110,7 @@ func (s *Service) LookupDNS(ctx context.Context, req *manager.DNSRequest) (*mana
 	if err != nil {
 		return nil, err
 	}
-	if !names.ValidName(req.GetName()) || req.GetType() > 1<<16-1 {
+	if !dns.ValidName(req.GetName()) || req.GetType() > 1<<16-1 {
 		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "%q, type %d, is no question about a name", req.GetName(), req.GetType()).
 			WithHint("names are fully qualified: they end with a dot")
 	}
@@ -123,11 +123,11 @@ func (s *Service) LookupDNS(ctx context.Context, req *manager.DNSRequest) (*mana
 	if out := s.askAgents(ctx, root, sess, req); out != nil {
 		return out, nil
 	}
-	out, err := s.cfg.Resolver.Query(ctx, s.scope(ctx, root, sess), req.GetName(), names.Type(req.GetType()))
+	out, err := s.cfg.Resolver.Query(ctx, s.scope(ctx, root, sess), req.GetName(), dns.Type(req.GetType()))
 	if err == nil {
 		return out, nil
 	}
-	code, failure := names.Failure(err)
+	code, failure := dns.Failure(err)
 	if fsm.AtLeast(sess.GetClient().GetVersion(), firstWithCodes) {
 		return &manager.DNSResponse{RCode: code}, nil
 	}
@@ -144,7 +144,7 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 	switch name := req.GetName(); {
 	case len(name) < 2 || name[len(name)-1] != '.':
 		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "empty name").WithHint("names are fully qualified: they end with a dot")
-	case !names.ValidName(name):
+	case !dns.ValidName(name):
 		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "%q is no name", name)
 	}
 	done, err := s.lookupSlot(ctx)
@@ -154,7 +154,7 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 	defer done()
 	ips, err := s.cfg.Resolver.Addresses(ctx, s.scope(ctx, s.cfg.Core.Root(), sess), req.GetName())
 	if err != nil {
-		_, failure := names.Failure(err)
+		_, failure := dns.Failure(err)
 		return nil, failure
 	}
 	out := new(manager.LookupResponse)
@@ -190,8 +190,8 @@ func (s *Service) lookupSlot(ctx context.Context) (done func(), err error) {
 // LookupsRefused counts questions that found too many under way.
 func (s *Service) LookupsRefused() uint64 { return s.lookupsRefused.Load() }
 
-func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow) names.Scope {
-	return names.Scope{
+func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow) dns.Scope {
+	return dns.Scope{
 		Namespace: sess.GetClient().GetNamespace(), Domain: s.network(root).Domain(),
 		Workload: func(namespace, name string) (ips []netip.Addr) {
 			if managed(ctx, namespace) != nil {

@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/authz"
-	"trivet/cluster/exchange"
-	"trivet/cluster/outbound"
+	"trivet/cluster/egress"
+	"trivet/cluster/rendezvous"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -33,7 +33,7 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	case !way.Allowed:
 		return s.cfg.Outbound.Refuse(stream, notAllowed(info.ConnID.Destination()))
 	case way.Agent != "":
-		return s.cfg.Exchange.Await(ctx, stream, info, way.Agent, exchange.ByClient)
+		return s.cfg.Exchange.Await(ctx, stream, info, way.Agent, rendezvous.ByClient)
 	}
 	return s.cfg.Outbound.Serve(ctx, stream, tunnel.Server, info, tunnel.SystemDial)
 }
@@ -43,10 +43,10 @@ func notAllowed(to netip.AddrPort) error {
 		WithHint("clients reach pods and the subnets of the cluster's description; see docs/peers.md")
 }
 
-func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip.AddrPort) outbound.Route {
+func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip.AddrPort) egress.Route {
 	root := s.cfg.Core.Root()
 	confined := authz.Confined(ctx)
-	return s.pods.Choose(outbound.Question{
+	return s.pods.Choose(egress.Question{
 		Root: root, Client: row, To: to, Network: s.network(root),
 		Manages: func(ns string) bool { return confined == nil || confined.Manages(ns) },
 		Dials:   func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 },

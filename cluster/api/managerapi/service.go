@@ -8,13 +8,13 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/attach"
 	"trivet/cluster/authz"
+	"trivet/cluster/dns"
+	"trivet/cluster/egress"
 	"trivet/cluster/encoded"
 	"trivet/cluster/engine"
-	"trivet/cluster/exchange"
-	"trivet/cluster/names"
-	"trivet/cluster/outbound"
+	"trivet/cluster/presence"
+	"trivet/cluster/rendezvous"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -41,11 +41,11 @@ type Core interface {
 // Config of a Service.
 type Config struct {
 	Core     Core
-	Registry *attach.Registry
-	Exchange *exchange.Exchange
+	Registry *presence.Registry
+	Exchange *rendezvous.Exchange
 	// View says where agents can be asked to dial, Outbound dials what no agent
 	// does.
-	View     *attach.View
+	View     *presence.View
 	Outbound *tunnel.Dialer
 	// Environment opens the environment of an intercept, for its owner.
 	Environment func(*commandv1.InterceptRow) (map[string]string, error)
@@ -53,7 +53,7 @@ type Config struct {
 	Digest func([]byte) []byte
 	// Names asks agents, Resolver answers what they do not.
 	Names    Agents
-	Resolver *names.Resolver
+	Resolver *dns.Resolver
 	// Compat is what peers without a certificate may do here; nil: they are not
 	// served.
 	Compat *authz.Confinement
@@ -77,13 +77,13 @@ type Service struct {
 	// lookups has an entry for each question about a name that is under way.
 	lookups        chan struct{}
 	lookupsRefused atomic.Uint64
-	pods           *outbound.Pods
+	pods           *egress.Pods
 	snapshots      *encoded.Cache
 }
 
 // New makes the service.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, lookups: make(chan struct{}, maxLookups), pods: outbound.NewPods(cfg.Core), snapshots: encoded.NewCache(maxSnapshots)}
+	return &Service{cfg: cfg, lookups: make(chan struct{}, maxLookups), pods: egress.NewPods(cfg.Core), snapshots: encoded.NewCache(maxSnapshots)}
 }
 
 // arrivalTimeout is how long a call waits for an agent to come up.

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/engine"
-	"trivet/cluster/exchange"
+	"trivet/cluster/rendezvous"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
@@ -102,7 +102,7 @@ func (s *Service) visit(ctx context.Context, stream managersvc.Manager_TunnelSer
 		return errs.New(codes.PermissionDenied, "NO_INTERCEPT", "client session %q has no intercept on %s.%s",
 			client, row.GetAgent().GetName(), row.GetAgent().GetNamespace())
 	}
-	return s.cfg.Exchange.Await(ctx, stream, info, client, exchange.ByAgent)
+	return s.cfg.Exchange.Await(ctx, stream, info, client, rendezvous.ByAgent)
 }
 
 // mayReach: an agent reaches only clients that intercept its workload. The

@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/attach"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
+	"trivet/cluster/presence"
 	"trivet/cluster/settings"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -48,7 +48,7 @@ type Core interface {
 // Config of a Service.
 type Config struct {
 	Core     Core
-	Registry *attach.Registry
+	Registry *presence.Registry
 	// Admit decides on clients that came to a pod's agent.
 	Admit func(context.Context, *nodev1.AdmitClientRequest) error
 	// Stopping is closed when the server begins to shut down.

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/archive"
-	"trivet/cluster/attach"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
+	"trivet/cluster/presence"
 	"trivet/fsm"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
@@ -78,7 +78,7 @@ type Config struct {
 	Core    Core
 	Cluster Cluster
 	Creator Creator
-	View    *attach.View
+	View    *presence.View
 	// Authority gives out certificates.
 	Authority Authority
 	// Stopping is closed when the server shuts down; watches end then.

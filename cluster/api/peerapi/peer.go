@@ -8,10 +8,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/attach"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
-	"trivet/cluster/exchange"
+	"trivet/cluster/presence"
+	"trivet/cluster/rendezvous"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
@@ -29,8 +29,8 @@ const (
 // Config of a Service.
 type Config struct {
 	Engine   *engine.Engine
-	Registry *attach.Registry
-	Exchange *exchange.Exchange
+	Registry *presence.Registry
+	Exchange *rendezvous.Exchange
 	// Info describes this server as it is now.
 	Info func() *peerv1.ServerInfo
 	// Hello takes what another server says of itself and answers.
@@ -141,7 +141,7 @@ func (s *Service) WatchAttachments(_ *peerv1.WatchAttachmentsRequest, stream grp
 	}
 }
 
-func update(me *peerv1.ServerInfo, full bool, atts []attach.Attachment) *peerv1.AttachmentUpdate {
+func update(me *peerv1.ServerInfo, full bool, atts []presence.Attachment) *peerv1.AttachmentUpdate {
 	u := &peerv1.AttachmentUpdate{ServerId: me.GetId(), BootId: me.GetBootId(), Reset_: full}
 	for _, a := range atts {
 		u.Attachments = append(u.Attachments, &peerv1.Attachment{

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/cmd/trivet/devenv"
-	"trivet/node/steal"
+	"trivet/internal/devenv"
+	"trivet/node/traffic/steal"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/cmd/trivet/devenv"
+	"trivet/internal/devenv"
 )
 
 const stopIntercept = 15 * time.Second

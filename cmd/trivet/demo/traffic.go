@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"trivet/cmd/trivet/devenv"
+	"trivet/internal/devenv"
 )
 
 // requestTimeout is how long a visitor waits for an answer.

@@ -14,8 +14,8 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
-	"trivet/node/module/guest"
-	"trivet/node/module/probe"
+	"trivet/node/module/ebpf"
+	"trivet/node/module/wasm"
 )
 
 // ReasonLogic: the WebAssembly program of a module is none, or one that cannot run.
@@ -47,7 +47,7 @@ type Ledger struct {
 // Config describes an instance.
 type Config struct {
 	Bundle *modbundle.Bundle
-	Loader *probe.Loader
+	Loader *ebpf.Loader
 	// Sink takes rows, one behind the other. They are only valid until it returns, and it is
 	// called by one goroutine at a time.
 	Sink func(rows []byte)
@@ -61,8 +61,8 @@ type Config struct {
 // Instance is a module that runs. Its methods are safe for concurrent use.
 type Instance struct {
 	cfg     Config
-	probe   *probe.Probe
-	program *guest.Program
+	probe   *ebpf.Probe
+	program *wasm.Program
 	maker   maker
 	size    int
 	stop    context.CancelFunc
@@ -113,9 +113,9 @@ func prepare(ctx context.Context, cfg Config) (_ *Instance, err error) {
 	if i.probe, err = cfg.Loader.Load(cfg.Bundle); err != nil {
 		return nil, err
 	}
-	if wasm := cfg.Bundle.Guest(); wasm != nil {
+	if code := cfg.Bundle.Guest(); code != nil {
 		pages := cmp.Or(m.WasmPages, modbundle.DefaultWasmPages)
-		if i.program, err = guest.Compile(ctx, wasm, guest.Options{Pages: pages, Log: cfg.Say}); err != nil {
+		if i.program, err = wasm.Compile(ctx, code, wasm.Options{Pages: pages, Log: cfg.Say}); err != nil {
 			return nil, errs.New(codes.FailedPrecondition, ReasonLogic, "%s cannot run: %w", modbundle.WasmFile, err)
 		}
 	}

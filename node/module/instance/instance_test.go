@@ -18,7 +18,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
-	"trivet/node/module/probe"
+	"trivet/node/module/ebpf"
 	published "trivet/proto/tricorder/module"
 	"trivet/proto/tricorder/modulewasm"
 )
@@ -46,7 +46,7 @@ func module(t *testing.T, wasm, function string, columns ...modbundle.Type) *mod
 	}
 	if wasm != "" {
 		var err error
-		if b.Wasm, err = os.ReadFile(filepath.Join("..", "guest", "testdata", wasm)); err != nil {
+		if b.Wasm, err = os.ReadFile(filepath.Join("..", "wasm", "testdata", wasm)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -58,7 +58,7 @@ func start(t *testing.T, b *modbundle.Bundle, sink func([]byte)) *Instance {
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
-	i, err := Start(t.Context(), Config{Bundle: b, Loader: probe.NewLoader(), Sink: sink, Say: func(string) {}})
+	i, err := Start(t.Context(), Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: sink, Say: func(string) {}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +186,7 @@ func TestStartThatFailsLeavesNothing(t *testing.T) {
 		t.Skip("loading BPF programs needs root")
 	}
 	b := module(t, "text.wasm", "", "u64", "u64")
-	_, err := Start(context.Background(), Config{Bundle: b, Loader: probe.NewLoader(), Say: func(string) {}})
+	_, err := Start(context.Background(), Config{Bundle: b, Loader: ebpf.NewLoader(), Say: func(string) {}})
 	if err == nil || !strings.Contains(err.Error(), "trivet_abi") {
 		t.Errorf("a guest with another interface: %v", err)
 	}

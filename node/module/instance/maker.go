@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"trivet/internal/modbundle"
-	"trivet/node/module/guest"
+	"trivet/node/module/wasm"
 )
 
 // maker makes rows of events.
@@ -60,7 +60,7 @@ func (*plain) close() error                             { return nil }
 
 // rows is a guest with our interface.
 type rows struct {
-	*guest.Guest
+	*wasm.Guest
 	size int
 }
 
@@ -91,9 +91,9 @@ func (r rows) whole(emit func([]byte), odd *error) func([]byte) {
 
 // texts is a guest with the interface of published modules.
 type texts struct {
-	program  *guest.Program
+	program  *wasm.Program
 	function string
-	now      *guest.Text
+	now      *wasm.Text
 	size     int
 	events   [][]byte
 }
@@ -140,7 +140,7 @@ func (*texts) tick(context.Context, func([]byte)) error { return nil }
 func (x *texts) close() error                           { return x.now.Close() }
 
 // newMaker makes one for a module. program is nil if it has no guest.
-func newMaker(ctx context.Context, m *modbundle.Manifest, program *guest.Program) (maker, error) {
+func newMaker(ctx context.Context, m *modbundle.Manifest, program *wasm.Program) (maker, error) {
 	_, size := m.Offsets()
 	switch {
 	case program == nil:

@@ -3,18 +3,18 @@ package rowapi
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"trivet/node/module/store"
+	"trivet/node/module/sink/sqlite"
 )
 
 // collector shows ledgers and the store's counters as metrics.
 type collector struct {
 	runs         *Runs
-	rows         *store.Store
+	rows         *sqlite.Store
 	events, kept *prometheus.Desc
 }
 
 // Register adds metrics of what modules do.
-func Register(reg prometheus.Registerer, runs *Runs, rows *store.Store) error {
+func Register(reg prometheus.Registerer, runs *Runs, rows *sqlite.Store) error {
 	return reg.Register(&collector{
 		runs: runs, rows: rows,
 		events: prometheus.NewDesc("trivet_node_modules_events_total", "Events of modules, by what became of them.", []string{"module", "fate"}, nil),

@@ -27,7 +27,7 @@ import (
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
 	"trivet/node/module/row"
-	"trivet/node/module/store"
+	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 )
@@ -41,7 +41,7 @@ type rig struct {
 	t       *testing.T
 	ca      *pki.CA
 	address string
-	rows    *store.Store
+	rows    *sqlite.Store
 	runs    Runs
 }
 
@@ -52,7 +52,7 @@ func newRig(t *testing.T) *rig {
 	if r.ca, err = pki.InitCA(t.TempDir(), "test", time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	if r.rows, err = store.Open(filepath.Join(t.TempDir(), "rows.db"), store.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
+	if r.rows, err = sqlite.Open(filepath.Join(t.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
 		t.Fatal(err)
 	}
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -130,11 +130,11 @@ func (f *fake) lose(l instance.Ledger) {
 }
 
 // start has a version of the module run, or fail.
-func (r *rig) start(fail error, columns ...modbundle.Column) (*fake, *store.Table) {
+func (r *rig) start(fail error, columns ...modbundle.Column) (*fake, *sqlite.Table) {
 	r.t.Helper()
 	b := &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: module, Columns: columns}}
 	var f *fake
-	var table *store.Table
+	var table *sqlite.Table
 	_, err := r.runs.Start(func(_ context.Context, b *modbundle.Bundle) (deploy.Running, error) {
 		if fail != nil {
 			return nil, fail
@@ -319,7 +319,7 @@ func TestQueries(t *testing.T) {
 	if _, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT count(*) FROM counter"}); err != nil || len(last.GetGaps()) != 1 || last.GetGaps()[0].GetRows() != 2<<20 {
 		t.Errorf("what is missing is told as %v, %v", last, err)
 	}
-	if _, _, err = r.query(&rowv1.QueryRequest{Sql: "DROP TABLE counter"}); errs.Reason(err) != store.ReasonQuery {
+	if _, _, err = r.query(&rowv1.QueryRequest{Sql: "DROP TABLE counter"}); errs.Reason(err) != sqlite.ReasonQuery {
 		t.Errorf("a query that writes: %v", err)
 	}
 }

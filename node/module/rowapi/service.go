@@ -16,7 +16,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
-	"trivet/node/module/store"
+	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 )
@@ -41,7 +41,7 @@ var Readers = []pki.Role{pki.RoleOperator, pki.RoleDebug}
 
 // Config is what a Service works with.
 type Config struct {
-	Rows   *store.Store
+	Rows   *sqlite.Store
 	Runs   *Runs
 	Logger *slog.Logger
 }

@@ -10,7 +10,7 @@ import (
 	"trivet/internal/rowvalue"
 	"trivet/node/module/instance"
 	"trivet/node/module/row"
-	"trivet/node/module/store"
+	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
@@ -93,7 +93,7 @@ func (w *watch) look() {
 }
 
 // pass sends rows, and what there is to say besides.
-func (w *watch) pass(rows []store.Rows, missed uint64) error {
+func (w *watch) pass(rows []sqlite.Rows, missed uint64) error {
 	if missed > 0 {
 		w.more().Missed += missed
 	}
@@ -126,7 +126,7 @@ func (w *watch) pass(rows []store.Rows, missed uint64) error {
 }
 
 // begin takes rows of another version of the module.
-func (w *watch) begin(r store.Rows) (err error) {
+func (w *watch) begin(r sqlite.Rows) (err error) {
 	if w.wanted, err = r.Layout.Filter(w.conditions); err != nil {
 		return err
 	}

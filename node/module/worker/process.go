@@ -22,8 +22,8 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
+	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/node/module/probe"
 )
 
 const (
@@ -93,7 +93,7 @@ func (p *process) work(ctx context.Context, reading *sync.WaitGroup) error {
 	if err != nil {
 		return err
 	}
-	cfg := instance.Config{Bundle: b, Loader: probe.NewLoader(), Sink: p.sink, Flushed: p.flushed, Say: p.say}
+	cfg := instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: p.sink, Flushed: p.flushed, Say: p.say}
 	if order.Kind == check {
 		return instance.Check(ctx, cfg)
 	}

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
+	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/node/module/probe"
 )
 
 // Reasons of errors.
@@ -44,7 +44,7 @@ type Worker struct {
 
 	mu      sync.Mutex
 	ledger  instance.Ledger // guarded by mu; Produced and Full are the counter's to tell
-	counter probe.Counter   // guarded by mu; open from ready to done
+	counter ebpf.Counter    // guarded by mu; open from ready to done
 	killed  error           // guarded by mu; why it was
 	asked   bool            // guarded by mu; to end
 	err     error           // guarded by mu; why it has ended
@@ -148,7 +148,7 @@ func (w *Worker) hear(r *reader) error {
 		if len(body) != 4 {
 			return errors.New("it does not say where it counts")
 		}
-		if w.counter, err = probe.OpenCounter(binary.NativeEndian.Uint32(body)); err != nil {
+		if w.counter, err = ebpf.OpenCounter(binary.NativeEndian.Uint32(body)); err != nil {
 			return err
 		}
 		close(w.ready)

@@ -21,8 +21,8 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
 	"trivet/modules"
+	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/node/module/probe"
 )
 
 // inside makes the test binary the process of a module, hurried one with a second to start.
@@ -56,7 +56,7 @@ func host(t *testing.T, process string) *Host {
 }
 
 // Objects for the kernel, most of them of other packages' tests.
-const burstObject, badObject, hungryObject = "instance/testdata/burst.o", "probe/testdata/bad.o", "worker/testdata/hungry.o"
+const burstObject, badObject, hungryObject = "instance/testdata/burst.o", "ebpf/testdata/bad.o", "worker/testdata/hungry.o"
 
 // bundle packs a module of one program, whose events are two u32.
 func bundle(t *testing.T, name, object, program string, wasm []byte) []byte {
@@ -177,8 +177,8 @@ func TestCheckLeavesNothing(t *testing.T) {
 		}
 	}
 	for attach, want := range map[string]string{
-		"tracepoint, target: sched/sched_process_lunch": probe.ReasonTarget, "rawTracepoint, target: sched_process_lunch": probe.ReasonTarget,
-		"uprobe, binary: /bin/true, target: lunch": probe.ReasonTarget, "xdp, target: lunch0": probe.ReasonTarget,
+		"tracepoint, target: sched/sched_process_lunch": ebpf.ReasonTarget, "rawTracepoint, target: sched_process_lunch": ebpf.ReasonTarget,
+		"uprobe, binary: /bin/true, target: lunch": ebpf.ReasonTarget, "xdp, target: lunch0": ebpf.ReasonTarget,
 		"xdp, target: lo": "", "tcxEgress, target: lo": "", "cgroup, target: egress": "", "perf, hertz: 9": "",
 	} {
 		b := open(t, bundle(t, "fine", badObject, "{name: fine, attach: "+attach+"}", nil))

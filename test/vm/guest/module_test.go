@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"trivet/internal/modbundle"
+	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
-	"trivet/node/module/probe"
 )
 
 //go:embed testdata/function.o
@@ -32,7 +32,7 @@ func TestModulesOnFunctions(t *testing.T) {
 				t.Fatal(err)
 			}
 			var mine atomic.Uint64
-			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: probe.NewLoader(), Say: func(string) {}, Sink: func(rows []byte) {
+			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Say: func(string) {}, Sink: func(rows []byte) {
 				for ; len(rows) > 0; rows = rows[8:] {
 					if binary.NativeEndian.Uint64(rows) == uint64(os.Getpid()) {
 						mine.Add(1)

@@ -1,0 +1,54 @@
+package dns_test
+
+import (
+	"net"
+	"testing"
+	"time"
+
+	"golang.org/x/net/dns/dnsmessage"
+
+	"trivet/cluster/dns"
+	"trivet/internal/dnstest"
+)
+
+// TestSilentNameServersArePassedOver: only the first lookup, of an address of either
+// kind, waits for one.
+func TestSilentNameServersArePassedOver(t *testing.T) {
+	t.Parallel()
+	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	answers := dnstest.Listen(t, dnstest.Zone{"db.example.": {&dnsmessage.AResource{A: [4]byte{192, 0, 2, 1}}}})
+	lookups, err := dns.NameServers([]string{silent.LocalAddr().String(), answers})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := dns.NewResolver(lookups)
+	for range 3 {
+		ips, err := r.Addresses(t.Context(), dns.Scope{}, "db.example.")
+		if err != nil || len(ips) != 1 || ips[0].String() != "192.0.2.1" {
+			t.Fatalf("%v, %v", ips, err)
+		}
+	}
+	if err := silent.SetReadDeadline(time.Now().Add(10 * time.Millisecond)); err != nil {
+		t.Fatal(err)
+	}
+	asked := 0
+	for buf := make([]byte, 1500); err == nil; asked++ {
+		_, _, err = silent.ReadFrom(buf)
+	}
+	if asked--; asked < 1 || asked > 2 {
+		t.Errorf("the silent server was asked %d times", asked)
+	}
+}
+
+func TestNameServersNeedAnAddress(t *testing.T) {
+	t.Parallel()
+	for _, bad := range [][]string{nil, {""}, {"10.0.0.1"}, {":53"}, {"10.0.0.1:0"}} {
+		if _, err := dns.NameServers(bad); err == nil {
+			t.Errorf("%q is taken", bad)
+		}
+	}
+}

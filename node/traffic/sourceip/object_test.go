@@ -1,0 +1,65 @@
+package sourceip
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/btf"
+)
+
+// TestObjectIsWhatItsSourceCompilesTo builds the object again and compares bytes.
+func TestObjectIsWhatItsSourceCompilesTo(t *testing.T) {
+	for _, tool := range []string{"clang-14", "llvm-strip-14"} {
+		if _, err := exec.LookPath(tool); err != nil {
+			t.Skipf("the object is only reproducible with LLVM 14: %v", err)
+		}
+	}
+	out := filepath.Join(t.TempDir(), "visitor.bpf.o")
+	if msg, err := exec.Command("bpf/build.sh", out).CombinedOutput(); err != nil {
+		t.Fatalf("build: %v\n%s", err, msg)
+	}
+	got, err := os.ReadFile(out)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !bytes.Equal(got, object) {
+		t.Error("visitor.bpf.o differs from what bpf/build.sh makes; run it and commit the result")
+	}
+}
+
+// TestGoAgreesWithC holds the layouts that are written out twice together.
+func TestGoAgreesWithC(t *testing.T) {
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := spec.Maps["trivet_visitors"]
+	var c connection
+	offsets(t, m.Key, unsafe.Sizeof(c), map[string]uintptr{
+		"peer": unsafe.Offsetof(c.Peer), "local": unsafe.Offsetof(c.Local), "peer_port": unsafe.Offsetof(c.PeerPort),
+		"local_port": unsafe.Offsetof(c.LocalPort), "family": unsafe.Offsetof(c.Family),
+	})
+	var s shown
+	offsets(t, m.Value, unsafe.Sizeof(s), map[string]uintptr{"addr": unsafe.Offsetof(s.Addr), "port": unsafe.Offsetof(s.Port)})
+}
+
+func offsets(t *testing.T, typ btf.Type, size uintptr, want map[string]uintptr) {
+	t.Helper()
+	s, ok := btf.As[*btf.Struct](typ)
+	if !ok {
+		t.Fatalf("%v is no struct", typ)
+	}
+	if uintptr(s.Size) != size || len(s.Members) != len(want) {
+		t.Errorf("%v has %d bytes and %d members, want %d and %d", s, s.Size, len(s.Members), size, len(want))
+	}
+	for _, m := range s.Members {
+		if at, ok := want[m.Name]; !ok || uintptr(m.Offset.Bytes()) != at {
+			t.Errorf("%s.%s is at %d, want %d", s.Name, m.Name, m.Offset.Bytes(), at)
+		}
+	}
+}
