@@ -13,6 +13,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
+	"trivet/test/wait"
 )
 
 func (f *fleet) passes(at *clustertest.Member, role pki.Role, name, session string) (*carrierv1.GetPassesResponse, error) {
@@ -46,7 +47,7 @@ func TestPassesForAClientAndItsNode(t *testing.T) {
 	for _, at := range f.Servers {
 		// What was written is known everywhere soon.
 		var client *carrierv1.GetPassesResponse
-		clustertest.Eventually(t, at.Name+" knows who serves the intercept", func() bool {
+		wait.Until(t, at.Name+" knows who serves the intercept", func() bool {
 			client, err = f.passes(at, pki.RoleClient, "alice", sess.GetSessionId())
 			must(t, err)
 			return len(client.GetNodes()) > 0
@@ -125,7 +126,7 @@ func TestPassesWithoutALeader(t *testing.T) {
 			f.Stop(m)
 		}
 	}
-	clustertest.Eventually(t, left.Name+" says so", func() bool {
+	wait.Until(t, left.Name+" says so", func() bool {
 		_, err := f.passes(left, pki.RoleNode, "node-1", "")
 		return errs.Code(err) == codes.Unavailable && errs.Reason(err) == "NO_LEADER" && errs.From(err).Hint != ""
 	})

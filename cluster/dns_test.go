@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"trivet/cluster"
-	"trivet/cluster/clustertest"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/test/wait"
 )
 
 // fakeLookups has one name, and one that fails.
@@ -99,7 +99,7 @@ func TestLookupDNS(t *testing.T) {
 	}()
 	reply.Store(&manager.DNSResponse{Rrs: []byte("from the agent")})
 	// Once all servers know where the agent is attached.
-	clustertest.Eventually(t, "the agent answers", func() bool {
+	wait.Until(t, "the agent answers", func() bool {
 		r, err := ask(alice, sess, "outside.example.")
 		must(t, err)
 		return string(r.GetRrs()) == "from the agent"

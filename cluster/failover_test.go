@@ -21,6 +21,7 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 // transfer hands leadership to a random other server and waits until all know.
@@ -28,11 +29,11 @@ func transfer(t *testing.T, c *clustertest.Cluster) {
 	t.Helper()
 	old := c.Leader()
 	op := operatorsvc.NewOperatorClient(c.Conn(old, pki.RoleOperator, "op"))
-	clustertest.Eventually(t, "leadership is handed over", func() bool {
+	wait.Until(t, "leadership is handed over", func() bool {
 		_, err := op.TransferLeadership(testContext(t), new(operatorv1.TransferLeadershipRequest))
 		return err == nil
 	})
-	clustertest.Eventually(t, "another leader", func() bool { return c.Leader() != old })
+	wait.Until(t, "another leader", func() bool { return c.Leader() != old })
 }
 
 // TestExactlyOnceThroughChangesOfTheLeader: half of the writers number their
@@ -76,7 +77,7 @@ func TestExactlyOnceThroughChangesOfTheLeader(t *testing.T) {
 	}
 	for range 5 {
 		before := count.Load()
-		clustertest.Eventually(t, "the writers get on", func() bool { return count.Load() >= before+2*writers })
+		wait.Until(t, "the writers get on", func() bool { return count.Load() >= before+2*writers })
 		transfer(t, c)
 	}
 	close(stop)
@@ -259,7 +260,7 @@ func TestRemainIsHeldWithoutALeader(t *testing.T) {
 	for _, s := range down {
 		f.Stop(s)
 	}
-	clustertest.Eventually(t, "the survivor knows that there is no leader", func() bool { return !survivor.Server.Ready() })
+	wait.Until(t, "the survivor knows that there is no leader", func() bool { return !survivor.Server.Ready() })
 	out := make(chan error, 1)
 	go func() {
 		_, err := m.Remain(f.ctx, &manager.RemainRequest{Session: sess})
@@ -408,7 +409,7 @@ func TestActorsThatCannotGoOn(t *testing.T) {
 	t.Run("three servers", func(t *testing.T) {
 		c := clustertest.Start(t, 3, nil)
 		old := c.Leader()
-		clustertest.Eventually(t, "another server leads", func() bool {
+		wait.Until(t, "another server leads", func() bool {
 			if c.Leader() != old {
 				return true
 			}

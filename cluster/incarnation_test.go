@@ -8,6 +8,7 @@ import (
 	"trivet/cluster/clustertest"
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/test/wait"
 )
 
 // TestRestartRetiresTheProcessBefore: whatever a server's earlier process had
@@ -52,7 +53,7 @@ func TestRestartRetiresTheProcessBefore(t *testing.T) {
 // registered waits until every server shows the present process of each.
 func registered(t *testing.T, c *clustertest.Cluster) {
 	t.Helper()
-	clustertest.Eventually(t, "every server shows the rows of all", func() bool {
+	wait.Until(t, "every server shows the rows of all", func() bool {
 		for _, m := range c.Servers {
 			for _, o := range c.Servers {
 				row, _ := m.Server.Root().Server(o.Server.ID())

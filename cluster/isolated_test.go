@@ -14,6 +14,7 @@ import (
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/test/wait"
 )
 
 // TestIsolatedServerSendsPeersAway: a server without a majority tells clients to
@@ -85,7 +86,7 @@ func TestIsolatedServerSendsPeersAway(t *testing.T) {
 		}
 	}
 	f.Leader()
-	clustertest.Eventually(t, "keepalives are answered", func() bool {
+	wait.Until(t, "keepalives are answered", func() bool {
 		_, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: sess})
 		if status.Code(err) == codes.NotFound {
 			t.Fatal(err)

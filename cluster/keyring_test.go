@@ -9,6 +9,7 @@ import (
 	"trivet/cluster"
 	"trivet/cluster/clustertest"
 	"trivet/internal/seal"
+	"trivet/test/wait"
 )
 
 // checkOf finds a check of a server.
@@ -36,7 +37,7 @@ func TestServersWithOtherSealKeysFindOutWhenTheyMeet(t *testing.T) {
 	})
 	last := c.Followers()[0]
 	for _, m := range c.Servers {
-		clustertest.Eventually(t, m.Name+" is well", func() bool { return checkOf(m, "keys").Level == cluster.LevelOK })
+		wait.Until(t, m.Name+" is well", func() bool { return checkOf(m, "keys").Level == cluster.LevelOK })
 	}
 	c.Stop(last)
 	if err := os.Remove(filepath.Join(last.DataDir, seal.FileName)); err != nil {
@@ -49,7 +50,7 @@ func TestServersWithOtherSealKeysFindOutWhenTheyMeet(t *testing.T) {
 		if m == last {
 			want = cluster.LevelCritical
 		}
-		clustertest.Eventually(t, m.Name+" says so", func() bool {
+		wait.Until(t, m.Name+" says so", func() bool {
 			k := checkOf(m, "keys")
 			return k.Level == want && strings.Contains(k.Message, "no seal key in common") &&
 				(m == last || strings.Contains(k.Message, last.Name))

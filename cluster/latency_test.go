@@ -7,6 +7,7 @@ import (
 
 	"trivet/cluster"
 	"trivet/cluster/clustertest"
+	"trivet/test/wait"
 )
 
 func TestLatencyIsComparedWithTheLease(t *testing.T) {
@@ -35,7 +36,7 @@ func TestLatencyIsComparedWithTheLease(t *testing.T) {
 func TestServersMeasureTheRoundTripsToEachOther(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	c.Leader()
-	clustertest.Eventually(t, "every server has measured", func() bool {
+	wait.Until(t, "every server has measured", func() bool {
 		for _, m := range c.Servers {
 			for _, x := range m.Server.Checks() {
 				if x.Name == "latency" && !strings.Contains(x.Message, "answers in") {

@@ -11,13 +11,13 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster"
-	"trivet/cluster/clustertest"
 	"trivet/cluster/settings"
 	"trivet/internal/loglevel"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 // TestLogLevel: a level reaches every server, node and agent, and ends on time.
@@ -30,7 +30,7 @@ func TestLogLevel(t *testing.T) {
 	everywhere := func(want slog.Level) {
 		t.Helper()
 		for i, v := range levels {
-			clustertest.Eventually(t, f.Servers[i].Name+" logs at "+want.String(), func() bool { return v.Level() == want })
+			wait.Until(t, f.Servers[i].Name+" logs at "+want.String(), func() bool { return v.Level() == want })
 		}
 	}
 	alice := f.manager(0, pki.RoleClient, "alice")
@@ -49,7 +49,7 @@ func TestLogLevel(t *testing.T) {
 		t.Errorf("told %v", m)
 	}
 	everywhere(loglevel.Trace)
-	clustertest.Eventually(t, "the node is told", func() bool { return (<-f.orders).GetLogLevel().GetLevel() == "trace" })
+	wait.Until(t, "the node is told", func() bool { return (<-f.orders).GetLogLevel().GetLevel() == "trace" })
 
 	// An operator's does not.
 	root := f.manager(2, pki.RoleOperator, "root")

@@ -24,6 +24,7 @@ import (
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 	"trivet/tunnel"
 )
 
@@ -259,7 +260,7 @@ func TestOwnerGoesAwayAndComesBack(t *testing.T) {
 	must(t, err)
 	state := func(want string) {
 		t.Helper()
-		clustertest.Eventually(t, "owner state "+want, func() bool {
+		wait.Until(t, "owner state "+want, func() bool {
 			got, err := op.GetIntercept(f.ctx, &operatorv1.GetInterceptRequest{Name: created.GetId()})
 			must(t, err)
 			if got.GetDisposition() != "ACTIVE" {

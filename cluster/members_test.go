@@ -20,6 +20,7 @@ import (
 	"trivet/internal/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 // writing writes through ops until stop and returns how many were acknowledged.
@@ -81,7 +82,7 @@ func TestServerJoinsAndLeavesWhileWritesGoOn(t *testing.T) {
 	old := c.Leader()
 	stop := writing(ctx, t, operatorsOf(c, c.Followers()))
 	joined := c.Join("server-4")
-	clustertest.Eventually(t, "the new server has a vote", func() bool { return voters(t, c.Servers[0])[joined.Server.ID()] })
+	wait.Until(t, "the new server has a vote", func() bool { return voters(t, c.Servers[0])[joined.Server.ID()] })
 	c.Leader()
 	// The leader itself leaves, asked through the newcomer.
 	if now := c.Leader(); now != old {
@@ -92,7 +93,7 @@ func TestServerJoinsAndLeavesWhileWritesGoOn(t *testing.T) {
 	if err != nil || peer.GetId() != old.Server.ID() {
 		t.Fatalf("remove the leader: %v, %v", peer, err)
 	}
-	clustertest.Eventually(t, "the removed server says so", func() bool {
+	wait.Until(t, "the removed server says so", func() bool {
 		for _, x := range old.Server.Checks() {
 			if x.Name == "membership" && x.Level == cluster.LevelCritical && strings.Contains(x.Message, "removed") {
 				return !old.Server.Ready()
@@ -116,7 +117,7 @@ func TestDeadServerIsReplacedWhileWritesGoOn(t *testing.T) {
 	ctx := testContext(t)
 	dead := c.Followers()[0]
 	id := dead.Server.ID()
-	clustertest.Eventually(t, "the servers know its name", func() bool {
+	wait.Until(t, "the servers know its name", func() bool {
 		_, ok := c.Leader().Server.Root().Server(id)
 		return ok
 	})
@@ -183,7 +184,7 @@ func TestServerThatMembersKnowWithStateIsRefusedWithout(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	m := c.Followers()[0]
 	id := m.Server.ID()
-	clustertest.Eventually(t, "the members have its row", func() bool {
+	wait.Until(t, "the members have its row", func() bool {
 		_, ok := c.Leader().Server.Root().Server(id)
 		return ok
 	})
@@ -225,7 +226,7 @@ func TestAServerThatIsNoMemberSaysSoAtOnce(t *testing.T) {
 	ctx := testContext(t)
 	joined := c.Join("server-4")
 	op := operatorsOf(c, []*clustertest.Member{joined})[0]
-	clustertest.Eventually(t, "it knows that it is no member", func() bool {
+	wait.Until(t, "it knows that it is no member", func() bool {
 		// Less than a call is held for.
 		wctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
@@ -247,7 +248,7 @@ func TestAServerThatIsNoMemberSaysSoAtOnce(t *testing.T) {
 	if _, err := operatorsvc.NewOperatorClient(pool).AddPeer(ctx, &operatorv1.AddPeerRequest{Address: joined.Address}); err != nil {
 		t.Fatal(err)
 	}
-	clustertest.Eventually(t, "it serves", func() bool {
+	wait.Until(t, "it serves", func() bool {
 		_, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k"})
 		return err == nil
 	})

@@ -8,12 +8,12 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster"
-	"trivet/cluster/clustertest"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/metricdoc"
+	"trivet/test/wait"
 )
 
 // TestEveryMetricIsInTheCatalogue: what dashboards and alerts are made from is
@@ -37,7 +37,7 @@ func TestEveryMetricIsInTheCatalogue(t *testing.T) {
 			t.Error(d)
 		}
 	}()
-	clustertest.Eventually(t, "the servers expose what the catalogue lists", func() bool {
+	wait.Until(t, "the servers expose what the catalogue lists", func() bool {
 		var bodies []io.Reader
 		for _, m := range f.Servers {
 			_, body := get(t, "http://"+m.Server.AdminAddress()+"/metrics")

@@ -20,6 +20,7 @@ import (
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 // sync opens a node's stream to a server with a hello and returns the stream
@@ -151,9 +152,9 @@ func TestNodesAreShownAsConnectedWhileTheyAre(t *testing.T) {
 	}
 	stream, _, err := f.sync(f.Servers[1], "node-2", hello("node-2", nil))
 	must(t, err)
-	clustertest.Eventually(t, "node-2 is connected", func() bool { return connected("node-2") })
+	wait.Until(t, "node-2 is connected", func() bool { return connected("node-2") })
 	must(t, stream.CloseSend())
-	clustertest.Eventually(t, "node-2 is not connected any more", func() bool { return !connected("node-2") })
+	wait.Until(t, "node-2 is not connected any more", func() bool { return !connected("node-2") })
 	if !connected("node-1") {
 		t.Error("node-1 went with it")
 	}

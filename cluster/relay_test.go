@@ -10,6 +10,7 @@ import (
 	"trivet/internal/pki"
 	"trivet/internal/ticket"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/test/wait"
 )
 
 // show dials the relay of a server with the n-th pass for it.
@@ -39,7 +40,7 @@ func TestClientsReachANodeThroughAnyServer(t *testing.T) {
 	node, err := f.passes(f.Servers[0], pki.RoleNode, "node-1", "")
 	must(t, err)
 	var client *carrierv1.GetPassesResponse
-	clustertest.Eventually(t, "the client has passes", func() bool {
+	wait.Until(t, "the client has passes", func() bool {
 		client, err = f.passes(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())
 		must(t, err)
 		return len(client.GetNodes()) > 0
@@ -50,7 +51,7 @@ func TestClientsReachANodeThroughAnyServer(t *testing.T) {
 		answer := make([]byte, 1)
 		var conn net.Conn
 		// That the node waits has to get around first; every try takes a pass.
-		clustertest.Eventually(t, at.Name+" finds the node", func() bool {
+		wait.Until(t, at.Name+" finds the node", func() bool {
 			if used == len(client.GetRelays()[0].GetPasses()) {
 				used = 0
 				client, err = f.passes(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())

@@ -19,6 +19,7 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 func saved(t *testing.T, m *clustertest.Member) []byte {
@@ -79,7 +80,7 @@ func TestRestoredStateIsThatOfTheSnapshot(t *testing.T) {
 		if _, ok := m.Server.Root().Config("only-later"); ok {
 			t.Errorf("%s still has what was written after the snapshot", m.Name)
 		}
-		clustertest.Eventually(t, "its row is there again", func() bool {
+		wait.Until(t, "its row is there again", func() bool {
 			_, ok := m.Server.Root().Server(m.Server.ID())
 			return ok
 		})
@@ -144,7 +145,7 @@ func TestSnapshotOnFreshServers(t *testing.T) {
 		}
 	}
 	if cluster.KnowsRemoveServer() {
-		clustertest.Eventually(t, "the rows of the old servers go", func() bool { return d.Servers[0].Server.Root().Len(fsm.TableServers) == 3 })
+		wait.Until(t, "the rows of the old servers go", func() bool { return d.Servers[0].Server.Root().Len(fsm.TableServers) == 3 })
 	}
 }
 
@@ -203,7 +204,7 @@ func TestServerWhoseStateDivergedHealsItself(t *testing.T) {
 			if err := odd.Server.Corrupt(); err != nil {
 				t.Fatal(err)
 			}
-			clustertest.Eventually(t, "the difference is found and healed", func() bool {
+			wait.Until(t, "the difference is found and healed", func() bool {
 				_, healed := odd.Server.Integrity().Counts()
 				return healed == 1 && !odd.Server.Integrity().Diverged()
 			})
@@ -250,10 +251,10 @@ func TestServerWithAWrongClockDoesNotLead(t *testing.T) {
 		}
 	}()
 	defer func() { close(stop); <-done }()
-	clustertest.Eventually(t, "it hands leadership over", func() bool { return !old.Server.IsLeader() && c.Leader() != old })
+	wait.Until(t, "it hands leadership over", func() bool { return !old.Server.IsLeader() && c.Leader() != old })
 	// The servers greet each other meanwhile, and measure their real clocks for a
 	// moment.
-	clustertest.Eventually(t, "it says so and may not lead", func() bool {
+	wait.Until(t, "it says so and may not lead", func() bool {
 		return checkOf(old, "clock").Level == cluster.LevelWarning && strings.Contains(checkOf(old, "clock").Message, "majority") && !old.Server.MayLead()
 	})
 }

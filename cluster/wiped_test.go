@@ -10,6 +10,7 @@ import (
 	"trivet/internal/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 // TestServerThatLostItsDataNeitherVotesNorAcknowledges: it comes back under a
@@ -42,7 +43,7 @@ func TestServerThatLostItsDataNeitherVotesNorAcknowledges(t *testing.T) {
 		t.Error("the server that lost its data is ready")
 	}
 	c.Restart(other)
-	clustertest.Eventually(t, "writes with the two that kept their data", func() bool {
+	wait.Until(t, "writes with the two that kept their data", func() bool {
 		_, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("after")})
 		return err == nil
 	})

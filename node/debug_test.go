@@ -18,6 +18,7 @@ import (
 	"trivet/proto/metropolis/debugsvc"
 	"trivet/proto/metropolis/logentry"
 	"trivet/test/metricdoc"
+	"trivet/test/wait"
 )
 
 // debuggable makes the node one that can be debugged, and returns a client.
@@ -103,7 +104,7 @@ func TestTrafficDoesNotNoticeTheEndOfTheDebugProcess(t *testing.T) {
 	traffic, debug := r.trafficPID(), r.pid("debug")
 	kill(t, debug)
 	r.expect(4, "laptop")
-	r.eventually("another debug process", func() bool { pid := r.pid("debug"); return pid != 0 && pid != debug })
+	wait.Until(r.t, "another debug process", func() bool { pid := r.pid("debug"); return pid != 0 && pid != debug })
 	r.awaitLog(client, "root.debug", "open to every user")
 	r.expect(4, "laptop")
 	if got := r.trafficPID(); got != traffic {
@@ -125,7 +126,7 @@ func TestMetricsOfTheDebugProcessAreDocumented(t *testing.T) {
 	r.start()
 	r.awaitLog(client, "root.debug", "open to every user")
 	var body string
-	r.eventually("metrics of a call", func() bool {
+	wait.Until(r.t, "metrics of a call", func() bool {
 		var code int
 		code, body = r.admin("/metrics")
 		return code == http.StatusOK && strings.Contains(body, "trivet_node_debug_calls_total{")

@@ -35,6 +35,7 @@ import (
 	"trivet/node/traffic/steal"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/test/wait"
 )
 
 // The test binary is also the processes of a node: with trafficArg the traffic
@@ -394,18 +395,7 @@ func (r *rig) expect(family int, want string) {
 // awaitAnswer visits until somebody greets so.
 func (r *rig) awaitAnswer(want string) {
 	r.t.Helper()
-	r.eventually("the answer "+want, func() bool { return r.answer(4) == want })
-}
-
-func (r *rig) eventually(what string, f func() bool) {
-	r.t.Helper()
-	limit := time.Now().Add(2 * soon)
-	for !f() {
-		if time.Now().After(limit) {
-			r.t.Fatalf("waited in vain for %s", what)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	wait.Until(r.t, "the answer "+want, func() bool { return r.answer(4) == want })
 }
 
 // trafficPID returns the process id of the traffic process, 0 for none.
@@ -428,7 +418,7 @@ func (r *rig) pid(process string) int {
 func (r *rig) awaitTraffic(not int) int {
 	r.t.Helper()
 	pid := 0
-	r.eventually("a traffic process", func() bool {
+	wait.Until(r.t, "a traffic process", func() bool {
 		pid = r.trafficPID()
 		return pid != 0 && pid != not
 	})

@@ -16,6 +16,7 @@ import (
 	"trivet/node"
 	"trivet/node/internal/managertest"
 	"trivet/node/traffic/steal"
+	"trivet/test/wait"
 )
 
 func TestInterceptThroughAFront(t *testing.T) {
@@ -69,7 +70,7 @@ func TestAdminShowsHealthAndMetricsOfBothProcesses(t *testing.T) {
 	t.Parallel()
 	r := newFront(t)
 	r.start()
-	r.eventually("readiness", func() bool { code, _ := r.admin("/readyz"); return code == http.StatusOK })
+	wait.Until(r.t, "readiness", func() bool { code, _ := r.admin("/readyz"); return code == http.StatusOK })
 	if code, body := r.admin("/livez"); code != http.StatusOK {
 		t.Errorf("livez: %d %s", code, body)
 	}
@@ -85,7 +86,7 @@ func TestAdminShowsHealthAndMetricsOfBothProcesses(t *testing.T) {
 		}
 	}
 	r.server.Kill()
-	r.eventually("unreadiness", func() bool {
+	wait.Until(r.t, "unreadiness", func() bool {
 		code, body := r.admin("/readyz")
 		return code == http.StatusServiceUnavailable && strings.Contains(body, "no server of the manager gives orders")
 	})
@@ -237,7 +238,7 @@ func TestDeathOfTheHolderGivesThePodBack(t *testing.T) {
 			}
 			r.expect(4, "app")
 			r.expect(6, "app")
-			r.eventually("the end of the traffic process", func() bool { return isGone(pid) })
+			wait.Until(r.t, "the end of the traffic process", func() bool { return isGone(pid) })
 			// Nothing is in the way of the next one.
 			r.start()
 			r.awaitAnswer("laptop")
@@ -291,7 +292,7 @@ func TestAppSeesWhoIsPassedOn(t *testing.T) {
 		}
 		c.Close()
 	}
-	r.eventually("two connections that went on to the app", func() bool {
+	wait.Until(r.t, "two connections that went on to the app", func() bool {
 		_, metrics := r.admin("/metrics")
 		return strings.Contains(metrics, `trivet_node_connections_total{outcome="app",reason="owner_away"} 2`)
 	})

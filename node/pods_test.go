@@ -18,6 +18,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/containerdtest"
+	"trivet/test/wait"
 )
 
 // visits makes the rig's visitors come from there.
@@ -129,9 +130,9 @@ func TestReplacedContainerIsPaused(t *testing.T) {
 	kill(t, pid)
 	r.awaitTraffic(pid)
 	r.awaitAnswer("laptop")
-	r.eventually("the next pause", func() bool { return c.Status(t) == "paused" })
+	wait.Until(r.t, "the next pause", func() bool { return c.Status(t) == "paused" })
 	r.manager.SetIntercepts()
-	r.eventually("the app's return", func() bool { return c.Status(t) == "running" })
+	wait.Until(r.t, "the app's return", func() bool { return c.Status(t) == "running" })
 	r.expect(4, "app")
 
 	replace()

@@ -21,6 +21,7 @@ import (
 
 	"trivet/node/internal/managertest"
 	"trivet/node/traffic/steal"
+	"trivet/test/wait"
 )
 
 // launch runs the node as a process of its own, which can put another program in its
@@ -119,7 +120,7 @@ func (r *rig) goOn(talks []*talk) {
 	for i, x := range talks {
 		before[i] = x.rounds.Load()
 	}
-	r.eventually("all connections to say more", func() bool {
+	wait.Until(r.t, "all connections to say more", func() bool {
 		for i, x := range talks {
 			select {
 			case err := <-x.ended:
@@ -214,7 +215,7 @@ func TestUpgradesBreakNoConnection(t *testing.T) {
 				r.goOn(all)
 				r.replace(holder, sig)
 				seen := visits.Load()
-				r.eventually("visitors of the next process", func() bool { return visits.Load() > seen+2 || t.Failed() })
+				wait.Until(r.t, "visitors of the next process", func() bool { return visits.Load() > seen+2 || t.Failed() })
 				all = append(all, r.talks(each/3, "laptop")...)
 				t.Logf("after replacement %d there are %d connections and were %d visitors", round+1, len(all), visits.Load())
 			}
@@ -261,7 +262,7 @@ func TestRetiredProcessesEndWhenNothingIsOpen(t *testing.T) {
 	if err := <-talks[0].ended; err != nil {
 		t.Error(err)
 	}
-	r.eventually("the end of the first process", func() bool { return isGone(first) })
+	wait.Until(r.t, "the end of the first process", func() bool { return isGone(first) })
 }
 
 // TestUpgradeToWhatDoesNotWorkIsRefused: the node goes on as it was.
@@ -283,7 +284,7 @@ func TestUpgradeToWhatDoesNotWorkIsRefused(t *testing.T) {
 		if err := holder.Process.Signal(syscall.SIGUSR2); err != nil {
 			t.Fatal(err)
 		}
-		r.eventually("the refusal because of "+what, func() bool {
+		wait.Until(r.t, "the refusal because of "+what, func() bool {
 			log, err := os.ReadFile(filepath.Join(r.dir, "node.log"))
 			return err == nil && strings.Contains(string(log), "the node is not upgraded") && strings.Contains(string(log), what)
 		})

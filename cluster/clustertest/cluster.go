@@ -22,6 +22,7 @@ import (
 	"trivet/internal/seal"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 // Wait bounds every wait for something that has to happen; it is generous
@@ -146,7 +147,7 @@ func (c *Cluster) Restart(m *Member) {
 	c.T.Helper()
 	var ln net.Listener
 	var err error
-	Eventually(c.T, "the old port is free", func() bool {
+	wait.Until(c.T, "the old port is free", func() bool {
 		ln, err = net.Listen("tcp", m.Address)
 		return err == nil
 	})
@@ -205,7 +206,7 @@ func (c *Cluster) Leader() *Member {
 			c.explain()
 		}
 	}()
-	Eventually(c.T, "a leader that all servers know", func() bool {
+	wait.Until(c.T, "a leader that all servers know", func() bool {
 		leader = nil
 		for _, m := range c.Servers {
 			if m.Server == nil {
@@ -275,7 +276,7 @@ func (c *Cluster) SameDigests() {
 	ctx, cancel := context.WithTimeout(context.Background(), Wait)
 	defer cancel()
 	var answers []*operatorv1.DigestResponse
-	Eventually(c.T, "all servers show the same revision", func() bool {
+	wait.Until(c.T, "all servers show the same revision", func() bool {
 		answers = answers[:0]
 		for _, m := range c.Servers {
 			if m.Server == nil {
@@ -298,23 +299,6 @@ func (c *Cluster) SameDigests() {
 		if string(a.GetDigest()) != string(answers[0].GetDigest()) {
 			c.T.Errorf("digests differ at revision %d: %s has %x, %s has %x",
 				a.GetRevision(), answers[0].GetServer(), answers[0].GetDigest(), a.GetServer(), a.GetDigest())
-		}
-	}
-}
-
-// Eventually polls until ok and fails the test when Wait is over. It is for
-// things that give no event to wait for.
-func Eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(Wait)
-	defer deadline.Stop()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("gave up after %s: %s", Wait, what)
 		}
 	}
 }

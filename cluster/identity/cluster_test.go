@@ -26,6 +26,7 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -55,7 +56,7 @@ func newRig(t *testing.T, servers int, tune func(*cluster.Config)) *rig {
 // issuing waits until the issuing CA is in the state.
 func (r *rig) issuing() {
 	r.t.Helper()
-	clustertest.Eventually(r.t, "an issuing CA in the state", func() bool {
+	wait.Until(r.t, "an issuing CA in the state", func() bool {
 		a, err := r.op.GetAuthority(r.ctx, new(operatorv1.GetAuthorityRequest))
 		return err == nil && len(a.GetIssuers()) > 0
 	})
@@ -122,7 +123,7 @@ func TestTokenBecomesACertificate(t *testing.T) {
 		t.Errorf("it lives for %s, want 12 h", left)
 	}
 	many := r.token(&operatorv1.CreateTokenRequest{Role: "client", Uses: 1000})
-	clustertest.Eventually(t, "all servers are known", func() bool {
+	wait.Until(t, "all servers are known", func() bool {
 		got, err := r.join(filepath.Join(t.TempDir(), "b"), many, pki.RoleClient, "bob")
 		return err == nil && len(got.Servers) == 3
 	})
@@ -365,7 +366,7 @@ func TestRotation(t *testing.T) {
 	check := func(m *clustertest.Member) {
 		t.Helper()
 		op := operatorsvc.NewOperatorClient(r.Conn(m, pki.RoleOperator, "olga"))
-		clustertest.Eventually(t, m.Name+" has the new keys", func() bool {
+		wait.Until(t, m.Name+" has the new keys", func() bool {
 			a, err := op.GetAuthority(r.ctx, new(operatorv1.GetAuthorityRequest))
 			return err == nil && a.GetSealKeyId() == sealKey && len(a.GetSealKeyIds()) == 2 && len(a.GetIssuers()) == 2
 		})
@@ -381,7 +382,7 @@ func TestRotation(t *testing.T) {
 		if _, err := v.Version(r.ctx, new(emptypb.Empty)); err != nil {
 			t.Errorf("an old certificate at %s: %v", m.Name, err)
 		}
-		clustertest.Eventually(t, "the keyring is kept", func() bool {
+		wait.Until(t, "the keyring is kept", func() bool {
 			ring, err := seal.Load(m.DataDir)
 			return err == nil && ring.Active() == sealKey
 		})
@@ -473,7 +474,7 @@ func TestDenialEndsWhatIsOpen(t *testing.T) {
 			t.Errorf("%s: the stream ended with %v", s.name, err)
 		}
 		// The next call is refused with the reason, on whatever connection.
-		clustertest.Eventually(t, "a refusal", func() bool {
+		wait.Until(t, "a refusal", func() bool {
 			_, err := managersvc.NewManagerClient(conns[i]).Version(r.ctx, new(emptypb.Empty))
 			return errs.Reason(err) == "IDENTITY_DENIED"
 		})
@@ -489,7 +490,7 @@ func TestDenialEndsWhatIsOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range conns {
-		clustertest.Eventually(t, "it is let in again", func() bool {
+		wait.Until(t, "it is let in again", func() bool {
 			_, err := managersvc.NewManagerClient(conns[i]).Version(r.ctx, new(emptypb.Empty))
 			return err == nil
 		})

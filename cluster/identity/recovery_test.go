@@ -11,6 +11,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/seal"
+	"trivet/test/wait"
 )
 
 // TestAllServersWereOffForTooLong: every server's certificate has ended, and
@@ -33,7 +34,7 @@ func TestAllServersWereOffForTooLong(t *testing.T) {
 		sources[c.Name] = c.Source
 	})
 	for _, m := range r.Servers {
-		clustertest.Eventually(t, m.Name+" keeps the issuing CA", func() bool {
+		wait.Until(t, m.Name+" keeps the issuing CA", func() bool {
 			_, err := os.Stat(filepath.Join(m.DataDir, "issuing.sealed"))
 			return err == nil
 		})
@@ -75,7 +76,7 @@ func TestAnotherKeyringIsNoticed(t *testing.T) {
 	}
 	r.Restart(m)
 	r.Leader()
-	clustertest.Eventually(t, "a warning", func() bool { return keysCheck(m) == cluster.LevelWarning })
+	wait.Until(t, "a warning", func() bool { return keysCheck(m) == cluster.LevelWarning })
 	for _, c := range m.Server.Checks() {
 		if c.Name == "keys" && c.Hint == "" {
 			t.Errorf("no hint: %+v", c)

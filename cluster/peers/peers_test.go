@@ -26,6 +26,7 @@ import (
 	"trivet/internal/portmux"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -36,21 +37,6 @@ func testContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	t.Cleanup(cancel)
 	return ctx
-}
-
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(limit)
-	defer deadline.Stop()
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("gave up after %s: %s", limit, what)
-		}
-	}
 }
 
 // world is a CA and what it issued.
@@ -100,7 +86,7 @@ func (w *world) serve(address, id, boot string, role pki.Role) *server {
 	w.t.Helper()
 	var ln net.Listener
 	var err error
-	eventually(w.t, "the port is free", func() bool {
+	wait.Until(w.t, "the port is free", func() bool {
 		ln, err = net.Listen("tcp", address)
 		return err == nil
 	})
@@ -184,7 +170,7 @@ func TestPoolSharesOneConnectionAndRemakesIt(t *testing.T) {
 		t.Errorf("while it is down: %v, want Unavailable", err)
 	}
 	again := w.serve(s.address, "s1", "b2", pki.RoleServer)
-	eventually(t, "the restarted server answers", func() bool { return hears(ctx, p, again.address) == nil })
+	wait.Until(t, "the restarted server answers", func() bool { return hears(ctx, p, again.address) == nil })
 }
 
 func TestClosedPoolGivesNothing(t *testing.T) {
@@ -277,7 +263,7 @@ func (w *world) follow() *following {
 
 func (f *following) expect(t *testing.T, session string, want ...string) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("dial streams of %s on %v", session, want), func() bool {
+	wait.Until(t, fmt.Sprintf("dial streams of %s on %v", session, want), func() bool {
 		return slices.Equal(f.view.DialServers(session), want)
 	})
 }
@@ -329,7 +315,7 @@ func TestFollowerIgnoresWhoIsSomebodyElse(t *testing.T) {
 	real := w.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
 	f := w.follow()
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: s.address}})
-	eventually(t, "it was asked", func() bool { return s.conns.Load() > 0 })
+	wait.Until(t, "it was asked", func() bool { return s.conns.Load() > 0 })
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: real.address}})
 	real.registry.OpenDial("b")
 	f.expect(t, "b", "s1")
@@ -350,7 +336,7 @@ func TestManyAttachmentsTakeManyMessages(t *testing.T) {
 	}
 	f := w.follow()
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: s.address}})
-	eventually(t, "all are known", func() bool {
+	wait.Until(t, "all are known", func() bool {
 		for i := 0; i < n; i += 100 {
 			if len(f.view.DialServers(name(i))) == 0 {
 				return false

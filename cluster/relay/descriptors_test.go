@@ -15,10 +15,11 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"trivet/cluster/presence"
 	"trivet/internal/ticket"
-
-	"golang.org/x/sys/unix"
+	"trivet/test/wait"
 )
 
 // childEnv holds the limit of descriptors of a process that is a relay.
@@ -211,7 +212,7 @@ func TestWhatAnIdleStreamCosts(t *testing.T) {
 		}
 	}
 	var after int
-	eventually(t, "every stream has two descriptors, and a few pipes are kept", func() bool {
+	wait.Until(t, "every stream has two descriptors, and a few pipes are kept", func() bool {
 		_, after = used()
 		return after-descriptors <= 2*streams+2*keptPipes
 	})

@@ -11,6 +11,7 @@ import (
 
 	"trivet/cluster/presence"
 	"trivet/internal/ticket"
+	"trivet/test/wait"
 )
 
 func TestBadPassesAreRefusedAndDisturbNobody(t *testing.T) {
@@ -156,7 +157,7 @@ func TestForwardedOnce(t *testing.T) {
 	}
 	echo(t, client, node)
 	// Bytes are counted when they have gone on.
-	eventually(t, "one hop, four bytes each way", func() bool {
+	wait.Until(t, "one hop, four bytes each way", func() bool {
 		s := a.Stats()
 		return s.Hops == 1 && s.ToNode == 4 && s.ToClient == 4
 	})
@@ -234,6 +235,6 @@ func TestStreamsOfAClientAreBounded(t *testing.T) {
 	echo(t, client, node)
 	_ = first.SetLinger(0)
 	_ = first.Close()
-	eventually(t, "the first stream is over", func() bool { return g.Stats().Open == 2 })
+	wait.Until(t, "the first stream is over", func() bool { return g.Stats().Open == 2 })
 	g.joined("n1")
 }

@@ -11,10 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"go.uber.org/goleak"
+
 	"trivet/cluster/presence"
 	"trivet/internal/ticket"
-
-	"go.uber.org/goleak"
+	"trivet/test/wait"
 )
 
 // patience bounds every wait of these tests; none takes that long.
@@ -120,7 +121,7 @@ func (g *rig) wait(node string, n int) []*net.TCPConn {
 	for i := range out {
 		out[i] = g.show(g.pass(ticket.Offer, node))
 	}
-	eventually(g.t, "the node waits", func() bool { return g.Stats().Offers == before+uint64(n) })
+	wait.Until(g.t, "the node waits", func() bool { return g.Stats().Offers == before+uint64(n) })
 	return out
 }
 
@@ -169,18 +170,6 @@ func echo(t testing.TB, a, b net.Conn) {
 		}
 		if _, err := io.ReadFull(x[1], buf); err != nil || string(buf) != "word" {
 			t.Fatalf("read %q: %v", buf, err)
-		}
-	}
-}
-
-// eventually waits for what a peer cannot see from outside.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(patience); !ok(); <-tick.C {
-		if time.Now().After(deadline) {
-			t.Fatalf("not in time: %s", what)
 		}
 	}
 }

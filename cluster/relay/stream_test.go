@@ -10,6 +10,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"trivet/test/wait"
 )
 
 // send writes n random bytes in random pieces, ends the direction and returns
@@ -71,7 +73,7 @@ func TestManyStreamsBothWays(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	eventually(t, "all streams are over", func() bool { return g.Stats().Open == 0 })
+	wait.Until(t, "all streams are over", func() bool { return g.Stats().Open == 0 })
 	s := g.Stats()
 	if want := uint64(streams*(1<<20+1<<18) + streams*(streams-1)); s.ToClient+s.ToNode != want || s.Total != streams {
 		t.Errorf("%d bytes in %d streams were counted, want %d", s.ToClient+s.ToNode, s.Total, want)
@@ -95,7 +97,7 @@ func TestResetsArePassedOn(t *testing.T) {
 			t.Errorf("from the client %v: %v, want a reset", fromClient, err)
 		}
 	}
-	eventually(t, "both are over", func() bool { return g.Stats().Open == 0 })
+	wait.Until(t, "both are over", func() bool { return g.Stats().Open == 0 })
 }
 
 // TestAStalledReaderStopsNobodyElse: and costs a bounded amount, because who
@@ -115,7 +117,7 @@ func TestAStalledReaderStopsNobodyElse(t *testing.T) {
 		defer node.Close()
 		defer client.Close()
 	}
-	eventually(t, "the stalled ones have got bytes", func() bool { return g.Stats().ToNode > before })
+	wait.Until(t, "the stalled ones have got bytes", func() bool { return g.Stats().ToNode > before })
 	client, node := g.joined("n1")
 	sums := make(chan []byte, 1)
 	go func() { sums <- send(t, client, 1, 4<<20) }()

@@ -30,18 +30,3 @@ func put(key string, value []byte) *commandv1.Command {
 	}
 }
 
-// eventually polls what gives no event to wait for.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	limit := time.NewTimer(testLimit)
-	defer limit.Stop()
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-limit.C:
-			t.Fatalf("gave up after %s: %s", testLimit, what)
-		}
-	}
-}

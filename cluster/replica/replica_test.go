@@ -14,6 +14,7 @@ import (
 
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/test/wait"
 )
 
 func TestOneVoterWritesReadsAndRestarts(t *testing.T) {
@@ -165,7 +166,7 @@ func TestFollowerThatWasDownGetsASnapshot(t *testing.T) {
 	if err := leader.TransferLeadership(f.ID(), f.cfg.Advertise); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the restored follower leads", func() bool { return c.leader(t) == f })
+	wait.Until(t, "the restored follower leads", func() bool { return c.leader(t) == f })
 	f.write(t, "new", 5)
 	c.sameState(t)
 }
@@ -177,7 +178,7 @@ func TestLeadershipEventsAlternateThroughTransfers(t *testing.T) {
 		if err := leader.TransferLeadership("", ""); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "another leader", func() bool { return c.leader(t) != leader })
+		wait.Until(t, "another leader", func() bool { return c.leader(t) != leader })
 	}
 	c.sameState(t)
 	seen := make(map[uint64]int)
@@ -241,7 +242,7 @@ func TestLeaderWithoutQuorumDoesNotAnswer(t *testing.T) {
 	if _, err := leader.ReadRevision(ctx); !errors.Is(err, ErrNotLeader) {
 		t.Errorf("read: %v, want ErrNotLeader", err)
 	}
-	eventually(t, "it says that it does not lead", func() bool { return leader.LeaderTerm() == 0 })
+	wait.Until(t, "it says that it does not lead", func() bool { return leader.LeaderTerm() == 0 })
 	if since := time.Since(leader.LastContact()); since < 0 || since > testLimit {
 		t.Errorf("last contact was %s ago", since)
 	}
@@ -296,7 +297,7 @@ func TestReluctantReplicaDoesNotWinItsLeadBack(t *testing.T) {
 				m.stop(t)
 			}
 		}
-		eventually(t, "it knows that it does not lead any more", func() bool {
+		wait.Until(t, "it knows that it does not lead any more", func() bool {
 			id, _ := old.Leader()
 			return id == "" && !old.IsLeader()
 		})

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"testing"
+
+	"trivet/test/wait"
 )
 
 // A transfer to a server that does not answer would stop the writes for as long
@@ -39,5 +41,5 @@ func TestTransferAsksTheTargetBefore(t *testing.T) {
 	if err := leader.TransferLeadership("", ""); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the one that answers leads", func() bool { return c.leader(t).ID() == other.ID })
+	wait.Until(t, "the one that answers leads", func() bool { return c.leader(t).ID() == other.ID })
 }

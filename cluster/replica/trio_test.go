@@ -17,6 +17,7 @@ import (
 
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/test/wait"
 )
 
 // stream is Raft's stream layer over plain TCP.
@@ -54,7 +55,7 @@ func open(t testing.TB, dir, address string, tune func(*Config)) *member {
 	t.Helper()
 	var ln net.Listener
 	var err error
-	eventually(t, "the port is free", func() bool {
+	wait.Until(t, "the port is free", func() bool {
 		ln, err = net.Listen("tcp", address)
 		return err == nil
 	})
@@ -146,7 +147,7 @@ func bootstrap(t testing.TB, members ...*member) {
 
 func (m *member) lead(t testing.TB) {
 	t.Helper()
-	eventually(t, "the replica leads", func() bool { return m.LeaderTerm() != 0 })
+	wait.Until(t, "the replica leads", func() bool { return m.LeaderTerm() != 0 })
 }
 
 type trio []*member
@@ -166,7 +167,7 @@ func newTrio(t testing.TB, tune func(*Config)) trio {
 func (c trio) leader(t testing.TB) *member {
 	t.Helper()
 	var leader *member
-	eventually(t, "a leader that all know", func() bool {
+	wait.Until(t, "a leader that all know", func() bool {
 		leader = nil
 		for _, m := range c {
 			if !m.down && m.LeaderTerm() != 0 && m.IsLeader() {

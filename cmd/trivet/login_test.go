@@ -16,6 +16,7 @@ import (
 	"trivet/internal/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/wait"
 )
 
 // realRig runs command lines against real servers.
@@ -35,7 +36,7 @@ func newRealRig(t *testing.T) *realRig {
 		t.Fatal(err)
 	}
 	op := operatorsvc.NewOperatorClient(r.Conn(r.Servers[0], pki.RoleOperator, "olga"))
-	clustertest.Eventually(t, "an issuing CA in the state", func() bool {
+	wait.Until(t, "an issuing CA in the state", func() bool {
 		a, err := op.GetAuthority(t.Context(), new(operatorv1.GetAuthorityRequest))
 		return err == nil && len(a.GetIssuers()) > 0
 	})

@@ -38,13 +38,13 @@ func TestFaultsComeGoAndAreSeen(t *testing.T) {
 		t.Fatal(err)
 	}
 	disturb(t, path, `{"storeError":"no disk","clockOffset":3600000000000}`)
-	eventually("the store does not fail", func() bool { err := fault.Store(); return err != nil && err.Error() == "no disk" })
+	wait.Until("the store does not fail", func() bool { err := fault.Store(); return err != nil && err.Error() == "no disk" })
 	if ahead := time.Until(fault.Now()); ahead < 59*time.Minute {
 		t.Errorf("the clock is %s ahead", ahead)
 	}
 	disturb(t, path, `{"storeHang":true}`)
 	done := make(chan error, 1)
-	eventually("the store does not hang", func() bool {
+	wait.Until("the store does not hang", func() bool {
 		go func() { done <- fault.Store() }()
 		select {
 		case <-done:

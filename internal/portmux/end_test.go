@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"trivet/internal/pki"
+	"trivet/test/wait"
 )
 
 // TestEndOfAnIdentity: its connections end, those of others stay, and it may
@@ -42,5 +43,5 @@ func TestEndOfAnIdentity(t *testing.T) {
 		t.Errorf("%d connections are still known", n)
 	}
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
-	eventually(t, "two connections are open", func() bool { return m.Stats().Open == 2 })
+	wait.Until(t, "two connections are open", func() bool { return m.Stats().Open == 2 })
 }

@@ -157,17 +157,6 @@ func closed(t *testing.T, nc net.Conn) {
 	}
 }
 
-// eventually waits for what a peer cannot see from outside.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(patience); !ok(); <-tick.C {
-		if time.Now().After(deadline) {
-			t.Fatalf("not in time: %s", what)
-		}
-	}
-}
 
 // rejected returns the counters that are not zero.
 func rejected(m *Mux) map[Reason]uint64 {

@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/internal/pki"
+	"trivet/test/wait"
 )
 
 func TestRawHandlerSeesEveryByte(t *testing.T) {
@@ -46,7 +47,7 @@ func TestRawHandlerSeesEveryByte(t *testing.T) {
 		t.Errorf("handler saw %q, want %q", s, sent)
 	}
 	closed(t, nc)
-	eventually(t, "nothing open", func() bool { return m.Stats().Open == 0 })
+	wait.Until(t, "nothing open", func() bool { return m.Stats().Open == 0 })
 	if s := m.Stats(); s.Raw[RelayPreamble] != 1 || len(rejected(m)) > 0 {
 		t.Errorf("stats %+v", s)
 	}
@@ -121,7 +122,7 @@ func TestCloseEndsWhatIsBeingRouted(t *testing.T) {
 	handed := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	queued := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
-	eventually(t, "queued", func() bool { return m.Stats().Queued[alpnH2] == 1 })
+	wait.Until(t, "queued", func() bool { return m.Stats().Queued[alpnH2] == 1 })
 	<-entered
 
 	if err := m.Close(); err != nil {
@@ -173,7 +174,7 @@ func TestServeEndsWithItsContext(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- m.Serve(ctx) }()
 	nc := dial(t, m)
-	eventually(t, "being routed", func() bool { return m.Stats().Pending == 1 })
+	wait.Until(t, "being routed", func() bool { return m.Stats().Pending == 1 })
 	cancel()
 	if err := <-done; err != nil {
 		t.Errorf("Serve: %v", err)
@@ -200,7 +201,7 @@ func TestServeRefuses(t *testing.T) {
 	m = New(listen(t), c.server(), Options{})
 	serve(t, m)
 	dial(t, m)
-	eventually(t, "served", func() bool { return m.Stats().Accepted == 1 })
+	wait.Until(t, "served", func() bool { return m.Stats().Accepted == 1 })
 	if err := m.Serve(context.Background()); err == nil {
 		t.Error("served twice")
 	}
@@ -282,7 +283,7 @@ func TestCloseInterruptsBackoff(t *testing.T) {
 	// The loop blocks in a real accept as soon as it comes before the next
 	// error; a connection brings it back.
 	dial(t, m)
-	eventually(t, "an error", func() bool { dial(t, m); return m.Stats().AcceptErrors >= 3 })
+	wait.Until(t, "an error", func() bool { dial(t, m); return m.Stats().AcceptErrors >= 3 })
 	if err := m.Close(); err != nil {
 		t.Error(err)
 	}

@@ -7,12 +7,12 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/test/wait"
 )
 
 // TestTurnedAway: every peer that does not belong here is closed, counted once
@@ -104,7 +104,7 @@ func TestTurnedAway(t *testing.T) {
 			if diff := cmp.Diff(map[Reason]uint64{tc.reason: 1}, rejected(m)); diff != "" {
 				t.Errorf("counted (-want +got):\n%s", diff)
 			}
-			eventually(t, "nothing open", func() bool { s := m.Stats(); return s.Open == 0 && s.Handshaking == 0 })
+			wait.Until(t, "nothing open", func() bool { s := m.Stats(); return s.Open == 0 && s.Handshaking == 0 })
 			if s := m.Stats(); s.Accepted != 1 || len(s.Delivered) > 0 {
 				t.Errorf("stats %+v", s)
 			}
@@ -146,7 +146,7 @@ func TestHandshakesAreBounded(t *testing.T) {
 	}
 	begin()
 	begin()
-	eventually(t, "two handshakes", func() bool { return m.Stats().Handshaking == 2 })
+	wait.Until(t, "two handshakes", func() bool { return m.Stats().Handshaking == 2 })
 	closed(t, begin())
 	if diff := cmp.Diff(map[Reason]uint64{ReasonHandshakeLimit: 1}, rejected(m)); diff != "" {
 		t.Errorf("counted (-want +got):\n%s", diff)
@@ -163,7 +163,7 @@ func TestSilentPeersTakeNoHandshakeSlot(t *testing.T) {
 	for range 10 {
 		dial(t, m)
 	}
-	eventually(t, "ten silent peers", func() bool { return m.Stats().Pending == 10 })
+	wait.Until(t, "ten silent peers", func() bool { return m.Stats().Pending == 10 })
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
 }
 
@@ -201,7 +201,7 @@ func TestConnectionsOfAnIdentityAreBounded(t *testing.T) {
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	refusedCall(t, c, m, codes.ResourceExhausted, "close some")
-	eventually(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonIdentityLimit] > 0 })
+	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonIdentityLimit] > 0 })
 	if diff := cmp.Diff(map[Reason]uint64{ReasonIdentityLimit: 1}, rejected(m)); diff != "" {
 		t.Errorf("counted (-want +got):\n%s", diff)
 	}
@@ -234,7 +234,7 @@ func TestHandshakeSlotIsFreedByHandOver(t *testing.T) {
 		echo2("TRVT hello")
 		tc := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 		accept(t, l)
-		eventually(t, "slot free", func() bool { return m.Stats().Handshaking == 0 })
+		wait.Until(t, "slot free", func() bool { return m.Stats().Handshaking == 0 })
 		echo2("still here")
 		_ = tc.Close()
 	}
@@ -247,7 +247,7 @@ func TestOpenConnectionsAreBounded(t *testing.T) {
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	refusedCall(t, c, m, codes.Unavailable, "try another one")
-	eventually(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonConnLimit] > 0 })
+	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonConnLimit] > 0 })
 	if diff := cmp.Diff(map[Reason]uint64{ReasonConnLimit: 1}, rejected(m)); diff != "" {
 		t.Errorf("counted (-want +got):\n%s", diff)
 	}
@@ -256,7 +256,7 @@ func TestOpenConnectionsAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = server.Close() // counts once
-	eventually(t, "nothing open", func() bool { return m.Stats().Open == 0 })
+	wait.Until(t, "nothing open", func() bool { return m.Stats().Open == 0 })
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
 }
 
@@ -265,7 +265,7 @@ func TestFullQueueTurnsAway(t *testing.T) {
 	c, m := start(t, Options{Backlog: 1})
 	l := m.ALPN(alpnH2)
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
-	eventually(t, "queued", func() bool { return m.Stats().Queued[alpnH2] == 1 })
+	wait.Until(t, "queued", func() bool { return m.Stats().Queued[alpnH2] == 1 })
 	closed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
 	if diff := cmp.Diff(map[Reason]uint64{ReasonBacklog: 1}, rejected(m)); diff != "" {
 		t.Errorf("counted (-want +got):\n%s", diff)

@@ -27,6 +27,7 @@ import (
 	"trivet/node/supervisor"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
+	"trivet/test/wait"
 )
 
 // The test binary is also the traffic process: with roleArg and what it does.
@@ -177,20 +178,9 @@ func start(t *testing.T, change func(*supervisor.Config), roles ...string) *rig 
 	return r
 }
 
-func (r *rig) eventually(what string, f func() bool) {
-	r.t.Helper()
-	limit := time.Now().Add(30 * time.Second)
-	for !f() {
-		if time.Now().After(limit) {
-			r.t.Fatalf("waited in vain for %s", what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-}
-
 func (r *rig) awaitReady() {
 	r.t.Helper()
-	r.eventually("readiness", func() bool { return r.holder.Ready() == nil })
+	wait.Until(r.t, "readiness", func() bool { return r.holder.Ready() == nil })
 }
 
 func (r *rig) pid() string {
@@ -233,7 +223,7 @@ func (r *rig) metric(name string, is func(*dto.Metric) bool) float64 {
 // awaitOther waits until another process serves, and returns its id.
 func (r *rig) awaitOther(than string) string {
 	r.t.Helper()
-	r.eventually("another process", func() bool { p := r.pid(); return p != "" && p != than })
+	wait.Until(r.t, "another process", func() bool { p := r.pid(); return p != "" && p != than })
 	r.awaitReady()
 	return r.pid()
 }
@@ -290,7 +280,7 @@ func TestListenerInFrontOutlivesTheProcess(t *testing.T) {
 	r.awaitReady()
 	first := r.pid()
 	r.holder.Signal(syscall.SIGKILL)
-	r.eventually("the next process", func() bool { p := r.pid(); return p != "" && p != first })
+	wait.Until(r.t, "the next process", func() bool { p := r.pid(); return p != "" && p != first })
 	r.awaitReady()
 	// Nobody accepts, and still nobody is refused.
 	c, err := net.Dial("tcp", addr)
@@ -334,7 +324,7 @@ func TestFrozenProcessIsKilledByItsSharedBeat(t *testing.T) {
 	r.awaitReady()
 	first := r.pid()
 	r.holder.Signal(syscall.SIGSTOP)
-	r.eventually("the next process", func() bool { p := r.pid(); return p != "" && p != first })
+	wait.Until(r.t, "the next process", func() bool { p := r.pid(); return p != "" && p != first })
 	r.awaitReady()
 	if got := r.restarts("hang"); got != 1 {
 		t.Errorf("%v restarts are counted", got)
@@ -380,7 +370,7 @@ func TestSuccessorThatFailsChangesNothing(t *testing.T) {
 	if err := r.holder.Replace(); err != nil {
 		t.Fatal(err)
 	}
-	r.eventually("the failures", func() bool { return r.restarts("exit") == 2 })
+	wait.Until(r.t, "the failures", func() bool { return r.restarts("exit") == 2 })
 	r.awaitOther(first)
 	if got := r.retired(); got != 1 {
 		t.Errorf("%v processes are retired: the first one did not live on", got)
@@ -403,7 +393,7 @@ func TestReplacementTakesOverFromAProcessThatDies(t *testing.T) {
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	r.eventually("another process", func() bool { p := r.pid(); return p != "" && p != first })
+	wait.Until(r.t, "another process", func() bool { p := r.pid(); return p != "" && p != first })
 }
 
 func TestTooManyReplacementsAreRefused(t *testing.T) {

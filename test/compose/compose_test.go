@@ -12,6 +12,7 @@ import (
 
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // TestComposition is the life of the composition: it comes up, is disturbed
@@ -88,7 +89,7 @@ func TestComposition(t *testing.T) {
 // intercepted checks that the intercept is there and active.
 func (c *composition) intercepted() {
 	c.t.Helper()
-	harness.Eventually(c.t, settle, "the intercept is active", func() error {
+	wait.For(c.t, settle, "the intercept is active", func() error {
 		r, err := c.all.ListIntercepts(harness.Deadline(c.t, askTime), &operatorv1.ListInterceptsRequest{})
 		if err != nil {
 			return err

@@ -16,6 +16,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 const (
@@ -144,7 +145,7 @@ func (c *composition) connect() {
 		x := operator
 		x.Servers = addresses
 		var pool *client.Pool
-		harness.Eventually(c.t, settle, "connect to "+strings.Join(addresses, ", "), func() (err error) {
+		wait.For(c.t, settle, "connect to "+strings.Join(addresses, ", "), func() (err error) {
 			pool, err = client.Dial(harness.Deadline(c.t, askTime), x, client.Options{Dialer: c.dial})
 			return err
 		})
@@ -162,7 +163,7 @@ func (c *composition) connect() {
 // meetNode waits for the node and finds out where visitors have to go.
 func (c *composition) meetNode() {
 	c.t.Helper()
-	harness.Eventually(c.t, settle, "the node is connected", func() error {
+	wait.For(c.t, settle, "the node is connected", func() error {
 		r, err := c.all.ListNodes(harness.Deadline(c.t, askTime), &operatorv1.ListNodesRequest{})
 		if err != nil {
 			return err
@@ -184,7 +185,7 @@ func (c *composition) meetNode() {
 // ready waits until every server says that it is ready.
 func (c *composition) ready(when string) {
 	c.t.Helper()
-	harness.Eventually(c.t, settle, "all servers are ready "+when, func() error {
+	wait.For(c.t, settle, "all servers are ready "+when, func() error {
 		for i, op := range c.ops {
 			st, err := op.Status(harness.Deadline(c.t, askTime), &operatorv1.StatusRequest{})
 			if err != nil {
@@ -201,7 +202,7 @@ func (c *composition) ready(when string) {
 // agree waits until all servers show one state.
 func (c *composition) agree() {
 	c.t.Helper()
-	harness.Eventually(c.t, settle, "all servers hold one state", func() error {
+	wait.For(c.t, settle, "all servers hold one state", func() error {
 		var first *operatorv1.DigestResponse
 		for i, op := range c.ops {
 			ctx := metadata.AppendToOutgoingContext(harness.Deadline(c.t, askTime), engine.MetaRevision, engine.FormatRevision(first.GetRevision()))
@@ -223,7 +224,7 @@ func (c *composition) agree() {
 func (c *composition) leader(other string) string {
 	c.t.Helper()
 	var leader string
-	harness.Eventually(c.t, settle, "a server other than "+other+" leads", func() error {
+	wait.For(c.t, settle, "a server other than "+other+" leads", func() error {
 		st, err := c.all.Status(harness.Deadline(c.t, askTime), &operatorv1.StatusRequest{})
 		if err != nil {
 			return err

@@ -15,6 +15,7 @@ import (
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 const (
@@ -79,7 +80,7 @@ func (e *docker) start(dockerd string) {
 			"--pidfile", filepath.Join(dir, "pid"),
 		},
 	})
-	err = harness.Poll(harness.Deadline(e.t, engineStart), func() error {
+	err = wait.Poll(harness.Deadline(e.t, engineStart), func() error {
 		if !p.Running() {
 			return nil // it will not answer any more
 		}

@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // interrupted is what a command exits with after Ctrl-C.
@@ -23,7 +24,7 @@ func (c *composition) answeredBy(who, when string) {
 		DisableKeepAlives: true,
 		DialContext:       func(ctx context.Context, _, address string) (net.Conn, error) { return c.dial(ctx, address) },
 	}}
-	harness.Eventually(c.t, settle, who+" answers the visitors "+when, func() error {
+	wait.For(c.t, settle, who+" answers the visitors "+when, func() error {
 		resp, err := visitor.Get("http://" + c.visit + "/")
 		if err != nil {
 			return err

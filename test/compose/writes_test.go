@@ -13,6 +13,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 const (
@@ -90,7 +91,7 @@ func (w *writes) goOn(t testing.TB, when string) {
 	w.epoch++
 	w.since = 0
 	w.mu.Unlock()
-	harness.Eventually(t, resume, "writes are acknowledged "+when, func() error {
+	wait.For(t, resume, "writes are acknowledged "+when, func() error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if w.since < want {

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/clustertest"
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
@@ -25,6 +24,7 @@ import (
 	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/peersim"
+	"trivet/test/wait"
 )
 
 // TestPublishedAgents get published modules as they are, refuse others aloud, and are nodes of their
@@ -55,7 +55,7 @@ func TestPublishedAgents(t *testing.T) {
 
 	// It would keep the version that it knows under this id.
 	r.deploy(published(t, "int count(void *ctx) { return 2; }"))
-	clustertest.Eventually(t, "it runs the second version", func() bool {
+	wait.Until(t, "it runs the second version", func() bool {
 		return strings.Contains(stock.Running()[name].GetEbpf().GetCode(), "return 2")
 	})
 	r.await(name, map[string]string{"compat:worker": "SUCCEEDED", "worker": "SUCCEEDED"})
@@ -63,7 +63,7 @@ func TestPublishedAgents(t *testing.T) {
 	// Another process on the same node, on another server, takes the place of the first.
 	kill()
 	r.run(stock, r.plain(2))
-	clustertest.Eventually(t, "it runs again", func() bool { return len(stock.Running()) == 1 })
+	wait.Until(t, "it runs again", func() bool { return len(stock.Running()) == 1 })
 	runs("return 2")
 	r.await(name, map[string]string{"compat:worker": "SUCCEEDED", "worker": "SUCCEEDED"})
 
@@ -88,9 +88,9 @@ func TestNodesAreNotTakenOver(t *testing.T) {
 	t.Cleanup(func() { conn.Close() })
 	other := &peersim.ModuleAgent{Node: "n"}
 	r.run(other, conn)
-	clustertest.Eventually(t, "the other agent is refused", func() bool { return errs.Reason(other.Broken()) == "NODE_TAKEN" })
+	wait.Until(t, "the other agent is refused", func() bool { return errs.Reason(other.Broken()) == "NODE_TAKEN" })
 	kill()
-	clustertest.Eventually(t, "the other agent takes the place", func() bool { return len(other.Running()) == 1 })
+	wait.Until(t, "the other agent takes the place", func() bool { return len(other.Running()) == 1 })
 }
 
 // TestPublishedNodesAreForgotten by hand, when they are gone.
@@ -111,7 +111,7 @@ func TestPublishedNodesAreForgotten(t *testing.T) {
 		t.Errorf("no node: %s", got)
 	}
 	kill()
-	clustertest.Eventually(t, "the node is forgotten", func() bool { return remove("compat:n") == "" })
+	wait.Until(t, "the node is forgotten", func() bool { return remove("compat:n") == "" })
 	r.await(name, map[string]string{})
 }
 
@@ -174,7 +174,7 @@ func TestAgentsThatAreWrong(t *testing.T) {
 		t.Errorf("an agent that did nothing wrong lost its stream: %v", err)
 	}
 	r.undeploy(name)
-	clustertest.Eventually(t, "it is still told", func() bool { return len(good.Running()) == 0 })
+	wait.Until(t, "it is still told", func() bool { return len(good.Running()) == 0 })
 }
 
 // TestRolloutsReachPublishedAgents: that they could run a published module, and not one of trivet, is
@@ -191,7 +191,7 @@ func TestRolloutsReachPublishedAgents(t *testing.T) {
 		must(t, err)
 		return row.GetModule(), func(want commandv1.RolloutState) {
 			t.Helper()
-			clustertest.Eventually(t, "the rollout ends with "+want.String(), func() bool {
+			wait.Until(t, "the rollout ends with "+want.String(), func() bool {
 				res, err := r.modules().List(r.ctx, new(modulev1.ListRequest))
 				must(t, err)
 				for _, m := range res.GetModules() {
@@ -203,7 +203,7 @@ func TestRolloutsReachPublishedAgents(t *testing.T) {
 			})
 		}
 	}
-	clustertest.Eventually(t, "the node is known", func() bool {
+	wait.Until(t, "the node is known", func() bool {
 		nodes, err := r.operator().ListNodes(r.ctx, new(operatorv1.ListNodesRequest))
 		must(t, err)
 		return len(nodes.GetNodes()) == 1

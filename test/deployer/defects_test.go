@@ -8,13 +8,13 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/clustertest"
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
 	"trivet/proto/tricorder/deployer"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/test/peersim"
+	"trivet/test/wait"
 )
 
 // The published server and its agents have known defects. Each has a test that fails if it were here,
@@ -107,10 +107,10 @@ func TestStreamsRest(t *testing.T) {
 func TestHandlersEndWithTheirAgents(t *testing.T) {
 	r := newRig(t, 1)
 	gone := func() {
-		clustertest.Eventually(t, "no handler is left", func() bool { all, _ := handlers(); return all == 0 })
+		wait.Until(t, "no handler is left", func() bool { all, _ := handlers(); return all == 0 })
 	}
 	there := func() {
-		clustertest.Eventually(t, "all agents are there", func() bool { all, _ := handlers(); return all == many })
+		wait.Until(t, "all agents are there", func() bool { all, _ := handlers(); return all == many })
 	}
 	_, kill := r.fleet(nil)
 	there()
@@ -165,7 +165,7 @@ func TestLateAgentsAreTold(t *testing.T) {
 	for range 3 { // each is another process on the same node
 		agent := &peersim.ModuleAgent{Node: "n"}
 		kill, _ := r.run(agent, r.plain(0))
-		clustertest.Eventually(t, "it runs the module", func() bool { return agent.Running()[name] != nil })
+		wait.Until(t, "it runs the module", func() bool { return agent.Running()[name] != nil })
 		r.await(name, map[string]string{"compat:n": "SUCCEEDED"})
 		kill()
 	}

@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cluster/clustertest"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/proto/tricorder/deployer"
@@ -20,6 +19,7 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 	processv1 "trivet/proto/trivet/process/v1"
 	"trivet/proto/trivet/process/v1/processsvc"
+	"trivet/test/wait"
 )
 
 // collector plays the agent's half of ProcessCollector: one process for each container, but none for
@@ -124,7 +124,7 @@ func TestProcessesOfContainers(t *testing.T) {
 
 	// Agents without certificates hear of the namespaces that are theirs, and are nobody else.
 	stock := r.collect(r.plain(0), "n2")
-	clustertest.Eventually(t, "the published agent has answered", func() bool {
+	wait.Until(t, "the published agent has answered", func() bool {
 		got, err := r.processes(1, "")
 		return err == nil && slices.Contains(got, "compat:n2 default-0 app")
 	})
@@ -139,7 +139,7 @@ func TestProcessesOfContainers(t *testing.T) {
 	// One that leaves, twice, takes nobody along.
 	for range 2 {
 		first.leave()
-		clustertest.Eventually(t, "the node tells nobody", func() bool {
+		wait.Until(t, "the node tells nobody", func() bool {
 			_, err := r.processes(2, "n1")
 			return errs.Reason(err) == "NODE_SILENT"
 		})

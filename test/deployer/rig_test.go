@@ -27,6 +27,7 @@ import (
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/peersim"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -191,5 +192,5 @@ func (r *rig) instances(module string) map[string]string {
 // await waits until the manager knows this of a module.
 func (r *rig) await(module string, want map[string]string) {
 	r.t.Helper()
-	clustertest.Eventually(r.t, fmt.Sprintf("module %s is %v", module, want), func() bool { return maps.Equal(r.instances(module), want) })
+	wait.Until(r.t, fmt.Sprintf("module %s is %v", module, want), func() bool { return maps.Equal(r.instances(module), want) })
 }

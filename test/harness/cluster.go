@@ -26,6 +26,7 @@ import (
 	"trivet/internal/netns/netnstest"
 	"trivet/node/debug/image"
 	"trivet/node/traffic/steal"
+	"trivet/test/wait"
 )
 
 // Contexts of a cluster's context file, by identity. The first is the current
@@ -292,7 +293,7 @@ func (c *Cluster) StartNode(t testing.TB, first int) {
 		Name: fmt.Sprintf("%s-%d", NodeName, c.nodes), Path: cmp.Or(c.Program, Binary(t)), Args: []string{"node", "run", "--config", path},
 	})
 	hc := &http.Client{Timeout: time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	Eventually(t, startTimeout, "the node is ready", func() error {
+	wait.For(t, startTimeout, "the node is ready", func() error {
 		if !c.Node.Running() {
 			t.Fatalf("the node ended: %s", c.Node.ErrOut())
 		}

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"trivet/test/wait"
 )
 
 // Event is a line of `trivet intercept create -o jsonl`.
@@ -125,7 +127,7 @@ func (c *Cluster) Intercept(t testing.TB, o Create) *Intercept {
 	if o.Port == AdminPortName {
 		v = c.Admin
 	}
-	Eventually(t, activeTimeout, "visitors reach the local process", func() error {
+	wait.For(t, activeTimeout, "visitors reach the local process", func() error {
 		return WantAll([]Visit{v.Visit(t.Context())}, Local)
 	})
 	return i

@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
+	"trivet/test/wait"
 )
 
 // Nginx is a running nginx that serves the files of a directory, and takes
@@ -76,7 +77,7 @@ func StartNginx(t testing.TB, ns *netnstest.Namespace, dir, name string, listen 
 		Name: "nginx-" + name, Path: NGINX.Path(t), Args: []string{"-c", conf, "-p", dir, "-e", "stderr"}, Net: ns,
 	})
 	ctx := Deadline(t, 10*time.Second)
-	err := Poll(ctx, func() error {
+	err := wait.Poll(ctx, func() error {
 		if !n.Running() {
 			t.Fatalf("nginx ended: %s", n.ErrOut())
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/devenv"
+	"trivet/test/wait"
 )
 
 // listed is the shape of lists in JSON.
@@ -93,7 +94,7 @@ func (c *Cluster) Leader(t testing.TB) int {
 // Lead makes a server the leader, as an operator would.
 func (c *Cluster) Lead(t testing.TB, server int) {
 	t.Helper()
-	Eventually(t, leadTimeout, "the server leads", func() error {
+	wait.For(t, leadTimeout, "the server leads", func() error {
 		leader := c.Leader(t)
 		if leader == server {
 			return nil
@@ -131,7 +132,7 @@ func (c *Cluster) AwaitNodeCarriers(t testing.TB, want int) {
 
 func (c *Cluster) awaitAtNode(t testing.TB, enough func(float64) bool) {
 	t.Helper()
-	Eventually(t, startTimeout, "carriers at the node", func() error {
+	wait.For(t, startTimeout, "carriers at the node", func() error {
 		n, err := devenv.Metric(t.Context(), c.nodeAdmin, "trivet_node_carriers")
 		if err == nil && !enough(n) {
 			err = fmt.Errorf("there are %g", n)
@@ -149,7 +150,7 @@ func (c *Cluster) AwaitNoCarriers(t testing.TB) {
 func (c *Cluster) awaitCarriers(t testing.TB, what string, wanted func(through []float64) bool) {
 	t.Helper()
 	ctx := Deadline(t, startTimeout)
-	Eventually(t, startTimeout, what, func() error {
+	wait.For(t, startTimeout, what, func() error {
 		through, err := c.Carriers(ctx)
 		if err == nil && !wanted(through) {
 			err = fmt.Errorf("there are %v", through)

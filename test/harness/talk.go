@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"trivet/test/wait"
 )
 
 // Talks are connections of visitors to an echo that stay open: each says random bytes
@@ -86,7 +88,7 @@ func (x *Talks) GoOn(t testing.TB, within time.Duration) {
 	for i, k := range x.all {
 		before[i] = k.rounds.Load()
 	}
-	Eventually(t, within, "all connections go on", func() error {
+	wait.For(t, within, "all connections go on", func() error {
 		for i, k := range x.all {
 			select {
 			case err := <-k.ended:

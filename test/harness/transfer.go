@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"trivet/test/wait"
 )
 
 // StartEcho starts a local process, in the test's own, that says what it hears. It
@@ -80,7 +82,7 @@ func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, 
 
 // AwaitMoved waits until so many bytes have come back, of all together.
 func (x *Transfers) AwaitMoved(ctx context.Context, n int64) error {
-	return Poll(ctx, func() error {
+	return wait.Poll(ctx, func() error {
 		if got := x.moved.Load(); got < n {
 			return fmt.Errorf("%d of %d bytes have come back", got, n)
 		}
@@ -90,7 +92,7 @@ func (x *Transfers) AwaitMoved(ctx context.Context, n int64) error {
 
 // AwaitBegun waits until all have got their first bytes back.
 func (x *Transfers) AwaitBegun(ctx context.Context) error {
-	return Poll(ctx, func() error {
+	return wait.Poll(ctx, func() error {
 		if got := int(x.begun.Load()); got < x.count {
 			return fmt.Errorf("%d of %d transfers have begun", got, x.count)
 		}

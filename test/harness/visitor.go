@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"trivet/internal/netns/netnstest"
+	"trivet/test/wait"
 )
 
 // Who answers a visitor.
@@ -176,7 +177,7 @@ func StartLoad(visitors ...*Visitor) *Load {
 // Await waits until so many visits that began after a time were answered by
 // one.
 func (l *Load) Await(ctx context.Context, n int, by string, after time.Time) error {
-	return Poll(ctx, func() error {
+	return wait.Poll(ctx, func() error {
 		if got := l.count(by, after); got < n {
 			return fmt.Errorf("%d of %d visits were answered by %s", got, n, by)
 		}

@@ -15,6 +15,7 @@ import (
 
 	"trivet/test/containerdtest"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // clientMemory is what the whole process of a command may take that sends an image: it
@@ -35,7 +36,7 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 	if err := os.WriteFile(small, containerdtest.Tar(t, containerdtest.Image{Name: "registry.test/small:1"}.Docker(t)...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, settle, "the node takes an image", func() error {
+	wait.For(t, settle, "the node takes an image", func() error {
 		if r := c.Trivet(t, harness.OperatorContext, "debug", "load-image", "--all-nodes", small); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}

@@ -25,6 +25,7 @@ import (
 	"trivet/node/module/worker"
 	"trivet/proto/tricorder/deployer"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 const (
@@ -157,7 +158,7 @@ func TestBusyGuestBesideTransfers(t *testing.T) {
 	if r := c.Trivet(t, harness.OperatorContext, "module", "deploy", dir); r.Code != 0 {
 		t.Fatal(r.Err)
 	}
-	harness.Eventually(t, settle, "the guest is busy", func() error {
+	wait.For(t, settle, "the guest is busy", func() error {
 		if guestCPU(t) < time.Second {
 			return errors.New("it is not")
 		}

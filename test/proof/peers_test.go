@@ -24,6 +24,7 @@ import (
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/test/harness"
 	"trivet/test/peersim"
+	"trivet/test/wait"
 )
 
 const (
@@ -336,7 +337,7 @@ func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMa
 	// A client that ended its session itself, with a Depart that got through, has
 	// lost its intercept; its user makes it again.
 	var departed bool
-	harness.Eventually(t, back, "the client has a session", func() error {
+	wait.For(t, back, "the client has a session", func() error {
 		departed = false
 		for _, e := range o.client.Since(clientMark) {
 			departed = departed || e.Kind == peersim.Departed && e.Err == nil
@@ -350,7 +351,7 @@ func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMa
 		f.gaveUp++
 		o.create(t, ctx)
 	}
-	harness.Eventually(t, back, "the intercept is served", func() error {
+	wait.For(t, back, "the intercept is served", func() error {
 		if own := o.client.Intercepts(); len(own) != 1 || own[0].GetId() != o.id || own[0].GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 			return fmt.Errorf("the client sees %v: %v", own, o.client.Since(clientMark))
 		}
@@ -367,7 +368,7 @@ func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMa
 // goOn waits until a newer pair is as it was. Neither has another session ever.
 func (f *fleet) goOn(t *testing.T, n *newerPair) {
 	t.Helper()
-	harness.Eventually(t, settle, "the newer intercept is served", func() error {
+	wait.For(t, settle, "the newer intercept is served", func() error {
 		if own := n.client.Intercepts(); len(own) != 1 || own[0].GetId() != n.id || own[0].GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 			return fmt.Errorf("the client sees %v", own)
 		}

@@ -19,6 +19,7 @@ import (
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // The state is of a size that takes a while to write.
@@ -43,7 +44,7 @@ func (s *steps) fill(t *testing.T) {
 func (s *steps) put(t *testing.T, key, value string) {
 	t.Helper()
 	n := 0
-	harness.Eventually(t, wholeWithin, "a write is acknowledged", func() error {
+	wait.For(t, wholeWithin, "a write is acknowledged", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), writeWait)
 		defer cancel()
 		n++
@@ -55,7 +56,7 @@ func (s *steps) put(t *testing.T, key, value string) {
 // marker is the marker as all servers have it.
 func (s *steps) marker(t *testing.T) (value string) {
 	t.Helper()
-	harness.Eventually(t, wholeWithin, "the servers have one marker", func() error {
+	wait.For(t, wholeWithin, "the servers have one marker", func() error {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), engine.MetaConsistency, "linearizable")
 		for i, op := range s.c.Ops.Clients {
 			cctx, cancel := context.WithTimeout(ctx, writeWait)
@@ -76,7 +77,7 @@ func (s *steps) marker(t *testing.T) (value string) {
 
 func (s *steps) epoch(t *testing.T) (epoch uint64) {
 	t.Helper()
-	harness.Eventually(t, wholeWithin, "a server tells the restore epoch", func() error {
+	wait.For(t, wholeWithin, "a server tells the restore epoch", func() error {
 		r, err := s.c.Ops.Clients[0].RaftInfo(t.Context(), &operatorv1.RaftInfoRequest{})
 		epoch = r.GetRestoreEpoch()
 		return err
@@ -87,7 +88,7 @@ func (s *steps) epoch(t *testing.T) (epoch uint64) {
 func (s *steps) peers(t *testing.T) (out []*operatorv1.Peer) {
 	t.Helper()
 	n := 0
-	harness.Eventually(t, wholeWithin, "a server lists its peers", func() error {
+	wait.For(t, wholeWithin, "a server lists its peers", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), writeWait)
 		defer cancel()
 		n++
@@ -110,7 +111,7 @@ func (s *steps) members(t *testing.T, want int) {
 		t.Fatal(err)
 	}
 	defer ops.Close()
-	harness.Eventually(t, wholeWithin, fmt.Sprintf("there are %d voters", want), func() error {
+	wait.For(t, wholeWithin, fmt.Sprintf("there are %d voters", want), func() error {
 		first := ""
 		for i, op := range ops.Clients {
 			r, err := op.ListPeers(t.Context(), &operatorv1.ListPeersRequest{})
@@ -154,7 +155,7 @@ func (s *steps) whole(t *testing.T) {
 	for _, p := range s.c.Dev.Servers {
 		dir := s.c.Dev.DataDir(p.Name)
 		// Snapshots are taken all the time: what is being written is not left over.
-		harness.Eventually(t, wholeWithin, "nothing is left over", func() error {
+		wait.For(t, wholeWithin, "nothing is left over", func() error {
 			return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 				if err == nil && (strings.Contains(e.Name(), ".tmp") || strings.HasPrefix(e.Name(), "incoming")) {
 					err = fmt.Errorf("left over: %s", path)
@@ -177,7 +178,7 @@ func (s *steps) kept(t *testing.T) {
 	}
 	for i, op := range s.c.Ops.Clients {
 		for key := range keys {
-			harness.Eventually(t, wholeWithin, "a read is answered", func() error {
+			wait.For(t, wholeWithin, "a read is answered", func() error {
 				_, err := op.GetConfig(ctx, &operatorv1.GetConfigRequest{Key: key})
 				if errs.Code(err) == codes.NotFound {
 					t.Fatalf("%s has lost the acknowledged write %s", s.c.Dev.Servers[i].Name, key)

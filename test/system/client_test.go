@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // TestForegroundIntercept is the command as a developer has it in a terminal.
@@ -37,7 +38,7 @@ func nobodyListens(t *testing.T, c *harness.Cluster) {
 	i.Await(t, settle, "active", 0)
 	// Active means that new connections are stolen, from the moment on that
 	// the agent has armed the port.
-	harness.Eventually(t, settle, "a visitor is refused", func() error {
+	wait.For(t, settle, "a visitor is refused", func() error {
 		if v := c.V4.Visit(t.Context()); v.Err == nil {
 			return fmt.Errorf("a visit was %v", v)
 		}
@@ -129,7 +130,7 @@ func ownerVanishes(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	if took := time.Since(killed); took > limit {
 		t.Errorf("the app answered 20 connections only %s after the kill, want at most %s", took, limit)
 	}
-	harness.Eventually(t, limit, "the owner is shown as away", func() error {
+	wait.For(t, limit, "the owner is shown as away", func() error {
 		for _, s := range c.Running() {
 			got := c.Intercepts(t, s)
 			if len(got) != 1 || got[0].ID != i.ID {

@@ -28,6 +28,7 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	"trivet/test/containerdtest"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // replica is one of a workload's containers, and where its visitors come from.
@@ -119,7 +120,7 @@ func startReplicas(t *testing.T, d *containerdtest.Daemon) replicas {
 func (rs replicas) answered(t *testing.T, by ...string) {
 	t.Helper()
 	for i, r := range rs {
-		harness.Eventually(t, settle, "visitors of "+r.ID+" are answered by "+by[i], func() error {
+		wait.For(t, settle, "visitors of "+r.ID+" are answered by "+by[i], func() error {
 			got, err := r.visit(t.Context())
 			if err == nil && got != by[i] {
 				err = fmt.Errorf("%q answered", got)
@@ -257,7 +258,7 @@ func lookAtContainers(t *testing.T, c *harness.Cluster, both replicas) {
 // listProcesses sees what runs in the containers by now, of which one has started again.
 func listProcesses(t *testing.T, c *harness.Cluster, both replicas) {
 	t.Helper()
-	harness.Eventually(t, settle, "the processes of both containers are listed", func() error {
+	wait.For(t, settle, "the processes of both containers are listed", func() error {
 		r := c.Trivet(t, harness.OperatorContext, "process", "list", "--node", harness.NodeName)
 		for _, x := range both {
 			if r.Code != 0 || !slices.Contains(strings.Fields(r.Out), strconv.Itoa(x.PID)) {
@@ -286,7 +287,7 @@ func uninstall(t *testing.T, c *harness.Cluster, both replicas) {
 		t.Fatal(err)
 	}
 	for _, r := range both {
-		harness.Eventually(t, settle, "the agent of "+r.ID+" leaves the kernel", func() error {
+		wait.For(t, settle, "the agent of "+r.ID+" leaves the kernel", func() error {
 			if r.stolen(t) {
 				return errors.New("there is still a program")
 			}
@@ -304,7 +305,7 @@ func loadImage(t *testing.T, c *harness.Cluster) {
 	if err := os.WriteFile(file, containerdtest.Tar(t, containerdtest.Greeter(t).Docker(t)...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, settle, "the node takes an image", func() error {
+	wait.For(t, settle, "the node takes an image", func() error {
 		r := c.Trivet(t, harness.OperatorContext, "debug", "load-image", file, "--node", harness.NodeName)
 		if r.Code != 0 {
 			return errors.New(r.Err)

@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/render"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // lookInto reads the log of a node that can be debugged, through the servers, with a
@@ -20,7 +21,7 @@ func lookInto(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	env := debugger(t, c)
 	read := []string{"debug", "logs", "root.holder", "--node", harness.NodeName}
-	harness.Eventually(t, settle, "the node's log can be read", func() error {
+	wait.For(t, settle, "the node's log can be read", func() error {
 		if r := harness.Trivet(t, env, read...); r.Code != 0 || !strings.Contains(r.Out, "node starts") {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // TestConnectionsOutliveUpgradesOfTheNode: three in a row, each to a program that was
@@ -139,7 +140,7 @@ func refuse(t *testing.T, c *harness.Cluster) {
 	if err := c.Node.Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, settle, "the node says why it goes on as it is", func() error {
+	wait.For(t, settle, "the node says why it goes on as it is", func() error {
 		if !strings.Contains(c.Node.ErrOut(), "this is broken") {
 			return errors.New("it does not")
 		}
@@ -157,7 +158,7 @@ func upgrade(t *testing.T, c *harness.Cluster) {
 	if err := c.Node.Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, settle, "another process serves", func() error {
+	wait.For(t, settle, "another process serves", func() error {
 		if c.TrafficPID(t) == before {
 			return errors.New("it is the same")
 		}
@@ -217,7 +218,7 @@ func call(v *harness.Visitor, n int) error {
 func (x *calls) goOn(t *testing.T) {
 	t.Helper()
 	before := x.count.Load()
-	harness.Eventually(t, settle, "visitors are served", func() error {
+	wait.For(t, settle, "visitors are served", func() error {
 		select {
 		case <-x.ended:
 			t.Fatal(x.err)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // TestModulesRunOnNodes: deployed by a command, seen in the kernel, through an upgrade of the
@@ -22,7 +23,7 @@ func TestModulesRunOnNodes(t *testing.T) {
 	c.StartAppAndNode(t)
 	list := func(want string) {
 		t.Helper()
-		harness.Eventually(t, settle, "the module is "+want, func() error {
+		wait.For(t, settle, "the module is "+want, func() error {
 			r := c.Trivet(t, harness.OperatorContext, "module", "list", "-o", "json")
 			if !strings.Contains(strings.Join(strings.Fields(r.Out), ""), want) {
 				return errors.New(r.Out + r.Err)
@@ -43,7 +44,7 @@ func TestModulesRunOnNodes(t *testing.T) {
 	}
 
 	upgrade(t, c)
-	harness.Eventually(t, settle, "the next process runs it", func() error {
+	wait.For(t, settle, "the next process runs it", func() error {
 		if n := programs(t, "on_exec"); n != 1 {
 			return errors.New("it does not")
 		}
@@ -72,7 +73,7 @@ func TestModulesRunOnNodes(t *testing.T) {
 
 	ok("module", "undeploy", "exec-snoop")
 	list(`"name":"exec-snoop","state":"undeployed"`)
-	harness.Eventually(t, settle, "nothing of it is in the kernel", func() error {
+	wait.For(t, settle, "nothing of it is in the kernel", func() error {
 		if n := programs(t, "on_exec"); n != 0 {
 			return errors.New("there is")
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // failOpen is how soon a connection must find the app again once the traffic
@@ -41,7 +42,7 @@ func TestNodeFails(t *testing.T) {
 	// It comes back.
 	c.Debug = true
 	c.StartNode(t, 1)
-	harness.Eventually(t, settle, "visitors reach the local process again", func() error {
+	wait.For(t, settle, "visitors reach the local process again", func() error {
 		return harness.WantAll(harness.Together(t.Context(), 4, c.V4, c.V6), harness.Local)
 	})
 	wantIntercept(t, c, i)

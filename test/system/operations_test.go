@@ -26,6 +26,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/harness"
 	"trivet/test/metricdoc"
+	"trivet/test/wait"
 )
 
 // The canaries: secrets of the workload, one in its process's environment and
@@ -142,7 +143,7 @@ func snapshotOften(t *testing.T, c *harness.Cluster) {
 // measure and compare each other anew.
 func wantHealthy(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	harness.Eventually(t, settle, "doctor finds nothing", func() error {
+	wait.For(t, settle, "doctor finds nothing", func() error {
 		r := c.Trivet(t, harness.OperatorContext, "doctor", "-o", "jsonl")
 		seen := map[string]int{}
 		for line := range strings.Lines(r.Out) {
@@ -250,7 +251,7 @@ func (w *writers) count() int {
 func (w *writers) progress(t *testing.T) {
 	t.Helper()
 	from := w.count()
-	harness.Eventually(t, settle, "writes go on", func() error {
+	wait.For(t, settle, "writes go on", func() error {
 		if n := w.count() - from; n < 100 {
 			return fmt.Errorf("%d writes were acknowledged", n)
 		}

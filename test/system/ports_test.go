@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // TestInterceptOfTwoPorts: further ports come and go with their intercept, and
@@ -20,7 +21,7 @@ func TestInterceptOfTwoPorts(t *testing.T) {
 	both := func(want string) {
 		t.Helper()
 		for name, v := range map[string]*harness.Visitor{"the main port": c.V4, "the further port": c.Admin} {
-			harness.Eventually(t, settle, name+" is answered by "+want, func() error {
+			wait.For(t, settle, name+" is answered by "+want, func() error {
 				return harness.WantAll([]harness.Visit{v.Visit(t.Context())}, want)
 			})
 		}

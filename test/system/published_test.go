@@ -19,6 +19,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/harness"
 	"trivet/test/peersim"
+	"trivet/test/wait"
 )
 
 // plainly connects to a server as published peers do.
@@ -103,7 +104,7 @@ func TestPublishedPeersInPlainText(t *testing.T) {
 		ask(t, conn, harness.Local)
 		conn.Close()
 		c.Restart(t, leader)
-		harness.Eventually(t, settle, "the client takes its intercept away", func() error { return bob.Remove(t.Context(), "one") })
+		wait.For(t, settle, "the client takes its intercept away", func() error { return bob.Remove(t.Context(), "one") })
 		released(t, c)
 	})
 	t.Run("nobody gets further", func(t *testing.T) { confined(t, c) })

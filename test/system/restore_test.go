@@ -14,6 +14,7 @@ import (
 	"trivet/cluster/engine"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // periodOfClients is how long a client may be silent, and less than which no
@@ -107,7 +108,7 @@ func TestRestoreOnFreshServers(t *testing.T) {
 			}
 		}
 	}
-	harness.Eventually(t, settle, "the intercept is active on all servers", func() error {
+	wait.For(t, settle, "the intercept is active on all servers", func() error {
 		for n := range c.Dev.Servers {
 			got := c.Intercepts(t, n)
 			if len(got) != 1 || got[0].Name != i.Name || got[0].Disposition != "ACTIVE" || got[0].OwnerState != "PRESENT" || got[0].ID != i.ID {
@@ -161,7 +162,7 @@ func damaged(t *testing.T, c *harness.Cluster, file string) {
 // info is what the first server says of itself, once it can be asked.
 func info(t *testing.T, c *harness.Cluster) (r *operatorv1.RaftInfoResponse) {
 	t.Helper()
-	harness.Eventually(t, settle, "a server tells of itself", func() (err error) {
+	wait.For(t, settle, "a server tells of itself", func() (err error) {
 		r, err = c.Ops.Clients[0].RaftInfo(t.Context(), &operatorv1.RaftInfoRequest{})
 		return err
 	})
@@ -170,7 +171,7 @@ func info(t *testing.T, c *harness.Cluster) (r *operatorv1.RaftInfoResponse) {
 
 func serverIDs(t *testing.T, c *harness.Cluster) (ids []string) {
 	t.Helper()
-	harness.Eventually(t, settle, "a server lists its peers", func() error {
+	wait.For(t, settle, "a server lists its peers", func() error {
 		r, err := c.Ops.Clients[0].ListPeers(t.Context(), &operatorv1.ListPeersRequest{})
 		for _, p := range r.GetPeers() {
 			ids = append(ids, p.GetId())

@@ -14,6 +14,7 @@ import (
 	"trivet/internal/render"
 	"trivet/test/harness"
 	"trivet/test/metricdoc"
+	"trivet/test/wait"
 )
 
 // TestRowsReachPeople: what a module sees on a node is shown to those who may see it, live and
@@ -40,7 +41,7 @@ func TestRowsReachPeople(t *testing.T) {
 		Args: []string{"module", "watch", "exec-snoop", "--filter", "arguments~^" + witness + " seen", "--columns", "command,arguments", "-o", "jsonl"},
 	})
 	var row struct{ Node, Arguments string }
-	harness.Eventually(t, settle, "the program is shown", func() error {
+	wait.For(t, settle, "the program is shown", func() error {
 		if err := exec.Command(witness, "seen").Run(); err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +58,7 @@ func TestRowsReachPeople(t *testing.T) {
 	}
 
 	query := []string{"module", "query", `SELECT DISTINCT arguments FROM "exec-snoop" WHERE arguments LIKE '%rows-witness seen'`, "-o", "jsonl"}
-	harness.Eventually(t, settle, "it can be queried", func() error {
+	wait.For(t, settle, "it can be queried", func() error {
 		if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != 0 || strings.TrimSpace(r.Out) != fmt.Sprintf(`{"arguments":%q,"node":%q}`, witness+" seen", harness.NodeName) {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}
@@ -75,7 +76,7 @@ func TestRowsReachPeople(t *testing.T) {
 	if err := c.Node.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, settle, "the watch names the node", func() error {
+	wait.For(t, settle, "the watch names the node", func() error {
 		if text := watch.ErrOut(); !strings.Contains(text, "node "+harness.NodeName+" is gone") {
 			return errors.New(text)
 		}
@@ -85,7 +86,7 @@ func TestRowsReachPeople(t *testing.T) {
 		t.Errorf("a query of a node that is gone: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	c.StartNode(t, 0)
-	harness.Eventually(t, settle, "the node is watched again", func() error {
+	wait.For(t, settle, "the node is watched again", func() error {
 		if text := watch.ErrOut(); !strings.Contains(text, "node "+harness.NodeName+" is there now") {
 			return errors.New(text)
 		}

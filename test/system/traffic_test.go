@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 const (
@@ -78,7 +79,7 @@ func TestRealTraffic(t *testing.T) {
 // on the first, so that what lies between them is the servers' to carry.
 func wantAttached(t *testing.T, c *harness.Cluster, i *harness.Intercept) {
 	t.Helper()
-	harness.Eventually(t, settle, "the two ends are on different servers", func() error {
+	wait.For(t, settle, "the two ends are on different servers", func() error {
 		for _, s := range c.Sessions(t, 2) {
 			want := c.Dev.Servers[0].Name
 			if s.ID == i.Session {
@@ -108,7 +109,7 @@ func download(t *testing.T, c *harness.Cluster, v *harness.Visitor, i *harness.I
 // others may be shown before it.
 func wantCounted(t *testing.T, i *harness.Intercept, from int, enough func(harness.Event) bool) {
 	t.Helper()
-	harness.Eventually(t, settle, "the connection is counted", func() error {
+	wait.For(t, settle, "the connection is counted", func() error {
 		closed := i.Events("closed", from)
 		if !slices.ContainsFunc(closed, enough) {
 			return fmt.Errorf("closed were %+v", closed)
@@ -144,7 +145,7 @@ func answeredBy(t *testing.T, c *harness.Cluster, by string) {
 // then on the app answers everybody.
 func released(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	harness.Eventually(t, settle, "the app answers", func() error {
+	wait.For(t, settle, "the app answers", func() error {
 		return harness.WantAll([]harness.Visit{c.V4.Visit(t.Context())}, harness.App)
 	})
 	answeredBy(t, c, harness.App)

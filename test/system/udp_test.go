@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/dnstest"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // who is the name that each name server gives its own answer for.
@@ -69,7 +70,7 @@ func resolved(t *testing.T, c *harness.Cluster, by string) {
 // becomes waits until questions are answered by one.
 func becomes(t *testing.T, c *harness.Cluster, by string) {
 	t.Helper()
-	harness.Eventually(t, settle, "names are resolved by "+by, func() error {
+	wait.For(t, settle, "names are resolved by "+by, func() error {
 		got, err := resolve(harness.Deadline(t, settle), c, c.V4)
 		if err == nil && got != fmt.Sprint([]string{by}) {
 			err = fmt.Errorf("answered by %s", got)
@@ -115,7 +116,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 		// Whoever asks in the first half second waits for the next process. The
 		// others reach the app; they must not be waiting when that is over.
 		stopped := time.Now()
-		harness.Eventually(t, settle, "names are resolved by the app", func() error {
+		wait.For(t, settle, "names are resolved by the app", func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
 			if got, err := resolve(ctx, c, c.V4); err != nil || got != fmt.Sprint([]string{harness.App}) {
@@ -161,7 +162,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 	t.Run("another spelling", func(t *testing.T) {
 		create.Name, create.Port, create.Attach = "again", "53/UDP", 1
 		create.Args = []string{"--force"}
-		harness.Eventually(t, settle, "the owner is shown as away", func() error {
+		wait.For(t, settle, "the owner is shown as away", func() error {
 			if got := c.Intercepts(t, 0); len(got) != 1 || got[0].OwnerState != "AWAY" {
 				return fmt.Errorf("intercepts: %+v", got)
 			}
@@ -204,7 +205,7 @@ func TestLargeDatagramsReachTheLaptop(t *testing.T) {
 		"--port", fmt.Sprintf("%d:%s/UDP", echo.LocalAddr().(*net.UDPAddr).Port, harness.DatagramPortName),
 	}})
 	// Each port is approved by itself.
-	harness.Eventually(t, settle, "datagrams reach the local process", func() error {
+	wait.For(t, settle, "datagrams reach the local process", func() error {
 		conn, err := c.Datagrams(t.Context(), c.V4)
 		if err != nil {
 			return err
@@ -255,7 +256,7 @@ func anotherWay(t *testing.T, c *harness.Cluster, answer func()) {
 	asked := make(chan error, 1)
 	go func() { asked <- exchange(conn, []byte(slowQuestion)) }()
 	for _, way := range []string{"direct", "relay"} {
-		harness.Eventually(t, settle, "the question is "+way, func() error {
+		wait.For(t, settle, "the question is "+way, func() error {
 			if got := paths(t, c); got[way] != 1 {
 				return fmt.Errorf("paths: %v", got)
 			}

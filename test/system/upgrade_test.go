@@ -15,6 +15,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // TestRollingUpgrade replaces the program of one server after the other while
@@ -41,7 +42,7 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Fatalf("the newer %s: %v", server.Name, err)
 		}
 	}
-	harness.Eventually(t, 30*time.Second, "a new operation is taken", func() error { return setLimits(ctx, c, 0) })
+	wait.For(t, 30*time.Second, "a new operation is taken", func() error { return setLimits(ctx, c, 0) })
 	goOn(t, writes)
 	acked := writes.stop()
 	for i, op := range c.Ops.Clients {
@@ -69,7 +70,7 @@ func setLimits(ctx context.Context, c *harness.Cluster, i int) error {
 func goOn(t *testing.T, w *keyWriter) {
 	t.Helper()
 	want := w.acked.Load() + 20
-	harness.Eventually(t, 30*time.Second, "writes are acknowledged", func() error {
+	wait.For(t, 30*time.Second, "writes are acknowledged", func() error {
 		if n := w.acked.Load(); n < want {
 			return fmt.Errorf("%d of %d are", n, want)
 		}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"trivet/test/harness"
+	"trivet/test/wait"
 )
 
 // watched is what a watch command has printed, line by line.
@@ -88,7 +89,7 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 		id := i.Await(t, settle, "created", 0).Session
 		shown := func(want string) {
 			t.Helper()
-			harness.Eventually(t, settle, "the session was shown: "+want, func() error {
+			wait.For(t, settle, "the session was shown: "+want, func() error {
 				var ops []string
 				for _, x := range sessionsOut.changes(t) {
 					if x.Key == id && (len(ops) == 0 || ops[len(ops)-1] != x.Op) {
@@ -116,7 +117,7 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 		c.Restart(t, server)
 		c.WantSameState(t)
 	}
-	harness.Eventually(t, settle, "each record was shown once", func() error {
+	wait.For(t, settle, "each record was shown once", func() error {
 		counts := make(map[uint64]int)
 		for _, x := range auditOut.changes(t) {
 			counts[x.Number]++
@@ -174,11 +175,11 @@ func TestLogLevelCommand(t *testing.T) {
 		t.Errorf("list: %s", r.Out)
 	}
 	for _, s := range c.Dev.Servers {
-		harness.Eventually(t, settle, s.Name+" logs at debug", func() error { return logged(s.LogFile, "the log is at another level") })
+		wait.For(t, settle, s.Name+" logs at debug", func() error { return logged(s.LogFile, "the log is at another level") })
 	}
 	op("loglevel", "reset")
 	for _, s := range c.Dev.Servers {
-		harness.Eventually(t, settle, s.Name+" logs as configured", func() error {
+		wait.For(t, settle, s.Name+" logs as configured", func() error {
 			return logged(s.LogFile, "the log is at its configured level again")
 		})
 	}

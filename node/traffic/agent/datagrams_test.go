@@ -19,6 +19,7 @@ import (
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/wait"
 	"trivet/tunnel"
 )
 
@@ -156,7 +157,7 @@ func TestFlowFollowsItsPort(t *testing.T) {
 	becomes := func(want string) {
 		t.Helper()
 		// What is sent while the port changes hands may be lost.
-		eventually(t, "an answer of "+want, func() bool {
+		wait.Until(t, "an answer of "+want, func() bool {
 			asked++
 			text := fmt.Sprint(asked)
 			return says(t, visitor, text, 300*time.Millisecond) == want+" "+text
@@ -224,7 +225,7 @@ func TestFlowLeavesTheApp(t *testing.T) {
 	}
 	r.manager.SetIntercepts(managertest.Intercept("client-2", "one", "echo", over(otherPort)))
 	r.awaitActive("client-2:one")
-	eventually(t, "an answer of the new owner", func() bool { return says(t, visitor, "z", 300*time.Millisecond) == "two z" })
+	wait.Until(t, "an answer of the new owner", func() bool { return says(t, visitor, "z", 300*time.Millisecond) == "two z" })
 	r.awaitCount(outApp, whyOwnerAway, 1)
 }
 

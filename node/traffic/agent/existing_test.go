@@ -10,6 +10,7 @@ import (
 	"trivet/internal/existing"
 	"trivet/node/traffic/steal"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/wait"
 )
 
 // TestExistingConnections: of visitors who are with the app when an intercept begins.
@@ -35,7 +36,7 @@ func TestExistingConnections(t *testing.T) {
 				return
 			}
 			awaitReset(t, early)
-			eventually(t, "a counted connection", func() bool {
+			wait.Until(t, "a counted connection", func() bool {
 				return value(t, r.metrics.existing.WithLabelValues(string(mode))) == 1
 			})
 		})

@@ -23,6 +23,7 @@ import (
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -215,7 +216,7 @@ func echoes(t *testing.T, c net.Conn, text string) {
 // awaitCount waits until the connections that ended that way are as many.
 func (r *rig) awaitCount(out outcome, why reason, want float64) {
 	r.t.Helper()
-	eventually(r.t, fmt.Sprintf("%v connections counted as %s, %s", want, out, why), func() bool {
+	wait.Until(r.t, fmt.Sprintf("%v connections counted as %s, %s", want, out, why), func() bool {
 		return value(r.t, r.metrics.connections.WithLabelValues(string(out), string(why))) == want
 	})
 }
@@ -228,16 +229,4 @@ func value(t *testing.T, m prometheus.Metric) float64 {
 		t.Fatal(err)
 	}
 	return d.GetCounter().GetValue() + d.GetGauge().GetValue()
-}
-
-// eventually polls what gives no event.
-func eventually(t *testing.T, what string, f func() bool) {
-	t.Helper()
-	limit := time.Now().Add(20 * time.Second)
-	for !f() {
-		if time.Now().After(limit) {
-			t.Fatalf("waited in vain for %s", what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"trivet/node/internal/managertest"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/wait"
 )
 
 // pauser notes what is to be paused, and answers when it is told to.
@@ -56,14 +57,14 @@ func TestInterceptIsApprovedOnceTheAppIsAway(t *testing.T) {
 	p := &pauser{hold: true}
 	r := newRig(t, rigOptions{replace: p.replace})
 	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", replacing))
-	eventually(t, "the wish for a pause", p.asked("uid-0: app"))
+	wait.Until(t, "the wish for a pause", p.asked("uid-0: app"))
 	if got := r.manager.State().Reviews; len(got) > 0 {
 		t.Errorf("reviews before the app is away: %v", got)
 	}
 	p.answer(nil)
 	r.awaitActive("client-1:one")
 	r.manager.SetIntercepts()
-	eventually(t, "the wish for its end", p.asked("uid-0: app", "uid-0: "))
+	wait.Until(t, "the wish for its end", p.asked("uid-0: app", "uid-0: "))
 	// One that does not replace the app needs no pause.
 	r.activate()
 	if !p.asked("uid-0: app", "uid-0: ")() {
@@ -76,13 +77,13 @@ func TestInterceptIsRefusedWhenTheAppStays(t *testing.T) {
 	p := &pauser{hold: true}
 	r := newRig(t, rigOptions{replace: p.replace})
 	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", replacing))
-	eventually(t, "the wish for a pause", p.asked("uid-0: app"))
+	wait.Until(t, "the wish for a pause", p.asked("uid-0: app"))
 	p.answer(errors.New("there is no freezer"))
 	r.manager.Await("a refusal", func(s managertest.State) bool {
 		i := s.Intercepts["client-1:one"]
 		return i.GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR && strings.Contains(i.GetMessage(), "there is no freezer")
 	})
-	eventually(t, "the wish for no pause", p.asked("uid-0: app", "uid-0: "))
+	wait.Until(t, "the wish for no pause", p.asked("uid-0: app", "uid-0: "))
 }
 
 func TestReplacingIsTriedAgainForAnActiveIntercept(t *testing.T) {
@@ -92,11 +93,11 @@ func TestReplacingIsTriedAgainForAnActiveIntercept(t *testing.T) {
 	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", replacing, func(i *manager.InterceptInfo) {
 		i.Disposition = manager.InterceptDispositionType_ACTIVE
 	}))
-	eventually(t, "the wish for a pause", p.asked("uid-0: app"))
+	wait.Until(t, "the wish for a pause", p.asked("uid-0: app"))
 	p.answer(errors.New("containerd does not answer"))
-	eventually(t, "another wish", p.asked("uid-0: app", "uid-0: app"))
+	wait.Until(t, "another wish", p.asked("uid-0: app", "uid-0: app"))
 	r.manager.SetIntercepts()
-	eventually(t, "the wish for no pause", p.asked("uid-0: app", "uid-0: app", "uid-0: "))
+	wait.Until(t, "the wish for no pause", p.asked("uid-0: app", "uid-0: app", "uid-0: "))
 }
 
 func TestAppComesBackWithTheEndOfTheAgent(t *testing.T) {

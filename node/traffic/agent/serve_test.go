@@ -17,6 +17,7 @@ import (
 
 	"trivet/node/internal/managertest"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/wait"
 	"trivet/tunnel"
 )
 
@@ -176,7 +177,7 @@ func TestHeldConnectionGoesToTheAppWhenTheInterceptEnds(t *testing.T) {
 	r.manager.OnTunnel(managertest.Silent)
 	r.activate()
 	c := r.visit()
-	eventually(t, "a held connection", func() bool { return value(t, r.metrics.held) == 1 })
+	wait.Until(t, "a held connection", func() bool { return value(t, r.metrics.held) == 1 })
 	r.manager.SetIntercepts()
 	greeted(t, c, "app")
 	r.awaitCount(outApp, whyNoIntercept, 0) // it is still open
@@ -192,7 +193,7 @@ func TestOpenConnectionOutlivesTheIntercept(t *testing.T) {
 	c := r.visit()
 	greeted(t, c, "laptop")
 	r.manager.SetIntercepts()
-	eventually(t, "a disarmed port", func() bool { return value(t, r.metrics.armed) == 0 })
+	wait.Until(t, "a disarmed port", func() bool { return value(t, r.metrics.armed) == 0 })
 	echoes(t, c, "still here")
 }
 
@@ -234,7 +235,7 @@ func TestMoreThanMayBeHeldGoToTheApp(t *testing.T) {
 	r.activate()
 	r.visit()
 	r.visit()
-	eventually(t, "two held connections", func() bool { return value(t, r.metrics.held) == 2 })
+	wait.Until(t, "two held connections", func() bool { return value(t, r.metrics.held) == 2 })
 	c := r.visit()
 	greeted(t, c, "app")
 	echoes(t, c, "")

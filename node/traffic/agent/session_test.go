@@ -15,6 +15,7 @@ import (
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/wait"
 )
 
 const session = "agent:uid-0"
@@ -79,7 +80,7 @@ func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	greeted(t, r.visit(), "laptop")
 
 	r.manager.SetIntercepts()
-	eventually(t, "the app's answer after the intercept is gone", func() bool {
+	wait.Until(t, "the app's answer after the intercept is gone", func() bool {
 		c := r.visit()
 		defer c.Close()
 		buf := make([]byte, 3)
@@ -131,7 +132,7 @@ func TestArmingFailureIsTheOwnersToRead(t *testing.T) {
 	}
 	// The agent goes on trying; the next intercept finds it attached.
 	fixed.Store(true)
-	eventually(t, "an intercept that is served", func() bool {
+	wait.Until(t, "an intercept that is served", func() bool {
 		r.manager.SetIntercepts(managertest.Intercept("client-2", "two", "echo"))
 		var d manager.InterceptDispositionType
 		r.manager.Await("a verdict", func(s managertest.State) bool {
@@ -218,7 +219,7 @@ func TestInterceptHoldsWithoutAManager(t *testing.T) {
 	r.servers[0].Kill()
 	// Stolen and held while there is no server; served when there is.
 	c := r.visit()
-	eventually(t, "a held connection", func() bool { return value(t, r.metrics.held) == 1 })
+	wait.Until(t, "a held connection", func() bool { return value(t, r.metrics.held) == 1 })
 	r.servers[0].Restart()
 	greeted(t, c, "laptop")
 }
@@ -248,7 +249,7 @@ func TestReviewIsRepeatedWhenAnInterceptWaitsAgain(t *testing.T) {
 	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
 		i.Disposition = manager.InterceptDispositionType_NO_CLIENT
 	}))
-	eventually(t, "a disarmed port", func() bool { return value(t, r.metrics.armed) == 0 })
+	wait.Until(t, "a disarmed port", func() bool { return value(t, r.metrics.armed) == 0 })
 	r.activate()
 	got := r.manager.State().Reviews
 	if len(got) != 2 {

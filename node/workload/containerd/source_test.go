@@ -22,6 +22,7 @@ import (
 	"trivet/node/workload/containerd"
 	"trivet/test/containerdtest"
 	"trivet/test/metricdoc"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -94,15 +95,6 @@ func (r *rig) await(name, what string, wanted func(*workload.Pod) bool) *workloa
 	}
 }
 
-func (r *rig) eventually(what string, wanted func() bool) {
-	r.t.Helper()
-	for end := time.Now().Add(limit); !wanted(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
-			r.t.Fatalf("waited in vain for %s", what)
-		}
-	}
-}
-
 func isThere(p *workload.Pod) bool { return p != nil }
 func isGone(p *workload.Pod) bool  { return p == nil }
 
@@ -170,7 +162,7 @@ func TestDaemonThatIsAway(t *testing.T) {
 	}
 
 	d.Kill(t)
-	r.eventually("news of the daemon", away)
+	wait.Until(r.t, "news of the daemon", away)
 	if err := syscall.Kill(leaves.PID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
@@ -186,16 +178,16 @@ func TestDaemonThatIsAway(t *testing.T) {
 	}
 
 	d.Launch(t)
-	r.eventually("the daemon's return", func() bool { return !away() })
+	wait.Until(r.t, "the daemon's return", func() bool { return !away() })
 	run(t, d, "new", map[string]string{"trivet/workload": "new"})
 	r.await("new", "a new pod", isThere)
 
 	d.Signal(t, syscall.SIGSTOP)
 	r.Reload()
-	r.eventually("news of a daemon that hangs", away)
+	wait.Until(r.t, "news of a daemon that hangs", away)
 	r.await("stays", "the pod meanwhile", isThere)
 	d.Signal(t, syscall.SIGCONT)
-	r.eventually("the daemon's return", func() bool { return !away() })
+	wait.Until(r.t, "the daemon's return", func() bool { return !away() })
 	stays.Stop(t)
 	r.await("stays", "the end of the pod", isGone)
 }
@@ -228,7 +220,7 @@ func TestReplacedAppsArePaused(t *testing.T) {
 	}
 	// What others do is undone, for as long as the wish holds.
 	c.Resume(t)
-	r.eventually("the next pause", is("paused"))
+	wait.Until(r.t, "the next pause", is("paused"))
 	r.replace(uid)
 	if !is("running")() {
 		t.Errorf("the container is %s after the intercept", c.Status(t))
@@ -257,7 +249,7 @@ func TestReplacedAppsArePaused(t *testing.T) {
 		t.Fatal(err)
 	}
 	r = start(t, d, dir)
-	r.eventually("the container to go on", is("running"))
+	wait.Until(r.t, "the container to go on", is("running"))
 	if n := gauge(t, r.registry, "trivet_node_containers_paused"); n != 0 {
 		t.Errorf("%v containers are counted as paused", n)
 	}

@@ -1,0 +1,49 @@
+// Package fsutil provides durable file replacement and advisory file locks on
+// Linux, macOS and Windows.
+package fsutil
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+
+	"github.com/moby/sys/atomicwriter"
+)
+
+// WriteFile atomically replaces the file at path. After a crash the file has
+// either its old or its new content; once WriteFile returns nil it has the new.
+// The umask does not apply to perm. If path is a symbolic link, its target is
+// replaced. The parent directory must exist.
+func WriteFile(path string, data []byte, perm fs.FileMode) error {
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target
+	}
+	if err := atomicwriter.WriteFile(path, data, perm); err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	return SyncDir(filepath.Dir(path))
+}
+
+// Rename is like [os.Rename] but also makes the new name durable.
+func Rename(oldPath, newPath string) error {
+	if err := os.Rename(oldPath, newPath); err != nil {
+		return err
+	}
+	return SyncDir(filepath.Dir(newPath))
+}
+
+// SyncDir flushes the entries of dir to stable storage. It does nothing on
+// Windows, which cannot sync a directory.
+func SyncDir(dir string) error {
+	if runtime.GOOS == "windows" {
+		return nil
+	}
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}

@@ -1,0 +1,53 @@
+// Package wait polls for conditions that offer no event to synchronize on.
+package wait
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+)
+
+// Timeout bounds [Until]. Only a failing test should reach it.
+const Timeout = 30 * time.Second
+
+const pollInterval = 10 * time.Millisecond
+
+// Poll calls check until it returns nil. If ctx is done first, Poll returns the
+// last error from check.
+func Poll(ctx context.Context, check func() error) error {
+	for {
+		err := check()
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-time.After(pollInterval):
+		case <-ctx.Done():
+			return err
+		}
+	}
+}
+
+// For fails the test unless check returns nil within timeout. The failure
+// message contains desc, which describes the condition, and the last error.
+func For(t testing.TB, timeout time.Duration, desc string, check func() error) {
+	t.Helper()
+	// Not t.Context: it is already canceled when cleanup functions run.
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	if err := Poll(ctx, check); err != nil {
+		t.Fatalf("%s: timed out after %s: %v", desc, timeout, err)
+	}
+}
+
+// Until fails the test unless cond returns true within [Timeout].
+func Until(t testing.TB, desc string, cond func() bool) {
+	t.Helper()
+	For(t, Timeout, desc, func() error {
+		if !cond() {
+			return errors.New("condition not met")
+		}
+		return nil
+	})
+}
