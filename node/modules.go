@@ -95,7 +95,7 @@ func (m *moduleRunner) run(ctx context.Context) (err error) {
 	}
 	m.workers = worker.New(worker.Config{Command: func() *exec.Cmd { return newProcess(nil, moduleProcess) }, Logger: m.logger})
 	defer m.workers.Close()
-	pool, certs, err := toManager(ctx, m.cfg, m.logger, m.wg)
+	pool, certs, err := control.Connect(ctx, m.wg, m.cfg.Servers, m.cfg.Bundle, m.logger)
 	if err != nil {
 		return err
 	}

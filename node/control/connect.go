@@ -1,4 +1,4 @@
-package node
+package control
 
 import (
 	"context"
@@ -9,22 +9,21 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/pki"
-	"trivet/node/control"
 )
 
-// toManager connects a kept process to the servers, until ctx ends. The caller closes the
+// Connect connects a kept process to the servers, until ctx ends. The caller closes the
 // pool.
-func toManager(ctx context.Context, cfg *Config, logger *slog.Logger, wg *sync.WaitGroup) (*control.Pool, *pki.Source, error) {
-	certs, err := pki.OpenSource(cfg.Bundle)
+func Connect(ctx context.Context, wg *sync.WaitGroup, servers []string, credentials string, logger *slog.Logger) (*Pool, *pki.Source, error) {
+	certs, err := pki.OpenSource(credentials)
 	if err != nil {
 		return nil, nil, err
 	}
 	conf := pki.ClientConfig(certs, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
-	pool, err := control.NewPool(control.PoolConfig{
-		Servers: cfg.Servers, Logger: logger,
+	pool, err := NewPool(PoolConfig{
+		Servers: servers, Logger: logger,
 		// The traffic process shows them for the node.
-		Metrics: control.NewMetrics(prometheus.NewRegistry()),
-		Dial:    control.DialTLS(conf, func(err error) error { return pki.ExplainHandshake(err, certs) }),
+		Metrics: NewMetrics(prometheus.NewRegistry()),
+		Dial:    DialTLS(conf, func(err error) error { return pki.ExplainHandshake(err, certs) }),
 	})
 	if err != nil {
 		return nil, nil, err
@@ -37,7 +36,7 @@ func toManager(ctx context.Context, cfg *Config, logger *slog.Logger, wg *sync.W
 // followCertificate reads the certificate again now and then: the traffic process
 // renews it.
 func followCertificate(ctx context.Context, certs *pki.Source, logger *slog.Logger) {
-	tick := time.NewTicker(renewEvery)
+	tick := time.NewTicker(time.Minute)
 	defer tick.Stop()
 	for {
 		select {
