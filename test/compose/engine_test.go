@@ -88,7 +88,7 @@ func (e *docker) start(dockerd string) {
 		return err
 	})
 	if err != nil || !p.Running() {
-		e.t.Skipf("SKIP reason: a Docker engine cannot be started here: %s", lastLine(p.ErrOut()))
+		e.t.Skipf("SKIP reason: a Docker engine cannot be started here: %s", lastLine(p.Stderr()))
 	}
 }
 

@@ -59,7 +59,7 @@ func (c *composition) intercept(text string) {
 		ctx, cancel := context.WithTimeout(context.Background(), settle)
 		defer cancel()
 		if code, err := p.Wait(ctx); err != nil || code != interrupted {
-			c.t.Errorf("the intercept ended with %d, %v:\n%s", code, err, tail(p.ErrOut()))
+			c.t.Errorf("the intercept ended with %d, %v:\n%s", code, err, tail(p.Stderr()))
 		}
 	})
 }

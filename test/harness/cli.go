@@ -18,7 +18,7 @@ type Result struct {
 	Code int
 	// Out and Err are standard output and standard error.
 	Out, Err string
-	Took     time.Duration
+	Elapsed  time.Duration
 }
 
 // Trivet runs a command and waits for its end. env is added to the
@@ -34,7 +34,7 @@ func Trivet(t testing.TB, env []string, args ...string) Result {
 	if err != nil {
 		t.Fatalf("trivet %s: %v", strings.Join(args, " "), err)
 	}
-	return Result{Code: code, Out: out.String(), Err: p.ErrOut(), Took: time.Since(began)}
+	return Result{Code: code, Out: out.String(), Err: p.Stderr(), Elapsed: time.Since(began)}
 }
 
 // Trivet runs a command of one of the cluster's contexts, or of the current

@@ -47,8 +47,8 @@ const (
 	AdminPortName = "admin"
 	adminPort     = 8081
 	// A UDP port, on which nothing listens unless a test has something there.
-	DatagramPortName = "dns"
-	datagramPort     = 53
+	UDPPortName  = "dns"
+	datagramPort = 53
 	// agentPort is that of the agent service in the pod, where there is one.
 	agentPort = 9900
 )
@@ -74,19 +74,19 @@ type Cluster struct {
 	// Dev has the servers, Ops asks each of them by itself.
 	Dev *devenv.Env
 	Ops *devenv.Operators
-	// Direct is where the node takes clients itself.
-	Direct string
+	// DirectAddr is where the node takes clients itself.
+	DirectAddr string
 	// Node is the node's holder, the last one that was started, Program what it runs;
 	// empty: that of Binary.
-	Node    *Process
-	Program string
+	Node       *Process
+	NodeBinary string
 	// Pod is the app's place, Visitor the visitors'.
-	Pod, Visitor *netnstest.Namespace
+	Pod, DownstreamNS *netnstest.Namespace
 	// Nginx is the app.
 	Nginx *Nginx
 	// V4 and V6 make connections to the app as visitors do, Admin to its
 	// second port.
-	V4, V6, Admin *Visitor
+	V4, V6, Admin *Downstream
 	// Containerd is the socket of a daemon that tells the node what runs, in place of
 	// the app; "" for none.
 	Containerd string
@@ -98,14 +98,14 @@ type Cluster struct {
 	agentPort int
 }
 
-// Datagrams makes a socket of a visitor, of either family, which takes nothing but
+// DialUDP makes a socket of a visitor, of either family, which takes nothing but
 // answers from the app's UDP port. The caller closes it.
-func (c *Cluster) Datagrams(ctx context.Context, v *Visitor) (net.Conn, error) {
-	return netns.Dial(ctx, c.Visitor.NS, "udp", netip.AddrPortFrom(v.to.Addr(), datagramPort).String(), nil)
+func (c *Cluster) DialUDP(ctx context.Context, v *Downstream) (net.Conn, error) {
+	return netns.Dial(ctx, c.DownstreamNS.NS, "udp", netip.AddrPortFrom(v.to.Addr(), datagramPort).String(), nil)
 }
 
 // URL is the address of a file of the app for a visitor.
-func (v *Visitor) URL(path string) string { return "http://" + v.to.String() + "/" + path }
+func (v *Downstream) URL(path string) string { return "http://" + v.to.String() + "/" + path }
 
 // Start starts a cluster whose node prefers the servers in their order. It
 // ends with the test.
@@ -139,13 +139,13 @@ func (c *Cluster) AgentAddress() string {
 	return netip.AddrPortFrom(c.V4.to.Addr(), uint16(c.agentPort)).String()
 }
 
-// Agent is a connection to the agent in the pod, as published clients make it.
+// DialAgent is a connection to the agent in the pod, as published clients make it.
 // It ends with the test.
-func (c *Cluster) Agent(t testing.TB, address string) *grpc.ClientConn {
+func (c *Cluster) DialAgent(t testing.TB, address string) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-			return netns.Dial(ctx, c.Visitor.NS, "tcp", addr, nil)
+			return netns.Dial(ctx, c.DownstreamNS.NS, "tcp", addr, nil)
 		}))
 	if err != nil {
 		t.Fatal(err)
@@ -161,8 +161,8 @@ func StartServers(t testing.TB, compat ...string) *Cluster {
 	return startServers(t, devenv.Options{Exe: Binary(t), Compat: compat})
 }
 
-// StartServersOf is StartServers with another program.
-func StartServersOf(t testing.TB, exe string) *Cluster {
+// StartServersWithBinary is StartServers with another program.
+func StartServersWithBinary(t testing.TB, exe string) *Cluster {
 	t.Helper()
 	return startServers(t, devenv.Options{Exe: exe})
 }
@@ -199,11 +199,13 @@ func (c *Cluster) identities(t testing.TB) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.AddContext(t, OtherClientContext, c.Bundle(provision.ClientsDir, OtherClientContext))
+	c.AddContext(t, OtherClientContext, c.CredentialsDir(provision.ClientsDir, OtherClientContext))
 }
 
-// Bundle is the directory of an identity's certificate, by its role's folder.
-func (c *Cluster) Bundle(folder, name string) string { return filepath.Join(c.Dir, folder, name) }
+// CredentialsDir is the directory of an identity's certificate, by its role's folder.
+func (c *Cluster) CredentialsDir(folder, name string) string {
+	return filepath.Join(c.Dir, folder, name)
+}
 
 // AddContext adds a context for the cluster's servers with a bundle.
 func (c *Cluster) AddContext(t testing.TB, name, bundle string) {
@@ -221,10 +223,10 @@ func (c *Cluster) AddContext(t testing.TB, name, bundle string) {
 // startApp makes the network and starts nginx in the pod.
 func (c *Cluster) startApp(t testing.TB) {
 	t.Helper()
-	c.Visitor, c.Pod = netnstest.New(t), netnstest.New(t)
-	_, end := netnstest.Connect(t, c.Visitor, c.Pod)
-	to := func(ip netip.Addr, port uint16) *Visitor {
-		return &Visitor{ns: c.Visitor, to: netip.AddrPortFrom(ip, port)}
+	c.DownstreamNS, c.Pod = netnstest.New(t), netnstest.New(t)
+	_, end := netnstest.Connect(t, c.DownstreamNS, c.Pod)
+	to := func(ip netip.Addr, port uint16) *Downstream {
+		return &Downstream{ns: c.DownstreamNS, to: netip.AddrPortFrom(ip, port)}
 	}
 	c.V4, c.V6, c.Admin = to(end.V4, port), to(end.V6, port), to(end.V4, adminPort)
 	any4, any6 := netip.IPv4Unspecified(), netip.IPv6Unspecified()
@@ -236,7 +238,7 @@ func (c *Cluster) startApp(t testing.TB) {
 				"name": "nginx", "ports": []any{
 					map[string]any{"name": PortName, "port": port},
 					map[string]any{"name": AdminPortName, "port": adminPort},
-					map[string]any{"name": DatagramPortName, "port": datagramPort, "protocol": "UDP"},
+					map[string]any{"name": UDPPortName, "port": datagramPort, "protocol": "UDP"},
 				},
 			}},
 		}},
@@ -255,15 +257,15 @@ func (c *Cluster) save(t testing.TB, name string, v any) (path string) {
 // NodeConfig is the node's configuration as a file has it.
 func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 	t.Helper()
-	if c.Direct == "" {
-		c.Direct = "127.0.0.1:" + strconv.Itoa(FreePort(t))
+	if c.DirectAddr == "" {
+		c.DirectAddr = "127.0.0.1:" + strconv.Itoa(FreePort(t))
 	}
 	servers := append(slices.Clone(c.Dev.Addresses[first:]), c.Dev.Addresses[:first]...)
 	conf := map[string]any{
-		"name": NodeName, "servers": servers, "bundle": c.Bundle(provision.NodesDir, NodeName),
+		"name": NodeName, "servers": servers, "bundle": c.CredentialsDir(provision.NodesDir, NodeName),
 		"stateDir": filepath.Join(c.Dir, NodeName), "workloadsFile": filepath.Join(c.Dir, "workloads.yaml"),
 		"admin": "127.0.0.1:" + strconv.Itoa(FreePort(t)), "steal": steal.NameSkLookup,
-		"listen": c.Direct,
+		"listen": c.DirectAddr,
 	}
 	if c.Modules {
 		conf["modules"] = map[string]any{"enabled": true, "allowUnsigned": true}
@@ -290,12 +292,12 @@ func (c *Cluster) StartNode(t testing.TB, first int) {
 	c.nodeAdmin = conf["admin"].(string)
 	c.nodes++
 	c.Node = Launch(t, Command{
-		Name: fmt.Sprintf("%s-%d", NodeName, c.nodes), Path: cmp.Or(c.Program, Binary(t)), Args: []string{"node", "run", "--config", path},
+		Name: fmt.Sprintf("%s-%d", NodeName, c.nodes), Path: cmp.Or(c.NodeBinary, Binary(t)), Args: []string{"node", "run", "--config", path},
 	})
 	hc := &http.Client{Timeout: time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	wait.For(t, startTimeout, "the node is ready", func() error {
 		if !c.Node.Running() {
-			t.Fatalf("the node ended: %s", c.Node.ErrOut())
+			t.Fatalf("the node ended: %s", c.Node.Stderr())
 		}
 		resp, err := hc.Get("http://" + conf["admin"].(string) + "/readyz")
 		if err != nil {

@@ -16,7 +16,7 @@ const (
 	CurlRefused      = 7
 	CurlPartial      = 18
 	CurlTimeout      = 28
-	CurlEmptyAnswer  = 52
+	CurlEmptyReply   = 52
 	CurlReceiveError = 56
 )
 
@@ -25,11 +25,11 @@ type CurlResult struct {
 	Code int
 	// Out is what it printed, up to 1 MiB; SHA256 is of all of it, Size the
 	// length.
-	Out    string
-	SHA256 string
-	Size   int64
-	Err    string
-	Took   time.Duration
+	Out     string
+	SHA256  string
+	Size    int64
+	Err     string
+	Elapsed time.Duration
 }
 
 // curlOut keeps the beginning of what curl prints and sums all of it up.
@@ -58,14 +58,14 @@ func (c *Cluster) Curl(ctx context.Context, t testing.TB, args ...string) CurlRe
 	began := time.Now()
 	p := Launch(t, Command{
 		Name: "curl", Path: Curl.Path(t), Args: append([]string{"-q", "--silent", "--show-error", "--noproxy", "*"}, args...),
-		Net: c.Visitor, Stdout: out, Quiet: true,
+		Net: c.DownstreamNS, Stdout: out, Quiet: true,
 	})
 	code, err := p.Wait(ctx)
 	if err != nil {
 		t.Fatalf("curl %q: %v", args, err)
 	}
 	return CurlResult{
-		Code: code, Out: out.head.String(), SHA256: hex.EncodeToString(sum.Sum(nil)), Size: out.size, Err: p.ErrOut(),
-		Took: time.Since(began),
+		Code: code, Out: out.head.String(), SHA256: hex.EncodeToString(sum.Sum(nil)), Size: out.size, Err: p.Stderr(),
+		Elapsed: time.Since(began),
 	}
 }

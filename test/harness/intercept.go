@@ -71,8 +71,8 @@ func (e *events) Write(p []byte) (int, error) {
 	}
 }
 
-// Create describes an intercept.
-type Create struct {
+// InterceptOptions describes an intercept.
+type InterceptOptions struct {
 	// Name of the intercept; Port is the workload's, by name (default
 	// PortName).
 	Name, Port string
@@ -80,26 +80,26 @@ type Create struct {
 	Context string
 	// Attach is the place of the server to begin with.
 	Attach int
-	// Local is the local port.
-	Local int
+	// LocalPort is the local port.
+	LocalPort int
 	// Args come last.
 	Args []string
 }
 
-func (o Create) args(c *Cluster) []string {
+func (o InterceptOptions) args(c *Cluster) []string {
 	port := o.Port
 	if port == "" {
 		port = PortName
 	}
 	return append([]string{
-		"intercept", "create", o.Name, "--workload", Workload, "--port", strconv.Itoa(o.Local) + ":" + port,
+		"intercept", "create", o.Name, "--workload", Workload, "--port", strconv.Itoa(o.LocalPort) + ":" + port,
 		"--attach", c.Dev.Addresses[o.Attach], "-o", "jsonl",
 	}, o.Args...)
 }
 
-// Launch starts the command and does not wait for anything. It ends with the
+// StartIntercept starts the command and does not wait for anything. It ends with the
 // test.
-func (c *Cluster) Launch(t testing.TB, o Create) *Intercept {
+func (c *Cluster) StartIntercept(t testing.TB, o InterceptOptions) *Intercept {
 	t.Helper()
 	i := &Intercept{Name: o.Name, events: events{wake: make(chan struct{})}}
 	if o.Context == "" {
@@ -117,9 +117,9 @@ const activeTimeout = 30 * time.Second
 
 // Intercept starts the command and waits until the intercept is active and
 // brings a visitor.
-func (c *Cluster) Intercept(t testing.TB, o Create) *Intercept {
+func (c *Cluster) Intercept(t testing.TB, o InterceptOptions) *Intercept {
 	t.Helper()
-	i := c.Launch(t, o)
+	i := c.StartIntercept(t, o)
 	created := i.Await(t, activeTimeout, "created", 0)
 	i.ID, i.Session = created.ID, created.Session
 	i.Await(t, activeTimeout, "active", 0)
@@ -128,7 +128,7 @@ func (c *Cluster) Intercept(t testing.TB, o Create) *Intercept {
 		v = c.Admin
 	}
 	wait.For(t, activeTimeout, "visitors reach the local process", func() error {
-		return WantAll([]Visit{v.Visit(t.Context())}, Local)
+		return CheckBackend([]Response{v.Get(t.Context())}, Local)
 	})
 	return i
 }
@@ -183,7 +183,7 @@ func (i *Intercept) await(ctx context.Context, kind string, from int) (Event, er
 		}
 		if !running {
 			return Event{}, fmt.Errorf("intercept %s ended before it said %q: exit code %d, %s",
-				i.Name, kind, i.cmd.ProcessState.ExitCode(), i.ErrOut())
+				i.Name, kind, i.cmd.ProcessState.ExitCode(), i.Stderr())
 		}
 		select {
 		case <-wake:
@@ -208,6 +208,6 @@ func (i *Intercept) Interrupt(t testing.TB) {
 		t.Fatal(err)
 	}
 	if code != interrupted {
-		t.Fatalf("intercept %s ended with %d after Ctrl-C, want %d: %s", i.Name, code, interrupted, i.ErrOut())
+		t.Fatalf("intercept %s ended with %d after Ctrl-C, want %d: %s", i.Name, code, interrupted, i.Stderr())
 	}
 }

@@ -60,7 +60,7 @@ func StartNginx(t testing.TB, ns *netnstest.Namespace, dir, name string, listen 
 	if err := os.MkdirAll(filepath.Join(n.Root, "upload"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	n.Put(t, "index.html", []byte(name+"\n"))
+	n.WriteFile(t, "index.html", []byte(name+"\n"))
 	var lines strings.Builder
 	for _, l := range listen {
 		only := ""
@@ -79,7 +79,7 @@ func StartNginx(t testing.TB, ns *netnstest.Namespace, dir, name string, listen 
 	ctx := Deadline(t, 10*time.Second)
 	err := wait.Poll(ctx, func() error {
 		if !n.Running() {
-			t.Fatalf("nginx ended: %s", n.ErrOut())
+			t.Fatalf("nginx ended: %s", n.Stderr())
 		}
 		conn, err := dialFrom(ctx, ns, netip.AddrPortFrom(loopback(listen[0].Addr()), listen[0].Port()))
 		if err != nil {
@@ -88,7 +88,7 @@ func StartNginx(t testing.TB, ns *netnstest.Namespace, dir, name string, listen 
 		return conn.Close()
 	})
 	if err != nil {
-		t.Fatalf("nginx does not answer: %v; %s", err, n.ErrOut())
+		t.Fatalf("nginx does not answer: %v; %s", err, n.Stderr())
 	}
 	return n
 }
@@ -112,8 +112,8 @@ func dialFrom(ctx context.Context, ns *netnstest.Namespace, to netip.AddrPort) (
 	return netns.Dial(ctx, ns.NS, "tcp", to.String(), nil)
 }
 
-// Put makes a file to be served.
-func (n *Nginx) Put(t testing.TB, name string, content []byte) {
+// WriteFile makes a file to be served.
+func (n *Nginx) WriteFile(t testing.TB, name string, content []byte) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(n.Root, name), content, 0o644); err != nil {
 		t.Fatal(err)

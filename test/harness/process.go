@@ -123,8 +123,8 @@ func (p *Process) Running() bool {
 	}
 }
 
-// ErrOut is what the process has written to standard error so far.
-func (p *Process) ErrOut() string { return p.errOut.String() }
+// Stderr is what the process has written to standard error so far.
+func (p *Process) Stderr() string { return p.errOut.String() }
 
 // Signal sends a signal; to a process that has ended, none.
 func (p *Process) Signal(sig syscall.Signal) error {

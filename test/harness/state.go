@@ -17,8 +17,8 @@ type listed[T any] struct {
 	Items []T `json:"items"`
 }
 
-// Intercepted is an intercept as `trivet intercept list -o json` shows it.
-type Intercepted struct {
+// InterceptInfo is an intercept as `trivet intercept list -o json` shows it.
+type InterceptInfo struct {
 	ID          string `json:"id"`
 	Name        string `json:"name"`
 	Client      string `json:"client"`
@@ -36,11 +36,11 @@ type Session struct {
 }
 
 // Intercepts asks one server, by its place among them, for all intercepts.
-func (c *Cluster) Intercepts(t testing.TB, server int) []Intercepted {
+func (c *Cluster) Intercepts(t testing.TB, server int) []InterceptInfo {
 	t.Helper()
 	r := c.Trivet(t, OperatorContext, "intercept", "list", "--server", c.Dev.Addresses[server], "-o", "json")
-	out := JSON[listed[Intercepted]](t, r).Items
-	slices.SortFunc(out, func(a, b Intercepted) int { return cmp.Compare(a.ID, b.ID) })
+	out := JSON[listed[InterceptInfo]](t, r).Items
+	slices.SortFunc(out, func(a, b InterceptInfo) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 
@@ -91,8 +91,8 @@ func (c *Cluster) Leader(t testing.TB) int {
 	return leader
 }
 
-// Lead makes a server the leader, as an operator would.
-func (c *Cluster) Lead(t testing.TB, server int) {
+// MakeLeader makes a server the leader, as an operator would.
+func (c *Cluster) MakeLeader(t testing.TB, server int) {
 	t.Helper()
 	wait.For(t, leadTimeout, "the server leads", func() error {
 		leader := c.Leader(t)
@@ -171,8 +171,8 @@ func (c *Cluster) Carriers(ctx context.Context) ([]float64, error) {
 	return through, nil
 }
 
-// Running are the places of the servers that run.
-func (c *Cluster) Running() []int {
+// RunningServers are the places of the servers that run.
+func (c *Cluster) RunningServers() []int {
 	var out []int
 	for i, p := range c.Dev.Servers {
 		if p.Running() {

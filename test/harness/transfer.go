@@ -58,17 +58,17 @@ type result struct {
 }
 
 // StartTransfers begins count transfers of size bytes each.
-func StartTransfers(ctx context.Context, count, size int, visitors ...*Visitor) *Transfers {
+func StartTransfers(ctx context.Context, count, size int, visitors ...*Downstream) *Transfers {
 	return startTransfers(ctx, nil, count, size, visitors)
 }
 
-// StartStalled is StartTransfers with readers that stop after their first bytes until
+// StartStalledTransfers is StartTransfers with readers that stop after their first bytes until
 // the gate is closed.
-func StartStalled(ctx context.Context, gate <-chan struct{}, count, size int, visitors ...*Visitor) *Transfers {
+func StartStalledTransfers(ctx context.Context, gate <-chan struct{}, count, size int, visitors ...*Downstream) *Transfers {
 	return startTransfers(ctx, gate, count, size, visitors)
 }
 
-func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, visitors []*Visitor) *Transfers {
+func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, visitors []*Downstream) *Transfers {
 	x := &Transfers{results: make(chan result, count), count: count, gate: gate}
 	for i := range count {
 		go func() {
@@ -80,8 +80,8 @@ func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, 
 	return x
 }
 
-// AwaitMoved waits until so many bytes have come back, of all together.
-func (x *Transfers) AwaitMoved(ctx context.Context, n int64) error {
+// AwaitBytes waits until so many bytes have come back, of all together.
+func (x *Transfers) AwaitBytes(ctx context.Context, n int64) error {
 	return wait.Poll(ctx, func() error {
 		if got := x.moved.Load(); got < n {
 			return fmt.Errorf("%d of %d bytes have come back", got, n)
@@ -90,8 +90,8 @@ func (x *Transfers) AwaitMoved(ctx context.Context, n int64) error {
 	})
 }
 
-// AwaitBegun waits until all have got their first bytes back.
-func (x *Transfers) AwaitBegun(ctx context.Context) error {
+// AwaitStarted waits until all have got their first bytes back.
+func (x *Transfers) AwaitStarted(ctx context.Context) error {
 	return wait.Poll(ctx, func() error {
 		if got := int(x.begun.Load()); got < x.count {
 			return fmt.Errorf("%d of %d transfers have begun", got, x.count)
@@ -112,7 +112,7 @@ func (x *Transfers) Wait() (stalls []time.Duration, err error) {
 	return stalls, errors.Join(problems...)
 }
 
-func (x *Transfers) transfer(ctx context.Context, v *Visitor, size int, seed uint64) (stall time.Duration, err error) {
+func (x *Transfers) transfer(ctx context.Context, v *Downstream, size int, seed uint64) (stall time.Duration, err error) {
 	conn, err := v.Dial(ctx)
 	if err != nil {
 		return 0, err

@@ -49,8 +49,8 @@ func StartWeb(t testing.TB) int {
 	return ln.Addr().(*net.TCPAddr).Port
 }
 
-// Speak asks what StartWeb serves, in all three ways.
-func (v *Visitor) Speak(ctx context.Context) error {
+// CheckProtocols asks what StartWeb serves, in all three ways.
+func (v *Downstream) CheckProtocols(ctx context.Context) error {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return dialFrom(ctx, v.ns, v.to) }
 	for want, choose := range map[string]func(*http.Protocols){
 		"HTTP/1.1": func(p *http.Protocols) { p.SetHTTP1(true) },

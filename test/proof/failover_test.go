@@ -18,9 +18,9 @@ const (
 	// fresh is how many connections have to be intercepted right after a
 	// failover, all of them opened at the same moment.
 	fresh = 20
-	// settle is how long the cluster may take to come to rest, far above what
+	// waitTimeout is how long the cluster may take to come to rest, far above what
 	// it takes on an idle machine.
-	settle = 60 * time.Second
+	waitTimeout = 60 * time.Second
 )
 
 func TestMain(m *testing.M) {
@@ -43,8 +43,8 @@ func TestInterceptOutlivesLeaders(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	p := &proof{c: c, local: harness.StartLocal(t)}
-	p.witness = c.Intercept(t, harness.Create{
-		Name: "witness", Port: harness.AdminPortName, Local: p.local.Port, Context: harness.OtherClientContext,
+	p.witness = c.Intercept(t, harness.InterceptOptions{
+		Name: "witness", Port: harness.AdminPortName, LocalPort: p.local.Port, Context: harness.OtherClientContext,
 	})
 	for n := range kills {
 		ok := t.Run(fmt.Sprintf("kill %d", n+1), func(t *testing.T) { p.round(t, n) })
@@ -77,9 +77,9 @@ type proof struct {
 func (p *proof) round(t *testing.T, n int) {
 	c := p.c
 	leader, attach := n/3%3, n%3
-	c.Lead(t, leader)
-	i := c.Intercept(t, harness.Create{Name: "main", Local: p.local.Port, Attach: attach})
-	if got := i.Await(t, settle, "connected", 0).Address; got != c.Dev.Addresses[attach] {
+	c.MakeLeader(t, leader)
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: p.local.Port, Attach: attach})
+	if got := i.Await(t, waitTimeout, "connected", 0).Address; got != c.Dev.Addresses[attach] {
 		t.Fatalf("the client is attached to %s, want %s", got, c.Dev.Addresses[attach])
 	}
 	sessions := c.SessionIDs(t, leader)
@@ -87,25 +87,25 @@ func (p *proof) round(t *testing.T, n int) {
 
 	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
-	if err := load.Await(harness.Deadline(t, settle), fresh, harness.Local, time.Time{}); err != nil {
+	if err := load.Await(harness.Deadline(t, waitTimeout), fresh, harness.Local, time.Time{}); err != nil {
 		t.Fatal(err)
 	}
 	killed := time.Now()
 	if err := c.Dev.Servers[leader].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	acked, err := c.Ops.FirstWrite(harness.Deadline(t, settle), leader)
+	acked, err := c.Ops.FirstWrite(harness.Deadline(t, waitTimeout), leader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := harness.WantAll(harness.Together(t.Context(), fresh, c.V4, c.V6), harness.Local); err != nil {
+	if err := harness.CheckBackend(harness.GetConcurrently(t.Context(), fresh, c.V4, c.V6), harness.Local); err != nil {
 		t.Errorf("opened after the first acknowledged write: %v", err)
 	}
-	if err := load.Await(harness.Deadline(t, settle), fresh, harness.Local, acked); err != nil {
+	if err := load.Await(harness.Deadline(t, waitTimeout), fresh, harness.Local, acked); err != nil {
 		t.Fatal(err)
 	}
 	visits := load.Stop()
-	if err := harness.WantAll(harness.After(visits, acked), harness.Local); err != nil {
+	if err := harness.CheckBackend(harness.StartedAfter(visits, acked), harness.Local); err != nil {
 		t.Errorf("of those who came after the first acknowledged write: %v", err)
 	}
 	p.untouched(t, sessions, intercepts, i)
@@ -124,12 +124,12 @@ func (p *proof) round(t *testing.T, n int) {
 
 // agreed wants every server that runs, each asked by itself, to show the same
 // intercepts, all of them ACTIVE with their owners present, and these two only.
-func (p *proof) agreed(t *testing.T, i *harness.Intercept) []harness.Intercepted {
+func (p *proof) agreed(t *testing.T, i *harness.Intercept) []harness.InterceptInfo {
 	t.Helper()
 	want := []string{i.ID, p.witness.ID}
 	slices.Sort(want)
-	var first []harness.Intercepted
-	for _, s := range p.c.Running() {
+	var first []harness.InterceptInfo
+	for _, s := range p.c.RunningServers() {
 		name := p.c.Dev.Servers[s].Name
 		got := p.c.Intercepts(t, s)
 		var ids []string
@@ -154,17 +154,17 @@ func (p *proof) agreed(t *testing.T, i *harness.Intercept) []harness.Intercepted
 
 // untouched wants sessions and intercepts as they were, on every server that
 // runs.
-func (p *proof) untouched(t *testing.T, sessions []string, intercepts []harness.Intercepted, i *harness.Intercept) {
+func (p *proof) untouched(t *testing.T, sessions []string, intercepts []harness.InterceptInfo, i *harness.Intercept) {
 	t.Helper()
 	if diff := cmp.Diff(intercepts, p.agreed(t, i)); diff != "" {
 		t.Errorf("the intercepts before and after differ (-before +after):\n%s", diff)
 	}
-	for _, s := range p.c.Running() {
+	for _, s := range p.c.RunningServers() {
 		if diff := cmp.Diff(sessions, p.c.SessionIDs(t, s)); diff != "" {
 			t.Errorf("%s: the sessions before and after differ (-before +after):\n%s", p.c.Dev.Servers[s].Name, diff)
 		}
 	}
-	if v := p.c.Admin.Visit(t.Context()); v.Err != nil || v.By != harness.Local {
+	if v := p.c.Admin.Get(t.Context()); v.Err != nil || v.Backend != harness.Local {
 		t.Errorf("a visitor of the witness's port: %v", v)
 	}
 }
@@ -172,10 +172,10 @@ func (p *proof) untouched(t *testing.T, sessions []string, intercepts []harness.
 // meanwhile says what became of those who were there at the kill or came before
 // the first acknowledged write, and when the first of all who came after the
 // kill was answered by the local process.
-func meanwhile(visits []harness.Visit, killed, acked time.Time) (text string, first time.Time) {
+func meanwhile(visits []harness.Response, killed, acked time.Time) (text string, first time.Time) {
 	open, came, lost, refused := 0, 0, 0, 0
 	for _, v := range visits {
-		bad := v.Err != nil || v.By != harness.Local
+		bad := v.Err != nil || v.Backend != harness.Local
 		switch {
 		case v.Start.Before(killed) && v.End.After(killed):
 			open++
@@ -193,7 +193,7 @@ func meanwhile(visits []harness.Visit, killed, acked time.Time) (text string, fi
 		}
 	}
 	return fmt.Sprintf("%d of %d connections open at the kill and %d of %d that came before the write were lost, the longest answer took %s",
-		lost, open, refused, came, ms(harness.Longest(visits))), first
+		lost, open, refused, came, ms(harness.MaxLatency(visits))), first
 }
 
 func ms(d time.Duration) string { return fmt.Sprintf("%.1f ms", float64(d.Microseconds())/1000) }

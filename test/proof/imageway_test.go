@@ -36,7 +36,7 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 	if err := os.WriteFile(small, containerdtest.Tar(t, containerdtest.Image{Name: "registry.test/small:1"}.Docker(t)...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, settle, "the node takes an image", func() error {
+	wait.For(t, waitTimeout, "the node takes an image", func() error {
 		if r := c.Trivet(t, harness.OperatorContext, "debug", "load-image", "--all-nodes", small); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
@@ -76,7 +76,7 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 	}
 	took := time.Since(began)
 	if code, err := p.Wait(t.Context()); code != 0 || err != nil {
-		t.Fatalf("exit %d, %v: %s%s", code, err, out.String(), p.ErrOut())
+		t.Fatalf("exit %d, %v: %s%s", code, err, out.String(), p.Stderr())
 	}
 	wantEvents(t, out.String())
 	t.Logf("%d MiB went to the node in %s", imageBytes>>20, took.Round(100*time.Millisecond))

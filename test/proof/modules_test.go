@@ -137,8 +137,8 @@ func TestBusyGuestBesideTransfers(t *testing.T) {
 	c := harness.StartServers(t)
 	c.Modules = true
 	c.StartAppAndNode(t)
-	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t)})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})
+	i.Await(t, waitTimeout, "active", 0)
 	ctx := harness.Deadline(t, 10*time.Minute)
 	// stalls has the longest wait of each transfer for its next bytes.
 	stalls := func() (all []time.Duration) {
@@ -158,7 +158,7 @@ func TestBusyGuestBesideTransfers(t *testing.T) {
 	if r := c.Trivet(t, harness.OperatorContext, "module", "deploy", dir); r.Code != 0 {
 		t.Fatal(r.Err)
 	}
-	wait.For(t, settle, "the guest is busy", func() error {
+	wait.For(t, waitTimeout, "the guest is busy", func() error {
 		if guestCPU(t) < time.Second {
 			return errors.New("it is not")
 		}

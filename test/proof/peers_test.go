@@ -89,7 +89,7 @@ func newFleet(t *testing.T) *fleet {
 		t.Fatal(err)
 	}
 	f.report(t)
-	ctx := harness.Deadline(t, settle)
+	ctx := harness.Deadline(t, waitTimeout)
 	for i := range pairs {
 		o := &olderPair{spec: wanted("older", i)}
 		o.agent = peersim.StartOlderAgent(t.Context(), peersim.OlderAgentConfig{
@@ -247,7 +247,7 @@ func (f *fleet) report(t *testing.T) {
 	})
 	select {
 	case <-first:
-	case <-time.After(settle):
+	case <-time.After(waitTimeout):
 		t.Fatal("the node has no orders")
 	}
 }
@@ -303,7 +303,7 @@ func (f *fleet) round(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.kills++
-	ctx := harness.Deadline(t, settle)
+	ctx := harness.Deadline(t, waitTimeout)
 	for i, o := range f.older {
 		f.outlive(t, ctx, o, olderAgents[i].mark, olderAgents[i].hit, olderClients[i].mark)
 	}
@@ -368,7 +368,7 @@ func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMa
 // goOn waits until a newer pair is as it was. Neither has another session ever.
 func (f *fleet) goOn(t *testing.T, n *newerPair) {
 	t.Helper()
-	wait.For(t, settle, "the newer intercept is served", func() error {
+	wait.For(t, waitTimeout, "the newer intercept is served", func() error {
 		if own := n.client.Intercepts(); len(own) != 1 || own[0].GetId() != n.id || own[0].GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 			return fmt.Errorf("the client sees %v", own)
 		}

@@ -22,8 +22,8 @@ func TestReadersThatStop(t *testing.T) {
 		perReader, slack = 1 << 20, 48 << 20
 	)
 	c := harness.Start(t)
-	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t), Args: []string{"--path", "relay"}})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t), Args: []string{"--path", "relay"}})
+	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitCarriers(t, 0)
 	ctx := harness.Deadline(t, 5*time.Minute)
 	alone := func() time.Duration {
@@ -45,7 +45,7 @@ func TestReadersThatStop(t *testing.T) {
 		was[name] = resident(t, pid)
 	}
 	gate := make(chan struct{})
-	x := harness.StartStalled(ctx, gate, readers, size, c.V4, c.V6)
+	x := harness.StartStalledTransfers(ctx, gate, readers, size, c.V4, c.V6)
 	half := time.NewTicker(stop / 2)
 	defer half.Stop()
 	<-half.C // until then they fill what the kernel keeps for them

@@ -55,12 +55,12 @@ func started(t *testing.T, c *harness.Cluster, server int) { t.Helper(); c.Resta
 
 func cutOff(t *testing.T, c *harness.Cluster, server int) {
 	t.Helper()
-	harness.CutOff(t, c.Dev.Addresses[server])
+	harness.BlockPort(t, c.Dev.Addresses[server])
 }
 
 func joined(t *testing.T, c *harness.Cluster, server int) {
 	t.Helper()
-	harness.Rejoin(t, c.Dev.Addresses[server])
+	harness.UnblockPort(t, c.Dev.Addresses[server])
 }
 
 var losses = []loss{
@@ -70,10 +70,10 @@ var losses = []loss{
 	{name: "killed, being the leader", leads: true, begin: killed, end: started},
 	{name: "cut off from the node itself", direct: true, begin: func(t *testing.T, c *harness.Cluster, _ int) {
 		t.Helper()
-		harness.CutOff(t, c.Direct)
+		harness.BlockPort(t, c.DirectAddr)
 	}, end: func(t *testing.T, c *harness.Cluster, _ int) {
 		t.Helper()
-		harness.Rejoin(t, c.Direct)
+		harness.UnblockPort(t, c.DirectAddr)
 	}},
 }
 
@@ -105,26 +105,26 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 func relayRound(t *testing.T, c *harness.Cluster, l loss, server, echo int) ([]time.Duration, error) {
 	t.Helper()
 	if l.leads {
-		c.Lead(t, server)
+		c.MakeLeader(t, server)
 	} else {
-		c.Lead(t, (server+1)%len(c.Dev.Servers))
+		c.MakeLeader(t, (server+1)%len(c.Dev.Servers))
 	}
 	c.AwaitNoCarriers(t)
 	path := "relay"
 	if l.direct {
 		path = "auto"
 	}
-	i := c.Launch(t, harness.Create{Name: "main", Local: echo, Attach: server, Args: []string{"--path", path}})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: echo, Attach: server, Args: []string{"--path", path}})
+	i.Await(t, waitTimeout, "active", 0)
 	defer i.Interrupt(t)
-	ctx := harness.Deadline(t, 3*settle)
+	ctx := harness.Deadline(t, 3*waitTimeout)
 	if l.direct {
 		c.AwaitDirect(t)
 	} else {
 		c.AwaitCarriers(t, server)
 	}
 	x := harness.StartTransfers(ctx, relayStreams, relaySize, c.V4, c.V6)
-	if err := x.AwaitBegun(ctx); err != nil {
+	if err := x.AwaitStarted(ctx); err != nil {
 		return nil, err
 	}
 	through, err := c.Carriers(ctx)
@@ -135,7 +135,7 @@ func relayRound(t *testing.T, c *harness.Cluster, l loss, server, echo int) ([]t
 	l.begin(t, c, server)
 	stalls, err := x.Wait()
 	l.end(t, c, server)
-	if err := c.Dev.WaitReady(harness.Deadline(t, settle), server); err != nil {
+	if err := c.Dev.WaitReady(harness.Deadline(t, waitTimeout), server); err != nil {
 		return nil, err
 	}
 	return stalls, err

@@ -198,7 +198,7 @@ func (f *rollouts) kill(t *testing.T) int {
 // agree waits until every node runs what is wanted, and the servers say so.
 func (f *rollouts) agree(t *testing.T) {
 	t.Helper()
-	wait.For(t, settle, "servers and nodes agree", func() error {
+	wait.For(t, waitTimeout, "servers and nodes agree", func() error {
 		res, err := f.api.List(t.Context(), new(modulev1.ListRequest))
 		if err != nil {
 			return err

@@ -8,8 +8,8 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// programs counts those of a name that are in the kernel.
-func programs(t *testing.T, name string) (n int) {
+// countBPFPrograms counts those of a name that are in the kernel.
+func countBPFPrograms(t *testing.T, name string) (n int) {
 	t.Helper()
 	for id := ebpf.ProgramID(0); ; {
 		next, err := ebpf.ProgramGetNextID(id)

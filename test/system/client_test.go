@@ -28,33 +28,33 @@ func TestForegroundIntercept(t *testing.T) {
 // nobodyListens intercepts for a local process that is not there.
 func nobodyListens(t *testing.T, c *harness.Cluster) {
 	port := harness.FreePort(t)
-	i := c.Launch(t, harness.Create{Name: "main", Local: port})
-	warning := i.Await(t, settle, "warning", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: port})
+	warning := i.Await(t, waitTimeout, "warning", 0)
 	wantText(t, "warning", warning.Message, fmt.Sprintf("nothing listens on 127.0.0.1:%d", port))
 	wantText(t, "hint", warning.Hint, fmt.Sprintf("port %d", port))
 	if created := i.Events("created", 0); len(created) > 0 {
 		t.Errorf("the warning came after the intercept: %+v", created)
 	}
-	i.Await(t, settle, "active", 0)
+	i.Await(t, waitTimeout, "active", 0)
 	// Active means that new connections are stolen, from the moment on that
 	// the agent has armed the port.
-	wait.For(t, settle, "a visitor is refused", func() error {
-		if v := c.V4.Visit(t.Context()); v.Err == nil {
+	wait.For(t, waitTimeout, "a visitor is refused", func() error {
+		if v := c.V4.Get(t.Context()); v.Err == nil {
 			return fmt.Errorf("a visit was %v", v)
 		}
 		return nil
 	})
 
-	for _, v := range []*harness.Visitor{c.V4, c.V6} {
+	for _, v := range []*harness.Downstream{c.V4, c.V6} {
 		from := i.Mark()
-		r := c.Curl(harness.Deadline(t, settle), t, v.URL("index.html"))
-		if r.Code != harness.CurlReceiveError && r.Code != harness.CurlEmptyAnswer && r.Code != harness.CurlRefused {
+		r := c.Curl(harness.Deadline(t, waitTimeout), t, v.URL("index.html"))
+		if r.Code != harness.CurlReceiveError && r.Code != harness.CurlEmptyReply && r.Code != harness.CurlRefused {
 			t.Errorf("curl: exit %d, printed %q, %s; want a reset", r.Code, r.Out, r.Err)
 		}
-		if r.Took > time.Second {
-			t.Errorf("the visitor was refused after %s", r.Took)
+		if r.Elapsed > time.Second {
+			t.Errorf("the visitor was refused after %s", r.Elapsed)
 		}
-		refused := i.Await(t, settle, "refused", from)
+		refused := i.Await(t, waitTimeout, "refused", from)
 		wantText(t, "refusal", refused.Message, "nothing listens on")
 		wantText(t, "hint of the refusal", refused.Hint, fmt.Sprintf("port %d", port))
 	}
@@ -84,7 +84,7 @@ func wantText(t *testing.T, what, got, want string) {
 // interrupted ends the command with Ctrl-C.
 func interrupted(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	before := c.SessionIDs(t, 0)
-	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Attach: 1})
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port, Attach: 1})
 	if !slices.Contains(c.SessionIDs(t, 2), i.Session) {
 		t.Errorf("the session %s is not shown", i.Session)
 	}
@@ -92,7 +92,7 @@ func interrupted(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	if removed := i.Events("removed", 0); len(removed) != 1 {
 		t.Errorf("removed was said %d times, want once", len(removed))
 	}
-	answeredBy(t, c, harness.App)
+	wantBackend(t, c, harness.App)
 	c.WantSameState(t)
 	for s := range c.Dev.Servers {
 		if got := c.Intercepts(t, s); len(got) != 0 {
@@ -116,14 +116,14 @@ const (
 
 // ownerVanishes kills the client, as a laptop that loses its power.
 func ownerVanishes(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
-	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
 	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
 	killed := time.Now()
 	if err := i.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := load.Await(harness.Deadline(t, settle), 20, harness.App, killed); err != nil {
+	if err := load.Await(harness.Deadline(t, waitTimeout), 20, harness.App, killed); err != nil {
 		t.Fatal(err)
 	}
 	limit := max(ownerGrace, c.Started.Add(leaderGrace).Sub(killed)) + awayMargin
@@ -131,7 +131,7 @@ func ownerVanishes(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 		t.Errorf("the app answered 20 connections only %s after the kill, want at most %s", took, limit)
 	}
 	wait.For(t, limit, "the owner is shown as away", func() error {
-		for _, s := range c.Running() {
+		for _, s := range c.RunningServers() {
 			got := c.Intercepts(t, s)
 			if len(got) != 1 || got[0].ID != i.ID {
 				t.Fatalf("server %d shows %+v, want the intercept %s", s, got, i.ID)
@@ -143,19 +143,19 @@ func ownerVanishes(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 		return nil
 	})
 	away := time.Now()
-	if err := load.Await(harness.Deadline(t, settle), 20, harness.App, away); err != nil {
+	if err := load.Await(harness.Deadline(t, waitTimeout), 20, harness.App, away); err != nil {
 		t.Fatal(err)
 	}
-	for _, v := range harness.After(load.Stop(), away) {
-		if v.Err != nil || v.By != harness.App {
+	for _, v := range harness.StartedAfter(load.Stop(), away) {
+		if v.Err != nil || v.Backend != harness.App {
 			t.Errorf("a connection that began when the owner was away: %v", v)
 		}
 	}
 
 	// Whoever asks for it may have the port now.
-	other := c.Intercept(t, harness.Create{Name: "mine", Local: local.Port, Context: harness.OtherClientContext, Args: []string{"--force"}})
-	answeredBy(t, c, harness.Local)
+	other := c.Intercept(t, harness.InterceptOptions{Name: "mine", LocalPort: local.Port, Context: harness.OtherClientContext, Args: []string{"--force"}})
+	wantBackend(t, c, harness.Local)
 	other.Interrupt(t)
-	answeredBy(t, c, harness.App)
+	wantBackend(t, c, harness.App)
 	c.WantSameState(t)
 }

@@ -48,7 +48,7 @@ func (r *replica) join(t *testing.T) {
 }
 
 // visitor is one of the container.
-func (r *replica) visitor() *harness.Visitor { return harness.NewVisitor(r.from, r.at) }
+func (r *replica) visitor() *harness.Downstream { return harness.NewDownstream(r.from, r.at) }
 
 // enter opens a connection and returns who has greeted there. An app also says who it
 // takes the visitor for, which has to be right.
@@ -120,7 +120,7 @@ func startReplicas(t *testing.T, d *containerdtest.Daemon) replicas {
 func (rs replicas) answered(t *testing.T, by ...string) {
 	t.Helper()
 	for i, r := range rs {
-		wait.For(t, settle, "visitors of "+r.ID+" are answered by "+by[i], func() error {
+		wait.For(t, waitTimeout, "visitors of "+r.ID+" are answered by "+by[i], func() error {
 			got, err := r.visit(t.Context())
 			if err == nil && got != by[i] {
 				err = fmt.Errorf("%q answered", got)
@@ -173,8 +173,8 @@ func (rs replicas) follow(t *testing.T, c *harness.Cluster, d *containerdtest.Da
 	const local = "developer"
 	apps := []string{rs[0].ID, rs[1].ID}
 	rs.answered(t, apps...)
-	i := c.Launch(t, harness.Create{Name: "main", Local: greet(t, local)})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: greet(t, local)})
+	i.Await(t, waitTimeout, "active", 0)
 	rs.answered(t, local, local)
 
 	rs[1].Stop(t)
@@ -192,10 +192,10 @@ func (rs replicas) follow(t *testing.T, c *harness.Cluster, d *containerdtest.Da
 // speak has the developer answer in what services speak.
 func (rs replicas) speak(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	i := c.Launch(t, harness.Create{Name: "web", Local: harness.StartWeb(t)})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "web", LocalPort: harness.StartWeb(t)})
+	i.Await(t, waitTimeout, "active", 0)
 	for _, r := range rs {
-		if err := r.visitor().Speak(harness.Deadline(t, settle)); err != nil {
+		if err := r.visitor().CheckProtocols(harness.Deadline(t, waitTimeout)); err != nil {
 			t.Errorf("%s: %v", r.ID, err)
 		}
 	}
@@ -215,18 +215,18 @@ func (rs replicas) outliveAnUpgrade(t *testing.T, c *harness.Cluster) {
 		defer conn.Close()
 		apps = append(apps, conn)
 	}
-	i := c.Launch(t, harness.Create{Name: "echo", Local: harness.StartEcho(t)})
-	i.Await(t, settle, "active", 0)
-	talks := harness.StartTalks(t, 20, rs[0].visitor(), rs[1].visitor())
-	talks.GoOn(t, settle)
-	upgrade(t, c)
-	talks.GoOn(t, settle)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "echo", LocalPort: harness.StartEcho(t)})
+	i.Await(t, waitTimeout, "active", 0)
+	talks := harness.StartEchoConns(t, 20, rs[0].visitor(), rs[1].visitor())
+	talks.AwaitProgress(t, waitTimeout)
+	upgradeNode(t, c)
+	talks.AwaitProgress(t, waitTimeout)
 	for n, conn := range apps {
 		if err := exchange(conn, []byte("are you still there?")); err != nil {
 			t.Errorf("the connection with %s: %v", rs[n].ID, err)
 		}
 	}
-	if err := talks.Finish(harness.Deadline(t, settle)); err != nil {
+	if err := talks.Finish(harness.Deadline(t, waitTimeout)); err != nil {
 		t.Error(err)
 	}
 	i.Interrupt(t)
@@ -236,7 +236,7 @@ func (rs replicas) outliveAnUpgrade(t *testing.T, c *harness.Cluster) {
 // lookAtContainers sees an app's system calls, and in the node's log what became of its pod.
 func lookAtContainers(t *testing.T, c *harness.Cluster, both replicas) {
 	t.Helper()
-	env := debugger(t, c)
+	env := loginDebugUser(t, c)
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -258,7 +258,7 @@ func lookAtContainers(t *testing.T, c *harness.Cluster, both replicas) {
 // listProcesses sees what runs in the containers by now, of which one has started again.
 func listProcesses(t *testing.T, c *harness.Cluster, both replicas) {
 	t.Helper()
-	wait.For(t, settle, "the processes of both containers are listed", func() error {
+	wait.For(t, waitTimeout, "the processes of both containers are listed", func() error {
 		r := c.Trivet(t, harness.OperatorContext, "process", "list", "--node", harness.NodeName)
 		for _, x := range both {
 			if r.Code != 0 || !slices.Contains(strings.Fields(r.Out), strconv.Itoa(x.PID)) {
@@ -272,7 +272,7 @@ func listProcesses(t *testing.T, c *harness.Cluster, both replicas) {
 // uninstall has the agents taken away, which no container notices.
 func uninstall(t *testing.T, c *harness.Cluster, both replicas) {
 	t.Helper()
-	ctx := harness.Deadline(t, settle)
+	ctx := harness.Deadline(t, waitTimeout)
 	m := managersvc.NewManagerClient(plainly(t, c, 0))
 	alice, err := m.ArriveAsClient(ctx, published("alice", "2.30.0", harness.Namespace))
 	if err != nil {
@@ -287,7 +287,7 @@ func uninstall(t *testing.T, c *harness.Cluster, both replicas) {
 		t.Fatal(err)
 	}
 	for _, r := range both {
-		wait.For(t, settle, "the agent of "+r.ID+" leaves the kernel", func() error {
+		wait.For(t, waitTimeout, "the agent of "+r.ID+" leaves the kernel", func() error {
 			if r.stolen(t) {
 				return errors.New("there is still a program")
 			}
@@ -305,7 +305,7 @@ func loadImage(t *testing.T, c *harness.Cluster) {
 	if err := os.WriteFile(file, containerdtest.Tar(t, containerdtest.Greeter(t).Docker(t)...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, settle, "the node takes an image", func() error {
+	wait.For(t, waitTimeout, "the node takes an image", func() error {
 		r := c.Trivet(t, harness.OperatorContext, "debug", "load-image", file, "--node", harness.NodeName)
 		if r.Code != 0 {
 			return errors.New(r.Err)

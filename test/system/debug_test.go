@@ -19,9 +19,9 @@ import (
 // certificate for that; another one is not enough.
 func lookInto(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	env := debugger(t, c)
+	env := loginDebugUser(t, c)
 	read := []string{"debug", "logs", "root.holder", "--node", harness.NodeName}
-	wait.For(t, settle, "the node's log can be read", func() error {
+	wait.For(t, waitTimeout, "the node's log can be read", func() error {
 		if r := harness.Trivet(t, env, read...); r.Code != 0 || !strings.Contains(r.Out, "node starts") {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}
@@ -36,8 +36,8 @@ func lookInto(t *testing.T, c *harness.Cluster) {
 	}
 }
 
-// debugger returns the environment of somebody who may debug nodes.
-func debugger(t *testing.T, c *harness.Cluster) (env []string) {
+// loginDebugUser returns the environment of somebody who may debug nodes.
+func loginDebugUser(t *testing.T, c *harness.Cluster) (env []string) {
 	t.Helper()
 	token := strings.TrimSpace(c.Trivet(t, harness.OperatorContext, "token", "create", "--role", "debug", "--name", "dora").Out)
 	env = []string{"TRIVET_CONFIG=" + filepath.Join(t.TempDir(), "context.yaml")}

@@ -25,19 +25,19 @@ func TestExistingConnections(t *testing.T) {
 		for _, conn := range early {
 			ask(t, conn, harness.App)
 		}
-		i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Args: []string{"--existing", tc.mode}})
+		i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port, Args: []string{"--existing", tc.mode}})
 		if got := i.Events("active", 0)[0].Message; !strings.Contains(got, tc.told) {
 			t.Errorf("%s: the owner was told %q, want %q", tc.mode, got, tc.told)
 		}
 		for _, conn := range early {
 			if tc.ends {
-				ends(t, conn, settle)
+				ends(t, conn, waitTimeout)
 			} else {
 				ask(t, conn, harness.App)
 			}
 			conn.Close()
 		}
-		answeredBy(t, c, harness.Local)
+		wantBackend(t, c, harness.Local)
 		i.Interrupt(t)
 		released(t, c)
 	}

@@ -37,8 +37,8 @@ func TestInterceptSurvivesLeaderLoss(t *testing.T) {
 			for range rounds {
 				leader := c.Leader(t)
 				attach := tc.attach(leader)
-				i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Attach: attach})
-				if got := i.Await(t, settle, "connected", 0).Address; got != c.Dev.Addresses[attach] {
+				i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port, Attach: attach})
+				if got := i.Await(t, waitTimeout, "connected", 0).Address; got != c.Dev.Addresses[attach] {
 					t.Fatalf("the client is attached to %s, want %s", got, c.Dev.Addresses[attach])
 				}
 				loseLeader(t, c, i, leader)
@@ -50,15 +50,15 @@ func TestInterceptSurvivesLeaderLoss(t *testing.T) {
 	for server, p := range c.Dev.Servers {
 		t.Run("the leader is told to stop/"+p.Name, func(t *testing.T) { stopLeader(t, c, local, server) })
 	}
-	answeredBy(t, c, harness.App)
+	wantBackend(t, c, harness.App)
 	c.WantSameState(t)
 }
 
 // stopLeader tells the leader, to which the client is attached, to stop, under
 // load and while somebody writes through another server.
 func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader int) {
-	c.Lead(t, leader)
-	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Attach: leader})
+	c.MakeLeader(t, leader)
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port, Attach: leader})
 	sessions := c.SessionIDs(t, leader)
 	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
@@ -66,7 +66,7 @@ func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader i
 	defer w.stop()
 
 	// A busy machine may have cost it the lead meanwhile.
-	c.Lead(t, leader)
+	c.MakeLeader(t, leader)
 	signalled := time.Now()
 	stopped := c.Dev.Servers[leader]
 	if err := stopped.Signal(syscall.SIGTERM); err != nil {
@@ -74,11 +74,11 @@ func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader i
 	}
 	select {
 	case <-stopped.Done():
-	case <-harness.Deadline(t, settle).Done():
+	case <-harness.Deadline(t, waitTimeout).Done():
 		t.Fatalf("%s did not end", stopped.Name)
 	}
 	ended := time.Now()
-	if err := load.Await(harness.Deadline(t, settle), 20, harness.Local, ended); err != nil {
+	if err := load.Await(harness.Deadline(t, waitTimeout), 20, harness.Local, ended); err != nil {
 		t.Fatal(err)
 	}
 	longest, err := w.stop()
@@ -93,14 +93,14 @@ func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader i
 	}
 	wantLogged(t, stopped.LogFile, "leadership handed over")
 	visits := load.Stop()
-	if err := harness.WantAll(visits, harness.Local); err != nil {
+	if err := harness.CheckBackend(visits, harness.Local); err != nil {
 		t.Errorf("while the leader stopped: %v", err)
 	}
-	if got := harness.Longest(visits); got > time.Second {
+	if got := harness.MaxLatency(visits); got > time.Second {
 		t.Errorf("a visitor waited for %s while the leader stopped", got)
 	}
 	t.Logf("%s ended %s after SIGTERM, the longest write took %s, the longest visit %s", stopped.Name,
-		ended.Sub(signalled).Round(time.Millisecond), longest.Round(time.Millisecond), harness.Longest(visits).Round(time.Millisecond))
+		ended.Sub(signalled).Round(time.Millisecond), longest.Round(time.Millisecond), harness.MaxLatency(visits).Round(time.Millisecond))
 	wantIntercept(t, c, i)
 	wantSessions(t, c, sessions)
 	c.Restart(t, leader)
@@ -154,7 +154,7 @@ func logged(file, text string) error {
 // wantSessions wants exactly these sessions on every server that runs.
 func wantSessions(t *testing.T, c *harness.Cluster, want []string) {
 	t.Helper()
-	for _, s := range c.Running() {
+	for _, s := range c.RunningServers() {
 		if diff := cmp.Diff(want, c.SessionIDs(t, s)); diff != "" {
 			t.Errorf("%s: the sessions before and after differ (-before +after):\n%s", c.Dev.Servers[s].Name, diff)
 		}
@@ -173,12 +173,12 @@ func loseLeader(t *testing.T, c *harness.Cluster, i *harness.Intercept, leader i
 	if err := c.Dev.Servers[leader].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	acked, err := c.Ops.FirstWrite(harness.Deadline(t, settle), leader)
+	acked, err := c.Ops.FirstWrite(harness.Deadline(t, waitTimeout), leader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	visits := harness.Together(t.Context(), 20, c.V4, c.V6)
-	if err := harness.WantAll(visits, harness.Local); err != nil {
+	visits := harness.GetConcurrently(t.Context(), 20, c.V4, c.V6)
+	if err := harness.CheckBackend(visits, harness.Local); err != nil {
 		t.Errorf("after the failover: %v", err)
 	}
 	t.Logf("%s was killed: first write after %s, 20 connections more answered after %s", c.Dev.Servers[leader].Name,
@@ -198,7 +198,7 @@ func loseLeader(t *testing.T, c *harness.Cluster, i *harness.Intercept, leader i
 // runs, each asked by itself.
 func wantIntercept(t *testing.T, c *harness.Cluster, i *harness.Intercept) {
 	t.Helper()
-	for _, s := range c.Running() {
+	for _, s := range c.RunningServers() {
 		got := c.Intercepts(t, s)
 		if len(got) != 1 || got[0].ID != i.ID || got[0].Disposition != "ACTIVE" || got[0].OwnerState != "PRESENT" {
 			t.Errorf("%s shows %+v, want the intercept %s ACTIVE with its owner PRESENT", c.Dev.Servers[s].Name, got, i.ID)

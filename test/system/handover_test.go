@@ -25,26 +25,26 @@ import (
 // answered by anybody else.
 func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 	c := harness.StartServers(t)
-	c.Program = filepath.Join(c.Dir, "trivet")
-	install(t, c.Program)
+	c.NodeBinary = filepath.Join(c.Dir, "trivet")
+	install(t, c.NodeBinary)
 	c.StartAppAndNode(t)
-	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t)})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})
+	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitDirect(t)
 	active := i.Mark()
 
 	const each = 30
-	all := []*harness.Talks{harness.StartTalks(t, each, c.V4, c.V6)}
+	all := []*harness.EchoConns{harness.StartEchoConns(t, each, c.V4, c.V6)}
 	goOn := func() {
 		t.Helper()
 		for _, x := range all {
-			x.GoOn(t, 2*settle)
+			x.AwaitProgress(t, 2*waitTimeout)
 		}
 	}
 	// Much is on its way all the time, to readers who take it at the end.
-	ctx, gate := harness.Deadline(t, 4*settle), make(chan struct{})
-	transfers := harness.StartStalled(ctx, gate, 8, 4<<20, c.V4, c.V6)
-	if err := transfers.AwaitBegun(ctx); err != nil {
+	ctx, gate := harness.Deadline(t, 4*waitTimeout), make(chan struct{})
+	transfers := harness.StartStalledTransfers(ctx, gate, 8, 4<<20, c.V4, c.V6)
+	if err := transfers.AwaitStarted(ctx); err != nil {
 		t.Fatal(err)
 	}
 	calls := startCalls(c.V4, c.V6)
@@ -52,21 +52,21 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 	holder := c.Node.PID()
 	refuse(t, c)
 	for _, between := range []func(){
-		func() { harness.CutOff(t, c.Direct) }, // everything goes through servers
+		func() { harness.BlockPort(t, c.DirectAddr) }, // everything goes through servers
 		func() {
 			if err := c.Dev.Servers[1].Kill(); err != nil {
 				t.Fatal(err)
 			}
 		},
-		func() { c.Restart(t, 1); harness.Rejoin(t, c.Direct) },
+		func() { c.Restart(t, 1); harness.UnblockPort(t, c.DirectAddr) },
 	} {
 		goOn()
-		install(t, c.Program)
-		upgrade(t, c)
+		install(t, c.NodeBinary)
+		upgradeNode(t, c)
 		between()
 		goOn()
 		calls.goOn(t)
-		all = append(all, harness.StartTalks(t, each, c.V6, c.V4))
+		all = append(all, harness.StartEchoConns(t, each, c.V6, c.V4))
 	}
 	goOn()
 	close(gate)
@@ -93,16 +93,16 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 	if _, err := io.ReadFull(last, make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
-	upgrade(t, c)
+	upgradeNode(t, c)
 	for _, x := range all {
-		if err := x.Finish(harness.Deadline(t, 2*settle)); err != nil {
+		if err := x.Finish(harness.Deadline(t, 2*waitTimeout)); err != nil {
 			t.Error(err)
 		}
 	}
 	if r := c.Trivet(t, harness.ClientContext, "intercept", "delete", "main"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
-	if err := last.SetReadDeadline(time.Now().Add(settle)); err != nil {
+	if err := last.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := last.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
@@ -136,12 +136,12 @@ func put(t *testing.T, path string, program []byte) {
 func refuse(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	before := c.TrafficPID(t)
-	put(t, c.Program, []byte("#!/bin/sh\necho this is broken\nexit 0\n"))
+	put(t, c.NodeBinary, []byte("#!/bin/sh\necho this is broken\nexit 0\n"))
 	if err := c.Node.Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, settle, "the node says why it goes on as it is", func() error {
-		if !strings.Contains(c.Node.ErrOut(), "this is broken") {
+	wait.For(t, waitTimeout, "the node says why it goes on as it is", func() error {
+		if !strings.Contains(c.Node.Stderr(), "this is broken") {
 			return errors.New("it does not")
 		}
 		return nil
@@ -151,14 +151,14 @@ func refuse(t *testing.T, c *harness.Cluster) {
 	}
 }
 
-// upgrade has the node do so, and waits until the next traffic process serves.
-func upgrade(t *testing.T, c *harness.Cluster) {
+// upgradeNode has the node do so, and waits until the next traffic process serves.
+func upgradeNode(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	before := c.TrafficPID(t)
 	if err := c.Node.Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, settle, "another process serves", func() error {
+	wait.For(t, waitTimeout, "another process serves", func() error {
 		if c.TrafficPID(t) == before {
 			return errors.New("it is the same")
 		}
@@ -174,7 +174,7 @@ type calls struct {
 	err    error // of the one who was the last because of it
 }
 
-func startCalls(visitors ...*harness.Visitor) *calls {
+func startCalls(visitors ...*harness.Downstream) *calls {
 	ctx, cancel := context.WithCancel(context.Background())
 	x := &calls{cancel: cancel, ended: make(chan struct{})}
 	go func() {
@@ -192,8 +192,8 @@ func startCalls(visitors ...*harness.Visitor) *calls {
 
 var errOther = errors.New("that is no echo")
 
-func call(v *harness.Visitor, n int) error {
-	ctx, cancel := context.WithTimeout(context.Background(), settle)
+func call(v *harness.Downstream, n int) error {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	conn, err := v.Dial(ctx)
 	if err != nil {
@@ -202,7 +202,7 @@ func call(v *harness.Visitor, n int) error {
 	defer conn.Close()
 	said := fmt.Appendf(nil, "call %d", n)
 	heard := make([]byte, len(said))
-	if err := conn.SetDeadline(time.Now().Add(settle)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(waitTimeout)); err != nil {
 		return err
 	}
 	if _, err := conn.Write(said); err != nil {
@@ -218,7 +218,7 @@ func call(v *harness.Visitor, n int) error {
 func (x *calls) goOn(t *testing.T) {
 	t.Helper()
 	before := x.count.Load()
-	wait.For(t, settle, "visitors are served", func() error {
+	wait.For(t, waitTimeout, "visitors are served", func() error {
 		select {
 		case <-x.ended:
 			t.Fatal(x.err)

@@ -8,8 +8,8 @@ import (
 	"trivet/test/harness"
 )
 
-// settle is how long the cluster may take to come to rest after something was
+// waitTimeout is how long the cluster may take to come to rest after something was
 // broken, far above what it takes on an idle machine.
-const settle = 30 * time.Second
+const waitTimeout = 30 * time.Second
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }

@@ -23,7 +23,7 @@ func TestModulesRunOnNodes(t *testing.T) {
 	c.StartAppAndNode(t)
 	list := func(want string) {
 		t.Helper()
-		wait.For(t, settle, "the module is "+want, func() error {
+		wait.For(t, waitTimeout, "the module is "+want, func() error {
 			r := c.Trivet(t, harness.OperatorContext, "module", "list", "-o", "json")
 			if !strings.Contains(strings.Join(strings.Fields(r.Out), ""), want) {
 				return errors.New(r.Out + r.Err)
@@ -39,13 +39,13 @@ func TestModulesRunOnNodes(t *testing.T) {
 	}
 	ok("module", "deploy", "exec-snoop")
 	list(`"node":"` + harness.NodeName + `","state":"running"`)
-	if n := programs(t, "on_exec"); n != 1 {
+	if n := countBPFPrograms(t, "on_exec"); n != 1 {
 		t.Errorf("the kernel has %d programs of it", n)
 	}
 
-	upgrade(t, c)
-	wait.For(t, settle, "the next process runs it", func() error {
-		if n := programs(t, "on_exec"); n != 1 {
+	upgradeNode(t, c)
+	wait.For(t, waitTimeout, "the next process runs it", func() error {
+		if n := countBPFPrograms(t, "on_exec"); n != 1 {
 			return errors.New("it does not")
 		}
 		return nil
@@ -73,8 +73,8 @@ func TestModulesRunOnNodes(t *testing.T) {
 
 	ok("module", "undeploy", "exec-snoop")
 	list(`"name":"exec-snoop","state":"undeployed"`)
-	wait.For(t, settle, "nothing of it is in the kernel", func() error {
-		if n := programs(t, "on_exec"); n != 0 {
+	wait.For(t, waitTimeout, "nothing of it is in the kernel", func() error {
+		if n := countBPFPrograms(t, "on_exec"); n != 0 {
 			return errors.New("there is")
 		}
 		return nil

@@ -28,8 +28,8 @@ func paths(t *testing.T, c *harness.Cluster) map[string]int {
 func TestConnectionsOutliveTheDirectWay(t *testing.T) {
 	c := harness.Start(t)
 	const streams = 8
-	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t)})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})
+	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitDirect(t)
 	var conns []net.Conn
 	said := func(what string) {
@@ -53,7 +53,7 @@ func TestConnectionsOutliveTheDirectWay(t *testing.T) {
 	if got := paths(t, c); got["direct"] != streams {
 		t.Errorf("paths: %v", got)
 	}
-	harness.CutOff(t, c.Direct)
+	harness.BlockPort(t, c.DirectAddr)
 	said("through a server")
 	if got := paths(t, c); got["relay"] != streams {
 		t.Errorf("paths after the direct way was lost: %v", got)
@@ -68,8 +68,8 @@ func TestConnectionsOutliveTheDirectWay(t *testing.T) {
 // none.)
 func TestConnectionsOutliveALaptopThatSleeps(t *testing.T) {
 	c := harness.Start(t)
-	i := c.Launch(t, harness.Create{Name: "main", Local: harness.StartEcho(t)})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})
+	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitDirect(t)
 	conn := open(t, c.V4)
 	for n := range 2 {
@@ -96,7 +96,7 @@ func TestConnectionsOutliveALaptopThatSleeps(t *testing.T) {
 			t.Fatalf("what was said while it slept: %v", err)
 		}
 	}
-	if e := i.Await(t, settle, "resumed", 0); e.Message == "" {
+	if e := i.Await(t, waitTimeout, "resumed", 0); e.Message == "" {
 		t.Error("the user is not told in words")
 	}
 }
@@ -107,12 +107,12 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 	c := harness.Start(t)
 	const streams, size = 16, 4 << 20
 	echo := harness.StartEcho(t)
-	i := c.Launch(t, harness.Create{Name: "main", Local: echo, Attach: 1, Args: []string{"--path", "relay"}})
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: echo, Attach: 1, Args: []string{"--path", "relay"}})
+	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitCarriers(t, 1)
-	ctx := harness.Deadline(t, 2*settle)
+	ctx := harness.Deadline(t, 2*waitTimeout)
 	x := harness.StartTransfers(ctx, streams, size, c.V4, c.V6)
-	if err := x.AwaitMoved(ctx, streams*size/4); err != nil {
+	if err := x.AwaitBytes(ctx, streams*size/4); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.Dev.Servers[1].Kill(); err != nil {
@@ -127,7 +127,7 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 		longest = max(longest, s)
 	}
 	t.Logf("the longest wait for the next bytes was %s", longest.Round(time.Millisecond))
-	if e := i.Await(t, settle, "resumed", 0); e.Message == "" {
+	if e := i.Await(t, waitTimeout, "resumed", 0); e.Message == "" {
 		t.Error("the user is not told in words")
 	}
 	c.Restart(t, 1)
@@ -144,7 +144,7 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 	if r := c.Trivet(t, harness.ClientContext, "intercept", "delete", "main"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
-	if err := conn.SetReadDeadline(time.Now().Add(settle)); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {

@@ -21,12 +21,12 @@ const failOpen = time.Second
 func TestNodeFails(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
-	i := c.Intercept(t, harness.Create{Name: "main", Local: harness.StartLocal(t).Port})
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port})
 	t.Run("the traffic process hangs", func(t *testing.T) {
 		// Who comes while the process hangs unnoticed is caught in its
 		// listener: the first one that the app answers is looked for.
 		loseTraffic(t, c, i, syscall.SIGSTOP, func(ctx context.Context, since time.Time) (time.Duration, error) {
-			v, err := first(ctx, c, func(v harness.Visit) bool { return v.By == harness.App })
+			v, err := first(ctx, c, func(v harness.Response) bool { return v.Backend == harness.App })
 			return v.Start.Sub(since), err
 		})
 	})
@@ -34,7 +34,7 @@ func TestNodeFails(t *testing.T) {
 		// The listener survives it, so the next process may serve whoever
 		// waits there before the app gets to see anybody.
 		loseTraffic(t, c, i, syscall.SIGKILL, func(ctx context.Context, since time.Time) (time.Duration, error) {
-			v, err := first(ctx, c, func(harness.Visit) bool { return true })
+			v, err := first(ctx, c, func(harness.Response) bool { return true })
 			return v.End.Sub(since), err
 		})
 	})
@@ -42,14 +42,14 @@ func TestNodeFails(t *testing.T) {
 	// It comes back.
 	c.Debug = true
 	c.StartNode(t, 1)
-	wait.For(t, settle, "visitors reach the local process again", func() error {
-		return harness.WantAll(harness.Together(t.Context(), 4, c.V4, c.V6), harness.Local)
+	wait.For(t, waitTimeout, "visitors reach the local process again", func() error {
+		return harness.CheckBackend(harness.GetConcurrently(t.Context(), 4, c.V4, c.V6), harness.Local)
 	})
 	wantIntercept(t, c, i)
-	answeredBy(t, c, harness.Local)
+	wantBackend(t, c, harness.Local)
 	t.Run("people look into it", func(t *testing.T) { lookInto(t, c) })
 	i.Interrupt(t)
-	answeredBy(t, c, harness.App)
+	wantBackend(t, c, harness.App)
 	c.WantSameState(t)
 }
 
@@ -67,7 +67,7 @@ func loseTraffic(t *testing.T, c *harness.Cluster, i *harness.Intercept, sig sys
 	if err := syscall.Kill(pid, sig); err != nil {
 		t.Fatal(err)
 	}
-	took, err := served(harness.Deadline(t, settle), signalled)
+	took, err := served(harness.Deadline(t, waitTimeout), signalled)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,10 +78,10 @@ func loseTraffic(t *testing.T, c *harness.Cluster, i *harness.Intercept, sig sys
 	if err := ends(t, conn, 3*time.Second); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("an intercepted connection that was open ended with %v, want a reset", err)
 	}
-	if err := load.Await(harness.Deadline(t, settle), 20, harness.Local, signalled.Add(took)); err != nil {
+	if err := load.Await(harness.Deadline(t, waitTimeout), 20, harness.Local, signalled.Add(took)); err != nil {
 		t.Fatalf("the intercept did not come back: %v", err)
 	}
-	for _, v := range harness.After(load.Stop(), signalled.Add(failOpen)) {
+	for _, v := range harness.StartedAfter(load.Stop(), signalled.Add(failOpen)) {
 		if v.Err != nil {
 			t.Errorf("a connection that began %s after the signal: %v", v.Start.Sub(signalled), v)
 		}
@@ -89,16 +89,16 @@ func loseTraffic(t *testing.T, c *harness.Cluster, i *harness.Intercept, sig sys
 	if got := c.TrafficPID(t); got == pid {
 		t.Errorf("process %d is still the traffic process", pid)
 	}
-	answeredBy(t, c, harness.Local)
+	wantBackend(t, c, harness.Local)
 	wantIntercept(t, c, i)
 	t.Logf("new connections were served %s after the signal", took.Round(time.Millisecond))
 }
 
 // first opens a connection every 20 ms, beside each other, and returns the
 // first visit that was answered and is good.
-func first(ctx context.Context, c *harness.Cluster, good func(harness.Visit) bool) (harness.Visit, error) {
+func first(ctx context.Context, c *harness.Cluster, good func(harness.Response) bool) (harness.Response, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	answers := make(chan harness.Visit, 64)
+	answers := make(chan harness.Response, 64)
 	open := 0
 	defer func() {
 		cancel()
@@ -113,7 +113,7 @@ func first(ctx context.Context, c *harness.Cluster, good func(harness.Visit) boo
 		case <-tick.C:
 			if open < cap(answers) {
 				open++
-				go func() { answers <- c.V4.Visit(ctx) }()
+				go func() { answers <- c.V4.Get(ctx) }()
 			}
 		case v := <-answers:
 			open--
@@ -121,7 +121,7 @@ func first(ctx context.Context, c *harness.Cluster, good func(harness.Visit) boo
 				return v, nil
 			}
 		case <-ctx.Done():
-			return harness.Visit{}, fmt.Errorf("no new connection was answered: %w", ctx.Err())
+			return harness.Response{}, fmt.Errorf("no new connection was answered: %w", ctx.Err())
 		}
 	}
 }
@@ -132,7 +132,7 @@ func stopNode(t *testing.T, c *harness.Cluster) {
 	ask(t, conn, harness.Local)
 	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
-	if err := load.Await(harness.Deadline(t, settle), 20, harness.Local, time.Time{}); err != nil {
+	if err := load.Await(harness.Deadline(t, waitTimeout), 20, harness.Local, time.Time{}); err != nil {
 		t.Fatal(err)
 	}
 	signalled := time.Now()
@@ -140,7 +140,7 @@ func stopNode(t *testing.T, c *harness.Cluster) {
 		t.Fatal(err)
 	}
 	// New connections go to the app while those that are open are drained.
-	if err := load.Await(harness.Deadline(t, settle), 20, harness.App, signalled); err != nil {
+	if err := load.Await(harness.Deadline(t, waitTimeout), 20, harness.App, signalled); err != nil {
 		t.Fatal(err)
 	}
 	if !c.Node.Running() {
@@ -150,15 +150,15 @@ func stopNode(t *testing.T, c *harness.Cluster) {
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	code, err := c.Node.Wait(harness.Deadline(t, settle))
+	code, err := c.Node.Wait(harness.Deadline(t, waitTimeout))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if code != 0 {
-		t.Errorf("the node ended with %d: %s", code, c.Node.ErrOut())
+		t.Errorf("the node ended with %d: %s", code, c.Node.Stderr())
 	}
-	answeredBy(t, c, harness.App)
-	for _, v := range harness.After(load.Stop(), signalled) {
+	wantBackend(t, c, harness.App)
+	for _, v := range harness.StartedAfter(load.Stop(), signalled) {
 		if v.Err != nil {
 			t.Errorf("a connection that began %s after the node was told to stop: %v", v.Start.Sub(signalled), v)
 		}

@@ -51,7 +51,7 @@ func TestOperations(t *testing.T) {
 	c := harness.Start(t)
 	plantSecrets(t, c)
 	local := harness.StartLocal(t)
-	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
 	ownerHasThem(t, c, local)
 	wantHealthy(t, c)
 	snapshotOften(t, c)
@@ -66,7 +66,7 @@ func TestOperations(t *testing.T) {
 	w.stop()
 	w.wantAll(t, c)
 	wantIntercept(t, c, i)
-	answeredBy(t, c, harness.Local)
+	wantBackend(t, c, harness.Local)
 	wantHealthy(t, c)
 	wantDocumentedMetrics(t, c)
 	wantNoSecrets(t, c)
@@ -75,7 +75,7 @@ func TestOperations(t *testing.T) {
 	if err := i.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := i.Wait(harness.Deadline(t, settle)); err != nil {
+	if _, err := i.Wait(harness.Deadline(t, waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	c.WantSameState(t)
@@ -143,7 +143,7 @@ func snapshotOften(t *testing.T, c *harness.Cluster) {
 // measure and compare each other anew.
 func wantHealthy(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	wait.For(t, settle, "doctor finds nothing", func() error {
+	wait.For(t, waitTimeout, "doctor finds nothing", func() error {
 		r := c.Trivet(t, harness.OperatorContext, "doctor", "-o", "jsonl")
 		seen := map[string]int{}
 		for line := range strings.Lines(r.Out) {
@@ -251,7 +251,7 @@ func (w *writers) count() int {
 func (w *writers) progress(t *testing.T) {
 	t.Helper()
 	from := w.count()
-	wait.For(t, settle, "writes go on", func() error {
+	wait.For(t, waitTimeout, "writes go on", func() error {
 		if n := w.count() - from; n < 100 {
 			return fmt.Errorf("%d writes were acknowledged", n)
 		}
@@ -304,8 +304,8 @@ func scrape(t *testing.T, address string) []byte {
 	return body
 }
 
-// adminOf is where a process's configuration says that its metrics are.
-func adminOf(t *testing.T, c *harness.Cluster, name string) string {
+// adminAddr is where a process's configuration says that its metrics are.
+func adminAddr(t *testing.T, c *harness.Cluster, name string) string {
 	t.Helper()
 	return load(t, filepath.Join(c.Dir, name+".yaml"))["admin"].(string)
 }
@@ -315,7 +315,7 @@ func adminOf(t *testing.T, c *harness.Cluster, name string) string {
 func wantDocumentedMetrics(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	const file = "../../docs/metrics.md"
-	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminOf(t, c, harness.NodeName))))
+	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminAddr(t, c, harness.NodeName))))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -390,14 +390,14 @@ func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 	other := c.Trivet(t, harness.OtherClientContext, "workload", "list", "-o", "json")
 	look{"the list of another client", harness.Workload, []byte(other.Out + other.Err)}.check(t)
 	for _, p := range c.Dev.Servers {
-		look{"metrics of " + p.Name, "trivet_build_info", scrape(t, adminOf(t, c, p.Name))}.check(t)
+		look{"metrics of " + p.Name, "trivet_build_info", scrape(t, adminAddr(t, c, p.Name))}.check(t)
 		log, err := os.ReadFile(p.LogFile)
 		if err != nil {
 			t.Fatal(err)
 		}
 		look{"the log of " + p.Name, `"level"`, log}.check(t)
 	}
-	look{"metrics of the node", "trivet_node", scrape(t, adminOf(t, c, harness.NodeName))}.check(t)
+	look{"metrics of the node", "trivet_node", scrape(t, adminAddr(t, c, harness.NodeName))}.check(t)
 }
 
 // wantBundle looks into a support bundle, and into the profiles in it, which

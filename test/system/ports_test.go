@@ -15,14 +15,14 @@ func TestInterceptOfTwoPorts(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	local, admin := harness.StartLocal(t), harness.StartLocal(t)
-	i := c.Intercept(t, harness.Create{
-		Name: "both", Local: local.Port, Attach: 1, Args: []string{"--port", fmt.Sprintf("%d:%s", admin.Port, harness.AdminPortName)},
+	i := c.Intercept(t, harness.InterceptOptions{
+		Name: "both", LocalPort: local.Port, Attach: 1, Args: []string{"--port", fmt.Sprintf("%d:%s", admin.Port, harness.AdminPortName)},
 	})
 	both := func(want string) {
 		t.Helper()
-		for name, v := range map[string]*harness.Visitor{"the main port": c.V4, "the further port": c.Admin} {
-			wait.For(t, settle, name+" is answered by "+want, func() error {
-				return harness.WantAll([]harness.Visit{v.Visit(t.Context())}, want)
+		for name, v := range map[string]*harness.Downstream{"the main port": c.V4, "the further port": c.Admin} {
+			wait.For(t, waitTimeout, name+" is answered by "+want, func() error {
+				return harness.CheckBackend([]harness.Response{v.Get(t.Context())}, want)
 			})
 		}
 	}

@@ -64,10 +64,10 @@ func TestPublishedPeersInPlainText(t *testing.T) {
 		})
 		defer alice.Close()
 		ready(t, alice.Record)
-		if _, err := alice.Intercept(harness.Deadline(t, settle), spec("alice", "one", local.Port)); err != nil {
+		if _, err := alice.Intercept(harness.Deadline(t, waitTimeout), spec("alice", "one", local.Port)); err != nil {
 			t.Fatal(err)
 		}
-		answeredBy(t, c, harness.Local)
+		wantBackend(t, c, harness.Local)
 		if err := alice.Remove(t.Context(), "one"); err != nil {
 			t.Fatal(err)
 		}
@@ -76,35 +76,35 @@ func TestPublishedPeersInPlainText(t *testing.T) {
 	t.Run("a newer client, at the agent in the pod", func(t *testing.T) {
 		bob := peersim.StartNewerClient(t.Context(), peersim.NewerClientConfig{
 			Dial: peersim.Shared(plainly(t, c, 2)), Info: published("bob", "2.30.0", harness.Namespace), Target: dialLocal, Root: true,
-			Agents: func(address string) peersim.Dialer { return peersim.Shared(c.Agent(t, address)) },
+			Agents: func(address string) peersim.Dialer { return peersim.Shared(c.DialAgent(t, address)) },
 		})
 		defer bob.Close()
 		ready(t, bob.Record)
-		if _, err := bob.Intercept(harness.Deadline(t, settle), spec("bob", "one", local.Port)); err != nil {
+		if _, err := bob.Intercept(harness.Deadline(t, waitTimeout), spec("bob", "one", local.Port)); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := bob.Wait(harness.Deadline(t, settle), 0, peersim.Is(peersim.Reached)); err != nil {
+		if _, _, err := bob.Wait(harness.Deadline(t, waitTimeout), 0, peersim.Is(peersim.Reached)); err != nil {
 			t.Fatal(err)
 		}
-		answeredBy(t, c, harness.Local)
+		wantBackend(t, c, harness.Local)
 
 		// Visitors need no server: their connections outlive the leader.
 		conn := open(t, c.V4)
 		ask(t, conn, harness.Local)
-		leader, err := c.Ops.Leader(harness.Deadline(t, settle))
+		leader, err := c.Ops.Leader(harness.Deadline(t, waitTimeout))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if err := c.Dev.Servers[leader].Kill(); err != nil {
 			t.Fatal(err)
 		}
-		if err := harness.WantAll(harness.Together(t.Context(), 4, c.V4, c.V6), harness.Local); err != nil {
+		if err := harness.CheckBackend(harness.GetConcurrently(t.Context(), 4, c.V4, c.V6), harness.Local); err != nil {
 			t.Errorf("with the leader gone: %v", err)
 		}
 		ask(t, conn, harness.Local)
 		conn.Close()
 		c.Restart(t, leader)
-		wait.For(t, settle, "the client takes its intercept away", func() error { return bob.Remove(t.Context(), "one") })
+		wait.For(t, waitTimeout, "the client takes its intercept away", func() error { return bob.Remove(t.Context(), "one") })
 		released(t, c)
 	})
 	t.Run("nobody gets further", func(t *testing.T) { confined(t, c) })
@@ -112,13 +112,13 @@ func TestPublishedPeersInPlainText(t *testing.T) {
 
 func ready(t *testing.T, r *peersim.Record) {
 	t.Helper()
-	if _, _, err := r.Wait(harness.Deadline(t, settle), 0, peersim.Is(peersim.Ready)); err != nil {
+	if _, _, err := r.Wait(harness.Deadline(t, waitTimeout), 0, peersim.Is(peersim.Ready)); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func confined(t *testing.T, c *harness.Cluster) {
-	ctx := harness.Deadline(t, settle)
+	ctx := harness.Deadline(t, waitTimeout)
 	conn := plainly(t, c, 0)
 	m := managersvc.NewManagerClient(conn)
 	want := func(what string, err error, code codes.Code) {
@@ -142,18 +142,18 @@ func confined(t *testing.T, c *harness.Cluster) {
 
 	// With a certificate a session is its owner's alone: its id is no key to the
 	// connections that it intercepts.
-	i := c.Intercept(t, harness.Create{Name: "main", Local: harness.StartLocal(t).Port})
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port})
 	defer i.Interrupt(t)
 	list, err := c.Ops.Clients[0].ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{})
 	if err != nil || len(list.GetIntercepts()) != 1 {
 		t.Fatalf("%v, %v", list, err)
 	}
-	agent := agentsvc.NewAgentClient(c.Agent(t, c.AgentAddress()))
+	agent := agentsvc.NewAgentClient(c.DialAgent(t, c.AgentAddress()))
 	for id, code := range map[string]codes.Code{
 		list.GetIntercepts()[0].GetClientSessionId(): codes.PermissionDenied, "nobody": codes.NotFound, eve.GetSessionId(): codes.OK,
 	} {
 		_, err := agent.Lookup(ctx, &manager.LookupRequest{Session: &manager.SessionInfo{SessionId: id}, Name: "localhost."})
 		want("the session "+id+" at the agent", err, code)
 	}
-	answeredBy(t, c, harness.Local)
+	wantBackend(t, c, harness.Local)
 }

@@ -36,9 +36,9 @@ func TestBadInput(t *testing.T) {
 	}
 	foreignContext(t, c)
 	expiredContext(t, c)
-	c.AddContext(t, "node", c.Bundle(provision.NodesDir, harness.NodeName))
+	c.AddContext(t, "node", c.CredentialsDir(provision.NodesDir, harness.NodeName))
 
-	main := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
+	main := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
 	before := c.SessionIDs(t, 0)
 	for _, tc := range []struct {
 		name, context string
@@ -86,7 +86,7 @@ func TestBadInput(t *testing.T) {
 		})
 	}
 	// Nobody has lost or left anything.
-	answeredBy(t, c, harness.Local)
+	wantBackend(t, c, harness.Local)
 	wantIntercept(t, c, main)
 	wantSessions(t, c, before)
 	c.WantSameState(t)
@@ -167,11 +167,13 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 			WantFailure(t, render.ExitUsage, `advertize: unknown key; did you mean "advertise"?`, "keys allowed")
 	})
 	t.Run("certificate of another server", func(t *testing.T) {
-		server(t, func(f map[string]any) { f["bundle"] = c.Bundle(provision.ServersDir, c.Dev.Servers[0].Name) }).
+		server(t, func(f map[string]any) { f["bundle"] = c.CredentialsDir(provision.ServersDir, c.Dev.Servers[0].Name) }).
 			WantFailure(t, render.ExitUsage, "the certificate is for server", "correct these keys")
 	})
 	t.Run("certificate of a client for a server", func(t *testing.T) {
-		server(t, func(f map[string]any) { f["bundle"] = c.Bundle(provision.ClientsDir, harness.OtherClientContext) }).
+		server(t, func(f map[string]any) {
+			f["bundle"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
+		}).
 			WantFailure(t, render.ExitUsage, "not for a server", "correct these keys")
 	})
 	t.Run("unknown key of a node", func(t *testing.T) {
@@ -184,7 +186,7 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 	})
 	t.Run("certificate of a client for a node", func(t *testing.T) {
 		f := c.NodeConfig(t, 0)
-		f["bundle"] = c.Bundle(provision.ClientsDir, harness.OtherClientContext)
+		f["bundle"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
 		path := filepath.Join(harness.Dir(t), "node.yaml")
 		save(t, path, f)
 		harness.Trivet(t, nil, "node", "run", "--config", path).

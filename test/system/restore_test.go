@@ -28,7 +28,7 @@ func TestRestoreOnFreshServers(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	local := harness.StartLocal(t)
-	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
 	operate := func(args ...string) harness.Result {
 		t.Helper()
 		return c.Trivet(t, harness.OperatorContext, append([]string{"operator", "snapshot"}, args...)...)
@@ -63,11 +63,11 @@ func TestRestoreOnFreshServers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := c.Dev.WaitAllReady(harness.Deadline(t, settle)); err != nil {
+	if err := c.Dev.WaitAllReady(harness.Deadline(t, waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	// Who has seen the old state is not shown an older one.
-	fresh, err := c.Dev.Operators(harness.Deadline(t, settle))
+	fresh, err := c.Dev.Operators(harness.Deadline(t, waitTimeout))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestRestoreOnFreshServers(t *testing.T) {
 
 	// The client finds them before they have the state: it opens a session there,
 	// which the restore takes away again.
-	i.Await(t, settle, "renewed", lost)
+	i.Await(t, waitTimeout, "renewed", lost)
 	again := i.Mark()
 	damaged(t, c, file)
 	if r := operate("restore", file, "--yes"); r.Code != 0 {
@@ -108,16 +108,16 @@ func TestRestoreOnFreshServers(t *testing.T) {
 			}
 		}
 	}
-	wait.For(t, settle, "the intercept is active on all servers", func() error {
+	wait.For(t, waitTimeout, "the intercept is active on all servers", func() error {
 		for n := range c.Dev.Servers {
 			got := c.Intercepts(t, n)
 			if len(got) != 1 || got[0].Name != i.Name || got[0].Disposition != "ACTIVE" || got[0].OwnerState != "PRESENT" || got[0].ID != i.ID {
 				return fmt.Errorf("server %d shows %+v", n, got)
 			}
 		}
-		return harness.WantAll(harness.Together(t.Context(), 4, c.V4, c.V6), harness.Local)
+		return harness.CheckBackend(harness.GetConcurrently(t.Context(), 4, c.V4, c.V6), harness.Local)
 	})
-	answeredBy(t, c, harness.Local)
+	wantBackend(t, c, harness.Local)
 	// It goes on with the session that it had at first, not with a third one.
 	if renewed := i.Events("renewed", again); len(renewed) != 1 {
 		t.Errorf("after the restore the client renewed its session %d times: %+v", len(renewed), renewed)
@@ -131,7 +131,7 @@ func TestRestoreOnFreshServers(t *testing.T) {
 		t.Errorf("a certificate for a token of the snapshot: %s", r.Err)
 	}
 	i.Interrupt(t)
-	answeredBy(t, c, harness.App)
+	wantBackend(t, c, harness.App)
 	c.WantSameState(t)
 }
 
@@ -162,7 +162,7 @@ func damaged(t *testing.T, c *harness.Cluster, file string) {
 // info is what the first server says of itself, once it can be asked.
 func info(t *testing.T, c *harness.Cluster) (r *operatorv1.RaftInfoResponse) {
 	t.Helper()
-	wait.For(t, settle, "a server tells of itself", func() (err error) {
+	wait.For(t, waitTimeout, "a server tells of itself", func() (err error) {
 		r, err = c.Ops.Clients[0].RaftInfo(t.Context(), &operatorv1.RaftInfoRequest{})
 		return err
 	})
@@ -171,7 +171,7 @@ func info(t *testing.T, c *harness.Cluster) (r *operatorv1.RaftInfoResponse) {
 
 func serverIDs(t *testing.T, c *harness.Cluster) (ids []string) {
 	t.Helper()
-	wait.For(t, settle, "a server lists its peers", func() error {
+	wait.For(t, waitTimeout, "a server lists its peers", func() error {
 		r, err := c.Ops.Clients[0].ListPeers(t.Context(), &operatorv1.ListPeersRequest{})
 		for _, p := range r.GetPeers() {
 			ids = append(ids, p.GetId())

@@ -35,13 +35,13 @@ func TestRowsReachPeople(t *testing.T) {
 	if err := os.Symlink("/bin/true", witness); err != nil {
 		t.Fatal(err)
 	}
-	out := new(watched)
+	out := new(watchOutput)
 	watch := harness.Launch(t, harness.Command{
 		Name: "rows-watch", Path: harness.Binary(t), Env: c.Env(harness.OperatorContext), Stdout: out,
 		Args: []string{"module", "watch", "exec-snoop", "--filter", "arguments~^" + witness + " seen", "--columns", "command,arguments", "-o", "jsonl"},
 	})
 	var row struct{ Node, Arguments string }
-	wait.For(t, settle, "the program is shown", func() error {
+	wait.For(t, waitTimeout, "the program is shown", func() error {
 		if err := exec.Command(witness, "seen").Run(); err != nil {
 			t.Fatal(err)
 		}
@@ -49,7 +49,7 @@ func TestRowsReachPeople(t *testing.T) {
 		defer out.mu.Unlock()
 		line, _, ok := bytes.Cut(out.buf.Bytes(), []byte("\n"))
 		if !ok {
-			return errors.New(watch.ErrOut())
+			return errors.New(watch.Stderr())
 		}
 		return json.Unmarshal(line, &row)
 	})
@@ -58,7 +58,7 @@ func TestRowsReachPeople(t *testing.T) {
 	}
 
 	query := []string{"module", "query", `SELECT DISTINCT arguments FROM "exec-snoop" WHERE arguments LIKE '%rows-witness seen'`, "-o", "jsonl"}
-	wait.For(t, settle, "it can be queried", func() error {
+	wait.For(t, waitTimeout, "it can be queried", func() error {
 		if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != 0 || strings.TrimSpace(r.Out) != fmt.Sprintf(`{"arguments":%q,"node":%q}`, witness+" seen", harness.NodeName) {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}
@@ -76,8 +76,8 @@ func TestRowsReachPeople(t *testing.T) {
 	if err := c.Node.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, settle, "the watch names the node", func() error {
-		if text := watch.ErrOut(); !strings.Contains(text, "node "+harness.NodeName+" is gone") {
+	wait.For(t, waitTimeout, "the watch names the node", func() error {
+		if text := watch.Stderr(); !strings.Contains(text, "node "+harness.NodeName+" is gone") {
 			return errors.New(text)
 		}
 		return nil
@@ -86,8 +86,8 @@ func TestRowsReachPeople(t *testing.T) {
 		t.Errorf("a query of a node that is gone: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	c.StartNode(t, 0)
-	wait.For(t, settle, "the node is watched again", func() error {
-		if text := watch.ErrOut(); !strings.Contains(text, "node "+harness.NodeName+" is there now") {
+	wait.For(t, waitTimeout, "the node is watched again", func() error {
+		if text := watch.Stderr(); !strings.Contains(text, "node "+harness.NodeName+" is there now") {
 			return errors.New(text)
 		}
 		return nil
@@ -97,7 +97,7 @@ func TestRowsReachPeople(t *testing.T) {
 // wantModuleMetrics compares what a node that runs modules says of them with the catalogue.
 func wantModuleMetrics(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminOf(t, c, harness.NodeName))))
+	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminAddr(t, c, harness.NodeName))))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -38,17 +38,17 @@ func TestRealTraffic(t *testing.T) {
 		smallSums[i] = writeRandom(t, filepath.Join(local.Root, fmt.Sprintf("small-%d", i)), int64(i*1024+i+1))
 	}
 
-	answeredBy(t, c, harness.App)
+	wantBackend(t, c, harness.App)
 	early4, early6 := open(t, c.V4), open(t, c.V6)
 	ask(t, early4, harness.App)
 
-	i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port})
-	answeredBy(t, c, harness.Local)
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
+	wantBackend(t, c, harness.Local)
 	t.Run("established connections stay with the app", func(t *testing.T) {
 		ask(t, early4, harness.App)
 		ask(t, early6, harness.App)
 	})
-	for family, v := range map[string]*harness.Visitor{"IPv4": c.V4, "IPv6": c.V6} {
+	for family, v := range map[string]*harness.Downstream{"IPv4": c.V4, "IPv6": c.V6} {
 		t.Run("keep-alive over "+family, func(t *testing.T) { keepAlive(t, c, v) })
 	}
 	t.Run("big download", func(t *testing.T) { download(t, c, c.V4, i, "big", big, bigSum) })
@@ -58,20 +58,20 @@ func TestRealTraffic(t *testing.T) {
 	late := open(t, c.V4)
 	ask(t, late, harness.Local)
 	i.Interrupt(t)
-	ends(t, late, settle)
-	answeredBy(t, c, harness.App)
+	ends(t, late, waitTimeout)
+	wantBackend(t, c, harness.App)
 	ask(t, early4, harness.App)
 	ask(t, early6, harness.App)
 
 	t.Run("between two servers", func(t *testing.T) {
 		sum := writeRandom(t, filepath.Join(local.Root, "medium"), medium)
-		i := c.Intercept(t, harness.Create{Name: "main", Local: local.Port, Attach: 1})
+		i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port, Attach: 1})
 		wantAttached(t, c, i)
 		download(t, c, c.V6, i, "medium", medium, sum)
 		upload(t, c, c.V4, i, local, "medium", medium, sum)
 		i.Interrupt(t)
 	})
-	answeredBy(t, c, harness.App)
+	wantBackend(t, c, harness.App)
 	c.WantSameState(t)
 }
 
@@ -79,7 +79,7 @@ func TestRealTraffic(t *testing.T) {
 // on the first, so that what lies between them is the servers' to carry.
 func wantAttached(t *testing.T, c *harness.Cluster, i *harness.Intercept) {
 	t.Helper()
-	wait.For(t, settle, "the two ends are on different servers", func() error {
+	wait.For(t, waitTimeout, "the two ends are on different servers", func() error {
 		for _, s := range c.Sessions(t, 2) {
 			want := c.Dev.Servers[0].Name
 			if s.ID == i.Session {
@@ -94,7 +94,7 @@ func wantAttached(t *testing.T, c *harness.Cluster, i *harness.Intercept) {
 }
 
 // download has curl fetch a file of the local process.
-func download(t *testing.T, c *harness.Cluster, v *harness.Visitor, i *harness.Intercept, name string, size int64, sum string) {
+func download(t *testing.T, c *harness.Cluster, v *harness.Downstream, i *harness.Intercept, name string, size int64, sum string) {
 	t.Helper()
 	from := i.Mark()
 	r := c.Curl(harness.Deadline(t, transfer), t, "--fail", v.URL(name))
@@ -102,14 +102,14 @@ func download(t *testing.T, c *harness.Cluster, v *harness.Visitor, i *harness.I
 		t.Fatalf("curl: exit %d, %d bytes with the sum %s, want %d with %s: %s", r.Code, r.Size, r.SHA256, size, sum, r.Err)
 	}
 	wantCounted(t, i, from, func(e harness.Event) bool { return int64(e.BytesOut) >= size })
-	t.Logf("down %.0f MiB/s", float64(size)/r.Took.Seconds()/(1<<20))
+	t.Logf("down %.0f MiB/s", float64(size)/r.Elapsed.Seconds()/(1<<20))
 }
 
 // wantCounted wants a connection to be shown as closed that has moved enough;
 // others may be shown before it.
 func wantCounted(t *testing.T, i *harness.Intercept, from int, enough func(harness.Event) bool) {
 	t.Helper()
-	wait.For(t, settle, "the connection is counted", func() error {
+	wait.For(t, waitTimeout, "the connection is counted", func() error {
 		closed := i.Events("closed", from)
 		if !slices.ContainsFunc(closed, enough) {
 			return fmt.Errorf("closed were %+v", closed)
@@ -119,7 +119,7 @@ func wantCounted(t *testing.T, i *harness.Intercept, from int, enough func(harne
 }
 
 // upload has curl send a file of that name to the local process.
-func upload(t *testing.T, c *harness.Cluster, v *harness.Visitor, i *harness.Intercept, local *harness.Nginx, name string, size int64, sum string) {
+func upload(t *testing.T, c *harness.Cluster, v *harness.Downstream, i *harness.Intercept, local *harness.Nginx, name string, size int64, sum string) {
 	t.Helper()
 	from := i.Mark()
 	r := c.Curl(harness.Deadline(t, transfer), t, "--fail", "-T", filepath.Join(local.Root, name), v.URL("upload/"+name))
@@ -130,13 +130,13 @@ func upload(t *testing.T, c *harness.Cluster, v *harness.Visitor, i *harness.Int
 		t.Errorf("what was uploaded has the sum %s, want %s", got, sum)
 	}
 	wantCounted(t, i, from, func(e harness.Event) bool { return int64(e.BytesIn) >= size })
-	t.Logf("up %.0f MiB/s", float64(size)/r.Took.Seconds()/(1<<20))
+	t.Logf("up %.0f MiB/s", float64(size)/r.Elapsed.Seconds()/(1<<20))
 }
 
-// answeredBy wants new connections over both families answered by one.
-func answeredBy(t *testing.T, c *harness.Cluster, by string) {
+// wantBackend wants new connections over both families answered by one.
+func wantBackend(t *testing.T, c *harness.Cluster, by string) {
 	t.Helper()
-	if err := harness.WantAll(harness.Together(t.Context(), 20, c.V4, c.V6), by); err != nil {
+	if err := harness.CheckBackend(harness.GetConcurrently(t.Context(), 20, c.V4, c.V6), by); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -145,16 +145,16 @@ func answeredBy(t *testing.T, c *harness.Cluster, by string) {
 // then on the app answers everybody.
 func released(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	wait.For(t, settle, "the app answers", func() error {
-		return harness.WantAll([]harness.Visit{c.V4.Visit(t.Context())}, harness.App)
+	wait.For(t, waitTimeout, "the app answers", func() error {
+		return harness.CheckBackend([]harness.Response{c.V4.Get(t.Context())}, harness.App)
 	})
-	answeredBy(t, c, harness.App)
+	wantBackend(t, c, harness.App)
 }
 
 // open opens a connection that lasts as long as the test.
-func open(t *testing.T, v *harness.Visitor) *harness.Conn {
+func open(t *testing.T, v *harness.Downstream) *harness.Conn {
 	t.Helper()
-	conn, err := v.Dial(harness.Deadline(t, settle))
+	conn, err := v.Dial(harness.Deadline(t, waitTimeout))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -164,7 +164,7 @@ func open(t *testing.T, v *harness.Visitor) *harness.Conn {
 
 func ask(t *testing.T, conn *harness.Conn, by string) {
 	t.Helper()
-	got, err := conn.Ask(harness.Deadline(t, settle))
+	got, err := conn.Get(harness.Deadline(t, waitTimeout))
 	if err != nil || got != by {
 		t.Fatalf("a request on an open connection was answered by %q (error: %v), want %q", got, err, by)
 	}
@@ -186,13 +186,13 @@ func ends(t *testing.T, conn *harness.Conn, within time.Duration) error {
 
 // keepAlive has curl send several requests, the first of which opens the
 // connection for all.
-func keepAlive(t *testing.T, c *harness.Cluster, v *harness.Visitor) {
+func keepAlive(t *testing.T, c *harness.Cluster, v *harness.Downstream) {
 	const requests = 5
 	args := []string{"--fail", "--http1.1", "-w", "%{http_version} %{num_connects}\n"}
 	for range requests {
 		args = append(args, v.URL("index.html"))
 	}
-	r := c.Curl(harness.Deadline(t, settle), t, args...)
+	r := c.Curl(harness.Deadline(t, waitTimeout), t, args...)
 	first, more := harness.Local+"\n1.1 1\n", harness.Local+"\n1.1 0\n"
 	if want := first + strings.Repeat(more, requests-1); r.Code != harness.CurlOK || r.Out != want {
 		t.Errorf("curl: exit %d, %s; it printed %q, want %q", r.Code, r.Err, r.Out, want)
@@ -211,7 +211,7 @@ func parallel(t *testing.T, c *harness.Cluster, sums []string) {
 		}
 		args = append(args, "-o", filepath.Join(dir, fmt.Sprint(i)), v.URL(fmt.Sprintf("small-%d", i)))
 	}
-	r := c.Curl(harness.Deadline(t, settle), t, args...)
+	r := c.Curl(harness.Deadline(t, waitTimeout), t, args...)
 	if want := strings.Repeat("1\n", len(sums)); r.Code != harness.CurlOK || r.Out != want {
 		t.Errorf("curl: exit %d, %s; connections %q", r.Code, r.Err, strings.Fields(r.Out))
 	}

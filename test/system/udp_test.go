@@ -42,8 +42,8 @@ func nameServer(t *testing.T, c *harness.Cluster) {
 
 // resolve asks as a visitor's program does, with the resolver's own times and
 // attempts. Each question leaves from a port of its own.
-func resolve(ctx context.Context, c *harness.Cluster, v *harness.Visitor) (string, error) {
-	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) { return c.Datagrams(ctx, v) }}
+func resolve(ctx context.Context, c *harness.Cluster, v *harness.Downstream) (string, error) {
+	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) { return c.DialUDP(ctx, v) }}
 	txt, err := r.LookupTXT(ctx, who)
 	if err != nil {
 		return "", err
@@ -58,8 +58,8 @@ func resolved(t *testing.T, c *harness.Cluster, by string) {
 	var wg sync.WaitGroup
 	for i := range 20 {
 		wg.Go(func() {
-			v := []*harness.Visitor{c.V4, c.V6}[i%2]
-			if got, err := resolve(harness.Deadline(t, settle), c, v); err != nil || got != fmt.Sprint([]string{by}) {
+			v := []*harness.Downstream{c.V4, c.V6}[i%2]
+			if got, err := resolve(harness.Deadline(t, waitTimeout), c, v); err != nil || got != fmt.Sprint([]string{by}) {
 				t.Errorf("question %d was answered by %s, %v; want %s", i, got, err, by)
 			}
 		})
@@ -70,8 +70,8 @@ func resolved(t *testing.T, c *harness.Cluster, by string) {
 // becomes waits until questions are answered by one.
 func becomes(t *testing.T, c *harness.Cluster, by string) {
 	t.Helper()
-	wait.For(t, settle, "names are resolved by "+by, func() error {
-		got, err := resolve(harness.Deadline(t, settle), c, c.V4)
+	wait.For(t, waitTimeout, "names are resolved by "+by, func() error {
+		got, err := resolve(harness.Deadline(t, waitTimeout), c, c.V4)
 		if err == nil && got != fmt.Sprint([]string{by}) {
 			err = fmt.Errorf("answered by %s", got)
 		}
@@ -80,10 +80,10 @@ func becomes(t *testing.T, c *harness.Cluster, by string) {
 }
 
 // launch makes an intercept and waits until the node serves it.
-func launch(t *testing.T, c *harness.Cluster, o harness.Create) *harness.Intercept {
+func launch(t *testing.T, c *harness.Cluster, o harness.InterceptOptions) *harness.Intercept {
 	t.Helper()
-	i := c.Launch(t, o)
-	i.Await(t, settle, "active", 0)
+	i := c.StartIntercept(t, o)
+	i.Await(t, waitTimeout, "active", 0)
 	return i
 }
 
@@ -103,10 +103,10 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 		t.Fatal(err)
 	}
 	resolved(t, c, harness.App)
-	create := harness.Create{Name: "names", Local: local, Port: harness.DatagramPortName}
+	create := harness.InterceptOptions{Name: "names", LocalPort: local, Port: harness.UDPPortName}
 	i := launch(t, c, create)
 	resolved(t, c, harness.Local)
-	answeredBy(t, c, harness.App) // the TCP ports are the app's
+	wantBackend(t, c, harness.App) // the TCP ports are the app's
 
 	t.Run("a traffic process that hangs", func(t *testing.T) {
 		pid := c.TrafficPID(t)
@@ -116,7 +116,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 		// Whoever asks in the first half second waits for the next process. The
 		// others reach the app; they must not be waiting when that is over.
 		stopped := time.Now()
-		wait.For(t, settle, "names are resolved by the app", func() error {
+		wait.For(t, waitTimeout, "names are resolved by the app", func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
 			if got, err := resolve(ctx, c, c.V4); err != nil || got != fmt.Sprint([]string{harness.App}) {
@@ -154,7 +154,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 			t.Fatal(err)
 		}
 		killed := time.Now()
-		if got, err := resolve(harness.Deadline(t, settle), c, c.V4); err != nil || got != fmt.Sprint([]string{harness.App}) {
+		if got, err := resolve(harness.Deadline(t, waitTimeout), c, c.V4); err != nil || got != fmt.Sprint([]string{harness.App}) {
 			t.Errorf("the first question was answered by %s, %v", got, err)
 		}
 		t.Logf("the app answered after %s", time.Since(killed).Round(time.Millisecond))
@@ -162,7 +162,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 	t.Run("another spelling", func(t *testing.T) {
 		create.Name, create.Port, create.Attach = "again", "53/UDP", 1
 		create.Args = []string{"--force"}
-		wait.For(t, settle, "the owner is shown as away", func() error {
+		wait.For(t, waitTimeout, "the owner is shown as away", func() error {
 			if got := c.Intercepts(t, 0); len(got) != 1 || got[0].OwnerState != "AWAY" {
 				return fmt.Errorf("intercepts: %+v", got)
 			}
@@ -201,12 +201,12 @@ func TestLargeDatagramsReachTheLaptop(t *testing.T) {
 		}
 	}()
 	t.Cleanup(func() { echo.Close(); <-done })
-	c.Intercept(t, harness.Create{Name: "both", Local: harness.StartLocal(t).Port, Args: []string{
-		"--port", fmt.Sprintf("%d:%s/UDP", echo.LocalAddr().(*net.UDPAddr).Port, harness.DatagramPortName),
+	c.Intercept(t, harness.InterceptOptions{Name: "both", LocalPort: harness.StartLocal(t).Port, Args: []string{
+		"--port", fmt.Sprintf("%d:%s/UDP", echo.LocalAddr().(*net.UDPAddr).Port, harness.UDPPortName),
 	}})
 	// Each port is approved by itself.
-	wait.For(t, settle, "datagrams reach the local process", func() error {
-		conn, err := c.Datagrams(t.Context(), c.V4)
+	wait.For(t, waitTimeout, "datagrams reach the local process", func() error {
+		conn, err := c.DialUDP(t.Context(), c.V4)
 		if err != nil {
 			return err
 		}
@@ -214,8 +214,8 @@ func TestLargeDatagramsReachTheLaptop(t *testing.T) {
 		return exchange(conn, []byte("x"))
 	})
 	var wg sync.WaitGroup
-	for n, v := range []*harness.Visitor{c.V4, c.V6, c.V4, c.V6} {
-		conn, err := c.Datagrams(harness.Deadline(t, settle), v)
+	for n, v := range []*harness.Downstream{c.V4, c.V6, c.V4, c.V6} {
+		conn, err := c.DialUDP(harness.Deadline(t, waitTimeout), v)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -248,7 +248,7 @@ const slowQuestion = "how long is a piece of string?"
 // when the direct way to the laptop is lost.
 func anotherWay(t *testing.T, c *harness.Cluster, answer func()) {
 	c.AwaitDirect(t)
-	conn, err := c.Datagrams(harness.Deadline(t, settle), c.V4)
+	conn, err := c.DialUDP(harness.Deadline(t, waitTimeout), c.V4)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -256,14 +256,14 @@ func anotherWay(t *testing.T, c *harness.Cluster, answer func()) {
 	asked := make(chan error, 1)
 	go func() { asked <- exchange(conn, []byte(slowQuestion)) }()
 	for _, way := range []string{"direct", "relay"} {
-		wait.For(t, settle, "the question is "+way, func() error {
+		wait.For(t, waitTimeout, "the question is "+way, func() error {
 			if got := paths(t, c); got[way] != 1 {
 				return fmt.Errorf("paths: %v", got)
 			}
 			return nil
 		})
 		if way == "direct" {
-			harness.CutOff(t, c.Direct)
+			harness.BlockPort(t, c.DirectAddr)
 		}
 	}
 	answer()
@@ -276,7 +276,7 @@ func anotherWay(t *testing.T, c *harness.Cluster, answer func()) {
 // forwarders of questions do: tunnels are named by the visitor's address and the
 // laptop's, which are the same for both.
 func twoAddresses(t *testing.T, c *harness.Cluster) {
-	probe, err := c.Datagrams(t.Context(), c.V4)
+	probe, err := c.DialUDP(t.Context(), c.V4)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -285,7 +285,7 @@ func twoAddresses(t *testing.T, c *harness.Cluster) {
 	second := netip.AddrPortFrom(first.Addr().Next(), first.Port())
 	c.Pod.AddAddress(t, "lo", netip.PrefixFrom(second.Addr(), 32))
 	var conn net.PacketConn
-	err = c.Visitor.NS.Do(func() (err error) {
+	err = c.DownstreamNS.NS.Do(func() (err error) {
 		conn, err = net.ListenPacket("udp4", ":0")
 		return err
 	})
@@ -300,7 +300,7 @@ func twoAddresses(t *testing.T, c *harness.Cluster) {
 			t.Fatal(err)
 		}
 	}
-	if err := conn.SetReadDeadline(began.Add(settle)); err != nil {
+	if err := conn.SetReadDeadline(began.Add(waitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	for b := make([]byte, 100); len(missing) > 0; {
@@ -319,7 +319,7 @@ func twoAddresses(t *testing.T, c *harness.Cluster) {
 // exchange sends a datagram and wants it back. Nothing else is under way, so that
 // nothing has a reason to be lost.
 func exchange(conn net.Conn, sent []byte) error {
-	if err := conn.SetDeadline(time.Now().Add(settle)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(waitTimeout)); err != nil {
 		return err
 	}
 	if _, err := conn.Write(sent); err != nil {

@@ -23,7 +23,7 @@ import (
 // has it, no acknowledged write is lost, and the servers agree at the end.
 func TestRollingUpgrade(t *testing.T) {
 	newer := harness.Binary(t)
-	c := harness.StartServersOf(t, harness.OlderBinary(t))
+	c := harness.StartServersWithBinary(t, harness.OlderBinary(t))
 	ctx := harness.Deadline(t, 3*time.Minute)
 	writes := writeOn(ctx, t, c)
 	for i, server := range c.Dev.Servers {

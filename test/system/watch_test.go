@@ -15,13 +15,13 @@ import (
 	"trivet/test/wait"
 )
 
-// watched is what a watch command has printed, line by line.
-type watched struct {
+// watchOutput is what a watch command has printed, line by line.
+type watchOutput struct {
 	mu  sync.Mutex
 	buf bytes.Buffer // guarded by mu
 }
 
-func (w *watched) Write(p []byte) (int, error) {
+func (w *watchOutput) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.buf.Write(p)
@@ -37,7 +37,7 @@ type change struct {
 	Class    string `json:"class"`
 }
 
-func (w *watched) changes(t *testing.T) []change {
+func (w *watchOutput) changes(t *testing.T) []change {
 	t.Helper()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -56,9 +56,9 @@ func (w *watched) changes(t *testing.T) []change {
 }
 
 // watch starts a command that shows what happens, attached to one server first.
-func watch(t *testing.T, c *harness.Cluster, name string, first int, args ...string) (*harness.Process, *watched) {
+func watch(t *testing.T, c *harness.Cluster, name string, first int, args ...string) (*harness.Process, *watchOutput) {
 	t.Helper()
-	out := new(watched)
+	out := new(watchOutput)
 	for i := range c.Dev.Addresses {
 		args = append(args, "--server", c.Dev.Addresses[(first+i)%len(c.Dev.Addresses)])
 	}
@@ -85,11 +85,11 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 	// watch has no server, or before it has begun, never was for it.
 	seen := func() {
 		t.Helper()
-		i := c.Launch(t, harness.Create{Name: "watched", Local: harness.FreePort(t)})
-		id := i.Await(t, settle, "created", 0).Session
+		i := c.StartIntercept(t, harness.InterceptOptions{Name: "watched", LocalPort: harness.FreePort(t)})
+		id := i.Await(t, waitTimeout, "created", 0).Session
 		shown := func(want string) {
 			t.Helper()
-			wait.For(t, settle, "the session was shown: "+want, func() error {
+			wait.For(t, waitTimeout, "the session was shown: "+want, func() error {
 				var ops []string
 				for _, x := range sessionsOut.changes(t) {
 					if x.Key == id && (len(ops) == 0 || ops[len(ops)-1] != x.Op) {
@@ -117,7 +117,7 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 		c.Restart(t, server)
 		c.WantSameState(t)
 	}
-	wait.For(t, settle, "each record was shown once", func() error {
+	wait.For(t, waitTimeout, "each record was shown once", func() error {
 		counts := make(map[uint64]int)
 		for _, x := range auditOut.changes(t) {
 			counts[x.Number]++
@@ -153,7 +153,7 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 		code, err := p.Wait(ctx)
 		cancel()
 		if err != nil || code != 130 {
-			t.Errorf("%s: exit %d, %v; %s", p.Name, code, err, p.ErrOut())
+			t.Errorf("%s: exit %d, %v; %s", p.Name, code, err, p.Stderr())
 		}
 	}
 }
@@ -175,11 +175,11 @@ func TestLogLevelCommand(t *testing.T) {
 		t.Errorf("list: %s", r.Out)
 	}
 	for _, s := range c.Dev.Servers {
-		wait.For(t, settle, s.Name+" logs at debug", func() error { return logged(s.LogFile, "the log is at another level") })
+		wait.For(t, waitTimeout, s.Name+" logs at debug", func() error { return logged(s.LogFile, "the log is at another level") })
 	}
 	op("loglevel", "reset")
 	for _, s := range c.Dev.Servers {
-		wait.For(t, settle, s.Name+" logs as configured", func() error {
+		wait.For(t, waitTimeout, s.Name+" logs as configured", func() error {
 			return logged(s.LogFile, "the log is at its configured level again")
 		})
 	}

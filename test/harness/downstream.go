@@ -29,23 +29,23 @@ const (
 // app after five seconds, and has to be answered then.
 const visitTimeout = 8 * time.Second
 
-// Visit is one request on a connection of its own.
-type Visit struct {
+// Response is one request on a connection of its own.
+type Response struct {
 	Start, End time.Time
-	// By is App or Local, empty with an error.
-	By  string
-	Err error
+	// Backend is App or Local, empty with an error.
+	Backend string
+	Err     error
 }
 
-// Took is how long the visitor waited.
-func (v Visit) Took() time.Duration { return v.End.Sub(v.Start) }
+// Latency is how long the visitor waited.
+func (v Response) Latency() time.Duration { return v.End.Sub(v.Start) }
 
 // String says what became of the visit.
-func (v Visit) String() string {
+func (v Response) String() string {
 	if v.Err != nil {
-		return fmt.Sprintf("error after %s: %v", v.Took().Round(time.Millisecond), v.Err)
+		return fmt.Sprintf("error after %s: %v", v.Latency().Round(time.Millisecond), v.Err)
 	}
-	return fmt.Sprintf("answered by %s after %s", v.By, v.Took().Round(time.Millisecond))
+	return fmt.Sprintf("answered by %s after %s", v.Backend, v.Latency().Round(time.Millisecond))
 }
 
 // Conn is a connection of a visitor, on which requests follow each other.
@@ -54,18 +54,20 @@ type Conn struct {
 	br *bufio.Reader
 }
 
-// Visitor makes connections from a namespace to one address. Its methods are
+// Downstream makes connections from a namespace to one address. Its methods are
 // safe for concurrent use.
-type Visitor struct {
+type Downstream struct {
 	ns *netnstest.Namespace
 	to netip.AddrPort
 }
 
-// NewVisitor makes one.
-func NewVisitor(from *netnstest.Namespace, to netip.AddrPort) *Visitor { return &Visitor{from, to} }
+// NewDownstream makes one.
+func NewDownstream(from *netnstest.Namespace, to netip.AddrPort) *Downstream {
+	return &Downstream{from, to}
+}
 
 // Dial opens a connection.
-func (v *Visitor) Dial(ctx context.Context) (*Conn, error) {
+func (v *Downstream) Dial(ctx context.Context) (*Conn, error) {
 	conn, err := dialFrom(ctx, v.ns, v.to)
 	if err != nil {
 		return nil, err
@@ -73,28 +75,28 @@ func (v *Visitor) Dial(ctx context.Context) (*Conn, error) {
 	return &Conn{Conn: conn, br: bufio.NewReader(conn)}, nil
 }
 
-// Visit sends one request on a new connection.
-func (v *Visitor) Visit(ctx context.Context) Visit {
-	out := Visit{Start: time.Now()}
+// Get sends one request on a new connection.
+func (v *Downstream) Get(ctx context.Context) Response {
+	out := Response{Start: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
 	defer cancel()
-	out.By, out.Err = v.visit(ctx)
+	out.Backend, out.Err = v.get(ctx)
 	out.End = time.Now()
 	return out
 }
 
-func (v *Visitor) visit(ctx context.Context) (by string, err error) {
+func (v *Downstream) get(ctx context.Context) (by string, err error) {
 	conn, err := v.Dial(ctx)
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
-	return conn.Ask(ctx)
+	return conn.Get(ctx)
 }
 
-// Ask sends a request for index.html and returns who answered it. The
+// Get sends a request for index.html and returns who answered it. The
 // connection stays open.
-func (c *Conn) Ask(ctx context.Context) (by string, err error) {
+func (c *Conn) Get(ctx context.Context) (by string, err error) {
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Now()) })
 	defer stop()
 	defer func() {
@@ -121,22 +123,22 @@ func (c *Conn) Ask(ctx context.Context) (by string, err error) {
 	return by, nil
 }
 
-// Together makes n visits at the same time.
-func Together(ctx context.Context, n int, visitors ...*Visitor) []Visit {
-	out := make([]Visit, n)
+// GetConcurrently makes n visits at the same time.
+func GetConcurrently(ctx context.Context, n int, visitors ...*Downstream) []Response {
+	out := make([]Response, n)
 	var wg sync.WaitGroup
 	for i := range out {
-		wg.Go(func() { out[i] = visitors[i%len(visitors)].Visit(ctx) })
+		wg.Go(func() { out[i] = visitors[i%len(visitors)].Get(ctx) })
 	}
 	wg.Wait()
 	return out
 }
 
-// WantAll is nil if all visits were answered by that one, and otherwise tells
+// CheckBackend is nil if all visits were answered by that one, and otherwise tells
 // of the first that was not.
-func WantAll(visits []Visit, by string) error {
+func CheckBackend(visits []Response, by string) error {
 	for i, v := range visits {
-		if v.Err != nil || v.By != by {
+		if v.Err != nil || v.Backend != by {
 			return fmt.Errorf("visit %d of %d: %v, want it answered by %s", i+1, len(visits), v, by)
 		}
 	}
@@ -152,19 +154,19 @@ type Load struct {
 	wg     sync.WaitGroup
 
 	mu  sync.Mutex
-	all []Visit // guarded by mu
+	all []Response // guarded by mu
 }
 
 // StartLoad starts a load, which the caller stops. A visit that is under way
 // then is finished, so that nothing is lost because a test moved on.
-func StartLoad(visitors ...*Visitor) *Load {
+func StartLoad(visitors ...*Downstream) *Load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &Load{cancel: cancel}
 	for i := range visitorsOfLoad {
 		v := visitors[i%len(visitors)]
 		l.wg.Go(func() {
 			for ctx.Err() == nil {
-				visit := v.Visit(context.WithoutCancel(ctx))
+				visit := v.Get(context.WithoutCancel(ctx))
 				l.mu.Lock()
 				l.all = append(l.all, visit)
 				l.mu.Unlock()
@@ -190,7 +192,7 @@ func (l *Load) count(by string, after time.Time) int {
 	defer l.mu.Unlock()
 	n := 0
 	for _, v := range l.all {
-		if v.Err == nil && v.By == by && v.Start.After(after) {
+		if v.Err == nil && v.Backend == by && v.Start.After(after) {
 			n++
 		}
 	}
@@ -198,15 +200,15 @@ func (l *Load) count(by string, after time.Time) int {
 }
 
 // Stop ends the load and returns all visits. It may be called again.
-func (l *Load) Stop() []Visit {
+func (l *Load) Stop() []Response {
 	l.cancel()
 	l.wg.Wait()
 	return l.all
 }
 
-// After returns the visits that began after a time.
-func After(visits []Visit, at time.Time) []Visit {
-	var out []Visit
+// StartedAfter returns the visits that began after a time.
+func StartedAfter(visits []Response, at time.Time) []Response {
+	var out []Response
 	for _, v := range visits {
 		if v.Start.After(at) {
 			out = append(out, v)
@@ -215,11 +217,11 @@ func After(visits []Visit, at time.Time) []Visit {
 	return out
 }
 
-// Longest is the time of the visit that took the longest.
-func Longest(visits []Visit) time.Duration {
+// MaxLatency is the time of the visit that took the longest.
+func MaxLatency(visits []Response) time.Duration {
 	var longest time.Duration
 	for _, v := range visits {
-		longest = max(longest, v.Took())
+		longest = max(longest, v.Latency())
 	}
 	return longest
 }

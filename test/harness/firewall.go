@@ -7,17 +7,17 @@ import (
 	"testing"
 )
 
-// CutOff drops every packet to and from a port of this machine, until Rejoin or the
+// BlockPort drops every packet to and from a port of this machine, until Rejoin or the
 // end of the test.
-func CutOff(t testing.TB, address string) {
+func BlockPort(t testing.TB, address string) {
 	t.Helper()
 	port, table := cutTable(address)
 	nft(t, fmt.Sprintf("table inet %s { chain out { type filter hook output priority 0; tcp dport %s drop; tcp sport %s drop; }; }", table, port, port))
-	t.Cleanup(func() { Rejoin(t, address) })
+	t.Cleanup(func() { UnblockPort(t, address) })
 }
 
-// Rejoin ends CutOff; it may be called again.
-func Rejoin(t testing.TB, address string) {
+// UnblockPort ends BlockPort; it may be called again.
+func UnblockPort(t testing.TB, address string) {
 	t.Helper()
 	_, table := cutTable(address)
 	nft(t, fmt.Sprintf("table inet %s {}\ndelete table inet %s", table, table))

@@ -14,9 +14,9 @@ import (
 	"trivet/test/wait"
 )
 
-// Talks are connections of visitors to an echo that stay open: each says random bytes
+// EchoConns are connections of visitors to an echo that stay open: each says random bytes
 // and wants exactly those back, again and again, until Finish.
-type Talks struct {
+type EchoConns struct {
 	all  []*talk
 	stop chan struct{}
 }
@@ -33,11 +33,11 @@ const (
 	talkPause = 50 * time.Millisecond
 )
 
-// StartTalks opens count connections, one after the other. They end with the test.
-func StartTalks(t testing.TB, count int, visitors ...*Visitor) *Talks {
+// StartEchoConns opens count connections, one after the other. They end with the test.
+func StartEchoConns(t testing.TB, count int, visitors ...*Downstream) *EchoConns {
 	t.Helper()
 	ctx := Deadline(t, startTimeout)
-	x := &Talks{stop: make(chan struct{})}
+	x := &EchoConns{stop: make(chan struct{})}
 	for i := range count {
 		conn, err := visitors[i%len(visitors)].Dial(ctx)
 		if err != nil {
@@ -81,8 +81,8 @@ func (k *talk) run(conn *Conn, seed uint64, stop <-chan struct{}) error {
 	}
 }
 
-// GoOn waits until all have said and heard something that is newer than the call.
-func (x *Talks) GoOn(t testing.TB, within time.Duration) {
+// AwaitProgress waits until all have said and heard something that is newer than the call.
+func (x *EchoConns) AwaitProgress(t testing.TB, within time.Duration) {
 	t.Helper()
 	before := make([]int64, len(x.all))
 	for i, k := range x.all {
@@ -104,7 +104,7 @@ func (x *Talks) GoOn(t testing.TB, within time.Duration) {
 }
 
 // Finish ends all in order and returns what was wrong with one.
-func (x *Talks) Finish(ctx context.Context) error {
+func (x *EchoConns) Finish(ctx context.Context) error {
 	close(x.stop)
 	for i, k := range x.all {
 		select {
