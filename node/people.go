@@ -7,7 +7,6 @@ import (
 	"trivet/internal/pki"
 	"trivet/node/control"
 	nodedebug "trivet/node/debug"
-	"trivet/node/module/rowapi"
 	"trivet/node/relayclient"
 )
 
@@ -22,13 +21,4 @@ func (d *debugger) serveRelayed(ctx context.Context, service *nodedebug.Service)
 	ln := relayclient.ListenDebug(ctx, d.wg, pool, d.logger)
 	people := pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleDebug, pki.RoleOperator}}
 	return service.Serve(ctx, tls.NewListener(ln, pki.ServerConfig(certs, people)))
-}
-
-// serveRows does the same for the rows of modules. Its error does not end the modules.
-func (m *moduleRunner) serveRows(ctx context.Context, pool *control.Pool, certs *pki.Source) {
-	ln := relayclient.ListenRows(ctx, m.wg, pool, m.logger)
-	service := rowapi.New(rowapi.Config{Rows: m.rows, Runs: &m.runs, Logger: m.logger})
-	if err := service.Serve(ctx, ln, certs); err != nil {
-		m.logger.Error("nobody can see the rows of this node", "err", err)
-	}
 }
