@@ -125,11 +125,6 @@ var (
 	descSnapshotBytes = desc("watch_snapshots_bytes", "Bytes of the encoded snapshots that are kept.")
 	descDenied        = desc("authz_denied_total", "Calls refused because of who made them.", "reason")
 	descDropped       = desc("environments_dropped_total", "Environments that were too large to be kept and were left out.")
-	descActors        = desc("actors", "Actors alive here, by kind.", "kind")
-	descFull          = desc("actor_mailbox_full_total", "Messages refused because an actor's mailbox was full.", "kind")
-	descLost          = desc("actor_messages_lost_total", "Messages lost because their actor stopped.", "kind")
-	descRestarts      = desc("actor_restarts_total", "Restarts of actors.", "kind")
-	descQuarant       = desc("actor_quarantined_total", "Actors stopped because they kept failing.", "kind")
 	descLimited       = desc("limit_refused_total", "Calls and streams refused by a limit per identity.", "reason")
 	descOpen          = desc("connections", "Connections open on the main port.")
 	descBuild         = desc("build_info", "1; the labels say what runs.", "version", "go")
@@ -196,13 +191,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		count(descDenied, n, reason)
 	}
 	count(descDropped, s.sealer.Dropped())
-	for kind, k := range s.actors.Stats().Kinds {
-		gauge(descActors, float64(k.Live), kind)
-		count(descFull, k.Full, kind)
-		count(descLost, k.Lost, kind)
-		count(descRestarts, k.Restarts, kind)
-		count(descQuarant, k.Quarantined, kind)
-	}
+	s.actors.Collector("trivet").Collect(ch)
 	for reason, n := range s.limiter.Refused() {
 		count(descLimited, n, reason)
 	}

@@ -95,9 +95,9 @@ func Spawn[M any](parent Parent, spec Spec[M]) (Ref[M], error) {
 }
 
 func spawnBelow(parent Parent, child *core) error {
-	child.kind.live.Add(1)
+	child.register()
 	if err := parent.adopt(child); err != nil {
-		child.kind.live.Add(-1)
+		child.unregister()
 		return fmt.Errorf("spawn %s: %w", child.path(), err)
 	}
 	return nil

@@ -68,6 +68,7 @@ type core struct {
 	stopAsked bool          // guarded by mb.mu; by requestStop
 	ended     bool          // guarded by mb.mu
 	done      chan struct{} // guarded by mb.mu; made when asked for
+	tree      treeState     // guarded by mb.mu
 }
 
 var _ actor.Actor = (*core)(nil)
@@ -123,7 +124,7 @@ func (c *core) begin() {
 		return
 	}
 	if c.begun {
-		c.kind.restarts.Add(1)
+		c.recordRestart()
 		c.callStop(ReasonRestarting)
 	}
 	inc := &incarnation{core: c}
@@ -168,7 +169,7 @@ func (c *core) call(f func() error) (err error) {
 // fail ends the incarnation and hands the decision to the supervisor. It runs
 // on the goroutine of the mailbox.
 func (c *core) fail(err error) {
-	c.kind.failures.Add(1)
+	c.recordFailure(err)
 	if a, ok := c.mb.current.msg.(*asked); ok {
 		a.fail(fmt.Errorf("%w: %w", ErrFailed, err))
 	}
@@ -197,7 +198,7 @@ func (c *core) end() {
 	if c.begun {
 		c.callStop(reason)
 	}
-	c.kind.live.Add(-1)
+	c.unregister()
 	c.mb.mu.Lock()
 	c.ended = true
 	if c.done != nil {

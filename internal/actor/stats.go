@@ -42,6 +42,7 @@ type KindStats struct {
 
 // counters is the live form of KindStats.
 type counters struct {
+	name  string    // Spec.Kind
 	epoch time.Time // zero of now
 
 	live, depth                                              atomic.Int64

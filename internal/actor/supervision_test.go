@@ -437,6 +437,7 @@ func TestConcurrentSpawnAndStopOfAGroup(t *testing.T) {
 				}
 			}()
 		}
+		s.Snapshot(1)
 		if err := g.Stop(soon(t)); err != nil {
 			t.Fatal(err)
 		}

@@ -79,7 +79,7 @@ func NewSystem(o Options) *System {
 	// itself while its parent stops.
 	s.library.EventStream = zero(s.library.EventStream)
 	s.root = newGroup(s, nil, "root", GroupPolicy{})
-	s.root.core.kind.live.Add(1)
+	s.root.core.register()
 	if _, err := s.library.Root.SpawnNamed(s.root.core.props(), "root"); err != nil {
 		panic(fmt.Sprintf("rt: spawn root of a new actor system: %v", err))
 	}
@@ -129,7 +129,7 @@ func (s *System) counters(kind string) *counters {
 	defer s.mu.Unlock()
 	c := s.kinds[kind]
 	if c == nil {
-		c = &counters{epoch: time.Now()}
+		c = &counters{name: kind, epoch: time.Now()}
 		s.kinds[kind] = c
 	}
 	return c

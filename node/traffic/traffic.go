@@ -99,7 +99,7 @@ func Run(ctx context.Context, cfg Config) error {
 			}
 		},
 	})
-	cfg.Registry.MustRegister(actorCollector{p.system})
+	cfg.Registry.MustRegister(p.system.Collector("trivet_node"))
 
 	pulse := heartbeat.New(cfg.Logger, cfg.Registry)
 	beating, stopBeating := context.WithCancel(context.WithoutCancel(ctx))

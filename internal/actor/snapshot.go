@@ -1,0 +1,165 @@
+package actor
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// maxFailureBytes bounds the length of [Failure.Message].
+const maxFailureBytes = 300
+
+// State is the lifecycle state of an actor.
+type State string
+
+// Actor states.
+const (
+	StateRunning    State = "running"
+	StateRestarting State = "restarting" // failed; waiting for the backoff or for its workers
+	StateStopping   State = "stopping"
+)
+
+// A Failure describes an error or panic in an actor.
+type Failure struct {
+	Actor   string // name of the actor that failed
+	Message string // valid UTF-8, possibly truncated
+	Time    time.Time
+}
+
+// A Snapshot describes an actor or group and its live descendants.
+type Snapshot struct {
+	Name  string
+	Kind  string
+	State State
+
+	// Restarts counts the restarts of this actor.
+	Restarts uint64
+	// LastFailure is the actor's most recent failure, or the zero value.
+	LastFailure Failure
+
+	// ChildFailures counts the failures of direct children, including children
+	// that no longer exist.
+	ChildFailures uint64
+	// LastChildFailure is the most recent of those failures, or the zero value.
+	LastChildFailure Failure
+
+	// MailboxDepth and MailboxCapacity are in messages. Both are zero for a group.
+	MailboxDepth, MailboxCapacity int
+
+	// Children is sorted by name.
+	Children []Snapshot
+	// OmittedChildren is the number of live children missing from Children.
+	OmittedChildren int
+}
+
+// treeState is the bookkeeping behind a Snapshot. It tracks children separately
+// from the library, whose list is safe to read only on the parent's goroutine.
+type treeState struct {
+	children                      map[*core]struct{}
+	restarts, childFailures       uint64
+	lastFailure, lastChildFailure *Failure
+}
+
+// Snapshot returns the supervision tree with at most maxChildren children per
+// supervisor, preferring those with failures or queued messages.
+//
+// Snapshot sends no messages, so it works even if actors are stuck. Each actor
+// is read atomically, but the tree as a whole is not.
+func (s *System) Snapshot(maxChildren int) Snapshot { return s.root.core.snapshot(maxChildren) }
+
+func (c *core) snapshot(maxChildren int) Snapshot {
+	s, children := c.describe()
+	for _, child := range children {
+		s.Children = append(s.Children, child.snapshot(maxChildren))
+	}
+	if len(s.Children) > maxChildren {
+		slices.SortFunc(s.Children, func(a, b Snapshot) int {
+			return cmp.Or(
+				b.LastFailure.Time.Compare(a.LastFailure.Time),
+				cmp.Compare(b.ChildFailures, a.ChildFailures),
+				cmp.Compare(b.MailboxDepth, a.MailboxDepth),
+				cmp.Compare(a.Name, b.Name))
+		})
+		s.OmittedChildren = len(s.Children) - maxChildren
+		s.Children = s.Children[:maxChildren]
+	}
+	slices.SortFunc(s.Children, func(a, b Snapshot) int { return cmp.Compare(a.Name, b.Name) })
+	return s
+}
+
+// describe returns a snapshot of c alone, and c's children.
+func (c *core) describe() (Snapshot, []*core) {
+	c.mb.mu.Lock()
+	defer c.mb.mu.Unlock()
+	s := Snapshot{
+		Name: c.name, Kind: c.kind.name, State: StateRunning,
+		Restarts: c.tree.restarts, ChildFailures: c.tree.childFailures,
+		MailboxDepth: c.mb.user.len(), MailboxCapacity: c.mb.capacity,
+	}
+	switch {
+	case c.mb.closed:
+		s.State = StateStopping
+	case c.mb.suspended:
+		s.State = StateRestarting
+	}
+	if f := c.tree.lastFailure; f != nil {
+		s.LastFailure = *f
+	}
+	if f := c.tree.lastChildFailure; f != nil {
+		s.LastChildFailure = *f
+	}
+	return s, slices.Collect(maps.Keys(c.tree.children))
+}
+
+// register counts c as live and adds it to its parent's children.
+func (c *core) register() {
+	c.kind.live.Add(1)
+	if p := c.parent; p != nil {
+		p.mb.mu.Lock()
+		defer p.mb.mu.Unlock()
+		if p.tree.children == nil {
+			p.tree.children = make(map[*core]struct{})
+		}
+		p.tree.children[c] = struct{}{}
+	}
+}
+
+// unregister undoes register.
+func (c *core) unregister() {
+	c.kind.live.Add(-1)
+	if p := c.parent; p != nil {
+		p.mb.mu.Lock()
+		defer p.mb.mu.Unlock()
+		delete(p.tree.children, c)
+	}
+}
+
+func (c *core) recordRestart() {
+	c.kind.restarts.Add(1)
+	c.mb.mu.Lock()
+	defer c.mb.mu.Unlock()
+	c.tree.restarts++
+}
+
+// recordFailure records err on c and on its parent, where it outlives c.
+func (c *core) recordFailure(err error) {
+	c.kind.failures.Add(1)
+	msg := err.Error()
+	if len(msg) > maxFailureBytes {
+		msg = msg[:maxFailureBytes] + "..."
+	}
+	f := &Failure{Actor: c.name, Message: strings.ToValidUTF8(msg, "?"), Time: c.system.exec.now()}
+
+	c.mb.mu.Lock()
+	c.tree.lastFailure = f
+	c.mb.mu.Unlock()
+
+	if p := c.parent; p != nil {
+		p.mb.mu.Lock()
+		defer p.mb.mu.Unlock()
+		p.tree.childFailures++
+		p.tree.lastChildFailure = f
+	}
+}
