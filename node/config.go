@@ -17,6 +17,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/loglevel"
+	"trivet/node/debug"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload/containerd"
 )
@@ -71,7 +72,7 @@ type Config struct {
 	// Modules says whether the node runs modules that the manager has for it.
 	Modules ModulesConfig `json:"modules,omitzero"`
 	// Debug lets people with the role debug look into the node.
-	Debug DebugConfig `json:"debug,omitzero"`
+	Debug debug.Settings `json:"debug,omitzero"`
 	// Keep is how long a traffic process that was replaced keeps the connections that it
 	// has open, by an upgrade for example.
 	Keep config.Duration `json:"keep"`
@@ -127,7 +128,7 @@ func LoadConfig(path string) (*Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find the folder of %s: %w", path, err)
 	}
-	for _, p := range append(append(c.Debug.paths(), c.Modules.paths()...), &c.Bundle, &c.StateDir, &c.WorkloadsFile) {
+	for _, p := range append(append(c.Debug.Paths(), c.Modules.paths()...), &c.Bundle, &c.StateDir, &c.WorkloadsFile) {
 		if *p != "" && !filepath.IsAbs(*p) {
 			*p = filepath.Join(dir, *p)
 		}
@@ -190,7 +191,7 @@ func (c *Config) Validate() error {
 			refuse("admin", "%s is not a loopback address: health and metrics are for this machine only", a.Addr())
 		}
 	}
-	c.Debug.validate(refuse)
+	c.Debug.Validate(refuse)
 	c.Modules.validate(refuse)
 	for _, choice := range []struct {
 		key, value string

@@ -18,7 +18,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/node"
 	"trivet/node/debug"
 	"trivet/node/debug/ftrace"
 	"trivet/proto/metropolis/debugapi"
@@ -42,7 +41,7 @@ debug-audit.jsonl in its state directory.`,
 	})
 	cmd.PersistentFlags().StringVar(&t.node, "node", "", "`name` of the node")
 	cmd.PersistentFlags().StringVar(&t.address, "address", "",
-		"loopback `address` of the node's debug service, such as "+node.DefaultDebugListen+", for use on the node itself")
+		"loopback `address` of the node's debug service, such as "+debug.DefaultListen+", for use on the node itself")
 	cmd.AddCommand(newDebugLogsCmd(t), newDebugTraceCmd(t), newDebugKubeconfigCmd(t), newDebugLoadImageCmd(t))
 	return cmd
 }

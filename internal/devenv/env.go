@@ -21,6 +21,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/spawn"
 	"trivet/node"
+	"trivet/node/debug"
 	"trivet/node/traffic/steal"
 )
 
@@ -256,6 +257,7 @@ type nodeConfig struct {
 	Admin         string   `json:"admin"`
 	Steal         string   `json:"steal"`
 
+	Debug   debug.Settings     `json:"debug"`
 	Modules node.ModulesConfig `json:"modules,omitzero"`
 }
 
@@ -424,6 +426,7 @@ func (e *Env) startNode(ctx context.Context, modules bool) error {
 	if err := config.Save(path, &nodeConfig{
 		Name: nodeName, Servers: e.Addresses, Bundle: filepath.Join(e.Dir, provision.NodesDir, nodeName), StateDir: state,
 		WorkloadsFile: filepath.Join(e.Dir, "workloads.yaml"), Admin: ports[0], Steal: e.StealBackend,
+		Debug:  debug.Settings{Enabled: true},
 		Listen: "127.0.0.1:0", Modules: node.ModulesConfig{Enabled: modules, AllowUnsigned: modules},
 	}, 0o600); err != nil {
 		return err

@@ -1,4 +1,4 @@
-package node
+package debug
 
 import (
 	"net/netip"
@@ -7,11 +7,11 @@ import (
 	"trivet/node/debug/kubeconfig"
 )
 
-// DefaultDebugListen is where stock clients look for the debug service.
-const DefaultDebugListen = "127.0.0.1:7837"
+// DefaultListen is where stock clients look for the debug service.
+const DefaultListen = "127.0.0.1:7837"
 
-// DebugConfig says whether the node can be debugged, and how.
-type DebugConfig struct {
+// Settings says whether the node can be debugged, and how.
+type Settings struct {
 	// Enabled starts the debug process.
 	Enabled bool `json:"enabled,omitempty"`
 	// Listen is where clients without certificates find the debug service, on
@@ -22,12 +22,12 @@ type DebugConfig struct {
 	// print, customarily /var/log/pods; empty: it is not shown.
 	ContainerLogs string `json:"containerLogs,omitempty"`
 	// Kubeconfig says how credentials for a Kubernetes API are made.
-	Kubeconfig DebugKubeconfig `json:"kubeconfig,omitzero"`
+	Kubeconfig KubeconfigSettings `json:"kubeconfig,omitzero"`
 }
 
-// DebugKubeconfig is how credentials for a Kubernetes API are made. Without a CA
+// KubeconfigSettings is how credentials for a Kubernetes API are made. Without a CA
 // there are none.
-type DebugKubeconfig struct {
+type KubeconfigSettings struct {
 	// CACertificate and CAKey are the CA of clients that the API server trusts.
 	CACertificate string `json:"caCertificate,omitempty"`
 	CAKey         string `json:"caKey,omitempty"`
@@ -42,30 +42,32 @@ type DebugKubeconfig struct {
 	Allow []string `json:"allow,omitempty"`
 }
 
-func (d *DebugConfig) paths() []*string {
+// Paths returns pointers to the settings that are file paths.
+func (d *Settings) Paths() []*string {
 	return []*string{&d.ContainerLogs, &d.Kubeconfig.CACertificate, &d.Kubeconfig.CAKey, &d.Kubeconfig.ServerCA}
 }
 
-func (d *DebugConfig) validate(refuse func(key, format string, args ...any)) {
+// Validate calls reject for each invalid setting.
+func (d *Settings) Validate(reject func(key, format string, args ...any)) {
 	if d.Listen != "" {
 		a, err := netip.ParseAddrPort(d.Listen)
 		switch {
 		case err != nil:
-			refuse("debug.listen", "%q is not an address with a port, such as %s", d.Listen, DefaultDebugListen)
+			reject("debug.listen", "%q is not an address with a port, such as %s", d.Listen, DefaultListen)
 		case !a.Addr().IsLoopback():
-			refuse("debug.listen", "%s is not a loopback address: whoever comes there needs no certificate", a.Addr())
+			reject("debug.listen", "%s is not a loopback address: whoever comes there needs no certificate", a.Addr())
 		}
 	}
 	k := &d.Kubeconfig
 	if (k.CACertificate == "") != (k.CAKey == "") {
-		refuse("debug.kubeconfig", "caCertificate and caKey belong together")
+		reject("debug.kubeconfig", "caCertificate and caKey belong together")
 	}
 	if k.Lifetime < 0 {
-		refuse("debug.kubeconfig.lifetime", "%s is over before it begins", k.Lifetime)
+		reject("debug.kubeconfig.lifetime", "%s is over before it begins", k.Lifetime)
 	}
 }
 
-func (k *DebugKubeconfig) issuer() kubeconfig.Config {
+func (k *KubeconfigSettings) issuer() kubeconfig.Config {
 	return kubeconfig.Config{
 		CACertificate: k.CACertificate, CAKey: k.CAKey, ServerCA: k.ServerCA, Server: k.Server,
 		Lifetime: k.Lifetime.Duration(), Allow: k.Allow,

@@ -1,0 +1,129 @@
+package debug
+
+import (
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"trivet/internal/pki"
+	"trivet/internal/retry"
+	"trivet/node/debug/audit"
+	"trivet/node/debug/image"
+	"trivet/node/debug/kubeconfig"
+	"trivet/node/debug/logtree"
+	"trivet/node/debug/nodelog"
+	"trivet/node/debug/podlogs"
+)
+
+const (
+	// auditFile is the name of the audit log in the state directory.
+	auditFile = "debug-audit.jsonl"
+	// listenRetryInterval is the delay between attempts to open the local listener.
+	listenRetryInterval = 10 * time.Second
+)
+
+// A Process holds the configuration and dependencies of a node's debug process.
+type Process struct {
+	Settings Settings
+	StateDir string
+	// Containerd is the runtime that receives images, or nil if the node has none.
+	Containerd *image.Loader
+
+	// Logs is the tree that GetLogs serves.
+	Logs *logtree.Tree
+	// Siblings names the node's other processes, which call [ForwardLogs].
+	Siblings []string
+
+	Logger   *slog.Logger
+	Registry prometheus.Registerer
+}
+
+// Run serves the debug service until ctx is done: over mutual TLS on relayed,
+// and in plaintext on the loopback address in p.Settings, if any.
+func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Source) error {
+	auditLog := audit.New(filepath.Join(p.StateDir, auditFile), audit.DefaultBytes)
+	defer auditLog.Close()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	metrics := NewMetrics(p.Registry, p.Logs)
+	for _, name := range p.Siblings {
+		wg.Go(func() {
+			if err := nodelog.Receive(ctx, logPipe(p.StateDir, name), logDN(name), p.Logs, metrics.MissedInPipe); err != nil {
+				p.Logger.Error("failed to collect process logs", "source", name, "err", err)
+			}
+		})
+	}
+	if dir := p.Settings.ContainerLogs; dir != "" {
+		wg.Go(func() { Follow(ctx, "containers", podlogs.New(dir), p.Logs, p.Logger) })
+	}
+
+	cfg := Config{Logs: p.Logs, Tracer: newKernelTracer(p.Logger), Audit: auditLog, Logger: p.Logger, Metrics: metrics}
+	if p.Containerd != nil {
+		cfg.Images = containerdLoader{p.Containerd}
+	}
+	if k := p.Settings.Kubeconfig; k.CAKey != "" {
+		cfg.Kubeconfig = kubeconfig.New(k.issuer(), time.Now)
+	}
+	service := New(cfg)
+	if p.Settings.Listen != "" {
+		wg.Go(func() { p.serveLocal(ctx, service) })
+	}
+	policy := pki.Policy{ALPN: []string{"h2"}, Roles: keepers}
+	return service.Serve(ctx, tls.NewListener(relayed, pki.ServerConfig(certs, policy)))
+}
+
+// serveLocal serves the loopback listener until ctx is done. A failure is retried
+// rather than returned, because relayed callers do not need this listener.
+func (p *Process) serveLocal(ctx context.Context, service *Service) {
+	for {
+		ln, err := new(net.ListenConfig).Listen(ctx, "tcp", p.Settings.Listen)
+		if err == nil {
+			p.Logger.Warn("debug service is open to every user of this machine", "address", ln.Addr().String())
+			err = service.ServeLocal(ctx, ln)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		p.Logger.Error("local debug listener failed; retrying", "address", p.Settings.Listen, "err", err)
+		if retry.Sleep(ctx, listenRetryInterval) != nil {
+			return
+		}
+	}
+}
+
+// CaptureLogs returns a logger that also appends its records to tree, under the
+// name of the calling process.
+func CaptureLogs(logger *slog.Logger, level slog.Leveler, tree *logtree.Tree, process string) *slog.Logger {
+	dn := logDN(process)
+	return slog.New(nodelog.Handler(logger.Handler(), level, func(r nodelog.Record) { tree.Append(r.Entry(dn)) }))
+}
+
+// ForwardLogs returns a logger that also sends its records to the debug process,
+// and a function that stops forwarding. Crash output is forwarded too. If the
+// pipe cannot be opened, ForwardLogs logs a warning and returns logger unchanged.
+func ForwardLogs(logger *slog.Logger, level slog.Leveler, stateDir, process string) (*slog.Logger, func()) {
+	w, err := nodelog.Open(logPipe(stateDir, process))
+	if err == nil {
+		err = w.CatchCrash()
+	}
+	if err != nil {
+		logger.Warn("cannot forward logs to the debug process", "err", err)
+		return logger, func() {}
+	}
+	return slog.New(nodelog.Handler(logger.Handler(), level, w.Write)), func() { _ = w.Close() }
+}
+
+// logPipe returns the path of the FIFO that carries a process's logs.
+func logPipe(stateDir, process string) string { return filepath.Join(stateDir, process+".log") }
+
+// logDN returns the DN of a process in the log tree.
+func logDN(process string) string { return logtree.JoinDN("root", process) }
