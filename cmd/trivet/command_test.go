@@ -2,77 +2,24 @@ package main
 
 import (
 	"encoding/json"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
-	"trivet/proto/telepresence/manager"
-	"trivet/proto/tricorder/deployer"
-	operatorv1 "trivet/proto/trivet/operator/v1"
-	processv1 "trivet/proto/trivet/process/v1"
 )
 
-// furnish fills the manager with what the lists show.
-func furnish(r *rig) {
-	ago := func(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(now.Add(-d)) }
-	f := r.f
-	f.Change(func() {
-		f.Status = operatorv1.StatusResponse{
-			ClusterId: "c-1", Version: "0.1.0", Leader: "s1", Term: 3, Revision: 42, Ready: true,
-			Agents: 2, Clients: 1, Intercepts: 1, Nodes: 2, Workloads: 2,
-		}
-		for i, s := range f.Servers {
-			f.Status.Servers = append(f.Status.Servers, &operatorv1.Server{
-				Id: "id-" + s.Name, Name: s.Name, Address: s.Address, Leader: i == 0, Voter: true, Reachable: true,
-				Version: "0.1.0", Revision: 42,
-			})
-			f.Peers = append(f.Peers, &operatorv1.Peer{Id: "id-" + s.Name, Name: s.Name, Address: s.Address, Leader: i == 0, Voter: true})
-			f.Digests[s.Name] = &operatorv1.DigestResponse{Server: s.Name, Revision: 42, Schema: 1, Digest: []byte{0xab, 0xcd}}
-		}
-		f.Nodes = []*operatorv1.Node{
-			{Name: "n1", Version: "0.1.0", StealBackend: "sk_lookup", Kernel: "6.12", BootId: "b-1", Workloads: 2, Pods: 3, Connected: true, ReportedAt: ago(time.Minute)},
-			{Name: "n2", StealBackend: "proxy", StealReason: "not root"},
-		}
-		f.Workloads = []*operatorv1.Workload{
-			{
-				Namespace: "shop", Name: "web", Kind: "process", Pods: 2, Agents: 1, Nodes: []string{"n1"}, InterceptedBy: []string{"alice@laptop"},
-				Ports: []*operatorv1.Port{{Name: "http", Port: 80, Protocol: "TCP", Container: "web"}, {Port: 53, Protocol: "UDP"}},
-			},
-			{Namespace: "other", Name: "db", Kind: "process", Pods: 1, Ports: []*operatorv1.Port{{Port: 5432}}},
-		}
-		f.Processes = []*processv1.ListResponse{
-			{Node: "n1", Containers: []*deployer.ProcessInfo{{
-				Container: &deployer.ContainerInfo{Id: "containerd://4f0c", Name: "web", PodName: "web-1", PodUid: "uid-1"},
-				ProcList:  []*deployer.Process{{Id: 4711, CreateTime: ago(time.Hour).AsTime().UnixMilli()}, {Id: 4712, CreateTime: ago(time.Minute).AsTime().UnixMilli()}},
-			}}},
-			{Node: "n2", Problem: "node n2 has not answered about 1 of its containers"},
-		}
-		f.Clients = []*operatorv1.Session{
-			{
-				Id: "4f0c", Kind: "client", Name: "alice@laptop", Namespace: "shop", Version: "2.31.0+trivet",
-				Identity: "spiffe://test/client/alice", CreatedAt: ago(2 * time.Hour), Attached: []string{"s1", "s2"},
-			},
-			{Id: "agent:uid-1", Kind: "agent", Name: "web", Namespace: "shop", PodName: "web-1", CreatedAt: ago(50 * time.Hour)},
-		}
-		f.Intercepts["4f0c:api"] = &manager.InterceptInfo{
-			Id: "4f0c:api", ClientSession: &manager.SessionInfo{SessionId: "4f0c"},
-			Disposition: manager.InterceptDispositionType_ACTIVE, ModifiedAt: ago(90 * time.Second),
-			Spec: &manager.InterceptSpec{
-				Name: "api", Client: "alice@laptop", Agent: "web", Namespace: "shop", ContainerPort: 80, ServicePortName: "http",
-				TargetHost: "127.0.0.1", TargetPort: 8080,
-			},
-		}
-	})
-}
+func TestMain(m *testing.M) { clitest.Main(m) }
 
 func TestListsInEveryFormat(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 3)
-	furnish(r)
+	r := clitest.New(t, 3, commands...)
+	clitest.Populate(r)
 	for name, lines := range map[string][]string{
 		"node":      {"node list", "node list -o wide", "node list -o json", "node list -o yaml", "node list -o jsonl", "node remove n2", "node list"},
 		"process":   {"process list", "process list -o wide", "process list --node n1 -o json", "process list --node n3"},
@@ -83,62 +30,15 @@ func TestListsInEveryFormat(t *testing.T) {
 		"operator":  {"operator raft list-peers", "operator raft list-peers -o json", "operator raft transfer-leadership --to s2", "operator raft transfer-leadership --to s2 -o json"},
 		"context":   {"context list", "context list -o json", "context show", "context show shop-operator -o json", "context show --context shop-operator", "context use shop-operator", "context list", "context use shp", "context show none -o json"},
 	} {
-		r.golden(name, lines...)
+		r.Golden(name, lines...)
 	}
-}
-
-func TestStatus(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 3)
-	furnish(r)
-	r.golden("status", "status", "status -o json")
-	// One server is gone: it is named, the rest is shown.
-	r.f.Server("s2").Kill()
-	out, _, code := r.run("status", "-o", "json")
-	var v statusView
-	if err := json.Unmarshal([]byte(out), &v); err != nil || code != 0 {
-		t.Fatalf("exit %d, %v: %s", code, err, out)
-	}
-	for _, s := range v.Servers {
-		if want := s.Name != "s2"; s.Reachable != want || (s.Error == "") != want {
-			t.Errorf("server %+v, want reachable %v", s, want)
-		}
-	}
-	// One hangs: status is not held up for long.
-	r.f.Server("s3").Hang()
-	start := time.Now()
-	if _, _, code = r.run("status"); code != 0 || time.Since(start) > probeTimeout+5*time.Second {
-		t.Errorf("with a hung server: exit %d after %s", code, time.Since(start))
-	}
-	// All are gone.
-	r.f.Server("s1").Kill()
-	r.f.Server("s3").Kill()
-	out, errOut, code := r.run("status")
-	if code != 6 || out != "" || !strings.Contains(errOut, "none of 3 servers answered") || !strings.Contains(errOut, "Hint:") {
-		t.Errorf("without servers: exit %d, %q, %q", code, out, errOut)
-	}
-}
-
-func TestDigest(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 2)
-	furnish(r)
-	r.golden("digest-equal", "operator digest", "operator digest -o json")
-	r.f.Change(func() {
-		r.f.Digests["s2"] = &operatorv1.DigestResponse{Server: "s2", Revision: 42, Schema: 1, Digest: []byte{1}}
-	})
-	r.golden("digest-differs", "operator digest", "operator digest -o json")
-	r.f.Change(func() {
-		r.f.Digests["s2"] = &operatorv1.DigestResponse{Server: "s2", Revision: 41, Schema: 1, Digest: []byte{1}}
-	})
-	r.golden("digest-not-comparable", "operator digest")
 }
 
 func TestBadCommandLines(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1)
-	furnish(r)
-	r.golden("usage",
+	r := clitest.New(t, 1, commands...)
+	clitest.Populate(r)
+	r.Golden("usage",
 		"intercept create api --workload web --prot 8080",
 		"status --ouput json",
 		"status -z",
@@ -174,9 +74,9 @@ func TestBadCommandLines(t *testing.T) {
 
 func TestHelp(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 0)
+	r := clitest.New(t, 0, commands...)
 	for _, args := range [][]string{{}, {"--help"}, {"help"}} {
-		out, errOut, code := r.run(args...)
+		out, errOut, code := r.Run(args...)
 		for _, word := range []string{"status", "intercept", "operator", "Exit codes:", "--consistency"} {
 			if !strings.Contains(out, word) {
 				t.Errorf("trivet %v: help does not mention %q", args, word)
@@ -186,13 +86,13 @@ func TestHelp(t *testing.T) {
 			t.Errorf("trivet %v: exit %d, stderr %q", args, code, errOut)
 		}
 	}
-	r.golden("help", "intercept --help", "intercept create --help", "operator raft")
+	r.Golden("help", "intercept --help", "intercept create --help", "operator raft")
 }
 
 func TestEveryCommandIsDocumented(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 0)
-	root := newRoot(r.app(nil, nil), extraCommands)
+	r := clitest.New(t, 0, commands...)
+	root := cli.NewRoot(r.NewApp(nil, nil), commands)
 	nouns := map[string]bool{}
 	for _, cmd := range root.Commands() {
 		if nouns[cmd.Name()] {
@@ -209,8 +109,8 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 
 func TestErrorsOfTheManager(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1)
-	furnish(r)
+	r := clitest.New(t, 1, commands...)
+	clitest.Populate(r)
 	for _, tt := range []struct {
 		err  *errs.Error
 		exit int
@@ -220,12 +120,12 @@ func TestErrorsOfTheManager(t *testing.T) {
 		{errs.New(codes.Internal, "BROKEN", "a broken\nstate"), 1},
 		{errs.New(codes.DeadlineExceeded, "SLOW", "too slow"), 7},
 	} {
-		r.f.Answer("ListSessions", tt.err, tt.err)
-		_, errOut, code := r.run("session", "list")
+		r.Manager.Answer("ListSessions", tt.err, tt.err)
+		_, errOut, code := r.Run("session", "list")
 		if code != tt.exit || strings.Contains(errOut, "rpc error") || strings.Count(errOut, "\n") > 2 {
 			t.Errorf("%s: exit %d, %q", tt.err.Code, code, errOut)
 		}
-		_, errOut, _ = r.run("session", "list", "-o", "json")
+		_, errOut, _ = r.Run("session", "list", "-o", "json")
 		var v struct {
 			Error struct{ Code, Reason, Message, Hint string }
 		}
@@ -237,60 +137,88 @@ func TestErrorsOfTheManager(t *testing.T) {
 
 func TestTimeoutAndNoServer(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1)
+	r := clitest.New(t, 1, commands...)
 	unavailable := errs.New(codes.Unavailable, "NO_QUORUM", "no leader")
 	for range 100 {
-		r.f.Answer("ListNodes", unavailable)
+		r.Manager.Answer("ListNodes", unavailable)
 	}
-	if _, errOut, code := r.run("node", "list", "--timeout", "500ms"); code != 6 || !strings.Contains(errOut, "no leader") {
+	if _, errOut, code := r.Run("node", "list", "--timeout", "500ms"); code != 6 || !strings.Contains(errOut, "no leader") {
 		t.Errorf("no leader: exit %d, %q", code, errOut)
 	}
-	r.f.Server("s1").Kill()
-	if _, errOut, code := r.run("node", "list", "--timeout", "30s"); code != 6 || !strings.Contains(errOut, "no server can be reached") {
+	r.Manager.Server("s1").Kill()
+	if _, errOut, code := r.Run("node", "list", "--timeout", "30s"); code != 6 || !strings.Contains(errOut, "no server can be reached") {
 		t.Errorf("no server: exit %d, %q", code, errOut)
 	}
 }
 
 func TestEnvironmentStandsInForFlags(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
-	furnish(r)
-	r.env["TRIVET_OUTPUT"] = "json"
-	r.env["TRIVET_NAMESPACE"] = "other"
-	r.env["TRIVET_CONTEXT"] = "shop-operator"
-	r.env["TRIVET_SERVER"] = r.f.Servers[1].Address
-	r.env["TRIVET_CONSISTENCY"] = "linearizable"
-	out, _, code := r.run("workload", "list")
+	r := clitest.New(t, 2, commands...)
+	clitest.Populate(r)
+	r.Env["TRIVET_OUTPUT"] = "json"
+	r.Env["TRIVET_NAMESPACE"] = "other"
+	r.Env["TRIVET_CONTEXT"] = "shop-operator"
+	r.Env["TRIVET_SERVER"] = r.Manager.Servers[1].Address
+	r.Env["TRIVET_CONSISTENCY"] = "linearizable"
+	out, _, code := r.Run("workload", "list")
 	if code != 0 || !strings.Contains(out, `"name": "db"`) || strings.Contains(out, `"web"`) {
 		t.Errorf("exit %d, %s", code, out)
 	}
-	calls := r.f.Calls("ListWorkloads")
+	calls := r.Manager.Calls("ListWorkloads")
 	if len(calls) != 1 || calls[0].Server != "s2" || calls[0].MD.Get("trivet-consistency")[0] != "linearizable" {
 		t.Errorf("calls = %+v", calls)
 	}
 	// A flag wins.
-	if out, _, _ = r.run("workload", "list", "-n", "shop", "-o", "jsonl"); !strings.HasPrefix(out, `{"name":"web"`) {
+	if out, _, _ = r.Run("workload", "list", "-n", "shop", "-o", "jsonl"); !strings.HasPrefix(out, `{"name":"web"`) {
 		t.Errorf("with flags: %s", out)
 	}
-	r.env["TRIVET_TIMEOUT"] = "soon"
-	if _, errOut, code := r.run("workload", "list"); code != 2 || !strings.Contains(errOut, "TRIVET_TIMEOUT") {
+	r.Env["TRIVET_TIMEOUT"] = "soon"
+	if _, errOut, code := r.Run("workload", "list"); code != 2 || !strings.Contains(errOut, "TRIVET_TIMEOUT") {
 		t.Errorf("exit %d, %s", code, errOut)
 	}
 }
 
 func TestVersionNeedsNoServer(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 0)
-	delete(r.env, "TRIVET_CONFIG")
-	out, _, code := r.run("version", "-o", "json")
-	var v buildView
+	r := clitest.New(t, 0, commands...)
+	delete(r.Env, "TRIVET_CONFIG")
+	out, _, code := r.Run("version", "-o", "json")
+	var v struct{ Version, Go string }
 	if err := json.Unmarshal([]byte(out), &v); err != nil || code != 0 || v.Version == "" || !strings.HasPrefix(v.Go, "go") {
 		t.Errorf("exit %d, %v: %s", code, err, out)
 	}
-	if out, _, _ = r.run("version"); !strings.HasPrefix(out, "trivet ") || strings.Count(out, "\n") != 1 {
+	if out, _, _ = r.Run("version"); !strings.HasPrefix(out, "trivet ") || strings.Count(out, "\n") != 1 {
 		t.Errorf("version = %q", out)
 	}
-	if _, errOut, code := r.run("status"); code != 3 || !strings.Contains(errOut, "no context file") {
+	if _, errOut, code := r.Run("status"); code != 3 || !strings.Contains(errOut, "no context file") {
 		t.Errorf("status without contexts: exit %d, %q", code, errOut)
+	}
+}
+
+func TestConfigCommands(t *testing.T) {
+	r := clitest.New(t, 1, commands...)
+	path := filepath.Join(t.TempDir(), "server.yaml")
+	write := func(text string) {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("name: s1\ndataDirr: /data\n")
+	if _, errOut, code := r.Run("config", "validate", "--config", path); code != 2 || !strings.Contains(errOut, `did you mean "dataDir"?`) {
+		t.Errorf("an unknown key: exit %d, %s", code, errOut)
+	}
+	write("name: s1\nraftMultiplier: 3\n")
+	out, errOut, code := r.Run("config", "print", "--config", path)
+	if code != 0 || !strings.Contains(out, "raftMultiplier") || !strings.Contains(out, "default") {
+		t.Errorf("print: exit %d\n%s%s", code, out, errOut)
+	}
+	for _, kind := range []string{"server", "node"} {
+		out, errOut, code := r.Run("config", "schema", "--kind", kind)
+		if code != 0 || !strings.Contains(out, `"additionalProperties": false`) {
+			t.Errorf("schema of %s: exit %d, %s%s", kind, code, out, errOut)
+		}
+	}
+	if _, _, code := r.Run("config", "schema", "--kind", "boat"); code != 2 {
+		t.Errorf("an unknown kind: exit %d", code)
 	}
 }

@@ -4,11 +4,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/clitest"
 )
 
 func TestCompletion(t *testing.T) {
-	r := newRig(t, 2)
-	furnish(r)
+	r := clitest.New(t, 2, commands...)
+	clitest.Populate(r)
 	for line, want := range map[string]string{
 		"intercept get a":                         "api",
 		"intercept get z":                         "",
@@ -18,7 +21,7 @@ func TestCompletion(t *testing.T) {
 		"status --output j":                       "json jsonl",
 		"operator profile g":                      "goroutine",
 	} {
-		out, _, code := r.run(append([]string{"__complete"}, strings.Split(line, " ")...)...)
+		out, _, code := r.Run(append([]string{"__complete"}, strings.Split(line, " ")...)...)
 		lines := strings.Fields(out)
 		if code != 0 || len(lines) == 0 || strings.Join(lines[:len(lines)-1], " ") != want {
 			t.Errorf("%q: exit %d, %q, want %q", line, code, lines, want)
@@ -28,14 +31,14 @@ func TestCompletion(t *testing.T) {
 
 // TestCompletionOfADeadClusterIsQuick: the shell waits for it.
 func TestCompletionOfADeadClusterIsQuick(t *testing.T) {
-	r := newRig(t, 1)
-	r.f.Servers[0].Hang()
+	r := clitest.New(t, 1, commands...)
+	r.Manager.Servers[0].Hang()
 	start := time.Now()
-	out, _, _ := r.run("__complete", "intercept", "get", "")
+	out, _, _ := r.Run("__complete", "intercept", "get", "")
 	if got := strings.Fields(out); len(got) != 1 {
 		t.Errorf("completed %q", got)
 	}
-	if took := time.Since(start); took > 10*completionTime {
+	if took := time.Since(start); took > 10*cli.CompletionTimeout {
 		t.Errorf("took %s", took)
 	}
 }

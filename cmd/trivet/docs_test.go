@@ -9,6 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/clitest"
 )
 
 var (
@@ -25,7 +28,7 @@ func TestCommandsInDocumentsExist(t *testing.T) {
 	if err != nil || len(pages) == 0 {
 		t.Fatalf("documents %v, %v", pages, err)
 	}
-	r := &rig{t: t, env: map[string]string{}}
+	r := &clitest.Fixture{T: t, Env: map[string]string{}}
 	found := 0
 	for _, page := range append(pages, "../../README.md") {
 		raw, err := os.ReadFile(page)
@@ -34,7 +37,7 @@ func TestCommandsInDocumentsExist(t *testing.T) {
 		}
 		for _, line := range commandLines(string(raw)) {
 			found++
-			root := newRoot(r.app(nil, nil), extraCommands)
+			root := cli.NewRoot(r.NewApp(nil, nil), commands)
 			if problem := missing(root, strings.Fields(quoted.ReplaceAllString(line, "X"))[1:]); problem != "" {
 				t.Errorf("%s: %q: %s", filepath.Base(page), line, problem)
 			}

@@ -3,16 +3,15 @@ package main
 import (
 	"bytes"
 	"context"
-	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"trivet/client"
 	"trivet/cluster/clustertest"
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -64,10 +63,10 @@ func (r *realRig) run(stdin string, args ...string) (out, errOut string, code in
 	r.t.Helper()
 	var o, e bytes.Buffer
 	env := map[string]string{"TRIVET_CONFIG": r.config(), "HOME": r.home, "USER": "alice"}
-	a := NewApp(strings.NewReader(stdin), &o, &e, func(name string) (string, bool) { v, ok := env[name]; return v, ok })
+	a := cli.NewApp(strings.NewReader(stdin), &o, &e, func(name string) (string, bool) { v, ok := env[name]; return v, ok })
 	ctx, cancel := context.WithTimeout(r.t.Context(), time.Minute)
 	defer cancel()
-	code = a.Run(ctx, args, extraCommands...)
+	code = a.Run(ctx, args, commands...)
 	return o.String(), e.String(), code
 }
 
@@ -179,29 +178,4 @@ func TestCAShowAndRotate(t *testing.T) {
 	// New certificates come from the new CA, with the new keys. A new context is of the
 	// current one's cluster.
 	r.ok("login", "--context", "vera", "--token", strings.TrimSpace(r.ok("token", "create", "--role", "viewer", "--name", "vera")))
-}
-
-// TestServersOfANewContext: the cluster may call itself by names that mean
-// nothing where the client is.
-func TestServersOfANewContext(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed.Close()
-	open, gone, asked := ln.Addr().String(), closed.Addr().String(), []string{"forwarded:7400"}
-	for _, tc := range []struct{ named, want []string }{
-		{nil, asked},
-		{[]string{gone, "server.invalid:7400"}, asked},
-		{[]string{gone, open}, []string{gone, open}},
-	} {
-		if got := reachable(t.Context(), asked, tc.named); !slices.Equal(got, tc.want) {
-			t.Errorf("of %v: %v, want %v", tc.named, got, tc.want)
-		}
-	}
 }

@@ -4,19 +4,59 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/audit"
+	"trivet/cmd/trivet/internal/cli/ca"
+	"trivet/cmd/trivet/internal/cli/contexts"
+	"trivet/cmd/trivet/internal/cli/debug"
+	"trivet/cmd/trivet/internal/cli/doctor"
+	"trivet/cmd/trivet/internal/cli/identity"
+	"trivet/cmd/trivet/internal/cli/intercept"
+	"trivet/cmd/trivet/internal/cli/login"
+	"trivet/cmd/trivet/internal/cli/loglevel"
+	"trivet/cmd/trivet/internal/cli/module"
+	"trivet/cmd/trivet/internal/cli/node"
+	"trivet/cmd/trivet/internal/cli/operator"
+	"trivet/cmd/trivet/internal/cli/policy"
+	"trivet/cmd/trivet/internal/cli/process"
+	"trivet/cmd/trivet/internal/cli/session"
+	"trivet/cmd/trivet/internal/cli/status"
+	"trivet/cmd/trivet/internal/cli/token"
+	"trivet/cmd/trivet/internal/cli/tunnel"
+	"trivet/cmd/trivet/internal/cli/version"
+	"trivet/cmd/trivet/internal/cli/workload"
+	"trivet/cmd/trivet/internal/daemon"
 )
 
-// extraCommands are the commands of the long-running roles and of the local
-// cluster. One that has the name of a noun (node) adds to it.
-var extraCommands = []func(*App) *cobra.Command{
-	newServerCmd, newNodeCmd, newCACmd, newDevCmd, newDemoCmd, newSampleCmd, newConfigCmd,
-	newTokenCmd, newLoginCmd, newIdentityCmd, newDebugCmd,
+// commands lists the portable commands, followed by those that need Linux.
+var commands = append([]cli.Factory{
+	audit.NewCommand,
+	ca.NewCommand,
+	contexts.NewCommand,
+	debug.NewCommand,
+	doctor.NewCommand,
+	identity.NewCommand,
+	intercept.NewCommand,
+	login.NewCommand,
+	loglevel.NewCommand,
+	newModuleCommand,
+	node.NewCommand,
+	operator.NewCommand,
+	policy.NewCommand,
+	process.NewCommand,
+	session.NewCommand,
+	status.NewCommand,
+	token.NewCommand,
+	tunnel.NewCommand,
+	version.NewCommand,
+	workload.NewCommand,
+}, daemon.Commands()...)
+
+func newModuleCommand(a *cli.App) *cobra.Command {
+	return module.NewCommand(a, daemon.CheckModule)
 }
 
 func main() {
-	app := NewApp(os.Stdin, os.Stdout, os.Stderr, os.LookupEnv)
-	ctx, stop := notifyContext()
-	code := app.Run(ctx, os.Args[1:], extraCommands...)
-	stop()
-	os.Exit(code)
+	os.Exit(cli.Main(commands...))
 }

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"trivet/cmd/trivet/internal/cli/clitest"
 )
 
 // TestModuleFromSourcesToRows: built, signed, checked and run, by commands alone.
@@ -16,7 +18,7 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 			t.Skipf("%s is not installed", tool)
 		}
 	}
-	r := newRig(t, 1)
+	r := clitest.New(t, 1, commands...)
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	if err := os.CopyFS(at("src"), os.DirFS("../../modules/exec-snoop")); err != nil {
@@ -24,7 +26,7 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 	}
 	ok := func(args ...string) string {
 		t.Helper()
-		out, errOut, code := r.run(args...)
+		out, errOut, code := r.Run(args...)
 		if code != 0 {
 			t.Fatalf("%s: exit %d: %s", strings.Join(args, " "), code, errOut)
 		}
@@ -32,7 +34,7 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 	}
 	refused := func(reason string, args ...string) {
 		t.Helper()
-		if _, errOut, code := r.run(append(args, "-o", "json")...); code == 0 || !strings.Contains(errOut, reason) {
+		if _, errOut, code := r.Run(append(args, "-o", "json")...); code == 0 || !strings.Contains(errOut, reason) {
 			t.Errorf("%s: exit %d: %s; want %s", strings.Join(args, " "), code, errOut, reason)
 		}
 	}
@@ -84,33 +86,5 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 	}
 	if err := json.Unmarshal([]byte(lines[0]), &row); err != nil || row.PID == 0 || row.Path == "" {
 		t.Errorf("row %s is read as %+v, %v", lines[0], row, err)
-	}
-}
-
-// TestPublishedModulesAreBuilt from the files of the published command line, without a compiler.
-func TestPublishedModulesAreBuilt(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 1)
-	dir := t.TempDir()
-	for name, content := range map[string]string{
-		"module.json": `{"name": "count_packets", "ebpf": {"code": "", "probes": [{"type": 0, "target": "ip_rcv", "entry": "count"}]}}`,
-		"count.bcc":   "int count(void *ctx) { return 0; }",
-	} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	file := filepath.Join(dir, "m")
-	out, errOut, code := r.run("module", "build", dir, "-f", file)
-	if code != 0 || !strings.Contains(out, "module count-packets published, sha256:") {
-		t.Errorf("exit %d: %s%s", code, out, errOut)
-	}
-	// The JSON alone means the same.
-	_, fromJSON, err := bundle(t.Context(), filepath.Join(dir, "module.json"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, built, err := bundle(t.Context(), file); err != nil || built != fromJSON {
-		t.Errorf("they are %s and %s, %v", built, fromJSON, err)
 	}
 }

@@ -1,0 +1,239 @@
+package clitest
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"go.uber.org/goleak"
+
+	"trivet/client"
+	"trivet/client/clienttest"
+	"trivet/cmd/trivet/internal/cli"
+)
+
+// asMain makes this test binary behave as trivet: for what needs a process of
+// its own.
+const asMain = "TRIVET_TEST_AS_MAIN"
+
+// Main runs a package's tests and checks for leaked goroutines. In a process
+// started by [Fixture.Process], it runs the given commands instead.
+func Main(m *testing.M, commands ...cli.Factory) {
+	if os.Getenv(asMain) != "" {
+		os.Exit(cli.Main(commands...))
+	}
+	goleak.VerifyTestMain(m)
+}
+
+var rewrite = flag.Bool("rewrite", false, "write the golden files anew; look at the difference before committing it")
+
+// Epoch is what the clock of commands under test shows.
+var Epoch = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
+
+// Fixture runs command lines against a manager.
+type Fixture struct {
+	Commands []cli.Factory
+	T        *testing.T
+	Manager  *clienttest.Manager
+	Config   string
+	Env      map[string]string
+	// Now is what the clock of commands shows.
+	Now time.Time
+}
+
+// New starts a manager of so many servers and writes a context file: "shop"
+// for a client, which is current, and "shop-operator".
+func New(t *testing.T, servers int, commands ...cli.Factory) *Fixture {
+	t.Helper()
+	r := &Fixture{T: t, Commands: commands, Manager: clienttest.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
+	file := client.NewFile(r.Config)
+	file.Put(client.Context{Name: "shop", Servers: r.Manager.Addresses(), Bundle: r.Manager.Bundle, Namespace: "shop"})
+	file.Put(client.Context{Name: "shop-operator", Servers: r.Manager.Addresses(), Bundle: r.Manager.Operator, Namespace: "shop"})
+	if err := file.Save(); err != nil {
+		t.Fatal(err)
+	}
+	r.Env = map[string]string{"TRIVET_CONFIG": r.Config, "HOME": t.TempDir(), "USER": "alice"}
+	return r
+}
+
+func (r *Fixture) NewApp(out, errOut io.Writer) *cli.App {
+	a := cli.NewApp(strings.NewReader(""), out, errOut, func(name string) (string, bool) {
+		v, ok := r.Env[name]
+		return v, ok
+	})
+	a.Now = func() time.Time { return r.Now }
+	return a
+}
+
+// Run runs one command line to its end.
+func (r *Fixture) Run(args ...string) (out, errOut string, code int) {
+	r.T.Helper()
+	var o, e syncBuffer
+	ctx, cancel := context.WithTimeout(r.T.Context(), time.Minute)
+	defer cancel()
+	code = r.NewApp(&o, &e).Run(ctx, args, r.Commands...)
+	return o.String(), e.String(), code
+}
+
+// steady replaces what differs from run to run.
+func (r *Fixture) steady(text string) string {
+	for i, addr := range r.Manager.Addresses() {
+		// As long as what it stands for, so that tables stay aligned.
+		text = strings.ReplaceAll(text, addr, fmt.Sprintf("10.20.30.%d:7400", i+1))
+	}
+	text = strings.ReplaceAll(text, r.Config, "/home/alice/context.yaml")
+	text = strings.ReplaceAll(text, r.Manager.Bundle, "/home/alice/bundle")
+	return strings.ReplaceAll(text, r.Manager.Operator, "/home/alice/operator")
+}
+
+// Golden runs command lines and compares what they print with a file in
+// testdata.
+func (r *Fixture) Golden(name string, lines ...string) {
+	r.T.Helper()
+	var b strings.Builder
+	for _, line := range lines {
+		out, errOut, code := r.Run(strings.Fields(line)...)
+		fmt.Fprintf(&b, "$ trivet %s\n%s", line, r.steady(out))
+		if errOut != "" {
+			fmt.Fprintf(&b, "--- stderr\n%s", r.steady(errOut))
+		}
+		fmt.Fprintf(&b, "--- exit %d\n\n", code)
+	}
+	path := filepath.Join("testdata", name+".txt")
+	if *rewrite {
+		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
+			r.T.Fatal(err)
+		}
+		return
+	}
+	want, err := os.ReadFile(path)
+	if err != nil {
+		r.T.Fatal(err)
+	}
+	if d := cmp.Diff(string(want), b.String()); d != "" {
+		r.T.Errorf("%s (-want +got):\n%s", path, d)
+	}
+}
+
+// Running is a command that stays in the foreground.
+type Running struct {
+	t      *testing.T
+	cancel context.CancelCauseFunc
+	Out    *lineBuffer
+	Err    *syncBuffer
+	code   chan int
+}
+
+func (r *Fixture) Start(args ...string) *Running {
+	r.T.Helper()
+	ctx, cancel := context.WithCancelCause(r.T.Context())
+	run := &Running{t: r.T, cancel: cancel, Out: newLineBuffer(), Err: &syncBuffer{}, code: make(chan int, 1)}
+	app := r.NewApp(nil, run.Err)
+	app.Out = run.Out
+	go func() { run.code <- app.Run(ctx, args, r.Commands...) }()
+	return run
+}
+
+// Interrupt is a Ctrl-C.
+func (r *Running) Interrupt() { r.cancel(cli.ErrInterrupted) }
+
+// AwaitEvent returns the next event of that name, with -o jsonl.
+func (r *Running) AwaitEvent(name string) map[string]any {
+	r.t.Helper()
+	for {
+		line, ok := r.Out.Next(10 * time.Second)
+		if !ok {
+			r.t.Fatalf("no event %q came; stderr: %s", name, r.Err)
+		}
+		var event map[string]any
+		if err := json.Unmarshal([]byte(line), &event); err != nil {
+			r.t.Fatalf("not JSON: %s", line)
+		}
+		if event["event"] == name {
+			return event
+		}
+	}
+}
+
+func (r *Running) Wait() int {
+	r.t.Helper()
+	select {
+	case code := <-r.code:
+		return code
+	case <-time.After(20 * time.Second):
+		r.t.Fatal("the command does not end")
+		return -1
+	}
+}
+
+// syncBuffer is a buffer that a command and its child process may share.
+type syncBuffer struct {
+	mu  sync.Mutex
+	buf bytes.Buffer
+}
+
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.buf.Write(p)
+}
+
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.buf.String()
+}
+
+// lineBuffer is a writer that hands out lines.
+type lineBuffer struct {
+	mu    sync.Mutex
+	part  []byte
+	lines chan string
+}
+
+func newLineBuffer() *lineBuffer { return &lineBuffer{lines: make(chan string, 4096)} }
+
+func (l *lineBuffer) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.part = append(l.part, b...)
+	for {
+		i := bytes.IndexByte(l.part, '\n')
+		if i < 0 {
+			return len(b), nil
+		}
+		l.lines <- string(l.part[:i])
+		l.part = l.part[i+1:]
+	}
+}
+
+func (l *lineBuffer) Next(patience time.Duration) (string, bool) {
+	select {
+	case line := <-l.lines:
+		return line, true
+	case <-time.After(patience):
+		return "", false
+	}
+}
+
+// Process runs this test binary as trivet.
+func (r *Fixture) Process(args ...string) *exec.Cmd {
+	exe, err := os.Executable()
+	if err != nil {
+		r.T.Fatal(err)
+	}
+	cmd := exec.Command(exe, args...)
+	cmd.Env = append(os.Environ(), asMain+"=1", "TRIVET_CONFIG="+r.Config)
+	return cmd
+}

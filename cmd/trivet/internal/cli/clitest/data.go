@@ -1,0 +1,78 @@
+package clitest
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"trivet/proto/telepresence/manager"
+	"trivet/proto/tricorder/deployer"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	processv1 "trivet/proto/trivet/process/v1"
+)
+
+// Populate fills the manager with what the lists show.
+func Populate(r *Fixture) {
+	ago := func(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(Epoch.Add(-d)) }
+	f := r.Manager
+	f.Change(func() {
+		f.Status = operatorv1.StatusResponse{
+			ClusterId: "c-1", Version: "0.1.0", Leader: "s1", Term: 3, Revision: 42, Ready: true,
+			Agents: 2, Clients: 1, Intercepts: 1, Nodes: 2, Workloads: 2,
+		}
+		for i, s := range f.Servers {
+			f.Status.Servers = append(f.Status.Servers, &operatorv1.Server{
+				Id: "id-" + s.Name, Name: s.Name, Address: s.Address, Leader: i == 0, Voter: true, Reachable: true,
+				Version: "0.1.0", Revision: 42,
+			})
+			f.Peers = append(f.Peers, &operatorv1.Peer{Id: "id-" + s.Name, Name: s.Name, Address: s.Address, Leader: i == 0, Voter: true})
+			f.Digests[s.Name] = &operatorv1.DigestResponse{Server: s.Name, Revision: 42, Schema: 1, Digest: []byte{0xab, 0xcd}}
+		}
+		f.Nodes = []*operatorv1.Node{
+			{Name: "n1", Version: "0.1.0", StealBackend: "sk_lookup", Kernel: "6.12", BootId: "b-1", Workloads: 2, Pods: 3, Connected: true, ReportedAt: ago(time.Minute)},
+			{Name: "n2", StealBackend: "proxy", StealReason: "not root"},
+		}
+		f.Workloads = []*operatorv1.Workload{
+			{
+				Namespace: "shop", Name: "web", Kind: "process", Pods: 2, Agents: 1, Nodes: []string{"n1"}, InterceptedBy: []string{"alice@laptop"},
+				Ports: []*operatorv1.Port{{Name: "http", Port: 80, Protocol: "TCP", Container: "web"}, {Port: 53, Protocol: "UDP"}},
+			},
+			{Namespace: "other", Name: "db", Kind: "process", Pods: 1, Ports: []*operatorv1.Port{{Port: 5432}}},
+		}
+		f.Processes = []*processv1.ListResponse{
+			{Node: "n1", Containers: []*deployer.ProcessInfo{{
+				Container: &deployer.ContainerInfo{Id: "containerd://4f0c", Name: "web", PodName: "web-1", PodUid: "uid-1"},
+				ProcList:  []*deployer.Process{{Id: 4711, CreateTime: ago(time.Hour).AsTime().UnixMilli()}, {Id: 4712, CreateTime: ago(time.Minute).AsTime().UnixMilli()}},
+			}}},
+			{Node: "n2", Problem: "node n2 has not answered about 1 of its containers"},
+		}
+		f.Clients = []*operatorv1.Session{
+			{
+				Id: "4f0c", Kind: "client", Name: "alice@laptop", Namespace: "shop", Version: "2.31.0+trivet",
+				Identity: "spiffe://test/client/alice", CreatedAt: ago(2 * time.Hour), Attached: []string{"s1", "s2"},
+			},
+			{Id: "agent:uid-1", Kind: "agent", Name: "web", Namespace: "shop", PodName: "web-1", CreatedAt: ago(50 * time.Hour)},
+		}
+		f.Intercepts["4f0c:api"] = &manager.InterceptInfo{
+			Id: "4f0c:api", ClientSession: &manager.SessionInfo{SessionId: "4f0c"},
+			Disposition: manager.InterceptDispositionType_ACTIVE, ModifiedAt: ago(90 * time.Second),
+			Spec: &manager.InterceptSpec{
+				Name: "api", Client: "alice@laptop", Agent: "web", Namespace: "shop", ContainerPort: 80, ServicePortName: "http",
+				TargetHost: "127.0.0.1", TargetPort: 8080,
+			},
+		}
+	})
+}
+
+// ReportHealthy lets all servers say that they are well, at a time at which the
+// certificates of the rig are valid.
+func ReportHealthy(r *Fixture) {
+	r.Now = time.Now()
+	r.Manager.Change(func() {
+		for _, s := range r.Manager.Servers {
+			r.Manager.Health[s.Name] = &operatorv1.HealthResponse{Server: s.Name, Time: timestamppb.New(r.Now), Checks: []*operatorv1.HealthCheck{
+				{Name: "disk", Level: "ok", Message: "900 MiB of 1000 MiB free"},
+			}}
+		}
+	})
+}

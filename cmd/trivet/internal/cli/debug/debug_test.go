@@ -1,0 +1,223 @@
+package debug
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/internal/pki"
+	"trivet/internal/render"
+	"trivet/node/debug"
+	"trivet/node/debug/audit"
+	"trivet/node/debug/kubeconfig"
+	"trivet/node/debug/logtree"
+	"trivet/proto/metropolis/logentry"
+)
+
+func TestMain(m *testing.M) { clitest.Main(m) }
+
+// debugged is what the debug service of a node works with.
+type debugged struct {
+	logs  *logtree.Tree
+	image []byte // what LoadImage got
+	asked []string
+	// loading, if not nil, is called when an image has come, before it is loaded.
+	loading func()
+}
+
+// Trace implements debug.Tracer: it says what it was asked for, once.
+func (d *debugged) Trace(_ context.Context, tracer string, functions, graphs []string, o debug.TraceOptions, emit func(string) error) error {
+	d.asked = append([]string{tracer, o.Duration.String()}, append(append(functions, graphs...), o.Events...)...)
+	for {
+		if err := emit("bash-1 [000]\t1.0: event"); err != nil {
+			return err
+		}
+	}
+}
+
+// Load implements debug.ImageLoader.
+func (d *debugged) Load(_ context.Context, r io.Reader, _ debug.LoadOptions) (_ debug.LoadResult, err error) {
+	if d.image, err = io.ReadAll(r); string(d.image) == "rubbish" {
+		err = errors.New("not an archive")
+	}
+	if d.loading != nil {
+		d.loading()
+	}
+	return debug.LoadResult{Images: []string{"docker.io/library/web:1"}}, err
+}
+
+// newDebugged serves the debug service on loopback, and returns a rig whose command
+// lines know no manager.
+func newDebugged(t *testing.T) (*clitest.Fixture, *debugged, string) {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &debugged{}
+	startDebugged(t, d, d, func(ctx context.Context, s *debug.Service) error { return s.ServeLocal(ctx, ln) })
+	return &clitest.Fixture{T: t, Commands: []cli.Factory{NewCommand}, Env: map[string]string{"HOME": t.TempDir(), "USER": "alice"}, Now: clitest.Epoch}, d, ln.Addr().String()
+}
+
+// startDebugged starts a debug service, which serve serves until the test ends.
+func startDebugged(t *testing.T, d *debugged, images debug.ImageLoader, serve func(context.Context, *debug.Service) error) {
+	t.Helper()
+	d.logs = logtree.New(logtree.Config{})
+	log := audit.New(filepath.Join(t.TempDir(), "audit.jsonl"), audit.DefaultBytes)
+	ca := filepath.Join(t.TempDir(), "ca")
+	if _, err := pki.InitCA(ca, "kubernetes", time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	service := debug.New(debug.Config{
+		Logs: d.logs, Tracer: d, Images: images, Audit: log, Logger: slog.New(slog.DiscardHandler),
+		Kubeconfig: kubeconfig.New(kubeconfig.Config{
+			CACertificate: filepath.Join(ca, "issuing.crt"), CAKey: filepath.Join(ca, "issuing.key"),
+		}, time.Now),
+		Metrics: debug.NewMetrics(prometheus.NewRegistry(), d.logs),
+	})
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() { ended <- serve(ctx, service) }()
+	t.Cleanup(func() {
+		cancel()
+		if err := errors.Join(<-ended, log.Close()); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestDebugLogsShowsTheTextFormOfTheContract(t *testing.T) {
+	t.Parallel()
+	r, d, address := newDebugged(t)
+	at := time.Date(2026, 1, 2, 15, 4, 5, 6000, time.Local)
+	d.logs.Append(logtree.Leveled("root.traffic", at, logentry.LeveledLogSeverity_WARNING, "file.go:42", "first\nsecond"))
+	d.logs.Append(logtree.Raw("containers.shop.api.app", "hello \x1b[31mred", 0))
+	line := func(dn, text string) string { return dn + strings.Repeat(" ", 33-len(dn)) + text + "\n" }
+	leveled := line("root.traffic", "W0102 15:04:05.000006 file.go:42] first") + line("root.traffic", "W0102 15:04:05.000006 file.go:42] second")
+	raw := line("containers.shop.api.app", "R hello ?[31mred")
+	for args, want := range map[string]string{
+		"":                         leveled + raw,
+		"--tail 1":                 raw,
+		"--tail 0":                 "",
+		"--min-severity warning":   leveled,
+		"--min-severity error":     "",
+		"root":                     "",
+		"root --recursive":         leveled,
+		"containers.shop.api.app":  raw,
+		"-o jsonl containers -r":   `{"dn":"containers.shop.api.app","lines":["hello \u001b[31mred"]}` + "\n",
+		"--recursive root.traffic": leveled,
+	} {
+		out, errOut, code := r.Run(append([]string{"debug", "logs", "--node", "n", "--address", address}, strings.Fields(args)...)...)
+		if code != 0 || errOut != "" {
+			t.Errorf("%q: exit %d, %s", args, code, errOut)
+		}
+		if d := cmp.Diff(want, out); d != "" {
+			t.Errorf("%q (-want +got):\n%s", args, d)
+		}
+	}
+}
+
+func TestDebugLogsFollowsUntilInterrupted(t *testing.T) {
+	t.Parallel()
+	r, d, address := newDebugged(t)
+	run := r.Start("debug", "logs", "--address", address, "--follow", "--tail", "0")
+	for d.logs.Stats().Readers == 0 {
+		time.Sleep(time.Millisecond)
+	}
+	d.logs.Append(logtree.Raw("root", "live", 0))
+	if line, ok := run.Out.Next(20 * time.Second); !ok || !strings.HasSuffix(line, " R live") {
+		t.Errorf("it shows %q", line)
+	}
+	run.Interrupt()
+	if code := run.Wait(); code != render.ExitInterrupt || run.Err.String() != "" {
+		t.Errorf("exit %d: %s", code, run.Err)
+	}
+}
+
+func TestDebugTrace(t *testing.T) {
+	t.Parallel()
+	r, d, address := newDebugged(t)
+	for args, want := range map[string][]string{
+		"--event sched:a --event sched:b --max-lines 2":                          {"events", "0s", "sched:a", "sched:b"},
+		"--tracer function --function f* --event sched:a --max-lines 2 --for 1h": {"function", "1h0m0s", "f*", "sched:a"},
+		"--tracer function_graph --function f --graph-function g --max-lines 2":  {"function_graph", "0s", "f", "g"},
+	} {
+		out, errOut, code := r.Run(append([]string{"debug", "trace", "--address", address}, strings.Fields(args)...)...)
+		if code != 0 || out != strings.Repeat("bash-1 [000] 1.0: event\n", 2) {
+			t.Errorf("%q: exit %d, %s%s", args, code, out, errOut)
+		}
+		if d := cmp.Diff(want, d.asked); d != "" {
+			t.Errorf("%q asked for (-want +got):\n%s", args, d)
+		}
+	}
+	drawing := filepath.Join(t.TempDir(), "calls.svg")
+	if _, errOut, code := r.Run("debug", "trace", "--address", address, "--tracer", "function_graph", "--max-lines", "2", "--svg", drawing); code != 0 {
+		t.Errorf("exit %d, %s", code, errOut)
+	}
+	if b, err := os.ReadFile(drawing); err != nil || !strings.Contains(string(b), "<svg") {
+		t.Errorf("it has drawn %q, %v", b, err)
+	}
+}
+
+func TestDebugKubeconfigIsForItsOwnerAlone(t *testing.T) {
+	t.Parallel()
+	r, _, address := newDebugged(t)
+	file := filepath.Join(t.TempDir(), "kubeconfig")
+	out, errOut, code := r.Run("debug", "kubeconfig", "--address", address, "--group", "viewers", "--file", file)
+	if code != 0 || out != file+" is the kubeconfig of alice\n" {
+		t.Errorf("exit %d, %s%s", code, out, errOut)
+	}
+	raw, err := os.ReadFile(file)
+	if err != nil || !strings.Contains(string(raw), "client-key-data: ") {
+		t.Errorf("the file: %v\n%s", err, raw)
+	}
+	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
+		t.Errorf("its mode: %v, %v", st.Mode(), err)
+	}
+	if _, errOut, code := r.Run("debug", "kubeconfig", "--address", address, "--file", file); code != render.ExitConflict {
+		t.Errorf("over another file: exit %d, %s", code, errOut)
+	}
+}
+
+func TestDebugSaysWhatIsWrong(t *testing.T) {
+	t.Parallel()
+	r, _, address := newDebugged(t)
+	for _, tt := range []struct {
+		args string
+		code int
+		text string
+	}{
+		{"logs", render.ExitUsage, "--node is not set"},
+		{"logs --address 192.0.2.1:7837", render.ExitUsage, "not a loopback address"},
+		{"logs --address " + address + " a..b", render.ExitUsage, "invalid DN"},
+		{"logs --address " + address + " --min-severity warn", render.ExitUsage, "did you mean warning"},
+		{"logs --address " + address + " a b", render.ExitUsage, "takes one argument"},
+		{"logs --address " + address + " -o json", render.ExitUsage, "use -o jsonl"},
+		{"trace --address " + address, render.ExitUsage, "not said what to trace"},
+		{"trace --address " + address + " --function f", render.ExitUsage, "--tracer function"},
+		{"load-image --address " + address + " none.tar", render.ExitNotFound, "none.tar"},
+		{"load-image --address " + address + " --at-once 2 none.tar", render.ExitUsage, "--all-nodes"},
+		{"load-image --all-nodes --node n none.tar", render.ExitUsage, "leave out --node"},
+		{"load-image --all-nodes --at-once 0 none.tar", render.ExitUsage, "at least 1"},
+		{"load-image --all-nodes none.tar", render.ExitNotFound, "none.tar"},
+		{"load-image --all-nodes -", render.ExitUsage, "in a file first"},
+		{"load-image --all-nodes /dev/null", render.ExitUsage, "in a file first"},
+		{"kubeconfig --address " + address + " --group system:masters", render.ExitDenied, "debug.kubeconfig.allow"},
+	} {
+		if _, errOut, code := r.Run(append([]string{"debug"}, strings.Fields(tt.args)...)...); code != tt.code || !strings.Contains(errOut, tt.text) {
+			t.Errorf("%s: exit %d, %s", tt.args, code, errOut)
+		}
+	}
+}

@@ -1,0 +1,165 @@
+// Package intercept implements the "trivet intercept" command.
+package intercept
+
+import (
+	"fmt"
+	"io"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/render"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// interceptView is one intercept.
+type interceptView struct {
+	ID              string     `json:"id"`
+	Name            string     `json:"name"`
+	Workload        string     `json:"workload"`
+	Namespace       string     `json:"namespace"`
+	Client          string     `json:"client"`
+	ClientSessionID string     `json:"clientSessionId"`
+	Identity        string     `json:"identity,omitempty"`
+	Disposition     string     `json:"disposition"`
+	OwnerState      string     `json:"ownerState,omitempty"`
+	Message         string     `json:"message,omitempty"`
+	PodName         string     `json:"podName,omitempty"`
+	PodIP           string     `json:"podIp,omitempty"`
+	ContainerPort   int32      `json:"containerPort"`
+	ServicePortName string     `json:"servicePortName,omitempty"`
+	TargetHost      string     `json:"targetHost"`
+	TargetPort      int32      `json:"targetPort"`
+	CreatedAt       *time.Time `json:"createdAt,omitempty"`
+	ModifiedAt      *time.Time `json:"modifiedAt,omitempty"`
+	LeaseUntil      *time.Time `json:"leaseUntil,omitempty"`
+	ModifyRevision  uint64     `json:"modifyRevision"`
+}
+
+func viewIntercept(i *operatorv1.Intercept) interceptView {
+	return interceptView{
+		ID: i.GetId(), Name: i.GetName(), Workload: i.GetWorkload(), Namespace: i.GetNamespace(),
+		Client: i.GetClient(), ClientSessionID: i.GetClientSessionId(), Identity: i.GetIdentity(),
+		Disposition: i.GetDisposition(), OwnerState: i.GetOwnerState(), Message: i.GetMessage(),
+		PodName: i.GetPodName(), PodIP: i.GetPodIp(), ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(),
+		TargetHost: i.GetTargetHost(), TargetPort: i.GetTargetPort(), CreatedAt: cli.OptionalTime(i.GetCreatedAt()),
+		ModifiedAt: cli.OptionalTime(i.GetModifiedAt()), LeaseUntil: cli.OptionalTime(i.GetLeaseUntil()), ModifyRevision: i.GetModifyRevision(),
+	}
+}
+
+func (i interceptView) port() string {
+	text := strconv.Itoa(int(i.ContainerPort))
+	if i.ServicePortName != "" {
+		text = i.ServicePortName + ":" + text
+	}
+	return text
+}
+
+func interceptColumns(a *cli.App) []render.Column[interceptView] {
+	return []render.Column[interceptView]{
+		{Name: "NAME", Value: func(i interceptView) string { return i.Name }},
+		{Name: "WORKLOAD", Value: func(i interceptView) string { return i.Workload }},
+		{Name: "NAMESPACE", Value: func(i interceptView) string { return i.Namespace }},
+		{Name: "CLIENT", Value: func(i interceptView) string { return i.Client }},
+		{Name: "STATE", Value: func(i interceptView) string { return i.Disposition }},
+		{Name: "OWNER", Value: func(i interceptView) string { return i.OwnerState }},
+		{Name: "PORT", Value: interceptView.port},
+		{Name: "TARGET", Value: func(i interceptView) string { return fmt.Sprintf("%s:%d", i.TargetHost, i.TargetPort) }},
+		{Name: "AGE", Value: func(i interceptView) string { return a.Age(i.CreatedAt) }},
+		{Name: "ID", Wide: true, Value: func(i interceptView) string { return i.ID }},
+		{Name: "POD", Wide: true, Value: func(i interceptView) string { return i.PodName }},
+		{Name: "MESSAGE", Wide: true, Value: func(i interceptView) string { return i.Message }},
+	}
+}
+
+// NewCommand returns the "trivet intercept" command.
+func NewCommand(a *cli.App) *cobra.Command {
+	intercept := cli.Group(&cobra.Command{
+		Use:   "intercept",
+		Short: "Have the traffic of a workload sent here",
+	})
+	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newDeleteCmd(a), newWatchCmd(a))
+	return intercept
+}
+
+func newListCmd(a *cli.App) *cobra.Command {
+	var own bool
+	cmd := &cobra.Command{
+		Use:   "list",
+		Short: "List the intercepts: your own, or all of them for an operator",
+		Args:  cli.NoArgs,
+		RunE: a.WithAPI(func(q cli.Request) error {
+			rows, revision, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Intercept, string, uint64, error) {
+				r, err := q.API.ListIntercepts(q.Ctx, &operatorv1.ListInterceptsRequest{Namespace: a.Flags.Namespace, Own: own, Page: p})
+				return r.GetIntercepts(), r.GetNextPageToken(), r.GetRevision(), err
+			})
+			if err != nil {
+				return err
+			}
+			return render.List(a.Printer(), cli.Map(rows, viewIntercept), revision, "intercepts", interceptColumns(a))
+		}),
+	}
+	cmd.Flags().BoolVar(&own, "own", false, "only your own")
+	return cmd
+}
+
+func newGetCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "get NAME",
+		Short: "Show one intercept, by name or id",
+		Args:  cli.OneArg("the NAME or id of an intercept"),
+
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteIntercepts()),
+		RunE: a.WithAPI(func(q cli.Request) error {
+			i, err := q.API.GetIntercept(q.Ctx, &operatorv1.GetInterceptRequest{Name: q.Args[0]})
+			if err != nil {
+				return err
+			}
+			v := viewIntercept(i)
+			return render.Object(a.Printer(), v, func(io.Writer) error {
+				return render.List(a.Printer(), []interceptView{v}, 0, "intercepts", interceptColumns(a))
+			})
+		}),
+	}
+}
+
+// deletedView says which intercept is gone.
+type deletedView struct {
+	ID       string `json:"id"`
+	Name     string `json:"name"`
+	Revision uint64 `json:"revision"`
+}
+
+func newDeleteCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "delete NAME",
+		Short: "Remove an intercept, by name or id: your own, or anybody's for an operator",
+		Args:  cli.OneArg("the NAME or id of an intercept"),
+
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteIntercepts()),
+		RunE: a.WithAPI(func(q cli.Request) error {
+			i, err := q.API.GetIntercept(q.Ctx, &operatorv1.GetInterceptRequest{Name: q.Args[0]})
+			if err != nil {
+				return err
+			}
+			r, err := q.API.DeleteIntercept(q.Ctx, &operatorv1.DeleteInterceptRequest{Id: i.GetId()})
+			if err != nil {
+				return err
+			}
+			v := deletedView{ID: i.GetId(), Name: i.GetName(), Revision: r.GetRevision()}
+			return render.Object(a.Printer(), v, func(w io.Writer) error {
+				_, err := fmt.Fprintf(w, "intercept %s of %s was removed\n", render.Clean(i.GetName()), render.Clean(i.GetClient()))
+				return err
+			})
+		}),
+	}
+}
+
+func newWatchCmd(a *cli.App) *cobra.Command {
+	return cli.NewWatchCommand(a, "intercepts", "intercepts", func(c *operatorv1.Change) (any, string, bool) {
+		v := viewIntercept(c.GetIntercept())
+		return v, cli.JoinFields(v.ID, v.Workload+"."+v.Namespace, v.Client, v.Disposition, v.OwnerState, v.Message), c.GetIntercept().GetParent() == "" && a.InNamespace(v.Namespace)
+	})
+}

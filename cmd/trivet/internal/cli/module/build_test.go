@@ -1,0 +1,45 @@
+package module
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/clitest"
+)
+
+func TestMain(m *testing.M) { clitest.Main(m) }
+
+func newTestCommand(a *cli.App) *cobra.Command { return NewCommand(a, nil) }
+
+// TestPublishedModulesAreBuilt from the files of the published command line, without a compiler.
+func TestPublishedModulesAreBuilt(t *testing.T) {
+	t.Parallel()
+	r := clitest.New(t, 1, newTestCommand)
+	dir := t.TempDir()
+	for name, content := range map[string]string{
+		"module.json": `{"name": "count_packets", "ebpf": {"code": "", "probes": [{"type": 0, "target": "ip_rcv", "entry": "count"}]}}`,
+		"count.bcc":   "int count(void *ctx) { return 0; }",
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	file := filepath.Join(dir, "m")
+	out, errOut, code := r.Run("module", "build", dir, "-f", file)
+	if code != 0 || !strings.Contains(out, "module count-packets published, sha256:") {
+		t.Errorf("exit %d: %s%s", code, out, errOut)
+	}
+	// The JSON alone means the same.
+	_, fromJSON, err := Load(t.Context(), filepath.Join(dir, "module.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, built, err := Load(t.Context(), file); err != nil || built != fromJSON {
+		t.Errorf("they are %s and %s, %v", built, fromJSON, err)
+	}
+}

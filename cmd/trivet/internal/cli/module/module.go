@@ -1,0 +1,249 @@
+// Package module implements the "trivet module" command.
+package module
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
+	"trivet/internal/modbundle"
+	"trivet/internal/render"
+	"trivet/modules"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// bundleSuffix is that of bundles, signatureSuffix what follows it for their signature.
+const bundleSuffix, signatureSuffix = ".trivet", ".sig"
+
+// A CheckFunc returns an error if the local kernel cannot load a module.
+type CheckFunc func(context.Context, *cli.App, *modbundle.Bundle) error
+
+// NewCommand returns the "trivet module" command.
+func NewCommand(a *cli.App, check CheckFunc) *cobra.Command {
+	cmd := cli.Group(&cobra.Command{
+		Use:   "module",
+		Short: "Programs that watch the kernel of a node, and rows of what they see",
+	})
+	cmd.AddCommand(newBuildCmd(a), newKeyCmd(a), newSignCmd(a), newVerifyCmd(a, check),
+		newPushCmd(a), newDeployCmd(a), newUndeployCmd(a), newListCmd(a),
+		newControlCmd(a, "pause", "Have a rollout reach no further nodes", commandv1.RolloutState_ROLLOUT_STATE_PAUSED),
+		newControlCmd(a, "resume", "Have a paused rollout go on", commandv1.RolloutState_ROLLOUT_STATE_RUNNING),
+		newControlCmd(a, "abort", "End a rollout; the nodes go back to what ran before", commandv1.RolloutState_ROLLOUT_STATE_ABORTED),
+		newRetryCmd(a), newDeleteCmd(a),
+		newWatchCmd(a), newQueryCmd(a), newStatusCmd(a))
+	return cmd
+}
+
+func newBuildCmd(a *cli.App) *cobra.Command {
+	var out string
+	cmd := &cobra.Command{
+		Use:   "build DIRECTORY",
+		Short: "Compile a module and put it into a bundle",
+		Long: `Compile a module and put it into a bundle. The folder has module.yaml, which says
+what the module is, program.bpf.c for the kernel, and may have logic.c, which becomes
+WebAssembly. Objects that are there and have no source are taken as they are. So is a
+published module: module.json with its C text and WebAssembly beside it. The same sources
+and the same clang give the same bundle.`,
+		Args: cli.OneArg("a folder"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := modules.Compile(cmd.Context(), args[0]); err != nil {
+				return err
+			}
+			b, err := modbundle.FromFiles(os.DirFS(args[0]))
+			if err != nil {
+				return err
+			}
+			raw, err := b.Pack()
+			if err != nil {
+				return err
+			}
+			if out == "" {
+				out = b.Manifest.Name + bundleSuffix
+			}
+			if err := os.WriteFile(out, raw, 0o644); err != nil {
+				return err
+			}
+			return showBundle(a, out, b, modbundle.DigestOf(raw))
+		},
+	}
+	cmd.Flags().StringVarP(&out, "file", "f", "", "`file` to write (default: the module's name"+bundleSuffix+")")
+	return cmd
+}
+
+// moduleView is what people see of a bundle.
+type moduleView struct {
+	File    string `json:"file,omitempty"`
+	Name    string `json:"name"`
+	Version string `json:"version"`
+	Digest  string `json:"digest"`
+}
+
+func showBundle(a *cli.App, file string, b *modbundle.Bundle, d modbundle.Digest) error {
+	v := moduleView{file, b.Manifest.Name, b.Manifest.Version, d.String()}
+	return render.Object(a.Printer(), v, func(w io.Writer) error {
+		_, err := fmt.Fprintf(w, "%s: module %s %s, %s\n", v.File, v.Name, v.Version, v.Digest)
+		return err
+	})
+}
+
+// Load finds a module: a bundle, a published module.json, a folder, or the name of one that comes with trivet.
+func Load(ctx context.Context, name string) (*modbundle.Bundle, modbundle.Digest, error) {
+	info, err := os.Stat(name)
+	var b *modbundle.Bundle
+	switch {
+	case err == nil && info.IsDir():
+		if err = modules.Compile(ctx, name); err == nil {
+			b, err = modbundle.FromFiles(os.DirFS(name))
+		}
+	case err == nil && filepath.Ext(name) == ".json":
+		b, err = modbundle.FromPublished(os.DirFS(filepath.Dir(name)), filepath.Base(name))
+	case err == nil:
+		var raw []byte
+		if raw, err = readBundle(name); err == nil {
+			b, err = modbundle.Open(raw)
+		}
+	case !strings.ContainsAny(name, "./"):
+		b, err = modules.Bundle(name)
+	}
+	if err != nil {
+		return nil, modbundle.Digest{}, err
+	}
+	raw, err := b.Pack()
+	return b, modbundle.DigestOf(raw), err
+}
+
+// readBundle reads no more than a bundle may have.
+func readBundle(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, modbundle.MaxSize+1))
+}
+
+func newKeyCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "key FILE",
+		Short: "Make a key to sign modules with: FILE, which is secret, and FILE.pub",
+		Args:  cli.OneArg("a file"),
+		RunE: func(_ *cobra.Command, args []string) error {
+			private, public, err := modbundle.NewKey()
+			if err != nil {
+				return err
+			}
+			for _, f := range []struct {
+				path    string
+				content []byte
+				mode    os.FileMode
+			}{{args[0], private, 0o600}, {args[0] + ".pub", public, 0o644}} {
+				if err := writeNew(f.path, f.content, f.mode); err != nil {
+					return err
+				}
+			}
+			a.Printer().Notef("%s signs, %s.pub shows who has signed", args[0], args[0])
+			return nil
+		},
+	}
+}
+
+// writeNew replaces no file.
+func writeNew(path string, content []byte, mode os.FileMode) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if errors.Is(err, os.ErrExist) {
+		return errs.New(codes.AlreadyExists, "FILE_EXISTS", "%s is there already", path).WithHint("choose another name")
+	}
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	return errors.Join(err, f.Close())
+}
+
+// readKey reads a key or its public half.
+func readKey[K any](path string, parse func([]byte) (K, error)) (none K, err error) {
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return none, err
+	}
+	return parse(raw)
+}
+
+func newSignCmd(a *cli.App) *cobra.Command {
+	var keyFile string
+	cmd := &cobra.Command{
+		Use:   "sign BUNDLE",
+		Short: "Sign a bundle, into BUNDLE" + signatureSuffix,
+		Args:  cli.OneArg("a bundle"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			b, digest, err := Load(cmd.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			key, err := readKey(keyFile, modbundle.ParsePrivateKey)
+			if err != nil {
+				return err
+			}
+			if err := os.WriteFile(args[0]+signatureSuffix, modbundle.Sign(key, digest), 0o644); err != nil {
+				return err
+			}
+			return showBundle(a, args[0]+signatureSuffix, b, digest)
+		},
+	}
+	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the key")
+	_ = cmd.MarkFlagRequired("key")
+	return cmd
+}
+
+func newVerifyCmd(a *cli.App, check CheckFunc) *cobra.Command {
+	var keyFile string
+	var load bool
+	cmd := &cobra.Command{
+		Use:   "verify MODULE",
+		Short: "Check who has signed a bundle, or whether a module would run here",
+		Args:  cli.OneArg("a module"),
+		Example: `  trivet module verify exits.trivet --key release.pub
+  sudo trivet module verify ./exits --load`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			b, digest, err := Load(cmd.Context(), args[0])
+			if err == nil && keyFile != "" {
+				err = signedBy(keyFile, digest, args[0]+signatureSuffix)
+			}
+			if err == nil && load {
+				err = check(cmd.Context(), a, b)
+			}
+			if err != nil {
+				return err
+			}
+			return showBundle(a, filepath.Base(args[0]), b, digest)
+		},
+	}
+	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the public key of who should have signed it")
+	cmd.Flags().BoolVar(&load, "load", false, "have the kernel of this machine check its programs, and run none (root)")
+	cmd.MarkFlagsOneRequired("key", "load")
+	return cmd
+}
+
+// signedBy checks the signature in a file.
+func signedBy(keyFile string, d modbundle.Digest, signatureFile string) error {
+	key, err := readKey(keyFile, modbundle.ParsePublicKey)
+	if err != nil {
+		return err
+	}
+	signature, err := os.ReadFile(signatureFile)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	_, err = modbundle.Verify([]ed25519.PublicKey{key}, d, signature)
+	return err
+}

@@ -1,0 +1,202 @@
+package module
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/internal/modbundle"
+	"trivet/internal/pki"
+	"trivet/internal/render"
+	"trivet/node/module/deploy"
+	"trivet/node/module/rowapi"
+	"trivet/node/module/sink/sqlite"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// rowNode is a node of the rig's manager that has rows.
+type rowNode struct {
+	t    *testing.T
+	rows *sqlite.Store
+	runs rowapi.Runs
+	stop func()
+}
+
+// rowNode adds one, or has it come back.
+func addRowNode(r *clitest.Fixture, name string) *rowNode {
+	r.T.Helper()
+	dir := filepath.Join(r.T.TempDir(), name)
+	r.Manager.Issue(pki.RoleNode, name, dir)
+	certs, err := pki.OpenSource(dir)
+	if err != nil {
+		r.T.Fatal(err)
+	}
+	n := &rowNode{t: r.T}
+	if n.rows, err = sqlite.Open(filepath.Join(r.T.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
+		r.T.Fatal(err)
+	}
+	r.Manager.Change(func() {
+		r.Manager.Nodes = slices.DeleteFunc(r.Manager.Nodes, func(n *operatorv1.Node) bool { return n.GetName() == name })
+	})
+	ln := r.Manager.AddNode(name, true)
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() {
+		ended <- rowapi.New(rowapi.Config{Rows: n.rows, Runs: &n.runs, Logger: slog.New(slog.DiscardHandler)}).Serve(ctx, ln, certs)
+	}()
+	stopped := false
+	n.stop = func() {
+		if stopped {
+			return
+		}
+		stopped = true
+		cancel()
+		if err := errors.Join(<-ended, n.rows.Close()); err != nil {
+			r.T.Error(err)
+		}
+	}
+	r.T.Cleanup(n.stop)
+	return n
+}
+
+// idle is a module that runs and does nothing.
+type idle struct{ deploy.Running }
+
+func (idle) Done() <-chan struct{} { return nil }
+
+// start has a module run on a node that has rows of these columns.
+func (n *rowNode) start(columns ...string) *sqlite.Table {
+	m := &modbundle.Manifest{Name: "exits"}
+	for _, c := range columns {
+		m.Columns = append(m.Columns, modbundle.Column{Name: c, Type: "u64"})
+	}
+	_, err := n.runs.Start(func(context.Context, *modbundle.Bundle) (deploy.Running, error) { return idle{}, nil })(context.Background(), &modbundle.Bundle{Manifest: m})
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return n.rows.Table(m, nil)
+}
+
+func numbers(all ...uint64) (row []byte) {
+	for _, n := range all {
+		row = binary.NativeEndian.AppendUint64(row, n)
+	}
+	return row
+}
+
+func TestModuleWatchFollowsAllNodes(t *testing.T) {
+	t.Parallel()
+	r := clitest.New(t, 1, newTestCommand)
+	a, b := addRowNode(r, "a"), addRowNode(r, "b")
+	onA := a.start("pid", "code")
+	run := r.Start("module", "watch", "exits", "--context", "shop-operator", "--filter", "pid>10")
+	line := func(want string) {
+		t.Helper()
+		if got, ok := run.Out.Next(20 * time.Second); !ok || strings.Join(strings.Fields(got), " ") != want {
+			t.Fatalf("it shows %q, want %q; stderr: %s", got, want, run.Err)
+		}
+	}
+	// until has the node make rows until one is shown: those from before the watch began are not.
+	until := func(table *sqlite.Table, row []byte, want string) {
+		t.Helper()
+		for {
+			table.Append(row)
+			if got, ok := run.Out.Next(50 * time.Millisecond); ok {
+				if strings.HasPrefix(got, "NODE") {
+					continue
+				}
+				if strings.Join(strings.Fields(got), " ") != want {
+					t.Fatalf("it shows %q, want %q", got, want)
+				}
+				break
+			}
+		}
+		for ok := true; ok; _, ok = run.Out.Next(200 * time.Millisecond) {
+		}
+	}
+	noted := func(want string) {
+		t.Helper()
+		for end := time.Now().Add(20 * time.Second); !strings.Contains(run.Err.String(), want); time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatalf("it does not say %q: %s", want, run.Err)
+			}
+		}
+	}
+	until(onA, numbers(11, 1), "a 11 1")
+	onB := b.start("pid", "signal") // another version, whose column comes last
+	until(onB, numbers(12, 2), "b 12 - 2")
+	onA.Append(numbers(10, 0, 13, 3))
+	line("a 13 3 -")
+
+	b.stop()
+	noted("node b is gone")
+	onA.Append(numbers(14, 4))
+	line("a 14 4 -")
+	b = addRowNode(r, "b")
+	onB = b.start("pid")
+	noted("node b is there now")
+	onB.Append(numbers(15))
+	line("b 15 - -")
+	run.Interrupt()
+	if code := run.Wait(); code != render.ExitInterrupt {
+		t.Errorf("exit %d: %s", code, run.Err)
+	}
+}
+
+func TestModuleQueryPutsNodesTogether(t *testing.T) {
+	t.Parallel()
+	r := clitest.New(t, 1, newTestCommand)
+	for name, n := range map[string]*rowNode{"a": addRowNode(r, "a"), "b": addRowNode(r, "b")} {
+		table := n.start("pid")
+		table.Append(numbers(1, 2, 3))
+		if name == "b" {
+			table.Append(make([]byte, 16<<20)) // more than is kept
+		}
+		for n.rows.Stats()["exits"].Written == 0 {
+			time.Sleep(10 * time.Millisecond) // rows are written together
+		}
+	}
+	r.Manager.AddNode("closed", false)
+	r.Manager.Change(func() { r.Manager.Nodes = append(r.Manager.Nodes, &operatorv1.Node{Name: "other", Connected: true}) }) // runs no modules
+	query := func(sql string, args ...string) (out, errOut string, code int) {
+		t.Helper()
+		return r.Run(append([]string{"module", "query", sql, "--context", "shop-operator"}, args...)...)
+	}
+	out, errOut, code := query("SELECT pid, pid * 2 AS twice FROM exits WHERE pid > 1", "--max-rows", "1")
+	want := "NODE  PID  TWICE\na     2    4\nb     2    4\n"
+	if code != 0 || out != want {
+		t.Errorf("exit %d, %s", code, cmp.Diff(want, out))
+	}
+	for _, want := range []string{"nothing from node closed: ", "node a has more rows", "2097152 rows of exits were not kept on node b"} {
+		if !strings.Contains(errOut, want) {
+			t.Errorf("it does not say %q: %s", want, errOut)
+		}
+	}
+	if strings.Contains(errOut, "other") || strings.Contains(errOut, "on node a") {
+		t.Errorf("it says too much: %s", errOut)
+	}
+	if out, errOut, code := query("SELECT count(*) AS n FROM exits", "--node", "a", "-o", "jsonl"); code != 0 || out != `{"n":3,"node":"a"}`+"\n" || errOut != "" {
+		t.Errorf("exit %d, %s%s", code, out, errOut)
+	}
+	for _, tt := range []struct {
+		sql, node, text string
+		code            int
+	}{
+		{"SELECT * FROM none", "a", "no such table: none", render.ExitUsage},
+		{"SELECT 1", "none", `there is no node "none"`, render.ExitNotFound},
+		{"SELECT 1", "closed", "no node has answered", render.ExitUnavailable},
+	} {
+		if _, errOut, code := query(tt.sql, "--node", tt.node); code != tt.code || !strings.Contains(errOut, tt.text) {
+			t.Errorf("%s on %s: exit %d, %s", tt.sql, tt.node, code, errOut)
+		}
+	}
+}

@@ -1,0 +1,81 @@
+// Package node implements the "trivet node" command.
+package node
+
+import (
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/render"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// View is one node.
+type View struct {
+	Name         string     `json:"name"`
+	Connected    bool       `json:"connected"`
+	Version      string     `json:"version,omitempty"`
+	StealBackend string     `json:"stealBackend"`
+	StealReason  string     `json:"stealReason,omitempty"`
+	Kernel       string     `json:"kernel,omitempty"`
+	BootID       string     `json:"bootId,omitempty"`
+	Carriers     string     `json:"carrierAddress,omitempty"`
+	Workloads    uint32     `json:"workloads"`
+	Pods         uint32     `json:"pods"`
+	ReportedAt   *time.Time `json:"reportedAt,omitempty"`
+}
+
+func NewView(n *operatorv1.Node) View {
+	return View{
+		Name: n.GetName(), Connected: n.GetConnected(), Version: n.GetVersion(),
+		StealBackend: n.GetStealBackend(), StealReason: n.GetStealReason(), Kernel: n.GetKernel(), BootID: n.GetBootId(),
+		Carriers: n.GetCarrierAddress(), Workloads: n.GetWorkloads(), Pods: n.GetPods(), ReportedAt: cli.OptionalTime(n.GetReportedAt()),
+	}
+}
+
+var Columns = []render.Column[View]{
+	{Name: "NODE", Value: func(n View) string { return n.Name }},
+	{Name: "CONNECTED", Value: func(n View) string { return cli.YesNo(n.Connected) }},
+	{Name: "STEAL", Value: func(n View) string { return n.StealBackend }},
+	{Name: "WORKLOADS", Value: func(n View) string { return strconv.Itoa(int(n.Workloads)) }},
+	{Name: "PODS", Value: func(n View) string { return strconv.Itoa(int(n.Pods)) }},
+	{Name: "VERSION", Value: func(n View) string { return n.Version }},
+	{Name: "DIRECT", Wide: true, Value: func(n View) string { return n.Carriers }},
+	{Name: "KERNEL", Wide: true, Value: func(n View) string { return n.Kernel }},
+	{Name: "WHY NOT SK_LOOKUP", Wide: true, Value: func(n View) string { return n.StealReason }},
+}
+
+// NewCommand returns the "trivet node" command.
+func NewCommand(a *cli.App) *cobra.Command {
+	node := cli.Group(&cobra.Command{Use: "node", Short: "The machines that workloads run on"})
+	node.AddCommand(&cobra.Command{
+		Use:   "list",
+		Short: "List the nodes",
+		Args:  cli.NoArgs,
+		RunE: a.WithAPI(func(q cli.Request) error {
+			rows, revision, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Node, string, uint64, error) {
+				r, err := q.API.ListNodes(q.Ctx, &operatorv1.ListNodesRequest{Page: p})
+				return r.GetNodes(), r.GetNextPageToken(), r.GetRevision(), err
+			})
+			if err != nil {
+				return err
+			}
+			return render.List(a.Printer(), cli.Map(rows, NewView), revision, "nodes", Columns)
+		}),
+	})
+	node.AddCommand(&cobra.Command{
+		Use:   "remove NAME",
+		Short: "Forget a node that will not come back, its pods, and what it was told of modules (role operator)",
+		Args:  cli.OneArg("the name of a node"),
+		RunE: a.WithAPI(func(q cli.Request) error {
+			_, err := q.API.RemoveNode(q.Ctx, &operatorv1.RemoveNodeRequest{Name: q.Args[0]})
+			if err == nil {
+				a.Printer().Notef("node %s is forgotten", q.Args[0])
+			}
+			return err
+		}),
+	})
+	return node
+}

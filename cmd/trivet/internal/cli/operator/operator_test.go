@@ -1,0 +1,122 @@
+package operator
+
+import (
+	"archive/tar"
+	"compress/gzip"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"trivet/cmd/trivet/internal/cli/clitest"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+func TestMain(m *testing.M) { clitest.Main(m) }
+
+// unpack lists the files of a .tar.gz.
+func unpack(t *testing.T, path string) map[string]string {
+	t.Helper()
+	f, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	zr, err := gzip.NewReader(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := map[string]string{}
+	for tr := tar.NewReader(zr); ; {
+		h, err := tr.Next()
+		if errors.Is(err, io.EOF) {
+			return out
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		b, err := io.ReadAll(tr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		out[h.Name] = string(b)
+	}
+}
+
+func TestBundleHoldsEveryServersFiles(t *testing.T) {
+	r := clitest.New(t, 2, NewCommand)
+	clitest.Populate(r)
+	clitest.ReportHealthy(r)
+	r.Manager.Change(func() {
+		r.Manager.Support = []*operatorv1.CollectResponse{
+			{Name: "log.jsonl", Data: []byte("first ")}, {Name: "log.jsonl", Data: []byte("second")}, {Name: "heap.pprof", Data: []byte("h")},
+		}
+	})
+	path := filepath.Join(t.TempDir(), "b.tar.gz")
+	if _, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code != 0 {
+		t.Fatalf("exit %d: %s", code, errOut)
+	}
+	got := unpack(t, path)
+	var names []string
+	for name := range got {
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	want := "trivet-bundle/doctor.json trivet-bundle/s1/heap.pprof trivet-bundle/s1/log.jsonl " +
+		"trivet-bundle/s2/heap.pprof trivet-bundle/s2/log.jsonl trivet-bundle/version.txt"
+	if strings.Join(names, " ") != want || got["trivet-bundle/s1/log.jsonl"] != "first second" {
+		t.Errorf("files %v, log %q", names, got["trivet-bundle/s1/log.jsonl"])
+	}
+	// It is never replaced.
+	if _, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code == 0 || !strings.Contains(errOut, "exists already") {
+		t.Errorf("a second bundle under the same name: exit %d, %s", code, errOut)
+	}
+}
+
+func TestBundleRefusesNamesThatLeadElsewhere(t *testing.T) {
+	for _, name := range []string{"../evil", "/etc/evil", "a/b", ".."} {
+		r := clitest.New(t, 1, NewCommand)
+		clitest.Populate(r)
+		clitest.ReportHealthy(r)
+		r.Manager.Change(func() {
+			r.Manager.Support = []*operatorv1.CollectResponse{{Name: "log.jsonl", Data: []byte("x")}, {Name: name, Data: []byte("x")}}
+		})
+		path := filepath.Join(t.TempDir(), "b.tar.gz")
+		_, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator")
+		if code != 0 || !strings.Contains(errOut, "sent a file named") {
+			t.Fatalf("%q: exit %d, %s", name, code, errOut)
+		}
+		for file := range unpack(t, path) {
+			if strings.Contains(file, "evil") || strings.Contains(file, "..") {
+				t.Errorf("%q came in as %q", name, file)
+			}
+		}
+	}
+}
+
+func TestDigest(t *testing.T) {
+	t.Parallel()
+	r := clitest.New(t, 2, NewCommand)
+	clitest.Populate(r)
+	r.Golden("digest-equal", "operator digest", "operator digest -o json")
+	r.Manager.Change(func() {
+		r.Manager.Digests["s2"] = &operatorv1.DigestResponse{Server: "s2", Revision: 42, Schema: 1, Digest: []byte{1}}
+	})
+	r.Golden("digest-differs", "operator digest", "operator digest -o json")
+	r.Manager.Change(func() {
+		r.Manager.Digests["s2"] = &operatorv1.DigestResponse{Server: "s2", Revision: 41, Schema: 1, Digest: []byte{1}}
+	})
+	r.Golden("digest-not-comparable", "operator digest")
+}
+
+func TestLimitsCommands(t *testing.T) {
+	t.Parallel()
+	r := clitest.New(t, 1, NewCommand)
+	clitest.Populate(r)
+	r.Golden("limits", "operator limits get", "operator limits get -o json", "operator limits set sessionsPerIdentity=3 nodes=7",
+		"operator limits set sesionsPerIdentity=3", "operator limits set nodes", "operator limits set nodes=-1", "operator limits set nodes=4294967296",
+		"operator limits set", "operator limits get -o jsonl")
+}

@@ -1,0 +1,29 @@
+package daemon
+
+import (
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+)
+
+// Commands returns the Linux-only commands.
+func Commands() []cli.Factory {
+	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newModuleCmd, newOperatorCmd}
+}
+
+// newModuleCmd extends the portable module command.
+func newModuleCmd(a *cli.App) *cobra.Command {
+	return under("module", newModuleRunCmd(a))
+}
+
+// newOperatorCmd adds the offline tools to the portable operator command.
+func newOperatorCmd(a *cli.App) *cobra.Command {
+	return under("operator", newRecoverCmd(a), newStateCmd(a), under("snapshot", newSnapshotInspectCmd(a)))
+}
+
+// under returns a group that is merged into the portable command of that name.
+func under(name string, commands ...*cobra.Command) *cobra.Command {
+	group := &cobra.Command{Use: name}
+	group.AddCommand(commands...)
+	return group
+}
