@@ -68,7 +68,7 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 	defer host.Close()
 	apart := func(b *modbundle.Bundle) (flooded, error) { return host.Start(ctx, b, func([]byte) {}) }
 	inside := func(b *modbundle.Bundle) (flooded, error) {
-		return instance.Start(ctx, instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: func([]byte) {}, Say: func(string) {}})
+		return instance.Start(ctx, instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: func([]byte) {}, Log: func(string) {}})
 	}
 	cases := []moduleCase{
 		{"64 B events through a guest", guest, apart},
@@ -84,7 +84,7 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 				return nil, fmt.Errorf("%s: %w", c.name, err)
 			}
 			took, l, err := m.measure(ctx, c, o.Floods)
-			if err == nil && (l.Used == 0 || took <= idle) {
+			if err == nil && (l.Processed == 0 || took <= idle) {
 				err = errors.New("nothing was measured")
 			}
 			if err != nil {
@@ -93,13 +93,13 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 			if i == 0 {
 				starts = append(starts, float64(idle.Milliseconds()))
 			}
-			if l.Produced == l.Full+l.Broken+l.Used {
+			if l.Produced == l.Dropped+l.Failed+l.Processed {
 				exact++
 			}
-			used := float64(l.Used) / 1e6 / (took - idle).Seconds()
+			used := float64(l.Processed) / 1e6 / (took - idle).Seconds()
 			all[i] = append(all[i], used)
 			fmt.Fprintf(o.Progress, "round %d of %d, %s: %.1f million events per CPU second, %d%% lost in the ring\n",
-				round+1, o.Rounds, c.name, used, 100*l.Full/l.Produced)
+				round+1, o.Rounds, c.name, used, 100*l.Dropped/l.Produced)
 		}
 	}
 	for i, c := range cases {
@@ -137,7 +137,7 @@ func floods() (guest, plain *modbundle.Bundle, err error) {
 // flooded is a module that runs.
 type flooded interface {
 	Stop() error
-	Ledger() instance.Ledger
+	Counters() instance.Counters
 }
 
 type moduleCase struct {
@@ -153,7 +153,7 @@ type modulesBench struct {
 
 // measure returns the CPU time that a module costs from its start to its end, with so many floods
 // in between. What it costs to write the events is the flooding program's.
-func (m *modulesBench) measure(ctx context.Context, c moduleCase, floods int) (took time.Duration, l instance.Ledger, err error) {
+func (m *modulesBench) measure(ctx context.Context, c moduleCase, floods int) (took time.Duration, l instance.Counters, err error) {
 	before := usedCPU()
 	r, err := c.start(c.bundle)
 	if err != nil {
@@ -168,7 +168,7 @@ func (m *modulesBench) measure(ctx context.Context, c moduleCase, floods int) (t
 		}
 	}
 	err = errors.Join(err, r.Stop())
-	return usedCPU() - before - writing, r.Ledger(), err
+	return usedCPU() - before - writing, r.Counters(), err
 }
 
 // usedCPU is what this process has used so far, and those that it has started and that have ended.

@@ -57,11 +57,11 @@ func (f *fleet) deployer(at *clustertest.Member, node string) deployersvc.Module
 }
 
 // told reads the next order.
-func told(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient) (*deployer.DeployModuleReq, modbundle.Order) {
+func told(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient) (*deployer.DeployModuleReq, modbundle.Assignment) {
 	t.Helper()
 	req, err := s.Recv()
 	must(t, err)
-	order, ok, err := modbundle.ParseOrder(req.GetModule().GetEbpf().GetCode())
+	order, ok, err := modbundle.ParseAssignment(req.GetModule().GetEbpf().GetCode())
 	if err != nil || !ok && req.GetDeploy() == deployer.DeployModuleReq_DEPLOY {
 		t.Fatalf("%v is no order, %v", req, err)
 	}

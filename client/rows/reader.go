@@ -22,8 +22,8 @@ const (
 	maxMessage = 64 << 20
 )
 
-// ReasonAway: a node is not connected to the manager.
-const ReasonAway = "NODE_AWAY"
+// ReasonDisconnected: a node is not connected to the manager.
+const ReasonDisconnected = "NODE_AWAY"
 
 // Reader reads from nodes.
 type Reader struct {
@@ -138,7 +138,7 @@ func (l large) NewStream(ctx context.Context, d *grpc.StreamDesc, method string,
 // explain says it more simply if a node cannot answer.
 func explain(n *operatorv1.Node, err error) error {
 	if errs.Code(err) == codes.Unavailable && !n.GetConnected() {
-		return errs.New(codes.Unavailable, ReasonAway, "the node is not connected")
+		return errs.New(codes.Unavailable, ReasonDisconnected, "the node is not connected")
 	}
 	return err
 }

@@ -24,13 +24,13 @@ const (
 // Event is something new from one node.
 type Event struct {
 	Node string
-	// News are rows, or what there is to say about them.
-	News *rowv1.WatchResponse
-	// Back is set in the first news after the node was gone, or if it came later than the
+	// Response are rows, or what there is to say about them.
+	Response *rowv1.WatchResponse
+	// Joined is set in the first news after the node was gone, or if it came later than the
 	// others.
-	Back bool
-	// Gone says why there is no news any more. The node is watched again when it is back.
-	Gone error
+	Joined bool
+	// Err says why there is no news any more. The node is watched again when it is back.
+	Err error
 }
 
 // Watch tells the rows of a module on all nodes as they come, until ctx ends, tell returns
@@ -102,7 +102,7 @@ func (w *watch) begin(ctx context.Context, first bool) error {
 		if n.GetConnected() && w.due(n.GetName(), first) {
 			due = append(due, n)
 		} else if !n.GetConnected() {
-			w.lose(ctx, n.GetName(), explain(n, errs.New(codes.Unavailable, ReasonAway, "")))
+			w.lose(ctx, n.GetName(), explain(n, errs.New(codes.Unavailable, ReasonDisconnected, "")))
 		}
 	}
 	if len(due) == 0 {
@@ -175,7 +175,7 @@ func (w *watch) lose(ctx context.Context, name string, err error) {
 	n.gone = n.gone || !n.open
 	w.mu.Unlock()
 	if !known {
-		w.tell(ctx, Event{Node: name, Gone: err})
+		w.tell(ctx, Event{Node: name, Err: err})
 	}
 }
 
@@ -206,6 +206,6 @@ func (w *watch) follow(ctx context.Context, name string, conn *grpc.ClientConn) 
 		if err != nil {
 			return err
 		}
-		w.tell(ctx, Event{Node: name, News: news, Back: first && w.found(name)})
+		w.tell(ctx, Event{Node: name, Response: news, Joined: first && w.found(name)})
 	}
 }

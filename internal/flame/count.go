@@ -45,7 +45,7 @@ func (c *Counter) Frames() []*Frame { return c.top.frames() }
 
 func (n *node) frames() (out []*Frame) {
 	for name, x := range n.below { // WriteSVG sorts them
-		out = append(out, &Frame{Name: name, Note: fmt.Sprintf("%d samples", x.count), Weight: float64(x.count), Below: x.frames()})
+		out = append(out, &Frame{Name: name, Tooltip: fmt.Sprintf("%d samples", x.count), Weight: float64(x.count), Children: x.frames()})
 	}
 	return out
 }

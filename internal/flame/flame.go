@@ -16,11 +16,11 @@ import (
 // Frame is a function called from one place.
 type Frame struct {
 	Name string
-	// Note is shown when somebody points at it.
-	Note string
+	// Tooltip is shown when somebody points at it.
+	Tooltip string
 	// Weight is its cost with that of what it called; it counts as no less than theirs.
-	Weight float64
-	Below  []*Frame
+	Weight   float64
+	Children []*Frame
 }
 
 // Measures of the picture, in pixels.
@@ -59,7 +59,7 @@ type bar struct {
 // measure weighs frames, widest first.
 func measure(frames []*Frame) (bars []bar, total float64) {
 	for _, f := range frames {
-		below, sum := measure(f.Below)
+		below, sum := measure(f.Children)
 		b := bar{Frame: f, weight: max(f.Weight, sum), below: below}
 		bars = append(bars, b)
 		total += b.weight
@@ -103,7 +103,7 @@ func (p *picture) draw(bars []bar, x, y float64) {
 			break // and so are the others
 		}
 		p.printf(`<g><title>%s: %s, %.1f %%</title><rect x="%.2f" y="%.0f" width="%.2f" height="%.0f" fill="%s" stroke="#fff"/>`,
-			escape(b.Name), escape(b.Note), 100*b.weight/p.total, x, y, width, svgRow, colour(b.Name))
+			escape(b.Name), escape(b.Tooltip), 100*b.weight/p.total, x, y, width, svgRow, colour(b.Name))
 		if room := int((width - 6) / svgCharacter); room >= 3 {
 			p.printf(`<text x="%.2f" y="%.0f">%s</text>`, x+3, y+13, escape(shorten(b.Name, room)))
 		}

@@ -73,9 +73,9 @@ type Bundle struct {
 	Objects map[string][]byte
 	// Wasm is empty if the events are the rows, or if Guest is the published one.
 	Wasm []byte
-	// Published is the module for published agents, see Message. A bundle may have nothing else:
+	// Tricorder is the module for published agents, see Message. A bundle may have nothing else:
 	// then it runs only there.
-	Published []byte
+	Tricorder []byte
 }
 
 // ObjectFile is the name of the object for an architecture.
@@ -101,7 +101,7 @@ func (b *Bundle) Pack() ([]byte, error) {
 
 func (b *Bundle) write() ([]byte, error) {
 	parts := make(map[string][]byte)
-	for name, part := range map[string][]byte{ManifestFile: b.Source, WasmFile: b.Wasm, PublishedFile: b.Published} {
+	for name, part := range map[string][]byte{ManifestFile: b.Source, WasmFile: b.Wasm, TricorderFile: b.Tricorder} {
 		if len(part) > 0 {
 			parts[name] = part
 		}
@@ -168,7 +168,7 @@ func open(raw []byte) (b *Bundle, err error) {
 		}
 		into(raw[start : start+int(h.Size)])
 	}
-	if b.Published != nil {
+	if b.Tricorder != nil {
 		if err := b.checkPublished(); err != nil {
 			return nil, err
 		}
@@ -183,7 +183,7 @@ func open(raw []byte) (b *Bundle, err error) {
 }
 
 func (b *Bundle) manifest() (*Manifest, error) {
-	if b.Published != nil && b.Source == nil && len(b.Objects) == 0 && b.Wasm == nil {
+	if b.Tricorder != nil && b.Source == nil && len(b.Objects) == 0 && b.Wasm == nil {
 		return b.publishedOnly()
 	}
 	if b.Source == nil || len(b.Objects) == 0 {
@@ -206,8 +206,8 @@ func (b *Bundle) part(name string) (into func([]byte), most int64, err error) {
 		return func(c []byte) { b.Source = c }, maxManifest, nil
 	case WasmFile:
 		return func(c []byte) { b.Wasm = c }, maxWasm, nil
-	case PublishedFile:
-		return func(c []byte) { b.Published = c }, maxPublished, nil
+	case TricorderFile:
+		return func(c []byte) { b.Tricorder = c }, maxPublished, nil
 	}
 	arch := strings.TrimSuffix(strings.TrimPrefix(name, objectBefore), objectAfter)
 	if name != ObjectFile(arch) || !slices.Contains(Architectures, arch) {
@@ -242,8 +242,8 @@ func FromFiles(dir fs.FS) (*Bundle, error) {
 		}
 		into(content)
 	}
-	if _, err := fs.Stat(dir, PublishedSource); err == nil {
-		if b.Published, err = readPublished(dir, PublishedSource); err != nil {
+	if _, err := fs.Stat(dir, TricorderSource); err == nil {
+		if b.Tricorder, err = readPublished(dir, TricorderSource); err != nil {
 			return nil, err
 		}
 	}

@@ -9,10 +9,10 @@ import (
 	"trivet/internal/errs"
 )
 
-// Order is what a node is told about a bundle. It travels where a published module has the
+// Assignment is what a node is told about a bundle. It travels where a published module has the
 // text of its program for the kernel: agents that take it for one fail to compile it, and say
 // why.
-type Order struct {
+type Assignment struct {
 	Digest Digest
 	// Size is that of the bundle, in bytes.
 	Size int64
@@ -33,7 +33,7 @@ const orderLine = "// trivet %s %s size %d generation %d term %d revision %d\n"
 const doRun, doCheck = "bundle", "check"
 
 // String is the text that travels.
-func (o Order) String() string {
+func (o Assignment) String() string {
 	do := doRun
 	if o.Check {
 		do = doCheck
@@ -41,8 +41,8 @@ func (o Order) String() string {
 	return orderHead + fmt.Sprintf(orderLine, do, o.Digest, o.Size, o.Generation, o.Term, o.Revision)
 }
 
-// ParseOrder reads an order. ok is false for a text that is a program of its own.
-func ParseOrder(code string) (o Order, ok bool, err error) {
+// ParseAssignment reads an order. ok is false for a text that is a program of its own.
+func ParseAssignment(code string) (o Assignment, ok bool, err error) {
 	line, ok := strings.CutPrefix(code, orderHead)
 	if !ok {
 		return o, false, nil
@@ -61,6 +61,6 @@ func ParseOrder(code string) (o Order, ok bool, err error) {
 }
 
 // Before says whether an order was given before another one.
-func (o Order) Before(other Order) bool {
+func (o Assignment) Before(other Assignment) bool {
 	return o.Term < other.Term || o.Term == other.Term && o.Revision < other.Revision
 }

@@ -19,12 +19,12 @@ import (
 )
 
 const (
-	// PublishedFile is the module as published agents are told it: a message
+	// TricorderFile is the module as published agents are told it: a message
 	// tricorder.pb.module.Module, whose half for the kernel is C text.
-	PublishedFile = "published.pb"
-	// PublishedSource is the file that the published command line makes a module of. Its code is in
+	TricorderFile = "published.pb"
+	// TricorderSource is the file that the published command line makes a module of. Its code is in
 	// the only *.bcc or *.c, and the only *.wasm, beside it.
-	PublishedSource = "module.json"
+	TricorderSource = "module.json"
 	// maxPublished is what published agents take in one message, less what is around it.
 	maxPublished = 4<<20 - 4<<10
 	// publishedVersion is told to people: such modules have none.
@@ -40,13 +40,13 @@ const (
 // wasmMagic begins every WebAssembly program.
 var wasmMagic = []byte("\x00asm")
 
-// Message returns the module for published agents; nil: there is none.
-func (b *Bundle) Message() *module.Module {
-	if b.Published == nil {
+// TricorderModule returns the module for published agents; nil: there is none.
+func (b *Bundle) TricorderModule() *module.Module {
+	if b.Tricorder == nil {
 		return nil
 	}
 	m := new(module.Module)
-	if proto.Unmarshal(b.Published, m) != nil {
+	if proto.Unmarshal(b.Tricorder, m) != nil {
 		return nil // Open takes no such bundle
 	}
 	return m
@@ -56,22 +56,22 @@ func (b *Bundle) Message() *module.Module {
 // manifest wants its function.
 func (b *Bundle) Guest() []byte {
 	if b.Wasm == nil && b.Manifest.WasmFunction != "" {
-		return b.Message().GetWasm().GetCode()
+		return b.TricorderModule().GetWasm().GetCode()
 	}
 	return b.Wasm
 }
 
 // checkPublished refuses what would not arrive at agents as it is here.
 func (b *Bundle) checkPublished() error {
-	if n := len(b.Published) - codeSize(b.Published, 2); n > maxManifest {
-		return fmt.Errorf("%s has %d bytes beside its code, at most %d are allowed", PublishedFile, n, maxManifest)
+	if n := len(b.Tricorder) - codeSize(b.Tricorder, 2); n > maxManifest {
+		return fmt.Errorf("%s has %d bytes beside its code, at most %d are allowed", TricorderFile, n, maxManifest)
 	}
 	m := new(module.Module)
-	if err := proto.Unmarshal(b.Published, m); err != nil {
-		return fmt.Errorf("%s: %w", PublishedFile, err)
+	if err := proto.Unmarshal(b.Tricorder, m); err != nil {
+		return fmt.Errorf("%s: %w", TricorderFile, err)
 	}
-	if again, err := encode(m); err != nil || !bytes.Equal(again, b.Published) {
-		return fmt.Errorf("%s is written in another way than usual", PublishedFile)
+	if again, err := encode(m); err != nil || !bytes.Equal(again, b.Tricorder) {
+		return fmt.Errorf("%s is written in another way than usual", TricorderFile)
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func encode(m *module.Module) ([]byte, error) {
 
 // publishedOnly is the manifest of a bundle that has nothing but a published module.
 func (b *Bundle) publishedOnly() (*Manifest, error) {
-	name := b.Message().GetName()
+	name := b.TricorderModule().GetName()
 	m := &Manifest{Name: strings.ReplaceAll(strings.ToLower(name), "_", "-"), Version: publishedVersion}
 	if !moduleName.MatchString(m.Name) || len(m.Name) > maxName {
 		return nil, fmt.Errorf("%q can be no module's name: want letters, digits, and single underscores or dashes, at most %d", name, maxName)
@@ -118,13 +118,13 @@ func (b *Bundle) publishedOnly() (*Manifest, error) {
 	return m, nil
 }
 
-// FromPublished makes a bundle of what the published command line makes a module of.
-func FromPublished(dir fs.FS, name string) (*Bundle, error) {
+// FromTricorder makes a bundle of what the published command line makes a module of.
+func FromTricorder(dir fs.FS, name string) (*Bundle, error) {
 	message, err := readPublished(dir, name)
 	if err != nil {
 		return nil, err
 	}
-	return reopen(&Bundle{Published: message})
+	return reopen(&Bundle{Tricorder: message})
 }
 
 func readPublished(dir fs.FS, name string) ([]byte, error) {

@@ -28,7 +28,7 @@ const publishedJSON = `{
 
 func published() fstest.MapFS {
 	return fstest.MapFS{
-		PublishedSource: {Data: []byte(publishedJSON)},
+		TricorderSource: {Data: []byte(publishedJSON)},
 		"packets.bcc":   {Data: []byte("int count(struct pt_regs *ctx) { return 0; }")},
 		"rows.wasm":     {Data: []byte("\x00asm\x01")},
 		"rows.c":        {Data: []byte("void rows() {}")},
@@ -51,7 +51,7 @@ func TestPublishedModulesAreTakenAsTheyAre(t *testing.T) {
 			OutputSchema: &moduletype.Schema{Fields: []*moduletype.DataField{{Name: "data", Type: moduletype.DataField_JSONB}}},
 		},
 	}
-	b, err := FromPublished(published(), PublishedSource)
+	b, err := FromTricorder(published(), TricorderSource)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,10 +59,10 @@ func TestPublishedModulesAreTakenAsTheyAre(t *testing.T) {
 	if b, err = Open(raw); err != nil {
 		t.Fatal(err)
 	}
-	if !proto.Equal(b.Message(), want) || b.Manifest.Name != "count-packets" || len(b.Objects) != 0 {
-		t.Errorf("it is %v as %q, want %v", b.Message(), b.Manifest.Name, want)
+	if !proto.Equal(b.TricorderModule(), want) || b.Manifest.Name != "count-packets" || len(b.Objects) != 0 {
+		t.Errorf("it is %v as %q, want %v", b.TricorderModule(), b.Manifest.Name, want)
 	}
-	if exact, err := proto.Marshal(want); err != nil || !bytes.Equal(exact, b.Published) {
+	if exact, err := proto.Marshal(want); err != nil || !bytes.Equal(exact, b.Tricorder) {
 		t.Errorf("other bytes, %v", err)
 	}
 
@@ -74,7 +74,7 @@ func TestPublishedModulesAreTakenAsTheyAre(t *testing.T) {
 	if b, err = FromFiles(both); err != nil {
 		t.Fatal(err)
 	}
-	if string(b.Guest()) != "\x00asm\x01" || b.Wasm != nil || b.Manifest.Name != "exec-snoop" || !proto.Equal(b.Message(), want) {
+	if string(b.Guest()) != "\x00asm\x01" || b.Wasm != nil || b.Manifest.Name != "exec-snoop" || !proto.Equal(b.TricorderModule(), want) {
 		t.Errorf("the bundle for both is %+v", b)
 	}
 }
@@ -85,18 +85,18 @@ func TestPublishedModulesThatAreIncomplete(t *testing.T) {
 		name, want string
 		change     func(fstest.MapFS)
 	}{
-		{"no JSON", "make a module of", func(f fstest.MapFS) { f[PublishedSource].Data = []byte("name: x") }},
-		{"no probes", "no ebpf", func(f fstest.MapFS) { f[PublishedSource].Data = []byte(`{"name": "x"}`) }},
+		{"no JSON", "make a module of", func(f fstest.MapFS) { f[TricorderSource].Data = []byte("name: x") }},
+		{"no probes", "no ebpf", func(f fstest.MapFS) { f[TricorderSource].Data = []byte(`{"name": "x"}`) }},
 		{"no text", "neither in it", func(f fstest.MapFS) { delete(f, "packets.bcc"); delete(f, "rows.c") }},
 		{"two programs", "only one", func(f fstest.MapFS) { f["other.wasm"] = f["rows.wasm"] }},
 		{"a name that is none", "no module's name", func(f fstest.MapFS) {
-			f[PublishedSource].Data = []byte(strings.Replace(publishedJSON, "count_packets", "../x", 1))
+			f[TricorderSource].Data = []byte(strings.Replace(publishedJSON, "count_packets", "../x", 1))
 		}},
 		{"no text in the text", "UTF-8", func(f fstest.MapFS) { f["packets.bcc"].Data = []byte("\xff\xfe") }},
 	} {
 		files := published()
 		c.change(files)
-		_, err := FromPublished(files, PublishedSource)
+		_, err := FromTricorder(files, TricorderSource)
 		if errs.Reason(err) != ReasonBundle || !strings.Contains(err.Error()+errs.From(err).Hint, c.want) {
 			t.Errorf("%s: %v, want something about %q", c.name, err, c.want)
 		}
@@ -120,7 +120,7 @@ func TestHostilePublishedModules(t *testing.T) {
 		{"no message", "cannot parse", []byte("\xff\xff\xff")},
 		{"a field twice", "another way", append(good, good...)},
 	} {
-		raw, err := (&Bundle{Published: c.message}).write()
+		raw, err := (&Bundle{Tricorder: c.message}).write()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,8 +11,8 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
-// Message makes a message of a value.
-func Message(v any) *rowv1.Value {
+// Encode makes a message of a value.
+func Encode(v any) *rowv1.Value {
 	switch v := v.(type) {
 	case nil:
 		return new(rowv1.Value)
@@ -38,8 +38,8 @@ func Message(v any) *rowv1.Value {
 	panic(fmt.Sprintf("rows have no %T", v))
 }
 
-// Of returns the value of a message; nil for a kind that this program does not know.
-func Of(m *rowv1.Value) any {
+// Decode returns the value of a message; nil for a kind that this program does not know.
+func Decode(m *rowv1.Value) any {
 	switch k := m.GetKind().(type) {
 	case *rowv1.Value_Unsigned:
 		return k.Unsigned
@@ -64,11 +64,11 @@ func Of(m *rowv1.Value) any {
 	return nil
 }
 
-// Row makes a message of the values of a row.
-func Row(values []any) *rowv1.Row {
+// EncodeRow makes a message of the values of a row.
+func EncodeRow(values []any) *rowv1.Row {
 	out := &rowv1.Row{Values: make([]*rowv1.Value, len(values))}
 	for i, v := range values {
-		out.Values[i] = Message(v)
+		out.Values[i] = Encode(v)
 	}
 	return out
 }

@@ -19,7 +19,7 @@ func TestValuesArriveAsTheyWere(t *testing.T) {
 		[]byte{0, 1},
 		time.Unix(1, 2), -time.Second, netip.MustParseAddr("10.0.0.7"), netip.MustParseAddr("fe80::1"),
 	}
-	raw, err := proto.Marshal(Row(want))
+	raw, err := proto.Marshal(EncodeRow(want))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func TestValuesArriveAsTheyWere(t *testing.T) {
 	}
 	var got []any
 	for _, v := range row.GetValues() {
-		got = append(got, Of(v))
+		got = append(got, Decode(v))
 	}
 	if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b netip.Addr) bool { return a == b })); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -90,7 +90,7 @@ func (m *process) run(ctx context.Context) (err error) {
 			m.Logger.Error("rows service failed", "err", err)
 		}
 	})
-	fetch := func(ctx context.Context, o modbundle.Order) (raw, signature []byte, err error) {
+	fetch := func(ctx context.Context, o modbundle.Assignment) (raw, signature []byte, err error) {
 		conn, err := pool.Current().Control()
 		if err != nil {
 			return nil, nil, err
@@ -99,7 +99,7 @@ func (m *process) run(ctx context.Context) (err error) {
 	}
 	agent := deploy.New(deploy.Config{
 		Agent: &deployer.Agent{Id: uuid.NewString(), NodeName: certs.Bundle().ID.Name}, Trusted: trusted, Fetch: fetch,
-		Check: m.workers.Check, Start: m.runs.Start(m.start), Logger: m.Logger,
+		Check: m.workers.Check, Start: m.runs.Track(m.start), Logger: m.Logger,
 	})
 	defer func() {
 		if err := agent.Close(); err != nil {

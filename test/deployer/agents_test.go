@@ -46,7 +46,7 @@ func TestPublishedAgents(t *testing.T) {
 			t.Errorf("the agent runs %v, %v; want %q", stock.Running(), err, text)
 		}
 	}
-	if got, err := proto.Marshal(stock.Running()[name]); err != nil || !bytes.Equal(got, first.Published) {
+	if got, err := proto.Marshal(stock.Running()[name]); err != nil || !bytes.Equal(got, first.Tricorder) {
 		t.Errorf("the agent got other bytes: %v, %v", stock.Running()[name], err)
 	}
 	if code := own.Running()[name].GetEbpf().GetCode(); !strings.HasPrefix(code, "#error") {

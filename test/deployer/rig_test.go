@@ -145,10 +145,10 @@ func (r *rig) undeploy(name string) {
 // published is a module as the published command line takes it, with this C text.
 func published(t testing.TB, text string) *modbundle.Bundle {
 	t.Helper()
-	b, err := modbundle.FromPublished(fstest.MapFS{
-		modbundle.PublishedSource: {Data: []byte(`{"name": "count_packets", "wasm": {"fn_name": "rows"}, "ebpf": {"probes": [{"target": "ip_rcv", "entry": "count", "type": 0}]}}`)},
+	b, err := modbundle.FromTricorder(fstest.MapFS{
+		modbundle.TricorderSource: {Data: []byte(`{"name": "count_packets", "wasm": {"fn_name": "rows"}, "ebpf": {"probes": [{"target": "ip_rcv", "entry": "count", "type": 0}]}}`)},
 		"count.bcc":               {Data: []byte(text)}, "rows.wasm": {Data: []byte("\x00asm")},
-	}, modbundle.PublishedSource)
+	}, modbundle.TricorderSource)
 	must(t, err)
 	return b
 }

@@ -123,7 +123,7 @@ func newRollouts(t *testing.T) *rollouts {
 }
 
 func orderOf(req *deployer.DeployModuleReq) string {
-	order, ok, err := modbundle.ParseOrder(req.GetModule().GetEbpf().GetCode())
+	order, ok, err := modbundle.ParseAssignment(req.GetModule().GetEbpf().GetCode())
 	if !ok || err != nil {
 		return ""
 	}

@@ -23,7 +23,7 @@ func (a *agent) ask(root *fsm.Root) error {
 			}
 			continue
 		}
-		req, err := deploy(root, rollout.GetId(), m.GetName(), rollout.GetToDigest(), modbundle.Order{Check: true})
+		req, err := deploy(root, rollout.GetId(), m.GetName(), rollout.GetToDigest(), modbundle.Assignment{Check: true})
 		if err != nil {
 			return err
 		}

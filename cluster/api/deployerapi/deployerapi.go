@@ -239,11 +239,11 @@ func request(root *fsm.Root, i *commandv1.InstanceRow) (*deployer.DeployModuleRe
 	if i.GetWanted() != deployer.ModuleState_DEPLOYED {
 		return &deployer.DeployModuleReq{ModuleId: i.GetModule(), Deploy: deployer.DeployModuleReq_UNDEPLOY}, nil
 	}
-	return deploy(root, i.GetModule(), i.GetModule(), i.GetDigest(), modbundle.Order{Generation: i.GetGeneration()})
+	return deploy(root, i.GetModule(), i.GetModule(), i.GetDigest(), modbundle.Assignment{Generation: i.GetGeneration()})
 }
 
 // deploy is an order for a bundle. The answer comes under the id.
-func deploy(root *fsm.Root, id, name, digest string, order modbundle.Order) (*deployer.DeployModuleReq, error) {
+func deploy(root *fsm.Root, id, name, digest string, order modbundle.Assignment) (*deployer.DeployModuleReq, error) {
 	var err error
 	if order.Digest, err = modbundle.ParseDigest(digest); err != nil {
 		return nil, err

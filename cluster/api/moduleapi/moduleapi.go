@@ -194,7 +194,7 @@ func (s *Service) Message(ctx context.Context, digest string) (*module.Module, e
 	if err != nil {
 		return nil, err
 	}
-	return b.Message(), nil
+	return b.TricorderModule(), nil
 }
 
 // fetch gets a bundle from another server, and keeps it.

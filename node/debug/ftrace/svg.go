@@ -32,7 +32,7 @@ func returned(calls []*Call) bool {
 func frames(calls []*Call, weight func(*Call) float64) (out []*flame.Frame) {
 	for _, c := range calls {
 		out = append(out, &flame.Frame{
-			Name: c.Name, Note: fmt.Sprintf("%d calls, %s", c.Count, c.Time), Weight: weight(c), Below: frames(c.Calls, weight),
+			Name: c.Name, Tooltip: fmt.Sprintf("%d calls, %s", c.Count, c.Time), Weight: weight(c), Children: frames(c.Calls, weight),
 		})
 	}
 	return out

@@ -52,7 +52,7 @@ type Config struct {
 	// Agent is who it says it is.
 	Agent *deployer.Agent
 	// Fetch returns a bundle and its signature. What it returns is checked here.
-	Fetch func(ctx context.Context, o modbundle.Order) (raw, signature []byte, err error)
+	Fetch func(ctx context.Context, o modbundle.Assignment) (raw, signature []byte, err error)
 	// Trusted are the keys whose signatures count; with none, everything does.
 	Trusted []ed25519.PublicKey
 	// Check says whether a bundle could run here. Nothing of it is left then.
@@ -73,7 +73,7 @@ type Agent struct {
 
 // placed is what the node was told of a module last.
 type placed struct {
-	order modbundle.Order
+	order modbundle.Assignment
 	run   Running // nil: it has failed
 	err   error
 }
@@ -236,7 +236,7 @@ func (a *Agent) stop(id string, p *placed) error {
 }
 
 // fetch returns a bundle that is what was ordered, and signed by somebody who is trusted.
-func (a *Agent) fetch(ctx context.Context, o modbundle.Order) (*modbundle.Bundle, error) {
+func (a *Agent) fetch(ctx context.Context, o modbundle.Assignment) (*modbundle.Bundle, error) {
 	raw, signature, err := a.cfg.Fetch(ctx, o)
 	if err != nil {
 		return nil, fmt.Errorf("get the bundle %s: %w", o.Digest, err)
@@ -251,7 +251,7 @@ func (a *Agent) fetch(ctx context.Context, o modbundle.Order) (*modbundle.Bundle
 	}
 	b, err := modbundle.Open(raw)
 	if err == nil && len(b.Objects) == 0 {
-		return nil, sourceOnly(b.Message())
+		return nil, sourceOnly(b.TricorderModule())
 	}
 	return b, err
 }
@@ -263,8 +263,8 @@ func sourceOnly(m *module.Module) error {
 }
 
 // orderOf finds the order in a published module.
-func orderOf(m *module.Module) (modbundle.Order, error) {
-	order, ok, err := modbundle.ParseOrder(m.GetEbpf().GetCode())
+func orderOf(m *module.Module) (modbundle.Assignment, error) {
+	order, ok, err := modbundle.ParseAssignment(m.GetEbpf().GetCode())
 	if err == nil && !ok {
 		err = sourceOnly(m)
 	}

@@ -48,7 +48,7 @@ func newRig(t *testing.T, trusted ...ed25519.PublicKey) *rig {
 	r := &rig{t: t, bundles: make(map[modbundle.Digest][]byte)}
 	r.Agent = New(Config{
 		Agent: &deployer.Agent{Id: "a", NodeName: "node-1"}, Trusted: trusted, Logger: slog.New(slog.DiscardHandler),
-		Fetch: func(_ context.Context, o modbundle.Order) ([]byte, []byte, error) {
+		Fetch: func(_ context.Context, o modbundle.Assignment) ([]byte, []byte, error) {
 			if raw, ok := r.bundles[o.Digest]; ok {
 				return raw, nil, nil
 			}
@@ -136,7 +136,7 @@ func (r *rig) order(version string, revision uint64) *deployer.DeployModuleReq {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	o := modbundle.Order{Digest: modbundle.DigestOf(raw), Size: int64(len(raw)), Generation: revision, Term: 1, Revision: revision}
+	o := modbundle.Assignment{Digest: modbundle.DigestOf(raw), Size: int64(len(raw)), Generation: revision, Term: 1, Revision: revision}
 	r.bundles[o.Digest] = raw
 	return deploy(o.String())
 }
@@ -188,7 +188,7 @@ func TestFailuresAreTold(t *testing.T) {
 	r.refuse = errors.New("the next version cannot run")
 	r.tell(r.order("2.0.0", 2), failed, "the next version cannot run")
 	r.refuse = nil
-	missing := modbundle.Order{Digest: modbundle.DigestOf(nil), Size: 1, Term: 1, Revision: 2}
+	missing := modbundle.Assignment{Digest: modbundle.DigestOf(nil), Size: 1, Term: 1, Revision: 2}
 	r.tell(deploy(missing.String()), failed, "no server has it")
 	r.tell(deploy("int kprobe__sys_clone(void *ctx) { return 0; }"), failed, "module build")
 	r.tell(deploy(missing.String()[:len(missing.String())-9]), failed, "damaged")

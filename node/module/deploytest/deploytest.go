@@ -32,7 +32,7 @@ func Connect(t testing.TB, cfg deploy.Config) *Manager {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &Manager{ctx: ctx, orders: make(chan *deployer.DeployModuleReq), Answers: make(chan *deployer.DeployModuleResp)}
 	cfg.Agent = &deployer.Agent{Id: "agent", NodeName: "node"}
-	cfg.Fetch = func(context.Context, modbundle.Order) ([]byte, []byte, error) { return m.bundle, m.signature, nil }
+	cfg.Fetch = func(context.Context, modbundle.Assignment) ([]byte, []byte, error) { return m.bundle, m.signature, nil }
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -54,7 +54,7 @@ func Connect(t testing.TB, cfg deploy.Config) *Manager {
 func (m *Manager) Deploy(id string, bundle, signature []byte) *deployer.DeployModuleResp {
 	m.bundle, m.signature = bundle, signature
 	m.revision++
-	o := modbundle.Order{Digest: modbundle.DigestOf(bundle), Size: int64(len(bundle)), Generation: m.revision, Term: 1, Revision: m.revision}
+	o := modbundle.Assignment{Digest: modbundle.DigestOf(bundle), Size: int64(len(bundle)), Generation: m.revision, Term: 1, Revision: m.revision}
 	m.orders <- &deployer.DeployModuleReq{
 		ModuleId: id, Deploy: deployer.DeployModuleReq_DEPLOY, Module: &module.Module{Name: id, Ebpf: &moduleebpf.Program{Code: o.String()}},
 	}

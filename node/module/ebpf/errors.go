@@ -23,8 +23,8 @@ const (
 	ReasonDamaged = modbundle.ReasonBundle
 	// ReasonRejected: the kernel's verifier does not trust the program.
 	ReasonRejected = "MODULE_REJECTED"
-	// ReasonEndless: the verifier has given up.
-	ReasonEndless = "MODULE_TOO_COMPLEX"
+	// ReasonTooComplex: the verifier has given up.
+	ReasonTooComplex = "MODULE_TOO_COMPLEX"
 	// ReasonField: the program reads something that the kernel's types do not have.
 	ReasonField = "MODULE_FIELD_MISSING"
 	// ReasonTarget: the place is not there.
@@ -41,15 +41,15 @@ const (
 
 // means is what people read for a reason.
 var means = map[string]string{
-	ReasonDamaged:  "the bundle is damaged",
-	ReasonRejected: "the kernel does not trust the program",
-	ReasonEndless:  "the program is too complex for the kernel, or has no end",
-	ReasonField:    "the kernel lacks a field that the program reads",
-	ReasonTarget:   "there is nothing to attach the program to",
-	ReasonSupport:  "the kernel does not support this",
-	ReasonPolicy:   "a security policy of the kernel forbids this",
-	ReasonMemory:   "the kernel has no memory for it",
-	ReasonRefused:  "the kernel refuses it",
+	ReasonDamaged:    "the bundle is damaged",
+	ReasonRejected:   "the kernel does not trust the program",
+	ReasonTooComplex: "the program is too complex for the kernel, or has no end",
+	ReasonField:      "the kernel lacks a field that the program reads",
+	ReasonTarget:     "there is nothing to attach the program to",
+	ReasonSupport:    "the kernel does not support this",
+	ReasonPolicy:     "a security policy of the kernel forbids this",
+	ReasonMemory:     "the kernel has no memory for it",
+	ReasonRefused:    "the kernel refuses it",
 }
 
 // metaProgram is where an error has the function that is to blame, if it is one.
@@ -110,7 +110,7 @@ func verdict(err error, text string) string {
 	case strings.Contains(text, badField):
 		return ReasonField
 	case errors.Is(err, unix.E2BIG), strings.Contains(text, "too large"), strings.Contains(text, "infinite loop"):
-		return ReasonEndless
+		return ReasonTooComplex
 	case errors.Is(err, unix.EPERM):
 		return ReasonPolicy
 	}

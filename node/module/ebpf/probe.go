@@ -176,9 +176,9 @@ func (p *Probe) Attach() error {
 	return nil
 }
 
-// TryPlaces finds out whether the programs have their places, with others in their stead that
+// CheckTargets finds out whether the programs have their places, with others in their stead that
 // do nothing. The error is an [errs.Error].
-func (p *Probe) TryPlaces() error {
+func (p *Probe) CheckTargets() error {
 	spec := &ebpf.CollectionSpec{Programs: make(map[string]*ebpf.ProgramSpec)}
 	for _, x := range p.manifest.Programs {
 		if p.kernel.Programs[x.Name] == nil {

@@ -204,7 +204,7 @@ func TestRefusals(t *testing.T) {
 	}{
 		{modbundle.Program{Name: "reads_nothing", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid mem access"},
 		{modbundle.Program{Name: "reads_beyond", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid access to map value"},
-		{modbundle.Program{Name: "has_no_end", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonEndless, "large"},
+		{modbundle.Program{Name: "has_no_end", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonTooComplex, "large"},
 		{modbundle.Program{Name: "reads_a_field_that_is_not_there", Attach: modbundle.BTFTracepoint, Target: "sched_process_exec"}, ReasonField, ""},
 		{modbundle.Program{Name: "fine", Attach: modbundle.Tracepoint, Target: "sched/sched_process_lunch"}, ReasonTarget, "sched_process_lunch"},
 		{modbundle.Program{Name: "fine", Attach: modbundle.RawTracepoint, Target: "sched_process_lunch"}, ReasonTarget, ""},

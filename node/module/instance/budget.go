@@ -65,8 +65,8 @@ func (b *budget) costs() (c costs, err error) {
 		}
 		c.cpu = time.Duration(own.Utime.Nano()+own.Stime.Nano()) + inKernel
 	}
-	l := b.i.Ledger()
-	c.produced, c.lost = l.Produced, l.Full+l.Broken
+	l := b.i.Counters()
+	c.produced, c.lost = l.Produced, l.Dropped+l.Failed
 	return c, nil
 }
 

@@ -31,15 +31,15 @@ const (
 	maxFailures, failuresIn = 10, time.Minute
 )
 
-// Ledger is what has become of events and rows since the instance was started.
-type Ledger struct {
+// Counters is what has become of events and rows since the instance was started.
+type Counters struct {
 	// Produced counts the events of the programs.
 	Produced uint64
-	// Full were dropped, or not sampled, because the node did not keep up, Broken because the guest failed
+	// Dropped were dropped, or not sampled, because the node did not keep up, Broken because the guest failed
 	// or they were of no use.
-	Full, Broken uint64
-	// Used are events of which rows were made, or none because the guest wanted none.
-	Used uint64
+	Dropped, Failed uint64
+	// Processed are events of which rows were made, or none because the guest wanted none.
+	Processed uint64
 	// Rows is how many rows the sink got.
 	Rows uint64
 }
@@ -53,9 +53,9 @@ type Config struct {
 	Sink func(rows []byte)
 	// Flushed, if it is not nil, is called by the same goroutine when Sink has got all rows of
 	// the events that the ledger has as used, and only these.
-	Flushed func(Ledger)
-	// Say takes what the guest says, and why events were of no use.
-	Say func(line string)
+	Flushed func(Counters)
+	// Log takes what the guest says, and why events were of no use.
+	Log func(line string)
 }
 
 // Instance is a module that runs. Its methods are safe for concurrent use.
@@ -71,9 +71,9 @@ type Instance struct {
 	taken int
 
 	mu     sync.Mutex
-	ledger Ledger // guarded by mu; Produced and Full are the programs' to tell
-	err    error  // guarded by mu; why it has ended
-	closed bool   // guarded by mu
+	ledger Counters // guarded by mu; Produced and Full are the programs' to tell
+	err    error    // guarded by mu; why it has ended
+	closed bool     // guarded by mu
 }
 
 // Check finds out whether Start would have a module run, and has nothing run.
@@ -82,7 +82,7 @@ func Check(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(i.probe.TryPlaces(), i.release())
+	return errors.Join(i.probe.CheckTargets(), i.release())
 }
 
 // Start has a module run. After an error, which a person can read, nothing of it is left.
@@ -115,7 +115,7 @@ func prepare(ctx context.Context, cfg Config) (_ *Instance, err error) {
 	}
 	if code := cfg.Bundle.Guest(); code != nil {
 		pages := cmp.Or(m.WasmPages, modbundle.DefaultWasmPages)
-		if i.program, err = wasm.Compile(ctx, code, wasm.Options{Pages: pages, Log: cfg.Say}); err != nil {
+		if i.program, err = wasm.Compile(ctx, code, wasm.Options{Pages: pages, Log: cfg.Log}); err != nil {
 			return nil, errs.New(codes.FailedPrecondition, ReasonLogic, "%s cannot run: %w", modbundle.WasmFile, err)
 		}
 	}
@@ -159,8 +159,8 @@ func (i *Instance) Stop() error {
 	return i.Err()
 }
 
-// Ledger returns the counts.
-func (i *Instance) Ledger() Ledger {
+// Counters returns the counts.
+func (i *Instance) Counters() Counters {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if !i.closed {
@@ -169,12 +169,12 @@ func (i *Instance) Ledger() Ledger {
 	return i.ledger
 }
 
-// Counter names the counter of the programs, which outlives them: see [probe.OpenCounter].
-func (i *Instance) Counter() (uint32, error) { return i.probe.CounterID() }
+// CounterID names the counter of the programs, which outlives them: see [probe.OpenCounter].
+func (i *Instance) CounterID() (uint32, error) { return i.probe.CounterID() }
 
 func (i *Instance) countLocked() {
 	if c, err := i.probe.Counts(); err == nil {
-		i.ledger.Produced, i.ledger.Full = c.Produced, c.Dropped
+		i.ledger.Produced, i.ledger.Dropped = c.Produced, c.Dropped
 	}
 }
 
@@ -262,7 +262,7 @@ func isEmpty(err error) bool {
 // judge tells why events were of no use, and returns an error when that has been too often.
 func (i *Instance) judge(f *failures, err error) error {
 	if err != nil {
-		i.cfg.Say(fmt.Sprintf("events are lost: %v", err))
+		i.cfg.Log(fmt.Sprintf("events are lost: %v", err))
 	}
 	return f.add(err)
 }
@@ -320,8 +320,8 @@ func (i *Instance) put(event []byte) bool {
 func (i *Instance) flush(ctx context.Context) error {
 	lost, err := i.maker.flush(ctx, i.sink)
 	i.mu.Lock()
-	i.ledger.Broken += uint64(lost)
-	i.ledger.Used += uint64(i.taken - lost)
+	i.ledger.Failed += uint64(lost)
+	i.ledger.Processed += uint64(i.taken - lost)
 	i.taken = 0
 	i.mu.Unlock()
 	i.flushed()
@@ -342,7 +342,7 @@ func (i *Instance) flushed() {
 func (i *Instance) lose(events int) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.ledger.Broken += uint64(events)
+	i.ledger.Failed += uint64(events)
 }
 
 func (i *Instance) sink(rows []byte) {

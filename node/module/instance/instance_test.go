@@ -58,7 +58,7 @@ func start(t *testing.T, b *modbundle.Bundle, sink func([]byte)) *Instance {
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
-	i, err := Start(t.Context(), Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: sink, Say: func(string) {}})
+	i, err := Start(t.Context(), Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: sink, Log: func(string) {}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,9 +91,9 @@ func burst(t *testing.T, name string) {
 }
 
 // exact checks that every event is accounted for.
-func exact(t *testing.T, l Ledger, rows uint64) {
+func exact(t *testing.T, l Counters, rows uint64) {
 	t.Helper()
-	if l.Produced != l.Full+l.Broken+l.Used || l.Rows != rows {
+	if l.Produced != l.Dropped+l.Failed+l.Processed || l.Rows != rows {
 		t.Errorf("the ledger is not exact: %+v; the sink got %d rows", l, rows)
 	}
 }
@@ -123,15 +123,15 @@ func TestEveryEventIsCounted(t *testing.T) {
 			if err := i.Stop(); err != nil {
 				t.Fatal(err)
 			}
-			l := i.Ledger()
+			l := i.Counters()
 			exact(t, l, rows.Load())
-			if l.Produced != c.events || c.events == 1000 && l.Full > 0 {
+			if l.Produced != c.events || c.events == 1000 && l.Dropped > 0 {
 				t.Errorf("%+v, want %d events", l, c.events)
 			}
-			if c.name == "overload" && l.Full == 0 {
+			if c.name == "overload" && l.Dropped == 0 {
 				t.Errorf("nothing was lost: %+v", l)
 			}
-			if c.rows == 0 && l.Broken != c.events || c.rows == 1 && l.Rows != l.Used || c.events == 1000 && float64(l.Rows) != c.rows*1000 {
+			if c.rows == 0 && l.Failed != c.events || c.rows == 1 && l.Rows != l.Processed || c.events == 1000 && float64(l.Rows) != c.rows*1000 {
 				t.Errorf("%+v", l)
 			}
 		})
@@ -142,7 +142,7 @@ func TestEveryEventIsCounted(t *testing.T) {
 func TestPublishedGuest(t *testing.T) {
 	b := module(t, "text.wasm", "quote", "text[16]")
 	var err error
-	if b.Published, err = proto.Marshal(&published.Module{Wasm: &modulewasm.Program{Code: b.Wasm}}); err != nil {
+	if b.Tricorder, err = proto.Marshal(&published.Module{Wasm: &modulewasm.Program{Code: b.Wasm}}); err != nil {
 		t.Fatal(err)
 	}
 	b.Wasm = nil
@@ -155,7 +155,7 @@ func TestPublishedGuest(t *testing.T) {
 	if err := i.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	exact(t, i.Ledger(), uint64(len(got)))
+	exact(t, i.Counters(), uint64(len(got)))
 	// The events contain zeros, where published texts end; the number 0x01010101 would not.
 	if len(got) != 1000 || got[0] != `"` || got[65] != `"A` {
 		t.Errorf("%d texts, among them %q", len(got), got[:min(len(got), 70)])
@@ -178,7 +178,7 @@ func TestGuestThatAlwaysFails(t *testing.T) {
 	if err := i.Err(); err == nil || !strings.Contains(err.Error(), "failed 10 times") {
 		t.Errorf("it has ended with %v", err)
 	}
-	exact(t, i.Ledger(), i.Ledger().Rows)
+	exact(t, i.Counters(), i.Counters().Rows)
 }
 
 func TestStartThatFailsLeavesNothing(t *testing.T) {
@@ -186,7 +186,7 @@ func TestStartThatFailsLeavesNothing(t *testing.T) {
 		t.Skip("loading BPF programs needs root")
 	}
 	b := module(t, "text.wasm", "", "u64", "u64")
-	_, err := Start(context.Background(), Config{Bundle: b, Loader: ebpf.NewLoader(), Say: func(string) {}})
+	_, err := Start(context.Background(), Config{Bundle: b, Loader: ebpf.NewLoader(), Log: func(string) {}})
 	if err == nil || !strings.Contains(err.Error(), "trivet_abi") {
 		t.Errorf("a guest with another interface: %v", err)
 	}
@@ -211,7 +211,7 @@ func TestBudgets(t *testing.T) {
 		if err := i.Err(); errs.Reason(err) != ReasonBudget || !strings.Contains(err.Error(), name) {
 			t.Errorf("%+v: %v", budget, err)
 		}
-		exact(t, i.Ledger(), i.Ledger().Rows)
+		exact(t, i.Counters(), i.Counters().Rows)
 	}
 }
 
@@ -231,5 +231,5 @@ func TestSampling(t *testing.T) {
 	if err := i.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	exact(t, i.Ledger(), i.Ledger().Rows)
+	exact(t, i.Counters(), i.Counters().Rows)
 }

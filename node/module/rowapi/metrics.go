@@ -31,10 +31,10 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), module, fate)
 	}
 	for _, name := range c.runs.names() {
-		l, _, _ := c.runs.Ledger(name)
-		count(c.events, l.Used, name, "used")
-		count(c.events, l.Full, name, "full")
-		count(c.events, l.Broken, name, "broken")
+		l, _, _ := c.runs.Status(name)
+		count(c.events, l.Processed, name, "used")
+		count(c.events, l.Dropped, name, "full")
+		count(c.events, l.Failed, name, "broken")
 	}
 	for name, s := range c.rows.Stats() {
 		count(c.kept, s.Written, name, "written")

@@ -61,7 +61,7 @@ func (s *Service) query(ctx context.Context, req *rowv1.QueryRequest, send func(
 			next.More = true
 			return errEnough
 		}
-		m := rowvalue.Row(values)
+		m := rowvalue.EncodeRow(values)
 		next.Rows = append(next.Rows, m)
 		n := proto.Size(m)
 		rows, size, bytes = rows+1, size+n, bytes+n

@@ -110,20 +110,20 @@ type fake struct {
 	err  error
 
 	mu     sync.Mutex
-	ledger instance.Ledger // guarded by mu
+	ledger instance.Counters // guarded by mu
 }
 
 func (f *fake) Done() <-chan struct{} { return f.done }
 func (f *fake) Err() error            { return f.err }
 func (f *fake) Stop() error           { close(f.done); return nil }
 
-func (f *fake) Ledger() instance.Ledger {
+func (f *fake) Counters() instance.Counters {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.ledger
 }
 
-func (f *fake) lose(l instance.Ledger) {
+func (f *fake) lose(l instance.Counters) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.ledger = l
@@ -135,7 +135,7 @@ func (r *rig) start(fail error, columns ...modbundle.Column) (*fake, *sqlite.Tab
 	b := &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: module, Columns: columns}}
 	var f *fake
 	var table *sqlite.Table
-	_, err := r.runs.Start(func(_ context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+	_, err := r.runs.Track(func(_ context.Context, b *modbundle.Bundle) (deploy.Running, error) {
 		if fail != nil {
 			return nil, fail
 		}
@@ -195,7 +195,7 @@ func values(rows []*rowv1.Row) (out [][]any) {
 	for _, r := range rows {
 		var row []any
 		for _, v := range r.GetValues() {
-			row = append(row, rowvalue.Of(v))
+			row = append(row, rowvalue.Decode(v))
 		}
 		out = append(out, row)
 	}
@@ -223,13 +223,13 @@ func TestWatchTellsWhatCanBeKnown(t *testing.T) {
 	if diff := cmp.Diff([][]any{{uint64(3)}, {uint64(4)}}, values(s.next(hasRows).GetRows())); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	f.lose(instance.Ledger{Produced: 10, Used: 4, Full: 5, Broken: 1, Rows: 4})
+	f.lose(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
 	if m := s.next(func(m *rowv1.WatchResponse) bool { return m.GetFull() > 0 }); m.GetFull() != 5 || m.GetBroken() != 1 {
 		t.Errorf("the loss is told as %v", m)
 	}
 	_ = f.Stop()
 	newer, table := r.start(nil, other, number)
-	newer.lose(instance.Ledger{Produced: 1, Full: 1})
+	newer.lose(instance.Counters{Produced: 1, Dropped: 1})
 	table.Append(numbers(7, 8))
 	m := s.next(hasRows)
 	if len(m.GetColumns()) != 2 || m.GetColumns()[0].GetName() != "other" || m.GetColumns()[1].GetType() != "u64" {
@@ -339,7 +339,7 @@ func TestMetrics(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	f, table := r.start(nil, number)
-	f.lose(instance.Ledger{Produced: 10, Used: 4, Full: 5, Broken: 1, Rows: 4})
+	f.lose(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
 	table.Append(make([]byte, 16<<20))
 	reg := prometheus.NewRegistry()
 	if err := Register(reg, &r.runs, r.rows); err != nil {

@@ -10,7 +10,7 @@ import (
 )
 
 // counting is a module that runs and says what becomes of its events.
-type counting interface{ Ledger() instance.Ledger }
+type counting interface{ Counters() instance.Counters }
 
 // Runs knows what has become of the modules of this node. It is safe for concurrent use;
 // its zero value knows none.
@@ -24,11 +24,11 @@ type run struct {
 	now deploy.Running // nil: it did not start
 	err error
 	// before is the sum of the ledgers of those that it replaced.
-	before instance.Ledger
+	before instance.Counters
 }
 
-// Start makes a function that starts modules one whose modules are known here.
-func (r *Runs) Start(start func(context.Context, *modbundle.Bundle) (deploy.Running, error)) func(context.Context, *modbundle.Bundle) (deploy.Running, error) {
+// Track makes a function that starts modules one whose modules are known here.
+func (r *Runs) Track(start func(context.Context, *modbundle.Bundle) (deploy.Running, error)) func(context.Context, *modbundle.Bundle) (deploy.Running, error) {
 	return func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
 		now, err := start(ctx, b)
 		r.mu.Lock()
@@ -45,22 +45,22 @@ func (r *Runs) Start(start func(context.Context, *modbundle.Bundle) (deploy.Runn
 	}
 }
 
-func (x *run) ledger() instance.Ledger {
+func (x *run) ledger() instance.Counters {
 	l := x.before
 	if c, ok := x.now.(counting); ok {
-		now := c.Ledger()
+		now := c.Counters()
 		l.Produced += now.Produced
-		l.Full += now.Full
-		l.Broken += now.Broken
-		l.Used += now.Used
+		l.Dropped += now.Dropped
+		l.Failed += now.Failed
+		l.Processed += now.Processed
 		l.Rows += now.Rows
 	}
 	return l
 }
 
-// Ledger returns the sum of all ledgers of a module, whether it runs, and if it does not
+// Status returns the sum of all ledgers of a module, whether it runs, and if it does not
 // although it was to, why.
-func (r *Runs) Ledger(module string) (l instance.Ledger, runs bool, why error) {
+func (r *Runs) Status(module string) (l instance.Counters, runs bool, why error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	x := r.modules[module]

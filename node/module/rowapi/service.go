@@ -101,11 +101,11 @@ func caller(ctx context.Context) string {
 
 // Status implements the service.
 func (s *Service) Status(_ context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
-	l, runs, why := s.cfg.Runs.Ledger(req.GetModule())
+	l, runs, why := s.cfg.Runs.Status(req.GetModule())
 	kept := s.cfg.Rows.Stats()[req.GetModule()]
 	return &rowv1.StatusResponse{
 		Running:  running(runs, why),
-		Produced: l.Produced, Used: l.Used, Full: l.Full, Broken: l.Broken,
+		Produced: l.Produced, Used: l.Processed, Full: l.Dropped, Broken: l.Failed,
 		Rows: l.Rows, Written: kept.Written, Dropped: kept.Dropped,
 	}, nil
 }

@@ -37,7 +37,7 @@ func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[
 	defer rows.Close()
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
-	w.ledger, _, _ = s.cfg.Runs.Ledger(req.GetModule())
+	w.ledger, _, _ = s.cfg.Runs.Status(req.GetModule())
 	w.look()
 	for {
 		if err := w.pass(rows.Take()); err != nil {
@@ -64,7 +64,7 @@ type watch struct {
 	next *rowv1.WatchResponse
 	size int // of the rows in next, in bytes
 
-	ledger  instance.Ledger
+	ledger  instance.Counters
 	running *rowv1.Running
 
 	layout *row.Layout // of the rows that were sent last
@@ -81,13 +81,13 @@ func (w *watch) more() *rowv1.WatchResponse {
 
 // look tells whether the module runs and what it has lost, if that is new.
 func (w *watch) look() {
-	l, runs, why := w.cfg.Runs.Ledger(w.req.GetModule())
+	l, runs, why := w.cfg.Runs.Status(w.req.GetModule())
 	if r := running(runs, why); !proto.Equal(r, w.running) {
 		w.running, w.more().Running = r, r
 	}
-	if l.Full > w.ledger.Full || l.Broken > w.ledger.Broken {
-		w.more().Full += l.Full - w.ledger.Full
-		w.more().Broken += l.Broken - w.ledger.Broken
+	if l.Dropped > w.ledger.Dropped || l.Failed > w.ledger.Failed {
+		w.more().Full += l.Dropped - w.ledger.Dropped
+		w.more().Broken += l.Failed - w.ledger.Failed
 	}
 	w.ledger = l
 }
@@ -113,7 +113,7 @@ func (w *watch) pass(rows []sqlite.Rows, missed uint64) error {
 			for i, at := range w.shown {
 				shown[i] = values[at]
 			}
-			m := rowvalue.Row(shown)
+			m := rowvalue.EncodeRow(shown)
 			w.more().Rows = append(w.more().Rows, m)
 			if w.size += proto.Size(m); w.size >= messageBytes {
 				if err := w.flush(); err != nil {

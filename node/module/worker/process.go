@@ -55,7 +55,7 @@ type process struct {
 	// What follows belongs to the instance. rows is the next message, with what the ledger has
 	// when it is complete.
 	rows   []byte
-	ledger instance.Ledger
+	ledger instance.Counters
 	news   bool // there is something to send
 	sent   time.Time
 	lines  *rate.Limiter
@@ -93,7 +93,7 @@ func (p *process) work(ctx context.Context, reading *sync.WaitGroup) error {
 	if err != nil {
 		return err
 	}
-	cfg := instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: p.sink, Flushed: p.flushed, Say: p.say}
+	cfg := instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: p.sink, Flushed: p.flushed, Log: p.say}
 	if order.Kind == check {
 		return instance.Check(ctx, cfg)
 	}
@@ -101,7 +101,7 @@ func (p *process) work(ctx context.Context, reading *sync.WaitGroup) error {
 	if err != nil {
 		return err
 	}
-	counter, err := i.Counter()
+	counter, err := i.CounterID()
 	err = errors.Join(err, relax(), header{Kind: ready}.write(p.host, binary.NativeEndian.AppendUint32(message(), counter)))
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -140,7 +140,7 @@ func (p *process) sink(rows []byte) {
 	p.rows = append(p.rows, rows...)
 }
 
-func (p *process) flushed(l instance.Ledger) {
+func (p *process) flushed(l instance.Counters) {
 	p.news = p.news || l != p.ledger
 	p.ledger = l
 	// It is called again soon.
@@ -151,7 +151,7 @@ func (p *process) flushed(l instance.Ledger) {
 
 func (p *process) send() {
 	// Without a host there is soon no process.
-	_ = header{Kind: flushed, Used: p.ledger.Used, Broken: p.ledger.Broken}.write(p.host, p.rows)
+	_ = header{Kind: flushed, Used: p.ledger.Processed, Broken: p.ledger.Failed}.write(p.host, p.rows)
 	p.rows, p.news, p.sent = p.rows[:headerSize], false, time.Now()
 }
 

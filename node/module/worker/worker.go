@@ -25,8 +25,8 @@ import (
 const (
 	// ReasonDied: the process of a module ended without a word.
 	ReasonDied = "MODULE_DIED"
-	// ReasonHungry: a module needs more memory than it may have.
-	ReasonHungry = "MODULE_OUT_OF_MEMORY"
+	// ReasonOutOfMemory: a module needs more memory than it may have.
+	ReasonOutOfMemory = "MODULE_OUT_OF_MEMORY"
 )
 
 // endFor is how long a process may take to end when it is asked to, before it is killed.
@@ -43,11 +43,11 @@ type Worker struct {
 	done  chan struct{}
 
 	mu      sync.Mutex
-	ledger  instance.Ledger // guarded by mu; Produced and Full are the counter's to tell
-	counter ebpf.Counter    // guarded by mu; open from ready to done
-	killed  error           // guarded by mu; why it was
-	asked   bool            // guarded by mu; to end
-	err     error           // guarded by mu; why it has ended
+	ledger  instance.Counters // guarded by mu; Produced and Full are the counter's to tell
+	counter ebpf.Counter      // guarded by mu; open from ready to done
+	killed  error             // guarded by mu; why it was
+	asked   bool              // guarded by mu; to end
+	err     error             // guarded by mu; why it has ended
 }
 
 // Done is closed when the process has ended.
@@ -71,8 +71,8 @@ func (w *Worker) Stop() error {
 	return w.Err()
 }
 
-// Ledger returns the counts.
-func (w *Worker) Ledger() instance.Ledger {
+// Counters returns the counts.
+func (w *Worker) Counters() instance.Counters {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.countLocked()
@@ -81,7 +81,7 @@ func (w *Worker) Ledger() instance.Ledger {
 
 func (w *Worker) countLocked() {
 	if c, err := w.counter.Counts(); err == nil { // else it is closed
-		w.ledger.Produced, w.ledger.Full = c.Produced, c.Dropped
+		w.ledger.Produced, w.ledger.Dropped = c.Produced, c.Dropped
 	}
 }
 
@@ -121,7 +121,7 @@ func (w *Worker) serve(what kind, bundle []byte) {
 		return
 	}
 	// Rows of these may have been on their way.
-	w.ledger.Broken = w.ledger.Produced - w.ledger.Full - w.ledger.Used
+	w.ledger.Failed = w.ledger.Produced - w.ledger.Dropped - w.ledger.Processed
 	w.err = w.fateLocked(died)
 	if w.asked {
 		w.words.logger.Warn("a module did not end well; nothing is left of it", "err", w.err)
@@ -153,7 +153,7 @@ func (w *Worker) hear(r *reader) error {
 		}
 		close(w.ready)
 	case flushed:
-		w.ledger.Used, w.ledger.Broken = h.Used, h.Broken
+		w.ledger.Processed, w.ledger.Failed = h.Used, h.Broken
 		w.ledger.Rows += uint64(len(body) / w.size)
 	case ended:
 		s := new(spb.Status)
@@ -174,7 +174,7 @@ func (w *Worker) fateLocked(died error) error {
 	case w.killed != nil:
 		return w.killed
 	case w.words.hungry:
-		return errs.New(codes.ResourceExhausted, ReasonHungry, "it needs more than the %d MiB of memory that a module may have", memory>>20)
+		return errs.New(codes.ResourceExhausted, ReasonOutOfMemory, "it needs more than the %d MiB of memory that a module may have", memory>>20)
 	}
 	return errs.New(codes.Aborted, ReasonDied, "its process ended: %v", died)
 }

@@ -114,13 +114,13 @@ func TestRowsComeAsTheyWereWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	burst()
-	if l := w.Ledger(); l.Produced != 1000 {
+	if l := w.Counters(); l.Produced != 1000 {
 		t.Errorf("while it runs: %+v", l)
 	}
 	if err := w.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(instance.Ledger{Produced: 1000, Used: 1000, Rows: 1000}, w.Ledger()); diff != "" {
+	if diff := cmp.Diff(instance.Counters{Produced: 1000, Processed: 1000, Rows: 1000}, w.Counters()); diff != "" {
 		t.Errorf("the ledger (-want +got):\n%s", diff)
 	}
 	for i := range uint64(1000) {
@@ -156,8 +156,8 @@ func TestLedgerOfTheKilled(t *testing.T) {
 	if err := w.Err(); errs.Reason(err) != ReasonDied || !strings.Contains(err.Error(), "killed") {
 		t.Errorf("it has ended with %v", err)
 	}
-	l := w.Ledger()
-	if l.Produced != 2000 || l.Produced != l.Full+l.Broken+l.Used || l.Used != arrived || l.Rows != arrived {
+	l := w.Counters()
+	if l.Produced != 2000 || l.Produced != l.Dropped+l.Failed+l.Processed || l.Processed != arrived || l.Rows != arrived {
 		t.Errorf("%+v; %d rows have arrived", l, arrived)
 	}
 	bpftest.WantGone(t, before)

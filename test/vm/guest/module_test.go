@@ -32,7 +32,7 @@ func TestModulesOnFunctions(t *testing.T) {
 				t.Fatal(err)
 			}
 			var mine atomic.Uint64
-			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Say: func(string) {}, Sink: func(rows []byte) {
+			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Log: func(string) {}, Sink: func(rows []byte) {
 				for ; len(rows) > 0; rows = rows[8:] {
 					if binary.NativeEndian.Uint64(rows) == uint64(os.Getpid()) {
 						mine.Add(1)
@@ -54,7 +54,7 @@ func TestModulesOnFunctions(t *testing.T) {
 			if n := mine.Load(); n < reads {
 				t.Errorf("%d rows while a file was read %d times", n, reads)
 			}
-			if l := i.Ledger(); l.Produced != l.Full+l.Broken+l.Used {
+			if l := i.Counters(); l.Produced != l.Dropped+l.Failed+l.Processed {
 				t.Errorf("the ledger is not exact: %+v", l)
 			}
 		})

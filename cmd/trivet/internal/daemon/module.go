@@ -81,7 +81,7 @@ func CheckModule(ctx context.Context, a *cli.App, b *modbundle.Bundle) error {
 	if err := needRoot(); err != nil {
 		return err
 	}
-	err := instance.Check(ctx, instance.Config{Bundle: b, Loader: kernel.NewLoader(), Say: moduleLogger(a)})
+	err := instance.Check(ctx, instance.Config{Bundle: b, Loader: kernel.NewLoader(), Log: moduleLogger(a)})
 	return notHere(b, err)
 }
 
@@ -111,7 +111,7 @@ func runModule(ctx context.Context, a *cli.App, b *modbundle.Bundle, most uint64
 	if drawing != "" {
 		p.stacks = new(flame.Counter)
 	}
-	i, err := instance.Start(ctx, instance.Config{Bundle: b, Loader: kernel.NewLoader(), Sink: p.rows, Say: moduleLogger(a)})
+	i, err := instance.Start(ctx, instance.Config{Bundle: b, Loader: kernel.NewLoader(), Sink: p.rows, Log: moduleLogger(a)})
 	if err != nil {
 		return notHere(b, err)
 	}
@@ -121,8 +121,8 @@ func runModule(ctx context.Context, a *cli.App, b *modbundle.Bundle, most uint64
 	case <-i.Done():
 	}
 	err = i.Stop()
-	l := i.Ledger()
-	a.Printer().Notef("%d events: %d used, %d lost because nobody kept up, %d of no use; %d rows", l.Produced, l.Used, l.Full, l.Broken, l.Rows)
+	l := i.Counters()
+	a.Printer().Notef("%d events: %d used, %d lost because nobody kept up, %d of no use; %d rows", l.Produced, l.Processed, l.Dropped, l.Failed, l.Rows)
 	if p.stacks != nil {
 		err = errors.Join(err, drawStacks(drawing, p.stacks))
 	}

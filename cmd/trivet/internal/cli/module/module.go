@@ -106,7 +106,7 @@ func Load(ctx context.Context, name string) (*modbundle.Bundle, modbundle.Digest
 			b, err = modbundle.FromFiles(os.DirFS(name))
 		}
 	case err == nil && filepath.Ext(name) == ".json":
-		b, err = modbundle.FromPublished(os.DirFS(filepath.Dir(name)), filepath.Base(name))
+		b, err = modbundle.FromTricorder(os.DirFS(filepath.Dir(name)), filepath.Base(name))
 	case err == nil:
 		var raw []byte
 		if raw, err = readBundle(name); err == nil {

@@ -119,7 +119,7 @@ func (q *rowQuery) ask(ctx context.Context, node string, api rowsvc.RowsClient, 
 		for _, x := range m.GetRows() {
 			row := make(map[string]any, len(r.columns)+1)
 			for i, v := range x.GetValues() {
-				row[r.columns[i]] = rowvalue.Of(v)
+				row[r.columns[i]] = rowvalue.Decode(v)
 			}
 			row[nodeColumn.Name] = node
 			r.rows = append(r.rows, row)

@@ -79,7 +79,7 @@ func (n *rowNode) start(columns ...string) *sqlite.Table {
 	for _, c := range columns {
 		m.Columns = append(m.Columns, modbundle.Column{Name: c, Type: "u64"})
 	}
-	_, err := n.runs.Start(func(context.Context, *modbundle.Bundle) (deploy.Running, error) { return idle{}, nil })(context.Background(), &modbundle.Bundle{Manifest: m})
+	_, err := n.runs.Track(func(context.Context, *modbundle.Bundle) (deploy.Running, error) { return idle{}, nil })(context.Background(), &modbundle.Bundle{Manifest: m})
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -115,14 +115,14 @@ type rowWatch struct {
 
 func (w *rowWatch) tell(e rows.Event) error {
 	note := w.App.Printer().Notef
-	if e.Gone != nil {
-		note("node %s is gone, and its rows are missing until it is back: %s", e.Node, render.Cause(e.Gone))
+	if e.Err != nil {
+		note("node %s is gone, and its rows are missing until it is back: %s", e.Node, render.Cause(e.Err))
 		return nil
 	}
-	if e.Back {
+	if e.Joined {
 		note("node %s is there now", e.Node)
 	}
-	if r := e.News.GetRunning(); r != nil && r.GetYes() == w.idle[e.Node] {
+	if r := e.Response.GetRunning(); r != nil && r.GetYes() == w.idle[e.Node] {
 		w.idle[e.Node] = !r.GetYes()
 		switch {
 		case r.GetYes():
@@ -133,27 +133,27 @@ func (w *rowWatch) tell(e rows.Event) error {
 			note("module %s does not run on node %s", w.module, e.Node)
 		}
 	}
-	if len(e.News.GetColumns()) > 0 {
-		w.places[e.Node] = w.place(e.News.GetColumns())
+	if len(e.Response.GetColumns()) > 0 {
+		w.places[e.Node] = w.place(e.Response.GetColumns())
 	}
-	for _, r := range e.News.GetRows() {
+	for _, r := range e.Response.GetRows() {
 		values := make([]any, len(w.Columns))
 		values[0] = e.Node
 		for i, v := range r.GetValues() {
-			values[w.places[e.Node][i]] = rowvalue.Of(v)
+			values[w.places[e.Node][i]] = rowvalue.Decode(v)
 		}
 		w.Print(values)
 		if w.shown++; w.shown == w.most {
 			return errEnough
 		}
 	}
-	if n := e.News.GetMissed(); n > 0 {
+	if n := e.Response.GetMissed(); n > 0 {
 		note("%d rows missed on node %s: they were read too slowly", n, e.Node)
 	}
-	if n := e.News.GetFull(); n > 0 {
+	if n := e.Response.GetFull(); n > 0 {
 		note("%d events lost on node %s: it did not keep up", n, e.Node)
 	}
-	if n := e.News.GetBroken(); n > 0 {
+	if n := e.Response.GetBroken(); n > 0 {
 		note("%d events lost on node %s: the module could make nothing of them", n, e.Node)
 	}
 	return nil
