@@ -71,7 +71,7 @@ func (p *process) informed(ctx context.Context) bool {
 	for _, a := range agents {
 		for waits := true; waits; {
 			select {
-			case <-a.Informed():
+			case <-a.Synced():
 				waits = false
 			case <-a.Done():
 				waits = false

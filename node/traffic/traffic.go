@@ -72,7 +72,7 @@ type Config struct {
 type process struct {
 	cfg     Config
 	system  *actor.System
-	tunnels *agent.Tunnels
+	tunnels *agent.Forwarder
 	roster  actor.Ref[rosterMsg]
 	status  statusBoard
 	// here ends when another process has taken this one's place.
@@ -146,8 +146,8 @@ func (p *process) spawn(pulse *heartbeat.Heart) error {
 				agent: func(pod *workload.Pod) agent.Config {
 					return agent.Config{
 						Pod: pod, Node: p.cfg.Hello.GetName(), Version: agent.ContractVersion, Pool: p.cfg.Pool,
-						ServicePort: p.cfg.AgentPort, Attach: p.cfg.Attach, Replace: p.cfg.Replace, Heart: pulse, Tunnels: p.tunnels, Logger: p.cfg.Logger, Metrics: metrics,
-						Begin: p.cfg.Succession.Begin,
+						ServicePort: p.cfg.AgentPort, Attach: p.cfg.Attach, Replace: p.cfg.Replace, Heartbeat: pulse, Forwarder: p.tunnels, Logger: p.cfg.Logger, Metrics: metrics,
+						Activated: p.cfg.Succession.Begin,
 					}
 				},
 				inFront: p.inFront,

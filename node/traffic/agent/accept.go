@@ -12,34 +12,34 @@ import (
 )
 
 const (
-	// acceptPause is the wait after an error of Accept, which mostly means
-	// that the process has run out of descriptors.
-	acceptPause = 50 * time.Millisecond
-	// drainFor is how long the queue of a listener has to be empty to count
-	// as drained.
-	drainFor = 20 * time.Millisecond
+	// acceptRetryDelay is the pause after an Accept error, which usually means that
+	// the process is out of file descriptors.
+	acceptRetryDelay = 50 * time.Millisecond
+	// queueDrainTimeout is how long an accept queue must stay empty to count as
+	// drained.
+	queueDrainTimeout = 20 * time.Millisecond
 )
 
-// deadliner is a listener that can be woken up.
+// deadliner is a listener whose Accept can time out.
 type deadliner interface{ SetDeadline(time.Time) error }
 
-// acceptor is the loop that takes stolen connections from a pod's listener.
+// An acceptor accepts stolen connections from a pod's listener.
 type acceptor struct {
-	pod     *attached
-	tunnels *Tunnels
-	heart   *heartbeat.Heart
+	pod       *Pod
+	forwarder *Forwarder
+	heartbeat *heartbeat.Heart
 }
 
-// run accepts until ctx ends. Then it sees to it that nothing more is stolen,
-// and empties the queue: its connections were stolen and have no one else.
+// run accepts connections until ctx is done. It then disarms the pod and drains the
+// accept queue, which no other process would serve.
 func (a *acceptor) run(ctx context.Context) {
-	defer a.pod.taking.Done()
-	loop := a.heart.Loop(a.pod.name)
+	defer a.pod.loops.Done()
+	loop := a.heartbeat.Loop(a.pod.name)
 	defer loop.End()
-	ln := a.pod.backend.Listener()
+	ln := a.pod.Backend.Listener()
 	waker, canWake := ln.(deadliner)
 	if !canWake {
-		// Closing gives what is in the queue to the app.
+		// Closing the listener passes queued connections to the application.
 		stop := context.AfterFunc(ctx, func() { ln.Close() })
 		defer stop()
 	}
@@ -54,14 +54,14 @@ func (a *acceptor) run(ctx context.Context) {
 		loop.Alive()
 		switch {
 		case err == nil:
-			a.hand(conn)
+			a.dispatch(conn)
 		case errors.Is(err, net.ErrClosed):
 			return
 		case isTimeout(err):
 		default:
-			a.pod.logger.Warn("accept stolen connection", "pod", a.pod.name, "err", err)
+			a.pod.logger.Warn("accept failed; retrying", "pod", a.pod.name, "err", err)
 			select {
-			case <-time.After(acceptPause):
+			case <-time.After(acceptRetryDelay):
 			case <-ctx.Done():
 			}
 		}
@@ -69,34 +69,34 @@ func (a *acceptor) run(ctx context.Context) {
 	if a.pod.yielded.Load() {
 		return
 	}
-	if err := disarmAll(a.pod.backend); err != nil {
-		a.pod.logger.Error("pod was not disarmed in order", "pod", a.pod.name, "err", err)
+	if err := disarmAll(a.pod.Backend); err != nil {
+		a.pod.logger.Error("failed to disarm pod", "pod", a.pod.name, "err", err)
 	}
 	if canWake {
 		a.drain(ln, waker, loop)
 	}
 }
 
-// drain accepts what is in the queue.
+// drain accepts connections until the queue is empty.
 func (a *acceptor) drain(ln net.Listener, waker deadliner, loop *heartbeat.Loop) {
 	for {
 		loop.Alive()
-		_ = waker.SetDeadline(time.Now().Add(drainFor))
+		_ = waker.SetDeadline(time.Now().Add(queueDrainTimeout))
 		conn, err := ln.Accept()
 		if err != nil {
 			return
 		}
-		a.hand(conn)
+		a.dispatch(conn)
 	}
 }
 
-// hand gives the connection to its owner. It never waits.
-func (a *acceptor) hand(conn net.Conn) {
-	if !a.pod.use() {
-		tunnel.Reset(conn) // the loop itself is a user, so this cannot be
+// dispatch passes conn to the forwarder without blocking.
+func (a *acceptor) dispatch(conn net.Conn) {
+	if !a.pod.Acquire() {
+		tunnel.Reset(conn) // unreachable: the agent holds a reference while this loop runs
 		return
 	}
-	a.tunnels.take(stolen{conn: conn, protocol: steal.TCP, dst: steal.OriginalDst(conn), at: time.Now(), pod: a.pod})
+	a.forwarder.enqueue(inbound{conn: conn, protocol: steal.TCP, dst: steal.OriginalDst(conn), accepted: time.Now(), pod: a.pod})
 }
 
 func isTimeout(err error) bool {

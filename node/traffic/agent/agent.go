@@ -18,67 +18,68 @@ import (
 )
 
 const (
-	// attachMin and attachMax are the wait before the next attempt to attach.
+	// attachMin and attachMax bound the backoff between attempts to attach.
 	attachMin = 500 * time.Millisecond
 	attachMax = 10 * time.Second
-	// rearmEvery is the wait before the next attempt to arm a port that the
-	// manager takes for served.
-	rearmEvery = 2 * time.Second
-	// mailbox is how many messages may wait; the worker that follows the
-	// manager waits for room.
-	mailbox = 32
+	// rearmInterval is the delay between attempts to arm the port of an active
+	// intercept.
+	rearmInterval = 2 * time.Second
+	// mailboxCapacity bounds the actor's mailbox. The session loop blocks when it is
+	// full.
+	mailboxCapacity = 32
 )
 
-// ContractVersion is the published contract's that agents keep to. They show it instead
-// of the build's: the manager takes agents of one workload that differ for inconsistent,
-// and its intercepts from them, while nodes are upgraded one after the other.
+// ContractVersion is the Telepresence version that agents report. The build's
+// version would not do: it differs between nodes during a rolling upgrade, and the
+// manager suspends the intercepts of a workload whose agents disagree.
 const ContractVersion = "v2.30.0"
 
-// Config describes an agent.
+// Config configures an Agent.
 type Config struct {
 	Pod *workload.Pod
-	// Node is for people to read, Version the agent's.
+	// Node is the node name shown in reviews. Version is reported to the manager.
 	Node, Version string
-	// ServicePort is where the agent serves published clients in the pod, without
-	// authentication; 0: nowhere.
+	// ServicePort is the port in the pod on which the agent serves stock Telepresence
+	// clients, without authentication. Zero disables the service.
 	ServicePort uint16
 	Pool        *control.Pool
-	// Attach returns the backend for the pod, which belongs to the agent.
+	// Attach returns the pod's steal backend. The agent closes it.
 	Attach func(context.Context, *workload.Pod) (steal.Backend, error)
-	// Replace has exactly the named containers of the pod with that UID paused, and
-	// says when they are. Nil: an app that is replaced goes on, without visitors.
-	Replace func(uid string, containers []string) <-chan error
-	Heart   *heartbeat.Heart
-	Tunnels *Tunnels
-	Logger  *slog.Logger
-	Metrics *Metrics
-	// Begin is closed when the process before this one has given the pod up, armed as it
-	// was; nil: there is none. Until then the agent only learns what there is to do.
-	Begin <-chan struct{}
+	// Replace pauses exactly the named containers of a pod and reports the result on
+	// the channel. If it is nil, replaced containers keep running but get no traffic.
+	Replace   func(uid string, containers []string) <-chan error
+	Heartbeat *heartbeat.Heart
+	Forwarder *Forwarder
+	Logger    *slog.Logger
+	Metrics   *Metrics
+	// Activated is closed when the previous traffic process has yielded the pod with
+	// its ports still armed. Until then the agent only watches intercepts. It is nil
+	// if there is no previous process.
+	Activated <-chan struct{}
 }
 
-// Agent is a running agent.
+// Agent is the handle of a running agent actor.
 type Agent struct {
 	cfg     Config
 	ref     actor.Ref[Msg]
 	session *atomic.Pointer[string]
-	// informed is closed when the manager has said what there is to do.
-	informed chan struct{}
-	inform   func()
-	// inherits: what is armed is the process's before this one.
+	// synced is closed when the first intercept snapshot arrives.
+	synced     chan struct{}
+	markSynced func()
+	// inherits is set while the armed ports are those of the previous process.
 	inherits atomic.Bool
-	// yielded: another process has the pod.
+	// yielded is set once the pod belongs to the next process.
 	yielded atomic.Bool
 }
 
 // Spawn starts an agent.
 func Spawn(parent actor.Parent, cfg Config) (*Agent, error) {
 	cfg.Logger = cfg.Logger.With("pod", cfg.Pod.Namespace+"/"+cfg.Pod.Name)
-	a := &Agent{cfg: cfg, session: &atomic.Pointer[string]{}, informed: make(chan struct{})}
-	a.inform = sync.OnceFunc(func() { close(a.informed) })
-	a.inherits.Store(!a.isBegun())
+	a := &Agent{cfg: cfg, session: &atomic.Pointer[string]{}, synced: make(chan struct{})}
+	a.markSynced = sync.OnceFunc(func() { close(a.synced) })
+	a.inherits.Store(!a.isActive())
 	ref, err := actor.Spawn(parent, actor.Spec[Msg]{
-		Name: cfg.Pod.Name, Kind: "agent", Capacity: mailbox,
+		Name: cfg.Pod.Name, Kind: "agent", Capacity: mailboxCapacity,
 		Restart: actor.RestartPolicy{Max: 5 * time.Second, Intensity: 20},
 		New:     func() actor.Behavior[Msg] { return &agentActor{Agent: a} },
 	})
@@ -92,13 +93,13 @@ func Spawn(parent actor.Parent, cfg Config) (*Agent, error) {
 // Pod returns the pod that the agent serves.
 func (a *Agent) Pod() *workload.Pod { return a.cfg.Pod }
 
-// Done is closed when the agent has ended, asked to or because it failed too
-// often.
+// Done returns a channel that is closed when the agent has stopped, on request or
+// after too many failures.
 func (a *Agent) Done() <-chan struct{} { return a.ref.Done() }
 
-// Retire stops the agent: its connections that wait for a tunnel go to the
-// app, open ones go on. Then it tells the manager, if that can be done at
-// once.
+// Retire stops the agent and makes a best-effort attempt to end its session.
+// Connections waiting for a tunnel fall back to the application; established ones
+// stay open.
 func (a *Agent) Retire(ctx context.Context) error {
 	if err := a.ref.Stop(ctx); err != nil {
 		return err
@@ -108,50 +109,50 @@ func (a *Agent) Retire(ctx context.Context) error {
 		return nil
 	}
 	if err := depart(ctx, a.cfg.Pool, *id); err != nil {
-		a.cfg.Logger.Debug("manager was not told that the agent is gone", "session", *id, "err", control.Describe(err))
+		a.cfg.Logger.Debug("failed to end agent session", "session", *id, "err", control.Describe(err))
 	}
 	return nil
 }
 
-// agentActor is one incarnation of an agent.
+// agentActor holds the agent state that a restart discards.
 type agentActor struct {
 	*Agent
 
-	// fresh is a backend on its way from the worker that got it.
-	fresh     atomic.Pointer[steal.Backend]
-	service   *agentapi.Service // nil: there is none
-	pod       *attached         // nil until attached
-	trouble   error             // why the pod is not attached
-	backoff   control.Backoff
-	list      []*manager.InterceptInfo
-	listed    bool
-	current   bool              // list came by the stream that is open
-	serving   map[portID]string // port -> intercept
-	armed     map[portID]bool
-	udp       bool               // datagrams are being received
-	reviews   map[string]*review // by intercept
-	inherited bool               // ports may be armed that no intercept wants
-	// here ends when another process has the pod.
-	here     context.Context
-	leave    context.CancelFunc
-	rearming bool              // a recheck is due because a port was not armed
-	visits   map[portID]string // what the owners were told of connections with the app
-	looking  map[string]bool   // intercepts that it is being found out about
-	replaced replacement
+	// pendingBackend passes a backend from the attach worker to the actor.
+	pendingBackend  atomic.Pointer[steal.Backend]
+	service         *agentapi.Service // nil if disabled
+	pod             *Pod              // nil until attached
+	attachErr       error             // last attach error
+	backoff         control.Backoff
+	intercepts      []*manager.InterceptInfo
+	hasSnapshot     bool
+	snapshotCurrent bool            // intercepts came from the current stream
+	serving         map[Port]string // intercept ID by port
+	armed           map[Port]bool
+	udp             bool                    // the datagram receiver is running
+	reviews         map[string]*reviewState // by intercept ID
+	inherited       bool                    // the previous process may have left unwanted ports armed
+	// activeCtx is canceled when the pod is yielded.
+	activeCtx     context.Context
+	cancelActive  context.CancelFunc
+	rearming      bool            // a recheck is scheduled after a failure to arm
+	existingNotes map[Port]string // review text about existing connections
+	polling       map[string]bool // intercepts whose existence is being checked
+	replaced      replacement
 }
 
-// Start implements rt.Behavior.
+// Start implements actor.Behavior.
 func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 	a.backoff = control.Backoff{Min: attachMin, Max: attachMax}
-	a.visits = map[portID]string{}
-	a.serving, a.armed, a.reviews, a.looking = map[portID]string{}, map[portID]bool{}, map[string]*review{}, map[string]bool{}
-	a.here, a.leave = context.WithCancel(context.Background())
+	a.existingNotes = map[Port]string{}
+	a.serving, a.armed, a.reviews, a.polling = map[Port]string{}, map[Port]bool{}, map[string]*reviewState{}, map[string]bool{}
+	a.activeCtx, a.cancelActive = context.WithCancel(context.Background())
 	if a.yielded.Load() {
 		return nil
 	}
 	if a.service = a.newService(); a.service != nil {
-		ctx.Go("service", a.whileHere(func(ctx context.Context) {
-			if a.mayBegin(ctx) {
+		ctx.Go("service", a.untilYield(func(ctx context.Context) {
+			if a.waitActive(ctx) {
 				a.serveClients(ctx, a.service)
 			}
 		}))
@@ -159,20 +160,20 @@ func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 	if a.cfg.Pod.Refusal == "" {
 		a.attach(ctx)
 	} else {
-		a.trouble = refuse("%s", a.cfg.Pod.Refusal)
+		a.attachErr = rejectf("%s", a.cfg.Pod.Refusal)
 	}
 	self := ctx.Self()
-	keeper := &sessionKeeper{
+	sessions := &sessionLoop{
 		pod: a.cfg.Pod, version: a.cfg.Version, pool: a.cfg.Pool, logger: a.cfg.Logger, metrics: a.cfg.Metrics,
-		apiPort: servicePort(a.cfg.Pod, a.cfg.ServicePort), tunnels: a.cfg.Tunnels,
+		apiPort: servicePort(a.cfg.Pod, a.cfg.ServicePort), forwarder: a.cfg.Forwarder,
 		id:   a.session,
 		push: func(ctx context.Context, m Msg) error { return self.Push(ctx, m) },
 	}
-	ctx.Go("session", a.whileHere(keeper.run))
+	ctx.Go("session", a.untilYield(sessions.run))
 	return nil
 }
 
-// Handle implements rt.Behavior.
+// Handle implements actor.Behavior.
 func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 	if a.yielded.Load() {
 		a.handleYielded(ctx, m)
@@ -184,26 +185,26 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 	case reattach:
 		a.attach(ctx)
 	case arrived:
-		// The manager may have forgotten what this agent told another server;
-		// what it wants to hear comes with the next snapshot.
-		a.reviews, a.current = map[string]*review{}, false
+		// Reviews sent to the previous server may have been lost. The next snapshot
+		// shows which are still needed.
+		a.reviews, a.snapshotCurrent = map[string]*reviewState{}, false
 	case snapshot:
-		a.list, a.listed, a.current = m.intercepts, true, true
-		a.inform()
-		a.apply(ctx)
+		a.intercepts, a.hasSnapshot, a.snapshotCurrent = m.intercepts, true, true
+		a.markSynced()
+		a.reconcile(ctx)
 	case reviewed:
 		a.onReviewed(ctx, m)
 	case recheck:
 		a.rearming = false
 		a.retryReplacing()
-		a.apply(ctx)
+		a.reconcile(ctx)
 	case replaced:
 		a.onReplaced(ctx, m)
-	case lookedFor:
-		a.onLookedFor(ctx, m)
-	case lookAgain:
-		delete(a.looking, m.intercept)
-		a.findEnded(ctx)
+	case pollResult:
+		a.onPollResult(ctx, m)
+	case pollAgain:
+		delete(a.polling, m.intercept)
+		a.pollMissingIntercepts(ctx)
 	case yield:
 		a.yield(ctx, m)
 	case workerDone:
@@ -211,35 +212,35 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 	return nil
 }
 
-// Stop implements rt.Behavior. The accept loop has disarmed the pod by now.
+// Stop implements actor.Behavior. The accept loop has already disarmed the pod.
 func (a *agentActor) Stop(*actor.Ctx[Msg], actor.Reason) {
-	a.leave()
+	a.cancelActive()
 	a.cfg.Metrics.armed.Sub(float64(len(a.armed)))
-	a.endReplacing()
+	a.resumeReplaced()
 	if a.pod != nil {
-		a.pod.routes.close()
-		a.pod.release()
+		a.pod.Routes.Close()
+		a.pod.Release()
 	}
-	if b := a.fresh.Swap(nil); b != nil {
-		a.discard(*b)
+	if b := a.pendingBackend.Swap(nil); b != nil {
+		a.closeBackend(*b)
 	}
 }
 
-func (a *agentActor) discard(b steal.Backend) {
+func (a *agentActor) closeBackend(b steal.Backend) {
 	if err := b.Close(); err != nil {
-		a.cfg.Logger.Warn("attachment did not close in order", "err", err)
+		a.cfg.Logger.Warn("failed to close steal backend", "err", err)
 	}
 }
 
-// attach asks for the backend.
+// attach starts a worker that obtains the backend.
 func (a *agentActor) attach(ctx *actor.Ctx[Msg]) {
 	ctx.Go("attach", func(ctx context.Context) Msg {
-		if !a.mayBegin(ctx) {
+		if !a.waitActive(ctx) {
 			return attachResult{ctx.Err()}
 		}
 		backend, err := a.cfg.Attach(ctx, a.cfg.Pod)
 		if err == nil {
-			a.fresh.Store(&backend)
+			a.pendingBackend.Store(&backend)
 		}
 		return attachResult{err}
 	})
@@ -248,58 +249,59 @@ func (a *agentActor) attach(ctx *actor.Ctx[Msg]) {
 func (a *agentActor) onAttached(ctx *actor.Ctx[Msg], m attachResult) {
 	var backend steal.Backend
 	err := m.err
-	if b := a.fresh.Swap(nil); b != nil {
+	if b := a.pendingBackend.Swap(nil); b != nil {
 		backend = *b
 		if a.inherited = a.inherits.Swap(false); !a.inherited {
-			// What a process before this one has armed is nobody's now.
+			// Clear ports left armed by a process that has exited.
 			if err = disarmAll(backend); err != nil {
-				a.discard(backend)
+				a.closeBackend(backend)
 			}
 		}
 	}
 	if err != nil {
-		a.trouble = err
+		a.attachErr = err
 		a.cfg.Metrics.armFailures.Inc()
-		a.cfg.Logger.Error("agent is not attached to its pod", "err", err)
+		a.cfg.Logger.Error("failed to attach to pod; retrying", "err", err)
 		ctx.After(a.backoff.Next(), reattach{})
-		a.apply(ctx)
+		a.reconcile(ctx)
 		return
 	}
-	a.trouble = nil
+	a.attachErr = nil
 	a.backoff.Reset()
-	a.pod = &attached{
-		name: a.cfg.Pod.Namespace + "/" + a.cfg.Pod.Name, backend: backend, routes: newRoutes(),
-		logger: a.cfg.Logger, session: a.session, service: a.service, users: 1,
+	a.pod = &Pod{
+		name: a.cfg.Pod.Namespace + "/" + a.cfg.Pod.Name, Backend: backend, Routes: newRoutes(),
+		logger: a.cfg.Logger, session: a.session, service: a.service, refs: 1,
 	}
-	// First the ports are armed: visitors may be waiting already.
-	a.apply(ctx)
-	loop := &acceptor{pod: a.pod, tunnels: a.cfg.Tunnels, heart: a.cfg.Heart}
-	a.pod.taking.Add(1)
+	// Set the routes before accepting: connections may already be queued.
+	a.reconcile(ctx)
+	loop := &acceptor{pod: a.pod, forwarder: a.cfg.Forwarder, heartbeat: a.cfg.Heartbeat}
+	a.pod.loops.Add(1)
 	ctx.Go("accept", func(ctx context.Context) Msg {
 		loop.run(ctx)
 		return workerDone{}
 	})
 }
 
-// apply makes the pod as the last snapshot wants it.
-func (a *agentActor) apply(ctx *actor.Ctx[Msg]) {
-	if !a.listed || (a.pod == nil && a.trouble == nil) {
-		return // too early
+// reconcile arms ports, pauses containers and sends reviews to match the latest
+// snapshot.
+func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
+	if !a.hasSnapshot || (a.pod == nil && a.attachErr == nil) {
+		return // needs a snapshot and an attach result
 	}
-	p := decide(a.cfg.Pod, a.serving, a.list)
-	a.findEnded(ctx)
-	failed := map[portID]error{}
+	p := decide(a.cfg.Pod, a.serving, a.intercepts)
+	a.pollMissingIntercepts(ctx)
+	failed := map[Port]error{}
 	if a.pod != nil {
-		a.receive(ctx, p)
-		failed = a.rearm(p)
+		a.startReceiver(ctx, p)
+		failed = a.armPorts(p)
 	}
-	a.replace(ctx, p, failed)
+	a.pauseReplaced(ctx, p, failed)
 	before := a.serving
-	a.serving = map[portID]string{}
+	a.serving = map[Port]string{}
 	for port, s := range p.Ports {
 		err := failed[port]
 		if a.pod == nil {
-			err = a.trouble
+			err = a.attachErr
 		}
 		if err == nil && s.Replace {
 			err = a.replaced.err
@@ -308,33 +310,33 @@ func (a *agentActor) apply(ctx *actor.Ctx[Msg]) {
 		case err == nil:
 			a.serving[port] = s.Intercept
 			if before[port] != s.Intercept {
-				a.visits[port] = a.settle(ctx, port, s.Existing)
+				a.existingNotes[port] = a.handleExisting(ctx, port, s.Existing)
 			}
-			// The review waits for an app that is replaced to be away.
+			// Approve a replacement only once the container is paused.
 			if s.Waiting && !(s.Replace && a.replaced.pending) {
-				a.review(ctx, s.Intercept, a.approval(port, s))
+				a.submitReview(ctx, s.Intercept, a.approvalReview(port, s))
 			}
 		case s.Waiting:
-			a.review(ctx, s.Intercept, disapproval(fmt.Sprintf("cannot intercept port %v: %v", port, err)))
+			a.submitReview(ctx, s.Intercept, rejectionReview(fmt.Sprintf("cannot intercept port %v: %v", port, err)))
 		default:
 			a.retryArming(ctx)
 		}
 	}
-	for _, r := range p.Refusals {
-		a.review(ctx, r.Intercept, disapproval(r.Message))
+	for _, r := range p.Rejections {
+		a.submitReview(ctx, r.Intercept, rejectionReview(r.Message))
 	}
-	a.forgetReviews()
+	a.pruneReviews()
 }
 
-// receive starts to take datagrams, with the first UDP port that is intercepted.
-func (a *agentActor) receive(ctx *actor.Ctx[Msg], p plan) {
+// startReceiver starts the datagram loop when the first UDP port is intercepted.
+func (a *agentActor) startReceiver(ctx *actor.Ctx[Msg], p plan) {
 	for port := range p.Ports {
-		if a.udp || port.Protocol != steal.UDP || a.pod.backend.Datagrams() == nil {
+		if a.udp || port.Protocol != steal.UDP || a.pod.Backend.Datagrams() == nil {
 			continue
 		}
 		a.udp = true
-		loop := &receiver{pod: a.pod, tunnels: a.cfg.Tunnels, heart: a.cfg.Heart, names: nameServers(a.cfg.Pod)}
-		a.pod.taking.Add(1)
+		loop := &receiver{pod: a.pod, forwarder: a.cfg.Forwarder, heartbeat: a.cfg.Heartbeat, dnsPorts: dnsPorts(a.cfg.Pod)}
+		a.pod.loops.Add(1)
 		ctx.Go("receive", func(ctx context.Context) Msg {
 			loop.run(ctx)
 			return workerDone{}
@@ -342,59 +344,58 @@ func (a *agentActor) receive(ctx *actor.Ctx[Msg], p plan) {
 	}
 }
 
-// rearm arms the ports of the plan and no others, and returns those that could
-// not be armed.
-func (a *agentActor) rearm(p plan) map[portID]error {
-	targets := make(map[portID]target, len(p.Ports))
+// armPorts arms exactly the ports in p and returns the errors of those that failed.
+func (a *agentActor) armPorts(p plan) map[Port]error {
+	targets := make(map[Port]Target, len(p.Ports))
 	for port, s := range p.Ports {
-		targets[port] = s.target
+		targets[port] = s.Target
 	}
-	// First where connections go, then that they come.
-	a.pod.routes.set(targets)
+	// Routes must exist before the first connection is stolen.
+	a.pod.Routes.Set(targets)
 	if a.inherited {
 		a.inherited = false
-		a.disarmOthers(p)
+		a.disarmInherited(p)
 	}
-	failed := map[portID]error{}
+	failed := map[Port]error{}
 	for port := range p.Ports {
 		if a.armed[port] {
 			continue
 		}
-		if err := arm(a.cfg.Pod, a.pod.backend, port); err != nil {
+		if err := arm(a.cfg.Pod, a.pod.Backend, port); err != nil {
 			failed[port] = err
 			delete(targets, port)
 			a.cfg.Metrics.armFailures.Inc()
-			a.cfg.Logger.Error("port is not armed", "port", port, "err", err)
-			_ = disarm(a.cfg.Pod, a.pod.backend, port) // of what was armed before the error
+			a.cfg.Logger.Error("failed to arm port", "port", port, "err", err)
+			_ = disarm(a.cfg.Pod, a.pod.Backend, port) // undo a partial arm
 			continue
 		}
 		a.armed[port] = true
 		a.cfg.Metrics.armed.Inc()
-		a.cfg.Logger.Info("port is armed", "port", port, "intercept", p.Ports[port].Intercept)
+		a.cfg.Logger.Info("port armed", "port", port, "intercept", p.Ports[port].Intercept)
 	}
 	for port := range a.armed {
 		if _, wanted := p.Ports[port]; wanted {
 			continue
 		}
-		if err := disarm(a.cfg.Pod, a.pod.backend, port); err != nil {
-			// Its connections go to the app by way of this process.
-			a.cfg.Logger.Error("port is not disarmed", "port", port, "err", err)
+		if err := disarm(a.cfg.Pod, a.pod.Backend, port); err != nil {
+			// The forwarder still passes the port's connections to the application.
+			a.cfg.Logger.Error("failed to disarm port", "port", port, "err", err)
 			continue
 		}
 		delete(a.armed, port)
 		a.cfg.Metrics.armed.Dec()
-		a.cfg.Logger.Info("port is disarmed", "port", port)
+		a.cfg.Logger.Info("port disarmed", "port", port)
 	}
 	if len(failed) > 0 {
-		a.pod.routes.set(targets)
+		a.pod.Routes.Set(targets)
 	}
 	return failed
 }
 
-// retryArming has everything looked at again in a while.
+// retryArming schedules a recheck unless one is pending.
 func (a *agentActor) retryArming(ctx *actor.Ctx[Msg]) {
 	if !a.rearming {
 		a.rearming = true
-		ctx.After(rearmEvery, recheck{})
+		ctx.After(rearmInterval, recheck{})
 	}
 }

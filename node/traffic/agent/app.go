@@ -10,43 +10,42 @@ import (
 	"trivet/tunnel"
 )
 
-// toApp gives the connection to the app that it was meant for.
-func (c *connection) toApp(ctx context.Context, why reason) (outcome, reason) {
+// forwardToApp proxies the connection to its original destination.
+func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, reason) {
 	if c.protocol == steal.UDP {
-		return c.flowToApp(ctx, why)
+		return c.forwardFlowToApp(ctx, cause)
 	}
-	dialCtx, cancel := context.WithTimeout(ctx, appTimeout)
-	reached, err := c.pod.backend.DialApp(dialCtx, c.dst, steal.VisitorOf(c.conn))
+	dialCtx, cancel := context.WithTimeout(ctx, appDialTimeout)
+	dialed, err := c.pod.Backend.DialApp(dialCtx, c.dst, steal.VisitorOf(c.conn))
 	cancel()
-	app := reached.Conn
-	c.let()
+	app := dialed.Conn
+	c.releasePod()
 	if err != nil {
-		// What the visitor would have seen without us.
-		c.tunnels.cfg.Logger.Debug("app does not answer", "pod", c.pod.name, "address", c.dst, "err", err)
+		// A direct connection would have been refused too.
+		c.forwarder.cfg.Logger.Debug("failed to dial application", "pod", c.pod.name, "address", c.dst, "err", err)
 		tunnel.Reset(c.conn)
 		if ctx.Err() != nil {
-			return outReset, whyStopping
+			return outcomeReset, reasonStopping
 		}
-		return outReset, whyNoApp
+		return outcomeReset, reasonAppUnreachable
 	}
-	if reached.Hidden != nil {
-		c.tunnels.cfg.Metrics.hidden.WithLabelValues(reached.Hidden.Reason).Inc()
+	if dialed.Hidden != nil {
+		c.forwarder.cfg.Metrics.sourceLost.WithLabelValues(dialed.Hidden.Reason).Inc()
 	}
 	stop := context.AfterFunc(ctx, func() { tunnel.Reset(app) })
 	defer stop()
-	join(c.conn, app)
-	return outApp, why
+	splice(c.conn, app)
+	return outcomeApp, cause
 }
 
-// join copies both ways until both ends have said that they are done, and
-// closes both. The half close of one end is passed on; its reset resets the
-// other, and so does the death of this process.
-func join(a, b net.Conn) {
+// splice copies between a and b until both directions reach EOF, then closes both.
+// It propagates half-closes and resets. If this process dies, both are reset.
+func splice(a, b net.Conn) {
 	tunnel.ResetOnClose(a, true)
 	tunnel.ResetOnClose(b, true)
 	var wg sync.WaitGroup
-	wg.Go(func() { pump(b, a) })
-	pump(a, b)
+	wg.Go(func() { copyStream(b, a) })
+	copyStream(a, b)
 	wg.Wait()
 	tunnel.ResetOnClose(a, false)
 	tunnel.ResetOnClose(b, false)
@@ -54,15 +53,15 @@ func join(a, b net.Conn) {
 	b.Close()
 }
 
-// pump copies one way. TCP connections are spliced by the kernel.
-func pump(dst, src net.Conn) {
+// copyStream copies src to dst. Between TCP connections, io.Copy uses splice(2).
+func copyStream(dst, src net.Conn) {
 	if _, err := io.Copy(dst, src); err != nil {
 		tunnel.Reset(src)
 		tunnel.Reset(dst)
 		return
 	}
 	if w, ok := dst.(interface{ CloseWrite() error }); ok {
-		// It fails when the other direction has reset dst, which is the end.
+		// This fails only if the other direction has already reset dst.
 		_ = w.CloseWrite()
 	}
 }

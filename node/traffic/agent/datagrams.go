@@ -18,22 +18,20 @@ import (
 	"trivet/tunnel"
 )
 
-// answerTime is how long a name server has for an answer: resolvers ask again then.
-const answerTime = 5 * time.Second
+// dnsTimeout is the idle timeout of a DNS flow. Resolvers retry after this long.
+const dnsTimeout = 5 * time.Second
 
-// receiver is the loop that takes a pod's stolen datagrams, and makes a connection
-// of what each visitor sends.
+// A receiver reads a pod's stolen datagrams and groups them into flows.
 type receiver struct {
-	pod     *attached
-	tunnels *Tunnels
-	heart   *heartbeat.Heart
-	// names are the ports of name servers.
-	names map[uint16]bool
+	pod       *Pod
+	forwarder *Forwarder
+	heartbeat *heartbeat.Heart
+	dnsPorts  map[uint16]bool
 }
 
-// nameServers returns the UDP ports of the pod that name servers have: 53, and what
-// is declared by a name such as dns or dns-udp.
-func nameServers(pod *workload.Pod) map[uint16]bool {
+// dnsPorts returns the pod's UDP ports that serve DNS: port 53 and ports named
+// "dns" or "dns-*".
+func dnsPorts(pod *workload.Pod) map[uint16]bool {
 	out := map[uint16]bool{}
 	for _, c := range pod.Containers {
 		for _, p := range c.Ports {
@@ -45,14 +43,14 @@ func nameServers(pod *workload.Pod) map[uint16]bool {
 	return out
 }
 
-// run receives until ctx ends. Then it sees to it that nothing more is stolen, and
-// ends the flows: their visitors' next datagrams are for who comes after it.
+// run receives datagrams until ctx is done. It then disarms the pod and closes all
+// flows, so that further datagrams reach the port's next owner.
 func (r *receiver) run(ctx context.Context) {
-	defer r.pod.taking.Done()
-	loop := r.heart.Loop(r.pod.name + " datagrams")
+	defer r.pod.loops.Done()
+	loop := r.heartbeat.Loop(r.pod.name + " datagrams")
 	defer loop.End()
-	in := r.pod.backend.Datagrams()
-	flows := udp.NewFlows(in, udp.Limits{Questions: func(port uint16) bool { return r.names[port] }}, r.tunnels.cfg.Metrics.datagrams)
+	in := r.pod.Backend.Datagrams()
+	flows := udp.NewFlows(in, udp.Limits{Questions: func(port uint16) bool { return r.dnsPorts[port] }}, r.forwarder.cfg.Metrics.datagrams)
 	defer flows.Close()
 	for ctx.Err() == nil {
 		loop.Alive()
@@ -60,14 +58,14 @@ func (r *receiver) run(ctx context.Context) {
 		flow, err := flows.Next()
 		switch {
 		case flow != nil:
-			r.hand(flow)
+			r.dispatch(flow)
 		case err == nil, errors.Is(err, os.ErrDeadlineExceeded):
 		case errors.Is(err, os.ErrClosed):
 			return
 		default:
-			r.pod.logger.Warn("receive stolen datagram", "pod", r.pod.name, "err", err)
+			r.pod.logger.Warn("datagram receive failed; retrying", "pod", r.pod.name, "err", err)
 			select {
-			case <-time.After(acceptPause):
+			case <-time.After(acceptRetryDelay):
 			case <-ctx.Done():
 			}
 		}
@@ -75,37 +73,37 @@ func (r *receiver) run(ctx context.Context) {
 	if r.pod.yielded.Load() {
 		return
 	}
-	if err := disarmAll(r.pod.backend); err != nil {
-		r.pod.logger.Error("pod was not disarmed in order", "pod", r.pod.name, "err", err)
+	if err := disarmAll(r.pod.Backend); err != nil {
+		r.pod.logger.Error("failed to disarm pod", "pod", r.pod.name, "err", err)
 	}
 }
 
-// hand gives a flow to its owner. It never waits.
-func (r *receiver) hand(flow *udp.Flow) {
-	if !r.pod.use() {
-		flow.Close() // the loop itself is a user, so this cannot be
+// dispatch passes flow to the forwarder without blocking.
+func (r *receiver) dispatch(flow *udp.Flow) {
+	if !r.pod.Acquire() {
+		flow.Close() // unreachable: the agent holds a reference while this loop runs
 		return
 	}
-	s := stolen{
-		conn: flow, protocol: steal.UDP, at: time.Now(), pod: r.pod,
-		dst: flow.LocalAddr().(*net.UDPAddr).AddrPort(), idle: r.tunnels.cfg.IdleFlow,
+	s := inbound{
+		conn: flow, protocol: steal.UDP, accepted: time.Now(), pod: r.pod,
+		dst: flow.LocalAddr().(*net.UDPAddr).AddrPort(), idleTimeout: r.forwarder.cfg.FlowIdleTimeout,
 	}
-	if r.names[s.dst.Port()] {
-		s.idle = answerTime
+	if r.dnsPorts[s.dst.Port()] {
+		s.idleTimeout = dnsTimeout
 	}
-	r.tunnels.take(s)
+	r.forwarder.enqueue(s)
 }
 
-// endWithRoute ends a flow when its port is no longer the owner's: unlike a
-// connection, a flow has no end that would leave the visitor to the next one. The
-// function that it returns has to be called.
-func (c *connection) endWithRoute() (stop func() bool) {
+// closeWithRoute closes the flow when its route changes. UDP has no close of its
+// own, so an active flow would otherwise stay with the old target forever. The
+// caller must call stop.
+func (c *connection) closeWithRoute() (stop func() bool) {
 	return context.AfterFunc(c.to.ctx, func() { c.conn.Close() })
 }
 
-// endsFlow tells whether a tunnel of datagrams has ended as they do: because nothing
-// moved, or because one of its ends closed it.
-func endsFlow(err error) bool {
+// isNormalFlowEnd reports whether err means that a flow timed out or was closed by
+// either side.
+func isNormalFlowEnd(err error) bool {
 	switch errs.Reason(err) {
 	case tunnel.ReasonIdle, tunnel.ReasonDisconnected:
 		return true
@@ -113,53 +111,53 @@ func endsFlow(err error) bool {
 	return errors.Is(err, net.ErrClosed)
 }
 
-// flowToApp gives what a visitor sends to the app and brings its answers back, until
-// nothing has moved for long or the port is somebody else's.
-func (c *connection) flowToApp(ctx context.Context, why reason) (outcome, reason) {
-	app, err := c.pod.backend.Datagrams().DialApp(ctx, c.dst)
+// forwardFlowToApp proxies a UDP flow to the application until it is idle or the
+// port's route changes.
+func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcome, reason) {
+	app, err := c.pod.Backend.Datagrams().DialApp(ctx, c.dst)
 	if err != nil {
 		c.conn.Close()
-		return outReset, whyNoApp
+		return outcomeReset, reasonAppUnreachable
 	}
-	idle := time.NewTimer(c.idle)
+	idle := time.NewTimer(c.idleTimeout)
 	defer idle.Stop()
 	ended := make(chan error, 2)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer app.Close()
 	defer c.conn.Close()
-	for _, way := range [][2]net.Conn{{app, c.conn}, {c.conn, app}} {
-		wg.Go(func() { ended <- pumpDatagrams(way[0], way[1], func() { idle.Reset(c.idle) }) })
+	for _, pair := range [][2]net.Conn{{app, c.conn}, {c.conn, app}} {
+		wg.Go(func() { ended <- copyDatagrams(pair[0], pair[1], func() { idle.Reset(c.idleTimeout) }) })
 	}
 	for {
-		to, _, changed := c.pod.routes.lookup(c.port())
+		to, _, changed := c.pod.Routes.Lookup(c.port())
 		if to != c.to {
-			return outApp, why
+			return outcomeApp, cause
 		}
 		select {
 		case <-changed:
 		case <-idle.C:
-			return outApp, why
+			return outcomeApp, cause
 		case err := <-ended:
 			if errors.Is(err, syscall.ECONNREFUSED) {
-				return outReset, whyNoApp
+				return outcomeReset, reasonAppUnreachable
 			}
-			return outApp, why
+			return outcomeApp, cause
 		case <-ctx.Done():
-			return outReset, whyStopping
+			return outcomeReset, reasonStopping
 		}
 	}
 }
 
-// pumpDatagrams copies one way until an error.
-func pumpDatagrams(dst, src net.Conn, moved func()) error {
+// copyDatagrams copies datagrams from src to dst until an error occurs.
+func copyDatagrams(dst, src net.Conn, onActivity func()) error {
 	b := make([]byte, udp.MaxSize)
 	for {
 		n, err := src.Read(b)
 		if err != nil {
 			return err
 		}
-		moved()
+		onActivity()
 		if _, err := dst.Write(b[:n]); err != nil && !errors.Is(err, syscall.EMSGSIZE) {
 			return err
 		}

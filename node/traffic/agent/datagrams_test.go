@@ -23,20 +23,20 @@ import (
 	"trivet/tunnel"
 )
 
-// The ports of the pod in these tests: a name server's, and another one.
+// UDP ports of the test pod.
 const (
-	namePort  = 53
+	dnsPort   = 53
 	otherPort = 514
 )
 
-// udpRig is a rig whose pod has a network namespace, in which datagrams are stolen.
-type udpRig struct {
-	*rig
-	visitor, ns *netnstest.Namespace
-	addr        netip.Addr
+// udpFixture is a fixture that steals with sk_lookup in a network namespace.
+type udpFixture struct {
+	*fixture
+	downstream, ns *netnstest.Namespace
+	addr           netip.Addr
 }
 
-func newUDPRig(t *testing.T, tunnels TunnelsConfig) *udpRig {
+func newUDPFixture(t *testing.T, forwarder TunnelsConfig) *udpFixture {
 	t.Helper()
 	var unsupported *steal.ErrUnsupported
 	if err := steal.Probe(); errors.As(err, &unsupported) {
@@ -44,8 +44,8 @@ func newUDPRig(t *testing.T, tunnels TunnelsConfig) *udpRig {
 	} else if err != nil {
 		t.Fatal(err)
 	}
-	r := &udpRig{visitor: netnstest.New(t), ns: netnstest.New(t)}
-	_, end := netnstest.Connect(t, r.visitor, r.ns)
+	r := &udpFixture{downstream: netnstest.New(t), ns: netnstest.New(t)}
+	_, end := netnstest.Connect(t, r.downstream, r.ns)
 	r.addr = end.V4
 	beat, err := steal.NewBeat()
 	if err != nil {
@@ -57,7 +57,7 @@ func newUDPRig(t *testing.T, tunnels TunnelsConfig) *udpRig {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { att.Close() })
-	r.rig = newRig(t, rigOptions{tunnels: tunnels, wrap: func(attachFunc) attachFunc {
+	r.fixture = newFixture(t, fixtureOptions{forwarder: forwarder, wrap: func(attachFunc) attachFunc {
 		return func(context.Context, *workload.Pod) (steal.Backend, error) {
 			files, err := att.Files()
 			if err != nil {
@@ -73,9 +73,9 @@ func newUDPRig(t *testing.T, tunnels TunnelsConfig) *udpRig {
 	return r
 }
 
-// named starts an app that answers datagrams with its name and what they say, and
-// returns its address. A nil namespace is the test's own.
-func named(t *testing.T, ns *netnstest.Namespace, address, name string) *net.UDPConn {
+// startUDPEcho starts a server that echoes datagrams prefixed with name. If ns is
+// nil it listens in the test's own namespace.
+func startUDPEcho(t *testing.T, ns *netnstest.Namespace, address, name string) *net.UDPConn {
 	t.Helper()
 	var conn net.PacketConn
 	listen := func() (err error) {
@@ -93,20 +93,20 @@ func named(t *testing.T, ns *netnstest.Namespace, address, name string) *net.UDP
 	return conn.(*net.UDPConn)
 }
 
-// laptop is an owner whose process answers with a name.
-func laptop(t *testing.T, name string) managertest.TunnelFunc {
-	return managertest.Owner(named(t, nil, "127.0.0.1:0", name).LocalAddr().String())
+// udpClient simulates an intercepting client whose target echoes with name.
+func udpClient(t *testing.T, name string) managertest.TunnelFunc {
+	return managertest.Owner(startUDPEcho(t, nil, "127.0.0.1:0", name).LocalAddr().String())
 }
 
-// over makes an intercept one of a UDP port.
-func over(port int32) func(*manager.InterceptInfo) {
+// withUDPPort makes an intercept target a UDP port.
+func withUDPPort(port int32) func(*manager.InterceptInfo) {
 	return func(i *manager.InterceptInfo) { i.Spec.Protocol, i.Spec.ContainerPort = "UDP", port }
 }
 
-// newVisitor makes a socket that takes answers from one port of the pod alone.
-func (r *udpRig) newVisitor(port uint16) net.Conn {
+// dialUDP returns a socket connected to a port of the pod.
+func (r *udpFixture) dialUDP(port uint16) net.Conn {
 	r.t.Helper()
-	conn, err := netns.Dial(r.t.Context(), r.visitor.NS, "udp", netip.AddrPortFrom(r.addr, port).String(), nil)
+	conn, err := netns.Dial(r.t.Context(), r.downstream.NS, "udp", netip.AddrPortFrom(r.addr, port).String(), nil)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -114,9 +114,9 @@ func (r *udpRig) newVisitor(port uint16) net.Conn {
 	return conn
 }
 
-// says sends text and returns the answer, "" if there is none in time. Late answers
-// to something else are none.
-func says(t *testing.T, conn net.Conn, text string, within time.Duration) string {
+// exchange sends text and returns the reply, or "" on timeout. It skips late
+// replies to earlier datagrams.
+func exchange(t *testing.T, conn net.Conn, text string, within time.Duration) string {
 	t.Helper()
 	if _, err := conn.Write([]byte(text)); err != nil {
 		t.Fatal(err)
@@ -138,116 +138,113 @@ func says(t *testing.T, conn net.Conn, text string, within time.Duration) string
 	}
 }
 
-const long = 20 * time.Second
+const replyTimeout = 20 * time.Second
 
-// TestFlowFollowsItsPort: one socket of a visitor, which knows nothing of any
-// connection, reaches whoever has the port at the moment.
-func TestFlowFollowsItsPort(t *testing.T) {
+// A single UDP socket must always reach the port's current target.
+func TestFlowFollowsRouteChanges(t *testing.T) {
 	t.Parallel()
-	r := newUDPRig(t, TunnelsConfig{})
-	named(t, r.ns, ":514", "app")
-	one, two := laptop(t, "one"), laptop(t, "two")
+	r := newUDPFixture(t, TunnelsConfig{})
+	startUDPEcho(t, r.ns, ":514", "app")
+	one, two := udpClient(t, "one"), udpClient(t, "two")
 	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
 		if client == "client-2" {
 			return two(s, info, client, stream)
 		}
 		return one(s, info, client, stream)
 	})
-	visitor, asked := r.newVisitor(otherPort), 0
-	becomes := func(want string) {
+	downstream, seq := r.dialUDP(otherPort), 0
+	awaitResponder := func(want string) {
 		t.Helper()
-		// What is sent while the port changes hands may be lost.
-		wait.Until(t, "an answer of "+want, func() bool {
-			asked++
-			text := fmt.Sprint(asked)
-			return says(t, visitor, text, 300*time.Millisecond) == want+" "+text
+		// Datagrams sent during a route change may be lost.
+		wait.Until(t, "a reply from "+want, func() bool {
+			seq++
+			text := fmt.Sprint(seq)
+			return exchange(t, downstream, text, 300*time.Millisecond) == want+" "+text
 		})
-		if got := says(t, visitor, "again", long); got != want+" again" {
-			t.Errorf("the next answer is %q, want that of %s", got, want)
+		if got := exchange(t, downstream, "again", replyTimeout); got != want+" again" {
+			t.Errorf("next reply = %q, want one from %s", got, want)
 		}
 	}
-	becomes("app")
-	r.activate(over(otherPort))
-	becomes("one")
-	r.manager.SetIntercepts(managertest.Intercept("client-2", "one", "echo", over(otherPort)))
+	awaitResponder("app")
+	r.activate(withUDPPort(otherPort))
+	awaitResponder("one")
+	r.manager.SetIntercepts(managertest.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
 	r.awaitActive("client-2:one")
-	becomes("two")
+	awaitResponder("two")
 	r.manager.SetIntercepts()
-	becomes("app")
-	r.awaitCount(outTunnel, whyClean, 2)
+	awaitResponder("app")
+	r.awaitCount(outcomeTunnel, reasonClean, 2)
 }
 
-// TestDatagramsOfAnAbsentOwnerReachTheApp in time for a resolver that asks again
-// after five seconds; with replace nobody gets them.
-func TestDatagramsOfAnAbsentOwnerReachTheApp(t *testing.T) {
+// The fallback must happen before a resolver retries. With replace, the datagram is
+// dropped.
+func TestFlowFallsBackToApp(t *testing.T) {
 	t.Parallel()
 	for name, replace := range map[string]bool{"app": false, "": true} {
 		t.Run("answered by "+name, func(t *testing.T) {
 			t.Parallel()
-			r := newUDPRig(t, TunnelsConfig{})
-			named(t, r.ns, ":53", "app")
+			r := newUDPFixture(t, TunnelsConfig{})
+			startUDPEcho(t, r.ns, ":53", "app")
 			r.manager.OnTunnel(managertest.Silent)
-			r.activate(over(namePort), func(i *manager.InterceptInfo) { i.Spec.Replace = replace })
-			want, why, out := "app x", whyOwnerAway, outApp
+			r.activate(withUDPPort(dnsPort), func(i *manager.InterceptInfo) { i.Spec.Replace = replace })
+			want, cause, out := "app x", reasonOwnerAway, outcomeApp
 			if replace {
-				want, why, out = "", whyReplaced, outReset
+				want, cause, out = "", reasonReplaced, outcomeReset
 			}
-			began := time.Now()
-			if got := says(t, r.newVisitor(namePort), "x", HoldFlowFor+2*time.Second); got != want {
-				t.Errorf("answer %q, want %q", got, want)
+			start := time.Now()
+			if got := exchange(t, r.dialUDP(dnsPort), "x", FlowHoldTimeout+2*time.Second); got != want {
+				t.Errorf("reply = %q, want %q", got, want)
 			}
-			t.Logf("after %v", time.Since(began).Round(time.Millisecond))
-			r.awaitCount(out, why, 1)
+			t.Logf("after %v", time.Since(start).Round(time.Millisecond))
+			r.awaitCount(out, cause, 1)
 		})
 	}
 }
 
-// TestFlowLeavesTheApp when somebody has the port who answers.
-func TestFlowLeavesTheApp(t *testing.T) {
+func TestFallbackFlowMovesToNewIntercept(t *testing.T) {
 	t.Parallel()
-	r := newUDPRig(t, TunnelsConfig{})
-	named(t, r.ns, ":514", "app")
-	two := laptop(t, "two")
+	r := newUDPFixture(t, TunnelsConfig{})
+	startUDPEcho(t, r.ns, ":514", "app")
+	two := udpClient(t, "two")
 	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
 		if client == "client-2" {
 			return two(s, info, client, stream)
 		}
 		return managertest.Silent(s, info, client, stream)
 	})
-	r.activate(over(otherPort))
-	visitor := r.newVisitor(otherPort)
-	if got := says(t, visitor, "x", long); got != "app x" {
-		t.Fatalf("answer %q", got)
+	r.activate(withUDPPort(otherPort))
+	downstream := r.dialUDP(otherPort)
+	if got := exchange(t, downstream, "x", replyTimeout); got != "app x" {
+		t.Fatalf("unexpected reply %q", got)
 	}
-	began := time.Now()
-	if got := says(t, visitor, "y", long); got != "app y" || time.Since(began) >= HoldFlowFor {
-		t.Errorf("the next datagram is answered by %q after %v, want it not held again", got, time.Since(began))
+	start := time.Now()
+	if got := exchange(t, downstream, "y", replyTimeout); got != "app y" || time.Since(start) >= FlowHoldTimeout {
+		t.Errorf("second reply = %q after %v, want one from the application without a hold", got, time.Since(start))
 	}
-	r.manager.SetIntercepts(managertest.Intercept("client-2", "one", "echo", over(otherPort)))
+	r.manager.SetIntercepts(managertest.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
 	r.awaitActive("client-2:one")
-	wait.Until(t, "an answer of the new owner", func() bool { return says(t, visitor, "z", 300*time.Millisecond) == "two z" })
-	r.awaitCount(outApp, whyOwnerAway, 1)
+	wait.Until(t, "a reply from the new client", func() bool { return exchange(t, downstream, "z", 300*time.Millisecond) == "two z" })
+	r.awaitCount(outcomeApp, reasonOwnerAway, 1)
 }
 
-func TestQuietFlowEnds(t *testing.T) {
+func TestIdleFlowCloses(t *testing.T) {
 	t.Parallel()
-	r := newUDPRig(t, TunnelsConfig{IdleFlow: 300 * time.Millisecond})
-	r.manager.OnTunnel(laptop(t, "laptop"))
-	r.activate(over(otherPort))
-	visitor := r.newVisitor(otherPort)
+	r := newUDPFixture(t, TunnelsConfig{FlowIdleTimeout: 300 * time.Millisecond})
+	r.manager.OnTunnel(udpClient(t, "laptop"))
+	r.activate(withUDPPort(otherPort))
+	downstream := r.dialUDP(otherPort)
 	for n := range 2 {
-		if got := says(t, visitor, "x", long); got != "laptop x" {
-			t.Fatalf("answer %q", got)
+		if got := exchange(t, downstream, "x", replyTimeout); got != "laptop x" {
+			t.Fatalf("unexpected reply %q", got)
 		}
-		r.awaitCount(outTunnel, whyClean, float64(n+1))
+		r.awaitCount(outcomeTunnel, reasonClean, float64(n+1))
 	}
 }
 
-// TestAppWithAConnectedSocketIsRefused: its owner is told why.
-func TestAppWithAConnectedSocketIsRefused(t *testing.T) {
+func TestConnectedUDPSocketRejectsIntercept(t *testing.T) {
 	t.Parallel()
-	r := newUDPRig(t, TunnelsConfig{})
-	app := named(t, r.ns, ":53", "app")
+	r := newUDPFixture(t, TunnelsConfig{})
+	app := startUDPEcho(t, r.ns, ":53", "app")
 	rc, err := app.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
@@ -259,20 +256,19 @@ func TestAppWithAConnectedSocketIsRefused(t *testing.T) {
 	if err := errors.Join(err, connErr); err != nil {
 		t.Fatal(err)
 	}
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", over(namePort)))
-	r.manager.Await("the refusal", func(s managertest.State) bool {
+	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withUDPPort(dnsPort)))
+	r.manager.Await("the rejection", func(s managertest.State) bool {
 		i := s.Intercepts["client-1:one"]
 		return i.GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR &&
 			strings.Contains(i.GetMessage(), "cannot intercept port 53/UDP") && strings.Contains(i.GetMessage(), steal.ErrConnected.Error())
 	})
 }
 
-// TestUDPNeedsTheKernel: a pod with a listener in front of it has none for UDP.
-func TestUDPNeedsTheKernel(t *testing.T) {
+func TestProxyBackendRejectsUDP(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", over(namePort)))
-	r.manager.Await("the refusal", func(s managertest.State) bool {
+	r := newFixture(t, fixtureOptions{})
+	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withUDPPort(dnsPort)))
+	r.manager.Await("the rejection", func(s managertest.State) bool {
 		return strings.Contains(s.Intercepts["client-1:one"].GetMessage(), steal.ErrOnlyTCP.Error())
 	})
 }

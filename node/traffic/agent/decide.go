@@ -14,85 +14,86 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// Texts of the contract.
+// Messages prescribed by the Telepresence contract.
 const (
 	noContainer     = "No match for container %q"
 	conflictServed  = "Conflicts with the currently-served intercept %q"
 	conflictWaiting = "Conflicts with the currently-waiting-to-be-served intercept %q"
 )
 
-// argsDescription says what of a port is taken.
+// argsDescription holds the MechanismArgsDesc of a review, by protocol.
 var argsDescription = map[steal.Protocol]string{steal.TCP: "all TCP connections", steal.UDP: "all UDP datagrams"}
 
-// protocols that can be intercepted, as specs and workloads name them.
+// protocols maps protocol names in specs and workloads to those that can be
+// intercepted.
 var protocols = map[string]steal.Protocol{"": steal.TCP, workload.TCP: steal.TCP, workload.UDP: steal.UDP}
 
-// target is where the connections of one port go.
-type target struct {
-	// Intercept is the id, Client the session of its owner.
+// A Target is the destination of an intercepted port's traffic.
+type Target struct {
+	// Intercept is the intercept ID. Client is the session ID of its owner.
 	Intercept, Client string
-	// Container gives the environment.
+	// Container is the container that declares the port.
 	Container string
-	// Addr is what the owner's end dials.
+	// Addr is the address that the client dials.
 	Addr netip.AddrPort
-	// Replace says that the app is not to see connections of this port.
+	// Replace disables the fallback to the application.
 	Replace bool
-	// Existing says what becomes of visitors' connections with the app itself.
+	// Existing is the policy for connections established before the intercept.
 	Existing existing.Mode
-	// Latency and DialTimeout are the owner's expectations.
+	// Latency and DialTimeout come from the intercept spec.
 	Latency, DialTimeout time.Duration
 }
 
-// served is an intercept that this pod serves or is about to.
+// served is an intercept that the pod serves or is about to serve.
 type served struct {
-	target
-	// Waiting: the manager waits for the review.
+	Target
+	// Waiting is set if the intercept still needs a review.
 	Waiting bool
 }
 
-// refusal is a verdict on a waiting intercept that this pod does not serve.
-type refusal struct {
+// A rejection explains why the pod cannot serve a waiting intercept.
+type rejection struct {
 	Intercept, Message string
 }
 
-// plan is what follows from a snapshot.
+// A plan is the desired state derived from an intercept snapshot.
 type plan struct {
-	// Ports are to be armed, and nothing else.
-	Ports map[portID]served
-	// Refusals are to be sent.
-	Refusals []refusal
+	// Ports is the exact set of ports to arm.
+	Ports map[Port]served
+	// Rejections are sorted by intercept ID.
+	Rejections []rejection
 }
 
-// verdict is why a pod does not serve an intercept, for its owner to read.
-type verdict string
+// rejectionError is a rejection message meant for the user.
+type rejectionError string
 
-// Error returns the text.
-func (v verdict) Error() string { return string(v) }
+func (v rejectionError) Error() string { return string(v) }
 
-func refuse(format string, args ...any) verdict { return verdict(fmt.Sprintf(format, args...)) }
+func rejectf(format string, args ...any) rejectionError {
+	return rejectionError(fmt.Sprintf(format, args...))
+}
 
-// decide chooses which intercepts the pod serves. before is what it serves by
-// port, an intercept id each: that choice stays for as long as it can. Only
-// waiting and active intercepts count; whatever else an intercept is, its
-// connections belong to the app.
-func decide(pod *workload.Pod, before map[portID]string, snapshot []*manager.InterceptInfo) plan {
-	p := plan{Ports: map[portID]served{}}
-	byPort := map[portID][]served{}
+// decide chooses the intercepts that pod serves. before holds the current choice,
+// as intercept ID by port, which is kept where possible. Intercepts that are
+// neither waiting nor active are ignored.
+func decide(pod *workload.Pod, before map[Port]string, snapshot []*manager.InterceptInfo) plan {
+	p := plan{Ports: map[Port]served{}}
+	byPort := map[Port][]served{}
 	for _, info := range sortedByID(snapshot) {
 		waiting := info.GetDisposition() == manager.InterceptDispositionType_WAITING
 		if !waiting && info.GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 			continue
 		}
-		t, port, err := resolve(pod, info)
+		t, port, err := resolveTarget(pod, info)
 		switch {
 		case err == nil:
-			byPort[port] = append(byPort[port], served{target: t, Waiting: waiting})
+			byPort[port] = append(byPort[port], served{Target: t, Waiting: waiting})
 		case waiting:
-			p.Refusals = append(p.Refusals, refusal{info.GetId(), err.Error()})
+			p.Rejections = append(p.Rejections, rejection{info.GetId(), err.Error()})
 		}
 	}
 	for port, candidates := range byPort {
-		chosen := choose(candidates, before[port])
+		chosen := chooseIntercept(candidates, before[port])
 		p.Ports[port] = chosen
 		text := conflictServed
 		if chosen.Waiting {
@@ -100,17 +101,17 @@ func decide(pod *workload.Pod, before map[portID]string, snapshot []*manager.Int
 		}
 		for _, c := range candidates {
 			if c.Waiting && c.Intercept != chosen.Intercept {
-				p.Refusals = append(p.Refusals, refusal{c.Intercept, fmt.Sprintf(text, chosen.Intercept)})
+				p.Rejections = append(p.Rejections, rejection{c.Intercept, fmt.Sprintf(text, chosen.Intercept)})
 			}
 		}
 	}
-	slices.SortFunc(p.Refusals, func(a, b refusal) int { return cmp.Compare(a.Intercept, b.Intercept) })
+	slices.SortFunc(p.Rejections, func(a, b rejection) int { return cmp.Compare(a.Intercept, b.Intercept) })
 	return p
 }
 
-// choose returns the one served before, else the first active one, which some
-// other pod approved, else the first one.
-func choose(candidates []served, before string) served {
+// chooseIntercept prefers the intercept already served, then one that another pod
+// has approved, then the first candidate.
+func chooseIntercept(candidates []served, before string) served {
 	for _, c := range candidates {
 		if c.Intercept == before {
 			return c
@@ -130,49 +131,51 @@ func sortedByID(list []*manager.InterceptInfo) []*manager.InterceptInfo {
 	return list
 }
 
-// resolve finds what an intercept means in this pod. The error is a verdict.
-func resolve(pod *workload.Pod, info *manager.InterceptInfo) (target, portID, error) {
+// resolveTarget maps an intercept to a port of pod and its target. Any error is a
+// rejectionError.
+func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (Target, Port, error) {
 	spec := info.GetSpec()
 	protocol, known := protocols[strings.ToUpper(spec.GetProtocol())]
 	switch {
 	case pod.Refusal != "":
-		return target{}, portID{}, refuse("pod %s cannot be intercepted: %s", pod.Name, pod.Refusal)
+		return Target{}, Port{}, rejectf("pod %s cannot be intercepted: %s", pod.Name, pod.Refusal)
 	case spec.GetWiretap():
-		return target{}, portID{}, refuse("this agent does not copy traffic (wiretap)")
+		return Target{}, Port{}, rejectf("wiretaps are not supported")
 	case len(spec.GetHeaderFilters()) > 0 || len(spec.GetPathFilters()) > 0:
-		return target{}, portID{}, refuse("this agent takes all connections of a port or none: it has no header or path filters")
+		return Target{}, Port{}, rejectf("header and path filters are not supported")
 	case !known:
-		return target{}, portID{}, refuse("this agent intercepts TCP and UDP, not %s", spec.GetProtocol())
+		return Target{}, Port{}, rejectf("unsupported protocol %s: must be TCP or UDP", spec.GetProtocol())
 	case protocol == steal.UDP && pod.Net.Host:
-		// Its other sockets would pay for it, and their answers may be anybody's.
-		return target{}, portID{}, refuse("pod %s is in its host's network, where UDP ports are not intercepted", pod.Name)
+		// This would slow down the host's other UDP sockets and could steal their
+		// replies.
+		return Target{}, Port{}, rejectf("cannot intercept UDP in host-network pod %s", pod.Name)
 	}
 	container, port, err := findPort(pod, spec, protocol)
 	if err != nil {
-		return target{}, portID{}, err
+		return Target{}, Port{}, err
 	}
 	addr, err := targetAddr(spec)
 	if err != nil {
-		return target{}, portID{}, err
+		return Target{}, Port{}, err
 	}
 	mode, err := existing.Of(spec.GetMetadata())
 	if err != nil {
-		return target{}, portID{}, refuse("%v", err)
+		return Target{}, Port{}, rejectf("%v", err)
 	}
 	owner := info.GetClientSession().GetSessionId()
 	if owner == "" {
-		// The id is made of the owner's session and the name.
+		// Intercept IDs have the form SESSION:NAME.
 		owner = strings.TrimSuffix(info.GetId(), ":"+spec.GetName())
 	}
-	return target{
+	return Target{
 		Intercept: info.GetId(), Client: owner, Container: container, Addr: addr, Replace: spec.GetReplace(),
 		Existing: mode,
 		Latency:  time.Duration(max(spec.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(spec.GetDialTimeout(), 0)),
 	}, port, nil
 }
 
-// findPort returns the container and the port that the spec means.
-func findPort(pod *workload.Pod, spec *manager.InterceptSpec, protocol steal.Protocol) (string, portID, error) {
+// findPort returns the container name and port that spec selects.
+func findPort(pod *workload.Pod, spec *manager.InterceptSpec, protocol steal.Protocol) (string, Port, error) {
 	number, name := spec.GetContainerPort(), spec.GetContainerName()
 	known := false
 	for _, c := range pod.Containers {
@@ -182,20 +185,20 @@ func findPort(pod *workload.Pod, spec *manager.InterceptSpec, protocol steal.Pro
 		known = true
 		for _, p := range c.Ports {
 			if int32(p.Number) == number && protocols[p.Protocol] == protocol {
-				return c.Name, portID{p.Number, protocol}, nil
+				return c.Name, Port{p.Number, protocol}, nil
 			}
 		}
 	}
 	switch {
 	case !known:
-		return "", portID{}, refuse(noContainer, name)
+		return "", Port{}, rejectf(noContainer, name)
 	case name == "":
-		return "", portID{}, refuse("no container of pod %s has port %d/%s", pod.Name, number, strings.ToUpper(protocol.String()))
+		return "", Port{}, rejectf("no container of pod %s has port %d/%s", pod.Name, number, strings.ToUpper(protocol.String()))
 	}
-	return "", portID{}, refuse("container %q of pod %s has no port %d/%s", name, pod.Name, number, strings.ToUpper(protocol.String()))
+	return "", Port{}, rejectf("container %q of pod %s has no port %d/%s", name, pod.Name, number, strings.ToUpper(protocol.String()))
 }
 
-// targetAddr returns the address that the owner's end is to dial.
+// targetAddr returns the address that the client should dial.
 func targetAddr(spec *manager.InterceptSpec) (netip.AddrPort, error) {
 	host := spec.GetTargetHost()
 	if host == "localhost" {
@@ -203,11 +206,11 @@ func targetAddr(spec *manager.InterceptSpec) (netip.AddrPort, error) {
 	}
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
-		return netip.AddrPort{}, refuse("target host %q is not an IP address", spec.GetTargetHost())
+		return netip.AddrPort{}, rejectf("target host %q is not an IP address", spec.GetTargetHost())
 	}
 	port := spec.GetTargetPort()
 	if port < 1 || port > 65535 {
-		return netip.AddrPort{}, refuse("target port %d is not between 1 and 65535", port)
+		return netip.AddrPort{}, rejectf("target port %d is not between 1 and 65535", port)
 	}
 	return netip.AddrPortFrom(ip.Unmap().WithZone(""), uint16(port)), nil
 }

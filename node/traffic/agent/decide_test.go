@@ -14,7 +14,7 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// testPod has a container with ports 8080 and 9090 over TCP, 53 and 514 over UDP.
+// testPod returns a pod with an application container and a sidecar.
 func testPod() *workload.Pod {
 	return &workload.Pod{
 		Namespace: "default", Workload: "echo", Kind: "Deployment", Name: "echo-0", UID: "uid-0",
@@ -48,12 +48,12 @@ const (
 	active  = manager.InterceptDispositionType_ACTIVE
 )
 
-func tcp(number uint16) portID { return portID{number, steal.TCP} }
-func udp(number uint16) portID { return portID{number, steal.UDP} }
+func tcpPort(number uint16) Port { return Port{number, steal.TCP} }
+func udpPort(number uint16) Port { return Port{number, steal.UDP} }
 
-// serving is the plan's ports as "intercept" or "intercept (waiting)".
-func serving(p plan) map[portID]string {
-	out := map[portID]string{}
+// serving summarizes each port of p as "ID" or "ID (waiting)".
+func serving(p plan) map[Port]string {
+	out := map[Port]string{}
 	for port, s := range p.Ports {
 		out[port] = s.Intercept
 		if s.Waiting {
@@ -69,17 +69,17 @@ func TestDecideServesOneInterceptPerPort(t *testing.T) {
 		return func(s *manager.InterceptSpec) { s.ContainerPort = n }
 	}
 	tests := map[string]struct {
-		before   map[portID]string
+		before   map[Port]string
 		list     []*manager.InterceptInfo
-		want     map[portID]string
-		refusals []refusal
+		want     map[Port]string
+		refusals []rejection
 	}{
 		"none": {},
 		"one waiting": {
 			list: []*manager.InterceptInfo{intercept("a", waiting)},
-			want: map[portID]string{tcp(8080): "a (waiting)"},
+			want: map[Port]string{tcpPort(8080): "a (waiting)"},
 		},
-		"no ports and no client are not reviewed": {
+		"inactive dispositions are ignored": {
 			list: []*manager.InterceptInfo{
 				intercept("a", manager.InterceptDispositionType_NO_PORTS),
 				intercept("b", manager.InterceptDispositionType_NO_CLIENT),
@@ -89,35 +89,35 @@ func TestDecideServesOneInterceptPerPort(t *testing.T) {
 		},
 		"two waiting, first by id wins": {
 			list:     []*manager.InterceptInfo{intercept("intercept-02", waiting), intercept("intercept-01", waiting)},
-			want:     map[portID]string{tcp(8080): "intercept-01 (waiting)"},
-			refusals: []refusal{{"intercept-02", `Conflicts with the currently-waiting-to-be-served intercept "intercept-01"`}},
+			want:     map[Port]string{tcpPort(8080): "intercept-01 (waiting)"},
+			refusals: []rejection{{"intercept-02", `Conflicts with the currently-waiting-to-be-served intercept "intercept-01"`}},
 		},
 		"waiting beside active": {
 			list:     []*manager.InterceptInfo{intercept("intercept-01", active), intercept("intercept-00", waiting)},
-			want:     map[portID]string{tcp(8080): "intercept-01"},
-			refusals: []refusal{{"intercept-00", `Conflicts with the currently-served intercept "intercept-01"`}},
+			want:     map[Port]string{tcpPort(8080): "intercept-01"},
+			refusals: []rejection{{"intercept-00", `Conflicts with the currently-served intercept "intercept-01"`}},
 		},
-		"the one served stays": {
-			before:   map[portID]string{tcp(8080): "b"},
+		"current choice is kept": {
+			before:   map[Port]string{tcpPort(8080): "b"},
 			list:     []*manager.InterceptInfo{intercept("a", waiting), intercept("b", waiting)},
-			want:     map[portID]string{tcp(8080): "b (waiting)"},
-			refusals: []refusal{{"a", `Conflicts with the currently-waiting-to-be-served intercept "b"`}},
+			want:     map[Port]string{tcpPort(8080): "b (waiting)"},
+			refusals: []rejection{{"a", `Conflicts with the currently-waiting-to-be-served intercept "b"`}},
 		},
-		"the one served is gone": {
-			before: map[portID]string{tcp(8080): "b"},
+		"current choice was removed": {
+			before: map[Port]string{tcpPort(8080): "b"},
 			list:   []*manager.InterceptInfo{intercept("a", waiting)},
-			want:   map[portID]string{tcp(8080): "a (waiting)"},
+			want:   map[Port]string{tcpPort(8080): "a (waiting)"},
 		},
 		"two ports": {
 			list: []*manager.InterceptInfo{intercept("a", waiting), intercept("b", active, port(9090))},
-			want: map[portID]string{tcp(8080): "a (waiting)", tcp(9090): "b"},
+			want: map[Port]string{tcpPort(8080): "a (waiting)", tcpPort(9090): "b"},
 		},
-		"an owner that is gone frees the port": {
-			before: map[portID]string{tcp(8080): "a"},
+		"disconnected client frees the port": {
+			before: map[Port]string{tcpPort(8080): "a"},
 			list: []*manager.InterceptInfo{
 				intercept("a", manager.InterceptDispositionType_NO_CLIENT), intercept("b", waiting),
 			},
-			want: map[portID]string{tcp(8080): "b (waiting)"},
+			want: map[Port]string{tcpPort(8080): "b (waiting)"},
 		},
 	}
 	for name, tt := range tests {
@@ -127,14 +127,14 @@ func TestDecideServesOneInterceptPerPort(t *testing.T) {
 			if d := cmp.Diff(tt.want, serving(p), cmpopts.EquateEmpty()); d != "" {
 				t.Errorf("served ports (-want +got):\n%s", d)
 			}
-			if d := cmp.Diff(tt.refusals, p.Refusals, cmpopts.EquateEmpty()); d != "" {
-				t.Errorf("refusals (-want +got):\n%s", d)
+			if d := cmp.Diff(tt.refusals, p.Rejections, cmpopts.EquateEmpty()); d != "" {
+				t.Errorf("rejections (-want +got):\n%s", d)
 			}
 		})
 	}
 }
 
-func TestDecideRefusesWhatThePodCannotServe(t *testing.T) {
+func TestDecideRejectsUnsupportedSpecs(t *testing.T) {
 	t.Parallel()
 	tests := map[string]struct {
 		change  func(*manager.InterceptSpec)
@@ -153,25 +153,25 @@ func TestDecideRefusesWhatThePodCannotServe(t *testing.T) {
 			func(s *manager.InterceptSpec) { s.ContainerName, s.ContainerPort = "", 1234 },
 			"no container of pod echo-0 has port 1234/TCP",
 		},
-		"port of UDP only": {
+		"UDP-only port": {
 			func(s *manager.InterceptSpec) { s.ContainerPort = 53 }, `container "app" of pod echo-0 has no port 53/TCP`,
 		},
-		"port of TCP only": {
+		"TCP-only port": {
 			func(s *manager.InterceptSpec) { s.Protocol = "UDP" }, `container "app" of pod echo-0 has no port 8080/UDP`,
 		},
 		"neither TCP nor UDP": {
-			func(s *manager.InterceptSpec) { s.Protocol = "SCTP" }, "this agent intercepts TCP and UDP, not SCTP",
+			func(s *manager.InterceptSpec) { s.Protocol = "SCTP" }, "unsupported protocol SCTP: must be TCP or UDP",
 		},
 		"wiretap": {
-			func(s *manager.InterceptSpec) { s.Wiretap = true }, "this agent does not copy traffic (wiretap)",
+			func(s *manager.InterceptSpec) { s.Wiretap = true }, "wiretaps are not supported",
 		},
 		"headers": {
 			func(s *manager.InterceptSpec) { s.HeaderFilters = map[string]string{"a": "b"} },
-			"this agent takes all connections of a port or none: it has no header or path filters",
+			"header and path filters are not supported",
 		},
 		"paths": {
 			func(s *manager.InterceptSpec) { s.PathFilters = []string{"/a"} },
-			"this agent takes all connections of a port or none: it has no header or path filters",
+			"header and path filters are not supported",
 		},
 		"target is a name": {
 			func(s *manager.InterceptSpec) { s.TargetHost = "laptop.local" }, `target host "laptop.local" is not an IP address`,
@@ -188,20 +188,20 @@ func TestDecideRefusesWhatThePodCannotServe(t *testing.T) {
 			t.Parallel()
 			p := decide(testPod(), nil, []*manager.InterceptInfo{intercept("a", waiting, tt.change)})
 			if len(p.Ports) > 0 {
-				t.Errorf("it is served: %v", serving(p))
+				t.Errorf("served ports = %v, want none", serving(p))
 			}
-			if d := cmp.Diff([]refusal{{"a", tt.message}}, p.Refusals); d != "" {
-				t.Errorf("refusals (-want +got):\n%s", d)
+			if d := cmp.Diff([]rejection{{"a", tt.message}}, p.Rejections); d != "" {
+				t.Errorf("rejections (-want +got):\n%s", d)
 			}
-			// What another pod has approved is none of this agent's business.
-			if p := decide(testPod(), nil, []*manager.InterceptInfo{intercept("a", active, tt.change)}); len(p.Refusals) > 0 {
-				t.Errorf("an active intercept is refused: %v", p.Refusals)
+			// An intercept that another pod approved must not be rejected.
+			if p := decide(testPod(), nil, []*manager.InterceptInfo{intercept("a", active, tt.change)}); len(p.Rejections) > 0 {
+				t.Errorf("rejections of an active intercept = %v, want none", p.Rejections)
 			}
 		})
 	}
 }
 
-func TestDecideTellsProtocolsApart(t *testing.T) {
+func TestDecideSeparatesProtocols(t *testing.T) {
 	t.Parallel()
 	dns := func(protocol string) func(*manager.InterceptSpec) {
 		return func(s *manager.InterceptSpec) { s.ContainerPort, s.Protocol = 53, protocol }
@@ -210,19 +210,19 @@ func TestDecideTellsProtocolsApart(t *testing.T) {
 	pod.Containers[0].Ports = append(pod.Containers[0].Ports, workload.Port{Number: 53, Protocol: workload.TCP})
 	list := []*manager.InterceptInfo{intercept("a", waiting, dns("TCP")), intercept("b", waiting, dns("udp"))}
 	p := decide(pod, nil, list)
-	want := map[portID]string{tcp(53): "a (waiting)", udp(53): "b (waiting)"}
-	if d := cmp.Diff(want, serving(p)); d != "" || len(p.Refusals) > 0 {
-		t.Errorf("served ports (-want +got):\n%s\nrefusals: %v", d, p.Refusals)
+	want := map[Port]string{tcpPort(53): "a (waiting)", udpPort(53): "b (waiting)"}
+	if d := cmp.Diff(want, serving(p)); d != "" || len(p.Rejections) > 0 {
+		t.Errorf("served ports (-want +got):\n%s\nrefusals: %v", d, p.Rejections)
 	}
 	pod.Net.Host = true
 	p = decide(pod, nil, list)
-	refused := []refusal{{"b", "pod echo-0 is in its host's network, where UDP ports are not intercepted"}}
-	if d := cmp.Diff(refused, p.Refusals); d != "" || len(p.Ports) != 1 {
+	refused := []rejection{{"b", "cannot intercept UDP in host-network pod echo-0"}}
+	if d := cmp.Diff(refused, p.Rejections); d != "" || len(p.Ports) != 1 {
 		t.Errorf("in the host's network (-want +got):\n%s\nserved: %v", d, serving(p))
 	}
 }
 
-func TestDecideFindsTheTarget(t *testing.T) {
+func TestDecideResolvesTarget(t *testing.T) {
 	t.Parallel()
 	info := intercept("session:name", waiting, func(s *manager.InterceptSpec) {
 		s.Name, s.ContainerName, s.TargetHost, s.Replace = "name", "", "::ffff:127.0.0.1", true
@@ -230,61 +230,60 @@ func TestDecideFindsTheTarget(t *testing.T) {
 	})
 	info.ClientSession = nil
 	p := decide(testPod(), nil, []*manager.InterceptInfo{info})
-	want := target{
+	want := Target{
 		Intercept: "session:name", Client: "session", Container: "sidecar",
 		Addr: netip.MustParseAddrPort("127.0.0.1:3000"), Replace: true, Existing: existing.Keep,
 		Latency: 2 * time.Second,
 	}
-	if got := p.Ports[tcp(7070)].target; got != want {
+	if got := p.Ports[tcpPort(7070)].Target; got != want {
 		t.Errorf("target\n got %+v\nwant %+v", got, want)
 	}
 }
 
-func TestRoutesKeepWhatStays(t *testing.T) {
+func TestSetKeepsUnchangedRoutes(t *testing.T) {
 	t.Parallel()
 	r := newRoutes()
-	if _, known, _ := r.lookup(tcp(1)); known {
-		t.Error("routes are known before the manager has spoken")
+	if _, known, _ := r.Lookup(tcpPort(1)); known {
+		t.Error("routes are known before the first Set")
 	}
-	a, b := target{Intercept: "a"}, target{Intercept: "b"}
-	r.set(map[portID]target{tcp(1): a, tcp(2): b})
-	one, known, changed := r.lookup(tcp(1))
-	two, _, _ := r.lookup(tcp(2))
+	a, b := Target{Intercept: "a"}, Target{Intercept: "b"}
+	r.Set(map[Port]Target{tcpPort(1): a, tcpPort(2): b})
+	one, known, changed := r.Lookup(tcpPort(1))
+	two, _, _ := r.Lookup(tcpPort(2))
 	if !known || one.Intercept != "a" || two.Intercept != "b" {
-		t.Fatalf("routes are %v and %v, known %v", one, two, known)
+		t.Fatalf("Lookup() = %v and %v, known %v; want a, b, true", one, two, known)
 	}
-	r.set(map[portID]target{tcp(1): a, tcp(2): a})
+	r.Set(map[Port]Target{tcpPort(1): a, tcpPort(2): a})
 	<-changed
-	if again, _, _ := r.lookup(tcp(1)); again != one || one.ctx.Err() != nil {
-		t.Error("a route that stays was replaced")
+	if again, _, _ := r.Lookup(tcpPort(1)); again != one || one.ctx.Err() != nil {
+		t.Error("unchanged route was replaced")
 	}
 	if two.ctx.Err() == nil {
-		t.Error("a route that was replaced did not end")
+		t.Error("replaced route was not canceled")
 	}
-	r.close()
-	if to, known, _ := r.lookup(tcp(1)); to != nil || !known || one.ctx.Err() == nil {
-		t.Error("a closed table still has a route")
+	r.Close()
+	if to, known, _ := r.Lookup(tcpPort(1)); to != nil || !known || one.ctx.Err() == nil {
+		t.Error("route survived Close")
 	}
-	r.set(map[portID]target{tcp(1): a})
-	if to, _, _ := r.lookup(tcp(1)); to != nil {
-		t.Error("a closed table took a route")
+	r.Set(map[Port]Target{tcpPort(1): a})
+	if to, _, _ := r.Lookup(tcpPort(1)); to != nil {
+		t.Error("Set added a route after Close")
 	}
 }
 
-// TestEndOfAnInterceptThatIsBack: the manager's word that there is no such intercept
-// can come after the next one of that name.
-func TestEndOfAnInterceptThatIsBack(t *testing.T) {
+// A NotFound response can arrive after an intercept with the same ID was created.
+func TestEndInterceptIgnoresRecreatedIntercept(t *testing.T) {
 	t.Parallel()
 	r := newRoutes()
-	r.set(map[portID]target{tcp(1): {Intercept: "a"}})
-	r.end("a")
-	to, _, _ := r.lookup(tcp(1))
-	if to.life.Err() != nil {
-		t.Error("connections of an intercept that is there end at once")
+	r.Set(map[Port]Target{tcpPort(1): {Intercept: "a"}})
+	r.EndIntercept("a")
+	to, _, _ := r.Lookup(tcpPort(1))
+	if to.interceptCtx.Err() != nil {
+		t.Error("EndIntercept canceled an intercept that has a route")
 	}
-	r.set(nil)
-	r.end("a")
-	if to.life.Err() == nil || len(r.open()) != 0 {
-		t.Error("an intercept that is gone has something open")
+	r.Set(nil)
+	r.EndIntercept("a")
+	if to.interceptCtx.Err() == nil || len(r.Intercepts()) != 0 {
+		t.Error("EndIntercept did not cancel a removed intercept")
 	}
 }

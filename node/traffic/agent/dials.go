@@ -10,41 +10,41 @@ import (
 	"trivet/tunnel"
 )
 
-// podDial is a connection from a pod that the manager has asked for, on behalf of
-// a client that it let go there.
-type podDial struct {
-	req *manager.DialRequest
-	// server has asked, and takes the answer.
-	server *control.Server
-	// session is the agent's.
-	session string
-	network podnet.Network
+// A DialRequest asks for an outbound connection from a pod on behalf of a client
+// that the manager has authorized.
+type DialRequest struct {
+	Request *manager.DialRequest
+	// Server sent the request and expects the tunnel.
+	Server *control.Server
+	// Session is the agent's session ID.
+	Session string
+	Network podnet.Network
 }
 
-// maxAnswer bounds the time that a request may name.
-const maxAnswer = 30 * time.Second
+// maxOpenTimeout caps the timeouts in a DialRequest.
+const maxOpenTimeout = 30 * time.Second
 
-// answer opens the tunnel that was asked for, connects from the pod and carries
-// bytes until the connection has ended.
-func (t *Tunnels) answer(ctx context.Context, d podDial) error {
-	id, err := tunnel.ParseConnID(d.req.GetConnId())
+// serveDial opens the requested tunnel, dials from the pod and copies data until
+// the connection closes.
+func (t *Forwarder) serveDial(ctx context.Context, d DialRequest) error {
+	id, err := tunnel.ParseConnID(d.Request.GetConnId())
 	if err != nil {
 		return err
 	}
-	conn, err := d.server.Data()
+	conn, err := d.Server.Data()
 	if err != nil {
 		return err
 	}
 	info := tunnel.StreamInfo{
-		RoundtripLatency: time.Duration(max(d.req.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(d.req.GetDialTimeout(), 0)),
-		ConnID: id, SessionID: d.session,
+		RoundtripLatency: time.Duration(max(d.Request.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(d.Request.GetDialTimeout(), 0)),
+		ConnID: id, SessionID: d.Session,
 	}
-	opening, opened := context.WithTimeout(ctx, max(openTimeout, min(info.RoundtripLatency+info.DialTimeout, maxAnswer)))
-	defer opened()
-	stream, err := tunnel.Connect(ctx, opening, conn, info, "")
+	openCtx, cancelOpen := context.WithTimeout(ctx, max(openTimeout, min(info.RoundtripLatency+info.DialTimeout, maxOpenTimeout)))
+	defer cancelOpen()
+	stream, err := tunnel.Connect(ctx, openCtx, conn, info, "")
 	if err != nil {
 		return err
 	}
 	defer stream.Abort()
-	return t.dialer.Serve(ctx, stream, tunnel.Opener, info, d.network.DialContext)
+	return t.dialer.Serve(ctx, stream, tunnel.Opener, info, d.Network.DialContext)
 }

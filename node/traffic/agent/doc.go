@@ -1,76 +1,26 @@
-// Package agent puts a traffic agent beside a pod: no restart, no sidecar, one
-// agentActor here that speaks the published contract for it.
+// Package agent implements a Telepresence traffic agent as an actor on the node, so
+// that a pod needs neither a sidecar nor a restart.
 //
-// # What an agent does
+// An agent holds a session with the manager, resumes it on another server after a
+// failure, and watches its workload's intercepts. The pure function decide picks
+// one intercept per port. The actor arms that port before approving the intercept,
+// and rejects the others with a reason. While no server is reachable, the last
+// snapshot stays in effect. Package forward carries the traffic.
 //
-// It arrives at the manager with a session of its own, keeps that session
-// alive, and follows the intercepts of its workload. When a server goes away
-// it turns to another one and resumes the session there. A waiting intercept
-// that this pod can serve is armed, and only then approved; one that it cannot
-// serve is refused with the reason; of several for the same port the one being
-// served stays, else the first by id. What the manager last said holds while
-// no server can be reached.
+// Connections established before an intercept stay with the application unless the
+// intercept asks to drain or kill them. The review reports their number.
 //
-// Which intercept is served and what is answered to the others is decided by a
-// pure function (decide); the actor carries it out.
+// An intercept with replace set is approved once the container is paused, if the
+// workload source supports that. The container resumes when the intercept or the
+// agent ends.
 //
-// # What becomes of a stolen connection
+// If configured, an agent also serves stock Telepresence clients inside its pod;
+// see package agentapi.
 //
-// Tunnels owns every stolen connection of the process, whatever happens to the
-// agent that it came by:
+// # Handover
 //
-//   - it opens a tunnel to the owner of the intercept, and reads nothing from
-//     the visitor before the owner's end says that it reached its target, so
-//     an attempt that fails costs nothing and the next server is tried;
-//   - five seconds after it was accepted it goes to the app (with replace: is
-//     reset);
-//   - a target that cannot be reached resets the visitor at once, and so does a
-//     tunnel that breaks later: a truncated stream never ends cleanly;
-//   - one that no intercept wants any more goes to the app.
-//
-// Connections that wait are bounded per pod, open ones per process; each way
-// out is counted with its reason.
-//
-// Connections that visitors had with the app before a port was intercepted stay with
-// it, unless the intercept asks to end them, at once or when idle. Its owner is told
-// how many there are.
-//
-// # Replaced apps
-//
-// An intercept with replace has the container paused that serves the port, where the
-// source of workloads can do that, and is approved once it is. The container goes on
-// when the intercept or the agent ends.
-//
-// # UDP
-//
-// What a visitor sends to one port of the pod is a connection too, a flow (package
-// datagram). It waits for two seconds at most, and ends when nothing moved for a
-// minute or the port is somebody else's: the visitor's next datagram begins another
-// one. At a name server's port a flow ends with the answer.
-//
-// # Concurrency
-//
-// An agent's state belongs to its actor. What connections need of it (where
-// they go, and as whom) they read from a table that the actor replaces as a
-// whole. The backend is closed when neither the actor nor a connection that
-// has yet to be placed uses it.
-//
-// # When another process takes the place
-//
-// The next process's agent arrives beside this one, and gets the same session. It
-// attaches when this one has given the pod up (Yield), armed as it is: neither visitors
-// nor the manager notice. Here, what was taken goes on; whether its intercepts are still
-// there is asked for every second.
-//
-// # Clients in the pod
-//
-// Where the node's configuration asks for it, an agent serves published clients
-// in its pod (package agentapi): an owner that is connected there is reached over
-// that connection, every other one through the manager. What clients want to
-// reach from a pod, there or by way of the manager, is dialled from the pod
-// (package podnet), and owned by Tunnels too.
-//
-// # Not here
-//
-// Filters and copies are refused, each with its reason.
+// During an upgrade, the new traffic process starts an agent that shares the old
+// one's session. It attaches after [Agent.Yield], with the ports still armed, so
+// neither traffic nor the manager is affected. The old agent keeps its established
+// connections and polls the manager to close them when their intercept is removed.
 package agent

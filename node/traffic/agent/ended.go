@@ -12,44 +12,44 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// lookEvery is how often the manager is asked about an intercept that agents are
-// not shown: native connections end with it, and have to within two seconds.
-const lookEvery = time.Second
+// pollInterval is how often an intercept missing from the snapshot is checked.
+// Carrier streams must close within two seconds of its removal.
+const pollInterval = time.Second
 
-// findEnded looks for intercepts that there are no more, to end what is open of
-// them. Agents are not shown those whose owner is away either, whose connections go
-// on; the manager can tell the two apart.
-func (a *agentActor) findEnded(ctx *actor.Ctx[Msg]) {
-	if a.pod == nil || !a.current {
+// pollMissingIntercepts asks the manager about intercepts that left the snapshot. A
+// removed intercept's connections must close, but snapshots also omit intercepts
+// whose client is only disconnected.
+func (a *agentActor) pollMissingIntercepts(ctx *actor.Ctx[Msg]) {
+	if a.pod == nil || !a.snapshotCurrent {
 		return
 	}
-	shown := make(map[string]bool, len(a.list))
-	for _, i := range a.list {
-		shown[i.GetId()] = true
+	listed := make(map[string]bool, len(a.intercepts))
+	for _, i := range a.intercepts {
+		listed[i.GetId()] = true
 	}
-	for _, id := range a.pod.routes.open() {
-		if shown[id] || a.looking[id] {
+	for _, id := range a.pod.Routes.Intercepts() {
+		if listed[id] || a.polling[id] {
 			continue
 		}
-		a.looking[id] = true
+		a.polling[id] = true
 		pool := a.cfg.Pool
-		ctx.Go("look for "+id, func(ctx context.Context) Msg {
+		ctx.Go("poll "+id, func(ctx context.Context) Msg {
 			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			defer cancel()
 			conn, err := pool.Current().Control()
 			if err == nil {
 				_, err = managersvc.NewManagerClient(conn).GetIntercept(ctx, &manager.GetInterceptRequest{Name: id})
 			}
-			return lookedFor{id, status.Code(err) == codes.NotFound}
+			return pollResult{id, status.Code(err) == codes.NotFound}
 		})
 	}
 }
 
-func (a *agentActor) onLookedFor(ctx *actor.Ctx[Msg], m lookedFor) {
+func (a *agentActor) onPollResult(ctx *actor.Ctx[Msg], m pollResult) {
 	if m.gone {
-		delete(a.looking, m.intercept)
-		a.pod.routes.end(m.intercept)
+		delete(a.polling, m.intercept)
+		a.pod.Routes.EndIntercept(m.intercept)
 		return
 	}
-	ctx.After(lookEvery, lookAgain{m.intercept})
+	ctx.After(pollInterval, pollAgain{m.intercept})
 }

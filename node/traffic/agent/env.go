@@ -2,12 +2,11 @@ package agent
 
 import "trivet/node/workload"
 
-// containerVariable tells a process on a workstation whose environment it has.
+// containerVariable names the container that an environment came from.
 const containerVariable = "TELEPRESENCE_CONTAINER"
 
-// appEnvironment returns the environment of a container as the owner of an
-// intercept gets it: without what only means something on this machine, and
-// would break the process that is started with it.
+// appEnvironment returns c's environment for the intercepting client, without the
+// variables that would break a process on another machine.
 func appEnvironment(c workload.Container) (map[string]string, error) {
 	env, err := c.Environment()
 	delete(env, "HOME")

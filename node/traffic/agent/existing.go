@@ -12,87 +12,86 @@ import (
 )
 
 const (
-	// drainWithin is how long connections with the app may go on that are drained.
-	drainWithin = 30 * time.Second
-	// drainIdle is how long nothing may have been owed on one of them to end it.
+	// drainTimeout is how long draining connections may stay open.
+	drainTimeout = 30 * time.Second
+	// drainIdle is how long a draining connection must be idle to be closed.
 	drainIdle = time.Second
-	// drainEvery is the time between two looks at them.
-	drainEvery = 250 * time.Millisecond
-	// lateFor is how long after the port was armed a connection can still become
-	// the app's: its handshake had begun before.
-	lateFor = time.Second
+	// drainInterval is how often draining connections are checked.
+	drainInterval = 250 * time.Millisecond
+	// handshakeGrace allows for handshakes that began before the port was armed and
+	// still complete at the application.
+	handshakeGrace = time.Second
 )
 
-// settle does with the connections that visitors have with the app itself what the
-// intercept asks for, and returns what its owner should know.
-func (a *agentActor) settle(ctx *actor.Ctx[Msg], port portID, mode existing.Mode) string {
+// handleExisting applies mode to the application's established connections on port
+// and returns a note for the review.
+func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], port Port, mode existing.Mode) string {
 	if port.Protocol != steal.TCP {
 		return ""
 	}
-	visits, err := a.pod.backend.Visits(port.Number)
+	conns, err := a.pod.Backend.Visits(port.Number)
 	if err != nil {
-		a.cfg.Logger.Warn("connections of visitors with the app are not known", "port", port, "err", err)
-		return "connections that are open already stay with the app"
+		a.cfg.Logger.Warn("failed to list existing connections", "port", port, "err", err)
+		return "existing connections stay with the application"
 	}
-	if mode != existing.Keep && a.pod.use() {
+	if mode != existing.Keep && a.pod.Acquire() {
 		pod := a.pod
-		// The route is the port's until another intercept has it, or none.
-		to, _, _ := pod.routes.lookup(port)
+		to, _, _ := pod.Routes.Lookup(port)
 		ctx.Go("existing", func(ctx context.Context) Msg {
-			defer pod.release()
+			defer pod.Release()
 			if to != nil {
-				a.endVisits(ctx, pod, to, port.Number, mode)
+				a.closeExisting(ctx, pod, to, port.Number, mode)
 			}
 			return workerDone{}
 		})
 	}
-	count := fmt.Sprintf("%d connections that are open already", len(visits))
+	count := fmt.Sprintf("%d existing connections", len(conns))
 	switch {
-	case len(visits) == 0:
+	case len(conns) == 0:
 		return ""
-	case len(visits) == 1:
-		count = "1 connection that is open already"
+	case len(conns) == 1:
+		count = "1 existing connection"
 	}
-	what := map[existing.Mode]string{
-		existing.Keep: "left to the app", existing.Kill: "ended",
-		existing.Drain: fmt.Sprintf("ended once idle, or after %v", drainWithin),
+	action := map[existing.Mode]string{
+		existing.Keep: "left with the application", existing.Kill: "closed",
+		existing.Drain: fmt.Sprintf("closed when idle or after %v", drainTimeout),
 	}[mode]
-	return count + ": " + what
+	return count + ": " + action
 }
 
-// endVisits ends the connections until there are none, or the port is somebody
-// else's.
-func (a *agentActor) endVisits(ctx context.Context, pod *attached, to *route, port uint16, mode existing.Mode) {
-	began := time.Now()
-	limit := began
+// closeExisting closes the application's connections on port until none remain or
+// the route changes.
+func (a *agentActor) closeExisting(ctx context.Context, pod *Pod, to *Route, port uint16, mode existing.Mode) {
+	start := time.Now()
+	deadline := start
 	if mode == existing.Drain {
-		limit = began.Add(drainWithin)
+		deadline = start.Add(drainTimeout)
 	}
-	tick := time.NewTicker(drainEvery)
+	tick := time.NewTicker(drainInterval)
 	defer tick.Stop()
 	ended := 0
 	defer func() {
-		a.cfg.Logger.Info("connections of visitors with the app were ended", "port", port, "mode", mode, "count", ended)
+		a.cfg.Logger.Info("closed existing connections", "port", port, "mode", mode, "count", ended)
 	}()
 	var queued map[netip.AddrPort]bool
 	for {
-		visits, err := pod.backend.Visits(port)
+		conns, err := pod.Backend.Visits(port)
 		if err != nil {
-			a.cfg.Logger.Warn("connections of visitors with the app go on", "port", port, "err", err)
+			a.cfg.Logger.Warn("failed to list existing connections", "port", port, "err", err)
 			return
 		}
-		late := !time.Now().Before(limit)
+		expired := !time.Now().Before(deadline)
 		var due []steal.Visit
-		due, queued = dueVisits(visits, queued, late)
+		due, queued = connsToClose(conns, queued, expired)
 		for _, v := range due {
 			if err := v.End(); err != nil {
-				a.cfg.Logger.Warn("a visitor's connection with the app goes on", "port", port, "visitor", v.From, "err", err)
+				a.cfg.Logger.Warn("failed to close existing connection", "port", port, "source", v.From, "err", err)
 				continue
 			}
 			ended++
 			a.cfg.Metrics.existing.WithLabelValues(string(mode)).Inc()
 		}
-		if time.Since(began) > lateFor && (len(visits) == 0 || late) {
+		if time.Since(start) > handshakeGrace && (len(conns) == 0 || expired) {
 			return
 		}
 		select {
@@ -105,20 +104,19 @@ func (a *agentActor) endVisits(ctx context.Context, pod *attached, to *route, po
 	}
 }
 
-// dueVisits returns which connections are to end now: all of them when it is late, and
-// those that are idle. One that nobody has accepted is left alone at the first look,
-// because it may be stolen and about to be ours; queued are those of the last look,
-// next those of this one.
-func dueVisits(visits []steal.Visit, queued map[netip.AddrPort]bool, late bool) (due []steal.Visit, next map[netip.AddrPort]bool) {
+// connsToClose returns the idle connections, or all of them if expired is set. A
+// connection in an accept queue is skipped the first time, because it may be a
+// stolen one. Pass next as queued to the following call.
+func connsToClose(conns []steal.Visit, queued map[netip.AddrPort]bool, expired bool) (due []steal.Visit, next map[netip.AddrPort]bool) {
 	next = map[netip.AddrPort]bool{}
-	for _, v := range visits {
+	for _, v := range conns {
 		if v.Queued {
 			next[v.From] = true
 			if !queued[v.From] {
 				continue
 			}
 		}
-		if late || v.Idle >= drainIdle {
+		if expired || v.Idle >= drainIdle {
 			due = append(due, v)
 		}
 	}

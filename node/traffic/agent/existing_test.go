@@ -13,65 +13,62 @@ import (
 	"trivet/test/wait"
 )
 
-// TestExistingConnections: of visitors who are with the app when an intercept begins.
 func TestExistingConnections(t *testing.T) {
 	t.Parallel()
-	for mode, told := range map[existing.Mode]string{
-		existing.Keep:  "1 connection that is open already: left to the app",
-		existing.Drain: "1 connection that is open already: ended once idle, or after 30s",
-		existing.Kill:  "1 connection that is open already: ended",
+	for mode, want := range map[existing.Mode]string{
+		existing.Keep:  "1 existing connection: left with the application",
+		existing.Drain: "1 existing connection: closed when idle or after 30s",
+		existing.Kill:  "1 existing connection: closed",
 	} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, rigOptions{})
-			early := r.visit()
-			greeted(t, early, "app")
+			r := newFixture(t, fixtureOptions{})
+			early := r.dial()
+			expectGreeting(t, early, "app")
 			r.activate(func(i *manager.InterceptInfo) { i.Spec.Metadata = mode.Metadata() })
 			message := r.manager.State().Intercepts["client-1:one"].GetMessage()
-			if !strings.HasSuffix(message, told) {
-				t.Errorf("the owner was told %q, want %q at its end", message, told)
+			if !strings.HasSuffix(message, want) {
+				t.Errorf("review message = %q, want suffix %q", message, want)
 			}
 			if mode == existing.Keep {
-				echoes(t, early, "still here")
+				expectEcho(t, early, "still here")
 				return
 			}
 			awaitReset(t, early)
 			wait.Until(t, "a counted connection", func() bool {
-				return value(t, r.metrics.existing.WithLabelValues(string(mode))) == 1
+				return metricValue(t, r.metrics.existing.WithLabelValues(string(mode))) == 1
 			})
 		})
 	}
 }
 
-// TestDueVisits: who is idle ends, everybody when it is late, and nobody who may have
-// been stolen a moment ago.
-func TestDueVisits(t *testing.T) {
+func TestConnsToClose(t *testing.T) {
 	t.Parallel()
-	visit := func(port uint16, idle time.Duration, queued bool) steal.Visit {
+	conn := func(port uint16, idle time.Duration, queued bool) steal.Visit {
 		return steal.Visit{From: netip.AddrPortFrom(netip.IPv6Loopback(), port), Idle: idle, Queued: queued}
 	}
-	visits := []steal.Visit{visit(1, 0, false), visit(2, drainIdle, false), visit(3, drainIdle, true), visit(4, 0, true)}
-	ports := func(visits []steal.Visit) (out []uint16) {
-		for _, v := range visits {
+	conns := []steal.Visit{conn(1, 0, false), conn(2, drainIdle, false), conn(3, drainIdle, true), conn(4, 0, true)}
+	ports := func(conns []steal.Visit) (out []uint16) {
+		for _, v := range conns {
 			out = append(out, v.From.Port())
 		}
 		return out
 	}
-	_, queued := dueVisits(visits, nil, false)
+	_, queued := connsToClose(conns, nil, false)
 	for _, tc := range []struct {
-		name   string
-		queued map[netip.AddrPort]bool
-		late   bool
-		want   string
+		name    string
+		queued  map[netip.AddrPort]bool
+		expired bool
+		want    string
 	}{
-		{"first look", nil, false, "[2]"},
-		{"first look, late", nil, true, "[1 2]"},
-		{"second look", queued, false, "[2 3]"},
-		{"second look, late", queued, true, "[1 2 3 4]"},
+		{"first check", nil, false, "[2]"},
+		{"first check, expired", nil, true, "[1 2]"},
+		{"second check", queued, false, "[2 3]"},
+		{"second check, expired", queued, true, "[1 2 3 4]"},
 	} {
-		due, _ := dueVisits(visits, tc.queued, tc.late)
+		due, _ := connsToClose(conns, tc.queued, tc.expired)
 		if got := fmt.Sprint(ports(due)); got != tc.want {
-			t.Errorf("%s: %s are due, want %s", tc.name, got, tc.want)
+			t.Errorf("%s: connsToClose() = %s, want %s", tc.name, got, tc.want)
 		}
 	}
 }

@@ -9,21 +9,20 @@ import (
 	"trivet/node/workload"
 )
 
-// portID names a port of the pod: the same number over TCP and UDP is two.
-type portID struct {
+// Port identifies a TCP or UDP port of a pod.
+type Port struct {
 	Number   uint16
 	Protocol steal.Protocol
 }
 
-// String returns the port as users name it, for example "53/UDP".
-func (p portID) String() string {
+// String returns the port in the form "53/UDP".
+func (p Port) String() string {
 	return fmt.Sprintf("%d/%s", p.Number, strings.ToUpper(p.Protocol.String()))
 }
 
-// keysOf returns what to arm for a port of the pod: all its addresses where
-// the namespace is the pod's alone, its own address where it shares the
-// host's. A front carries the pod's address whatever the visitor dialled.
-func keysOf(pod *workload.Pod, backend string, port portID) []steal.Key {
+// keysOf returns the steal keys for port: wildcards if the pod has its own network
+// namespace, and the pod's IP on the host network or behind a proxy.
+func keysOf(pod *workload.Pod, backend string, port Port) []steal.Key {
 	if pod.Net.Host || backend == steal.NameProxy {
 		return []steal.Key{{Addr: pod.IP, Port: port.Number, Protocol: port.Protocol}}
 	}
@@ -34,15 +33,14 @@ func keysOf(pod *workload.Pod, backend string, port portID) []steal.Key {
 	return keys[:]
 }
 
-// arm arms a port.
-func arm(pod *workload.Pod, b steal.Backend, port portID) error {
-	if b.Name() == steal.NameProxy && port.Protocol == steal.TCP && !hasFront(pod, port.Number) {
-		return fmt.Errorf("port %v has no address in front of it, and connections cannot be stolen here", port)
+func arm(pod *workload.Pod, b steal.Backend, port Port) error {
+	if b.Name() == steal.NameProxy && port.Protocol == steal.TCP && !hasProxyListener(pod, port.Number) {
+		return fmt.Errorf("port %v has no listen address, which the proxy backend requires", port)
 	}
 	for _, k := range keysOf(pod, b.Name(), port) {
 		err := b.Arm(k)
 		if errors.Is(err, steal.ErrNoIPv6) && pod.IP.Is4() {
-			continue // nobody reaches the pod that way
+			continue // the pod is not reachable over IPv6
 		}
 		if err != nil {
 			return err
@@ -51,47 +49,46 @@ func arm(pod *workload.Pod, b steal.Backend, port portID) error {
 	return nil
 }
 
-// disarm disarms a port.
-func disarm(pod *workload.Pod, b steal.Backend, port portID) error {
-	var problems []error
+func disarm(pod *workload.Pod, b steal.Backend, port Port) error {
+	var errs []error
 	for _, k := range keysOf(pod, b.Name(), port) {
-		problems = append(problems, b.Disarm(k))
+		errs = append(errs, b.Disarm(k))
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// disarmAll disarms whatever is armed, by a process before this one too.
+// DisarmAll disarms every key of b, including those armed by another process.
 func disarmAll(b steal.Backend) error {
 	keys, err := b.ArmedKeys()
-	problems := []error{err}
+	errs := []error{err}
 	for _, k := range keys {
-		problems = append(problems, b.Disarm(k))
+		errs = append(errs, b.Disarm(k))
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// disarmOthers disarms what the process before this one has armed and the plan does not
-// want.
-func (a *agentActor) disarmOthers(p plan) {
+// disarmInherited disarms the ports armed by the previous process that are not in
+// p.
+func (a *agentActor) disarmInherited(p plan) {
 	wanted := map[steal.Key]bool{}
 	for port := range p.Ports {
-		for _, k := range keysOf(a.cfg.Pod, a.pod.backend.Name(), port) {
+		for _, k := range keysOf(a.cfg.Pod, a.pod.Backend.Name(), port) {
 			wanted[k] = true
 		}
 	}
-	keys, err := a.pod.backend.ArmedKeys()
-	problems := []error{err}
+	keys, err := a.pod.Backend.ArmedKeys()
+	errs := []error{err}
 	for _, k := range keys {
 		if !wanted[k] {
-			problems = append(problems, a.pod.backend.Disarm(k))
+			errs = append(errs, a.pod.Backend.Disarm(k))
 		}
 	}
-	if err := errors.Join(problems...); err != nil {
-		a.cfg.Logger.Error("ports of the process before this one are not disarmed", "err", err)
+	if err := errors.Join(errs...); err != nil {
+		a.cfg.Logger.Error("failed to disarm inherited ports", "err", err)
 	}
 }
 
-func hasFront(pod *workload.Pod, port uint16) bool {
+func hasProxyListener(pod *workload.Pod, port uint16) bool {
 	for _, c := range pod.Containers {
 		for _, p := range c.Ports {
 			if p.Number == port && p.Protocol == workload.TCP && p.Listen.IsValid() {

@@ -28,42 +28,39 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// plain dials test servers.
-func plain(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
+func dialInsecure(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+addr,
 		append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())...)
 }
 
-// rig is an agent beside a pod whose app says "app" to each visitor, with a
-// front in place of stealing.
-type rig struct {
-	t       *testing.T
-	manager *managertest.Manager
-	servers []*managertest.Server
-	agent   *Agent
-	pod     *workload.Pod
-	metrics *Metrics
-	// front is where visitors connect.
-	front string
-	pool  *control.Pool
+// fixture runs an agent with the proxy backend against a fake manager.
+type fixture struct {
+	t         *testing.T
+	manager   *managertest.Manager
+	servers   []*managertest.Server
+	agent     *Agent
+	pod       *workload.Pod
+	metrics   *Metrics
+	proxyAddr string
+	pool      *control.Pool
 }
 
-type rigOptions struct {
-	servers int
-	tunnels TunnelsConfig
-	// app is where the app is; empty for one that says "app".
+type fixtureOptions struct {
+	servers   int
+	forwarder TunnelsConfig
+	// app is the application's address. The default greets with "app".
 	app string
 	// wrap, if set, changes how the agent attaches.
 	wrap func(attachFunc) attachFunc
-	// replace, if set, is who pauses containers.
+	// replace is passed as Config.Replace.
 	replace func(uid string, containers []string) <-chan error
 }
 
 type attachFunc = func(context.Context, *workload.Pod) (steal.Backend, error)
 
-func newRig(t *testing.T, o rigOptions) *rig {
+func newFixture(t *testing.T, o fixtureOptions) *fixture {
 	t.Helper()
-	r := &rig{t: t, manager: managertest.New(t), pod: testPod()}
+	r := &fixture{t: t, manager: managertest.New(t), pod: testPod()}
 	var addrs []string
 	for range max(o.servers, 1) {
 		s := r.manager.Serve()
@@ -73,7 +70,7 @@ func newRig(t *testing.T, o rigOptions) *rig {
 	registry := prometheus.NewRegistry()
 	logger := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 	pool, err := control.NewPool(control.PoolConfig{
-		Servers: addrs, Dial: plain, Logger: logger, Metrics: control.NewMetrics(registry),
+		Servers: addrs, Dial: dialInsecure, Logger: logger, Metrics: control.NewMetrics(registry),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -85,21 +82,21 @@ func newRig(t *testing.T, o rigOptions) *rig {
 	ctx, cancel := context.WithCancel(context.Background())
 	probes := make(chan struct{})
 	go func() { defer close(probes); pool.Run(ctx) }()
-	o.tunnels.Pool, o.tunnels.Metrics, o.tunnels.Logger = pool, r.metrics, logger
-	tunnels, err := SpawnTunnels(system, o.tunnels)
+	o.forwarder.Pool, o.forwarder.Metrics, o.forwarder.Logger = pool, r.metrics, logger
+	forwarder, err := SpawnTunnels(system, o.forwarder)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if o.app == "" {
-		o.app = serve(t, "app")
+		o.app = startGreeter(t, "app")
 	}
-	attach := r.frontOf(o.app)
+	attach := r.proxyAttacher(o.app)
 	if o.wrap != nil {
 		attach = o.wrap(attach)
 	}
 	r.agent, err = Spawn(system, Config{
 		Pod: r.pod, Node: "node-a", Version: "1.0.0", Pool: pool, Attach: attach,
-		Replace: o.replace, Heart: h, Tunnels: tunnels, Logger: logger, Metrics: r.metrics,
+		Replace: o.replace, Heartbeat: h, Forwarder: forwarder, Logger: logger, Metrics: r.metrics,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -110,8 +107,8 @@ func newRig(t *testing.T, o rigOptions) *rig {
 		for _, s := range r.servers {
 			s.Resume()
 		}
-		if err := errors.Join(r.agent.Retire(stop), tunnels.Stop(stop), system.Shutdown(stop)); err != nil {
-			t.Errorf("the rig does not end: %v", err)
+		if err := errors.Join(r.agent.Retire(stop), forwarder.Stop(stop), system.Shutdown(stop)); err != nil {
+			t.Errorf("stop fixture: %v", err)
 		}
 		cancel()
 		<-probes
@@ -120,15 +117,15 @@ func newRig(t *testing.T, o rigOptions) *rig {
 	return r
 }
 
-// frontOf makes an attach function whose backend is a listener in front of the
-// app at addr.
-func (r *rig) frontOf(app string) attachFunc {
+// proxyAttacher returns an attach function that puts a proxy backend in front of
+// app.
+func (r *fixture) proxyAttacher(app string) attachFunc {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.front = ln.Addr().String()
-	r.pod.Containers[0].Ports[0].Listen = netip.MustParseAddrPort(r.front)
+	r.proxyAddr = ln.Addr().String()
+	r.pod.Containers[0].Ports[0].Listen = netip.MustParseAddrPort(r.proxyAddr)
 	return func(context.Context, *workload.Pod) (steal.Backend, error) {
 		p, err := steal.NewProxy(steal.ProxyConfig{
 			StaleAfter: time.Hour,
@@ -144,9 +141,9 @@ func (r *rig) frontOf(app string) attachFunc {
 	}
 }
 
-// serve starts a server that greets each visitor, echoes until the visitor's
-// end and then ends too. It returns its address.
-func serve(t *testing.T, greeting string) string {
+// startGreeter starts a server that sends greeting and then echoes, and returns its
+// address.
+func startGreeter(t *testing.T, greeting string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -166,7 +163,7 @@ func serve(t *testing.T, greeting string) string {
 				defer func() { <-conns }()
 				defer c.Close()
 				fmt.Fprintln(c, greeting)
-				_, _ = io.Copy(c, c) // it ends as the visitor does
+				_, _ = io.Copy(c, c)
 			}()
 		}
 	}()
@@ -174,12 +171,12 @@ func serve(t *testing.T, greeting string) string {
 	return ln.Addr().String()
 }
 
-// visit connects to the front.
-func (r *rig) visit() net.Conn {
+// dial connects to the pod.
+func (r *fixture) dial() net.Conn {
 	r.t.Helper()
-	c, err := net.DialTimeout("tcp", r.front, 5*time.Second)
+	c, err := net.DialTimeout("tcp", r.proxyAddr, 5*time.Second)
 	if err != nil {
-		r.t.Fatalf("visit: %v", err)
+		r.t.Fatalf("dial pod: %v", err)
 	}
 	r.t.Cleanup(func() { c.Close() })
 	if err := c.SetDeadline(time.Now().Add(30 * time.Second)); err != nil {
@@ -188,18 +185,16 @@ func (r *rig) visit() net.Conn {
 	return c
 }
 
-// greeted reads the greeting of whoever answers.
-func greeted(t *testing.T, c net.Conn, want string) {
+func expectGreeting(t *testing.T, c net.Conn, want string) {
 	t.Helper()
 	buf := make([]byte, len(want)+1)
 	if _, err := io.ReadFull(c, buf); err != nil || string(buf) != want+"\n" {
-		t.Fatalf("visitor was greeted with %q, %v; want %q", buf, err, want)
+		t.Fatalf("greeting = %q, %v; want %q", buf, err, want)
 	}
 }
 
-// echoes sends text through the connection, ends its side and expects the text
-// back.
-func echoes(t *testing.T, c net.Conn, text string) {
+// expectEcho sends text, half-closes c and expects text back.
+func expectEcho(t *testing.T, c net.Conn, text string) {
 	t.Helper()
 	if _, err := io.WriteString(c, text); err != nil {
 		t.Fatal(err)
@@ -209,20 +204,21 @@ func echoes(t *testing.T, c net.Conn, text string) {
 	}
 	got, err := io.ReadAll(c)
 	if err != nil || string(got) != text {
-		t.Fatalf("echo is %d bytes, %v; want %d", len(got), err, len(text))
+		t.Fatalf("echo = %d bytes, %v; want %d", len(got), err, len(text))
 	}
 }
 
-// awaitCount waits until the connections that ended that way are as many.
-func (r *rig) awaitCount(out outcome, why reason, want float64) {
+// awaitCount waits until want connections have finished with the given outcome and
+// reason.
+func (r *fixture) awaitCount(out outcome, cause reason, want float64) {
 	r.t.Helper()
-	wait.Until(r.t, fmt.Sprintf("%v connections counted as %s, %s", want, out, why), func() bool {
-		return value(r.t, r.metrics.connections.WithLabelValues(string(out), string(why))) == want
+	wait.Until(r.t, fmt.Sprintf("%v connections counted as %s, %s", want, out, cause), func() bool {
+		return metricValue(r.t, r.metrics.connections.WithLabelValues(string(out), string(cause))) == want
 	})
 }
 
-// value returns what a counter or gauge shows.
-func value(t *testing.T, m prometheus.Metric) float64 {
+// metricValue returns the value of a counter or gauge.
+func metricValue(t *testing.T, m prometheus.Metric) float64 {
 	t.Helper()
 	var d dto.Metric
 	if err := m.Write(&d); err != nil {

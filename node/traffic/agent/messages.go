@@ -8,47 +8,47 @@ import (
 // Msg is a message to an agent's actor.
 type Msg interface{ isMsg() }
 
-// attachResult is what became of attaching to the pod. The backend itself is in
-// actor.fresh: a message may not arrive.
+// attachResult reports the end of an attach attempt. The backend travels in
+// pendingBackend, because a dropped message would leak it.
 type attachResult struct{ err error }
 
-// arrived: a server knows the agent's session, old or new.
+// arrived reports that the session was created or resumed.
 type arrived struct{}
 
-// snapshot is the complete set of intercepts of the workload.
+// snapshot lists all intercepts of the workload.
 type snapshot struct{ intercepts []*manager.InterceptInfo }
 
-// reviewed: a review was sent, or was not.
+// reviewed reports the result of sending a review.
 type reviewed struct {
 	intercept string
 	err       error
 }
 
-// recheck looks at everything again.
+// recheck triggers another reconciliation.
 type recheck struct{}
 
-// lookedFor: the manager was asked whether there is an intercept.
-type lookedFor struct {
+// pollResult reports whether an intercept still exists.
+type pollResult struct {
 	intercept string
 	gone      bool
 }
 
-// lookAgain asks it again, if that is still of interest.
-type lookAgain struct{ intercept string }
+// pollAgain triggers the next check of a missing intercept.
+type pollAgain struct{ intercept string }
 
-// reattach tries to attach again.
+// reattach triggers another attach attempt.
 type reattach struct{}
 
-// yield gives the pod to another process.
+// yield hands the pod over to the next traffic process.
 type yield struct{ reply actor.Reply[struct{}] }
 
-// replaced: the containers are paused, or not.
+// replaced reports the result of pausing containers.
 type replaced struct {
 	containers []string
 	err        error
 }
 
-// workerDone: a worker that has nothing to say has returned.
+// workerDone is returned by workers that have no result.
 type workerDone struct{}
 
 func (attachResult) isMsg() {}
@@ -56,8 +56,8 @@ func (arrived) isMsg()      {}
 func (snapshot) isMsg()     {}
 func (reviewed) isMsg()     {}
 func (recheck) isMsg()      {}
-func (lookedFor) isMsg()    {}
-func (lookAgain) isMsg()    {}
+func (pollResult) isMsg()   {}
+func (pollAgain) isMsg()    {}
 func (reattach) isMsg()     {}
 func (yield) isMsg()        {}
 func (replaced) isMsg()     {}

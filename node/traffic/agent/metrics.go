@@ -9,59 +9,54 @@ import (
 	"trivet/tunnel"
 )
 
-// outcome is what became of a stolen connection.
+// outcome is the metric label for where a stolen connection ended up.
 type outcome string
 
 const (
-	outTunnel outcome = "tunnel"
-	outApp    outcome = "app"
-	outReset  outcome = "reset"
+	outcomeTunnel outcome = "tunnel"
+	outcomeApp    outcome = "app"
+	outcomeReset  outcome = "reset"
 )
 
-// reason says why.
+// reason is the metric label that explains an outcome.
 type reason string
 
 const (
-	// Tunnelled.
-	whyClean       reason = "clean"
-	whyInterrupted reason = "interrupted"
-	// To the app.
-	whyNoIntercept reason = "no_intercept"
-	whyNoAnswer    reason = "manager_unknown"
-	whyOwnerAway   reason = "owner_away"
-	whyRefused     reason = "tunnel_refused"
-	whyHeldLimit   reason = "held_limit"
-	// Reset.
-	whyRejected    reason = "dial_rejected"
-	whyReplaced    reason = "replaced_app"
-	whyNoApp       reason = "app_unreachable"
-	whyOpenLimit   reason = "open_limit"
-	whyStopping    reason = "stopping"
-	whyAgentFailed reason = "internal_error"
+	reasonClean          reason = "clean"
+	reasonInterrupted    reason = "interrupted"
+	reasonNoIntercept    reason = "no_intercept"
+	reasonRoutesUnknown  reason = "manager_unknown"
+	reasonOwnerAway      reason = "owner_away"
+	reasonRefused        reason = "tunnel_refused"
+	reasonHeldLimit      reason = "held_limit"
+	reasonRejected       reason = "dial_rejected"
+	reasonReplaced       reason = "replaced_app"
+	reasonAppUnreachable reason = "app_unreachable"
+	reasonOpenLimit      reason = "open_limit"
+	reasonStopping       reason = "stopping"
+	reasonInternal       reason = "internal_error"
 )
 
-// ways lists every outcome with its reasons, so that a series is there before
-// the first connection.
-var ways = map[outcome][]reason{
-	outTunnel: {whyClean, whyInterrupted},
-	outApp:    {whyNoIntercept, whyNoAnswer, whyOwnerAway, whyRefused, whyHeldLimit},
-	outReset:  {whyRejected, whyReplaced, whyNoApp, whyOpenLimit, whyStopping, whyAgentFailed},
+// reasonsByOutcome lists the valid label pairs, so that every series is exported
+// from the start.
+var reasonsByOutcome = map[outcome][]reason{
+	outcomeTunnel: {reasonClean, reasonInterrupted},
+	outcomeApp:    {reasonNoIntercept, reasonRoutesUnknown, reasonOwnerAway, reasonRefused, reasonHeldLimit},
+	outcomeReset:  {reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOpenLimit, reasonStopping, reasonInternal},
 }
 
-// Metrics count what agents and their connections do. They are registered by
-// whoever makes them.
+// metrics counts connections, datagrams and bytes.
 type Metrics struct {
-	connections *prometheus.CounterVec
-	open, held  prometheus.Gauge
-	retries     prometheus.Counter
-	reviews     *prometheus.CounterVec
-	hidden      *prometheus.CounterVec
-	existing    *prometheus.CounterVec
-	armed       prometheus.Gauge
-	armFailures prometheus.Counter
-	arrivals    *prometheus.CounterVec
-	sessions    prometheus.Gauge
-	// dialsDropped counts requests to connect from a pod that found no room.
+	connections     *prometheus.CounterVec
+	open, held      prometheus.Gauge
+	retries         prometheus.Counter
+	reviews         *prometheus.CounterVec
+	sourceLost      *prometheus.CounterVec
+	existing        *prometheus.CounterVec
+	armed           prometheus.Gauge
+	armFailures     prometheus.Counter
+	arrivals        *prometheus.CounterVec
+	sessions        prometheus.Gauge
 	dialsDropped    prometheus.Counter
 	serviceFailures prometheus.Counter
 	reg             prometheus.Registerer
@@ -69,7 +64,6 @@ type Metrics struct {
 	datagrams       *udp.Counters
 }
 
-// NewMetrics makes the metrics and registers them.
 func NewMetrics(reg prometheus.Registerer) *Metrics {
 	counter := func(name, help string) prometheus.Counter {
 		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
@@ -82,12 +76,12 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	}
 	m := &Metrics{
 		connections: vec("trivet_node_connections_total",
-			"Stolen connections by what became of them (tunnel, app, reset) and why.", "outcome", "reason"),
-		open:    gauge("trivet_node_connections_open", "Stolen connections that have not ended."),
-		held:    gauge("trivet_node_connections_held", "Stolen connections that wait for the owner's end of a tunnel."),
-		retries: counter("trivet_node_tunnel_retries_total", "Attempts to open a tunnel after one that failed."),
-		hidden: vec("trivet_node_visitors_hidden_total",
-			"Connections that went on to an app which could not be shown the visitor's address, by reason.", "reason"),
+			"Stolen connections by outcome (tunnel, app, reset) and reason.", "outcome", "reason"),
+		open:    gauge("trivet_node_connections_open", "Stolen connections currently open."),
+		held:    gauge("trivet_node_connections_held", "Stolen connections waiting for a tunnel."),
+		retries: counter("trivet_node_tunnel_retries_total", "Retried attempts to open a tunnel."),
+		sourceLost: vec("trivet_node_visitors_hidden_total",
+			"Connections forwarded to the application without their source address, by reason.", "reason"),
 		existing: vec("trivet_node_existing_ended_total",
 			"Connections of visitors with an app that were ended because an intercept asked for it, by mode.", "mode"),
 		reviews: vec("trivet_node_reviews_total", "Reviews of intercepts by disposition.", "disposition"),
@@ -98,7 +92,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			"Agent sessions by how they came about (arrive, reconnect).", "how"),
 		sessions: gauge("trivet_node_agents_connected", "Agents whose session is held by a server."),
 		dialsDropped: counter("trivet_node_dial_requests_dropped_total",
-			"Requests of the manager to connect from a pod that found too many under way."),
+			"Outbound dial requests dropped because too many were in progress."),
 		serviceFailures: counter("trivet_node_agent_service_failures_total",
 			"Times that the agent service could not listen in a pod, or stopped doing so."),
 		reg:   reg,
@@ -107,7 +101,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	bytes := func(direction string, load func() uint64) prometheus.Collector {
 		return prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name:        "trivet_node_tunnel_bytes_total",
-			Help:        "Bytes that tunnels carried, to the owners of intercepts and back to visitors.",
+			Help:        "Bytes tunneled for intercepts, by direction.",
 			ConstLabels: prometheus.Labels{"direction": direction},
 		}, func() float64 { return float64(load()) })
 	}
@@ -117,33 +111,33 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	} {
 		reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "trivet_node_datagrams_total",
-			Help: "Datagrams of intercepted UDP ports by what became of them: received or answered; dropped because there were " +
-				"too many flows or too much waited, or because the answer could not be sent.",
+			Help: "Datagrams on intercepted UDP ports, by result: received, answered, or dropped " +
+				"(no_flow: flow limit, no_room: queue limit, unsent: send error).",
 			ConstLabels: prometheus.Labels{"result": result},
 		}, func() float64 { return float64(load()) }))
 	}
 	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "trivet_node_flows_displaced_total",
-		Help: "Flows of datagrams that were quiet and made room for new ones.",
+		Help: "Idle UDP flows evicted to make room for new ones.",
 	}, func() float64 { return float64(m.datagrams.Displaced.Load()) }))
-	reg.MustRegister(m.connections, m.open, m.held, m.retries, m.reviews, m.hidden, m.existing, m.armed, m.armFailures, m.arrivals,
+	reg.MustRegister(m.connections, m.open, m.held, m.retries, m.reviews, m.sourceLost, m.existing, m.armed, m.armFailures, m.arrivals,
 		m.sessions, m.dialsDropped, m.serviceFailures, bytes("to_owner", m.bytes.Out.Load), bytes("to_visitor", m.bytes.In.Load))
 	for _, mode := range []existing.Mode{existing.Drain, existing.Kill} {
 		m.existing.WithLabelValues(string(mode))
 	}
-	for _, why := range sourceip.Reasons() {
-		m.hidden.WithLabelValues(why)
+	for _, cause := range sourceip.Reasons() {
+		m.sourceLost.WithLabelValues(cause)
 	}
-	for out, reasons := range ways {
-		for _, why := range reasons {
-			m.connections.WithLabelValues(string(out), string(why))
+	for out, reasons := range reasonsByOutcome {
+		for _, cause := range reasons {
+			m.connections.WithLabelValues(string(out), string(cause))
 		}
 	}
 	return m
 }
 
-// follow shows what clients have open from pods.
-func (m *Metrics) follow(d *tunnel.Dialer) {
+// registerDialer exports the statistics of outbound connections.
+func (m *Metrics) registerDialer(d *tunnel.Dialer) {
 	gauge := func(name, help string, load func(tunnel.DialerStats) float64) {
 		m.reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return load(d.Stats()) }))
 	}
@@ -152,10 +146,10 @@ func (m *Metrics) follow(d *tunnel.Dialer) {
 			Name: name, Help: help, ConstLabels: prometheus.Labels{label: value},
 		}, func() float64 { return float64(load(d.Stats())) }))
 	}
-	gauge("trivet_node_outbound_connections", "Connections of clients from pods that are open now.",
+	gauge("trivet_node_outbound_connections", "Outbound connections from pods currently open.",
 		func(s tunnel.DialerStats) float64 { return float64(s.Open) })
 	const dials, bytes = "trivet_node_outbound_dials_total", "trivet_node_outbound_bytes_total"
-	const dialsHelp, bytesHelp = "Connections that clients wanted from pods, by outcome.", "Bytes of connections of clients from pods."
+	const dialsHelp, bytesHelp = "Outbound dials from pods, by outcome.", "Bytes on outbound connections from pods, by direction."
 	count(dials, dialsHelp, "outcome", "reached", func(s tunnel.DialerStats) uint64 { return s.Reached })
 	count(dials, dialsHelp, "outcome", "failed", func(s tunnel.DialerStats) uint64 { return s.Failed })
 	count(dials, dialsHelp, "outcome", "refused", func(s tunnel.DialerStats) uint64 { return s.Refused })
@@ -163,6 +157,6 @@ func (m *Metrics) follow(d *tunnel.Dialer) {
 	count(bytes, bytesHelp, "direction", "from_client", func(s tunnel.DialerStats) uint64 { return s.FromPeers })
 }
 
-func (m *Metrics) ended(out outcome, why reason) {
-	m.connections.WithLabelValues(string(out), string(why)).Inc()
+func (m *Metrics) recordOutcome(out outcome, cause reason) {
+	m.connections.WithLabelValues(string(out), string(cause)).Inc()
 }

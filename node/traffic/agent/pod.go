@@ -12,72 +12,70 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// stolen is a connection that came from a pod's steal listener, or what a visitor
-// sends to a UDP port.
-type stolen struct {
+// inbound is a stolen TCP connection or UDP flow.
+type inbound struct {
 	conn     net.Conn
 	protocol steal.Protocol
-	// dst is what the visitor dialled.
-	dst netip.AddrPort
-	at  time.Time
-	pod *attached
-	// idle ends it when nothing moves; zero means the tunnel's own limit.
-	idle time.Duration
+	// dst is the original destination.
+	dst      netip.AddrPort
+	accepted time.Time
+	pod      *Pod
+	// idleTimeout overrides the tunnel's default if nonzero.
+	idleTimeout time.Duration
 }
 
-// port is the one that the visitor dialled.
-func (s stolen) port() portID { return portID{s.dst.Port(), s.protocol} }
+func (s inbound) port() Port { return Port{s.dst.Port(), s.protocol} }
 
-// attached is what an agent and its connections share: the backend, the routes
-// and the session. It lives until the last of them has let go.
-type attached struct {
+// Pod is the state that an agent shares with its connections. It is reference
+// counted, because connections can outlive the agent.
+type Pod struct {
 	name    string
-	backend steal.Backend
-	routes  *routes
+	Backend steal.Backend
+	Routes  *Routes
 	logger  *slog.Logger
-	// session is the agent's, "" before it arrived.
+	// session holds the agent's session ID, or nil while it has none.
 	session *atomic.Pointer[string]
-	// service is where clients connect to in the pod; nil: nowhere.
+	// service is nil if the agent service is disabled.
 	service *agentapi.Service
-	// held counts connections that wait for a tunnel, heldFlows those of UDP: they
-	// come in masses, and must not take the place of the others.
+	// held and heldFlows count the TCP connections and UDP flows waiting for a
+	// tunnel. They are separate so that a UDP flood cannot crowd out TCP.
 	held, heldFlows atomic.Int64
-	// yielded: another process has what is armed, and what comes.
+	// yielded is set once the next process owns the armed ports.
 	yielded atomic.Bool
-	// taking has the loops that take what comes.
-	taking sync.WaitGroup
+	// loops tracks the accept and receive loops.
+	loops sync.WaitGroup
 
-	mu    sync.Mutex
-	users int // guarded by mu
+	mu   sync.Mutex
+	refs int // guarded by mu
 }
 
-// use adds a user; it fails when the last one has let go already.
-func (a *attached) use() bool {
+// Acquire adds a reference. It returns false if the backend is already closed.
+func (a *Pod) Acquire() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.users == 0 {
+	if a.refs == 0 {
 		return false
 	}
-	a.users++
+	a.refs++
 	return true
 }
 
-// release lets go. The last one closes the backend.
-func (a *attached) release() {
+// Release drops a reference. Dropping the last one closes the backend.
+func (a *Pod) Release() {
 	a.mu.Lock()
-	a.users--
-	last := a.users == 0
+	a.refs--
+	last := a.refs == 0
 	a.mu.Unlock()
 	if !last {
 		return
 	}
-	if err := a.backend.Close(); err != nil {
-		a.logger.Warn("attachment did not close in order", "pod", a.name, "err", err)
+	if err := a.Backend.Close(); err != nil {
+		a.logger.Warn("failed to close steal backend", "pod", a.name, "err", err)
 	}
 }
 
 // sessionID returns the agent's session, or "".
-func (a *attached) sessionID() string {
+func (a *Pod) sessionID() string {
 	if p := a.session.Load(); p != nil {
 		return *p
 	}

@@ -8,20 +8,19 @@ import (
 	"trivet/internal/actor"
 )
 
-// replacement is what was last asked of Config.Replace.
+// replacement tracks the latest call to Config.Replace.
 type replacement struct {
 	containers []string // sorted
 	pending    bool
 	err        error
-	again      bool // it is to be asked for once more, though it is the same
+	retry      bool // repeat the call even if containers is unchanged
 }
 
-// errUnanswered: whoever pauses containers has ended.
-var errUnanswered = errors.New("nobody said whether its container is paused")
+var errPauseAborted = errors.New("agent stopped while pausing the container")
 
-// replace has the apps paused that the plan replaces, and the others go on. failed are
-// ports that are not armed: their app is still needed.
-func (a *agentActor) replace(ctx *actor.Ctx[Msg], p plan, failed map[portID]error) {
+// pauseReplaced pauses the containers that p replaces and resumes the others. Ports
+// in failed are not armed, so they still need their container.
+func (a *agentActor) pauseReplaced(ctx *actor.Ctx[Msg], p plan, failed map[Port]error) {
 	if a.cfg.Replace == nil {
 		return
 	}
@@ -32,7 +31,7 @@ func (a *agentActor) replace(ctx *actor.Ctx[Msg], p plan, failed map[portID]erro
 		}
 	}
 	slices.Sort(containers)
-	if slices.Equal(containers, a.replaced.containers) && !a.replaced.again {
+	if slices.Equal(containers, a.replaced.containers) && !a.replaced.retry {
 		return
 	}
 	a.replaced = replacement{containers: containers, pending: true}
@@ -42,24 +41,24 @@ func (a *agentActor) replace(ctx *actor.Ctx[Msg], p plan, failed map[portID]erro
 		case err := <-done:
 			return replaced{containers, err}
 		case <-ctx.Done():
-			return replaced{containers, errUnanswered}
+			return replaced{containers, errPauseAborted}
 		}
 	})
 }
 
 func (a *agentActor) onReplaced(ctx *actor.Ctx[Msg], m replaced) {
 	if !slices.Equal(m.containers, a.replaced.containers) {
-		return // something else was asked for meanwhile
+		return // superseded by a later request
 	}
 	a.replaced.pending, a.replaced.err = false, m.err
-	a.apply(ctx)
+	a.reconcile(ctx)
 }
 
-// retryReplacing has the next look at the plan ask again after a failure.
-func (a *agentActor) retryReplacing() { a.replaced.again = a.replaced.err != nil }
+// retryReplacing makes the next reconciliation retry a failed pause.
+func (a *agentActor) retryReplacing() { a.replaced.retry = a.replaced.err != nil }
 
-// endReplacing has the apps go on.
-func (a *agentActor) endReplacing() {
+// resumeReplaced resumes all paused containers.
+func (a *agentActor) resumeReplaced() {
 	if len(a.replaced.containers) > 0 {
 		a.cfg.Replace(a.cfg.Pod.UID, nil)
 	}

@@ -12,19 +12,19 @@ import (
 	"trivet/test/wait"
 )
 
-// pauser notes what is to be paused, and answers when it is told to.
-type pauser struct {
-	mu      sync.Mutex
-	wishes  []string     // guarded by mu
-	waiting []chan error // guarded by mu
-	hold    bool
+// fakePauser records pause requests. If hold is set, they complete only on reply.
+type fakePauser struct {
+	mu       sync.Mutex
+	requests []string     // guarded by mu
+	waiting  []chan error // guarded by mu
+	hold     bool
 }
 
-func (p *pauser) replace(uid string, containers []string) <-chan error {
+func (p *fakePauser) replace(uid string, containers []string) <-chan error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	done := make(chan error, 1)
-	p.wishes = append(p.wishes, uid+": "+strings.Join(containers, " "))
+	p.requests = append(p.requests, uid+": "+strings.Join(containers, " "))
 	if p.hold {
 		p.waiting = append(p.waiting, done)
 	} else {
@@ -33,7 +33,7 @@ func (p *pauser) replace(uid string, containers []string) <-chan error {
 	return done
 }
 
-func (p *pauser) answer(err error) {
+func (p *fakePauser) reply(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, w := range p.waiting {
@@ -42,73 +42,73 @@ func (p *pauser) answer(err error) {
 	p.waiting, p.hold = nil, false
 }
 
-func (p *pauser) asked(want ...string) func() bool {
+func (p *fakePauser) requested(want ...string) func() bool {
 	return func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return slices.Equal(p.wishes, want)
+		return slices.Equal(p.requests, want)
 	}
 }
 
-func replacing(i *manager.InterceptInfo) { i.Spec.Replace = true }
+func withReplace(i *manager.InterceptInfo) { i.Spec.Replace = true }
 
-func TestInterceptIsApprovedOnceTheAppIsAway(t *testing.T) {
+func TestReplaceApprovedAfterPause(t *testing.T) {
 	t.Parallel()
-	p := &pauser{hold: true}
-	r := newRig(t, rigOptions{replace: p.replace})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", replacing))
-	wait.Until(t, "the wish for a pause", p.asked("uid-0: app"))
+	p := &fakePauser{hold: true}
+	r := newFixture(t, fixtureOptions{replace: p.replace})
+	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withReplace))
+	wait.Until(t, "the pause request", p.requested("uid-0: app"))
 	if got := r.manager.State().Reviews; len(got) > 0 {
-		t.Errorf("reviews before the app is away: %v", got)
+		t.Errorf("reviews before the pause = %v, want none", got)
 	}
-	p.answer(nil)
+	p.reply(nil)
 	r.awaitActive("client-1:one")
 	r.manager.SetIntercepts()
-	wait.Until(t, "the wish for its end", p.asked("uid-0: app", "uid-0: "))
-	// One that does not replace the app needs no pause.
+	wait.Until(t, "the resume request", p.requested("uid-0: app", "uid-0: "))
+	// An ordinary intercept pauses nothing.
 	r.activate()
-	if !p.asked("uid-0: app", "uid-0: ")() {
-		t.Errorf("wishes are %q", p.wishes)
+	if !p.requested("uid-0: app", "uid-0: ")() {
+		t.Errorf("unexpected requests %q", p.requests)
 	}
 }
 
-func TestInterceptIsRefusedWhenTheAppStays(t *testing.T) {
+func TestReplaceRejectedWhenPauseFails(t *testing.T) {
 	t.Parallel()
-	p := &pauser{hold: true}
-	r := newRig(t, rigOptions{replace: p.replace})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", replacing))
-	wait.Until(t, "the wish for a pause", p.asked("uid-0: app"))
-	p.answer(errors.New("there is no freezer"))
-	r.manager.Await("a refusal", func(s managertest.State) bool {
+	p := &fakePauser{hold: true}
+	r := newFixture(t, fixtureOptions{replace: p.replace})
+	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withReplace))
+	wait.Until(t, "the pause request", p.requested("uid-0: app"))
+	p.reply(errors.New("freezer unavailable"))
+	r.manager.Await("the rejection", func(s managertest.State) bool {
 		i := s.Intercepts["client-1:one"]
-		return i.GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR && strings.Contains(i.GetMessage(), "there is no freezer")
+		return i.GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR && strings.Contains(i.GetMessage(), "freezer unavailable")
 	})
-	wait.Until(t, "the wish for no pause", p.asked("uid-0: app", "uid-0: "))
+	wait.Until(t, "the resume request", p.requested("uid-0: app", "uid-0: "))
 }
 
-func TestReplacingIsTriedAgainForAnActiveIntercept(t *testing.T) {
+func TestPauseRetriedForActiveIntercept(t *testing.T) {
 	t.Parallel()
-	p := &pauser{hold: true}
-	r := newRig(t, rigOptions{replace: p.replace})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", replacing, func(i *manager.InterceptInfo) {
+	p := &fakePauser{hold: true}
+	r := newFixture(t, fixtureOptions{replace: p.replace})
+	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withReplace, func(i *manager.InterceptInfo) {
 		i.Disposition = manager.InterceptDispositionType_ACTIVE
 	}))
-	wait.Until(t, "the wish for a pause", p.asked("uid-0: app"))
-	p.answer(errors.New("containerd does not answer"))
-	wait.Until(t, "another wish", p.asked("uid-0: app", "uid-0: app"))
+	wait.Until(t, "the pause request", p.requested("uid-0: app"))
+	p.reply(errors.New("containerd unreachable"))
+	wait.Until(t, "a second pause request", p.requested("uid-0: app", "uid-0: app"))
 	r.manager.SetIntercepts()
-	wait.Until(t, "the wish for no pause", p.asked("uid-0: app", "uid-0: app", "uid-0: "))
+	wait.Until(t, "the resume request", p.requested("uid-0: app", "uid-0: app", "uid-0: "))
 }
 
-func TestAppComesBackWithTheEndOfTheAgent(t *testing.T) {
+func TestRetireResumesContainer(t *testing.T) {
 	t.Parallel()
-	p := &pauser{}
-	r := newRig(t, rigOptions{replace: p.replace})
-	r.activate(replacing)
+	p := &fakePauser{}
+	r := newFixture(t, fixtureOptions{replace: p.replace})
+	r.activate(withReplace)
 	if err := r.agent.Retire(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if !p.asked("uid-0: app", "uid-0: ")() {
-		t.Errorf("wishes are %q", p.wishes)
+	if !p.requested("uid-0: app", "uid-0: ")() {
+		t.Errorf("unexpected requests %q", p.requests)
 	}
 }

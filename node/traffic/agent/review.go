@@ -17,29 +17,29 @@ import (
 )
 
 const (
-	// reviewAgain is how long after an answered review a snapshot that still
-	// shows the intercept waiting is taken for old.
-	reviewAgain = 2 * time.Second
-	// reviewRetry is the wait after a review that did not reach a server.
-	reviewRetry = 100 * time.Millisecond
+	// reviewCooldown is how long after a successful review a snapshot that still
+	// shows the intercept waiting is considered stale.
+	reviewCooldown = 2 * time.Second
+	// reviewRetryDelay is the delay after a failed review RPC.
+	reviewRetryDelay = 100 * time.Millisecond
 )
 
-// review is what was said, or is being said, about a waiting intercept.
-type review struct {
+// reviewState tracks the review of a waiting intercept.
+type reviewState struct {
 	sending bool
-	// until is when it may be said again.
+	// until is the earliest time to resend it.
 	until time.Time
 }
 
-// approval says that the pod serves the intercept.
-func (a *agentActor) approval(port portID, s served) *manager.ReviewInterceptRequest {
-	message := "served on node " + a.cfg.Node + " by " + a.pod.backend.Name()
+// approvalReview returns the review that activates s.
+func (a *agentActor) approvalReview(port Port, s served) *manager.ReviewInterceptRequest {
+	message := "served on node " + a.cfg.Node + " by " + a.pod.Backend.Name()
 	if port.Protocol == steal.TCP {
-		if err := a.pod.backend.HidesVisitors(netip.AddrPortFrom(a.cfg.Pod.IP, port.Number)); err != nil {
+		if err := a.pod.Backend.HidesVisitors(netip.AddrPortFrom(a.cfg.Pod.IP, port.Number)); err != nil {
 			message += "; " + err.Error()
 		}
 	}
-	if text := a.visits[port]; text != "" {
+	if text := a.existingNotes[port]; text != "" {
 		message += "; " + text
 	}
 	req := &manager.ReviewInterceptRequest{
@@ -61,38 +61,39 @@ func (a *agentActor) approval(port portID, s served) *manager.ReviewInterceptReq
 	return req
 }
 
-// disapproval says that the pod does not serve the intercept, and why.
-func disapproval(message string) *manager.ReviewInterceptRequest {
+// rejectionReview returns a review that rejects an intercept with message.
+func rejectionReview(message string) *manager.ReviewInterceptRequest {
 	return &manager.ReviewInterceptRequest{
 		Disposition: manager.InterceptDispositionType_AGENT_ERROR, Message: message,
 	}
 }
 
-// review sends a review, unless that was done a moment ago.
-func (a *agentActor) review(ctx *actor.Ctx[Msg], intercept string, req *manager.ReviewInterceptRequest) {
+// submitReview sends req unless a review of the intercept is in flight or was just
+// sent.
+func (a *agentActor) submitReview(ctx *actor.Ctx[Msg], intercept string, req *manager.ReviewInterceptRequest) {
 	id := a.session.Load()
-	if id == nil || !a.current {
-		return // another snapshot is to come
+	if id == nil || !a.snapshotCurrent {
+		return // the next snapshot triggers the review
 	}
 	r := a.reviews[intercept]
 	if r != nil && (r.sending || time.Now().Before(r.until)) {
 		return
 	}
-	a.reviews[intercept] = &review{sending: true}
+	a.reviews[intercept] = &reviewState{sending: true}
 	req.Id, req.Session = intercept, &manager.SessionInfo{SessionId: *id}
 	a.cfg.Metrics.reviews.WithLabelValues(req.GetDisposition().String()).Inc()
-	a.cfg.Logger.Info("intercept is reviewed", "intercept", intercept,
+	a.cfg.Logger.Info("reviewing intercept", "intercept", intercept,
 		"disposition", req.GetDisposition().String(), "message", req.GetMessage())
 	pool := a.cfg.Pool
 	ctx.Go("review", func(ctx context.Context) Msg {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		_, err := send(ctx, pool, req)
+		_, err := sendReview(ctx, pool, req)
 		return reviewed{intercept, err}
 	})
 }
 
-func send(ctx context.Context, pool *control.Pool, req *manager.ReviewInterceptRequest) (*emptypb.Empty, error) {
+func sendReview(ctx context.Context, pool *control.Pool, req *manager.ReviewInterceptRequest) (*emptypb.Empty, error) {
 	conn, err := pool.Current().Control()
 	if err != nil {
 		return nil, err
@@ -103,25 +104,25 @@ func send(ctx context.Context, pool *control.Pool, req *manager.ReviewInterceptR
 func (a *agentActor) onReviewed(ctx *actor.Ctx[Msg], m reviewed) {
 	r := a.reviews[m.intercept]
 	if r == nil {
-		return // it stopped waiting meanwhile
+		return // no longer waiting
 	}
 	r.sending = false
-	wait := reviewAgain
+	wait := reviewCooldown
 	switch status.Code(m.err) {
-	case codes.OK, codes.NotFound: // NotFound: removed meanwhile
+	case codes.OK, codes.NotFound: // NotFound: the intercept was removed
 	default:
-		wait = reviewRetry
-		a.cfg.Logger.Warn("review did not reach the manager", "intercept", m.intercept, "err", control.Describe(m.err))
+		wait = reviewRetryDelay
+		a.cfg.Logger.Warn("failed to send review; retrying", "intercept", m.intercept, "err", control.Describe(m.err))
 	}
 	r.until = time.Now().Add(wait)
 	ctx.After(wait, recheck{})
 }
 
-// forgetReviews forgets those of intercepts that no longer wait, so that one
-// which waits again is reviewed at once.
-func (a *agentActor) forgetReviews() {
+// pruneReviews drops the state of intercepts that are no longer waiting, so that
+// they are reviewed immediately if they wait again.
+func (a *agentActor) pruneReviews() {
 	waiting := map[string]bool{}
-	for _, info := range a.list {
+	for _, info := range a.intercepts {
 		if info.GetDisposition() == manager.InterceptDispositionType_WAITING {
 			waiting[info.GetId()] = true
 		}

@@ -7,83 +7,83 @@ import (
 	"sync"
 )
 
-// route is a target for as long as it stands.
-type route struct {
-	target
-	// ctx ends when connections of the port no longer go there.
+// A Route binds a port to a Target.
+type Route struct {
+	Target
+	// ctx is canceled when the route is removed or replaced.
 	ctx    context.Context
 	cancel context.CancelFunc
-	// life ends when there is no such intercept any more, with what is open.
-	life context.Context
+	// interceptCtx is canceled when the intercept is removed, which closes its
+	// carrier streams.
+	interceptCtx context.Context
 }
 
-// life is an intercept's, for as long as the manager knows it.
-type life struct {
-	ctx context.Context
-	end context.CancelFunc
+// A lifetime lasts as long as the manager knows an intercept.
+type lifetime struct {
+	ctx    context.Context
+	cancel context.CancelFunc
 }
 
-// routes say where stolen connections go. The actor replaces them, the
-// connections read them. The zero value is not usable; make one with
-// newRoutes.
-type routes struct {
-	mu      sync.Mutex
-	byPort  map[portID]*route // guarded by mu
-	known   bool              // guarded by mu; the manager has spoken
-	closed  bool              // guarded by mu; the agent is gone
-	lives   map[string]life   // guarded by mu; by intercept
-	changed chan struct{}     // guarded by mu; closed at any change
+// Routes is a pod's routing table. The agent writes it and connections read it. It
+// is safe for concurrent use.
+type Routes struct {
+	mu        sync.Mutex
+	byPort    map[Port]*Route     // guarded by mu
+	known     bool                // guarded by mu; Set has been called
+	closed    bool                // guarded by mu
+	lifetimes map[string]lifetime // guarded by mu; by intercept
+	changed   chan struct{}       // guarded by mu; closed and replaced on every change
 }
 
-func newRoutes() *routes {
-	return &routes{byPort: map[portID]*route{}, lives: map[string]life{}, changed: make(chan struct{})}
+func newRoutes() *Routes {
+	return &Routes{byPort: map[Port]*Route{}, lifetimes: map[string]lifetime{}, changed: make(chan struct{})}
 }
 
-// lookup returns where connections of the port go, nil for the app. While
-// known is false nobody can tell yet; changed is closed when that may have
-// changed.
-func (r *routes) lookup(port portID) (to *route, known bool, changed <-chan struct{}) {
+// Lookup returns the route for port, or nil if its traffic belongs to the
+// application. known is false until the first Set or Close. changed is closed on
+// the next update.
+func (r *Routes) Lookup(port Port) (to *Route, known bool, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.byPort[port], r.known || r.closed, r.changed
 }
 
-// set replaces all routes. One whose target is the same as before stays.
-func (r *routes) set(targets map[portID]target) {
+// Set replaces all routes, keeping those whose target is unchanged.
+func (r *Routes) Set(targets map[Port]Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
 		return
 	}
-	next := make(map[portID]*route, len(targets))
+	next := make(map[Port]*Route, len(targets))
 	for port, t := range targets {
-		if old := r.byPort[port]; old != nil && old.target == t {
+		if old := r.byPort[port]; old != nil && old.Target == t {
 			next[port] = old
 			delete(r.byPort, port)
 			continue
 		}
 		ctx, cancel := context.WithCancel(context.Background())
-		l, ok := r.lives[t.Intercept]
+		l, ok := r.lifetimes[t.Intercept]
 		if !ok {
-			l.ctx, l.end = context.WithCancel(context.Background())
-			r.lives[t.Intercept] = l
+			l.ctx, l.cancel = context.WithCancel(context.Background())
+			r.lifetimes[t.Intercept] = l
 		}
-		next[port] = &route{target: t, ctx: ctx, cancel: cancel, life: l.ctx}
+		next[port] = &Route{Target: t, ctx: ctx, cancel: cancel, interceptCtx: l.ctx}
 	}
-	r.replace(next)
+	r.replaceLocked(next)
 	r.known = true
 }
 
-// open lists the intercepts that may have something open.
-func (r *routes) open() []string {
+// Intercepts returns the IDs of the intercepts that may have open connections.
+func (r *Routes) Intercepts() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Collect(maps.Keys(r.lives))
+	return slices.Collect(maps.Keys(r.lifetimes))
 }
 
-// end ends what is open of an intercept that there is no more. One that has a route
-// is there again: its connections must not end as soon as they begin.
-func (r *routes) end(intercept string) {
+// EndIntercept closes the carrier streams of a removed intercept. It does nothing
+// if the intercept has a route, which means that it was created again.
+func (r *Routes) EndIntercept(intercept string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, to := range r.byPort {
@@ -91,15 +91,15 @@ func (r *routes) end(intercept string) {
 			return
 		}
 	}
-	if l, ok := r.lives[intercept]; ok {
-		l.end()
-		delete(r.lives, intercept)
+	if l, ok := r.lifetimes[intercept]; ok {
+		l.cancel()
+		delete(r.lifetimes, intercept)
 	}
 }
 
-// forget ends an intercept that there is no more, in a process that takes no connections:
-// nobody has told it that the route is gone.
-func (r *routes) forget(intercept string) {
+// RemoveIntercept deletes an intercept's routes and then ends it. It is for yielded
+// pods, whose routes are no longer updated by Set.
+func (r *Routes) RemoveIntercept(intercept string) {
 	r.mu.Lock()
 	for port, to := range r.byPort {
 		if to.Intercept == intercept {
@@ -108,21 +108,21 @@ func (r *routes) forget(intercept string) {
 		}
 	}
 	r.mu.Unlock()
-	r.end(intercept)
+	r.EndIntercept(intercept)
 }
 
-// close sends everything to the app from now on.
-func (r *routes) close() {
+// Close permanently routes all new connections to the application.
+func (r *Routes) Close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.closed {
 		r.closed = true
-		r.replace(map[portID]*route{})
+		r.replaceLocked(map[Port]*Route{})
 	}
 }
 
-// replace ends what is left of the old routes. It is called with mu held.
-func (r *routes) replace(next map[portID]*route) {
+// replaceLocked cancels the routes left in byPort and installs next.
+func (r *Routes) replaceLocked(next map[Port]*Route) {
 	for _, old := range r.byPort {
 		old.cancel()
 	}

@@ -19,192 +19,189 @@ import (
 )
 
 const (
-	// openTimeout bounds connecting to a server and its part of the handshake,
-	// which needs nobody else: a server that hangs is left for the next one.
+	// openTimeout bounds the handshake with a server, so that a hung server is
+	// skipped.
 	openTimeout = time.Second
-	// firstAnswer is how long the first attempt waits for the owner's end; the
-	// later ones wait for as long as is left. A request to dial that was under
-	// way to a server when that server died is answered by nobody, and the
-	// owner is back on another server long before this.
-	firstAnswer = 1500 * time.Millisecond
-	// retryMin and retryMax are the wait between attempts while the owner is
-	// away; a thousand connections may be waiting.
-	retryMin = 20 * time.Millisecond
-	retryMax = 400 * time.Millisecond
-	// appTimeout is how long the app has to take a connection.
-	appTimeout = 5 * time.Second
+	// firstAttemptTimeout bounds the first wait for the client; later attempts use
+	// the remaining hold time. A dial request is lost if its server dies, and by this
+	// time the client has reconnected elsewhere.
+	firstAttemptTimeout = 1500 * time.Millisecond
+	// retryMin and retryMax bound the backoff while the client is unreachable.
+	retryMin       = 20 * time.Millisecond
+	retryMax       = 400 * time.Millisecond
+	appDialTimeout = 5 * time.Second
 )
 
 // connection is a stolen connection that is being served.
 type connection struct {
-	tunnels *Tunnels
-	stolen
-	// to is where it was last meant to go; nil: to the app.
-	to       *route
+	forwarder *Forwarder
+	inbound
+	// to is the most recent route, or nil for the application.
+	to       *Route
 	released sync.Once
 }
 
-// run serves the connection and says what became of it.
+// run serves the connection until it closes and returns its outcome.
 func (c *connection) run(ctx context.Context) (outcome, reason) {
-	defer c.released.Do(c.pod.release)
-	// From here on the connection ends with the process, wherever it is: with
-	// a reset, so that nobody takes what has come through for all there is.
+	defer c.released.Do(c.pod.Release)
+	// If this process dies, the peer must see a reset and not mistake a truncated
+	// stream for a complete one.
 	tunnel.ResetOnClose(c.conn, true)
 	stop := context.AfterFunc(ctx, func() { tunnel.Reset(c.conn) })
 	defer stop()
 
-	metrics := c.tunnels.cfg.Metrics
+	metrics := c.forwarder.cfg.Metrics
 	held := &c.pod.held
 	if c.protocol == steal.UDP {
 		held = &c.pod.heldFlows
 	}
-	if held.Add(1) > int64(c.tunnels.cfg.MaxHeld) {
+	if held.Add(1) > int64(c.forwarder.cfg.MaxHeld) {
 		held.Add(-1)
-		c.to, _, _ = c.pod.routes.lookup(c.port())
-		return c.toApp(ctx, whyHeldLimit)
+		c.to, _, _ = c.pod.Routes.Lookup(c.port())
+		return c.forwardToApp(ctx, reasonHeldLimit)
 	}
 	metrics.held.Inc()
-	owner, out, why := c.dial(ctx)
+	serve, out, cause := c.openTunnel(ctx)
 	metrics.held.Dec()
 	held.Add(-1)
 
 	switch {
-	case owner != nil:
-		c.let()
-		return c.carry(ctx, owner)
-	case out == outApp:
-		return c.toApp(ctx, why)
+	case serve != nil:
+		c.releasePod()
+		return c.runTunnel(ctx, serve)
+	case out == outcomeApp:
+		return c.forwardToApp(ctx, cause)
 	}
 	tunnel.Reset(c.conn)
-	return out, why
+	return out, cause
 }
 
-// let releases the pod as soon as the connection needs nothing of it any more.
-// Datagrams are answered by the pod's sockets, to the end.
-func (c *connection) let() {
+// releasePod drops a TCP connection's pod reference early. A UDP flow keeps it,
+// because replies use the pod's sockets.
+func (c *connection) releasePod() {
 	if c.protocol != steal.UDP {
-		c.released.Do(c.pod.release)
+		c.released.Do(c.pod.Release)
 	}
 }
 
-// carry moves bytes through the tunnel until both directions have ended.
-func (c *connection) carry(ctx context.Context, owner ownerEnd) (outcome, reason) {
-	err := owner(ctx)
-	if err == nil || c.protocol == steal.UDP && endsFlow(err) {
-		return outTunnel, whyClean
+// runTunnel calls serve and classifies the result.
+func (c *connection) runTunnel(ctx context.Context, serve tunnelFunc) (outcome, reason) {
+	err := serve(ctx)
+	if err == nil || c.protocol == steal.UDP && isNormalFlowEnd(err) {
+		return outcomeTunnel, reasonClean
 	}
-	c.tunnels.cfg.Logger.Debug("tunnel was interrupted", "pod", c.pod.name, "visitor", c.conn.RemoteAddr(), "err", err)
-	return outTunnel, whyInterrupted
+	c.forwarder.cfg.Logger.Debug("tunnel interrupted", "pod", c.pod.name, "source", c.conn.RemoteAddr(), "err", err)
+	return outcomeTunnel, reasonInterrupted
 }
 
-// ownerEnd is a tunnel whose other end, the owner's, has reached its target. It has
-// to be called: it moves bytes until both directions have ended.
-type ownerEnd func(ctx context.Context) error
+// A tunnelFunc copies data over an established tunnel until both directions close.
+// It must be called exactly once.
+type tunnelFunc func(ctx context.Context) error
 
-// overStream is the end of a published tunnel. end has to be told how it went.
-func (c *connection) overStream(s tunnel.Stream, side tunnel.Side, end func(error)) ownerEnd {
+// streamTunnel serves a Telepresence gRPC tunnel and passes the result to end.
+func (c *connection) streamTunnel(s tunnel.Stream, side tunnel.Side, end func(error)) tunnelFunc {
 	return func(ctx context.Context) error {
-		var err error = errStopped // unless Serve returns
+		var err error = errStopped // reported if Serve panics
 		defer func() { end(err) }()
 		if c.protocol == steal.UDP {
-			defer c.endWithRoute()()
+			defer c.closeWithRoute()()
 		}
 		_, err = tunnel.Serve(ctx, s, side, c.conn, tunnel.Options{
-			Datagram: c.protocol == steal.UDP, Idle: c.idle, Counters: c.tunnels.cfg.Metrics.bytes,
+			Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: c.forwarder.cfg.Metrics.bytes,
 		})
 		return err
 	}
 }
 
-// overCarrier is the end of a native one, which ends with the intercept.
-func (c *connection) overCarrier(v *carrier.Visit, life context.Context) ownerEnd {
+// carrierTunnel serves a carrier stream until it closes or interceptCtx is done.
+func (c *connection) carrierTunnel(v *carrier.Visit, interceptCtx context.Context) tunnelFunc {
 	return func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(life, cancel)()
+		defer context.AfterFunc(interceptCtx, cancel)()
 		if c.protocol == steal.UDP {
-			defer c.endWithRoute()()
+			defer c.closeWithRoute()()
 		}
 		err := v.Serve(ctx)
 		from, to := v.Bytes()
-		c.tunnels.cfg.Metrics.bytes.In.Add(from)
-		c.tunnels.cfg.Metrics.bytes.Out.Add(to)
+		c.forwarder.cfg.Metrics.bytes.In.Add(from)
+		c.forwarder.cfg.Metrics.bytes.Out.Add(to)
 		return err
 	}
 }
 
-// dial opens a tunnel whose other end has reached its target. Without one it
-// says what is to become of the connection. Not a byte of the visitor's has
-// been read by then.
-func (c *connection) dial(ctx context.Context) (ownerEnd, outcome, reason) {
-	hold, cancel := context.WithDeadline(ctx, c.heldUntil())
+// openTunnel retries until the client has connected to its target. On failure it
+// returns nil and the outcome to apply. It reads nothing from the connection, so a
+// fallback loses no data.
+func (c *connection) openTunnel(ctx context.Context) (tunnelFunc, outcome, reason) {
+	hold, cancel := context.WithDeadline(ctx, c.holdDeadline())
 	defer cancel()
 	backoff := control.Backoff{Min: retryMin, Max: retryMax}
-	server := c.tunnels.cfg.Pool.Current()
+	server := c.forwarder.cfg.Pool.Current()
 	for attempt := 0; ; attempt++ {
-		to, err := c.route(hold)
+		to, err := c.waitForRoute(hold)
 		c.to = to
 		switch {
 		case ctx.Err() != nil:
-			return nil, outReset, whyStopping
+			return nil, outcomeReset, reasonStopping
 		case err != nil:
-			return nil, outApp, whyNoAnswer
+			return nil, outcomeApp, reasonRoutesUnknown
 		case to == nil:
-			return nil, outApp, whyNoIntercept
+			return nil, outcomeApp, reasonNoIntercept
 		}
 		if attempt > 0 {
-			c.tunnels.cfg.Metrics.retries.Inc()
+			c.forwarder.cfg.Metrics.retries.Inc()
 		}
-		owner, err := c.attempt(ctx, hold, to, server, attempt == 0)
+		serve, err := c.tryTunnel(ctx, hold, to, server, attempt == 0)
 		if err == nil {
-			return owner, "", ""
+			return serve, "", ""
 		}
-		c.tunnels.cfg.Logger.Debug("no tunnel", "pod", c.pod.name, "visitor", c.conn.RemoteAddr(),
+		c.forwarder.cfg.Logger.Debug("failed to open tunnel", "pod", c.pod.name, "source", c.conn.RemoteAddr(),
 			"intercept", to.Intercept, "server", server.Addr(), "attempt", attempt, "err", err)
 		switch {
 		case ctx.Err() != nil:
-			return nil, outReset, whyStopping
+			return nil, outcomeReset, reasonStopping
 		case errs.Reason(err) == tunnel.ReasonRejected:
-			return nil, outReset, whyRejected
+			return nil, outcomeReset, reasonRejected
 		case to.ctx.Err() != nil:
-			continue // another route, or none
+			continue // the route changed
 		case hold.Err() != nil:
-			return c.giveUp(to, whyOwnerAway)
-		case isFinal(err):
-			return c.giveUp(to, whyRefused)
+			return c.fallBack(to, reasonOwnerAway)
+		case isPermanent(err):
+			return c.fallBack(to, reasonRefused)
 		}
-		server = c.next(server)
+		server = c.nextServer(server)
 		wait, cancel := context.WithCancel(hold)
 		stop := context.AfterFunc(to.ctx, cancel)
 		waitErr := backoff.Wait(wait)
 		stop()
 		cancel()
 		if waitErr != nil && hold.Err() != nil && ctx.Err() == nil {
-			return c.giveUp(to, whyOwnerAway)
+			return c.fallBack(to, reasonOwnerAway)
 		}
 	}
 }
 
-// giveUp is the end of waiting.
-func (c *connection) giveUp(to *route, why reason) (ownerEnd, outcome, reason) {
+// fallBack returns the outcome for a connection that got no tunnel.
+func (c *connection) fallBack(to *Route, cause reason) (tunnelFunc, outcome, reason) {
 	if to.Replace {
-		return nil, outReset, whyReplaced
+		return nil, outcomeReset, reasonReplaced
 	}
-	return nil, outApp, why
+	return nil, outcomeApp, cause
 }
 
-// heldUntil is when the owner's end has to have been reached.
-func (c *connection) heldUntil() time.Time {
+// holdDeadline returns the time by which the tunnel must be open.
+func (c *connection) holdDeadline() time.Time {
 	if c.protocol == steal.UDP {
-		return c.at.Add(min(HoldFlowFor, c.tunnels.cfg.HoldFor))
+		return c.accepted.Add(min(FlowHoldTimeout, c.forwarder.cfg.HoldTimeout))
 	}
-	return c.at.Add(c.tunnels.cfg.HoldFor)
+	return c.accepted.Add(c.forwarder.cfg.HoldTimeout)
 }
 
-// route waits until it is known where the connection goes.
-func (c *connection) route(hold context.Context) (*route, error) {
+// waitForRoute returns the port's route once the routes are known.
+func (c *connection) waitForRoute(hold context.Context) (*Route, error) {
 	for {
-		to, known, changed := c.pod.routes.lookup(c.port())
+		to, known, changed := c.pod.Routes.Lookup(c.port())
 		if known {
 			return to, nil
 		}
@@ -216,78 +213,76 @@ func (c *connection) route(hold context.Context) (*route, error) {
 	}
 }
 
-// next returns a server for another attempt: the one that the pool has turned
-// to since, or else the one after the last.
-func (c *connection) next(last *control.Server) *control.Server {
-	if current := c.tunnels.cfg.Pool.Current(); current != last {
+// nextServer returns the pool's current server if it has changed, and otherwise the
+// one after last.
+func (c *connection) nextServer(last *control.Server) *control.Server {
+	if current := c.forwarder.cfg.Pool.Current(); current != last {
 		return current
 	}
-	return c.tunnels.cfg.Pool.After(last)
+	return c.forwarder.cfg.Pool.After(last)
 }
 
-// attempt opens a tunnel and waits for the owner's end, for as long as the
-// connection may be held and the route stands, or for less if it is the first
-// one. The way is the owner's own connection to this agent if there is one, else a
-// native carrier, else the published tunnel through the server.
-func (c *connection) attempt(ctx, hold context.Context, to *route, server *control.Server, first bool) (ownerEnd, error) {
+// tryTunnel makes one attempt to reach the client. It tries, in order, the client's
+// connection to the agent service, a carrier, and the Telepresence gRPC tunnel
+// through server. It gives up when hold is done or the route changes.
+func (c *connection) tryTunnel(ctx, hold context.Context, to *Route, server *control.Server, first bool) (tunnelFunc, error) {
 	id, err := connID(c.protocol, c.conn.RemoteAddr().String(), to.Addr)
 	if err != nil {
 		return nil, errs.New(codes.InvalidArgument, "BAD_CONNECTION", "%w", err)
 	}
-	end := c.heldUntil()
+	deadline := c.holdDeadline()
 	if first {
-		end = time.Now().Add(firstAnswer)
+		deadline = time.Now().Add(firstAttemptTimeout)
 	}
 	held, release := context.WithCancel(hold)
 	defer release()
 	defer context.AfterFunc(to.ctx, release)()
-	limit, cancel := context.WithDeadline(held, end)
+	attemptCtx, cancel := context.WithDeadline(held, deadline)
 	defer cancel()
 	info := tunnel.StreamInfo{RoundtripLatency: to.Latency, DialTimeout: to.DialTimeout, ConnID: id, SessionID: to.Client}
-	answer, err := c.pod.ask(limit, to.Client, info)
+	answer, err := c.pod.requestDial(attemptCtx, to.Client, info)
 	switch {
 	case err == nil:
-		return c.overStream(answer.Stream, tunnel.Server, answer.Close), nil
-	case !errors.Is(err, agentapi.ErrNotHere):
+		return c.streamTunnel(answer.Stream, tunnel.Server, answer.Close), nil
+	case !errors.Is(err, agentapi.ErrNoDialStream):
 		return nil, err
 	}
-	if n := c.tunnels.cfg.Carriers; n != nil {
+	if n := c.forwarder.cfg.Carriers; n != nil {
 		conn := c.conn
 		if c.protocol == steal.UDP {
-			conn = carrier.NewDatagrams(conn, c.idle)
+			conn = carrier.NewDatagrams(conn, c.idleTimeout)
 		}
 		v, err := n.Open(held, to.Client, id, to.DialTimeout, conn)
 		switch {
 		case err == nil:
-			return c.overCarrier(v, to.life), nil
+			return c.carrierTunnel(v, to.interceptCtx), nil
 		case errs.Reason(err) != carrier.ReasonNoCarrier:
 			return nil, err
 		}
 	}
 	if info.SessionID = c.pod.sessionID(); info.SessionID == "" {
-		return nil, errs.New(codes.Unavailable, "NO_SESSION", "the agent has not arrived yet")
+		return nil, errs.New(codes.Unavailable, "NO_SESSION", "agent has no session yet")
 	}
 	conn, err := server.Data()
 	if err != nil {
 		return nil, err
 	}
-	opening, opened := context.WithTimeout(limit, openTimeout)
-	defer opened()
-	stream, err := tunnel.Connect(ctx, opening, conn, info, to.Client)
+	openCtx, cancelOpen := context.WithTimeout(attemptCtx, openTimeout)
+	defer cancelOpen()
+	stream, err := tunnel.Connect(ctx, openCtx, conn, info, to.Client)
 	if err != nil {
 		return nil, err
 	}
-	if err := tunnel.WaitDialOK(limit, stream); err != nil {
+	if err := tunnel.WaitDialOK(attemptCtx, stream); err != nil {
 		stream.Abort()
 		return nil, err
 	}
-	return c.overStream(stream, tunnel.Opener, func(error) { stream.Abort() }), nil
+	return c.streamTunnel(stream, tunnel.Opener, func(error) { stream.Abort() }), nil
 }
 
-// isFinal tells whether no server will take the tunnel, however often it is
-// asked. What depends on state that a server may have yet to learn (who may
-// reach whom, which sessions there are) is not of that kind.
-func isFinal(err error) bool {
+// isPermanent reports whether every server would fail with err. Session and
+// permission errors are not permanent, because a server's state may lag.
+func isPermanent(err error) bool {
 	switch errs.Code(err) {
 	case codes.InvalidArgument, codes.Unimplemented, codes.Unauthenticated:
 		return true
@@ -295,10 +290,10 @@ func isFinal(err error) bool {
 	return false
 }
 
-func connID(protocol steal.Protocol, visitor string, to netip.AddrPort) (tunnel.ConnID, error) {
-	from, err := netip.ParseAddrPort(visitor)
+func connID(protocol steal.Protocol, source string, to netip.AddrPort) (tunnel.ConnID, error) {
+	from, err := netip.ParseAddrPort(source)
 	if err != nil {
-		return "", fmt.Errorf("address of the visitor: %w", err)
+		return "", fmt.Errorf("parse source address: %w", err)
 	}
 	return tunnel.NewConnID(tunnel.Protocol(protocol), from, to)
 }

@@ -21,21 +21,20 @@ import (
 	"trivet/tunnel"
 )
 
-// isReset tells whether a visitor's connection was reset.
 func isReset(err error) bool { return errors.Is(err, syscall.ECONNRESET) }
 
 func awaitReset(t *testing.T, c net.Conn) {
 	t.Helper()
 	if n, err := c.Read(make([]byte, 1)); !isReset(err) {
-		t.Fatalf("visitor read %d bytes, %v; want a reset", n, err)
+		t.Fatalf("Read() = %d, %v; want a reset", n, err)
 	}
 }
 
-// awaitRefusal visits, and expects a reset: on a busy machine it may come before the
-// visitor has noticed that he is connected.
-func (r *rig) awaitRefusal() {
+// expectDialReset connects and expects a reset, which can arrive before Dial
+// returns.
+func (r *fixture) expectDialReset() {
 	r.t.Helper()
-	c, err := net.DialTimeout("tcp", r.front, 5*time.Second)
+	c, err := net.DialTimeout("tcp", r.proxyAddr, 5*time.Second)
 	if isReset(err) {
 		return
 	}
@@ -46,11 +45,11 @@ func (r *rig) awaitRefusal() {
 	awaitReset(r.t, c)
 }
 
-func TestTunnelCarriesBothWaysToTheEnd(t *testing.T) {
+func TestTunnelCopiesBothDirections(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
+	r := newFixture(t, fixtureOptions{})
 	seen := make(chan tunnel.StreamInfo, 1)
-	owner := managertest.Owner(serve(t, "laptop"))
+	owner := managertest.Owner(startGreeter(t, "laptop"))
 	var client atomic.Value
 	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
 		client.Store(c)
@@ -58,8 +57,8 @@ func TestTunnelCarriesBothWaysToTheEnd(t *testing.T) {
 		return owner(s, info, c, stream)
 	})
 	r.activate()
-	c := r.visit()
-	greeted(t, c, "laptop")
+	c := r.dial()
+	expectGreeting(t, c, "laptop")
 	big := strings.Repeat("0123456789abcdef", 1<<16)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -73,133 +72,133 @@ func TestTunnelCarriesBothWaysToTheEnd(t *testing.T) {
 	got, err := io.ReadAll(c)
 	wg.Wait()
 	if err != nil || !bytes.Equal(got, []byte(big)) {
-		t.Fatalf("echo of %d bytes is %d, %v", len(big), len(got), err)
+		t.Fatalf("sent %d bytes, received %d, %v", len(big), len(got), err)
 	}
 	info := <-seen
 	if info.SessionID != session || client.Load() != "client-1" {
-		t.Errorf("tunnel is of session %q for client %q", info.SessionID, client.Load())
+		t.Errorf("unexpected tunnel session %q, client %q", info.SessionID, client.Load())
 	}
 	if got, want := info.ConnID.Source().String(), c.LocalAddr().String(); got != want {
-		t.Errorf("source is %s, want the visitor's %s", got, want)
+		t.Errorf("source = %s, want %s", got, want)
 	}
 	if got, want := info.ConnID.Destination().String(), "127.0.0.1:3000"; got != want {
-		t.Errorf("destination is %s, want the target's %s", got, want)
+		t.Errorf("destination = %s, want %s", got, want)
 	}
-	r.awaitCount(outTunnel, whyClean, 1)
+	r.awaitCount(outcomeTunnel, reasonClean, 1)
 	if got := r.metrics.bytes.Out.Load(); got != uint64(len(big)) {
-		t.Errorf("%d bytes to the owner are counted, want %d", got, len(big))
+		t.Errorf("bytes to client = %v, want %d", got, len(big))
 	}
 }
 
 func TestHeldConnectionIsRetriedOnTheOtherServer(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{servers: 2})
-	owner := managertest.Owner(serve(t, "laptop"))
+	r := newFixture(t, fixtureOptions{servers: 2})
+	owner := managertest.Owner(startGreeter(t, "laptop"))
 	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
 		if s == r.servers[0] {
-			return status.Error(codes.Unavailable, "the owner has no dial stream here")
+			return status.Error(codes.Unavailable, "client has no dial stream on this server")
 		}
 		return owner(s, info, c, stream)
 	})
 	r.activate()
-	c := r.visit()
-	// What the visitor says first must not be lost in the first attempt.
+	c := r.dial()
+	// Early data must survive the failed first attempt.
 	if _, err := io.WriteString(c, "early "); err != nil {
 		t.Fatal(err)
 	}
-	greeted(t, c, "laptop")
+	expectGreeting(t, c, "laptop")
 	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := io.ReadAll(c); err != nil || string(got) != "early " {
-		t.Fatalf("echo is %q, %v", got, err)
+		t.Fatalf("unexpected echo %q, %v", got, err)
 	}
-	if value(t, r.metrics.retries) == 0 {
-		t.Error("no retry is counted")
+	if metricValue(t, r.metrics.retries) == 0 {
+		t.Error("retries = 0, want at least 1")
 	}
 }
 
-func TestRequestThatGotLostIsRepeated(t *testing.T) {
+func TestLostDialRequestIsRetried(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{servers: 2})
-	owner := managertest.Owner(serve(t, "laptop"))
-	var asked atomic.Int32
+	r := newFixture(t, fixtureOptions{servers: 2})
+	owner := managertest.Owner(startGreeter(t, "laptop"))
+	var requests atomic.Int32
 	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
-		if asked.Add(1) == 1 {
+		if requests.Add(1) == 1 {
 			return managertest.Silent(s, info, c, stream)
 		}
 		return owner(s, info, c, stream)
 	})
 	r.activate()
-	greeted(t, r.visit(), "laptop")
+	expectGreeting(t, r.dial(), "laptop")
 }
 
-func TestRejectedDialResetsTheVisitor(t *testing.T) {
+func TestRejectedDialResetsDownstream(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
+	r := newFixture(t, fixtureOptions{})
 	r.manager.OnTunnel(managertest.Reject)
 	r.activate()
-	began := time.Now()
-	awaitReset(t, r.visit())
-	if took := time.Since(began); took > HoldFor {
+	start := time.Now()
+	awaitReset(t, r.dial())
+	if took := time.Since(start); took > DefaultHoldTimeout {
 		t.Errorf("the reset took %v", took)
 	}
-	r.awaitCount(outReset, whyRejected, 1)
+	r.awaitCount(outcomeReset, reasonRejected, 1)
 }
 
-func TestConnectionGoesToTheAppWhenTheOwnerIsAway(t *testing.T) {
+func TestUnreachableClientFallsBackToApp(t *testing.T) {
 	t.Parallel()
 	for name, away := range map[string]managertest.TunnelFunc{"no dial stream": nil, "no answer": managertest.Silent} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, rigOptions{tunnels: TunnelsConfig{HoldFor: 500 * time.Millisecond}})
+			r := newFixture(t, fixtureOptions{forwarder: TunnelsConfig{HoldTimeout: 500 * time.Millisecond}})
 			r.manager.OnTunnel(away)
 			r.activate()
-			c := r.visit()
-			greeted(t, c, "app")
-			echoes(t, c, "hello app")
-			r.awaitCount(outApp, whyOwnerAway, 1)
+			c := r.dial()
+			expectGreeting(t, c, "app")
+			expectEcho(t, c, "hello app")
+			r.awaitCount(outcomeApp, reasonOwnerAway, 1)
 		})
 	}
 }
 
-func TestReplacedAppSeesNothing(t *testing.T) {
+func TestReplaceDisablesFallback(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{tunnels: TunnelsConfig{HoldFor: 300 * time.Millisecond}})
+	r := newFixture(t, fixtureOptions{forwarder: TunnelsConfig{HoldTimeout: 300 * time.Millisecond}})
 	r.activate(func(i *manager.InterceptInfo) { i.Spec.Replace = true })
-	awaitReset(t, r.visit())
-	r.awaitCount(outReset, whyReplaced, 1)
+	awaitReset(t, r.dial())
+	r.awaitCount(outcomeReset, reasonReplaced, 1)
 }
 
 func TestHeldConnectionGoesToTheAppWhenTheInterceptEnds(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
+	r := newFixture(t, fixtureOptions{})
 	r.manager.OnTunnel(managertest.Silent)
 	r.activate()
-	c := r.visit()
-	wait.Until(t, "a held connection", func() bool { return value(t, r.metrics.held) == 1 })
+	c := r.dial()
+	wait.Until(t, "a held connection", func() bool { return metricValue(t, r.metrics.held) == 1 })
 	r.manager.SetIntercepts()
-	greeted(t, c, "app")
-	r.awaitCount(outApp, whyNoIntercept, 0) // it is still open
-	echoes(t, c, "hello app")
-	r.awaitCount(outApp, whyNoIntercept, 1)
+	expectGreeting(t, c, "app")
+	r.awaitCount(outcomeApp, reasonNoIntercept, 0) // still open
+	expectEcho(t, c, "hello app")
+	r.awaitCount(outcomeApp, reasonNoIntercept, 1)
 }
 
 func TestOpenConnectionOutlivesTheIntercept(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.manager.OnTunnel(managertest.Owner(serve(t, "laptop")))
+	r := newFixture(t, fixtureOptions{})
+	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
 	r.activate()
-	c := r.visit()
-	greeted(t, c, "laptop")
+	c := r.dial()
+	expectGreeting(t, c, "laptop")
 	r.manager.SetIntercepts()
-	wait.Until(t, "a disarmed port", func() bool { return value(t, r.metrics.armed) == 0 })
-	echoes(t, c, "still here")
+	wait.Until(t, "a disarmed port", func() bool { return metricValue(t, r.metrics.armed) == 0 })
+	expectEcho(t, c, "still here")
 }
 
-func TestBrokenTunnelIsNoCleanEnd(t *testing.T) {
+func TestBrokenTunnelResetsDownstream(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
+	r := newFixture(t, fixtureOptions{})
 	broken := make(chan struct{})
 	r.manager.OnTunnel(func(_ *managertest.Server, _ tunnel.StreamInfo, _ string, stream tunnel.Stream) error {
 		err := errors.Join(stream.Send(tunnel.NewDialOK()), stream.Send(tunnel.NewNormal([]byte("half a bo"))))
@@ -207,60 +206,60 @@ func TestBrokenTunnelIsNoCleanEnd(t *testing.T) {
 		return errors.Join(err, status.Error(codes.Unavailable, "the other server died"))
 	})
 	r.activate()
-	c := r.visit()
+	c := r.dial()
 	if _, err := io.ReadFull(c, make([]byte, 9)); err != nil {
 		t.Fatal(err)
 	}
 	close(broken)
 	awaitReset(t, c)
-	r.awaitCount(outTunnel, whyInterrupted, 1)
+	r.awaitCount(outcomeTunnel, reasonInterrupted, 1)
 }
 
 func TestServerDeathResetsOpenTunnels(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{servers: 2})
-	r.manager.OnTunnel(managertest.Owner(serve(t, "laptop")))
+	r := newFixture(t, fixtureOptions{servers: 2})
+	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
 	r.activate()
-	c := r.visit()
-	greeted(t, c, "laptop")
+	c := r.dial()
+	expectGreeting(t, c, "laptop")
 	r.servers[0].Kill()
 	awaitReset(t, c)
-	greeted(t, r.visit(), "laptop")
+	expectGreeting(t, r.dial(), "laptop")
 }
 
-func TestMoreThanMayBeHeldGoToTheApp(t *testing.T) {
+func TestHeldLimitFallsBackToApp(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{tunnels: TunnelsConfig{MaxHeld: 2}})
+	r := newFixture(t, fixtureOptions{forwarder: TunnelsConfig{MaxHeld: 2}})
 	r.manager.OnTunnel(managertest.Silent)
 	r.activate()
-	r.visit()
-	r.visit()
-	wait.Until(t, "two held connections", func() bool { return value(t, r.metrics.held) == 2 })
-	c := r.visit()
-	greeted(t, c, "app")
-	echoes(t, c, "")
-	r.awaitCount(outApp, whyHeldLimit, 1)
+	r.dial()
+	r.dial()
+	wait.Until(t, "two held connections", func() bool { return metricValue(t, r.metrics.held) == 2 })
+	c := r.dial()
+	expectGreeting(t, c, "app")
+	expectEcho(t, c, "")
+	r.awaitCount(outcomeApp, reasonHeldLimit, 1)
 }
 
-func TestMoreThanMayBeOpenAreReset(t *testing.T) {
+func TestOpenLimitResetsConnection(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{tunnels: TunnelsConfig{MaxOpen: 1}})
-	r.manager.OnTunnel(managertest.Owner(serve(t, "laptop")))
+	r := newFixture(t, fixtureOptions{forwarder: TunnelsConfig{MaxOpen: 1}})
+	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
 	r.activate()
-	greeted(t, r.visit(), "laptop")
-	r.awaitRefusal()
-	r.awaitCount(outReset, whyOpenLimit, 1)
+	expectGreeting(t, r.dial(), "laptop")
+	r.expectDialReset()
+	r.awaitCount(outcomeReset, reasonOpenLimit, 1)
 }
 
-func TestAppThatIsNotThereIsAReset(t *testing.T) {
+func TestUnreachableAppResetsConnection(t *testing.T) {
 	t.Parallel()
 	dead, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	dead.Close()
-	r := newRig(t, rigOptions{app: dead.Addr().String(), tunnels: TunnelsConfig{HoldFor: 100 * time.Millisecond}})
+	r := newFixture(t, fixtureOptions{app: dead.Addr().String(), forwarder: TunnelsConfig{HoldTimeout: 100 * time.Millisecond}})
 	r.activate()
-	r.awaitRefusal()
-	r.awaitCount(outReset, whyNoApp, 1)
+	r.expectDialReset()
+	r.awaitCount(outcomeReset, reasonAppUnreachable, 1)
 }

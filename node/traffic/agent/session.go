@@ -22,16 +22,16 @@ import (
 )
 
 const (
-	// remainEvery keeps a session alive with two attempts to spare: the
-	// manager gives one up after 70 s.
-	remainEvery = 20 * time.Second
-	// callTimeout bounds a call. A server without a leader holds writes for
-	// five seconds; one that hangs is cut off by the pool.
+	// keepAliveInterval allows two failed attempts within the manager's 70 s session
+	// timeout.
+	keepAliveInterval = 20 * time.Second
+	// callTimeout bounds a unary RPC. It exceeds the five seconds for which a
+	// leaderless server holds writes.
 	callTimeout = 15 * time.Second
-	// departTimeout is how long saying goodbye may take.
+	// departTimeout bounds the Depart RPC.
 	departTimeout = time.Second
-	// refusedMin and refusedMax are the wait after a refusal that has nothing
-	// to do with the server, such as of a pod that the node has yet to report.
+	// refusedMin and refusedMax bound the backoff after the manager rejects the
+	// agent, for example because the node has not reported the pod yet.
 	refusedMin = 50 * time.Millisecond
 	refusedMax = 2 * time.Second
 
@@ -39,51 +39,51 @@ const (
 	mechanism = "tcp"
 )
 
-// errStreamEnded says that a server ended a watch without an error: it does so
-// when the session has ended.
-var errStreamEnded = status.Error(codes.NotFound, "the server ended the session's stream")
+// errStreamEnded replaces io.EOF: a server closes a watch cleanly only when the
+// session has ended.
+var errStreamEnded = status.Error(codes.NotFound, "session stream closed by server")
 
-// sessionKeeper keeps an agent's session at the manager.
-type sessionKeeper struct {
+// A sessionLoop maintains an agent's session with the manager.
+type sessionLoop struct {
 	pod     *workload.Pod
 	version string
 	pool    *control.Pool
 	logger  *slog.Logger
 	metrics *Metrics
-	// apiPort is where the agent serves clients in the pod.
-	apiPort uint16
-	tunnels *Tunnels
-	// id is where connections find the session.
+	// apiPort is the port of the agent service, or 0.
+	apiPort   uint16
+	forwarder *Forwarder
+	// id publishes the session ID to connections.
 	id *atomic.Pointer[string]
-	// push tells the actor; it waits for room.
+	// push sends to the actor, blocking while its mailbox is full.
 	push func(context.Context, Msg) error
 }
 
-// run keeps the session until ctx ends.
-func (k *sessionKeeper) run(ctx context.Context) {
+// run maintains the session until ctx is done.
+func (k *sessionLoop) run(ctx context.Context) {
 	backoff := control.Backoff{}
 	refused := control.Backoff{Min: refusedMin, Max: refusedMax}
 	for ctx.Err() == nil {
 		server := k.pool.Current()
-		held, err := k.hold(ctx, server)
+		held, err := k.runSession(ctx, server)
 		if ctx.Err() != nil {
 			return
 		}
 		wait := &backoff
 		switch {
 		case status.Code(err) == codes.NotFound:
-			// The session has ended, not the server: arrive again.
+			// The server is healthy; start a new session.
 			k.id.Store(nil)
-			k.logger.Warn("agent's session has ended", "server", server.Addr(), "err", control.Describe(err))
+			k.logger.Warn("agent session expired", "server", server.Addr(), "err", control.Describe(err))
 		case control.IsGone(err):
 			k.pool.Failed(server, err)
 			if held {
-				k.logger.Info("agent lost its server", "server", server.Addr(), "err", control.Describe(err))
+				k.logger.Info("agent stream disconnected; retrying", "server", server.Addr(), "err", control.Describe(err))
 			}
 		default:
-			// Another server would say the same.
+			// Failing over would not help.
 			wait = &refused
-			k.logger.Warn("manager refuses the agent", "server", server.Addr(), "err", control.Describe(err))
+			k.logger.Warn("manager rejected agent; retrying", "server", server.Addr(), "err", control.Describe(err))
 		}
 		if held {
 			backoff.Reset()
@@ -95,15 +95,15 @@ func (k *sessionKeeper) run(ctx context.Context) {
 	}
 }
 
-// hold resumes or begins the session at a server and follows it until a stream
-// ends. held tells whether the server told this agent about intercepts.
-func (k *sessionKeeper) hold(ctx context.Context, server *control.Server) (held bool, err error) {
+// runSession establishes the session on server and serves its streams until one
+// fails. held reports whether a snapshot arrived.
+func (k *sessionLoop) runSession(ctx context.Context, server *control.Server) (held bool, err error) {
 	conn, err := server.Control()
 	if err != nil {
 		return false, err
 	}
 	client := managersvc.NewManagerClient(conn)
-	id, err := k.enter(ctx, client)
+	id, err := k.establish(ctx, client)
 	if err != nil {
 		return false, err
 	}
@@ -112,31 +112,30 @@ func (k *sessionKeeper) hold(ctx context.Context, server *control.Server) (held 
 		return false, err
 	}
 	session := &manager.SessionInfo{SessionId: id}
-	var told atomic.Bool
+	var synced atomic.Bool
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error {
-		return k.follow(ctx, client, session, func() {
-			told.Store(true)
+		return k.watchIntercepts(ctx, client, session, func() {
+			synced.Store(true)
 			k.metrics.sessions.Inc()
 			k.pool.Worked(server)
-			k.logger.Info("agent has a session", "server", server.Addr(), "session", id)
+			k.logger.Info("agent session established", "server", server.Addr(), "session", id)
 		})
 	})
-	group.Go(func() error { return k.takeDials(ctx, server, client, session) })
-	group.Go(func() error { return k.remain(ctx, client, session) })
+	group.Go(func() error { return k.watchDials(ctx, server, client, session) })
+	group.Go(func() error { return k.keepAlive(ctx, client, session) })
 	err = group.Wait()
-	if told.Load() {
+	if synced.Load() {
 		k.metrics.sessions.Dec()
 	}
-	return told.Load(), err
+	return synced.Load(), err
 }
 
-// enter returns the session's id: the present one if the server knows it, or
-// that of a new one.
-func (k *sessionKeeper) enter(ctx context.Context, client managersvc.ManagerClient) (string, error) {
+// establish resumes the current session or creates a new one, and returns its ID.
+func (k *sessionLoop) establish(ctx context.Context, client managersvc.ManagerClient) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	info := k.info()
+	info := k.agentInfo()
 	if id := k.id.Load(); id != nil {
 		_, err := client.ReconnectAgent(ctx, &manager.ReconnectAgentRequest{
 			Session: &manager.SessionInfo{SessionId: *id}, Agent: info,
@@ -145,34 +144,33 @@ func (k *sessionKeeper) enter(ctx context.Context, client managersvc.ManagerClie
 		case codes.OK:
 			k.metrics.arrivals.WithLabelValues("reconnect").Inc()
 			return *id, nil
-		case codes.NotFound, codes.Unimplemented: // ended, or not known how to
+		case codes.NotFound, codes.Unimplemented: // expired, or the server cannot resume sessions
 		default:
 			return "", fmt.Errorf("resume session: %w", err)
 		}
 	}
 	if _, err := client.Version(ctx, &emptypb.Empty{}); err != nil {
-		return "", fmt.Errorf("ask for the manager's version: %w", err)
+		return "", fmt.Errorf("get manager version: %w", err)
 	}
-	arrival, end := outlive(ctx, departTimeout)
+	arrival, end := withGracePeriod(ctx, departTimeout)
 	defer end()
 	session, err := client.ArriveAsAgent(arrival, info)
 	if err != nil {
 		return "", fmt.Errorf("arrive as agent of %s.%s: %w", info.GetName(), info.GetNamespace(), err)
 	}
 	if session.GetSessionId() == "" {
-		return "", status.Error(codes.Internal, "the manager gave the agent no session")
+		return "", status.Error(codes.Internal, "manager returned an empty session ID")
 	}
 	k.metrics.arrivals.WithLabelValues("arrive").Inc()
 	return session.GetSessionId(), nil
 }
 
-// outlive returns a context that ends the given time after ctx was cancelled,
-// or after callTimeout. An arrival that is cut off may have made a session
-// that nobody knows of, and so nobody would end.
-func outlive(ctx context.Context, by time.Duration) (context.Context, context.CancelFunc) {
+// withGracePeriod returns a context that is done grace after ctx, or after
+// callTimeout. Canceling ArriveAsAgent midway could leak a session.
+func withGracePeriod(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 	stop := context.AfterFunc(ctx, func() {
-		timer := time.AfterFunc(by, cancel)
+		timer := time.AfterFunc(grace, cancel)
 		context.AfterFunc(longer, func() { timer.Stop() })
 	})
 	return longer, func() {
@@ -181,11 +179,11 @@ func outlive(ctx context.Context, by time.Duration) (context.Context, context.Ca
 	}
 }
 
-// mountIgnored is the policy of volumes that are named and not served.
+// mountIgnored is the mount policy of volumes that are listed but not served.
 const mountIgnored = 0
 
-// info is how the agent introduces itself.
-func (k *sessionKeeper) info() *manager.AgentInfo {
+// agentInfo describes the agent to the manager.
+func (k *sessionLoop) agentInfo() *manager.AgentInfo {
 	p := k.pod
 	info := &manager.AgentInfo{
 		Name: p.Workload, Namespace: p.Namespace, Kind: p.Kind,
@@ -210,10 +208,9 @@ func (k *sessionKeeper) info() *manager.AgentInfo {
 	return info
 }
 
-// follow passes the snapshots of intercepts to the actor, and says when the
-// first one has come.
-func (k *sessionKeeper) follow(
-	ctx context.Context, client managersvc.ManagerClient, session *manager.SessionInfo, first func(),
+// watchIntercepts passes snapshots to the actor and calls onFirst before the first.
+func (k *sessionLoop) watchIntercepts(
+	ctx context.Context, client managersvc.ManagerClient, session *manager.SessionInfo, onFirst func(),
 ) error {
 	stream, err := client.WatchIntercepts(ctx, session)
 	if err != nil {
@@ -224,9 +221,9 @@ func (k *sessionKeeper) follow(
 		if err != nil {
 			return streamErr(err)
 		}
-		if first != nil {
-			first()
-			first = nil
+		if onFirst != nil {
+			onFirst()
+			onFirst = nil
 		}
 		if err := k.push(ctx, snapshot{intercepts: snap.GetIntercepts()}); err != nil {
 			return err
@@ -234,9 +231,9 @@ func (k *sessionKeeper) follow(
 	}
 }
 
-// takeDials takes the requests to connect from the pod. They outlive the stream
-// that they came by.
-func (k *sessionKeeper) takeDials(
+// watchDials passes outbound dial requests to the forwarder. The connections
+// outlive the stream.
+func (k *sessionLoop) watchDials(
 	ctx context.Context, server *control.Server, client managersvc.ManagerClient, session *manager.SessionInfo,
 ) error {
 	stream, err := client.WatchDial(ctx, session)
@@ -248,14 +245,14 @@ func (k *sessionKeeper) takeDials(
 		if err != nil {
 			return streamErr(err)
 		}
-		k.tunnels.dial(podDial{req: req, server: server, session: session.GetSessionId(), network: podnet.Of(k.pod)})
+		k.forwarder.DialFromPod(DialRequest{Request: req, Server: server, Session: session.GetSessionId(), Network: podnet.Of(k.pod)})
 	}
 }
 
-// remain keeps the session alive. Only the news that it has ended is an error:
-// for everything else there are the streams.
-func (k *sessionKeeper) remain(ctx context.Context, client managersvc.ManagerClient, session *manager.SessionInfo) error {
-	tick := time.NewTicker(remainEvery)
+// keepAlive renews the session until it expires or ctx is done. Other failures are
+// only logged, since the streams detect them too.
+func (k *sessionLoop) keepAlive(ctx context.Context, client managersvc.ManagerClient, session *manager.SessionInfo) error {
+	tick := time.NewTicker(keepAliveInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -270,7 +267,7 @@ func (k *sessionKeeper) remain(ctx context.Context, client managersvc.ManagerCli
 			return err
 		}
 		if err != nil && ctx.Err() == nil {
-			k.logger.Warn("session was not prolonged", "err", control.Describe(err))
+			k.logger.Warn("failed to renew agent session", "err", control.Describe(err))
 		}
 	}
 }
@@ -282,7 +279,7 @@ func streamErr(err error) error {
 	return err
 }
 
-// depart ends the session, if that can be done in a moment.
+// depart ends the session.
 func depart(ctx context.Context, pool *control.Pool, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, departTimeout)
 	defer cancel()

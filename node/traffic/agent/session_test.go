@@ -20,32 +20,32 @@ import (
 
 const session = "agent:uid-0"
 
-// arrivedAt waits until the agent has its session and both streams.
-func (r *rig) arrivedAt() {
+// awaitSession waits until the agent has opened both of its streams.
+func (r *fixture) awaitSession() {
 	r.t.Helper()
 	r.manager.Await("the agent's streams", func(s managertest.State) bool {
 		return s.Watches[session] == 1 && s.Dials[session] == 1
 	})
 }
 
-// activate makes an intercept and waits until the agent serves it.
-func (r *rig) activate(change ...func(*manager.InterceptInfo)) {
+// activate creates an intercept and waits until it is active.
+func (r *fixture) activate(change ...func(*manager.InterceptInfo)) {
 	r.t.Helper()
 	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", change...))
 	r.awaitActive("client-1:one")
 }
 
-func (r *rig) awaitActive(id string) {
+func (r *fixture) awaitActive(id string) {
 	r.t.Helper()
 	r.manager.Await("an active intercept", func(s managertest.State) bool {
 		return s.Intercepts[id].GetDisposition() == active
 	})
 }
 
-func TestAgentArrivesAsThePublishedContractSays(t *testing.T) {
+func TestAgentInfo(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.arrivedAt()
+	r := newFixture(t, fixtureOptions{})
+	r.awaitSession()
 	want := &manager.AgentInfo{
 		Name: "echo", Namespace: "default", Kind: "Deployment", PodName: "echo-0", PodIp: "10.1.2.3", PodUid: "uid-0",
 		Product: "trivet", Version: "1.0.0",
@@ -62,26 +62,26 @@ func TestAgentArrivesAsThePublishedContractSays(t *testing.T) {
 
 func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.manager.OnTunnel(managertest.Owner(serve(t, "laptop")))
-	greeted(t, r.visit(), "app")
+	r := newFixture(t, fixtureOptions{})
+	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	expectGreeting(t, r.dial(), "app")
 	r.activate()
 	reviews := r.manager.State().Reviews
 	want := []*manager.ReviewInterceptRequest{{
 		Session: &manager.SessionInfo{SessionId: session}, Id: "client-1:one", Disposition: active,
 		Message: "served on node node-a by proxy; the app cannot be shown its visitors' addresses: it is reached from outside its pod" +
-			"; 1 connection that is open already: left to the app",
+			"; 1 existing connection: left with the application",
 		PodIp: "10.1.2.3", MechanismArgsDesc: "all TCP connections",
 		Environment: map[string]string{"TELEPRESENCE_CONTAINER": "app"},
 	}}
 	if d := cmp.Diff(want, reviews, protocmp.Transform()); d != "" {
 		t.Errorf("reviews (-want +got):\n%s", d)
 	}
-	greeted(t, r.visit(), "laptop")
+	expectGreeting(t, r.dial(), "laptop")
 
 	r.manager.SetIntercepts()
-	wait.Until(t, "the app's answer after the intercept is gone", func() bool {
-		c := r.visit()
+	wait.Until(t, "traffic to return to the application", func() bool {
+		c := r.dial()
 		defer c.Close()
 		buf := make([]byte, 3)
 		_, err := c.Read(buf)
@@ -89,33 +89,33 @@ func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	})
 }
 
-func TestConflictsAreRefusedByName(t *testing.T) {
+func TestRejectionNamesConflict(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.arrivedAt()
+	r := newFixture(t, fixtureOptions{})
+	r.awaitSession()
 	r.activate()
 	r.manager.SetIntercepts(
 		managertest.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) { i.Disposition = active }),
 		managertest.Intercept("client-0", "two", "echo"),
 		managertest.Intercept("client-2", "three", "echo", func(i *manager.InterceptInfo) { i.Spec.ContainerName = "x" }),
 	)
-	r.manager.Await("the refusals", func(s managertest.State) bool {
+	r.manager.Await("the rejections", func(s managertest.State) bool {
 		return s.Intercepts["client-0:two"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR &&
 			s.Intercepts["client-2:three"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR
 	})
 	st := r.manager.State()
 	if got, want := st.Intercepts["client-0:two"].GetMessage(), `Conflicts with the currently-served intercept "client-1:one"`; got != want {
-		t.Errorf("message is %q, want %q", got, want)
+		t.Errorf("message = %q, want %q", got, want)
 	}
 	if got, want := st.Intercepts["client-2:three"].GetMessage(), `No match for container "x"`; got != want {
-		t.Errorf("message is %q, want %q", got, want)
+		t.Errorf("message = %q, want %q", got, want)
 	}
 }
 
-func TestArmingFailureIsTheOwnersToRead(t *testing.T) {
+func TestAttachFailureIsReportedInReview(t *testing.T) {
 	t.Parallel()
 	var fixed atomic.Bool
-	r := newRig(t, rigOptions{wrap: func(attach attachFunc) attachFunc {
+	r := newFixture(t, fixtureOptions{wrap: func(attach attachFunc) attachFunc {
 		return func(ctx context.Context, p *workload.Pod) (steal.Backend, error) {
 			if !fixed.Load() {
 				return nil, errors.New("the namespace is gone")
@@ -124,18 +124,18 @@ func TestArmingFailureIsTheOwnersToRead(t *testing.T) {
 		}
 	}})
 	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo"))
-	r.manager.Await("the refusal", func(s managertest.State) bool {
+	r.manager.Await("the rejection", func(s managertest.State) bool {
 		return s.Intercepts["client-1:one"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR
 	})
 	if got, want := r.manager.State().Intercepts["client-1:one"].GetMessage(), "cannot intercept port 8080/TCP: the namespace is gone"; got != want {
-		t.Errorf("message is %q, want %q", got, want)
+		t.Errorf("message = %q, want %q", got, want)
 	}
-	// The agent goes on trying; the next intercept finds it attached.
+	// The agent keeps retrying, so a later intercept succeeds.
 	fixed.Store(true)
-	wait.Until(t, "an intercept that is served", func() bool {
+	wait.Until(t, "an active intercept", func() bool {
 		r.manager.SetIntercepts(managertest.Intercept("client-2", "two", "echo"))
 		var d manager.InterceptDispositionType
-		r.manager.Await("a verdict", func(s managertest.State) bool {
+		r.manager.Await("a review", func(s managertest.State) bool {
 			d = s.Intercepts["client-2:two"].GetDisposition()
 			return d != waiting
 		})
@@ -143,61 +143,61 @@ func TestArmingFailureIsTheOwnersToRead(t *testing.T) {
 	})
 }
 
-func TestUnfrontedPortIsRefused(t *testing.T) {
+func TestPortWithoutProxyListenerIsRejected(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
+	r := newFixture(t, fixtureOptions{})
 	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
 		i.Spec.ContainerPort = 9090
 	}))
-	r.manager.Await("the refusal", func(s managertest.State) bool {
+	r.manager.Await("the rejection", func(s managertest.State) bool {
 		return s.Intercepts["client-1:one"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR
 	})
 }
 
 func TestSessionIsResumedAtAnotherServer(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{servers: 3})
-	r.manager.OnTunnel(managertest.Owner(serve(t, "laptop")))
-	r.arrivedAt()
+	r := newFixture(t, fixtureOptions{servers: 3})
+	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.awaitSession()
 	r.activate()
 	for _, s := range r.servers {
 		s.Kill()
-		// The intercept is served by whichever server is left.
-		c := r.visit()
-		greeted(t, c, "laptop")
-		echoes(t, c, "after a failover")
+		// The remaining servers carry the intercept.
+		c := r.dial()
+		expectGreeting(t, c, "laptop")
+		expectEcho(t, c, "after a failover")
 		s.Restart()
 		r.manager.Await("one watch again", func(st managertest.State) bool { return st.Watches[session] == 1 })
 	}
 	log := r.manager.State().Log
 	if got := slices.DeleteFunc(slices.Clone(log), func(l string) bool { return l != "arrive "+session }); len(got) != 1 {
-		t.Errorf("the agent arrived anew: %v", log)
+		t.Errorf("want exactly one arrival, got %v", log)
 	}
 	if !slices.Contains(log, "reconnect "+session) {
 		t.Errorf("the agent did not resume its session: %v", log)
 	}
 	if n := len(r.manager.State().Reviews); n != 1 {
-		t.Errorf("an active intercept was reviewed %d times", n)
+		t.Errorf("got %d reviews, want 1", n)
 	}
 }
 
-func TestHungServerIsLeft(t *testing.T) {
+func TestFailoverFromHungServer(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{servers: 2})
-	r.manager.OnTunnel(managertest.Owner(serve(t, "laptop")))
-	r.arrivedAt()
+	r := newFixture(t, fixtureOptions{servers: 2})
+	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.awaitSession()
 	r.activate()
 	r.servers[0].Hang()
-	greeted(t, r.visit(), "laptop")
+	expectGreeting(t, r.dial(), "laptop")
 	r.manager.Await("the session at the other server", func(s managertest.State) bool {
 		return slices.Contains(s.Log, "reconnect "+session)
 	})
 }
 
-func TestEndedSessionArrivesAgain(t *testing.T) {
+func TestExpiredSessionIsRecreated(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.arrivedAt()
+	r := newFixture(t, fixtureOptions{})
+	r.awaitSession()
 	r.manager.DropSession(session)
 	r.manager.Await("a second arrival", func(s managertest.State) bool {
 		n := 0
@@ -210,50 +210,50 @@ func TestEndedSessionArrivesAgain(t *testing.T) {
 	})
 }
 
-func TestInterceptHoldsWithoutAManager(t *testing.T) {
+func TestInterceptSurvivesManagerOutage(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.manager.OnTunnel(managertest.Owner(serve(t, "laptop")))
-	r.arrivedAt()
+	r := newFixture(t, fixtureOptions{})
+	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.awaitSession()
 	r.activate()
 	r.servers[0].Kill()
-	// Stolen and held while there is no server; served when there is.
-	c := r.visit()
-	wait.Until(t, "a held connection", func() bool { return value(t, r.metrics.held) == 1 })
+	// The connection is held until a server is back.
+	c := r.dial()
+	wait.Until(t, "a held connection", func() bool { return metricValue(t, r.metrics.held) == 1 })
 	r.servers[0].Restart()
-	greeted(t, c, "laptop")
+	expectGreeting(t, c, "laptop")
 }
 
 func TestRetiredAgentDeparts(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.arrivedAt()
+	r := newFixture(t, fixtureOptions{})
+	r.awaitSession()
 	r.activate()
 	if err := r.agent.Retire(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	if log := r.manager.State().Log; !slices.Contains(log, "depart "+session) {
-		t.Errorf("the manager was not told: %v", log)
+		t.Errorf("agent did not depart: %v", log)
 	}
-	if got := value(t, r.metrics.armed); got != 0 {
+	if got := metricValue(t, r.metrics.armed); got != 0 {
 		t.Errorf("%v ports are still armed", got)
 	}
 }
 
 func TestReviewIsRepeatedWhenAnInterceptWaitsAgain(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, rigOptions{})
-	r.arrivedAt()
+	r := newFixture(t, fixtureOptions{})
+	r.awaitSession()
 	r.activate()
-	// The owner goes away and comes back: agents see that it waits again.
+	// The intercept waits again after its client reconnects.
 	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
 		i.Disposition = manager.InterceptDispositionType_NO_CLIENT
 	}))
-	wait.Until(t, "a disarmed port", func() bool { return value(t, r.metrics.armed) == 0 })
+	wait.Until(t, "a disarmed port", func() bool { return metricValue(t, r.metrics.armed) == 0 })
 	r.activate()
 	got := r.manager.State().Reviews
 	if len(got) != 2 {
-		t.Errorf("there were %d reviews: %v", len(got), got)
+		t.Errorf("got %d reviews, want 2: %v", len(got), got)
 	}
 	if d := cmp.Diff(got[0], got[1], protocmp.Transform(), cmpopts.EquateEmpty()); d != "" {
 		t.Errorf("the second review differs:\n%s", d)

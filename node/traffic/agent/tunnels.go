@@ -14,230 +14,228 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// Limits of a process. They keep a flood of connections, or an owner that does
-// not answer, from taking the node down.
+// Limits that protect the node from connection floods and unresponsive clients.
 const (
-	// MaxOpen is how many stolen connections may be open; more are reset.
-	MaxOpen = 8192
-	// MaxHeld is how many of a pod may wait for a tunnel; more go to the app
-	// at once.
-	MaxHeld = 1024
-	// HoldFor is how long one may wait, counted from when it was accepted.
-	HoldFor = 5 * time.Second
-	// HoldFlowFor is the same for what is sent by UDP. Resolvers ask again after
-	// five seconds: the app has to have answered by then.
-	HoldFlowFor = 2 * time.Second
+	// DefaultMaxOpen limits the stolen connections of a process. Excess connections
+	// are reset.
+	DefaultMaxOpen = 8192
+	// DefaultMaxHeld limits the connections per pod that wait for a tunnel. Excess
+	// connections go to the application.
+	DefaultMaxHeld = 1024
+	// DefaultHoldTimeout is how long after accept a connection may wait for a tunnel.
+	DefaultHoldTimeout = 5 * time.Second
+	// FlowHoldTimeout is the hold timeout for UDP. It lets the application reply
+	// before a resolver retries at five seconds.
+	FlowHoldTimeout = 2 * time.Second
 )
 
-// queue is how many connections may be on their way to Tunnels; the actor does
-// nothing but start their workers.
-const queue = 1024
+// mailboxSize bounds the connections waiting for the actor to start their workers.
+const mailboxSize = 1024
 
-// maxDials bounds the workers of connections from pods. The dialer has a lower
-// limit, and says so to who asked.
+// maxDials bounds the workers for outbound connections. The dialer's own limit is
+// lower, so that clients normally get an error.
 const maxDials = 2 * tunnel.MaxDialled
 
-// TunnelsConfig describes Tunnels.
+// Config configures a Forwarder.
 type TunnelsConfig struct {
 	Pool    *control.Pool
 	Metrics *Metrics
 	Logger  *slog.Logger
-	// Carriers reach owners natively; nil: they are not used.
+	// Carriers reaches trivet's own clients. It may be nil.
 	Carriers *carrier.Node
-	// MaxOpen, MaxHeld and HoldFor are the limits; zero means the constants of
-	// these names.
-	MaxOpen int
-	MaxHeld int
-	HoldFor time.Duration
-	// IdleFlow ends what is sent by UDP when nothing moves; zero means
-	// tunnel.IdleUDP.
-	IdleFlow time.Duration
+	// DefaultMaxOpen, DefaultMaxHeld and HoldTimeout override the defaults if nonzero.
+	MaxOpen     int
+	MaxHeld     int
+	HoldTimeout time.Duration
+	// FlowIdleTimeout closes idle UDP flows. The default is tunnel.IdleUDP.
+	FlowIdleTimeout time.Duration
 }
 
-// Tunnels owns the stolen connections of a process, and those that clients make
-// from its pods. Each has a worker of its actor; their bytes pass no mailbox.
-type Tunnels struct {
+// A Forwarder owns all stolen and outbound connections of a traffic process. Each
+// runs as a worker of one actor; payload never passes through the mailbox.
+type Forwarder struct {
 	cfg TunnelsConfig
-	ref actor.Ref[tunnelsMsg]
-	// dialer makes the connections of clients, from all pods.
+	ref actor.Ref[message]
+	// dialer makes the outbound connections of all pods.
 	dialer *tunnel.Dialer
 }
 
-// tunnelsMsg is a message to the actor behind Tunnels.
-type tunnelsMsg interface{ isTunnelsMsg() }
+// message is a message to the forwarder actor.
+type message interface{ isMessage() }
 
-// take starts a connection.
-type take struct{ stolen }
+// newConn starts serving a stolen connection.
+type newConn struct{ inbound }
 
-// finish waits for the end of a pod's service, which takes no more clients.
-type finish struct{ service *agentapi.Service }
+// drainService waits for the tunnels of a stopped agent service.
+type drainService struct{ service *agentapi.Service }
 
-// last waits for what a pod's backend still passes to the app; it is a user of the pod.
-type last struct{ pod *attached }
+// drainBackend waits for the connections that a backend proxies itself. It holds a
+// pod reference.
+type drainBackend struct{ pod *Pod }
 
-// connEnded reports that a connection is over.
+// connEnded reports that a stolen connection has closed.
 type connEnded struct{}
 
-// dialEnded reports that a connection from a pod, or all of a service, is over.
+// dialEnded reports that an outbound connection or a drain has finished.
 type dialEnded struct{}
 
-// drained asks to be told when none is open.
-type drained struct{ reply actor.Reply[struct{}] }
+// drainRequest is answered when no connections are open.
+type drainRequest struct{ reply actor.Reply[struct{}] }
 
-func (take) isTunnelsMsg()      {}
-func (podDial) isTunnelsMsg()   {}
-func (finish) isTunnelsMsg()    {}
-func (last) isTunnelsMsg()      {}
-func (dialEnded) isTunnelsMsg() {}
-func (connEnded) isTunnelsMsg() {}
-func (drained) isTunnelsMsg()   {}
+func (newConn) isMessage()      {}
+func (DialRequest) isMessage()  {}
+func (drainService) isMessage() {}
+func (drainBackend) isMessage() {}
+func (dialEnded) isMessage()    {}
+func (connEnded) isMessage()    {}
+func (drainRequest) isMessage() {}
 
-// SpawnTunnels starts the owner of connections.
-func SpawnTunnels(parent actor.Parent, cfg TunnelsConfig) (*Tunnels, error) {
+// Spawn starts a Forwarder and registers its metrics.
+func SpawnTunnels(parent actor.Parent, cfg TunnelsConfig) (*Forwarder, error) {
 	if cfg.MaxOpen == 0 {
-		cfg.MaxOpen = MaxOpen
+		cfg.MaxOpen = DefaultMaxOpen
 	}
 	if cfg.MaxHeld == 0 {
-		cfg.MaxHeld = MaxHeld
+		cfg.MaxHeld = DefaultMaxHeld
 	}
-	if cfg.HoldFor == 0 {
-		cfg.HoldFor = HoldFor
+	if cfg.HoldTimeout == 0 {
+		cfg.HoldTimeout = DefaultHoldTimeout
 	}
-	if cfg.IdleFlow == 0 {
-		cfg.IdleFlow = tunnel.IdleUDP
+	if cfg.FlowIdleTimeout == 0 {
+		cfg.FlowIdleTimeout = tunnel.IdleUDP
 	}
-	t := &Tunnels{cfg: cfg, dialer: new(tunnel.Dialer)}
-	cfg.Metrics.follow(t.dialer)
-	ref, err := actor.Spawn(parent, actor.Spec[tunnelsMsg]{
-		Name: "tunnels", Kind: "tunnels", Capacity: queue,
-		Lost: func(m tunnelsMsg) {
+	t := &Forwarder{cfg: cfg, dialer: new(tunnel.Dialer)}
+	cfg.Metrics.registerDialer(t.dialer)
+	ref, err := actor.Spawn(parent, actor.Spec[message]{
+		Name: "tunnels", Kind: "tunnels", Capacity: mailboxSize,
+		Lost: func(m message) {
 			switch m := m.(type) {
-			case take:
-				t.drop(m.stolen, whyStopping)
-			case podDial:
+			case newConn:
+				t.drop(m.inbound, reasonStopping)
+			case DialRequest:
 				cfg.Metrics.dialsDropped.Inc()
-			case finish:
-				end(m.service)
-			case last:
-				m.pod.release()
+			case drainService:
+				abortService(m.service)
+			case drainBackend:
+				m.pod.Release()
 			}
 		},
-		New: func() actor.Behavior[tunnelsMsg] { return &tunnelsActor{tunnels: t} },
+		New: func() actor.Behavior[message] { return &forwarderActor{forwarder: t} },
 	})
 	t.ref = ref
 	return t, err
 }
 
-// take hands a connection over. It never waits.
-func (t *Tunnels) take(s stolen) {
-	switch err := t.ref.Offer(take{s}); {
+// enqueue takes ownership of s without blocking.
+func (t *Forwarder) enqueue(s inbound) {
+	switch err := t.ref.Offer(newConn{s}); {
 	case err == nil:
 	case errors.Is(err, actor.ErrFull):
-		t.drop(s, whyOpenLimit)
+		t.drop(s, reasonOpenLimit)
 	default:
-		t.drop(s, whyStopping)
+		t.drop(s, reasonStopping)
 	}
 }
 
-// dial has a connection made from a pod. It never waits: who asked gives up by
-// itself.
-func (t *Tunnels) dial(d podDial) {
+// DialFromPod serves d in the background. Under overload it drops the request, and
+// the client times out.
+func (t *Forwarder) DialFromPod(d DialRequest) {
 	if t.ref.Offer(d) != nil {
 		t.cfg.Metrics.dialsDropped.Inc()
 	}
 }
 
-// finish takes over the tunnels of a pod's service.
-func (t *Tunnels) finish(s *agentapi.Service) {
-	if t.ref.Offer(finish{s}) != nil {
-		end(s)
+// DrainService takes ownership of a stopped agent service and its open tunnels.
+func (t *Forwarder) DrainService(s *agentapi.Service) {
+	if t.ref.Offer(drainService{s}) != nil {
+		abortService(s)
 	}
 }
 
-// last waits for what the backend of a pod that another process has passes to the app.
-func (t *Tunnels) last(pod *attached) {
-	if pod.use() && t.ref.Offer(last{pod}) != nil {
-		pod.release()
+// drainBackend keeps a yielded pod's backend open until its own connections close.
+func (t *Forwarder) drainBackend(pod *Pod) {
+	if pod.Acquire() && t.ref.Offer(drainBackend{pod}) != nil {
+		pod.Release()
 	}
 }
 
-// end ends a service and its tunnels at once.
-func end(s *agentapi.Service) {
+// abortService closes s and its tunnels immediately.
+func abortService(s *agentapi.Service) {
 	now, cancel := context.WithCancel(context.Background())
 	cancel()
-	s.Finish(now)
+	s.Shutdown(now)
 }
 
 // drop resets a connection that has no worker.
-func (t *Tunnels) drop(s stolen, why reason) {
+func (t *Forwarder) drop(s inbound, cause reason) {
 	tunnel.Reset(s.conn)
-	s.pod.release()
-	t.cfg.Metrics.ended(outReset, why)
+	s.pod.Release()
+	t.cfg.Metrics.recordOutcome(outcomeReset, cause)
 }
 
 // Drain waits until no connection is open.
-func (t *Tunnels) Drain(ctx context.Context) error {
-	_, err := actor.Ask(ctx, t.ref, func(r actor.Reply[struct{}]) tunnelsMsg { return drained{r} })
+func (t *Forwarder) Drain(ctx context.Context) error {
+	_, err := actor.Ask(ctx, t.ref, func(r actor.Reply[struct{}]) message { return drainRequest{r} })
 	return err
 }
 
-// Stop resets what is open and waits until all of it has ended.
-func (t *Tunnels) Stop(ctx context.Context) error { return t.ref.Stop(ctx) }
+// Stop resets all connections and waits for their workers.
+func (t *Forwarder) Stop(ctx context.Context) error { return t.ref.Stop(ctx) }
 
-// tunnelsActor counts connections and starts their workers.
-type tunnelsActor struct {
-	tunnels *Tunnels
-	open    int
-	// dials counts what clients have open from pods, and services and backends that end.
+// forwarderActor counts connections and starts their workers.
+type forwarderActor struct {
+	forwarder *Forwarder
+	open      int
+	// dials counts outbound connections and draining services and backends.
 	dials   int
 	waiting []actor.Reply[struct{}]
 }
 
-func (a *tunnelsActor) Start(*actor.Ctx[tunnelsMsg]) error { return nil }
+func (a *forwarderActor) Start(*actor.Ctx[message]) error { return nil }
 
-func (a *tunnelsActor) Handle(ctx *actor.Ctx[tunnelsMsg], m tunnelsMsg) error {
+func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 	switch m := m.(type) {
-	case take:
-		if a.open >= a.tunnels.cfg.MaxOpen {
-			a.tunnels.drop(m.stolen, whyOpenLimit)
+	case newConn:
+		if a.open >= a.forwarder.cfg.MaxOpen {
+			a.forwarder.drop(m.inbound, reasonOpenLimit)
 			break
 		}
 		a.open++
-		a.tunnels.cfg.Metrics.open.Inc()
-		ctx.Go("connection", func(ctx context.Context) tunnelsMsg {
-			a.tunnels.serve(ctx, m.stolen)
+		a.forwarder.cfg.Metrics.open.Inc()
+		ctx.Go("connection", func(ctx context.Context) message {
+			a.forwarder.serveConn(ctx, m.inbound)
 			return connEnded{}
 		})
-	case podDial:
+	case DialRequest:
 		if a.dials >= maxDials {
-			a.tunnels.cfg.Metrics.dialsDropped.Inc()
+			a.forwarder.cfg.Metrics.dialsDropped.Inc()
 			break
 		}
 		a.dials++
-		ctx.Go("dial", func(ctx context.Context) tunnelsMsg {
-			if err := a.tunnels.answer(ctx, m); err != nil {
-				a.tunnels.cfg.Logger.Debug("connection of a client from a pod", "session", m.session, "err", err)
+		ctx.Go("dial", func(ctx context.Context) message {
+			if err := a.forwarder.serveDial(ctx, m); err != nil {
+				a.forwarder.cfg.Logger.Debug("outbound connection failed", "session", m.Session, "err", err)
 			}
 			return dialEnded{}
 		})
-	case finish:
+	case drainService:
 		a.dials++
-		ctx.Go("finish", func(ctx context.Context) tunnelsMsg {
-			m.service.Finish(ctx)
+		ctx.Go("finish", func(ctx context.Context) message {
+			m.service.Shutdown(ctx)
 			return dialEnded{}
 		})
-	case last:
+	case drainBackend:
 		a.dials++
-		ctx.Go("last", func(ctx context.Context) tunnelsMsg {
-			m.pod.backend.Drain(ctx)
-			m.pod.release()
+		ctx.Go("last", func(ctx context.Context) message {
+			m.pod.Backend.Drain(ctx)
+			m.pod.Release()
 			return dialEnded{}
 		})
 	case connEnded:
 		a.open--
 	case dialEnded:
 		a.dials--
-	case drained:
+	case drainRequest:
 		a.waiting = append(a.waiting, m.reply)
 	}
 	if a.open+a.dials == 0 {
@@ -249,23 +247,22 @@ func (a *tunnelsActor) Handle(ctx *actor.Ctx[tunnelsMsg], m tunnelsMsg) error {
 	return nil
 }
 
-func (a *tunnelsActor) Stop(*actor.Ctx[tunnelsMsg], actor.Reason) {
+func (a *forwarderActor) Stop(*actor.Ctx[message], actor.Reason) {
 	for _, r := range a.waiting {
 		r.Fail(actor.ErrStopped)
 	}
 }
 
-// serve runs one connection to its end. A panic is the end of that connection
-// and of no other.
-func (t *Tunnels) serve(ctx context.Context, s stolen) {
+// serveConn serves one connection. A panic affects only that connection.
+func (t *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer t.cfg.Metrics.open.Dec()
 	defer func() {
 		if v := recover(); v != nil {
-			t.cfg.Logger.Error("connection failed", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
+			t.cfg.Logger.Error("connection handler panicked", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
 			tunnel.Reset(s.conn)
-			t.cfg.Metrics.ended(outReset, whyAgentFailed)
+			t.cfg.Metrics.recordOutcome(outcomeReset, reasonInternal)
 		}
 	}()
-	c := connection{tunnels: t, stolen: s}
-	t.cfg.Metrics.ended(c.run(ctx))
+	c := connection{forwarder: t, inbound: s}
+	t.cfg.Metrics.recordOutcome(c.run(ctx))
 }

@@ -6,51 +6,51 @@ import (
 	"trivet/internal/actor"
 )
 
-// Informed is closed when the agent knows what there is to do.
-func (a *Agent) Informed() <-chan struct{} { return a.informed }
+// Synced returns a channel that is closed once the agent has its first intercept
+// snapshot.
+func (a *Agent) Synced() <-chan struct{} { return a.synced }
 
-// Yield gives the pod to another process, armed as it is, and returns when nothing is
-// taken here any more. What was taken goes on, for as long as its intercept is there; the
-// session is the other process's.
+// Yield hands the pod and the session over to the next traffic process, leaving
+// ports armed. It returns once this process has stopped accepting. Established
+// connections stay open while their intercept exists.
 func (a *Agent) Yield(ctx context.Context) error {
 	_, err := actor.Ask(ctx, a.ref, func(r actor.Reply[struct{}]) Msg { return yield{r} })
 	return err
 }
 
-// isBegun says whether the pod is this process's.
-func (a *Agent) isBegun() bool {
-	if a.cfg.Begin == nil {
+// isActive reports whether the previous process, if any, has yielded the pod.
+func (a *Agent) isActive() bool {
+	if a.cfg.Activated == nil {
 		return true
 	}
 	select {
-	case <-a.cfg.Begin:
+	case <-a.cfg.Activated:
 		return true
 	default:
 		return false
 	}
 }
 
-// mayBegin waits until the process before this one has given the pod up; false: ctx has
-// ended.
-func (a *Agent) mayBegin(ctx context.Context) bool {
-	if a.cfg.Begin == nil {
+// waitActive blocks until isActive is true. It returns false if ctx is done first.
+func (a *Agent) waitActive(ctx context.Context) bool {
+	if a.cfg.Activated == nil {
 		return true
 	}
 	select {
-	case <-a.cfg.Begin:
+	case <-a.cfg.Activated:
 		return true
 	case <-ctx.Done():
 		return false
 	}
 }
 
-// whileHere makes a worker that ends when another process has the pod.
-func (a *agentActor) whileHere(run func(context.Context)) func(context.Context) Msg {
-	here := a.here
+// untilYield wraps run as a worker that is canceled when the pod is yielded.
+func (a *agentActor) untilYield(run func(context.Context)) func(context.Context) Msg {
+	activeCtx := a.activeCtx
 	return func(ctx context.Context) Msg {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(here, cancel)()
+		defer context.AfterFunc(activeCtx, cancel)()
 		run(ctx)
 		return workerDone{}
 	}
@@ -58,8 +58,8 @@ func (a *agentActor) whileHere(run func(context.Context)) func(context.Context) 
 
 func (a *agentActor) yield(ctx *actor.Ctx[Msg], m yield) {
 	a.yielded.Store(true)
-	a.leave()
-	a.endReplacing() // the other process sees to that as well
+	a.cancelActive()
+	a.resumeReplaced() // the next process pauses them again
 	pod := a.pod
 	if pod == nil {
 		m.reply.Send(struct{}{})
@@ -67,35 +67,35 @@ func (a *agentActor) yield(ctx *actor.Ctx[Msg], m yield) {
 	}
 	pod.yielded.Store(true)
 	ctx.Go("yield", func(context.Context) Msg {
-		if err := pod.backend.Yield(); err != nil {
-			a.cfg.Logger.Error("pod was not given up in order", "err", err)
+		if err := pod.Backend.Yield(); err != nil {
+			a.cfg.Logger.Error("failed to yield pod", "err", err)
 		}
-		pod.taking.Wait() // they may have just taken something
-		a.cfg.Tunnels.last(pod)
+		pod.loops.Wait() // they may have just taken something
+		a.cfg.Forwarder.drainBackend(pod)
 		m.reply.Send(struct{}{})
 		return workerDone{}
 	})
-	// Nobody shows this process the intercepts any more.
-	a.list, a.current = nil, true
-	a.findEnded(ctx)
+	// No more snapshots will arrive, so poll for every intercept.
+	a.intercepts, a.snapshotCurrent = nil, true
+	a.pollMissingIntercepts(ctx)
 }
 
-// handleYielded is Handle for an agent whose pod another process has.
+// handleYielded replaces Handle after the pod was yielded.
 func (a *agentActor) handleYielded(ctx *actor.Ctx[Msg], m Msg) {
 	switch m := m.(type) {
 	case yield:
 		m.reply.Send(struct{}{})
 	case attachResult:
-		if b := a.fresh.Swap(nil); b != nil {
-			a.discard(*b)
+		if b := a.pendingBackend.Swap(nil); b != nil {
+			a.closeBackend(*b)
 		}
-	case lookedFor:
+	case pollResult:
 		if m.gone && a.pod != nil {
-			a.pod.routes.forget(m.intercept)
+			a.pod.Routes.RemoveIntercept(m.intercept)
 		}
-		a.onLookedFor(ctx, m)
-	case lookAgain:
-		delete(a.looking, m.intercept)
-		a.findEnded(ctx)
+		a.onPollResult(ctx, m)
+	case pollAgain:
+		delete(a.polling, m.intercept)
+		a.pollMissingIntercepts(ctx)
 	}
 }

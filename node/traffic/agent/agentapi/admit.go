@@ -16,61 +16,60 @@ import (
 )
 
 const (
-	// strangersPerSecond bounds the questions about sessions that the manager has
-	// not admitted lately, strangersAtOnce how many may come together: each can
-	// cost the leader a look.
-	strangersPerSecond, strangersAtOnce = 20, 200
-	// admittedFor is how long an admitted session is no stranger, maxAdmitted how
-	// many of them are remembered.
-	admittedFor = time.Minute
-	maxAdmitted = 4096
-	// admitTimeout bounds a question.
+	// These limit the admission checks per second for sessions that were not recently
+	// admitted. Each check can cost a read on the leader.
+	unknownSessionRate, unknownSessionBurst = 20, 200
+	// An admitted session is exempt from the rate limit for admissionTTL. At most
+	// maxAdmitted sessions are tracked.
+	admissionTTL = time.Minute
+	maxAdmitted  = 4096
+	// admitTimeout bounds one admission check.
 	admitTimeout = 5 * time.Second
 )
 
-// Admitter asks the manager whether clients may use the agent of a pod. Its
-// methods may be called from any goroutine.
+// An Admitter checks with the manager whether clients may use a pod's agent. It is
+// safe for concurrent use.
 type Admitter struct {
-	pod       string
-	pool      *control.Pool
-	strangers *rate.Limiter
+	pod            string
+	pool           *control.Pool
+	unknownLimiter *rate.Limiter
 
 	mu       sync.Mutex
-	admitted map[string]time.Time // guarded by mu; when last, by session
+	admitted map[string]time.Time // guarded by mu; last admission by session
 }
 
-// NewAdmitter makes one for the pod with that uid.
+// NewAdmitter returns an Admitter for the pod with the given UID.
 func NewAdmitter(pool *control.Pool, pod string) *Admitter {
 	return &Admitter{
-		pod: pod, pool: pool, strangers: rate.NewLimiter(strangersPerSecond, strangersAtOnce),
+		pod: pod, pool: pool, unknownLimiter: rate.NewLimiter(unknownSessionRate, unknownSessionBurst),
 		admitted: make(map[string]time.Time),
 	}
 }
 
-// Admit returns why a client may not be here, or not connect from the pod to
-// destination, an address with a port, if that is not empty.
+// Admit returns an error unless session may use the agent and, if destination
+// (IP:PORT) is not empty, connect to it from the pod.
 func (a *Admitter) Admit(ctx context.Context, session, destination string) error {
 	if session == "" || len(session) > tunnel.MaxSessionID {
 		return errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %.64q not found", session).WithHint("send the session that ArriveAsClient returned")
 	}
-	if !a.isAdmitted(session) && !a.strangers.Allow() {
-		return errs.New(codes.ResourceExhausted, ReasonFull, "too many clients come to this agent at once").WithRetry(time.Second)
+	if !a.isAdmitted(session) && !a.unknownLimiter.Allow() {
+		return errs.New(codes.ResourceExhausted, ReasonFull, "too many new clients for this agent").WithRetry(time.Second)
 	}
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
 	req := &nodev1.AdmitClientRequest{SessionId: session, PodUid: a.pod, Destination: destination}
 	server := a.pool.Current()
-	err := ask(ctx, server, req)
+	err := callAdmit(ctx, server, req)
 	if control.IsGone(err) && ctx.Err() == nil {
-		err = ask(ctx, a.pool.After(server), req)
+		err = callAdmit(ctx, a.pool.After(server), req)
 	}
 	if err == nil {
-		a.remember(session)
+		a.recordAdmission(session)
 	}
 	return err
 }
 
-func ask(ctx context.Context, server *control.Server, req *nodev1.AdmitClientRequest) error {
+func callAdmit(ctx context.Context, server *control.Server, req *nodev1.AdmitClientRequest) error {
 	conn, err := server.Control()
 	if err != nil {
 		return err
@@ -82,15 +81,15 @@ func ask(ctx context.Context, server *control.Server, req *nodev1.AdmitClientReq
 func (a *Admitter) isAdmitted(session string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return time.Since(a.admitted[session]) < admittedFor
+	return time.Since(a.admitted[session]) < admissionTTL
 }
 
-func (a *Admitter) remember(session string) {
+func (a *Admitter) recordAdmission(session string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.admitted) >= maxAdmitted {
 		for s, at := range a.admitted {
-			if time.Since(at) >= admittedFor {
+			if time.Since(at) >= admissionTTL {
 				delete(a.admitted, s)
 			}
 		}

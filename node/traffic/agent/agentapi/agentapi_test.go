@@ -32,32 +32,30 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// limit bounds every wait of a test.
-const limit = 20 * time.Second
+const testTimeout = 20 * time.Second
 
 const client = "client-1"
 
-// rig is the service of a pod without a network of its own, and a client of it.
-type rig struct {
-	t       *testing.T
-	ctx     context.Context
-	manager *managertest.Manager
-	service *Service
-	dialer  *tunnel.Dialer
-	agent   agentsvc.AgentClient
-	// retire ends the service's listening.
-	retire func()
+// fixture runs a Service on loopback with a connected client.
+type fixture struct {
+	t             *testing.T
+	ctx           context.Context
+	manager       *managertest.Manager
+	service       *Service
+	dialer        *tunnel.Dialer
+	agent         agentsvc.AgentClient
+	stopListening func()
 }
 
-func plain(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
+func dialInsecure(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+addr,
 		append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())...)
 }
 
-func newRig(t *testing.T) *rig {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 2*limit)
-	r := &rig{t: t, ctx: ctx, manager: managertest.New(t), dialer: new(tunnel.Dialer)}
+	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout)
+	r := &fixture{t: t, ctx: ctx, manager: managertest.New(t), dialer: new(tunnel.Dialer)}
 	r.manager.OnAdmit(func(req *nodev1.AdmitClientRequest) error {
 		if req.GetSessionId() != client || req.GetPodUid() != "uid-0" {
 			return status.Error(codes.NotFound, "session not found")
@@ -66,7 +64,7 @@ func newRig(t *testing.T) *rig {
 	})
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
 	pool, err := control.NewPool(control.PoolConfig{
-		Servers: []string{r.manager.Serve().Addr}, Dial: plain, Logger: logger, Metrics: control.NewMetrics(prometheus.NewRegistry()),
+		Servers: []string{r.manager.Serve().Addr}, Dial: dialInsecure, Logger: logger, Metrics: control.NewMetrics(prometheus.NewRegistry()),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -82,11 +80,11 @@ func newRig(t *testing.T) *rig {
 	serving, retire := context.WithCancel(ctx)
 	served := make(chan error, 1)
 	go func() { served <- r.service.Serve(serving, ln) }()
-	conn, err := plain(ln.Addr().String())
+	conn, err := dialInsecure(ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.agent, r.retire = agentsvc.NewAgentClient(conn), retire
+	r.agent, r.stopListening = agentsvc.NewAgentClient(conn), retire
 	t.Cleanup(func() {
 		retire()
 		if err := <-served; err != nil {
@@ -94,14 +92,14 @@ func newRig(t *testing.T) *rig {
 		}
 		conn.Close()
 		cancel()
-		r.service.Finish(ctx)
+		r.service.Shutdown(ctx)
 		pool.Close()
 	})
 	return r
 }
 
-// watch opens a dial stream of the client and waits until it can be asked.
-func (r *rig) watch() agentsvc.Agent_WatchDialClient {
+// watchDial opens a dial stream and waits until it is registered.
+func (r *fixture) watchDial() agentsvc.Agent_WatchDialClient {
 	r.t.Helper()
 	stream, err := r.agent.WatchDial(r.ctx, &manager.SessionInfo{SessionId: client})
 	if err != nil {
@@ -113,8 +111,8 @@ func (r *rig) watch() agentsvc.Agent_WatchDialClient {
 	return stream
 }
 
-// open opens a tunnel of the client, as published ones do.
-func (r *rig) open(id tunnel.ConnID) *tunnel.ClientStream {
+// openTunnel opens a tunnel like a stock Telepresence client.
+func (r *fixture) openTunnel(id tunnel.ConnID) *tunnel.ClientStream {
 	r.t.Helper()
 	ctx, cancel := context.WithCancel(r.ctx)
 	r.t.Cleanup(cancel)
@@ -129,7 +127,7 @@ func (r *rig) open(id tunnel.ConnID) *tunnel.ClientStream {
 	return s
 }
 
-func connection(t *testing.T, to string) tunnel.ConnID {
+func connID(t *testing.T, to string) tunnel.ConnID {
 	t.Helper()
 	id, err := tunnel.NewConnID(tunnel.TCP, netip.MustParseAddrPort("10.9.9.9:4711"), netip.MustParseAddrPort(to))
 	if err != nil {
@@ -138,12 +136,12 @@ func connection(t *testing.T, to string) tunnel.ConnID {
 	return id
 }
 
-func visit(t *testing.T) tunnel.StreamInfo {
-	return tunnel.StreamInfo{ConnID: connection(t, "127.0.0.1:3000"), SessionID: client, RoundtripLatency: time.Second, DialTimeout: limit}
+func streamInfo(t *testing.T) tunnel.StreamInfo {
+	return tunnel.StreamInfo{ConnID: connID(t, "127.0.0.1:3000"), SessionID: client, RoundtripLatency: time.Second, DialTimeout: testTimeout}
 }
 
-// say sends text, half closes, and returns all that comes back.
-func say(t *testing.T, s *tunnel.ClientStream, text string) string {
+// exchange sends text, half-closes s and returns the response.
+func exchange(t *testing.T, s *tunnel.ClientStream, text string) string {
 	t.Helper()
 	if err := errors.Join(s.Send(tunnel.NewNormal([]byte(text))), s.CloseSend()); err != nil {
 		t.Fatal(err)
@@ -163,8 +161,8 @@ func say(t *testing.T, s *tunnel.ClientStream, text string) string {
 	}
 }
 
-// echo is a server that says back what it hears.
-func echo(t *testing.T) string {
+// startEcho starts an echo server and returns its address.
+func startEcho(t *testing.T) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -179,7 +177,7 @@ func echo(t *testing.T) string {
 				return
 			}
 			go func() {
-				_, _ = io.Copy(c, c) // it ends as the visitor does
+				_, _ = io.Copy(c, c)
 				c.Close()
 			}()
 		}
@@ -188,87 +186,87 @@ func echo(t *testing.T) string {
 	return ln.Addr().String()
 }
 
-func TestOwnerIsAskedToDial(t *testing.T) {
+func TestRequestDial(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	info := visit(t)
-	if _, err := r.service.Ask(r.ctx, client, info); !errors.Is(err, ErrNotHere) {
-		t.Errorf("without a dial stream: %v", err)
+	r := newFixture(t)
+	info := streamInfo(t)
+	if _, err := r.service.RequestDial(r.ctx, client, info); !errors.Is(err, ErrNoDialStream) {
+		t.Errorf("RequestDial() = %v, want ErrNoDialStream", err)
 	}
-	stream := r.watch()
+	stream := r.watchDial()
 	type result struct {
-		answer *Answer
+		answer *ClientTunnel
 		err    error
 	}
-	asked := make(chan result, 1)
+	done := make(chan result, 1)
 	ask := func() {
-		a, err := r.service.Ask(r.ctx, client, info)
-		asked <- result{a, err}
+		a, err := r.service.RequestDial(r.ctx, client, info)
+		done <- result{a, err}
 	}
 	go ask()
 	req, err := stream.Recv()
-	if err != nil || string(req.GetConnId()) != string(info.ConnID) || req.GetDialTimeout() != int64(limit) {
-		t.Fatalf("%v, %v", req, err)
+	if err != nil || string(req.GetConnId()) != string(info.ConnID) || req.GetDialTimeout() != int64(testTimeout) {
+		t.Fatalf("unexpected result %v, %v", req, err)
 	}
-	s := r.open(info.ConnID)
+	s := r.openTunnel(info.ConnID)
 	if err := s.Send(tunnel.NewDialOK()); err != nil {
 		t.Fatal(err)
 	}
-	got := <-asked
+	got := <-done
 	if got.err != nil {
 		t.Fatal(got.err)
 	}
-	visitor, local := net.Pipe()
-	visitor.Close()
+	downstream, local := net.Pipe()
+	downstream.Close()
 	local.Close()
 	got.answer.Close(nil)
 	if _, err := s.Recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("the end: %v", err)
+		t.Errorf("Recv() after Close = %v, want EOF", err)
 	}
 
-	// The same visitor again, and now the client's process does not answer.
+	// Reuse the connection ID; this time the client's dial fails.
 	go ask()
 	if _, err := stream.Recv(); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.open(info.ConnID).Send(tunnel.NewDialReject()); err != nil {
+	if err := r.openTunnel(info.ConnID).Send(tunnel.NewDialReject()); err != nil {
 		t.Fatal(err)
 	}
-	if got := <-asked; errs.Reason(got.err) != tunnel.ReasonRejected {
-		t.Errorf("a dial that failed: %v", got.err)
+	if got := <-done; errs.Reason(got.err) != tunnel.ReasonRejected {
+		t.Errorf("RequestDial() = %v, want a rejection", got.err)
 	}
 }
 
-func TestLateAnswerIsNoConnectionFromThePod(t *testing.T) {
+func TestLateTunnelIsNotDialedOutbound(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	stream := r.watch()
-	info := visit(t)
-	info.ConnID = connection(t, echo(t)) // what a dial from here would reach
+	r := newFixture(t)
+	stream := r.watchDial()
+	info := streamInfo(t)
+	info.ConnID = connID(t, startEcho(t)) // an outbound dial would succeed
 	ctx, cancel := context.WithCancel(r.ctx)
-	asked := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
-		_, err := r.service.Ask(ctx, client, info)
-		asked <- err
+		_, err := r.service.RequestDial(ctx, client, info)
+		done <- err
 	}()
 	if _, err := stream.Recv(); err != nil {
 		t.Fatal(err)
 	}
 	cancel()
-	if err := <-asked; !errors.Is(err, context.Canceled) {
+	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Errorf("%v", err)
 	}
-	if m, err := r.open(info.ConnID).Recv(); status.Code(err) != codes.DeadlineExceeded {
-		t.Errorf("the late answer: %v, %v", m, err)
+	if m, err := r.openTunnel(info.ConnID).Recv(); status.Code(err) != codes.DeadlineExceeded {
+		t.Errorf("Recv() on late tunnel = %v, %v; want DeadlineExceeded", m, err)
 	}
 	if s := r.dialer.Stats(); s != (tunnel.DialerStats{}) {
-		t.Errorf("the agent dialled: %+v", s)
+		t.Errorf("dialer stats = %+v, want zero", s)
 	}
 }
 
-func TestAskedStreamThatEnds(t *testing.T) {
+func TestDialStreamClosesDuringRequest(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	ctx, cancel := context.WithCancel(r.ctx)
 	stream, err := r.agent.WatchDial(ctx, &manager.SessionInfo{SessionId: client})
 	if err != nil {
@@ -277,50 +275,50 @@ func TestAskedStreamThatEnds(t *testing.T) {
 	if _, err := stream.Header(); err != nil {
 		t.Fatal(err)
 	}
-	asked := make(chan error, 1)
-	info := visit(t)
+	done := make(chan error, 1)
+	info := streamInfo(t)
 	info.RoundtripLatency = time.Millisecond
 	go func() {
-		_, err := r.service.Ask(r.ctx, client, info)
-		asked <- err
+		_, err := r.service.RequestDial(r.ctx, client, info)
+		done <- err
 	}()
 	if _, err := stream.Recv(); err != nil {
 		t.Fatal(err)
 	}
 	cancel()
-	if err := <-asked; !errors.Is(err, ErrNotHere) {
-		t.Errorf("%v, want to be told to ask elsewhere", err)
+	if err := <-done; !errors.Is(err, ErrNoDialStream) {
+		t.Errorf("RequestDial() = %v, want ErrNoDialStream", err)
 	}
 }
 
-func TestConnectionsFromThePod(t *testing.T) {
+func TestOutboundConnections(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	to := echo(t)
-	s := r.open(connection(t, to))
+	r := newFixture(t)
+	to := startEcho(t)
+	s := r.openTunnel(connID(t, to))
 	if err := tunnel.WaitDialOK(r.ctx, s); err != nil {
 		t.Fatal(err)
 	}
-	if got := say(t, s, "hello"); got != "hello" {
+	if got := exchange(t, s, "hello"); got != "hello" {
 		t.Errorf("%q", got)
 	}
 	r.manager.OnAdmit(func(req *nodev1.AdmitClientRequest) error {
 		if req.GetDestination() != to {
-			t.Errorf("asked for %q, want %q", req.GetDestination(), to)
+			t.Errorf("destination = %q, want %q", req.GetDestination(), to)
 		}
 		return status.Error(codes.PermissionDenied, "not for clients")
 	})
-	if err := tunnel.WaitDialOK(r.ctx, r.open(connection(t, to))); errs.Reason(err) != tunnel.ReasonRejected {
-		t.Errorf("what the manager does not allow: %v", err)
+	if err := tunnel.WaitDialOK(r.ctx, r.openTunnel(connID(t, to))); errs.Reason(err) != tunnel.ReasonRejected {
+		t.Errorf("dial to denied destination = %v, want a rejection", err)
 	}
 	if s := r.dialer.Stats(); s.Reached != 1 || s.Refused != 1 {
 		t.Errorf("%+v", s)
 	}
 }
 
-func TestStrangersGetNothing(t *testing.T) {
+func TestUnknownSessionsAreRejected(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	eve := &manager.SessionInfo{SessionId: "client-2"}
 	stream, err := r.agent.WatchDial(r.ctx, eve)
 	if err == nil {
@@ -332,14 +330,14 @@ func TestStrangersGetNothing(t *testing.T) {
 	if _, err := r.agent.Lookup(r.ctx, &manager.LookupRequest{Session: eve, Name: "localhost."}); status.Code(err) != codes.NotFound {
 		t.Errorf("Lookup: %v", err)
 	}
-	// However many come, the manager is not asked more often than it can bear.
-	asked := 0
-	r.manager.OnAdmit(func(*nodev1.AdmitClientRequest) error { asked++; return status.Error(codes.NotFound, "no") })
-	for range 3 * strangersAtOnce {
+	// A flood of unknown sessions is rate limited before it reaches the manager.
+	calls := 0
+	r.manager.OnAdmit(func(*nodev1.AdmitClientRequest) error { calls++; return status.Error(codes.NotFound, "no") })
+	for range 3 * unknownSessionBurst {
 		_, err = r.agent.Lookup(r.ctx, &manager.LookupRequest{Session: eve, Name: "localhost."})
 	}
-	if status.Code(err) != codes.ResourceExhausted || asked > 2*strangersAtOnce {
-		t.Errorf("%d questions, the last answer is %v", asked, err)
+	if status.Code(err) != codes.ResourceExhausted || calls > 2*unknownSessionBurst {
+		t.Errorf("got %d admission checks and error %v, want rate limiting", calls, err)
 	}
 	if _, err := r.agent.Lookup(r.ctx, &manager.LookupRequest{Session: &manager.SessionInfo{}, Name: "localhost."}); status.Code(err) != codes.NotFound {
 		t.Errorf("without a session: %v", err)
@@ -348,11 +346,11 @@ func TestStrangersGetNothing(t *testing.T) {
 
 func TestLookup(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	sess := &manager.SessionInfo{SessionId: client}
 	got, err := r.agent.Lookup(r.ctx, &manager.LookupRequest{Session: sess, Name: "localhost."})
 	if err != nil || len(got.GetIps()) == 0 {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("unexpected result %v, %v", got, err)
 	}
 	for _, name := range []string{"", ".", "localhost"} {
 		if _, err := r.agent.Lookup(r.ctx, &manager.LookupRequest{Session: sess, Name: name}); status.Code(err) != codes.InvalidArgument {
@@ -363,19 +361,19 @@ func TestLookup(t *testing.T) {
 
 func TestOpenTunnelsOutliveTheListener(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	stream := r.watch()
-	s := r.open(connection(t, echo(t)))
+	r := newFixture(t)
+	stream := r.watchDial()
+	s := r.openTunnel(connID(t, startEcho(t)))
 	if err := tunnel.WaitDialOK(r.ctx, s); err != nil {
 		t.Fatal(err)
 	}
-	r.retire()
+	r.stopListening()
 	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable {
-		t.Errorf("the dial stream: %v", err)
+		t.Errorf("dial stream error = %v, want Unavailable", err)
 	}
 	finished := make(chan struct{})
-	go func() { defer close(finished); r.service.Finish(r.ctx) }()
-	if got := say(t, s, "still here"); got != "still here" {
+	go func() { defer close(finished); r.service.Shutdown(r.ctx) }()
+	if got := exchange(t, s, "still here"); got != "still here" {
 		t.Errorf("%q", got)
 	}
 	<-finished
@@ -383,9 +381,9 @@ func TestOpenTunnelsOutliveTheListener(t *testing.T) {
 
 func TestDialStreamsAreBounded(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	for range maxPerClient {
-		r.watch()
+		r.watchDial()
 	}
 	stream, err := r.agent.WatchDial(r.ctx, &manager.SessionInfo{SessionId: client})
 	if err == nil {
@@ -396,36 +394,36 @@ func TestDialStreamsAreBounded(t *testing.T) {
 	}
 }
 
-// TestQuestionsAreForgotten, whatever time an intercept names for its dials.
-func TestQuestionsAreForgotten(t *testing.T) {
+// Entries expire even if the intercept specifies huge timeouts.
+func TestPendingDialsExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var o owners
-		if _, err := o.open(client); err != nil {
+		var o dialTable
+		if _, err := o.addStream(client); err != nil {
 			t.Fatal(err)
 		}
-		ask := func(port uint16, timeout time.Duration) question {
+		ask := func(port uint16, timeout time.Duration) dialKey {
 			id, err := tunnel.NewConnID(tunnel.TCP, netip.AddrPortFrom(netip.MustParseAddr("10.0.0.1"), port), netip.MustParseAddrPort("127.0.0.1:80"))
 			if err != nil {
 				t.Fatal(err)
 			}
-			q := question{client, id}
-			if _, _, err := o.ask(q, &manager.DialRequest{DialTimeout: int64(timeout), RoundtripLatency: int64(timeout)}); err != nil {
+			key := dialKey{client, id}
+			if _, _, err := o.sendRequest(key, &manager.DialRequest{DialTimeout: int64(timeout), RoundtripLatency: int64(timeout)}); err != nil {
 				t.Fatal(err)
 			}
-			o.settle(q)
-			return q
+			o.stopWaiting(key)
+			return key
 		}
 		long, longer := ask(1, math.MaxInt64/4), ask(2, math.MaxInt64/2)
 		time.Sleep(time.Second)
 		ask(3, 0)
-		if _, asked := o.answer(longer, nil); !asked {
-			t.Error("a late answer passes for a connection from the pod")
+		if _, asked := o.deliverTunnel(longer, nil); !asked {
+			t.Error("pending dial expired too early")
 		}
 		time.Sleep(time.Hour)
 		ask(4, 0)
-		if _, asked := o.answer(long, nil); asked {
-			t.Error("a question is remembered for ever")
+		if _, asked := o.deliverTunnel(long, nil); asked {
+			t.Error("pending dial never expired")
 		}
 	})
 }

@@ -1,30 +1,16 @@
-// Package agentapi serves the published contract telepresence.agent.Agent in a
-// pod: what clients of the newer generation connect to, because their manager
-// relays nothing.
+// Package agentapi serves the telepresence.agent.Agent API inside a pod, for stock
+// Telepresence clients that connect to agents instead of tunneling through the
+// manager.
 //
-// A client that came here
+// A client receives dial requests for its intercepts with WatchDial and responds
+// with a Tunnel. Any other Tunnel is an outbound connection from the pod. Lookup
+// resolves names as the pod would.
 //
-//   - is asked to dial for visitors of what it intercepts (WatchDial, and the
-//     Tunnel that answers; see Ask),
-//   - connects from the pod to elsewhere (any other Tunnel), and
-//   - looks up names as the pod knows them (Lookup).
+// # Security
 //
-// # Who is served
-//
-// The contract has no authentication: the service is there only when the node's
-// configuration asks for it, and whoever reaches the pod reaches it. The manager
-// decides on every client and every destination (Admitter); it admits sessions of
-// published clients without certificates, whose ids cannot be guessed, to what
-// its own listener for them would let them do. Callers without such a session
-// cost the manager a few questions a second and nobody anything else.
-//
-// # Lifetime
-//
-// Serve runs until its context ends; from then on nobody is asked and nobody new
-// is served. Tunnels that are open go on, until Finish has seen their end.
-//
-// # Bounds
-//
-// Connections and streams of a pod, streams of a client, the requests that wait
-// for one of them, and what is dialled (tunnel.Dialer) each have a limit.
+// The API has no authentication, so it is disabled by default. The manager
+// authorizes every session and destination (see [Admitter]): it admits only the
+// unguessable session IDs of clients without certificates, with the permissions
+// they have on its compat listener. Checks for unknown sessions are rate limited.
+// Connections, streams, queued requests and outbound dials are all bounded.
 package agentapi

@@ -14,76 +14,77 @@ import (
 )
 
 const (
-	// maxStreams bounds the dial streams of a pod, maxPerClient those of one
-	// client: one is enough, and a dead one may outlive it for a while.
+	// maxStreams and maxPerClient limit dial streams per pod and per client. A client
+	// needs one, but dead ones can linger.
 	maxStreams   = 1024
 	maxPerClient = 4
-	// maxQueue bounds the requests that wait for one slow dial stream. Each
-	// stands for a visitor whose connection is held meanwhile.
+	// maxQueue limits the requests queued on a dial stream. Each holds a stolen
+	// connection.
 	maxQueue = 256
-	// askedFor is how much longer than its dial may take a request is
-	// remembered: its late answer must not pass for a connection from the pod.
-	askedFor = 10 * time.Second
-	// maxDial bounds the times that a request names: they are the client's.
-	maxDial = time.Minute
-	// sweepEvery is how often it is looked for what can be forgotten.
-	sweepEvery = time.Second
+	// lateTunnelGrace is how long a request is kept after its timeout, so that a late
+	// tunnel is not mistaken for an outbound connection.
+	lateTunnelGrace = 10 * time.Second
+	// maxDialTimeout caps client-supplied timeouts.
+	maxDialTimeout = time.Minute
+	// sweepInterval is the minimum time between scans for expired requests.
+	sweepInterval = time.Second
 )
 
-// ErrNotHere: the client has no dial stream at this agent.
-var ErrNotHere = errors.New("the client has no dial stream at this agent")
+// ErrNoDialStream reports that the client is not connected to this agent.
+var ErrNoDialStream = errors.New("client has no dial stream on this agent")
 
-// Answer is the end of a tunnel whose other end, the client's, has reached its
-// target. Who has it must call Close.
-type Answer struct {
+// A ClientTunnel is a tunnel to a client that has connected to its target. It must
+// be closed.
+type ClientTunnel struct {
 	tunnel.Stream
 	done chan<- error
 }
 
-// Close ends the tunnel. The error is what became of it, as tunnel.Serve
-// returned it.
-func (a *Answer) Close(err error) { a.done <- err }
+// Close finishes the Tunnel RPC with err, normally the result of tunnel.Serve.
+func (a *ClientTunnel) Close(err error) { a.done <- err }
 
-// dialStream is one client's, open now.
+// dialStream is an open WatchDial stream.
 type dialStream struct {
 	requests chan *manager.DialRequest
 	closed   chan struct{}
 }
 
-// question is a request to dial that a client was sent.
-type question struct {
+// dialKey identifies a dial request.
+type dialKey struct {
 	client string
 	id     tunnel.ConnID
 }
 
-// asked is what became of a question so far.
-type asked struct {
-	// answers takes the client's end; nil once nobody waits for it.
-	answers chan answered
-	until   time.Time
+// pendingDial is the state of a dial request.
+type pendingDial struct {
+	// results receives the client's tunnel. It is nil once the requester stops
+	// waiting.
+	results chan dialResult
+	expires time.Time
 }
 
-type answered struct {
+type dialResult struct {
 	stream tunnel.Stream
 	done   chan error
 }
 
-// owners are the clients that can be asked to dial. The zero value has none.
-type owners struct {
+// A dialTable matches dial requests with the tunnels that clients open in response.
+// The zero value is ready to use.
+type dialTable struct {
 	mu      sync.Mutex
 	streams map[string][]*dialStream // guarded by mu; by client, newest last
 	count   int                      // guarded by mu
-	asked   map[question]asked       // guarded by mu
+	pending map[dialKey]pendingDial  // guarded by mu
 	swept   time.Time                // guarded by mu
 }
 
-// open registers a dial stream of a client.
-func (o *owners) open(client string) (*dialStream, error) {
+// addStream registers a dial stream for client.
+func (o *dialTable) addStream(client string) (*dialStream, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.count >= maxStreams || len(o.streams[client]) >= maxPerClient {
-		return nil, errs.New(codes.ResourceExhausted, ReasonFull, "the agent has %d dial streams, %d of this client", o.count, len(o.streams[client])).
-			WithHint("close streams that are not used").WithRetry(time.Second)
+		return nil, errs.New(codes.ResourceExhausted, ReasonFull, "too many dial streams: %d on this agent, %d for this client", o.count, len(o.streams[client])).
+			WithHint("close unused streams").WithRetry(time.Second)
 	}
 	if o.streams == nil {
 		o.streams = make(map[string][]*dialStream)
@@ -94,9 +95,8 @@ func (o *owners) open(client string) (*dialStream, error) {
 	return s, nil
 }
 
-// close takes a stream away. Who waits for an answer to what it was sent may
-// still get one.
-func (o *owners) close(client string, s *dialStream) {
+// removeStream unregisters s. Requests already sent on it can still complete.
+func (o *dialTable) removeStream(client string, s *dialStream) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	left := make([]*dialStream, 0, len(o.streams[client]))
@@ -112,96 +112,94 @@ func (o *owners) close(client string, s *dialStream) {
 	close(s.closed)
 }
 
-// ask sends a request by the client's newest stream: after a reconnect an older
-// one may be dead without anybody knowing.
-func (o *owners) ask(q question, req *manager.DialRequest) (*dialStream, chan answered, error) {
+// sendRequest queues req on the client's newest stream; older ones may be dead
+// after a reconnect.
+func (o *dialTable) sendRequest(key dialKey, req *manager.DialRequest) (*dialStream, chan dialResult, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	list := o.streams[q.client]
+	list := o.streams[key.client]
 	if len(list) == 0 {
-		return nil, nil, ErrNotHere
+		return nil, nil, ErrNoDialStream
 	}
 	now := time.Now()
-	o.sweep(now)
-	if o.asked[q].answers != nil {
-		return nil, nil, errs.New(codes.AlreadyExists, ReasonFull, "connection %s is being dialled already", q.id)
+	o.sweepLocked(now)
+	if o.pending[key].results != nil {
+		return nil, nil, errs.New(codes.AlreadyExists, ReasonFull, "dial for connection %s is already in progress", key.id)
 	}
 	s := list[len(list)-1]
 	select {
 	case s.requests <- req:
 	default:
-		return nil, nil, errs.New(codes.ResourceExhausted, ReasonFull, "the client does not read its dial stream")
+		return nil, nil, errs.New(codes.ResourceExhausted, ReasonFull, "client's dial queue is full")
 	}
-	a := asked{answers: make(chan answered, 1), until: now.Add(bounded(req.GetRoundtripLatency()) + bounded(req.GetDialTimeout()) + askedFor)}
-	if o.asked == nil {
-		o.asked = make(map[question]asked)
+	a := pendingDial{results: make(chan dialResult, 1), expires: now.Add(clampTimeout(req.GetRoundtripLatency()) + clampTimeout(req.GetDialTimeout()) + lateTunnelGrace)}
+	if o.pending == nil {
+		o.pending = make(map[dialKey]pendingDial)
 	}
-	o.asked[q] = a
-	return s, a.answers, nil
+	o.pending[key] = a
+	return s, a.results, nil
 }
 
-func bounded(ns int64) time.Duration { return min(max(time.Duration(ns), 0), maxDial) }
+func clampTimeout(ns int64) time.Duration { return min(max(time.Duration(ns), 0), maxDialTimeout) }
 
-// sweep forgets, now and then, what no late answer can come to any more. It is
-// called with mu held.
-func (o *owners) sweep(now time.Time) {
-	if now.Sub(o.swept) < sweepEvery {
+// sweepLocked deletes expired requests, at most once per sweepInterval.
+func (o *dialTable) sweepLocked(now time.Time) {
+	if now.Sub(o.swept) < sweepInterval {
 		return
 	}
 	o.swept = now
-	for q, a := range o.asked {
-		if a.answers == nil && now.After(a.until) {
-			delete(o.asked, q)
+	for key, a := range o.pending {
+		if a.results == nil && now.After(a.expires) {
+			delete(o.pending, key)
 		}
 	}
 }
 
-// settle ends the wait for an answer. One that came in the last moment is
-// returned.
-func (o *owners) settle(q question) (late *answered) {
+// stopWaiting abandons a request. It returns the result if one has just arrived.
+func (o *dialTable) stopWaiting(key dialKey) (late *dialResult) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	a := o.asked[q]
+	a := o.pending[key]
 	select {
-	case got := <-a.answers:
+	case got := <-a.results:
 		late = &got
 	default:
 	}
-	a.answers = nil
-	o.asked[q] = a
+	a.results = nil
+	o.pending[key] = a
 	return late
 }
 
-// answer hands a client's tunnel to who waits for it. wasAsked says whether the
-// tunnel is an answer at all, perhaps one that comes too late.
-func (o *owners) answer(q question, s tunnel.Stream) (done <-chan error, wasAsked bool) {
+// deliverTunnel passes s to the waiting requester. requested reports whether key
+// matches a request; done is nil if the tunnel is late or a duplicate.
+func (o *dialTable) deliverTunnel(key dialKey, s tunnel.Stream) (done <-chan error, requested bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	a, wasAsked := o.asked[q]
-	if a.answers == nil {
-		return nil, wasAsked
+	a, requested := o.pending[key]
+	if a.results == nil {
+		return nil, requested
 	}
 	d := make(chan error, 1)
 	select {
-	case a.answers <- answered{s, d}:
+	case a.results <- dialResult{s, d}:
 		return d, true
-	default: // it has one
+	default: // duplicate
 		return nil, true
 	}
 }
 
-// Ask has a client dial for a visitor, and waits, as long as ctx lasts, until it
-// has reached its target. ErrNotHere says that the client must be reached some
-// other way; tunnel.ReasonRejected that it did not reach its target.
-func (s *Service) Ask(ctx context.Context, client string, info tunnel.StreamInfo) (*Answer, error) {
-	q := question{client, info.ConnID}
-	by, answers, err := s.owners.ask(q, &manager.DialRequest{
+// RequestDial asks client to connect to its intercept target and waits for the
+// tunnel. It returns ErrNoDialStream if the client must be reached by another path,
+// and an error with tunnel.ReasonRejected if the client's dial failed.
+func (s *Service) RequestDial(ctx context.Context, client string, info tunnel.StreamInfo) (*ClientTunnel, error) {
+	key := dialKey{client, info.ConnID}
+	stream, results, err := s.dials.sendRequest(key, &manager.DialRequest{
 		ConnId: []byte(info.ConnID), RoundtripLatency: int64(info.RoundtripLatency), DialTimeout: int64(info.DialTimeout),
 	})
 	if err != nil {
 		return nil, err
 	}
-	got, err := s.owners.await(ctx, q, by, answers, info.RoundtripLatency)
+	got, err := s.dials.awaitTunnel(ctx, key, stream, results, info.RoundtripLatency)
 	if err != nil {
 		return nil, err
 	}
@@ -209,29 +207,29 @@ func (s *Service) Ask(ctx context.Context, client string, info tunnel.StreamInfo
 		got.done <- err
 		return nil, err
 	}
-	return &Answer{got.stream, got.done}, nil
+	return &ClientTunnel{got.stream, got.done}, nil
 }
 
-// await waits for the client's end of a tunnel.
-func (o *owners) await(ctx context.Context, q question, by *dialStream, answers <-chan answered, latency time.Duration) (answered, error) {
-	closed := by.closed
+// awaitTunnel waits for the client to open the requested tunnel.
+func (o *dialTable) awaitTunnel(ctx context.Context, key dialKey, stream *dialStream, results <-chan dialResult, latency time.Duration) (dialResult, error) {
+	closed := stream.closed
 	for {
 		select {
-		case got := <-answers:
-			o.settle(q)
+		case got := <-results:
+			o.stopWaiting(key)
 			return got, nil
 		case <-closed:
-			// The client may have read the request before its stream ended; but
-			// if it answers, then at once.
+			// The client may have read the request before the stream closed. Allow it one
+			// round trip.
 			closed = nil
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeoutCause(ctx, latency, ErrNotHere)
+			ctx, cancel = context.WithTimeoutCause(ctx, latency, ErrNoDialStream)
 			defer cancel()
 		case <-ctx.Done():
-			if late := o.settle(q); late != nil {
-				late.done <- errs.New(codes.DeadlineExceeded, tunnel.ReasonCanceled, "nobody waits for the connection any more")
+			if late := o.stopWaiting(key); late != nil {
+				late.done <- errs.New(codes.DeadlineExceeded, tunnel.ReasonCanceled, "dial request expired")
 			}
-			return answered{}, context.Cause(ctx)
+			return dialResult{}, context.Cause(ctx)
 		}
 	}
 }

@@ -22,60 +22,58 @@ import (
 	"trivet/tunnel"
 )
 
-// Reasons of refusals.
+// Error reasons.
 const (
-	// ReasonFull: the agent service of a pod has as much to do as it may.
+	// ReasonFull means that the agent service has reached a limit.
 	ReasonFull = "AGENT_SERVICE_FULL"
-	// ReasonStopping: the agent is on its way out.
+	// ReasonStopping means that the agent is shutting down.
 	ReasonStopping = "AGENT_STOPPING"
 )
 
 const (
-	// maxConnections bounds the connections to a pod's service; more wait until
-	// one ends.
+	// maxConnections limits connections per pod. Further ones wait in the accept
+	// queue.
 	maxConnections = 1024
-	// maxCalls bounds the streams of a connection.
+	// maxCalls limits concurrent streams per connection.
 	maxCalls = 4096
-	// maxMessage is the largest message taken: published peers send up to a
-	// mebibyte of a connection at once.
+	// maxMessage is the receive limit in bytes. Stock clients send payloads of up to
+	// 1 MiB.
 	maxMessage = 4 << 20
-	// A connection whose peer is silent that long is asked for a sign of life,
-	// and ended without one.
+	// gRPC keepalive parameters.
 	pingIdle, pingTimeout = 30 * time.Second, 10 * time.Second
-	// minPing is how often peers may ping; published ones do as they like.
+	// minPing is lenient because stock clients choose their own ping interval.
 	minPing = time.Second
-	// admitEvery is how often it is looked whether an open dial stream may stay.
-	admitEvery = 30 * time.Second
-	// maxLookup bounds a look-up whose caller names no time.
-	maxLookup = 4 * time.Second
+	// readmitInterval is how often an open dial stream is authorized again.
+	readmitInterval = 30 * time.Second
+	// lookupTimeout bounds a name lookup.
+	lookupTimeout = 4 * time.Second
 )
 
-// Config describes the service of a pod.
+// Config configures a Service.
 type Config struct {
-	// Network is the pod's.
+	// Network is the pod's network.
 	Network podnet.Network
-	// Version is what the agent says that it is.
+	// Version is returned by the Version RPC.
 	Version string
-	// Clients decides who is served.
+	// Clients authorizes callers.
 	Clients *Admitter
-	// Dialer makes the connections from the pod; pods may share it.
+	// Dialer makes outbound connections. It may be shared between pods.
 	Dialer *tunnel.Dialer
 	Logger *slog.Logger
 }
 
-// Service is the agent service of a pod. Its methods may be called from any
-// goroutine.
+// Service is the agent service of one pod. It is safe for concurrent use.
 type Service struct {
 	agentsvc.UnimplementedAgentServer
-	cfg    Config
-	owners owners
-	grpc   *grpc.Server
+	cfg   Config
+	dials dialTable
+	grpc  *grpc.Server
 
 	stop     sync.Once
 	stopping chan struct{}
 }
 
-// New makes a service that nobody can reach yet.
+// New returns a Service that is not listening yet.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, stopping: make(chan struct{})}
 	s.grpc = grpc.NewServer(
@@ -97,12 +95,12 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Serve serves the listener, which it closes, until ctx ends. Then Finish has to
-// be called.
+// Serve accepts connections on ln until ctx is done, and closes ln. Open tunnels
+// continue; the caller must call Shutdown.
 func (s *Service) Serve(ctx context.Context, ln net.Listener) error {
 	ln = netutil.LimitListener(ln, maxConnections)
 	end := context.AfterFunc(ctx, func() {
-		s.retire()
+		s.markStopping()
 		_ = ln.Close() // gRPC closes it too
 	})
 	defer end()
@@ -113,48 +111,48 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener) error {
 	return err
 }
 
-func (s *Service) retire() { s.stop.Do(func() { close(s.stopping) }) }
+func (s *Service) markStopping() { s.stop.Do(func() { close(s.stopping) }) }
 
-// Finish waits until all tunnels have ended; when ctx does, it ends them.
-func (s *Service) Finish(ctx context.Context) {
-	s.retire()
+// Shutdown waits for open tunnels to finish, and closes them when ctx is done.
+func (s *Service) Shutdown(ctx context.Context) {
+	s.markStopping()
 	stop := context.AfterFunc(ctx, s.grpc.Stop)
 	defer stop()
 	s.grpc.GracefulStop()
 }
 
-// Version tells which agent this is.
+// Version returns the agent's name and version.
 func (s *Service) Version(context.Context, *emptypb.Empty) (*manager.VersionInfo2, error) {
 	return &manager.VersionInfo2{Name: "trivet", Version: s.cfg.Version}, nil
 }
 
-// WatchDial sends a client the requests to dial that are meant for it.
+// WatchDial streams dial requests to a client.
 func (s *Service) WatchDial(client *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.DialRequest]) error {
 	ctx, id := stream.Context(), client.GetSessionId()
 	if err := s.cfg.Clients.Admit(ctx, id, ""); err != nil {
 		return err
 	}
-	d, err := s.owners.open(id)
+	d, err := s.dials.addStream(id)
 	if err != nil {
 		return err
 	}
-	defer s.owners.close(id, d)
-	// The header tells the client that from now on it can be asked.
+	defer s.dials.removeStream(id, d)
+	// The header signals that the stream is registered.
 	if err := stream.SendHeader(nil); err != nil {
 		return err
 	}
-	again := time.NewTicker(admitEvery)
-	defer again.Stop()
+	readmit := time.NewTicker(readmitInterval)
+	defer readmit.Stop()
 	for {
 		select {
 		case req := <-d.requests:
 			if err := stream.Send(req); err != nil {
 				return err
 			}
-		case <-again.C:
+		case <-readmit.C:
 			switch err := s.cfg.Clients.Admit(ctx, id, ""); errs.Code(err) {
 			case codes.NotFound:
-				return nil // as at the manager: the stream ends with the session
+				return nil // like the manager, close cleanly when the session ends
 			case codes.PermissionDenied, codes.FailedPrecondition:
 				return err
 			}
@@ -167,22 +165,22 @@ func (s *Service) WatchDial(client *manager.SessionInfo, stream grpc.ServerStrea
 }
 
 func errStopping() error {
-	return errs.New(codes.Unavailable, ReasonStopping, "the agent is shutting down").WithHint("connect again")
+	return errs.New(codes.Unavailable, ReasonStopping, "the agent is shutting down").WithHint("reconnect")
 }
 
-// Tunnel is a client's answer to a request to dial, or else a connection that it
-// makes from the pod.
+// Tunnel serves the response to a dial request or, if none matches, an outbound
+// connection from the pod.
 func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]) error {
 	info, err := tunnel.Accept(stream)
 	if err != nil {
 		return err
 	}
-	done, wasAsked := s.owners.answer(question{info.SessionID, info.ConnID}, stream)
+	done, requested := s.dials.deliverTunnel(dialKey{info.SessionID, info.ConnID}, stream)
 	switch {
 	case done != nil:
 		return <-done
-	case wasAsked:
-		return errs.New(codes.DeadlineExceeded, tunnel.ReasonCanceled, "nobody waits for connection %s any more", info.ConnID)
+	case requested:
+		return errs.New(codes.DeadlineExceeded, tunnel.ReasonCanceled, "dial request for connection %s expired", info.ConnID)
 	}
 	ctx := stream.Context()
 	if err := s.cfg.Clients.Admit(ctx, info.SessionID, info.ConnID.Destination().String()); err != nil {
@@ -191,17 +189,16 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 	return s.cfg.Dialer.Serve(ctx, stream, tunnel.Server, info, s.cfg.Network.DialContext)
 }
 
-// Lookup answers the addresses of a name as the pod knows them; none if there is
-// no such name.
+// Lookup resolves a name as the pod would. An unknown name yields no addresses.
 func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*manager.LookupResponse, error) {
 	if err := s.cfg.Clients.Admit(ctx, req.GetSession().GetSessionId(), ""); err != nil {
 		return nil, err
 	}
 	name := req.GetName()
 	if len(name) < 2 || !strings.HasSuffix(name, ".") {
-		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "empty name").WithHint("ask for a name that ends with a dot")
+		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "empty name").WithHint("use a name that ends with a dot")
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxLookup)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	ips, err := s.cfg.Network.Lookup(ctx, name)
 	if err != nil {
