@@ -14,6 +14,7 @@ import (
 	"trivet/node/control"
 	"trivet/node/ipc"
 	"trivet/node/traffic/agent"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/native"
 	"trivet/node/traffic/steal"
@@ -72,7 +73,7 @@ type Config struct {
 type process struct {
 	cfg     Config
 	system  *actor.System
-	tunnels *agent.Forwarder
+	tunnels *forward.Forwarder
 	roster  actor.Ref[rosterMsg]
 	status  statusBoard
 	// here ends when another process has taken this one's place.
@@ -125,8 +126,8 @@ func Run(ctx context.Context, cfg Config) error {
 func (p *process) spawn(pulse *heartbeat.Heart) error {
 	metrics := agent.NewMetrics(p.cfg.Registry)
 	var err error
-	p.tunnels, err = agent.SpawnTunnels(p.system, agent.TunnelsConfig{
-		Pool: p.cfg.Pool, Metrics: metrics, Logger: p.cfg.Logger, Carriers: p.carriers(),
+	p.tunnels, err = forward.Spawn(p.system, forward.Config{
+		Pool: p.cfg.Pool, Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(),
 	})
 	if err != nil {
 		return err

@@ -17,9 +17,9 @@ func TestExistingConnections(t *testing.T) {
 		mode, told string
 		ends       bool
 	}{
-		{"keep", "2 connections that are open already: left to the app", false},
-		{"drain", "2 connections that are open already: ended once idle", true},
-		{"kill", "2 connections that are open already: ended", true},
+		{"keep", "2 existing connections: left with the application", false},
+		{"drain", "2 existing connections: closed when idle", true},
+		{"kill", "2 existing connections: closed", true},
 	} {
 		early := []*harness.Conn{open(t, c.V4), open(t, c.V6)}
 		for _, conn := range early {

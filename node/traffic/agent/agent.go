@@ -11,6 +11,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/node/control"
 	"trivet/node/traffic/agent/agentapi"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -49,7 +50,7 @@ type Config struct {
 	// the channel. If it is nil, replaced containers keep running but get no traffic.
 	Replace   func(uid string, containers []string) <-chan error
 	Heartbeat *heartbeat.Heart
-	Forwarder *Forwarder
+	Forwarder *forward.Forwarder
 	Logger    *slog.Logger
 	Metrics   *Metrics
 	// Activated is closed when the previous traffic process has yielded the pod with
@@ -121,31 +122,31 @@ type agentActor struct {
 	// pendingBackend passes a backend from the attach worker to the actor.
 	pendingBackend  atomic.Pointer[steal.Backend]
 	service         *agentapi.Service // nil if disabled
-	pod             *Pod              // nil until attached
+	pod             *forward.Pod      // nil until attached
 	attachErr       error             // last attach error
 	backoff         control.Backoff
 	intercepts      []*manager.InterceptInfo
 	hasSnapshot     bool
-	snapshotCurrent bool            // intercepts came from the current stream
-	serving         map[Port]string // intercept ID by port
-	armed           map[Port]bool
+	snapshotCurrent bool                    // intercepts came from the current stream
+	serving         map[forward.Port]string // intercept ID by port
+	armed           map[forward.Port]bool
 	udp             bool                    // the datagram receiver is running
 	reviews         map[string]*reviewState // by intercept ID
 	inherited       bool                    // the previous process may have left unwanted ports armed
 	// activeCtx is canceled when the pod is yielded.
 	activeCtx     context.Context
 	cancelActive  context.CancelFunc
-	rearming      bool            // a recheck is scheduled after a failure to arm
-	existingNotes map[Port]string // review text about existing connections
-	polling       map[string]bool // intercepts whose existence is being checked
+	rearming      bool                    // a recheck is scheduled after a failure to arm
+	existingNotes map[forward.Port]string // review text about existing connections
+	polling       map[string]bool         // intercepts whose existence is being checked
 	replaced      replacement
 }
 
 // Start implements actor.Behavior.
 func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 	a.backoff = control.Backoff{Min: attachMin, Max: attachMax}
-	a.existingNotes = map[Port]string{}
-	a.serving, a.armed, a.reviews, a.polling = map[Port]string{}, map[Port]bool{}, map[string]*reviewState{}, map[string]bool{}
+	a.existingNotes = map[forward.Port]string{}
+	a.serving, a.armed, a.reviews, a.polling = map[forward.Port]string{}, map[forward.Port]bool{}, map[string]*reviewState{}, map[string]bool{}
 	a.activeCtx, a.cancelActive = context.WithCancel(context.Background())
 	if a.yielded.Load() {
 		return nil
@@ -253,7 +254,7 @@ func (a *agentActor) onAttached(ctx *actor.Ctx[Msg], m attachResult) {
 		backend = *b
 		if a.inherited = a.inherits.Swap(false); !a.inherited {
 			// Clear ports left armed by a process that has exited.
-			if err = disarmAll(backend); err != nil {
+			if err = steal.DisarmAll(backend); err != nil {
 				a.closeBackend(backend)
 			}
 		}
@@ -268,16 +269,12 @@ func (a *agentActor) onAttached(ctx *actor.Ctx[Msg], m attachResult) {
 	}
 	a.attachErr = nil
 	a.backoff.Reset()
-	a.pod = &Pod{
-		name: a.cfg.Pod.Namespace + "/" + a.cfg.Pod.Name, Backend: backend, Routes: newRoutes(),
-		logger: a.cfg.Logger, session: a.session, service: a.service, refs: 1,
-	}
+	a.pod = a.cfg.Forwarder.NewPod(a.cfg.Pod.Namespace+"/"+a.cfg.Pod.Name, backend, a.session, a.service)
 	// Set the routes before accepting: connections may already be queued.
 	a.reconcile(ctx)
-	loop := &acceptor{pod: a.pod, forwarder: a.cfg.Forwarder, heartbeat: a.cfg.Heartbeat}
-	a.pod.loops.Add(1)
+	loop := a.cfg.Forwarder.AcceptLoop(a.pod, a.cfg.Heartbeat)
 	ctx.Go("accept", func(ctx context.Context) Msg {
-		loop.run(ctx)
+		loop(ctx)
 		return workerDone{}
 	})
 }
@@ -290,14 +287,14 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 	}
 	p := decide(a.cfg.Pod, a.serving, a.intercepts)
 	a.pollMissingIntercepts(ctx)
-	failed := map[Port]error{}
+	failed := map[forward.Port]error{}
 	if a.pod != nil {
 		a.startReceiver(ctx, p)
 		failed = a.armPorts(p)
 	}
 	a.pauseReplaced(ctx, p, failed)
 	before := a.serving
-	a.serving = map[Port]string{}
+	a.serving = map[forward.Port]string{}
 	for port, s := range p.Ports {
 		err := failed[port]
 		if a.pod == nil {
@@ -335,18 +332,17 @@ func (a *agentActor) startReceiver(ctx *actor.Ctx[Msg], p plan) {
 			continue
 		}
 		a.udp = true
-		loop := &receiver{pod: a.pod, forwarder: a.cfg.Forwarder, heartbeat: a.cfg.Heartbeat, dnsPorts: dnsPorts(a.cfg.Pod)}
-		a.pod.loops.Add(1)
+		loop := a.cfg.Forwarder.ReceiveLoop(a.pod, a.cfg.Heartbeat, a.cfg.Pod)
 		ctx.Go("receive", func(ctx context.Context) Msg {
-			loop.run(ctx)
+			loop(ctx)
 			return workerDone{}
 		})
 	}
 }
 
 // armPorts arms exactly the ports in p and returns the errors of those that failed.
-func (a *agentActor) armPorts(p plan) map[Port]error {
-	targets := make(map[Port]Target, len(p.Ports))
+func (a *agentActor) armPorts(p plan) map[forward.Port]error {
+	targets := make(map[forward.Port]forward.Target, len(p.Ports))
 	for port, s := range p.Ports {
 		targets[port] = s.Target
 	}
@@ -356,7 +352,7 @@ func (a *agentActor) armPorts(p plan) map[Port]error {
 		a.inherited = false
 		a.disarmInherited(p)
 	}
-	failed := map[Port]error{}
+	failed := map[forward.Port]error{}
 	for port := range p.Ports {
 		if a.armed[port] {
 			continue

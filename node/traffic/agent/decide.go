@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/existing"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
@@ -28,25 +29,9 @@ var argsDescription = map[steal.Protocol]string{steal.TCP: "all TCP connections"
 // intercepted.
 var protocols = map[string]steal.Protocol{"": steal.TCP, workload.TCP: steal.TCP, workload.UDP: steal.UDP}
 
-// A Target is the destination of an intercepted port's traffic.
-type Target struct {
-	// Intercept is the intercept ID. Client is the session ID of its owner.
-	Intercept, Client string
-	// Container is the container that declares the port.
-	Container string
-	// Addr is the address that the client dials.
-	Addr netip.AddrPort
-	// Replace disables the fallback to the application.
-	Replace bool
-	// Existing is the policy for connections established before the intercept.
-	Existing existing.Mode
-	// Latency and DialTimeout come from the intercept spec.
-	Latency, DialTimeout time.Duration
-}
-
 // served is an intercept that the pod serves or is about to serve.
 type served struct {
-	Target
+	forward.Target
 	// Waiting is set if the intercept still needs a review.
 	Waiting bool
 }
@@ -59,7 +44,7 @@ type rejection struct {
 // A plan is the desired state derived from an intercept snapshot.
 type plan struct {
 	// Ports is the exact set of ports to arm.
-	Ports map[Port]served
+	Ports map[forward.Port]served
 	// Rejections are sorted by intercept ID.
 	Rejections []rejection
 }
@@ -76,9 +61,9 @@ func rejectf(format string, args ...any) rejectionError {
 // decide chooses the intercepts that pod serves. before holds the current choice,
 // as intercept ID by port, which is kept where possible. Intercepts that are
 // neither waiting nor active are ignored.
-func decide(pod *workload.Pod, before map[Port]string, snapshot []*manager.InterceptInfo) plan {
-	p := plan{Ports: map[Port]served{}}
-	byPort := map[Port][]served{}
+func decide(pod *workload.Pod, before map[forward.Port]string, snapshot []*manager.InterceptInfo) plan {
+	p := plan{Ports: map[forward.Port]served{}}
+	byPort := map[forward.Port][]served{}
 	for _, info := range sortedByID(snapshot) {
 		waiting := info.GetDisposition() == manager.InterceptDispositionType_WAITING
 		if !waiting && info.GetDisposition() != manager.InterceptDispositionType_ACTIVE {
@@ -133,41 +118,41 @@ func sortedByID(list []*manager.InterceptInfo) []*manager.InterceptInfo {
 
 // resolveTarget maps an intercept to a port of pod and its target. Any error is a
 // rejectionError.
-func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (Target, Port, error) {
+func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Target, forward.Port, error) {
 	spec := info.GetSpec()
 	protocol, known := protocols[strings.ToUpper(spec.GetProtocol())]
 	switch {
 	case pod.Refusal != "":
-		return Target{}, Port{}, rejectf("pod %s cannot be intercepted: %s", pod.Name, pod.Refusal)
+		return forward.Target{}, forward.Port{}, rejectf("pod %s cannot be intercepted: %s", pod.Name, pod.Refusal)
 	case spec.GetWiretap():
-		return Target{}, Port{}, rejectf("wiretaps are not supported")
+		return forward.Target{}, forward.Port{}, rejectf("wiretaps are not supported")
 	case len(spec.GetHeaderFilters()) > 0 || len(spec.GetPathFilters()) > 0:
-		return Target{}, Port{}, rejectf("header and path filters are not supported")
+		return forward.Target{}, forward.Port{}, rejectf("header and path filters are not supported")
 	case !known:
-		return Target{}, Port{}, rejectf("unsupported protocol %s: must be TCP or UDP", spec.GetProtocol())
+		return forward.Target{}, forward.Port{}, rejectf("unsupported protocol %s: must be TCP or UDP", spec.GetProtocol())
 	case protocol == steal.UDP && pod.Net.Host:
 		// This would slow down the host's other UDP sockets and could steal their
 		// replies.
-		return Target{}, Port{}, rejectf("cannot intercept UDP in host-network pod %s", pod.Name)
+		return forward.Target{}, forward.Port{}, rejectf("cannot intercept UDP in host-network pod %s", pod.Name)
 	}
 	container, port, err := findPort(pod, spec, protocol)
 	if err != nil {
-		return Target{}, Port{}, err
+		return forward.Target{}, forward.Port{}, err
 	}
 	addr, err := targetAddr(spec)
 	if err != nil {
-		return Target{}, Port{}, err
+		return forward.Target{}, forward.Port{}, err
 	}
 	mode, err := existing.Of(spec.GetMetadata())
 	if err != nil {
-		return Target{}, Port{}, rejectf("%v", err)
+		return forward.Target{}, forward.Port{}, rejectf("%v", err)
 	}
 	owner := info.GetClientSession().GetSessionId()
 	if owner == "" {
 		// Intercept IDs have the form SESSION:NAME.
 		owner = strings.TrimSuffix(info.GetId(), ":"+spec.GetName())
 	}
-	return Target{
+	return forward.Target{
 		Intercept: info.GetId(), Client: owner, Container: container, Addr: addr, Replace: spec.GetReplace(),
 		Existing: mode,
 		Latency:  time.Duration(max(spec.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(spec.GetDialTimeout(), 0)),
@@ -175,7 +160,7 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (Target, Port
 }
 
 // findPort returns the container name and port that spec selects.
-func findPort(pod *workload.Pod, spec *manager.InterceptSpec, protocol steal.Protocol) (string, Port, error) {
+func findPort(pod *workload.Pod, spec *manager.InterceptSpec, protocol steal.Protocol) (string, forward.Port, error) {
 	number, name := spec.GetContainerPort(), spec.GetContainerName()
 	known := false
 	for _, c := range pod.Containers {
@@ -185,17 +170,17 @@ func findPort(pod *workload.Pod, spec *manager.InterceptSpec, protocol steal.Pro
 		known = true
 		for _, p := range c.Ports {
 			if int32(p.Number) == number && protocols[p.Protocol] == protocol {
-				return c.Name, Port{p.Number, protocol}, nil
+				return c.Name, forward.Port{Number: p.Number, Protocol: protocol}, nil
 			}
 		}
 	}
 	switch {
 	case !known:
-		return "", Port{}, rejectf(noContainer, name)
+		return "", forward.Port{}, rejectf(noContainer, name)
 	case name == "":
-		return "", Port{}, rejectf("no container of pod %s has port %d/%s", pod.Name, number, strings.ToUpper(protocol.String()))
+		return "", forward.Port{}, rejectf("no container of pod %s has port %d/%s", pod.Name, number, strings.ToUpper(protocol.String()))
 	}
-	return "", Port{}, rejectf("container %q of pod %s has no port %d/%s", name, pod.Name, number, strings.ToUpper(protocol.String()))
+	return "", forward.Port{}, rejectf("container %q of pod %s has no port %d/%s", name, pod.Name, number, strings.ToUpper(protocol.String()))
 }
 
 // targetAddr returns the address that the client should dial.

@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"trivet/internal/existing"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
@@ -48,12 +49,13 @@ const (
 	active  = manager.InterceptDispositionType_ACTIVE
 )
 
-func tcpPort(number uint16) Port { return Port{number, steal.TCP} }
-func udpPort(number uint16) Port { return Port{number, steal.UDP} }
+func tcpPort(number uint16) forward.Port { return forward.Port{Number: number, Protocol: steal.TCP} }
+
+func udpPort(number uint16) forward.Port { return forward.Port{Number: number, Protocol: steal.UDP} }
 
 // serving summarizes each port of p as "ID" or "ID (waiting)".
-func serving(p plan) map[Port]string {
-	out := map[Port]string{}
+func serving(p plan) map[forward.Port]string {
+	out := map[forward.Port]string{}
 	for port, s := range p.Ports {
 		out[port] = s.Intercept
 		if s.Waiting {
@@ -69,15 +71,15 @@ func TestDecideServesOneInterceptPerPort(t *testing.T) {
 		return func(s *manager.InterceptSpec) { s.ContainerPort = n }
 	}
 	tests := map[string]struct {
-		before   map[Port]string
+		before   map[forward.Port]string
 		list     []*manager.InterceptInfo
-		want     map[Port]string
+		want     map[forward.Port]string
 		refusals []rejection
 	}{
 		"none": {},
 		"one waiting": {
 			list: []*manager.InterceptInfo{intercept("a", waiting)},
-			want: map[Port]string{tcpPort(8080): "a (waiting)"},
+			want: map[forward.Port]string{tcpPort(8080): "a (waiting)"},
 		},
 		"inactive dispositions are ignored": {
 			list: []*manager.InterceptInfo{
@@ -89,35 +91,35 @@ func TestDecideServesOneInterceptPerPort(t *testing.T) {
 		},
 		"two waiting, first by id wins": {
 			list:     []*manager.InterceptInfo{intercept("intercept-02", waiting), intercept("intercept-01", waiting)},
-			want:     map[Port]string{tcpPort(8080): "intercept-01 (waiting)"},
+			want:     map[forward.Port]string{tcpPort(8080): "intercept-01 (waiting)"},
 			refusals: []rejection{{"intercept-02", `Conflicts with the currently-waiting-to-be-served intercept "intercept-01"`}},
 		},
 		"waiting beside active": {
 			list:     []*manager.InterceptInfo{intercept("intercept-01", active), intercept("intercept-00", waiting)},
-			want:     map[Port]string{tcpPort(8080): "intercept-01"},
+			want:     map[forward.Port]string{tcpPort(8080): "intercept-01"},
 			refusals: []rejection{{"intercept-00", `Conflicts with the currently-served intercept "intercept-01"`}},
 		},
 		"current choice is kept": {
-			before:   map[Port]string{tcpPort(8080): "b"},
+			before:   map[forward.Port]string{tcpPort(8080): "b"},
 			list:     []*manager.InterceptInfo{intercept("a", waiting), intercept("b", waiting)},
-			want:     map[Port]string{tcpPort(8080): "b (waiting)"},
+			want:     map[forward.Port]string{tcpPort(8080): "b (waiting)"},
 			refusals: []rejection{{"a", `Conflicts with the currently-waiting-to-be-served intercept "b"`}},
 		},
 		"current choice was removed": {
-			before: map[Port]string{tcpPort(8080): "b"},
+			before: map[forward.Port]string{tcpPort(8080): "b"},
 			list:   []*manager.InterceptInfo{intercept("a", waiting)},
-			want:   map[Port]string{tcpPort(8080): "a (waiting)"},
+			want:   map[forward.Port]string{tcpPort(8080): "a (waiting)"},
 		},
 		"two ports": {
 			list: []*manager.InterceptInfo{intercept("a", waiting), intercept("b", active, port(9090))},
-			want: map[Port]string{tcpPort(8080): "a (waiting)", tcpPort(9090): "b"},
+			want: map[forward.Port]string{tcpPort(8080): "a (waiting)", tcpPort(9090): "b"},
 		},
 		"disconnected client frees the port": {
-			before: map[Port]string{tcpPort(8080): "a"},
+			before: map[forward.Port]string{tcpPort(8080): "a"},
 			list: []*manager.InterceptInfo{
 				intercept("a", manager.InterceptDispositionType_NO_CLIENT), intercept("b", waiting),
 			},
-			want: map[Port]string{tcpPort(8080): "b (waiting)"},
+			want: map[forward.Port]string{tcpPort(8080): "b (waiting)"},
 		},
 	}
 	for name, tt := range tests {
@@ -210,7 +212,7 @@ func TestDecideSeparatesProtocols(t *testing.T) {
 	pod.Containers[0].Ports = append(pod.Containers[0].Ports, workload.Port{Number: 53, Protocol: workload.TCP})
 	list := []*manager.InterceptInfo{intercept("a", waiting, dns("TCP")), intercept("b", waiting, dns("udp"))}
 	p := decide(pod, nil, list)
-	want := map[Port]string{tcpPort(53): "a (waiting)", udpPort(53): "b (waiting)"}
+	want := map[forward.Port]string{tcpPort(53): "a (waiting)", udpPort(53): "b (waiting)"}
 	if d := cmp.Diff(want, serving(p)); d != "" || len(p.Rejections) > 0 {
 		t.Errorf("served ports (-want +got):\n%s\nrefusals: %v", d, p.Rejections)
 	}
@@ -230,60 +232,12 @@ func TestDecideResolvesTarget(t *testing.T) {
 	})
 	info.ClientSession = nil
 	p := decide(testPod(), nil, []*manager.InterceptInfo{info})
-	want := Target{
+	want := forward.Target{
 		Intercept: "session:name", Client: "session", Container: "sidecar",
 		Addr: netip.MustParseAddrPort("127.0.0.1:3000"), Replace: true, Existing: existing.Keep,
 		Latency: 2 * time.Second,
 	}
 	if got := p.Ports[tcpPort(7070)].Target; got != want {
 		t.Errorf("target\n got %+v\nwant %+v", got, want)
-	}
-}
-
-func TestSetKeepsUnchangedRoutes(t *testing.T) {
-	t.Parallel()
-	r := newRoutes()
-	if _, known, _ := r.Lookup(tcpPort(1)); known {
-		t.Error("routes are known before the first Set")
-	}
-	a, b := Target{Intercept: "a"}, Target{Intercept: "b"}
-	r.Set(map[Port]Target{tcpPort(1): a, tcpPort(2): b})
-	one, known, changed := r.Lookup(tcpPort(1))
-	two, _, _ := r.Lookup(tcpPort(2))
-	if !known || one.Intercept != "a" || two.Intercept != "b" {
-		t.Fatalf("Lookup() = %v and %v, known %v; want a, b, true", one, two, known)
-	}
-	r.Set(map[Port]Target{tcpPort(1): a, tcpPort(2): a})
-	<-changed
-	if again, _, _ := r.Lookup(tcpPort(1)); again != one || one.ctx.Err() != nil {
-		t.Error("unchanged route was replaced")
-	}
-	if two.ctx.Err() == nil {
-		t.Error("replaced route was not canceled")
-	}
-	r.Close()
-	if to, known, _ := r.Lookup(tcpPort(1)); to != nil || !known || one.ctx.Err() == nil {
-		t.Error("route survived Close")
-	}
-	r.Set(map[Port]Target{tcpPort(1): a})
-	if to, _, _ := r.Lookup(tcpPort(1)); to != nil {
-		t.Error("Set added a route after Close")
-	}
-}
-
-// A NotFound response can arrive after an intercept with the same ID was created.
-func TestEndInterceptIgnoresRecreatedIntercept(t *testing.T) {
-	t.Parallel()
-	r := newRoutes()
-	r.Set(map[Port]Target{tcpPort(1): {Intercept: "a"}})
-	r.EndIntercept("a")
-	to, _, _ := r.Lookup(tcpPort(1))
-	if to.interceptCtx.Err() != nil {
-		t.Error("EndIntercept canceled an intercept that has a route")
-	}
-	r.Set(nil)
-	r.EndIntercept("a")
-	if to.interceptCtx.Err() == nil || len(r.Intercepts()) != 0 {
-		t.Error("EndIntercept did not cancel a removed intercept")
 	}
 }

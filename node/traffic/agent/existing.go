@@ -8,6 +8,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/existing"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 )
 
@@ -25,7 +26,7 @@ const (
 
 // handleExisting applies mode to the application's established connections on port
 // and returns a note for the review.
-func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], port Port, mode existing.Mode) string {
+func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], port forward.Port, mode existing.Mode) string {
 	if port.Protocol != steal.TCP {
 		return ""
 	}
@@ -61,7 +62,7 @@ func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], port Port, mode existin
 
 // closeExisting closes the application's connections on port until none remain or
 // the route changes.
-func (a *agentActor) closeExisting(ctx context.Context, pod *Pod, to *Route, port uint16, mode existing.Mode) {
+func (a *agentActor) closeExisting(ctx context.Context, pod *forward.Pod, to *forward.Route, port uint16, mode existing.Mode) {
 	start := time.Now()
 	deadline := start
 	if mode == existing.Drain {
@@ -96,7 +97,7 @@ func (a *agentActor) closeExisting(ctx context.Context, pod *Pod, to *Route, por
 		}
 		select {
 		case <-tick.C:
-		case <-to.ctx.Done():
+		case <-to.Done():
 			return
 		case <-ctx.Done():
 			return

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"trivet/internal/actor"
+	"trivet/node/traffic/forward"
 )
 
 // replacement tracks the latest call to Config.Replace.
@@ -20,7 +21,7 @@ var errPauseAborted = errors.New("agent stopped while pausing the container")
 
 // pauseReplaced pauses the containers that p replaces and resumes the others. Ports
 // in failed are not armed, so they still need their container.
-func (a *agentActor) pauseReplaced(ctx *actor.Ctx[Msg], p plan, failed map[Port]error) {
+func (a *agentActor) pauseReplaced(ctx *actor.Ctx[Msg], p plan, failed map[forward.Port]error) {
 	if a.cfg.Replace == nil {
 		return
 	}

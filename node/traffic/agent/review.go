@@ -11,6 +11,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/node/control"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
@@ -32,7 +33,7 @@ type reviewState struct {
 }
 
 // approvalReview returns the review that activates s.
-func (a *agentActor) approvalReview(port Port, s served) *manager.ReviewInterceptRequest {
+func (a *agentActor) approvalReview(port forward.Port, s served) *manager.ReviewInterceptRequest {
 	message := "served on node " + a.cfg.Node + " by " + a.pod.Backend.Name()
 	if port.Protocol == steal.TCP {
 		if err := a.pod.Backend.HidesVisitors(netip.AddrPortFrom(a.cfg.Pod.IP, port.Number)); err != nil {

@@ -4,18 +4,11 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
-	"trivet/internal/errs"
 	"trivet/node/control"
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/podnet"
 	"trivet/node/workload"
-	"trivet/tunnel"
 )
-
-// errStopped is reported to a client whose connection the node abandoned.
-var errStopped = errs.New(codes.Unavailable, agentapi.ReasonStopping, "agent aborted the connection")
 
 // serviceMin and serviceMax bound the backoff between attempts to listen in a pod.
 const (
@@ -38,7 +31,7 @@ func (a *Agent) newService() *agentapi.Service {
 	}
 	return agentapi.New(agentapi.Config{
 		Network: podnet.Of(a.cfg.Pod), Version: a.cfg.Version, Clients: agentapi.NewAdmitter(a.cfg.Pool, a.cfg.Pod.UID),
-		Dialer: a.cfg.Forwarder.dialer, Logger: a.cfg.Logger,
+		Dialer: a.cfg.Forwarder.Dialer(), Logger: a.cfg.Logger,
 	})
 }
 
@@ -62,12 +55,4 @@ func (a *Agent) serveClients(ctx context.Context, service *agentapi.Service) {
 			return
 		}
 	}
-}
-
-// requestDial sends a dial request to a client connected to the agent service.
-func (a *Pod) requestDial(ctx context.Context, client string, info tunnel.StreamInfo) (*agentapi.ClientTunnel, error) {
-	if a.service == nil {
-		return nil, agentapi.ErrNoDialStream
-	}
-	return a.service.RequestDial(ctx, client, info)
 }

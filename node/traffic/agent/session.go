@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/node/control"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/podnet"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
@@ -52,7 +53,7 @@ type sessionLoop struct {
 	metrics *Metrics
 	// apiPort is the port of the agent service, or 0.
 	apiPort   uint16
-	forwarder *Forwarder
+	forwarder *forward.Forwarder
 	// id publishes the session ID to connections.
 	id *atomic.Pointer[string]
 	// push sends to the actor, blocking while its mailbox is full.
@@ -245,7 +246,7 @@ func (k *sessionLoop) watchDials(
 		if err != nil {
 			return streamErr(err)
 		}
-		k.forwarder.DialFromPod(DialRequest{Request: req, Server: server, Session: session.GetSessionId(), Network: podnet.Of(k.pod)})
+		k.forwarder.DialFromPod(forward.DialRequest{Request: req, Server: server, Session: session.GetSessionId(), Network: podnet.Of(k.pod)})
 	}
 }
 

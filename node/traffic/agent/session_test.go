@@ -219,7 +219,7 @@ func TestInterceptSurvivesManagerOutage(t *testing.T) {
 	r.servers[0].Kill()
 	// The connection is held until a server is back.
 	c := r.dial()
-	wait.Until(t, "a held connection", func() bool { return metricValue(t, r.metrics.held) == 1 })
+	wait.Until(t, "a held connection", func() bool { return r.metric("trivet_node_connections_held") == 1 })
 	r.servers[0].Restart()
 	expectGreeting(t, c, "laptop")
 }

@@ -65,13 +65,10 @@ func (a *agentActor) yield(ctx *actor.Ctx[Msg], m yield) {
 		m.reply.Send(struct{}{})
 		return
 	}
-	pod.yielded.Store(true)
 	ctx.Go("yield", func(context.Context) Msg {
-		if err := pod.Backend.Yield(); err != nil {
+		if err := a.cfg.Forwarder.Yield(pod); err != nil {
 			a.cfg.Logger.Error("failed to yield pod", "err", err)
 		}
-		pod.loops.Wait() // they may have just taken something
-		a.cfg.Forwarder.drainBackend(pod)
 		m.reply.Send(struct{}{})
 		return workerDone{}
 	})

@@ -136,3 +136,13 @@ func decodeKey(b []byte) (Key, error) {
 	}
 	return k, nil
 }
+
+// DisarmAll disarms every key of b, including those armed by another process.
+func DisarmAll(b Backend) error {
+	keys, err := b.ArmedKeys()
+	errs := []error{err}
+	for _, k := range keys {
+		errs = append(errs, b.Disarm(k))
+	}
+	return errors.Join(errs...)
+}

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
 	"trivet/node/internal/managertest"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
@@ -36,7 +37,7 @@ type udpFixture struct {
 	addr           netip.Addr
 }
 
-func newUDPFixture(t *testing.T, forwarder TunnelsConfig) *udpFixture {
+func newUDPFixture(t *testing.T, forwarder forward.Config) *udpFixture {
 	t.Helper()
 	var unsupported *steal.ErrUnsupported
 	if err := steal.Probe(); errors.As(err, &unsupported) {
@@ -143,7 +144,7 @@ const replyTimeout = 20 * time.Second
 // A single UDP socket must always reach the port's current target.
 func TestFlowFollowsRouteChanges(t *testing.T) {
 	t.Parallel()
-	r := newUDPFixture(t, TunnelsConfig{})
+	r := newUDPFixture(t, forward.Config{})
 	startUDPEcho(t, r.ns, ":514", "app")
 	one, two := udpClient(t, "one"), udpClient(t, "two")
 	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
@@ -173,7 +174,7 @@ func TestFlowFollowsRouteChanges(t *testing.T) {
 	awaitResponder("two")
 	r.manager.SetIntercepts()
 	awaitResponder("app")
-	r.awaitCount(outcomeTunnel, reasonClean, 2)
+	r.awaitCount("tunnel", "clean", 2)
 }
 
 // The fallback must happen before a resolver retries. With replace, the datagram is
@@ -183,16 +184,16 @@ func TestFlowFallsBackToApp(t *testing.T) {
 	for name, replace := range map[string]bool{"app": false, "": true} {
 		t.Run("answered by "+name, func(t *testing.T) {
 			t.Parallel()
-			r := newUDPFixture(t, TunnelsConfig{})
+			r := newUDPFixture(t, forward.Config{})
 			startUDPEcho(t, r.ns, ":53", "app")
 			r.manager.OnTunnel(managertest.Silent)
 			r.activate(withUDPPort(dnsPort), func(i *manager.InterceptInfo) { i.Spec.Replace = replace })
-			want, cause, out := "app x", reasonOwnerAway, outcomeApp
+			want, cause, out := "app x", "owner_away", "app"
 			if replace {
-				want, cause, out = "", reasonReplaced, outcomeReset
+				want, cause, out = "", "replaced_app", "reset"
 			}
 			start := time.Now()
-			if got := exchange(t, r.dialUDP(dnsPort), "x", FlowHoldTimeout+2*time.Second); got != want {
+			if got := exchange(t, r.dialUDP(dnsPort), "x", forward.FlowHoldTimeout+2*time.Second); got != want {
 				t.Errorf("reply = %q, want %q", got, want)
 			}
 			t.Logf("after %v", time.Since(start).Round(time.Millisecond))
@@ -203,7 +204,7 @@ func TestFlowFallsBackToApp(t *testing.T) {
 
 func TestFallbackFlowMovesToNewIntercept(t *testing.T) {
 	t.Parallel()
-	r := newUDPFixture(t, TunnelsConfig{})
+	r := newUDPFixture(t, forward.Config{})
 	startUDPEcho(t, r.ns, ":514", "app")
 	two := udpClient(t, "two")
 	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
@@ -218,18 +219,18 @@ func TestFallbackFlowMovesToNewIntercept(t *testing.T) {
 		t.Fatalf("unexpected reply %q", got)
 	}
 	start := time.Now()
-	if got := exchange(t, downstream, "y", replyTimeout); got != "app y" || time.Since(start) >= FlowHoldTimeout {
+	if got := exchange(t, downstream, "y", replyTimeout); got != "app y" || time.Since(start) >= forward.FlowHoldTimeout {
 		t.Errorf("second reply = %q after %v, want one from the application without a hold", got, time.Since(start))
 	}
 	r.manager.SetIntercepts(managertest.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
 	r.awaitActive("client-2:one")
 	wait.Until(t, "a reply from the new client", func() bool { return exchange(t, downstream, "z", 300*time.Millisecond) == "two z" })
-	r.awaitCount(outcomeApp, reasonOwnerAway, 1)
+	r.awaitCount("app", "owner_away", 1)
 }
 
 func TestIdleFlowCloses(t *testing.T) {
 	t.Parallel()
-	r := newUDPFixture(t, TunnelsConfig{FlowIdleTimeout: 300 * time.Millisecond})
+	r := newUDPFixture(t, forward.Config{FlowIdleTimeout: 300 * time.Millisecond})
 	r.manager.OnTunnel(udpClient(t, "laptop"))
 	r.activate(withUDPPort(otherPort))
 	downstream := r.dialUDP(otherPort)
@@ -237,13 +238,13 @@ func TestIdleFlowCloses(t *testing.T) {
 		if got := exchange(t, downstream, "x", replyTimeout); got != "laptop x" {
 			t.Fatalf("unexpected reply %q", got)
 		}
-		r.awaitCount(outcomeTunnel, reasonClean, float64(n+1))
+		r.awaitCount("tunnel", "clean", float64(n+1))
 	}
 }
 
 func TestConnectedUDPSocketRejectsIntercept(t *testing.T) {
 	t.Parallel()
-	r := newUDPFixture(t, TunnelsConfig{})
+	r := newUDPFixture(t, forward.Config{})
 	app := startUDPEcho(t, r.ns, ":53", "app")
 	rc, err := app.SyscallConn()
 	if err != nil {

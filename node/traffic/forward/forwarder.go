@@ -1,4 +1,4 @@
-package agent
+package forward
 
 import (
 	"context"
@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"runtime/debug"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/actor"
 	"trivet/node/control"
@@ -37,10 +39,10 @@ const mailboxSize = 1024
 const maxDials = 2 * tunnel.MaxDialled
 
 // Config configures a Forwarder.
-type TunnelsConfig struct {
-	Pool    *control.Pool
-	Metrics *Metrics
-	Logger  *slog.Logger
+type Config struct {
+	Pool     *control.Pool
+	Registry prometheus.Registerer
+	Logger   *slog.Logger
 	// Carriers reaches trivet's own clients. It may be nil.
 	Carriers *carrier.Node
 	// DefaultMaxOpen, DefaultMaxHeld and HoldTimeout override the defaults if nonzero.
@@ -54,8 +56,9 @@ type TunnelsConfig struct {
 // A Forwarder owns all stolen and outbound connections of a traffic process. Each
 // runs as a worker of one actor; payload never passes through the mailbox.
 type Forwarder struct {
-	cfg TunnelsConfig
-	ref actor.Ref[message]
+	cfg     Config
+	metrics *metrics
+	ref     actor.Ref[message]
 	// dialer makes the outbound connections of all pods.
 	dialer *tunnel.Dialer
 }
@@ -91,7 +94,7 @@ func (connEnded) isMessage()    {}
 func (drainRequest) isMessage() {}
 
 // Spawn starts a Forwarder and registers its metrics.
-func SpawnTunnels(parent actor.Parent, cfg TunnelsConfig) (*Forwarder, error) {
+func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	if cfg.MaxOpen == 0 {
 		cfg.MaxOpen = DefaultMaxOpen
 	}
@@ -104,57 +107,60 @@ func SpawnTunnels(parent actor.Parent, cfg TunnelsConfig) (*Forwarder, error) {
 	if cfg.FlowIdleTimeout == 0 {
 		cfg.FlowIdleTimeout = tunnel.IdleUDP
 	}
-	t := &Forwarder{cfg: cfg, dialer: new(tunnel.Dialer)}
-	cfg.Metrics.registerDialer(t.dialer)
+	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), dialer: new(tunnel.Dialer)}
+	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
-		Name: "tunnels", Kind: "tunnels", Capacity: mailboxSize,
+		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,
 		Lost: func(m message) {
 			switch m := m.(type) {
 			case newConn:
-				t.drop(m.inbound, reasonStopping)
+				f.drop(m.inbound, reasonStopping)
 			case DialRequest:
-				cfg.Metrics.dialsDropped.Inc()
+				f.metrics.dialsDropped.Inc()
 			case drainService:
 				abortService(m.service)
 			case drainBackend:
 				m.pod.Release()
 			}
 		},
-		New: func() actor.Behavior[message] { return &forwarderActor{forwarder: t} },
+		New: func() actor.Behavior[message] { return &forwarderActor{forwarder: f} },
 	})
-	t.ref = ref
-	return t, err
+	f.ref = ref
+	return f, err
 }
 
+// Dialer returns the dialer shared by all outbound connections from pods.
+func (f *Forwarder) Dialer() *tunnel.Dialer { return f.dialer }
+
 // enqueue takes ownership of s without blocking.
-func (t *Forwarder) enqueue(s inbound) {
-	switch err := t.ref.Offer(newConn{s}); {
+func (f *Forwarder) enqueue(s inbound) {
+	switch err := f.ref.Offer(newConn{s}); {
 	case err == nil:
 	case errors.Is(err, actor.ErrFull):
-		t.drop(s, reasonOpenLimit)
+		f.drop(s, reasonOpenLimit)
 	default:
-		t.drop(s, reasonStopping)
+		f.drop(s, reasonStopping)
 	}
 }
 
 // DialFromPod serves d in the background. Under overload it drops the request, and
 // the client times out.
-func (t *Forwarder) DialFromPod(d DialRequest) {
-	if t.ref.Offer(d) != nil {
-		t.cfg.Metrics.dialsDropped.Inc()
+func (f *Forwarder) DialFromPod(d DialRequest) {
+	if f.ref.Offer(d) != nil {
+		f.metrics.dialsDropped.Inc()
 	}
 }
 
 // DrainService takes ownership of a stopped agent service and its open tunnels.
-func (t *Forwarder) DrainService(s *agentapi.Service) {
-	if t.ref.Offer(drainService{s}) != nil {
+func (f *Forwarder) DrainService(s *agentapi.Service) {
+	if f.ref.Offer(drainService{s}) != nil {
 		abortService(s)
 	}
 }
 
 // drainBackend keeps a yielded pod's backend open until its own connections close.
-func (t *Forwarder) drainBackend(pod *Pod) {
-	if pod.Acquire() && t.ref.Offer(drainBackend{pod}) != nil {
+func (f *Forwarder) drainBackend(pod *Pod) {
+	if pod.Acquire() && f.ref.Offer(drainBackend{pod}) != nil {
 		pod.Release()
 	}
 }
@@ -167,20 +173,20 @@ func abortService(s *agentapi.Service) {
 }
 
 // drop resets a connection that has no worker.
-func (t *Forwarder) drop(s inbound, cause reason) {
+func (f *Forwarder) drop(s inbound, cause reason) {
 	tunnel.Reset(s.conn)
 	s.pod.Release()
-	t.cfg.Metrics.recordOutcome(outcomeReset, cause)
+	f.metrics.recordOutcome(outcomeReset, cause)
 }
 
 // Drain waits until no connection is open.
-func (t *Forwarder) Drain(ctx context.Context) error {
-	_, err := actor.Ask(ctx, t.ref, func(r actor.Reply[struct{}]) message { return drainRequest{r} })
+func (f *Forwarder) Drain(ctx context.Context) error {
+	_, err := actor.Ask(ctx, f.ref, func(r actor.Reply[struct{}]) message { return drainRequest{r} })
 	return err
 }
 
 // Stop resets all connections and waits for their workers.
-func (t *Forwarder) Stop(ctx context.Context) error { return t.ref.Stop(ctx) }
+func (f *Forwarder) Stop(ctx context.Context) error { return f.ref.Stop(ctx) }
 
 // forwarderActor counts connections and starts their workers.
 type forwarderActor struct {
@@ -201,14 +207,14 @@ func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 			break
 		}
 		a.open++
-		a.forwarder.cfg.Metrics.open.Inc()
+		a.forwarder.metrics.open.Inc()
 		ctx.Go("connection", func(ctx context.Context) message {
 			a.forwarder.serveConn(ctx, m.inbound)
 			return connEnded{}
 		})
 	case DialRequest:
 		if a.dials >= maxDials {
-			a.forwarder.cfg.Metrics.dialsDropped.Inc()
+			a.forwarder.metrics.dialsDropped.Inc()
 			break
 		}
 		a.dials++
@@ -220,13 +226,13 @@ func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 		})
 	case drainService:
 		a.dials++
-		ctx.Go("finish", func(ctx context.Context) message {
+		ctx.Go("drain service", func(ctx context.Context) message {
 			m.service.Shutdown(ctx)
 			return dialEnded{}
 		})
 	case drainBackend:
 		a.dials++
-		ctx.Go("last", func(ctx context.Context) message {
+		ctx.Go("drain backend", func(ctx context.Context) message {
 			m.pod.Backend.Drain(ctx)
 			m.pod.Release()
 			return dialEnded{}
@@ -254,15 +260,15 @@ func (a *forwarderActor) Stop(*actor.Ctx[message], actor.Reason) {
 }
 
 // serveConn serves one connection. A panic affects only that connection.
-func (t *Forwarder) serveConn(ctx context.Context, s inbound) {
-	defer t.cfg.Metrics.open.Dec()
+func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
+	defer f.metrics.open.Dec()
 	defer func() {
 		if v := recover(); v != nil {
-			t.cfg.Logger.Error("connection handler panicked", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
+			f.cfg.Logger.Error("connection handler panicked", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
 			tunnel.Reset(s.conn)
-			t.cfg.Metrics.recordOutcome(outcomeReset, reasonInternal)
+			f.metrics.recordOutcome(outcomeReset, reasonInternal)
 		}
 	}()
-	c := connection{forwarder: t, inbound: s}
-	t.cfg.Metrics.recordOutcome(c.run(ctx))
+	c := connection{forwarder: f, inbound: s}
+	f.metrics.recordOutcome(c.run(ctx))
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"trivet/node/internal/managertest"
+	"trivet/node/traffic/forward"
 	"trivet/proto/telepresence/manager"
 	"trivet/test/wait"
 	"trivet/tunnel"
@@ -84,8 +85,8 @@ func TestTunnelCopiesBothDirections(t *testing.T) {
 	if got, want := info.ConnID.Destination().String(), "127.0.0.1:3000"; got != want {
 		t.Errorf("destination = %s, want %s", got, want)
 	}
-	r.awaitCount(outcomeTunnel, reasonClean, 1)
-	if got := r.metrics.bytes.Out.Load(); got != uint64(len(big)) {
+	r.awaitCount("tunnel", "clean", 1)
+	if got := r.metric("trivet_node_tunnel_bytes_total", "to_client"); got != float64(len(big)) {
 		t.Errorf("bytes to client = %v, want %d", got, len(big))
 	}
 }
@@ -113,7 +114,7 @@ func TestHeldConnectionIsRetriedOnTheOtherServer(t *testing.T) {
 	if got, err := io.ReadAll(c); err != nil || string(got) != "early " {
 		t.Fatalf("unexpected echo %q, %v", got, err)
 	}
-	if metricValue(t, r.metrics.retries) == 0 {
+	if r.metric("trivet_node_tunnel_retries_total") == 0 {
 		t.Error("retries = 0, want at least 1")
 	}
 }
@@ -140,10 +141,10 @@ func TestRejectedDialResetsDownstream(t *testing.T) {
 	r.activate()
 	start := time.Now()
 	awaitReset(t, r.dial())
-	if took := time.Since(start); took > DefaultHoldTimeout {
+	if took := time.Since(start); took > forward.DefaultHoldTimeout {
 		t.Errorf("the reset took %v", took)
 	}
-	r.awaitCount(outcomeReset, reasonRejected, 1)
+	r.awaitCount("reset", "dial_rejected", 1)
 }
 
 func TestUnreachableClientFallsBackToApp(t *testing.T) {
@@ -151,23 +152,23 @@ func TestUnreachableClientFallsBackToApp(t *testing.T) {
 	for name, away := range map[string]managertest.TunnelFunc{"no dial stream": nil, "no answer": managertest.Silent} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newFixture(t, fixtureOptions{forwarder: TunnelsConfig{HoldTimeout: 500 * time.Millisecond}})
+			r := newFixture(t, fixtureOptions{forwarder: forward.Config{HoldTimeout: 500 * time.Millisecond}})
 			r.manager.OnTunnel(away)
 			r.activate()
 			c := r.dial()
 			expectGreeting(t, c, "app")
 			expectEcho(t, c, "hello app")
-			r.awaitCount(outcomeApp, reasonOwnerAway, 1)
+			r.awaitCount("app", "owner_away", 1)
 		})
 	}
 }
 
 func TestReplaceDisablesFallback(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, fixtureOptions{forwarder: TunnelsConfig{HoldTimeout: 300 * time.Millisecond}})
+	r := newFixture(t, fixtureOptions{forwarder: forward.Config{HoldTimeout: 300 * time.Millisecond}})
 	r.activate(func(i *manager.InterceptInfo) { i.Spec.Replace = true })
 	awaitReset(t, r.dial())
-	r.awaitCount(outcomeReset, reasonReplaced, 1)
+	r.awaitCount("reset", "replaced_app", 1)
 }
 
 func TestHeldConnectionGoesToTheAppWhenTheInterceptEnds(t *testing.T) {
@@ -176,12 +177,12 @@ func TestHeldConnectionGoesToTheAppWhenTheInterceptEnds(t *testing.T) {
 	r.manager.OnTunnel(managertest.Silent)
 	r.activate()
 	c := r.dial()
-	wait.Until(t, "a held connection", func() bool { return metricValue(t, r.metrics.held) == 1 })
+	wait.Until(t, "a held connection", func() bool { return r.metric("trivet_node_connections_held") == 1 })
 	r.manager.SetIntercepts()
 	expectGreeting(t, c, "app")
-	r.awaitCount(outcomeApp, reasonNoIntercept, 0) // still open
+	r.awaitCount("app", "no_intercept", 0) // still open
 	expectEcho(t, c, "hello app")
-	r.awaitCount(outcomeApp, reasonNoIntercept, 1)
+	r.awaitCount("app", "no_intercept", 1)
 }
 
 func TestOpenConnectionOutlivesTheIntercept(t *testing.T) {
@@ -212,7 +213,7 @@ func TestBrokenTunnelResetsDownstream(t *testing.T) {
 	}
 	close(broken)
 	awaitReset(t, c)
-	r.awaitCount(outcomeTunnel, reasonInterrupted, 1)
+	r.awaitCount("tunnel", "interrupted", 1)
 }
 
 func TestServerDeathResetsOpenTunnels(t *testing.T) {
@@ -229,26 +230,26 @@ func TestServerDeathResetsOpenTunnels(t *testing.T) {
 
 func TestHeldLimitFallsBackToApp(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, fixtureOptions{forwarder: TunnelsConfig{MaxHeld: 2}})
+	r := newFixture(t, fixtureOptions{forwarder: forward.Config{MaxHeld: 2}})
 	r.manager.OnTunnel(managertest.Silent)
 	r.activate()
 	r.dial()
 	r.dial()
-	wait.Until(t, "two held connections", func() bool { return metricValue(t, r.metrics.held) == 2 })
+	wait.Until(t, "two held connections", func() bool { return r.metric("trivet_node_connections_held") == 2 })
 	c := r.dial()
 	expectGreeting(t, c, "app")
 	expectEcho(t, c, "")
-	r.awaitCount(outcomeApp, reasonHeldLimit, 1)
+	r.awaitCount("app", "held_limit", 1)
 }
 
 func TestOpenLimitResetsConnection(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, fixtureOptions{forwarder: TunnelsConfig{MaxOpen: 1}})
+	r := newFixture(t, fixtureOptions{forwarder: forward.Config{MaxOpen: 1}})
 	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
 	r.activate()
 	expectGreeting(t, r.dial(), "laptop")
 	r.expectDialReset()
-	r.awaitCount(outcomeReset, reasonOpenLimit, 1)
+	r.awaitCount("reset", "open_limit", 1)
 }
 
 func TestUnreachableAppResetsConnection(t *testing.T) {
@@ -258,8 +259,8 @@ func TestUnreachableAppResetsConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	dead.Close()
-	r := newFixture(t, fixtureOptions{app: dead.Addr().String(), forwarder: TunnelsConfig{HoldTimeout: 100 * time.Millisecond}})
+	r := newFixture(t, fixtureOptions{app: dead.Addr().String(), forwarder: forward.Config{HoldTimeout: 100 * time.Millisecond}})
 	r.activate()
 	r.expectDialReset()
-	r.awaitCount(outcomeReset, reasonAppUnreachable, 1)
+	r.awaitCount("reset", "app_unreachable", 1)
 }

@@ -1,4 +1,4 @@
-package agent
+package forward
 
 import (
 	"context"
@@ -32,6 +32,9 @@ const (
 	appDialTimeout = 5 * time.Second
 )
 
+// errStopped is reported to a client whose connection the node abandoned.
+var errStopped = errs.New(codes.Unavailable, agentapi.ReasonStopping, "agent aborted the connection")
+
 // connection is a stolen connection that is being served.
 type connection struct {
 	forwarder *Forwarder
@@ -50,7 +53,7 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 	stop := context.AfterFunc(ctx, func() { tunnel.Reset(c.conn) })
 	defer stop()
 
-	metrics := c.forwarder.cfg.Metrics
+	metrics := c.forwarder.metrics
 	held := &c.pod.held
 	if c.protocol == steal.UDP {
 		held = &c.pod.heldFlows
@@ -107,7 +110,7 @@ func (c *connection) streamTunnel(s tunnel.Stream, side tunnel.Side, end func(er
 			defer c.closeWithRoute()()
 		}
 		_, err = tunnel.Serve(ctx, s, side, c.conn, tunnel.Options{
-			Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: c.forwarder.cfg.Metrics.bytes,
+			Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: c.forwarder.metrics.bytes,
 		})
 		return err
 	}
@@ -124,8 +127,8 @@ func (c *connection) carrierTunnel(v *carrier.Visit, interceptCtx context.Contex
 		}
 		err := v.Serve(ctx)
 		from, to := v.Bytes()
-		c.forwarder.cfg.Metrics.bytes.In.Add(from)
-		c.forwarder.cfg.Metrics.bytes.Out.Add(to)
+		c.forwarder.metrics.bytes.In.Add(from)
+		c.forwarder.metrics.bytes.Out.Add(to)
 		return err
 	}
 }
@@ -150,7 +153,7 @@ func (c *connection) openTunnel(ctx context.Context) (tunnelFunc, outcome, reaso
 			return nil, outcomeApp, reasonNoIntercept
 		}
 		if attempt > 0 {
-			c.forwarder.cfg.Metrics.retries.Inc()
+			c.forwarder.metrics.retries.Inc()
 		}
 		serve, err := c.tryTunnel(ctx, hold, to, server, attempt == 0)
 		if err == nil {

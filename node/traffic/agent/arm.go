@@ -3,26 +3,15 @@ package agent
 import (
 	"errors"
 	"fmt"
-	"strings"
 
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 )
 
-// Port identifies a TCP or UDP port of a pod.
-type Port struct {
-	Number   uint16
-	Protocol steal.Protocol
-}
-
-// String returns the port in the form "53/UDP".
-func (p Port) String() string {
-	return fmt.Sprintf("%d/%s", p.Number, strings.ToUpper(p.Protocol.String()))
-}
-
 // keysOf returns the steal keys for port: wildcards if the pod has its own network
 // namespace, and the pod's IP on the host network or behind a proxy.
-func keysOf(pod *workload.Pod, backend string, port Port) []steal.Key {
+func keysOf(pod *workload.Pod, backend string, port forward.Port) []steal.Key {
 	if pod.Net.Host || backend == steal.NameProxy {
 		return []steal.Key{{Addr: pod.IP, Port: port.Number, Protocol: port.Protocol}}
 	}
@@ -33,7 +22,7 @@ func keysOf(pod *workload.Pod, backend string, port Port) []steal.Key {
 	return keys[:]
 }
 
-func arm(pod *workload.Pod, b steal.Backend, port Port) error {
+func arm(pod *workload.Pod, b steal.Backend, port forward.Port) error {
 	if b.Name() == steal.NameProxy && port.Protocol == steal.TCP && !hasProxyListener(pod, port.Number) {
 		return fmt.Errorf("port %v has no listen address, which the proxy backend requires", port)
 	}
@@ -49,19 +38,9 @@ func arm(pod *workload.Pod, b steal.Backend, port Port) error {
 	return nil
 }
 
-func disarm(pod *workload.Pod, b steal.Backend, port Port) error {
+func disarm(pod *workload.Pod, b steal.Backend, port forward.Port) error {
 	var errs []error
 	for _, k := range keysOf(pod, b.Name(), port) {
-		errs = append(errs, b.Disarm(k))
-	}
-	return errors.Join(errs...)
-}
-
-// DisarmAll disarms every key of b, including those armed by another process.
-func disarmAll(b steal.Backend) error {
-	keys, err := b.ArmedKeys()
-	errs := []error{err}
-	for _, k := range keys {
 		errs = append(errs, b.Disarm(k))
 	}
 	return errors.Join(errs...)

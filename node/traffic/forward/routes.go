@@ -1,11 +1,45 @@
-package agent
+package forward
 
 import (
 	"context"
+	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
+	"strings"
 	"sync"
+	"time"
+
+	"trivet/internal/existing"
+	"trivet/node/traffic/steal"
 )
+
+// Port identifies a TCP or UDP port of a pod.
+type Port struct {
+	Number   uint16
+	Protocol steal.Protocol
+}
+
+// String returns the port in the form "53/UDP".
+func (p Port) String() string {
+	return fmt.Sprintf("%d/%s", p.Number, strings.ToUpper(p.Protocol.String()))
+}
+
+// A Target is the destination of an intercepted port's traffic.
+type Target struct {
+	// Intercept is the intercept ID. Client is the session ID of its owner.
+	Intercept, Client string
+	// Container is the container that declares the port.
+	Container string
+	// Addr is the address that the client dials.
+	Addr netip.AddrPort
+	// Replace disables the fallback to the application.
+	Replace bool
+	// Existing is the policy for connections established before the intercept.
+	Existing existing.Mode
+	// Latency and DialTimeout come from the intercept spec.
+	Latency, DialTimeout time.Duration
+}
 
 // A Route binds a port to a Target.
 type Route struct {
@@ -17,6 +51,9 @@ type Route struct {
 	// carrier streams.
 	interceptCtx context.Context
 }
+
+// Done returns a channel that is closed when the route is removed or replaced.
+func (r *Route) Done() <-chan struct{} { return r.ctx.Done() }
 
 // A lifetime lasts as long as the manager knows an intercept.
 type lifetime struct {

@@ -1,4 +1,4 @@
-package agent
+package forward
 
 import (
 	"context"
@@ -29,6 +29,12 @@ type receiver struct {
 	dnsPorts  map[uint16]bool
 }
 
+// ReceiveLoop is like AcceptLoop for UDP. spec determines which ports serve DNS.
+func (f *Forwarder) ReceiveLoop(pod *Pod, hb *heartbeat.Heart, spec *workload.Pod) func(context.Context) {
+	pod.loops.Add(1)
+	return (&receiver{pod: pod, forwarder: f, heartbeat: hb, dnsPorts: dnsPorts(spec)}).run
+}
+
 // dnsPorts returns the pod's UDP ports that serve DNS: port 53 and ports named
 // "dns" or "dns-*".
 func dnsPorts(pod *workload.Pod) map[uint16]bool {
@@ -50,7 +56,7 @@ func (r *receiver) run(ctx context.Context) {
 	loop := r.heartbeat.Loop(r.pod.name + " datagrams")
 	defer loop.End()
 	in := r.pod.Backend.Datagrams()
-	flows := udp.NewFlows(in, udp.Limits{Questions: func(port uint16) bool { return r.dnsPorts[port] }}, r.forwarder.cfg.Metrics.datagrams)
+	flows := udp.NewFlows(in, udp.Limits{Questions: func(port uint16) bool { return r.dnsPorts[port] }}, r.forwarder.metrics.datagrams)
 	defer flows.Close()
 	for ctx.Err() == nil {
 		loop.Alive()
@@ -73,7 +79,7 @@ func (r *receiver) run(ctx context.Context) {
 	if r.pod.yielded.Load() {
 		return
 	}
-	if err := disarmAll(r.pod.Backend); err != nil {
+	if err := steal.DisarmAll(r.pod.Backend); err != nil {
 		r.pod.logger.Error("failed to disarm pod", "pod", r.pod.name, "err", err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/node/control"
 	"trivet/node/internal/managertest"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -41,13 +43,14 @@ type fixture struct {
 	agent     *Agent
 	pod       *workload.Pod
 	metrics   *Metrics
+	registry  *prometheus.Registry
 	proxyAddr string
 	pool      *control.Pool
 }
 
 type fixtureOptions struct {
 	servers   int
-	forwarder TunnelsConfig
+	forwarder forward.Config
 	// app is the application's address. The default greets with "app".
 	app string
 	// wrap, if set, changes how the agent attaches.
@@ -75,15 +78,15 @@ func newFixture(t *testing.T, o fixtureOptions) *fixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.pool, r.metrics = pool, NewMetrics(registry)
+	r.pool, r.registry, r.metrics = pool, registry, NewMetrics(registry)
 	system := actor.NewSystem(actor.Options{Logger: logger})
 	h := heartbeat.New(logger, registry)
 
 	ctx, cancel := context.WithCancel(context.Background())
 	probes := make(chan struct{})
 	go func() { defer close(probes); pool.Run(ctx) }()
-	o.forwarder.Pool, o.forwarder.Metrics, o.forwarder.Logger = pool, r.metrics, logger
-	forwarder, err := SpawnTunnels(system, o.forwarder)
+	o.forwarder.Pool, o.forwarder.Registry, o.forwarder.Logger = pool, registry, logger
+	forwarder, err := forward.Spawn(system, o.forwarder)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,10 +213,10 @@ func expectEcho(t *testing.T, c net.Conn, text string) {
 
 // awaitCount waits until want connections have finished with the given outcome and
 // reason.
-func (r *fixture) awaitCount(out outcome, cause reason, want float64) {
+func (r *fixture) awaitCount(out, cause string, want float64) {
 	r.t.Helper()
 	wait.Until(r.t, fmt.Sprintf("%v connections counted as %s, %s", want, out, cause), func() bool {
-		return metricValue(r.t, r.metrics.connections.WithLabelValues(string(out), string(cause))) == want
+		return r.metric("trivet_node_connections_total", out, cause) == want
 	})
 }
 
@@ -225,4 +228,23 @@ func metricValue(t *testing.T, m prometheus.Metric) float64 {
 		t.Fatal(err)
 	}
 	return d.GetCounter().GetValue() + d.GetGauge().GetValue()
+}
+
+// metric returns the value of the series with the given label values.
+func (r *fixture) metric(name string, labels ...string) float64 {
+	r.t.Helper()
+	families, err := r.registry.Gather()
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	hasValue := func(l *dto.LabelPair, v string) bool { return l.GetValue() == v }
+	for _, family := range families {
+		for _, m := range family.GetMetric() {
+			if family.GetName() == name && slices.EqualFunc(m.GetLabel(), labels, hasValue) {
+				return m.GetCounter().GetValue() + m.GetGauge().GetValue()
+			}
+		}
+	}
+	r.t.Fatalf("metric %s%q not found", name, labels)
+	return 0
 }

@@ -1,4 +1,4 @@
-package agent
+package forward
 
 import (
 	"context"
@@ -26,7 +26,7 @@ const maxOpenTimeout = 30 * time.Second
 
 // serveDial opens the requested tunnel, dials from the pod and copies data until
 // the connection closes.
-func (t *Forwarder) serveDial(ctx context.Context, d DialRequest) error {
+func (f *Forwarder) serveDial(ctx context.Context, d DialRequest) error {
 	id, err := tunnel.ParseConnID(d.Request.GetConnId())
 	if err != nil {
 		return err
@@ -46,5 +46,5 @@ func (t *Forwarder) serveDial(ctx context.Context, d DialRequest) error {
 		return err
 	}
 	defer stream.Abort()
-	return t.dialer.Serve(ctx, stream, tunnel.Opener, info, d.Network.DialContext)
+	return f.dialer.Serve(ctx, stream, tunnel.Opener, info, d.Network.DialContext)
 }

@@ -1,6 +1,7 @@
-package agent
+package forward
 
 import (
+	"context"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -10,6 +11,7 @@ import (
 
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/steal"
+	"trivet/tunnel"
 )
 
 // inbound is a stolen TCP connection or UDP flow.
@@ -49,35 +51,62 @@ type Pod struct {
 	refs int // guarded by mu
 }
 
+// NewPod returns a Pod that owns backend and has one reference. session holds the
+// agent's session ID, and service may be nil.
+func (f *Forwarder) NewPod(name string, backend steal.Backend, session *atomic.Pointer[string], service *agentapi.Service) *Pod {
+	return &Pod{
+		name: name, Backend: backend, Routes: newRoutes(),
+		logger: f.cfg.Logger, session: session, service: service, refs: 1,
+	}
+}
+
+// Yield stops accepting traffic for pod without disarming it, so that the next
+// process can take over. Established connections stay open.
+func (f *Forwarder) Yield(pod *Pod) error {
+	pod.yielded.Store(true)
+	err := pod.Backend.Yield()
+	pod.loops.Wait() // a loop may still be dispatching a connection
+	f.drainBackend(pod)
+	return err
+}
+
 // Acquire adds a reference. It returns false if the backend is already closed.
-func (a *Pod) Acquire() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.refs == 0 {
+func (p *Pod) Acquire() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.refs == 0 {
 		return false
 	}
-	a.refs++
+	p.refs++
 	return true
 }
 
 // Release drops a reference. Dropping the last one closes the backend.
-func (a *Pod) Release() {
-	a.mu.Lock()
-	a.refs--
-	last := a.refs == 0
-	a.mu.Unlock()
+func (p *Pod) Release() {
+	p.mu.Lock()
+	p.refs--
+	last := p.refs == 0
+	p.mu.Unlock()
 	if !last {
 		return
 	}
-	if err := a.Backend.Close(); err != nil {
-		a.logger.Warn("failed to close steal backend", "pod", a.name, "err", err)
+	if err := p.Backend.Close(); err != nil {
+		p.logger.Warn("failed to close steal backend", "pod", p.name, "err", err)
 	}
 }
 
 // sessionID returns the agent's session, or "".
-func (a *Pod) sessionID() string {
-	if p := a.session.Load(); p != nil {
+func (p *Pod) sessionID() string {
+	if p := p.session.Load(); p != nil {
 		return *p
 	}
 	return ""
+}
+
+// requestDial sends a dial request to a client connected to the agent service.
+func (p *Pod) requestDial(ctx context.Context, client string, info tunnel.StreamInfo) (*agentapi.ClientTunnel, error) {
+	if p.service == nil {
+		return nil, agentapi.ErrNoDialStream
+	}
+	return p.service.RequestDial(ctx, client, info)
 }

@@ -1,4 +1,4 @@
-package agent
+package forward
 
 import (
 	"context"
@@ -28,6 +28,13 @@ type acceptor struct {
 	pod       *Pod
 	forwarder *Forwarder
 	heartbeat *heartbeat.Heart
+}
+
+// AcceptLoop returns a function that serves pod's stolen TCP connections until its
+// context is done. The caller must run it once while holding a reference to pod.
+func (f *Forwarder) AcceptLoop(pod *Pod, hb *heartbeat.Heart) func(context.Context) {
+	pod.loops.Add(1)
+	return (&acceptor{pod: pod, forwarder: f, heartbeat: hb}).run
 }
 
 // run accepts connections until ctx is done. It then disarms the pod and drains the
@@ -69,7 +76,7 @@ func (a *acceptor) run(ctx context.Context) {
 	if a.pod.yielded.Load() {
 		return
 	}
-	if err := disarmAll(a.pod.Backend); err != nil {
+	if err := steal.DisarmAll(a.pod.Backend); err != nil {
 		a.pod.logger.Error("failed to disarm pod", "pod", a.pod.name, "err", err)
 	}
 	if canWake {

@@ -1,4 +1,4 @@
-package agent
+package forward
 
 import (
 	"context"
@@ -30,7 +30,7 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		return outcomeReset, reasonAppUnreachable
 	}
 	if dialed.Hidden != nil {
-		c.forwarder.cfg.Metrics.sourceLost.WithLabelValues(dialed.Hidden.Reason).Inc()
+		c.forwarder.metrics.sourceLost.WithLabelValues(dialed.Hidden.Reason).Inc()
 	}
 	stop := context.AfterFunc(ctx, func() { tunnel.Reset(app) })
 	defer stop()

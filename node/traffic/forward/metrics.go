@@ -1,0 +1,140 @@
+package forward
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"trivet/node/traffic/sourceip"
+	"trivet/node/traffic/udp"
+	"trivet/tunnel"
+)
+
+// outcome is the metric label for where a stolen connection ended up.
+type outcome string
+
+const (
+	outcomeTunnel outcome = "tunnel"
+	outcomeApp    outcome = "app"
+	outcomeReset  outcome = "reset"
+)
+
+// reason is the metric label that explains an outcome.
+type reason string
+
+const (
+	reasonClean          reason = "clean"
+	reasonInterrupted    reason = "interrupted"
+	reasonNoIntercept    reason = "no_intercept"
+	reasonRoutesUnknown  reason = "manager_unknown"
+	reasonOwnerAway      reason = "owner_away"
+	reasonRefused        reason = "tunnel_refused"
+	reasonHeldLimit      reason = "held_limit"
+	reasonRejected       reason = "dial_rejected"
+	reasonReplaced       reason = "replaced_app"
+	reasonAppUnreachable reason = "app_unreachable"
+	reasonOpenLimit      reason = "open_limit"
+	reasonStopping       reason = "stopping"
+	reasonInternal       reason = "internal_error"
+)
+
+// reasonsByOutcome lists the valid label pairs, so that every series is exported
+// from the start.
+var reasonsByOutcome = map[outcome][]reason{
+	outcomeTunnel: {reasonClean, reasonInterrupted},
+	outcomeApp:    {reasonNoIntercept, reasonRoutesUnknown, reasonOwnerAway, reasonRefused, reasonHeldLimit},
+	outcomeReset:  {reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOpenLimit, reasonStopping, reasonInternal},
+}
+
+// metrics counts connections, datagrams and bytes.
+type metrics struct {
+	connections  *prometheus.CounterVec
+	open, held   prometheus.Gauge
+	retries      prometheus.Counter
+	sourceLost   *prometheus.CounterVec
+	dialsDropped prometheus.Counter
+	reg          prometheus.Registerer
+	bytes        *tunnel.Counters
+	datagrams    *udp.Counters
+}
+
+func newMetrics(reg prometheus.Registerer) *metrics {
+	counter := func(name, help string) prometheus.Counter {
+		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+	}
+	vec := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
+	gauge := func(name, help string) prometheus.Gauge {
+		return prometheus.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
+	}
+	m := &metrics{
+		connections: vec("trivet_node_connections_total",
+			"Stolen connections by outcome (tunnel, app, reset) and reason.", "outcome", "reason"),
+		open:    gauge("trivet_node_connections_open", "Stolen connections currently open."),
+		held:    gauge("trivet_node_connections_held", "Stolen connections waiting for a tunnel."),
+		retries: counter("trivet_node_tunnel_retries_total", "Retried attempts to open a tunnel."),
+		sourceLost: vec("trivet_node_source_ip_lost_total",
+			"Connections forwarded to the application without their source address, by reason.", "reason"),
+		dialsDropped: counter("trivet_node_dial_requests_dropped_total",
+			"Outbound dial requests dropped because too many were in progress."),
+		reg:   reg,
+		bytes: &tunnel.Counters{}, datagrams: &udp.Counters{},
+	}
+	bytes := func(direction string, load func() uint64) prometheus.Collector {
+		return prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name:        "trivet_node_tunnel_bytes_total",
+			Help:        "Bytes tunneled for intercepts, by direction.",
+			ConstLabels: prometheus.Labels{"direction": direction},
+		}, func() float64 { return float64(load()) })
+	}
+	for result, load := range map[string]func() uint64{
+		"received": m.datagrams.Received.Load, "answered": m.datagrams.Answered.Load, "no_flow": m.datagrams.NoFlow.Load,
+		"no_room": m.datagrams.NoRoom.Load, "unsent": m.datagrams.Unsent.Load,
+	} {
+		reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "trivet_node_datagrams_total",
+			Help: "Datagrams on intercepted UDP ports, by result: received, answered, or dropped " +
+				"(no_flow: flow limit, no_room: queue limit, unsent: send error).",
+			ConstLabels: prometheus.Labels{"result": result},
+		}, func() float64 { return float64(load()) }))
+	}
+	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "trivet_node_flows_displaced_total",
+		Help: "Idle UDP flows evicted to make room for new ones.",
+	}, func() float64 { return float64(m.datagrams.Displaced.Load()) }))
+	reg.MustRegister(m.connections, m.open, m.held, m.retries, m.sourceLost,
+		m.dialsDropped, bytes("to_client", m.bytes.Out.Load), bytes("from_client", m.bytes.In.Load))
+	for _, cause := range sourceip.Reasons() {
+		m.sourceLost.WithLabelValues(cause)
+	}
+	for out, reasons := range reasonsByOutcome {
+		for _, cause := range reasons {
+			m.connections.WithLabelValues(string(out), string(cause))
+		}
+	}
+	return m
+}
+
+// registerDialer exports the statistics of outbound connections.
+func (m *metrics) registerDialer(d *tunnel.Dialer) {
+	gauge := func(name, help string, load func(tunnel.DialerStats) float64) {
+		m.reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return load(d.Stats()) }))
+	}
+	count := func(name, help, label, value string, load func(tunnel.DialerStats) uint64) {
+		m.reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: name, Help: help, ConstLabels: prometheus.Labels{label: value},
+		}, func() float64 { return float64(load(d.Stats())) }))
+	}
+	gauge("trivet_node_outbound_connections", "Outbound connections from pods currently open.",
+		func(s tunnel.DialerStats) float64 { return float64(s.Open) })
+	const dials, bytes = "trivet_node_outbound_dials_total", "trivet_node_outbound_bytes_total"
+	const dialsHelp, bytesHelp = "Outbound dials from pods, by outcome.", "Bytes on outbound connections from pods, by direction."
+	count(dials, dialsHelp, "outcome", "reached", func(s tunnel.DialerStats) uint64 { return s.Reached })
+	count(dials, dialsHelp, "outcome", "failed", func(s tunnel.DialerStats) uint64 { return s.Failed })
+	count(dials, dialsHelp, "outcome", "refused", func(s tunnel.DialerStats) uint64 { return s.Refused })
+	count(bytes, bytesHelp, "direction", "to_client", func(s tunnel.DialerStats) uint64 { return s.ToPeers })
+	count(bytes, bytesHelp, "direction", "from_client", func(s tunnel.DialerStats) uint64 { return s.FromPeers })
+}
+
+func (m *metrics) recordOutcome(out outcome, cause reason) {
+	m.connections.WithLabelValues(string(out), string(cause)).Inc()
+}
