@@ -19,10 +19,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/engine"
-	"trivet/cluster/identity/provision"
 	"trivet/internal/config"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
+	"trivet/internal/provision"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cluster/identity/provision"
+	"trivet/internal/provision"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 )

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"net"
@@ -13,6 +14,7 @@ import (
 
 	"trivet/internal/config"
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 	"trivet/internal/pki"
 )
 
@@ -109,7 +111,7 @@ func DefaultPath(getenv func(string) string) (string, error) {
 	}
 	dir := getenv("XDG_CONFIG_HOME")
 	if !filepath.IsAbs(dir) { // as the XDG specification says of relative ones
-		home := getenv("HOME")
+		home := cmp.Or(getenv("HOME"), getenv("USERPROFILE")) // the latter on Windows
 		if home == "" {
 			return "", errs.New(codes.FailedPrecondition, ReasonNoContext,
 				"there is no place for a context file: neither HOME nor XDG_CONFIG_HOME is set").
@@ -143,7 +145,7 @@ func LoadFile(path string) (*File, error) {
 		if c.Bundle != "" && !filepath.IsAbs(c.Bundle) {
 			c.Bundle = filepath.Join(filepath.Dir(path), c.Bundle)
 		}
-		if info, err := os.Stat(path); err == nil && c.Key != "" && info.Mode().Perm()&0o077 != 0 {
+		if info, err := os.Stat(path); err == nil && c.Key != "" && !fsutil.IsPrivate(info) {
 			f.warned = path + " holds a private key and others may read it; run: chmod 600 " + path
 		}
 	}

@@ -6,12 +6,12 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/sockerr"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
 )
@@ -171,7 +171,7 @@ func (d *dials) endOfFlow(it *Intercept, id tunnel.ConnID, err error) error {
 	switch reason := errs.Reason(err); {
 	case reason == tunnel.ReasonIdle, reason == tunnel.ReasonDisconnected:
 		return nil
-	case errors.Is(err, syscall.ECONNREFUSED):
+	case errors.Is(err, sockerr.ConnRefused):
 		d.refused.Add(1)
 		message, hint := explainLocal(id.Destination(), err)
 		d.s.emit(Event{Kind: EventRefused, Intercept: it.spec.Name, From: id.Source(), Message: message, Hint: hint, Err: err})

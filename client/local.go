@@ -6,8 +6,9 @@ import (
 	"net"
 	"net/netip"
 	"strconv"
-	"syscall"
 	"time"
+
+	"trivet/internal/sockerr"
 )
 
 // errTooMany is the refusal of a connection beyond MaxConns.
@@ -26,7 +27,7 @@ func (d *dials) dialLocal(ctx context.Context, it *Intercept, job dialJob) (net.
 	}
 	starting := it.starting() // asked first: it may come up right after it refused
 	conn, err := dial()
-	if err == nil || !errors.Is(err, syscall.ECONNREFUSED) || !starting {
+	if err == nil || !errors.Is(err, sockerr.ConnRefused) || !starting {
 		return conn, err
 	}
 	// One of those who wait for the process looks for all of them.
@@ -41,7 +42,7 @@ func (d *dials) dialLocal(ctx context.Context, it *Intercept, job dialJob) (net.
 	tick := time.NewTicker(startPoll)
 	defer tick.Stop()
 	for {
-		if conn, err := dial(); err == nil || !errors.Is(err, syscall.ECONNREFUSED) {
+		if conn, err := dial(); err == nil || !errors.Is(err, sockerr.ConnRefused) {
 			return conn, err
 		}
 		select {
@@ -73,7 +74,7 @@ func (it *Intercept) markUp() { it.upOnce.Do(func() { close(it.up) }) }
 // explainLocal says why the local process was not reached.
 func explainLocal(target netip.AddrPort, err error) (message, hint string) {
 	switch {
-	case errors.Is(err, syscall.ECONNREFUSED):
+	case errors.Is(err, sockerr.ConnRefused):
 		return "nothing listens on " + target.String(), nobodyListensHint(target)
 	case errors.Is(err, context.DeadlineExceeded):
 		return target.String() + " did not answer in time", ""

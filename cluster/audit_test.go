@@ -13,7 +13,7 @@ import (
 
 	"trivet/cluster/api/operatorapi"
 	"trivet/cluster/clustertest"
-	"trivet/fsm"
+	"trivet/internal/auditchain"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -55,7 +55,7 @@ func (a audit) verify(t *testing.T) {
 		byClass[r.GetClass()] = append(byClass[r.GetClass()], r)
 	}
 	for _, h := range a.heads {
-		if err := fsm.VerifyAudit(byClass[h.GetClass()], h); err != nil {
+		if err := auditchain.Verify(byClass[h.GetClass()], h); err != nil {
 			t.Errorf("class %v: %v", h.GetClass(), err)
 		}
 	}

@@ -56,7 +56,7 @@ type Config struct {
 	// beside the certificate.
 	Keyring *seal.Keyring
 	// Issuing is the sealed issuing CA that the first leader brings into the
-	// state, in the form of identity.IssuingFile; empty: that beside the
+	// state, in the form of provision.IssuingFile; empty: that beside the
 	// certificate, if there is one.
 	Issuing []byte
 	// LeafTTL is how long new certificates of a role live; nil: pki.DefaultTTL.

@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
+	"trivet/internal/provision"
 	"trivet/internal/seal"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -85,7 +86,7 @@ func (s *Server) openKeys() (*seal.Keyring, error) {
 		return nil, err
 	}
 	if dir := s.cfg.Source.Dir(); dir != "" && len(s.cfg.Issuing) == 0 {
-		data, err := os.ReadFile(filepath.Join(dir, identity.IssuingFile))
+		data, err := os.ReadFile(filepath.Join(dir, provision.IssuingFile))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("read the issuing CA of the bundle: %w", err)
 		}

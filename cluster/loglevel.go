@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"trivet/cluster/settings"
 	"trivet/fsm"
+	"trivet/internal/settings"
 )
 
 // followLogLevel keeps this server's level at what the state says, until ctx

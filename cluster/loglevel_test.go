@@ -11,9 +11,9 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster"
-	"trivet/cluster/settings"
 	"trivet/internal/loglevel"
 	"trivet/internal/pki"
+	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"

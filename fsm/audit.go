@@ -1,11 +1,10 @@
 package fsm
 
 import (
-	"bytes"
-	"crypto/sha256"
 	"fmt"
 	"slices"
 
+	"trivet/internal/auditchain"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -92,7 +91,7 @@ func (t *tx) audit(op *applier, res *commandv1.Result) {
 		Action: cut(what.action, maxAuditText), Subject: cut(what.subject, maxAuditText), Code: res.GetCode(), Reason: res.GetReason(),
 		Detail: cut(what.detail, maxAuditText) + more, PreviousHash: head.GetHash(),
 	}
-	row.Hash = auditHash(t.enc, row)
+	row.Hash = auditchain.Hash(row)
 	put(t, &t.work.audit, row)
 	next := &commandv1.AuditHead{Class: class, Number: row.GetNumber(), Hash: row.GetHash(), Oldest: max(head.GetOldest(), 1)}
 	if next.GetNumber()-next.GetOldest() >= ring {
@@ -116,54 +115,6 @@ func auditHead(heads []*commandv1.AuditHead, class commandv1.AuditClass) (*comma
 		}
 	}
 	return nil, -1
-}
-
-// auditHash covers everything in a record but the hash itself and the
-// revisions that the table keeps.
-func auditHash(e *encoder, row *commandv1.AuditRow) []byte {
-	if len(row.GetHash()) > 0 { // else it is being made
-		row = edit(row)
-		row.Hash, row.CreateRevision, row.ModifyRevision = nil, 0, 0
-	}
-	e.buf = e.buf[:0]
-	e.str("trivet audit")
-	e.message(row.ProtoReflect())
-	sum := sha256.Sum256(e.buf)
-	return sum[:]
-}
-
-// VerifyAudit checks the records of one class, in the order of their numbers:
-// that none is missing between the first and the last, that each has the hash
-// of what it says and names that of the one before it, and, when head is not
-// nil, that the last is the one that the head names. It returns the first
-// thing that is wrong.
-func VerifyAudit(records []*commandv1.AuditRow, head *commandv1.AuditHead) error {
-	e := newEncoder()
-	for i, row := range records {
-		if i > 0 {
-			before := records[i-1]
-			if row.GetClass() != before.GetClass() {
-				return fmt.Errorf("record %d is of class %v, the one before it of class %v", row.GetNumber(), row.GetClass(), before.GetClass())
-			}
-			if row.GetNumber() != before.GetNumber()+1 {
-				return fmt.Errorf("record %d follows record %d: some are missing", row.GetNumber(), before.GetNumber())
-			}
-			if !bytes.Equal(row.GetPreviousHash(), before.GetHash()) {
-				return fmt.Errorf("record %d does not continue record %d", row.GetNumber(), before.GetNumber())
-			}
-		}
-		if !bytes.Equal(auditHash(e, row), row.GetHash()) {
-			return fmt.Errorf("record %d was changed after it was made", row.GetNumber())
-		}
-	}
-	if head == nil || len(records) == 0 {
-		return nil
-	}
-	last := records[len(records)-1]
-	if last.GetNumber() != head.GetNumber() || !bytes.Equal(last.GetHash(), head.GetHash()) {
-		return fmt.Errorf("the last record is %d, the chain's head is record %d", last.GetNumber(), head.GetNumber())
-	}
-	return nil
 }
 
 // Audit yields the records of a class after a number, oldest first.
@@ -194,7 +145,7 @@ func (r *Root) auditProblems(yield func(string) bool) {
 		if head == nil && len(rows) > 0 {
 			head = new(commandv1.AuditHead)
 		}
-		if err := VerifyAudit(rows, head); err != nil && !yield(fmt.Sprintf("audit class %v: %v", class, err)) {
+		if err := auditchain.Verify(rows, head); err != nil && !yield(fmt.Sprintf("audit class %v: %v", class, err)) {
 			return
 		}
 	}

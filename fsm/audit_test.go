@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/auditchain"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -34,7 +35,7 @@ func TestAuditChainShowsEveryChange(t *testing.T) {
 		}
 		return out
 	}
-	if err := VerifyAudit(records(), head); err != nil || len(records()) != 20 {
+	if err := auditchain.Verify(records(), head); err != nil || len(records()) != 20 {
 		t.Fatalf("%d records: %v", len(records()), err)
 	}
 	for name, damage := range map[string]func([]*commandv1.AuditRow) []*commandv1.AuditRow{
@@ -46,7 +47,7 @@ func TestAuditChainShowsEveryChange(t *testing.T) {
 		"two have changed places":  func(a []*commandv1.AuditRow) []*commandv1.AuditRow { a[5], a[6] = a[6], a[5]; return a },
 		"the time of one is wrong": func(a []*commandv1.AuditRow) []*commandv1.AuditRow { a[19].Time++; return a },
 	} {
-		if VerifyAudit(damage(records()), head) == nil {
+		if auditchain.Verify(damage(records()), head) == nil {
 			t.Errorf("%s, and nothing is found", name)
 		}
 	}

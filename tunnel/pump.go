@@ -5,9 +5,10 @@ import (
 	"io"
 	"net"
 	"os"
-	"syscall"
 
 	"google.golang.org/grpc/mem"
+
+	"trivet/internal/sockerr"
 )
 
 // partsHint is how many parts a message of largeRead bytes has in the usual
@@ -137,7 +138,7 @@ func (e *endpoint) write(parts [][]byte) error {
 		var k int
 		k, err = e.conn.Write(joined(parts))
 		n = int64(k)
-		if errors.Is(err, syscall.EMSGSIZE) {
+		if errors.Is(err, sockerr.MessageTooLong) {
 			// One datagram is lost, as any may be; the flow goes on.
 			e.dropped.Add(1)
 			return nil

@@ -15,10 +15,10 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/cluster"
-	"trivet/cluster/identity"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
+	"trivet/internal/provision"
 	"trivet/internal/seal"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -66,7 +66,7 @@ func Start(t testing.TB, n int, tune func(*cluster.Config)) *Cluster {
 	if c.Keyring, err = seal.New(); err != nil {
 		t.Fatal(err)
 	}
-	if c.Issuing, err = identity.SealIssuing(c.Keyring, ca); err != nil {
+	if c.Issuing, err = provision.SealIssuing(c.Keyring, ca); err != nil {
 		t.Fatal(err)
 	}
 	listeners := make([]net.Listener, n)

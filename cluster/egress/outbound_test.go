@@ -8,8 +8,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"trivet/cluster/settings"
 	"trivet/fsm"
+	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

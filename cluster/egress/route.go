@@ -4,8 +4,8 @@ import (
 	"math/rand/v2"
 	"net/netip"
 
-	"trivet/cluster/settings"
 	"trivet/fsm"
+	"trivet/internal/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 

@@ -20,6 +20,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/internal/provision"
 	"trivet/internal/seal"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -63,7 +64,7 @@ type Config struct {
 	Source *pki.Source
 	// DataDir receives copies of the keyring and of the issuing CA.
 	DataDir string
-	// Issuing is the content of the IssuingFile that came with the bundle; the
+	// Issuing is the content of the provision.IssuingFile that came with the bundle; the
 	// first leader puts it into the state. May be empty.
 	Issuing []byte
 	// Advertise is this server's main address.
@@ -86,7 +87,7 @@ type Authority struct {
 	ca       *pki.CA // guarded by mu; made of the following
 	caRow    *commandv1.KeyRow
 	caBundle *pki.Bundle
-	fallback []byte // guarded by mu; an IssuingFile
+	fallback []byte // guarded by mu; an provision.IssuingFile
 }
 
 // New makes an authority.
@@ -95,7 +96,7 @@ func New(cfg Config) (*Authority, error) {
 		cfg.TTL = pki.DefaultTTL
 	}
 	a := &Authority{cfg: cfg, now: time.Now, limiter: rate.NewLimiter(enrolRate, enrolBurst), fallback: cfg.Issuing}
-	switch data, err := os.ReadFile(filepath.Join(cfg.DataDir, IssuingFile)); {
+	switch data, err := os.ReadFile(filepath.Join(cfg.DataDir, provision.IssuingFile)); {
 	case err == nil:
 		a.fallback = data
 	case !errors.Is(err, fs.ErrNotExist):
@@ -118,7 +119,7 @@ func (a *Authority) issuing(root *fsm.Root) (*pki.CA, error) {
 	if a.ca != nil && a.caRow == row && a.caBundle == bundle {
 		return a.ca, nil
 	}
-	ca, err := issuing{id: row.GetId(), certificate: row.GetPublic(), sealed: row.GetSealed()}.open(a.cfg.Sealer.Ring(), bundle.RootPEM())
+	ca, err := provision.SealedCA{ID: row.GetId(), Certificate: row.GetPublic(), SealedKey: row.GetSealed()}.Open(a.cfg.Sealer.Ring(), bundle.RootPEM())
 	if err != nil {
 		return nil, err
 	}
@@ -167,11 +168,11 @@ func (a *Authority) ownIssuing(none error) (*pki.CA, error) {
 	if len(data) == 0 {
 		return nil, none
 	}
-	i, err := decodeIssuing(data)
+	i, err := provision.DecodeSealedCA(data)
 	if err != nil {
 		return nil, err
 	}
-	return i.open(a.cfg.Sealer.Ring(), a.cfg.Source.Bundle().RootPEM())
+	return i.Open(a.cfg.Sealer.Ring(), a.cfg.Source.Bundle().RootPEM())
 }
 
 // servers lists the main addresses of all servers.
@@ -199,8 +200,8 @@ func (a *Authority) keep(root *fsm.Root) error {
 	if row == nil {
 		return nil
 	}
-	data := issuing{id: row.GetId(), certificate: row.GetPublic(), sealed: row.GetSealed()}.encode()
-	path := filepath.Join(a.cfg.DataDir, IssuingFile)
+	data := provision.SealedCA{ID: row.GetId(), Certificate: row.GetPublic(), SealedKey: row.GetSealed()}.Encode()
+	path := filepath.Join(a.cfg.DataDir, provision.IssuingFile)
 	if err := keepFile(path, data, func() error { return writeFile(path, data) }); err != nil {
 		return err
 	}

@@ -4,19 +4,18 @@ import (
 	"strings"
 
 	"trivet/fsm"
+	"trivet/internal/provision"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // Kinds of key rows, which are also the first part of their ids.
 const (
 	// KindIssuing are issuing CAs; the id goes on with the certificate's serial.
-	KindIssuing = "issuing"
+	KindIssuing = provision.KindIssuing
 	// KindSeal are seal keys that came after the first; the id goes on with
 	// that of the key.
 	KindSeal = "seal"
 )
-
-func issuingID(serial string) string { return KindIssuing + "/" + serial }
 
 func sealID(key string) string { return KindSeal + "/" + key }
 

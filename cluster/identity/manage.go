@@ -11,6 +11,7 @@ import (
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/internal/provision"
 	"trivet/internal/seal"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -85,17 +86,17 @@ func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, k
 	if err != nil {
 		return nil, err
 	}
-	i, err := sealIssuing(a.cfg.Sealer.Ring(), ca)
+	i, err := provision.SealCA(a.cfg.Sealer.Ring(), ca)
 	if err != nil {
 		return nil, err
 	}
 	for _, row := range keyRows(root, KindIssuing) {
-		if row.GetId() == i.id && row.GetActive() {
+		if row.GetId() == i.ID && row.GetActive() {
 			return row, nil // repeated
 		}
 	}
 	return a.putKey(ctx, caller, &commandv1.KeyRow{
-		Id: i.id, Kind: KindIssuing, Sealed: i.sealed, SealKeyId: a.cfg.Sealer.Ring().Active(), Public: i.certificate, Active: true,
+		Id: i.ID, Kind: KindIssuing, Sealed: i.SealedKey, SealKeyId: a.cfg.Sealer.Ring().Active(), Public: i.Certificate, Active: true,
 		NotAfter: ca.NotAfter().UnixNano(),
 	}, nil)
 }

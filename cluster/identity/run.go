@@ -8,6 +8,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
+	"trivet/internal/provision"
 	"trivet/internal/seal"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -111,26 +112,26 @@ func (a *Authority) bring(ctx context.Context) error {
 	if err != nil || activeKey(root, KindIssuing) != nil {
 		return err
 	}
-	i, err := decodeIssuing(a.cfg.Issuing)
+	i, err := provision.DecodeSealedCA(a.cfg.Issuing)
 	if err != nil {
 		return err
 	}
 	ring := a.cfg.Sealer.Ring()
-	ca, err := i.open(ring, a.cfg.Source.Bundle().RootPEM())
+	ca, err := i.Open(ring, a.cfg.Source.Bundle().RootPEM())
 	if err != nil {
 		return err
 	}
-	key, err := seal.KeyID(i.sealed)
+	key, err := seal.KeyID(i.SealedKey)
 	if err != nil {
 		return err
 	}
 	cmd := &commandv1.KeyRow{
-		Id: i.id, Kind: KindIssuing, Sealed: i.sealed, SealKeyId: key, Public: i.certificate, Active: true, NotAfter: ca.NotAfter().UnixNano(),
+		Id: i.ID, Kind: KindIssuing, Sealed: i.SealedKey, SealKeyId: key, Public: i.Certificate, Active: true, NotAfter: ca.NotAfter().UnixNano(),
 	}
 	if _, err := a.putKey(ctx, "", cmd, new(uint64)); err != nil {
 		return err
 	}
-	a.cfg.Logger.Info("the issuing CA is in the state", "id", i.id, "until", ca.NotAfter().UTC().Format(time.RFC3339))
+	a.cfg.Logger.Info("the issuing CA is in the state", "id", i.ID, "until", ca.NotAfter().UTC().Format(time.RFC3339))
 	return nil
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/provision"
 	"trivet/internal/seal"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -136,7 +137,7 @@ func TestOpeningForTheOwner(t *testing.T) {
 func TestIssuingFile(t *testing.T) {
 	t.Parallel()
 	for _, bad := range []string{"", "x", "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n"} {
-		if _, err := decodeIssuing([]byte(bad)); err == nil {
+		if _, err := provision.DecodeSealedCA([]byte(bad)); err == nil {
 			t.Errorf("%q was read", bad)
 		}
 	}

@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"trivet/client"
-	"trivet/cluster/identity/provision"
 	"trivet/internal/cgroup"
 	"trivet/internal/config"
+	"trivet/internal/provision"
 	"trivet/internal/spawn"
 	"trivet/node"
 	"trivet/node/debug"

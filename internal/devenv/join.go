@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"trivet/cluster/identity/provision"
 	"trivet/internal/config"
+	"trivet/internal/provision"
 )
 
 // joinConfig is the file of a server that joins.

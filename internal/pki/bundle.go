@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 )
 
 // Names of the files in a bundle directory.
@@ -135,7 +136,7 @@ func LoadBundle(dir string) (*Bundle, error) {
 // keyWarning says that others than the owner may read a private key.
 func keyWarning(path string) string {
 	info, err := os.Stat(path)
-	if err != nil || info.Mode().Perm()&0o077 == 0 {
+	if err != nil || fsutil.IsPrivate(info) {
 		return ""
 	}
 	return fmt.Sprintf("%s has mode %04o: others may read the private key in it; run: chmod 600 %s", path, info.Mode().Perm(), path)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/sockerr"
 )
 
 // TLS alerts (RFC 8446, section 6) that say something about certificates or
@@ -133,5 +134,5 @@ func explainAlert(alert tls.AlertError, err error, local *Source) error {
 // connectionEnded tells whether the peer ended the connection.
 func connectionEnded(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
-		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+		errors.Is(err, sockerr.ConnReset) || errors.Is(err, syscall.EPIPE)
 }

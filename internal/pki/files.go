@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 )
 
 // maxFile bounds what is read of a certificate or key file; a chain of three
@@ -55,41 +56,12 @@ func writeNew(dir, hint string, files []file) (err error) {
 		}
 		written = append(written, path)
 	}
-	return syncDir(dir)
-}
-
-// writeFile makes path with data, through a temporary file beside it.
-func writeFile(path string, data []byte) (err error) {
-	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".tmp-*") // 0600
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(fmt.Errorf("write %s: %w", path, err), os.Remove(tmp.Name()))
-		}
-	}()
-	if _, err := tmp.Write(data); err != nil {
-		return errors.Join(err, tmp.Close())
-	}
-	if err := tmp.Sync(); err != nil {
-		return errors.Join(err, tmp.Close())
-	}
-	if err := tmp.Close(); err != nil {
-		return err
-	}
-	return os.Rename(tmp.Name(), path)
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("sync %s: %w", dir, err)
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("sync %s: %w", dir, err)
-	}
 	return nil
+}
+
+// writeFile atomically replaces path with a file that only its owner can read.
+func writeFile(path string, data []byte) error {
+	return fsutil.WriteFile(path, data, 0o600)
 }
 
 // readFile reads a small file; hint says what to do when it is not there.

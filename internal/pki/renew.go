@@ -8,11 +8,11 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 )
 
 // nextKeyFile holds the key of the next leaf: from before it is asked for until
@@ -161,7 +161,7 @@ func nextKey(dir string) (keyPEM, csrPEM []byte, err error) {
 	if err := writeFile(path, keyPEM); err != nil {
 		return nil, nil, err
 	}
-	return keyPEM, csrPEM, syncDir(dir)
+	return keyPEM, csrPEM, nil
 }
 
 // replace puts b in the place of what is in dir. Its key must be in
@@ -186,7 +186,7 @@ func (b *Bundle) replace(dir string, step func(string) error) error {
 		}},
 		{"roots", func() error { return writeFile(filepath.Join(dir, RootFile), b.rootPEM) }},
 		{"chain", func() error { return writeFile(filepath.Join(dir, ChainFile), b.ChainPEM()) }},
-		{"sync", func() error { return syncDir(dir) }},
+		{"sync", func() error { return fsutil.SyncDir(dir) }},
 		{"next", func() error { return os.Rename(next, key) }},
 	} {
 		if err := s.do(); err != nil {
@@ -196,7 +196,7 @@ func (b *Bundle) replace(dir string, step func(string) error) error {
 			return err
 		}
 	}
-	return syncDir(dir)
+	return fsutil.SyncDir(dir)
 }
 
 // completeReplace reads a bundle whose chain is newer than its key: the key is
@@ -213,34 +213,16 @@ func completeReplace(dir string, rootPEM, chainPEM []byte, mismatch error) (*Bun
 	}
 	// Whoever may only read leaves the rest to the owner.
 	if err := os.Rename(next, filepath.Join(dir, KeyFile)); err == nil {
-		return b, syncDir(dir)
+		return b, fsutil.SyncDir(dir)
 	}
 	return b, nil
 }
 
-// lockPoll is how often a lock that another process holds is tried again; the
-// kernel gives no event that a context could end the wait for.
-const lockPoll = 20 * time.Millisecond
-
-// lock takes the lock of a bundle's directory; it ends with the process that
-// holds it.
+// lock excludes other processes from renewing the credentials in dir.
 func lock(ctx context.Context, dir string) (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_CREATE|os.O_RDWR|syscall.O_CLOEXEC, 0o600)
+	l, err := fsutil.Lock(ctx, filepath.Join(dir, lockFile))
 	if err != nil {
-		return nil, fmt.Errorf("lock bundle: %w", err)
+		return nil, err
 	}
-	for {
-		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-		if err == nil {
-			return func() { _ = f.Close() }, nil // which unlocks it
-		}
-		if !errors.Is(err, syscall.EWOULDBLOCK) && !errors.Is(err, syscall.EINTR) {
-			return nil, errors.Join(fmt.Errorf("lock bundle in %s: %w", dir, err), f.Close())
-		}
-		select {
-		case <-time.After(lockPoll):
-		case <-ctx.Done():
-			return nil, errors.Join(fmt.Errorf("wait for another process that renews the bundle in %s: %w", dir, ctx.Err()), f.Close())
-		}
-	}
+	return func() { _ = l.Close() }, nil
 }

@@ -217,7 +217,7 @@ func TestRenewWaitsForAnotherProcess(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 3*lockPoll)
+	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Millisecond)
 	defer cancel()
 	if err := src.Renew(ctx, s.sign); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("got %v", err)

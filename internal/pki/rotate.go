@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 )
 
 // Files of an issuing CA that was made and is not in use yet.
@@ -134,7 +135,7 @@ func CommitIssuing(dir string) error {
 	if err := os.Rename(filepath.Join(dir, caNextCert), filepath.Join(dir, caIssuingCert)); err != nil {
 		return fmt.Errorf("put the issuing CA in use: %w", err)
 	}
-	return syncDir(dir)
+	return fsutil.SyncDir(dir)
 }
 
 // loadNext reads the issuing CA that is not in use yet.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 )
 
 // FileName is what the keyring's file is called, in a bundle, in a CA's
@@ -26,7 +27,7 @@ func Load(dir string) (*Keyring, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.New(codes.NotFound, ReasonBadKeyring, "no keyring in %s: %w", dir, fs.ErrNotExist).
-			WithHint("trivet ca init writes one into every server's bundle; run it again with the same --dir to add it")
+			WithHint("copy the keyring file that trivet ca init wrote to the server's credentials directory")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look for the keyring: %w", err)
@@ -45,32 +46,7 @@ func Load(dir string) (*Keyring, error) {
 	return r, nil
 }
 
-// Save writes the keyring to dir with mode 0600, as a whole or not at all.
-func (r *Keyring) Save(dir string) (err error) {
-	path := filepath.Join(dir, FileName)
-	tmp, err := os.CreateTemp(dir, "."+FileName+".tmp-*") // 0600
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("write %s: %w", path, errors.Join(err, os.Remove(tmp.Name())))
-		}
-	}()
-	_, err = tmp.Write(r.Encode())
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp.Name(), path); err != nil {
-		return err
-	}
-	return syncDir(dir)
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+// Save atomically writes the keyring to dir with mode 0600.
+func (r *Keyring) Save(dir string) error {
+	return fsutil.WriteFile(filepath.Join(dir, FileName), r.Encode(), 0o600)
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"trivet/internal/chunks"
+	"trivet/internal/debugmd"
 	"trivet/internal/errs"
 	"trivet/proto/metropolis/debugapi"
 )
@@ -17,14 +18,6 @@ import (
 // drainFor is how long the rest of an archive is still taken after an error. Stock
 // clients see the error only once they have sent all.
 const drainFor = 5 * time.Second
-
-const (
-	// MetadataUnpack asks LoadImage to unpack images as well: "true".
-	MetadataUnpack = "trivet-unpack"
-	// MetadataImage is in the trailer of LoadImage: the name of each image that was
-	// loaded.
-	MetadataImage = "trivet-image"
-)
 
 // Reasons of errors.
 const (
@@ -79,7 +72,7 @@ func (s *Service) LoadImage(in grpc.ClientStreamingServer[debugapi.ImagePart, de
 			return err
 		}
 		what["images"] = result.Images
-		in.SetTrailer(metadata.MD{MetadataImage: result.Images})
+		in.SetTrailer(metadata.MD{debugmd.Image: result.Images})
 		return in.SendAndClose(&debugapi.LoadImageResponse{})
 	}})
 }
@@ -99,7 +92,7 @@ func (s *Service) load(ctx context.Context, archive io.Reader) (LoadResult, erro
 		return LoadResult{}, errs.New(codes.Unavailable, ReasonImages, "this node has no container runtime that takes images").
 			WithHint("set containerd in its configuration, or load the image where that is")
 	}
-	result, err := s.cfg.Images.Load(ctx, archive, LoadOptions{Unpack: single(ctx, MetadataUnpack) == "true"})
+	result, err := s.cfg.Images.Load(ctx, archive, LoadOptions{Unpack: single(ctx, debugmd.Unpack) == "true"})
 	err = coded(err, codes.Unknown, ReasonImport, "import the image")
 	if e := errs.From(err); e != nil && e.Code != codes.Unavailable {
 		known := *e

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"trivet/internal/debugmd"
 	"trivet/node/debug"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
@@ -66,13 +67,13 @@ func TestAnImageIsTakenToTheEndOfTheStream(t *testing.T) {
 	if err := send(t.Context(), client, archive, grpc.Trailer(&trailer)); err != nil {
 		t.Fatal(err)
 	}
-	if d := cmp.Diff([]string{"docker.io/library/a:1", "b"}, trailer.Get(debug.MetadataImage)); d != "" {
+	if d := cmp.Diff([]string{"docker.io/library/a:1", "b"}, trailer.Get(debugmd.Image)); d != "" {
 		t.Errorf("images (-want +got):\n%s", d)
 	}
 	if end := r.records(2)[1]; end.What["bytes"] != float64(len(archive)) || end.Code != "OK" {
 		t.Errorf("the audit says %+v", end)
 	}
-	if err := send(metadata.AppendToOutgoingContext(t.Context(), debug.MetadataUnpack, "true"), client, archive); err != nil {
+	if err := send(metadata.AppendToOutgoingContext(t.Context(), debugmd.Unpack, "true"), client, archive); err != nil {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff([]bool{false, true}, unpacked); d != "" {

@@ -11,19 +11,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"trivet/internal/debugmd"
 	"trivet/internal/errs"
 	"trivet/proto/metropolis/debugapi"
-)
-
-// Metadata of a call of Trace, for what the contract has no fields for.
-const (
-	// MetadataEvent is an event to trace beside what the tracer does, as
-	// system:event; there may be several.
-	MetadataEvent = "trivet-event"
-	// MetadataMaxLines is how many lines are sent.
-	MetadataMaxLines = "trivet-max-lines"
-	// MetadataDuration is how long the trace goes on, as a Go duration.
-	MetadataDuration = "trivet-duration"
 )
 
 // Reasons of errors.
@@ -112,18 +102,18 @@ func (s *Service) trace(ctx context.Context, req *debugapi.TraceRequest, opts Tr
 }
 
 func traceOptions(ctx context.Context) (TraceOptions, error) {
-	o := TraceOptions{Events: metadata.ValueFromIncomingContext(ctx, MetadataEvent)}
-	if text := single(ctx, MetadataMaxLines); text != "" {
+	o := TraceOptions{Events: metadata.ValueFromIncomingContext(ctx, debugmd.Event)}
+	if text := single(ctx, debugmd.MaxLines); text != "" {
 		n, err := strconv.Atoi(text)
 		if err != nil || n <= 0 {
-			return o, errs.New(codes.InvalidArgument, ReasonLimit, "%s is %q, want a number above 0", MetadataMaxLines, text)
+			return o, errs.New(codes.InvalidArgument, ReasonLimit, "%s is %q, want a number above 0", debugmd.MaxLines, text)
 		}
 		o.MaxLines = n
 	}
-	if text := single(ctx, MetadataDuration); text != "" {
+	if text := single(ctx, debugmd.Duration); text != "" {
 		d, err := time.ParseDuration(text)
 		if err != nil || d <= 0 {
-			return o, errs.New(codes.InvalidArgument, ReasonLimit, "%s is %q, want a duration such as 10s", MetadataDuration, text)
+			return o, errs.New(codes.InvalidArgument, ReasonLimit, "%s is %q, want a duration such as 10s", debugmd.Duration, text)
 		}
 		o.Duration = d
 	}

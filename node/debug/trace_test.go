@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"trivet/internal/debugmd"
 	"trivet/internal/errs"
 	"trivet/node/debug"
 	"trivet/proto/metropolis/debugapi"
@@ -56,9 +57,9 @@ func TestATraceEndsAtItsLimits(t *testing.T) {
 		limit  []string
 		lines  int
 	}{
-		"lines": {endless, []string{debug.MetadataMaxLines, "3"}, 3},
-		"time":  {silent, []string{debug.MetadataDuration, "10ms"}, 0},
-		"both":  {endless, []string{debug.MetadataDuration, "1h", debug.MetadataMaxLines, "1"}, 1},
+		"lines": {endless, []string{debugmd.MaxLines, "3"}, 3},
+		"time":  {silent, []string{debugmd.Duration, "10ms"}, 0},
+		"both":  {endless, []string{debugmd.Duration, "1h", debugmd.MaxLines, "1"}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -126,7 +127,7 @@ func TestWhatATracerIsAsked(t *testing.T) {
 		_, err = drain(stream)
 		return err
 	}
-	if err := call(debug.MetadataEvent, "sched:a", debug.MetadataEvent, "sched:b", debug.MetadataMaxLines, "7"); err != nil {
+	if err := call(debugmd.Event, "sched:a", debugmd.Event, "sched:b", debugmd.MaxLines, "7"); err != nil {
 		t.Fatal(err)
 	}
 	want := question{"t", []string{"f", "g"}, []string{"h"}, debug.TraceOptions{Who: "local", Events: []string{"sched:a", "sched:b"}, MaxLines: 7}}
@@ -134,10 +135,10 @@ func TestWhatATracerIsAsked(t *testing.T) {
 		t.Errorf("asked (-want +got):\n%s", d)
 	}
 	for _, bad := range [][]string{
-		{debug.MetadataMaxLines, "0"},
-		{debug.MetadataMaxLines, "many"},
-		{debug.MetadataDuration, "-1s"},
-		{debug.MetadataDuration, "10"},
+		{debugmd.MaxLines, "0"},
+		{debugmd.MaxLines, "many"},
+		{debugmd.Duration, "-1s"},
+		{debugmd.Duration, "10"},
 	} {
 		if err := call(bad...); status.Code(err) != codes.InvalidArgument || errs.Reason(err) != debug.ReasonLimit {
 			t.Errorf("%v: %v", bad, err)

@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cluster/identity/provision"
 	"trivet/internal/config"
 	"trivet/internal/pki"
+	"trivet/internal/provision"
 	"trivet/internal/spawn"
 	"trivet/test/netsim"
 )

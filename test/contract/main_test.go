@@ -15,11 +15,11 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cluster/identity/provision"
 	"trivet/internal/devenv"
 	"trivet/internal/dnstest"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
+	"trivet/internal/provision"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"

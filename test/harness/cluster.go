@@ -19,11 +19,11 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"trivet/client"
-	"trivet/cluster/identity/provision"
 	"trivet/internal/config"
 	"trivet/internal/devenv"
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
+	"trivet/internal/provision"
 	"trivet/node/debug/image"
 	"trivet/node/traffic/steal"
 	"trivet/test/wait"

@@ -14,10 +14,10 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cluster/identity/provision"
 	"trivet/internal/devenv"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
+	"trivet/internal/provision"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"trivet/cluster/identity/provision"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
+	"trivet/internal/provision"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"

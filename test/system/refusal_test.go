@@ -13,10 +13,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/cluster/identity/provision"
 	"trivet/internal/config"
 	"trivet/internal/devenv"
 	"trivet/internal/pki"
+	"trivet/internal/provision"
 	"trivet/internal/render"
 	"trivet/test/harness"
 )

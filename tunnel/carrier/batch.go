@@ -1,13 +1,9 @@
 package carrier
 
 import (
-	"errors"
-	"io"
 	"net"
 	"sync"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // batchSize is how much ciphertext is collected before it is written, and how much
@@ -76,43 +72,6 @@ func (b *batch) keep(p []byte) {
 	if b.first != nil {
 		b.first = append(b.first, p...)
 	}
-}
-
-// fetch waits for bytes and takes as many as there are. Memory is taken only when
-// the kernel has some.
-func (b *batch) fetch() error {
-	var (
-		n      int
-		failed error
-	)
-	err := b.raw.Read(func(fd uintptr) bool {
-		if b.in == nil {
-			b.in = batches.Get().(*[]byte)
-		}
-		for {
-			n, failed = unix.Read(int(fd), (*b.in)[:batchSize])
-			if !errors.Is(failed, unix.EINTR) {
-				break
-			}
-		}
-		if errors.Is(failed, unix.EAGAIN) {
-			b.drained()
-			return false
-		}
-		return true
-	})
-	switch {
-	case err != nil:
-	case failed != nil:
-		err = &net.OpError{Op: "read", Net: "tcp", Source: b.LocalAddr(), Addr: b.RemoteAddr(), Err: failed}
-	case n == 0:
-		err = io.EOF
-	default:
-		b.unread = (*b.in)[:n]
-		return nil
-	}
-	b.drained()
-	return err
 }
 
 // drained gives the memory of what was read back.

@@ -6,8 +6,9 @@ import (
 	"io"
 	"net"
 	"sync"
-	"syscall"
 	"time"
+
+	"trivet/internal/sockerr"
 )
 
 // datagramBuffer has room for a length and the longest that it can tell.
@@ -161,7 +162,7 @@ func cutDatagram(b []byte) (whole, rest []byte) {
 func (d *Datagrams) send(b []byte) {
 	d.moved()
 	// One that is too large for the way is lost.
-	if _, err := d.Conn.Write(b); err != nil && !errors.Is(err, syscall.EMSGSIZE) {
+	if _, err := d.Conn.Write(b); err != nil && !errors.Is(err, sockerr.MessageTooLong) {
 		d.failed(err)
 	}
 }

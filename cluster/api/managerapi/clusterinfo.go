@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/cluster/encoded"
-	"trivet/cluster/settings"
 	"trivet/fsm"
+	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

@@ -3,9 +3,9 @@ package managerapi
 import (
 	"maps"
 
-	"trivet/cluster/settings"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

@@ -11,10 +11,10 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster/authz"
-	"trivet/cluster/settings"
 	"trivet/fsm"
 	"trivet/internal/loglevel"
 	"trivet/internal/pki"
+	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )

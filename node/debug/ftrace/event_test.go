@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/callgraph"
 	"trivet/internal/errs"
 )
 
@@ -54,7 +55,7 @@ func TestEventsOfTheKernel(t *testing.T) {
 	})
 	defer stop()
 	stats, err := tr.Trace(t.Context(), Request{Tracer: "events", Functions: []string{"sched:sched_process_ex[ei]*"}}, func(line string) error {
-		if lostEvents(line) == 0 && !strings.Contains(line, ": sched_process_exec: ") && !strings.Contains(line, ": sched_process_exit: ") {
+		if callgraph.LostEvents(line) == 0 && !strings.Contains(line, ": sched_process_exec: ") && !strings.Contains(line, ": sched_process_exit: ") {
 			t.Errorf("nobody asked for %q", line)
 		}
 		if strings.Contains(line, program) {
@@ -121,7 +122,7 @@ func TestLostEventsAreCounted(t *testing.T) {
 		for !stalled {
 			stalled = overrun(t, tr)
 		}
-		if lostEvents(line) > 0 {
+		if callgraph.LostEvents(line) > 0 {
 			return errEnough
 		}
 		return nil

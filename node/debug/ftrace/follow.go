@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/callgraph"
 )
 
 // readSize is what is read at once, at most; the kernel gives a page or two.
@@ -65,7 +67,7 @@ func (s *space) follow(ctx context.Context, r Request, emit func(string) error) 
 			return stats, ctx.Err()
 		}
 		if line = strings.TrimSuffix(line, "\n"); line != "" || err == nil {
-			stats.Lost += lostEvents(line)
+			stats.Lost += callgraph.LostEvents(line)
 			if err := emit(line); err != nil {
 				return stats, err
 			}
@@ -138,21 +140,4 @@ func (r *rest) Read(b []byte) (int, error) {
 		return 0, fmt.Errorf("read what is left: %w", readErr)
 	}
 	return n, nil
-}
-
-// lostEvents reads the kernel's word that its buffer has overflown:
-// "CPU:3 [LOST 17 EVENTS]". It gives no number when it does not know it.
-func lostEvents(line string) int {
-	cpu, what, ok := strings.Cut(line, " [LOST ")
-	if !ok || !strings.HasPrefix(cpu, "CPU:") {
-		return 0
-	}
-	number, _, _ := strings.Cut(what, " ")
-	if n, err := strconv.Atoi(number); err == nil && n > 0 {
-		return n
-	}
-	if what == "EVENTS]" {
-		return 1
-	}
-	return 0
 }

@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/callgraph"
 	"trivet/internal/errs"
 	"trivet/node/debug/ftrace"
 )
@@ -90,7 +91,7 @@ func TestCallGraphOfAFunction(t *testing.T) {
 		}
 	}
 	filters := file(t, "set_ftrace_filter") + file(t, "set_graph_function")
-	var graph ftrace.Graph
+	var graph callgraph.Graph
 	const lines = 1000
 	stats, err := tr.Trace(t.Context(), callGraph("", lines), func(line string) error {
 		graph.Add(line)
@@ -104,11 +105,11 @@ func TestCallGraphOfAFunction(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 	}
-	if !slices.ContainsFunc(graph.Calls[0].Calls, func(c *ftrace.Call) bool { return c.Name == "rw_verify_area" }) {
+	if !slices.ContainsFunc(graph.Calls[0].Calls, func(c *callgraph.Call) bool { return c.Name == "rw_verify_area" }) {
 		t.Errorf("vfs_read called only %+v", graph.Calls[0].Calls)
 	}
 	var svg bytes.Buffer
-	if err := ftrace.WriteSVG(&svg, &graph); err != nil || !strings.Contains(svg.String(), ">vfs_read</text>") {
+	if err := callgraph.WriteSVG(&svg, &graph); err != nil || !strings.Contains(svg.String(), ">vfs_read</text>") {
 		t.Errorf("the picture lacks vfs_read, %v:\n%s", err, &svg)
 	}
 	if now := file(t, "current_tracer"); now != "nop" {

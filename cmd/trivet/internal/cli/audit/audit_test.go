@@ -93,11 +93,11 @@ func TestVerifyTellsTheFirstBrokenRecord(t *testing.T) {
 		code  int
 		want  string
 	}{
-		"a text is changed":         {changed(1, "eve", "bob"), 1, "class security: record 2 was changed after it was made"},
+		"a text is changed":         {changed(1, "eve", "bob"), 1, "class security: record 2 was modified"},
 		"it is said where":          {changed(1, "eve", "bob"), 1, "(line 2 of " + path + ")"},
-		"two are changed":           {changed(2, "left", "joined"), 1, "record 3 was changed"},
-		"one is missing":            {without(1), 1, "class security: record 3 follows record 1: some are missing"},
-		"the last one is missing":   {without(2), 1, "class security: the last record is 2, the chain's head is record 3"},
+		"two are changed":           {changed(2, "left", "joined"), 1, "record 3 was modified"},
+		"one is missing":            {without(1), 1, "class security: record 3 follows record 1: records are missing"},
+		"the last one is missing":   {without(2), 1, "class security: last record 2 does not match chain head 3"},
 		"the heads are missing":     {lines[:5], 1, "without the head of the chain: the end is missing"},
 		"it ends within a line":     {append(append([]string{}, lines[:3]...), lines[3][:40]), 2, "read line 4"},
 		"it is something else":      {[]string{"hello\n"}, 2, "read line 1"},
@@ -134,8 +134,8 @@ func TestVerifyOfTheClusterFindsWhatAServerChanged(t *testing.T) {
 		damage func(r *clitest.Fixture)
 		want   string
 	}{
-		"a record":              {func(r *clitest.Fixture) { r.Manager.Audit[1] = altered(r.Manager.Audit[1]) }, "record 2 was changed after it was made"},
-		"the newest is missing": {func(r *clitest.Fixture) { r.Manager.Audit = append(r.Manager.Audit[:2:2], r.Manager.Audit[3:]...) }, "the last record is 2"},
+		"a record":              {func(r *clitest.Fixture) { r.Manager.Audit[1] = altered(r.Manager.Audit[1]) }, "record 2 was modified"},
+		"the newest is missing": {func(r *clitest.Fixture) { r.Manager.Audit = append(r.Manager.Audit[:2:2], r.Manager.Audit[3:]...) }, "last record 2 does not match"},
 		"the oldest is missing": {func(r *clitest.Fixture) { r.Manager.Audit = r.Manager.Audit[1:] }, "the oldest record is 2, not 1"},
 	} {
 		r := clitest.New(t, 1, NewCommand)

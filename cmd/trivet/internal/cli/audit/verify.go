@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/fsm"
+	"trivet/internal/auditchain"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -67,7 +67,7 @@ func (c *chains) record(r *commandv1.AuditRow) error {
 	if before := c.last[r.GetClass()]; before != nil {
 		pair = []*commandv1.AuditRow{before, r}
 	}
-	if err := fsm.VerifyAudit(pair, nil); err != nil {
+	if err := auditchain.Verify(pair, nil); err != nil {
 		return fmt.Errorf("class %s: %w", auditClass(r.GetClass()), err)
 	}
 	c.last[r.GetClass()], c.open[r.GetClass()] = r, true
@@ -87,7 +87,7 @@ func (c *chains) head(h *commandv1.AuditHead) error {
 	if last == nil {
 		return nil // exported after the last one
 	}
-	if err := fsm.VerifyAudit([]*commandv1.AuditRow{last}, h); err != nil {
+	if err := auditchain.Verify([]*commandv1.AuditRow{last}, h); err != nil {
 		return fmt.Errorf("class %s: %w", auditClass(h.GetClass()), err)
 	}
 	return nil

@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/identity/provision"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
+	"trivet/internal/provision"
 )
 
 // defaultLeafTTL of `ca init`: offline bundles are not renewed by themselves.

@@ -18,9 +18,9 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/chunks"
+	"trivet/internal/debugmd"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/node/debug"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -207,7 +207,7 @@ var loadColumns = []render.Column[loadView]{
 func (l *imageLoad) send(ctx context.Context, api debugsvc.NodeDebugServiceClient, archive io.Reader, unpack bool) error {
 	l.phase.Store(loadSending)
 	if unpack {
-		ctx = metadata.AppendToOutgoingContext(ctx, debug.MetadataUnpack, "true")
+		ctx = metadata.AppendToOutgoingContext(ctx, debugmd.Unpack, "true")
 	}
 	var trailer metadata.MD
 	stream, err := api.LoadImage(ctx, grpc.Trailer(&trailer))
@@ -229,7 +229,7 @@ func (l *imageLoad) send(ctx context.Context, api debugsvc.NodeDebugServiceClien
 	if _, err := stream.CloseAndRecv(); err != nil {
 		return err
 	}
-	l.images = append([]string{}, trailer.Get(debug.MetadataImage)...)
+	l.images = append([]string{}, trailer.Get(debugmd.Image)...)
 	l.phase.Store(loadDone)
 	return nil
 }

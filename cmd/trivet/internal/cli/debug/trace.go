@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/callgraph"
+	"trivet/internal/debugmd"
 	"trivet/internal/render"
-	"trivet/node/debug"
-	"trivet/node/debug/ftrace"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
 )
@@ -58,19 +58,19 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 				req.Tracer, req.FunctionFilter, events = eventsOnly, events, nil
 			}
 			for _, e := range events {
-				ctx = metadata.AppendToOutgoingContext(ctx, debug.MetadataEvent, e)
+				ctx = metadata.AppendToOutgoingContext(ctx, debugmd.Event, e)
 			}
 			if limit > 0 {
-				ctx = metadata.AppendToOutgoingContext(ctx, debug.MetadataMaxLines, strconv.Itoa(limit))
+				ctx = metadata.AppendToOutgoingContext(ctx, debugmd.MaxLines, strconv.Itoa(limit))
 			}
 			if during > 0 {
-				ctx = metadata.AppendToOutgoingContext(ctx, debug.MetadataDuration, during.String())
+				ctx = metadata.AppendToOutgoingContext(ctx, debugmd.Duration, during.String())
 			}
 			stream, err := api.Trace(ctx, req)
 			if err != nil {
 				return err
 			}
-			var calls ftrace.Graph
+			var calls callgraph.Graph
 			err = cli.ForEachMessage(stream, func(e *debugapi.TraceEvent) error {
 				if drawing != "" {
 					calls.Add(e.GetRawLine())
@@ -100,10 +100,10 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 }
 
 // draw writes a call graph to a file.
-func draw(path string, calls *ftrace.Graph) error {
+func draw(path string, calls *callgraph.Graph) error {
 	f, err := os.Create(path)
 	if err != nil {
 		return err
 	}
-	return errors.Join(ftrace.WriteSVG(f, calls), f.Close())
+	return errors.Join(callgraph.WriteSVG(f, calls), f.Close())
 }

@@ -10,10 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"trivet/cluster/settings"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/loglevel"
 	"trivet/internal/render"
+	"trivet/internal/settings"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/fsm"
 	"trivet/internal/errs"
 	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
@@ -73,7 +72,7 @@ next one after the bake time. When too many nodes fail, all go back to what ran 
 			}
 			m, err := api.Deploy(ctx, &modulev1.DeployRequest{Name: b.Manifest.Name, Digest: digest.String(), Selector: f.on, Strategy: f.strategy()})
 			switch {
-			case errs.Reason(err) == fsm.ReasonModuleDeployed:
+			case errs.Reason(err) == "MODULE_DEPLOYED":
 				a.Printer().Notef("module %s runs already, as it is", b.Manifest.Name)
 				return nil
 			case err != nil:

@@ -14,7 +14,6 @@ import (
 	"trivet/internal/modbundle"
 	"trivet/internal/render"
 	"trivet/internal/rowvalue"
-	"trivet/node/module/row"
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
@@ -58,11 +57,6 @@ standard error.`,
   trivet module watch tcp-connect --node node-1 --for 10s -o jsonl`,
 		Args: cli.OneArg("the name of a module"),
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
-			for _, text := range req.Conditions {
-				if _, err := row.ParseCondition(text); err != nil {
-					return err
-				}
-			}
 			return a.RequireStreamingFormat(cmd)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,6 +20,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
+	"trivet/internal/sockerr"
 )
 
 const (
@@ -116,7 +116,7 @@ func tunnels(ctx context.Context, a *cli.App) ([]tunnelView, error) {
 	for _, path := range paths {
 		list, err := askTunnels(ctx, path)
 		switch {
-		case errors.Is(err, syscall.ECONNREFUSED):
+		case errors.Is(err, sockerr.ConnRefused):
 			_ = os.Remove(path) // or the next one removes it
 		case errors.Is(err, fs.ErrNotExist): // it has just ended
 		case err != nil:

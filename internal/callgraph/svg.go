@@ -1,4 +1,4 @@
-package ftrace
+package callgraph
 
 import (
 	"fmt"
@@ -8,21 +8,20 @@ import (
 	"trivet/internal/flame"
 )
 
-// WriteSVG draws the graph: callers above what they called, as wide as the time
-// that they took, or as their number when no call returned. Pointing at a call shows
-// its figures.
+// WriteSVG renders g as a flame graph with callers above callees. Width represents
+// time, or call count if no call returned.
 func WriteSVG(w io.Writer, g *Graph) error {
 	weight := func(c *Call) float64 { return float64(c.Count) }
-	if returned(g.Calls) {
+	if hasDuration(g.Calls) {
 		weight = func(c *Call) float64 { return float64(c.Time) }
 	}
 	return flame.WriteSVG(w, g.title(), frames(g.Calls, weight))
 }
 
-// returned says whether any call has taken time.
-func returned(calls []*Call) bool {
+// hasDuration reports whether any call has a measured duration.
+func hasDuration(calls []*Call) bool {
 	for _, c := range calls {
-		if c.Time > 0 || returned(c.Calls) {
+		if c.Time > 0 || hasDuration(c.Calls) {
 			return true
 		}
 	}
@@ -38,19 +37,18 @@ func frames(calls []*Call, weight func(*Call) float64) (out []*flame.Frame) {
 	return out
 }
 
-// title sums the graph up.
 func (g *Graph) title() string {
-	calls, took := 0, time.Duration(0)
+	calls, total := 0, time.Duration(0)
 	for _, c := range g.Calls {
 		calls += c.Count
-		took += c.Time
+		total += c.Time
 	}
-	title := fmt.Sprintf("%d calls, %s", calls, took)
+	title := fmt.Sprintf("%d calls, %s", calls, total)
 	if g.Lost > 0 {
 		title += fmt.Sprintf(", %d events lost", g.Lost)
 	}
 	if g.Omitted > 0 {
-		title += fmt.Sprintf(", %d calls left out", g.Omitted)
+		title += fmt.Sprintf(", %d calls omitted", g.Omitted)
 	}
 	return title
 }

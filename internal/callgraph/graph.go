@@ -1,86 +1,65 @@
-package ftrace
+// Package callgraph parses the output of the kernel's function_graph tracer and
+// renders it as a flame graph.
+package callgraph
 
 import (
-	"bufio"
 	"cmp"
-	"errors"
-	"fmt"
-	"io"
 	"strconv"
 	"strings"
 	"time"
 )
 
 const (
-	// maxCalls bounds the calls of a Graph that differ.
+	// maxCalls limits the number of distinct calls in a Graph.
 	maxCalls = 100_000
-	// maxDepth is twice what the kernel follows.
+	// maxDepth is twice the kernel's tracing depth.
 	maxDepth = 100
 )
 
-// Graph says which function called which, how often and for how long, as the
-// lines of the tracer function_graph tell. Add builds it; the zero value is an
-// empty one. It is not safe for concurrent use.
+// A Graph aggregates call counts and times by call path. The zero value is an empty
+// graph. It is not safe for concurrent use.
 type Graph struct {
-	// Calls are the outermost functions, in the order of their first call.
+	// Calls holds the outermost functions in order of first call.
 	Calls []*Call
-	// Lost events: the graph lacks them.
+	// Lost counts the events that the kernel dropped.
 	Lost int
-	// Omitted calls were too deep, or there were too many that differ.
+	// Omitted counts the calls beyond the depth or size limit.
 	Omitted int
 
-	top  Call // whose calls are Calls
+	top  Call // synthetic parent of Calls
 	size int
-	// running has the task of each processor, open the calls that have not
-	// returned, by task.
+	// running maps each CPU to its current task, and open each task to its stack.
 	running map[string]string
 	open    map[string][]openCall
 }
 
-// Call is a function called from one place in the graph.
+// A Call aggregates the calls to a function along one call path.
 type Call struct {
-	// Name of the function, with its module in brackets if it has one.
+	// Name is the function name, followed by its kernel module in brackets, if any.
 	Name string
-	// Count of calls.
+	// Count is the number of calls.
 	Count int
-	// Time spent, with what it called. Calls that had not returned when the trace
-	// ended are counted and have none.
+	// Time includes callees. It excludes calls that had not returned when the trace
+	// ended.
 	Time time.Duration
-	// Calls that it made, in the order of their first.
+	// Calls holds the callees in order of first call.
 	Calls []*Call
 
-	byName map[string]*Call // the same ones
+	byName map[string]*Call // index of Calls
 }
 
 type openCall struct {
-	call   *Call // nil when it was omitted
+	call   *Call // nil if omitted
 	indent int
 }
 
-// ReadGraph reads all lines of r.
-func ReadGraph(r io.Reader) (*Graph, error) {
-	g := new(Graph)
-	lines := bufio.NewReader(r)
-	for {
-		line, err := lines.ReadString('\n')
-		g.Add(line)
-		if errors.Is(err, io.EOF) {
-			return g, nil
-		}
-		if err != nil {
-			return nil, fmt.Errorf("read the call graph: %w", err)
-		}
-	}
-}
-
-// Add takes the next line. Lines that are no calls, such as events among them,
-// change nothing.
+// Add parses one line of tracer output. It ignores lines it does not recognize.
 func (g *Graph) Add(line string) {
-	if n := lostEvents(line); n > 0 {
+	if n := LostEvents(line); n > 0 {
 		g.Lost += n
 		return
 	}
-	// With the option funcgraph-abstime the time comes first.
+	// The funcgraph-abstime option prepends a timestamp column.
 	if at, after, ok := strings.Cut(line, "|"); ok && !strings.Contains(at, ")") {
 		line = after
 	}
@@ -89,7 +68,7 @@ func (g *Graph) Add(line string) {
 	if _, err := strconv.ParseUint(cpu, 10, 32); !ok || err != nil {
 		return
 	}
-	if from, to, ok := taskSwitch(cpu, text); ok {
+	if from, to, ok := parseTaskSwitch(cpu, text); ok {
 		g.switchTask(cpu, from, to)
 		return
 	}
@@ -99,14 +78,14 @@ func (g *Graph) Add(line string) {
 	}
 	task := cmp.Or(e.task, g.running[cpu], "cpu "+cpu)
 	if e.name == "" {
-		g.returned(task, e)
+		g.exitCall(task, e)
 	} else {
-		g.called(task, e)
+		g.enterCall(task, e)
 	}
 }
 
-// switchTask notes that a processor goes on with another task. Calls of the
-// first task of a trace were noted before its name was known.
+// switchTask records a context switch. Until a CPU's first switch, the ID of its
+// task is unknown and the stack is kept under a placeholder.
 func (g *Graph) switchTask(cpu, from, to string) {
 	if g.running == nil {
 		g.running = make(map[string]string)
@@ -118,9 +97,9 @@ func (g *Graph) switchTask(cpu, from, to string) {
 	g.running[cpu] = to
 }
 
-// called notes a call. Its indentation says who made it: the innermost open
-// call that is less indented. That stays true after lost lines.
-func (g *Graph) called(task string, e entry) {
+// enterCall records a call. The caller is the innermost open call with less
+// indentation, which holds even after lost lines.
+func (g *Graph) enterCall(task string, e entry) {
 	stack := g.open[task]
 	for len(stack) > 0 && stack[len(stack)-1].indent >= e.indent {
 		stack = stack[:len(stack)-1]
@@ -131,7 +110,7 @@ func (g *Graph) called(task string, e entry) {
 	}
 	var call *Call
 	if caller != nil && len(stack) < maxDepth {
-		call = g.find(caller, e.name)
+		call = g.callee(caller, e.name)
 	}
 	if call == nil {
 		g.Omitted++
@@ -142,12 +121,12 @@ func (g *Graph) called(task string, e entry) {
 	if e.opens && len(stack) < maxDepth {
 		stack = append(stack, openCall{call: call, indent: e.indent})
 	}
-	g.keep(task, stack)
+	g.setStack(task, stack)
 }
 
-// find returns the function among those that the caller has called, or nil when
-// there are too many calls.
-func (g *Graph) find(caller *Call, name string) *Call {
+// callee returns the named callee of caller, adding it if necessary. It returns nil
+// if the graph is full.
+func (g *Graph) callee(caller *Call, name string) *Call {
 	if c := caller.byName[name]; c != nil {
 		return c
 	}
@@ -165,8 +144,8 @@ func (g *Graph) find(caller *Call, name string) *Call {
 	return c
 }
 
-// returned notes the end of a call. Without its beginning it says nothing.
-func (g *Graph) returned(task string, e entry) {
+// exitCall records a return. It ignores one that has no matching call.
+func (g *Graph) exitCall(task string, e entry) {
 	stack := g.open[task]
 	for len(stack) > 0 && stack[len(stack)-1].indent > e.indent {
 		stack = stack[:len(stack)-1]
@@ -177,10 +156,10 @@ func (g *Graph) returned(task string, e entry) {
 		}
 		stack = stack[:last]
 	}
-	g.keep(task, stack)
+	g.setStack(task, stack)
 }
 
-func (g *Graph) keep(task string, stack []openCall) {
+func (g *Graph) setStack(task string, stack []openCall) {
 	if len(stack) == 0 {
 		delete(g.open, task)
 		return
@@ -191,7 +170,7 @@ func (g *Graph) keep(task string, stack []openCall) {
 	g.open[task] = stack
 }
 
-// entry is a line of the call graph: a call, or its end when it has no name.
+// An entry is a parsed line: a call, or a return if name is empty.
 type entry struct {
 	name   string
 	opens  bool
@@ -200,8 +179,8 @@ type entry struct {
 	task   string
 }
 
-// parseEntry reads what follows the processor: columns that end in a bar, the
-// last one with the time, and the function in the form of C.
+// parseEntry parses the text after the CPU number: columns separated by "|", then
+// the function in C syntax.
 func parseEntry(cpu, text string) (entry, bool) {
 	code, _, _ := strings.Cut(text, "/*")
 	bar := strings.LastIndexByte(code, '|')
@@ -231,8 +210,8 @@ func parseEntry(cpu, text string) (entry, bool) {
 	return e, ok && e.name != ""
 }
 
-// parseMicroseconds reads the column of the time: "+ 12.345 us", where the sign
-// marks long ones.
+// parseMicroseconds parses a duration column such as "+ 12.345 us". The kernel
+// prefixes long durations with a symbol.
 func parseMicroseconds(column string) (time.Duration, bool) {
 	number, ok := strings.CutSuffix(strings.TrimSpace(column), " us")
 	if !ok {
@@ -245,17 +224,17 @@ func parseMicroseconds(column string) (time.Duration, bool) {
 	return time.Duration(us*1000 + 0.5), true
 }
 
-// taskSwitch reads " sh-17  =>  cat-18 ".
-func taskSwitch(cpu, text string) (from, to string, ok bool) {
+// parseTaskSwitch parses a context switch such as "sh-17 => cat-18".
+func parseTaskSwitch(cpu, text string) (from, to string, ok bool) {
 	left, right, found := strings.Cut(text, " => ")
 	from, fromOK := parseTask(cpu, left)
 	to, toOK := parseTask(cpu, right)
 	return from, to, found && fromOK && toOK
 }
 
-// parseTask reads a command and a number, "kworker/0:1-23", and returns what
-// tells the task from others. The command does not: the kernel may learn it
-// later, and prints <...> until then. Each processor has an idle task 0.
+// parseTask returns a unique key for a task such as "kworker/0:1-23". It ignores
+// the command, which the kernel prints as <...> until it is known. All idle tasks
+// have PID 0, so their key includes the CPU.
 func parseTask(cpu, s string) (string, bool) {
 	s = strings.TrimSpace(s)
 	dash := strings.LastIndexByte(s, '-')
@@ -270,4 +249,21 @@ func parseTask(cpu, s string) (string, bool) {
 		return "idle " + cpu, true
 	}
 	return number, true
+}
+
+// LostEvents parses the kernel's buffer overflow notice, "CPU:3 [LOST 17 EVENTS]".
+// It returns 1 for a notice without a count and 0 for any other line.
+func LostEvents(line string) int {
+	cpu, rest, ok := strings.Cut(line, " [LOST ")
+	if !ok || !strings.HasPrefix(cpu, "CPU:") {
+		return 0
+	}
+	number, _, _ := strings.Cut(rest, " ")
+	if n, err := strconv.Atoi(number); err == nil && n > 0 {
+		return n
+	}
+	if rest == "EVENTS]" {
+		return 1
+	}
+	return 0
 }

@@ -1,5 +1,5 @@
-// Package provision makes the certificates of a whole cluster: the CA and one
-// bundle per server, node, client and operator, each in a folder of its own.
+// Package provision creates a cluster's CA and the initial credentials of its
+// servers, nodes, clients and operators.
 package provision
 
 import (
@@ -11,7 +11,7 @@ import (
 	"trivet/internal/pki"
 )
 
-// Folders below Options.Dir.
+// Subdirectories of Options.Dir.
 const (
 	CADir       = "ca"
 	ServersDir  = "servers"
@@ -20,33 +20,31 @@ const (
 	OperatorDir = "operators"
 )
 
-// Options says what to make.
+// Options configures [Init].
 type Options struct {
-	// Dir receives everything; existing bundles are never overwritten.
+	// Dir is the output directory. Existing credentials are never overwritten.
 	Dir string
-	// Cluster is the name in all identities.
+	// Cluster is the cluster name used in all identities.
 	Cluster string
-	// Servers, Nodes, Clients and Operators are names.
+	// Servers, Nodes, Clients and Operators list the names to issue credentials for.
 	Servers, Nodes, Clients, Operators []string
-	// TTL is how long the leaves are valid.
+	// TTL is the lifetime of the leaf certificates.
 	TTL time.Duration
-	// Keep leaves names alone that have a bundle already; otherwise such a name
-	// is an error.
+	// Keep skips names that already have credentials instead of failing.
 	Keep bool
 }
 
-// Made is one bundle that was written.
-type Made struct {
+// Issued describes a credentials directory written by [Init].
+type Issued struct {
 	ID       pki.ID
 	Dir      string
 	NotAfter time.Time
 }
 
-// Init makes the CA and the bundles. A CA that exists in Dir for the same
-// cluster is used again, so that names can be added later. The bundles of
-// servers also get the seal keys and the issuing CA, its key sealed; those that
-// exist and lack them too.
-func Init(o Options, now time.Time) ([]Made, error) {
+// Init creates the CA and the requested credentials. It reuses an existing CA of
+// the same cluster, so names can be added later. Servers also receive the keyring
+// and the sealed issuing CA.
+func Init(o Options, now time.Time) ([]Issued, error) {
 	ca, err := openCA(o, now)
 	if err != nil {
 		return nil, err
@@ -55,10 +53,10 @@ func Init(o Options, now time.Time) ([]Made, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := keys.addTo(filepath.Join(o.Dir, ServersDir)); err != nil {
+	if err := keys.repair(filepath.Join(o.Dir, ServersDir)); err != nil {
 		return nil, err
 	}
-	var made []Made
+	var issued []Issued
 	for _, group := range []struct {
 		role  pki.Role
 		dir   string
@@ -77,20 +75,20 @@ func Init(o Options, now time.Time) ([]Made, error) {
 			}
 			b, err := ca.Issue(pki.Template{ID: id, TTL: o.TTL}, now)
 			if err != nil {
-				return made, fmt.Errorf("issue %s: %w", id, err)
+				return issued, fmt.Errorf("issue %s: %w", id, err)
 			}
 			if err := b.Write(dir); err != nil {
-				return made, err
+				return issued, err
 			}
 			if group.role == pki.RoleServer {
 				if err := keys.write(dir); err != nil {
-					return made, err
+					return issued, err
 				}
 			}
-			made = append(made, Made{ID: id, Dir: dir, NotAfter: b.Leaf().NotAfter})
+			issued = append(issued, Issued{ID: id, Dir: dir, NotAfter: b.Leaf().NotAfter})
 		}
 	}
-	return made, nil
+	return issued, nil
 }
 
 func openCA(o Options, now time.Time) (*pki.CA, error) {
@@ -103,7 +101,7 @@ func openCA(o Options, now time.Time) (*pki.CA, error) {
 		return nil, err
 	}
 	if ca.Cluster != o.Cluster {
-		return nil, fmt.Errorf("the CA in %s is that of cluster %q, not of %q; choose another --dir", dir, ca.Cluster, o.Cluster)
+		return nil, fmt.Errorf("the CA in %s belongs to cluster %q, not %q; choose another --dir", dir, ca.Cluster, o.Cluster)
 	}
 	return ca, nil
 }

@@ -1,0 +1,21 @@
+// Package debugmd defines the gRPC metadata with which trivet extends the
+// Metropolis debug service, whose messages cannot change.
+package debugmd
+
+// Request metadata keys for Trace.
+const (
+	// Event names an additional event to trace, as system:event. It may be repeated.
+	Event = "trivet-event"
+	// MaxLines stops the trace after this number of lines.
+	MaxLines = "trivet-max-lines"
+	// Duration stops the trace after this time, given as a Go duration.
+	Duration = "trivet-duration"
+)
+
+// Metadata keys for LoadImage.
+const (
+	// Unpack, if "true" in the request, unpacks the images after importing them.
+	Unpack = "trivet-unpack"
+	// Image is the trailer that lists the names of the imported images.
+	Image = "trivet-image"
+)

@@ -1,0 +1,12 @@
+//go:build unix
+
+package sockerr
+
+import "syscall"
+
+// Socket errors, for use with errors.Is.
+const (
+	ConnRefused    = syscall.ECONNREFUSED
+	ConnReset      = syscall.ECONNRESET
+	MessageTooLong = syscall.EMSGSIZE
+)
