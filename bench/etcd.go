@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"trivet/internal/config"
+	"trivet/internal/launch"
 )
 
 // Names of the baselines in results. With TLS etcd does what trivet does; the
@@ -107,22 +108,24 @@ func configureEtcd(st *store, o etcdOptions) error {
 	var list []string
 	for i, a := range addrs {
 		st.addresses = append(st.addresses, a[0])
-		list = append(list, hostName(i)+"="+scheme+a[1])
+		list = append(list, launch.ServerName(i)+"="+scheme+a[1])
 	}
 	for i, a := range addrs {
 		f := etcdFile{
-			Name: hostName(i), DataDir: filepath.Join(o.dir, hostName(i)), Client: scheme + a[0], Advertise: scheme + a[0],
+			Name: launch.ServerName(i), DataDir: filepath.Join(o.dir, launch.ServerName(i)), Client: scheme + a[0], Advertise: scheme + a[0],
 			Peer: scheme + a[1], PeerAdv: scheme + a[1], Cluster: strings.Join(list, ","), State: "new", Logger: "zap", Outputs: []string{"stderr"},
 		}
 		if o.tls {
 			section := etcdTLSFile{Cert: certs.cert[i], Key: certs.key[i], CA: certs.ca, Auth: true}
 			f.ClientTLS, f.PeerTLS = &section, &section
 		}
-		path := filepath.Join(o.dir, hostName(i)+".yaml")
+		path := filepath.Join(o.dir, launch.ServerName(i)+".yaml")
 		if err := config.Save(path, &f, 0o600); err != nil {
 			return err
 		}
-		st.procs = append(st.procs, st.site.proc(i, "etcd", o.exe, []string{"--config-file", path}, nil))
+		st.procs = append(st.procs, &launch.Process{
+			Name: f.Name, Path: o.exe, Args: []string{"--config-file", path}, LogFile: filepath.Join(o.dir, f.Name+".log"),
+		})
 	}
 	return nil
 }

@@ -14,6 +14,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"trivet/internal/launch"
 )
 
 // etcdCerts are P-256 certificates, as trivet's are, by a CA of their own.
@@ -52,7 +54,7 @@ func newEtcdCerts(dir string, hosts []string) (*etcdCerts, error) {
 		return nil, err
 	}
 	for i, host := range hosts {
-		cert, key, err := is.issue(hostName(i), host)
+		cert, key, err := is.issue(launch.ServerName(i), host)
 		if err != nil {
 			return nil, err
 		}

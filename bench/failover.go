@@ -7,6 +7,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+
+	"trivet/internal/launch"
 )
 
 // openTarget is how soon after an election writes are open on a manager that
@@ -71,7 +73,7 @@ func (o FailoverOptions) modes(res *Result) ([]mode, error) {
 	if len(o.Modes) > 0 {
 		return modesNamed(o.Modes)
 	}
-	disturbable, err := isDisturbable(o.Exe)
+	disturbable, err := launch.HasBuildTag(o.Exe, "chaos")
 	if err != nil {
 		return nil, err
 	}

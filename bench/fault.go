@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"trivet/internal/fault"
+	"trivet/internal/fsutil"
+	"trivet/internal/launch"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/netsim"
 )
@@ -70,18 +72,18 @@ func modesNamed(names []string) ([]mode, error) {
 func nothing(context.Context, *store, *trivet, int) error { return nil }
 
 func strikeSignal(sig syscall.Signal) func(context.Context, *store, *trivet, int) error {
-	return func(_ context.Context, st *store, _ *trivet, leader int) error { return st.procs[leader].signal(sig) }
+	return func(_ context.Context, st *store, _ *trivet, leader int) error { return st.procs[leader].Signal(sig) }
 }
 
 func healKill(ctx context.Context, st *store, _ *trivet, leader int) error {
-	if err := st.procs[leader].wait(ctx); err != nil {
+	if _, err := st.procs[leader].Wait(ctx); err != nil {
 		return err
 	}
-	return st.procs[leader].start()
+	return st.procs[leader].Start()
 }
 
 func healStop(_ context.Context, st *store, _ *trivet, leader int) error {
-	return st.procs[leader].signal(syscall.SIGCONT)
+	return st.procs[leader].Signal(syscall.SIGCONT)
 }
 
 func strikeTransfer(ctx context.Context, _ *store, t *trivet, leader int) error {
@@ -90,7 +92,7 @@ func strikeTransfer(ctx context.Context, _ *store, t *trivet, leader int) error 
 		return err
 	}
 	defer end()
-	if _, err := ops[leader].TransferLeadership(ctx, &operatorv1.TransferLeadershipRequest{To: hostName((leader + 1) % servers)}); err != nil {
+	if _, err := ops[leader].TransferLeadership(ctx, &operatorv1.TransferLeadershipRequest{To: launch.ServerName((leader + 1) % servers)}); err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}
 	return nil
@@ -101,11 +103,7 @@ func strikeDisk(_ context.Context, _ *store, t *trivet, leader int) error {
 	if err != nil {
 		return err
 	}
-	next := t.faultFile(leader) + ".next"
-	if err := os.WriteFile(next, raw, 0o600); err != nil {
-		return fmt.Errorf("hang the disk: %w", err)
-	}
-	return os.Rename(next, t.faultFile(leader))
+	return fsutil.WriteFile(t.faultFile(leader), raw, 0o600)
 }
 
 // healDisk lets writes go on. A server whose disk hung too long has ended
@@ -117,8 +115,8 @@ func healDisk(ctx context.Context, st *store, t *trivet, leader int) error {
 	p := st.procs[leader]
 	// It may be on its way out: what counts is that it serves again.
 	return until(ctx, func() (bool, error) {
-		if !p.running() {
-			return false, p.start()
+		if !p.Running() {
+			return false, p.Start()
 		}
 		return st.invoke(ctx, st.control[leader], st.put("whole", []byte{1}), time.Second) == nil, nil
 	})
@@ -129,10 +127,10 @@ func strikePartition(_ context.Context, st *store, _ *trivet, leader int) error 
 	var errs []error
 	for i := range servers {
 		if i != leader {
-			errs = append(errs, st.site.net.SetBoth(hostName(leader), hostName(i), netsim.Rule{Cut: true}))
+			errs = append(errs, st.site.net.SetBoth(launch.ServerName(leader), launch.ServerName(i), netsim.Rule{Cut: true}))
 		}
 	}
-	return errors.Join(append(errs, st.site.net.SetBoth(hostName(leader), clientHost, netsim.Rule{Cut: true}))...)
+	return errors.Join(append(errs, st.site.net.SetBoth(launch.ServerName(leader), clientHost, netsim.Rule{Cut: true}))...)
 }
 
 func healPartition(_ context.Context, st *store, _ *trivet, _ int) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"trivet/internal/launch"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -26,7 +28,7 @@ type fake struct {
 }
 
 func (f *fake) Status(context.Context, *operatorv1.StatusRequest) (*operatorv1.StatusResponse, error) {
-	return &operatorv1.StatusResponse{Server: f.name, Leader: hostName(0)}, nil
+	return &operatorv1.StatusResponse{Server: f.name, Leader: launch.ServerName(0)}, nil
 }
 
 func (f *fake) PutConfig(_ context.Context, req *operatorv1.PutConfigRequest) (*operatorv1.PutConfigResponse, error) {
@@ -64,14 +66,19 @@ func fakes(t *testing.T) (*store, []*fake) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		f := &fake{name: hostName(i)}
+		f := &fake{name: launch.ServerName(i)}
 		srv := grpc.NewServer()
 		operatorsvc.RegisterOperatorServer(srv, f)
 		served := make(chan error, 1)
 		go func() { served <- srv.Serve(ln) }()
 		t.Cleanup(func() { srv.Stop(); <-served })
-		p := newProc(t, "exec sleep 1000")
-		if err := p.start(); err != nil {
+		p := &launch.Process{Name: f.name, Path: "sleep", Args: []string{"1000"}, LogFile: os.DevNull}
+		t.Cleanup(func() {
+			if err := p.Stop(); err != nil {
+				t.Error(err)
+			}
+		})
+		if err := p.Start(); err != nil {
 			t.Fatal(err)
 		}
 		st.procs, st.addresses, all = append(st.procs, p), append(st.addresses, ln.Addr().String()), append(all, f)

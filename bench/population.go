@@ -225,7 +225,7 @@ func (p *population) missing(ctx context.Context) (float64, error) {
 	for i, op := range ops {
 		st, err := op.Status(ctx, new(operatorv1.StatusRequest), grpc.WaitForReady(true))
 		if err != nil {
-			return 0, fmt.Errorf("ask %s what it holds: %w", p.t.procs[i].name, err)
+			return 0, fmt.Errorf("ask %s what it holds: %w", p.t.procs[i].Name, err)
 		}
 		lost := max(0, p.sessions-int(st.GetAgents()+st.GetClients())) + max(0, p.intercepts-int(st.GetIntercepts()))
 		worst = max(worst, lost)

@@ -53,7 +53,7 @@ func connectProbes(ctx context.Context, st *store) (*probes, error) {
 				return st.invoke(ctx, cc, st.put("probe", make([]byte, valueSize)), askTimeout) == nil, nil
 			})
 			if err != nil {
-				return nil, errors.Join(fmt.Errorf("probe %s: %w", st.procs[i].name, err), p.close())
+				return nil, errors.Join(fmt.Errorf("probe %s: %w", st.procs[i].Name, err), p.close())
 			}
 		}
 	}

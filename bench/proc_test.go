@@ -1,88 +1,29 @@
 package bench
 
 import (
-	"context"
-	"os"
-	"path/filepath"
+	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
-	"trivet/internal/spawn"
+	"github.com/prometheus/procfs"
 )
 
-func TestCPUTimeOfAProcessWithABadName(t *testing.T) {
-	const stat = "42 (a) b) (c) S 1 42 42 0 -1 4194560 100 0 0 0 150 25 30 4 20 0 10 0 1 2 3"
-	if got, err := parseCPU(stat); err != nil || got != 1750*time.Millisecond {
-		t.Errorf("got %v, %v, want 1.75s", got, err)
-	}
-	if got, err := parseFamilyCPU(stat); err != nil || got != 2090*time.Millisecond {
-		t.Errorf("with its children's: got %v, %v, want 2.09s", got, err)
-	}
-	if _, err := parseCPU("42 (a) S 1"); err == nil {
-		t.Error("half a line was taken")
+func TestCPUTime(t *testing.T) {
+	stat := procfs.ProcStat{UTime: 150, STime: 25, CUTime: 30, CSTime: 4}
+	if got, want := cpuTime(stat), 2090*time.Millisecond; got != want {
+		t.Errorf("cpuTime() = %v, want %v", got, want)
 	}
 }
 
-func newProc(t *testing.T, script string) *proc {
-	t.Helper()
-	sp := spawn.New()
-	p := &proc{name: "p", log: filepath.Join(t.TempDir(), "log"), exe: "/bin/sh", args: []string{"-c", script}, spawn: sp}
-	t.Cleanup(func() {
-		if err := p.stop(); err != nil {
-			t.Error(err)
-		}
-		sp.Close()
-	})
-	return p
-}
-
-func TestProcessIsStartedStoppedAndStartedAgain(t *testing.T) {
-	p := newProc(t, "echo up; exec sleep 1000")
-	p.env = []string{"X=1"}
-	if p.running() || p.wait(t.Context()) != nil {
-		t.Error("it runs before its start")
+func TestSelectTree(t *testing.T) {
+	all := []procfs.ProcStat{{PID: 1}, {PID: 12, PPID: 11}, {PID: 10, PPID: 1}, {PID: 11, PPID: 10}, {PID: 20, PPID: 1}}
+	var got []int
+	for _, s := range selectTree(all, []int{10, 99}) {
+		got = append(got, s.PID)
 	}
-	if err := p.signal(syscall.SIGTERM); err == nil {
-		t.Error("a process that was never started took a signal")
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	for n := range 2 {
-		if err := p.start(); err != nil {
-			t.Fatal(err)
-		}
-		if err := p.signal(syscall.SIGKILL); err != nil {
-			t.Fatal(err)
-		}
-		if err := p.wait(ctx); err != nil || p.running() {
-			t.Fatalf("start %d: %v, running %v", n, err, p.running())
-		}
-	}
-}
-
-func TestLogIsReadFromAPlace(t *testing.T) {
-	p := newProc(t, "")
-	if err := os.WriteFile(p.log, []byte("before\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	at := p.logged()
-	f, err := os.OpenFile(p.log, os.O_APPEND|os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := f.WriteString("after\n"); err != nil {
-		t.Fatal(err)
-	}
-	if err := f.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := p.said(at); got != "after\n" || err != nil {
-		t.Errorf("got %q, %v", got, err)
-	}
-	if got, err := p.said(1000); got != "" || err != nil {
-		t.Errorf("past the end: %q, %v", got, err)
+	if want := []int{10, 11, 12}; !slices.Equal(got, want) {
+		t.Errorf("selectTree() = %v, want %v", got, want)
 	}
 }
 

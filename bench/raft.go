@@ -32,9 +32,6 @@ type RaftOptions struct {
 	// Also are other trivet binaries to compare with, each with its default log
 	// store; they are named after their files.
 	Also []string
-	// LogStores are the log stores to compare; empty: all that the binary
-	// offers.
-	LogStores []string
 	// NoEtcd leaves etcd out.
 	NoEtcd bool
 	// Profiles, when set, is the directory that receives CPU profiles of the
@@ -92,18 +89,11 @@ func Raft(ctx context.Context, o RaftOptions) (res *Result, err error) {
 // raftStores makes the stores that can be had, ours again by themselves; the
 // others are noted.
 func raftStores(ctx context.Context, o RaftOptions, dir string, res *Result) (stores []*store, ours []*trivet, err error) {
-	kinds, err := logStores(ctx, o, res)
+	t, err := newTrivet(trivetOptions{exe: o.Exe, dir: filepath.Join(dir, "trivet")})
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, kind := range kinds {
-		sub := filepath.Join(dir, "trivet"+kind)
-		t, err := newTrivet(trivetOptions{exe: o.Exe, dir: sub, logStore: kind})
-		if err != nil {
-			return stores, ours, err
-		}
-		stores, ours = append(stores, &t.store), append(ours, t)
-	}
+	stores, ours = append(stores, &t.store), append(ours, t)
 	for _, exe := range o.Also {
 		name := filepath.Base(exe)
 		t, err := newTrivet(trivetOptions{exe: exe, dir: filepath.Join(dir, "also-"+name), name: name})
@@ -136,23 +126,6 @@ func raftStores(ctx context.Context, o RaftOptions, dir string, res *Result) (st
 		stores = append(stores, st)
 	}
 	return stores, ours, nil
-}
-
-// logStores are the kinds of log store to measure; one empty kind stands for
-// what a binary without the choice has.
-func logStores(ctx context.Context, o RaftOptions, res *Result) ([]string, error) {
-	if len(o.LogStores) > 0 {
-		return o.LogStores, nil
-	}
-	offers, err := offersLogStores(ctx, o.Exe)
-	if err != nil {
-		return nil, err
-	}
-	if !offers {
-		res.Note("the servers' configuration has no %s: only the built-in log store is measured", keyLogStore)
-		return []string{""}, nil
-	}
-	return []string{"bolt", "wal"}, nil
 }
 
 // begin starts a store and fills it.

@@ -60,7 +60,7 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	before, err := t.procs[leader].memory()
+	before, err := processRSS(t.procs[leader].PID())
 	if err != nil {
 		return nil, err
 	}
@@ -69,13 +69,13 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, h.close()) }()
-	after, err := t.procs[leader].memory()
+	after, err := processRSS(t.procs[leader].PID())
 	if err != nil {
 		return nil, err
 	}
 	var cores, all, p50, p99 []float64
 	for round := range o.Rounds {
-		c0, err := t.procs[leader].cpu()
+		c0, err := processCPU(t.procs[leader])
 		if err != nil {
 			return nil, err
 		}
@@ -89,7 +89,7 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 			return nil, err
 		}
 		took := time.Since(began).Seconds()
-		c1, err := t.procs[leader].cpu()
+		c1, err := processCPU(t.procs[leader])
 		if err != nil {
 			return nil, err
 		}
@@ -284,7 +284,7 @@ func (h *holding) missing(ctx context.Context) (float64, error) {
 	for i, op := range ops {
 		st, err := op.Status(ctx, new(operatorv1.StatusRequest), grpc.WaitForReady(true))
 		if err != nil {
-			return 0, fmt.Errorf("ask %s what it holds: %w", h.t.procs[i].name, err)
+			return 0, fmt.Errorf("ask %s what it holds: %w", h.t.procs[i].Name, err)
 		}
 		worst = max(worst, h.sessions-int(st.GetClients()))
 	}

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -13,8 +15,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 
+	"trivet/internal/launch"
 	"trivet/internal/netns"
-	"trivet/internal/spawn"
 	"trivet/test/netsim"
 )
 
@@ -49,7 +51,7 @@ type store struct {
 	dialect
 	// name is that in the results, what else is to be known about it.
 	name, what string
-	procs      []*proc
+	procs      []*launch.Process
 	addresses  []string
 	creds      credentials.TransportCredentials
 	site       *site
@@ -61,7 +63,6 @@ type store struct {
 // in a network namespace of its own.
 type site struct {
 	dir   string
-	spawn *spawn.Spawner
 	hosts []string
 	// spaces are the namespaces of the hosts; nil: here.
 	spaces []*netns.Handle
@@ -70,15 +71,12 @@ type site struct {
 	from *netns.Handle
 }
 
-// hostName is the name of a server's host in the network.
-func hostName(i int) string { return fmt.Sprintf("server-%d", i+1) }
-
 const clientHost = "clients"
 
 // newSite prepares a place for three processes with their files in dir. apart
 // gives each a namespace.
 func newSite(dir string, apart bool) (*site, error) {
-	s := &site{dir: dir, spawn: spawn.New()}
+	s := &site{dir: dir}
 	if apart {
 		s.net = netsim.New(netsim.Options{})
 	}
@@ -100,7 +98,7 @@ func newSite(dir string, apart bool) (*site, error) {
 func (s *site) add(i int) error {
 	host, ns := "127.0.0.1", (*netns.Handle)(nil)
 	if s.net != nil {
-		h, err := s.net.Add(hostName(i))
+		h, err := s.net.Add(launch.ServerName(i))
 		if err != nil {
 			return err
 		}
@@ -112,33 +110,21 @@ func (s *site) add(i int) error {
 
 // listen chooses n addresses per server that nobody uses right now.
 func (s *site) listen(n int) ([][]string, error) {
-	out := make([][]string, servers)
-	for i := range out {
+	if s.net == nil {
+		addrs, err := launch.FreeAddrs(servers * n)
+		return slices.Collect(slices.Chunk(addrs, n)), err
+	}
+	// Every port is free in a new namespace.
+	addrs := make([][]string, servers)
+	for i, host := range s.hosts {
 		for j := range n {
-			if s.net != nil {
-				// A namespace of its own: every port is free.
-				out[i] = append(out[i], net.JoinHostPort(s.hosts[i], fmt.Sprint(7400+j)))
-				continue
-			}
-			ln, err := net.Listen("tcp", net.JoinHostPort(s.hosts[i], "0"))
-			if err != nil {
-				return nil, fmt.Errorf("choose a port: %w", err)
-			}
-			// Open until all are chosen, so that none is chosen twice.
-			defer ln.Close()
-			out[i] = append(out[i], ln.Addr().String())
+			addrs[i] = append(addrs[i], net.JoinHostPort(host, strconv.Itoa(7400+j)))
 		}
 	}
-	return out, nil
-}
-
-func (s *site) proc(i int, store, exe string, args, env []string) *proc {
-	name := fmt.Sprintf("%s-%d", store, i+1)
-	return &proc{name: name, log: filepath.Join(s.dir, name+".log"), exe: exe, args: args, env: env, spawn: s.spawn, ns: s.spaces[i]}
+	return addrs, nil
 }
 
 func (s *site) close() error {
-	s.spawn.Close()
 	if s.net != nil {
 		return s.net.Close()
 	}
@@ -148,8 +134,9 @@ func (s *site) close() error {
 // start starts the processes and waits until one of them leads and writes are
 // open.
 func (st *store) start(ctx context.Context) error {
-	for _, p := range st.procs {
-		if err := p.start(); err != nil {
+	for i, p := range st.procs {
+		p.NetNS, p.DeathSignal = st.site.spaces[i], syscall.SIGKILL
+		if err := p.Start(); err != nil {
 			return err
 		}
 	}
@@ -167,14 +154,9 @@ func (st *store) start(ctx context.Context) error {
 func (st *store) whole(ctx context.Context) error {
 	for i, p := range st.procs {
 		c := st.put("whole", []byte{1})
-		err := until(ctx, func() (bool, error) {
-			if !p.running() {
-				return false, fmt.Errorf("%s has ended; its last words:\n%s", p.name, p.tail())
-			}
-			return st.invoke(ctx, st.control[i], c, askTimeout) == nil, nil
-		})
+		err := p.WaitUntil(ctx, func() error { return st.invoke(ctx, st.control[i], c, askTimeout) })
 		if err != nil {
-			return fmt.Errorf("wait until %s takes writes: %w", p.name, err)
+			return fmt.Errorf("%s: %w", st.name, err)
 		}
 	}
 	return nil
@@ -203,16 +185,13 @@ func (st *store) dial(i int) (*grpc.ClientConn, error) {
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(passthrough{})),
 		grpc.WithDisableServiceConfig())
 	if err != nil {
-		return nil, fmt.Errorf("make a client of %s: %w", st.procs[i].name, err)
+		return nil, fmt.Errorf("make a client of %s: %w", st.procs[i].Name, err)
 	}
 	return cc, nil
 }
 
 func (s *site) dial(ctx context.Context, address string) (net.Conn, error) {
-	if s.from == nil {
-		return new(net.Dialer).DialContext(ctx, "tcp", address)
-	}
-	return netns.Dial(ctx, s.from, "tcp", address, nil)
+	return launch.Dial(ctx, s.from, address)
 }
 
 // leader waits until one server leads and returns its place.
@@ -220,7 +199,7 @@ func (st *store) leader(ctx context.Context) (int, error) {
 	at := -1
 	err := until(ctx, func() (bool, error) {
 		for i, p := range st.procs {
-			if !p.running() {
+			if !p.Running() {
 				continue
 			}
 			actx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -243,7 +222,7 @@ func (st *store) leader(ctx context.Context) (int, error) {
 func (st *store) cpu() (time.Duration, error) {
 	var sum time.Duration
 	for _, p := range st.procs {
-		d, err := p.cpu()
+		d, err := processCPU(p)
 		if err != nil {
 			return 0, err
 		}
@@ -258,15 +237,7 @@ func (st *store) close() error {
 	for _, cc := range st.control {
 		errs = append(errs, cc.Close())
 	}
-	// Together: the last of three could not hand leadership over.
-	done := make(chan error, len(st.procs))
-	for _, p := range st.procs {
-		go func() { done <- p.stop() }()
-	}
-	for range st.procs {
-		errs = append(errs, <-done)
-	}
-	return errors.Join(append(errs, st.site.close())...)
+	return errors.Join(append(errs, launch.StopAll(st.procs), st.site.close())...)
 }
 
 // until repeats a question until the answer is yes, an error, or ctx ends.

@@ -36,7 +36,7 @@ func failoverRound(ctx context.Context, m mode, st *store, t *trivet, people *po
 	defer func() { _ = p.close() }() // the connections have served
 	said := make([]int64, len(st.procs))
 	for i, proc := range st.procs {
-		said[i] = proc.logged()
+		said[i] = proc.LogSize()
 	}
 	but := leader
 	if m.keepsLeader {
@@ -80,7 +80,7 @@ func watchFailover(ctx context.Context, st *store, p *probes, old int, at time.T
 			if i == old {
 				continue
 			}
-			text, err := proc.said(said[i])
+			text, err := proc.LogSince(said[i])
 			if err != nil {
 				return false, err
 			}

@@ -1,16 +1,14 @@
 package bench
 
 import (
+	"cmp"
 	"context"
-	"debug/buildinfo"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/engine"
-	"trivet/internal/config"
+	"trivet/internal/launch"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
 	"trivet/internal/provision"
@@ -32,38 +30,7 @@ const (
 	clusterName = "bench"
 	benchName   = "bench"
 	leafTTL     = 7 * 24 * time.Hour
-	// keyLogStore is the key of a server's file that chooses how the log is
-	// kept.
-	keyLogStore = "logStore"
 )
-
-// trivetFile is what this package needs of a server's configuration.
-type trivetFile struct {
-	Name      string       `json:"name"`
-	DataDir   string       `json:"dataDir"`
-	Bundle    string       `json:"bundle"`
-	Listen    string       `json:"listen"`
-	Advertise string       `json:"advertise"`
-	Admin     string       `json:"admin"`
-	Peers     []trivetPeer `json:"peers"`
-	LogStore  string       `json:"logStore,omitempty"`
-	Limits    trivetLimits `json:"limits"`
-}
-
-// trivetLimits takes the bounds away that keep one identity from using a
-// server up: here one identity stands for many.
-type trivetLimits struct {
-	Connections int `json:"connectionsPerIdentity"`
-	Calls       int `json:"callsPerSecond"`
-	Watches     int `json:"watchesPerIdentity"`
-}
-
-const unbounded = -1
-
-type trivetPeer struct {
-	Name    string `json:"name"`
-	Address string `json:"address"`
-}
 
 // trivetOptions say which trivet.
 type trivetOptions struct {
@@ -71,8 +38,6 @@ type trivetOptions struct {
 	dir string
 	// name of the store in results; empty: made of logStore.
 	name string
-	// logStore is "bolt", "wal", or empty for the default.
-	logStore string
 	// apart puts every server into a network namespace of its own.
 	apart bool
 	// faults lets the servers be disturbed through faultFile, if they were
@@ -89,16 +54,13 @@ type trivet struct {
 
 // newTrivet writes the files of three servers; no process runs yet.
 func newTrivet(o trivetOptions) (*trivet, error) {
-	name := o.name
-	if name == "" {
-		name = strings.TrimSpace("trivet " + o.logStore)
-	}
+	name := cmp.Or(o.name, "trivet")
 	t := &trivet{pkiDir: filepath.Join(o.dir, "pki")}
 	want := provision.Options{
 		Dir: t.pkiDir, Cluster: clusterName, Operators: []string{benchName}, Clients: []string{benchName}, Nodes: []string{benchName}, TTL: leafTTL,
 	}
 	for i := range servers {
-		want.Servers = append(want.Servers, hostName(i))
+		want.Servers = append(want.Servers, launch.ServerName(i))
 	}
 	if err := os.MkdirAll(t.pkiDir, 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of %s: %w", name, err)
@@ -129,37 +91,39 @@ func (t *trivet) configure(o trivetOptions) error {
 	if err != nil {
 		return err
 	}
-	var peers []trivetPeer
+	var cfgs []launch.ServerConfig
 	for i, a := range addrs {
-		t.addresses = append(t.addresses, a[0])
-		peers = append(peers, trivetPeer{Name: hostName(i), Address: a[0]})
-	}
-	for i, a := range addrs {
-		_, port, err := net.SplitHostPort(a[1])
+		_, adminPort, err := net.SplitHostPort(a[1])
 		if err != nil {
 			return err
 		}
-		path := filepath.Join(o.dir, hostName(i)+".yaml")
-		f := trivetFile{
-			Name: hostName(i), DataDir: filepath.Join(o.dir, hostName(i)), Bundle: filepath.Join(t.pkiDir, provision.ServersDir, hostName(i)),
-			Listen: a[0], Advertise: a[0], Admin: net.JoinHostPort("127.0.0.1", port), Peers: peers, LogStore: o.logStore,
-			Limits: trivetLimits{Connections: unbounded, Calls: unbounded, Watches: unbounded},
+		name := launch.ServerName(i)
+		t.addresses = append(t.addresses, a[0])
+		cfgs = append(cfgs, launch.ServerConfig{
+			Name:      name,
+			DataDir:   filepath.Join(o.dir, name),
+			Bundle:    filepath.Join(t.pkiDir, provision.ServersDir, name),
+			Listen:    a[0],
+			Advertise: a[0],
+			Admin:     net.JoinHostPort("127.0.0.1", adminPort),
+			// One identity simulates many clients, so disable the per-identity limits.
+			Limits: launch.LimitsConfig{Connections: -1, Calls: -1, Watches: -1},
+		})
+	}
+	if t.procs, err = launch.NewCluster(o.exe, o.dir, cfgs); err != nil {
+		return err
+	}
+	if o.faults {
+		for i, p := range t.procs {
+			p.Env = []string{"TRIVET_FAULTS=" + t.faultFile(i)}
 		}
-		if err := config.Save(path, &f, 0o600); err != nil {
-			return err
-		}
-		var env []string
-		if o.faults {
-			env = append(env, "TRIVET_FAULTS="+t.faultFile(i))
-		}
-		t.procs = append(t.procs, t.site.proc(i, "trivet", o.exe, []string{"server", "run", "--config", path}, env))
 	}
 	return nil
 }
 
 // faultFile disturbs a server from inside (internal/fault).
 func (t *trivet) faultFile(i int) string {
-	return filepath.Join(t.site.dir, hostName(i)+".faults")
+	return filepath.Join(t.site.dir, launch.ServerName(i)+".faults")
 }
 
 // client connects to a server as what the bundle says, with gRPC's own codec.
@@ -172,7 +136,7 @@ func (t *trivet) client(i int, folder string) (*grpc.ClientConn, error) {
 		grpc.WithTransportCredentials(portmux.ClientCredentials(pki.ClientConfig(src, pki.Policy{ALPN: []string{"h2"}}), nil)),
 		grpc.WithContextDialer(t.site.dial), grpc.WithDisableServiceConfig())
 	if err != nil {
-		return nil, fmt.Errorf("make a client of %s: %w", t.procs[i].name, err)
+		return nil, fmt.Errorf("make a client of %s: %w", t.procs[i].Name, err)
 	}
 	return cc, nil
 }
@@ -270,29 +234,4 @@ func lastRecord(log, words, field string) (at time.Time, ok bool) {
 		}
 	}
 	return at, ok
-}
-
-// offersLogStores says whether the binary lets a server's file choose the log
-// store.
-func offersLogStores(ctx context.Context, exe string) (bool, error) {
-	out, err := exec.CommandContext(ctx, exe, "config", "schema", "--kind", "server").Output()
-	if err != nil {
-		return false, fmt.Errorf("ask %s for the keys of a server's file: %w", exe, err)
-	}
-	return strings.Contains(string(out), `"`+keyLogStore+`"`), nil
-}
-
-// isDisturbable says whether the binary was built with the tag that lets tests
-// disturb it from inside.
-func isDisturbable(exe string) (bool, error) {
-	info, err := buildinfo.ReadFile(exe)
-	if err != nil {
-		return false, fmt.Errorf("see how %s was built: %w", exe, err)
-	}
-	for _, s := range info.Settings {
-		if s.Key == "-tags" && slices.Contains(strings.Split(s.Value, ","), "chaos") {
-			return true, nil
-		}
-	}
-	return false, nil
 }

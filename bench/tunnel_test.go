@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,16 +24,6 @@ func TestFiguresAreForPeople(t *testing.T) {
 	f := figures{rate: 1234.5678, perConn: 1}
 	if got, want := f.String(), "CPU per connection 1, rate 1235"; got != want {
 		t.Errorf("%q, want %q", got, want)
-	}
-}
-
-func TestFamily(t *testing.T) {
-	stats := map[int]string{
-		1: "1 (init) S 0 1", 10: "10 (sshd: a) b) S 1 10", 11: "11 (sshd) S 10 10", 12: "12 (x) S 11 10", 20: "20 (other) S 1 20",
-	}
-	got := slices.Sorted(slices.Values(family(stats, []int{10, 99})))
-	if diff := cmp.Diff([]int{10, 11, 12}, got); diff != "" {
-		t.Errorf("family (-want +got):\n%s", diff)
 	}
 }
 

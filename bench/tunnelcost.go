@@ -1,11 +1,10 @@
 package bench
 
 import (
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
+
+	"github.com/prometheus/procfs"
 
 	"trivet/bench/ends"
 )
@@ -55,69 +54,20 @@ func (d *design) cost() (c cost, err error) {
 func (d *design) cpu() (time.Duration, error) {
 	var roots []int
 	for _, p := range d.procs {
-		cmd, _ := p.state()
-		roots = append(roots, cmd.Process.Pid)
+		roots = append(roots, p.PID())
 	}
 	if len(roots) == 0 {
 		return 0, nil
 	}
-	stats, err := processes()
+	tree, err := processTree(roots...)
 	if err != nil {
 		return 0, err
 	}
 	var sum time.Duration
-	for _, pid := range family(stats, roots) {
-		used, err := parseFamilyCPU(stats[pid])
-		if err != nil {
-			return 0, err
-		}
-		sum += used
+	for _, s := range tree {
+		sum += cpuTime(s)
 	}
 	return sum, nil
-}
-
-// processes reads the state of all processes, by their ids.
-func processes() (map[int]string, error) {
-	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		return nil, err
-	}
-	out := make(map[int]string)
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
-		if raw, err := os.ReadFile("/proc/" + e.Name() + "/stat"); err == nil { // else it has ended
-			out[pid] = string(raw)
-		}
-	}
-	return out, nil
-}
-
-// family returns the processes of roots and those that descend from them.
-func family(stats map[int]string, roots []int) []int {
-	children := make(map[int][]int)
-	for pid, stat := range stats {
-		// pid (name) state parent …; the name may contain anything.
-		fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-		if len(fields) < 2 {
-			continue
-		}
-		if parent, err := strconv.Atoi(fields[1]); err == nil {
-			children[parent] = append(children[parent], pid)
-		}
-	}
-	var out []int
-	for next := roots; len(next) > 0; {
-		pid := next[0]
-		next = next[1:]
-		if _, ok := stats[pid]; ok {
-			out = append(out, pid)
-			next = append(slices.Clip(next), children[pid]...)
-		}
-	}
-	return out
 }
 
 // calm waits until the tunnel has filled or emptied what buffers there are on the way,
@@ -135,25 +85,15 @@ func (d *design) calm(within time.Duration) error {
 	return err
 }
 
-// relayFamily is the relay and what it has started.
-func (d *design) relayFamily() ([]int, error) {
-	stats, err := processes()
-	if err != nil {
-		return nil, err
-	}
-	cmd, _ := d.relay.state()
-	return family(stats, []int{cmd.Process.Pid}), nil
-}
-
 // relayMemory is in bytes.
 func (d *design) relayMemory() (int64, error) {
-	pids, err := d.relayFamily()
+	tree, err := processTree(d.relay.PID())
 	if err != nil {
 		return 0, err
 	}
 	var sum int64
-	for _, pid := range pids {
-		n, err := memoryOf(pid)
+	for _, s := range tree {
+		n, err := processRSS(s.PID)
 		if err != nil {
 			return 0, err
 		}
@@ -162,13 +102,19 @@ func (d *design) relayMemory() (int64, error) {
 	return sum, nil
 }
 
-// relayFiles counts descriptors.
-func (d *design) relayFiles() int {
-	pids, _ := d.relayFamily() // counts nothing without
-	n := 0
-	for _, pid := range pids {
-		open, _ := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/fd") // one that has ended has none
-		n += len(open)
+// relayFDs returns the number of open file descriptors of the relay and its children.
+func (d *design) relayFDs() (int, error) {
+	tree, err := processTree(d.relay.PID())
+	if err != nil {
+		return 0, err
 	}
-	return n
+	var sum int
+	for _, s := range tree {
+		// Errors mean that the process has exited and holds no descriptors.
+		if p, err := procfs.NewProc(s.PID); err == nil {
+			n, _ := p.FileDescriptorsLen()
+			sum += n
+		}
+	}
+	return sum, nil
 }

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -11,8 +12,9 @@ import (
 	"time"
 
 	"trivet/bench/ends"
+	"trivet/internal/launch"
 	"trivet/internal/pki"
-	"trivet/internal/spawn"
+	"trivet/internal/retry"
 )
 
 // The designs, by their names in the results.
@@ -36,7 +38,6 @@ const tunnelUp = 20 * time.Second
 // workshop is what designs are made of.
 type workshop struct {
 	dir, exe string
-	spawn    *spawn.Spawner
 	certs    map[pki.Role]string
 	key      []byte
 	// app is the application, which is where the client's ends are, in laptop;
@@ -58,11 +59,10 @@ func newWorkshop(dir, app, profiles string) (*workshop, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &workshop{dir: dir, exe: exe, certs: certs, key: make([]byte, 32), profiles: profiles, spawn: spawn.New()}
+	w := &workshop{dir: dir, exe: exe, certs: certs, key: make([]byte, 32), profiles: profiles}
 	w.app, w.site, w.laptop = app, here, here
 	_, _ = rand.Read(w.key) // never fails
 	if w.sockets, err = os.MkdirTemp("", "trivet-bench-"); err != nil {
-		w.spawn.Close()
 		return nil, err
 	}
 	return w, nil
@@ -70,8 +70,14 @@ func newWorkshop(dir, app, profiles string) (*workshop, error) {
 
 // close kills what was not stopped.
 func (w *workshop) close() error {
-	w.spawn.Close()
 	return os.RemoveAll(w.sockets)
+}
+
+// A tunnelProcess is one hop of a tunnel.
+type proc struct {
+	*launch.Process
+	// allocSocket is the process's ends.Part.AllocSocket. It is empty for third-party programs.
+	tell string
 }
 
 // design is the processes of one tunnel.
@@ -107,7 +113,9 @@ func (w *workshop) part(name string, p ends.Part) (*proc, error) {
 const PartCommand = "part"
 
 func (w *workshop) command(name, exe string, args ...string) *proc {
-	return &proc{name: name, log: filepath.Join(w.dir, fileName(name)+".log"), exe: exe, args: args, spawn: w.spawn}
+	return &proc{Process: &launch.Process{
+		Name: name, Path: exe, Args: args, LogFile: filepath.Join(w.dir, fileName(name)+".log"), DeathSignal: syscall.SIGKILL,
+	}}
 }
 
 // addresses are where a design's processes listen, as far as they do.
@@ -159,8 +167,8 @@ func (w *workshop) build(name string, spare bool) (d *design, err error) {
 		return d, err
 	}
 	for i, p := range d.procs {
-		if p.ns = w.site.ns; i == 1 {
-			p.ns = w.laptop.ns
+		if p.NetNS = w.site.ns; i == 1 {
+			p.NetNS = w.laptop.ns
 		}
 	}
 	if name != direct {
@@ -232,21 +240,24 @@ func (w *workshop) add(d *design, parts ...member) error {
 // start starts relay and ends in turn and waits for the first visitor. first is where
 // the first process listens: ssh, which comes next, does not try again.
 func (d *design) start(first string) error {
-	deadline := time.Now().Add(tunnelUp)
+	ctx, cancel := context.WithTimeout(context.Background(), tunnelUp)
+	defer cancel()
 	for i, p := range d.procs {
-		if err := p.start(); err != nil {
+		if err := p.Start(); err != nil {
 			return err
 		}
-		for i == 0 {
+		if i > 0 {
+			continue
+		}
+		err := p.WaitUntil(ctx, func() error {
 			conn, err := d.site.dial(first)
-			if err == nil {
-				conn.Close()
-				break
+			if err != nil {
+				return err
 			}
-			if !p.running() || time.Now().After(deadline) {
-				return fmt.Errorf("%s does not listen: %w: %s", p.name, err, p.tail())
-			}
-			time.Sleep(poll)
+			return conn.Close()
+		})
+		if err != nil {
+			return err
 		}
 	}
 	for {
@@ -255,14 +266,13 @@ func (d *design) start(first string) error {
 			return conn.Close()
 		}
 		for _, p := range d.procs {
-			if !p.running() {
-				return fmt.Errorf("%s has ended: %s", p.name, p.tail())
+			if !p.Running() {
+				return fmt.Errorf("%s has ended: %s", p.Name, p.LogTail())
 			}
 		}
-		if time.Now().After(deadline) {
+		if retry.Sleep(ctx, 10*poll) != nil {
 			return err
 		}
-		time.Sleep(10 * poll)
 	}
 }
 
@@ -270,7 +280,7 @@ func (d *design) start(first string) error {
 func (d *design) stop() error {
 	var err error
 	for _, p := range slices.Backward(d.procs) {
-		err = errors.Join(err, p.stop())
+		err = errors.Join(err, p.Stop())
 	}
 	return err
 }
@@ -283,7 +293,7 @@ func (d *design) profile(on bool) error {
 	}
 	var err error
 	for _, p := range d.procs {
-		err = errors.Join(err, p.signal(sig))
+		err = errors.Join(err, p.Signal(sig))
 	}
 	return err
 }

@@ -46,7 +46,7 @@ func (b *tunnelBench) lost(_ context.Context, name, kind string, how syscall.Sig
 			if err != nil {
 				return err
 			}
-			seen, err := follow(conns, func() error { return d.relay.signal(how) })
+			seen, err := follow(conns, func() error { return d.relay.Signal(how) })
 			for _, s := range seen {
 				pauses = append(pauses, s.pause.Seconds())
 				if s.wrong {

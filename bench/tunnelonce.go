@@ -152,7 +152,10 @@ func (b *tunnelBench) idle(_ context.Context, name, kind string) error {
 		if err != nil {
 			return err
 		}
-		files := d.relayFiles()
+		fdsBefore, err := d.relayFDs()
+		if err != nil {
+			return err
+		}
 		conns, err := crowd(d.entry, wantEcho, n, idleTime)
 		defer leave(conns)
 		if len(conns) == 0 {
@@ -166,8 +169,12 @@ func (b *tunnelBench) idle(_ context.Context, name, kind string) error {
 		if err != nil {
 			return err
 		}
+		fdsAfter, err := d.relayFDs()
+		if err != nil {
+			return err
+		}
 		each := round(float64(after-before) / float64(len(conns)) / 1024)
-		more := round(float64(d.relayFiles()-files) / float64(len(conns)))
+		more := round(float64(fdsAfter-fdsBefore) / float64(len(conns)))
 		b.res.Add(fmt.Sprintf("%s, %d: %s", name, len(conns), kind), "memory of the relay", "KiB", []float64{each})
 		b.res.Add(fmt.Sprintf("%s, %d: %s", name, len(conns), kind), "descriptors", "", []float64{more})
 		if kind == native {

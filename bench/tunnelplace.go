@@ -2,9 +2,9 @@ package bench
 
 import (
 	"context"
-	"fmt"
 	"net"
 
+	"trivet/internal/launch"
 	"trivet/internal/netns"
 )
 
@@ -20,40 +20,19 @@ var here = place{ip: "127.0.0.1"}
 
 // listen listens at a port that nobody uses.
 func (p place) listen() (net.Listener, error) {
-	address := net.JoinHostPort(p.ip, "0")
-	if p.ns == nil {
-		return net.Listen("tcp", address)
-	}
-	return netns.Listen(context.Background(), p.ns, "tcp4", address)
+	return launch.Listen(p.ns, p.ip)
 }
 
 // ports chooses n addresses that nobody uses right now.
 func (p place) ports(n int) ([]string, error) {
-	out := make([]string, n)
-	for i := range out {
-		ln, err := p.listen()
-		if err != nil {
-			return nil, fmt.Errorf("choose a port: %w", err)
-		}
-		defer ln.Close() // open until all are chosen, so that none is chosen twice
-		out[i] = ln.Addr().String()
-	}
-	return out, nil
+	return launch.FreeAddrsIn(p.ns, p.ip, n)
 }
 
 // dial connects from the place.
 func (p place) dial(address string) (*net.TCPConn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), connLimit)
 	defer cancel()
-	var (
-		conn net.Conn
-		err  error
-	)
-	if p.ns == nil {
-		conn, err = new(net.Dialer).DialContext(ctx, "tcp", address)
-	} else {
-		conn, err = netns.Dial(ctx, p.ns, "tcp", address, nil)
-	}
+	conn, err := launch.Dial(ctx, p.ns, address)
 	if err != nil {
 		return nil, err
 	}

@@ -38,6 +38,5 @@ func raft(output, exe *string) *cobra.Command {
 	f.StringArrayVar(&o.Also, "also", nil, "another trivet binary to measure beside (repeatable)")
 	f.BoolVar(&o.NoEtcd, "no-etcd", false, "leave etcd out")
 	f.StringVar(&o.Profiles, "profiles", "", "directory for CPU profiles of the servers in every case, of a round that is not counted")
-	f.StringSliceVar(&o.LogStores, "log-store", nil, "log stores to compare (default: all that the servers offer)")
 	return cmd
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/netip"
 	"os"
@@ -18,8 +17,8 @@ import (
 	"trivet/client"
 	"trivet/internal/cgroup"
 	"trivet/internal/config"
+	"trivet/internal/launch"
 	"trivet/internal/provision"
-	"trivet/internal/spawn"
 	"trivet/node"
 	"trivet/node/debug"
 	"trivet/node/traffic/steal"
@@ -64,12 +63,12 @@ type Env struct {
 	Dir string
 	// Servers are the server processes, server-1 first; Addresses their main
 	// ports.
-	Servers   []*Proc
+	Servers   []*launch.Process
 	Addresses []string
 	// CompatAddresses are where servers serve peers without certificates.
 	CompatAddresses []string
 	// Node and Sample are nil without a node.
-	Node, Sample *Proc
+	Node, Sample *launch.Process
 	// ContextFile has the contexts "dev" (the user's client identity) and
 	// "dev-operator".
 	ContextFile string
@@ -83,12 +82,8 @@ type Env struct {
 	// TrafficPIDFile holds the process id of the node's traffic process.
 	TrafficPIDFile string
 
-	exe   string
-	spawn *spawn.Spawner
-	net   *network
-	admin []string
-	// nodeAdmin is that of the node.
-	nodeAdmin string
+	exe string
+	net *network
 }
 
 // Start starts an environment and returns once all of it answers. On error
@@ -122,14 +117,14 @@ func prepare(o Options) (*Env, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("make the environment's directory: %w", err)
 	}
-	return &Env{Dir: dir, exe: exe, spawn: spawn.New(), ContextFile: filepath.Join(dir, "context.yaml")}, nil
+	return &Env{Dir: dir, exe: exe, ContextFile: filepath.Join(dir, "context.yaml")}, nil
 }
 
 func (e *Env) start(ctx context.Context, o Options, say func(string, ...any)) error {
 	if err := e.identities(o); err != nil {
 		return err
 	}
-	if err := e.writeServers(o.Servers, o.Compat); err != nil {
+	if err := e.configureServers(o.Servers, o.Compat); err != nil {
 		return err
 	}
 	if err := e.writeContext(o.Operator); err != nil {
@@ -140,7 +135,7 @@ func (e *Env) start(ctx context.Context, o Options, say func(string, ...any)) er
 			return err
 		}
 	}
-	if err := e.waitReady(ctx); err != nil {
+	if err := e.WaitAllReady(ctx); err != nil {
 		return err
 	}
 	say("%d servers are up, a leader is elected", len(e.Servers))
@@ -158,8 +153,8 @@ func (e *Env) start(ctx context.Context, o Options, say func(string, ...any)) er
 	return nil
 }
 
-func (e *Env) proc(name string, args ...string) *Proc {
-	return &Proc{Name: name, LogFile: filepath.Join(e.Dir, name+".log"), env: e, exe: e.exe, args: args}
+func (e *Env) proc(name string, args ...string) *launch.Process {
+	return &launch.Process{Name: name, LogFile: filepath.Join(e.Dir, name+".log"), Path: e.exe, Args: args}
 }
 
 // UserName is the name of the client identity that Start makes.
@@ -188,7 +183,7 @@ func (e *Env) identities(o Options) error {
 		}
 	}
 	for i := range o.Servers {
-		add(&want.Servers, provision.ServersDir, serverName(i))
+		add(&want.Servers, provision.ServersDir, launch.ServerName(i))
 	}
 	if o.Nodes > 0 {
 		add(&want.Nodes, provision.NodesDir, nodeName)
@@ -201,52 +196,7 @@ func (e *Env) identities(o Options) error {
 
 const nodeName = "node-1"
 
-func serverName(i int) string { return "server-" + strconv.Itoa(i+1) }
-
-// freePorts asks the system for ports that nobody uses right now.
-func freePorts(n int) ([]string, error) {
-	var out []string
-	for range n {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, fmt.Errorf("choose a port: %w", err)
-		}
-		// Open until all are chosen, so that none is chosen twice.
-		defer ln.Close()
-		out = append(out, ln.Addr().String())
-	}
-	return out, nil
-}
-
-// serverConfig and nodeConfig are what this package needs of the two files.
-type serverConfig struct {
-	Name      string       `json:"name"`
-	DataDir   string       `json:"dataDir"`
-	Bundle    string       `json:"bundle"`
-	Listen    string       `json:"listen"`
-	Advertise string       `json:"advertise"`
-	Admin     string       `json:"admin"`
-	Peers     []serverPeer `json:"peers"`
-	Compat    compatConfig `json:"compat"`
-	Modules   trustConfig  `json:"modules"`
-}
-
-type trustConfig struct {
-	AllowUnsigned bool `json:"allowUnsigned"`
-}
-
-type compatConfig struct {
-	Listen     string   `json:"listen,omitempty"`
-	Clients    bool     `json:"clients,omitempty"`
-	Agents     bool     `json:"agents,omitempty"`
-	Namespaces []string `json:"namespaces,omitempty"`
-}
-
-type serverPeer struct {
-	Name    string `json:"name"`
-	Address string `json:"address"`
-}
-
+// nodeConfig is the subset of the node configuration file that an environment sets.
 type nodeConfig struct {
 	Name          string   `json:"name"`
 	Servers       []string `json:"servers"`
@@ -261,46 +211,43 @@ type nodeConfig struct {
 	Modules node.ModulesConfig `json:"modules,omitzero"`
 }
 
-// writeServers writes the servers' configurations. One that exists keeps its
-// ports: its Raft state names them.
-func (e *Env) writeServers(n int, compat []string) error {
-	ports, err := freePorts(3 * n)
+// configureServers writes the configuration files of n servers. Servers from an
+// earlier run keep their addresses, which are recorded in the Raft state.
+func (e *Env) configureServers(n int, compatNamespaces []string) error {
+	addrs, err := launch.FreeAddrs(3 * n)
 	if err != nil {
 		return err
 	}
-	files := make([]*serverConfig, n)
-	for i := range n {
-		path := filepath.Join(e.Dir, serverName(i)+".yaml")
-		if old, err := config.Load[serverConfig](path); err == nil {
-			files[i] = old
-		} else {
-			files[i] = &serverConfig{
-				Name: serverName(i), DataDir: filepath.Join(e.Dir, serverName(i)), Bundle: filepath.Join(e.Dir, provision.ServersDir, serverName(i)),
-				Listen: ports[2*i], Advertise: ports[2*i], Admin: ports[2*i+1],
-			}
+	cfgs := make([]launch.ServerConfig, n)
+	for i := range cfgs {
+		listen, admin, compat := addrs[3*i], addrs[3*i+1], addrs[3*i+2]
+		cfg := e.serverConfig(launch.ServerName(i), listen, admin)
+		if old, err := config.Load[launch.ServerConfig](launch.ConfigPath(e.Dir, cfg.Name)); err == nil {
+			cfg = *old
 		}
-		files[i].Modules.AllowUnsigned = true
-		if files[i].Compat.Listen == "" && len(compat) > 0 {
-			files[i].Compat = compatConfig{Listen: ports[2*n+i], Clients: true, Agents: true, Namespaces: compat}
+		if cfg.Compat.Listen == "" && len(compatNamespaces) > 0 {
+			cfg.Compat = launch.CompatConfig{Listen: compat, Clients: true, Agents: true, Namespaces: compatNamespaces}
 		}
-		if listen := files[i].Compat.Listen; listen != "" {
-			e.CompatAddresses = append(e.CompatAddresses, listen)
+		if cfg.Compat.Listen != "" {
+			e.CompatAddresses = append(e.CompatAddresses, cfg.Compat.Listen)
 		}
-		e.Addresses = append(e.Addresses, files[i].Advertise)
-		e.admin = append(e.admin, files[i].Admin)
+		e.Addresses = append(e.Addresses, cfg.Advertise)
+		cfgs[i] = cfg
 	}
-	for i, f := range files {
-		f.Peers = nil
-		for j := range n {
-			f.Peers = append(f.Peers, serverPeer{Name: serverName(j), Address: e.Addresses[j]})
-		}
-		path := filepath.Join(e.Dir, serverName(i)+".yaml")
-		if err := config.Save(path, f, 0o600); err != nil {
-			return err
-		}
-		e.Servers = append(e.Servers, e.proc(serverName(i), "server", "run", "--config", path))
+	e.Servers, err = launch.NewCluster(e.exe, e.Dir, cfgs)
+	return err
+}
+
+func (e *Env) serverConfig(name, listen, admin string) launch.ServerConfig {
+	return launch.ServerConfig{
+		Name:      name,
+		DataDir:   e.DataDir(name),
+		Bundle:    filepath.Join(e.Dir, provision.ServersDir, name),
+		Listen:    listen,
+		Advertise: listen,
+		Admin:     admin,
+		Modules:   launch.ModulesConfig{AllowUnsigned: true},
 	}
-	return nil
 }
 
 func (e *Env) writeContext(operator bool) error {
@@ -317,11 +264,11 @@ func (e *Env) writeContext(operator bool) error {
 	return file.Save()
 }
 
-// waitReady waits until every running server is in contact with a leader.
-func (e *Env) waitReady(ctx context.Context) error {
-	for i, p := range e.Servers {
-		if err := e.poll(ctx, p, "http://"+e.admin[i]+"/readyz"); err != nil {
-			return fmt.Errorf("%s did not become ready: %w", p.Name, err)
+// WaitAllReady waits until every server is in contact with a leader.
+func (e *Env) WaitAllReady(ctx context.Context) error {
+	for _, p := range e.Servers {
+		if err := p.WaitReady(ctx); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -330,30 +277,17 @@ func (e *Env) waitReady(ctx context.Context) error {
 // WaitReady waits until one server, by its place in Servers, is in contact with
 // a leader.
 func (e *Env) WaitReady(ctx context.Context, i int) error {
-	return e.poll(ctx, e.Servers[i], "http://"+e.admin[i]+"/readyz")
+	return e.Servers[i].WaitReady(ctx)
 }
 
-// poll asks url until it answers with OK, the process ends or ctx does.
-func (e *Env) poll(ctx context.Context, p *Proc, url string) error {
-	tick := time.NewTicker(readyPoll)
-	defer tick.Stop()
-	hc := &http.Client{Timeout: time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	for {
-		resp, err := hc.Get(url)
-		if err == nil {
-			resp.Body.Close()
-			if resp.StatusCode == http.StatusOK {
-				return nil
-			}
-		}
-		select {
-		case <-p.Done():
-			return fmt.Errorf("it ended; the end of %s:\n%s", p.LogFile, p.tail())
-		case <-ctx.Done():
-			return fmt.Errorf("%w; the end of %s:\n%s", ctx.Err(), p.LogFile, p.tail())
-		case <-tick.C:
-		}
-	}
+// Metric returns the sum of all series of a counter or gauge on Servers[i].
+func (e *Env) Metric(ctx context.Context, i int, name string) (float64, error) {
+	return e.Servers[i].Metric(ctx, name)
+}
+
+// NodeMetric is like Metric for the node.
+func (e *Env) NodeMetric(ctx context.Context, name string) (float64, error) {
+	return e.Node.Metric(ctx, name)
 }
 
 // startSample starts the sample workload, in its own network if possible, and
@@ -377,7 +311,7 @@ func (e *Env) startSample(ctx context.Context) error {
 		}
 	} else {
 		e.StealBackend = steal.NameProxy
-		ports, err := freePorts(2)
+		ports, err := launch.FreeAddrs(2)
 		if err != nil {
 			return err
 		}
@@ -400,9 +334,9 @@ func (e *Env) startSample(ctx context.Context) error {
 		return err
 	}
 	if e.net == nil {
-		return e.poll(ctx, e.Sample, "http://"+port["app"].(string)+"/")
+		return e.Sample.WaitHTTP(ctx, "http://"+port["app"].(string)+"/")
 	}
-	if err := e.poll(ctx, e.Sample, e.URLs[0]); err != nil {
+	if err := e.Sample.WaitHTTP(ctx, e.URLs[0]); err != nil {
 		return err
 	}
 	if _, err := http.Get(e.URLs[1]); err != nil {
@@ -412,7 +346,7 @@ func (e *Env) startSample(ctx context.Context) error {
 }
 
 func (e *Env) startNode(ctx context.Context, modules bool) error {
-	ports, err := freePorts(1)
+	ports, err := launch.FreeAddrs(1)
 	if err != nil {
 		return err
 	}
@@ -431,58 +365,43 @@ func (e *Env) startNode(ctx context.Context, modules bool) error {
 	}, 0o600); err != nil {
 		return err
 	}
-	e.TrafficPIDFile, e.nodeAdmin = filepath.Join(state, "traffic.pid"), ports[0]
+	e.TrafficPIDFile = filepath.Join(state, "traffic.pid")
 	e.Node = e.proc(nodeName, "node", "run", "--config", path)
+	e.Node.AdminAddr = ports[0]
 	if err := e.Node.Start(); err != nil {
 		return err
 	}
-	return e.poll(ctx, e.Node, "http://"+ports[0]+"/readyz")
+	return e.Node.WaitReady(ctx)
 }
 
 // TrafficPID is the process id of the node's traffic process.
 func (e *Env) TrafficPID() (int, error) {
-	raw, err := os.ReadFile(e.TrafficPIDFile)
-	if err != nil {
-		return 0, fmt.Errorf("find the traffic process: %w", err)
-	}
-	pid, err := strconv.Atoi(strings.TrimSpace(string(raw)))
-	if err != nil {
-		return 0, fmt.Errorf("find the traffic process: %s: %w", e.TrafficPIDFile, err)
-	}
-	return pid, nil
+	return launch.ReadPIDFile(e.TrafficPIDFile)
 }
 
 // Close stops everything, the node first.
 func (e *Env) Close() error {
 	var errs []error
-	stop := func(p *Proc) {
+	stop := func(p *launch.Process) {
 		if p != nil {
 			errs = append(errs, p.Stop())
 		}
 	}
 	stop(e.Node)
 	stop(e.Sample)
-	// The servers together: the last of three could not hand leadership over.
-	done := make(chan error, len(e.Servers))
-	for _, p := range e.Servers {
-		go func() { done <- p.Stop() }()
-	}
-	for range e.Servers {
-		errs = append(errs, <-done)
-	}
+	errs = append(errs, launch.StopAll(e.Servers))
 	if e.net != nil {
 		// Where the sample could not make one, there is none; an empty one costs nothing.
 		_ = cgroup.Remove(e.net.name)
 		errs = append(errs, e.net.Close())
 	}
-	e.spawn.Close()
 	return errors.Join(errs...)
 }
 
 // Procs lists all processes.
-func (e *Env) Procs() []*Proc {
+func (e *Env) Procs() []*launch.Process {
 	out := slices.Clone(e.Servers)
-	for _, p := range []*Proc{e.Node, e.Sample} {
+	for _, p := range []*launch.Process{e.Node, e.Sample} {
 		if p != nil {
 			out = append(out, p)
 		}

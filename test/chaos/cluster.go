@@ -5,15 +5,15 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"strconv"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"trivet/internal/config"
+	"trivet/internal/launch"
 	"trivet/internal/pki"
 	"trivet/internal/provision"
-	"trivet/internal/spawn"
 	"trivet/test/netsim"
 )
 
@@ -21,6 +21,7 @@ const (
 	clusterName  = "chaos"
 	operatorName = "chaos"
 	clientHost   = "clients"
+	dataSubdir   = "data"
 	mainPort     = ":7400"
 	servers      = 3
 	// diskSize is that of a server's disk: room for a log that is compacted
@@ -44,97 +45,66 @@ type Cluster struct {
 
 	clients *netsim.Host
 	access  *access
-	spawn   *spawn.Spawner
-}
-
-// serverFile is what this package needs of a server's configuration.
-type serverFile struct {
-	Name      string         `json:"name"`
-	DataDir   string         `json:"dataDir"`
-	Bundle    string         `json:"bundle"`
-	Listen    string         `json:"listen"`
-	Advertise string         `json:"advertise"`
-	Admin     string         `json:"admin"`
-	Peers     []serverPeer   `json:"peers"`
-	Snapshot  serverSnapshot `json:"snapshot"`
-	Log       serverLog      `json:"log"`
-}
-
-type serverLog struct {
-	Level string `json:"level"`
-}
-
-type serverSnapshot struct {
-	Threshold    uint64          `json:"threshold"`
-	Interval     config.Duration `json:"interval"`
-	TrailingLogs uint64          `json:"trailingLogs"`
-}
-
-type serverPeer struct {
-	Name    string `json:"name"`
-	Address string `json:"address"`
 }
 
 // newCluster prepares a cluster in an empty directory; no process runs yet.
 func newCluster(o Options) (*Cluster, error) {
 	reapDisks()
-	c := &Cluster{Dir: o.Dir, Net: netsim.New(netsim.Options{Seed: o.Seed}), spawn: spawn.New()}
+	c := &Cluster{Dir: o.Dir, Net: netsim.New(netsim.Options{Seed: o.Seed})}
 	if err := c.prepare(o); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
 }
 
+// prepare creates the hosts, disks, credentials and configuration files.
 func (c *Cluster) prepare(o Options) error {
-	want := provision.Options{Dir: filepath.Join(c.Dir, "pki"), Cluster: clusterName, Operators: []string{operatorName}, TTL: leafTTL}
-	if err := os.MkdirAll(want.Dir, 0o700); err != nil {
+	ids := provision.Options{Dir: filepath.Join(c.Dir, "pki"), Cluster: clusterName, Operators: []string{operatorName}, TTL: leafTTL}
+	if err := os.MkdirAll(ids.Dir, 0o700); err != nil {
 		return err
 	}
+	var hosts []*netsim.Host
+	var cfgs []launch.ServerConfig
 	for i := range servers {
-		name := "server-" + strconv.Itoa(i+1)
+		name := launch.ServerName(i)
 		host, err := c.Net.Add(name)
 		if err != nil {
 			return err
 		}
+		hosts, ids.Servers = append(hosts, host), append(ids.Servers, name)
+		cfgs = append(cfgs, launch.ServerConfig{
+			Name:      name,
+			DataDir:   filepath.Join(c.Dir, name, dataSubdir),
+			Bundle:    filepath.Join(ids.Dir, provision.ServersDir, name),
+			Listen:    mainPort,
+			Advertise: host.Addr.String() + mainPort,
+			Admin:     "127.0.0.1:7401",
+			Snapshot:  launch.SnapshotConfig{Threshold: snapshotThreshold, Interval: config.Duration(snapshotInterval), TrailingLogs: trailingLogs},
+		})
+	}
+	procs, err := launch.NewCluster(o.Exe, c.Dir, cfgs)
+	if err != nil {
+		return err
+	}
+	for i, p := range procs {
 		s := &Server{
-			Index: i, Name: name, Host: host, Address: host.Addr.String() + mainPort, Data: filepath.Join(c.Dir, name),
-			Log: filepath.Join(c.Dir, name+".log"), Faults: filepath.Join(c.Dir, name+".faults"), spawn: c.spawn, exe: o.Exe,
+			Process: p, Index: i, Address: cfgs[i].Advertise,
+			Data: filepath.Join(c.Dir, p.Name), Faults: filepath.Join(c.Dir, p.Name+".faults"),
 		}
-		s.env = []string{"TRIVET_FAULTS=" + s.Faults, "TRIVET_PLANT=" + o.Plant}
+		p.NetNS, p.DeathSignal = hosts[i].NS, syscall.SIGKILL
+		p.Env = []string{"TRIVET_FAULTS=" + s.Faults, "TRIVET_PLANT=" + o.Plant}
 		if err := mountDisk(s.Data, diskSize); err != nil {
 			return err
 		}
 		c.Servers = append(c.Servers, s)
-		want.Servers = append(want.Servers, name)
 	}
-	var err error
 	if c.clients, err = c.Net.Add(clientHost); err != nil {
 		return err
 	}
-	if _, err := provision.Init(want, time.Now()); err != nil {
+	if _, err := provision.Init(ids, time.Now()); err != nil {
 		return err
 	}
-	for _, s := range c.Servers {
-		if err := c.configure(s, want.Dir); err != nil {
-			return err
-		}
-	}
-	return c.openAccess(want.Dir)
-}
-
-func (c *Cluster) configure(s *Server, pkiDir string) error {
-	f := serverFile{
-		Name: s.Name, DataDir: s.dataDir(), Bundle: filepath.Join(pkiDir, provision.ServersDir, s.Name),
-		Listen: mainPort, Advertise: s.Address, Admin: "127.0.0.1:7401",
-		Snapshot: serverSnapshot{Threshold: snapshotThreshold, Interval: config.Duration(snapshotInterval), TrailingLogs: trailingLogs},
-		Log:      serverLog{Level: "info"},
-	}
-	for _, p := range c.Servers {
-		f.Peers = append(f.Peers, serverPeer{Name: p.Name, Address: p.Address})
-	}
-	path := filepath.Join(c.Dir, s.Name+".yaml")
-	s.args = []string{"server", "run", "--config", path}
-	return config.Save(path, &f, 0o600)
+	return c.openAccess(ids.Dir)
 }
 
 func (c *Cluster) openAccess(pkiDir string) error {
@@ -173,16 +143,7 @@ func (c *Cluster) Close() error {
 		errs = append(errs, c.access.close())
 	}
 	c.Net.Heal()
-	// Together: the last of three could not hand leadership over.
-	done := make(chan error, len(c.Servers))
-	for _, s := range c.Servers {
-		go func() { done <- s.Stop() }()
-	}
-	for range c.Servers {
-		errs = append(errs, <-done)
-	}
-	c.spawn.Close()
-	errs = append(errs, c.Net.Close())
+	errs = append(errs, launch.StopAll(c.Servers), c.Net.Close())
 	for _, s := range c.Servers {
 		errs = append(errs, unmountDisk(s.Data))
 	}

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -37,22 +38,17 @@ func unmountDisk(dir string) error {
 
 // reapDisks removes the disks of runs that were killed.
 func reapDisks() {
-	raw, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := procfs.GetMounts()
 	if err != nil {
 		return
 	}
-	for line := range strings.Lines(string(raw)) {
-		before, after, ok := strings.Cut(line, " - ")
-		fields, tail := strings.Fields(before), strings.Fields(after)
-		if !ok || len(fields) < 5 || len(tail) < 2 {
-			continue
-		}
-		pid, found := strings.CutPrefix(tail[1], diskSource)
+	for _, m := range mounts {
+		pid, found := strings.CutPrefix(m.Source, diskSource)
 		n, err := strconv.Atoi(pid)
 		if !found || err != nil || !errors.Is(unix.Kill(n, 0), unix.ESRCH) {
 			continue
 		}
-		_ = unmountDisk(fields[4]) // another run may have been quicker
+		_ = unmountDisk(m.MountPoint) // another run may have been quicker
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"trivet/internal/retry"
 	"trivet/test/netsim"
 )
 
@@ -103,14 +104,7 @@ func (x *execution) choose(ctx context.Context) error {
 
 // hold waits for the time of the step.
 func (x *execution) hold(ctx context.Context) error {
-	t := time.NewTimer(time.Until(x.began.Add(x.step.hold())))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return retry.Sleep(ctx, time.Until(x.began.Add(x.step.hold())))
 }
 
 // serve holds and wants the cluster to acknowledge writes in the meantime. It

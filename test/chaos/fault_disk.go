@@ -28,7 +28,7 @@ const snapshotWithin = 60 * time.Second
 
 // heard wants a text in what a server has said after an offset of its log.
 func (x *execution) heard(s *Server, after int64, what string) error {
-	said, err := s.said(after)
+	said, err := s.LogSince(after)
 	if err != nil {
 		return err
 	}
@@ -42,7 +42,7 @@ func (x *execution) heard(s *Server, after int64, what string) error {
 
 // diskFull fills the disk of a server, and wants the server to have met that.
 func diskFull(ctx context.Context, x *execution) error {
-	log := x.target.logged()
+	log := x.target.LogSize()
 	if err := fill(x.target.Data); err != nil {
 		return err
 	}
@@ -68,17 +68,13 @@ func diskFull(ctx context.Context, x *execution) error {
 // asked again and again until the cluster is a whole: a server that gave up on
 // its disk just before the fault's end needs a while to end, and then nobody
 // else would start it. It is not to end a second time.
-func (x *execution) startIfEnded(ctx context.Context) error {
+func (x *execution) startIfEnded() error {
 	s := x.ending
 	if s == nil || s.Running() {
 		return nil
 	}
 	x.ending = nil
-	st, err := s.Wait(ctx)
-	if err != nil {
-		return err
-	}
-	x.happened("%s ended itself: %s", s.Name, st)
+	x.happened("%s ended itself: %s", s.Name, s.ExitState())
 	return x.revive(s)
 }
 
@@ -138,7 +134,7 @@ func snapshots(s *Server) ([]uint64, error) {
 // words; then it gets its file back.
 func corrupt(ctx context.Context, x *execution) error {
 	s := x.target
-	if err := x.killed(ctx, s); err != nil {
+	if err := x.killed(s); err != nil {
 		return err
 	}
 	path, err := damaged(s, x.step.Way)
@@ -158,13 +154,13 @@ func corrupt(ctx context.Context, x *execution) error {
 			return err
 		}
 	}
-	log := s.logged()
+	log := s.LogSize()
 	err = errors.Join(s.Start(), x.serve(ctx))
 	if err == nil {
 		err = x.refused(ctx, log, path)
 	}
 	if s.Running() {
-		err = errors.Join(err, s.Kill(ctx))
+		err = errors.Join(err, s.Kill())
 	}
 	err = errors.Join(err, os.WriteFile(path, whole, 0o600))
 	x.c.Net.Heal()
@@ -175,11 +171,11 @@ func corrupt(ctx context.Context, x *execution) error {
 func (x *execution) refused(ctx context.Context, log int64, path string) error {
 	wctx, cancel := context.WithTimeout(ctx, healWithin)
 	defer cancel()
-	st, err := x.target.Wait(wctx)
-	if err != nil {
+	if _, err := x.target.Wait(wctx); err != nil {
 		return fmt.Errorf("it runs with a damaged %s: %w", filepath.Base(path), err)
 	}
-	said, err := x.target.said(log)
+	st := x.target.ExitState()
+	said, err := x.target.LogSince(log)
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -101,7 +102,7 @@ func removeAndAdd(ctx context.Context, x *execution) error {
 		return fmt.Errorf("%s is still a peer after it was removed", x.target.Name)
 	}
 	x.happened("%s (%s) was removed", x.target.Name, id)
-	if err := errors.Join(x.serve(ctx), x.killed(ctx, x.target), os.RemoveAll(x.target.dataDir())); err != nil {
+	if err := errors.Join(x.serve(ctx), x.killed(x.target), os.RemoveAll(x.target.dataDir())); err != nil {
 		return err
 	}
 	return errors.Join(x.revive(x.target), x.add(ctx, ""))
@@ -114,7 +115,7 @@ func replace(ctx context.Context, x *execution) error {
 	if err != nil || old == "" {
 		return errors.Join(err, fmt.Errorf("%s is not among the peers", x.target.Name))
 	}
-	if err := x.killed(ctx, x.target); err != nil {
+	if err := x.killed(x.target); err != nil {
 		return err
 	}
 	if err := errors.Join(os.RemoveAll(x.target.dataDir()), x.serve(ctx), x.revive(x.target), x.add(ctx, old)); err != nil {
@@ -141,7 +142,7 @@ func transferStorm(ctx context.Context, x *execution) error {
 		} else if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err := x.rest(ctx, time.Duration(between(x.rnd, 50, 600))*time.Millisecond); err != nil {
+		if err := retry.Sleep(ctx, time.Duration(between(x.rnd, 50, 600))*time.Millisecond); err != nil {
 			return err
 		}
 	}

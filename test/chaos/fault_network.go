@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/netsim"
 )
@@ -124,7 +125,7 @@ func flapping(ctx context.Context, x *execution) error {
 					return err
 				}
 			}
-			if err := x.rest(ctx, time.Duration(between(x.rnd, 100, 800))*time.Millisecond); err != nil {
+			if err := retry.Sleep(ctx, time.Duration(between(x.rnd, 100, 800))*time.Millisecond); err != nil {
 				return err
 			}
 		}
@@ -133,18 +134,6 @@ func flapping(ctx context.Context, x *execution) error {
 		return err
 	}
 	return x.dropped(before, pairs, "cut", cuts)
-}
-
-// rest waits, as part of what a fault does.
-func (x *execution) rest(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // killInPartition takes the majority away for a while: the leader dies while a
@@ -168,10 +157,10 @@ func killInPartition(ctx context.Context, x *execution) error {
 				return err
 			}
 		}
-		if err := x.rest(ctx, x.step.hold()/2); err != nil {
+		if err := retry.Sleep(ctx, x.step.hold()/2); err != nil {
 			return err
 		}
-		if err := x.killed(ctx, victim); err != nil {
+		if err := x.killed(victim); err != nil {
 			return err
 		}
 		return x.hold(ctx)
@@ -208,7 +197,7 @@ func (c *Cluster) flood(ctx context.Context, s *Server, n int) error {
 // part of the log that it needs, so that it has to take a snapshot.
 func snapshotInPartition(ctx context.Context, x *execution) error {
 	out, in := x.c.links(x.target)
-	log := x.target.logged()
+	log := x.target.LogSize()
 	before, rival := x.c.Net.Counters(), x.c.others(x.target.Index)
 	first, err := snapshots(rival[0])
 	if err != nil {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"trivet/internal/fault"
+	"trivet/internal/launch"
+	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/netsim"
 )
@@ -31,10 +33,10 @@ var processFaults = []kind{
 const handOverWithin = 5 * time.Second
 
 // killed kills servers and says so.
-func (x *execution) killed(ctx context.Context, victims ...*Server) error {
+func (x *execution) killed(victims ...*Server) error {
 	for _, s := range victims {
 		pid := s.PID()
-		if err := s.Kill(ctx); err != nil {
+		if err := s.Kill(); err != nil {
 			return err
 		}
 		x.happened("%s (process %d) died of SIGKILL", s.Name, pid)
@@ -55,7 +57,7 @@ func (x *execution) revive(victims ...*Server) error {
 }
 
 func kill(ctx context.Context, x *execution) error {
-	if err := x.killed(ctx, x.target); err != nil {
+	if err := x.killed(x.target); err != nil {
 		return err
 	}
 	if err := x.serve(ctx); err != nil {
@@ -66,7 +68,7 @@ func kill(ctx context.Context, x *execution) error {
 
 func killTwo(ctx context.Context, x *execution) error {
 	victims := []*Server{x.target, x.c.others(x.target.Index)[x.rnd.IntN(2)]}
-	if err := x.killed(ctx, victims...); err != nil {
+	if err := x.killed(victims...); err != nil {
 		return err
 	}
 	if err := x.hold(ctx); err != nil {
@@ -75,8 +77,8 @@ func killTwo(ctx context.Context, x *execution) error {
 	return x.revive(victims...)
 }
 
-func killAll(ctx context.Context, x *execution) error {
-	if err := x.killed(ctx, x.c.Servers...); err != nil {
+func killAll(_ context.Context, x *execution) error {
+	if err := x.killed(x.c.Servers...); err != nil {
 		return err
 	}
 	return x.revive(x.c.Servers...)
@@ -128,7 +130,7 @@ func stop(ctx context.Context, x *execution) error {
 				return err
 			}
 		}
-		if err := x.rest(ctx, time.Second); err != nil {
+		if err := retry.Sleep(ctx, time.Second); err != nil {
 			return err
 		}
 	}
@@ -138,7 +140,7 @@ func stop(ctx context.Context, x *execution) error {
 			return err
 		}
 		wait = x.run.load.Ask(ctx, x.target.Index, asked)
-		return x.rest(ctx, askedBefore)
+		return retry.Sleep(ctx, askedBefore)
 	}, x.target)
 	wait()
 	return err
@@ -153,12 +155,12 @@ func restart(ctx context.Context, x *execution) error {
 	if err := x.target.Signal(syscall.SIGTERM); err != nil {
 		return err
 	}
-	wctx, cancel := context.WithTimeout(ctx, stopTime)
+	wctx, cancel := context.WithTimeout(ctx, launch.StopTimeout)
 	defer cancel()
-	st, err := x.target.Wait(wctx)
-	if err != nil {
+	if _, err := x.target.Wait(wctx); err != nil {
 		return err
 	}
+	st := x.target.ExitState()
 	if !st.Success() {
 		return fmt.Errorf("%s ended after SIGTERM with %s", x.target.Name, st)
 	}

@@ -92,11 +92,11 @@ func (c *Cluster) term(ctx context.Context) (term uint64) {
 // awaitWhole waits until all servers run, follow one leader, have what any of
 // them had when it was called, and take writes; it returns how long that took.
 // Before each look it calls first, unless that is nil.
-func (c *Cluster) awaitWhole(ctx context.Context, first func(context.Context) error) (time.Duration, error) {
+func (c *Cluster) awaitWhole(ctx context.Context, first func() error) (time.Duration, error) {
 	began := time.Now()
 	err := poll(ctx, "the servers did not become a whole", func(ctx context.Context) error {
 		if first != nil {
-			if err := first(ctx); err != nil {
+			if err := first(); err != nil {
 				return err
 			}
 		}

@@ -9,8 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/spawn"
-	"trivet/test/netsim"
+	"trivet/internal/launch"
 )
 
 // TestPollTellsWhatWasWrong: the look that the end of the context cuts short
@@ -35,19 +34,16 @@ func TestPollTellsWhatWasWrong(t *testing.T) {
 // ends a while after the fault is over (found by a run with seed
 // 18072719607946664731); it must be started then, but only once.
 func TestAServerThatGivesUpLateIsStarted(t *testing.T) {
-	spawner := spawn.New()
-	defer spawner.Close()
-	s := &Server{
-		Name: "server-1", Host: &netsim.Host{}, Log: filepath.Join(t.TempDir(), "log"),
-		spawn: spawner, exe: "sleep", args: []string{"600"},
-	}
+	s := &Server{Process: &launch.Process{
+		Name: "server-1", Path: "sleep", Args: []string{"600"}, LogFile: filepath.Join(t.TempDir(), "log"),
+	}}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if err := s.Start(); err != nil {
 		t.Fatal(err)
 	}
 	x := &execution{ending: s}
-	if err := x.startIfEnded(ctx); err != nil || len(x.evidence) != 0 {
+	if err := x.startIfEnded(); err != nil || len(x.evidence) != 0 {
 		t.Fatalf("it still runs: %v, %v", err, x.evidence)
 	}
 	for _, again := range []bool{true, false} {
@@ -57,7 +53,7 @@ func TestAServerThatGivesUpLateIsStarted(t *testing.T) {
 		if _, err := s.Wait(ctx); err != nil {
 			t.Fatal(err)
 		}
-		if err := x.startIfEnded(ctx); err != nil || s.Running() != again {
+		if err := x.startIfEnded(); err != nil || s.Running() != again {
 			t.Fatalf("started again: %t, want %t; %v, %v", s.Running(), again, err, x.evidence)
 		}
 	}

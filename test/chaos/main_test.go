@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"trivet/test/chaos/chaostest"
+	"trivet/test/harness"
 )
 
-func TestMain(m *testing.M) { os.Exit(chaostest.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }

@@ -1,7 +1,6 @@
 package chaos
 
 import (
-	"debug/buildinfo"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/fault"
+	"trivet/internal/launch"
 )
 
 // Options of a Run.
@@ -86,7 +86,7 @@ func (o Options) validate() error {
 // chosen are the kinds to draw from; left are those that the binary cannot be
 // disturbed by.
 func (o Options) chosen() (chosen []kind, left []string, err error) {
-	able, err := builtFor(o.Exe)
+	able, err := launch.HasBuildTag(o.Exe, Tags)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -103,20 +103,6 @@ func (o Options) chosen() (chosen []kind, left []string, err error) {
 		return nil, left, fmt.Errorf("no fault is left: %s needs a server built with -tags %s", strings.Join(left, ", "), Tags)
 	}
 	return chosen, left, nil
-}
-
-// builtFor says whether a binary has the tag of fault.Enabled.
-func builtFor(exe string) (bool, error) {
-	info, err := buildinfo.ReadFile(exe)
-	if err != nil {
-		return false, fmt.Errorf("look at the binary %s: %w", exe, err)
-	}
-	for _, s := range info.Settings {
-		if s.Key == "-tags" {
-			return slices.Contains(strings.Split(s.Value, ","), Tags), nil
-		}
-	}
-	return false, nil
 }
 
 // knownBug says whether there is such a deliberate bug.

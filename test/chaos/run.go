@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"trivet/internal/fault"
+	"trivet/internal/retry"
 	"trivet/test/chaos/load"
 )
 
@@ -195,12 +196,8 @@ func (r *Run) disturb(ctx context.Context, next func() (Step, bool)) error {
 		if err != nil {
 			return err
 		}
-		t := time.NewTimer(time.Duration(step.Pause) * time.Millisecond)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
-			return ctx.Err()
+		if err := retry.Sleep(ctx, time.Duration(step.Pause)*time.Millisecond); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 	"go.uber.org/goleak"
 
 	"trivet/test/chaos"
-	"trivet/test/chaos/chaostest"
+	"trivet/test/harness"
 )
 
 // TestSmoke is a short run of four kinds of faults. Its seed is fresh; it is
@@ -21,7 +21,7 @@ func TestSmoke(t *testing.T) {
 		t.Skipf("SKIP reason: %v", err)
 	}
 	defer goleak.VerifyNone(t)
-	exe := chaostest.Binary(t, chaos.Tags)
+	exe := harness.Binary(t, chaos.Tags)
 	dir, err := os.MkdirTemp("", "trivet-chaos-")
 	if err != nil {
 		t.Fatal(err)

@@ -1,36 +1,36 @@
 package harness
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
-
-	"trivet/internal/spawn"
 )
 
-// binaryVariable names a trivet that was built already.
-const binaryVariable = "TRIVET_BIN"
+// binaryEnv names the environment variable that holds the path of a prebuilt trivet.
+const binaryEnv = "TRIVET_BIN"
 
-// startSpawner returns the one from which all processes of the tests start.
-var startSpawner = sync.OnceValue(spawn.New)
+// binaries caches the builds of this test process.
+var binaries struct {
+	sync.Mutex
+	dir    string // set by Main
+	byTags map[string]string
+}
 
-// workDir is this test process's own; set by Main.
-var workDir string
-
-// Main runs the tests of a package, for its TestMain, and removes what was
-// built for them.
+// Main runs a package's tests and then removes the binaries built for them.
+// Packages that use [Binary] must call it from TestMain.
 func Main(m *testing.M) int {
-	dir, err := os.MkdirTemp("", "trivet-systest-")
+	dir, err := os.MkdirTemp("", "trivet-harness-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	workDir = dir
+	binaries.dir, binaries.byTags = dir, make(map[string]string)
 	code := m.Run()
-	startSpawner().Close()
 	if err := os.RemoveAll(dir); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
@@ -38,52 +38,39 @@ func Main(m *testing.M) int {
 	return code
 }
 
-// build makes the binary, once per test process.
-var build = sync.OnceValues(func() (string, error) {
-	if path := os.Getenv(binaryVariable); path != "" {
+// Binary returns the path of a trivet binary with the given build tags, building it
+// on first use. Without tags, it returns $TRIVET_BIN if that is set.
+func Binary(t testing.TB, tags ...string) string {
+	t.Helper()
+	path, err := findOrBuild(strings.Join(tags, ","))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func findOrBuild(tags string) (string, error) {
+	if path := os.Getenv(binaryEnv); path != "" && tags == "" {
 		if _, err := os.Stat(path); err != nil {
-			return "", fmt.Errorf("%s: %w", binaryVariable, err)
+			return "", fmt.Errorf("%s: %w", binaryEnv, err)
 		}
 		return filepath.Abs(path)
 	}
-	path := filepath.Join(workDir, "trivet")
-	cmd := exec.Command("go", "build", "-o", path, "trivet/cmd/trivet")
-	// As it is released: static, without the race detector of the test.
+	binaries.Lock()
+	defer binaries.Unlock()
+	if binaries.dir == "" {
+		return "", errors.New("build trivet: TestMain must call harness.Main")
+	}
+	if path, ok := binaries.byTags[tags]; ok {
+		return path, nil
+	}
+	path := filepath.Join(binaries.dir, tags, "trivet")
+	cmd := exec.Command("go", "build", "-tags", tags, "-o", path, "trivet/cmd/trivet")
+	// Match a release build: static, and without the race detector.
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build trivet: %w\n%s", err, out)
+		return "", fmt.Errorf("build trivet with tags %q: %w\n%s", tags, err, out)
 	}
+	binaries.byTags[tags] = path
 	return path, nil
-})
-
-// Binary is the path of trivet: that of $TRIVET_BIN, or one built for this test
-// process.
-func Binary(t testing.TB) string {
-	t.Helper()
-	path, err := build()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
 }
-
-// OlderBinary is a trivet that knows only the commands of version 1,
-// built for this test process.
-func OlderBinary(t testing.TB) string {
-	t.Helper()
-	path, err := buildOlder()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
-var buildOlder = sync.OnceValues(func() (string, error) {
-	path := filepath.Join(workDir, "trivet-older")
-	cmd := exec.Command("go", "build", "-tags", "older", "-o", path, "trivet/cmd/trivet")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build the older trivet: %w\n%s", err, out)
-	}
-	return path, nil
-})

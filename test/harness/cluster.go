@@ -5,13 +5,10 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/http"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -21,12 +18,12 @@ import (
 	"trivet/client"
 	"trivet/internal/config"
 	"trivet/internal/devenv"
+	"trivet/internal/launch"
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
 	"trivet/internal/provision"
 	"trivet/node/debug/image"
 	"trivet/node/traffic/steal"
-	"trivet/test/wait"
 )
 
 // Contexts of a cluster's context file, by identity. The first is the current
@@ -92,8 +89,6 @@ type Cluster struct {
 	Containerd string
 
 	nodes int
-	// nodeAdmin is the node's address for health and metrics.
-	nodeAdmin string
 	// agentPort is where agents serve published clients in the pod; 0: nowhere.
 	agentPort int
 }
@@ -289,36 +284,20 @@ func (c *Cluster) StartNode(t testing.TB, first int) {
 	t.Helper()
 	conf := c.NodeConfig(t, first)
 	path := c.save(t, NodeName+".yaml", conf)
-	c.nodeAdmin = conf["admin"].(string)
 	c.nodes++
 	c.Node = Launch(t, Command{
 		Name: fmt.Sprintf("%s-%d", NodeName, c.nodes), Path: cmp.Or(c.NodeBinary, Binary(t)), Args: []string{"node", "run", "--config", path},
 	})
-	hc := &http.Client{Timeout: time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	wait.For(t, startTimeout, "the node is ready", func() error {
-		if !c.Node.Running() {
-			t.Fatalf("the node ended: %s", c.Node.Stderr())
-		}
-		resp, err := hc.Get("http://" + conf["admin"].(string) + "/readyz")
-		if err != nil {
-			return err
-		}
-		defer resp.Body.Close()
-		if resp.StatusCode != http.StatusOK {
-			return fmt.Errorf("it says %s", resp.Status)
-		}
-		return nil
-	})
+	c.Node.AdminAddr = conf["admin"].(string)
+	if err := c.Node.WaitReady(Deadline(t, startTimeout)); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // TrafficPID is the process id of the node's traffic process.
 func (c *Cluster) TrafficPID(t testing.TB) int {
 	t.Helper()
-	raw, err := os.ReadFile(filepath.Join(c.Dir, NodeName, "traffic.pid"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	pid, err := strconv.Atoi(strings.TrimSpace(string(raw)))
+	pid, err := launch.ReadPIDFile(filepath.Join(c.Dir, NodeName, "traffic.pid"))
 	if err != nil {
 		t.Fatal(err)
 	}

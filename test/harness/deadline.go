@@ -6,13 +6,9 @@ import (
 	"time"
 )
 
-// pollEvery is the pause between two looks at something that gives no event.
-const pollEvery = 20 * time.Millisecond
-
 // Deadline is a context that ends with the test or after d.
 func Deadline(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
-

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/launch"
 	"trivet/internal/netns/netnstest"
 	"trivet/test/wait"
 )
@@ -68,7 +69,7 @@ func NewDownstream(from *netnstest.Namespace, to netip.AddrPort) *Downstream {
 
 // Dial opens a connection.
 func (v *Downstream) Dial(ctx context.Context) (*Conn, error) {
-	conn, err := dialFrom(ctx, v.ns, v.to)
+	conn, err := launch.Dial(ctx, v.ns.NS, v.to.String())
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/internal/launch"
 	"trivet/test/wait"
 )
 
@@ -183,7 +184,7 @@ func (i *Intercept) await(ctx context.Context, kind string, from int) (Event, er
 		}
 		if !running {
 			return Event{}, fmt.Errorf("intercept %s ended before it said %q: exit code %d, %s",
-				i.Name, kind, i.cmd.ProcessState.ExitCode(), i.Stderr())
+				i.Name, kind, i.ExitState().ExitCode(), i.Stderr())
 		}
 		select {
 		case <-wake:
@@ -203,7 +204,7 @@ func (i *Intercept) Interrupt(t testing.TB) {
 	if err := i.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	code, err := i.Wait(Deadline(t, stopTimeout))
+	code, err := i.Wait(Deadline(t, launch.StopTimeout))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,20 +1,16 @@
 package harness
 
 import (
-	"context"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
-	"trivet/internal/netns"
+	"trivet/internal/launch"
 	"trivet/internal/netns/netnstest"
-	"trivet/test/wait"
 )
 
 // Nginx is a running nginx that serves the files of a directory, and takes
@@ -77,18 +73,16 @@ func StartNginx(t testing.TB, ns *netnstest.Namespace, dir, name string, listen 
 		Name: "nginx-" + name, Path: NGINX.Path(t), Args: []string{"-c", conf, "-p", dir, "-e", "stderr"}, Net: ns,
 	})
 	ctx := Deadline(t, 10*time.Second)
-	err := wait.Poll(ctx, func() error {
-		if !n.Running() {
-			t.Fatalf("nginx ended: %s", n.Stderr())
-		}
-		conn, err := dialFrom(ctx, ns, netip.AddrPortFrom(loopback(listen[0].Addr()), listen[0].Port()))
+	addr := netip.AddrPortFrom(loopback(listen[0].Addr()), listen[0].Port())
+	err := n.WaitUntil(ctx, func() error {
+		conn, err := launch.Dial(ctx, n.NetNS, addr.String())
 		if err != nil {
 			return err
 		}
 		return conn.Close()
 	})
 	if err != nil {
-		t.Fatalf("nginx does not answer: %v; %s", err, n.Stderr())
+		t.Fatal(err)
 	}
 	return n
 }
@@ -104,14 +98,6 @@ func loopback(a netip.Addr) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1})
 }
 
-// dialFrom connects from a namespace; nil is the test's own.
-func dialFrom(ctx context.Context, ns *netnstest.Namespace, to netip.AddrPort) (net.Conn, error) {
-	if ns == nil {
-		return (&net.Dialer{}).DialContext(ctx, "tcp", to.String())
-	}
-	return netns.Dial(ctx, ns.NS, "tcp", to.String(), nil)
-}
-
 // WriteFile makes a file to be served.
 func (n *Nginx) WriteFile(t testing.TB, name string, content []byte) {
 	t.Helper()
@@ -123,17 +109,11 @@ func (n *Nginx) WriteFile(t testing.TB, name string, content []byte) {
 // FreePort is a TCP port on IPv4 loopback that nobody uses right now.
 func FreePort(t testing.TB) int {
 	t.Helper()
-	ln, err := net.Listen("tcp4", "127.0.0.1:0")
+	addrs, err := launch.FreeAddrs(1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer ln.Close()
-	_, port, _ := net.SplitHostPort(ln.Addr().String())
-	n, err := strconv.Atoi(port)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
+	return int(netip.MustParseAddrPort(addrs[0]).Port())
 }
 
 // StartLocal starts the nginx on the developer's machine that an intercept

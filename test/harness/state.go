@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv"
 	"trivet/test/wait"
 )
 
@@ -133,7 +132,7 @@ func (c *Cluster) AwaitNodeCarriers(t testing.TB, want int) {
 func (c *Cluster) awaitAtNode(t testing.TB, enough func(float64) bool) {
 	t.Helper()
 	wait.For(t, startTimeout, "carriers at the node", func() error {
-		n, err := devenv.Metric(t.Context(), c.nodeAdmin, "trivet_node_carriers")
+		n, err := c.Node.Metric(t.Context(), "trivet_node_carriers")
 		if err == nil && !enough(n) {
 			err = fmt.Errorf("there are %g", n)
 		}

@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
+
+	"trivet/internal/launch"
 )
 
 // StartWeb starts a local process, in the test's own, that serves HTTP/1.1, HTTP/2 without
@@ -51,7 +53,9 @@ func StartWeb(t testing.TB) int {
 
 // CheckProtocols asks what StartWeb serves, in all three ways.
 func (v *Downstream) CheckProtocols(ctx context.Context) error {
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return dialFrom(ctx, v.ns, v.to) }
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return launch.Dial(ctx, v.ns.NS, v.to.String())
+	}
 	for want, choose := range map[string]func(*http.Protocols){
 		"HTTP/1.1": func(p *http.Protocols) { p.SetHTTP1(true) },
 		"HTTP/2.0": func(p *http.Protocols) { p.SetUnencryptedHTTP2(true) },

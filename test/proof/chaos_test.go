@@ -10,7 +10,7 @@ import (
 
 	"trivet/internal/fault"
 	"trivet/test/chaos"
-	"trivet/test/chaos/chaostest"
+	"trivet/test/harness"
 )
 
 const (
@@ -26,9 +26,7 @@ const (
 // requireChaos skips what needs a proof's time or cannot run here.
 func requireChaos(t *testing.T) {
 	t.Helper()
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	if err := chaos.Possible(); err != nil {
 		t.Skipf("SKIP reason: %v", err)
 	}
@@ -55,7 +53,7 @@ func TestChaos(t *testing.T) {
 		}
 	}
 	o := chaos.Options{
-		Exe: chaostest.Binary(t, chaos.Tags), Dir: chaosDir(t), Seed: rand.Uint64(), Duration: d, Progress: os.Stderr,
+		Exe: harness.Binary(t, chaos.Tags), Dir: chaosDir(t), Seed: rand.Uint64(), Duration: d, Progress: os.Stderr,
 	}
 	t.Logf("seed %d, %s, directory %s", o.Seed, d, o.Dir)
 	res, err := chaos.Execute(t.Context(), o)
@@ -83,7 +81,7 @@ func TestChaos(t *testing.T) {
 // says nothing about a healthy one.
 func TestPlantedBugsAreFound(t *testing.T) {
 	requireChaos(t)
-	exe := chaostest.Binary(t, chaos.PlantedTags)
+	exe := harness.Binary(t, chaos.PlantedTags)
 	for _, bug := range []struct {
 		name fault.Bug
 		// by are the checkers whose business it is.

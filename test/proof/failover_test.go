@@ -2,14 +2,12 @@ package proof
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
-	"trivet/test/chaos/chaostest"
 	"trivet/test/harness"
 )
 
@@ -23,23 +21,12 @@ const (
 	waitTimeout = 60 * time.Second
 )
 
-func TestMain(m *testing.M) {
-	code := harness.Main(m)
-	if err := chaostest.Remove(); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		code = 1
-	}
-	os.Exit(code)
-}
-
 // TestInterceptOutlivesLeaders kills the leader again and again during a
 // foreground `trivet intercept create`, with every server in turn as the leader
 // and every server in turn as the one that the client is attached to. Another
 // client, on another port, lives through all of it.
 func TestInterceptOutlivesLeaders(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	p := &proof{c: c, local: harness.StartLocal(t)}

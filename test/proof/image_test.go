@@ -11,10 +11,10 @@ import (
 	"math/rand/v2"
 	"os"
 	"runtime/debug"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/prometheus/procfs"
 
 	"trivet/node/debug/image"
 	"trivet/test/containerdtest"
@@ -30,9 +30,7 @@ const (
 // TestImageIsLoadedInLittleMemory loads an image that is larger than a node has memory
 // for, with a compressed layer, and unpacks it.
 func TestImageIsLoadedInLittleMemory(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	d := containerdtest.Start(t)
 	// Once for its sums, and once more as it is read.
 	layer, size := sha256.New(), new(counter)
@@ -62,7 +60,7 @@ func TestImageIsLoadedInLittleMemory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	peak, err := memory(os.Getpid(), "VmHWM")
+	peak, err := peakRSS(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,27 +138,30 @@ func forgetPeak(t *testing.T, pid int) {
 	}
 }
 
-// memory reads a size of a process, in bytes.
-func memory(pid int, name string) (int, error) {
-	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+func procStatus(pid int) (procfs.ProcStatus, error) {
+	p, err := procfs.NewProc(pid)
 	if err != nil {
-		return 0, err
+		return procfs.ProcStatus{}, err
 	}
-	for line := range strings.Lines(string(raw)) {
-		if rest, ok := strings.CutPrefix(line, name+":"); ok {
-			kib, err := strconv.Atoi(strings.Fields(rest)[0])
-			return kib << 10, err
-		}
+	status, err := p.NewStatus()
+	if err == nil && status.VmRSS == 0 {
+		err = fmt.Errorf("process %d has exited", pid)
 	}
-	return 0, fmt.Errorf("process %d has no %s", pid, name) // it has ended
+	return status, err
+}
+
+// peakRSS returns the peak resident set size of a process in bytes.
+func peakRSS(pid int) (int, error) {
+	status, err := procStatus(pid)
+	return int(status.VmHWM), err
 }
 
 // resident is the memory that a process has, in bytes.
 func resident(t *testing.T, pid int) int {
 	t.Helper()
-	n, err := memory(pid, "VmRSS")
+	status, err := procStatus(pid)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return n
+	return int(status.VmRSS)
 }

@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"trivet/internal/launch"
 	"trivet/test/containerdtest"
 	"trivet/test/harness"
 	"trivet/test/wait"
@@ -25,9 +25,7 @@ const clientMemory = 96 << 20
 // TestImageTakesLittleMemoryOnItsWay loads an image of 1 GiB as a user does, through the
 // servers, and looks at each process that it passes.
 func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	d := containerdtest.Start(t)
 	c := harness.StartServers(t)
 	c.Containerd, c.Debug = d.Address, true
@@ -43,11 +41,7 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 		return nil
 	})
 
-	raw, err := os.ReadFile(filepath.Join(c.Dir, harness.NodeName, "debug.pid"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	node, err := strconv.Atoi(strings.TrimSpace(string(raw)))
+	node, err := launch.ReadPIDFile(filepath.Join(c.Dir, harness.NodeName, "debug.pid"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +64,7 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 	})
 	client := 0
 	for tick := time.NewTicker(20 * time.Millisecond); p.Running(); <-tick.C {
-		if n, err := memory(p.PID(), "VmHWM"); err == nil {
+		if n, err := peakRSS(p.PID()); err == nil {
 			client = n
 		}
 	}
@@ -85,7 +79,7 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 		t.Errorf("the client had %d MiB, want at most %d", client>>20, clientMemory>>20)
 	}
 	for name, pid := range pids {
-		peak, err := memory(pid, "VmHWM")
+		peak, err := peakRSS(pid)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,7 +1,6 @@
 package proof
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -10,11 +9,12 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/prometheus/procfs"
 
 	"trivet/internal/bpftest"
 	"trivet/internal/modbundle"
@@ -39,9 +39,7 @@ const (
 // TestModulesComeAndGo deploys and undeploys a module again and again. Afterwards the kernel and the
 // process that runs modules have no more than before.
 func TestModulesComeAndGo(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	binary, logger := harness.Binary(t), slog.New(slog.DiscardHandler)
 	rows, err := sqlite.Open(filepath.Join(t.TempDir(), "rows.db"), sqlite.Options{Logger: logger})
 	if err != nil {
@@ -123,9 +121,7 @@ func holding(t *testing.T) held {
 // TestBusyGuestBesideTransfers: a guest that never rests delays no intercepted connection by more than
 // stallMore, although both are on one machine.
 func TestBusyGuestBesideTransfers(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	const (
 		rounds, size = 30, 16 << 20
 		stallMore    = 50 * time.Millisecond
@@ -180,25 +176,16 @@ func TestBusyGuestBesideTransfers(t *testing.T) {
 // guestCPU is the CPU time that processes of modules have used.
 func guestCPU(t *testing.T) (sum time.Duration) {
 	t.Helper()
-	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
+	procs, err := procfs.AllProcs()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, file := range all {
-		if line, err := os.ReadFile(file); err != nil || !bytes.HasSuffix(line, []byte("\x00node\x00module\x00")) {
+	for _, p := range procs {
+		if args, err := p.CmdLine(); err != nil || !strings.HasSuffix(strings.Join(args, " "), " node module") {
 			continue
 		}
-		stat, err := os.ReadFile(filepath.Join(filepath.Dir(file), "stat"))
-		if err != nil {
-			continue // it has ended
-		}
-		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')'):]))
-		for _, field := range fields[12:14] {
-			ticks, err := strconv.Atoi(field)
-			if err != nil {
-				t.Fatal(err)
-			}
-			sum += time.Duration(ticks) * 10 * time.Millisecond
+		if stat, err := p.Stat(); err == nil { // the process may have exited
+			sum += time.Duration(stat.CPUTime() * float64(time.Second))
 		}
 	}
 	return sum

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -40,9 +39,7 @@ const (
 // TestPeersOutliveLeaders kills the leader again and again under published
 // peers of both generations.
 func TestPeersOutliveLeaders(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	f := newFleet(t)
 	for n := range peerKills {
 		if !t.Run(fmt.Sprintf("kill %d", n+1), f.round) {

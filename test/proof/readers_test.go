@@ -1,7 +1,6 @@
 package proof
 
 import (
-	"os"
 	"testing"
 	"time"
 
@@ -11,9 +10,7 @@ import (
 // TestReadersThatStop: 32 visitors read nothing for a minute. Then they get every byte,
 // and meanwhile they have kept neither memory nor another visitor waiting.
 func TestReadersThatStop(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	const (
 		readers, size = 32, 64 << 20
 		stop          = time.Minute

@@ -80,9 +80,7 @@ var losses = []loss{
 // TestConnectionsOutliveTheirRelay: 64 transfers go through one server, which is
 // lost in the middle of them. All of them finish, and no byte is wrong.
 func TestConnectionsOutliveTheirRelay(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	c := harness.Start(t)
 	echo := harness.StartEcho(t)
 	for _, l := range losses {

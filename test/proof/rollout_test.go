@@ -36,9 +36,7 @@ const (
 // and a leader that is killed in the middle of each. Afterwards every node runs what the servers
 // say that it runs, and that is what is wanted.
 func TestRolloutsOutliveTheirLeaders(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	f := newRollouts(t)
 	f.deploy(t, 0, 0)
 	var took []time.Duration

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/devenv"
+	"trivet/internal/launch"
 	"trivet/test/harness"
 )
 
@@ -29,9 +29,7 @@ const (
 // changes more than one thing, starts it again, and repeats the operation until
 // it is done. The cluster is whole afterwards each time.
 func TestKilledAtAnyStep(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	// So low that snapshots of the log are taken all the time.
 	t.Setenv("TRIVET_SERVER_SNAPSHOT_THRESHOLD", "40")
 	t.Setenv("TRIVET_SERVER_SNAPSHOT_INTERVAL", "100ms")
@@ -93,7 +91,7 @@ type steps struct {
 // is to be disturbed to the function that it is given.
 type stepOp struct {
 	name string
-	run  func(t *testing.T, disturbed func(involved *devenv.Proc, args func() []string))
+	run  func(t *testing.T, disturbed func(involved *launch.Process, args func() []string))
 }
 
 // stepKill is when and whom: 0 the leader, 1 a follower, 2 the server that the
@@ -105,7 +103,7 @@ type stepKill struct {
 
 // round does an operation once, and returns how long it took.
 func (s *steps) round(t *testing.T, op stepOp, k *stepKill) (took time.Duration) {
-	op.run(t, func(involved *devenv.Proc, args func() []string) {
+	op.run(t, func(involved *launch.Process, args func() []string) {
 		began := time.Now()
 		killed := make(chan error, 1)
 		switch {
@@ -128,7 +126,7 @@ func (s *steps) round(t *testing.T, op stepOp, k *stepKill) (took time.Duration)
 }
 
 // do kills and starts again.
-func (k *stepKill) do(p *devenv.Proc) error {
+func (k *stepKill) do(p *launch.Process) error {
 	<-time.After(k.at)
 	if err := p.Kill(); err != nil {
 		return err
@@ -137,7 +135,7 @@ func (k *stepKill) do(p *devenv.Proc) error {
 	return p.Start()
 }
 
-func (s *steps) victim(t *testing.T, who int, involved *devenv.Proc) *devenv.Proc {
+func (s *steps) victim(t *testing.T, who int, involved *launch.Process) *launch.Process {
 	t.Helper()
 	leader := s.c.Leader(t)
 	switch {
@@ -172,7 +170,7 @@ func (s *steps) name(prefix string) string {
 }
 
 // save saves a snapshot into a new file, and inspects it.
-func (s *steps) save(t *testing.T, disturbed func(*devenv.Proc, func() []string)) {
+func (s *steps) save(t *testing.T, disturbed func(*launch.Process, func() []string)) {
 	var file string
 	disturbed(nil, func() []string {
 		file = filepath.Join(s.c.Dir, s.name("saved"))
@@ -184,7 +182,7 @@ func (s *steps) save(t *testing.T, disturbed func(*devenv.Proc, func() []string)
 }
 
 // restore goes back to a snapshot, from a state that can be told from it.
-func (s *steps) restore(t *testing.T, disturbed func(*devenv.Proc, func() []string)) {
+func (s *steps) restore(t *testing.T, disturbed func(*launch.Process, func() []string)) {
 	before, after := s.name("before"), s.name("after")
 	s.put(t, "marker", before)
 	kept := s.w.acked()
@@ -214,7 +212,7 @@ func (s *steps) restore(t *testing.T, disturbed func(*devenv.Proc, func() []stri
 
 // join takes a fourth server in, which has a certificate or a token for one. It
 // is there until remove.
-func (s *steps) join(t *testing.T, disturbed func(*devenv.Proc, func() []string)) {
+func (s *steps) join(t *testing.T, disturbed func(*launch.Process, func() []string)) {
 	name, token := s.name("joiner"), ""
 	if s.made%2 == 0 {
 		token = s.token(t, "server", name)
@@ -233,7 +231,7 @@ func (s *steps) join(t *testing.T, disturbed func(*devenv.Proc, func() []string)
 }
 
 // remove takes a fourth server out.
-func (s *steps) remove(t *testing.T, disturbed func(*devenv.Proc, func() []string)) {
+func (s *steps) remove(t *testing.T, disturbed func(*launch.Process, func() []string)) {
 	name := s.name("leaver")
 	p, err := s.c.Dev.AddServer(name, "")
 	if err != nil {
@@ -270,7 +268,7 @@ func (s *steps) removed(t *testing.T, name string, disturbed func(args func() []
 }
 
 // replace loses a server with its disk and puts a new one in its place.
-func (s *steps) replace(t *testing.T, disturbed func(*devenv.Proc, func() []string)) {
+func (s *steps) replace(t *testing.T, disturbed func(*launch.Process, func() []string)) {
 	i := (s.c.Leader(t) + 1) % 3
 	p, address := s.c.Dev.Servers[i], s.c.Dev.Addresses[i]
 	old := ""
@@ -296,10 +294,10 @@ func (s *steps) replace(t *testing.T, disturbed func(*devenv.Proc, func() []stri
 	}
 }
 
-func (s *steps) rotateCA(_ *testing.T, disturbed func(*devenv.Proc, func() []string)) {
+func (s *steps) rotateCA(_ *testing.T, disturbed func(*launch.Process, func() []string)) {
 	disturbed(nil, func() []string { return []string{"ca", "rotate", "--dir", s.c.Dir} })
 }
 
-func (s *steps) rotateSeal(_ *testing.T, disturbed func(*devenv.Proc, func() []string)) {
+func (s *steps) rotateSeal(_ *testing.T, disturbed func(*launch.Process, func() []string)) {
 	disturbed(nil, func() []string { return []string{"ca", "rotate", "--seal-key"} })
 }

@@ -3,7 +3,6 @@ package proof
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"trivet/internal/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/harness"
 )
 
 const (
@@ -28,12 +28,10 @@ const (
 // at once, and kills the leader's process under them. Exactly one gets a
 // certificate, and it works on every server.
 func TestTokenRace(t *testing.T) {
-	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip("SKIP reason: a long proof, run by make proof (TRIVET_PROOF=1)")
-	}
+	requireProof(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	env, err := devenv.Start(ctx, devenv.Options{Dir: t.TempDir(), Servers: 3, Exe: os.Getenv("TRIVET_BIN")})
+	env, err := devenv.Start(ctx, devenv.Options{Dir: t.TempDir(), Servers: 3, Exe: harness.Binary(t)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/internal/fsutil"
 	"trivet/test/harness"
 	"trivet/test/wait"
 )
@@ -123,11 +124,7 @@ func install(t *testing.T, path string) {
 
 func put(t *testing.T, path string, program []byte) {
 	t.Helper()
-	err := os.WriteFile(path+".new", program, 0o700)
-	if err == nil {
-		err = os.Rename(path+".new", path)
-	}
-	if err != nil {
+	if err := fsutil.WriteFile(path, program, 0o700); err != nil {
 		t.Fatal(err)
 	}
 }

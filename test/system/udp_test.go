@@ -80,7 +80,7 @@ func becomes(t *testing.T, c *harness.Cluster, by string) {
 }
 
 // launch makes an intercept and waits until the node serves it.
-func launch(t *testing.T, c *harness.Cluster, o harness.InterceptOptions) *harness.Intercept {
+func startActiveIntercept(t *testing.T, c *harness.Cluster, o harness.InterceptOptions) *harness.Intercept {
 	t.Helper()
 	i := c.StartIntercept(t, o)
 	i.Await(t, waitTimeout, "active", 0)
@@ -104,7 +104,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 	}
 	resolved(t, c, harness.App)
 	create := harness.InterceptOptions{Name: "names", LocalPort: local, Port: harness.UDPPortName}
-	i := launch(t, c, create)
+	i := startActiveIntercept(t, c, create)
 	resolved(t, c, harness.Local)
 	wantBackend(t, c, harness.App) // the TCP ports are the app's
 
@@ -168,7 +168,7 @@ func TestNamesAreResolvedByTheLaptop(t *testing.T) {
 			}
 			return nil
 		})
-		i = launch(t, c, create)
+		i = startActiveIntercept(t, c, create)
 		becomes(t, c, harness.Local)
 		i.Interrupt(t)
 		resolved(t, c, harness.App)

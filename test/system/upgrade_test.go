@@ -23,7 +23,7 @@ import (
 // has it, no acknowledged write is lost, and the servers agree at the end.
 func TestRollingUpgrade(t *testing.T) {
 	newer := harness.Binary(t)
-	c := harness.StartServersWithBinary(t, harness.OlderBinary(t))
+	c := harness.StartServersWithBinary(t, harness.Binary(t, "older"))
 	ctx := harness.Deadline(t, 3*time.Minute)
 	writes := writeOn(ctx, t, c)
 	for i, server := range c.Dev.Servers {
@@ -34,7 +34,7 @@ func TestRollingUpgrade(t *testing.T) {
 		if err := server.Stop(); err != nil {
 			t.Fatal(err)
 		}
-		server.Use(newer)
+		server.Path = newer
 		if err := server.Start(); err != nil {
 			t.Fatal(err)
 		}

@@ -3,7 +3,6 @@ package load
 import (
 	"context"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -11,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"trivet/internal/retry"
 	"trivet/test/chaos/check"
 )
 
@@ -70,7 +70,6 @@ type Load struct {
 
 	mu   sync.Mutex
 	hist History // guarded by mu
-	acks int     // guarded by mu; acknowledged writes
 }
 
 // Start starts the clients.
@@ -108,20 +107,6 @@ func (l *Load) Stop() History {
 	return l.hist
 }
 
-// Acknowledged is the number of register writes that were acknowledged so far.
-func (l *Load) Acknowledged() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.acks
-}
-
-// Counts returns the sums so far, by kind.
-func (l *Load) Counts() map[string]Count {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return maps.Clone(l.hist.Counts)
-}
-
 // now is the time of the run.
 func (l *Load) now() int64 { return int64(time.Since(l.cfg.Began)) }
 
@@ -131,7 +116,6 @@ func (l *Load) record(o check.Op) {
 	l.hist.Ops = append(l.hist.Ops, o)
 	l.countLocked(string(o.Kind), o.Result)
 	if o.Result == check.OK && (o.Kind == check.Put || o.Kind == check.CAS) {
-		l.acks++
 		if l.cfg.OnWrite != nil {
 			l.cfg.OnWrite(o.Call, o.Return)
 		}
@@ -197,12 +181,5 @@ type worker struct {
 
 // pause waits for about d; false: the load ends.
 func (w *worker) pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d/2 + time.Duration(w.rnd.Int64N(int64(d)+1)))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return retry.Sleep(ctx, d/2+time.Duration(w.rnd.Int64N(int64(d)+1))) == nil
 }
