@@ -79,6 +79,10 @@ func (c *composition) down(image string) {
 	if c.t.Failed() {
 		out, err := c.verb("logs", "--no-color", "--tail", "30")
 		c.t.Log(out, err)
+		// A container that Docker failed to restart logs nothing; only its state has the reason.
+		ids, _ := c.verb("ps", "-aq")
+		inspect := []string{"inspect", "--format", "{{.Name}} {{.State.Status}} {{.State.ExitCode}} {{.State.Error}}"}
+		c.t.Log(c.try(commandTime, "docker", append(inspect, strings.Fields(ids)...)...))
 	}
 	if _, err := c.verb("down", "-v"); err != nil {
 		c.t.Error(err)
