@@ -14,7 +14,7 @@ import (
 
 // sources are what the configuration names to tell what runs here.
 type sources struct {
-	workload.Follower
+	workload.Watcher
 	// replace pauses containers; nil: no source can.
 	replace func(uid string, containers []string) <-chan error
 }
@@ -23,7 +23,7 @@ type sources struct {
 func openSources(
 	ctx context.Context, cfg *Config, trouble func(error), registry *prometheus.Registry, logger *slog.Logger,
 ) (*sources, error) {
-	var all []workload.Follower
+	var all []workload.Watcher
 	out := &sources{}
 	if cfg.WorkloadsFile != "" {
 		file, err := workload.Open(cfg.WorkloadsFile, cfg.Name, logger)
@@ -33,7 +33,7 @@ func openSources(
 		registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "trivet_node_workload_files_refused_total",
 			Help: "Times that a changed workload file was wrong and the old content stayed.",
-		}, func() float64 { return float64(file.Refused()) }))
+		}, func() float64 { return float64(file.Rejected()) }))
 		all = append(all, file)
 	}
 	if cfg.Containerd != nil {
@@ -46,8 +46,8 @@ func openSources(
 		out.replace = source.Replace
 		all = append(all, source)
 	}
-	if out.Follower = all[0]; len(all) > 1 {
-		out.Follower = workload.Join(logger, all...)
+	if out.Watcher = all[0]; len(all) > 1 {
+		out.Watcher = workload.Join(logger, all...)
 	}
 	return out, nil
 }

@@ -155,7 +155,7 @@ func carry(
 
 // reread reads workloads and certificate again when told to, and the
 // certificate now and then.
-func reread(ctx context.Context, source workload.Follower, certs *pki.Source, logger *slog.Logger) {
+func reread(ctx context.Context, source workload.Watcher, certs *pki.Source, logger *slog.Logger) {
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP)
 	defer signal.Stop(hup)

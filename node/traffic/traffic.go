@@ -37,7 +37,7 @@ type Config struct {
 	// Hello is what the node says of itself.
 	Hello *nodev1.NodeHello
 	// Source tells what runs here.
-	Source workload.Follower
+	Source workload.Watcher
 	Pool   *control.Pool
 	Ledger *control.Ledger
 	// Attach and Detach are the holder's part.
@@ -226,7 +226,7 @@ func (p *process) tellProcesses(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.here, cancel)()
-	teller := processes.Teller{Node: p.cfg.Hello.GetName(), Pool: p.cfg.Pool, Source: p.cfg.Source, Logger: p.cfg.Logger}
+	teller := processes.Reporter{Node: p.cfg.Hello.GetName(), Pool: p.cfg.Pool, Source: p.cfg.Source, Logger: p.cfg.Logger}
 	teller.Run(ctx)
 }
 

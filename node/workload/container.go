@@ -7,28 +7,29 @@ import (
 	"sync/atomic"
 )
 
-// Container is one program of a pod. Its environment is read by Environment
-// when it is needed, so that secrets are not kept.
+// A Container is one program in a pod. Its environment is read on demand by
+// [Container.Environment], so that secrets are not kept in memory.
 type Container struct {
 	Name  string
 	Ports []Port
-	// Mounts are the paths in the container at which volumes are, or files of the node.
+	// Mounts lists the container paths of volumes and bind-mounted host files.
 	Mounts []string
 
 	env     map[string]string
 	process *Process
 }
 
-// NewContainer makes a container. env is what its source states; process may be
-// nil if it is not known.
+// NewContainer returns a Container. env holds the variables declared by its source.
+// process may be nil if it is unknown.
 func NewContainer(name string, ports []Port, env map[string]string, process *Process) Container {
 	return Container{Name: name, Ports: ports, env: env, process: process}
 }
 
-// PID is that of the container's process; 0 if it is not known, or does not run.
+// PID returns the ID of the container's main process, or 0 if it is unknown or not
+// running.
 func (c Container) PID() int { return c.process.PID() }
 
-// ID is that of what runs now, see Process.ID.
+// ID returns the current runtime ID; see [Process.ID].
 func (c Container) ID() string { return c.process.ID() }
 
 func (c Container) equal(o Container) bool {
@@ -36,21 +37,21 @@ func (c Container) equal(o Container) bool {
 		(c.process == o.process || c.PID() == o.PID())
 }
 
-// Process is what a container runs. Sets that a source makes one after the other
-// share it for as long as the container's pod is the same, so that a container
-// which starts again in its pod is no other pod. Nil stands for none.
-type Process struct{ now atomic.Pointer[running] }
+// A Process tracks a container's main process across restarts. Successive sets from
+// one source share it, so restarting a container does not change its pod's
+// identity. A nil Process is not running.
+type Process struct{ state atomic.Pointer[processState] }
 
-// running is immutable.
-type running struct {
+// processState is immutable.
+type processState struct {
 	pid int
 	id  string
 }
 
-// bareScheme is that of the ids of processes without an engine.
+// bareScheme prefixes the IDs of processes outside a container runtime.
 const bareScheme = "process://"
 
-// NewProcess makes a Process that no engine runs.
+// NewProcess returns a Process that no container runtime manages.
 func NewProcess(pid int) *Process {
 	p := &Process{}
 	if pid != 0 {
@@ -59,14 +60,14 @@ func NewProcess(pid int) *Process {
 	return p
 }
 
-// PID is the process's id, 0 for none.
+// PID returns the process ID, or 0 if the process is not running.
 func (p *Process) PID() int {
 	pid, _ := p.get()
 	return pid
 }
 
-// ID names the container that it runs in, as ENGINE://ID with an engine and process://PID without
-// one; "": there is none.
+// ID returns "RUNTIME://ID" for a container, "process://PID" for a bare process, or
+// "" if the process is not running.
 func (p *Process) ID() string {
 	_, id := p.get()
 	return id
@@ -76,14 +77,15 @@ func (p *Process) get() (pid int, id string) {
 	if p == nil {
 		return 0, ""
 	}
-	if now := p.now.Load(); now != nil {
+	if now := p.state.Load(); now != nil {
 		return now.pid, now.id
 	}
 	return 0, ""
 }
 
-// Set says that it is another process by now, or none (0, ""). It returns whether that is so.
+// Set records the current process, or (0, "") for none, and reports whether it
+// changed.
 func (p *Process) Set(pid int, id string) (changed bool) {
-	before := p.now.Swap(&running{pid, id})
-	return before == nil && pid != 0 || before != nil && *before != running{pid, id}
+	before := p.state.Swap(&processState{pid, id})
+	return before == nil && pid != 0 || before != nil && *before != processState{pid, id}
 }

@@ -1,17 +1,12 @@
-// Package workload knows what runs on this node: workloads, their pods, and of
-// each pod the addresses, the network namespace, the containers, ports and
-// environment.
+// Package workload describes the workloads on a node: their pods, addresses,
+// network namespaces, containers, ports and environments.
 //
-// It owns where that knowledge comes from (a Source) and what makes it valid.
-// It does not decide which pod gets an agent and touches no network namespace.
+// A [Source] provides the current [Set]. [File] reads one from YAML, for processes
+// outside a container runtime; package containerd discovers containers; [Join]
+// combines sources.
 //
-// The source here is a static file, for bare processes and namespaces. It is
-// read again when it changes or when Reload is called; a file that is wrong by
-// then is reported and counted, and the last good content stays.
-//
-// A Set and everything in it is immutable once made and may be shared between
-// goroutines. File may be used from any goroutine; Run is its only loop and
-// ends with its context.
+// A Set and its contents are immutable. Sets and sources are safe for concurrent
+// use.
 //
 //	src, err := workload.Open("workloads.yaml", "node-a", logger)
 //	if err != nil {

@@ -10,14 +10,13 @@ import (
 	"strconv"
 )
 
-// maxEnviron bounds what is read of a process's environment; the kernel allows
-// far more, a session that carries it does not.
+// maxEnviron limits a process environment, in bytes. The kernel allows more, but
+// the environment must fit in a session.
 const maxEnviron = 1 << 20
 
-// Environment returns the variables of the container: those of its process, if
-// the source names one, and over them those that the source states. The map
-// belongs to the caller. When the process cannot be read, the stated ones are
-// returned together with the error.
+// Environment returns the environment of the container's process, overridden by the
+// variables that the source declares. The caller owns the map. If the process
+// cannot be read, Environment returns the declared variables and an error.
 func (c Container) Environment() (map[string]string, error) {
 	out := map[string]string{}
 	var err error
@@ -46,9 +45,9 @@ func readEnviron(path string) (map[string]string, error) {
 		return out, fmt.Errorf("%s has more than %d bytes", path, maxEnviron)
 	}
 	for entry := range bytes.SplitSeq(data, []byte{0}) {
-		// The first one wins, as it does for getenv.
+		// The first definition wins, as in getenv.
 		name, value, ok := bytes.Cut(entry, []byte("="))
-		if _, twice := out[string(name)]; ok && len(name) > 0 && !twice {
+		if _, dup := out[string(name)]; ok && len(name) > 0 && !dup {
 			out[string(name)] = string(value)
 		}
 	}

@@ -16,55 +16,54 @@ import (
 	"trivet/internal/errs"
 )
 
-// pollEvery is how often the file's time of change is looked at.
-const pollEvery = time.Second
+// pollInterval is how often the file is checked for changes.
+const pollInterval = time.Second
 
-// maxFileBytes bounds a workload file: a mistaken path to something huge must
-// not fill memory.
+// maxFileBytes keeps a mistaken path to a huge file from exhausting memory.
 const maxFileBytes = 16 << 20
 
-// Source tells what runs on the node.
+// A Source provides the node's workloads.
 type Source interface {
-	// Get returns the present set, and a channel that is closed once there is
-	// another.
+	// Get returns the current set and a channel that is closed when it is replaced.
 	Get() (*Set, <-chan struct{})
 }
 
-// Follower is a Source that has to run.
-type Follower interface {
+// A Watcher is a Source that is updated by a background loop.
+type Watcher interface {
 	Source
-	// Run follows what runs here until ctx ends.
+	// Run watches for changes until ctx is done.
 	Run(ctx context.Context)
-	// Reload makes Run look again at once. It does not wait.
+	// Reload requests an immediate refresh. It does not block.
 	Reload()
 }
 
-// File is a Source that reads a file.
+// File is a Watcher backed by a YAML file. If the file becomes invalid, File logs
+// the error and keeps the last valid set.
 type File struct {
 	path, node string
 	logger     *slog.Logger
 	reload     chan struct{}
-	refused    atomic.Uint64
+	rejected   atomic.Uint64
 	latest     *Latest
-	// stamp is of the content last looked at. It is Run's once that is called.
+	// stamp identifies the version last read. Run owns it.
 	stamp stamp
 }
 
-// stamp is what shows that a file has changed.
+// stamp holds the file attributes used to detect a change.
 type stamp struct {
 	mod  time.Time
 	size int64
 	ino  any
 }
 
-// Open reads the file at path for the node called node. The error names every
-// problem in it.
+// Open reads the named node's workload file. The error lists every problem in the
+// file.
 func Open(path, node string, logger *slog.Logger) (*File, error) {
 	f := &File{
 		path: path, node: node, logger: logger,
 		reload: make(chan struct{}, 1),
 	}
-	st, err := stampOf(path)
+	st, err := statFile(path)
 	if err != nil {
 		return nil, fileError(path, err)
 	}
@@ -72,28 +71,27 @@ func Open(path, node string, logger *slog.Logger) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.latest, f.stamp = NewLatest(set.locate()), st
+	f.latest, f.stamp = NewLatest(set.resolveNamespaces()), st
 	return f, nil
 }
 
 // Get implements Source.
 func (f *File) Get() (*Set, <-chan struct{}) { return f.latest.Get() }
 
-// Reload makes Run read the file again, changed or not. It does not wait.
+// Reload makes Run reread the file even if it is unchanged. It does not block.
 func (f *File) Reload() {
 	select {
 	case f.reload <- struct{}{}:
-	default: // one is due already
+	default: // already pending
 	}
 }
 
-// Refused counts the times that a changed file was wrong and the old content
-// stayed.
-func (f *File) Refused() uint64 { return f.refused.Load() }
+// Rejected returns the number of reloads that failed because the file was invalid.
+func (f *File) Rejected() uint64 { return f.rejected.Load() }
 
-// Run follows the file until ctx ends.
+// Run watches the file until ctx is done.
 func (f *File) Run(ctx context.Context) {
-	tick := time.NewTicker(pollEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -107,16 +105,16 @@ func (f *File) Run(ctx context.Context) {
 	}
 }
 
-// update reads the file if it has changed or if it is told to, and looks whether the
-// pods are still where they were.
-func (f *File) update(always bool) {
-	st, err := stampOf(f.path)
-	if st == f.stamp && !always {
-		// Unchanged, or still gone and said so before.
-		now, _ := f.latest.Get()
-		if next := now.locate(); next != now {
+// update rereads the file if it changed or force is set, and re-resolves the pods'
+// network namespaces.
+func (f *File) update(force bool) {
+	st, err := statFile(f.path)
+	if st == f.stamp && !force {
+		// The file is unchanged, or still missing and already reported.
+		current, _ := f.latest.Get()
+		if next := current.resolveNamespaces(); next != current {
 			f.latest.Put(next)
-			f.logger.Info("a pod is in another network namespace", "file", f.path)
+			f.logger.Info("pod network namespace changed", "file", f.path)
 		}
 		return
 	}
@@ -128,19 +126,19 @@ func (f *File) update(always bool) {
 	}
 	f.stamp = st
 	if err != nil {
-		f.refused.Add(1)
-		f.logger.Error("workload file is refused, the last good content stays", "file", f.path, "err", err)
+		f.rejected.Add(1)
+		f.logger.Error("invalid workload file; keeping the last valid version", "file", f.path, "err", err)
 		return
 	}
-	f.latest.Put(set.locate())
-	f.logger.Info("workload file was read", "file", f.path, "workloads", len(set.Workloads))
+	f.latest.Put(set.resolveNamespaces())
+	f.logger.Info("workload file loaded", "file", f.path, "workloads", len(set.Workloads))
 }
 
 func (f *File) read() (*Set, error) {
 	st, err := os.Stat(f.path)
 	if err == nil && st.Size() > maxFileBytes {
 		return nil, errs.New(codes.InvalidArgument, config.ReasonInvalid,
-			"%s is larger than %d MiB and cannot be a workload file", f.path, maxFileBytes>>20)
+			"workload file %s exceeds %d MiB", f.path, maxFileBytes>>20)
 	}
 	data, err := os.ReadFile(f.path)
 	if err != nil {
@@ -149,7 +147,7 @@ func (f *File) read() (*Set, error) {
 	return Parse(f.path, f.node, data)
 }
 
-func stampOf(path string) (stamp, error) {
+func statFile(path string) (stamp, error) {
 	st, err := os.Stat(path)
 	if err != nil {
 		return stamp{}, err
@@ -160,7 +158,7 @@ func stampOf(path string) (stamp, error) {
 func fileError(path string, err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return errs.New(codes.NotFound, config.ReasonMissing, "workload file %s does not exist", path).
-			WithHint("make it, or name another one as workloadsFile in the node's configuration")
+			WithHint("create the file, or change workloadsFile in the node configuration")
 	}
 	return errs.New(codes.FailedPrecondition, config.ReasonUnreadable, "%w", fmt.Errorf("read workload file: %w", err))
 }

@@ -10,8 +10,8 @@ import (
 	"trivet/internal/errs"
 )
 
-// FuzzParse: a file is refused with a reason, or every pod in it can be found,
-// has an address and a place, and the next reading gives the same.
+// FuzzParse checks that Parse is deterministic and either fails with a reason or
+// returns valid pods.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(`workloads:
 - namespace: shop
@@ -35,14 +35,14 @@ func FuzzParse(f *testing.F) {
 		set, err := Parse("workloads.yaml", "node-a", data)
 		if err != nil {
 			if e := errs.From(err); e.Code != codes.InvalidArgument || e.Reason == "" {
-				t.Errorf("refused with %s, reason %q: %v", e.Code, e.Reason, err)
+				t.Errorf("Parse() failed with code %s, reason %q: %v", e.Code, e.Reason, err)
 			}
 			return
 		}
 		for _, w := range set.Workloads {
 			for _, p := range w.Pods {
 				if set.Pod(w.Namespace, w.Name, p.UID) != p {
-					t.Errorf("pod %s/%s is not found by its UID %q", w.Namespace, p.Name, p.UID)
+					t.Errorf("pod %s/%s not found by UID %q", w.Namespace, p.Name, p.UID)
 				}
 				if !p.IP.IsValid() || len(p.Containers) == 0 {
 					t.Errorf("pod %s/%s has address %s and %d containers", w.Namespace, p.Name, p.IP, len(p.Containers))
@@ -58,10 +58,10 @@ func FuzzParse(f *testing.F) {
 		}
 		again, err := Parse("workloads.yaml", "node-a", data)
 		if err != nil {
-			t.Fatalf("refused the second time: %v", err)
+			t.Fatalf("second Parse() failed: %v", err)
 		}
 		if diff := cmp.Diff(set.Report(), again.Report(), protocmp.Transform()); diff != "" {
-			t.Errorf("read twice, two results:\n%s", diff)
+			t.Errorf("results differ (-first +second):\n%s", diff)
 		}
 	})
 }

@@ -5,8 +5,8 @@ import (
 	"syscall"
 )
 
-// inode tells a file from one that was renamed over it within the same tick of
-// the clock. The value is only good for comparison.
+// inode returns a comparable value that detects a file replaced within one clock
+// tick.
 func inode(st fs.FileInfo) any {
 	if sys, ok := st.Sys().(*syscall.Stat_t); ok {
 		return sys.Ino

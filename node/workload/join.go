@@ -8,21 +8,21 @@ import (
 	"sync"
 )
 
-// Joined is a Follower that knows what several others know together.
+// Joined is a Watcher that merges several sources.
 type Joined struct {
-	sources []Follower
+	sources []Watcher
 	logger  *slog.Logger
 	latest  *Latest
-	seen    []<-chan struct{} // of the sets that latest began with
+	seen    []<-chan struct{} // change channels of the initial sets
 
-	mu      sync.Mutex
-	doubled map[string]bool // guarded by mu; UIDs that several sources have, as logged
+	mu         sync.Mutex
+	duplicates map[string]bool // guarded by mu; duplicate UIDs already logged
 }
 
-// Join makes one source of several. Of pods with the same UID the earlier source's
-// counts; the others are logged.
-func Join(logger *slog.Logger, sources ...Follower) *Joined {
-	j := &Joined{sources: sources, logger: logger, doubled: map[string]bool{}}
+// Join merges sources. If several report the same pod UID, the first wins and the
+// duplicate is logged.
+func Join(logger *slog.Logger, sources ...Watcher) *Joined {
+	j := &Joined{sources: sources, logger: logger, duplicates: map[string]bool{}}
 	sets := make([]*Set, len(sources))
 	for i, s := range sources {
 		var changed <-chan struct{}
@@ -36,14 +36,14 @@ func Join(logger *slog.Logger, sources ...Follower) *Joined {
 // Get implements Source.
 func (j *Joined) Get() (*Set, <-chan struct{}) { return j.latest.Get() }
 
-// Reload implements Follower.
+// Reload implements Watcher.
 func (j *Joined) Reload() {
 	for _, s := range j.sources {
 		s.Reload()
 	}
 }
 
-// Run implements Follower.
+// Run implements Watcher.
 func (j *Joined) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -56,7 +56,7 @@ func (j *Joined) Run(ctx context.Context) {
 					return
 				case <-changed:
 				}
-				// Its set is at least as new as this channel when they are merged.
+				// Take the channel before merging so that no change is missed.
 				_, changed = s.Get()
 				j.update()
 			}
@@ -64,8 +64,8 @@ func (j *Joined) Run(ctx context.Context) {
 	}
 }
 
-// update merges what the sources say now. One call at a time, so that an older
-// whole cannot replace a newer one.
+// update merges the current sets. The lock keeps an older result from replacing a
+// newer one.
 func (j *Joined) update() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -76,11 +76,11 @@ func (j *Joined) update() {
 	j.latest.Put(j.merge(sets))
 }
 
-// merge is called with mu held, or before anybody else knows j.
+// merge requires that j.mu is held or j is not yet shared.
 func (j *Joined) merge(sets []*Set) *Set {
 	byName := map[[2]string]*Workload{}
-	from := map[string]bool{} // UIDs
-	doubled := map[string]bool{}
+	seen := map[string]bool{} // UIDs
+	duplicates := map[string]bool{}
 	for _, set := range sets {
 		for _, w := range set.Workloads {
 			key := [2]string{w.Namespace, w.Name}
@@ -88,20 +88,20 @@ func (j *Joined) merge(sets []*Set) *Set {
 				byName[key] = &Workload{Namespace: w.Namespace, Name: w.Name, Kind: w.Kind}
 			}
 			for _, p := range w.Pods {
-				if from[p.UID] {
-					doubled[p.UID] = true
-					if !j.doubled[p.UID] {
-						j.logger.Warn("two sources have the same pod, the first one's counts",
+				if seen[p.UID] {
+					duplicates[p.UID] = true
+					if !j.duplicates[p.UID] {
+						j.logger.Warn("pod reported by several sources; using the first",
 							"pod", p.Namespace+"/"+p.Name, "uid", p.UID)
 					}
 					continue
 				}
-				from[p.UID] = true
+				seen[p.UID] = true
 				byName[key].Pods = append(byName[key].Pods, p)
 			}
 		}
 	}
-	j.doubled = doubled
+	j.duplicates = duplicates
 	var out []*Workload
 	for _, w := range byName {
 		if len(w.Pods) > 0 {

@@ -14,8 +14,8 @@ import (
 	"trivet/node/workload"
 )
 
-// follow runs a source until the test ends.
-func follow(t *testing.T, s workload.Follower) {
+// startWatcher runs s until the test ends.
+func startWatcher(t *testing.T, s workload.Watcher) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
@@ -26,8 +26,8 @@ func follow(t *testing.T, s workload.Follower) {
 	t.Cleanup(func() { cancel(); <-ended })
 }
 
-// awaitPods waits until these pods are there, by name.
-func awaitPods(t *testing.T, s workload.Follower, want ...string) *workload.Set {
+// awaitPods waits until s has exactly the named pods.
+func awaitPods(t *testing.T, s workload.Watcher, want ...string) *workload.Set {
 	t.Helper()
 	limit := time.After(20 * time.Second)
 	for {
@@ -49,11 +49,11 @@ func awaitPods(t *testing.T, s workload.Follower, want ...string) *workload.Set 
 	}
 }
 
-func TestSeveralSourcesAreOne(t *testing.T) {
+func TestJoin(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	open := func(name, doc string) workload.Follower {
-		write(t, filepath.Join(dir, name), doc)
+	open := func(name, doc string) workload.Watcher {
+		writeFile(t, filepath.Join(dir, name), doc)
 		f, err := workload.Open(filepath.Join(dir, name), "node-a", slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
@@ -66,28 +66,28 @@ func TestSeveralSourcesAreOne(t *testing.T) {
 	first := open("a", "workloads: [{namespace: shop, name: web, pods: ["+pod("web-1", "u1", "10.0.0.1")+"]}]")
 	second := open("b", "workloads: [{namespace: shop, name: web, pods: ["+pod("web-0", "u0", "10.0.0.2")+", "+pod("web-2", "u1", "10.0.0.3")+"]}]")
 	both := workload.Join(slog.New(slog.DiscardHandler), first, second)
-	// The pod that both have is the first one's.
+	// The first source wins for the duplicate UID.
 	awaitPods(t, both, "web/web-0", "web/web-1")
-	follow(t, both)
-	write(t, filepath.Join(dir, "b"), "workloads: [{namespace: shop, name: api, pods: ["+pod("api-0", "u5", "10.0.0.5")+"]}]")
+	startWatcher(t, both)
+	writeFile(t, filepath.Join(dir, "b"), "workloads: [{namespace: shop, name: api, pods: ["+pod("api-0", "u5", "10.0.0.5")+"]}]")
 	both.Reload()
 	awaitPods(t, both, "api/api-0", "web/web-1")
-	write(t, filepath.Join(dir, "a"), "workloads: []")
+	writeFile(t, filepath.Join(dir, "a"), "workloads: []")
 	both.Reload()
 	awaitPods(t, both, "api/api-0")
 }
 
-func TestPodInAnotherNamespaceIsAnotherPod(t *testing.T) {
+func TestFileDetectsNamespaceChange(t *testing.T) {
 	t.Parallel()
 	netnstest.Require(t)
 	before, after := netnstest.New(t), netnstest.New(t)
 	path := filepath.Join(t.TempDir(), "w")
-	write(t, path, "workloads: [{namespace: shop, name: web, pods: [{name: web-0, ip: 10.0.0.1, netns: "+before.Path+", containers: [{name: app}]}]}]")
+	writeFile(t, path, "workloads: [{namespace: shop, name: web, pods: [{name: web-0, ip: 10.0.0.1, netns: "+before.Path+", containers: [{name: app}]}]}]")
 	f, err := workload.Open(path, "node-a", slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	follow(t, f)
+	startWatcher(t, f)
 	set, changed := f.Get()
 	old := set.Workloads[0].Pods[0]
 	if old.Net.ID != before.NS.ID() {
@@ -102,21 +102,21 @@ func TestPodInAnotherNamespaceIsAnotherPod(t *testing.T) {
 	select {
 	case <-changed:
 	case <-time.After(20 * time.Second):
-		t.Fatal("nobody notices that the pod is elsewhere")
+		t.Fatal("network namespace change not detected")
 	}
 	set, _ = f.Get()
 	now := set.Workloads[0].Pods[0]
 	if now.Net.ID != after.NS.ID() || now.Equal(old) || now.UID != old.UID {
 		t.Errorf("pod is %+v, was %+v", now, old)
 	}
-	// Whoever still means the old one does not get the new one.
+	// A stale Net must not open the new namespace.
 	if ns, err := old.Net.Open(); err == nil {
 		ns.Close()
-		t.Error("the namespace of the old pod was opened, and is another one")
+		t.Error("Open() on the old pod succeeded, want error")
 	}
 }
 
-func write(t *testing.T, path, text string) {
+func writeFile(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

@@ -2,18 +2,18 @@ package workload
 
 import "sync"
 
-// Latest holds the present set of a source, for any number of readers. Make one
-// with NewLatest.
+// Latest publishes a source's current set to any number of readers. Use [NewLatest]
+// to create one.
 type Latest struct {
 	mu      sync.Mutex
 	set     *Set          // guarded by mu
 	changed chan struct{} // guarded by mu; closed when set is replaced
 }
 
-// NewLatest makes a Latest that begins with a set.
+// NewLatest returns a Latest that holds set.
 func NewLatest(set *Set) *Latest { return &Latest{set: set, changed: make(chan struct{})} }
 
-// Get returns the set, and a channel that is closed once there is another.
+// Get implements Source.
 func (l *Latest) Get() (*Set, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -6,34 +6,35 @@ import (
 	"trivet/internal/netns"
 )
 
-// Net says where a pod's sockets live. The zero value says that this is not
-// known: such a pod can only be served by a listener in front of it.
+// Net identifies a pod's network namespace. The zero value means unknown; only the
+// proxy backend can serve such a pod.
 type Net struct {
-	// Path is a file that names the network namespace.
+	// Path is the namespace file, such as /proc/PID/ns/net.
 	Path string `json:"path,omitempty"`
-	// Host stands for the namespace of the node itself.
+	// Host selects the node's own namespace.
 	Host bool `json:"host,omitempty"`
-	// ID is the namespace that Path named when the set was made: a pod that comes
-	// back under the same path is in another one. Zero: it could not be seen.
+	// ID is the namespace that Path referred to when the set was built, or zero if
+	// Path could not be resolved. It distinguishes a recreated pod that reuses the
+	// path.
 	ID netns.ID `json:"id,omitzero"`
 }
 
-// Known tells whether n names a namespace.
+// Known reports whether n identifies a namespace.
 func (n Net) Known() bool { return n.Host || n.Path != "" }
 
-// String returns what a person would call the namespace.
+// String returns the path, "host" or "unknown".
 func (n Net) String() string {
 	switch {
 	case n.Host:
-		return "the host's"
+		return "host"
 	case n.Path == "":
 		return "unknown"
 	}
 	return n.Path
 }
 
-// Open opens the namespace. It fails when the path leads to another one by now:
-// the id of a process that ended may be anybody's.
+// Open opens the namespace. It fails if Path now refers to a different one, for
+// example because the PID was reused.
 func (n Net) Open() (*netns.Handle, error) {
 	if n.Host {
 		return netns.Current()
@@ -44,15 +45,14 @@ func (n Net) Open() (*netns.Handle, error) {
 	}
 	if n.ID != (netns.ID{}) && h.ID() != n.ID {
 		h.Close()
-		return nil, fmt.Errorf("%s is %v by now, the pod was in %v", n.Path, h.ID(), n.ID)
+		return nil, fmt.Errorf("%s now refers to namespace %v, want %v", n.Path, h.ID(), n.ID)
 	}
 	return h, nil
 }
 
-// locate returns the set with each pod's namespace as its path names it now; the
-// set itself if that is what it says. A path that leads nowhere keeps its last
-// meaning, until the pod is back.
-func (s *Set) locate() *Set {
+// resolveNamespaces returns a set with up-to-date namespace IDs, or s itself if
+// none changed. A pod whose path does not resolve keeps its last ID.
+func (s *Set) resolveNamespaces() *Set {
 	moved := false
 	out := make([]*Workload, len(s.Workloads))
 	for i, w := range s.Workloads {

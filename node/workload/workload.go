@@ -7,36 +7,35 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// TCP and UDP are the protocols of a port, as the manager writes them.
+// Port protocols, spelled as in the manager API.
 const (
 	TCP = "TCP"
 	UDP = "UDP"
 )
 
-// Workload is a program that runs here, in one or more pods.
+// A Workload is an application with one or more pods on this node.
 type Workload struct {
 	Namespace, Name, Kind string
 	Pods                  []*Pod
 }
 
-// Pod is one running copy of a workload.
+// A Pod is one replica of a workload.
 type Pod struct {
-	// Namespace and Workload name the workload that the pod belongs to, Kind
-	// is the workload's.
+	// Namespace, Workload and Kind identify the owning workload.
 	Namespace, Workload, Kind string
-	// Name is unique within the namespace, UID on the node.
+	// Name is unique within the namespace. UID is unique on the node.
 	Name, UID string
-	// IP is the address at which others reach the pod.
+	// IP is the pod's primary address.
 	IP netip.Addr
 	// Net is the pod's network namespace.
 	Net        Net
 	Containers []Container
-	// Refusal is why the pod cannot be intercepted, for people to read; "" if it can.
+	// Refusal, if not empty, explains to users why the pod cannot be intercepted.
 	Refusal string
 }
 
-// Equal tells whether an agent of p can serve o too: nothing but its containers'
-// processes may differ, and those only if their source follows them.
+// Equal reports whether an agent for p can also serve o. A container restart
+// tracked by a shared [Process] is not a difference.
 func (p *Pod) Equal(o *Pod) bool {
 	if p == nil || o == nil {
 		return p == o
@@ -51,12 +50,12 @@ type Port struct {
 	Name     string
 	Number   uint16
 	Protocol string
-	// Listen and App are set for a port that can be served without stealing:
-	// visitors connect to Listen, the app itself is at App.
+	// Listen and App configure the proxy backend: the node accepts connections on
+	// Listen and forwards them to the application at App.
 	Listen, App netip.AddrPort
 }
 
-// Set is everything that runs here at one moment.
+// A Set is a snapshot of the node's workloads.
 type Set struct {
 	// Workloads are sorted by namespace and name, pods by name.
 	Workloads []*Workload
@@ -64,8 +63,7 @@ type Set struct {
 	pods map[string]*Pod
 }
 
-// NewSet makes a set, which owns the workloads from then on. The pods' UIDs have to
-// be unique.
+// NewSet returns a Set that takes ownership of workloads. Pod UIDs must be unique.
 func NewSet(workloads []*Workload) *Set {
 	sortSet(workloads)
 	s := &Set{Workloads: workloads, pods: map[string]*Pod{}}
@@ -77,7 +75,7 @@ func NewSet(workloads []*Workload) *Set {
 	return s
 }
 
-// Pod returns the pod with that UID if it belongs to that workload, else nil.
+// Pod returns the named workload's pod with the given UID, or nil.
 func (s *Set) Pod(namespace, name, uid string) *Pod {
 	p := s.pods[uid]
 	if p == nil || p.Namespace != namespace || p.Workload != name {
@@ -86,16 +84,15 @@ func (s *Set) Pod(namespace, name, uid string) *Pod {
 	return p
 }
 
-// Equal tells whether the same pods are in both sets.
+// Equal reports whether both sets contain equal pods.
 func (s *Set) Equal(o *Set) bool {
 	return slices.EqualFunc(s.Workloads, o.Workloads, func(a, b *Workload) bool {
 		return a.Namespace == b.Namespace && a.Name == b.Name && a.Kind == b.Kind && slices.EqualFunc(a.Pods, b.Pods, (*Pod).Equal)
 	})
 }
 
-// Report returns the set as the manager wants to hear it. Environments stay
-// here: only the owner of an intercept may see one, and gets it from the
-// agent.
+// Report converts the set for the manager. It omits environments, which the agent
+// sends only to the owner of an intercept.
 func (s *Set) Report() []*commandv1.WorkloadReport {
 	out := make([]*commandv1.WorkloadReport, 0, len(s.Workloads))
 	for _, w := range s.Workloads {

@@ -21,11 +21,12 @@ import (
 	"trivet/internal/errs"
 	"trivet/node/workload"
 	commandv1 "trivet/proto/trivet/command/v1"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const good = `
+const validFile = `
 workloads:
 - namespace: default
   name: web
@@ -65,7 +66,7 @@ func parse(t *testing.T, node, doc string) *workload.Set {
 
 func TestReportIsSortedAndComplete(t *testing.T) {
 	t.Parallel()
-	set := parse(t, "node-a", good)
+	set := parse(t, "node-a", validFile)
 	got := set.Report()
 	port := func(name string, n int32, proto string) *commandv1.ContainerPort {
 		return &commandv1.ContainerPort{Name: name, Port: n, Protocol: proto}
@@ -88,9 +89,9 @@ func TestReportIsSortedAndComplete(t *testing.T) {
 	}
 }
 
-func TestPodsAreWhereTheFileSays(t *testing.T) {
+func TestParseNetworkLocation(t *testing.T) {
 	t.Parallel()
-	set := parse(t, "node-a", good)
+	set := parse(t, "node-a", validFile)
 	pods := map[string]workload.Net{}
 	for _, w := range set.Workloads {
 		for _, p := range w.Pods {
@@ -108,23 +109,23 @@ func TestPodsAreWhereTheFileSays(t *testing.T) {
 		t.Errorf("pod is %v", p)
 	}
 	if set.Pod("default", "api", "given") != nil || set.Pod("default", "web", "none") != nil {
-		t.Error("a pod is found that is not there")
+		t.Error("Pod() returned a pod for the wrong workload or UID")
 	}
 }
 
-func TestUIDsAreStableAndTheNodesOwn(t *testing.T) {
+func TestPodUIDIsStablePerNode(t *testing.T) {
 	t.Parallel()
-	uid := func(node string) string { return parse(t, node, good).Workloads[1].Pods[0].UID }
+	uid := func(node string) string { return parse(t, node, validFile).Workloads[1].Pods[0].UID }
 	first := uid("node-a")
 	if again := uid("node-a"); first != again {
-		t.Error("the same pod has another UID the next time")
+		t.Error("generated UID is not stable")
 	}
 	if first == uid("node-b") {
 		t.Error("pods of two nodes have the same UID")
 	}
 }
 
-func TestProblemsAreNamedTogether(t *testing.T) {
+func TestParseErrors(t *testing.T) {
 	t.Parallel()
 	pod := func(body string) string {
 		return "workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}], " + body + "}]}]"
@@ -133,41 +134,41 @@ func TestProblemsAreNamedTogether(t *testing.T) {
 		return "workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c, ports: [" + body + "]}]}]}]"
 	}
 	tests := map[string]struct{ doc, want string }{
-		"nothing of a workload": {
+		"empty workload": {
 			"workloads: [{}]",
 			"workloads[0].namespace: missing; workloads[0].name: missing; workloads[0].pods: at least one pod is needed",
 		},
-		"nothing of a pod": {
+		"empty pod": {
 			"workloads: [{namespace: a, name: w, pods: [{}]}]",
 			"workloads[0].pods[0].name: missing; workloads[0].pods[0].ip: missing; workloads[0].pods[0].containers: at least one container is needed",
 		},
 		"names": {
 			"workloads: [{namespace: A, name: w_, kind: 1x, pods: [{name: -p, uid: a/b, ip: 10.0.0.1, netns: /x, containers: [{name: C}]}]}]",
-			`workloads[0].namespace: "A" is not a name of lower case letters`,
+			`workloads[0].namespace: "A" is not a valid name (lowercase letters`,
 		},
-		"address":          {pod("ip: 10.0.0"), `key "ip" already set`},
-		"bad address":      {strings.Replace(pod("uid: u"), "10.0.0.1", "10.0.0", 1), `ip: "10.0.0" is not an IP address`},
-		"two places":       {pod("pid: 3"), "workloads[0].pods[0]: netns and pid exclude each other"},
-		"three places":     {pod("pid: 3, hostNetwork: true"), "netns and pid and hostNetwork exclude each other"},
-		"relative netns":   {strings.Replace(pod("uid: u"), "/x", "x", 1), `netns: "x" is not an absolute path`},
-		"pid":              {pod("pid: -1"), "pid: -1 is not a process id"},
-		"port":             {port("{port: 70000}"), "ports[0].port: 70000 is not between 1 and 65535"},
-		"no port":          {port("{name: http}"), "ports[0].port: 0 is not between 1 and 65535"},
-		"protocol":         {port("{port: 1, protocol: SCTP}"), `protocol: "SCTP" is neither TCP nor UDP`},
-		"listen alone":     {port(`{port: 1, listen: "127.0.0.1:1"}`), "listen and app belong together"},
-		"listen is app":    {port(`{port: 1, listen: "127.0.0.1:1", app: "127.0.0.1:1"}`), "listen and app are the same address"},
-		"listen of udp":    {port(`{port: 1, protocol: UDP, listen: "127.0.0.1:1", app: "127.0.0.1:2"}`), "listen works for TCP only"},
-		"listen is a name": {port(`{port: 1, listen: "localhost:1", app: "127.0.0.1:2"}`), `listen: "localhost:1" is not an address with a port`},
-		"no place at all": {
+		"address":                    {pod("ip: 10.0.0"), `key "ip" already set`},
+		"bad address":                {strings.Replace(pod("uid: u"), "10.0.0.1", "10.0.0", 1), `ip: "10.0.0" is not an IP address`},
+		"netns and pid":              {pod("pid: 3"), "workloads[0].pods[0]: netns and pid are mutually exclusive"},
+		"netns, pid and hostNetwork": {pod("pid: 3, hostNetwork: true"), "netns and pid and hostNetwork are mutually exclusive"},
+		"relative netns":             {strings.Replace(pod("uid: u"), "/x", "x", 1), `netns: "x" is not an absolute path`},
+		"pid":                        {pod("pid: -1"), "pid: -1 is not a process id"},
+		"port":                       {port("{port: 70000}"), "ports[0].port: 70000 is not between 1 and 65535"},
+		"no port":                    {port("{name: http}"), "ports[0].port: 0 is not between 1 and 65535"},
+		"protocol":                   {port("{port: 1, protocol: SCTP}"), `protocol: "SCTP" is neither TCP nor UDP`},
+		"listen alone":               {port(`{port: 1, listen: "127.0.0.1:1"}`), "listen and app must be set together"},
+		"listen is app":              {port(`{port: 1, listen: "127.0.0.1:1", app: "127.0.0.1:1"}`), "listen and app are the same address"},
+		"listen with UDP":            {port(`{port: 1, protocol: UDP, listen: "127.0.0.1:1", app: "127.0.0.1:2"}`), "listen works for TCP only"},
+		"listen is a name":           {port(`{port: 1, listen: "localhost:1", app: "127.0.0.1:2"}`), `listen: "localhost:1" is not an address with a port`},
+		"no network location": {
 			strings.Replace(port("{port: 1}"), "netns: /x, ", "", 1),
 			"ports[0]: the pod has no netns, pid or hostNetwork, so the port needs listen and app",
 		},
-		"port twice":      {port("{port: 1}, {port: 1, protocol: tcp}"), `ports[1].port: port "1/TCP" is there already`},
-		"variable":        {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c, env: {a=b: c}}]}]}]", `env: "a=b" is not a name of a variable`},
+		"port twice":      {port("{port: 1}, {port: 1, protocol: tcp}"), `ports[1].port: port "1/TCP" is already defined`},
+		"variable":        {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c, env: {a=b: c}}]}]}]", `env: "a=b" is not a valid variable name`},
 		"unknown key":     {pod("netnss: y"), `workloads[0].pods[0].netnss: unknown key; did you mean "netns"?`},
-		"workload twice":  {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}, {namespace: a, name: w, pods: [{name: q, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]", `workloads[1]: workload "a/w" is there already, at workloads[0]`},
-		"uid twice":       {"workloads: [{namespace: a, name: w, pods: [{name: p, uid: u, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}, {name: q, uid: u, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]", `pods[1].uid: uid "u" is there already`},
-		"container twice": {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}, {name: c}]}]}]", `containers[1].name: container "c" is there already`},
+		"workload twice":  {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}, {namespace: a, name: w, pods: [{name: q, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]", `workloads[1]: workload "a/w" is already defined at workloads[0]`},
+		"uid twice":       {"workloads: [{namespace: a, name: w, pods: [{name: p, uid: u, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}, {name: q, uid: u, ip: 10.0.0.1, netns: /x, containers: [{name: c}]}]}]", `pods[1].uid: uid "u" is already defined`},
+		"container twice": {"workloads: [{namespace: a, name: w, pods: [{name: p, ip: 10.0.0.1, netns: /x, containers: [{name: c}, {name: c}]}]}]", `containers[1].name: container "c" is already defined`},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -178,13 +179,13 @@ func TestProblemsAreNamedTogether(t *testing.T) {
 				t.Fatalf("error is %v", err)
 			}
 			if !strings.HasPrefix(e.Message, "w.yaml: ") || !strings.Contains(e.Message, tt.want) {
-				t.Errorf("message is\n%s\nwant in it\n%s", e.Message, tt.want)
+				t.Errorf("message:\n%s\nwant substring:\n%s", e.Message, tt.want)
 			}
 		})
 	}
 }
 
-func TestEnvironmentIsTheProcesssAndTheFiles(t *testing.T) {
+func TestEnvironmentMergesProcessAndFile(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command("sleep", "60")
 	cmd.Env = []string{"COLOUR=red", "SIZE=big", "EMPTY="}
@@ -195,7 +196,7 @@ func TestEnvironmentIsTheProcesssAndTheFiles(t *testing.T) {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	})
-	doc := strings.Replace(good, "env: {COLOUR: blue}", "env: {COLOUR: blue}\n      pid: "+strconv.Itoa(cmd.Process.Pid), 1)
+	doc := strings.Replace(validFile, "env: {COLOUR: blue}", "env: {COLOUR: blue}\n      pid: "+strconv.Itoa(cmd.Process.Pid), 1)
 	app := parse(t, "node-a", doc).Workloads[1].Pods[0].Containers[0]
 	// Between fork and exec the process still has its parent's environment.
 	var env map[string]string
@@ -214,11 +215,11 @@ func TestEnvironmentIsTheProcesssAndTheFiles(t *testing.T) {
 	gone := parse(t, "node-a", strings.Replace(doc, strconv.Itoa(cmd.Process.Pid), "999999999", 1))
 	env, err := gone.Workloads[1].Pods[0].Containers[0].Environment()
 	if err == nil || env["COLOUR"] != "blue" {
-		t.Errorf("environment of a process that is gone is %v, %v", env, err)
+		t.Errorf("Environment() of an exited process = %v, %v; want declared variables and an error", env, err)
 	}
 }
 
-func TestFileIsFollowed(t *testing.T) {
+func TestFileReload(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "workloads.yaml")
 	write := func(doc string) {
@@ -232,9 +233,9 @@ func TestFileIsFollowed(t *testing.T) {
 	}
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
 	if _, err := workload.Open(path, "node-a", logger); errs.Reason(err) != config.ReasonMissing {
-		t.Errorf("a file that is not there: %v", err)
+		t.Errorf("Open() of a missing file = %v", err)
 	}
-	write(good)
+	write(validFile)
 	f, err := workload.Open(path, "node-a", logger)
 	if err != nil {
 		t.Fatal(err)
@@ -248,25 +249,21 @@ func TestFileIsFollowed(t *testing.T) {
 		select {
 		case <-changed:
 		case <-time.After(20 * time.Second):
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 
 	_, changed := f.Get()
 	write("workloads: []")
-	await("the change of the file", changed)
+	await("the first change", changed)
 	set, changed := f.Get()
 	if len(set.Workloads) != 0 {
 		t.Errorf("set is %v", set.Workloads)
 	}
-	// A file that is wrong changes nothing, and is followed on.
+	// An invalid file is counted and does not stop the watcher.
 	write("workloads: [")
-	for limit := time.Now().Add(20 * time.Second); f.Refused() == 0; time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(limit) {
-			t.Fatal("a wrong file is not counted")
-		}
-	}
-	write(good)
+	wait.Until(t, "invalid file is counted", func() bool { return f.Rejected() > 0 })
+	write(validFile)
 	await("the next change", changed)
 	set, changed = f.Get()
 	if len(set.Workloads) != 2 {

@@ -40,7 +40,7 @@ func explain(err error) error {
 	case err == nil || errors.As(err, &known):
 		return err
 	case errdefs.IsUnavailable(err):
-		return errs.New(codes.Unavailable, ReasonStore, "containerd does not answer: %w", err).
+		return errs.New(codes.Unavailable, ReasonStore, "containerd unreachable: %w", err).
 			WithHint("see whether it runs on the node, and at the address that the node's configuration has")
 	case errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded):
 		return err

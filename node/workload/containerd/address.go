@@ -8,15 +8,15 @@ import (
 	"trivet/node/workload"
 )
 
-// addressOf returns the address at which others reach a network namespace, as its
-// interfaces have it: the first one for IPv4, else for IPv6; none if there is none
-// yet, or the namespace has gone.
-func (s *Source) addressOf(r *record) netip.Addr {
-	place := workload.Net{Path: r.netPath(), ID: r.Net}
-	if r.Net == s.home {
-		place = workload.Net{Host: true}
+// lookupAddress returns the first global IPv4 address in r's network namespace, or
+// else the first IPv6 address. It returns the zero Addr if none is assigned or the
+// namespace is gone.
+func (s *Source) lookupAddress(r *record) netip.Addr {
+	podNet := workload.Net{Path: r.netPath(), ID: r.Net}
+	if r.Net == s.hostNet {
+		podNet = workload.Net{Host: true}
 	}
-	ns, err := place.Open()
+	ns, err := podNet.Open()
 	if err != nil {
 		return netip.Addr{}
 	}
@@ -26,12 +26,12 @@ func (s *Source) addressOf(r *record) netip.Addr {
 		found, err = firstAddress()
 		return err
 	}); err != nil {
-		s.cfg.Logger.Warn("addresses of a container are not known", "container", r.String(), "err", err)
+		s.cfg.Logger.Warn("cannot list container addresses", "container", r.String(), "err", err)
 	}
 	return found
 }
 
-// firstAddress makes its sockets on the calling goroutine.
+// firstAddress inspects the network namespace of the calling thread.
 func firstAddress() (netip.Addr, error) {
 	all, err := net.Interfaces()
 	if err != nil {
@@ -61,8 +61,8 @@ func firstAddress() (netip.Addr, error) {
 	return v6, nil
 }
 
-// homeNetwork is the namespace that this process is in.
-func homeNetwork() (netns.ID, error) {
+// currentNetns returns the network namespace of this process.
+func currentNetns() (netns.ID, error) {
 	h, err := netns.Current()
 	if err != nil {
 		return netns.ID{}, err

@@ -2,6 +2,7 @@ package containerd
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -11,72 +12,71 @@ import (
 	"trivet/node/workload"
 )
 
-// refusedHost is what the owner of an intercept reads.
-const refusedHost = "it is in its host's network, where an intercept would take the port from everybody on the node; " +
-	"the node's configuration can allow that (containerd.hostNetwork)"
+// hostNetworkRefusal is shown to the user who requests the intercept.
+const hostNetworkRefusal = "it uses the host network, where an intercept would affect the whole node; " +
+	"set containerd.hostNetwork in the node configuration to allow this"
 
-// state is what becomes of a container.
+// state classifies a container for the trivet_node_containers metric.
 type state string
 
 const (
-	// stateServed: it can be intercepted.
+	// The container can be intercepted.
 	stateServed state = "served"
-	// stateRefused: it is shown, and cannot be.
+	// The container is listed but cannot be intercepted.
 	stateRefused state = "refused"
-	// stateUnusable: its labels, its name or its place cannot be used.
+	// The container has invalid or conflicting labels.
 	stateUnusable state = "unusable"
-	// stateUnnamed: nothing says what it is.
+	// The container has no identifying labels.
 	stateUnnamed state = "unnamed"
-	// stateNoAddress: its network has no address yet.
+	// The container has no IP address yet.
 	stateNoAddress state = "no_address"
 )
 
 var states = []state{stateServed, stateRefused, stateUnusable, stateUnnamed, stateNoAddress}
 
-// assembler makes pods of containers. What it does follows from its fields and the
-// records alone.
+// assembler groups containers into pods. It does no I/O of its own.
 type assembler struct {
 	node string
-	// home is the host's network namespace; allowHost: its pods may be intercepted.
-	home      netns.ID
+	// hostNet is the host's network namespace. Its pods can be intercepted only if
+	// allowHost is set.
+	hostNet   netns.ID
 	allowHost bool
-	// address finds the address of the network that a container is in.
+	// address returns a container's IP address.
 	address func(*record) netip.Addr
-	// process returns that of a container in a pod, the same one for as long as the pod
-	// is the same.
+	// process returns a container's Process, which is stable for the life of the pod.
 	process func(pod, container string, net netns.ID) *workload.Process
 
 	states   map[state]int
 	problems map[key]error
 	targets  map[target]*record
-	// restarted: a container has another process than before.
+	// restarted is set if any container's main process changed.
 	restarted bool
 	uids      map[string]bool
 	byName    map[[2]string]*workload.Workload
 }
 
-// target is a container as an intercept names it.
+// target identifies a container by pod UID and name, as an intercept does.
 type target struct{ uid, container string }
 
-// assemble makes the set. Afterwards states, problems and targets say what became of
-// the containers.
+// assemble builds a Set from records and fills in a.states, a.problems and
+// a.targets.
 func (a *assembler) assemble(records []*record) *workload.Set {
 	a.states, a.problems, a.targets = map[state]int{}, map[key]error{}, map[target]*record{}
 	a.uids, a.byName = map[string]bool{}, map[[2]string]*workload.Workload{}
-	groups := a.group(records)
-	// Of two pods with the same name the one that came last is the one that stays.
-	slices.SortFunc(groups, func(x, y []*record) int { return -older(x[0], y[0]) })
+	groups := a.groupByPod(records)
+	// The newest pod wins a name conflict.
+	slices.SortFunc(groups, func(x, y []*record) int { return -compareAge(x[0], y[0]) })
 	for _, g := range groups {
-		a.states[a.add(g)] += running(g)
+		a.states[a.addPod(g)] += countRunning(g)
 	}
 	return workload.NewSet(slices.Collect(maps.Values(a.byName)))
 }
 
-func older(x, y *record) int {
+func compareAge(x, y *record) int {
 	return cmp.Or(x.Created.Compare(y.Created), cmp.Compare(x.Namespace, y.Namespace), cmp.Compare(x.ID, y.ID))
 }
 
-func running(group []*record) (n int) {
+func countRunning(group []*record) (n int) {
 	for _, r := range group {
 		if r.PID != 0 && r.Labels[criKind] != criSandbox {
 			n++
@@ -85,18 +85,18 @@ func running(group []*record) (n int) {
 	return n
 }
 
-// group returns the containers of each pod, the oldest first: the one that holds the
-// network, in a pod of Kubernetes.
-func (a *assembler) group(records []*record) [][]*record {
+// groupByPod returns the containers of each running pod. The first in each group
+// owns the network namespace.
+func (a *assembler) groupByPod(records []*record) [][]*record {
 	byPod := map[string][]*record{}
-	for _, r := range slices.SortedFunc(slices.Values(records), older) {
+	for _, r := range slices.SortedFunc(slices.Values(records), compareAge) {
 		uid := r.Labels[criPodUID]
 		switch {
 		case uid != "" && (r.PID != 0 || r.Labels[criKind] != criSandbox):
-			// With those that do not run: one that starts again is no other pod.
+			// Include stopped containers, so that a restart does not change the pod.
 			byPod["pod "+uid] = append(byPod["pod "+uid], r)
 		case uid != "" || r.PID == 0:
-		case r.Net == a.home:
+		case r.Net == a.hostNet:
 			byPod["container "+r.String()] = []*record{r}
 		default:
 			id := "net " + r.Net.String()
@@ -105,8 +105,8 @@ func (a *assembler) group(records []*record) [][]*record {
 	}
 	var out [][]*record
 	for _, g := range byPod {
-		// The sandbox's network is the pod's, whatever was made first.
-		slices.SortStableFunc(g, func(x, y *record) int { return cmp.Compare(rank(x), rank(y)) })
+		// The sandbox owns the network regardless of creation order.
+		slices.SortStableFunc(g, func(x, y *record) int { return cmp.Compare(networkRank(x), networkRank(y)) })
 		if g[0].PID != 0 {
 			out = append(out, g)
 		}
@@ -114,7 +114,7 @@ func (a *assembler) group(records []*record) [][]*record {
 	return out
 }
 
-func rank(r *record) int {
+func networkRank(r *record) int {
 	switch {
 	case r.PID != 0 && r.Labels[criKind] == criSandbox:
 		return 0
@@ -124,51 +124,51 @@ func rank(r *record) int {
 	return 2
 }
 
-// add makes a pod of its containers and says what became of them.
-func (a *assembler) add(group []*record) state {
-	holder := group[0]
+// addPod builds a pod from group and returns the state of its containers.
+func (a *assembler) addPod(group []*record) state {
+	owner := group[0]
 	id, named := identity{}, false
 	podLabels := map[string]string{}
-	if holder.Labels[criKind] == criSandbox {
-		podLabels = holder.Labels
+	if owner.Labels[criKind] == criSandbox {
+		podLabels = owner.Labels
 	}
 	for _, r := range group {
-		if id, named = identify(a.node, r, merged(podLabels, r.Labels)); named {
+		if id, named = identifyPod(a.node, r, mergeLabels(podLabels, r.Labels)); named {
 			break
 		}
 	}
 	if !named {
 		return stateUnnamed
 	}
-	refuse := func(err error) state {
-		a.problems[holder.key] = err
+	reject := func(err error) state {
+		a.problems[owner.key] = err
 		return stateUnusable
 	}
-	if err := id.check(); err != nil {
-		return refuse(err)
+	if err := id.validate(); err != nil {
+		return reject(err)
 	}
 	if a.uids[id.uid] {
-		return refuse(wrong("another container is pod %s of %s by now", id.pod, id.namespace))
+		return reject(fmt.Errorf("pod %s in namespace %s was replaced by a newer container", id.pod, id.namespace))
 	}
 	pod := &workload.Pod{
 		Namespace: id.namespace, Workload: id.workload, Kind: id.kind, Name: id.pod, UID: id.uid,
-		Net: workload.Net{Path: holder.netPath(), ID: holder.Net},
+		Net: workload.Net{Path: owner.netPath(), ID: owner.Net},
 	}
 	result := stateServed
-	if holder.Net == a.home {
+	if owner.Net == a.hostNet {
 		pod.Net = workload.Net{Host: true}
 		if !a.allowHost {
-			pod.Refusal, result = refusedHost, stateRefused
+			pod.Refusal, result = hostNetworkRefusal, stateRefused
 		}
 	}
-	if pod.IP = a.address(holder); !pod.IP.IsValid() {
+	if pod.IP = a.address(owner); !pod.IP.IsValid() {
 		return stateNoAddress
 	}
-	if err := a.fill(pod, podLabels, group); err != nil {
-		return refuse(err)
+	if err := a.addContainers(pod, podLabels, group); err != nil {
+		return reject(err)
 	}
 	if len(pod.Containers) == 0 {
-		return stateNoAddress // only the sandbox is there
+		return stateNoAddress // only the sandbox has started
 	}
 	a.uids[id.uid] = true
 	name := [2]string{id.namespace, id.workload}
@@ -180,8 +180,8 @@ func (a *assembler) add(group []*record) state {
 	return result
 }
 
-// fill adds the pod's containers.
-func (a *assembler) fill(pod *workload.Pod, podLabels map[string]string, group []*record) error {
+// addContainers adds the containers of group to pod.
+func (a *assembler) addContainers(pod *workload.Pod, podLabels map[string]string, group []*record) error {
 	latest := map[string]*record{}
 	for _, r := range group {
 		if r.Labels[criKind] == criSandbox {
@@ -189,14 +189,14 @@ func (a *assembler) fill(pod *workload.Pod, podLabels map[string]string, group [
 		}
 		own := a.containerName(r)
 		name := own
-		// Those of Kubernetes come again under the same name, with the old one beside
-		// them for a while; others that share a network may have the same name.
+		// Kubernetes keeps a restarted container's predecessor for a while under the
+		// same name. Elsewhere, equal names are distinct containers and get a suffix.
 		before := latest[name]
 		if before != nil && r.Labels[criContainer] == "" {
 			for n := 2; latest[name] != nil; n++ {
 				name = own + "-" + strconv.Itoa(n)
 			}
-		} else if before != nil && (before.PID != 0 || older(r, before) < 0) {
+		} else if before != nil && (before.PID != 0 || compareAge(r, before) < 0) {
 			continue
 		}
 		latest[name] = r
@@ -206,17 +206,17 @@ func (a *assembler) fill(pod *workload.Pod, podLabels map[string]string, group [
 		r := latest[name]
 		labels := r.Labels
 		if len(latest) == 1 {
-			labels = merged(podLabels, r.Labels) // the pod's can only mean this one
+			labels = mergeLabels(podLabels, r.Labels) // pod labels are unambiguous
 		}
-		ports, err := portsOf(labels, r.Ports)
+		ports, err := mergePorts(labels, r.Ports)
 		if err != nil {
 			return err
 		}
 		if r.PID == 0 && len(ports) == 0 {
-			continue // it has done its work
+			continue // completed, such as an init container
 		}
 		if !workload.IsName(name) {
-			return wrong("the container's name %q is not one of lower case letters, digits and dashes", name)
+			return fmt.Errorf("invalid container name %q: use lowercase letters, digits and dashes", name)
 		}
 		ports = slices.DeleteFunc(ports, func(p workload.Port) bool {
 			port := [2]string{strconv.Itoa(int(p.Number)), p.Protocol}
@@ -233,19 +233,19 @@ func (a *assembler) fill(pod *workload.Pod, podLabels map[string]string, group [
 	return nil
 }
 
-// containerName is the same in all pods of a workload: an intercept is of a port of a
-// container, whichever pod that is in.
+// containerName returns a name that is the same in all replicas, because an
+// intercept selects its container by name.
 func (a *assembler) containerName(r *record) string {
 	if name := cmp.Or(r.Labels[LabelContainer], r.Labels[criContainer]); name != "" {
 		return name
 	}
-	if id, named := identify(a.node, r, r.Labels); named {
+	if id, named := identifyPod(a.node, r, r.Labels); named {
 		return id.workload
 	}
-	return clean(r.ID)
+	return sanitizeName(r.ID)
 }
 
-func merged(a, b map[string]string) map[string]string {
+func mergeLabels(a, b map[string]string) map[string]string {
 	out := maps.Clone(a)
 	if out == nil {
 		out = map[string]string{}

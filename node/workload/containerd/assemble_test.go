@@ -14,11 +14,11 @@ import (
 	"trivet/node/workload"
 )
 
-const home = 1
+const hostNet = 1
 
-// rec makes a record of a container that runs in the network namespace n; 0: it does
-// not run.
-func rec(namespace, id string, n int, labels ...string) *record {
+// testRecord returns a container running in network namespace n, or a stopped one
+// if n is 0.
+func testRecord(namespace, id string, n int, labels ...string) *record {
 	r := &record{key: key{namespace, id}, Labels: map[string]string{}, Created: time.Unix(100, 0)}
 	if n != 0 {
 		r.PID, r.Net = 1000+n, netns.ID{Dev: 4, Ino: uint64(n)}
@@ -30,32 +30,32 @@ func rec(namespace, id string, n int, labels ...string) *record {
 	return r
 }
 
-func (r *record) at(second int64) *record {
+func (r *record) withCreated(second int64) *record {
 	r.Created = time.Unix(second, 0)
 	return r
 }
 
-func (r *record) serving(ports ...workload.Port) *record {
+func (r *record) withPorts(ports ...workload.Port) *record {
 	r.Ports = ports
 	return r
 }
 
-func (r *record) called(name string) *record {
+func (r *record) withName(name string) *record {
 	r.Name = name
 	return r
 }
 
-// pod writes labels as the CRI does.
-func pod(name, uid string, more ...string) []string {
+// criLabels returns the labels that the CRI sets for a pod in namespace "shop".
+func criLabels(name, uid string, more ...string) []string {
 	return append([]string{criPodNamespace + "=shop", criPodName + "=" + name, criPodUID + "=" + uid}, more...)
 }
 
-func web(n uint16) workload.Port {
+func httpPort(n uint16) workload.Port {
 	return workload.Port{Name: "http", Number: n, Protocol: workload.TCP}
 }
 
-// text is how a test writes a set.
-func text(set *workload.Set) []string {
+// formatPods returns one line per pod.
+func formatPods(set *workload.Set) []string {
 	var out []string
 	for _, w := range set.Workloads {
 		for _, p := range w.Pods {
@@ -80,7 +80,7 @@ func text(set *workload.Set) []string {
 
 func newAssembler() *assembler {
 	return &assembler{
-		node: "node-a", home: netns.ID{Dev: 4, Ino: home},
+		node: "node-a", hostNet: netns.ID{Dev: 4, Ino: hostNet},
 		address: func(r *record) netip.Addr {
 			if r.Net.Ino == 99 {
 				return netip.Addr{}
@@ -91,55 +91,55 @@ func newAssembler() *assembler {
 	}
 }
 
-func TestPodsAreMadeOfContainers(t *testing.T) {
+func TestAssemble(t *testing.T) {
 	t.Parallel()
 	sandbox := func(uid string, n int, labels ...string) *record {
-		return rec("k8s.io", "sandbox-"+uid, n, append(pod("", uid, criKind+"=sandbox"), labels...)...).at(1)
+		return testRecord("k8s.io", "sandbox-"+uid, n, append(criLabels("", uid, criKind+"=sandbox"), labels...)...).withCreated(1)
 	}
 	tests := map[string]struct {
 		records []*record
 		want    []string
 		states  map[state]int
 	}{
-		"labels of trivet": {
-			[]*record{rec("default", "web_1", 5, "trivet/workload=web", "trivet/port.http=8080", "trivet/port.dns=53/udp")},
+		"trivet labels": {
+			[]*record{testRecord("default", "web_1", 5, "trivet/workload=web", "trivet/port.http=8080", "trivet/port.dns=53/udp")},
 			[]string{"Deployment web.default: web-1 at 10.0.0.5, web 1005 dns:53/UDP http:8080/TCP"},
 			map[state]int{stateServed: 1},
 		},
-		"all labels of trivet": {
-			[]*record{rec("default", "x", 5, "trivet/workload=web", "trivet/namespace=shop", "trivet/kind=StatefulSet", "trivet/pod=web-0.a", "trivet/container=app")},
+		"all trivet labels": {
+			[]*record{testRecord("default", "x", 5, "trivet/workload=web", "trivet/namespace=shop", "trivet/kind=StatefulSet", "trivet/pod=web-0.a", "trivet/container=app")},
 			[]string{"StatefulSet web.shop: web-0.a at 10.0.0.5, app 1005"},
 			map[state]int{stateServed: 1},
 		},
-		"nothing said": {[]*record{rec("default", "x", 5)}, nil, map[state]int{stateUnnamed: 1}},
+		"no labels": {[]*record{testRecord("default", "x", 5)}, nil, map[state]int{stateUnnamed: 1}},
 		"one network, two containers": {
-			[]*record{rec("default", "side", 5).at(200), rec("default", "web", 5, "trivet/workload=web")},
+			[]*record{testRecord("default", "side", 5).withCreated(200), testRecord("default", "web", 5, "trivet/workload=web")},
 			[]string{"Deployment web.default: web at 10.0.0.5, side 1005, web 1005"},
 			map[state]int{stateServed: 2},
 		},
 		"Deployment": {
 			[]*record{
-				sandbox("u1", 5, pod("api-5d9c-x2x4z", "u1", "pod-template-hash=5d9c")...),
-				rec("k8s.io", "c1", 5, pod("api-5d9c-x2x4z", "u1", criContainer+"=app")...).serving(web(80)),
-				rec("k8s.io", "c0", 0, pod("api-5d9c-x2x4z", "u1", criContainer+"=init")...),
+				sandbox("u1", 5, criLabels("api-5d9c-x2x4z", "u1", "pod-template-hash=5d9c")...),
+				testRecord("k8s.io", "c1", 5, criLabels("api-5d9c-x2x4z", "u1", criContainer+"=app")...).withPorts(httpPort(80)),
+				testRecord("k8s.io", "c0", 0, criLabels("api-5d9c-x2x4z", "u1", criContainer+"=init")...),
 			},
 			[]string{"Deployment api.shop: api-5d9c-x2x4z at 10.0.0.5, app 1005 http:80/TCP"},
 			map[state]int{stateServed: 1},
 		},
-		"StatefulSet whose container starts again": {
+		"StatefulSet with a restarting container": {
 			[]*record{
-				sandbox("u1", 5, pod("db-12", "u1", "statefulset.kubernetes.io/pod-name=db-12", "controller-revision-hash=db-77")...),
-				rec("k8s.io", "c1", 0, pod("db-12", "u1", criContainer+"=app")...).serving(web(80)),
-				rec("k8s.io", "c2", 0, pod("db-12", "u1", criContainer+"=app")...).serving(web(81)).at(200),
+				sandbox("u1", 5, criLabels("db-12", "u1", "statefulset.kubernetes.io/pod-name=db-12", "controller-revision-hash=db-77")...),
+				testRecord("k8s.io", "c1", 0, criLabels("db-12", "u1", criContainer+"=app")...).withPorts(httpPort(80)),
+				testRecord("k8s.io", "c2", 0, criLabels("db-12", "u1", criContainer+"=app")...).withPorts(httpPort(81)).withCreated(200),
 			},
 			[]string{"StatefulSet db.shop: db-12 at 10.0.0.5, app 0 http:81/TCP"},
 			map[state]int{},
 		},
-		"DaemonSet, Job and a pod alone": {
+		"DaemonSet, Job and bare pod": {
 			[]*record{
-				rec("k8s.io", "c1", 5, pod("agent-x2x4z", "u1", criContainer+"=a", "controller-revision-hash=77")...),
-				rec("k8s.io", "c2", 6, pod("once-x2x4z", "u2", criContainer+"=a", "job-name=once")...),
-				rec("k8s.io", "c3", 7, pod("etcd-host.example", "u3", criContainer+"=a")...),
+				testRecord("k8s.io", "c1", 5, criLabels("agent-x2x4z", "u1", criContainer+"=a", "controller-revision-hash=77")...),
+				testRecord("k8s.io", "c2", 6, criLabels("once-x2x4z", "u2", criContainer+"=a", "job-name=once")...),
+				testRecord("k8s.io", "c3", 7, criLabels("etcd-host.example", "u3", criContainer+"=a")...),
 			},
 			[]string{
 				"DaemonSet agent.shop: agent-x2x4z at 10.0.0.5, a 1005", "Pod etcd-host-example.shop: etcd-host.example at 10.0.0.7, a 1007",
@@ -147,20 +147,20 @@ func TestPodsAreMadeOfContainers(t *testing.T) {
 			},
 			map[state]int{stateServed: 3},
 		},
-		"a pod's own labels": {
+		"pod labels": {
 			[]*record{
-				sandbox("u1", 5, pod("x", "u1", "trivet/workload=web", "trivet/port.http=8080-TCP")...),
-				rec("k8s.io", "c1", 5, pod("x", "u1", criContainer+"=a")...),
+				sandbox("u1", 5, criLabels("x", "u1", "trivet/workload=web", "trivet/port.http=8080-TCP")...),
+				testRecord("k8s.io", "c1", 5, criLabels("x", "u1", criContainer+"=a")...),
 			},
 			[]string{"Pod web.shop: x at 10.0.0.5, a 1005 http:8080/TCP"},
 			map[state]int{stateServed: 1},
 		},
-		"only a sandbox": {[]*record{sandbox("u1", 5, pod("x", "u1")...)}, nil, map[state]int{}},
+		"only a sandbox": {[]*record{sandbox("u1", 5, criLabels("x", "u1")...)}, nil, map[state]int{}},
 		"Docker": {
 			[]*record{
-				rec("moby", "0123", 5, composeProject+"=My_Shop", composeService+"=web").called("my_shop_web_1").serving(web(80)),
-				rec("moby", "4567", 6).called("happy_turing"),
-				rec("moby", "89ab", 7), // Docker did not answer
+				testRecord("moby", "0123", 5, composeProject+"=My_Shop", composeService+"=web").withName("my_shop_web_1").withPorts(httpPort(80)),
+				testRecord("moby", "4567", 6).withName("happy_turing"),
+				testRecord("moby", "89ab", 7), // Docker was unreachable
 			},
 			[]string{
 				"Deployment happy-turing.default: happy-turing at 10.0.0.6, happy-turing 1006",
@@ -168,35 +168,35 @@ func TestPodsAreMadeOfContainers(t *testing.T) {
 			},
 			map[state]int{stateServed: 2, stateUnnamed: 1},
 		},
-		"the host's network": {
-			[]*record{rec("default", "a", home, "trivet/workload=a"), rec("default", "b", home, "trivet/workload=b")},
+		"host network": {
+			[]*record{testRecord("default", "a", hostNet, "trivet/workload=a"), testRecord("default", "b", hostNet, "trivet/workload=b")},
 			[]string{"Deployment a.default: a at 10.0.0.1 of the host refused, a 1001", "Deployment b.default: b at 10.0.0.1 of the host refused, b 1001"},
 			map[state]int{stateRefused: 2},
 		},
-		"wrong names": {
+		"invalid names": {
 			[]*record{
-				rec("default", "a", 5, "trivet/workload=A B"), rec("default", "b", 6, "trivet/workload=b", "trivet/port.http=0"),
-				rec("default", "c", 7, "trivet/workload=c", "trivet/kind=a-b"), rec("default", "d", 8, "trivet/workload=d", "trivet/port.http=80/SCTP"),
+				testRecord("default", "a", 5, "trivet/workload=A B"), testRecord("default", "b", 6, "trivet/workload=b", "trivet/port.http=0"),
+				testRecord("default", "c", 7, "trivet/workload=c", "trivet/kind=a-b"), testRecord("default", "d", 8, "trivet/workload=d", "trivet/port.http=80/SCTP"),
 			},
 			nil,
 			map[state]int{stateUnusable: 4},
 		},
-		"a pod that is replaced": {
+		"replaced pod": {
 			[]*record{
-				rec("default", "a", 5, "trivet/workload=web", "trivet/pod=web-0"),
-				rec("default", "b", 6, "trivet/workload=web", "trivet/pod=web-0").at(200),
+				testRecord("default", "a", 5, "trivet/workload=web", "trivet/pod=web-0"),
+				testRecord("default", "b", 6, "trivet/workload=web", "trivet/pod=web-0").withCreated(200),
 			},
 			[]string{"Deployment web.default: web-0 at 10.0.0.6, web 1006"},
 			map[state]int{stateServed: 1, stateUnusable: 1},
 		},
-		"no address yet": {[]*record{rec("default", "a", 99, "trivet/workload=a")}, nil, map[state]int{stateNoAddress: 1}},
+		"no address yet": {[]*record{testRecord("default", "a", 99, "trivet/workload=a")}, nil, map[state]int{stateNoAddress: 1}},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			for range 2 { // whatever order they come in
+			for range 2 { // input order must not matter
 				a := newAssembler()
-				if diff := cmp.Diff(tt.want, text(a.assemble(tt.records))); diff != "" {
+				if diff := cmp.Diff(tt.want, formatPods(a.assemble(tt.records))); diff != "" {
 					t.Errorf("pods (-want +got):\n%s", diff)
 				}
 				for _, s := range states {
@@ -214,22 +214,22 @@ func TestHostNetworkCanBeAllowed(t *testing.T) {
 	t.Parallel()
 	a := newAssembler()
 	a.allowHost = true
-	got := text(a.assemble([]*record{rec("default", "a", home, "trivet/workload=a")}))
+	got := formatPods(a.assemble([]*record{testRecord("default", "a", hostNet, "trivet/workload=a")}))
 	if want := []string{"Deployment a.default: a at 10.0.0.1 of the host, a 1001"}; !slices.Equal(got, want) {
 		t.Errorf("pods are %q", got)
 	}
 }
 
-func TestPortsThatAPodDeclares(t *testing.T) {
+func TestParseCRIPorts(t *testing.T) {
 	t.Parallel()
-	got := portsOfCRI([]byte(`{"Version":"v1","Metadata":{"ID":"c1","Config":{"annotations":{` +
+	got := parseCRIPorts([]byte(`{"Version":"v1","Metadata":{"ID":"c1","Config":{"annotations":{` +
 		`"io.kubernetes.container.ports":"[{\"name\":\"http\",\"containerPort\":8080,\"protocol\":\"TCP\"},{\"containerPort\":53,\"protocol\":\"UDP\"},{\"containerPort\":9,\"protocol\":\"SCTP\"}]"}}}}`))
-	want := []workload.Port{web(8080), {Number: 53, Protocol: workload.UDP}}
+	want := []workload.Port{httpPort(8080), {Number: 53, Protocol: workload.UDP}}
 	if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b netip.AddrPort) bool { return a == b })); diff != "" {
 		t.Errorf("ports (-want +got):\n%s", diff)
 	}
 	for _, other := range []string{"", "{}", "[]", `{"Metadata":{"Config":{"annotations":{"io.kubernetes.container.ports":"x"}}}}`} {
-		if got := portsOfCRI([]byte(other)); got != nil {
+		if got := parseCRIPorts([]byte(other)); got != nil {
 			t.Errorf("%q: %v", other, got)
 		}
 	}

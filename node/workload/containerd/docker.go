@@ -22,23 +22,24 @@ import (
 )
 
 const (
-	// dockerTimeout bounds one question; everybody waits for the answer.
+	// dockerTimeout is short because each request blocks the relist.
 	dockerTimeout = 2 * time.Second
-	// maxInspection bounds what is read of an answer.
+	// maxInspection limits a response body, in bytes.
 	maxInspection = 4 << 20
 )
 
-// docker knows what Docker's containers are called: containerd does not. It belongs to
-// the loop of a Source.
+// docker looks up container names, labels and ports, which Docker does not store in
+// containerd. Source.Run owns it.
 type docker struct {
 	client *http.Client
 	logger *slog.Logger
-	known  map[string]*inspection
-	// silent: it did not answer during this look; told: the log says so already.
-	silent, told bool
+	cache  map[string]*inspection
+	// unreachable is set if a request failed during this relist. logged suppresses
+	// repeated warnings.
+	unreachable, logged bool
 }
 
-// inspection is the part of Docker's description of a container that is of use.
+// inspection is a subset of Docker's container inspect response.
 type inspection struct {
 	Name   string
 	Config struct {
@@ -53,45 +54,45 @@ func newDocker(socket string, logger *slog.Logger) *docker {
 		return d.DialContext(ctx, "unix", socket)
 	}
 	return &docker{
-		logger: logger, known: map[string]*inspection{},
+		logger: logger, cache: map[string]*inspection{},
 		client: &http.Client{Timeout: dockerTimeout, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}},
 	}
 }
 
-// begin starts a look: what was not asked for in the last one is forgotten.
-func (d *docker) begin(records []*record) {
-	d.silent = false
-	maps.DeleteFunc(d.known, func(id string, _ *inspection) bool {
+// beginRelist evicts cached containers that are not in records.
+func (d *docker) beginRelist(records []*record) {
+	d.unreachable = false
+	maps.DeleteFunc(d.cache, func(id string, _ *inspection) bool {
 		return !slices.ContainsFunc(records, func(r *record) bool { return r.ID == id })
 	})
 }
 
-// describe adds what Docker knows of a container. Without an answer the container stays
-// without a name, until the next look.
-func (d *docker) describe(ctx context.Context, r *record) {
-	known := d.known[r.ID]
+// addMetadata adds Docker's metadata to r. On failure r stays unnamed until the
+// next relist.
+func (d *docker) addMetadata(ctx context.Context, r *record) {
+	known := d.cache[r.ID]
 	if known == nil {
-		if d.silent {
-			return // one that does not answer is not asked for each container
+		if d.unreachable {
+			return // avoid one timeout per container
 		}
 		var err error
 		known, err = d.inspect(ctx, r.ID)
 		if errors.Is(err, errdefs.ErrNotFound) {
-			return // it has gone meanwhile
+			return // removed since it was listed
 		}
 		if err != nil {
-			d.silent = true
-			if !d.told {
-				d.logger.Warn("Docker does not say what its containers are called", "container", r.ID, "err", err)
+			d.unreachable = true
+			if !d.logged {
+				d.logger.Warn("cannot inspect Docker container", "container", r.ID, "err", err)
 			}
-			d.told = true
+			d.logged = true
 			return
 		}
-		d.told = false
-		d.known[r.ID] = known
+		d.logged = false
+		d.cache[r.ID] = known
 	}
 	r.Name = strings.TrimPrefix(known.Name, "/")
-	r.Labels = merged(r.Labels, known.Config.Labels)
+	r.Labels = mergeLabels(r.Labels, known.Config.Labels)
 	r.Ports = nil
 	for _, port := range slices.Sorted(maps.Keys(known.Config.ExposedPorts)) {
 		number, protocol, _ := strings.Cut(port, "/")
@@ -122,7 +123,7 @@ func (d *docker) inspect(ctx context.Context, id string) (*inspection, error) {
 	}
 	out := &inspection{}
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxInspection)).Decode(out); err != nil {
-		return nil, fmt.Errorf("read the description of a container: %w", err)
+		return nil, fmt.Errorf("decode inspect response: %w", err)
 	}
 	return out, nil
 }

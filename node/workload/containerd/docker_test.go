@@ -14,16 +14,16 @@ import (
 	"trivet/node/workload"
 )
 
-func TestDockerSaysWhatItsContainersAre(t *testing.T) {
+func TestDockerMetadata(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(t.TempDir(), "d.sock")
 	ln, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var asked atomic.Int64
+	var requests atomic.Int64
 	server := &nethttp.Server{Handler: nethttp.HandlerFunc(func(w nethttp.ResponseWriter, r *nethttp.Request) {
-		asked.Add(1)
+		requests.Add(1)
 		if r.URL.Path != "/containers/0123/json" {
 			nethttp.NotFound(w, r)
 			return
@@ -33,15 +33,15 @@ func TestDockerSaysWhatItsContainersAre(t *testing.T) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		_ = server.Serve(ln) // until it is closed
+		_ = server.Serve(ln) // returns on Close
 	}()
 	t.Cleanup(func() { server.Close(); <-ended })
 
 	d := newDocker(socket, slog.New(slog.DiscardHandler))
 	for range 2 {
-		r := rec("moby", "0123", 5, "a=b")
-		d.begin([]*record{r})
-		d.describe(t.Context(), r)
+		r := testRecord("moby", "0123", 5, "a=b")
+		d.beginRelist([]*record{r})
+		d.addMetadata(t.Context(), r)
 		if r.Name != "web" || r.Labels["trivet/kind"] != "Job" || r.Labels["a"] != "b" {
 			t.Errorf("record is %+v", r)
 		}
@@ -50,21 +50,21 @@ func TestDockerSaysWhatItsContainersAre(t *testing.T) {
 			t.Errorf("ports (-want +got):\n%s", diff)
 		}
 	}
-	if n := asked.Load(); n != 1 {
-		t.Errorf("Docker was asked %d times for the same container", n)
+	if n := requests.Load(); n != 1 {
+		t.Errorf("got %d requests for one container, want 1", n)
 	}
-	// One that has gone says nothing of the others.
+	// A missing container does not mark Docker unreachable.
 	for _, id := range []string{"4567", "89ab"} {
-		r := rec("moby", id, 6)
-		if d.describe(t.Context(), r); r.Name != "" || d.silent {
-			t.Errorf("%s is called %q, silent: %t", id, r.Name, d.silent)
+		r := testRecord("moby", id, 6)
+		if d.addMetadata(t.Context(), r); r.Name != "" || d.unreachable {
+			t.Errorf("container %s: name = %q, unreachable = %t", id, r.Name, d.unreachable)
 		}
 	}
-	if n := asked.Load(); n != 3 {
-		t.Errorf("Docker was asked %d times", n)
+	if n := requests.Load(); n != 3 {
+		t.Errorf("got %d requests, want 3", n)
 	}
 	server.Close()
-	if d.describe(t.Context(), rec("moby", "4567", 6)); !d.silent {
-		t.Error("it is not noticed that Docker is away")
+	if d.addMetadata(t.Context(), testRecord("moby", "4567", 6)); !d.unreachable {
+		t.Error("Docker not marked unreachable after Close")
 	}
 }

@@ -12,19 +12,19 @@ import (
 	"trivet/node/workload"
 )
 
-// Labels with which a container, or a Kubernetes pod, says what it is.
+// Labels that identify a container or Kubernetes pod to trivet.
 const (
 	LabelWorkload  = "trivet/workload"
 	LabelNamespace = "trivet/namespace"
 	LabelKind      = "trivet/kind"
 	LabelPod       = "trivet/pod"
 	LabelContainer = "trivet/container"
-	// LabelPort is followed by the port's name; the value is 8080, 8080/TCP or, where
-	// a label's value may have no slash, 8080-TCP.
+	// LabelPort is a prefix followed by the port name. The value is 8080, 8080/TCP
+	// or, since Kubernetes forbids slashes in label values, 8080-TCP.
 	LabelPort = "trivet/port."
 )
 
-// Labels that others give.
+// Labels set by the CRI and Docker Compose.
 const (
 	criKind         = "io.cri-containerd.kind"
 	criSandbox      = "sandbox"
@@ -37,47 +37,39 @@ const (
 	composeService = "com.docker.compose.service"
 )
 
-// identity is what a pod is called.
+// identity names a pod and its workload.
 type identity struct{ namespace, workload, kind, pod, uid string }
 
-// problem is why a container cannot be used, for people to read.
-type problem string
-
-// Error returns the text.
-func (p problem) Error() string { return string(p) }
-
-func wrong(format string, args ...any) error { return problem(fmt.Sprintf(format, args...)) }
-
-// check refuses names that the manager would.
-func (i identity) check() error {
-	for what, value := range map[string]string{"namespace": i.namespace, "workload": i.workload} {
+// validate rejects names that the manager would reject.
+func (i identity) validate() error {
+	for desc, value := range map[string]string{"namespace": i.namespace, "workload": i.workload} {
 		if !workload.IsName(value) {
-			return wrong("the %s %q is not a name of lower case letters, digits and dashes", what, value)
+			return fmt.Errorf("invalid %s name %q: use lowercase letters, digits and dashes", desc, value)
 		}
 	}
 	if !workload.IsPodName(i.pod) {
-		return wrong("the pod's name %q is not one of lower case letters, digits, dashes and dots", i.pod)
+		return fmt.Errorf("invalid pod name %q: use lowercase letters, digits, dashes and dots", i.pod)
 	}
 	if !workload.IsKind(i.kind) {
-		return wrong("the kind %q is not a word such as Deployment", i.kind)
+		return fmt.Errorf("invalid kind %q: use a single word such as Deployment", i.kind)
 	}
 	return nil
 }
 
-// identify says what the pod of a container is called; ok is false for one that says
-// nothing of itself. labels are those of the pod and the container.
-func identify(node string, r *record, labels map[string]string) (id identity, ok bool) {
+// identifyPod derives a pod's identity from r and the merged pod and container
+// labels. ok is false if nothing identifies the container.
+func identifyPod(node string, r *record, labels map[string]string) (id identity, ok bool) {
 	switch {
 	case labels[criPodName] != "":
 		id = identity{namespace: labels[criPodNamespace], pod: labels[criPodName], uid: labels[criPodUID]}
-		id.workload, id.kind = controllerOf(id.pod, labels)
-	case r.Name != "": // Docker's
+		id.workload, id.kind = inferController(id.pod, labels)
+	case r.Name != "": // Docker
 		id = identity{
-			namespace: clean(cmp.Or(labels[composeProject], defaultNamespace)),
-			workload:  clean(cmp.Or(labels[composeService], r.Name)), pod: clean(r.Name),
+			namespace: sanitizeName(cmp.Or(labels[composeProject], defaultNamespace)),
+			workload:  sanitizeName(cmp.Or(labels[composeService], r.Name)), pod: sanitizeName(r.Name),
 		}
 	case labels[LabelWorkload] != "":
-		id = identity{namespace: defaultNamespace, pod: clean(r.ID)}
+		id = identity{namespace: defaultNamespace, pod: sanitizeName(r.ID)}
 	default:
 		return identity{}, false
 	}
@@ -90,13 +82,13 @@ func identify(node string, r *record, labels map[string]string) (id identity, ok
 }
 
 var (
-	ordinal = regexp.MustCompile(`-[0-9]+$`)
-	random  = regexp.MustCompile(`-[a-z0-9]+$`)
+	ordinalSuffix = regexp.MustCompile(`-[0-9]+$`)
+	randomSuffix  = regexp.MustCompile(`-[a-z0-9]+$`)
 )
 
-// controllerOf finds the workload of a Kubernetes pod by what its controller leaves on
-// it: the CRI does not know owners. A pod without a controller is its own workload.
-func controllerOf(pod string, labels map[string]string) (name, kind string) {
+// inferController derives a pod's workload from the labels set by its controller,
+// because the CRI has no owner references. A bare pod is its own workload.
+func inferController(pod string, labels map[string]string) (name, kind string) {
 	has := func(label string) bool { return labels[label] != "" }
 	for _, hash := range []struct{ label, kind string }{
 		{"rollouts-pod-template-hash", "Rollout"}, {"pod-template-hash", "Deployment"},
@@ -107,28 +99,28 @@ func controllerOf(pod string, labels map[string]string) (name, kind string) {
 	}
 	switch {
 	case has("statefulset.kubernetes.io/pod-name"):
-		return ordinal.ReplaceAllString(pod, ""), "StatefulSet"
+		return ordinalSuffix.ReplaceAllString(pod, ""), "StatefulSet"
 	case has("batch.kubernetes.io/job-name"), has("job-name"):
 		return cmp.Or(labels["batch.kubernetes.io/job-name"], labels["job-name"]), "Job"
 	case has("controller-revision-hash"):
-		return random.ReplaceAllString(pod, ""), "DaemonSet"
+		return randomSuffix.ReplaceAllString(pod, ""), "DaemonSet"
 	}
-	return clean(pod), "Pod"
+	return sanitizeName(pod), "Pod"
 }
 
-var unclean = regexp.MustCompile(`[^a-z0-9]+`)
+var invalidChars = regexp.MustCompile(`[^a-z0-9]+`)
 
-// maxName is the longest name of anything.
+// maxName is the maximum length of an RFC 1123 label.
 const maxName = 63
 
-// clean makes a name of what others call something.
-func clean(name string) string {
-	name = strings.Trim(unclean.ReplaceAllString(strings.ToLower(name), "-"), "-")
+// sanitizeName converts name to an RFC 1123 label.
+func sanitizeName(name string) string {
+	name = strings.Trim(invalidChars.ReplaceAllString(strings.ToLower(name), "-"), "-")
 	return strings.TrimRight(name[:min(len(name), maxName)], "-")
 }
 
-// portsOf returns the ports that labels name, and the others that are declared.
-func portsOf(labels map[string]string, declared []workload.Port) ([]workload.Port, error) {
+// mergePorts returns the ports in labels, followed by the remaining declared ports.
+func mergePorts(labels map[string]string, declared []workload.Port) ([]workload.Port, error) {
 	var out []workload.Port
 	for _, label := range slices.Sorted(maps.Keys(labels)) {
 		name, ok := strings.CutPrefix(label, LabelPort)
@@ -139,7 +131,7 @@ func portsOf(labels map[string]string, declared []workload.Port) ([]workload.Por
 		port, err := strconv.ParseUint(number, 10, 16)
 		protocol = cmp.Or(strings.ToUpper(protocol), workload.TCP)
 		if err != nil || port == 0 || !workload.IsName(name) || (protocol != workload.TCP && protocol != workload.UDP) {
-			return nil, wrong("the label %s=%s does not name a port as %shttp=8080/TCP does", label, labels[label], LabelPort)
+			return nil, fmt.Errorf("invalid port label %s=%s: want the form %shttp=8080/TCP", label, labels[label], LabelPort)
 		}
 		out = append(out, workload.Port{Name: name, Number: uint16(port), Protocol: protocol})
 	}

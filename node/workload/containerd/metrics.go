@@ -2,10 +2,9 @@ package containerd
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// metrics of a Source.
 type metrics struct {
 	up         prometheus.Gauge
-	looks      *prometheus.CounterVec
+	relists    *prometheus.CounterVec
 	containers *prometheus.GaugeVec
 	paused     prometheus.Gauge
 }
@@ -13,21 +12,21 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		up: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "trivet_node_containerd_up", Help: "1 while containerd answers.",
+			Name: "trivet_node_containerd_up", Help: "Whether containerd is reachable (1) or not (0).",
 		}),
-		looks: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_node_containerd_looks_total", Help: "Looks at all containers, by result (ok, failed).",
+		relists: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "trivet_node_containerd_relists_total", Help: "Container relists, by result (ok, failed).",
 		}, []string{"result"}),
 		containers: prometheus.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "trivet_node_containers", Help: "Running containers by what became of them.",
+			Name: "trivet_node_containers", Help: "Running containers, by state.",
 		}, []string{"state"}),
 		paused: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "trivet_node_containers_paused", Help: "Containers that are paused because an intercept replaces their app.",
+			Name: "trivet_node_containers_paused", Help: "Containers paused because an intercept replaces them.",
 		}),
 	}
 	for _, result := range []string{"ok", "failed"} {
-		m.looks.WithLabelValues(result)
+		m.relists.WithLabelValues(result)
 	}
-	reg.MustRegister(m.up, m.looks, m.containers, m.paused)
+	reg.MustRegister(m.up, m.relists, m.containers, m.paused)
 	return m
 }

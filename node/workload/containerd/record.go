@@ -19,33 +19,34 @@ import (
 	"trivet/node/workload"
 )
 
-// key names a container on this machine.
+// key identifies a container within containerd.
 type key struct {
 	Namespace string `json:"namespace"`
 	ID        string `json:"id"`
 }
 
-// String returns what a person would look for.
+// String returns "namespace/ID".
 func (k key) String() string { return k.Namespace + "/" + k.ID }
 
-// record is what is known of a container at one moment.
+// record is a snapshot of one container.
 type record struct {
 	key
 	Labels  map[string]string `json:"labels,omitempty"`
 	Created time.Time         `json:"created"`
 	Updated time.Time         `json:"updated"`
-	// PID is that of the container's process; 0: it does not run.
+	// PID is the main process, or 0 if the container is not running.
 	PID int `json:"pid,omitempty"`
 	// Net is the network namespace of the process.
 	Net netns.ID `json:"net,omitzero"`
-	// Name and Ports are those that the container's engine knows.
+	// Name comes from Docker; Ports from Docker or the CRI.
 	Name  string          `json:"name,omitempty"`
 	Ports []workload.Port `json:"ports,omitempty"`
-	// Mounts are where volumes are.
+	// Mounts lists the container paths of volumes.
 	Mounts []string `json:"mounts,omitempty"`
 }
 
-// runtimeID names what runs as Kubernetes does; "": nothing.
+// runtimeID returns the container ID in Kubernetes format, or "" if the container
+// is not running.
 func (r *record) runtimeID() string {
 	switch {
 	case r.PID == 0:
@@ -56,24 +57,24 @@ func (r *record) runtimeID() string {
 	return "containerd://" + r.ID
 }
 
-// netPath names the record's network namespace.
+// netPath returns the path of the container's network namespace.
 func (r *record) netPath() string { return fmt.Sprintf("/proc/%d/ns/net", r.PID) }
 
-// locate finds out whether the process is there, and in which network.
-func (r *record) locate(pid int) {
+// setProcess records pid and its network namespace, or clears both if the process
+// has exited.
+func (r *record) setProcess(pid int) {
 	r.PID, r.Net = 0, netns.ID{}
 	if pid == 0 {
 		return
 	}
-	// It fails for a process that has just ended.
 	if id, err := netns.Identify(fmt.Sprintf("/proc/%d/ns/net", pid)); err == nil {
 		r.PID, r.Net = pid, id
 	}
 }
 
-// list asks the daemon for everything.
-func (s *Source) list(ctx context.Context) ([]*record, error) {
-	// The client would wait for one that is not there.
+// listContainers lists the containers in all configured namespaces.
+func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
+	// Fail fast: the containerd client blocks while the daemon is down.
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unix", s.cfg.Address)
 	if err != nil {
@@ -102,10 +103,10 @@ func (s *Source) list(ctx context.Context) ([]*record, error) {
 			r := newRecord(ns, c, s.byKey[key{ns, c.ID}])
 			switch t := processes[c.ID]; t.GetStatus() {
 			case task.Status_RUNNING, task.Status_PAUSED, task.Status_PAUSING:
-				r.locate(int(t.GetPid()))
+				r.setProcess(int(t.GetPid()))
 			}
 			if ns == dockerNamespace && r.PID != 0 {
-				s.docker.describe(ctx, r)
+				s.docker.addMetadata(ctx, r)
 			}
 			out = append(out, r)
 		}
@@ -113,34 +114,34 @@ func (s *Source) list(ctx context.Context) ([]*record, error) {
 	return out, nil
 }
 
-// extensionCRI is where the CRI keeps how a container was ordered.
+// extensionCRI is the container extension that holds the CRI configuration.
 const extensionCRI = "io.cri-containerd.container.metadata"
 
-// annotationPorts is where the kubelet notes the ports that a container declares.
+// annotationPorts is the annotation in which the kubelet lists declared ports.
 const annotationPorts = "io.kubernetes.container.ports"
 
-// newRecord notes what does not change while a container runs. before is what was known
-// of it, nil for nothing.
-func newRecord(namespace string, c containers.Container, before *record) *record {
+// newRecord returns the static part of c's record. It reuses parsed data from prev,
+// which may be nil.
+func newRecord(namespace string, c containers.Container, prev *record) *record {
 	r := &record{key: key{namespace, c.ID}, Labels: c.Labels, Created: c.CreatedAt, Updated: c.UpdatedAt}
-	if before != nil && before.Updated.Equal(c.UpdatedAt) {
-		r.Ports, r.Mounts = before.Ports, before.Mounts
+	if prev != nil && prev.Updated.Equal(c.UpdatedAt) {
+		r.Ports, r.Mounts = prev.Ports, prev.Mounts
 		return r
 	}
 	if ext := c.Extensions[extensionCRI]; ext != nil {
-		r.Ports = portsOfCRI(ext.GetValue())
+		r.Ports = parseCRIPorts(ext.GetValue())
 	}
 	if c.Spec != nil {
-		r.Mounts = mountsOf(c.Spec.GetValue())
+		r.Mounts = parseMounts(c.Spec.GetValue())
 	}
 	return r
 }
 
-// engineMounts are files that every container gets from its engine.
-var engineMounts = []string{"/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/dev/shm", "/dev/termination-log"}
+// runtimeMounts are added to every container by the runtime.
+var runtimeMounts = []string{"/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/dev/shm", "/dev/termination-log"}
 
-// mountsOf reads where volumes are from a container's specification.
-func mountsOf(specification []byte) []string {
+// parseMounts returns the volume paths in an OCI runtime spec.
+func parseMounts(specification []byte) []string {
 	var spec struct {
 		Mounts []struct{ Destination, Type string }
 	}
@@ -149,15 +150,16 @@ func mountsOf(specification []byte) []string {
 	}
 	var out []string
 	for _, m := range spec.Mounts {
-		if m.Type == "bind" && !slices.Contains(engineMounts, m.Destination) {
+		if m.Type == "bind" && !slices.Contains(runtimeMounts, m.Destination) {
 			out = append(out, m.Destination)
 		}
 	}
 	return out
 }
 
-// portsOfCRI reads the declared ports; none when they are not there in this form.
-func portsOfCRI(extension []byte) []workload.Port {
+// parseCRIPorts returns the declared ports, or nil if the extension has an unknown
+// format.
+func parseCRIPorts(extension []byte) []workload.Port {
 	var metadata struct {
 		Metadata struct {
 			Config struct {

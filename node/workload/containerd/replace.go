@@ -19,95 +19,98 @@ import (
 )
 
 const (
-	// pauseTimeout bounds what is asked of the daemon for one container.
+	// pauseTimeout limits pausing or resuming one container.
 	pauseTimeout = 5 * time.Second
-	// letGoTimeout bounds the end of all pauses, when the Source ends.
-	letGoTimeout = 5 * time.Second
+	// resumeAllTimeout limits resuming all containers at shutdown.
+	resumeAllTimeout = 5 * time.Second
 )
 
-// wish says which containers of a pod are replaced.
-type wish struct {
+// pauseRequest lists the containers of a pod that should be paused.
+type pauseRequest struct {
 	containers []string
-	asked      []chan error
+	waiters    []chan error
 }
 
-// pause notes that a container was paused here, so that somebody lets it go on.
-type pause struct {
+// pauseRecord identifies a container that this node paused and must resume.
+type pauseRecord struct {
 	key
 	PID int `json:"pid"`
 }
 
-// Replace has exactly the named containers of a pod paused, again after each start;
-// none lets all of them go on. It does not wait: the channel, which has room for it,
-// gets nil once that is so, or the first reason why it is not. The wish holds either
-// way. A container that is paused already is not let go on afterwards.
+// Replace keeps exactly the named containers of a pod paused, even across container
+// restarts. An empty list resumes all of them, except those that were already
+// paused.
+//
+// Replace does not block. The returned channel receives the result of the first
+// attempt; failed attempts are retried.
 func (s *Source) Replace(uid string, containers []string) <-chan error {
 	done := make(chan error, 1)
 	s.mu.Lock()
-	w := s.wishes[uid]
+	w := s.requests[uid]
 	if w == nil {
-		w = &wish{}
-		s.wishes[uid] = w
+		w = &pauseRequest{}
+		s.requests[uid] = w
 	}
-	w.containers, w.asked = slices.Clone(containers), append(w.asked, done)
+	w.containers, w.waiters = slices.Clone(containers), append(w.waiters, done)
 	s.mu.Unlock()
 	select {
-	case s.wished <- struct{}{}:
-	default: // it is known that there are new ones
+	case s.requested <- struct{}{}:
+	default: // already pending
 	}
 	return done
 }
 
-// settle makes pauses as they are wished, and says whether something is left to do.
-func (s *Source) settle(ctx context.Context) (done bool) {
-	asked := map[string][]chan error{}
-	wanted := map[key]string{} // the pod's UID
+// reconcilePauses pauses and resumes containers as requested, and reports whether
+// all succeeded.
+func (s *Source) reconcilePauses(ctx context.Context) (done bool) {
+	waiters := map[string][]chan error{}
+	wanted := map[key]string{} // values are pod UIDs
 	s.mu.Lock()
-	for uid, w := range s.wishes {
-		asked[uid], w.asked = w.asked, nil
+	for uid, w := range s.requests {
+		waiters[uid], w.waiters = w.waiters, nil
 		for _, c := range w.containers {
 			if r := s.targets[target{uid, c}]; r != nil && r.PID != 0 {
 				wanted[r.key] = uid
 			}
 		}
 		if len(w.containers) == 0 {
-			delete(s.wishes, uid)
+			delete(s.requests, uid)
 		}
 	}
 	s.mu.Unlock()
 
 	done = true
-	// A daemon that has not answered once is not asked for each container.
-	silent := s.trouble
+	// Stop calling an unreachable daemon, to avoid one timeout per container.
+	unreachable := s.lastErr
 	for _, p := range slices.Collect(maps.Values(s.paused)) {
 		if r := s.byKey[p.key]; wanted[p.key] != "" && r.PID == p.PID {
 			continue
 		}
-		if silent != nil {
+		if unreachable != nil {
 			done = false
 			continue
 		}
-		if err := s.resume(ctx, p); err != nil {
-			s.cfg.Logger.Error("container stays paused for now", "container", p.String(), "err", err)
-			silent, done = noAnswer(err), false
+		if err := s.resumeContainer(ctx, p); err != nil {
+			s.cfg.Logger.Error("cannot resume container; retrying", "container", p.String(), "err", err)
+			unreachable, done = unreachableError(err), false
 		}
 	}
 	failed := map[string]error{}
 	for k, uid := range wanted {
 		r := s.byKey[k]
-		if silent != nil {
-			if s.paused[k].PID != r.PID { // else it is paused, as far as anybody knows
-				failed[uid], done = silent, false
+		if unreachable != nil {
+			if s.paused[k].PID != r.PID { // otherwise assume that it is still paused
+				failed[uid], done = unreachable, false
 			}
 			continue
 		}
-		if err := s.pause(ctx, r); err != nil {
-			s.cfg.Logger.Error("container is not paused", "container", r.String(), "err", err)
-			failed[uid], silent, done = err, noAnswer(err), false
+		if err := s.pauseContainer(ctx, r); err != nil {
+			s.cfg.Logger.Error("cannot pause container; retrying", "container", r.String(), "err", err)
+			failed[uid], unreachable, done = err, unreachableError(err), false
 		}
 	}
 	s.metrics.paused.Set(float64(len(s.paused)))
-	for uid, channels := range asked {
+	for uid, channels := range waiters {
 		for _, c := range channels {
 			c <- failed[uid]
 		}
@@ -115,47 +118,49 @@ func (s *Source) settle(ctx context.Context) (done bool) {
 	return done
 }
 
-// noAnswer returns err if it is that of a daemon which does not answer.
-func noAnswer(err error) error {
+// unreachableError returns err if it indicates that containerd is unreachable, and
+// nil otherwise.
+func unreachableError(err error) error {
 	if errdefs.IsUnavailable(err) || errdefs.IsDeadlineExceeded(err) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return nil
 }
 
-// pause notes that it will pause a container and does so, unless it is paused. The last
-// look may be older than what somebody else did.
-func (s *Source) pause(ctx context.Context, r *record) error {
+// pauseContainer records and pauses r unless it is already paused. It queries the
+// status because the last relist may be stale.
+func (s *Source) pauseContainer(ctx context.Context, r *record) error {
 	ctx, cancel := context.WithTimeout(namespaces.WithNamespace(ctx, r.Namespace), pauseTimeout)
 	defer cancel()
 	found, err := s.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: r.ID})
 	if err != nil {
-		return fmt.Errorf("look at container %s: %w", r, errgrpc.ToNative(err))
+		return fmt.Errorf("get task of container %s: %w", r, errgrpc.ToNative(err))
 	}
 	if found.GetProcess().GetStatus() == task.Status_PAUSED {
 		return nil
 	}
-	s.paused[r.key] = pause{r.key, r.PID}
-	if err := s.note(); err != nil {
+	s.paused[r.key] = pauseRecord{r.key, r.PID}
+	if err := s.savePaused(); err != nil {
 		delete(s.paused, r.key)
-		return err // nobody would let it go on after a crash
+		return err // without the record, a crash would leave it paused
 	}
 	if _, err := s.client.TaskService().Pause(ctx, &tasks.PauseTaskRequest{ContainerID: r.ID}); err != nil {
-		// The note stays: it may have happened.
+		// Keep the record: the pause may have taken effect.
 		return fmt.Errorf("pause container %s: %w", r, errgrpc.ToNative(err))
 	}
-	s.cfg.Logger.Info("container is paused, an intercept replaces its app", "container", r.String())
+	s.cfg.Logger.Info("container paused for a replace intercept", "container", r.String())
 	return nil
 }
 
-// resume lets a container go on that was paused here, and forgets the note.
-func (s *Source) resume(ctx context.Context, p pause) error {
+// resumeContainer resumes a container that this node paused and deletes its record.
+func (s *Source) resumeContainer(ctx context.Context, p pauseRecord) error {
 	ctx, cancel := context.WithTimeout(namespaces.WithNamespace(ctx, p.Namespace), pauseTimeout)
 	defer cancel()
 	found, err := s.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: p.ID})
 	err = errgrpc.ToNative(err)
 	t := found.GetProcess()
-	// Another process of the container was not paused here.
+	// A different PID means that the container restarted and this node did not pause
+	// it.
 	if err == nil && int(t.GetPid()) == p.PID && (t.GetStatus() == task.Status_PAUSED || t.GetStatus() == task.Status_PAUSING) {
 		_, err = s.client.TaskService().Resume(ctx, &tasks.ResumeTaskRequest{ContainerID: p.ID})
 		err = errgrpc.ToNative(err)
@@ -163,37 +168,36 @@ func (s *Source) resume(ctx context.Context, p pause) error {
 	if err != nil && !errdefs.IsNotFound(err) {
 		return fmt.Errorf("resume container %s: %w", p, err)
 	}
-	s.cfg.Logger.Info("container goes on", "container", p.String())
+	s.cfg.Logger.Info("container resumed", "container", p.String())
 	delete(s.paused, p.key)
-	return s.note()
+	return s.savePaused()
 }
 
-// note writes down what is paused.
-func (s *Source) note() error {
+// savePaused writes the pause records to disk.
+func (s *Source) savePaused() error {
 	if s.cfg.Dir == "" {
 		return nil
 	}
-	notes := slices.Collect(maps.Values(s.paused))
-	if err := config.Save(filepath.Join(s.cfg.Dir, pausedFile), notes, 0o600); err != nil {
-		return fmt.Errorf("note which containers are paused: %w", err)
+	records := slices.Collect(maps.Values(s.paused))
+	if err := config.Save(filepath.Join(s.cfg.Dir, pausedFile), records, 0o600); err != nil {
+		return fmt.Errorf("save paused containers: %w", err)
 	}
 	return nil
 }
 
-// letGo ends all pauses.
-func (s *Source) letGo() {
+// resumeAll resumes every container that this node paused.
+func (s *Source) resumeAll() {
 	s.mu.Lock()
-	for _, w := range s.wishes {
+	for _, w := range s.requests {
 		w.containers = nil
 	}
 	s.mu.Unlock()
-	s.trouble = nil // whatever it was, this is the last attempt
-	ctx, cancel := context.WithTimeout(context.Background(), letGoTimeout)
+	s.lastErr = nil // try once more even if containerd was unreachable
+	ctx, cancel := context.WithTimeout(context.Background(), resumeAllTimeout)
 	defer cancel()
-	if !s.settle(ctx) {
-		s.cfg.Logger.Error("containers stay paused until the node starts again", "containers", len(s.paused))
+	if !s.reconcilePauses(ctx) {
+		s.cfg.Logger.Error("containers remain paused until the node restarts", "containers", len(s.paused))
 	}
 }
 
-// errNoAnswer is what a daemon that is not there looks like.
-var errNoAnswer = errors.New("containerd does not answer")
+var errUnreachable = errors.New("containerd unreachable")

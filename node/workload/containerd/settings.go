@@ -7,30 +7,29 @@ import (
 )
 
 const (
-	// DefaultAddress is where containerd listens unless it is told otherwise.
+	// DefaultAddress is containerd's default socket.
 	DefaultAddress = "/run/containerd/containerd.sock"
-	// DefaultDocker is where Docker does.
+	// DefaultDocker is Docker's default socket.
 	DefaultDocker = "/run/docker.sock"
-	// dockerNamespace is the one that Docker's containers are in.
+	// dockerNamespace is the containerd namespace that Docker uses.
 	dockerNamespace = "moby"
-	// defaultNamespace is that of workloads which name none.
+	// defaultNamespace applies to workloads that specify none.
 	defaultNamespace = "default"
 )
 
-// Settings are the part of a node's configuration that is about containerd.
+// Settings is the containerd section of the node configuration.
 type Settings struct {
 	// Address is the daemon's socket.
 	Address string `json:"address"`
-	// Namespaces are containerd's own, not those of workloads.
+	// Namespaces lists the containerd (not workload) namespaces to watch.
 	Namespaces []string `json:"namespaces"`
-	// HostNetwork lets pods be intercepted that are in the host's network.
+	// HostNetwork allows intercepting pods on the host network.
 	HostNetwork bool `json:"hostNetwork"`
-	// Docker is the socket of the Docker that has the containers in the namespace
-	// moby.
+	// Docker is the socket of the Docker daemon that owns the "moby" namespace.
 	Docker string `json:"docker"`
 }
 
-// SetDefaults fills in what is empty.
+// SetDefaults fills in unset fields.
 func (s *Settings) SetDefaults() {
 	if s.Address == "" {
 		s.Address = DefaultAddress
@@ -43,20 +42,20 @@ func (s *Settings) SetDefaults() {
 	}
 }
 
-// Problems returns what is wrong, by key.
+// Problems returns validation errors by configuration key.
 func (s *Settings) Problems() map[string]string {
 	out := map[string]string{}
 	for key, path := range map[string]string{"address": s.Address, "docker": s.Docker} {
 		if !filepath.IsAbs(path) {
-			out[key] = fmt.Sprintf("%q is not the path of a socket, such as %s", path, DefaultAddress)
+			out[key] = fmt.Sprintf("%q is not an absolute socket path, such as %s", path, DefaultAddress)
 		}
 	}
 	if len(s.Namespaces) == 0 {
-		out["namespaces"] = "at least one is needed"
+		out["namespaces"] = "at least one namespace is required"
 	}
 	for i, ns := range s.Namespaces {
 		if ns == "" || slices.Contains(s.Namespaces[:i], ns) {
-			out[fmt.Sprintf("namespaces[%d]", i)] = fmt.Sprintf("%q is empty or there twice", ns)
+			out[fmt.Sprintf("namespaces[%d]", i)] = fmt.Sprintf("%q is empty or a duplicate", ns)
 		}
 	}
 	return out

@@ -14,178 +14,178 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/netns"
+	"trivet/internal/retry"
 	"trivet/node/workload"
 )
 
 const (
-	// lookEvery is the time between two looks without an event.
-	lookEvery = 30 * time.Second
-	// lookSoon is that while the daemon does not answer, and while something is about
-	// to change; then it doubles as long as nothing comes of it.
-	lookSoon = time.Second
-	// lookApart is the least time between two looks: events come in bursts.
-	lookApart = 50 * time.Millisecond
-	// DefaultTimeout is how long the daemon may take to say what runs.
+	// relistInterval is the time between relists without events.
+	relistInterval = 30 * time.Second
+	// relistRetry is the initial delay after a failed or incomplete relist.
+	relistRetry = time.Second
+	// relistDebounce coalesces bursts of events.
+	relistDebounce = 50 * time.Millisecond
+	// DefaultTimeout is the default for Config.Timeout.
 	DefaultTimeout = 10 * time.Second
-	// firstTimeout is that for the first look, which the node waits for.
+	// firstTimeout limits the first relist, which delays node startup.
 	firstTimeout = 3 * time.Second
-	// redialAfter bounds the wait between two attempts to connect.
-	redialAfter = time.Second
+	// redialInterval is the maximum delay between connection attempts.
+	redialInterval = time.Second
 )
 
-// Config describes a Source.
+// Config configures a Source.
 type Config struct {
 	Settings
 	// Node is this node's name.
 	Node string
-	// Dir is where the Source keeps what has to outlive it; "" means nowhere.
+	// Dir holds state that survives a restart. If empty, nothing is stored.
 	Dir string
-	// State is called when the daemon stops to answer, with the reason, and with nil
-	// when it answers again; it may be nil.
+	// State, if not nil, is called with an error when containerd becomes unreachable
+	// and with nil when it recovers.
 	State func(error)
-	// Timeout is how long the daemon may take to say what runs; zero means
-	// DefaultTimeout.
+	// Timeout limits one relist. Zero means DefaultTimeout.
 	Timeout  time.Duration
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
 }
 
-// Source implements workload.Follower. Make one with Open.
+// Source implements [workload.Watcher]. It is safe for concurrent use.
 type Source struct {
 	cfg     Config
 	client  *client.Client
 	latest  *workload.Latest
 	metrics *metrics
-	home    netns.ID
-	// changed and wished wake Run.
-	changed, wished chan struct{}
+	hostNet netns.ID
+	// changed and requested wake Run.
+	changed, requested chan struct{}
 
-	mu     sync.Mutex
-	wishes map[string]*wish // guarded by mu; by the pod's UID
+	mu       sync.Mutex
+	requests map[string]*pauseRequest // guarded by mu; keyed by pod UID
 
-	// The rest is Run's once that is called.
+	// Run owns the remaining fields.
 	docker    *docker
 	records   []*record
 	byKey     map[key]*record
 	targets   map[target]*record
-	paused    map[key]pause
-	processes map[process]*workload.Process
+	paused    map[key]pauseRecord
+	processes map[processKey]*workload.Process
 	problems  map[key]error
-	trouble   error         // why the daemon does not answer
-	wait      time.Duration // until the next look
+	lastErr   error         // non-nil while containerd is unreachable
+	wait      time.Duration // until the next relist
+	backoff   retry.Backoff
 }
 
-// process names what a pod's container runs.
-type process struct {
+// processKey identifies a container across restarts.
+type processKey struct {
 	pod, container string
 	net            netns.ID
 }
 
-// Open connects to the daemon and looks at what runs. One that does not answer is no
-// error: what ran at the last look of a Source before this one holds then. The caller
-// calls Run, which closes the connection.
+// Open connects to containerd and lists its containers, falling back to the cache
+// if it is unreachable. The caller must call Run, which closes the connection.
 func Open(ctx context.Context, cfg Config) (*Source, error) {
 	if cfg.Timeout == 0 {
 		cfg.Timeout = DefaultTimeout
 	}
-	home, err := homeNetwork()
+	hostNet, err := currentNetns()
 	if err != nil {
 		return nil, err
 	}
-	conn, err := client.New(cfg.Address, client.WithTimeout(redialAfter))
+	conn, err := client.New(cfg.Address, client.WithTimeout(redialInterval))
 	if err != nil {
-		return nil, fmt.Errorf("reach containerd at %s: %w", cfg.Address, err)
+		return nil, fmt.Errorf("connect to containerd at %s: %w", cfg.Address, err)
 	}
 	s := &Source{
-		cfg: cfg, client: conn, home: home, metrics: newMetrics(cfg.Registry),
+		cfg: cfg, client: conn, hostNet: hostNet, metrics: newMetrics(cfg.Registry),
 		latest:  workload.NewLatest(workload.NewSet(nil)),
-		changed: make(chan struct{}, 1), wished: make(chan struct{}, 1), wishes: map[string]*wish{},
-		docker: newDocker(cfg.Docker, cfg.Logger), paused: map[key]pause{}, wait: lookSoon,
+		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), requests: map[string]*pauseRequest{},
+		docker: newDocker(cfg.Docker, cfg.Logger), paused: map[key]pauseRecord{}, wait: relistRetry,
+		backoff: retry.Backoff{Min: relistRetry, Max: relistInterval},
 	}
-	var notes []pause
-	if err := s.read(pausedFile, &notes); err != nil {
+	var records []pauseRecord
+	if err := s.readStateFile(pausedFile, &records); err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("find out which containers are paused: %w", err)
+		return nil, fmt.Errorf("load paused containers: %w", err)
 	}
-	for _, p := range notes {
+	for _, p := range records {
 		s.paused[p.key] = p
 	}
-	s.records = s.recall()
-	s.look(ctx, firstTimeout)
+	s.records = s.loadCache()
+	s.relist(ctx, firstTimeout)
 	return s, nil
 }
 
 // Get implements workload.Source.
 func (s *Source) Get() (*workload.Set, <-chan struct{}) { return s.latest.Get() }
 
-// Reload implements workload.Follower.
+// Reload implements workload.Watcher.
 func (s *Source) Reload() {
 	select {
 	case s.changed <- struct{}{}:
-	default: // a look is due already
+	default: // already pending
 	}
 }
 
-// Run implements workload.Follower.
+// Run implements workload.Watcher. It resumes paused containers before returning.
 func (s *Source) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer s.client.Close()
-	defer s.letGo()
+	defer s.resumeAll()
 	defer wg.Wait()
-	wg.Go(func() { s.watch(ctx) })
-	next := time.NewTimer(lookEvery)
+	wg.Go(func() { s.watchEvents(ctx) })
+	next := time.NewTimer(relistInterval)
 	defer next.Stop()
 	for {
-		// First what a process before this one has left paused.
-		if !s.settle(ctx) {
-			s.wait = lookSoon
+		// The first iteration resumes containers left paused by a crash.
+		if !s.reconcilePauses(ctx) {
+			s.wait = relistRetry
 		}
 		next.Reset(s.wait)
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.wished:
+		case <-s.requested:
 			continue
 		case <-s.changed:
 		case <-next.C:
 		}
-		s.look(ctx, s.cfg.Timeout)
+		s.relist(ctx, s.cfg.Timeout)
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(lookApart):
+		case <-time.After(relistDebounce):
 		}
 	}
 }
 
-// watch asks for a look whenever containerd says that something has changed, and when
-// something may have been missed.
-func (s *Source) watch(ctx context.Context) {
+// watchEvents requests a relist after each event, and after each reconnect in case
+// events were missed.
+func (s *Source) watchEvents(ctx context.Context) {
 	for ctx.Err() == nil {
 		stream, cancel := context.WithCancel(ctx)
-		news, failed := s.client.Subscribe(stream,
+		envelopes, failed := s.client.Subscribe(stream,
 			`topic~="^/tasks/(start|exit|delete|paused|resumed)"`, `topic~="^/containers/"`)
 		s.Reload()
 		for open := true; open; {
 			select {
-			case e := <-news:
+			case e := <-envelopes:
 				if e != nil && !isExec(e.Event) {
 					s.Reload()
 				}
-			case <-failed: // Run finds out whether the daemon is there
+			case <-failed: // the next relist reports the failure
 				open = false
 			}
 		}
 		cancel()
 		select {
 		case <-ctx.Done():
-		case <-time.After(redialAfter):
+		case <-time.After(redialInterval):
 		}
 	}
 }
 
-// isExec recognises the end of a process that was only run in a container, as probes
-// are all the time.
+// isExec reports whether event is the exit of an exec process. Probes cause many of
+// these.
 func isExec(event interface {
 	GetTypeUrl() string
 	GetValue() []byte
@@ -198,76 +198,77 @@ func isExec(event interface {
 	return exit.GetID() != exit.GetContainerID()
 }
 
-// look finds out what runs now.
-func (s *Source) look(ctx context.Context, timeout time.Duration) {
-	s.docker.begin(s.records)
-	asking, cancel := context.WithTimeout(ctx, timeout)
-	records, err := s.list(asking)
+// relist refreshes the set and schedules the next refresh.
+func (s *Source) relist(ctx context.Context, timeout time.Duration) {
+	s.docker.beginRelist(s.records)
+	listCtx, cancel := context.WithTimeout(ctx, timeout)
+	records, err := s.listContainers(listCtx)
 	cancel()
 	if ctx.Err() != nil {
 		return
 	}
-	s.judge(err)
+	s.recordHealth(err)
 	if err != nil {
-		records = stillRunning(s.records)
+		records = refreshProcesses(s.records)
 	}
-	news := !slices.EqualFunc(s.records, records, func(a, b *record) bool {
+	changed := !slices.EqualFunc(s.records, records, func(a, b *record) bool {
 		return a.key == b.key && a.PID == b.PID && a.Updated.Equal(b.Updated)
 	})
 	s.records, s.byKey = records, map[key]*record{}
 	for _, r := range records {
 		s.byKey[r.key] = r
 	}
-	incomplete := s.publish() || s.docker.silent
+	incomplete := s.publishSet() || s.docker.unreachable
 	switch {
-	case s.trouble == nil && !incomplete:
-		s.wait = lookEvery
-	case s.trouble != nil, news:
-		s.wait = lookSoon
+	case s.lastErr == nil && !incomplete:
+		s.wait = relistInterval
+	case s.lastErr != nil, changed:
+		s.wait = relistRetry
+		s.backoff.Reset()
 	default:
-		s.wait = min(2*s.wait, lookEvery)
+		s.wait = s.backoff.Next()
 	}
-	if news && err == nil {
-		s.remember()
+	if changed && err == nil {
+		s.saveCache()
 	}
 }
 
-// judge notes whether the daemon answers.
-func (s *Source) judge(err error) {
+// recordHealth updates metrics and reports changes in reachability.
+func (s *Source) recordHealth(err error) {
 	if err != nil {
-		s.metrics.looks.WithLabelValues("failed").Inc()
+		s.metrics.relists.WithLabelValues("failed").Inc()
 		s.metrics.up.Set(0)
-		if s.trouble == nil {
-			s.cfg.Logger.Error("containerd does not answer, what ran at the last look holds", "address", s.cfg.Address, "err", err)
-			s.tell(fmt.Errorf("%w at %s: %w", errNoAnswer, s.cfg.Address, err))
+		if s.lastErr == nil {
+			s.cfg.Logger.Error("containerd unreachable; using cached workloads", "address", s.cfg.Address, "err", err)
+			s.notifyState(fmt.Errorf("%w at %s: %w", errUnreachable, s.cfg.Address, err))
 		}
-		s.trouble = err
+		s.lastErr = err
 		return
 	}
-	s.metrics.looks.WithLabelValues("ok").Inc()
+	s.metrics.relists.WithLabelValues("ok").Inc()
 	s.metrics.up.Set(1)
-	if s.trouble != nil {
-		s.cfg.Logger.Info("containerd answers again", "address", s.cfg.Address)
-		s.tell(nil)
+	if s.lastErr != nil {
+		s.cfg.Logger.Info("containerd reachable again", "address", s.cfg.Address)
+		s.notifyState(nil)
 	}
-	s.trouble = nil
+	s.lastErr = nil
 }
 
-func (s *Source) tell(err error) {
+func (s *Source) notifyState(err error) {
 	if s.cfg.State != nil {
 		s.cfg.State(err)
 	}
 }
 
-// publish makes the set of the records, for everybody if it is another one. It says
-// whether a container waits for its network.
-func (s *Source) publish() (waits bool) {
+// publishSet publishes the set if it changed, and reports whether any container
+// still lacks an address.
+func (s *Source) publishSet() (pending bool) {
 	old := s.processes
-	s.processes = map[process]*workload.Process{}
+	s.processes = map[processKey]*workload.Process{}
 	a := &assembler{
-		node: s.cfg.Node, home: s.home, allowHost: s.cfg.HostNetwork, address: s.addressOf,
+		node: s.cfg.Node, hostNet: s.hostNet, allowHost: s.cfg.HostNetwork, address: s.lookupAddress,
 		process: func(pod, container string, net netns.ID) *workload.Process {
-			name := process{pod, container, net}
+			name := processKey{pod, container, net}
 			if old[name] == nil {
 				old[name] = workload.NewProcess(0)
 			}
@@ -276,7 +277,7 @@ func (s *Source) publish() (waits bool) {
 		},
 	}
 	if old == nil {
-		old = map[process]*workload.Process{}
+		old = map[processKey]*workload.Process{}
 	}
 	set := a.assemble(s.records)
 	for k, err := range a.problems {
@@ -288,10 +289,10 @@ func (s *Source) publish() (waits bool) {
 	for _, st := range states {
 		s.metrics.containers.WithLabelValues(string(st)).Set(float64(a.states[st]))
 	}
-	// The manager has to know what a container that has started again is called now.
+	// A restart leaves the set equal, but the manager needs the new container ID.
 	if now, _ := s.latest.Get(); !now.Equal(set) || a.restarted {
 		s.latest.Put(set)
-		s.cfg.Logger.Info("other containers run here", "workloads", len(set.Workloads))
+		s.cfg.Logger.Info("containers changed", "workloads", len(set.Workloads))
 	}
 	return a.states[stateNoAddress] > 0
 }

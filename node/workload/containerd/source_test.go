@@ -27,11 +27,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// limit bounds every wait of a test.
-const limit = 60 * time.Second
+const testTimeout = 60 * time.Second
 
-// rig is a Source of a daemon of its own.
-type rig struct {
+// fixture is a running Source with its own containerd.
+type fixture struct {
 	*containerd.Source
 	t        *testing.T
 	daemon   *containerdtest.Daemon
@@ -40,18 +39,18 @@ type rig struct {
 	stop     func()
 
 	mu      sync.Mutex
-	trouble error // guarded by mu
+	lastErr error // guarded by mu
 }
 
-func start(t *testing.T, d *containerdtest.Daemon, dir string) *rig {
+func startSource(t *testing.T, d *containerdtest.Daemon, dir string) *fixture {
 	t.Helper()
-	r := &rig{t: t, daemon: d, dir: dir, registry: prometheus.NewRegistry()}
+	r := &fixture{t: t, daemon: d, dir: dir, registry: prometheus.NewRegistry()}
 	cfg := containerd.Config{
 		Settings: containerd.Settings{Address: d.Address, Namespaces: []string{"default", "k8s.io"}}, Node: "node-a", Dir: dir,
 		State: func(err error) {
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			r.trouble = err
+			r.lastErr = err
 		},
 		Timeout: 2 * time.Second, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Registry: r.registry,
 	}
@@ -72,10 +71,11 @@ func start(t *testing.T, d *containerdtest.Daemon, dir string) *rig {
 	return r
 }
 
-// await waits until the only pod of a workload is as wanted; nil stands for none.
-func (r *rig) await(name, what string, wanted func(*workload.Pod) bool) *workload.Pod {
+// awaitPod waits until the workload's only pod, or nil if it has none, satisfies
+// cond.
+func (r *fixture) awaitPod(name, desc string, cond func(*workload.Pod) bool) *workload.Pod {
 	r.t.Helper()
-	end := time.After(limit)
+	end := time.After(testTimeout)
 	for {
 		set, changed := r.Get()
 		var pod *workload.Pod
@@ -84,35 +84,35 @@ func (r *rig) await(name, what string, wanted func(*workload.Pod) bool) *workloa
 				pod = w.Pods[0]
 			}
 		}
-		if wanted(pod) {
+		if cond(pod) {
 			return pod
 		}
 		select {
 		case <-changed:
 		case <-end:
-			r.t.Fatalf("waited in vain for %s, the pod is %+v", what, pod)
+			r.t.Fatalf("timed out waiting for %s; pod = %+v", desc, pod)
 		}
 	}
 }
 
-func isThere(p *workload.Pod) bool { return p != nil }
-func isGone(p *workload.Pod) bool  { return p == nil }
+func exists(p *workload.Pod) bool { return p != nil }
+func isGone(p *workload.Pod) bool { return p == nil }
 
-// run starts a container that others can reach.
-func run(t *testing.T, d *containerdtest.Daemon, id string, labels map[string]string) (*containerdtest.Container, netnstest.End) {
+// runContainer starts a container with a network address.
+func runContainer(t *testing.T, d *containerdtest.Daemon, id string, labels map[string]string) (*containerdtest.Container, netnstest.End) {
 	t.Helper()
 	c := d.Run(t, containerdtest.Spec{ID: id, Labels: labels, Mounts: map[string]string{"/data": t.TempDir()}})
 	_, end := netnstest.Connect(t, netnstest.New(t), c.Net(t))
 	return c, end
 }
 
-func TestContainersAreFollowed(t *testing.T) {
+func TestSourceTracksContainers(t *testing.T) {
 	t.Parallel()
 	d := containerdtest.Start(t)
-	r := start(t, d, t.TempDir())
+	r := startSource(t, d, t.TempDir())
 	labels := map[string]string{"trivet/workload": "web", "trivet/port.http": "8080/TCP"}
-	c, end := run(t, d, "web-0", labels)
-	pod := r.await("web", "a pod", isThere)
+	c, end := runContainer(t, d, "web-0", labels)
+	pod := r.awaitPod("web", "a pod", exists)
 	if pod.IP != end.V4 || pod.Name != "web-0" || len(pod.Containers) != 1 {
 		t.Fatalf("pod is %+v", pod)
 	}
@@ -124,84 +124,84 @@ func TestContainersAreFollowed(t *testing.T) {
 
 	// Another container joins the pod's network.
 	side := d.Run(t, containerdtest.Spec{ID: "side", Net: c.NetPath(), Port: 8081})
-	r.await("web", "two containers", func(p *workload.Pod) bool { return p != nil && len(p.Containers) == 2 })
+	r.awaitPod("web", "two containers", func(p *workload.Pod) bool { return p != nil && len(p.Containers) == 2 })
 	side.Remove(t)
-	r.await("web", "one container", func(p *workload.Pod) bool { return p != nil && len(p.Containers) == 1 })
+	r.awaitPod("web", "one container", func(p *workload.Pod) bool { return p != nil && len(p.Containers) == 1 })
 
-	// The same pod in another network namespace.
+	// A restart moves the pod to a new network namespace.
 	c.Stop(t)
-	r.await("web", "the end of the pod", isGone)
+	r.awaitPod("web", "pod removal", isGone)
 	c.Start(t)
 	_, end = netnstest.Connect(t, netnstest.New(t), c.Net(t))
-	again := r.await("web", "the pod's return", isThere)
+	again := r.awaitPod("web", "the restarted pod", exists)
 	if again.UID != pod.UID || again.Net.ID == pod.Net.ID || again.IP != end.V4 || again.Equal(pod) {
 		t.Errorf("pod is %+v, was %+v", again, pod)
 	}
 
 	host := d.Run(t, containerdtest.Spec{ID: "host", Labels: map[string]string{"trivet/workload": "host"}, HostNetwork: true, Port: 48080})
-	if p := r.await("host", "the pod in the host's network", isThere); !p.Net.Host || !strings.Contains(p.Refusal, "containerd.hostNetwork") {
+	if p := r.awaitPod("host", "the host-network pod", exists); !p.Net.Host || !strings.Contains(p.Refusal, "containerd.hostNetwork") {
 		t.Errorf("pod is %+v", p)
 	}
 	host.Remove(t)
-	r.await("host", "its end", isGone)
+	r.awaitPod("host", "pod removal", isGone)
 }
 
-func TestDaemonThatIsAway(t *testing.T) {
+func TestContainerdUnreachable(t *testing.T) {
 	t.Parallel()
 	d := containerdtest.Start(t)
 	dir := t.TempDir()
-	r := start(t, d, dir)
-	stays, _ := run(t, d, "stays", map[string]string{"trivet/workload": "stays"})
-	leaves, _ := run(t, d, "leaves", map[string]string{"trivet/workload": "leaves"})
-	before := r.await("stays", "a pod", isThere)
-	r.await("leaves", "another pod", isThere)
-	away := func() bool {
+	r := startSource(t, d, dir)
+	stays, _ := runContainer(t, d, "stays", map[string]string{"trivet/workload": "stays"})
+	leaves, _ := runContainer(t, d, "leaves", map[string]string{"trivet/workload": "leaves"})
+	before := r.awaitPod("stays", "a pod", exists)
+	r.awaitPod("leaves", "another pod", exists)
+	unreachable := func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		return r.trouble != nil
+		return r.lastErr != nil
 	}
 
 	d.Kill(t)
-	wait.Until(r.t, "news of the daemon", away)
+	wait.Until(r.t, "containerd is reported unreachable", unreachable)
 	if err := syscall.Kill(leaves.PID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	r.await("leaves", "the end of a pod that nobody tells of", isGone)
-	if now := r.await("stays", "the other pod", isThere); !now.Equal(before) {
+	r.awaitPod("leaves", "pod removal without an event", isGone)
+	if now := r.awaitPod("stays", "the other pod", exists); !now.Equal(before) {
 		t.Errorf("pod is %+v, was %+v", now, before)
 	}
-	// A start without the daemon knows what the last one knew.
+	// A Source that starts without containerd uses the cache.
 	r.stop()
-	r = start(t, d, dir)
-	if now := r.await("stays", "the pod after a start", isThere); !now.Equal(before) {
+	r = startSource(t, d, dir)
+	if now := r.awaitPod("stays", "the cached pod", exists); !now.Equal(before) {
 		t.Errorf("pod is %+v, was %+v", now, before)
 	}
 
 	d.Launch(t)
-	wait.Until(r.t, "the daemon's return", func() bool { return !away() })
-	run(t, d, "new", map[string]string{"trivet/workload": "new"})
-	r.await("new", "a new pod", isThere)
+	wait.Until(r.t, "containerd is reported reachable", func() bool { return !unreachable() })
+	runContainer(t, d, "new", map[string]string{"trivet/workload": "new"})
+	r.awaitPod("new", "a new pod", exists)
 
 	d.Signal(t, syscall.SIGSTOP)
 	r.Reload()
-	wait.Until(r.t, "news of a daemon that hangs", away)
-	r.await("stays", "the pod meanwhile", isThere)
+	wait.Until(r.t, "hung containerd is reported unreachable", unreachable)
+	r.awaitPod("stays", "the cached pod", exists)
 	d.Signal(t, syscall.SIGCONT)
-	wait.Until(r.t, "the daemon's return", func() bool { return !away() })
+	wait.Until(r.t, "containerd is reported reachable", func() bool { return !unreachable() })
 	stays.Stop(t)
-	r.await("stays", "the end of the pod", isGone)
+	r.awaitPod("stays", "pod removal", isGone)
 }
 
-// replace asks and waits for the answer.
-func (r *rig) replace(uid string, containers ...string) {
+// replace calls Replace and waits for the result.
+func (r *fixture) replace(uid string, containers ...string) {
 	r.t.Helper()
 	select {
 	case err := <-r.Replace(uid, containers):
 		if err != nil {
 			r.t.Fatalf("replace %v: %v", containers, err)
 		}
-	case <-time.After(limit):
-		r.t.Fatalf("nobody answers whether %v are replaced", containers)
+	case <-time.After(testTimeout):
+		r.t.Fatalf("Replace(%v) timed out", containers)
 	}
 }
 
@@ -209,55 +209,55 @@ func TestReplacedAppsArePaused(t *testing.T) {
 	t.Parallel()
 	d := containerdtest.Start(t)
 	dir := t.TempDir()
-	r := start(t, d, dir)
-	c, _ := run(t, d, "web", map[string]string{"trivet/workload": "web"})
-	uid := r.await("web", "a pod", isThere).UID
+	r := startSource(t, d, dir)
+	c, _ := runContainer(t, d, "web", map[string]string{"trivet/workload": "web"})
+	uid := r.awaitPod("web", "a pod", exists).UID
 	is := func(want string) func() bool { return func() bool { return c.Status(t) == want } }
 
 	r.replace(uid, "web")
 	if !is("paused")() {
 		t.Errorf("the container is %s", c.Status(t))
 	}
-	// What others do is undone, for as long as the wish holds.
+	// An external resume is undone while the request stands.
 	c.Resume(t)
 	wait.Until(r.t, "the next pause", is("paused"))
 	r.replace(uid)
 	if !is("running")() {
 		t.Errorf("the container is %s after the intercept", c.Status(t))
 	}
-	// What others have paused stays so.
+	// An external pause is left alone.
 	c.Pause(t)
 	r.replace(uid, "web")
 	r.replace(uid)
 	if !is("paused")() {
-		t.Errorf("the container is %s, and was paused by somebody else", c.Status(t))
+		t.Errorf("externally paused container is %s, want paused", c.Status(t))
 	}
 	c.Resume(t)
 
 	r.replace(uid, "web")
-	notes, err := os.ReadFile(filepath.Join(dir, "paused.yaml"))
+	records, err := os.ReadFile(filepath.Join(dir, "paused.yaml"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.stop()
 	if !is("running")() {
-		t.Errorf("the container is %s after the end of the source", c.Status(t))
+		t.Errorf("container is %s after Run returned, want running", c.Status(t))
 	}
-	// A source that died left a paused container and its notes.
+	// Simulate a crash that left a paused container and its record.
 	c.Pause(t)
-	if err := os.WriteFile(filepath.Join(dir, "paused.yaml"), notes, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "paused.yaml"), records, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r = start(t, d, dir)
-	wait.Until(r.t, "the container to go on", is("running"))
+	r = startSource(t, d, dir)
+	wait.Until(r.t, "container is resumed", is("running"))
 	if n := gauge(t, r.registry, "trivet_node_containers_paused"); n != 0 {
 		t.Errorf("%v containers are counted as paused", n)
 	}
 }
 
-func TestMetricsAreInTheCatalogue(t *testing.T) {
+func TestMetricsAreDocumented(t *testing.T) {
 	t.Parallel()
-	r := start(t, containerdtest.Start(t), t.TempDir())
+	r := startSource(t, containerdtest.Start(t), t.TempDir())
 	families, err := r.registry.Gather()
 	if err != nil {
 		t.Fatal(err)
@@ -293,6 +293,6 @@ func gauge(t *testing.T, reg *prometheus.Registry, name string) float64 {
 			return f.GetMetric()[0].GetGauge().GetValue()
 		}
 	}
-	t.Fatalf("there is no metric %s", name)
+	t.Fatalf("metric %s not found", name)
 	return 0
 }

@@ -1,21 +1,18 @@
-// Package processes tells the manager which processes the containers of this node have, by the
-// published contract tricorder.deployer.servicepb.
+// Package processes reports the processes of the node's containers through
+// Tricorder's ProcessCollector service.
 //
-// The manager names containers, and every one of them is answered: one that is gone has no
-// processes. Where a container's processes are follows from the one that its engine has started, so
-// that nothing is searched for.
+// The manager sends container IDs and receives one reply for each, with an empty
+// list for a container that has exited.
 package processes
 
 import (
-	"bytes"
 	"context"
-	"fmt"
 	"log/slog"
-	"os"
-	"strconv"
+	"math"
 	"strings"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"google.golang.org/grpc"
 
 	"trivet/internal/cgroup"
@@ -25,11 +22,11 @@ import (
 	"trivet/proto/tricorder/deployersvc"
 )
 
-// retryMin and retryMax are the wait before the manager is told again.
+// Bounds of the reconnect backoff.
 const retryMin, retryMax = 100 * time.Millisecond, 10 * time.Second
 
-// Teller tells the manager.
-type Teller struct {
+// A Reporter answers the manager's process requests.
+type Reporter struct {
 	// Node is this node's name.
 	Node   string
 	Pool   *control.Pool
@@ -37,8 +34,8 @@ type Teller struct {
 	Logger *slog.Logger
 }
 
-// Run tells until ctx ends, whichever server is there.
-func (t *Teller) Run(ctx context.Context) {
+// Run serves requests until ctx is done, reconnecting as needed.
+func (t *Reporter) Run(ctx context.Context) {
 	backoff := control.Backoff{Min: retryMin, Max: retryMax}
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -49,14 +46,14 @@ func (t *Teller) Run(ctx context.Context) {
 		if time.Since(began) > retryMax {
 			backoff.Reset()
 		}
-		t.Logger.Debug("nobody asks for processes", "err", control.Describe(err))
+		t.Logger.Debug("process stream disconnected; retrying", "err", control.Describe(err))
 		if backoff.Wait(ctx) != nil {
 			return
 		}
 	}
 }
 
-func (t *Teller) connect(ctx context.Context) error {
+func (t *Reporter) connect(ctx context.Context) error {
 	conn, err := t.Pool.Current().Control()
 	if err != nil {
 		return err
@@ -70,18 +67,18 @@ func (t *Teller) connect(ctx context.Context) error {
 	return t.Serve(stream)
 }
 
-// Serve answers on a stream until that ends, which is the error.
-func (t *Teller) Serve(stream grpc.BidiStreamingClient[deployer.ProcessWrapper, deployer.ContainerInfo]) error {
-	// Why sending fails is what receiving returns.
+// Serve answers requests on stream and returns the error that ends it.
+func (t *Reporter) Serve(stream grpc.BidiStreamingClient[deployer.ProcessWrapper, deployer.ContainerInfo]) error {
+	// Recv returns the cause of a failed Send.
 	_ = stream.Send(&deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_NodeName{NodeName: t.Node}})
 	for {
 		c, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		list, err := t.of(c.GetId())
+		list, err := t.listProcesses(c.GetId())
 		if err != nil {
-			t.Logger.Warn("the processes of a container are not known", "container", c.GetId(), "err", err)
+			t.Logger.Warn("cannot list container processes", "container", c.GetId(), "err", err)
 		}
 		_ = stream.Send(&deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_Process{
 			Process: &deployer.ProcessInfo{ProcList: list, Container: c},
@@ -89,9 +86,9 @@ func (t *Teller) Serve(stream grpc.BidiStreamingClient[deployer.ProcessWrapper, 
 	}
 }
 
-// of returns the processes of a container; none: it is gone.
-func (t *Teller) of(id string) ([]*deployer.Process, error) {
-	pid := t.find(id)
+// listProcesses returns the processes of a container, or nil if it has exited.
+func (t *Reporter) listProcesses(id string) ([]*deployer.Process, error) {
+	pid := t.findMainPID(id)
 	if pid == 0 {
 		return nil, nil
 	}
@@ -100,21 +97,18 @@ func (t *Teller) of(id string) ([]*deployer.Process, error) {
 	if err != nil || len(pids) == 0 {
 		return nil, err
 	}
-	booted, err := bootTime()
-	if err != nil {
-		return nil, err
-	}
 	out := make([]*deployer.Process, 0, len(pids))
 	for _, pid := range pids {
-		if after, ok := startOf(pid); ok {
-			out = append(out, &deployer.Process{Id: int32(pid), CreateTime: (booted + after).Milliseconds()})
+		// An error means that the process has just exited.
+		if started, err := startTime(pid); err == nil {
+			out = append(out, &deployer.Process{Id: int32(pid), CreateTime: started})
 		}
 	}
 	return out, nil
 }
 
-// find returns the process that a container was started with; 0: none runs.
-func (t *Teller) find(id string) int {
+// findMainPID returns a container's main process, or 0 if it is not running.
+func (t *Reporter) findMainPID(id string) int {
 	set, _ := t.Source.Get()
 	for _, w := range set.Workloads {
 		for _, p := range w.Pods {
@@ -128,36 +122,17 @@ func (t *Teller) find(id string) int {
 	return 0
 }
 
-// tick is the unit of times in /proc/PID/stat, on all architectures that trivet is made for.
-const tick = 10 * time.Millisecond
-
-// startOf returns how long after the machine a process has started; false: it is gone.
-func startOf(pid int) (time.Duration, bool) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, false
-	}
-	// The name, in parentheses, may have anything in it. starttime is the 20th field behind it.
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-	if len(fields) < 20 {
-		return 0, false
-	}
-	ticks, err := strconv.ParseInt(string(fields[19]), 10, 64)
-	return time.Duration(ticks) * tick, err == nil
-}
-
-// bootTime is when the machine has started, since 1970, in whole seconds: the same for every question,
-// so that a process keeps its time.
-func bootTime() (time.Duration, error) {
-	stat, err := os.ReadFile("/proc/stat")
+// startTime returns the start of a process in Unix milliseconds. The boot time is
+// in whole seconds, so the result is the same on every call.
+func startTime(pid int) (int64, error) {
+	proc, err := procfs.NewProc(pid)
 	if err != nil {
 		return 0, err
 	}
-	_, line, _ := bytes.Cut(stat, []byte("\nbtime "))
-	line, _, _ = bytes.Cut(line, []byte("\n"))
-	seconds, err := strconv.ParseInt(string(line), 10, 64)
+	stat, err := proc.Stat()
 	if err != nil {
-		return 0, fmt.Errorf("find out when the machine has started: %w", err)
+		return 0, err
 	}
-	return time.Duration(seconds) * time.Second, nil
+	seconds, err := stat.StartTime()
+	return int64(math.Round(seconds * 1000)), err
 }

@@ -1,6 +1,7 @@
 package processes
 
 import (
+	"errors"
 	"io"
 	"log/slog"
 	"os"
@@ -14,28 +15,27 @@ import (
 	"trivet/proto/tricorder/deployer"
 )
 
-// stream is a manager that asks what a test says.
-type stream struct {
+// fakeStream plays the manager with scripted requests.
+type fakeStream struct {
 	grpc.ClientStream
-	asks    []*deployer.ContainerInfo
-	answers []*deployer.ProcessWrapper
+	requests []*deployer.ContainerInfo
+	replies  []*deployer.ProcessWrapper
 }
 
-func (s *stream) Send(m *deployer.ProcessWrapper) error {
-	s.answers = append(s.answers, m)
+func (s *fakeStream) Send(m *deployer.ProcessWrapper) error {
+	s.replies = append(s.replies, m)
 	return nil
 }
 
-func (s *stream) Recv() (*deployer.ContainerInfo, error) {
-	if len(s.asks) == 0 {
+func (s *fakeStream) Recv() (*deployer.ContainerInfo, error) {
+	if len(s.requests) == 0 {
 		return nil, io.EOF
 	}
-	next := s.asks[0]
-	s.asks = s.asks[1:]
+	next := s.requests[0]
+	s.requests = s.requests[1:]
 	return next, nil
 }
 
-// TestEveryContainerIsAnswered: with its processes and their times, or with none.
 func TestEveryContainerIsAnswered(t *testing.T) {
 	t.Parallel()
 	before := time.Now()
@@ -58,51 +58,52 @@ func TestEveryContainerIsAnswered(t *testing.T) {
 		}
 		return p
 	}
-	runs, over := workload.NewProcess(sleep.Process.Pid), workload.NewProcess(0)
-	over.Set(ended.Process.Pid, "containerd://over")
-	set := workload.NewSet([]*workload.Workload{{Name: "w", Pods: []*workload.Pod{pod("a", runs), pod("b", over, nil)}}})
-	s := &stream{asks: []*deployer.ContainerInfo{
-		{Id: runs.ID(), Name: "app", PodUid: "a", PodName: "a", QosClass: "Burstable"}, {Id: "containerd://over"}, {Id: "containerd://never"}, {},
+	running, exited := workload.NewProcess(sleep.Process.Pid), workload.NewProcess(0)
+	exited.Set(ended.Process.Pid, "containerd://over")
+	set := workload.NewSet([]*workload.Workload{{Name: "w", Pods: []*workload.Pod{pod("a", running), pod("b", exited, nil)}}})
+	s := &fakeStream{requests: []*deployer.ContainerInfo{
+		{Id: running.ID(), Name: "app", PodUid: "a", PodName: "a", QosClass: "Burstable"}, {Id: "containerd://over"}, {Id: "containerd://never"}, {},
 	}}
-	asked := s.asks
-	teller := Teller{Node: "n1", Source: workload.NewLatest(set), Logger: slog.New(slog.DiscardHandler)}
-	if err := teller.Serve(s); err != io.EOF {
-		t.Errorf("it ended with %v", err)
+	requests := s.requests
+	reporter := Reporter{Node: "n1", Source: workload.NewLatest(set), Logger: slog.New(slog.DiscardHandler)}
+	if err := reporter.Serve(s); !errors.Is(err, io.EOF) {
+		t.Errorf("Serve() = %v, want EOF", err)
 	}
-	if len(s.answers) != 1+len(asked) || s.answers[0].GetNodeName() != "n1" {
-		t.Fatalf("it says %v", s.answers)
+	if len(s.replies) != 1+len(requests) || s.replies[0].GetNodeName() != "n1" {
+		t.Fatalf("replies = %v, want the node name and one reply per request", s.replies)
 	}
-	for i, a := range s.answers[1:] {
-		if a.GetProcess().GetContainer() != asked[i] {
-			t.Errorf("the answer to %v is about %v", asked[i], a.GetProcess().GetContainer())
+	for i, a := range s.replies[1:] {
+		if a.GetProcess().GetContainer() != requests[i] {
+			t.Errorf("reply to %v names container %v", requests[i], a.GetProcess().GetContainer())
 		}
 		list := a.GetProcess().GetProcList()
 		if i > 0 && len(list) > 0 {
-			t.Errorf("%v has %v", asked[i], list)
+			t.Errorf("%v has %v", requests[i], list)
 		}
 		if i > 0 {
 			continue
 		}
 		if len(list) != 1 || int(list[0].GetId()) != sleep.Process.Pid {
-			t.Fatalf("%v has %v, want %d", asked[i], list, sleep.Process.Pid)
+			t.Fatalf("%v has %v, want %d", requests[i], list, sleep.Process.Pid)
 		}
-		// The kernel tells when it has started in whole seconds.
+		// The boot time has a resolution of one second.
 		if at := time.UnixMilli(list[0].GetCreateTime()); at.Before(before.Add(-2*time.Second)) || at.After(time.Now().Add(2*time.Second)) {
-			t.Errorf("it was started at %s, not %s", at, before)
+			t.Errorf("start time = %s, want about %s", at, before)
 		}
 	}
 }
 
-// TestStrangeNames: a process may call itself whatever it likes.
-func TestStrangeNames(t *testing.T) {
+// A process name may contain the delimiters of /proc/PID/stat.
+func TestStartTimeWithUnusualName(t *testing.T) {
 	t.Parallel()
-	if after, ok := startOf(os.Getpid()); !ok || after <= 0 {
-		t.Errorf("this process has started %s after the machine, %t", after, ok)
+	want, err := startTime(os.Getpid())
+	if err != nil || want <= 0 {
+		t.Fatalf("startTime() = %d, %v", want, err)
 	}
 	if err := os.WriteFile("/proc/self/comm", []byte("x) R 1 (y"), 0); err != nil {
 		t.Fatal(err)
 	}
-	if after, ok := startOf(os.Getpid()); !ok || after <= time.Second {
-		t.Errorf("under a strange name it has started %s after the machine, %t", after, ok)
+	if got, err := startTime(os.Getpid()); err != nil || got != want {
+		t.Errorf("startTime() after renaming = %d, %v; want %d", got, err, want)
 	}
 }

@@ -1,0 +1,97 @@
+package containerd
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"sigs.k8s.io/yaml"
+
+	"trivet/internal/config"
+)
+
+// Files in Config.Dir.
+const (
+	recordsFile = "containers.yaml"
+	pausedFile  = "paused.yaml"
+)
+
+// recordCache stores the last list so that the node can start while containerd is
+// down.
+type recordCache struct {
+	// Boot is the kernel's boot ID. PIDs are meaningless after a reboot.
+	Boot    string    `json:"boot"`
+	Records []*record `json:"records"`
+}
+
+func bootID() string {
+	raw, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return "" // disables the cache
+	}
+	return strings.TrimSpace(string(raw))
+}
+
+// saveCache writes the running containers to disk.
+func (s *Source) saveCache() {
+	if s.cfg.Dir == "" {
+		return
+	}
+	var running []*record
+	for _, r := range s.records {
+		if r.PID != 0 {
+			running = append(running, r)
+		}
+	}
+	if err := config.Save(filepath.Join(s.cfg.Dir, recordsFile), recordCache{bootID(), running}, 0o600); err != nil {
+		s.cfg.Logger.Warn("cannot save container cache", "err", err)
+	}
+}
+
+// loadCache returns the cached records from this boot.
+func (s *Source) loadCache() []*record {
+	var m recordCache
+	if err := s.readStateFile(recordsFile, &m); err != nil {
+		s.cfg.Logger.Warn("cannot load container cache", "err", err)
+	}
+	if m.Boot == "" || m.Boot != bootID() {
+		return nil
+	}
+	return refreshProcesses(m.Records)
+}
+
+// readStateFile decodes a file in Config.Dir into v. A missing file leaves v
+// unchanged.
+func (s *Source) readStateFile(name string, v any) error {
+	if s.cfg.Dir == "" {
+		return nil
+	}
+	raw, err := os.ReadFile(filepath.Join(s.cfg.Dir, name))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if err := yaml.Unmarshal(raw, v); err != nil {
+		return fmt.Errorf("read %s: %w", name, err)
+	}
+	return nil
+}
+
+// refreshProcesses returns copies of records in which exited processes are cleared.
+// It does not contact containerd.
+func refreshProcesses(records []*record) []*record {
+	var out []*record
+	for _, r := range records {
+		now := *r
+		if now.setProcess(r.PID); now.Net != r.Net {
+			now.setProcess(0)
+		}
+		out = append(out, &now)
+	}
+	return out
+}
