@@ -90,11 +90,17 @@ func countRunning(group []*record) (n int) {
 func (a *assembler) groupByPod(records []*record) [][]*record {
 	byPod := map[string][]*record{}
 	for _, r := range slices.SortedFunc(slices.Values(records), compareAge) {
+		if err := checkIgnoredLabels(r); err != nil {
+			a.problems[r.key] = err
+		}
 		uid := r.Labels[criPodUID]
-		switch {
+		switch pod := byPod["pod "+uid]; {
+		case len(pod) > 0 && !sameTenant(pod[0], r):
+			a.problems[r.key] = fmt.Errorf("container ignored: pod UID %s belongs to another namespace", uid)
+			a.states[stateUnusable] += countRunning([]*record{r})
 		case uid != "" && (r.PID != 0 || r.Labels[criKind] != criSandbox):
 			// Include stopped containers, so that a restart does not change the pod.
-			byPod["pod "+uid] = append(byPod["pod "+uid], r)
+			byPod["pod "+uid] = append(pod, r)
 		case uid != "" || r.PID == 0:
 		case r.Net == a.hostNet:
 			byPod["container "+r.String()] = []*record{r}
@@ -141,7 +147,7 @@ func (a *assembler) addPod(group []*record) state {
 		return stateUnnamed
 	}
 	reject := func(err error) state {
-		a.problems[owner.key] = err
+		a.problems[owner.key] = fmt.Errorf("pod cannot be intercepted: %w", err)
 		return stateUnusable
 	}
 	if err := id.validate(); err != nil {

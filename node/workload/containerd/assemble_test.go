@@ -210,6 +210,49 @@ func TestAssemble(t *testing.T) {
 	}
 }
 
+func TestLabelsCannotCrossNamespaces(t *testing.T) {
+	t.Parallel()
+	const (
+		victimPod   = "Pod web.shop: web at 10.0.0.5, app 1005"
+		confinedPod = "Pod web.tenant-b: evil at 10.0.0.6, app 1006"
+	)
+	victim := testRecord("k8s.io", "victim", 5, criLabels("web", "u1", criContainer+"=app")...).withCreated(1)
+	attacker := func(id, uid string, labels ...string) *record {
+		return testRecord("k8s.io", id, 6, append(criLabels("evil", uid, criPodNamespace+"=tenant-b"), labels...)...)
+	}
+	forged := []string{"trivet/namespace=shop", "trivet/workload=web", "trivet/pod=web"}
+	tests := map[string]struct {
+		records []*record
+		want    []string
+	}{
+		"pod labels": {
+			[]*record{attacker("s", "u2", append(forged, criKind+"=sandbox")...), attacker("c", "u2", criContainer+"=app")},
+			[]string{victimPod, confinedPod},
+		},
+		"container or image labels": {
+			[]*record{attacker("c", "u2", append(forged, criContainer+"=app")...)},
+			[]string{victimPod, confinedPod},
+		},
+		"UID of the victim": {[]*record{attacker("c", "u1", criContainer+"=a")}, []string{victimPod}},
+		"Docker container with the victim's labels": {
+			[]*record{testRecord("moby", "c", 6, criLabels("web", "u1", criContainer+"=a")...)},
+			[]string{victimPod},
+		},
+	}
+	for name, tt := range tests {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a := newAssembler()
+			if diff := cmp.Diff(tt.want, formatPods(a.assemble(append(tt.records, victim)))); diff != "" {
+				t.Errorf("pods (-want +got):\n%s", diff)
+			}
+			if a.problems[tt.records[0].key] == nil {
+				t.Error("forged labels were not reported")
+			}
+		})
+	}
+}
+
 func TestHostNetworkCanBeAllowed(t *testing.T) {
 	t.Parallel()
 	a := newAssembler()

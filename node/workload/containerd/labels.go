@@ -74,11 +74,28 @@ func identifyPod(node string, r *record, labels map[string]string) (id identity,
 		return identity{}, false
 	}
 	id.workload = cmp.Or(labels[LabelWorkload], id.workload)
-	id.namespace = cmp.Or(labels[LabelNamespace], id.namespace)
+	// The namespace is the tenant boundary. The kubelet sets the CRI labels, whereas
+	// the author of a pod or image chooses the trivet labels.
+	id.namespace = cmp.Or(labels[criPodNamespace], labels[LabelNamespace], id.namespace)
 	id.kind = cmp.Or(labels[LabelKind], id.kind, workload.DefaultKind)
-	id.pod = cmp.Or(labels[LabelPod], id.pod)
+	id.pod = cmp.Or(labels[criPodName], labels[LabelPod], id.pod)
 	id.uid = cmp.Or(id.uid, workload.PodUID(node, id.namespace, id.pod))
 	return id, true
+}
+
+// checkIgnoredLabels returns an error if r has a trivet label that the CRI overrides.
+func checkIgnoredLabels(r *record) error {
+	for _, l := range []struct{ own, cri string }{{LabelNamespace, criPodNamespace}, {LabelPod, criPodName}} {
+		if own, cri := r.Labels[l.own], r.Labels[l.cri]; own != "" && cri != "" && own != cri {
+			return fmt.Errorf("label %s=%q ignored: the container runtime reports %q", l.own, own, cri)
+		}
+	}
+	return nil
+}
+
+// sameTenant reports whether x and y share their containerd and Kubernetes namespaces.
+func sameTenant(x, y *record) bool {
+	return x.Namespace == y.Namespace && x.Labels[criPodNamespace] == y.Labels[criPodNamespace]
 }
 
 var (

@@ -282,7 +282,7 @@ func (s *Source) publishSet() (pending bool) {
 	set := a.assemble(s.records)
 	for k, err := range a.problems {
 		if before := s.problems[k]; before == nil || before.Error() != err.Error() {
-			s.cfg.Logger.Warn("container cannot be intercepted", "container", k.String(), "reason", err)
+			s.cfg.Logger.Warn("invalid container metadata", "container", k.String(), "reason", err)
 		}
 	}
 	s.targets, s.problems = a.targets, a.problems
