@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/actor"
 	"trivet/node/control"
 	nodedebug "trivet/node/debug"
 	"trivet/node/debug/image"
@@ -51,10 +52,12 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 		if err := giveWay(debugMemory); err != nil {
 			logger.Warn("failed to lower process priority", "err", err)
 		}
+		actors := actor.NewSystem(actor.Options{Logger: logger})
+		in.registry.MustRegister(actors.Collector("trivet_node_debug"))
 		p := nodedebug.Process{
 			Settings: in.cfg.Debug, StateDir: in.cfg.StateDir,
 			Logs: logs, Siblings: []string{holderProcess, trafficProcess, modulesProcess},
-			Logger: logger, Registry: in.registry,
+			Actors: actors, Logger: logger, Registry: in.registry,
 		}
 		if c := in.cfg.Containerd; c != nil {
 			p.Containerd = &image.Loader{Address: c.Address}

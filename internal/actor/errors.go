@@ -48,9 +48,27 @@ func (e *PanicError) Unwrap() error {
 	return err
 }
 
+// Catch calls f and returns a [*PanicError] if f panics, or nil otherwise.
+//
+// A supervisor sees only panics on a worker's own goroutine. A worker that starts
+// a helper goroutine should wrap it in Catch, wait for it, and panic with the
+// error, which preserves the original stack.
+func Catch(f func()) (err error) {
+	defer func() {
+		if v := recover(); v != nil {
+			err = newPanicError(v)
+		}
+	}()
+	f()
+	return nil
+}
+
 // newPanicError must be called by the deferred function that recovered v, so
 // that the stack still shows where the panic began.
 func newPanicError(v any) *PanicError {
+	if p, ok := v.(*PanicError); ok {
+		return p // from Catch
+	}
 	return &PanicError{Value: v, Stack: debug.Stack()}
 }
 

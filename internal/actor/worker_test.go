@@ -197,6 +197,7 @@ func TestStopWhileARestartWaitsForWorkers(t *testing.T) {
 func TestPanicOfAWorkerIsAFailure(t *testing.T) {
 	for name, end := range map[string]func(){
 		"panic":  func() { panic(errBoom) },
+		"caught": func() { panic(Catch(func() { panic(errBoom) })) },
 		"goexit": runtime.Goexit,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -221,7 +222,7 @@ func TestPanicOfAWorkerIsAFailure(t *testing.T) {
 				<-ref.Done()
 				cause = ref.Err()
 				wantErr(t, "Err", cause, ErrFailed)
-				if name == "panic" {
+				if name != "goexit" {
 					wantErr(t, "Err", cause, errBoom)
 					p, ok := errors.AsType[*PanicError](cause)
 					if !ok || len(p.Stack) == 0 {

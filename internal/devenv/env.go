@@ -360,7 +360,7 @@ func (e *Env) startNode(ctx context.Context, modules bool) error {
 	if err := config.Save(path, &nodeConfig{
 		Name: nodeName, Servers: e.Addresses, Bundle: filepath.Join(e.Dir, provision.NodesDir, nodeName), StateDir: state,
 		WorkloadsFile: filepath.Join(e.Dir, "workloads.yaml"), Admin: ports[0], Steal: e.StealBackend,
-		Debug:  debug.Settings{Enabled: true},
+		Debug:  debug.Settings{Enabled: true, AllowOperators: true},
 		Listen: "127.0.0.1:0", Modules: node.ModulesConfig{Enabled: modules, AllowUnsigned: modules},
 	}, 0o600); err != nil {
 		return err

@@ -26,6 +26,8 @@ type Faults struct {
 	StoreError string `json:"storeError,omitempty"`
 	// ClockOffset is added to the wall clock, nanoseconds.
 	ClockOffset time.Duration `json:"clockOffset,omitempty"`
+	// TracePanic makes kernel traces panic when they emit a line.
+	TracePanic bool `json:"tracePanic,omitempty"`
 }
 
 // SeenSuffix is added to the name of the file of the faults: there a chaos

@@ -12,3 +12,6 @@ func Store() error { return nil }
 
 // Now is the wall clock.
 func Now() time.Time { return time.Now() }
+
+// Trace is called for each line of a kernel trace. See [Faults.TracePanic].
+func Trace() {}

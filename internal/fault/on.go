@@ -117,3 +117,10 @@ func Now() time.Time {
 	}
 	return time.Now().Add(offset)
 }
+
+// Trace is called for each line of a kernel trace. See [Faults.TracePanic].
+func Trace() {
+	if current().TracePanic {
+		panic("injected fault")
+	}
+}

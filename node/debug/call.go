@@ -38,13 +38,17 @@ type call struct {
 	do func(ctx context.Context, who string) error
 }
 
-var (
-	// debuggers may look into the node.
-	debuggers = []pki.Role{pki.RoleDebug}
-	// keepers may give it images and make credentials, which operators can do anyway
-	// on the machines that they run.
-	keepers = []pki.Role{pki.RoleDebug, pki.RoleOperator}
-)
+// serviceRoles may connect, load images and issue kubeconfigs. Operators are included
+// because they already control the machines.
+var keepers = []pki.Role{pki.RoleDebug, pki.RoleOperator}
+
+// inspectRoles returns the roles that may read logs and trace the kernel.
+func (s *Service) inspectRoles() []pki.Role {
+	if s.cfg.AllowOperators {
+		return keepers
+	}
+	return []pki.Role{pki.RoleDebug}
+}
 
 // run makes a call: checks who asks, records it and turns its error into a status.
 func (s *Service) run(ctx context.Context, c call) error {
@@ -87,8 +91,7 @@ func (s *Service) admitted(ctx context.Context, c call, who string) error {
 	select {
 	case s.calls <- struct{}{}:
 	default:
-		return errs.New(codes.ResourceExhausted, ReasonBusy, "%d debug calls run on this node already", maxCalls).
-			WithHint("end some of them")
+		return busyError("too many debug calls are running on this node (limit %d)", maxCalls)
 	}
 	defer func() { <-s.calls }()
 	s.cfg.Metrics.open.Inc()

@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
@@ -87,4 +88,15 @@ func isLocal(a net.Addr) bool {
 		return true
 	}
 	return false
+}
+
+// authorizeReflection is a stream interceptor that guards server reflection. The
+// debug RPCs authorize their own callers, so that denials reach the audit log.
+func authorizeReflection(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if _, ok := srv.(*Service); !ok {
+		if _, err := caller(stream.Context(), keepers); err != nil {
+			return errs.Status(err)
+		}
+	}
+	return handler(srv, stream)
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/errs"
@@ -36,6 +37,25 @@ func readLogs(ctx context.Context, client debugsvc.NodeDebugServiceClient) error
 		return err
 	}
 	return nil
+}
+
+// describeService looks up the debug service through server reflection.
+func describeService(ctx context.Context, conn *grpc.ClientConn) error {
+	stream, err := reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(ctx)
+	if err != nil {
+		return err
+	}
+	// If Send fails, Recv returns the status.
+	_ = stream.Send(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{
+			FileContainingSymbol: debugsvc.NodeDebugService_ServiceDesc.ServiceName,
+		},
+	})
+	resp, err := stream.Recv()
+	if e := resp.GetErrorResponse(); e != nil {
+		return errors.New(e.GetErrorMessage())
+	}
+	return err
 }
 
 func startTrace(ctx context.Context, client debugsvc.NodeDebugServiceClient) error {
@@ -99,6 +119,9 @@ func TestACertificateSaysWhoMayCall(t *testing.T) {
 		}
 		if _, err := client.GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora"}); status.Code(err) != tt.grant {
 			t.Errorf("%s gets a kubeconfig: %v", tt.role, err)
+		}
+		if err := describeService(t.Context(), conn); status.Code(err) != tt.image {
+			t.Errorf("reflection as %s = %v, want %s", tt.role, err, tt.image)
 		}
 		conn.Close()
 		const records = 2 * 4 // a beginning and an end of each call

@@ -14,6 +14,9 @@ const DefaultListen = "127.0.0.1:7837"
 type Settings struct {
 	// Enabled starts the debug process.
 	Enabled bool `json:"enabled,omitempty"`
+	// AllowOperators lets the operator role read logs and trace the kernel. By
+	// default, these calls require the short-lived debug role.
+	AllowOperators bool `json:"allowOperators,omitempty"`
 	// Listen is where clients without certificates find the debug service, on
 	// loopback; empty: nowhere. All users of the machine can then do what the
 	// service does, as root.

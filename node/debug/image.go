@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"trivet/internal/actor"
 	"trivet/internal/chunks"
 	"trivet/internal/debugmd"
 	"trivet/internal/errs"
@@ -87,14 +88,24 @@ func drain(next func() ([]byte, error), until time.Time) {
 	}
 }
 
+// imageLoadRestart is the restart policy of an image load. The archive is a stream
+// that cannot be replayed, so a failure goes straight to the caller.
+var imageLoadRestart = actor.RestartPolicy{Intensity: actor.NoRestart}
+
+// load imports archive in an actor and maps errors to the contract's codes.
 func (s *Service) load(ctx context.Context, archive io.Reader) (LoadResult, error) {
 	if s.cfg.Images == nil {
 		return LoadResult{}, errs.New(codes.Unavailable, ReasonImages, "this node has no container runtime that takes images").
 			WithHint("set containerd in its configuration, or load the image where that is")
 	}
-	result, err := s.cfg.Images.Load(ctx, archive, LoadOptions{Unpack: single(ctx, debugmd.Unpack) == "true"})
+	opts := LoadOptions{Unpack: single(ctx, debugmd.Unpack) == "true"}
+	var result LoadResult
+	err := s.imageLoads.run(ctx, func(ctx context.Context) (err error) {
+		result, err = s.cfg.Images.Load(ctx, archive, opts)
+		return err
+	})
 	err = coded(err, codes.Unknown, ReasonImport, "import the image")
-	if e := errs.From(err); e != nil && e.Code != codes.Unavailable {
+	if e := errs.From(err); e != nil && e.Code != codes.Unavailable && e.Reason != ReasonBusy {
 		known := *e
 		known.Code = codes.Unknown
 		err = &known

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -26,25 +28,13 @@ func send(ctx context.Context, client debugsvc.NodeDebugServiceClient, archive [
 	if err != nil {
 		return err
 	}
-	for part := range chunk(archive, 1000) {
+	for part := range slices.Chunk(archive, 1000) {
 		if err := stream.Send(&debugapi.ImagePart{DataPart: part}); err != nil {
 			return err
 		}
 	}
 	_, err = stream.CloseAndRecv()
 	return err
-}
-
-func chunk(b []byte, n int) func(func([]byte) bool) {
-	return func(yield func([]byte) bool) {
-		for len(b) > 0 {
-			part := b[:min(n, len(b))]
-			b = b[len(part):]
-			if !yield(part) {
-				return
-			}
-		}
-	}
 }
 
 func TestAnImageIsTakenToTheEndOfTheStream(t *testing.T) {
@@ -121,5 +111,19 @@ func TestALoaderLearnsThatTheClientWent(t *testing.T) {
 	}
 	if end := r.records(2)[1]; end.Code != codes.Canceled.String() {
 		t.Errorf("the audit says %+v", end)
+	}
+}
+
+func TestLoadImagePanicIsNotRetried(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(c *debug.Config) {
+		c.Images = loader(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) { panic("boom") })
+	})
+	err := send(t.Context(), r.client(), []byte("archive"))
+	if status.Code(err) != codes.Unknown || !strings.Contains(err.Error(), "boom") {
+		t.Errorf("LoadImage() = %v, want Unknown with the panic value", err)
+	}
+	if got := r.actors.Stats().Kinds["image-load"]; got.Failures != 1 || got.Restarts != 0 || got.Live != 0 {
+		t.Errorf("actor stats = %+v, want 1 failure, no restart and no live actor", got)
 	}
 }

@@ -3,6 +3,7 @@ package debug_test
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -10,17 +11,18 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"trivet/internal/actor"
 	"trivet/node/debug"
 	"trivet/node/debug/audit"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/debugsvc"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -43,6 +45,7 @@ func (f loader) Load(ctx context.Context, r io.Reader, opts debug.LoadOptions) (
 type rig struct {
 	t       *testing.T
 	service *debug.Service
+	actors  *actor.System
 	logs    *logtree.Tree
 	audit   string
 }
@@ -53,14 +56,18 @@ func newRig(t *testing.T, change func(*debug.Config)) *rig {
 	r := &rig{t: t, logs: logtree.New(logtree.Config{PerDN: 5000}), audit: filepath.Join(t.TempDir(), "audit.jsonl")}
 	log := audit.New(r.audit, audit.DefaultBytes)
 	t.Cleanup(func() { log.Close() })
+	r.actors = actor.NewSystem(actor.Options{})
 	cfg := debug.Config{
 		Logs: r.logs, Audit: log, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
-		Metrics: debug.NewMetrics(prometheus.NewRegistry(), r.logs),
+		Metrics: debug.NewMetrics(prometheus.NewRegistry(), r.logs), Actors: r.actors,
 	}
 	if change != nil {
 		change(&cfg)
 	}
-	r.service = debug.New(cfg)
+	var err error
+	if r.service, err = debug.New(cfg); err != nil {
+		t.Fatal(err)
+	}
 	return r
 }
 
@@ -102,25 +109,18 @@ func (r *rig) client() debugsvc.NodeDebugServiceClient {
 // records waits for so many records of the audit, and returns them.
 func (r *rig) records(n int) []audit.Record {
 	r.t.Helper()
-	for limit := time.Now().Add(20 * time.Second); ; time.Sleep(time.Millisecond) {
-		raw, err := os.ReadFile(r.audit)
-		if err != nil && !os.IsNotExist(err) {
+	var raw []byte
+	wait.Until(r.t, fmt.Sprintf("%d audit records", n), func() bool {
+		raw, _ = os.ReadFile(r.audit) // created by the first call
+		return strings.Count(string(raw), "\n") >= n
+	})
+	var out []audit.Record
+	for line := range strings.Lines(string(raw)) {
+		var rec audit.Record
+		if err := json.Unmarshal([]byte(line), &rec); err != nil {
 			r.t.Fatal(err)
 		}
-		if strings.Count(string(raw), "\n") < n {
-			if time.Now().After(limit) {
-				r.t.Fatalf("the audit has no %d records:\n%s", n, raw)
-			}
-			continue
-		}
-		var out []audit.Record
-		for line := range strings.Lines(string(raw)) {
-			var rec audit.Record
-			if err := json.Unmarshal([]byte(line), &rec); err != nil {
-				r.t.Fatal(err)
-			}
-			out = append(out, rec)
-		}
-		return out
+		out = append(out, rec)
 	}
+	return out
 }

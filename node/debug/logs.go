@@ -99,7 +99,7 @@ func addFilter(to *logtree.Filter, f *logentry.LogFilter) error {
 // GetLogs implements the contract.
 func (s *Service) GetLogs(req *debugapi.GetLogsRequest, out grpc.ServerStreamingServer[debugapi.GetLogsResponse]) error {
 	return s.run(out.Context(), call{
-		method: "GetLogs", roles: debuggers,
+		method: "GetLogs", roles: s.inspectRoles(),
 		what: map[string]any{"dn": req.GetDn(), "backlog": req.GetBacklogMode().String(), "stream": req.GetStreamMode().String()},
 		do: func(ctx context.Context, _ string) error {
 			q, err := parseLogs(req)

@@ -16,6 +16,7 @@ import (
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/logentry"
+	"trivet/test/wait"
 )
 
 var (
@@ -141,9 +142,7 @@ func TestASlowClientIsToldWhatItMissed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for r.logs.Stats().Readers == 0 {
-				time.Sleep(time.Millisecond)
-			}
+			wait.Until(t, "reader registered", func() bool { return r.logs.Stats().Readers > 0 })
 			const all = 50_000
 			for range all {
 				if filters == nil {

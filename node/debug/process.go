@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"trivet/internal/actor"
 	"trivet/internal/pki"
 	"trivet/internal/retry"
 	"trivet/node/debug/audit"
@@ -40,6 +41,7 @@ type Process struct {
 	// Siblings names the node's other processes, which call [ForwardLogs].
 	Siblings []string
 
+	Actors   actor.Parent
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
 }
@@ -66,14 +68,20 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 		wg.Go(func() { Follow(ctx, "containers", podlogs.New(dir), p.Logs, p.Logger) })
 	}
 
-	cfg := Config{Logs: p.Logs, Tracer: newKernelTracer(p.Logger), Audit: auditLog, Logger: p.Logger, Metrics: metrics}
+	cfg := Config{
+		Logs: p.Logs, Tracer: newKernelTracer(p.Logger), Audit: auditLog, Logger: p.Logger, Metrics: metrics,
+		Actors: p.Actors, AllowOperators: p.Settings.AllowOperators,
+	}
 	if p.Containerd != nil {
 		cfg.Images = containerdLoader{p.Containerd}
 	}
 	if k := p.Settings.Kubeconfig; k.CAKey != "" {
 		cfg.Kubeconfig = kubeconfig.New(k.issuer(), time.Now)
 	}
-	service := New(cfg)
+	service, err := New(cfg)
+	if err != nil {
+		return err
+	}
 	if p.Settings.Listen != "" {
 		wg.Go(func() { p.serveLocal(ctx, service) })
 	}

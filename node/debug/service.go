@@ -14,7 +14,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/reflection"
 
+	"trivet/internal/actor"
 	"trivet/node/debug/audit"
 	"trivet/node/debug/kubeconfig"
 	"trivet/node/debug/logtree"
@@ -50,6 +52,10 @@ type Config struct {
 	Logger *slog.Logger
 	// Metrics counts.
 	Metrics *Metrics
+	// Actors is the parent of the trace and image load actors.
+	Actors actor.Parent
+	// AllowOperators is [Settings.AllowOperators].
+	AllowOperators bool
 }
 
 // Service is the debug service of a node. Make one with New.
@@ -57,11 +63,21 @@ type Service struct {
 	debugsvc.UnimplementedNodeDebugServiceServer
 	cfg   Config
 	calls chan struct{} // holds a token for each call that runs
+
+	traces, imageLoads jobRunner
 }
 
 // New makes a service that nobody can reach yet.
-func New(cfg Config) *Service {
-	return &Service{cfg: cfg, calls: make(chan struct{}, maxCalls)}
+func New(cfg Config) (*Service, error) {
+	traces, err := newJobRunner(cfg.Actors, "trace", traceRestart)
+	if err != nil {
+		return nil, err
+	}
+	imageLoads, err := newJobRunner(cfg.Actors, "image-load", imageLoadRestart)
+	if err != nil {
+		return nil, err
+	}
+	return &Service{cfg: cfg, calls: make(chan struct{}, maxCalls), traces: traces, imageLoads: imageLoads}, nil
 }
 
 // Serve serves a listener, which it closes, until ctx ends; calls are cut off then.
@@ -85,8 +101,10 @@ func (s *Service) serve(ctx context.Context, ln net.Listener, creds credentials.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
+		grpc.StreamInterceptor(authorizeReflection),
 	)
 	debugsvc.RegisterNodeDebugServiceServer(server, s)
+	reflection.Register(server)
 	ended := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(ended)

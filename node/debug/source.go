@@ -2,10 +2,11 @@ package debug
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"time"
 
+	"trivet/internal/actor"
+	"trivet/internal/retry"
 	"trivet/node/debug/logtree"
 )
 
@@ -25,31 +26,22 @@ const (
 
 // Follow runs a source until ctx ends, and again whenever it fails.
 func Follow(ctx context.Context, name string, s Source, tree *logtree.Tree, logger *slog.Logger) {
-	wait := sourceRetryMin
-	for ctx.Err() == nil {
-		began := time.Now()
-		err := protect(ctx, s, tree)
+	backoff := retry.Backoff{Min: sourceRetryMin, Max: sourceRetryMax}
+	for {
+		start := time.Now()
+		var err error
+		if panicked := actor.Catch(func() { err = s.Run(ctx, tree) }); panicked != nil {
+			err = panicked
+		}
 		if ctx.Err() != nil {
 			return
 		}
-		if time.Since(began) > sourceRetryMax {
-			wait = sourceRetryMin
+		if time.Since(start) > sourceRetryMax {
+			backoff.Reset()
 		}
-		logger.Warn("a source of logs has ended and will start again", "source", name, "err", err, "delay", wait)
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		logger.Warn("log source failed; retrying", "source", name, "err", err)
+		if backoff.Wait(ctx) != nil {
+			return
 		}
-		wait = min(2*wait, sourceRetryMax)
 	}
-}
-
-// protect turns a panic of a source into an error: others go on.
-func protect(ctx context.Context, s Source, tree *logtree.Tree) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v", p)
-		}
-	}()
-	return s.Run(ctx, tree)
 }

@@ -11,8 +11,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"trivet/internal/actor"
 	"trivet/internal/debugmd"
 	"trivet/internal/errs"
+	"trivet/internal/fault"
 	"trivet/proto/metropolis/debugapi"
 )
 
@@ -55,7 +57,7 @@ var errEnough = errors.New("the caller wanted no more than that")
 // Trace implements the contract.
 func (s *Service) Trace(req *debugapi.TraceRequest, out grpc.ServerStreamingServer[debugapi.TraceEvent]) error {
 	what := map[string]any{"tracer": req.GetTracer(), "functions": req.GetFunctionFilter(), "graphs": req.GetGraphFunctionFilter()}
-	return s.run(out.Context(), call{method: "Trace", roles: debuggers, what: what, do: func(ctx context.Context, who string) error {
+	return s.run(out.Context(), call{method: "Trace", roles: s.inspectRoles(), what: what, do: func(ctx context.Context, who string) error {
 		opts, err := traceOptions(ctx)
 		if err != nil {
 			return err
@@ -64,42 +66,83 @@ func (s *Service) Trace(req *debugapi.TraceRequest, out grpc.ServerStreamingServ
 		if s.cfg.Tracer == nil {
 			return errs.New(codes.Unavailable, ReasonTrace, "this node cannot trace")
 		}
-		lines := 0
-		defer func() { what["lines"] = lines }()
-		return s.trace(ctx, req, opts, func(line string) error {
-			lines++
-			return out.Send(&debugapi.TraceEvent{RawLine: strings.ToValidUTF8(line, "\uFFFD")})
-		})
+		t := &traceJob{tracer: s.cfg.Tracer, req: req, opts: opts, out: out}
+		err = s.runTrace(ctx, t)
+		what["lines"] = t.lines
+		return err
 	}})
 }
 
-// trace runs the tracer within the limits.
-func (s *Service) trace(ctx context.Context, req *debugapi.TraceRequest, opts TraceOptions, send func(string) error) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	if opts.Duration > 0 {
-		timer := time.AfterFunc(opts.Duration, func() { cancel(errEnough) })
-		defer timer.Stop()
+// runTrace runs t in an actor. The limits in t.opts apply across restarts.
+func (s *Service) runTrace(ctx context.Context, t *traceJob) error {
+	if t.opts.Duration > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, t.opts.Duration, errEnough)
+		defer cancel()
 	}
-	lines := 0
-	err := s.cfg.Tracer.Trace(ctx, req.GetTracer(), req.GetFunctionFilter(), req.GetGraphFunctionFilter(), opts, func(line string) error {
-		if err := context.Cause(ctx); err != nil {
-			return err
-		}
-		if err := send(line); err != nil {
-			return err
-		}
-		if lines++; lines == opts.MaxLines {
-			cancel(errEnough)
-			return errEnough
-		}
-		return nil
-	})
-	if errors.Is(context.Cause(ctx), errEnough) {
-		return nil
+	err := s.traces.run(ctx, t.run)
+	if errors.Is(err, actor.ErrStopped) && errors.Is(context.Cause(ctx), errEnough) {
+		err = nil
+	}
+	if err == nil && t.unfinished > 0 {
+		return errs.New(codes.Unavailable, ReasonTrace, "trace is incomplete: events were lost after an internal error").
+			WithHint("run `trivet debug logs root.debug --recursive` for the stack trace")
 	}
 	return coded(err, codes.Unavailable, ReasonTrace, "trace")
 }
+
+// traceRestart is the restart policy of a trace. It gives up quickly because the
+// caller is waiting.
+var traceRestart = actor.RestartPolicy{Intensity: 3}
+
+// traceGapLine marks the position of a restart in the output. A leading '#'
+// denotes a comment in ftrace output.
+const traceGapLine = "# trace restarted after an internal error; events were lost"
+
+// traceJob is the state of a trace that survives restarts of its actor. It needs
+// no lock: attempts never overlap, and the handler waits for the last one.
+type traceJob struct {
+	tracer Tracer
+	req    *debugapi.TraceRequest
+	opts   TraceOptions
+	out    grpc.ServerStreamingServer[debugapi.TraceEvent]
+
+	lines      int // kernel lines sent
+	unfinished int // attempts that are running or have panicked
+}
+
+// run makes one attempt at the trace.
+func (t *traceJob) run(ctx context.Context) error {
+	if t.reachedMaxLines() {
+		return nil
+	}
+	if t.unfinished > 0 {
+		if err := t.out.Send(&debugapi.TraceEvent{RawLine: traceGapLine}); err != nil {
+			return err
+		}
+	}
+	t.unfinished++
+	err := t.tracer.Trace(ctx, t.req.GetTracer(), t.req.GetFunctionFilter(), t.req.GetGraphFunctionFilter(), t.opts, t.emit)
+	t.unfinished--
+	if t.reachedMaxLines() {
+		return nil
+	}
+	return err
+}
+
+func (t *traceJob) emit(line string) error {
+	fault.Trace()
+	if err := t.out.Send(&debugapi.TraceEvent{RawLine: strings.ToValidUTF8(line, "\uFFFD")}); err != nil {
+		return err
+	}
+	t.lines++
+	if t.reachedMaxLines() {
+		return errEnough
+	}
+	return nil
+}
+
+func (t *traceJob) reachedMaxLines() bool { return t.opts.MaxLines > 0 && t.lines >= t.opts.MaxLines }
 
 func traceOptions(ctx context.Context) (TraceOptions, error) {
 	o := TraceOptions{Events: metadata.ValueFromIncomingContext(ctx, debugmd.Event)}

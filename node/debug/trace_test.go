@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"trivet/internal/actor"
 	"trivet/internal/debugmd"
 	"trivet/internal/errs"
 	"trivet/node/debug"
@@ -143,5 +145,60 @@ func TestWhatATracerIsAsked(t *testing.T) {
 		if err := call(bad...); status.Code(err) != codes.InvalidArgument || errs.Reason(err) != debug.ReasonLimit {
 			t.Errorf("%v: %v", bad, err)
 		}
+	}
+}
+
+func TestTracePanic(t *testing.T) {
+	t.Parallel()
+	const gap = "# trace restarted after an internal error; events were lost"
+	for name, tt := range map[string]struct {
+		maxLines  string
+		wantLines []string
+		wantErr   string
+	}{
+		"resumes":  {"2", []string{"x", gap, "x"}, "trace is incomplete"},
+		"gives up": {"9", []string{"x", gap, "x", gap, "x", gap, "x"}, "panic: boom"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			release := make(chan struct{})
+			r := newRig(t, func(c *debug.Config) {
+				c.Tracer = tracer(func(ctx context.Context, name string, _, _ []string, _ debug.TraceOptions, emit func(string) error) error {
+					if err := emit("x"); err != nil {
+						return err
+					}
+					if name == "faulty" {
+						panic("boom")
+					}
+					return actor.Await(ctx, release, nil)
+				})
+			})
+			client := r.client()
+			healthy, err := client.Trace(t.Context(), &debugapi.TraceRequest{Tracer: "healthy"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := healthy.Recv(); err != nil {
+				t.Fatal(err)
+			}
+
+			ctx := metadata.AppendToOutgoingContext(t.Context(), debugmd.MaxLines, tt.maxLines)
+			faulty, err := client.Trace(ctx, &debugapi.TraceRequest{Tracer: "faulty"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			lines, err := drain(faulty)
+			if diff := cmp.Diff(tt.wantLines, lines); diff != "" {
+				t.Errorf("lines (-want +got):\n%s", diff)
+			}
+			if errs.Reason(err) != debug.ReasonTrace || !strings.Contains(err.Error(), tt.wantErr) {
+				t.Errorf("Trace() = %v, want %s with %q", err, debug.ReasonTrace, tt.wantErr)
+			}
+
+			close(release)
+			if lines, err := drain(healthy); len(lines) != 0 || err != nil {
+				t.Errorf("concurrent trace ended with %q, %v; want a clean end", lines, err)
+			}
+		})
 	}
 }

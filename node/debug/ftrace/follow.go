@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/actor"
 	"trivet/internal/callgraph"
 )
 
@@ -44,19 +45,18 @@ func (s *space) follow(ctx context.Context, r Request, emit func(string) error) 
 		defer cancel()
 	}
 	// The kernel stops in time also when emit is slow.
-	stopped := make(chan struct{})
+	stopped := make(chan error, 1)
 	stop := context.AfterFunc(timed, func() {
-		defer close(stopped)
-		// Errors show when the space is closed, which does the same.
-		if s.held {
-			_ = hold(s.dir)
-		}
-		_ = set(s.dir, "tracing_on", "0")
+		panicked := actor.Catch(s.pause)
 		_ = pipe.SetReadDeadline(time.Unix(1, 0))
+		stopped <- panicked
 	})
 	defer func() {
-		if !stop() {
-			<-stopped
+		if stop() {
+			return
+		}
+		if panicked := <-stopped; panicked != nil {
+			panic(panicked)
 		}
 	}()
 
@@ -81,6 +81,15 @@ func (s *space) follow(ctx context.Context, r Request, emit func(string) error) 
 		}
 	}
 	return stats, nil
+}
+
+// pause stops the kernel from recording events. It ignores errors because close
+// repeats these steps and reports them.
+func (s *space) pause() {
+	if s.held {
+		_ = hold(s.dir)
+	}
+	_ = set(s.dir, "tracing_on", "0")
 }
 
 // leaveOut keeps the calling goroutine's thread out of the trace. Whoever traces

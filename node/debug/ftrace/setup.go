@@ -22,6 +22,19 @@ type refusal struct{ err error }
 func (r *refusal) Error() string { return r.err.Error() }
 func (r *refusal) Unwrap() error { return r.err }
 
+// setUpOrClose calls setUp and closes s if it fails or panics.
+func (s *space) setUpOrClose(p plan) (err error) {
+	ready := false
+	defer func() {
+		if !ready {
+			err = errors.Join(err, s.close())
+		}
+	}()
+	err = s.setUp(p)
+	ready = err == nil
+	return err
+}
+
 // setUp prepares the space; nothing is traced until tracing_on is set. The
 // tracer comes last: before its filters it would patch every function of the
 // kernel, which alone can stop a small machine for seconds.

@@ -39,9 +39,8 @@ type space struct {
 
 // close ends whatever traces in the space.
 func (s *space) close() error {
-	err := s.release()
-	unlock(s.lock)
-	return err
+	defer unlock(s.lock)
+	return s.release()
 }
 
 // newInstance makes an instance for one trace.

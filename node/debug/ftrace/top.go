@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 )
 
 // holding says who uses the top instance. It lies in Config.Record while a
@@ -33,7 +34,7 @@ type holding struct {
 var restored = []string{"tracing_on", "buffer_percent"}
 
 // takeTop takes the machine's top instance for one trace.
-func takeTop(root, record, who, tracer string) (*space, error) {
+func takeTop(root, record, who, tracer string) (s *space, err error) {
 	lock, err := lockDir(root)
 	if err != nil {
 		return nil, fmt.Errorf("take the kernel's tracer: %w", err)
@@ -41,12 +42,15 @@ func takeTop(root, record, who, tracer string) (*space, error) {
 	if lock == nil {
 		return nil, taken(readHolding(record))
 	}
-	s := &space{dir: root, lock: lock, release: func() error { return releaseTop(root, record) }}
+	defer func() {
+		if s == nil {
+			unlock(lock)
+		}
+	}()
 	if err := prepareTop(root, record, who, tracer); err != nil {
-		unlock(lock)
 		return nil, err
 	}
-	return s, nil
+	return &space{dir: root, lock: lock, release: func() error { return releaseTop(root, record) }}, nil
 }
 
 // prepareTop makes sure that the top instance is idle and writes down who has
@@ -160,16 +164,10 @@ func writeHolding(record string, h holding) error {
 	if err != nil {
 		return err
 	}
-	err = os.WriteFile(record+".new", raw, 0o600)
-	if errors.Is(err, fs.ErrNotExist) {
-		if err = os.MkdirAll(filepath.Dir(record), 0o700); err == nil {
-			err = os.WriteFile(record+".new", raw, 0o600)
-		}
-	}
-	if err != nil {
+	if err := os.MkdirAll(filepath.Dir(record), 0o700); err != nil {
 		return err
 	}
-	return os.Rename(record+".new", record)
+	return fsutil.WriteFile(record, raw, 0o600)
 }
 
 func removeHolding(record string) error {

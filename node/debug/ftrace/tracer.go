@@ -178,11 +178,10 @@ func (t *Tracer) start(p plan, r Request) (*space, error) {
 		if err != nil {
 			return nil, err
 		}
-		err = s.setUp(p)
+		err = s.setUpOrClose(p)
 		if err == nil {
 			return s, nil
 		}
-		err = errors.Join(err, s.close())
 		if where == instance || !errors.Is(err, errNotHere) {
 			return nil, t.explain(r.Tracer, err)
 		}
@@ -191,8 +190,8 @@ func (t *Tracer) start(p plan, r Request) (*space, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.setUp(p); err != nil {
-		return nil, t.explain(r.Tracer, errors.Join(err, s.close()))
+	if err := s.setUpOrClose(p); err != nil {
+		return nil, t.explain(r.Tracer, err)
 	}
 	return s, nil
 }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/containerd/containerd/v2/client"
@@ -22,6 +23,7 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 )
 
@@ -168,16 +170,10 @@ func ingest(ctx context.Context, s *store, in *input, o Options) (ocispec.Descri
 		return none, errors.Join(in.err, err)
 	}
 	defer files.close()
-	clean, to := io.Pipe()
-	sifted := make(chan error, 1)
-	go func() {
-		err := sift(to, files, o.MaxBytes)
-		to.CloseWithError(err)
-		sifted <- err
-	}()
-	index, err := archive.ImportIndex(ctx, s, clean)
-	clean.CloseWithError(errTaken)
-	refused := <-sifted
+	var index ocispec.Descriptor
+	refused := pipe(
+		func(w io.Writer) error { return sift(w, files, o.MaxBytes) },
+		func(r io.Reader) { index, err = archive.ImportIndex(ctx, s, r) })
 	switch {
 	case in.err != nil:
 		return none, fmt.Errorf("read the archive: %w", in.err)
@@ -192,6 +188,25 @@ func ingest(ctx context.Context, s *store, in *input, o Options) (ocispec.Descri
 		o.Progress(in.n)
 	}
 	return index, nil
+}
+
+// pipe streams the output of produce to consume, waits for both, and returns the
+// error from produce. A panic in either surfaces on the calling goroutine.
+func pipe(produce func(io.Writer) error, consume func(io.Reader)) error {
+	r, w := io.Pipe()
+	var err, producerPanic error
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		producerPanic = actor.Catch(func() { err = produce(w) })
+		w.CloseWithError(cmp.Or(producerPanic, err))
+	})
+	consumerPanic := actor.Catch(func() { consume(r) })
+	r.CloseWithError(errTaken)
+	wg.Wait()
+	if panicked := cmp.Or(producerPanic, consumerPanic); panicked != nil {
+		panic(panicked)
+	}
+	return err
 }
 
 // errTaken ends the copying of an archive that is of no further interest.
@@ -220,9 +235,6 @@ func unpack(ctx context.Context, c *client.Client, all []found, snapshotter stri
 func publish(ctx context.Context, is images.Store, all []found) (err error) {
 	var undo []func(context.Context) error
 	defer func() {
-		if err == nil {
-			return
-		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanTimeout)
 		defer cancel()
 		for _, f := range slices.Backward(undo) {
@@ -252,6 +264,7 @@ func publish(ctx context.Context, is images.Store, all []found) (err error) {
 			return fmt.Errorf("name image %s: %w", f.name, err)
 		}
 	}
+	undo = nil
 	return nil
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/klauspost/compress/gzip"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 	"trivet/test/containerdtest"
 )
@@ -190,6 +191,11 @@ func TestRefusedArchivesLeaveNothing(t *testing.T) {
 	}
 	if err := load(bytes.NewReader(archive[:len(archive)/2]), Options{}); errs.Reason(err) != ReasonInvalid {
 		t.Errorf("half an archive: %v", err)
+	}
+	// The archive is read on a helper goroutine, whose panic must reach the caller.
+	panicking := &trigger{r: bytes.NewReader(archive), at: int64(len(archive) / 2), do: func() { panic(broken) }}
+	if err := actor.Catch(func() { _ = load(panicking, Options{}) }); !errors.Is(err, broken) {
+		t.Errorf("Load(panicking reader) panicked with %v, want %v", err, broken)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	halfway := &trigger{r: bytes.NewReader(archive), at: int64(len(archive) / 2), do: cancel}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/reflection"
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -67,6 +68,7 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source)
 		grpc.WaitForHandlers(true),
 	)
 	rowsvc.RegisterRowsServer(server, s)
+	reflection.Register(server)
 	stop := context.AfterFunc(ctx, server.Stop)
 	defer stop()
 	if err := server.Serve(ln); err != nil && ctx.Err() == nil && !errors.Is(err, grpc.ErrServerStopped) {

@@ -17,6 +17,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/internal/actor"
 	"trivet/internal/pki"
 	"trivet/internal/render"
 	"trivet/node/debug"
@@ -80,13 +81,17 @@ func startDebugged(t *testing.T, d *debugged, images debug.ImageLoader, serve fu
 	if _, err := pki.InitCA(ca, "kubernetes", time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	service := debug.New(debug.Config{
+	service, err := debug.New(debug.Config{
 		Logs: d.logs, Tracer: d, Images: images, Audit: log, Logger: slog.New(slog.DiscardHandler),
 		Kubeconfig: kubeconfig.New(kubeconfig.Config{
 			CACertificate: filepath.Join(ca, "issuing.crt"), CAKey: filepath.Join(ca, "issuing.key"),
 		}, time.Now),
 		Metrics: debug.NewMetrics(prometheus.NewRegistry(), d.logs),
+		Actors:  actor.NewSystem(actor.Options{}),
 	})
+	if err != nil {
+		t.Fatal(err)
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- serve(ctx, service) }()
