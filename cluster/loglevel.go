@@ -27,7 +27,7 @@ func (s *Server) followLogLevel(ctx context.Context) {
 			used = level
 			s.log.Info("the log is at its configured level again")
 		default:
-			s.cfg.Level.Use(level.Slog(), level.Remaining(now))
+			s.cfg.Level.Override(level.Slog(), level.Remaining(now))
 			used = level
 			s.log.Info("the log is at another level", "level", level.Level, "until", level.Until)
 		}

@@ -11,68 +11,65 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// DefaultCapacity is the mailbox capacity of a Spec that names none: enough
-// for the hints and calls that one entity gets in a burst.
+// DefaultCapacity is the default mailbox capacity, sized for a burst of
+// notifications and calls to a single entity.
 const DefaultCapacity = 64
 
-// A Behavior is what an actor does. Each incarnation has a fresh one, made by
-// Spec.New. The runtime calls one method at a time, on changing goroutines.
+// A Behavior implements an actor. Each incarnation gets a new one from Spec.New.
+// The runtime calls one method at a time, not always on the same goroutine.
 //
 // M is usually a sealed interface with one type per message.
 type Behavior[M any] interface {
-	// Start is called once, before any message. An error is a failure.
+	// Start is called once, before any message. Returning an error fails the actor.
 	Start(*Ctx[M]) error
-	// Handle is called for each message. An error is a failure; a message
-	// that could not be served is not one. A failed message is not delivered
-	// again.
+	// Handle is called for each message. Returning an error fails the actor, so it
+	// should not be used to reject a request. The message is not redelivered.
 	Handle(*Ctx[M], M) error
-	// Stop is called last and once, after the workers and children have
-	// ended, also when Start has failed halfway. It releases what Start and
-	// Handle acquired. The context is cancelled by then; Go, After and Spawn
-	// have no effect. A panic is logged and swallowed. An actor that is
-	// stopped before its Start has neither.
+	// Stop releases the resources acquired by Start and Handle. It is called once,
+	// after all workers and children have exited, even if Start failed. By then the
+	// context is canceled, and Go, After and Spawn have no effect. A panic in Stop is
+	// logged and ignored. Stop is not called if Start never was.
 	Stop(*Ctx[M], Reason)
 }
 
-// A Spec says how to make an actor.
+// A Spec describes an actor to spawn.
 type Spec[M any] struct {
-	// Name is the last part of the dotted name in logs; required, need not be
-	// unique.
+	// Name is the last element of the actor's dotted name. It is required but need
+	// not be unique.
 	Name string
-	// Kind is the label in Stats. It should be one of a few words; "actor" if
-	// empty.
+	// Kind groups actors in Stats and metrics, so it must have low cardinality. The
+	// default is "actor".
 	Kind string
-	// Capacity bounds the mailbox, in messages; DefaultCapacity if not
-	// positive. The memory grows with use, up to 16 bytes for each.
+	// Capacity is the mailbox size in messages. The default is DefaultCapacity. Slots
+	// are allocated on demand and take 16 bytes each.
 	Capacity int
-	// Lost, if set, gets each message that was accepted and will not be
-	// handled because the actor stops. It is called where the actor runs.
+	// Lost, if set, is called on the actor's goroutine for each message still queued
+	// when the actor stops.
 	Lost func(M)
-	// Restart says what to do after a failure.
+	// Restart controls how failures are handled.
 	Restart RestartPolicy
-	// New makes the behaviour of each incarnation; required.
+	// New returns the behavior for each incarnation. It is required.
 	New func() Behavior[M]
 }
 
-// A Parent is where actors are spawned: a *System, a *Group, or the *Ctx of an
-// actor, whose children stop before it stops or restarts.
+// A Parent supervises actors. It is a *System, a *Group, or an actor's *Ctx.
+// Children stop before their parent stops or restarts.
 type Parent interface {
-	// node is the parent itself.
+	// node returns the parent's core.
 	node() *core
 	// adopt spawns child under the parent.
 	adopt(child *core) error
 }
 
-// Spawn starts an actor and returns without waiting for its Start. The error
-// is ErrStopped if the parent is stopping, or says what is wrong with spec.
-// Below a *System or *Group, Spawn may be called from anywhere; below a *Ctx,
-// in Start and Handle of that actor only.
+// Spawn starts an actor without waiting for its Start method. It fails if spec is
+// invalid, or with ErrStopped if the parent is stopping. If parent is a *Ctx, Spawn
+// must be called from that actor's Start or Handle method.
 func Spawn[M any](parent Parent, spec Spec[M]) (Ref[M], error) {
 	switch {
 	case spec.Name == "":
-		return Ref[M]{}, errors.New("spawn actor: no name")
+		return Ref[M]{}, errors.New("spawn actor: Spec.Name is empty")
 	case spec.New == nil:
-		return Ref[M]{}, fmt.Errorf("spawn %s: no behaviour", spec.Name)
+		return Ref[M]{}, fmt.Errorf("spawn %s: Spec.New is nil", spec.Name)
 	}
 	if spec.Kind == "" {
 		spec.Kind = "actor"
@@ -87,14 +84,14 @@ func Spawn[M any](parent Parent, spec Spec[M]) (Ref[M], error) {
 		lostFunc: spec.Lost,
 	}
 	c.core.hooks = c
-	c.core.policy = spec.Restart.normal()
-	if err := spawnBelow(parent, c.core); err != nil {
+	c.core.policy = spec.Restart.withDefaults()
+	if err := spawnChild(parent, c.core); err != nil {
 		return Ref[M]{}, err
 	}
 	return Ref[M]{c}, nil
 }
 
-func spawnBelow(parent Parent, child *core) error {
+func spawnChild(parent Parent, child *core) error {
 	child.register()
 	if err := parent.adopt(child); err != nil {
 		child.unregister()
@@ -103,10 +100,10 @@ func spawnBelow(parent Parent, child *core) error {
 	return nil
 }
 
-// spawnWith starts child as a child of the actor whose context ctx is.
-// It must run on that actor's goroutine.
+// spawnWith starts c as a child of the actor that owns ctx. It must run on that
+// actor's goroutine.
 func (c *core) spawnWith(ctx actor.SpawnerContext) error {
-	// Names of the library have to be unique and ours need not be.
+	// The library requires unique names, but Spec.Name may repeat.
 	id := c.system.library.ProcessRegistry.NextId()
 	_, err := ctx.SpawnNamed(c.props(), id)
 	return err
@@ -127,13 +124,13 @@ func (c *cell[M]) start(inc *incarnation) error {
 	c.behavior = nil
 	c.behavior = c.newFunc()
 	if c.behavior == nil {
-		return errors.New("no behaviour was made")
+		return errors.New("Spec.New returned nil")
 	}
 	return c.behavior.Start(c.ctx)
 }
 
 func (c *cell[M]) handle(msg any) error {
-	m, _ := msg.(M) // fails only for a nil M, whose zero value it is
+	m, _ := msg.(M) // a nil message becomes the zero M
 	return c.behavior.Handle(c.ctx, m)
 }
 
@@ -152,23 +149,23 @@ func (c *cell[M]) lost(msg any) {
 	}
 }
 
-// Ctx is what a Behavior has of its actor. It belongs to one incarnation; when
-// that is over, Go and After have no effect and Spawn fails.
+// Ctx gives a Behavior access to its actor. It belongs to one incarnation; after
+// that ends, Go and After have no effect and Spawn fails.
 type Ctx[M any] struct {
 	cell *cell[M]
 	inc  *incarnation
 	log  atomic.Pointer[slog.Logger]
 }
 
-// Self returns the actor's Ref. It stays the same over restarts.
+// Self returns the actor's Ref, which is stable across restarts.
 func (c *Ctx[M]) Self() Ref[M] { return Ref[M]{c.cell} }
 
 // Name returns the dotted name.
 func (c *Ctx[M]) Name() string { return c.cell.path() }
 
-// Context is cancelled when the incarnation fails, or as soon as the actor is
-// asked to stop. Push and Ask refuse it: an actor must not wait. A worker uses
-// the context that it is given.
+// Context returns a context that is canceled when the incarnation fails or the
+// actor is asked to stop. Push and Ask reject it because an actor must not block.
+// Workers should use the context passed to them instead.
 func (c *Ctx[M]) Context() context.Context {
 	_, inside := c.inc.contexts()
 	return inside
@@ -184,24 +181,22 @@ func (c *Ctx[M]) Logger() *slog.Logger {
 	return l
 }
 
-// Go runs f in a goroutine and delivers what it returns to Handle, even when
-// the mailbox is full. If the incarnation ends before f does, ctx is
-// cancelled, the actor waits for f before it goes on (without a goroutine of
-// its own), and the result is dropped and counted. A panic in f is a failure
-// of the actor. Name is for logs.
+// Go runs f in a worker goroutine and delivers its result to Handle, even if the
+// mailbox is full. If the incarnation ends first, ctx is canceled, the restart or
+// stop waits for f, and the result is dropped and counted. A panic in f fails the
+// actor. The name appears in logs.
 //
-// The number of workers is the actor's own business; one that starts a worker
-// for each message bounds them itself.
+// The runtime does not limit the number of workers; the actor must.
 func (c *Ctx[M]) Go(name string, f func(ctx context.Context) M) {
-	c.inc.run(name, func(ctx context.Context) any { return f(ctx) })
+	c.inc.startWorker(name, func(ctx context.Context) any { return f(ctx) })
 }
 
 // After delivers m to Handle after d, even when the mailbox is full, unless
 // the timer is stopped or the incarnation ends first.
 func (c *Ctx[M]) After(d time.Duration, m M) *Timer { return c.inc.after(d, m) }
 
-// StopSelf asks the actor to stop after the current message. What is queued
-// goes to Spec.Lost.
+// StopSelf stops the actor after the current message. Queued messages go to
+// Spec.Lost.
 func (c *Ctx[M]) StopSelf() { c.cell.requestStop() }
 
 func (c *Ctx[M]) node() *core { return c.cell.core }
@@ -210,7 +205,7 @@ func (c *Ctx[M]) adopt(child *core) error {
 	if !c.cell.inCall.Load() {
 		return ErrOutsideActor
 	}
-	if c.inc.isOver() {
+	if c.inc.hasEnded() {
 		return ErrStopped
 	}
 	return child.spawnWith(c.cell.mb.invoker.(actor.SpawnerContext))

@@ -12,8 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// recorder is a Behavior that writes down what happens to it and does what
-// the messages say.
+// recorder is a Behavior that records its calls and fails on the messages "panic"
+// and "error".
 type recorder struct{ log *journal[string] }
 
 func (r *recorder) Start(*Ctx[string]) error {
@@ -32,9 +32,9 @@ func (r *recorder) Handle(_ *Ctx[string], m string) error {
 	return nil
 }
 
-func (r *recorder) Stop(_ *Ctx[string], why Reason) { r.log.add(why.String()) }
+func (r *recorder) Stop(_ *Ctx[string], reason Reason) { r.log.add(reason.String()) }
 
-func recording(log *journal[string]) Spec[string] {
+func recorderSpec(log *journal[string]) Spec[string] {
 	return Spec[string]{Name: "recorder", Kind: "recorder", New: func() Behavior[string] {
 		return &recorder{log: log}
 	}}
@@ -46,7 +46,7 @@ func TestFailureRestartsOnceAndKeepsTheQueue(t *testing.T) {
 			var out logBuffer
 			bubble(t, Options{Logger: out.logger(slog.LevelInfo)}, func(t *testing.T, s *System) {
 				var log journal[string]
-				ref := mustSpawn(t, s, recording(&log))
+				ref := mustSpawn(t, s, recorderSpec(&log))
 				mustOffer(t, ref, "a", how, "b", "c")
 				synctest.Wait()
 				if diff := cmp.Diff([]string{"start", "a", how}, log.all()); diff != "" {
@@ -56,7 +56,7 @@ func TestFailureRestartsOnceAndKeepsTheQueue(t *testing.T) {
 				synctest.Wait()
 				want := []string{"start", "a", how, "restarting", "start", "b", "c"}
 				if diff := cmp.Diff(want, log.all()); diff != "" {
-					t.Errorf("after it (-want +got):\n%s", diff)
+					t.Errorf("after the restart (-want +got):\n%s", diff)
 				}
 				stats := s.Stats().Kinds["recorder"]
 				wantEqual(t, "Failures", stats.Failures, 1)
@@ -64,26 +64,26 @@ func TestFailureRestartsOnceAndKeepsTheQueue(t *testing.T) {
 				wantEqual(t, "Live", stats.Live, 1)
 				wantEqual(t, "Lost", stats.Lost, 0)
 			})
-			if got := strings.Count(out.String(), "actor failed and will restart"); got != 1 {
+			if got := strings.Count(out.String(), "actor failed; restarting"); got != 1 {
 				t.Errorf("failure logged %d times, want once:\n%s", got, out.String())
 			}
 			if how == "panic" && !strings.Contains(out.String(), "recorder).Handle") {
-				t.Errorf("no stack of the panic in the log:\n%s", out.String())
+				t.Errorf("log lacks the panic's stack trace:\n%s", out.String())
 			}
 			if strings.Contains(out.String(), "[ACTOR]") {
-				t.Errorf("the library's own talk is not demoted:\n%s", out.String())
+				t.Errorf("library messages were not demoted to debug level:\n%s", out.String())
 			}
 		})
 	}
 }
 
-func TestEachIncarnationHasAFreshBehaviour(t *testing.T) {
+func TestRestartCreatesNewBehavior(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		made := 0
+		created := 0
 		var seen journal[int]
 		spec := Spec[string]{Name: "a", New: func() Behavior[string] {
-			made++
-			id := made
+			created++
+			id := created
 			return script[string]{handle: func(_ *Ctx[string], m string) error {
 				seen.add(id)
 				if m == "fail" {
@@ -102,7 +102,7 @@ func TestEachIncarnationHasAFreshBehaviour(t *testing.T) {
 	})
 }
 
-func TestFailuresOfStartAndNewAreFailures(t *testing.T) {
+func TestStartAndNewFailuresRestart(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		var log journal[string]
 		n := 0
@@ -154,7 +154,7 @@ func TestStopHookPanicIsSwallowed(t *testing.T) {
 			stop: func(*Ctx[int], Reason) { parentStopped = true; panic("here too") },
 		}.spec("parent"))
 		synctest.Wait()
-		if err := parent.Stop(soon(t)); err != nil {
+		if err := parent.Stop(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		wantEqual(t, "parent stopped", parentStopped, true)
@@ -177,7 +177,7 @@ func TestLostHookPanicIsSwallowed(t *testing.T) {
 		synctest.Wait()
 		ref.RequestStop()
 		close(gate)
-		wantEqual(t, "stop", ref.Stop(soon(t)), nil)
+		wantEqual(t, "stop", ref.Stop(testContext(t)), nil)
 		wantEqual(t, "Lost", s.Stats().Kinds["a"].Lost, 2)
 	})
 }
@@ -186,8 +186,8 @@ func TestStopRightAfterSpawn(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		var log journal[string]
 		for range 100 {
-			ref := mustSpawn(t, s, recording(&log))
-			if err := ref.Stop(soon(t)); err != nil {
+			ref := mustSpawn(t, s, recorderSpec(&log))
+			if err := ref.Stop(testContext(t)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -208,10 +208,10 @@ func TestStopRightAfterSpawn(t *testing.T) {
 func TestStopDuringBackoff(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		var log journal[string]
-		ref := mustSpawn(t, s, recording(&log))
+		ref := mustSpawn(t, s, recorderSpec(&log))
 		mustOffer(t, ref, "error", "never")
 		synctest.Wait()
-		if err := ref.Stop(soon(t)); err != nil {
+		if err := ref.Stop(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
@@ -234,12 +234,12 @@ func TestStopSelf(t *testing.T) {
 			c.After(0, 1)
 			_, err := Spawn(c, script[int]{}.spec("late"))
 			wantErr(t, "spawn", err, ErrStopped)
-			return errBoom // too late to matter
+			return errBoom // ignored: the actor is already stopping
 		}}.spec("a"))
 		mustOffer(t, ref, 1)
 		<-ref.Done()
 		wantErr(t, "Err", ref.Err(), ErrStopped)
-		wantEqual(t, "context ended at once", ended, true)
+		wantEqual(t, "context canceled immediately", ended, true)
 	})
 }
 
@@ -251,11 +251,11 @@ func TestStopCancelsTheContextOfARunningHandler(t *testing.T) {
 		}}.spec("a"))
 		mustOffer(t, ref, 1)
 		synctest.Wait()
-		wantEqual(t, "stop", ref.Stop(soon(t)), nil)
+		wantEqual(t, "stop", ref.Stop(testContext(t)), nil)
 	})
 }
 
-func TestStopReportsItsContext(t *testing.T) {
+func TestStopTimeout(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		gate := make(chan struct{})
 		waits := script[int]{handle: func(*Ctx[int], int) error { <-gate; return nil }}
@@ -267,8 +267,8 @@ func TestStopReportsItsContext(t *testing.T) {
 		wantErr(t, "stop", ref.Stop(ctx), context.DeadlineExceeded)
 		err := s.Shutdown(ctx)
 		wantErr(t, "shutdown", err, context.DeadlineExceeded)
-		if err == nil || !strings.Contains(err.Error(), "2 still there") {
-			t.Errorf("shutdown does not say how many are left: %v", err)
+		if err == nil || !strings.Contains(err.Error(), "2 still running") {
+			t.Errorf("Shutdown() = %v, want the number of remaining actors", err)
 		}
 		close(gate)
 	})
@@ -291,7 +291,7 @@ func TestParentStopsChildrenFirst(t *testing.T) {
 			return err
 		}))
 		synctest.Wait()
-		if err := ref.Stop(soon(t)); err != nil {
+		if err := ref.Stop(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		want := []string{"a.b.c stopped", "a.b stopped", "a stopped"}
@@ -319,7 +319,7 @@ func TestRestartStopsChildren(t *testing.T) {
 		mustOffer(t, ref, 1)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		wantEqual(t, "children made", len(children.all()), 2)
+		wantEqual(t, "children spawned", len(children.all()), 2)
 		wantErr(t, "first child", children.all()[0].Err(), ErrStopped)
 		wantEqual(t, "second child", children.all()[1].Err(), nil)
 		if diff := cmp.Diff([]string{"child stopped", "parent restarting"}, log.all()); diff != "" {
@@ -385,7 +385,7 @@ func TestLoggerHasTheName(t *testing.T) {
 	}
 }
 
-// Goexit (a t.FailNow in a test's behaviour, say) must not wedge an actor.
+// Goexit, for example from t.FailNow in a behavior, must not wedge an actor.
 func TestGoexitIsAFailure(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		var log journal[string]
@@ -418,7 +418,7 @@ func TestGoexitInStopHookIsContained(t *testing.T) {
 		}.spec("a"))
 		mustOffer(t, ref, 1)
 		time.Sleep(time.Second)
-		wantEqual(t, "stop", ref.Stop(soon(t)), nil)
+		wantEqual(t, "stop", ref.Stop(testContext(t)), nil)
 		if diff := cmp.Diff([]Reason{ReasonRestarting, ReasonStopped}, reasons.all()); diff != "" {
 			t.Errorf("reasons (-want +got):\n%s", diff)
 		}
@@ -448,9 +448,9 @@ func TestIdleActorsHaveNoGoroutine(t *testing.T) {
 			mustOffer(t, ref, 1)
 		}
 		synctest.Wait()
-		// The runtime has some of its own, which come and go.
+		// Allow for goroutines of the Go runtime.
 		if after := runtime.NumGoroutine(); after > before+actors/2 {
-			t.Errorf("%d goroutines, before the actors %d", after, before)
+			t.Errorf("NumGoroutine() = %d, want about %d", after, before)
 		}
 	})
 }

@@ -8,19 +8,19 @@ import (
 	"time"
 )
 
-// question is a message that wants an int.
-type question struct {
+// request is a message that expects an int reply.
+type request struct {
 	kind  string
 	reply Reply[int]
 }
 
-func ask(ctx context.Context, ref Ref[question], kind string) (int, error) {
-	return Ask(ctx, ref, func(r Reply[int]) question { return question{kind, r} })
+func ask(ctx context.Context, ref Ref[request], kind string) (int, error) {
+	return Ask(ctx, ref, func(r Reply[int]) request { return request{kind, r} })
 }
 
-func oracle(t *testing.T, s *System) Ref[question] {
+func spawnResponder(t *testing.T, s *System) Ref[request] {
 	t.Helper()
-	return mustSpawn(t, s, script[question]{handle: func(c *Ctx[question], q question) error {
+	return mustSpawn(t, s, script[request]{handle: func(c *Ctx[request], q request) error {
 		switch q.kind {
 		case "answer":
 			q.reply.Send(42)
@@ -33,10 +33,10 @@ func oracle(t *testing.T, s *System) Ref[question] {
 		case "refuse without a reason":
 			q.reply.Fail(nil)
 		case "late":
-			c.Go("late", func(ctx context.Context) question {
+			c.Go("late", func(ctx context.Context) request {
 				time.Sleep(time.Hour)
 				q.reply.Send(1)
-				return question{kind: "done"}
+				return request{kind: "done"}
 			})
 		case "forget and stop":
 			c.StopSelf()
@@ -48,15 +48,15 @@ func oracle(t *testing.T, s *System) Ref[question] {
 			_, err := ask(c.Context(), c.Self(), "answer")
 			q.reply.Fail(err)
 		case "push inside":
-			q.reply.Fail(c.Self().Push(c.Context(), question{}))
+			q.reply.Fail(c.Self().Push(c.Context(), request{}))
 		case "ask from a worker":
-			c.Go("asks", func(ctx context.Context) question {
+			c.Go("asks", func(ctx context.Context) request {
 				if v, err := ask(ctx, c.Self(), "answer"); err != nil {
 					q.reply.Fail(err)
 				} else {
 					q.reply.Send(v)
 				}
-				return question{}
+				return request{}
 			})
 		case "hold":
 			<-c.Context().Done()
@@ -86,18 +86,18 @@ func TestAsk(t *testing.T) {
 	} {
 		t.Run(tt.kind, func(t *testing.T) {
 			bubble(t, Options{}, func(t *testing.T, s *System) {
-				ref := oracle(t, s)
-				got, err := ask(soon(t), ref, tt.kind)
+				ref := spawnResponder(t, s)
+				got, err := ask(testContext(t), ref, tt.kind)
 				wantErr(t, "ask", err, tt.err)
 				wantEqual(t, "answer", got, tt.want)
-				time.Sleep(2 * time.Hour) // a late reply harms nobody
+				time.Sleep(2 * time.Hour) // a late reply must be harmless
 				synctest.Wait()
 				if tt.err == ErrStopped {
-					_, err := ask(soon(t), ref, "answer")
-					wantErr(t, "ask of the stopped", err, ErrStopped)
+					_, err := ask(testContext(t), ref, "answer")
+					wantErr(t, "ask a stopped actor", err, ErrStopped)
 					return
 				}
-				got, err = ask(soon(t), ref, "answer")
+				got, err = ask(testContext(t), ref, "answer")
 				wantErr(t, "second ask", err, nil)
 				wantEqual(t, "second answer", got, 42)
 			})
@@ -107,16 +107,16 @@ func TestAsk(t *testing.T) {
 
 func TestAskRefused(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref := oracle(t, s)
-		if _, err := ask(soon(t), ref, "refuse without a reason"); err == nil {
-			t.Error("Fail(nil) is no error")
+		ref := spawnResponder(t, s)
+		if _, err := ask(testContext(t), ref, "refuse without a reason"); err == nil {
+			t.Error("Ask() after Fail(nil) = nil, want an error")
 		}
 		ended, cancel := context.WithCancel(context.Background())
 		cancel()
 		_, err := ask(ended, ref, "answer")
-		wantErr(t, "ask with an ended context", err, context.Canceled)
+		wantErr(t, "ask with a canceled context", err, context.Canceled)
 
-		mustOffer(t, ref, question{kind: "hold"})
+		mustOffer(t, ref, request{kind: "hold"})
 		synctest.Wait()
 		queued := make(chan error, 1)
 		go func() {
@@ -124,10 +124,10 @@ func TestAskRefused(t *testing.T) {
 			queued <- err
 		}()
 		synctest.Wait()
-		for ref.Offer(question{}) == nil {
+		for ref.Offer(request{}) == nil {
 		}
-		_, err = ask(soon(t), ref, "answer")
-		wantErr(t, "ask of the full", err, ErrFull)
+		_, err = ask(testContext(t), ref, "answer")
+		wantErr(t, "ask with a full mailbox", err, ErrFull)
 		ref.RequestStop()
 		wantErr(t, "queued ask", <-queued, ErrStopped)
 	})
@@ -137,9 +137,9 @@ func TestAskRefused(t *testing.T) {
 // incarnation.
 func TestAskSurvivesARestart(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref := oracle(t, s)
-		mustOffer(t, ref, question{kind: "fail"})
-		got, err := ask(soon(t), ref, "answer")
+		ref := spawnResponder(t, s)
+		mustOffer(t, ref, request{kind: "fail"})
+		got, err := ask(testContext(t), ref, "answer")
 		wantErr(t, "ask", err, nil)
 		wantEqual(t, "answer", got, 42)
 	})

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// counting is an actor that closes done after n messages.
-func counting(s *System, capacity, n int) (Ref[*int], chan struct{}) {
+// spawnCounter spawns an actor that closes the returned channel after n messages.
+func spawnCounter(s *System, capacity, n int) (Ref[*int], chan struct{}) {
 	done := make(chan struct{})
 	seen := 0
 	spec := script[*int]{handle: func(*Ctx[*int], *int) error {
@@ -27,7 +27,7 @@ func counting(s *System, capacity, n int) (Ref[*int], chan struct{}) {
 	return ref, done
 }
 
-func end(b *testing.B, s *System) {
+func stopSystem(b *testing.B, s *System) {
 	b.Helper()
 	b.StopTimer()
 	if err := s.Shutdown(context.Background()); err != nil {
@@ -35,11 +35,11 @@ func end(b *testing.B, s *System) {
 	}
 }
 
-// BenchmarkOffer is the cost of a message from Offer through Handle; the
-// sender waits where the mailbox is full.
+// BenchmarkOffer measures a message from Offer through Handle. The sender blocks
+// when the mailbox is full.
 func BenchmarkOffer(b *testing.B) {
 	s := NewSystem(Options{})
-	ref, done := counting(s, 1024, b.N)
+	ref, done := spawnCounter(s, 1024, b.N)
 	m := new(int)
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -51,14 +51,14 @@ func BenchmarkOffer(b *testing.B) {
 		}
 	}
 	<-done
-	end(b, s)
+	stopSystem(b, s)
 }
 
-// BenchmarkPush4 has four senders that wait for room.
+// BenchmarkPush4 measures four concurrent blocking senders.
 func BenchmarkPush4(b *testing.B) {
 	s := NewSystem(Options{})
 	n := (b.N + 3) / 4
-	ref, done := counting(s, 1024, 4*n)
+	ref, done := spawnCounter(s, 1024, 4*n)
 	m := new(int)
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -74,10 +74,10 @@ func BenchmarkPush4(b *testing.B) {
 	}
 	wg.Wait()
 	<-done
-	end(b, s)
+	stopSystem(b, s)
 }
 
-// BenchmarkChannel is the baseline of BenchmarkOffer.
+// BenchmarkChannel is the baseline for BenchmarkOffer.
 func BenchmarkChannel(b *testing.B) {
 	c := make(chan any, 1024)
 	var wg sync.WaitGroup
@@ -111,11 +111,11 @@ func BenchmarkAsk(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	end(b, s)
+	stopSystem(b, s)
 }
 
-// BenchmarkSpawn is the cost of Spawn below a group until Start has run, and
-// of the memory that an idle actor keeps.
+// BenchmarkSpawn measures the time from Spawn through Start, and the memory
+// retained by an idle actor.
 func BenchmarkSpawn(b *testing.B) {
 	s := NewSystem(Options{})
 	g, err := SpawnGroup(s, "g", GroupPolicy{})
@@ -149,7 +149,7 @@ func BenchmarkSpawn(b *testing.B) {
 	runtime.ReadMemStats(&after)
 	b.ReportMetric((float64(after.HeapAlloc)-float64(before.HeapAlloc))/float64(b.N), "heapB/actor")
 	runtime.KeepAlive(refs)
-	end(b, s)
+	stopSystem(b, s)
 }
 
 func BenchmarkSpawnAndStop(b *testing.B) {
@@ -166,7 +166,7 @@ func BenchmarkSpawnAndStop(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	end(b, s)
+	stopSystem(b, s)
 }
 
 func BenchmarkAfter(b *testing.B) {
@@ -190,5 +190,5 @@ func BenchmarkAfter(b *testing.B) {
 	}
 	b.ReportAllocs()
 	<-done
-	end(b, s)
+	stopSystem(b, s)
 }

@@ -9,19 +9,19 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// Reason says why Behavior.Stop is called.
+// Reason indicates why Behavior.Stop is called.
 type Reason uint8
 
 const (
-	// ReasonStopped: the actor was asked to stop, itself or with its parent.
+	// ReasonStopped means that the actor or an ancestor was asked to stop.
 	ReasonStopped Reason = iota
-	// ReasonRestarting: this incarnation failed and the next one follows.
+	// ReasonRestarting means that this incarnation failed and is being replaced.
 	ReasonRestarting
-	// ReasonFailed: the actor failed too often and is given up.
+	// ReasonFailed means that the actor exceeded its restart limit.
 	ReasonFailed
 )
 
-// String returns the reason as a word for logs.
+// String returns the name of the reason.
 func (r Reason) String() string {
 	switch r {
 	case ReasonStopped:
@@ -34,8 +34,8 @@ func (r Reason) String() string {
 	return fmt.Sprintf("Reason(%d)", uint8(r))
 }
 
-// hooks is the part of an actor that knows its message type. They run the
-// user's code, so each call recovers.
+// hooks is the part of an actor that depends on its message type. The methods run
+// user code, so callers must recover from panics.
 type hooks interface {
 	start(*incarnation) error
 	handle(msg any) error
@@ -43,8 +43,8 @@ type hooks interface {
 	lost(msg any)
 }
 
-// core is an actor or group without its message type: what the library knows
-// as the actor, and the owner of its mailbox.
+// core is the untyped part of an actor or group. It implements the library's Actor
+// interface and owns the mailbox.
 type core struct {
 	mb     mailbox
 	hooks  hooks
@@ -52,23 +52,23 @@ type core struct {
 	parent *core // nil for the root
 	name   string
 	kind   *counters
-	policy RestartPolicy // of an actor
-	group  *groupState   // of a group, else nil
+	policy RestartPolicy // unused for a group
+	group  *groupState   // nil for an actor
 
 	// inCall is set while Start or Handle runs.
 	inCall atomic.Bool
-	// begun says that hooks.start was called, so hooks.stop is owed.
-	begun bool
+	// started is set once hooks.start has been called, so hooks.stop must be too.
+	started bool
 
-	failures history // touched by the parent only, in HandleFailure
+	failures history // accessed only by the parent, in HandleFailure
 
-	inc       *incarnation  // guarded by mb.mu; nil before the first Start
-	backoff   stopper       // guarded by mb.mu; the restart to come; nil: none
-	cause     error         // guarded by mb.mu; why the actor was given up
-	stopAsked bool          // guarded by mb.mu; by requestStop
-	ended     bool          // guarded by mb.mu
-	done      chan struct{} // guarded by mb.mu; made when asked for
-	tree      treeState     // guarded by mb.mu
+	inc           *incarnation  // guarded by mb.mu; nil before the first Start
+	backoff       stopper       // guarded by mb.mu; pending restart, if any
+	cause         error         // guarded by mb.mu; the failure that stopped the actor
+	stopRequested bool          // guarded by mb.mu
+	ended         bool          // guarded by mb.mu
+	done          chan struct{} // guarded by mb.mu; created lazily
+	tree          treeState     // guarded by mb.mu
 }
 
 var _ actor.Actor = (*core)(nil)
@@ -79,8 +79,8 @@ func newCore(system *System, parent *core, name, kind string, capacity int) *cor
 	return c
 }
 
-// props describes c to the library. Every incarnation is c again; the
-// behaviour is made in start.
+// props describes c to the library. All incarnations reuse c; only the behavior is
+// recreated.
 func (c *core) props() *actor.Props {
 	options := []actor.PropsOption{
 		actor.WithMailbox(func() actor.Mailbox { return &c.mb }),
@@ -92,7 +92,7 @@ func (c *core) props() *actor.Props {
 	return actor.PropsFromProducer(func() actor.Actor { return c }, options...)
 }
 
-// path is the dotted name.
+// path returns the dotted name.
 func (c *core) path() string {
 	if c.parent == nil || c.parent.parent == nil {
 		return c.name
@@ -104,35 +104,35 @@ func (c *core) logger() *slog.Logger {
 	return c.system.logger.With("actor", c.path())
 }
 
-// Receive is called by the library, on the goroutine of the mailbox.
-// Restarting and Stopping are of no interest: by then the incarnation is over
-// already, and its behaviour is told once its children have stopped too.
+// Receive is called by the library on the mailbox goroutine. It ignores Restarting
+// and Stopping: the incarnation has already ended, and Behavior.Stop must wait
+// until the children have stopped.
 func (c *core) Receive(ctx actor.Context) {
 	switch ctx.Message().(type) {
 	case deliverySignal:
 		c.deliver()
 	case *actor.Started:
-		c.begin()
+		c.startIncarnation()
 	case *actor.Stopped:
-		c.end()
+		c.terminate()
 	}
 }
 
-// begin starts an incarnation, the first or a further one.
-func (c *core) begin() {
+// startIncarnation stops the previous behavior, if any, and starts a new one.
+func (c *core) startIncarnation() {
 	if c.isStopping() {
 		return
 	}
-	if c.begun {
+	if c.started {
 		c.recordRestart()
 		c.callStop(ReasonRestarting)
 	}
 	inc := &incarnation{core: c}
 	c.mb.mu.Lock()
-	inc.over = c.mb.stopping
+	inc.ended = c.mb.stopping
 	c.inc = inc
 	c.mb.mu.Unlock()
-	c.begun = true
+	c.started = true
 	if err := c.call(func() error { return c.hooks.start(inc) }); err != nil {
 		c.fail(fmt.Errorf("start: %w", err))
 	}
@@ -146,7 +146,7 @@ func (c *core) deliver() {
 		return
 	}
 	msg := it.msg
-	if a, ok := msg.(*asked); ok {
+	if a, ok := msg.(*askEnvelope); ok {
 		msg = a.msg
 	}
 	if err := c.call(func() error { return c.hooks.handle(msg) }); err != nil {
@@ -166,36 +166,36 @@ func (c *core) call(f func() error) (err error) {
 	return f()
 }
 
-// fail ends the incarnation and hands the decision to the supervisor. It runs
-// on the goroutine of the mailbox.
+// fail ends the incarnation and reports err to the supervisor. It runs on the
+// mailbox goroutine.
 func (c *core) fail(err error) {
 	c.recordFailure(err)
-	if a, ok := c.mb.current.msg.(*asked); ok {
+	if a, ok := c.mb.current.msg.(*askEnvelope); ok {
 		a.fail(fmt.Errorf("%w: %w", ErrFailed, err))
 	}
 	c.mb.mu.Lock()
-	decided := c.mb.stopping || c.inc != nil && c.inc.over
+	decided := c.mb.stopping || c.inc != nil && c.inc.ended
 	if !decided {
 		c.mb.suspended = true
 	}
 	c.mb.mu.Unlock()
 	if decided {
-		c.logger().Warn("actor failed while it stops or restarts", failureAttrs(err)...)
+		c.logger().Warn("actor failed while stopping or restarting", failureAttrs(err)...)
 		return
 	}
 	c.halt()
 	c.mb.invoker.EscalateFailure(&failure{child: c, err: err}, nil)
 }
 
-// end is the last thing an actor does.
-func (c *core) end() {
+// terminate runs the Stop hook and marks the actor as done.
+func (c *core) terminate() {
 	c.mb.mu.Lock()
 	reason := ReasonStopped
 	if c.cause != nil {
 		reason = ReasonFailed
 	}
 	c.mb.mu.Unlock()
-	if c.begun {
+	if c.started {
 		c.callStop(reason)
 	}
 	c.unregister()
@@ -207,9 +207,9 @@ func (c *core) end() {
 	c.mb.mu.Unlock()
 }
 
-// callStop runs the Stop hook. Neither a panic nor a Goexit in it may reach
-// the library, which would restart a stopping actor or leave its parent
-// waiting forever; Goexit can only be kept to a goroutine.
+// callStop runs the Stop hook. If a panic or Goexit reached the library, it would
+// restart a stopping actor or leave the parent waiting forever. Containing Goexit
+// requires a separate goroutine.
 func (c *core) callStop(r Reason) {
 	c.system.exec.isolated(func() {
 		defer func() {
@@ -223,8 +223,8 @@ func (c *core) callStop(r Reason) {
 	})
 }
 
-// halt ends the incarnation: its context and timers are cancelled, what is on
-// the reserved path is discarded, its workers' results will be dropped.
+// halt ends the incarnation. It cancels the context and timers and discards the
+// internal queue. Later worker results are dropped.
 func (c *core) halt() {
 	c.mb.mu.Lock()
 	backoff := c.backoff
@@ -232,9 +232,9 @@ func (c *core) halt() {
 	inc := c.inc
 	var cancel context.CancelFunc
 	var inner []item
-	if inc != nil && !inc.over {
+	if inc != nil && !inc.ended {
 		cancel = inc.finish()
-		inner = c.mb.discarded()
+		inner = c.mb.clearInternal()
 	}
 	c.mb.mu.Unlock()
 	if backoff != nil {
@@ -246,10 +246,10 @@ func (c *core) halt() {
 	c.discard(inner)
 }
 
-// lost is called by the mailbox for an accepted message that nobody handles.
+// lost disposes of a queued message that will not be handled.
 func (c *core) lost(msg any) {
 	c.kind.lost.Add(1)
-	if a, ok := msg.(*asked); ok {
+	if a, ok := msg.(*askEnvelope); ok {
 		a.fail(ErrStopped)
 		msg = a.msg
 	}
@@ -262,7 +262,7 @@ func (c *core) lost(msg any) {
 	c.hooks.lost(msg)
 }
 
-// discard is called for items of the reserved path that nobody handles.
+// discard disposes of internal items that will not be handled.
 func (c *core) discard(items []item) {
 	for _, it := range items {
 		if s, ok := it.msg.(*spawn); ok {
@@ -271,12 +271,12 @@ func (c *core) discard(items []item) {
 		}
 		c.kind.stale.Add(1)
 		if it.err != nil {
-			c.logger().Warn("worker failed after its actor", failureAttrs(it.err)...)
+			c.logger().Warn("worker failed after its actor stopped or restarted", failureAttrs(it.err)...)
 		}
 	}
 }
 
-// crashed is called for a panic or Goexit outside a Behavior's reach.
+// crashed handles a panic or Goexit that reached the mailbox loop.
 func (c *core) crashed(err error) {
 	if c.group != nil {
 		c.logger().Error("supervisor failed", failureAttrs(err)...)

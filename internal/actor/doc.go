@@ -1,50 +1,48 @@
-// Package actor is the actor runtime: a typed face of protoactor-go, whose only
-// importer it is (and only of its package actor).
+// Package actor is a typed actor runtime built on protoactor-go. No other package
+// imports that library.
 //
-// It owns the life of actors: mailboxes, incarnations, restarts with backoff,
-// quarantine, escalation, worker goroutines and timers. It does not own
-// addresses (a Ref is the only way to reach an actor; names are for logs and
-// metrics), distance (no message leaves the process) or durable state (what an
-// actor holds is gone after a restart).
+// It provides bounded mailboxes, supervision, worker goroutines and timers. Actors
+// are local to the process and reachable only through a [Ref]; names are for
+// diagnostics. An incarnation is one run of an actor, from Start until it fails or
+// stops. Its state does not survive a restart.
 //
 // # Messages
 //
-// Every mailbox is bounded. Offer answers at once: nil, ErrFull or ErrStopped.
-// Every message that was accepted is either handled, the one whose handling
-// failed included, or given to Spec.Lost and counted. Results of workers and
-// ticks of timers travel on a path of their own, which is as long as what the
-// actor itself started; they arrive although the mailbox is full, in turn with
-// the messages of others.
+// [Ref.Offer] never blocks: it returns nil, [ErrFull] or [ErrStopped]. Every
+// accepted message is either passed to Handle once, or counted and passed to
+// Spec.Lost. Worker results and timer ticks use a separate internal queue, bounded
+// by the work that the actor has started. They arrive even if the mailbox is full,
+// and alternate with external messages.
 //
 // # Failure
 //
-// An error or panic in Start or Handle, or a panic in a worker, is a failure
-// of the actor. Its incarnation ends at once: its context and timers are
-// cancelled, what its workers still return is dropped and counted. After the
-// backoff, and after the last worker has returned, a fresh Behavior takes over
-// the same mailbox and Ref. An actor that fails more often than its
-// RestartPolicy allows is stopped for good (Quarantine) or makes its parent
-// fail (Escalate). A Group watches over the share of its children that is
-// quarantined; what no group contains reaches Options.OnEscalate.
+// An error or panic in Start or Handle, or a panic in a worker, fails the actor.
+// The incarnation's context and timers are canceled, and outstanding worker results
+// are dropped. Once the backoff has elapsed and all workers have returned, a new
+// [Behavior] takes over the same mailbox and Ref.
+//
+// An actor that exceeds its [RestartPolicy] is stopped permanently ([Quarantine])
+// or fails its parent ([Escalate]). A [Group] escalates when too many of its
+// children are quarantined. Failures that reach the root are passed to
+// Options.OnEscalate.
 //
 // # Concurrency
 //
-// Start, Handle and Stop of one actor never run at the same time, and each
-// sees what the call before it did. They must not wait: not for other actors,
-// not for I/O. Waiting is the work of a worker (Ctx.Go). Ref, Group, System,
-// Reply and Timer may be used from any goroutine. Of Ctx, the methods Self,
-// Name, Logger and Context may be used anywhere, the others only within
-// Start and Handle of that incarnation.
+// An actor's Start, Handle and Stop calls are serialized. They must not block on
+// I/O or on other actors; blocking work belongs in a worker ([Ctx.Go]). Ref, Group,
+// System, Reply and Timer are safe for concurrent use, as are the Self, Name,
+// Logger and Context methods of Ctx. The other Ctx methods may be called only from
+// Start and Handle.
 //
-// An idle actor owns no goroutine. A worker that ignores its context holds up
-// the restart or stop of its actor (and so of everything above it), but blocks
-// no goroutine other than its own; Stop and Shutdown then end with their
-// context's error.
+// An idle actor uses no goroutine. A worker that ignores its context delays the
+// restart or stop of its actor and of all ancestors.
 //
-// On a Stepper all of that runs in one goroutine, one step at a time, as its
-// owner chooses; simulations use it.
+// # Observability and testing
 //
-// Time is otherwise the time package's and no goroutine polls, so all of it
-// works inside a testing/synctest bubble, where synctest.Wait returns when every
-// actor is at rest.
+// [System.Snapshot] returns the live supervision tree, and [System.Collector]
+// exports metrics.
+//
+// A [Stepper] runs a system deterministically for simulations. The runtime also
+// works in a testing/synctest bubble, where synctest.Wait returns once every actor
+// is idle.
 package actor

@@ -7,25 +7,24 @@ import (
 )
 
 var (
-	// ErrFull says that the mailbox had no room and the message was not
-	// accepted.
+	// ErrFull indicates that a message was rejected because the mailbox is full.
 	ErrFull = errors.New("mailbox is full")
 
-	// ErrStopped says that the actor or group is stopping or stopped, or that
-	// the Ref is the zero value. The message was not accepted or, from Ask,
-	// will not be answered.
+	// ErrStopped indicates that the actor or group is stopping or has stopped, or
+	// that the Ref is the zero value. The message was rejected or, for Ask, will not
+	// be answered.
 	ErrStopped = errors.New("actor is stopped")
 
-	// ErrFailed says that the actor failed: from Ask, while it handled that
-	// very message; from Ref.Err, so often that it was given up.
+	// ErrFailed is returned by Ask if the actor failed while handling the message,
+	// and by Ref.Err if the actor exceeded its restart limit.
 	ErrFailed = errors.New("actor failed")
 
-	// ErrInsideActor says that an actor was about to wait inside Start or
-	// Handle, where a worker has to be used.
-	ErrInsideActor = errors.New("waiting inside an actor")
+	// ErrInsideActor indicates a blocking call from Start or Handle. Use a worker
+	// instead.
+	ErrInsideActor = errors.New("blocking call inside an actor")
 
-	// ErrOutsideActor says that a Ctx was used as a parent outside Start and
-	// Handle of its actor.
+	// ErrOutsideActor indicates that a Ctx was used as a Parent outside its actor's
+	// Start and Handle methods.
 	ErrOutsideActor = errors.New("actor context used outside its actor")
 )
 
@@ -33,7 +32,7 @@ var errGoexit = errors.New("goroutine ended by runtime.Goexit")
 
 // A PanicError is a recovered panic.
 type PanicError struct {
-	// Value is what was passed to panic.
+	// Value is the argument to panic.
 	Value any
 	// Stack is the stack of the goroutine at the point of the panic.
 	Stack []byte
@@ -80,7 +79,7 @@ func stackOf(err error) string {
 	return ""
 }
 
-// failureAttrs are the attributes of a log record about err.
+// failureAttrs returns the log attributes for err.
 func failureAttrs(err error) []any {
 	attrs := []any{"err", err}
 	if s := stackOf(err); s != "" {

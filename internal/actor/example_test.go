@@ -8,32 +8,32 @@ import (
 	"trivet/internal/actor"
 )
 
-// SessionMsg is what a session understands: a sealed interface, so that a
-// linter sees when a case is missing.
+// SessionMsg is a message for a Session. The interface is sealed so that a linter
+// can detect missing cases.
 type SessionMsg interface{ isSessionMsg() }
 
-// Touch renews the session and asks how often that has been done.
+// Touch renews the session. The reply is the number of renewals so far.
 type Touch struct{ Reply actor.Reply[int] }
 
-// Expire is what the session tells itself when it was not touched for a while.
+// Expire is sent by the session's idle timer.
 type Expire struct{}
 
 func (Touch) isSessionMsg()  {}
 func (Expire) isSessionMsg() {}
 
-// Session ends when nobody touches it.
+// Session is an actor that stops after a minute without a Touch.
 type Session struct {
 	touched int
 	expiry  *actor.Timer
 }
 
-// Start arms the expiry.
+// Start starts the idle timer.
 func (s *Session) Start(c *actor.Ctx[SessionMsg]) error {
 	s.expiry = c.After(time.Minute, Expire{})
 	return nil
 }
 
-// Handle has one case for each message.
+// Handle processes one message.
 func (s *Session) Handle(c *actor.Ctx[SessionMsg], m SessionMsg) error {
 	switch m := m.(type) {
 	case Touch:
@@ -47,8 +47,8 @@ func (s *Session) Handle(c *actor.Ctx[SessionMsg], m SessionMsg) error {
 	return nil
 }
 
-// Stop says goodbye.
-func (s *Session) Stop(c *actor.Ctx[SessionMsg], why actor.Reason) { fmt.Println(c.Name(), why) }
+// Stop prints why the session stopped.
+func (s *Session) Stop(c *actor.Ctx[SessionMsg], reason actor.Reason) { fmt.Println(c.Name(), reason) }
 
 func Example() {
 	ctx := context.Background()

@@ -8,42 +8,42 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// executor is what a System runs on: goroutines and the time package, or a
+// executor provides scheduling and time to a System. It is a realExecutor or a
 // Stepper.
 type executor interface {
-	// now is the wall clock.
+	// now returns the wall clock time.
 	now() time.Time
-	// elapsed is a monotonic clock from any origin.
+	// elapsed returns the monotonic time since an arbitrary origin.
 	elapsed() time.Duration
-	// after calls f once d has passed, unless it is stopped before.
+	// after calls f after d unless the timer is stopped first.
 	after(d time.Duration, f func()) stopper
-	// spawn runs f where waiting is allowed.
+	// spawn runs f asynchronously; f may block.
 	spawn(f func())
-	// isolated runs f and returns when it has ended, in whatever way.
+	// isolated runs f and waits for it to return or call Goexit.
 	isolated(f func())
-	// jitter is a number in [0, 1).
+	// jitter returns a number in [0, 1).
 	jitter() float64
-	// bind adds to a context what Await needs to know.
+	// bind returns a context that lets Await find the executor.
 	bind(context.Context) context.Context
-	// dispatcher is where mailboxes loop; nil: the library's own.
+	// dispatcher returns the mailbox dispatcher, or nil for the library's default.
 	dispatcher(group bool) actor.Dispatcher
 }
 
-// stopper is a timer that has not fired yet.
+// stopper is a cancelable timer.
 type stopper interface{ Stop() bool }
 
-// live is the executor of every process that serves somebody.
-type live struct{ epoch time.Time }
+// realExecutor uses goroutines and the system clock.
+type realExecutor struct{ epoch time.Time }
 
-func (live) now() time.Time                           { return time.Now() }
-func (l live) elapsed() time.Duration                 { return time.Since(l.epoch) }
-func (live) after(d time.Duration, f func()) stopper  { return time.AfterFunc(d, f) }
-func (live) spawn(f func())                           { go f() }
-func (live) jitter() float64                          { return rand.Float64() }
-func (live) bind(ctx context.Context) context.Context { return ctx }
-func (live) dispatcher(bool) actor.Dispatcher         { return nil }
+func (realExecutor) now() time.Time                           { return time.Now() }
+func (l realExecutor) elapsed() time.Duration                 { return time.Since(l.epoch) }
+func (realExecutor) after(d time.Duration, f func()) stopper  { return time.AfterFunc(d, f) }
+func (realExecutor) spawn(f func())                           { go f() }
+func (realExecutor) jitter() float64                          { return rand.Float64() }
+func (realExecutor) bind(ctx context.Context) context.Context { return ctx }
+func (realExecutor) dispatcher(bool) actor.Dispatcher         { return nil }
 
-func (live) isolated(f func()) {
+func (realExecutor) isolated(f func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -52,25 +52,24 @@ func (live) isolated(f func()) {
 	<-done
 }
 
-// Now is the wall clock of the system.
+// Now returns the system's wall clock time.
 func (s *System) Now() time.Time { return s.exec.now() }
 
-// Elapsed is the monotonic clock of the system, since some moment at or before
-// its making.
+// Elapsed returns the monotonic time since a fixed point no later than the system's
+// creation.
 func (s *System) Elapsed() time.Duration { return s.exec.elapsed() }
 
-// Go runs f apart from all actors, where waiting is allowed, through Await
-// only. Whoever calls Go sees to it that f ends, and waits for that; Shutdown
+// Go runs f asynchronously, outside any actor. The function may block only in
+// [Await]. The caller is responsible for stopping f and waiting for it; Shutdown
 // does neither.
 func (s *System) Go(f func(context.Context)) {
 	ctx := s.exec.bind(context.Background())
 	s.exec.spawn(func() { f(ctx) })
 }
 
-// Await waits until a or b is closed or ctx is done, and returns ctx's error in
-// the last case. Either channel may be nil. Workers and functions given to
-// System.Go wait with it rather than with a select of their own, so that they
-// can also run on a Stepper.
+// Await blocks until a or b is closed, or until ctx is done, in which case it
+// returns ctx.Err(). Either channel may be nil. Unlike a select statement, Await
+// also works on a [Stepper].
 func Await(ctx context.Context, a, b <-chan struct{}) error {
 	if s, ok := ctx.Value(stepperKey{}).(*Stepper); ok {
 		s.Park(func() bool { return isClosed(a) || isClosed(b) || ctx.Err() != nil })

@@ -11,32 +11,31 @@ import (
 
 const groupKind = "group"
 
-// Limits of a GroupPolicy that names none.
+// Defaults for [GroupPolicy].
 const (
 	DefaultQuarantineMin   = 20
 	DefaultQuarantineShare = 0.1
 	DefaultGroupWindow     = time.Minute
 )
 
-// A GroupPolicy says how many quarantined children a group bears. A field that
-// is zero has its default. The limit is exceeded when, within Window, at least
-// QuarantineMin children and at least that share of all were quarantined.
+// A GroupPolicy limits how many quarantined children a group tolerates. The limit
+// is exceeded when both QuarantineMin and QuarantineShare are reached within
+// Window. Zero fields use the defaults.
 type GroupPolicy struct {
-	// QuarantineMin is a number of children; 1 leaves only the share.
+	// QuarantineMin is a number of children. Set it to 1 to use only the share.
 	QuarantineMin int
-	// QuarantineShare is a part of the children, those quarantined within
-	// Window included; 0.1 is 10 %.
+	// QuarantineShare is a fraction of all children, including those quarantined
+	// within Window.
 	QuarantineShare float64
-	// Window is how long a quarantined child is remembered.
+	// Window is how long a quarantined child counts toward the limit.
 	Window time.Duration
-	// OnExceed says what follows when the limit is exceeded or a child
-	// escalates. Escalate (the default): the parent is told. Quarantine: when
-	// a child escalates, it is quarantined; when the limit is exceeded, the
-	// group is stopped and counts as one quarantined child of its parent.
+	// OnExceed applies when the limit is exceeded or a child escalates. Escalate, the
+	// default, reports both to the parent. Quarantine quarantines an escalating
+	// child, or the group itself if the limit is exceeded.
 	OnExceed OnExceed
 }
 
-func (p GroupPolicy) normal() GroupPolicy {
+func (p GroupPolicy) withDefaults() GroupPolicy {
 	if p.QuarantineMin <= 0 {
 		p.QuarantineMin = DefaultQuarantineMin
 	}
@@ -52,24 +51,24 @@ func (p GroupPolicy) normal() GroupPolicy {
 	return p
 }
 
-// groupState is what makes a core a group. Only the goroutine of its mailbox
-// touches it.
+// groupState is the group-specific part of a core. It is accessed only on the
+// mailbox goroutine.
 type groupState struct {
 	policy GroupPolicy
-	times  history // of quarantined children
+	times  history // when children were quarantined
 }
 
-// quarantined notes one more quarantined child. It returns how many there were
-// within the window, and of how many; running includes the new one (and those
-// of the others that are still on their way out, which is close enough).
-func (g *groupState) quarantined(now time.Time, running int) (n, total int) {
-	g.times.forget(now, g.policy.Window)
+// recordQuarantine returns the number of children quarantined within the window,
+// including this one, and the total number of children. The total is approximate
+// because running includes children that are still stopping.
+func (g *groupState) recordQuarantine(now time.Time, running int) (n, total int) {
+	g.times.prune(now, g.policy.Window)
 	total = running + len(g.times)
 	g.times = append(g.times, now)
 	return len(g.times), total
 }
 
-// limit is the number of quarantined children that is too many.
+// limit returns the number of quarantined children that triggers OnExceed.
 func (g *groupState) limit(total int) int {
 	share := int(g.policy.QuarantineShare * float64(total))
 	if float64(share) < g.policy.QuarantineShare*float64(total) {
@@ -78,19 +77,19 @@ func (g *groupState) limit(total int) int {
 	return max(g.policy.QuarantineMin, share)
 }
 
-// A Group is a supervisor: a node of the tree without messages of its own. Its
-// children restart one by one. It is never restarted itself, because only
-// their spawner knows what they were.
+// A Group is a supervisor that handles no messages. Its children restart
+// independently. The group itself never restarts, because it could not recreate
+// them.
 type Group struct{ core *core }
 
-// SpawnGroup starts a group. Its errors are those of Spawn.
+// SpawnGroup starts a group. It returns the same errors as [Spawn].
 func SpawnGroup(parent Parent, name string, policy GroupPolicy) (*Group, error) {
 	if name == "" {
-		return nil, errors.New("spawn group: no name")
+		return nil, errors.New("spawn group: name is empty")
 	}
 	p := parent.node()
 	g := newGroup(p.system, p, name, policy)
-	if err := spawnBelow(parent, g.core); err != nil {
+	if err := spawnChild(parent, g.core); err != nil {
 		return nil, err
 	}
 	return g, nil
@@ -98,22 +97,21 @@ func SpawnGroup(parent Parent, name string, policy GroupPolicy) (*Group, error) 
 
 func newGroup(system *System, parent *core, name string, policy GroupPolicy) *Group {
 	c := newCore(system, parent, name, groupKind, 0)
-	c.group = &groupState{policy: policy.normal()}
+	c.group = &groupState{policy: policy.withDefaults()}
 	c.hooks = groupHooks{c}
 	c.mb.supervisor = true
 	return &Group{c}
 }
 
-// Stop stops all below the group, then the group, and waits for that; Spawn
-// returns ErrStopped from now on. If ctx ends first, Stop returns its error
-// and the group goes on stopping. An actor below the group must not wait for
-// it.
+// Stop stops the group's descendants and then the group, and waits for them. Later
+// calls to Spawn return ErrStopped. If ctx is done first, Stop returns its error
+// and the shutdown continues in the background. A descendant must not call Stop.
 func (g *Group) Stop(ctx context.Context) error {
 	g.core.requestStop()
 	return g.core.wait(ctx)
 }
 
-// RequestStop is Stop without waiting.
+// RequestStop is like Stop but does not wait.
 func (g *Group) RequestStop() { g.core.requestStop() }
 
 // Done returns a channel that is closed when the group has ended.
@@ -136,10 +134,10 @@ type spawn struct {
 	reply chan error // capacity 1
 }
 
-// adopt has the group spawn child where it runs: the library's list of
-// children is not for other goroutines. A group does nothing that takes time,
-// is never suspended, and answers all requests when it stops, so this returns
-// soon. The queue of requests is as long as there are callers.
+// adopt spawns child on the group's goroutine, because the library's child list is
+// not safe for concurrent use. It returns promptly: a group never blocks or
+// suspends, and answers pending requests when it stops. The queue holds one request
+// per blocked caller.
 func (c *core) adopt(child *core) error {
 	s := &spawn{child: child, reply: make(chan error, 1)}
 	if err := c.mb.post(item{msg: s}); err != nil {
@@ -148,7 +146,7 @@ func (c *core) adopt(child *core) error {
 	return <-s.reply
 }
 
-// groupHooks is the behaviour of a group: it spawns.
+// groupHooks handles a group's spawn requests.
 type groupHooks struct{ core *core }
 
 func (groupHooks) start(*incarnation) error { return nil }
@@ -156,7 +154,7 @@ func (groupHooks) start(*incarnation) error { return nil }
 func (h groupHooks) handle(msg any) (err error) {
 	s, ok := msg.(*spawn)
 	if !ok {
-		return fmt.Errorf("group does not know a %T", msg)
+		return fmt.Errorf("unexpected group message %T", msg)
 	}
 	err = errors.New("spawn panicked")
 	defer func() { s.reply <- err }()

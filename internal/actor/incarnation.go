@@ -6,24 +6,23 @@ import (
 	"time"
 )
 
-// incarnation is one life of an actor, from Start to failure or stop. It owns
-// the context, the timers and the workers of that life. A value that belongs
-// to an incarnation which is over has no effect.
+// incarnation is one run of an actor, from Start until it fails or stops. It owns
+// the context, timers and workers of that run.
 type incarnation struct {
 	core *core
 
-	over   bool               // guarded by core.mb.mu
-	ctx    context.Context    // guarded by core.mb.mu until made; made when asked for
-	inside context.Context    // as ctx, marked as used by the actor itself
-	cancel context.CancelFunc // of ctx
-	timers *Timer             // guarded by core.mb.mu; list of those that have not fired
+	ended  bool               // guarded by core.mb.mu
+	ctx    context.Context    // created lazily under core.mb.mu
+	inside context.Context    // ctx marked with insideKey
+	cancel context.CancelFunc // cancels ctx
+	timers *Timer             // guarded by core.mb.mu; list of pending timers
 }
 
 // insideKey marks a context that an actor got from Ctx.Context.
 type insideKey struct{}
 
-// isInside reports whether ctx comes from Ctx.Context, so that waiting with it
-// would hold up an actor.
+// isInside reports whether ctx derives from Ctx.Context, in which case blocking
+// would stall an actor.
 func isInside(ctx context.Context) bool {
 	return ctx.Value(insideKey{}) != nil
 }
@@ -36,18 +35,17 @@ func (inc *incarnation) contexts() (worker, inside context.Context) {
 	if inc.ctx == nil {
 		inc.ctx, inc.cancel = context.WithCancel(inc.core.system.exec.bind(context.Background()))
 		inc.inside = context.WithValue(inc.ctx, insideKey{}, true)
-		if inc.over {
+		if inc.ended {
 			inc.cancel()
 		}
 	}
 	return inc.ctx, inc.inside
 }
 
-// finish marks the incarnation as over and stops its timers. It returns what
-// cancels the context, if there is one, to be called without the lock. The
-// caller holds core.mb.mu.
+// finish ends the incarnation and stops its timers. The caller must hold
+// core.mb.mu, and call the returned function, if non-nil, after unlocking.
 func (inc *incarnation) finish() context.CancelFunc {
-	inc.over = true
+	inc.ended = true
 	for t := inc.timers; t != nil; t = t.next {
 		t.state = timerDone
 		t.timer.Stop()
@@ -56,30 +54,30 @@ func (inc *incarnation) finish() context.CancelFunc {
 	return inc.cancel
 }
 
-func (inc *incarnation) isOver() bool {
+func (inc *incarnation) hasEnded() bool {
 	mb := &inc.core.mb
 	mb.mu.Lock()
 	defer mb.mu.Unlock()
-	return inc.over
+	return inc.ended
 }
 
-// run starts a worker. Nothing happens when the incarnation is over.
-func (inc *incarnation) run(name string, f func(context.Context) any) {
+// startWorker starts a worker unless the incarnation has ended.
+func (inc *incarnation) startWorker(name string, f func(context.Context) any) {
 	ctx, _ := inc.contexts()
 	mb := &inc.core.mb
 	mb.mu.Lock()
-	if inc.over {
+	if inc.ended {
 		mb.mu.Unlock()
 		return
 	}
 	mb.workers++
 	mb.mu.Unlock()
-	inc.core.system.exec.spawn(func() { inc.work(ctx, name, f) })
+	inc.core.system.exec.spawn(func() { inc.runWorker(ctx, name, f) })
 }
 
-// work is the goroutine of a worker. The mailbox counts it until it has
-// returned, and holds a restart or stop back until then.
-func (inc *incarnation) work(ctx context.Context, name string, f func(context.Context) any) {
+// runWorker is the body of a worker goroutine. The mailbox defers restarts and
+// stops until it returns.
+func (inc *incarnation) runWorker(ctx context.Context, name string, f func(context.Context) any) {
 	it := item{inc: inc, err: errGoexit}
 	defer func() {
 		if v := recover(); v != nil {
@@ -88,7 +86,7 @@ func (inc *incarnation) work(ctx context.Context, name string, f func(context.Co
 		if it.err != nil {
 			it.err = fmt.Errorf("worker %s: %w", name, it.err)
 		}
-		if !inc.core.mb.result(it) {
+		if !inc.core.mb.postResult(it) {
 			inc.core.discard([]item{it})
 		}
 		inc.core.mb.workerDone()
@@ -101,12 +99,12 @@ type timerState uint8
 
 const (
 	timerArmed  timerState = iota
-	timerQueued            // the tick is on the reserved path
+	timerQueued            // the tick is in the internal queue
 	timerDone              // delivered or stopped
 )
 
-// A Timer is a message that comes later. It belongs to the incarnation that
-// asked for it and never reaches another one.
+// A Timer is a delayed message. It is delivered only to the incarnation that
+// created it.
 type Timer struct {
 	inc        *incarnation
 	msg        any
@@ -115,13 +113,13 @@ type Timer struct {
 	prev, next *Timer     // guarded by inc.core.mb.mu
 }
 
-// after arms a timer; of an incarnation that is over, one that never fires.
+// after starts a timer. If the incarnation has ended, the timer never fires.
 func (inc *incarnation) after(d time.Duration, msg any) *Timer {
 	t := &Timer{inc: inc, msg: msg}
 	mb := &inc.core.mb
 	mb.mu.Lock()
 	defer mb.mu.Unlock()
-	if inc.over {
+	if inc.ended {
 		t.state = timerDone
 		return t
 	}
@@ -134,10 +132,10 @@ func (inc *incarnation) after(d time.Duration, msg any) *Timer {
 	return t
 }
 
-// Stop takes the message back and reports whether it could: after true it is
-// not delivered any more, even if its time had come already. After false it
-// was delivered, was stopped before, or its incarnation is over. Stop of a nil
-// or zero Timer does nothing.
+// Stop cancels the message. If it returns true, the message will not be delivered,
+// even if it was already due. It returns false if the message was delivered, the
+// timer was already stopped, or the incarnation has ended. Stop is a no-op on a nil
+// or zero Timer.
 func (t *Timer) Stop() bool {
 	if t == nil || t.inc == nil {
 		return false
@@ -166,12 +164,12 @@ func (t *Timer) fire() {
 	}
 	t.unlink()
 	t.state = timerQueued
-	mb.inner.push(item{msg: t.msg, inc: t.inc, timer: t})
-	mb.kickAndUnlock()
+	mb.internal.push(item{msg: t.msg, inc: t.inc, timer: t})
+	mb.scheduleAndUnlock()
 }
 
-// deliver says whether the tick, now off the queue, is still wanted. The
-// caller holds the lock of the mailbox.
+// deliver marks a dequeued tick as done and reports whether it should be handled.
+// The caller must hold the mailbox lock.
 func (t *Timer) deliver() bool {
 	wanted := t.state == timerQueued
 	t.state = timerDone

@@ -9,11 +9,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// The tests of this file are about protoactor-go alone: what this package
-// relies on or works around. When an upgrade of the library breaks one, the
-// comment at its top says which part of this package to look at.
+// These tests pin the protoactor-go behavior that this package relies on or works
+// around. If a library upgrade breaks one, its comment names the code to review.
 
-func library(t *testing.T, f func(t *testing.T, as *actor.ActorSystem)) {
+func withLibrary(t *testing.T, f func(t *testing.T, as *actor.ActorSystem)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		as := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
@@ -25,8 +24,8 @@ func library(t *testing.T, f func(t *testing.T, as *actor.ActorSystem)) {
 	})
 }
 
-// lifecycle writes down the lifecycle messages and strings an actor gets.
-func lifecycle(log *journal[string], name string, ctx actor.Context) {
+// recordLifecycle logs the lifecycle and string messages that an actor receives.
+func recordLifecycle(log *journal[string], name string, ctx actor.Context) {
 	switch m := ctx.Message().(type) {
 	case *actor.Started:
 		log.add(name + " started")
@@ -48,15 +47,15 @@ func lifecycle(log *journal[string], name string, ctx actor.Context) {
 // message does not, and Started of the new incarnation comes after the
 // children have stopped.
 func TestLibraryRestart(t *testing.T) {
-	library(t, func(t *testing.T, as *actor.ActorSystem) {
+	withLibrary(t, func(t *testing.T, as *actor.ActorSystem) {
 		var log journal[string]
-		child := actor.PropsFromFunc(func(ctx actor.Context) { lifecycle(&log, "child", ctx) })
-		made := 0
+		child := actor.PropsFromFunc(func(ctx actor.Context) { recordLifecycle(&log, "child", ctx) })
+		created := 0
 		pid := as.Root.Spawn(actor.PropsFromProducer(func() actor.Actor {
-			made++
-			first := made == 1
+			created++
+			first := created == 1
 			return actor.ReceiveFunc(func(ctx actor.Context) {
-				lifecycle(&log, "parent", ctx)
+				recordLifecycle(&log, "parent", ctx)
 				if _, ok := ctx.Message().(*actor.Started); ok && first {
 					ctx.Spawn(child)
 				}
@@ -74,7 +73,7 @@ func TestLibraryRestart(t *testing.T) {
 			"parent stopping", "parent stopped",
 		}
 		got := log.all()
-		// The child starts while the parent goes on.
+		// The child starts concurrently with the parent, so normalize its position.
 		for i := 2; i < len(got); i++ {
 			if got[i] == "child started" {
 				copy(got[2:i+1], got[1:i])
@@ -84,17 +83,17 @@ func TestLibraryRestart(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("log (-want +got):\n%s", diff)
 		}
-		wantEqual(t, "incarnations", made, 2)
+		wantEqual(t, "incarnations", created, 2)
 	})
 }
 
-// Relied on by core.end: Stopped comes after the children have stopped.
+// Relied on by core.terminate: Stopped arrives after the children have stopped.
 func TestLibraryStop(t *testing.T) {
-	library(t, func(t *testing.T, as *actor.ActorSystem) {
+	withLibrary(t, func(t *testing.T, as *actor.ActorSystem) {
 		var log journal[string]
-		child := actor.PropsFromFunc(func(ctx actor.Context) { lifecycle(&log, "child", ctx) })
+		child := actor.PropsFromFunc(func(ctx actor.Context) { recordLifecycle(&log, "child", ctx) })
 		pid := as.Root.Spawn(actor.PropsFromFunc(func(ctx actor.Context) {
-			lifecycle(&log, "parent", ctx)
+			recordLifecycle(&log, "parent", ctx)
 			if _, ok := ctx.Message().(*actor.Started); ok {
 				ctx.Spawn(child)
 			}
@@ -109,22 +108,22 @@ func TestLibraryStop(t *testing.T) {
 	})
 }
 
-// box is a mailbox that writes down what the library posts and hands it over
-// only when told to.
-type box struct {
+// recordingMailbox records the messages that the library posts, without delivering
+// them.
+type recordingMailbox struct {
 	posted  []any
 	invoker actor.MessageInvoker
 }
 
-func (b *box) PostUserMessage(m any)   { b.posted = append(b.posted, m) }
-func (b *box) PostSystemMessage(m any) { b.posted = append(b.posted, m) }
-func (b *box) Start()                  {}
-func (b *box) UserMessageCount() int   { return 0 }
-func (b *box) RegisterHandlers(i actor.MessageInvoker, _ actor.Dispatcher) {
+func (b *recordingMailbox) PostUserMessage(m any)   { b.posted = append(b.posted, m) }
+func (b *recordingMailbox) PostSystemMessage(m any) { b.posted = append(b.posted, m) }
+func (b *recordingMailbox) Start()                  {}
+func (b *recordingMailbox) UserMessageCount() int   { return 0 }
+func (b *recordingMailbox) RegisterHandlers(i actor.MessageInvoker, _ actor.Dispatcher) {
 	b.invoker = i
 }
 
-func (b *box) types() []any {
+func (b *recordingMailbox) types() []any {
 	var out []any
 	for _, m := range b.posted {
 		switch m.(type) {
@@ -152,15 +151,14 @@ func (b *box) types() []any {
 	return out
 }
 
-// Relied on by mailbox: which messages the library posts when, that the
-// invoker is an actor.Context that knows its PID before any message, and that
-// Failure carries our reason.
+// Relied on by mailbox: the sequence of system messages, the invoker being an
+// actor.Context with a valid PID from the start, and Failure preserving the reason.
 func TestLibraryPosts(t *testing.T) {
-	library(t, func(t *testing.T, as *actor.ActorSystem) {
-		parent, child := &box{}, &box{}
+	withLibrary(t, func(t *testing.T, as *actor.ActorSystem) {
+		parent, child := &recordingMailbox{}, &recordingMailbox{}
 		var seen journal[string]
-		props := func(b *box, name string) *actor.Props {
-			return actor.PropsFromFunc(func(ctx actor.Context) { lifecycle(&seen, name, ctx) },
+		props := func(b *recordingMailbox, name string) *actor.Props {
+			return actor.PropsFromFunc(func(ctx actor.Context) { recordLifecycle(&seen, name, ctx) },
 				actor.WithMailbox(func() actor.Mailbox { return b }))
 		}
 		as.Root.Spawn(props(parent, "parent"))
@@ -169,12 +167,12 @@ func TestLibraryPosts(t *testing.T) {
 			t.Fatal(err)
 		}
 		if self := child.invoker.(actor.Context).Self(); !self.Equal(pid) {
-			t.Errorf("invoker knows %v, want %v", self, pid)
+			t.Errorf("Self() = %v, want %v", self, pid)
 		}
-		check := func(what string, b *box, want ...any) {
+		check := func(desc string, b *recordingMailbox, want ...any) {
 			t.Helper()
 			if diff := cmp.Diff(want, b.types()); diff != "" {
-				t.Errorf("%s (-want +got):\n%s", what, diff)
+				t.Errorf("%s (-want +got):\n%s", desc, diff)
 			}
 		}
 		check("spawn", child, "Started")
@@ -183,7 +181,7 @@ func TestLibraryPosts(t *testing.T) {
 		child.invoker.EscalateFailure(errBoom, nil)
 		f := parent.posted[0].(*actor.Failure)
 		if f.Reason != error(errBoom) || !f.Who.Equal(pid) {
-			t.Errorf("failure carries %v of %v", f.Reason, f.Who)
+			t.Errorf("unexpected Failure: reason %v, actor %v", f.Reason, f.Who)
 		}
 		check("failure", child, "Suspend")
 		check("failure", parent, "Failure")
@@ -207,11 +205,11 @@ func TestLibraryPosts(t *testing.T) {
 }
 
 // Worked around in mailbox.next: a Restart brings a stopped actor back.
-func TestLibraryRestartRevivesTheStopped(t *testing.T) {
-	library(t, func(t *testing.T, as *actor.ActorSystem) {
-		b := &box{}
+func TestLibraryRestartRevivesStoppedActor(t *testing.T) {
+	withLibrary(t, func(t *testing.T, as *actor.ActorSystem) {
+		b := &recordingMailbox{}
 		var seen journal[string]
-		as.Root.Spawn(actor.PropsFromFunc(func(ctx actor.Context) { lifecycle(&seen, "a", ctx) },
+		as.Root.Spawn(actor.PropsFromFunc(func(ctx actor.Context) { recordLifecycle(&seen, "a", ctx) },
 			actor.WithMailbox(func() actor.Mailbox { return b })))
 		b.invoker.InvokeSystemMessage(&actor.Stop{})
 		b.invoker.InvokeSystemMessage(&actor.Restart{})
@@ -222,10 +220,10 @@ func TestLibraryRestartRevivesTheStopped(t *testing.T) {
 	})
 }
 
-// Worked around in core.callStop: after a panic in Stopped, nobody is told
-// that the actor has ended, and its parent waits forever.
+// Worked around in core.callStop: a panic in Stopped suppresses the termination
+// notice, so the parent waits forever.
 func TestLibraryPanicInStoppedWedgesTheParent(t *testing.T) {
-	library(t, func(t *testing.T, as *actor.ActorSystem) {
+	withLibrary(t, func(t *testing.T, as *actor.ActorSystem) {
 		var log journal[string]
 		child := actor.PropsFromFunc(func(ctx actor.Context) {
 			if _, ok := ctx.Message().(*actor.Stopped); ok {
@@ -233,7 +231,7 @@ func TestLibraryPanicInStoppedWedgesTheParent(t *testing.T) {
 			}
 		})
 		pid := as.Root.Spawn(actor.PropsFromFunc(func(ctx actor.Context) {
-			lifecycle(&log, "parent", ctx)
+			recordLifecycle(&log, "parent", ctx)
 			if _, ok := ctx.Message().(*actor.Started); ok {
 				ctx.Spawn(child)
 			}
@@ -247,10 +245,10 @@ func TestLibraryPanicInStoppedWedgesTheParent(t *testing.T) {
 	})
 }
 
-// Worked around in NewSystem: a Stop to a child that has just ended by itself
-// is a dead letter.
-func TestLibraryStopOfTheGoneIsADeadLetter(t *testing.T) {
-	library(t, func(t *testing.T, as *actor.ActorSystem) {
+// Worked around in NewSystem: stopping an actor that has already exited produces a
+// dead letter.
+func TestLibrarySecondStopIsDeadLetter(t *testing.T) {
+	withLibrary(t, func(t *testing.T, as *actor.ActorSystem) {
 		letters := 0
 		as.EventStream.Subscribe(func(event any) {
 			if _, ok := event.(*actor.DeadLetterEvent); ok {

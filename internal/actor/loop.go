@@ -7,9 +7,10 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// loop handles messages until there is nothing to do; on a stepper, one.
+// loop handles messages until the mailbox is idle. On a Stepper it handles one
+// message.
 func (m *mailbox) loop() {
-	for !m.batch() {
+	for !m.runBatch() {
 		if m.stepwise {
 			m.dispatcher.Schedule(m.loopFunc)
 			return
@@ -18,9 +19,9 @@ func (m *mailbox) loop() {
 	}
 }
 
-// batch handles some messages and reports whether the loop is over. A panic
-// that gets here was not of a Behavior (those are recovered closer to it).
-func (m *mailbox) batch() (over bool) {
+// runBatch handles a batch of messages and reports whether the mailbox is idle.
+// Panics in a Behavior are recovered earlier, by core.call.
+func (m *mailbox) runBatch() (idle bool) {
 	finished := false
 	defer func() {
 		if finished {
@@ -30,7 +31,7 @@ func (m *mailbox) batch() (over bool) {
 			m.owner.crashed(newPanicError(v))
 			return
 		}
-		// Goexit: this goroutine ends, whatever we do. Go on in another.
+		// Goexit cannot be stopped, so continue on another goroutine.
 		m.owner.crashed(errGoexit)
 		m.dispatcher.Schedule(m.loopFunc)
 	}()
@@ -44,10 +45,9 @@ func (m *mailbox) batch() (over bool) {
 		case stepDeliver:
 			m.invoker.InvokeUserMessage(deliverySignal{})
 			m.current = item{}
-			// One reading for each message: the end of one is the start of the
-			// next.
-			began := clock
-			if clock = m.kind.now(); clock-began > slowHandler {
+			// Read the clock once per message: the end of one is the start of the next.
+			start := clock
+			if clock = m.kind.now(); clock-start > slowHandler {
 				m.kind.slow.Add(1)
 			}
 			continue
@@ -55,7 +55,7 @@ func (m *mailbox) batch() (over bool) {
 			m.invoker.InvokeSystemMessage(msg)
 		case stepStop:
 			m.drain()
-			if !m.hold(msg) {
+			if !m.holdForWorkers(msg) {
 				m.invoker.InvokeSystemMessage(msg)
 			}
 		case stepPoison:
@@ -77,7 +77,7 @@ const (
 	stepDeliver // the item is in m.current
 )
 
-// next takes the next thing to do off the queues.
+// next dequeues the next step.
 func (m *mailbox) next() (step, any) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -103,8 +103,8 @@ func (m *mailbox) next() (step, any) {
 			return stepSystem, msg
 		}
 	}
-	if m.delivers() {
-		if m.takeInner() || m.takeUser() {
+	if m.canDeliver() {
+		if m.takeInternal() || m.takeUser() {
 			return stepDeliver, nil
 		}
 		if m.poison != nil {
@@ -115,37 +115,37 @@ func (m *mailbox) next() (step, any) {
 	}
 	m.running = false
 	m.user.shrink()
-	m.inner.shrink()
+	m.internal.shrink()
 	m.system.shrink()
 	return stepIdle, nil
 }
 
-// takeInner moves an item of the reserved path to current. After one such
-// item a waiting message of others has its turn, so neither starves.
-func (m *mailbox) takeInner() bool {
-	if !m.innerFirst && m.user.len() > 0 {
+// takeInternal moves an internal item to m.current. Internal and external messages
+// alternate so that neither starves.
+func (m *mailbox) takeInternal() bool {
+	if !m.internalNext && m.user.len() > 0 {
 		return false
 	}
-	for m.inner.len() > 0 {
-		it := m.inner.pop()
+	for m.internal.len() > 0 {
+		it := m.internal.pop()
 		if it.timer != nil && !it.timer.deliver() {
 			continue
 		}
 		m.current = it
-		m.innerFirst = false
+		m.internalNext = false
 		return true
 	}
 	return false
 }
 
-// takeUser moves the oldest message of others to current and gives its room
-// to the first sender that waits.
+// takeUser moves the oldest external message to m.current and gives the free slot
+// to the first blocked sender.
 func (m *mailbox) takeUser() bool {
 	if m.user.len() == 0 {
 		return false
 	}
 	m.current = item{msg: m.user.pop()}
-	m.innerFirst = true
+	m.internalNext = true
 	if len(m.waiters) > 0 {
 		w := m.waiters[0]
 		m.waiters = slices.Delete(m.waiters, 0, 1)
@@ -155,10 +155,10 @@ func (m *mailbox) takeUser() bool {
 	return true
 }
 
-// drain disposes of everything queued; the mailbox is closed by now.
+// drain disposes of all queued messages. The mailbox must be closed.
 func (m *mailbox) drain() {
 	m.mu.Lock()
-	user, inner := m.user.take(), m.discarded()
+	user, inner := m.user.take(), m.clearInternal()
 	m.poison = nil
 	m.mu.Unlock()
 	for _, msg := range user {
@@ -167,16 +167,16 @@ func (m *mailbox) drain() {
 	m.owner.discard(inner)
 }
 
-// discarded empties the reserved path and returns what was still wanted. The
-// caller holds mu.
-func (m *mailbox) discarded() []item {
-	return slices.DeleteFunc(m.inner.take(), func(it item) bool {
+// clearInternal empties the internal queue and returns its items, except for
+// stopped timers. The caller must hold mu.
+func (m *mailbox) clearInternal() []item {
+	return slices.DeleteFunc(m.internal.take(), func(it item) bool {
 		return it.timer != nil && !it.timer.deliver()
 	})
 }
 
-// hold keeps msg back while workers run, and reports whether it did.
-func (m *mailbox) hold(msg any) bool {
+// holdForWorkers defers msg if workers are running and reports whether it did.
+func (m *mailbox) holdForWorkers(msg any) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.workers == 0 {
@@ -186,21 +186,21 @@ func (m *mailbox) hold(msg any) bool {
 	return true
 }
 
-// result queues what a worker returned, or reports that its incarnation is
-// over.
-func (m *mailbox) result(it item) (accepted bool) {
+// postResult queues a worker's result. It returns false if the incarnation has
+// ended.
+func (m *mailbox) postResult(it item) (accepted bool) {
 	m.mu.Lock()
-	if it.inc.over {
+	if it.inc.ended {
 		m.mu.Unlock()
 		return false
 	}
-	m.inner.push(it)
-	m.kickAndUnlock()
+	m.internal.push(it)
+	m.scheduleAndUnlock()
 	return true
 }
 
-// workerDone notes that a worker has returned. The last one lets a held
-// Restart or Stop through.
+// workerDone records that a worker has returned. The last worker releases a
+// deferred Restart or Stop.
 func (m *mailbox) workerDone() {
 	m.mu.Lock()
 	m.workers--
@@ -208,5 +208,5 @@ func (m *mailbox) workerDone() {
 		m.system.push(m.held)
 		m.held = nil
 	}
-	m.kickAndUnlock()
+	m.scheduleAndUnlock()
 }

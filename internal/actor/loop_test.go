@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// fakeActor is both what the mailbox belongs to and what it invokes.
+// fakeActor is both the owner and the invoker of a mailbox.
 type fakeActor struct {
 	mb     *mailbox
 	log    []string
@@ -47,7 +47,7 @@ func (f *fakeActor) InvokeUserMessage(m any) {
 	}
 }
 
-// newFake makes a mailbox whose loop runs before each call returns.
+// newFake returns an actor whose mailbox loop runs synchronously.
 func newFake(capacity int) (f *fakeActor, connect func()) {
 	f = &fakeActor{}
 	f.mb = &mailbox{owner: f, kind: &counters{epoch: time.Now()}, capacity: capacity}
@@ -64,7 +64,7 @@ func (f *fakeActor) want(t *testing.T, want ...string) {
 	}
 }
 
-func TestMailboxKeepsWhatComesBeforeItsActor(t *testing.T) {
+func TestMailboxQueuesBeforeRegistration(t *testing.T) {
 	f, connect := newFake(2)
 	f.mb.PostSystemMessage(&actor.Started{})
 	f.mb.PostUserMessage("a")
@@ -91,7 +91,7 @@ func TestMailboxSuspension(t *testing.T) {
 func TestMailboxPoisonWaitsForTheQueue(t *testing.T) {
 	f, connect := newFake(1)
 	f.mb.PostUserMessage("a")
-	f.mb.PostUserMessage(&actor.PoisonPill{}) // has a slot of its own
+	f.mb.PostUserMessage(&actor.PoisonPill{}) // uses a reserved slot
 	f.mb.PostUserMessage("b")
 	connect()
 	f.want(t, "lost b", "a", "poison")
@@ -122,12 +122,12 @@ func TestMailboxHoldsForWorkers(t *testing.T) {
 
 	f.mb.workers = 1
 	f.mb.PostSystemMessage(&actor.Restart{})
-	f.mb.PostSystemMessage(&actor.Stop{}) // takes the place of the restart
+	f.mb.PostSystemMessage(&actor.Stop{}) // replaces the restart
 	f.mb.workerDone()
 	f.want(t, "restart", "stop")
 }
 
-func TestMailboxSurvivesAPanicOfTheLibrary(t *testing.T) {
+func TestMailboxSurvivesLibraryPanic(t *testing.T) {
 	f, connect := newFake(4)
 	f.mb.PostSystemMessage("unknown")
 	f.mb.PostUserMessage("a")
@@ -135,8 +135,8 @@ func TestMailboxSurvivesAPanicOfTheLibrary(t *testing.T) {
 	f.want(t, "crashed: panic: no such system message", "a")
 }
 
-// The same in a real actor is a failure of it; of a group, a record in the log.
-func TestPanicOfTheLibrary(t *testing.T) {
+// A panic in the library fails an actor, but is only logged for a group.
+func TestLibraryPanic(t *testing.T) {
 	var out logBuffer
 	bubble(t, Options{Logger: out.logger(slog.LevelInfo)}, func(t *testing.T, s *System) {
 		g := mustGroup(t, s, "g", GroupPolicy{})
@@ -152,6 +152,6 @@ func TestPanicOfTheLibrary(t *testing.T) {
 		mustSpawn(t, g, script[int]{}.spec("b"))
 	})
 	if !strings.Contains(out.String(), "supervisor failed") {
-		t.Errorf("nothing about the group in the log:\n%s", out.String())
+		t.Errorf("log lacks the group's failure:\n%s", out.String())
 	}
 }

@@ -8,82 +8,79 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// owner is what a mailbox needs from the actor it belongs to.
+// owner is a mailbox's view of its actor.
 type owner interface {
-	// halt ends the current incarnation because a stop was asked for. It is
-	// called from any goroutine.
+	// halt ends the current incarnation after a stop request. It may be called from
+	// any goroutine.
 	halt()
-	// lost disposes of an accepted message that nobody will handle. It runs
-	// where the actor runs.
+	// lost disposes of a queued message that will not be handled. It runs on the
+	// actor's goroutine.
 	lost(msg any)
-	// discard disposes of what was queued on the reserved path.
+	// discard disposes of items from the internal queue.
 	discard(items []item)
 	// crashed reports a panic or Goexit that reached the loop.
 	crashed(err error)
 }
 
-// item is what an actor is given to handle.
+// item is a message with its origin.
 type item struct {
 	msg   any
-	inc   *incarnation // whose worker or timer it came from; nil for messages of others
+	inc   *incarnation // owner of the worker or timer; nil for external messages
 	timer *Timer       // set for a tick
 	err   error        // set when the worker failed
 }
 
-// deliverySignal is what the library carries in place of a message: the
-// message itself stays in mailbox.current. So no message can be mistaken for
-// one of the library's own, and none is wrapped.
+// deliverySignal is passed through the library in place of the real message, which
+// stays in mailbox.current. This keeps user messages distinct from the library's
+// without wrapping them.
 type deliverySignal struct{}
 
-// mailbox is the queue of one actor. All its state is under one mutex, so a
-// wake-up cannot be lost. It has three queues: system messages of the library
-// (unbounded; only the library posts them), results of workers and ticks
-// (bounded by what the actor started), and messages of others (bounded by
-// capacity).
+// mailbox holds an actor's three queues: the library's system messages (unbounded),
+// internal worker results and timer ticks (bounded by the work that the actor
+// started), and external user messages (bounded by capacity). A single mutex guards
+// them all, so no wakeup is lost.
 //
-// The mailbox is also the gate between the library and the workers: a Restart
-// or Stop is held back until the last worker has returned. That way nothing
-// waits on a goroutine, and no incarnation overlaps with workers of another.
+// The mailbox also defers a Restart or Stop until the last worker has returned, so
+// that incarnations never overlap and no goroutine has to block.
 type mailbox struct {
 	owner    owner
 	kind     *counters
 	capacity int
-	// supervisor marks the mailbox of a group, which has no behaviour that
-	// could be in a bad state and therefore is never suspended.
+	// supervisor marks the mailbox of a group. A group has no state to corrupt, so it
+	// is never suspended.
 	supervisor bool
 
 	// current is the item being handled. Only the loop touches it.
 	current item
 
-	mu         sync.Mutex
-	user       ring[any]            // guarded by mu
-	inner      ring[item]           // guarded by mu
-	system     ring[any]            // guarded by mu
-	waiters    []*waiter            // guarded by mu; blocked Push calls, only while user is full
-	poison     any                  // guarded by mu; reserved slot, so a full mailbox cannot refuse it
-	held       any                  // guarded by mu; Restart or Stop that waits for the workers
-	workers    int                  // guarded by mu; goroutines that have not returned
-	closed     bool                 // guarded by mu; accepts nothing any more
-	stopping   bool                 // guarded by mu; a Stop was posted
-	suspended  bool                 // guarded by mu
-	running    bool                 // guarded by mu; a goroutine is in loop
-	innerFirst bool                 // guarded by mu; whose turn it is
-	invoker    actor.MessageInvoker // guarded by mu until set, then constant
-	dispatcher actor.Dispatcher     // guarded by mu until set, then constant
-	loopFunc   func()               // m.loop, made once
-	stepwise   bool                 // the loop is left after each batch; set with dispatcher
+	mu           sync.Mutex
+	user         ring[any]            // guarded by mu
+	internal     ring[item]           // guarded by mu
+	system       ring[any]            // guarded by mu
+	waiters      []*waiter            // guarded by mu; blocked Push calls, only while user is full
+	poison       any                  // guarded by mu; reserved slot, usable even when user is full
+	held         any                  // guarded by mu; Restart or Stop that waits for the workers
+	workers      int                  // guarded by mu; goroutines that have not returned
+	closed       bool                 // guarded by mu; new messages are rejected
+	stopping     bool                 // guarded by mu; a Stop was posted
+	suspended    bool                 // guarded by mu
+	running      bool                 // guarded by mu; a goroutine is in loop
+	internalNext bool                 // guarded by mu; the internal queue is served next
+	invoker      actor.MessageInvoker // guarded by mu until set, then constant
+	dispatcher   actor.Dispatcher     // guarded by mu until set, then constant
+	loopFunc     func()               // m.loop, allocated once
+	stepwise     bool                 // yield after each batch; set with dispatcher
 }
 
 var _ actor.Mailbox = (*mailbox)(nil)
 
-// waiter is a blocked Push. The mailbox moves its message when there is room,
-// in the order of arrival.
+// waiter is a blocked Push. Waiters are admitted in FIFO order.
 type waiter struct {
 	msg  any
 	done chan error // capacity 1
 }
 
-// offer accepts msg, or says why not. It never waits.
+// offer queues msg without blocking, or returns ErrFull or ErrStopped.
 func (m *mailbox) offer(msg any) error {
 	m.mu.Lock()
 	if m.closed {
@@ -96,7 +93,7 @@ func (m *mailbox) offer(msg any) error {
 		return ErrFull
 	}
 	m.accept(msg)
-	m.kickAndUnlock()
+	m.scheduleAndUnlock()
 	return nil
 }
 
@@ -112,7 +109,7 @@ func (m *mailbox) push(ctx context.Context, msg any) error {
 	}
 	if m.user.len() < m.capacity {
 		m.accept(msg)
-		m.kickAndUnlock()
+		m.scheduleAndUnlock()
 		return nil
 	}
 	w := &waiter{msg: msg, done: make(chan error, 1)}
@@ -131,30 +128,31 @@ func (m *mailbox) push(ctx context.Context, msg any) error {
 	}
 	m.mu.Unlock()
 	if i < 0 {
-		return <-w.done // decided before the context ended
+		return <-w.done // already accepted or rejected
 	}
 	return ctx.Err()
 }
 
-// accept queues a message of others. The caller holds mu and has seen room.
+// accept queues an external message. The caller must hold mu and have checked the
+// capacity.
 func (m *mailbox) accept(msg any) {
 	m.user.push(msg)
-	m.kind.sawDepth(int64(m.user.len()))
+	m.kind.observeDepth(int64(m.user.len()))
 }
 
-// post queues an item on the reserved path. It refuses only when closed.
+// post adds an item to the internal queue. It fails only if the mailbox is closed.
 func (m *mailbox) post(it item) error {
 	m.mu.Lock()
 	if m.closed {
 		m.mu.Unlock()
 		return ErrStopped
 	}
-	m.inner.push(it)
-	m.kickAndUnlock()
+	m.internal.push(it)
+	m.scheduleAndUnlock()
 	return nil
 }
 
-// PostUserMessage is the library's way in: Poison uses it, nothing else.
+// PostUserMessage implements actor.Mailbox. The library calls it only for Poison.
 func (m *mailbox) PostUserMessage(msg any) {
 	if _, ok := msg.(*actor.PoisonPill); !ok {
 		if err := m.offer(msg); err != nil {
@@ -169,28 +167,28 @@ func (m *mailbox) PostUserMessage(msg any) {
 	}
 	m.poison = msg
 	refused := m.close()
-	m.kickAndUnlock()
-	refuse(refused)
+	m.scheduleAndUnlock()
+	rejectWaiters(refused)
 }
 
-// PostSystemMessage queues a message of the library. A Stop takes effect on
-// senders, timers and contexts at once, before the actor has come to it.
+// PostSystemMessage implements actor.Mailbox. A Stop affects senders, timers and
+// contexts immediately, before it is dequeued.
 func (m *mailbox) PostSystemMessage(msg any) {
 	if _, ok := msg.(*actor.Stop); ok {
 		m.mu.Lock()
 		m.stopping = true
 		refused := m.close()
 		m.mu.Unlock()
-		refuse(refused)
+		rejectWaiters(refused)
 		m.owner.halt()
 	}
 	m.mu.Lock()
 	m.system.push(msg)
-	m.kickAndUnlock()
+	m.scheduleAndUnlock()
 }
 
-// close makes the mailbox refuse messages and returns the senders that wait,
-// to be refused without the lock. The caller holds mu.
+// close rejects further messages and returns the blocked senders. The caller must
+// hold mu and call rejectWaiters after unlocking.
 func (m *mailbox) close() []*waiter {
 	m.closed = true
 	w := m.waiters
@@ -198,14 +196,14 @@ func (m *mailbox) close() []*waiter {
 	return w
 }
 
-func refuse(waiters []*waiter) {
+func rejectWaiters(waiters []*waiter) {
 	for _, w := range waiters {
 		w.done <- ErrStopped
 	}
 }
 
-// RegisterHandlers connects the mailbox to its actor. Messages may have come
-// before: the library publishes an actor before it calls this.
+// RegisterHandlers implements actor.Mailbox. Messages may already be queued,
+// because the library registers the actor first.
 func (m *mailbox) RegisterHandlers(invoker actor.MessageInvoker, dispatcher actor.Dispatcher) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -213,30 +211,28 @@ func (m *mailbox) RegisterHandlers(invoker actor.MessageInvoker, dispatcher acto
 	_, m.stepwise = dispatcher.(stepDispatcher)
 }
 
-// Start lets the loop run.
+// Start implements actor.Mailbox.
 func (m *mailbox) Start() {
 	m.mu.Lock()
-	m.kickAndUnlock()
+	m.scheduleAndUnlock()
 }
 
-// UserMessageCount returns the number of queued messages of others.
+// UserMessageCount returns the number of queued external messages.
 func (m *mailbox) UserMessageCount() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.user.len()
 }
 
-// delivers reports whether messages are handed to the actor. Between the
-// moment a Stop is asked for and the Stop itself they are not: the incarnation
-// is over. The caller holds mu.
-func (m *mailbox) delivers() bool { return !m.suspended && !m.stopping }
+// canDeliver reports whether messages may be passed to the actor. The caller must
+// hold mu.
+func (m *mailbox) canDeliver() bool { return !m.suspended && !m.stopping }
 
-// kickAndUnlock starts the loop if there is something to do and it is not
-// running. It is called with mu held and releases it, because a dispatcher
-// may run the loop before Schedule returns.
-func (m *mailbox) kickAndUnlock() {
+// scheduleAndUnlock starts the loop if it is idle and has work. It releases mu
+// first, because a dispatcher may run the loop synchronously.
+func (m *mailbox) scheduleAndUnlock() {
 	start := !m.running && m.invoker != nil && (m.system.len() > 0 ||
-		m.delivers() && (m.user.len() > 0 || m.inner.len() > 0 || m.poison != nil))
+		m.canDeliver() && (m.user.len() > 0 || m.internal.len() > 0 || m.poison != nil))
 	if start {
 		m.running = true
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// gated is an actor that handles one message for each value sent on gate.
-func gated(t *testing.T, s *System, capacity int) (
+// spawnGated spawns an actor that handles one message per value sent on gate.
+func spawnGated(t *testing.T, s *System, capacity int) (
 	ref Ref[int], gate chan struct{}, handled, lost *journal[int],
 ) {
 	t.Helper()
@@ -31,9 +31,9 @@ func gated(t *testing.T, s *System, capacity int) (
 
 func TestOfferRefusesWhenFull(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref, gate, handled, _ := gated(t, s, 8)
+		ref, gate, handled, _ := spawnGated(t, s, 8)
 		mustOffer(t, ref, 0)
-		synctest.Wait() // it is in Handle now and takes no room
+		synctest.Wait() // the message is in Handle and occupies no slot
 		full := 0
 		for i := 1; i <= 20; i++ {
 			if err := ref.Offer(i); err != nil {
@@ -53,17 +53,17 @@ func TestOfferRefusesWhenFull(t *testing.T) {
 	})
 }
 
-func TestStopLosesAndCountsWhatIsQueued(t *testing.T) {
+func TestStopDiscardsQueuedMessages(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref, gate, handled, lost := gated(t, s, 8)
+		ref, gate, handled, lost := spawnGated(t, s, 8)
 		mustOffer(t, ref, 0, 1, 2, 3, 4, 5)
 		synctest.Wait()
 		ref.RequestStop()
 		wantErr(t, "offer after the request", ref.Offer(6), ErrStopped)
-		wantErr(t, "push after the request", ref.Push(soon(t), 6), ErrStopped)
+		wantErr(t, "push after the request", ref.Push(testContext(t), 6), ErrStopped)
 		wantEqual(t, "Err while it stops", ref.Err(), nil)
 		close(gate)
-		if err := ref.Stop(soon(t)); err != nil {
+		if err := ref.Stop(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		wantErr(t, "Err", ref.Err(), ErrStopped)
@@ -75,18 +75,18 @@ func TestStopLosesAndCountsWhatIsQueued(t *testing.T) {
 			t.Errorf("lost (-want +got):\n%s", diff)
 		}
 		wantEqual(t, "Lost", s.Stats().Kinds["gated"].Lost, 5)
-		wantEqual(t, "second stop", ref.Stop(soon(t)), nil)
+		wantEqual(t, "second stop", ref.Stop(testContext(t)), nil)
 	})
 }
 
-func TestDrainHandlesWhatIsQueued(t *testing.T) {
+func TestDrainHandlesQueuedMessages(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref, gate, handled, lost := gated(t, s, 4)
+		ref, gate, handled, lost := spawnGated(t, s, 4)
 		mustOffer(t, ref, 0)
 		synctest.Wait()
-		mustOffer(t, ref, 1, 2, 3, 4) // full: the request needs no room
+		mustOffer(t, ref, 1, 2, 3, 4) // Drain must work with a full mailbox
 		drained := make(chan error, 1)
-		go func() { drained <- ref.Drain(soon(t)) }()
+		go func() { drained <- ref.Drain(testContext(t)) }()
 		synctest.Wait()
 		wantErr(t, "offer while it drains", ref.Offer(5), ErrStopped)
 		close(gate)
@@ -98,7 +98,7 @@ func TestDrainHandlesWhatIsQueued(t *testing.T) {
 	})
 }
 
-func TestDrainGoesOnAfterRestart(t *testing.T) {
+func TestDrainContinuesAfterRestart(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		var handled journal[int]
 		release := make(chan struct{})
@@ -112,23 +112,23 @@ func TestDrainGoesOnAfterRestart(t *testing.T) {
 		}}.spec("a"))
 		mustOffer(t, ref, 1, 2, 3)
 		go close(release)
-		wantEqual(t, "drain", ref.Drain(soon(t)), nil)
+		wantEqual(t, "drain", ref.Drain(testContext(t)), nil)
 		if diff := cmp.Diff([]int{1, 2, 3}, handled.all()); diff != "" {
 			t.Errorf("handled (-want +got):\n%s", diff)
 		}
 	})
 }
 
-func TestPushWaitsForRoomInOrder(t *testing.T) {
+func TestPushBlocksInOrder(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref, gate, handled, _ := gated(t, s, 1)
+		ref, gate, handled, _ := spawnGated(t, s, 1)
 		mustOffer(t, ref, 0)
 		synctest.Wait()
 		mustOffer(t, ref, 1)
 		var wg sync.WaitGroup
 		for i := 2; i <= 4; i++ {
 			wg.Go(func() {
-				if err := ref.Push(soon(t), i); err != nil {
+				if err := ref.Push(testContext(t), i); err != nil {
 					t.Errorf("push %d: %v", i, err)
 				}
 			})
@@ -144,16 +144,16 @@ func TestPushWaitsForRoomInOrder(t *testing.T) {
 	})
 }
 
-func TestPushEndsWithItsContext(t *testing.T) {
+func TestPushTimeout(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref, gate, handled, _ := gated(t, s, 1)
+		ref, gate, handled, _ := spawnGated(t, s, 1)
 		mustOffer(t, ref, 0)
 		synctest.Wait()
 		mustOffer(t, ref, 1)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		wantErr(t, "push", ref.Push(ctx, 2), context.DeadlineExceeded)
-		wantErr(t, "push with an ended context", ref.Push(ctx, 3), context.DeadlineExceeded)
+		wantErr(t, "push with an expired context", ref.Push(ctx, 3), context.DeadlineExceeded)
 		close(gate)
 		synctest.Wait()
 		if diff := cmp.Diff([]int{0, 1}, handled.all()); diff != "" {
@@ -164,7 +164,7 @@ func TestPushEndsWithItsContext(t *testing.T) {
 
 func TestStopReleasesPush(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref, gate, _, _ := gated(t, s, 1)
+		ref, gate, _, _ := spawnGated(t, s, 1)
 		mustOffer(t, ref, 0)
 		synctest.Wait()
 		mustOffer(t, ref, 1)
@@ -172,7 +172,7 @@ func TestStopReleasesPush(t *testing.T) {
 		go func() { pushed <- ref.Push(context.Background(), 2) }()
 		synctest.Wait()
 		ref.RequestStop()
-		wantErr(t, "push", <-pushed, ErrStopped) // although Handle still waits
+		wantErr(t, "push", <-pushed, ErrStopped) // even though Handle is still blocked
 		close(gate)
 	})
 }
@@ -186,7 +186,7 @@ func TestAllMessagesAreAccountedFor(t *testing.T) {
 			var handled, lost, accepted, refused atomic.Int64
 			spec := script[int]{handle: func(*Ctx[int], int) error {
 				if handled.Add(1)%1000 == 0 {
-					return errBoom // restarts on the way
+					return errBoom // force restarts
 				}
 				return nil
 			}}.spec("a")
@@ -219,7 +219,7 @@ func TestAllMessagesAreAccountedFor(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			if err := ref.Drain(soon(t)); err != nil {
+			if err := ref.Drain(testContext(t)); err != nil {
 				t.Fatal(err)
 			}
 			wantEqual(t, "accepted+refused", accepted.Load()+refused.Load(), producers*each)
@@ -236,14 +236,14 @@ func TestAllMessagesAreAccountedFor(t *testing.T) {
 func TestZeroRefIsStopped(t *testing.T) {
 	var ref Ref[int]
 	wantErr(t, "offer", ref.Offer(1), ErrStopped)
-	wantErr(t, "push", ref.Push(soon(t), 1), ErrStopped)
+	wantErr(t, "push", ref.Push(testContext(t), 1), ErrStopped)
 	wantErr(t, "err", ref.Err(), ErrStopped)
-	wantEqual(t, "stop", ref.Stop(soon(t)), nil)
-	wantEqual(t, "drain", ref.Drain(soon(t)), nil)
+	wantEqual(t, "stop", ref.Stop(testContext(t)), nil)
+	wantEqual(t, "drain", ref.Drain(testContext(t)), nil)
 	wantEqual(t, "name", ref.Name(), "none")
 	ref.RequestStop()
 	<-ref.Done()
-	_, err := Ask(soon(t), ref, func(Reply[int]) int { return 1 })
+	_, err := Ask(testContext(t), ref, func(Reply[int]) int { return 1 })
 	wantErr(t, "ask", err, ErrStopped)
 	if ref != (Ref[int]{}) {
 		t.Error("zero refs differ")
@@ -269,7 +269,7 @@ func TestRingKeepsOrder(t *testing.T) {
 		t.Errorf("order (-want +got):\n%s", diff)
 	}
 	if r.len() != 0 || r.buf != nil {
-		t.Error("take left something")
+		t.Error("ring is not empty after take()")
 	}
 	for i := range 3 * ringKeep {
 		r.push(i)

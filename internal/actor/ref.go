@@ -6,13 +6,12 @@ import (
 	"fmt"
 )
 
-// A Ref is the way to an actor, over all its restarts. It is comparable: two
-// Refs are equal if they name the same actor. The zero value is a stopped
-// actor.
+// A Ref is a handle to an actor that remains valid across restarts. Refs to the
+// same actor compare equal. The zero value behaves like a stopped actor.
 type Ref[M any] struct{ cell *cell[M] }
 
-// Offer queues m, or returns ErrFull or ErrStopped. It never waits. Messages
-// of one sender are handled in order.
+// Offer queues m without blocking, or returns ErrFull or ErrStopped. Messages from
+// one sender are handled in order.
 func (r Ref[M]) Offer(m M) error {
 	if r.cell == nil {
 		return ErrStopped
@@ -20,9 +19,8 @@ func (r Ref[M]) Offer(m M) error {
 	return r.cell.mb.offer(m)
 }
 
-// Push queues m, waiting for room if there is none; senders that wait are
-// served in order. It returns ErrStopped, ErrInsideActor (Start and Handle
-// must not wait), or the error of ctx; then m was not accepted.
+// Push queues m, blocking while the mailbox is full. Blocked senders are served in
+// order. If Push returns ErrStopped, ErrInsideActor or ctx.Err(), m was not queued.
 func (r Ref[M]) Push(ctx context.Context, m M) error {
 	if r.cell == nil {
 		return ErrStopped
@@ -33,11 +31,10 @@ func (r Ref[M]) Push(ctx context.Context, m M) error {
 	return r.cell.mb.push(ctx, m)
 }
 
-// Stop makes the actor stop and waits until its Stop hook has run and its
-// children and workers have ended. What is queued goes to Spec.Lost; Offer
-// returns ErrStopped from now on. If ctx ends first, Stop returns its error
-// and the actor goes on stopping. Stop of a stopped actor returns nil. An
-// actor must not wait for its own stop: it uses Ctx.StopSelf.
+// Stop stops the actor and waits for its children, workers and Stop hook. Queued
+// messages go to Spec.Lost, and later ones are rejected with ErrStopped. If ctx is
+// done first, Stop returns its error and the shutdown continues in the background.
+// Stop is idempotent. To stop itself, an actor must use Ctx.StopSelf.
 func (r Ref[M]) Stop(ctx context.Context) error {
 	if r.cell == nil {
 		return nil
@@ -46,16 +43,16 @@ func (r Ref[M]) Stop(ctx context.Context) error {
 	return r.cell.wait(ctx)
 }
 
-// RequestStop is Stop without waiting.
+// RequestStop is like Stop but does not wait.
 func (r Ref[M]) RequestStop() {
 	if r.cell != nil {
 		r.cell.requestStop()
 	}
 }
 
-// Drain lets the actor handle what is queued, stops it, and waits for that as
-// Stop does. Offer returns ErrStopped from now on. Failures are treated as
-// ever; if the actor is given up on the way, the rest goes to Spec.Lost.
+// Drain is like Stop but lets the actor handle its queued messages first. The
+// restart policy still applies; if the actor exceeds it, the remaining messages go
+// to Spec.Lost.
 func (r Ref[M]) Drain(ctx context.Context) error {
 	if r.cell == nil {
 		return nil
@@ -64,7 +61,7 @@ func (r Ref[M]) Drain(ctx context.Context) error {
 	return r.cell.wait(ctx)
 }
 
-// Done returns a channel that is closed when the actor has ended for good.
+// Done returns a channel that is closed when the actor has stopped permanently.
 func (r Ref[M]) Done() <-chan struct{} {
 	if r.cell == nil {
 		return closedChan
@@ -72,8 +69,8 @@ func (r Ref[M]) Done() <-chan struct{} {
 	return r.cell.doneChan()
 }
 
-// Err returns nil while Done is open, then ErrStopped, or an error that wraps
-// ErrFailed and the last failure if the actor was given up.
+// Err returns nil until Done is closed. It then returns ErrStopped or, if the actor
+// exceeded its restart limit, an error wrapping ErrFailed and the last failure.
 func (r Ref[M]) Err() error {
 	if r.cell == nil {
 		return ErrStopped
@@ -95,8 +92,8 @@ var closedChan = func() chan struct{} {
 	return c
 }()
 
-// asked is a message whose sender waits for a reply.
-type asked struct {
+// askEnvelope wraps a message whose sender is waiting for a reply.
+type askEnvelope struct {
 	msg  any
 	fail func(error)
 }
@@ -106,9 +103,9 @@ type result[R any] struct {
 	err   error
 }
 
-// A Reply answers one Ask. The first Send or Fail counts, all others are
-// ignored, as is an answer that nobody waits for any more. The zero value
-// ignores all. A behaviour that keeps a Reply for later fails it in Stop.
+// A Reply answers one Ask. Only the first Send or Fail has an effect, and neither
+// blocks. The zero value discards the answer. A behavior that retains a Reply
+// should fail it in Stop.
 type Reply[R any] struct{ c chan result[R] }
 
 // Send answers with v.
@@ -117,7 +114,7 @@ func (r Reply[R]) Send(v R) { r.put(result[R]{value: v}) }
 // Fail answers with err, which must not be nil.
 func (r Reply[R]) Fail(err error) {
 	if err == nil {
-		err = errors.New("failed without an error")
+		err = errors.New("Reply.Fail called with a nil error")
 	}
 	r.put(result[R]{err: err})
 }
@@ -132,11 +129,10 @@ func (r Reply[R]) put(res result[R]) {
 	}
 }
 
-// Ask offers the message that build makes and waits for its Reply. It returns
-// the error given to Reply.Fail, ErrFull, ErrStopped (also when the actor
-// stops without an answer), an error that wraps ErrFailed when the actor
-// failed on this message, ErrInsideActor, or the error of ctx. After any of
-// the last four it is unknown what the message has brought about.
+// Ask offers the message returned by build and waits for its Reply. Besides the
+// error passed to Reply.Fail, it may return ErrFull or ErrInsideActor, if the
+// message was not queued, or ErrStopped, ErrFailed or ctx.Err(), in which case the
+// message may or may not have taken effect.
 func Ask[M, R any](ctx context.Context, ref Ref[M], build func(Reply[R]) M) (R, error) {
 	var zero R
 	if ref.cell == nil {
@@ -149,7 +145,7 @@ func Ask[M, R any](ctx context.Context, ref Ref[M], build func(Reply[R]) M) (R, 
 		return zero, fmt.Errorf("ask %s: %w", ref.Name(), err)
 	}
 	reply := Reply[R]{make(chan result[R], 1)}
-	if err := ref.cell.mb.offer(&asked{msg: build(reply), fail: reply.Fail}); err != nil {
+	if err := ref.cell.mb.offer(&askEnvelope{msg: build(reply), fail: reply.Fail}); err != nil {
 		return zero, err
 	}
 	var err error
@@ -162,7 +158,7 @@ func Ask[M, R any](ctx context.Context, ref Ref[M], build func(Reply[R]) M) (R, 
 		err = fmt.Errorf("ask %s: %w", ref.Name(), ctx.Err())
 	}
 	select {
-	case res := <-reply.c: // it was there too
+	case res := <-reply.c: // prefer a reply that arrived concurrently
 		return res.value, res.err
 	default:
 		return zero, err

@@ -4,24 +4,23 @@ import (
 	"time"
 )
 
-// OnExceed says what follows when a limit is exceeded.
+// OnExceed is the action taken when a failure limit is exceeded.
 type OnExceed uint8
 
 const (
 	// OnExceedDefault is Quarantine in a RestartPolicy and Escalate in a
 	// GroupPolicy.
 	OnExceedDefault OnExceed = iota
-	// Quarantine stops the actor or group for good and counts it with its
-	// parent. Nothing else is affected. Whoever spawned it sees Ref.Done.
+	// Quarantine stops the actor or group permanently and counts it toward its
+	// parent's GroupPolicy. Siblings are unaffected.
 	Quarantine
-	// Escalate makes it the parent's problem: a group passes it on as its own
-	// GroupPolicy says, an actor that is the parent fails. An actor that
-	// escalates is stopped; a group that does goes on until it is told to
-	// stop, because its other children are in order.
+	// Escalate passes the failure to the parent: a parent group applies its
+	// GroupPolicy, and a parent actor fails. An escalating actor is stopped. An
+	// escalating group keeps running, because its other children are healthy.
 	Escalate
 )
 
-// Limits of a RestartPolicy that names none.
+// Defaults for [RestartPolicy].
 const (
 	DefaultRestartMin       = 100 * time.Millisecond
 	DefaultRestartMax       = 10 * time.Second
@@ -29,29 +28,28 @@ const (
 	DefaultRestartWindow    = time.Minute
 )
 
-// NoRestart is a RestartPolicy.Intensity: the first failure exceeds the limit.
+// NoRestart is the RestartPolicy.Intensity that disables restarts.
 const NoRestart = -1
 
-// backoffSpread is the part by which a delay is shortened or lengthened at
-// random, so that actors that failed together do not restart together.
+// backoffSpread is the jitter fraction. It keeps actors that failed together from
+// restarting together.
 const backoffSpread = 0.2
 
-// A RestartPolicy says how an actor comes back after a failure. A field that
-// is zero has its default.
+// A RestartPolicy controls how an actor restarts after a failure. Zero fields use
+// the defaults.
 type RestartPolicy struct {
-	// Min is the delay before the first restart. It doubles with each further
-	// failure within Window, up to Max, and varies by 20 %.
+	// Min is the delay before the first restart. The delay doubles with each failure
+	// within Window, up to Max, with 20% jitter.
 	Min, Max time.Duration
-	// Intensity is the number of restarts within Window that are allowed; the
-	// next failure exceeds it. NoRestart allows none.
+	// Intensity is the number of restarts allowed within Window, or NoRestart.
 	Intensity int
-	// Window is how long a failure is remembered.
+	// Window is how long a failure counts toward Intensity.
 	Window time.Duration
-	// OnExceed says what follows.
+	// OnExceed applies when Intensity is exceeded.
 	OnExceed OnExceed
 }
 
-func (p RestartPolicy) normal() RestartPolicy {
+func (p RestartPolicy) withDefaults() RestartPolicy {
 	if p.Min <= 0 {
 		p.Min = DefaultRestartMin
 	}
@@ -74,11 +72,11 @@ func (p RestartPolicy) normal() RestartPolicy {
 	return p
 }
 
-// history is the times of what happened lately, oldest first.
+// history holds the times of recent events, oldest first.
 type history []time.Time
 
-// forget removes what is older than window.
-func (h *history) forget(now time.Time, window time.Duration) {
+// prune removes entries older than window.
+func (h *history) prune(now time.Time, window time.Duration) {
 	n := 0
 	for n < len(*h) && now.Sub((*h)[n]) >= window {
 		n++
@@ -86,11 +84,11 @@ func (h *history) forget(now time.Time, window time.Duration) {
 	*h = append((*h)[:0], (*h)[n:]...)
 }
 
-// failed notes a failure at now. It returns the delay before the restart, or
-// false if policy, which must be normal, allows no more. jitter, in [0, 1),
-// chooses the variation.
-func (h *history) failed(p RestartPolicy, now time.Time, jitter float64) (time.Duration, bool) {
-	h.forget(now, p.Window)
+// nextRestart records a failure and returns the restart delay, or false if p allows
+// no more restarts. The policy must have its defaults applied, and jitter must be
+// in [0, 1).
+func (h *history) nextRestart(p RestartPolicy, now time.Time, jitter float64) (time.Duration, bool) {
+	h.prune(now, p.Window)
 	if len(*h) >= p.Intensity {
 		return 0, false
 	}

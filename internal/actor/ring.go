@@ -2,8 +2,8 @@ package actor
 
 const (
 	ringMin = 4
-	// ringKeep is the largest buffer that an empty ring holds on to. It is
-	// small because most of a hundred thousand actors are idle.
+	// ringKeep is the largest buffer that an empty ring retains. It is small because
+	// a system may have 100,000 idle actors.
 	ringKeep = 8
 )
 
@@ -35,7 +35,7 @@ func (r *ring[T]) pop() T {
 	return v
 }
 
-// take empties the ring and returns what it held, oldest first.
+// take empties the ring and returns its elements, oldest first.
 func (r *ring[T]) take() []T {
 	out := make([]T, 0, r.n)
 	for r.n > 0 {
@@ -45,7 +45,7 @@ func (r *ring[T]) take() []T {
 	return out
 }
 
-// shrink gives memory back after a burst.
+// shrink releases the buffer after a burst.
 func (r *ring[T]) shrink() {
 	if r.n == 0 && len(r.buf) > ringKeep {
 		*r = ring[T]{}

@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var errBoom = errors.New("boom")
 
-// script is a Behavior made of functions; nil ones do nothing.
+// script implements Behavior with optional functions.
 type script[M any] struct {
 	start  func(*Ctx[M]) error
 	handle func(*Ctx[M], M) error
@@ -44,12 +44,12 @@ func (s script[M]) Stop(c *Ctx[M], r Reason) {
 	}
 }
 
-// spec makes a Spec of s, the same for each incarnation.
+// spec returns a Spec that reuses s for every incarnation.
 func (s script[M]) spec(name string) Spec[M] {
 	return Spec[M]{Name: name, Kind: name, New: func() Behavior[M] { return s }}
 }
 
-// journal collects lines from many goroutines.
+// journal is a list that is safe for concurrent use.
 type journal[T any] struct {
 	mu    sync.Mutex
 	lines []T
@@ -67,7 +67,7 @@ func (j *journal[T]) all() []T {
 	return append([]T(nil), j.lines...)
 }
 
-// logBuffer is a log that may be read while it is written.
+// logBuffer is a buffer that is safe for concurrent use.
 type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -101,13 +101,13 @@ func bubble(t *testing.T, o Options, f func(t *testing.T, s *System)) {
 
 func shutdown(t *testing.T, s *System) {
 	t.Helper()
-	if err := s.Shutdown(soon(t)); err != nil {
+	if err := s.Shutdown(testContext(t)); err != nil {
 		t.Errorf("shutdown: %v", err)
 	}
 }
 
-// soon is a context with a deadline that no test should meet.
-func soon(t *testing.T) context.Context {
+// testContext returns a context whose deadline only a failing test reaches.
+func testContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	t.Cleanup(cancel)
@@ -141,16 +141,16 @@ func mustOffer[M any](t *testing.T, r Ref[M], msgs ...M) {
 	}
 }
 
-func wantErr(t *testing.T, what string, got, want error) {
+func wantErr(t *testing.T, desc string, got, want error) {
 	t.Helper()
 	if !errors.Is(got, want) {
-		t.Errorf("%s: got error %v, want %v", what, got, want)
+		t.Errorf("%s: got error %v, want %v", desc, got, want)
 	}
 }
 
-func wantEqual[T comparable](t *testing.T, what string, got, want T) {
+func wantEqual[T comparable](t *testing.T, desc string, got, want T) {
 	t.Helper()
 	if got != want {
-		t.Errorf("%s: got %v, want %v", what, got, want)
+		t.Errorf("%s: got %v, want %v", desc, got, want)
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 func TestSnapshotTracksLifecycle(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref := mustSpawn(t, s, recording(new(journal[string])))
+		ref := mustSpawn(t, s, recorderSpec(new(journal[string])))
 		failure := Failure{Actor: "recorder", Message: "handle: boom", Time: time.Now()}
 		check := func(when string, children ...Snapshot) {
 			t.Helper()
@@ -46,10 +46,10 @@ func TestSnapshotLimitKeepsUnhealthyActors(t *testing.T) {
 		for _, name := range []string{"a", "b", "c"} {
 			mustSpawn(t, s, script[int]{}.spec(name))
 		}
-		stuck, gate, _, _ := gated(t, s, 4)
+		stuck, gate, _, _ := spawnGated(t, s, 4)
 		defer close(gate)
 		mustOffer(t, stuck, 1, 2)
-		mustOffer(t, mustSpawn(t, s, recording(new(journal[string]))), "panic")
+		mustOffer(t, mustSpawn(t, s, recorderSpec(new(journal[string]))), "panic")
 		synctest.Wait()
 
 		root := s.Snapshot(3)

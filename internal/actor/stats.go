@@ -5,20 +5,19 @@ import (
 	"time"
 )
 
-// slowHandler is how long Handle may take before it counts as slow: an actor
-// that takes longer probably waits for something inside Handle.
+// slowHandler is the threshold for KindStats.Slow. A handler that takes longer is
+// probably blocking.
 const slowHandler = 10 * time.Millisecond
 
 // Stats is a snapshot of the counters of a System.
 type Stats struct {
-	// Kinds has the counters of each Spec.Kind. Groups are of kind "group".
+	// Kinds maps each Spec.Kind to its counters. Groups have kind "group".
 	Kinds map[string]KindStats
 }
 
-// KindStats are the counters of all actors of one kind, since the system was
-// made.
+// KindStats holds the cumulative counters for all actors of one kind.
 type KindStats struct {
-	// Live is the number of actors now, those waiting for a restart included.
+	// Live is the number of actors that are running or waiting to restart.
 	Live int64
 	// Depth is the largest number of messages that one mailbox has held.
 	Depth int64
@@ -27,32 +26,32 @@ type KindStats struct {
 	// Lost counts messages that were accepted and never handled, because the
 	// actor stopped.
 	Lost uint64
-	// Stale counts results of workers and ticks that came too late for their
-	// incarnation.
+	// Stale counts worker results and timer ticks discarded because their incarnation
+	// had ended.
 	Stale uint64
 	// Slow counts messages whose handling took longer than 10 ms.
 	Slow uint64
 	// Failures counts errors and panics of actors and of their workers.
 	Failures uint64
-	// Restarts counts fresh incarnations after a failure.
+	// Restarts counts restarts after a failure.
 	Restarts uint64
-	// Quarantined counts actors that were given up.
+	// Quarantined counts actors stopped after exceeding their restart limit.
 	Quarantined uint64
 }
 
 // counters is the live form of KindStats.
 type counters struct {
 	name  string    // Spec.Kind
-	epoch time.Time // zero of now
+	epoch time.Time // origin for now
 
 	live, depth                                              atomic.Int64
 	full, lost, stale, slow, failures, restarts, quarantined atomic.Uint64
 }
 
-// now reads the monotonic clock, which costs half of what time.Now does.
+// now reads only the monotonic clock, at half the cost of time.Now.
 func (c *counters) now() time.Duration { return time.Since(c.epoch) }
 
-func (c *counters) sawDepth(n int64) {
+func (c *counters) observeDepth(n int64) {
 	for {
 		old := c.depth.Load()
 		if n <= old || c.depth.CompareAndSwap(old, n) {

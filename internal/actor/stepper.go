@@ -9,18 +9,16 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// A Stepper runs the actors of a System by hand, one step at a time, in an
-// order and at a time that its owner chooses: for simulations. Equal choices
-// give equal runs. What the rest of this package promises holds with one
-// exception, that workers must wait with Await or Park.
+// A Stepper runs a System deterministically for simulations. The caller controls
+// the clock and the order of steps; the same choices produce the same run. Workers
+// must block only in Await or Park.
 //
-// A step is the handling of one message, the start or continuation of a worker
-// until it waits or ends, or a timer that fires. Nothing runs outside of Run,
-// except groups, which only pass things on, and what Spawn, Offer and the like
-// do themselves.
+// A step handles one message, fires one timer, or runs a worker until it blocks or
+// returns. Steps execute only in Run. Groups are the exception: they run
+// synchronously in their caller.
 //
-// A Stepper and everything on it belong to one goroutine (workers are
-// coroutines of it). It serves one System.
+// A Stepper serves one System, and both must be used from a single goroutine.
+// Workers are coroutines of that goroutine.
 type Stepper struct {
 	start time.Time
 	past  time.Duration // since start
@@ -30,41 +28,41 @@ type Stepper struct {
 	timers timerHeap
 	seq    uint64
 	parked []*coroutine
-	// current is the coroutine that runs, nil outside of any.
+	// current is the running coroutine, if any.
 	current *coroutine
 }
 
-// NewStepper makes a stepper whose clock stands at start.
+// NewStepper returns a Stepper whose clock is set to start.
 func NewStepper(start time.Time) *Stepper { return &Stepper{start: start} }
 
-// Reset makes the stepper as it was when it was made. Its actors must have been
-// stopped; it panics if a worker still waits.
+// Reset restores the initial state. All actors must have stopped; Reset panics if a
+// worker is still parked.
 func (s *Stepper) Reset() {
 	if len(s.parked) > 0 {
-		panic("rt: a stepper with workers that wait was reset")
+		panic("actor: Stepper.Reset called with parked workers")
 	}
 	*s = Stepper{start: s.start}
 }
 
-// coroutine is a worker that may wait.
+// coroutine is a worker running on a Stepper.
 type coroutine struct {
 	next  func() (struct{}, bool)
 	yield func(struct{}) bool
-	// ready says whether it can go on.
+	// ready reports whether the worker can resume.
 	ready func() bool
 }
 
-// Elapsed is the time since the start.
+// Elapsed returns the simulated time since the start.
 func (s *Stepper) Elapsed() time.Duration { return s.past }
 
-// SetElapsed moves the clock; it never goes back. Timers that are due by then
-// do not fire before they are run.
+// SetElapsed advances the clock to d, but never moves it backward. Timers that
+// become due fire only when their step is run.
 func (s *Stepper) SetElapsed(d time.Duration) { s.past = max(s.past, d) }
 
-// SetSkew sets how far the wall clock is ahead of start plus Elapsed.
+// SetSkew sets the offset of the wall clock from start plus Elapsed.
 func (s *Stepper) SetSkew(d time.Duration) { s.skew = d }
 
-// NextTimer is when the next timer is due; false if there is none.
+// NextTimer returns when the next timer is due, or false if none is pending.
 func (s *Stepper) NextTimer() (time.Duration, bool) {
 	for len(s.timers) > 0 && s.timers[0].f == nil {
 		heap.Pop(&s.timers)
@@ -75,7 +73,7 @@ func (s *Stepper) NextTimer() (time.Duration, bool) {
 	return s.timers[0].at, true
 }
 
-// Runnable is the number of steps that could be taken now.
+// Runnable returns the number of steps that are ready to run.
 func (s *Stepper) Runnable() int {
 	for {
 		at, ok := s.NextTimer()
@@ -98,8 +96,8 @@ func (s *Stepper) Runnable() int {
 	return len(s.ready)
 }
 
-// Run takes the step with number i, from 0 to below what Runnable has just
-// returned, in the order in which they became possible.
+// Run executes step i, which must be less than the latest result of Runnable. Steps
+// are numbered in the order in which they became ready.
 func (s *Stepper) Run(i int) {
 	f := s.ready[i]
 	n := copy(s.ready[i:], s.ready[i+1:])
@@ -108,23 +106,23 @@ func (s *Stepper) Run(i int) {
 	f()
 }
 
-// Settle takes steps, the oldest first, until none is possible without time
-// passing.
+// Settle runs steps in FIFO order until none is ready. It does not advance the
+// clock.
 func (s *Stepper) Settle() {
 	for s.Runnable() > 0 {
 		s.Run(0)
 	}
 }
 
-// Waiting is the number of workers that wait.
+// Waiting returns the number of parked workers.
 func (s *Stepper) Waiting() int { return len(s.parked) }
 
-// Park lets the worker that calls it wait until ready returns true. ready is
-// asked often, must be cheap and have no effect.
+// Park suspends the calling worker until ready returns true. The function is
+// polled, so it must be cheap and free of side effects.
 func (s *Stepper) Park(ready func() bool) {
 	c := s.current
 	if c == nil {
-		panic("rt: something that is not a worker waits on a stepper")
+		panic("actor: Stepper.Park called outside a worker")
 	}
 	if ready() {
 		return
@@ -173,8 +171,8 @@ func (s *Stepper) bind(ctx context.Context) context.Context {
 	return context.WithValue(ctx, stepperKey{}, s)
 }
 
-// dispatcher lets groups run where they are called, because whoever spawns
-// below one waits for it, and everything else step by step.
+// dispatcher runs actors step by step, but groups synchronously, because Spawn
+// blocks on the group.
 func (s *Stepper) dispatcher(group bool) actor.Dispatcher {
 	if group {
 		return actor.NewSynchronizedDispatcher(groupThroughput)
@@ -182,8 +180,8 @@ func (s *Stepper) dispatcher(group bool) actor.Dispatcher {
 	return stepDispatcher{s}
 }
 
-// groupThroughput is how much a group passes on in one go; all of it, for it
-// goes on until nothing is left.
+// groupThroughput is a group's batch size. The value is arbitrary, since the loop
+// runs until the mailbox is empty.
 const groupThroughput = 300
 
 // stepDispatcher makes each message of a mailbox a step.
@@ -213,8 +211,7 @@ func (t *stepTimer) fire() {
 	}
 }
 
-// timerHeap has the timer that is due first in front; of equal ones that which
-// was set first.
+// timerHeap orders timers by deadline, then by creation.
 type timerHeap []*stepTimer
 
 func (h timerHeap) Len() int { return len(h) }

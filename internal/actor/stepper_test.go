@@ -10,8 +10,8 @@ import (
 
 var stepperStart = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// onStepper makes a system that runs by hand.
-func onStepper(t *testing.T) (*Stepper, *System) {
+// newSteppedSystem returns a system driven by a Stepper.
+func newSteppedSystem(t *testing.T) (*Stepper, *System) {
 	t.Helper()
 	s := NewStepper(stepperStart)
 	sys := NewSystem(Options{Stepper: s})
@@ -20,14 +20,14 @@ func onStepper(t *testing.T) (*Stepper, *System) {
 		sys.root.core.requestStop()
 		s.Settle()
 		if s.Waiting() != 0 {
-			t.Errorf("%d workers still wait", s.Waiting())
+			t.Errorf("Waiting() = %d, want 0", s.Waiting())
 		}
 	})
 	return s, sys
 }
 
-func TestStepperRunsNothingByItself(t *testing.T) {
-	s, sys := onStepper(t)
+func TestStepperRunsOneMessagePerStep(t *testing.T) {
+	s, sys := newSteppedSystem(t)
 	var got []string
 	ref, err := Spawn(sys, script[string]{
 		start: func(*Ctx[string]) error { got = append(got, "start"); return nil },
@@ -55,8 +55,8 @@ func TestStepperRunsNothingByItself(t *testing.T) {
 	wantLines(t, got, "start", "x", "y")
 }
 
-func TestStepperKeepsTime(t *testing.T) {
-	s, sys := onStepper(t)
+func TestStepperTimers(t *testing.T) {
+	s, sys := newSteppedSystem(t)
 	var got []string
 	ref, err := Spawn(sys, script[string]{
 		start: func(c *Ctx[string]) error {
@@ -77,7 +77,7 @@ func TestStepperKeepsTime(t *testing.T) {
 	s.Settle()
 	at, ok := s.NextTimer()
 	wantEqual(t, "first timer", at, time.Second)
-	wantEqual(t, "there is one", ok, true)
+	wantEqual(t, "timer pending", ok, true)
 	s.SetElapsed(999 * time.Millisecond)
 	wantEqual(t, "too early", s.Runnable(), 0)
 	s.SetElapsed(time.Minute)
@@ -88,8 +88,8 @@ func TestStepperKeepsTime(t *testing.T) {
 	wantEqual(t, "monotonic clock", sys.Elapsed(), time.Minute)
 }
 
-func TestStepperWorkersWaitAndAreWaitedFor(t *testing.T) {
-	s, sys := onStepper(t)
+func TestStepperWorkers(t *testing.T) {
+	s, sys := newSteppedSystem(t)
 	open, allowed := make(chan struct{}), false
 	var got []string
 	stopped := false
@@ -107,9 +107,9 @@ func TestStepperWorkersWaitAndAreWaitedFor(t *testing.T) {
 			})
 			c.Go("stop", func(ctx context.Context) string {
 				if !errors.Is(Await(ctx, make(chan struct{}), nil), context.Canceled) {
-					t.Error("a worker was not cancelled")
+					t.Error("worker was not canceled")
 				}
-				return "cancelled"
+				return "canceled"
 			})
 			return nil
 		},
@@ -133,7 +133,7 @@ func TestStepperWorkersWaitAndAreWaitedFor(t *testing.T) {
 }
 
 func TestStepperRestartsAndQuarantines(t *testing.T) {
-	s, sys := onStepper(t)
+	s, sys := newSteppedSystem(t)
 	group, err := SpawnGroup(sys, "g", GroupPolicy{})
 	if err != nil {
 		t.Fatal(err)
@@ -158,14 +158,14 @@ func TestStepperRestartsAndQuarantines(t *testing.T) {
 	}
 	wantEqual(t, "starts", starts, 2)
 	if err := ref.Err(); !errors.Is(err, ErrFailed) || !errors.Is(err, errBoom) {
-		t.Errorf("given up with %v", err)
+		t.Errorf("Err() = %v, want ErrFailed wrapping errBoom", err)
 	}
 	s.Reset()
 	wantEqual(t, "elapsed after a reset", s.Elapsed(), 0)
 }
 
-func TestStepperRunsFunctionsOfTheSystem(t *testing.T) {
-	s, sys := onStepper(t)
+func TestStepperSystemGo(t *testing.T) {
+	s, sys := newSteppedSystem(t)
 	open, done := make(chan struct{}), false
 	sys.Go(func(ctx context.Context) {
 		done = Await(ctx, open, nil) == nil

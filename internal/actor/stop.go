@@ -7,39 +7,39 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// requestStop asks the library to stop c, unless that has happened before: a
-// Stop to an actor that is gone would be a dead letter.
+// requestStop asks the library to stop c, at most once: a second Stop could be a
+// dead letter.
 func (c *core) requestStop() {
 	c.mb.mu.Lock()
-	again := c.stopAsked || c.mb.stopping
-	c.stopAsked = true
+	redundant := c.stopRequested || c.mb.stopping
+	c.stopRequested = true
 	pid := c.pid()
 	c.mb.mu.Unlock()
-	if !again && pid != nil {
+	if !redundant && pid != nil {
 		c.system.library.Root.Stop(pid)
 	}
 }
 
-// isStopping reports whether c was told to stop.
+// isStopping reports whether a Stop has been posted.
 func (c *core) isStopping() bool {
 	c.mb.mu.Lock()
 	defer c.mb.mu.Unlock()
 	return c.mb.stopping
 }
 
-// requestDrain asks the library to stop c after what is queued.
+// requestDrain asks the library to stop c once its mailbox is empty.
 func (c *core) requestDrain() {
 	c.mb.mu.Lock()
-	again := c.stopAsked || c.mb.closed
+	redundant := c.stopRequested || c.mb.closed
 	pid := c.pid()
 	c.mb.mu.Unlock()
-	if !again && pid != nil {
+	if !redundant && pid != nil {
 		c.system.library.Root.Poison(pid)
 	}
 }
 
-// pid is c's address in the library, known from RegisterHandlers on. The
-// caller holds mb.mu.
+// pid returns c's library address, or nil before RegisterHandlers. The caller must
+// hold mb.mu.
 func (c *core) pid() *actor.PID {
 	if ctx, ok := c.mb.invoker.(actor.Context); ok {
 		return ctx.Self()
@@ -76,7 +76,7 @@ func (c *core) wait(ctx context.Context) error {
 	}
 }
 
-// err is nil until c has ended, then says why.
+// err implements Ref.Err and Group.Err.
 func (c *core) err() error {
 	c.mb.mu.Lock()
 	defer c.mb.mu.Unlock()

@@ -7,54 +7,54 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// failure is what a child tells its supervisor. The library carries it.
+// failure is the report that the library delivers from a child to its supervisor.
 type failure struct {
-	child *core
-	err   error
-	ask   verdict
+	child  *core
+	err    error
+	action directive
 }
 
-// verdict is what the failed child asks for.
-type verdict uint8
+// directive is the action that a failed child requests.
+type directive uint8
 
 const (
-	askRestart    verdict = iota // an actor: as its RestartPolicy says
-	askQuarantine                // a group: stop me
-	askEscalate                  // a group: whatever you do about it
+	directiveRestart    directive = iota // apply the actor's RestartPolicy
+	directiveQuarantine                  // stop the group
+	directiveEscalate                    // apply the parent's policy to the group
 )
 
-// strategy is the supervision of every actor and group. It has no state: what
-// it remembers is in the cores.
+// strategy is the supervisor strategy for all actors and groups. Its state lives in
+// the cores.
 type strategy struct{}
 
-// HandleFailure decides about a child that has failed and is suspended. The
-// library calls it on the goroutine of the parent.
+// HandleFailure handles a failed, suspended child. The library calls it on the
+// parent's goroutine.
 func (strategy) HandleFailure(
 	_ *actor.ActorSystem, supervisor actor.Supervisor, pid *actor.PID,
 	_ *actor.RestartStatistics, reason, _ any,
 ) {
 	f, ok := reason.(*failure)
-	if !ok { // every mailbox is ours and sends no other reason
+	if !ok { // unreachable: mailbox reports only *failure
 		supervisor.StopChildren(pid)
 		return
 	}
 	if f.child.isStopping() {
-		return // nothing is left to decide
+		return
 	}
 	s := supervision{
 		Supervisor: supervisor, parent: f.child.parent, child: f.child, pid: pid, err: f.err,
 	}
-	switch f.ask {
-	case askRestart:
+	switch f.action {
+	case directiveRestart:
 		s.restart()
-	case askQuarantine:
+	case directiveQuarantine:
 		s.quarantine()
-	case askEscalate:
+	case directiveEscalate:
 		s.escalate()
 	}
 }
 
-// supervision is one failure as its supervisor looks at it.
+// supervision holds the context for handling one failure.
 type supervision struct {
 	actor.Supervisor
 	parent, child *core
@@ -62,53 +62,52 @@ type supervision struct {
 	err           error
 }
 
-// restart brings the child back after a delay, or gives it up.
+// restart schedules a restart, or applies OnExceed if the child has none left.
 func (s *supervision) restart() {
 	exec := s.child.system.exec
-	delay, ok := s.child.failures.failed(s.child.policy, exec.now(), exec.jitter())
+	delay, ok := s.child.failures.nextRestart(s.child.policy, exec.now(), exec.jitter())
 	if ok {
-		s.child.logger().Warn("actor failed and will restart",
+		s.child.logger().Warn("actor failed; restarting",
 			append(failureAttrs(s.err), "delay", delay, "failures", len(s.child.failures))...)
 		s.child.restartAfter(delay, func() { s.RestartChildren(s.pid) })
 		return
 	}
 	if s.child.policy.OnExceed == Escalate {
-		s.child.logger().Error("actor failed too often and escalates", failureAttrs(s.err)...)
+		s.child.logger().Error("actor exceeded its restart limit; escalating", failureAttrs(s.err)...)
 		s.escalate()
 		return
 	}
 	s.quarantine()
 }
 
-// quarantine stops the child for good. If that makes too many, the parent
-// cannot be said to work any more.
+// quarantine stops the child permanently and checks the parent's GroupPolicy.
 func (s *supervision) quarantine() {
-	s.child.logger().Error("actor is quarantined", failureAttrs(s.err)...)
+	s.child.logger().Error("actor quarantined", failureAttrs(s.err)...)
 	s.child.kind.quarantined.Add(1)
 	s.stop()
 	g := s.parent.group
 	if g == nil {
 		return
 	}
-	n, total := g.quarantined(s.parent.system.exec.now(), len(s.Children()))
+	n, total := g.recordQuarantine(s.parent.system.exec.now(), len(s.Children()))
 	if n < g.limit(total) {
 		return
 	}
-	g.times = nil // the next escalation needs new reasons
+	g.times = nil // count from zero for the next escalation
 	err := fmt.Errorf("%s: %d of %d children quarantined within %s, the last one: %w",
 		s.parent.path(), n, total, g.policy.Window, s.reason())
 	if g.policy.OnExceed == Quarantine {
-		s.passOn(err, askQuarantine)
+		s.propagate(err, directiveQuarantine)
 		return
 	}
-	s.passOn(err, askEscalate)
+	s.propagate(err, directiveEscalate)
 }
 
-// escalate makes the child's failure the parent's.
+// escalate turns the child's failure into a failure of the parent.
 func (s *supervision) escalate() {
 	g := s.parent.group
 	if g != nil && g.policy.OnExceed == Quarantine {
-		s.quarantine() // the group is where it ends
+		s.quarantine() // the group contains the failure
 		return
 	}
 	if s.child.group == nil {
@@ -118,10 +117,11 @@ func (s *supervision) escalate() {
 		s.parent.fail(fmt.Errorf("child: %w", s.reason()))
 		return
 	}
-	s.passOn(s.reason(), askEscalate)
+	s.propagate(s.reason(), directiveEscalate)
 }
 
-// reason is the failure with the name of its actor. That of a group has it.
+// reason returns the failure prefixed with the child's name. A group's errors
+// already include it.
 func (s *supervision) reason() error {
 	if s.child.group != nil {
 		return s.err
@@ -129,21 +129,21 @@ func (s *supervision) reason() error {
 	return fmt.Errorf("%s: %w", s.child.path(), s.err)
 }
 
-// passOn hands the matter to the parent's own supervisor, or out of the tree.
-func (s *supervision) passOn(err error, ask verdict) {
+// propagate reports err to the parent's supervisor or, at the root, to OnEscalate.
+func (s *supervision) propagate(err error, action directive) {
 	if s.parent.parent == nil {
-		s.parent.system.escalated(s.child.name, err)
+		s.parent.system.reportEscalation(s.child.name, err)
 		return
 	}
-	s.EscalateFailure(&failure{child: s.parent, err: err, ask: ask}, nil)
+	s.EscalateFailure(&failure{child: s.parent, err: err, action: action}, nil)
 }
 
 func (s *supervision) stop() {
-	s.child.giveUp(s.err)
+	s.child.setCause(s.err)
 	s.StopChildren(s.pid)
 }
 
-// restartAfter arranges the restart of c, unless c is stopping.
+// restartAfter schedules restart unless c is stopping.
 func (c *core) restartAfter(d time.Duration, restart func()) {
 	c.mb.mu.Lock()
 	defer c.mb.mu.Unlock()
@@ -152,9 +152,8 @@ func (c *core) restartAfter(d time.Duration, restart func()) {
 	}
 }
 
-// giveUp notes why c is stopped, for Ref.Err and the Stop hook, unless it was
-// asked to stop before.
-func (c *core) giveUp(err error) {
+// setCause records err for Ref.Err and the Stop hook, unless c is already stopping.
+func (c *core) setCause(err error) {
 	c.mb.mu.Lock()
 	defer c.mb.mu.Unlock()
 	if !c.mb.stopping {

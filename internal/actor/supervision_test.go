@@ -12,8 +12,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// failing is an actor whose every Start fails, and the times of them.
-func failing(name string, p RestartPolicy) (Spec[int], *journal[time.Time]) {
+// failingSpec returns a Spec whose Start always fails, and a journal of the start
+// times.
+func failingSpec(name string, p RestartPolicy) (Spec[int], *journal[time.Time]) {
 	var times journal[time.Time]
 	spec := script[int]{start: func(*Ctx[int]) error {
 		times.add(time.Now())
@@ -25,7 +26,7 @@ func failing(name string, p RestartPolicy) (Spec[int], *journal[time.Time]) {
 
 func TestBackoffGrows(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
-		spec, times := failing("a", RestartPolicy{Intensity: 12, Window: time.Hour})
+		spec, times := failingSpec("a", RestartPolicy{Intensity: 12, Window: time.Hour})
 		ref := mustSpawn(t, s, spec)
 		<-ref.Done()
 		got := times.all()
@@ -44,7 +45,7 @@ func TestBackoffGrows(t *testing.T) {
 
 func TestBackoffForgetsOldFailures(t *testing.T) {
 	var h history
-	p := RestartPolicy{Min: time.Second, Intensity: 2}.normal()
+	p := RestartPolicy{Min: time.Second, Intensity: 2}.withDefaults()
 	now := time.Unix(0, 0)
 	near := func(d, want time.Duration) {
 		t.Helper()
@@ -53,13 +54,13 @@ func TestBackoffForgetsOldFailures(t *testing.T) {
 		}
 	}
 	for _, want := range []time.Duration{time.Second, 2 * time.Second} {
-		d, ok := h.failed(p, now, 0.9)
+		d, ok := h.nextRestart(p, now, 0.9)
 		wantEqual(t, "allowed", ok, true)
 		near(d, want)
 	}
-	_, ok := h.failed(p, now, 0.5)
-	wantEqual(t, "third at once", ok, false)
-	d, ok := h.failed(p, now.Add(p.Window), 0.1)
+	_, ok := h.nextRestart(p, now, 0.5)
+	wantEqual(t, "third within the window", ok, false)
+	d, ok := h.nextRestart(p, now.Add(p.Window), 0.1)
 	wantEqual(t, "third after the window", ok, true)
 	near(d, time.Second)
 }
@@ -69,15 +70,15 @@ func TestPolicyDefaults(t *testing.T) {
 		Min: 100 * time.Millisecond, Max: 10 * time.Second, Intensity: 5, Window: time.Minute,
 		OnExceed: Quarantine,
 	}
-	if diff := cmp.Diff(want, RestartPolicy{}.normal()); diff != "" {
+	if diff := cmp.Diff(want, RestartPolicy{}.withDefaults()); diff != "" {
 		t.Errorf("restart policy (-want +got):\n%s", diff)
 	}
-	wantEqual(t, "NoRestart", RestartPolicy{Intensity: NoRestart}.normal().Intensity, 0)
-	wantEqual(t, "Max below Min", RestartPolicy{Min: time.Hour}.normal().Max, time.Hour)
+	wantEqual(t, "NoRestart", RestartPolicy{Intensity: NoRestart}.withDefaults().Intensity, 0)
+	wantEqual(t, "Max below Min", RestartPolicy{Min: time.Hour}.withDefaults().Max, time.Hour)
 	wantGroup := GroupPolicy{
 		QuarantineMin: 20, QuarantineShare: 0.1, Window: time.Minute, OnExceed: Escalate,
 	}
-	if diff := cmp.Diff(wantGroup, GroupPolicy{}.normal()); diff != "" {
+	if diff := cmp.Diff(wantGroup, GroupPolicy{}.withDefaults()); diff != "" {
 		t.Errorf("group policy (-want +got):\n%s", diff)
 	}
 	g := groupState{policy: wantGroup}
@@ -93,8 +94,8 @@ func TestQuarantineLeavesSiblingsAlone(t *testing.T) {
 	}}, func(t *testing.T, s *System) {
 		g := mustGroup(t, s, "agents", GroupPolicy{})
 		var log journal[string]
-		sibling := mustSpawn(t, g, recording(&log))
-		spec, times := failing("bad", RestartPolicy{})
+		sibling := mustSpawn(t, g, recorderSpec(&log))
+		spec, times := failingSpec("bad", RestartPolicy{})
 		var reasons journal[Reason]
 		inner := spec.New
 		spec.New = func() Behavior[int] {
@@ -139,13 +140,13 @@ func TestQuarantineLeavesSiblingsAlone(t *testing.T) {
 // escalations collects the calls of OnEscalate.
 type escalations struct{ journal[string] }
 
-func (e *escalations) note(child string, reason error) {
+func (e *escalations) record(child string, reason error) {
 	e.add(fmt.Sprintf("%s: %v", child, reason))
 }
 
 func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 	var esc escalations
-	bubble(t, Options{OnEscalate: esc.note}, func(t *testing.T, s *System) {
+	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
 		leader := mustGroup(t, s, "leader@3", GroupPolicy{})
 		agents := mustGroup(t, leader, "agents", GroupPolicy{QuarantineMin: 3, QuarantineShare: 0.01})
 		good := mustSpawn(t, agents, script[int]{}.spec("good"))
@@ -153,7 +154,7 @@ func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 			if i > 0 && len(esc.all()) > 0 {
 				t.Errorf("escalated after %d: %v", i, esc.all())
 			}
-			spec, _ := failing(fmt.Sprintf("bad:%d", i), RestartPolicy{Intensity: NoRestart})
+			spec, _ := failingSpec(fmt.Sprintf("bad:%d", i), RestartPolicy{Intensity: NoRestart})
 			<-mustSpawn(t, agents, spec).Done()
 			synctest.Wait()
 		}
@@ -162,11 +163,11 @@ func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 		if diff := cmp.Diff(want, esc.all()); diff != "" {
 			t.Errorf("escalations (-want +got):\n%s", diff)
 		}
-		// The group goes on until its owner decides.
+		// The group keeps running after it escalates.
 		wantEqual(t, "good", good.Err(), nil)
 		mustSpawn(t, agents, script[int]{}.spec("another"))
-		// One more is no new reason.
-		spec, _ := failing("bad:3", RestartPolicy{Intensity: NoRestart})
+		// The count was reset, so one more quarantine does not escalate.
+		spec, _ := failingSpec("bad:3", RestartPolicy{Intensity: NoRestart})
 		<-mustSpawn(t, agents, spec).Done()
 		synctest.Wait()
 		wantEqual(t, "escalations", len(esc.all()), 1)
@@ -175,10 +176,10 @@ func TestGroupEscalatesWhenTooManyAreQuarantined(t *testing.T) {
 
 func TestQuarantinesAreForgottenAfterTheWindow(t *testing.T) {
 	var esc escalations
-	bubble(t, Options{OnEscalate: esc.note}, func(t *testing.T, s *System) {
+	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
 		g := mustGroup(t, s, "g", GroupPolicy{QuarantineMin: 2})
 		for range 5 {
-			spec, _ := failing("bad", RestartPolicy{Intensity: NoRestart})
+			spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
 			<-mustSpawn(t, g, spec).Done()
 			time.Sleep(DefaultGroupWindow)
 		}
@@ -186,17 +187,17 @@ func TestQuarantinesAreForgottenAfterTheWindow(t *testing.T) {
 	})
 }
 
-func TestShareOfALargeGroup(t *testing.T) {
+func TestQuarantineShare(t *testing.T) {
 	var esc escalations
-	bubble(t, Options{OnEscalate: esc.note}, func(t *testing.T, s *System) {
+	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
 		g := mustGroup(t, s, "g", GroupPolicy{QuarantineMin: 2})
 		for range 60 {
 			mustSpawn(t, g, script[int]{}.spec("good"))
 		}
-		// Of 60 + n, 10 % are reached by the seventh.
+		// The seventh quarantine reaches 10% of all children.
 		for i := range 7 {
 			wantEqual(t, fmt.Sprintf("escalations after %d", i), len(esc.all()), 0)
-			spec, _ := failing("bad", RestartPolicy{Intensity: NoRestart})
+			spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
 			<-mustSpawn(t, g, spec).Done()
 			synctest.Wait()
 		}
@@ -204,19 +205,19 @@ func TestShareOfALargeGroup(t *testing.T) {
 	})
 }
 
-func TestQuarantineOfAGroup(t *testing.T) {
+func TestGroupQuarantine(t *testing.T) {
 	var esc escalations
-	bubble(t, Options{OnEscalate: esc.note}, func(t *testing.T, s *System) {
+	bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
 		outer := mustGroup(t, s, "outer", GroupPolicy{QuarantineMin: 2})
 		sibling := mustSpawn(t, outer, script[int]{}.spec("sibling"))
 		var groups []*Group
 		for range 2 {
 			g := mustGroup(t, outer, "inner", GroupPolicy{QuarantineMin: 1, OnExceed: Quarantine})
 			good := mustSpawn(t, g, script[int]{}.spec("good"))
-			spec, _ := failing("bad", RestartPolicy{Intensity: NoRestart})
+			spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
 			bad := mustSpawn(t, g, spec)
 			<-g.Done()
-			synctest.Wait() // its parent knows too
+			synctest.Wait() // let the parent process it
 			wantErr(t, "group", g.Err(), ErrFailed)
 			wantErr(t, "bad", bad.Err(), ErrFailed)
 			wantErr(t, "good", good.Err(), ErrStopped)
@@ -235,13 +236,13 @@ func TestQuarantineOfAGroup(t *testing.T) {
 	})
 }
 
-func TestEscalationOfAnActor(t *testing.T) {
+func TestActorEscalation(t *testing.T) {
 	escalating := RestartPolicy{Intensity: NoRestart, OnExceed: Escalate}
 
 	t.Run("below the root", func(t *testing.T) {
 		var esc escalations
-		bubble(t, Options{OnEscalate: esc.note}, func(t *testing.T, s *System) {
-			spec, _ := failing("raftbridge", escalating)
+		bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
+			spec, _ := failingSpec("raftbridge", escalating)
 			ref := mustSpawn(t, s, spec)
 			<-ref.Done()
 			synctest.Wait()
@@ -254,10 +255,10 @@ func TestEscalationOfAnActor(t *testing.T) {
 
 	t.Run("below groups", func(t *testing.T) {
 		var esc escalations
-		bubble(t, Options{OnEscalate: esc.note}, func(t *testing.T, s *System) {
+		bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
 			leader := mustGroup(t, s, "leader@3", GroupPolicy{})
 			inner := mustGroup(t, leader, "inner", GroupPolicy{})
-			spec, _ := failing("projector", escalating)
+			spec, _ := failingSpec("projector", escalating)
 			<-mustSpawn(t, inner, spec).Done()
 			synctest.Wait()
 			want := []string{"leader@3: leader@3.inner.projector: start: boom"}
@@ -270,9 +271,9 @@ func TestEscalationOfAnActor(t *testing.T) {
 
 	t.Run("contained by a group", func(t *testing.T) {
 		var esc escalations
-		bubble(t, Options{OnEscalate: esc.note}, func(t *testing.T, s *System) {
+		bubble(t, Options{OnEscalate: esc.record}, func(t *testing.T, s *System) {
 			g := mustGroup(t, s, "g", GroupPolicy{OnExceed: Quarantine})
-			spec, _ := failing("bad", escalating)
+			spec, _ := failingSpec("bad", escalating)
 			<-mustSpawn(t, g, spec).Done()
 			synctest.Wait()
 			wantEqual(t, "escalations", len(esc.all()), 0)
@@ -286,7 +287,7 @@ func TestEscalationOfAnActor(t *testing.T) {
 			starts := 0
 			parent := mustSpawn(t, s, script[int]{start: func(c *Ctx[int]) error {
 				if starts++; starts == 1 {
-					spec, _ := failing("bad", escalating)
+					spec, _ := failingSpec("bad", escalating)
 					_, err := Spawn(c, spec)
 					return err
 				}
@@ -311,7 +312,7 @@ func TestEscalationOfAnActor(t *testing.T) {
 					return err
 				}
 				groups.add(g)
-				spec, _ := failing("bad", RestartPolicy{Intensity: NoRestart})
+				spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart})
 				_, err = Spawn(g, spec)
 				return err
 			}}.spec("parent"))
@@ -324,7 +325,7 @@ func TestEscalationOfAnActor(t *testing.T) {
 	})
 }
 
-// Two children that escalate together are one failure of their parent.
+// Children that escalate together fail their parent only once.
 func TestParentFailsOnce(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		starts := 0
@@ -333,7 +334,7 @@ func TestParentFailsOnce(t *testing.T) {
 				return nil
 			}
 			for range 3 {
-				spec, _ := failing("bad", RestartPolicy{Intensity: NoRestart, OnExceed: Escalate})
+				spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart, OnExceed: Escalate})
 				if _, err := Spawn(c, spec); err != nil {
 					return err
 				}
@@ -374,7 +375,7 @@ func TestStoppingAGroupStopsItsSubtreeFirst(t *testing.T) {
 		_, err := Spawn(leader, slow.spec("late"))
 		wantErr(t, "spawn", err, ErrStopped)
 		wantEqual(t, "Err", leader.Err(), nil)
-		if err := leader.Stop(soon(t)); err != nil {
+		if err := leader.Stop(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff([]string{"leader.inner.a worker", "leader.inner.a stopped"}, log.all()); diff != "" {
@@ -392,8 +393,8 @@ func TestOnEscalateMayShutDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		done := make(chan error, 1)
 		var s *System
-		s = NewSystem(Options{OnEscalate: func(string, error) { done <- s.Shutdown(soon(t)) }})
-		spec, _ := failing("bad", RestartPolicy{Intensity: NoRestart, OnExceed: Escalate})
+		s = NewSystem(Options{OnEscalate: func(string, error) { done <- s.Shutdown(testContext(t)) }})
+		spec, _ := failingSpec("bad", RestartPolicy{Intensity: NoRestart, OnExceed: Escalate})
 		mustSpawn(t, s, spec)
 		wantEqual(t, "shutdown", <-done, nil)
 	})
@@ -403,13 +404,13 @@ func TestEscalationsOfOneChildAreMerged(t *testing.T) {
 	var esc escalations
 	var release chan struct{}
 	bubble(t, Options{OnEscalate: func(child string, _ error) {
-		esc.note(child, nil)
+		esc.record(child, nil)
 		<-release
 	}}, func(t *testing.T, s *System) {
-		release = make(chan struct{}) // of the bubble
+		release = make(chan struct{}) // must be created inside the bubble
 		for range 4 {
 			for _, name := range []string{"a", "b"} {
-				spec, _ := failing(name, RestartPolicy{Intensity: NoRestart, OnExceed: Escalate})
+				spec, _ := failingSpec(name, RestartPolicy{Intensity: NoRestart, OnExceed: Escalate})
 				<-mustSpawn(t, s, spec).Done()
 				synctest.Wait()
 			}
@@ -438,7 +439,7 @@ func TestConcurrentSpawnAndStopOfAGroup(t *testing.T) {
 			}()
 		}
 		s.Snapshot(1)
-		if err := g.Stop(soon(t)); err != nil {
+		if err := g.Stop(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		for range 4 {

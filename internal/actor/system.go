@@ -13,20 +13,16 @@ import (
 
 // Options configure a System.
 type Options struct {
-	// Name is an attribute of each log record, "system"; may be empty.
+	// Name, if set, is added to log records as the "system" attribute.
 	Name string
-	// Logger gets what the runtime has to say; nil discards it.
+	// Logger receives the runtime's logs. If nil, they are discarded.
 	Logger *slog.Logger
-	// OnEscalate is called when a failure reaches the root: an actor below
-	// the System itself that escalates, a group there that cannot cope, or
-	// too many quarantined children of the root. Child is the name of the
-	// root's child it came through. Calls come one at a time, on a goroutine
-	// that exists only for them, so the function may take its time and may
-	// call anything of this package, Shutdown included (which therefore does
-	// not wait for it). While a call runs, further escalations through the
-	// same child are merged into one. Nil logs only.
+	// OnEscalate, if set, is called when a failure reaches the root, with the name of
+	// the root's child that reported it. Calls are serialized on a dedicated
+	// goroutine, so the function may block and may call Shutdown, which does not wait
+	// for it. Pending escalations from the same child are coalesced.
 	OnEscalate func(child string, reason error)
-	// Stepper runs the actors by hand; nil is for everything but simulations.
+	// Stepper, if set, drives the system deterministically.
 	Stepper *Stepper
 }
 
@@ -42,9 +38,9 @@ type System struct {
 
 	onEscalate func(child string, reason error)
 	escMu      sync.Mutex
-	pending    []escalation // guarded by escMu; at most one for each child's name
+	pending    []escalation // guarded by escMu; at most one per child name
 	escalating bool         // guarded by escMu; a goroutine is in runEscalations
-	closing    bool         // guarded by escMu; no further call is wanted
+	closing    bool         // guarded by escMu; set by Shutdown
 
 	shutdown sync.Once
 }
@@ -54,8 +50,7 @@ type escalation struct {
 	reason error
 }
 
-// NewSystem makes a system; it costs about 3 MB and 10 ms, so a process has
-// few. It panics if the root cannot be started, which no input can cause.
+// NewSystem returns a new actor system. Creating one takes about 3 MB and 10 ms.
 func NewSystem(o Options) *System {
 	logger := o.Logger
 	if logger == nil {
@@ -64,7 +59,7 @@ func NewSystem(o Options) *System {
 	if o.Name != "" {
 		logger = logger.With("system", o.Name)
 	}
-	s := &System{logger: logger, exec: live{time.Now()}, onEscalate: o.OnEscalate, kinds: map[string]*counters{}}
+	s := &System{logger: logger, exec: realExecutor{time.Now()}, onEscalate: o.OnEscalate, kinds: map[string]*counters{}}
 	if o.Stepper != nil {
 		s.exec = o.Stepper
 	}
@@ -73,26 +68,25 @@ func NewSystem(o Options) *System {
 			return slog.New(libraryHandler{logger.Handler()})
 		}),
 	)
-	// The library's own subscriber starts a goroutine that lasts a second for a
-	// dead letter, which nobody waits for. It has nothing to tell: messages of
-	// ours cannot become dead letters, and a Stop does when a child ends by
-	// itself while its parent stops.
+	// Drop the library's dead letter subscriber, which leaks a goroutine for a second
+	// per event. The only possible dead letter is harmless: a Stop sent to a child
+	// that exited while its parent was stopping.
 	s.library.EventStream = zero(s.library.EventStream)
 	s.root = newGroup(s, nil, "root", GroupPolicy{})
 	s.root.core.register()
 	if _, err := s.library.Root.SpawnNamed(s.root.core.props(), "root"); err != nil {
-		panic(fmt.Sprintf("rt: spawn root of a new actor system: %v", err))
+		panic(fmt.Sprintf("actor: spawn root: %v", err))
 	}
 	return s
 }
 
-// zero makes a T without naming it, for a type of a package not imported here.
+// zero allocates a T, which lets callers avoid importing T's package.
 func zero[T any](*T) *T { return new(T) }
 
-// Shutdown stops the whole tree, children before parents, and waits for all
-// actors and their workers. Spawn returns ErrStopped from now on, and
-// OnEscalate is not called any more. If ctx ends first, Shutdown returns its
-// error and the tree goes on stopping. It may be called more than once.
+// Shutdown stops all actors, children first, and waits for them and their workers.
+// Afterward, Spawn returns ErrStopped and OnEscalate is no longer called. If ctx is
+// done first, Shutdown returns its error and the shutdown continues in the
+// background. Shutdown is idempotent.
 func (s *System) Shutdown(ctx context.Context) error {
 	s.escMu.Lock()
 	s.closing = true
@@ -100,7 +94,7 @@ func (s *System) Shutdown(ctx context.Context) error {
 	s.escMu.Unlock()
 	s.root.core.requestStop()
 	if err := s.root.core.wait(ctx); err != nil {
-		return fmt.Errorf("shut down actors, %d still there: %w", s.live(), ctx.Err())
+		return fmt.Errorf("shut down actors, %d still running: %w", s.liveCount(), ctx.Err())
 	}
 	s.shutdown.Do(s.library.Shutdown)
 	return nil
@@ -117,7 +111,7 @@ func (s *System) Stats() Stats {
 	return st
 }
 
-func (s *System) live() (n int64) {
+func (s *System) liveCount() (n int64) {
 	for _, k := range s.Stats().Kinds {
 		n += k.Live
 	}
@@ -139,9 +133,9 @@ func (s *System) node() *core { return s.root.core }
 
 func (s *System) adopt(child *core) error { return s.root.core.adopt(child) }
 
-// escalated reports a failure that no group contained.
-func (s *System) escalated(child string, reason error) {
-	s.logger.Error("failure reached the root", append(failureAttrs(reason), "child", child)...)
+// reportEscalation handles a failure that reached the root.
+func (s *System) reportEscalation(child string, reason error) {
+	s.logger.Error("actor failure escalated to the root", append(failureAttrs(reason), "child", child)...)
 	if s.onEscalate == nil {
 		return
 	}
@@ -174,8 +168,8 @@ func (s *System) runEscalations() {
 	}
 }
 
-// libraryHandler passes the library's log records on. What it calls
-// information is of interest for debugging only: we log failures ourselves.
+// libraryHandler demotes the library's info records to debug level, because this
+// package logs failures itself.
 type libraryHandler struct{ slog.Handler }
 
 func (h libraryHandler) Enabled(ctx context.Context, l slog.Level) bool {

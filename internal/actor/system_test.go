@@ -20,9 +20,9 @@ func TestShutdownStopsTheTree(t *testing.T) {
 				stop: func(c *Ctx[int], _ Reason) { log.add(c.Name()) },
 			}.spec(fmt.Sprintf("a%d", i)))
 		}
-		synctest.Wait() // one that has not started yet has nothing to stop
+		synctest.Wait() // Stop is skipped for actors that have not started
 		shutdown(t, s)
-		shutdown(t, s) // again is no error
+		shutdown(t, s) // idempotent
 		wantEqual(t, "stopped", len(log.all()), 3)
 		wantErr(t, "group", g.Err(), ErrStopped)
 		for kind, st := range s.Stats().Kinds {

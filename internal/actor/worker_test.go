@@ -14,7 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestWorkerResultArrivesThoughTheMailboxIsFull(t *testing.T) {
+func TestWorkerResultBypassesFullMailbox(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		gate := make(chan struct{})
 		var handled journal[int]
@@ -36,7 +36,7 @@ func TestWorkerResultArrivesThoughTheMailboxIsFull(t *testing.T) {
 		time.Sleep(time.Second)
 		close(gate)
 		synctest.Wait()
-		// They take turns with the messages of others.
+		// Internal and external messages alternate.
 		if diff := cmp.Diff([]int{0, 100, 1, 200, 2}, handled.all()); diff != "" {
 			t.Errorf("handled (-want +got):\n%s", diff)
 		}
@@ -73,7 +73,7 @@ func TestStopCancelsAndAwaitsWorkers(t *testing.T) {
 			start: func(c *Ctx[int]) error {
 				c.Go("slow to end", func(ctx context.Context) int {
 					<-ctx.Done()
-					log.add("cancelled")
+					log.add("canceled")
 					time.Sleep(time.Second)
 					log.add("worker ended")
 					return 1
@@ -84,12 +84,12 @@ func TestStopCancelsAndAwaitsWorkers(t *testing.T) {
 			stop:   func(*Ctx[int], Reason) { log.add("stop hook") },
 		}.spec("a"))
 		synctest.Wait()
-		began := time.Now()
-		if err := ref.Stop(soon(t)); err != nil {
+		start := time.Now()
+		if err := ref.Stop(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
-		wantEqual(t, "time to stop", time.Since(began), time.Second)
-		if diff := cmp.Diff([]string{"cancelled", "worker ended", "stop hook"}, log.all()); diff != "" {
+		wantEqual(t, "time to stop", time.Since(start), time.Second)
+		if diff := cmp.Diff([]string{"canceled", "worker ended", "stop hook"}, log.all()); diff != "" {
 			t.Errorf("log (-want +got):\n%s", diff)
 		}
 		wantEqual(t, "Stale", s.Stats().Kinds["a"].Stale, 1)
@@ -132,7 +132,7 @@ func TestRestartCancelsAndAwaitsWorkers(t *testing.T) {
 		synctest.Wait()
 		want := []string{"start", "fail", "worker ended", "restarting", "start", "later"}
 		if diff := cmp.Diff(want, log.all()); diff != "" {
-			t.Errorf("after it (-want +got):\n%s", diff)
+			t.Errorf("after the restart (-want +got):\n%s", diff)
 		}
 		wantEqual(t, "Stale", s.Stats().Kinds["a"].Stale, 1)
 	})
@@ -178,7 +178,7 @@ func TestStopWhileARestartWaitsForWorkers(t *testing.T) {
 			stop:   func(_ *Ctx[string], r Reason) { log.add(r.String()) },
 		}.spec("a"))
 		mustOffer(t, ref, "fail")
-		time.Sleep(time.Minute) // the restart is held back now
+		time.Sleep(time.Minute) // the restart is now waiting for the worker
 		ref.RequestStop()
 		synctest.Wait()
 		select {
@@ -194,7 +194,7 @@ func TestStopWhileARestartWaitsForWorkers(t *testing.T) {
 	})
 }
 
-func TestPanicOfAWorkerIsAFailure(t *testing.T) {
+func TestWorkerPanicFailsActor(t *testing.T) {
 	for name, end := range map[string]func(){
 		"panic":  func() { panic(errBoom) },
 		"caught": func() { panic(Catch(func() { panic(errBoom) })) },
@@ -234,7 +234,7 @@ func TestPanicOfAWorkerIsAFailure(t *testing.T) {
 	}
 }
 
-func TestPanicOfAWorkerAfterItsActorIsLogged(t *testing.T) {
+func TestLateWorkerPanicIsLogged(t *testing.T) {
 	var out logBuffer
 	bubble(t, Options{Logger: out.logger(slog.LevelInfo)}, func(t *testing.T, s *System) {
 		ref := mustSpawn(t, s, script[int]{start: func(c *Ctx[int]) error {
@@ -245,7 +245,7 @@ func TestPanicOfAWorkerAfterItsActorIsLogged(t *testing.T) {
 			return nil
 		}}.spec("a"))
 		synctest.Wait()
-		wantEqual(t, "stop", ref.Stop(soon(t)), nil)
+		wantEqual(t, "stop", ref.Stop(testContext(t)), nil)
 		wantErr(t, "Err", ref.Err(), ErrStopped)
 		wantEqual(t, "Failures", s.Stats().Kinds["a"].Failures, 0)
 	})
@@ -254,7 +254,7 @@ func TestPanicOfAWorkerAfterItsActorIsLogged(t *testing.T) {
 	}
 }
 
-func TestAfterIsCancelledByRestartAndStop(t *testing.T) {
+func TestAfterIsCanceledByRestartAndStop(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		var handled journal[string]
 		first := true
@@ -285,7 +285,7 @@ func TestAfterIsCancelledByRestartAndStop(t *testing.T) {
 	})
 }
 
-func TestTimerStopTakesTheMessageBack(t *testing.T) {
+func TestTimerStop(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		var handled journal[string]
 		var results journal[bool]
@@ -323,8 +323,8 @@ func TestTimerStopTakesTheMessageBack(t *testing.T) {
 	})
 }
 
-// Fail, work, tick and stop at the same time; the race detector and the
-// counters are the judges.
+// Failures, workers, timers and stops run concurrently, for the benefit of the race
+// detector.
 func TestWorkersAndTimersUnderChurn(t *testing.T) {
 	s := NewSystem(Options{})
 	var wg sync.WaitGroup
@@ -359,7 +359,7 @@ func TestWorkersAndTimersUnderChurn(t *testing.T) {
 					t.Errorf("push: %v", err)
 				}
 			}
-			if err := ref.Stop(soon(t)); err != nil {
+			if err := ref.Stop(testContext(t)); err != nil {
 				t.Errorf("stop: %v", err)
 			}
 		})

@@ -1,4 +1,4 @@
-// Package chunks carries a stream of bytes in the messages of an rpc.
+// Package chunks converts between byte streams and streaming RPC messages.
 package chunks
 
 import (
@@ -7,12 +7,12 @@ import (
 	"io"
 )
 
-// Size is that of the parts in which streams travel, in bytes: large enough
-// that a message costs little, small enough for every limit of a message.
+// Size is the maximum chunk size in bytes. It amortizes per-message overhead and
+// stays well below gRPC's message size limit.
 const Size = 256 << 10
 
-// Reader reads the messages that recv returns as one stream, which ends with
-// its first error; io.EOF is its regular end.
+// Reader returns a reader that concatenates the chunks returned by recv. The first
+// error from recv, normally io.EOF, ends the stream.
 func Reader(recv func() ([]byte, error)) io.Reader { return &reader{recv: recv} }
 
 type reader struct {
@@ -34,9 +34,8 @@ func (r *reader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Writer sends what is written to it in parts of at most Size, and ends with
-// the first error of send. A receiver in the same process may keep a message,
-// so that each is a copy.
+// Writer returns a writer that calls send with chunks of at most Size bytes. Each
+// chunk is a copy, so send may retain it.
 func Writer(send func([]byte) error) io.Writer { return writer(send) }
 
 type writer func([]byte) error
@@ -53,10 +52,9 @@ func (w writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Copy sends all of in, in parts of Size. It ends with nil at the end of in and
-// with the first error of send as it is, so that io.EOF is that of a stream
-// which the other side has ended: its answer says why. An error of in is
-// wrapped and never io.EOF.
+// Copy sends all of in, in chunks of at most Size bytes. Errors from send are
+// returned unwrapped, so io.EOF means that the peer closed the stream and its
+// status has the cause. Read errors are wrapped and are never io.EOF.
 func Copy(send func([]byte) error, in io.Reader) error {
 	for {
 		buf := make([]byte, Size)
@@ -70,7 +68,7 @@ func Copy(send func([]byte) error, in io.Reader) error {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			return nil
 		case err != nil:
-			return fmt.Errorf("read what is to be sent: %w", err)
+			return fmt.Errorf("read input: %w", err)
 		}
 	}
 }

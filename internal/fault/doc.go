@@ -1,47 +1,44 @@
-// Package fault is how chaos tests disturb a server from inside: a slow, hung
-// or full disk and a wall clock that is wrong. It does so only in binaries
-// built with the tag "chaos"; in all others every function is a constant that
-// the compiler removes.
+// Package fault injects faults for tests: a slow, hung or full disk, a skewed
+// clock, or a panic. Injection requires the "chaos" build tag; without it, the
+// hooks compile to nothing.
 //
-// In a chaos build the environment variable TRIVET_FAULTS names a file with the
-// faults of the moment as JSON (see Faults). It may be replaced at any time, by
-// rename; a file that is not there means no faults.
+// In a chaos build, TRIVET_FAULTS names a JSON file that holds the current
+// [Faults]. Tests may replace the file atomically at any time. A missing file means
+// no faults.
 //
-// The tag "planted" adds the deliberate bugs that the checkers are tested on
-// (see Bug). TRIVET_PLANT chooses one of them by name.
+// The "planted" build tag adds deliberate bugs that validate the chaos checkers.
+// TRIVET_PLANT selects one [Bug] by name.
 //
-// All functions are safe for use by several goroutines.
+// All functions are safe for concurrent use.
 package fault
 
 import "time"
 
-// Faults is what the file of a chaos build says. The zero value disturbs
-// nothing.
+// Faults is the content of the fault file. The zero value injects nothing.
 type Faults struct {
-	// StoreDelay is added to every write of log entries, nanoseconds.
+	// StoreDelay delays every Raft log write.
 	StoreDelay time.Duration `json:"storeDelay,omitempty"`
-	// StoreHang lets writes of log entries wait until it is false again.
+	// StoreHang blocks Raft log writes until it is cleared.
 	StoreHang bool `json:"storeHang,omitempty"`
-	// StoreError makes writes of log entries fail with this text.
+	// StoreError makes Raft log writes fail with this message.
 	StoreError string `json:"storeError,omitempty"`
-	// ClockOffset is added to the wall clock, nanoseconds.
+	// ClockOffset is added to the wall clock.
 	ClockOffset time.Duration `json:"clockOffset,omitempty"`
 	// TracePanic makes kernel traces panic when they emit a line.
 	TracePanic bool `json:"tracePanic,omitempty"`
 }
 
-// SeenSuffix is added to the name of the file of the faults: there a chaos
-// build writes a Seen, as JSON, so that a test can assert that its faults
-// happened.
+// SeenSuffix is appended to the fault file's path to name the file in which the
+// process reports [Seen], so that tests can verify that faults took effect.
 const SeenSuffix = ".seen"
 
-// Seen counts what this process was disturbed by since it began.
+// Seen counts the faults injected since the process started.
 type Seen struct {
-	// Delayed, Hung and Failed are writes of log entries.
+	// Delayed, Hung and Failed count Raft log writes.
 	Delayed uint64 `json:"delayed"`
 	Hung    uint64 `json:"hung"`
 	Failed  uint64 `json:"failed"`
-	// Clock is how often a wrong wall clock was read.
+	// Clock counts reads of the skewed clock.
 	Clock uint64 `json:"clock"`
 }
 
@@ -50,14 +47,14 @@ type Bug string
 
 // The bugs that can be planted.
 const (
-	// AckBeforeCommit answers a write before a majority has it.
+	// AckBeforeCommit acknowledges a write before a majority has stored it.
 	AckBeforeCommit Bug = "ack-before-commit"
-	// StaleRead answers linearizable reads without asking anybody.
+	// StaleRead serves linearizable reads without confirming leadership.
 	StaleRead Bug = "stale-read"
-	// EarlyExpiry expires sessions after a tenth of their time.
+	// EarlyExpiry expires sessions after a tenth of their TTL.
 	EarlyExpiry Bug = "early-expiry"
-	// SkippedEvent leaves out one event in fifty of a watch.
+	// SkippedEvent drops one watch event in fifty.
 	SkippedEvent Bug = "skipped-event"
-	// DoubleApply sends a retried write under a new number.
+	// DoubleApply retries a write with a new request number.
 	DoubleApply Bug = "double-apply"
 )

@@ -10,41 +10,32 @@ import (
 	"time"
 
 	"trivet/internal/fault"
+	"trivet/internal/fsutil"
+	"trivet/test/wait"
 )
 
-// disturb writes the file of the faults as a test of chaos does.
-func disturb(t *testing.T, path, text string) {
+// setFaults replaces the fault file.
+func setFaults(t *testing.T, path, text string) {
 	t.Helper()
-	if err := os.WriteFile(path+".next", []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Rename(path+".next", path); err != nil {
+	if err := fsutil.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestFaultsComeGoAndAreSeen(t *testing.T) {
+func TestInjectAndClear(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "faults")
 	t.Setenv("TRIVET_FAULTS", path)
-	eventually := func(what string, ok func() bool) {
-		t.Helper()
-		for deadline := time.Now().Add(10 * time.Second); !ok(); time.Sleep(time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatal(what)
-			}
-		}
-	}
 	if err := fault.Store(); err != nil {
 		t.Fatal(err)
 	}
-	disturb(t, path, `{"storeError":"no disk","clockOffset":3600000000000}`)
-	wait.Until("the store does not fail", func() bool { err := fault.Store(); return err != nil && err.Error() == "no disk" })
+	setFaults(t, path, `{"storeError":"no disk","clockOffset":3600000000000}`)
+	wait.Until(t, "Store fails", func() bool { err := fault.Store(); return err != nil && err.Error() == "no disk" })
 	if ahead := time.Until(fault.Now()); ahead < 59*time.Minute {
-		t.Errorf("the clock is %s ahead", ahead)
+		t.Errorf("Now() is %s ahead, want 1h", ahead)
 	}
-	disturb(t, path, `{"storeHang":true}`)
+	setFaults(t, path, `{"storeHang":true}`)
 	done := make(chan error, 1)
-	wait.Until("the store does not hang", func() bool {
+	wait.Until(t, "Store hangs", func() bool {
 		go func() { done <- fault.Store() }()
 		select {
 		case <-done:
@@ -57,7 +48,7 @@ func TestFaultsComeGoAndAreSeen(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-done; err != nil {
-		t.Errorf("after the hang: %v", err)
+		t.Errorf("Store() after clearing the hang = %v, want nil", err)
 	}
 	var seen fault.Seen
 	raw, err := os.ReadFile(path + fault.SeenSuffix)
@@ -65,6 +56,6 @@ func TestFaultsComeGoAndAreSeen(t *testing.T) {
 		err = json.Unmarshal(raw, &seen)
 	}
 	if err != nil || seen.Failed == 0 || seen.Hung == 0 || seen.Clock == 0 || seen.Delayed != 0 {
-		t.Errorf("seen: %+v, %v", seen, err)
+		t.Errorf("seen = %+v, %v; want failed, hung and clock faults only", seen, err)
 	}
 }

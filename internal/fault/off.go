@@ -4,13 +4,14 @@ package fault
 
 import "time"
 
-// Enabled says that this binary can be disturbed.
+// Enabled reports whether this binary supports fault injection.
 const Enabled = false
 
-// Store is called before a write of log entries; an error replaces the write.
+// Store is called before each Raft log write. If it returns an error, the write
+// must fail with it.
 func Store() error { return nil }
 
-// Now is the wall clock.
+// Now returns the wall clock time, including any injected offset.
 func Now() time.Time { return time.Now() }
 
 // Trace is called for each line of a kernel trace. See [Faults.TracePanic].

@@ -11,64 +11,65 @@ import (
 	"time"
 )
 
-// Enabled says that this binary can be disturbed.
+// Enabled reports whether this binary supports fault injection.
 const Enabled = true
 
-// lookEvery is how often the file is looked at; it is not read more often.
-const lookEvery = 5 * time.Millisecond
+// pollInterval is the minimum time between reads of the fault file.
+const pollInterval = 5 * time.Millisecond
 
 var state struct {
 	sync.Mutex
-	looked time.Time
-	faults Faults
-	// seen counts, told is what was written of it.
-	seen, told Seen
+	lastPoll time.Time
+	faults   Faults
+	// flushed is the value of seen that was last written.
+	seen, flushed Seen
 }
 
-// note counts something. What is rare, or the first of its kind, is told at
-// once: the process may be hung or killed next. The rest is told with the next
-// look.
-func note(count func(*Seen)) {
+// record updates the counters. Rare faults and the first of each kind are flushed
+// immediately, because the process may be killed next. Others are flushed at the
+// next poll.
+func record(count func(*Seen)) {
 	state.Lock()
 	defer state.Unlock()
-	was := state.seen
+	before := state.seen
 	count(&state.seen)
-	is := state.seen
-	if was.Clock != is.Clock || was.Hung != is.Hung || was.Delayed == 0 && is.Delayed > 0 || was.Failed == 0 && is.Failed > 0 {
-		tell()
+	after := state.seen
+	if before.Clock != after.Clock || before.Hung != after.Hung || before.Delayed == 0 && after.Delayed > 0 || before.Failed == 0 && after.Failed > 0 {
+		flush()
 	}
 }
 
-// tell writes what was seen; state is locked.
-func tell() {
+// flush writes the counters if they have changed. The caller must lock state.
+func flush() {
 	path := os.Getenv("TRIVET_FAULTS")
-	if path == "" || state.seen == state.told {
+	if path == "" || state.seen == state.flushed {
 		return
 	}
 	raw, err := json.Marshal(state.seen)
 	if err == nil {
+		// Not fsutil.WriteFile: an fsync would add an unrequested disk delay.
 		next := path + SeenSuffix + ".next"
 		if err = os.WriteFile(next, raw, 0o600); err == nil {
 			err = os.Rename(next, path+SeenSuffix)
 		}
 	}
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "tell which faults were seen: %v\n", err)
+		fmt.Fprintf(os.Stderr, "write fault counters: %v\n", err)
 		os.Exit(1)
 	}
-	state.told = state.seen
+	state.flushed = state.seen
 }
 
-// current reads the file. One that cannot be understood ends the process: a
-// chaos test that believes it disturbs and does not is worse than none.
+// current returns the active faults. It exits if the file is invalid, so that a
+// test cannot pass without its faults.
 func current() Faults {
 	state.Lock()
 	defer state.Unlock()
-	if time.Since(state.looked) < lookEvery {
+	if time.Since(state.lastPoll) < pollInterval {
 		return state.faults
 	}
-	state.looked = time.Now()
-	tell()
+	state.lastPoll = time.Now()
+	flush()
 	state.faults = Faults{}
 	path := os.Getenv("TRIVET_FAULTS")
 	if path == "" {
@@ -82,38 +83,39 @@ func current() Faults {
 		err = json.Unmarshal(b, &state.faults)
 	}
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "read the faults from %s: %v\n", path, err)
+		fmt.Fprintf(os.Stderr, "read faults from %s: %v\n", path, err)
 		os.Exit(1)
 	}
 	return state.faults
 }
 
-// Store is called before a write of log entries; an error replaces the write.
+// Store is called before each Raft log write. If it returns an error, the write
+// must fail with it.
 func Store() error {
 	f := current()
 	if f.StoreHang {
-		note(func(s *Seen) { s.Hung++ })
+		record(func(s *Seen) { s.Hung++ })
 	}
 	for f.StoreHang {
-		time.Sleep(lookEvery)
+		time.Sleep(pollInterval)
 		f = current()
 	}
 	if f.StoreDelay > 0 {
-		note(func(s *Seen) { s.Delayed++ })
+		record(func(s *Seen) { s.Delayed++ })
 		time.Sleep(f.StoreDelay)
 	}
 	if f.StoreError != "" {
-		note(func(s *Seen) { s.Failed++ })
+		record(func(s *Seen) { s.Failed++ })
 		return errors.New(f.StoreError)
 	}
 	return nil
 }
 
-// Now is the wall clock.
+// Now returns the wall clock time, including any injected offset.
 func Now() time.Time {
 	offset := current().ClockOffset
 	if offset != 0 {
-		note(func(s *Seen) { s.Clock++ })
+		record(func(s *Seen) { s.Clock++ })
 	}
 	return time.Now().Add(offset)
 }

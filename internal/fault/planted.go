@@ -6,5 +6,5 @@ import "os"
 
 var planted = Bug(os.Getenv("TRIVET_PLANT"))
 
-// Planted says whether this binary has the bug.
+// Planted reports whether the bug is active in this process.
 func Planted(b Bug) bool { return b == planted }

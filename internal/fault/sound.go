@@ -2,5 +2,5 @@
 
 package fault
 
-// Planted says whether this binary has the bug.
+// Planted reports whether the bug is active in this process.
 func Planted(Bug) bool { return false }

@@ -1,5 +1,4 @@
-// Package loglevel is the level of a process's log: configured, and replaced by
-// another for a while.
+// Package loglevel parses log levels and supports temporary overrides.
 package loglevel
 
 import (
@@ -14,100 +13,100 @@ import (
 	"trivet/internal/errs"
 )
 
-// Trace is below slog's levels: the published contract of the manager has one
-// below debug.
+// Trace is the level below debug that the Telepresence API defines.
 const Trace = slog.LevelDebug - 4
 
-// ReasonUnknown is the reason of an error about the name of a level.
+// ReasonUnknown is the error reason for an unknown level name.
 const ReasonUnknown = "BAD_LOG_LEVEL"
 
-type named struct {
+type namedLevel struct {
 	name  string
 	level slog.Level
 }
 
-var all = []named{
+var levels = []namedLevel{
 	{"error", slog.LevelError}, {"warn", slog.LevelWarn}, {"info", slog.LevelInfo}, {"debug", slog.LevelDebug}, {"trace", Trace},
 }
 
-// Names are those of the levels, the one that logs least first.
+// Names returns the level names, from least to most verbose.
 func Names() []string {
-	out := make([]string, len(all))
-	for i, l := range all {
+	out := make([]string, len(levels))
+	for i, l := range levels {
 		out[i] = l.name
 	}
 	return out
 }
 
-// Parse reads the name of a level, in any case; peers of the published contract
-// may write "warning". name is how [Names] writes it.
+// Parse returns the canonical name and value of a level. It ignores case and
+// accepts "warning", which Telepresence peers send.
 func Parse(text string) (name string, level slog.Level, err error) {
 	want := strings.ToLower(strings.TrimSpace(text))
 	if want == "warning" {
 		want = "warn"
 	}
-	i := slices.IndexFunc(all, func(l named) bool { return l.name == want })
+	i := slices.IndexFunc(levels, func(l namedLevel) bool { return l.name == want })
 	if i < 0 {
-		return "", 0, errs.New(codes.InvalidArgument, ReasonUnknown, "log level %q is not known", text).
+		return "", 0, errs.New(codes.InvalidArgument, ReasonUnknown, "unknown log level %q", text).
 			WithHint("use %s", strings.Join(Names(), ", "))
 	}
-	return want, all[i].level, nil
+	return want, levels[i].level, nil
 }
 
-// Var is the level of a log; it is a [slog.Leveler]. Its methods are safe for
+// Var is a [slog.Leveler] whose level can be overridden temporarily. It is safe for
 // concurrent use.
 type Var struct {
 	configured slog.Level
-	now        slog.LevelVar
+	current    slog.LevelVar
 
-	mu    sync.Mutex
-	timer *time.Timer // ends what Use has set; guarded by mu
-	uses  int         // guarded by mu
+	mu         sync.Mutex
+	timer      *time.Timer // guarded by mu; ends the current override
+	generation int         // guarded by mu
 }
 
-// New makes a Var at the configured level.
+// New returns a Var set to the configured level.
 func New(configured slog.Level) *Var {
 	v := &Var{configured: configured}
-	v.now.Set(configured)
+	v.current.Set(configured)
 	return v
 }
 
 // Level implements slog.Leveler.
-func (v *Var) Level() slog.Level { return v.now.Level() }
+func (v *Var) Level() slog.Level { return v.current.Level() }
 
-// Use replaces the configured level for some time; 0: until the next call of
-// Use or Reset.
-func (v *Var) Use(level slog.Level, during time.Duration) {
+// Override sets the level for ttl or, if ttl is zero, until the next call to
+// Override or Reset.
+func (v *Var) Override(level slog.Level, ttl time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	use := v.end()
-	v.now.Set(level)
-	if during > 0 {
-		v.timer = time.AfterFunc(during, func() {
+	generation := v.nextGeneration()
+	v.current.Set(level)
+	if ttl > 0 {
+		v.timer = time.AfterFunc(ttl, func() {
 			v.mu.Lock()
 			defer v.mu.Unlock()
-			// A timer that fires as it is stopped must not end what came after it.
-			if v.uses == use {
-				v.now.Set(v.configured)
+			// A timer that fired while being stopped must not cancel a newer override.
+			if v.generation == generation {
+				v.current.Set(v.configured)
 			}
 		})
 	}
 }
 
-// Reset goes back to the configured level.
+// Reset restores the configured level.
 func (v *Var) Reset() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.end()
-	v.now.Set(v.configured)
+	v.nextGeneration()
+	v.current.Set(v.configured)
 }
 
-// end stops the timer of the last use and counts the next; v.mu is held.
-func (v *Var) end() int {
+// nextGeneration invalidates the current override's timer. The caller must hold
+// v.mu.
+func (v *Var) nextGeneration() int {
 	if v.timer != nil {
 		v.timer.Stop()
 		v.timer = nil
 	}
-	v.uses++
-	return v.uses
+	v.generation++
+	return v.generation
 }

@@ -250,7 +250,7 @@ func (p *process) useLevel(wish *nodev1.LogLevel) {
 		p.cfg.Logger.Warn("the level that the manager wishes is not known here", "level", wish.GetLevel())
 		return
 	}
-	p.cfg.Level.Use(level, during)
+	p.cfg.Level.Override(level, during)
 }
 
 // stop ends everything in order: first nothing more is stolen, then what is
