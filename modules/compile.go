@@ -16,24 +16,25 @@ import (
 	"trivet/internal/modbundle"
 )
 
-// Sources that a module's folder may have.
+// Source files in a module directory.
 const (
 	kernelSource = "program.bpf.c"
 	guestSource  = "logic.c"
 )
 
-// ReasonCompile: a module's sources do not compile, or there is no compiler.
+// ReasonCompile means that compilation failed or that the compiler is not
+// installed.
 const ReasonCompile = "MODULE_NOT_COMPILED"
 
-// headers are what sources may include.
+// headers holds the only headers available to module sources.
 //
 //go:embed include
 var headers embed.FS
 
-// Compile makes the objects of a module beside their sources, those that there are. Their
-// bytes depend on the sources and the version of clang alone: no header of the system is read,
-// no path gets in, and of the debug information only types are left. CLANG, LLVM_STRIP
-// and WASM_LD name other programs than Debian's.
+// Compile compiles the sources in dir and writes the objects next to them. The
+// output is reproducible for a given clang version: it uses no system headers,
+// embeds no paths and keeps only BTF debug information. The environment variables
+// CLANG and LLVM_STRIP override the tools.
 func Compile(ctx context.Context, dir string) (err error) {
 	include, err := os.MkdirTemp("", "trivet-module-")
 	if err != nil {
@@ -44,13 +45,13 @@ func Compile(ctx context.Context, dir string) (err error) {
 		return err
 	}
 	c := compiler{ctx: ctx, dir: dir, include: filepath.Join(include, "include")}
-	if c.has(kernelSource) {
-		if err := c.kernel(); err != nil {
+	if c.hasFile(kernelSource) {
+		if err := c.compileEBPF(); err != nil {
 			return err
 		}
 	}
-	if c.has(guestSource) {
-		return c.guest()
+	if c.hasFile(guestSource) {
+		return c.compileGuest()
 	}
 	return nil
 }
@@ -60,20 +61,21 @@ type compiler struct {
 	dir, include string
 }
 
-func (c *compiler) has(file string) bool {
+func (c *compiler) hasFile(file string) bool {
 	_, err := os.Stat(filepath.Join(c.dir, file))
 	return err == nil
 }
 
-// kernel compiles for every architecture. Most sources give the same for all.
-func (c *compiler) kernel() error {
+// compileEBPF compiles for every architecture, and writes a single object if the
+// results are identical.
+func (c *compiler) compileEBPF() error {
 	objects := make(map[string][]byte)
 	for arch, define := range map[string]string{"amd64": "x86", "arm64": "arm64"} {
 		file := filepath.Join(c.include, arch+".o")
 		err := c.run("CLANG", "clang-14", append([]string{
 			"-O2", "-g", "-target", "bpfel", "-mcpu=v3", "-D__TARGET_ARCH_" + define,
 			"-fdebug-compilation-dir=.", "-c", kernelSource, "-o", file,
-		}, c.common()...)...)
+		}, c.commonFlags()...)...)
 		if err == nil {
 			err = c.run("LLVM_STRIP", "llvm-strip-14", "-g", file)
 		}
@@ -98,34 +100,34 @@ func (c *compiler) kernel() error {
 	return nil
 }
 
-func (c *compiler) guest() error {
+func (c *compiler) compileGuest() error {
 	return c.run("CLANG", "clang-14", append([]string{
 		"--target=wasm32", "-O2", "-nostdlib", "-mbulk-memory",
 		"-Wl,--no-entry,--strip-all,-z,stack-size=65536", "-o", modbundle.WasmFile, guestSource,
-	}, c.common()...)...)
+	}, c.commonFlags()...)...)
 }
 
-// common are the flags of both halves.
-func (c *compiler) common() []string {
+// commonFlags returns the flags shared by eBPF and WASM builds.
+func (c *compiler) commonFlags() []string {
 	return []string{
 		"-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter", "-nostdinc", "-I", c.include,
 		"-ffile-prefix-map=" + c.include + "=include",
 	}
 }
 
-// run runs a program of the compiler, which a variable of the environment may replace.
+// run runs program, or the tool named by the environment variable if it is set.
 func (c *compiler) run(variable, program string, args ...string) error {
 	program = cmp.Or(os.Getenv(variable), program)
 	cmd := exec.CommandContext(c.ctx, program, args...)
 	cmd.Dir = c.dir
 	out, err := cmd.CombinedOutput()
 	if errors.Is(err, exec.ErrNotFound) {
-		return errs.New(codes.FailedPrecondition, ReasonCompile, "there is no %s", program).
-			WithHint("install clang, llvm and lld, or name another one with %s", variable)
+		return errs.New(codes.FailedPrecondition, ReasonCompile, "%s not found", program).
+			WithHint("install clang, llvm and lld, or set %s to the tool's path", variable)
 	}
 	if err != nil {
-		return errs.New(codes.InvalidArgument, ReasonCompile, "%s does not compile: %w\n%s", c.dir, err, bytes.TrimSpace(out)).
-			WithHint("what sources may use is in trivet.h")
+		return errs.New(codes.InvalidArgument, ReasonCompile, "compile %s: %w\n%s", c.dir, err, bytes.TrimSpace(out)).
+			WithHint("module sources can include only trivet.h")
 	}
 	return nil
 }

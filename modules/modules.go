@@ -1,5 +1,5 @@
-// Package modules holds the modules that come with trivet. Their sources are beside it, with
-// the objects that [Compile] makes of them (trivet module build).
+// Package modules embeds trivet's built-in modules and compiles module sources. Run
+// "make gen" to rebuild the embedded objects.
 package modules
 
 import (
@@ -15,9 +15,9 @@ import (
 //go:embed */module.yaml */*.o
 var files embed.FS
 
-// Names returns those of all modules, sorted.
+// Names returns the sorted names of the built-in modules.
 func Names() []string {
-	entries, _ := files.ReadDir(".") // it is there
+	entries, _ := files.ReadDir(".") // the embedded root always exists
 	var out []string
 	for _, e := range entries {
 		out = append(out, e.Name())
@@ -25,10 +25,10 @@ func Names() []string {
 	return out
 }
 
-// Bundle returns a module.
+// Bundle returns the built-in module with the given name.
 func Bundle(name string) (*modbundle.Bundle, error) {
 	if !slices.Contains(Names(), name) {
-		return nil, fmt.Errorf("%q is no file, no folder and no module that comes with trivet (those are %s)", name, strings.Join(Names(), ", "))
+		return nil, fmt.Errorf("%q is not a file, a directory or a built-in module (%s)", name, strings.Join(Names(), ", "))
 	}
 	dir, err := fs.Sub(files, name)
 	if err != nil {

@@ -11,19 +11,18 @@ import (
 	"trivet/internal/errs"
 )
 
-// TestObjectsAreWhatTheirSourcesSay, byte for byte, and every module is a bundle.
-func TestObjectsAreWhatTheirSourcesSay(t *testing.T) {
+func TestObjectsMatchSources(t *testing.T) {
 	t.Parallel()
 	names := Names()
 	if len(names) == 0 {
-		t.Fatal("there are no modules")
+		t.Fatal("Names() is empty")
 	}
 	for _, name := range names {
 		b, err := Bundle(name)
 		if err != nil {
 			t.Error(err)
 		} else if b.Manifest.Name != name {
-			t.Errorf("module %s is in the folder %s", b.Manifest.Name, name)
+			t.Errorf("module %s is in directory %s, want the same name", b.Manifest.Name, name)
 		}
 	}
 	for _, tool := range []string{"clang-14", "wasm-ld-14"} {
@@ -45,12 +44,12 @@ func TestObjectsAreWhatTheirSourcesSay(t *testing.T) {
 				if err != nil || d.IsDir() {
 					return err
 				}
-				now, err := os.ReadFile(filepath.Join(dir, path))
+				built, err := os.ReadFile(filepath.Join(dir, path))
 				if err != nil {
 					return err
 				}
-				if was, err := os.ReadFile(filepath.Join(name, path)); err != nil || !bytes.Equal(now, was) {
-					t.Errorf("%s is not what the sources give (run: make gen), %v", path, err)
+				if committed, err := os.ReadFile(filepath.Join(name, path)); err != nil || !bytes.Equal(built, committed) {
+					t.Errorf("%s does not match its sources; run make gen (read error: %v)", path, err)
 				}
 				return nil
 			})
@@ -61,13 +60,13 @@ func TestObjectsAreWhatTheirSourcesSay(t *testing.T) {
 	}
 }
 
-func TestSourcesThatDoNotCompile(t *testing.T) {
+func TestCompileError(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, kernelSource), []byte("#include <stdio.h>\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if err := Compile(t.Context(), dir); errs.Reason(err) != ReasonCompile {
-		t.Errorf("a source that needs the system gives %v", err)
+		t.Errorf("Compile() with a system header = %v, want MODULE_NOT_COMPILED", err)
 	}
 }

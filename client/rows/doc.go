@@ -1,7 +1,7 @@
-// Package rows reads the rows of modules from many nodes at once, as one person with one
-// certificate. It finds the nodes, asks for what it takes to reach them in one question, and
-// keeps to those that answer: a node that does not never holds up the others, and is named.
+// Package rows reads module rows from many nodes concurrently. It discovers the
+// nodes and connects to them through the relays. An unreachable node is reported to
+// the caller and does not delay the others.
 //
-// It does not print. A Reader may be used by several goroutines; every goroutine of its own
-// has ended when a method returns.
+// A [Reader] is safe for concurrent use, and its methods leave no goroutines
+// running when they return.
 package rows

@@ -16,32 +16,33 @@ import (
 )
 
 const (
-	// atOnce is how many nodes are asked at the same time.
-	atOnce = 64
-	// maxMessage is what one message of a node may have; a row can be large.
+	// maxConcurrent limits the number of nodes called at the same time.
+	maxConcurrent = 64
+	// maxMessage limits the size of a response, which may hold very large rows.
 	maxMessage = 64 << 20
 )
 
 // ReasonDisconnected: a node is not connected to the manager.
 const ReasonDisconnected = "NODE_AWAY"
 
-// Reader reads from nodes.
+// A Reader calls the Rows service on a set of nodes.
 type Reader struct {
 	Pool *client.Pool
-	// Nodes are the names of those to read from; none: all that run modules.
+	// Nodes names the nodes to read from. If it is empty, all nodes with modules
+	// enabled are used.
 	Nodes []string
-	// Purpose is what the manager's audit says of it.
+	// Purpose is recorded in the manager's audit log.
 	Purpose string
 }
 
-// Failure says why a node was not read.
+// A Failure is an error from one node.
 type Failure struct {
 	Node string
 	Err  error
 }
 
-// list returns the nodes to read from, by name.
-func (r *Reader) list(ctx context.Context) ([]*operatorv1.Node, error) {
+// listNodes returns the nodes to read from, sorted by name.
+func (r *Reader) listNodes(ctx context.Context) ([]*operatorv1.Node, error) {
 	api := operatorsvc.NewOperatorClient(r.Pool)
 	missing := slices.Clone(r.Nodes)
 	var out []*operatorv1.Node
@@ -51,7 +52,7 @@ func (r *Reader) list(ctx context.Context) ([]*operatorv1.Node, error) {
 			return nil, err
 		}
 		for _, n := range res.GetNodes() {
-			// Of one that is not connected nobody knows what it has.
+			// Include disconnected nodes, because their capabilities are unknown.
 			if len(r.Nodes) == 0 && (n.GetModules() || !n.GetConnected()) || slices.Contains(r.Nodes, n.GetName()) {
 				out = append(out, n)
 			}
@@ -64,21 +65,21 @@ func (r *Reader) list(ctx context.Context) ([]*operatorv1.Node, error) {
 	}
 	switch {
 	case len(missing) > 0:
-		return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", missing[0]).WithHint("`trivet node list` shows the nodes")
+		return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "node %q not found", missing[0]).WithHint("run `trivet node list` to see the nodes")
 	case len(out) == 0:
 		return nil, errs.New(codes.NotFound, "NO_MODULES", "no node runs modules").
-			WithHint("say modules: {enabled: true} in the configuration of nodes")
+			WithHint("set modules: {enabled: true} in the node configuration")
 	}
 	return out, nil
 }
 
-// dial connects to nodes, of which there may be many.
+// dial returns one connection per node, requesting relay tickets in batches.
 func (r *Reader) dial(ctx context.Context, nodes []string) ([]*grpc.ClientConn, error) {
 	var out []*grpc.ClientConn
 	for part := range slices.Chunk(nodes, client.MaxRowNodes) {
 		conns, err := r.Pool.DialRows(ctx, part, r.Purpose)
 		if err != nil {
-			hangUp(out)
+			closeAll(out)
 			return nil, err
 		}
 		out = append(out, conns...)
@@ -86,16 +87,16 @@ func (r *Reader) dial(ctx context.Context, nodes []string) ([]*grpc.ClientConn, 
 	return out, nil
 }
 
-func hangUp(conns []*grpc.ClientConn) {
+func closeAll(conns []*grpc.ClientConn) {
 	for _, c := range conns {
 		c.Close()
 	}
 }
 
-// Each calls do for each node, for several at once, as long as ctx lasts. It returns those
-// for which do has failed, by name.
-func (r *Reader) Each(ctx context.Context, do func(ctx context.Context, node string, api rowsvc.RowsClient) error) ([]Failure, error) {
-	nodes, err := r.list(ctx)
+// Each calls fn concurrently for each node and returns the failures, sorted by node
+// name. The error is non-nil only if the nodes could not be listed or dialed.
+func (r *Reader) Each(ctx context.Context, fn func(ctx context.Context, node string, api rowsvc.RowsClient) error) ([]Failure, error) {
+	nodes, err := r.listNodes(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -103,15 +104,15 @@ func (r *Reader) Each(ctx context.Context, do func(ctx context.Context, node str
 	if err != nil {
 		return nil, err
 	}
-	defer hangUp(conns)
+	defer closeAll(conns)
 	results := make([]Failure, len(nodes))
-	free := make(chan struct{}, atOnce)
+	slots := make(chan struct{}, maxConcurrent)
 	var wg sync.WaitGroup
 	for i, n := range nodes {
 		wg.Go(func() {
-			free <- struct{}{}
-			defer func() { <-free }()
-			results[i] = Failure{n.GetName(), explain(n, do(ctx, n.GetName(), api(conns[i])))}
+			slots <- struct{}{}
+			defer func() { <-slots }()
+			results[i] = Failure{n.GetName(), nodeError(n, fn(ctx, n.GetName(), newClient(conns[i])))}
 		})
 	}
 	wg.Wait()
@@ -126,17 +127,19 @@ func names(nodes []*operatorv1.Node) []string {
 	return out
 }
 
-func api(conn *grpc.ClientConn) rowsvc.RowsClient { return rowsvc.NewRowsClient(large{conn}) }
+func newClient(conn *grpc.ClientConn) rowsvc.RowsClient {
+	return rowsvc.NewRowsClient(largeMessageConn{conn})
+}
 
-// large has calls take large messages.
-type large struct{ *grpc.ClientConn }
+// largeMessageConn raises the receive limit of streams to maxMessage.
+type largeMessageConn struct{ *grpc.ClientConn }
 
-func (l large) NewStream(ctx context.Context, d *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (l largeMessageConn) NewStream(ctx context.Context, d *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	return l.ClientConn.NewStream(ctx, d, method, append(opts, grpc.MaxCallRecvMsgSize(maxMessage))...)
 }
 
-// explain says it more simply if a node cannot answer.
-func explain(n *operatorv1.Node, err error) error {
+// nodeError replaces the transport error of a disconnected node with a clearer one.
+func nodeError(n *operatorv1.Node, err error) error {
 	if errs.Code(err) == codes.Unavailable && !n.GetConnected() {
 		return errs.New(codes.Unavailable, ReasonDisconnected, "the node is not connected")
 	}

@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// lookEvery is the time between two looks at which nodes there are.
-	lookEvery = 2 * time.Second
-	// againMax is the longest wait before a node that is connected, and does not answer, is
-	// asked again.
-	againMax = 30 * time.Second
+	// discoverInterval is how often a watch lists the nodes.
+	discoverInterval = 2 * time.Second
+	// maxRetryDelay limits the backoff for a node that is connected but whose stream
+	// fails.
+	maxRetryDelay = 30 * time.Second
 )
 
-// Event is something new from one node.
+// An Event is a response or an error from one node.
 type Event struct {
 	Node string
 	// Response are rows, or what there is to say about them.
@@ -33,20 +33,20 @@ type Event struct {
 	Err error
 }
 
-// Watch tells the rows of a module on all nodes as they come, until ctx ends, tell returns
-// an error, or nobody would ever answer. tell is called by one goroutine; while it has not
-// returned nodes wait, and tell later what was missed.
-func (r *Reader) Watch(ctx context.Context, req *rowv1.WatchRequest, tell func(Event) error) error {
+// Watch streams a module's rows from all nodes until ctx is done, handle returns an
+// error, or the request fails permanently. Calls to handle are serialized. If
+// handle is too slow, nodes drop rows and report how many.
+func (r *Reader) Watch(ctx context.Context, req *rowv1.WatchRequest, handle func(Event) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	w := &watch{Reader: r, req: req, events: make(chan Event), end: cancel, nodes: make(map[string]*watched)}
+	w := &watch{Reader: r, req: req, events: make(chan Event), cancel: cancel, nodes: make(map[string]*nodeState)}
 	defer w.wg.Wait()
 	defer cancel(nil)
-	w.wg.Go(func() { w.look(ctx) })
+	w.wg.Go(func() { w.discoverNodes(ctx) })
 	for {
 		select {
 		case e := <-w.events:
-			if err := tell(e); err != nil {
+			if err := handle(e); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -59,28 +59,28 @@ type watch struct {
 	*Reader
 	req    *rowv1.WatchRequest
 	events chan Event
-	end    context.CancelCauseFunc
+	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 
 	mu    sync.Mutex
-	nodes map[string]*watched // guarded by mu
+	nodes map[string]*nodeState // guarded by mu
 }
 
-// watched is a node.
-type watched struct {
-	open bool // there is a stream, or will be
-	gone bool // that was told
-	wait time.Duration
-	next time.Time // when it may be asked again
+// nodeState tracks the stream to one node.
+type nodeState struct {
+	open    bool // a stream is open or being opened
+	down    bool // the node was reported as unavailable
+	wait    time.Duration
+	retryAt time.Time
 }
 
-// look finds nodes and has them followed, until ctx ends.
-func (w *watch) look(ctx context.Context) {
-	tick := time.NewTicker(lookEvery)
+// discoverNodes periodically opens missing streams until ctx is done.
+func (w *watch) discoverNodes(ctx context.Context) {
+	tick := time.NewTicker(discoverInterval)
 	defer tick.Stop()
 	for first := true; ; first = false {
-		if err := w.begin(ctx, first); err != nil && (first || final(err)) {
-			w.end(err)
+		if err := w.openStreams(ctx, first); err != nil && (first || isPermanent(err)) {
+			w.cancel(err)
 			return
 		}
 		select {
@@ -91,18 +91,18 @@ func (w *watch) look(ctx context.Context) {
 	}
 }
 
-// begin follows the nodes that are there and are not followed.
-func (w *watch) begin(ctx context.Context, first bool) error {
-	nodes, err := w.list(ctx)
+// openStreams opens a stream to each connected node that has none.
+func (w *watch) openStreams(ctx context.Context, first bool) error {
+	nodes, err := w.listNodes(ctx)
 	if err != nil {
 		return err
 	}
 	var due []*operatorv1.Node
 	for _, n := range nodes {
-		if n.GetConnected() && w.due(n.GetName(), first) {
+		if n.GetConnected() && w.claimNode(n.GetName(), first) {
 			due = append(due, n)
 		} else if !n.GetConnected() {
-			w.lose(ctx, n.GetName(), explain(n, errs.New(codes.Unavailable, ReasonDisconnected, "")))
+			w.reportDown(ctx, n.GetName(), nodeError(n, errs.New(codes.Unavailable, ReasonDisconnected, "")))
 		}
 	}
 	if len(due) == 0 {
@@ -111,25 +111,26 @@ func (w *watch) begin(ctx context.Context, first bool) error {
 	conns, err := w.dial(ctx, names(due))
 	for i, n := range due {
 		if err != nil {
-			w.closed(n.GetName())
+			w.markClosed(n.GetName())
 			continue
 		}
 		w.wg.Go(func() {
 			defer conns[i].Close()
-			err := w.follow(ctx, n.GetName(), conns[i])
-			w.closed(n.GetName())
-			if final(err) {
-				w.end(err)
+			err := w.recvResponses(ctx, n.GetName(), conns[i])
+			w.markClosed(n.GetName())
+			if isPermanent(err) {
+				w.cancel(err)
 				return
 			}
-			w.lose(ctx, n.GetName(), err)
+			w.reportDown(ctx, n.GetName(), err)
 		})
 	}
 	return err
 }
 
-// final says whether an error is about what was asked for, and not about the node.
-func final(err error) bool {
+// isPermanent reports whether err is caused by the request, so that retrying cannot
+// help.
+func isPermanent(err error) bool {
 	switch errs.Code(err) {
 	case codes.InvalidArgument, codes.PermissionDenied, codes.Unauthenticated, codes.Unimplemented:
 		return true
@@ -137,75 +138,76 @@ func final(err error) bool {
 	return false
 }
 
-// due says whether a node is to be followed now, and notes that it is.
-func (w *watch) due(name string, first bool) bool {
+// claimNode reports whether a stream to the node should be opened now and, if so,
+// marks it open.
+func (w *watch) claimNode(name string, first bool) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.nodes[name]
 	if n == nil {
-		// One that comes later is told like one that was gone.
-		n = &watched{gone: !first}
+		// Report a late joiner like a node that has reconnected.
+		n = &nodeState{down: !first}
 		w.nodes[name] = n
 	}
-	if n.open || time.Now().Before(n.next) {
+	if n.open || time.Now().Before(n.retryAt) {
 		return false
 	}
 	n.open = true
 	return true
 }
 
-// closed notes that a node is not followed any more.
-func (w *watch) closed(name string) {
+// markClosed records that the node's stream has ended and schedules a retry.
+func (w *watch) markClosed(name string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.nodes[name]
-	n.open, n.next = false, time.Now().Add(n.wait)
-	n.wait = min(max(2*n.wait, lookEvery), againMax)
+	n.open, n.retryAt = false, time.Now().Add(n.wait)
+	n.wait = min(max(2*n.wait, discoverInterval), maxRetryDelay)
 }
 
-// lose tells that a node is gone, once.
-func (w *watch) lose(ctx context.Context, name string, err error) {
+// reportDown emits an error event once per outage.
+func (w *watch) reportDown(ctx context.Context, name string, err error) {
 	w.mu.Lock()
 	n := w.nodes[name]
 	if n == nil {
-		n = new(watched)
+		n = new(nodeState)
 		w.nodes[name] = n
 	}
-	known := n.gone || n.open
-	n.gone = n.gone || !n.open
+	known := n.down || n.open
+	n.down = n.down || !n.open
 	w.mu.Unlock()
 	if !known {
-		w.tell(ctx, Event{Node: name, Err: err})
+		w.emit(ctx, Event{Node: name, Err: err})
 	}
 }
 
-// found notes that a node answers, and says whether it was gone.
-func (w *watch) found(name string) (back bool) {
+// markUp records that the node has responded and reports whether it was down.
+func (w *watch) markUp(name string) (wasDown bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.nodes[name]
-	back, n.gone, n.wait = n.gone, false, 0
-	return back
+	wasDown, n.down, n.wait = n.down, false, 0
+	return wasDown
 }
 
-func (w *watch) tell(ctx context.Context, e Event) {
+func (w *watch) emit(ctx context.Context, e Event) {
 	select {
 	case w.events <- e:
 	case <-ctx.Done():
 	}
 }
 
-// follow tells what a node sends until it does not any more.
-func (w *watch) follow(ctx context.Context, name string, conn *grpc.ClientConn) error {
-	stream, err := api(conn).Watch(ctx, w.req)
+// recvResponses emits the node's responses until its stream fails.
+func (w *watch) recvResponses(ctx context.Context, name string, conn *grpc.ClientConn) error {
+	stream, err := newClient(conn).Watch(ctx, w.req)
 	if err != nil {
 		return err
 	}
 	for first := true; ; first = false {
-		news, err := stream.Recv()
+		resp, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		w.tell(ctx, Event{Node: name, Response: news, Joined: first && w.found(name)})
+		w.emit(ctx, Event{Node: name, Response: resp, Joined: first && w.markUp(name)})
 	}
 }

@@ -1,4 +1,4 @@
-// Package bpftest helps tests that must leave nothing in the kernel.
+// Package bpftest detects BPF objects leaked by tests.
 package bpftest
 
 import (
@@ -14,22 +14,22 @@ import (
 	"github.com/cilium/ebpf/link"
 )
 
-// pins is where programs, maps and links can outlive their processes.
-const pins = "/sys/fs/bpf"
+// pinDir is the BPF file system, where pinned objects outlive their process.
+const pinDir = "/sys/fs/bpf"
 
-// patience is how long others, who test at the same time, may need theirs.
-const patience = 2 * time.Minute
+// releaseTimeout allows for objects that belong to concurrently running tests.
+const releaseTimeout = 2 * time.Minute
 
-// Objects are programs, maps, links and pins, with what is known of them.
+// Objects maps the IDs of programs, maps, links and pins to descriptions.
 type Objects map[string]string
 
-// List returns all that there are now.
+// List returns all BPF objects currently in the kernel.
 func List(t testing.TB) Objects {
 	t.Helper()
 	all := make(Objects)
 	for id := ebpf.ProgramID(0); ; {
 		next, err := ebpf.ProgramGetNextID(id)
-		if !some(t, err) {
+		if !hasNext(t, err) {
 			break
 		}
 		id = next
@@ -43,7 +43,7 @@ func List(t testing.TB) Objects {
 	}
 	for id := ebpf.MapID(0); ; {
 		next, err := ebpf.MapGetNextID(id)
-		if !some(t, err) {
+		if !hasNext(t, err) {
 			break
 		}
 		id = next
@@ -62,8 +62,8 @@ func List(t testing.TB) Objects {
 			all[fmt.Sprint("link ", links.ID)] = fmt.Sprint("of program ", info.Program)
 		}
 	}
-	some(t, links.Err())
-	_ = filepath.WalkDir(pins, func(path string, _ fs.DirEntry, err error) error { // nobody may have mounted it
+	hasNext(t, links.Err())
+	_ = filepath.WalkDir(pinDir, func(path string, _ fs.DirEntry, err error) error { // it may not be mounted
 		if err == nil {
 			all["pin "+path] = ""
 		}
@@ -72,21 +72,22 @@ func List(t testing.TB) Objects {
 	return all
 }
 
-// some says whether there is another one.
-func some(t testing.TB, err error) bool {
+// hasNext reports whether an iteration step found an object. It fails the test on
+// unexpected errors.
+func hasNext(t testing.TB, err error) bool {
 	t.Helper()
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		t.Fatalf("list what is in the kernel: %v", err)
+		t.Fatalf("list BPF objects: %v", err)
 	}
 	return err == nil
 }
 
-// WantGone fails the test if something stays that was not there before. What others have is given
-// time to go, too.
+// WantGone fails the test unless every current object that is not in before is
+// eventually released.
 func WantGone(t testing.TB, before Objects) {
 	t.Helper()
 	left := List(t)
-	for limit := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+	for limit := time.Now().Add(releaseTimeout); ; time.Sleep(20 * time.Millisecond) {
 		now := List(t)
 		for name := range left {
 			_, old := before[name]

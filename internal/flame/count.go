@@ -5,47 +5,49 @@ import (
 	"strings"
 )
 
-// Counter counts stacks. The zero value has none.
+// A Counter aggregates stack samples into a call tree. The zero value is ready to
+// use.
 type Counter struct {
-	top   node
+	root  node
 	total int
 }
 
 type node struct {
-	count int
-	below map[string]*node
+	count    int
+	children map[string]*node
 }
 
-// Add counts a stack: functions, the outermost first, with semicolons between them.
+// Add counts one sample. stack lists function names separated by semicolons,
+// outermost first.
 func (c *Counter) Add(stack string) {
 	c.total++
-	at := &c.top
+	parent := &c.root
 	for name := range strings.SplitSeq(stack, ";") {
 		if name == "" {
 			continue
 		}
-		if at.below == nil {
-			at.below = make(map[string]*node)
+		if parent.children == nil {
+			parent.children = make(map[string]*node)
 		}
-		next := at.below[name]
+		next := parent.children[name]
 		if next == nil {
 			next = new(node)
-			at.below[name] = next
+			parent.children[name] = next
 		}
 		next.count++
-		at = next
+		parent = next
 	}
 }
 
-// Total is how many stacks were counted.
+// Total returns the number of samples.
 func (c *Counter) Total() int { return c.total }
 
-// Frames returns them for WriteSVG.
-func (c *Counter) Frames() []*Frame { return c.top.frames() }
+// Frames returns the roots of the call tree, for [WriteSVG].
+func (c *Counter) Frames() []*Frame { return c.root.frames() }
 
 func (n *node) frames() (out []*Frame) {
-	for name, x := range n.below { // WriteSVG sorts them
-		out = append(out, &Frame{Name: name, Tooltip: fmt.Sprintf("%d samples", x.count), Weight: float64(x.count), Children: x.frames()})
+	for name, child := range n.children { // WriteSVG sorts them
+		out = append(out, &Frame{Name: name, Tooltip: fmt.Sprintf("%d samples", child.count), Weight: float64(child.count), Children: child.frames()})
 	}
 	return out
 }

@@ -1,5 +1,4 @@
-// Package flame draws trees of calls: callers above what they called, as wide as what they
-// cost.
+// Package flame renders flame graphs as SVG, with callers above their callees.
 package flame
 
 import (
@@ -13,54 +12,55 @@ import (
 	"strings"
 )
 
-// Frame is a function called from one place.
+// A Frame is a node in a call tree.
 type Frame struct {
 	Name string
 	// Tooltip is shown when somebody points at it.
 	Tooltip string
-	// Weight is its cost with that of what it called; it counts as no less than theirs.
+	// Weight is the cost including callees. It is raised to the sum of the children
+	// if that is larger.
 	Weight   float64
 	Children []*Frame
 }
 
-// Measures of the picture, in pixels.
+// Dimensions in pixels.
 const (
 	svgWidth     = 1200.0
 	svgMargin    = 10.0
-	svgRow       = 18.0
-	svgHead      = 34.0
-	svgCharacter = 6.7 // of the monospaced font
-	// svgLeast is the narrowest frame that is drawn.
-	svgLeast = 0.3
+	rowHeight    = 18.0
+	headerHeight = 34.0
+	charWidth    = 6.7 // monospace font
+	// Frames narrower than minBarWidth are omitted.
+	minBarWidth = 0.3
 )
 
-// WriteSVG draws frames that are called from nowhere. The picture needs nothing else, runs no
-// scripts, and is the same for the same frames.
+// WriteSVG renders the given root frames. The output is deterministic,
+// self-contained and free of scripts.
 func WriteSVG(w io.Writer, title string, frames []*Frame) error {
 	bars, total := measure(frames)
-	p := &picture{w: bufio.NewWriter(w), total: total}
-	height := svgHead + float64(p.depth(bars))*svgRow + svgMargin
-	p.printf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %.0f %.0f" width="%.0f" height="%.0f" font-family="monospace" font-size="11">`+"\n",
+	c := &canvas{w: bufio.NewWriter(w), total: total}
+	height := headerHeight + float64(c.depth(bars))*rowHeight + svgMargin
+	c.printf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %.0f %.0f" width="%.0f" height="%.0f" font-family="monospace" font-size="11">`+"\n",
 		svgWidth, height, svgWidth, height)
-	p.printf(`<rect width="100%%" height="100%%" fill="#fff"/>` + "\n")
-	p.printf(`<text x="%.0f" y="20">%s</text>`+"\n", svgMargin, escape(title))
-	p.draw(bars, svgMargin, svgHead)
-	p.printf("</svg>\n")
-	return p.w.Flush()
+	c.printf(`<rect width="100%%" height="100%%" fill="#fff"/>` + "\n")
+	c.printf(`<text x="%.0f" y="20">%s</text>`+"\n", svgMargin, escape(title))
+	c.draw(bars, svgMargin, headerHeight)
+	c.printf("</svg>\n")
+	return c.w.Flush()
 }
 
-// bar is a frame with its share of the picture.
+// A bar is a frame with its effective weight.
 type bar struct {
 	*Frame
-	weight float64
-	below  []bar
+	weight   float64
+	children []bar
 }
 
-// measure weighs frames, widest first.
+// measure returns the bars for frames, widest first, and their total weight.
 func measure(frames []*Frame) (bars []bar, total float64) {
 	for _, f := range frames {
-		below, sum := measure(f.Children)
-		b := bar{Frame: f, weight: max(f.Weight, sum), below: below}
+		children, sum := measure(f.Children)
+		b := bar{Frame: f, weight: max(f.Weight, sum), children: children}
 		bars = append(bars, b)
 		total += b.weight
 	}
@@ -70,59 +70,59 @@ func measure(frames []*Frame) (bars []bar, total float64) {
 	return bars, total
 }
 
-// picture is a drawing in progress. Errors of the writer stay in w until Flush.
-type picture struct {
+// A canvas writes SVG elements. Write errors surface when w is flushed.
+type canvas struct {
 	w     *bufio.Writer
-	total float64 // weight of the whole width
+	total float64 // weight that corresponds to the full width
 }
 
-func (p *picture) printf(format string, args ...any) { fmt.Fprintf(p.w, format, args...) }
+func (c *canvas) printf(format string, args ...any) { fmt.Fprintf(c.w, format, args...) }
 
-// width of a bar, zero when it is too narrow to be drawn.
-func (p *picture) width(b bar) float64 {
-	if w := b.weight / p.total * (svgWidth - 2*svgMargin); w >= svgLeast {
+// width returns the width of b in pixels, or zero if it is too narrow to draw.
+func (c *canvas) width(b bar) float64 {
+	if w := b.weight / c.total * (svgWidth - 2*svgMargin); w >= minBarWidth {
 		return w
 	}
 	return 0
 }
 
-func (p *picture) depth(bars []bar) int {
+func (c *canvas) depth(bars []bar) int {
 	deepest := 0
 	for _, b := range bars {
-		if p.width(b) > 0 {
-			deepest = max(deepest, 1+p.depth(b.below))
+		if c.width(b) > 0 {
+			deepest = max(deepest, 1+c.depth(b.children))
 		}
 	}
 	return deepest
 }
 
-func (p *picture) draw(bars []bar, x, y float64) {
+func (c *canvas) draw(bars []bar, x, y float64) {
 	for _, b := range bars {
-		width := p.width(b)
+		width := c.width(b)
 		if width == 0 {
-			break // and so are the others
+			break // the remaining bars are narrower
 		}
-		p.printf(`<g><title>%s: %s, %.1f %%</title><rect x="%.2f" y="%.0f" width="%.2f" height="%.0f" fill="%s" stroke="#fff"/>`,
-			escape(b.Name), escape(b.Tooltip), 100*b.weight/p.total, x, y, width, svgRow, colour(b.Name))
-		if room := int((width - 6) / svgCharacter); room >= 3 {
-			p.printf(`<text x="%.2f" y="%.0f">%s</text>`, x+3, y+13, escape(shorten(b.Name, room)))
+		c.printf(`<g><title>%s: %s, %.1f %%</title><rect x="%.2f" y="%.0f" width="%.2f" height="%.0f" fill="%s" stroke="#fff"/>`,
+			escape(b.Name), escape(b.Tooltip), 100*b.weight/c.total, x, y, width, rowHeight, color(b.Name))
+		if maxChars := int((width - 6) / charWidth); maxChars >= 3 {
+			c.printf(`<text x="%.2f" y="%.0f">%s</text>`, x+3, y+13, escape(shorten(b.Name, maxChars)))
 		}
-		p.printf("</g>\n")
-		p.draw(b.below, x, y+svgRow)
+		c.printf("</g>\n")
+		c.draw(b.children, x, y+rowHeight)
 		x += width
 	}
 }
 
-// shorten cuts a name to so many characters.
-func shorten(name string, room int) string {
-	if r := []rune(name); len(r) > room {
-		return string(r[:room-1]) + "…"
+// shorten truncates name to maxChars characters.
+func shorten(name string, maxChars int) string {
+	if r := []rune(name); len(r) > maxChars {
+		return string(r[:maxChars-1]) + "…"
 	}
 	return name
 }
 
-// colour gives a function the same warm, light colour everywhere.
-func colour(name string) string {
+// color derives a stable warm color from a function name.
+func color(name string) string {
 	h := fnv.New32a()
 	h.Write([]byte(name))
 	n := h.Sum32()
@@ -131,7 +131,7 @@ func colour(name string) string {
 
 func escape(s string) string {
 	var b strings.Builder
-	// It replaces what XML cannot have; a Builder takes everything.
+	// Writes to a strings.Builder cannot fail.
 	_ = xml.EscapeText(&b, []byte(s))
 	return b.String()
 }

@@ -8,8 +8,7 @@ import (
 	"testing"
 )
 
-// TestStacksAreDrawn: each function with its share, callers first, and as valid XML.
-func TestStacksAreDrawn(t *testing.T) {
+func TestWriteSVG(t *testing.T) {
 	t.Parallel()
 	var c Counter
 	for range 3 {
@@ -29,7 +28,7 @@ func TestStacksAreDrawn(t *testing.T) {
 	for _, want := range []string{"4 &amp; more", "main: 4 samples, 100.0 %", "work: 3 samples, 75.0 %", "std::sort&lt;int&gt;: 3", "idle: 1 samples, 25.0 %"} {
 		i := strings.Index(svg[at:], want)
 		if i < 0 {
-			t.Fatalf("%q is not there, or not in its place:\n%s", want, svg)
+			t.Fatalf("%q is missing or out of order:\n%s", want, svg)
 		}
 		at += i
 	}
@@ -41,6 +40,6 @@ func TestStacksAreDrawn(t *testing.T) {
 		}
 	}
 	if draw() != svg || c.Total() != 5 {
-		t.Errorf("another picture the second time, or %d stacks", c.Total())
+		t.Errorf("output is not deterministic, or Total() = %d, want 5", c.Total())
 	}
 }

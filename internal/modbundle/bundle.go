@@ -19,15 +19,15 @@ import (
 	"trivet/internal/errs"
 )
 
-// Names of the parts.
+// File names within a bundle.
 const (
 	ManifestFile = "module.yaml"
 	WasmFile     = "logic.wasm"
-	// The name of an object is between these two: an architecture by Go's name for it.
-	objectBefore, objectAfter = "program.", ".o"
+	// An eBPF object is named objectPrefix + GOARCH + objectSuffix.
+	objectPrefix, objectSuffix = "program.", ".o"
 )
 
-// Limits in bytes.
+// Size limits in bytes.
 const (
 	MaxSize     = 16 << 20
 	maxManifest = 64 << 10
@@ -35,53 +35,54 @@ const (
 	maxWasm     = 4 << 20
 )
 
-// AnyArchitecture is that of objects that do not depend on one.
+// AnyArchitecture marks an object that runs on every architecture.
 const AnyArchitecture = "any"
 
-// Architectures are those that there may be objects for, by Go's names, and any.
+// Architectures lists the valid object architectures.
 var Architectures = []string{AnyArchitecture, "amd64", "arm64"}
 
-// ReasonBundle: a file is no bundle, or one that cannot be used.
+// ReasonBundle means that a module bundle is invalid.
 const ReasonBundle = "BAD_BUNDLE"
 
-// Digest names a bundle: the SHA-256 of its bytes.
+// A Digest is the SHA-256 hash that identifies a bundle.
 type Digest [sha256.Size]byte
 
-// String is the digest as people see it.
+// String returns the digest in the form "sha256:<hex>".
 func (d Digest) String() string { return "sha256:" + hex.EncodeToString(d[:]) }
 
 // ParseDigest is the inverse of String.
 func ParseDigest(s string) (d Digest, err error) {
 	raw, err := hex.DecodeString(strings.TrimPrefix(s, "sha256:"))
 	if err != nil || len(raw) != len(d) || !strings.HasPrefix(s, "sha256:") {
-		return d, errs.New(codes.InvalidArgument, ReasonBundle, "%q is no digest of a bundle", s).
-			WithHint("it is sha256: and 64 hexadecimal digits")
+		return d, errs.New(codes.InvalidArgument, ReasonBundle, "invalid bundle digest %q", s).
+			WithHint("use sha256: followed by 64 hexadecimal digits")
 	}
 	return Digest(raw), nil
 }
 
-// DigestOf names the bundle with these bytes.
+// DigestOf returns the digest of a packed bundle.
 func DigestOf(raw []byte) Digest { return sha256.Sum256(raw) }
 
-// Bundle is a module. Its slices may share memory with what it was opened from; nobody
-// changes them.
+// A Bundle is an unpacked module. Its slices may alias the input of [Open] and must
+// not be modified.
 type Bundle struct {
 	Manifest *Manifest
-	// Source is the manifest as it was written.
+	// Source is the text of module.yaml.
 	Source []byte
-	// Objects are for the kernel, by architecture.
+	// Objects holds the eBPF objects by architecture.
 	Objects map[string][]byte
-	// Wasm is empty if the events are the rows, or if Guest is the published one.
+	// Wasm is the guest program. It is empty if the module has no guest or uses the
+	// Tricorder module's.
 	Wasm []byte
 	// Tricorder is the module for published agents, see Message. A bundle may have nothing else:
 	// then it runs only there.
 	Tricorder []byte
 }
 
-// ObjectFile is the name of the object for an architecture.
-func ObjectFile(arch string) string { return objectBefore + arch + objectAfter }
+// ObjectFile returns the file name of the object for an architecture.
+func ObjectFile(arch string) string { return objectPrefix + arch + objectSuffix }
 
-// Object returns the one for an architecture; nil: there is none.
+// Object returns the object that runs on arch, or nil.
 func (b *Bundle) Object(arch string) []byte {
 	if o := b.Objects[arch]; o != nil {
 		return o
@@ -89,7 +90,7 @@ func (b *Bundle) Object(arch string) []byte {
 	return b.Objects[AnyArchitecture]
 }
 
-// Pack returns the bytes of a bundle. Manifest is not used: it follows from Source.
+// Pack encodes and validates the bundle. It uses Source and ignores Manifest.
 func (b *Bundle) Pack() ([]byte, error) {
 	raw, err := b.write()
 	if err != nil {
@@ -124,70 +125,70 @@ func (b *Bundle) write() ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// Open takes a bundle apart. Whatever its bytes are, it needs no more memory than they
-// and a little, and returns an [errs.Error] that says what is wrong.
+// Open decodes and validates a bundle. It is safe for untrusted input: memory use
+// is proportional to len(raw). Errors are of type [errs.Error].
 func Open(raw []byte) (*Bundle, error) {
 	b, err := open(raw)
 	if err != nil {
-		return nil, errs.New(codes.InvalidArgument, ReasonBundle, "this is no bundle that can be used: %w", err).
-			WithHint("bundles are made by trivet module build")
+		return nil, errs.New(codes.InvalidArgument, ReasonBundle, "invalid module bundle: %w", err).
+			WithHint("create bundles with `trivet module build`")
 	}
 	return b, nil
 }
 
 func open(raw []byte) (b *Bundle, err error) {
 	if len(raw) > MaxSize {
-		return nil, fmt.Errorf("it has %d bytes, at most %d are allowed", len(raw), MaxSize)
+		return nil, fmt.Errorf("bundle has %d bytes, at most %d are allowed", len(raw), MaxSize)
 	}
 	b = &Bundle{Objects: make(map[string][]byte)}
-	at := bytes.NewReader(raw)
-	r := tar.NewReader(at)
+	src := bytes.NewReader(raw)
+	r := tar.NewReader(src)
 	for last := ""; ; {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) {
 			break
 		}
 		if err != nil {
-			return nil, fmt.Errorf("it is damaged or truncated: %w", err)
+			return nil, fmt.Errorf("corrupt or truncated archive: %w", err)
 		}
 		if h.Name <= last {
-			return nil, fmt.Errorf("%q is twice there or out of order", h.Name)
+			return nil, fmt.Errorf("file %q is duplicated or out of order", h.Name)
 		}
 		last = h.Name
-		into, most, err := b.part(h.Name)
+		set, limit, err := b.fileSetter(h.Name)
 		if err != nil {
 			return nil, err
 		}
-		if h.Typeflag != tar.TypeReg || h.Size == 0 || h.Size > most {
-			return nil, fmt.Errorf("%s has %d bytes; want a file with 1 to %d", h.Name, h.Size, most)
+		if h.Typeflag != tar.TypeReg || h.Size == 0 || h.Size > limit {
+			return nil, fmt.Errorf("%s has %d bytes; want a file with 1 to %d", h.Name, h.Size, limit)
 		}
-		// The reader stands at the part's first byte.
-		start := len(raw) - at.Len()
-		if h.Size > int64(at.Len()) {
-			return nil, fmt.Errorf("it is truncated in %s", h.Name)
+		// The reader is now positioned at the start of the file's content.
+		start := len(raw) - src.Len()
+		if h.Size > int64(src.Len()) {
+			return nil, fmt.Errorf("file %s is truncated", h.Name)
 		}
-		into(raw[start : start+int(h.Size)])
+		set(raw[start : start+int(h.Size)])
 	}
 	if b.Tricorder != nil {
-		if err := b.checkPublished(); err != nil {
+		if err := b.checkTricorder(); err != nil {
 			return nil, err
 		}
 	}
 	if b.Manifest, err = b.manifest(); err != nil {
 		return nil, err
 	}
-	if again, err := b.write(); err != nil || !bytes.Equal(again, raw) {
-		return nil, errors.New("there is more in it than its parts, or they are written in another way")
+	if encoded, err := b.write(); err != nil || !bytes.Equal(encoded, raw) {
+		return nil, errors.New("archive is not in canonical form")
 	}
 	return b, nil
 }
 
 func (b *Bundle) manifest() (*Manifest, error) {
 	if b.Tricorder != nil && b.Source == nil && len(b.Objects) == 0 && b.Wasm == nil {
-		return b.publishedOnly()
+		return b.tricorderManifest()
 	}
 	if b.Source == nil || len(b.Objects) == 0 {
-		return nil, fmt.Errorf("it has no %s, or no object", ManifestFile)
+		return nil, fmt.Errorf("missing %s or eBPF object", ManifestFile)
 	}
 	m, err := config.Parse[Manifest](ManifestFile, b.Source)
 	if err != nil {
@@ -199,25 +200,26 @@ func (b *Bundle) manifest() (*Manifest, error) {
 	return m, nil
 }
 
-// part returns where the contents of a file go, and how many bytes it may have.
-func (b *Bundle) part(name string) (into func([]byte), most int64, err error) {
+// fileSetter returns a function that stores the named file in b, and the file's
+// size limit.
+func (b *Bundle) fileSetter(name string) (set func([]byte), limit int64, err error) {
 	switch name {
 	case ManifestFile:
 		return func(c []byte) { b.Source = c }, maxManifest, nil
 	case WasmFile:
 		return func(c []byte) { b.Wasm = c }, maxWasm, nil
 	case TricorderFile:
-		return func(c []byte) { b.Tricorder = c }, maxPublished, nil
+		return func(c []byte) { b.Tricorder = c }, maxTricorder, nil
 	}
-	arch := strings.TrimSuffix(strings.TrimPrefix(name, objectBefore), objectAfter)
+	arch := strings.TrimSuffix(strings.TrimPrefix(name, objectPrefix), objectSuffix)
 	if name != ObjectFile(arch) || !slices.Contains(Architectures, arch) {
-		return nil, 0, fmt.Errorf("%q has no place in it", name)
+		return nil, 0, fmt.Errorf("unexpected file %q", name)
 	}
 	return func(c []byte) { b.Objects[arch] = c }, maxObject, nil
 }
 
-// FromFiles makes a bundle of the files in a folder that have a place in one. Sources and
-// whatever else is there are left out.
+// FromFiles builds a bundle from a module directory, ignoring sources and unknown
+// files.
 func FromFiles(dir fs.FS) (*Bundle, error) {
 	b := &Bundle{Objects: make(map[string][]byte)}
 	entries, err := fs.ReadDir(dir, ".")
@@ -225,7 +227,7 @@ func FromFiles(dir fs.FS) (*Bundle, error) {
 		return nil, err
 	}
 	for _, e := range entries {
-		into, most, err := b.part(e.Name())
+		set, limit, err := b.fileSetter(e.Name())
 		if err != nil {
 			continue
 		}
@@ -233,24 +235,24 @@ func FromFiles(dir fs.FS) (*Bundle, error) {
 		if err != nil {
 			return nil, err
 		}
-		if info.Size() > most {
-			return nil, errs.New(codes.InvalidArgument, ReasonBundle, "%s has %d bytes, at most %d are allowed", e.Name(), info.Size(), most)
+		if info.Size() > limit {
+			return nil, errs.New(codes.InvalidArgument, ReasonBundle, "%s has %d bytes, at most %d are allowed", e.Name(), info.Size(), limit)
 		}
 		content, err := fs.ReadFile(dir, e.Name())
 		if err != nil {
 			return nil, err
 		}
-		into(content)
+		set(content)
 	}
 	if _, err := fs.Stat(dir, TricorderSource); err == nil {
-		if b.Tricorder, err = readPublished(dir, TricorderSource); err != nil {
+		if b.Tricorder, err = readTricorder(dir, TricorderSource); err != nil {
 			return nil, err
 		}
 	}
 	return reopen(b)
 }
 
-// reopen checks a bundle that was put together.
+// reopen validates b and fills in its manifest by packing and opening it.
 func reopen(b *Bundle) (*Bundle, error) {
 	raw, err := b.Pack()
 	if err != nil {

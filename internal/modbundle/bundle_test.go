@@ -41,12 +41,12 @@ func pack(t testing.TB, b *Bundle) []byte {
 	return raw
 }
 
-func TestBundleIsWhatWasPacked(t *testing.T) {
+func TestPackOpenRoundTrip(t *testing.T) {
 	t.Parallel()
 	b := sample(t)
 	raw := pack(t, b)
 	if !bytes.Equal(raw, pack(t, sample(t))) {
-		t.Error("the same parts give other bytes")
+		t.Error("Pack() is not deterministic")
 	}
 	got, err := Open(raw)
 	if err != nil {
@@ -54,19 +54,18 @@ func TestBundleIsWhatWasPacked(t *testing.T) {
 	}
 	offsets, size := got.Manifest.Offsets()
 	if diff := cmp.Diff([]int{0, 8, 12, 16, 20, 40}, offsets); diff != "" || size != 48 {
-		t.Errorf("a row has %d bytes; its columns are elsewhere (-want +got):\n%s", size, diff)
+		t.Errorf("row size = %d, want 48; offsets (-want +got):\n%s", size, diff)
 	}
 	got.Manifest = nil
 	if diff := cmp.Diff(b, got); diff != "" {
 		t.Errorf("(-packed +opened):\n%s", diff)
 	}
 	if d, err := ParseDigest(DigestOf(raw).String()); err != nil || d != DigestOf(raw) {
-		t.Errorf("digest %s is read as %s, %v", DigestOf(raw), d, err)
+		t.Errorf("ParseDigest(%s) = %s, %v", DigestOf(raw), d, err)
 	}
 }
 
-// TestHostileBundles: each is refused and says why.
-func TestHostileBundles(t *testing.T) {
+func TestOpenRejectsInvalidBundles(t *testing.T) {
 	t.Parallel()
 	good := pack(t, sample(t))
 	archive := func(headers ...tar.Header) []byte {
@@ -94,31 +93,30 @@ func TestHostileBundles(t *testing.T) {
 		name, want string
 		raw        []byte
 	}{
-		{"empty", "no module.yaml", nil},
-		{"something else", "damaged", []byte(strings.Repeat("no archive ", 100))},
+		{"empty", "missing module.yaml", nil},
+		{"not a tar file", "corrupt", []byte(strings.Repeat("no archive ", 100))},
 		{"truncated", "truncated", good[:1600]},
-		{"without its end", "more in it", good[:len(good)-512]},
-		{"something behind it", "more in it", append(bytes.Clone(good), make([]byte, 512)...)},
-		{"a path out of it", "no place", archive(tar.Header{Name: "../../etc/passwd", Size: 1})},
-		{"a path", "no place", archive(tar.Header{Name: "./module.yaml", Size: 1})},
-		{"a link", "want a file", archive(tar.Header{Name: ManifestFile, Typeflag: tar.TypeSymlink, Linkname: "/etc/shadow"})},
-		{"twice the same", "twice", archive(tar.Header{Name: ManifestFile}, tar.Header{Name: ManifestFile})},
-		{"another architecture", "no place", archive(tar.Header{Name: "program.vax.o", Size: 1})},
-		{"an owner", "another way", archive(tar.Header{Name: ManifestFile, Mode: 0o644}, tar.Header{Name: "program.amd64.o", Size: 4, Uid: 7, Mode: 0o644})},
-		{"a huge object", "want a file", archive(tar.Header{Name: ManifestFile}, tar.Header{Name: "program.amd64.o", Size: maxObject + 1})},
+		{"missing trailer", "canonical", good[:len(good)-512]},
+		{"trailing data", "canonical", append(bytes.Clone(good), make([]byte, 512)...)},
+		{"path traversal", "unexpected file", archive(tar.Header{Name: "../../etc/passwd", Size: 1})},
+		{"relative path", "unexpected file", archive(tar.Header{Name: "./module.yaml", Size: 1})},
+		{"symlink", "want a file", archive(tar.Header{Name: ManifestFile, Typeflag: tar.TypeSymlink, Linkname: "/etc/shadow"})},
+		{"duplicate file", "duplicate", archive(tar.Header{Name: ManifestFile}, tar.Header{Name: ManifestFile})},
+		{"unknown architecture", "unexpected file", archive(tar.Header{Name: "program.vax.o", Size: 1})},
+		{"file owner", "canonical", archive(tar.Header{Name: ManifestFile, Mode: 0o644}, tar.Header{Name: "program.amd64.o", Size: 4, Uid: 7, Mode: 0o644})},
+		{"oversized object", "want a file", archive(tar.Header{Name: ManifestFile}, tar.Header{Name: "program.amd64.o", Size: maxObject + 1})},
 		{"too large", "at most", make([]byte, MaxSize+1)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			if _, err := Open(c.raw); err == nil || errs.Reason(err) != ReasonBundle || !strings.Contains(err.Error(), c.want) {
-				t.Errorf("error %v, want one about %q", err, c.want)
+				t.Errorf("Open() = %v, want an error containing %q", err, c.want)
 			}
 		})
 	}
 }
 
-// TestManifestSaysAllThatIsWrong at once.
-func TestManifestSaysAllThatIsWrong(t *testing.T) {
+func TestValidateReportsAllErrors(t *testing.T) {
 	t.Parallel()
 	b := sample(t)
 	b.Source = []byte(`name: Exec Snoop
@@ -138,23 +136,22 @@ wasmPages: 100000
 `)
 	_, err := b.Pack()
 	if err == nil {
-		t.Fatal("it was packed")
+		t.Fatal("Pack() accepted an invalid manifest")
 	}
 	for _, want := range []string{
-		"Exec Snoop", "target: a tracepoint needs it", "twice", "privileged", "binary", "hertz", "telepathy", "drop table", `"int"`, "text[0]", "PID", "wasmPages",
+		"Exec Snoop", "target: required for attach type tracepoint", "duplicate", "privileged", "binary", "hertz", "telepathy", "drop table", `"int"`, "text[0]", "PID", "wasmPages",
 	} {
 		if !strings.Contains(err.Error(), want) {
-			t.Errorf("nothing about %q in:\n%v", want, err)
+			t.Errorf("error does not mention %q:\n%v", want, err)
 		}
 	}
 	b.Source = []byte(strings.Replace(manifest, "columns:", "colums:", 1))
 	if _, err := b.Pack(); err == nil || !strings.Contains(err.Error(), "columns") {
-		t.Errorf("an unknown key gives %v, want one that names the nearest", err)
+		t.Errorf("Pack() with a misspelled key = %v, want a suggestion", err)
 	}
 }
 
-// TestSamplingIsNoLoss: a module that leaves events out on purpose cannot be held to losing few.
-func TestSamplingIsNoLoss(t *testing.T) {
+func TestSamplingExcludesLossBudget(t *testing.T) {
 	m := &Manifest{
 		Name: "exits", Version: "1", Events: "events", Sample: true, Columns: []Column{{Name: "pid", Type: "u32"}},
 		Programs: []Program{{Name: "on_exit", Attach: BTFTracepoint, Target: "sched_process_exit"}},
@@ -164,7 +161,7 @@ func TestSamplingIsNoLoss(t *testing.T) {
 	}
 	m.Budget.Lost = 1
 	if err := m.Validate(); err == nil || !strings.Contains(err.Error(), "budget.lost") {
-		t.Errorf("with a budget of lost events: %v", err)
+		t.Errorf("Validate() = %v, want an error about budget.lost", err)
 	}
 }
 
@@ -189,24 +186,24 @@ func TestSignatures(t *testing.T) {
 	d := DigestOf([]byte("bundle"))
 	trusted := []ed25519.PublicKey{other.Public().(ed25519.PublicKey), pub}
 	if got, err := Verify(trusted, d, Sign(key, d)); err != nil || !got.Equal(pub) {
-		t.Errorf("signed by %v, %v", got, err)
+		t.Errorf("Verify() = %v, %v; want the signing key", got, err)
 	}
 	for name, sig := range map[string][]byte{
-		"another bundle's": Sign(key, DigestOf(nil)), "none": nil, "of the digest alone": ed25519.Sign(key, d[:]), "cut": Sign(key, d)[:63],
+		"other bundle": Sign(key, DigestOf(nil)), "none": nil, "bare digest": ed25519.Sign(key, d[:]), "cut": Sign(key, d)[:63],
 	} {
 		if _, err := Verify(trusted, d, sig); errs.Reason(err) != ReasonSignature {
-			t.Errorf("signature %s: %v", name, err)
+			t.Errorf("%s: Verify() = %v, want a signature error", name, err)
 		}
 	}
 	if _, err := Verify(trusted[:1], d, Sign(key, d)); errs.Reason(err) != ReasonSignature {
-		t.Errorf("a key that is not trusted: %v", err)
+		t.Errorf("Verify() with an untrusted key = %v, want a signature error", err)
 	}
 	if _, err := ParsePublicKey(private); errs.Reason(err) != "BAD_KEY" {
-		t.Errorf("the other half: %v", err)
+		t.Errorf("ParsePublicKey(private key) = %v, want BAD_KEY", err)
 	}
 }
 
-// FuzzOpen: what is opened gives the same bytes again, and nothing panics.
+// FuzzOpen checks that Open does not panic and that accepted bundles round-trip.
 func FuzzOpen(f *testing.F) {
 	f.Add(pack(f, sample(f)))
 	f.Fuzz(func(t *testing.T, raw []byte) {
@@ -214,8 +211,8 @@ func FuzzOpen(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again := pack(t, b); !bytes.Equal(again, raw) {
-			t.Errorf("%x\nis packed as\n%x", raw, again)
+		if encoded := pack(t, b); !bytes.Equal(encoded, raw) {
+			t.Errorf("%x\nis packed as\n%x", raw, encoded)
 		}
 	})
 }

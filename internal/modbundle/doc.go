@@ -1,12 +1,11 @@
-// Package modbundle owns the file that a module travels in: a bundle.
+// Package modbundle implements the module bundle format and its signatures.
 //
-// A bundle is a tar archive with a manifest (module.yaml), one object for the kernel
-// for each architecture (program.ARCH.o), and, if the module has one, a WebAssembly
-// program (logic.wasm). The same parts always give the same bytes, and only these
-// bytes are accepted: there are no other names, times, owners, links or trailing
-// data that somebody could hide something in. A bundle is named by the SHA-256 of its
-// bytes, which is also what is signed.
+// A bundle is a tar archive that contains a manifest (module.yaml), an eBPF object
+// per architecture (program.ARCH.o) and an optional WebAssembly guest (logic.wasm).
+// The encoding is canonical: the same files always produce the same bytes, and
+// [Open] rejects any other encoding, so data cannot be hidden in metadata or
+// trailers. A bundle is identified and signed by its SHA-256 digest.
 //
-// The package checks what can be known without a kernel. Whether a program loads is
-// for a node to find out.
+// The package performs only static validation. Nodes check whether the programs
+// load.
 package modbundle

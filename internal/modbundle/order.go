@@ -14,53 +14,52 @@ import (
 // why.
 type Assignment struct {
 	Digest Digest
-	// Size is that of the bundle, in bytes.
+	// Size is the bundle size in bytes.
 	Size int64
-	// Generation grows with every change of what is wanted of the module.
+	// Generation increases with each change of the module's desired state.
 	Generation uint64
-	// Term and Revision are when the order was given: nodes refuse older ones.
+	// Term and Revision order assignments, so that nodes can reject stale ones.
 	Term, Revision uint64
-	// Check asks only whether the node could run it.
+	// Check requests only a pre-flight check.
 	Check bool
 }
 
-// orderHead is what compilers see first.
-const orderHead = "#error \"this module is a bundle of trivet, which this agent cannot run\"\n"
+const assignmentHeader = "#error \"this module is a trivet bundle, which this agent cannot run\"\n"
 
-// orderLine begins with what is to be done.
-const orderLine = "// trivet %s %s size %d generation %d term %d revision %d\n"
+// assignmentFormat encodes the action, followed by the fields.
+const assignmentFormat = "// trivet %s %s size %d generation %d term %d revision %d\n"
 
-const doRun, doCheck = "bundle", "check"
+const actionRun, actionCheck = "bundle", "check"
 
-// String is the text that travels.
-func (o Assignment) String() string {
-	do := doRun
-	if o.Check {
-		do = doCheck
+// String returns the wire encoding of the assignment.
+func (a Assignment) String() string {
+	action := actionRun
+	if a.Check {
+		action = actionCheck
 	}
-	return orderHead + fmt.Sprintf(orderLine, do, o.Digest, o.Size, o.Generation, o.Term, o.Revision)
+	return assignmentHeader + fmt.Sprintf(assignmentFormat, action, a.Digest, a.Size, a.Generation, a.Term, a.Revision)
 }
 
 // ParseAssignment reads an order. ok is false for a text that is a program of its own.
-func ParseAssignment(code string) (o Assignment, ok bool, err error) {
-	line, ok := strings.CutPrefix(code, orderHead)
+func ParseAssignment(code string) (a Assignment, ok bool, err error) {
+	line, ok := strings.CutPrefix(code, assignmentHeader)
 	if !ok {
-		return o, false, nil
+		return a, false, nil
 	}
-	var do, digest string
-	if _, err = fmt.Sscanf(line, orderLine, &do, &digest, &o.Size, &o.Generation, &o.Term, &o.Revision); err == nil {
-		o.Digest, err = ParseDigest(digest)
+	var action, digest string
+	if _, err = fmt.Sscanf(line, assignmentFormat, &action, &digest, &a.Size, &a.Generation, &a.Term, &a.Revision); err == nil {
+		a.Digest, err = ParseDigest(digest)
 	}
-	if o.Check = do == doCheck; err == nil && !o.Check && do != doRun {
-		err = fmt.Errorf("this node does not know how to %q", do)
+	if a.Check = action == actionCheck; err == nil && !a.Check && action != actionRun {
+		err = fmt.Errorf("unknown action %q", action)
 	}
-	if err != nil || o.Size <= 0 || o.Size > MaxSize {
-		return o, true, errs.New(codes.InvalidArgument, ReasonBundle, "the order for a bundle is damaged: %q, %w", line, err)
+	if err != nil || a.Size <= 0 || a.Size > MaxSize {
+		return a, true, errs.New(codes.InvalidArgument, ReasonBundle, "malformed assignment %q: %w", line, err)
 	}
-	return o, true, nil
+	return a, true, nil
 }
 
-// Before says whether an order was given before another one.
-func (o Assignment) Before(other Assignment) bool {
-	return o.Term < other.Term || o.Term == other.Term && o.Revision < other.Revision
+// Before reports whether a was issued before other.
+func (a Assignment) Before(other Assignment) bool {
+	return a.Term < other.Term || a.Term == other.Term && a.Revision < other.Revision
 }

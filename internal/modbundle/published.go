@@ -21,17 +21,18 @@ import (
 const (
 	// TricorderFile is the module as published agents are told it: a message
 	// tricorder.pb.module.Module, whose half for the kernel is C text.
-	TricorderFile = "published.pb"
+	TricorderFile = "tricorder.pb"
 	// TricorderSource is the file that the published command line makes a module of. Its code is in
 	// the only *.bcc or *.c, and the only *.wasm, beside it.
 	TricorderSource = "module.json"
-	// maxPublished is what published agents take in one message, less what is around it.
-	maxPublished = 4<<20 - 4<<10
-	// publishedVersion is told to people: such modules have none.
-	publishedVersion = "published"
+	// maxTricorder is the gRPC message limit of stock agents, minus room for the
+	// envelope.
+	maxTricorder = 4<<20 - 4<<10
+	// tricorderVersion is displayed for Tricorder modules, which have no version.
+	tricorderVersion = "tricorder"
 )
 
-// Numbers of fields: of Module, and of both kinds of Program.
+// Protobuf field numbers of Module and of the two Program messages.
 const (
 	fieldEBPF, fieldWasm = 2, 3
 	fieldCode            = 3
@@ -47,13 +48,13 @@ func (b *Bundle) TricorderModule() *module.Module {
 	}
 	m := new(module.Module)
 	if proto.Unmarshal(b.Tricorder, m) != nil {
-		return nil // Open takes no such bundle
+		return nil // Open rejects such bundles
 	}
 	return m
 }
 
-// Guest returns the WebAssembly program: the bundle's own, or that of the published module if the
-// manifest wants its function.
+// Guest returns the module's WASM program, or nil. It falls back to the Tricorder
+// module's program if the manifest sets wasmFunction.
 func (b *Bundle) Guest() []byte {
 	if b.Wasm == nil && b.Manifest.WasmFunction != "" {
 		return b.TricorderModule().GetWasm().GetCode()
@@ -61,23 +62,25 @@ func (b *Bundle) Guest() []byte {
 	return b.Wasm
 }
 
-// checkPublished refuses what would not arrive at agents as it is here.
-func (b *Bundle) checkPublished() error {
+// checkTricorder verifies that the Tricorder module is cheap to decode and survives
+// re-encoding unchanged.
+func (b *Bundle) checkTricorder() error {
 	if n := len(b.Tricorder) - codeSize(b.Tricorder, 2); n > maxManifest {
-		return fmt.Errorf("%s has %d bytes beside its code, at most %d are allowed", TricorderFile, n, maxManifest)
+		return fmt.Errorf("%s has %d bytes of metadata, at most %d are allowed", TricorderFile, n, maxManifest)
 	}
 	m := new(module.Module)
 	if err := proto.Unmarshal(b.Tricorder, m); err != nil {
 		return fmt.Errorf("%s: %w", TricorderFile, err)
 	}
-	if again, err := encode(m); err != nil || !bytes.Equal(again, b.Tricorder) {
-		return fmt.Errorf("%s is written in another way than usual", TricorderFile)
+	if encoded, err := encode(m); err != nil || !bytes.Equal(encoded, b.Tricorder) {
+		return fmt.Errorf("%s is not in canonical form", TricorderFile)
 	}
 	return nil
 }
 
-// codeSize is how much of a message its programs are. Everything else may need a hundred times its
-// bytes when it is taken apart.
+// codeSize returns the total size of the code fields in an encoded Module. The
+// other fields need a tighter limit, because they can grow a hundredfold when
+// decoded.
 func codeSize(message []byte, depth int) (size int) {
 	for len(message) > 0 {
 		number, kind, n := protowire.ConsumeTag(message)
@@ -108,28 +111,29 @@ func encode(m *module.Module) ([]byte, error) {
 	return proto.MarshalOptions{Deterministic: true}.Marshal(m)
 }
 
-// publishedOnly is the manifest of a bundle that has nothing but a published module.
-func (b *Bundle) publishedOnly() (*Manifest, error) {
+// tricorderManifest derives the manifest of a bundle that contains only a Tricorder
+// module.
+func (b *Bundle) tricorderManifest() (*Manifest, error) {
 	name := b.TricorderModule().GetName()
-	m := &Manifest{Name: strings.ReplaceAll(strings.ToLower(name), "_", "-"), Version: publishedVersion}
+	m := &Manifest{Name: strings.ReplaceAll(strings.ToLower(name), "_", "-"), Version: tricorderVersion}
 	if !moduleName.MatchString(m.Name) || len(m.Name) > maxName {
-		return nil, fmt.Errorf("%q can be no module's name: want letters, digits, and single underscores or dashes, at most %d", name, maxName)
+		return nil, fmt.Errorf("invalid module name %q: want letters and digits separated by single underscores or dashes, at most %d characters", name, maxName)
 	}
 	return m, nil
 }
 
 // FromTricorder makes a bundle of what the published command line makes a module of.
 func FromTricorder(dir fs.FS, name string) (*Bundle, error) {
-	message, err := readPublished(dir, name)
+	message, err := readTricorder(dir, name)
 	if err != nil {
 		return nil, err
 	}
 	return reopen(&Bundle{Tricorder: message})
 }
 
-func readPublished(dir fs.FS, name string) ([]byte, error) {
-	refuse := func(err error, hint string) ([]byte, error) {
-		return nil, errs.New(codes.InvalidArgument, ReasonBundle, "make a module of %s: %w", name, err).WithHint("%s", hint)
+func readTricorder(dir fs.FS, name string) ([]byte, error) {
+	invalid := func(err error, hint string) ([]byte, error) {
+		return nil, errs.New(codes.InvalidArgument, ReasonBundle, "read Tricorder module %s: %w", name, err).WithHint("%s", hint)
 	}
 	raw, err := fs.ReadFile(dir, name)
 	if err != nil {
@@ -137,22 +141,22 @@ func readPublished(dir fs.FS, name string) ([]byte, error) {
 	}
 	m := new(module.Module)
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(raw, m); err != nil {
-		return refuse(err, "it has the name, ebpf and wasm of the published command line's files")
+		return invalid(err, "use the JSON format of the Tricorder CLI, with the fields name, ebpf and wasm")
 	}
 	if m.GetEbpf() == nil {
-		return refuse(errors.New("it has no ebpf"), "it has the name, ebpf and wasm of the published command line's files")
+		return invalid(errors.New("missing ebpf field"), "use the JSON format of the Tricorder CLI, with the fields name, ebpf and wasm")
 	}
 	if m.GetEbpf().GetCode() == "" {
-		code, err := only(dir, "*.bcc", "*.c")
+		code, err := readSingleMatch(dir, "*.bcc", "*.c")
 		if err != nil {
-			return refuse(err, "put the text of the program for the kernel beside it")
+			return invalid(err, "put the eBPF C source in the same directory")
 		}
 		m.Ebpf.Code = string(code)
 	}
 	if m.GetWasm() != nil {
 		if len(m.GetWasm().GetCode()) == 0 {
-			if m.Wasm.Code, err = only(dir, "*.wasm"); err != nil {
-				return refuse(err, "put the compiled WebAssembly program beside it")
+			if m.Wasm.Code, err = readSingleMatch(dir, "*.wasm"); err != nil {
+				return invalid(err, "put the compiled WebAssembly program in the same directory")
 			}
 		}
 		if bytes.HasPrefix(m.GetWasm().GetCode(), wasmMagic) {
@@ -161,24 +165,25 @@ func readPublished(dir fs.FS, name string) ([]byte, error) {
 	}
 	message, err := encode(m)
 	if err != nil {
-		return refuse(err, "all text has to be UTF-8")
+		return invalid(err, "all text must be valid UTF-8")
 	}
 	return message, nil
 }
 
-// only reads the one file of the first pattern that any file has.
-func only(dir fs.FS, patterns ...string) ([]byte, error) {
+// readSingleMatch reads the file matched by the first pattern that has a match. The
+// match must be unique.
+func readSingleMatch(dir fs.FS, patterns ...string) ([]byte, error) {
 	for _, p := range patterns {
 		names, err := fs.Glob(dir, p)
 		if err != nil {
 			return nil, err
 		}
 		if len(names) > 1 {
-			return nil, fmt.Errorf("%s and %s are both there, and only one can be meant", path.Base(names[0]), path.Base(names[1]))
+			return nil, fmt.Errorf("found both %s and %s, want only one", path.Base(names[0]), path.Base(names[1]))
 		}
 		if len(names) == 1 {
 			return fs.ReadFile(dir, names[0])
 		}
 	}
-	return nil, fmt.Errorf("its code is neither in it nor in a file %s", strings.Join(patterns, " or "))
+	return nil, fmt.Errorf("no inline code and no file matching %s", strings.Join(patterns, " or "))
 }

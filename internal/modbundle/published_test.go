@@ -16,8 +16,9 @@ import (
 	"trivet/proto/tricorder/modulewasm"
 )
 
-// publishedJSON is written as the published command line wants it: numbers for enums, no code.
-const publishedJSON = `{
+// tricorderJSON follows the Tricorder CLI's format: numeric enums and no inline
+// code.
+const tricorderJSON = `{
   "name": "count_packets",
   "wasm": {"code": "", "fn_name": "rows", "output_schema": {"name": "", "fields": [{"name": "data", "type": 5}]}},
   "ebpf": {"code": "", "perf_buffer_name": "events", "probes": [
@@ -26,16 +27,16 @@ const publishedJSON = `{
   ]}
 }`
 
-func published() fstest.MapFS {
+func tricorderFiles() fstest.MapFS {
 	return fstest.MapFS{
-		TricorderSource: {Data: []byte(publishedJSON)},
+		TricorderSource: {Data: []byte(tricorderJSON)},
 		"packets.bcc":   {Data: []byte("int count(struct pt_regs *ctx) { return 0; }")},
 		"rows.wasm":     {Data: []byte("\x00asm\x01")},
 		"rows.c":        {Data: []byte("void rows() {}")},
 	}
 }
 
-func TestPublishedModulesAreTakenAsTheyAre(t *testing.T) {
+func TestFromTricorder(t *testing.T) {
 	t.Parallel()
 	want := &module.Module{
 		Name: "count_packets",
@@ -51,7 +52,7 @@ func TestPublishedModulesAreTakenAsTheyAre(t *testing.T) {
 			OutputSchema: &moduletype.Schema{Fields: []*moduletype.DataField{{Name: "data", Type: moduletype.DataField_JSONB}}},
 		},
 	}
-	b, err := FromTricorder(published(), TricorderSource)
+	b, err := FromTricorder(tricorderFiles(), TricorderSource)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -60,14 +61,14 @@ func TestPublishedModulesAreTakenAsTheyAre(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !proto.Equal(b.TricorderModule(), want) || b.Manifest.Name != "count-packets" || len(b.Objects) != 0 {
-		t.Errorf("it is %v as %q, want %v", b.TricorderModule(), b.Manifest.Name, want)
+		t.Errorf("module = %v with name %q, want %v", b.TricorderModule(), b.Manifest.Name, want)
 	}
 	if exact, err := proto.Marshal(want); err != nil || !bytes.Equal(exact, b.Tricorder) {
-		t.Errorf("other bytes, %v", err)
+		t.Errorf("encoded module differs from proto.Marshal (error: %v)", err)
 	}
 
-	// With a program that our nodes can load, its WebAssembly half serves them too.
-	both := published()
+	// With a manifest and an object, trivet nodes reuse the Tricorder guest.
+	both := tricorderFiles()
 	both[ManifestFile] = &fstest.MapFile{Data: []byte(strings.Split(manifest, "columns:")[0] +
 		"wasmFunction: rows\ncolumns:\n  - {name: data, type: \"text[100]\"}\n")}
 	both["program.any.o"] = &fstest.MapFile{Data: []byte("\x7fELF")}
@@ -75,37 +76,35 @@ func TestPublishedModulesAreTakenAsTheyAre(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(b.Guest()) != "\x00asm\x01" || b.Wasm != nil || b.Manifest.Name != "exec-snoop" || !proto.Equal(b.TricorderModule(), want) {
-		t.Errorf("the bundle for both is %+v", b)
+		t.Errorf("FromFiles() = %+v, want a bundle for both kinds of agent", b)
 	}
 }
 
-func TestPublishedModulesThatAreIncomplete(t *testing.T) {
+func TestFromTricorderErrors(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name, want string
 		change     func(fstest.MapFS)
 	}{
-		{"no JSON", "make a module of", func(f fstest.MapFS) { f[TricorderSource].Data = []byte("name: x") }},
-		{"no probes", "no ebpf", func(f fstest.MapFS) { f[TricorderSource].Data = []byte(`{"name": "x"}`) }},
-		{"no text", "neither in it", func(f fstest.MapFS) { delete(f, "packets.bcc"); delete(f, "rows.c") }},
+		{"invalid JSON", "read Tricorder module", func(f fstest.MapFS) { f[TricorderSource].Data = []byte("name: x") }},
+		{"no probes", "missing ebpf", func(f fstest.MapFS) { f[TricorderSource].Data = []byte(`{"name": "x"}`) }},
+		{"no source", "no inline code", func(f fstest.MapFS) { delete(f, "packets.bcc"); delete(f, "rows.c") }},
 		{"two programs", "only one", func(f fstest.MapFS) { f["other.wasm"] = f["rows.wasm"] }},
-		{"a name that is none", "no module's name", func(f fstest.MapFS) {
-			f[TricorderSource].Data = []byte(strings.Replace(publishedJSON, "count_packets", "../x", 1))
+		{"invalid name", "invalid module name", func(f fstest.MapFS) {
+			f[TricorderSource].Data = []byte(strings.Replace(tricorderJSON, "count_packets", "../x", 1))
 		}},
-		{"no text in the text", "UTF-8", func(f fstest.MapFS) { f["packets.bcc"].Data = []byte("\xff\xfe") }},
+		{"binary source", "UTF-8", func(f fstest.MapFS) { f["packets.bcc"].Data = []byte("\xff\xfe") }},
 	} {
-		files := published()
+		files := tricorderFiles()
 		c.change(files)
 		_, err := FromTricorder(files, TricorderSource)
 		if errs.Reason(err) != ReasonBundle || !strings.Contains(err.Error()+errs.From(err).Hint, c.want) {
-			t.Errorf("%s: %v, want something about %q", c.name, err, c.want)
+			t.Errorf("%s: error = %v, want it to contain %q", c.name, err, c.want)
 		}
 	}
 }
 
-// TestHostilePublishedModules: what agents would get in another form, or what costs much more to
-// read than to send.
-func TestHostilePublishedModules(t *testing.T) {
+func TestOpenRejectsInvalidTricorderModules(t *testing.T) {
 	t.Parallel()
 	var probes []byte
 	for range maxManifest {
@@ -116,16 +115,16 @@ func TestHostilePublishedModules(t *testing.T) {
 		name, want string
 		message    []byte
 	}{
-		{"many probes", "beside its code", protowire.AppendBytes(protowire.AppendTag(good, 2, protowire.BytesType), probes)},
-		{"no message", "cannot parse", []byte("\xff\xff\xff")},
-		{"a field twice", "another way", append(good, good...)},
+		{"many probes", "of metadata", protowire.AppendBytes(protowire.AppendTag(good, 2, protowire.BytesType), probes)},
+		{"invalid protobuf", "cannot parse", []byte("\xff\xff\xff")},
+		{"duplicate field", "canonical", append(good, good...)},
 	} {
 		raw, err := (&Bundle{Tricorder: c.message}).write()
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Open(raw); errs.Reason(err) != ReasonBundle || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: %v, want something about %q", c.name, err, c.want)
+			t.Errorf("%s: error = %v, want it to contain %q", c.name, err, c.want)
 		}
 	}
 }

@@ -13,7 +13,8 @@ import (
 // receiveTimeout bounds how long a server may take to send a bundle.
 const receiveTimeout = 30 * time.Second
 
-// Receive gets a bundle and its signature from a server. What comes is not checked.
+// Receive downloads a bundle and its signature from a server. The caller must
+// verify both.
 func Receive(ctx context.Context, from modulesvc.ModulesClient, req *modulev1.PullRequest) (raw, signature []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, receiveTimeout)
 	defer cancel()

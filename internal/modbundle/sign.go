@@ -16,45 +16,44 @@ import (
 	"trivet/internal/errs"
 )
 
-// ReasonSignature: nobody who is trusted has signed a bundle.
+// ReasonSignature means that a bundle is not signed by a trusted key.
 const ReasonSignature = "MODULE_NOT_SIGNED"
 
-// signed is what a signature is of: the digest, and what it is for, so that nothing else
-// that the key signs can pass for it.
-func signed(d Digest) []byte { return []byte("trivet module bundle " + d.String() + "\n") }
+// signedMessage returns the bytes to sign. The prefix keeps signatures made for
+// other purposes from being accepted.
+func signedMessage(d Digest) []byte { return []byte("trivet module bundle " + d.String() + "\n") }
 
-// Sign signs a bundle.
-func Sign(key ed25519.PrivateKey, d Digest) []byte { return ed25519.Sign(key, signed(d)) }
+// Sign returns the signature of the bundle with digest d.
+func Sign(key ed25519.PrivateKey, d Digest) []byte { return ed25519.Sign(key, signedMessage(d)) }
 
-// Verify returns the key that has signed a bundle, out of those that are trusted. The
-// error is an [errs.Error].
+// Verify returns the trusted key that signed the bundle, or an [errs.Error].
 func Verify(trusted []ed25519.PublicKey, d Digest, signature []byte) (ed25519.PublicKey, error) {
 	for _, key := range trusted {
-		if len(key) == ed25519.PublicKeySize && ed25519.Verify(key, signed(d), signature) {
+		if len(key) == ed25519.PublicKeySize && ed25519.Verify(key, signedMessage(d), signature) {
 			return key, nil
 		}
 	}
-	what := "is signed by nobody who is trusted"
+	problem := "is not signed by a trusted key"
 	if len(signature) == 0 {
-		what = "is not signed"
+		problem = "is not signed"
 	}
-	return nil, errs.New(codes.PermissionDenied, ReasonSignature, "bundle %s %s", d, what).
-		WithHint("trivet module sign signs it; whose signatures count is in the configurations of servers and nodes, modules.trust")
+	return nil, errs.New(codes.PermissionDenied, ReasonSignature, "bundle %s %s", d, problem).
+		WithHint("run `trivet module sign` with a key listed under modules.trust in the server and node configuration")
 }
 
-// Trust says whose bundles servers take.
+// Trust is a server's policy for accepting bundles.
 type Trust struct {
-	// Keys are of those whose signatures count.
+	// Keys are the trusted signing keys.
 	Keys []ed25519.PublicKey
-	// Unsigned has every bundle taken.
+	// Unsigned accepts bundles without a trusted signature.
 	Unsigned bool
 }
 
-// unknownSigner is in the place of a key that nobody has asked about.
+// unknownSigner is recorded for an accepted signature that matches no trusted key.
 const unknownSigner = "unknown"
 
-// Signer returns the id of the key that has signed a bundle; empty: nobody has, and that is
-// allowed. The error is an [errs.Error].
+// Signer returns the ID of the key that signed a bundle, or "" for an accepted
+// unsigned bundle. It returns an [errs.Error] if the policy rejects the bundle.
 func (t Trust) Signer(d Digest, signature []byte) (string, error) {
 	key, err := Verify(t.Keys, d, signature)
 	switch {
@@ -68,19 +67,19 @@ func (t Trust) Signer(d Digest, signature []byte) (string, error) {
 	return unknownSigner, nil
 }
 
-// KeyID is how people tell keys apart: the first 8 bytes of the SHA-256 of the public key.
+// KeyID returns the first 8 bytes of the key's SHA-256 hash in hexadecimal.
 func KeyID(key ed25519.PublicKey) string {
 	sum := sha256.Sum256(key)
 	return hex.EncodeToString(sum[:8])
 }
 
-// PEM types, as openssl writes them.
+// PEM block types, compatible with OpenSSL.
 const (
 	privatePEM = "PRIVATE KEY"
 	publicPEM  = "PUBLIC KEY"
 )
 
-// NewKey makes a key and returns both halves as PEM files (PKCS #8 and PKIX).
+// NewKey generates a PEM-encoded Ed25519 key pair (PKCS #8 and PKIX).
 func NewKey() (private, public []byte, err error) {
 	pub, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -97,17 +96,17 @@ func NewKey() (private, public []byte, err error) {
 	return pem.EncodeToMemory(&pem.Block{Type: privatePEM, Bytes: k}), pem.EncodeToMemory(&pem.Block{Type: publicPEM, Bytes: p}), nil
 }
 
-// ParsePrivateKey reads a PEM file with an ed25519 key.
+// ParsePrivateKey parses a PEM-encoded Ed25519 private key.
 func ParsePrivateKey(file []byte) (ed25519.PrivateKey, error) {
 	return parseKey[ed25519.PrivateKey](file, privatePEM, x509.ParsePKCS8PrivateKey)
 }
 
-// ParsePublicKey reads a PEM file with the public half of one.
+// ParsePublicKey parses a PEM-encoded Ed25519 public key.
 func ParsePublicKey(file []byte) (ed25519.PublicKey, error) {
 	return parseKey[ed25519.PublicKey](file, publicPEM, x509.ParsePKIXPublicKey)
 }
 
-// ReadKeys reads files with public halves.
+// ReadKeys reads one public key from each file.
 func ReadKeys(files []string) (keys []ed25519.PublicKey, err error) {
 	for _, path := range files {
 		raw, err := os.ReadFile(path)
@@ -123,23 +122,23 @@ func ReadKeys(files []string) (keys []ed25519.PublicKey, err error) {
 	return keys, nil
 }
 
-func parseKey[K any](file []byte, kind string, parse func([]byte) (any, error)) (none K, err error) {
+func parseKey[K any](file []byte, kind string, parse func([]byte) (any, error)) (zero K, err error) {
 	block, _ := pem.Decode(file)
 	if block == nil || block.Type != kind {
-		return none, badKey(fmt.Errorf("want a PEM file with a %s", kind))
+		return zero, badKey(fmt.Errorf("want a PEM file with a %s", kind))
 	}
-	any, err := parse(block.Bytes)
+	parsed, err := parse(block.Bytes)
 	if err != nil {
-		return none, badKey(err)
+		return zero, badKey(err)
 	}
-	key, ok := any.(K)
+	key, ok := parsed.(K)
 	if !ok {
-		return none, badKey(errors.New("it is of another kind"))
+		return zero, badKey(errors.New("wrong key algorithm"))
 	}
 	return key, nil
 }
 
 func badKey(err error) error {
-	return errs.New(codes.InvalidArgument, "BAD_KEY", "this is no ed25519 key: %w", err).
-		WithHint("trivet module key makes one, as does openssl genpkey -algorithm ed25519")
+	return errs.New(codes.InvalidArgument, "BAD_KEY", "invalid ed25519 key: %w", err).
+		WithHint("generate one with `trivet module key` or `openssl genpkey -algorithm ed25519`")
 }

@@ -1,5 +1,6 @@
-// Package rowvalue brings the values of rows from nodes to people. Each arrives as it was:
-// uint64, int64, float64, bool, string, []byte, time.Time, time.Duration, netip.Addr or nil.
+// Package rowvalue converts row values to and from protobuf. It supports uint64,
+// int64, float64, bool, string, []byte, time.Time, time.Duration, netip.Addr and
+// nil.
 package rowvalue
 
 import (
@@ -25,7 +26,7 @@ func Encode(v any) *rowv1.Value {
 	case bool:
 		return &rowv1.Value{Kind: &rowv1.Value_Truth{Truth: v}}
 	case string:
-		return &rowv1.Value{Kind: &rowv1.Value_Text{Text: strings.ToValidUTF8(v, "\uFFFD")}} // what a query made may be anything
+		return &rowv1.Value{Kind: &rowv1.Value_Text{Text: strings.ToValidUTF8(v, "\uFFFD")}} // queries can return invalid UTF-8
 	case []byte:
 		return &rowv1.Value{Kind: &rowv1.Value_Raw{Raw: v}}
 	case time.Time:
@@ -35,7 +36,7 @@ func Encode(v any) *rowv1.Value {
 	case netip.Addr:
 		return &rowv1.Value{Kind: &rowv1.Value_Ip{Ip: v.AsSlice()}}
 	}
-	panic(fmt.Sprintf("rows have no %T", v))
+	panic(fmt.Sprintf("rowvalue: unsupported type %T", v))
 }
 
 // Decode returns the value of a message; nil for a kind that this program does not know.
@@ -58,7 +59,7 @@ func Decode(m *rowv1.Value) any {
 	case *rowv1.Value_Duration:
 		return time.Duration(k.Duration)
 	case *rowv1.Value_Ip:
-		a, _ := netip.AddrFromSlice(k.Ip) // none is shown as invalid
+		a, _ := netip.AddrFromSlice(k.Ip) // a wrong length yields the invalid Addr
 		return a
 	}
 	return nil

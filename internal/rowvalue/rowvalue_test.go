@@ -12,7 +12,7 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
-func TestValuesArriveAsTheyWere(t *testing.T) {
+func TestRoundTrip(t *testing.T) {
 	t.Parallel()
 	want := []any{
 		nil, uint64(math.MaxUint64), uint64(0), int64(math.MinInt64), -0.5, true, false, "", "text",

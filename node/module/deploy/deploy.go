@@ -25,7 +25,7 @@ import (
 	"trivet/proto/tricorder/module"
 )
 
-// Reasons of errors.
+// Error reasons.
 const (
 	// ReasonSource: the module is C text for a compiler that nodes of trivet do not have.
 	ReasonSource = "MODULE_SOURCE_UNSUPPORTED"

@@ -182,7 +182,7 @@ func TestFailuresAreTold(t *testing.T) {
 	r := newRig(t)
 	good := r.order("1.0.0", 1)
 	r.refuse = errors.New("the verifier says no " + strings.Repeat("x", 2*maxDescription))
-	r.tell(good, failed, "the verifier says no")
+	r.tell(good, failed, "verifier rejected the program")
 	r.refuse = nil
 	r.tell(good, succeeded, "") // tried again
 	r.refuse = errors.New("the next version cannot run")
@@ -191,7 +191,7 @@ func TestFailuresAreTold(t *testing.T) {
 	missing := modbundle.Assignment{Digest: modbundle.DigestOf(nil), Size: 1, Term: 1, Revision: 2}
 	r.tell(deploy(missing.String()), failed, "no server has it")
 	r.tell(deploy("int kprobe__sys_clone(void *ctx) { return 0; }"), failed, "module build")
-	r.tell(deploy(missing.String()[:len(missing.String())-9]), failed, "damaged")
+	r.tell(deploy(missing.String()[:len(missing.String())-9]), failed, "malformed")
 	if len(r.started) != 1 || !isUp(r.started[0]) {
 		t.Fatal("what ran before does not any more")
 	}

@@ -15,10 +15,10 @@ import (
 	"trivet/internal/modbundle"
 )
 
-// hooks are the places of cgroups, by the names that manifests have for them.
-var hooks = map[string]struct {
-	kind ebpf.ProgramType
-	at   ebpf.AttachType
+// cgroupHooks maps manifest targets to cgroup program and attach types.
+var cgroupHooks = map[string]struct {
+	programType ebpf.ProgramType
+	attachType  ebpf.AttachType
 }{
 	"connect4": {ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Connect},
 	"connect6": {ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Connect},
@@ -27,12 +27,13 @@ var hooks = map[string]struct {
 	"sockOps":  {ebpf.SockOps, ebpf.AttachCGroupSockOps},
 }
 
-// setKind tells the kernel what a program is for, by its manifest: objects do not say.
-func setKind(prog *ebpf.ProgramSpec, x modbundle.Program) error {
-	tracing := func(at ebpf.AttachType) {
-		prog.Type, prog.AttachType, prog.AttachTo = ebpf.Tracing, at, x.Target
+// setProgramType sets the program's type from the manifest, because the object's
+// section names do not encode it.
+func setProgramType(prog *ebpf.ProgramSpec, decl modbundle.Program) error {
+	tracing := func(attachType ebpf.AttachType) {
+		prog.Type, prog.AttachType, prog.AttachTo = ebpf.Tracing, attachType, decl.Target
 	}
-	switch x.Attach {
+	switch decl.Attach {
 	case modbundle.Tracepoint:
 		prog.Type = ebpf.TracePoint
 	case modbundle.RawTracepoint:
@@ -50,11 +51,11 @@ func setKind(prog *ebpf.ProgramSpec, x modbundle.Program) error {
 	case modbundle.Perf:
 		prog.Type = ebpf.PerfEvent
 	case modbundle.Cgroup:
-		h, ok := hooks[x.Target]
+		h, ok := cgroupHooks[decl.Target]
 		if !ok {
-			return refusal(ReasonTarget, x.Name, fmt.Errorf("cgroups have no place %q", x.Target))
+			return newError(ReasonTarget, decl.Name, fmt.Errorf("unknown cgroup hook %q", decl.Target))
 		}
-		prog.Type, prog.AttachType = h.kind, h.at
+		prog.Type, prog.AttachType = h.programType, h.attachType
 	case modbundle.TCXIngress:
 		prog.Type, prog.AttachType = ebpf.SchedCLS, ebpf.AttachTCXIngress
 	case modbundle.TCXEgress:
@@ -62,79 +63,79 @@ func setKind(prog *ebpf.ProgramSpec, x modbundle.Program) error {
 	case modbundle.XDP:
 		prog.Type = ebpf.XDP
 	default:
-		return refusal(ReasonDamaged, x.Name, fmt.Errorf("there is no way to attach a %q", x.Attach))
+		return newError(ReasonDamaged, decl.Name, fmt.Errorf("unsupported attach type %q", decl.Attach))
 	}
 	return nil
 }
 
-// idler is a program for the place of another one, which does nothing and has the kernel go on
-// as if it were not there.
-func idler(x modbundle.Program) (*ebpf.ProgramSpec, error) {
-	goOn := int32(1)
-	switch x.Attach {
+// noopProgram returns a program of the same type as decl that has no effect on the
+// traced operation.
+func noopProgram(decl modbundle.Program) (*ebpf.ProgramSpec, error) {
+	verdict := int32(1)
+	switch decl.Attach {
 	case modbundle.Fentry, modbundle.Fexit:
-		goOn = 0
+		verdict = 0
 	case modbundle.TCXIngress, modbundle.TCXEgress:
-		goOn = -1
+		verdict = -1
 	}
-	prog := &ebpf.ProgramSpec{Name: x.Name, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, goOn), asm.Return()}, License: "GPL"}
-	return prog, setKind(prog, x)
+	prog := &ebpf.ProgramSpec{Name: decl.Name, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, verdict), asm.Return()}, License: "GPL"}
+	return prog, setProgramType(prog, decl)
 }
 
-// attach has a program run at its place.
-func attach(prog *ebpf.Program, x modbundle.Program) ([]link.Link, error) {
-	switch x.Attach {
+// attach attaches prog to the target that decl names.
+func attach(prog *ebpf.Program, decl modbundle.Program) ([]link.Link, error) {
+	switch decl.Attach {
 	case modbundle.Perf:
-		return sample(prog, x.Hertz)
+		return attachPerf(prog, decl.Hertz)
 	case modbundle.TCXIngress, modbundle.TCXEgress, modbundle.XDP:
-		return onInterface(prog, x)
+		return attachInterface(prog, decl)
 	}
-	l, err := one(prog, x)
+	l, err := attachLink(prog, decl)
 	if err != nil {
 		return nil, err
 	}
 	return []link.Link{l}, nil
 }
 
-func one(prog *ebpf.Program, x modbundle.Program) (link.Link, error) {
-	switch x.Attach {
+func attachLink(prog *ebpf.Program, decl modbundle.Program) (link.Link, error) {
+	switch decl.Attach {
 	case modbundle.Tracepoint:
-		if err := showEvents(); err != nil {
+		if err := mountTracefs(); err != nil {
 			return nil, err
 		}
-		group, name, _ := strings.Cut(x.Target, "/")
+		group, name, _ := strings.Cut(decl.Target, "/")
 		return link.Tracepoint(group, name, prog, nil)
 	case modbundle.RawTracepoint:
-		return link.AttachRawTracepoint(link.RawTracepointOptions{Name: x.Target, Program: prog})
+		return link.AttachRawTracepoint(link.RawTracepointOptions{Name: decl.Target, Program: prog})
 	case modbundle.BTFTracepoint, modbundle.Fentry, modbundle.Fexit:
 		return link.AttachTracing(link.TracingOptions{Program: prog})
 	case modbundle.Iterator:
 		return link.AttachIter(link.IterOptions{Program: prog})
 	case modbundle.Kprobe:
-		return link.Kprobe(x.Target, prog, nil)
+		return link.Kprobe(decl.Target, prog, nil)
 	case modbundle.Kretprobe:
-		return link.Kretprobe(x.Target, prog, nil)
+		return link.Kretprobe(decl.Target, prog, nil)
 	case modbundle.Uprobe, modbundle.Uretprobe:
-		binary, err := link.OpenExecutable(x.Binary)
+		binary, err := link.OpenExecutable(decl.Binary)
 		if err != nil {
 			return nil, err
 		}
-		if x.Attach == modbundle.Uprobe {
-			return binary.Uprobe(x.Target, prog, nil)
+		if decl.Attach == modbundle.Uprobe {
+			return binary.Uprobe(decl.Target, prog, nil)
 		}
-		return binary.Uretprobe(x.Target, prog, nil)
+		return binary.Uretprobe(decl.Target, prog, nil)
 	case modbundle.Cgroup:
 		root, err := cgroupRoot()
 		if err != nil {
 			return nil, err
 		}
-		return link.AttachCgroup(link.CgroupOptions{Path: root, Attach: hooks[x.Target].at, Program: prog})
+		return link.AttachCgroup(link.CgroupOptions{Path: root, Attach: cgroupHooks[decl.Target].attachType, Program: prog})
 	}
-	return nil, fmt.Errorf("there is no way to attach a %q", x.Attach)
+	return nil, fmt.Errorf("unsupported attach type %q", decl.Attach)
 }
 
-// showEvents has the kernel show its tracepoints as files, where nobody has done so.
-func showEvents() error {
+// mountTracefs mounts tracefs unless it is already mounted.
+func mountTracefs() error {
 	const root = "/sys/kernel/tracing"
 	if _, err := os.Stat(root + "/events"); err == nil {
 		return nil
@@ -145,7 +146,7 @@ func showEvents() error {
 	return nil
 }
 
-// cgroupRoot is where the second version of cgroups is mounted, alone or beside the first.
+// cgroupRoot returns the cgroup v2 mount point of a unified or hybrid hierarchy.
 func cgroupRoot() (string, error) {
 	const magic = unix.CGROUP2_SUPER_MAGIC
 	for _, path := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified"} {
@@ -154,11 +155,11 @@ func cgroupRoot() (string, error) {
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("there are no cgroups of version 2: %w", os.ErrNotExist)
+	return "", fmt.Errorf("cgroup v2 is not mounted: %w", os.ErrNotExist)
 }
 
-// sample has a program run so many times a second on each CPU that works.
-func sample(prog *ebpf.Program, hertz int) (links []link.Link, err error) {
+// attachPerf runs prog hertz times per second on every online CPU.
+func attachPerf(prog *ebpf.Program, hertz int) (links []link.Link, err error) {
 	defer func() {
 		if err != nil {
 			for _, l := range links {
@@ -174,13 +175,13 @@ func sample(prog *ebpf.Program, hertz int) (links []link.Link, err error) {
 		}
 		fd, err := unix.PerfEventOpen(attr, -1, cpu, -1, unix.PERF_FLAG_FD_CLOEXEC)
 		if errors.Is(err, unix.ENODEV) {
-			continue // switched off
+			continue // CPU is offline
 		}
 		if err != nil {
-			return links, fmt.Errorf("sample CPU %d: %w", cpu, err)
+			return links, fmt.Errorf("open perf event on CPU %d: %w", cpu, err)
 		}
 		l, err := link.AttachRawLink(link.RawLinkOptions{Target: fd, Program: prog, Attach: ebpf.AttachPerfEvent})
-		err = errors.Join(err, unix.Close(fd)) // the link keeps it
+		err = errors.Join(err, unix.Close(fd)) // the link holds its own reference
 		if err != nil {
 			return links, err
 		}
@@ -189,13 +190,13 @@ func sample(prog *ebpf.Program, hertz int) (links []link.Link, err error) {
 	return links, nil
 }
 
-func onInterface(prog *ebpf.Program, x modbundle.Program) ([]link.Link, error) {
-	index, err := interfaceIndex(x.Target)
+func attachInterface(prog *ebpf.Program, decl modbundle.Program) ([]link.Link, error) {
+	index, err := interfaceIndex(decl.Target)
 	if err != nil {
 		return nil, err
 	}
 	var l link.Link
-	switch x.Attach {
+	switch decl.Attach {
 	case modbundle.XDP:
 		l, err = link.AttachXDP(link.XDPOptions{Program: prog, Interface: index})
 	case modbundle.TCXIngress:

@@ -17,71 +17,73 @@ import (
 	"trivet/internal/modbundle"
 )
 
-// Reasons of errors.
+// Error reasons.
 const (
-	// ReasonDamaged: the object is no object, or not what its manifest says.
+	// ReasonDamaged means that the object is malformed or does not match its
+	// manifest.
 	ReasonDamaged = modbundle.ReasonBundle
-	// ReasonRejected: the kernel's verifier does not trust the program.
+	// ReasonRejected means that the verifier found the program unsafe.
 	ReasonRejected = "MODULE_REJECTED"
 	// ReasonTooComplex: the verifier has given up.
 	ReasonTooComplex = "MODULE_TOO_COMPLEX"
-	// ReasonField: the program reads something that the kernel's types do not have.
+	// ReasonField means that the program reads a struct field that this kernel lacks.
 	ReasonField = "MODULE_FIELD_MISSING"
-	// ReasonTarget: the place is not there.
+	// ReasonTarget means that the attach target does not exist.
 	ReasonTarget = "MODULE_TARGET_MISSING"
-	// ReasonSupport: the kernel does not know this kind of program.
+	// ReasonSupport means that the kernel does not support the program type.
 	ReasonSupport = "MODULE_NOT_SUPPORTED"
-	// ReasonPolicy: a security policy forbids it.
+	// ReasonPolicy means that a security policy, such as lockdown, denied the
+	// operation.
 	ReasonPolicy = "MODULE_NOT_ALLOWED"
-	// ReasonMemory: the kernel has none for the maps.
+	// ReasonMemory means that the kernel could not allocate the maps.
 	ReasonMemory = "MODULE_TOO_LARGE"
-	// ReasonRefused: nobody foresaw this.
+	// ReasonRefused covers all other kernel errors.
 	ReasonRefused = "MODULE_REFUSED"
 )
 
-// means is what people read for a reason.
-var means = map[string]string{
-	ReasonDamaged:    "the bundle is damaged",
-	ReasonRejected:   "the kernel does not trust the program",
-	ReasonTooComplex: "the program is too complex for the kernel, or has no end",
-	ReasonField:      "the kernel lacks a field that the program reads",
-	ReasonTarget:     "there is nothing to attach the program to",
-	ReasonSupport:    "the kernel does not support this",
-	ReasonPolicy:     "a security policy of the kernel forbids this",
-	ReasonMemory:     "the kernel has no memory for it",
-	ReasonRefused:    "the kernel refuses it",
+// reasonText holds the message prefix for each reason.
+var reasonText = map[string]string{
+	ReasonDamaged:    "invalid module bundle",
+	ReasonRejected:   "verifier rejected the program",
+	ReasonTooComplex: "program is too complex or does not terminate",
+	ReasonField:      "program reads a field that this kernel lacks",
+	ReasonTarget:     "attach target not found",
+	ReasonSupport:    "not supported by this kernel",
+	ReasonPolicy:     "denied by a kernel security policy",
+	ReasonMemory:     "kernel is out of memory",
+	ReasonRefused:    "kernel rejected the module",
 }
 
-// metaProgram is where an error has the function that is to blame, if it is one.
+// metaProgram is the error metadata key for the name of the failing program.
 const metaProgram = "program"
 
-// refusal says why a module does not run. program may be empty.
-func refusal(reason, program string, err error) *errs.Error {
+// newError wraps err with a reason and, unless it is empty, a program name.
+func newError(reason, program string, err error) *errs.Error {
 	if program == "" {
-		return errs.New(codes.FailedPrecondition, reason, "%s: %w", means[reason], err)
+		return errs.New(codes.FailedPrecondition, reason, "%s: %w", reasonText[reason], err)
 	}
-	return errs.New(codes.FailedPrecondition, reason, "%s (%s): %w", means[reason], program, err).WithMeta(metaProgram, program)
+	return errs.New(codes.FailedPrecondition, reason, "%s (%s): %w", reasonText[reason], program, err).WithMeta(metaProgram, program)
 }
 
-// badField is what the library says of a program in which a field could not be found.
-const badField = "bad CO-RE relocation"
+// badRelocation appears in cilium/ebpf errors for unresolved struct fields.
+const badRelocation = "bad CO-RE relocation"
 
-// loading is how the library names the program that could not be loaded.
-var loading = regexp.MustCompile(`program (\w+):`)
+// programPattern extracts the program name from a cilium/ebpf load error.
+var programPattern = regexp.MustCompile(`program (\w+):`)
 
-// logLines is how much of the verifier's words people get to read, from the end.
+// logLines is the number of trailing verifier log lines included in errors.
 const logLines = 12
 
-// classify says what an error of the kernel or of the library means. program is empty if
-// the error names it.
+// classify assigns a reason to a kernel or library error. If program is empty, it
+// is taken from the error text.
 func classify(program string, err error) *errs.Error {
 	text := err.Error()
-	if m := loading.FindStringSubmatch(text); m != nil && program == "" {
+	if m := programPattern.FindStringSubmatch(text); m != nil && program == "" {
 		program = m[1]
 	}
 	if v := (*ebpf.VerifierError)(nil); errors.As(err, &v) {
 		log := v.Log[max(0, len(v.Log)-logLines):]
-		return refusal(verdict(v, text), program, fmt.Errorf("%w: %s", v.Cause, strings.Join(log, "\n")))
+		return newError(verifierReason(v, text), program, fmt.Errorf("%w: %s", v.Cause, strings.Join(log, "\n")))
 	}
 	reason := ReasonRefused
 	switch {
@@ -92,7 +94,7 @@ func classify(program string, err error) *errs.Error {
 		}
 	case errors.Is(err, os.ErrNotExist), errors.Is(err, link.ErrNoSymbol):
 		reason = ReasonTarget
-		// The kernel has no such file because it has no such probes.
+		// These files are absent if the kernel was built without the probe type.
 		if strings.Contains(text, "kprobe_events") || strings.Contains(text, "uprobe_events") {
 			reason = ReasonSupport
 		}
@@ -101,13 +103,13 @@ func classify(program string, err error) *errs.Error {
 	case errors.Is(err, unix.ENOMEM):
 		reason = ReasonMemory
 	}
-	return refusal(reason, program, err)
+	return newError(reason, program, err)
 }
 
-// verdict is why the verifier refuses a program.
-func verdict(err error, text string) string {
+// verifierReason returns the reason for a verifier error.
+func verifierReason(err error, text string) string {
 	switch {
-	case strings.Contains(text, badField):
+	case strings.Contains(text, badRelocation):
 		return ReasonField
 	case errors.Is(err, unix.E2BIG), strings.Contains(text, "too large"), strings.Contains(text, "infinite loop"):
 		return ReasonTooComplex

@@ -1,9 +1,7 @@
-// Package ebpf loads the half of a module that runs in the kernel, attaches it, and
-// takes it away again.
+// Package ebpf loads, attaches and detaches the eBPF programs of a module.
 //
-// It is all or nothing: a program that cannot be attached has those before it detached.
-// Nothing is pinned, so that the kernel takes everything back when the process ends, however
-// it ends.
+// If one program fails to attach, all are detached. Nothing is pinned, so the
+// kernel releases every program, map and link when the process exits.
 package ebpf
 
 import (
@@ -25,62 +23,64 @@ import (
 	"trivet/internal/modbundle"
 )
 
-// countsMap is where programs count, see modules/include/trivet.h.
+// countsMap is the event counter map declared in modules/include/trivet.h.
 const countsMap = "trivet_counts"
 
-// maxMapBytes bounds what the maps of a module may take, all together.
+// maxMapBytes limits the total size of a module's maps.
 const maxMapBytes = 32 << 20
 
-// Counts is what has happened to the events of a module since it was loaded.
+// Counts holds the event counters that a module's programs maintain in the kernel.
 type Counts struct {
-	// Produced counts all, Dropped those for which the ring had no room, or that were not
-	// sampled.
+	// Produced counts all events. Dropped counts those that did not fit in the ring
+	// buffer or were skipped by sampling.
 	Produced, Dropped uint64
 }
 
 // Loader loads modules. It is safe for concurrent use.
 type Loader struct {
-	// types are the kernel's, which take long to read.
+	// types caches the kernel's BTF, which is slow to parse.
 	types *btf.Cache
 }
 
-// NewLoader makes a Loader.
+// NewLoader returns a Loader with an empty BTF cache.
 func NewLoader() *Loader { return &Loader{types: btf.NewCache()} }
 
-// Probe is the loaded half of a module. It has one owner.
+// A Probe holds the loaded programs and maps of a module. Between Attach and Close,
+// its other methods are safe for concurrent use.
 type Probe struct {
-	manifest *modbundle.Manifest
-	types    *btf.Cache
-	kernel   *ebpf.Collection
-	links    []link.Link
-	// iterators are those of the links that are one, by program.
+	manifest   *modbundle.Manifest
+	types      *btf.Cache
+	collection *ebpf.Collection
+	links      []link.Link
+	// iterators indexes the iterator links by program name.
 	iterators map[string]*link.Iter
-	// Events reads what the programs write.
+	// Events reads the module's ring buffer.
 	Events *ringbuf.Reader
-	// Missing are optional programs that the kernel has no place for.
+	// Missing lists the optional programs that this kernel cannot run.
 	Missing []string
 }
 
-// Load has the kernel check the programs, and attaches none. The error is an [errs.Error].
+// Load loads the bundle's programs into the kernel without attaching them. Errors
+// are of type [errs.Error].
 func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	if err := rlimit.RemoveMemlock(); err != nil {
 		return nil, classify("", err)
 	}
 	object := b.Object(runtime.GOARCH)
 	if object == nil {
-		return nil, refusal(ReasonSupport, "", fmt.Errorf("there is no object for %s", runtime.GOARCH))
+		return nil, newError(ReasonSupport, "", fmt.Errorf("bundle has no object for %s", runtime.GOARCH))
 	}
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
-		return nil, refusal(ReasonDamaged, "", err)
+		return nil, newError(ReasonDamaged, "", err)
 	}
 	if err := prepare(spec, b.Manifest); err != nil {
 		return nil, err
 	}
 	p := &Probe{manifest: b.Manifest, types: l.types, iterators: make(map[string]*link.Iter)}
 	for {
-		p.kernel, err = ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{
-			// With the default the log of an endless loop has 140 MB.
+		p.collection, err = ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{
+			// At the default level, the verifier log of a long loop reaches 140 MB.
 			Programs: ebpf.ProgramOptions{LogLevel: ebpf.LogLevelStats},
 			Cache:    l.types,
 		})
@@ -88,24 +88,25 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 			break
 		}
 		e := classify("", err)
-		i := slices.IndexFunc(b.Manifest.Programs, func(x modbundle.Program) bool { return x.Name == e.Meta[metaProgram] })
+		i := slices.IndexFunc(b.Manifest.Programs, func(decl modbundle.Program) bool { return decl.Name == e.Meta[metaProgram] })
 		if i < 0 || !b.Manifest.Programs[i].Optional || e.Reason != ReasonTarget && e.Reason != ReasonSupport {
 			return nil, e
 		}
 		delete(spec.Programs, e.Meta[metaProgram])
 		p.Missing = append(p.Missing, e.Meta[metaProgram])
 	}
-	if p.Events, err = ringbuf.NewReader(p.kernel.Maps[b.Manifest.Events]); err != nil {
-		p.kernel.Close()
+	if p.Events, err = ringbuf.NewReader(p.collection.Maps[b.Manifest.Events]); err != nil {
+		p.collection.Close()
 		return nil, classify("", err)
 	}
 	return p, nil
 }
 
-// prepare checks the object against the manifest, and gives its programs their kinds.
+// prepare validates spec against the manifest, sets program types and removes
+// undeclared programs.
 func prepare(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 	bad := func(format string, args ...any) error {
-		return refusal(ReasonDamaged, "", fmt.Errorf(format, args...))
+		return newError(ReasonDamaged, "", fmt.Errorf(format, args...))
 	}
 	for _, name := range []string{m.Events, countsMap} {
 		want := ebpf.RingBuf
@@ -113,30 +114,30 @@ func prepare(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 			want = ebpf.PerCPUArray
 		}
 		if got := spec.Maps[name]; got == nil || got.Type != want {
-			return bad("it has no %s %s; programs include trivet.h and declare TRIVET_EVENTS", want, name)
+			return bad("missing %s map %s; include trivet.h and declare TRIVET_EVENTS", want, name)
 		}
 	}
 	if m.Sample && spec.Variables[shiftVariable] == nil {
-		return bad("it cannot sample; compile it with the trivet.h of this version")
+		return bad("object does not support sampling; compile it with trivet.h")
 	}
 	var size uint64
-	for name, x := range spec.Maps {
-		if x.Pinning != ebpf.PinNone {
-			return bad("map %s is to outlive the module, which none may", name)
+	for name, decl := range spec.Maps {
+		if decl.Pinning != ebpf.PinNone {
+			return bad("map %s is pinned, which is not allowed", name)
 		}
-		size += uint64(max(x.KeySize+x.ValueSize, 1)) * uint64(x.MaxEntries)
+		size += uint64(max(decl.KeySize+decl.ValueSize, 1)) * uint64(decl.MaxEntries)
 	}
 	if size > maxMapBytes {
-		return bad("its maps have %d bytes, at most %d are allowed", size, maxMapBytes)
+		return bad("maps use %d bytes, limit is %d", size, maxMapBytes)
 	}
 	wanted := make(map[string]bool)
-	for _, x := range m.Programs {
-		wanted[x.Name] = true
-		prog := spec.Programs[x.Name]
+	for _, decl := range m.Programs {
+		wanted[decl.Name] = true
+		prog := spec.Programs[decl.Name]
 		if prog == nil {
-			return bad("module.yaml names a program %s, which the object does not have", x.Name)
+			return bad("program %s is declared in module.yaml but not found in the object", decl.Name)
 		}
-		if err := setKind(prog, x); err != nil {
+		if err := setProgramType(prog, decl); err != nil {
 			return err
 		}
 	}
@@ -148,30 +149,31 @@ func prepare(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 	return nil
 }
 
-// Attach has the programs run. After an error none does; it is an [errs.Error].
+// Attach attaches all programs. On failure it leaves none attached and returns an
+// [errs.Error].
 func (p *Probe) Attach() error {
-	for _, x := range p.manifest.Programs {
-		prog := p.kernel.Programs[x.Name]
+	for _, decl := range p.manifest.Programs {
+		prog := p.collection.Programs[decl.Name]
 		if prog == nil {
 			continue // optional
 		}
-		links, err := attach(prog, x)
+		links, err := attach(prog, decl)
 		if err == nil {
 			p.links = append(p.links, links...)
 			if i, ok := links[0].(*link.Iter); ok {
-				p.iterators[x.Name] = i
+				p.iterators[decl.Name] = i
 			}
 			continue
 		}
-		e := classify(x.Name, err)
-		if x.Optional && (e.Reason == ReasonTarget || e.Reason == ReasonSupport) {
-			p.Missing = append(p.Missing, x.Name)
+		e := classify(decl.Name, err)
+		if decl.Optional && (e.Reason == ReasonTarget || e.Reason == ReasonSupport) {
+			p.Missing = append(p.Missing, decl.Name)
 			continue
 		}
 		return errors.Join(e, p.detach())
 	}
 	if len(p.links) == 0 {
-		return refusal(ReasonSupport, "", errors.New("the kernel has no place for any of its programs"))
+		return newError(ReasonSupport, "", errors.New("no program could be attached"))
 	}
 	return nil
 }
@@ -180,36 +182,37 @@ func (p *Probe) Attach() error {
 // do nothing. The error is an [errs.Error].
 func (p *Probe) CheckTargets() error {
 	spec := &ebpf.CollectionSpec{Programs: make(map[string]*ebpf.ProgramSpec)}
-	for _, x := range p.manifest.Programs {
-		if p.kernel.Programs[x.Name] == nil {
+	for _, decl := range p.manifest.Programs {
+		if p.collection.Programs[decl.Name] == nil {
 			continue // optional
 		}
-		if x.Attach == modbundle.XDP {
-			// Some network cards start anew for one.
-			if _, err := interfaceIndex(x.Target); err != nil && !x.Optional {
-				return classify(x.Name, err)
+		if decl.Attach == modbundle.XDP {
+			// Attaching an XDP program resets some network cards, so only look up the
+			// interface.
+			if _, err := interfaceIndex(decl.Target); err != nil && !decl.Optional {
+				return classify(decl.Name, err)
 			}
 			continue
 		}
-		idle, err := idler(x)
+		noop, err := noopProgram(decl)
 		if err != nil {
 			return err
 		}
-		spec.Programs[x.Name] = idle
+		spec.Programs[decl.Name] = noop
 	}
 	if len(spec.Programs) == 0 {
 		return nil
 	}
-	idle, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{Cache: p.types})
+	noop, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{Cache: p.types})
 	if err != nil {
 		return classify("", err)
 	}
-	defer idle.Close()
-	try := &Probe{manifest: p.manifest, kernel: idle, iterators: make(map[string]*link.Iter)}
-	return errors.Join(try.Attach(), try.detach())
+	defer noop.Close()
+	trial := &Probe{manifest: p.manifest, collection: noop, iterators: make(map[string]*link.Iter)}
+	return errors.Join(trial.Attach(), trial.detach())
 }
 
-// detach takes all programs from their places, at once: some kinds need 100 ms each.
+// Detach detaches all programs. Events already in the ring buffer remain readable.
 func (p *Probe) detach() error {
 	errs := make([]error, len(p.links))
 	var wg sync.WaitGroup
@@ -222,18 +225,17 @@ func (p *Probe) detach() error {
 	return errors.Join(errs...)
 }
 
-// Detach ends the programs. What is in the ring can still be read.
 func (p *Probe) Detach() error { return p.detach() }
 
-// Close takes everything back from the kernel.
+// Close detaches the programs and releases all kernel resources.
 func (p *Probe) Close() error {
 	err := errors.Join(p.detach(), p.Events.Close())
-	p.kernel.Close()
+	p.collection.Close()
 	return err
 }
 
-// Iterate has an iterator go through what there is. What it finds comes as events. It does
-// nothing for other programs, or for one that is missing.
+// Iterate runs the named iterator program once; its output arrives as events. It
+// does nothing if program is not an attached iterator.
 func (p *Probe) Iterate(program string) error {
 	if i := p.iterators[program]; i != nil {
 		return iterate(i)
@@ -244,39 +246,40 @@ func (p *Probe) Iterate(program string) error {
 func iterate(i *link.Iter) error {
 	f, err := i.Open()
 	if err != nil {
-		return fmt.Errorf("run an iterator: %w", err)
+		return fmt.Errorf("open iterator: %w", err)
 	}
 	_, err = io.Copy(io.Discard, f)
 	return errors.Join(err, f.Close())
 }
 
-// shiftVariable has what trivet_weight is made of, see modules/include/trivet.h.
+// shiftVariable is the sampling exponent declared in modules/include/trivet.h.
 const shiftVariable = "trivet_shift"
 
-// Sample has the programs write one of 2^shift events.
+// Sample makes the programs emit one in 2^shift events.
 func (p *Probe) Sample(shift uint32) error {
-	return p.kernel.Variables[shiftVariable].Set(shift)
+	return p.collection.Variables[shiftVariable].Set(shift)
 }
 
-// RunTime returns how long the programs have run. It only grows while the kernel measures that,
-// see [ebpf.EnableStats].
+// RunTime returns the total run time of the programs. It advances only while BPF
+// statistics are enabled; see [ebpf.EnableStats].
 func (p *Probe) RunTime() (sum time.Duration, err error) {
-	for _, program := range p.kernel.Programs {
+	for _, program := range p.collection.Programs {
 		s, err := program.Stats()
 		if err != nil {
-			return 0, fmt.Errorf("ask the kernel how long programs have run: %w", err)
+			return 0, fmt.Errorf("read BPF program statistics: %w", err)
 		}
 		sum += s.Runtime
 	}
 	return sum, nil
 }
 
-// Counts returns what the programs have counted.
-func (p *Probe) Counts() (Counts, error) { return Counter{p.kernel.Maps[countsMap]}.Counts() }
+// Counts returns the current event counts.
+func (p *Probe) Counts() (Counts, error) { return Counter{p.collection.Maps[countsMap]}.Counts() }
 
-// CounterID names the counter of the programs to other processes, for OpenCounter.
+// CounterID returns the ID of the counter map, which another process can pass to
+// [OpenCounter].
 func (p *Probe) CounterID() (uint32, error) {
-	info, err := p.kernel.Maps[countsMap].Info()
+	info, err := p.collection.Maps[countsMap].Info()
 	if err != nil {
 		return 0, err
 	}
@@ -284,29 +287,29 @@ func (p *Probe) CounterID() (uint32, error) {
 	return uint32(id), nil
 }
 
-// Counter is where the programs of a module count. It stays when they are gone. That of no module
-// has counted nothing.
+// A Counter is a handle to a module's counter map. It remains readable after the
+// programs are unloaded. The zero value reports zero counts.
 type Counter struct{ counts *ebpf.Map }
 
-// OpenCounter opens that of a module in another process. The caller closes it.
+// OpenCounter opens the counter map with the given ID. The caller must close it.
 func OpenCounter(id uint32) (Counter, error) {
 	m, err := ebpf.NewMapFromID(ebpf.MapID(id))
 	return Counter{m}, err
 }
 
-// Close gives the counter back.
+// Close releases the map.
 func (c Counter) Close() error { return c.counts.Close() }
 
-// Counts returns what has been counted.
+// Counts returns the event counts summed over all CPUs.
 func (c Counter) Counts() (sum Counts, err error) {
 	if c.counts == nil {
 		return sum, nil
 	}
-	var each []Counts
-	if err := c.counts.Lookup(uint32(0), &each); err != nil {
-		return sum, fmt.Errorf("read what the programs have counted: %w", err)
+	var perCPU []Counts
+	if err := c.counts.Lookup(uint32(0), &perCPU); err != nil {
+		return sum, fmt.Errorf("read event counters: %w", err)
 	}
-	for _, c := range each {
+	for _, c := range perCPU {
 		sum.Produced += c.Produced
 		sum.Dropped += c.Dropped
 	}

@@ -21,18 +21,18 @@ import (
 	"trivet/node/module/symbols"
 )
 
-func needRoot(t *testing.T) {
+func requireRoot(t *testing.T) {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("loading BPF programs needs root")
+		t.Skip("loading BPF programs requires root")
 	}
 }
 
-// watch runs a module of ours while do does something, and returns its rows. All events
-// have to be accounted for.
-func watch(t *testing.T, name string, do func()) (rows []map[string]any) {
+// collectRows runs a built-in module while action executes and returns its rows. It
+// fails the test if any event is lost.
+func collectRows(t *testing.T, name string, action func()) (rows []map[string]any) {
 	t.Helper()
-	needRoot(t)
+	requireRoot(t)
 	b, err := modules.Bundle(name)
 	if err != nil {
 		t.Fatal(err)
@@ -49,13 +49,13 @@ func watch(t *testing.T, name string, do func()) (rows []map[string]any) {
 	if err := p.Attach(); err != nil {
 		t.Fatal(err)
 	}
-	do()
+	action()
 	if err := p.Detach(); err != nil {
 		t.Fatal(err)
 	}
 	layout := row.NewLayout(b.Manifest)
 	layout.Symbols = symbols.New()
-	p.Events.SetDeadline(time.Unix(1, 0)) // what is there
+	p.Events.SetDeadline(time.Unix(1, 0)) // drain without blocking
 	for {
 		r, err := p.Events.Read()
 		if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -65,7 +65,7 @@ func watch(t *testing.T, name string, do func()) (rows []map[string]any) {
 			t.Fatal(err)
 		}
 		if len(r.RawSample) != layout.Size {
-			t.Fatalf("an event has %d bytes, a row %d", len(r.RawSample), layout.Size)
+			t.Fatalf("event size = %d, want %d", len(r.RawSample), layout.Size)
 		}
 		named := make(map[string]any)
 		for i, v := range layout.Values(r.RawSample, row.Now()) {
@@ -74,23 +74,24 @@ func watch(t *testing.T, name string, do func()) (rows []map[string]any) {
 		rows = append(rows, named)
 	}
 	if counts, err := p.Counts(); err != nil || counts.Produced != uint64(len(rows)) || counts.Dropped != 0 {
-		t.Errorf("%d events came, counted %+v, %v", len(rows), counts, err)
+		t.Errorf("read %d events, but Counts() = %+v, %v", len(rows), counts, err)
 	}
 	return rows
 }
 
-// find returns the one row with a value, without its times, which have to be sensible.
-func find(t *testing.T, rows []map[string]any, column string, value any) map[string]any {
+// findRow returns the first row whose column equals value. It checks that the time
+// columns are plausible and removes them.
+func findRow(t *testing.T, rows []map[string]any, column string, value any) map[string]any {
 	t.Helper()
 	for _, r := range rows {
 		if r[column] != value {
 			continue
 		}
 		if when := r["when"].(time.Time); time.Since(when).Abs() > time.Minute {
-			t.Errorf("it was %s", when)
+			t.Errorf("when = %s, want a recent time", when)
 		}
 		if took, ok := r["took"].(time.Duration); ok && (took <= 0 || took > time.Minute) {
-			t.Errorf("it took %s", took)
+			t.Errorf("took = %s, want between 0 and 1m", took)
 		}
 		delete(r, "when")
 		delete(r, "took")
@@ -100,10 +101,9 @@ func find(t *testing.T, rows []map[string]any, column string, value any) map[str
 	return nil
 }
 
-// TestExecutions: a program that is started comes as a row.
-func TestExecutions(t *testing.T) {
+func TestExecSnoop(t *testing.T) {
 	cmd := exec.Command("/bin/true", "some", "thing")
-	rows := watch(t, "exec-snoop", func() {
+	rows := collectRows(t, "exec-snoop", func() {
 		if err := cmd.Run(); err != nil {
 			t.Fatal(err)
 		}
@@ -111,13 +111,13 @@ func TestExecutions(t *testing.T) {
 	pid := uint64(cmd.Process.Pid)
 	if diff := cmp.Diff(map[string]any{
 		"pid": pid, "parent": uint64(os.Getpid()), "user": uint64(0), "command": "true", "path": "/bin/true", "arguments": "/bin/true some thing",
-	}, find(t, rows, "pid", pid)); diff != "" {
+	}, findRow(t, rows, "pid", pid)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
 
-// TestConnections: one that is answered and one that is refused.
-func TestConnections(t *testing.T) {
+// TestTCPConnect covers an accepted and a refused connection.
+func TestTCPConnect(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		ln, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
 		if err != nil {
@@ -125,7 +125,7 @@ func TestConnections(t *testing.T) {
 		}
 		to := ln.Addr().(*net.TCPAddr).AddrPort()
 		var from netip.AddrPort
-		rows := watch(t, "tcp-connect", func() {
+		rows := collectRows(t, "tcp-connect", func() {
 			conn, err := net.Dial("tcp", to.String())
 			if err != nil {
 				t.Fatal(err)
@@ -135,26 +135,26 @@ func TestConnections(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := net.Dial("tcp", to.String()); err == nil {
-				t.Fatal("nobody listens, and answers")
+				t.Fatal("Dial() to a closed listener succeeded")
 			}
 		})
 		want := map[string]any{
 			"pid": uint64(os.Getpid()), "from": from.Addr(), "to": to.Addr(), "fromPort": uint64(from.Port()), "toPort": uint64(to.Port()), "ok": true,
 		}
 		same := cmp.Comparer(func(a, b netip.Addr) bool { return a == b })
-		got := find(t, rows, "fromPort", want["fromPort"])
-		delete(got, "command") // that of a thread
+		got := findRow(t, rows, "fromPort", want["fromPort"])
+		delete(got, "command") // depends on the thread
 		if diff := cmp.Diff(want, got, same); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}
 		rows = slices.DeleteFunc(rows, func(r map[string]any) bool { return r["ok"] == true })
-		if got := find(t, rows, "toPort", want["toPort"]); got["to"] != to.Addr() || got["fromPort"] == uint64(0) {
-			t.Errorf("refused: %v", got)
+		if got := findRow(t, rows, "toPort", want["toPort"]); got["to"] != to.Addr() || got["fromPort"] == uint64(0) {
+			t.Errorf("unexpected row for the refused connection: %v", got)
 		}
 	}
 }
 
-// busyUntil keeps a CPU busy in a function that has a name.
+// busyUntil spins in a function that the profile can identify by name.
 //
 //go:noinline
 func busyUntil(end time.Time) (n int) {
@@ -164,43 +164,43 @@ func busyUntil(end time.Time) (n int) {
 	return n
 }
 
-// TestProfile: who is busy is seen, by name.
-func TestProfile(t *testing.T) {
-	rows := watch(t, "cpu-profile", func() { busyUntil(time.Now().Add(500 * time.Millisecond)) })
-	mine, inKernel := 0, 0
+func TestCPUProfile(t *testing.T) {
+	rows := collectRows(t, "cpu-profile", func() { busyUntil(time.Now().Add(500 * time.Millisecond)) })
+	inTest, inKernel := 0, 0
 	for _, r := range rows {
 		if r["pid"] == uint64(os.Getpid()) && strings.Contains(r["user"].(string), ";trivet/node/module/ebpf.busyUntil") {
-			mine++
+			inTest++
 		}
 		if k := r["kernel"].(string); k != "" && !strings.Contains(k, "0x") {
 			inKernel++
 		}
 	}
-	if mine == 0 {
-		t.Errorf("of %d samples none is of the test: %v", len(rows), rows[:min(5, len(rows))])
+	if inTest == 0 {
+		t.Errorf("none of %d samples contains busyUntil: %v", len(rows), rows[:min(5, len(rows))])
 	}
-	t.Logf("%d samples, %d of the test, %d in the kernel", len(rows), mine, inKernel)
+	t.Logf("%d samples, %d in busyUntil, %d in the kernel", len(rows), inTest, inKernel)
 }
 
 //go:embed testdata/bad.o
-var bad []byte
+var badObject []byte
 
-// with makes a module of programs in bad.o.
-func with(programs ...modbundle.Program) *modbundle.Bundle {
+// badModule returns a module with the given programs from bad.o.
+func badModule(programs ...modbundle.Program) *modbundle.Bundle {
 	return &modbundle.Bundle{
 		Manifest: &modbundle.Manifest{Name: "bad", Events: "events", Programs: programs, Privileged: true},
-		Objects:  map[string][]byte{modbundle.AnyArchitecture: bad},
+		Objects:  map[string][]byte{modbundle.AnyArchitecture: badObject},
 	}
 }
 
-// TestRefusals: each has its class and names the program, and leaves nothing in the kernel.
+// TestRefusals checks the reason and program name of load and attach errors. Every
+// supported kernel rejects these cases.
 func TestRefusals(t *testing.T) {
-	needRoot(t)
+	requireRoot(t)
 	l := NewLoader()
 	for _, c := range []struct {
-		program modbundle.Program
-		want    string
-		says    string
+		program  modbundle.Program
+		want     string
+		wantText string
 	}{
 		{modbundle.Program{Name: "reads_nothing", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid mem access"},
 		{modbundle.Program{Name: "reads_beyond", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid access to map value"},
@@ -215,18 +215,18 @@ func TestRefusals(t *testing.T) {
 		{modbundle.Program{Name: "missing", Attach: modbundle.Tracepoint, Target: "sched/sched_process_exec"}, ReasonDamaged, "missing"},
 	} {
 		t.Run(c.program.Name+" at "+c.program.Target, func(t *testing.T) {
-			p, err := l.Load(with(c.program))
+			p, err := l.Load(badModule(c.program))
 			if err == nil {
 				err = p.Attach()
 				if err2 := p.Close(); err2 != nil {
 					t.Error(err2)
 				}
 			}
-			if p := errs.From(err).Meta[metaProgram]; errs.Reason(err) != c.want || !strings.Contains(err.Error(), c.says) || p != "" && p != c.program.Name {
-				t.Errorf("%v\nwant %q, with %q", err, c.want, c.says)
+			if p := errs.From(err).Meta[metaProgram]; errs.Reason(err) != c.want || !strings.Contains(err.Error(), c.wantText) || p != "" && p != c.program.Name {
+				t.Errorf("error = %v\nwant reason %q and text %q", err, c.want, c.wantText)
 			}
 			if len(err.Error()) > 4000 {
-				t.Errorf("people get %d bytes to read", len(err.Error()))
+				t.Errorf("error has %d bytes, want at most 4000", len(err.Error()))
 			}
 		})
 	}

@@ -13,8 +13,8 @@ import (
 	"trivet/internal/errs"
 )
 
-// budgetEvery is the time over which a module's costs are looked at. Tests change it.
-var budgetEvery = 10 * time.Second
+// budgetWindow is the time over which a module's costs are looked at. Tests change it.
+var budgetWindow = 10 * time.Second
 
 // ReasonBudget: a module cost its node more than its manifest allows.
 const ReasonBudget = "MODULE_OVER_BUDGET"
@@ -65,15 +65,15 @@ func (b *budget) costs() (c costs, err error) {
 		}
 		c.cpu = time.Duration(own.Utime.Nano()+own.Stime.Nano()) + inKernel
 	}
-	l := b.i.Counters()
-	c.produced, c.lost = l.Produced, l.Dropped+l.Failed
+	counters := b.i.Counters()
+	c.produced, c.lost = counters.Produced, counters.Dropped+counters.Failed
 	return c, nil
 }
 
 // check returns an error when the module has cost too much since it was looked at last.
 func (b *budget) check() error {
 	took := time.Since(b.since)
-	if took < budgetEvery {
+	if took < budgetWindow {
 		return nil
 	}
 	now, err := b.costs()

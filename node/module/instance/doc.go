@@ -1,13 +1,12 @@
-// Package instance runs one module on this node: events come from the kernel (package
-// probe), a guest makes rows of them (package guest) or they are the rows, and a sink takes
-// these.
+// Package instance runs one module in the current process. It reads events from the
+// module's eBPF programs, converts them to rows, optionally through a WASM guest,
+// and passes the rows to a sink.
 //
-// # The ledger
+// # Event counters
 //
-// No event disappears without being counted. What the programs have produced is, at any
-// time,
+// Every event is accounted for. At any time,
 //
-//	Produced = Full + Broken + Used + (what is on its way)
+//	Produced = Dropped + Failed + Processed + (events in flight)
 //
-// and after Stop nothing is on its way. All numbers only grow.
+// and no events are in flight after Stop. Counters never decrease.
 package instance

@@ -28,8 +28,9 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 //go:embed testdata/burst.o
 var object []byte
 
-// module makes one of burst.o whose guest, if any, is one of package guest's tests.
-func module(t *testing.T, wasm, function string, columns ...modbundle.Type) *modbundle.Bundle {
+// burstModule returns a module built from burst.o and, optionally, a guest from the
+// test data of package wasm.
+func burstModule(t *testing.T, wasm, function string, columns ...modbundle.Type) *modbundle.Bundle {
 	t.Helper()
 	b := &modbundle.Bundle{
 		Manifest: &modbundle.Manifest{
@@ -56,7 +57,7 @@ func module(t *testing.T, wasm, function string, columns ...modbundle.Type) *mod
 func start(t *testing.T, b *modbundle.Bundle, sink func([]byte)) *Instance {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("loading BPF programs needs root")
+		t.Skip("loading BPF programs requires root")
 	}
 	i, err := Start(t.Context(), Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: sink, Log: func(string) {}})
 	if err != nil {
@@ -66,7 +67,7 @@ func start(t *testing.T, b *modbundle.Bundle, sink func([]byte)) *Instance {
 	return i
 }
 
-// burst starts a program with a name that has events written.
+// burst executes a program with the given name, which triggers events in burst.o.
 func burst(t *testing.T, name string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), name)
@@ -90,57 +91,56 @@ func burst(t *testing.T, name string) {
 	}
 }
 
-// exact checks that every event is accounted for.
-func exact(t *testing.T, l Counters, rows uint64) {
+// checkCounters verifies that every event and row is accounted for.
+func checkCounters(t *testing.T, counters Counters, rows uint64) {
 	t.Helper()
-	if l.Produced != l.Dropped+l.Failed+l.Processed || l.Rows != rows {
-		t.Errorf("the ledger is not exact: %+v; the sink got %d rows", l, rows)
+	if counters.Produced != counters.Dropped+counters.Failed+counters.Processed || counters.Rows != rows {
+		t.Errorf("counters %+v do not add up; sink received %d rows", counters, rows)
 	}
 }
 
-// TestEveryEventIsCounted, also when there are far more than anybody can use.
 func TestEveryEventIsCounted(t *testing.T) {
 	for _, c := range []struct {
 		name, wasm string
 		columns    []modbundle.Type
 		burst      string
 		events     uint64
-		// rows are how many come of an event.
+		// rows is the number of rows per event.
 		rows float64
 	}{
-		{"events are rows", "", []modbundle.Type{"u32", "u32"}, "burst-3", 1000, 1},
-		{"a guest", "rows.wasm", []modbundle.Type{"u64", "u64"}, "burst-3", 1000, 0.5},
+		{"no guest", "", []modbundle.Type{"u32", "u32"}, "burst-3", 1000, 1},
+		{"guest", "rows.wasm", []modbundle.Type{"u64", "u64"}, "burst-3", 1000, 0.5},
 		{"overload", "", []modbundle.Type{"u32", "u32"}, "burst-6", 1_000_000, 1},
-		{"overload of a guest", "rows.wasm", []modbundle.Type{"u64", "u64"}, "burst-6", 1_000_000, 0.5},
-		{"rows of another size", "", []modbundle.Type{"u64", "u64"}, "burst-3", 1000, 0},
+		{"overload with guest", "rows.wasm", []modbundle.Type{"u64", "u64"}, "burst-6", 1_000_000, 0.5},
+		{"wrong row size", "", []modbundle.Type{"u64", "u64"}, "burst-3", 1000, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var rows atomic.Uint64
-			b := module(t, c.wasm, "", c.columns...)
+			b := burstModule(t, c.wasm, "", c.columns...)
 			_, size := b.Manifest.Offsets()
 			i := start(t, b, func(b []byte) { rows.Add(uint64(len(b) / size)) })
 			burst(t, c.burst)
 			if err := i.Stop(); err != nil {
 				t.Fatal(err)
 			}
-			l := i.Counters()
-			exact(t, l, rows.Load())
-			if l.Produced != c.events || c.events == 1000 && l.Dropped > 0 {
-				t.Errorf("%+v, want %d events", l, c.events)
+			counters := i.Counters()
+			checkCounters(t, counters, rows.Load())
+			if counters.Produced != c.events || c.events == 1000 && counters.Dropped > 0 {
+				t.Errorf("Counters() = %+v, want %d events", counters, c.events)
 			}
-			if c.name == "overload" && l.Dropped == 0 {
-				t.Errorf("nothing was lost: %+v", l)
+			if c.name == "overload" && counters.Dropped == 0 {
+				t.Errorf("Counters() = %+v, want dropped events", counters)
 			}
-			if c.rows == 0 && l.Failed != c.events || c.rows == 1 && l.Rows != l.Processed || c.events == 1000 && float64(l.Rows) != c.rows*1000 {
-				t.Errorf("%+v", l)
+			if c.rows == 0 && counters.Failed != c.events || c.rows == 1 && counters.Rows != counters.Processed || c.events == 1000 && float64(counters.Rows) != c.rows*1000 {
+				t.Errorf("%+v", counters)
 			}
 		})
 	}
 }
 
-// TestPublishedGuest: the WebAssembly half of a published module, as it is in there.
-func TestPublishedGuest(t *testing.T) {
-	b := module(t, "text.wasm", "quote", "text[16]")
+// TestTricorderGuest runs the unmodified guest of a Tricorder module.
+func TestTricorderGuest(t *testing.T) {
+	b := burstModule(t, "text.wasm", "quote", "text[16]")
 	var err error
 	if b.Tricorder, err = proto.Marshal(&published.Module{Wasm: &modulewasm.Program{Code: b.Wasm}}); err != nil {
 		t.Fatal(err)
@@ -155,17 +155,16 @@ func TestPublishedGuest(t *testing.T) {
 	if err := i.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	exact(t, i.Counters(), uint64(len(got)))
-	// The events contain zeros, where published texts end; the number 0x01010101 would not.
+	checkCounters(t, i.Counters(), uint64(len(got)))
+	// Each text is truncated at the event's first zero byte.
 	if len(got) != 1000 || got[0] != `"` || got[65] != `"A` {
-		t.Errorf("%d texts, among them %q", len(got), got[:min(len(got), 70)])
+		t.Errorf("got %d rows starting with %q, want 1000 quoted events", len(got), got[:min(len(got), 70)])
 	}
 }
 
-// TestGuestThatAlwaysFails is not given events for ever, and nothing of it stays.
-func TestGuestThatAlwaysFails(t *testing.T) {
-	b := module(t, "rows.wasm", "", "u64", "text[5]") // rows of 16 bytes, so that they fit, ...
-	b.Manifest.Columns[1].Type = "text[9]"            // ... and of 24, so that they do not
+func TestRepeatedGuestFailuresStopInstance(t *testing.T) {
+	b := burstModule(t, "rows.wasm", "", "u64", "text[5]")
+	b.Manifest.Columns[1].Type = "text[9]" // 24-byte rows, but the guest writes 16-byte rows
 	i := start(t, b, func([]byte) {})
 	for ended := false; !ended; {
 		burst(t, "burst-3")
@@ -176,28 +175,27 @@ func TestGuestThatAlwaysFails(t *testing.T) {
 		}
 	}
 	if err := i.Err(); err == nil || !strings.Contains(err.Error(), "failed 10 times") {
-		t.Errorf("it has ended with %v", err)
+		t.Errorf("Err() = %v", err)
 	}
-	exact(t, i.Counters(), i.Counters().Rows)
+	checkCounters(t, i.Counters(), i.Counters().Rows)
 }
 
-func TestStartThatFailsLeavesNothing(t *testing.T) {
+func TestStartRejectsWrongABI(t *testing.T) {
 	if os.Getuid() != 0 {
-		t.Skip("loading BPF programs needs root")
+		t.Skip("loading BPF programs requires root")
 	}
-	b := module(t, "text.wasm", "", "u64", "u64")
+	b := burstModule(t, "text.wasm", "", "u64", "u64")
 	_, err := Start(context.Background(), Config{Bundle: b, Loader: ebpf.NewLoader(), Log: func(string) {}})
 	if err == nil || !strings.Contains(err.Error(), "trivet_abi") {
-		t.Errorf("a guest with another interface: %v", err)
+		t.Errorf("Start() = %v, want an error about trivet_abi", err)
 	}
 }
 
-// TestBudgets: a module that costs too much is taken away, and says why.
 func TestBudgets(t *testing.T) {
-	defer func(d time.Duration) { budgetEvery = d }(budgetEvery)
-	budgetEvery = 200 * time.Millisecond
+	defer func(d time.Duration) { budgetWindow = d }(budgetWindow)
+	budgetWindow = 200 * time.Millisecond
 	for name, budget := range map[string]modbundle.Budget{"% of its events": {Lost: 1}, "% of a CPU": {CPU: 1}} {
-		b := module(t, "", "", "u32", "u32")
+		b := burstModule(t, "", "", "u32", "u32")
 		b.Manifest.Budget = budget
 		i := start(t, b, func([]byte) {})
 		for over := false; !over; {
@@ -209,27 +207,27 @@ func TestBudgets(t *testing.T) {
 			}
 		}
 		if err := i.Err(); errs.Reason(err) != ReasonBudget || !strings.Contains(err.Error(), name) {
-			t.Errorf("%+v: %v", budget, err)
+			t.Errorf("budget %+v: Err() = %v, want an over-budget error", budget, err)
 		}
-		exact(t, i.Counters(), i.Counters().Rows)
+		checkCounters(t, i.Counters(), i.Counters().Rows)
 	}
 }
 
-// TestSampling: under overload, events stand for several.
+// TestSampling checks that the sampling weight rises under overload.
 func TestSampling(t *testing.T) {
-	b := module(t, "", "", "u32", "u32")
+	b := burstModule(t, "", "", "u32", "u32")
 	b.Manifest.Sample = true
-	var most atomic.Uint32
+	var maxWeight atomic.Uint32
 	i := start(t, b, func(rows []byte) {
 		for ; len(rows) > 0; rows = rows[8:] {
-			most.Store(max(most.Load(), binary.NativeEndian.Uint32(rows[4:])))
+			maxWeight.Store(max(maxWeight.Load(), binary.NativeEndian.Uint32(rows[4:])))
 		}
 	})
-	for most.Load() < 2 {
+	for maxWeight.Load() < 2 {
 		burst(t, "burst-w")
 	}
 	if err := i.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	exact(t, i.Counters(), i.Counters().Rows)
+	checkCounters(t, i.Counters(), i.Counters().Rows)
 }

@@ -9,111 +9,113 @@ import (
 	"trivet/node/module/wasm"
 )
 
-// maker makes rows of events.
-type maker interface {
-	// put adds an event to what flush uses; false: there is no room. After a flush there
-	// is, or the event is too large for good.
+// A converter turns events into rows.
+type converter interface {
+	// put buffers an event and reports whether it fit. An event that does not fit
+	// directly after a flush is too large.
 	put(event []byte) bool
-	// flush makes rows of all events. lost are those of which it could not.
+	// flush converts the buffered events and returns the number that failed.
 	flush(ctx context.Context, emit func(rows []byte)) (lost int, err error)
 	// tick is called about once a second.
 	tick(ctx context.Context, emit func(rows []byte)) error
 	close() error
 }
 
-// plain is for modules without a guest: events are rows.
-type plain struct {
-	size int
-	rows []byte
-	odd  int // events of another size
+// passthrough is the converter for modules without a guest, whose events are
+// already rows.
+type passthrough struct {
+	size      int
+	rows      []byte
+	wrongSize int // number of events with the wrong size
 }
 
-// plainRoom is how many bytes of rows are handed on at once.
-const plainRoom = 64 << 10
+// batchBytes is the size of the passthrough buffer.
+const batchBytes = 64 << 10
 
-func (p *plain) put(event []byte) bool {
-	if len(p.rows) > 0 && len(p.rows)+p.size > plainRoom {
+func (p *passthrough) put(event []byte) bool {
+	if len(p.rows) > 0 && len(p.rows)+p.size > batchBytes {
 		return false
 	}
-	// The ring may have rounded the size up.
+	// Allow for trailing padding.
 	if len(event) < p.size || len(event) >= p.size+8 {
-		p.odd++
+		p.wrongSize++
 		return true
 	}
 	p.rows = append(p.rows, event[:p.size]...)
 	return true
 }
 
-func (p *plain) flush(_ context.Context, emit func([]byte)) (lost int, err error) {
+func (p *passthrough) flush(_ context.Context, emit func([]byte)) (lost int, err error) {
 	if len(p.rows) > 0 {
 		emit(p.rows)
 	}
-	if lost = p.odd; lost > 0 {
-		err = fmt.Errorf("the columns of a row have %d bytes, and %d events others", p.size, lost)
+	if lost = p.wrongSize; lost > 0 {
+		err = fmt.Errorf("columns describe a %d-byte row, but %d events had a different size", p.size, lost)
 	}
-	p.rows, p.odd = p.rows[:0], 0
+	p.rows, p.wrongSize = p.rows[:0], 0
 	return lost, err
 }
 
-func (*plain) tick(context.Context, func([]byte)) error { return nil }
-func (*plain) close() error                             { return nil }
+func (*passthrough) tick(context.Context, func([]byte)) error { return nil }
+func (*passthrough) close() error                             { return nil }
 
-// rows is a guest with our interface.
-type rows struct {
+// batchConverter runs a guest that implements trivet's batch ABI.
+type batchConverter struct {
 	*wasm.Guest
 	size int
 }
 
-func (r rows) put(event []byte) bool { return r.Put(event) }
-func (r rows) close() error          { return r.Close() }
+func (r batchConverter) put(event []byte) bool { return r.Put(event) }
+func (r batchConverter) close() error          { return r.Close() }
 
-func (r rows) flush(ctx context.Context, emit func([]byte)) (int, error) {
-	var odd error
-	lost, err := r.Flush(ctx, r.whole(emit, &odd))
-	return lost, errors.Join(err, odd)
+func (r batchConverter) flush(ctx context.Context, emit func([]byte)) (int, error) {
+	var sizeErr error
+	lost, err := r.Flush(ctx, r.wholeRows(emit, &sizeErr))
+	return lost, errors.Join(err, sizeErr)
 }
 
-func (r rows) tick(ctx context.Context, emit func([]byte)) error {
-	var odd error
-	return errors.Join(r.Tick(ctx, r.whole(emit, &odd)), odd)
+func (r batchConverter) tick(ctx context.Context, emit func([]byte)) error {
+	var sizeErr error
+	return errors.Join(r.Tick(ctx, r.wholeRows(emit, &sizeErr)), sizeErr)
 }
 
-// whole passes on only whole rows.
-func (r rows) whole(emit func([]byte), odd *error) func([]byte) {
+// wholeRows wraps emit to discard output that is not a multiple of the row size,
+// recording the error in sizeErr.
+func (r batchConverter) wholeRows(emit func([]byte), sizeErr *error) func([]byte) {
 	return func(b []byte) {
 		if len(b)%r.size != 0 {
-			*odd = fmt.Errorf("the guest has written %d bytes, which are no rows of %d", len(b), r.size)
+			*sizeErr = fmt.Errorf("guest wrote %d bytes, not a multiple of the row size %d", len(b), r.size)
 			return
 		}
 		emit(b)
 	}
 }
 
-// texts is a guest with the interface of published modules.
-type texts struct {
+// textConverter runs a guest that implements the Tricorder ABI.
+type textConverter struct {
 	program  *wasm.Program
 	function string
-	now      *wasm.Text
+	guest    *wasm.Text
 	size     int
 	events   [][]byte
 }
 
-// textEvents is how many events it takes at once.
+// textEvents is the number of events that a textConverter buffers.
 const textEvents = 64
 
-func (x *texts) put(event []byte) bool {
-	if len(x.events) == textEvents {
+func (c *textConverter) put(event []byte) bool {
+	if len(c.events) == textEvents {
 		return false
 	}
-	x.events = append(x.events, append([]byte(nil), event...))
+	c.events = append(c.events, append([]byte(nil), event...))
 	return true
 }
 
-func (x *texts) flush(ctx context.Context, emit func([]byte)) (lost int, err error) {
-	for _, event := range x.events {
-		text, err2 := x.now.Row(ctx, event)
-		if err2 == nil && len(text) > x.size {
-			err2 = fmt.Errorf("a row has %d bytes, its column %d", len(text), x.size)
+func (c *textConverter) flush(ctx context.Context, emit func([]byte)) (lost int, err error) {
+	for _, event := range c.events {
+		text, err2 := c.guest.Row(ctx, event)
+		if err2 == nil && len(text) > c.size {
+			err2 = fmt.Errorf("guest wrote %d bytes for a %d-byte column", len(text), c.size)
 		}
 		if err2 != nil {
 			lost++
@@ -121,35 +123,36 @@ func (x *texts) flush(ctx context.Context, emit func([]byte)) (lost int, err err
 			continue
 		}
 		if len(text) > 0 {
-			emit(append(text, make([]byte, x.size-len(text))...))
+			emit(append(text, make([]byte, c.size-len(text))...))
 		}
 	}
-	x.events = x.events[:0]
-	if x.now.Worn() {
-		fresh, err2 := x.program.StartText(ctx, x.function)
+	c.events = c.events[:0]
+	if c.guest.LowOnMemory() {
+		fresh, err2 := c.program.StartText(ctx, c.function)
 		if err2 != nil {
 			return lost, errors.Join(err, err2)
 		}
-		err = errors.Join(err, x.now.Close())
-		x.now = fresh
+		err = errors.Join(err, c.guest.Close())
+		c.guest = fresh
 	}
 	return lost, err
 }
 
-func (*texts) tick(context.Context, func([]byte)) error { return nil }
-func (x *texts) close() error                           { return x.now.Close() }
+func (*textConverter) tick(context.Context, func([]byte)) error { return nil }
+func (c *textConverter) close() error                           { return c.guest.Close() }
 
-// newMaker makes one for a module. program is nil if it has no guest.
-func newMaker(ctx context.Context, m *modbundle.Manifest, program *wasm.Program) (maker, error) {
+// newConverter returns the converter for a module. program is nil if the module has
+// no guest.
+func newConverter(ctx context.Context, m *modbundle.Manifest, program *wasm.Program) (converter, error) {
 	_, size := m.Offsets()
 	switch {
 	case program == nil:
-		return &plain{size: size}, nil
+		return &passthrough{size: size}, nil
 	case m.WasmFunction != "":
 		t, err := program.StartText(ctx, m.WasmFunction)
-		return &texts{program: program, function: m.WasmFunction, now: t, size: size}, err
+		return &textConverter{program: program, function: m.WasmFunction, guest: t, size: size}, err
 	default:
 		g, err := program.Start(ctx)
-		return rows{g, size}, err
+		return batchConverter{g, size}, err
 	}
 }

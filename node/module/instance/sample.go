@@ -3,36 +3,39 @@ package instance
 import "time"
 
 const (
-	// maxShift bounds sampling to one event of 1,024.
+	// maxShift limits sampling to one event in 1,024.
 	maxShift = 10
-	// calmFor is how long there must be few events before twice as many are taken.
-	calmFor = 5 * time.Second
+	// recoveryDelay is how long the backlog must stay small before the sampling rate
+	// doubles.
+	recoveryDelay = 5 * time.Second
 )
 
-// sampler has fewer events written while the ring fills faster than it is read.
+// A sampler lowers the sampling rate while the ring buffer fills faster than it
+// drains.
 type sampler struct {
 	shift uint32
-	// busy is when there was last much in the ring.
-	busy time.Time
+	// lastBusy is the last time that the backlog was large or the rate changed.
+	lastBusy time.Time
 }
 
-// adjust looks at the ring, and changes the rate if the module wants that.
+// adjust updates the sampling rate from the current backlog, if the module enables
+// sampling.
 func (s *sampler) adjust(i *Instance) error {
 	if !i.cfg.Bundle.Manifest.Sample {
 		return nil
 	}
-	waiting, size := i.probe.Events.AvailableBytes(), i.probe.Events.BufferSize()
+	backlog, size := i.probe.Events.AvailableBytes(), i.probe.Events.BufferSize()
 	switch {
-	case waiting > size/2 && s.shift < maxShift:
+	case backlog > size/2 && s.shift < maxShift:
 		s.shift++
-	case waiting > size/8:
-		s.busy = time.Now()
+	case backlog > size/8:
+		s.lastBusy = time.Now()
 		return nil
-	case s.shift > 0 && time.Since(s.busy) > calmFor:
+	case s.shift > 0 && time.Since(s.lastBusy) > recoveryDelay:
 		s.shift--
 	default:
 		return nil
 	}
-	s.busy = time.Now()
+	s.lastBusy = time.Now()
 	return i.probe.Sample(s.shift)
 }

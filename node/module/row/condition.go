@@ -18,35 +18,36 @@ import (
 	"trivet/internal/modbundle"
 )
 
-// ReasonCondition: a condition for rows is none, or the rows have no such column.
+// ReasonCondition means that a row filter is malformed or names an unknown column.
 const ReasonCondition = "BAD_CONDITION"
 
-// Condition is one that rows may have to fulfil, such as pid=12.
+// A Condition is a filter on one column, such as pid=12.
 type Condition struct {
 	column, operator, value string
 }
 
-// operators of conditions; the longest come first.
+// operators is ordered longest first, for prefix matching.
 var operators = []string{"!=", "=", "<", ">", "~"}
 
-// ParseCondition reads a condition: a column, an operator and a value. ~ has the value be a
-// regular expression that matches a part of what is in the column.
+// ParseCondition parses a column name followed by an operator and a value. With the
+// ~ operator, the value is an unanchored regular expression.
 func ParseCondition(text string) (Condition, error) {
-	if at := strings.IndexAny(text, "!=<>~"); at > 0 {
+	if index := strings.IndexAny(text, "!=<>~"); index > 0 {
 		for _, op := range operators {
-			if value, ok := strings.CutPrefix(text[at:], op); ok {
-				return Condition{strings.TrimSpace(text[:at]), op, strings.TrimSpace(value)}, nil
+			if value, ok := strings.CutPrefix(text[index:], op); ok {
+				return Condition{strings.TrimSpace(text[:index]), op, strings.TrimSpace(value)}, nil
 			}
 		}
 	}
-	return Condition{}, badCondition("%q is no condition", text).WithHint("a condition is a column, one of %s, and a value: pid=12", strings.Join(operators, " "))
+	return Condition{}, badCondition("invalid filter %q", text).WithHint("use a column, an operator (%s) and a value, for example pid=12", strings.Join(operators, " "))
 }
 
 func badCondition(format string, args ...any) *errs.Error {
 	return errs.New(codes.InvalidArgument, ReasonCondition, format, args...)
 }
 
-// Columns finds columns by name, in that order; no names: all.
+// Columns returns the indexes of the named columns, or of all columns if names is
+// empty.
 func (l *Layout) Columns(names []string) ([]int, error) {
 	out := make([]int, 0, len(l.columns))
 	if len(names) == 0 {
@@ -62,39 +63,39 @@ func (l *Layout) Columns(names []string) ([]int, error) {
 			for i, c := range l.columns {
 				all[i] = c.Name
 			}
-			return nil, badCondition("there is no column %q", name).WithHint("there are %s", strings.Join(all, ", "))
+			return nil, badCondition("unknown column %q", name).WithHint("available columns: %s", strings.Join(all, ", "))
 		}
 		out = append(out, i)
 	}
 	return out, nil
 }
 
-// Filter returns what says whether the values of a row fulfil all conditions.
+// Filter returns a function that reports whether a row satisfies all conditions.
 func (l *Layout) Filter(conditions []Condition) (func(values []any) bool, error) {
 	tests := make([]func([]any) bool, len(conditions))
 	for n, c := range conditions {
-		at, err := l.Columns([]string{c.column})
+		index, err := l.Columns([]string{c.column})
 		if err != nil {
 			return nil, err
 		}
-		test, err := c.test(l.columns[at[0]].Type)
+		test, err := c.compile(l.columns[index[0]].Type)
 		if err != nil {
 			return nil, badCondition("%s%s%s: %w", c.column, c.operator, c.value, err)
 		}
-		tests[n] = func(values []any) bool { return test(values[at[0]]) }
+		tests[n] = func(values []any) bool { return test(values[index[0]]) }
 	}
 	return func(values []any) bool {
 		return !slices.ContainsFunc(tests, func(test func([]any) bool) bool { return !test(values) })
 	}, nil
 }
 
-// test returns what a condition says of a value in its column.
-func (c Condition) test(t modbundle.Type) (func(any) bool, error) {
+// compile returns the condition as a predicate on values of type t.
+func (c Condition) compile(t modbundle.Type) (func(any) bool, error) {
 	if c.operator == "~" {
 		re, err := regexp.Compile(c.value)
 		return func(v any) bool { return re.MatchString(fmt.Sprint(v)) }, err
 	}
-	want, err := parse(t, c.value)
+	want, err := parseValue(t, c.value)
 	return func(v any) bool {
 		switch d := compare(v, want); c.operator {
 		case "=":
@@ -109,8 +110,8 @@ func (c Condition) test(t modbundle.Type) (func(any) bool, error) {
 	}, err
 }
 
-// parse reads a value as Values has those of a column.
-func parse(t modbundle.Type, s string) (any, error) {
+// parseValue parses s into the Go type that [Layout.Values] uses for t.
+func parseValue(t modbundle.Type, s string) (any, error) {
 	switch t {
 	case "u8", "u16", "u32", "u64":
 		return strconv.ParseUint(s, 0, 64)
@@ -127,13 +128,13 @@ func parse(t modbundle.Type, s string) (any, error) {
 	case "ip":
 		return netip.ParseAddr(s)
 	}
-	if of, _, _ := t.Array(); of == "bytes" {
+	if elem, _, _ := t.Array(); elem == "bytes" {
 		return hex.DecodeString(s)
 	}
 	return s, nil
 }
 
-// compare compares two values of one column.
+// compare compares two values of the same type.
 func compare(a, b any) int {
 	switch a := a.(type) {
 	case uint64:
@@ -153,7 +154,7 @@ func compare(a, b any) int {
 	case []byte:
 		return bytes.Compare(a, b.([]byte))
 	}
-	if a == b { // of truth there are only two
+	if a == b { // bool
 		return 0
 	}
 	return 1

@@ -37,12 +37,12 @@ func TestConditions(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		holds, err := l.Filter([]Condition{c})
+		matches, err := l.Filter([]Condition{c})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := holds(values); got != want {
-			t.Errorf("%s is %t", text, got)
+		if got := matches(values); got != want {
+			t.Errorf("filter %q matched = %t, want the opposite", text, got)
 		}
 	}
 	all := func(texts ...string) (func([]any) bool, error) {
@@ -56,11 +56,11 @@ func TestConditions(t *testing.T) {
 		}
 		return l.Filter(cs)
 	}
-	if holds, err := all("pid=12", "code=0"); err != nil || holds(values) {
-		t.Errorf("one of two conditions is enough, or %v", err)
+	if matches, err := all("pid=12", "code=0"); err != nil || matches(values) {
+		t.Errorf("row matched with only one of two conditions true (error: %v)", err)
 	}
-	if holds, err := all(); err != nil || !holds(values) {
-		t.Errorf("no condition is too much, or %v", err)
+	if matches, err := all(); err != nil || !matches(values) {
+		t.Errorf("row did not match an empty filter (error: %v)", err)
 	}
 	for _, text := range []string{"", "pid", "=12", "pid!12", "pid=twelve", "pid=-1", "none=1", "command~(", "took>3", "ok<x"} {
 		if _, err := all(text); errs.Reason(err) != ReasonCondition {

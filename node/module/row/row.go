@@ -1,4 +1,4 @@
-// Package row reads the rows of modules, which are C structs.
+// Package row decodes and filters module rows, which are laid out as C structs.
 package row
 
 import (
@@ -16,25 +16,25 @@ import (
 	"trivet/internal/modbundle"
 )
 
-// Layout is that of the rows of a module. It is safe for concurrent use.
+// A Layout decodes the rows of one module. It is safe for concurrent use.
 type Layout struct {
 	columns []modbundle.Column
 	offsets []int
-	// Size is that of a row, in bytes.
+	// Size is the row size in bytes.
 	Size int
-	// Symbols finds the names of functions in stacks; without it they are numbers.
+	// Symbols resolves stack addresses. If it is nil, they are formatted in
+	// hexadecimal.
 	Symbols Symbols
-	pid     int // place of the column that says whose the stacks are, or -1
+	pid     int // index of the pid column, or -1
 }
 
-// Symbols finds functions by their addresses.
+// Symbols resolves code addresses to function names.
 type Symbols interface {
-	// User returns the function of a process, Kernel one of the kernel.
 	User(pid uint32, address uint64) string
 	Kernel(address uint64) string
 }
 
-// NewLayout returns that of a module, whose manifest is valid.
+// NewLayout returns the row layout of a valid manifest.
 func NewLayout(m *modbundle.Manifest) *Layout {
 	offsets, size := m.Offsets()
 	return &Layout{
@@ -43,35 +43,35 @@ func NewLayout(m *modbundle.Manifest) *Layout {
 	}
 }
 
-// Clock turns the times of rows into those of people.
-type Clock struct{ start time.Time }
+// A Clock converts monotonic kernel timestamps to wall-clock time.
+type Clock struct{ boot time.Time }
 
-// Now returns a clock that is good until somebody sets the machine's.
+// Now returns a Clock that is accurate until the system time is next changed.
 func Now() Clock {
 	var t unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // cannot fail
 	return Clock{time.Now().Add(-time.Duration(t.Nano())).Round(0)}
 }
 
-// Values returns what is in a row, a value for each column: uint64, int64, float64, bool,
-// string, []byte, time.Time, time.Duration or netip.Addr. A stack is a string: functions,
-// the outermost first, with semicolons between them. The row must have Size bytes;
-// nothing of the result refers to it.
+// Values decodes a row of Size bytes into one value per column: uint64, int64,
+// float64, bool, string, []byte, time.Time, time.Duration or netip.Addr. A stack
+// becomes a string of semicolon-separated function names, outermost first. The
+// result does not alias row.
 func (l *Layout) Values(row []byte, c Clock) []any {
 	out := make([]any, len(l.columns))
 	for i, column := range l.columns {
 		from := row[l.offsets[i]:]
-		if of, n, _ := column.Type.Array(); of == modbundle.UserStack || of == modbundle.KernelStack {
-			out[i] = l.stack(row, of, from[:8*n])
+		if elem, n, _ := column.Type.Array(); elem == modbundle.UserStack || elem == modbundle.KernelStack {
+			out[i] = l.formatStack(row, elem, from[:8*n])
 			continue
 		}
-		out[i] = value(column.Type, from, c)
+		out[i] = decodeValue(column.Type, from, c)
 	}
 	return out
 }
 
-// stack returns a stack in one line.
-func (l *Layout) stack(row []byte, kind string, b []byte) string {
+// formatStack returns the stack in folded format.
+func (l *Layout) formatStack(row []byte, kind string, b []byte) string {
 	var names []string
 	for ; len(b) > 0; b = b[8:] {
 		address := binary.NativeEndian.Uint64(b)
@@ -92,7 +92,7 @@ func (l *Layout) stack(row []byte, kind string, b []byte) string {
 	return strings.Join(names, ";")
 }
 
-func value(t modbundle.Type, b []byte, c Clock) any {
+func decodeValue(t modbundle.Type, b []byte, c Clock) any {
 	switch t {
 	case "u8":
 		return uint64(b[0])
@@ -115,14 +115,14 @@ func value(t modbundle.Type, b []byte, c Clock) any {
 	case "bool":
 		return b[0] != 0
 	case "time":
-		return c.start.Add(time.Duration(binary.NativeEndian.Uint64(b)))
+		return c.boot.Add(time.Duration(binary.NativeEndian.Uint64(b)))
 	case "duration":
 		return time.Duration(binary.NativeEndian.Uint64(b))
 	case "ip":
 		return netip.AddrFrom16([16]byte(b)).Unmap()
 	}
-	of, n, _ := t.Array()
-	if of == "bytes" {
+	elem, n, _ := t.Array()
+	if elem == "bytes" {
 		return bytes.Clone(b[:n])
 	}
 	text, _, _ := bytes.Cut(b[:n], []byte{0})

@@ -35,7 +35,7 @@ func TestValues(t *testing.T) {
 		{7: 0x40},
 	}, nil)
 	if len(row) != l.Size {
-		t.Fatalf("a row has %d bytes, the test's %d", l.Size, len(row))
+		t.Fatalf("Size = %d, want %d", l.Size, len(row))
 	}
 	start := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	want := []any{
@@ -45,7 +45,7 @@ func TestValues(t *testing.T) {
 		2.0,
 	}
 	got := l.Values(row, Clock{start})
-	clear(row) // which they must not refer to
+	clear(row) // the values must not alias the row
 	if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b netip.Addr) bool { return a == b })); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}

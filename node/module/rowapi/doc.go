@@ -1,10 +1,9 @@
-// Package rowapi serves trivet.row.v1.Rows on a node: people see the rows of its modules as
-// they are made, query those that are kept, and hear what has become of all events.
+// Package rowapi implements the trivet.row.v1.Rows service, through which users
+// watch and query a node's module rows and read its event counters.
 //
-// Who has a certificate of the role operator or debug may call; others do not get past the
-// handshake. Every call is in the log with its caller.
+// The TLS handshake admits only the operator and debug roles. Watches and queries
+// are logged with the caller's identity.
 //
-// Nobody waits for a reader. One that is too slow misses rows and is told how many; events
-// that were lost before there were rows of them are told, too. Queries are bounded in time,
-// number, rows and bytes.
+// A slow reader never blocks a module: it misses rows and receives their count.
+// Queries are limited in concurrency, duration and result size.
 package rowapi

@@ -6,18 +6,18 @@ import (
 	"trivet/node/module/sink/sqlite"
 )
 
-// collector shows ledgers and the store's counters as metrics.
+// collector exports the event counters.
 type collector struct {
 	runs         *Runs
 	rows         *sqlite.Store
 	events, kept *prometheus.Desc
 }
 
-// Register adds metrics of what modules do.
+// Register registers the event metrics of the modules in runs.
 func Register(reg prometheus.Registerer, runs *Runs, rows *sqlite.Store) error {
 	return reg.Register(&collector{
 		runs: runs, rows: rows,
-		events: prometheus.NewDesc("trivet_node_modules_events_total", "Events of modules, by what became of them.", []string{"module", "fate"}, nil),
+		events: prometheus.NewDesc("trivet_node_modules_events_total", "Module events by outcome.", []string{"module", "fate"}, nil),
 		kept:   prometheus.NewDesc("trivet_node_modules_rows_total", "Rows of modules, by what became of them.", []string{"module", "fate"}, nil),
 	})
 }
@@ -27,14 +27,14 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) { out <- c.events; out
 
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
-	count := func(d *prometheus.Desc, n uint64, module, fate string) {
-		out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), module, fate)
+	count := func(d *prometheus.Desc, n uint64, module, outcome string) {
+		out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), module, outcome)
 	}
 	for _, name := range c.runs.names() {
-		l, _, _ := c.runs.Status(name)
-		count(c.events, l.Processed, name, "used")
-		count(c.events, l.Dropped, name, "full")
-		count(c.events, l.Failed, name, "broken")
+		counters, _, _ := c.runs.Status(name)
+		count(c.events, counters.Processed, name, "used")
+		count(c.events, counters.Dropped, name, "full")
+		count(c.events, counters.Failed, name, "broken")
 	}
 	for name, s := range c.rows.Stats() {
 		count(c.kept, s.Written, name, "written")

@@ -16,38 +16,38 @@ import (
 )
 
 const (
-	// queryTime is what a query may take, and queryRows and queryBytes what it may give.
-	queryTime  = 20 * time.Second
-	queryRows  = 100_000
-	queryBytes = 32 << 20
-	// maxSQL bounds the text of a query, in bytes.
+	// Limits on the duration and result of one query.
+	queryTimeout  = 20 * time.Second
+	maxQueryRows  = 100_000
+	maxQueryBytes = 32 << 20
+	// maxSQL limits the length of a query in bytes.
 	maxSQL = 64 << 10
 )
 
-// ReasonSlow: a query took too long.
+// ReasonSlow means that a query timed out.
 const ReasonSlow = "QUERY_TOO_SLOW"
 
-// errEnough ends a query that has given what it may.
-var errEnough = errors.New("enough")
+// errTruncated stops a query that has reached the result limit.
+var errTruncated = errors.New("enough")
 
-// Query implements the service.
+// Query runs a read-only SQL statement and streams the result.
 func (s *Service) Query(req *rowv1.QueryRequest, out grpc.ServerStreamingServer[rowv1.QueryResponse]) error {
 	return errs.Status(s.query(out.Context(), req, out.Send))
 }
 
 func (s *Service) query(ctx context.Context, req *rowv1.QueryRequest, send func(*rowv1.QueryResponse) error) error {
 	if n := len(req.GetSql()); n > maxSQL {
-		return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "the query has %d bytes, at most %d", n, maxSQL)
+		return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "query is %d bytes long, limit is %d", n, maxSQL)
 	}
-	leave, err := s.enter(ctx, s.queries, "query", req.GetSql())
+	release, err := s.admit(ctx, s.queries, "query", req.GetSql())
 	if err != nil {
 		return err
 	}
-	defer leave()
-	ctx, cancel := context.WithTimeoutCause(ctx, queryTime, errs.New(codes.DeadlineExceeded, ReasonSlow, "the query took longer than %s", queryTime).
-		WithHint("ask for less, as with a WHERE"))
+	defer release()
+	ctx, cancel := context.WithTimeoutCause(ctx, queryTimeout, errs.New(codes.DeadlineExceeded, ReasonSlow, "query timed out after %s", queryTimeout).
+		WithHint("narrow the query, for example with a WHERE clause"))
 	defer cancel()
-	most := cmp.Or(min(int(req.GetMaxRows()), queryRows), queryRows)
+	maxRows := cmp.Or(min(int(req.GetMaxRows()), maxQueryRows), maxQueryRows)
 	next, size, rows, bytes := new(rowv1.QueryResponse), 0, 0, 0
 	var modules []string
 	err = s.cfg.Rows.Query(ctx, req.GetSql(), func(names, tables []string) error {
@@ -57,9 +57,9 @@ func (s *Service) query(ctx context.Context, req *rowv1.QueryRequest, send func(
 		}
 		return nil
 	}, func(values []any) error {
-		if rows == most || bytes >= queryBytes {
+		if rows == maxRows || bytes >= maxQueryBytes {
 			next.More = true
-			return errEnough
+			return errTruncated
 		}
 		m := rowvalue.EncodeRow(values)
 		next.Rows = append(next.Rows, m)
@@ -72,7 +72,7 @@ func (s *Service) query(ctx context.Context, req *rowv1.QueryRequest, send func(
 		next, size = new(rowv1.QueryResponse), 0
 		return send(full)
 	})
-	if err != nil && !errors.Is(err, errEnough) {
+	if err != nil && !errors.Is(err, errTruncated) {
 		return err
 	}
 	gaps, err := s.cfg.Rows.Gaps(ctx, modules)

@@ -36,8 +36,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const module = "counter"
 
-// rig is a node whose modules do what the test says.
-type rig struct {
+// fixture runs a Service with fake modules.
+type fixture struct {
 	t       *testing.T
 	ca      *pki.CA
 	address string
@@ -45,9 +45,9 @@ type rig struct {
 	runs    Runs
 }
 
-func newRig(t *testing.T) *rig {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	r := &rig{t: t}
+	r := &fixture{t: t}
 	var err error
 	if r.ca, err = pki.InitCA(t.TempDir(), "test", time.Now()); err != nil {
 		t.Fatal(err)
@@ -61,21 +61,21 @@ func newRig(t *testing.T) *rig {
 	}
 	r.address = ln.Addr().String()
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
+	done := make(chan error, 1)
 	certs := r.identity(pki.RoleNode, "node-1")
 	go func() {
-		ended <- New(Config{Rows: r.rows, Runs: &r.runs, Logger: slog.New(slog.DiscardHandler)}).Serve(ctx, ln, certs)
+		done <- New(Config{Rows: r.rows, Runs: &r.runs, Logger: slog.New(slog.DiscardHandler)}).Serve(ctx, ln, certs)
 	}()
 	t.Cleanup(func() {
 		cancel()
-		if err := errors.Join(<-ended, r.rows.Close()); err != nil {
+		if err := errors.Join(<-done, r.rows.Close()); err != nil {
 			t.Error(err)
 		}
 	})
 	return r
 }
 
-func (r *rig) identity(role pki.Role, name string) *pki.Source {
+func (r *fixture) identity(role pki.Role, name string) *pki.Source {
 	r.t.Helper()
 	dir := filepath.Join(r.t.TempDir(), "bundle")
 	b, err := r.ca.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: time.Hour}, time.Now())
@@ -92,8 +92,8 @@ func (r *rig) identity(role pki.Role, name string) *pki.Source {
 	return s
 }
 
-// as is the service for somebody.
-func (r *rig) as(role pki.Role) rowsvc.RowsClient {
+// client returns a client authenticated with the given role.
+func (r *fixture) client(role pki.Role) rowsvc.RowsClient {
 	r.t.Helper()
 	tls := pki.ClientConfig(r.identity(role, "somebody"), pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}})
 	conn, err := grpc.NewClient("passthrough:///"+r.address, grpc.WithTransportCredentials(credentials.NewTLS(tls)))
@@ -104,42 +104,42 @@ func (r *rig) as(role pki.Role) rowsvc.RowsClient {
 	return rowsvc.NewRowsClient(conn)
 }
 
-// fake is a module that runs.
-type fake struct {
+// fakeModule implements deploy.Running with settable counters.
+type fakeModule struct {
 	done chan struct{}
 	err  error
 
-	mu     sync.Mutex
-	ledger instance.Counters // guarded by mu
+	mu       sync.Mutex
+	counters instance.Counters // guarded by mu
 }
 
-func (f *fake) Done() <-chan struct{} { return f.done }
-func (f *fake) Err() error            { return f.err }
-func (f *fake) Stop() error           { close(f.done); return nil }
+func (f *fakeModule) Done() <-chan struct{} { return f.done }
+func (f *fakeModule) Err() error            { return f.err }
+func (f *fakeModule) Stop() error           { close(f.done); return nil }
 
-func (f *fake) Counters() instance.Counters {
+func (f *fakeModule) Counters() instance.Counters {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.ledger
+	return f.counters
 }
 
-func (f *fake) lose(l instance.Counters) {
+func (f *fakeModule) setCounters(counters instance.Counters) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.ledger = l
+	f.counters = counters
 }
 
-// start has a version of the module run, or fail.
-func (r *rig) start(fail error, columns ...modbundle.Column) (*fake, *sqlite.Table) {
+// start starts a version of the module, or records a failed start if fail is set.
+func (r *fixture) start(fail error, columns ...modbundle.Column) (*fakeModule, *sqlite.Table) {
 	r.t.Helper()
 	b := &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: module, Columns: columns}}
-	var f *fake
+	var f *fakeModule
 	var table *sqlite.Table
 	_, err := r.runs.Track(func(_ context.Context, b *modbundle.Bundle) (deploy.Running, error) {
 		if fail != nil {
 			return nil, fail
 		}
-		f, table = &fake{done: make(chan struct{})}, r.rows.Table(b.Manifest, nil)
+		f, table = &fakeModule{done: make(chan struct{})}, r.rows.Table(b.Manifest, nil)
 		return f, nil
 	})(r.t.Context(), b)
 	if !errors.Is(err, fail) {
@@ -157,33 +157,33 @@ func numbers(from, to uint64) (rows []byte) {
 	return rows
 }
 
-// seen is what a watch has told.
-type seen struct {
+// watchStream is the client side of a Watch call.
+type watchStream struct {
 	t      *testing.T
 	stream grpc.ServerStreamingClient[rowv1.WatchResponse]
 }
 
-func (r *rig) watch(req *rowv1.WatchRequest) *seen {
+func (r *fixture) watch(req *rowv1.WatchRequest) *watchStream {
 	r.t.Helper()
 	ctx, cancel := context.WithCancel(r.t.Context())
 	r.t.Cleanup(cancel)
 	req.Module = module
-	stream, err := r.as(pki.RoleOperator).Watch(ctx, req)
+	stream, err := r.client(pki.RoleOperator).Watch(ctx, req)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	return &seen{r.t, stream}
+	return &watchStream{r.t, stream}
 }
 
-// next returns the next news for which is says that they are what is waited for.
-func (s *seen) next(is func(*rowv1.WatchResponse) bool) *rowv1.WatchResponse {
+// next returns the next response that satisfies match.
+func (s *watchStream) next(match func(*rowv1.WatchResponse) bool) *rowv1.WatchResponse {
 	s.t.Helper()
 	for {
 		m, err := s.stream.Recv()
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		if is(m) {
+		if match(m) {
 			return m
 		}
 	}
@@ -202,57 +202,58 @@ func values(rows []*rowv1.Row) (out [][]any) {
 	return out
 }
 
-// TestWatchTellsWhatCanBeKnown: from before the module runs, through failures and versions.
-func TestWatchTellsWhatCanBeKnown(t *testing.T) {
+// TestWatchAcrossLifecycle watches a module from before its first start, through a
+// failure and an upgrade.
+func TestWatchAcrossLifecycle(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	s := r.watch(&rowv1.WatchRequest{Conditions: []string{"n>2"}})
-	state := func(yes bool, why string) {
+	state := func(running bool, failure string) {
 		t.Helper()
 		s.next(func(m *rowv1.WatchResponse) bool {
-			x := m.GetRunning()
-			return x != nil && x.GetYes() == yes && strings.Contains(x.GetMessage(), why)
+			last := m.GetRunning()
+			return last != nil && last.GetYes() == running && strings.Contains(last.GetMessage(), failure)
 		})
 	}
 	state(false, "")
-	r.start(errors.New("the verifier says no"), number)
-	state(false, "says no")
+	r.start(errors.New("verifier rejected the program"), number)
+	state(false, "rejected")
 	f, table := r.start(nil, number)
 	state(true, "")
 	table.Append(numbers(1, 4))
 	if diff := cmp.Diff([][]any{{uint64(3)}, {uint64(4)}}, values(s.next(hasRows).GetRows())); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	f.lose(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
+	f.setCounters(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
 	if m := s.next(func(m *rowv1.WatchResponse) bool { return m.GetFull() > 0 }); m.GetFull() != 5 || m.GetBroken() != 1 {
-		t.Errorf("the loss is told as %v", m)
+		t.Errorf("response = %v, want 5 dropped events and 1 failed", m)
 	}
 	_ = f.Stop()
 	newer, table := r.start(nil, other, number)
-	newer.lose(instance.Counters{Produced: 1, Dropped: 1})
+	newer.setCounters(instance.Counters{Produced: 1, Dropped: 1})
 	table.Append(numbers(7, 8))
 	m := s.next(hasRows)
 	if len(m.GetColumns()) != 2 || m.GetColumns()[0].GetName() != "other" || m.GetColumns()[1].GetType() != "u64" {
-		t.Errorf("the columns of the next version are %v", m.GetColumns())
+		t.Errorf("columns after upgrade = %v, want other and n", m.GetColumns())
 	}
 	if diff := cmp.Diff([][]any{{uint64(7), uint64(8)}}, values(m.GetRows())); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	st, err := r.as(pki.RoleDebug).Status(t.Context(), &rowv1.StatusRequest{Module: module})
+	st, err := r.client(pki.RoleDebug).Status(t.Context(), &rowv1.StatusRequest{Module: module})
 	if err != nil || !st.GetRunning().GetYes() || st.GetProduced() != 11 || st.GetFull() != 6 || st.GetBroken() != 1 || st.GetUsed() != 4 {
-		t.Errorf("both versions together are %v, %v", st, err)
+		t.Errorf("Status() = %v, %v; want the totals of both versions", st, err)
 	}
 }
 
-func TestSlowReaderMissesRowsAndIsTold(t *testing.T) {
+func TestWatchCountsMissedRows(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	_, table := r.start(nil, modbundle.Column{Name: "large", Type: "bytes[4096]"})
 	s := r.watch(new(rowv1.WatchRequest))
 	s.next(func(*rowv1.WatchResponse) bool { return true })
 	const each = 100
 	var all, got, missed uint64
-	for range 50 { // while nobody reads
+	for range 50 { // the client is not reading yet
 		table.Append(make([]byte, each<<12))
 		all += each
 	}
@@ -261,13 +262,13 @@ func TestSlowReaderMissesRowsAndIsTold(t *testing.T) {
 		got, missed = got+uint64(len(m.GetRows())), missed+m.GetMissed()
 	}
 	if got+missed != all || missed == 0 || got == 0 {
-		t.Errorf("%d rows, %d missed, of %d", got, missed, all)
+		t.Errorf("received %d rows and missed %d, want both non-zero and %d in total", got, missed, all)
 	}
 }
 
-func TestWatchRefusesWhatCannotBe(t *testing.T) {
+func TestWatchRejectsInvalidRequests(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	r.start(nil, number)
 	for _, req := range []*rowv1.WatchRequest{
 		{Conditions: []string{"n"}}, {Conditions: []string{"none=1"}}, {Conditions: []string{"n=many"}}, {Columns: []string{"none"}},
@@ -278,10 +279,10 @@ func TestWatchRefusesWhatCannotBe(t *testing.T) {
 	}
 }
 
-// query reads everything that a query gives.
-func (r *rig) query(req *rowv1.QueryRequest) (rows [][]any, last *rowv1.QueryResponse, err error) {
+// query returns all result rows and the last response.
+func (r *fixture) query(req *rowv1.QueryRequest) (rows [][]any, last *rowv1.QueryResponse, err error) {
 	r.t.Helper()
-	stream, err := r.as(pki.RoleOperator).Query(r.t.Context(), req)
+	stream, err := r.client(pki.RoleOperator).Query(r.t.Context(), req)
 	for err == nil {
 		var m *rowv1.QueryResponse
 		if m, err = stream.Recv(); err == nil {
@@ -296,7 +297,7 @@ func (r *rig) query(req *rowv1.QueryRequest) (rows [][]any, last *rowv1.QueryRes
 
 func TestQueries(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	_, table := r.start(nil, number)
 	table.Append(numbers(1, 20_000))
 	for r.rows.Stats()[module].Written == 0 {
@@ -304,32 +305,31 @@ func TestQueries(t *testing.T) {
 	}
 	rows, last, err := r.query(&rowv1.QueryRequest{Sql: "SELECT n, 'x' || n AS x, NULL FROM counter ORDER BY n"})
 	if err != nil || len(rows) != 20_000 || last.GetMore() || len(last.GetGaps()) != 0 {
-		t.Fatalf("%d rows, then %v, %v", len(rows), last, err)
+		t.Fatalf("got %d rows, last response %v, error %v; want 20000 rows", len(rows), last, err)
 	}
 	if diff := cmp.Diff([]any{int64(20_000), "x20000", nil}, rows[19_999]); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	if rows, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter", MaxRows: 3}); err != nil || len(rows) != 3 || !last.GetMore() {
-		t.Errorf("of three rows there are %d, %v, %v", len(rows), last, err)
+		t.Errorf("got %d rows, last response %v, error %v; want 3 rows, truncated", len(rows), last, err)
 	}
 	if rows, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter WHERE n < 4", MaxRows: 3}); err != nil || len(rows) != 3 || last.GetMore() {
-		t.Errorf("of all three rows there are %d, %v, %v", len(rows), last, err)
+		t.Errorf("got %d rows, last response %v, error %v; want 3 rows, complete", len(rows), last, err)
 	}
-	table.Append(make([]byte, 16<<20)) // more than anybody keeps
+	table.Append(make([]byte, 16<<20)) // larger than the queue
 	if _, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT count(*) FROM counter"}); err != nil || len(last.GetGaps()) != 1 || last.GetGaps()[0].GetRows() != 2<<20 {
-		t.Errorf("what is missing is told as %v, %v", last, err)
+		t.Errorf("last response = %v, %v; want one gap", last, err)
 	}
 	if _, _, err = r.query(&rowv1.QueryRequest{Sql: "DROP TABLE counter"}); errs.Reason(err) != sqlite.ReasonQuery {
-		t.Errorf("a query that writes: %v", err)
+		t.Errorf("DROP TABLE: error = %v, want BAD_QUERY", err)
 	}
 }
 
-// TestOthersSeeNothing: not even what a command line is about.
-func TestOthersSeeNothing(t *testing.T) {
+func TestOtherRolesAreRejected(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	for _, role := range []pki.Role{pki.RoleViewer, pki.RoleClient, pki.RoleAgent, pki.RoleNode, pki.RoleServer} {
-		if _, err := r.as(role).Status(t.Context(), &rowv1.StatusRequest{Module: module}); errs.Code(err) != codes.Unavailable {
+		if _, err := r.client(role).Status(t.Context(), &rowv1.StatusRequest{Module: module}); errs.Code(err) != codes.Unavailable {
 			t.Errorf("%s: %v", role, err)
 		}
 	}
@@ -337,9 +337,9 @@ func TestOthersSeeNothing(t *testing.T) {
 
 func TestMetrics(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	r := newFixture(t)
 	f, table := r.start(nil, number)
-	f.lose(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
+	f.setCounters(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
 	table.Append(make([]byte, 16<<20))
 	reg := prometheus.NewRegistry()
 	if err := Register(reg, &r.runs, r.rows); err != nil {

@@ -9,22 +9,22 @@ import (
 	"trivet/node/module/instance"
 )
 
-// counting is a module that runs and says what becomes of its events.
-type counting interface{ Counters() instance.Counters }
+// counterSource is a running module that has event counters.
+type counterSource interface{ Counters() instance.Counters }
 
-// Runs knows what has become of the modules of this node. It is safe for concurrent use;
-// its zero value knows none.
+// Runs tracks the status of the node's modules across restarts and upgrades. The
+// zero value is ready to use, and it is safe for concurrent use.
 type Runs struct {
 	mu      sync.Mutex
 	modules map[string]*run // guarded by mu
 }
 
-// run is a module; each start replaces the one before.
+// A run is the latest start of a module.
 type run struct {
-	now deploy.Running // nil: it did not start
-	err error
-	// before is the sum of the ledgers of those that it replaced.
-	before instance.Counters
+	current deploy.Running // nil if the start failed
+	err     error
+	// previous is the sum of the counters of earlier runs.
+	previous instance.Counters
 }
 
 // Track makes a function that starts modules one whose modules are known here.
@@ -36,50 +36,49 @@ func (r *Runs) Track(start func(context.Context, *modbundle.Bundle) (deploy.Runn
 		if r.modules == nil {
 			r.modules = make(map[string]*run)
 		}
-		x := &run{now: now, err: err}
+		last := &run{current: now, err: err}
 		if old := r.modules[b.Manifest.Name]; old != nil {
-			x.before = old.ledger()
+			last.previous = old.counters()
 		}
-		r.modules[b.Manifest.Name] = x
+		r.modules[b.Manifest.Name] = last
 		return now, err
 	}
 }
 
-func (x *run) ledger() instance.Counters {
-	l := x.before
-	if c, ok := x.now.(counting); ok {
+func (last *run) counters() instance.Counters {
+	counters := last.previous
+	if c, ok := last.current.(counterSource); ok {
 		now := c.Counters()
-		l.Produced += now.Produced
-		l.Dropped += now.Dropped
-		l.Failed += now.Failed
-		l.Processed += now.Processed
-		l.Rows += now.Rows
+		counters.Produced += now.Produced
+		counters.Dropped += now.Dropped
+		counters.Failed += now.Failed
+		counters.Processed += now.Processed
+		counters.Rows += now.Rows
 	}
-	return l
+	return counters
 }
 
 // Status returns the sum of all ledgers of a module, whether it runs, and if it does not
 // although it was to, why.
-func (r *Runs) Status(module string) (l instance.Counters, runs bool, why error) {
+func (r *Runs) Status(module string) (counters instance.Counters, runs bool, failure error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	x := r.modules[module]
-	if x == nil {
-		return l, false, nil
+	last := r.modules[module]
+	if last == nil {
+		return counters, false, nil
 	}
-	l = x.ledger()
-	if x.err != nil || x.now == nil {
-		return l, false, x.err
+	counters = last.counters()
+	if last.err != nil || last.current == nil {
+		return counters, false, last.err
 	}
 	select {
-	case <-x.now.Done():
-		return l, false, x.now.Err()
+	case <-last.current.Done():
+		return counters, false, last.current.Err()
 	default:
-		return l, true, nil
+		return counters, true, nil
 	}
 }
 
-// names lists the modules.
 func (r *Runs) names() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

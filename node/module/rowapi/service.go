@@ -23,43 +23,46 @@ import (
 )
 
 const (
-	// maxWatches and maxQueries are how many may run at once.
+	// Limits on concurrent calls.
 	maxWatches, maxQueries = 32, 4
-	// pingIdle and pingTimeout find callers that are gone without a word, minPing is how
-	// often they may ask whether the node is there.
+	// pingIdle and pingTimeout detect dead clients. minPing is the shortest keepalive
+	// interval allowed to clients.
 	pingIdle, pingTimeout, minPing = 20 * time.Second, 10 * time.Second, 5 * time.Second
-	// messageBytes is how large a message with rows gets, unless one row is larger.
+	// messageBytes is the size at which a response is sent and a new one started.
 	messageBytes = 256 << 10
-	// maxLogged is how much of a query the log has, in bytes.
+	// maxLogged limits the logged part of a request, in bytes.
 	maxLogged = 1000
 )
 
-// ReasonBusy: the node has as many readers as it takes.
+// ReasonBusy means that the node has reached its limit of concurrent watches or
+// queries.
 const ReasonBusy = "ROWS_BUSY"
 
-// Readers may see rows. Viewers may not: there are command lines in them.
+// Readers lists the roles that may read rows. It excludes viewers because rows can
+// contain secrets, such as command lines.
 var Readers = []pki.Role{pki.RoleOperator, pki.RoleDebug}
 
-// Config is what a Service works with.
+// Config holds the dependencies of a [Service].
 type Config struct {
 	Rows   *sqlite.Store
 	Runs   *Runs
 	Logger *slog.Logger
 }
 
-// Service is the rows service of a node. Make one with New.
+// Service implements the Rows service.
 type Service struct {
 	rowsvc.UnimplementedRowsServer
 	cfg              Config
-	watches, queries chan struct{} // each holds a token for each call that runs
+	watches, queries chan struct{} // semaphores
 }
 
-// New makes a service that nobody can reach yet.
+// New returns a Service. Call Serve to accept connections.
 func New(cfg Config) *Service {
 	return &Service{cfg: cfg, watches: make(chan struct{}, maxWatches), queries: make(chan struct{}, maxQueries)}
 }
 
-// Serve serves a listener, which it closes, until ctx ends; calls are cut off then.
+// Serve accepts connections on ln until ctx is done. It then closes ln and cancels
+// active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
 	server := grpc.NewServer(
 		grpc.Creds(credentials.NewTLS(pki.ServerConfig(certs, pki.Policy{ALPN: []string{"h2"}, Roles: Readers}))),
@@ -72,25 +75,25 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source)
 	stop := context.AfterFunc(ctx, server.Stop)
 	defer stop()
 	if err := server.Serve(ln); err != nil && ctx.Err() == nil && !errors.Is(err, grpc.ErrServerStopped) {
-		return fmt.Errorf("serve the rows of modules: %w", err)
+		return fmt.Errorf("serve rows: %w", err)
 	}
-	server.Stop() // waits for calls
+	server.Stop() // wait for handlers
 	return nil
 }
 
-// enter has a call run if there is room for one, and notes whose it is.
-func (s *Service) enter(ctx context.Context, running chan struct{}, call, what string) (leave func(), err error) {
+// admit acquires a slot for a call without blocking, and logs the caller.
+func (s *Service) admit(ctx context.Context, slots chan struct{}, call, request string) (release func(), err error) {
 	select {
-	case running <- struct{}{}:
+	case slots <- struct{}{}:
 	default:
-		return nil, errs.New(codes.ResourceExhausted, ReasonBusy, "%d others read rows of this node in that way already", cap(running)).
-			WithHint("end some of them, or try it again")
+		return nil, errs.New(codes.ResourceExhausted, ReasonBusy, "too many concurrent row requests on this node (limit %d)", cap(slots)).
+			WithHint("try again later")
 	}
-	s.cfg.Logger.Info("rows are read", "who", caller(ctx), "call", call, "what", what[:min(len(what), maxLogged)])
-	return func() { <-running }, nil
+	s.cfg.Logger.Info("serving rows", "who", caller(ctx), "call", call, "what", request[:min(len(request), maxLogged)])
+	return func() { <-slots }, nil
 }
 
-// caller is the identity in the certificate, which the handshake has checked.
+// caller returns the identity in the peer's verified certificate.
 func caller(ctx context.Context) string {
 	p, _ := peer.FromContext(ctx)
 	info, _ := p.AuthInfo.(credentials.TLSInfo)
@@ -101,21 +104,21 @@ func caller(ctx context.Context) string {
 	return id.String()
 }
 
-// Status implements the service.
+// Status returns the state and counters of a module.
 func (s *Service) Status(_ context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
-	l, runs, why := s.cfg.Runs.Status(req.GetModule())
+	counters, runs, failure := s.cfg.Runs.Status(req.GetModule())
 	kept := s.cfg.Rows.Stats()[req.GetModule()]
 	return &rowv1.StatusResponse{
-		Running:  running(runs, why),
-		Produced: l.Produced, Used: l.Processed, Full: l.Dropped, Broken: l.Failed,
-		Rows: l.Rows, Written: kept.Written, Dropped: kept.Dropped,
+		Running:  moduleState(runs, failure),
+		Produced: counters.Produced, Used: counters.Processed, Full: counters.Dropped, Broken: counters.Failed,
+		Rows: counters.Rows, Written: kept.Written, Dropped: kept.Dropped,
 	}, nil
 }
 
-func running(yes bool, why error) *rowv1.Running {
-	r := &rowv1.Running{Yes: yes}
-	if why != nil {
-		r.Message = why.Error()
+func moduleState(running bool, failure error) *rowv1.Running {
+	r := &rowv1.Running{Yes: running}
+	if failure != nil {
+		r.Message = failure.Error()
 	}
 	return r
 }

@@ -14,10 +14,10 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
-// lookEvery is the time between two looks at the ledger of a module that is watched.
-const lookEvery = time.Second
+// statusInterval is how often a watch polls the module's state and counters.
+const statusInterval = time.Second
 
-// Watch implements the service.
+// Watch streams a module's rows as they are produced.
 func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[rowv1.WatchResponse]) error {
 	w := &watch{Service: s, req: req, send: out.Send}
 	for _, text := range req.GetConditions() {
@@ -28,93 +28,93 @@ func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[
 		w.conditions = append(w.conditions, c)
 	}
 	ctx := out.Context()
-	leave, err := s.enter(ctx, s.watches, "watch", req.GetModule())
+	release, err := s.admit(ctx, s.watches, "watch", req.GetModule())
 	if err != nil {
 		return errs.Status(err)
 	}
-	defer leave()
+	defer release()
 	rows := s.cfg.Rows.Follow(req.GetModule())
 	defer rows.Close()
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(statusInterval)
 	defer tick.Stop()
-	w.ledger, _, _ = s.cfg.Runs.Status(req.GetModule())
-	w.look()
+	w.counters, _, _ = s.cfg.Runs.Status(req.GetModule())
+	w.pollStatus()
 	for {
-		if err := w.pass(rows.Take()); err != nil {
+		if err := w.sendBatches(rows.Take()); err != nil {
 			return errs.Status(err)
 		}
 		select {
 		case <-rows.Wake():
 		case <-tick.C:
-			w.look()
+			w.pollStatus()
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// watch is one with what its reader was told.
+// watch holds the state of one Watch call.
 type watch struct {
 	*Service
 	req        *rowv1.WatchRequest
 	conditions []row.Condition
 	send       func(*rowv1.WatchResponse) error
 
-	// next is what is sent next; nil: nothing.
+	// next is the response being built, or nil.
 	next *rowv1.WatchResponse
-	size int // of the rows in next, in bytes
+	size int // encoded size of the rows in next
 
-	ledger  instance.Counters
-	running *rowv1.Running
+	counters instance.Counters
+	state    *rowv1.Running
 
-	layout *row.Layout // of the rows that were sent last
-	shown  []int       // columns
-	wanted func([]any) bool
+	layout   *row.Layout // layout of the latest rows
+	selected []int       // indexes of the requested columns
+	matches  func([]any) bool
 }
 
-func (w *watch) more() *rowv1.WatchResponse {
+func (w *watch) response() *rowv1.WatchResponse {
 	if w.next == nil {
 		w.next = new(rowv1.WatchResponse)
 	}
 	return w.next
 }
 
-// look tells whether the module runs and what it has lost, if that is new.
-func (w *watch) look() {
-	l, runs, why := w.cfg.Runs.Status(w.req.GetModule())
-	if r := running(runs, why); !proto.Equal(r, w.running) {
-		w.running, w.more().Running = r, r
+// pollStatus adds state changes and newly lost events to the next response.
+func (w *watch) pollStatus() {
+	counters, runs, failure := w.cfg.Runs.Status(w.req.GetModule())
+	if r := moduleState(runs, failure); !proto.Equal(r, w.state) {
+		w.state, w.response().Running = r, r
 	}
-	if l.Dropped > w.ledger.Dropped || l.Failed > w.ledger.Failed {
-		w.more().Full += l.Dropped - w.ledger.Dropped
-		w.more().Broken += l.Failed - w.ledger.Failed
+	if counters.Dropped > w.counters.Dropped || counters.Failed > w.counters.Failed {
+		w.response().Full += counters.Dropped - w.counters.Dropped
+		w.response().Broken += counters.Failed - w.counters.Failed
 	}
-	w.ledger = l
+	w.counters = counters
 }
 
-// pass sends rows, and what there is to say besides.
-func (w *watch) pass(rows []sqlite.Rows, missed uint64) error {
+// sendBatches sends the matching rows along with any pending status.
+func (w *watch) sendBatches(rows []sqlite.Rows, missed uint64) error {
 	if missed > 0 {
-		w.more().Missed += missed
+		w.response().Missed += missed
 	}
 	clock := row.Now()
 	for _, r := range rows {
 		if r.Layout != w.layout {
-			if err := w.begin(r); err != nil {
+			if err := w.setSchema(r); err != nil {
 				return err
 			}
 		}
 		for rest := r.Rows; len(rest) >= r.Layout.Size; rest = rest[r.Layout.Size:] {
 			values := r.Layout.Values(rest[:r.Layout.Size], clock)
-			if !w.wanted(values) {
+			if !w.matches(values) {
 				continue
 			}
-			shown := make([]any, len(w.shown))
-			for i, at := range w.shown {
-				shown[i] = values[at]
+			selected := make([]any, len(w.selected))
+			for i, at := range w.selected {
+				selected[i] = values[at]
 			}
-			m := rowvalue.EncodeRow(shown)
-			w.more().Rows = append(w.more().Rows, m)
+			m := rowvalue.EncodeRow(selected)
+			w.response().Rows = append(w.response().Rows, m)
 			if w.size += proto.Size(m); w.size >= messageBytes {
 				if err := w.flush(); err != nil {
 					return err
@@ -125,21 +125,21 @@ func (w *watch) pass(rows []sqlite.Rows, missed uint64) error {
 	return w.flush()
 }
 
-// begin takes rows of another version of the module.
-func (w *watch) begin(r sqlite.Rows) (err error) {
-	if w.wanted, err = r.Layout.Filter(w.conditions); err != nil {
+// setSchema switches to the columns of a new module version.
+func (w *watch) setSchema(r sqlite.Rows) (err error) {
+	if w.matches, err = r.Layout.Filter(w.conditions); err != nil {
 		return err
 	}
-	if w.shown, err = r.Layout.Columns(w.req.GetColumns()); err != nil {
+	if w.selected, err = r.Layout.Columns(w.req.GetColumns()); err != nil {
 		return err
 	}
-	if err := w.flush(); err != nil { // rows with other columns
+	if err := w.flush(); err != nil { // pending rows have the old columns
 		return err
 	}
 	w.layout = r.Layout
-	for _, at := range w.shown {
+	for _, at := range w.selected {
 		c := r.Columns[at]
-		w.more().Columns = append(w.more().Columns, &rowv1.Column{Name: c.Name, Type: string(c.Type)})
+		w.response().Columns = append(w.response().Columns, &rowv1.Column{Name: c.Name, Type: string(c.Type)})
 	}
 	return nil
 }

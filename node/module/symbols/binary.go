@@ -6,20 +6,20 @@ import (
 	"slices"
 )
 
-// fileID tells files apart, also when several have the same path in different roots.
+// A fileID identifies a file across mount namespaces.
 type fileID struct {
 	device string
 	inode  uint64
 	path   string
 }
 
-// maxSymbols bounds what is remembered of a file.
+// maxSymbols limits the number of symbols cached per file.
 const maxSymbols = 500_000
 
-// binary is a program or library.
+// A binary holds the symbols of an executable or shared library.
 type binary struct {
 	functions functions
-	// segments say where pieces of the file are in the addresses of its functions.
+	// segments map file offsets to virtual addresses.
 	segments []segment
 }
 
@@ -35,7 +35,8 @@ func (b binary) find(offset uint64) string {
 	return ""
 }
 
-// readBinary returns what is known of a file: nothing if it is gone, or is no program.
+// readBinary reads the symbols of an ELF file. It returns none if the file is
+// missing or invalid.
 func readBinary(path string) (b binary) {
 	f, err := elf.Open(path)
 	if err != nil {
@@ -48,7 +49,7 @@ func readBinary(path string) (b binary) {
 		}
 	}
 	all, _ := f.Symbols()
-	exported, _ := f.DynamicSymbols() // all that is left of one that was stripped
+	exported, _ := f.DynamicSymbols() // these survive stripping
 	for _, s := range append(all, exported...) {
 		if elf.ST_TYPE(s.Info) == elf.STT_FUNC && s.Value > 0 && len(b.functions) < maxSymbols {
 			b.functions = append(b.functions, function{s.Value, s.Name})
@@ -57,11 +58,11 @@ func readBinary(path string) (b binary) {
 	if len(all) == 0 {
 		b.functions = append(b.functions, goFunctions(f)...)
 	}
-	b.functions = slices.CompactFunc(sorted(b.functions), func(a, b function) bool { return a.at == b.at })
+	b.functions = slices.CompactFunc(sorted(b.functions), func(a, b function) bool { return a.start == b.start })
 	return b
 }
 
-// goFunctions reads the table that programs in Go have for themselves, which stripping leaves.
+// goFunctions reads the Go runtime's function table, which survives stripping.
 func goFunctions(f *elf.File) (out functions) {
 	table, text := f.Section(".gopclntab"), f.Section(".text")
 	if table == nil || text == nil {
@@ -71,7 +72,7 @@ func goFunctions(f *elf.File) (out functions) {
 	if err != nil {
 		return nil
 	}
-	// The library panics at tables that it does not understand.
+	// debug/gosym panics on malformed tables.
 	defer func() {
 		if recover() != nil {
 			out = nil

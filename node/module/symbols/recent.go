@@ -2,11 +2,11 @@ package symbols
 
 import "container/list"
 
-// recent remembers what was used last.
-type recent[K comparable, V any] struct {
-	most  int
-	order *list.List // of entries, the one that was used last in front
-	byKey map[K]*list.Element
+// An lru is a fixed-size cache that evicts the least recently used entry.
+type lru[K comparable, V any] struct {
+	capacity int
+	order    *list.List // most recently used first
+	byKey    map[K]*list.Element
 }
 
 type entry[K comparable, V any] struct {
@@ -14,11 +14,11 @@ type entry[K comparable, V any] struct {
 	value V
 }
 
-func newRecent[K comparable, V any](most int) *recent[K, V] {
-	return &recent[K, V]{most: most, order: list.New(), byKey: make(map[K]*list.Element)}
+func newLRU[K comparable, V any](capacity int) *lru[K, V] {
+	return &lru[K, V]{capacity: capacity, order: list.New(), byKey: make(map[K]*list.Element)}
 }
 
-func (r *recent[K, V]) get(k K) (v V, ok bool) {
+func (r *lru[K, V]) get(k K) (v V, ok bool) {
 	e, ok := r.byKey[k]
 	if !ok {
 		return v, false
@@ -27,12 +27,12 @@ func (r *recent[K, V]) get(k K) (v V, ok bool) {
 	return e.Value.(entry[K, V]).value, true
 }
 
-func (r *recent[K, V]) put(k K, v V) {
+func (r *lru[K, V]) put(k K, v V) {
 	if e, ok := r.byKey[k]; ok {
 		r.order.Remove(e)
 	}
 	r.byKey[k] = r.order.PushFront(entry[K, V]{k, v})
-	if r.order.Len() > r.most {
+	if r.order.Len() > r.capacity {
 		last := r.order.Back()
 		delete(r.byKey, last.Value.(entry[K, V]).key)
 		r.order.Remove(last)

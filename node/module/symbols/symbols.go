@@ -1,5 +1,5 @@
-// Package symbols finds the names of functions by their addresses: those of the kernel in
-// its own list, those of processes in the files that they have mapped.
+// Package symbols resolves code addresses to function names, using /proc/kallsyms
+// for the kernel and ELF symbol tables for processes.
 package symbols
 
 import (
@@ -16,31 +16,30 @@ import (
 )
 
 const (
-	// maxFiles and maxProcesses are how many are remembered; the oldest make room.
+	// Cache sizes.
 	maxFiles, maxProcesses = 64, 1024
-	// mapsFor is how long the mappings of a process are believed.
-	mapsFor = 10 * time.Second
-	// unknown is what a function is called that has no name.
+	// mapsRefresh is the minimum time between two reads of a process's mappings.
+	mapsRefresh = 10 * time.Second
+	// unknown is the name of an unresolved address.
 	unknown = "[unknown]"
 )
 
-// function is one with its first address.
 type function struct {
-	at   uint64
-	name string
+	start uint64
+	name  string
 }
 
-// functions are sorted by address.
+// functions is sorted by start address.
 type functions []function
 
 func sorted(f functions) functions {
-	slices.SortFunc(f, func(a, b function) int { return cmp.Compare(a.at, b.at) })
+	slices.SortFunc(f, func(a, b function) int { return cmp.Compare(a.start, b.start) })
 	return f
 }
 
-// find returns the function that an address is in, or "".
+// find returns the name of the function that contains address, or "".
 func (f functions) find(address uint64) string {
-	i, exact := slices.BinarySearchFunc(f, address, func(f function, at uint64) int { return cmp.Compare(f.at, at) })
+	i, exact := slices.BinarySearchFunc(f, address, func(f function, at uint64) int { return cmp.Compare(f.start, at) })
 	if !exact {
 		i--
 	}
@@ -50,20 +49,20 @@ func (f functions) find(address uint64) string {
 	return f[i].name
 }
 
-// Table finds functions and remembers them. It is safe for concurrent use.
+// A Table resolves and caches symbols. It is safe for concurrent use.
 type Table struct {
 	mu        sync.Mutex
-	kernel    functions                // guarded by mu; nil before it is needed
-	files     *recent[fileID, binary]  // guarded by mu
-	processes *recent[uint32, process] // guarded by mu
+	kernel    functions             // guarded by mu; loaded on first use
+	files     *lru[fileID, binary]  // guarded by mu
+	processes *lru[uint32, process] // guarded by mu
 }
 
-// New makes an empty one.
+// New returns an empty Table.
 func New() *Table {
-	return &Table{files: newRecent[fileID, binary](maxFiles), processes: newRecent[uint32, process](maxProcesses)}
+	return &Table{files: newLRU[fileID, binary](maxFiles), processes: newLRU[uint32, process](maxProcesses)}
 }
 
-// Kernel returns the kernel's function at an address.
+// Kernel returns the name of the kernel function that contains address.
 func (t *Table) Kernel(address uint64) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -73,8 +72,8 @@ func (t *Table) Kernel(address uint64) string {
 	return cmp.Or(t.kernel.find(address), unknown)
 }
 
-// readKernel reads the kernel's list of functions. It never returns nil: without the right to
-// read it, nothing has a name.
+// readKernel parses /proc/kallsyms. On failure it returns an empty, non-nil list so
+// that the read is not repeated.
 func readKernel() functions {
 	out := functions{}
 	f, err := os.Open("/proc/kallsyms")
@@ -96,42 +95,43 @@ func readKernel() functions {
 	return sorted(out)
 }
 
-// process is what one has mapped to run.
+// process holds the executable mappings of a process.
 type process struct {
-	maps []mapping
-	read time.Time
+	maps   []mapping
+	readAt time.Time
 }
 
 type mapping struct {
-	from, to, offset uint64
-	path             string
-	file             fileID
+	start, end, offset uint64
+	path               string
+	file               fileID
 }
 
-// User returns a process's function at an address, or the file that it is in.
+// User returns the name of the function that contains address in process pid. If
+// there is no symbol, it returns the file name in brackets.
 func (t *Table) User(pid uint32, address uint64) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	m, ok := t.mapping(pid, address)
+	m, ok := t.findMapping(pid, address)
 	if !ok {
 		return unknown
 	}
 	b, ok := t.files.get(m.file)
 	if !ok {
-		// The path is that of the process's own root.
+		// The path is relative to the process's root directory.
 		b = readBinary(fmt.Sprintf("/proc/%d/root%s", pid, m.path))
 		t.files.put(m.file, b)
 	}
-	return cmp.Or(b.find(address-m.from+m.offset), "["+filepath.Base(m.path)+"]")
+	return cmp.Or(b.find(address-m.start+m.offset), "["+filepath.Base(m.path)+"]")
 }
 
-func (t *Table) mapping(pid uint32, address uint64) (mapping, bool) {
+func (t *Table) findMapping(pid uint32, address uint64) (mapping, bool) {
 	p, ok := t.processes.get(pid)
-	at := slices.IndexFunc(p.maps, func(m mapping) bool { return m.from <= address && address < m.to })
-	if at < 0 && (!ok || time.Since(p.read) > mapsFor) {
-		p = process{maps: readMaps(pid), read: time.Now()}
+	at := slices.IndexFunc(p.maps, func(m mapping) bool { return m.start <= address && address < m.end })
+	if at < 0 && (!ok || time.Since(p.readAt) > mapsRefresh) {
+		p = process{maps: readMaps(pid), readAt: time.Now()}
 		t.processes.put(pid, p)
-		at = slices.IndexFunc(p.maps, func(m mapping) bool { return m.from <= address && address < m.to })
+		at = slices.IndexFunc(p.maps, func(m mapping) bool { return m.start <= address && address < m.end })
 	}
 	if at < 0 {
 		return mapping{}, false
@@ -139,7 +139,7 @@ func (t *Table) mapping(pid uint32, address uint64) (mapping, bool) {
 	return p.maps[at], true
 }
 
-// readMaps reads what a process has mapped to run; nothing if it has ended.
+// readMaps returns the executable mappings of a process, or nil if it has exited.
 func readMaps(pid uint32) (out []mapping) {
 	f, err := os.Open(fmt.Sprintf("/proc/%d/maps", pid))
 	if err != nil {
@@ -153,7 +153,7 @@ func readMaps(pid uint32) (out []mapping) {
 		var flags, device string
 		var inode uint64
 		line := lines.Text()
-		if n, _ := fmt.Sscanf(line, "%x-%x %s %x %s %d", &m.from, &m.to, &flags, &m.offset, &device, &inode); n != 6 || !strings.Contains(flags, "x") {
+		if n, _ := fmt.Sscanf(line, "%x-%x %s %x %s %d", &m.start, &m.end, &flags, &m.offset, &device, &inode); n != 6 || !strings.Contains(flags, "x") {
 			continue
 		}
 		if at := strings.IndexByte(line, '/'); at >= 0 {

@@ -1,32 +1,32 @@
-// Package wasm runs the WebAssembly half of modules, which makes rows of events.
+// Package wasm runs a module's WebAssembly guest, which converts events to rows.
 //
-// A guest gets nothing but events: no files, no network, no environment, and of WASI
-// only what compilers put into every program, without effect. Its memory is bounded, and
-// every call ends: the program counts its work (package fuel). What a guest does wrong
-// costs the events that it had, and is told.
+// A guest has no access to files, the network or the environment; WASI imports link
+// but return ENOSYS. Its memory is limited, and package fuel limits the
+// instructions per call. A failed call loses only the events of that batch.
 //
-// # The interface
+// # ABI
 //
-// A guest exports its memory and
+// A guest exports its memory and these functions:
 //
-//	trivet_abi() i32                     the version of this interface: 1
-//	trivet_input(size i32) i32           a place for so many bytes of events
-//	trivet_output(size i32) i32          a place for so many bytes of rows
-//	trivet_batch(size i32, count i32) i64
+//	trivet_abi() i32                       returns the ABI version, 1
+//	trivet_input(size i32) i32             returns an input buffer of size bytes
+//	trivet_output(size i32) i32            returns an output buffer of size bytes
+//	trivet_batch(size i32, count i32) i64  converts count events to rows
 //
-// The first three are called once for each instance. Then the host puts events into the
-// first place, one behind the other: length (u32), zero (u32), the event, and what is
-// missing to a multiple of 8 bytes. trivet_batch makes rows of them in the second place and
-// returns how many events it has used, times 2³², plus how many bytes it has written. If
-// these were not all events, it is called again with the others. It may also have
+// The host calls the first three once per instance. It then fills the input buffer
+// with records that consist of a u32 length, a u32 zero, the event, and padding to
+// a multiple of 8 bytes. trivet_batch writes rows to the output buffer and returns
+// the number of events consumed in the upper 32 bits and the number of bytes
+// written in the lower 32. The host calls it again with any remaining events.
 //
-//	trivet_tick(now i64) i32             once a second: how many bytes it has written
+// To emit aggregates, a guest may also export:
 //
-// for sums over a time. It may import from "trivet"
+//	trivet_tick(now i64) i32  called once per second; returns the bytes written
 //
-//	log(text i32, size i32)              a line for the node's log
-//	now() i64                            nanoseconds since the machine has started
+// It may import these functions from the module "trivet":
 //
-// Published modules have another interface, with a call for each event and a text for
-// each row; see [Text].
+//	log(text i32, size i32)  writes a line to the node's log
+//	now() i64                returns nanoseconds since boot
+//
+// Tricorder modules use a different ABI with one call per event; see [Text].
 package wasm

@@ -20,20 +20,20 @@ var (
 	textProgram []byte
 )
 
-// What the guest does wrong when an event says so; the numbers are rows.c's.
+// Actions that an event can trigger in the guest. The values match testdata/rows.c.
 const (
 	endless = iota + 1
 	trap
-	beyond
+	outOfBounds
 	recurse
-	greedy
+	growMemory
 	stopEarly
-	lie
-	say
+	invalidResult
+	logLine
 )
 
-func event(number, how uint32) []byte {
-	return binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(nil, number), how)
+func event(number, action uint32) []byte {
+	return binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(nil, number), action)
 }
 
 func compile(t testing.TB, wasm []byte, pages int, log func(string)) *Program {
@@ -50,7 +50,7 @@ func compile(t testing.TB, wasm []byte, pages int, log func(string)) *Program {
 	return p
 }
 
-// flush returns the rows of a guest as pairs of numbers.
+// flush flushes g and decodes each row as a pair of numbers.
 func flush(t testing.TB, g *Guest) (rows [][2]uint64, lost int, err error) {
 	t.Helper()
 	lost, err = g.Flush(t.Context(), func(b []byte) { rows = append(rows, pairs(b)...) })
@@ -64,54 +64,54 @@ func pairs(b []byte) (rows [][2]uint64) {
 	return rows
 }
 
-func TestRowsOfEvents(t *testing.T) {
+func TestGuestConvertsEvents(t *testing.T) {
 	t.Parallel()
-	var said []string
-	g, err := compile(t, rowsProgram, 16, func(line string) { said = append(said, line) }).Start(t.Context())
+	var logged []string
+	g, err := compile(t, rowsProgram, 16, func(line string) { logged = append(logged, line) }).Start(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, e := range [][]byte{event(1, 0), event(2, say), event(3, stopEarly), event(4, 0)} {
+	for _, e := range [][]byte{event(1, 0), event(2, logLine), event(3, stopEarly), event(4, 0)} {
 		if !g.Put(e) {
-			t.Fatal("there is no room")
+			t.Fatal("Put() = false, want true")
 		}
 	}
 	got, lost, err := flush(t, g)
-	// The guest adds the third event twice, as it stops behind it.
+	// The guest adds the third event twice, because it returns without consuming it.
 	if diff := cmp.Diff([][2]uint64{{2, 3}, {4, 13}}, got); diff != "" || lost != 0 || err != nil {
 		t.Errorf("lost %d, %v; rows (-want +got):\n%s", lost, err, diff)
 	}
-	if !slices.Equal(said, []string{"hello"}) {
-		t.Errorf("the guest has said %q", said)
+	if !slices.Equal(logged, []string{"hello"}) {
+		t.Errorf("guest logged %q, want hello", logged)
 	}
 	var sums [][2]uint64
 	if err := g.Tick(t.Context(), func(b []byte) { sums = pairs(b) }); err != nil || len(sums) != 1 || sums[0] != [2]uint64{1, 13} {
-		t.Errorf("a tick gives %v, %v", sums, err)
+		t.Errorf("Tick() = %v, %v; want [[1 13]]", sums, err)
 	}
 	for g.Put(event(2, 0)) {
 	}
 	if got, _, err := flush(t, g); err != nil || len(got) != inputSize/16 {
-		t.Errorf("of a full place come %d rows, %v", len(got), err)
+		t.Errorf("Flush() of a full buffer = %d rows, %v; want one row per event", len(got), err)
 	}
 	if g.Put(make([]byte, inputSize)) {
-		t.Error("an event that does not fit is taken")
+		t.Error("Put() accepted an oversized event")
 	}
 }
 
-// TestGuestsThatDoWrong lose the events that they had, and go on.
-func TestGuestsThatDoWrong(t *testing.T) {
+// TestGuestFaults checks that a fault loses one batch and leaves the guest usable.
+func TestGuestFaults(t *testing.T) {
 	t.Parallel()
 	p := compile(t, rowsProgram, 16, nil)
 	for name, c := range map[string]struct {
-		how  uint32
-		want string
+		action uint32
+		want   string
 	}{
-		"endless loop":     {endless, "did not come to an end"},
+		"endless loop":     {endless, "exceeded the instruction limit"},
 		"trap":             {trap, "unreachable"},
-		"beyond memory":    {beyond, "out of bounds"},
-		"recursion":        {recurse, ""}, // the stack of the program ends, or that of the runtime, or the fuel
-		"a lie":            {lie, "cannot be"},
-		"all memory, fine": {greedy, "no error"},
+		"invalid address":  {outOfBounds, "out of bounds"},
+		"recursion":        {recurse, ""}, // may exhaust the guest stack, the runtime stack or the fuel
+		"invalid result":   {invalidResult, "invalid trivet_batch result"},
+		"memory exhausted": {growMemory, "no error"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -120,79 +120,78 @@ func TestGuestsThatDoWrong(t *testing.T) {
 				t.Fatal(err)
 			}
 			g.Put(event(2, 0))
-			g.Put(event(2, c.how))
+			g.Put(event(2, c.action))
 			_, lost, err := flush(t, g)
 			if c.want == "no error" {
 				if err != nil || lost != 0 {
-					t.Errorf("lost %d, %v", lost, err)
+					t.Errorf("Flush() = %d, %v; want 0, nil", lost, err)
 				}
 			} else if err == nil || !strings.Contains(err.Error(), c.want) || lost != 2 {
-				t.Errorf("lost %d, %v; want 2, an error about %q", lost, err, c.want)
+				t.Errorf("Flush() = %d, %v; want 2 and an error containing %q", lost, err, c.want)
 			}
 			if size := g.module.Memory().Size(); size > 16<<16 {
-				t.Errorf("it has %d bytes of memory", size)
+				t.Errorf("guest memory = %d bytes, want at most 16 pages", size)
 			}
 			g.Put(event(4, 0))
 			if rows, lost, err := flush(t, g); err != nil || lost != 0 || len(rows) != 1 {
-				t.Errorf("after that it makes %v, loses %d, %v", rows, lost, err)
+				t.Errorf("Flush() after the fault: rows %v, lost %d, error %v; want one row", rows, lost, err)
 			}
 		})
 	}
 }
 
-// TestPublishedProgram: one text for each event, and memory that is never given back.
-func TestPublishedProgram(t *testing.T) {
+// TestTricorderGuest runs a guest that leaks memory on every event.
+func TestTricorderGuest(t *testing.T) {
 	t.Parallel()
 	p := compile(t, textProgram, 8, nil)
 	start := func() *Text {
-		x, err := p.StartText(t.Context(), "quote")
+		guest, err := p.StartText(t.Context(), "quote")
 		if err != nil {
 			t.Fatal(err)
 		}
-		return x
+		return guest
 	}
-	x := start()
-	fresh := 1
+	guest := start()
+	instances := 1
 	event := []byte(strings.Repeat("e", 1000))
 	for range 2000 {
-		row, err := x.Row(t.Context(), event)
+		row, err := guest.Row(t.Context(), event)
 		if err != nil || string(row) != `"`+string(event)+`"` {
-			t.Fatalf("%q, %v", row, err)
+			t.Fatalf("Row() = %q, %v; want the quoted event", row, err)
 		}
-		if x.Worn() {
-			if err := x.Close(); err != nil {
+		if guest.LowOnMemory() {
+			if err := guest.Close(); err != nil {
 				t.Fatal(err)
 			}
-			x = start()
-			fresh++
+			guest = start()
+			instances++
 		}
 	}
-	if fresh < 5 {
-		t.Errorf("%d instances were needed for 4 MB that nobody frees", fresh)
+	if instances < 5 {
+		t.Errorf("used %d instances while leaking 4 MB, want at least 5", instances)
 	}
 	if _, err := p.StartText(t.Context(), "nothing"); err == nil {
-		t.Error("a function that is not there is called")
+		t.Error("StartText() succeeded with an unknown function")
 	}
 	if _, err := p.Start(t.Context()); err == nil {
-		t.Error("it passes for one with the other interface")
+		t.Error("Start() accepted a guest with the Tricorder ABI")
 	}
 }
 
-func TestProgramsThatCannotRun(t *testing.T) {
+func TestCompileErrors(t *testing.T) {
 	t.Parallel()
 	if _, err := Compile(context.Background(), rowsProgram, Options{Pages: 1}); err == nil || !strings.Contains(err.Error(), "memory") {
-		t.Errorf("more memory than it may have: %v", err)
+		t.Errorf("Compile() with too few pages = %v, want a memory error", err)
 	}
 	other := slices.Clone(textProgram)
 	copy(other[strings.Index(string(other), "fd_write"):], "fd_wrong")
 	copy(other[strings.Index(string(other), "wasi_"):], "wasp_")
 	if _, err := Compile(context.Background(), other, Options{Pages: 8}); err == nil || !strings.Contains(err.Error(), "wasp_snapshot_preview1.fd_wrong") {
-		t.Errorf("a function that there is not: %v", err)
+		t.Errorf("Compile() = %v, want an unsupported import error", err)
 	}
 }
 
-// TestGuestsAreWhatTheirSourcesSay.
-func TestGuestsAreWhatTheirSourcesSay(t *testing.T) {
+func TestBinariesMatchSources(t *testing.T) {
 	t.Parallel()
 	for _, tool := range []string{"clang-14", "wasm-ld-14"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -205,24 +204,23 @@ func TestGuestsAreWhatTheirSourcesSay(t *testing.T) {
 	}
 	for name, want := range map[string][]byte{"rows": rowsProgram, "text": textProgram} {
 		if got, err := os.ReadFile(dir + "/" + name + ".wasm"); err != nil || !slices.Equal(got, want) {
-			t.Errorf("%s.wasm is not what %s.c gives (run testdata/build.sh), %v", name, name, err)
+			t.Errorf("%s.wasm does not match %s.c; run testdata/build.sh (read error: %v)", name, name, err)
 		}
 	}
 }
 
-// TestGuestsSeeNothing of the process that they run in, whatever compilers have put into them.
-func TestGuestsSeeNothing(t *testing.T) {
+func TestWASIReturnsENOSYS(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"environ_get", "environ_sizes_get", "args_get", "fd_read", "fd_write", "path_open", "sock_accept"} {
-		do, ok := host(wasi, name, nil)
+		fn, ok := hostFunction(wasiModule, name, nil)
 		if !ok {
-			t.Errorf("programs with %s do not run", name)
+			t.Errorf("WASI import %s is not provided", name)
 			continue
 		}
 		stack := []uint64{1, 2, 3, 4}
-		do(t.Context(), nil, stack) // it has no memory to write to
-		if stack[0] != wasiAbsent {
-			t.Errorf("%s returns %d", name, stack[0])
+		fn(t.Context(), nil, stack) // panics if the function accesses guest memory
+		if stack[0] != wasiENOSYS {
+			t.Errorf("%s() = %d, want ENOSYS", name, stack[0])
 		}
 	}
 }

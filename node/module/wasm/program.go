@@ -16,21 +16,21 @@ import (
 	"trivet/node/module/wasm/fuel"
 )
 
-// perCall is what a call may cost, in the units of package fuel: some ms. As long as it
-// takes, the process cannot collect garbage.
-const perCall = 10_000_000
+// fuelPerCall limits a call to a few milliseconds. The Go garbage collector cannot
+// run during a call.
+const fuelPerCall = 10_000_000
 
-// Options are what a program runs with.
+// Options configures [Compile].
 type Options struct {
-	// Pages bounds its memory, in 64 KiB.
+	// Pages limits guest memory, in 64 KiB pages.
 	Pages int
-	// Log takes what the guest says. It may be called by all instances at once.
+	// Log receives the guest's log lines. Instances may call it concurrently.
 	Log func(line string)
-	// Cache is shared by all programs of a process; nil: none.
+	// Cache optionally shares compiled code between programs.
 	Cache wazero.CompilationCache
 }
 
-// Program is a compiled guest, which can be started any number of times. It is safe for
+// A Program is a compiled guest that can be instantiated repeatedly. It is safe for
 // concurrent use.
 type Program struct {
 	runtime  wazero.Runtime
@@ -38,10 +38,11 @@ type Program struct {
 	pages    uint32
 }
 
-// Compile prepares a program. That takes time and memory by its size: what nobody has
-// tried before belongs into a process of its own. The caller closes the result.
+// Compile meters and compiles a guest. A malicious program can make this very
+// expensive, so untrusted input should be compiled in a resource-limited process.
+// The caller must close the Program.
 func Compile(ctx context.Context, wasm []byte, o Options) (_ *Program, err error) {
-	metered, err := fuel.Meter(wasm, perCall)
+	metered, err := fuel.Meter(wasm, fuelPerCall)
 	if err != nil {
 		return nil, err
 	}
@@ -59,67 +60,67 @@ func Compile(ctx context.Context, wasm []byte, o Options) (_ *Program, err error
 		return nil, err
 	}
 	if _, ok := p.compiled.ExportedMemories()["memory"]; !ok {
-		return nil, errors.New("it does not export its memory")
+		return nil, errors.New("guest does not export its memory")
 	}
-	return p, p.imports(ctx, o.Log)
+	return p, p.linkImports(ctx, o.Log)
 }
 
-// Close ends all instances.
+// Close releases the program and all its instances.
 func (p *Program) Close() error { return p.runtime.Close(context.Background()) }
 
-// has says whether the program exports a function of that type.
-func (p *Program) has(name string, params, results []api.ValueType) bool {
+// exports reports whether the program exports a function with the given name and
+// signature.
+func (p *Program) exports(name string, params, results []api.ValueType) bool {
 	f, ok := p.compiled.ExportedFunctions()[name]
 	return ok && slices.Equal(f.ParamTypes(), params) && slices.Equal(f.ResultTypes(), results)
 }
 
-// instance is a guest with its meter.
+// An instance is an instantiated module and its fuel counter.
 type instance struct {
 	module api.Module
 	fuel   api.MutableGlobal
 }
 
-func (p *Program) instance(ctx context.Context) (*instance, error) {
-	// Without a name there can be many.
+func (p *Program) instantiate(ctx context.Context) (*instance, error) {
+	// Only anonymous modules can be instantiated more than once.
 	m, err := p.runtime.InstantiateModule(ctx, p.compiled, wazero.NewModuleConfig().WithName("").WithStartFunctions("_initialize"))
 	if err != nil {
-		return nil, fmt.Errorf("it does not start: %w", err)
+		return nil, fmt.Errorf("instantiate guest: %w", err)
 	}
 	return &instance{m, m.ExportedGlobal(fuel.Global).(api.MutableGlobal)}, nil
 }
 
-// errFuel: a call was stopped.
-var errFuel = errors.New("it did not come to an end and was stopped")
+var errOutOfFuel = errors.New("guest was stopped because it exceeded the instruction limit")
 
-// call calls a function with parameters and result in stack.
+// call refills the fuel and calls f. stack holds the parameters and receives the
+// results.
 func (i *instance) call(ctx context.Context, f api.Function, stack []uint64) error {
-	i.fuel.Set(perCall)
+	i.fuel.Set(fuelPerCall)
 	err := f.CallWithStack(ctx, stack)
 	if err == nil {
 		return nil
 	}
 	if int64(i.fuel.Get()) < 0 {
-		return errFuel
+		return errOutOfFuel
 	}
-	// What follows are numbers of functions.
-	what, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "wasm error: "), "\n")
-	return fmt.Errorf("it was stopped for what it did: %s", what)
+	// Drop the stack trace, which contains only function indexes.
+	trap, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "wasm error: "), "\n")
+	return fmt.Errorf("guest was stopped by a trap: %s", trap)
 }
 
-// imports provides what the program imports: the functions of this package, and those of
-// WASI as far as they do no harm.
-func (p *Program) imports(ctx context.Context, log func(string)) error {
+// linkImports instantiates host modules for the functions that the program imports.
+func (p *Program) linkImports(ctx context.Context, log func(string)) error {
 	modules := make(map[string]wazero.HostModuleBuilder)
 	for _, f := range p.compiled.ImportedFunctions() {
 		module, name, _ := f.Import()
-		do, ok := host(module, name, log)
+		fn, ok := hostFunction(module, name, log)
 		if !ok {
-			return fmt.Errorf("it imports %s.%s, which there is not", module, name)
+			return fmt.Errorf("unsupported WASM import %s.%s", module, name)
 		}
 		if modules[module] == nil {
 			modules[module] = p.runtime.NewHostModuleBuilder(module)
 		}
-		modules[module].NewFunctionBuilder().WithGoModuleFunction(do, f.ParamTypes(), f.ResultTypes()).Export(name)
+		modules[module].NewFunctionBuilder().WithGoModuleFunction(fn, f.ParamTypes(), f.ResultTypes()).Export(name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(modules)) {
 		if _, err := modules[name].Instantiate(ctx); err != nil {
@@ -131,35 +132,35 @@ func (p *Program) imports(ctx context.Context, log func(string)) error {
 
 // Modules that a guest may import from.
 const (
-	ours = "trivet"
-	wasi = "wasi_snapshot_preview1"
+	trivetModule = "trivet"
+	wasiModule   = "wasi_snapshot_preview1"
 )
 
-// wasiAbsent is the standard's number of the error "function not supported".
-const wasiAbsent = 52
+// wasiENOSYS is the WASI errno for "function not supported".
+const wasiENOSYS = 52
 
-// maxLine is the longest line of a guest, in bytes.
+// maxLine limits a guest log line, in bytes.
 const maxLine = 1000
 
-// host returns a function that guests may import. Its parameters and results are whatever
-// the guest says; with others than it should have, it does nothing.
-func host(module, name string, log func(string)) (api.GoModuleFunc, bool) {
+// hostFunction returns the implementation of an import. The guest declares the
+// signature, so each implementation must tolerate a stack of any size.
+func hostFunction(module, name string, log func(string)) (api.GoModuleFunc, bool) {
 	switch {
-	case module == wasi && name == "proc_exit":
-		return func(context.Context, api.Module, []uint64) { panic("the program has ended itself") }, true
-	case module == wasi:
+	case module == wasiModule && name == "proc_exit":
+		return func(context.Context, api.Module, []uint64) { panic("guest called proc_exit") }, true
+	case module == wasiModule:
 		return func(_ context.Context, _ api.Module, stack []uint64) {
 			if len(stack) > 0 {
-				stack[0] = wasiAbsent
+				stack[0] = wasiENOSYS
 			}
 		}, true
-	case module == ours && name == "now":
+	case module == trivetModule && name == "now":
 		return func(_ context.Context, _ api.Module, stack []uint64) {
 			if len(stack) > 0 {
-				stack[0] = uint64(sinceStart())
+				stack[0] = uint64(sinceBoot())
 			}
 		}, true
-	case module == ours && name == "log":
+	case module == trivetModule && name == "log":
 		return func(_ context.Context, m api.Module, stack []uint64) {
 			if len(stack) < 2 || log == nil {
 				return
@@ -172,8 +173,8 @@ func host(module, name string, log func(string)) (api.GoModuleFunc, bool) {
 	return nil, false
 }
 
-// sinceStart is the clock that programs in the kernel read.
-func sinceStart() time.Duration {
+// sinceBoot reads the same clock as bpf_ktime_get_ns.
+func sinceBoot() time.Duration {
 	var t unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // cannot fail
 	return time.Duration(t.Nano())

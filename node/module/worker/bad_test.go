@@ -20,7 +20,7 @@ import (
 	"trivet/proto/tricorder/deployer"
 )
 
-// archive is a bundle that nobody has checked.
+// archive returns a tar file with one entry, bypassing bundle validation.
 func archive(t *testing.T, name, manifest string) []byte {
 	t.Helper()
 	var out bytes.Buffer
@@ -35,11 +35,11 @@ func archive(t *testing.T, name, manifest string) []byte {
 	return out.Bytes()
 }
 
-// TestBadModules: each of them fails in words that people understand and leaves nothing, and what
-// runs beside it runs on.
+// TestBadModules checks that each faulty module fails with a clear message, leaks
+// no kernel objects and does not affect a healthy module.
 func TestBadModules(t *testing.T) {
 	rows := make(chan struct{}, 1)
-	h, burst := host(t, inside), burster(t)
+	h, burst := newHost(t, workerArg), trigger(t)
 	public, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -69,40 +69,41 @@ func TestBadModules(t *testing.T) {
 	kernel := func(program, attach, target string) []byte {
 		return bundle(t, "bad", badObject, fmt.Sprintf("{name: %s, attach: %s, target: %s}", program, attach, target), nil)
 	}
-	guest := func(wrong string) []byte {
-		wasm, err := os.ReadFile(filepath.Join("testdata", wrong+".wasm"))
+	guest := func(fault string) []byte {
+		wasm, err := os.ReadFile(filepath.Join("testdata", fault+".wasm"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		return bundle(t, "bad", burstObject, burstProgram, wasm)
 	}
-	whole := guest("endless")
+	endless := guest("endless")
 	for _, c := range []struct {
 		name   string
 		bundle []byte
-		// runs says that it is wrong only when it has something to do.
-		runs bool
-		want string
+		// failsLater is set if the module starts and fails only once it receives
+		// events.
+		failsLater bool
+		want       string
 	}{
-		{"the verifier rejects it", kernel("reads_nothing", "rawTracepoint", "sched_process_exec"), false, "the kernel does not trust the program (reads_nothing)"},
-		{"an endless loop in the kernel", kernel("has_no_end", "rawTracepoint", "sched_process_exec"), false, "has no end (has_no_end)"},
-		{"no place", kernel("fine", "tracepoint", "sched/sched_process_lunch"), false, "nothing to attach the program to (fine)"},
-		{"no such field", kernel("reads_a_field_that_is_not_there", "btfTracepoint", "sched_process_exec"), false, "lacks a field that the program reads"},
-		{"beyond its memory", guest("beyond"), true, "out of bounds memory access"},
-		{"an endless loop", whole, true, "did not come to an end"},
-		{"endless recursion", guest("recursion"), true, "stopped"},
-		{"all memory", guest("greedy"), true, "out of bounds memory access"},
-		{"too much memory", guest("huge"), false, "memory"},
-		{"3 GB in the kernel", bundle(t, "bad", hungryObject, "{name: hungry, attach: rawTracepoint, target: sched_process_exec}", nil), false, "more than the 512 MiB of memory"},
-		{"another interface", guest("version"), false, "made for version 2 of the interface, this is 1"},
-		{"truncated", whole[:len(whole)/2], false, "truncated"},
-		{"a huge manifest", archive(t, modbundle.ManifestFile, strings.Repeat("#", 1<<20)), false, "module.yaml has 1048576 bytes"},
-		{"a path out of it", archive(t, "../../etc/crontab", "* * * * * root reboot"), false, `"../../etc/crontab" has no place in it`},
+		{"unsafe program", kernel("reads_nothing", "rawTracepoint", "sched_process_exec"), false, "verifier rejected the program (reads_nothing)"},
+		{"infinite kernel loop", kernel("has_no_end", "rawTracepoint", "sched_process_exec"), false, "does not terminate (has_no_end)"},
+		{"missing target", kernel("fine", "tracepoint", "sched/sched_process_lunch"), false, "attach target not found (fine)"},
+		{"missing field", kernel("reads_a_field_that_is_not_there", "btfTracepoint", "sched_process_exec"), false, "reads a field that this kernel lacks"},
+		{"guest reads out of bounds", guest("beyond"), true, "out of bounds memory access"},
+		{"infinite guest loop", endless, true, "exceeded the instruction limit"},
+		{"infinite guest recursion", guest("recursion"), true, "stopped"},
+		{"guest exhausts memory", guest("greedy"), true, "out of bounds memory access"},
+		{"guest declares too much memory", guest("huge"), false, "memory"},
+		{"3 GB global variable", bundle(t, "bad", oversizedObject, "{name: hungry, attach: rawTracepoint, target: sched_process_exec}", nil), false, "memory limit of 512 MiB"},
+		{"wrong ABI version", guest("version"), false, "unsupported ABI version 2, want 1"},
+		{"truncated", endless[:len(endless)/2], false, "truncated"},
+		{"oversized manifest", archive(t, modbundle.ManifestFile, strings.Repeat("#", 1<<20)), false, "module.yaml has 1048576 bytes"},
+		{"path traversal", archive(t, "../../etc/crontab", "* * * * * root reboot"), false, `unexpected file "../../etc/crontab"`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			before := bpftest.List(t)
 			r := m.Deploy("bad", c.bundle, signature(c.bundle))
-			if c.runs {
+			if c.failsLater {
 				if r.GetState() != deployer.ModuleInstanceState_SUCCEEDED {
 					t.Fatal(r)
 				}
@@ -116,7 +117,7 @@ func TestBadModules(t *testing.T) {
 			}
 			t.Log(r.GetDesc())
 			if r.GetModuleId() != "bad" || r.GetState() != deployer.ModuleInstanceState_FAILED || !strings.Contains(r.GetDesc(), c.want) || len(r.GetDesc()) > 4<<10 {
-				t.Errorf("the answer is %v\nwant one about %q", r, c.want)
+				t.Errorf("response = %v\nwant FAILED with %q", r, c.want)
 			}
 			bpftest.WantGone(t, before)
 			for len(rows) > 0 {
@@ -126,7 +127,7 @@ func TestBadModules(t *testing.T) {
 			<-rows
 		})
 	}
-	if r := m.Deploy("bad", whole, signature(good)); !strings.Contains(r.GetDesc(), "signed by nobody who is trusted") {
-		t.Errorf("with the signature of another bundle: %v", r)
+	if r := m.Deploy("bad", endless, signature(good)); !strings.Contains(r.GetDesc(), "not signed by a trusted key") {
+		t.Errorf("Deploy() with another bundle's signature = %v, want a signature error", r)
 	}
 }

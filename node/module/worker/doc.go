@@ -1,20 +1,21 @@
-// Package worker has every module run in a process of its own, and finds out beforehand in
-// such a process whether it would.
+// Package worker runs modules, pre-flight checks and SQL queries in child
+// processes.
 //
-// What a module does wrong ends with its process: the kernel's verifier, the compiler of
-// WebAssembly and the guest work there, with little priority, bounded memory and bounded time.
-// Nothing is pinned, so that the kernel takes back everything of a process that is killed.
+// A worker process has low priority and limited memory and time, so untrusted input
+// can harm only that process. Nothing is pinned in the kernel, so killing a worker
+// also detaches its programs.
 //
-// # The conversation
+// # Protocol
 //
-// A [Host] starts the process with one end of a socket, over which it sends the bundle. The
-// process answers when the module runs, or that it cannot. Then it sends rows, each time with
-// the number of events that they are of; when the host closes its side, it ends the module,
-// sends what is left, and says goodbye.
+// A [Host] starts the worker with one end of a socket pair and sends a single
+// request. To run a module, the worker replies that it is ready and then streams
+// rows together with its event counters. When the host closes its write side, the
+// worker stops the module and sends the remaining rows. The last message for every
+// request carries the final status.
 //
-// # The ledger
+// # Event counters
 //
-// Programs count their events in a map of the kernel, which the host has open, too. The ledger is
-// therefore exact for a process that was killed: events whose rows have not arrived are lost, and
-// counted as that.
+// The host holds its own reference to the kernel map in which the programs count
+// events. The counters therefore stay exact if a worker is killed: events whose
+// rows never arrived count as failed.
 package worker

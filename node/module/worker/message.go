@@ -6,35 +6,38 @@ import (
 	"io"
 )
 
-// kind is that of a message.
-type kind uint32
+// messageKind identifies the type of a message.
+type messageKind uint32
 
 const (
-	// check and run are what a host wants of a process; the body is the bundle.
-	check kind = iota + 1
-	run
-	// ready: the module runs; the body is the number of its counter.
-	ready
-	// flushed has rows.
-	flushed
-	// ended is the last message; the body is a google.rpc.Status if there was an error.
-	ended
+	// msgCheck and msgRun are requests from the host. The body is a module bundle.
+	msgCheck messageKind = iota + 1
+	msgRun
+	// msgReady reports that the module is running. The body is the ID of its counter
+	// map.
+	msgReady
+	// msgRows carries concatenated rows.
+	msgRows
+	// msgExit is the worker's last message. The body is a google.rpc.Status, or empty
+	// on success.
+	msgExit
 )
 
-// header is in front of every message.
+// A header precedes every message.
 type header struct {
-	Kind kind
-	// Size is that of the body, in bytes.
+	Kind messageKind
+	// Size is the length of the body in bytes.
 	Size uint32
-	// Used and Broken are those of the ledger, with rows. Those of used events have been sent.
-	Used, Broken uint64
+	// Processed and Failed are the event counters, set in msgRows. They include only
+	// events whose rows have been sent.
+	Processed, Failed uint64
 }
 
-// headerSize is how many bytes it has.
+// headerSize is the encoded size of a header.
 const headerSize = 24
 
-// write sends a message whose body follows after headerSize bytes of b. Messages of different
-// goroutines do not mix.
+// write encodes h into the space reserved by newMessage and sends b. It uses a
+// single Write so that concurrent messages do not interleave.
 func (h header) write(to io.Writer, b []byte) error {
 	h.Size = uint32(len(b) - headerSize)
 	if _, err := binary.Encode(b, binary.NativeEndian, h); err != nil {
@@ -44,34 +47,34 @@ func (h header) write(to io.Writer, b []byte) error {
 	return err
 }
 
-// message makes room for a header in front of a body.
-func message(body ...byte) []byte {
+// newMessage returns body prefixed with space for a header.
+func newMessage(body ...byte) []byte {
 	return append(make([]byte, headerSize, headerSize+len(body)), body...)
 }
 
 // reader reads messages.
 type reader struct {
-	from io.Reader
-	// most is the size of the longest body.
-	most uint32
-	head [headerSize]byte
-	body []byte
+	src io.Reader
+	// limit is the maximum body size.
+	limit uint32
+	head  [headerSize]byte
+	body  []byte
 }
 
-// next returns a message, whose body is valid until the next one.
+// next reads a message. The body is valid until the next call.
 func (r *reader) next() (h header, body []byte, err error) {
-	if _, err := io.ReadFull(r.from, r.head[:]); err != nil {
+	if _, err := io.ReadFull(r.src, r.head[:]); err != nil {
 		return h, nil, err
 	}
 	if _, err := binary.Decode(r.head[:], binary.NativeEndian, &h); err != nil {
 		return h, nil, err
 	}
-	if h.Size > r.most {
-		return h, nil, fmt.Errorf("a message has %d bytes, at most %d are allowed", h.Size, r.most)
+	if h.Size > r.limit {
+		return h, nil, fmt.Errorf("message has %d bytes, limit is %d", h.Size, r.limit)
 	}
 	if uint32(cap(r.body)) < h.Size {
 		r.body = make([]byte, h.Size)
 	}
-	_, err = io.ReadFull(r.from, r.body[:h.Size])
+	_, err = io.ReadFull(r.src, r.body[:h.Size])
 	return h, r.body[:h.Size], err
 }

@@ -27,74 +27,75 @@ import (
 )
 
 const (
-	// maxRows is how many bytes of rows are sent at once; a guest has as much room for its own.
-	maxRows = 256 << 10
-	// Rows wait until there are enough bytes, or for sendEvery.
-	enough, sendEvery = 64 << 10, 40 * time.Millisecond
-	// memory is what a process may take for a module, in bytes. Compilers of WebAssembly need
-	// most of it.
-	memory = 512 << 20
-	// threads is for how many CPUs a module has work at most: its own, and collecting garbage.
-	threads = 2
-	// firstToGo has the kernel end this process before all others when memory does.
-	firstToGo = "1000"
-	// linesPerSecond and linesAtOnce are what a guest may say.
-	linesPerSecond, linesAtOnce = 1, 20
+	// maxRowBytes limits the body of a msgRows message.
+	maxRowBytes = 256 << 10
+	// Rows are sent when sendThreshold bytes are buffered or sendInterval has passed.
+	sendThreshold, sendInterval = 64 << 10, 40 * time.Millisecond
+	// memoryLimit is the memory available to a worker, in bytes. WASM compilation
+	// needs most of it.
+	memoryLimit = 512 << 20
+	// maxProcs allows one CPU for the module and one for garbage collection.
+	maxProcs = 2
+	// oomScoreAdj makes the worker the OOM killer's first choice.
+	oomScoreAdj = "1000"
+	// logRate and logBurst limit the guest's log lines per second.
+	logRate, logBurst = 1, 20
 )
 
-// cpuToStart is the CPU time within which a module has to be checked and started, in seconds. It
-// does not pass while others are busy. Tests change it.
-var cpuToStart uint64 = 20
+// startCPUSeconds limits the CPU time to load and start a module. Unlike a timeout,
+// it does not depend on machine load. Tests override it.
+var startCPUSeconds uint64 = 20
 
-// ReasonTooSlow: a module needs too much time before it runs.
+// ReasonTooSlow means that a module exceeded a startup time limit.
 const ReasonTooSlow = "MODULE_TOO_SLOW"
 
-// process is the inside of one that runs a module.
+// process is the child side of a worker.
 type process struct {
 	host net.Conn
-	// What follows belongs to the instance. rows is the next message, with what the ledger has
-	// when it is complete.
-	rows   []byte
-	ledger instance.Counters
-	news   bool // there is something to send
-	sent   time.Time
-	lines  *rate.Limiter
-	// unsaid counts the lines that were too many.
-	unsaid int
+	// The remaining fields belong to the instance's goroutine. rows and counters form
+	// the next msgRows message.
+	rows       []byte
+	counters   instance.Counters
+	dirty      bool // counters changed since the last send
+	lastSend   time.Time
+	logLimiter *rate.Limiter
+	// suppressed counts the log lines dropped by the rate limit.
+	suppressed int
 }
 
-// Run is the process of a module. It owns the socket to its host, and ends with the module, or
-// when the host wants that, or ctx.
+// Run is the entry point of a worker process. It takes ownership of the socket to
+// the host and serves one request. A module runs until it fails, the host stops it
+// or ctx is done.
 func Run(ctx context.Context, socket *os.File) error {
 	host, err := net.FileConn(socket)
 	if err = errors.Join(err, socket.Close()); err != nil {
-		return fmt.Errorf("open the socket to the host: %w", err)
+		return fmt.Errorf("open host socket: %w", err)
 	}
-	p := &process{host: host, rows: message(), lines: rate.NewLimiter(linesPerSecond, linesAtOnce)}
+	p := &process{host: host, rows: newMessage(), logLimiter: rate.NewLimiter(logRate, logBurst)}
 	var reading sync.WaitGroup
 	defer reading.Wait()
 	defer host.Close()
-	return p.goodbye(p.work(ctx, &reading))
+	return p.sendExit(p.handleRequest(ctx, &reading))
 }
 
-func (p *process) work(ctx context.Context, reading *sync.WaitGroup) error {
+func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) error {
 	if err := limitMemory(); err != nil {
 		return err
 	}
-	relax, err := p.limitTime()
+	removeLimit, err := p.limitCPU()
 	if err != nil {
 		return err
 	}
-	order, raw, err := (&reader{from: p.host, most: modbundle.MaxSize}).next()
+	req, raw, err := (&reader{src: p.host, limit: modbundle.MaxSize}).next()
 	if err != nil {
-		return fmt.Errorf("read the order of the host: %w", err)
+		return fmt.Errorf("read host request: %w", err)
 	}
 	b, err := modbundle.Open(raw)
 	if err != nil {
 		return err
 	}
-	cfg := instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: p.sink, Flushed: p.flushed, Log: p.say}
-	if order.Kind == check {
+	cfg := instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: p.bufferRows, Flushed: p.onFlush, Log: p.logLine}
+	if req.Kind == msgCheck {
 		return instance.Check(ctx, cfg)
 	}
 	i, err := instance.Start(ctx, cfg)
@@ -102,12 +103,12 @@ func (p *process) work(ctx context.Context, reading *sync.WaitGroup) error {
 		return err
 	}
 	counter, err := i.CounterID()
-	err = errors.Join(err, relax(), header{Kind: ready}.write(p.host, binary.NativeEndian.AppendUint32(message(), counter)))
+	err = errors.Join(err, removeLimit(), header{Kind: msgReady}.write(p.host, binary.NativeEndian.AppendUint32(newMessage(), counter)))
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	reading.Go(func() {
 		defer cancel()
-		_, _ = io.Copy(io.Discard, p.host) // its end is all that it says
+		_, _ = io.Copy(io.Discard, p.host) // EOF is the stop signal
 	})
 	if err == nil {
 		select {
@@ -120,9 +121,9 @@ func (p *process) work(ctx context.Context, reading *sync.WaitGroup) error {
 	return err
 }
 
-// goodbye tells the host how the module has ended.
-func (p *process) goodbye(err error) error {
-	last := message()
+// sendExit sends the final status to the host.
+func (p *process) sendExit(err error) error {
+	last := newMessage()
 	if err != nil {
 		body, err := proto.Marshal(status.Convert(errs.Status(err)).Proto())
 		if err != nil {
@@ -130,79 +131,80 @@ func (p *process) goodbye(err error) error {
 		}
 		last = append(last, body...)
 	}
-	return header{Kind: ended}.write(p.host, last)
+	return header{Kind: msgExit}.write(p.host, last)
 }
 
-func (p *process) sink(rows []byte) {
-	if len(p.rows)+len(rows) > headerSize+maxRows {
+func (p *process) bufferRows(rows []byte) {
+	if len(p.rows)+len(rows) > headerSize+maxRowBytes {
 		p.send()
 	}
 	p.rows = append(p.rows, rows...)
 }
 
-func (p *process) flushed(l instance.Counters) {
-	p.news = p.news || l != p.ledger
-	p.ledger = l
-	// It is called again soon.
-	if p.news && (len(p.rows) >= enough || time.Since(p.sent) >= sendEvery) {
+func (p *process) onFlush(counters instance.Counters) {
+	p.dirty = p.dirty || counters != p.counters
+	p.counters = counters
+	// No timer is needed, because the instance flushes periodically.
+	if p.dirty && (len(p.rows) >= sendThreshold || time.Since(p.lastSend) >= sendInterval) {
 		p.send()
 	}
 }
 
 func (p *process) send() {
-	// Without a host there is soon no process.
-	_ = header{Kind: flushed, Used: p.ledger.Processed, Broken: p.ledger.Failed}.write(p.host, p.rows)
-	p.rows, p.news, p.sent = p.rows[:headerSize], false, time.Now()
+	// A write fails only if the host has exited, which also terminates this process.
+	_ = header{Kind: msgRows, Processed: p.counters.Processed, Failed: p.counters.Failed}.write(p.host, p.rows)
+	p.rows, p.dirty, p.lastSend = p.rows[:headerSize], false, time.Now()
 }
 
-// say passes on what the guest says, which the host reads from the standard error.
-func (p *process) say(line string) {
-	if !p.lines.Allow() {
-		p.unsaid++
+// logLine writes a guest log line to stderr, which the host forwards to its log.
+func (p *process) logLine(line string) {
+	if !p.logLimiter.Allow() {
+		p.suppressed++
 		return
 	}
-	if p.unsaid > 0 {
-		line = fmt.Sprintf("%s (%d lines before it were too many)", line, p.unsaid)
-		p.unsaid = 0
+	if p.suppressed > 0 {
+		line = fmt.Sprintf("%s (%d earlier lines suppressed)", line, p.suppressed)
+		p.suppressed = 0
 	}
 	fmt.Fprintln(os.Stderr, line)
 }
 
-// limitMemory bounds what this process can take from now on. The runtime of Go ends it when that
-// is not enough.
+// limitMemory limits further allocations to memoryLimit. The Go runtime aborts the
+// process if it needs more.
 func limitMemory() error {
-	runtime.GOMAXPROCS(threads)
-	debug.SetMemoryLimit(memory / 4 * 3)
+	runtime.GOMAXPROCS(maxProcs)
+	debug.SetMemoryLimit(memoryLimit / 4 * 3)
 	var pages, data uint64
 	raw, err := os.ReadFile("/proc/self/statm")
 	if err == nil {
 		_, err = fmt.Sscan(string(raw), &pages, &pages, &pages, &pages, &pages, &data)
 	}
 	if err == nil {
-		// Not RLIMIT_AS: Go reserves addresses that it never uses.
-		most := data*uint64(os.Getpagesize()) + memory
-		err = unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: most, Max: most})
+		// RLIMIT_AS would also count address space that Go reserves but never uses.
+		limit := data*uint64(os.Getpagesize()) + memoryLimit
+		err = unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: limit, Max: limit})
 	}
-	return errors.Join(err, os.WriteFile("/proc/self/oom_score_adj", []byte(firstToGo), 0o644))
+	return errors.Join(err, os.WriteFile("/proc/self/oom_score_adj", []byte(oomScoreAdj), 0o644))
 }
 
-// limitTime ends this process if it uses too much CPU time before relax is called.
-func (p *process) limitTime() (relax func() error, err error) {
+// limitCPU makes the process exit if it uses startCPUSeconds of CPU time before
+// removeLimit is called.
+func (p *process) limitCPU() (removeLimit func() error, err error) {
 	var before unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_CPU, &before); err != nil {
 		return nil, err
 	}
-	over := make(chan os.Signal, 1)
-	signal.Notify(over, unix.SIGXCPU)
+	exceeded := make(chan os.Signal, 1)
+	signal.Notify(exceeded, unix.SIGXCPU)
 	go func() {
-		if _, ok := <-over; ok {
-			_ = p.goodbye(errs.New(codes.ResourceExhausted, ReasonTooSlow, "it needs more than %d s of CPU time to be checked", cpuToStart))
+		if _, ok := <-exceeded; ok {
+			_ = p.sendExit(errs.New(codes.ResourceExhausted, ReasonTooSlow, "loading the module took more than %d s of CPU time", startCPUSeconds))
 			os.Exit(1)
 		}
 	}()
 	return func() error {
-		signal.Stop(over)
-		close(over)
+		signal.Stop(exceeded)
+		close(exceeded)
 		return unix.Setrlimit(unix.RLIMIT_CPU, &before)
-	}, unix.Setrlimit(unix.RLIMIT_CPU, &unix.Rlimit{Cur: cpuToStart, Max: before.Max})
+	}, unix.Setrlimit(unix.RLIMIT_CPU, &unix.Rlimit{Cur: startCPUSeconds, Max: before.Max})
 }

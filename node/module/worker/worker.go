@@ -21,52 +21,54 @@ import (
 	"trivet/node/module/instance"
 )
 
-// Reasons of errors.
+// Error reasons.
 const (
-	// ReasonDied: the process of a module ended without a word.
+	// ReasonDied means that a worker process exited unexpectedly. The error code is
+	// Aborted.
 	ReasonDied = "MODULE_DIED"
 	// ReasonOutOfMemory: a module needs more memory than it may have.
 	ReasonOutOfMemory = "MODULE_OUT_OF_MEMORY"
 )
 
-// endFor is how long a process may take to end when it is asked to, before it is killed.
-const endFor = 20 * time.Second
+// stopTimeout is how long a worker has to exit before it is killed.
+const stopTimeout = 20 * time.Second
 
-// Worker is a module that runs in a process of its own. Its methods are safe for concurrent use.
+// A Worker is a module running in a child process. It is safe for concurrent use.
 type Worker struct {
-	sink  func([]byte)
-	size  int // of a row
-	conn  *net.UnixConn
-	cmd   *exec.Cmd
-	words words
-	ready chan struct{}
-	done  chan struct{}
+	sink    func([]byte)
+	rowSize int
+	conn    *net.UnixConn
+	cmd     *exec.Cmd
+	stderr  stderrLogger
+	ready   chan struct{}
+	done    chan struct{}
 
-	mu      sync.Mutex
-	ledger  instance.Counters // guarded by mu; Produced and Full are the counter's to tell
-	counter ebpf.Counter      // guarded by mu; open from ready to done
-	killed  error             // guarded by mu; why it was
-	asked   bool              // guarded by mu; to end
-	err     error             // guarded by mu; why it has ended
+	mu        sync.Mutex
+	counters  instance.Counters // guarded by mu; Produced and Dropped come from counter
+	counter   ebpf.Counter      // guarded by mu; open between ready and done
+	killCause error             // guarded by mu
+	stopping  bool              // guarded by mu
+	err       error             // guarded by mu
 }
 
-// Done is closed when the process has ended.
+// Done returns a channel that is closed when the process has exited.
 func (w *Worker) Done() <-chan struct{} { return w.done }
 
-// Err says why a module has ended by itself; nil: it has not.
+// Err returns the error that terminated the module, if any.
 func (w *Worker) Err() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.err
 }
 
-// Stop has the module use what it has, and end. It returns when nothing of it is left.
+// Stop asks the worker to flush its rows and exit, and waits for it. It returns the
+// result of Err.
 func (w *Worker) Stop() error {
 	w.mu.Lock()
-	w.asked = true
+	w.stopping = true
 	w.mu.Unlock()
-	_ = w.conn.CloseWrite() // it may have ended
-	defer time.AfterFunc(endFor, func() { w.kill(errors.New("it did not end when it was asked to")) }).Stop()
+	_ = w.conn.CloseWrite() // the process may have exited
+	defer time.AfterFunc(stopTimeout, func() { w.kill(errors.New("worker did not stop in time")) }).Stop()
 	<-w.done
 	return w.Err()
 }
@@ -75,87 +77,87 @@ func (w *Worker) Stop() error {
 func (w *Worker) Counters() instance.Counters {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.countLocked()
-	return w.ledger
+	w.refreshCountersLocked()
+	return w.counters
 }
 
-func (w *Worker) countLocked() {
-	if c, err := w.counter.Counts(); err == nil { // else it is closed
-		w.ledger.Produced, w.ledger.Dropped = c.Produced, c.Dropped
+func (w *Worker) refreshCountersLocked() {
+	if c, err := w.counter.Counts(); err == nil { // fails once the counter is closed
+		w.counters.Produced, w.counters.Dropped = c.Produced, c.Dropped
 	}
 }
 
-func (w *Worker) kill(why error) {
+func (w *Worker) kill(cause error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.killed == nil {
-		w.killed = why
+	if w.killCause == nil {
+		w.killCause = cause
 	}
-	_ = w.cmd.Process.Kill() // it may have ended
+	_ = w.cmd.Process.Kill() // the process may have exited
 }
 
-// serve gives the process its order, and is there for it until it has ended.
-func (w *Worker) serve(what kind, bundle []byte) {
+// serve sends the request, handles the worker's messages and reaps the process.
+func (w *Worker) serve(kind messageKind, bundle []byte) {
 	defer close(w.done)
-	r := reader{from: w.conn, most: maxRows}
-	err := header{Kind: what}.write(w.conn, message(bundle...))
+	r := reader{src: w.conn, limit: maxRowBytes}
+	err := header{Kind: kind}.write(w.conn, newMessage(bundle...))
 	for err == nil {
-		err = w.hear(&r)
+		err = w.handleMessage(&r)
 	}
-	left := errors.Is(err, errGoodbye)
-	if !left {
-		_ = w.cmd.Process.Kill() // most likely it has died
+	cleanExit := errors.Is(err, errExit)
+	if !cleanExit {
+		_ = w.cmd.Process.Kill() // it has probably exited already
 	}
-	late := time.AfterFunc(endFor, func() { w.kill(errors.New("it did not end")) })
-	died := w.cmd.Wait()
-	late.Stop()
+	killTimer := time.AfterFunc(stopTimeout, func() { w.kill(errors.New("worker did not exit after its last message")) })
+	waitErr := w.cmd.Wait()
+	killTimer.Stop()
 	w.conn.Close()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.countLocked()
-	_ = w.counter.Close() // only an open descriptor
-	if left {
-		if what == run && !w.asked && w.err == nil {
-			w.err = errs.New(codes.Aborted, ReasonDied, "somebody has told its process to end")
+	w.refreshCountersLocked()
+	_ = w.counter.Close()
+	if cleanExit {
+		if kind == msgRun && !w.stopping && w.err == nil {
+			w.err = errs.New(codes.Aborted, ReasonDied, "worker was terminated by a signal")
 		}
 		return
 	}
-	// Rows of these may have been on their way.
-	w.ledger.Failed = w.ledger.Produced - w.ledger.Dropped - w.ledger.Processed
-	w.err = w.fateLocked(died)
-	if w.asked {
-		w.words.logger.Warn("a module did not end well; nothing is left of it", "err", w.err)
+	// Events that were in flight are lost.
+	w.counters.Failed = w.counters.Produced - w.counters.Dropped - w.counters.Processed
+	w.err = w.exitErrorLocked(waitErr)
+	if w.stopping {
+		w.stderr.logger.Warn("worker did not stop cleanly", "err", w.err)
 		w.err = nil
 	}
 }
 
-// errGoodbye: the process has said its last word.
-var errGoodbye = errors.New("goodbye")
+// errExit signals that the worker has sent msgExit.
+var errExit = errors.New("goodbye")
 
-// hear does what a message says.
-func (w *Worker) hear(r *reader) error {
+// handleMessage reads and handles one message.
+func (w *Worker) handleMessage(r *reader) error {
 	h, body, err := r.next()
 	if err != nil {
 		return err
 	}
-	if len(body) > 0 && h.Kind == flushed {
+	if len(body) > 0 && h.Kind == msgRows {
 		w.sink(body)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch h.Kind {
-	case ready:
+	case msgReady:
 		if len(body) != 4 {
-			return errors.New("it does not say where it counts")
+			return errors.New("ready message has no counter ID")
 		}
 		if w.counter, err = ebpf.OpenCounter(binary.NativeEndian.Uint32(body)); err != nil {
 			return err
 		}
 		close(w.ready)
-	case flushed:
-		w.ledger.Processed, w.ledger.Failed = h.Used, h.Broken
-		w.ledger.Rows += uint64(len(body) / w.size)
-	case ended:
+	case msgRows:
+		w.counters.Processed, w.counters.Failed = h.Processed, h.Failed
+		w.counters.Rows += uint64(len(body) / w.rowSize)
+	case msgExit:
 		s := new(spb.Status)
 		if err := proto.Unmarshal(body, s); err != nil {
 			return err
@@ -163,45 +165,46 @@ func (w *Worker) hear(r *reader) error {
 		if s.GetCode() != 0 {
 			w.err = errs.From(status.ErrorProto(s))
 		}
-		return errGoodbye
+		return errExit
 	}
 	return nil
 }
 
-// fateLocked says why a process has ended that did not.
-func (w *Worker) fateLocked(died error) error {
+// exitErrorLocked returns the error for a worker that exited without sending
+// msgExit.
+func (w *Worker) exitErrorLocked(waitErr error) error {
 	switch {
-	case w.killed != nil:
-		return w.killed
-	case w.words.hungry:
-		return errs.New(codes.ResourceExhausted, ReasonOutOfMemory, "it needs more than the %d MiB of memory that a module may have", memory>>20)
+	case w.killCause != nil:
+		return w.killCause
+	case w.stderr.sawOOM:
+		return errs.New(codes.ResourceExhausted, ReasonOutOfMemory, "module exceeded the memory limit of %d MiB", memoryLimit>>20)
 	}
-	return errs.New(codes.Aborted, ReasonDied, "its process ended: %v", died)
+	return errs.New(codes.Aborted, ReasonDied, "worker exited unexpectedly: %v", waitErr)
 }
 
-// words are what a process writes to its standard error: lines for the log. They belong to the
-// goroutine that waits for the process.
-type words struct {
+// A stderrLogger logs each line of a worker's stderr. Its fields may be read after
+// cmd.Wait returns.
+type stderrLogger struct {
 	logger *slog.Logger
 	line   []byte
-	// hungry: the runtime of Go has found no memory.
-	hungry bool
+	// sawOOM is set if the worker reported an allocation failure.
+	sawOOM bool
 }
 
-// maxLine is the longest line, in bytes.
+// maxLine is the length in bytes at which lines are truncated.
 const maxLine = 4 << 10
 
-// outOfMemory is how the runtime of Go says it, or that of its race detector.
+// outOfMemory matches allocation failures of the Go runtime and the race detector.
 var outOfMemory = regexp.MustCompile(`^fatal error: .*out of memory|ThreadSanitizer failed to allocate`)
 
 // Write implements io.Writer.
-func (w *words) Write(b []byte) (int, error) {
+func (w *stderrLogger) Write(b []byte) (int, error) {
 	for rest := b; len(rest) > 0; {
 		line, after, whole := bytes.Cut(rest, []byte{'\n'})
 		w.line = append(w.line, line[:min(len(line), maxLine-len(w.line))]...)
 		if whole {
-			w.hungry = w.hungry || outOfMemory.Match(w.line)
-			w.logger.Info("a module says", "line", string(w.line))
+			w.sawOOM = w.sawOOM || outOfMemory.Match(w.line)
+			w.logger.Info("worker output", "line", string(w.line))
 			w.line = w.line[:0]
 		}
 		rest = after

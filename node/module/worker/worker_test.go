@@ -25,13 +25,14 @@ import (
 	"trivet/node/module/instance"
 )
 
-// inside makes the test binary the process of a module, hurried one with a second to start.
-const inside, hurried = "module", "hurried-module"
+// These arguments make the test binary act as a worker. With lowCPUArg, it has one
+// second of CPU time to start.
+const workerArg, lowCPUArg = "module", "hurried-module"
 
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && (os.Args[1] == inside || os.Args[1] == hurried) {
-		if os.Args[1] == hurried {
-			cpuToStart = 1
+	if len(os.Args) > 1 && (os.Args[1] == workerArg || os.Args[1] == lowCPUArg) {
+		if os.Args[1] == lowCPUArg {
+			startCPUSeconds = 1
 		}
 		if err := Run(context.Background(), os.NewFile(3, "host")); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -42,10 +43,10 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-func host(t *testing.T, process string) *Host {
+func newHost(t *testing.T, process string) *Host {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("loading BPF programs needs root")
+		t.Skip("loading BPF programs requires root")
 	}
 	h := New(Config{
 		Command: func() *exec.Cmd { return exec.Command(os.Args[0], process) },
@@ -55,10 +56,10 @@ func host(t *testing.T, process string) *Host {
 	return h
 }
 
-// Objects for the kernel, most of them of other packages' tests.
-const burstObject, badObject, hungryObject = "instance/testdata/burst.o", "ebpf/testdata/bad.o", "worker/testdata/hungry.o"
+// Paths of eBPF objects, relative to the parent directory.
+const burstObject, badObject, oversizedObject = "instance/testdata/burst.o", "ebpf/testdata/bad.o", "worker/testdata/hungry.o"
 
-// bundle packs a module of one program, whose events are two u32.
+// bundle packs a module with one program and two u32 columns.
 func bundle(t *testing.T, name, object, program string, wasm []byte) []byte {
 	t.Helper()
 	compiled, err := os.ReadFile(filepath.Join("..", object))
@@ -79,8 +80,9 @@ columns: [{name: number, type: u32}, {name: how, type: u32}]
 	return raw
 }
 
-// burster returns what has burst.o write 1000 events.
-func burster(t *testing.T) func() {
+// trigger returns a function that executes a program with the given name. The test
+// programs react only to specific names.
+func trigger(t *testing.T) func() {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "burst-3")
 	if err := os.Symlink("/bin/true", path); err != nil {
@@ -104,9 +106,8 @@ func open(t *testing.T, raw []byte) *modbundle.Bundle {
 	return b
 }
 
-// TestRowsComeAsTheyWereWritten, all of them, and the ledger is that of the other process.
-func TestRowsComeAsTheyWereWritten(t *testing.T) {
-	h, burst := host(t, inside), burster(t)
+func TestRowsAndCounters(t *testing.T) {
+	h, burst := newHost(t, workerArg), trigger(t)
 	before := bpftest.List(t)
 	var rows []byte
 	w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), func(b []byte) { rows = append(rows, b...) })
@@ -114,27 +115,27 @@ func TestRowsComeAsTheyWereWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	burst()
-	if l := w.Counters(); l.Produced != 1000 {
-		t.Errorf("while it runs: %+v", l)
+	if counters := w.Counters(); counters.Produced != 1000 {
+		t.Errorf("Counters() while running = %+v, want 1000 produced", counters)
 	}
 	if err := w.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(instance.Counters{Produced: 1000, Processed: 1000, Rows: 1000}, w.Counters()); diff != "" {
-		t.Errorf("the ledger (-want +got):\n%s", diff)
+		t.Errorf("Counters() mismatch (-want +got):\n%s", diff)
 	}
 	for i := range uint64(1000) {
-		if got := binary.NativeEndian.Uint64(rows[8*i:]); got != i { // number, and zero
-			t.Fatalf("row %d is %#x", i, got)
+		if got := binary.NativeEndian.Uint64(rows[8*i:]); got != i { // the second column is zero
+			t.Fatalf("row %d = %#x, want its index", i, got)
 		}
 	}
 	bpftest.WantGone(t, before)
 }
 
-// TestLedgerOfTheKilled: what a process has not handed over when it is killed counts as lost, and
-// nothing of it stays.
-func TestLedgerOfTheKilled(t *testing.T) {
-	h, burst := host(t, inside), burster(t)
+// TestCountersAfterKill checks that undelivered events count as failed and that no
+// kernel objects leak.
+func TestCountersAfterKill(t *testing.T) {
+	h, burst := newHost(t, workerArg), trigger(t)
 	before := bpftest.List(t)
 	arrived, kill := uint64(0), make(chan struct{})
 	w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), func(b []byte) {
@@ -154,18 +155,17 @@ func TestLedgerOfTheKilled(t *testing.T) {
 	}
 	<-w.Done()
 	if err := w.Err(); errs.Reason(err) != ReasonDied || !strings.Contains(err.Error(), "killed") {
-		t.Errorf("it has ended with %v", err)
+		t.Errorf("Err() = %v", err)
 	}
-	l := w.Counters()
-	if l.Produced != 2000 || l.Produced != l.Dropped+l.Failed+l.Processed || l.Processed != arrived || l.Rows != arrived {
-		t.Errorf("%+v; %d rows have arrived", l, arrived)
+	counters := w.Counters()
+	if counters.Produced != 2000 || counters.Produced != counters.Dropped+counters.Failed+counters.Processed || counters.Processed != arrived || counters.Rows != arrived {
+		t.Errorf("counters %+v do not add up; received %d rows", counters, arrived)
 	}
 	bpftest.WantGone(t, before)
 }
 
-// TestCheckLeavesNothing, and runs nothing.
-func TestCheckLeavesNothing(t *testing.T) {
-	h := host(t, inside)
+func TestCheck(t *testing.T) {
+	h := newHost(t, workerArg)
 	before := bpftest.List(t)
 	for _, name := range modules.Names() {
 		b, err := modules.Bundle(name)
@@ -189,32 +189,31 @@ func TestCheckLeavesNothing(t *testing.T) {
 	bpftest.WantGone(t, before)
 }
 
-// TestBombsAreStoppedInTime: a guest of some KB can keep compilers busy for minutes.
-func TestBombsAreStoppedInTime(t *testing.T) {
-	err := host(t, hurried).Check(t.Context(), open(t, bundle(t, "bomb", burstObject, burstProgram, bomb(100, 50000))))
+// TestStartCPULimit uses a small guest that would take minutes to compile.
+func TestStartCPULimit(t *testing.T) {
+	err := newHost(t, lowCPUArg).Check(t.Context(), open(t, bundle(t, "bomb", burstObject, burstProgram, bomb(100, 50000))))
 	if errs.Reason(err) != ReasonTooSlow {
 		t.Errorf("%v", err)
 	}
 }
 
-// TestNobodyWaitsForAProcessThatIsNone.
-func TestNobodyWaitsForAProcessThatIsNone(t *testing.T) {
-	h := host(t, inside)
+func TestStartWithBrokenWorker(t *testing.T) {
+	h := newHost(t, workerArg)
 	b := open(t, bundle(t, "burst", burstObject, burstProgram, nil))
 	h.cfg.Command = func() *exec.Cmd { return exec.Command("/bin/true") }
 	if _, err := h.Start(t.Context(), b, nil); errs.Reason(err) != ReasonDied {
-		t.Errorf("one that ends: %v", err)
+		t.Errorf("Start() with a worker that exits = %v, want MODULE_DIED", err)
 	}
 	h.cfg.Command = func() *exec.Cmd { return exec.Command("sleep", "1000") }
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(errors.New("enough"))
 	if _, err := h.Start(ctx, b, nil); err == nil || !strings.Contains(err.Error(), "enough") {
-		t.Errorf("one that never answers: %v", err)
+		t.Errorf("Start() with a silent worker = %v, want the cancellation cause", err)
 	}
 }
 
-// bomb is a WebAssembly program of some KB that keeps compilers busy: loops
-// in each other, each with so many parameters.
+// bomb returns a WASM program that is very slow to compile: nested loops with many
+// parameters each.
 func bomb(parameters, loops int) []byte {
 	const i32, constant, loop, drop, end = 0x7f, 0x41, 0x03, 0x1a, 0x0b
 	number := func(n int) []byte { return binary.AppendUvarint(nil, uint64(n)) }

@@ -1,14 +1,12 @@
-// Package fuel makes WebAssembly programs stop after so much work.
+// Package fuel instruments WebAssembly programs to limit the number of instructions
+// that they execute.
 //
-// A compiled guest runs until it returns: it cannot be interrupted, and as long as it
-// runs the Go runtime of its process cannot collect garbage, which stops everything
-// else there. [Meter] therefore has the program count for itself: every function and
-// every turn of a loop takes from a global what its instructions cost, and traps when
-// nothing is left. The host fills it before each call ([Global]). What the guest has in its
-// memory survives the trap.
+// Compiled guest code cannot be preempted, and it blocks garbage collection for the
+// whole process while it runs. [Meter] rewrites a program so that every function
+// entry and loop iteration subtracts its cost from a global, and traps when the
+// global becomes negative. The host refills [Global] before each call. Guest memory
+// survives the trap.
 //
-// Programs with instructions that the package does not know are refused: threads,
-// vectors, exceptions, tail calls, tables that grow. Everything else of the standard's
-// second version is allowed. The package checks no types; the runtime does that with
-// what it returns.
+// Meter accepts WebAssembly 2.0 except for SIMD and table.grow. It rejects threads,
+// exceptions and tail calls. Type checking is left to the runtime.
 package fuel

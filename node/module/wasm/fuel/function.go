@@ -5,81 +5,81 @@ import (
 	"fmt"
 )
 
-// Instructions that mean something to the meter, by the standard's numbers.
+// Opcodes from the WebAssembly specification.
 const (
-	opUnreachable = 0x00
-	opBlock       = 0x02
-	opLoop        = 0x03
-	opIf          = 0x04
-	opElse        = 0x05
-	opEnd         = 0x0b
-	opBr          = 0x0c
-	opBrIf        = 0x0d
-	opBrTable     = 0x0e
-	opReturn      = 0x0f
-	opCall        = 0x10
-	opCallTable   = 0x11
-	opSelectOf    = 0x1c
-	opLocalGet    = 0x20
-	opLocalTee    = 0x22
-	opGlobalGet   = 0x23
-	opGlobalSet   = 0x24
-	opTableGet    = 0x25
-	opTableSet    = 0x26
-	opLoad        = 0x28 // the first of those that have an address
-	opStore       = 0x3e // the last one
-	opMemorySize  = 0x3f
-	opMemoryGrow  = 0x40
-	opI32Const    = 0x41
-	opI64Const    = 0x42
-	opF32Const    = 0x43
-	opF64Const    = 0x44
-	opPlain       = 0x45 // the first of those that have nothing with them
-	opI64LtS      = 0x53
-	opI64Sub      = 0x7d
-	opI64ShrU     = 0x88
-	opI64ExtendU  = 0xad
-	opPlainLast   = 0xc4
-	opRefNull     = 0xd0
-	opRefIsNull   = 0xd1
-	opRefFunc     = 0xd2
-	opMore        = 0xfc
-	opVector      = 0xfd
-	opAtomic      = 0xfe
+	opUnreachable  = 0x00
+	opBlock        = 0x02
+	opLoop         = 0x03
+	opIf           = 0x04
+	opElse         = 0x05
+	opEnd          = 0x0b
+	opBr           = 0x0c
+	opBrIf         = 0x0d
+	opBrTable      = 0x0e
+	opReturn       = 0x0f
+	opCall         = 0x10
+	opCallIndirect = 0x11
+	opSelectTyped  = 0x1c
+	opLocalGet     = 0x20
+	opLocalTee     = 0x22
+	opGlobalGet    = 0x23
+	opGlobalSet    = 0x24
+	opTableGet     = 0x25
+	opTableSet     = 0x26
+	opLoad         = 0x28 // first load or store
+	opStore        = 0x3e // last load or store
+	opMemorySize   = 0x3f
+	opMemoryGrow   = 0x40
+	opI32Const     = 0x41
+	opI64Const     = 0x42
+	opF32Const     = 0x43
+	opF64Const     = 0x44
+	opNumeric      = 0x45 // first numeric instruction without immediates
+	opI64LtS       = 0x53
+	opI64Sub       = 0x7d
+	opI64ShrU      = 0x88
+	opI64ExtendU   = 0xad
+	opNumericLast  = 0xc4
+	opRefNull      = 0xd0
+	opRefIsNull    = 0xd1
+	opRefFunc      = 0xd2
+	opMisc         = 0xfc
+	opVector       = 0xfd
+	opAtomic       = 0xfe
 
 	emptyBlock = 0x40
 )
 
-// Instructions after opMore.
+// Opcodes that follow the opMisc prefix.
 const (
-	moreTruncate   = 7 // and below: conversions
-	moreMemoryInit = 8
-	moreDataDrop   = 9
-	moreMemoryCopy = 10
-	moreMemoryFill = 11
-	moreTableInit  = 12
-	moreElemDrop   = 13
-	moreTableCopy  = 14
-	moreTableGrow  = 15
-	moreTableSize  = 16
-	moreTableFill  = 17
+	miscTruncate   = 7 // 0 to 7 are the saturating conversions
+	miscMemoryInit = 8
+	miscDataDrop   = 9
+	miscMemoryCopy = 10
+	miscMemoryFill = 11
+	miscTableInit  = 12
+	miscElemDrop   = 13
+	miscTableCopy  = 14
+	miscTableGrow  = 15
+	miscTableSize  = 16
+	miscTableFill  = 17
 )
 
-// bytesPerUnit is the binary logarithm of how much an instruction that moves memory moves
-// for the price of another one.
-const bytesPerUnit = 3
+// bulkCostShift makes bulk instructions cost one unit of fuel per 8 bytes or
+// elements.
+const bulkCostShift = 3
 
-// part is a piece of a function that runs from its beginning as often as that is reached:
-// the function without its loops, or a loop without those inside it.
-type part struct {
-	// at is where the meter goes.
-	at   int
-	cost int64
+// A region is a function or loop body, excluding nested loops. Its whole cost is
+// charged on each entry.
+type region struct {
+	// offset is the position in the code where the charge is inserted.
+	offset int
+	cost   int64
 }
 
-// function returns the body with its meter. The body's own locals are followed by two of
-// the meter's: what is left (i64), and the size of what is moved (i32).
-func (m *meter) function(parameters int, body []byte) ([]byte, error) {
+// rewriteFunction returns the instrumented body. It appends two locals: the
+// remaining fuel (i64) and the length operand of a bulk instruction (i32).
+func (m *meter) rewriteFunction(parameters int, body []byte) ([]byte, error) {
 	r := reader{b: body}
 	groups := r.count()
 	declared := r.b
@@ -89,42 +89,43 @@ func (m *meter) function(parameters int, body []byte) ([]byte, error) {
 		r.byte()
 	}
 	if r.err == nil && locals > maxLocals {
-		return nil, fmt.Errorf("%d local variables, at most %d are allowed", locals, maxLocals)
+		return nil, fmt.Errorf("%d local variables, limit is %d", locals, maxLocals)
 	}
 	declared = declared[:len(declared)-len(r.b)]
 	code := r.b
-	s := scan{m: m, r: &r, locals: uint32(locals), whole: len(code)}
+	s := scanner{m: m, r: &r, locals: uint32(locals), codeSize: len(code)}
 	if err := s.run(); err != nil {
 		return nil, err
 	}
 	out := append(appendU32(nil, uint32(groups+2)), declared...)
 	out = append(out, 1, typeI64, 1, typeI32)
 	done, next := 0, 0
-	for next < len(s.parts) || len(s.moves) > 0 {
-		// Both are in order.
-		if len(s.moves) == 0 || next < len(s.parts) && s.parts[next].at <= s.moves[0] {
-			p := s.parts[next]
-			out = append(out, code[done:p.at]...)
-			out = s.take(out, func(out []byte) []byte { return appendS64(append(out, opI64Const), p.cost) })
-			done = p.at
+	for next < len(s.regions) || len(s.bulkOps) > 0 {
+		// Merge the two lists, which are sorted by offset.
+		if len(s.bulkOps) == 0 || next < len(s.regions) && s.regions[next].offset <= s.bulkOps[0] {
+			p := s.regions[next]
+			out = append(out, code[done:p.offset]...)
+			out = s.appendCharge(out, func(out []byte) []byte { return appendS64(append(out, opI64Const), p.cost) })
+			done = p.offset
 			next++
 			continue
 		}
-		at := s.moves[0]
-		s.moves = s.moves[1:]
+		at := s.bulkOps[0]
+		s.bulkOps = s.bulkOps[1:]
 		out = append(out, code[done:at]...)
 		out = appendU32(append(out, opLocalTee), s.locals+1)
-		out = s.take(out, func(out []byte) []byte {
+		out = s.appendCharge(out, func(out []byte) []byte {
 			out = appendU32(append(out, opLocalGet), s.locals+1)
-			return append(out, opI64ExtendU, opI64Const, bytesPerUnit, opI64ShrU)
+			return append(out, opI64ExtendU, opI64Const, bulkCostShift, opI64ShrU)
 		})
 		done = at
 	}
 	return append(out, code[done:]...), nil
 }
 
-// take appends what takes the number that cost pushes, and traps below zero.
-func (s *scan) take(out []byte, cost func([]byte) []byte) []byte {
+// appendCharge appends code that subtracts the value pushed by cost from the fuel
+// and traps if the result is negative.
+func (s *scanner) appendCharge(out []byte, cost func([]byte) []byte) []byte {
 	out = appendU32(append(out, opGlobalGet), s.m.globals)
 	out = cost(out)
 	out = appendU32(append(out, opI64Sub, opLocalTee), s.locals)
@@ -133,58 +134,57 @@ func (s *scan) take(out []byte, cost func([]byte) []byte) []byte {
 	return append(out, opI64Const, 0, opI64LtS, opIf, emptyBlock, opUnreachable, opEnd)
 }
 
-// scan finds the parts of a function, and the instructions whose cost depends on their
-// operand.
-type scan struct {
-	m      *meter
-	r      *reader
-	locals uint32
-	whole  int
-	parts  []part
-	moves  []int
+// A scanner finds the regions and bulk instructions of a function.
+type scanner struct {
+	m        *meter
+	r        *reader
+	locals   uint32
+	codeSize int
+	regions  []region
+	bulkOps  []int
 }
 
-func (s *scan) at() int { return s.whole - len(s.r.b) }
+func (s *scanner) offset() int { return s.codeSize - len(s.r.b) }
 
-// run reads the function to its end.
-func (s *scan) run() error {
-	s.parts = []part{{}}
-	open := []int{0} // the part of each block that is open
+// run scans the whole function.
+func (s *scanner) run() error {
+	s.regions = []region{{}}
+	open := []int{0} // region index of each open block
 	for len(open) > 0 {
-		at := s.at()
+		at := s.offset()
 		in := open[len(open)-1]
-		s.parts[in].cost++
+		s.regions[in].cost++
 		op := s.r.byte()
 		if s.r.err != nil {
 			return s.r.err
 		}
 		switch op {
 		case opBlock, opIf:
-			s.blockType()
+			s.skipBlockType()
 			open = append(open, in)
 		case opLoop:
-			s.blockType()
-			s.parts = append(s.parts, part{at: s.at()})
-			open = append(open, len(s.parts)-1)
+			s.skipBlockType()
+			s.regions = append(s.regions, region{offset: s.offset()})
+			open = append(open, len(s.regions)-1)
 		case opEnd:
 			open = open[:len(open)-1]
 		default:
-			if err := s.instruction(op, at); err != nil {
+			if err := s.scanInstruction(op, at); err != nil {
 				return err
 			}
 		}
 	}
 	if len(s.r.b) > 0 {
-		return s.r.or("there is something behind its end")
+		return s.r.errOr("trailing bytes after end of function")
 	}
 	return s.r.err
 }
 
-// blockType is a type, none, or the number of a function's type.
-func (s *scan) blockType() { s.r.leb(33) }
+// skipBlockType skips a block type, which is encoded as a signed 33-bit integer.
+func (s *scanner) skipBlockType() { s.r.leb(33) }
 
-// instruction reads what belongs to one that is no block.
-func (s *scan) instruction(op byte, at int) error {
+// scanInstruction validates a non-block instruction and skips its immediates.
+func (s *scanner) scanInstruction(op byte, at int) error {
 	r := s.r
 	switch {
 	case op <= opUnreachable+1, op == opElse, op == opReturn, op == 0x1a, op == 0x1b: // nop, drop, select
@@ -194,22 +194,22 @@ func (s *scan) instruction(op byte, at int) error {
 		for range r.count() + 1 {
 			r.u32()
 		}
-	case op == opCallTable:
+	case op == opCallIndirect:
 		r.u32()
 		r.u32()
-	case op == opSelectOf:
-		r.take(r.count())
+	case op == opSelectTyped:
+		r.bytes(r.count())
 	case op >= opLocalGet && op <= opLocalTee:
 		if r.u32() >= s.locals {
-			return r.or("it uses a local variable that it does not have")
+			return r.errOr("local variable index out of range")
 		}
 	case op == opGlobalGet, op == opGlobalSet:
 		if r.u32() >= s.m.globals {
-			return r.or("it uses a global that the program does not have") // the meter's, above all
+			return r.errOr("global index out of range") // protects the fuel global
 		}
 	case op >= opLoad && op <= opStore:
 		if r.u32() >= 32 {
-			return r.or("it names its memory, of which there is only one") // a bit of the alignment says so
+			return r.errOr("multiple memories are not supported") // flagged in the alignment field
 		}
 		r.u32()
 	case op == opMemorySize, op == opMemoryGrow, op == opRefNull:
@@ -219,41 +219,41 @@ func (s *scan) instruction(op byte, at int) error {
 	case op == opI64Const:
 		r.leb(64)
 	case op == opF32Const:
-		r.take(4)
+		r.bytes(4)
 	case op == opF64Const:
-		r.take(8)
-	case op >= opPlain && op <= opPlainLast, op == opRefIsNull:
-	case op == opMore:
-		return s.more(r.u32(), at)
+		r.bytes(8)
+	case op >= opNumeric && op <= opNumericLast, op == opRefIsNull:
+	case op == opMisc:
+		return s.scanMisc(r.u32(), at)
 	case op == opVector:
-		return errors.New("it computes with vectors, which modules may not; compile it without them (clang: -mno-simd128)")
+		return errors.New("SIMD vectors are not supported; compile with -mno-simd128")
 	case op == opAtomic:
-		return errors.New("it is for several threads, which modules do not have")
+		return errors.New("threads are not supported")
 	default:
-		return fmt.Errorf("instruction %#x is not allowed", op)
+		return fmt.Errorf("unsupported instruction %#x", op)
 	}
 	return r.err
 }
 
-func (s *scan) more(op uint32, at int) error {
+func (s *scanner) scanMisc(op uint32, at int) error {
 	r := s.r
 	switch {
-	case op <= moreTruncate:
+	case op <= miscTruncate:
 		return r.err
-	case op == moreDataDrop, op == moreElemDrop, op == moreTableSize:
+	case op == miscDataDrop, op == miscElemDrop, op == miscTableSize:
 		r.u32()
 		return r.err
-	case op == moreTableGrow:
-		return errors.New("its tables grow, which those of modules may not")
-	case op == moreMemoryInit, op == moreMemoryCopy, op == moreTableInit, op == moreTableCopy:
+	case op == miscTableGrow:
+		return errors.New("table.grow is not supported")
+	case op == miscMemoryInit, op == miscMemoryCopy, op == miscTableInit, op == miscTableCopy:
 		r.u32()
 		r.u32()
-	case op == moreMemoryFill, op == moreTableFill:
+	case op == miscMemoryFill, op == miscTableFill:
 		r.u32()
 	default:
-		return r.or(fmt.Sprintf("instruction %#x %d is not allowed", opMore, op))
+		return r.errOr(fmt.Sprintf("unsupported instruction %#x %d", opMisc, op))
 	}
-	// All of these have their size on top of the stack.
-	s.moves = append(s.moves, at)
+	// Each of these takes its length from the top of the stack.
+	s.bulkOps = append(s.bulkOps, at)
 	return r.err
 }

@@ -7,19 +7,19 @@ import (
 	"slices"
 )
 
-// Global is the export that holds what is left, an i64. Below zero: the program was
-// stopped.
+// Global is the name of the exported i64 that holds the remaining fuel. It is
+// negative after the program has run out.
 const Global = "trivet_fuel"
 
-// Limits of a program.
+// Program limits.
 const (
-	// maxTable is the most entries that a table may have. Each takes 8 bytes.
+	// maxTable limits the entries of a table, which take 8 bytes each.
 	maxTable = 1 << 16
-	// maxLocals is the standard's recommendation for runtimes.
+	// maxLocals is the implementation limit of the WebAssembly JavaScript API.
 	maxLocals = 50000
 )
 
-// Sections of a module, by the standard's numbers.
+// Section IDs from the WebAssembly specification.
 const (
 	customSection    = 0
 	typeSection      = 1
@@ -33,7 +33,7 @@ const (
 	dataCountSection = 12
 )
 
-// Types, kinds and forms, by the standard's numbers.
+// Type and kind encodings from the WebAssembly specification.
 const (
 	typeI32, typeI64, typeFuncRef, typeExternRef = 0x7f, 0x7e, 0x70, 0x6f
 
@@ -44,16 +44,15 @@ const (
 
 var header = []byte{0, 'a', 's', 'm', 1, 0, 0, 0}
 
-// errShort: the program ends in the middle of something.
-var errShort = errors.New("the program is truncated")
+var errTruncated = errors.New("program is truncated")
 
-// Meter returns the program with its meter, which holds initial when an instance is
-// made: a start function runs before anybody can fill it. The error says what is not
-// allowed, or where the program is damaged.
+// Meter returns an instrumented copy of program. initial is the fuel available to
+// the start function, which runs before the host can set [Global]. Meter fails if
+// the program is malformed or uses an unsupported feature.
 func Meter(program []byte, initial int64) ([]byte, error) {
 	rest, ok := bytes.CutPrefix(program, header)
 	if !ok {
-		return nil, errors.New("this is no WebAssembly program of version 1")
+		return nil, errors.New("not a WebAssembly version 1 binary")
 	}
 	m := meter{initial: initial}
 	out := slices.Clone(header)
@@ -61,20 +60,20 @@ func Meter(program []byte, initial int64) ([]byte, error) {
 	last := 0
 	for len(r.b) > 0 {
 		id := r.byte()
-		body := r.take(int(r.u32()))
+		body := r.bytes(int(r.u32()))
 		if r.err != nil {
 			return nil, r.err
 		}
 		if id != customSection {
-			// A module without globals or exports gets its section where it belongs.
-			at := order(id)
+			// Insert the global and export sections in order if the module lacks them.
+			at := sectionRank(id)
 			if at <= last {
-				return nil, fmt.Errorf("section %d is twice there or out of order", id)
+				return nil, fmt.Errorf("section %d is duplicated or out of order", id)
 			}
-			out = m.missing(out, last, at)
+			out = m.appendMissing(out, last, at)
 			last = at
 		}
-		section, err := m.section(id, body)
+		section, err := m.rewriteSection(id, body)
 		if err != nil {
 			return nil, err
 		}
@@ -83,14 +82,14 @@ func Meter(program []byte, initial int64) ([]byte, error) {
 		}
 	}
 	if m.bodies != len(m.functions) {
-		return nil, fmt.Errorf("%d functions are declared, %d are there", len(m.functions), m.bodies)
+		return nil, fmt.Errorf("%d functions declared, but %d defined", len(m.functions), m.bodies)
 	}
-	return m.missing(out, last, order(codeSection)), nil
+	return m.appendMissing(out, last, sectionRank(codeSection)), nil
 }
 
-// order is where a section belongs. The count of data comes before the code, although its
-// number is higher.
-func order(id byte) int {
+// sectionRank returns the required relative position of a section. The data count
+// section precedes the code section despite its higher ID.
+func sectionRank(id byte) int {
 	switch {
 	case id == dataCountSection:
 		return 2*codeSection - 1
@@ -105,31 +104,33 @@ func appendSection(out []byte, id byte, body []byte) []byte {
 	return append(out, body...)
 }
 
-// meter is what is known of a module so far.
+// meter holds the state collected from the sections read so far.
 type meter struct {
 	initial int64
-	// types are the numbers of parameters.
+	// types holds the parameter count of each function type.
 	types []int
-	// functions are the types of those that are defined here.
+	// functions holds the type index of each defined function.
 	functions []uint32
-	// globals counts the module's own ones and those it imports: the meter's is the next.
+	// globals counts imported and defined globals, and so is the index of the fuel
+	// global.
 	globals uint32
 	bodies  int
 }
 
-// missing adds the sections between two places that the meter needs and the module
-// does not have.
-func (m *meter) missing(out []byte, after, before int) []byte {
-	if at := order(globalSection); after < at && at < before {
+// appendMissing appends the global and export sections if their ranks lie strictly
+// between after and before.
+func (m *meter) appendMissing(out []byte, after, before int) []byte {
+	if at := sectionRank(globalSection); after < at && at < before {
 		out = appendSection(out, globalSection, m.withGlobal(0, nil))
 	}
-	if at := order(exportSection); after < at && at < before {
+	if at := sectionRank(exportSection); after < at && at < before {
 		out = appendSection(out, exportSection, m.withExport(0, nil))
 	}
 	return out
 }
 
-// withGlobal and withExport are sections with n entries and the meter's.
+// withGlobal returns a global section body with the n given entries and the fuel
+// global.
 func (m *meter) withGlobal(n uint32, entries []byte) []byte {
 	out := append(appendU32(nil, n+1), entries...)
 	out = append(out, typeI64, mutable, opI64Const)
@@ -142,58 +143,58 @@ func (m *meter) withExport(n uint32, entries []byte) []byte {
 	return appendU32(append(out, kindGlobal), m.globals)
 }
 
-// section reads one and returns what takes its place. It looks at all numbers of things:
-// the runtime makes room for as many before it looks whether they are there.
-func (m *meter) section(id byte, body []byte) ([]byte, error) {
+// rewriteSection returns the new body of a section. It also validates vector
+// lengths, because the runtime allocates before checking them.
+func (m *meter) rewriteSection(id byte, body []byte) ([]byte, error) {
 	r := reader{b: body}
 	switch id {
 	case customSection:
-		return names(&r), nil
+		return functionNames(&r), nil
 	case typeSection:
 		for range r.count() {
 			if r.byte() != 0x60 {
-				return nil, r.or("the program has types that are no functions")
+				return nil, r.errOr("only function types are supported")
 			}
 			n := r.count()
-			r.take(n)
-			r.take(r.count())
+			r.bytes(n)
+			r.bytes(r.count())
 			m.types = append(m.types, n)
 		}
 	case importSection:
 		for range r.count() {
-			r.take(r.count()) // of which module
-			r.take(r.count())
+			r.bytes(r.count()) // module name
+			r.bytes(r.count())
 			switch r.byte() {
 			case kindFunction:
 				r.u32()
 			case kindTable:
 				r.byte()
-				if err := r.table(); err != nil {
+				if err := r.checkTable(); err != nil {
 					return nil, err
 				}
 			case kindMemory:
 				r.limits()
 			case kindGlobal:
-				r.take(2)
+				r.bytes(2)
 				m.globals++
 			default:
-				return nil, r.or("the program imports something unknown")
+				return nil, r.errOr("unknown import kind")
 			}
 		}
 	case functionSection:
 		for range r.count() {
 			t := r.u32()
 			if int(t) >= len(m.types) {
-				return nil, r.or("a function has a type that is not there")
+				return nil, r.errOr("function type index out of range")
 			}
 			m.functions = append(m.functions, t)
 		}
 	case tableSection:
 		for range r.count() {
 			if t := r.byte(); t != typeFuncRef && t != typeExternRef {
-				return nil, r.or("the program has a table of something unknown")
+				return nil, r.errOr("unknown table element type")
 			}
-			if err := r.table(); err != nil {
+			if err := r.checkTable(); err != nil {
 				return nil, err
 			}
 		}
@@ -202,46 +203,46 @@ func (m *meter) section(id byte, body []byte) ([]byte, error) {
 		m.globals += n
 		return m.withGlobal(n, r.b), r.err
 	case elementSection:
-		r.elements()
+		r.skipElements()
 	case exportSection:
 		n := uint32(r.count())
 		entries := r.b
 		for range n {
-			name := r.take(r.count())
+			name := r.bytes(r.count())
 			r.byte()
 			r.u32()
 			if r.err != nil {
 				return nil, r.err
 			}
 			if string(name) == Global {
-				return nil, fmt.Errorf("the program exports %s itself", Global)
+				return nil, fmt.Errorf("program exports the reserved name %s", Global)
 			}
 		}
 		return m.withExport(n, entries), r.err
 	case codeSection:
-		return m.code(&r)
+		return m.rewriteCode(&r)
 	default:
 		r.count()
 	}
 	return body, r.err
 }
 
-// names returns what a custom section says about the names of functions, which stack
-// traces show; nil: nothing. The rest of such sections is of no use here.
-func names(r *reader) []byte {
+// functionNames reduces a custom section to the function names used in stack
+// traces. It returns nil if there are none.
+func functionNames(r *reader) []byte {
 	const title, functions = "name", 1
-	if string(r.take(r.count())) != title {
+	if string(r.bytes(r.count())) != title {
 		return nil
 	}
 	for len(r.b) > 0 {
-		id, body := r.byte(), r.take(r.count())
+		id, body := r.byte(), r.bytes(r.count())
 		if id != functions {
 			continue
 		}
 		list := reader{b: body}
 		for range list.count() {
 			list.u32()
-			list.take(list.count())
+			list.bytes(list.count())
 		}
 		if list.err != nil || len(list.b) > 0 {
 			return nil
@@ -252,26 +253,26 @@ func names(r *reader) []byte {
 	return nil
 }
 
-// code rewrites all functions.
-func (m *meter) code(r *reader) ([]byte, error) {
+// rewriteCode instruments every function body.
+func (m *meter) rewriteCode(r *reader) ([]byte, error) {
 	n := r.count()
 	if r.err == nil && n != len(m.functions) {
-		return nil, fmt.Errorf("%d functions are declared, %d are there", len(m.functions), n)
+		return nil, fmt.Errorf("%d functions declared, but %d defined", len(m.functions), n)
 	}
 	out := appendU32(nil, uint32(n))
 	for i := range n {
-		body := r.take(r.count())
+		body := r.bytes(r.count())
 		if r.err != nil {
 			return nil, r.err
 		}
-		f, err := m.function(m.types[m.functions[i]], body)
+		f, err := m.rewriteFunction(m.types[m.functions[i]], body)
 		if err != nil {
-			return nil, fmt.Errorf("function %d of the program: %w", i, err)
+			return nil, fmt.Errorf("function %d: %w", i, err)
 		}
 		out = append(appendU32(out, uint32(len(f))), f...)
 	}
 	if len(r.b) > 0 {
-		return nil, errors.New("there is something behind the last function")
+		return nil, errors.New("trailing bytes after last function")
 	}
 	m.bodies = n
 	return out, r.err

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// reader takes a program apart. After an error it returns zeros; loops over counts end
-// because a count is never more than what is left.
+// A reader decodes the WebAssembly binary format. After the first error, all reads
+// return zero values.
 type reader struct {
 	b   []byte
 	err error
@@ -19,8 +19,9 @@ func (r *reader) fail(err error) {
 	r.b = nil
 }
 
-// or returns the first error, or one with that text.
-func (r *reader) or(text string) error {
+// errOr returns the read error if there is one, or else a new error with the given
+// text.
+func (r *reader) errOr(text string) error {
 	if r.err != nil {
 		return r.err
 	}
@@ -29,7 +30,7 @@ func (r *reader) or(text string) error {
 
 func (r *reader) byte() byte {
 	if len(r.b) == 0 {
-		r.fail(errShort)
+		r.fail(errTruncated)
 		return 0
 	}
 	c := r.b[0]
@@ -37,9 +38,9 @@ func (r *reader) byte() byte {
 	return c
 }
 
-func (r *reader) take(n int) []byte {
+func (r *reader) bytes(n int) []byte {
 	if n < 0 || n > len(r.b) {
-		r.fail(errShort)
+		r.fail(errTruncated)
 		return nil
 	}
 	out := r.b[:n]
@@ -47,7 +48,7 @@ func (r *reader) take(n int) []byte {
 	return out
 }
 
-// leb returns a number of at most that many bits, without its sign.
+// leb reads a LEB128 integer of at most the given width, without sign extension.
 func (r *reader) leb(bits uint) (v uint64) {
 	for shift := uint(0); shift < bits; shift += 7 {
 		c := r.byte()
@@ -56,57 +57,57 @@ func (r *reader) leb(bits uint) (v uint64) {
 			return v
 		}
 	}
-	r.fail(errors.New("the program has a number that is too long"))
+	r.fail(errors.New("integer encoding is too long"))
 	return 0
 }
 
 func (r *reader) u32() uint32 {
 	v := r.leb(32)
 	if v > 1<<32-1 {
-		r.fail(errors.New("the program has a number that is too large"))
+		r.fail(errors.New("integer overflows 32 bits"))
 		return 0
 	}
 	return uint32(v)
 }
 
-// count is that of things that take a byte each at least.
+// count reads a vector length, which cannot exceed the number of remaining bytes.
 func (r *reader) count() int {
 	n := int(r.u32())
 	if n > len(r.b) {
-		r.fail(errShort)
+		r.fail(errTruncated)
 		return 0
 	}
 	return n
 }
 
-// limits returns the smallest size of a table or memory, and the largest or zero.
-func (r *reader) limits() (least, most uint32) {
+// limits reads the size limits of a table or memory. An absent maximum is zero.
+func (r *reader) limits() (minSize, maxSize uint32) {
 	switch r.byte() {
 	case 0:
 		return r.u32(), 0
 	case 1:
 		return r.u32(), r.u32()
 	default:
-		r.fail(errors.New("the program shares memory between threads"))
+		r.fail(errors.New("memory shared between threads is not supported"))
 		return 0, 0
 	}
 }
 
-func (r *reader) table() error {
-	if least, _ := r.limits(); least > maxTable {
-		return fmt.Errorf("a table has %d entries, at most %d are allowed", least, maxTable)
+func (r *reader) checkTable() error {
+	if minSize, _ := r.limits(); minSize > maxTable {
+		return fmt.Errorf("table has %d entries, limit is %d", minSize, maxTable)
 	}
 	return r.err
 }
 
-// elements reads what tables begin with. Its forms are told by three bits: whether it is
-// for no table (or only declared), whether a table or a kind is named, and whether there are
-// expressions instead of functions.
-func (r *reader) elements() {
+// skipElements skips an element section. Three flag bits select each segment's
+// encoding: passive or declarative, explicit table index, and expressions instead
+// of function indexes.
+func (r *reader) skipElements() {
 	for range r.count() {
 		form := r.u32()
 		if form > 7 {
-			r.fail(errors.New("the program has elements of an unknown form"))
+			r.fail(errors.New("unknown element segment encoding"))
 			return
 		}
 		passive, named, expressions := form&1 != 0, form&2 != 0, form&4 != 0
@@ -114,14 +115,14 @@ func (r *reader) elements() {
 			if named {
 				r.u32()
 			}
-			r.constant()
+			r.skipConstExpr()
 		}
 		if passive || named {
 			r.byte()
 		}
 		for range r.count() {
 			if expressions {
-				r.constant()
+				r.skipConstExpr()
 			} else {
 				r.u32()
 			}
@@ -129,8 +130,8 @@ func (r *reader) elements() {
 	}
 }
 
-// constant reads an expression that is one.
-func (r *reader) constant() {
+// skipConstExpr skips a constant expression.
+func (r *reader) skipConstExpr() {
 	for r.err == nil {
 		switch op := r.byte(); op {
 		case opEnd:
@@ -144,7 +145,7 @@ func (r *reader) constant() {
 		case opRefNull:
 			r.byte()
 		default:
-			r.fail(fmt.Errorf("%#x is not constant", op))
+			r.fail(fmt.Errorf("instruction %#x is not allowed in a constant expression", op))
 		}
 	}
 }
