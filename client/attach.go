@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/serverpool"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 )
@@ -20,62 +21,34 @@ import (
 const (
 	resumeTimeout = 10 * time.Second
 	remainTimeout = 15 * time.Second
-	// outageNotice is how long a reconnect may take before the user is told
-	// that no server can be reached, and why.
-	outageNotice = 2 * time.Second
-	// dialLinger is how long a stream of dial requests may go on when its link
-	// is left.
-	dialLinger = 250 * time.Millisecond
 )
 
-// run keeps the session attached to the pool's current server until ctx ends.
+// run keeps the session attached to a server until ctx is done.
 func (s *Session) run(ctx context.Context) {
-	var pause backoff
-	for attempt := 0; ; attempt++ {
-		link, err := s.awaitLink(ctx, attempt > 0)
-		if err != nil {
-			return
+	var reconnecting, outageReported bool
+	serve := func(ctx context.Context, conn *serverpool.Conn) error {
+		outageReported = false
+		if reconnecting {
+			if err := s.resume(ctx); err != nil {
+				return err
+			}
 		}
-		began := time.Now()
-		if attempt > 0 {
-			err = s.resume(ctx)
-		}
-		if err == nil {
-			err = s.attach(ctx, link)
-		}
-		if ctx.Err() != nil {
-			return
-		}
-		s.opts.Log.Warn("session detached", "server", link.Server, "cause", err)
-		if time.Since(began) > steady {
-			pause.reset()
-		}
-		if s.connected.Swap(false) || attempt == 0 {
-			s.emit(Event{
-				Kind: EventReconnecting, Server: link.Server, Address: link.Address,
-				Message: errs.From(err).Message, Err: err,
-			})
-		}
-		if !pause.wait(ctx) {
-			return
-		}
+		return s.attach(ctx, conn)
 	}
-}
-
-// awaitLink waits for a link. If that takes long and the user does not know
-// why, it tells.
-func (s *Session) awaitLink(ctx context.Context, tell bool) (*Link, error) {
-	short, cancel := context.WithTimeout(ctx, outageNotice)
-	link, err := s.pool.Await(short)
-	cancel()
-	if err == nil || ctx.Err() != nil {
-		return link, err
+	report := func(conn *serverpool.Conn, err error) {
+		e := errs.From(err)
+		switch {
+		case conn == nil:
+			if !outageReported {
+				s.emit(Event{Kind: EventReconnecting, Message: e.Message, Hint: e.Hint, Err: err})
+			}
+			outageReported = true
+		case s.connected.Swap(false) || !reconnecting:
+			s.emit(Event{Kind: EventReconnecting, Server: conn.Server, Address: conn.Address, Message: e.Message, Err: err})
+		}
+		reconnecting = true
 	}
-	if out := s.pool.Outage(); out != nil && tell {
-		e := errs.From(out)
-		s.emit(Event{Kind: EventReconnecting, Message: e.Message, Hint: e.Hint, Err: out})
-	}
-	return s.pool.Await(ctx)
+	s.pool.servers.RunStreamNotify(ctx, "session", serve, report)
 }
 
 // resume tells the manager that the session goes on. A manager that does not
@@ -138,7 +111,7 @@ func (s *Session) resumeEarlier(ctx context.Context) (known bool, err error) {
 
 // attach holds the session's streams on one link, until the first of them ends
 // or the link is retired. It returns why.
-func (s *Session) attach(ctx context.Context, link *Link) error {
+func (s *Session) attach(ctx context.Context, link *serverpool.Conn) error {
 	// A server on its way out passes on what it was asked to before it ends the
 	// stream of dial requests; somebody's connection hangs on each.
 	dialCtx, endDial := context.WithCancel(ctx)
@@ -146,9 +119,9 @@ func (s *Session) attach(ctx context.Context, link *Link) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var streams sync.WaitGroup
-	for _, part := range []func(context.Context, *Link) error{
+	for _, part := range []func(context.Context, *serverpool.Conn) error{
 		s.watchIntercepts, s.remain, s.restore,
-		func(_ context.Context, link *Link) error { return s.watchDial(dialCtx, link) },
+		func(_ context.Context, link *serverpool.Conn) error { return s.watchDial(dialCtx, link) },
 	} {
 		streams.Go(func() {
 			if err := part(ctx, link); err != nil {
@@ -161,18 +134,14 @@ func (s *Session) attach(ctx context.Context, link *Link) error {
 	case <-link.Retired():
 		cancel(link.Cause())
 	}
-	linger := time.AfterFunc(dialLinger, endDial)
+	linger := time.AfterFunc(serverpool.DrainGrace, endDial)
 	streams.Wait()
 	linger.Stop()
-	// Why the link went says more than how its streams noticed.
-	if cause := link.Cause(); cause != nil {
-		return cause
-	}
 	return context.Cause(ctx)
 }
 
 // remain sends the session's sign of life.
-func (s *Session) remain(ctx context.Context, _ *Link) error {
+func (s *Session) remain(ctx context.Context, _ *serverpool.Conn) error {
 	tick := time.NewTicker(s.opts.RemainEvery)
 	defer tick.Stop()
 	for {
@@ -198,7 +167,7 @@ func (s *Session) remain(ctx context.Context, _ *Link) error {
 
 // watchIntercepts follows the state of the session's intercepts. Its first
 // message also proves that the server serves this session.
-func (s *Session) watchIntercepts(ctx context.Context, link *Link) error {
+func (s *Session) watchIntercepts(ctx context.Context, link *serverpool.Conn) error {
 	stream, err := managersvc.NewManagerClient(link).WatchIntercepts(ctx, s.info())
 	if err != nil {
 		return err
@@ -217,7 +186,7 @@ func (s *Session) watchIntercepts(ctx context.Context, link *Link) error {
 }
 
 // watchDial receives the connections that are to be dialled here.
-func (s *Session) watchDial(ctx context.Context, link *Link) error {
+func (s *Session) watchDial(ctx context.Context, link *serverpool.Conn) error {
 	stream, err := managersvc.NewManagerClient(link).WatchDial(ctx, s.info())
 	if err != nil {
 		return err

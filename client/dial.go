@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/retry"
+	"trivet/internal/serverpool"
 	"trivet/internal/sockerr"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
@@ -47,7 +49,7 @@ type dials struct {
 type dialJob struct {
 	id               tunnel.ConnID
 	latency, timeout time.Duration
-	link             *Link
+	link             *serverpool.Conn
 }
 
 func newDials(ctx context.Context, s *Session) *dials {
@@ -69,7 +71,7 @@ func (d *dials) stats() SessionStats {
 
 // offer takes a request that came over link. It blocks while the queue is
 // full, and with it the stream; false: ctx ended first.
-func (d *dials) offer(ctx context.Context, r *manager.DialRequest, link *Link) bool {
+func (d *dials) offer(ctx context.Context, r *manager.DialRequest, link *serverpool.Conn) bool {
 	id, err := tunnel.ParseConnID(r.GetConnId())
 	if err != nil {
 		// Without an id there is no tunnel to refuse it by.
@@ -268,15 +270,15 @@ func (d *dials) reach(ctx context.Context, job dialJob) (net.Conn, *Intercept, e
 func (d *dials) openTunnel(ctx context.Context, job *dialJob) (*tunnel.ClientStream, error) {
 	openCtx, done := context.WithTimeout(ctx, job.latency+job.timeout)
 	defer done()
-	var pause backoff
+	var backoff retry.Backoff
 	for {
 		stream, err := tunnel.Connect(ctx, openCtx, job.link, tunnel.StreamInfo{
 			RoundtripLatency: job.latency, DialTimeout: job.timeout, ConnID: job.id, SessionID: d.s.ID(),
 		}, "")
-		if err == nil || errs.Code(err) != codes.Unavailable || !pause.wait(openCtx) {
+		if err == nil || errs.Code(err) != codes.Unavailable || backoff.Wait(openCtx) != nil {
 			return stream, err
 		}
-		if job.link, err = d.s.pool.Await(openCtx); err != nil {
+		if job.link, err = d.s.pool.servers.Next(openCtx, job.link); err != nil {
 			return nil, err
 		}
 	}

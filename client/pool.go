@@ -1,8 +1,9 @@
 package client
 
 import (
+	"cmp"
 	"context"
-	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -10,231 +11,190 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/internal/serverpool"
 )
 
-// Reasons of the errors about connections.
+// Defaults for [Options].
 const (
-	// ReasonNoServer: none of the servers could be reached.
-	ReasonNoServer = "NO_SERVER"
-	// ReasonNoAnswer: a server did not answer in time.
-	ReasonNoAnswer = "NO_ANSWER"
-	// ReasonConnectionLost: a connection that worked broke.
-	ReasonConnectionLost = "CONNECTION_LOST"
-	// ReasonDraining: a server is shutting down in an orderly way.
-	ReasonDraining = "SERVER_DRAINING"
-	// ReasonNotServing: a server says that it cannot serve.
-	ReasonNotServing = "SERVER_NOT_SERVING"
-	// ReasonClosed: the pool was closed by its owner.
-	ReasonClosed = "POOL_CLOSED"
+	DefaultCallTimeout   = serverpool.DefaultCallTimeout   // 15 s
+	DefaultOutageTimeout = serverpool.DefaultOutageTimeout // 2 s
+	DefaultDialTimeout   = serverpool.DefaultDialTimeout   // 2 s
+	DefaultPingAfter     = serverpool.DefaultPingAfter     // 1 s
+	DefaultPingTimeout   = serverpool.DefaultPingTimeout   // 2 s
 )
 
-// Defaults of Options.
-const (
-	// DefaultCallTimeout covers a server that holds a write for 5 s while
-	// there is no leader, twice, and the way to the next server.
-	DefaultCallTimeout = 15 * time.Second
-	// DefaultPatience covers the restart of a server that is the only one.
-	DefaultPatience = 2 * time.Second
-	// DefaultAttemptTimeout is generous for a handshake across a continent and
-	// short for a user who waits because a server hangs.
-	DefaultAttemptTimeout = 2 * time.Second
-	// DefaultPingAfter and DefaultPingTimeout notice a hung server in 3 s.
-	DefaultPingAfter   = time.Second
-	DefaultPingTimeout = 2 * time.Second
-)
-
-// The redial schedule: tight, because a server that is back, or another one,
-// mostly is there in a moment, and capped so that nobody waits long after an
-// outage. Jitter keeps clients from coming in step.
-const (
-	redialMin = 20 * time.Millisecond
-	redialMax = 200 * time.Millisecond
-	// lingerTimeout bounds how long a link that is not current any more is
-	// kept for the streams on it; servers drain for 25 s.
-	lingerTimeout = 30 * time.Second
-	// steady is how old a link must get to count as one that works.
-	steady = time.Second
-)
-
-// Options of a Pool. The zero value is usable.
+// Options configures a [Pool]. Zero fields select the defaults.
 type Options struct {
-	// Prefer is the address of the server to begin with; it need not be among
-	// the context's servers. The others remain for failover.
+	// Prefer is the address of the server to try first. It need not be one of
+	// the context's servers, which remain available for failover.
 	Prefer string
-	// Consistency is asked for on reads; empty leaves it to the servers.
+	// Consistency is the consistency level of reads.
 	Consistency Consistency
-	// CallTimeout bounds unary calls whose context has no deadline.
+	// CallTimeout bounds unary RPCs whose context has no deadline.
 	CallTimeout time.Duration
-	// Patience is how long a call waits while no server can be reached;
-	// negative means not at all.
+	// OutageTimeout is how long after the start of an outage calls still wait
+	// for a server. If negative, they fail once every server has been tried.
 	Patience time.Duration
-	// AttemptTimeout bounds one attempt to connect to one server.
-	AttemptTimeout time.Duration
-	// PingAfter is the silence after which the server is pinged, PingTimeout
-	// how long its answer may take.
-	PingAfter, PingTimeout time.Duration
-	// Dialer makes TCP connections; nil means net.Dialer.
+	// DialTimeout bounds one connection attempt, including the handshake.
+	DialTimeout time.Duration
+	// PingAfter is how long a connection may be silent before a health check.
+	PingAfter time.Duration
+	// PingTimeout bounds a health check.
+	PingTimeout time.Duration
+	// Dialer opens all TCP connections to servers, relays and nodes.
 	Dialer func(ctx context.Context, addr string) (net.Conn, error)
-	// Log receives what happens to connections; nil drops it.
+	// Log receives connection events. The default discards them.
 	Log *slog.Logger
 }
 
-func (o Options) withDefaults() Options {
-	set := func(d *time.Duration, v time.Duration) {
-		if *d == 0 {
-			*d = v
-		}
-	}
-	set(&o.CallTimeout, DefaultCallTimeout)
-	set(&o.Patience, DefaultPatience)
-	set(&o.AttemptTimeout, DefaultAttemptTimeout)
-	set(&o.PingAfter, DefaultPingAfter)
-	set(&o.PingTimeout, DefaultPingTimeout)
-	if o.Dialer == nil {
-		o.Dialer = func(ctx context.Context, addr string) (net.Conn, error) {
-			return (&net.Dialer{}).DialContext(ctx, "tcp", addr)
-		}
-	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
-	return o
-}
-
-// Pool keeps one link to one of a cluster's servers and replaces it when its
-// server is gone, hung or shutting down. It implements
-// grpc.ClientConnInterface: unary calls fail over between servers, streams go
-// to the current one. It is safe for concurrent use.
+// A Pool connects to the servers of a cluster and fails over between them. It
+// implements [grpc.ClientConnInterface], so it can be passed to any generated
+// gRPC client. It is safe for concurrent use.
 type Pool struct {
-	servers  []string
-	opts     Options
-	source   *pki.Source
-	tls      *tls.Config
-	writer   *writer
-	revision revisionMark
+	servers *serverpool.Pool
+	opts    Options
+	source  *pki.Source
+	writer  *writer
 
-	stop context.CancelFunc
-	wg   sync.WaitGroup
-
-	mu      sync.Mutex
-	current *Link         // guarded by mu; nil while there is none
-	outage  *outage       // guarded by mu; set after a round without success
-	closed  bool          // guarded by mu
-	changed chan struct{} // guarded by mu; closed and replaced at any change
+	stopRenewal context.CancelFunc
+	renewal     sync.WaitGroup
 }
 
-// Dial starts a pool for the servers of c and waits for its first link. The
-// error explains per server why there is none. The caller closes the pool.
+// Dial connects to the cluster described by c. If no server is reachable, the
+// error gives the cause for each. The pool renews the certificate of c in the
+// background. The caller must close it.
 func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
 	source, err := c.Source()
 	if err != nil {
-		return nil, fmt.Errorf("open the bundle of context %q: %w", c.Name, err)
+		return nil, fmt.Errorf("load credentials of context %q: %w", c.Name, err)
 	}
-	// A laptop that slept goes on where it was.
+	// The certificate may have expired since the last use.
 	if err := enroll.Refresh(ctx, source, c.Servers); err != nil {
 		return nil, err
 	}
 	if err := source.Bundle().ValidAt(time.Now()); err != nil {
 		return nil, err
 	}
-	p := &Pool{
-		servers: slices.Clone(c.Servers),
-		opts:    opts.withDefaults(),
-		source:  source,
-		tls:     pki.ClientConfig(source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}}),
-		writer:  newWriter(),
-		changed: make(chan struct{}),
+	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
+	opts.PingTimeout = cmp.Or(opts.PingTimeout, DefaultPingTimeout)
+	if opts.Dialer == nil {
+		opts.Dialer = serverpool.DialTCP
 	}
+	addresses := slices.Clone(c.Servers)
 	if opts.Prefer != "" {
-		rest := slices.DeleteFunc(p.servers, func(s string) bool { return s == opts.Prefer })
-		p.servers = append([]string{opts.Prefer}, rest...)
+		others := slices.DeleteFunc(addresses, func(addr string) bool { return addr == opts.Prefer })
+		addresses = slices.Insert(others, 0, opts.Prefer)
 	}
-	runCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	p.stop = stop
-	p.wg.Go(func() { p.run(runCtx) })
-	p.wg.Go(func() {
-		enroll.Keep(runCtx, source, enroll.Asker(source, func() []string { return c.Servers }), p.opts.Log)
+	p := &Pool{opts: opts, source: source, writer: newWriter()}
+	p.servers, err = serverpool.New(serverpool.Config{
+		Servers:       addresses,
+		Credentials:   serverpool.MutualTLS(source),
+		CallTimeout:   opts.CallTimeout,
+		OutageTimeout: opts.Patience,
+		DialTimeout:   opts.DialTimeout,
+		PingAfter:     opts.PingAfter,
+		PingTimeout:   opts.PingTimeout,
+		Dialer:        opts.Dialer,
+		AddMetadata:   p.addConsistency,
+		Logger:        opts.Log,
 	})
-	if _, err := p.Current(ctx); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	renewCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	p.stopRenewal = stop
+	p.renewal.Go(func() {
+		enroll.Keep(renewCtx, source, enroll.Asker(source, func() []string { return c.Servers }), opts.Log)
+	})
+	if _, err := p.servers.Current(ctx); err != nil {
 		p.Close()
 		return nil, err
 	}
 	return p, nil
 }
 
-// Servers returns the addresses in the order in which they are tried.
-func (p *Pool) Servers() []string { return slices.Clone(p.servers) }
-
-// Close ends all connections and waits for the pool's goroutines. Calls that
-// are under way fail.
+// Close closes all connections, which fails the RPCs in flight, and waits for
+// the pool's goroutines.
 func (p *Pool) Close() {
-	p.stop()
-	p.wg.Wait()
+	p.stopRenewal()
+	p.servers.Close()
+	p.renewal.Wait()
 }
 
-// Current returns the link in use. While there is none it waits: until ctx
-// ends, or until no server was reachable for Options.Patience.
-func (p *Pool) Current(ctx context.Context) (*Link, error) { return p.await(ctx, false) }
-
-// Await is Current with endless patience, for what runs in the background.
-func (p *Pool) Await(ctx context.Context) (*Link, error) { return p.await(ctx, true) }
-
-func (p *Pool) await(ctx context.Context, endless bool) (*Link, error) {
-	for {
-		p.mu.Lock()
-		link, out, closed, changed := p.current, p.outage, p.closed, p.changed
-		p.mu.Unlock()
-		switch {
-		case closed:
-			return nil, errs.New(codes.Canceled, ReasonClosed, "the connection was closed")
-		case link != nil && link.Cause() == nil:
-			return link, nil
-		}
-		left := time.Hour
-		if out != nil && !endless {
-			left = time.Until(out.since.Add(p.opts.Patience))
-			if left <= 0 || out.refused {
-				return nil, out.err
-			}
-		}
-		timer := time.NewTimer(left)
-		select {
-		case <-changed:
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			if out != nil {
-				return nil, out.err
-			}
-			return nil, fmt.Errorf("connect to a server: %w", context.Cause(ctx))
-		}
-		timer.Stop()
+// Invoke makes a unary RPC. While the RPC fails with Unavailable, Invoke retries
+// it on the other servers until ctx or Options.CallTimeout expires. Writes carry
+// a request ID, so the manager applies a retried write only once.
+func (p *Pool) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	if writes[method] {
+		seq, end := p.writer.begin()
+		defer end()
+		ctx = metadata.AppendToOutgoingContext(ctx, RequestKey, p.writer.header(seq))
 	}
+	return p.servers.Invoke(ctx, method, args, reply, opts...)
 }
 
-// Outage returns why there is no link right now, nil if there is one or the
-// first round of attempts is not over.
-func (p *Pool) Outage() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.current != nil || p.outage == nil {
+// NewStream opens a stream on the current server. If that server fails, the
+// stream ends with Unavailable; use [Pool.Do] or [Pool.RunStream] to reopen it.
+func (p *Pool) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return p.servers.NewStream(ctx, desc, method, opts...)
+}
+
+// A StreamFunc opens a stream on conn, which leads to a single server, and
+// serves it. Its context is canceled when it returns.
+type StreamFunc func(ctx context.Context, conn grpc.ClientConnInterface) error
+
+// Do runs a finite streaming operation, such as an upload, and restarts it on
+// another server while it fails with Unavailable. It gives up when ctx is done
+// or no server has been reachable for Options.OutageTimeout.
+func (p *Pool) Do(ctx context.Context, fn StreamFunc) error {
+	return p.servers.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) error { return fn(ctx, conn) })
+}
+
+// RunStream runs a long-lived stream, such as a watch, through server failures
+// and outages of any length. It calls fn again if its server fails, or if it
+// returns Unavailable, Aborted or OutOfRange, with which a server asks a watcher
+// to resume. Any other result, including nil, is returned. RunStream also returns
+// if ctx is done, the pool is closed, or the servers reject the credentials.
+//
+// If onRetry is not nil, it receives the cause of each retry.
+func (p *Pool) RunStream(ctx context.Context, fn StreamFunc, onRetry func(error)) error {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	errFinished := errors.New("stream finished")
+	p.servers.RunStreamNotify(ctx, "watch", func(ctx context.Context, conn *serverpool.Conn) error {
+		err := fn(ctx, conn)
+		if ctx.Err() == nil && !isResumable(err) {
+			stop(cmp.Or(err, errFinished))
+		}
+		return err
+	}, func(conn *serverpool.Conn, err error) {
+		if conn == nil && !isResumable(err) {
+			stop(err)
+		} else if onRetry != nil {
+			onRetry(err)
+		}
+	})
+	switch err := context.Cause(ctx); {
+	case err == nil:
+		return serverpool.ErrClosed
+	case errors.Is(err, errFinished):
 		return nil
+	default:
+		return err
 	}
-	return p.outage.err
 }
 
-func (p *Pool) update(change func()) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	change()
-	close(p.changed)
-	p.changed = make(chan struct{})
+func isResumable(err error) bool {
+	code := errs.Code(err)
+	return code == codes.Unavailable || code == codes.Aborted || code == codes.OutOfRange
 }

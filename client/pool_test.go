@@ -43,7 +43,7 @@ func TestPoolBeginsWithTheFirstOrThePreferredServer(t *testing.T) {
 	if got := status(t, p); got != "s3" {
 		t.Errorf("answered by %s, want the preferred s3", got)
 	}
-	link, err := p.Current(t.Context())
+	link, err := p.servers.Current(t.Context())
 	if err != nil || link.Server != "s3" || link.Address != f.Servers[2].Address {
 		t.Errorf("current link = %+v, %v; want s3", link, err)
 	}
@@ -78,7 +78,7 @@ func TestDrainingServerIsLeftAtOnce(t *testing.T) {
 	t.Parallel()
 	f := clienttest.New(t, 2)
 	p := dialFake(t, f, fast())
-	link, err := p.Current(t.Context())
+	link, err := p.servers.Current(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -211,7 +211,7 @@ func TestServerThatCannotServeIsAvoided(t *testing.T) {
 		t.Errorf("answered by %s, want s1", got)
 	}
 	// And as soon as one does, it is taken.
-	link, err := p.Current(t.Context())
+	link, err := p.servers.Current(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -245,9 +245,9 @@ func TestHungServerAtTheFirstDialIsExplained(t *testing.T) {
 	f := clienttest.New(t, 1)
 	f.Servers[0].Hang()
 	opts := fast()
-	opts.AttemptTimeout, opts.Patience = 100*time.Millisecond, -1
+	opts.DialTimeout, opts.Patience = 100*time.Millisecond, -1
 	_, err := Dial(t.Context(), contextOf(f), opts)
-	if err == nil || !strings.Contains(err.Error(), "no answer within 100ms") {
+	if err == nil || !strings.Contains(err.Error(), "no response within 100ms") {
 		t.Errorf("error = %v, want one that says that no answer came", err)
 	}
 }

@@ -19,7 +19,7 @@ func contextOf(f *clienttest.Manager) Context {
 
 // fast are options under which a hung server is noticed soon.
 func fast() Options {
-	return Options{PingAfter: 50 * time.Millisecond, PingTimeout: time.Second, AttemptTimeout: 5 * time.Second}
+	return Options{PingAfter: 50 * time.Millisecond, PingTimeout: time.Second, DialTimeout: 5 * time.Second}
 }
 
 func dialFake(t *testing.T, f *clienttest.Manager, opts Options) *Pool {

@@ -31,8 +31,6 @@ const ContractVersion = "2.31.0"
 const (
 	// ReasonSessionClosed: the session was closed by its owner.
 	ReasonSessionClosed = "SESSION_CLOSED"
-	// ReasonStreamEnded: the manager ended a stream of the session.
-	ReasonStreamEnded = "STREAM_ENDED"
 )
 
 // Defaults of SessionOptions.

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/serverpool"
 	"trivet/proto/telepresence/manager"
 )
 
@@ -84,7 +85,7 @@ func (s *Session) gone(ctx context.Context, it *Intercept) bool {
 }
 
 // restore makes the intercepts again that went with a lost session.
-func (s *Session) restore(ctx context.Context, _ *Link) error {
+func (s *Session) restore(ctx context.Context, _ *serverpool.Conn) error {
 	for _, it := range s.all() {
 		if !it.in(forgotten) {
 			continue

@@ -1,0 +1,76 @@
+package serverpool
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+)
+
+// maxRetryAfter caps the retry delay that a server can request.
+const maxRetryAfter = time.Second
+
+// A Func makes one attempt at an operation on one server. Its context is
+// canceled when it returns, which closes any streams it has opened.
+type Func func(ctx context.Context, conn *Conn) error
+
+// Do calls fn, and calls it again on the next server for as long as it fails
+// with Unavailable. It gives up when ctx is done or [Pool.Current] fails. In that
+// case it returns the last Unavailable error, if any, because that is more
+// informative than a timeout.
+func (p *Pool) Do(ctx context.Context, fn Func) error {
+	var backoff retry.Backoff
+	var conn *Conn
+	var unavailable error
+	for {
+		var err error
+		if conn, err = p.Next(ctx, conn); err != nil {
+			return cmp.Or[error](unavailable, errs.From(err))
+		}
+		attemptCtx, cancel := context.WithCancel(ctx)
+		err = fn(attemptCtx, conn)
+		cancel()
+		switch {
+		case err == nil:
+			return nil
+		case ctx.Err() != nil:
+			return cmp.Or(unavailable, err)
+		case errs.Code(err) != codes.Unavailable:
+			return err
+		}
+		unavailable = err
+		delay := max(backoff.Next(), min(errs.From(err).RetryAfter, maxRetryAfter))
+		if retry.Sleep(ctx, delay) != nil {
+			return unavailable
+		}
+	}
+}
+
+// Invoke makes a unary RPC with the failover of [Pool.Do]. The request may be
+// delivered more than once. Errors are of type [*errs.Error].
+func (p *Pool) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, p.cfg.CallTimeout)
+		defer cancel()
+	}
+	return p.Do(ctx, func(ctx context.Context, conn *Conn) error {
+		return conn.Invoke(ctx, method, args, reply, opts...)
+	})
+}
+
+// NewStream opens a stream on the current server. The stream is not reopened if
+// that server fails; use [Pool.Do] or [Pool.RunStream] for that.
+func (p *Pool) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	conn, err := p.Current(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("open stream: %w", err)
+	}
+	return conn.NewStream(ctx, desc, method, opts...)
+}

@@ -1,0 +1,84 @@
+package serverpool
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"net"
+	"time"
+
+	"trivet/internal/pki"
+)
+
+// Defaults for [Config].
+const (
+	// DefaultCallTimeout allows for two attempts, each of which a leaderless
+	// server may hold for 5 s, and a failover.
+	DefaultCallTimeout = 15 * time.Second
+	// DefaultOutageTimeout covers the restart of a single-server cluster.
+	DefaultOutageTimeout = 2 * time.Second
+	// DefaultDialTimeout is enough for an intercontinental TLS handshake.
+	DefaultDialTimeout = 2 * time.Second
+	// DefaultPingAfter and DefaultPingTimeout detect a hung server in about 3 s.
+	DefaultPingAfter   = time.Second
+	DefaultPingTimeout = 2 * time.Second
+)
+
+// Credentials secure the connections of a pool.
+type Credentials struct {
+	TLS *tls.Config
+	// Explain adds a reason and a hint to a handshake error, if it can.
+	Explain func(error) error
+}
+
+// MutualTLS returns credentials that present the current certificate of src
+// and accept only servers of the same cluster.
+func MutualTLS(src *pki.Source) Credentials {
+	return Credentials{
+		TLS:     pki.ClientConfig(src, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}}),
+		Explain: func(err error) error { return pki.ExplainHandshake(err, src) },
+	}
+}
+
+// Config configures a [Pool]. Servers and Credentials are required.
+type Config struct {
+	// Servers lists host:port addresses in order of preference.
+	Servers     []string
+	Credentials Credentials
+	// CallTimeout bounds unary RPCs whose context has no deadline.
+	CallTimeout time.Duration
+	// OutageTimeout is how long after the start of an outage calls still wait
+	// for a server. If negative, they fail once every server has been tried.
+	OutageTimeout time.Duration
+	// DialTimeout bounds one connection attempt, including the handshake.
+	DialTimeout time.Duration
+	// PingAfter is how long a connection may be silent before a health check.
+	PingAfter time.Duration
+	// PingTimeout bounds a health check.
+	PingTimeout time.Duration
+	// Dialer opens TCP connections. The default is [DialTCP].
+	Dialer func(ctx context.Context, addr string) (net.Conn, error)
+	// AddMetadata, if set, is applied to the context of every RPC.
+	AddMetadata func(context.Context) context.Context
+	// Logger receives connection and stream events. The default discards them.
+	Logger *slog.Logger
+}
+
+func (c Config) withDefaults() Config {
+	c.CallTimeout = cmp.Or(c.CallTimeout, DefaultCallTimeout)
+	c.OutageTimeout = cmp.Or(c.OutageTimeout, DefaultOutageTimeout)
+	c.DialTimeout = cmp.Or(c.DialTimeout, DefaultDialTimeout)
+	c.PingAfter = cmp.Or(c.PingAfter, DefaultPingAfter)
+	c.PingTimeout = cmp.Or(c.PingTimeout, DefaultPingTimeout)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if c.Dialer == nil {
+		c.Dialer = DialTCP
+	}
+	return c
+}
+
+// DialTCP opens a TCP connection to addr.
+func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+}

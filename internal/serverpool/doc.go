@@ -1,0 +1,22 @@
+// Package serverpool connects nodes and clients to the manager and fails over
+// between its servers.
+//
+// Any server can handle any RPC, so a [Pool] directs work to one current server
+// and replaces it when it dies, hangs or shuts down. Callers never report
+// failures to the pool. They choose an entry point by the shape of their work:
+//
+//   - For a unary RPC, pass the Pool to a generated gRPC client.
+//   - For a finite operation that is safe to repeat, such as a download, use [Pool.Do].
+//   - For a stream that must stay open, use [Pool.RunStream].
+//
+// A server can be reachable and still fail RPCs with Unavailable, for example
+// when it has lost its quorum. Only the affected RPC then moves to another
+// server; working streams stay where they are.
+//
+// A hung server closes no connections, so the pool sends a health check whenever
+// a connection has been silent for a second. gRPC keepalives are too slow for
+// this: their minimum interval is ten seconds.
+//
+// Every RPC carries the highest state revision seen in any response, so reads
+// are monotonic across servers.
+package serverpool

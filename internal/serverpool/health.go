@@ -1,0 +1,98 @@
+package serverpool
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"trivet/internal/errs"
+)
+
+// drainTimeout bounds how long a retired connection stays open for its
+// remaining streams. Servers drain for 25 s.
+const drainTimeout = 30 * time.Second
+
+// supervise monitors c until it fails or ctx is done, then retires and closes it.
+func (c *Conn) supervise(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer c.close()
+	defer context.AfterFunc(ctx, func() { c.retire(ErrClosed) })()
+	wg.Go(func() { c.retire(c.waitDisconnect()) })
+	if c.detectHang() {
+		c.pool.hangs.Add(1)
+		c.server.setDown(true)
+		c.retire(errs.New(codes.Unavailable, ReasonNoAnswer, "server %s has not responded for %s", c, c.pool.cfg.PingTimeout))
+		c.server.closeData()
+		return
+	}
+	select {
+	case <-c.socket.closed:
+	case <-time.After(drainTimeout):
+	case <-ctx.Done():
+	}
+}
+
+// waitDisconnect waits until the connection ends or the server sends a GOAWAY,
+// and returns an error that describes which.
+func (c *Conn) waitDisconnect() error {
+	// gRPC admits RPCs just before it publishes Ready, so Connecting is normal here.
+	for state := c.cc.GetState(); state == connectivity.Connecting || state == connectivity.Ready; state = c.cc.GetState() {
+		if !c.cc.WaitForStateChange(c.active, state) {
+			return c.Cause()
+		}
+	}
+	if c.broken() {
+		return c.lostError(cmp.Or(c.socket.readError(), net.ErrClosed))
+	}
+	return errs.New(codes.Unavailable, ReasonDraining, "server %s is shutting down", c)
+}
+
+// detectHang pings the server whenever the connection is silent. It returns
+// true if the server stops responding, and false once c is retired.
+func (c *Conn) detectHang() bool {
+	cfg := &c.pool.cfg
+	ticker := time.NewTicker(cfg.PingAfter)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-c.Retired():
+			return false
+		case <-ticker.C:
+		}
+		// The response to the previous ping must not count as recent traffic.
+		if c.serving.Load() && c.socket.idleTime() < cfg.PingAfter/2 {
+			continue
+		}
+		ctx, cancel := context.WithTimeout(c.active, cfg.PingTimeout)
+		err := c.ping(ctx)
+		cancel()
+		switch {
+		case errs.Code(err) == codes.DeadlineExceeded:
+			// If other data is arriving, the response is only queued behind it.
+			if c.socket.idleTime() >= cfg.PingTimeout {
+				return true
+			}
+		case err != nil:
+			c.retire(err)
+		}
+	}
+}
+
+// ping sends a health check and updates c.serving. A server that rejects the
+// check or does not implement it counts as healthy.
+func (c *Conn) ping(ctx context.Context) error {
+	resp, err := healthpb.NewHealthClient(c.cc).Check(ctx, new(healthpb.HealthCheckRequest))
+	switch errs.Code(err) {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
+		return c.translateError(ctx, err)
+	}
+	c.serving.Store(resp.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING)
+	return nil
+}

@@ -1,0 +1,154 @@
+package serverpool
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+)
+
+// Error reasons returned by this package.
+const (
+	// ReasonNoServer means that no server is reachable.
+	ReasonNoServer = "NO_SERVER"
+	// ReasonNoAnswer means that a server did not respond in time.
+	ReasonNoAnswer = "NO_ANSWER"
+	// ReasonConnectionLost means that an established connection failed.
+	ReasonConnectionLost = "CONNECTION_LOST"
+	// ReasonDraining means that a server is shutting down gracefully.
+	ReasonDraining = "SERVER_DRAINING"
+	// ReasonNotServing means that a server reports itself as unhealthy.
+	ReasonNotServing = "SERVER_NOT_SERVING"
+	// ReasonStreamEnded means that a server closed a long-lived stream.
+	ReasonStreamEnded = "STREAM_ENDED"
+	// ReasonClosed means that the pool has been closed.
+	ReasonClosed = "POOL_CLOSED"
+)
+
+// ErrClosed is returned by operations on a closed pool.
+var ErrClosed = errs.New(codes.Canceled, ReasonClosed, "connection pool is closed")
+
+// A Pool manages the connections to the servers of one cluster. It implements
+// [grpc.ClientConnInterface] and is safe for concurrent use.
+type Pool struct {
+	cfg              Config
+	servers          []*server
+	revision         revisionTracker
+	failovers, hangs atomic.Uint64
+
+	ctx    context.Context // lifetime of the goroutines in wg
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+
+	mu      sync.Mutex
+	current *Conn
+	outage  *outage       // nil unless the last round of dials failed
+	changed chan struct{} // closed and replaced by update
+}
+
+// New returns a pool that connects in the background. The caller must close it.
+func New(cfg Config) (*Pool, error) {
+	if len(cfg.Servers) == 0 {
+		return nil, errs.New(codes.InvalidArgument, ReasonNoServer, "no server address specified").
+			WithHint("specify at least one server as host:port")
+	}
+	p := &Pool{cfg: cfg.withDefaults(), changed: make(chan struct{})}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	for _, addr := range cfg.Servers {
+		p.servers = append(p.servers, &server{pool: p, addr: addr})
+	}
+	p.wg.Go(p.run)
+	return p, nil
+}
+
+// Close closes all connections, which fails the RPCs in flight, and waits for
+// the pool's goroutines. It may be called more than once.
+func (p *Pool) Close() {
+	p.update(p.cancel)
+	for _, s := range p.servers {
+		s.closeData()
+	}
+	p.wg.Wait()
+}
+
+// Failovers returns how often the pool has lost its current server.
+func (p *Pool) Failovers() uint64 { return p.failovers.Load() }
+
+// Hangs returns the number of connections closed because a server stopped responding.
+func (p *Pool) Hangs() uint64 { return p.hangs.Load() }
+
+// Current returns the connection to the current server. If there is none, it
+// waits until ctx is done or the outage has lasted for Config.OutageTimeout.
+// It does not wait if every server rejects the credentials.
+func (p *Pool) Current(ctx context.Context) (*Conn, error) {
+	for {
+		p.mu.Lock()
+		conn, outage, changed := p.current, p.outage, p.changed
+		p.mu.Unlock()
+		if p.ctx.Err() != nil {
+			return nil, ErrClosed
+		}
+		if conn != nil && !conn.broken() {
+			return conn, nil
+		}
+		var expired <-chan time.Time
+		if outage != nil {
+			remaining := p.cfg.OutageTimeout - time.Since(outage.since)
+			if remaining <= 0 || outage.rejected {
+				return nil, outage.err
+			}
+			expired = time.After(remaining)
+		}
+		select {
+		case <-changed:
+		case <-expired:
+		case <-ctx.Done():
+			if outage != nil {
+				return nil, outage.err
+			}
+			return nil, fmt.Errorf("connect to a server: %w", context.Cause(ctx))
+		}
+	}
+}
+
+// Next returns the connection on which to retry after an attempt on prev: that
+// of the next reachable server, or prev if there is no other. If prev is nil or
+// has failed, Next is equivalent to [Pool.Current].
+//
+// Most callers should use [Pool.Do] or [Pool.RunStream] instead.
+func (p *Pool) Next(ctx context.Context, prev *Conn) (*Conn, error) {
+	if prev == nil || prev.broken() {
+		return p.Current(ctx)
+	}
+	for _, s := range p.rotation(prev.server) {
+		if s.isDown() {
+			// The dial may hang again. Leave its result to a later retry.
+			s.startDial()
+		} else if conn, err := s.connect(ctx); err == nil {
+			return conn, nil
+		}
+	}
+	return p.Current(ctx)
+}
+
+// rotation returns all servers, starting with the one after last, or with the
+// first if last is nil.
+func (p *Pool) rotation(last *server) []*server {
+	i := slices.Index(p.servers, last) + 1
+	return slices.Concat(p.servers[i:], p.servers[:i])
+}
+
+// update calls change with p.mu held and wakes all waiters.
+func (p *Pool) update(change func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	change()
+	close(p.changed)
+	p.changed = make(chan struct{})
+}
