@@ -10,8 +10,8 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"google.golang.org/grpc/codes"
 
-	"trivet/client/clienttest"
 	"trivet/internal/errs"
+	"trivet/test/fakemanager"
 )
 
 func env(pairs ...string) func(string) string {
@@ -150,7 +150,7 @@ func TestWrongContextsAreExplained(t *testing.T) {
 
 func TestInlineIdentityWorks(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	c := contextOf(f)
 	for file, field := range map[string]*string{"ca.crt": &c.CA, "tls.crt": &c.Certificate, "tls.key": &c.Key} {
 		data, err := os.ReadFile(filepath.Join(f.Bundle, file))

@@ -12,8 +12,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/client/clienttest"
 	"trivet/internal/errs"
+	"trivet/test/fakemanager"
 	"trivet/tunnel"
 )
 
@@ -75,7 +75,7 @@ func interceptTo(t *testing.T, s *Session, port int, change ...func(*InterceptSp
 }
 
 // code reads the next frame of a tunnel, as the manager sees it.
-func code(t *testing.T, tun *clienttest.Tunnel) tunnel.Code {
+func code(t *testing.T, tun *fakemanager.Tunnel) tunnel.Code {
 	t.Helper()
 	m, err := tun.Stream.Recv()
 	if err != nil {
@@ -90,7 +90,7 @@ func code(t *testing.T, tun *clienttest.Tunnel) tunnel.Code {
 
 func TestConnectionReachesTheLocalProcess(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
+	f := fakemanager.New(t, 2)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")
@@ -156,7 +156,7 @@ func TestConnectionReachesTheLocalProcess(t *testing.T) {
 
 func TestNobodyListensIsSaidAtOnce(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")
@@ -184,7 +184,7 @@ func TestNobodyListensIsSaidAtOnce(t *testing.T) {
 // nobody listens.
 func TestNobodyTakesDatagrams(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	free, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -222,7 +222,7 @@ func TestNobodyTakesDatagrams(t *testing.T) {
 
 func TestOnlyOwnTargetsAreDialled(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	mine, other := listenLocal(t, "127.0.0.1:0"), listenLocal(t, "127.0.0.1:0")
@@ -262,7 +262,7 @@ func TestOnlyOwnTargetsAreDialled(t *testing.T) {
 
 func TestMalformedConnectionIDsAreIgnoredAndCounted(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")
@@ -286,7 +286,7 @@ func TestMalformedConnectionIDsAreIgnoredAndCounted(t *testing.T) {
 
 func TestDialsInProgressAreBounded(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()), func(o *SessionOptions) { o.MaxQueued = 4 })
 	await(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")
@@ -298,7 +298,7 @@ func TestDialsInProgressAreBounded(t *testing.T) {
 	for i := range total {
 		f.Dial("s1", connID(t, i+1, l.addr()))
 	}
-	var tunnels []*clienttest.Tunnel
+	var tunnels []*fakemanager.Tunnel
 	for range DefaultMaxDials {
 		tunnels = append(tunnels, receive(t, "a tunnel", f.Tunnels))
 	}
@@ -326,7 +326,7 @@ func TestDialsInProgressAreBounded(t *testing.T) {
 
 func TestOpenConnectionsAreBounded(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()), func(o *SessionOptions) { o.MaxConns = 2 })
 	await(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")
@@ -346,7 +346,7 @@ func TestOpenConnectionsAreBounded(t *testing.T) {
 
 func TestSecondRequestForTheSameConnectionIsIgnored(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")
@@ -370,7 +370,7 @@ func TestSecondRequestForTheSameConnectionIsIgnored(t *testing.T) {
 
 func TestTunnelThatBreaksResetsTheConnection(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")
@@ -393,7 +393,7 @@ func TestTunnelThatBreaksResetsTheConnection(t *testing.T) {
 
 func TestClosingTheSessionEndsItsConnections(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")

@@ -3,15 +3,15 @@ package client
 import (
 	"testing"
 
-	"trivet/client/clienttest"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/test/fakemanager"
 )
 
 // TestNodeThatWasMissing from one list: its connections can go on with what the next one
 // brings, and what nothing is left of is not kept.
 func TestNodeThatWasMissing(t *testing.T) {
 	t.Parallel()
-	n := openSession(t, dialFake(t, clienttest.New(t, 1), fast())).natives
+	n := openSession(t, dialFake(t, fakemanager.New(t, 1), fast())).natives
 	list := func(grant string) *carrierv1.GetPassesResponse {
 		return &carrierv1.GetPassesResponse{Nodes: []*carrierv1.Peer{{Node: "a", Identity: "id", Grant: []byte(grant)}}}
 	}

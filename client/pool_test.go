@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"net"
 	"slices"
 	"strings"
@@ -11,16 +12,14 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/types/known/emptypb"
 
-	"trivet/client/clienttest"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
-	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/test/fakemanager"
 )
 
 // status asks which server answers.
@@ -35,7 +34,7 @@ func status(t *testing.T, p *Pool) string {
 
 func TestPoolBeginsWithTheFirstOrThePreferredServer(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 3)
+	f := fakemanager.New(t, 3)
 	if got := status(t, dialFake(t, f, Options{})); got != "s1" {
 		t.Errorf("answered by %s, want s1", got)
 	}
@@ -49,64 +48,9 @@ func TestPoolBeginsWithTheFirstOrThePreferredServer(t *testing.T) {
 	}
 }
 
-func TestPoolFailsOverInOrderAndComesBack(t *testing.T) {
-	t.Parallel()
-	f := clienttest.New(t, 3)
-	p := dialFake(t, f, fast())
-	for i, next := range []string{"s2", "s3", "s1"} {
-		f.Servers[i].Kill()
-		if got := status(t, p); got != next {
-			t.Fatalf("after the death of s%d: answered by %s, want %s", i+1, got, next)
-		}
-		f.Servers[i].Start()
-	}
-}
-
-func TestCallInFlightOnADyingServerIsAnsweredByAnother(t *testing.T) {
-	t.Parallel()
-	f := clienttest.New(t, 2)
-	p := dialFake(t, f, fast())
-	f.Servers[0].Hang()
-	// The request is on its way into the hung server, which is noticed and
-	// left; the call has no idea.
-	if got := status(t, p); got != "s2" {
-		t.Errorf("answered by %s, want s2", got)
-	}
-}
-
-func TestDrainingServerIsLeftAtOnce(t *testing.T) {
-	t.Parallel()
-	f := clienttest.New(t, 2)
-	p := dialFake(t, f, fast())
-	link, err := p.servers.Current(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	// A stream of the old link keeps the server from ending.
-	stream, err := managersvc.NewManagerClient(link).WatchDial(t.Context(), &manager.SessionInfo{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := f.Servers[0].Drain()
-	receive(t, "the link to retire", link.Retired())
-	if r := errs.Reason(link.Cause()); r != ReasonDraining {
-		t.Errorf("reason = %s (%v), want %s", r, link.Cause(), ReasonDraining)
-	}
-	if got := status(t, p); got != "s2" {
-		t.Errorf("answered by %s, want s2", got)
-	}
-	// The old stream still works.
-	f.Dial("s1", []byte("x"))
-	if r, err := stream.Recv(); err != nil || string(r.GetConnId()) != "x" {
-		t.Errorf("stream of the draining server: %v, %v", r, err)
-	}
-	f.Servers[0].Kill()
-	<-done
-}
-
 func TestUnavailableIsTriedElsewhereUnderTheSameNumber(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 3)
+	f := fakemanager.New(t, 3)
 	p := dialFake(t, f, fast())
 	noQuorum := errs.New(codes.Unavailable, "NO_QUORUM", "no leader")
 	f.Answer("PutConfig", noQuorum, noQuorum)
@@ -135,7 +79,7 @@ func TestUnavailableIsTriedElsewhereUnderTheSameNumber(t *testing.T) {
 
 func TestOtherErrorsAreFinalAndTyped(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
+	f := fakemanager.New(t, 2)
 	p := dialFake(t, f, fast())
 	conflict := errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "taken").WithHint("use --force")
 	f.Answer("Status", conflict)
@@ -151,7 +95,7 @@ func TestOtherErrorsAreFinalAndTyped(t *testing.T) {
 
 func TestTheLastWordOfAServerBeatsTimeIsUp(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	p := dialFake(t, f, fast())
 	for range 100 {
 		f.Answer("Status", errs.New(codes.Unavailable, "NO_QUORUM", "no leader"))
@@ -174,7 +118,7 @@ func TestTheLastWordOfAServerBeatsTimeIsUp(t *testing.T) {
 
 func TestReadsNeverGoBack(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	p := dialFake(t, f, Options{Consistency: Stale})
 	for _, r := range []string{"41", "7", "no number", "42"} {
 		f.Change(func() { f.Revision = r })
@@ -196,35 +140,9 @@ func TestReadsNeverGoBack(t *testing.T) {
 	}
 }
 
-func TestServerThatCannotServeIsAvoided(t *testing.T) {
-	t.Parallel()
-	f := clienttest.New(t, 2)
-	not := grpc_health_v1.HealthCheckResponse_NOT_SERVING
-	f.Servers[0].Health.SetServingStatus("", not)
-	p := dialFake(t, f, fast())
-	if got := status(t, p); got != "s2" {
-		t.Errorf("answered by %s, want s2, which serves", got)
-	}
-	// When none serves, any one is better than nothing.
-	f.Servers[1].Health.SetServingStatus("", not)
-	if got := status(t, dialFake(t, f, fast())); got != "s1" {
-		t.Errorf("answered by %s, want s1", got)
-	}
-	// And as soon as one does, it is taken.
-	link, err := p.servers.Current(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.Servers[0].Health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_SERVING)
-	receive(t, "the link to retire", link.Retired())
-	if got := status(t, p); got != "s1" || errs.Reason(link.Cause()) != ReasonNotServing {
-		t.Errorf("answered by %s after %v, want s1", got, link.Cause())
-	}
-}
-
 func TestNoServerIsExplainedPerServer(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
+	f := fakemanager.New(t, 2)
 	for _, s := range f.Servers {
 		s.Kill()
 	}
@@ -242,7 +160,7 @@ func TestNoServerIsExplainedPerServer(t *testing.T) {
 
 func TestHungServerAtTheFirstDialIsExplained(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	f.Servers[0].Hang()
 	opts := fast()
 	opts.DialTimeout, opts.Patience = 100*time.Millisecond, -1
@@ -254,7 +172,7 @@ func TestHungServerAtTheFirstDialIsExplained(t *testing.T) {
 
 func TestServerThatComesUpWithinPatienceIsUsed(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	f.Servers[0].Kill()
 	opts := fast()
 	opts.Patience = 30 * time.Second
@@ -281,8 +199,8 @@ func TestServerThatComesUpWithinPatienceIsUsed(t *testing.T) {
 
 func TestCertificatesAreExplained(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
-	other := clienttest.New(t, 0)
+	f := fakemanager.New(t, 2)
+	other := fakemanager.New(t, 0)
 	ctx := contextOf(f)
 	ctx.Bundle = other.Bundle
 	_, err := Dial(t.Context(), ctx, Options{Patience: time.Hour})
@@ -291,7 +209,7 @@ func TestCertificatesAreExplained(t *testing.T) {
 	}
 
 	ctx.Bundle = t.TempDir() + "/b"
-	f.Issue(pki.RoleNode, "n", ctx.Bundle)
+	f.Issue(pki.RoleViewer, "v", ctx.Bundle)
 	_, err = Dial(t.Context(), ctx, Options{Patience: time.Hour})
 	if e := errs.From(err); e.Reason != pki.ReasonRefused || e.Code != codes.PermissionDenied {
 		t.Errorf("wrong role: %v (%s %s)", err, e.Code, e.Reason)
@@ -313,7 +231,7 @@ func TestCertificatesAreExplained(t *testing.T) {
 
 func TestClosedPoolFailsCalls(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	p := dialFake(t, f, Options{})
 	p.Close()
 	_, err := managersvc.NewManagerClient(p).Version(t.Context(), &emptypb.Empty{})
@@ -367,21 +285,25 @@ func names(desc grpc.ServiceDesc) []string {
 	return out
 }
 
-// TestStreamOfAServerThatIsLeftEndsAsUnavailable: whoever reads it goes on with another
-// one. gRPC says that it was canceled, which nobody did.
-func TestStreamOfAServerThatIsLeftEndsAsUnavailable(t *testing.T) {
+func TestRunStreamResumesUntilFinished(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
-	p := dialFake(t, f, fast())
-	stream, err := grpc_health_v1.NewHealthClient(p).Watch(t.Context(), new(grpc_health_v1.HealthCheckRequest))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := stream.Recv(); err != nil {
-		t.Fatal(err)
-	}
-	f.Servers[0].Hang()
-	if _, err := stream.Recv(); errs.Code(err) != codes.Unavailable || errs.Reason(err) != ReasonConnectionLost {
-		t.Errorf("it ended with %v", err)
+	denied := errs.New(codes.PermissionDenied, "DENIED", "denied")
+	for _, want := range []error{nil, denied} {
+		f := fakemanager.New(t, 2)
+		attempts, retries := 0, 0
+		got := dialFake(t, f, fast()).RunStream(t.Context(), func(ctx context.Context, _ grpc.ClientConnInterface) error {
+			switch attempts++; attempts {
+			case 1:
+				f.Servers[0].Kill()
+				<-ctx.Done()
+				return ctx.Err()
+			case 2:
+				return errs.New(codes.OutOfRange, "COMPACTED", "revision compacted")
+			}
+			return want
+		}, func(error) { retries++ })
+		if !errors.Is(got, want) || attempts != 3 || retries != 2 {
+			t.Errorf("RunStream() = %v after %d attempts and %d retries, want %v, 3 and 2", got, attempts, retries, want)
+		}
 	}
 }

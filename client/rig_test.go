@@ -7,13 +7,13 @@ import (
 
 	"go.uber.org/goleak"
 
-	"trivet/client/clienttest"
+	"trivet/test/fakemanager"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // contextOf is a context for a client of f.
-func contextOf(f *clienttest.Manager) Context {
+func contextOf(f *fakemanager.Manager) Context {
 	return Context{Name: "test", Servers: f.Addresses(), Bundle: f.Bundle, Namespace: "shop"}
 }
 
@@ -22,7 +22,7 @@ func fast() Options {
 	return Options{PingAfter: 50 * time.Millisecond, PingTimeout: time.Second, DialTimeout: 5 * time.Second}
 }
 
-func dialFake(t *testing.T, f *clienttest.Manager, opts Options) *Pool {
+func dialFake(t *testing.T, f *fakemanager.Manager, opts Options) *Pool {
 	t.Helper()
 	p, err := Dial(t.Context(), contextOf(f), opts)
 	if err != nil {

@@ -10,14 +10,14 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/client/clienttest"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/fakemanager"
 )
 
 func TestSessionResumesOnAnotherServer(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 3)
+	f := fakemanager.New(t, 3)
 	s := openSession(t, dialFake(t, f, fast()))
 	id := s.ID()
 	if e := await(t, s, EventConnected); e.Server != "s1" {
@@ -50,7 +50,7 @@ func TestSessionResumesOnAnotherServer(t *testing.T) {
 
 func TestSessionLeavesAHungServer(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
+	f := fakemanager.New(t, 2)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	f.Server("s1").Hang()
@@ -64,7 +64,7 @@ func TestSessionLeavesAHungServer(t *testing.T) {
 
 func TestSessionResumesWhenOnlyItsStreamEnds(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	id := s.ID()
@@ -82,7 +82,7 @@ func TestSessionResumesWhenOnlyItsStreamEnds(t *testing.T) {
 
 func TestForgottenSessionArrivesAnewWithItsIntercepts(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
+	f := fakemanager.New(t, 2)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	it := intercept(t, s)
@@ -109,7 +109,7 @@ func TestForgottenSessionArrivesAnewWithItsIntercepts(t *testing.T) {
 // intercept that are in it.
 func TestSessionOfARestoredSnapshotGoesOn(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
+	f := fakemanager.New(t, 2)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	it := intercept(t, s)
@@ -145,7 +145,7 @@ func TestSessionOfARestoredSnapshotGoesOn(t *testing.T) {
 
 func TestInterceptThatCannotBeMadeAgainFails(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	it := intercept(t, s)
@@ -163,7 +163,7 @@ func TestInterceptThatCannotBeMadeAgainFails(t *testing.T) {
 
 func TestObstaclesThatPassAreWaitedFor(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	intercept(t, s)
@@ -177,7 +177,7 @@ func TestObstaclesThatPassAreWaitedFor(t *testing.T) {
 
 func TestOutageIsToldAndEnds(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 2)
+	f := fakemanager.New(t, 2)
 	s := openSession(t, dialFake(t, f, fast()))
 	await(t, s, EventConnected)
 	for _, srv := range f.Servers {
@@ -195,7 +195,7 @@ func TestOutageIsToldAndEnds(t *testing.T) {
 
 func TestSessionShowsSignsOfLife(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()), func(o *SessionOptions) { o.RemainEvery = 10 * time.Millisecond })
 	await(t, s, EventConnected)
 	f.Answer("Remain", nil, errs.New(codes.Internal, "X", "an error that is not about the session"), nil)
@@ -213,7 +213,7 @@ func TestSessionShowsSignsOfLife(t *testing.T) {
 
 func TestCloseCleansUpAtTheManager(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	intercept(t, s)
 	if err := s.Close(t.Context()); err != nil {
@@ -242,7 +242,7 @@ func TestCloseCleansUpAtTheManager(t *testing.T) {
 
 func TestCloseDoesNotHangWithoutServers(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	intercept(t, s)
 	f.Server("s1").Kill()
@@ -255,7 +255,7 @@ func TestCloseDoesNotHangWithoutServers(t *testing.T) {
 
 func TestArrivalIsRefusedWithTheManagersWords(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	f.Answer("ArriveAsClient", errs.New(codes.InvalidArgument, "MISSING_FIELD", "name must not be empty"))
 	_, err := OpenSession(t.Context(), dialFake(t, f, fast()), SessionOptions{})
 	if err == nil || err.Error() != "open a session: name must not be empty" || errs.Code(err) != codes.InvalidArgument {
@@ -265,7 +265,7 @@ func TestArrivalIsRefusedWithTheManagersWords(t *testing.T) {
 
 func TestStateOfTheInterceptIsTold(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	f.Disposition = manager.InterceptDispositionType_WAITING
 	s := openSession(t, dialFake(t, f, fast()))
 	it := intercept(t, s)
@@ -292,7 +292,7 @@ func TestStateOfTheInterceptIsTold(t *testing.T) {
 
 func TestInterceptRemovedBySomebodyElseIsOver(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	it := intercept(t, s)
 	await(t, s, EventActive)
@@ -306,7 +306,7 @@ func TestInterceptRemovedBySomebodyElseIsOver(t *testing.T) {
 
 func TestSnapshotThatLagsBehindRemovesNothing(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	it := intercept(t, s)
 	s.observe(t.Context(), nil) // the manager, asked, still has it
@@ -323,7 +323,7 @@ func TestSnapshotThatLagsBehindRemovesNothing(t *testing.T) {
 
 func TestLeaseThatEndsIsNotAnAccident(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()))
 	sp := spec()
 	sp.Lease = 500 * time.Millisecond
@@ -376,7 +376,7 @@ func TestBadSpecsAreRefusedHere(t *testing.T) {
 
 func TestRefusalHasTheReasonOfTheCreation(t *testing.T) {
 	t.Parallel()
-	f := clienttest.New(t, 1)
+	f := fakemanager.New(t, 1)
 	f.Prepared = &manager.PreparedIntercept{Error: "port 80 is taken by bob", ErrorCategory: 1}
 	conflict := errs.New(codes.FailedPrecondition, ReasonConflict, "port 80 is taken by bob").WithHint("use --force")
 	s := openSession(t, dialFake(t, f, fast()))

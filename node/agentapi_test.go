@@ -70,7 +70,7 @@ func TestPublishedClientIsReachedInThePod(t *testing.T) {
 	info := tunnel.StreamInfo{ConnID: id, SessionID: "client-1"}
 	for name, open := range map[string]func() (tunnel.Stream, func()){
 		"at the agent":   func() (tunnel.Stream, func()) { return openAt(t, ctx, agent, info) },
-		"at the manager": func() (tunnel.Stream, func()) { return r.manager.Dial(session, info) },
+		"at the manager": func() (tunnel.Stream, func()) { return r.manager.DialAndWait(info.ConnID) },
 	} {
 		s, end := open()
 		if err := tunnel.WaitDialOK(ctx, s); err != nil {

@@ -22,7 +22,6 @@ import (
 
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"trivet/internal/config"
@@ -31,10 +30,10 @@ import (
 	"trivet/internal/pki"
 	"trivet/node"
 	"trivet/node/internal/cgrouptest"
-	"trivet/node/internal/managertest"
 	"trivet/node/traffic/steal"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
 
@@ -152,8 +151,8 @@ const (
 // rig is a manager with one server, a node's files, and a pod.
 type rig struct {
 	t       *testing.T
-	manager *managertest.Manager
-	server  *managertest.Server
+	manager *fakemanager.Manager
+	server  *fakemanager.Server
 	dir     string
 	config  string
 	// place names the pod's network namespace, where it has one.
@@ -168,25 +167,9 @@ type rig struct {
 // in the workload file: its place, address and port.
 func newRig(t *testing.T, backend, pod, port string) *rig {
 	t.Helper()
-	r := &rig{t: t, manager: managertest.New(t), dir: t.TempDir()}
-	now := time.Now()
-	ca, err := pki.InitCA(filepath.Join(r.dir, "ca"), "test", now)
-	if err != nil {
-		t.Fatal(err)
-	}
-	issue := func(role pki.Role, name string) *pki.Bundle {
-		b, err := ca.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}}, now)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return b
-	}
-	if err := issue(pki.RoleNode, "node-a").Write(filepath.Join(r.dir, "bundle")); err != nil {
-		t.Fatal(err)
-	}
-	conf := pki.ServerConfig(pki.NewSource(issue(pki.RoleServer, "server-1")),
-		pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}})
-	r.server = r.manager.Serve(grpc.Creds(credentials.NewTLS(conf)))
+	r := &rig{t: t, manager: fakemanager.New(t, 1), dir: t.TempDir()}
+	r.manager.Issue(pki.RoleNode, "node-a", filepath.Join(r.dir, "bundle"))
+	r.server = r.manager.Servers[0]
 	r.manager.Order(&nodev1.WantedAgent{Namespace: "default", Workload: workloadName, PodUid: podUID})
 
 	workloads := fmt.Sprintf("workloads: [{namespace: default, name: %s, pods: [{name: echo-0, uid: %s, %s, "+
@@ -204,7 +187,7 @@ func newRig(t *testing.T, backend, pod, port string) *rig {
 func (r *rig) configure(backend, key string, source any) {
 	r.t.Helper()
 	if err := config.Save(r.config, map[string]any{
-		"name": "node-a", "servers": []string{r.server.Addr}, "bundle": "bundle", "stateDir": "state", "admin": "127.0.0.1:0",
+		"name": "node-a", "servers": r.manager.Addresses(), "bundle": "bundle", "stateDir": "state", "admin": "127.0.0.1:0",
 		key: source, "steal": backend, "compat": map[string]any{"agentPort": agentPort}, "log": map[string]any{"level": "debug"},
 	}, 0o600); err != nil {
 		r.t.Fatal(err)
@@ -313,7 +296,7 @@ func (r *rig) laptop() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.manager.OnTunnel(managertest.Owner(greet(r.t, ln, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(greet(r.t, ln, "laptop")))
 }
 
 // start runs the node in this process, with a traffic process of its own. It
@@ -355,8 +338,8 @@ func (r *rig) start() (stop func() error) {
 // intercept makes an intercept and waits until it is active.
 func (r *rig) intercept() {
 	r.t.Helper()
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", workloadName))
-	r.manager.Await("an active intercept", func(s managertest.State) bool {
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", workloadName))
+	r.manager.Await("an active intercept", func(s fakemanager.State) bool {
 		return s.Intercepts["client-1:one"].GetDisposition() == manager.InterceptDispositionType_ACTIVE
 	})
 }

@@ -14,8 +14,8 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/node"
-	"trivet/node/internal/managertest"
 	"trivet/node/traffic/steal"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
 
@@ -212,7 +212,7 @@ func TestRestartWithoutAManagerLeavesTraffic(t *testing.T) {
 	// The new process does not know what the manager wants.
 	answersSoon(r, time.Now())
 	// It knows which agents it has to have, and has them at once.
-	r.server.Restart()
+	r.server.Start()
 	r.awaitAnswer("laptop")
 	if n := len(r.manager.State().Hellos); n < 1 {
 		t.Errorf("the node said hello %d times", n)
@@ -313,7 +313,7 @@ func TestWorkloadsAreFollowed(t *testing.T) {
 	if err := os.WriteFile(path, []byte("workloads: []\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.manager.Await("the end of the agent", func(s managertest.State) bool {
+	r.manager.Await("the end of the agent", func(s fakemanager.State) bool {
 		return slices.Contains(s.Log, "depart "+session) && len(s.Workloads.GetWorkloads()) == 0
 	})
 	r.awaitAnswer("app")

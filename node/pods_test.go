@@ -12,12 +12,12 @@ import (
 
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
-	"trivet/node/internal/managertest"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/containerdtest"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
 
@@ -37,7 +37,7 @@ func TestPodThatComesBackUnderTheSamePathIsAttachedAgain(t *testing.T) {
 	r.start()
 	r.intercept()
 	r.expect(4, "laptop")
-	r.manager.Await("the agent", func(s managertest.State) bool { return s.Agents[session] != nil })
+	r.manager.Await("the agent", func(s fakemanager.State) bool { return s.Agents[session] != nil })
 
 	// The name of the pod's namespace now stands for another one.
 	visitor, pod := netnstest.New(t), netnstest.New(t)
@@ -112,10 +112,10 @@ func TestReplacedContainerIsPaused(t *testing.T) {
 	r.laptop()
 	stop := r.start()
 	replace := func() {
-		r.manager.SetIntercepts(managertest.Intercept("client-1", "one", workloadName, func(i *manager.InterceptInfo) {
+		r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", workloadName, func(i *manager.InterceptInfo) {
 			i.Spec.Replace = true
 		}))
-		r.manager.Await("an active intercept", func(s managertest.State) bool {
+		r.manager.Await("an active intercept", func(s fakemanager.State) bool {
 			return s.Intercepts["client-1:one"].GetDisposition() == manager.InterceptDispositionType_ACTIVE
 		})
 	}

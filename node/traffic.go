@@ -116,14 +116,12 @@ func carry(
 	if err != nil {
 		return err
 	}
-	conf := pki.ClientConfig(certs, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
-	pool, err := control.NewPool(control.PoolConfig{
-		Servers: cfg.Servers, Logger: logger, Metrics: metrics,
-		Dial: control.DialTLS(conf, func(err error) error { return pki.ExplainHandshake(err, certs) }),
-	})
+	pool, err := control.NewPool(cfg.Servers, certs, logger)
 	if err != nil {
 		return err
 	}
+	defer pool.Close()
+	control.RegisterPoolMetrics(registry, pool)
 	inner, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	wg.Go(func() { reread(inner, sources, certs, logger) })

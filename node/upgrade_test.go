@@ -19,8 +19,8 @@ import (
 	"testing"
 	"time"
 
-	"trivet/node/internal/managertest"
 	"trivet/node/traffic/steal"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
 
@@ -155,7 +155,7 @@ func (r *rig) talks(n int, with string) []*talk {
 // answer, and that the node has passed to the app.
 func (r *rig) givenUp(n int) []*talk {
 	r.t.Helper()
-	r.manager.OnTunnel(managertest.Silent)
+	r.manager.OnTunnel(fakemanager.Silent)
 	defer r.laptop()
 	conns := make([]net.Conn, n)
 	for i := range conns {

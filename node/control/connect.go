@@ -6,46 +6,43 @@ import (
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"trivet/internal/pki"
+	"trivet/internal/retry"
+	"trivet/internal/serverpool"
 )
 
-// Connect connects a kept process to the servers, until ctx ends. The caller closes the
-// pool.
-func Connect(ctx context.Context, wg *sync.WaitGroup, servers []string, credentials string, logger *slog.Logger) (*Pool, *pki.Source, error) {
-	certs, err := pki.OpenSource(credentials)
-	if err != nil {
-		return nil, nil, err
-	}
-	conf := pki.ClientConfig(certs, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
-	pool, err := NewPool(PoolConfig{
-		Servers: servers, Logger: logger,
-		// The traffic process shows them for the node.
-		Metrics: NewMetrics(prometheus.NewRegistry()),
-		Dial:    DialTLS(conf, func(err error) error { return pki.ExplainHandshake(err, certs) }),
+// reloadInterval is how often Connect rereads the node's credentials.
+const reloadInterval = time.Minute
+
+// NewPool returns a server pool for a node process. The caller must close it.
+func NewPool(servers []string, certs *pki.Source, logger *slog.Logger) (*serverpool.Pool, error) {
+	return serverpool.New(serverpool.Config{
+		Servers:     servers,
+		Credentials: serverpool.MutualTLS(certs),
+		// Fail fast: inbound connections and shutdown must not wait for the manager.
+		OutageTimeout: -1,
+		Logger:        logger,
 	})
-	if err != nil {
-		return nil, nil, err
-	}
-	wg.Go(func() { pool.Run(ctx) })
-	wg.Go(func() { followCertificate(ctx, certs, logger) })
-	return pool, certs, nil
 }
 
-// followCertificate reads the certificate again now and then: the traffic process
-// renews it.
-func followCertificate(ctx context.Context, certs *pki.Source, logger *slog.Logger) {
-	tick := time.NewTicker(time.Minute)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-		if err := certs.Reload(); err != nil {
-			logger.Warn("certificate was not read again, the old one stays", "err", err)
-		}
+// Connect is like [NewPool], for the processes that do not renew the node's
+// certificate. It loads the credentials from credentialsDir and starts a
+// goroutine in wg that picks up renewals until ctx is done.
+func Connect(ctx context.Context, wg *sync.WaitGroup, servers []string, credentialsDir string, logger *slog.Logger) (*serverpool.Pool, *pki.Source, error) {
+	certs, err := pki.OpenSource(credentialsDir)
+	if err != nil {
+		return nil, nil, err
 	}
+	pool, err := NewPool(servers, certs, logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	wg.Go(func() {
+		for retry.Sleep(ctx, reloadInterval) == nil {
+			if err := certs.Reload(); err != nil {
+				logger.Warn("failed to reload certificate; keeping the current one", "err", err)
+			}
+		}
+	})
+	return pool, certs, nil
 }

@@ -10,27 +10,16 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/testing/protocmp"
-	"google.golang.org/protobuf/types/known/emptypb"
 
+	"trivet/internal/serverpool"
 	"trivet/node/control"
-	"trivet/node/internal/managertest"
 	"trivet/node/workload"
-	"trivet/proto/telepresence/managersvc"
 	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/test/fakemanager"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-func plain(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+addr,
-		append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())...)
-}
 
 // source is a workload source that a test sets.
 type source struct {
@@ -72,10 +61,10 @@ workloads:
 
 // rig is a node's conversation with a manager.
 type rig struct {
-	manager *managertest.Manager
-	servers []*managertest.Server
+	manager *fakemanager.Manager
+	servers []*fakemanager.Server
 	source  *source
-	pool    *control.Pool
+	pool    *serverpool.Pool
 	ledger  *control.Ledger
 	orders  chan *nodev1.NodeOrders
 	linked  chan bool
@@ -84,24 +73,17 @@ type rig struct {
 func newRig(t *testing.T, servers int, dir string) *rig {
 	t.Helper()
 	r := &rig{
-		manager: managertest.New(t), source: newSource(t, oneWorkload),
+		manager: fakemanager.New(t, servers), source: newSource(t, oneWorkload),
 		orders: make(chan *nodev1.NodeOrders, 16), linked: make(chan bool, 64),
 	}
-	var addrs []string
-	for range servers {
-		s := r.manager.Serve()
-		r.servers = append(r.servers, s)
-		addrs = append(addrs, s.Addr)
-	}
+	r.servers = r.manager.Servers
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
 	metrics := control.NewMetrics(prometheus.NewRegistry())
 	var err error
 	if r.ledger, err = control.OpenLedger(dir, metrics); err != nil {
 		t.Fatal(err)
 	}
-	if r.pool, err = control.NewPool(control.PoolConfig{Servers: addrs, Dial: plain, Logger: logger, Metrics: metrics}); err != nil {
-		t.Fatal(err)
-	}
+	r.pool = r.manager.NodePool(logger)
 	control := &control.Control{
 		Pool: r.pool, Ledger: r.ledger, Source: r.source, Logger: logger, Metrics: metrics,
 		Hello:     &nodev1.NodeHello{Name: "node-a", BootId: "boot", Version: "1.0.0", StealBackend: "proxy", StealReason: "no root", Kernel: "6"},
@@ -111,11 +93,7 @@ func newRig(t *testing.T, servers int, dir string) *rig {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { control.Run(ctx) })
-	wg.Go(func() { r.pool.Run(ctx) })
 	t.Cleanup(func() {
-		for _, s := range r.servers {
-			s.Resume()
-		}
 		cancel()
 		wg.Wait()
 		r.pool.Close()
@@ -155,7 +133,7 @@ func TestNodeReportsAndTakesOrders(t *testing.T) {
 		t.Errorf("the report tells secrets: %v", env)
 	}
 	r.source.put(t, "workloads: []")
-	r.manager.Await("an empty report", func(s managertest.State) bool {
+	r.manager.Await("an empty report", func(s fakemanager.State) bool {
 		return s.Workloads != nil && len(s.Workloads.GetWorkloads()) == 0
 	})
 }
@@ -167,9 +145,9 @@ func TestNodeMovesToAnotherServer(t *testing.T) {
 	first := r.next(t)
 	for i, s := range r.servers {
 		s.Kill()
-		r.manager.Await("a hello to the next server", func(st managertest.State) bool { return len(st.Hellos) >= i+2 })
+		r.manager.Await("a hello to the next server", func(st fakemanager.State) bool { return len(st.Hellos) >= i+2 })
 		r.next(t)
-		s.Restart()
+		s.Start()
 	}
 	hellos := r.manager.State().Hellos
 	if d := cmp.Diff(first.GetFence(), hellos[1].GetHighest(), protocmp.Transform()); d != "" {
@@ -183,14 +161,14 @@ func TestNodeLeavesAServerThatHangs(t *testing.T) {
 	r.manager.Order()
 	r.next(t)
 	r.servers[0].Hang()
-	r.manager.Await("a hello to the other server", func(st managertest.State) bool { return len(st.Hellos) == 2 })
+	r.manager.Await("a hello to the other server", func(st fakemanager.State) bool { return len(st.Hellos) == 2 })
 }
 
 func TestNodeRefusesOrdersOfThePast(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1, t.TempDir())
 	fence := func(term, revision uint64) *nodev1.NodeOrders {
-		return &nodev1.NodeOrders{Fence: &nodev1.Fence{ClusterId: managertest.ClusterID, Term: term, Revision: revision}}
+		return &nodev1.NodeOrders{Fence: &nodev1.Fence{ClusterId: fakemanager.ClusterID, Term: term, Revision: revision}}
 	}
 	r.manager.OrderRaw(fence(5, 7))
 	r.next(t)
@@ -209,8 +187,8 @@ func TestNodeRefusesAnotherCluster(t *testing.T) {
 	foreign := &nodev1.NodeOrders{Fence: &nodev1.Fence{ClusterId: "other", Term: 9, Revision: 9}}
 	r.manager.OrderRaw(foreign)
 	// It turns away, says hello again, and still belongs to the first.
-	r.manager.Await("a second hello", func(st managertest.State) bool { return len(st.Hellos) >= 2 })
-	if got := r.ledger.Last().GetFence().GetClusterId(); got != managertest.ClusterID {
+	r.manager.Await("a second hello", func(st fakemanager.State) bool { return len(st.Hellos) >= 2 })
+	if got := r.ledger.Last().GetFence().GetClusterId(); got != fakemanager.ClusterID {
 		t.Errorf("node belongs to cluster %q", got)
 	}
 	select {
@@ -238,76 +216,6 @@ func TestConnectedIsTold(t *testing.T) {
 	expect(true)
 	r.servers[0].Kill()
 	expect(false)
-	r.servers[0].Restart()
+	r.servers[0].Start()
 	expect(true)
-}
-
-func TestCallsCarryTheHighestRevisionSeen(t *testing.T) {
-	t.Parallel()
-	var mu sync.Mutex
-	var asked []string
-	answer := "7"
-	m := managertest.New(t)
-	s := m.Serve(grpc.ChainUnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		md, _ := metadata.FromIncomingContext(ctx)
-		asked = append(asked, md.Get("trivet-revision")...)
-		if len(md.Get("trivet-revision")) == 0 {
-			asked = append(asked, "")
-		}
-		if err := grpc.SetHeader(ctx, metadata.Pairs("trivet-revision", answer)); err != nil {
-			return nil, err
-		}
-		return h(ctx, req)
-	}))
-	pool, err := control.NewPool(control.PoolConfig{
-		Servers: []string{s.Addr}, Dial: plain, Logger: slog.New(slog.DiscardHandler),
-		Metrics: control.NewMetrics(prometheus.NewRegistry()),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer pool.Close()
-	for _, next := range []string{"5", "no number", "9", ""} {
-		conn, err := pool.Current().Control()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := managersvc.NewManagerClient(conn).Version(t.Context(), &emptypb.Empty{}); err != nil {
-			t.Fatal(err)
-		}
-		mu.Lock()
-		answer = next
-		mu.Unlock()
-	}
-	if d := cmp.Diff([]string{"", "7", "7", "7"}, asked); d != "" {
-		t.Errorf("revisions asked for (-want +got):\n%s", d)
-	}
-}
-
-func TestPoolTurnsOnlyOnce(t *testing.T) {
-	t.Parallel()
-	pool, err := control.NewPool(control.PoolConfig{
-		Servers: []string{"a:1", "b:1", "c:1"}, Dial: plain, Logger: slog.New(slog.DiscardHandler),
-		Metrics: control.NewMetrics(prometheus.NewRegistry()),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer pool.Close()
-	first := pool.Current()
-	for range 5 { // as many users see it fail at the same time
-		pool.Failed(first, status.Error(codes.Unavailable, "gone"))
-	}
-	if got := pool.Current().Addr(); got != "b:1" {
-		t.Errorf("current server is %s, want the second", got)
-	}
-	if got := pool.After(pool.Current()).Addr(); got != "c:1" {
-		t.Errorf("server after it is %s, want the third", got)
-	}
-	pool.Close()
-	if _, err := pool.Current().Control(); status.Code(err) != codes.Canceled {
-		t.Errorf("a closed pool gives a connection, or %v", err)
-	}
 }

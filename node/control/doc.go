@@ -1,31 +1,10 @@
-// Package control is a node's way to the manager: connections to its servers, and
-// the one conversation that the node as a whole has with it.
+// Package control connects a node to the manager.
 //
-// # Servers
+// Each process of a node has its own server pool, created by [NewPool] or
+// [Connect]. The traffic process also runs the control [Stream], which reports
+// the node's workloads and receives its desired state.
 //
-// Any server will do, so a Pool keeps a current one that everybody uses. Who
-// sees a stream or a call fail for the server's sake says so (Pool.Failed), and
-// the pool moves on to the next; the first to say so decides. A server that
-// hangs ends no connection, so Pool.Run asks the servers in use for a sign of
-// life once a second and cuts off one that stays silent for two. (gRPC's own
-// keepalive cannot: it never pings more often than every ten seconds.)
-//
-// Each server has two connections, one for control and one for the bytes of
-// tunnels, so that a full pipe of the latter delays no order. All calls carry
-// the highest revision that any answer has shown, so that a server which lags
-// behind does not show an older state than the last one did.
-//
-// # Orders
-//
-// Control keeps one NodeControl.Sync stream open, reports what runs here, and
-// hands on what the manager wishes. A Ledger fences the wishes: it keeps the
-// highest on disk and refuses, and counts, lower ones and those of another
-// cluster. Without a manager, and after a restart, the last orders hold.
-//
-// # Concurrency
-//
-// Pool, Server and Ledger may be used from any goroutine. Control.Run and
-// Pool.Run are loops that end with their context; nothing else starts a
-// goroutine that outlives its call, except gRPC for the connections, which end
-// with Pool.Close.
+// Every desired state carries a fence that orders it. The [FenceStore] persists the
+// newest state and rejects older ones and those from other clusters. The stored
+// state stays in effect across restarts and while the manager is unreachable.
 package control

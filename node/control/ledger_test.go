@@ -101,19 +101,3 @@ func TestDamagedLedgerIsAnError(t *testing.T) {
 		t.Errorf("error is %v", err)
 	}
 }
-
-func TestBackoffGrowsAndStaysInBounds(t *testing.T) {
-	t.Parallel()
-	var b Backoff
-	want := RedialMin
-	for range 10 {
-		if d := b.Next(); d < want/2 || d > want {
-			t.Fatalf("wait is %v, want between %v and %v", d, want/2, want)
-		}
-		want = min(2*want, RedialMax)
-	}
-	b.Reset()
-	if d := b.Next(); d > RedialMin {
-		t.Errorf("wait after a reset is %v", d)
-	}
-}

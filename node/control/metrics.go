@@ -1,13 +1,15 @@
 package control
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"trivet/internal/serverpool"
+)
 
 // Metrics count what happens between node and manager. They are registered by
 // whoever makes them.
 type Metrics struct {
 	connected     prometheus.Gauge
-	failovers     prometheus.Counter
-	hangs         prometheus.Counter
 	ordersRefused *prometheus.CounterVec
 	orders        prometheus.Counter
 }
@@ -19,14 +21,6 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Name: "trivet_node_manager_connected",
 			Help: "1 while a server has sent this node its orders on a stream that is still open.",
 		}),
-		failovers: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "trivet_node_manager_failovers_total",
-			Help: "Times that the node turned from one server to the next.",
-		}),
-		hangs: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "trivet_node_manager_hangs_total",
-			Help: "Servers that were cut off because they gave no sign of life.",
-		}),
 		orders: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "trivet_node_orders_accepted_total",
 			Help: "Orders of the manager that were accepted.",
@@ -36,9 +30,23 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Help: "Orders of the manager that were refused, by reason.",
 		}, []string{"reason"}),
 	}
-	reg.MustRegister(m.connected, m.failovers, m.hangs, m.orders, m.ordersRefused)
+	reg.MustRegister(m.connected, m.orders, m.ordersRefused)
 	for _, reason := range []string{refusedLower, refusedForeign, refusedUnfenced} {
 		m.ordersRefused.WithLabelValues(reason)
 	}
 	return m
+}
+
+// RegisterPoolMetrics registers the failover counters of pool with reg.
+func RegisterPoolMetrics(reg prometheus.Registerer, pool *serverpool.Pool) {
+	reg.MustRegister(
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "trivet_node_manager_failovers_total",
+			Help: "Number of times the node lost its current server.",
+		}, func() float64 { return float64(pool.Failovers()) }),
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "trivet_node_manager_hangs_total",
+			Help: "Number of connections closed because a server stopped responding.",
+		}, func() float64 { return float64(pool.Hangs()) }),
+	)
 }

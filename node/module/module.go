@@ -8,15 +8,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
-	"time"
 
 	"github.com/google/uuid"
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc"
 
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
-	"trivet/node/control"
+	"trivet/internal/serverpool"
 	"trivet/node/module/deploy"
 	"trivet/node/module/rowapi"
 	"trivet/node/module/sink/sqlite"
@@ -31,8 +29,6 @@ import (
 const (
 	// rowsFile is the SQLite database in the state directory.
 	rowsFile = "rows.db"
-	// reconnectMin and reconnectMax bound the delay between connection attempts.
-	reconnectMin, reconnectMax = 100 * time.Millisecond, 5 * time.Second
 )
 
 // Config configures the modules process.
@@ -45,7 +41,7 @@ type Config struct {
 	// WorkerCommand returns an unstarted command that calls [worker.Run].
 	WorkerCommand func() *exec.Cmd
 	// Pool connects to the servers.
-	Pool *control.Pool
+	Pool *serverpool.Pool
 	// Certs holds the node's credentials.
 	Certs *pki.Source
 	// Listener accepts relayed connections from users, before the TLS handshake.
@@ -91,11 +87,11 @@ func (m *process) run(ctx context.Context) (err error) {
 		}
 	})
 	fetch := func(ctx context.Context, o modbundle.Assignment) (raw, signature []byte, err error) {
-		conn, err := pool.Current().Control()
-		if err != nil {
-			return nil, nil, err
-		}
-		return modbundle.Receive(ctx, modulesvc.NewModulesClient(conn), &modulev1.PullRequest{Digest: o.Digest.String()})
+		err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
+			raw, signature, err = modbundle.Receive(ctx, modulesvc.NewModulesClient(conn), &modulev1.PullRequest{Digest: o.Digest.String()})
+			return err
+		})
+		return raw, signature, err
 	}
 	agent := deploy.New(deploy.Config{
 		Agent: &deployer.Agent{Id: uuid.NewString(), NodeName: certs.Bundle().ID.Name}, Trusted: trusted, Fetch: fetch,
@@ -106,36 +102,14 @@ func (m *process) run(ctx context.Context) (err error) {
 			m.Logger.Warn("modules did not end well", "err", err)
 		}
 	}()
-	backoff := control.Backoff{Min: reconnectMin, Max: reconnectMax}
-	for {
-		server := pool.Current()
-		began := time.Now()
-		err := m.serve(ctx, server, agent)
-		if ctx.Err() != nil {
-			return nil
+	pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
+		stream, err := deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx)
+		if err != nil {
+			return err
 		}
-		if time.Since(began) > reconnectMax {
-			backoff.Reset()
-		}
-		m.Logger.Debug("no manager says what is to run", "err", control.Describe(err))
-		if backoff.Wait(ctx) != nil {
-			return nil
-		}
-	}
-}
-
-func (m *process) serve(ctx context.Context, server *control.Server, agent *deploy.Agent) error {
-	conn, err := server.Control()
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx, grpc.WaitForReady(false))
-	if err != nil {
-		return err
-	}
-	return agent.Serve(stream)
+		return agent.Serve(stream)
+	})
+	return nil
 }
 
 // start has a module run, and its rows kept.

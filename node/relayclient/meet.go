@@ -15,8 +15,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/retry"
+	"trivet/internal/serverpool"
 	"trivet/internal/ticket"
-	"trivet/node/control"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/tunnel/carrier"
@@ -35,7 +36,7 @@ const (
 type Config struct {
 	// Offers is how many connections wait at each relay.
 	Offers int
-	Pool   *control.Pool
+	Pool   *serverpool.Pool
 	// Ask asks a server for passes: for each relay that many, if the server has no other
 	// opinion.
 	Ask func(ctx context.Context, server carriersvc.CarriersClient, passes int32) (*carrierv1.GetPassesResponse, error)
@@ -79,14 +80,14 @@ func (m *Meeter) few() int     { return m.cfg.Offers }
 // Run waits at the relays until ctx ends.
 func (m *Meeter) Run(ctx context.Context) {
 	defer m.offers.Wait()
-	backoff := control.Backoff{Min: retryMin, Max: retryMax}
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	for {
 		got, err := m.ask(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil {
-			m.cfg.Logger.Debug("no passes for relays", "err", control.Describe(err))
+			m.cfg.Logger.Debug("no passes for relays", "err", err)
 			if backoff.Wait(ctx) != nil {
 				return
 			}
@@ -131,20 +132,7 @@ func (m *Meeter) pause(ctx context.Context, d time.Duration) bool {
 func (m *Meeter) ask(ctx context.Context) (*carrierv1.GetPassesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	server := m.cfg.Pool.Current()
-	for attempt := 0; ; attempt++ {
-		conn, err := server.Control()
-		if err == nil {
-			var got *carrierv1.GetPassesResponse
-			if got, err = m.cfg.Ask(ctx, carriersvc.NewCarriersClient(conn), max(m.need.Swap(0), m.usual())); err == nil {
-				return got, nil
-			}
-		}
-		if !control.IsGone(err) || attempt+1 >= m.cfg.Pool.Size() {
-			return nil, err
-		}
-		server = m.cfg.Pool.After(server)
-	}
+	return m.cfg.Ask(ctx, carriersvc.NewCarriersClient(m.cfg.Pool), max(m.need.Swap(0), m.usual()))
 }
 
 // use takes new passes, waits at relays that are new, and leaves those that are gone.
@@ -178,7 +166,7 @@ func (m *Meeter) use(ctx context.Context, relays []*carrierv1.Relay) {
 
 // offer waits at a relay, again and again.
 func (m *Meeter) offer(ctx context.Context, r *relay) {
-	backoff := control.Backoff{Min: retryMin, Max: retryMax}
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	for {
 		conn, err := m.wait(ctx, r)
 		if err == nil {

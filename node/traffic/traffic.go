@@ -11,6 +11,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/loglevel"
+	"trivet/internal/serverpool"
 	"trivet/node/control"
 	"trivet/node/ipc"
 	"trivet/node/traffic/agent"
@@ -38,7 +39,7 @@ type Config struct {
 	Hello *nodev1.NodeHello
 	// Source tells what runs here.
 	Source workload.Watcher
-	Pool   *control.Pool
+	Pool   *serverpool.Pool
 	Ledger *control.Ledger
 	// Attach and Detach are the holder's part.
 	Attach func(context.Context, *workload.Pod) (steal.Backend, error)
@@ -162,7 +163,7 @@ func (p *process) spawn(pulse *heartbeat.Heart) error {
 	}
 	return errors.Join(
 		spawnLoops(p.system, "workloads", p.cfg.Source.Run, func(ctx context.Context) { p.followSet(ctx, changed) }),
-		spawnLoops(p.system, "link", p.cfg.Pool.Run, p.followOrders, p.tellProcesses),
+		spawnLoops(p.system, "link", p.followOrders, p.tellProcesses),
 		p.waitForClients(),
 		p.getReady(),
 	)

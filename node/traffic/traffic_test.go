@@ -17,16 +17,14 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"trivet/node/control"
-	"trivet/node/internal/managertest"
 	"trivet/node/ipc"
 	"trivet/node/traffic"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/test/fakemanager"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -34,16 +32,11 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // limit bounds every wait of a test.
 const limit = 20 * time.Second
 
-func plain(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+addr,
-		append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())...)
-}
-
 // rig is a traffic process inside the test, with two pods that have a listener
 // in front of them; the test is its holder.
 type rig struct {
 	t       *testing.T
-	manager *managertest.Manager
+	manager *fakemanager.Manager
 	dir     string
 	fronts  map[string]*net.TCPListener // by uid
 	app     string
@@ -67,7 +60,7 @@ workloads:
 func start(t *testing.T, drain time.Duration, held ...string) *rig {
 	t.Helper()
 	r := &rig{
-		t: t, manager: managertest.New(t), dir: t.TempDir(), fronts: map[string]*net.TCPListener{},
+		t: t, manager: fakemanager.New(t, 1), dir: t.TempDir(), fronts: map[string]*net.TCPListener{},
 		changed: make(chan struct{}), proxies: map[string]*steal.Proxy{},
 	}
 	r.app = greet(t, "app")
@@ -80,7 +73,6 @@ func start(t *testing.T, drain time.Duration, held ...string) *rig {
 		t.Cleanup(func() { ln.Close() })
 	}
 	r.write(pods)
-	server := r.manager.Serve()
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
 	registry := prometheus.NewRegistry()
 	source, err := workload.Open(r.file(), "node-a", logger)
@@ -92,10 +84,7 @@ func start(t *testing.T, drain time.Duration, held ...string) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pool, err := control.NewPool(control.PoolConfig{Servers: []string{server.Addr}, Dial: plain, Logger: logger, Metrics: metrics})
-	if err != nil {
-		t.Fatal(err)
-	}
+	pool := r.manager.NodePool(logger)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
@@ -255,7 +244,7 @@ func wanted(uids ...string) []*nodev1.WantedAgent {
 
 func (r *rig) awaitAgents(uids ...string) {
 	r.t.Helper()
-	r.manager.Await(fmt.Sprintf("agents %v", uids), func(s managertest.State) bool {
+	r.manager.Await(fmt.Sprintf("agents %v", uids), func(s fakemanager.State) bool {
 		var have []string
 		for id := range s.Agents {
 			have = append(have, strings.TrimPrefix(id, "agent:"))
@@ -282,7 +271,7 @@ func TestAgentsComeAndGoAsOrdered(t *testing.T) {
 	r.awaitAgents("u0", "u1")
 	// A pod that changes gets a new agent.
 	r.write(strings.Replace(pods, "10.0.0.1", "10.0.0.9", 1))
-	r.manager.Await("the new address", func(s managertest.State) bool { return s.Agents["agent:u0"].GetPodIp() == "10.0.0.9" })
+	r.manager.Await("the new address", func(s fakemanager.State) bool { return s.Agents["agent:u0"].GetPodIp() == "10.0.0.9" })
 	r.write("workloads: []")
 	r.awaitAgents()
 }
@@ -311,10 +300,10 @@ func TestOrdersOutliveTheProcess(t *testing.T) {
 func TestEveryPodOfTheWorkloadIsIntercepted(t *testing.T) {
 	t.Parallel()
 	r := start(t, 0)
-	r.manager.OnTunnel(managertest.Owner(greet(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(greet(t, "laptop")))
 	r.manager.Order(wanted("u0", "u1")...)
 	r.awaitAgents("u0", "u1")
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo"))
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo"))
 	for _, uid := range []string{"u0", "u1"} {
 		for end := time.Now().Add(limit); ; time.Sleep(5 * time.Millisecond) {
 			c, got := r.visit(uid)
@@ -339,9 +328,9 @@ func TestOpenConnectionsMayEndInPeace(t *testing.T) {
 				drain = 200 * time.Millisecond
 			}
 			r := start(t, drain)
-			r.manager.OnTunnel(managertest.Owner(greet(t, "laptop")))
+			r.manager.OnTunnel(fakemanager.Owner(greet(t, "laptop")))
 			r.manager.Order(wanted("u0")...)
-			r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo"))
+			r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo"))
 			var c net.Conn
 			for end := time.Now().Add(limit); ; time.Sleep(5 * time.Millisecond) {
 				got := ""
@@ -357,7 +346,7 @@ func TestOpenConnectionsMayEndInPeace(t *testing.T) {
 			}
 			ended := make(chan error, 1)
 			go func() { ended <- r.stop() }()
-			r.manager.Await("the departure", func(s managertest.State) bool { return slices.Contains(s.Log, "depart agent:u0") })
+			r.manager.Await("the departure", func(s fakemanager.State) bool { return slices.Contains(s.Log, "depart agent:u0") })
 			if !peace {
 				if _, err := c.Read(make([]byte, 1)); err == nil || err == io.EOF {
 					t.Errorf("the open connection ended with %v, want a reset", err)

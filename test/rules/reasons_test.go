@@ -23,7 +23,7 @@ var upperSnake = regexp.MustCompile(`^[A-Z][A-Z0-9]*(_[A-Z0-9]+)*$`)
 var reasonAreas = []string{"actors", "client", "cluster", "cmd/trivet", "fsm", "internal", "modules", "node", "tunnel"}
 
 // notProducts are folders below them that only tests use.
-var notProducts = []string{"client/clienttest", "cluster/clustertest", "node/internal/managertest"}
+var notProducts = []string{"cluster/clustertest"}
 
 // reasonsInSource finds the reasons that the source can return, with one place
 // each: the values of constants named Reason… or reason…, and what is given as

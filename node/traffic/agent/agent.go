@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"trivet/internal/actor"
-	"trivet/node/control"
+	"trivet/internal/retry"
+	"trivet/internal/serverpool"
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
@@ -43,7 +44,7 @@ type Config struct {
 	// ServicePort is the port in the pod on which the agent serves stock Telepresence
 	// clients, without authentication. Zero disables the service.
 	ServicePort uint16
-	Pool        *control.Pool
+	Pool        *serverpool.Pool
 	// Attach returns the pod's steal backend. The agent closes it.
 	Attach func(context.Context, *workload.Pod) (steal.Backend, error)
 	// Replace pauses exactly the named containers of a pod and reports the result on
@@ -110,7 +111,7 @@ func (a *Agent) Retire(ctx context.Context) error {
 		return nil
 	}
 	if err := depart(ctx, a.cfg.Pool, *id); err != nil {
-		a.cfg.Logger.Debug("failed to end agent session", "session", *id, "err", control.Describe(err))
+		a.cfg.Logger.Debug("failed to end agent session", "session", *id, "err", err)
 	}
 	return nil
 }
@@ -124,7 +125,7 @@ type agentActor struct {
 	service         *agentapi.Service // nil if disabled
 	pod             *forward.Pod      // nil until attached
 	attachErr       error             // last attach error
-	backoff         control.Backoff
+	backoff         retry.Backoff
 	intercepts      []*manager.InterceptInfo
 	hasSnapshot     bool
 	snapshotCurrent bool                    // intercepts came from the current stream
@@ -144,7 +145,7 @@ type agentActor struct {
 
 // Start implements actor.Behavior.
 func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
-	a.backoff = control.Backoff{Min: attachMin, Max: attachMax}
+	a.backoff = retry.Backoff{Min: attachMin, Max: attachMax}
 	a.existingNotes = map[forward.Port]string{}
 	a.serving, a.armed, a.reviews, a.polling = map[forward.Port]string{}, map[forward.Port]bool{}, map[string]*reviewState{}, map[string]bool{}
 	a.activeCtx, a.cancelActive = context.WithCancel(context.Background())

@@ -15,37 +15,30 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	"go.uber.org/goleak"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"trivet/internal/actor"
-	"trivet/node/control"
-	"trivet/node/internal/managertest"
+	"trivet/internal/serverpool"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func dialInsecure(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+addr,
-		append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())...)
-}
-
 // fixture runs an agent with the proxy backend against a fake manager.
 type fixture struct {
 	t         *testing.T
-	manager   *managertest.Manager
-	servers   []*managertest.Server
+	manager   *fakemanager.Manager
+	servers   []*fakemanager.Server
 	agent     *Agent
 	pod       *workload.Pod
 	metrics   *Metrics
 	registry  *prometheus.Registry
 	proxyAddr string
-	pool      *control.Pool
+	pool      *serverpool.Pool
 }
 
 type fixtureOptions struct {
@@ -63,28 +56,15 @@ type attachFunc = func(context.Context, *workload.Pod) (steal.Backend, error)
 
 func newFixture(t *testing.T, o fixtureOptions) *fixture {
 	t.Helper()
-	r := &fixture{t: t, manager: managertest.New(t), pod: testPod()}
-	var addrs []string
-	for range max(o.servers, 1) {
-		s := r.manager.Serve()
-		r.servers = append(r.servers, s)
-		addrs = append(addrs, s.Addr)
-	}
+	r := &fixture{t: t, manager: fakemanager.New(t, max(o.servers, 1)), pod: testPod()}
+	r.servers = r.manager.Servers
 	registry := prometheus.NewRegistry()
 	logger := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
-	pool, err := control.NewPool(control.PoolConfig{
-		Servers: addrs, Dial: dialInsecure, Logger: logger, Metrics: control.NewMetrics(registry),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	pool := r.manager.NodePool(logger)
 	r.pool, r.registry, r.metrics = pool, registry, NewMetrics(registry)
 	system := actor.NewSystem(actor.Options{Logger: logger})
 	h := heartbeat.New(logger, registry)
 
-	ctx, cancel := context.WithCancel(context.Background())
-	probes := make(chan struct{})
-	go func() { defer close(probes); pool.Run(ctx) }()
 	o.forwarder.Pool, o.forwarder.Registry, o.forwarder.Logger = pool, registry, logger
 	forwarder, err := forward.Spawn(system, o.forwarder)
 	if err != nil {
@@ -107,14 +87,9 @@ func newFixture(t *testing.T, o fixtureOptions) *fixture {
 	t.Cleanup(func() {
 		stop, end := context.WithTimeout(context.Background(), 20*time.Second)
 		defer end()
-		for _, s := range r.servers {
-			s.Resume()
-		}
 		if err := errors.Join(r.agent.Retire(stop), forwarder.Stop(stop), system.Shutdown(stop)); err != nil {
 			t.Errorf("stop fixture: %v", err)
 		}
-		cancel()
-		<-probes
 		pool.Close()
 	})
 	return r

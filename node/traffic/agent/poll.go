@@ -36,10 +36,7 @@ func (a *agentActor) pollMissingIntercepts(ctx *actor.Ctx[Msg]) {
 		ctx.Go("poll "+id, func(ctx context.Context) Msg {
 			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			defer cancel()
-			conn, err := pool.Current().Control()
-			if err == nil {
-				_, err = managersvc.NewManagerClient(conn).GetIntercept(ctx, &manager.GetInterceptRequest{Name: id})
-			}
+			_, err := managersvc.NewManagerClient(pool).GetIntercept(ctx, &manager.GetInterceptRequest{Name: id})
 			return pollResult{id, status.Code(err) == codes.NotFound}
 		})
 	}

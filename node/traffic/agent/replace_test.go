@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"trivet/node/internal/managertest"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
 
@@ -56,7 +56,7 @@ func TestReplaceApprovedAfterPause(t *testing.T) {
 	t.Parallel()
 	p := &fakePauser{hold: true}
 	r := newFixture(t, fixtureOptions{replace: p.replace})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withReplace))
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withReplace))
 	wait.Until(t, "the pause request", p.requested("uid-0: app"))
 	if got := r.manager.State().Reviews; len(got) > 0 {
 		t.Errorf("reviews before the pause = %v, want none", got)
@@ -76,10 +76,10 @@ func TestReplaceRejectedWhenPauseFails(t *testing.T) {
 	t.Parallel()
 	p := &fakePauser{hold: true}
 	r := newFixture(t, fixtureOptions{replace: p.replace})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withReplace))
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withReplace))
 	wait.Until(t, "the pause request", p.requested("uid-0: app"))
 	p.reply(errors.New("freezer unavailable"))
-	r.manager.Await("the rejection", func(s managertest.State) bool {
+	r.manager.Await("the rejection", func(s fakemanager.State) bool {
 		i := s.Intercepts["client-1:one"]
 		return i.GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR && strings.Contains(i.GetMessage(), "freezer unavailable")
 	})
@@ -90,7 +90,7 @@ func TestPauseRetriedForActiveIntercept(t *testing.T) {
 	t.Parallel()
 	p := &fakePauser{hold: true}
 	r := newFixture(t, fixtureOptions{replace: p.replace})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withReplace, func(i *manager.InterceptInfo) {
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withReplace, func(i *manager.InterceptInfo) {
 		i.Disposition = manager.InterceptDispositionType_ACTIVE
 	}))
 	wait.Until(t, "the pause request", p.requested("uid-0: app"))

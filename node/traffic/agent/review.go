@@ -7,10 +7,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/internal/actor"
-	"trivet/node/control"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/proto/telepresence/manager"
@@ -89,17 +87,9 @@ func (a *agentActor) submitReview(ctx *actor.Ctx[Msg], intercept string, req *ma
 	ctx.Go("review", func(ctx context.Context) Msg {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		_, err := sendReview(ctx, pool, req)
+		_, err := managersvc.NewManagerClient(pool).ReviewIntercept(ctx, req)
 		return reviewed{intercept, err}
 	})
-}
-
-func sendReview(ctx context.Context, pool *control.Pool, req *manager.ReviewInterceptRequest) (*emptypb.Empty, error) {
-	conn, err := pool.Current().Control()
-	if err != nil {
-		return nil, err
-	}
-	return managersvc.NewManagerClient(conn).ReviewIntercept(ctx, req)
 }
 
 func (a *agentActor) onReviewed(ctx *actor.Ctx[Msg], m reviewed) {
@@ -113,7 +103,7 @@ func (a *agentActor) onReviewed(ctx *actor.Ctx[Msg], m reviewed) {
 	case codes.OK, codes.NotFound: // NotFound: the intercept was removed
 	default:
 		wait = reviewRetryDelay
-		a.cfg.Logger.Warn("failed to send review; retrying", "intercept", m.intercept, "err", control.Describe(m.err))
+		a.cfg.Logger.Warn("failed to send review; retrying", "intercept", m.intercept, "err", m.err)
 	}
 	r.until = time.Now().Add(wait)
 	ctx.After(wait, recheck{})

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"trivet/node/control"
+	"trivet/internal/retry"
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/podnet"
 	"trivet/node/workload"
@@ -39,7 +39,7 @@ func (a *Agent) newService() *agentapi.Service {
 // forwarder.
 func (a *Agent) serveClients(ctx context.Context, service *agentapi.Service) {
 	defer a.cfg.Forwarder.DrainService(service)
-	backoff := control.Backoff{Min: serviceMin, Max: serviceMax}
+	backoff := retry.Backoff{Min: serviceMin, Max: serviceMax}
 	network := podnet.Of(a.cfg.Pod)
 	for ctx.Err() == nil {
 		ln, err := network.Listen(ctx, a.cfg.ServicePort)

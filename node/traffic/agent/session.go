@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
 
-	"trivet/node/control"
+	"trivet/internal/serverpool"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/podnet"
 	"trivet/node/workload"
@@ -31,10 +31,6 @@ const (
 	callTimeout = 15 * time.Second
 	// departTimeout bounds the Depart RPC.
 	departTimeout = time.Second
-	// refusedMin and refusedMax bound the backoff after the manager rejects the
-	// agent, for example because the node has not reported the pod yet.
-	refusedMin = 50 * time.Millisecond
-	refusedMax = 2 * time.Second
 
 	product   = "trivet"
 	mechanism = "tcp"
@@ -48,7 +44,7 @@ var errStreamEnded = status.Error(codes.NotFound, "session stream closed by serv
 type sessionLoop struct {
 	pod     *workload.Pod
 	version string
-	pool    *control.Pool
+	pool    *serverpool.Pool
 	logger  *slog.Logger
 	metrics *Metrics
 	// apiPort is the port of the agent service, or 0.
@@ -62,55 +58,26 @@ type sessionLoop struct {
 
 // run maintains the session until ctx is done.
 func (k *sessionLoop) run(ctx context.Context) {
-	backoff := control.Backoff{}
-	refused := control.Backoff{Min: refusedMin, Max: refusedMax}
-	for ctx.Err() == nil {
-		server := k.pool.Current()
-		held, err := k.runSession(ctx, server)
-		if ctx.Err() != nil {
-			return
+	k.pool.RunStream(ctx, "agent "+k.pod.Name, func(ctx context.Context, conn *serverpool.Conn) error {
+		err := k.runSession(ctx, conn)
+		if status.Code(err) == codes.NotFound {
+			k.id.Store(nil) // expired; the next attempt starts a new session
 		}
-		wait := &backoff
-		switch {
-		case status.Code(err) == codes.NotFound:
-			// The server is healthy; start a new session.
-			k.id.Store(nil)
-			k.logger.Warn("agent session expired", "server", server.Addr(), "err", control.Describe(err))
-		case control.IsGone(err):
-			k.pool.Failed(server, err)
-			if held {
-				k.logger.Info("agent stream disconnected; retrying", "server", server.Addr(), "err", control.Describe(err))
-			}
-		default:
-			// Failing over would not help.
-			wait = &refused
-			k.logger.Warn("manager rejected agent; retrying", "server", server.Addr(), "err", control.Describe(err))
-		}
-		if held {
-			backoff.Reset()
-			refused.Reset()
-		}
-		if wait.Wait(ctx) != nil {
-			return
-		}
-	}
+		return err
+	})
 }
 
 // runSession establishes the session on server and serves its streams until one
-// fails. held reports whether a snapshot arrived.
-func (k *sessionLoop) runSession(ctx context.Context, server *control.Server) (held bool, err error) {
-	conn, err := server.Control()
-	if err != nil {
-		return false, err
-	}
-	client := managersvc.NewManagerClient(conn)
+// fails.
+func (k *sessionLoop) runSession(ctx context.Context, server *serverpool.Conn) error {
+	client := managersvc.NewManagerClient(server)
 	id, err := k.establish(ctx, client)
 	if err != nil {
-		return false, err
+		return err
 	}
 	k.id.Store(&id)
 	if err := k.push(ctx, arrived{}); err != nil {
-		return false, err
+		return err
 	}
 	session := &manager.SessionInfo{SessionId: id}
 	var synced atomic.Bool
@@ -119,8 +86,7 @@ func (k *sessionLoop) runSession(ctx context.Context, server *control.Server) (h
 		return k.watchIntercepts(ctx, client, session, func() {
 			synced.Store(true)
 			k.metrics.sessions.Inc()
-			k.pool.Worked(server)
-			k.logger.Info("agent session established", "server", server.Addr(), "session", id)
+			k.logger.Info("agent session established", "server", server.Server, "session", id)
 		})
 	})
 	group.Go(func() error { return k.watchDials(ctx, server, client, session) })
@@ -129,7 +95,7 @@ func (k *sessionLoop) runSession(ctx context.Context, server *control.Server) (h
 	if synced.Load() {
 		k.metrics.sessions.Dec()
 	}
-	return synced.Load(), err
+	return err
 }
 
 // establish resumes the current session or creates a new one, and returns its ID.
@@ -235,7 +201,7 @@ func (k *sessionLoop) watchIntercepts(
 // watchDials passes outbound dial requests to the forwarder. The connections
 // outlive the stream.
 func (k *sessionLoop) watchDials(
-	ctx context.Context, server *control.Server, client managersvc.ManagerClient, session *manager.SessionInfo,
+	ctx context.Context, server *serverpool.Conn, client managersvc.ManagerClient, session *manager.SessionInfo,
 ) error {
 	stream, err := client.WatchDial(ctx, session)
 	if err != nil {
@@ -268,7 +234,7 @@ func (k *sessionLoop) keepAlive(ctx context.Context, client managersvc.ManagerCl
 			return err
 		}
 		if err != nil && ctx.Err() == nil {
-			k.logger.Warn("failed to renew agent session", "err", control.Describe(err))
+			k.logger.Warn("failed to renew agent session", "err", err)
 		}
 	}
 }
@@ -281,13 +247,9 @@ func streamErr(err error) error {
 }
 
 // depart ends the session.
-func depart(ctx context.Context, pool *control.Pool, id string) error {
+func depart(ctx context.Context, pool *serverpool.Pool, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, departTimeout)
 	defer cancel()
-	conn, err := pool.Current().Control()
-	if err != nil {
-		return err
-	}
-	_, err = managersvc.NewManagerClient(conn).Depart(ctx, &manager.SessionInfo{SessionId: id})
+	_, err := managersvc.NewManagerClient(pool).Depart(ctx, &manager.SessionInfo{SessionId: id})
 	return err
 }

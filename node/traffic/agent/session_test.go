@@ -11,10 +11,10 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"google.golang.org/protobuf/testing/protocmp"
 
-	"trivet/node/internal/managertest"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
 
@@ -23,7 +23,7 @@ const session = "agent:uid-0"
 // awaitSession waits until the agent has opened both of its streams.
 func (r *fixture) awaitSession() {
 	r.t.Helper()
-	r.manager.Await("the agent's streams", func(s managertest.State) bool {
+	r.manager.Await("the agent's streams", func(s fakemanager.State) bool {
 		return s.Watches[session] == 1 && s.Dials[session] == 1
 	})
 }
@@ -31,13 +31,13 @@ func (r *fixture) awaitSession() {
 // activate creates an intercept and waits until it is active.
 func (r *fixture) activate(change ...func(*manager.InterceptInfo)) {
 	r.t.Helper()
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", change...))
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", change...))
 	r.awaitActive("client-1:one")
 }
 
 func (r *fixture) awaitActive(id string) {
 	r.t.Helper()
-	r.manager.Await("an active intercept", func(s managertest.State) bool {
+	r.manager.Await("an active intercept", func(s fakemanager.State) bool {
 		return s.Intercepts[id].GetDisposition() == active
 	})
 }
@@ -63,7 +63,7 @@ func TestAgentInfo(t *testing.T) {
 func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
 	expectGreeting(t, r.dial(), "app")
 	r.activate()
 	reviews := r.manager.State().Reviews
@@ -95,11 +95,11 @@ func TestRejectionNamesConflict(t *testing.T) {
 	r.awaitSession()
 	r.activate()
 	r.manager.SetIntercepts(
-		managertest.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) { i.Disposition = active }),
-		managertest.Intercept("client-0", "two", "echo"),
-		managertest.Intercept("client-2", "three", "echo", func(i *manager.InterceptInfo) { i.Spec.ContainerName = "x" }),
+		fakemanager.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) { i.Disposition = active }),
+		fakemanager.Intercept("client-0", "two", "echo"),
+		fakemanager.Intercept("client-2", "three", "echo", func(i *manager.InterceptInfo) { i.Spec.ContainerName = "x" }),
 	)
-	r.manager.Await("the rejections", func(s managertest.State) bool {
+	r.manager.Await("the rejections", func(s fakemanager.State) bool {
 		return s.Intercepts["client-0:two"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR &&
 			s.Intercepts["client-2:three"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR
 	})
@@ -123,8 +123,8 @@ func TestAttachFailureIsReportedInReview(t *testing.T) {
 			return attach(ctx, p)
 		}
 	}})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo"))
-	r.manager.Await("the rejection", func(s managertest.State) bool {
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo"))
+	r.manager.Await("the rejection", func(s fakemanager.State) bool {
 		return s.Intercepts["client-1:one"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR
 	})
 	if got, want := r.manager.State().Intercepts["client-1:one"].GetMessage(), "cannot intercept port 8080/TCP: the namespace is gone"; got != want {
@@ -133,9 +133,9 @@ func TestAttachFailureIsReportedInReview(t *testing.T) {
 	// The agent keeps retrying, so a later intercept succeeds.
 	fixed.Store(true)
 	wait.Until(t, "an active intercept", func() bool {
-		r.manager.SetIntercepts(managertest.Intercept("client-2", "two", "echo"))
+		r.manager.SetIntercepts(fakemanager.Intercept("client-2", "two", "echo"))
 		var d manager.InterceptDispositionType
-		r.manager.Await("a review", func(s managertest.State) bool {
+		r.manager.Await("a review", func(s fakemanager.State) bool {
 			d = s.Intercepts["client-2:two"].GetDisposition()
 			return d != waiting
 		})
@@ -146,10 +146,10 @@ func TestAttachFailureIsReportedInReview(t *testing.T) {
 func TestPortWithoutProxyListenerIsRejected(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
 		i.Spec.ContainerPort = 9090
 	}))
-	r.manager.Await("the rejection", func(s managertest.State) bool {
+	r.manager.Await("the rejection", func(s fakemanager.State) bool {
 		return s.Intercepts["client-1:one"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR
 	})
 }
@@ -157,7 +157,7 @@ func TestPortWithoutProxyListenerIsRejected(t *testing.T) {
 func TestSessionIsResumedAtAnotherServer(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 3})
-	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
 	r.awaitSession()
 	r.activate()
 	for _, s := range r.servers {
@@ -166,8 +166,8 @@ func TestSessionIsResumedAtAnotherServer(t *testing.T) {
 		c := r.dial()
 		expectGreeting(t, c, "laptop")
 		expectEcho(t, c, "after a failover")
-		s.Restart()
-		r.manager.Await("one watch again", func(st managertest.State) bool { return st.Watches[session] == 1 })
+		s.Start()
+		r.manager.Await("one watch again", func(st fakemanager.State) bool { return st.Watches[session] == 1 })
 	}
 	log := r.manager.State().Log
 	if got := slices.DeleteFunc(slices.Clone(log), func(l string) bool { return l != "arrive "+session }); len(got) != 1 {
@@ -184,12 +184,12 @@ func TestSessionIsResumedAtAnotherServer(t *testing.T) {
 func TestFailoverFromHungServer(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
-	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
 	r.awaitSession()
 	r.activate()
 	r.servers[0].Hang()
 	expectGreeting(t, r.dial(), "laptop")
-	r.manager.Await("the session at the other server", func(s managertest.State) bool {
+	r.manager.Await("the session at the other server", func(s fakemanager.State) bool {
 		return slices.Contains(s.Log, "reconnect "+session)
 	})
 }
@@ -199,7 +199,7 @@ func TestExpiredSessionIsRecreated(t *testing.T) {
 	r := newFixture(t, fixtureOptions{})
 	r.awaitSession()
 	r.manager.DropSession(session)
-	r.manager.Await("a second arrival", func(s managertest.State) bool {
+	r.manager.Await("a second arrival", func(s fakemanager.State) bool {
 		n := 0
 		for _, l := range s.Log {
 			if l == "arrive "+session {
@@ -213,14 +213,14 @@ func TestExpiredSessionIsRecreated(t *testing.T) {
 func TestInterceptSurvivesManagerOutage(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
 	r.awaitSession()
 	r.activate()
 	r.servers[0].Kill()
 	// The connection is held until a server is back.
 	c := r.dial()
 	wait.Until(t, "a held connection", func() bool { return r.metric("trivet_node_connections_held") == 1 })
-	r.servers[0].Restart()
+	r.servers[0].Start()
 	expectGreeting(t, c, "laptop")
 }
 
@@ -246,7 +246,7 @@ func TestReviewIsRepeatedWhenAnInterceptWaitsAgain(t *testing.T) {
 	r.awaitSession()
 	r.activate()
 	// The intercept waits again after its client reconnects.
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
 		i.Disposition = manager.InterceptDispositionType_NO_CLIENT
 	}))
 	wait.Until(t, "a disarmed port", func() bool { return metricValue(t, r.metrics.armed) == 0 })

@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"trivet/node/internal/managertest"
 	"trivet/node/traffic/forward"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 	"trivet/tunnel"
 )
@@ -50,9 +50,9 @@ func TestTunnelCopiesBothDirections(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
 	seen := make(chan tunnel.StreamInfo, 1)
-	owner := managertest.Owner(startGreeter(t, "laptop"))
+	owner := fakemanager.Owner(startGreeter(t, "laptop"))
 	var client atomic.Value
-	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
 		client.Store(c)
 		seen <- info
 		return owner(s, info, c, stream)
@@ -94,8 +94,8 @@ func TestTunnelCopiesBothDirections(t *testing.T) {
 func TestHeldConnectionIsRetriedOnTheOtherServer(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
-	owner := managertest.Owner(startGreeter(t, "laptop"))
-	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
+	owner := fakemanager.Owner(startGreeter(t, "laptop"))
+	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
 		if s == r.servers[0] {
 			return status.Error(codes.Unavailable, "client has no dial stream on this server")
 		}
@@ -122,11 +122,11 @@ func TestHeldConnectionIsRetriedOnTheOtherServer(t *testing.T) {
 func TestLostDialRequestIsRetried(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
-	owner := managertest.Owner(startGreeter(t, "laptop"))
+	owner := fakemanager.Owner(startGreeter(t, "laptop"))
 	var requests atomic.Int32
-	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
 		if requests.Add(1) == 1 {
-			return managertest.Silent(s, info, c, stream)
+			return fakemanager.Silent(s, info, c, stream)
 		}
 		return owner(s, info, c, stream)
 	})
@@ -137,7 +137,7 @@ func TestLostDialRequestIsRetried(t *testing.T) {
 func TestRejectedDialResetsDownstream(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.OnTunnel(managertest.Reject)
+	r.manager.OnTunnel(fakemanager.Reject)
 	r.activate()
 	start := time.Now()
 	awaitReset(t, r.dial())
@@ -149,7 +149,7 @@ func TestRejectedDialResetsDownstream(t *testing.T) {
 
 func TestUnreachableClientFallsBackToApp(t *testing.T) {
 	t.Parallel()
-	for name, away := range map[string]managertest.TunnelFunc{"no dial stream": nil, "no answer": managertest.Silent} {
+	for name, away := range map[string]fakemanager.TunnelFunc{"no dial stream": nil, "no answer": fakemanager.Silent} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := newFixture(t, fixtureOptions{forwarder: forward.Config{HoldTimeout: 500 * time.Millisecond}})
@@ -174,7 +174,7 @@ func TestReplaceDisablesFallback(t *testing.T) {
 func TestHeldConnectionGoesToTheAppWhenTheInterceptEnds(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.OnTunnel(managertest.Silent)
+	r.manager.OnTunnel(fakemanager.Silent)
 	r.activate()
 	c := r.dial()
 	wait.Until(t, "a held connection", func() bool { return r.metric("trivet_node_connections_held") == 1 })
@@ -188,7 +188,7 @@ func TestHeldConnectionGoesToTheAppWhenTheInterceptEnds(t *testing.T) {
 func TestOpenConnectionOutlivesTheIntercept(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
 	r.activate()
 	c := r.dial()
 	expectGreeting(t, c, "laptop")
@@ -201,7 +201,7 @@ func TestBrokenTunnelResetsDownstream(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
 	broken := make(chan struct{})
-	r.manager.OnTunnel(func(_ *managertest.Server, _ tunnel.StreamInfo, _ string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(_ *fakemanager.Server, _ tunnel.StreamInfo, _ string, stream tunnel.Stream) error {
 		err := errors.Join(stream.Send(tunnel.NewDialOK()), stream.Send(tunnel.NewNormal([]byte("half a bo"))))
 		<-broken
 		return errors.Join(err, status.Error(codes.Unavailable, "the other server died"))
@@ -219,7 +219,7 @@ func TestBrokenTunnelResetsDownstream(t *testing.T) {
 func TestServerDeathResetsOpenTunnels(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
-	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
 	r.activate()
 	c := r.dial()
 	expectGreeting(t, c, "laptop")
@@ -231,7 +231,7 @@ func TestServerDeathResetsOpenTunnels(t *testing.T) {
 func TestHeldLimitFallsBackToApp(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{forwarder: forward.Config{MaxHeld: 2}})
-	r.manager.OnTunnel(managertest.Silent)
+	r.manager.OnTunnel(fakemanager.Silent)
 	r.activate()
 	r.dial()
 	r.dial()
@@ -245,7 +245,7 @@ func TestHeldLimitFallsBackToApp(t *testing.T) {
 func TestOpenLimitResetsConnection(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{forwarder: forward.Config{MaxOpen: 1}})
-	r.manager.OnTunnel(managertest.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
 	r.activate()
 	expectGreeting(t, r.dial(), "laptop")
 	r.expectDialReset()

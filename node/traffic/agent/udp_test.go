@@ -15,11 +15,11 @@ import (
 
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
-	"trivet/node/internal/managertest"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/fakemanager"
 	"trivet/test/wait"
 	"trivet/tunnel"
 )
@@ -95,8 +95,8 @@ func startUDPEcho(t *testing.T, ns *netnstest.Namespace, address, name string) *
 }
 
 // udpClient simulates an intercepting client whose target echoes with name.
-func udpClient(t *testing.T, name string) managertest.TunnelFunc {
-	return managertest.Owner(startUDPEcho(t, nil, "127.0.0.1:0", name).LocalAddr().String())
+func udpClient(t *testing.T, name string) fakemanager.TunnelFunc {
+	return fakemanager.Owner(startUDPEcho(t, nil, "127.0.0.1:0", name).LocalAddr().String())
 }
 
 // withUDPPort makes an intercept target a UDP port.
@@ -147,7 +147,7 @@ func TestFlowFollowsRouteChanges(t *testing.T) {
 	r := newUDPFixture(t, forward.Config{})
 	startUDPEcho(t, r.ns, ":514", "app")
 	one, two := udpClient(t, "one"), udpClient(t, "two")
-	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
 		if client == "client-2" {
 			return two(s, info, client, stream)
 		}
@@ -169,7 +169,7 @@ func TestFlowFollowsRouteChanges(t *testing.T) {
 	awaitResponder("app")
 	r.activate(withUDPPort(otherPort))
 	awaitResponder("one")
-	r.manager.SetIntercepts(managertest.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
+	r.manager.SetIntercepts(fakemanager.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
 	r.awaitActive("client-2:one")
 	awaitResponder("two")
 	r.manager.SetIntercepts()
@@ -186,7 +186,7 @@ func TestFlowFallsBackToApp(t *testing.T) {
 			t.Parallel()
 			r := newUDPFixture(t, forward.Config{})
 			startUDPEcho(t, r.ns, ":53", "app")
-			r.manager.OnTunnel(managertest.Silent)
+			r.manager.OnTunnel(fakemanager.Silent)
 			r.activate(withUDPPort(dnsPort), func(i *manager.InterceptInfo) { i.Spec.Replace = replace })
 			want, cause, out := "app x", "owner_away", "app"
 			if replace {
@@ -207,11 +207,11 @@ func TestFallbackFlowMovesToNewIntercept(t *testing.T) {
 	r := newUDPFixture(t, forward.Config{})
 	startUDPEcho(t, r.ns, ":514", "app")
 	two := udpClient(t, "two")
-	r.manager.OnTunnel(func(s *managertest.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
 		if client == "client-2" {
 			return two(s, info, client, stream)
 		}
-		return managertest.Silent(s, info, client, stream)
+		return fakemanager.Silent(s, info, client, stream)
 	})
 	r.activate(withUDPPort(otherPort))
 	downstream := r.dialUDP(otherPort)
@@ -222,7 +222,7 @@ func TestFallbackFlowMovesToNewIntercept(t *testing.T) {
 	if got := exchange(t, downstream, "y", replyTimeout); got != "app y" || time.Since(start) >= forward.FlowHoldTimeout {
 		t.Errorf("second reply = %q after %v, want one from the application without a hold", got, time.Since(start))
 	}
-	r.manager.SetIntercepts(managertest.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
+	r.manager.SetIntercepts(fakemanager.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
 	r.awaitActive("client-2:one")
 	wait.Until(t, "a reply from the new client", func() bool { return exchange(t, downstream, "z", 300*time.Millisecond) == "two z" })
 	r.awaitCount("app", "owner_away", 1)
@@ -257,8 +257,8 @@ func TestConnectedUDPSocketRejectsIntercept(t *testing.T) {
 	if err := errors.Join(err, connErr); err != nil {
 		t.Fatal(err)
 	}
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withUDPPort(dnsPort)))
-	r.manager.Await("the rejection", func(s managertest.State) bool {
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withUDPPort(dnsPort)))
+	r.manager.Await("the rejection", func(s fakemanager.State) bool {
 		i := s.Intercepts["client-1:one"]
 		return i.GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR &&
 			strings.Contains(i.GetMessage(), "cannot intercept port 53/UDP") && strings.Contains(i.GetMessage(), steal.ErrConnected.Error())
@@ -268,8 +268,8 @@ func TestConnectedUDPSocketRejectsIntercept(t *testing.T) {
 func TestProxyBackendRejectsUDP(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.SetIntercepts(managertest.Intercept("client-1", "one", "echo", withUDPPort(dnsPort)))
-	r.manager.Await("the rejection", func(s managertest.State) bool {
+	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withUDPPort(dnsPort)))
+	r.manager.Await("the rejection", func(s fakemanager.State) bool {
 		return strings.Contains(s.Intercepts["client-1:one"].GetMessage(), steal.ErrOnlyTCP.Error())
 	})
 }

@@ -11,7 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/node/control"
+	"trivet/internal/retry"
+	"trivet/internal/serverpool"
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -42,6 +43,8 @@ type connection struct {
 	// to is the most recent route, or nil for the application.
 	to       *Route
 	released sync.Once
+	// server carried the last gRPC tunnel attempt, if any.
+	server *serverpool.Conn
 }
 
 // run serves the connection until it closes and returns its outcome.
@@ -139,8 +142,7 @@ func (c *connection) carrierTunnel(v *carrier.Visit, interceptCtx context.Contex
 func (c *connection) openTunnel(ctx context.Context) (tunnelFunc, outcome, reason) {
 	hold, cancel := context.WithDeadline(ctx, c.holdDeadline())
 	defer cancel()
-	backoff := control.Backoff{Min: retryMin, Max: retryMax}
-	server := c.forwarder.cfg.Pool.Current()
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	for attempt := 0; ; attempt++ {
 		to, err := c.waitForRoute(hold)
 		c.to = to
@@ -155,12 +157,12 @@ func (c *connection) openTunnel(ctx context.Context) (tunnelFunc, outcome, reaso
 		if attempt > 0 {
 			c.forwarder.metrics.retries.Inc()
 		}
-		serve, err := c.tryTunnel(ctx, hold, to, server, attempt == 0)
+		serve, err := c.tryTunnel(ctx, hold, to, attempt == 0)
 		if err == nil {
 			return serve, "", ""
 		}
 		c.forwarder.cfg.Logger.Debug("failed to open tunnel", "pod", c.pod.name, "source", c.conn.RemoteAddr(),
-			"intercept", to.Intercept, "server", server.Addr(), "attempt", attempt, "err", err)
+			"intercept", to.Intercept, "server", c.server, "attempt", attempt, "err", err)
 		switch {
 		case ctx.Err() != nil:
 			return nil, outcomeReset, reasonStopping
@@ -173,7 +175,6 @@ func (c *connection) openTunnel(ctx context.Context) (tunnelFunc, outcome, reaso
 		case isPermanent(err):
 			return c.fallBack(to, reasonRefused)
 		}
-		server = c.nextServer(server)
 		wait, cancel := context.WithCancel(hold)
 		stop := context.AfterFunc(to.ctx, cancel)
 		waitErr := backoff.Wait(wait)
@@ -216,19 +217,10 @@ func (c *connection) waitForRoute(hold context.Context) (*Route, error) {
 	}
 }
 
-// nextServer returns the pool's current server if it has changed, and otherwise the
-// one after last.
-func (c *connection) nextServer(last *control.Server) *control.Server {
-	if current := c.forwarder.cfg.Pool.Current(); current != last {
-		return current
-	}
-	return c.forwarder.cfg.Pool.After(last)
-}
-
 // tryTunnel makes one attempt to reach the client. It tries, in order, the client's
 // connection to the agent service, a carrier, and the Telepresence gRPC tunnel
-// through server. It gives up when hold is done or the route changes.
-func (c *connection) tryTunnel(ctx, hold context.Context, to *Route, server *control.Server, first bool) (tunnelFunc, error) {
+// through the next server. It gives up when hold is done or the route changes.
+func (c *connection) tryTunnel(ctx, hold context.Context, to *Route, first bool) (tunnelFunc, error) {
 	id, err := connID(c.protocol, c.conn.RemoteAddr().String(), to.Addr)
 	if err != nil {
 		return nil, errs.New(codes.InvalidArgument, "BAD_CONNECTION", "%w", err)
@@ -266,12 +258,15 @@ func (c *connection) tryTunnel(ctx, hold context.Context, to *Route, server *con
 	if info.SessionID = c.pod.sessionID(); info.SessionID == "" {
 		return nil, errs.New(codes.Unavailable, "NO_SESSION", "agent has no session yet")
 	}
-	conn, err := server.Data()
+	openCtx, cancelOpen := context.WithTimeout(attemptCtx, openTimeout)
+	defer cancelOpen()
+	if c.server, err = c.forwarder.cfg.Pool.Next(openCtx, c.server); err != nil {
+		return nil, err
+	}
+	conn, err := c.server.Data()
 	if err != nil {
 		return nil, err
 	}
-	openCtx, cancelOpen := context.WithTimeout(attemptCtx, openTimeout)
-	defer cancelOpen()
 	stream, err := tunnel.Connect(ctx, openCtx, conn, info, to.Client)
 	if err != nil {
 		return nil, err

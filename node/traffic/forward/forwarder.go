@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/actor"
-	"trivet/node/control"
+	"trivet/internal/serverpool"
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
@@ -40,7 +40,7 @@ const maxDials = 2 * tunnel.MaxDialled
 
 // Config configures a Forwarder.
 type Config struct {
-	Pool     *control.Pool
+	Pool     *serverpool.Pool
 	Registry prometheus.Registerer
 	Logger   *slog.Logger
 	// Carriers reaches trivet's own clients. It may be nil.

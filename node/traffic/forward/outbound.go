@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"trivet/node/control"
+	"trivet/internal/serverpool"
 	"trivet/node/traffic/podnet"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
@@ -15,7 +15,7 @@ import (
 type DialRequest struct {
 	Request *manager.DialRequest
 	// Server sent the request and expects the tunnel.
-	Server *control.Server
+	Server *serverpool.Conn
 	// Session is the agent's session ID.
 	Session string
 	Network podnet.Network

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"trivet/node/control"
+	"trivet/internal/retry"
 )
 
 // maxStrangers bounds the connections whose clients have yet to prove who they are.
@@ -51,7 +51,7 @@ func towards(manager string, ln *net.TCPAddr) (string, error) {
 // listen takes clients that come by themselves until ctx ends.
 func (n *Native) listen(ctx context.Context, d *Direct) {
 	defer context.AfterFunc(ctx, func() { d.Close() })()
-	backoff := control.Backoff{Min: retryMin, Max: retryMax}
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	for {
 		conn, err := d.Accept()
 		if errors.Is(err, net.ErrClosed) {

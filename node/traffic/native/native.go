@@ -18,8 +18,8 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/internal/serverpool"
 	"trivet/internal/ticket"
-	"trivet/node/control"
 	"trivet/node/relayclient"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -42,7 +42,7 @@ type Config struct {
 	Name string
 	// Certs is its certificate.
 	Certs  *pki.Source
-	Pool   *control.Pool
+	Pool   *serverpool.Pool
 	Logger *slog.Logger
 	// Dial connects to relays; nil means the system's dialer.
 	Dial func(ctx context.Context, address string) (net.Conn, error)

@@ -10,61 +10,35 @@ import (
 	"log/slog"
 	"math"
 	"strings"
-	"time"
 
 	"github.com/prometheus/procfs"
 	"google.golang.org/grpc"
 
 	"trivet/internal/cgroup"
-	"trivet/node/control"
+	"trivet/internal/serverpool"
 	"trivet/node/workload"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/deployersvc"
 )
 
-// Bounds of the reconnect backoff.
-const retryMin, retryMax = 100 * time.Millisecond, 10 * time.Second
-
 // A Reporter answers the manager's process requests.
 type Reporter struct {
 	// Node is this node's name.
 	Node   string
-	Pool   *control.Pool
+	Pool   *serverpool.Pool
 	Source workload.Source
 	Logger *slog.Logger
 }
 
-// Run serves requests until ctx is done, reconnecting as needed.
+// Run answers the manager's process queries until ctx is done.
 func (t *Reporter) Run(ctx context.Context) {
-	backoff := control.Backoff{Min: retryMin, Max: retryMax}
-	for ctx.Err() == nil {
-		began := time.Now()
-		err := t.connect(ctx)
-		if ctx.Err() != nil {
-			return
+	t.Pool.RunStream(ctx, "process report", func(ctx context.Context, conn *serverpool.Conn) error {
+		stream, err := deployersvc.NewProcessCollectorClient(conn).ReportProcess(ctx)
+		if err != nil {
+			return err
 		}
-		if time.Since(began) > retryMax {
-			backoff.Reset()
-		}
-		t.Logger.Debug("process stream disconnected; retrying", "err", control.Describe(err))
-		if backoff.Wait(ctx) != nil {
-			return
-		}
-	}
-}
-
-func (t *Reporter) connect(ctx context.Context) error {
-	conn, err := t.Pool.Current().Control()
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := deployersvc.NewProcessCollectorClient(conn).ReportProcess(ctx)
-	if err != nil {
-		return err
-	}
-	return t.Serve(stream)
+		return t.Serve(stream)
+	})
 }
 
 // Serve answers requests on stream and returns the error that ends it.

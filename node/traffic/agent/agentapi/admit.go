@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/node/control"
+	"trivet/internal/serverpool"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/tunnel"
@@ -31,7 +31,7 @@ const (
 // safe for concurrent use.
 type Admitter struct {
 	pod            string
-	pool           *control.Pool
+	pool           *serverpool.Pool
 	unknownLimiter *rate.Limiter
 
 	mu       sync.Mutex
@@ -39,7 +39,7 @@ type Admitter struct {
 }
 
 // NewAdmitter returns an Admitter for the pod with the given UID.
-func NewAdmitter(pool *control.Pool, pod string) *Admitter {
+func NewAdmitter(pool *serverpool.Pool, pod string) *Admitter {
 	return &Admitter{
 		pod: pod, pool: pool, unknownLimiter: rate.NewLimiter(unknownSessionRate, unknownSessionBurst),
 		admitted: make(map[string]time.Time),
@@ -58,23 +58,10 @@ func (a *Admitter) Admit(ctx context.Context, session, destination string) error
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
 	req := &nodev1.AdmitClientRequest{SessionId: session, PodUid: a.pod, Destination: destination}
-	server := a.pool.Current()
-	err := callAdmit(ctx, server, req)
-	if control.IsGone(err) && ctx.Err() == nil {
-		err = callAdmit(ctx, a.pool.After(server), req)
-	}
+	_, err := nodesvc.NewNodeControlClient(a.pool).AdmitClient(ctx, req)
 	if err == nil {
 		a.recordAdmission(session)
 	}
-	return err
-}
-
-func callAdmit(ctx context.Context, server *control.Server, req *nodev1.AdmitClientRequest) error {
-	conn, err := server.Control()
-	if err != nil {
-		return err
-	}
-	_, err = nodesvc.NewNodeControlClient(conn).AdmitClient(ctx, req)
 	return err
 }
 

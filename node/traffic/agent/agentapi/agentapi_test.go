@@ -12,7 +12,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -20,13 +19,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/errs"
-	"trivet/node/control"
-	"trivet/node/internal/managertest"
 	"trivet/node/traffic/podnet"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/test/fakemanager"
 	"trivet/tunnel"
 )
 
@@ -40,7 +38,7 @@ const client = "client-1"
 type fixture struct {
 	t             *testing.T
 	ctx           context.Context
-	manager       *managertest.Manager
+	manager       *fakemanager.Manager
 	service       *Service
 	dialer        *tunnel.Dialer
 	agent         agentsvc.AgentClient
@@ -55,7 +53,7 @@ func dialInsecure(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout)
-	r := &fixture{t: t, ctx: ctx, manager: managertest.New(t), dialer: new(tunnel.Dialer)}
+	r := &fixture{t: t, ctx: ctx, manager: fakemanager.New(t, 1), dialer: new(tunnel.Dialer)}
 	r.manager.OnAdmit(func(req *nodev1.AdmitClientRequest) error {
 		if req.GetSessionId() != client || req.GetPodUid() != "uid-0" {
 			return status.Error(codes.NotFound, "session not found")
@@ -63,12 +61,7 @@ func newFixture(t *testing.T) *fixture {
 		return nil
 	})
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
-	pool, err := control.NewPool(control.PoolConfig{
-		Servers: []string{r.manager.Serve().Addr}, Dial: dialInsecure, Logger: logger, Metrics: control.NewMetrics(prometheus.NewRegistry()),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	pool := r.manager.NodePool(logger)
 	r.service = New(Config{
 		Network: podnet.Of(&workload.Pod{Name: "echo-0", IP: netip.MustParseAddr("10.1.2.3")}), Version: "v2.30.0",
 		Clients: NewAdmitter(pool, "uid-0"), Dialer: r.dialer, Logger: logger,

@@ -19,8 +19,8 @@ import (
 	"go.uber.org/goleak"
 
 	"trivet/client"
-	"trivet/client/clienttest"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/test/fakemanager"
 )
 
 // asMain makes this test binary behave as trivet: for what needs a process of
@@ -45,7 +45,7 @@ var Epoch = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 type Fixture struct {
 	Commands []cli.Factory
 	T        *testing.T
-	Manager  *clienttest.Manager
+	Manager  *fakemanager.Manager
 	Config   string
 	Env      map[string]string
 	// Now is what the clock of commands shows.
@@ -56,7 +56,7 @@ type Fixture struct {
 // for a client, which is current, and "shop-operator".
 func New(t *testing.T, servers int, commands ...cli.Factory) *Fixture {
 	t.Helper()
-	r := &Fixture{T: t, Commands: commands, Manager: clienttest.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
+	r := &Fixture{T: t, Commands: commands, Manager: fakemanager.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
 	file := client.NewFile(r.Config)
 	file.Put(client.Context{Name: "shop", Servers: r.Manager.Addresses(), Bundle: r.Manager.Bundle, Namespace: "shop"})
 	file.Put(client.Context{Name: "shop-operator", Servers: r.Manager.Addresses(), Bundle: r.Manager.Operator, Namespace: "shop"})

@@ -16,10 +16,10 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/client/clienttest"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
+	"trivet/test/fakemanager"
 	"trivet/tunnel"
 )
 
@@ -50,14 +50,14 @@ func localServer(t *testing.T) (port string) {
 }
 
 // visit sends one connection through the manager and returns what comes back.
-func visit(t *testing.T, f *clienttest.Manager, server, port string) string {
+func visit(t *testing.T, f *fakemanager.Manager, server, port string) string {
 	t.Helper()
 	id, err := tunnel.NewConnID(tunnel.TCP, netip.MustParseAddrPort("10.0.0.5:40000"), netip.MustParseAddrPort("127.0.0.1:"+port))
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.Dial(server, id.Bytes())
-	var tun *clienttest.Tunnel
+	var tun *fakemanager.Tunnel
 	select {
 	case tun = <-f.Tunnels:
 	case <-time.After(10 * time.Second):

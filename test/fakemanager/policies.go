@@ -1,4 +1,4 @@
-package clienttest
+package fakemanager
 
 import (
 	"context"
@@ -18,15 +18,15 @@ func (o *operatorService) ListAudit(r *operatorv1.ListAuditRequest, stream grpc.
 	wanted := func(c commandv1.AuditClass) bool {
 		return r.GetClass() == "" || strings.EqualFold("AUDIT_CLASS_"+r.GetClass(), c.String())
 	}
-	o.f.mu.Lock()
-	records, revision := o.f.Audit, o.f.Status.GetRevision()
+	o.m.mu.Lock()
+	records, revision := o.m.Audit, o.m.Status.GetRevision()
 	last := &operatorv1.ListAuditResponse{Revision: revision}
-	for _, h := range o.f.AuditHeads {
+	for _, h := range o.m.AuditHeads {
 		if wanted(h.GetClass()) {
 			last.Heads = append(last.Heads, h)
 		}
 	}
-	o.f.mu.Unlock()
+	o.m.mu.Unlock()
 	for _, rec := range records {
 		if !wanted(rec.GetClass()) || rec.GetNumber() <= r.GetAfter() {
 			continue
@@ -39,28 +39,28 @@ func (o *operatorService) ListAudit(r *operatorv1.ListAuditRequest, stream grpc.
 }
 
 func (o *operatorService) GetLimits(context.Context, *operatorv1.GetLimitsRequest) (*operatorv1.GetLimitsResponse, error) {
-	o.f.mu.Lock()
-	defer o.f.mu.Unlock()
-	return &operatorv1.GetLimitsResponse{Limits: proto.CloneOf(o.f.Limits), Revision: o.f.Status.GetRevision()}, nil
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	return &operatorv1.GetLimitsResponse{Limits: proto.CloneOf(o.m.Limits), Revision: o.m.Status.GetRevision()}, nil
 }
 
 func (o *operatorService) SetLimits(_ context.Context, r *operatorv1.SetLimitsRequest) (*operatorv1.SetLimitsResponse, error) {
-	o.f.Change(func() { o.f.Limits = r.GetLimits() })
-	return &operatorv1.SetLimitsResponse{Revision: o.f.Status.GetRevision() + 1}, nil
+	o.m.Change(func() { o.m.Limits = r.GetLimits() })
+	return &operatorv1.SetLimitsResponse{Revision: o.m.Status.GetRevision() + 1}, nil
 }
 
 func (o *operatorService) ListPolicies(context.Context, *operatorv1.ListPoliciesRequest) (*operatorv1.ListPoliciesResponse, error) {
-	o.f.mu.Lock()
-	defer o.f.mu.Unlock()
-	return &operatorv1.ListPoliciesResponse{Policies: o.f.Policies, Revision: o.f.Status.GetRevision()}, nil
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	return &operatorv1.ListPoliciesResponse{Policies: o.m.Policies, Revision: o.m.Status.GetRevision()}, nil
 }
 
 func (o *operatorService) PutPolicy(_ context.Context, r *operatorv1.PutPolicyRequest) (*operatorv1.PutPolicyResponse, error) {
-	revision := o.f.Status.GetRevision() + 1
-	o.f.Change(func() {
+	revision := o.m.Status.GetRevision() + 1
+	o.m.Change(func() {
 		p := proto.CloneOf(r.GetPolicy())
 		p.ModifyRevision = revision
-		o.f.Policies = append(slices.DeleteFunc(slices.Clone(o.f.Policies), func(x *commandv1.PolicyRow) bool {
+		o.m.Policies = append(slices.DeleteFunc(slices.Clone(o.m.Policies), func(x *commandv1.PolicyRow) bool {
 			return x.GetName() == p.GetName()
 		}), p)
 	})
@@ -69,8 +69,8 @@ func (o *operatorService) PutPolicy(_ context.Context, r *operatorv1.PutPolicyRe
 
 func (o *operatorService) DeletePolicy(_ context.Context, r *operatorv1.DeletePolicyRequest) (*operatorv1.DeletePolicyResponse, error) {
 	found := false
-	o.f.Change(func() {
-		o.f.Policies = slices.DeleteFunc(slices.Clone(o.f.Policies), func(x *commandv1.PolicyRow) bool {
+	o.m.Change(func() {
+		o.m.Policies = slices.DeleteFunc(slices.Clone(o.m.Policies), func(x *commandv1.PolicyRow) bool {
 			found = found || x.GetName() == r.GetName()
 			return x.GetName() == r.GetName()
 		})
@@ -78,5 +78,5 @@ func (o *operatorService) DeletePolicy(_ context.Context, r *operatorv1.DeletePo
 	if !found {
 		return nil, errs.New(codes.NotFound, "POLICY_NOT_FOUND", "policy %q not found", r.GetName())
 	}
-	return &operatorv1.DeletePolicyResponse{Revision: o.f.Status.GetRevision() + 1}, nil
+	return &operatorv1.DeletePolicyResponse{Revision: o.m.Status.GetRevision() + 1}, nil
 }

@@ -1,4 +1,4 @@
-package clienttest
+package fakemanager
 
 import (
 	"context"
@@ -17,15 +17,15 @@ import (
 // AddNode adds a node. If it serves people, for debugging or with rows of modules, those
 // who reach it through the servers come out of the listener, which the caller closes;
 // otherwise the listener is nil, and they are told that nobody is there.
-func (f *Manager) AddNode(name string, serves bool) net.Listener {
-	f.t.Helper()
+func (m *Manager) AddNode(name string, serves bool) net.Listener {
+	m.t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		f.t.Fatal(err)
+		m.t.Fatal(err)
 	}
-	f.Change(func() {
-		f.Nodes = append(f.Nodes, &operatorv1.Node{Name: name, Connected: true, Modules: true})
-		f.reached[name] = ln.Addr().String()
+	m.Change(func() {
+		m.Nodes = append(m.Nodes, &operatorv1.Node{Name: name, Connected: true, Modules: true})
+		m.relays[name] = ln.Addr().String()
 	})
 	if serves {
 		return relayed{ln, ticket.Joined}
@@ -41,7 +41,7 @@ func (f *Manager) AddNode(name string, serves bool) net.Listener {
 			conn.Close()
 		}
 	}()
-	f.t.Cleanup(func() { ln.Close(); <-ended })
+	m.t.Cleanup(func() { ln.Close(); <-ended })
 	return nil
 }
 
@@ -70,7 +70,7 @@ func (l relayed) Accept() (net.Conn, error) {
 // carrierService is trivet.carrier.v1.Carriers, as far as people need it.
 type carrierService struct {
 	carriersvc.UnimplementedCarriersServer
-	f *Manager
+	m *Manager
 }
 
 func (c *carrierService) GetDebugPasses(_ context.Context, r *carrierv1.GetDebugPassesRequest) (*carrierv1.GetPassesResponse, error) {
@@ -82,11 +82,11 @@ func (c *carrierService) GetRowPasses(_ context.Context, r *carrierv1.GetRowPass
 }
 
 func (c *carrierService) passes(nodes []string, of func(string) string) (*carrierv1.GetPassesResponse, error) {
-	c.f.mu.Lock()
-	defer c.f.mu.Unlock()
+	c.m.mu.Lock()
+	defer c.m.mu.Unlock()
 	out := &carrierv1.GetPassesResponse{ValidFor: int64(ticket.Life)}
 	for _, node := range nodes {
-		address, ok := c.f.reached[node]
+		address, ok := c.m.relays[node]
 		if !ok {
 			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", node)
 		}

@@ -1,4 +1,4 @@
-package clienttest
+package fakemanager
 
 import (
 	"google.golang.org/grpc"
@@ -12,14 +12,14 @@ import (
 // processService is trivet.process.v1.Processes at one server.
 type processService struct {
 	processsvc.UnimplementedProcessesServer
-	f *Manager
+	m *Manager
 }
 
 func (p *processService) List(r *processv1.ListRequest, out grpc.ServerStreamingServer[processv1.ListResponse]) error {
-	p.f.mu.Lock()
-	defer p.f.mu.Unlock()
+	p.m.mu.Lock()
+	defer p.m.mu.Unlock()
 	found := r.GetNode() == ""
-	for _, m := range p.f.Processes {
+	for _, m := range p.m.Processes {
 		if r.GetNode() == "" || r.GetNode() == m.GetNode() {
 			found = true
 			if err := out.Send(m); err != nil {

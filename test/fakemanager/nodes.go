@@ -1,0 +1,98 @@
+package fakemanager
+
+import (
+	"cmp"
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	"trivet/proto/tricorder/deployersvc"
+	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/proto/trivet/node/v1/nodesvc"
+)
+
+// Order sends all nodes a desired state with these agents and the next revision.
+func (m *Manager) Order(agents ...*nodev1.WantedAgent) {
+	m.Change(func() {
+		fence := &nodev1.Fence{ClusterId: ClusterID, Term: 1, Revision: m.desired.GetFence().GetRevision() + 1}
+		m.desired = &nodev1.NodeOrders{Fence: fence, Agents: agents}
+	})
+}
+
+// OrderRaw sends desired to all nodes as it is.
+func (m *Manager) OrderRaw(desired *nodev1.NodeOrders) { m.Change(func() { m.desired = desired }) }
+
+// OnAdmit sets the handler for AdmitClient. Without one every client is admitted.
+func (m *Manager) OnAdmit(fn func(*nodev1.AdmitClientRequest) error) {
+	m.Change(func() { m.onAdmit = fn })
+}
+
+// nodeService implements the node control service.
+type nodeService struct {
+	nodesvc.UnimplementedNodeControlServer
+	m *Manager
+}
+
+func (s *nodeService) Sync(stream nodesvc.NodeControl_SyncServer) error {
+	// As on a real server, the first report is recorded before any response.
+	if err := s.recvReport(stream); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(stream.Context())
+	go func() { // ends with the stream
+		defer cancel()
+		for {
+			if s.recvReport(stream) != nil {
+				return
+			}
+		}
+	}()
+	var last *nodev1.NodeOrders
+	return watch(ctx, s.m, stream.Send, func() ([]*nodev1.NodeOrders, bool) {
+		if proto.Equal(last, s.m.desired) {
+			return nil, true
+		}
+		last = s.m.desired
+		return []*nodev1.NodeOrders{last}, true
+	})
+}
+
+func (s *nodeService) recvReport(stream nodesvc.NodeControl_SyncServer) error {
+	report, err := stream.Recv()
+	if err != nil {
+		return err
+	}
+	s.m.Change(func() {
+		if hello := report.GetHello(); hello != nil {
+			s.m.observed.Hellos = append(s.m.observed.Hellos, hello)
+		}
+		s.m.observed.Workloads = cmp.Or(report.GetWorkloads(), s.m.observed.Workloads)
+	})
+	return nil
+}
+
+func (s *nodeService) AdmitClient(_ context.Context, req *nodev1.AdmitClientRequest) (*nodev1.AdmitClientResponse, error) {
+	var admit func(*nodev1.AdmitClientRequest) error
+	s.m.read(func() { admit = s.m.onAdmit })
+	if admit == nil {
+		return new(nodev1.AdmitClientResponse), nil
+	}
+	return new(nodev1.AdmitClientResponse), admit(req)
+}
+
+// tricorderService keeps a node's module and process streams open without
+// sending requests on them.
+type tricorderService struct {
+	deployersvc.UnimplementedModuleDeployerServer
+	deployersvc.UnimplementedProcessCollectorServer
+}
+
+func (tricorderService) DeployModule(stream deployersvc.ModuleDeployer_DeployModuleServer) error {
+	<-stream.Context().Done()
+	return nil
+}
+
+func (tricorderService) ReportProcess(stream deployersvc.ProcessCollector_ReportProcessServer) error {
+	<-stream.Context().Done()
+	return nil
+}

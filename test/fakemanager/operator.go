@@ -1,0 +1,182 @@
+package fakemanager
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/internal/errs"
+	"trivet/proto/telepresence/manager"
+	commandv1 "trivet/proto/trivet/command/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+	processv1 "trivet/proto/trivet/process/v1"
+)
+
+// OperatorData holds the canned responses of the operator and process services.
+type OperatorData struct {
+	Status    operatorv1.StatusResponse
+	Nodes     []*operatorv1.Node
+	Processes []*processv1.ListResponse
+	Workloads []*operatorv1.Workload
+	Clients   []*operatorv1.Session
+	Peers     []*operatorv1.Peer
+	// Digests are by server name.
+	Digests map[string]*operatorv1.DigestResponse
+	// Health is by server name.
+	Health map[string]*operatorv1.HealthResponse
+	// Audit and AuditHeads are what ListAudit sends, one record an answer.
+	Audit      []*commandv1.AuditRow
+	AuditHeads []*commandv1.AuditHead
+	// Limits are those in force.
+	Limits *commandv1.Limits
+	// Policies are in the order in which they are listed.
+	Policies []*commandv1.PolicyRow
+	// Support is what each server sends for a support bundle.
+	Support []*operatorv1.CollectResponse
+}
+
+func newOperatorData() OperatorData {
+	return OperatorData{
+		Digests: map[string]*operatorv1.DigestResponse{},
+		Health:  map[string]*operatorv1.HealthResponse{},
+		Limits:  &commandv1.Limits{SessionsPerIdentity: 64, Nodes: 10_000},
+	}
+}
+
+// operatorService is trivet.operator.v1.Operator at one server.
+type operatorService struct {
+	operatorsvc.UnimplementedOperatorServer
+	server *Server
+	m      *Manager
+}
+
+func (o *operatorService) Status(context.Context, *operatorv1.StatusRequest) (*operatorv1.StatusResponse, error) {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	st := proto.CloneOf(&o.m.Status)
+	st.Server = o.server.Name
+	return st, nil
+}
+
+func (o *operatorService) ListSessions(context.Context, *operatorv1.ListSessionsRequest) (*operatorv1.ListSessionsResponse, error) {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	return &operatorv1.ListSessionsResponse{Sessions: o.m.Clients, Revision: o.m.Status.GetRevision()}, nil
+}
+
+func (o *operatorService) RemoveNode(_ context.Context, r *operatorv1.RemoveNodeRequest) (*operatorv1.RemoveNodeResponse, error) {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	o.m.Nodes = slices.DeleteFunc(o.m.Nodes, func(n *operatorv1.Node) bool { return n.GetName() == r.GetName() })
+	return new(operatorv1.RemoveNodeResponse), nil
+}
+
+func (o *operatorService) ListNodes(context.Context, *operatorv1.ListNodesRequest) (*operatorv1.ListNodesResponse, error) {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	return &operatorv1.ListNodesResponse{Nodes: o.m.Nodes, Revision: o.m.Status.GetRevision()}, nil
+}
+
+func (o *operatorService) ListWorkloads(
+	_ context.Context, r *operatorv1.ListWorkloadsRequest,
+) (*operatorv1.ListWorkloadsResponse, error) {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	out := &operatorv1.ListWorkloadsResponse{Revision: o.m.Status.GetRevision()}
+	for _, w := range o.m.Workloads {
+		if r.GetNamespace() == "" || r.GetNamespace() == w.GetNamespace() {
+			out.Workloads = append(out.Workloads, w)
+		}
+	}
+	return out, nil
+}
+
+func (o *operatorService) intercepts(namespace string) []*operatorv1.Intercept {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	var out []*operatorv1.Intercept
+	for _, i := range o.m.Intercepts {
+		spec := i.GetSpec()
+		if namespace != "" && namespace != spec.GetNamespace() {
+			continue
+		}
+		out = append(out, &operatorv1.Intercept{
+			Id: i.GetId(), Name: spec.GetName(), Workload: spec.GetAgent(), Namespace: spec.GetNamespace(),
+			Client: spec.GetClient(), ClientSessionId: i.GetClientSession().GetSessionId(),
+			Disposition: i.GetDisposition().String(), OwnerState: "PRESENT", Message: i.GetMessage(),
+			ContainerPort: spec.GetContainerPort(), ServicePortName: spec.GetServicePortName(),
+			TargetHost: spec.GetTargetHost(), TargetPort: spec.GetTargetPort(), CreatedAt: i.GetModifiedAt(),
+			ModifyRevision: o.m.Status.GetRevision(),
+		})
+	}
+	slices.SortFunc(out, func(a, b *operatorv1.Intercept) int { return strings.Compare(a.GetId(), b.GetId()) })
+	return out
+}
+
+func (o *operatorService) ListIntercepts(
+	_ context.Context, r *operatorv1.ListInterceptsRequest,
+) (*operatorv1.ListInterceptsResponse, error) {
+	return &operatorv1.ListInterceptsResponse{Intercepts: o.intercepts(r.GetNamespace()), Revision: o.m.Status.GetRevision()}, nil
+}
+
+func (o *operatorService) GetIntercept(_ context.Context, r *operatorv1.GetInterceptRequest) (*operatorv1.Intercept, error) {
+	for _, i := range o.intercepts("") {
+		if i.GetName() == r.GetName() || i.GetId() == r.GetName() {
+			return i, nil
+		}
+	}
+	return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "intercept %q not found", r.GetName()).
+		WithHint("trivet intercept list shows what there is")
+}
+
+func (o *operatorService) CreateIntercept(ctx context.Context, r *operatorv1.CreateInterceptRequest) (*manager.InterceptInfo, error) {
+	return (&managerService{server: o.server, m: o.m}).CreateIntercept(ctx, r.GetRequest())
+}
+
+func (o *operatorService) DeleteIntercept(
+	_ context.Context, r *operatorv1.DeleteInterceptRequest,
+) (*operatorv1.DeleteInterceptResponse, error) {
+	o.m.Change(func() { delete(o.m.Intercepts, r.GetId()) })
+	return &operatorv1.DeleteInterceptResponse{Revision: o.m.Status.GetRevision() + 1}, nil
+}
+
+func (o *operatorService) Digest(context.Context, *operatorv1.DigestRequest) (*operatorv1.DigestResponse, error) {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	return o.m.Digests[o.server.Name], nil
+}
+
+func (o *operatorService) Health(context.Context, *operatorv1.HealthRequest) (*operatorv1.HealthResponse, error) {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	return o.m.Health[o.server.Name], nil
+}
+
+func (o *operatorService) Collect(_ *operatorv1.CollectRequest, stream grpc.ServerStreamingServer[operatorv1.CollectResponse]) error {
+	o.m.mu.Lock()
+	parts := o.m.Support
+	o.m.mu.Unlock()
+	for _, p := range parts {
+		if err := stream.Send(p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (o *operatorService) ListPeers(context.Context, *operatorv1.ListPeersRequest) (*operatorv1.ListPeersResponse, error) {
+	o.m.mu.Lock()
+	defer o.m.mu.Unlock()
+	return &operatorv1.ListPeersResponse{Peers: o.m.Peers, Term: o.m.Status.GetTerm()}, nil
+}
+
+func (o *operatorService) TransferLeadership(
+	_ context.Context, r *operatorv1.TransferLeadershipRequest,
+) (*operatorv1.TransferLeadershipResponse, error) {
+	return &operatorv1.TransferLeadershipResponse{From: o.server.Name, Leader: r.GetTo()}, nil
+}
