@@ -15,17 +15,17 @@ import (
 	"trivet/test/wait"
 )
 
-// TestComposition is the life of the composition: it comes up, is disturbed
-// while it is used, comes up again over its own volumes and goes down.
+// TestComposition starts the Compose project, injects faults under load, restarts
+// it on the same volumes and removes it.
 func TestComposition(t *testing.T) {
-	c := up(t)
-	c.ownKeysOnly()
-	c.answeredBy("sample app", "at first")
-	c.intercept("the laptop")
-	c.answeredBy("the laptop", "once it is intercepted")
-	sessions := c.sessions()
+	c := startStack(t)
+	c.checkKeyIsolation()
+	c.awaitBackend("sample app", "at startup")
+	c.startIntercept("the laptop")
+	c.awaitBackend("the laptop", "after the intercept starts")
+	sessions := c.listSessions()
 	w := startWrites(t, c.all)
-	w.goOn(t, "at first")
+	w.awaitProgress(t, "at startup")
 
 	for _, fault := range []struct {
 		name           string
@@ -42,55 +42,56 @@ func TestComposition(t *testing.T) {
 			restore: func(_, id string) { c.run("docker", "unpause", id) },
 		},
 		{
-			name:  "cut off",
+			name:  "partitioned",
 			begin: func(_, id string) { c.run("docker", "network", "disconnect", c.project+"_default", id) },
 			restore: func(name, id string) {
 				c.run("docker", "network", "connect", "--alias", name, c.project+"_default", id)
 			},
 		},
 	} {
-		leader := c.leader("")
-		id := c.container(leader)
-		when := "while " + leader + ", which led, is " + fault.name
+		leader := c.awaitLeader("")
+		id := c.containerID(leader)
+		when := "while leader " + leader + " is " + fault.name
 		fault.begin(leader, id)
-		w.goOn(t, when)
-		next := c.leader(leader)
-		c.answeredBy("the laptop", when)
+		w.awaitProgress(t, when)
+		next := c.awaitLeader(leader)
+		c.awaitBackend("the laptop", when)
 		fault.restore(leader, id)
-		c.ready("after " + leader + " was " + fault.name)
+		c.awaitReady("after " + leader + " was " + fault.name)
 		t.Logf("%s was %s, %s took over", leader, fault.name, next)
 	}
 
-	w.goOn(t, "at the end")
-	w.end()
-	c.agree()
+	w.awaitProgress(t, "at the end")
+	w.close()
+	c.awaitConsistent()
 	for i, op := range c.ops {
-		w.kept(t, fmt.Sprintf("server-%d", i+1), op)
+		w.verify(t, fmt.Sprintf("server-%d", i+1), op)
 	}
-	t.Logf("%d writes were acknowledged, none is lost", len(w.acked))
-	if now := c.sessions(); !slices.Equal(now, sessions) {
-		t.Errorf("sessions are %q, were %q", now, sessions)
+	t.Logf("all %d acknowledged writes are present", len(w.acked))
+	if now := c.listSessions(); !slices.Equal(now, sessions) {
+		t.Errorf("sessions = %q, want %q", now, sessions)
 	}
-	c.intercepted()
+	c.awaitActiveIntercept()
 
 	// The node lives in the sample's process namespace and ends with it.
-	c.run("docker", "restart", c.container("sample"))
-	c.answeredBy("the laptop", "after the sample was restarted")
+	c.run("docker", "restart", c.containerID("sample"))
+	c.awaitBackend("the laptop", "after the sample was restarted")
 
-	// Again over the same volumes: certificates are kept, state is there.
-	c.do("stop", "server-1", "server-2", "server-3")
-	c.do("up", "-d")
-	c.ready("after all servers were stopped")
-	c.agree()
-	c.answeredBy("the laptop", "after all servers were stopped")
-	c.intercepted()
+	// Certificates and state survive a restart of all servers.
+	c.runCompose("stop", "server-1", "server-2", "server-3")
+	c.runCompose("up", "-d")
+	c.awaitReady("after all servers were stopped")
+	c.awaitConsistent()
+	c.awaitBackend("the laptop", "after all servers were stopped")
+	c.awaitActiveIntercept()
 }
 
-// intercepted checks that the intercept is there and active.
-func (c *composition) intercepted() {
+// awaitActiveIntercept waits until the test's intercept is the only one and is
+// active.
+func (c *stack) awaitActiveIntercept() {
 	c.t.Helper()
-	wait.For(c.t, settle, "the intercept is active", func() error {
-		r, err := c.all.ListIntercepts(harness.Deadline(c.t, askTime), &operatorv1.ListInterceptsRequest{})
+	wait.For(c.t, waitTimeout, "the intercept is active", func() error {
+		r, err := c.all.ListIntercepts(harness.Deadline(c.t, rpcTimeout), &operatorv1.ListInterceptsRequest{})
 		if err != nil {
 			return err
 		}
@@ -101,15 +102,16 @@ func (c *composition) intercepted() {
 	})
 }
 
-// ownKeysOnly checks that a server's container holds no key but its own.
-func (c *composition) ownKeysOnly() {
+// checkKeyIsolation checks that a server's container holds only its own private
+// key.
+func (c *stack) checkKeyIsolation() {
 	c.t.Helper()
-	id := c.container("server-1")
-	keys := func(folder string) (found []string) {
-		files := tar.NewReader(strings.NewReader(c.run("docker", "cp", id+":"+folder, "-")))
+	id := c.containerID("server-1")
+	keys := func(dir string) (found []string) {
+		files := tar.NewReader(strings.NewReader(c.run("docker", "cp", id+":"+dir, "-")))
 		for {
 			h, err := files.Next()
-			if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // run trims the end
+			if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // run trims trailing bytes
 				return found
 			}
 			if err != nil {
@@ -124,6 +126,6 @@ func (c *composition) ownKeysOnly() {
 		c.t.Errorf("keys of server-1: %q", found)
 	}
 	if found := keys("/pki"); len(found) > 0 {
-		c.t.Errorf("server-1 has keys of others: %q", found)
+		c.t.Errorf("server-1 can read other keys: %q", found)
 	}
 }

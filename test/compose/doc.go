@@ -1,9 +1,7 @@
-// Package compose tests docker-compose.yml: it comes up from the image that the
-// repository builds, an intercept of its sample works, and what it holds
-// survives a container that is killed, one that is paused and one that is cut
-// off, while writes go on.
+// Package compose tests docker-compose.yml. Writes and an intercept must survive a
+// leader crash, pause or partition, and restarts of the sample and the node.
 //
-// Where no Docker engine answers, the test starts one in a network namespace of
-// its own, so that bridges and firewall rules end with it. It uses
-// docker-compose or else docker compose; TRIVET_COMPOSE names another.
+// If no Docker daemon is running, the test starts one in a private network
+// namespace so that its bridges and firewall rules are removed afterwards. Set
+// TRIVET_COMPOSE to override the Compose command.
 package compose

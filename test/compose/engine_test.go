@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	engineStart = time.Minute
-	engineAsk   = 5 * time.Second
-	// commandTime bounds one command of docker or compose.
-	commandTime = 3 * time.Minute
+	daemonStartTimeout = time.Minute
+	daemonPingTimeout  = 5 * time.Second
+	// commandTimeout limits one Docker or Compose command.
+	commandTimeout = 3 * time.Minute
 )
 
 // composeVariable names the compose command to use.
@@ -33,18 +33,18 @@ type docker struct {
 	t testing.TB
 	// env is added to the environment of every command.
 	env []string
-	// ns is where the engine publishes ports; nil: on this machine.
+	// ns is the daemon's network namespace, or nil for the host's.
 	ns *netnstest.Namespace
 }
 
-// startDocker finds an engine, or starts one that ends with the test.
+// startDocker uses the running daemon, or starts one for the test.
 func startDocker(t testing.TB) *docker {
 	t.Helper()
 	e := &docker{t: t}
 	if _, err := exec.LookPath("docker"); err != nil {
 		t.Skip("SKIP reason: docker is not installed (Debian package docker.io)")
 	}
-	if _, err := e.try(engineAsk, "docker", "version"); err == nil {
+	if _, err := e.try(daemonPingTimeout, "docker", "version"); err == nil {
 		return e
 	}
 	dockerd, err := exec.LookPath("dockerd")
@@ -61,7 +61,7 @@ func startDocker(t testing.TB) *docker {
 func (e *docker) start(dockerd string) {
 	e.t.Helper()
 	e.ns = netnstest.New(e.t)
-	// Not below the test's own folder: the path of a socket has to be short.
+	// t.TempDir is too long for a socket path.
 	dir, err := os.MkdirTemp("", "trivet-docker-")
 	if err != nil {
 		e.t.Fatal(err)
@@ -80,11 +80,11 @@ func (e *docker) start(dockerd string) {
 			"--pidfile", filepath.Join(dir, "pid"),
 		},
 	})
-	err = wait.Poll(harness.Deadline(e.t, engineStart), func() error {
+	err = wait.Poll(harness.Deadline(e.t, daemonStartTimeout), func() error {
 		if !p.Running() {
-			return nil // it will not answer any more
+			return nil // exited; stop waiting
 		}
-		_, err := e.try(engineAsk, "docker", "version")
+		_, err := e.try(daemonPingTimeout, "docker", "version")
 		return err
 	})
 	if err != nil || !p.Running() {
@@ -98,11 +98,11 @@ func lastLine(text string) string {
 }
 
 func tail(text string) string {
-	const most = 4000
-	return text[max(0, len(text)-most):]
+	const maxBytes = 4000
+	return text[max(0, len(text)-maxBytes):]
 }
 
-// dial connects to a port that the engine published.
+// dial connects from the daemon's network namespace.
 func (e *docker) dial(ctx context.Context, address string) (net.Conn, error) {
 	if e.ns == nil {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", address)
@@ -110,7 +110,7 @@ func (e *docker) dial(ctx context.Context, address string) (net.Conn, error) {
 	return netns.Dial(ctx, e.ns.NS, "tcp", address, nil)
 }
 
-// listen listens beside the ports that the engine publishes.
+// listen listens in the daemon's network namespace.
 func (e *docker) listen() net.Listener {
 	e.t.Helper()
 	const address = "127.0.0.1:0"
@@ -127,7 +127,7 @@ func (e *docker) listen() net.Listener {
 	return ln
 }
 
-// freePort is a port that nobody uses right now.
+// freePort returns a currently unused port.
 func (e *docker) freePort() string {
 	e.t.Helper()
 	ln := e.listen()
@@ -140,9 +140,9 @@ func portOf(ln net.Listener) string {
 	return port
 }
 
-// try runs a command at the top of the repository.
+// try runs a command in the repository root and returns its trimmed output.
 func (e *docker) try(d time.Duration, name string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), d) // also after the test's end
+	ctx, cancel := context.WithTimeout(context.Background(), d) // also used during cleanup
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = "../.."
@@ -156,18 +156,18 @@ func (e *docker) try(d time.Duration, name string, args ...string) (string, erro
 	return strings.TrimSpace(out.String()), nil
 }
 
-// run is try for a command that has to work.
+// run is like try but fails the test on error.
 func (e *docker) run(name string, args ...string) string {
 	e.t.Helper()
-	out, err := e.try(commandTime, name, args...)
+	out, err := e.try(commandTimeout, name, args...)
 	if err != nil {
 		e.t.Fatal(err)
 	}
 	return out
 }
 
-// compose is the command of whichever compose is there.
-func (e *docker) compose() []string {
+// findCompose returns the installed Compose command.
+func (e *docker) findCompose() []string {
 	e.t.Helper()
 	if words := strings.Fields(os.Getenv(composeVariable)); len(words) > 0 {
 		return words
@@ -175,7 +175,7 @@ func (e *docker) compose() []string {
 	if _, err := exec.LookPath("docker-compose"); err == nil {
 		return []string{"docker-compose"}
 	}
-	if _, err := e.try(engineAsk, "docker", "compose", "version"); err != nil {
+	if _, err := e.try(daemonPingTimeout, "docker", "compose", "version"); err != nil {
 		e.t.Skip("SKIP reason: neither docker-compose (Debian package docker-compose) nor docker compose is installed")
 	}
 	return []string{"docker", "compose"}

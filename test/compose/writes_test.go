@@ -17,45 +17,42 @@ import (
 )
 
 const (
-	writers = 2
-	// think is a writer's pause between two writes.
-	think = 40 * time.Millisecond
-	// writeTime bounds one write; a client that got no answer asks elsewhere.
-	writeTime = 10 * time.Second
-	// resume is how long it may take until writes are acknowledged after a
-	// server is lost, far above what it takes on an idle machine.
-	resume = 30 * time.Second
+	writers       = 2
+	writeInterval = 40 * time.Millisecond
+	writeTimeout  = 10 * time.Second
+	// recoveryTimeout limits the wait for writes to resume after a fault.
+	recoveryTimeout = 30 * time.Second
 )
 
-// writes are configuration keys that are written all the time, each once.
-type writes struct {
+// writeLoad continuously writes unique configuration keys.
+type writeLoad struct {
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
 	mu    sync.Mutex
 	acked []string // guarded by mu; keys whose write was acknowledged
 	epoch int      // guarded by mu
-	since int      // guarded by mu; acknowledged of those begun in this epoch
+	since int      // guarded by mu; acknowledged writes that began in this epoch
 }
 
-// startWrites starts the writers; they end with the test.
-func startWrites(t testing.TB, api operatorsvc.OperatorClient) *writes {
+// startWrites runs the writers until the test ends.
+func startWrites(t testing.TB, api operatorsvc.OperatorClient) *writeLoad {
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &writes{stop: cancel}
+	w := &writeLoad{stop: cancel}
 	for n := range writers {
 		w.wg.Go(func() { w.write(ctx, api, n) })
 	}
-	t.Cleanup(w.end)
+	t.Cleanup(w.close)
 	return w
 }
 
-func (w *writes) end() {
+func (w *writeLoad) close() {
 	w.stop()
 	w.wg.Wait()
 }
 
-func (w *writes) write(ctx context.Context, api operatorsvc.OperatorClient, writer int) {
-	tick := time.NewTicker(think)
+func (w *writeLoad) write(ctx context.Context, api operatorsvc.OperatorClient, writer int) {
+	tick := time.NewTicker(writeInterval)
 	defer tick.Stop()
 	for n := 0; ; n++ {
 		select {
@@ -67,11 +64,11 @@ func (w *writes) write(ctx context.Context, api operatorsvc.OperatorClient, writ
 		w.mu.Lock()
 		epoch := w.epoch
 		w.mu.Unlock()
-		call, cancel := context.WithTimeout(ctx, writeTime)
+		call, cancel := context.WithTimeout(ctx, writeTimeout)
 		_, err := api.PutConfig(call, &operatorv1.PutConfigRequest{Key: key, Value: []byte(key)})
 		cancel()
 		if err != nil {
-			continue // nothing was promised
+			continue // unacknowledged writes may be lost
 		}
 		w.mu.Lock()
 		w.acked = append(w.acked, key)
@@ -82,16 +79,15 @@ func (w *writes) write(ctx context.Context, api operatorsvc.OperatorClient, writ
 	}
 }
 
-// goOn waits until a number of writes was acknowledged that began after the
-// call.
-func (w *writes) goOn(t testing.TB, when string) {
+// awaitProgress waits until several writes begun after the call are acknowledged.
+func (w *writeLoad) awaitProgress(t testing.TB, when string) {
 	t.Helper()
 	const want = 20
 	w.mu.Lock()
 	w.epoch++
 	w.since = 0
 	w.mu.Unlock()
-	wait.For(t, resume, "writes are acknowledged "+when, func() error {
+	wait.For(t, recoveryTimeout, "writes are acknowledged "+when, func() error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if w.since < want {
@@ -101,12 +97,11 @@ func (w *writes) goOn(t testing.TB, when string) {
 	})
 }
 
-// kept ends the writers and checks that a server has every write that was
-// acknowledged.
-func (w *writes) kept(t testing.TB, server string, api operatorsvc.OperatorClient) {
+// verify stops the writers and checks that server has every acknowledged write.
+func (w *writeLoad) verify(t testing.TB, server string, api operatorsvc.OperatorClient) {
 	t.Helper()
-	w.end()
-	ctx := metadata.AppendToOutgoingContext(harness.Deadline(t, settle), engine.MetaConsistency, "linearizable")
+	w.close()
+	ctx := metadata.AppendToOutgoingContext(harness.Deadline(t, waitTimeout), engine.MetaConsistency, "linearizable")
 	for _, key := range w.acked {
 		got, err := api.GetConfig(ctx, &operatorv1.GetConfigRequest{Key: key})
 		if err != nil || string(got.GetValue()) != key {

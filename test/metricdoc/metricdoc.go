@@ -1,5 +1,5 @@
-// Package metricdoc compares the catalogue of metrics, docs/metrics.md, with
-// what processes expose. It holds no state.
+// Package metricdoc compares docs/metrics.md with the metrics that processes
+// expose.
 package metricdoc
 
 import (
@@ -16,26 +16,25 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// prefix of all metrics that are ours.
 const prefix = "trivet_"
 
-// runtimes start the names of what processes of a node say of their own runtime.
+// runtimes lists the prefixes of standard Go and process metrics, which are not
+// documented.
 var runtimes = []string{
 	prefix + "node_traffic_go_", prefix + "node_traffic_process_", prefix + "node_debug_go_", prefix + "node_debug_process_",
 	prefix + "node_modules_go_", prefix + "node_modules_process_",
 }
 
-// Sections of the catalogue.
+// Section headings in docs/metrics.md.
 const (
-	Servers = "Servers"
-	Nodes   = "Nodes"
-	Debug   = "Nodes that can be debugged"
-	Modules = "Nodes that run modules"
-	// Containers are those of nodes that ask containerd.
+	Servers    = "Servers"
+	Nodes      = "Nodes"
+	Debug      = "Nodes that can be debugged"
+	Modules    = "Nodes that run modules"
 	Containers = "Containers"
 )
 
-// Metric is what a row says: the type and the names of the labels, sorted.
+// Metric is a metric's type and sorted label names.
 type Metric struct {
 	Type   string
 	Labels []string
@@ -44,15 +43,15 @@ type Metric struct {
 func (m Metric) String() string { return fmt.Sprintf("%s %v", m.Type, m.Labels) }
 
 var (
-	row  = regexp.MustCompile("(?m)^\\| `([a-z0-9_]+)` \\| ([a-z]+) \\|([^|]*)\\| ([^|]+) \\|$")
-	tick = regexp.MustCompile("`([a-z_]+)`")
+	rowPattern   = regexp.MustCompile("(?m)^\\| `([a-z0-9_]+)` \\| ([a-z]+) \\|([^|]*)\\| ([^|]+) \\|$")
+	labelPattern = regexp.MustCompile("`([a-z_]+)`")
 )
 
-// Documented reads a section of the catalogue in that file.
+// Documented returns the metrics listed in one section of file, by name.
 func Documented(file, section string) (map[string]Metric, error) {
 	raw, err := os.ReadFile(file)
 	if err != nil {
-		return nil, fmt.Errorf("read the catalogue of metrics: %w", err)
+		return nil, fmt.Errorf("read metrics reference: %w", err)
 	}
 	_, text, ok := strings.Cut(string(raw), "\n## "+section+"\n")
 	if !ok {
@@ -60,13 +59,13 @@ func Documented(file, section string) (map[string]Metric, error) {
 	}
 	text, _, _ = strings.Cut(text, "\n## ")
 	out := make(map[string]Metric)
-	for _, r := range row.FindAllStringSubmatch(text, -1) {
+	for _, r := range rowPattern.FindAllStringSubmatch(text, -1) {
 		m := Metric{Type: r[2]}
-		for _, l := range tick.FindAllStringSubmatch(r[3], -1) {
+		for _, l := range labelPattern.FindAllStringSubmatch(r[3], -1) {
 			m.Labels = append(m.Labels, l[1])
 		}
 		slices.Sort(m.Labels)
-		if _, twice := out[r[1]]; twice {
+		if _, dup := out[r[1]]; dup {
 			return nil, fmt.Errorf("%s lists %s twice", file, r[1])
 		}
 		out[r[1]] = m
@@ -74,8 +73,7 @@ func Documented(file, section string) (map[string]Metric, error) {
 	return out, nil
 }
 
-// Exposed reads what processes expose at /metrics, and leaves out what is not
-// ours.
+// Exposed returns trivet's metrics in the given /metrics responses, by name.
 func Exposed(bodies ...io.Reader) (map[string]Metric, error) {
 	labels, types := make(map[string]map[string]bool), make(map[string]string)
 	for _, body := range bodies {
@@ -106,20 +104,20 @@ func Exposed(bodies ...io.Reader) (map[string]Metric, error) {
 	return out, nil
 }
 
-// Compare lists the differences, in words.
+// Compare returns a sorted description of each difference.
 func Compare(documented, exposed map[string]Metric) []string {
 	var out []string
 	for name, m := range exposed {
 		switch d, ok := documented[name]; {
 		case !ok:
-			out = append(out, fmt.Sprintf("%s (%v) is exposed and not in the catalogue", name, m))
+			out = append(out, fmt.Sprintf("%s (%v) is exposed but not documented", name, m))
 		case d.Type != m.Type || !slices.Equal(d.Labels, m.Labels):
-			out = append(out, fmt.Sprintf("%s is %v in the catalogue, and exposed as %v", name, d, m))
+			out = append(out, fmt.Sprintf("%s is documented as %v but exposed as %v", name, d, m))
 		}
 	}
 	for name := range documented {
 		if _, ok := exposed[name]; !ok {
-			out = append(out, fmt.Sprintf("%s is in the catalogue and not exposed", name))
+			out = append(out, fmt.Sprintf("%s is documented but not exposed", name))
 		}
 	}
 	slices.Sort(out)

@@ -1,10 +1,10 @@
-// Command report reads the output of `go test -json` from standard input and
-// prints what a person wants of it: a line per package, the output of what
-// failed, and, last, what was skipped and why.
+// Command report summarizes `go test -json` output from standard input. It prints
+// each package as it ends, with the output of its failed tests, and finally the
+// skipped tests and the totals.
 //
-// With -allow FILE it fails when a test was skipped that the file does not
-// list. A line of the file is `PACKAGE TEST REASON`, where REASON is a part of
-// the skip's message; # starts a comment.
+// With -allow FILE, a skip that FILE does not list is a failure. Each line has the
+// form "PACKAGE TEST REASON", where TEST may be "*" and REASON is a substring of
+// the skip message. "#" starts a comment.
 package main
 
 import (
@@ -26,12 +26,12 @@ type event struct {
 type key struct{ pkg, test string }
 
 type report struct {
-	output          map[key][]string
-	passed, failed  int
-	failures        []key
-	skipped         []key
-	buildOutput     []string
-	packages, empty int
+	output         map[key][]string
+	passed, failed int
+	failures       []key
+	skipped        []key
+	buildFailed    bool
+	packages       int
 }
 
 func main() {
@@ -42,7 +42,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "report:", err)
 		os.Exit(2)
 	}
-	if !r.finish(os.Stdout, *allow) {
+	if !r.printSummary(os.Stdout, *allow) {
 		os.Exit(1)
 	}
 }
@@ -54,7 +54,7 @@ func (r *report) read(in io.Reader, out io.Writer) error {
 		if line != "" {
 			var e event
 			if json.Unmarshal([]byte(line), &e) == nil {
-				r.take(e, out)
+				r.handleEvent(e, out)
 			} else {
 				fmt.Fprint(out, line)
 			}
@@ -68,27 +68,33 @@ func (r *report) read(in io.Reader, out io.Writer) error {
 	}
 }
 
-func (r *report) take(e event, out io.Writer) {
+func (r *report) handleEvent(e event, out io.Writer) {
 	k := key{e.Package, e.Test}
 	switch e.Action {
 	case "output":
 		r.output[k] = append(r.output[k], e.Output)
 	case "build-output":
-		r.buildOutput = append(r.buildOutput, e.Output)
+		r.buildFailed = true
+		fmt.Fprint(out, e.Output)
 	case "pass", "fail", "skip":
-		r.end(e, k, out)
+		r.recordResult(e, k, out)
 	}
 }
 
-func (r *report) end(e event, k key, out io.Writer) {
+func (r *report) recordResult(e event, k key, out io.Writer) {
 	switch {
 	case e.Test == "" && e.Action == "skip":
-		r.empty++
+		// The package has no tests.
 	case e.Test == "":
 		r.packages++
 		fmt.Fprintf(out, "%-4s %6.1fs %s\n", e.Action, e.Elapsed, e.Package)
 		if e.Action == "fail" {
 			r.failures = append(r.failures, append(r.unfinished(e.Package), k)...)
+			for _, f := range r.failures {
+				if f.pkg == e.Package {
+					fmt.Fprintf(out, "\n=== %s %s\n%s", f.pkg, f.test, strings.Join(r.output[f], ""))
+				}
+			}
 		}
 	case e.Action == "pass":
 		r.passed++
@@ -101,7 +107,7 @@ func (r *report) end(e event, k key, out io.Writer) {
 	}
 }
 
-// unfinished are the tests of a package that ran when its process died, such as of a panic.
+// unfinished returns the tests that were still running when pkg's process exited.
 func (r *report) unfinished(pkg string) (out []key) {
 	for k := range r.output {
 		if k.pkg == pkg && k.test != "" && !slices.Contains(r.failures, k) && !slices.Contains(r.skipped, k) {
@@ -112,20 +118,17 @@ func (r *report) unfinished(pkg string) (out []key) {
 	return out
 }
 
-// finish prints the rest and says whether all is well.
-func (r *report) finish(out io.Writer, allowFile string) bool {
-	for _, l := range r.buildOutput {
-		fmt.Fprint(out, l)
-	}
+// printSummary prints skips and totals and reports whether the run passed.
+func (r *report) printSummary(out io.Writer, allowFile string) bool {
 	for _, k := range r.failures {
-		fmt.Fprintf(out, "\n=== %s %s\n%s", k.pkg, k.test, strings.Join(r.output[k], ""))
+		fmt.Fprintln(out, "FAIL", k.pkg, k.test)
 	}
-	refused := r.skips(out, allowFile)
+	disallowed := r.printSkips(out, allowFile)
 	fmt.Fprintf(out, "\n%d passed, %d failed, %d skipped\n", r.passed, r.failed, len(r.skipped))
-	return len(r.failures) == 0 && r.failed == 0 && len(r.buildOutput) == 0 && refused == 0 && r.packages > 0
+	return len(r.failures) == 0 && r.failed == 0 && !r.buildFailed && disallowed == 0 && r.packages > 0
 }
 
-func (r *report) skips(out io.Writer, allowFile string) (refused int) {
+func (r *report) printSkips(out io.Writer, allowFile string) (disallowed int) {
 	if len(r.skipped) == 0 {
 		fmt.Fprintln(out, "\nnothing was skipped")
 		return 0
@@ -143,14 +146,14 @@ func (r *report) skips(out io.Writer, allowFile string) (refused int) {
 			return a[0] == k.pkg && (a[1] == "*" || a[1] == k.test) && strings.Contains(reason, a[2])
 		}) {
 			mark = "   NOT ALLOWED by " + allowFile
-			refused++
+			disallowed++
 		}
 		fmt.Fprintf(out, "  %s %s: %s%s\n", k.pkg, k.test, reason, mark)
 	}
-	return refused
+	return disallowed
 }
 
-// skipReason is the message of a skip, without its place in the source.
+// skipReason returns the skip message without its source position.
 func skipReason(output []string) string {
 	for _, l := range slices.Backward(output) {
 		l = strings.TrimSpace(l)

@@ -1,6 +1,5 @@
-// Package rules holds the rules of the house that a machine can check: which
-// package may import which, where actors and the kernel may be touched, and
-// that every package says what it is for.
+// Package rules enforces repository conventions: import boundaries, file sizes and
+// documentation.
 package rules
 
 import (
@@ -28,7 +27,7 @@ type pkg struct {
 	XTestImports []string
 }
 
-func packages(t *testing.T) map[string]pkg {
+func listPackages(t *testing.T) map[string]pkg {
 	t.Helper()
 	cmd := exec.Command("go", "list", "-json=ImportPath,Dir,Doc,GoFiles,Imports,Deps,TestImports,XTestImports", "trivet/...")
 	cmd.Stderr = os.Stderr
@@ -50,21 +49,20 @@ func packages(t *testing.T) map[string]pkg {
 	return all
 }
 
-// area is the top-level folder of one of our packages.
+// area returns the key in allowed that governs a package, or "" for other modules.
 func area(path string) string {
 	rest, ok := strings.CutPrefix(path, "trivet/")
 	if !ok {
 		return ""
 	}
 	parts := strings.Split(rest, "/")
-	if parts[0] == "cmd" && len(parts) > 1 {
+	if len(parts) > 1 && allowed[parts[0]+"/"+parts[1]] != nil {
 		return parts[0] + "/" + parts[1]
 	}
 	return parts[0]
 }
 
-// allowed lists, by area, the areas that its packages may import. Every area
-// may import itself, and internal's leaves are open to all but proto and fsm.
+// allowed lists the other areas that each area may import.
 var allowed = map[string][]string{
 	"proto":            {},
 	"fsm":              {"proto"},
@@ -75,93 +73,120 @@ var allowed = map[string][]string{
 	"client":           {"tunnel", "proto", "internal"},
 	"internal":         {"proto", "internal"},
 	"modules":          {"internal"},
-	"bench":            {"fsm", "actors", "cluster", "tunnel", "node", "client", "proto", "internal", "cmd/trivet"},
-	"test":             {"fsm", "actors", "cluster", "tunnel", "node", "client", "proto", "internal", "cmd/trivet"},
-	"cmd/trivet":       {"fsm", "actors", "cluster", "tunnel", "node", "client", "modules", "proto", "internal", "web"},
-	"cmd/trivet-bench": {"fsm", "actors", "cluster", "tunnel", "node", "client", "proto", "internal", "bench", "test", "cmd/trivet"},
+	"bench":            {"fsm", "cluster", "tunnel", "node", "client", "proto", "internal", "internal/devenv", "test"},
+	"test":             {"fsm", "actors", "cluster", "tunnel", "node", "client", "proto", "internal", "internal/devenv"},
+	"internal/devenv":  {"node", "client", "modules", "proto", "internal"},
+	"cmd/trivet":       {"fsm", "cluster", "tunnel", "node", "client", "modules", "proto", "internal", "internal/devenv"},
+	"cmd/trivet-bench": {"proto", "internal", "bench", "test", "node"},
 }
 
 func TestDependencyDirection(t *testing.T) {
-	for path, p := range packages(t) {
+	for path, p := range listPackages(t) {
 		from := area(path)
-		may, known := allowed[from]
+		targets, known := allowed[from]
 		if !known {
-			t.Errorf("%s: the folder %q is not in the layout; a new one needs an ADR", path, from)
+			t.Errorf("%s: unknown top-level directory %q; adding one needs an ADR", path, from)
 			continue
 		}
 		for _, imp := range p.Imports {
 			to := area(imp)
-			if to == "" || to == from || slices.Contains(may, to) || from == "fsm" && imp == "trivet/internal/auditchain" {
+			if to == "" || to == from || slices.Contains(targets, to) || from == "fsm" && imp == "trivet/internal/auditchain" {
 				continue
 			}
-			t.Errorf("%s imports %s: %s may import only %v", path, imp, from, may)
+			t.Errorf("%s imports %s: %s may import only %v", path, imp, from, targets)
 		}
 	}
 }
 
-// onlyThere lists third-party modules that may be linked only below some
-// areas, whatever the way.
-var onlyThere = map[string][]string{
+// libraryImporters lists the only packages that may import each library.
+var libraryImporters = map[string][]string{
 	"github.com/asynkron/protoactor-go": {"internal/actor"},
 	"github.com/hashicorp/raft":         {"cluster/logstore", "cluster/replica", "cluster/peers", "cluster"},
 }
 
-func TestDirectImportersOfSomeLibraries(t *testing.T) {
-	for path, p := range packages(t) {
+func TestLibraryImporters(t *testing.T) {
+	for path, p := range listPackages(t) {
 		here := strings.TrimPrefix(path, "trivet/")
 		for _, imp := range p.Imports {
-			for lib, where := range onlyThere {
-				if (imp == lib || strings.HasPrefix(imp, lib+"/")) && !slices.Contains(where, here) {
-					t.Errorf("%s imports %s, which only %v may", path, imp, where)
+			for lib, where := range libraryImporters {
+				if within(imp, lib) && !slices.Contains(where, here) {
+					t.Errorf("%s imports %s; allowed only in %v", path, imp, where)
 				}
 			}
 			if imp == "github.com/asynkron/protoactor-go/remote" || imp == "github.com/asynkron/protoactor-go/cluster" {
-				t.Errorf("%s imports %s, which nobody may: it loses messages silently", path, imp)
+				t.Errorf("%s imports %s, which drops messages silently", path, imp)
 			}
 		}
 	}
 }
 
-// unreachable lists what must not be linked into an area by any path.
-var unreachable = map[string][]string{
+// forbiddenDeps lists, by directory, the packages that must not be imported even
+// indirectly.
+var forbiddenDeps = map[string][]string{
 	"fsm":    {"google.golang.org/grpc", "github.com/hashicorp/raft", "github.com/asynkron/protoactor-go", "github.com/cilium/ebpf"},
 	"actors": {"github.com/hashicorp/raft", "github.com/cilium/ebpf"},
 	"node":   {"github.com/hashicorp/raft", "trivet/fsm", "trivet/actors", "trivet/cluster"},
 	"client": {"github.com/hashicorp/raft", "github.com/cilium/ebpf", "trivet/fsm", "trivet/actors", "trivet/cluster"},
 	"tunnel": {"github.com/hashicorp/raft", "github.com/cilium/ebpf"},
+
+	// Each of these is a separate process.
+	"node/traffic": {"trivet/node/module", "trivet/node/debug"},
+	"node/module":  {"trivet/node/traffic", "trivet/node/debug"},
+	"node/debug":   {"trivet/node/traffic", "trivet/node/module"},
+
+	// The CLI must build on every platform.
+	"cmd/trivet/internal/cli": {"trivet/cluster", "trivet/node", "trivet/fsm"},
 }
 
-func TestWhatMustNotBeReachable(t *testing.T) {
-	for path, p := range packages(t) {
-		for _, dep := range p.Deps {
-			for _, lib := range unreachable[area(path)] {
-				if dep == lib || strings.HasPrefix(dep, lib+"/") {
-					t.Errorf("%s reaches %s", path, dep)
+// within reports whether the import path is root or below it.
+func within(path, root string) bool { return path == root || strings.HasPrefix(path, root+"/") }
+
+func TestForbiddenDependencies(t *testing.T) {
+	for path, p := range listPackages(t) {
+		for dir, forbidden := range forbiddenDeps {
+			if !within(path, "trivet/"+dir) {
+				continue
+			}
+			for _, dep := range p.Deps {
+				if slices.ContainsFunc(forbidden, func(root string) bool { return within(dep, root) }) {
+					t.Errorf("%s depends on %s", path, dep)
 				}
 			}
 		}
 	}
 }
 
-// pure lists what the state machine may not import at all: clocks are checked
-// by its own test, these by name.
-var pure = []string{"os", "net", "net/http", "math/rand", "math/rand/v2", "crypto/rand", "log", "log/slog", "sync/errgroup"}
+func TestPublicAPIDoesNotImportStorageSchema(t *testing.T) {
+	const (
+		storage = "trivet/proto/trivet/command/v1"
+		peer    = "trivet/proto/trivet/peer" // server to server
+	)
+	for path, p := range listPackages(t) {
+		public := area(path) == "client" || area(path) == "proto" && !within(path, peer)
+		if public && slices.Contains(p.Deps, storage) {
+			t.Errorf("%s depends on %s", path, storage)
+		}
+	}
+}
+
+// impureImports are forbidden in fsm. A test in fsm checks for clock reads.
+var impureImports = []string{"os", "net", "net/http", "math/rand", "math/rand/v2", "crypto/rand", "log", "log/slog", "sync/errgroup"}
 
 func TestStateMachineIsPure(t *testing.T) {
-	for path, p := range packages(t) {
+	for path, p := range listPackages(t) {
 		if area(path) != "fsm" {
 			continue
 		}
 		for _, imp := range p.Imports {
-			if slices.Contains(pure, imp) {
-				t.Errorf("%s imports %s: the state machine does no I/O and knows no chance", path, imp)
+			if slices.Contains(impureImports, imp) {
+				t.Errorf("%s imports %s: the state machine must be deterministic and do no I/O", path, imp)
 			}
 		}
 	}
 }
 
-func TestEveryPackageSaysWhatItIsFor(t *testing.T) {
-	for path, p := range packages(t) {
+func TestPackageComments(t *testing.T) {
+	for path, p := range listPackages(t) {
 		if len(p.GoFiles) > 0 && p.Doc == "" && !onlyGenerated(p) {
 			t.Errorf("%s has no package comment", path)
 		}
@@ -183,7 +208,7 @@ const (
 )
 
 func TestFilesStaySmall(t *testing.T) {
-	for path, p := range packages(t) {
+	for path, p := range listPackages(t) {
 		entries, err := os.ReadDir(p.Dir)
 		if err != nil {
 			t.Fatal(err)
@@ -202,7 +227,7 @@ func TestFilesStaySmall(t *testing.T) {
 				limit = maxTestLines
 			}
 			if n := strings.Count(string(raw), "\n"); n > limit {
-				t.Errorf("%s/%s has %d lines, more than %d: find the seam", path, name, n, limit)
+				t.Errorf("%s/%s has %d lines, want at most %d", path, name, n, limit)
 			}
 			f, err := parser.ParseFile(token.NewFileSet(), name, raw, parser.ImportsOnly)
 			if err != nil {

@@ -14,12 +14,11 @@ var (
 	notSlug = regexp.MustCompile(`[^\p{L}\p{N}\- _]`)
 )
 
-// TestLinksInDocumentsLeadSomewhere: to a file that is there, and to a heading
-// in it.
-func TestLinksInDocumentsLeadSomewhere(t *testing.T) {
+// TestDocumentationLinks checks that relative links name an existing file and heading.
+func TestDocumentationLinks(t *testing.T) {
 	root := filepath.Join("..", "..")
-	pages := []string{filepath.Join(root, "README.md")}
-	for _, pattern := range []string{"docs/*.md", "docs/*/*.md"} {
+	var pages []string
+	for _, pattern := range []string{"*.md", "*/*.md", "docs/*/*.md"} {
 		more, err := filepath.Glob(filepath.Join(root, pattern))
 		if err != nil {
 			t.Fatal(err)
@@ -50,7 +49,7 @@ func TestLinksInDocumentsLeadSomewhere(t *testing.T) {
 			case err != nil:
 				t.Errorf("%s links to %s: %v", page, m[1], err)
 			case anchor != "" && !slugs(string(content))[anchor]:
-				t.Errorf("%s links to %s: there is no such heading", page, m[1])
+				t.Errorf("%s links to %s: no such heading", page, m[1])
 			}
 		}
 	}
@@ -59,7 +58,7 @@ func TestLinksInDocumentsLeadSomewhere(t *testing.T) {
 	}
 }
 
-// slugs are the anchors of a document's headings.
+// slugs returns the anchors of a document's headings.
 func slugs(text string) map[string]bool {
 	out := make(map[string]bool)
 	for _, h := range heading.FindAllStringSubmatch(text, -1) {

@@ -14,20 +14,20 @@ import (
 	"testing"
 )
 
-// reasonsFile is the catalogue of reasons, from the root of the repository.
+// reasonsFile is relative to the repository root.
 const reasonsFile = "docs/reasons.md"
 
 var upperSnake = regexp.MustCompile(`^[A-Z][A-Z0-9]*(_[A-Z0-9]+)*$`)
 
-// reasonAreas are the folders whose errors reach users.
+// reasonAreas lists the directories whose errors reach users.
 var reasonAreas = []string{"actors", "client", "cluster", "cmd/trivet", "fsm", "internal", "modules", "node", "tunnel"}
 
-// notProducts are folders below them that only tests use.
-var notProducts = []string{"cluster/clustertest"}
+// testOnlyDirs lists their subdirectories that only tests use.
+var testOnlyDirs = []string{"cluster/clustertest"}
 
-// reasonsInSource finds the reasons that the source can return, with one place
-// each: the values of constants named Reason… or reason…, and what is given as
-// a literal to errs.New or to a field named Reason.
+// reasonsInSource maps each error reason to one source position. It finds constants
+// named Reason* or reason*, and literals passed to errs.New or assigned to a Reason
+// field.
 func reasonsInSource(t *testing.T, root string) map[string]string {
 	t.Helper()
 	found := make(map[string]string)
@@ -59,7 +59,7 @@ func reasonsInSource(t *testing.T, root string) map[string]string {
 					add(n.Args[1])
 				}
 			}
-			// In errs itself.
+			// Calls within package errs.
 			if f, ok := n.Fun.(*ast.Ident); ok && f.Name == "New" && len(n.Args) > 1 {
 				add(n.Args[1])
 			}
@@ -75,7 +75,7 @@ func reasonsInSource(t *testing.T, root string) map[string]string {
 			if err != nil {
 				return err
 			}
-			if rel, _ := filepath.Rel(root, path); d.IsDir() && (slices.Contains(notProducts, rel) || d.Name() == "testdata") {
+			if rel, _ := filepath.Rel(root, path); d.IsDir() && (slices.Contains(testOnlyDirs, rel) || d.Name() == "testdata") {
 				return filepath.SkipDir
 			}
 			if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") || strings.HasSuffix(path, ".pb.go") {
@@ -97,9 +97,7 @@ func reasonsInSource(t *testing.T, root string) map[string]string {
 
 var reasonRow = regexp.MustCompile("(?m)^\\| `([A-Z0-9_]+)` \\| ([^|]*) \\| ([^|]*) \\|$")
 
-// TestEveryReasonIsInTheCatalogue: programs branch on reasons and people look
-// them up, so the catalogue has each of them, and none that nobody returns.
-func TestEveryReasonIsInTheCatalogue(t *testing.T) {
+func TestReasonsAreDocumented(t *testing.T) {
 	root := filepath.Join("..", "..")
 	raw, err := os.ReadFile(filepath.Join(root, reasonsFile))
 	if err != nil {
@@ -111,7 +109,7 @@ func TestEveryReasonIsInTheCatalogue(t *testing.T) {
 	}
 	listed := make(map[string]bool)
 	for _, row := range reasonRow.FindAllStringSubmatch(string(raw), -1) {
-		reason, means, do := row[1], strings.TrimSpace(row[2]), strings.TrimSpace(row[3])
+		reason, description, remedy := row[1], strings.TrimSpace(row[2]), strings.TrimSpace(row[3])
 		if listed[reason] {
 			t.Errorf("%s lists %s twice", reasonsFile, reason)
 		}
@@ -119,8 +117,8 @@ func TestEveryReasonIsInTheCatalogue(t *testing.T) {
 		if source[reason] == "" {
 			t.Errorf("%s lists %s, which nothing returns", reasonsFile, reason)
 		}
-		if means == "" || do == "" {
-			t.Errorf("%s does not say what %s means or what to do", reasonsFile, reason)
+		if description == "" || remedy == "" {
+			t.Errorf("%s: %s has no description or remedy", reasonsFile, reason)
 		}
 	}
 	for reason, where := range source {

@@ -21,47 +21,46 @@ import (
 
 const (
 	servers = 3
-	// settle is how long the composition may take to come to rest.
-	settle = time.Minute
-	// askTime bounds one question to one server.
-	askTime = 5 * time.Second
+	// waitTimeout limits each wait for the cluster to converge.
+	waitTimeout = time.Minute
+	// rpcTimeout limits one request.
+	rpcTimeout = 5 * time.Second
 )
 
-// composition is a docker-compose.yml that is up.
-type composition struct {
+// stack is a running instance of docker-compose.yml.
+type stack struct {
 	*docker
 	project string
 	command []string
 	dir     string
-	// contexts is the context file, with the contexts operator and developer.
+	// contexts is the path of a file with the operator and developer contexts.
 	contexts string
-	// visit is the address of the sample as a visitor dials it.
-	visit string
-	// ops ask one server each, all asks whichever answers.
+	// sampleAddr is the sample's address on the host.
+	sampleAddr string
+	// ops are pinned to one server each; all fails over.
 	ops [servers]operatorsvc.OperatorClient
 	all operatorsvc.OperatorClient
 }
 
-// up builds the image and brings the composition up. It is down again, and
-// nothing is left of it, when the test ends.
-func up(t *testing.T) *composition {
+// startStack builds the image and runs the project until the test ends.
+func startStack(t *testing.T) *stack {
 	t.Helper()
-	c := &composition{docker: startDocker(t), project: fmt.Sprintf("trivet%d", os.Getpid()), dir: t.TempDir()}
-	c.command = append(c.compose(), "-p", c.project)
+	c := &stack{docker: startDocker(t), project: fmt.Sprintf("trivet%d", os.Getpid()), dir: t.TempDir()}
+	c.command = append(c.findCompose(), "-p", c.project)
 	image := c.project + ":test"
 	c.env = append(c.env, "TRIVET_IMAGE="+image, "DOCKER_BUILDKIT=0", "COMPOSE="+strings.Join(c.command, " "))
 	for _, name := range []string{"TRIVET_PORT_1", "TRIVET_PORT_2", "TRIVET_PORT_3", "TRIVET_SAMPLE_PORT", "TRIVET_PROXY_PORT"} {
 		c.env = append(c.env, name+"="+c.freePort())
 	}
-	c.image(image)
-	t.Cleanup(func() { c.down(image) })
-	c.do("up", "-d")
+	c.buildImage(image)
+	t.Cleanup(func() { c.tearDown(image) })
+	c.runCompose("up", "-d")
 	c.connect()
 	return c
 }
 
-// image builds the image of the binary under test, in a context of its own.
-func (c *composition) image(name string) {
+// buildImage builds an image of the binary under test.
+func (c *stack) buildImage(name string) {
 	c.t.Helper()
 	for _, d := range []string{"bin", "deploy"} {
 		if err := os.MkdirAll(filepath.Join(c.dir, "image", d), 0o755); err != nil {
@@ -74,53 +73,53 @@ func (c *composition) image(name string) {
 	c.run("docker", "build", "--quiet", "--tag", name, "--file", in("deploy/Dockerfile"), in(""))
 }
 
-// down takes the composition down and checks that nothing is left.
-func (c *composition) down(image string) {
+// tearDown removes the project and checks for leftovers.
+func (c *stack) tearDown(image string) {
 	if c.t.Failed() {
-		out, err := c.verb("logs", "--no-color", "--tail", "30")
+		out, err := c.tryCompose("logs", "--no-color", "--tail", "30")
 		c.t.Log(out, err)
 		// A container that Docker failed to restart logs nothing; only its state has the reason.
-		ids, _ := c.verb("ps", "-aq")
+		ids, _ := c.tryCompose("ps", "-aq")
 		inspect := []string{"inspect", "--format", "{{.Name}} {{.State.Status}} {{.State.ExitCode}} {{.State.Error}}"}
-		c.t.Log(c.try(commandTime, "docker", append(inspect, strings.Fields(ids)...)...))
+		c.t.Log(c.try(commandTimeout, "docker", append(inspect, strings.Fields(ids)...)...))
 	}
-	if _, err := c.verb("down", "-v"); err != nil {
+	if _, err := c.tryCompose("down", "-v"); err != nil {
 		c.t.Error(err)
 	}
 	for _, list := range [][]string{{"ps", "-a"}, {"volume", "ls"}, {"network", "ls"}} {
 		args := append(list, "--quiet", "--filter", "label=com.docker.compose.project="+c.project)
-		if left, err := c.try(commandTime, "docker", args...); err != nil || left != "" {
+		if left, err := c.try(commandTimeout, "docker", args...); err != nil || left != "" {
 			c.t.Errorf("docker %s, after down: %q, %v", strings.Join(list, " "), left, err)
 		}
 	}
-	if _, err := c.try(commandTime, "docker", "rmi", "--force", image); err != nil {
+	if _, err := c.try(commandTimeout, "docker", "rmi", "--force", image); err != nil {
 		c.t.Error(err)
 	}
 }
 
-// verb runs a verb of compose.
-func (c *composition) verb(args ...string) (string, error) {
+// tryCompose runs a Compose subcommand.
+func (c *stack) tryCompose(args ...string) (string, error) {
 	line := slices.Concat(c.command, args)
-	return c.try(commandTime, line[0], line[1:]...)
+	return c.try(commandTimeout, line[0], line[1:]...)
 }
 
-// do runs a verb of compose that has to work.
-func (c *composition) do(args ...string) {
+// runCompose is like tryCompose but fails the test on error.
+func (c *stack) runCompose(args ...string) {
 	c.t.Helper()
-	if _, err := c.verb(args...); err != nil {
+	if _, err := c.tryCompose(args...); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-// container is the id of a service's container.
-func (c *composition) container(service string) string {
+// containerID returns the ID of a service's container.
+func (c *stack) containerID(service string) string {
 	c.t.Helper()
 	return c.run("docker", "ps", "-aq", "--filter", "label=com.docker.compose.project="+c.project,
 		"--filter", "label=com.docker.compose.service="+service)
 }
 
-// variable is a variable of the composition.
-func (c *composition) variable(name string) string {
+// getenv returns a variable from the project's environment.
+func (c *stack) getenv(name string) string {
 	for _, pair := range c.env {
 		if value, ok := strings.CutPrefix(pair, name+"="); ok {
 			return value
@@ -130,9 +129,8 @@ func (c *composition) variable(name string) string {
 	return ""
 }
 
-// connect makes the contexts as a user does, and connects to each server and to
-// all.
-func (c *composition) connect() {
+// connect runs deploy/context.sh, as a user would, and dials the servers.
+func (c *stack) connect() {
 	c.t.Helper()
 	c.run("bash", "deploy/context.sh", c.dir)
 	c.contexts = filepath.Join(c.dir, "context.yaml")
@@ -149,8 +147,8 @@ func (c *composition) connect() {
 		x := operator
 		x.Servers = addresses
 		var pool *client.Pool
-		wait.For(c.t, settle, "connect to "+strings.Join(addresses, ", "), func() (err error) {
-			pool, err = client.Dial(harness.Deadline(c.t, askTime), x, client.Options{Dialer: c.dial})
+		wait.For(c.t, waitTimeout, "connect to "+strings.Join(addresses, ", "), func() (err error) {
+			pool, err = client.Dial(harness.Deadline(c.t, rpcTimeout), x, client.Options{Dialer: c.dial})
 			return err
 		})
 		c.t.Cleanup(pool.Close)
@@ -160,15 +158,15 @@ func (c *composition) connect() {
 		c.ops[i] = dial(address)
 	}
 	c.all = dial(operator.Servers...)
-	c.ready("at first")
-	c.meetNode()
+	c.awaitReady("at startup")
+	c.awaitNode()
 }
 
-// meetNode waits for the node and finds out where visitors have to go.
-func (c *composition) meetNode() {
+// awaitNode waits for the node and sets sampleAddr for its steal backend.
+func (c *stack) awaitNode() {
 	c.t.Helper()
-	wait.For(c.t, settle, "the node is connected", func() error {
-		r, err := c.all.ListNodes(harness.Deadline(c.t, askTime), &operatorv1.ListNodesRequest{})
+	wait.For(c.t, waitTimeout, "the node is connected", func() error {
+		r, err := c.all.ListNodes(harness.Deadline(c.t, rpcTimeout), &operatorv1.ListNodesRequest{})
 		if err != nil {
 			return err
 		}
@@ -176,40 +174,40 @@ func (c *composition) meetNode() {
 			return fmt.Errorf("nodes: %v", r.GetNodes())
 		}
 		n := r.GetNodes()[0]
-		port := c.variable("TRIVET_SAMPLE_PORT")
+		port := c.getenv("TRIVET_SAMPLE_PORT")
 		if n.GetStealBackend() != "sk_lookup" {
-			port = c.variable("TRIVET_PROXY_PORT")
+			port = c.getenv("TRIVET_PROXY_PORT")
 		}
-		c.visit = "127.0.0.1:" + port
+		c.sampleAddr = "127.0.0.1:" + port
 		c.t.Logf("the node uses %s %s", n.GetStealBackend(), n.GetStealReason())
 		return nil
 	})
 }
 
-// ready waits until every server says that it is ready.
-func (c *composition) ready(when string) {
+// awaitReady waits until every server reports ready.
+func (c *stack) awaitReady(when string) {
 	c.t.Helper()
-	wait.For(c.t, settle, "all servers are ready "+when, func() error {
+	wait.For(c.t, waitTimeout, "all servers are ready "+when, func() error {
 		for i, op := range c.ops {
-			st, err := op.Status(harness.Deadline(c.t, askTime), &operatorv1.StatusRequest{})
+			st, err := op.Status(harness.Deadline(c.t, rpcTimeout), &operatorv1.StatusRequest{})
 			if err != nil {
 				return err
 			}
 			if !st.GetReady() {
-				return fmt.Errorf("server-%d is not", i+1)
+				return fmt.Errorf("server-%d is not ready", i+1)
 			}
 		}
 		return nil
 	})
 }
 
-// agree waits until all servers show one state.
-func (c *composition) agree() {
+// awaitConsistent waits until all servers have the same state digest.
+func (c *stack) awaitConsistent() {
 	c.t.Helper()
-	wait.For(c.t, settle, "all servers hold one state", func() error {
+	wait.For(c.t, waitTimeout, "state digests match", func() error {
 		var first *operatorv1.DigestResponse
 		for i, op := range c.ops {
-			ctx := metadata.AppendToOutgoingContext(harness.Deadline(c.t, askTime), engine.MetaRevision, engine.FormatRevision(first.GetRevision()))
+			ctx := metadata.AppendToOutgoingContext(harness.Deadline(c.t, rpcTimeout), engine.MetaRevision, engine.FormatRevision(first.GetRevision()))
 			d, err := op.Digest(ctx, &operatorv1.DigestRequest{})
 			if err != nil {
 				return err
@@ -224,27 +222,27 @@ func (c *composition) agree() {
 	})
 }
 
-// leader is the service that leads, other than one.
-func (c *composition) leader(other string) string {
+// awaitLeader waits for a leader that is not other and returns its name.
+func (c *stack) awaitLeader(other string) string {
 	c.t.Helper()
 	var leader string
-	wait.For(c.t, settle, "a server other than "+other+" leads", func() error {
-		st, err := c.all.Status(harness.Deadline(c.t, askTime), &operatorv1.StatusRequest{})
+	wait.For(c.t, waitTimeout, "a server other than "+other+" leads", func() error {
+		st, err := c.all.Status(harness.Deadline(c.t, rpcTimeout), &operatorv1.StatusRequest{})
 		if err != nil {
 			return err
 		}
 		if leader = st.GetLeader(); leader == "" || leader == other {
-			return fmt.Errorf("it is %q", leader)
+			return fmt.Errorf("leader is %q", leader)
 		}
 		return nil
 	})
 	return leader
 }
 
-// sessions are the ids of all sessions.
-func (c *composition) sessions() []string {
+// listSessions returns the kind and ID of every session, sorted.
+func (c *stack) listSessions() []string {
 	c.t.Helper()
-	r, err := c.all.ListSessions(harness.Deadline(c.t, settle), &operatorv1.ListSessionsRequest{})
+	r, err := c.all.ListSessions(harness.Deadline(c.t, waitTimeout), &operatorv1.ListSessionsRequest{})
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -14,33 +14,34 @@ import (
 	"trivet/test/wait"
 )
 
-// interrupted is what a command exits with after Ctrl-C.
-const interrupted = 130
+// exitInterrupted is the exit code after SIGINT.
+const exitInterrupted = 130
 
-// answeredBy waits until a visitor of the sample is answered by somebody.
-func (c *composition) answeredBy(who, when string) {
+// awaitBackend waits until a request to the sample gets a response that starts with
+// backend.
+func (c *stack) awaitBackend(backend, when string) {
 	c.t.Helper()
-	visitor := &http.Client{Timeout: askTime, Transport: &http.Transport{
+	client := &http.Client{Timeout: rpcTimeout, Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext:       func(ctx context.Context, _, address string) (net.Conn, error) { return c.dial(ctx, address) },
 	}}
-	wait.For(c.t, settle, who+" answers the visitors "+when, func() error {
-		resp, err := visitor.Get("http://" + c.visit + "/")
+	wait.For(c.t, waitTimeout, backend+" serves requests "+when, func() error {
+		resp, err := client.Get("http://" + c.sampleAddr + "/")
 		if err != nil {
 			return err
 		}
 		defer resp.Body.Close()
 		body, err := io.ReadAll(resp.Body)
-		if err == nil && !strings.HasPrefix(string(body), who) {
-			err = fmt.Errorf("the answer is %q", body)
+		if err == nil && !strings.HasPrefix(string(body), backend) {
+			err = fmt.Errorf("response is %q", body)
 		}
 		return err
 	})
 }
 
-// intercept runs `trivet intercept create` in front of something that answers
-// with text, until the test ends.
-func (c *composition) intercept(text string) {
+// startIntercept intercepts the sample to a local server that responds with text,
+// until the test ends.
+func (c *stack) startIntercept(text string) {
 	c.t.Helper()
 	ln := c.listen()
 	local := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, text) }))
@@ -56,10 +57,10 @@ func (c *composition) intercept(text string) {
 		if err := p.Signal(syscall.SIGINT); err != nil {
 			c.t.Error(err)
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), settle)
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
-		if code, err := p.Wait(ctx); err != nil || code != interrupted {
-			c.t.Errorf("the intercept ended with %d, %v:\n%s", code, err, tail(p.Stderr()))
+		if code, err := p.Wait(ctx); err != nil || code != exitInterrupted {
+			c.t.Errorf("intercept exited with %d, %v:\n%s", code, err, tail(p.Stderr()))
 		}
 	})
 }
