@@ -1,47 +1,58 @@
-# trivet: `make demo` shows it, `make test` proves it.
 SHELL := /bin/bash
-GO ?= go
 export CGO_ENABLED := 0
+# Every target uses -trimpath so that all of them share the build cache.
+export GOFLAGS := $(GOFLAGS) -trimpath
 
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build gen check test test-unit test-system proof fuzz demo image bench deps clean
+.PHONY: build help demo image gen fmt check deps test test-unit test-system proof fuzz bench clean
 
-build: ## bin/trivet and bin/trivet-bench
-	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/trivet ./cmd/trivet
-	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/trivet-bench ./cmd/trivet-bench
+build: ## Build bin/trivet and bin/trivet-bench
+	go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet ./cmd/trivet-bench
 
-gen: ## generated code; must leave a clean tree
-	bash proto/gen.sh
-	bash node/traffic/steal/bpf/build.sh
-	for m in modules/*/module.yaml bench/flood/module.yaml; do $(GO) run ./cmd/trivet module build -f /dev/null "$${m%/*}" || exit; done
-	bash node/traffic/sourceip/bpf/build.sh
+help: ## List the targets
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-12s %s\n", $$1, $$2}' Makefile
 
-check: ## formatting, vet, staticcheck, dependency rules
-	bash .ci/check
-
-deps: ## Debian packages that generation and tests need (root only)
-	bash .ci/deps
-
-test: ## all tiers, at most 20 minutes on two cores
-	bash .ci/test
-
-proof: build ## the long proofs; results go to docs/proofs.md
-	bash .ci/proof
-
-fuzz: ## every fuzz target for FUZZTIME (5m)
-	bash .ci/fuzz
-
-image: build ## the image trivet:dev, for docker-compose
-	DOCKER_BUILDKIT=0 docker build -q -t $${TRIVET_IMAGE:-trivet:dev} -f deploy/Dockerfile .
-
-demo: build ## the guided main job
+demo: build ## Intercept a sample workload and inject failures
 	bin/trivet demo
 
-bench: build
+image: build ## Build the trivet:dev image for Docker Compose
+	DOCKER_BUILDKIT=0 docker build -q -t $${TRIVET_IMAGE:-trivet:dev} -f deploy/Dockerfile .
+
+gen: deps ## Regenerate protobuf code and eBPF objects
+	bash proto/gen.sh
+	for s in $$(find node -path '*/bpf/build.sh'); do bash "$$s" || exit; done
+	for m in modules/*/module.yaml bench/flood/module.yaml; do go run ./cmd/trivet module build -f /dev/null "$${m%/*}" || exit; done
+
+fmt: ## Format Go and protobuf sources
+	"$$(.ci/tool golangci-lint)" fmt
+	"$$(.ci/tool buf)" format --write --path proto/trivet
+
+check: ## Run linters, cross-builds and the generated-code check
+	bash .ci/check
+
+deps: ## Install the Debian packages for tests and code generation (needs root)
+	bash .ci/deps
+
+test: ## Run unit tests, system tests and short fuzzing (needs root)
+	bash .ci/test unit system fuzz
+
+test-unit: ## Run the quick tests (no root; installs nothing)
+	bash .ci/test unit
+
+test-system: ## Run the tests that use real servers, nodes and the kernel (needs root)
+	bash .ci/test system
+
+proof: build ## Run the long failure tests in docs/proofs.md (needs root)
+	bash .ci/proof
+
+fuzz: ## Run every fuzz target for FUZZTIME (default 5m)
+	bash .ci/fuzz
+
+bench: build ## Measure leader failover
 	bin/trivet-bench failover
 
-clean:
+clean: ## Remove build output and local cluster state
 	rm -rf bin .trivet

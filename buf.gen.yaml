@@ -1,0 +1,9 @@
+# Generates Go code next to each .proto file. go.mod pins the plugin versions.
+version: v2
+plugins:
+  - local: [go, tool, protoc-gen-go]
+    out: .
+    opt: module=trivet
+  - local: [go, tool, protoc-gen-go-grpc]
+    out: .
+    opt: module=trivet
