@@ -17,9 +17,9 @@ import (
 )
 
 // methods lists every rpc that the server has registered.
-func methods(s *grpc.Server) map[string]bool {
+func methods(services map[string]grpc.ServiceInfo) map[string]bool {
 	out := make(map[string]bool)
-	for name, info := range s.GetServiceInfo() {
+	for name, info := range services {
 		for _, m := range info.Methods {
 			out["/"+name+"/"+m.Name] = m.IsClientStream || m.IsServerStream
 		}
@@ -29,7 +29,7 @@ func methods(s *grpc.Server) map[string]bool {
 
 func TestEveryRegisteredRPCHasARule(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
-	registered := methods(c.Servers[0].Server.GRPC())
+	registered := methods(c.Servers[0].Server.Ports().Services())
 	if len(registered) < 43 {
 		t.Fatalf("only %d rpcs are registered", len(registered))
 	}
@@ -51,7 +51,7 @@ func TestEveryRegisteredRPCHasARule(t *testing.T) {
 func TestRolesOutsideTheTableAreRefused(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	ctx := testContext(t)
-	registered := methods(c.Servers[0].Server.GRPC())
+	registered := methods(c.Servers[0].Server.Ports().Services())
 	for _, role := range pki.Roles() {
 		name := "x"
 		if role == pki.RoleAgent {

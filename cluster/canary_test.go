@@ -116,7 +116,7 @@ func TestSecretsOfEnvironmentsStayWithTheOwner(t *testing.T) {
 	p.check(t)
 
 	for _, m := range f.Servers {
-		if err := m.Server.Snapshot(); err != nil {
+		if err := m.Server.Replica().Snapshot(); err != nil {
 			t.Errorf("snapshot of %s: %v", m.Name, err)
 		}
 	}

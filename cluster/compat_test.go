@@ -25,7 +25,7 @@ import (
 // plaintext connects to a server as published peers do.
 func (f *fleet) plaintext(server int) *grpc.ClientConn {
 	f.t.Helper()
-	conn, err := grpc.NewClient(f.Servers[server].Server.CompatAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(f.Servers[server].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	must(f.t, err)
 	f.t.Cleanup(func() { conn.Close() })
 	return conn
@@ -188,8 +188,8 @@ func TestCompatPeersAreConfined(t *testing.T) {
 
 func TestCompatIsOffUnlessAskedFor(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
-	if a := c.Servers[0].Server.CompatAddr(); a != nil {
-		t.Errorf("there is a listener at %s", a)
+	if ln := c.Servers[0].Server.Ports().Compat; ln != nil {
+		t.Errorf("there is a listener at %s", ln.Addr())
 	}
 	for name, bad := range map[string]cluster.Compat{
 		"no namespace": {Listen: ":8081", Clients: true},

@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"trivet/actors"
+	"trivet/cluster/authz"
 	"trivet/cluster/dns"
 	"trivet/cluster/limits"
+	"trivet/cluster/membership"
 	"trivet/internal/loglevel"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
@@ -23,13 +25,8 @@ const (
 	DefaultAdmin  = "127.0.0.1:7401"
 )
 
-// Peer is one of the first servers of a cluster.
-type Peer struct {
-	// Name as in its certificate.
-	Name string
-	// Address of its main port, host:port.
-	Address string
-}
+// A Peer is one of the initial servers of a cluster.
+type Peer = membership.Peer
 
 // Config of a Server.
 type Config struct {
@@ -170,4 +167,45 @@ func (c Config) Validate() error {
 		bad("peers does not list this server (%s)", c.Name)
 	}
 	return errors.Join(problems...)
+}
+
+// Compat is the listener for published peers, which have no certificates. It is
+// there only when it was asked for.
+type Compat struct {
+	// Listen is its address; empty: there is none.
+	Listen string `json:"listen,omitempty" doc:"address of a plaintext listener for published peers without certificates; empty: none"`
+	// Clients and Agents say who is served.
+	Clients bool `json:"clients,omitempty" doc:"serve published clients there"`
+	Agents  bool `json:"agents,omitempty" doc:"serve published agents there"`
+	// Modules has published agents that run modules served.
+	Modules bool `json:"modules,omitempty" doc:"serve published agents that run modules there"`
+	// Namespaces are those that such peers may see and use; "*": all.
+	Namespaces []string `json:"namespaces,omitempty" doc:"namespaces that those peers may see and use; '*' means all"`
+}
+
+// validate says what is wrong.
+func (c Compat) validate() []error {
+	if c.Listen == "" {
+		return nil
+	}
+	var problems []error
+	bad := func(format string, args ...any) { problems = append(problems, fmt.Errorf("compat: "+format, args...)) }
+	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
+		bad("listen %q is not host:port: %w", c.Listen, err)
+	}
+	if !c.Clients && !c.Agents && !c.Modules {
+		bad("neither clients nor agents are to be served")
+	}
+	if (c.Clients || c.Agents) && len(c.Namespaces) == 0 {
+		bad("no namespace is named; \"*\" means all")
+	}
+	return problems
+}
+
+// confinement is what those peers may do; nil: they are not served.
+func (c Compat) confinement() *authz.Confinement {
+	if c.Listen == "" {
+		return nil
+	}
+	return &authz.Confinement{Clients: c.Clients, Agents: c.Agents, Modules: c.Modules, Namespaces: c.Namespaces}
 }

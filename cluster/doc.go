@@ -1,14 +1,16 @@
-// Package cluster is one server of the manager: it opens the main port, runs
-// the replica, finds its peers, serves the gRPC services and keeps the
-// leader's actors running while it leads.
+// Package cluster assembles one server of the trivet manager. It constructs the
+// components, connects them and owns their lifetimes. The logic is in subpackages:
 //
-// What it promises: an acknowledged write survives the loss of any minority of
-// servers; an answer never shows less than its caller has seen; nothing is
-// served to a caller whose role the authorisation table does not name.
+//   - replica, logstore and engine replicate the state machine with Raft;
+//   - membership, peers and deathwatch track the other servers;
+//   - leader runs the leader's actors;
+//   - integrity repairs diverged state, and backup saves and restores snapshots;
+//   - listener, authz, limits and identity admit callers;
+//   - api implements the gRPC services;
+//   - presence, rendezvous, relay, egress and dns connect clients to workloads;
+//   - health, metrics and support report on the server.
 //
-// The parts live in packages of their own: replica (Raft), engine (writing and
-// reading), attach and exchange (streams and tunnels), peers and deathwatch
-// (the other servers), authz, and api (the handlers). This package only wires
-// them and owns their lifetimes: Start starts everything, Run waits, and on
-// the way out leadership is handed over first, then streams end, then Raft.
+// An acknowledged write survives the loss of any minority of servers. A read never
+// returns state older than its caller has seen. An RPC is denied unless the
+// authorization table allows the caller's role.
 package cluster

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"trivet/cluster/health"
+
 	"trivet/cluster"
 	"trivet/cluster/clustertest"
 	"trivet/internal/seal"
@@ -13,13 +15,13 @@ import (
 )
 
 // checkOf finds a check of a server.
-func checkOf(m *clustertest.Member, name string) cluster.Check {
+func checkOf(m *clustertest.Member, name string) health.Check {
 	for _, c := range m.Server.Checks() {
 		if c.Name == name {
 			return c
 		}
 	}
-	return cluster.Check{}
+	return health.Check{}
 }
 
 // TestServersWithOtherSealKeysFindOutWhenTheyMeet: the odd one is not ready, and
@@ -37,7 +39,7 @@ func TestServersWithOtherSealKeysFindOutWhenTheyMeet(t *testing.T) {
 	})
 	last := c.Followers()[0]
 	for _, m := range c.Servers {
-		wait.Until(t, m.Name+" is well", func() bool { return checkOf(m, "keys").Level == cluster.LevelOK })
+		wait.Until(t, m.Name+" is well", func() bool { return checkOf(m, "keys").Level == health.OK })
 	}
 	c.Stop(last)
 	if err := os.Remove(filepath.Join(last.DataDir, seal.FileName)); err != nil {
@@ -46,9 +48,9 @@ func TestServersWithOtherSealKeysFindOutWhenTheyMeet(t *testing.T) {
 	other = last.Name
 	c.Restart(last)
 	for _, m := range c.Servers {
-		want := cluster.LevelWarning
+		want := health.Warning
 		if m == last {
-			want = cluster.LevelCritical
+			want = health.Critical
 		}
 		wait.Until(t, m.Name+" says so", func() bool {
 			k := checkOf(m, "keys")

@@ -17,7 +17,7 @@ func TestStartRemovesWhatACrashLeft(t *testing.T) {
 	n := c.Servers[0]
 	c.Stop(n)
 	var left []string
-	for _, name := range []string{"incoming-1", "server-id.tmp", ".keyring.tmp-1"} {
+	for _, name := range []string{"incoming-1", "server-id.tmp", ".keyring.tmp-1", ".tmp-keyring1"} {
 		path := filepath.Join(n.DataDir, name)
 		if err := os.WriteFile(path, []byte("half"), 0o600); err != nil {
 			t.Fatal(err)

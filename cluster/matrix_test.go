@@ -42,7 +42,7 @@ const matrixCall = 300 * time.Millisecond
 // not with the table that the server goes by.
 func TestAuthorisationMatrix(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
-	registered := methods(c.Servers[0].Server.GRPC())
+	registered := methods(c.Servers[0].Server.Ports().Services())
 	allowed := make(map[string][]string)
 	for _, role := range pki.Roles() {
 		name := "matrix"

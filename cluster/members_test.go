@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"trivet/client"
-	"trivet/cluster"
 	"trivet/cluster/clustertest"
+	"trivet/cluster/health"
 	"trivet/cluster/replica"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -64,7 +64,7 @@ func operatorsOf(c *clustertest.Cluster, members []*clustertest.Member) []operat
 func voters(t *testing.T, m *clustertest.Member) map[string]bool {
 	t.Helper()
 	out := make(map[string]bool)
-	list, err := m.Server.Members()
+	list, _, err := m.Server.Replica().Members()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,14 +88,14 @@ func TestServerJoinsAndLeavesWhileWritesGoOn(t *testing.T) {
 	if now := c.Leader(); now != old {
 		t.Skipf("the busy machine made %s the leader", now.Name)
 	}
-	view := joined.Server.Operations()
+	view := joined.Server.Members()
 	peer, err := view.RemovePeer(ctx, old.Name, false)
 	if err != nil || peer.GetId() != old.Server.ID() {
 		t.Fatalf("remove the leader: %v, %v", peer, err)
 	}
 	wait.Until(t, "the removed server says so", func() bool {
 		for _, x := range old.Server.Checks() {
-			if x.Name == "membership" && x.Level == cluster.LevelCritical && strings.Contains(x.Message, "removed") {
+			if x.Name == "membership" && x.Level == health.Critical && strings.Contains(x.Message, "removed") {
 				return !old.Server.Ready()
 			}
 		}
@@ -124,7 +124,7 @@ func TestDeadServerIsReplacedWhileWritesGoOn(t *testing.T) {
 	c.Stop(dead)
 	c.Forget(dead)
 	stop := writing(ctx, t, operators(c))
-	view := c.Leader().Server.Operations()
+	view := c.Leader().Server.Members()
 	// A server of the same name, on an empty disk at another address.
 	fresh := c.Join(dead.Name)
 	if _, err := view.AddPeer(ctx, &operatorv1.AddPeerRequest{Address: fresh.Address}); errs.Reason(err) != "SERVER_EXISTS" {
@@ -150,7 +150,7 @@ func TestChangesThatWouldLoseTheMajorityAreRefused(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	followers := c.Followers()
-	view := c.Leader().Server.Operations()
+	view := c.Leader().Server.Members()
 	dead := followers[0].Server.ID()
 	c.Stop(followers[0])
 	if _, err := view.RemovePeer(ctx, followers[1].Name, false); errs.Reason(err) != "QUORUM_AT_RISK" {

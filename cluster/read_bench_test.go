@@ -12,11 +12,11 @@ import (
 // VerifyLeader, by the number of readers. docs/adr/0007 quotes it.
 func BenchmarkLinearizableRead(b *testing.B) {
 	c := clustertest.Start(b, 3, nil)
-	leader := c.Leader().Server
+	leader := c.Leader().Server.Replica()
 	for _, readers := range []int{1, 64, 1024} {
 		for name, read := range map[string]func() error{
 			"ConfirmTerm":  func() error { _, err := leader.ReadRevision(b.Context()); return err },
-			"VerifyLeader": func() error { leader.VerifyLeader(); return nil },
+			"VerifyLeader": func() error { leader.VoteTerm(); return nil },
 		} {
 			b.Run(fmt.Sprintf("%s/readers=%d", name, readers), func(b *testing.B) {
 				var wg sync.WaitGroup

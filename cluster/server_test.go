@@ -105,7 +105,7 @@ func TestConfigurationErrors(t *testing.T) {
 	source := c.Source(pki.RoleServer, "server-1")
 	good := cluster.Config{
 		Name: "server-1", DataDir: "d", Advertise: "h:1", Source: source, Limits: actors.DefaultLimits(),
-		Peers: []cluster.Peer{{"server-1", "h:1"}, {"server-2", "h:2"}, {"server-3", "h:3"}},
+		Peers: []cluster.Peer{{Name: "server-1", Address: "h:1"}, {Name: "server-2", Address: "h:2"}, {Name: "server-3", Address: "h:3"}},
 	}
 	if err := good.Validate(); err != nil {
 		t.Fatalf("a good configuration: %v", err)
@@ -120,7 +120,7 @@ func TestConfigurationErrors(t *testing.T) {
 		"peers and join are empty":  func(c *cluster.Config) { c.Peers = nil },
 		"1, 3 or 5 servers":         func(c *cluster.Config) { c.Peers = c.Peers[:2] },
 		"listed twice":              func(c *cluster.Config) { c.Peers = []cluster.Peer{c.Peers[0], c.Peers[0], c.Peers[1]} },
-		"does not list this server": func(c *cluster.Config) { c.Peers = []cluster.Peer{{"server-2", "h:2"}} },
+		"does not list this server": func(c *cluster.Config) { c.Peers = []cluster.Peer{{Name: "server-2", Address: "h:2"}} },
 		"advertise says h:9":        func(c *cluster.Config) { c.Advertise = "h:9" },
 	} {
 		conf := good

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"trivet/cluster/health"
+
 	"google.golang.org/grpc/metadata"
 
 	"trivet/cluster"
@@ -25,7 +27,7 @@ import (
 func saved(t *testing.T, m *clustertest.Member) []byte {
 	t.Helper()
 	var buf bytes.Buffer
-	if _, err := m.Server.Operations().SaveSnapshot(testContext(t), &buf); err != nil {
+	if _, err := m.Server.Backup().Save(testContext(t), &buf); err != nil {
 		t.Fatal(err)
 	}
 	return buf.Bytes()
@@ -62,7 +64,7 @@ func TestRestoredStateIsThatOfTheSnapshot(t *testing.T) {
 	put("k", "after")
 	put("only-later", "x")
 	revision := c.Leader().Server.Root().Revision()
-	got, err := follower.Server.Operations().RestoreSnapshot(ctx, "op", bytes.NewReader(archived))
+	got, err := follower.Server.Backup().Restore(ctx, "op", bytes.NewReader(archived))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,7 +133,7 @@ func TestSnapshotOnFreshServers(t *testing.T) {
 	f.intercept()
 	archived := saved(t, f.Leader())
 	d := clustertest.Start(t, 3, nil)
-	if _, err := d.Followers()[0].Server.Operations().RestoreSnapshot(ctx, "op", bytes.NewReader(archived)); err != nil {
+	if _, err := d.Followers()[0].Server.Backup().Restore(ctx, "op", bytes.NewReader(archived)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := operators(d)[0].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("v")}); err != nil {
@@ -144,9 +146,7 @@ func TestSnapshotOnFreshServers(t *testing.T) {
 			t.Errorf("%s has %d intercepts, %d sessions", m.Name, root.Len(fsm.TableIntercepts), root.Len(fsm.TableSessions))
 		}
 	}
-	if cluster.KnowsRemoveServer() {
-		wait.Until(t, "the rows of the old servers go", func() bool { return d.Servers[0].Server.Root().Len(fsm.TableServers) == 3 })
-	}
+	wait.Until(t, "the rows of the old servers go", func() bool { return d.Servers[0].Server.Root().Len(fsm.TableServers) == 3 })
 }
 
 func TestDamagedSnapshotChangesNothing(t *testing.T) {
@@ -161,7 +161,7 @@ func TestDamagedSnapshotChangesNothing(t *testing.T) {
 	for i := 0; i < len(archived); i += 97 {
 		bad := bytes.Clone(archived)
 		bad[i] ^= 0x10
-		if _, err := c.Servers[0].Server.Operations().RestoreSnapshot(ctx, "op", bytes.NewReader(bad)); errs.Reason(err) != "SNAPSHOT_DAMAGED" {
+		if _, err := c.Servers[0].Server.Backup().Restore(ctx, "op", bytes.NewReader(bad)); errs.Reason(err) != "SNAPSHOT_DAMAGED" {
 			t.Fatalf("byte %d of %d: %v", i, len(archived), err)
 		}
 	}
@@ -240,7 +240,7 @@ func TestServerWithAWrongClockDoesNotLead(t *testing.T) {
 		for {
 			for _, m := range c.Servers {
 				if m != old {
-					old.Server.SetClock(m.Server.ID(), time.Minute)
+					old.Server.SetClockOffset(m.Server.ID(), time.Minute)
 				}
 			}
 			select {
@@ -255,6 +255,6 @@ func TestServerWithAWrongClockDoesNotLead(t *testing.T) {
 	// The servers greet each other meanwhile, and measure their real clocks for a
 	// moment.
 	wait.Until(t, "it says so and may not lead", func() bool {
-		return checkOf(old, "clock").Level == cluster.LevelWarning && strings.Contains(checkOf(old, "clock").Message, "majority") && !old.Server.MayLead()
+		return checkOf(old, "clock").Level == health.Warning && strings.Contains(checkOf(old, "clock").Message, "majority") && !old.Server.MayLead()
 	})
 }

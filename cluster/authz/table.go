@@ -163,6 +163,9 @@ var table = map[string][]pki.Role{
 	"/grpc.health.v1.Health/Check": anyone,
 	"/grpc.health.v1.Health/Watch": anyone,
 	"/grpc.health.v1.Health/List":  anyone,
+
+	"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      anyone,
+	"/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": anyone,
 }
 
 // Roles lists who may call an rpc (its full method name); ok is false when the

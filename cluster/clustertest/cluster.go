@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"trivet/cluster/health"
+
 	"google.golang.org/grpc"
 
 	"trivet/cluster"
@@ -231,7 +233,7 @@ func (c *Cluster) explain() {
 			continue
 		}
 		for _, x := range m.Server.Checks() {
-			if x.Level == cluster.LevelCritical {
+			if x.Level == health.Critical {
 				c.T.Logf("%s: %s: %s", m.Name, x.Name, x.Message)
 			}
 		}

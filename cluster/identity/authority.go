@@ -19,6 +19,7 @@ import (
 	"trivet/cluster/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 	"trivet/internal/pki"
 	"trivet/internal/provision"
 	"trivet/internal/seal"
@@ -94,6 +95,19 @@ type Authority struct {
 func New(cfg Config) (*Authority, error) {
 	if cfg.TTL == nil {
 		cfg.TTL = pki.DefaultTTL
+	}
+	if w := cfg.Source.Bundle().Warning(); w != "" {
+		cfg.Logger.Warn("private key has insecure permissions", "warning", w)
+	}
+	if err := cfg.Sealer.Ring().Save(cfg.DataDir); err != nil {
+		return nil, fmt.Errorf("save keyring: %w", err)
+	}
+	if dir := cfg.Source.Dir(); dir != "" && len(cfg.Issuing) == 0 {
+		data, err := os.ReadFile(filepath.Join(dir, provision.IssuingFile))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("read issuing CA: %w", err)
+		}
+		cfg.Issuing = data
 	}
 	a := &Authority{cfg: cfg, now: time.Now, limiter: rate.NewLimiter(enrolRate, enrolBurst), fallback: cfg.Issuing}
 	switch data, err := os.ReadFile(filepath.Join(cfg.DataDir, provision.IssuingFile)); {
@@ -202,7 +216,7 @@ func (a *Authority) keep(root *fsm.Root) error {
 	}
 	data := provision.SealedCA{ID: row.GetId(), Certificate: row.GetPublic(), SealedKey: row.GetSealed()}.Encode()
 	path := filepath.Join(a.cfg.DataDir, provision.IssuingFile)
-	if err := keepFile(path, data, func() error { return writeFile(path, data) }); err != nil {
+	if err := keepFile(path, data, func() error { return fsutil.WriteFile(path, data, 0o600) }); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -217,21 +231,4 @@ func keepFile(path string, data []byte, write func() error) error {
 		return nil
 	}
 	return write()
-}
-
-// writeFile writes a file (0600) as a whole or not at all.
-func writeFile(path string, data []byte) error {
-	tmp := path + ".tmp"
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	_, err = f.Write(data)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	if err := os.Rename(tmp, path); err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	return nil
 }

@@ -254,7 +254,7 @@ func TestWithoutACertificateNothingElseIsReached(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cc.Close()
-	for service, info := range r.Servers[0].Server.GRPC().GetServiceInfo() {
+	for service, info := range r.Servers[0].Server.Ports().Services() {
 		for _, m := range info.Methods {
 			err := cc.Invoke(r.ctx, "/"+service+"/"+m.Name, &emptypb.Empty{}, &emptypb.Empty{})
 			want := codes.Unimplemented // it is not even registered there

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"trivet/cluster/health"
+
 	"trivet/cluster"
 	"trivet/cluster/clustertest"
 	"trivet/internal/errs"
@@ -67,7 +69,7 @@ func TestAnotherKeyringIsNoticed(t *testing.T) {
 		}
 	})
 	m := r.Servers[0]
-	if level := keysCheck(m); level != cluster.LevelOK {
+	if level := keysCheck(m); level != health.OK {
 		t.Errorf("at first: %s", level)
 	}
 	r.Stop(m)
@@ -76,7 +78,7 @@ func TestAnotherKeyringIsNoticed(t *testing.T) {
 	}
 	r.Restart(m)
 	r.Leader()
-	wait.Until(t, "a warning", func() bool { return keysCheck(m) == cluster.LevelWarning })
+	wait.Until(t, "a warning", func() bool { return keysCheck(m) == health.Warning })
 	for _, c := range m.Server.Checks() {
 		if c.Name == "keys" && c.Hint == "" {
 			t.Errorf("no hint: %+v", c)

@@ -1,12 +1,14 @@
-// Package membership changes who belongs to the cluster's Raft configuration:
-// it takes servers in, first without a vote until they have caught up, takes
-// them out, and replaces a dead one by a new one while writes go on.
+// Package membership tracks and changes the set of servers in the cluster.
 //
-// It runs on the leader, one change at a time, and keeps two promises: a change
-// that would leave the cluster without a reachable majority is refused, and one
-// that was interrupted anywhere, by the death of any process, leaves a
-// configuration that works; asked again, it goes on from there.
+//   - [Directory] holds the names, addresses and measurements of the servers.
+//   - [Discovery] bootstraps or joins a cluster and detects removal from it.
+//   - [Registrar] maintains the server rows in the replicated state.
+//   - [Manager] changes the Raft configuration on the leader.
+//   - [Admin] accepts operator requests on any server and routes them to the leader.
 //
-// It decides about servers, not about people: who may ask is checked by the
-// callers. All methods may be called from any goroutine.
+// Configuration changes run one at a time. A change that would leave no reachable
+// majority is rejected. An interrupted change leaves a working configuration and
+// resumes when it is retried.
+//
+// Callers are responsible for authorization. All types are safe for concurrent use.
 package membership

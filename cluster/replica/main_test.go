@@ -29,4 +29,3 @@ func put(key string, value []byte) *commandv1.Command {
 		Op:      &commandv1.Command_PutConfig{PutConfig: &commandv1.PutConfig{Key: key, Value: value}},
 	}
 }
-

@@ -238,7 +238,14 @@ func (r *Replica) Fresh() bool { return r.fresh }
 
 // Bootstrap writes the first configuration. All first servers write the same
 // list, sorted by id; writing it where state exists is not an error.
-func (r *Replica) Bootstrap(servers []raft.Server) error {
+func (r *Replica) Bootstrap(members []Member) error {
+	servers := make([]raft.Server, len(members))
+	for i, m := range members {
+		servers[i] = raft.Server{Suffrage: raft.Nonvoter, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)}
+		if m.Voter {
+			servers[i].Suffrage = raft.Voter
+		}
+	}
 	err := r.raft.BootstrapCluster(raft.Configuration{Servers: servers}).Error()
 	if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 		return fmt.Errorf("bootstrap: %w", err)

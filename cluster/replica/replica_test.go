@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/test/wait"
@@ -455,7 +453,7 @@ func TestBootstrapTwiceIsNoError(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Bootstrap([]raft.Server{{Suffrage: raft.Voter, ID: "other", Address: "127.0.0.1:1"}}); err != nil {
+	if err := m.Bootstrap([]Member{{Voter: true, ID: "other", Address: "127.0.0.1:1"}}); err != nil {
 		t.Errorf("bootstrap where state exists: %v", err)
 	}
 	after, err := m.Servers()

@@ -134,9 +134,9 @@ func single(t testing.TB, tune func(*Config)) *member {
 
 func bootstrap(t testing.TB, members ...*member) {
 	t.Helper()
-	var servers []raft.Server
+	var servers []Member
 	for _, m := range members {
-		servers = append(servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(m.ID()), Address: raft.ServerAddress(m.cfg.Advertise)})
+		servers = append(servers, Member{Voter: true, ID: m.ID(), Address: m.cfg.Advertise})
 	}
 	for _, m := range members {
 		if err := m.Bootstrap(servers); err != nil {

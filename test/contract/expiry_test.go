@@ -54,7 +54,7 @@ func TestExpiry(t *testing.T) {
 				c.Limits.OlderAgentPeriod, c.Limits.AgentPeriod, c.Limits.ClientPeriod = period("older"), period("newer"), period("client")
 				c.Limits.EndedAgentPeriod = long
 			})
-			cc, err := grpc.NewClient(c.Servers[0].Server.CompatAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+			cc, err := grpc.NewClient(c.Servers[0].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 			if err != nil {
 				t.Fatal(err)
 			}

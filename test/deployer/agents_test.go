@@ -82,7 +82,7 @@ func TestNodesAreNotTakenOver(t *testing.T) {
 	kill, _ := r.run(&peersim.ModuleAgent{Node: "n"}, r.plain(0))
 	r.await(name, map[string]string{"compat:n": "SUCCEEDED"})
 	elsewhere := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
-	conn, err := grpc.NewClient("passthrough:///"+r.Servers[0].Server.CompatAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+	conn, err := grpc.NewClient("passthrough:///"+r.Servers[0].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) { return elsewhere.DialContext(ctx, "tcp", to) }))
 	must(t, err)
 	t.Cleanup(func() { conn.Close() })

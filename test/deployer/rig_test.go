@@ -59,7 +59,7 @@ func must(t testing.TB, err error) {
 // plain connects to a server as published agents do.
 func (r *rig) plain(server int) *grpc.ClientConn {
 	r.t.Helper()
-	conn, err := grpc.NewClient(r.Servers[server].Server.CompatAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(r.Servers[server].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	must(r.t, err)
 	r.t.Cleanup(func() { conn.Close() })
 	return conn

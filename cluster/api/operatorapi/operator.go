@@ -8,6 +8,7 @@ package operatorapi
 import (
 	"context"
 	"io"
+	"log/slog"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -15,7 +16,11 @@ import (
 	"trivet/cluster/archive"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
+	"trivet/cluster/health"
+	"trivet/cluster/logstore"
 	"trivet/cluster/presence"
+	"trivet/cluster/replica"
+	"trivet/cluster/support"
 	"trivet/fsm"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
@@ -33,39 +38,36 @@ type Core interface {
 	WatchFrom(root *fsm.Root) *fsm.Cursor
 }
 
-// Cluster is what the handlers need to know of the servers.
-type Cluster interface {
-	// Servers lists the voters as this server sees them.
-	Servers(ctx context.Context) ([]*operatorv1.Server, error)
-	// Self names this server.
-	Self() string
-	// Version is the build's version.
-	Version() string
-	// Ready says whether this server is in contact with a leader.
-	Ready() bool
+// Raft reports the status of the local replica.
+type Raft interface {
+	ID() string
 	Term() uint64
-	// LeaderName is empty when no leader is known.
-	LeaderName() string
-	// NameOf turns a server id into its name.
-	NameOf(id string) string
-	// Transfer hands leadership to a server by name or id (empty: any) and
-	// returns the names of the old and the new leader.
-	Transfer(ctx context.Context, to string) (from, leader string, err error)
-	// AddPeer takes a server into the configuration, RemovePeer takes one out, by
-	// name or id. Any server may be asked.
+	Info() replica.Info
+	Leader() (id, address string)
+	LastContact() time.Time
+	LogStore() string
+	DiskStats() logstore.Stats
+}
+
+// Members lists and changes the cluster's servers. See membership.Admin.
+type Members interface {
+	Name(id string) string
+	Servers(ctx context.Context) ([]*operatorv1.Server, error)
 	AddPeer(ctx context.Context, req *operatorv1.AddPeerRequest) (*operatorv1.Peer, error)
-	RemovePeer(ctx context.Context, who string, force bool) (*operatorv1.Peer, error)
-	// RaftInfo is what this server knows of its own Raft.
-	RaftInfo() *operatorv1.RaftInfoResponse
-	// SaveSnapshot writes an archive of the state as a linearizable read sees it.
-	SaveSnapshot(ctx context.Context, w io.Writer) (archive.Meta, error)
-	// RestoreSnapshot replaces the state by that of an archive, which is checked
-	// as a whole first. identity is who asked for it.
-	RestoreSnapshot(ctx context.Context, identity string, in io.Reader) (*operatorv1.RestoreSnapshotResponse, error)
-	// Health is what this server knows about its own health.
-	Health() []*operatorv1.HealthCheck
-	// Collect emits the files of this server's part of a support bundle.
-	Collect(ctx context.Context, emit func(name string, data []byte) error) error
+	RemovePeer(ctx context.Context, nameOrID string, force bool) (*operatorv1.Peer, error)
+	TransferLeadership(ctx context.Context, nameOrID string) (from, to string, err error)
+}
+
+// Snapshots saves and restores the cluster state. See backup.Service.
+type Snapshots interface {
+	Save(ctx context.Context, w io.Writer) (archive.Meta, error)
+	Restore(ctx context.Context, caller string, r io.Reader) (*operatorv1.RestoreSnapshotResponse, error)
+}
+
+// Health reports the health of the local server. See health.Checker.
+type Health interface {
+	Checks() []health.Check
+	Ready() error
 }
 
 // Creator makes intercepts; the manager service does.
@@ -75,14 +77,23 @@ type Creator interface {
 
 // Config of a Service.
 type Config struct {
-	Core    Core
-	Cluster Cluster
-	Creator Creator
-	View    *presence.View
+	// Name and Version identify this server.
+	Name, Version string
+
+	Core      Core
+	Raft      Raft
+	Members   Members
+	Snapshots Snapshots
+	Health    Health
+	Creator   Creator
+	View      *presence.View
 	// Authority gives out certificates.
 	Authority Authority
 	// Stopping is closed when the server shuts down; watches end then.
 	Stopping <-chan struct{}
+	// SupportFiles are sent by Collect, along with the status and profiles.
+	SupportFiles []support.File
+	Logger       *slog.Logger
 }
 
 // Service is the operator service.
@@ -115,14 +126,15 @@ func all(id pki.ID) bool { return id.Role == pki.RoleOperator || id.Role == pki.
 // Status never needs a leader: it is what one looks at when there is none.
 func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*operatorv1.StatusResponse, error) {
 	root := s.cfg.Core.Root()
-	servers, err := s.cfg.Cluster.Servers(ctx)
+	servers, err := s.cfg.Members.Servers(ctx)
 	if err != nil {
 		return nil, err
 	}
+	leader, _ := s.cfg.Raft.Leader()
 	out := &operatorv1.StatusResponse{
-		ClusterId: root.Meta().GetClusterId(), Server: s.cfg.Cluster.Self(), Version: s.cfg.Cluster.Version(),
-		Leader: s.cfg.Cluster.LeaderName(), Term: s.cfg.Cluster.Term(), Revision: root.Revision(), Servers: servers,
-		Ready: s.cfg.Cluster.Ready(),
+		ClusterId: root.Meta().GetClusterId(), Server: s.cfg.Name, Version: s.cfg.Version,
+		Leader: s.cfg.Members.Name(leader), Term: s.cfg.Raft.Term(), Revision: root.Revision(), Servers: servers,
+		Ready: s.cfg.Health.Ready() == nil,
 	}
 	for row := range root.Sessions {
 		if row.GetKind() == commandv1.SessionKind_SESSION_KIND_AGENT {

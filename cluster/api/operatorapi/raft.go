@@ -2,6 +2,7 @@ package operatorapi
 
 import (
 	"context"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -28,16 +29,16 @@ func (s *Service) Digest(ctx context.Context, _ *operatorv1.DigestRequest) (*ope
 		return nil, err
 	}
 	sum := root.Digest()
-	return &operatorv1.DigestResponse{Server: s.cfg.Cluster.Self(), Revision: root.Revision(), Schema: fsm.SchemaVersion, Digest: sum[:]}, nil
+	return &operatorv1.DigestResponse{Server: s.cfg.Name, Revision: root.Revision(), Schema: fsm.SchemaVersion, Digest: sum[:]}, nil
 }
 
 // ListPeers lists the Raft configuration.
 func (s *Service) ListPeers(ctx context.Context, _ *operatorv1.ListPeersRequest) (*operatorv1.ListPeersResponse, error) {
-	servers, err := s.cfg.Cluster.Servers(ctx)
+	servers, err := s.cfg.Members.Servers(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := &operatorv1.ListPeersResponse{Term: s.cfg.Cluster.Term()}
+	out := &operatorv1.ListPeersResponse{Term: s.cfg.Raft.Term()}
 	for _, x := range servers {
 		out.Peers = append(out.Peers, &operatorv1.Peer{Id: x.GetId(), Name: x.GetName(), Address: x.GetAddress(), Leader: x.GetLeader(), Voter: x.GetVoter()})
 	}
@@ -46,7 +47,7 @@ func (s *Service) ListPeers(ctx context.Context, _ *operatorv1.ListPeersRequest)
 
 // TransferLeadership hands leadership over.
 func (s *Service) TransferLeadership(ctx context.Context, req *operatorv1.TransferLeadershipRequest) (*operatorv1.TransferLeadershipResponse, error) {
-	from, leader, err := s.cfg.Cluster.Transfer(ctx, req.GetTo())
+	from, leader, err := s.cfg.Members.TransferLeadership(ctx, req.GetTo())
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +56,7 @@ func (s *Service) TransferLeadership(ctx context.Context, req *operatorv1.Transf
 
 // AddPeer takes a server into the configuration.
 func (s *Service) AddPeer(ctx context.Context, req *operatorv1.AddPeerRequest) (*operatorv1.AddPeerResponse, error) {
-	p, err := s.cfg.Cluster.AddPeer(ctx, req)
+	p, err := s.cfg.Members.AddPeer(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +69,7 @@ func (s *Service) RemovePeer(ctx context.Context, req *operatorv1.RemovePeerRequ
 	if req.GetId() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "id must not be empty")
 	}
-	p, err := s.cfg.Cluster.RemovePeer(ctx, req.GetId(), req.GetForce())
+	p, err := s.cfg.Members.RemovePeer(ctx, req.GetId(), req.GetForce())
 	if err != nil {
 		return nil, err
 	}
@@ -78,15 +79,32 @@ func (s *Service) RemovePeer(ctx context.Context, req *operatorv1.RemovePeerRequ
 
 // RaftInfo is what this server knows of its own Raft.
 func (s *Service) RaftInfo(context.Context, *operatorv1.RaftInfoRequest) (*operatorv1.RaftInfoResponse, error) {
-	return s.cfg.Cluster.RaftInfo(), nil
+	raft, root := s.cfg.Raft, s.cfg.Core.Root()
+	info := raft.Info()
+	leader, _ := raft.Leader()
+	out := &operatorv1.RaftInfoResponse{
+		Id: raft.ID(), Name: s.cfg.Name, State: info.State, Term: info.Term, LeaderId: leader, LeaderName: s.cfg.Members.Name(leader),
+		FirstIndex: info.FirstIndex, LastIndex: info.LastIndex, CommitIndex: info.CommitIndex, AppliedIndex: info.AppliedIndex,
+		Revision: root.Revision(), SnapshotIndex: info.Snapshot.Index, SnapshotTerm: info.Snapshot.Term,
+		LogStore: raft.LogStore(), LogBytes: uint64(max(0, raft.DiskStats().LogBytes)),
+		CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
+		RestoreEpoch: root.Meta().GetRestoreEpoch(), ClusterId: root.Meta().GetClusterId(),
+	}
+	if last := raft.LastContact(); info.State != "leader" && !last.IsZero() {
+		out.LastContact = int64(time.Since(last))
+	}
+	return out, nil
 }
 
 // record puts something that a person did, and that no command tells of, on
 // record. It is done already, so that an error of the record changes nothing.
 func (s *Service) record(ctx context.Context, action, subject, detail string) {
-	_, _ = s.cfg.Core.Propose(ctx, authz.Caller(ctx).String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{
+	_, err := s.cfg.Core.Propose(ctx, authz.Caller(ctx).String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{
 		RecordAudit: &commandv1.RecordAudit{
 			Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: action, Subject: subject, Detail: detail,
 		},
 	}})
+	if err != nil {
+		s.cfg.Logger.Error("failed to write audit record", "action", action, "subject", subject, "err", err)
+	}
 }

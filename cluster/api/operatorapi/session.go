@@ -19,7 +19,7 @@ func (s *Service) ListSessions(ctx context.Context, req *operatorv1.ListSessions
 		func(row *commandv1.SessionRow) (*operatorv1.Session, bool) {
 			x := session(row)
 			for _, id := range s.cfg.View.Servers(row.GetId()) {
-				x.Attached = append(x.Attached, s.cfg.Cluster.NameOf(id))
+				x.Attached = append(x.Attached, s.cfg.Members.Name(id))
 			}
 			slices.Sort(x.Attached)
 			return x, true

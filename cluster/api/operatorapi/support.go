@@ -10,8 +10,10 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"trivet/cluster/support"
 	"trivet/internal/chunks"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -25,7 +27,11 @@ const (
 
 // Health is this server's view of itself. It never needs a leader.
 func (s *Service) Health(context.Context, *operatorv1.HealthRequest) (*operatorv1.HealthResponse, error) {
-	return &operatorv1.HealthResponse{Server: s.cfg.Cluster.Self(), Checks: s.cfg.Cluster.Health(), Time: timestamppb.Now()}, nil
+	out := &operatorv1.HealthResponse{Server: s.cfg.Name, Time: timestamppb.Now()}
+	for _, c := range s.cfg.Health.Checks() {
+		out.Checks = append(out.Checks, &operatorv1.HealthCheck{Name: c.Name, Level: c.Level, Message: c.Message, Hint: c.Hint})
+	}
+	return out, nil
 }
 
 // Collect sends this server's part of a support bundle.
@@ -40,8 +46,17 @@ func (s *Service) Collect(req *operatorv1.CollectRequest, stream grpc.ServerStre
 		}
 		return nil
 	}
-	if err := s.cfg.Cluster.Collect(stream.Context(), emit); err != nil {
-		return err
+	servers := support.File{Name: "servers.json", Generate: func() ([]byte, error) {
+		status, err := s.Status(stream.Context(), nil)
+		if err != nil {
+			return nil, err
+		}
+		return protojson.MarshalOptions{Multiline: true}.Marshal(status)
+	}}
+	for _, f := range append([]support.File{servers}, s.cfg.SupportFiles...) {
+		if err := emit(f.Name, f.Contents()); err != nil {
+			return err
+		}
 	}
 	for _, kind := range []string{"heap", "goroutine", "mutex", "block"} {
 		data, err := profile(stream.Context(), kind, 0)

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/deathwatch"
 	"trivet/fsm"
 	"trivet/internal/chunks"
 	"trivet/internal/errs"
@@ -20,25 +21,20 @@ type Voting interface {
 	ID() string
 	// NewestTerm is the newest term that this server has seen or voted in.
 	NewestTerm() uint64
-	// Evidence takes a voter's evidence of the leader's end and answers with the
-	// own.
-	Evidence(ctx context.Context, e *peerv1.EvidenceRequest) *peerv1.EvidenceResponse
 }
 
 // Members changes the configuration, if this server leads.
 type Members interface {
 	Join(ctx context.Context, s *peerv1.ServerInfo, replaces string) ([]*peerv1.ServerInfo, error)
 	Remove(ctx context.Context, id string, force bool) error
+	Transfer(id string) error
 }
 
 // States compares, passes on and replaces the state.
 type States interface {
 	Digests(from uint64) *peerv1.DigestsResponse
 	// State is a snapshot at or above a revision.
-	State(ctx context.Context, min uint64) (*fsm.Snapshot, error)
-	// Restore puts the state of an archive in the place of the cluster's, if this
-	// server leads.
-	Restore(ctx context.Context, identity string, archive io.Reader) (*peerv1.RestoreResponse, error)
+	State(ctx context.Context, minRevision uint64) (*fsm.Snapshot, error)
 }
 
 // ConfirmTerm answers at once and without Raft's loop, so that a busy disk
@@ -49,7 +45,12 @@ func (s *Service) ConfirmTerm(context.Context, *peerv1.ConfirmTermRequest) (*pee
 
 // Evidence exchanges what two voters saw of the leader's end.
 func (s *Service) Evidence(ctx context.Context, e *peerv1.EvidenceRequest) (*peerv1.EvidenceResponse, error) {
-	return s.cfg.Voting.Evidence(ctx, e), nil
+	local := s.cfg.DeathWatch.Hear(ctx, deathwatch.Evidence{
+		From: e.GetId(), Leader: e.GetLeader(), Term: e.GetTerm(), Seen: true, LastTerm: e.GetLastTerm(), LastIndex: e.GetLastIndex(),
+	})
+	return &peerv1.EvidenceResponse{
+		Id: local.From, Seen: local.Seen, LastTerm: local.LastTerm, LastIndex: local.LastIndex, Term: local.Newest,
+	}, nil
 }
 
 // Join takes a server into the configuration if this server leads.
@@ -97,7 +98,7 @@ func (s *Service) Restore(stream grpc.ClientStreamingServer[peerv1.RestoreChunk,
 		c, err := stream.Recv()
 		return c.GetData(), err
 	})
-	resp, err := s.cfg.States.Restore(stream.Context(), first.GetIdentity(), io.MultiReader(bytes.NewReader(first.GetData()), rest))
+	resp, err := s.cfg.Restore(stream.Context(), first.GetIdentity(), io.MultiReader(bytes.NewReader(first.GetData()), rest))
 	if err != nil {
 		return err
 	}

@@ -4,11 +4,13 @@ package peerapi
 
 import (
 	"context"
+	"io"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/authz"
+	"trivet/cluster/deathwatch"
 	"trivet/cluster/engine"
 	"trivet/cluster/presence"
 	"trivet/cluster/rendezvous"
@@ -28,19 +30,19 @@ const (
 
 // Config of a Service.
 type Config struct {
-	Engine   *engine.Engine
-	Registry *presence.Registry
-	Exchange *rendezvous.Exchange
-	// Info describes this server as it is now.
+	Engine     *engine.Engine
+	Registry   *presence.Registry
+	Exchange   *rendezvous.Exchange
+	DeathWatch *deathwatch.Watch
+	// Info describes this server.
 	Info func() *peerv1.ServerInfo
-	// Hello takes what another server says of itself and answers.
-	Hello   func(*peerv1.ServerInfo) *peerv1.HelloResponse
+	// Hello records the calling server and builds the response.
+	Hello   func(caller *peerv1.ServerInfo) *peerv1.HelloResponse
 	Voting  Voting
 	Members Members
 	States  States
-	// Transfer hands leadership to a server by id (empty: any) if this server
-	// leads.
-	Transfer func(to string) error
+	// Restore installs a snapshot archive on the leader.
+	Restore func(ctx context.Context, caller string, archive io.Reader) (*peerv1.RestoreResponse, error)
 	// AskAgent asks an agent whose stream of questions this server holds.
 	AskAgent func(ctx context.Context, agent string, question *manager.DNSRequest) (*manager.DNSResponse, error)
 	// Stopping is closed when the server begins to shut down.
@@ -162,7 +164,7 @@ func (s *Service) Dial(_ context.Context, offer *peerv1.DialOffer) (*peerv1.Dial
 
 // Transfer hands leadership over if this server leads.
 func (s *Service) Transfer(_ context.Context, req *peerv1.TransferRequest) (*peerv1.TransferResponse, error) {
-	if err := s.cfg.Transfer(req.GetTo()); err != nil {
+	if err := s.cfg.Members.Transfer(req.GetTo()); err != nil {
 		return nil, err
 	}
 	return new(peerv1.TransferResponse), nil

@@ -1,0 +1,195 @@
+// Package backup saves and restores snapshots of a running cluster. Package
+// archive defines the file format.
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/cluster/archive"
+	"trivet/cluster/engine"
+	"trivet/cluster/replica"
+	"trivet/fsm"
+	"trivet/internal/chunks"
+	"trivet/internal/errs"
+	"trivet/internal/pki"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	peerv1 "trivet/proto/trivet/peer/v1"
+	"trivet/proto/trivet/peer/v1/peersvc"
+)
+
+// TempPattern matches the temporary files that a restore creates in the data
+// directory. A crash can leave them behind.
+const TempPattern = "incoming-*"
+
+// Raft is the part of the replica that installs a restored state.
+type Raft interface {
+	LeaderTerm() uint64
+	RestoreState(ctx context.Context, position replica.Position, size int64, state io.Reader) error
+}
+
+// Reader reads the replicated state at a consistency level.
+type Reader interface {
+	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
+}
+
+// Router runs an operation on the current leader.
+type Router interface {
+	OnLeader(ctx context.Context, local func() error, remote func(peersvc.PeerClient) error) error
+}
+
+// Service saves and restores snapshots. All fields are required.
+type Service struct {
+	Server  pki.ID
+	Version string
+	DataDir string
+
+	Machine *fsm.Machine
+	Raft    Raft
+	Reader  Reader
+	Router  Router
+	// OnRestore is called on the leader after its state has been replaced.
+	OnRestore func()
+	Logger    *slog.Logger
+}
+
+// Save writes an archive that contains every write acknowledged before the call.
+func (s *Service) Save(ctx context.Context, w io.Writer) (archive.Meta, error) {
+	if _, err := s.Reader.Read(ctx, engine.Linearizable, 0); err != nil {
+		return archive.Meta{}, err
+	}
+	return archive.Write(w, s.Machine.Snapshot(), archive.Origin{Server: s.Server.Name, Version: s.Version, At: time.Now()})
+}
+
+// Restore replaces the cluster state with the archive in r on behalf of caller.
+// It works on any server and verifies the whole archive before changing anything.
+func (s *Service) Restore(ctx context.Context, caller string, r io.Reader) (*operatorv1.RestoreSnapshotResponse, error) {
+	f, err := os.CreateTemp(s.DataDir, TempPattern)
+	if err != nil {
+		return nil, fmt.Errorf("receive snapshot: %w", err)
+	}
+	defer discard(f)
+	size, err := io.Copy(f, r)
+	if err != nil {
+		return nil, fmt.Errorf("receive snapshot: %w", err)
+	}
+	a, err := openArchive(io.NewSectionReader(f, 0, size))
+	if err != nil {
+		return nil, err
+	}
+	var result *peerv1.RestoreResponse
+	err = s.Router.OnLeader(ctx, func() (err error) {
+		result, err = s.install(ctx, caller, a)
+		return err
+	}, func(c peersvc.PeerClient) (err error) {
+		result, err = forward(ctx, c, caller, io.NewSectionReader(f, 0, size))
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	root := a.Snapshot.Root()
+	return &operatorv1.RestoreSnapshotResponse{
+		Revision: result.GetRevision(), RestoreEpoch: result.GetRestoreEpoch(),
+		Sessions: uint64(root.Len(fsm.TableSessions)), Intercepts: uint64(root.Len(fsm.TableIntercepts)),
+	}, nil
+}
+
+// RestoreForwarded handles an archive sent by another server's Restore. It fails
+// on a follower.
+func (s *Service) RestoreForwarded(ctx context.Context, caller string, r io.Reader) (*peerv1.RestoreResponse, error) {
+	if s.Raft.LeaderTerm() == 0 {
+		return nil, restoreError(replica.ErrNotLeader)
+	}
+	a, err := openArchive(r)
+	if err != nil {
+		return nil, err
+	}
+	return s.install(ctx, caller, a)
+}
+
+// install passes the archived state to Raft on the leader.
+func (s *Service) install(ctx context.Context, caller string, a *archive.Archive) (*peerv1.RestoreResponse, error) {
+	if a.Meta.ClusterID != s.Server.Cluster {
+		return nil, errs.New(codes.FailedPrecondition, "OTHER_CLUSTER", "snapshot belongs to cluster %q, not %q", a.Meta.ClusterID, s.Server.Cluster).
+			WithHint("nothing was changed; restore it on servers that have credentials for its cluster")
+	}
+	current := s.Machine.Root()
+	snap := a.Snapshot.Restored(current)
+	f, err := os.CreateTemp(s.DataDir, TempPattern)
+	if err != nil {
+		return nil, fmt.Errorf("write restored state: %w", err)
+	}
+	defer discard(f)
+	size, err := snap.WriteTo(f)
+	if err != nil {
+		return nil, fmt.Errorf("write restored state: %w", err)
+	}
+	// Raft terminates the process on an unreadable state, so do a dry run.
+	if err := fsm.New(fsm.Options{RingSize: 1}).Restore(io.NewSectionReader(f, 0, size)); err != nil {
+		return nil, fmt.Errorf("verify restored state: %w", err)
+	}
+	root := snap.Root()
+	pos, epoch := root.Position(), root.Meta().GetRestoreEpoch()
+	s.Logger.Warn("restoring snapshot", "caller", caller, "from_revision", current.Revision(), "snapshot_revision", a.Meta.Revision, "epoch", epoch)
+	if err := s.Raft.RestoreState(ctx, replica.Position{Term: pos.Term, Index: pos.Index}, size, io.NewSectionReader(f, 0, size)); err != nil {
+		return nil, restoreError(err)
+	}
+	s.OnRestore()
+	return &peerv1.RestoreResponse{Revision: root.Revision(), RestoreEpoch: epoch}, nil
+}
+
+// forward streams an archive to the leader.
+func forward(ctx context.Context, leader peersvc.PeerClient, caller string, r io.Reader) (*peerv1.RestoreResponse, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := leader.Restore(ctx)
+	if err != nil {
+		return nil, err
+	}
+	err = stream.Send(&peerv1.RestoreChunk{Identity: caller})
+	if err == nil {
+		err = chunks.Copy(func(p []byte) error { return stream.Send(&peerv1.RestoreChunk{Data: p}) }, r)
+	}
+	// After io.EOF, CloseAndRecv returns the status that ended the stream.
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, fmt.Errorf("send snapshot to leader: %w", err)
+	}
+	return stream.CloseAndRecv()
+}
+
+func openArchive(r io.Reader) (*archive.Archive, error) {
+	a, err := archive.Open(r)
+	switch {
+	case errors.Is(err, archive.ErrDamaged):
+		return nil, errs.New(codes.InvalidArgument, "SNAPSHOT_DAMAGED", "%w", err).WithHint("nothing was changed; use another copy of the snapshot")
+	case err != nil:
+		return nil, errs.New(codes.InvalidArgument, "SNAPSHOT_UNUSABLE", "%w", err).
+			WithHint("nothing was changed; restore with the version that saved it, or a newer one")
+	}
+	return a, nil
+}
+
+func restoreError(err error) error {
+	switch {
+	case errors.Is(err, replica.ErrNotLeader):
+		return errs.New(codes.Unavailable, "NOT_LEADER", "%w", err)
+	case errors.Is(err, replica.ErrUnknownOutcome):
+		return errs.New(codes.Unavailable, "UNKNOWN_OUTCOME", "%w", err).
+			WithHint("run `trivet operator raft info` and restore again if the restore epoch has not increased")
+	}
+	return errs.New(codes.Aborted, "RESTORE_FAILED", "%w", err).WithHint("nothing was changed; try again")
+}
+
+// discard removes a temporary file. If that fails, the next start removes it.
+func discard(f *os.File) {
+	_ = f.Close()
+	_ = os.Remove(f.Name())
+}

@@ -1,0 +1,170 @@
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"trivet/cluster/backup"
+	"trivet/cluster/deathwatch"
+	"trivet/cluster/engine"
+	"trivet/cluster/health"
+	"trivet/cluster/identity"
+	"trivet/cluster/integrity"
+	"trivet/cluster/leader"
+	"trivet/cluster/listener"
+	"trivet/cluster/membership"
+	"trivet/cluster/peers"
+	"trivet/cluster/presence"
+	"trivet/cluster/replica"
+	"trivet/cluster/support"
+	"trivet/fsm"
+)
+
+// open binds the ports and opens the data directory. On error it leaves nothing open.
+func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error) {
+	cfg := s.cfg
+	s.machine = fsm.New(fsm.Options{})
+	s.denyList = identity.DenyList{Root: s.machine.Root}
+	s.ports, err = listener.Open(listener.Config{
+		Main: cfg.Listen, Listener: cfg.Listener, Compat: cfg.Compat.Listen, Admin: cfg.Admin,
+		Source: cfg.Source, Quotas: cfg.Quotas, VerifyServer: s.denyList.Verify, Logger: s.log,
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.pool = peers.NewPool(peerTLS)
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, s.ports.Close(), s.pool.Close())
+		}
+	}()
+
+	ring, err := identity.LoadKeyring(cfg.DataDir, cfg.Keyring, cfg.Source.Dir())
+	if err != nil {
+		return nil, err
+	}
+	s.sealer = identity.NewSealer(ring, s.machine.Root, s.log)
+	if err := removeTempFiles(cfg.DataDir); err != nil {
+		return nil, err
+	}
+	gate = &membership.RaftGate{
+		StreamLayer: peers.NewStreamLayer(s.ports.Mux.ALPN(peers.ALPNRaft), peerTLS, peers.LostAfter*time.Duration(max(cfg.Multiplier, 1))),
+		Advertise:   cfg.Advertise,
+	}
+	s.replica, err = replica.Open(replica.Config{
+		DataDir: cfg.DataDir, Advertise: cfg.Advertise, Cluster: s.local.Identity.Cluster, Machine: s.machine, Stream: gate,
+		Multiplier: cfg.Multiplier, SnapshotThreshold: cfg.SnapshotThreshold, SnapshotInterval: cfg.SnapshotInterval,
+		TrailingLogs: cfg.TrailingLogs, NoSync: cfg.NoSync, Logger: s.log,
+		AskTerm: func(ctx context.Context, v replica.Voter) (uint64, error) {
+			return s.pool.ConfirmTerm(ctx, v.ID, v.Address)
+		},
+	})
+	return gate, err
+}
+
+// removeTempFiles deletes the remains of restores and atomic writes that a crash
+// interrupted.
+func removeTempFiles(dir string) error {
+	for _, pattern := range []string{backup.TempPattern, "*.tmp", "*.tmp-*"} {
+		paths, err := filepath.Glob(filepath.Join(dir, pattern))
+		if err != nil {
+			return err
+		}
+		for _, path := range paths {
+			if err := os.Remove(path); err != nil {
+				return fmt.Errorf("clean data directory: %w", err)
+			}
+		}
+	}
+	return nil
+}
+
+// wireCluster builds the components that make the replica part of a cluster.
+func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
+	cfg := s.cfg
+	s.registry, s.view = presence.NewRegistry(), presence.NewView()
+	s.dir = membership.NewDirectory(s.replica, s.machine.Root, s.pool)
+	s.discovery = membership.NewDiscovery(membership.DiscoveryConfig{
+		Local: s.local, Peers: cfg.Peers, Join: cfg.Join, DataDir: cfg.DataDir,
+		Raft: s.replica, Gate: gate, Directory: s.dir, Logger: s.log,
+		SealKeys: func() []string { return s.sealer.Ring().IDs() },
+	})
+	voters := integrity.Client{Directory: s.dir, Replica: s.replica}
+	s.monitor = integrity.New(integrity.Config{
+		Self: s.ID(), History: s.machine, Peers: voters, Heal: voters.ReplaceState, Every: cfg.CompareEvery, Logger: s.log,
+		Leads: s.replica.IsLeader, StepDown: func() error { return s.replica.TransferLeadership("", "") },
+	})
+	s.engine = engine.New(engine.Config{
+		Replica: integrity.Gate{Replica: s.replica, Monitor: s.monitor}, Machine: s.machine, Peers: s.pool,
+		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Logger: s.log,
+	})
+	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
+	s.membership = membership.New(s.replica, membership.NewServers(s.dir, registrar), s.log)
+	s.leader = leader.New(leader.Config{
+		Server: s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
+	})
+	s.fitness = &health.Fitness{Raft: s.replica, Disk: s.replica, Clocks: s.dir, Diverged: s.monitor.Diverged, Logger: s.log}
+	s.watch = deathwatch.New(deathwatch.Config{
+		Self: s.ID(), Raft: s.replica, Tell: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
+		Dial: func(ctx context.Context, address string) (net.Conn, error) {
+			return peers.DialWatch(ctx, address, peerTLS)
+		},
+	})
+	s.backup = &backup.Service{
+		Server: s.local.Identity, Version: cfg.Version, DataDir: cfg.DataDir,
+		Machine: s.machine, Raft: s.replica, Reader: s.engine, Router: s.dir, OnRestore: s.leader.Restart, Logger: s.log,
+	}
+	s.health = health.NewChecker(s.stopping,
+		func() health.Check { return health.CheckLeader(s.replica) },
+		func() health.Check { return health.CheckDisk(s.replica) },
+		func() health.Check { return health.CheckCertificate(cfg.Source.Bundle().NotAfter) },
+		s.discovery.Check,
+		func() health.Check { return health.CheckClock(s.dir) },
+		func() health.Check {
+			return health.CheckLatency(s.dir.RTTs(), s.replica.Lease(), max(cfg.Multiplier, 1))
+		},
+		s.monitor.Check,
+		func() health.Check { return s.sealer.Check(s.discovery.SealKeyMismatches()) },
+	)
+
+	watchers := s.ports.Mux.ALPN(peers.ALPNWatch)
+	s.tasks = append(s.tasks,
+		s.discovery.Run, s.monitor.Run, registrar.Run, s.membership.Run, s.leader.Run, s.fitness.Run, s.watchMembers,
+		func(context.Context) { deathwatch.Accept(watchers, s.ID(), s.local.BootID) },
+		func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) },
+		func(ctx context.Context) { health.WatchIsolation(ctx, s.replica, s.ports.DisconnectAll, s.log) },
+	)
+	if cfg.Level != nil {
+		s.tasks = append(s.tasks, func(ctx context.Context) { support.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) })
+	}
+}
+
+// watchMembers feeds the Raft configuration to the components that track members.
+func (s *Server) watchMembers(ctx context.Context) {
+	follower := peers.NewFollower(s.pool, s.view, s.log)
+	defer follower.Wait()
+	defer s.watch.Wait()
+	s.dir.Run(ctx, func(ctx context.Context, members []replica.Member) {
+		var others []peers.Target
+		var voters []deathwatch.Server
+		for _, m := range members {
+			if m.ID != s.ID() {
+				others = append(others, peers.Target{ID: m.ID, Address: m.Address})
+			}
+			if m.Voter {
+				voters = append(voters, deathwatch.Server{ID: m.ID, Address: m.Address})
+			}
+		}
+		follower.Reconcile(ctx, others)
+		if !s.cfg.NoDeathWatch {
+			s.watch.Reconcile(ctx, voters)
+		}
+		s.discovery.DetectRemoval(members)
+	})
+}

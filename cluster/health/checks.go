@@ -1,0 +1,87 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"trivet/cluster/logstore"
+)
+
+const (
+	// expiryWarning is the remaining certificate lifetime that raises a warning.
+	// Servers normally renew well before it.
+	expiryWarning = 24 * time.Hour
+	// rttsPerLease is how many round trips must fit in the leader lease. With
+	// fewer, leaders fail to renew it and elections repeat.
+	rttsPerLease = 3
+	// maxMultiplier is the largest valid Raft multiplier.
+	maxMultiplier = 10
+)
+
+// Disk reports the log store's latest samples. Its methods do no I/O, so a hung
+// disk cannot block the check that reports it.
+type Disk interface {
+	DiskStats() logstore.Stats
+	DiskProblems() []logstore.Problem
+}
+
+// CheckDisk is critical for a full or hung disk and warns about other problems.
+func CheckDisk(d Disk) Check {
+	stats := d.DiskStats()
+	c := Check{Name: "disk", Level: OK, Message: fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)}
+	for i, p := range d.DiskProblems() {
+		if i == 0 {
+			c.Level, c.Message, c.Hint = Warning, p.Message, p.Hint
+		} else {
+			c.Message += "; " + p.Message
+		}
+		if p.Reason == logstore.ReasonDiskHung || stats.TotalBytes > 0 && stats.FreeBytes == 0 {
+			c.Level = Critical
+		}
+	}
+	return c
+}
+
+// CheckCertificate checks the expiry of the server's certificate.
+func CheckCertificate(notAfter time.Time) Check {
+	expiry := notAfter.UTC().Format(time.RFC3339)
+	c := Check{Name: "certificate", Level: OK, Message: "valid until " + expiry}
+	switch remaining := time.Until(notAfter); {
+	case remaining <= 0:
+		c.Level, c.Message = Critical, "expired at "+expiry
+	case remaining < expiryWarning:
+		c.Level = Warning
+	}
+	if c.Level != OK {
+		c.Hint = "renewal is automatic; check the server log for renewal errors"
+	}
+	return c
+}
+
+// CheckLatency warns if the network is too slow for the leader lease. rtts is
+// keyed by server name, and multiplier is the one that produced lease.
+func CheckLatency(rtts map[string]time.Duration, lease time.Duration, multiplier int) Check {
+	c := Check{Name: "latency", Level: OK, Message: "not measured yet"}
+	if len(rtts) == 0 {
+		return c
+	}
+	slowest := slices.MaxFunc(slices.Sorted(maps.Keys(rtts)), func(a, b string) int { return cmp.Compare(rtts[a], rtts[b]) })
+	rtt := rtts[slowest]
+	if rtt*rttsPerLease <= lease {
+		c.Message = fmt.Sprintf("highest RTT is %s; leader lease is %s", rtt.Round(100*time.Microsecond), lease)
+		return c
+	}
+	c.Level = Warning
+	c.Message = fmt.Sprintf("RTT to %s is %s, over a third of the %s leader lease; expect spurious elections",
+		slowest, rtt.Round(time.Millisecond), lease)
+	base := lease / time.Duration(multiplier)
+	needed := int((rtt*rttsPerLease + base - 1) / base)
+	c.Hint = fmt.Sprintf("set raftMultiplier to %d on all servers", needed)
+	if needed > maxMultiplier {
+		c.Hint = fmt.Sprintf("move the servers closer together; the maximum raftMultiplier (%d) is not enough", maxMultiplier)
+	}
+	return c
+}

@@ -1,0 +1,54 @@
+package health
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// maxSkew is the largest tolerated difference between server clocks.
+const maxSkew = 2 * time.Second
+
+// Clocks compares the other servers' wall clocks with the local one.
+type Clocks interface {
+	// ClockOffsets returns how far ahead each measured member is, keyed by name,
+	// and the total number of members.
+	ClockOffsets() (offsets map[string]time.Duration, members int)
+}
+
+// CheckClock warns if any server's clock differs too much from the local one.
+func CheckClock(clocks Clocks) Check {
+	skew, outlier := clockSkew(clocks.ClockOffsets())
+	rounded := skew.Round(time.Millisecond)
+	c := Check{Name: "clock", Level: OK, Message: fmt.Sprintf("within %s of the other servers", rounded.Abs())}
+	if skew.Abs() <= maxSkew {
+		return c
+	}
+	c.Level, c.Hint = Warning, "synchronize all server clocks with NTP"
+	c.Message = fmt.Sprintf("another server's clock differs by %s", rounded)
+	if outlier {
+		c.Message = fmt.Sprintf("clock differs from the majority by %s; this server avoids leadership", rounded)
+	}
+	return c
+}
+
+// clockSkew reports whether the local clock is an outlier: a majority of the
+// members agree with each other but not with it. If so, skew is the offset of
+// that majority. Otherwise it is the largest offset of any member.
+func clockSkew(offsets map[string]time.Duration, members int) (skew time.Duration, outlier bool) {
+	sorted := slices.Sorted(maps.Values(offsets))
+	quorum := members/2 + 1
+	for i := 0; i+quorum <= len(sorted); i++ {
+		low, high := sorted[i], sorted[i+quorum-1]
+		if high-low <= maxSkew && (low > maxSkew || high < -maxSkew) {
+			return low + (high-low)/2, true
+		}
+	}
+	for _, offset := range sorted {
+		if offset.Abs() > skew.Abs() {
+			skew = offset
+		}
+	}
+	return skew, false
+}

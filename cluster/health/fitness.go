@@ -1,0 +1,86 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"trivet/internal/retry"
+)
+
+const (
+	// fitnessInterval is shorter than an election, so a server that lost
+	// leadership to a failing disk does not win it back.
+	fitnessInterval = 100 * time.Millisecond
+	// transferCooldown limits transfers, since every server may be unfit.
+	transferCooldown = 10 * time.Second
+)
+
+// Candidate is the part of the replica that controls leadership.
+type Candidate interface {
+	Leader() (id, address string)
+	LeaderTerm() uint64
+	SetReluctant(on bool) error
+	TransferLeadership(id, address string) error
+}
+
+// Fitness keeps a server with diverged state, a skewed clock or a failing disk
+// from leading while another server can. All exported fields are required.
+type Fitness struct {
+	Raft     Candidate
+	Disk     Disk
+	Clocks   Clocks
+	Diverged func() bool
+	Logger   *slog.Logger
+
+	unfit     atomic.Bool
+	transfers atomic.Uint64
+}
+
+// MayLead reports whether the latest evaluation found the server fit to lead.
+func (f *Fitness) MayLead() bool { return !f.unfit.Load() }
+
+// Transfers returns how often the server gave up leadership as unfit.
+func (f *Fitness) Transfers() uint64 { return f.transfers.Load() }
+
+// Run evaluates the server until ctx is done. While it is unfit, Run delays its
+// candidacy and transfers its leadership.
+func (f *Fitness) Run(ctx context.Context) {
+	var lastTransfer time.Time
+	for retry.Sleep(ctx, fitnessInterval) == nil {
+		offsets, members := f.Clocks.ClockOffsets()
+		reason := f.unfitReason(offsets, members)
+		unfit, leading := reason != "", f.Raft.LeaderTerm() != 0
+		leader, _ := f.Raft.Leader()
+		if err := f.Raft.SetReluctant(unfit && !leading && leader == ""); err != nil {
+			f.Logger.Error("failed to adjust election timeout", "err", err)
+		}
+		f.unfit.Store(unfit)
+		if !unfit || !leading || members < 2 || time.Since(lastTransfer) < transferCooldown {
+			continue
+		}
+		lastTransfer = time.Now()
+		if err := f.Raft.TransferLeadership("", ""); err != nil {
+			f.Logger.Error("unfit to lead; leadership transfer failed", "reason", reason, "err", err)
+			continue
+		}
+		f.transfers.Add(1)
+		f.Logger.Warn("unfit to lead; transferred leadership", "reason", reason)
+	}
+}
+
+// unfitReason returns why the server should not lead, or "" if it may.
+func (f *Fitness) unfitReason(offsets map[string]time.Duration, members int) string {
+	if f.Diverged() {
+		return "state diverged from the majority"
+	}
+	if skew, outlier := clockSkew(offsets, members); outlier {
+		return fmt.Sprintf("clock differs from the majority by %s", skew.Round(time.Millisecond))
+	}
+	if problems := f.Disk.DiskProblems(); len(problems) > 0 {
+		return problems[0].Message
+	}
+	return ""
+}

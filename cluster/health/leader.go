@@ -1,0 +1,59 @@
+package health
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"trivet/internal/retry"
+)
+
+const (
+	// contactTimeout is how long a server stays ready without leader contact.
+	contactTimeout = 5 * time.Second
+	// isolationTimeout is how long a server may lack a leader before it counts as
+	// isolated. Stock Telepresence clients time out a keepalive after 15s.
+	isolationTimeout = 8 * time.Second
+	isolationPoll    = 250 * time.Millisecond
+)
+
+// LeaderContact is a replica's view of the current leader.
+type LeaderContact interface {
+	Leader() (id, address string)
+	LastContact() time.Time
+}
+
+// HasLeader reports whether r is the leader or was recently in contact with it.
+func HasLeader(r LeaderContact) bool {
+	id, _ := r.Leader()
+	return id != "" && time.Since(r.LastContact()) < contactTimeout
+}
+
+// CheckLeader is critical unless [HasLeader] is true.
+func CheckLeader(r LeaderContact) Check {
+	if HasLeader(r) {
+		return Check{Name: "leader", Level: OK, Message: "in contact with a leader"}
+	}
+	return Check{
+		Name: "leader", Level: Critical, Message: "no contact with a leader",
+		Hint: "a majority of the servers must be up and connected; run `trivet status`",
+	}
+}
+
+// WatchIsolation calls disconnect when r has had no leader for several seconds,
+// so that clients look for a server on the majority side. It does so once per
+// outage, because a client that returns has found no better server.
+// WatchIsolation returns when ctx is done.
+func WatchIsolation(ctx context.Context, r LeaderContact, disconnect func(), log *slog.Logger) {
+	lastContact, isolated := time.Now(), false
+	for retry.Sleep(ctx, isolationPoll) == nil {
+		switch {
+		case HasLeader(r):
+			lastContact, isolated = time.Now(), false
+		case !isolated && time.Since(lastContact) > isolationTimeout:
+			isolated = true
+			log.Warn("isolated from the majority; disconnecting clients", "after", isolationTimeout)
+			disconnect()
+		}
+	}
+}

@@ -1,0 +1,157 @@
+package listener
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/reflection"
+
+	"trivet/cluster/encoded"
+	"trivet/cluster/engine"
+	"trivet/internal/pki"
+	"trivet/internal/portmux"
+	"trivet/tunnel"
+)
+
+// Limits of the main and compat ports.
+const (
+	maxMessageBytes       = 4 << 20
+	maxStreams            = 10_000
+	minPingInterval       = 500 * time.Millisecond
+	compatMinPingInterval = time.Second
+	pingIdle              = 10 * time.Second
+	pingTimeout           = 5 * time.Second
+)
+
+// Limits of enrollment connections, which may be anonymous. A request is a few KiB
+// and takes at most as long as a write waits for a leader.
+const (
+	enrollMaxMessageBytes = 64 << 10
+	enrollMaxStreams      = 8
+	enrollMaxIdle         = 5 * time.Second
+	enrollMaxAge          = 20 * time.Second
+	enrollGrace           = 10 * time.Second
+)
+
+const (
+	adminHeaderTimeout   = 5 * time.Second
+	adminShutdownTimeout = 2 * time.Second
+)
+
+// An Interceptor intercepts both unary and streaming RPCs.
+type Interceptor interface {
+	Unary(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error)
+	Stream(any, grpc.ServerStream, *grpc.StreamServerInfo, grpc.StreamHandler) error
+}
+
+// Handlers defines what the ports serve.
+type Handlers struct {
+	// Main, Compat and Enroll register the services of each endpoint. They may be
+	// called more than once.
+	Main, Compat, Enroll func(*grpc.Server)
+
+	// Metrics runs first, so that it counts rejected RPCs too.
+	Metrics Interceptor
+	// Guard authorizes RPCs on the main port, and CompatGuard on the compat port.
+	Guard, CompatGuard Interceptor
+	Gate               Gate
+	Limiter            Interceptor
+	// Revision returns the revision of the local state.
+	Revision func() uint64
+
+	// Ready and Gatherer back /readyz and /metrics on the admin port.
+	Ready    func() error
+	Gatherer prometheus.Gatherer
+}
+
+func (h Handlers) newMainServer() *grpc.Server {
+	g := h.newAPIServer(portmux.Credentials(), h.Guard, minPingInterval)
+	h.Main(g)
+	// Only this endpoint offers reflection, as the others accept anonymous callers.
+	reflection.Register(g)
+	return g
+}
+
+func (h Handlers) newCompatServer() *grpc.Server {
+	g := h.newAPIServer(insecure.NewCredentials(), h.CompatGuard, compatMinPingInterval)
+	h.Compat(g)
+	return g
+}
+
+func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Interceptor, minPing time.Duration) *grpc.Server {
+	g := grpc.NewServer(
+		grpc.Creds(creds),
+		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, h.Gate.Unary, h.Limiter.Unary),
+		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, h.Gate.Stream, h.Limiter.Stream),
+		// Tunnel frames and shared watch snapshots bypass protobuf encoding.
+		grpc.ForceServerCodecV2(encoded.Codec{CodecV2: tunnel.Codec{}}),
+		grpc.MaxRecvMsgSize(maxMessageBytes),
+		grpc.MaxConcurrentStreams(maxStreams),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
+		grpc.WaitForHandlers(true),
+	)
+	healthpb.RegisterHealthServer(g, health.NewServer())
+	return g
+}
+
+// setRevisionHeader reports the revision that a response reflects, so the caller
+// can require at least that revision from another server.
+func (h Handlers) setRevisionHeader(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	resp, err := next(ctx, req)
+	// SetHeader fails only if the RPC has already ended.
+	_ = grpc.SetHeader(ctx, metadata.Pairs(engine.MetaRevision, strconv.FormatUint(h.Revision(), 10)))
+	return resp, err
+}
+
+func (h Handlers) newEnrollServer() *grpc.Server {
+	g := grpc.NewServer(
+		grpc.Creds(portmux.CredentialsFor(pki.ALPNEnroll)),
+		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.Guard.Unary),
+		grpc.ChainStreamInterceptor(h.Metrics.Stream, h.Guard.Stream),
+		grpc.MaxRecvMsgSize(enrollMaxMessageBytes),
+		grpc.MaxConcurrentStreams(enrollMaxStreams),
+		grpc.KeepaliveParams(keepalive.ServerParameters{
+			MaxConnectionIdle: enrollMaxIdle, MaxConnectionAge: enrollMaxAge, MaxConnectionAgeGrace: enrollGrace,
+		}),
+	)
+	h.Enroll(g)
+	return g
+}
+
+func (h Handlers) newAdminServer() *http.Server {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if err := h.Ready(); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		fmt.Fprintln(w, "ok")
+	})
+	mux.Handle("GET /metrics", promhttp.HandlerFor(h.Gatherer, promhttp.HandlerOpts{}))
+	return &http.Server{Handler: mux, ReadHeaderTimeout: adminHeaderTimeout}
+}
+
+func shutdownHTTP(srv *http.Server) error {
+	ctx, cancel := context.WithTimeout(context.Background(), adminShutdownTimeout)
+	defer cancel()
+	if err := srv.Shutdown(ctx); !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	return srv.Close()
+}

@@ -1,0 +1,207 @@
+// Package listener owns a server's network endpoints:
+//
+//   - the main port, which carries gRPC, enrollment, Raft and relay traffic;
+//   - the optional plaintext compat port for stock Telepresence and Tricorder peers;
+//   - the optional HTTP admin port for probes and metrics.
+//
+// It defines their limits and interceptor chains. The caller supplies the services.
+package listener
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/net/netutil"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+
+	"trivet/cluster/limits"
+	"trivet/cluster/peers"
+	"trivet/internal/errs"
+	"trivet/internal/pki"
+	"trivet/internal/portmux"
+)
+
+const (
+	// maxAnonymousConns limits main-port connections without a certificate.
+	maxAnonymousConns = 256
+	// maxCompatConns limits the compat port. Further connections wait.
+	maxCompatConns = 4096
+	// crowdedPercent is the share of connections above which the relay rejects new
+	// ones, reserving the rest for RPCs.
+	crowdedPercent = 80
+	// disconnectGrace is how long DisconnectAll lets RPCs finish.
+	disconnectGrace = 500 * time.Millisecond
+)
+
+// Config configures Ports.
+type Config struct {
+	// Main, Compat and Admin are listen addresses. The last two may be empty.
+	Main, Compat, Admin string
+	// Listener, if not nil, replaces Main. Open takes ownership of it.
+	Listener net.Listener
+	Source   *pki.Source
+	Quotas   limits.Config
+	// VerifyServer authorizes Raft and death watch connections, which bypass the
+	// gRPC interceptors.
+	VerifyServer func(pki.ID) error
+	Logger       *slog.Logger
+}
+
+// Ports is the set of a server's listeners. Call Open, Register, Serve, Drain and
+// Close in that order; Close is valid at any point after Open.
+type Ports struct {
+	// Mux splits the main port by protocol.
+	Mux *portmux.Mux
+	// Compat and Admin are nil if disabled.
+	Compat, Admin net.Listener
+
+	cfg      Config
+	maxConns int
+	api      []*front // main port first, then the compat port if enabled
+	enroll   *grpc.Server
+	admin    *http.Server
+	failed   chan error
+	wg       sync.WaitGroup
+}
+
+// Open binds the configured addresses without accepting connections yet.
+func Open(cfg Config) (*Ports, error) {
+	var err error
+	if cfg.Listener == nil {
+		if cfg.Listener, err = net.Listen("tcp", cfg.Main); err != nil {
+			return nil, fmt.Errorf("open the main port: %w", err)
+		}
+	}
+	p := &Ports{cfg: cfg, maxConns: cfg.Quotas.MaxConnections, failed: make(chan error, 1)}
+	if p.maxConns < 0 {
+		p.maxConns = math.MaxInt32
+	}
+	serverOnly := []pki.Role{pki.RoleServer}
+	p.Mux = portmux.New(cfg.Listener, pki.ServerConfig(cfg.Source, pki.Policy{
+		ALPN: []string{"h2", peers.ALPNRaft, peers.ALPNWatch, pki.ALPNEnroll}, Roles: pki.Roles(),
+		RolesFor: map[string][]pki.Role{peers.ALPNRaft: serverOnly, peers.ALPNWatch: serverOnly},
+		NamesFor: map[string]func(pki.ID) error{peers.ALPNRaft: cfg.VerifyServer, peers.ALPNWatch: cfg.VerifyServer},
+	}), portmux.Options{MaxConns: p.maxConns, Identify: p.connectionQuota, OnReject: func(r portmux.Rejection) {
+		cfg.Logger.Debug("connection rejected", "remote", r.Remote, "reason", r.Reason, "err", r.Err)
+	}})
+	if cfg.Compat != "" {
+		ln, err := net.Listen("tcp", cfg.Compat)
+		if err != nil {
+			return nil, errors.Join(errs.New(codes.FailedPrecondition, "COMPAT_LISTEN", "open the compat port: %w", err).
+				WithHint("check compat.listen in the server configuration"), p.Close())
+		}
+		p.Compat = netutil.LimitListener(ln, maxCompatConns)
+	}
+	if cfg.Admin != "" {
+		if p.Admin, err = net.Listen("tcp", cfg.Admin); err != nil {
+			return nil, errors.Join(fmt.Errorf("open the admin port: %w", err), p.Close())
+		}
+	}
+	return p, nil
+}
+
+// connectionQuota returns the name that a connection is counted under and the
+// limit for that name, or 0 for none.
+func (p *Ports) connectionQuota(state tls.ConnectionState) (name string, limit int) {
+	id, err := pki.PeerID(state)
+	switch {
+	case err != nil:
+		return "no certificate", maxAnonymousConns
+	case id.Role == pki.RoleServer:
+		return id.String(), 0
+	}
+	return id.String(), max(p.cfg.Quotas.Connections, 0)
+}
+
+// Crowded reports whether the main port is close to its connection limit.
+func (p *Ports) Crowded() bool { return p.Mux.Stats().Open >= p.maxConns/100*crowdedPercent }
+
+// Register creates the gRPC and HTTP servers for h.
+func (p *Ports) Register(h Handlers) {
+	p.api = []*front{newFront(h.newMainServer)}
+	if p.Compat != nil {
+		p.api = append(p.api, newFront(h.newCompatServer))
+	}
+	p.enroll = h.newEnrollServer()
+	p.admin = h.newAdminServer()
+}
+
+// Serve starts accepting connections in the background.
+func (p *Ports) Serve(ctx context.Context) {
+	serve := func(name string, ln net.Listener, f func(net.Listener) error) {
+		p.wg.Go(func() {
+			if err := f(ln); err != nil && ctx.Err() == nil && !errors.Is(err, net.ErrClosed) {
+				p.cfg.Logger.Error("listener failed", "listener", name, "err", err)
+			}
+		})
+	}
+	serve("grpc", p.Mux.ALPN("h2"), p.api[0].serve)
+	serve("enrollment", p.Mux.ALPN(pki.ALPNEnroll), p.enroll.Serve)
+	if p.Compat != nil {
+		serve("compat", p.Compat, p.api[1].serve)
+	}
+	if p.Admin != nil {
+		serve("admin", p.Admin, p.admin.Serve)
+	}
+	p.wg.Go(func() { p.failed <- p.Mux.Serve(ctx) })
+}
+
+// Done returns a channel that receives the result once the main port stops.
+func (p *Ports) Done() <-chan error { return p.failed }
+
+// Services returns the gRPC services of the main port.
+func (p *Ports) Services() map[string]grpc.ServiceInfo { return p.api[0].current().GetServiceInfo() }
+
+// DisconnectAll closes all API connections and keeps accepting new ones.
+func (p *Ports) DisconnectAll() {
+	var wg sync.WaitGroup
+	for _, s := range p.api {
+		wg.Go(func() { s.away(disconnectGrace) })
+	}
+	wg.Wait()
+}
+
+// Disconnecting reports whether DisconnectAll is in progress.
+func (p *Ports) Disconnecting() bool { return slices.ContainsFunc(p.api, (*front).isSendingAway) }
+
+// Disconnects returns the number of DisconnectAll calls.
+func (p *Ports) Disconnects() uint64 { return p.api[0].turns.Load() }
+
+// Drain stops the gRPC servers, giving RPCs up to grace to finish. Raft traffic
+// and the admin port are unaffected.
+func (p *Ports) Drain(grace time.Duration) {
+	if p.Compat != nil {
+		_ = p.Compat.Close()
+	}
+	var wg sync.WaitGroup
+	for _, s := range p.api {
+		wg.Go(func() { s.stop(grace) })
+	}
+	wg.Wait()
+	p.enroll.Stop()
+}
+
+// Close closes all ports and waits for the accept loops to return.
+func (p *Ports) Close() error {
+	err := p.Mux.Close()
+	if p.admin != nil {
+		err = errors.Join(err, shutdownHTTP(p.admin))
+	}
+	for _, ln := range []net.Listener{p.Compat, p.Admin} {
+		if ln != nil {
+			_ = ln.Close() // already closed unless startup failed
+		}
+	}
+	p.wg.Wait()
+	return err
+}

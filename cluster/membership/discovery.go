@@ -1,0 +1,288 @@
+package membership
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"trivet/cluster/replica"
+	"trivet/fsm"
+	"trivet/internal/errs"
+	"trivet/internal/fault"
+	"trivet/internal/pki"
+	"trivet/internal/retry"
+	"trivet/internal/seal"
+	peerv1 "trivet/proto/trivet/peer/v1"
+)
+
+const (
+	bootstrapInterval = 100 * time.Millisecond
+	joinInterval      = 500 * time.Millisecond
+	// helloInterval applies once the cluster has formed. Hellos then propagate new
+	// boot IDs and addresses and measure clocks.
+	helloInterval = 5 * time.Second
+	helloTimeout  = 2 * time.Second
+	// joinTimeout bounds one attempt, which includes catching up with the log.
+	joinTimeout = 5 * time.Minute
+)
+
+// A Peer is one of the initial servers of a cluster.
+type Peer struct {
+	Name    string // as in its certificate
+	Address string // host:port of its main port
+}
+
+// Local describes this server process.
+type Local struct {
+	Identity pki.ID
+	Address  string // advertised host:port
+	BootID   string
+	Version  string
+	Started  time.Time
+}
+
+// Bootstrapper is the part of the replica that Discovery drives.
+type Bootstrapper interface {
+	ID() string
+	HasState() bool
+	Fresh() bool
+	IsMember() bool
+	Bootstrap(members []replica.Member) error
+	ElectNow() error
+	Silence()
+}
+
+// DiscoveryConfig configures a Discovery. Exactly one of Peers and Join is set.
+type DiscoveryConfig struct {
+	Local   Local
+	Peers   []Peer   // initial servers, including this one
+	Join    []string // addresses of members of an existing cluster
+	DataDir string   // for error messages
+
+	Raft      Bootstrapper
+	Gate      *RaftGate
+	Directory *Directory
+	// SealKeys returns the IDs of the local seal keys.
+	SealKeys func() []string
+	Logger   *slog.Logger
+}
+
+// Discovery exchanges Hello RPCs with the other servers. It uses the responses to
+// bootstrap or join a cluster and to track whether this server is a member.
+type Discovery struct {
+	cfg      DiscoveryConfig
+	dir      *Directory
+	log      *slog.Logger
+	fatal    chan error
+	hasState atomic.Bool
+	pending  atomic.Bool // a cluster exists but has not added this server
+	removed  atomic.Bool // stays set until the process restarts
+
+	mu         sync.Mutex
+	wasMember  bool            // at any time since the process started
+	excludedBy map[string]bool // IDs of servers whose configuration omits this one
+}
+
+// NewDiscovery returns a Discovery. It opens cfg.Gate immediately if the replica
+// cannot have lost state.
+func NewDiscovery(cfg DiscoveryConfig) *Discovery {
+	d := &Discovery{cfg: cfg, dir: cfg.Directory, log: cfg.Logger, fatal: make(chan error, 1), excludedBy: make(map[string]bool)}
+	d.hasState.Store(cfg.Raft.HasState())
+	if cfg.Raft.HasState() || cfg.Raft.Fresh() {
+		cfg.Gate.open.Store(true)
+	}
+	return d
+}
+
+// Info returns the current description of this server.
+func (d *Discovery) Info() *peerv1.ServerInfo {
+	l := d.cfg.Local
+	return &peerv1.ServerInfo{
+		Id: d.cfg.Raft.ID(), Name: l.Identity.Name, Address: l.Address, BootId: l.BootID,
+		ClusterId: l.Identity.Cluster, HasState: d.hasState.Load(), Time: fault.Now().UnixNano(),
+		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
+		SealKeys: d.cfg.SealKeys(),
+	}
+}
+
+// HandleHello records the calling server and returns the response to its Hello.
+func (d *Discovery) HandleHello(caller *peerv1.ServerInfo) *peerv1.HelloResponse {
+	d.dir.put(caller)
+	members := d.dir.configuration()
+	return &peerv1.HelloResponse{
+		Server: d.Info(), Configuration: members,
+		Member: slices.ContainsFunc(members, func(m *peerv1.ServerInfo) bool { return m.GetId() == caller.GetId() }),
+	}
+}
+
+// Run bootstraps or joins the cluster, then keeps sending Hellos until ctx is done.
+func (d *Discovery) Run(ctx context.Context) {
+	d.dir.put(d.Info())
+	for {
+		d.probeAll(ctx)
+		interval := bootstrapInterval
+		switch {
+		case d.hasState.Load():
+			interval = helloInterval
+		case len(d.cfg.Join) > 0:
+			interval = joinInterval
+			d.join(ctx)
+		default:
+			d.bootstrap()
+		}
+		if retry.Sleep(ctx, interval) != nil {
+			return
+		}
+	}
+}
+
+// probeAll probes the initial servers, members and join addresses in parallel.
+func (d *Discovery) probeAll(ctx context.Context) {
+	names := make(map[string]string) // by address; empty if any name is acceptable
+	for _, address := range d.cfg.Join {
+		names[address] = ""
+	}
+	for _, m := range d.dir.cachedMembers() {
+		if m.ID != d.cfg.Raft.ID() {
+			names[m.Address] = ""
+		}
+	}
+	for _, p := range d.cfg.Peers {
+		names[p.Address] = p.Name
+	}
+	delete(names, d.cfg.Local.Address)
+
+	var wg sync.WaitGroup
+	for address, name := range names {
+		wg.Go(func() { d.probe(ctx, address, name) })
+	}
+	wg.Wait()
+}
+
+// probe sends one Hello and records the response.
+func (d *Discovery) probe(ctx context.Context, address, wantName string) {
+	start := time.Now()
+	resp, err := d.sendHello(ctx, address, helloTimeout)
+	if err != nil {
+		d.log.Debug("hello failed", "server", wantName, "address", address, "err", err)
+		return
+	}
+	rtt, info := time.Since(start), resp.GetServer()
+	if wantName != "" && info.GetName() != wantName {
+		d.log.Error("unexpected server at peer address", "address", address, "want", wantName, "got", info.GetName())
+		return
+	}
+	d.dir.Observe(info.GetId(), rtt, time.Duration(info.GetTime()-fault.Now().UnixNano())+rtt/2)
+	d.dir.put(info)
+	if len(d.cfg.Join) > 0 && !d.hasState.Load() {
+		// The leader may not be among the join addresses.
+		for _, member := range resp.GetConfiguration() {
+			if member.GetName() != "" {
+				d.dir.putIfAbsent(member)
+			}
+		}
+	}
+	d.updateStatus(resp)
+}
+
+func (d *Discovery) sendHello(ctx context.Context, address string, timeout time.Duration) (*peerv1.HelloResponse, error) {
+	client, err := d.dir.pool.Client(address)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return client.Hello(ctx, &peerv1.HelloRequest{Server: d.Info()})
+}
+
+// join sends a Join RPC to each known server until one succeeds.
+func (d *Discovery) join(ctx context.Context) {
+	addresses := slices.Clone(d.cfg.Join)
+	for _, info := range d.dir.discovered() {
+		if info.GetId() != d.cfg.Raft.ID() && !slices.Contains(addresses, info.GetAddress()) {
+			addresses = append(addresses, info.GetAddress())
+		}
+	}
+	for _, address := range addresses {
+		client, err := d.dir.pool.Client(address)
+		if err != nil {
+			return
+		}
+		joinCtx, cancel := context.WithTimeout(ctx, joinTimeout)
+		_, err = client.Join(joinCtx, &peerv1.JoinRequest{Server: d.Info()})
+		cancel()
+		switch {
+		case err == nil:
+			d.hasState.Store(true)
+			d.log.Info("joined the cluster", "via", address)
+			return
+		case ctx.Err() != nil:
+			return
+		case errs.Reason(err) != "NOT_LEADER":
+			d.log.Warn("failed to join the cluster; retrying", "via", address, "err", err)
+		}
+	}
+}
+
+// bootstrap writes the initial configuration once all initial servers have
+// responded and none has state. If one has state, the cluster already exists and
+// its leader will contact this server.
+func (d *Discovery) bootstrap() {
+	initial := slices.DeleteFunc(d.dir.discovered(), func(info *peerv1.ServerInfo) bool {
+		return !slices.ContainsFunc(d.cfg.Peers, func(p Peer) bool { return p.Name == info.GetName() })
+	})
+	if len(initial) != len(d.cfg.Peers) {
+		return
+	}
+	if names, _ := d.SealKeyMismatches(); len(names) > 0 {
+		d.log.Error("cannot bootstrap: the initial servers have no seal key in common", "servers", names,
+			"hint", "copy the "+seal.FileName+" file created by `trivet ca init` to every server")
+		return
+	}
+	self := d.cfg.Raft.ID()
+	var members []replica.Member
+	for _, info := range initial {
+		if info.GetHasState() && info.GetId() != self {
+			d.hasState.Store(true)
+			d.log.Warn("cluster already exists; waiting for its leader", "id", self, "peer", info.GetName(),
+				"hint", "if this server lost its data, run `trivet operator raft add-peer` with --replaces")
+			return
+		}
+		members = append(members, replica.Member{ID: info.GetId(), Address: info.GetAddress(), Voter: true})
+	}
+	slices.SortFunc(members, func(a, b replica.Member) int { return strings.Compare(a.ID, b.ID) })
+	if err := d.cfg.Raft.Bootstrap(members); err != nil {
+		d.log.Error("bootstrap failed", "err", err)
+		return
+	}
+	d.cfg.Gate.open.Store(true)
+	d.hasState.Store(true)
+	d.log.Info("bootstrapped", "servers", len(members))
+	if members[0].ID == self {
+		// A new cluster has no leader, so skip the election timeout.
+		if err := d.cfg.Raft.ElectNow(); err != nil {
+			d.log.Warn("failed to start the first election; waiting for the timeout", "err", err)
+		}
+	}
+}
+
+// SealKeyMismatches returns the sorted names of the peers that share no seal key
+// with this server, and the number of peers compared.
+func (d *Discovery) SealKeyMismatches() (names []string, compared int) {
+	local := d.cfg.SealKeys()
+	for _, info := range d.dir.PeerInfos() {
+		if len(info.GetSealKeys()) == 0 {
+			continue // second-hand description
+		}
+		compared++
+		if !slices.ContainsFunc(info.GetSealKeys(), func(id string) bool { return slices.Contains(local, id) }) {
+			names = append(names, info.GetName())
+		}
+	}
+	slices.Sort(names)
+	return names, compared
+}

@@ -1,0 +1,64 @@
+package membership
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+const (
+	sampleTTL = 4 * helloInterval
+	// maxRTTs is how many round trips are kept per server. Their minimum reflects
+	// the network; any single one may include scheduling delay.
+	maxRTTs = 4
+	// minRTTs is how many are needed, since the first includes the handshake.
+	minRTTs = 2
+)
+
+// A sample holds the latest measurements of one server.
+type sample struct {
+	clockOffset time.Duration
+	rtts        []time.Duration
+	updated     time.Time
+}
+
+// Observe records a round trip to a server and how far ahead its clock was.
+func (d *Directory) Observe(id string, rtt, clockOffset time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	maps.DeleteFunc(d.samples, func(_ string, s sample) bool { return s.expired() })
+	rtts := append(slices.Clone(d.samples[id].rtts), rtt)
+	d.samples[id] = sample{clockOffset: clockOffset, rtts: rtts[max(0, len(rtts)-maxRTTs):], updated: time.Now()}
+}
+
+func (s sample) expired() bool { return time.Since(s.updated) > sampleTTL }
+
+func (d *Directory) recentSample(id string) (sample, bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	s, ok := d.samples[id]
+	return s, ok && !s.expired()
+}
+
+// ClockOffsets implements health.Clocks.
+func (d *Directory) ClockOffsets() (offsets map[string]time.Duration, members int) {
+	list := d.cachedMembers()
+	offsets = make(map[string]time.Duration)
+	for _, m := range list {
+		if s, ok := d.recentSample(m.ID); ok {
+			offsets[d.Name(m.ID)] = s.clockOffset
+		}
+	}
+	return offsets, len(list)
+}
+
+// RTTs returns the minimum recent round-trip time to each peer, keyed by name.
+func (d *Directory) RTTs() map[string]time.Duration {
+	rtts := make(map[string]time.Duration)
+	for _, info := range d.PeerInfos() {
+		if s, ok := d.recentSample(info.GetId()); ok && len(s.rtts) >= minRTTs {
+			rtts[info.GetName()] = slices.Min(s.rtts)
+		}
+	}
+	return rtts
+}

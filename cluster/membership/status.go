@@ -1,0 +1,146 @@
+package membership
+
+import (
+	"fmt"
+	"net"
+	"slices"
+	"sync/atomic"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/cluster/health"
+	"trivet/cluster/peers"
+	"trivet/cluster/replica"
+	"trivet/internal/errs"
+	peerv1 "trivet/proto/trivet/peer/v1"
+)
+
+// A RaftGate is a Raft stream layer that rejects inbound connections until
+// Discovery has established that this server did not lose its state. A server
+// that did could vote twice in a term or forget entries it acknowledged.
+type RaftGate struct {
+	*peers.StreamLayer
+	// Advertise is the address that other servers dial.
+	Advertise string
+
+	open atomic.Bool
+}
+
+// Accept returns the next connection that arrives while the gate is open.
+func (g *RaftGate) Accept() (net.Conn, error) {
+	for {
+		conn, err := g.StreamLayer.Accept()
+		if err != nil || g.open.Load() {
+			return conn, err
+		}
+		_ = conn.Close()
+	}
+}
+
+// Addr returns the advertised address.
+func (g *RaftGate) Addr() net.Addr { return hostPort(g.Advertise) }
+
+type hostPort string
+
+func (hostPort) Network() string  { return "tcp" }
+func (a hostPort) String() string { return string(a) }
+
+// Fatal returns a channel that receives an error if this server has lost its
+// state and must exit.
+func (d *Discovery) Fatal() <-chan error { return d.fatal }
+
+// updateStatus records whether a peer considers this server a member.
+func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
+	if len(resp.GetConfiguration()) == 0 {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	self, peer := d.cfg.Raft.ID(), resp.GetServer()
+	d.excludedBy[peer.GetId()] = !resp.GetMember()
+	d.pending.Store(!resp.GetMember() && !d.cfg.Raft.IsMember())
+	if d.cfg.Gate.open.Load() {
+		return
+	}
+	hadState := slices.ContainsFunc(resp.GetConfiguration(), func(m *peerv1.ServerInfo) bool {
+		return m.GetId() == self && m.GetHasState()
+	})
+	if !hadState {
+		d.cfg.Gate.open.Store(true)
+		return
+	}
+	err := errs.New(codes.FailedPrecondition, "STATE_LOST",
+		"%s reports that server %s had Raft state, but data directory %s has none", peer.GetName(), self, d.cfg.DataDir).
+		WithHint("restore the files, or empty the directory, start the server and run "+
+			"`trivet operator raft add-peer %s --replaces %s`", d.cfg.Local.Address, self)
+	select {
+	case d.fatal <- err:
+	default:
+	}
+}
+
+// DetectRemoval takes this server out of elections and out of service if its own
+// configuration, or that of a majority of members, no longer includes it.
+func (d *Discovery) DetectRemoval(members []replica.Member) {
+	if len(members) == 0 || d.removed.Load() || !d.isRemoved(members) {
+		return
+	}
+	d.removed.Store(true)
+	d.cfg.Raft.Silence()
+	d.log.Error("this server was removed from the cluster; stop it and do not reuse its data directory", "id", d.cfg.Raft.ID())
+}
+
+func (d *Discovery) isRemoved(members []replica.Member) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	self := d.cfg.Raft.ID()
+	isMember := find(members, self) != nil
+	switch {
+	case isMember && !d.wasMember:
+		d.wasMember = true
+		clear(d.excludedBy) // those responses predate the join
+	case !isMember && d.wasMember:
+		return true
+	case !isMember && !d.cfg.Raft.HasState():
+		return false // a joining server replays configurations that predate it
+	}
+	excluded := 0
+	for _, m := range members {
+		if m.ID != self && d.excludedBy[m.ID] {
+			excluded++
+		}
+	}
+	return excluded > len(members)/2
+}
+
+// Err returns an Unavailable error if this server must not serve requests because
+// it was removed or has not been added yet.
+func (d *Discovery) Err() error {
+	switch {
+	case d.removed.Load():
+		return errs.New(codes.Unavailable, "SERVER_REMOVED", "this server was removed from the cluster").WithHint("use another server")
+	case d.pending.Load():
+		return errs.New(codes.Unavailable, "NOT_A_MEMBER", "this server is not a cluster member yet").
+			WithHint("use another server, or add this one with `trivet operator raft add-peer`")
+	}
+	return nil
+}
+
+// Check returns a health check that is critical unless this server is a member.
+func (d *Discovery) Check() health.Check {
+	c := health.Check{Name: "membership", Level: health.Critical}
+	switch {
+	case d.removed.Load():
+		c.Message = "this server was removed from the cluster"
+		c.Hint = "stop it; to add it again, empty its data directory and start it with `join` in its configuration"
+	case d.pending.Load():
+		c.Message = fmt.Sprintf("this server (ID %s) is not a cluster member yet", d.cfg.Raft.ID())
+		c.Hint = fmt.Sprintf("run `trivet operator raft add-peer %s`; if the server lost its data, add --replaces with its previous ID", d.cfg.Local.Address)
+	case !d.cfg.Raft.IsMember():
+		c.Message = "waiting for the other initial servers"
+		c.Hint = "start all servers listed in `peers`"
+	default:
+		c.Level, c.Message = health.OK, "member of the cluster"
+	}
+	return c
+}

@@ -1,0 +1,183 @@
+package cluster
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"google.golang.org/grpc"
+
+	"trivet/cluster/api/carrierapi"
+	"trivet/cluster/api/enrollapi"
+	"trivet/cluster/api/managerapi"
+	"trivet/cluster/api/moduleapi"
+	"trivet/cluster/api/nodeapi"
+	"trivet/cluster/api/operatorapi"
+	"trivet/cluster/api/peerapi"
+	"trivet/cluster/authz"
+	"trivet/cluster/dns"
+	"trivet/cluster/health"
+	"trivet/cluster/identity"
+	"trivet/cluster/integrity"
+	"trivet/cluster/limits"
+	"trivet/cluster/listener"
+	"trivet/cluster/membership"
+	"trivet/cluster/metrics"
+	"trivet/cluster/relay"
+	"trivet/cluster/rendezvous"
+	"trivet/cluster/support"
+	"trivet/internal/portmux"
+	"trivet/proto/telepresence/managersvc"
+	"trivet/proto/trivet/carrier/v1/carriersvc"
+	"trivet/proto/trivet/module/v1/modulesvc"
+	"trivet/proto/trivet/node/v1/nodesvc"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/proto/trivet/peer/v1/peersvc"
+	"trivet/proto/trivet/process/v1/processsvc"
+	"trivet/tunnel"
+)
+
+// services holds the request-serving components while they are wired together.
+type services struct {
+	authority *identity.Authority
+	guard     *authz.Guard
+	limiter   *limits.Limiter
+	exchange  *rendezvous.Exchange
+	outbound  *tunnel.Dialer
+	dns       *dns.Broker
+	manager   *managerapi.Service
+	modules   *moduleapi.Service
+	metrics   *prometheus.Registry
+}
+
+// wireServices builds the relay, the gRPC services and the metrics, and attaches
+// them to the ports.
+func (s *Server) wireServices() (err error) {
+	cfg := s.cfg
+	svc := &services{
+		guard:    &authz.Guard{Denied: s.denyList.Lookup, Logger: s.log},
+		limiter:  limits.New(cfg.Quotas),
+		outbound: &tunnel.Dialer{Idle: cfg.TunnelIdle},
+		dns:      dns.NewBroker(),
+		metrics:  prometheus.NewRegistry(),
+	}
+	svc.authority, err = identity.New(identity.Config{
+		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
+		Advertise: cfg.Advertise, TTL: cfg.LeafTTL, Leads: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
+	})
+	if err != nil {
+		return err
+	}
+	if svc.modules, err = s.modules(); err != nil {
+		return err
+	}
+	svc.exchange = rendezvous.New(rendezvous.Config{
+		Self: s.ID(), Registry: s.registry, View: s.view, Peers: rendezvous.WirePeers{Directory: s.dir},
+		Idle: cfg.TunnelIdle, Stopping: s.stopping, Logger: s.log,
+	})
+	svc.manager = managerapi.New(managerapi.Config{
+		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
+		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Address: cfg.Advertise, Compat: cfg.Compat.confinement(),
+		Names:    dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
+		Resolver: dns.NewResolver(cfg.Lookups), SendingAway: s.ports.Disconnecting, Stopping: s.stopping, Logger: s.log,
+	})
+	s.relay = relay.New(relay.Config{
+		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, Elsewhere: s.relaysOfNode, Denied: s.denyList.Contains,
+		MaxStreams: cfg.Quotas.Tunnels, Crowded: s.ports.Crowded, Logger: s.log.With("component", "relay"),
+	})
+	s.ports.Mux.Raw(portmux.RelayPreamble, s.relay.Serve)
+	s.ports.Register(s.handlers(svc))
+
+	svc.metrics.MustRegister(
+		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), s.replica.Collector(),
+		metrics.Raft(s.replica), metrics.State(s.machine, s.monitor), metrics.Membership(s.dir, s.membership, s.watch),
+		metrics.Health(s.health, s.fitness), metrics.Build(cfg.Version), metrics.Identity(cfg.Source, s.sealer),
+		metrics.Admission(s.ports, svc.guard, svc.limiter), s.leader.System().Collector("trivet"), metrics.Relay(s.relay),
+		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns),
+	)
+	evictor := identity.Evictor{
+		Core: s.engine, CloseStreams: svc.guard.End, CloseRelayed: s.relay.End, CloseConns: s.ports.Mux.End, Logger: s.log,
+	}
+	s.tasks = append(s.tasks, svc.authority.Run, evictor.Run, s.sweepBundles)
+	return nil
+}
+
+// handlers assigns the gRPC services to endpoints.
+func (s *Server) handlers(svc *services) listener.Handlers {
+	admin := membership.NewAdmin(s.discovery, s.membership)
+	operator := operatorapi.New(operatorapi.Config{
+		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
+		Health: s.health, Authority: svc.authority, Creator: svc.manager, View: s.view, Stopping: s.stopping, Logger: s.log,
+		SupportFiles: []support.File{
+			support.Process(s.ID(), s.local), support.Config(s.cfg.Describe), support.Health(s.health),
+			support.Metrics(svc.metrics), support.Log(s.cfg.RecentLog),
+		},
+	})
+	peer := peerapi.New(peerapi.Config{
+		Engine: s.engine, Registry: s.registry, Exchange: svc.exchange,
+		Info: s.discovery.Info, Hello: s.discovery.HandleHello, Members: admin,
+		Voting: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, AskAgent: svc.dns.Ask,
+		States: integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor}, Stopping: s.stopping,
+	})
+	nodes := nodeapi.New(nodeapi.Config{Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log})
+	carriers := carrierapi.New(carrierapi.Config{
+		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HearsLeader: func() bool { return health.HasLeader(s.replica) },
+	})
+	registerUpstream := func(g *grpc.Server) {
+		managersvc.RegisterManagerServer(g, svc.manager)
+		s.moduleAgents.register(g)
+	}
+	registerEnrollment := func(g *grpc.Server) { operatorsvc.RegisterEnrollmentServer(g, enrollapi.New(svc.authority)) }
+
+	h := listener.Handlers{
+		Main: func(g *grpc.Server) {
+			registerUpstream(g)
+			registerEnrollment(g)
+			operatorsvc.RegisterOperatorServer(g, operator)
+			peersvc.RegisterPeerServer(g, peer)
+			nodesvc.RegisterNodeControlServer(g, nodes)
+			carriersvc.RegisterCarriersServer(g, carriers)
+			modulesvc.RegisterModulesServer(g, svc.modules)
+			processsvc.RegisterProcessesServer(g, s.moduleAgents.processes)
+		},
+		Compat:   registerUpstream,
+		Enroll:   registerEnrollment,
+		Metrics:  metrics.NewRPC(svc.metrics),
+		Guard:    svc.guard,
+		Gate:     listener.Gate{s.discovery.Err, s.monitor.Err},
+		Limiter:  svc.limiter,
+		Revision: func() uint64 { return s.machine.Root().Revision() },
+		Ready:    s.health.Ready,
+		Gatherer: svc.metrics,
+	}
+	if c := s.cfg.Compat.confinement(); c != nil {
+		h.CompatGuard = authz.NewCompatGuard(c, s.local.Identity.Cluster, s.log)
+		s.log.Warn("compat port accepts unauthenticated peers", "listen", s.ports.Compat.Addr().String(),
+			"clients", c.Clients, "agents", c.Agents, "modules", c.Modules, "namespaces", c.Namespaces)
+	}
+	return h
+}
+
+// allRelays lists every server as a relay, this one first.
+func (s *Server) allRelays() ([]carrierapi.Relay, error) {
+	members, _, err := s.replica.Members()
+	if err != nil {
+		return nil, err
+	}
+	relays := []carrierapi.Relay{{ID: s.ID(), Address: s.cfg.Advertise}}
+	for _, m := range members {
+		if m.ID != s.ID() {
+			relays = append(relays, carrierapi.Relay{ID: m.ID, Address: m.Address})
+		}
+	}
+	return relays, nil
+}
+
+// relaysOfNode lists the servers that hold idle relay connections from node.
+func (s *Server) relaysOfNode(node string) []relay.Server {
+	var servers []relay.Server
+	for _, id := range s.view.Servers(relay.OfferID(node)) {
+		if address := s.dir.Address(id); address != "" {
+			servers = append(servers, relay.Server{ID: id, Address: address})
+		}
+	}
+	return servers
+}
