@@ -1,10 +1,10 @@
-# Three servers, a node and a sample app, each in a container of its own.
+# Three servers, a node and a sample application.
 #
 #   make image
 #   docker compose up -d
 #   docker compose run --rm cli status
 #
-# For Docker Compose 2 and for docker-compose 1.29. deploy/README.md says more.
+# Works with Docker Compose 2 and docker-compose 1.29. See deploy/README.md.
 
 x-container: &container
   image: ${TRIVET_IMAGE:-trivet:dev}
@@ -26,7 +26,7 @@ x-healthcheck: &healthcheck
 x-server: &server
   <<: *container
   command: [server, run, --config, /etc/trivet/server.yaml]
-  # It hands leadership over and sends its peers to the other servers.
+  # Time to transfer leadership and drain connections.
   stop_grace_period: 20s
   depends_on: {pki: {condition: service_completed_successfully}}
   security_opt: ["no-new-privileges:true"]
@@ -35,8 +35,8 @@ x-server: &server
     test: [CMD, /trivet, server, check, --admin, "127.0.0.1:7401"]
 
 services:
-  # Makes the CA and the certificates that are missing, and ends. Nobody else
-  # sees the CA's keys; everybody else sees the own certificate alone.
+  # Creates the CA and any missing certificates, then exits. No other service
+  # mounts the CA keys or another service's credentials.
   pki:
     <<: *container
     command:
@@ -79,24 +79,21 @@ services:
     volumes: [server-3-identity:/identity, server-3-data:/data, "./deploy/compose/server.yaml:/etc/trivet/server.yaml:ro"]
     ports: ["127.0.0.1:${TRIVET_PORT_3:-7423}:7400"]
 
-  # Steals connections in the network namespace of the sample, which it finds
-  # through the process namespace that it shares with it.
+  # Finds the sample's network namespace through PID 1 of sample-pod.
   node:
     <<: *container
     command: [node, run, --config, /etc/trivet/node.yaml]
     user: "0:0"
-    # SYS_ADMIN: enter the sample's network namespace, load the program there.
-    # NET_ADMIN: attach it. SYS_PTRACE and DAC_OVERRIDE: find the namespace, and
-    # read the environment, of a process of another user.
+    # SYS_ADMIN enters the network namespace and loads the eBPF program; NET_ADMIN
+    # attaches it. SYS_PTRACE and DAC_OVERRIDE open another user's /proc files.
     cap_add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE, DAC_OVERRIDE]
-    # Where there is AppArmor, the engine's profile keeps containers out of each
-    # other's processes.
+    # Docker's AppArmor profile blocks access to other containers' processes.
     security_opt: ["apparmor:unconfined", "no-new-privileges:true"]
-    pid: "service:sample"
+    pid: "service:sample-pod"
     stop_grace_period: 20s
     depends_on:
       pki: {condition: service_completed_successfully}
-      sample: {condition: service_started}
+      sample-pod: {condition: service_started}
     healthcheck:
       <<: *healthcheck
       test: [CMD, /trivet, server, check, --admin, "127.0.0.1:7411"]
@@ -105,19 +102,29 @@ services:
       - node-1-data:/data
       - ./deploy/compose/node.yaml:/etc/trivet/node.yaml:ro
       - ./deploy/compose/workloads.yaml:/etc/trivet/workloads.yaml:ro
-    # In front of the sample where connections cannot be stolen; else unused.
+    # Used only if the node falls back to the proxy backend.
     ports: ["127.0.0.1:${TRIVET_PROXY_PORT:-7481}:8080"]
 
-  # No health check: while the sample is intercepted, its owner would answer it.
+  # Owns the sample's namespaces, like the pause container of a Kubernetes pod.
+  # If the sample owned them, stopping it would kill the node, and Docker would
+  # give up restarting the node as soon as it found the sample not running.
+  sample-pod:
+    <<: *container
+    command: [pause]
+    security_opt: ["no-new-privileges:true"]
+    ports: ["127.0.0.1:${TRIVET_SAMPLE_PORT:-7480}:8080"]
+    networks: {default: {ipv4_address: 172.31.77.80}}
+
+  # No health check: an intercept would send it to the developer.
   sample:
     <<: *container
     command: [sample, --listen, "0.0.0.0:8080"]
     security_opt: ["no-new-privileges:true"]
-    environment: {SAMPLE_GREETING: hello from the composition}
-    ports: ["127.0.0.1:${TRIVET_SAMPLE_PORT:-7480}:8080"]
-    networks: {default: {ipv4_address: 172.31.77.80}}
+    network_mode: "service:sample-pod"
+    pid: "service:sample-pod"
+    depends_on: {sample-pod: {condition: service_started}}
 
-  # Commands: docker compose run --rm cli status
+  # Usage: docker compose run --rm cli status
   cli:
     <<: *container
     profiles: [cli]
@@ -131,7 +138,7 @@ services:
 
 networks:
   default:
-    # Fixed for the sample's address in deploy/compose/workloads.yaml.
+    # Fixed because deploy/compose/workloads.yaml contains the sample's address.
     ipam: {config: [{subnet: 172.31.77.0/24}]}
 
 volumes:

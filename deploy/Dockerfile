@@ -1,9 +1,7 @@
-# The image holds the static binary and empty folders, nothing else. Build the
-# binary first (make image does): nothing is fetched and nothing is run, so the
-# classic builder will do and no network is needed.
+# Build bin/trivet first; "make image" does. The build needs no network or BuildKit.
 FROM scratch
 COPY bin/trivet /trivet
-# A new named volume takes its owner from what the image has in its place.
+# A new named volume inherits the owner of its mount point in the image.
 COPY --chown=10001:10001 deploy/rootfs/ /
 USER 10001:10001
 ENTRYPOINT ["/trivet"]

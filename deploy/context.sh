@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Copies the operator's and the developer's certificates out of the composition
-# that is up, and writes a context file for commands on this machine. It takes
-# the folder for them; $COMPOSE is the compose command, and the ports are those
-# of docker-compose.yml.
+# Copies the operator and developer credentials from the running Compose project
+# and writes a context file for use on the host.
+#
+# Usage: [COMPOSE="docker compose"] deploy/context.sh [DIR]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 dir=${1:-.trivet/compose}
@@ -10,11 +10,11 @@ if [ -z "${COMPOSE:-}" ]; then
   COMPOSE=docker-compose
   if docker compose version >/dev/null 2>&1; then COMPOSE='docker compose'; fi
 fi
-# On purpose several words: it may be "docker compose".
+# Unquoted because it may be "docker compose".
 # shellcheck disable=SC2086
 id=$($COMPOSE ps -aq pki)
 if [ -z "$id" ]; then
-  echo 'the composition is not up: docker compose up -d' >&2
+  echo 'the Compose project is not running; run: docker compose up -d' >&2
   exit 1
 fi
 umask 077

@@ -1,4 +1,4 @@
-# For commands in the composition: docker compose run --rm cli status
+# Contexts for the cli service: docker compose run --rm cli status
 currentContext: operator
 contexts:
   - name: operator

@@ -3,8 +3,8 @@ servers: ["server-1:7400", "server-2:7400", "server-3:7400"]
 bundle: /identity
 stateDir: /data
 workloadsFile: /etc/trivet/workloads.yaml
-# In the container's own loopback: only its health check gets there.
+# Reachable only from inside the container, for the health check.
 admin: 127.0.0.1:7411
-# sk_lookup where the engine's kernel has it, else a proxy.
+# Use the best backend that the kernel supports.
 steal: auto
 log: {level: info, format: json}

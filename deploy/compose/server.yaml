@@ -1,9 +1,9 @@
-# Of all three servers: name and advertise, in which they differ, come from the
+# Shared by all three servers. The name and advertised address come from the
 # environment (TRIVET_SERVER_NAME, TRIVET_SERVER_ADVERTISE).
 dataDir: /data
 bundle: /identity
 listen: ":7400"
-# In the container's own loopback: only its health check gets there.
+# Reachable only from inside the container, for the health check.
 admin: 127.0.0.1:7401
 peers:
   - {name: server-1, address: "server-1:7400"}

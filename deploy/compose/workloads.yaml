@@ -1,5 +1,5 @@
-# The node shares the process namespace of the sample, where the sample is
-# process 1: that leads to its network namespace and to its environment.
+# The node shares the PID namespace of sample-pod, so PID 1 identifies the
+# sample's network namespace.
 workloads:
   - namespace: default
     name: sample
@@ -10,10 +10,9 @@ workloads:
         pid: 1
         containers:
           - name: app
-            pid: 1
+            env: {SAMPLE_GREETING: hello from Docker Compose}
             ports:
-              # listen and app count only where connections cannot be stolen: the
-              # node then stands in front of the sample, at an address of its own.
+              # Only the proxy backend uses listen and app.
               - name: http
                 port: 8080
                 listen: 0.0.0.0:8080

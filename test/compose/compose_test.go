@@ -73,9 +73,25 @@ func TestComposition(t *testing.T) {
 	}
 	c.awaitActiveIntercept()
 
-	// The node lives in the sample's process namespace and ends with it.
-	c.run("docker", "restart", c.containerID("sample"))
+	// The node must outlive the sample: Docker abandons a restart that needs the
+	// PID namespace of a stopped container.
+	node, sample := c.containerID("node"), c.containerID("sample")
+	nodeState := func() string {
+		return c.run("docker", "inspect", "--format", "{{.State.Status}} since {{.State.StartedAt}}", node)
+	}
+	before := nodeState()
+	c.run("docker", "stop", sample)
+	c.awaitBackend("the laptop", "while the sample is stopped")
+	c.run("docker", "start", sample)
 	c.awaitBackend("the laptop", "after the sample was restarted")
+	if after := nodeState(); after != before {
+		t.Errorf("node is %s after the sample was restarted, want %s", after, before)
+	}
+
+	c.run("docker", "kill", "--signal", "KILL", node)
+	c.run("docker", "wait", node)
+	c.run("docker", "start", node)
+	c.awaitBackend("the laptop", "after the node was restarted")
 
 	// Certificates and state survive a restart of all servers.
 	c.runCompose("stop", "server-1", "server-2", "server-3")

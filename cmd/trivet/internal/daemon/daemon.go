@@ -8,7 +8,7 @@ import (
 
 // Commands returns the Linux-only commands.
 func Commands() []cli.Factory {
-	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newModuleCmd, newOperatorCmd}
+	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newPauseCmd, newModuleCmd, newOperatorCmd}
 }
 
 // newModuleCmd extends the portable module command.
