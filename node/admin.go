@@ -19,17 +19,16 @@ import (
 )
 
 const (
-	// adminFile is where the address of the admin listener is kept, in the
-	// state directory.
+	// adminFile, in the state directory, holds the admin listener's address.
 	adminFile = "admin.addr"
-	// metricsTimeout is how long a process may take to hand in its metrics; one
-	// that hangs must not take the others' along.
+	// queryTimeout bounds a request to one child, so that a hung child does not hide
+	// the others.
 	metricsTimeout = time.Second
 	adminTimeout   = 5 * time.Second
 )
 
-// admin is the listener for health and metrics. The zero value serves nothing.
-type admin struct {
+// adminServer serves health checks and metrics over HTTP.
+type adminServer struct {
 	server *http.Server
 	ln     net.Listener
 	file   string
@@ -42,16 +41,16 @@ type metrics struct {
 	processes []func(context.Context) ([]byte, error)
 }
 
-// noAdmin serves nothing until it is closed.
-func noAdmin() *admin { return &admin{done: make(chan struct{})} }
+// disabledAdmin returns an adminServer without a listener.
+func disabledAdmin() *adminServer { return &adminServer{done: make(chan struct{})} }
 
-// openAdmin opens the listener; had is one at the same address that is there already.
-func openAdmin(cfg *Config, had net.Listener, h *supervisor.Holder, shown *metrics) (*admin, error) {
-	a := noAdmin()
+// openAdmin listens on cfg.Admin, or reuses inherited if it is not nil.
+func openAdmin(cfg *Config, inherited net.Listener, h *supervisor.Supervisor, shown *metrics) (*adminServer, error) {
+	a := disabledAdmin()
 	if cfg.Admin == "" {
 		return a, nil
 	}
-	ln := had
+	ln := inherited
 	if ln == nil {
 		var err error
 		if ln, err = net.Listen("tcp", cfg.Admin); err != nil {
@@ -61,7 +60,7 @@ func openAdmin(cfg *Config, had net.Listener, h *supervisor.Holder, shown *metri
 	a.ln, a.file = ln, filepath.Join(cfg.StateDir, adminFile)
 	if err := os.WriteFile(a.file, []byte(ln.Addr().String()+"\n"), 0o644); err != nil {
 		ln.Close()
-		return nil, fmt.Errorf("keep address of admin listener: %w", err)
+		return nil, fmt.Errorf("write admin address: %w", err)
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
@@ -71,7 +70,7 @@ func openAdmin(cfg *Config, had net.Listener, h *supervisor.Holder, shown *metri
 			return
 		}
 		fmt.Fprintln(w, "ok")
-		if notice := h.Notice(); notice != "" {
+		if notice := h.Warning(); notice != "" {
 			fmt.Fprintln(w, notice)
 		}
 	})
@@ -83,20 +82,20 @@ func openAdmin(cfg *Config, had net.Listener, h *supervisor.Holder, shown *metri
 	return a, nil
 }
 
-// serve returns nil after close, or what broke the listener.
-func (a *admin) serve(logger *slog.Logger) error {
+// serve blocks until close is called or the listener fails.
+func (a *adminServer) serve(logger *slog.Logger) error {
 	if a.server == nil {
 		<-a.done
 		return nil
 	}
-	logger.Info("admin listener is open", "address", a.ln.Addr().String())
+	logger.Info("admin server listening", "address", a.ln.Addr().String())
 	if err := a.server.Serve(a.ln); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve admin listener: %w", err)
 	}
 	return nil
 }
 
-func (a *admin) close() error {
+func (a *adminServer) close() error {
 	close(a.done)
 	if a.server == nil {
 		return nil

@@ -14,15 +14,15 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// choose returns how connections are stolen here, and if not by sk_lookup, why. It
-// fails when what the configuration insists on does not work.
-func choose(mode string) (backend, why string, err error) {
+// chooseBackend returns the steal backend for mode and, unless that is sk_lookup,
+// the reason. It fails if mode names an unsupported backend.
+func chooseBackend(mode string) (backend, why string, err error) {
 	probes := []struct {
 		backend, hint string
 		probe         func() error
 	}{
 		{steal.NameSkLookup, "run as root on Linux 5.9 or newer", steal.Probe},
-		{steal.NameNFTables, "run as root on a kernel with nftables and its redirect", steal.ProbeRedirect},
+		{steal.NameNFTables, "run as root on a kernel with nftables redirect support", steal.ProbeRedirect},
 	}
 	var reasons []error
 	for _, p := range probes {
@@ -32,25 +32,25 @@ func choose(mode string) (backend, why string, err error) {
 		err := p.probe()
 		switch {
 		case err == nil:
-			return p.backend, reason(mode, reasons), nil
+			return p.backend, fallbackReason(mode, reasons), nil
 		case !errors.Is(err, errors.ErrUnsupported):
 			return "", "", err
 		case mode == p.backend:
-			return "", "", errs.New(codes.FailedPrecondition, "STEAL_UNSUPPORTED", "steal by %s: %w", p.backend, err).
+			return "", "", errs.New(codes.FailedPrecondition, "STEAL_UNSUPPORTED", "steal backend %s: %w", p.backend, err).
 				WithHint("%s, or set steal: auto and give the ports listen and app addresses", p.hint)
 		}
 		reasons = append(reasons, err)
 	}
-	return steal.NameProxy, reason(mode, reasons), nil
+	return steal.NameProxy, fallbackReason(mode, reasons), nil
 }
 
-// reason says why it is not sk_lookup; empty if nothing stands in its way.
-func reason(mode string, reasons []error) string {
+// fallbackReason explains why sk_lookup is not in use, or returns "" if it is.
+func fallbackReason(mode string, reasons []error) string {
 	if mode != StealAuto {
 		if mode == steal.NameSkLookup {
 			return ""
 		}
-		return "the configuration asks for " + mode
+		return "configured to use " + mode
 	}
 	if len(reasons) == 0 {
 		return ""
@@ -58,21 +58,21 @@ func reason(mode string, reasons []error) string {
 	return errors.Join(reasons...).Error()
 }
 
-// tablesOf is what the names of a node's nftables tables begin with: the same in its
-// next life, another one for every node of the machine.
-func tablesOf(stateDir string) string {
+// tablePrefix returns the prefix of a node's nftables tables. It is stable across
+// restarts and differs between nodes on one machine.
+func tablePrefix(stateDir string) string {
 	return fmt.Sprintf("trivet-%08x-", crc32.ChecksumIEEE([]byte(stateDir)))
 }
 
-// sweep removes what a life of the node that did not end in order has left. Nothing is
-// redirected by it any more, so that a failure is no reason to end.
-func sweep(ctx context.Context, tables string, logger *slog.Logger) {
+// removeStaleTables deletes tables left by a crash. They no longer redirect
+// anything, so a failure is not fatal.
+func removeStaleTables(ctx context.Context, tables string, logger *slog.Logger) {
 	switch n, err := steal.SweepRedirects(ctx, tables); {
 	case errors.Is(err, errors.ErrUnsupported), errors.Is(err, fs.ErrPermission):
-		// Who may not look could not have left any.
+		// An earlier run could not have created tables either.
 	case err != nil:
-		logger.Warn("rules of an earlier life of this node may be left", "tables", tables+"*", "err", err)
+		logger.Warn("failed to remove stale nftables tables", "tables", tables+"*", "err", err)
 	case n > 0:
-		logger.Info("rules of an earlier life of this node were removed", "tables", n)
+		logger.Info("removed stale nftables tables", "tables", n)
 	}
 }

@@ -22,85 +22,82 @@ import (
 	"trivet/node/workload/containerd"
 )
 
-// DefaultAdmin is where a node shows its health and metrics.
+// DefaultAdmin is the default address for health checks and metrics.
 const DefaultAdmin = "127.0.0.1:7411"
 
-// DefaultListen is where clients reach a node without a server between them.
+// DefaultListen is the default address for direct client connections.
 const DefaultListen = ":7410"
 
-// DefaultKeep is how long the connections of a traffic process may outlive its replacement.
-const DefaultKeep = time.Hour
+// DefaultDrainTimeout is the default for Config.DrainTimeout.
+const DefaultDrainTimeout = time.Hour
 
-// StealAuto takes the best backend that works.
+// StealAuto selects the best supported steal backend.
 const StealAuto = "auto"
 
-// Config is a node's configuration file. Paths in it are relative to the
-// folder of the file.
+// Config is the node's configuration file. Relative paths are resolved against the
+// file's directory.
 type Config struct {
-	// Name is the node's name, as in its certificate.
+	// Name must match the name in the node's certificate.
 	Name string `json:"name"`
-	// Labels are what operators select nodes by.
+	// Labels are matched by node selectors.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Servers are the addresses of the manager's servers, HOST:PORT.
+	// Servers lists the manager's servers as HOST:PORT.
 	Servers []string `json:"servers"`
-	// Bundle is the directory of the node's certificate.
+	// Bundle is the directory that holds the node's credentials.
 	Bundle string `json:"bundle"`
-	// Token gets the first certificate if Bundle has none; @FILE reads it from a
+	// Token enrolls the node if it has no credentials yet. @FILE reads it from a
 	// file.
 	Token string `json:"token,omitempty"`
-	// StateDir is where the node keeps what must survive a restart. It belongs
-	// to one node alone.
+	// StateDir holds persistent state. It cannot be shared between nodes.
 	StateDir string `json:"stateDir"`
-	// WorkloadsFile says what runs here. It is optional where Containerd is asked.
+	// WorkloadsFile lists the node's workloads. It is optional if Containerd is set.
 	WorkloadsFile string `json:"workloadsFile,omitempty"`
-	// Containerd is asked what runs here; nil: it is not.
+	// Containerd, if set, enables workload discovery through containerd.
 	Containerd *containerd.Settings `json:"containerd,omitempty"`
-	// Listen is where clients reach the node without a server between them, with
-	// certificates on both sides; empty: they go through the servers. Advertise is
-	// how they dial it, HOST:PORT; empty: at the address that this machine has
-	// towards the manager.
+	// Listen is the address for direct, mutually authenticated client connections; if
+	// empty, clients use relays. Advertise is the HOST:PORT that clients dial, by
+	// default the local address on the route to the manager.
 	Listen    string `json:"listen"`
 	Advertise string `json:"advertise"`
-	// Admin is the address for health and metrics, on loopback; empty turns
-	// it off. Port 0 takes any; the file admin.addr in StateDir then tells.
+	// Admin is the loopback address for health checks and metrics; empty disables
+	// them. The bound address is written to admin.addr in StateDir.
 	Admin string `json:"admin"`
-	// Steal is how connections are stolen: sk_lookup, nftables (both fail where that
-	// does not work), proxy, or auto, the first of these that works.
+	// Steal selects the backend: sk_lookup, nftables, proxy, or auto for the first of
+	// these that is supported.
 	Steal string `json:"steal"`
-	// Compat is what published clients, which have no certificates, find here.
+	// Compat configures support for stock Telepresence clients.
 	Compat Compat `json:"compat"`
-	// Modules says whether the node runs modules that the manager has for it.
+	// Modules configures the modules process.
 	Modules ModulesConfig `json:"modules,omitzero"`
-	// Debug lets people with the role debug look into the node.
+	// Debug configures the debug process.
 	Debug debug.Settings `json:"debug,omitzero"`
-	// Keep is how long a traffic process that was replaced keeps the connections that it
-	// has open, by an upgrade for example.
-	Keep config.Duration `json:"keep"`
-	// Log says what is logged, and how, to standard error.
+	// DrainTimeout is how long a replaced traffic process may keep its established
+	// connections, for example after an upgrade.
+	DrainTimeout config.Duration `json:"keep"`
+	// Log configures logging to standard error.
 	Log LogConfig `json:"log"`
 
-	// Version is this build's, set by the program.
+	// Version is the build version.
 	Version string `json:"-"`
-	// Command starts the traffic process, set by the program: a path and its
-	// arguments. Nil means this executable with the arguments node traffic.
+	// Command overrides the argv of the traffic process, which by default is this
+	// executable with the arguments "node traffic".
 	Command []string `json:"-"`
-	// ModulesCommand does the same for the process that runs modules.
+	// ModulesCommand overrides the argv of the modules process.
 	ModulesCommand []string `json:"-"`
-	// DebugCommand does the same for the debug process, whose arguments are node
-	// debug.
+	// DebugCommand overrides the argv of the debug process.
 	DebugCommand []string `json:"-"`
-	// Logger takes the place of Log in the holder, for a program that has one.
+	// Logger, if set, overrides Log in the supervisor.
 	Logger *slog.Logger `json:"-"`
 }
 
-// Compat asks for listeners without authentication, for published clients.
+// Compat enables unauthenticated listeners for stock Telepresence clients.
 type Compat struct {
-	// AgentPort is the port of the agent service in each pod that has an agent
-	// and a network of its own; 0: there is none.
+	// AgentPort is the port of the agent service in pods that have an agent and their
+	// own network namespace. Zero disables it.
 	AgentPort uint16 `json:"agentPort,omitempty"`
 }
 
-// LogConfig says what is logged.
+// LogConfig configures logging.
 type LogConfig struct {
 	// Level is error, warn, info, debug or trace.
 	Level string `json:"level"`
@@ -108,14 +105,14 @@ type LogConfig struct {
 	Format string `json:"format"`
 }
 
-// SetDefaults fills in what an empty file means.
+// SetDefaults sets the default values.
 func (c *Config) SetDefaults() {
 	c.Listen, c.Admin, c.Steal = DefaultListen, DefaultAdmin, StealAuto
-	c.Keep = config.Duration(DefaultKeep)
+	c.DrainTimeout = config.Duration(DefaultDrainTimeout)
 	c.Log = LogConfig{Level: "info", Format: "text"}
 }
 
-// LoadConfig reads and checks the file at path.
+// LoadConfig reads and validates the file at path.
 func LoadConfig(path string) (*Config, error) {
 	c, err := config.Load[Config](path)
 	if err != nil {
@@ -126,7 +123,7 @@ func LoadConfig(path string) (*Config, error) {
 	}
 	dir, err := filepath.Abs(filepath.Dir(path))
 	if err != nil {
-		return nil, fmt.Errorf("find the folder of %s: %w", path, err)
+		return nil, fmt.Errorf("resolve directory of %s: %w", path, err)
 	}
 	for _, p := range append(append(c.Debug.Paths(), c.Modules.paths()...), &c.Bundle, &c.StateDir, &c.WorkloadsFile) {
 		if *p != "" && !filepath.IsAbs(*p) {
@@ -139,76 +136,76 @@ func LoadConfig(path string) (*Config, error) {
 	return c, nil
 }
 
-// Validate returns all problems of the configuration in one error.
+// Validate returns one error that lists all invalid settings.
 func (c *Config) Validate() error {
 	var problems []string
-	refuse := func(key, format string, args ...any) {
+	report := func(key, format string, args ...any) {
 		problems = append(problems, key+": "+fmt.Sprintf(format, args...))
 	}
 	for key, value := range map[string]string{
 		"name": c.Name, "bundle": c.Bundle, "stateDir": c.StateDir,
 	} {
 		if value == "" {
-			refuse(key, "missing")
+			report(key, "missing")
 		}
 	}
 	switch {
 	case c.Containerd != nil:
 		for key, problem := range c.Containerd.Problems() {
-			refuse("containerd."+key, "%s", problem)
+			report("containerd."+key, "%s", problem)
 		}
 	case c.WorkloadsFile == "":
-		refuse("workloadsFile", "missing, and containerd is not asked either")
+		report("workloadsFile", "required unless containerd is set")
 	}
 	if len(c.Servers) == 0 {
-		refuse("servers", "at least one address is needed")
+		report("servers", "at least one address is required")
 	}
 	for i, s := range c.Servers {
 		if err := checkAddress(s); err != nil {
-			refuse(fmt.Sprintf("servers[%d]", i), "%v", err)
+			report(fmt.Sprintf("servers[%d]", i), "%v", err)
 		}
 		if slices.Contains(c.Servers[:i], s) {
-			refuse(fmt.Sprintf("servers[%d]", i), "%s is there twice", s)
+			report(fmt.Sprintf("servers[%d]", i), "duplicate address %s", s)
 		}
 	}
-	if c.Keep < 0 {
-		refuse("keep", "%s is no time to wait", c.Keep)
+	if c.DrainTimeout < 0 {
+		report("keep", "must not be negative, got %s", c.DrainTimeout)
 	}
 	if c.Advertise != "" {
 		if err := checkAddress(c.Advertise); err != nil {
-			refuse("advertise", "%v", err)
+			report("advertise", "%v", err)
 		}
 	}
 	if _, _, err := net.SplitHostPort(c.Listen); c.Listen != "" && err != nil {
-		refuse("listen", "%q is not an address with a port, such as %s", c.Listen, DefaultListen)
+		report("listen", "%q is not an address with a port, such as %s", c.Listen, DefaultListen)
 	}
 	if c.Admin != "" {
 		a, err := netip.ParseAddrPort(c.Admin)
 		switch {
 		case err != nil:
-			refuse("admin", "%q is not an address with a port, such as %s", c.Admin, DefaultAdmin)
+			report("admin", "%q is not an address with a port, such as %s", c.Admin, DefaultAdmin)
 		case !a.Addr().IsLoopback():
-			refuse("admin", "%s is not a loopback address: health and metrics are for this machine only", a.Addr())
+			report("admin", "%s is not a loopback address; the admin listener has no authentication", a.Addr())
 		}
 	}
-	c.Debug.Validate(refuse)
-	c.Modules.validate(refuse)
+	c.Debug.Validate(report)
+	c.Modules.validate(report)
 	for _, choice := range []struct {
 		key, value string
-		among      []string
+		allowed    []string
 	}{
 		{"steal", c.Steal, []string{StealAuto, steal.NameSkLookup, steal.NameNFTables, steal.NameProxy}},
 		{"log.level", c.Log.Level, loglevel.Names()},
 		{"log.format", c.Log.Format, []string{"text", "json"}},
 	} {
-		if slices.Contains(choice.among, choice.value) {
+		if slices.Contains(choice.allowed, choice.value) {
 			continue
 		}
-		text := fmt.Sprintf("%q is none of %s", choice.value, strings.Join(choice.among, ", "))
-		if near := config.Closest(choice.value, choice.among); near != "" {
+		text := fmt.Sprintf("%q must be one of %s", choice.value, strings.Join(choice.allowed, ", "))
+		if near := config.Closest(choice.value, choice.allowed); near != "" {
 			text += fmt.Sprintf("; did you mean %q?", near)
 		}
-		refuse(choice.key, "%s", text)
+		report(choice.key, "%s", text)
 	}
 	if len(problems) == 0 {
 		return nil
@@ -230,13 +227,13 @@ func checkAddress(s string) error {
 }
 
 // command makes the traffic process.
-func (c *Config) command() *exec.Cmd { return newProcess(c.Command, "traffic") }
+func (c *Config) command() *exec.Cmd { return childCommand(c.Command, "traffic") }
 
-// newProcess makes a process of the node in its hidden role, or by argv if that is
-// given.
-func newProcess(argv []string, role string) *exec.Cmd {
+// childCommand returns a command for argv or, if argv is nil, for the hidden
+// subcommand "node ROLE".
+func childCommand(argv []string, role string) *exec.Cmd {
 	if argv == nil {
-		// Not by its path: the file may have been replaced by another build.
+		// The file at os.Args[0] may already be a different build.
 		argv = []string{"/proc/self/exe", "node", role}
 	}
 	cmd := exec.Command(argv[0], argv[1:]...)
@@ -244,7 +241,7 @@ func newProcess(argv []string, role string) *exec.Cmd {
 	return cmd
 }
 
-// newLogger makes the logger of a process of the node, and its level.
+// newLogger returns the logger for the named process and its adjustable level.
 func (c *Config) newLogger(process string) (*slog.Logger, *loglevel.Var, error) {
 	_, level, err := loglevel.Parse(c.Log.Level)
 	if err != nil {

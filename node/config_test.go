@@ -39,18 +39,18 @@ func TestConfigHasDefaultsAndItsOwnFolder(t *testing.T) {
 func TestConfigProblemsAreNamed(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ doc, want string }{
-		"empty":            {"", "bundle: missing; name: missing; servers: at least one address is needed; stateDir: missing; workloadsFile: missing, and containerd is not asked either"},
+		"empty":            {"", "bundle: missing; name: missing; servers: at least one address is required; stateDir: missing; workloadsFile: required unless containerd is set"},
 		"unknown key":      {minimal + "stateDirr: x", `stateDirr: unknown key; did you mean "stateDir"?`},
 		"server":           {strings.Replace(minimal, "h:7400", "h", 1), `servers[0]: "h" is not HOST:PORT`},
 		"server port":      {strings.Replace(minimal, "h:7400", "h:0", 1), `servers[0]: "0" is not a port`},
-		"server twice":     {strings.Replace(minimal, "'h:7400'", "'h:1', 'h:1'", 1), "servers[1]: h:1 is there twice"},
+		"server twice":     {strings.Replace(minimal, "'h:7400'", "'h:1', 'h:1'", 1), "servers[1]: duplicate address h:1"},
 		"admin":            {minimal + "admin: here", `admin: "here" is not an address with a port`},
 		"admin for anyone": {minimal + "admin: 0.0.0.0:7411", "admin: 0.0.0.0 is not a loopback address"},
-		"steal":            {minimal + "steal: sklookup", `steal: "sklookup" is none of auto, sk_lookup, nftables, proxy; did you mean "sk_lookup"?`},
-		"level":            {minimal + "log: {level: loud}", `log.level: "loud" is none of error, warn, info, debug, trace`},
+		"steal":            {minimal + "steal: sklookup", `steal: "sklookup" must be one of auto, sk_lookup, nftables, proxy; did you mean "sk_lookup"?`},
+		"level":            {minimal + "log: {level: loud}", `log.level: "loud" must be one of error, warn, info, debug, trace`},
 		"debug for anyone": {minimal + "debug: {listen: '0.0.0.0:7837'}", "debug.listen: 0.0.0.0 is not a loopback address"},
 		"half a CA":        {minimal + "debug: {kubeconfig: {caKey: k}}", "debug.kubeconfig: caCertificate and caKey belong together"},
-		"format":           {minimal + "log: {format: xml}", `log.format: "xml" is none of text, json`},
+		"format":           {minimal + "log: {format: xml}", `log.format: "xml" must be one of text, json`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -17,46 +17,46 @@ import (
 	"trivet/node/relayclient"
 )
 
-// Names of the node's processes, as their logs have them.
+// Process names, as used in logs, metrics and PID files.
 const (
-	holderProcess  = "holder"
-	trafficProcess = "traffic"
-	debugProcess   = "debug"
+	supervisorProcess = "holder"
+	trafficProcess    = "traffic"
+	debugProcess      = "debug"
 )
 
 const (
-	// debugMemory is what the debug process takes before it collects garbage
-	// without pause, in bytes: the log tree and as much again.
+	// debugMemory is the debug process's soft memory limit in bytes, twice the size
+	// of the log tree.
 	debugMemory = 256 << 20
-	// debugNice and debugOOM let everybody else go first, and this process when
-	// memory ends.
-	debugNice = 10
-	debugOOM  = "500"
+	// auxNice and auxOOMScoreAdj make auxiliary processes yield CPU and memory to
+	// workloads.
+	auxNice        = 10
+	auxOOMScoreAdj = "500"
 )
 
-// logToDebug returns a logger whose records also go to the debug process, if there
-// is to be one, and what ends that. Without the pipe the log is what it was.
-func (c *Config) logToDebug(logger *slog.Logger, level slog.Leveler, process string) (*slog.Logger, func()) {
+// forwardLogs returns a logger that also writes to the debug process, if that is
+// enabled, and a function to stop forwarding.
+func (c *Config) forwardLogs(logger *slog.Logger, level slog.Leveler, process string) (*slog.Logger, func()) {
 	if !c.Debug.Enabled {
 		return logger, func() {}
 	}
 	return nodedebug.ForwardLogs(logger, level, c.StateDir, process)
 }
 
-// RunDebug is the debug process. It owns the socket to the node, and serves until
-// ctx ends or the node is gone.
+// RunDebug runs the debug process until ctx is done or the supervisor exits. It
+// takes ownership of socket.
 func RunDebug(ctx context.Context, socket *os.File) error {
-	return runKept(ctx, socket, debugProcess, func(ctx context.Context, in inProcess) error {
+	return runChild(ctx, socket, debugProcess, func(ctx context.Context, in childEnv) error {
 		logs := logtree.New(logtree.Config{})
 		logger := nodedebug.CaptureLogs(in.logger, in.level, logs, debugProcess)
-		if err := giveWay(debugMemory); err != nil {
+		if err := lowerPriority(debugMemory); err != nil {
 			logger.Warn("failed to lower process priority", "err", err)
 		}
 		actors := actor.NewSystem(actor.Options{Logger: logger})
 		in.registry.MustRegister(actors.Collector("trivet_node_debug"))
 		p := nodedebug.Process{
 			Settings: in.cfg.Debug, StateDir: in.cfg.StateDir,
-			Logs: logs, Siblings: []string{holderProcess, trafficProcess, modulesProcess},
+			Logs: logs, Siblings: []string{supervisorProcess, trafficProcess, modulesProcess},
 			Actors: actors, Logger: logger, Registry: in.registry,
 		}
 		if c := in.cfg.Containerd; c != nil {
@@ -71,12 +71,12 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 	})
 }
 
-// giveWay has the scheduler prefer all other processes, and the kernel end this one
-// first when memory does.
-func giveWay(memory int64) error {
+// lowerPriority sets a soft memory limit in bytes, lowers the CPU priority, and
+// makes this process a preferred victim of the OOM killer.
+func lowerPriority(memory int64) error {
 	debug.SetMemoryLimit(memory)
-	// The process is alone in its group, whose threads this is for.
+	// PRIO_PGRP covers all threads; each child has its own process group.
 	return errors.Join(
-		unix.Setpriority(unix.PRIO_PGRP, 0, debugNice),
-		os.WriteFile("/proc/self/oom_score_adj", []byte(debugOOM), 0o644))
+		unix.Setpriority(unix.PRIO_PGRP, 0, auxNice),
+		os.WriteFile("/proc/self/oom_score_adj", []byte(auxOOMScoreAdj), 0o644))
 }

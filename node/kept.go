@@ -20,8 +20,8 @@ import (
 	"trivet/node/keep"
 )
 
-// beatEvery is the time between two heartbeats of a kept process.
-const beatEvery = time.Second
+// heartbeatInterval is the heartbeat period of the auxiliary processes.
+const heartbeatInterval = time.Second
 
 // kept keeps a process that connections do not depend on, between start and stop.
 type kept struct {
@@ -34,7 +34,7 @@ type kept struct {
 // empty.
 func newKept(cfg *Config, name string, command []string, pass json.RawMessage, registry *prometheus.Registry, logger *slog.Logger) *kept {
 	return &kept{Keeper: keep.New(keep.Config{
-		Name: name, Command: func() *exec.Cmd { return newProcess(command, name) },
+		Name: name, Command: func() *exec.Cmd { return childCommand(command, name) },
 		Settings: pass, PIDFile: filepath.Join(cfg.StateDir, name+".pid"), Logger: logger, Registry: registry,
 	})}
 }
@@ -51,8 +51,8 @@ func (k *kept) stop() {
 	k.wg.Wait()
 }
 
-// inProcess is what a kept process works with.
-type inProcess struct {
+// childEnv is the environment of a child process.
+type childEnv struct {
 	cfg      *Config
 	registry *prometheus.Registry
 	logger   *slog.Logger
@@ -60,9 +60,9 @@ type inProcess struct {
 	wg       *sync.WaitGroup
 }
 
-// runKept is the life of a kept process. It owns the socket to the node, and ends when ctx
-// does or the node is gone.
-func runKept(ctx context.Context, socket *os.File, name string, run func(context.Context, inProcess) error) error {
+// runChild connects an auxiliary process to the supervisor and calls run, with a
+// context that is canceled when the supervisor exits. It takes ownership of socket.
+func runChild(ctx context.Context, socket *os.File, name string, run func(context.Context, childEnv) error) error {
 	registry := prometheus.NewRegistry()
 	prometheus.WrapRegistererWithPrefix("trivet_node_"+name+"_", registry).MustRegister(
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -77,7 +77,7 @@ func runKept(ctx context.Context, socket *os.File, name string, run func(context
 	defer client.Close()
 	wg.Go(func() {
 		defer cancel()
-		_ = client.Run() // its end is the node's
+		_ = client.Run() // any result means that the supervisor is gone
 	})
 	var set settings
 	if err := json.Unmarshal(welcome.Settings, &set); err != nil {
@@ -87,15 +87,15 @@ func runKept(ctx context.Context, socket *os.File, name string, run func(context
 	if err != nil {
 		return err
 	}
-	wg.Go(func() { beat(ctx, client) })
-	return run(ctx, inProcess{&set.Config, registry, logger, level, &wg})
+	wg.Go(func() { sendHeartbeats(ctx, client) })
+	return run(ctx, childEnv{&set.Config, registry, logger, level, &wg})
 }
 
-// beat tells the node that this process runs. An error is the node's end.
-func beat(ctx context.Context, client *ipc.Client) {
-	tick := time.NewTicker(beatEvery)
+// sendHeartbeats runs until ctx is done or the supervisor exits.
+func sendHeartbeats(ctx context.Context, client *ipc.Client) {
+	tick := time.NewTicker(heartbeatInterval)
 	defer tick.Stop()
-	for client.Beat() == nil {
+	for client.Heartbeat() == nil {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

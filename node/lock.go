@@ -12,16 +12,14 @@ import (
 	"trivet/internal/errs"
 )
 
-// errInUse says that another node has the state directory.
-var errInUse = errors.New("another node runs with it")
+var errInUse = errors.New("in use by another node")
 
-// lockState takes the state directory for this process. Two nodes with one
-// would overwrite each other's orders. Closing the file gives it back; so does
-// the end of the process.
+// lockState locks the state directory until the file is closed. It does not use
+// fsutil.TryLock, because an upgrade must pass the descriptor across exec.
 func lockState(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("lock the state directory: %w", err)
+		return nil, fmt.Errorf("lock state directory: %w", err)
 	}
 	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if err == nil {
@@ -30,7 +28,7 @@ func lockState(dir string) (*os.File, error) {
 	f.Close()
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return nil, errs.New(codes.FailedPrecondition, "STATE_IN_USE", "lock state directory %s: %w", dir, errInUse).
-			WithHint("stop the other one, or give this one a stateDir of its own")
+			WithHint("stop the other node, or use a different stateDir")
 	}
 	return nil, fmt.Errorf("lock state directory %s: %w", dir, err)
 }

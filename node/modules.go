@@ -27,9 +27,9 @@ func (m *ModulesConfig) paths() (out []*string) {
 	return out
 }
 
-func (m *ModulesConfig) validate(refuse func(key, format string, args ...any)) {
+func (m *ModulesConfig) validate(report func(key, format string, args ...any)) {
 	if m.Enabled && len(m.Trust) == 0 && !m.AllowUnsigned {
-		refuse("modules.trust", "no trusted keys; list the signers' public key files or set allowUnsigned: true")
+		report("modules.trust", "no trusted keys; list the signers' public key files or set allowUnsigned: true")
 	}
 }
 
@@ -44,12 +44,12 @@ const (
 // RunModules is the entry point of the modules process. It takes ownership of the
 // socket to the supervisor and runs until ctx is done or the supervisor exits.
 func RunModules(ctx context.Context, socket *os.File) error {
-	return runKept(ctx, socket, modulesProcess, func(ctx context.Context, in inProcess) error {
-		if err := giveWay(modulesMemory); err != nil {
+	return runChild(ctx, socket, modulesProcess, func(ctx context.Context, in childEnv) error {
+		if err := lowerPriority(modulesMemory); err != nil {
 			in.logger.Warn("failed to lower process priority", "err", err)
 		}
 		var closeLog func()
-		in.logger, closeLog = in.cfg.logToDebug(in.logger, in.level, modulesProcess)
+		in.logger, closeLog = in.cfg.forwardLogs(in.logger, in.level, modulesProcess)
 		defer closeLog()
 		pool, certs, err := control.Connect(ctx, in.wg, in.cfg.Servers, in.cfg.Bundle, in.logger)
 		if err != nil {
@@ -59,7 +59,7 @@ func RunModules(ctx context.Context, socket *os.File) error {
 		return module.Run(ctx, module.Config{
 			StateDir:      in.cfg.StateDir,
 			TrustedKeys:   in.cfg.Modules.Trust,
-			WorkerCommand: func() *exec.Cmd { return newProcess(nil, moduleProcess) },
+			WorkerCommand: func() *exec.Cmd { return childCommand(nil, moduleProcess) },
 			Pool:          pool,
 			Certs:         certs,
 			Listener:      relayclient.ListenRows(ctx, in.wg, pool, in.logger),

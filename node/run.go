@@ -29,7 +29,7 @@ import (
 // pidFile is where the traffic process's id is kept, in the state directory.
 const pidFile = "traffic.pid"
 
-// settings is what the holder passes on to the traffic process.
+// settings is the payload that the supervisor passes to its children.
 type settings struct {
 	Config  Config `json:"config"`
 	Version string `json:"version"`
@@ -44,35 +44,35 @@ func Run(ctx context.Context, cfg *Config) (err error) {
 	}
 	logger := cfg.Logger
 	if logger == nil {
-		if logger, _, err = cfg.newLogger(holderProcess); err != nil {
+		if logger, _, err = cfg.newLogger(supervisorProcess); err != nil {
 			return err
 		}
 	}
-	from, err := inherited()
+	from, err := readUpgradeHeader()
 	if err != nil {
 		return err
 	}
-	if from == nil || from.Trial {
-		if err := check(ctx, cfg, logger); err != nil {
+	if from == nil || from.Preflight {
+		if err := preflight(ctx, cfg, logger); err != nil {
 			return err
 		}
 	}
-	if from != nil && from.Trial {
-		if err := from.fits(cfg); err != nil {
+	if from != nil && from.Preflight {
+		if err := from.checkCompatible(cfg); err != nil {
 			return err
 		}
-		_, err := fmt.Println(trialPassed)
+		_, err := fmt.Println(preflightOK)
 		return err
 	}
-	u := &upgrade{cfg: cfg, logger: logger}
-	if err := u.own(from); err != nil {
+	u := &daemon{cfg: cfg, logger: logger}
+	if err := u.acquireState(from); err != nil {
 		return err
 	}
 	defer u.lock.Close()
-	logger, closeLog := cfg.logToDebug(logger, slog.LevelInfo, holderProcess)
+	logger, closeLog := cfg.forwardLogs(logger, slog.LevelInfo, supervisorProcess)
 	defer closeLog()
 	u.logger = logger
-	pass, err := cfg.settings()
+	pass, err := cfg.marshalSettings()
 	if err != nil {
 		return err
 	}
@@ -99,54 +99,53 @@ func Run(ctx context.Context, cfg *Config) (err error) {
 	return serve(ctx, u, h, shown)
 }
 
-// settings is what the processes of the node get from this one.
-func (c *Config) settings() (json.RawMessage, error) {
-	bare := *c
-	bare.Token = "" // it has done its work
-	pass, err := json.Marshal(settings{Config: bare, Version: c.Version})
+func (c *Config) marshalSettings() (json.RawMessage, error) {
+	redacted := *c
+	redacted.Token = "" // needed only for enrollment
+	data, err := json.Marshal(settings{Config: redacted, Version: c.Version})
 	if err != nil {
-		return nil, fmt.Errorf("pass settings on: %w", err)
+		return nil, fmt.Errorf("encode settings: %w", err)
 	}
-	return pass, nil
+	return data, nil
 }
 
 // hold makes the holder, or the one that goes on with what another program has left.
 func hold(
-	ctx context.Context, cfg *Config, from *inheritance, pass json.RawMessage, registry *prometheus.Registry, logger *slog.Logger,
-) (*supervisor.Holder, error) {
+	ctx context.Context, cfg *Config, from *upgradeHeader, pass json.RawMessage, registry *prometheus.Registry, logger *slog.Logger,
+) (*supervisor.Supervisor, error) {
 	conf := supervisor.Config{
 		Command: cfg.command, BootID: uuid.NewString(), Settings: pass, Listen: cfg.Listen,
 		PIDFile: filepath.Join(cfg.StateDir, pidFile), Logger: logger, Registry: registry,
 	}
 	if from != nil {
-		return supervisor.Continue(conf, from.Holder, from.files)
+		return supervisor.Restore(conf, from.Supervisor, from.files)
 	}
-	backend, why, err := choose(cfg.Steal)
+	backend, why, err := chooseBackend(cfg.Steal)
 	if err != nil {
 		return nil, err
 	}
-	tables := tablesOf(cfg.StateDir)
-	sweep(ctx, tables, logger)
+	tables := tablePrefix(cfg.StateDir)
+	removeStaleTables(ctx, tables, logger)
 	if backend == steal.NameNFTables {
-		conf.Tables = tables
+		conf.TablePrefix = tables
 	}
-	conf.Steal, conf.Reason = backend == steal.NameSkLookup, why
+	conf.SkLookup, conf.Reason = backend == steal.NameSkLookup, why
 	return supervisor.New(conf)
 }
 
-// serve runs the holder with its admin listener, and does what signals ask for.
-func serve(ctx context.Context, u *upgrade, h *supervisor.Holder, shown *metrics) error {
+// serve runs the supervisor and the admin server, and handles signals.
+func serve(ctx context.Context, u *daemon, h *supervisor.Supervisor, shown *metrics) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	held := make(chan error, 1)
 	admin, err := openAdmin(u.cfg, u.admin, h, shown)
-	if err != nil && u.continues {
-		// Connections are worth more.
-		u.logger.Error("the node goes on without its admin listener", "err", err)
-		admin, err = noAdmin(), nil
+	if err != nil && u.upgraded {
+		// Exiting now would break the inherited connections.
+		u.logger.Error("continuing without admin listener", "err", err)
+		admin, err = disabledAdmin(), nil
 	}
 	if err != nil {
-		cancel() // the holder gives back what it has
+		cancel() // Run only releases its resources
 		return errors.Join(err, h.Run(ctx))
 	}
 	u.admin = admin.ln
@@ -166,24 +165,24 @@ func serve(ctx context.Context, u *upgrade, h *supervisor.Holder, shown *metrics
 		case s := <-signals:
 			switch {
 			case s == syscall.SIGHUP:
-				u.logger.Info("reading workloads and certificates again")
+				u.logger.Info("reloading workloads and credentials")
 				h.Signal(syscall.SIGHUP)
 			case s == syscall.SIGUSR1:
 				u.logger.Info("replacing the traffic process")
 				if err := h.Replace(); err != nil {
-					u.logger.Error("traffic process is not replaced", "err", err)
+					u.logger.Error("failed to replace traffic process", "err", err)
 				}
 			case !upgrading:
 				upgrading = true
-				wg.Go(func() { upgraded <- u.run(ctx, h) })
+				wg.Go(func() { upgraded <- u.upgrade(ctx, h) })
 			}
 		case err := <-upgraded:
-			// Else another program would be here.
+			// A successful upgrade does not return.
 			upgrading = false
 			listen()
-			u.logger.Error("the node is not upgraded and goes on as it is", "err", err, "hint", errs.From(err).Hint)
+			u.logger.Error("upgrade failed; keeping current binary", "err", err, "hint", errs.From(err).Hint)
 		case err := <-served:
-			// Only a broken listener gets here; the node is blind without it.
+			// The listener failed. Exit instead of running without health checks.
 			cancel()
 			return errors.Join(err, <-held)
 		case err := <-held:
@@ -192,21 +191,20 @@ func serve(ctx context.Context, u *upgrade, h *supervisor.Holder, shown *metrics
 	}
 }
 
-// startRenewal bounds the attempt to renew a certificate that has ended before
-// anything is started.
-const startRenewal = 30 * time.Second
+// renewTimeout bounds certificate renewal at startup.
+const renewTimeout = 30 * time.Second
 
-// check finds what the traffic process would only find again and again. A
-// certificate that ended while the machine was off is renewed here.
-func check(ctx context.Context, cfg *Config, logger *slog.Logger) error {
+// preflight detects errors that would make the traffic process crash in a loop. It
+// also renews a certificate that expired while the machine was off.
+func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 	certs, err := pki.OpenSource(cfg.Bundle)
 	if err != nil {
 		return err
 	}
 	if w := certs.Bundle().Warning(); w != "" {
-		logger.Warn("a private key is not private", "warning", w)
+		logger.Warn("private key has unsafe permissions", "warning", w)
 	}
-	rctx, cancel := context.WithTimeout(ctx, startRenewal)
+	rctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	if err := enroll.Refresh(rctx, certs, cfg.Servers); err != nil {
 		return err
@@ -217,8 +215,8 @@ func check(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 	}
 	if bundle.ID.Role != pki.RoleNode || bundle.ID.Name != cfg.Name {
 		return errs.New(codes.FailedPrecondition, "WRONG_CERTIFICATE",
-			"the certificate in %s is %s, not that of node %q", cfg.Bundle, bundle.ID, cfg.Name).
-			WithHint("set name to the name in the certificate, or bundle to the directory of this node's own")
+			"certificate in %s identifies %s, not node %q", cfg.Bundle, bundle.ID, cfg.Name).
+			WithHint("set name to match the certificate, or set bundle to this node's credentials directory")
 	}
 	if cfg.WorkloadsFile != "" {
 		_, err = workload.Open(cfg.WorkloadsFile, cfg.Name, logger)

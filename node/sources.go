@@ -63,7 +63,7 @@ type notices struct {
 func (n *notices) status(s ipc.Status) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s.Notice = n.now.Notice
+	s.Warning = n.now.Warning
 	n.now = s
 	return n.tell(s)
 }
@@ -71,9 +71,9 @@ func (n *notices) status(s ipc.Status) error {
 func (n *notices) trouble(err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.now.Notice = ""
+	n.now.Warning = ""
 	if err != nil {
-		n.now.Notice = err.Error()
+		n.now.Warning = err.Error()
 	}
 	// It fails when the holder is gone, which ends this process.
 	_ = n.tell(n.now)

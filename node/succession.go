@@ -51,13 +51,13 @@ func (s *succession) follow(n *native.Native, logger *slog.Logger) {
 		}
 	})
 	s.client.On = ipc.Events{
-		Begin: func(sessions []string) {
+		Activate: func(sessions []string) {
 			n.Expect(sessions)
 			s.serving.Store(true)
 			begin()
 		},
 		Retire: sync.OnceFunc(func() { close(s.retire) }),
-		Client: func(f *os.File, first []byte) {
+		Conn: func(f *os.File, first []byte) {
 			defer f.Close()
 			conn, err := net.FileConn(f)
 			if err != nil {
@@ -74,7 +74,7 @@ func (s *succession) beat() error {
 	if s.beatMap != nil && s.serving.Load() {
 		return s.beatMap.Write()
 	}
-	return s.client.Beat()
+	return s.client.Heartbeat()
 }
 
 // pass gives a client to another process of the node.
@@ -90,7 +90,7 @@ func (s *succession) pass(process string, client *carrier.Begun) error {
 	defer f.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), passTime)
 	defer cancel()
-	return s.client.Pass(ctx, process, f, client.First)
+	return s.client.PassConn(ctx, process, f, client.First)
 }
 
 // describe is the same for the process's work.

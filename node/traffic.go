@@ -30,22 +30,22 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// socketFD is the descriptor that the traffic process inherits.
+// socketFD is the descriptor of the IPC socket in a child process.
 const socketFD = 3
 
 // renewEvery is how often the certificate is read again: others than this
 // process may renew it too, long before it expires.
 const renewEvery = time.Minute
 
-// InheritedSocket returns the socket to the holder of a traffic process, for
-// RunTraffic. A process that nobody handed one gets an error.
+// InheritedSocket returns a child process's socket to the supervisor. It fails if
+// the process was not started by one.
 func InheritedSocket() (*os.File, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(socketFD, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFSOCK {
-		return nil, errors.New("this command is for `trivet node run` to start: there is no socket to a holder")
+		return nil, errors.New("no supervisor socket: this command must be started by `trivet node run`")
 	}
 	unix.CloseOnExec(socketFD)
-	return os.NewFile(socketFD, "holder socket"), nil
+	return os.NewFile(socketFD, "supervisor socket"), nil
 }
 
 // RunTraffic is the traffic process. It owns the socket to the holder, and
@@ -83,7 +83,7 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 	if err != nil {
 		return err
 	}
-	logger, closeLog := set.Config.logToDebug(logger, level, trafficProcess)
+	logger, closeLog := set.Config.forwardLogs(logger, level, trafficProcess)
 	defer closeLog()
 	listen := func() {
 		wg.Go(func() {
@@ -142,11 +142,11 @@ func carry(
 			StealBackend: welcome.Backend, StealReason: welcome.Reason, Kernel: kernel(),
 			CarrierAddress: address, Modules: cfg.Modules.Enabled, Labels: cfg.Labels,
 		},
-		Source: sources, Pool: pool, Ledger: ledger, Held: welcome.Held,
+		Source: sources, Pool: pool, Ledger: ledger, Held: welcome.AttachedPods,
 		Attach: attacher.Attach, Detach: attacher.Detach, Replace: sources.replace,
 		Beat:   func() error { return errors.Join(s.beat(), attacher.Beat()) },
 		Status: board.status, AgentPort: cfg.Compat.AgentPort,
-		Native: clients, Succession: s.describe(cfg.Keep.Duration(), logger),
+		Native: clients, Succession: s.describe(cfg.DrainTimeout.Duration(), logger),
 		Logger: logger, Level: level, Registry: registry, LinkMetrics: metrics,
 	})
 }
@@ -173,7 +173,7 @@ func reread(ctx context.Context, source workload.Watcher, certs *pki.Source, log
 	}
 }
 
-// writeMetrics writes what the registry has, in Prometheus's text form.
+// WriteMetrics writes registry in the Prometheus text format.
 func writeMetrics(w io.Writer, registry *prometheus.Registry) error {
 	families, err := registry.Gather()
 	if err != nil {

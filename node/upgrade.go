@@ -26,41 +26,40 @@ import (
 )
 
 const (
-	// inheritanceVariable is how a program that takes another one's place in the
-	// process learns of what is there. It has an inheritance.
-	inheritanceVariable = "TRIVET_NODE_INHERITANCE"
-	// trialTime bounds the trial of the program that is to take over.
-	trialTime = time.Minute
-	// trialPassed is what the program says that could go on: one that is no node may end well,
-	// too.
-	trialPassed = "this node can go on"
-	// maxSaid bounds what is kept of what it says.
-	maxSaid = 2 << 10
+	// upgradeEnv passes a JSON upgradeHeader to the new binary.
+	upgradeEnv = "TRIVET_NODE_INHERITANCE"
+	// preflightTimeout bounds the new binary's dry run.
+	preflightTimeout = time.Minute
+	// preflightOK is printed by a successful dry run. Exit status 0 is not enough,
+	// since the binary might not be trivet.
+	preflightOK = "upgrade preflight passed"
+	// maxPreflightOutput is how many trailing bytes of its output are kept.
+	maxPreflightOutput = 2 << 10
 )
 
-// inheritance is what one program of the node leaves to the next.
-type inheritance struct {
-	// Trial: nothing is left yet. The program says whether it could go on.
-	Trial bool `json:"trial,omitempty"`
-	// Version and Protocol are those of the state and of the conversation with traffic
-	// processes, the others are what cannot change.
+// upgradeHeader describes the running node to the binary that replaces it.
+type upgradeHeader struct {
+	// Preflight requests a dry run, in which no state is passed.
+	Preflight bool `json:"trial,omitempty"`
+	// Version is StateVersion and Protocol is ipc.Version. They and the settings
+	// below cannot change in an upgrade.
 	Version  int    `json:"version"`
 	Protocol int    `json:"protocol"`
 	Name     string `json:"name"`
 	StateDir string `json:"stateDir"`
 	Steal    string `json:"steal"`
-	// File is the descriptor of an estate.
+	// File is the descriptor of a memfd that holds the upgradeState.
 	File int `json:"file,omitempty"`
 
-	estate `json:"-"`
+	upgradeState `json:"-"`
 }
 
-// estate is the rest, which may be long. All numbers are descriptors but those in Holder,
-// which are places in Files.
-type estate struct {
-	Holder supervisor.State `json:"holder"`
-	Files  []int            `json:"files"`
-	Lock   int              `json:"lock"`
+// upgradeState is the state that may be too large for the environment. Integers are
+// descriptors, except in Supervisor, where they index Files.
+type upgradeState struct {
+	Supervisor supervisor.State `json:"holder"`
+	Files      []int            `json:"files"`
+	Lock       int              `json:"lock"`
 	// Admin is the listener at AdminAddress, if there is one.
 	Admin        []int  `json:"admin,omitempty"`
 	AdminAddress string `json:"adminAddress,omitempty"`
@@ -68,30 +67,31 @@ type estate struct {
 	files []*os.File
 }
 
-// inherited returns what another program has left in this process, nil if none has.
-func inherited() (*inheritance, error) {
-	text, ok := os.LookupEnv(inheritanceVariable)
+// readUpgradeHeader returns the state passed by the previous binary, or nil on a
+// normal start.
+func readUpgradeHeader() (*upgradeHeader, error) {
+	text, ok := os.LookupEnv(upgradeEnv)
 	if !ok {
 		return nil, nil
 	}
-	// The processes that this one starts inherit nothing.
-	if err := os.Unsetenv(inheritanceVariable); err != nil {
+	// Children must not inherit the variable.
+	if err := os.Unsetenv(upgradeEnv); err != nil {
 		return nil, err
 	}
-	in := new(inheritance)
+	in := new(upgradeHeader)
 	if err := json.Unmarshal([]byte(text), in); err != nil {
-		return nil, fmt.Errorf("read %s: %w", inheritanceVariable, err)
+		return nil, fmt.Errorf("read %s: %w", upgradeEnv, err)
 	}
-	if in.Trial {
+	if in.Preflight {
 		return in, nil
 	}
 	f := os.NewFile(uintptr(in.File), "inheritance")
 	defer f.Close()
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return nil, fmt.Errorf("read what the program before has left: %w", err)
+		return nil, fmt.Errorf("read upgrade state: %w", err)
 	}
-	if err := json.NewDecoder(f).Decode(&in.estate); err != nil {
-		return nil, fmt.Errorf("read what the program before has left: %w", err)
+	if err := json.NewDecoder(f).Decode(&in.upgradeState); err != nil {
+		return nil, fmt.Errorf("read upgrade state: %w", err)
 	}
 	for _, fd := range in.Files {
 		unix.CloseOnExec(fd)
@@ -100,12 +100,13 @@ func inherited() (*inheritance, error) {
 	return in, nil
 }
 
-// fits says whether a node with this configuration can go on as the one before.
-func (in *inheritance) fits(cfg *Config) error {
+// checkCompatible returns an error if switching to this binary and cfg requires a
+// restart.
+func (in *upgradeHeader) checkCompatible(cfg *Config) error {
 	var why string
 	switch {
 	case in.Version != supervisor.StateVersion || in.Protocol != ipc.Version:
-		why = "this program does not understand what the one that runs would leave it"
+		why = "incompatible state or IPC version"
 	case in.Name != cfg.Name:
 		why = "name has changed"
 	case in.StateDir != cfg.StateDir:
@@ -115,28 +116,28 @@ func (in *inheritance) fits(cfg *Config) error {
 	default:
 		return nil
 	}
-	return errs.New(codes.FailedPrecondition, "UPGRADE_NEEDS_RESTART", "go on in the place of the node that runs: %s", why).
-		WithHint("restart the node: its open connections end with that")
+	return errs.New(codes.FailedPrecondition, "UPGRADE_NEEDS_RESTART", "cannot upgrade in place: %s", why).
+		WithHint("restart the node; this closes its connections")
 }
 
-// upgrade puts another program in this one's place, in the same process.
-type upgrade struct {
+// daemon holds the process-wide resources around a Supervisor.
+type daemon struct {
 	cfg    *Config
 	logger *slog.Logger
 	lock   *os.File
-	// admin is the admin listener, nil if there is none.
+	// admin is nil if the admin listener is disabled.
 	admin net.Listener
-	// program is where the next program is found.
-	program string
-	// continues: another program was here before.
-	continues bool
-	// kept are the processes that connections do not depend on.
-	kept []*kept
+	// binary is the path to execute on upgrade.
+	binary string
+	// upgraded is set if this binary was started by an upgrade.
+	upgraded bool
+	kept     []*kept
 }
 
-// own takes the state directory, and what there is of the program before.
-func (u *upgrade) own(from *inheritance) (err error) {
-	if u.program, err = program(); err != nil {
+// acquireState locks the state directory or, after an upgrade, adopts the inherited
+// lock and admin listener.
+func (u *daemon) acquireState(from *upgradeHeader) (err error) {
+	if u.binary, err = binaryPath(); err != nil {
 		return err
 	}
 	if from == nil {
@@ -146,7 +147,7 @@ func (u *upgrade) own(from *inheritance) (err error) {
 		u.lock, err = lockState(u.cfg.StateDir)
 		return err
 	}
-	u.continues = true
+	u.upgraded = true
 	unix.CloseOnExec(from.Lock)
 	u.lock = os.NewFile(uintptr(from.Lock), "lock")
 	if len(from.Admin) == 0 {
@@ -161,9 +162,9 @@ func (u *upgrade) own(from *inheritance) (err error) {
 	return err
 }
 
-// program is the path by which this one was started. There may be another build by now, or
-// a link may lead to one.
-func program() (string, error) {
+// binaryPath returns the path that this process was started by. Symbolic links are
+// not resolved, because an upgrade may retarget them.
+func binaryPath() (string, error) {
 	path, err := exec.LookPath(os.Args[0])
 	if err == nil {
 		return filepath.Abs(path)
@@ -171,121 +172,120 @@ func program() (string, error) {
 	return os.Executable()
 }
 
-// run returns only if the other program does not take over, and why.
-func (u *upgrade) run(ctx context.Context, h *supervisor.Holder) error {
-	in := inheritance{
+// upgrade re-executes the binary in this process. It returns only on failure.
+func (u *daemon) upgrade(ctx context.Context, h *supervisor.Supervisor) error {
+	in := upgradeHeader{
 		Version: supervisor.StateVersion, Protocol: ipc.Version, Name: u.cfg.Name, StateDir: u.cfg.StateDir, Steal: u.cfg.Steal,
 	}
-	u.logger.Info("the node is being upgraded", "program", u.program)
-	if err := u.try(ctx, in); err != nil {
+	u.logger.Info("upgrading node", "program", u.binary)
+	if err := u.preflight(ctx, in); err != nil {
 		return err
 	}
-	// The other program starts its own.
 	for _, k := range u.kept {
 		k.stop()
 		defer k.start(ctx)
 	}
-	return h.Handover(func(s supervisor.State, files []*os.File) error { return u.execute(in, s, files) })
+	return h.Handover(func(s supervisor.State, files []*os.File) error { return u.execBinary(in, s, files) })
 }
 
-// try has the other program say whether it could go on: with this configuration, its
-// certificate and its workloads.
-func (u *upgrade) try(ctx context.Context, in inheritance) error {
-	in.Trial = true
+// preflight runs the new binary as a child to validate the configuration,
+// credentials and workloads.
+func (u *daemon) preflight(ctx context.Context, in upgradeHeader) error {
+	in.Preflight = true
 	env, err := in.environment()
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, trialTime)
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, u.program, os.Args[1:]...)
+	cmd := exec.CommandContext(ctx, u.binary, os.Args[1:]...)
 	cmd.Env = env
-	said := new(tail)
-	cmd.Stdout, cmd.Stderr = said, said
+	output := new(tailBuffer)
+	cmd.Stdout, cmd.Stderr = output, output
 	err = cmd.Run()
-	if err == nil && !strings.Contains(said.String(), trialPassed) {
-		err = errors.New("it is no node")
+	if err == nil && !strings.Contains(output.String(), preflightOK) {
+		err = errors.New("not a trivet node")
 	}
 	if err != nil {
-		return errs.New(codes.FailedPrecondition, "UPGRADE_REFUSED", "%s would not go on: %w: %s", u.program, err, said).
-			WithHint("correct what it says; the node runs on meanwhile")
+		return errs.New(codes.FailedPrecondition, "UPGRADE_REFUSED", "preflight of %s failed: %w: %s", u.binary, err, output).
+			WithHint("fix the reported problem and retry; the node is still running")
 	}
 	return nil
 }
 
-func (in *inheritance) environment() ([]string, error) {
+func (in *upgradeHeader) environment() ([]string, error) {
 	text, err := json.Marshal(in)
 	if err != nil {
-		return nil, fmt.Errorf("describe the node: %w", err)
+		return nil, fmt.Errorf("encode upgrade header: %w", err)
 	}
-	return append(os.Environ(), inheritanceVariable+"="+string(text)), nil
+	return append(os.Environ(), upgradeEnv+"="+string(text)), nil
 }
 
-// execute replaces the program of this process.
-func (u *upgrade) execute(in inheritance, s supervisor.State, files []*os.File) (err error) {
-	e := estate{Holder: s}
-	var open []int // what the next program gets
+// execBinary executes the new binary, passing it s and files.
+func (u *daemon) execBinary(in upgradeHeader, s supervisor.State, files []*os.File) (err error) {
+	e := upgradeState{Supervisor: s}
+	var inherited []int
 	defer func() {
-		for _, fd := range open {
+		for _, fd := range inherited {
 			unix.CloseOnExec(fd)
 		}
 	}()
-	number := func(c syscall.Conn) int {
-		fd, failed := descriptor(c)
-		if failed == nil {
-			open = append(open, fd)
+	inherit := func(c syscall.Conn) int {
+		fd, fdErr := descriptor(c)
+		if fdErr == nil {
+			inherited = append(inherited, fd)
 		}
-		err = errors.Join(err, failed)
+		err = errors.Join(err, fdErr)
 		return fd
 	}
 	for _, f := range files {
-		e.Files = append(e.Files, number(f))
+		e.Files = append(e.Files, inherit(f))
 	}
-	e.Lock = number(u.lock)
+	e.Lock = inherit(u.lock)
 	if ln, ok := u.admin.(syscall.Conn); ok {
-		e.Admin, e.AdminAddress = []int{number(ln)}, u.cfg.Admin
+		e.Admin, e.AdminAddress = []int{inherit(ln)}, u.cfg.Admin
 	}
 	if err != nil {
-		return fmt.Errorf("hand descriptors over: %w", err)
+		return fmt.Errorf("pass descriptors to new binary: %w", err)
 	}
-	rest, err := e.file()
+	stateFile, err := e.writeMemfd()
 	if err != nil {
 		return err
 	}
-	defer rest.Close()
-	in.File = number(rest)
+	defer stateFile.Close()
+	in.File = inherit(stateFile)
 	env, err := in.environment()
 	if err != nil {
 		return err
 	}
-	// No process may be started meanwhile: it would get all of them.
+	// A concurrent fork would leak the descriptors to its child.
 	syscall.ForkLock.Lock()
 	defer syscall.ForkLock.Unlock()
-	for _, fd := range open {
+	for _, fd := range inherited {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
-			return fmt.Errorf("hand descriptors over: %w", err)
+			return fmt.Errorf("pass descriptors to new binary: %w", err)
 		}
 	}
-	// Until the next program listens to them they would end it.
+	// These signals would kill the new binary before it installs its handlers.
 	signal.Ignore(syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2)
-	u.logger.Info("the other program takes over")
-	return fmt.Errorf("execute %s: %w", u.program, syscall.Exec(u.program, os.Args, env))
+	u.logger.Info("executing new binary")
+	return fmt.Errorf("execute %s: %w", u.binary, syscall.Exec(u.binary, os.Args, env))
 }
 
-// file returns one in memory that has the estate.
-func (e *estate) file() (*os.File, error) {
+// writeMemfd returns an in-memory file that holds e as JSON.
+func (e *upgradeState) writeMemfd() (*os.File, error) {
 	fd, err := unix.MemfdCreate("inheritance", unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("make a file for the next program: %w", err)
+		return nil, fmt.Errorf("create upgrade state file: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), "inheritance")
 	if err := json.NewEncoder(f).Encode(e); err != nil {
-		return nil, errors.Join(fmt.Errorf("describe what the next program gets: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("write upgrade state: %w", err), f.Close())
 	}
 	return f, nil
 }
 
-// descriptor returns the number of something open, which stays as it is.
+// descriptor returns c's file descriptor without making it blocking.
 func descriptor(c syscall.Conn) (int, error) {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -296,17 +296,17 @@ func descriptor(c syscall.Conn) (int, error) {
 	return n, err
 }
 
-// tail keeps the end of what is written to it.
-type tail struct{ bytes.Buffer }
+// tailBuffer keeps the last maxPreflightOutput bytes written to it.
+type tailBuffer struct{ bytes.Buffer }
 
 // Write implements io.Writer.
-func (t *tail) Write(p []byte) (int, error) {
+func (t *tailBuffer) Write(p []byte) (int, error) {
 	n, err := t.Buffer.Write(p)
-	if extra := t.Len() - maxSaid; extra > 0 {
+	if extra := t.Len() - maxPreflightOutput; extra > 0 {
 		t.Next(extra)
 	}
 	return n, err
 }
 
-// String returns it in one line.
-func (t *tail) String() string { return strings.Join(strings.Fields(t.Buffer.String()), " ") }
+// String returns the content on a single line.
+func (t *tailBuffer) String() string { return strings.Join(strings.Fields(t.Buffer.String()), " ") }

@@ -286,7 +286,7 @@ func TestUpgradeToWhatDoesNotWorkIsRefused(t *testing.T) {
 		}
 		wait.Until(r.t, "the refusal because of "+what, func() bool {
 			log, err := os.ReadFile(filepath.Join(r.dir, "node.log"))
-			return err == nil && strings.Contains(string(log), "the node is not upgraded") && strings.Contains(string(log), what)
+			return err == nil && strings.Contains(string(log), "upgrade failed") && strings.Contains(string(log), what)
 		})
 		r.goOn(talks)
 		if now := r.trafficPID(); now != pid {

@@ -11,63 +11,62 @@ import (
 	"time"
 )
 
-// ErrGone says that the holder is gone, so that nothing it owns can be had.
-var ErrGone = errors.New("the holder is gone")
+// ErrGone reports that the connection to the supervisor is closed.
+var ErrGone = errors.New("supervisor connection closed")
 
-// welcomeTimeout is how long the holder may take to answer hello.
+// welcomeTimeout bounds the handshake.
 const welcomeTimeout = 10 * time.Second
 
-// Client is the traffic process's side.
+// Client is a child process's end of the connection.
 type Client struct {
 	conn    *conn
 	metrics func(io.Writer) error
 	done    chan struct{}
-	// On is what to do when the holder says so. It is set before Run, if at all.
+	// On holds the handover callbacks. Set it before calling Run.
 	On Events
 
 	mu      sync.Mutex
-	nextID  uint64                 // guarded by mu
-	waiting map[uint64]chan answer // guarded by mu; nil when gone
+	nextID  uint64                   // guarded by mu
+	pending map[uint64]chan response // guarded by mu; nil after Run returns
 }
 
-type answer struct {
+type response struct {
 	m     *message
 	files []*os.File
 }
 
-// Events are what a holder says when one traffic process takes the place of another.
-// Run calls them, one at a time; they must not wait.
+// Events are callbacks for the handover between two traffic processes. Run calls
+// them one at a time, and they must not block.
 type Events struct {
-	// Begin: this process serves from now on. Clients with these sessions had carriers
-	// to the one before, and are about to come.
-	Begin func(sessions []string)
-	// Retire: another process is ready to take this one's place. Client.Retired
-	// answers it.
+	// Activate makes this process the active one. The listed sessions had carriers to
+	// the previous process and are about to reconnect.
+	Activate func(sessions []string)
+	// Retire reports that the next process is ready. Respond with Client.Retired.
 	Retire func()
-	// Client: another process was reached by a client that means this one. The
-	// connection is the callee's; first is what was read of it.
-	Client func(conn *os.File, first []byte)
+	// Conn delivers a client connection that another process accepted, with the bytes
+	// already read from it. The callee must close conn.
+	Conn func(conn *os.File, first []byte)
 }
 
-// Connect says hello over the socket, which it owns, and returns the holder's
-// welcome and, if Welcome.SharedBeat, the descriptor of the heartbeat. metrics
-// writes this process's metrics; it is called by Run.
+// Connect takes ownership of socket and performs the handshake. It also returns the
+// heartbeat map if Welcome.SharedHeartbeat is set. Run calls metrics to serve
+// scrapes.
 func Connect(socket *os.File, metrics func(io.Writer) error) (*Client, Welcome, *os.File, error) {
 	c, err := newConn(socket)
 	if err != nil {
 		return nil, Welcome{}, nil, err
 	}
-	w, beat, err := greet(c)
+	w, beat, err := handshake(c)
 	if err != nil {
 		c.close()
 		return nil, Welcome{}, nil, err
 	}
 	return &Client{
-		conn: c, metrics: metrics, done: make(chan struct{}), waiting: map[uint64]chan answer{},
+		conn: c, metrics: metrics, done: make(chan struct{}), pending: map[uint64]chan response{},
 	}, w, beat, nil
 }
 
-func greet(c *conn) (Welcome, *os.File, error) {
+func handshake(c *conn) (Welcome, *os.File, error) {
 	if err := c.write(&message{Kind: kindHello, Hello: &hello{Version: Version, PID: os.Getpid()}}, nil); err != nil {
 		return Welcome{}, nil, err
 	}
@@ -80,11 +79,11 @@ func greet(c *conn) (Welcome, *os.File, error) {
 	case err != nil:
 		return Welcome{}, nil, err
 	case m.Kind != kindWelcome || m.Welcome == nil:
-		err = fmt.Errorf("holder answered hello with %q", m.Kind)
+		err = fmt.Errorf("handshake: got %q message, want welcome", m.Kind)
 	case m.Welcome.Version != Version:
-		err = fmt.Errorf("holder speaks version %d, this process %d", m.Welcome.Version, Version)
-	case m.Welcome.SharedBeat != (len(files) == 1):
-		err = fmt.Errorf("holder sent %d descriptors in its welcome", len(files))
+		err = fmt.Errorf("supervisor uses protocol version %d, want %d", m.Welcome.Version, Version)
+	case m.Welcome.SharedHeartbeat != (len(files) == 1):
+		err = fmt.Errorf("handshake: unexpected descriptor count %d", len(files))
 	}
 	if err != nil {
 		closeAll(files)
@@ -96,10 +95,10 @@ func greet(c *conn) (Welcome, *os.File, error) {
 	return *m.Welcome, files[0], nil
 }
 
-// Run receives what the holder sends until it is gone, and returns what ended
-// it, nil for the holder's end. It must run for Attach and Detach to work.
+// Run handles messages from the supervisor and returns nil when the connection
+// closes. Calls that expect a response need it to be running.
 func (c *Client) Run() error {
-	defer c.fail()
+	defer c.failCalls()
 	for {
 		m, files, err := c.conn.read()
 		if err != nil {
@@ -110,23 +109,23 @@ func (c *Client) Run() error {
 		}
 		switch m.Kind {
 		case kindAttached, kindDetached, kindPassed, kindListening:
-			c.deliver(m, files)
+			c.deliverResponse(m, files)
 		case kindMetrics:
 			c.report(files)
 		default:
-			c.happened(m, files)
+			c.dispatchEvent(m, files)
 		}
 	}
 }
 
-func (c *Client) happened(m *message, files []*os.File) {
+func (c *Client) dispatchEvent(m *message, files []*os.File) {
 	switch {
-	case m.Kind == kindBegin && c.On.Begin != nil:
-		c.On.Begin(m.Sessions)
+	case m.Kind == kindActivate && c.On.Activate != nil:
+		c.On.Activate(m.Sessions)
 	case m.Kind == kindRetire && c.On.Retire != nil:
 		c.On.Retire()
-	case m.Kind == kindClient && c.On.Client != nil && len(files) == 1:
-		c.On.Client(files[0], m.First)
+	case m.Kind == kindConn && c.On.Conn != nil && len(files) == 1:
+		c.On.Conn(files[0], m.First)
 		return
 	}
 	closeAll(files)
@@ -144,64 +143,65 @@ func (c *Client) report(files []*os.File) {
 	_ = c.metrics(files[0])
 }
 
-func (c *Client) deliver(m *message, files []*os.File) {
+func (c *Client) deliverResponse(m *message, files []*os.File) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	w := c.waiting[m.ID]
+	w := c.pending[m.ID]
 	if w == nil {
-		closeAll(files) // nobody waits any more
+		closeAll(files) // the call was abandoned
 		return
 	}
-	delete(c.waiting, m.ID)
-	w <- answer{m, files} // it has room for one, and one is all there is
+	delete(c.pending, m.ID)
+	w <- response{m, files} // buffered; never blocks
 }
 
-// fail ends all waits.
-func (c *Client) fail() {
+// failCalls makes pending and future calls return ErrGone.
+func (c *Client) failCalls() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.waiting = nil
+	c.pending = nil
 	close(c.done)
 }
 
-// ask sends a question and waits for the answer, whose files are the caller's, as those
-// of the question are.
-func (c *Client) ask(ctx context.Context, m *message, files ...*os.File) (answer, error) {
-	w := make(chan answer, 1)
+// call sends a request and waits for the response. The caller must close the files
+// of both.
+func (c *Client) call(ctx context.Context, m *message, files ...*os.File) (response, error) {
+	w := make(chan response, 1)
 	c.mu.Lock()
-	if c.waiting == nil {
+	if c.pending == nil {
 		c.mu.Unlock()
-		return answer{}, ErrGone
+		return response{}, ErrGone
 	}
 	c.nextID++
 	m.ID = c.nextID
-	c.waiting[m.ID] = w
+	c.pending[m.ID] = w
 	c.mu.Unlock()
 	if err := c.conn.write(m, files); err != nil {
-		c.forget(m.ID, w)
-		return answer{}, err
+		c.abandonCall(m.ID, w)
+		return response{}, err
 	}
 	select {
 	case a := <-w:
 		if a.m.Error != "" {
 			closeAll(a.files)
-			return answer{}, errors.New(a.m.Error)
+			return response{}, errors.New(a.m.Error)
 		}
 		return a, nil
 	case <-c.done:
-		c.forget(m.ID, w)
-		return answer{}, ErrGone
+		c.abandonCall(m.ID, w)
+		return response{}, ErrGone
 	case <-ctx.Done():
-		c.forget(m.ID, w)
-		return answer{}, ctx.Err()
+		c.abandonCall(m.ID, w)
+		return response{}, ctx.Err()
 	}
 }
 
-// forget takes a question back and closes what an answer has brought.
-func (c *Client) forget(id uint64, w chan answer) {
+// abandonCall unregisters a call and closes the files of a response that raced with
+// it.
+func (c *Client) abandonCall(id uint64, w chan response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.waiting, id)
+	delete(c.pending, id)
 	select {
 	case a := <-w:
 		closeAll(a.files)
@@ -209,39 +209,40 @@ func (c *Client) forget(id uint64, w chan answer) {
 	}
 }
 
-// Attach asks for the attachment to a pod. The descriptors are the caller's.
-func (c *Client) Attach(ctx context.Context, r Request) (Attached, []*os.File, error) {
-	a, err := c.ask(ctx, &message{Kind: kindAttach, Attach: &r})
+// Attach returns the descriptors of a pod's attachment, which the supervisor
+// creates if necessary. The caller must close them.
+func (c *Client) Attach(ctx context.Context, r AttachRequest) (Attached, []*os.File, error) {
+	a, err := c.call(ctx, &message{Kind: kindAttach, Attach: &r})
 	if err != nil {
 		return Attached{}, nil, err
 	}
 	if a.m.Attached == nil {
 		closeAll(a.files)
-		return Attached{}, nil, errors.New("holder's answer names no attachment")
+		return Attached{}, nil, errors.New("attach response has no attachment")
 	}
 	return *a.m.Attached, a.files, nil
 }
 
-// Detach gives an attachment up.
+// Detach closes the attachment of the pod with the given UID.
 func (c *Client) Detach(ctx context.Context, uid string) error {
-	_, err := c.ask(ctx, &message{Kind: kindDetach, Detach: uid})
+	_, err := c.call(ctx, &message{Kind: kindDetach, Detach: uid})
 	return err
 }
 
-// Beat sends a heartbeat.
-func (c *Client) Beat() error { return c.conn.write(&message{Kind: kindBeat}, nil) }
+// Heartbeat sends a heartbeat.
+func (c *Client) Heartbeat() error { return c.conn.write(&message{Kind: kindHeartbeat}, nil) }
 
-// Status tells the holder how this process is doing.
+// Status reports the traffic process's status.
 func (c *Client) Status(s Status) error {
 	return c.conn.write(&message{Kind: kindStatus, Status: &s}, nil)
 }
 
-// Ready says that this process could take the place of the one that serves.
+// Ready reports that this process can replace the active one.
 func (c *Client) Ready() error { return c.conn.write(&message{Kind: kindReady}, nil) }
 
-// Retired says that this process takes nothing any more, and which sessions have
-// carriers to it. Those that find no room in a message are left out: their visitors
-// take another way if their clients are not there in time.
+// Retired reports that this process has stopped accepting, and lists the sessions
+// with carriers to it. The list is truncated to fit a message; connections for
+// omitted sessions may use the gRPC tunnel until their client reconnects.
 func (c *Client) Retired(sessions []string) error {
 	m := &message{Kind: kindRetired}
 	for room := maxPacket / 2; len(sessions) > 0 && len(sessions[0]) < room; sessions = sessions[1:] {
@@ -251,25 +252,25 @@ func (c *Client) Retired(sessions []string) error {
 	return c.conn.write(m, nil)
 }
 
-// Pass gives a client's connection, which stays the caller's too, to another process of
-// the node, with what was read of it. An error says that there is no such process.
-func (c *Client) Pass(ctx context.Context, process string, conn *os.File, first []byte) error {
-	_, err := c.ask(ctx, &message{Kind: kindPass, Process: process, First: first}, conn)
+// PassConn sends a client connection and the bytes already read from it to the
+// named traffic process. The caller must still close conn.
+func (c *Client) PassConn(ctx context.Context, process string, conn *os.File, first []byte) error {
+	_, err := c.call(ctx, &message{Kind: kindPass, Process: process, First: first}, conn)
 	return err
 }
 
-// Listen returns the listener for clients that reach the node by themselves, nil if
-// there is none. It is the caller's.
+// Listen returns the listener for direct client connections, or nil if it is
+// disabled. The caller must close it.
 func (c *Client) Listen(ctx context.Context) (*os.File, error) {
-	a, err := c.ask(ctx, &message{Kind: kindListen})
+	a, err := c.call(ctx, &message{Kind: kindListen})
 	if err != nil || len(a.files) == 0 {
 		return nil, err
 	}
 	return a.files[0], nil
 }
 
-// Done is closed when the holder is gone, or after Close.
+// Done returns a channel that is closed when Run returns.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Close ends the conversation.
+// Close closes the connection.
 func (c *Client) Close() error { return c.conn.close() }

@@ -13,10 +13,9 @@ import (
 )
 
 const (
-	// maxPacket bounds a message. The kernel's own bound is higher by default.
+	// maxPacket is the message size limit in bytes, below the kernel's default.
 	maxPacket = 128 << 10
-	// MaxFiles is how many descriptors one message can carry; the kernel takes
-	// 253.
+	// MaxFiles limits the descriptors per message. The kernel's SCM_MAX_FD is 253.
 	MaxFiles = 128
 )
 
@@ -24,50 +23,50 @@ const (
 type conn struct {
 	c *net.UnixConn
 
-	send sync.Mutex // one packet at a time
+	sendMu sync.Mutex
 
-	buf, oob []byte // of the one goroutine that receives
+	buf, oob []byte // used only by the receiving goroutine
 }
 
-// Pair makes the two ends: one for a Server here, one to be inherited by the
-// traffic process. The caller closes the file once the process has started.
+// Pair returns a Server and the socket for a child to inherit. The caller closes
+// the file once the child has started.
 func Pair() (*Server, *os.File, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make socket to the traffic process: %w", err)
+		return nil, nil, fmt.Errorf("create IPC socket pair: %w", err)
 	}
-	theirs := os.NewFile(uintptr(fds[1]), "holder socket")
-	c, err := newConn(os.NewFile(uintptr(fds[0]), "traffic socket"))
+	peerFile := os.NewFile(uintptr(fds[1]), "supervisor socket")
+	c, err := newConn(os.NewFile(uintptr(fds[0]), "child socket"))
 	if err != nil {
-		theirs.Close()
+		peerFile.Close()
 		return nil, nil, err
 	}
-	return newServer(c), theirs, nil
+	return newServer(c), peerFile, nil
 }
 
-// newConn owns f, also when it fails.
+// newConn wraps a duplicate of f and always closes f.
 func newConn(f *os.File) (*conn, error) {
 	defer f.Close()
 	nc, err := net.FileConn(f)
 	if err != nil {
-		return nil, fmt.Errorf("open socket between holder and traffic process: %w", err)
+		return nil, fmt.Errorf("open IPC socket: %w", err)
 	}
 	uc, ok := nc.(*net.UnixConn)
 	if !ok {
 		nc.Close()
-		return nil, fmt.Errorf("open socket between holder and traffic process: it is a %T", nc)
+		return nil, fmt.Errorf("open IPC socket: got %T, want a Unix socket", nc)
 	}
 	return &conn{c: uc, buf: make([]byte, maxPacket+1), oob: make([]byte, unix.CmsgSpace(4*MaxFiles))}, nil
 }
 
-// write sends a message. The files stay the caller's.
+// write sends m with files, which it does not close.
 func (c *conn) write(m *message, files []*os.File) error {
 	data, err := json.Marshal(m)
 	if err != nil {
 		return fmt.Errorf("send %s: %w", m.Kind, err)
 	}
 	if len(data) > maxPacket || len(files) > MaxFiles {
-		return fmt.Errorf("send %s: %d bytes with %d descriptors are more than %d and %d",
+		return fmt.Errorf("send %s: %d bytes and %d descriptors exceed the limits of %d and %d",
 			m.Kind, len(data), len(files), maxPacket, MaxFiles)
 	}
 	var oob []byte
@@ -80,16 +79,15 @@ func (c *conn) write(m *message, files []*os.File) error {
 		}
 		oob = unix.UnixRights(fds...)
 	}
-	c.send.Lock()
-	defer c.send.Unlock()
+	c.sendMu.Lock()
+	defer c.sendMu.Unlock()
 	if _, _, err := c.c.WriteMsgUnix(data, oob, nil); err != nil {
 		return fmt.Errorf("send %s: %w", m.Kind, err)
 	}
 	return nil
 }
 
-// descriptor returns the number of an open file without making it blocking,
-// as File.Fd would. The caller keeps the file open while it uses the number.
+// descriptor is like f.Fd but does not make the file blocking.
 func descriptor(f *os.File) (int, error) {
 	rc, err := f.SyscallConn()
 	if err != nil {
@@ -100,8 +98,8 @@ func descriptor(f *os.File) (int, error) {
 	return n, err
 }
 
-// await waits until there is something to read, or the other side is gone.
-func (c *conn) await() error {
+// waitReadable blocks until a message or EOF is available, without consuming it.
+func (c *conn) waitReadable() error {
 	raw, err := c.c.SyscallConn()
 	if err != nil {
 		return err
@@ -113,8 +111,8 @@ func (c *conn) await() error {
 	})
 }
 
-// read waits for a message. Its files belong to the caller. The error is
-// io.EOF when the other side is gone.
+// read returns the next message and its files, which the caller must close. It
+// returns io.EOF once the peer has closed.
 func (c *conn) read() (*message, []*os.File, error) {
 	n, oobn, flags, _, err := c.c.ReadMsgUnix(c.buf, c.oob)
 	if err != nil {
@@ -128,7 +126,7 @@ func (c *conn) read() (*message, []*os.File, error) {
 		return nil, nil, io.EOF
 	}
 	if err == nil && flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0 {
-		err = errors.New("message was cut off")
+		err = errors.New("message truncated")
 	}
 	m := &message{}
 	if err == nil {
@@ -136,7 +134,7 @@ func (c *conn) read() (*message, []*os.File, error) {
 	}
 	if err != nil {
 		closeAll(files)
-		return nil, nil, fmt.Errorf("receive between holder and traffic process: %w", err)
+		return nil, nil, fmt.Errorf("receive IPC message: %w", err)
 	}
 	return m, files, nil
 }
@@ -147,17 +145,17 @@ func parseFiles(oob []byte) ([]*os.File, error) {
 	}
 	msgs, err := unix.ParseSocketControlMessage(oob)
 	if err != nil {
-		return nil, fmt.Errorf("control message: %w", err)
+		return nil, fmt.Errorf("parse control message: %w", err)
 	}
 	var files []*os.File
 	for i := range msgs {
 		fds, err := unix.ParseUnixRights(&msgs[i])
 		if err != nil {
 			closeAll(files)
-			return nil, fmt.Errorf("descriptors: %w", err)
+			return nil, fmt.Errorf("parse SCM_RIGHTS: %w", err)
 		}
 		for _, fd := range fds {
-			files = append(files, os.NewFile(uintptr(fd), "handed over"))
+			files = append(files, os.NewFile(uintptr(fd), "received descriptor"))
 		}
 	}
 	return files, nil

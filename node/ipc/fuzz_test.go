@@ -12,31 +12,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// obliging does what it is asked.
-type obliging struct{}
+// nopHandler is a TrafficHandler without side effects.
+type nopHandler struct{}
 
-func (obliging) Welcome(int) (Welcome, *os.File, error) {
+func (nopHandler) Welcome(int) (Welcome, *os.File, error) {
 	return Welcome{Settings: json.RawMessage("{}")}, nil, nil
 }
 
-func (obliging) Attach(_ context.Context, r Request) (Attached, []*os.File, error) {
+func (nopHandler) Attach(_ context.Context, r AttachRequest) (Attached, []*os.File, error) {
 	if r.UID == "" {
 		return Attached{}, nil, errors.New("no pod")
 	}
 	return Attached{Backend: "proxy"}, nil, nil
 }
-func (obliging) Detach(string) error { return nil }
-func (obliging) Beat()               {}
-func (obliging) Status(Status)       {}
-func (obliging) Ready()              {}
-func (obliging) Retired([]string)    {}
-func (obliging) Pass(process string, _ *os.File, _ []byte) error {
+func (nopHandler) Detach(string) error { return nil }
+func (nopHandler) Heartbeat()          {}
+func (nopHandler) Status(Status)       {}
+func (nopHandler) Ready()              {}
+func (nopHandler) Retired([]string)    {}
+func (nopHandler) PassConn(process string, _ *os.File, _ []byte) error {
 	return errors.New("no process " + process)
 }
-func (obliging) Listen() (*os.File, error) { return nil, nil }
+func (nopHandler) Listen() (*os.File, error) { return nil, nil }
 
-// FuzzPacket: a packet is refused or is a message, which travels as it was read
-// and is answered or refused.
+// FuzzPacket checks that a packet is either rejected or round-trips, and that each
+// request gets exactly one response.
 func FuzzPacket(f *testing.F) {
 	for _, s := range []string{
 		`{"kind":"hello","hello":{"version":1,"pid":7}}`, `{"kind":"hello"}`, `{"kind":"attach","id":3,"attach":{"uid":"u","net":{}}}`,
@@ -65,7 +65,7 @@ func FuzzPacket(f *testing.F) {
 	})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if len(data) == 0 || len(data) > maxPacket {
-			return // an empty packet is the end
+			return // an empty packet means EOF
 		}
 		if _, _, err := peer.c.WriteMsgUnix(data, nil, nil); err != nil {
 			t.Fatal(err)
@@ -73,30 +73,30 @@ func FuzzPacket(f *testing.F) {
 		m, files, err := server.conn.read()
 		if err != nil {
 			if errors.Is(err, io.EOF) || json.Valid(data) && json.Unmarshal(data, new(message)) == nil {
-				t.Errorf("%q is refused: %v", data, err)
+				t.Errorf("read rejected valid packet %q: %v", data, err)
 			}
 			return
 		}
 		if len(files) > 0 {
-			t.Fatalf("%d descriptors out of nothing", len(files))
+			t.Fatalf("received %d descriptors, want none", len(files))
 		}
-		// A message may grow by what JSON escapes.
+		// JSON escaping can push the message over the size limit.
 		if err := peer.write(m, nil); err == nil {
 			back, _, err := server.conn.read()
 			if err != nil {
-				t.Fatalf("%q does not travel: %v", data, err)
+				t.Fatalf("round trip of %q: %v", data, err)
 			}
 			if diff := cmp.Diff(encoded(t, m), encoded(t, back)); diff != "" {
-				t.Errorf("%q changes on its way (-want +got):\n%s", data, diff)
+				t.Errorf("round trip of %q (-want +got):\n%s", data, diff)
 			}
 		}
-		if server.answer(t.Context(), obliging{}, m, nil) != nil {
+		if server.handle(t.Context(), nopHandler{}, m, nil) != nil {
 			return
 		}
-		if asks := m.Kind == kindHello || m.Kind == kindAttach || m.Kind == kindDetach || m.Kind == kindPass || m.Kind == kindListen; asks {
+		if isRequest := m.Kind == kindHello || m.Kind == kindAttach || m.Kind == kindDetach || m.Kind == kindPass || m.Kind == kindListen; isRequest {
 			reply, _, err := peer.read()
 			if err != nil || reply.ID != m.ID {
-				t.Errorf("%q is answered by %+v, %v", data, reply, err)
+				t.Errorf("response to %q = %+v, %v; want the same ID", data, reply, err)
 			}
 		}
 		if n, err := unread(peer); err != nil || n > 0 {
@@ -114,13 +114,13 @@ func encoded(t *testing.T, m *message) string {
 	return string(data)
 }
 
-// unread is how many bytes wait on a connection.
+// unread returns the number of bytes queued on c.
 func unread(c *conn) (n int, err error) {
 	raw, err := c.c.SyscallConn()
 	if err != nil {
 		return 0, err
 	}
-	var asked error
-	err = raw.Control(func(fd uintptr) { n, asked = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
-	return n, errors.Join(err, asked)
+	var ioctlErr error
+	err = raw.Control(func(fd uintptr) { n, ioctlErr = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
+	return n, errors.Join(err, ioctlErr)
 }

@@ -23,11 +23,11 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeHolder answers as a holder would.
-type fakeHolder struct {
+// fakeSupervisor is a TrafficHandler that records its calls.
+type fakeSupervisor struct {
 	welcome ipc.Welcome
 	shared  bool
-	attach  func(context.Context, ipc.Request) (ipc.Attached, []*os.File, error)
+	attach  func(context.Context, ipc.AttachRequest) (ipc.Attached, []*os.File, error)
 	pass    func(process string, conn *os.File, first []byte) error
 
 	mu       sync.Mutex
@@ -35,10 +35,10 @@ type fakeHolder struct {
 	beats    int
 	statuses []ipc.Status
 	retired  []string
-	told     chan struct{} // one for each beat and status
+	notified chan struct{} // receives once per one-way message
 }
 
-func (h *fakeHolder) Welcome(int) (ipc.Welcome, *os.File, error) {
+func (h *fakeSupervisor) Welcome(int) (ipc.Welcome, *os.File, error) {
 	if !h.shared {
 		return h.welcome, nil, nil
 	}
@@ -46,56 +46,56 @@ func (h *fakeHolder) Welcome(int) (ipc.Welcome, *os.File, error) {
 	return h.welcome, f, err
 }
 
-func (h *fakeHolder) Attach(ctx context.Context, r ipc.Request) (ipc.Attached, []*os.File, error) {
+func (h *fakeSupervisor) Attach(ctx context.Context, r ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
 	return h.attach(ctx, r)
 }
 
-func (h *fakeHolder) Detach(uid string) error {
+func (h *fakeSupervisor) Detach(uid string) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.detached = append(h.detached, uid)
 	if uid == "stuck" {
-		return errors.New("it is stuck")
+		return errors.New("detach failed")
 	}
 	return nil
 }
 
-func (h *fakeHolder) Beat() {
+func (h *fakeSupervisor) Heartbeat() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.beats++
-	h.told <- struct{}{}
+	h.notified <- struct{}{}
 }
 
-func (h *fakeHolder) Status(s ipc.Status) {
+func (h *fakeSupervisor) Status(s ipc.Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.statuses = append(h.statuses, s)
-	h.told <- struct{}{}
+	h.notified <- struct{}{}
 }
 
-func (h *fakeHolder) Ready() { h.Beat() }
+func (h *fakeSupervisor) Ready() { h.Heartbeat() }
 
-func (h *fakeHolder) Retired(sessions []string) {
+func (h *fakeSupervisor) Retired(sessions []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.retired = sessions
-	h.told <- struct{}{}
+	h.notified <- struct{}{}
 }
 
-func (h *fakeHolder) Pass(process string, conn *os.File, first []byte) error {
+func (h *fakeSupervisor) PassConn(process string, conn *os.File, first []byte) error {
 	if h.pass == nil {
 		return errors.New("no such process")
 	}
 	return h.pass(process, conn, first)
 }
 
-func (h *fakeHolder) Listen() (*os.File, error) { return os.Open(os.DevNull) }
+func (h *fakeSupervisor) Listen() (*os.File, error) { return os.Open(os.DevNull) }
 
-// pair connects a client to the holder. Both end with the test.
-func pair(t *testing.T, h *fakeHolder, metrics func(io.Writer) error) (*ipc.Server, *ipc.Client, ipc.Welcome, *os.File) {
+// connectPair runs a connected server and client until the test ends.
+func connectPair(t *testing.T, h *fakeSupervisor, metrics func(io.Writer) error) (*ipc.Server, *ipc.Client, ipc.Welcome, *os.File) {
 	t.Helper()
-	h.told = make(chan struct{}, 16)
+	h.notified = make(chan struct{}, 16)
 	server, socket, err := ipc.Pair()
 	if err != nil {
 		t.Fatal(err)
@@ -123,13 +123,13 @@ func pair(t *testing.T, h *fakeHolder, metrics func(io.Writer) error) (*ipc.Serv
 	return server, client, welcome, beat
 }
 
-func TestWelcomeBringsEverything(t *testing.T) {
+func TestWelcome(t *testing.T) {
 	t.Parallel()
 	want := ipc.Welcome{
-		Version: ipc.Version, BootID: "boot", Backend: "sk_lookup", Held: []string{"a", "b"},
-		SharedBeat: true, Settings: json.RawMessage(`{"x":1}`),
+		Version: ipc.Version, BootID: "boot", Backend: "sk_lookup", AttachedPods: []string{"a", "b"},
+		SharedHeartbeat: true, Settings: json.RawMessage(`{"x":1}`),
 	}
-	_, _, got, beat := pair(t, &fakeHolder{welcome: want, shared: true}, nil)
+	_, _, got, beat := connectPair(t, &fakeSupervisor{welcome: want, shared: true}, nil)
 	if d := cmp.Diff(want, got); d != "" {
 		t.Errorf("welcome (-want +got):\n%s", d)
 	}
@@ -141,9 +141,9 @@ func TestWelcomeBringsEverything(t *testing.T) {
 
 func TestDescriptorsArriveInOrder(t *testing.T) {
 	t.Parallel()
-	h := &fakeHolder{}
-	h.attach = func(_ context.Context, r ipc.Request) (ipc.Attached, []*os.File, error) {
-		if d := cmp.Diff(ipc.Request{UID: "u", Net: workload.Net{Path: "/x"}, Fronts: []string{"127.0.0.1:1"}}, r); d != "" {
+	h := &fakeSupervisor{}
+	h.attach = func(_ context.Context, r ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
+		if d := cmp.Diff(ipc.AttachRequest{UID: "u", Net: workload.Net{Path: "/x"}, ProxyAddrs: []string{"127.0.0.1:1"}}, r); d != "" {
 			return ipc.Attached{}, nil, fmt.Errorf("request (-want +got):\n%s", d)
 		}
 		var files []*os.File
@@ -157,9 +157,9 @@ func TestDescriptorsArriveInOrder(t *testing.T) {
 		}
 		return ipc.Attached{Backend: "sk_lookup"}, files, nil
 	}
-	_, client, _, _ := pair(t, h, nil)
-	attached, files, err := client.Attach(t.Context(), ipc.Request{
-		UID: "u", Net: workload.Net{Path: "/x"}, Fronts: []string{"127.0.0.1:1"},
+	_, client, _, _ := connectPair(t, h, nil)
+	attached, files, err := client.Attach(t.Context(), ipc.AttachRequest{
+		UID: "u", Net: workload.Net{Path: "/x"}, ProxyAddrs: []string{"127.0.0.1:1"},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -174,55 +174,55 @@ func TestDescriptorsArriveInOrder(t *testing.T) {
 		}
 		flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFD, 0)
 		if err != nil || flags&unix.FD_CLOEXEC == 0 {
-			t.Errorf("descriptor %d would reach a child: %v, %v", i, flags, err)
+			t.Errorf("descriptor %d flags = %v, %v; want FD_CLOEXEC", i, flags, err)
 		}
 		f.Close()
 	}
 }
 
-func TestRefusalsReachTheAsker(t *testing.T) {
+func TestHandlerErrorsAreReturned(t *testing.T) {
 	t.Parallel()
-	h := &fakeHolder{attach: func(context.Context, ipc.Request) (ipc.Attached, []*os.File, error) {
+	h := &fakeSupervisor{attach: func(context.Context, ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
 		return ipc.Attached{}, nil, errors.New("no such namespace")
 	}}
-	_, client, _, _ := pair(t, h, nil)
-	if _, _, err := client.Attach(t.Context(), ipc.Request{UID: "u"}); err == nil || err.Error() != "no such namespace" {
+	_, client, _, _ := connectPair(t, h, nil)
+	if _, _, err := client.Attach(t.Context(), ipc.AttachRequest{UID: "u"}); err == nil || err.Error() != "no such namespace" {
 		t.Errorf("attach: %v", err)
 	}
 	if err := client.Detach(t.Context(), "u"); err != nil {
 		t.Errorf("detach: %v", err)
 	}
-	if err := client.Detach(t.Context(), "stuck"); err == nil || err.Error() != "it is stuck" {
+	if err := client.Detach(t.Context(), "stuck"); err == nil || err.Error() != "detach failed" {
 		t.Errorf("detach: %v", err)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !slices.Equal(h.detached, []string{"u", "stuck"}) {
-		t.Errorf("detached are %v", h.detached)
+		t.Errorf("detached = %v, want [u stuck]", h.detached)
 	}
 }
 
-func TestBeatsAndStatusAreTold(t *testing.T) {
+func TestHeartbeatAndStatus(t *testing.T) {
 	t.Parallel()
-	h := &fakeHolder{}
-	_, client, _, _ := pair(t, h, nil)
-	if err := errors.Join(client.Beat(), client.Beat(), client.Status(ipc.Status{Connected: true, Agents: 3})); err != nil {
+	h := &fakeSupervisor{}
+	_, client, _, _ := connectPair(t, h, nil)
+	if err := errors.Join(client.Heartbeat(), client.Heartbeat(), client.Status(ipc.Status{Connected: true, Agents: 3})); err != nil {
 		t.Fatal(err)
 	}
 	for range 3 {
-		<-h.told
+		<-h.notified
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.beats != 2 || len(h.statuses) != 1 || h.statuses[0] != (ipc.Status{Connected: true, Agents: 3}) {
-		t.Errorf("told were %d beats and %v", h.beats, h.statuses)
+		t.Errorf("got %d heartbeats and statuses %v, want 2 and one status", h.beats, h.statuses)
 	}
 }
 
-func TestMetricsOfAnyLengthComeThroughThePipe(t *testing.T) {
+func TestLargeMetrics(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("metric 1\n", 1<<16)
-	server, _, _, _ := pair(t, &fakeHolder{}, func(w io.Writer) error {
+	server, _, _, _ := connectPair(t, &fakeSupervisor{}, func(w io.Writer) error {
 		_, err := io.WriteString(w, long)
 		return err
 	})
@@ -232,37 +232,37 @@ func TestMetricsOfAnyLengthComeThroughThePipe(t *testing.T) {
 	}
 }
 
-func TestMetricsOfAHungProcessAreGivenUp(t *testing.T) {
+func TestMetricsTimeout(t *testing.T) {
 	t.Parallel()
 	release := make(chan struct{})
 	defer close(release)
-	server, _, _, _ := pair(t, &fakeHolder{}, func(io.Writer) error {
+	server, _, _, _ := connectPair(t, &fakeSupervisor{}, func(io.Writer) error {
 		<-release
 		return nil
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := server.Metrics(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("error is %v", err)
+		t.Errorf("unexpected error %v", err)
 	}
 }
 
-func TestEndOfTheHolderIsSeen(t *testing.T) {
+func TestSupervisorExitFailsCalls(t *testing.T) {
 	t.Parallel()
-	asked := make(chan struct{})
+	called := make(chan struct{})
 	hold := make(chan struct{})
-	h := &fakeHolder{attach: func(context.Context, ipc.Request) (ipc.Attached, []*os.File, error) {
-		close(asked)
+	h := &fakeSupervisor{attach: func(context.Context, ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
+		close(called)
 		<-hold
 		return ipc.Attached{}, nil, errors.New("too late")
 	}}
-	h.told = make(chan struct{}, 16)
+	h.notified = make(chan struct{}, 16)
 	server, socket, err := ipc.Pair()
 	if err != nil {
 		t.Fatal(err)
 	}
 	var wg sync.WaitGroup
-	// The holder is gone before it can answer, so what Serve says is its own.
+	// The server is closed during a call, so its result is irrelevant.
 	wg.Go(func() { _ = server.Serve(t.Context(), h) })
 	client, _, _, err := ipc.Connect(socket, nil)
 	if err != nil {
@@ -274,11 +274,11 @@ func TestEndOfTheHolderIsSeen(t *testing.T) {
 		}
 	})
 	wg.Go(func() {
-		if _, _, err := client.Attach(context.Background(), ipc.Request{UID: "u"}); !errors.Is(err, ipc.ErrGone) {
+		if _, _, err := client.Attach(context.Background(), ipc.AttachRequest{UID: "u"}); !errors.Is(err, ipc.ErrGone) {
 			t.Errorf("attach: %v", err)
 		}
 	})
-	<-asked
+	<-called
 	server.Close()
 	<-client.Done()
 	close(hold)
@@ -289,14 +289,14 @@ func TestEndOfTheHolderIsSeen(t *testing.T) {
 	client.Close()
 }
 
-func TestAnotherVersionIsTurnedAway(t *testing.T) {
+func TestVersionMismatch(t *testing.T) {
 	t.Parallel()
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	theirs := os.NewFile(uintptr(fds[1]), "holder")
-	defer theirs.Close()
+	peerFile := os.NewFile(uintptr(fds[1]), "holder")
+	defer peerFile.Close()
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		buf := make([]byte, 4096)
@@ -309,14 +309,14 @@ func TestAnotherVersionIsTurnedAway(t *testing.T) {
 	})
 	_, _, _, err = ipc.Connect(os.NewFile(uintptr(fds[0]), "traffic"), nil)
 	wg.Wait()
-	if err == nil || !strings.Contains(err.Error(), "holder speaks version 99") {
-		t.Errorf("error is %v", err)
+	if err == nil || !strings.Contains(err.Error(), "protocol version 99") {
+		t.Errorf("unexpected error %v", err)
 	}
 }
 
-func TestTurnsAreToldBothWays(t *testing.T) {
+func TestHandoverMessages(t *testing.T) {
 	t.Parallel()
-	h := &fakeHolder{told: make(chan struct{}, 16)}
+	h := &fakeSupervisor{notified: make(chan struct{}, 16)}
 	server, socket, err := ipc.Pair()
 	if err != nil {
 		t.Fatal(err)
@@ -331,14 +331,14 @@ func TestTurnsAreToldBothWays(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	heard := make(chan string, 4)
+	events := make(chan string, 4)
 	client.On = ipc.Events{
-		Begin:  func(sessions []string) { heard <- "begin " + strings.Join(sessions, ",") },
-		Retire: func() { heard <- "retire" },
-		Client: func(conn *os.File, first []byte) {
+		Activate: func(sessions []string) { events <- "begin " + strings.Join(sessions, ",") },
+		Retire:   func() { events <- "retire" },
+		Conn: func(conn *os.File, first []byte) {
 			defer conn.Close()
 			rest, err := io.ReadAll(conn)
-			heard <- fmt.Sprintf("client %s%s %v", first, rest, err)
+			events <- fmt.Sprintf("client %s%s %v", first, rest, err)
 		},
 	}
 	wg.Go(func() {
@@ -348,12 +348,12 @@ func TestTurnsAreToldBothWays(t *testing.T) {
 	})
 	defer func() { client.Close(); server.Close(); wg.Wait() }()
 
-	// A client goes to the holder and back here, as it would to another process.
+	// Loop the connection back to the same client.
 	h.pass = func(process string, conn *os.File, first []byte) error {
 		if process != "other" {
 			return errors.New("no such process")
 		}
-		return server.Give(conn, first)
+		return server.SendConn(conn, first)
 	}
 	f, err := os.CreateTemp(t.TempDir(), "")
 	if err != nil {
@@ -366,20 +366,20 @@ func TestTurnsAreToldBothWays(t *testing.T) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(server.Retire(), server.Begin([]string{"a", "b"}), client.Pass(t.Context(), "other", f, []byte("first "))); err != nil {
+	if err := errors.Join(server.Retire(), server.Activate([]string{"a", "b"}), client.PassConn(t.Context(), "other", f, []byte("first "))); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"retire", "begin a,b", "client first rest <nil>"} {
-		if got := <-heard; got != want {
-			t.Errorf("heard %q, want %q", got, want)
+		if got := <-events; got != want {
+			t.Errorf("event = %q, want %q", got, want)
 		}
 	}
-	if err := client.Pass(t.Context(), "gone", f, nil); err == nil || err.Error() != "no such process" {
-		t.Errorf("a client for nobody: %v", err)
+	if err := client.PassConn(t.Context(), "gone", f, nil); err == nil || err.Error() != "no such process" {
+		t.Errorf("PassConn() to unknown process = %v, want an error", err)
 	}
 	ln, err := client.Listen(t.Context())
 	if err != nil || ln == nil {
-		t.Fatalf("listener is %v, %v", ln, err)
+		t.Fatalf("Listen() = %v, %v; want a file", ln, err)
 	}
 	ln.Close()
 	many := make([]string, 10_000)
@@ -389,20 +389,20 @@ func TestTurnsAreToldBothWays(t *testing.T) {
 	if err := errors.Join(client.Ready(), client.Retired(many)); err != nil {
 		t.Fatal(err)
 	}
-	<-h.told
-	<-h.told
+	<-h.notified
+	<-h.notified
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if n := len(h.retired); n < 100 || !slices.Equal(h.retired, many[:n]) {
-		t.Errorf("%d sessions were told", n)
+		t.Errorf("got %d sessions, want a prefix of at least 100", n)
 	}
 }
 
-// TestPausedConversationLosesNothing: what is asked meanwhile is answered by who continues.
-func TestPausedConversationLosesNothing(t *testing.T) {
+// A request sent while the server is paused is handled by its successor.
+func TestAdoptPausedServer(t *testing.T) {
 	t.Parallel()
-	h := &fakeHolder{}
-	server, client, _, _ := pair(t, h, nil)
+	h := &fakeSupervisor{}
+	server, client, _, _ := connectPair(t, h, nil)
 	server.Pause()
 	f, err := server.File()
 	if err != nil {
@@ -410,7 +410,7 @@ func TestPausedConversationLosesNothing(t *testing.T) {
 	}
 	answered := make(chan error, 1)
 	go func() { answered <- client.Detach(t.Context(), "u") }()
-	next, err := ipc.Continue(f)
+	next, err := ipc.AdoptServer(f)
 	if err != nil {
 		t.Fatal(err)
 	}

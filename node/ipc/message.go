@@ -6,32 +6,32 @@ import (
 	"trivet/node/workload"
 )
 
-// Version of the conversation; both sides must have the same. A node takes the place
-// of another build only if that is so.
+// Version is the protocol version. An in-place upgrade requires the same version in
+// both builds.
 const Version = 3
 
-// kind says which field of a message is set.
+// kind identifies the type of a message.
 type kind string
 
 const (
-	kindHello    kind = "hello"
-	kindWelcome  kind = "welcome"
-	kindAttach   kind = "attach"
-	kindAttached kind = "attached"
-	kindDetach   kind = "detach"
-	kindDetached kind = "detached"
-	kindBeat     kind = "beat"
-	kindStatus   kind = "status"
-	kindMetrics  kind = "metrics"
-	// What processes say when one takes the place of another.
-	kindReady   kind = "ready"
-	kindBegin   kind = "begin"
-	kindRetire  kind = "retire"
-	kindRetired kind = "retired"
-	kindPass    kind = "pass"
-	kindPassed  kind = "passed"
-	kindClient  kind = "client"
-	// kindListen asks for the listener that outlives processes.
+	kindHello     kind = "hello"
+	kindWelcome   kind = "welcome"
+	kindAttach    kind = "attach"
+	kindAttached  kind = "attached"
+	kindDetach    kind = "detach"
+	kindDetached  kind = "detached"
+	kindHeartbeat kind = "beat"
+	kindStatus    kind = "status"
+	kindMetrics   kind = "metrics"
+	// Handover between traffic processes.
+	kindReady    kind = "ready"
+	kindActivate kind = "begin"
+	kindRetire   kind = "retire"
+	kindRetired  kind = "retired"
+	kindPass     kind = "pass"
+	kindPassed   kind = "passed"
+	kindConn     kind = "client"
+	// The listener for direct client connections.
 	kindListen    kind = "listen"
 	kindListening kind = "listening"
 )
@@ -39,20 +39,21 @@ const (
 // message is one packet.
 type message struct {
 	Kind kind `json:"kind"`
-	// ID pairs a question with its answer.
-	ID       uint64    `json:"id,omitempty"`
-	Hello    *hello    `json:"hello,omitempty"`
-	Welcome  *Welcome  `json:"welcome,omitempty"`
-	Attach   *Request  `json:"attach,omitempty"`
-	Attached *Attached `json:"attached,omitempty"`
-	Detach   string    `json:"detach,omitempty"`
-	Status   *Status   `json:"status,omitempty"`
-	// Sessions are those whose clients had carriers to the process that retired.
+	// ID matches a response to its request.
+	ID       uint64         `json:"id,omitempty"`
+	Hello    *hello         `json:"hello,omitempty"`
+	Welcome  *Welcome       `json:"welcome,omitempty"`
+	Attach   *AttachRequest `json:"attach,omitempty"`
+	Attached *Attached      `json:"attached,omitempty"`
+	Detach   string         `json:"detach,omitempty"`
+	Status   *Status        `json:"status,omitempty"`
+	// Sessions had carriers to the retired process.
 	Sessions []string `json:"sessions,omitempty"`
-	// Process is whom a client's connection is for, First what was read of it.
+	// Process is the recipient of a passed connection. First holds the bytes already
+	// read from it.
 	Process string `json:"process,omitempty"`
 	First   []byte `json:"first,omitempty"`
-	// Error answers a question that could not be met.
+	// Error is set in the response to a failed request.
 	Error string `json:"error,omitempty"`
 }
 
@@ -61,57 +62,54 @@ type hello struct {
 	PID     int `json:"pid"`
 }
 
-// Welcome is what a traffic process begins with.
+// Welcome is the supervisor's handshake response. Only Version and Settings are set
+// for children other than the traffic process.
 type Welcome struct {
 	Version int `json:"version"`
-	// BootID names this life of the holder.
+	// BootID changes when the node restarts, but not on an in-place upgrade.
 	BootID string `json:"bootId"`
-	// Backend is the usual way of stealing, sk_lookup, nftables or proxy, and
-	// Reason says why it is not the first.
+	// Backend names the default steal backend. Reason explains why it is not
+	// sk_lookup.
 	Backend string `json:"backend"`
 	Reason  string `json:"reason,omitempty"`
-	// Held are the UIDs of the pods that are attached already, for a traffic
-	// process before this one. Nothing is armed in them.
-	Held []string `json:"held,omitempty"`
-	// SharedBeat says that a descriptor came along, of the map that the
-	// heartbeat is written to; otherwise Client.Beat carries it.
-	SharedBeat bool `json:"sharedBeat,omitempty"`
-	// Process names the traffic process among those of the node.
+	// AttachedPods lists the UIDs of pods attached for an earlier traffic process.
+	AttachedPods []string `json:"held,omitempty"`
+	// SharedHeartbeat is set if the message carries the heartbeat map. Otherwise the
+	// child must call Client.Heartbeat.
+	SharedHeartbeat bool `json:"sharedBeat,omitempty"`
+	// Process is this process's ID for Client.PassConn.
 	Process string `json:"process"`
-	// Successor: another process serves. This one gets ready (Client.Ready) and serves
-	// from Events.Begin on; until then it beats by Client.Beat.
+	// Successor is set if another traffic process is active. This one must call
+	// Client.Ready, and use Client.Heartbeat until Events.Activate.
 	Successor bool `json:"successor,omitempty"`
-	// Settings are the node's own affair.
+	// Settings is the node configuration, which is opaque to this package.
 	Settings json.RawMessage `json:"settings"`
 }
 
-// Request asks for the attachment to a pod.
-type Request struct {
-	// UID is the pod's.
+// An AttachRequest identifies a pod to attach to.
+type AttachRequest struct {
 	UID string `json:"uid"`
-	// Net is where its sockets are.
+	// Net locates the pod's network namespace.
 	Net workload.Net `json:"net"`
-	// Fronts are addresses at which the pod can be served by listening in
-	// front of it, where its network namespace is out of reach.
-	Fronts []string `json:"fronts,omitempty"`
+	// ProxyAddrs are the listen addresses for the proxy backend, which is used if the
+	// namespace cannot be entered.
+	ProxyAddrs []string `json:"fronts,omitempty"`
 }
 
-// Attached is the answer to a Request. Its descriptors are those of
-// steal.Files for sk_lookup, those of steal.Redirection for nftables, and one
-// listener per Request.Fronts for proxy.
+// Attached is the response to an AttachRequest. It carries the backend's
+// descriptors: for the proxy backend, one listener per address.
 type Attached struct {
 	Backend string `json:"backend"`
-	// Table is the name of the rules, for nftables.
+	// Table is the table name for the nftables backend.
 	Table string `json:"table,omitempty"`
 }
 
-// Status is how a traffic process is doing.
+// Status is the state of a traffic process.
 type Status struct {
-	// Connected tells whether the manager gives orders.
+	// Connected reports whether the control stream to the manager is open.
 	Connected bool `json:"connected"`
 	// Agents is the number of pods with an agent.
 	Agents int `json:"agents"`
-	// Notice is what is wrong and does not keep the process from its work; "" for
-	// nothing.
-	Notice string `json:"notice,omitempty"`
+	// Warning describes a problem that does not affect readiness, if any.
+	Warning string `json:"notice,omitempty"`
 }

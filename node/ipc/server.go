@@ -19,45 +19,45 @@ type Handler interface {
 	// shared heartbeat if there is one, which Serve closes.
 	Welcome(pid int) (Welcome, *os.File, error)
 	// Attach returns the descriptors of an attachment, which Serve closes.
-	Attach(context.Context, Request) (Attached, []*os.File, error)
+	Attach(context.Context, AttachRequest) (Attached, []*os.File, error)
 	// Detach ends an attachment; one that is not there is no error.
 	Detach(uid string) error
-	// Beat is called for a heartbeat that came as a message.
-	Beat()
+	// Heartbeat is called for a heartbeat that came as a message.
+	Heartbeat()
 	// Status is called for a status.
 	Status(Status)
 	// Ready is called when the process can take another one's place, Retired when it
 	// has given up its own; see Client.Retired.
 	Ready()
 	Retired(sessions []string)
-	// Pass gives a client's connection, which Serve closes, to the process that it is
+	// PassConn gives a client's connection, which Serve closes, to the process that it is
 	// for.
-	Pass(process string, conn *os.File, first []byte) error
+	PassConn(process string, conn *os.File, first []byte) error
 	// Listen returns the listener for clients, which Serve closes; nil: there is none.
 	Listen() (*os.File, error)
 }
 
-// Server is the holder's side.
+// Server is the supervisor's end of the connection to one child.
 type Server struct {
 	conn *conn
 	// greeted says that the process has its welcome, before which it understands
 	// nothing else.
 	greeted atomic.Bool
-	// turn is held while a message is read and answered.
-	turn sync.Mutex
+	// handling is held while a message is read and handled.
+	handling sync.Mutex
 }
 
 func newServer(c *conn) *Server { return &Server{conn: c} }
 
-// Serve answers one traffic process until it is gone, which is no error, or
-// until ctx ends.
+// Serve handles messages until the child disconnects or ctx is done, and then
+// returns nil. Traffic messages are a protocol error unless h is a TrafficHandler.
 func (s *Server) Serve(ctx context.Context, h Handler) error {
 	stop := context.AfterFunc(ctx, func() { _ = s.conn.c.SetReadDeadline(time.Now()) })
 	defer stop()
 	for {
-		err := s.conn.await()
+		err := s.conn.waitReadable()
 		if err == nil {
-			err = s.next(ctx, h)
+			err = s.handleNext(ctx, h)
 		}
 		switch {
 		case err == nil:
@@ -69,32 +69,31 @@ func (s *Server) Serve(ctx context.Context, h Handler) error {
 	}
 }
 
-// next answers the message that has come.
-func (s *Server) next(ctx context.Context, h Handler) error {
-	s.turn.Lock()
-	defer s.turn.Unlock()
+func (s *Server) handleNext(ctx context.Context, h Handler) error {
+	s.handling.Lock()
+	defer s.handling.Unlock()
 	m, files, err := s.conn.read()
 	if err != nil {
 		return err
 	}
 	defer closeAll(files)
-	return s.answer(ctx, h, m, files)
+	return s.handle(ctx, h, m, files)
 }
 
-// Pause waits until no message is being answered; those that come then wait for Resume,
-// or for who continues the conversation.
-func (s *Server) Pause() { s.turn.Lock() }
+// Pause waits for the current message to be handled. Later ones stay in the socket
+// until Resume, or for the Server that adopts it.
+func (s *Server) Pause() { s.handling.Lock() }
 
-// Resume ends Pause.
-func (s *Server) Resume() { s.turn.Unlock() }
+// Resume undoes Pause.
+func (s *Server) Resume() { s.handling.Unlock() }
 
-func (s *Server) answer(ctx context.Context, h Handler, m *message, files []*os.File) error {
+func (s *Server) handle(ctx context.Context, h Handler, m *message, files []*os.File) error {
 	switch m.Kind {
 	case kindHello:
-		return s.welcome(h, m)
+		return s.handleHello(h, m)
 	case kindAttach:
 		if m.Attach == nil {
-			return errors.New("traffic process asks for an attachment and does not say to what")
+			return errors.New("attach request has no pod")
 		}
 		attached, files, err := h.Attach(ctx, *m.Attach)
 		defer closeAll(files)
@@ -109,8 +108,8 @@ func (s *Server) answer(ctx context.Context, h Handler, m *message, files []*os.
 			reply.Error = err.Error()
 		}
 		return s.conn.write(reply, nil)
-	case kindBeat:
-		h.Beat()
+	case kindHeartbeat:
+		h.Heartbeat()
 	case kindStatus:
 		if m.Status != nil {
 			h.Status(*m.Status)
@@ -122,20 +121,20 @@ func (s *Server) answer(ctx context.Context, h Handler, m *message, files []*os.
 	case kindPass:
 		reply := &message{Kind: kindPassed, ID: m.ID}
 		if len(files) != 1 {
-			reply.Error = fmt.Sprintf("%d descriptors are no client", len(files))
-		} else if err := h.Pass(m.Process, files[0], m.First); err != nil {
+			reply.Error = fmt.Sprintf("got %d descriptors, want 1", len(files))
+		} else if err := h.PassConn(m.Process, files[0], m.First); err != nil {
 			reply.Error = err.Error()
 		}
 		return s.conn.write(reply, nil)
 	case kindListen:
-		return s.listen(h, m)
+		return s.handleListen(h, m)
 	default:
-		return fmt.Errorf("traffic process sent a message of unknown kind %q", m.Kind)
+		return fmt.Errorf("unexpected message kind %q", m.Kind)
 	}
 	return nil
 }
 
-func (s *Server) listen(h Handler, m *message) error {
+func (s *Server) handleListen(h Handler, m *message) error {
 	reply := &message{Kind: kindListening, ID: m.ID}
 	f, err := h.Listen()
 	if err != nil {
@@ -149,36 +148,36 @@ func (s *Server) listen(h Handler, m *message) error {
 	return s.conn.write(reply, files)
 }
 
-// Begin tells the process that it serves from now on; see Events.
-func (s *Server) Begin(sessions []string) error {
-	return s.conn.write(&message{Kind: kindBegin, Sessions: sessions}, nil)
+// Activate triggers Events.Activate in the child.
+func (s *Server) Activate(sessions []string) error {
+	return s.conn.write(&message{Kind: kindActivate, Sessions: sessions}, nil)
 }
 
-// Retire tells the process that another one is ready to take its place.
+// Retire triggers Events.Retire in the child.
 func (s *Server) Retire() error { return s.conn.write(&message{Kind: kindRetire}, nil) }
 
-// giveWithin bounds the wait for a process that does not read.
-const giveWithin = time.Second
+// sendConnTimeout bounds the write to a child that has stopped reading.
+const sendConnTimeout = time.Second
 
-// Give gives the process a client's connection, which stays the caller's too.
-func (s *Server) Give(conn *os.File, first []byte) error {
-	_ = s.conn.c.SetWriteDeadline(time.Now().Add(giveWithin))
+// SendConn triggers Events.Conn in the child. The caller must still close conn.
+func (s *Server) SendConn(conn *os.File, first []byte) error {
+	_ = s.conn.c.SetWriteDeadline(time.Now().Add(sendConnTimeout))
 	defer func() { _ = s.conn.c.SetWriteDeadline(time.Time{}) }()
-	return s.conn.write(&message{Kind: kindClient, First: first}, []*os.File{conn})
+	return s.conn.write(&message{Kind: kindConn, First: first}, []*os.File{conn})
 }
 
-// File returns a second descriptor of the conversation, for Continue in the program that
-// takes this one's place.
+// File returns a duplicate of the socket, for AdoptServer after an exec.
 func (s *Server) File() (*os.File, error) {
 	f, err := s.conn.c.File()
 	if err != nil {
-		return nil, fmt.Errorf("hand over the socket to the traffic process: %w", err)
+		return nil, fmt.Errorf("duplicate IPC socket: %w", err)
 	}
 	return f, nil
 }
 
-// Continue goes on with a conversation that another program has begun. It owns the file.
-func Continue(f *os.File) (*Server, error) {
+// AdoptServer returns a Server for a socket whose handshake is complete. It closes
+// f.
+func AdoptServer(f *os.File) (*Server, error) {
 	c, err := newConn(f)
 	if err != nil {
 		return nil, err
@@ -186,18 +185,18 @@ func Continue(f *os.File) (*Server, error) {
 	return newServer(c), nil
 }
 
-func (s *Server) welcome(h Handler, m *message) error {
+func (s *Server) handleHello(h Handler, m *message) error {
 	if m.Hello == nil || m.Hello.Version != Version {
-		return fmt.Errorf("traffic process speaks another version than %d; was the program replaced? Restart the node", Version)
+		return fmt.Errorf("child does not use protocol version %d; restart the node", Version)
 	}
 	w, beat, err := h.Welcome(m.Hello.PID)
 	if err != nil {
-		return fmt.Errorf("welcome the traffic process: %w", err)
+		return fmt.Errorf("handshake: %w", err)
 	}
 	w.Version = Version
 	var files []*os.File
 	if beat != nil {
-		w.SharedBeat = true
+		w.SharedHeartbeat = true
 		files = append(files, beat)
 		defer beat.Close()
 	}
@@ -208,8 +207,8 @@ func (s *Server) welcome(h Handler, m *message) error {
 	return nil
 }
 
-// maxMetrics bounds what Metrics reads.
-const maxMetrics = 16 << 20
+// maxPipeBytes bounds what Metrics reads.
+const maxPipeBytes = 16 << 20
 
 // Metrics returns the metrics of the traffic process, in Prometheus's text
 // form.
@@ -230,12 +229,12 @@ func (s *Server) Metrics(ctx context.Context) ([]byte, error) {
 	// A process that hangs never closes its end.
 	stop := context.AfterFunc(ctx, func() { _ = r.SetReadDeadline(time.Now()) })
 	defer stop()
-	data, err := io.ReadAll(io.LimitReader(r, maxMetrics))
+	data, err := io.ReadAll(io.LimitReader(r, maxPipeBytes))
 	if err != nil {
 		return nil, fmt.Errorf("wait for metrics: %w", errors.Join(ctx.Err(), err))
 	}
 	return data, nil
 }
 
-// Close ends the conversation; the other side sees it.
+// Close closes the connection.
 func (s *Server) Close() error { return s.conn.close() }

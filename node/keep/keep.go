@@ -222,8 +222,8 @@ func (k *Keeper) Welcome(int) (ipc.Welcome, *os.File, error) {
 	return ipc.Welcome{Settings: k.cfg.Settings}, nil, nil
 }
 
-// Beat implements handoff.Handler.
-func (k *Keeper) Beat() {
+// Heartbeat implements handoff.Handler.
+func (k *Keeper) Heartbeat() {
 	k.beat.Store(int64(time.Since(k.epoch)))
 	k.up.Set(1)
 }
@@ -232,7 +232,7 @@ func (k *Keeper) Beat() {
 var errNothingHeld = errors.New("nothing is held for this process")
 
 // Attach implements handoff.Handler.
-func (k *Keeper) Attach(context.Context, ipc.Request) (ipc.Attached, []*os.File, error) {
+func (k *Keeper) Attach(context.Context, ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
 	return ipc.Attached{}, nil, errNothingHeld
 }
 
@@ -248,8 +248,8 @@ func (k *Keeper) Ready() {}
 // Retired implements handoff.Handler.
 func (k *Keeper) Retired([]string) {}
 
-// Pass implements handoff.Handler.
-func (k *Keeper) Pass(string, *os.File, []byte) error { return errNothingHeld }
+// PassConn implements handoff.Handler.
+func (k *Keeper) PassConn(string, *os.File, []byte) error { return errNothingHeld }
 
 // Listen implements handoff.Handler.
 func (k *Keeper) Listen() (*os.File, error) { return nil, errNothingHeld }

@@ -48,7 +48,7 @@ func child() error {
 		return err
 	}
 	go func() {
-		for c.Beat() == nil {
+		for c.Heartbeat() == nil {
 			time.Sleep(20 * time.Millisecond)
 		}
 	}()

@@ -7,18 +7,18 @@ import (
 	"sync"
 )
 
-// direct is the listener for clients that reach the node by themselves. All traffic
-// processes have the same one, so that none of them is in the way of the next.
-type direct struct {
-	// address is where; empty: nowhere.
+// directListener is the listener for clients that connect without a relay. Traffic
+// processes share it, so that a new one need not bind the port.
+type directListener struct {
+	// address is empty if direct connections are disabled.
 	address string
 
 	mu sync.Mutex
-	ln *net.TCPListener // guarded by mu; nil until somebody asks
+	ln *net.TCPListener // guarded by mu; opened on first use
 }
 
-// file returns a descriptor for a traffic process; nil: there is no listener.
-func (d *direct) file() (*os.File, error) {
+// file returns a duplicate of the listener, or nil if it is disabled.
+func (d *directListener) file() (*os.File, error) {
 	if d.address == "" {
 		return nil, nil
 	}
@@ -33,12 +33,12 @@ func (d *direct) file() (*os.File, error) {
 	}
 	f, err := d.ln.File()
 	if err != nil {
-		return nil, fmt.Errorf("hand over the listener for clients: %w", err)
+		return nil, fmt.Errorf("duplicate client listener: %w", err)
 	}
 	return f, nil
 }
 
-func (d *direct) close() error {
+func (d *directListener) close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.ln == nil {

@@ -11,67 +11,67 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// StateVersion is that of State; a program that knows another one cannot go on.
+// StateVersion is the format version of State. An in-place upgrade requires the
+// same version in both builds.
 const StateVersion = 1
 
-// State is what a holder has, for Continue in the program that takes its place in the
-// same process. Numbers are places in the list of descriptors that comes with it.
+// State is the supervisor state that survives an exec. It refers to descriptors by
+// their index in an accompanying list.
 type State struct {
-	BootID string `json:"bootId"`
-	Steal  bool   `json:"steal"`
-	Reason string `json:"reason,omitempty"`
-	Tables string `json:"tables,omitempty"`
-	// Beat and Direct are one place each, or none.
+	BootID      string `json:"bootId"`
+	SkLookup    bool   `json:"steal"`
+	Reason      string `json:"reason,omitempty"`
+	TablePrefix string `json:"tables,omitempty"`
+	// Beat and Direct have at most one element.
 	Beat   []int  `json:"beat,omitempty"`
 	Direct []int  `json:"direct,omitempty"`
 	Listen string `json:"listen,omitempty"`
 
-	Pods  []PodState  `json:"pods,omitempty"`
-	Lives []LifeState `json:"lives,omitempty"`
+	Pods      []PodState     `json:"pods,omitempty"`
+	Processes []ProcessState `json:"lives,omitempty"`
 }
 
-// PodState is an attachment: to a network namespace, or listeners in front.
+// PodState describes a pod attachment. Only the fields of one backend are set.
 type PodState struct {
-	UID    string         `json:"uid"`
-	Stolen []int          `json:"stolen,omitempty"`
-	Fronts map[string]int `json:"fronts,omitempty"`
-	// Redirected goes with the name of the table of rules.
-	Redirected []int  `json:"redirected,omitempty"`
-	Table      string `json:"table,omitempty"`
+	UID       string         `json:"uid"`
+	SkLookup  []int          `json:"stolen,omitempty"`
+	Listeners map[string]int `json:"fronts,omitempty"`
+	NFTables  []int          `json:"redirected,omitempty"`
+	Table     string         `json:"table,omitempty"`
 }
 
-// LifeState is a traffic process.
-type LifeState struct {
-	PID     int    `json:"pid"`
-	Name    string `json:"name"`
-	Serving bool   `json:"serving,omitempty"`
-	Socket  int    `json:"socket"`
+// ProcessState describes a running traffic process.
+type ProcessState struct {
+	PID    int    `json:"pid"`
+	Name   string `json:"name"`
+	Active bool   `json:"serving,omitempty"`
+	Socket int    `json:"socket"`
 }
 
-// pile collects descriptors.
-type pile []*os.File
+// fileList holds the descriptors that a State refers to.
+type fileList []*os.File
 
-func (p *pile) add(files ...*os.File) (places []int) {
+func (p *fileList) add(files ...*os.File) (indexes []int) {
 	for _, f := range files {
-		places = append(places, len(*p))
+		indexes = append(indexes, len(*p))
 		*p = append(*p, f)
 	}
-	return places
+	return indexes
 }
 
-func (p *pile) close() {
+func (p *fileList) close() {
 	for _, f := range *p {
 		f.Close()
 	}
 }
 
-// take gives a place's descriptor away.
-func (p pile) take(place int) (*os.File, error) {
-	if place < 0 || place >= len(p) || p[place] == nil {
-		return nil, fmt.Errorf("descriptor %d was not handed over", place)
+// take removes a file from the list and passes ownership to the caller.
+func (p fileList) take(index int) (*os.File, error) {
+	if index < 0 || index >= len(p) || p[index] == nil {
+		return nil, fmt.Errorf("descriptor %d was not handed over", index)
 	}
-	f := p[place]
-	p[place] = nil
+	f := p[index]
+	p[index] = nil
 	return f, nil
 }
 
@@ -79,7 +79,7 @@ func (p pile) take(place int) (*os.File, error) {
 // takes another one's place and nothing is being asked. execute replaces the program of
 // this process; if it returns, the holder goes on as if nothing had been. A process that
 // was still getting ready is killed: it may be the reason for another program.
-func (h *Holder) Handover(execute func(State, []*os.File) error) error {
+func (h *Supervisor) Handover(execute func(State, []*os.File) error) error {
 	for {
 		var busy bool
 		err := h.call(func() error {
@@ -100,26 +100,26 @@ func (h *Holder) Handover(execute func(State, []*os.File) error) error {
 		select {
 		case <-time.After(watchEvery):
 		case <-h.over:
-			return ErrEnded
+			return ErrStopped
 		}
 	}
 }
 
-func (h *Holder) handover(execute func(State, []*os.File) error) error {
+func (h *Supervisor) handover(execute func(State, []*os.File) error) error {
 	lives := h.all()
 	for _, l := range lives {
 		l.server.Pause()
 		defer l.server.Resume()
 	}
-	var files pile
+	var files fileList
 	defer files.close()
-	s := State{BootID: h.cfg.BootID, Steal: h.cfg.Steal, Reason: h.cfg.Reason, Tables: h.cfg.Tables, Listen: h.direct.address}
+	s := State{BootID: h.cfg.BootID, SkLookup: h.cfg.SkLookup, Reason: h.cfg.Reason, TablePrefix: h.cfg.TablePrefix, Listen: h.direct.address}
 	for _, l := range lives {
 		f, err := l.server.File()
 		if err != nil {
 			return err
 		}
-		s.Lives = append(s.Lives, LifeState{PID: l.proc.Pid, Name: l.name, Serving: l == h.serving, Socket: files.add(f)[0]})
+		s.Processes = append(s.Processes, ProcessState{PID: l.proc.Pid, Name: l.name, Active: l == h.serving, Socket: files.add(f)[0]})
 	}
 	if h.pods.beat != nil {
 		f, err := h.pods.beat.File()
@@ -130,60 +130,60 @@ func (h *Holder) handover(execute func(State, []*os.File) error) error {
 	}
 	f, err := h.direct.file()
 	if err != nil {
-		h.cfg.Logger.Warn("listener for clients is not handed over", "err", err) // there is none
+		h.cfg.Logger.Warn("client listener unavailable for handover", "err", err)
 	}
 	if f != nil {
 		s.Direct = files.add(f)
 	}
-	if s.Pods, err = h.pods.handover(&files); err != nil {
+	if s.Pods, err = h.pods.export(&files); err != nil {
 		return err
 	}
 	return execute(s, files)
 }
 
-// handover describes the attachments.
-func (p *pods) handover(files *pile) ([]PodState, error) {
+// export describes the attachments and adds their descriptors to files.
+func (p *podSet) export(files *fileList) ([]PodState, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var out []PodState
-	for uid, held := range p.held {
+	for uid, held := range p.byUID {
 		s := PodState{UID: uid}
-		if held.stolen != nil {
-			set, err := held.stolen.Handover()
+		if held.skLookup != nil {
+			set, err := held.skLookup.Handover()
 			if err != nil {
 				return nil, err
 			}
-			s.Stolen = files.add(set.List()...)
+			s.SkLookup = files.add(set.List()...)
 		}
-		if held.redirected != nil {
-			list, err := held.redirected.Files()
+		if held.nft != nil {
+			list, err := held.nft.Files()
 			if err != nil {
 				return nil, err
 			}
-			s.Redirected, s.Table = files.add(list...), held.redirected.Table()
+			s.NFTables, s.Table = files.add(list...), held.nft.Table()
 		}
-		for address, ln := range held.fronts {
+		for address, ln := range held.listeners {
 			f, err := ln.File()
 			if err != nil {
-				return nil, fmt.Errorf("hand over listener %s: %w", address, err)
+				return nil, fmt.Errorf("duplicate listener %s: %w", address, err)
 			}
-			if s.Fronts == nil {
-				s.Fronts = map[string]int{}
+			if s.Listeners == nil {
+				s.Listeners = map[string]int{}
 			}
-			s.Fronts[address] = files.add(f)[0]
+			s.Listeners[address] = files.add(f)[0]
 		}
 		out = append(out, s)
 	}
 	return out, nil
 }
 
-// Continue makes the holder that goes on with what another program's had, whose files it
-// owns. Its Run begins by having a traffic process of this program take the place of the
-// one that serves. What cannot be used any more is given up, with an entry in the log.
-func Continue(cfg Config, s State, list []*os.File) (*Holder, error) {
-	cfg.BootID, cfg.Steal, cfg.Reason, cfg.Tables = s.BootID, s.Steal, s.Reason, s.Tables
+// Restore rebuilds a Supervisor after an exec and takes ownership of list. Its Run
+// method first replaces the active traffic process with one from the new binary.
+// Attachments and processes that cannot be restored are logged and dropped.
+func Restore(cfg Config, s State, list []*os.File) (*Supervisor, error) {
+	cfg.BootID, cfg.SkLookup, cfg.Reason, cfg.TablePrefix = s.BootID, s.SkLookup, s.Reason, s.TablePrefix
 	h := newHolder(cfg)
-	files := pile(list)
+	files := fileList(list)
 	defer files.close()
 	if len(s.Beat) > 0 {
 		f, err := files.take(s.Beat[0])
@@ -196,20 +196,20 @@ func Continue(cfg Config, s State, list []*os.File) (*Holder, error) {
 	}
 	if len(s.Direct) > 0 && s.Listen == cfg.Listen {
 		if err := h.direct.adopt(files, s.Direct[0]); err != nil {
-			cfg.Logger.Error("listener for clients is not taken over", "err", err)
+			cfg.Logger.Error("failed to restore client listener", "err", err)
 		}
 	}
 	for _, p := range s.Pods {
-		pod, err := files.pod(p)
+		pod, err := files.takePod(p)
 		if err != nil {
-			cfg.Logger.Error("attachment is not taken over, and will be made anew", "uid", p.UID, "err", err)
+			cfg.Logger.Error("failed to restore pod attachment; it will be recreated", "uid", p.UID, "err", err)
 			continue
 		}
-		h.pods.held[p.UID] = pod
+		h.pods.byUID[p.UID] = pod
 	}
-	for _, x := range s.Lives {
-		if err := h.adopt(files, x); err != nil {
-			cfg.Logger.Error("traffic process is not taken over", "pid", x.PID, "err", err)
+	for _, x := range s.Processes {
+		if err := h.adoptChild(files, x); err != nil {
+			cfg.Logger.Error("failed to adopt traffic process", "pid", x.PID, "err", err)
 		}
 	}
 	h.metrics = newMetrics(cfg.Registry, h)
@@ -217,8 +217,8 @@ func Continue(cfg Config, s State, list []*os.File) (*Holder, error) {
 	return h, nil
 }
 
-func (p pile) listener(place int) (*net.TCPListener, error) {
-	f, err := p.take(place)
+func (p fileList) takeListener(index int) (*net.TCPListener, error) {
+	f, err := p.take(index)
 	if err != nil {
 		return nil, err
 	}
@@ -230,15 +230,14 @@ func (p pile) listener(place int) (*net.TCPListener, error) {
 	tcp, ok := ln.(*net.TCPListener)
 	if !ok {
 		ln.Close()
-		return nil, errors.New("descriptor is of no TCP listener")
+		return nil, errors.New("descriptor is not a TCP listener")
 	}
 	return tcp, nil
 }
 
-// all takes several places.
-func (p pile) all(places []int) (out []*os.File, err error) {
-	for _, place := range places {
-		f, err := p.take(place)
+func (p fileList) takeAll(indexes []int) (out []*os.File, err error) {
+	for _, index := range indexes {
+		f, err := p.take(index)
 		if err != nil {
 			return nil, err
 		}
@@ -247,17 +246,17 @@ func (p pile) all(places []int) (out []*os.File, err error) {
 	return out, nil
 }
 
-func (p pile) pod(s PodState) (*pod, error) {
-	if len(s.Redirected) > 0 {
-		list, err := p.all(s.Redirected)
+func (p fileList) takePod(s PodState) (*pod, error) {
+	if len(s.NFTables) > 0 {
+		list, err := p.takeAll(s.NFTables)
 		if err != nil {
 			return nil, err
 		}
 		r, err := steal.ResumeRedirect(list, s.Table)
-		return &pod{redirected: r}, err
+		return &pod{nft: r}, err
 	}
-	if len(s.Stolen) > 0 {
-		list, err := p.all(s.Stolen)
+	if len(s.SkLookup) > 0 {
+		list, err := p.takeAll(s.SkLookup)
 		if err != nil {
 			return nil, err
 		}
@@ -266,33 +265,33 @@ func (p pile) pod(s PodState) (*pod, error) {
 			return nil, err
 		}
 		a, err := steal.Resume(set)
-		return &pod{stolen: a}, err
+		return &pod{skLookup: a}, err
 	}
-	out := &pod{fronts: map[string]*net.TCPListener{}}
-	for address, place := range s.Fronts {
-		ln, err := p.listener(place)
+	out := &pod{listeners: map[string]*net.TCPListener{}}
+	for address, index := range s.Listeners {
+		ln, err := p.takeListener(index)
 		if err != nil {
 			return nil, err
 		}
-		out.fronts[address] = ln
+		out.listeners[address] = ln
 	}
 	return out, nil
 }
 
-func (d *direct) adopt(files pile, place int) (err error) {
+func (d *directListener) adopt(files fileList, index int) (err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.ln, err = files.listener(place)
+	d.ln, err = files.takeListener(index)
 	return err
 }
 
-// adopt goes on with a traffic process that another program has started.
-func (h *Holder) adopt(files pile, s LifeState) error {
+// adoptChild registers a traffic process that was started before the exec.
+func (h *Supervisor) adoptChild(files fileList, s ProcessState) error {
 	f, err := files.take(s.Socket)
 	if err != nil {
 		return err
 	}
-	server, err := ipc.Continue(f)
+	server, err := ipc.AdoptServer(f)
 	if err != nil {
 		return err
 	}
@@ -308,9 +307,9 @@ func (h *Holder) adopt(files pile, s LifeState) error {
 		return err
 	})
 	l.greeted = true
-	l.Beat() // it has had no occasion to
+	l.Heartbeat() // its messages were not read during the exec
 	h.lives[l] = struct{}{}
-	if s.Serving {
+	if s.Active {
 		h.serving = l
 	}
 	return nil

@@ -49,13 +49,13 @@ type Config struct {
 	Command func() *exec.Cmd
 	// BootID names this life of the holder.
 	BootID string
-	// Steal tells whether connections can be stolen here; if not, Reason says
+	// SkLookup tells whether connections can be stolen here; if not, Reason says
 	// why.
-	Steal  bool
-	Reason string
-	// Tables, if Steal is false, has connections redirected by nftables; the names
+	SkLookup bool
+	Reason   string
+	// TablePrefix, if Steal is false, has connections redirected by nftables; the names
 	// of the rules' tables begin with it. Empty: that cannot be done either.
-	Tables string
+	TablePrefix string
 	// Settings are passed on in the welcome.
 	Settings json.RawMessage
 	// PIDFile is where the id of the traffic process that serves is kept; empty for
@@ -89,11 +89,11 @@ func (c *Config) setDefaults() {
 	set(&c.RestartMax, DefaultRestartMax)
 }
 
-// Holder holds. Make one with New.
-type Holder struct {
+// Supervisor holds. Make one with New.
+type Supervisor struct {
 	cfg     Config
-	pods    *pods
-	direct  *direct
+	pods    *podSet
+	direct  *directListener
 	metrics *metrics
 	epoch   time.Time
 	// news has an entry when a process has said or done something that Run has to look
@@ -106,14 +106,14 @@ type Holder struct {
 	mu sync.Mutex
 	// lives are all traffic processes. One serves, one may be getting ready to; the
 	// others keep what they have open.
-	lives           map[*life]struct{} // guarded by mu
-	serving, coming *life              // guarded by mu; nil: none; only Run changes them
+	lives           map[*child]struct{} // guarded by mu
+	serving, coming *child              // guarded by mu; nil: none; only Run changes them
 }
 
 // New makes a holder. Run closes what it owns.
-func New(cfg Config) (*Holder, error) {
+func New(cfg Config) (*Supervisor, error) {
 	h := newHolder(cfg)
-	if cfg.Steal {
+	if cfg.SkLookup {
 		beat, err := steal.NewBeat()
 		if err != nil {
 			return nil, err
@@ -124,22 +124,22 @@ func New(cfg Config) (*Holder, error) {
 	return h, nil
 }
 
-func newHolder(cfg Config) *Holder {
+func newHolder(cfg Config) *Supervisor {
 	cfg.setDefaults()
-	h := &Holder{
-		cfg: cfg, pods: &pods{held: map[string]*pod{}, tables: cfg.Tables}, direct: &direct{address: cfg.Listen}, epoch: time.Now(),
-		news: make(chan struct{}, 1), calls: make(chan func()), over: make(chan struct{}), lives: map[*life]struct{}{},
+	h := &Supervisor{
+		cfg: cfg, pods: &podSet{byUID: map[string]*pod{}, tablePrefix: cfg.TablePrefix}, direct: &directListener{address: cfg.Listen}, epoch: time.Now(),
+		news: make(chan struct{}, 1), calls: make(chan func()), over: make(chan struct{}), lives: map[*child]struct{}{},
 	}
-	h.order = &order{Holder: h, wait: h.cfg.RestartMin}
+	h.order = &order{Supervisor: h, wait: h.cfg.RestartMin}
 	return h
 }
 
 // Backend returns the name of the usual way of stealing.
-func (h *Holder) Backend() string {
+func (h *Supervisor) Backend() string {
 	switch {
-	case h.cfg.Steal:
+	case h.cfg.SkLookup:
 		return steal.NameSkLookup
-	case h.cfg.Tables != "":
+	case h.cfg.TablePrefix != "":
 		return steal.NameNFTables
 	}
 	return steal.NameProxy
@@ -147,7 +147,7 @@ func (h *Holder) Backend() string {
 
 // Run keeps a traffic process until ctx ends, then has all end and gives all pods
 // back.
-func (h *Holder) Run(ctx context.Context) (err error) {
+func (h *Supervisor) Run(ctx context.Context) (err error) {
 	defer func() {
 		close(h.over)
 		err = errors.Join(err, h.close())
@@ -157,28 +157,28 @@ func (h *Holder) Run(ctx context.Context) (err error) {
 }
 
 // poke has Run look at the processes.
-func (h *Holder) poke() {
+func (h *Supervisor) poke() {
 	select {
 	case h.news <- struct{}{}:
 	default:
 	}
 }
 
-// ErrEnded: the holder does not run any more.
-var ErrEnded = errors.New("the node is stopping")
+// ErrStopped: the holder does not run any more.
+var ErrStopped = errors.New("the node is stopping")
 
 // call has Run call f, and returns its error.
-func (h *Holder) call(f func() error) error {
+func (h *Supervisor) call(f func() error) error {
 	answer := make(chan error, 1)
 	select {
 	case h.calls <- func() { answer <- f() }:
 		return <-answer
 	case <-h.over:
-		return ErrEnded
+		return ErrStopped
 	}
 }
 
-func (h *Holder) close() error {
+func (h *Supervisor) close() error {
 	err := errors.Join(h.pods.close(), h.direct.close())
 	if h.pods.beat != nil {
 		err = errors.Join(err, h.pods.beat.Close())
@@ -187,17 +187,17 @@ func (h *Holder) close() error {
 }
 
 // now is the time since the holder was made.
-func (h *Holder) now() time.Duration { return time.Since(h.epoch) }
+func (h *Supervisor) now() time.Duration { return time.Since(h.epoch) }
 
 // current returns the process that serves, nil if none does.
-func (h *Holder) current() *life {
+func (h *Supervisor) current() *child {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.serving
 }
 
 // all returns all processes.
-func (h *Holder) all() []*life {
+func (h *Supervisor) all() []*child {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Collect(maps.Keys(h.lives))
@@ -205,7 +205,7 @@ func (h *Holder) all() []*life {
 
 // Ready returns nil when traffic is served and the manager gives orders, else
 // what is missing.
-func (h *Holder) Ready() error {
+func (h *Supervisor) Ready() error {
 	l := h.current()
 	switch {
 	case l == nil:
@@ -218,8 +218,8 @@ func (h *Holder) Ready() error {
 	return nil
 }
 
-// Notice returns what is wrong though the node is ready; "" for nothing.
-func (h *Holder) Notice() string {
+// Warning returns what is wrong though the node is ready; "" for nothing.
+func (h *Supervisor) Warning() string {
 	if l := h.current(); l != nil {
 		return l.notice()
 	}
@@ -227,7 +227,7 @@ func (h *Holder) Notice() string {
 }
 
 // Metrics returns the metrics of the traffic process that serves.
-func (h *Holder) Metrics(ctx context.Context) ([]byte, error) {
+func (h *Supervisor) Metrics(ctx context.Context) ([]byte, error) {
 	l := h.current()
 	if l == nil || !l.heard().greeted {
 		return nil, errors.New("no traffic process runs")
@@ -236,7 +236,7 @@ func (h *Holder) Metrics(ctx context.Context) ([]byte, error) {
 }
 
 // Signal sends all traffic processes a signal.
-func (h *Holder) Signal(sig os.Signal) {
+func (h *Supervisor) Signal(sig os.Signal) {
 	for _, l := range h.all() {
 		// It fails for a process that has just ended; the next one starts
 		// afresh.
@@ -245,7 +245,7 @@ func (h *Holder) Signal(sig os.Signal) {
 }
 
 // Attach makes or finds the attachment to a pod; see handoff.Handler.
-func (h *Holder) Attach(ctx context.Context, r ipc.Request) (ipc.Attached, []*os.File, error) {
+func (h *Supervisor) Attach(ctx context.Context, r ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
 	a, files, err := h.pods.attach(ctx, r)
 	if err != nil {
 		h.cfg.Logger.Error("pod is not attached", "uid", r.UID, "netns", r.Net.String(), "err", err)
@@ -256,10 +256,10 @@ func (h *Holder) Attach(ctx context.Context, r ipc.Request) (ipc.Attached, []*os
 }
 
 // Detach ends an attachment; see handoff.Handler.
-func (h *Holder) Detach(uid string) error { return h.pods.detach(uid) }
+func (h *Supervisor) Detach(uid string) error { return h.pods.detach(uid) }
 
 // writePID keeps the process's id for people and scripts.
-func (h *Holder) writePID(pid int) {
+func (h *Supervisor) writePID(pid int) {
 	if h.cfg.PIDFile == "" {
 		return
 	}
@@ -273,7 +273,7 @@ func (h *Holder) writePID(pid int) {
 	}
 }
 
-func (h *Holder) removePID() {
+func (h *Supervisor) removePID() {
 	if h.cfg.PIDFile != "" {
 		_ = os.Remove(h.cfg.PIDFile) // it may never have been written
 	}

@@ -30,12 +30,12 @@ import (
 	"trivet/test/wait"
 )
 
-// The test binary is also the traffic process: with roleArg and what it does.
+// roleArg makes the test binary act as a child process.
 const roleArg = "traffic-role"
 
 func TestMain(m *testing.M) {
 	if len(os.Args) > 2 && os.Args[1] == roleArg {
-		if err := play(os.Args[2]); err != nil {
+		if err := runFakeChild(os.Args[2]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -44,10 +44,10 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// play is a traffic process that does as its role says.
-func play(role string) error {
+// runFakeChild simulates a child process with the behavior named by role.
+func runFakeChild(role string) error {
 	if role == "crash" {
-		return errors.New("as told")
+		return errors.New("simulated crash")
 	}
 	client, welcome, beatFile, err := ipc.Connect(os.NewFile(3, "socket"), func(w io.Writer) error {
 		_, err := io.WriteString(w, "metric 1\n")
@@ -56,7 +56,7 @@ func play(role string) error {
 	if err != nil {
 		return err
 	}
-	shared := client.Beat
+	shared := client.Heartbeat
 	if beatFile != nil {
 		m, err := steal.AdoptBeat(beatFile)
 		if err != nil {
@@ -70,13 +70,13 @@ func play(role string) error {
 		if serves.Load() {
 			return shared()
 		}
-		return client.Beat()
+		return client.Heartbeat()
 	}
 	client.On = ipc.Events{
-		Begin: func([]string) { serves.Store(true) },
+		Activate: func([]string) { serves.Store(true) },
 		Retire: func() {
 			if role != "stays" {
-				_ = client.Retired([]string{"a session"}) // it fails when the holder is gone
+				_ = client.Retired([]string{"a session"}) // fails only if the supervisor has exited
 				serves.Store(false)
 			}
 		},
@@ -88,12 +88,12 @@ func play(role string) error {
 		signal.Ignore(syscall.SIGTERM)
 	}
 	if addr, ok := strings.CutPrefix(role, "front="); ok {
-		a, files, err := client.Attach(context.Background(), ipc.Request{UID: "u", Fronts: []string{addr}})
+		a, files, err := client.Attach(context.Background(), ipc.AttachRequest{UID: "u", ProxyAddrs: []string{addr}})
 		if err != nil || a.Backend != steal.NameProxy || len(files) != 1 {
 			return fmt.Errorf("attach: %v, %d files, %w", a, len(files), err)
 		}
 	}
-	if err := client.Status(ipc.Status{Connected: true, Agents: len(welcome.Held)}); err != nil {
+	if err := client.Status(ipc.Status{Connected: true, Agents: len(welcome.AttachedPods)}); err != nil {
 		return err
 	}
 	if welcome.Successor && role != "unready" {
@@ -118,20 +118,20 @@ func play(role string) error {
 	}
 }
 
-// rig is a running holder.
-type rig struct {
+// fixture is a running Supervisor.
+type fixture struct {
 	t        *testing.T
-	holder   *supervisor.Holder
+	sup      *supervisor.Supervisor
 	registry *prometheus.Registry
 	pidFile  string
 	stop     func() error
 }
 
-// start runs a holder whose traffic processes play the roles, one after the
-// other; the last one again and again.
-func start(t *testing.T, change func(*supervisor.Config), roles ...string) *rig {
+// start runs a supervisor whose successive traffic processes take the given roles.
+// The last role repeats.
+func start(t *testing.T, change func(*supervisor.Config), roles ...string) *fixture {
 	t.Helper()
-	r := &rig{t: t, registry: prometheus.NewRegistry(), pidFile: filepath.Join(t.TempDir(), "traffic.pid")}
+	r := &fixture{t: t, registry: prometheus.NewRegistry(), pidFile: filepath.Join(t.TempDir(), "traffic.pid")}
 	next := 0
 	cfg := supervisor.Config{
 		Command: func() *exec.Cmd {
@@ -152,7 +152,7 @@ func start(t *testing.T, change func(*supervisor.Config), roles ...string) *rig 
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.holder = h
+	r.sup = h
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- h.Run(ctx) }()
@@ -167,7 +167,7 @@ func start(t *testing.T, change func(*supervisor.Config), roles ...string) *rig 
 		case err := <-ended:
 			return err
 		case <-time.After(60 * time.Second):
-			return errors.New("the holder does not end")
+			return errors.New("supervisor did not stop")
 		}
 	}
 	t.Cleanup(func() {
@@ -178,12 +178,12 @@ func start(t *testing.T, change func(*supervisor.Config), roles ...string) *rig 
 	return r
 }
 
-func (r *rig) awaitReady() {
+func (r *fixture) awaitReady() {
 	r.t.Helper()
-	wait.Until(r.t, "readiness", func() bool { return r.holder.Ready() == nil })
+	wait.Until(r.t, "readiness", func() bool { return r.sup.Ready() == nil })
 }
 
-func (r *rig) pid() string {
+func (r *fixture) pid() string {
 	raw, err := os.ReadFile(r.pidFile)
 	if err != nil {
 		return ""
@@ -191,19 +191,19 @@ func (r *rig) pid() string {
 	return string(raw)
 }
 
-// restarts returns how many processes were replaced for the reason.
-func (r *rig) restarts(reason string) float64 {
+// restarts returns the traffic restart count for reason.
+func (r *fixture) restarts(reason string) float64 {
 	r.t.Helper()
 	return r.metric("trivet_node_traffic_restarts_total", func(m *dto.Metric) bool { return m.GetLabel()[0].GetValue() == reason })
 }
 
-// retired returns how many processes keep what they have open.
-func (r *rig) retired() float64 {
+// retired returns the number of retired traffic processes.
+func (r *fixture) retired() float64 {
 	r.t.Helper()
 	return r.metric("trivet_node_traffic_retired", func(*dto.Metric) bool { return true })
 }
 
-func (r *rig) metric(name string, is func(*dto.Metric) bool) float64 {
+func (r *fixture) metric(name string, match func(*dto.Metric) bool) float64 {
 	r.t.Helper()
 	families, err := r.registry.Gather()
 	if err != nil {
@@ -211,7 +211,7 @@ func (r *rig) metric(name string, is func(*dto.Metric) bool) float64 {
 	}
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
-			if f.GetName() == name && is(m) {
+			if f.GetName() == name && match(m) {
 				return m.GetCounter().GetValue() + m.GetGauge().GetValue()
 			}
 		}
@@ -220,10 +220,10 @@ func (r *rig) metric(name string, is func(*dto.Metric) bool) float64 {
 	return 0
 }
 
-// awaitOther waits until another process serves, and returns its id.
-func (r *rig) awaitOther(than string) string {
+// awaitNewPID waits until a process other than old is active and returns its PID.
+func (r *fixture) awaitNewPID(old string) string {
 	r.t.Helper()
-	wait.Until(r.t, "another process", func() bool { p := r.pid(); return p != "" && p != than })
+	wait.Until(r.t, "another process", func() bool { p := r.pid(); return p != "" && p != old })
 	r.awaitReady()
 	return r.pid()
 }
@@ -233,42 +233,42 @@ func TestCrashedProcessIsReplaced(t *testing.T) {
 	r := start(t, nil, "crash", "crash", "beat")
 	r.awaitReady()
 	if got := r.restarts("exit"); got != 2 {
-		t.Errorf("%v restarts are counted", got)
+		t.Errorf("unexpected restart count %v", got)
 	}
-	if data, err := r.holder.Metrics(t.Context()); err != nil || string(data) != "metric 1\n" {
-		t.Errorf("metrics are %q, %v", data, err)
+	if data, err := r.sup.Metrics(t.Context()); err != nil || string(data) != "metric 1\n" {
+		t.Errorf("Metrics() = %q, %v; want the child's metrics", data, err)
 	}
 	if err := r.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
 	if r.pid() != "" {
-		t.Error("the process id is still kept")
+		t.Error("PID file still exists after stop")
 	}
 }
 
-func TestProcessThatNeverBeatsIsReplaced(t *testing.T) {
+func TestStartTimeout(t *testing.T) {
 	t.Parallel()
 	r := start(t, func(c *supervisor.Config) { c.StartWithin = 300 * time.Millisecond }, "silent", "beat")
 	r.awaitReady()
-	// On a busy machine the next one may be late, too.
+	// Under load the second process can time out too.
 	if got := r.restarts("hang"); got < 1 {
-		t.Errorf("%v restarts are counted", got)
+		t.Errorf("unexpected restart count %v", got)
 	}
 }
 
-func TestProcessThatDoesNotEndIsKilled(t *testing.T) {
+func TestStopTimeout(t *testing.T) {
 	t.Parallel()
 	r := start(t, func(c *supervisor.Config) { c.Drain = 200 * time.Millisecond }, "deaf")
 	r.awaitReady()
 	if err := r.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
-	if err := r.holder.Ready(); err == nil {
-		t.Error("the holder is ready after its end")
+	if err := r.sup.Ready(); err == nil {
+		t.Error("Ready() = nil after stop")
 	}
 }
 
-func TestListenerInFrontOutlivesTheProcess(t *testing.T) {
+func TestProxyListenerSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -279,39 +279,39 @@ func TestListenerInFrontOutlivesTheProcess(t *testing.T) {
 	r := start(t, nil, "front="+addr, "beat")
 	r.awaitReady()
 	first := r.pid()
-	r.holder.Signal(syscall.SIGKILL)
+	r.sup.Signal(syscall.SIGKILL)
 	wait.Until(r.t, "the next process", func() bool { p := r.pid(); return p != "" && p != first })
 	r.awaitReady()
-	// Nobody accepts, and still nobody is refused.
+	// No process accepts, but the listener still queues connections.
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
-		t.Fatalf("the listener is gone: %v", err)
+		t.Fatalf("dial after restart: %v", err)
 	}
 	c.Close()
-	if err := r.holder.Detach("u"); err != nil {
+	if err := r.sup.Detach("u"); err != nil {
 		t.Error(err)
 	}
 	if _, err := net.Dial("tcp", addr); err == nil {
-		t.Error("something still listens in front of a pod that was given back")
+		t.Error("listener is still open after Detach")
 	}
 }
 
-func TestNamespaceThatIsNoneIsRefused(t *testing.T) {
+func TestInvalidAttachRequests(t *testing.T) {
 	t.Parallel()
 	r := start(t, nil, "beat")
-	for _, req := range []ipc.Request{
+	for _, req := range []ipc.AttachRequest{
 		{},
 		{UID: "u"},
 		{UID: "u", Net: workload.Net{Path: "/dev/null"}},
-		{UID: "u", Fronts: []string{"256.0.0.1:1"}},
+		{UID: "u", ProxyAddrs: []string{"256.0.0.1:1"}},
 	} {
-		if _, files, err := r.holder.Attach(t.Context(), req); err == nil || len(files) > 0 {
-			t.Errorf("%+v: %d descriptors, %v", req, len(files), err)
+		if _, files, err := r.sup.Attach(t.Context(), req); err == nil || len(files) > 0 {
+			t.Errorf("Attach(%+v) = %d descriptors, %v; want an error", req, len(files), err)
 		}
 	}
 }
 
-func TestFrozenProcessIsKilledByItsSharedBeat(t *testing.T) {
+func TestSharedHeartbeatTimeout(t *testing.T) {
 	t.Parallel()
 	err := steal.Probe()
 	if errors.Is(err, errors.ErrUnsupported) {
@@ -320,18 +320,18 @@ func TestFrozenProcessIsKilledByItsSharedBeat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := start(t, func(c *supervisor.Config) { c.Steal, c.Reason = true, "" }, "beat")
+	r := start(t, func(c *supervisor.Config) { c.SkLookup, c.Reason = true, "" }, "beat")
 	r.awaitReady()
 	first := r.pid()
-	r.holder.Signal(syscall.SIGSTOP)
+	r.sup.Signal(syscall.SIGSTOP)
 	wait.Until(r.t, "the next process", func() bool { p := r.pid(); return p != "" && p != first })
 	r.awaitReady()
 	if got := r.restarts("hang"); got != 1 {
-		t.Errorf("%v restarts are counted", got)
+		t.Errorf("unexpected restart count %v", got)
 	}
 }
 
-func TestReplacedProcessLivesOn(t *testing.T) {
+func TestRetiredProcessKeepsRunning(t *testing.T) {
 	t.Parallel()
 	for name, stolen := range map[string]bool{"shared heartbeat": true, "heartbeat in messages": false} {
 		t.Run(name, func(t *testing.T) {
@@ -339,47 +339,47 @@ func TestReplacedProcessLivesOn(t *testing.T) {
 			if err := steal.Probe(); stolen && errors.Is(err, errors.ErrUnsupported) {
 				t.Skip(err)
 			}
-			r := start(t, func(c *supervisor.Config) { c.Steal = stolen }, "beat")
+			r := start(t, func(c *supervisor.Config) { c.SkLookup = stolen }, "beat")
 			r.awaitReady()
 			first := r.pid()
 			for n := range 3 {
 				before := r.pid()
-				if err := r.holder.Replace(); err != nil {
+				if err := r.sup.Replace(); err != nil {
 					t.Fatal(err)
 				}
-				r.awaitOther(before)
+				r.awaitNewPID(before)
 				if got := r.retired(); got != float64(n+1) {
 					t.Errorf("%v processes are retired, want %d", got, n+1)
 				}
 			}
 			if pid, err := strconv.Atoi(strings.TrimSpace(first)); err != nil || syscall.Kill(pid, 0) != nil {
-				t.Errorf("process %s has ended, %v", first, err)
+				t.Errorf("retired process %s has exited: %v", first, err)
 			}
 			if got := r.restarts("exit") + r.restarts("hang"); got != 0 {
-				t.Errorf("%v restarts are counted", got)
+				t.Errorf("unexpected restart count %v", got)
 			}
 		})
 	}
 }
 
-func TestSuccessorThatFailsChangesNothing(t *testing.T) {
+func TestFailedSuccessorLeavesActiveProcess(t *testing.T) {
 	t.Parallel()
 	r := start(t, nil, "beat", "crash", "crash", "beat")
 	r.awaitReady()
 	first := r.pid()
-	if err := r.holder.Replace(); err != nil {
+	if err := r.sup.Replace(); err != nil {
 		t.Fatal(err)
 	}
 	wait.Until(r.t, "the failures", func() bool { return r.restarts("exit") == 2 })
-	r.awaitOther(first)
+	r.awaitNewPID(first)
 	if got := r.retired(); got != 1 {
-		t.Errorf("%v processes are retired: the first one did not live on", got)
+		t.Errorf("retired processes = %v, want 1", got)
 	}
 }
 
 func TestReplacementTakesOverFromAProcessThatDies(t *testing.T) {
 	t.Parallel()
-	// The second one is not ready when the first one ends.
+	// The first process dies before the second is ready.
 	r := start(t, nil, "beat", "silent", "beat")
 	r.awaitReady()
 	first := r.pid()
@@ -387,7 +387,7 @@ func TestReplacementTakesOverFromAProcessThatDies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := r.holder.Replace(); err != nil {
+	if err := r.sup.Replace(); err != nil {
 		t.Fatal(err)
 	}
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
@@ -402,49 +402,47 @@ func TestTooManyReplacementsAreRefused(t *testing.T) {
 	r.awaitReady()
 	for range supervisor.MaxRetired {
 		before := r.pid()
-		if err := r.holder.Replace(); err != nil {
+		if err := r.sup.Replace(); err != nil {
 			t.Fatal(err)
 		}
-		r.awaitOther(before)
+		r.awaitNewPID(before)
 	}
-	if err := r.holder.Replace(); err == nil {
-		t.Error("one more process is started although all others still have connections")
+	if err := r.sup.Replace(); err == nil {
+		t.Error("Replace() succeeded beyond MaxRetired")
 	}
 }
 
-// TestHandoverDoesNotWaitForWhoNeverGetsReady: another program may be what helps.
-func TestHandoverDoesNotWaitForWhoNeverGetsReady(t *testing.T) {
+// An upgrade may be the fix for a successor that never becomes ready.
+func TestHandoverWithUnreadySuccessor(t *testing.T) {
 	t.Parallel()
 	r := start(t, nil, "beat", "unready", "beat")
 	r.awaitReady()
 	first := r.pid()
-	if err := r.holder.Replace(); err != nil {
+	if err := r.sup.Replace(); err != nil {
 		t.Fatal(err)
 	}
-	stays := errors.New("the program is not executed")
-	var left supervisor.State
-	err := r.holder.Handover(func(s supervisor.State, _ []*os.File) error {
-		left = s
-		return stays
+	errExec := errors.New("exec failed")
+	var state supervisor.State
+	err := r.sup.Handover(func(s supervisor.State, _ []*os.File) error {
+		state = s
+		return errExec
 	})
-	if !errors.Is(err, stays) || len(left.Lives) != 2 {
-		t.Fatalf("%v after a state of %d processes", err, len(left.Lives))
+	if !errors.Is(err, errExec) || len(state.Processes) != 2 {
+		t.Fatalf("Handover() = %v with %d processes, want the exec error and 2", err, len(state.Processes))
 	}
-	r.awaitOther(first) // as was asked for
+	r.awaitNewPID(first) // the pending replacement still happens
 }
 
-// TestWhoDoesNotMakeRoomIsKilled: the next one is ready, and visitors must not depend on
-// the other's insight.
-func TestWhoDoesNotMakeRoomIsKilled(t *testing.T) {
+func TestRetireTimeout(t *testing.T) {
 	t.Parallel()
 	r := start(t, func(c *supervisor.Config) { c.RetireWithin = 300 * time.Millisecond }, "stays", "beat")
 	r.awaitReady()
 	first := r.pid()
-	if err := r.holder.Replace(); err != nil {
+	if err := r.sup.Replace(); err != nil {
 		t.Fatal(err)
 	}
-	r.awaitOther(first)
+	r.awaitNewPID(first)
 	if got := r.restarts("exit"); got != 1 {
-		t.Errorf("%v restarts are counted", got)
+		t.Errorf("unexpected restart count %v", got)
 	}
 }

@@ -21,9 +21,9 @@ const watchEvery = 50 * time.Millisecond
 // errHang says that a traffic process was killed for its silence.
 var errHang = errors.New("it showed no heartbeat and was killed")
 
-// life is one traffic process. It is its handoff.Handler, too.
-type life struct {
-	holder *Holder
+// child is one traffic process. It is its handoff.Handler, too.
+type child struct {
+	holder *Supervisor
 	// name tells it from the other processes of the node.
 	name   string
 	proc   *os.Process
@@ -34,13 +34,13 @@ type life struct {
 	sentBeat atomic.Int64
 	exited   chan error // capacity 1; what Wait returned
 
-	mu     sync.Mutex
-	status ipc.Status // guarded by mu
-	said              // guarded by mu
+	mu         sync.Mutex
+	status     ipc.Status // guarded by mu
+	childState            // guarded by mu
 }
 
-// said is what Run acts upon.
-type said struct {
+// childState is what Run acts upon.
+type childState struct {
 	// greeted: it has its welcome. ready: it could serve. retired: it takes nothing any
 	// more, and these sessions have carriers to it.
 	greeted, ready, retired bool
@@ -51,22 +51,22 @@ type said struct {
 	err    error
 }
 
-func (l *life) heard() said {
+func (l *child) heard() childState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.said
+	return l.childState
 }
 
 // say changes what Run acts upon.
-func (l *life) say(f func(*said)) {
+func (l *child) say(f func(*childState)) {
 	l.mu.Lock()
-	f(&l.said)
+	f(&l.childState)
 	l.mu.Unlock()
 	l.holder.poke()
 }
 
 // start starts a traffic process, which is watched to its end.
-func (h *Holder) start() (*life, error) {
+func (h *Supervisor) start() (*child, error) {
 	server, socket, err := ipc.Pair()
 	if err != nil {
 		return nil, err
@@ -85,14 +85,14 @@ func (h *Holder) start() (*life, error) {
 }
 
 // newLife makes the life of a process that runs.
-func (h *Holder) newLife(name string, proc *os.Process, server *ipc.Server, wait func() error) *life {
-	l := &life{holder: h, name: name, proc: proc, server: server, began: time.Now(), exited: make(chan error, 1)}
+func (h *Supervisor) newLife(name string, proc *os.Process, server *ipc.Server, wait func() error) *child {
+	l := &child{holder: h, name: name, proc: proc, server: server, began: time.Now(), exited: make(chan error, 1)}
 	go func() { l.exited <- wait() }()
 	return l
 }
 
 // follow serves and watches the process to its end.
-func (l *life) follow() {
+func (l *child) follow() {
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
 	go func() { served <- l.server.Serve(ctx, l) }()
@@ -100,12 +100,12 @@ func (l *life) follow() {
 	cancel()
 	l.server.Close()
 	<-served
-	l.say(func(s *said) { s.ended, s.reason, s.err = true, reason, err })
+	l.say(func(s *childState) { s.ended, s.reason, s.err = true, reason, err })
 }
 
 // beatAge returns the age of the heartbeat; ok is false before the first. The process
 // that serves shows it in the shared map, if there is one.
-func (l *life) beatAge() (age time.Duration, ok bool) {
+func (l *child) beatAge() (age time.Duration, ok bool) {
 	h := l.holder
 	if h.pods.beat != nil && h.current() == l {
 		age, ok, err := h.pods.beat.Age()
@@ -116,14 +116,14 @@ func (l *life) beatAge() (age time.Duration, ok bool) {
 }
 
 // beats tells whether the process has shown a heartbeat that is not stale.
-func (l *life) beats() bool {
+func (l *child) beats() bool {
 	age, ok := l.beatAge()
 	return ok && age <= time.Since(l.began) && age <= l.holder.cfg.HangAfter
 }
 
 // watch returns when the process has ended, by itself or because it hung. served has
 // what Serve returns, and has it again afterwards.
-func (l *life) watch(served chan error) (reason string, err error) {
+func (l *child) watch(served chan error) (reason string, err error) {
 	h := l.holder
 	tick := time.NewTicker(watchEvery)
 	defer tick.Stop()
@@ -162,7 +162,7 @@ func (l *life) watch(served chan error) (reason string, err error) {
 }
 
 // awaitExit waits for a process that has closed its socket.
-func (l *life) awaitExit() (string, error) {
+func (l *child) awaitExit() (string, error) {
 	timer := time.NewTimer(l.holder.cfg.HangAfter)
 	defer timer.Stop()
 	select {
@@ -175,7 +175,7 @@ func (l *life) awaitExit() (string, error) {
 }
 
 // kill ends the process at once. It reaches one that is stopped, too.
-func (l *life) kill() { _ = l.proc.Kill() }
+func (l *child) kill() { _ = l.proc.Kill() }
 
 // exitError says how a process ended, also when it was with status 0: it was
 // not asked to.
@@ -189,9 +189,9 @@ func exitError(err error) error {
 // Welcome implements handoff.Handler. What a traffic process before this one has armed
 // is disarmed first, unless that one still serves: the new one beats before it can know
 // what the manager wants.
-func (l *life) Welcome(int) (ipc.Welcome, *os.File, error) {
+func (l *child) Welcome(int) (ipc.Welcome, *os.File, error) {
 	h := l.holder
-	l.say(func(s *said) { s.greeted = true })
+	l.say(func(s *childState) { s.greeted = true })
 	successor := h.current() != l
 	if !successor {
 		if err := h.pods.disarm(); err != nil {
@@ -200,7 +200,7 @@ func (l *life) Welcome(int) (ipc.Welcome, *os.File, error) {
 	}
 	w := ipc.Welcome{
 		BootID: h.cfg.BootID, Backend: h.Backend(), Reason: h.cfg.Reason,
-		Held: h.pods.uids(), Settings: h.cfg.Settings, Process: l.name, Successor: successor,
+		AttachedPods: h.pods.uids(), Settings: h.cfg.Settings, Process: l.name, Successor: successor,
 	}
 	if h.pods.beat == nil {
 		return w, nil, nil
@@ -213,7 +213,7 @@ func (l *life) Welcome(int) (ipc.Welcome, *os.File, error) {
 var errOther = errors.New("the pods are another process's")
 
 // Attach implements handoff.Handler.
-func (l *life) Attach(ctx context.Context, r ipc.Request) (ipc.Attached, []*os.File, error) {
+func (l *child) Attach(ctx context.Context, r ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
 	if l.holder.current() != l {
 		return ipc.Attached{}, nil, errOther
 	}
@@ -221,53 +221,53 @@ func (l *life) Attach(ctx context.Context, r ipc.Request) (ipc.Attached, []*os.F
 }
 
 // Detach implements handoff.Handler.
-func (l *life) Detach(uid string) error {
+func (l *child) Detach(uid string) error {
 	if l.holder.current() != l {
 		return errOther
 	}
 	return l.holder.Detach(uid)
 }
 
-// Beat implements handoff.Handler.
-func (l *life) Beat() { l.sentBeat.Store(int64(l.holder.now())) }
+// Heartbeat implements handoff.Handler.
+func (l *child) Heartbeat() { l.sentBeat.Store(int64(l.holder.now())) }
 
-func (l *life) notice() string {
+func (l *child) notice() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.status.Notice
+	return l.status.Warning
 }
 
 // Status implements handoff.Handler.
-func (l *life) Status(s ipc.Status) {
+func (l *child) Status(s ipc.Status) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.status = s
 }
 
-func (l *life) connected() bool {
+func (l *child) connected() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.status.Connected
 }
 
 // Ready implements handoff.Handler.
-func (l *life) Ready() { l.say(func(s *said) { s.ready = true }) }
+func (l *child) Ready() { l.say(func(s *childState) { s.ready = true }) }
 
 // Retired implements handoff.Handler.
-func (l *life) Retired(sessions []string) {
-	l.Beat() // by messages from now on
-	l.say(func(s *said) { s.retired, s.sessions = true, sessions })
+func (l *child) Retired(sessions []string) {
+	l.Heartbeat() // by messages from now on
+	l.say(func(s *childState) { s.retired, s.sessions = true, sessions })
 }
 
-// Pass implements handoff.Handler.
-func (l *life) Pass(process string, conn *os.File, first []byte) error {
+// PassConn implements handoff.Handler.
+func (l *child) PassConn(process string, conn *os.File, first []byte) error {
 	for _, other := range l.holder.all() {
 		if other.name == process && other != l {
-			return other.server.Give(conn, first)
+			return other.server.SendConn(conn, first)
 		}
 	}
 	return fmt.Errorf("there is no process %s", process)
 }
 
 // Listen implements handoff.Handler.
-func (l *life) Listen() (*os.File, error) { return l.holder.direct.file() }
+func (l *child) Listen() (*os.File, error) { return l.holder.direct.file() }

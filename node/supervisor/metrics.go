@@ -6,7 +6,7 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// Reasons for a restart, as the metric has them.
+// Values of the reason label of the restart counters.
 const (
 	restartExit  = "exit"
 	restartHang  = "hang"
@@ -18,7 +18,7 @@ type metrics struct {
 	restarts *prometheus.CounterVec
 }
 
-func newMetrics(reg prometheus.Registerer, h *Holder) *metrics {
+func newMetrics(reg prometheus.Registerer, h *Supervisor) *metrics {
 	m := &metrics{
 		restarts: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "trivet_node_traffic_restarts_total",
@@ -60,28 +60,28 @@ func newMetrics(reg prometheus.Registerer, h *Holder) *metrics {
 	return m
 }
 
-// stealCollector shows what the steal programs counted.
-type stealCollector struct{ pods *pods }
+// stealCollector exports the counters of the sk_lookup programs.
+type stealCollector struct{ pods *podSet }
 
-var lookups = prometheus.NewDesc("trivet_node_steal_lookups_total",
-	"Lookups of a listener that the steal programs saw in the pods' namespaces, by result.", []string{"result"}, nil)
+var lookupsDesc = prometheus.NewDesc("trivet_node_steal_lookups_total",
+	"Socket lookups seen by the sk_lookup programs, by result.", []string{"result"}, nil)
 
-var overrun = prometheus.NewDesc("trivet_node_datagrams_overrun_total",
+var overrunDesc = prometheus.NewDesc("trivet_node_datagrams_overrun_total",
 	"Stolen datagrams that the kernel dropped because the traffic process did not read them in time.", nil, nil)
 
 // Describe implements prometheus.Collector.
 func (c stealCollector) Describe(ch chan<- *prometheus.Desc) {
-	ch <- lookups
-	ch <- overrun
+	ch <- lookupsDesc
+	ch <- overrunDesc
 }
 
 // Collect implements prometheus.Collector.
 func (c stealCollector) Collect(ch chan<- prometheus.Metric) {
 	stats := c.pods.stats()
 	for result, n := range byResult(stats) {
-		ch <- prometheus.MustNewConstMetric(lookups, prometheus.CounterValue, float64(n), result)
+		ch <- prometheus.MustNewConstMetric(lookupsDesc, prometheus.CounterValue, float64(n), result)
 	}
-	ch <- prometheus.MustNewConstMetric(overrun, prometheus.CounterValue, float64(stats.Overrun))
+	ch <- prometheus.MustNewConstMetric(overrunDesc, prometheus.CounterValue, float64(stats.Overrun))
 }
 
 func byResult(s steal.Stats) map[string]uint64 {

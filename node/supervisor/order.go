@@ -13,7 +13,7 @@ const MaxRetired = 8
 
 // order is who serves. It belongs to Run.
 type order struct {
-	*Holder
+	*Supervisor
 	// wait is that before the next start, again the timer for it; nil: none is due.
 	wait  time.Duration
 	again <-chan time.Time
@@ -52,7 +52,7 @@ func (o *order) run(ctx context.Context) {
 }
 
 // set changes who serves and who is about to.
-func (o *order) set(serving, coming *life) {
+func (o *order) set(serving, coming *child) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.serving, o.coming = serving, coming
@@ -75,7 +75,7 @@ func (o *order) launch() {
 	go l.follow()
 }
 
-func (o *order) add(l *life) {
+func (o *order) add(l *child) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.lives[l] = struct{}{}
@@ -129,7 +129,7 @@ func (o *order) look() {
 }
 
 // promote has a process serve that another one has made room for.
-func (o *order) promote(l *life, sessions []string) {
+func (o *order) promote(l *child, sessions []string) {
 	if o.pods.beat != nil {
 		// Until the next one beats, a moment from now.
 		if err := o.pods.beat.Write(); err != nil {
@@ -138,7 +138,7 @@ func (o *order) promote(l *life, sessions []string) {
 	}
 	o.serve(l)
 	l.server.Pause() // its welcome may be on its way
-	err := l.server.Begin(sessions)
+	err := l.server.Activate(sessions)
 	l.server.Resume()
 	if err != nil {
 		o.cfg.Logger.Error("traffic process is not told to begin and is killed", "err", err)
@@ -147,7 +147,7 @@ func (o *order) promote(l *life, sessions []string) {
 }
 
 // serve notes that a process serves from now on.
-func (o *order) serve(l *life) {
+func (o *order) serve(l *child) {
 	o.set(l, nil)
 	o.replace, o.patience = false, nil
 	o.writePID(l.proc.Pid)
@@ -155,7 +155,7 @@ func (o *order) serve(l *life) {
 }
 
 // ended is the end of a process.
-func (o *order) ended(l *life, s said) {
+func (o *order) ended(l *child, s childState) {
 	o.mu.Lock()
 	delete(o.lives, l)
 	o.mu.Unlock()
@@ -220,7 +220,7 @@ var errTooMany = fmt.Errorf("%d processes of earlier replacements have yet to en
 
 // Replace has another process take the place of the one that serves, which keeps what it
 // has open. It returns when that has been begun.
-func (h *Holder) Replace() error { return h.call(h.order.replacement) }
+func (h *Supervisor) Replace() error { return h.call(h.order.replacement) }
 
 func (o *order) replacement() error {
 	if o.retired() >= MaxRetired {
@@ -231,11 +231,11 @@ func (o *order) replacement() error {
 }
 
 // retired counts the processes that keep what they have open.
-func (h *Holder) retired() int {
+func (h *Supervisor) retired() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	n := len(h.lives)
-	for _, l := range []*life{h.serving, h.coming} {
+	for _, l := range []*child{h.serving, h.coming} {
 		if l != nil {
 			n--
 		}

@@ -14,74 +14,73 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// pods are the attachments, by the UID of the pod.
-type pods struct {
-	// beat is the shared heartbeat; nil where nothing can be stolen by sk_lookup.
+// podSet holds the attachments of all pods.
+type podSet struct {
+	// beat is the shared heartbeat map. It is nil unless sk_lookup is in use.
 	beat *steal.Beat
-	// tables is what the names of rules begin with; empty where nothing can be
-	// stolen by nftables, or needs to.
-	tables string
+	// tablePrefix is empty unless nftables is in use.
+	tablePrefix string
 
-	mu   sync.Mutex
-	held map[string]*pod // guarded by mu
-	past steal.Stats     // guarded by mu; of attachments that are closed
+	mu          sync.Mutex
+	byUID       map[string]*pod // guarded by mu
+	closedStats steal.Stats     // guarded by mu; totals of closed attachments
 }
 
-// pod is one attachment: to a network namespace, or listeners in front.
+// pod is one pod's attachment. Exactly one field is set.
 type pod struct {
-	stolen     *steal.Attachment
-	redirected *steal.Redirection
-	fronts     map[string]*net.TCPListener
+	skLookup  *steal.Attachment
+	nft       *steal.Redirection
+	listeners map[string]*net.TCPListener
 }
 
-// uids returns the pods that are held, sorted.
-func (p *pods) uids() []string {
+// uids returns the sorted UIDs of the attached pods.
+func (p *podSet) uids() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var out []string
-	for uid := range p.held {
+	for uid := range p.byUID {
 		out = append(out, uid)
 	}
 	sort.Strings(out)
 	return out
 }
 
-// attach returns the descriptors of the attachment that is held, if it is
-// still the right one, or of a new one.
-func (p *pods) attach(ctx context.Context, r ipc.Request) (ipc.Attached, []*os.File, error) {
+// attach returns descriptors for a pod, reusing its attachment if that is still
+// valid.
+func (p *podSet) attach(ctx context.Context, r ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case r.UID == "":
-		return ipc.Attached{}, nil, errors.New("attach: no pod is named")
+		return ipc.Attached{}, nil, errors.New("attach: missing pod UID")
 	case p.beat != nil && r.Net.Known():
-		files, err := p.steal(r)
+		files, err := p.attachSkLookup(r)
 		return ipc.Attached{Backend: steal.NameSkLookup}, files, err
-	case p.tables != "" && r.Net.Known():
-		return p.redirect(r)
-	case len(r.Fronts) > 0:
-		files, err := p.front(ctx, r)
+	case p.tablePrefix != "" && r.Net.Known():
+		return p.attachNFTables(r)
+	case len(r.ProxyAddrs) > 0:
+		files, err := p.attachProxy(ctx, r)
 		return ipc.Attached{Backend: steal.NameProxy}, files, err
-	case p.beat == nil && p.tables == "":
-		return ipc.Attached{}, nil, errors.New("connections cannot be stolen on this node, " +
-			"and the pod has no listen address in front of its ports")
+	case p.beat == nil && p.tablePrefix == "":
+		return ipc.Attached{}, nil, errors.New("this node supports only the proxy backend, " +
+			"and no port of the pod has a listen address")
 	}
-	return ipc.Attached{}, nil, errors.New("the pod's network namespace is not known, " +
-		"and it has no listen address in front of its ports")
+	return ipc.Attached{}, nil, errors.New("the pod's network namespace is unknown, " +
+		"and none of its ports has a listen address")
 }
 
-// steal is called with mu held.
-func (p *pods) steal(r ipc.Request) ([]*os.File, error) {
+// attachSkLookup requires p.mu.
+func (p *podSet) attachSkLookup(r ipc.AttachRequest) ([]*os.File, error) {
 	ns, err := r.Net.Open()
 	if err != nil {
 		return nil, err
 	}
 	defer ns.Close()
-	old := p.held[r.UID]
-	if old == nil || old.stolen == nil || old.stolen.Namespace() != ns.ID() {
+	old := p.byUID[r.UID]
+	if old == nil || old.skLookup == nil || old.skLookup.Namespace() != ns.ID() {
 		if old != nil {
-			// The pod was replaced by another one with the same UID.
-			if err := p.drop(r.UID); err != nil {
+			// The pod restarted in a new namespace.
+			if err := p.detachLocked(r.UID); err != nil {
 				return nil, err
 			}
 		}
@@ -89,48 +88,49 @@ func (p *pods) steal(r ipc.Request) ([]*os.File, error) {
 		if err != nil {
 			return nil, err
 		}
-		p.held[r.UID] = &pod{stolen: a}
+		p.byUID[r.UID] = &pod{skLookup: a}
 	}
-	files, err := p.held[r.UID].stolen.Files()
+	files, err := p.byUID[r.UID].skLookup.Files()
 	if err != nil {
 		return nil, err
 	}
 	return files.List(), nil
 }
 
-// redirect is steal by nftables. It is called with mu held.
-func (p *pods) redirect(r ipc.Request) (ipc.Attached, []*os.File, error) {
+// attachNFTables requires p.mu.
+func (p *podSet) attachNFTables(r ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
 	ns, err := r.Net.Open()
 	if err != nil {
 		return ipc.Attached{}, nil, err
 	}
 	defer ns.Close()
-	old := p.held[r.UID]
-	if old == nil || old.redirected == nil || old.redirected.Namespace() != ns.ID() {
-		if err := p.drop(r.UID); err != nil {
+	old := p.byUID[r.UID]
+	if old == nil || old.nft == nil || old.nft.Namespace() != ns.ID() {
+		if err := p.detachLocked(r.UID); err != nil {
 			return ipc.Attached{}, nil, err
 		}
-		// Pods that share a namespace have a table each.
-		table := fmt.Sprintf("%s%08x", p.tables, crc32.ChecksumIEEE([]byte(r.UID)))
+		// Pods can share a namespace, so each gets its own table.
+		table := fmt.Sprintf("%s%08x", p.tablePrefix, crc32.ChecksumIEEE([]byte(r.UID)))
 		a, err := steal.Redirect(ns, table, steal.Options{AllowHost: r.Net.Host})
 		if err != nil {
 			return ipc.Attached{}, nil, err
 		}
-		old = &pod{redirected: a}
-		p.held[r.UID] = old
+		old = &pod{nft: a}
+		p.byUID[r.UID] = old
 	}
-	files, err := old.redirected.Files()
-	return ipc.Attached{Backend: steal.NameNFTables, Table: old.redirected.Table()}, files, err
+	files, err := old.nft.Files()
+	return ipc.Attached{Backend: steal.NameNFTables, Table: old.nft.Table()}, files, err
 }
 
-// front is called with mu held.
-func (p *pods) front(ctx context.Context, r ipc.Request) (files []*os.File, err error) {
-	if len(r.Fronts) > ipc.MaxFiles {
-		return nil, fmt.Errorf("pod has %d addresses in front of it, at most %d", len(r.Fronts), ipc.MaxFiles)
+// attachProxy opens the requested listeners and closes the pod's others. It
+// requires p.mu.
+func (p *podSet) attachProxy(ctx context.Context, r ipc.AttachRequest) (files []*os.File, err error) {
+	if len(r.ProxyAddrs) > ipc.MaxFiles {
+		return nil, fmt.Errorf("pod has %d listen addresses; the limit is %d", len(r.ProxyAddrs), ipc.MaxFiles)
 	}
-	old := p.held[r.UID]
-	if old != nil && old.fronts == nil {
-		if err := p.drop(r.UID); err != nil {
+	old := p.byUID[r.UID]
+	if old != nil && old.listeners == nil {
+		if err := p.detachLocked(r.UID); err != nil {
 			return nil, err
 		}
 		old = nil
@@ -141,7 +141,7 @@ func (p *pods) front(ctx context.Context, r ipc.Request) (files []*os.File, err 
 			return
 		}
 		for addr, ln := range next {
-			if old == nil || old.fronts[addr] != ln {
+			if old == nil || old.listeners[addr] != ln {
 				ln.Close()
 			}
 		}
@@ -150,10 +150,10 @@ func (p *pods) front(ctx context.Context, r ipc.Request) (files []*os.File, err 
 		}
 		files = nil
 	}()
-	for _, addr := range r.Fronts {
+	for _, addr := range r.ProxyAddrs {
 		ln := next[addr]
 		if ln == nil && old != nil {
-			ln = old.fronts[addr]
+			ln = old.listeners[addr]
 		}
 		if ln == nil {
 			if ln, err = listen(ctx, addr); err != nil {
@@ -163,18 +163,18 @@ func (p *pods) front(ctx context.Context, r ipc.Request) (files []*os.File, err 
 		next[addr] = ln
 		f, err := ln.File()
 		if err != nil {
-			return files, fmt.Errorf("hand over listener %s: %w", addr, err)
+			return files, fmt.Errorf("duplicate listener %s: %w", addr, err)
 		}
 		files = append(files, f)
 	}
 	if old != nil {
-		for addr, ln := range old.fronts {
+		for addr, ln := range old.listeners {
 			if next[addr] == nil {
 				ln.Close()
 			}
 		}
 	}
-	p.held[r.UID] = &pod{fronts: next}
+	p.byUID[r.UID] = &pod{listeners: next}
 	return files, nil
 }
 
@@ -183,90 +183,89 @@ func listen(ctx context.Context, addr string) (*net.TCPListener, error) {
 	lc.SetMultipathTCP(false)
 	ln, err := lc.Listen(ctx, "tcp", addr)
 	if err != nil {
-		return nil, fmt.Errorf("listen in front of the app: %w", err)
+		return nil, fmt.Errorf("open proxy listener: %w", err)
 	}
 	return ln.(*net.TCPListener), nil
 }
 
-// disarm stops the stealing of new connections in all pods.
-func (p *pods) disarm() error {
+// disarm stops stealing new connections in all pods.
+func (p *podSet) disarm() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var problems []error
-	for uid, held := range p.held {
+	var errs []error
+	for uid, held := range p.byUID {
 		var err error
 		switch {
-		case held.stolen != nil:
-			err = held.stolen.DisarmAll()
-		case held.redirected != nil:
-			err = held.redirected.DisarmAll()
+		case held.skLookup != nil:
+			err = held.skLookup.DisarmAll()
+		case held.nft != nil:
+			err = held.nft.DisarmAll()
 		}
 		if err != nil {
-			problems = append(problems, fmt.Errorf("disarm pod %s: %w", uid, err))
+			errs = append(errs, fmt.Errorf("disarm pod %s: %w", uid, err))
 		}
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// detach gives a pod back to its app.
-func (p *pods) detach(uid string) error {
+// detach closes a pod's attachment, if any.
+func (p *podSet) detach(uid string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.drop(uid)
+	return p.detachLocked(uid)
 }
 
-// drop is called with mu held.
-func (p *pods) drop(uid string) error {
-	held := p.held[uid]
+func (p *podSet) detachLocked(uid string) error {
+	held := p.byUID[uid]
 	if held == nil {
 		return nil
 	}
-	delete(p.held, uid)
-	var problems []error
-	if held.stolen != nil {
-		if st, err := held.stolen.Stats(); err == nil {
-			p.past = addStats(p.past, st)
+	delete(p.byUID, uid)
+	var errs []error
+	if held.skLookup != nil {
+		if st, err := held.skLookup.Stats(); err == nil {
+			p.closedStats = addStats(p.closedStats, st)
 		}
-		problems = append(problems, held.stolen.Close())
+		errs = append(errs, held.skLookup.Close())
 	}
-	if held.redirected != nil {
-		problems = append(problems, held.redirected.Close())
+	if held.nft != nil {
+		errs = append(errs, held.nft.Close())
 	}
-	for _, ln := range held.fronts {
-		problems = append(problems, ln.Close())
+	for _, ln := range held.listeners {
+		errs = append(errs, ln.Close())
 	}
-	if err := errors.Join(problems...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("detach pod %s: %w", uid, err)
 	}
 	return nil
 }
 
-// close gives all pods back.
-func (p *pods) close() error {
-	var problems []error
+// close detaches all pods.
+func (p *podSet) close() error {
+	var errs []error
 	for _, uid := range p.uids() {
-		problems = append(problems, p.detach(uid))
+		errs = append(errs, p.detach(uid))
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// stats returns what became of connections, over all pods and all time.
-func (p *pods) stats() steal.Stats {
+// stats returns the totals of all current and past attachments.
+func (p *podSet) stats() steal.Stats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	sum := p.past
-	for _, held := range p.held {
-		if held.stolen == nil {
+	sum := p.closedStats
+	for _, held := range p.byUID {
+		if held.skLookup == nil {
 			continue
 		}
-		if st, err := held.stolen.Stats(); err == nil {
+		if st, err := held.skLookup.Stats(); err == nil {
 			sum = addStats(sum, st)
 		}
 	}
 	return sum
 }
 
-// addStats adds the counters of the kernel.
+// addStats sums the kernel-side counters.
 func addStats(a, b steal.Stats) steal.Stats {
 	a.Stolen += b.Stolen
 	a.Self += b.Self

@@ -72,9 +72,9 @@ func (b *beating) Close() error {
 // end the attachment; Detach does.
 func (a *Attacher) Attach(ctx context.Context, pod *workload.Pod) (steal.Backend, error) {
 	fronts := frontsOf(pod)
-	req := ipc.Request{UID: pod.UID, Net: pod.Net}
+	req := ipc.AttachRequest{UID: pod.UID, Net: pod.Net}
 	for _, f := range fronts {
-		req.Fronts = append(req.Fronts, f.Listen.String())
+		req.ProxyAddrs = append(req.ProxyAddrs, f.Listen.String())
 	}
 	attached, files, err := a.holder.Attach(ctx, req)
 	if err != nil {
