@@ -82,7 +82,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 				row.Subject = "nothing to see"
 				store(r, &r.audit, row)
 			},
-			"was changed after it was made",
+			"was modified",
 		},
 		"answer without a writer": {
 			func(r *Root) {

@@ -96,18 +96,18 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 	nouns := map[string]bool{}
 	for _, cmd := range root.Commands() {
 		if nouns[cmd.Name()] {
-			t.Errorf("two commands are called %s", cmd.Name())
+			t.Errorf("duplicate command %s", cmd.Name())
 		}
 		nouns[cmd.Name()] = true
 		for _, sub := range append(cmd.Commands(), cmd) {
 			if sub.Short == "" || strings.HasSuffix(sub.Short, ".") || sub.Args == nil && sub.Name() != "show" && sub.Runnable() {
-				t.Errorf("%s: short text %q; it must be there, end without a dot, and arguments must be checked", sub.CommandPath(), sub.Short)
+				t.Errorf("%s: Short = %q; want a summary without a final period, and an Args validator", sub.CommandPath(), sub.Short)
 			}
 		}
 	}
 }
 
-func TestErrorsOfTheManager(t *testing.T) {
+func TestServerErrors(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, commands...)
 	clitest.Populate(r)
@@ -151,7 +151,7 @@ func TestTimeoutAndNoServer(t *testing.T) {
 	}
 }
 
-func TestEnvironmentStandsInForFlags(t *testing.T) {
+func TestGlobalFlagsFromEnvironment(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 2, commands...)
 	clitest.Populate(r)
@@ -168,7 +168,7 @@ func TestEnvironmentStandsInForFlags(t *testing.T) {
 	if len(calls) != 1 || calls[0].Server != "s2" || calls[0].MD.Get("trivet-consistency")[0] != "linearizable" {
 		t.Errorf("calls = %+v", calls)
 	}
-	// A flag wins.
+	// Flags take precedence.
 	if out, _, _ = r.Run("workload", "list", "-n", "shop", "-o", "jsonl"); !strings.HasPrefix(out, `{"name":"web"`) {
 		t.Errorf("with flags: %s", out)
 	}

@@ -29,8 +29,7 @@ func TestCompletion(t *testing.T) {
 	}
 }
 
-// TestCompletionOfADeadClusterIsQuick: the shell waits for it.
-func TestCompletionOfADeadClusterIsQuick(t *testing.T) {
+func TestCompletionWithHungServer(t *testing.T) {
 	r := clitest.New(t, 1, commands...)
 	r.Manager.Servers[0].Hang()
 	start := time.Now()

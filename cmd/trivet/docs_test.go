@@ -21,12 +21,13 @@ var (
 	flagWord  = regexp.MustCompile(`^--?([a-zA-Z][a-z-]*)`)
 )
 
-// TestCommandsInDocumentsExist: whoever is called at night copies them.
+// Operators copy commands from the documentation, so every command and flag in it
+// must exist.
 func TestCommandsInDocumentsExist(t *testing.T) {
 	t.Parallel()
 	pages, err := filepath.Glob("../../docs/*.md")
 	if err != nil || len(pages) == 0 {
-		t.Fatalf("documents %v, %v", pages, err)
+		t.Fatalf("Glob() = %v, %v; want documents", pages, err)
 	}
 	r := &clitest.Fixture{T: t, Env: map[string]string{}}
 	found := 0
@@ -38,17 +39,17 @@ func TestCommandsInDocumentsExist(t *testing.T) {
 		for _, line := range commandLines(string(raw)) {
 			found++
 			root := cli.NewRoot(r.NewApp(nil, nil), commands)
-			if problem := missing(root, strings.Fields(quoted.ReplaceAllString(line, "X"))[1:]); problem != "" {
+			if problem := findUnknown(root, strings.Fields(quoted.ReplaceAllString(line, "X"))[1:]); problem != "" {
 				t.Errorf("%s: %q: %s", filepath.Base(page), line, problem)
 			}
 		}
 	}
 	if found < 50 {
-		t.Errorf("only %d command lines were found", found)
+		t.Errorf("found %d command lines, want at least 50", found)
 	}
 }
 
-// commandLines finds the command lines of trivet in a document.
+// commandLines extracts the trivet command lines from a Markdown document.
 func commandLines(text string) []string {
 	var out []string
 	for _, block := range codeBlock.FindAllStringSubmatch(text, -1) {
@@ -67,9 +68,8 @@ func commandLines(text string) []string {
 	return out
 }
 
-// missing says what of a command line is not there: the command, or a flag. It
-// is empty when all is.
-func missing(root *cobra.Command, words []string) string {
+// findUnknown describes the first unknown command or flag in words, or returns "".
+func findUnknown(root *cobra.Command, words []string) string {
 	cmd := root
 	for i, word := range words {
 		switch {
@@ -84,16 +84,16 @@ func missing(root *cobra.Command, words []string) string {
 				continue
 			}
 			if lookupFlag(cmd, m[1], strings.HasPrefix(word, "--")) == nil {
-				return "there is no flag " + word
+				return "unknown flag " + word
 			}
 		case cmd.HasSubCommands() && (i == 0 || !strings.HasPrefix(words[i-1], "-")):
 			next, _, err := cmd.Find([]string{word})
 			if err != nil || next == cmd {
-				// "trivet operator raft …" is about all of them.
+				// A placeholder for several subcommands.
 				if strings.HasPrefix(word, "…") || strings.ContainsAny(word, "|") {
 					return ""
 				}
-				return "there is no command " + word
+				return "unknown command " + word
 			}
 			cmd = next
 		}

@@ -18,17 +18,17 @@ import (
 	"trivet/test/wait"
 )
 
-// realRig runs command lines against real servers.
-type realRig struct {
+// clusterFixture runs commands against a real server.
+type clusterFixture struct {
 	*clustertest.Cluster
 	t    *testing.T
 	home string
 }
 
-func newRealRig(t *testing.T) *realRig {
+func newClusterFixture(t *testing.T) *clusterFixture {
 	t.Helper()
-	r := &realRig{Cluster: clustertest.Start(t, 1, nil), t: t, home: t.TempDir()}
-	r.bundle(pki.RoleOperator, "olga", "operator", time.Hour, 0)
+	r := &clusterFixture{Cluster: clustertest.Start(t, 1, nil), t: t, home: t.TempDir()}
+	r.writeCredentials(pki.RoleOperator, "olga", "operator", time.Hour, 0)
 	file := client.NewFile(r.config())
 	file.Put(client.Context{Name: "op", Servers: []string{r.Servers[0].Address}, Bundle: filepath.Join(r.home, "operator")})
 	if err := file.Save(); err != nil {
@@ -42,13 +42,14 @@ func newRealRig(t *testing.T) *realRig {
 	return r
 }
 
-func (r *realRig) config() string { return filepath.Join(r.home, "config.yaml") }
+func (r *clusterFixture) config() string { return filepath.Join(r.home, "config.yaml") }
 
-// bundle writes a certificate that ended a while ago.
-func (r *realRig) bundle(role pki.Role, name, dir string, ttl, ended time.Duration) {
+// writeCredentials issues credentials into dir. If expiredFor is not zero, they
+// expired about that long ago.
+func (r *clusterFixture) writeCredentials(role pki.Role, name, dir string, ttl, expiredFor time.Duration) {
 	r.t.Helper()
-	b, err := r.CA.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: ttl}, time.Now().Add(-ttl-ended+time.Minute))
-	if ended == 0 {
+	b, err := r.CA.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: ttl}, time.Now().Add(-ttl-expiredFor+time.Minute))
+	if expiredFor == 0 {
 		b, err = r.CA.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: ttl}, time.Now())
 	}
 	if err == nil {
@@ -59,7 +60,7 @@ func (r *realRig) bundle(role pki.Role, name, dir string, ttl, ended time.Durati
 	}
 }
 
-func (r *realRig) run(stdin string, args ...string) (out, errOut string, code int) {
+func (r *clusterFixture) run(stdin string, args ...string) (out, errOut string, code int) {
 	r.t.Helper()
 	var o, e bytes.Buffer
 	env := map[string]string{"TRIVET_CONFIG": r.config(), "HOME": r.home, "USER": "alice"}
@@ -70,7 +71,7 @@ func (r *realRig) run(stdin string, args ...string) (out, errOut string, code in
 	return o.String(), e.String(), code
 }
 
-func (r *realRig) ok(args ...string) string {
+func (r *clusterFixture) mustRun(args ...string) string {
 	r.t.Helper()
 	out, errOut, code := r.run("", args...)
 	if code != 0 {
@@ -79,16 +80,15 @@ func (r *realRig) ok(args ...string) string {
 	return out
 }
 
-// TestLogin: an operator makes a token, a developer logs in with it.
 func TestLogin(t *testing.T) {
-	r := newRealRig(t)
-	token := strings.TrimSpace(r.ok("token", "create", "--role", "client", "--name", "a*"))
+	r := newClusterFixture(t)
+	token := strings.TrimSpace(r.mustRun("token", "create", "--role", "client", "--name", "a*"))
 	if !strings.HasPrefix(token, "trivet1.") || strings.ContainsAny(token, " \n") {
-		t.Fatalf("the token is %q", token)
+		t.Fatalf("malformed token %q", token)
 	}
 	secret := strings.Split(token, ".")[2]
 	out, errOut, code := r.run(token+"\n", "login", "--token", "-", "--server", r.Servers[0].Address)
-	if code != 0 || !strings.Contains(errOut, "you are spiffe://test/client/alice until") {
+	if code != 0 || !strings.Contains(errOut, "logged in as spiffe://test/client/alice until") {
 		t.Fatalf("exit %d: %s%s", code, out, errOut)
 	}
 	f, err := client.LoadFile(r.config())
@@ -104,37 +104,38 @@ func TestLogin(t *testing.T) {
 			t.Errorf("%s: %v, %v", path, info.Mode(), err)
 		}
 	}
-	if out := r.ok("status"); !strings.Contains(out, "server-1") {
-		t.Errorf("status says %s", out)
+	if out := r.mustRun("status"); !strings.Contains(out, "server-1") {
+		t.Errorf("status does not list server-1: %s", out)
 	}
-	if out := r.ok("token", "list", "--context", "op"); !strings.Contains(out, "used") || strings.Contains(out, secret) {
-		t.Errorf("token list says %s", out)
+	if out := r.mustRun("token", "list", "--context", "op"); !strings.Contains(out, "used") || strings.Contains(out, secret) {
+		t.Errorf("token list = %s, want a used token without its secret", out)
 	}
 	if out, errOut, code := r.run("", "login", "--token", token, "--server", r.Servers[0].Address); code != 4 || !strings.Contains(errOut, "was used by another key") {
-		t.Errorf("a used token: exit %d, %s%s", code, out, errOut)
+		t.Errorf("reused token: exit %d, %s%s", code, out, errOut)
 	}
-	// Another login takes the context over and clears the old bundle away.
-	token = strings.TrimSpace(r.ok("token", "create", "--role", "client", "--name", "alice", "--context", "op"))
-	r.ok("login", "--token", token)
+	// A second login replaces the context and deletes the old credentials.
+	token = strings.TrimSpace(r.mustRun("token", "create", "--role", "client", "--name", "alice", "--context", "op"))
+	r.mustRun("login", "--token", token)
 	if _, err := os.Stat(c.Bundle); !os.IsNotExist(err) {
-		t.Errorf("the old bundle is still there: %v", err)
+		t.Errorf("old credentials were not removed: %v", err)
 	}
-	r.ok("identity", "deny", "client/alice", "--reason", "left", "--context", "op")
+	r.mustRun("identity", "deny", "client/alice", "--reason", "left", "--context", "op")
 	if out, errOut, code := r.run("", "status"); code != 4 || !strings.Contains(errOut, "left") {
 		t.Errorf("denied: exit %d, %s%s", code, out, errOut)
 	}
-	if out := r.ok("identity", "list", "--context", "op"); !strings.Contains(out, "spiffe://test/client/alice") {
-		t.Errorf("identity list says %s", out)
+	if out := r.mustRun("identity", "list", "--context", "op"); !strings.Contains(out, "spiffe://test/client/alice") {
+		t.Errorf("identity list does not contain alice: %s", out)
 	}
-	r.ok("identity", "allow", "client/alice", "--context", "op")
-	r.ok("status")
+	r.mustRun("identity", "allow", "client/alice", "--context", "op")
+	r.mustRun("status")
 }
 
-// TestSleptLaptop: a certificate that ended lately is renewed by the way.
-func TestSleptLaptop(t *testing.T) {
-	r := newRealRig(t)
-	r.bundle(pki.RoleClient, "alice", "slept", 12*time.Hour, 48*time.Hour)
-	r.bundle(pki.RoleClient, "alice", "gone", 12*time.Hour, 100*time.Hour)
+// A certificate that expired recently, such as while a laptop slept, is renewed
+// automatically.
+func TestExpiredCertificateIsRenewed(t *testing.T) {
+	r := newClusterFixture(t)
+	r.writeCredentials(pki.RoleClient, "alice", "slept", 12*time.Hour, 48*time.Hour)
+	r.writeCredentials(pki.RoleClient, "alice", "gone", 12*time.Hour, 100*time.Hour)
 	f, err := client.LoadFile(r.config())
 	if err != nil {
 		t.Fatal(err)
@@ -145,10 +146,10 @@ func TestSleptLaptop(t *testing.T) {
 	if err := f.Save(); err != nil {
 		t.Fatal(err)
 	}
-	r.ok("status", "--context", "slept")
+	r.mustRun("status", "--context", "slept")
 	b, err := pki.LoadBundle(filepath.Join(r.home, "slept"))
 	if err != nil || time.Until(b.NotAfter) < 11*time.Hour {
-		t.Errorf("it was not renewed on disk: %v, %v", b.NotAfter, err)
+		t.Errorf("stored certificate expires %v (error %v), want it renewed", b.NotAfter, err)
 	}
 	if _, errOut, code := r.run("", "status", "--context", "gone"); code != 4 || !strings.Contains(errOut, "trivet login --token") {
 		t.Errorf("exit %d, %s", code, errOut)
@@ -156,26 +157,26 @@ func TestSleptLaptop(t *testing.T) {
 }
 
 func TestCAShowAndRotate(t *testing.T) {
-	r := newRealRig(t)
-	before := r.ok("ca", "show", "--dir", filepath.Join(r.Dir, "ca"))
-	if !strings.Contains(before, "issuing CA") || strings.Count(r.ok("ca", "show"), "issuing CA") != 1 {
-		t.Errorf("show says %s", before)
+	r := newClusterFixture(t)
+	before := r.mustRun("ca", "show", "--dir", filepath.Join(r.Dir, "ca"))
+	if !strings.Contains(before, "issuing CA") || strings.Count(r.mustRun("ca", "show"), "issuing CA") != 1 {
+		t.Errorf("ca show = %s, want one issuing CA", before)
 	}
-	r.ok("ca", "rotate", "--dir", filepath.Join(r.Dir, "ca"))
-	if after := r.ok("ca", "show", "--dir", filepath.Join(r.Dir, "ca")); after == before {
-		t.Errorf("the directory still has the old one: %s", after)
+	r.mustRun("ca", "rotate", "--dir", filepath.Join(r.Dir, "ca"))
+	if after := r.mustRun("ca", "show", "--dir", filepath.Join(r.Dir, "ca")); after == before {
+		t.Errorf("CA directory is unchanged after rotation: %s", after)
 	}
-	if out := r.ok("ca", "show"); strings.Count(out, "retired") != 1 || strings.Count(out, "issuing CA") != 2 {
-		t.Errorf("the cluster shows %s", out)
+	if out := r.mustRun("ca", "show"); strings.Count(out, "retired") != 1 || strings.Count(out, "issuing CA") != 2 {
+		t.Errorf("unexpected ca show output after rotation: %s", out)
 	}
-	r.ok("ca", "rotate", "--seal-key")
-	if out := r.ok("ca", "show"); strings.Count(out, "seal key") != 2 || strings.Count(out, "kept") != 1 {
-		t.Errorf("the cluster shows %s", out)
+	r.mustRun("ca", "rotate", "--seal-key")
+	if out := r.mustRun("ca", "show"); strings.Count(out, "seal key") != 2 || strings.Count(out, "decrypt only") != 1 {
+		t.Errorf("unexpected ca show output after rotation: %s", out)
 	}
 	if _, errOut, code := r.run("", "ca", "rotate"); code != 2 || !strings.Contains(errOut, "--seal-key") {
 		t.Errorf("exit %d, %s", code, errOut)
 	}
-	// New certificates come from the new CA, with the new keys. A new context is of the
-	// current one's cluster.
-	r.ok("login", "--context", "vera", "--token", strings.TrimSpace(r.ok("token", "create", "--role", "viewer", "--name", "vera")))
+	// Enrollment works after both rotations. The new context inherits the current
+	// one's servers.
+	r.mustRun("login", "--context", "vera", "--token", strings.TrimSpace(r.mustRun("token", "create", "--role", "viewer", "--name", "vera")))
 }

@@ -11,7 +11,6 @@ import (
 	"trivet/cmd/trivet/internal/cli/clitest"
 )
 
-// TestModuleFromSourcesToRows: built, signed, checked and run, by commands alone.
 func TestModuleFromSourcesToRows(t *testing.T) {
 	for _, tool := range []string{"clang-14", "wasm-ld-14"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -32,21 +31,21 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 		}
 		return out
 	}
-	refused := func(reason string, args ...string) {
+	wantError := func(reason string, args ...string) {
 		t.Helper()
 		if _, errOut, code := r.Run(append(args, "-o", "json")...); code == 0 || !strings.Contains(errOut, reason) {
 			t.Errorf("%s: exit %d: %s; want %s", strings.Join(args, " "), code, errOut, reason)
 		}
 	}
 	if out := ok("module", "build", at("src"), "-f", at("m")); !strings.Contains(out, "exec-snoop 1.0.0, sha256:") {
-		t.Errorf("it is shown as %s", out)
+		t.Errorf("build output = %s, want name, version and digest", out)
 	}
 	ok("module", "key", at("key"))
-	refused("FILE_EXISTS", "module", "key", at("key"))
-	refused("MODULE_NOT_SIGNED", "module", "verify", at("m"), "--key", at("key.pub"))
+	wantError("FILE_EXISTS", "module", "key", at("key"))
+	wantError("MODULE_NOT_SIGNED", "module", "verify", at("m"), "--key", at("key.pub"))
 	ok("module", "sign", at("m"), "--key", at("key"))
 	ok("module", "verify", at("m"), "--key", at("key.pub"))
-	refused("BAD_KEY", "module", "verify", at("m"), "--key", at("key"))
+	wantError("BAD_KEY", "module", "verify", at("m"), "--key", at("key"))
 	raw, err := os.ReadFile(at("m"))
 	if err != nil {
 		t.Fatal(err)
@@ -54,14 +53,14 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 	if err := os.WriteFile(at("m"), []byte(strings.Replace(string(raw), "1.0.0", "6.6.6", 1)), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	refused("MODULE_NOT_SIGNED", "module", "verify", at("m"), "--key", at("key.pub"))
+	wantError("MODULE_NOT_SIGNED", "module", "verify", at("m"), "--key", at("key.pub"))
 	if os.Getuid() != 0 {
-		refused("NEEDS_ROOT", "module", "run", at("m"))
+		wantError("NEEDS_ROOT", "module", "run", at("m"))
 		return
 	}
 	stop := make(chan struct{})
 	done := make(chan struct{})
-	go func() { // something to see
+	go func() { // generate exec events
 		defer close(done)
 		for {
 			select {
@@ -78,13 +77,13 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 	<-done
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	if len(lines) != 3 {
-		t.Fatalf("3 rows are\n%s", out)
+		t.Fatalf("want 3 rows, got:\n%s", out)
 	}
 	var row struct {
 		PID  int
 		Path string
 	}
 	if err := json.Unmarshal([]byte(lines[0]), &row); err != nil || row.PID == 0 || row.Path == "" {
-		t.Errorf("row %s is read as %+v, %v", lines[0], row, err)
+		t.Errorf("Unmarshal(%s) = %+v, %v; want a PID and a path", lines[0], row, err)
 	}
 }

@@ -203,7 +203,7 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 		}
 		before := entries(t, dir)
 		server(t, func(f map[string]any) { f["dataDir"] = dir }).
-			WantFailure(t, render.ExitConflict, "its Raft state is missing", "have an operator replace the server")
+			WantFailure(t, render.ExitConflict, "its Raft state is missing", "replace the server under a new ID")
 		if diff := cmp.Diff(before, entries(t, dir)); diff != "" {
 			t.Errorf("the refused server changed its data directory (-before +after):\n%s", diff)
 		}

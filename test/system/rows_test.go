@@ -77,17 +77,17 @@ func TestRowsReachPeople(t *testing.T) {
 		t.Fatal(err)
 	}
 	wait.For(t, waitTimeout, "the watch names the node", func() error {
-		if text := watch.Stderr(); !strings.Contains(text, "node "+harness.NodeName+" is gone") {
+		if text := watch.Stderr(); !strings.Contains(text, "node "+harness.NodeName+" disconnected") {
 			return errors.New(text)
 		}
 		return nil
 	})
-	if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != render.ExitUnavailable || !strings.Contains(r.Err, "nothing from node "+harness.NodeName) {
+	if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != render.ExitUnavailable || !strings.Contains(r.Err, "no result from node "+harness.NodeName) {
 		t.Errorf("a query of a node that is gone: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	c.StartNode(t, 0)
 	wait.For(t, waitTimeout, "the node is watched again", func() error {
-		if text := watch.Stderr(); !strings.Contains(text, "node "+harness.NodeName+" is there now") {
+		if text := watch.Stderr(); !strings.Contains(text, "node "+harness.NodeName+" connected") {
 			return errors.New(text)
 		}
 		return nil

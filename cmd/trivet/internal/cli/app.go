@@ -16,11 +16,11 @@ import (
 	"trivet/internal/render"
 )
 
-// DefaultTimeout bounds commands that ask and answer.
+// DefaultTimeout applies to request/response commands unless --timeout is set.
 const DefaultTimeout = client.DefaultCallTimeout
 
-// App is what commands need of the outside world, and their global flags. One
-// App runs one command line.
+// An App holds the I/O streams, environment, clock and global flags of one
+// invocation. Tests substitute them to run commands in process.
 type App struct {
 	In        io.Reader
 	Out, Err  io.Writer
@@ -28,37 +28,35 @@ type App struct {
 	Now       func() time.Time
 
 	Flags GlobalFlags
-	Args  []string // the command line
+	Args  []string // without the program name
 }
 
-// GlobalFlags are those of every command.
+// GlobalFlags holds the flags common to all commands.
 type GlobalFlags struct {
 	Context, Namespace, output, consistency string
 	Servers                                 []string
 	Timeout                                 time.Duration
 
-	format render.Format // output, once parsed
+	format render.Format // parsed from output
 }
 
-// NewApp returns an App around the given world.
+// NewApp returns an App that uses the given streams and environment.
 func NewApp(in io.Reader, out, errOut io.Writer, lookupEnv func(string) (string, bool)) *App {
 	return &App{In: in, Out: out, Err: errOut, LookupEnv: lookupEnv, Now: time.Now}
 }
 
-// Getenv returns an environment variable, "" when it is not set.
+// Getenv returns the value of an environment variable, or "" if it is unset.
 func (a *App) Getenv(name string) string {
 	value, _ := a.LookupEnv(name)
 	return value
 }
 
-// ExitStatus is an error that only says with what the process has to exit; it
-// is not printed.
+// ExitStatus is an error that sets the exit code without printing a message.
 type ExitStatus int
 
 func (e ExitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
 
-// Run runs one command line, prints its error if there is one, and returns the
-// exit code. extra adds commands.
+// Run executes a command line, prints any error and returns the exit code.
 func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 	a.Args = args
 	root := NewRoot(a, commands)
@@ -68,7 +66,7 @@ func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 	if errors.As(err, &status) {
 		return int(status)
 	}
-	// An interrupted command fails with whatever it was doing.
+	// Report the interrupt rather than the error it caused.
 	if err != nil && errors.Is(context.Cause(ctx), ErrInterrupted) {
 		err = ErrInterrupted
 	}
@@ -76,7 +74,7 @@ func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 	return render.ExitCode(err)
 }
 
-// Printer returns the printer for the chosen output format.
+// Printer returns a printer for the selected output format.
 func (a *App) Printer() *render.Printer {
 	p := &render.Printer{Out: a.Out, Err: a.Err, Format: a.Flags.format}
 	if f, ok := a.Out.(*os.File); ok {
@@ -87,21 +85,21 @@ func (a *App) Printer() *render.Printer {
 	return p
 }
 
-// Timeout returns ctx with the time that the command may take: --timeout, or
-// the default.
+// Timeout returns a context that expires after --timeout or [DefaultTimeout].
 func (a *App) Timeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return a.TimeoutOr(ctx, DefaultTimeout)
 }
 
-func (a *App) TimeoutOr(ctx context.Context, otherwise time.Duration) (context.Context, context.CancelFunc) {
+// TimeoutOr returns a context that expires after --timeout, or fallback if it is unset.
+func (a *App) TimeoutOr(ctx context.Context, fallback time.Duration) (context.Context, context.CancelFunc) {
 	d := a.Flags.Timeout
 	if d == 0 {
-		d = otherwise
+		d = fallback
 	}
 	return context.WithTimeout(ctx, d)
 }
 
-// ContextFile returns the context file and prints its warning.
+// ContextFile loads the context file and warns if its permissions are too open.
 func (a *App) ContextFile() (*client.File, error) {
 	path, err := client.DefaultPath(a.Getenv)
 	if err != nil {
@@ -117,8 +115,7 @@ func (a *App) ContextFile() (*client.File, error) {
 	return f, nil
 }
 
-// Context returns the context to work in, with --context, --namespace and
-// --server applied.
+// Context returns the selected context with --namespace and --server applied.
 func (a *App) Context() (client.Context, error) {
 	f, err := a.ContextFile()
 	if err != nil {
@@ -142,7 +139,8 @@ func (a *App) Context() (client.Context, error) {
 	return c, nil
 }
 
-// Dial connects to a server of the context.
+// Dial connects to the servers of the selected context. The caller must close the
+// pool.
 func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 	c, err := a.Context()
 	if err != nil {
@@ -154,16 +152,17 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 	return client.Dial(ctx, c, client.Options{Consistency: a.Consistency()})
 }
 
-// StateDir is where the command line keeps what it makes for itself.
+// StateDir returns the directory that holds the context file and other CLI state.
 func (a *App) StateDir() (string, error) {
 	path, err := client.DefaultPath(a.Getenv)
 	return filepath.Dir(path), err
 }
 
+// Consistency returns the value of --consistency.
 func (a *App) Consistency() client.Consistency { return client.Consistency(a.Flags.consistency) }
 
-// prepare checks the global flags before a command runs.
-func (a *App) prepare() error {
+// parseGlobalFlags validates the global flags before a command runs.
+func (a *App) parseGlobalFlags() error {
 	format, err := render.ParseFormat(a.Flags.output)
 	if err != nil {
 		return err
@@ -178,12 +177,12 @@ func (a *App) prepare() error {
 	return nil
 }
 
-// Usagef is an error about how the command was called.
+// Usagef returns an error for an invalid command line. Its exit code is 2.
 func Usagef(format string, args ...any) *errs.Error {
 	return errs.New(usageCode, render.ReasonUsage, format, args...)
 }
 
-// UserName is the name of the user who runs the command, "" if unknown.
+// UserName returns the user's login name, or "" if it is unknown.
 func (a *App) UserName() string {
 	if u := a.Getenv("USER"); u != "" {
 		return u

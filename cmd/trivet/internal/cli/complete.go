@@ -13,11 +13,10 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// CompletionTimeout bounds what the shell waits for a cluster that does not
-// answer.
+// CompletionTimeout limits how long shell completion waits for the cluster.
 const CompletionTimeout = time.Second
 
-// CompleteFirstArg completes the first argument only.
+// CompleteFirstArg restricts fn to the first positional argument.
 func CompleteFirstArg(fn cobra.CompletionFunc) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		if len(args) > 0 {
@@ -27,9 +26,9 @@ func CompleteFirstArg(fn cobra.CompletionFunc) cobra.CompletionFunc {
 	}
 }
 
-// CompleteFromAPI completes from what ask returns. What
-// goes wrong completes nothing: there is no place to say why.
-func (a *App) CompleteFromAPI(ask func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error)) cobra.CompletionFunc {
+// CompleteFromAPI completes the names that list returns. It ignores errors, since
+// completion cannot display them.
+func (a *App) CompleteFromAPI(list func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error)) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		ctx, cancel := context.WithTimeout(cmd.Context(), CompletionTimeout)
 		defer cancel()
@@ -42,7 +41,7 @@ func (a *App) CompleteFromAPI(ask func(ctx context.Context, api operatorsvc.Oper
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		defer pool.Close()
-		all, err := ask(ctx, operatorsvc.NewOperatorClient(pool))
+		all, err := list(ctx, operatorsvc.NewOperatorClient(pool))
 		if err != nil {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
@@ -60,6 +59,7 @@ func withPrefix(all []string, prefix string) []string {
 	return out
 }
 
+// CompleteIntercepts completes intercept names.
 func (a *App) CompleteIntercepts() cobra.CompletionFunc {
 	return a.CompleteFromAPI(func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error) {
 		r, err := api.ListIntercepts(ctx, &operatorv1.ListInterceptsRequest{Namespace: a.Flags.Namespace})
@@ -71,6 +71,7 @@ func (a *App) CompleteIntercepts() cobra.CompletionFunc {
 	})
 }
 
+// CompleteWorkloads completes workload names.
 func (a *App) CompleteWorkloads() cobra.CompletionFunc {
 	return a.CompleteFromAPI(func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error) {
 		r, err := api.ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: a.Flags.Namespace})
@@ -82,6 +83,7 @@ func (a *App) CompleteWorkloads() cobra.CompletionFunc {
 	})
 }
 
+// CompleteServers completes server names.
 func (a *App) CompleteServers() cobra.CompletionFunc {
 	return a.CompleteFromAPI(func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error) {
 		r, err := api.Status(ctx, &operatorv1.StatusRequest{})
@@ -93,6 +95,7 @@ func (a *App) CompleteServers() cobra.CompletionFunc {
 	})
 }
 
+// CompletePolicies completes policy names.
 func (a *App) CompletePolicies() cobra.CompletionFunc {
 	return a.CompleteFromAPI(func(ctx context.Context, api operatorsvc.OperatorClient) ([]string, error) {
 		r, err := api.ListPolicies(ctx, &operatorv1.ListPoliciesRequest{})
@@ -104,7 +107,7 @@ func (a *App) CompletePolicies() cobra.CompletionFunc {
 	})
 }
 
-// CompleteContexts completes from the context file.
+// CompleteContexts completes context names.
 func (a *App) CompleteContexts(_ *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	f, err := a.ContextFile()
 	if err != nil {
@@ -120,9 +123,9 @@ func CompleteValues(words ...string) cobra.CompletionFunc {
 	}
 }
 
-// CompleteFlag registers fn for a flag that the program itself defined.
+// CompleteFlag registers fn for a flag of cmd. It panics if the flag is undefined.
 func CompleteFlag(cmd *cobra.Command, flag string, fn cobra.CompletionFunc) {
 	if err := cmd.RegisterFlagCompletionFunc(flag, fn); err != nil {
-		panic(err) // a flag of another name: a mistake of this program
+		panic(err)
 	}
 }

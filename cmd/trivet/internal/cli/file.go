@@ -14,8 +14,8 @@ import (
 	"trivet/internal/render"
 )
 
-// WriteNewFile puts what r reads into a new file: it is there whole or not at
-// all, and replaces nothing.
+// WriteNewFile atomically creates a file with mode 0600 and the content of r. It
+// fails if the file exists.
 func WriteNewFile(file string, r io.Reader) error {
 	tmp, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+".*")
 	if err != nil {
@@ -24,14 +24,14 @@ func WriteNewFile(file string, r io.Reader) error {
 	_, err = io.Copy(tmp, r)
 	err = errors.Join(err, tmp.Sync(), tmp.Close())
 	if err == nil {
-		// A link, unlike a rename, does not replace.
+		// Unlike Rename, Link never replaces an existing file.
 		err = os.Link(tmp.Name(), file)
 	}
 	if rerr := os.Remove(tmp.Name()); err == nil {
 		err = rerr
 	}
 	if errors.Is(err, os.ErrExist) {
-		return errs.New(codes.AlreadyExists, "FILE_EXISTS", "%s exists already", file).WithHint("choose another name with --file")
+		return errs.New(codes.AlreadyExists, "FILE_EXISTS", "%s already exists", file).WithHint("remove it or choose another file name")
 	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", file, err)
@@ -39,7 +39,7 @@ func WriteNewFile(file string, r io.Reader) error {
 	return nil
 }
 
-// maxTokenText bounds what is read as a token.
+// maxTokenText limits the size of a token file.
 const maxTokenText = 1 << 10
 
 // ReadToken reads a token from where text says: "-" is standard input, "@FILE"

@@ -10,7 +10,8 @@ import (
 	"trivet/internal/render"
 )
 
-// Map turns messages into what is shown of them.
+// Map applies view to each message. The result is never nil, so it encodes as a
+// JSON array.
 func Map[M, V any](messages []M, view func(M) V) []V {
 	out := make([]V, 0, len(messages))
 	for _, m := range messages {
@@ -19,7 +20,7 @@ func Map[M, V any](messages []M, view func(M) V) []V {
 	return out
 }
 
-// OptionalTime is a timestamp as JSON shows it: absent when there is none.
+// OptionalTime converts a timestamp, preserving nil.
 func OptionalTime(t *timestamppb.Timestamp) *time.Time {
 	if t == nil {
 		return nil
@@ -28,7 +29,7 @@ func OptionalTime(t *timestamppb.Timestamp) *time.Time {
 	return &at
 }
 
-// Age is how long ago t was, for a table.
+// Age formats the time since t for a table. It returns "" if t is nil.
 func (a *App) Age(t *time.Time) string {
 	if t == nil {
 		return ""
@@ -36,6 +37,7 @@ func (a *App) Age(t *time.Time) string {
 	return render.Age(*t, a.Now())
 }
 
+// YesNo formats b for a table.
 func YesNo(b bool) string {
 	if b {
 		return "yes"
@@ -43,7 +45,7 @@ func YesNo(b bool) string {
 	return "no"
 }
 
-// OptionalNumber shows 0, which stands for unknown, as nothing.
+// OptionalNumber formats n, or returns "" for 0, which means unknown.
 func OptionalNumber(n uint64) string {
 	if n == 0 {
 		return ""
@@ -51,7 +53,7 @@ func OptionalNumber(n uint64) string {
 	return strconv.FormatUint(n, 10)
 }
 
-// JoinFields joins what there is to say of a row.
+// JoinFields joins the non-empty parts with spaces.
 func JoinFields(parts ...string) string {
 	var out []string
 	for _, p := range parts {

@@ -13,21 +13,21 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// Request is what a command that asks and answers works with.
+// A Request is the input of a command that calls the operator API.
 type Request struct {
 	Ctx  context.Context
 	Args []string
 	API  operatorsvc.OperatorClient
 }
 
-// WithAPI makes the body of such a command: it connects, calls and disconnects
+// WithAPI returns a cobra RunE function that connects to the cluster and calls fn
 // within the command's timeout.
-func (a *App) WithAPI(do func(Request) error) func(*cobra.Command, []string) error {
-	return a.WithAPITimeout(DefaultTimeout, do)
+func (a *App) WithAPI(fn func(Request) error) func(*cobra.Command, []string) error {
+	return a.WithAPITimeout(DefaultTimeout, fn)
 }
 
-// WithAPITimeout is ask with another default of --timeout.
-func (a *App) WithAPITimeout(timeout time.Duration, do func(Request) error) func(*cobra.Command, []string) error {
+// WithAPITimeout is like [App.WithAPI] with a different default timeout.
+func (a *App) WithAPITimeout(timeout time.Duration, fn func(Request) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := a.TimeoutOr(cmd.Context(), timeout)
 		defer cancel()
@@ -36,16 +36,17 @@ func (a *App) WithAPITimeout(timeout time.Duration, do func(Request) error) func
 			return err
 		}
 		defer pool.Close()
-		return do(Request{Ctx: ctx, Args: args, API: operatorsvc.NewOperatorClient(pool)})
+		return fn(Request{Ctx: ctx, Args: args, API: operatorsvc.NewOperatorClient(pool)})
 	}
 }
 
-// AllPages asks for all pages of a list. The revision is that of the last one.
-func AllPages[M any](ask func(*operatorv1.Page) (items []M, next string, revision uint64, err error)) ([]M, uint64, error) {
+// AllPages fetches every page of a list. It returns the items and the revision of
+// the last page.
+func AllPages[M any](fetch func(*operatorv1.Page) (items []M, next string, revision uint64, err error)) ([]M, uint64, error) {
 	var all []M
 	page := &operatorv1.Page{}
 	for {
-		items, next, revision, err := ask(page)
+		items, next, revision, err := fetch(page)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -57,6 +58,7 @@ func AllPages[M any](ask func(*operatorv1.Page) (items []M, next string, revisio
 	}
 }
 
+// ListConfigKeys returns all cluster configuration keys and their revision.
 func ListConfigKeys(q Request) ([]*operatorv1.ConfigKey, uint64, error) {
 	return AllPages(func(p *operatorv1.Page) ([]*operatorv1.ConfigKey, string, uint64, error) {
 		r, err := q.API.ListConfig(q.Ctx, &operatorv1.ListConfigRequest{Page: p})
@@ -64,8 +66,8 @@ func ListConfigKeys(q Request) ([]*operatorv1.ConfigKey, uint64, error) {
 	})
 }
 
-// ForEachMessage calls do for every message of a stream, to its end.
-func ForEachMessage[M any](stream grpc.ServerStreamingClient[M], do func(*M) error) error {
+// ForEachMessage calls fn for each message until the stream ends or fn fails.
+func ForEachMessage[M any](stream grpc.ServerStreamingClient[M], fn func(*M) error) error {
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -74,7 +76,7 @@ func ForEachMessage[M any](stream grpc.ServerStreamingClient[M], do func(*M) err
 		if err != nil {
 			return err
 		}
-		if err := do(m); err != nil {
+		if err := fn(m); err != nil {
 			return err
 		}
 	}

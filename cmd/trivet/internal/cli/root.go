@@ -23,12 +23,19 @@ type Factory func(*App) *cobra.Command
 func NewRoot(a *App, commands []Factory) *cobra.Command {
 	root := Group(&cobra.Command{
 		Use:   "trivet",
-		Short: "Intercept, observe and debug a fleet through a manager that does not tip",
-		Long: `trivet lets developers intercept running workloads through a manager of three
-servers: sessions and intercepts survive the loss of any of them.
+		Short: "Intercept, observe and debug workloads across a cluster",
+		Long: `Intercept, observe and debug workloads across a cluster.
 
-Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 denied, 5 conflict,
-6 unavailable, 7 timeout, 130 interrupted.`,
+trivet redirects a workload's traffic to your machine, runs eBPF observability
+modules on nodes, and streams node logs and kernel traces.
+
+Each global flag can also be set in the environment, as in TRIVET_CONTEXT.
+
+Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 permission
+denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
+		Example: `  trivet login --server trivet.example.com:7400 --token @token.txt
+  trivet workload list
+  trivet intercept create api --workload api --port 8080 -- go run .`,
 	})
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetIn(a.In)
@@ -43,17 +50,17 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 denied, 5 conflict,
 		if err := a.applyEnvironment(cmd.Root().PersistentFlags()); err != nil {
 			return err
 		}
-		return a.prepare()
+		return a.parseGlobalFlags()
 	}
 	for _, newCommand := range commands {
-		join(root, newCommand(a))
+		mergeCommand(root, newCommand(a))
 	}
 	markUsage(root)
 	return root
 }
 
-// markUsage makes the errors about arguments, of all commands, errors about
-// usage.
+// markUsage makes cobra's argument and flag validation failures usage errors, for
+// cmd and its descendants.
 func markUsage(cmd *cobra.Command) {
 	if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -69,14 +76,14 @@ func markUsage(cmd *cobra.Command) {
 	}
 }
 
-// join adds cmd to parent. Where parent has a group of that name already, the
-// group gets cmd's subcommands.
-func join(parent, cmd *cobra.Command) {
-	for _, have := range parent.Commands() {
-		if have.Name() == cmd.Name() {
+// mergeCommand adds cmd to parent. If parent already has a command with that name,
+// their subcommands are merged.
+func mergeCommand(parent, cmd *cobra.Command) {
+	for _, existing := range parent.Commands() {
+		if existing.Name() == cmd.Name() {
 			for _, sub := range cmd.Commands() {
 				cmd.RemoveCommand(sub)
-				join(have, sub)
+				mergeCommand(existing, sub)
 			}
 			return
 		}
@@ -85,20 +92,19 @@ func join(parent, cmd *cobra.Command) {
 }
 
 func (a *App) addGlobalFlags(f *pflag.FlagSet) {
-	f.StringVar(&a.Flags.Context, "context", "", "`name` of the context to work in")
+	f.StringVar(&a.Flags.Context, "context", "", "Use this `context` instead of the current one")
 	f.StringArrayVar(&a.Flags.Servers, "server", nil,
-		"`address` of a server to use instead of those of the context (repeatable)")
-	f.StringVarP(&a.Flags.Namespace, "namespace", "n", "", "`namespace` to work in")
-	f.StringVarP(&a.Flags.output, "output", "o", "table", "`format` of the output: table, wide, json, yaml or jsonl")
-	f.DurationVar(&a.Flags.Timeout, "timeout", 0, "give up after this `time` (default 15s; intercept create 30s until active)")
-	f.StringVar(&a.Flags.consistency, "consistency", "", "how fresh reads have to be: stale, default or linearizable")
+		"Server `address`, overriding the context (repeatable)")
+	f.StringVarP(&a.Flags.Namespace, "namespace", "n", "", "Use this `namespace`")
+	f.StringVarP(&a.Flags.output, "output", "o", "table", "Output `format`: table, wide, json, yaml or jsonl")
+	f.DurationVar(&a.Flags.Timeout, "timeout", 0, "Time to wait before giving up (default 15s for most commands)")
+	f.StringVar(&a.Flags.consistency, "consistency", "", "Read consistency `level`: stale, default or linearizable")
 	f.SortFlags = false
 }
 
-// applyEnvironment sets the global flags that are not on the command line from
-// TRIVET_<NAME>.
+// applyEnvironment fills unset global flags from TRIVET_<NAME> variables.
 func (a *App) applyEnvironment(f *pflag.FlagSet) error {
-	var problem error
+	var firstErr error
 	f.VisitAll(func(flag *pflag.Flag) {
 		variable := "TRIVET_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_"))
 		value := a.Getenv(variable)
@@ -110,16 +116,16 @@ func (a *App) applyEnvironment(f *pflag.FlagSet) error {
 			values = strings.Split(value, ",")
 		}
 		for _, v := range values {
-			if err := f.Set(flag.Name, v); err != nil && problem == nil {
-				problem = Usagef("environment variable %s: %q is not a value for --%s", variable, value, flag.Name)
+			if err := f.Set(flag.Name, v); err != nil && firstErr == nil {
+				firstErr = Usagef("environment variable %s: invalid value %q for --%s", variable, value, flag.Name)
 			}
 		}
 	})
-	return problem
+	return firstErr
 }
 
-// Group makes cmd a command that only has subcommands: called without one it
-// prints its help, with an unknown one it suggests.
+// Group configures cmd as a parent of subcommands. It prints help when run without
+// one and rejects unknown ones.
 func Group(cmd *cobra.Command) *cobra.Command {
 	cmd.Args = cobra.ArbitraryArgs
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -140,19 +146,19 @@ func unknownCommand(cmd *cobra.Command, name string) error {
 		}
 	}
 	text := fmt.Sprintf("unknown command %q for %q", name, cmd.CommandPath())
-	if near := config.Closest(name, names); near != "" {
-		text += fmt.Sprintf("; did you mean %q?", near)
+	if suggestion := config.Closest(name, names); suggestion != "" {
+		text += fmt.Sprintf("; did you mean %q?", suggestion)
 	}
-	return Usagef("%s", text).WithHint("%q lists the commands", cmd.CommandPath()+" --help")
+	return Usagef("%s", text).WithHint("run %q to list the commands", cmd.CommandPath()+" --help")
 }
 
-// flagError turns pflag's errors into ours.
+// flagError converts a flag parsing error to a usage error with a suggestion.
 func flagError(cmd *cobra.Command, err error) error {
 	var unknown *pflag.NotExistError
 	if !errors.As(err, &unknown) {
 		return Usagef("%w", err).WithHint("see %q", cmd.CommandPath()+" --help")
 	}
-	// An unknown command is met after its flags, and is the real mistake.
+	// A misspelled command makes its flags unknown too. Report the command.
 	if args := cmd.Flags().Args(); cmd.Annotations["group"] != "" && len(args) > 0 {
 		return unknownCommand(cmd, args[0])
 	}
@@ -165,28 +171,28 @@ func flagError(cmd *cobra.Command, err error) error {
 		set.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 	}
 	text := "unknown flag --" + unknown.GetSpecifiedName()
-	if near := config.Closest(unknown.GetSpecifiedName(), names); near != "" {
-		text += "; did you mean --" + near + "?"
+	if suggestion := config.Closest(unknown.GetSpecifiedName(), names); suggestion != "" {
+		text += "; did you mean --" + suggestion + "?"
 	}
 	return Usagef("%s", text).WithHint("see %q", cmd.CommandPath()+" --help")
 }
 
-// NoArgs refuses arguments.
+// NoArgs rejects all positional arguments.
 func NoArgs(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return Usagef("%s takes no arguments, got %q", cmd.CommandPath(), args[0])
+		return Usagef("%s accepts no arguments, got %q", cmd.CommandPath(), args[0])
 	}
 	return nil
 }
 
-// OneArg demands exactly one argument, which name describes.
+// OneArg requires exactly one positional argument, which name describes in errors.
 func OneArg(name string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		switch {
 		case len(args) == 0:
-			return Usagef("%s needs %s", cmd.CommandPath(), name).WithHint("usage: %s", cmd.UseLine())
+			return Usagef("%s requires %s", cmd.CommandPath(), name).WithHint("usage: %s", cmd.UseLine())
 		case len(args) > 1:
-			return Usagef("%s takes one argument, got %q too", cmd.CommandPath(), args[1]).
+			return Usagef("%s accepts one argument, got extra argument %q", cmd.CommandPath(), args[1]).
 				WithHint("usage: %s", cmd.UseLine())
 		}
 		return nil

@@ -9,11 +9,10 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// ForEachServer does something with every server of the context at once, each
-// reached by itself alone. do is called from several goroutines, once per
-// server, with the error of the connection if there is none. perServer bounds
-// the work with one server; 0: the time of ctx.
-func ForEachServer(ctx context.Context, c client.Context, perServer time.Duration, do func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error)) error {
+// ForEachServer connects to each server in c without failover and calls fn
+// concurrently, passing either a client or the connection error. If perServer is
+// positive, it limits the time spent on each server.
+func ForEachServer(ctx context.Context, c client.Context, perServer time.Duration, fn func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error)) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
@@ -30,17 +29,17 @@ func ForEachServer(ctx context.Context, c client.Context, perServer time.Duratio
 			one.Servers = []string{addr}
 			pool, err := client.Dial(ctx, one, client.Options{Patience: -1, Consistency: client.Stale})
 			if err != nil {
-				do(ctx, i, nil, err)
+				fn(ctx, i, nil, err)
 				return
 			}
 			defer pool.Close()
-			do(ctx, i, operatorsvc.NewOperatorClient(pool), nil)
+			fn(ctx, i, operatorsvc.NewOperatorClient(pool), nil)
 		})
 	}
 	wg.Wait()
 	return nil
 }
 
-// ProbeTimeout bounds the look at one server; a hung one must not make status
-// slow.
+// ProbeTimeout limits a request to a single server, so that a hung server does not
+// block a command.
 const ProbeTimeout = 3 * time.Second

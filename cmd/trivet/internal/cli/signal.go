@@ -12,11 +12,11 @@ import (
 	"trivet/internal/errs"
 )
 
-// ErrInterrupted is the cause of a context that a signal ended.
+// ErrInterrupted is the cause of a context canceled by a signal.
 var ErrInterrupted = errs.New(codes.Canceled, "INTERRUPTED", "interrupted")
 
-// notifyContext returns a context that SIGINT and SIGTERM end. After that the
-// signals have their usual effect, so that a second one ends the process.
+// notifyContext returns a context that the first SIGINT or SIGTERM cancels. It then
+// restores default handling, so a second signal kills the process.
 func notifyContext() (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 1)

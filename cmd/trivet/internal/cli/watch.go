@@ -21,7 +21,7 @@ const (
 	ReopenMax = 3 * time.Second
 )
 
-// changeView is one change that a watch shows.
+// changeView is the output form of a watch event.
 type changeView struct {
 	Op       string `json:"op"` // put or delete
 	Revision uint64 `json:"revision"`
@@ -29,28 +29,32 @@ type changeView struct {
 	Row      any    `json:"row,omitempty"`
 }
 
-// shown is what a watch shows of a row; false: nothing.
-type shown func(*operatorv1.Change) (row any, text string, ok bool)
+// A RowFormatter returns the structured and text forms of a changed row, or false
+// to omit it.
+type RowFormatter func(*operatorv1.Change) (row any, text string, ok bool)
 
-// NewWatchCommand makes the watch command of a table.
-func NewWatchCommand(a *App, what, table string, show shown) *cobra.Command {
+// NewWatchCommand returns a command that watches a table of the cluster state.
+func NewWatchCommand(a *App, noun, table string, format RowFormatter) *cobra.Command {
 	return &cobra.Command{
 		Use:   "watch",
-		Short: fmt.Sprintf("Show the %s and every change of them, until interrupted (role operator or viewer)", what),
-		Long: `Each line is one change: + for a row that is there or has changed, - for one that
-is gone. The watch outlives the server that it is on: it goes on with another one
-after the last change that was shown, leaving nothing out.`,
+		Short: fmt.Sprintf("Watch %s for changes", noun),
+		Long: `Print the current entries and every later change until interrupted.
+
+Lines are marked + for a new or changed entry and - for a deleted one. If a
+server fails, the watch resumes on another.
+
+Requires the operator or viewer role.`,
 		Args: NoArgs,
 		RunE: a.WithStream(func(ctx context.Context, api operatorsvc.OperatorClient) error {
-			w := tableWatch{a: a, table: table, show: show, known: make(map[string]struct{})}
+			w := tableWatch{a: a, table: table, format: format, known: make(map[string]struct{})}
 			return a.Reopen(ctx, func(ctx context.Context) (bool, error) { return w.run(ctx, api) })
 		}),
 	}
 }
 
-// WithStream makes the body of a command that shows what happens until it is
-// interrupted: --timeout bounds only the connecting.
-func (a *App) WithStream(do func(context.Context, operatorsvc.OperatorClient) error) func(*cobra.Command, []string) error {
+// WithStream returns a cobra RunE function for a command that streams until
+// interrupted. The timeout applies only to connecting.
+func (a *App) WithStream(fn func(context.Context, operatorsvc.OperatorClient) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, _ []string) error {
 		if err := a.RequireStreamingFormat(cmd); err != nil {
 			return err
@@ -62,7 +66,7 @@ func (a *App) WithStream(do func(context.Context, operatorsvc.OperatorClient) er
 			return err
 		}
 		defer pool.Close()
-		err = do(cmd.Context(), operatorsvc.NewOperatorClient(pool))
+		err = fn(cmd.Context(), operatorsvc.NewOperatorClient(pool))
 		if cmd.Context().Err() != nil {
 			return ExitStatus(render.ExitCode(context.Cause(cmd.Context())))
 		}
@@ -70,10 +74,11 @@ func (a *App) WithStream(do func(context.Context, operatorsvc.OperatorClient) er
 	}
 }
 
-// RequireStreamingFormat refuses formats that cannot show what comes bit by bit.
+// RequireStreamingFormat rejects output formats that cannot be written
+// incrementally.
 func (a *App) RequireStreamingFormat(cmd *cobra.Command) error {
 	if f := a.Printer().Format; f == render.JSON || f == render.YAML {
-		return Usagef("%s shows what happens as it goes, which %s cannot", cmd.CommandPath(), f).WithHint("use -o jsonl")
+		return Usagef("%s streams its output and does not support -o %s", cmd.CommandPath(), f).WithHint("use -o jsonl")
 	}
 	return nil
 }
@@ -91,7 +96,7 @@ func (a *App) Reopen(ctx context.Context, open func(context.Context) (worked boo
 		}
 		if worked {
 			wait = ReopenMin
-			a.Printer().Notef("the stream broke, going on with another server: %s", render.Cause(err))
+			a.Printer().Notef("stream interrupted; reconnecting: %s", render.Cause(err))
 		}
 		t := time.NewTimer(wait)
 		select {
@@ -104,14 +109,14 @@ func (a *App) Reopen(ctx context.Context, open func(context.Context) (worked boo
 	}
 }
 
-// tableWatch shows the changes of one table.
+// tableWatch prints the changes to one table.
 type tableWatch struct {
-	a     *App
-	table string
-	show  shown
-	// after is the revision after which the watch goes on.
+	a      *App
+	table  string
+	format RowFormatter
+	// after is the revision from which the watch resumes.
 	after uint64
-	// known are the keys that were shown and are there.
+	// known holds the keys that have been printed and not deleted.
 	known map[string]struct{}
 }
 
@@ -120,7 +125,8 @@ func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (w
 	if err != nil {
 		return false, err
 	}
-	// Keys of a full state that comes in parts; nil outside of one.
+	// full collects the keys of a snapshot that spans several messages. It is nil
+	// between snapshots.
 	var full map[string]struct{}
 	for {
 		r, err := stream.Recv()
@@ -135,7 +141,7 @@ func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (w
 			if full != nil {
 				full[c.GetKey()] = struct{}{}
 			}
-			if err := w.change(c); err != nil {
+			if err := w.printChange(c); err != nil {
 				return worked, err
 			}
 		}
@@ -148,7 +154,7 @@ func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (w
 		}
 		for key := range w.known {
 			if _, ok := full[key]; !ok {
-				if err := w.change(&operatorv1.Change{Revision: w.after, Key: key, Op: "delete"}); err != nil {
+				if err := w.printChange(&operatorv1.Change{Revision: w.after, Key: key, Op: "delete"}); err != nil {
 					return worked, err
 				}
 			}
@@ -157,7 +163,7 @@ func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (w
 	}
 }
 
-func (w *tableWatch) change(c *operatorv1.Change) error {
+func (w *tableWatch) printChange(c *operatorv1.Change) error {
 	v := changeView{Op: c.GetOp(), Revision: c.GetRevision(), Key: c.GetKey()}
 	line := "- " + c.GetKey()
 	if c.GetOp() == "delete" {
@@ -166,7 +172,7 @@ func (w *tableWatch) change(c *operatorv1.Change) error {
 		}
 		delete(w.known, c.GetKey())
 	} else {
-		row, text, ok := w.show(c)
+		row, text, ok := w.format(c)
 		if !ok {
 			return nil
 		}
@@ -179,5 +185,5 @@ func (w *tableWatch) change(c *operatorv1.Change) error {
 	})
 }
 
-// InNamespace says whether --namespace lets a row be shown.
+// InNamespace reports whether ns passes the --namespace filter.
 func (a *App) InNamespace(ns string) bool { return a.Flags.Namespace == "" || a.Flags.Namespace == ns }

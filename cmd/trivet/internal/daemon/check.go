@@ -16,44 +16,46 @@ import (
 	"trivet/internal/errs"
 )
 
-// checkTime is what the answer of a health check may take.
-const checkTime = 2 * time.Second
+// checkTimeout is the default timeout of "server check".
+const checkTimeout = 2 * time.Second
 
-// newServerCheckCmd asks a server on the same machine whether it is ready: for
-// health checks where there is no other program.
+// newServerCheckCmd provides a health check for container images without curl.
 func newServerCheckCmd(app *cli.App) *cobra.Command {
 	var admin string
 	cmd := &cobra.Command{
 		Use:   "check",
-		Short: "Ask a server on this machine whether it is ready; exits 6 if it is not",
-		Args:  cli.NoArgs,
+		Short: "Check whether a local server is ready",
+		Long: `Check whether a local server is ready.
+
+Exits with code 6 if it is not. Intended for container health checks.`,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := app.TimeoutOr(cmd.Context(), checkTime)
+			ctx, cancel := app.TimeoutOr(cmd.Context(), checkTimeout)
 			defer cancel()
-			return ready(ctx, app.Out, "http://"+admin+"/readyz")
+			return checkReady(ctx, app.Out, "http://"+admin+"/readyz")
 		},
 	}
-	cmd.Flags().StringVar(&admin, "admin", cluster.DefaultAdmin, "`address` of the server's admin listener")
+	cmd.Flags().StringVar(&admin, "admin", cluster.DefaultAdmin, "Admin `address` of the server")
 	return cmd
 }
 
-func ready(ctx context.Context, out io.Writer, url string) error {
+func checkReady(ctx context.Context, out io.Writer, url string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return cli.Usagef("--admin is no address: %w", err)
+		return cli.Usagef("invalid --admin address: %w", err)
 	}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return errs.New(codes.Unavailable, "NOT_READY", "%w", err).WithHint("is the server running, and is that its admin address?")
+		return errs.New(codes.Unavailable, "NOT_READY", "%w", err).WithHint("check that the server is running and that --admin matches its configuration")
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
 	if err != nil {
-		return errs.New(codes.Unavailable, "NOT_READY", "read the answer: %w", err)
+		return errs.New(codes.Unavailable, "NOT_READY", "read readiness response: %w", err)
 	}
 	text := strings.TrimSpace(string(body))
 	if resp.StatusCode != http.StatusOK {
-		return errs.New(codes.Unavailable, "NOT_READY", "the server is not ready: %s", text).WithHint("trivet doctor says more")
+		return errs.New(codes.Unavailable, "NOT_READY", "the server is not ready: %s", text).WithHint("run 'trivet doctor' for details")
 	}
 	_, err = fmt.Fprintln(out, text)
 	return err

@@ -14,7 +14,7 @@ import (
 	"trivet/node"
 )
 
-// configKind is one kind of configuration file.
+// configKind holds the operations on one kind of configuration file.
 type configKind struct {
 	prefix  string
 	schema  func() ([]byte, error)
@@ -25,7 +25,7 @@ type configKind struct {
 var configKinds = map[string]configKind{
 	"server": {
 		prefix: serverEnv,
-		schema: func() ([]byte, error) { return config.Schema[serverFile]("configuration of trivet server run") },
+		schema: func() ([]byte, error) { return config.Schema[serverFile]("trivet server configuration") },
 		explain: func(path string) ([]config.Value, error) {
 			return config.Explain[serverFile](path, serverEnv, os.LookupEnv)
 		},
@@ -39,7 +39,7 @@ var configKinds = map[string]configKind{
 		},
 	},
 	"node": {
-		schema: func() ([]byte, error) { return config.Schema[node.Config]("configuration of trivet node run") },
+		schema: func() ([]byte, error) { return config.Schema[node.Config]("trivet node configuration") },
 		explain: func(path string) ([]config.Value, error) {
 			return config.Explain[node.Config](path, "", func(string) (string, bool) { return "", false })
 		},
@@ -48,29 +48,31 @@ var configKinds = map[string]configKind{
 }
 
 func newConfigCmd(a *cli.App) *cobra.Command {
-	cmd := cli.Group(&cobra.Command{Use: "config", Short: "Check and explain the files of servers and nodes"})
+	cmd := cli.Group(&cobra.Command{Use: "config", Short: "Inspect server and node configuration files"})
 	var kind, path string
-	chosen := func() (configKind, error) {
+	selected := func() (configKind, error) {
 		k, ok := configKinds[kind]
 		if !ok {
-			return k, cli.Usagef("--kind %q is not known", kind).WithHint("use server or node")
+			return k, cli.Usagef("unknown --kind %q", kind).WithHint("use server or node")
 		}
 		return k, nil
 	}
-	needFile := func() error {
+	requireFile := func() error {
 		if path == "" {
-			return cli.Usagef("--config is not set").WithHint("give the file to look at")
+			return cli.Usagef("--config is required").WithHint("specify the path of a configuration file")
 		}
 		return nil
 	}
-	cmd.PersistentFlags().StringVar(&kind, "kind", "server", "`kind` of the file: server or node")
+	cmd.PersistentFlags().StringVar(&kind, "kind", "server", "Configuration `kind`: server or node")
 
 	validate := &cobra.Command{
-		Use: "validate --config FILE", Short: "Say everything that is wrong with a file", Args: cli.NoArgs,
+		Use:   "validate --config FILE",
+		Short: "Validate a configuration file",
+		Args:  cli.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			k, err := chosen()
+			k, err := selected()
 			if err == nil {
-				err = needFile()
+				err = requireFile()
 			}
 			if err == nil {
 				err = k.check(path)
@@ -80,17 +82,19 @@ func newConfigCmd(a *cli.App) *cobra.Command {
 			}
 			v := map[string]any{"file": path, "kind": kind, "valid": true}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "%s is a valid configuration of a %s\n", path, kind)
+				_, err := fmt.Fprintf(w, "%s is a valid %s configuration\n", path, kind)
 				return err
 			})
 		},
 	}
 	show := &cobra.Command{
-		Use: "print --config FILE", Short: "Show each value and where it comes from: file, environment or default", Args: cli.NoArgs,
+		Use:   "print --config FILE",
+		Short: "Show the effective configuration and the source of each value",
+		Args:  cli.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			k, err := chosen()
+			k, err := selected()
 			if err == nil {
-				err = needFile()
+				err = requireFile()
 			}
 			if err != nil {
 				return err
@@ -107,9 +111,11 @@ func newConfigCmd(a *cli.App) *cobra.Command {
 		},
 	}
 	schema := &cobra.Command{
-		Use: "schema", Short: "Print the JSON Schema of a file", Args: cli.NoArgs,
+		Use:   "schema",
+		Short: "Print the JSON Schema for a configuration file",
+		Args:  cli.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			k, err := chosen()
+			k, err := selected()
 			if err != nil {
 				return err
 			}
@@ -122,7 +128,7 @@ func newConfigCmd(a *cli.App) *cobra.Command {
 		},
 	}
 	for _, c := range []*cobra.Command{validate, show} {
-		c.Flags().StringVar(&path, "config", "", "`path` of the file")
+		c.Flags().StringVar(&path, "config", "", "Configuration `file`")
 	}
 	cmd.AddCommand(validate, show, schema)
 	return cmd

@@ -11,11 +11,11 @@ import (
 	"trivet/internal/pki"
 )
 
-// enrolFirst gets the first bundle of a server or node, if dir has none and
-// there is a token. It asks until a server answers, or the process is told to
-// stop: the servers may start later.
-func enrolFirst(ctx context.Context, a *cli.App, dir string, req enroll.Request) error {
-	if req.Token == "" || bundleThere(dir) {
+// enrollIfNeeded obtains a server's or node's credentials if dir has none and a
+// token is configured. It retries until ctx is done, since the servers may start
+// later.
+func enrollIfNeeded(ctx context.Context, a *cli.App, dir string, req enroll.Request) error {
+	if req.Token == "" || hasCredentials(dir) {
 		return nil
 	}
 	token, err := a.ReadToken(req.Token)
@@ -23,16 +23,16 @@ func enrolFirst(ctx context.Context, a *cli.App, dir string, req enroll.Request)
 		return err
 	}
 	req.Token = token
-	answer, err := enroll.Join(ctx, dir, req)
+	resp, err := enroll.Join(ctx, dir, req)
 	if err != nil {
-		return fmt.Errorf("get the first certificate of %s %s: %w", req.Role, req.Name, err)
+		return fmt.Errorf("enroll %s %s: %w", req.Role, req.Name, err)
 	}
-	a.Printer().Notef("got a certificate for %s, in %s", answer.Bundle.ID, dir)
+	a.Printer().Notef("enrolled as %s; credentials saved in %s", resp.Bundle.ID, dir)
 	return nil
 }
 
-// bundleThere tells whether there is a bundle, whole or not, in dir.
-func bundleThere(dir string) bool {
+// hasCredentials reports whether dir contains a certificate chain.
+func hasCredentials(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, pki.ChainFile))
 	return err == nil
 }

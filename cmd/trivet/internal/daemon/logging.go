@@ -10,8 +10,8 @@ import (
 	"trivet/internal/loglevel"
 )
 
-// newLogger makes the logger of a long-running role, and its level, which may be
-// changed. level is one of loglevel.Names; format is json or text.
+// newLogger returns a daemon's logger and its adjustable level. The level is one of
+// loglevel.Names, and the format is json or text.
 func newLogger(w io.Writer, level, format string) (*slog.Logger, *loglevel.Var, error) {
 	_, l, err := loglevel.Parse(level)
 	if err != nil {
@@ -25,5 +25,5 @@ func newLogger(w io.Writer, level, format string) (*slog.Logger, *loglevel.Var, 
 	case "text":
 		return slog.New(slog.NewTextHandler(w, opts)), v, nil
 	}
-	return nil, nil, errs.New(codes.InvalidArgument, "BAD_CONFIG", "log format %q is not known", format).WithHint("use json or text")
+	return nil, nil, errs.New(codes.InvalidArgument, "BAD_CONFIG", "unknown log format %q", format).WithHint("use json or text")
 }

@@ -26,15 +26,19 @@ import (
 )
 
 func newModuleRunCmd(a *cli.App) *cobra.Command {
-	var during time.Duration
-	var most uint64
-	var drawing string
+	var duration time.Duration
+	var maxRows uint64
+	var svgFile string
 	cmd := &cobra.Command{
 		Use:   "run MODULE",
-		Short: "Run a module on this machine and show its rows (root)",
-		Long: `Run a module on this machine and show its rows, until interrupted. MODULE is a bundle, a
-folder with sources, or one of those that come with trivet: ` + strings.Join(modules.Names(), ", ") + `.
-No server is needed. At the end it says what has become of all events.`,
+		Short: "Run a module on this machine",
+		Long: `Run a module on this machine.
+
+Prints the module's rows until interrupted, then a summary of processed and lost
+events. Requires root but no cluster.
+
+MODULE is a bundle, a source directory, or one of the built-in modules:
+` + strings.Join(modules.Names(), ", ") + ".",
 		Example: `  trivet module run exec-snoop
   trivet module run ./my-module --for 10s -o jsonl
   trivet module run cpu-profile --for 10s --svg busy.svg`,
@@ -43,54 +47,53 @@ No server is needed. At the end it says what has become of all events.`,
 			if err := a.RequireStreamingFormat(cmd); err != nil {
 				return err
 			}
-			return needRoot()
+			return requireRoot()
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b, _, err := module.Load(cmd.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			if drawing != "" && !slices.ContainsFunc(b.Manifest.Columns, isStack) {
-				return cli.Usagef("module %s has no stacks to draw", b.Manifest.Name).WithHint("cpu-profile has")
+			if svgFile != "" && !slices.ContainsFunc(b.Manifest.Columns, isStack) {
+				return cli.Usagef("--svg requires stack traces, but module %s has no stack column", b.Manifest.Name).WithHint("try the cpu-profile module")
 			}
 			ctx, cancel := context.WithCancel(cmd.Context())
 			defer cancel()
-			if during > 0 {
-				ctx, cancel = context.WithTimeout(ctx, during)
+			if duration > 0 {
+				ctx, cancel = context.WithTimeout(ctx, duration)
 				defer cancel()
 			}
-			return runModule(ctx, a, b, most, drawing)
+			return runModule(ctx, a, b, maxRows, svgFile)
 		},
 	}
-	cmd.Flags().DurationVar(&during, "for", 0, "end after this time")
-	cmd.Flags().StringVar(&drawing, "svg", "", "draw the stacks of all rows into this `file` instead of showing them")
-	cmd.Flags().Uint64Var(&most, "max-rows", 0, "end after so many rows")
+	cmd.Flags().DurationVar(&duration, "for", 0, "Stop after this duration")
+	cmd.Flags().StringVar(&svgFile, "svg", "", "Write a flame graph to this `file` instead of printing rows")
+	cmd.Flags().Uint64Var(&maxRows, "max-rows", 0, "Stop after `n` rows")
 	return cmd
 }
 
-// needRoot returns an error for others.
-func needRoot() error {
+func requireRoot() error {
 	if os.Getuid() != 0 {
-		return errs.New(codes.PermissionDenied, "NEEDS_ROOT", "only root can load programs into the kernel").WithHint("use sudo")
+		return errs.New(codes.PermissionDenied, "NEEDS_ROOT", "loading eBPF programs requires root").WithHint("use sudo")
 	}
 	return nil
 }
 
-// CheckModule finds out whether a module would run on this machine.
+// CheckModule returns an error if the local kernel cannot load b.
 func CheckModule(ctx context.Context, a *cli.App, b *modbundle.Bundle) error {
-	if err := needRoot(); err != nil {
+	if err := requireRoot(); err != nil {
 		return err
 	}
 	err := instance.Check(ctx, instance.Config{Bundle: b, Loader: kernel.NewLoader(), Log: moduleLogger(a)})
-	return notHere(b, err)
+	return wrapLoadError(b, err)
 }
 
-// notHere adds to an error of the kernel which module it is about; nil stays nil.
-func notHere(b *modbundle.Bundle, err error) error {
+// wrapLoadError adds the module name to err. It returns nil if err is nil.
+func wrapLoadError(b *modbundle.Bundle, err error) error {
 	if err == nil {
 		return nil
 	}
-	return errs.New(errs.Code(err), errs.Reason(err), "module %s does not run here: %w", b.Manifest.Name, err)
+	return errs.New(errs.Code(err), errs.Reason(err), "load module %s: %w", b.Manifest.Name, err)
 }
 
 // moduleLogger returns a function that prints a module's log lines to standard error.
@@ -103,33 +106,33 @@ func isStack(c modbundle.Column) bool {
 	return of == modbundle.UserStack || of == modbundle.KernelStack
 }
 
-// runModule shows rows until ctx ends, or most are there. If drawing is not empty their
-// stacks are drawn into that file instead.
-func runModule(ctx context.Context, a *cli.App, b *modbundle.Bundle, most uint64, drawing string) error {
-	p := &rowPrinter{RowTable: module.RowTable{App: a, Columns: b.Manifest.Columns}, layout: row.NewLayout(b.Manifest), most: most, full: make(chan struct{})}
+// runModule prints rows until ctx is done or maxRows is reached; 0 means no limit.
+// If svgFile is set, it writes a flame graph there instead.
+func runModule(ctx context.Context, a *cli.App, b *modbundle.Bundle, maxRows uint64, svgFile string) error {
+	p := &rowPrinter{RowTable: module.RowTable{App: a, Columns: b.Manifest.Columns}, layout: row.NewLayout(b.Manifest), maxRows: maxRows, limitReached: make(chan struct{})}
 	p.layout.Symbols = symbols.New()
-	if drawing != "" {
+	if svgFile != "" {
 		p.stacks = new(flame.Counter)
 	}
-	i, err := instance.Start(ctx, instance.Config{Bundle: b, Loader: kernel.NewLoader(), Sink: p.rows, Log: moduleLogger(a)})
+	i, err := instance.Start(ctx, instance.Config{Bundle: b, Loader: kernel.NewLoader(), Sink: p.handleRows, Log: moduleLogger(a)})
 	if err != nil {
-		return notHere(b, err)
+		return wrapLoadError(b, err)
 	}
 	select {
 	case <-ctx.Done():
-	case <-p.full:
+	case <-p.limitReached:
 	case <-i.Done():
 	}
 	err = i.Stop()
 	l := i.Counters()
-	a.Printer().Notef("%d events: %d used, %d lost because nobody kept up, %d of no use; %d rows", l.Produced, l.Processed, l.Dropped, l.Failed, l.Rows)
+	a.Printer().Notef("%d events: %d processed, %d dropped, %d failed; %d rows", l.Produced, l.Processed, l.Dropped, l.Failed, l.Rows)
 	if p.stacks != nil {
-		err = errors.Join(err, drawStacks(drawing, p.stacks))
+		err = errors.Join(err, writeFlameGraph(svgFile, p.stacks))
 	}
 	return err
 }
 
-func drawStacks(path string, stacks *flame.Counter) error {
+func writeFlameGraph(path string, stacks *flame.Counter) error {
 	f, err := os.Create(path)
 	if err != nil {
 		return err
@@ -137,21 +140,21 @@ func drawStacks(path string, stacks *flame.Counter) error {
 	return errors.Join(flame.WriteSVG(f, fmt.Sprintf("%d samples", stacks.Total()), stacks.Frames()), f.Close())
 }
 
-// rowPrinter shows the rows of a module on this machine, or counts their stacks.
+// rowPrinter prints the rows of a local module or aggregates their stacks.
 type rowPrinter struct {
 	module.RowTable
-	layout *row.Layout
-	most   uint64
-	shown  uint64
-	// stacks, if it is not nil, gets the rows instead of the user.
-	stacks *flame.Counter
-	full   chan struct{}
-	once   sync.Once
+	layout  *row.Layout
+	maxRows uint64
+	shown   uint64
+	// If stacks is not nil, rows are added to it instead of being printed.
+	stacks       *flame.Counter
+	limitReached chan struct{}
+	once         sync.Once
 }
 
-func (p *rowPrinter) rows(b []byte) {
+func (p *rowPrinter) handleRows(b []byte) {
 	clock := row.Now()
-	for ; len(b) >= p.layout.Size && (p.most == 0 || p.shown < p.most); b = b[p.layout.Size:] {
+	for ; len(b) >= p.layout.Size && (p.maxRows == 0 || p.shown < p.maxRows); b = b[p.layout.Size:] {
 		values := p.layout.Values(b[:p.layout.Size], clock)
 		if p.stacks != nil {
 			p.stacks.Add(p.stack(values))
@@ -160,12 +163,12 @@ func (p *rowPrinter) rows(b []byte) {
 		}
 		p.shown++
 	}
-	if p.most > 0 && p.shown == p.most {
-		p.once.Do(func() { close(p.full) })
+	if p.maxRows > 0 && p.shown == p.maxRows {
+		p.once.Do(func() { close(p.limitReached) })
 	}
 }
 
-// stack is that of a row: the command, and all stacks that it has.
+// stack joins a row's command and stack columns into one folded stack.
 func (p *rowPrinter) stack(values []any) string {
 	var all []string
 	for i, c := range p.Columns {

@@ -14,14 +14,13 @@ import (
 	"trivet/node/module/worker"
 )
 
-// newNodeCmd makes the daemon's commands; those that ask about nodes are added
-// beside them.
+// newNodeCmd adds the daemon's entry points to the portable node command.
 func newNodeCmd(app *cli.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "node", Short: "Run a node, or see the nodes"}
+	cmd := &cobra.Command{Use: "node", Short: "Manage nodes"}
 	var path, token string
 	run := &cobra.Command{
 		Use:   "run --config FILE",
-		Short: "Run the node daemon until it is told to stop",
+		Short: "Run the node daemon",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			cfg, err := node.LoadConfig(path)
@@ -32,7 +31,7 @@ func newNodeCmd(app *cli.App) *cobra.Command {
 			if token != "" {
 				cfg.Token = token
 			}
-			if err := enrolFirst(cmd.Context(), app, cfg.Bundle, enroll.Request{
+			if err := enrollIfNeeded(cmd.Context(), app, cfg.Bundle, enroll.Request{
 				Token: cfg.Token, Role: pki.RoleNode, Name: cfg.Name, Servers: cfg.Servers,
 			}); err != nil {
 				return err
@@ -40,18 +39,17 @@ func newNodeCmd(app *cli.App) *cobra.Command {
 			return node.Run(cmd.Context(), cfg)
 		},
 	}
-	run.Flags().StringVar(&path, "config", "node.yaml", "configuration file")
-	run.Flags().StringVar(&token, "token", "", "`token` for the first certificate; @FILE reads it from a file, - from standard input")
+	run.Flags().StringVar(&path, "config", "node.yaml", "Configuration `file`")
+	run.Flags().StringVar(&token, "token", "", "Enrollment `token` for the first start, @FILE to read a file, or - for standard input")
 	cmd.AddCommand(run,
-		newNodeProcessCmd("traffic", "The process that serves traffic; started by the holder only", node.RunTraffic),
-		newNodeProcessCmd("debug", "The process that serves the debug service; started by the node only", node.RunDebug),
-		newNodeProcessCmd("modules", "The process that runs modules; started by the node only", node.RunModules),
-		newNodeProcessCmd("module", "The process of one module; started by the one of all modules only", worker.Run))
+		newNodeProcessCmd("traffic", "Run the traffic process (internal)", node.RunTraffic),
+		newNodeProcessCmd("debug", "Run the debug process (internal)", node.RunDebug),
+		newNodeProcessCmd("modules", "Run the modules process (internal)", node.RunModules),
+		newNodeProcessCmd("module", "Run a module worker (internal)", worker.Run))
 	return cmd
 }
 
-// newNodeProcessCmd makes the hidden role of a process that a node starts for
-// itself.
+// newNodeProcessCmd returns the hidden entry point of a node's child process.
 func newNodeProcessCmd(role, short string, run func(context.Context, *os.File) error) *cobra.Command {
 	return &cobra.Command{
 		Use:    role,

@@ -27,7 +27,7 @@ import (
 // offlineTimeout is the default timeout of the tools that replay a data directory.
 const offlineTimeout = 5 * time.Minute
 
-// recoveredView says what was done.
+// recoveredView is the output of "operator recover".
 type recoveredView struct {
 	DataDir string       `json:"dataDir"`
 	Backup  string       `json:"backup"`
@@ -44,20 +44,23 @@ func newRecoverCmd(a *cli.App) *cobra.Command {
 	var servers []string
 	var yes bool
 	cmd := &cobra.Command{
-		Use:   "recover --data-dir DIR --with ID=ADDRESS…",
-		Short: "Give a stopped server another configuration, after a majority was lost for good",
-		Long: `Rewrite the configuration in the data directory of a stopped server to exactly
-the servers given, after the majority of a cluster was lost for good. Run it
-with the same servers on each survivor, then start them. Writes that only the
-lost servers had acknowledged are gone, and entries that were not committed
-become so: this is the last resort. A copy of the directory is kept.`,
+		Use:   "recover --data-dir DIR --with ID=ADDRESS...",
+		Short: "Recover from a permanent loss of quorum (offline)",
+		Long: `Recover from a permanent loss of quorum (offline).
+
+Rewrites the Raft membership in a stopped server's data directory, after making
+a backup. Run it with the same --with flags on every surviving server, then
+start them.
+
+This is a last resort: writes stored only on the lost servers are lost, and
+uncommitted log entries become committed.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dir == "" || len(servers) == 0 {
-				return cli.Usagef("--data-dir and --with must be set").WithHint("the server's id is in DIR/server-id: --with $(cat DIR/server-id)=192.0.2.1:7400")
+				return cli.Usagef("--data-dir and --with are required").WithHint("for example: --with $(cat DIR/server-id)=192.0.2.1:7400")
 			}
 			if !yes {
-				return cli.Usagef("recovering can lose acknowledged writes").WithHint("say --yes if no majority of the servers will ever come back")
+				return cli.Usagef("recovery can lose acknowledged writes").WithHint("pass --yes to confirm that a majority of the servers is permanently lost")
 			}
 			v := recoveredView{DataDir: dir}
 			var members []replica.Member
@@ -73,18 +76,18 @@ become so: this is the last resort. A copy of the directory is kept.`,
 			defer cancel()
 			var err error
 			if v.Backup, err = recover.Recover(ctx, dir, members, a.Now()); err != nil {
-				return errs.New(codes.FailedPrecondition, "RECOVER_FAILED", "%w", err).WithHint("nothing was changed; stop the server, and give the directory that its dataDir names")
+				return errs.New(codes.FailedPrecondition, "RECOVER_FAILED", "%w", err).WithHint("nothing was changed; stop the server and check that --data-dir matches its dataDir")
 			}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "%s now names %d servers; what it was before is in %s\n", v.DataDir, len(v.Servers), v.Backup)
+				_, err := fmt.Fprintf(w, "recovered %s with %d servers; backup saved in %s\n", v.DataDir, len(v.Servers), v.Backup)
 				return err
 			})
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&dir, "data-dir", "", "`directory` of a stopped server")
-	f.StringArrayVar(&servers, "with", nil, "`ID=ADDRESS` of a server of the new configuration (repeatable)")
-	f.BoolVar(&yes, "yes", false, "accept that acknowledged writes can be lost")
+	f.StringVar(&dir, "data-dir", "", "Data `directory` of a stopped server")
+	f.StringArrayVar(&servers, "with", nil, "Member of the recovered cluster, as `ID=ADDRESS` (repeatable)")
+	f.BoolVar(&yes, "yes", false, "Confirm that acknowledged writes may be lost")
 	return cmd
 }
 
@@ -92,16 +95,18 @@ func newStateCmd(a *cli.App) *cobra.Command {
 	var dir, at, table string
 	cmd := &cobra.Command{
 		Use:   "state --data-dir DIR [--at POINT]",
-		Short: "Show the state of a stopped server, now or at a point in its past",
-		Long: `Replay the snapshot and the log of a stopped server (or of a copy of its data
-directory) up to a point and print the rows as JSON, one a line, without
-secrets. POINT is a revision (1234), an index of the log (index:1234) or a time
-(2026-11-30T12:00:00Z); it must not lie before the oldest snapshot. The
-directory is not changed.`,
+		Short: "Dump the state in a server's data directory (offline)",
+		Long: `Dump the state in a server's data directory (offline).
+
+Replays the snapshot and log of a stopped server and prints each row as a line
+of JSON, with secrets redacted. The directory is not modified.
+
+POINT is a revision (1234), a log index (index:1234) or a time
+(2026-11-30T12:00:00Z). It must not precede the oldest snapshot.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dir == "" {
-				return cli.Usagef("--data-dir is not set").WithHint("give the data directory of a stopped server, or a copy of it")
+				return cli.Usagef("--data-dir is required").WithHint("specify the data directory of a stopped server, or a copy of it")
 			}
 			point, err := parsePoint(at)
 			if err != nil {
@@ -111,7 +116,7 @@ directory is not changed.`,
 			defer cancel()
 			root, err := recover.State(ctx, dir, point)
 			if err != nil {
-				return errs.New(codes.FailedPrecondition, "STATE_UNREADABLE", "%w", err).WithHint("the server must not run; a copy of its directory will do")
+				return errs.New(codes.FailedPrecondition, "STATE_UNREADABLE", "%w", err).WithHint("stop the server, or use a copy of its data directory")
 			}
 			digest := root.Digest()
 			a.Printer().Notef("revision %d, index %d of term %d, %s, digest %x", root.Revision(), root.Position().Index, root.Position().Term,
@@ -120,9 +125,9 @@ directory is not changed.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&dir, "data-dir", "", "`directory` of a stopped server")
-	f.StringVar(&at, "at", "", "`point` in its past: a revision, index:N, or a time (default: its end)")
-	f.StringVar(&table, "table", "", "only this `table`")
+	f.StringVar(&dir, "data-dir", "", "Data `directory` of a stopped server")
+	f.StringVar(&at, "at", "", "Replay up to this `point` (default: the end of the log)")
+	f.StringVar(&table, "table", "", "Print only this `table`")
 	return cmd
 }
 
@@ -139,10 +144,10 @@ func parsePoint(at string) (replica.At, error) {
 	} else if t, err := time.Parse(time.RFC3339, at); err == nil {
 		return replica.At{Time: t}, nil
 	}
-	return replica.At{}, cli.Usagef("--at %q is no point in time", at).WithHint("give a revision (1234), index:1234 or a time such as 2026-11-30T12:00:00Z")
+	return replica.At{}, cli.Usagef("invalid --at %q", at).WithHint("use a revision (1234), index:1234 or a time such as 2026-11-30T12:00:00Z")
 }
 
-// printRows prints the rows of a state, or of one table, as JSON lines.
+// printRows prints the state as JSON lines, restricted to table if it is not empty.
 func printRows(w io.Writer, root *fsm.Root, table string) error {
 	for _, e := range fsm.Diff(nil, root) {
 		if e.Op != fsm.Put || e.Table == fsm.TableMeta {
@@ -172,12 +177,12 @@ type rowsView struct {
 func newSnapshotInspectCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "inspect FILE",
-		Short: "Check a snapshot as a whole and say what is in it; needs no server",
-		Args:  cli.OneArg("the FILE of a snapshot"),
+		Short: "Verify and summarize a snapshot file (offline)",
+		Args:  cli.OneArg("a snapshot FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			f, err := os.Open(args[0])
 			if err != nil {
-				return fmt.Errorf("read the snapshot: %w", err)
+				return fmt.Errorf("read snapshot: %w", err)
 			}
 			defer f.Close()
 			s, err := archive.Open(f)

@@ -15,18 +15,20 @@ import (
 	"trivet/internal/logring"
 )
 
-// recentLog is how much of its own log a server keeps for a support bundle.
+// recentLog is the number of log bytes that a server retains for support bundles.
 const recentLog = 4 << 20
 
 func newServerCmd(app *cli.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "server", Short: "Run a server of the manager"}
+	cmd := &cobra.Command{Use: "server", Short: "Run and check manager servers"}
 	var path, token string
 	var noDeathWatch, noSync bool
 	run := &cobra.Command{
 		Use:   "run --config FILE",
-		Short: "Run a server until it is told to stop",
-		Long: "Run one of the manager's servers. On SIGTERM it hands leadership over, sends its\n" +
-			"peers to the other servers and ends.",
+		Short: "Run a manager server",
+		Long: `Run a manager server.
+
+On SIGTERM, the server transfers leadership, redirects its clients to the other
+servers and exits.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			f, err := loadServerFile(path)
@@ -40,7 +42,7 @@ func newServerCmd(app *cli.App) *cobra.Command {
 			if token != "" {
 				f.Token = token
 			}
-			if err := enrolFirst(cmd.Context(), app, f.Bundle, f.enrolment()); err != nil {
+			if err := enrollIfNeeded(cmd.Context(), app, f.Bundle, f.enrollRequest()); err != nil {
 				return err
 			}
 			cfg, err := f.config(path)
@@ -54,32 +56,31 @@ func newServerCmd(app *cli.App) *cobra.Command {
 			cfg.NoDeathWatch, cfg.NoSync = noDeathWatch, noSync
 			srv, err := cluster.Start(cfg)
 			if err != nil {
-				return explainStart(err, path)
+				return addStartHint(err, path)
 			}
 			return srv.Run(cmd.Context())
 		},
 	}
-	run.Flags().StringVar(&path, "config", "", "configuration file")
-	run.Flags().StringVar(&token, "token", "", "`token` for the first certificate; @FILE reads it from a file, - from standard input")
-	run.Flags().BoolVar(&noDeathWatch, "no-death-watch", false, "leave failover to Raft's timeouts")
-	run.Flags().BoolVar(&noSync, "no-sync", false, "do not sync the log to disk (benches only)")
+	run.Flags().StringVar(&path, "config", "", "Configuration `file`")
+	run.Flags().StringVar(&token, "token", "", "Enrollment `token` for the first start, @FILE to read a file, or - for standard input")
+	run.Flags().BoolVar(&noDeathWatch, "no-death-watch", false, "Detect leader failure by Raft timeouts only")
+	run.Flags().BoolVar(&noSync, "no-sync", false, "Do not sync the log to disk (unsafe; for benchmarks)")
 	_ = run.Flags().MarkHidden("no-death-watch")
 	_ = run.Flags().MarkHidden("no-sync")
 	cmd.AddCommand(run, newServerCheckCmd(app))
 	return cmd
 }
 
-// explainStart adds what to do to the errors that users meet when they start a
-// server.
-func explainStart(err error, path string) error {
+// addStartHint adds hints to common server startup errors.
+func addStartHint(err error, path string) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return errs.New(codes.FailedPrecondition, "PORT_IN_USE", "%w", err).
-			WithHint("another process listens there: stop it, or change listen or admin in %s", path)
+			WithHint("stop the process that uses the port, or change listen or admin in %s", path)
 	}
 	if errors.Is(err, replica.ErrForeignData) {
-		// Going on could elect two leaders: this server has forgotten its votes.
+		// A server that has lost its votes could help elect two leaders.
 		return errs.New(codes.FailedPrecondition, "FOREIGN_DATA", "%w", err).
-			WithHint("bring its files back, or move the directory away and have an operator replace the server under a new id")
+			WithHint("restore the server's files, or move the directory away and replace the server under a new ID")
 	}
 	return err
 }

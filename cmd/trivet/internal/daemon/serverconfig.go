@@ -18,28 +18,28 @@ import (
 	"trivet/tunnel"
 )
 
-// serverEnv is the prefix of the variables that overlay a server's file.
+// serverEnv is the prefix of the environment variables that override the file.
 const serverEnv = "TRIVET_SERVER_"
 
 // serverFile is the configuration file of `trivet server run`.
 type serverFile struct {
-	Name           string          `json:"name" doc:"name of the server, as in its certificate"`
-	DataDir        string          `json:"dataDir" doc:"directory of everything that must survive a restart"`
-	Bundle         string          `json:"bundle" doc:"directory with ca.crt, tls.crt and tls.key"`
-	Listen         string          `json:"listen" doc:"address of the main port here"`
-	Advertise      string          `json:"advertise" doc:"address of the main port as other servers dial it, host:port"`
-	Admin          string          `json:"admin" doc:"address of health and metrics; empty turns them off"`
-	Peers          []serverPeer    `json:"peers" doc:"the first servers of the cluster, this one included; the same list on each"`
-	Join           []string        `json:"join" doc:"addresses of servers of a cluster that exists already, for a server that joins it; instead of peers"`
-	Token          string          `json:"token" doc:"token for the first certificate if bundle has none; @FILE reads it from a file"`
-	RaftMultiplier int             `json:"raftMultiplier" doc:"scales all Raft timeouts, 1 to 10"`
-	Snapshot       serverSnapshot  `json:"snapshot" doc:"when the log is compacted"`
-	DrainTimeout   config.Duration `json:"drainTimeout" doc:"bound of the wait for streams at shutdown"`
-	Limits         limits.Config   `json:"limits" doc:"what one identity may use of this server; 0: the default, -1: no bound"`
-	Compat         cluster.Compat  `json:"compat" doc:"a listener for published peers, which have no certificates; off unless it has an address"`
-	Modules        serverModules   `json:"modules" doc:"whose modules are taken"`
-	NameServers    []string        `json:"nameServers" doc:"host:port of name servers for clients' questions; the first one that answers is asked; none: the system's resolver"`
-	TunnelIdle     serverIdle      `json:"tunnelIdle" doc:"when published tunnels end on which nothing moves"`
+	Name           string          `json:"name" doc:"Server name. It must match the certificate."`
+	DataDir        string          `json:"dataDir" doc:"Directory for persistent state."`
+	Bundle         string          `json:"bundle" doc:"Credentials directory, containing ca.crt, tls.crt and tls.key."`
+	Listen         string          `json:"listen" doc:"Listen address for clients, nodes and other servers."`
+	Advertise      string          `json:"advertise" doc:"Address (host:port) at which other servers reach this one."`
+	Admin          string          `json:"admin" doc:"Listen address for health checks and metrics. Empty disables them."`
+	Peers          []serverPeer    `json:"peers" doc:"Initial members of a new cluster, including this server. Must be identical on all of them."`
+	Join           []string        `json:"join" doc:"Server addresses of an existing cluster to join. Use instead of peers."`
+	Token          string          `json:"token" doc:"Enrollment token or @FILE, used if the server has no credentials yet."`
+	RaftMultiplier int             `json:"raftMultiplier" doc:"Factor from 1 to 10 applied to all Raft timeouts."`
+	Snapshot       serverSnapshot  `json:"snapshot" doc:"Raft log compaction."`
+	DrainTimeout   config.Duration `json:"drainTimeout" doc:"Maximum wait for open streams at shutdown."`
+	Limits         limits.Config   `json:"limits" doc:"Per-identity limits on this server. 0 selects the default and -1 is unlimited."`
+	Compat         cluster.Compat  `json:"compat" doc:"Unauthenticated listener for stock Telepresence and Tricorder peers. Disabled unless an address is set."`
+	Modules        serverModules   `json:"modules" doc:"Module signature policy."`
+	NameServers    []string        `json:"nameServers" doc:"DNS servers (host:port) for client lookups, tried in order. Defaults to the system resolver."`
+	TunnelIdle     serverIdle      `json:"tunnelIdle" doc:"Idle timeouts of Telepresence gRPC tunnels."`
 	Log            serverLog       `json:"log"`
 }
 
@@ -49,15 +49,15 @@ type serverIdle struct {
 }
 
 type serverModules struct {
-	Trust         []string `json:"trust" doc:"files with the public keys of those whose modules are taken; nodes have such a list of their own"`
-	AllowUnsigned bool     `json:"allowUnsigned" doc:"take everybody's"`
+	Trust         []string `json:"trust" doc:"Public key files of trusted module signers. Nodes have their own list."`
+	AllowUnsigned bool     `json:"allowUnsigned" doc:"Accept modules without a trusted signature."`
 }
 
-// serverSnapshot tunes the log; what is left out has the replica's default.
+// serverSnapshot configures log compaction. Zero values select the defaults.
 type serverSnapshot struct {
-	Threshold    uint64          `json:"threshold" doc:"entries after which a snapshot is taken"`
-	Interval     config.Duration `json:"interval" doc:"how often the threshold is looked at"`
-	TrailingLogs uint64          `json:"trailingLogs" doc:"entries kept behind a snapshot for slow followers"`
+	Threshold    uint64          `json:"threshold" doc:"Number of log entries that triggers a snapshot."`
+	Interval     config.Duration `json:"interval" doc:"Interval between threshold checks."`
+	TrailingLogs uint64          `json:"trailingLogs" doc:"Number of log entries retained after a snapshot for slow followers."`
 }
 
 type serverLog struct {
@@ -70,7 +70,7 @@ type serverPeer struct {
 	Address string `json:"address"`
 }
 
-// SetDefaults fills in what a file may leave out.
+// SetDefaults implements config.Defaulter.
 func (f *serverFile) SetDefaults() {
 	f.Listen, f.Admin = cluster.DefaultListen, cluster.DefaultAdmin
 	f.RaftMultiplier = 1
@@ -79,10 +79,10 @@ func (f *serverFile) SetDefaults() {
 	f.Log = serverLog{Level: "info", Format: "json"}
 }
 
-// loadServerFile reads a server's file with the environment laid over it.
+// loadServerFile reads a server's configuration and applies environment overrides.
 func loadServerFile(path string) (*serverFile, error) {
 	if path == "" {
-		return nil, errs.New(codes.InvalidArgument, "USAGE", "--config is not set").WithHint("give the server's YAML file")
+		return nil, errs.New(codes.InvalidArgument, "USAGE", "--config is required").WithHint("specify the server's YAML configuration file")
 	}
 	f, err := config.Load[serverFile](path)
 	if err != nil {
@@ -91,7 +91,7 @@ func loadServerFile(path string) (*serverFile, error) {
 	return f, config.Overlay(f, serverEnv, os.LookupEnv)
 }
 
-// config makes and checks the server's configuration. path is for errors.
+// config converts f to a validated cluster.Config. The path appears in errors.
 func (f *serverFile) config(path string) (cluster.Config, error) {
 	src, err := pki.OpenSource(f.Bundle)
 	if err != nil {
@@ -106,12 +106,12 @@ func (f *serverFile) config(path string) (cluster.Config, error) {
 	cfg.Trust.Unsigned = f.Modules.AllowUnsigned
 	if cfg.Trust.Keys, err = modbundle.ReadKeys(f.Modules.Trust); err != nil {
 		return cfg, errs.New(codes.InvalidArgument, config.ReasonInvalid, "%s: modules.trust: %w", path, err).
-			WithHint("each is the public half of a key that trivet module key has made")
+			WithHint("each entry must be a public key file created by 'trivet module key'")
 	}
 	if len(f.NameServers) > 0 {
 		if cfg.Lookups, err = dns.NameServers(f.NameServers); err != nil {
 			return cfg, errs.New(codes.InvalidArgument, config.ReasonInvalid, "%s: nameServers: %w", path, err).
-				WithHint("each is host:port, as 10.0.0.53:53")
+				WithHint("each entry must be host:port, such as 10.0.0.53:53")
 		}
 	}
 	cfg.Join = f.Join
@@ -120,13 +120,13 @@ func (f *serverFile) config(path string) (cluster.Config, error) {
 	}
 	if err := cfg.Validate(); err != nil {
 		return cfg, errs.New(codes.InvalidArgument, config.ReasonInvalid, "%s: %w", path, err).
-			WithHint("correct these keys of the server's configuration")
+			WithHint("correct these keys in the server's configuration")
 	}
 	return cfg, nil
 }
 
-// enrolment is the request for the first certificate.
-func (f *serverFile) enrolment() enroll.Request {
+// enrollRequest returns the request for the server's first certificate.
+func (f *serverFile) enrollRequest() enroll.Request {
 	servers := f.Join
 	for _, p := range f.Peers {
 		if p.Name != f.Name {
@@ -136,11 +136,12 @@ func (f *serverFile) enrolment() enroll.Request {
 	return enroll.Request{Token: f.Token, Role: pki.RoleServer, Name: f.Name, Servers: servers}
 }
 
-// describe is the configuration for a support bundle, without the token.
+// describe returns the configuration as YAML for a support bundle, with the token
+// removed.
 func (f *serverFile) describe() []byte {
-	bare := *f
-	bare.Token = ""
-	out, err := yaml.Marshal(&bare)
+	redacted := *f
+	redacted.Token = ""
+	out, err := yaml.Marshal(&redacted)
 	if err != nil {
 		return []byte(err.Error())
 	}

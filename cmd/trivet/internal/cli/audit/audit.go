@@ -27,7 +27,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// auditView is one record of the audit.
+// auditView is the output form of an audit record.
 type auditView struct {
 	Class    string `json:"class"`
 	Number   uint64 `json:"number"`
@@ -43,7 +43,7 @@ type auditView struct {
 
 func viewAudit(r *commandv1.AuditRow) auditView {
 	return auditView{
-		Class: auditClass(r.GetClass()), Number: r.GetNumber(), Revision: r.GetRevision(), Time: unixNano(r.GetTime()),
+		Class: auditClass(r.GetClass()), Number: r.GetNumber(), Revision: r.GetRevision(), Time: formatUnixNano(r.GetTime()),
 		Identity: r.GetIdentity(), Action: r.GetAction(), Subject: r.GetSubject(),
 		Code: strings.TrimPrefix(r.GetCode().String(), "CODE_"), Reason: r.GetReason(), Detail: r.GetDetail(),
 	}
@@ -57,33 +57,39 @@ var auditClasses = []string{"security", "action", "lifecycle"}
 
 // NewCommand returns the "trivet audit" command.
 func NewCommand(a *cli.App) *cobra.Command {
-	audit := cli.Group(&cobra.Command{Use: "audit", Short: "Who did what (role operator)"})
+	audit := cli.Group(&cobra.Command{
+		Use:   "audit",
+		Short: "Inspect and verify the audit log",
+		Long: `Inspect and verify the audit log.
+
+Requires the operator role.`,
+	})
 	audit.AddCommand(newListCmd(a), newExportCmd(a), newVerifyCmd(a))
 	return audit
 }
 
-// auditFlags choose records.
+// auditFlags selects records.
 type auditFlags struct {
 	class string
 	after uint64
 }
 
-func (f *auditFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.class, "class", "", "only this `class`: security, action or lifecycle")
-	cmd.Flags().Uint64Var(&f.after, "after", 0, "only records after this `number` of their class")
+func (f *auditFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.class, "class", "", "Filter by `class`: security, action or lifecycle")
+	cmd.Flags().Uint64Var(&f.after, "after", 0, "Start after this record `number` in each class")
 	cli.CompleteFlag(cmd, "class", cli.CompleteValues(auditClasses...))
 }
 
-func (f *auditFlags) check() error {
+func (f *auditFlags) validate() error {
 	if f.class != "" && !slices.Contains(auditClasses, f.class) {
-		return cli.Usagef("--class %q is not known", f.class).WithHint("classes are %s", strings.Join(auditClasses, ", "))
+		return cli.Usagef("unknown --class %q", f.class).WithHint("use one of: %s", strings.Join(auditClasses, ", "))
 	}
 	return nil
 }
 
-// each calls do with each answer of the stream.
-func (f *auditFlags) each(q cli.Request, follow bool, do func(*operatorv1.ListAuditResponse) error) error {
-	if err := f.check(); err != nil {
+// streamRecords calls fn for each batch of selected records.
+func (f *auditFlags) streamRecords(q cli.Request, follow bool, fn func(*operatorv1.ListAuditResponse) error) error {
+	if err := f.validate(); err != nil {
 		return err
 	}
 	stream, err := q.API.ListAudit(q.Ctx, &operatorv1.ListAuditRequest{Class: f.class, After: f.after, Follow: follow})
@@ -98,7 +104,7 @@ func (f *auditFlags) each(q cli.Request, follow bool, do func(*operatorv1.ListAu
 		if err != nil {
 			return err
 		}
-		if err := do(r); err != nil {
+		if err := fn(r); err != nil {
 			return err
 		}
 	}
@@ -106,9 +112,9 @@ func (f *auditFlags) each(q cli.Request, follow bool, do func(*operatorv1.ListAu
 
 var auditColumns = []render.Column[auditView]{
 	{Name: "TIME", Value: func(v auditView) string { return v.Time }},
-	{Name: "WHO", Value: func(v auditView) string { return v.Identity }},
-	{Name: "WHAT", Value: func(v auditView) string { return v.Action }},
-	{Name: "TO", Value: func(v auditView) string { return v.Subject }},
+	{Name: "IDENTITY", Value: func(v auditView) string { return v.Identity }},
+	{Name: "ACTION", Value: func(v auditView) string { return v.Action }},
+	{Name: "SUBJECT", Value: func(v auditView) string { return v.Subject }},
 	{Name: "RESULT", Value: func(v auditView) string {
 		if v.Reason != "" {
 			return v.Code + " " + v.Reason
@@ -125,9 +131,14 @@ func newListCmd(a *cli.App) *cobra.Command {
 	var f auditFlags
 	var follow bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "Show the records that the cluster keeps, by time", Args: cli.NoArgs,
-		Long: `Show the records that the cluster keeps, by time; with --follow also those that
-come, until interrupted.`,
+		Use:   "list",
+		Short: "List audit records",
+		Long: `List audit records.
+
+Records are shown oldest first. The cluster retains a limited number per class.`,
+		Example: `  trivet audit list --class security
+  trivet audit list --follow -o jsonl`,
+		Args: cli.NoArgs,
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if follow {
@@ -136,7 +147,7 @@ come, until interrupted.`,
 		return a.WithAPI(func(q cli.Request) error {
 			var rows []auditView
 			var revision uint64
-			err := f.each(q, false, func(r *operatorv1.ListAuditResponse) error {
+			err := f.streamRecords(q, false, func(r *operatorv1.ListAuditResponse) error {
 				rows, revision = append(rows, cli.Map(r.GetRecords(), viewAudit)...), r.GetRevision()
 				return nil
 			})
@@ -149,32 +160,32 @@ come, until interrupted.`,
 			return render.List(a.Printer(), rows, revision, "records", auditColumns)
 		})(cmd, args)
 	}
-	f.add(cmd)
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on with the records that come")
+	f.register(cmd)
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "Stream new records until interrupted")
 	return cmd
 }
 
-// auditReplaced is the reason with which a server ends a stream of records after
-// a restore.
+// auditReplaced is the error reason that ends a record stream after a snapshot
+// restore.
 const auditReplaced = "AUDIT_REPLACED"
 
-// followAudit shows records as they come. Each class has numbers of its own, so
-// that each has a stream that goes on after the last number shown.
+// followAudit prints new records. Each class is numbered separately, so each has
+// its own stream that resumes after the last record printed.
 func followAudit(ctx context.Context, a *cli.App, api operatorsvc.OperatorClient, f auditFlags) error {
-	if err := f.check(); err != nil {
+	if err := f.validate(); err != nil {
 		return err
 	}
 	classes := auditClasses
 	if f.class != "" {
 		classes = []string{f.class}
 	}
-	var mu sync.Mutex // one record at a time
+	var mu sync.Mutex // serializes output
 	g, ctx := errgroup.WithContext(ctx)
 	for _, class := range classes {
-		of := auditFlags{class: class, after: f.after}
+		cursor := auditFlags{class: class, after: f.after}
 		g.Go(func() error {
 			return a.Reopen(ctx, func(ctx context.Context) (worked bool, err error) {
-				err = of.each(cli.Request{Ctx: ctx, API: api}, true, func(r *operatorv1.ListAuditResponse) error {
+				err = cursor.streamRecords(cli.Request{Ctx: ctx, API: api}, true, func(r *operatorv1.ListAuditResponse) error {
 					worked = true
 					mu.Lock()
 					defer mu.Unlock()
@@ -182,12 +193,12 @@ func followAudit(ctx context.Context, a *cli.App, api operatorsvc.OperatorClient
 						if err := printRecord(a, viewAudit(rec)); err != nil {
 							return err
 						}
-						of.after = rec.GetNumber()
+						cursor.after = rec.GetNumber()
 					}
 					return nil
 				})
 				if errs.Reason(err) == auditReplaced {
-					of.after = 0 // the numbers are those of another history
+					cursor.after = 0 // the restored log has its own numbering
 				}
 				return worked, err
 			})
@@ -196,7 +207,7 @@ func followAudit(ctx context.Context, a *cli.App, api operatorsvc.OperatorClient
 	return g.Wait()
 }
 
-// printRecord shows one record as a line.
+// printRecord prints a record on one line.
 func printRecord(a *cli.App, v auditView) error {
 	return render.Object(a.Printer(), v, func(w io.Writer) error {
 		line := cli.JoinFields(v.Time, v.Class, v.Identity, v.Action, v.Subject, v.Code, v.Reason)
@@ -209,13 +220,16 @@ func newExportCmd(a *cli.App) *cobra.Command {
 	var f auditFlags
 	cmd := &cobra.Command{
 		Use:   "export",
-		Short: "Print the records as they are, one JSON object a line, heads of the chains last",
-		Long: `Print the records with their hashes, for "trivet audit verify" and for keeping
-longer than the cluster does. Class by class, in the order of their numbers.`,
-		Args: cli.NoArgs,
+		Short: "Export the audit log as JSON lines",
+		Long: `Export the audit log as JSON lines.
+
+The export contains the records of each class with their hashes, followed by the
+head of each hash chain. Check it with "trivet audit verify".`,
+		Example: `  trivet audit export > audit.jsonl`,
+		Args:    cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			var heads []*commandv1.AuditHead
-			err := f.each(q, false, func(r *operatorv1.ListAuditResponse) error {
+			err := f.streamRecords(q, false, func(r *operatorv1.ListAuditResponse) error {
 				heads = r.GetHeads()
 				for _, rec := range r.GetRecords() {
 					if err := writeProtoLine(a.Out, rec, "", ""); err != nil {
@@ -235,12 +249,12 @@ longer than the cluster does. Class by class, in the order of their numbers.`,
 			return nil
 		}),
 	}
-	f.add(cmd)
+	f.register(cmd)
 	return cmd
 }
 
-// writeProtoLine writes a message as one line. Exports of the same records are
-// the same bytes, which protojson alone does not promise.
+// writeProtoLine writes m as one line of JSON. It compacts the output because
+// protojson deliberately varies its whitespace.
 func writeProtoLine(w io.Writer, m proto.Message, before, after string) error {
 	raw, err := protojson.Marshal(m)
 	if err != nil {
@@ -255,5 +269,4 @@ func writeProtoLine(w io.Writer, m proto.Message, before, after string) error {
 	return err
 }
 
-// unixNano is a time in unix nanoseconds as text.
-func unixNano(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC3339Nano) }
+func formatUnixNano(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC3339Nano) }

@@ -17,9 +17,9 @@ import (
 
 func TestMain(m *testing.M) { clitest.Main(m) }
 
-// onRecord fills the audit with what a real state machine records of some
-// commands: three of class security, two of class action.
-func onRecord(t *testing.T, r *clitest.Fixture) {
+// populateAudit gives the fake manager three security records and two action
+// records produced by a real state machine.
+func populateAudit(t *testing.T, r *clitest.Fixture) {
 	t.Helper()
 	m := fsm.New(fsm.Options{})
 	identity := func(denied bool) *commandv1.Command {
@@ -51,23 +51,23 @@ func TestAuditCommands(t *testing.T) {
 	r := clitest.New(t, 1, NewCommand)
 	clitest.Populate(r)
 	r.Golden("audit-empty", "audit list", "audit verify")
-	onRecord(t, r)
+	populateAudit(t, r)
 	r.Golden("audit", "audit list", "audit list -o wide", "audit list --class action -o json", "audit list --class security --after 2 -o jsonl",
 		"audit list --class gossip", "audit export", "audit verify", "audit verify -o json", "audit verify nowhere.jsonl", "audit verify x --class action")
 }
 
-func TestVerifyTellsTheFirstBrokenRecord(t *testing.T) {
+func TestVerifyExport(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, NewCommand)
 	clitest.Populate(r)
-	onRecord(t, r)
+	populateAudit(t, r)
 	out, errOut, code := r.Run("audit", "export")
 	if code != 0 {
 		t.Fatalf("export: exit %d, %s", code, errOut)
 	}
 	lines := strings.SplitAfter(strings.TrimSuffix(out, "\n"), "\n")
 	if len(lines) != 7 { // 5 records, 2 heads
-		t.Fatalf("an export of %d lines:\n%s", len(lines), out)
+		t.Fatalf("export has %d lines, want 7:\n%s", len(lines), out)
 	}
 	path := filepath.Join(t.TempDir(), "audit.jsonl")
 	verify := func(lines ...string) (string, string, int) {
@@ -77,8 +77,8 @@ func TestVerifyTellsTheFirstBrokenRecord(t *testing.T) {
 		}
 		return r.Run("audit", "verify", path)
 	}
-	if out, errOut, code := verify(lines...); code != 0 || strings.Count(out, "whole") != 2 {
-		t.Errorf("as it was exported: exit %d\n%s%s", code, out, errOut)
+	if out, errOut, code := verify(lines...); code != 0 || strings.Count(out, "intact") != 2 {
+		t.Errorf("unmodified export: exit %d\n%s%s", code, out, errOut)
 	}
 	without := func(i int) []string { return append(append([]string{}, lines[:i]...), lines[i+1:]...) }
 	changed := func(i int, from, to string) []string {
@@ -93,31 +93,31 @@ func TestVerifyTellsTheFirstBrokenRecord(t *testing.T) {
 		code  int
 		want  string
 	}{
-		"a text is changed":         {changed(1, "eve", "bob"), 1, "class security: record 2 was modified"},
-		"it is said where":          {changed(1, "eve", "bob"), 1, "(line 2 of " + path + ")"},
-		"two are changed":           {changed(2, "left", "joined"), 1, "record 3 was modified"},
-		"one is missing":            {without(1), 1, "class security: record 3 follows record 1: records are missing"},
-		"the last one is missing":   {without(2), 1, "class security: last record 2 does not match chain head 3"},
-		"the heads are missing":     {lines[:5], 1, "without the head of the chain: the end is missing"},
-		"it ends within a line":     {append(append([]string{}, lines[:3]...), lines[3][:40]), 2, "read line 4"},
-		"it is something else":      {[]string{"hello\n"}, 2, "read line 1"},
-		"it is empty":               {nil, 2, "is empty"},
-		"a field that is not known": {changed(4, `"number"`, `"nummer"`), 2, "read line 5"},
+		"modified subject":     {changed(1, "eve", "bob"), 1, "class security: record 2 was modified"},
+		"error names the line": {changed(1, "eve", "bob"), 1, "(line 2 of " + path + ")"},
+		"modified detail":      {changed(2, "left", "joined"), 1, "record 3 was modified"},
+		"missing record":       {without(1), 1, "class security: record 3 follows record 1: records are missing"},
+		"missing last record":  {without(2), 1, "class security: last record 2 does not match chain head 3"},
+		"missing heads":        {lines[:5], 1, "without a chain head"},
+		"truncated line":       {append(append([]string{}, lines[:3]...), lines[3][:40]), 2, "read line 4"},
+		"not JSON":             {[]string{"hello\n"}, 2, "read line 1"},
+		"empty file":           {nil, 2, "is empty"},
+		"unknown field":        {changed(4, `"number"`, `"nummer"`), 2, "read line 5"},
 	} {
 		out, errOut, code := verify(c.lines...)
 		if code != c.code || !strings.Contains(errOut, c.want) || !strings.Contains(errOut, "Hint:") || out != "" {
 			t.Errorf("%s: exit %d, want %d and %q:\n%s%s", name, code, c.code, c.want, out, errOut)
 		}
 	}
-	// Exports that follow each other are one chain.
+	// Consecutive exports can be concatenated.
 	_, _, code = verify(append(append([]string{}, lines[:2]...), "{\"head\":"+strings.TrimSpace(fmt.Sprintf(
 		`{"class":"AUDIT_CLASS_SECURITY","number":"2","hash":%q,"oldest":"1"}`, hashOf(t, lines[1])))+"}\n", lines[2], lines[3], lines[4], lines[5], lines[6])...)
 	if code != 0 {
-		t.Errorf("two exports after each other: exit %d", code)
+		t.Errorf("concatenated exports: exit %d, want 0", code)
 	}
 }
 
-// hashOf takes the hash out of an exported record.
+// hashOf extracts the hash from an exported record.
 func hashOf(t *testing.T, line string) string {
 	t.Helper()
 	_, rest, ok := strings.Cut(line, `"hash":"`)
@@ -128,19 +128,19 @@ func hashOf(t *testing.T, line string) string {
 	return hash
 }
 
-func TestVerifyOfTheClusterFindsWhatAServerChanged(t *testing.T) {
+func TestVerifyClusterDetectsTampering(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		damage func(r *clitest.Fixture)
 		want   string
 	}{
-		"a record":              {func(r *clitest.Fixture) { r.Manager.Audit[1] = altered(r.Manager.Audit[1]) }, "record 2 was modified"},
-		"the newest is missing": {func(r *clitest.Fixture) { r.Manager.Audit = append(r.Manager.Audit[:2:2], r.Manager.Audit[3:]...) }, "last record 2 does not match"},
-		"the oldest is missing": {func(r *clitest.Fixture) { r.Manager.Audit = r.Manager.Audit[1:] }, "the oldest record is 2, not 1"},
+		"modified record": {func(r *clitest.Fixture) { r.Manager.Audit[1] = tamper(r.Manager.Audit[1]) }, "record 2 was modified"},
+		"newest missing":  {func(r *clitest.Fixture) { r.Manager.Audit = append(r.Manager.Audit[:2:2], r.Manager.Audit[3:]...) }, "last record 2 does not match"},
+		"oldest missing":  {func(r *clitest.Fixture) { r.Manager.Audit = r.Manager.Audit[1:] }, "the oldest record is 2, not 1"},
 	} {
 		r := clitest.New(t, 1, NewCommand)
 		clitest.Populate(r)
-		onRecord(t, r)
+		populateAudit(t, r)
 		r.Manager.Change(func() { c.damage(r) })
 		out, errOut, code := r.Run("audit", "verify")
 		if code != 1 || !strings.Contains(errOut, c.want) {
@@ -149,7 +149,7 @@ func TestVerifyOfTheClusterFindsWhatAServerChanged(t *testing.T) {
 	}
 }
 
-func altered(r *commandv1.AuditRow) *commandv1.AuditRow {
+func tamper(r *commandv1.AuditRow) *commandv1.AuditRow {
 	r = proto.CloneOf(r)
 	r.Detail += "!"
 	return r

@@ -21,36 +21,36 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// maxAuditLine bounds a line of an export, far above what a record can be.
+// maxAuditLine limits a line of an export. Valid records are a few KiB at most.
 const maxAuditLine = 1 << 20
 
-// reasonAuditBroken: a record was changed, or some are missing.
+// reasonAuditBroken indicates modified or missing records.
 const reasonAuditBroken = "AUDIT_BROKEN"
 
-// chainView is what was found of one class.
+// chainView summarizes the verified records of one class.
 type chainView struct {
 	Class   string `json:"class"`
 	Records int    `json:"records"`
 	First   uint64 `json:"first"`
 	Last    uint64 `json:"last"`
-	// Oldest is what the cluster itself had when the head was made: an export
-	// may be older, or begin later.
+	// Oldest is the oldest record that the cluster retained at export time. It may
+	// differ from First.
 	Oldest uint64 `json:"oldest"`
 }
 
-// chains checks records as they come. It holds the last one of each class.
-type chains struct {
+// A verifier checks records incrementally, keeping only the last of each class.
+type verifier struct {
 	views []*chainView
 	last  map[commandv1.AuditClass]*commandv1.AuditRow
-	// open: records came after the last head of the class.
+	// open marks the classes that have records after their last head.
 	open map[commandv1.AuditClass]bool
 }
 
-func newChains() *chains {
-	return &chains{last: map[commandv1.AuditClass]*commandv1.AuditRow{}, open: map[commandv1.AuditClass]bool{}}
+func newVerifier() *verifier {
+	return &verifier{last: map[commandv1.AuditClass]*commandv1.AuditRow{}, open: map[commandv1.AuditClass]bool{}}
 }
 
-func (c *chains) view(class commandv1.AuditClass) *chainView {
+func (c *verifier) view(class commandv1.AuditClass) *chainView {
 	name := auditClass(class)
 	for _, v := range c.views {
 		if v.Class == name {
@@ -62,7 +62,7 @@ func (c *chains) view(class commandv1.AuditClass) *chainView {
 	return v
 }
 
-func (c *chains) record(r *commandv1.AuditRow) error {
+func (c *verifier) checkRecord(r *commandv1.AuditRow) error {
 	pair := []*commandv1.AuditRow{r}
 	if before := c.last[r.GetClass()]; before != nil {
 		pair = []*commandv1.AuditRow{before, r}
@@ -79,13 +79,13 @@ func (c *chains) record(r *commandv1.AuditRow) error {
 	return nil
 }
 
-// head checks that the records so far end where the chain did.
-func (c *chains) head(h *commandv1.AuditHead) error {
+// checkHead verifies that the records seen so far end at h.
+func (c *verifier) checkHead(h *commandv1.AuditHead) error {
 	c.open[h.GetClass()] = false
 	c.view(h.GetClass()).Oldest = h.GetOldest()
 	last := c.last[h.GetClass()]
 	if last == nil {
-		return nil // exported after the last one
+		return nil // --after excluded every record
 	}
 	if err := auditchain.Verify([]*commandv1.AuditRow{last}, h); err != nil {
 		return fmt.Errorf("class %s: %w", auditClass(h.GetClass()), err)
@@ -93,55 +93,58 @@ func (c *chains) head(h *commandv1.AuditHead) error {
 	return nil
 }
 
-// end finds the classes whose end is not there.
-func (c *chains) end() error {
+// finish returns an error if any class ends without a head.
+func (c *verifier) finish() error {
 	for class, open := range c.open {
 		if open {
-			return fmt.Errorf("class %s: the records end at %d without the head of the chain: the end is missing",
+			return fmt.Errorf("class %s: log ends at record %d without a chain head",
 				auditClass(class), c.last[class].GetNumber())
 		}
 	}
 	return nil
 }
 
-func broken(where string, err error) error {
-	return errs.New(codes.DataLoss, reasonAuditBroken, "the audit is not whole%s: %w", where, err).
-		WithHint("compare with an export made earlier, and with `trivet audit verify` of the cluster itself")
+func verifyError(where string, err error) error {
+	return errs.New(codes.DataLoss, reasonAuditBroken, "audit log verification failed%s: %w", where, err).
+		WithHint("compare with an earlier export, and run 'trivet audit verify' against the cluster")
 }
 
 func newVerifyCmd(a *cli.App) *cobra.Command {
 	var f auditFlags
 	cmd := &cobra.Command{
 		Use:   "verify [FILE]",
-		Short: "Check that no record was changed or left out; exits 1 if one was",
-		Long: `Check the chains of hashes: that each record is what it was when it was made, that
-none is missing in between, and that the last one is the last one that there
-was. Of a FILE that "trivet audit export" made ("-": standard input; several
-exports may follow each other in it), or else of the cluster itself.
+		Short: "Verify the integrity of the audit log",
+		Long: `Verify the integrity of the audit log.
 
-Who can write the whole file can make a chain that is whole: keep exports where
-others cannot write.`,
+Checks the hash chains and exits with code 1 if a record was modified or
+removed. FILE holds the output of one or more consecutive runs of "trivet audit
+export"; use - for standard input. Without FILE, the cluster's log is verified.
+
+Anyone who can rewrite the whole file can forge a valid chain, so protect
+exports against writes.`,
+		Example: `  trivet audit verify
+  trivet audit verify audit.jsonl`,
 		Args: cobra.MaximumNArgs(1),
 	}
-	f.add(cmd)
+	f.register(cmd)
 	live := a.WithAPI(func(q cli.Request) error { return verifyCluster(a, q, &f) })
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return live(cmd, args)
 		}
 		if cmd.Flags().Changed("class") || cmd.Flags().Changed("after") {
-			return cli.Usagef("--class and --after choose records of the cluster, not of a file").
-				WithHint("leave them out, or leave %q out", args[0])
+			return cli.Usagef("--class and --after cannot be used with a file").
+				WithHint("omit the flags, or omit %q to verify the cluster's log", args[0])
 		}
 		if args[0] == "-" {
 			return verifyExport(a, a.In, "standard input")
 		}
 		file, err := os.Open(args[0])
 		if errors.Is(err, os.ErrNotExist) {
-			return errs.New(codes.NotFound, "FILE_NOT_FOUND", "open the export: %w", err).WithHint("make one: trivet audit export > FILE")
+			return errs.New(codes.NotFound, "FILE_NOT_FOUND", "read audit export: %w", err).WithHint("create one with 'trivet audit export > FILE'")
 		}
 		if err != nil {
-			return fmt.Errorf("open the export: %w", err)
+			return fmt.Errorf("read audit export: %w", err)
 		}
 		defer file.Close()
 		return verifyExport(a, file, args[0])
@@ -150,26 +153,26 @@ others cannot write.`,
 }
 
 func verifyCluster(a *cli.App, q cli.Request, f *auditFlags) error {
-	c := newChains()
-	err := f.each(q, false, func(r *operatorv1.ListAuditResponse) error {
+	c := newVerifier()
+	err := f.streamRecords(q, false, func(r *operatorv1.ListAuditResponse) error {
 		for _, rec := range r.GetRecords() {
-			if err := c.record(rec); err != nil {
-				return broken("", err)
+			if err := c.checkRecord(rec); err != nil {
+				return verifyError("", err)
 			}
 		}
 		for _, h := range r.GetHeads() {
-			if err := c.head(h); err != nil {
-				return broken("", err)
+			if err := c.checkHead(h); err != nil {
+				return verifyError("", err)
 			}
 			if v := c.view(h.GetClass()); f.after == 0 && v.First != h.GetOldest() {
-				return broken("", fmt.Errorf("class %s: the oldest record is %d, not %d", v.Class, v.First, h.GetOldest()))
+				return verifyError("", fmt.Errorf("class %s: the oldest record is %d, not %d", v.Class, v.First, h.GetOldest()))
 			}
 		}
 		return nil
 	})
 	if err == nil {
-		if err = c.end(); err != nil {
-			err = broken("", err)
+		if err = c.finish(); err != nil {
+			err = verifyError("", err)
 		}
 	}
 	if err != nil {
@@ -179,7 +182,7 @@ func verifyCluster(a *cli.App, q cli.Request, f *auditFlags) error {
 }
 
 func verifyExport(a *cli.App, in io.Reader, name string) error {
-	c := newChains()
+	c := newVerifier()
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, maxAuditLine)
 	n := 0
@@ -189,46 +192,46 @@ func verifyExport(a *cli.App, in io.Reader, name string) error {
 		record, head, err := parseAuditLine(lines.Bytes())
 		if err != nil {
 			return errs.New(codes.InvalidArgument, "BAD_EXPORT", "read line %d of %s: %w", n, name, err).
-				WithHint("give a file that `trivet audit export` made")
+				WithHint("specify a file created by 'trivet audit export'")
 		}
 		if head != nil {
-			err = c.head(head)
+			err = c.checkHead(head)
 		} else {
-			err = c.record(record)
+			err = c.checkRecord(record)
 		}
 		if err != nil {
-			return broken(where, err)
+			return verifyError(where, err)
 		}
 	}
 	if err := lines.Err(); err != nil {
 		return fmt.Errorf("read line %d of %s: %w", n+1, name, err)
 	}
 	if n == 0 {
-		return errs.New(codes.InvalidArgument, "BAD_EXPORT", "%s is empty", name).WithHint("give a file that `trivet audit export` made")
+		return errs.New(codes.InvalidArgument, "BAD_EXPORT", "%s is empty", name).WithHint("specify a file created by 'trivet audit export'")
 	}
-	if err := c.end(); err != nil {
-		return broken(" (at the end of "+name+")", err)
+	if err := c.finish(); err != nil {
+		return verifyError(" (at the end of "+name+")", err)
 	}
 	return printChains(a, c)
 }
 
-// parseAuditLine reads one line of an export: a record or a head.
+// parseAuditLine parses one line of an export, which is either a record or a head.
 func parseAuditLine(line []byte) (*commandv1.AuditRow, *commandv1.AuditHead, error) {
-	var either struct {
+	var envelope struct {
 		Head json.RawMessage `json:"head"`
 	}
-	if err := json.Unmarshal(line, &either); err != nil {
+	if err := json.Unmarshal(line, &envelope); err != nil {
 		return nil, nil, err
 	}
-	if either.Head != nil {
+	if envelope.Head != nil {
 		head := new(commandv1.AuditHead)
-		return nil, head, protojson.Unmarshal(either.Head, head)
+		return nil, head, protojson.Unmarshal(envelope.Head, head)
 	}
 	record := new(commandv1.AuditRow)
 	return record, nil, protojson.Unmarshal(line, record)
 }
 
-func printChains(a *cli.App, c *chains) error {
+func printChains(a *cli.App, c *verifier) error {
 	number := func(get func(*chainView) uint64) func(*chainView) string {
 		return func(v *chainView) string { return strconv.FormatUint(get(v), 10) }
 	}
@@ -237,7 +240,7 @@ func printChains(a *cli.App, c *chains) error {
 		{Name: "RECORDS", Value: func(v *chainView) string { return strconv.Itoa(v.Records) }},
 		{Name: "FIRST", Value: number(func(v *chainView) uint64 { return v.First })},
 		{Name: "LAST", Value: number(func(v *chainView) uint64 { return v.Last })},
-		{Name: "OLDEST KEPT", Value: number(func(v *chainView) uint64 { return v.Oldest })},
-		{Name: "CHAIN", Value: func(*chainView) string { return "whole" }},
+		{Name: "OLDEST RETAINED", Value: number(func(v *chainView) uint64 { return v.Oldest })},
+		{Name: "CHAIN", Value: func(*chainView) string { return "intact" }},
 	})
 }

@@ -17,19 +17,19 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// caView is a CA as it is in a directory or in the cluster.
+// caView is the output form of a CA.
 type caView struct {
 	Cluster string   `json:"cluster"`
 	Roots   []caCert `json:"roots"`
 	Issuing []caCert `json:"issuing"`
-	// SealKey seals; SealKeys are all, the newest last.
+	// SealKey is the active key. SealKeys lists all keys, oldest first.
 	SealKey  string   `json:"sealKey,omitempty"`
 	SealKeys []string `json:"sealKeys,omitempty"`
 }
 
 type caCert struct {
-	// Hash is the start of the SHA-256 of the key: of a root, what tokens end
-	// with.
+	// Hash is a prefix of the public key's SHA-256 hash. Enrollment tokens end with
+	// the root's.
 	Hash     string    `json:"hash"`
 	Serial   string    `json:"serial"`
 	NotAfter time.Time `json:"notAfter"`
@@ -44,7 +44,7 @@ func newShowCmd(a *cli.App) *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
 		Use:   "show [--dir DIR]",
-		Short: "Show the CA: that of a directory, or that in use in the cluster",
+		Short: "Show the CA certificates and seal keys",
 		Args:  cli.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if dir != "" {
@@ -63,7 +63,7 @@ func newShowCmd(a *cli.App) *cobra.Command {
 			})(cmd, args)
 		},
 	}
-	cmd.Flags().StringVar(&dir, "dir", "", "`directory` that trivet ca init made")
+	cmd.Flags().StringVar(&dir, "dir", "", "Read the CA from this `directory` instead of the cluster")
 	return cmd
 }
 
@@ -84,19 +84,19 @@ func offlineCA(dir string) (caView, error) {
 
 func onlineCA(r *operatorv1.GetAuthorityResponse) caView {
 	v := caView{Cluster: r.GetClusterName(), SealKey: r.GetSealKeyId(), SealKeys: r.GetSealKeyIds()}
-	for _, c := range certificates(r.GetRoots()) {
+	for _, c := range parseCertificates(r.GetRoots()) {
 		v.Roots = append(v.Roots, viewCACert(c, true))
 	}
 	for _, i := range r.GetIssuers() {
-		for _, c := range certificates(i.GetCertificate()) {
+		for _, c := range parseCertificates(i.GetCertificate()) {
 			v.Issuing = append(v.Issuing, viewCACert(c, i.GetActive()))
 		}
 	}
 	return v
 }
 
-// certificates reads PEM certificates; what is none is left out.
-func certificates(data []byte) []*x509.Certificate {
+// parseCertificates parses PEM data, skipping blocks that are not certificates.
+func parseCertificates(data []byte) []*x509.Certificate {
 	var out []*x509.Certificate
 	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
@@ -110,19 +110,19 @@ func printCA(a *cli.App, v caView) error {
 	return render.Object(a.Printer(), v, func(w io.Writer) error {
 		fmt.Fprintf(w, "cluster      %s\n", v.Cluster)
 		for _, c := range v.Roots {
-			fmt.Fprintf(w, "root         %s  until %s\n", c.Hash, c.NotAfter.Format(time.DateOnly))
+			fmt.Fprintf(w, "root         %s  expires %s\n", c.Hash, c.NotAfter.Format(time.DateOnly))
 		}
 		for _, c := range v.Issuing {
 			use := "retired"
 			if c.Active {
-				use = "in use"
+				use = "active"
 			}
-			fmt.Fprintf(w, "issuing CA   %s  until %s  %s\n", c.Hash, c.NotAfter.Format(time.DateOnly), use)
+			fmt.Fprintf(w, "issuing CA   %s  expires %s  %s\n", c.Hash, c.NotAfter.Format(time.DateOnly), use)
 		}
 		for _, k := range v.SealKeys {
-			use := "kept"
+			use := "decrypt only"
 			if k == v.SealKey {
-				use = "in use"
+				use = "active"
 			}
 			fmt.Fprintf(w, "seal key     %s  %s\n", k, use)
 		}
@@ -135,28 +135,29 @@ func newRotateCmd(a *cli.App) *cobra.Command {
 	var sealKey bool
 	cmd := &cobra.Command{
 		Use:   "rotate {--dir DIR | --seal-key}",
-		Short: "Put a new issuing CA, or a new seal key, in use",
-		Long: `Put a new issuing CA, or a new seal key, in use (role operator).
+		Short: "Rotate the issuing CA or the seal key",
+		Long: `Rotate the issuing CA or the seal key.
 
---dir DIR signs a new issuing CA with the root's key in that directory, which may
-be kept elsewhere in between, and hands it to the servers. Certificates of the
-one before stay good until they end. A rotation that was cut short is completed
-by running the command again.
+With --dir, signs a new issuing CA with the root key in DIR and uploads it to
+the servers. Existing certificates remain valid until they expire. If the
+rotation is interrupted, run the command again.
 
---seal-key makes the servers draw a new key for what they seal from now on. Keys
-in the state are sealed anew, environments when they are written the next time;
-the old key is kept for what it has sealed.`,
+With --seal-key, the servers generate a new key for encrypting secrets at rest.
+Stored keys are re-encrypted immediately, and workload environments on their
+next update. Old seal keys are kept for decryption.
+
+Requires the operator role.`,
 		Args: cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			switch {
 			case (dir == "") == !sealKey:
-				return cli.Usagef("give either --dir or --seal-key")
+				return cli.Usagef("specify exactly one of --dir and --seal-key")
 			case sealKey:
 				r, err := q.API.RotateAuthority(q.Ctx, &operatorv1.RotateAuthorityRequest{})
 				if err != nil {
 					return err
 				}
-				a.Printer().Notef("%s is in use", r.GetIssuer().GetId())
+				a.Printer().Notef("%s is now active", r.GetIssuer().GetId())
 				return nil
 			}
 			next, err := pki.PrepareIssuing(caDir(dir), a.Now())
@@ -174,11 +175,11 @@ the old key is kept for what it has sealed.`,
 			if err := pki.CommitIssuing(caDir(dir)); err != nil {
 				return err
 			}
-			a.Printer().Notef("%s is in use, until %s", r.GetIssuer().GetId(), next.NotAfter().Format(time.DateOnly))
+			a.Printer().Notef("%s is now active and expires %s", r.GetIssuer().GetId(), next.NotAfter().Format(time.DateOnly))
 			return nil
 		}),
 	}
-	cmd.Flags().StringVar(&dir, "dir", "", "`directory` that trivet ca init made, with the root's key")
-	cmd.Flags().BoolVar(&sealKey, "seal-key", false, "rotate the seal key instead")
+	cmd.Flags().StringVar(&dir, "dir", "", "CA `directory` that contains the root key")
+	cmd.Flags().BoolVar(&sealKey, "seal-key", false, "Rotate the seal key")
 	return cmd
 }

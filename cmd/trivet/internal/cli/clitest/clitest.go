@@ -1,3 +1,4 @@
+// Package clitest runs CLI commands against a fake manager.
 package clitest
 
 import (
@@ -23,8 +24,7 @@ import (
 	"trivet/test/fakemanager"
 )
 
-// asMain makes this test binary behave as trivet: for what needs a process of
-// its own.
+// asMain is the environment variable that makes a test binary act as trivet.
 const asMain = "TRIVET_TEST_AS_MAIN"
 
 // Main runs a package's tests and checks for leaked goroutines. In a process
@@ -36,24 +36,24 @@ func Main(m *testing.M, commands ...cli.Factory) {
 	goleak.VerifyTestMain(m)
 }
 
-var rewrite = flag.Bool("rewrite", false, "write the golden files anew; look at the difference before committing it")
+var rewrite = flag.Bool("rewrite", false, "update the golden files")
 
-// Epoch is what the clock of commands under test shows.
+// Epoch is the default time that commands under test see.
 var Epoch = time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
 
-// Fixture runs command lines against a manager.
+// A Fixture runs commands in process against a fake manager.
 type Fixture struct {
 	Commands []cli.Factory
 	T        *testing.T
 	Manager  *fakemanager.Manager
 	Config   string
 	Env      map[string]string
-	// Now is what the clock of commands shows.
+	// Now is the time that commands see.
 	Now time.Time
 }
 
-// New starts a manager of so many servers and writes a context file: "shop"
-// for a client, which is current, and "shop-operator".
+// New starts a fake manager with the given number of servers. It creates the
+// contexts "shop" (a client, current) and "shop-operator".
 func New(t *testing.T, servers int, commands ...cli.Factory) *Fixture {
 	t.Helper()
 	r := &Fixture{T: t, Commands: commands, Manager: fakemanager.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
@@ -67,6 +67,7 @@ func New(t *testing.T, servers int, commands ...cli.Factory) *Fixture {
 	return r
 }
 
+// NewApp returns an App with the fixture's environment and clock.
 func (r *Fixture) NewApp(out, errOut io.Writer) *cli.App {
 	a := cli.NewApp(strings.NewReader(""), out, errOut, func(name string) (string, bool) {
 		v, ok := r.Env[name]
@@ -76,7 +77,7 @@ func (r *Fixture) NewApp(out, errOut io.Writer) *cli.App {
 	return a
 }
 
-// Run runs one command line to its end.
+// Run runs a command and returns its output and exit code.
 func (r *Fixture) Run(args ...string) (out, errOut string, code int) {
 	r.T.Helper()
 	var o, e syncBuffer
@@ -86,10 +87,10 @@ func (r *Fixture) Run(args ...string) (out, errOut string, code int) {
 	return o.String(), e.String(), code
 }
 
-// steady replaces what differs from run to run.
-func (r *Fixture) steady(text string) string {
+// normalize replaces the addresses and paths that vary between runs.
+func (r *Fixture) normalize(text string) string {
 	for i, addr := range r.Manager.Addresses() {
-		// As long as what it stands for, so that tables stay aligned.
+		// The replacement has the same length, so tables stay aligned.
 		text = strings.ReplaceAll(text, addr, fmt.Sprintf("10.20.30.%d:7400", i+1))
 	}
 	text = strings.ReplaceAll(text, r.Config, "/home/alice/context.yaml")
@@ -97,16 +98,16 @@ func (r *Fixture) steady(text string) string {
 	return strings.ReplaceAll(text, r.Manager.Operator, "/home/alice/operator")
 }
 
-// Golden runs command lines and compares what they print with a file in
-// testdata.
+// Golden runs each command line and compares the output with testdata/name.txt.
+// The -rewrite flag updates the file.
 func (r *Fixture) Golden(name string, lines ...string) {
 	r.T.Helper()
 	var b strings.Builder
 	for _, line := range lines {
 		out, errOut, code := r.Run(strings.Fields(line)...)
-		fmt.Fprintf(&b, "$ trivet %s\n%s", line, r.steady(out))
+		fmt.Fprintf(&b, "$ trivet %s\n%s", line, r.normalize(out))
 		if errOut != "" {
-			fmt.Fprintf(&b, "--- stderr\n%s", r.steady(errOut))
+			fmt.Fprintf(&b, "--- stderr\n%s", r.normalize(errOut))
 		}
 		fmt.Fprintf(&b, "--- exit %d\n\n", code)
 	}
@@ -126,7 +127,7 @@ func (r *Fixture) Golden(name string, lines ...string) {
 	}
 }
 
-// Running is a command that stays in the foreground.
+// Running is a command started by [Fixture.Start].
 type Running struct {
 	t      *testing.T
 	cancel context.CancelCauseFunc
@@ -135,6 +136,7 @@ type Running struct {
 	code   chan int
 }
 
+// Start runs a command in the background until it exits or the test ends.
 func (r *Fixture) Start(args ...string) *Running {
 	r.T.Helper()
 	ctx, cancel := context.WithCancelCause(r.T.Context())
@@ -145,16 +147,16 @@ func (r *Fixture) Start(args ...string) *Running {
 	return run
 }
 
-// Interrupt is a Ctrl-C.
+// Interrupt simulates Ctrl-C.
 func (r *Running) Interrupt() { r.cancel(cli.ErrInterrupted) }
 
-// AwaitEvent returns the next event of that name, with -o jsonl.
+// AwaitEvent reads -o jsonl output until the named event and returns it.
 func (r *Running) AwaitEvent(name string) map[string]any {
 	r.t.Helper()
 	for {
 		line, ok := r.Out.Next(10 * time.Second)
 		if !ok {
-			r.t.Fatalf("no event %q came; stderr: %s", name, r.Err)
+			r.t.Fatalf("timed out waiting for event %q; stderr: %s", name, r.Err)
 		}
 		var event map[string]any
 		if err := json.Unmarshal([]byte(line), &event); err != nil {
@@ -166,18 +168,19 @@ func (r *Running) AwaitEvent(name string) map[string]any {
 	}
 }
 
+// Wait waits for the command to exit and returns its exit code.
 func (r *Running) Wait() int {
 	r.t.Helper()
 	select {
 	case code := <-r.code:
 		return code
 	case <-time.After(20 * time.Second):
-		r.t.Fatal("the command does not end")
+		r.t.Fatal("timed out waiting for the command to exit")
 		return -1
 	}
 }
 
-// syncBuffer is a buffer that a command and its child process may share.
+// syncBuffer is a buffer that is safe for concurrent use.
 type syncBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -195,7 +198,7 @@ func (b *syncBuffer) String() string {
 	return b.buf.String()
 }
 
-// lineBuffer is a writer that hands out lines.
+// lineBuffer is a writer whose output is read line by line.
 type lineBuffer struct {
 	mu    sync.Mutex
 	part  []byte
@@ -218,11 +221,12 @@ func (l *lineBuffer) Write(b []byte) (int, error) {
 	}
 }
 
-func (l *lineBuffer) Next(patience time.Duration) (string, bool) {
+// Next returns the next line, or false if none arrives within timeout.
+func (l *lineBuffer) Next(timeout time.Duration) (string, bool) {
 	select {
 	case line := <-l.lines:
 		return line, true
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		return "", false
 	}
 }

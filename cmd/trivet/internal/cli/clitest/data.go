@@ -11,7 +11,8 @@ import (
 	processv1 "trivet/proto/trivet/process/v1"
 )
 
-// Populate fills the manager with what the lists show.
+// Populate fills the fake manager with sample servers, nodes, workloads, sessions
+// and an intercept.
 func Populate(r *Fixture) {
 	ago := func(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(Epoch.Add(-d)) }
 	f := r.Manager
@@ -44,7 +45,7 @@ func Populate(r *Fixture) {
 				Container: &deployer.ContainerInfo{Id: "containerd://4f0c", Name: "web", PodName: "web-1", PodUid: "uid-1"},
 				ProcList:  []*deployer.Process{{Id: 4711, CreateTime: ago(time.Hour).AsTime().UnixMilli()}, {Id: 4712, CreateTime: ago(time.Minute).AsTime().UnixMilli()}},
 			}}},
-			{Node: "n2", Problem: "node n2 has not answered about 1 of its containers"},
+			{Node: "n2", Problem: "node n2 did not report 1 container"},
 		}
 		f.Clients = []*operatorv1.Session{
 			{
@@ -64,8 +65,8 @@ func Populate(r *Fixture) {
 	})
 }
 
-// ReportHealthy lets all servers say that they are well, at a time at which the
-// certificates of the rig are valid.
+// ReportHealthy makes all servers report good health, and sets the clock so that
+// the fixture's certificates are valid.
 func ReportHealthy(r *Fixture) {
 	r.Now = time.Now()
 	r.Manager.Change(func() {

@@ -14,15 +14,14 @@ import (
 	"trivet/internal/render"
 )
 
-// contextView is a context without its secrets.
+// contextView is the output form of a context. It omits private keys.
 type contextView struct {
 	Name      string   `json:"name"`
 	Current   bool     `json:"current"`
 	Servers   []string `json:"servers"`
 	Namespace string   `json:"namespace,omitempty"`
 	Bundle    string   `json:"bundle,omitempty"`
-	// Identity is who one is in this context; absent if the bundle cannot be
-	// read.
+	// Identity is empty if the credentials cannot be read.
 	Identity string `json:"identity,omitempty"`
 }
 
@@ -40,11 +39,12 @@ func viewContext(c client.Context, current bool) contextView {
 func NewCommand(a *cli.App) *cobra.Command {
 	context := cli.Group(&cobra.Command{
 		Use:   "context",
-		Short: "Which clusters there are, and who one is there",
-		Long: `Which clusters there are, and who one is there.
+		Short: "Manage cluster contexts",
+		Long: `Manage cluster contexts.
 
-Contexts are in the file that TRIVET_CONFIG names, else in
-$XDG_CONFIG_HOME/trivet/config.yaml.`,
+A context names a cluster's servers, your credentials and a default namespace.
+Contexts are stored in $TRIVET_CONFIG, or by default in trivet/config.yaml under
+$XDG_CONFIG_HOME or ~/.config.`,
 	})
 	context.AddCommand(newListCmd(a), newUseCmd(a), newShowCmd(a))
 	return context
@@ -53,14 +53,14 @@ $XDG_CONFIG_HOME/trivet/config.yaml.`,
 func newListCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "List the contexts",
+		Short: "List contexts",
 		Args:  cli.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			f, err := a.ContextFile()
 			if err != nil {
 				return err
 			}
-			current, _ := f.Get(a.Flags.Context) // none is current: none is marked
+			current, _ := f.Get(a.Flags.Context) // there may be no current context
 			items := cli.Map(f.Contexts, func(c client.Context) contextView { return viewContext(c, c.Name == current.Name) })
 			return render.List(a.Printer(), items, 0, "contexts", []render.Column[contextView]{
 				{Name: "NAME", Value: func(c contextView) string { return c.Name }},
@@ -76,8 +76,8 @@ func newListCmd(a *cli.App) *cobra.Command {
 func newUseCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "use NAME",
-		Short: "Make a context the current one",
-		Args:  cli.OneArg("the NAME of a context"),
+		Short: "Set the current context",
+		Args:  cli.OneArg("a context NAME"),
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteContexts),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -91,7 +91,7 @@ func newUseCmd(a *cli.App) *cobra.Command {
 			if err := f.Save(); err != nil {
 				return err
 			}
-			a.Printer().Notef("context %s is current", args[0])
+			a.Printer().Notef("switched to context %s", args[0])
 			return nil
 		},
 	}
@@ -100,7 +100,10 @@ func newUseCmd(a *cli.App) *cobra.Command {
 func newShowCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show [NAME]",
-		Short: "Show a context, the current one by default; private keys are not shown",
+		Short: "Show a context",
+		Long: `Show a context.
+
+Defaults to the current context. Private keys are never printed.`,
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteContexts),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -111,7 +114,7 @@ func newShowCmd(a *cli.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			current, _ := f.Get("") // none is current: none is marked
+			current, _ := f.Get("") // there may be no current context
 			name := a.Flags.Context
 			if len(args) == 1 {
 				name = args[0]

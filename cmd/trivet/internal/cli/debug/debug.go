@@ -16,7 +16,7 @@ import (
 	"trivet/proto/metropolis/debugsvc"
 )
 
-// debugTarget says which node is debugged, and how it is reached.
+// debugTarget holds the flags that select a node's debug service.
 type debugTarget struct {
 	a             *cli.App
 	node, address string
@@ -27,28 +27,31 @@ func NewCommand(a *cli.App) *cobra.Command {
 	t := &debugTarget{a: a}
 	cmd := cli.Group(&cobra.Command{
 		Use:   "debug",
-		Short: "Look into one node: its logs, its kernel, its images (role debug)",
-		Long: `Look into one node: its logs, its kernel, its images. A node answers if its
-configuration says debug: {enabled: true}, and records every call in
-debug-audit.jsonl in its state directory.`,
+		Short: "Debug a node with logs, kernel traces and test images",
+		Long: `Debug a node with logs, kernel traces and test images.
+
+The node's configuration must set debug.enabled. The node records every request
+in debug-audit.jsonl in its state directory.
+
+Requires the debug role.`,
 	})
-	cmd.PersistentFlags().StringVar(&t.node, "node", "", "`name` of the node")
+	cmd.PersistentFlags().StringVar(&t.node, "node", "", "Target node `name`")
 	cmd.PersistentFlags().StringVar(&t.address, "address", "",
-		"loopback `address` of the node's debug service, such as 127.0.0.1:7837, for use on the node itself")
+		"Connect to the local node at this loopback `address`, such as 127.0.0.1:7837")
 	cmd.AddCommand(newLogsCmd(t), newTraceCmd(t), newKubeconfigCmd(t), newLoadImageCmd(t))
 	return cmd
 }
 
-// dialDebug connects to the debug service of a node: through the servers, or on the
-// node itself by its address. purpose is what the manager's audit log says of it.
-func (t *debugTarget) dialDebug(ctx context.Context, purpose string) (conn *grpc.ClientConn, hangUp func(), err error) {
+// dialDebug connects to a node's debug service through the servers, or directly if
+// --address is set. The servers record purpose in the audit log.
+func (t *debugTarget) dialDebug(ctx context.Context, purpose string) (conn *grpc.ClientConn, closeConn func(), err error) {
 	if t.address == "" {
 		return t.dialThroughServers(ctx, purpose)
 	}
 	host, _, err := net.SplitHostPort(t.address)
 	if ip := net.ParseIP(host); err != nil || host != "localhost" && !ip.IsLoopback() {
 		return nil, nil, cli.Usagef("--address %s is not a loopback address with a port", t.address).
-			WithHint("without certificates the service is for the node itself only; leave it out to go through the servers")
+			WithHint("--address works only on the node itself; use --node to connect through the servers")
 	}
 	conn, err = grpc.NewClient("passthrough:///"+t.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -57,9 +60,9 @@ func (t *debugTarget) dialDebug(ctx context.Context, purpose string) (conn *grpc
 	return conn, func() { conn.Close() }, nil
 }
 
-func (t *debugTarget) dialThroughServers(ctx context.Context, purpose string) (conn *grpc.ClientConn, hangUp func(), err error) {
+func (t *debugTarget) dialThroughServers(ctx context.Context, purpose string) (conn *grpc.ClientConn, closeConn func(), err error) {
 	if t.node == "" {
-		return nil, nil, cli.Usagef("--node is not set").WithHint("`trivet node list` shows the nodes")
+		return nil, nil, cli.Usagef("--node is required").WithHint("run 'trivet node list' to see the available nodes")
 	}
 	pool, err := t.a.Dial(ctx)
 	if err != nil {
@@ -76,9 +79,9 @@ func (t *debugTarget) dialThroughServers(ctx context.Context, purpose string) (c
 	}, nil
 }
 
-// with makes the body of a command that calls the service. An interrupted one ends
-// without a word: that is how one ends it.
-func (t *debugTarget) with(do func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error) func(*cobra.Command, []string) error {
+// withService returns a cobra RunE function that connects to the debug service and
+// calls fn. An interrupt is the normal way to stop a stream, so it prints no error.
+func (t *debugTarget) withService(fn func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		ctx := cmd.Context()
 		if t.a.Flags.Timeout > 0 {
@@ -86,23 +89,23 @@ func (t *debugTarget) with(do func(ctx context.Context, api debugsvc.NodeDebugSe
 			ctx, cancel = context.WithTimeout(ctx, t.a.Flags.Timeout)
 			defer cancel()
 		}
-		conn, hangUp, err := t.dialDebug(ctx, cmd.CommandPath())
+		conn, closeConn, err := t.dialDebug(ctx, cmd.CommandPath())
 		if err != nil {
 			return err
 		}
-		defer hangUp()
-		err = do(ctx, debugsvc.NewNodeDebugServiceClient(conn), args)
+		defer closeConn()
+		err = fn(ctx, debugsvc.NewNodeDebugServiceClient(conn), args)
 		if err != nil && cmd.Context().Err() != nil {
 			return cli.ExitStatus(render.ExitCode(context.Cause(cmd.Context())))
 		}
-		return t.explain(err)
+		return t.addHint(err)
 	}
 }
 
-// explain says what to do about a node that does not answer.
-func (t *debugTarget) explain(err error) error {
+// addHint adds a hint to errors about an unreachable node.
+func (t *debugTarget) addHint(err error) error {
 	if e := errs.From(err); e != nil && e.Code == codes.Unavailable && e.Hint == "" && t.address == "" {
-		return e.WithHint("see whether the node runs, and has debug: {enabled: true} in its configuration")
+		return e.WithHint("check that the node is running and that its configuration sets debug: {enabled: true}")
 	}
 	return err
 }

@@ -29,18 +29,19 @@ import (
 
 func TestMain(m *testing.M) { clitest.Main(m) }
 
-// debugged is what the debug service of a node works with.
-type debugged struct {
-	logs  *logtree.Tree
-	image []byte // what LoadImage got
-	asked []string
-	// loading, if not nil, is called when an image has come, before it is loaded.
-	loading func()
+// fakeNode provides the backends of a debug service.
+type fakeNode struct {
+	logs      *logtree.Tree
+	image     []byte // the last archive received
+	traceArgs []string
+	// onLoad, if not nil, is called after an archive is received.
+	onLoad func()
 }
 
-// Trace implements debug.Tracer: it says what it was asked for, once.
-func (d *debugged) Trace(_ context.Context, tracer string, functions, graphs []string, o debug.TraceOptions, emit func(string) error) error {
-	d.asked = append([]string{tracer, o.Duration.String()}, append(append(functions, graphs...), o.Events...)...)
+// Trace implements debug.Tracer. It records its arguments and emits lines until
+// stopped.
+func (d *fakeNode) Trace(_ context.Context, tracer string, functions, graphs []string, o debug.TraceOptions, emit func(string) error) error {
+	d.traceArgs = append([]string{tracer, o.Duration.String()}, append(append(functions, graphs...), o.Events...)...)
 	for {
 		if err := emit("bash-1 [000]\t1.0: event"); err != nil {
 			return err
@@ -49,31 +50,31 @@ func (d *debugged) Trace(_ context.Context, tracer string, functions, graphs []s
 }
 
 // Load implements debug.ImageLoader.
-func (d *debugged) Load(_ context.Context, r io.Reader, _ debug.LoadOptions) (_ debug.LoadResult, err error) {
+func (d *fakeNode) Load(_ context.Context, r io.Reader, _ debug.LoadOptions) (_ debug.LoadResult, err error) {
 	if d.image, err = io.ReadAll(r); string(d.image) == "rubbish" {
 		err = errors.New("not an archive")
 	}
-	if d.loading != nil {
-		d.loading()
+	if d.onLoad != nil {
+		d.onLoad()
 	}
 	return debug.LoadResult{Images: []string{"docker.io/library/web:1"}}, err
 }
 
-// newDebugged serves the debug service on loopback, and returns a rig whose command
-// lines know no manager.
-func newDebugged(t *testing.T) (*clitest.Fixture, *debugged, string) {
+// newLocalNode serves the debug service on loopback. It returns a fixture without a
+// manager, the node and its address.
+func newLocalNode(t *testing.T) (*clitest.Fixture, *fakeNode, string) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &debugged{}
-	startDebugged(t, d, d, func(ctx context.Context, s *debug.Service) error { return s.ServeLocal(ctx, ln) })
+	d := &fakeNode{}
+	startService(t, d, d, func(ctx context.Context, s *debug.Service) error { return s.ServeLocal(ctx, ln) })
 	return &clitest.Fixture{T: t, Commands: []cli.Factory{NewCommand}, Env: map[string]string{"HOME": t.TempDir(), "USER": "alice"}, Now: clitest.Epoch}, d, ln.Addr().String()
 }
 
-// startDebugged starts a debug service, which serve serves until the test ends.
-func startDebugged(t *testing.T, d *debugged, images debug.ImageLoader, serve func(context.Context, *debug.Service) error) {
+// startService runs a debug service with serve until the test ends.
+func startService(t *testing.T, d *fakeNode, images debug.ImageLoader, serve func(context.Context, *debug.Service) error) {
 	t.Helper()
 	d.logs = logtree.New(logtree.Config{})
 	log := audit.New(filepath.Join(t.TempDir(), "audit.jsonl"), audit.DefaultBytes)
@@ -103,9 +104,9 @@ func startDebugged(t *testing.T, d *debugged, images debug.ImageLoader, serve fu
 	})
 }
 
-func TestDebugLogsShowsTheTextFormOfTheContract(t *testing.T) {
+func TestDebugLogs(t *testing.T) {
 	t.Parallel()
-	r, d, address := newDebugged(t)
+	r, d, address := newLocalNode(t)
 	at := time.Date(2026, 1, 2, 15, 4, 5, 6000, time.Local)
 	d.logs.Append(logtree.Leveled("root.traffic", at, logentry.LeveledLogSeverity_WARNING, "file.go:42", "first\nsecond"))
 	d.logs.Append(logtree.Raw("containers.shop.api.app", "hello \x1b[31mred", 0))
@@ -136,14 +137,14 @@ func TestDebugLogsShowsTheTextFormOfTheContract(t *testing.T) {
 
 func TestDebugLogsFollowsUntilInterrupted(t *testing.T) {
 	t.Parallel()
-	r, d, address := newDebugged(t)
+	r, d, address := newLocalNode(t)
 	run := r.Start("debug", "logs", "--address", address, "--follow", "--tail", "0")
 	for d.logs.Stats().Readers == 0 {
 		time.Sleep(time.Millisecond)
 	}
 	d.logs.Append(logtree.Raw("root", "live", 0))
 	if line, ok := run.Out.Next(20 * time.Second); !ok || !strings.HasSuffix(line, " R live") {
-		t.Errorf("it shows %q", line)
+		t.Errorf("line = %q, want the new entry", line)
 	}
 	run.Interrupt()
 	if code := run.Wait(); code != render.ExitInterrupt || run.Err.String() != "" {
@@ -153,7 +154,7 @@ func TestDebugLogsFollowsUntilInterrupted(t *testing.T) {
 
 func TestDebugTrace(t *testing.T) {
 	t.Parallel()
-	r, d, address := newDebugged(t)
+	r, d, address := newLocalNode(t)
 	for args, want := range map[string][]string{
 		"--event sched:a --event sched:b --max-lines 2":                          {"events", "0s", "sched:a", "sched:b"},
 		"--tracer function --function f* --event sched:a --max-lines 2 --for 1h": {"function", "1h0m0s", "f*", "sched:a"},
@@ -163,62 +164,62 @@ func TestDebugTrace(t *testing.T) {
 		if code != 0 || out != strings.Repeat("bash-1 [000] 1.0: event\n", 2) {
 			t.Errorf("%q: exit %d, %s%s", args, code, out, errOut)
 		}
-		if d := cmp.Diff(want, d.asked); d != "" {
-			t.Errorf("%q asked for (-want +got):\n%s", args, d)
+		if d := cmp.Diff(want, d.traceArgs); d != "" {
+			t.Errorf("%q: trace arguments (-want +got):\n%s", args, d)
 		}
 	}
-	drawing := filepath.Join(t.TempDir(), "calls.svg")
-	if _, errOut, code := r.Run("debug", "trace", "--address", address, "--tracer", "function_graph", "--max-lines", "2", "--svg", drawing); code != 0 {
+	svgFile := filepath.Join(t.TempDir(), "calls.svg")
+	if _, errOut, code := r.Run("debug", "trace", "--address", address, "--tracer", "function_graph", "--max-lines", "2", "--svg", svgFile); code != 0 {
 		t.Errorf("exit %d, %s", code, errOut)
 	}
-	if b, err := os.ReadFile(drawing); err != nil || !strings.Contains(string(b), "<svg") {
-		t.Errorf("it has drawn %q, %v", b, err)
+	if b, err := os.ReadFile(svgFile); err != nil || !strings.Contains(string(b), "<svg") {
+		t.Errorf("ReadFile() = %q, %v; want SVG", b, err)
 	}
 }
 
-func TestDebugKubeconfigIsForItsOwnerAlone(t *testing.T) {
+func TestDebugKubeconfig(t *testing.T) {
 	t.Parallel()
-	r, _, address := newDebugged(t)
+	r, _, address := newLocalNode(t)
 	file := filepath.Join(t.TempDir(), "kubeconfig")
 	out, errOut, code := r.Run("debug", "kubeconfig", "--address", address, "--group", "viewers", "--file", file)
-	if code != 0 || out != file+" is the kubeconfig of alice\n" {
+	if code != 0 || out != "saved "+file+" for user alice\n" {
 		t.Errorf("exit %d, %s%s", code, out, errOut)
 	}
 	raw, err := os.ReadFile(file)
 	if err != nil || !strings.Contains(string(raw), "client-key-data: ") {
-		t.Errorf("the file: %v\n%s", err, raw)
+		t.Errorf("kubeconfig has no client key (error %v):\n%s", err, raw)
 	}
 	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
-		t.Errorf("its mode: %v, %v", st.Mode(), err)
+		t.Errorf("mode = %v, %v; want 0600", st.Mode(), err)
 	}
 	if _, errOut, code := r.Run("debug", "kubeconfig", "--address", address, "--file", file); code != render.ExitConflict {
-		t.Errorf("over another file: exit %d, %s", code, errOut)
+		t.Errorf("existing file: exit %d, %s", code, errOut)
 	}
 }
 
-func TestDebugSaysWhatIsWrong(t *testing.T) {
+func TestDebugErrors(t *testing.T) {
 	t.Parallel()
-	r, _, address := newDebugged(t)
+	r, _, address := newLocalNode(t)
 	for _, tt := range []struct {
 		args string
 		code int
 		text string
 	}{
-		{"logs", render.ExitUsage, "--node is not set"},
+		{"logs", render.ExitUsage, "--node is required"},
 		{"logs --address 192.0.2.1:7837", render.ExitUsage, "not a loopback address"},
 		{"logs --address " + address + " a..b", render.ExitUsage, "invalid DN"},
 		{"logs --address " + address + " --min-severity warn", render.ExitUsage, "did you mean warning"},
-		{"logs --address " + address + " a b", render.ExitUsage, "takes one argument"},
+		{"logs --address " + address + " a b", render.ExitUsage, "accepts one argument"},
 		{"logs --address " + address + " -o json", render.ExitUsage, "use -o jsonl"},
-		{"trace --address " + address, render.ExitUsage, "not said what to trace"},
+		{"trace --address " + address, render.ExitUsage, "no function or event specified"},
 		{"trace --address " + address + " --function f", render.ExitUsage, "--tracer function"},
 		{"load-image --address " + address + " none.tar", render.ExitNotFound, "none.tar"},
-		{"load-image --address " + address + " --at-once 2 none.tar", render.ExitUsage, "--all-nodes"},
-		{"load-image --all-nodes --node n none.tar", render.ExitUsage, "leave out --node"},
-		{"load-image --all-nodes --at-once 0 none.tar", render.ExitUsage, "at least 1"},
+		{"load-image --address " + address + " --parallel 2 none.tar", render.ExitUsage, "--all-nodes"},
+		{"load-image --all-nodes --node n none.tar", render.ExitUsage, "omit --node"},
+		{"load-image --all-nodes --parallel 0 none.tar", render.ExitUsage, "at least 1"},
 		{"load-image --all-nodes none.tar", render.ExitNotFound, "none.tar"},
-		{"load-image --all-nodes -", render.ExitUsage, "in a file first"},
-		{"load-image --all-nodes /dev/null", render.ExitUsage, "in a file first"},
+		{"load-image --all-nodes -", render.ExitUsage, "to a file first"},
+		{"load-image --all-nodes /dev/null", render.ExitUsage, "to a file first"},
 		{"kubeconfig --address " + address + " --group system:masters", render.ExitDenied, "debug.kubeconfig.allow"},
 	} {
 		if _, errOut, code := r.Run(append([]string{"debug"}, strings.Fields(tt.args)...)...); code != tt.code || !strings.Contains(errOut, tt.text) {

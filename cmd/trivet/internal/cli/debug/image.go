@@ -27,56 +27,58 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// imagesAtOnce is how many nodes get an archive at the same time by default: enough to
-// fill most networks, and little enough for the servers that relay it.
-const imagesAtOnce = 4
+// defaultParallelism saturates most networks without overloading the relays.
+const defaultParallelism = 4
 
-// imageFlags say how an archive is loaded.
+// imageFlags holds the flags of "debug load-image".
 type imageFlags struct {
-	unpack, quiet, everywhere bool
-	atOnce                    int
+	unpack, quiet, allNodes bool
+	parallel                int
 }
 
 func newLoadImageCmd(t *debugTarget) *cobra.Command {
 	var f imageFlags
 	cmd := &cobra.Command{
 		Use:   "load-image FILE",
-		Short: "Give an image archive to the container runtime of a node, or of all (role debug or operator)",
-		Long: `Give an image archive to the container runtime of a node, or of all nodes, so that
-pods can use the image without a registry. FILE is what docker save or another tool
-wrote; - reads standard input, for one node.
+		Short: "Load a container image onto nodes",
+		Long: `Load a container image onto nodes.
 
-With --all-nodes one node that does not take the image does not keep it from the
-others. The command then exits with 1, and says which it was and why.`,
+Imports an image archive, such as the output of "docker save", so that pods can
+use it without a registry. For a single node, FILE may be - for standard input.
+
+With --all-nodes, a failure on one node does not stop the others. The command
+lists the failures and exits with code 1.
+
+Requires the debug or operator role.`,
 		Example: `  trivet debug load-image --node node-1 image.tar
   docker save web:1 | trivet debug load-image --node node-1 -
-  trivet debug load-image --all-nodes --at-once 2 image.tar`,
-		Args: cli.OneArg("the FILE of an image archive"),
+  trivet debug load-image --all-nodes --parallel 2 image.tar`,
+		Args: cli.OneArg("an image archive FILE"),
 	}
-	one := t.with(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error {
+	one := t.withService(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error {
 		return t.loadImage(ctx, api, args[0], f)
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
-		case !f.everywhere && cmd.Flags().Changed("at-once"):
-			return cli.Usagef("--at-once is for --all-nodes")
-		case !f.everywhere:
+		case !f.allNodes && cmd.Flags().Changed("parallel"):
+			return cli.Usagef("--parallel requires --all-nodes")
+		case !f.allNodes:
 			return one(cmd, args)
 		case t.node != "" || t.address != "":
-			return cli.Usagef("--all-nodes leaves no choice of a node").WithHint("leave out --node and --address")
-		case f.atOnce < 1:
-			return cli.Usagef("--at-once must be at least 1")
+			return cli.Usagef("--all-nodes cannot be used with --node or --address").WithHint("omit --node and --address to load the image on every node")
+		case f.parallel < 1:
+			return cli.Usagef("--parallel must be at least 1")
 		}
-		return t.loadImageEverywhere(cmd, args[0], f)
+		return t.loadOnAllNodes(cmd, args[0], f)
 	}
-	cmd.Flags().BoolVar(&f.everywhere, "all-nodes", false, "load it on every node that the servers know")
-	cmd.Flags().IntVar(&f.atOnce, "at-once", imagesAtOnce, "with --all-nodes, the `number` of nodes that get it at the same time")
-	cmd.Flags().BoolVar(&f.unpack, "unpack", false, "unpack the images too, so that the first container starts sooner")
-	cmd.Flags().BoolVar(&f.quiet, "quiet", false, "do not say how much was sent")
+	cmd.Flags().BoolVar(&f.allNodes, "all-nodes", false, "Load the image on every node")
+	cmd.Flags().IntVar(&f.parallel, "parallel", defaultParallelism, "With --all-nodes, upload to at most `n` nodes concurrently")
+	cmd.Flags().BoolVar(&f.unpack, "unpack", false, "Unpack the image so that the first container starts faster")
+	cmd.Flags().BoolVar(&f.quiet, "quiet", false, "Do not report progress")
 	return cmd
 }
 
-// loadImage loads an archive on the node that api is for.
+// loadImage uploads an archive to a single node.
 func (t *debugTarget) loadImage(ctx context.Context, api debugsvc.NodeDebugServiceClient, file string, f imageFlags) error {
 	in, size, err := openImage(t.a, file)
 	if err != nil {
@@ -84,7 +86,7 @@ func (t *debugTarget) loadImage(ctx context.Context, api debugsvc.NodeDebugServi
 	}
 	defer in.Close()
 	l := &imageLoad{node: t.node, size: size}
-	m := newImageMeter(t.a, f.quiet, l)
+	m := newProgressMeter(t.a, f.quiet, l)
 	m.start()
 	err = l.send(ctx, api, in, f.unpack)
 	m.stop()
@@ -101,10 +103,10 @@ func (t *debugTarget) loadImage(ctx context.Context, api debugsvc.NodeDebugServi
 	})
 }
 
-// loadImageEverywhere loads an archive on all nodes, some at once. What one of them says
-// does not end what the others do.
-func (t *debugTarget) loadImageEverywhere(cmd *cobra.Command, file string, f imageFlags) error {
-	archive, size, err := openForMany(file)
+// loadOnAllNodes uploads an archive to every node with bounded concurrency. A
+// failure on one node does not affect the others.
+func (t *debugTarget) loadOnAllNodes(cmd *cobra.Command, file string, f imageFlags) error {
+	archive, size, err := openSeekable(file)
 	if err != nil {
 		return err
 	}
@@ -124,26 +126,26 @@ func (t *debugTarget) loadImageEverywhere(cmd *cobra.Command, file string, f ima
 	if err != nil {
 		return err
 	}
-	m := newImageMeter(t.a, f.quiet, loads...)
+	m := newProgressMeter(t.a, f.quiet, loads...)
 	m.start()
 	var g errgroup.Group
-	g.SetLimit(f.atOnce)
+	g.SetLimit(f.parallel)
 	for _, l := range loads {
 		g.Go(func() error {
 			err := t.loadOn(ctx, pool, l, io.NewSectionReader(archive, 0, size), cmd.CommandPath(), f.unpack)
-			m.ended(l, t.explain(err))
+			m.finish(l, t.addHint(err))
 			return nil
 		})
 	}
-	_ = g.Wait() // each load has its own error
+	_ = g.Wait() // errors are recorded per load
 	m.stop()
 	return reportLoads(t.a, loads)
 }
 
-// loadOn loads an archive on one of many nodes.
+// loadOn connects to the node of l and uploads the archive.
 func (t *debugTarget) loadOn(ctx context.Context, pool *client.Pool, l *imageLoad, archive io.Reader, purpose string, unpack bool) error {
 	if err := ctx.Err(); err != nil {
-		return err // before its turn
+		return err // canceled while queued
 	}
 	conn, err := pool.DialDebug(ctx, l.node, purpose)
 	if err != nil {
@@ -153,7 +155,7 @@ func (t *debugTarget) loadOn(ctx context.Context, pool *client.Pool, l *imageLoa
 	return l.send(ctx, debugsvc.NewNodeDebugServiceClient(conn), archive, unpack)
 }
 
-// imageLoads returns one for each node that the servers know.
+// imageLoads returns a pending load for each node in the cluster.
 func imageLoads(ctx context.Context, pool *client.Pool, size int64) ([]*imageLoad, error) {
 	api := operatorsvc.NewOperatorClient(pool)
 	nodes, _, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Node, string, uint64, error) {
@@ -164,12 +166,12 @@ func imageLoads(ctx context.Context, pool *client.Pool, size int64) ([]*imageLoa
 		return nil, err
 	}
 	if len(nodes) == 0 {
-		return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "there is no node").WithHint("start one: trivet node run --help")
+		return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "the cluster has no nodes").WithHint("see 'trivet node run --help'")
 	}
 	return cli.Map(nodes, func(n *operatorv1.Node) *imageLoad { return &imageLoad{node: n.GetName(), size: size} }), nil
 }
 
-// reportLoads shows what has become of the loads, and fails if one has.
+// reportLoads prints the result of each load and returns an error if any failed.
 func reportLoads(a *cli.App, loads []*imageLoad) error {
 	all, failed := cli.Map(loads, (*imageLoad).view), 0
 	for i, v := range all {
@@ -178,15 +180,15 @@ func reportLoads(a *cli.App, loads []*imageLoad) error {
 		}
 		all[i].Event = ""
 	}
-	// Events have said it already.
+	// With -o jsonl, the results were already printed as events.
 	if a.Printer().Format != render.JSONL {
 		if err := render.List(a.Printer(), all, 0, "nodes", loadColumns); err != nil {
 			return err
 		}
 	}
 	if failed > 0 {
-		return errs.New(codes.Unknown, "IMAGE_NOT_EVERYWHERE", "%d of %d nodes have not loaded the image", failed, len(all)).
-			WithHint("see above why; then load it on them with --node")
+		return errs.New(codes.Unknown, "IMAGE_NOT_EVERYWHERE", "failed to load the image on %d of %d nodes", failed, len(all)).
+			WithHint("fix the errors above, then retry each node with --node")
 	}
 	return nil
 }
@@ -195,15 +197,15 @@ var loadColumns = []render.Column[loadView]{
 	{Name: "NODE", Value: func(v loadView) string { return v.Node }},
 	{Name: "LOADED", Value: func(v loadView) string {
 		if v.Message != "" {
-			return "nothing"
+			return ""
 		}
 		return v.names()
 	}},
-	{Name: "WHY NOT", Value: func(v loadView) string { return v.Message }},
-	{Name: "WHAT TO DO", Value: func(v loadView) string { return v.Hint }},
+	{Name: "ERROR", Value: func(v loadView) string { return v.Message }},
+	{Name: "HINT", Value: func(v loadView) string { return v.Hint }},
 }
 
-// send gives an archive to a node, and notes how far it is and what was loaded.
+// send uploads the archive, recording progress and the imported image names.
 func (l *imageLoad) send(ctx context.Context, api debugsvc.NodeDebugServiceClient, archive io.Reader, unpack bool) error {
 	l.phase.Store(loadSending)
 	if unpack {
@@ -221,11 +223,11 @@ func (l *imageLoad) send(ctx context.Context, api debugsvc.NodeDebugServiceClien
 		l.sent.Add(int64(len(p)))
 		return nil
 	}, archive)
-	// A stream that the node has ended: its answer says why.
+	// Send returns io.EOF if the node ended the stream; CloseAndRecv has the cause.
 	if err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("send the image: %w", err)
+		return fmt.Errorf("upload image: %w", err)
 	}
-	l.phase.Store(loadStoring)
+	l.phase.Store(loadImporting)
 	if _, err := stream.CloseAndRecv(); err != nil {
 		return err
 	}
@@ -234,32 +236,31 @@ func (l *imageLoad) send(ctx context.Context, api debugsvc.NodeDebugServiceClien
 	return nil
 }
 
-// openImage opens an archive, or standard input for -, and tells its size if it has
-// one.
+// openImage opens an archive, or standard input for "-". The size is 0 if unknown.
 func openImage(a *cli.App, name string) (io.ReadCloser, int64, error) {
 	if name == "-" {
 		return io.NopCloser(a.In), 0, nil
 	}
 	f, err := os.Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, 0, errs.New(codes.NotFound, "FILE_NOT_FOUND", "read the image: %w", err)
+		return nil, 0, errs.New(codes.NotFound, "FILE_NOT_FOUND", "read image: %w", err)
 	}
 	if err != nil {
-		return nil, 0, fmt.Errorf("read the image: %w", err)
+		return nil, 0, fmt.Errorf("read image: %w", err)
 	}
 	st, err := f.Stat()
 	if err != nil {
 		f.Close()
-		return nil, 0, fmt.Errorf("read the image: %w", err)
+		return nil, 0, fmt.Errorf("read image: %w", err)
 	}
 	return f, st.Size(), nil
 }
 
-// openForMany opens an archive that is read by several at once.
-func openForMany(name string) (*os.File, int64, error) {
-	const hint = "save the archive in a file first"
+// openSeekable opens an archive for concurrent reads. It must be a regular file.
+func openSeekable(name string) (*os.File, int64, error) {
+	const hint = "save the archive to a file first"
 	if name == "-" {
-		return nil, 0, cli.Usagef("standard input can be read only once, not for each node").WithHint(hint)
+		return nil, 0, cli.Usagef("--all-nodes cannot read from standard input").WithHint(hint)
 	}
 	in, size, err := openImage(new(cli.App), name)
 	if err != nil {
@@ -268,15 +269,15 @@ func openForMany(name string) (*os.File, int64, error) {
 	f := in.(*os.File)
 	if st, err := f.Stat(); err != nil || !st.Mode().IsRegular() {
 		f.Close()
-		return nil, 0, cli.Usagef("%s is not a file that can be read for each node", name).WithHint(hint)
+		return nil, 0, cli.Usagef("%s is not a regular file, which --all-nodes requires", name).WithHint(hint)
 	}
 	return f, size, nil
 }
 
-// names are those of the images that were loaded.
+// names returns the imported image names for display.
 func (v loadView) names() string {
 	if len(v.Images) == 0 {
-		return "no image with a name"
+		return "<untagged>"
 	}
 	return strings.Join(v.Images, ", ")
 }

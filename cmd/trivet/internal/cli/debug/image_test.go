@@ -18,7 +18,7 @@ import (
 	"trivet/node/debug"
 )
 
-// imageFile writes a file that is given to nodes.
+// imageFile writes data to a temporary file and returns its path.
 func imageFile(t *testing.T, data string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "image.tar")
@@ -28,8 +28,8 @@ func imageFile(t *testing.T, data string) string {
 	return file
 }
 
-// debugNode adds a node to the rig's manager that serves its debug service there.
-func debugNode(r *clitest.Fixture, name string, d *debugged, images debug.ImageLoader) {
+// addDebugNode adds a node that serves the debug service through the fake manager.
+func addDebugNode(r *clitest.Fixture, name string, d *fakeNode, images debug.ImageLoader) {
 	r.T.Helper()
 	dir := filepath.Join(r.T.TempDir(), name)
 	r.Manager.Issue(pki.RoleNode, name, dir)
@@ -37,17 +37,17 @@ func debugNode(r *clitest.Fixture, name string, d *debugged, images debug.ImageL
 	if err != nil {
 		r.T.Fatal(err)
 	}
-	people := pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleDebug, pki.RoleOperator}}
-	ln := tls.NewListener(r.Manager.AddNode(name, true), pki.ServerConfig(certs, people))
-	startDebugged(r.T, d, images, func(ctx context.Context, s *debug.Service) error { return s.Serve(ctx, ln) })
+	policy := pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleDebug, pki.RoleOperator}}
+	ln := tls.NewListener(r.Manager.AddNode(name, true), pki.ServerConfig(certs, policy))
+	startService(r.T, d, images, func(ctx context.Context, s *debug.Service) error { return s.Serve(ctx, ln) })
 }
 
 func TestDebugLoadImage(t *testing.T) {
 	t.Parallel()
-	r, d, address := newDebugged(t)
+	r, d, address := newLocalNode(t)
 	out, errOut, code := r.Run("debug", "load-image", imageFile(t, strings.Repeat("x", 3<<20)), "--address", address)
 	if code != 0 || out != "loaded docker.io/library/web:1 (3 MiB)\n" || errOut != "" || len(d.image) != 3<<20 {
-		t.Errorf("exit %d, %s%s; %d bytes came", code, out, errOut, len(d.image))
+		t.Errorf("exit %d, %s%s; node received %d bytes", code, out, errOut, len(d.image))
 	}
 	if _, errOut, code := r.Run("debug", "load-image", imageFile(t, "rubbish"), "--address", address); code != render.ExitFailure || !strings.Contains(errOut, "not an archive") {
 		t.Errorf("exit %d, %s", code, errOut)
@@ -57,27 +57,27 @@ func TestDebugLoadImage(t *testing.T) {
 func TestDebugLoadImageOnAllNodes(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, NewCommand)
-	var good [3]debugged
-	var now, most atomic.Int32
+	var good [3]fakeNode
+	var active, peak atomic.Int32
 	for i, name := range []string{"a", "b", "c"} {
-		good[i].loading = func() {
-			if n := now.Add(1); n > most.Load() {
-				most.Store(n)
+		good[i].onLoad = func() {
+			if n := active.Add(1); n > peak.Load() {
+				peak.Store(n)
 			}
-			defer now.Add(-1)
+			defer active.Add(-1)
 		}
-		debugNode(r, name, &good[i], &good[i])
+		addDebugNode(r, name, &good[i], &good[i])
 	}
 	load := func(args ...string) (out, errOut string, code int) {
 		t.Helper()
 		return r.Run(append([]string{"debug", "load-image", "--all-nodes", "--context", "shop-operator", imageFile(t, "an image")}, args...)...)
 	}
-	if out, errOut, code := load("--at-once", "1"); code != 0 || errOut != "" || strings.Count(out, "docker.io/library/web:1") != 3 || most.Load() != 1 {
-		t.Errorf("exit %d, %d at once:\n%s%s", code, most.Load(), out, errOut)
+	if out, errOut, code := load("--parallel", "1"); code != 0 || errOut != "" || strings.Count(out, "docker.io/library/web:1") != 3 || peak.Load() != 1 {
+		t.Errorf("exit %d, %d concurrent loads:\n%s%s", code, peak.Load(), out, errOut)
 	}
 
-	// The others go on.
-	debugNode(r, "bare", &debugged{}, nil)
+	// Two failing nodes do not affect the others.
+	addDebugNode(r, "bare", &fakeNode{}, nil)
 	r.Manager.AddNode("closed", false)
 	for i := range good {
 		good[i].image = nil
@@ -88,30 +88,30 @@ func TestDebugLoadImageOnAllNodes(t *testing.T) {
 	}
 	for i := range good {
 		if string(good[i].image) != "an image" {
-			t.Errorf("node %d has %q", i, good[i].image)
+			t.Errorf("node %d received %q, want the image", i, good[i].image)
 		}
 	}
 	for _, want := range []string{"no container runtime", "set containerd", "nobody there", "debug: {enabled: true}"} {
 		if !strings.Contains(out, want) {
-			t.Errorf("it does not say %q:\n%s", want, out)
+			t.Errorf("output does not contain %q:\n%s", want, out)
 		}
 	}
 }
 
-func TestDebugLoadImageSaysHowFarItIs(t *testing.T) {
+func TestLoadImageProgressEvents(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, NewCommand)
-	come := make(chan struct{})
-	d := &debugged{loading: func() { <-come }}
-	debugNode(r, "a", d, d)
+	release := make(chan struct{})
+	d := &fakeNode{onLoad: func() { <-release }}
+	addDebugNode(r, "a", d, d)
 	for _, where := range [][]string{{"--node", "a"}, {"--all-nodes"}} {
 		run := r.Start(append([]string{"debug", "load-image", "--context", "shop-operator", "-o", "jsonl", imageFile(t, "an image")}, where...)...)
 		if e := run.AwaitEvent(eventProgress); e["node"] != "a" || e["size"] != 8.0 {
-			t.Errorf("%v: it is at %v", where, e)
+			t.Errorf("%v: unexpected progress event %v", where, e)
 		}
-		come <- struct{}{}
+		release <- struct{}{}
 		if e := run.AwaitEvent(eventLoaded); !cmp.Equal(e["images"], []any{"docker.io/library/web:1"}) {
-			t.Errorf("%v: it ends with %v", where, e)
+			t.Errorf("%v: unexpected final event %v", where, e)
 		}
 		if code := run.Wait(); code != 0 {
 			t.Errorf("%v: exit %d, %s", where, code, run.Err)
@@ -119,10 +119,10 @@ func TestDebugLoadImageSaysHowFarItIs(t *testing.T) {
 	}
 }
 
-func TestProgressOfImagesFitsTheTerminal(t *testing.T) {
+func TestProgressText(t *testing.T) {
 	t.Parallel()
 	loads := make([]*imageLoad, 4)
-	for i, phase := range []int32{loadDone, loadFailed, loadSending, loadStoring} {
+	for i, phase := range []int32{loadDone, loadFailed, loadSending, loadImporting} {
 		loads[i] = &imageLoad{node: string(rune('a' + i)), size: 200}
 		loads[i].phase.Store(phase)
 		loads[i].sent.Store(50)
@@ -132,14 +132,14 @@ func TestProgressOfImagesFitsTheTerminal(t *testing.T) {
 		width int
 		want  string
 	}{
-		{loads, 80, clearLine + "1 of 4 nodes have it, 1 failed; c 25 %, d stores it" + clearLine},
-		{loads, 20, clearLine + "1 of 4 nodes have i" + clearLine},
-		{loads, 0, "1 of 4 nodes have it, 1 failed; c 25 %, d stores it\n"},
-		{loads[2:3], 80, clearLine + "50 B of 200 B (25 %) sent" + clearLine},
-		{loads[3:], 0, "50 B sent, the node stores it\n"},
+		{loads, 80, clearLine + "1 of 4 nodes done, 1 failed; c 25%, d importing" + clearLine},
+		{loads, 20, clearLine + "1 of 4 nodes done, " + clearLine},
+		{loads, 0, "1 of 4 nodes done, 1 failed; c 25%, d importing\n"},
+		{loads[2:3], 80, clearLine + "50 B of 200 B (25%) sent" + clearLine},
+		{loads[3:], 0, "50 B sent, importing\n"},
 	} {
 		var out bytes.Buffer
-		m := &imageMeter{p: &render.Printer{Err: &out}, loads: tt.loads, width: tt.width, quit: make(chan struct{})}
+		m := &progressMeter{p: &render.Printer{Err: &out}, loads: tt.loads, width: tt.width, quit: make(chan struct{})}
 		m.show()
 		m.stop()
 		if out.String() != tt.want {

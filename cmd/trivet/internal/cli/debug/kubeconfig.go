@@ -19,39 +19,39 @@ func newKubeconfigCmd(t *debugTarget) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use:   "kubeconfig",
-		Short: "Write a kubeconfig for the node's Kubernetes API, good for a short time",
-		Long: `Write a kubeconfig for the node's Kubernetes API. It is good for a short time, an
-hour unless the node's configuration says otherwise, and has the rights that are
-bound to the user and the groups. Names that have powers of their own, such as
-system:masters, are refused unless that configuration allows them.`,
+		Short: "Create a short-lived kubeconfig for a node's Kubernetes API",
+		Long: `Create a short-lived kubeconfig for a node's Kubernetes API.
+
+The kubeconfig is valid for one hour by default and has the permissions bound to
+the given user and groups. Privileged names such as system:masters are rejected
+unless the node's configuration allows them.`,
 		Example: `  trivet debug kubeconfig --node node-1 --group developers --file ./kubeconfig
   kubectl --kubeconfig ./kubeconfig get pods`,
 		Args: cli.NoArgs,
-		RunE: t.with(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, _ []string) error {
+		RunE: t.withService(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, _ []string) error {
 			ctx, cancel := t.a.Timeout(ctx)
 			defer cancel()
 			if req.Id == "" {
 				if req.Id = t.a.UserName(); req.Id == "" {
-					return cli.Usagef("--user is not set").WithHint("give the name that Kubernetes shall know you by")
+					return cli.Usagef("--user is required").WithHint("specify a Kubernetes user name")
 				}
 			}
 			r, err := api.GetDebugKubeconfig(ctx, req)
 			if err != nil {
 				return err
 			}
-			// Its mode is 0600 from the beginning.
 			if err := cli.WriteNewFile(file, strings.NewReader(r.GetDebugKubeconfig())); err != nil {
 				return err
 			}
 			v := map[string]any{"file": file, "user": req.GetId(), "groups": append([]string{}, req.GetGroups()...)}
 			return render.Object(t.a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "%s is the kubeconfig of %s\n", file, render.Clean(req.GetId()))
+				_, err := fmt.Fprintf(w, "saved %s for user %s\n", file, render.Clean(req.GetId()))
 				return err
 			})
 		}),
 	}
-	cmd.Flags().StringVar(&file, "file", "kubeconfig", "`path` of the file; must not exist")
-	cmd.Flags().StringVar(&req.Id, "user", "", "`name` towards Kubernetes (default: your user name)")
-	cmd.Flags().StringArrayVar(&req.Groups, "group", nil, "`group` towards Kubernetes (repeatable)")
+	cmd.Flags().StringVar(&file, "file", "kubeconfig", "Write the kubeconfig to this new `file`")
+	cmd.Flags().StringVar(&req.Id, "user", "", "Kubernetes user `name` (default: your login name)")
+	cmd.Flags().StringArrayVar(&req.Groups, "group", nil, "Kubernetes `group` (repeatable)")
 	return cmd
 }

@@ -17,17 +17,17 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// severities are the names of the --min-severity flag, least severe first.
+// severities lists the values of --min-severity in increasing order.
 var severities = []string{"info", "warning", "error", "fatal"}
 
-// logView is an entry of a node's log.
+// logView is the output form of a log entry.
 type logView struct {
 	DN       string     `json:"dn"`
 	Time     *time.Time `json:"time,omitempty"`
 	Severity string     `json:"severity,omitempty"`
 	Location string     `json:"location,omitempty"`
 	Lines    []string   `json:"lines"`
-	// OriginalLength is that of a raw line in bytes, if it was cut.
+	// OriginalLength is the length in bytes of a raw line that was truncated.
 	OriginalLength int64 `json:"originalLength,omitempty"`
 }
 
@@ -41,9 +41,8 @@ func viewLog(e *logentry.LogEntry) logView {
 	return logView{DN: e.GetDn(), Lines: []string{e.GetRaw().GetData()}, OriginalLength: e.GetRaw().GetOriginalLength()}
 }
 
-// text is how tools of the published contract show an entry: one line for each of
-// its lines, with severity, time and place if it has them.
-func (v logView) text(w io.Writer) error {
+// writeText prints the entry in the format of the Metropolis tools.
+func (v logView) writeText(w io.Writer) error {
 	head := "R "
 	if v.Time != nil {
 		head = fmt.Sprintf("%s%s %s] ", strings.ToUpper(v.Severity[:1]), v.Time.Local().Format("0102 15:04:05.000000"), v.Location)
@@ -59,13 +58,15 @@ func (v logView) text(w io.Writer) error {
 func newLogsCmd(t *debugTarget) *cobra.Command {
 	var follow, recursive bool
 	var tail int64
-	var least string
+	var minSeverity string
 	cmd := &cobra.Command{
-		Use:   "logs [DN]",
-		Short: "Show what was logged on the node",
-		Long: `Show what was logged on the node by DN and, with --recursive, by all below it;
-without a DN, by everything. The node's own processes are below root, what
-containers print is in containers.NAMESPACE.POD.CONTAINER.`,
+		Use:   "logs [SOURCE]",
+		Short: "Print the logs of a node and its containers",
+		Long: `Print the logs of a node and its containers.
+
+SOURCE is a dot-separated name (a Metropolis DN). The node's own processes log
+under "root", and containers under "containers.NAMESPACE.POD.CONTAINER". Without
+SOURCE, all logs are printed.`,
 		Example: `  trivet debug logs --node node-1 --tail 100 --follow
   trivet debug logs --node node-1 root.traffic --recursive --min-severity warning
   trivet debug logs --node node-1 containers.shop --recursive`,
@@ -73,10 +74,10 @@ containers print is in containers.NAMESPACE.POD.CONTAINER.`,
 			if len(args) == 0 {
 				return nil
 			}
-			return cli.OneArg("a DN")(cmd, args)
+			return cli.OneArg("a SOURCE")(cmd, args)
 		},
 		PreRunE: func(cmd *cobra.Command, _ []string) error { return t.a.RequireStreamingFormat(cmd) },
-		RunE: t.with(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error {
+		RunE: t.withService(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, args []string) error {
 			req := &debugapi.GetLogsRequest{BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL, StreamMode: debugapi.GetLogsRequest_STREAM_DISABLE}
 			if len(args) == 1 {
 				req.Dn = args[0]
@@ -86,8 +87,8 @@ containers print is in containers.NAMESPACE.POD.CONTAINER.`,
 					Filter: &logentry.LogFilter_WithChildren_{WithChildren: &logentry.LogFilter_WithChildren{}},
 				})
 			}
-			if least != "" {
-				f, err := leastSeverity(least)
+			if minSeverity != "" {
+				f, err := severityFilter(minSeverity)
 				if err != nil {
 					return err
 				}
@@ -109,7 +110,7 @@ containers print is in containers.NAMESPACE.POD.CONTAINER.`,
 			return cli.ForEachMessage(stream, func(m *debugapi.GetLogsResponse) error {
 				for _, e := range append(m.GetBacklogEntries(), m.GetStreamEntries()...) {
 					v := viewLog(e)
-					if err := render.Object(t.a.Printer(), v, v.text); err != nil {
+					if err := render.Object(t.a.Printer(), v, v.writeText); err != nil {
 						return err
 					}
 				}
@@ -118,16 +119,16 @@ containers print is in containers.NAMESPACE.POD.CONTAINER.`,
 		}),
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&follow, "follow", "f", false, "go on with what is logged from now on, until interrupted")
-	f.BoolVarP(&recursive, "recursive", "r", false, "of everything below DN too")
-	f.Int64Var(&tail, "tail", -1, "begin with the newest `n` entries; -1: with all that are there")
-	f.StringVar(&least, "min-severity", "", "only what is as severe as this `severity`: "+strings.Join(severities, ", "))
+	f.BoolVarP(&follow, "follow", "f", false, "Stream new entries until interrupted")
+	f.BoolVarP(&recursive, "recursive", "r", false, "Include the sources nested under SOURCE")
+	f.Int64Var(&tail, "tail", -1, "Print only the last `n` entries, or all if negative")
+	f.StringVar(&minSeverity, "min-severity", "", "Minimum `severity`: "+strings.Join(severities, ", "))
 	cli.CompleteFlag(cmd, "min-severity", cli.CompleteValues(severities...))
 	return cmd
 }
 
-// leastSeverity makes the filter for the name of a severity.
-func leastSeverity(name string) (*logentry.LogFilter, error) {
+// severityFilter returns the log filter for a --min-severity value.
+func severityFilter(name string) (*logentry.LogFilter, error) {
 	for i, s := range severities {
 		if strings.EqualFold(s, name) {
 			return &logentry.LogFilter{Filter: &logentry.LogFilter_LeveledWithMinimumSeverity_{
@@ -138,8 +139,8 @@ func leastSeverity(name string) (*logentry.LogFilter, error) {
 		}
 	}
 	hint := "use " + strings.Join(severities, ", ")
-	if near := config.Closest(name, severities); near != "" {
-		hint = fmt.Sprintf("did you mean %s? %s", near, hint)
+	if suggestion := config.Closest(name, severities); suggestion != "" {
+		hint = fmt.Sprintf("did you mean %s? %s", suggestion, hint)
 	}
-	return nil, cli.Usagef("--min-severity %q is not known", name).WithHint("%s", hint)
+	return nil, cli.Usagef("unknown --min-severity %q", name).WithHint("%s", hint)
 }

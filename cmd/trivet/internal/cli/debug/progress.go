@@ -17,32 +17,32 @@ import (
 
 // Phases of a load.
 const (
-	loadWaiting int32 = iota // for its turn
+	loadWaiting int32 = iota // queued behind other nodes
 	loadSending
-	loadStoring // all is sent, the node has to answer
+	loadImporting // uploaded; the node is importing
 	loadDone
 	loadFailed
 )
 
-// imageLoad is an archive on its way to one node.
+// imageLoad tracks the upload of an archive to one node.
 type imageLoad struct {
 	node string
-	// size is that of the archive in bytes; 0: it is not known.
+	// size is the archive size in bytes, or 0 if unknown.
 	size  int64
 	phase atomic.Int32
 	sent  atomic.Int64 // bytes
 
-	// What became of it, once the phase says that it has ended.
+	// The result. It may be read once phase is loadDone or loadFailed.
 	images []string
 	err    error
 }
 
-// loadView is a load as it is shown. Names are stable.
+// loadView is the output form of a load. Scripts depend on its field names.
 type loadView struct {
-	// Event is there with -o jsonl: progress, loaded or failed.
+	// Event is progress, loaded or failed. It is set only for -o jsonl.
 	Event string `json:"event,omitempty"`
 	Node  string `json:"node,omitempty"`
-	// Bytes were sent, of Size if that is known.
+	// Bytes is the amount uploaded so far.
 	Bytes   int64    `json:"bytes"`
 	Size    int64    `json:"size,omitempty"`
 	Images  []string `json:"images,omitzero"`
@@ -63,19 +63,19 @@ func (l *imageLoad) view() loadView {
 	return v
 }
 
-// progress says how far a load is.
+// progress formats the progress of the upload.
 func (l *imageLoad) progress() string {
 	sent := l.sent.Load()
 	switch {
-	case l.phase.Load() == loadStoring:
-		return render.Bytes(uint64(sent)) + " sent, the node stores it"
+	case l.phase.Load() == loadImporting:
+		return render.Bytes(uint64(sent)) + " sent, importing"
 	case l.size == 0:
 		return render.Bytes(uint64(sent)) + " sent"
 	}
-	return fmt.Sprintf("%s of %s (%d %%) sent", render.Bytes(uint64(sent)), render.Bytes(uint64(l.size)), 100*sent/l.size)
+	return fmt.Sprintf("%s of %s (%d%%) sent", render.Bytes(uint64(sent)), render.Bytes(uint64(l.size)), 100*sent/l.size)
 }
 
-// Events of a load.
+// Values of loadView.Event.
 const (
 	eventProgress = "progress"
 	eventLoaded   = "loaded"
@@ -83,54 +83,53 @@ const (
 )
 
 const (
-	// lineEvery is the time between two changes of a terminal's line, noteEvery that
-	// between two lines elsewhere, eventEvery that between two events of a load.
-	lineEvery  = 200 * time.Millisecond
-	noteEvery  = 10 * time.Second
-	eventEvery = time.Second
-	// clearLine is how a terminal begins a line anew.
+	// Progress intervals for terminals, plain logs and JSON events.
+	terminalInterval = 200 * time.Millisecond
+	logInterval      = 10 * time.Second
+	eventInterval    = time.Second
+	// clearLine erases the current terminal line.
 	clearLine = "\r\x1b[K"
 )
 
-// imageMeter says how far loads are: on a terminal in one line that changes, to programs
-// as events, elsewhere in a line now and then.
-type imageMeter struct {
+// A progressMeter reports upload progress as an updating line on a terminal, as
+// events for -o jsonl, and otherwise as periodic log lines.
+type progressMeter struct {
 	p     *render.Printer
 	loads []*imageLoad
-	// width is that of the terminal, in columns; 0: there is none.
-	width int
-	every time.Duration // 0: nothing is said on the way
+	// width is the terminal width in columns, or 0 without a terminal.
+	width    int
+	interval time.Duration // 0 disables progress reports
 
 	wg   sync.WaitGroup
 	quit chan struct{}
 
-	mu    sync.Mutex // one at a time writes
-	shown bool       // guarded by mu; there is a line to clear
+	mu    sync.Mutex // serializes output
+	shown bool       // guarded by mu; a progress line is on screen
 }
 
-func newImageMeter(a *cli.App, quiet bool, loads ...*imageLoad) *imageMeter {
-	m := &imageMeter{p: a.Printer(), loads: loads, every: noteEvery, quit: make(chan struct{})}
+func newProgressMeter(a *cli.App, quiet bool, loads ...*imageLoad) *progressMeter {
+	m := &progressMeter{p: a.Printer(), loads: loads, interval: logInterval, quit: make(chan struct{})}
 	if f, ok := a.Err.(*os.File); ok {
 		if width, _, err := term.GetSize(int(f.Fd())); err == nil && width > 1 {
-			m.width, m.every = width, lineEvery
+			m.width, m.interval = width, terminalInterval
 		}
 	}
 	if m.p.Format == render.JSONL {
-		m.every = eventEvery
+		m.interval = eventInterval
 	}
 	if quiet {
-		m.every = 0
+		m.interval = 0
 	}
 	return m
 }
 
-// start begins to say how far the loads are, until stop.
-func (m *imageMeter) start() {
-	if m.every == 0 {
+// start reports progress in the background until stop is called.
+func (m *progressMeter) start() {
+	if m.interval == 0 {
 		return
 	}
 	m.wg.Go(func() {
-		tick := time.NewTicker(m.every)
+		tick := time.NewTicker(m.interval)
 		defer tick.Stop()
 		for {
 			select {
@@ -143,8 +142,8 @@ func (m *imageMeter) start() {
 	})
 }
 
-// stop leaves the terminal's line empty.
-func (m *imageMeter) stop() {
+// stop stops reporting and clears the progress line.
+func (m *progressMeter) stop() {
 	close(m.quit)
 	m.wg.Wait()
 	m.mu.Lock()
@@ -154,33 +153,33 @@ func (m *imageMeter) stop() {
 	}
 }
 
-// ended notes what has become of a load.
-func (m *imageMeter) ended(l *imageLoad, err error) {
+// finish records and reports the result of a load.
+func (m *progressMeter) finish(l *imageLoad, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil {
 		l.err = err
 		l.phase.Store(loadFailed)
 	}
-	m.event(l.view())
+	m.printEvent(l.view())
 }
 
-// event shows one if programs listen. That they have gone is no reason to end.
-func (m *imageMeter) event(v loadView) {
+// printEvent prints v for -o jsonl. A write error must not abort the uploads.
+func (m *progressMeter) printEvent(v loadView) {
 	if m.p.Format == render.JSONL {
 		_ = render.Object(m.p, v, nil)
 	}
 }
 
-// show says how far all loads are.
-func (m *imageMeter) show() {
+// show reports the current progress of all loads.
+func (m *progressMeter) show() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.p.Format == render.JSONL {
 		for _, l := range m.loads {
-			// The end of a load is told by who notes it.
+			// finish reports completed loads.
 			if v := l.view(); l.phase.Load() != loadWaiting && v.Event == eventProgress {
-				m.event(v)
+				m.printEvent(v)
 			}
 		}
 		return
@@ -190,18 +189,18 @@ func (m *imageMeter) show() {
 		return
 	}
 	m.shown = true
-	// In the last column some terminals begin another line.
+	// Some terminals wrap when the last column is written.
 	line := []rune(render.Clean(m.text()))
 	fmt.Fprint(m.p.Err, clearLine+string(line[:min(len(line), m.width-1)]))
 }
 
-// text is what people read of all loads.
-func (m *imageMeter) text() string {
+// text summarizes all loads in one line.
+func (m *progressMeter) text() string {
 	if len(m.loads) == 1 {
 		return m.loads[0].progress()
 	}
 	done, failed := 0, 0
-	var now []string
+	var active []string
 	for _, l := range m.loads {
 		switch l.phase.Load() {
 		case loadDone:
@@ -209,17 +208,17 @@ func (m *imageMeter) text() string {
 		case loadFailed:
 			failed++
 		case loadSending:
-			now = append(now, fmt.Sprintf("%s %d %%", l.node, 100*l.sent.Load()/max(l.size, 1)))
-		case loadStoring:
-			now = append(now, l.node+" stores it")
+			active = append(active, fmt.Sprintf("%s %d%%", l.node, 100*l.sent.Load()/max(l.size, 1)))
+		case loadImporting:
+			active = append(active, l.node+" importing")
 		}
 	}
-	text := fmt.Sprintf("%d of %d nodes have it", done, len(m.loads))
+	text := fmt.Sprintf("%d of %d nodes done", done, len(m.loads))
 	if failed > 0 {
 		text += fmt.Sprintf(", %d failed", failed)
 	}
-	if len(now) > 0 {
-		text += "; " + strings.Join(now, ", ")
+	if len(active) > 0 {
+		text += "; " + strings.Join(active, ", ")
 	}
 	return text
 }

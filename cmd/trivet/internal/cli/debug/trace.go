@@ -20,40 +20,44 @@ import (
 	"trivet/proto/metropolis/debugsvc"
 )
 
-// graphTracer is the one whose lines are calls.
+// graphTracer is the only tracer whose output --svg can render.
 const graphTracer = "function_graph"
 
-// eventsOnly is the tracer of a node that traces nothing but events.
+// eventsOnly is the pseudo-tracer that enables trace events only.
 const eventsOnly = "events"
 
 func newTraceCmd(t *debugTarget) *cobra.Command {
 	req := &debugapi.TraceRequest{}
 	var events []string
 	var limit int
-	var during time.Duration
-	var drawing string
+	var duration time.Duration
+	var svgFile string
 	cmd := &cobra.Command{
 		Use:   "trace",
-		Short: "Have the kernel of the node trace, and show its lines until interrupted",
+		Short: "Trace kernel functions and events on a node",
+		Long: `Trace kernel functions and events on a node.
+
+Streams ftrace output until interrupted, or until --for or --max-lines is
+reached.`,
 		Example: `  trivet debug trace --node node-1 --event sched:sched_process_exec --for 10s
   trivet debug trace --node node-1 --tracer function --function 'vfs_*' --max-lines 100
   trivet debug trace --node node-1 --tracer function_graph --graph-function vfs_read --for 5s --svg read.svg`,
 		Args: cli.NoArgs,
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
-			case limit < 0 || during < 0:
+			case limit < 0 || duration < 0:
 				return cli.Usagef("--max-lines and --for must not be negative")
 			case req.Tracer == "" && len(req.FunctionFilter)+len(req.GraphFunctionFilter) > 0:
-				return cli.Usagef("functions need a tracer").WithHint("say --tracer function or --tracer function_graph")
+				return cli.Usagef("--function and --graph-function require --tracer").WithHint("use --tracer function or --tracer function_graph")
 			case req.Tracer == "" && len(events) == 0:
-				return cli.Usagef("it is not said what to trace").WithHint("give --event or --tracer; see %q", cmd.CommandPath()+" --help")
+				return cli.Usagef("no function or event specified").WithHint("use --event or --tracer; see %q", cmd.CommandPath()+" --help")
 			}
-			if drawing != "" && req.Tracer != graphTracer {
-				return cli.Usagef("only calls can be drawn").WithHint("say --tracer %s", graphTracer)
+			if svgFile != "" && req.Tracer != graphTracer {
+				return cli.Usagef("--svg requires a call graph").WithHint("use --tracer %s", graphTracer)
 			}
 			return t.a.RequireStreamingFormat(cmd)
 		},
-		RunE: t.with(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, _ []string) error {
+		RunE: t.withService(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, _ []string) error {
 			if req.Tracer == "" {
 				req.Tracer, req.FunctionFilter, events = eventsOnly, events, nil
 			}
@@ -63,8 +67,8 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 			if limit > 0 {
 				ctx = metadata.AppendToOutgoingContext(ctx, debugmd.MaxLines, strconv.Itoa(limit))
 			}
-			if during > 0 {
-				ctx = metadata.AppendToOutgoingContext(ctx, debugmd.Duration, during.String())
+			if duration > 0 {
+				ctx = metadata.AppendToOutgoingContext(ctx, debugmd.Duration, duration.String())
 			}
 			stream, err := api.Trace(ctx, req)
 			if err != nil {
@@ -72,7 +76,7 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 			}
 			var calls callgraph.Graph
 			err = cli.ForEachMessage(stream, func(e *debugapi.TraceEvent) error {
-				if drawing != "" {
+				if svgFile != "" {
 					calls.Add(e.GetRawLine())
 					return nil
 				}
@@ -81,26 +85,26 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 					return err
 				})
 			})
-			if drawing == "" || err != nil && ctx.Err() == nil {
+			if svgFile == "" || err != nil && ctx.Err() == nil {
 				return err
 			}
-			// What was seen before it was interrupted is drawn, too.
-			return errors.Join(err, draw(drawing, &calls))
+			// Write the graph even after an interrupt.
+			return errors.Join(err, writeGraph(svgFile, &calls))
 		}),
 	}
 	f := cmd.Flags()
-	f.StringVar(&req.Tracer, "tracer", "", "`name` of the kernel's tracer, such as function or function_graph")
-	f.StringArrayVar(&req.FunctionFilter, "function", nil, "function to trace, by name or `pattern` (repeatable; default all)")
-	f.StringArrayVar(&req.GraphFunctionFilter, "graph-function", nil, "`function` whose calls to follow (repeatable; default all)")
-	f.StringVar(&drawing, "svg", "", "draw the calls into this `file` instead of showing lines")
-	f.StringArrayVar(&events, "event", nil, "`event` to trace, as system:event (repeatable)")
-	f.IntVar(&limit, "max-lines", 0, "end after so many `lines`")
-	f.DurationVar(&during, "for", 0, "end after this `time`")
+	f.StringVar(&req.Tracer, "tracer", "", "Kernel tracer `name`, such as function or function_graph")
+	f.StringArrayVar(&req.FunctionFilter, "function", nil, "Trace only functions that match this `pattern` (repeatable)")
+	f.StringArrayVar(&req.GraphFunctionFilter, "graph-function", nil, "Trace only this `function` and its callees (repeatable)")
+	f.StringVar(&svgFile, "svg", "", "Write a flame graph to this `file` instead of printing the trace")
+	f.StringArrayVar(&events, "event", nil, "Trace this `system:event` (repeatable)")
+	f.IntVar(&limit, "max-lines", 0, "Stop after `n` lines")
+	f.DurationVar(&duration, "for", 0, "Stop after this duration")
 	return cmd
 }
 
-// draw writes a call graph to a file.
-func draw(path string, calls *callgraph.Graph) error {
+// writeGraph writes a call graph to path as SVG.
+func writeGraph(path string, calls *callgraph.Graph) error {
 	f, err := os.Create(path)
 	if err != nil {
 		return err

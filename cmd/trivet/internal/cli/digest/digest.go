@@ -30,27 +30,30 @@ type digestView struct {
 	Error    string `json:"error,omitempty"`
 }
 
-// Comparison compares them. Comparable is false when servers did not answer,
-// or never stood at the same revision and schema.
+// A Comparison holds the digests of all servers. Comparable is false if a server
+// did not respond or the revisions or schemas differ.
 type Comparison struct {
 	Equal      bool         `json:"equal"`
 	Comparable bool         `json:"comparable"`
 	Items      []digestView `json:"items"`
 }
 
-// While writes go on, servers are at different revisions from one moment to
-// the next; that many looks find them level on a cluster that is not busy.
+// Concurrent writes leave servers at different revisions, so Collect retries.
 const (
-	digestRounds = 10
-	digestPause  = 100 * time.Millisecond
+	maxRetries = 10
+	retryDelay = 100 * time.Millisecond
 )
 
 // NewCommand returns the "trivet operator digest" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "digest",
-		Short: "Compare the state of all servers; exits 1 if it differs",
-		Args:  cli.NoArgs,
+		Short: "Verify that all servers have the same state",
+		Long: `Verify that all servers have the same state.
+
+Compares state digests. Exits with code 1 if they differ, and 6 if the servers
+cannot be compared.`,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
 			defer cancel()
@@ -68,11 +71,11 @@ func NewCommand(a *cli.App) *cobra.Command {
 			switch {
 			case !v.Comparable:
 				return errs.New(codes.Unavailable, "DIGESTS_NOT_COMPARABLE",
-					"the servers could not be compared: they are at different revisions, or some did not answer").
-					WithHint("try again when fewer writes go on, or look at: trivet status")
+					"cannot compare digests: servers are unreachable or at different revisions").
+					WithHint("check 'trivet status', or retry when the cluster is less busy")
 			case !v.Equal:
-				return errs.New(codes.DataLoss, "DIGESTS_DIFFER", "the servers' states differ at the same revision").
-					WithHint("the odd one out replaces its state from a peer by itself; if this stays, save a snapshot and report it")
+				return errs.New(codes.DataLoss, "DIGESTS_DIFFER", "state digests differ at the same revision").
+					WithHint("a diverged server repairs itself from a peer; if this persists, save a snapshot and report a bug")
 			}
 			return nil
 		},
@@ -93,16 +96,17 @@ func printDigests(a *cli.App, v Comparison) error {
 	})
 }
 
-// Collect asks all servers until they stand at the same revision.
+// Collect fetches every server's digest, retrying briefly until their revisions
+// match.
 func Collect(ctx context.Context, c client.Context) (Comparison, error) {
 	v := Comparison{Items: make([]digestView, len(c.Servers))}
 	for round := 0; ; round++ {
 		denied := make([]error, len(c.Servers))
-		var absent atomic.Bool
+		var unreachable atomic.Bool
 		err := cli.ForEachServer(ctx, c, 0, func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error) {
 			var r *operatorv1.DigestResponse
 			if err != nil {
-				absent.Store(true)
+				unreachable.Store(true)
 			} else {
 				r, err = api.Digest(ctx, &operatorv1.DigestRequest{})
 			}
@@ -114,8 +118,8 @@ func Collect(ctx context.Context, c client.Context) (Comparison, error) {
 		if err := cmp.Or(err, cmp.Or(denied...)); err != nil {
 			return v, err
 		}
-		// More rounds do not bring back a server that cannot be reached.
-		if v.compare(); v.Comparable || absent.Load() || round == digestRounds || !cli.Sleep(ctx, digestPause) {
+		// Retrying does not help if a server is unreachable.
+		if v.compare(); v.Comparable || unreachable.Load() || round == maxRetries || !cli.Sleep(ctx, retryDelay) {
 			return v, nil
 		}
 	}

@@ -21,20 +21,19 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// Levels of a finding, in rising order.
+// levels lists the finding levels in order of increasing severity.
 var levels = []string{"ok", "warning", "critical"}
 
-// Finding is one thing that doctor looked at.
+// A Finding is the result of one check.
 type Finding struct {
-	Where   string `json:"where"`
+	Target  string `json:"target"`
 	Check   string `json:"check"`
 	Level   string `json:"level"`
 	Message string `json:"message"`
 	Hint    string `json:"hint,omitempty"`
 }
 
-// maxSkew is the difference of clocks at which certificates and leases start
-// to go wrong.
+// maxSkew is the largest clock skew that certificates and leases tolerate.
 const maxSkew = 2 * time.Second
 
 // NewCommand returns the "trivet doctor" command.
@@ -42,10 +41,12 @@ func NewCommand(a *cli.App) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Look for what is wrong, here and on every server; exits 1 if something is",
-		Long: `Look for what is wrong: the context and its certificate, whether each server can
-be reached, what each says of its own health, whether they agree on who leads
-and on the state. Exits 1 when a finding is critical.`,
+		Short: "Diagnose client and cluster problems",
+		Long: `Diagnose client and cluster problems.
+
+Checks your certificate, the reachability and health of each server, clock skew,
+and whether the servers agree on the leader and the state. Exits with code 1 if
+any finding is critical.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
@@ -54,70 +55,70 @@ and on the state. Exits 1 when a finding is critical.`,
 			if err != nil {
 				return err
 			}
-			found := Diagnose(ctx, a, c)
+			findings := Diagnose(ctx, a, c)
 			worst := "ok"
-			for _, f := range found {
+			for _, f := range findings {
 				if slices.Index(levels, f.Level) > slices.Index(levels, worst) {
 					worst = f.Level
 				}
 			}
 			if !all && !a.Printer().Format.Structured() {
-				found = slices.DeleteFunc(found, func(f Finding) bool { return f.Level == "ok" && worst != "ok" })
+				findings = slices.DeleteFunc(findings, func(f Finding) bool { return f.Level == "ok" && worst != "ok" })
 			}
-			if err := render.List(a.Printer(), found, 0, "findings", []render.Column[Finding]{
-				{Name: "WHERE", Value: func(f Finding) string { return f.Where }},
+			if err := render.List(a.Printer(), findings, 0, "findings", []render.Column[Finding]{
+				{Name: "TARGET", Value: func(f Finding) string { return f.Target }},
 				{Name: "CHECK", Value: func(f Finding) string { return f.Check }},
 				{Name: "LEVEL", Value: func(f Finding) string { return f.Level }},
-				{Name: "WHAT", Value: func(f Finding) string { return f.Message }},
-				{Name: "WHAT TO DO", Value: func(f Finding) string { return f.Hint }},
+				{Name: "MESSAGE", Value: func(f Finding) string { return f.Message }},
+				{Name: "HINT", Value: func(f Finding) string { return f.Hint }},
 			}); err != nil {
 				return err
 			}
 			if worst == "critical" {
-				return errs.New(codes.Unknown, "UNHEALTHY", "something critical was found").WithHint("see the findings above")
+				return errs.New(codes.Unknown, "UNHEALTHY", "critical problems found").WithHint("see the findings above")
 			}
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "show what is fine, too")
+	cmd.Flags().BoolVar(&all, "all", false, "Show passing checks even when there are problems")
 	return cmd
 }
 
-// Diagnose makes all findings.
+// Diagnose runs all checks and returns the findings, most severe first.
 func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
-	found := examineContext(a, c)
+	findings := checkCredentials(a, c)
 	var (
-		mu     sync.Mutex
-		voices = map[string][]string{}
-		times  []time.Duration
+		mu              sync.Mutex
+		serversByLeader = map[string][]string{}
+		offsets         []time.Duration
 	)
 	add := func(f ...Finding) {
 		mu.Lock()
 		defer mu.Unlock()
-		found = append(found, f...)
+		findings = append(findings, f...)
 	}
 	err := cli.ForEachServer(ctx, c, cli.ProbeTimeout, func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error) {
 		addr := c.Servers[i]
 		unreachable := func(err error) {
-			add(Finding{addr, "reachable", "critical", render.Cause(err), "is the server running, and is the address right? trivet context show"})
+			add(Finding{addr, "reachable", "critical", render.Cause(err), "check that the server is running and that 'trivet context show' has its address"})
 		}
 		if err != nil {
 			unreachable(err)
 			return
 		}
-		asked := a.Now()
+		sentAt := a.Now()
 		st, err := api.Status(ctx, &operatorv1.StatusRequest{})
 		if err != nil {
 			unreachable(err)
 			return
 		}
-		add(Finding{st.GetServer(), "reachable", "ok", "answers at " + addr, ""})
+		add(Finding{st.GetServer(), "reachable", "ok", "responding at " + addr, ""})
 		mu.Lock()
-		voices[st.GetLeader()] = append(voices[st.GetLeader()], st.GetServer())
+		serversByLeader[st.GetLeader()] = append(serversByLeader[st.GetLeader()], st.GetServer())
 		mu.Unlock()
 		h, err := api.Health(ctx, &operatorv1.HealthRequest{})
 		if errs.Code(err) == codes.PermissionDenied {
-			add(Finding{st.GetServer(), "health", "ok", "not looked at: only operators and viewers may", ""})
+			add(Finding{st.GetServer(), "health", "ok", "requires the operator or viewer role", ""})
 			return
 		}
 		if err != nil {
@@ -127,33 +128,33 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 		for _, x := range h.GetChecks() {
 			add(Finding{st.GetServer(), x.GetName(), x.GetLevel(), x.GetMessage(), x.GetHint()})
 		}
-		// The middle of the call is the best guess at when the server looked.
-		mid := asked.Add(a.Now().Sub(asked) / 2)
+		// Assume that the server read its clock halfway through the round trip.
+		mid := sentAt.Add(a.Now().Sub(sentAt) / 2)
 		mu.Lock()
-		times = append(times, h.GetTime().AsTime().Sub(mid))
+		offsets = append(offsets, h.GetTime().AsTime().Sub(mid))
 		mu.Unlock()
 	})
 	if err != nil {
 		add(Finding{"context", "servers", "critical", render.Cause(err), errs.From(err).Hint})
-		return found
+		return findings
 	}
-	found = append(found, agreement(voices)...)
-	found = append(found, clocks(times)...)
+	findings = append(findings, checkLeader(serversByLeader)...)
+	findings = append(findings, checkClocks(offsets)...)
 	if v, err := digest.Collect(ctx, c); err == nil {
 		f := Finding{"manager", "state", "ok", "all servers have the same state", ""}
 		switch {
 		case !v.Comparable:
-			f.Message = "not compared: the servers were at different revisions, or some did not answer"
+			f.Message = "servers are unreachable or at different revisions"
 		case !v.Equal:
-			f.Level, f.Message, f.Hint = "critical", "the servers' states differ at the same revision", "trivet operator digest shows which"
+			f.Level, f.Message, f.Hint = "critical", "state digests differ at the same revision", "run 'trivet operator digest' to identify the server"
 		}
-		found = append(found, f)
+		findings = append(findings, f)
 	}
-	slices.SortStableFunc(found, func(x, y Finding) int { return slices.Index(levels, y.Level) - slices.Index(levels, x.Level) })
-	return found
+	slices.SortStableFunc(findings, func(x, y Finding) int { return slices.Index(levels, y.Level) - slices.Index(levels, x.Level) })
+	return findings
 }
 
-func examineContext(a *cli.App, c client.Context) []Finding {
+func checkCredentials(a *cli.App, c client.Context) []Finding {
 	src, err := c.Source()
 	if err != nil {
 		return []Finding{{"context", "certificate", "critical", render.Cause(err), errs.From(err).Hint}}
@@ -166,43 +167,43 @@ func certificateFinding(b *pki.Bundle, now time.Time) Finding {
 	if err := b.ValidAt(now); err != nil {
 		f.Level, f.Message, f.Hint = "critical", render.Cause(err), errs.From(err).Hint
 	} else if now.After(b.RenewAt()) {
-		f.Level, f.Hint = "warning", "it is due for renewal: trivet login, or ask for a new one"
+		f.Level, f.Hint = "warning", "the certificate is due for renewal; run 'trivet login' with a new token"
 	}
 	return f
 }
 
-// agreement says whether all servers name the same leader.
-func agreement(voices map[string][]string) []Finding {
+// checkLeader checks that all servers report the same leader.
+func checkLeader(serversByLeader map[string][]string) []Finding {
 	f := Finding{"manager", "leader", "ok", "", ""}
 	switch {
-	case len(voices) == 0:
+	case len(serversByLeader) == 0:
 		return nil
-	case len(voices) > 1:
-		f.Level, f.Message = "warning", fmt.Sprintf("the servers name different leaders: %v", voices)
-		f.Hint = "look again in a moment; if it stays, some of them cannot reach each other"
+	case len(serversByLeader) > 1:
+		f.Level, f.Message = "warning", fmt.Sprintf("servers disagree on the leader: %v", serversByLeader)
+		f.Hint = "if this persists, check connectivity between the servers"
 	default:
-		for leader, servers := range voices {
-			f.Message = fmt.Sprintf("%s leads, %d servers say so", leader, len(servers))
+		for leader, servers := range serversByLeader {
+			f.Message = fmt.Sprintf("%s is the leader according to %d servers", leader, len(servers))
 			if leader == "" {
-				f.Level, f.Message = "critical", "nobody leads"
-				f.Hint = "a majority of the servers has to run and reach each other"
+				f.Level, f.Message = "critical", "no leader"
+				f.Hint = "a majority of the servers must be running and connected"
 			}
 		}
 	}
 	return []Finding{f}
 }
 
-// clocks compares the clocks of the servers with each other, by their
-// differences to this machine's.
-func clocks(offsets []time.Duration) []Finding {
+// checkClocks checks the skew between servers, given their offsets from the local
+// clock.
+func checkClocks(offsets []time.Duration) []Finding {
 	if len(offsets) < 2 {
 		return nil
 	}
 	spread := slices.Max(offsets) - slices.Min(offsets)
-	f := Finding{"manager", "clocks", "ok", fmt.Sprintf("the servers' clocks are within %s of each other", spread.Round(time.Millisecond)), ""}
+	f := Finding{"manager", "clocks", "ok", fmt.Sprintf("server clocks are within %s of each other", spread.Round(time.Millisecond)), ""}
 	if spread > maxSkew {
-		f.Level, f.Hint = "critical", "synchronise the servers' clocks"
-		f.Message = fmt.Sprintf("the servers' clocks are %s apart", spread.Round(time.Millisecond))
+		f.Level, f.Hint = "critical", "synchronize the server clocks"
+		f.Message = fmt.Sprintf("server clocks are %s apart", spread.Round(time.Millisecond))
 	}
 	return []Finding{f}
 }

@@ -15,19 +15,19 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 
 func TestDoctor(t *testing.T) {
 	for name, c := range map[string]struct {
-		wrong func(r *clitest.Fixture)
+		setup func(r *clitest.Fixture)
 		code  int
 		want  string
 	}{
-		"all is well": {func(*clitest.Fixture) {}, 0, `"check":"state","level":"ok"`},
-		"a full disk": {func(r *clitest.Fixture) {
+		"healthy": {func(*clitest.Fixture) {}, 0, `"check":"state","level":"ok"`},
+		"full disk": {func(r *clitest.Fixture) {
 			r.Manager.Health["s1"].Checks[0] = &operatorv1.HealthCheck{Name: "disk", Level: "critical", Message: "full", Hint: "make room"}
-		}, 1, `"where":"s1","check":"disk","level":"critical","message":"full","hint":"make room"`},
-		"a clock that is wrong": {func(r *clitest.Fixture) {
+		}, 1, `"target":"s1","check":"disk","level":"critical","message":"full","hint":"make room"`},
+		"clock skew": {func(r *clitest.Fixture) {
 			r.Manager.Health["s2"].Time = timestamppb.New(r.Now.Add(3 * time.Second))
-		}, 1, `"check":"clocks","level":"critical","message":"the servers' clocks are 3s apart"`},
-		"no leader": {func(r *clitest.Fixture) { r.Manager.Status.Leader = "" }, 1, `"check":"leader","level":"critical","message":"nobody leads"`},
-		"states that differ": {func(r *clitest.Fixture) {
+		}, 1, `"check":"clocks","level":"critical","message":"server clocks are 3s apart"`},
+		"no leader": {func(r *clitest.Fixture) { r.Manager.Status.Leader = "" }, 1, `"check":"leader","level":"critical","message":"no leader"`},
+		"diverged state": {func(r *clitest.Fixture) {
 			r.Manager.Digests["s3"] = &operatorv1.DigestResponse{Server: "s3", Revision: 42, Schema: 1, Digest: []byte{1}}
 		}, 1, `"check":"state","level":"critical"`},
 	} {
@@ -35,7 +35,7 @@ func TestDoctor(t *testing.T) {
 			r := clitest.New(t, 3, NewCommand)
 			clitest.Populate(r)
 			clitest.ReportHealthy(r)
-			r.Manager.Change(func() { c.wrong(r) })
+			r.Manager.Change(func() { c.setup(r) })
 			out, errOut, code := r.Run("doctor", "-o", "jsonl", "--context", "shop-operator")
 			if code != c.code || !strings.Contains(out, c.want) {
 				t.Errorf("exit %d, want %d and %s in:\n%s%s", code, c.code, c.want, out, errOut)
@@ -44,7 +44,7 @@ func TestDoctor(t *testing.T) {
 	}
 }
 
-func TestDoctorFindsAServerThatIsGone(t *testing.T) {
+func TestDoctorUnreachableServer(t *testing.T) {
 	r := clitest.New(t, 3, NewCommand)
 	clitest.Populate(r)
 	clitest.ReportHealthy(r)

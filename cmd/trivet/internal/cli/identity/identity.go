@@ -13,7 +13,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// identityView is what was decided about an identity.
+// identityView is the output form of an identity's access status.
 type identityView struct {
 	Identity  string     `json:"identity"`
 	Denied    bool       `json:"denied"`
@@ -29,12 +29,14 @@ func viewIdentity(i *operatorv1.Identity) identityView {
 func NewCommand(a *cli.App) *cobra.Command {
 	identity := cli.Group(&cobra.Command{
 		Use:   "identity",
-		Short: "Lock identities out and let them in again",
-		Long: `Lock identities out and let them in again.
+		Short: "Deny or restore access for identities",
+		Long: `Deny or restore access for identities.
 
-A denied identity gets no answer and no new certificate from any server, and
-what it has open ends within two seconds. Give it as ROLE/NAME, such as
-client/alice, or as a whole URI.`,
+Servers reject all requests and certificate renewals from a denied identity, and
+close its open streams within two seconds. Specify an identity as ROLE/NAME or
+as a SPIFFE URI.`,
+		Example: `  trivet identity deny client/alice --reason 'laptop stolen'
+  trivet identity allow client/alice`,
 	})
 	identity.AddCommand(newListCmd(a), newSetCmd(a, true), newSetCmd(a, false))
 	return identity
@@ -43,7 +45,7 @@ client/alice, or as a whole URI.`,
 func newListCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "List the identities that something was decided about",
+		Short: "List identities that have been denied or allowed",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			all, revision, err := cli.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Identity, string, uint64, error) {
@@ -63,13 +65,14 @@ func newListCmd(a *cli.App) *cobra.Command {
 	}
 }
 
-// newSetCmd makes deny, or allow.
+// newSetCmd returns the deny command if denied is set, and otherwise the allow
+// command.
 func newSetCmd(a *cli.App, denied bool) *cobra.Command {
-	cmd := &cobra.Command{Use: "allow IDENTITY", Short: "Let an identity in again", Args: cli.OneArg("an identity, such as client/alice")}
+	cmd := &cobra.Command{Use: "allow IDENTITY", Short: "Restore access for a denied identity", Args: cli.OneArg("an identity, such as client/alice")}
 	var reason string
 	if denied {
-		cmd.Use, cmd.Short = "deny IDENTITY", "Lock an identity out, now and until it is allowed again"
-		cmd.Flags().StringVar(&reason, "reason", "", "`why`; it is shown to whoever is locked out")
+		cmd.Use, cmd.Short = "deny IDENTITY", "Deny all access for an identity"
+		cmd.Flags().StringVar(&reason, "reason", "", "Explanation shown to the denied user")
 	}
 	cmd.RunE = a.WithAPI(func(q cli.Request) error {
 		uri, err := identityURI(a, q.Args[0])
@@ -79,17 +82,17 @@ func newSetCmd(a *cli.App, denied bool) *cobra.Command {
 		if _, err := q.API.SetIdentity(q.Ctx, &operatorv1.SetIdentityRequest{Uri: uri, Denied: denied, Reason: reason}); err != nil {
 			return err
 		}
-		what := "allowed"
+		outcome := "allowed"
 		if denied {
-			what = "denied"
+			outcome = "denied"
 		}
-		a.Printer().Notef("%s is %s", uri, what)
+		a.Printer().Notef("%s %s", uri, outcome)
 		return nil
 	})
 	return cmd
 }
 
-// identityURI completes ROLE/NAME to an identity of the context's cluster.
+// identityURI expands ROLE/NAME to a SPIFFE URI in the current cluster.
 func identityURI(a *cli.App, text string) (string, error) {
 	if strings.HasPrefix(text, "spiffe://") {
 		return text, nil
@@ -105,7 +108,7 @@ func identityURI(a *cli.App, text string) (string, error) {
 	role, name, _ := strings.Cut(text, "/")
 	id := pki.ID{Cluster: src.Bundle().ID.Cluster, Role: pki.Role(role), Name: name}
 	if err := id.Validate(); err != nil {
-		return "", cli.Usagef("%q is not an identity: %w", text, err).WithHint("give ROLE/NAME, such as client/alice")
+		return "", cli.Usagef("invalid identity %q: %w", text, err).WithHint("use ROLE/NAME, such as client/alice")
 	}
 	return id.String(), nil
 }

@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	// activeTimeout is how long intercept create waits for the intercept to
-	// become active unless --timeout says otherwise: agents may have to start.
+	// activeTimeout is the default wait for an intercept to become active. It allows
+	// for agent startup.
 	activeTimeout = 30 * time.Second
-	// listenGrace is how long a command may take until it listens.
+	// listenGrace is the time the user's command has to start listening.
 	listenGrace = 10 * time.Second
 )
 
-// createOptions are the flags of intercept create.
+// createOptions holds the flags of "intercept create".
 type createOptions struct {
 	workload, attach string
 	ports            []string
@@ -38,34 +38,47 @@ type createOptions struct {
 func newCreateCmd(a *cli.App) *cobra.Command {
 	var o createOptions
 	cmd := &cobra.Command{
-		Use:   "create NAME --workload W --port LOCAL[:REMOTE]… [-- CMD…]",
-		Short: "Intercept a workload and serve its traffic from here",
-		Long: `Intercept a workload: new connections to its port REMOTE (a name or a number; not
-needed if it has only one) go to 127.0.0.1:LOCAL on this machine. Each further
---port LOCAL:REMOTE adds a port of the same pods.
+		Use:   "create NAME --workload WORKLOAD --port LOCAL[:REMOTE] [flags] [-- COMMAND...]",
+		Short: "Intercept a workload",
+		Long: `Intercept a workload.
 
-The command stays in the foreground, says what happens, reconnects by itself
-when servers come and go, and removes the intercept on Ctrl-C. With -- CMD it
-runs CMD with the workload's environment and TRIVET_INTERCEPT_ID, and ends with
-CMD and with its exit code.
+New connections to the workload's port REMOTE are forwarded to 127.0.0.1:LOCAL.
+REMOTE is a port name or number, and is optional if the workload has one port.
+Repeat --port to intercept several ports.
 
-With -o jsonl it prints one event per line, for programs: created, connected,
-reconnecting, renewed, waiting, active, no-agent, connection, closed, refused,
-warning, failed, removed, started, exited.`,
-		Example: `  trivet intercept create api --workload api --port 8080
-  trivet intercept create api --workload api -n shop --port 8080:http --for 2h -- go run .
-  trivet intercept create api --workload api --port 8080:http --port 9001:admin
-  trivet intercept create names --workload dns --port 5353:53/UDP`,
+The command runs in the foreground, reconnects if a server fails, and removes
+the intercept on Ctrl-C.
+
+If COMMAND is given, it runs with the workload's environment variables and
+TRIVET_INTERCEPT_ID. When it exits, trivet removes the intercept and exits with
+the same code. Variables known to load code or reconfigure local tools, such as
+PATH, LD_PRELOAD and NODE_OPTIONS, are withheld and listed in a warning. Use
+--allow-env to pass them.
+
+With -o jsonl, each line is one event: created, connected, reconnecting,
+renewed, waiting, active, no-agent, connection, closed, refused, warning,
+failed, removed, started or exited.`,
+		Example: `  # Forward the traffic of workload api to local port 8080
+  trivet intercept create api --workload api --port 8080
+
+  # Run a local build with the workload's environment for up to two hours
+  trivet intercept create api -w api -n shop -p 8080:http --for 2h -- go run .
+
+  # Intercept two ports
+  trivet intercept create api -w api -p 8080:http -p 9001:admin
+
+  # Intercept a UDP port
+  trivet intercept create dns -w dns -p 5353:53/UDP`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if n := cmd.ArgsLenAtDash(); n >= 0 {
 				args = args[:n]
 			}
-			return cli.OneArg("a NAME for the intercept")(cmd, args)
+			return cli.OneArg("an intercept NAME")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			command := args[1:]
 			if cmd.ArgsLenAtDash() >= 0 && len(command) == 0 {
-				return cli.Usagef("nothing follows --").WithHint("give the command to run, or leave -- out")
+				return cli.Usagef("missing command after --").WithHint("specify a command to run, or omit --")
 			}
 			spec, err := o.spec(args[0], len(command) > 0)
 			if err != nil {
@@ -74,21 +87,21 @@ warning, failed, removed, started, exited.`,
 			if o.detach {
 				return runDetached(a, cmd, spec)
 			}
-			return follow(cmd.Context(), a, o, spec, command)
+			return runIntercept(cmd.Context(), a, o, spec, command)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&o.workload, "workload", "w", "", "`name` of the workload to intercept")
+	f.StringVarP(&o.workload, "workload", "w", "", "Workload `name`")
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
-	f.StringArrayVarP(&o.ports, "port", "p", nil, "local `port`, and after a colon the workload's, by name or number (repeatable)")
-	f.DurationVar(&o.lease, "for", 0, "end the intercept after this `time`")
-	f.BoolVar(&o.force, "force", false, "displace an intercept whose owner is away")
-	f.StringVar(&o.existing, "existing", string(existing.Keep), "connections that visitors have with the workload already: keep, drain (end them when idle, all within 30s) or kill (at once)")
+	f.StringArrayVarP(&o.ports, "port", "p", nil, "Port mapping as `LOCAL[:REMOTE]` (repeatable)")
+	f.DurationVar(&o.lease, "for", 0, "Remove the intercept after this duration")
+	f.BoolVar(&o.force, "force", false, "Replace a conflicting intercept whose owner is disconnected")
+	f.StringVar(&o.existing, "existing", string(existing.Keep), "Handling of established connections: keep, drain (close when idle, within 30s) or kill")
 	cli.CompleteFlag(cmd, "existing", cli.CompleteValues(existing.Names()...))
-	f.BoolVar(&o.detach, "detach", false, "go on in the background once the intercept is active")
-	f.StringVar(&o.path, "path", string(client.PathAuto), "`way` of native tunnels: auto, direct (to the node itself) or relay (through servers)")
+	f.BoolVar(&o.detach, "detach", false, "Continue in the background once the intercept is active")
+	f.StringVar(&o.path, "path", string(client.PathAuto), "Tunnel `path`: auto, direct (to the node) or relay (through a server)")
 	cli.CompleteFlag(cmd, "path", cli.CompleteValues(pathNames()...))
-	f.StringVar(&o.attach, "attach", "", "`address` of the server to begin with; the others remain for failover")
+	f.StringVar(&o.attach, "attach", "", "Connect to this server `address` first; the others are used for failover")
 	f.SortFlags = false
 	return cmd
 }
@@ -101,15 +114,15 @@ func pathNames() []string {
 	return out
 }
 
-// spec reads the flags.
+// spec validates the flags and builds the intercept specification.
 func (o createOptions) spec(name string, command bool) (client.InterceptSpec, error) {
 	spec := client.InterceptSpec{Name: name, Workload: o.workload, Force: o.force, Lease: o.lease}
 	if o.workload == "" {
-		return spec, cli.Usagef("--workload is not set").WithHint("trivet workload list shows what there is")
+		return spec, cli.Usagef("--workload is required").WithHint("run 'trivet workload list' to see the available workloads")
 	}
 	if len(o.ports) == 0 {
-		return spec, cli.Usagef("--port is not set").
-			WithHint("give the port that your process listens on, for example --port 8080")
+		return spec, cli.Usagef("--port is required").
+			WithHint("specify the port that your process listens on, for example --port 8080")
 	}
 	for n, text := range o.ports {
 		local, remote, _ := strings.Cut(text, ":")
@@ -117,21 +130,21 @@ func (o createOptions) spec(name string, command bool) (client.InterceptSpec, er
 		switch {
 		case err != nil || port < 1 || port > 65535:
 			return spec, cli.Usagef("--port %s: %q is not a port", text, local).
-				WithHint("it is LOCAL or LOCAL:REMOTE; LOCAL is a number from 1 to 65535")
+				WithHint("use LOCAL or LOCAL:REMOTE, where LOCAL is a number from 1 to 65535")
 		case n == 0:
 			spec.LocalPort, spec.Port = port, remote
 		case remote == "":
-			return spec, cli.Usagef("--port %s: a further port needs the workload's", text).WithHint("for example --port %d:admin", port)
+			return spec, cli.Usagef("--port %s: additional ports must be LOCAL:REMOTE", text).WithHint("for example --port %d:admin", port)
 		default:
 			spec.Further = append(spec.Further, client.FurtherPort{Local: port, Remote: remote})
 		}
 	}
 	if !slices.Contains(pathNames(), o.path) {
-		return spec, cli.Usagef("--path %s: want %s", o.path, strings.Join(pathNames(), ", "))
+		return spec, cli.Usagef("invalid --path %s: must be one of %s", o.path, strings.Join(pathNames(), ", "))
 	}
 	mode, err := existing.Parse(o.existing)
 	if err != nil {
-		return spec, cli.Usagef("--existing %s: want %s", o.existing, strings.Join(existing.Names(), ", "))
+		return spec, cli.Usagef("invalid --existing %s: must be one of %s", o.existing, strings.Join(existing.Names(), ", "))
 	}
 	spec.Existing = mode
 	if o.lease < 0 {
@@ -139,24 +152,24 @@ func (o createOptions) spec(name string, command bool) (client.InterceptSpec, er
 	}
 	if command {
 		if o.detach {
-			return spec, cli.Usagef("--detach and a command exclude each other").
-				WithHint("start the command yourself, or leave --detach out")
+			return spec, cli.Usagef("--detach cannot be used with a command").
+				WithHint("start the command separately, or omit --detach")
 		}
 		spec.StartGrace = listenGrace
 	}
 	return spec, spec.Validate()
 }
 
-// follow makes an intercept and shows what happens to it until it is over, the
-// user interrupts, or command ends. It leaves nothing behind at the manager.
-func follow(ctx context.Context, a *cli.App, o createOptions, spec client.InterceptSpec, command []string) error {
+// runIntercept creates an intercept and prints its events until it ends, the user
+// interrupts, or command exits. It then closes the session.
+func runIntercept(ctx context.Context, a *cli.App, o createOptions, spec client.InterceptSpec, command []string) error {
 	p := a.Printer()
 	if p.Format == render.JSON || p.Format == render.YAML {
-		return cli.Usagef("intercept create reports as it goes, which %s cannot show", p.Format).WithHint("use -o jsonl")
+		return cli.Usagef("intercept create streams its output and does not support -o %s", p.Format).WithHint("use -o jsonl")
 	}
 	out := a.Out
 	if len(command) > 0 {
-		out = a.Err // standard output is the command's
+		out = a.Err // reserve standard output for the command
 	}
 	report := &reporter{out: out, jsonl: p.Format == render.JSONL, now: a.Now}
 
@@ -167,12 +180,12 @@ func follow(ctx context.Context, a *cli.App, o createOptions, spec client.Interc
 		return err
 	}
 	defer pool.Close()
-	defer report.leave(ctx, session)
+	defer report.closeSession(ctx, session)
 	defer tunnel.Serve(a, session)()
 
 	if len(command) == 0 {
 		if err := client.CheckListener(startCtx, spec); err != nil {
-			report.event(warning(spec.Name, err))
+			report.event(warningEvent(spec.Name, err))
 		}
 	}
 	intercept, err := session.Intercept(startCtx, spec)
@@ -180,25 +193,24 @@ func follow(ctx context.Context, a *cli.App, o createOptions, spec client.Interc
 		return err
 	}
 	report.created(intercept)
-	defer report.pumping(ctx, session)()
+	defer report.start(ctx, session)()
 
 	if err := intercept.WaitActive(startCtx); err != nil {
 		return err
 	}
 	if len(command) > 0 {
-		return runBeside(ctx, a, report, intercept, command)
+		return runCommand(ctx, a, report, intercept, command)
 	}
 	select {
 	case <-ctx.Done():
 		return cli.ExitStatus(render.ExitCode(context.Cause(ctx)))
 	case <-intercept.Done():
-		return over(intercept)
+		return interceptError(intercept)
 	}
 }
 
-// over is how a command ends whose intercept is over: that its time is up is
-// no failure.
-func over(i *client.Intercept) error {
+// interceptError returns the error that ended i, or nil if its lease expired.
+func interceptError(i *client.Intercept) error {
 	if err := i.Err(); errs.Reason(err) != client.ReasonLeaseOver {
 		return err
 	}
@@ -237,7 +249,7 @@ func openSession(ctx context.Context, a *cli.App, o createOptions) (*client.Pool
 	return pool, session, nil
 }
 
-func warning(intercept string, err error) client.Event {
+func warningEvent(intercept string, err error) client.Event {
 	e := errs.From(err)
 	return client.Event{Kind: client.EventWarning, Intercept: intercept, Message: e.Message, Hint: e.Hint, Err: err}
 }

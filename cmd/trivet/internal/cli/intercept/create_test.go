@@ -25,8 +25,8 @@ import (
 
 func TestMain(m *testing.M) { clitest.Main(m, NewCommand) }
 
-// localServer is a process beside the command: it answers each connection with
-// "hello" and closes it.
+// localServer starts a TCP server that writes "hello" to each connection and closes
+// it.
 func localServer(t *testing.T) (port string) {
 	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
@@ -49,8 +49,9 @@ func localServer(t *testing.T) (port string) {
 	return strconv.Itoa(lis.Addr().(*net.TCPAddr).Port)
 }
 
-// visit sends one connection through the manager and returns what comes back.
-func visit(t *testing.T, f *fakemanager.Manager, server, port string) string {
+// dialIntercept opens a connection through the fake manager and returns the
+// response.
+func dialIntercept(t *testing.T, f *fakemanager.Manager, server, port string) string {
 	t.Helper()
 	id, err := tunnel.NewConnID(tunnel.TCP, netip.MustParseAddrPort("10.0.0.5:40000"), netip.MustParseAddrPort("127.0.0.1:"+port))
 	if err != nil {
@@ -97,12 +98,12 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 		t.Errorf("created = %v", e)
 	}
 	run.AwaitEvent("active")
-	// It began with the server that it was told to begin with.
+	// --attach selects the first server.
 	if calls := r.Manager.Calls("CreateIntercept"); len(calls) != 1 || calls[0].Server != "s2" {
 		t.Errorf("calls = %+v", calls)
 	}
-	if got := visit(t, r.Manager, "s2", port); got != "hello" {
-		t.Errorf("the visitor got %q", got)
+	if got := dialIntercept(t, r.Manager, "s2", port); got != "hello" {
+		t.Errorf("response = %q, want hello", got)
 	}
 	if e := run.AwaitEvent("connection"); e["from"] != "10.0.0.5:40000" || e["connection"] != 1.0 {
 		t.Errorf("connection = %v", e)
@@ -116,8 +117,8 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 	if e := run.AwaitEvent("connected"); e["server"] != "s1" {
 		t.Errorf("connected = %v", e)
 	}
-	if got := visit(t, r.Manager, "s1", port); got != "hello" {
-		t.Errorf("after the failover the visitor got %q", got)
+	if got := dialIntercept(t, r.Manager, "s1", port); got != "hello" {
+		t.Errorf("response after failover = %q, want hello", got)
 	}
 
 	run.Interrupt()
@@ -130,12 +131,12 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 	}
 	r.Manager.Change(func() {
 		if len(r.Manager.Sessions)+len(r.Manager.Intercepts) != 0 {
-			t.Errorf("left behind: %v, %v", r.Manager.Sessions, r.Manager.Intercepts)
+			t.Errorf("leaked sessions %v and intercepts %v", r.Manager.Sessions, r.Manager.Intercepts)
 		}
 	})
 }
 
-func TestCreateInWords(t *testing.T) {
+func TestCreateTextOutput(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, NewCommand)
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
@@ -152,7 +153,7 @@ func TestCreateInWords(t *testing.T) {
 			t.Fatalf("line %q, want %q…; stderr %s", got, prefix, run.Err)
 		}
 	}
-	// Nobody listens: said at once, and again to each visitor.
+	// The missing listener is reported at startup and for each connection.
 	line("warning: nothing listens on 127.0.0.1:" + port)
 	line("  start the process that is to get the traffic, on port " + port)
 	line("intercept api: web (shop) port 80 -> 127.0.0.1:" + port)
@@ -164,8 +165,8 @@ func TestCreateInWords(t *testing.T) {
 	if !seen["connected"] || !seen["intercept"] {
 		t.Errorf("lines = %v, want one about the connection and one about the state", seen)
 	}
-	if got := visit(t, r.Manager, "s1", port); got != "rejected" {
-		t.Errorf("the visitor got %q, want a rejection", got)
+	if got := dialIntercept(t, r.Manager, "s1", port); got != "rejected" {
+		t.Errorf("response = %q, want a rejection", got)
 	}
 	line("refused a connection from 10.0.0.5:40000: nothing listens on 127.0.0.1:" + port)
 	line("  start the process")
@@ -193,14 +194,14 @@ func TestCreateEndsWithItsIntercept(t *testing.T) {
 	run = r.Start("intercept", "create", "api", "--workload", "web", "--port", port, "-o", "jsonl", "--for", "1s")
 	id := run.AwaitEvent("created")["id"].(string)
 	run.AwaitEvent("active")
-	r.Manager.Change(func() { delete(r.Manager.Intercepts, id) }) // the manager's part
+	r.Manager.Change(func() { delete(r.Manager.Intercepts, id) }) // simulate lease expiry
 	run.AwaitEvent("removed")
 	if code := run.Wait(); code != 0 {
-		t.Errorf("the time is over: exit %d, %s", code, run.Err)
+		t.Errorf("lease expired: exit %d, %s", code, run.Err)
 	}
 }
 
-func TestCreateThatCannotBe(t *testing.T) {
+func TestCreateErrors(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
@@ -220,16 +221,16 @@ func TestCreateThatCannotBe(t *testing.T) {
 	}
 	r.Manager.Change(func() { r.Manager.Disposition = manager.InterceptDispositionType_AGENT_ERROR })
 	if _, errOut, code = r.Run(args...); code != 5 {
-		t.Errorf("agent's refusal: exit %d, %q", code, errOut)
+		t.Errorf("agent error: exit %d, %q", code, errOut)
 	}
 	r.Manager.Change(func() {
 		if len(r.Manager.Sessions)+len(r.Manager.Intercepts) != 0 {
-			t.Errorf("left behind: %v, %v", r.Manager.Sessions, r.Manager.Intercepts)
+			t.Errorf("leaked sessions %v and intercepts %v", r.Manager.Sessions, r.Manager.Intercepts)
 		}
 	})
 }
 
-func TestCommandRunsBesideTheIntercept(t *testing.T) {
+func TestCreateRunsCommand(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, NewCommand)
 	r.Manager.Change(func() { r.Manager.Environment = map[string]string{"APP": "web", "PATH": "/nowhere"} })
@@ -247,7 +248,7 @@ func TestCommandRunsBesideTheIntercept(t *testing.T) {
 	if code != 3 || !strings.Contains(errOut, "no-such-command") {
 		t.Errorf("unknown command: exit %d, %s", code, errOut)
 	}
-	// The intercept goes: so does the command.
+	// Losing the intercept terminates the command.
 	run := r.Start("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "sh", "-c", "echo up; exec sleep 60")
 	if line, _ := run.Out.Next(10 * time.Second); line != "up" {
 		t.Fatalf("the command did not start: %s", run.Err)
@@ -277,18 +278,18 @@ func TestSignalsReachTheCommand(t *testing.T) {
 				t.Fatal(err)
 			}
 			if line, _ := bufio.NewReader(out).ReadString('\n'); line != "up\n" {
-				t.Errorf("the command said %q; %s", line, errOut.String())
+				t.Errorf("command output = %q, want up; %s", line, errOut.String())
 			}
 			if err := cmd.Process.Signal(sig); err != nil {
 				t.Error(err)
 			}
-			_ = cmd.Wait() // its code is looked at
+			_ = cmd.Wait() // the exit code is checked below
 			if code := cmd.ProcessState.ExitCode(); code != want {
 				t.Errorf("exit %d, want %d; %s", code, want, errOut.String())
 			}
 			r.Manager.Change(func() {
 				if len(r.Manager.Sessions) != 0 {
-					t.Error("a session was left behind")
+					t.Error("session was not closed")
 				}
 			})
 		})
@@ -316,13 +317,13 @@ func TestInterruptedProcessCleansUp(t *testing.T) {
 	for lines.Scan() {
 		last = lines.Text()
 	}
-	_ = cmd.Wait() // its code is looked at
+	_ = cmd.Wait() // the exit code is checked below
 	if code := cmd.ProcessState.ExitCode(); code != 130 || !strings.Contains(last, `"event":"removed"`) {
 		t.Errorf("exit %d, last line %s", code, last)
 	}
 }
 
-func TestDetachedInterceptGoesOnAndEnds(t *testing.T) {
+func TestDetach(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
@@ -334,13 +335,13 @@ func TestDetachedInterceptGoesOnAndEnds(t *testing.T) {
 	if err := json.Unmarshal(out, &v); err != nil || v.ID != "session-1:api" || v.Pid == 0 {
 		t.Fatalf("%v: %s", err, out)
 	}
-	if got := visit(t, r.Manager, "s1", port); got != "hello" {
-		t.Errorf("the visitor got %q", got)
+	if got := dialIntercept(t, r.Manager, "s1", port); got != "hello" {
+		t.Errorf("response = %q, want hello", got)
 	}
 	if _, errOut, code := r.Run("intercept", "delete", "api"); code != 0 {
 		t.Errorf("delete: exit %d, %s", code, errOut)
 	}
-	// The background process sees it and leaves.
+	// The background process exits and closes its session.
 	deadline := time.Now().Add(10 * time.Second)
 	for left := 1; left > 0 && time.Now().Before(deadline); {
 		r.Manager.Change(func() { left = len(r.Manager.Sessions) })
@@ -348,7 +349,7 @@ func TestDetachedInterceptGoesOnAndEnds(t *testing.T) {
 	}
 	r.Manager.Change(func() {
 		if len(r.Manager.Sessions) != 0 {
-			t.Error("the background process is still there")
+			t.Error("background process did not exit")
 			_ = syscall.Kill(v.Pid, syscall.SIGKILL)
 		}
 	})
@@ -357,7 +358,7 @@ func TestDetachedInterceptGoesOnAndEnds(t *testing.T) {
 	cmd := r.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach")
 	var errOut bytes.Buffer
 	cmd.Stderr = &errOut
-	_ = cmd.Run() // its code is looked at
+	_ = cmd.Run() // the exit code is checked below
 	if code := cmd.ProcessState.ExitCode(); code != 5 || !strings.Contains(errOut.String(), "Hint:  use --force") {
 		t.Errorf("exit %d, %s", code, errOut.String())
 	}

@@ -23,10 +23,10 @@ import (
 	"trivet/internal/render"
 )
 
-// detachPoll is the pause between two looks at the log of a detached command.
+// detachPoll is the interval for polling the background process's log.
 const detachPoll = 20 * time.Millisecond
 
-// detachedView is an intercept that a process in the background serves.
+// detachedView describes an intercept served by a background process.
 type detachedView struct {
 	Name string `json:"name"`
 	ID   string `json:"id"`
@@ -34,9 +34,8 @@ type detachedView struct {
 	Log  string `json:"log"`
 }
 
-// detach runs the same command in the background, without --detach, and
-// returns when its intercept is active. The background process ends when the
-// intercept is removed.
+// runDetached reruns the command in the background without --detach and returns
+// once the intercept is active. The process exits when the intercept is deleted.
 func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) error {
 	dir, err := a.StateDir()
 	if err != nil {
@@ -44,50 +43,50 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 	}
 	dir = filepath.Join(dir, "intercepts")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make the folder of logs: %w", err)
+		return fmt.Errorf("create log directory: %w", err)
 	}
 	log, err := os.OpenFile(filepath.Join(dir, spec.Name+".jsonl"), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("open the log: %w", err)
+		return fmt.Errorf("create intercept log: %w", err)
 	}
 	defer log.Close()
 	exe, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
+		return fmt.Errorf("locate trivet executable: %w", err)
 	}
 	child := exec.Command(exe, detachedArgs(a.Args)...)
 	child.Stdout, child.Stderr = log, log
-	child.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // no terminal, no Ctrl-C
+	child.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := child.Start(); err != nil {
-		return fmt.Errorf("start the background process: %w", err)
+		return fmt.Errorf("start background process: %w", err)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- child.Wait() }()
+	exited := make(chan error, 1)
+	go func() { exited <- child.Wait() }()
 	v := detachedView{Name: spec.Name, Pid: child.Process.Pid, Log: log.Name()}
 	for {
 		active, failure := readLog(log.Name(), &v)
 		switch {
 		case active:
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "intercept %s is active in the background (pid %d, log %s)\nend it with: trivet intercept delete %s\n",
+				_, err := fmt.Fprintf(w, "intercept %s is active in the background (pid %d, log %s)\nTo stop it, run: trivet intercept delete %s\n",
 					v.Name, v.Pid, v.Log, v.Name)
 				return err
 			})
-		case len(ended) > 0:
+		case len(exited) > 0:
 			if failure == nil {
-				failure = errs.New(codes.Unknown, "DETACHED_ENDED", "the background process ended").WithHint("see %s", v.Log)
+				failure = errs.New(codes.Unknown, "DETACHED_ENDED", "background process exited unexpectedly").WithHint("see %s", v.Log)
 			}
 			return failure
 		}
 		if !cli.Sleep(cmd.Context(), detachPoll) {
-			_ = child.Process.Signal(syscall.SIGINT) // it cleans up
-			<-ended
+			_ = child.Process.Signal(syscall.SIGINT) // it may have exited already
+			<-exited
 			return cli.ErrInterrupted
 		}
 	}
 }
 
-// detachedArgs is the command line of the background process.
+// detachedArgs returns the arguments for the background process.
 func detachedArgs(args []string) []string {
 	out := slices.DeleteFunc(slices.Clone(args), func(arg string) bool {
 		return arg == "--detach" || strings.HasPrefix(arg, "--detach=")
@@ -95,11 +94,11 @@ func detachedArgs(args []string) []string {
 	return append(out, "--output", "jsonl")
 }
 
-// readLog reads what the background process has said so far.
+// readLog parses the events logged so far and stores the intercept's ID in v.
 func readLog(path string, v *detachedView) (active bool, failure error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return false, nil // said nothing yet
+		return false, nil // the caller polls again
 	}
 	lines := bufio.NewScanner(bytes.NewReader(data))
 	lines.Buffer(nil, 1<<20)
@@ -117,14 +116,14 @@ func readLog(path string, v *detachedView) (active bool, failure error) {
 		}
 		active = active || line.Event == client.EventActive
 		if e := line.Error; e != nil {
-			failure = errs.New(codeNamed(e.Code), e.Reason, "%s", e.Message).WithHint("%s", e.Hint)
+			failure = errs.New(parseCode(e.Code), e.Reason, "%s", e.Message).WithHint("%s", e.Hint)
 		}
 	}
 	return active, failure
 }
 
-// codeNamed reads a code as errors in JSON spell it.
-func codeNamed(name string) codes.Code {
+// parseCode parses a gRPC code name such as NOT_FOUND.
+func parseCode(name string) codes.Code {
 	var code codes.Code
 	if json.Unmarshal([]byte(`"`+name+`"`), &code) != nil {
 		return codes.Unknown

@@ -13,17 +13,17 @@ import (
 	"trivet/internal/render"
 )
 
-// Events of the command itself, beside those of the session.
+// Events that the CLI adds to those of the session.
 const (
-	eventCreated client.EventKind = "created" // the manager has the intercept
-	eventStarted client.EventKind = "started" // the command runs
-	eventExited  client.EventKind = "exited"  // the command has ended
+	eventCreated client.EventKind = "created" // the manager accepted the intercept
+	eventStarted client.EventKind = "started" // the user's command started
+	eventExited  client.EventKind = "exited"  // the user's command exited
 )
 
-// cleanupTimeout bounds taking leave of the manager at the end.
+// cleanupTimeout limits the time spent closing the session on exit.
 const cleanupTimeout = 5 * time.Second
 
-// eventView is an event as -o jsonl shows it. Names are stable.
+// eventView is the JSON form of an event. Scripts depend on its field names.
 type eventView struct {
 	Event      client.EventKind `json:"event"`
 	Time       time.Time        `json:"time"`
@@ -45,31 +45,30 @@ type eventView struct {
 	Missed     uint64           `json:"missed,omitempty"`
 }
 
-// reporter shows events, one line each. It is safe for concurrent use.
+// A reporter prints events, one per line. Printing is safe for concurrent use.
 type reporter struct {
 	jsonl bool
 	now   func() time.Time
-	// opened: there is an intercept to report on.
+	// opened is set once the intercept has been created.
 	opened bool
 
 	mu  sync.Mutex
 	out io.Writer // guarded by mu
 }
 
-// pumping shows the session's events as they come, in a goroutine that the
-// returned function ends.
-func (r *reporter) pumping(ctx context.Context, s *client.Session) (stop func()) {
+// start prints the session's events in the background until stop is called.
+func (r *reporter) start(ctx context.Context, s *client.Session) (stop func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		r.pump(ctx, s)
+		r.printEvents(ctx, s)
 	}()
 	return func() { cancel(); <-done }
 }
 
-// pump shows the session's events until there are no more, or ctx ends.
-func (r *reporter) pump(ctx context.Context, s *client.Session) {
+// printEvents prints events until the session is closed or ctx is done.
+func (r *reporter) printEvents(ctx context.Context, s *client.Session) {
 	for {
 		e, err := s.Next(ctx)
 		if err != nil {
@@ -79,20 +78,19 @@ func (r *reporter) pump(ctx context.Context, s *client.Session) {
 	}
 }
 
-// leave closes the session, even if ctx has ended, and shows the rest of its
-// events, unless there never was an intercept that they could be about. An untidy end is a warning: what the user wanted has happened, and
-// the manager cleans up by itself.
-func (r *reporter) leave(ctx context.Context, s *client.Session) {
+// closeSession closes s, even if ctx is done, and prints its remaining events. A
+// failure is only a warning, because the manager expires abandoned sessions.
+func (r *reporter) closeSession(ctx context.Context, s *client.Session) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		r.event(client.Event{
-			Kind: client.EventWarning, Message: "not everything could be cleaned up: " + render.Cause(err),
-			Hint: "the manager removes the intercept once it misses its owner",
+			Kind: client.EventWarning, Message: "failed to close the session: " + render.Cause(err),
+			Hint: "the manager removes the intercept when the session expires",
 		})
 	}
 	if r.opened {
-		r.pump(ctx, s)
+		r.printEvents(ctx, s)
 	}
 }
 
@@ -136,11 +134,11 @@ func (r *reporter) started(pid int, name string) {
 
 func (r *reporter) exited(pid, code int) {
 	r.show(eventView{Event: eventExited, Time: r.now().UTC(), Pid: pid, ExitCode: &code},
-		fmt.Sprintf("the command exited with %d", code))
+		fmt.Sprintf("command exited with code %d", code))
 }
 
-// show writes one line. That nobody reads is not worth ending an intercept
-// for, so errors of writing are dropped.
+// show prints one event. It ignores write errors, which should not end an
+// intercept.
 func (r *reporter) show(v eventView, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -151,16 +149,16 @@ func (r *reporter) show(v eventView, text string) {
 		}
 		return
 	}
-	// A struct of texts, numbers and times always encodes.
+	// Marshaling an eventView cannot fail.
 	data, _ := json.Marshal(v)
 	fmt.Fprintf(r.out, "%s\n", data)
 }
 
-// eventText says an event in words.
+// eventText formats an event for text output.
 func eventText(e client.Event) string {
 	text := ""
 	if e.Missed > 0 {
-		text = fmt.Sprintf("(%d events about connections were not shown) ", e.Missed)
+		text = fmt.Sprintf("(%d connection events omitted) ", e.Missed)
 	}
 	switch e.Kind {
 	case client.EventConnected:

@@ -19,16 +19,15 @@ import (
 	"trivet/internal/errs"
 )
 
-// interceptIDVariable tells a command which intercept it serves.
+// interceptIDVariable passes the intercept's ID to the command.
 const interceptIDVariable = "TRIVET_INTERCEPT_ID"
 
 // forwarded are the signals that the command gets too.
 var forwarded = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}
 
-// runBeside runs command with the workload's environment until it ends, and
-// returns its exit code as an ExitStatus. If the intercept is over first, the
-// command is told to end.
-func runBeside(ctx context.Context, a *cli.App, report *reporter, i *client.Intercept, command []string) error {
+// runCommand runs command with the workload's environment and returns its exit code
+// as a [cli.ExitStatus]. It terminates the command if the intercept ends first.
+func runCommand(ctx context.Context, a *cli.App, report *reporter, i *client.Intercept, command []string) error {
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.Env = environment(os.Environ(), i)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, a.Out, a.Err
@@ -40,43 +39,43 @@ func runBeside(ctx context.Context, a *cli.App, report *reporter, i *client.Inte
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, exec.ErrNotFound) {
 			code = codes.NotFound
 		}
-		return errs.New(code, "COMMAND_NOT_STARTED", "start the command: %w", err)
+		return errs.New(code, "COMMAND_NOT_STARTED", "start command: %w", err)
 	}
 	pid := cmd.Process.Pid
 	report.started(pid, command[0])
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }()
 
 	watchCtx, cancel := context.WithTimeout(ctx, listenGrace)
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
 		if err := client.AwaitListener(watchCtx, i.Spec()); err != nil && !errors.Is(watchCtx.Err(), context.Canceled) {
-			report.event(warning(i.Spec().Name, err))
+			report.event(warningEvent(i.Spec().Name, err))
 		}
 	}()
 	defer func() { cancel(); <-watched }()
 
-	var lost error
+	var interceptErr error
 	interceptDone := i.Done()
 	for {
 		select {
 		case s := <-signals:
-			if s != syscall.SIGINT || !terminal(a) { // a terminal's Ctrl-C reaches it anyway
-				_ = cmd.Process.Signal(s) // it may just have ended
+			if s != syscall.SIGINT || !stdinIsTerminal(a) { // the terminal sends Ctrl-C to both processes
+				_ = cmd.Process.Signal(s) // it may have exited already
 			}
 		case <-interceptDone:
-			interceptDone, lost = nil, over(i)
+			interceptDone, interceptErr = nil, interceptError(i)
 			_ = cmd.Process.Signal(syscall.SIGTERM)
-		case err := <-ended:
+		case err := <-exited:
 			code, err := exitCode(err)
 			if err != nil {
 				return err
 			}
 			report.exited(pid, code)
 			switch {
-			case lost != nil:
-				return lost
+			case interceptErr != nil:
+				return interceptErr
 			case code != 0:
 				return cli.ExitStatus(code)
 			}
@@ -85,20 +84,20 @@ func runBeside(ctx context.Context, a *cli.App, report *reporter, i *client.Inte
 	}
 }
 
-func terminal(a *cli.App) bool {
+func stdinIsTerminal(a *cli.App) bool {
 	f, ok := a.In.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// exitCode reads what a command ended with; for one that a signal ended it is
-// that of a shell.
+// exitCode converts the result of Wait to an exit code. Like a shell, it returns
+// 128 plus the signal number for a killed process.
 func exitCode(err error) (int, error) {
 	var exit *exec.ExitError
 	switch {
 	case err == nil:
 		return 0, nil
 	case !errors.As(err, &exit):
-		return 0, errs.New(codes.Unknown, "COMMAND_LOST", "wait for the command: %w", err)
+		return 0, errs.New(codes.Unknown, "COMMAND_LOST", "wait for command: %w", err)
 	}
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		return 128 + int(status.Signal()), nil

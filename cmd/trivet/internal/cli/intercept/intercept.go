@@ -14,7 +14,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// interceptView is one intercept.
+// interceptView is the output form of an intercept.
 type interceptView struct {
 	ID              string     `json:"id"`
 	Name            string     `json:"name"`
@@ -78,7 +78,7 @@ func interceptColumns(a *cli.App) []render.Column[interceptView] {
 func NewCommand(a *cli.App) *cobra.Command {
 	intercept := cli.Group(&cobra.Command{
 		Use:   "intercept",
-		Short: "Have the traffic of a workload sent here",
+		Short: "Redirect a workload's traffic to this machine",
 	})
 	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newDeleteCmd(a), newWatchCmd(a))
 	return intercept
@@ -88,8 +88,11 @@ func newListCmd(a *cli.App) *cobra.Command {
 	var own bool
 	cmd := &cobra.Command{
 		Use:   "list",
-		Short: "List the intercepts: your own, or all of them for an operator",
-		Args:  cli.NoArgs,
+		Short: "List intercepts",
+		Long: `List intercepts.
+
+Clients see their own intercepts. Operators see all of them.`,
+		Args: cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			rows, revision, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Intercept, string, uint64, error) {
 				r, err := q.API.ListIntercepts(q.Ctx, &operatorv1.ListInterceptsRequest{Namespace: a.Flags.Namespace, Own: own, Page: p})
@@ -101,15 +104,15 @@ func newListCmd(a *cli.App) *cobra.Command {
 			return render.List(a.Printer(), cli.Map(rows, viewIntercept), revision, "intercepts", interceptColumns(a))
 		}),
 	}
-	cmd.Flags().BoolVar(&own, "own", false, "only your own")
+	cmd.Flags().BoolVar(&own, "own", false, "List only your own intercepts")
 	return cmd
 }
 
 func newGetCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "get NAME",
-		Short: "Show one intercept, by name or id",
-		Args:  cli.OneArg("the NAME or id of an intercept"),
+		Short: "Show an intercept by name or ID",
+		Args:  cli.OneArg("an intercept NAME or ID"),
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteIntercepts()),
 		RunE: a.WithAPI(func(q cli.Request) error {
@@ -125,7 +128,7 @@ func newGetCmd(a *cli.App) *cobra.Command {
 	}
 }
 
-// deletedView says which intercept is gone.
+// deletedView is the output of "intercept delete".
 type deletedView struct {
 	ID       string `json:"id"`
 	Name     string `json:"name"`
@@ -135,8 +138,11 @@ type deletedView struct {
 func newDeleteCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete NAME",
-		Short: "Remove an intercept, by name or id: your own, or anybody's for an operator",
-		Args:  cli.OneArg("the NAME or id of an intercept"),
+		Short: "Delete an intercept by name or ID",
+		Long: `Delete an intercept by name or ID.
+
+Deleting another user's intercept requires the operator role.`,
+		Args: cli.OneArg("an intercept NAME or ID"),
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteIntercepts()),
 		RunE: a.WithAPI(func(q cli.Request) error {
@@ -150,7 +156,7 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 			}
 			v := deletedView{ID: i.GetId(), Name: i.GetName(), Revision: r.GetRevision()}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "intercept %s of %s was removed\n", render.Clean(i.GetName()), render.Clean(i.GetClient()))
+				_, err := fmt.Fprintf(w, "intercept %s (owner %s) deleted\n", render.Clean(i.GetName()), render.Clean(i.GetClient()))
 				return err
 			})
 		}),

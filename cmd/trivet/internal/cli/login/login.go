@@ -19,28 +19,30 @@ import (
 	"trivet/internal/errs"
 )
 
-// reasonNameRequired is what a server says when a token is for many names.
+// reasonNameRequired is returned by the server if a token matches several names.
 const reasonNameRequired = "NAME_REQUIRED"
 
-// bundlesDir is where login keeps certificates, beside the context file.
-const bundlesDir = "bundles"
+// credentialsDir is the directory, next to the context file, in which login stores
+// credentials.
+const credentialsDir = "bundles"
 
 // NewCommand returns the "trivet login" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	var text, name string
 	cmd := &cobra.Command{
-		Use:   "login --token TOKEN [--server ADDRESS] [--name NAME] [--context NAME]",
-		Short: "Get a certificate for a token, and a context to use it with",
-		Long: `Get a certificate for a token, and a context to use it with.
+		Use:   "login --token TOKEN [--server ADDRESS]",
+		Short: "Log in to a cluster with an enrollment token",
+		Long: `Log in to a cluster with an enrollment token.
 
-The context, which becomes the current one, is called like the cluster unless
---context says otherwise; a context of that name is replaced. --token - reads
-the token from standard input, --token @FILE from a file. A login that was cut
-short is repeated with the same token.`,
-		Args: cli.NoArgs,
+Exchanges the token for a certificate, saves a context and makes it current. The
+context is named after the cluster unless --context is set, and replaces any
+context with the same name. An interrupted login can be retried with the same
+token.`,
+		Example: `  trivet login --server trivet.example.com:7400 --token @token.txt`,
+		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if text == "" {
-				return cli.Usagef("--token is not set").WithHint("an operator makes one: trivet token create --role client --name %s", a.UserName())
+				return cli.Usagef("--token is required").WithHint("ask an operator to run: trivet token create --role client --name %s", a.UserName())
 			}
 			token, err := a.ReadToken(text)
 			if err != nil {
@@ -51,8 +53,8 @@ short is repeated with the same token.`,
 			return login(ctx, a, token, name)
 		},
 	}
-	cmd.Flags().StringVar(&text, "token", "", "`token` from an operator")
-	cmd.Flags().StringVar(&name, "name", "", "`name` to be known by, if the token allows several (default: your user name)")
+	cmd.Flags().StringVar(&text, "token", "", "Enrollment `token`, @FILE to read a file, or - for standard input")
+	cmd.Flags().StringVar(&name, "name", "", "Identity `name`, if the token allows several (default: your login name)")
 	return cmd
 }
 
@@ -69,43 +71,42 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 	if err != nil {
 		return err
 	}
-	// Named by the token, so that a repetition finds the key of the first try.
-	dir := filepath.Join(filepath.Dir(file.Path()), bundlesDir, parsed.ID)
+	// Name the directory after the token so that a retry reuses the private key.
+	dir := filepath.Join(filepath.Dir(file.Path()), credentialsDir, parsed.ID)
 	req := enroll.Request{Token: token, Name: name, Servers: servers, Now: a.Now}
-	answer, err := enroll.Join(ctx, dir, req)
+	resp, err := enroll.Join(ctx, dir, req)
 	if errs.Reason(err) == reasonNameRequired && name == "" && a.UserName() != "" {
 		req.Name = a.UserName()
-		answer, err = enroll.Join(ctx, dir, req)
+		resp, err = enroll.Join(ctx, dir, req)
 	}
 	if err != nil {
 		return err
 	}
-	id := answer.Bundle.ID
-	c := client.Context{Name: a.Flags.Context, Servers: reachable(ctx, servers, answer.Servers), Bundle: dir, Namespace: a.Flags.Namespace}
+	id := resp.Bundle.ID
+	c := client.Context{Name: a.Flags.Context, Servers: chooseServers(ctx, servers, resp.Servers), Bundle: dir, Namespace: a.Flags.Namespace}
 	if c.Name == "" {
 		c.Name = id.Cluster
 	}
-	old, _ := file.Get(c.Name) // none: nothing to clear away
+	old, _ := file.Get(c.Name) // zero if the context is new
 	file.Put(c)
 	if err := errors.Join(file.Use(c.Name), file.Save()); err != nil {
 		return err
 	}
-	forgetBundle(a, file, old.Bundle)
-	a.Printer().Notef("you are %s until %s; context %s is current", id, answer.Bundle.NotAfter.Local().Format("2006-01-02 15:04"), c.Name)
+	removeUnusedCredentials(a, file, old.Bundle)
+	a.Printer().Notef("logged in as %s until %s; switched to context %s", id, resp.Bundle.NotAfter.Local().Format("2006-01-02 15:04"), c.Name)
 	return nil
 }
 
-// reachTimeout bounds the look whether a server can be reached.
-const reachTimeout = 2 * time.Second
+const dialTimeout = 2 * time.Second
 
-// reachable chooses the servers of a new context: those that the cluster names,
-// which are all of them, if one of them can be reached from here, else those
-// that could. Behind a forwarded port only these have a name here.
-func reachable(ctx context.Context, asked, named []string) []string {
-	ctx, cancel := context.WithTimeout(ctx, reachTimeout)
+// chooseServers returns the server addresses for a new context. It prefers the
+// cluster's advertised list, but falls back to the addresses that the user gave if
+// none of those is reachable, as happens behind a port forward.
+func chooseServers(ctx context.Context, given, advertised []string) []string {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	reached := make(chan bool, len(named))
-	for _, address := range named {
+	reached := make(chan bool, len(advertised))
+	for _, address := range advertised {
 		go func() {
 			conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 			if err == nil {
@@ -114,17 +115,18 @@ func reachable(ctx context.Context, asked, named []string) []string {
 			reached <- err == nil
 		}()
 	}
-	chosen := asked
-	for range named {
+	selected := given
+	for range advertised {
 		if <-reached {
-			chosen = named
+			selected = advertised
 			cancel()
 		}
 	}
-	return chosen
+	return selected
 }
 
-// contextFileOrNew is the context file, or one that Save will make.
+// contextFileOrNew loads the context file, or returns an empty one if it does not
+// exist.
 func contextFileOrNew(a *cli.App) (*client.File, error) {
 	f, err := a.ContextFile()
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -135,13 +137,14 @@ func contextFileOrNew(a *cli.App) (*client.File, error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return nil, fmt.Errorf("make the folder of the context file: %w", err)
+		return nil, fmt.Errorf("create configuration directory: %w", err)
 	}
 	return client.NewFile(path), nil
 }
 
-// loginServers are those of --server, else those of the context, or of the current one if
-// the context is yet to be made. The token tells whether they are of its cluster.
+// loginServers returns the addresses from --server, the named context or the
+// current context, in that order. Guessing is safe because the token pins the
+// cluster's CA.
 func loginServers(a *cli.App, file *client.File) ([]string, error) {
 	servers := a.Flags.Servers
 	if len(servers) == 0 {
@@ -154,7 +157,7 @@ func loginServers(a *cli.App, file *client.File) ([]string, error) {
 		}
 	}
 	if len(servers) == 0 {
-		return nil, cli.Usagef("no server is named").WithHint("give --server HOST:PORT; one of the cluster's is enough")
+		return nil, cli.Usagef("no server specified").WithHint("use --server HOST:PORT with the address of any server in the cluster")
 	}
 	for _, s := range servers {
 		if err := client.ValidateAddress(s); err != nil {
@@ -164,10 +167,10 @@ func loginServers(a *cli.App, file *client.File) ([]string, error) {
 	return servers, nil
 }
 
-// forgetBundle removes a bundle that an earlier login made and no context uses
-// any more. What cannot be removed does no harm.
-func forgetBundle(a *cli.App, file *client.File, dir string) {
-	if dir == "" || filepath.Dir(dir) != filepath.Join(filepath.Dir(file.Path()), bundlesDir) {
+// removeUnusedCredentials deletes dir if login created it and no context refers to
+// it. Failure is harmless.
+func removeUnusedCredentials(a *cli.App, file *client.File, dir string) {
+	if dir == "" || filepath.Dir(dir) != filepath.Join(filepath.Dir(file.Path()), credentialsDir) {
 		return
 	}
 	for _, c := range file.Contexts {

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// TestServersOfANewContext: the cluster may call itself by names that mean
-// nothing where the client is.
-func TestServersOfANewContext(t *testing.T) {
+// Advertised addresses may be unreachable from the client.
+func TestChooseServers(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -19,14 +18,14 @@ func TestServersOfANewContext(t *testing.T) {
 		t.Fatal(err)
 	}
 	closed.Close()
-	open, gone, asked := ln.Addr().String(), closed.Addr().String(), []string{"forwarded:7400"}
-	for _, tc := range []struct{ named, want []string }{
-		{nil, asked},
-		{[]string{gone, "server.invalid:7400"}, asked},
+	open, gone, given := ln.Addr().String(), closed.Addr().String(), []string{"forwarded:7400"}
+	for _, tc := range []struct{ advertised, want []string }{
+		{nil, given},
+		{[]string{gone, "server.invalid:7400"}, given},
 		{[]string{gone, open}, []string{gone, open}},
 	} {
-		if got := reachable(t.Context(), asked, tc.named); !slices.Equal(got, tc.want) {
-			t.Errorf("of %v: %v, want %v", tc.named, got, tc.want)
+		if got := chooseServers(t.Context(), given, tc.advertised); !slices.Equal(got, tc.want) {
+			t.Errorf("chooseServers(%v) = %v, want %v", tc.advertised, got, tc.want)
 		}
 	}
 }

@@ -17,26 +17,27 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// levelView is one level that was set.
+// levelView is the output form of a log level override.
 type levelView struct {
-	For   string     `json:"for"`
+	Scope string     `json:"scope"`
 	Level string     `json:"level"`
 	Until *time.Time `json:"until,omitempty"`
 }
 
-const everything = "everything"
+const clusterScope = "cluster"
 
-// levelFor names what a key is about.
-func levelFor(key string) string {
+// levelScope returns the node or agent that a key applies to, or "" for the whole
+// cluster.
+func levelScope(key string) string {
 	return strings.TrimPrefix(strings.TrimPrefix(key, settings.KeyLogLevel), "/")
 }
 
-// levelTarget chooses whose level is meant.
+// levelTarget holds the flags that select the scope of an override.
 type levelTarget struct{ node, agent string }
 
-func (t *levelTarget) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&t.node, "node", "", "only of this `node`")
-	cmd.Flags().StringVar(&t.agent, "agent", "", "only of the agents of this `workload` in the namespace")
+func (t *levelTarget) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&t.node, "node", "", "Apply only to this `node`")
+	cmd.Flags().StringVar(&t.agent, "agent", "", "Apply only to the agents of this `workload`")
 	cmd.MarkFlagsMutuallyExclusive("node", "agent")
 }
 
@@ -54,11 +55,15 @@ func (t *levelTarget) key(a *cli.App) (string, error) {
 // NewCommand returns the "trivet loglevel" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	cmd := cli.Group(&cobra.Command{
-		Use: "loglevel", Short: "How much servers, nodes and agents log (role operator)",
-		Long: `A level replaces the configured one of all servers, nodes and agents, or of one
-node or the agents of one workload, until it is set again, reset, or its time is
-over. It is a part of the cluster's state, so that it holds on servers that start
-later and ends on time whatever fails in between.`,
+		Use:   "loglevel",
+		Short: "Override log levels at runtime",
+		Long: `Override log levels at runtime.
+
+An override applies to the whole cluster, one node, or the agents of one
+workload. It is stored in the cluster state, so it survives restarts and
+failovers until it expires or is reset.
+
+Requires the operator role.`,
 	})
 	cmd.AddCommand(newSetCmd(a), newResetCmd(a), newListCmd(a))
 	return cmd
@@ -66,10 +71,10 @@ later and ends on time whatever fails in between.`,
 
 func newSetCmd(a *cli.App) *cobra.Command {
 	var target levelTarget
-	var during time.Duration
+	var duration time.Duration
 	cmd := &cobra.Command{
 		Use:   "set LEVEL",
-		Short: "Log at another level: " + strings.Join(loglevel.Names(), ", "),
+		Short: "Set the log level: " + strings.Join(loglevel.Names(), ", "),
 		Example: `  trivet loglevel set debug --for 30m
   trivet loglevel set trace --for 5m --node node-1`,
 		Args:              cli.OneArg("a LEVEL, such as debug"),
@@ -79,16 +84,16 @@ func newSetCmd(a *cli.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if during < 0 {
-				return cli.Usagef("--for %s is over before it begins", during)
+			if duration < 0 {
+				return cli.Usagef("invalid --for %s: must not be negative", duration)
 			}
 			key, err := target.key(a)
 			if err != nil {
 				return err
 			}
 			level := settings.LogLevel{Level: name}
-			if during > 0 {
-				level.Until = a.Now().Add(during).UTC()
+			if duration > 0 {
+				level.Until = a.Now().Add(duration).UTC()
 			}
 			raw, err := level.Encode()
 			if err != nil {
@@ -99,27 +104,27 @@ func newSetCmd(a *cli.App) *cobra.Command {
 			}
 			v := viewLevel(key, level)
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "%s logs at %s%s\n", render.Clean(v.For), v.Level, ends(v.Until, during))
+				_, err := fmt.Fprintf(w, "log level for %s set to %s%s\n", render.Clean(v.Scope), v.Level, formatExpiry(v.Until, duration))
 				return err
 			})
 		}),
 	}
-	target.add(cmd)
-	cmd.Flags().DurationVar(&during, "for", 0, "`time` after which the configured level holds again; 0: when it is reset")
+	target.register(cmd)
+	cmd.Flags().DurationVar(&duration, "for", 0, "Restore the configured level after this duration (default: never)")
 	return cmd
 }
 
-func ends(until *time.Time, during time.Duration) string {
+func formatExpiry(until *time.Time, duration time.Duration) string {
 	if until == nil {
-		return " until it is set again or reset"
+		return " until reset"
 	}
-	return fmt.Sprintf(" for %s", during)
+	return fmt.Sprintf(" for %s", duration)
 }
 
 func viewLevel(key string, l settings.LogLevel) levelView {
-	v := levelView{For: levelFor(key), Level: l.Level}
-	if v.For == "" {
-		v.For = everything
+	v := levelView{Scope: levelScope(key), Level: l.Level}
+	if v.Scope == "" {
+		v.Scope = clusterScope
 	}
 	if !l.Until.IsZero() {
 		v.Until = &l.Until
@@ -130,7 +135,9 @@ func viewLevel(key string, l settings.LogLevel) levelView {
 func newResetCmd(a *cli.App) *cobra.Command {
 	var target levelTarget
 	cmd := &cobra.Command{
-		Use: "reset", Short: "Log at the configured level again", Args: cli.NoArgs,
+		Use:   "reset",
+		Short: "Restore the configured log level",
+		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			key, err := target.key(a)
 			if err != nil {
@@ -141,18 +148,20 @@ func newResetCmd(a *cli.App) *cobra.Command {
 			}
 			v := viewLevel(key, settings.LogLevel{})
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "%s logs at its configured level\n", render.Clean(v.For))
+				_, err := fmt.Fprintf(w, "log level for %s reset\n", render.Clean(v.Scope))
 				return err
 			})
 		}),
 	}
-	target.add(cmd)
+	target.register(cmd)
 	return cmd
 }
 
 func newListCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "Show the levels that are set and not over", Args: cli.NoArgs,
+		Use:   "list",
+		Short: "List active log level overrides",
+		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			keys, revision, err := cli.ListConfigKeys(q)
 			if err != nil {
@@ -170,9 +179,9 @@ func newListCmd(a *cli.App) *cobra.Command {
 				}
 			}
 			return render.List(a.Printer(), rows, revision, "levels", []render.Column[levelView]{
-				{Name: "FOR", Value: func(v levelView) string { return v.For }},
+				{Name: "SCOPE", Value: func(v levelView) string { return v.Scope }},
 				{Name: "LEVEL", Value: func(v levelView) string { return v.Level }},
-				{Name: "ENDS IN", Value: func(v levelView) string {
+				{Name: "EXPIRES IN", Value: func(v levelView) string {
 					if v.Until == nil {
 						return "never"
 					}

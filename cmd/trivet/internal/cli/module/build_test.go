@@ -16,8 +16,8 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 
 func newTestCommand(a *cli.App) *cobra.Command { return NewCommand(a, nil) }
 
-// TestPublishedModulesAreBuilt from the files of the published command line, without a compiler.
-func TestPublishedModulesAreBuilt(t *testing.T) {
+// Tricorder modules are packaged without a compiler.
+func TestBuildTricorderModule(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, newTestCommand)
 	dir := t.TempDir()
@@ -34,12 +34,12 @@ func TestPublishedModulesAreBuilt(t *testing.T) {
 	if code != 0 || !strings.Contains(out, "module count-packets published, sha256:") {
 		t.Errorf("exit %d: %s%s", code, out, errOut)
 	}
-	// The JSON alone means the same.
+	// Loading module.json directly yields the same bundle.
 	_, fromJSON, err := Load(t.Context(), filepath.Join(dir, "module.json"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, built, err := Load(t.Context(), file); err != nil || built != fromJSON {
-		t.Errorf("they are %s and %s, %v", built, fromJSON, err)
+		t.Errorf("bundle digest = %s, want %s (error %v)", built, fromJSON, err)
 	}
 }

@@ -25,7 +25,7 @@ import (
 )
 
 // withModules makes the body of a command that calls the servers' module service.
-func withModules(a *cli.App, do func(context.Context, modulesvc.ModulesClient, []string) error) func(*cobra.Command, []string) error {
+func withModules(a *cli.App, fn func(context.Context, modulesvc.ModulesClient, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := a.Timeout(cmd.Context())
 		defer cancel()
@@ -34,7 +34,7 @@ func withModules(a *cli.App, do func(context.Context, modulesvc.ModulesClient, [
 			return err
 		}
 		defer pool.Close()
-		return do(ctx, modulesvc.NewModulesClient(pool), args)
+		return fn(ctx, modulesvc.NewModulesClient(pool), args)
 	}
 }
 

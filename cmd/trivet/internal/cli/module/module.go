@@ -22,7 +22,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// bundleSuffix is that of bundles, signatureSuffix what follows it for their signature.
+// File name suffixes of a module bundle and of its detached signature.
 const bundleSuffix, signatureSuffix = ".trivet", ".sig"
 
 // A CheckFunc returns an error if the local kernel cannot load a module.
@@ -32,7 +32,7 @@ type CheckFunc func(context.Context, *cli.App, *modbundle.Bundle) error
 func NewCommand(a *cli.App, check CheckFunc) *cobra.Command {
 	cmd := cli.Group(&cobra.Command{
 		Use:   "module",
-		Short: "Programs that watch the kernel of a node, and rows of what they see",
+		Short: "Build, deploy and query eBPF and WASM observability modules",
 	})
 	cmd.AddCommand(newBuildCmd(a), newKeyCmd(a), newSignCmd(a), newVerifyCmd(a, check),
 		newPushCmd(a), newDeployCmd(a), newUndeployCmd(a), newListCmd(a),
@@ -48,13 +48,15 @@ func newBuildCmd(a *cli.App) *cobra.Command {
 	var out string
 	cmd := &cobra.Command{
 		Use:   "build DIRECTORY",
-		Short: "Compile a module and put it into a bundle",
-		Long: `Compile a module and put it into a bundle. The folder has module.yaml, which says
-what the module is, program.bpf.c for the kernel, and may have logic.c, which becomes
-WebAssembly. Objects that are there and have no source are taken as they are. So is a
-published module: module.json with its C text and WebAssembly beside it. The same sources
-and the same clang give the same bundle.`,
-		Args: cli.OneArg("a folder"),
+		Short: "Compile a module into a bundle",
+		Long: `Compile a module into a bundle.
+
+DIRECTORY contains a module.yaml manifest, the eBPF source program.bpf.c, and
+optionally logic.c, which is compiled to WebAssembly. Prebuilt objects without
+sources and Tricorder modules (module.json) are packaged unchanged. Builds are
+reproducible with the same version of clang.`,
+		Example: `  trivet module build ./exits`,
+		Args:    cli.OneArg("a DIRECTORY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := modules.Compile(cmd.Context(), args[0]); err != nil {
 				return err
@@ -76,11 +78,11 @@ and the same clang give the same bundle.`,
 			return showBundle(a, out, b, modbundle.DigestOf(raw))
 		},
 	}
-	cmd.Flags().StringVarP(&out, "file", "f", "", "`file` to write (default: the module's name"+bundleSuffix+")")
+	cmd.Flags().StringVarP(&out, "file", "f", "", "Output `file` (default NAME"+bundleSuffix+")")
 	return cmd
 }
 
-// moduleView is what people see of a bundle.
+// moduleView is the output form of a module bundle.
 type moduleView struct {
 	File    string `json:"file,omitempty"`
 	Name    string `json:"name"`
@@ -96,7 +98,8 @@ func showBundle(a *cli.App, file string, b *modbundle.Bundle, d modbundle.Digest
 	})
 }
 
-// Load finds a module: a bundle, a published module.json, a folder, or the name of one that comes with trivet.
+// Load reads a module from a bundle, a Tricorder module.json or a source
+// directory, or by its built-in name.
 func Load(ctx context.Context, name string) (*modbundle.Bundle, modbundle.Digest, error) {
 	info, err := os.Stat(name)
 	var b *modbundle.Bundle
@@ -122,7 +125,7 @@ func Load(ctx context.Context, name string) (*modbundle.Bundle, modbundle.Digest
 	return b, modbundle.DigestOf(raw), err
 }
 
-// readBundle reads no more than a bundle may have.
+// readBundle reads at most one byte more than the maximum bundle size.
 func readBundle(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -135,8 +138,11 @@ func readBundle(path string) ([]byte, error) {
 func newKeyCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "key FILE",
-		Short: "Make a key to sign modules with: FILE, which is secret, and FILE.pub",
-		Args:  cli.OneArg("a file"),
+		Short: "Generate a key pair for signing modules",
+		Long: `Generate a key pair for signing modules.
+
+Writes the private key to FILE and the public key to FILE.pub.`,
+		Args: cli.OneArg("a file"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			private, public, err := modbundle.NewKey()
 			if err != nil {
@@ -151,17 +157,17 @@ func newKeyCmd(a *cli.App) *cobra.Command {
 					return err
 				}
 			}
-			a.Printer().Notef("%s signs, %s.pub shows who has signed", args[0], args[0])
+			a.Printer().Notef("saved private key %s and public key %s.pub", args[0], args[0])
 			return nil
 		},
 	}
 }
 
-// writeNew replaces no file.
+// writeNew creates a file. It fails if the file exists.
 func writeNew(path string, content []byte, mode os.FileMode) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if errors.Is(err, os.ErrExist) {
-		return errs.New(codes.AlreadyExists, "FILE_EXISTS", "%s is there already", path).WithHint("choose another name")
+		return errs.New(codes.AlreadyExists, "FILE_EXISTS", "%s already exists", path).WithHint("choose another name")
 	}
 	if err != nil {
 		return err
@@ -170,7 +176,7 @@ func writeNew(path string, content []byte, mode os.FileMode) error {
 	return errors.Join(err, f.Close())
 }
 
-// readKey reads a key or its public half.
+// readKey reads and parses a key file.
 func readKey[K any](path string, parse func([]byte) (K, error)) (none K, err error) {
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -183,7 +189,7 @@ func newSignCmd(a *cli.App) *cobra.Command {
 	var keyFile string
 	cmd := &cobra.Command{
 		Use:   "sign BUNDLE",
-		Short: "Sign a bundle, into BUNDLE" + signatureSuffix,
+		Short: "Sign a module bundle, creating BUNDLE" + signatureSuffix,
 		Args:  cli.OneArg("a bundle"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b, digest, err := Load(cmd.Context(), args[0])
@@ -200,7 +206,7 @@ func newSignCmd(a *cli.App) *cobra.Command {
 			return showBundle(a, args[0]+signatureSuffix, b, digest)
 		},
 	}
-	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the key")
+	cmd.Flags().StringVar(&keyFile, "key", "", "Private key `file`")
 	_ = cmd.MarkFlagRequired("key")
 	return cmd
 }
@@ -210,14 +216,14 @@ func newVerifyCmd(a *cli.App, check CheckFunc) *cobra.Command {
 	var load bool
 	cmd := &cobra.Command{
 		Use:   "verify MODULE",
-		Short: "Check who has signed a bundle, or whether a module would run here",
+		Short: "Verify a module's signature or kernel compatibility",
 		Args:  cli.OneArg("a module"),
 		Example: `  trivet module verify exits.trivet --key release.pub
   sudo trivet module verify ./exits --load`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b, digest, err := Load(cmd.Context(), args[0])
 			if err == nil && keyFile != "" {
-				err = signedBy(keyFile, digest, args[0]+signatureSuffix)
+				err = verifySignature(keyFile, digest, args[0]+signatureSuffix)
 			}
 			if err == nil && load {
 				err = check(cmd.Context(), a, b)
@@ -228,14 +234,14 @@ func newVerifyCmd(a *cli.App, check CheckFunc) *cobra.Command {
 			return showBundle(a, filepath.Base(args[0]), b, digest)
 		},
 	}
-	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the public key of who should have signed it")
-	cmd.Flags().BoolVar(&load, "load", false, "have the kernel of this machine check its programs, and run none (root)")
+	cmd.Flags().StringVar(&keyFile, "key", "", "Verify the signature with this public key `file`")
+	cmd.Flags().BoolVar(&load, "load", false, "Check the programs with the local kernel without attaching them (Linux, root)")
 	cmd.MarkFlagsOneRequired("key", "load")
 	return cmd
 }
 
-// signedBy checks the signature in a file.
-func signedBy(keyFile string, d modbundle.Digest, signatureFile string) error {
+// verifySignature checks a detached signature against a public key.
+func verifySignature(keyFile string, d modbundle.Digest, signatureFile string) error {
 	key, err := readKey(keyFile, modbundle.ParsePublicKey)
 	if err != nil {
 		return err

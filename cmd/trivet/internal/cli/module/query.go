@@ -22,63 +22,71 @@ import (
 )
 
 const (
-	// queryTimeout is what nodes may take together, if --timeout says nothing else.
+	// queryTimeout is the default timeout for querying all nodes.
 	queryTimeout = 30 * time.Second
-	// queryRows is how many rows are taken of each node, if --max-rows says nothing else.
+	// queryRows is the default row limit per node.
 	queryRows = 1000
 )
 
 func newQueryCmd(a *cli.App) *cobra.Command {
 	var nodes []string
-	var most uint32
+	var maxRows uint32
 	cmd := &cobra.Command{
-		Use:   "query SELECT",
-		Short: "Query the rows that nodes have kept (role operator or debug)",
-		Long: `Query the rows that nodes have kept. Each node runs the SELECT, in SQLite's dialect, over
-its own; the results are put together. Tables have the names of modules, in double quotes if
-there is a dash. Nodes that have not answered and rows that were not kept are told on
-standard error; the table trivet_ranges has when.`,
+		Use:   "query SQL",
+		Short: "Query stored module output with SQL",
+		Long: `Query stored module output with SQL.
+
+Each node runs the SELECT statement on its own SQLite database, and the results
+are concatenated. Tables are named after modules; quote names that contain a
+dash. Dropped rows are reported on standard error and recorded in the
+trivet_ranges table.
+
+If some nodes fail, the remaining rows are printed and the exit code is 1.
+
+Requires the operator or debug role.`,
 		Example: `  trivet module query 'SELECT * FROM "exec-snoop" ORDER BY trivet_row DESC LIMIT 10'
   trivet module query 'SELECT command, count(*) AS n FROM "exec-snoop" GROUP BY command' -o jsonl`,
-		Args: cli.OneArg("a SELECT"),
+		Args: cli.OneArg("a SELECT statement"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.TimeoutOr(cmd.Context(), queryTimeout)
 			defer cancel()
-			r, err := reader(ctx, a, cmd, args, nodes)
+			r, err := newRowReader(ctx, a, cmd, args, nodes)
 			if err != nil {
 				return err
 			}
 			defer r.Pool.Close()
 			q := &rowQuery{results: make(map[string]*queryResult)}
-			req := &rowv1.QueryRequest{Sql: args[0], MaxRows: most}
-			failed, err := r.Each(ctx, func(ctx context.Context, node string, api rowsvc.RowsClient) error { return q.ask(ctx, node, api, req) })
+			req := &rowv1.QueryRequest{Sql: args[0], MaxRows: maxRows}
+			failed, err := r.Each(ctx, func(ctx context.Context, node string, api rowsvc.RowsClient) error {
+				return q.queryNode(ctx, node, api, req)
+			})
 			if err != nil {
 				return err
 			}
 			if len(q.results) > len(failed) {
-				tellFailures(a, failed)
+				printFailures(a, failed)
 				return showResults(a, q)
 			}
 			if errs.Code(failed[0].Err) == codes.InvalidArgument {
-				return failed[0].Err // it is the query's fault
+				return failed[0].Err // the query itself is invalid
 			}
-			tellFailures(a, failed)
-			return errs.New(codes.Unavailable, "NO_NODE_ANSWERED", "no node has answered").WithHint("`trivet node list` shows which are connected")
+			printFailures(a, failed)
+			return errs.New(codes.Unavailable, "NO_NODE_ANSWERED", "query failed on every node").WithHint("run 'trivet node list' to see which nodes are connected")
 		},
 	}
 	nodesFlag(cmd, &nodes)
-	cmd.Flags().Uint32Var(&most, "max-rows", queryRows, "take at most so many rows of each node")
+	cmd.Flags().Uint32Var(&maxRows, "max-rows", queryRows, "Return at most `n` rows per node")
 	return cmd
 }
 
-// tellFailures names the nodes that were not read.
-func tellFailures(a *cli.App, failed []rows.Failure) {
+// printFailures prints a warning for each node that failed.
+func printFailures(a *cli.App, failed []rows.Failure) {
 	for _, f := range failed {
-		a.Printer().Notef("nothing from node %s: %s", f.Node, render.Cause(f.Err))
+		a.Printer().Notef("Warning: no result from node %s: %s", f.Node, render.Cause(f.Err))
 	}
 }
 
-// rowQuery gathers what nodes answer.
+// rowQuery collects query results from several nodes.
 type rowQuery struct {
 	mu      sync.Mutex
 	results map[string]*queryResult // guarded by mu; by node
@@ -92,8 +100,9 @@ type queryResult struct {
 	failed  bool
 }
 
-// ask asks one node. What a node says that fails before the end is not shown.
-func (q *rowQuery) ask(ctx context.Context, node string, api rowsvc.RowsClient, req *rowv1.QueryRequest) (err error) {
+// queryNode runs the query on one node. Its rows are not printed if the stream
+// fails.
+func (q *rowQuery) queryNode(ctx context.Context, node string, api rowsvc.RowsClient, req *rowv1.QueryRequest) (err error) {
 	r := new(queryResult)
 	defer func() {
 		r.failed = err != nil
@@ -129,7 +138,8 @@ func (q *rowQuery) ask(ctx context.Context, node string, api rowsvc.RowsClient, 
 	}
 }
 
-// showResults shows the rows of all nodes in one table, and says what is missing.
+// showResults prints all rows in one table and warns about truncated results and
+// dropped rows.
 func showResults(a *cli.App, q *rowQuery) error {
 	names, all := []string{nodeColumn.Name}, []map[string]any{}
 	note := a.Printer().Notef
@@ -149,18 +159,18 @@ func showResults(a *cli.App, q *rowQuery) error {
 			}
 		}
 		if r.more {
-			note("node %s has more rows than these %d: ask for less, or say --max-rows", node, len(r.rows))
+			note("Warning: result from node %s truncated to %d rows; narrow the query or raise --max-rows", node, len(r.rows))
 		}
 		for _, g := range r.gaps {
-			note("%d rows of %s were not kept on node %s, between %s and %s", g.GetRows(), g.GetModule(), node, clock(g.GetAfter()), clock(g.GetBefore()))
+			note("Warning: %d rows of %s were dropped on node %s between %s and %s", g.GetRows(), g.GetModule(), node, formatMillis(g.GetAfter()), formatMillis(g.GetBefore()))
 		}
 	}
 	columns := make([]render.Column[map[string]any], len(names))
 	for i, name := range names {
-		columns[i] = render.Column[map[string]any]{Name: strings.ToUpper(name), Value: func(r map[string]any) string { return cell(r[name]) }}
+		columns[i] = render.Column[map[string]any]{Name: strings.ToUpper(name), Value: func(r map[string]any) string { return formatCell(r[name]) }}
 	}
 	return render.List(a.Printer(), all, 0, "rows", columns)
 }
 
-// clock is a time in unix milliseconds as people read it.
-func clock(ms int64) string { return time.UnixMilli(ms).Format(time.DateTime) }
+// formatMillis formats a Unix time in milliseconds.
+func formatMillis(ms int64) string { return time.UnixMilli(ms).Format(time.DateTime) }

@@ -23,7 +23,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// rowNode is a node of the rig's manager that has rows.
+// rowNode is a node that serves module rows through the fake manager.
 type rowNode struct {
 	t    *testing.T
 	rows *sqlite.Store
@@ -31,7 +31,7 @@ type rowNode struct {
 	stop func()
 }
 
-// rowNode adds one, or has it come back.
+// addRowNode adds a node, replacing any with the same name.
 func addRowNode(r *clitest.Fixture, name string) *rowNode {
 	r.T.Helper()
 	dir := filepath.Join(r.T.TempDir(), name)
@@ -68,12 +68,12 @@ func addRowNode(r *clitest.Fixture, name string) *rowNode {
 	return n
 }
 
-// idle is a module that runs and does nothing.
+// idle is a running module that does nothing.
 type idle struct{ deploy.Running }
 
 func (idle) Done() <-chan struct{} { return nil }
 
-// start has a module run on a node that has rows of these columns.
+// start registers a running module with the given columns and returns its table.
 func (n *rowNode) start(columns ...string) *sqlite.Table {
 	m := &modbundle.Manifest{Name: "exits"}
 	for _, c := range columns {
@@ -102,11 +102,12 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 	line := func(want string) {
 		t.Helper()
 		if got, ok := run.Out.Next(20 * time.Second); !ok || strings.Join(strings.Fields(got), " ") != want {
-			t.Fatalf("it shows %q, want %q; stderr: %s", got, want, run.Err)
+			t.Fatalf("line = %q, want %q; stderr: %s", got, want, run.Err)
 		}
 	}
-	// until has the node make rows until one is shown: those from before the watch began are not.
-	until := func(table *sqlite.Table, row []byte, want string) {
+	// appendUntilSeen repeats a row until it is printed, since the watch misses rows
+	// appended before it connects.
+	appendUntilSeen := func(table *sqlite.Table, row []byte, want string) {
 		t.Helper()
 		for {
 			table.Append(row)
@@ -115,7 +116,7 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 					continue
 				}
 				if strings.Join(strings.Fields(got), " ") != want {
-					t.Fatalf("it shows %q, want %q", got, want)
+					t.Fatalf("line = %q, want %q", got, want)
 				}
 				break
 			}
@@ -123,27 +124,27 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 		for ok := true; ok; _, ok = run.Out.Next(200 * time.Millisecond) {
 		}
 	}
-	noted := func(want string) {
+	waitStderr := func(want string) {
 		t.Helper()
 		for end := time.Now().Add(20 * time.Second); !strings.Contains(run.Err.String(), want); time.Sleep(10 * time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("it does not say %q: %s", want, run.Err)
+				t.Fatalf("stderr does not contain %q: %s", want, run.Err)
 			}
 		}
 	}
-	until(onA, numbers(11, 1), "a 11 1")
-	onB := b.start("pid", "signal") // another version, whose column comes last
-	until(onB, numbers(12, 2), "b 12 - 2")
+	appendUntilSeen(onA, numbers(11, 1), "a 11 1")
+	onB := b.start("pid", "signal") // a different version adds a column
+	appendUntilSeen(onB, numbers(12, 2), "b 12 - 2")
 	onA.Append(numbers(10, 0, 13, 3))
 	line("a 13 3 -")
 
 	b.stop()
-	noted("node b is gone")
+	waitStderr("node b disconnected")
 	onA.Append(numbers(14, 4))
 	line("a 14 4 -")
 	b = addRowNode(r, "b")
 	onB = b.start("pid")
-	noted("node b is there now")
+	waitStderr("node b connected")
 	onB.Append(numbers(15))
 	line("b 15 - -")
 	run.Interrupt()
@@ -152,14 +153,14 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 	}
 }
 
-func TestModuleQueryPutsNodesTogether(t *testing.T) {
+func TestModuleQueryMergesNodes(t *testing.T) {
 	t.Parallel()
 	r := clitest.New(t, 1, newTestCommand)
 	for name, n := range map[string]*rowNode{"a": addRowNode(r, "a"), "b": addRowNode(r, "b")} {
 		table := n.start("pid")
 		table.Append(numbers(1, 2, 3))
 		if name == "b" {
-			table.Append(make([]byte, 16<<20)) // more than is kept
+			table.Append(make([]byte, 16<<20)) // overflows the queue
 		}
 		for n.rows.Stats()["exits"].Written == 0 {
 			time.Sleep(10 * time.Millisecond) // rows are written together
@@ -176,13 +177,13 @@ func TestModuleQueryPutsNodesTogether(t *testing.T) {
 	if code != 0 || out != want {
 		t.Errorf("exit %d, %s", code, cmp.Diff(want, out))
 	}
-	for _, want := range []string{"nothing from node closed: ", "node a has more rows", "2097152 rows of exits were not kept on node b"} {
+	for _, want := range []string{"no result from node closed: ", "result from node a truncated", "2097152 rows of exits were dropped on node b"} {
 		if !strings.Contains(errOut, want) {
-			t.Errorf("it does not say %q: %s", want, errOut)
+			t.Errorf("stderr does not contain %q: %s", want, errOut)
 		}
 	}
 	if strings.Contains(errOut, "other") || strings.Contains(errOut, "on node a") {
-		t.Errorf("it says too much: %s", errOut)
+		t.Errorf("unexpected warnings: %s", errOut)
 	}
 	if out, errOut, code := query("SELECT count(*) AS n FROM exits", "--node", "a", "-o", "jsonl"); code != 0 || out != `{"n":3,"node":"a"}`+"\n" || errOut != "" {
 		t.Errorf("exit %d, %s%s", code, out, errOut)
@@ -193,7 +194,7 @@ func TestModuleQueryPutsNodesTogether(t *testing.T) {
 	}{
 		{"SELECT * FROM none", "a", "no such table: none", render.ExitUsage},
 		{"SELECT 1", "none", `there is no node "none"`, render.ExitNotFound},
-		{"SELECT 1", "closed", "no node has answered", render.ExitUnavailable},
+		{"SELECT 1", "closed", "query failed on every node", render.ExitUnavailable},
 	} {
 		if _, errOut, code := query(tt.sql, "--node", tt.node); code != tt.code || !strings.Contains(errOut, tt.text) {
 			t.Errorf("%s on %s: exit %d, %s", tt.sql, tt.node, code, errOut)

@@ -19,26 +19,26 @@ import (
 	"trivet/proto/trivet/row/v1/rowsvc"
 )
 
-// moduleStatusView is what became of a module on one node.
+// moduleStatusView is the status of a module on one node.
 type moduleStatusView struct {
 	onNodeView
-	// Counts are nil if the node did not tell.
+	// Counts is nil if the node's counters are unavailable.
 	Counts *moduleCountsView `json:"counts,omitempty"`
 }
 
-// moduleCountsView is the ledger: events are used, full, broken, or on their way; rows of those
-// used are written or dropped.
+// moduleCountsView holds a module's counters. Each event is processed, dropped,
+// failed or still queued. Each resulting row is written or dropped.
 type moduleCountsView struct {
-	Events  uint64 `json:"events"`
-	Used    uint64 `json:"used"`
-	Full    uint64 `json:"full"`
-	Broken  uint64 `json:"broken"`
-	Rows    uint64 `json:"rows"`
-	Written uint64 `json:"written"`
-	Dropped uint64 `json:"dropped"`
+	Events      uint64 `json:"events"`
+	Processed   uint64 `json:"processed"`
+	Dropped     uint64 `json:"dropped"`
+	Failed      uint64 `json:"failed"`
+	Rows        uint64 `json:"rows"`
+	RowsWritten uint64 `json:"rowsWritten"`
+	RowsDropped uint64 `json:"rowsDropped"`
 }
 
-// countColumn is a column of the table with one of the counts.
+// countColumn returns a table column for one counter.
 func countColumn(name string, of func(*moduleCountsView) uint64) render.Column[moduleStatusView] {
 	return render.Column[moduleStatusView]{Name: name, Value: func(v moduleStatusView) string {
 		if v.Counts == nil {
@@ -52,13 +52,13 @@ var moduleStatusColumns = []render.Column[moduleStatusView]{
 	{Name: "NODE", Value: func(v moduleStatusView) string { return v.Node }},
 	{Name: "STATE", Value: func(v moduleStatusView) string { return v.State }},
 	countColumn("EVENTS", func(c *moduleCountsView) uint64 { return c.Events }),
-	countColumn("USED", func(c *moduleCountsView) uint64 { return c.Used }),
-	countColumn("FULL", func(c *moduleCountsView) uint64 { return c.Full }),
-	countColumn("BROKEN", func(c *moduleCountsView) uint64 { return c.Broken }),
-	countColumn("ROWS", func(c *moduleCountsView) uint64 { return c.Rows }),
-	countColumn("WRITTEN", func(c *moduleCountsView) uint64 { return c.Written }),
+	countColumn("PROCESSED", func(c *moduleCountsView) uint64 { return c.Processed }),
 	countColumn("DROPPED", func(c *moduleCountsView) uint64 { return c.Dropped }),
-	{Name: "WHY", Value: func(v moduleStatusView) string {
+	countColumn("FAILED", func(c *moduleCountsView) uint64 { return c.Failed }),
+	countColumn("ROWS", func(c *moduleCountsView) uint64 { return c.Rows }),
+	countColumn("ROWS WRITTEN", func(c *moduleCountsView) uint64 { return c.RowsWritten }),
+	countColumn("ROWS DROPPED", func(c *moduleCountsView) uint64 { return c.RowsDropped }),
+	{Name: "MESSAGE", Value: func(v moduleStatusView) string {
 		line, _, _ := strings.Cut(v.Message, "\n")
 		return line
 	}},
@@ -67,16 +67,19 @@ var moduleStatusColumns = []render.Column[moduleStatusView]{
 func newStatusCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status NAME",
-		Short: "Show what became of a module and its events on each node (role operator)",
-		Long: `Show what became of a module on each node, and of its events since the node was started:
-those that were used, those that the node did not keep up with (full), and those that the module
-could make nothing of (broken). Rows made of them were written to the node's disk or dropped.
-Who has the role viewer sees the states alone.`,
+		Short: "Show a module's state and event counters on each node",
+		Long: `Show a module's state and event counters on each node.
+
+Counters are totals since the node started. An event is DROPPED if the node
+could not keep up, and FAILED if the module could not process it. Each resulting
+row is either written to the node's disk or dropped.
+
+Requires the operator role. Viewers see the states without counters.`,
 		Args: cli.OneArg("the name of a module"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
 			defer cancel()
-			r, err := reader(ctx, a, cmd, args, nil)
+			r, err := newRowReader(ctx, a, cmd, args, nil)
 			if err != nil {
 				return err
 			}
@@ -87,7 +90,7 @@ Who has the role viewer sees the states alone.`,
 			}
 			i := slices.IndexFunc(res.GetModules(), func(m *modulev1.Module) bool { return m.GetRow().GetName() == args[0] })
 			if i < 0 {
-				return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "there is no module %q", args[0]).WithHint("`trivet module list` shows them")
+				return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", args[0]).WithHint("run 'trivet module list' to see the available modules")
 			}
 			all := cli.Map(viewDeployed(res.GetModules()[i]).Nodes, func(v onNodeView) moduleStatusView { return moduleStatusView{onNodeView: v} })
 			for _, v := range all {
@@ -110,9 +113,9 @@ Who has the role viewer sees the states alone.`,
 				if err != nil {
 					a.Printer().Notef("the nodes did not say what became of events: %s", render.Cause(err))
 				}
-				tellFailures(a, failed)
+				printFailures(a, failed)
 			}
-			return render.List(a.Printer(), all, res.GetRevision(), "nodes with the module", moduleStatusColumns)
+			return render.List(a.Printer(), all, res.GetRevision(), "module instances", moduleStatusColumns)
 		},
 	}
 }

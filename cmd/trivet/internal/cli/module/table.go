@@ -11,18 +11,18 @@ import (
 	"trivet/internal/render"
 )
 
-// RowTable shows rows as they come: in columns, or as JSON.
+// A RowTable prints module rows incrementally, as columns or JSON lines.
 type RowTable struct {
-	App     *cli.App
-	Columns []modbundle.Column
-	headed  int // how many columns have had their heads shown
+	App           *cli.App
+	Columns       []modbundle.Column
+	headerColumns int // number of columns in the last header
 }
 
-// Print shows a row, which has a value for each column or nil.
+// Print prints one row. It takes a value, possibly nil, for each column.
 func (t *RowTable) Print(values []any) {
-	if t.headed < len(t.Columns) && !t.App.Printer().Format.Structured() {
-		t.headed = len(t.Columns)
-		t.line(func(i int) string { return strings.ToUpper(t.Columns[i].Name) })
+	if t.headerColumns < len(t.Columns) && !t.App.Printer().Format.Structured() {
+		t.headerColumns = len(t.Columns)
+		t.writeLine(func(i int) string { return strings.ToUpper(t.Columns[i].Name) })
 	}
 	named := make(map[string]any, len(values))
 	for i, v := range values {
@@ -31,26 +31,26 @@ func (t *RowTable) Print(values []any) {
 		}
 	}
 	_ = render.Object(t.App.Printer(), named, func(io.Writer) error { // nobody may listen any more
-		t.line(func(i int) string { return cell(values[i]) })
+		t.writeLine(func(i int) string { return formatCell(values[i]) })
 		return nil
 	})
 }
 
-// line writes one with a cell for each column, wide enough for most values.
-func (t *RowTable) line(cell func(int) string) {
+// writeLine prints one line with fixed-width columns.
+func (t *RowTable) writeLine(cell func(int) string) {
 	var out strings.Builder
 	for i, c := range t.Columns {
 		if i == len(t.Columns)-1 {
 			out.WriteString(cell(i))
 			break
 		}
-		fmt.Fprintf(&out, "%-*s  ", max(width(c.Type), len(c.Name)), cell(i))
+		fmt.Fprintf(&out, "%-*s  ", max(columnWidth(c.Type), len(c.Name)), cell(i))
 	}
 	_, _ = fmt.Fprintln(t.App.Out, strings.TrimRight(out.String(), " "))
 }
 
-// width is that of most values of a type.
-func width(t modbundle.Type) int {
+// columnWidth returns a width that fits most values of type t.
+func columnWidth(t modbundle.Type) int {
 	switch t {
 	case "time", "ip":
 		return 15
@@ -60,12 +60,12 @@ func width(t modbundle.Type) int {
 		return 5
 	}
 	if _, n, ok := t.Array(); ok {
-		return min(n, 24) // a stack is longer than anything
+		return min(n, 24) // stacks can be arbitrarily long
 	}
 	return 7
 }
 
-func cell(v any) string {
+func formatCell(v any) string {
 	switch v := v.(type) {
 	case nil:
 		return "-"

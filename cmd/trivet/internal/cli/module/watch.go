@@ -17,15 +17,15 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
-// nodeColumn says where a row is from.
+// nodeColumn identifies the node that produced a row.
 var nodeColumn = modbundle.Column{Name: "node", Type: "text[16]"}
 
-// maxPurpose is how long the audit has what a command was for, in bytes.
+// maxPurpose limits the command line recorded in the audit log, in bytes.
 const maxPurpose = 200
 
-// reader reads rows from nodes, and says in the manager's audit what for. The caller
-// closes its pool.
-func reader(ctx context.Context, a *cli.App, cmd *cobra.Command, args, nodes []string) (*rows.Reader, error) {
+// newRowReader returns a reader whose requests are audited with the command line.
+// The caller must close its pool.
+func newRowReader(ctx context.Context, a *cli.App, cmd *cobra.Command, args, nodes []string) (*rows.Reader, error) {
 	ctx, cancel := a.Timeout(ctx)
 	defer cancel()
 	pool, err := a.Dial(ctx)
@@ -37,21 +37,24 @@ func reader(ctx context.Context, a *cli.App, cmd *cobra.Command, args, nodes []s
 }
 
 func nodesFlag(cmd *cobra.Command, nodes *[]string) {
-	cmd.Flags().StringArrayVar(nodes, "node", nil, "only this `node` (repeatable; default: all that run modules)")
+	cmd.Flags().StringArrayVar(nodes, "node", nil, "Read only from this `node` (repeatable)")
 }
 
 func newWatchCmd(a *cli.App) *cobra.Command {
 	var nodes []string
-	var during time.Duration
-	var most uint64
+	var duration time.Duration
+	var maxRows uint64
 	req := new(rowv1.WatchRequest)
 	cmd := &cobra.Command{
 		Use:   "watch NAME",
-		Short: "Show the rows of a module from all nodes as they are made (role operator or debug)",
-		Long: `Show the rows of a module from all nodes as they are made, until interrupted. A filter
-is a column, one of = != < > ~ and a value; ~ takes a regular expression. Only what fits leaves
-the node. Nodes that go and come back, and rows and events that are lost, are told on
-standard error.`,
+		Short: "Stream a module's output from all nodes",
+		Long: `Stream a module's output from all nodes.
+
+A filter has the form COLUMN OP VALUE, where OP is =, !=, <, > or ~ (regular
+expression). Filters are applied on the nodes. Disconnected nodes and lost rows
+are reported on standard error.
+
+Requires the operator or debug role.`,
 		Example: `  trivet module watch exec-snoop
   trivet module watch exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module watch tcp-connect --node node-1 --for 10s -o jsonl`,
@@ -61,24 +64,24 @@ standard error.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
-			r, err := reader(ctx, a, cmd, args, nodes)
+			r, err := newRowReader(ctx, a, cmd, args, nodes)
 			if err != nil {
 				return err
 			}
 			defer r.Pool.Close()
-			if during > 0 {
+			if duration > 0 {
 				var cancel context.CancelFunc
-				ctx, cancel = context.WithTimeoutCause(ctx, during, errEnough)
+				ctx, cancel = context.WithTimeoutCause(ctx, duration, errLimitReached)
 				defer cancel()
 			}
 			req.Module = args[0]
-			w := &rowWatch{module: args[0], most: most, idle: make(map[string]bool), places: make(map[string][]int)}
+			w := &rowWatch{module: args[0], maxRows: maxRows, idle: make(map[string]bool), positions: make(map[string][]int)}
 			w.RowTable = RowTable{App: a, Columns: []modbundle.Column{nodeColumn}}
-			err = r.Watch(ctx, req, w.tell)
+			err = r.Watch(ctx, req, w.handleEvent)
 			if cmd.Context().Err() != nil {
 				return cli.ExitStatus(render.ExitCode(context.Cause(cmd.Context())))
 			}
-			if errors.Is(err, errEnough) {
+			if errors.Is(err, errLimitReached) {
 				return nil
 			}
 			return err
@@ -86,76 +89,76 @@ standard error.`,
 	}
 	f := cmd.Flags()
 	nodesFlag(cmd, &nodes)
-	f.StringSliceVar(&req.Columns, "columns", nil, "only these columns, in this order: `a,b`")
-	f.StringArrayVar(&req.Conditions, "filter", nil, "only rows of which this is true, such as pid=12 (repeatable: all of them)")
-	f.DurationVar(&during, "for", 0, "end after this time")
-	f.Uint64Var(&most, "max-rows", 0, "end after so many rows")
+	f.StringSliceVar(&req.Columns, "columns", nil, "Comma-separated `names` of the columns to print")
+	f.StringArrayVar(&req.Conditions, "filter", nil, "Print only rows that match this `filter`, such as pid=12 (repeatable; all must match)")
+	f.DurationVar(&duration, "for", 0, "Stop after this duration")
+	f.Uint64Var(&maxRows, "max-rows", 0, "Stop after `n` rows")
 	return cmd
 }
 
-// errEnough ends what has shown all that was wanted.
-var errEnough = errors.New("enough")
+// errLimitReached stops a watch at --for or --max-rows.
+var errLimitReached = errors.New("enough")
 
-// rowWatch shows what comes from the nodes.
+// rowWatch prints the events of "module watch".
 type rowWatch struct {
 	RowTable
-	module      string
-	most, shown uint64
-	// idle are nodes of which was said that the module does not run there.
+	module         string
+	maxRows, shown uint64
+	// idle marks the nodes last reported as not running the module.
 	idle map[string]bool
-	// places are where the columns of a node's rows are among those shown.
-	places map[string][]int
+	// positions maps each node's column indexes to table column indexes.
+	positions map[string][]int
 }
 
-func (w *rowWatch) tell(e rows.Event) error {
+func (w *rowWatch) handleEvent(e rows.Event) error {
 	note := w.App.Printer().Notef
 	if e.Err != nil {
-		note("node %s is gone, and its rows are missing until it is back: %s", e.Node, render.Cause(e.Err))
+		note("Warning: node %s disconnected; its rows are missing until it reconnects: %s", e.Node, render.Cause(e.Err))
 		return nil
 	}
 	if e.Joined {
-		note("node %s is there now", e.Node)
+		note("node %s connected", e.Node)
 	}
 	if r := e.Response.GetRunning(); r != nil && r.GetYes() == w.idle[e.Node] {
 		w.idle[e.Node] = !r.GetYes()
 		switch {
 		case r.GetYes():
-			note("module %s runs on node %s now", w.module, e.Node)
+			note("module %s started on node %s", w.module, e.Node)
 		case r.GetMessage() != "":
-			note("module %s does not run on node %s: %s", w.module, e.Node, r.GetMessage())
+			note("module %s is not running on node %s: %s", w.module, e.Node, r.GetMessage())
 		default:
-			note("module %s does not run on node %s", w.module, e.Node)
+			note("module %s is not running on node %s", w.module, e.Node)
 		}
 	}
 	if len(e.Response.GetColumns()) > 0 {
-		w.places[e.Node] = w.place(e.Response.GetColumns())
+		w.positions[e.Node] = w.mergeColumns(e.Response.GetColumns())
 	}
 	for _, r := range e.Response.GetRows() {
 		values := make([]any, len(w.Columns))
 		values[0] = e.Node
 		for i, v := range r.GetValues() {
-			values[w.places[e.Node][i]] = rowvalue.Decode(v)
+			values[w.positions[e.Node][i]] = rowvalue.Decode(v)
 		}
 		w.Print(values)
-		if w.shown++; w.shown == w.most {
-			return errEnough
+		if w.shown++; w.shown == w.maxRows {
+			return errLimitReached
 		}
 	}
 	if n := e.Response.GetMissed(); n > 0 {
-		note("%d rows missed on node %s: they were read too slowly", n, e.Node)
+		note("Warning: %d rows dropped on node %s: client too slow", n, e.Node)
 	}
 	if n := e.Response.GetFull(); n > 0 {
-		note("%d events lost on node %s: it did not keep up", n, e.Node)
+		note("Warning: %d events dropped on node %s: buffer full", n, e.Node)
 	}
 	if n := e.Response.GetBroken(); n > 0 {
-		note("%d events lost on node %s: the module could make nothing of them", n, e.Node)
+		note("Warning: %d events lost on node %s: the module failed to process them", n, e.Node)
 	}
 	return nil
 }
 
-// place finds a node's columns among those shown. Nodes may have different versions of a
-// module: columns that are new come last.
-func (w *rowWatch) place(columns []*rowv1.Column) []int {
+// mergeColumns returns the table index of each column, appending unknown ones.
+// Nodes may run different versions of a module.
+func (w *rowWatch) mergeColumns(columns []*rowv1.Column) []int {
 	out := make([]int, len(columns))
 	for i, c := range columns {
 		at := slices.IndexFunc(w.Columns[1:], func(x modbundle.Column) bool { return x.Name == c.GetName() }) + 1

@@ -12,7 +12,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// View is one node.
+// View is the output form of a node.
 type View struct {
 	Name         string     `json:"name"`
 	Connected    bool       `json:"connected"`
@@ -27,6 +27,7 @@ type View struct {
 	ReportedAt   *time.Time `json:"reportedAt,omitempty"`
 }
 
+// NewView converts a node to its output form.
 func NewView(n *operatorv1.Node) View {
 	return View{
 		Name: n.GetName(), Connected: n.GetConnected(), Version: n.GetVersion(),
@@ -35,24 +36,25 @@ func NewView(n *operatorv1.Node) View {
 	}
 }
 
+// Columns defines the node table, which the status command also prints.
 var Columns = []render.Column[View]{
 	{Name: "NODE", Value: func(n View) string { return n.Name }},
 	{Name: "CONNECTED", Value: func(n View) string { return cli.YesNo(n.Connected) }},
-	{Name: "STEAL", Value: func(n View) string { return n.StealBackend }},
+	{Name: "STEAL BACKEND", Value: func(n View) string { return n.StealBackend }},
 	{Name: "WORKLOADS", Value: func(n View) string { return strconv.Itoa(int(n.Workloads)) }},
 	{Name: "PODS", Value: func(n View) string { return strconv.Itoa(int(n.Pods)) }},
 	{Name: "VERSION", Value: func(n View) string { return n.Version }},
-	{Name: "DIRECT", Wide: true, Value: func(n View) string { return n.Carriers }},
+	{Name: "DIRECT ADDRESS", Wide: true, Value: func(n View) string { return n.Carriers }},
 	{Name: "KERNEL", Wide: true, Value: func(n View) string { return n.Kernel }},
-	{Name: "WHY NOT SK_LOOKUP", Wide: true, Value: func(n View) string { return n.StealReason }},
+	{Name: "FALLBACK REASON", Wide: true, Value: func(n View) string { return n.StealReason }},
 }
 
 // NewCommand returns the "trivet node" command.
 func NewCommand(a *cli.App) *cobra.Command {
-	node := cli.Group(&cobra.Command{Use: "node", Short: "The machines that workloads run on"})
+	node := cli.Group(&cobra.Command{Use: "node", Short: "Manage nodes"})
 	node.AddCommand(&cobra.Command{
 		Use:   "list",
-		Short: "List the nodes",
+		Short: "List nodes",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			rows, revision, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Node, string, uint64, error) {
@@ -67,12 +69,17 @@ func NewCommand(a *cli.App) *cobra.Command {
 	})
 	node.AddCommand(&cobra.Command{
 		Use:   "remove NAME",
-		Short: "Forget a node that will not come back, its pods, and what it was told of modules (role operator)",
-		Args:  cli.OneArg("the name of a node"),
+		Short: "Remove a decommissioned node",
+		Long: `Remove a decommissioned node.
+
+Also removes the node's pods and module assignments from the cluster state.
+
+Requires the operator role.`,
+		Args: cli.OneArg("a node NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			_, err := q.API.RemoveNode(q.Ctx, &operatorv1.RemoveNodeRequest{Name: q.Args[0]})
 			if err == nil {
-				a.Printer().Notef("node %s is forgotten", q.Args[0])
+				a.Printer().Notef("node %s removed", q.Args[0])
 			}
 			return err
 		}),

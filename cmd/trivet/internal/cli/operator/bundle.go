@@ -29,13 +29,13 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// bundleTime is what one server's part may take besides its CPU profile.
-const bundleTime = 30 * time.Second
+// collectTimeout limits collection from one server, excluding its CPU profile.
+const collectTimeout = 30 * time.Second
 
-// maxBundleFile bounds one file of a server's part.
+// maxBundleFile limits the size of each file received from a server.
 const maxBundleFile = 64 << 20
 
-// bundleView is what was collected.
+// bundleView describes a support bundle. Missing maps server names to errors.
 type bundleView struct {
 	File    string            `json:"file"`
 	Bytes   int64             `json:"bytes"`
@@ -48,13 +48,19 @@ func newBundleCmd(a *cli.App) *cobra.Command {
 	var cpu time.Duration
 	cmd := &cobra.Command{
 		Use:   "bundle",
-		Short: "Collect a support bundle of all servers",
-		Long: `Collect logs, configuration, metrics, health and profiles of all servers that
-answer into one .tar.gz. It holds no rows of the state, no environments and no
-keys; names of servers, addresses and whatever the logs say are in it.`,
-		Args: cli.NoArgs,
+		Short: "Collect a support bundle from all servers",
+		Long: `Collect a support bundle from all servers.
+
+Writes the logs, configuration, metrics, health checks and profiles of each
+server to a .tar.gz archive. It contains no cluster state, workload environments
+or keys, but it does include server names, addresses and log messages.
+
+If collection fails for some servers, the archive is still written and the exit
+code is 1.`,
+		Example: `  trivet operator bundle --cpu-profile 10s`,
+		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := a.TimeoutOr(cmd.Context(), cpu+2*bundleTime)
+			ctx, cancel := a.TimeoutOr(cmd.Context(), cpu+2*collectTimeout)
 			defer cancel()
 			if file == "" {
 				file = "trivet-bundle-" + a.Now().UTC().Format("20060102-150405") + ".tar.gz"
@@ -65,15 +71,15 @@ keys; names of servers, addresses and whatever the logs say are in it.`,
 			}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
 				for _, s := range slices.Sorted(maps.Keys(v.Missing)) {
-					a.Printer().Notef("Nothing from %s: %s", s, v.Missing[s])
+					a.Printer().Notef("Warning: failed to collect from %s: %s", s, v.Missing[s])
 				}
-				_, err := fmt.Fprintf(w, "%s (%s) from %s\n", v.File, render.Bytes(uint64(v.Bytes)), strings.Join(v.Servers, ", "))
+				_, err := fmt.Fprintf(w, "saved %s (%s) from %s\n", v.File, render.Bytes(uint64(v.Bytes)), strings.Join(v.Servers, ", "))
 				return err
 			})
 		},
 	}
-	cmd.Flags().StringVar(&file, "file", "", "`path` of the archive (default trivet-bundle-TIME.tar.gz); must not exist")
-	cmd.Flags().DurationVar(&cpu, "cpu-profile", 0, "`time` of a CPU profile of each server (default none)")
+	cmd.Flags().StringVar(&file, "file", "", "Write the archive to this new `file` (default trivet-bundle-TIME.tar.gz)")
+	cmd.Flags().DurationVar(&cpu, "cpu-profile", 0, "Include a CPU profile of this `duration` from each server")
 	return cmd
 }
 
@@ -85,10 +91,10 @@ func collectBundle(ctx context.Context, a *cli.App, file string, cpu time.Durati
 	var (
 		mu     sync.Mutex
 		files  = map[string][]byte{}
-		failed error // of one server
+		failed error // most recent server error
 		v      = bundleView{File: file, Missing: map[string]string{}}
 	)
-	err = cli.ForEachServer(ctx, c, cpu+bundleTime, func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error) {
+	err = cli.ForEachServer(ctx, c, cpu+collectTimeout, func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error) {
 		name, got := c.Servers[i], map[string][]byte(nil)
 		if err == nil {
 			name, got, err = collectFrom(ctx, api, name, cpu)
@@ -113,7 +119,7 @@ func collectBundle(ctx context.Context, a *cli.App, file string, cpu time.Durati
 		return v, failed
 	}
 	if len(v.Servers) == 0 {
-		return v, errs.New(codes.Unavailable, "NO_SERVER", "no server gave anything: %v", v.Missing).WithHint("trivet doctor says what is wrong")
+		return v, errs.New(codes.Unavailable, "NO_SERVER", "failed to collect from any server: %v", v.Missing).WithHint("run 'trivet doctor' to diagnose the cluster")
 	}
 	slices.Sort(v.Servers)
 	found, err := json.MarshalIndent(doctor.Diagnose(ctx, a, c), "", "  ")
@@ -126,7 +132,8 @@ func collectBundle(ctx context.Context, a *cli.App, file string, cpu time.Durati
 	return v, err
 }
 
-// collectFrom asks one server for its part. What came before an error is kept.
+// collectFrom downloads one server's files. On error it also returns the files
+// received so far.
 func collectFrom(ctx context.Context, api operatorsvc.OperatorClient, addr string, cpu time.Duration) (name string, files map[string][]byte, err error) {
 	name = addr
 	if st, err := api.Status(ctx, &operatorv1.StatusRequest{}); err == nil && filepath.IsLocal(st.GetServer()) {
@@ -151,9 +158,9 @@ func collectFrom(ctx context.Context, api operatorsvc.OperatorClient, addr strin
 		if err != nil {
 			return name, nil, err
 		}
-		// The name becomes a path on the disk of whoever unpacks the archive.
+		// Prevent path traversal when the archive is extracted.
 		if !filepath.IsLocal(part.GetName()) || strings.ContainsAny(part.GetName(), `/\`) {
-			return name, nil, errs.New(codes.DataLoss, "BAD_FILE_NAME", "server %s sent a file named %q", name, part.GetName())
+			return name, nil, errs.New(codes.DataLoss, "BAD_FILE_NAME", "server %s sent invalid file name %q", name, part.GetName())
 		}
 		b := parts[part.GetName()]
 		if b == nil {
@@ -161,13 +168,13 @@ func collectFrom(ctx context.Context, api operatorsvc.OperatorClient, addr strin
 			parts[part.GetName()] = b
 		}
 		if b.Len()+len(part.GetData()) > maxBundleFile {
-			return name, nil, errs.New(codes.ResourceExhausted, "FILE_TOO_BIG", "%s of server %s is larger than %s", part.GetName(), name, render.Bytes(maxBundleFile))
+			return name, nil, errs.New(codes.ResourceExhausted, "FILE_TOO_BIG", "file %s from server %s exceeds %s", part.GetName(), name, render.Bytes(maxBundleFile))
 		}
 		b.Write(part.GetData())
 	}
 }
 
-// writeArchive writes files as .tar.gz under a name that must not exist yet.
+// writeArchive writes files to a new .tar.gz archive and returns its size.
 func writeArchive(file string, files map[string][]byte, now time.Time) (int64, error) {
 	var buf bytes.Buffer
 	zw := gzip.NewWriter(&buf)

@@ -14,28 +14,31 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// configKeyView is one key of the cluster's configuration.
+// configKeyView is the output form of a configuration key without its value.
 type configKeyView struct {
 	Key            string `json:"key"`
 	Bytes          uint64 `json:"bytes"`
 	ModifyRevision uint64 `json:"modifyRevision"`
 }
 
-// configView is one key with its value.
+// configView is the output form of a configuration key and its value.
 type configView struct {
 	Key            string `json:"key"`
 	Value          string `json:"value"`
 	ModifyRevision uint64 `json:"modifyRevision"`
 }
 
-// maxConfigFile is what one value may have; the state has the same bound.
-const maxConfigFile = 512 << 10
+// maxConfigValue matches the state machine's limit on a value.
+const maxConfigValue = 512 << 10
 
 func newClusterConfigCmd(a *cli.App) *cobra.Command {
 	cmd := cli.Group(&cobra.Command{
-		Use: "config", Short: "The configuration that all servers share",
-		Long: `Keys with values, kept in the cluster's state. docs/peers.md lists those that mean
-something to trivet; others are yours.`,
+		Use:   "config",
+		Short: "Manage cluster-wide configuration",
+		Long: `Manage cluster-wide configuration.
+
+Keys and values are replicated to all servers. See docs/peers.md for the keys
+that trivet interprets; other keys are stored unchanged.`,
 	})
 	cmd.AddCommand(newClusterConfigListCmd(a), newClusterConfigGetCmd(a), newClusterConfigSetCmd(a), newClusterConfigDeleteCmd(a))
 	return cmd
@@ -43,7 +46,9 @@ something to trivet; others are yours.`,
 
 func newClusterConfigListCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the keys", Args: cli.NoArgs,
+		Use:   "list",
+		Short: "List configuration keys",
+		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			keys, revision, err := cli.ListConfigKeys(q)
 			if err != nil {
@@ -63,7 +68,9 @@ func newClusterConfigListCmd(a *cli.App) *cobra.Command {
 
 func newClusterConfigGetCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "get KEY", Short: "Print the value of a key", Args: cli.OneArg("a KEY"),
+		Use:   "get KEY",
+		Short: "Print the value of a key",
+		Args:  cli.OneArg("a KEY"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.GetConfig(q.Ctx, &operatorv1.GetConfigRequest{Key: q.Args[0]})
 			if err != nil {
@@ -82,12 +89,15 @@ func newClusterConfigSetCmd(a *cli.App) *cobra.Command {
 	var revision uint64
 	cmd := &cobra.Command{
 		Use:   "set KEY VALUE",
-		Short: "Set a key; @FILE reads the value from a file, - from standard input",
+		Short: "Set the value of a key",
+		Long: `Set the value of a key.
+
+VALUE may be @FILE to read a file, or - to read standard input.`,
 		Example: `  trivet operator config set telepresence/client.yaml @client.yaml
   trivet operator config set telepresence/excluded-environment AWS_SECRET_ACCESS_KEY`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 2 {
-				return cli.Usagef("%s needs a KEY and a VALUE", cmd.CommandPath()).WithHint("usage: %s", cmd.UseLine())
+				return cli.Usagef("%s requires a KEY and a VALUE", cmd.CommandPath()).WithHint("usage: %s", cmd.UseLine())
 			}
 			return nil
 		},
@@ -107,17 +117,19 @@ func newClusterConfigSetCmd(a *cli.App) *cobra.Command {
 		}
 		v := configKeyView{Key: req.GetKey(), Bytes: uint64(len(value)), ModifyRevision: r.GetRevision()}
 		return render.Object(a.Printer(), v, func(w io.Writer) error {
-			_, err := fmt.Fprintf(w, "%s is set (revision %d)\n", render.Clean(v.Key), v.ModifyRevision)
+			_, err := fmt.Fprintf(w, "%s set (revision %d)\n", render.Clean(v.Key), v.ModifyRevision)
 			return err
 		})
 	})
-	cmd.Flags().Uint64Var(&revision, "if-revision", 0, "only if the key is at this `revision`; 0: only if there is none")
+	cmd.Flags().Uint64Var(&revision, "if-revision", 0, "Fail unless the key is at this `revision` (0 requires a new key)")
 	return cmd
 }
 
 func newClusterConfigDeleteCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "delete KEY", Short: "Delete a key", Args: cli.OneArg("a KEY"),
+		Use:   "delete KEY",
+		Short: "Delete a key",
+		Args:  cli.OneArg("a KEY"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.DeleteConfig(q.Ctx, &operatorv1.DeleteConfigRequest{Key: q.Args[0]})
 			if err != nil {
@@ -125,7 +137,7 @@ func newClusterConfigDeleteCmd(a *cli.App) *cobra.Command {
 			}
 			v := configKeyView{Key: q.Args[0], ModifyRevision: r.GetRevision()}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "%s was deleted (revision %d)\n", render.Clean(v.Key), v.ModifyRevision)
+				_, err := fmt.Fprintf(w, "%s deleted (revision %d)\n", render.Clean(v.Key), v.ModifyRevision)
 				return err
 			})
 		}),
@@ -148,12 +160,12 @@ func readValue(a *cli.App, text string) ([]byte, error) {
 	default:
 		return []byte(text), nil
 	}
-	value, err := io.ReadAll(io.LimitReader(in, maxConfigFile+1))
+	value, err := io.ReadAll(io.LimitReader(in, maxConfigValue+1))
 	if err != nil {
 		return nil, cli.Usagef("read the value: %w", err)
 	}
-	if len(value) > maxConfigFile {
-		return nil, cli.Usagef("the value is larger than %s, which is all that a key may have", render.Bytes(maxConfigFile))
+	if len(value) > maxConfigValue {
+		return nil, cli.Usagef("the value is larger than %s, which is all that a key may have", render.Bytes(maxConfigValue))
 	}
 	return value, nil
 }

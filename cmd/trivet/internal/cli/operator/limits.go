@@ -15,7 +15,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// limitView is one limit.
+// limitView is the output form of a limit.
 type limitView struct {
 	Name  string `json:"name"`
 	Value uint64 `json:"value"`
@@ -40,7 +40,9 @@ func printLimits(a *cli.App, l *commandv1.Limits, revision uint64) error {
 
 func newLimitsGetCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "get", Short: "Show the limits, defaults filled in", Args: cli.NoArgs,
+		Use:   "get",
+		Short: "Show the effective limits",
+		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.GetLimits(q.Ctx, &operatorv1.GetLimitsRequest{})
 			if err != nil {
@@ -53,11 +55,15 @@ func newLimitsGetCmd(a *cli.App) *cobra.Command {
 
 func newLimitsSetCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use:   "set NAME=VALUE…",
-		Short: "Change limits; 0 means the default",
+		Use:   "set NAME=VALUE...",
+		Short: "Change limits",
+		Long: `Change limits.
+
+A value of 0 restores the default.`,
+		Example: `  trivet operator limits set sessionsPerIdentity=32`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return cli.Usagef("%s needs at least one NAME=VALUE", cmd.CommandPath()).WithHint("usage: %s", cmd.UseLine())
+				return cli.Usagef("%s requires at least one NAME=VALUE", cmd.CommandPath()).WithHint("usage: %s", cmd.UseLine())
 			}
 			return nil
 		},
@@ -96,9 +102,9 @@ func setLimits(l *commandv1.Limits, args []string) error {
 			for _, v := range viewLimits(l) {
 				names = append(names, v.Name)
 			}
-			err := cli.Usagef("there is no limit %q", name).WithHint("limits are %s", strings.Join(names, ", "))
-			if near := config.Closest(name, names); near != "" {
-				err = err.WithHint("did you mean %q?", near)
+			err := cli.Usagef("unknown limit %q", name).WithHint("use one of: %s", strings.Join(names, ", "))
+			if suggestion := config.Closest(name, names); suggestion != "" {
+				err = err.WithHint("did you mean %q?", suggestion)
 			}
 			return err
 		}
@@ -108,7 +114,7 @@ func setLimits(l *commandv1.Limits, args []string) error {
 		}
 		n, err := strconv.ParseUint(value, 10, bits)
 		if err != nil {
-			return cli.Usagef("%s: %q is not a whole number from 0 to %d", name, value, uint64(1)<<bits-1).WithHint("0 means the default")
+			return cli.Usagef("%s: %q is not an integer from 0 to %d", name, value, uint64(1)<<bits-1).WithHint("use 0 to restore the default")
 		}
 		if bits == 32 {
 			l.ProtoReflect().Set(f, protoreflect.ValueOfUint32(uint32(n)))

@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { clitest.Main(m) }
 
-// unpack lists the files of a .tar.gz.
+// unpack returns the contents of a .tar.gz archive by file name.
 func unpack(t *testing.T, path string) map[string]string {
 	t.Helper()
 	f, err := os.Open(path)
@@ -46,7 +46,7 @@ func unpack(t *testing.T, path string) map[string]string {
 	}
 }
 
-func TestBundleHoldsEveryServersFiles(t *testing.T) {
+func TestBundleContents(t *testing.T) {
 	r := clitest.New(t, 2, NewCommand)
 	clitest.Populate(r)
 	clitest.ReportHealthy(r)
@@ -70,13 +70,13 @@ func TestBundleHoldsEveryServersFiles(t *testing.T) {
 	if strings.Join(names, " ") != want || got["trivet-bundle/s1/log.jsonl"] != "first second" {
 		t.Errorf("files %v, log %q", names, got["trivet-bundle/s1/log.jsonl"])
 	}
-	// It is never replaced.
-	if _, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code == 0 || !strings.Contains(errOut, "exists already") {
-		t.Errorf("a second bundle under the same name: exit %d, %s", code, errOut)
+	// An existing archive is never overwritten.
+	if _, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code == 0 || !strings.Contains(errOut, "already exists") {
+		t.Errorf("existing file: exit %d, %s", code, errOut)
 	}
 }
 
-func TestBundleRefusesNamesThatLeadElsewhere(t *testing.T) {
+func TestBundleRejectsPathTraversal(t *testing.T) {
 	for _, name := range []string{"../evil", "/etc/evil", "a/b", ".."} {
 		r := clitest.New(t, 1, NewCommand)
 		clitest.Populate(r)
@@ -86,12 +86,12 @@ func TestBundleRefusesNamesThatLeadElsewhere(t *testing.T) {
 		})
 		path := filepath.Join(t.TempDir(), "b.tar.gz")
 		_, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator")
-		if code != 0 || !strings.Contains(errOut, "sent a file named") {
+		if code != 0 || !strings.Contains(errOut, "sent invalid file name") {
 			t.Fatalf("%q: exit %d, %s", name, code, errOut)
 		}
 		for file := range unpack(t, path) {
 			if strings.Contains(file, "evil") || strings.Contains(file, "..") {
-				t.Errorf("%q came in as %q", name, file)
+				t.Errorf("unsafe name %q was archived as %q", name, file)
 			}
 		}
 	}

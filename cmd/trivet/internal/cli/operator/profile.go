@@ -20,14 +20,17 @@ func newProfileCmd(a *cli.App) *cobra.Command {
 	var d time.Duration
 	cmd := &cobra.Command{
 		Use:   "profile KIND",
-		Short: "Take a profile of one server: cpu, heap, goroutine, mutex, block, allocs or trace",
-		Long: `Take a profile of the server that answers first; name one with --server. Look at
-it with "go tool pprof" (a trace with "go tool trace").`,
-		Args: cli.OneArg("the KIND of profile"),
+		Short: "Capture a runtime profile from a server",
+		Long: `Capture a runtime profile from a server.
+
+KIND is cpu, heap, goroutine, mutex, block, allocs or trace. Use --server to
+select a server. Open the result with "go tool pprof" or "go tool trace".`,
+		Example: `  trivet operator profile cpu --for 30s --server 192.0.2.1:7400`,
+		Args:    cli.OneArg("a profile KIND"),
 
 		ValidArgsFunction: cli.CompleteFirstArg(cli.CompleteValues("cpu", "heap", "goroutine", "mutex", "block", "allocs", "trace")),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx, cancel := a.TimeoutOr(cmd.Context(), d+bundleTime)
+			ctx, cancel := a.TimeoutOr(cmd.Context(), d+collectTimeout)
 			defer cancel()
 			pool, err := a.Dial(ctx)
 			if err != nil {
@@ -58,12 +61,12 @@ it with "go tool pprof" (a trace with "go tool trace").`,
 			}
 			v := map[string]any{"file": file, "bytes": size}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "%s (%s)\n", file, render.Bytes(uint64(size)))
+				_, err := fmt.Fprintf(w, "saved %s (%s)\n", file, render.Bytes(uint64(size)))
 				return err
 			})
 		},
 	}
-	cmd.Flags().StringVar(&file, "file", "", "`path` of the profile (default KIND.pprof); must not exist")
-	cmd.Flags().DurationVar(&d, "for", 10*time.Second, "`time` that cpu and trace take")
+	cmd.Flags().StringVar(&file, "file", "", "Write the profile to this new `file` (default KIND.pprof)")
+	cmd.Flags().DurationVar(&d, "for", 10*time.Second, "Sampling time for cpu and trace profiles")
 	return cmd
 }

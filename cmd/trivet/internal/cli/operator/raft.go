@@ -13,7 +13,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// peerView is one replica.
+// peerView is the output form of a Raft member.
 type peerView struct {
 	ID      string `json:"id"`
 	Name    string `json:"name"`
@@ -29,7 +29,7 @@ func viewPeer(p *operatorv1.Peer) peerView {
 func newListPeersCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list-peers",
-		Short: "List the replicas",
+		Short: "List Raft members",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.ListPeers(q.Ctx, &operatorv1.ListPeersRequest{})
@@ -52,7 +52,7 @@ func newListPeersCmd(a *cli.App) *cobra.Command {
 	}
 }
 
-// transferView is the outcome of a transfer of leadership.
+// transferView is the result of a leadership transfer.
 type transferView struct {
 	From   string `json:"from"`
 	Leader string `json:"leader"`
@@ -62,7 +62,7 @@ func newTransferCmd(a *cli.App) *cobra.Command {
 	var to string
 	cmd := &cobra.Command{
 		Use:   "transfer-leadership",
-		Short: "Hand leadership to another server",
+		Short: "Transfer leadership to another server",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.TransferLeadership(q.Ctx, &operatorv1.TransferLeadershipRequest{To: to})
@@ -71,39 +71,40 @@ func newTransferCmd(a *cli.App) *cobra.Command {
 			}
 			v := transferView{From: r.GetFrom(), Leader: r.GetLeader()}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "leadership went from %s to %s\n", render.Clean(v.From), render.Clean(v.Leader))
+				_, err := fmt.Fprintf(w, "leadership transferred from %s to %s\n", render.Clean(v.From), render.Clean(v.Leader))
 				return err
 			})
 		}),
 	}
-	cmd.Flags().StringVar(&to, "to", "", "`name` or id of the new leader (default: the best one)")
+	cmd.Flags().StringVar(&to, "to", "", "Name or ID of the target `server` (default: chosen by the leader)")
 	cli.CompleteFlag(cmd, "to", a.CompleteServers())
 	return cmd
 }
 
-// membershipTime is what a change of the configuration may take by default: a
-// new server has to catch up before it gets a vote.
-const membershipTime = 2 * time.Minute
+// membershipTimeout is long because a new server must catch up before it becomes a
+// voter.
+const membershipTimeout = 2 * time.Minute
 
 func newAddPeerCmd(a *cli.App) *cobra.Command {
 	var id, replaces string
 	cmd := &cobra.Command{
 		Use:   "add-peer ADDRESS",
-		Short: "Take a server that runs and waits into the cluster",
-		Long: `Take the server that listens at ADDRESS (host:port) into the cluster. It is given
-a vote once it has caught up. With --replaces, the server of that name or id
-goes as soon as the new one has its vote.`,
-		Args: cli.OneArg("the ADDRESS of a server"),
-		RunE: a.WithAPITimeout(membershipTime, func(q cli.Request) error {
+		Short: "Add a running server to the cluster",
+		Long: `Add a running server to the cluster.
+
+ADDRESS is the server's host:port. The server becomes a voter once it has caught
+up with the log.`,
+		Args: cli.OneArg("a server ADDRESS"),
+		RunE: a.WithAPITimeout(membershipTimeout, func(q cli.Request) error {
 			r, err := q.API.AddPeer(q.Ctx, &operatorv1.AddPeerRequest{Id: id, Address: q.Args[0], Replaces: replaces})
 			if err != nil {
 				return err
 			}
-			return printPeer(a, r.GetPeer(), "is a voter now")
+			return printPeer(a, r.GetPeer(), "added as a voter")
 		}),
 	}
-	cmd.Flags().StringVar(&id, "id", "", "server `id` that must be found there")
-	cmd.Flags().StringVar(&replaces, "replaces", "", "`name` or id of the server that it replaces")
+	cmd.Flags().StringVar(&id, "id", "", "Fail unless the server has this `ID`")
+	cmd.Flags().StringVar(&replaces, "replaces", "", "Name or ID of a `server` to remove once the new one is a voter")
 	cli.CompleteFlag(cmd, "replaces", a.CompleteServers())
 	return cmd
 }
@@ -112,31 +113,31 @@ func newRemovePeerCmd(a *cli.App) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "remove-peer NAME",
-		Short: "Take a server out of the cluster, by name or id",
-		Args:  cli.OneArg("the NAME or id of a server"),
+		Short: "Remove a server from the cluster by name or ID",
+		Args:  cli.OneArg("a server NAME or ID"),
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteServers()),
-		RunE: a.WithAPITimeout(membershipTime, func(q cli.Request) error {
+		RunE: a.WithAPITimeout(membershipTimeout, func(q cli.Request) error {
 			r, err := q.API.RemovePeer(q.Ctx, &operatorv1.RemovePeerRequest{Id: q.Args[0], Force: force})
 			if err != nil {
 				return err
 			}
-			return printPeer(a, r.GetPeer(), "is no longer a member; stop it and do not start it again on its data")
+			return printPeer(a, r.GetPeer(), "removed; stop it and do not reuse its data directory")
 		}),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also when the servers that are left do not make a majority right now")
+	cmd.Flags().BoolVar(&force, "force", false, "Remove the server even if the remaining ones currently lack a quorum")
 	return cmd
 }
 
-func printPeer(a *cli.App, p *operatorv1.Peer, what string) error {
+func printPeer(a *cli.App, p *operatorv1.Peer, outcome string) error {
 	v := viewPeer(p)
 	return render.Object(a.Printer(), v, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "%s (%s) %s\n", render.Clean(v.Name), v.ID, what)
+		_, err := fmt.Fprintf(w, "%s (%s) %s\n", render.Clean(v.Name), v.ID, outcome)
 		return err
 	})
 }
 
-// raftInfoView is what one server knows of its own Raft.
+// raftInfoView is the output form of a server's local Raft status.
 type raftInfoView struct {
 	Name           string `json:"name"`
 	ID             string `json:"id"`
@@ -161,8 +162,11 @@ type raftInfoView struct {
 func newRaftInfoCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "info",
-		Short: "Show what the answering server knows of its own Raft; name one with --server",
-		Args:  cli.NoArgs,
+		Short: "Show a server's Raft status",
+		Long: `Show a server's Raft status.
+
+Use --server to select the server.`,
+		Args: cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.RaftInfo(q.Ctx, &operatorv1.RaftInfoRequest{})
 			if err != nil {

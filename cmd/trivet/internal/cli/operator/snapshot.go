@@ -15,18 +15,21 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// snapshotTime is what saving or restoring a snapshot may take by default.
-const snapshotTime = 5 * time.Minute
+// snapshotTimeout is the default timeout for saving or restoring a snapshot.
+const snapshotTimeout = 5 * time.Minute
 
 func newSnapshotSaveCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "save FILE",
-		Short: "Save the whole state to a new file",
-		Long: `Save the state as a linearizable read sees it. What is secret in it is sealed:
-the file is of no use without the keyring of the servers, which is in their
-bundles and data directories and not in the file.`,
-		Args: cli.OneArg("the FILE to make"),
-		RunE: a.WithAPITimeout(snapshotTime, func(q cli.Request) error {
+		Short: "Save a snapshot of the cluster state",
+		Long: `Save a snapshot of the cluster state.
+
+The snapshot includes every acknowledged write. Secrets in it are encrypted with
+the servers' keyring, which is not included; back up the keyring separately.
+FILE must not exist.`,
+		Example: `  trivet operator snapshot save backup.snap`,
+		Args:    cli.OneArg("an output FILE"),
+		RunE: a.WithAPITimeout(snapshotTimeout, func(q cli.Request) error {
 			stream, err := q.API.SaveSnapshot(q.Ctx, &operatorv1.SaveSnapshotRequest{})
 			if err != nil {
 				return err
@@ -41,14 +44,14 @@ bundles and data directories and not in the file.`,
 			}
 			v := map[string]any{"file": q.Args[0], "bytes": n.n}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "%s (%s)\n", q.Args[0], render.Bytes(n.n))
+				_, err := fmt.Fprintf(w, "saved %s (%s)\n", q.Args[0], render.Bytes(n.n))
 				return err
 			})
 		}),
 	}
 }
 
-// restoredView is what a restore brought back.
+// restoredView is the output of "snapshot restore".
 type restoredView struct {
 	Revision     uint64 `json:"revision"`
 	RestoreEpoch uint64 `json:"restoreEpoch"`
@@ -60,18 +63,20 @@ func newSnapshotRestoreCmd(a *cli.App) *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
-		Short: "Replace the whole state by that of a file",
-		Long: `Replace the state of the cluster by that of a snapshot. The file is checked as a
-whole before anything changes. Writes that are under way fail; orders from
-before are refused by nodes afterwards; sessions get a full period.`,
-		Args: cli.OneArg("the FILE of a snapshot"),
-		RunE: a.WithAPITimeout(snapshotTime, func(q cli.Request) error {
+		Short: "Replace the cluster state with a snapshot",
+		Long: `Replace the cluster state with a snapshot.
+
+The snapshot is verified before anything changes. Writes in progress fail, nodes
+reject assignments issued before the restore, and session expiry timers restart.`,
+		Example: `  trivet operator snapshot restore backup.snap --yes`,
+		Args:    cli.OneArg("a snapshot FILE"),
+		RunE: a.WithAPITimeout(snapshotTimeout, func(q cli.Request) error {
 			if !yes {
-				return cli.Usagef("restoring replaces everything that the cluster holds").WithHint("say --yes if that is meant")
+				return cli.Usagef("restoring a snapshot replaces all cluster state").WithHint("pass --yes to confirm")
 			}
 			f, err := os.Open(q.Args[0])
 			if err != nil {
-				return fmt.Errorf("read the snapshot: %w", err)
+				return fmt.Errorf("read snapshot: %w", err)
 			}
 			defer f.Close()
 			stream, err := q.API.RestoreSnapshot(q.Ctx)
@@ -79,9 +84,10 @@ before are refused by nodes afterwards; sessions get a full period.`,
 				return err
 			}
 			err = chunks.Copy(func(p []byte) error { return stream.Send(&operatorv1.SnapshotChunk{Data: p}) }, f)
-			// A stream that the server has ended: its answer says why.
+			// Send returns io.EOF if the server ended the stream; CloseAndRecv has the
+			// cause.
 			if err != nil && !errors.Is(err, io.EOF) {
-				return fmt.Errorf("send the snapshot: %w", err)
+				return fmt.Errorf("upload snapshot: %w", err)
 			}
 			r, err := stream.CloseAndRecv()
 			if err != nil {
@@ -94,7 +100,7 @@ before are refused by nodes afterwards; sessions get a full period.`,
 			})
 		}),
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "replace everything that the cluster holds")
+	cmd.Flags().BoolVar(&yes, "yes", false, "Confirm that all cluster state is replaced")
 	return cmd
 }
 

@@ -17,7 +17,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// policyView is one policy.
+// policyView is the output form of a policy.
 type policyView struct {
 	Name                string   `json:"name"`
 	Order               uint32   `json:"order"`
@@ -31,14 +31,14 @@ type policyView struct {
 	ModifyRevision      uint64   `json:"modifyRevision"`
 }
 
-// What a policy can allow.
+// Values of --allow.
 const (
 	allowSteal   = "steal"
 	allowCopy    = "copy"
 	allowReplace = "replace"
 )
 
-var allowances = []string{allowSteal, allowCopy, allowReplace}
+var modes = []string{allowSteal, allowCopy, allowReplace}
 
 func viewPolicy(p *commandv1.PolicyRow) policyView {
 	v := policyView{
@@ -47,7 +47,7 @@ func viewPolicy(p *commandv1.PolicyRow) policyView {
 	}
 	for i, allowed := range []bool{p.GetAllowSteal(), p.GetAllowCopy(), p.GetAllowReplace()} {
 		if allowed {
-			v.Allow = append(v.Allow, allowances[i])
+			v.Allow = append(v.Allow, modes[i])
 		}
 	}
 	if d := p.GetMaxDuration(); d > 0 {
@@ -59,17 +59,22 @@ func viewPolicy(p *commandv1.PolicyRow) policyView {
 // NewCommand returns the "trivet policy" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	policy := cli.Group(&cobra.Command{
-		Use: "policy", Short: "Who may intercept what (changing them: role operator)",
-		Long: `Policies decide about new intercepts: the first that matches, by order and then by
-name. Without any policy everything is allowed; as soon as there is one, what no
-policy matches is refused.`,
+		Use:   "policy",
+		Short: "Manage intercept policies",
+		Long: `Manage intercept policies.
+
+Policies are evaluated by order, then by name, and the first match decides
+whether a new intercept is allowed. With no policies, all intercepts are
+allowed. Otherwise, an intercept that matches no policy is denied.
+
+Changing policies requires the operator role.`,
 	})
 	policy.AddCommand(newListCmd(a), newSetCmd(a), newDeleteCmd(a))
 	return policy
 }
 
-// anything is how a table shows no pattern.
-func anything(globs []string) string {
+// formatGlobs formats patterns for a table. An empty list matches everything.
+func formatGlobs(globs []string) string {
 	if len(globs) == 0 {
 		return "*"
 	}
@@ -78,7 +83,9 @@ func anything(globs []string) string {
 
 func newListCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "Show the policies in the order in which they are asked", Args: cli.NoArgs,
+		Use:   "list",
+		Short: "List policies in evaluation order",
+		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			policies, revision, err := cli.AllPages(func(page *operatorv1.Page) ([]*commandv1.PolicyRow, string, uint64, error) {
 				r, err := q.API.ListPolicies(q.Ctx, &operatorv1.ListPoliciesRequest{Page: page})
@@ -92,9 +99,9 @@ func newListCmd(a *cli.App) *cobra.Command {
 			return render.List(a.Printer(), rows, revision, "policies", []render.Column[policyView]{
 				{Name: "ORDER", Value: func(v policyView) string { return strconv.FormatUint(uint64(v.Order), 10) }},
 				{Name: "NAME", Value: func(v policyView) string { return v.Name }},
-				{Name: "WHO", Value: func(v policyView) string { return anything(v.Identities) }},
-				{Name: "NAMESPACES", Value: func(v policyView) string { return anything(v.Namespaces) }},
-				{Name: "WORKLOADS", Value: func(v policyView) string { return anything(v.Workloads) }},
+				{Name: "IDENTITIES", Value: func(v policyView) string { return formatGlobs(v.Identities) }},
+				{Name: "NAMESPACES", Value: func(v policyView) string { return formatGlobs(v.Namespaces) }},
+				{Name: "WORKLOADS", Value: func(v policyView) string { return formatGlobs(v.Workloads) }},
 				{Name: "ALLOWS", Value: func(v policyView) string { return strings.Join(v.Allow, ",") }},
 				{Name: "FILTER", Value: func(v policyView) string {
 					if v.RequireFilter {
@@ -102,8 +109,8 @@ func newListCmd(a *cli.App) *cobra.Command {
 					}
 					return ""
 				}},
-				{Name: "AT MOST", Value: func(v policyView) string { return v.MaxDuration }},
-				{Name: "WITHHOLDS", Wide: true, Value: func(v policyView) string { return strings.Join(v.WithheldEnvironment, ",") }},
+				{Name: "MAX DURATION", Value: func(v policyView) string { return v.MaxDuration }},
+				{Name: "WITHHELD ENV", Wide: true, Value: func(v policyView) string { return strings.Join(v.WithheldEnvironment, ",") }},
 			})
 		}),
 	}
@@ -112,17 +119,17 @@ func newListCmd(a *cli.App) *cobra.Command {
 func newSetCmd(a *cli.App) *cobra.Command {
 	p := &commandv1.PolicyRow{}
 	var allow []string
-	var longest time.Duration
+	var maxDuration time.Duration
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Make a policy, or replace the one of that name",
+		Short: "Create or replace a policy",
 		Example: `  trivet policy set readers --order 10 --identities 'spiffe://prod/client/*' --allow copy
   trivet policy set payments --namespaces payments --allow steal --require-filter --max-duration 2h`,
-		Args: cli.OneArg("the NAME of the policy"),
+		Args: cli.OneArg("a policy NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
-			p.Name, p.MaxDuration = q.Args[0], int64(longest)
-			for _, what := range allow {
-				switch what {
+			p.Name, p.MaxDuration = q.Args[0], int64(maxDuration)
+			for _, mode := range allow {
+				switch mode {
 				case allowSteal:
 					p.AllowSteal = true
 				case allowCopy:
@@ -130,7 +137,7 @@ func newSetCmd(a *cli.App) *cobra.Command {
 				case allowReplace:
 					p.AllowReplace = true
 				default:
-					return cli.Usagef("--allow %q is not known", what).WithHint("it may be %s", strings.Join(allowances, ", "))
+					return cli.Usagef("unknown --allow value %q", mode).WithHint("use one of: %s", strings.Join(modes, ", "))
 				}
 			}
 			r, err := q.API.PutPolicy(q.Ctx, &operatorv1.PutPolicyRequest{Policy: p})
@@ -139,29 +146,32 @@ func newSetCmd(a *cli.App) *cobra.Command {
 			}
 			p.ModifyRevision = r.GetRevision()
 			return render.Object(a.Printer(), viewPolicy(p), func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "policy %s is set (revision %d)\n", p.GetName(), r.GetRevision())
+				_, err := fmt.Fprintf(w, "policy %s set (revision %d)\n", p.GetName(), r.GetRevision())
 				return err
 			})
 		}),
 	}
 	flags := cmd.Flags()
-	flags.Uint32Var(&p.Order, "order", 0, "lower ones are asked first")
-	flags.StringSliceVar(&p.Identities, "identities", nil, "`pattern` of SPIFFE URIs that it is about; '*' does not cross a slash")
-	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "`pattern` of namespaces that it is about")
-	flags.StringSliceVar(&p.Workloads, "workloads", nil, "`pattern` of workloads that it is about")
-	flags.StringSliceVar(&allow, "allow", nil, "what a match allows: steal, copy, replace")
-	flags.BoolVar(&p.RequireFilter, "require-filter", false, "an intercept must filter by a header or a path")
-	flags.DurationVar(&longest, "max-duration", 0, "longest lease of an intercept; 0: no bound")
-	flags.StringSliceVar(&p.WithheldEnvironment, "withhold-env", nil, "`pattern` of environment variables that the owner does not get")
-	cli.CompleteFlag(cmd, "allow", cli.CompleteValues(allowances...))
+	flags.Uint32Var(&p.Order, "order", 0, "Evaluation order, lowest first")
+	flags.StringSliceVar(&p.Identities, "identities", nil, "SPIFFE URI `patterns` to match; * does not match a slash (default: all)")
+	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Namespace `patterns` to match (default: all)")
+	flags.StringSliceVar(&p.Workloads, "workloads", nil, "Workload `patterns` to match (default: all)")
+	flags.StringSliceVar(&allow, "allow", nil, "Intercept `modes` to allow: steal, copy, replace")
+	flags.BoolVar(&p.RequireFilter, "require-filter", false, "Require intercepts to filter by header or path")
+	flags.DurationVar(&maxDuration, "max-duration", 0, "Maximum intercept duration (default: unlimited)")
+	flags.StringSliceVar(&p.WithheldEnvironment, "withhold-env", nil, "Hide environment variables that match these `patterns` from the client")
+	cli.CompleteFlag(cmd, "allow", cli.CompleteValues(modes...))
 	return cmd
 }
 
 func newDeleteCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete NAME",
-		Short: "Remove a policy; without any, everything is allowed",
-		Args:  cli.OneArg("the NAME of the policy"),
+		Short: "Delete a policy",
+		Long: `Delete a policy.
+
+Deleting the last policy allows all intercepts.`,
+		Args: cli.OneArg("a policy NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.DeletePolicy(q.Ctx, &operatorv1.DeletePolicyRequest{Name: q.Args[0]})
 			if err != nil {
@@ -169,7 +179,7 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 			}
 			v := map[string]any{"name": q.Args[0], "revision": r.GetRevision()}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "policy %s is deleted\n", q.Args[0])
+				_, err := fmt.Fprintf(w, "policy %s deleted\n", q.Args[0])
 				return err
 			})
 		}),

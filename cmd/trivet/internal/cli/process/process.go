@@ -15,7 +15,7 @@ import (
 	"trivet/proto/trivet/process/v1/processsvc"
 )
 
-// processView is a process of a container.
+// processView is the output form of a container process.
 type processView struct {
 	Node        string    `json:"node"`
 	Pod         string    `json:"pod"`
@@ -43,8 +43,14 @@ func NewCommand(a *cli.App) *cobra.Command {
 	var node string
 	list := &cobra.Command{
 		Use:   "list",
-		Short: "Ask the nodes what runs in their containers (role operator or viewer)",
-		Args:  cli.NoArgs,
+		Short: "List the processes running in containers",
+		Long: `List the processes running in containers.
+
+If some nodes fail to report, the remaining processes are listed and the exit
+code is 1.
+
+Requires the operator or viewer role.`,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
 			defer cancel()
@@ -81,8 +87,8 @@ func NewCommand(a *cli.App) *cobra.Command {
 			})
 		},
 	}
-	list.Flags().StringVar(&node, "node", "", "only the node of this `name`")
-	cmd := cli.Group(&cobra.Command{Use: "process", Short: "The processes of containers"})
+	list.Flags().StringVar(&node, "node", "", "List only the processes on this `node`")
+	cmd := cli.Group(&cobra.Command{Use: "process", Short: "Inspect container processes"})
 	cmd.AddCommand(list)
 	return cmd
 }

@@ -12,7 +12,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// sessionView is one session of a client or an agent.
+// sessionView is the output form of a client or agent session.
 type sessionView struct {
 	ID        string     `json:"id"`
 	Kind      string     `json:"kind"`
@@ -22,7 +22,7 @@ type sessionView struct {
 	Version   string     `json:"version,omitempty"`
 	Identity  string     `json:"identity,omitempty"`
 	CreatedAt *time.Time `json:"createdAt,omitempty"`
-	// Attached names the servers that hold streams of it right now.
+	// Attached lists the servers on which the session has open streams.
 	Attached []string `json:"attached"`
 }
 
@@ -39,11 +39,14 @@ func viewSession(s *operatorv1.Session) sessionView {
 
 // NewCommand returns the "trivet session" command.
 func NewCommand(a *cli.App) *cobra.Command {
-	session := cli.Group(&cobra.Command{Use: "session", Short: "The sessions of clients and agents"})
+	session := cli.Group(&cobra.Command{Use: "session", Short: "Inspect client and agent sessions"})
 	session.AddCommand(&cobra.Command{
 		Use:   "list",
-		Short: "List the sessions (role operator or viewer)",
-		Args:  cli.NoArgs,
+		Short: "List sessions",
+		Long: `List sessions.
+
+Requires the operator or viewer role.`,
+		Args: cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			rows, revision, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Session, string, uint64, error) {
 				r, err := q.API.ListSessions(q.Ctx, &operatorv1.ListSessionsRequest{Page: p})
@@ -57,7 +60,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 				{Name: "KIND", Value: func(s sessionView) string { return s.Kind }},
 				{Name: "NAME", Value: func(s sessionView) string { return s.Name }},
 				{Name: "NAMESPACE", Value: func(s sessionView) string { return s.Namespace }},
-				{Name: "ATTACHED TO", Value: func(s sessionView) string { return strings.Join(s.Attached, ",") }},
+				{Name: "SERVERS", Value: func(s sessionView) string { return strings.Join(s.Attached, ",") }},
 				{Name: "AGE", Value: func(s sessionView) string { return a.Age(s.CreatedAt) }},
 				{Name: "POD", Wide: true, Value: func(s sessionView) string { return s.PodName }},
 				{Name: "VERSION", Wide: true, Value: func(s sessionView) string { return s.Version }},

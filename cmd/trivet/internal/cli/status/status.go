@@ -20,7 +20,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// statusView is the state of a cluster as seen from here.
+// statusView is the output of the status command.
 type statusView struct {
 	Context   string       `json:"context"`
 	ClusterID string       `json:"clusterId"`
@@ -41,8 +41,8 @@ type countsView struct {
 	Workloads  uint32 `json:"workloads"`
 }
 
-// serverView is one server. Reachable is seen from here; for a server that the
-// context does not list, from the server that answered.
+// serverView describes one server. Reachable is measured by the client, or taken
+// from another server's report if the context does not list this one.
 type serverView struct {
 	Name      string `json:"name"`
 	Address   string `json:"address"`
@@ -59,12 +59,12 @@ type serverView struct {
 func NewCommand(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
-		Short: "Show servers, leader, nodes and counts",
-		Long: `Show servers, leader, nodes and counts.
+		Short: "Show the status of the cluster",
+		Long: `Show the status of the cluster.
 
-Every server is asked, each for its own view; no session is needed, and no
-leader either. The exit code is 0 as long as one server answers: programs look
-at "ready" and "leader" of -o json.`,
+Queries each server directly, so it works without a leader. The exit code is 0
+if at least one server responds. To test cluster health in a script, use "trivet
+doctor" or the "ready" field of -o json.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
@@ -82,7 +82,7 @@ at "ready" and "leader" of -o json.`,
 	}
 }
 
-// probe is what one server said.
+// probe is one server's response.
 type probe struct {
 	address string
 	status  *operatorv1.StatusResponse
@@ -90,7 +90,7 @@ type probe struct {
 	err     error
 }
 
-// collectStatus asks all servers at once and puts their answers together.
+// collectStatus queries all servers concurrently and merges their responses.
 func collectStatus(ctx context.Context, c client.Context) (statusView, error) {
 	if err := c.Validate(); err != nil {
 		return statusView{}, err
@@ -127,7 +127,7 @@ func collectStatus(ctx context.Context, c client.Context) (statusView, error) {
 	return v, nil
 }
 
-// rank orders probes: no answer, an answer, one of a server with a leader.
+// rank orders probes from worst to best: failed, not ready, ready.
 func rank(p probe) int {
 	switch {
 	case p.err != nil:
@@ -153,14 +153,15 @@ func probeServer(ctx context.Context, c client.Context, addr string) probe {
 	if p.status, p.err = api.Status(ctx, &operatorv1.StatusRequest{}); p.err != nil {
 		return p
 	}
-	// Who may not list nodes still gets a status.
+	// A caller that may not list nodes still gets a status.
 	if nodes, err := api.ListNodes(ctx, &operatorv1.ListNodesRequest{}); err == nil {
 		p.nodes = nodes.GetNodes()
 	}
 	return p
 }
 
-// allFailed explains why no server answered: with one voice where they agree.
+// allFailed combines the probes' errors, returning a single one if they have the
+// same reason.
 func allFailed(probes []probe) error {
 	first := errs.From(probes[0].err)
 	for _, p := range probes {
@@ -169,20 +170,20 @@ func allFailed(probes []probe) error {
 			if len(probes) == 1 {
 				break
 			}
-			all := errs.New(first.Code, client.ReasonNoServer, "none of %d servers answered", len(probes))
+			all := errs.New(first.Code, client.ReasonNoServer, "none of %d servers responded", len(probes))
 			text := ""
 			for _, p := range probes {
 				text += "; " + render.Cause(p.err)
 			}
 			all.Message += text
-			return all.WithHint("check that the servers run and that their addresses are right (trivet context show)")
+			return all.WithHint("check that the servers are running and that 'trivet context show' has their addresses")
 		}
 	}
 	return probes[0].err
 }
 
-// joinServers lists the servers of the context as seen from here, then those
-// that only the answering server knows.
+// joinServers lists the probed servers, followed by the members that the context
+// omits.
 func joinServers(probes []probe, st *operatorv1.StatusResponse) []serverView {
 	out := []serverView{}
 	listed := map[string]bool{}

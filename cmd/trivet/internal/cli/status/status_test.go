@@ -17,7 +17,7 @@ func TestStatus(t *testing.T) {
 	r := clitest.New(t, 3, NewCommand)
 	clitest.Populate(r)
 	r.Golden("status", "status", "status -o json")
-	// One server is gone: it is named, the rest is shown.
+	// A dead server is marked unreachable.
 	r.Manager.Server("s2").Kill()
 	out, _, code := r.Run("status", "-o", "json")
 	var v statusView
@@ -29,17 +29,17 @@ func TestStatus(t *testing.T) {
 			t.Errorf("server %+v, want reachable %v", s, want)
 		}
 	}
-	// One hangs: status is not held up for long.
+	// A hung server does not block the command.
 	r.Manager.Server("s3").Hang()
 	start := time.Now()
 	if _, _, code = r.Run("status"); code != 0 || time.Since(start) > cli.ProbeTimeout+5*time.Second {
 		t.Errorf("with a hung server: exit %d after %s", code, time.Since(start))
 	}
-	// All are gone.
+	// The command fails only if all servers are down.
 	r.Manager.Server("s1").Kill()
 	r.Manager.Server("s3").Kill()
 	out, errOut, code := r.Run("status")
-	if code != 6 || out != "" || !strings.Contains(errOut, "none of 3 servers answered") || !strings.Contains(errOut, "Hint:") {
+	if code != 6 || out != "" || !strings.Contains(errOut, "none of 3 servers responded") || !strings.Contains(errOut, "Hint:") {
 		t.Errorf("without servers: exit %d, %q, %q", code, out, errOut)
 	}
 }

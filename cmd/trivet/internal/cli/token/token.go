@@ -16,7 +16,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// tokenView is a token without its secret, which only its creation shows.
+// tokenView is the output form of a token. Only "token create" sets the secret.
 type tokenView struct {
 	ID        string     `json:"id"`
 	Role      string     `json:"role"`
@@ -37,7 +37,7 @@ func viewToken(t *operatorv1.Token) tokenView {
 	}
 }
 
-// state says in a word whether a token still works.
+// state returns the value of the STATE column.
 func (t tokenView) state(now time.Time) string {
 	switch {
 	case t.Revoked:
@@ -47,19 +47,21 @@ func (t tokenView) state(now time.Time) string {
 	case t.UsesLeft == 0:
 		return "used"
 	}
-	return "open"
+	return "active"
 }
 
 // NewCommand returns the "trivet token" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	token := cli.Group(&cobra.Command{
 		Use:   "token",
-		Short: "Let machines and people get certificates (role operator)",
-		Long: `Let machines and people get certificates.
+		Short: "Manage enrollment tokens",
+		Long: `Manage enrollment tokens.
 
-A token is for one role and for names like its glob. Whoever holds it gets a
-certificate with: trivet login (people), or the key "token" of the configuration
-of a server or node.`,
+A token can be exchanged for a certificate with a given role and a name that
+matches a pattern. Users pass it to "trivet login"; servers and nodes read it
+from --token or their configuration.
+
+Requires the operator role.`,
 	})
 	token.AddCommand(newCreateCmd(a), newListCmd(a), newRevokeCmd(a))
 	return token
@@ -69,12 +71,17 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 	req := &operatorv1.CreateTokenRequest{}
 	var ttl time.Duration
 	cmd := &cobra.Command{
-		Use:   "create --role ROLE [--name GLOB] [--uses N] [--ttl TIME]",
-		Short: "Make a token and print it; it is not shown again",
-		Args:  cli.NoArgs,
+		Use:   "create --role ROLE",
+		Short: "Create an enrollment token",
+		Long: `Create an enrollment token.
+
+The token is printed once and cannot be retrieved later.`,
+		Example: `  trivet token create --role client --name alice
+  trivet token create --role node --name 'node-*' --uses 10 --ttl 24h`,
+		Args: cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			if req.GetRole() == "" {
-				return cli.Usagef("--role is not set").WithHint("roles are %s", strings.Join(roleNames(), ", "))
+				return cli.Usagef("--role is required").WithHint("use one of: %s", strings.Join(roleNames(), ", "))
 			}
 			req.Ttl = int64(ttl)
 			resp, err := q.API.CreateToken(q.Ctx, req)
@@ -84,7 +91,7 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 			v := viewToken(resp.GetToken())
 			v.Token = resp.GetSecret()
 			p := a.Printer()
-			p.Notef("token %s: role %s, names %q, %d use(s), until %s", v.ID, v.Role, v.Name, v.UsesLeft, v.ExpiresAt.Format(time.RFC3339))
+			p.Notef("token %s created: role %s, names %q, %d use(s), expires %s", v.ID, v.Role, v.Name, v.UsesLeft, v.ExpiresAt.Format(time.RFC3339))
 			return render.Object(p, v, func(w io.Writer) error {
 				_, err := fmt.Fprintln(w, v.Token)
 				return err
@@ -92,10 +99,10 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 		}),
 	}
 	f := cmd.Flags()
-	f.StringVar(&req.Role, "role", "", "`role` of the certificates")
-	f.StringVar(&req.NameGlob, "name", "*", "`glob` of the names that may be asked for")
-	f.Uint32Var(&req.Uses, "uses", 1, "how many keys it is good for")
-	f.DurationVar(&ttl, "ttl", time.Hour, "how long it is good for")
+	f.StringVar(&req.Role, "role", "", "Certificate `role`: "+strings.Join(roleNames(), ", "))
+	f.StringVar(&req.NameGlob, "name", "*", "Allow identity names that match this `pattern`")
+	f.Uint32Var(&req.Uses, "uses", 1, "Maximum number of enrollments")
+	f.DurationVar(&ttl, "ttl", time.Hour, "Token lifetime")
 	cli.CompleteFlag(cmd, "role", cli.CompleteValues(roleNames()...))
 	return cmd
 }
@@ -111,7 +118,7 @@ func roleNames() []string {
 func newListCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "List the tokens; secrets are not kept anywhere",
+		Short: "List enrollment tokens",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			tokens, revision, err := cli.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Token, string, uint64, error) {
@@ -135,7 +142,7 @@ func newListCmd(a *cli.App) *cobra.Command {
 					}
 					return t.ExpiresAt.Format(time.RFC3339)
 				}},
-				{Name: "BY", Wide: true, Value: func(t tokenView) string { return t.CreatedBy }},
+				{Name: "CREATED BY", Wide: true, Value: func(t tokenView) string { return t.CreatedBy }},
 			})
 		}),
 	}
@@ -144,13 +151,17 @@ func newListCmd(a *cli.App) *cobra.Command {
 func newRevokeCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke ID",
-		Short: "Make a token useless; certificates that were given for it stay",
-		Args:  cli.OneArg("the ID of a token"),
+		Short: "Revoke an enrollment token",
+		Long: `Revoke an enrollment token.
+
+Certificates already issued remain valid. Use "trivet identity deny" to block
+them.`,
+		Args: cli.OneArg("a token ID"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			if _, err := q.API.RevokeToken(q.Ctx, &operatorv1.RevokeTokenRequest{Id: q.Args[0]}); err != nil {
 				return err
 			}
-			a.Printer().Notef("token %s is revoked; to withdraw certificates too: trivet identity deny", q.Args[0])
+			a.Printer().Notef("token %s revoked; use 'trivet identity deny' to block certificates already issued", q.Args[0])
 			return nil
 		}),
 	}

@@ -24,13 +24,13 @@ import (
 )
 
 const (
-	// tunnelAnswer bounds what a command that holds intercepts takes to answer.
-	tunnelAnswer = 2 * time.Second
-	// rateOver is the time over which rates are measured.
-	rateOver = 500 * time.Millisecond
+	// socketTimeout limits one exchange with an intercept process.
+	socketTimeout = 2 * time.Second
+	// rateWindow is the interval over which throughput is measured.
+	rateWindow = 500 * time.Millisecond
 )
 
-// tunnelView is a visitor's connection to a process of this user.
+// tunnelView is the output form of an intercepted connection.
 type tunnelView struct {
 	Intercept  string    `json:"intercept"`
 	Pid        int       `json:"pid"`
@@ -42,7 +42,7 @@ type tunnelView struct {
 	BeganAt    time.Time `json:"beganAt"`
 	BytesIn    uint64    `json:"bytesIn"`
 	BytesOut   uint64    `json:"bytesOut"`
-	// BytesPerSecond is of both directions, over the last moment.
+	// BytesPerSecond is the throughput in both directions during rateWindow.
 	BytesPerSecond uint64  `json:"bytesPerSecond"`
 	Resumes        int     `json:"resumes"`
 	StalledMs      float64 `json:"stalledMs"`
@@ -56,14 +56,15 @@ func viewTunnel(c client.Connection) tunnelView {
 	}
 }
 
-// tunnelsDir has a socket of each command that holds intercepts.
+// tunnelsDir returns the directory that holds a Unix socket for each intercept
+// process.
 func tunnelsDir(a *cli.App) (string, error) {
 	dir, err := a.StateDir()
 	return filepath.Join(dir, "tunnels"), err
 }
 
-// Serve answers `trivet tunnel list` of this user until stop is called. The
-// intercept does not depend on it.
+// Serve makes the session's connections visible to "trivet tunnel list" until stop
+// is called.
 func Serve(a *cli.App, s *client.Session) (stop func()) {
 	ln, err := listenTunnels(a)
 	if err != nil {
@@ -77,9 +78,9 @@ func Serve(a *cli.App, s *client.Session) (stop func()) {
 			if err != nil {
 				return
 			}
-			// One at a time: each is bounded.
-			_ = conn.SetDeadline(time.Now().Add(tunnelAnswer))
-			_ = json.NewEncoder(conn).Encode(cli.Map(s.Connections(), viewTunnel)) // who asked sees that it is cut off
+			// The deadline makes it safe to serve clients serially.
+			_ = conn.SetDeadline(time.Now().Add(socketTimeout))
+			_ = json.NewEncoder(conn).Encode(cli.Map(s.Connections(), viewTunnel)) // the client detects truncation
 			conn.Close()
 		}
 	})
@@ -101,41 +102,40 @@ func listenTunnels(a *cli.App) (net.Listener, error) {
 	return net.Listen("unix", path)
 }
 
-// tunnels asks all commands that hold intercepts. A socket that nobody listens on is
-// what a killed one has left, and goes.
-func tunnels(ctx context.Context, a *cli.App) ([]tunnelView, error) {
+// listTunnels queries every local intercept process and removes stale sockets.
+func listTunnels(ctx context.Context, a *cli.App) ([]tunnelView, error) {
 	dir, err := tunnelsDir(a)
 	if err != nil {
 		return nil, err
 	}
 	paths, err := filepath.Glob(filepath.Join(dir, "*.sock"))
 	if err != nil {
-		return nil, fmt.Errorf("look for tunnels: %w", err)
+		return nil, fmt.Errorf("list intercept sockets: %w", err)
 	}
 	all := []tunnelView{}
 	for _, path := range paths {
-		list, err := askTunnels(ctx, path)
+		list, err := queryProcess(ctx, path)
 		switch {
 		case errors.Is(err, sockerr.ConnRefused):
-			_ = os.Remove(path) // or the next one removes it
-		case errors.Is(err, fs.ErrNotExist): // it has just ended
+			_ = os.Remove(path) // best effort
+		case errors.Is(err, fs.ErrNotExist): // the process has just exited
 		case err != nil:
-			return nil, fmt.Errorf("ask the command behind %s for its tunnels: %w", path, err)
+			return nil, fmt.Errorf("query intercept process at %s: %w", path, err)
 		}
 		all = append(all, list...)
 	}
 	return all, nil
 }
 
-func askTunnels(ctx context.Context, path string) (list []tunnelView, err error) {
-	ctx, cancel := context.WithTimeout(ctx, tunnelAnswer)
+func queryProcess(ctx context.Context, path string) (list []tunnelView, err error) {
+	ctx, cancel := context.WithTimeout(ctx, socketTimeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", path)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(tunnelAnswer)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(socketTimeout)); err != nil {
 		return nil, err
 	}
 	err = json.NewDecoder(conn).Decode(&list)
@@ -144,32 +144,33 @@ func askTunnels(ctx context.Context, path string) (list []tunnelView, err error)
 
 // NewCommand returns the "trivet tunnel" command.
 func NewCommand(a *cli.App) *cobra.Command {
-	tunnel := cli.Group(&cobra.Command{Use: "tunnel", Short: "The connections that intercepts bring here"})
+	tunnel := cli.Group(&cobra.Command{Use: "tunnel", Short: "Inspect intercepted connections"})
 	tunnel.AddCommand(&cobra.Command{
 		Use:   "list",
-		Short: "List the connections that your intercepts have open on this machine",
-		Long: `List the visitors' connections that your intercepts have open on this machine.
+		Short: "List the intercepted connections open on this machine",
+		Long: `List the intercepted connections open on this machine.
 
-PATH says how they come: "direct" from the node, "relay" by a server that a
-connection outlives, "server" by one that it does not. Empty: a connection that
-looks for another way.`,
+PATH is "direct" for a connection straight from the node, "relay" for one that
+passes through a server and survives its failure, and "server" for the
+Telepresence gRPC tunnel, which cannot resume. It is empty while a connection is
+switching paths.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			before, err := tunnels(cmd.Context(), a)
+			before, err := listTunnels(cmd.Context(), a)
 			if err != nil {
 				return err
 			}
-			if len(before) > 0 && !cli.Sleep(cmd.Context(), rateOver) {
+			if len(before) > 0 && !cli.Sleep(cmd.Context(), rateWindow) {
 				return cli.ErrInterrupted
 			}
-			rows, err := tunnels(cmd.Context(), a)
+			rows, err := listTunnels(cmd.Context(), a)
 			if err != nil {
 				return err
 			}
-			rate(before, rows)
+			computeRates(before, rows)
 			return render.List(a.Printer(), rows, 0, "connections", []render.Column[tunnelView]{
 				{Name: "INTERCEPT", Value: func(t tunnelView) string { return t.Intercept }},
-				{Name: "VISITOR", Value: func(t tunnelView) string { return t.From }},
+				{Name: "SOURCE", Value: func(t tunnelView) string { return t.From }},
 				{Name: "PATH", Value: func(t tunnelView) string { return t.Path }},
 				{Name: "AGE", Value: func(t tunnelView) string { return a.Age(&t.BeganAt) }},
 				{Name: "IN", Value: func(t tunnelView) string { return render.Bytes(t.BytesIn) }},
@@ -177,7 +178,7 @@ looks for another way.`,
 				{Name: "RATE", Value: func(t tunnelView) string { return render.Bytes(t.BytesPerSecond) + "/s" }},
 				{Name: "RESUMES", Value: func(t tunnelView) string { return strconv.Itoa(t.Resumes) }},
 				{Name: "STALLED", Value: func(t tunnelView) string { return fmt.Sprintf("%.0f ms", t.StalledMs) }},
-				{Name: "TO", Wide: true, Value: func(t tunnelView) string { return t.To }},
+				{Name: "TARGET", Wide: true, Value: func(t tunnelView) string { return t.To }},
 				{Name: "PID", Wide: true, Value: func(t tunnelView) string { return strconv.Itoa(t.Pid) }},
 			})
 		},
@@ -185,8 +186,9 @@ looks for another way.`,
 	return tunnel
 }
 
-// rate fills in how fast connections were between two looks at them.
-func rate(before, now []tunnelView) {
+// computeRates sets the throughput of each connection in now from an earlier
+// sample.
+func computeRates(before, now []tunnelView) {
 	type key struct {
 		pid int
 		id  uint64
@@ -198,7 +200,7 @@ func rate(before, now []tunnelView) {
 	for i, t := range now {
 		moved := t.BytesIn + t.BytesOut
 		if was, ok := old[key{t.Pid, t.Connection}]; ok && moved > was {
-			now[i].BytesPerSecond = uint64(float64(moved-was) / rateOver.Seconds())
+			now[i].BytesPerSecond = uint64(float64(moved-was) / rateWindow.Seconds())
 		}
 	}
 }

@@ -27,10 +27,10 @@ type buildView struct {
 func NewCommand(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
-		Short: "Show the version of this binary",
+		Short: "Print version information",
 		Args:  cli.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			v := thisBuild()
+			v := currentBuild()
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
 				commit := "commit " + v.Commit
 				if v.Modified {
@@ -43,7 +43,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 	}
 }
 
-func thisBuild() buildView {
+func currentBuild() buildView {
 	v := buildView{
 		Version: build.Version, Commit: build.Commit(), Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH,
 	}

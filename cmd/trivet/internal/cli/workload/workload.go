@@ -13,7 +13,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// workloadView is something that can be intercepted.
+// workloadView is the output form of a workload.
 type workloadView struct {
 	Name          string     `json:"name"`
 	Namespace     string     `json:"namespace"`
@@ -57,11 +57,14 @@ func viewWorkload(w *operatorv1.Workload) workloadView {
 
 // NewCommand returns the "trivet workload" command.
 func NewCommand(a *cli.App) *cobra.Command {
-	workload := cli.Group(&cobra.Command{Use: "workload", Short: "What runs on the nodes and can be intercepted"})
+	workload := cli.Group(&cobra.Command{Use: "workload", Short: "Find workloads to intercept"})
 	workload.AddCommand(&cobra.Command{
 		Use:   "list",
-		Short: "List the workloads, of all namespaces unless --namespace is given",
-		Args:  cli.NoArgs,
+		Short: "List workloads",
+		Long: `List workloads.
+
+Lists all namespaces unless --namespace is set.`,
+		Args: cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			rows, revision, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
 				r, err := q.API.ListWorkloads(q.Ctx, &operatorv1.ListWorkloadsRequest{Namespace: a.Flags.Namespace, Page: p})

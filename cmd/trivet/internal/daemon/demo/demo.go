@@ -14,24 +14,24 @@ import (
 )
 
 const (
-	interceptName = "demo"
-	stepTimeout   = 2 * time.Minute
-	sample        = 20
-	failOpenLimit = time.Second
+	interceptName  = "demo"
+	stepTimeout    = 2 * time.Minute
+	sampleRequests = 20
+	failOpenLimit  = time.Second
 )
 
-// Options of a demo.
+// Options configures [Run].
 type Options struct {
-	// Dir holds the environment; empty means a temporary directory that is
-	// removed if everything held.
+	// Dir is the working directory. If empty, a temporary directory is used and
+	// removed on success.
 	Dir string
-	// Exe is the trivet binary.
+	// Exe is the path of the trivet binary.
 	Exe string
-	// Out is told of each step as it is shown.
+	// Out receives a progress line for each step.
 	Out io.Writer
 }
 
-// demo is a run of it.
+// demo holds the state of one run.
 type demo struct {
 	opts   Options
 	env    *devenv.Env
@@ -44,8 +44,8 @@ type demo struct {
 
 var errSkipped = errors.New("skipped")
 
-// Run shows everything. The error is only for what kept it from running;
-// whether everything held is in the report.
+// Run runs the demo. Failed steps are recorded in the report; the error covers only
+// the management of the working directory.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	temporary := o.Dir == ""
 	if temporary {
@@ -59,19 +59,19 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	d.report.OK = true
 	d.run(ctx)
 	if err := d.close(); err != nil {
-		d.step("everything ends", func() (string, error) { return "", err })
+		d.step("Shut down the cluster", func() (string, error) { return "", err })
 	}
 	if temporary && d.report.OK {
 		return &d.report, os.RemoveAll(o.Dir)
 	}
-	fmt.Fprintf(o.Out, "logs are in %s\n", o.Dir)
+	fmt.Fprintf(o.Out, "Logs are in %s\n", o.Dir)
 	return &d.report, nil
 }
 
 func (d *demo) run(ctx context.Context) {
 	addr, stopLocal, err := serveLocal()
 	if err != nil {
-		d.step("a local process listens", func() (string, error) { return "", err })
+		d.step("Start a local HTTP server", func() (string, error) { return "", err })
 		return
 	}
 	defer stopLocal()
@@ -80,18 +80,18 @@ func (d *demo) run(ctx context.Context) {
 		name string
 		f    func(context.Context) (string, error)
 	}{
-		{"three servers, a node, a sample", d.start},
-		{"visitors reach the app", d.appAnswers},
-		{"an intercept becomes ACTIVE", d.create},
-		{"visitors reach the local process", d.localAnswers},
-		{"1 GiB comes through while its server is killed", d.download},
-		{"the leader is killed (SIGKILL)", d.killLeader},
-		{"session and intercept are still there", d.stillThere},
-		{"the killed server comes back", d.comeBack},
-		{"traffic process stopped (SIGSTOP)", func(ctx context.Context) (string, error) { return d.stopTraffic(ctx, syscall.SIGSTOP) }},
-		{"traffic process killed (SIGKILL)", func(ctx context.Context) (string, error) { return d.stopTraffic(ctx, syscall.SIGKILL) }},
-		{"the intercept is removed (Ctrl-C)", d.remove},
-		{"visitors reach the app again", d.appAnswers},
+		{"Start three servers, a node and a workload", d.start},
+		{"Send requests to the application", d.checkApplication},
+		{"Create an intercept", d.createIntercept},
+		{"Check that requests are intercepted", d.checkIntercepted},
+		{"Kill the relay during a 1 GiB download", d.download},
+		{"Kill the leader (SIGKILL)", d.killLeader},
+		{"Check that the intercept survived", d.checkIntercept},
+		{"Restart the killed server", d.restartServer},
+		{"Freeze the traffic process (SIGSTOP)", func(ctx context.Context) (string, error) { return d.stopTraffic(ctx, syscall.SIGSTOP) }},
+		{"Kill the traffic process (SIGKILL)", func(ctx context.Context) (string, error) { return d.stopTraffic(ctx, syscall.SIGKILL) }},
+		{"Remove the intercept (Ctrl-C)", d.removeIntercept},
+		{"Check that the application serves again", d.checkApplication},
 	}
 	for _, s := range steps {
 		sctx, cancel := context.WithTimeout(ctx, stepTimeout)
@@ -103,7 +103,7 @@ func (d *demo) run(ctx context.Context) {
 	}
 }
 
-// step runs one step, records it and says whether to go on.
+// step runs and records one step. It reports whether the demo can continue.
 func (d *demo) step(name string, f func() (string, error)) bool {
 	fmt.Fprintf(d.opts.Out, "- %s ... ", name)
 	start := time.Now()
@@ -116,7 +116,7 @@ func (d *demo) step(name string, f func() (string, error)) bool {
 		d.report.OK = false
 	}
 	d.report.Steps = append(d.report.Steps, s)
-	fmt.Fprintf(d.opts.Out, "%s (%s): %s\n", s.verdict(), ms(s.Ms), s.Detail)
+	fmt.Fprintf(d.opts.Out, "%s (%s): %s\n", s.verdict(), formatMillis(s.Ms), s.Detail)
 	return s.OK
 }
 
@@ -144,54 +144,56 @@ func (d *demo) start(ctx context.Context) (string, error) {
 	if d.ops, err = env.Operators(ctx); err != nil {
 		return "", err
 	}
-	detail := fmt.Sprintf("mutual TLS everywhere, steal backend %s", env.StealBackend)
+	detail := fmt.Sprintf("mutual TLS enabled, steal backend %s", env.StealBackend)
 	if env.StealReason != "" {
 		detail += " (" + env.StealReason + ")"
 	}
 	return detail, nil
 }
 
-// answeredBy sends a few requests and wants all of them answered by one side.
-func (d *demo) answeredBy(ctx context.Context, want string) (string, error) {
-	hc := visitor()
+// checkBackend sends several requests and checks that want serves all of them.
+func (d *demo) checkBackend(ctx context.Context, want string) (string, error) {
+	hc := newHTTPClient()
 	var sum time.Duration
-	for i := range sample {
-		r := visit(ctx, hc, d.env.URLs[i%len(d.env.URLs)])
+	for i := range sampleRequests {
+		r := sendRequest(ctx, hc, d.env.URLs[i%len(d.env.URLs)])
 		d.report.RequestsTotal++
-		if r.err != nil || r.by != want {
+		if r.err != nil || r.backend != want {
 			d.report.RequestsFailed++
-			return "", fmt.Errorf("request %d of %d was answered by %q, want %q (error: %v)", i+1, sample, r.by, want, r.err)
+			return "", fmt.Errorf("request %d of %d was served by %q, want %q (error: %v)", i+1, sampleRequests, r.backend, want, r.err)
 		}
 		sum += r.end.Sub(r.start)
 	}
-	who := map[string]string{byApp: "the app", byLocal: "the local process"}[want]
-	return fmt.Sprintf("%d of %d new connections answered by %s, mean %s", sample, sample, who, ms(millis(sum/sample))), nil
+	name := map[string]string{backendApp: "the application", backendLocal: "the local process"}[want]
+	return fmt.Sprintf("%d of %d requests served by %s, mean latency %s", sampleRequests, sampleRequests, name, formatMillis(millis(sum/sampleRequests))), nil
 }
 
-func (d *demo) appAnswers(ctx context.Context) (string, error) { return d.answeredBy(ctx, byApp) }
+func (d *demo) checkApplication(ctx context.Context) (string, error) {
+	return d.checkBackend(ctx, backendApp)
+}
 
-func (d *demo) localAnswers(ctx context.Context) (string, error) {
-	if err := d.until(ctx, byLocal); err != nil {
+func (d *demo) checkIntercepted(ctx context.Context) (string, error) {
+	if err := d.waitForBackend(ctx, backendLocal); err != nil {
 		return "", err
 	}
-	return d.answeredBy(ctx, byLocal)
+	return d.checkBackend(ctx, backendLocal)
 }
 
-// until sends requests until one is answered by want.
-func (d *demo) until(ctx context.Context, want string) error {
-	hc := visitor()
+// waitForBackend sends requests until want serves one.
+func (d *demo) waitForBackend(ctx context.Context, want string) error {
+	hc := newHTTPClient()
 	for {
-		r := visit(ctx, hc, d.env.URLs[0])
-		if r.err == nil && r.by == want {
+		r := sendRequest(ctx, hc, d.env.URLs[0])
+		if r.err == nil && r.backend == want {
 			return nil
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("no request was answered by %q: %w", want, ctx.Err())
+			return fmt.Errorf("no request was served by %q: %w", want, ctx.Err())
 		}
 	}
 }
 
-func (d *demo) create(ctx context.Context) (string, error) {
+func (d *demo) createIntercept(ctx context.Context) (string, error) {
 	leader, err := d.ops.Leader(ctx)
 	if err != nil {
 		return "", err
@@ -204,24 +206,24 @@ func (d *demo) create(ctx context.Context) (string, error) {
 	if err := i.await(ctx, "active", 0); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("through %s, which leads", d.env.Servers[leader].Name), nil
+	return fmt.Sprintf("active, connected to leader %s", d.env.Servers[leader].Name), nil
 }
 
-func (d *demo) remove(context.Context) (string, error) {
+func (d *demo) removeIntercept(context.Context) (string, error) {
 	i := d.intercept
 	d.intercept = nil
 	if err := i.interrupt(); err != nil {
 		return "", err
 	}
-	return "the command ended by itself", nil
+	return "client exited cleanly", nil
 }
 
-// stopTraffic stops or kills the node's traffic process and wants new
-// connections answered by the app within a second, and by the local process
-// again once the holder has replaced it.
+// stopTraffic sends sig to the node's traffic process. New connections must reach
+// the application within a second, and be intercepted again once the supervisor has
+// restarted the process.
 func (d *demo) stopTraffic(ctx context.Context, sig syscall.Signal) (string, error) {
 	if d.env.StealBackend != steal.NameSkLookup {
-		return "without " + steal.NameSkLookup + " the node is in every connection's way: " + d.env.StealReason, errSkipped
+		return "requires the " + steal.NameSkLookup + " backend: " + d.env.StealReason, errSkipped
 	}
 	pid, err := d.env.TrafficPID()
 	if err != nil {
@@ -231,50 +233,50 @@ func (d *demo) stopTraffic(ctx context.Context, sig syscall.Signal) (string, err
 		return "", fmt.Errorf("signal the traffic process %d: %w", pid, err)
 	}
 	start := time.Now()
-	took, err := d.firstFromApp(ctx, start)
+	took, err := d.measureFallback(ctx, start)
 	if err != nil {
 		return "", err
 	}
 	if took > failOpenLimit {
-		return "", fmt.Errorf("the app answered a new connection only %s after the traffic process was gone, want at most %s", took, failOpenLimit)
+		return "", fmt.Errorf("new connections reached the application %s after the signal, want at most %s", took, failOpenLimit)
 	}
-	if err := d.until(ctx, byLocal); err != nil {
+	if err := d.waitForBackend(ctx, backendLocal); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("a connection started %s later was answered by the app; the intercept was back after %s",
-		ms(millis(took)), ms(millis(time.Since(start)))), nil
+	return fmt.Sprintf("traffic fell back to the application after %s; the intercept resumed after %s",
+		formatMillis(millis(took)), formatMillis(millis(time.Since(start)))), nil
 }
 
-// firstFromApp opens connections in parallel, every 20 ms, and returns when the
-// first one that the app answered was started.
-func (d *demo) firstFromApp(ctx context.Context, start time.Time) (time.Duration, error) {
+// measureFallback opens a connection every 20 ms until the application serves one.
+// It returns how long after start that connection was opened.
+func (d *demo) measureFallback(ctx context.Context, start time.Time) (time.Duration, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	answers := make(chan request, 64)
+	results := make(chan request, 64)
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	inFlight := 0
 	defer func() {
 		cancel()
 		for ; inFlight > 0; inFlight-- {
-			<-answers
+			<-results
 		}
 	}()
-	hc := visitor()
+	hc := newHTTPClient()
 	for {
 		select {
 		case <-tick.C:
-			if inFlight < cap(answers) {
+			if inFlight < cap(results) {
 				inFlight++
-				go func() { answers <- visit(ctx, hc, d.env.URLs[0]) }()
+				go func() { results <- sendRequest(ctx, hc, d.env.URLs[0]) }()
 			}
-		case r := <-answers:
+		case r := <-results:
 			inFlight--
-			if r.err == nil && r.by == byApp {
+			if r.err == nil && r.backend == backendApp {
 				return r.start.Sub(start), nil
 			}
 		case <-ctx.Done():
-			return 0, fmt.Errorf("the app answered no new connection: %w", ctx.Err())
+			return 0, fmt.Errorf("no new connection reached the application: %w", ctx.Err())
 		}
 	}
 }

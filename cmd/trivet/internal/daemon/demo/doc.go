@@ -1,6 +1,6 @@
-// Package demo is the guided main job: it starts a cluster, intercepts the
-// sample's traffic, breaks things, and says what it measured.
+// Package demo implements "trivet demo". It starts a cluster, intercepts a sample
+// workload, injects failures and reports measurements.
 //
-// Every claim it prints comes from traffic that it sent itself or from what
-// the servers answered; a step that does not hold fails the demo.
+// Every result comes from real traffic or from the servers' API. The demo stops at
+// the first failed step.
 package demo

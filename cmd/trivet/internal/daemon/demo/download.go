@@ -14,11 +14,11 @@ import (
 	"time"
 )
 
-// downloadSize is how much a visitor downloads while a server is killed.
+// downloadSize is the number of bytes transferred in the relay failure step.
 const downloadSize = 1 << 30
 
-// downloadPath is where the local process has it, in random bytes of which the
-// trailer has the checksum.
+// The local server returns pseudorandom data at downloadPath, with its SHA-256
+// checksum in a trailer.
 const (
 	downloadPath    = "download"
 	checksumTrailer = "X-Checksum"
@@ -29,15 +29,16 @@ func serveDownload(w http.ResponseWriter) {
 	sum := sha256.New()
 	src := rand.NewChaCha8([32]byte{1})
 	if _, err := io.CopyN(io.MultiWriter(w, sum), src, downloadSize); err != nil {
-		panic(http.ErrAbortHandler) // a truncated answer must not look like a whole one
+		panic(http.ErrAbortHandler) // do not let a truncated response look complete
 	}
 	w.Header().Set(checksumTrailer, fmt.Sprintf("%x", sum.Sum(nil)))
 }
 
-// meter counts what is read, and the longest time between two reads.
+// A meter hashes and counts the bytes written to it and tracks the longest gap
+// between writes.
 type meter struct {
 	sum   hash.Hash
-	moved atomic.Int64
+	bytes atomic.Int64
 	last  time.Time
 	stall time.Duration
 }
@@ -45,14 +46,14 @@ type meter struct {
 func (m *meter) Write(p []byte) (int, error) {
 	now := time.Now()
 	m.stall, m.last = max(m.stall, now.Sub(m.last)), now
-	m.moved.Add(int64(len(p)))
+	m.bytes.Add(int64(len(p)))
 	return m.sum.Write(p)
 }
 
-// download has a visitor download a gibibyte from the local process, and kills the
-// server that relays it in the middle.
+// download fetches 1 GiB through the intercept and kills the relaying server
+// partway.
 func (d *demo) download(ctx context.Context) (string, error) {
-	server, err := d.relaying(ctx)
+	server, err := d.findRelay(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -73,7 +74,7 @@ func (d *demo) download(ctx context.Context) (string, error) {
 	for {
 		select {
 		case <-tick.C:
-			if killed || m.moved.Load() < downloadSize/4 {
+			if killed || m.bytes.Load() < downloadSize/4 {
 				continue
 			}
 			killed = true
@@ -84,9 +85,9 @@ func (d *demo) download(ctx context.Context) (string, error) {
 			got := fmt.Sprintf("%x", m.sum.Sum(nil))
 			switch {
 			case r.err != nil:
-				return "", fmt.Errorf("after %d of %d bytes: %w", m.moved.Load(), downloadSize, r.err)
+				return "", fmt.Errorf("after %d of %d bytes: %w", m.bytes.Load(), downloadSize, r.err)
 			case !killed:
-				return "", errors.New("the download was over before its server could be killed")
+				return "", errors.New("download finished before the relay could be killed")
 			case got != r.checksum:
 				return "", fmt.Errorf("the checksum is %s, want %s", got, r.checksum)
 			}
@@ -98,14 +99,13 @@ func (d *demo) download(ctx context.Context) (string, error) {
 				return "", err
 			}
 			d.report.DownloadStallMs = millis(m.stall)
-			return fmt.Sprintf("%s relayed it and was killed; the same connection went on, the checksum is equal; longest pause %s, all in %s",
-				d.env.Servers[server].Name, ms(millis(m.stall)), took.Round(100*time.Millisecond)), nil
+			return fmt.Sprintf("killed %s; connection survived and checksum matches; longest stall %s, total %s",
+				d.env.Servers[server].Name, formatMillis(millis(m.stall)), took.Round(100*time.Millisecond)), nil
 		}
 	}
 }
 
-// fetch downloads over one connection, and returns the checksum that the local
-// process has made.
+// fetch downloads into m over one connection and returns the sender's checksum.
 func (d *demo) fetch(ctx context.Context, m *meter) (string, error) {
 	hc := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: new(net.Dialer).DialContext}}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.env.URLs[0]+downloadPath, http.NoBody)
@@ -123,34 +123,34 @@ func (d *demo) fetch(ctx context.Context, m *meter) (string, error) {
 	return resp.Trailer.Get(checksumTrailer), nil
 }
 
-// relaying waits until a server relays native connections, and returns the one that
-// relays most. Until the node can use one, new connections go another way, which ends with
-// its server.
-func (d *demo) relaying(ctx context.Context) (int, error) {
+// findRelay waits until the node has a carrier and returns the server that relays
+// the most streams. Before that, connections use the Telepresence gRPC tunnel,
+// which cannot resume.
+func (d *demo) findRelay(ctx context.Context) (int, error) {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		best, most := 0, 0.0
+		best, maxStreams := 0, 0.0
 		for i := range d.env.Servers {
 			n, err := d.env.Metric(ctx, i, "trivet_relay_streams")
 			if err != nil {
 				return 0, err
 			}
-			if n > most {
-				best, most = i, n
+			if n > maxStreams {
+				best, maxStreams = i, n
 			}
 		}
 		carriers, err := d.env.NodeMetric(ctx, "trivet_node_carriers")
 		if err != nil {
 			return 0, err
 		}
-		if most > 0 && carriers > 0 {
+		if maxStreams > 0 && carriers > 0 {
 			return best, nil
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return 0, fmt.Errorf("no server relays a native connection: %w", ctx.Err())
+			return 0, fmt.Errorf("wait for a relayed carrier: %w", ctx.Err())
 		}
 	}
 }

@@ -8,19 +8,18 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// afterFailover is how many new connections have to be answered by the local
-// process after the failover before the load ends.
-const afterFailover = 50
+// minRequests is the number of intercepted requests required both before and after
+// the failover.
+const minRequests = 50
 
-// killLeader kills the leader, to which the intercept's client is attached,
-// under load.
+// killLeader kills the leader under load and measures the failover.
 func (d *demo) killLeader(ctx context.Context) (string, error) {
 	leader, err := d.ops.Leader(ctx)
 	if err != nil {
 		return "", err
 	}
 	l := startLoad(d.env.URLs)
-	if err := enough(ctx, l, time.Time{}); err != nil {
+	if err := waitForRequests(ctx, l, time.Time{}); err != nil {
 		l.stop()
 		return "", err
 	}
@@ -35,38 +34,39 @@ func (d *demo) killLeader(ctx context.Context) (string, error) {
 		return "", err
 	}
 	d.report.LeaderFailoverMs = millis(acked.Sub(killed))
-	err = enough(ctx, l, acked)
-	late := d.account(l.stop(), killed, acked)
+	err = waitForRequests(ctx, l, acked)
+	late := d.recordRequests(l.stop(), killed, acked)
 	if err != nil {
 		return "", err
 	}
 	if late > 0 {
-		return "", fmt.Errorf("%d requests that started after the new leader was there were not answered by the local process", late)
+		return "", fmt.Errorf("%d requests sent after the failover did not reach the local process", late)
 	}
-	return fmt.Sprintf("%s was killed; first acknowledged write after %s; every connection started after that reached the local process",
-		d.env.Servers[leader].Name, ms(d.report.LeaderFailoverMs)), nil
+	return fmt.Sprintf("killed %s; writes resumed after %s; all later requests reached the local process",
+		d.env.Servers[leader].Name, formatMillis(d.report.LeaderFailoverMs)), nil
 }
 
-// enough waits until the load has had enough answers from the local process.
-func enough(ctx context.Context, l *load, after time.Time) error {
+// waitForRequests waits until the local process has served minRequests requests
+// that started after the given time.
+func waitForRequests(ctx context.Context, l *load, after time.Time) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for l.count(byLocal, after) < afterFailover {
+	for l.count(backendLocal, after) < minRequests {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("only %d of %d requests reached the local process: %w", l.count(byLocal, after), afterFailover, ctx.Err())
+			return fmt.Errorf("only %d of %d requests reached the local process: %w", l.count(backendLocal, after), minRequests, ctx.Err())
 		}
 	}
 	return nil
 }
 
-// account counts the requests of a load around a kill and returns how many of
-// those that started after the failover were not answered by the local process.
-func (d *demo) account(all []request, killed, acked time.Time) (late int) {
+// recordRequests adds requests to the report. It returns the number that started
+// after the failover and did not reach the local process.
+func (d *demo) recordRequests(all []request, killed, acked time.Time) (late int) {
 	for _, r := range all {
 		d.report.RequestsTotal++
-		if r.err == nil && r.by == byLocal {
+		if r.err == nil && r.backend == backendLocal {
 			continue
 		}
 		if r.start.Before(killed) && r.end.After(killed) {
@@ -81,8 +81,9 @@ func (d *demo) account(all []request, killed, acked time.Time) (late int) {
 	return late
 }
 
-// stillThere asks both survivors.
-func (d *demo) stillThere(ctx context.Context) (string, error) {
+// checkIntercept verifies that the surviving servers have the same active
+// intercept.
+func (d *demo) checkIntercept(ctx context.Context) (string, error) {
 	id, n := "", 0
 	for i, p := range d.env.Servers {
 		if !p.Running() {
@@ -93,24 +94,24 @@ func (d *demo) stillThere(ctx context.Context) (string, error) {
 			return "", err
 		}
 		if len(list.GetIntercepts()) != 1 || list.GetIntercepts()[0].GetDisposition() != "ACTIVE" {
-			return "", fmt.Errorf("%s shows the intercepts %v, want one ACTIVE", p.Name, list.GetIntercepts())
+			return "", fmt.Errorf("%s has intercepts %v, want one ACTIVE", p.Name, list.GetIntercepts())
 		}
 		got := list.GetIntercepts()[0].GetId()
 		if id != "" && got != id {
-			return "", fmt.Errorf("%s shows intercept %s, another server %s", p.Name, got, id)
+			return "", fmt.Errorf("%s has intercept %s, but another server has %s", p.Name, got, id)
 		}
 		id = got
 		n++
 	}
-	detail, err := d.answeredBy(ctx, byLocal)
+	detail, err := d.checkBackend(ctx, backendLocal)
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("same id and ACTIVE on %d servers; %s", n, detail), nil
+	return fmt.Sprintf("still active on %d servers; %s", n, detail), nil
 }
 
-// comeBack restarts the killed server and wants equal digests everywhere.
-func (d *demo) comeBack(ctx context.Context) (string, error) {
+// restartServer restarts the killed server and waits until all state digests match.
+func (d *demo) restartServer(ctx context.Context) (string, error) {
 	for i, p := range d.env.Servers {
 		if p.Running() {
 			continue
@@ -126,5 +127,5 @@ func (d *demo) comeBack(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("all three hold the same state (digest equal at revision %d)", rev), nil
+	return fmt.Sprintf("state digests match on all three servers at revision %d", rev), nil
 }

@@ -17,10 +17,9 @@ import (
 	"trivet/internal/devenv"
 )
 
-const stopIntercept = 15 * time.Second
+const stopTimeout = 15 * time.Second
 
-// intercept is a `trivet intercept create` in the foreground, as a developer
-// would run it.
+// intercept is a running "trivet intercept create" process.
 type intercept struct {
 	cmd  *exec.Cmd
 	done chan struct{}
@@ -32,12 +31,12 @@ type intercept struct {
 	stderr strings.Builder
 }
 
-// event is what this package reads of a line of `-o jsonl`.
+// event is the relevant part of a line of -o jsonl output.
 type event struct {
 	Event string `json:"event"`
 }
 
-// startIntercept runs the command, attached to the server at address first.
+// startIntercept starts the command, initially connected to the server at address.
 func startIntercept(env *devenv.Env, exe, address, local string) (*intercept, error) {
 	_, port, err := net.SplitHostPort(local)
 	if err != nil {
@@ -46,7 +45,7 @@ func startIntercept(env *devenv.Env, exe, address, local string) (*intercept, er
 	i := &intercept{done: make(chan struct{}), wake: make(chan struct{})}
 	i.cmd = exec.Command(exe, "intercept", "create", interceptName, "--workload", devenv.SampleName,
 		"--namespace", devenv.SampleNamespace, "--port", port+":"+devenv.SamplePort, "--attach", address,
-		"--path", "relay", "-o", "jsonl") // a server is to be lost under a connection
+		"--path", "relay", "-o", "jsonl") // so that the demo has a relay to kill
 	i.cmd.Env = append(os.Environ(), "TRIVET_CONFIG="+env.ContextFile)
 	i.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	i.cmd.Stderr = &i.stderr
@@ -75,8 +74,7 @@ func startIntercept(env *devenv.Env, exe, address, local string) (*intercept, er
 	return i, nil
 }
 
-// await waits until the command has said an event, counting from the given
-// number of events on.
+// await waits for the named event, skipping the first from events.
 func (i *intercept) await(ctx context.Context, name string, from int) error {
 	for {
 		i.mu.Lock()
@@ -91,24 +89,24 @@ func (i *intercept) await(ctx context.Context, name string, from int) error {
 		select {
 		case <-wake:
 		case <-i.done:
-			return fmt.Errorf("the intercept ended before it said %q: %w: %s", name, i.err, i.stderr.String())
+			return fmt.Errorf("intercept exited before event %q: %w: %s", name, i.err, i.stderr.String())
 		case <-ctx.Done():
-			return fmt.Errorf("the intercept did not say %q: %w", name, ctx.Err())
+			return fmt.Errorf("wait for intercept event %q: %w", name, ctx.Err())
 		}
 	}
 }
 
-// interrupt is the developer's Ctrl-C.
+// interrupt sends SIGINT and waits for the process to exit.
 func (i *intercept) interrupt() error {
 	if err := i.cmd.Process.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	select {
 	case <-i.done:
-	case <-time.After(stopIntercept):
+	case <-time.After(stopTimeout):
 		_ = i.cmd.Process.Kill()
 		<-i.done
-		return fmt.Errorf("the intercept did not end within %s of Ctrl-C", stopIntercept)
+		return fmt.Errorf("intercept did not exit within %s of SIGINT", stopTimeout)
 	}
 	var exit *exec.ExitError
 	if errors.As(i.err, &exit) && exit.ExitCode() == 130 {

@@ -7,17 +7,16 @@ import (
 	"time"
 )
 
-// Report is what `trivet demo --json` prints.
+// Report is the result of a demo run.
 type Report struct {
 	Steps []Step `json:"steps"`
 	// LeaderFailoverMs is the time from the SIGKILL of the leader to the first
 	// acknowledged write.
 	LeaderFailoverMs float64 `json:"leaderFailoverMs"`
-	// DownloadStallMs is the longest pause of a download whose server was killed.
+	// DownloadStallMs is the longest stall of the download whose relay was killed.
 	DownloadStallMs float64 `json:"downloadStallMs"`
-	// RequestsTotal counts the visitor's requests, RequestsFailed those that
-	// got no answer or the wrong one. Requests that were under way on the
-	// killed server when it died are counted apart.
+	// RequestsFailed counts errors and responses from the wrong backend. It excludes
+	// requests in flight when the leader died, which RequestsInFlightLost counts.
 	RequestsTotal        int    `json:"requestsTotal"`
 	RequestsFailed       int    `json:"requestsFailed"`
 	RequestsInFlightLost int    `json:"requestsInFlightLost"`
@@ -25,13 +24,13 @@ type Report struct {
 	OK                   bool   `json:"ok"`
 }
 
-// Step is one thing that was shown.
+// Step is the result of one step.
 type Step struct {
 	Name   string  `json:"name"`
 	OK     bool    `json:"ok"`
 	Detail string  `json:"detail"`
 	Ms     float64 `json:"ms"`
-	// Skipped says that the step could not be shown here; Detail says why.
+	// Skipped is set if this machine cannot run the step. Detail gives the reason.
 	Skipped bool `json:"skipped,omitempty"`
 }
 
@@ -45,33 +44,33 @@ func (s Step) verdict() string {
 	return "FAILED"
 }
 
-// JSON writes the report as one object.
+// JSON writes the report as a JSON object.
 func (r *Report) JSON(w io.Writer) error {
 	enc := json.NewEncoder(w)
 	enc.SetIndent("", "  ")
 	return enc.Encode(r)
 }
 
-// Table writes the report for people.
+// Table writes the report as a table.
 func (r *Report) Table(w io.Writer) {
 	width := 4
 	for _, s := range r.Steps {
 		width = max(width, len(s.Name))
 	}
-	fmt.Fprintf(w, "\n%-*s  %-7s  %9s  %s\n", width, "STEP", "RESULT", "TIME", "WHAT WAS SEEN")
+	fmt.Fprintf(w, "\n%-*s  %-7s  %9s  %s\n", width, "STEP", "RESULT", "TIME", "DETAILS")
 	for _, s := range r.Steps {
-		fmt.Fprintf(w, "%-*s  %-7s  %9s  %s\n", width, s.Name, s.verdict(), ms(s.Ms), s.Detail)
+		fmt.Fprintf(w, "%-*s  %-7s  %9s  %s\n", width, s.Name, s.verdict(), formatMillis(s.Ms), s.Detail)
 	}
 	fmt.Fprintf(w, "\nrequests: %d sent, %d failed, %d lost in flight on the killed server; leader failover: %s\n",
-		r.RequestsTotal, r.RequestsFailed, r.RequestsInFlightLost, ms(r.LeaderFailoverMs))
+		r.RequestsTotal, r.RequestsFailed, r.RequestsInFlightLost, formatMillis(r.LeaderFailoverMs))
 	if r.OK {
-		fmt.Fprintln(w, "everything that was shown held")
+		fmt.Fprintln(w, "Demo passed.")
 	} else {
-		fmt.Fprintln(w, "NOT everything that was shown held")
+		fmt.Fprintln(w, "Demo FAILED.")
 	}
 }
 
-func ms(v float64) string {
+func formatMillis(v float64) string {
 	if v >= 1000 {
 		return fmt.Sprintf("%.2f s", v/1000)
 	}

@@ -13,48 +13,46 @@ import (
 	"trivet/internal/devenv"
 )
 
-// requestTimeout is how long a visitor waits for an answer.
 const requestTimeout = 5 * time.Second
 
-// localAnswer is what the local process answers.
-const localAnswer = "local process"
+// localResponse is the prefix of the local server's responses.
+const localResponse = "local process"
 
-// request is one request of the visitor.
+// request is the outcome of one HTTP request to the workload.
 type request struct {
 	start, end time.Time
-	// by says who answered: "app", "local" or "".
-	by  string
-	err error
+	// backend is backendApp or backendLocal, or empty on error.
+	backend string
+	err     error
 }
 
-func visitor() *http.Client {
+func newHTTPClient() *http.Client {
 	return &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
-		// Every request is a new connection: established ones prove nothing
-		// about where new ones go.
+		// Intercepts apply to new connections, so do not reuse any.
 		DisableKeepAlives: true,
 		DialContext:       (&net.Dialer{Timeout: requestTimeout}).DialContext,
 	}}
 }
 
-// visit sends one request.
-func visit(ctx context.Context, hc *http.Client, url string) request {
+// sendRequest sends one request and identifies the backend that served it.
+func sendRequest(ctx context.Context, hc *http.Client, url string) request {
 	r := request{start: time.Now()}
 	body, err := get(ctx, hc, url)
 	r.end, r.err = time.Now(), err
 	switch {
 	case strings.HasPrefix(body, devenv.SampleAnswer):
-		r.by = byApp
-	case strings.HasPrefix(body, localAnswer):
-		r.by = byLocal
+		r.backend = backendApp
+	case strings.HasPrefix(body, localResponse):
+		r.backend = backendLocal
 	case err == nil:
-		r.err = fmt.Errorf("unknown answer %q", body)
+		r.err = fmt.Errorf("unexpected response %q", body)
 	}
 	return r
 }
 
 const (
-	byApp   = "app"
-	byLocal = "local"
+	backendApp   = "app"
+	backendLocal = "local"
 )
 
 func get(ctx context.Context, hc *http.Client, url string) (string, error) {
@@ -71,7 +69,7 @@ func get(ctx context.Context, hc *http.Client, url string) (string, error) {
 	return string(body), err
 }
 
-// load sends requests from a few visitors until it is stopped.
+// A load sends concurrent requests until it is stopped.
 type load struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
@@ -80,19 +78,19 @@ type load struct {
 	all []request
 }
 
-const visitors = 4
+const loadWorkers = 4
 
 func startLoad(urls []string) *load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &load{cancel: cancel}
-	for i := range visitors {
+	for i := range loadWorkers {
 		url := urls[i%len(urls)]
 		l.wg.Go(func() {
-			hc := visitor()
+			hc := newHTTPClient()
 			for ctx.Err() == nil {
-				// A request that is under way is finished, so that nothing is
-				// counted as lost because the demo moved on.
-				r := visit(context.WithoutCancel(ctx), hc, url)
+				// Let the last request finish, so that stopping is not counted as a
+				// failure.
+				r := sendRequest(context.WithoutCancel(ctx), hc, url)
 				l.mu.Lock()
 				l.all = append(l.all, r)
 				l.mu.Unlock()
@@ -102,13 +100,14 @@ func startLoad(urls []string) *load {
 	return l
 }
 
-// count is the number of requests answered so far by who started after a time.
-func (l *load) count(by string, after time.Time) int {
+// count returns the number of requests that started after the given time and were
+// served by backend.
+func (l *load) count(backend string, after time.Time) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n := 0
 	for _, r := range l.all {
-		if r.by == by && r.err == nil && r.start.After(after) {
+		if r.backend == backend && r.err == nil && r.start.After(after) {
 			n++
 		}
 	}
@@ -122,8 +121,7 @@ func (l *load) stop() []request {
 	return l.all
 }
 
-// serveLocal runs the process on the developer's machine that the intercepted
-// requests are meant for. It lives in this process, on a port of its own.
+// serveLocal starts an HTTP server that stands in for the developer's process.
 func serveLocal() (addr string, stop func(), err error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -134,7 +132,7 @@ func serveLocal() (addr string, stop func(), err error) {
 			serveDownload(w)
 			return
 		}
-		fmt.Fprintf(w, "%s, %s %s\n", localAnswer, r.Method, r.URL.Path)
+		fmt.Fprintf(w, "%s, %s %s\n", localResponse, r.Method, r.URL.Path)
 	})}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(ln) }()
