@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/loglevel"
 	"trivet/node/debug"
+	"trivet/node/supervisor"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload/containerd"
 )
@@ -30,9 +30,6 @@ const DefaultListen = ":7410"
 
 // DefaultDrainTimeout is the default for Config.DrainTimeout.
 const DefaultDrainTimeout = time.Hour
-
-// StealAuto selects the best supported steal backend.
-const StealAuto = "auto"
 
 // Config is the node's configuration file. Relative paths are resolved against the
 // file's directory.
@@ -73,7 +70,7 @@ type Config struct {
 	Debug debug.Settings `json:"debug,omitzero"`
 	// DrainTimeout is how long a replaced traffic process may keep its established
 	// connections, for example after an upgrade.
-	DrainTimeout config.Duration `json:"keep"`
+	DrainTimeout config.Duration `json:"drainTimeout"`
 	// Log configures logging to standard error.
 	Log LogConfig `json:"log"`
 
@@ -107,7 +104,7 @@ type LogConfig struct {
 
 // SetDefaults sets the default values.
 func (c *Config) SetDefaults() {
-	c.Listen, c.Admin, c.Steal = DefaultListen, DefaultAdmin, StealAuto
+	c.Listen, c.Admin, c.Steal = DefaultListen, DefaultAdmin, supervisor.StealAuto
 	c.DrainTimeout = config.Duration(DefaultDrainTimeout)
 	c.Log = LogConfig{Level: "info", Format: "text"}
 }
@@ -169,7 +166,7 @@ func (c *Config) Validate() error {
 		}
 	}
 	if c.DrainTimeout < 0 {
-		report("keep", "must not be negative, got %s", c.DrainTimeout)
+		report("drainTimeout", "must not be negative, got %s", c.DrainTimeout)
 	}
 	if c.Advertise != "" {
 		if err := checkAddress(c.Advertise); err != nil {
@@ -194,7 +191,7 @@ func (c *Config) Validate() error {
 		key, value string
 		allowed    []string
 	}{
-		{"steal", c.Steal, []string{StealAuto, steal.NameSkLookup, steal.NameNFTables, steal.NameProxy}},
+		{"steal", c.Steal, []string{supervisor.StealAuto, steal.NameSkLookup, steal.NameNFTables, steal.NameProxy}},
 		{"log.level", c.Log.Level, loglevel.Names()},
 		{"log.format", c.Log.Format, []string{"text", "json"}},
 	} {
@@ -226,21 +223,6 @@ func checkAddress(s string) error {
 	return nil
 }
 
-// command makes the traffic process.
-func (c *Config) command() *exec.Cmd { return childCommand(c.Command, "traffic") }
-
-// childCommand returns a command for argv or, if argv is nil, for the hidden
-// subcommand "node ROLE".
-func childCommand(argv []string, role string) *exec.Cmd {
-	if argv == nil {
-		// The file at os.Args[0] may already be a different build.
-		argv = []string{"/proc/self/exe", "node", role}
-	}
-	cmd := exec.Command(argv[0], argv[1:]...)
-	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
-	return cmd
-}
-
 // newLogger returns the logger for the named process and its adjustable level.
 func (c *Config) newLogger(process string) (*slog.Logger, *loglevel.Var, error) {
 	_, level, err := loglevel.Parse(c.Log.Level)
@@ -254,12 +236,4 @@ func (c *Config) newLogger(process string) (*slog.Logger, *loglevel.Var, error) 
 		h = slog.NewJSONHandler(os.Stderr, opts)
 	}
 	return slog.New(h).With("node", c.Name, "process", process), v, nil
-}
-
-// makeStateDir makes the state directory, for this user alone.
-func (c *Config) makeStateDir() error {
-	if err := os.MkdirAll(c.StateDir, 0o700); err != nil {
-		return fmt.Errorf("make the state directory: %w", err)
-	}
-	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/node"
+	"trivet/node/supervisor"
 )
 
 func loadConfig(t *testing.T, doc string) (*node.Config, error) {
@@ -28,7 +29,7 @@ func TestConfigHasDefaultsAndItsOwnFolder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.Admin != node.DefaultAdmin || c.Steal != node.StealAuto || c.Log.Level != "info" || c.Log.Format != "text" {
+	if c.Admin != node.DefaultAdmin || c.Steal != supervisor.StealAuto || c.Log.Level != "info" || c.Log.Format != "text" {
 		t.Errorf("defaults are %+v", c)
 	}
 	if !filepath.IsAbs(c.Bundle) || filepath.Base(c.Bundle) != "b" || c.StateDir != "/s" || !filepath.IsAbs(c.WorkloadsFile) {
@@ -63,14 +64,5 @@ func TestConfigProblemsAreNamed(t *testing.T) {
 				t.Errorf("message is\n%s\nwant in it\n%s", e.Message, tt.want)
 			}
 		})
-	}
-}
-
-func TestTrafficCommandNeedsAHolder(t *testing.T) {
-	t.Parallel()
-	// The test binary has no socket there.
-	if f, err := node.InheritedSocket(); err == nil {
-		f.Close()
-		t.Skip("descriptor 3 of this test process is a socket")
 	}
 }

@@ -17,13 +17,6 @@ import (
 	"trivet/node/relayclient"
 )
 
-// Process names, as used in logs, metrics and PID files.
-const (
-	supervisorProcess = "holder"
-	trafficProcess    = "traffic"
-	debugProcess      = "debug"
-)
-
 const (
 	// debugMemory is the debug process's soft memory limit in bytes, twice the size
 	// of the log tree.

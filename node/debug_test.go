@@ -79,7 +79,7 @@ func TestLogsOfAllProcessesAreInOnePlace(t *testing.T) {
 	client := r.debuggable()
 	r.start()
 	r.awaitAnswer("app")
-	r.awaitLog(client, "root.holder", "node starts")
+	r.awaitLog(client, "root.supervisor", "node starting")
 	r.awaitLog(client, "root.debug", "open to every user")
 	r.awaitLog(client, "root.traffic", "")
 
@@ -88,7 +88,7 @@ func TestLogsOfAllProcessesAreInOnePlace(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.awaitLog(client, "root.traffic", "SIGQUIT: quit") // the trace of the process that died
-	r.awaitLog(client, "root.holder", "traffic process ended")
+	r.awaitLog(client, "root.supervisor", "child process failed")
 	r.awaitTraffic(pid)
 }
 
@@ -100,7 +100,7 @@ func TestTrafficDoesNotNoticeTheEndOfTheDebugProcess(t *testing.T) {
 	stop := r.start()
 	r.awaitAnswer("app")
 	r.intercept()
-	r.awaitLog(client, "root.holder", "node starts")
+	r.awaitLog(client, "root.supervisor", "node starting")
 	traffic, debug := r.trafficPID(), r.pid("debug")
 	kill(t, debug)
 	r.expect(4, "laptop")

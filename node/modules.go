@@ -34,7 +34,6 @@ func (m *ModulesConfig) validate(report func(key, format string, args ...any)) {
 }
 
 const (
-	modulesProcess = "modules"
 	// moduleProcess is the worker process of a single module.
 	moduleProcess = "module"
 	// modulesMemory is the soft memory limit of the modules process, in bytes.

@@ -88,7 +88,7 @@ func TestAdminShowsHealthAndMetricsOfBothProcesses(t *testing.T) {
 	r.server.Kill()
 	wait.Until(r.t, "unreadiness", func() bool {
 		code, body := r.admin("/readyz")
-		return code == http.StatusServiceUnavailable && strings.Contains(body, "no server of the manager gives orders")
+		return code == http.StatusServiceUnavailable && strings.Contains(body, "not connected to the manager")
 	})
 	if code, _ := r.admin("/else"); code != http.StatusNotFound {
 		t.Errorf("the admin listener serves something else: %d", code)

@@ -15,7 +15,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/common/expfmt"
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/enroll"
@@ -30,23 +29,9 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// socketFD is the descriptor of the IPC socket in a child process.
-const socketFD = 3
-
 // renewEvery is how often the certificate is read again: others than this
 // process may renew it too, long before it expires.
 const renewEvery = time.Minute
-
-// InheritedSocket returns a child process's socket to the supervisor. It fails if
-// the process was not started by one.
-func InheritedSocket() (*os.File, error) {
-	var st unix.Stat_t
-	if err := unix.Fstat(socketFD, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFSOCK {
-		return nil, errors.New("no supervisor socket: this command must be started by `trivet node run`")
-	}
-	unix.CloseOnExec(socketFD)
-	return os.NewFile(socketFD, "supervisor socket"), nil
-}
 
 // RunTraffic is the traffic process. It owns the socket to the holder, and
 // carries traffic until ctx ends or the holder is gone; either way it first
@@ -56,7 +41,7 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 	own := prometheus.WrapRegistererWithPrefix("trivet_node_traffic_", registry)
 	own.MustRegister(
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	client, welcome, beatFile, err := ipc.Connect(socket, func(w io.Writer) error { return writeMetrics(w, registry) })
+	client, welcome, beatFile, err := ipc.Connect(socket, func(w io.Writer) error { return ipc.WriteMetrics(w, registry) })
 	if err != nil {
 		return err
 	}
@@ -171,21 +156,6 @@ func reread(ctx context.Context, source workload.Watcher, certs *pki.Source, log
 			logger.Warn("certificate was not read again, the old one stays", "err", err)
 		}
 	}
-}
-
-// WriteMetrics writes registry in the Prometheus text format.
-func writeMetrics(w io.Writer, registry *prometheus.Registry) error {
-	families, err := registry.Gather()
-	if err != nil {
-		return fmt.Errorf("collect metrics: %w", err)
-	}
-	enc := expfmt.NewEncoder(w, expfmt.NewFormat(expfmt.TypeTextPlain))
-	for _, f := range families {
-		if err := enc.Encode(f); err != nil {
-			return fmt.Errorf("write metrics: %w", err)
-		}
-	}
-	return nil
 }
 
 // kernel returns the release of the running kernel.

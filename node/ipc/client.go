@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -24,6 +25,9 @@ type Client struct {
 	done    chan struct{}
 	// On holds the handover callbacks. Set it before calling Run.
 	On Events
+
+	inspector atomic.Pointer[func() any]
+	listing   sync.Mutex // serializes Processes
 
 	mu      sync.Mutex
 	nextID  uint64                   // guarded by mu
@@ -67,7 +71,7 @@ func Connect(socket *os.File, metrics func(io.Writer) error) (*Client, Welcome, 
 }
 
 func handshake(c *conn) (Welcome, *os.File, error) {
-	if err := c.write(&message{Kind: kindHello, Hello: &hello{Version: Version, PID: os.Getpid()}}, nil); err != nil {
+	if err := c.write(&message{Kind: kindHello, Hello: &hello{Version: Version}}, nil); err != nil {
 		return Welcome{}, nil, err
 	}
 	_ = c.c.SetReadDeadline(time.Now().Add(welcomeTimeout))
@@ -111,7 +115,9 @@ func (c *Client) Run() error {
 		case kindAttached, kindDetached, kindPassed, kindListening:
 			c.deliverResponse(m, files)
 		case kindMetrics:
-			c.report(files)
+			writePipe(files, c.metrics)
+		case kindInspect:
+			writePipe(files, c.writeSnapshot)
 		default:
 			c.dispatchEvent(m, files)
 		}
@@ -129,18 +135,6 @@ func (c *Client) dispatchEvent(m *message, files []*os.File) {
 		return
 	}
 	closeAll(files)
-}
-
-// report writes the metrics into the pipe that came along. It is the only
-// work done here, and short: a reader that does not read has a deadline.
-func (c *Client) report(files []*os.File) {
-	defer closeAll(files)
-	if len(files) != 1 {
-		return
-	}
-	_ = files[0].SetWriteDeadline(time.Now().Add(time.Second))
-	// Who asked sees a short answer; there is nobody else to tell.
-	_ = c.metrics(files[0])
 }
 
 func (c *Client) deliverResponse(m *message, files []*os.File) {

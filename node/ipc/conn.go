@@ -41,7 +41,7 @@ func Pair() (*Server, *os.File, error) {
 		peerFile.Close()
 		return nil, nil, err
 	}
-	return newServer(c), peerFile, nil
+	return &Server{conn: c}, peerFile, nil
 }
 
 // newConn wraps a duplicate of f and always closes f.

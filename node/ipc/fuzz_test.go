@@ -15,7 +15,7 @@ import (
 // nopHandler is a TrafficHandler without side effects.
 type nopHandler struct{}
 
-func (nopHandler) Welcome(int) (Welcome, *os.File, error) {
+func (nopHandler) Welcome() (Welcome, *os.File, error) {
 	return Welcome{Settings: json.RawMessage("{}")}, nil, nil
 }
 
@@ -33,7 +33,8 @@ func (nopHandler) Retired([]string)    {}
 func (nopHandler) PassConn(process string, _ *os.File, _ []byte) error {
 	return errors.New("no process " + process)
 }
-func (nopHandler) Listen() (*os.File, error) { return nil, nil }
+func (nopHandler) Processes(context.Context) []Process { return nil }
+func (nopHandler) Listen() (*os.File, error)           { return nil, nil }
 
 // FuzzPacket checks that a packet is either rejected or round-trips, and that each
 // request gets exactly one response.
@@ -41,7 +42,7 @@ func FuzzPacket(f *testing.F) {
 	for _, s := range []string{
 		`{"kind":"hello","hello":{"version":1,"pid":7}}`, `{"kind":"hello"}`, `{"kind":"attach","id":3,"attach":{"uid":"u","net":{}}}`,
 		`{"kind":"attach"}`, `{"kind":"pass","id":5,"process":"p","first":"AA=="}`, `{"kind":"listen","id":6}`, `{"kind":"retired","sessions":["a"]}`,
-		`{"kind":"detach","id":4,"detach":"u"}`, `{"kind":"beat"}`, `{"kind":"status","status":{"agents":2}}`,
+		`{"kind":"detach","id":4,"detach":"u"}`, `{"kind":"heartbeat"}`, `{"kind":"status","status":{"agents":2}}`,
 		`{"kind":"welcome","welcome":{"settings":{"a":1}}}`, `{`, `null`, `[]`,
 	} {
 		f.Add([]byte(s))

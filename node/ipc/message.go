@@ -8,7 +8,7 @@ import (
 
 // Version is the protocol version. An in-place upgrade requires the same version in
 // both builds.
-const Version = 3
+const Version = 1
 
 // kind identifies the type of a message.
 type kind string
@@ -20,17 +20,20 @@ const (
 	kindAttached  kind = "attached"
 	kindDetach    kind = "detach"
 	kindDetached  kind = "detached"
-	kindHeartbeat kind = "beat"
+	kindHeartbeat kind = "heartbeat"
 	kindStatus    kind = "status"
+	// Requests whose response is written to a pipe.
 	kindMetrics   kind = "metrics"
+	kindInspect   kind = "inspect"
+	kindProcesses kind = "processes"
 	// Handover between traffic processes.
 	kindReady    kind = "ready"
-	kindActivate kind = "begin"
+	kindActivate kind = "activate"
 	kindRetire   kind = "retire"
 	kindRetired  kind = "retired"
 	kindPass     kind = "pass"
 	kindPassed   kind = "passed"
-	kindConn     kind = "client"
+	kindConn     kind = "conn"
 	// The listener for direct client connections.
 	kindListen    kind = "listen"
 	kindListening kind = "listening"
@@ -59,7 +62,6 @@ type message struct {
 
 type hello struct {
 	Version int `json:"version"`
-	PID     int `json:"pid"`
 }
 
 // Welcome is the supervisor's handshake response. Only Version and Settings are set
@@ -73,10 +75,10 @@ type Welcome struct {
 	Backend string `json:"backend"`
 	Reason  string `json:"reason,omitempty"`
 	// AttachedPods lists the UIDs of pods attached for an earlier traffic process.
-	AttachedPods []string `json:"held,omitempty"`
+	AttachedPods []string `json:"attachedPods,omitempty"`
 	// SharedHeartbeat is set if the message carries the heartbeat map. Otherwise the
 	// child must call Client.Heartbeat.
-	SharedHeartbeat bool `json:"sharedBeat,omitempty"`
+	SharedHeartbeat bool `json:"sharedHeartbeat,omitempty"`
 	// Process is this process's ID for Client.PassConn.
 	Process string `json:"process"`
 	// Successor is set if another traffic process is active. This one must call
@@ -93,7 +95,7 @@ type AttachRequest struct {
 	Net workload.Net `json:"net"`
 	// ProxyAddrs are the listen addresses for the proxy backend, which is used if the
 	// namespace cannot be entered.
-	ProxyAddrs []string `json:"fronts,omitempty"`
+	ProxyAddrs []string `json:"proxyAddrs,omitempty"`
 }
 
 // Attached is the response to an AttachRequest. It carries the backend's
@@ -111,5 +113,23 @@ type Status struct {
 	// Agents is the number of pods with an agent.
 	Agents int `json:"agents"`
 	// Warning describes a problem that does not affect readiness, if any.
-	Warning string `json:"notice,omitempty"`
+	Warning string `json:"warning,omitempty"`
+}
+
+// Process describes one of the supervisor's children.
+type Process struct {
+	// Name is traffic, modules or debug. It is not unique during a handover.
+	Name string `json:"name"`
+	// PID is zero while the process waits to be restarted.
+	PID int `json:"pid,omitempty"`
+	// State is starting, running, draining or restarting.
+	State string `json:"state"`
+	// Restarts counts the failures of processes with this name since the supervisor
+	// was started or upgraded. LastExit describes the latest.
+	Restarts int    `json:"restarts"`
+	LastExit string `json:"lastExit,omitempty"`
+	// Snapshot is the result of the child's inspector, or JSON null if it has none.
+	// If the child did not respond, Error is set instead.
+	Snapshot json.RawMessage `json:"snapshot,omitempty"`
+	Error    string          `json:"error,omitempty"`
 }

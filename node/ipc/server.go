@@ -2,56 +2,58 @@ package ipc
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
-// Handler is what the holder does for a traffic process. Calls come one at a
-// time; while one runs, no other message is read.
+// A Handler serves the messages that any child can send. Except for Processes,
+// methods are called one at a time and delay the next message.
 type Handler interface {
-	// Welcome returns what the process begins with, and the descriptor of the
-	// shared heartbeat if there is one, which Serve closes.
-	Welcome(pid int) (Welcome, *os.File, error)
-	// Attach returns the descriptors of an attachment, which Serve closes.
-	Attach(context.Context, AttachRequest) (Attached, []*os.File, error)
-	// Detach ends an attachment; one that is not there is no error.
-	Detach(uid string) error
-	// Heartbeat is called for a heartbeat that came as a message.
+	// Welcome returns the handshake response and, optionally, the heartbeat map,
+	// which Serve closes.
+	Welcome() (Welcome, *os.File, error)
+	// Heartbeat records a heartbeat message.
 	Heartbeat()
-	// Status is called for a status.
+	// Processes describes all children of the supervisor.
+	Processes(context.Context) []Process
+}
+
+// A TrafficHandler also serves the descriptor and handover messages of the traffic
+// process. Each method corresponds to the Client method of the same name. Serve
+// closes all files that are passed or returned.
+type TrafficHandler interface {
+	Handler
+	Attach(context.Context, AttachRequest) (Attached, []*os.File, error)
+	Detach(uid string) error
+	Listen() (*os.File, error)
+	PassConn(process string, conn *os.File, first []byte) error
 	Status(Status)
-	// Ready is called when the process can take another one's place, Retired when it
-	// has given up its own; see Client.Retired.
 	Ready()
 	Retired(sessions []string)
-	// PassConn gives a client's connection, which Serve closes, to the process that it is
-	// for.
-	PassConn(process string, conn *os.File, first []byte) error
-	// Listen returns the listener for clients, which Serve closes; nil: there is none.
-	Listen() (*os.File, error)
 }
 
 // Server is the supervisor's end of the connection to one child.
 type Server struct {
 	conn *conn
-	// greeted says that the process has its welcome, before which it understands
-	// nothing else.
-	greeted atomic.Bool
 	// handling is held while a message is read and handled.
 	handling sync.Mutex
-}
+	// collectors tracks the running calls of Handler.Processes.
+	collectors sync.WaitGroup
 
-func newServer(c *conn) *Server { return &Server{conn: c} }
+	mu       sync.Mutex
+	welcomed bool // guarded by mu; the handshake is complete
+}
 
 // Serve handles messages until the child disconnects or ctx is done, and then
 // returns nil. Traffic messages are a protocol error unless h is a TrafficHandler.
 func (s *Server) Serve(ctx context.Context, h Handler) error {
+	defer s.collectors.Wait()
 	stop := context.AfterFunc(ctx, func() { _ = s.conn.c.SetReadDeadline(time.Now()) })
 	defer stop()
 	for {
@@ -76,6 +78,14 @@ func (s *Server) handleNext(ctx context.Context, h Handler) error {
 	if err != nil {
 		return err
 	}
+	if m.Kind == kindProcesses && len(files) == 1 {
+		// Collecting waits for other children, which must not delay this child's
+		// heartbeats. Client.Processes sends one request at a time.
+		s.collectors.Go(func() {
+			writePipe(files, func(w io.Writer) error { return json.NewEncoder(w).Encode(h.Processes(ctx)) })
+		})
+		return nil
+	}
 	defer closeAll(files)
 	return s.handle(ctx, h, m, files)
 }
@@ -91,6 +101,18 @@ func (s *Server) handle(ctx context.Context, h Handler, m *message, files []*os.
 	switch m.Kind {
 	case kindHello:
 		return s.handleHello(h, m)
+	case kindHeartbeat:
+		h.Heartbeat()
+		return nil
+	}
+	if th, ok := h.(TrafficHandler); ok {
+		return s.handleTraffic(ctx, th, m, files)
+	}
+	return fmt.Errorf("unexpected message kind %q", m.Kind)
+}
+
+func (s *Server) handleTraffic(ctx context.Context, h TrafficHandler, m *message, files []*os.File) error {
+	switch m.Kind {
 	case kindAttach:
 		if m.Attach == nil {
 			return errors.New("attach request has no pod")
@@ -108,8 +130,6 @@ func (s *Server) handle(ctx context.Context, h Handler, m *message, files []*os.
 			reply.Error = err.Error()
 		}
 		return s.conn.write(reply, nil)
-	case kindHeartbeat:
-		h.Heartbeat()
 	case kindStatus:
 		if m.Status != nil {
 			h.Status(*m.Status)
@@ -134,7 +154,7 @@ func (s *Server) handle(ctx context.Context, h Handler, m *message, files []*os.
 	return nil
 }
 
-func (s *Server) handleListen(h Handler, m *message) error {
+func (s *Server) handleListen(h TrafficHandler, m *message) error {
 	reply := &message{Kind: kindListening, ID: m.ID}
 	f, err := h.Listen()
 	if err != nil {
@@ -182,14 +202,14 @@ func AdoptServer(f *os.File) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newServer(c), nil
+	return &Server{conn: c, welcomed: true}, nil
 }
 
 func (s *Server) handleHello(h Handler, m *message) error {
 	if m.Hello == nil || m.Hello.Version != Version {
 		return fmt.Errorf("child does not use protocol version %d; restart the node", Version)
 	}
-	w, beat, err := h.Welcome(m.Hello.PID)
+	w, beat, err := h.Welcome()
 	if err != nil {
 		return fmt.Errorf("handshake: %w", err)
 	}
@@ -200,40 +220,13 @@ func (s *Server) handleHello(h Handler, m *message) error {
 		files = append(files, beat)
 		defer beat.Close()
 	}
-	if err := s.conn.write(&message{Kind: kindWelcome, Welcome: &w}, files); err != nil {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.conn.write(&message{Kind: kindWelcome, ID: m.ID, Welcome: &w}, files); err != nil {
 		return err
 	}
-	s.greeted.Store(true)
+	s.welcomed = true
 	return nil
-}
-
-// maxPipeBytes bounds what Metrics reads.
-const maxPipeBytes = 16 << 20
-
-// Metrics returns the metrics of the traffic process, in Prometheus's text
-// form.
-func (s *Server) Metrics(ctx context.Context) ([]byte, error) {
-	if !s.greeted.Load() {
-		return nil, errors.New("ask for metrics: the process has only just started")
-	}
-	r, w, err := os.Pipe()
-	if err != nil {
-		return nil, fmt.Errorf("ask for metrics: %w", err)
-	}
-	defer r.Close()
-	err = s.conn.write(&message{Kind: kindMetrics}, []*os.File{w})
-	w.Close()
-	if err != nil {
-		return nil, err
-	}
-	// A process that hangs never closes its end.
-	stop := context.AfterFunc(ctx, func() { _ = r.SetReadDeadline(time.Now()) })
-	defer stop()
-	data, err := io.ReadAll(io.LimitReader(r, maxPipeBytes))
-	if err != nil {
-		return nil, fmt.Errorf("wait for metrics: %w", errors.Join(ctx.Err(), err))
-	}
-	return data, nil
 }
 
 // Close closes the connection.

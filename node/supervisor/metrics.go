@@ -2,6 +2,7 @@ package supervisor
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"trivet/node/traffic/steal"
 )
@@ -13,51 +14,48 @@ const (
 	restartStart = "not_started"
 )
 
-// metrics of a holder.
-type metrics struct {
-	restarts *prometheus.CounterVec
-}
-
-func newMetrics(reg prometheus.Registerer, h *Supervisor) *metrics {
-	m := &metrics{
-		restarts: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_node_traffic_restarts_total",
-			Help: "Traffic processes that ended and were replaced, by reason.",
-		}, []string{"reason"}),
+func (sl *slot) registerMetrics(reg prometheus.Registerer) {
+	name := sl.spec.Name
+	sl.restarts = promauto.With(reg).NewCounterVec(prometheus.CounterOpts{
+		Name: "trivet_node_" + name + "_restarts_total",
+		Help: "Restarts of the " + name + " process, by reason.",
+	}, []string{"reason"})
+	for _, reason := range []string{restartExit, restartHang, restartStart} {
+		sl.restarts.WithLabelValues(reason)
 	}
-	up := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "trivet_node_traffic_up",
-		Help: "1 while a traffic process runs that has shown a heartbeat.",
+	promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "trivet_node_" + name + "_up",
+		Help: "Whether the " + name + " process is running with a fresh heartbeat.",
 	}, func() float64 {
-		if l := h.current(); l != nil && l.beats() {
+		if c := sl.activeChild(); c != nil && c.isAlive() {
 			return 1
 		}
 		return 0
 	})
-	retired := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+}
+
+func (s *Supervisor) registerMetrics() {
+	auto := promauto.With(s.cfg.Registry)
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "trivet_node_traffic_retired",
-		Help: "Traffic processes that were replaced and keep the connections that they have open.",
-	}, func() float64 { return float64(h.retired()) })
-	for _, reason := range []string{restartExit, restartHang, restartStart} {
-		m.restarts.WithLabelValues(reason)
-	}
-	held := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Help: "Replaced traffic processes that are still draining connections.",
+	}, func() float64 { return float64(s.traffic.retiredCount()) })
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "trivet_node_attachments",
-		Help: "Pods that are attached to.",
-	}, func() float64 { return float64(len(h.pods.uids())) })
-	age := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "trivet_node_beat_age_seconds",
-		Help: "Age of the traffic process's heartbeat, -1 before the first.",
+		Help: "Attached pods.",
+	}, func() float64 { return float64(len(s.pods.uids())) })
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "trivet_node_heartbeat_age_seconds",
+		Help: "Age of the traffic process's heartbeat, or -1 if there is none.",
 	}, func() float64 {
-		if l := h.current(); l != nil {
-			if age, ok := l.beatAge(); ok {
+		if c := s.traffic.activeChild(); c != nil {
+			if age, ok := c.heartbeatAge(); ok {
 				return age.Seconds()
 			}
 		}
 		return -1
 	})
-	reg.MustRegister(m.restarts, up, retired, held, age, stealCollector{h.pods})
-	return m
+	s.cfg.Registry.MustRegister(stealCollector{s.pods})
 }
 
 // stealCollector exports the counters of the sk_lookup programs.

@@ -193,13 +193,13 @@ func (p *podSet) disarm() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var errs []error
-	for uid, held := range p.byUID {
+	for uid, att := range p.byUID {
 		var err error
 		switch {
-		case held.skLookup != nil:
-			err = held.skLookup.DisarmAll()
-		case held.nft != nil:
-			err = held.nft.DisarmAll()
+		case att.skLookup != nil:
+			err = att.skLookup.DisarmAll()
+		case att.nft != nil:
+			err = att.nft.DisarmAll()
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("disarm pod %s: %w", uid, err))
@@ -216,22 +216,22 @@ func (p *podSet) detach(uid string) error {
 }
 
 func (p *podSet) detachLocked(uid string) error {
-	held := p.byUID[uid]
-	if held == nil {
+	att := p.byUID[uid]
+	if att == nil {
 		return nil
 	}
 	delete(p.byUID, uid)
 	var errs []error
-	if held.skLookup != nil {
-		if st, err := held.skLookup.Stats(); err == nil {
+	if att.skLookup != nil {
+		if st, err := att.skLookup.Stats(); err == nil {
 			p.closedStats = addStats(p.closedStats, st)
 		}
-		errs = append(errs, held.skLookup.Close())
+		errs = append(errs, att.skLookup.Close())
 	}
-	if held.nft != nil {
-		errs = append(errs, held.nft.Close())
+	if att.nft != nil {
+		errs = append(errs, att.nft.Close())
 	}
-	for _, ln := range held.listeners {
+	for _, ln := range att.listeners {
 		errs = append(errs, ln.Close())
 	}
 	if err := errors.Join(errs...); err != nil {
@@ -254,11 +254,11 @@ func (p *podSet) stats() steal.Stats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	sum := p.closedStats
-	for _, held := range p.byUID {
-		if held.skLookup == nil {
+	for _, att := range p.byUID {
+		if att.skLookup == nil {
 			continue
 		}
-		if st, err := held.skLookup.Stats(); err == nil {
+		if st, err := att.skLookup.Stats(); err == nil {
 			sum = addStats(sum, st)
 		}
 	}

@@ -20,9 +20,9 @@ import (
 func lookInto(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	env := loginDebugUser(t, c)
-	read := []string{"debug", "logs", "root.holder", "--node", harness.NodeName}
+	read := []string{"debug", "logs", "root.supervisor", "--node", harness.NodeName}
 	wait.For(t, waitTimeout, "the node's log can be read", func() error {
-		if r := harness.Trivet(t, env, read...); r.Code != 0 || !strings.Contains(r.Out, "node starts") {
+		if r := harness.Trivet(t, env, read...); r.Code != 0 || !strings.Contains(r.Out, "node starting") {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}
 		return nil

@@ -190,7 +190,7 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 		path := filepath.Join(harness.Dir(t), "node.yaml")
 		save(t, path, f)
 		harness.Trivet(t, nil, "node", "run", "--config", path).
-			WantFailure(t, render.ExitConflict, "not that of node", "bundle to the directory of this node's own")
+			WantFailure(t, render.ExitConflict, "not node", "bundle to this node's credentials directory")
 	})
 	t.Run("wiped Raft state", func(t *testing.T) {
 		// A copy, so that the server itself can come back.

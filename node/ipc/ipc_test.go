@@ -19,16 +19,18 @@ import (
 
 	"trivet/node/ipc"
 	"trivet/node/workload"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeSupervisor is a TrafficHandler that records its calls.
 type fakeSupervisor struct {
-	welcome ipc.Welcome
-	shared  bool
-	attach  func(context.Context, ipc.AttachRequest) (ipc.Attached, []*os.File, error)
-	pass    func(process string, conn *os.File, first []byte) error
+	welcome   ipc.Welcome
+	shared    bool
+	processes func() []ipc.Process
+	attach    func(context.Context, ipc.AttachRequest) (ipc.Attached, []*os.File, error)
+	pass      func(process string, conn *os.File, first []byte) error
 
 	mu       sync.Mutex
 	detached []string
@@ -38,7 +40,7 @@ type fakeSupervisor struct {
 	notified chan struct{} // receives once per one-way message
 }
 
-func (h *fakeSupervisor) Welcome(int) (ipc.Welcome, *os.File, error) {
+func (h *fakeSupervisor) Welcome() (ipc.Welcome, *os.File, error) {
 	if !h.shared {
 		return h.welcome, nil, nil
 	}
@@ -89,6 +91,8 @@ func (h *fakeSupervisor) PassConn(process string, conn *os.File, first []byte) e
 	}
 	return h.pass(process, conn, first)
 }
+
+func (h *fakeSupervisor) Processes(context.Context) []ipc.Process { return h.processes() }
 
 func (h *fakeSupervisor) Listen() (*os.File, error) { return os.Open(os.DevNull) }
 
@@ -295,7 +299,7 @@ func TestVersionMismatch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	peerFile := os.NewFile(uintptr(fds[1]), "holder")
+	peerFile := os.NewFile(uintptr(fds[1]), "supervisor")
 	defer peerFile.Close()
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -421,9 +425,59 @@ func TestAdoptPausedServer(t *testing.T) {
 	if err := <-answered; err != nil {
 		t.Error(err)
 	}
+	if _, err := next.Inspect(ctx); err != nil {
+		t.Errorf("Inspect() on adopted server: %v", err)
+	}
 	cancel()
 	if err := <-served; err != nil {
 		t.Error(err)
 	}
 	server.Resume()
+}
+
+// If it did, a hung sibling could get the caller killed for missing heartbeats.
+func TestProcessesDoesNotBlockHeartbeats(t *testing.T) {
+	t.Parallel()
+	started := make(chan struct{})
+	h := &fakeSupervisor{}
+	h.processes = func() []ipc.Process {
+		close(started)
+		select {
+		case <-h.notified:
+			return []ipc.Process{{Name: "debug"}}
+		case <-time.After(wait.Timeout):
+			return nil
+		}
+	}
+	_, client, _, _ := connectPair(t, h, nil)
+	sent := make(chan error, 1)
+	go func() {
+		<-started
+		sent <- client.Heartbeat()
+	}()
+	got, err := client.Processes(t.Context())
+	if err := errors.Join(err, <-sent); err != nil || len(got) != 1 {
+		t.Errorf("Processes() = %v, %v; want one process", got, err)
+	}
+}
+
+func TestTrafficMessageNeedsTrafficHandler(t *testing.T) {
+	t.Parallel()
+	server, socket, err := ipc.Pair()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	served := make(chan error, 1)
+	go func() { served <- server.Serve(t.Context(), struct{ ipc.Handler }{&fakeSupervisor{}}) }()
+	client, _, _, err := ipc.Connect(socket, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(client.Ready(), client.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if err := <-served; err == nil {
+		t.Error("Serve() = nil, want a protocol error")
+	}
 }

@@ -1,4 +1,4 @@
-package node
+package supervisor
 
 import (
 	"bytes"
@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"os"
 	"os/exec"
@@ -22,12 +21,11 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/node/ipc"
-	"trivet/node/supervisor"
 )
 
 const (
 	// upgradeEnv passes a JSON upgradeHeader to the new binary.
-	upgradeEnv = "TRIVET_NODE_INHERITANCE"
+	upgradeEnv = "TRIVET_NODE_UPGRADE"
 	// preflightTimeout bounds the new binary's dry run.
 	preflightTimeout = time.Minute
 	// preflightOK is printed by a successful dry run. Exit status 0 is not enough,
@@ -40,7 +38,7 @@ const (
 // upgradeHeader describes the running node to the binary that replaces it.
 type upgradeHeader struct {
 	// Preflight requests a dry run, in which no state is passed.
-	Preflight bool `json:"trial,omitempty"`
+	Preflight bool `json:"preflight,omitempty"`
 	// Version is StateVersion and Protocol is ipc.Version. They and the settings
 	// below cannot change in an upgrade.
 	Version  int    `json:"version"`
@@ -57,9 +55,9 @@ type upgradeHeader struct {
 // upgradeState is the state that may be too large for the environment. Integers are
 // descriptors, except in Supervisor, where they index Files.
 type upgradeState struct {
-	Supervisor supervisor.State `json:"holder"`
-	Files      []int            `json:"files"`
-	Lock       int              `json:"lock"`
+	Supervisor State `json:"supervisor"`
+	Files      []int `json:"files"`
+	Lock       int   `json:"lock"`
 	// Admin is the listener at AdminAddress, if there is one.
 	Admin        []int  `json:"admin,omitempty"`
 	AdminAddress string `json:"adminAddress,omitempty"`
@@ -78,86 +76,72 @@ func readUpgradeHeader() (*upgradeHeader, error) {
 	if err := os.Unsetenv(upgradeEnv); err != nil {
 		return nil, err
 	}
-	in := new(upgradeHeader)
-	if err := json.Unmarshal([]byte(text), in); err != nil {
+	hdr := new(upgradeHeader)
+	if err := json.Unmarshal([]byte(text), hdr); err != nil {
 		return nil, fmt.Errorf("read %s: %w", upgradeEnv, err)
 	}
-	if in.Preflight {
-		return in, nil
+	if hdr.Preflight {
+		return hdr, nil
 	}
-	f := os.NewFile(uintptr(in.File), "inheritance")
+	f := os.NewFile(uintptr(hdr.File), "upgrade-state")
 	defer f.Close()
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return nil, fmt.Errorf("read upgrade state: %w", err)
 	}
-	if err := json.NewDecoder(f).Decode(&in.upgradeState); err != nil {
+	if err := json.NewDecoder(f).Decode(&hdr.upgradeState); err != nil {
 		return nil, fmt.Errorf("read upgrade state: %w", err)
 	}
-	for _, fd := range in.Files {
+	for _, fd := range hdr.Files {
 		unix.CloseOnExec(fd)
-		in.files = append(in.files, os.NewFile(uintptr(fd), "inherited"))
+		hdr.files = append(hdr.files, os.NewFile(uintptr(fd), "inherited"))
 	}
-	return in, nil
+	return hdr, nil
 }
 
 // checkCompatible returns an error if switching to this binary and cfg requires a
 // restart.
-func (in *upgradeHeader) checkCompatible(cfg *Config) error {
-	var why string
+func (hdr *upgradeHeader) checkCompatible(cfg *DaemonConfig) error {
+	var reason string
 	switch {
-	case in.Version != supervisor.StateVersion || in.Protocol != ipc.Version:
-		why = "incompatible state or IPC version"
-	case in.Name != cfg.Name:
-		why = "name has changed"
-	case in.StateDir != cfg.StateDir:
-		why = "stateDir has changed"
-	case in.Steal != cfg.Steal:
-		why = "steal has changed"
+	case hdr.Version != StateVersion || hdr.Protocol != ipc.Version:
+		reason = "incompatible state or IPC version"
+	case hdr.Name != cfg.Name:
+		reason = "name has changed"
+	case hdr.StateDir != cfg.StateDir:
+		reason = "stateDir has changed"
+	case hdr.Steal != cfg.Steal:
+		reason = "steal has changed"
 	default:
 		return nil
 	}
-	return errs.New(codes.FailedPrecondition, "UPGRADE_NEEDS_RESTART", "cannot upgrade in place: %s", why).
+	return errs.New(codes.FailedPrecondition, "UPGRADE_NEEDS_RESTART", "cannot upgrade in place: %s", reason).
 		WithHint("restart the node; this closes its connections")
-}
-
-// daemon holds the process-wide resources around a Supervisor.
-type daemon struct {
-	cfg    *Config
-	logger *slog.Logger
-	lock   *os.File
-	// admin is nil if the admin listener is disabled.
-	admin net.Listener
-	// binary is the path to execute on upgrade.
-	binary string
-	// upgraded is set if this binary was started by an upgrade.
-	upgraded bool
-	kept     []*kept
 }
 
 // acquireState locks the state directory or, after an upgrade, adopts the inherited
 // lock and admin listener.
-func (u *daemon) acquireState(from *upgradeHeader) (err error) {
-	if u.binary, err = binaryPath(); err != nil {
+func (d *daemon) acquireState(from *upgradeHeader) (err error) {
+	if d.binary, err = binaryPath(); err != nil {
 		return err
 	}
 	if from == nil {
-		if err := u.cfg.makeStateDir(); err != nil {
-			return err
+		if err := os.MkdirAll(d.cfg.StateDir, 0o700); err != nil {
+			return fmt.Errorf("create state directory: %w", err)
 		}
-		u.lock, err = lockState(u.cfg.StateDir)
+		d.lock, err = lockState(d.cfg.StateDir)
 		return err
 	}
-	u.upgraded = true
+	d.upgraded = true
 	unix.CloseOnExec(from.Lock)
-	u.lock = os.NewFile(uintptr(from.Lock), "lock")
+	d.lock = os.NewFile(uintptr(from.Lock), "lock")
 	if len(from.Admin) == 0 {
 		return nil
 	}
 	unix.CloseOnExec(from.Admin[0])
 	f := os.NewFile(uintptr(from.Admin[0]), "admin listener")
 	defer f.Close()
-	if from.AdminAddress == u.cfg.Admin {
-		u.admin, err = net.FileListener(f)
+	if from.AdminAddress == d.cfg.Admin {
+		d.admin, err = net.FileListener(f)
 	}
 	return err
 }
@@ -173,32 +157,28 @@ func binaryPath() (string, error) {
 }
 
 // upgrade re-executes the binary in this process. It returns only on failure.
-func (u *daemon) upgrade(ctx context.Context, h *supervisor.Supervisor) error {
-	in := upgradeHeader{
-		Version: supervisor.StateVersion, Protocol: ipc.Version, Name: u.cfg.Name, StateDir: u.cfg.StateDir, Steal: u.cfg.Steal,
+func (d *daemon) upgrade(ctx context.Context, sup *Supervisor) error {
+	hdr := upgradeHeader{
+		Version: StateVersion, Protocol: ipc.Version, Name: d.cfg.Name, StateDir: d.cfg.StateDir, Steal: d.cfg.Steal,
 	}
-	u.logger.Info("upgrading node", "program", u.binary)
-	if err := u.preflight(ctx, in); err != nil {
+	d.logger.Info("upgrading node", "binary", d.binary)
+	if err := d.preflight(ctx, hdr); err != nil {
 		return err
 	}
-	for _, k := range u.kept {
-		k.stop()
-		defer k.start(ctx)
-	}
-	return h.Handover(func(s supervisor.State, files []*os.File) error { return u.execBinary(in, s, files) })
+	return sup.Handover(func(s State, files []*os.File) error { return d.execBinary(hdr, s, files) })
 }
 
 // preflight runs the new binary as a child to validate the configuration,
 // credentials and workloads.
-func (u *daemon) preflight(ctx context.Context, in upgradeHeader) error {
-	in.Preflight = true
-	env, err := in.environment()
+func (d *daemon) preflight(ctx context.Context, hdr upgradeHeader) error {
+	hdr.Preflight = true
+	env, err := hdr.environment()
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, u.binary, os.Args[1:]...)
+	cmd := exec.CommandContext(ctx, d.binary, os.Args[1:]...)
 	cmd.Env = env
 	output := new(tailBuffer)
 	cmd.Stdout, cmd.Stderr = output, output
@@ -207,14 +187,14 @@ func (u *daemon) preflight(ctx context.Context, in upgradeHeader) error {
 		err = errors.New("not a trivet node")
 	}
 	if err != nil {
-		return errs.New(codes.FailedPrecondition, "UPGRADE_REFUSED", "preflight of %s failed: %w: %s", u.binary, err, output).
+		return errs.New(codes.FailedPrecondition, "UPGRADE_REFUSED", "preflight of %s failed: %w: %s", d.binary, err, output).
 			WithHint("fix the reported problem and retry; the node is still running")
 	}
 	return nil
 }
 
-func (in *upgradeHeader) environment() ([]string, error) {
-	text, err := json.Marshal(in)
+func (hdr *upgradeHeader) environment() ([]string, error) {
+	text, err := json.Marshal(hdr)
 	if err != nil {
 		return nil, fmt.Errorf("encode upgrade header: %w", err)
 	}
@@ -222,7 +202,7 @@ func (in *upgradeHeader) environment() ([]string, error) {
 }
 
 // execBinary executes the new binary, passing it s and files.
-func (u *daemon) execBinary(in upgradeHeader, s supervisor.State, files []*os.File) (err error) {
+func (d *daemon) execBinary(hdr upgradeHeader, s State, files []*os.File) (err error) {
 	e := upgradeState{Supervisor: s}
 	var inherited []int
 	defer func() {
@@ -241,9 +221,9 @@ func (u *daemon) execBinary(in upgradeHeader, s supervisor.State, files []*os.Fi
 	for _, f := range files {
 		e.Files = append(e.Files, inherit(f))
 	}
-	e.Lock = inherit(u.lock)
-	if ln, ok := u.admin.(syscall.Conn); ok {
-		e.Admin, e.AdminAddress = []int{inherit(ln)}, u.cfg.Admin
+	e.Lock = inherit(d.lock)
+	if ln, ok := d.admin.(syscall.Conn); ok {
+		e.Admin, e.AdminAddress = []int{inherit(ln)}, d.cfg.Admin
 	}
 	if err != nil {
 		return fmt.Errorf("pass descriptors to new binary: %w", err)
@@ -253,8 +233,8 @@ func (u *daemon) execBinary(in upgradeHeader, s supervisor.State, files []*os.Fi
 		return err
 	}
 	defer stateFile.Close()
-	in.File = inherit(stateFile)
-	env, err := in.environment()
+	hdr.File = inherit(stateFile)
+	env, err := hdr.environment()
 	if err != nil {
 		return err
 	}
@@ -268,17 +248,17 @@ func (u *daemon) execBinary(in upgradeHeader, s supervisor.State, files []*os.Fi
 	}
 	// These signals would kill the new binary before it installs its handlers.
 	signal.Ignore(syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2)
-	u.logger.Info("executing new binary")
-	return fmt.Errorf("execute %s: %w", u.binary, syscall.Exec(u.binary, os.Args, env))
+	d.logger.Info("executing new binary")
+	return fmt.Errorf("execute %s: %w", d.binary, syscall.Exec(d.binary, os.Args, env))
 }
 
 // writeMemfd returns an in-memory file that holds e as JSON.
 func (e *upgradeState) writeMemfd() (*os.File, error) {
-	fd, err := unix.MemfdCreate("inheritance", unix.MFD_CLOEXEC)
+	fd, err := unix.MemfdCreate("upgrade-state", unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("create upgrade state file: %w", err)
 	}
-	f := os.NewFile(uintptr(fd), "inheritance")
+	f := os.NewFile(uintptr(fd), "upgrade-state")
 	if err := json.NewEncoder(f).Encode(e); err != nil {
 		return nil, errors.Join(fmt.Errorf("write upgrade state: %w", err), f.Close())
 	}
@@ -297,16 +277,16 @@ func descriptor(c syscall.Conn) (int, error) {
 }
 
 // tailBuffer keeps the last maxPreflightOutput bytes written to it.
-type tailBuffer struct{ bytes.Buffer }
+type tailBuffer struct{ buf bytes.Buffer }
 
 // Write implements io.Writer.
 func (t *tailBuffer) Write(p []byte) (int, error) {
-	n, err := t.Buffer.Write(p)
-	if extra := t.Len() - maxPreflightOutput; extra > 0 {
-		t.Next(extra)
+	n, err := t.buf.Write(p)
+	if extra := t.buf.Len() - maxPreflightOutput; extra > 0 {
+		t.buf.Next(extra)
 	}
 	return n, err
 }
 
 // String returns the content on a single line.
-func (t *tailBuffer) String() string { return strings.Join(strings.Fields(t.Buffer.String()), " ") }
+func (t *tailBuffer) String() string { return strings.Join(strings.Fields(t.buf.String()), " ") }

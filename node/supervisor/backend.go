@@ -1,4 +1,4 @@
-package node
+package supervisor
 
 import (
 	"context"
@@ -14,9 +14,22 @@ import (
 	"trivet/node/traffic/steal"
 )
 
+// StealAuto selects the best supported steal backend.
+const StealAuto = "auto"
+
+// Backend describes the steal backend that a node uses.
+type Backend struct {
+	// Name is one of the steal.Name constants.
+	Name string `json:"name"`
+	// Reason explains why it is not sk_lookup.
+	Reason string `json:"reason,omitempty"`
+	// TablePrefix prefixes the table names. It is set only for nftables.
+	TablePrefix string `json:"tablePrefix,omitempty"`
+}
+
 // chooseBackend returns the steal backend for mode and, unless that is sk_lookup,
 // the reason. It fails if mode names an unsupported backend.
-func chooseBackend(mode string) (backend, why string, err error) {
+func chooseBackend(mode string) (backend, reason string, err error) {
 	probes := []struct {
 		backend, hint string
 		probe         func() error

@@ -1,8 +1,7 @@
-package node
+package supervisor
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,19 +11,16 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 
-	"trivet/node/supervisor"
+	"trivet/node/ipc"
 )
 
 const (
 	// adminFile, in the state directory, holds the admin listener's address.
 	adminFile = "admin.addr"
-	// queryTimeout bounds a request to one child, so that a hung child does not hide
-	// the others.
-	metricsTimeout = time.Second
-	adminTimeout   = 5 * time.Second
+	// adminTimeout bounds reading a request and writing its response.
+	adminTimeout = 5 * time.Second
 )
 
 // adminServer serves health checks and metrics over HTTP.
@@ -35,17 +31,11 @@ type adminServer struct {
 	done   chan struct{}
 }
 
-// metrics are those of the holder and of the processes that it keeps.
-type metrics struct {
-	own       *prometheus.Registry
-	processes []func(context.Context) ([]byte, error)
-}
-
 // disabledAdmin returns an adminServer without a listener.
 func disabledAdmin() *adminServer { return &adminServer{done: make(chan struct{})} }
 
 // openAdmin listens on cfg.Admin, or reuses inherited if it is not nil.
-func openAdmin(cfg *Config, inherited net.Listener, h *supervisor.Supervisor, shown *metrics) (*adminServer, error) {
+func openAdmin(cfg *DaemonConfig, inherited net.Listener, sup *Supervisor) (*adminServer, error) {
 	a := disabledAdmin()
 	if cfg.Admin == "" {
 		return a, nil
@@ -65,16 +55,25 @@ func openAdmin(cfg *Config, inherited net.Listener, h *supervisor.Supervisor, sh
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if err := h.Ready(); err != nil {
+		if err := sup.Ready(); err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
 		fmt.Fprintln(w, "ok")
-		if notice := h.Warning(); notice != "" {
-			fmt.Fprintln(w, notice)
+		if warning := sup.Warning(); warning != "" {
+			fmt.Fprintln(w, warning)
 		}
 	})
-	mux.HandleFunc("GET /metrics", shown.serve)
+	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
+		var out bytes.Buffer
+		if err := ipc.WriteMetrics(&out, cfg.Registry); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
+		}
+		out.Write(sup.Metrics(r.Context()))
+		w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
+		_, _ = out.WriteTo(w) // the client has disconnected
+	})
 	a.server = &http.Server{
 		Handler: mux, ReadHeaderTimeout: adminTimeout, ReadTimeout: adminTimeout,
 		WriteTimeout: adminTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
@@ -101,24 +100,4 @@ func (a *adminServer) close() error {
 		return nil
 	}
 	return errors.Join(a.server.Close(), os.Remove(a.file))
-}
-
-// serve writes the metrics of all processes. Their names differ, so one text after
-// the other is a valid whole.
-func (m *metrics) serve(w http.ResponseWriter, r *http.Request) {
-	var out bytes.Buffer
-	if err := writeMetrics(&out, m.own); err != nil {
-		http.Error(w, err.Error(), http.StatusInternalServerError)
-		return
-	}
-	for _, ask := range m.processes {
-		ctx, cancel := context.WithTimeout(r.Context(), metricsTimeout)
-		// Without them the others' are still true, and say what is wrong.
-		if data, err := ask(ctx); err == nil {
-			out.Write(data)
-		}
-		cancel()
-	}
-	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
-	_, _ = out.WriteTo(w) // who asked is gone
 }

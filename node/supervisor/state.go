@@ -18,25 +18,23 @@ const StateVersion = 1
 // State is the supervisor state that survives an exec. It refers to descriptors by
 // their index in an accompanying list.
 type State struct {
-	BootID      string `json:"bootId"`
-	SkLookup    bool   `json:"steal"`
-	Reason      string `json:"reason,omitempty"`
-	TablePrefix string `json:"tables,omitempty"`
+	BootID  string  `json:"bootId"`
+	Backend Backend `json:"backend"`
 	// Beat and Direct have at most one element.
 	Beat   []int  `json:"beat,omitempty"`
 	Direct []int  `json:"direct,omitempty"`
 	Listen string `json:"listen,omitempty"`
 
 	Pods      []PodState     `json:"pods,omitempty"`
-	Processes []ProcessState `json:"lives,omitempty"`
+	Processes []ProcessState `json:"processes,omitempty"`
 }
 
 // PodState describes a pod attachment. Only the fields of one backend are set.
 type PodState struct {
 	UID       string         `json:"uid"`
-	SkLookup  []int          `json:"stolen,omitempty"`
-	Listeners map[string]int `json:"fronts,omitempty"`
-	NFTables  []int          `json:"redirected,omitempty"`
+	SkLookup  []int          `json:"skLookup,omitempty"`
+	Listeners map[string]int `json:"listeners,omitempty"`
+	NFTables  []int          `json:"nftables,omitempty"`
 	Table     string         `json:"table,omitempty"`
 }
 
@@ -44,7 +42,7 @@ type PodState struct {
 type ProcessState struct {
 	PID    int    `json:"pid"`
 	Name   string `json:"name"`
-	Active bool   `json:"serving,omitempty"`
+	Active bool   `json:"active,omitempty"`
 	Socket int    `json:"socket"`
 }
 
@@ -75,70 +73,75 @@ func (p fileList) take(index int) (*os.File, error) {
 	return f, nil
 }
 
-// Handover calls execute with all that the holder has, at a moment at which no process
-// takes another one's place and nothing is being asked. execute replaces the program of
-// this process; if it returns, the holder goes on as if nothing had been. A process that
-// was still getting ready is killed: it may be the reason for another program.
-func (h *Supervisor) Handover(execute func(State, []*os.File) error) error {
+// handoverRetryDelay is the pause before Handover checks the traffic slot again.
+const handoverRetryDelay = 50 * time.Millisecond
+
+// Handover stops the auxiliary processes, waits until a traffic process is active
+// and not retiring, and calls execute with the supervisor's state. execute should
+// exec the new binary; if it returns, supervision resumes. A successor that is not
+// ready yet is killed, since the upgrade may be the fix for it.
+func (s *Supervisor) Handover(execute func(State, []*os.File) error) error {
+	for _, sl := range s.auxiliary {
+		sl.setSuspended(true)
+		defer sl.setSuspended(false)
+	}
+	sl := s.traffic
 	for {
 		var busy bool
-		err := h.call(func() error {
-			if busy = h.serving == nil || h.order.patience != nil; busy {
+		err := sl.call(func() error {
+			if busy = sl.active == nil || sl.retireTimer != nil; busy {
 				return nil
 			}
-			if h.retired() >= MaxRetired {
-				return errTooMany
+			if sl.retiredCount() >= MaxRetired {
+				return errTooManyRetired
 			}
-			if h.coming != nil {
-				h.coming.kill()
+			if sl.successor != nil {
+				sl.successor.kill()
 			}
-			return h.handover(execute)
+			return s.exportState(execute)
 		})
 		if err != nil || !busy {
 			return err
 		}
-		select {
-		case <-time.After(watchEvery):
-		case <-h.over:
-			return ErrStopped
-		}
+		time.Sleep(handoverRetryDelay)
 	}
 }
 
-func (h *Supervisor) handover(execute func(State, []*os.File) error) error {
-	lives := h.all()
-	for _, l := range lives {
-		l.server.Pause()
-		defer l.server.Resume()
+// exportState calls execute while all IPC is paused, so that the state stays valid.
+func (s *Supervisor) exportState(execute func(State, []*os.File) error) error {
+	children := s.traffic.allChildren()
+	for _, c := range children {
+		c.server.Pause()
+		defer c.server.Resume()
 	}
 	var files fileList
 	defer files.close()
-	s := State{BootID: h.cfg.BootID, SkLookup: h.cfg.SkLookup, Reason: h.cfg.Reason, TablePrefix: h.cfg.TablePrefix, Listen: h.direct.address}
-	for _, l := range lives {
-		f, err := l.server.File()
+	state := State{BootID: s.bootID, Backend: s.backend, Listen: s.direct.address}
+	for _, c := range children {
+		f, err := c.server.File()
 		if err != nil {
 			return err
 		}
-		s.Processes = append(s.Processes, ProcessState{PID: l.proc.Pid, Name: l.name, Active: l == h.serving, Socket: files.add(f)[0]})
+		state.Processes = append(state.Processes, ProcessState{PID: c.proc.Pid, Name: c.id, Active: c == s.traffic.active, Socket: files.add(f)[0]})
 	}
-	if h.pods.beat != nil {
-		f, err := h.pods.beat.File()
+	if s.pods.beat != nil {
+		f, err := s.pods.beat.File()
 		if err != nil {
 			return err
 		}
-		s.Beat = files.add(f)
+		state.Beat = files.add(f)
 	}
-	f, err := h.direct.file()
+	f, err := s.direct.file()
 	if err != nil {
-		h.cfg.Logger.Warn("client listener unavailable for handover", "err", err)
+		s.cfg.Logger.Warn("client listener unavailable for handover", "err", err)
 	}
 	if f != nil {
-		s.Direct = files.add(f)
+		state.Direct = files.add(f)
 	}
-	if s.Pods, err = h.pods.export(&files); err != nil {
+	if state.Pods, err = s.pods.export(&files); err != nil {
 		return err
 	}
-	return execute(s, files)
+	return execute(state, files)
 }
 
 // export describes the attachments and adds their descriptors to files.
@@ -146,33 +149,33 @@ func (p *podSet) export(files *fileList) ([]PodState, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var out []PodState
-	for uid, held := range p.byUID {
-		s := PodState{UID: uid}
-		if held.skLookup != nil {
-			set, err := held.skLookup.Handover()
+	for uid, att := range p.byUID {
+		state := PodState{UID: uid}
+		if att.skLookup != nil {
+			set, err := att.skLookup.Handover()
 			if err != nil {
 				return nil, err
 			}
-			s.SkLookup = files.add(set.List()...)
+			state.SkLookup = files.add(set.List()...)
 		}
-		if held.nft != nil {
-			list, err := held.nft.Files()
+		if att.nft != nil {
+			list, err := att.nft.Files()
 			if err != nil {
 				return nil, err
 			}
-			s.NFTables, s.Table = files.add(list...), held.nft.Table()
+			state.NFTables, state.Table = files.add(list...), att.nft.Table()
 		}
-		for address, ln := range held.listeners {
+		for address, ln := range att.listeners {
 			f, err := ln.File()
 			if err != nil {
 				return nil, fmt.Errorf("duplicate listener %s: %w", address, err)
 			}
-			if s.Listeners == nil {
-				s.Listeners = map[string]int{}
+			if state.Listeners == nil {
+				state.Listeners = map[string]int{}
 			}
-			s.Listeners[address] = files.add(f)[0]
+			state.Listeners[address] = files.add(f)[0]
 		}
-		out = append(out, s)
+		out = append(out, state)
 	}
 	return out, nil
 }
@@ -180,41 +183,39 @@ func (p *podSet) export(files *fileList) ([]PodState, error) {
 // Restore rebuilds a Supervisor after an exec and takes ownership of list. Its Run
 // method first replaces the active traffic process with one from the new binary.
 // Attachments and processes that cannot be restored are logged and dropped.
-func Restore(cfg Config, s State, list []*os.File) (*Supervisor, error) {
-	cfg.BootID, cfg.SkLookup, cfg.Reason, cfg.TablePrefix = s.BootID, s.SkLookup, s.Reason, s.TablePrefix
-	h := newHolder(cfg)
+func Restore(cfg Config, state State, list []*os.File) (*Supervisor, error) {
+	s := newSupervisor(cfg, state.Backend, state.BootID)
 	files := fileList(list)
 	defer files.close()
-	if len(s.Beat) > 0 {
-		f, err := files.take(s.Beat[0])
+	if len(state.Beat) > 0 {
+		f, err := files.take(state.Beat[0])
 		if err != nil {
 			return nil, err
 		}
-		if h.pods.beat, err = steal.AdoptBeat(f); err != nil {
+		if s.pods.beat, err = steal.AdoptBeat(f); err != nil {
 			return nil, err
 		}
 	}
-	if len(s.Direct) > 0 && s.Listen == cfg.Listen {
-		if err := h.direct.adopt(files, s.Direct[0]); err != nil {
+	if len(state.Direct) > 0 && state.Listen == cfg.Listen {
+		if err := s.direct.adopt(files, state.Direct[0]); err != nil {
 			cfg.Logger.Error("failed to restore client listener", "err", err)
 		}
 	}
-	for _, p := range s.Pods {
+	for _, p := range state.Pods {
 		pod, err := files.takePod(p)
 		if err != nil {
 			cfg.Logger.Error("failed to restore pod attachment; it will be recreated", "uid", p.UID, "err", err)
 			continue
 		}
-		h.pods.byUID[p.UID] = pod
+		s.pods.byUID[p.UID] = pod
 	}
-	for _, x := range s.Processes {
-		if err := h.adoptChild(files, x); err != nil {
-			cfg.Logger.Error("failed to adopt traffic process", "pid", x.PID, "err", err)
+	for _, proc := range state.Processes {
+		if err := s.adoptChild(files, proc); err != nil {
+			cfg.Logger.Error("failed to adopt traffic process", "pid", proc.PID, "err", err)
 		}
 	}
-	h.metrics = newMetrics(cfg.Registry, h)
-	h.order.replace = true
-	return h, nil
+	s.traffic.replacing = true
+	return s, nil
 }
 
 func (p fileList) takeListener(index int) (*net.TCPListener, error) {
@@ -246,17 +247,17 @@ func (p fileList) takeAll(indexes []int) (out []*os.File, err error) {
 	return out, nil
 }
 
-func (p fileList) takePod(s PodState) (*pod, error) {
-	if len(s.NFTables) > 0 {
-		list, err := p.takeAll(s.NFTables)
+func (p fileList) takePod(state PodState) (*pod, error) {
+	if len(state.NFTables) > 0 {
+		list, err := p.takeAll(state.NFTables)
 		if err != nil {
 			return nil, err
 		}
-		r, err := steal.ResumeRedirect(list, s.Table)
+		r, err := steal.ResumeRedirect(list, state.Table)
 		return &pod{nft: r}, err
 	}
-	if len(s.SkLookup) > 0 {
-		list, err := p.takeAll(s.SkLookup)
+	if len(state.SkLookup) > 0 {
+		list, err := p.takeAll(state.SkLookup)
 		if err != nil {
 			return nil, err
 		}
@@ -268,7 +269,7 @@ func (p fileList) takePod(s PodState) (*pod, error) {
 		return &pod{skLookup: a}, err
 	}
 	out := &pod{listeners: map[string]*net.TCPListener{}}
-	for address, index := range s.Listeners {
+	for address, index := range state.Listeners {
 		ln, err := p.takeListener(index)
 		if err != nil {
 			return nil, err
@@ -286,8 +287,8 @@ func (d *directListener) adopt(files fileList, index int) (err error) {
 }
 
 // adoptChild registers a traffic process that was started before the exec.
-func (h *Supervisor) adoptChild(files fileList, s ProcessState) error {
-	f, err := files.take(s.Socket)
+func (s *Supervisor) adoptChild(files fileList, state ProcessState) error {
+	f, err := files.take(state.Socket)
 	if err != nil {
 		return err
 	}
@@ -295,22 +296,22 @@ func (h *Supervisor) adoptChild(files fileList, s ProcessState) error {
 	if err != nil {
 		return err
 	}
-	proc, err := os.FindProcess(s.PID)
+	proc, err := os.FindProcess(state.PID)
 	if err != nil {
 		return errors.Join(err, server.Close())
 	}
-	l := h.newLife(s.Name, proc, server, func() error {
+	c := s.traffic.newChild(state.Name, proc, server, func() error {
 		state, err := proc.Wait()
 		if err == nil && !state.Success() {
 			err = errors.New(state.String())
 		}
 		return err
 	})
-	l.greeted = true
-	l.Heartbeat() // its messages were not read during the exec
-	h.lives[l] = struct{}{}
-	if s.Active {
-		h.serving = l
+	c.state.welcomed = true
+	c.Heartbeat() // its messages were not read during the exec
+	s.traffic.children = append(s.traffic.children, c)
+	if state.Active {
+		s.traffic.active = c
 	}
 	return nil
 }

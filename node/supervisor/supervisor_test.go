@@ -75,26 +75,29 @@ func runFakeChild(role string) error {
 	client.On = ipc.Events{
 		Activate: func([]string) { serves.Store(true) },
 		Retire: func() {
-			if role != "stays" {
+			if role != "never-retire" {
 				_ = client.Retired([]string{"a session"}) // fails only if the supervisor has exited
 				serves.Store(false)
 			}
 		},
 	}
+	client.SetInspector(func() any { return welcome.Settings })
 	go func() { _ = client.Run() }()
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, syscall.SIGTERM)
-	if role == "deaf" {
+	if role == "ignore-term" {
 		signal.Ignore(syscall.SIGTERM)
 	}
-	if addr, ok := strings.CutPrefix(role, "front="); ok {
+	if addr, ok := strings.CutPrefix(role, "proxy="); ok {
 		a, files, err := client.Attach(context.Background(), ipc.AttachRequest{UID: "u", ProxyAddrs: []string{addr}})
 		if err != nil || a.Backend != steal.NameProxy || len(files) != 1 {
 			return fmt.Errorf("attach: %v, %d files, %w", a, len(files), err)
 		}
 	}
-	if err := client.Status(ipc.Status{Connected: true, Agents: len(welcome.AttachedPods)}); err != nil {
-		return err
+	if role != "auxiliary" {
+		if err := client.Status(ipc.Status{Connected: true, Agents: len(welcome.AttachedPods)}); err != nil {
+			return err
+		}
 	}
 	if welcome.Successor && role != "unready" {
 		if err := client.Ready(); err != nil {
@@ -127,28 +130,39 @@ type fixture struct {
 	stop     func() error
 }
 
+type options struct {
+	supervisor.Config
+	backend string
+}
+
+func fakeChild(name string, policy supervisor.Policy, roles ...string) supervisor.ChildSpec {
+	policy.RestartMin, policy.RestartMax = 10*time.Millisecond, 100*time.Millisecond
+	next := 0
+	return supervisor.ChildSpec{Name: name, Policy: policy, Command: func() *exec.Cmd {
+		cmd := exec.Command(os.Args[0], roleArg, roles[min(next, len(roles)-1)])
+		cmd.Stderr = os.Stderr
+		next++
+		return cmd
+	}}
+}
+
 // start runs a supervisor whose successive traffic processes take the given roles.
 // The last role repeats.
-func start(t *testing.T, change func(*supervisor.Config), roles ...string) *fixture {
+func start(t *testing.T, change func(*options), roles ...string) *fixture {
 	t.Helper()
 	r := &fixture{t: t, registry: prometheus.NewRegistry(), pidFile: filepath.Join(t.TempDir(), "traffic.pid")}
-	next := 0
-	cfg := supervisor.Config{
-		Command: func() *exec.Cmd {
-			role := roles[min(next, len(roles)-1)]
-			next++
-			cmd := exec.Command(os.Args[0], roleArg, role)
-			cmd.Stderr = os.Stderr
-			return cmd
+	cfg := options{
+		Config: supervisor.Config{
+			Traffic:  fakeChild("traffic", supervisor.TrafficPolicy(), roles...),
+			Settings: json.RawMessage(`"settings"`), StateDir: filepath.Dir(r.pidFile),
+			Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Registry: r.registry,
 		},
-		BootID: "boot", Reason: "a test", Settings: json.RawMessage("{}"), PIDFile: r.pidFile,
-		RestartMin: 10 * time.Millisecond, RestartMax: 100 * time.Millisecond,
-		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Registry: r.registry,
+		backend: steal.NameProxy,
 	}
 	if change != nil {
 		change(&cfg)
 	}
-	h, err := supervisor.New(cfg)
+	h, err := supervisor.New(cfg.Config, supervisor.Backend{Name: cfg.backend})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -235,8 +249,8 @@ func TestCrashedProcessIsReplaced(t *testing.T) {
 	if got := r.restarts("exit"); got != 2 {
 		t.Errorf("unexpected restart count %v", got)
 	}
-	if data, err := r.sup.Metrics(t.Context()); err != nil || string(data) != "metric 1\n" {
-		t.Errorf("Metrics() = %q, %v; want the child's metrics", data, err)
+	if data := r.sup.Metrics(t.Context()); string(data) != "metric 1\n" {
+		t.Errorf("Metrics() = %q, want the child's metrics", data)
 	}
 	if err := r.stop(); err != nil {
 		t.Errorf("stop: %v", err)
@@ -248,7 +262,7 @@ func TestCrashedProcessIsReplaced(t *testing.T) {
 
 func TestStartTimeout(t *testing.T) {
 	t.Parallel()
-	r := start(t, func(c *supervisor.Config) { c.StartWithin = 300 * time.Millisecond }, "silent", "beat")
+	r := start(t, func(c *options) { c.Traffic.Policy.StartTimeout = 300 * time.Millisecond }, "silent", "beat")
 	r.awaitReady()
 	// Under load the second process can time out too.
 	if got := r.restarts("hang"); got < 1 {
@@ -258,7 +272,7 @@ func TestStartTimeout(t *testing.T) {
 
 func TestStopTimeout(t *testing.T) {
 	t.Parallel()
-	r := start(t, func(c *supervisor.Config) { c.Drain = 200 * time.Millisecond }, "deaf")
+	r := start(t, func(c *options) { c.Traffic.Policy.StopTimeout = 200 * time.Millisecond }, "ignore-term")
 	r.awaitReady()
 	if err := r.stop(); err != nil {
 		t.Errorf("stop: %v", err)
@@ -276,7 +290,7 @@ func TestProxyListenerSurvivesRestart(t *testing.T) {
 	}
 	addr := free.Addr().String()
 	free.Close()
-	r := start(t, nil, "front="+addr, "beat")
+	r := start(t, nil, "proxy="+addr, "beat")
 	r.awaitReady()
 	first := r.pid()
 	r.sup.Signal(syscall.SIGKILL)
@@ -320,7 +334,7 @@ func TestSharedHeartbeatTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := start(t, func(c *supervisor.Config) { c.SkLookup, c.Reason = true, "" }, "beat")
+	r := start(t, func(c *options) { c.backend = steal.NameSkLookup }, "beat")
 	r.awaitReady()
 	first := r.pid()
 	r.sup.Signal(syscall.SIGSTOP)
@@ -333,13 +347,13 @@ func TestSharedHeartbeatTimeout(t *testing.T) {
 
 func TestRetiredProcessKeepsRunning(t *testing.T) {
 	t.Parallel()
-	for name, stolen := range map[string]bool{"shared heartbeat": true, "heartbeat in messages": false} {
+	for name, backend := range map[string]string{"heartbeat map": steal.NameSkLookup, "heartbeat messages": steal.NameProxy} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if err := steal.Probe(); stolen && errors.Is(err, errors.ErrUnsupported) {
+			if err := steal.Probe(); backend == steal.NameSkLookup && errors.Is(err, errors.ErrUnsupported) {
 				t.Skip(err)
 			}
-			r := start(t, func(c *supervisor.Config) { c.SkLookup = stolen }, "beat")
+			r := start(t, func(c *options) { c.backend = backend }, "beat")
 			r.awaitReady()
 			first := r.pid()
 			for n := range 3 {
@@ -435,7 +449,7 @@ func TestHandoverWithUnreadySuccessor(t *testing.T) {
 
 func TestRetireTimeout(t *testing.T) {
 	t.Parallel()
-	r := start(t, func(c *supervisor.Config) { c.RetireWithin = 300 * time.Millisecond }, "stays", "beat")
+	r := start(t, func(c *options) { c.Traffic.Policy.RetireTimeout = 300 * time.Millisecond }, "never-retire", "beat")
 	r.awaitReady()
 	first := r.pid()
 	if err := r.sup.Replace(); err != nil {

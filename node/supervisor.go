@@ -1,0 +1,115 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"os/exec"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/enroll"
+	"trivet/internal/errs"
+	"trivet/internal/pki"
+	"trivet/node/supervisor"
+	"trivet/node/workload"
+)
+
+// Process names, as used in logs, metrics and PID files.
+const (
+	supervisorProcess = "supervisor"
+	trafficProcess    = "traffic"
+	modulesProcess    = "modules"
+	debugProcess      = "debug"
+)
+
+// Run runs the supervisor process, and through it the whole node, until ctx is done.
+// It checks the configuration, credentials and workloads before starting anything.
+func Run(ctx context.Context, cfg *Config) error {
+	if err := cfg.Validate(); err != nil {
+		return err
+	}
+	settings, err := cfg.marshalSettings()
+	if err != nil {
+		return err
+	}
+	logger := cfg.Logger
+	if logger == nil {
+		if logger, _, err = cfg.newLogger(supervisorProcess); err != nil {
+			return err
+		}
+	}
+	var auxiliary []supervisor.ChildSpec
+	if cfg.Modules.Enabled {
+		auxiliary = append(auxiliary, childSpec(modulesProcess, cfg.ModulesCommand, supervisor.AuxiliaryPolicy()))
+	}
+	if cfg.Debug.Enabled {
+		auxiliary = append(auxiliary, childSpec(debugProcess, cfg.DebugCommand, supervisor.AuxiliaryPolicy()))
+	}
+	return supervisor.Run(ctx, &supervisor.DaemonConfig{
+		Config: supervisor.Config{
+			Traffic:   childSpec(trafficProcess, cfg.Command, supervisor.TrafficPolicy()),
+			Auxiliary: auxiliary,
+			Settings:  settings,
+			StateDir:  cfg.StateDir,
+			Listen:    cfg.Listen,
+			Registry:  newRegistry(""),
+		},
+		Name:        cfg.Name,
+		Version:     cfg.Version,
+		Steal:       cfg.Steal,
+		Admin:       cfg.Admin,
+		Preflight:   func(ctx context.Context) error { return preflight(ctx, cfg, logger) },
+		ForwardLogs: func() (*slog.Logger, func()) { return cfg.forwardLogs(logger, slog.LevelInfo, supervisorProcess) },
+	})
+}
+
+func childSpec(name string, argv []string, policy supervisor.Policy) supervisor.ChildSpec {
+	return supervisor.ChildSpec{Name: name, Policy: policy, Command: func() *exec.Cmd { return childCommand(argv, name) }}
+}
+
+// childCommand returns a command for argv or, if argv is nil, for the hidden
+// subcommand "node ROLE".
+func childCommand(argv []string, role string) *exec.Cmd {
+	if argv == nil {
+		// The file at os.Args[0] may already be a different build.
+		argv = []string{"/proc/self/exe", "node", role}
+	}
+	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
+	return cmd
+}
+
+// renewTimeout bounds certificate renewal at startup.
+const renewTimeout = 30 * time.Second
+
+// preflight detects errors that would make the traffic process crash in a loop. It
+// also renews a certificate that expired while the machine was off.
+func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
+	certs, err := pki.OpenSource(cfg.Bundle)
+	if err != nil {
+		return err
+	}
+	if w := certs.Bundle().Warning(); w != "" {
+		logger.Warn("private key has unsafe permissions", "warning", w)
+	}
+	rctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	defer cancel()
+	if err := enroll.Refresh(rctx, certs, cfg.Servers); err != nil {
+		return err
+	}
+	bundle := certs.Bundle()
+	if err := bundle.ValidAt(time.Now()); err != nil {
+		return err
+	}
+	if bundle.ID.Role != pki.RoleNode || bundle.ID.Name != cfg.Name {
+		return errs.New(codes.FailedPrecondition, "WRONG_CERTIFICATE",
+			"certificate in %s identifies %s, not node %q", cfg.Bundle, bundle.ID, cfg.Name).
+			WithHint("set name to match the certificate, or set bundle to this node's credentials directory")
+	}
+	if cfg.WorkloadsFile != "" {
+		_, err = workload.Open(cfg.WorkloadsFile, cfg.Name, logger)
+	}
+	return err
+}

@@ -1,0 +1,184 @@
+package supervisor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/google/uuid"
+
+	"trivet/node/ipc"
+)
+
+// checksPerTimeout is how many times per HeartbeatTimeout the heartbeat is checked.
+const checksPerTimeout = 20
+
+// A child is one running process. It implements ipc.Handler.
+type child struct {
+	slot     *slot
+	id       string // unique among the node's processes
+	proc     *os.Process
+	server   *ipc.Server
+	started  time.Time
+	lastBeat atomic.Pointer[time.Time] // latest heartbeat message, or nil
+	exit     chan error                // receives the exit status, which is never nil
+
+	mu    sync.Mutex
+	state childState // guarded by mu
+}
+
+// childState records the events that a slot reacts to.
+type childState struct {
+	welcomed bool // the handshake has begun
+
+	exited bool
+	reason string // restartExit or restartHang
+	err    error
+
+	// Only traffic processes set these fields.
+	status   ipc.Status
+	ready    bool     // able to replace the active process
+	retired  bool     // no longer accepting
+	sessions []string // sessions that had carriers when it retired
+}
+
+func (sl *slot) startChild() (*child, error) {
+	server, socket, err := ipc.Pair()
+	if err != nil {
+		return nil, err
+	}
+	defer socket.Close()
+	cmd := sl.spec.Command()
+	cmd.ExtraFiles = []*os.File{socket}
+	// A separate process group keeps terminal signals away from the child.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: sl.spec.Policy.DeathSignal}
+	if err := cmd.Start(); err != nil {
+		server.Close()
+		return nil, fmt.Errorf("start %s process: %w", sl.spec.Name, err)
+	}
+	return sl.newChild(uuid.NewString(), cmd.Process, server, cmd.Wait), nil
+}
+
+// newChild wraps a running process. The caller must start its monitor.
+func (sl *slot) newChild(id string, proc *os.Process, server *ipc.Server, wait func() error) *child {
+	c := &child{slot: sl, id: id, proc: proc, server: server, started: time.Now(), exit: make(chan error, 1)}
+	go func() { c.exit <- cmp.Or(wait(), errors.New("exit status 0")) }()
+	return c
+}
+
+func (c *child) snapshot() childState {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.state
+}
+
+// update changes the state and wakes the slot.
+func (c *child) update(f func(*childState)) {
+	c.mu.Lock()
+	f(&c.state)
+	c.mu.Unlock()
+	select {
+	case c.slot.wake <- struct{}{}:
+	default:
+	}
+}
+
+// monitor serves the child's IPC socket and watches it until it exits.
+func (c *child) monitor() {
+	var handler ipc.Handler = c
+	if c.slot == c.slot.sup.traffic {
+		handler = trafficChild{c}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	served := make(chan error, 1)
+	var wg sync.WaitGroup
+	wg.Go(func() { served <- c.server.Serve(ctx, handler) })
+	reason, err := c.watch(served)
+	cancel()
+	c.server.Close()
+	wg.Wait()
+	c.update(func(s *childState) { s.exited, s.reason, s.err = true, reason, err })
+}
+
+// watch waits for the process to exit, and kills it if it hangs or violates the
+// protocol. served receives the result of ipc.Server.Serve.
+func (c *child) watch(served <-chan error) (reason string, err error) {
+	policy := c.slot.spec.Policy
+	tick := time.NewTicker(policy.HeartbeatTimeout / checksPerTimeout)
+	defer tick.Stop()
+	wasAlive, lastCheck := false, time.Now()
+	for {
+		select {
+		case err := <-c.exit:
+			return restartExit, err
+		case err := <-served:
+			if err != nil {
+				return restartExit, c.killAndWait(err)
+			}
+			select {
+			case err := <-c.exit:
+				return restartExit, err
+			case <-time.After(policy.HeartbeatTimeout):
+				return restartExit, c.killAndWait(errors.New("closed its socket without exiting"))
+			}
+		case <-tick.C:
+		}
+		gap := time.Since(lastCheck)
+		lastCheck = time.Now()
+		switch {
+		case c.isAlive():
+			wasAlive = true
+		case gap > policy.HeartbeatTimeout/2:
+		// Skip the check if the supervisor was paused: the heartbeat would look stale.
+		case wasAlive || time.Since(c.started) >= policy.StartTimeout:
+			return restartHang, c.killAndWait(errors.New("heartbeat timeout"))
+		}
+	}
+}
+
+// heartbeatAge returns the age of the last heartbeat, and false if there was none.
+// With sk_lookup, the active traffic process uses the shared map instead of messages.
+func (c *child) heartbeatAge() (time.Duration, bool) {
+	if sup := c.slot.sup; sup.pods.beat != nil && sup.traffic.activeChild() == c {
+		age, ok, err := sup.pods.beat.Age()
+		return age, ok && err == nil
+	}
+	if last := c.lastBeat.Load(); last != nil {
+		return time.Since(*last), true
+	}
+	return 0, false
+}
+
+// isAlive reports whether the heartbeat is fresh and not left over from an earlier
+// process.
+func (c *child) isAlive() bool {
+	age, ok := c.heartbeatAge()
+	return ok && age <= time.Since(c.started) && age <= c.slot.spec.Policy.HeartbeatTimeout
+}
+
+func (c *child) kill() { _ = c.proc.Kill() }
+
+// killAndWait kills the process and returns cause together with the exit status.
+func (c *child) killAndWait(cause error) error {
+	c.slot.logger.Error("killing child process", "pid", c.proc.Pid, "err", cause)
+	c.kill()
+	return fmt.Errorf("%w (%w)", cause, <-c.exit)
+}
+
+func (c *child) Welcome() (ipc.Welcome, *os.File, error) {
+	c.update(func(s *childState) { s.welcomed = true })
+	return ipc.Welcome{Settings: c.slot.sup.cfg.Settings}, nil, nil
+}
+
+func (c *child) Heartbeat() {
+	now := time.Now()
+	c.lastBeat.Store(&now)
+}
+
+func (c *child) Processes(ctx context.Context) []ipc.Process { return c.slot.sup.Processes(ctx) }

@@ -1,0 +1,247 @@
+package supervisor
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"trivet/internal/retry"
+)
+
+// A slot keeps one process of a ChildSpec active. During a handover, which only the
+// traffic slot performs, it also has a successor and retired processes.
+type slot struct {
+	sup      *Supervisor
+	spec     ChildSpec
+	logger   *slog.Logger
+	restarts *prometheus.CounterVec
+
+	wake  chan struct{} // signaled when a child's state changes
+	calls chan func()   // executed by run
+	done  chan struct{} // closed when run returns
+
+	// These fields belong to run.
+	backoff      retry.Backoff
+	restartTimer <-chan time.Time // non-nil while backing off
+	retireTimer  <-chan time.Time // non-nil while the active process is retiring
+	replacing    bool             // a successor is wanted
+	suspended    bool             // no process may start
+
+	// Only run writes these fields, so it reads them without locking.
+	mu                sync.Mutex
+	children          []*child
+	active, successor *child // may be nil
+	failures          int
+	lastExit          string
+}
+
+func newSlot(sup *Supervisor, spec ChildSpec) *slot {
+	sl := &slot{
+		sup: sup, spec: spec, logger: sup.cfg.Logger.With("child", spec.Name),
+		wake: make(chan struct{}, 1), calls: make(chan func()), done: make(chan struct{}),
+		backoff: retry.Backoff{Min: spec.Policy.RestartMin, Max: spec.Policy.RestartMax},
+	}
+	sl.registerMetrics(sup.cfg.Registry)
+	return sl
+}
+
+// run supervises the slot's processes until ctx is done, and then stops them.
+func (sl *slot) run(ctx context.Context) {
+	// The kernel sends Policy.DeathSignal when the forking thread exits.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	defer close(sl.done)
+	defer sl.stopAll()
+	for _, c := range sl.children { // adopted by Restore
+		go c.monitor()
+	}
+	for ctx.Err() == nil {
+		for _, c := range sl.allChildren() {
+			if state := c.snapshot(); state.exited {
+				sl.handleExit(c, state)
+			}
+		}
+		sl.advanceHandover()
+		if !sl.suspended && sl.successor == nil && sl.restartTimer == nil && (sl.active == nil || sl.replacing) {
+			sl.launch()
+		}
+		select {
+		case <-ctx.Done():
+		case <-sl.wake:
+		case f := <-sl.calls:
+			f()
+		case <-sl.restartTimer:
+			sl.restartTimer = nil
+		case <-sl.retireTimer:
+			sl.retireTimer = nil
+			sl.logger.Error("child process did not retire; killing it", "timeout", sl.spec.Policy.RetireTimeout)
+			sl.active.kill()
+		}
+	}
+}
+
+// call runs f on the slot's goroutine and returns its result.
+func (sl *slot) call(f func() error) error {
+	result := make(chan error, 1)
+	select {
+	case sl.calls <- func() { result <- f() }:
+		return <-result
+	case <-sl.done:
+		return ErrStopped
+	}
+}
+
+// setSuspended stops the slot's processes and keeps them stopped, or lets them
+// start again.
+func (sl *slot) setSuspended(suspended bool) {
+	_ = sl.call(func() error { // a stopped slot has no processes
+		if sl.suspended = suspended; suspended {
+			sl.stopAll()
+		}
+		return nil
+	})
+}
+
+func (sl *slot) activeChild() *child {
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	return sl.active
+}
+
+func (sl *slot) allChildren() []*child {
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	return slices.Clone(sl.children)
+}
+
+func (sl *slot) setRoles(active, successor *child) {
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	sl.active, sl.successor = active, successor
+}
+
+func (sl *slot) removeChild(c *child) {
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	sl.children = slices.DeleteFunc(sl.children, func(other *child) bool { return other == c })
+	if sl.active == c {
+		sl.active = nil
+	}
+	if sl.successor == c {
+		sl.successor = nil
+	}
+}
+
+// launch starts a process, as the successor if another one is active.
+func (sl *slot) launch() {
+	c, err := sl.startChild()
+	if err != nil {
+		sl.scheduleRestart(restartStart, err)
+		return
+	}
+	sl.mu.Lock()
+	sl.children, sl.successor = append(sl.children, c), c
+	sl.mu.Unlock()
+	sl.logger.Info("child process started", "pid", c.proc.Pid, "successor", sl.active != nil)
+	if sl.active == nil {
+		sl.activate(c)
+	}
+	go c.monitor()
+}
+
+func (sl *slot) activate(c *child) {
+	sl.setRoles(c, nil)
+	sl.replacing, sl.retireTimer = false, nil
+	if err := sl.writePID(c.proc.Pid); err != nil {
+		sl.logger.Error("failed to write PID file", "err", err)
+	}
+}
+
+func (sl *slot) handleExit(c *child, state childState) {
+	wasActive, wasSuccessor := c == sl.active, c == sl.successor
+	sl.removeChild(c)
+	uptime := time.Since(c.started)
+	if !wasActive && !wasSuccessor {
+		sl.logger.Info("retired process exited", "pid", c.proc.Pid, "uptime", uptime.Round(time.Second), "status", state.err)
+		return
+	}
+	if uptime >= sl.spec.Policy.StableAfter {
+		sl.backoff.Reset()
+	}
+	if wasActive {
+		sl.removePID()
+	}
+	sl.retireTimer = nil
+	if sl.successor == nil {
+		sl.scheduleRestart(state.reason, state.err)
+		return
+	}
+	sl.recordFailure(state.reason, state.err)
+	sl.logger.Error("child process exited during handover", "reason", state.reason, "err", state.err)
+}
+
+func (sl *slot) scheduleRestart(reason string, err error) {
+	sl.recordFailure(reason, err)
+	delay := sl.backoff.Next()
+	sl.logger.Error("child process failed; restarting", "reason", reason, "err", err, "delay", delay)
+	sl.restartTimer = time.After(delay)
+}
+
+func (sl *slot) recordFailure(reason string, err error) {
+	sl.restarts.WithLabelValues(reason).Inc()
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	sl.failures++
+	sl.lastExit = err.Error()
+}
+
+// stopAll terminates the slot's processes and waits for them.
+func (sl *slot) stopAll() {
+	defer sl.removePID()
+	for _, c := range sl.children {
+		sl.logger.Info("stopping child process", "pid", c.proc.Pid)
+		_ = c.proc.Signal(syscall.SIGTERM) // it may have exited already
+	}
+	timeout := time.After(sl.spec.Policy.StopTimeout)
+	for {
+		for _, c := range sl.allChildren() {
+			if c.snapshot().exited {
+				sl.removeChild(c)
+			}
+		}
+		if len(sl.children) == 0 {
+			return
+		}
+		select {
+		case <-sl.wake:
+		case <-timeout:
+			for _, c := range sl.children {
+				sl.logger.Error("child process did not stop; killing it", "pid", c.proc.Pid, "timeout", sl.spec.Policy.StopTimeout)
+				c.kill()
+			}
+		}
+	}
+}
+
+func (sl *slot) pidFile() string { return filepath.Join(sl.sup.cfg.StateDir, sl.spec.Name+".pid") }
+
+// writePID replaces the PID file. It avoids fsutil.WriteFile: the file need not be
+// durable, and an fsync would stall a handover while no process is accepting.
+func (sl *slot) writePID(pid int) error {
+	tmp := sl.pidFile() + ".new"
+	if err := os.WriteFile(tmp, fmt.Appendf(nil, "%d\n", pid), 0o644); err != nil {
+		return err
+	}
+	return os.Rename(tmp, sl.pidFile())
+}
+
+func (sl *slot) removePID() { _ = os.Remove(sl.pidFile()) }
