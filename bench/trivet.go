@@ -21,7 +21,6 @@ import (
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
 	"trivet/internal/provision"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -172,7 +171,7 @@ func (t *trivet) unlimit(ctx context.Context) error {
 		return err
 	}
 	defer end()
-	_, err = ops[0].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &commandv1.Limits{
+	_, err = ops[0].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{
 		SessionsPerIdentity: many, InterceptsPerIdentity: many, InterceptsPerNamespace: many, WorkloadsPerNode: many, AgentsPerNode: many,
 	}}, grpc.WaitForReady(true))
 	if err != nil {

@@ -16,15 +16,14 @@ import (
 	"trivet/internal/auditchain"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // audit is what a ListAudit sent.
 type audit struct {
-	records []*commandv1.AuditRow
-	heads   []*commandv1.AuditHead
+	records []*operatorv1.AuditRecord
+	heads   []*operatorv1.AuditHead
 	answers int
 }
 
@@ -50,7 +49,7 @@ func listAudit(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient,
 // verify checks each class of an audit against its head.
 func (a audit) verify(t *testing.T) {
 	t.Helper()
-	byClass := map[commandv1.AuditClass][]*commandv1.AuditRow{}
+	byClass := map[operatorv1.AuditClass][]*operatorv1.AuditRecord{}
 	for _, r := range a.records {
 		byClass[r.GetClass()] = append(byClass[r.GetClass()], r)
 	}
@@ -73,7 +72,7 @@ func TestAuditIsTheSameVerifiedChainOnEveryServer(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	ops := operators(c)
-	put, err := ops[1].PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: &commandv1.PolicyRow{Name: "all", AllowSteal: true}})
+	put, err := ops[1].PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{Name: "all", AllowSteal: true}})
 	must(t, err)
 	for i := range 3 {
 		_, err := ops[i].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: fmt.Sprintf("trivet/x%d", i), Value: []byte("hidden-value")})
@@ -91,7 +90,7 @@ func TestAuditIsTheSameVerifiedChainOnEveryServer(t *testing.T) {
 			t.Errorf("server %d has another audit (-first +other):\n%s", i, d)
 		}
 	}
-	var policy *commandv1.AuditRow
+	var policy *operatorv1.AuditRecord
 	for _, r := range first.records {
 		if r.GetAction() == "policy.put" {
 			policy = r
@@ -141,6 +140,10 @@ func TestALongAuditComesInParts(t *testing.T) {
 	if len(a.records) != n || a.answers != 2 {
 		t.Errorf("%d records in %d answers, want %d in 2", len(a.records), a.answers, n)
 	}
+	// The head of a class that ends on an earlier page is also in the last response.
+	_, err = op.PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{Name: "all"}})
+	must(t, err)
+	listAudit(ctx, t, op, &operatorv1.ListAuditRequest{}).verify(t)
 }
 
 func TestFollowedAuditGoesOnUntilTheServerStops(t *testing.T) {

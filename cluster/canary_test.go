@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster"
+	"trivet/cluster/api/operatorapi"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
@@ -198,7 +199,7 @@ func (f *fleet) lookOverRPC(p places, agent *manager.SessionInfo, intercept stri
 			out := new(operatorv1.ListAuditResponse)
 			for class := range commandv1.AuditClass_name {
 				for row := range f.Servers[0].Server.Root().Audit(commandv1.AuditClass(class), 0) {
-					out.Records = append(out.Records, row)
+					out.Records = append(out.Records, operatorapi.ToAuditRecord(row))
 				}
 			}
 			return out, nil

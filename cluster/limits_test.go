@@ -7,12 +7,12 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/testing/protocmp"
 
+	"trivet/cluster/api/operatorapi"
 	"trivet/cluster/clustertest"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/managersvc"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -22,7 +22,7 @@ func TestLimitsHoldOnceTheyAreSetAndFallBackToTheDefaults(t *testing.T) {
 	ops := operators(c)
 	got, err := ops[0].GetLimits(ctx, &operatorv1.GetLimitsRequest{})
 	must(t, err)
-	if d := cmp.Diff(fsm.DefaultLimits(), got.GetLimits(), protocmp.Transform()); d != "" {
+	if d := cmp.Diff(operatorapi.ToLimits(fsm.DefaultLimits()), got.GetLimits(), protocmp.Transform()); d != "" {
 		t.Errorf("a new cluster's limits (-want +got):\n%s", d)
 	}
 	if _, err := ops[0].SetLimits(ctx, &operatorv1.SetLimitsRequest{}); errs.Code(err) != codes.InvalidArgument || errs.Reason(err) != "MISSING_FIELD" {
@@ -39,7 +39,7 @@ func TestLimitsHoldOnceTheyAreSetAndFallBackToTheDefaults(t *testing.T) {
 	if _, err := alice.ArriveAsClient(ctx, clientInfo("another")); errs.Code(err) != codes.ResourceExhausted || errs.Reason(err) != fsm.ReasonLimitSessions {
 		t.Errorf("a second session: %v", err)
 	}
-	clearing := &operatorv1.SetLimitsRequest{Limits: &commandv1.Limits{}, IfLimits: fsm.DefaultLimits()}
+	clearing := &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{}, IfLimits: operatorapi.ToLimits(fsm.DefaultLimits())}
 	if _, err := ops[2].SetLimits(ctx, clearing); errs.Code(err) != codes.Aborted || errs.Reason(err) != fsm.ReasonConflict {
 		t.Errorf("a change of limits that another has changed: %v", err)
 	}
@@ -48,7 +48,7 @@ func TestLimitsHoldOnceTheyAreSetAndFallBackToTheDefaults(t *testing.T) {
 	must(t, err)
 	got, err = ops[2].GetLimits(ctx, &operatorv1.GetLimitsRequest{})
 	must(t, err)
-	if d := cmp.Diff(fsm.DefaultLimits(), got.GetLimits(), protocmp.Transform()); d != "" {
+	if d := cmp.Diff(operatorapi.ToLimits(fsm.DefaultLimits()), got.GetLimits(), protocmp.Transform()); d != "" {
 		t.Errorf("limits that were given up (-want +got):\n%s", d)
 	}
 	if _, err := alice.ArriveAsClient(ctx, clientInfo("another")); err != nil {

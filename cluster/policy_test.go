@@ -10,7 +10,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -20,7 +19,7 @@ func TestPolicyDecidesAboutInterceptsAndTheirDryRun(t *testing.T) {
 	f.arriveAgent(f.manager(0, pki.RoleNode, "node-1"))
 	alice, bob := f.manager(1, pki.RoleClient, "alice"), f.manager(2, pki.RoleClient, "bob")
 	alices, bobs := f.arriveClient(alice, "alice"), f.arriveClient(bob, "bob")
-	put, err := ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &commandv1.PolicyRow{
+	put, err := ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
 		Name: "alice-only", Identities: []string{"spiffe://test/client/alice"}, Namespaces: []string{"default"}, AllowSteal: true,
 		// Not the caller's to say.
 		ModifyRevision: 1 << 40,
@@ -59,7 +58,7 @@ func TestPolicyDecidesAboutInterceptsAndTheirDryRun(t *testing.T) {
 	}
 	old := put.GetRevision() - 1
 	if _, err := ops[2].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{
-		Policy: &commandv1.PolicyRow{Name: "alice-only"}, IfModifyRevision: &old,
+		Policy: &operatorv1.Policy{Name: "alice-only"}, IfModifyRevision: &old,
 	}); errs.Code(err) != codes.FailedPrecondition && errs.Code(err) != codes.Aborted {
 		t.Errorf("a policy that somebody changed meanwhile: %v", err)
 	}
@@ -69,7 +68,7 @@ func TestPolicyDecidesAboutInterceptsAndTheirDryRun(t *testing.T) {
 		reason string
 	}{
 		"a policy without a name": {second(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{})), codes.InvalidArgument, "MISSING_FIELD"},
-		"a malformed pattern": {second(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &commandv1.PolicyRow{
+		"a malformed pattern": {second(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
 			Name: "bad", Workloads: []string{"[a"},
 		}})), codes.InvalidArgument, ""},
 		"deleting without a name":     {second(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{})), codes.InvalidArgument, "MISSING_FIELD"},

@@ -114,7 +114,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	peer := peerapi.New(peerapi.Config{
 		Engine: s.engine, Registry: s.registry, Exchange: svc.exchange,
 		Info: s.discovery.Info, Hello: s.discovery.HandleHello, Members: admin,
-		Voting: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, AskAgent: svc.dns.Ask,
+		Voting: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Ask,
 		States: integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor}, Stopping: s.stopping,
 	})
 	nodes := nodeapi.New(nodeapi.Config{Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log})

@@ -36,7 +36,7 @@ func (r Router) Ask(ctx context.Context, agent string, q *manager.DNSRequest) (*
 			lastErr = err
 			continue
 		}
-		resp, err := client.AskAgent(ctx, &peerv1.AskAgentRequest{AgentSessionId: agent, Question: q})
+		resp, err := client.QueryAgent(ctx, &peerv1.QueryAgentRequest{AgentSessionId: agent, Query: q})
 		if err != nil {
 			lastErr = err
 		} else if resp.GetAnswered() {

@@ -107,7 +107,7 @@ func (e *Engine) readRevision(ctx context.Context) (uint64, error) {
 		func(ctx context.Context, c peersvc.PeerClient) (uint64, error) {
 			ctx, cancel := context.WithTimeout(ctx, readAttempt)
 			defer cancel()
-			resp, err := c.ReadRevision(ctx, &peerv1.ReadRevisionRequest{Linearizable: true})
+			resp, err := c.ReadRevision(ctx, &peerv1.ReadRevisionRequest{})
 			return resp.GetRevision(), err
 		}, retriableWrite)
 }

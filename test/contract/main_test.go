@@ -194,7 +194,7 @@ func newWorld(t *testing.T) *world {
 		t.Fatal(err)
 	}
 	// With this one, policies of cases are about their namespaces only.
-	if _, err := op.PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: &commandv1.PolicyRow{
+	if _, err := op.PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
 		Name: "everybody", Order: 100, AllowSteal: true, AllowCopy: true, AllowReplace: true,
 	}}); err != nil {
 		t.Fatal(err)

@@ -5,13 +5,12 @@ import (
 
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // only has an operator allow this in the case's namespace, and nothing else.
-func (s *site) only(p *commandv1.PolicyRow) {
+func (s *site) only(p *operatorv1.Policy) {
 	s.Helper()
 	p.Name, p.Namespaces = s.ns, []string{s.ns}
 	op := operatorsvc.NewOperatorClient(s.w.conn(s, s.at, pki.RoleOperator, s.user("operator")))
@@ -23,7 +22,7 @@ func (s *site) only(p *commandv1.PolicyRow) {
 // manager (docs/adr/0012).
 var policyCases = []assertion{
 	{"intercepts of everything, and replace, can be forbidden", func(s *site) {
-		s.only(&commandv1.PolicyRow{AllowSteal: true, AllowCopy: true, RequireFilter: true})
+		s.only(&operatorv1.Policy{AllowSteal: true, AllowCopy: true, RequireFilter: true})
 		s.arriveAgent(s.newerAgent("web", 0))
 		sess := s.arrive()
 		all, replace, some := s.spec("all", "web"), s.spec("replace", "web"), s.spec("some", "web")
@@ -43,10 +42,10 @@ var policyCases = []assertion{
 	{"the newest policy decides at once, through any server", func(s *site) {
 		s.arriveAgent(s.newerAgent("web", 0))
 		sess := s.arrive()
-		s.only(&commandv1.PolicyRow{AllowCopy: true})
+		s.only(&operatorv1.Policy{AllowCopy: true})
 		_, err := s.asAt(s.other(), s.user("alice")).CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: s.spec("one", "web")})
 		s.wantsCode(err, codes.PermissionDenied)
-		s.only(&commandv1.PolicyRow{AllowSteal: true})
+		s.only(&operatorv1.Policy{AllowSteal: true})
 		s.create(sess, s.spec("one", "web"))
 	}},
 }

@@ -11,7 +11,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	processv1 "trivet/proto/trivet/process/v1"
@@ -30,12 +29,12 @@ type OperatorData struct {
 	// Health is by server name.
 	Health map[string]*operatorv1.HealthResponse
 	// Audit and AuditHeads are what ListAudit sends, one record an answer.
-	Audit      []*commandv1.AuditRow
-	AuditHeads []*commandv1.AuditHead
+	Audit      []*operatorv1.AuditRecord
+	AuditHeads []*operatorv1.AuditHead
 	// Limits are those in force.
-	Limits *commandv1.Limits
+	Limits *operatorv1.Limits
 	// Policies are in the order in which they are listed.
-	Policies []*commandv1.PolicyRow
+	Policies []*operatorv1.Policy
 	// Support is what each server sends for a support bundle.
 	Support []*operatorv1.CollectResponse
 }
@@ -44,7 +43,7 @@ func newOperatorData() OperatorData {
 	return OperatorData{
 		Digests: map[string]*operatorv1.DigestResponse{},
 		Health:  map[string]*operatorv1.HealthResponse{},
-		Limits:  &commandv1.Limits{SessionsPerIdentity: 64, Nodes: 10_000},
+		Limits:  &operatorv1.Limits{SessionsPerIdentity: 64, Nodes: 10_000},
 	}
 }
 

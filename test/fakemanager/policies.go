@@ -10,12 +10,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 func (o *operatorService) ListAudit(r *operatorv1.ListAuditRequest, stream grpc.ServerStreamingServer[operatorv1.ListAuditResponse]) error {
-	wanted := func(c commandv1.AuditClass) bool {
+	wanted := func(c operatorv1.AuditClass) bool {
 		return r.GetClass() == "" || strings.EqualFold("AUDIT_CLASS_"+r.GetClass(), c.String())
 	}
 	o.m.mu.Lock()
@@ -31,7 +30,7 @@ func (o *operatorService) ListAudit(r *operatorv1.ListAuditRequest, stream grpc.
 		if !wanted(rec.GetClass()) || rec.GetNumber() <= r.GetAfter() {
 			continue
 		}
-		if err := stream.Send(&operatorv1.ListAuditResponse{Records: []*commandv1.AuditRow{rec}, Revision: revision}); err != nil {
+		if err := stream.Send(&operatorv1.ListAuditResponse{Records: []*operatorv1.AuditRecord{rec}, Revision: revision}); err != nil {
 			return err
 		}
 	}
@@ -60,7 +59,7 @@ func (o *operatorService) PutPolicy(_ context.Context, r *operatorv1.PutPolicyRe
 	o.m.Change(func() {
 		p := proto.CloneOf(r.GetPolicy())
 		p.ModifyRevision = revision
-		o.m.Policies = append(slices.DeleteFunc(slices.Clone(o.m.Policies), func(x *commandv1.PolicyRow) bool {
+		o.m.Policies = append(slices.DeleteFunc(slices.Clone(o.m.Policies), func(x *operatorv1.Policy) bool {
 			return x.GetName() == p.GetName()
 		}), p)
 	})
@@ -70,7 +69,7 @@ func (o *operatorService) PutPolicy(_ context.Context, r *operatorv1.PutPolicyRe
 func (o *operatorService) DeletePolicy(_ context.Context, r *operatorv1.DeletePolicyRequest) (*operatorv1.DeletePolicyResponse, error) {
 	found := false
 	o.m.Change(func() {
-		o.m.Policies = slices.DeleteFunc(slices.Clone(o.m.Policies), func(x *commandv1.PolicyRow) bool {
+		o.m.Policies = slices.DeleteFunc(slices.Clone(o.m.Policies), func(x *operatorv1.Policy) bool {
 			found = found || x.GetName() == r.GetName()
 			return x.GetName() == r.GetName()
 		})

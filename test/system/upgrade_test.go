@@ -12,7 +12,6 @@ import (
 
 	"trivet/cluster/engine"
 	"trivet/internal/errs"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/harness"
 	"trivet/test/wait"
@@ -61,7 +60,7 @@ func TestRollingUpgrade(t *testing.T) {
 func key(n int) string { return fmt.Sprintf("write-%05d", n) }
 
 func setLimits(ctx context.Context, c *harness.Cluster, i int) error {
-	_, err := c.Ops.Clients[i].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &commandv1.Limits{Tokens: 5000}})
+	_, err := c.Ops.Clients[i].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{Tokens: 5000}})
 	return err
 }
 

@@ -150,10 +150,12 @@ func sendAudit(
 				}
 				out, size = &operatorv1.ListAuditResponse{Revision: root.Revision()}, 0
 			}
-			out.Records, size = append(out.Records, row), size+n
+			out.Records, size = append(out.Records, ToAuditRecord(row)), size+n
 		}
+	}
+	for _, c := range classes {
 		if h := headOf(root, c); h != nil {
-			out.Heads = append(out.Heads, h)
+			out.Heads = append(out.Heads, ToAuditHead(h))
 		}
 	}
 	return stream.Send(out)

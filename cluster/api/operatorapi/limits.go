@@ -19,7 +19,7 @@ func (s *Service) GetLimits(ctx context.Context, _ *operatorv1.GetLimitsRequest)
 	if err != nil {
 		return nil, err
 	}
-	return &operatorv1.GetLimitsResponse{Limits: root.EffectiveLimits(), Revision: root.Revision()}, nil
+	return &operatorv1.GetLimitsResponse{Limits: ToLimits(root.EffectiveLimits()), Revision: root.Revision()}, nil
 }
 
 // SetLimits replaces the limits; a field that is 0 means the default.
@@ -28,7 +28,7 @@ func (s *Service) SetLimits(ctx context.Context, req *operatorv1.SetLimitsReques
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "limits must not be empty")
 	}
 	res, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_SetLimits{
-		SetLimits: &commandv1.SetLimits{Limits: withoutDefaults(req.GetLimits()), IfLimits: req.GetIfLimits()},
+		SetLimits: &commandv1.SetLimits{Limits: withoutDefaults(fromLimits(req.GetLimits())), IfLimits: fromLimits(req.GetIfLimits())},
 	}})
 	if err != nil {
 		return nil, err

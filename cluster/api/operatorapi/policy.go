@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -19,7 +18,7 @@ func (s *Service) ListPolicies(ctx context.Context, req *operatorv1.ListPolicies
 	}
 	out := &operatorv1.ListPoliciesResponse{Revision: root.Revision()}
 	out.Policies, out.NextPageToken, err = page(root.Policies, req.GetPage(), (*commandv1.PolicyRow).GetName,
-		func(row *commandv1.PolicyRow) (*commandv1.PolicyRow, bool) { return row, true })
+		func(row *commandv1.PolicyRow) (*operatorv1.Policy, bool) { return toPolicy(row), true })
 	return out, err
 }
 
@@ -28,11 +27,8 @@ func (s *Service) PutPolicy(ctx context.Context, req *operatorv1.PutPolicyReques
 	if req.GetPolicy().GetName() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "policy name must not be empty")
 	}
-	// What the state keeps of its own is not the caller's to say.
-	p := proto.CloneOf(req.GetPolicy())
-	p.ChangedAt, p.CreateRevision, p.ModifyRevision = 0, 0, 0
 	res, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_PutPolicy{
-		PutPolicy: &commandv1.PutPolicy{Policy: p, IfModifyRevision: req.IfModifyRevision},
+		PutPolicy: &commandv1.PutPolicy{Policy: fromPolicy(req.GetPolicy()), IfModifyRevision: req.IfModifyRevision},
 	}})
 	if err != nil {
 		return nil, err

@@ -43,8 +43,8 @@ type Config struct {
 	States  States
 	// Restore installs a snapshot archive on the leader.
 	Restore func(ctx context.Context, caller string, archive io.Reader) (*peerv1.RestoreResponse, error)
-	// AskAgent asks an agent whose stream of questions this server holds.
-	AskAgent func(ctx context.Context, agent string, question *manager.DNSRequest) (*manager.DNSResponse, error)
+	// QueryAgent asks an agent whose stream of questions this server holds.
+	QueryAgent func(ctx context.Context, agent string, question *manager.DNSRequest) (*manager.DNSResponse, error)
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
 }
@@ -102,13 +102,13 @@ func (s *Service) Touch(ctx context.Context, req *peerv1.TouchRequest) (*peerv1.
 	return &peerv1.TouchResponse{Unknown: unknown}, nil
 }
 
-// AskAgent passes a question about a name to an agent that waits for them here.
-func (s *Service) AskAgent(ctx context.Context, req *peerv1.AskAgentRequest) (*peerv1.AskAgentResponse, error) {
-	resp, err := s.cfg.AskAgent(ctx, req.GetAgentSessionId(), req.GetQuestion())
+// QueryAgent passes a question about a name to an agent that waits for them here.
+func (s *Service) QueryAgent(ctx context.Context, req *peerv1.QueryAgentRequest) (*peerv1.QueryAgentResponse, error) {
+	resp, err := s.cfg.QueryAgent(ctx, req.GetAgentSessionId(), req.GetQuery())
 	if err != nil || resp == nil {
-		return new(peerv1.AskAgentResponse), ctx.Err()
+		return new(peerv1.QueryAgentResponse), ctx.Err()
 	}
-	return &peerv1.AskAgentResponse{Answered: true, Response: resp}, nil
+	return &peerv1.QueryAgentResponse{Answered: true, Response: resp}, nil
 }
 
 // WatchAttachments streams which sessions' streams this server holds.

@@ -37,7 +37,7 @@ func byPod(a, b *deployer.ProcessInfo) int {
 
 // List implements the service.
 func (s *Service) List(req *processv1.ListRequest, out grpc.ServerStreamingServer[processv1.ListResponse]) error {
-	if req.GetHere() {
+	if req.GetLocalOnly() {
 		return s.here(out.Context(), req.GetNode(), out.Send)
 	}
 	ctx, cancel := context.WithTimeout(out.Context(), relayedWithin)
@@ -83,7 +83,7 @@ func (s *Service) List(req *processv1.ListRequest, out grpc.ServerStreamingServe
 
 // relay passes on what the nodes of another server say.
 func relay(ctx context.Context, from processsvc.ProcessesClient, node string, send func(*processv1.ListResponse) error) error {
-	stream, err := from.List(ctx, &processv1.ListRequest{Node: node, Here: true})
+	stream, err := from.List(ctx, &processv1.ListRequest{Node: node, LocalOnly: true})
 	for err == nil {
 		var r *processv1.ListResponse
 		if r, err = stream.Recv(); err == nil {

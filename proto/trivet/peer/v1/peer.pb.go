@@ -4,7 +4,7 @@
 // 	protoc        v3.21.12
 // source: trivet/peer/v1/peer.proto
 
-// What servers say to each other besides Raft.
+// The internal API between servers. The service is in peersvc.
 
 package peerv1
 
@@ -25,129 +25,30 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// HelloRequest introduces a server; the reply introduces the other one.
-type HelloRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Server        *ServerInfo            `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HelloRequest) Reset() {
-	*x = HelloRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HelloRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HelloRequest) ProtoMessage() {}
-
-func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
-func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *HelloRequest) GetServer() *ServerInfo {
-	if x != nil {
-		return x.Server
-	}
-	return nil
-}
-
-type HelloResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Server *ServerInfo            `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	// The caller's id is in the receiver's Raft configuration.
-	Member bool `protobuf:"varint,2,opt,name=member,proto3" json:"member,omitempty"`
-	// The Raft configuration as the receiver knows it; empty without state.
-	Configuration []*ServerInfo `protobuf:"bytes,3,rep,name=configuration,proto3" json:"configuration,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HelloResponse) Reset() {
-	*x = HelloResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HelloResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HelloResponse) ProtoMessage() {}
-
-func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
-func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *HelloResponse) GetServer() *ServerInfo {
-	if x != nil {
-		return x.Server
-	}
-	return nil
-}
-
-func (x *HelloResponse) GetMember() bool {
-	if x != nil {
-		return x.Member
-	}
-	return false
-}
-
-func (x *HelloResponse) GetConfiguration() []*ServerInfo {
-	if x != nil {
-		return x.Configuration
-	}
-	return nil
-}
-
+// ServerInfo describes a server process.
 type ServerInfo struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Id        string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Address   string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
-	BootId    string                 `protobuf:"bytes,4,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	ClusterId string                 `protobuf:"bytes,5,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// It has Raft state already.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Raft server ID.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Server name, as in its certificate.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Address (host:port) of the main port.
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// Random ID of the process.
+	BootId string `protobuf:"bytes,4,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
+	// Cluster name.
+	ClusterId string `protobuf:"bytes,5,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Whether the server has Raft state.
 	HasState bool `protobuf:"varint,6,opt,name=has_state,json=hasState,proto3" json:"has_state,omitempty"`
-	// The sender's wall clock, unix nanoseconds.
-	Time    int64  `protobuf:"varint,7,opt,name=time,proto3" json:"time,omitempty"`
+	// The sender's wall clock, as Unix time in nanoseconds.
+	Time int64 `protobuf:"varint,7,opt,name=time,proto3" json:"time,omitempty"`
+	// Build version.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// The newest command and the state schema that it knows.
+	// Newest supported command version.
 	CommandVersion uint32 `protobuf:"varint,9,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
-	Schema         uint32 `protobuf:"varint,10,opt,name=schema,proto3" json:"schema,omitempty"`
-	// Ids of the seal keys that it has.
+	// Version of the state schema.
+	Schema uint32 `protobuf:"varint,10,opt,name=schema,proto3" json:"schema,omitempty"`
+	// IDs of the server's seal keys.
 	SealKeys      []string `protobuf:"bytes,11,rep,name=seal_keys,json=sealKeys,proto3" json:"seal_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -155,7 +56,7 @@ type ServerInfo struct {
 
 func (x *ServerInfo) Reset() {
 	*x = ServerInfo{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[2]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -167,7 +68,7 @@ func (x *ServerInfo) String() string {
 func (*ServerInfo) ProtoMessage() {}
 
 func (x *ServerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[2]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -180,7 +81,7 @@ func (x *ServerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerInfo.ProtoReflect.Descriptor instead.
 func (*ServerInfo) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *ServerInfo) GetId() string {
@@ -260,11 +161,121 @@ func (x *ServerInfo) GetSealKeys() []string {
 	return nil
 }
 
-// ProposeRequest forwards commands to the leader. The receiver does not
-// forward again.
+// HelloRequest is the request of Hello.
+type HelloRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The caller.
+	Server        *ServerInfo `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HelloRequest) Reset() {
+	*x = HelloRequest{}
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HelloRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HelloRequest) ProtoMessage() {}
+
+func (x *HelloRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
+func (*HelloRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *HelloRequest) GetServer() *ServerInfo {
+	if x != nil {
+		return x.Server
+	}
+	return nil
+}
+
+// HelloResponse is the response of Hello.
+type HelloResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The receiver.
+	Server *ServerInfo `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// Whether the caller is in the receiver's Raft configuration.
+	Member bool `protobuf:"varint,2,opt,name=member,proto3" json:"member,omitempty"`
+	// The receiver's Raft configuration. Empty if it has no state.
+	Configuration []*ServerInfo `protobuf:"bytes,3,rep,name=configuration,proto3" json:"configuration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HelloResponse) Reset() {
+	*x = HelloResponse{}
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HelloResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HelloResponse) ProtoMessage() {}
+
+func (x *HelloResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
+func (*HelloResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HelloResponse) GetServer() *ServerInfo {
+	if x != nil {
+		return x.Server
+	}
+	return nil
+}
+
+func (x *HelloResponse) GetMember() bool {
+	if x != nil {
+		return x.Member
+	}
+	return false
+}
+
+func (x *HelloResponse) GetConfiguration() []*ServerInfo {
+	if x != nil {
+		return x.Configuration
+	}
+	return nil
+}
+
+// ProposeRequest is the request of Propose.
 type ProposeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Commands      []*v1.Command          `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Between 1 and 256 commands.
+	Commands      []*v1.Command `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -306,9 +317,11 @@ func (x *ProposeRequest) GetCommands() []*v1.Command {
 	return nil
 }
 
+// ProposeResponse is the response of Propose.
 type ProposeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Results       []*v1.Result           `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One result per command, in order.
+	Results       []*v1.Result `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -350,10 +363,9 @@ func (x *ProposeResponse) GetResults() []*v1.Result {
 	return nil
 }
 
+// ReadRevisionRequest is the request of ReadRevision.
 type ReadRevisionRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Confirm leadership with a quorum first.
-	Linearizable  bool `protobuf:"varint,1,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -388,17 +400,11 @@ func (*ReadRevisionRequest) Descriptor() ([]byte, []int) {
 	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *ReadRevisionRequest) GetLinearizable() bool {
-	if x != nil {
-		return x.Linearizable
-	}
-	return false
-}
-
+// ReadRevisionResponse is the response of ReadRevision.
 type ReadRevisionResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	Term          uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Reads at or after this revision are linearizable.
+	Revision      uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -440,17 +446,11 @@ func (x *ReadRevisionResponse) GetRevision() uint64 {
 	return 0
 }
 
-func (x *ReadRevisionResponse) GetTerm() uint64 {
-	if x != nil {
-		return x.Term
-	}
-	return 0
-}
-
-// TouchRequest passes keepalives to the leader.
+// TouchRequest is the request of Touch.
 type TouchRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Touches       []*Touch               `protobuf:"bytes,1,rep,name=touches,proto3" json:"touches,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Keepalives to apply.
+	Touches       []*Touch `protobuf:"bytes,1,rep,name=touches,proto3" json:"touches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -492,10 +492,12 @@ func (x *TouchRequest) GetTouches() []*Touch {
 	return nil
 }
 
+// Touch is a session keepalive.
 type Touch struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Unix nanoseconds of the client's last activity; 0: now.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Session ID.
+	SessionId string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// The client's last activity, as Unix time in nanoseconds. 0 means now.
 	LastActivity  int64 `protobuf:"varint,2,opt,name=last_activity,json=lastActivity,proto3" json:"last_activity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -545,11 +547,11 @@ func (x *Touch) GetLastActivity() int64 {
 	return 0
 }
 
+// TouchResponse is the response of Touch.
 type TouchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Term  uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
-	// Sessions that the leader does not know.
-	Unknown       []string `protobuf:"bytes,2,rep,name=unknown,proto3" json:"unknown,omitempty"`
+	// IDs of the sessions that do not exist.
+	Unknown       []string `protobuf:"bytes,1,rep,name=unknown,proto3" json:"unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -584,13 +586,6 @@ func (*TouchResponse) Descriptor() ([]byte, []int) {
 	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *TouchResponse) GetTerm() uint64 {
-	if x != nil {
-		return x.Term
-	}
-	return 0
-}
-
 func (x *TouchResponse) GetUnknown() []string {
 	if x != nil {
 		return x.Unknown
@@ -598,6 +593,7 @@ func (x *TouchResponse) GetUnknown() []string {
 	return nil
 }
 
+// WatchAttachmentsRequest is the request of WatchAttachments.
 type WatchAttachmentsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -634,13 +630,16 @@ func (*WatchAttachmentsRequest) Descriptor() ([]byte, []int) {
 	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
-// AttachmentUpdate tells which streams of which sessions the sender holds.
+// AttachmentUpdate reports changes to the session streams that a server holds.
 type AttachmentUpdate struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	BootId   string                 `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// Forget what was said before.
-	Reset_        bool          `protobuf:"varint,3,opt,name=reset,proto3" json:"reset,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the sender.
+	ServerId string `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// Boot ID of the sender.
+	BootId string `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
+	// Discard all earlier attachments from this server.
+	Reset_ bool `protobuf:"varint,3,opt,name=reset,proto3" json:"reset,omitempty"`
+	// Changed attachments.
 	Attachments   []*Attachment `protobuf:"bytes,4,rep,name=attachments,proto3" json:"attachments,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -704,15 +703,17 @@ func (x *AttachmentUpdate) GetAttachments() []*Attachment {
 	return nil
 }
 
+// Attachment counts one session's streams on one server.
 type Attachment struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Streams by which the peer can be asked to dial.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Session ID.
+	SessionId string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// Streams that accept dial requests.
 	DialStreams int32 `protobuf:"varint,2,opt,name=dial_streams,json=dialStreams,proto3" json:"dial_streams,omitempty"`
-	// Other streams of the session.
+	// Other streams.
 	WatchStreams int32 `protobuf:"varint,3,opt,name=watch_streams,json=watchStreams,proto3" json:"watch_streams,omitempty"`
-	// The peer itself ended its last stream (as opposed to the server closing
-	// it).
+	// Whether the client or agent, rather than the server, closed the last
+	// stream.
 	EndedByPeer   bool `protobuf:"varint,4,opt,name=ended_by_peer,json=endedByPeer,proto3" json:"ended_by_peer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -776,13 +777,14 @@ func (x *Attachment) GetEndedByPeer() bool {
 	return false
 }
 
-// DialOffer asks the server that holds a session's dial stream to pass a
-// request on.
+// DialOffer is a dial request for a session attached to the receiver.
 type DialOffer struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Request   *manager.DialRequest   `protobuf:"bytes,2,opt,name=request,proto3" json:"request,omitempty"`
-	// The server on which the other end waits.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Session that should dial.
+	SessionId string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// The request to deliver.
+	Request *manager.DialRequest `protobuf:"bytes,2,opt,name=request,proto3" json:"request,omitempty"`
+	// ID of the server that holds the other end of the tunnel.
 	Origin        string `protobuf:"bytes,3,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -839,9 +841,11 @@ func (x *DialOffer) GetOrigin() string {
 	return ""
 }
 
+// DialOfferResponse is the response of Dial.
 type DialOfferResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Delivered     bool                   `protobuf:"varint,1,opt,name=delivered,proto3" json:"delivered,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the request was queued on one of the session's streams.
+	Delivered     bool `protobuf:"varint,1,opt,name=delivered,proto3" json:"delivered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -883,18 +887,128 @@ func (x *DialOfferResponse) GetDelivered() bool {
 	return false
 }
 
-// TransferRequest asks the leader to hand leadership to a server by id; empty:
-// to any.
+// QueryAgentRequest is the request of QueryAgent.
+type QueryAgentRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Session ID of the agent.
+	AgentSessionId string `protobuf:"bytes,1,opt,name=agent_session_id,json=agentSessionId,proto3" json:"agent_session_id,omitempty"`
+	// The DNS query.
+	Query         *manager.DNSRequest `protobuf:"bytes,2,opt,name=query,proto3" json:"query,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryAgentRequest) Reset() {
+	*x = QueryAgentRequest{}
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryAgentRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryAgentRequest) ProtoMessage() {}
+
+func (x *QueryAgentRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryAgentRequest.ProtoReflect.Descriptor instead.
+func (*QueryAgentRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *QueryAgentRequest) GetAgentSessionId() string {
+	if x != nil {
+		return x.AgentSessionId
+	}
+	return ""
+}
+
+func (x *QueryAgentRequest) GetQuery() *manager.DNSRequest {
+	if x != nil {
+		return x.Query
+	}
+	return nil
+}
+
+// QueryAgentResponse is the response of QueryAgent.
+type QueryAgentResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if the agent has no lookup stream on the receiver or did not respond.
+	Answered bool `protobuf:"varint,1,opt,name=answered,proto3" json:"answered,omitempty"`
+	// The agent's response.
+	Response      *manager.DNSResponse `protobuf:"bytes,2,opt,name=response,proto3" json:"response,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryAgentResponse) Reset() {
+	*x = QueryAgentResponse{}
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryAgentResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryAgentResponse) ProtoMessage() {}
+
+func (x *QueryAgentResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryAgentResponse.ProtoReflect.Descriptor instead.
+func (*QueryAgentResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *QueryAgentResponse) GetAnswered() bool {
+	if x != nil {
+		return x.Answered
+	}
+	return false
+}
+
+func (x *QueryAgentResponse) GetResponse() *manager.DNSResponse {
+	if x != nil {
+		return x.Response
+	}
+	return nil
+}
+
+// TransferRequest is the request of Transfer.
 type TransferRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	To            string                 `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the new leader. Empty for any other voter.
+	To            string `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +1020,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +1033,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TransferRequest) GetTo() string {
@@ -929,6 +1043,7 @@ func (x *TransferRequest) GetTo() string {
 	return ""
 }
 
+// TransferResponse is the response of Transfer.
 type TransferResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -937,7 +1052,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1064,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,21 +1077,19 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
-// ConfirmTermRequest asks a voter whether a term is still the newest that it
-// knows. It is sent after the read that waits for it arrived.
+// ConfirmTermRequest is the request of ConfirmTerm.
 type ConfirmTermRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Term          uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ConfirmTermRequest) Reset() {
 	*x = ConfirmTermRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -988,7 +1101,7 @@ func (x *ConfirmTermRequest) String() string {
 func (*ConfirmTermRequest) ProtoMessage() {}
 
 func (x *ConfirmTermRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,20 +1114,15 @@ func (x *ConfirmTermRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmTermRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmTermRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *ConfirmTermRequest) GetTerm() uint64 {
-	if x != nil {
-		return x.Term
-	}
-	return 0
-}
-
+// ConfirmTermResponse is the response of ConfirmTerm.
 type ConfirmTermResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The newest term that the voter has seen or voted in.
-	Term          uint64 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
+	// Highest term that the receiver has seen or voted in.
+	Term uint64 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
+	// ID of the receiver.
 	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1022,7 +1130,7 @@ type ConfirmTermResponse struct {
 
 func (x *ConfirmTermResponse) Reset() {
 	*x = ConfirmTermResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1142,7 @@ func (x *ConfirmTermResponse) String() string {
 func (*ConfirmTermResponse) ProtoMessage() {}
 
 func (x *ConfirmTermResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1155,7 @@ func (x *ConfirmTermResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmTermResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmTermResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ConfirmTermResponse) GetTerm() uint64 {
@@ -1064,15 +1172,18 @@ func (x *ConfirmTermResponse) GetId() string {
 	return ""
 }
 
-// EvidenceRequest tells the other survivors that the sender saw the leader's
-// end, and how far its own log goes.
+// EvidenceRequest reports that the caller observed the leader process exit.
 type EvidenceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The sender.
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Term          uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
-	Leader        string `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	LastTerm      uint64 `protobuf:"varint,4,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	// ID of the caller.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Term of the failed leader.
+	Term uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	// ID of the failed leader.
+	Leader string `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
+	// Term of the caller's last log entry.
+	LastTerm uint64 `protobuf:"varint,4,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	// Index of the caller's last log entry.
 	LastIndex     uint64 `protobuf:"varint,5,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1080,7 +1191,7 @@ type EvidenceRequest struct {
 
 func (x *EvidenceRequest) Reset() {
 	*x = EvidenceRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1203,7 @@ func (x *EvidenceRequest) String() string {
 func (*EvidenceRequest) ProtoMessage() {}
 
 func (x *EvidenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1216,7 @@ func (x *EvidenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceRequest.ProtoReflect.Descriptor instead.
 func (*EvidenceRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *EvidenceRequest) GetId() string {
@@ -1143,14 +1254,18 @@ func (x *EvidenceRequest) GetLastIndex() uint64 {
 	return 0
 }
 
+// EvidenceResponse is the response of Evidence.
 type EvidenceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The receiver saw the end of the same leader in the same term too.
-	Seen      bool   `protobuf:"varint,2,opt,name=seen,proto3" json:"seen,omitempty"`
-	LastTerm  uint64 `protobuf:"varint,3,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	// ID of the receiver.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Whether the receiver observed the exit of the same leader in the same term.
+	Seen bool `protobuf:"varint,2,opt,name=seen,proto3" json:"seen,omitempty"`
+	// Term of the receiver's last log entry.
+	LastTerm uint64 `protobuf:"varint,3,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	// Index of the receiver's last log entry.
 	LastIndex uint64 `protobuf:"varint,4,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	// The newest term that the receiver has seen or voted in.
+	// Highest term that the receiver has seen or voted in.
 	Term          uint64 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1158,7 +1273,7 @@ type EvidenceResponse struct {
 
 func (x *EvidenceResponse) Reset() {
 	*x = EvidenceResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1170,7 +1285,7 @@ func (x *EvidenceResponse) String() string {
 func (*EvidenceResponse) ProtoMessage() {}
 
 func (x *EvidenceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1183,7 +1298,7 @@ func (x *EvidenceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceResponse.ProtoReflect.Descriptor instead.
 func (*EvidenceResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *EvidenceResponse) GetId() string {
@@ -1221,13 +1336,13 @@ func (x *EvidenceResponse) GetTerm() uint64 {
 	return 0
 }
 
-// JoinRequest asks the leader to take a server into the Raft configuration
-// under the id of its data directory.
+// JoinRequest is the request of Join.
 type JoinRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Server *ServerInfo            `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	// Refused when the configuration has the name or the address under another
-	// id, unless that id is given here: then it is replaced.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The server to add.
+	Server *ServerInfo `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// ID of a member to replace. Required if a member has the same name or
+	// address.
 	Replaces      string `protobuf:"bytes,2,opt,name=replaces,proto3" json:"replaces,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1235,7 +1350,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1247,7 +1362,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1260,7 +1375,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *JoinRequest) GetServer() *ServerInfo {
@@ -1277,16 +1392,18 @@ func (x *JoinRequest) GetReplaces() string {
 	return ""
 }
 
+// JoinResponse is the response of Join.
 type JoinResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Configuration []*ServerInfo          `protobuf:"bytes,1,rep,name=configuration,proto3" json:"configuration,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The resulting Raft configuration.
+	Configuration []*ServerInfo `protobuf:"bytes,1,rep,name=configuration,proto3" json:"configuration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1298,7 +1415,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1311,7 +1428,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *JoinResponse) GetConfiguration() []*ServerInfo {
@@ -1321,18 +1438,20 @@ func (x *JoinResponse) GetConfiguration() []*ServerInfo {
 	return nil
 }
 
-// RemoveRequest asks the leader to take a server out.
+// RemoveRequest is the request of Remove.
 type RemoveRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the server to remove.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Remove it even if no majority of the remaining voters is reachable.
+	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1344,7 +1463,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1357,7 +1476,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -1374,6 +1493,7 @@ func (x *RemoveRequest) GetForce() bool {
 	return false
 }
 
+// RemoveResponse is the response of Remove.
 type RemoveResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1382,7 +1502,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1514,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,12 +1527,13 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
+// DigestsRequest is the request of Digests.
 type DigestsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only those at or above it.
+	// Lowest revision to return.
 	FromRevision  uint64 `protobuf:"varint,1,opt,name=from_revision,json=fromRevision,proto3" json:"from_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1420,7 +1541,7 @@ type DigestsRequest struct {
 
 func (x *DigestsRequest) Reset() {
 	*x = DigestsRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1553,7 @@ func (x *DigestsRequest) String() string {
 func (*DigestsRequest) ProtoMessage() {}
 
 func (x *DigestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1566,7 @@ func (x *DigestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestsRequest.ProtoReflect.Descriptor instead.
 func (*DigestsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DigestsRequest) GetFromRevision() uint64 {
@@ -1455,19 +1576,22 @@ func (x *DigestsRequest) GetFromRevision() uint64 {
 	return 0
 }
 
-// DigestsResponse lists digests at revisions that the sender has passed.
+// DigestsResponse is the response of Digests.
 type DigestsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Schema        uint32                 `protobuf:"varint,2,opt,name=schema,proto3" json:"schema,omitempty"`
-	Digests       []*DigestAt            `protobuf:"bytes,3,rep,name=digests,proto3" json:"digests,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the receiver.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Version of the state schema.
+	Schema uint32 `protobuf:"varint,2,opt,name=schema,proto3" json:"schema,omitempty"`
+	// Digests in revision order. Empty if the receiver is behind.
+	Digests       []*DigestAt `protobuf:"bytes,3,rep,name=digests,proto3" json:"digests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DigestsResponse) Reset() {
 	*x = DigestsResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1479,7 +1603,7 @@ func (x *DigestsResponse) String() string {
 func (*DigestsResponse) ProtoMessage() {}
 
 func (x *DigestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1616,7 @@ func (x *DigestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestsResponse.ProtoReflect.Descriptor instead.
 func (*DigestsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DigestsResponse) GetId() string {
@@ -1516,17 +1640,20 @@ func (x *DigestsResponse) GetDigests() []*DigestAt {
 	return nil
 }
 
+// DigestAt is the state digest at one revision.
 type DigestAt struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	Digest        []byte                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// State revision.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// 32-byte hash of the state.
+	Digest        []byte `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DigestAt) Reset() {
 	*x = DigestAt{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1538,7 +1665,7 @@ func (x *DigestAt) String() string {
 func (*DigestAt) ProtoMessage() {}
 
 func (x *DigestAt) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1551,7 +1678,7 @@ func (x *DigestAt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestAt.ProtoReflect.Descriptor instead.
 func (*DigestAt) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{27}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DigestAt) GetRevision() uint64 {
@@ -1568,18 +1695,18 @@ func (x *DigestAt) GetDigest() []byte {
 	return nil
 }
 
-// FetchStateRequest asks for a snapshot of the state machine at or above a
-// revision.
+// FetchStateRequest is the request of FetchState.
 type FetchStateRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	MinRevision   uint64                 `protobuf:"varint,1,opt,name=min_revision,json=minRevision,proto3" json:"min_revision,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Lowest acceptable revision.
+	MinRevision   uint64 `protobuf:"varint,1,opt,name=min_revision,json=minRevision,proto3" json:"min_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FetchStateRequest) Reset() {
 	*x = FetchStateRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1591,7 +1718,7 @@ func (x *FetchStateRequest) String() string {
 func (*FetchStateRequest) ProtoMessage() {}
 
 func (x *FetchStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1604,7 +1731,7 @@ func (x *FetchStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchStateRequest.ProtoReflect.Descriptor instead.
 func (*FetchStateRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{28}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FetchStateRequest) GetMinRevision() uint64 {
@@ -1614,16 +1741,18 @@ func (x *FetchStateRequest) GetMinRevision() uint64 {
 	return 0
 }
 
+// StateChunk is part of a state machine snapshot.
 type StateChunk struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next bytes of the snapshot.
+	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StateChunk) Reset() {
 	*x = StateChunk{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1635,7 +1764,7 @@ func (x *StateChunk) String() string {
 func (*StateChunk) ProtoMessage() {}
 
 func (x *StateChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1648,7 +1777,7 @@ func (x *StateChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateChunk.ProtoReflect.Descriptor instead.
 func (*StateChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{29}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StateChunk) GetData() []byte {
@@ -1658,18 +1787,20 @@ func (x *StateChunk) GetData() []byte {
 	return nil
 }
 
-// RestoreChunk passes a snapshot to the leader. The first carries the caller.
+// RestoreChunk is part of a snapshot archive.
 type RestoreChunk struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Identity      string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// SPIFFE ID of the requesting operator. Set in the first chunk.
+	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	// The next bytes of the archive.
+	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreChunk) Reset() {
 	*x = RestoreChunk{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1681,7 +1812,7 @@ func (x *RestoreChunk) String() string {
 func (*RestoreChunk) ProtoMessage() {}
 
 func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1694,7 +1825,7 @@ func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreChunk.ProtoReflect.Descriptor instead.
 func (*RestoreChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{30}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RestoreChunk) GetIdentity() string {
@@ -1711,17 +1842,20 @@ func (x *RestoreChunk) GetData() []byte {
 	return nil
 }
 
+// RestoreResponse is the response of Restore.
 type RestoreResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	RestoreEpoch  uint64                 `protobuf:"varint,2,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Revision after the restore.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Number of restores, including this one.
+	RestoreEpoch  uint64 `protobuf:"varint,2,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +1867,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +1880,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{31}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RestoreResponse) GetRevision() uint64 {
@@ -1763,124 +1897,11 @@ func (x *RestoreResponse) GetRestoreEpoch() uint64 {
 	return 0
 }
 
-// AskAgentRequest is a question about a name for an agent whose stream of
-// questions the receiver holds.
-type AskAgentRequest struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	AgentSessionId string                 `protobuf:"bytes,1,opt,name=agent_session_id,json=agentSessionId,proto3" json:"agent_session_id,omitempty"`
-	Question       *manager.DNSRequest    `protobuf:"bytes,2,opt,name=question,proto3" json:"question,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *AskAgentRequest) Reset() {
-	*x = AskAgentRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AskAgentRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AskAgentRequest) ProtoMessage() {}
-
-func (x *AskAgentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AskAgentRequest.ProtoReflect.Descriptor instead.
-func (*AskAgentRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{32}
-}
-
-func (x *AskAgentRequest) GetAgentSessionId() string {
-	if x != nil {
-		return x.AgentSessionId
-	}
-	return ""
-}
-
-func (x *AskAgentRequest) GetQuestion() *manager.DNSRequest {
-	if x != nil {
-		return x.Question
-	}
-	return nil
-}
-
-type AskAgentResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// False: the receiver has no such stream, or the agent does not answer.
-	Answered      bool                 `protobuf:"varint,1,opt,name=answered,proto3" json:"answered,omitempty"`
-	Response      *manager.DNSResponse `protobuf:"bytes,2,opt,name=response,proto3" json:"response,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AskAgentResponse) Reset() {
-	*x = AskAgentResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AskAgentResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AskAgentResponse) ProtoMessage() {}
-
-func (x *AskAgentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AskAgentResponse.ProtoReflect.Descriptor instead.
-func (*AskAgentResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{33}
-}
-
-func (x *AskAgentResponse) GetAnswered() bool {
-	if x != nil {
-		return x.Answered
-	}
-	return false
-}
-
-func (x *AskAgentResponse) GetResponse() *manager.DNSResponse {
-	if x != nil {
-		return x.Response
-	}
-	return nil
-}
-
 var File_trivet_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\"B\n" +
-	"\fHelloRequest\x122\n" +
-	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\x9d\x01\n" +
-	"\rHelloResponse\x122\n" +
-	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\x12\x16\n" +
-	"\x06member\x18\x02 \x01(\bR\x06member\x12@\n" +
-	"\rconfiguration\x18\x03 \x03(\v2\x1a.trivet.peer.v1.ServerInfoR\rconfiguration\"\xab\x02\n" +
+	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\"\xab\x02\n" +
 	"\n" +
 	"ServerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -1895,25 +1916,28 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\x0fcommand_version\x18\t \x01(\rR\x0ecommandVersion\x12\x16\n" +
 	"\x06schema\x18\n" +
 	" \x01(\rR\x06schema\x12\x1b\n" +
-	"\tseal_keys\x18\v \x03(\tR\bsealKeys\"H\n" +
+	"\tseal_keys\x18\v \x03(\tR\bsealKeys\"B\n" +
+	"\fHelloRequest\x122\n" +
+	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\x9d\x01\n" +
+	"\rHelloResponse\x122\n" +
+	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\x12\x16\n" +
+	"\x06member\x18\x02 \x01(\bR\x06member\x12@\n" +
+	"\rconfiguration\x18\x03 \x03(\v2\x1a.trivet.peer.v1.ServerInfoR\rconfiguration\"H\n" +
 	"\x0eProposeRequest\x126\n" +
 	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"F\n" +
 	"\x0fProposeResponse\x123\n" +
-	"\aresults\x18\x01 \x03(\v2\x19.trivet.command.v1.ResultR\aresults\"9\n" +
-	"\x13ReadRevisionRequest\x12\"\n" +
-	"\flinearizable\x18\x01 \x01(\bR\flinearizable\"F\n" +
+	"\aresults\x18\x01 \x03(\v2\x19.trivet.command.v1.ResultR\aresults\"\x15\n" +
+	"\x13ReadRevisionRequest\"2\n" +
 	"\x14ReadRevisionResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
-	"\x04term\x18\x02 \x01(\x04R\x04term\"?\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"?\n" +
 	"\fTouchRequest\x12/\n" +
 	"\atouches\x18\x01 \x03(\v2\x15.trivet.peer.v1.TouchR\atouches\"K\n" +
 	"\x05Touch\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12#\n" +
-	"\rlast_activity\x18\x02 \x01(\x03R\flastActivity\"=\n" +
-	"\rTouchResponse\x12\x12\n" +
-	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x18\n" +
-	"\aunknown\x18\x02 \x03(\tR\aunknown\"\x19\n" +
+	"\rlast_activity\x18\x02 \x01(\x03R\flastActivity\")\n" +
+	"\rTouchResponse\x12\x18\n" +
+	"\aunknown\x18\x01 \x03(\tR\aunknown\"\x19\n" +
 	"\x17WatchAttachmentsRequest\"\x9c\x01\n" +
 	"\x10AttachmentUpdate\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x17\n" +
@@ -1933,12 +1957,17 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\arequest\x18\x02 \x01(\v2!.telepresence.manager.DialRequestR\arequest\x12\x16\n" +
 	"\x06origin\x18\x03 \x01(\tR\x06origin\"1\n" +
 	"\x11DialOfferResponse\x12\x1c\n" +
-	"\tdelivered\x18\x01 \x01(\bR\tdelivered\"!\n" +
+	"\tdelivered\x18\x01 \x01(\bR\tdelivered\"u\n" +
+	"\x11QueryAgentRequest\x12(\n" +
+	"\x10agent_session_id\x18\x01 \x01(\tR\x0eagentSessionId\x126\n" +
+	"\x05query\x18\x02 \x01(\v2 .telepresence.manager.DNSRequestR\x05query\"o\n" +
+	"\x12QueryAgentResponse\x12\x1a\n" +
+	"\banswered\x18\x01 \x01(\bR\banswered\x12=\n" +
+	"\bresponse\x18\x02 \x01(\v2!.telepresence.manager.DNSResponseR\bresponse\"!\n" +
 	"\x0fTransferRequest\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\"\x12\n" +
-	"\x10TransferResponse\"(\n" +
-	"\x12ConfirmTermRequest\x12\x12\n" +
-	"\x04term\x18\x01 \x01(\x04R\x04term\"9\n" +
+	"\x10TransferResponse\"\x14\n" +
+	"\x12ConfirmTermRequest\"9\n" +
 	"\x13ConfirmTermResponse\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\"\x89\x01\n" +
@@ -1984,13 +2013,7 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"R\n" +
 	"\x0fRestoreResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12#\n" +
-	"\rrestore_epoch\x18\x02 \x01(\x04R\frestoreEpoch\"y\n" +
-	"\x0fAskAgentRequest\x12(\n" +
-	"\x10agent_session_id\x18\x01 \x01(\tR\x0eagentSessionId\x12<\n" +
-	"\bquestion\x18\x02 \x01(\v2 .telepresence.manager.DNSRequestR\bquestion\"m\n" +
-	"\x10AskAgentResponse\x12\x1a\n" +
-	"\banswered\x18\x01 \x01(\bR\banswered\x12=\n" +
-	"\bresponse\x18\x02 \x01(\v2!.telepresence.manager.DNSResponseR\bresponseB$Z\"trivet/proto/trivet/peer/v1;peerv1b\x06proto3"
+	"\rrestore_epoch\x18\x02 \x01(\x04R\frestoreEpochB$Z\"trivet/proto/trivet/peer/v1;peerv1b\x06proto3"
 
 var (
 	file_trivet_peer_v1_peer_proto_rawDescOnce sync.Once
@@ -2006,9 +2029,9 @@ func file_trivet_peer_v1_peer_proto_rawDescGZIP() []byte {
 
 var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_trivet_peer_v1_peer_proto_goTypes = []any{
-	(*HelloRequest)(nil),            // 0: trivet.peer.v1.HelloRequest
-	(*HelloResponse)(nil),           // 1: trivet.peer.v1.HelloResponse
-	(*ServerInfo)(nil),              // 2: trivet.peer.v1.ServerInfo
+	(*ServerInfo)(nil),              // 0: trivet.peer.v1.ServerInfo
+	(*HelloRequest)(nil),            // 1: trivet.peer.v1.HelloRequest
+	(*HelloResponse)(nil),           // 2: trivet.peer.v1.HelloResponse
 	(*ProposeRequest)(nil),          // 3: trivet.peer.v1.ProposeRequest
 	(*ProposeResponse)(nil),         // 4: trivet.peer.v1.ProposeResponse
 	(*ReadRevisionRequest)(nil),     // 5: trivet.peer.v1.ReadRevisionRequest
@@ -2021,25 +2044,25 @@ var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*Attachment)(nil),              // 12: trivet.peer.v1.Attachment
 	(*DialOffer)(nil),               // 13: trivet.peer.v1.DialOffer
 	(*DialOfferResponse)(nil),       // 14: trivet.peer.v1.DialOfferResponse
-	(*TransferRequest)(nil),         // 15: trivet.peer.v1.TransferRequest
-	(*TransferResponse)(nil),        // 16: trivet.peer.v1.TransferResponse
-	(*ConfirmTermRequest)(nil),      // 17: trivet.peer.v1.ConfirmTermRequest
-	(*ConfirmTermResponse)(nil),     // 18: trivet.peer.v1.ConfirmTermResponse
-	(*EvidenceRequest)(nil),         // 19: trivet.peer.v1.EvidenceRequest
-	(*EvidenceResponse)(nil),        // 20: trivet.peer.v1.EvidenceResponse
-	(*JoinRequest)(nil),             // 21: trivet.peer.v1.JoinRequest
-	(*JoinResponse)(nil),            // 22: trivet.peer.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 23: trivet.peer.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 24: trivet.peer.v1.RemoveResponse
-	(*DigestsRequest)(nil),          // 25: trivet.peer.v1.DigestsRequest
-	(*DigestsResponse)(nil),         // 26: trivet.peer.v1.DigestsResponse
-	(*DigestAt)(nil),                // 27: trivet.peer.v1.DigestAt
-	(*FetchStateRequest)(nil),       // 28: trivet.peer.v1.FetchStateRequest
-	(*StateChunk)(nil),              // 29: trivet.peer.v1.StateChunk
-	(*RestoreChunk)(nil),            // 30: trivet.peer.v1.RestoreChunk
-	(*RestoreResponse)(nil),         // 31: trivet.peer.v1.RestoreResponse
-	(*AskAgentRequest)(nil),         // 32: trivet.peer.v1.AskAgentRequest
-	(*AskAgentResponse)(nil),        // 33: trivet.peer.v1.AskAgentResponse
+	(*QueryAgentRequest)(nil),       // 15: trivet.peer.v1.QueryAgentRequest
+	(*QueryAgentResponse)(nil),      // 16: trivet.peer.v1.QueryAgentResponse
+	(*TransferRequest)(nil),         // 17: trivet.peer.v1.TransferRequest
+	(*TransferResponse)(nil),        // 18: trivet.peer.v1.TransferResponse
+	(*ConfirmTermRequest)(nil),      // 19: trivet.peer.v1.ConfirmTermRequest
+	(*ConfirmTermResponse)(nil),     // 20: trivet.peer.v1.ConfirmTermResponse
+	(*EvidenceRequest)(nil),         // 21: trivet.peer.v1.EvidenceRequest
+	(*EvidenceResponse)(nil),        // 22: trivet.peer.v1.EvidenceResponse
+	(*JoinRequest)(nil),             // 23: trivet.peer.v1.JoinRequest
+	(*JoinResponse)(nil),            // 24: trivet.peer.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 25: trivet.peer.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 26: trivet.peer.v1.RemoveResponse
+	(*DigestsRequest)(nil),          // 27: trivet.peer.v1.DigestsRequest
+	(*DigestsResponse)(nil),         // 28: trivet.peer.v1.DigestsResponse
+	(*DigestAt)(nil),                // 29: trivet.peer.v1.DigestAt
+	(*FetchStateRequest)(nil),       // 30: trivet.peer.v1.FetchStateRequest
+	(*StateChunk)(nil),              // 31: trivet.peer.v1.StateChunk
+	(*RestoreChunk)(nil),            // 32: trivet.peer.v1.RestoreChunk
+	(*RestoreResponse)(nil),         // 33: trivet.peer.v1.RestoreResponse
 	(*v1.Command)(nil),              // 34: trivet.command.v1.Command
 	(*v1.Result)(nil),               // 35: trivet.command.v1.Result
 	(*manager.DialRequest)(nil),     // 36: telepresence.manager.DialRequest
@@ -2047,19 +2070,19 @@ var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*manager.DNSResponse)(nil),     // 38: telepresence.manager.DNSResponse
 }
 var file_trivet_peer_v1_peer_proto_depIdxs = []int32{
-	2,  // 0: trivet.peer.v1.HelloRequest.server:type_name -> trivet.peer.v1.ServerInfo
-	2,  // 1: trivet.peer.v1.HelloResponse.server:type_name -> trivet.peer.v1.ServerInfo
-	2,  // 2: trivet.peer.v1.HelloResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 0: trivet.peer.v1.HelloRequest.server:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 1: trivet.peer.v1.HelloResponse.server:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 2: trivet.peer.v1.HelloResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
 	34, // 3: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
 	35, // 4: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
 	8,  // 5: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
 	12, // 6: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
 	36, // 7: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
-	2,  // 8: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
-	2,  // 9: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	27, // 10: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
-	37, // 11: trivet.peer.v1.AskAgentRequest.question:type_name -> telepresence.manager.DNSRequest
-	38, // 12: trivet.peer.v1.AskAgentResponse.response:type_name -> telepresence.manager.DNSResponse
+	37, // 8: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
+	38, // 9: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
+	0,  // 10: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
+	0,  // 11: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
+	29, // 12: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
 	13, // [13:13] is the sub-list for method output_type
 	13, // [13:13] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name

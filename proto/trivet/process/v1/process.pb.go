@@ -4,8 +4,7 @@
 // 	protoc        v3.21.12
 // source: trivet/process/v1/process.proto
 
-// The processes of containers, as their nodes tell them when somebody asks. The service is in
-// processsvc.
+// The API for listing container processes. The service is in processsvc.
 
 package processv1
 
@@ -25,12 +24,13 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// ListRequest is the request of List.
 type ListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: all nodes.
+	// Node to query. Empty for all.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Only those that are connected to this server.
-	Here          bool `protobuf:"varint,2,opt,name=here,proto3" json:"here,omitempty"`
+	// Query only the nodes connected to the responding server.
+	LocalOnly     bool `protobuf:"varint,2,opt,name=local_only,json=localOnly,proto3" json:"local_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -72,19 +72,21 @@ func (x *ListRequest) GetNode() string {
 	return ""
 }
 
-func (x *ListRequest) GetHere() bool {
+func (x *ListRequest) GetLocalOnly() bool {
 	if x != nil {
-		return x.Here
+		return x.LocalOnly
 	}
 	return false
 }
 
-// ListResponse has some containers of one node.
+// ListResponse holds some or all containers of one node.
 type ListResponse struct {
-	state      protoimpl.MessageState  `protogen:"open.v1"`
-	Node       string                  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Node name.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Containers and their processes.
 	Containers []*deployer.ProcessInfo `protobuf:"bytes,2,rep,name=containers,proto3" json:"containers,omitempty"`
-	// What is missing and why, for people to read; empty: nothing.
+	// Human-readable description of missing results. Empty if there are none.
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -145,10 +147,11 @@ var File_trivet_process_v1_process_proto protoreflect.FileDescriptor
 
 const file_trivet_process_v1_process_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/process/v1/process.proto\x12\x11trivet.process.v1\x1a!tricorder/deployer/deployer.proto\"5\n" +
+	"\x1ftrivet/process/v1/process.proto\x12\x11trivet.process.v1\x1a!tricorder/deployer/deployer.proto\"@\n" +
 	"\vListRequest\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
-	"\x04here\x18\x02 \x01(\bR\x04here\"\x87\x01\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1d\n" +
+	"\n" +
+	"local_only\x18\x02 \x01(\bR\tlocalOnly\"\x87\x01\n" +
 	"\fListResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12I\n" +
 	"\n" +

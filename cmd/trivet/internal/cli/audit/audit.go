@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/code"
+
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -22,7 +24,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -41,15 +42,15 @@ type auditView struct {
 	Detail   string `json:"detail,omitempty"`
 }
 
-func viewAudit(r *commandv1.AuditRow) auditView {
+func viewAudit(r *operatorv1.AuditRecord) auditView {
 	return auditView{
 		Class: auditClass(r.GetClass()), Number: r.GetNumber(), Revision: r.GetRevision(), Time: formatUnixNano(r.GetTime()),
 		Identity: r.GetIdentity(), Action: r.GetAction(), Subject: r.GetSubject(),
-		Code: strings.TrimPrefix(r.GetCode().String(), "CODE_"), Reason: r.GetReason(), Detail: r.GetDetail(),
+		Code: code.Code(r.GetCode()).String(), Reason: r.GetReason(), Detail: r.GetDetail(),
 	}
 }
 
-func auditClass(c commandv1.AuditClass) string {
+func auditClass(c operatorv1.AuditClass) string {
 	return strings.ToLower(strings.TrimPrefix(c.String(), "AUDIT_CLASS_"))
 }
 
@@ -228,7 +229,7 @@ head of each hash chain. Check it with "trivet audit verify".`,
 		Example: `  trivet audit export > audit.jsonl`,
 		Args:    cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
-			var heads []*commandv1.AuditHead
+			var heads []*operatorv1.AuditHead
 			err := f.streamRecords(q, false, func(r *operatorv1.ListAuditResponse) error {
 				heads = r.GetHeads()
 				for _, rec := range r.GetRecords() {

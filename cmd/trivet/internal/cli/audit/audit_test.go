@@ -10,9 +10,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/api/operatorapi"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 func TestMain(m *testing.M) { clitest.Main(m) }
@@ -39,10 +41,12 @@ func populateAudit(t *testing.T, r *clitest.Fixture) {
 	r.Manager.Change(func() {
 		for _, class := range []commandv1.AuditClass{commandv1.AuditClass_AUDIT_CLASS_SECURITY, commandv1.AuditClass_AUDIT_CLASS_ACTION} {
 			for row := range m.Root().Audit(class, 0) {
-				r.Manager.Audit = append(r.Manager.Audit, row)
+				r.Manager.Audit = append(r.Manager.Audit, operatorapi.ToAuditRecord(row))
 			}
 		}
-		r.Manager.AuditHeads = m.Root().Meta().GetAudit()
+		for _, head := range m.Root().Meta().GetAudit() {
+			r.Manager.AuditHeads = append(r.Manager.AuditHeads, operatorapi.ToAuditHead(head))
+		}
 	})
 }
 
@@ -149,7 +153,7 @@ func TestVerifyClusterDetectsTampering(t *testing.T) {
 	}
 }
 
-func tamper(r *commandv1.AuditRow) *commandv1.AuditRow {
+func tamper(r *operatorv1.AuditRecord) *operatorv1.AuditRecord {
 	r = proto.CloneOf(r)
 	r.Detail += "!"
 	return r

@@ -17,7 +17,6 @@ import (
 	"trivet/internal/auditchain"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -41,16 +40,16 @@ type chainView struct {
 // A verifier checks records incrementally, keeping only the last of each class.
 type verifier struct {
 	views []*chainView
-	last  map[commandv1.AuditClass]*commandv1.AuditRow
+	last  map[operatorv1.AuditClass]*operatorv1.AuditRecord
 	// open marks the classes that have records after their last head.
-	open map[commandv1.AuditClass]bool
+	open map[operatorv1.AuditClass]bool
 }
 
 func newVerifier() *verifier {
-	return &verifier{last: map[commandv1.AuditClass]*commandv1.AuditRow{}, open: map[commandv1.AuditClass]bool{}}
+	return &verifier{last: map[operatorv1.AuditClass]*operatorv1.AuditRecord{}, open: map[operatorv1.AuditClass]bool{}}
 }
 
-func (c *verifier) view(class commandv1.AuditClass) *chainView {
+func (c *verifier) view(class operatorv1.AuditClass) *chainView {
 	name := auditClass(class)
 	for _, v := range c.views {
 		if v.Class == name {
@@ -62,10 +61,10 @@ func (c *verifier) view(class commandv1.AuditClass) *chainView {
 	return v
 }
 
-func (c *verifier) checkRecord(r *commandv1.AuditRow) error {
-	pair := []*commandv1.AuditRow{r}
+func (c *verifier) checkRecord(r *operatorv1.AuditRecord) error {
+	pair := []*operatorv1.AuditRecord{r}
 	if before := c.last[r.GetClass()]; before != nil {
-		pair = []*commandv1.AuditRow{before, r}
+		pair = []*operatorv1.AuditRecord{before, r}
 	}
 	if err := auditchain.Verify(pair, nil); err != nil {
 		return fmt.Errorf("class %s: %w", auditClass(r.GetClass()), err)
@@ -80,14 +79,14 @@ func (c *verifier) checkRecord(r *commandv1.AuditRow) error {
 }
 
 // checkHead verifies that the records seen so far end at h.
-func (c *verifier) checkHead(h *commandv1.AuditHead) error {
+func (c *verifier) checkHead(h *operatorv1.AuditHead) error {
 	c.open[h.GetClass()] = false
 	c.view(h.GetClass()).Oldest = h.GetOldest()
 	last := c.last[h.GetClass()]
 	if last == nil {
 		return nil // --after excluded every record
 	}
-	if err := auditchain.Verify([]*commandv1.AuditRow{last}, h); err != nil {
+	if err := auditchain.Verify([]*operatorv1.AuditRecord{last}, h); err != nil {
 		return fmt.Errorf("class %s: %w", auditClass(h.GetClass()), err)
 	}
 	return nil
@@ -216,7 +215,7 @@ func verifyExport(a *cli.App, in io.Reader, name string) error {
 }
 
 // parseAuditLine parses one line of an export, which is either a record or a head.
-func parseAuditLine(line []byte) (*commandv1.AuditRow, *commandv1.AuditHead, error) {
+func parseAuditLine(line []byte) (*operatorv1.AuditRecord, *operatorv1.AuditHead, error) {
 	var envelope struct {
 		Head json.RawMessage `json:"head"`
 	}
@@ -224,10 +223,10 @@ func parseAuditLine(line []byte) (*commandv1.AuditRow, *commandv1.AuditHead, err
 		return nil, nil, err
 	}
 	if envelope.Head != nil {
-		head := new(commandv1.AuditHead)
+		head := new(operatorv1.AuditHead)
 		return nil, head, protojson.Unmarshal(envelope.Head, head)
 	}
-	record := new(commandv1.AuditRow)
+	record := new(operatorv1.AuditRecord)
 	return record, nil, protojson.Unmarshal(line, record)
 }
 

@@ -11,7 +11,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/config"
 	"trivet/internal/render"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -21,7 +20,7 @@ type limitView struct {
 	Value uint64 `json:"value"`
 }
 
-func viewLimits(l *commandv1.Limits) []limitView {
+func viewLimits(l *operatorv1.Limits) []limitView {
 	var out []limitView
 	fields := l.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
@@ -31,7 +30,7 @@ func viewLimits(l *commandv1.Limits) []limitView {
 	return out
 }
 
-func printLimits(a *cli.App, l *commandv1.Limits, revision uint64) error {
+func printLimits(a *cli.App, l *operatorv1.Limits, revision uint64) error {
 	return render.List(a.Printer(), viewLimits(l), revision, "limits", []render.Column[limitView]{
 		{Name: "LIMIT", Value: func(v limitView) string { return v.Name }},
 		{Name: "VALUE", Value: func(v limitView) string { return strconv.FormatUint(v.Value, 10) }},
@@ -72,7 +71,7 @@ A value of 0 restores the default.`,
 			if err != nil {
 				return err
 			}
-			l := &commandv1.Limits{}
+			l := &operatorv1.Limits{}
 			proto.Merge(l, r.GetLimits())
 			if err := setLimits(l, q.Args); err != nil {
 				return err
@@ -89,7 +88,7 @@ A value of 0 restores the default.`,
 	}
 }
 
-func setLimits(l *commandv1.Limits, args []string) error {
+func setLimits(l *operatorv1.Limits, args []string) error {
 	fields := l.ProtoReflect().Descriptor().Fields()
 	for _, arg := range args {
 		name, value, ok := strings.Cut(arg, "=")

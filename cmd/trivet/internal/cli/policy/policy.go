@@ -13,7 +13,6 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -40,7 +39,7 @@ const (
 
 var modes = []string{allowSteal, allowCopy, allowReplace}
 
-func viewPolicy(p *commandv1.PolicyRow) policyView {
+func viewPolicy(p *operatorv1.Policy) policyView {
 	v := policyView{
 		Name: p.GetName(), Order: p.GetOrder(), Identities: p.GetIdentities(), Namespaces: p.GetNamespaces(), Workloads: p.GetWorkloads(),
 		Allow: []string{}, RequireFilter: p.GetRequireFilter(), WithheldEnvironment: p.GetWithheldEnvironment(), ModifyRevision: p.GetModifyRevision(),
@@ -87,7 +86,7 @@ func newListCmd(a *cli.App) *cobra.Command {
 		Short: "List policies in evaluation order",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
-			policies, revision, err := cli.AllPages(func(page *operatorv1.Page) ([]*commandv1.PolicyRow, string, uint64, error) {
+			policies, revision, err := cli.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Policy, string, uint64, error) {
 				r, err := q.API.ListPolicies(q.Ctx, &operatorv1.ListPoliciesRequest{Page: page})
 				return r.GetPolicies(), r.GetNextPageToken(), r.GetRevision(), err
 			})
@@ -117,7 +116,7 @@ func newListCmd(a *cli.App) *cobra.Command {
 }
 
 func newSetCmd(a *cli.App) *cobra.Command {
-	p := &commandv1.PolicyRow{}
+	p := &operatorv1.Policy{}
 	var allow []string
 	var maxDuration time.Duration
 	cmd := &cobra.Command{

@@ -26,7 +26,7 @@ var File_trivet_operator_v1_operatorsvc_operator_service_proto protoreflect.File
 
 const file_trivet_operator_v1_operatorsvc_operator_service_proto_rawDesc = "" +
 	"\n" +
-	"5trivet/operator/v1/operatorsvc/operator_service.proto\x12\x12trivet.operator.v1\x1a\"telepresence/manager/manager.proto\x1a!trivet/operator/v1/operator.proto2\xde\x1c\n" +
+	"5trivet/operator/v1/operatorsvc/operator_service.proto\x12\x12trivet.operator.v1\x1a\"telepresence/manager/manager.proto\x1a\x1etrivet/operator/v1/audit.proto\x1a\x1ftrivet/operator/v1/config.proto\x1a!trivet/operator/v1/identity.proto\x1a!trivet/operator/v1/operator.proto\x1a\x1ftrivet/operator/v1/policy.proto\x1a\x1dtrivet/operator/v1/raft.proto\x1a trivet/operator/v1/support.proto\x1a\x1etrivet/operator/v1/watch.proto2\xde\x1c\n" +
 	"\bOperator\x12O\n" +
 	"\x06Status\x12!.trivet.operator.v1.StatusRequest\x1a\".trivet.operator.v1.StatusResponse\x12a\n" +
 	"\fListSessions\x12'.trivet.operator.v1.ListSessionsRequest\x1a(.trivet.operator.v1.ListSessionsResponse\x12g\n" +

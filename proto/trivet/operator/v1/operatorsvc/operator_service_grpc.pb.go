@@ -66,49 +66,101 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Operator is served by every server. Reads take the metadata
-// "trivet-consistency" (stale, default, linearizable) and "trivet-revision".
+// Operator inspects and manages a cluster. Any server accepts any RPC and
+// forwards writes to the leader. See docs/api.md for roles, consistency and
+// errors.
 type OperatorClient interface {
+	// Status summarizes the cluster from the server's local state. It needs no
+	// leader.
 	Status(ctx context.Context, in *v1.StatusRequest, opts ...grpc.CallOption) (*v1.StatusResponse, error)
+	// ListSessions lists client and agent sessions.
 	ListSessions(ctx context.Context, in *v1.ListSessionsRequest, opts ...grpc.CallOption) (*v1.ListSessionsResponse, error)
+	// ListIntercepts lists intercepts. Clients see only their own.
 	ListIntercepts(ctx context.Context, in *v1.ListInterceptsRequest, opts ...grpc.CallOption) (*v1.ListInterceptsResponse, error)
+	// GetIntercept returns an intercept by ID or name.
 	GetIntercept(ctx context.Context, in *v1.GetInterceptRequest, opts ...grpc.CallOption) (*v1.Intercept, error)
+	// CreateIntercept creates an intercept in an existing client session. The
+	// intercept becomes active once an agent has reviewed it.
 	CreateIntercept(ctx context.Context, in *v1.CreateInterceptRequest, opts ...grpc.CallOption) (*manager.InterceptInfo, error)
+	// DeleteIntercept deletes an intercept. Clients may delete only their own.
 	DeleteIntercept(ctx context.Context, in *v1.DeleteInterceptRequest, opts ...grpc.CallOption) (*v1.DeleteInterceptResponse, error)
+	// ListNodes lists registered nodes, whether or not they are connected.
 	ListNodes(ctx context.Context, in *v1.ListNodesRequest, opts ...grpc.CallOption) (*v1.ListNodesResponse, error)
+	// RemoveNode deregisters a node. It fails with FAILED_PRECONDITION while the
+	// node is connected.
 	RemoveNode(ctx context.Context, in *v1.RemoveNodeRequest, opts ...grpc.CallOption) (*v1.RemoveNodeResponse, error)
+	// ListWorkloads lists the workloads reported by nodes.
 	ListWorkloads(ctx context.Context, in *v1.ListWorkloadsRequest, opts ...grpc.CallOption) (*v1.ListWorkloadsResponse, error)
+	// PutConfig creates or replaces a configuration entry.
 	PutConfig(ctx context.Context, in *v1.PutConfigRequest, opts ...grpc.CallOption) (*v1.PutConfigResponse, error)
-	// PutConfigStream answers each request in order; many may be in flight.
+	// PutConfigStream pipelines writes. Responses are in request order, but
+	// outstanding writes may be applied in any order. The first failure ends the
+	// stream.
 	PutConfigStream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.PutConfigRequest, v1.PutConfigResponse], error)
+	// GetConfig returns a configuration entry.
 	GetConfig(ctx context.Context, in *v1.GetConfigRequest, opts ...grpc.CallOption) (*v1.GetConfigResponse, error)
+	// ListConfig lists configuration keys without their values.
 	ListConfig(ctx context.Context, in *v1.ListConfigRequest, opts ...grpc.CallOption) (*v1.ListConfigResponse, error)
+	// DeleteConfig deletes a configuration entry. Deleting a missing key succeeds
+	// unless a precondition fails.
 	DeleteConfig(ctx context.Context, in *v1.DeleteConfigRequest, opts ...grpc.CallOption) (*v1.DeleteConfigResponse, error)
+	// Digest returns a hash of the server's local state, for comparing replicas.
 	Digest(ctx context.Context, in *v1.DigestRequest, opts ...grpc.CallOption) (*v1.DigestResponse, error)
+	// ListPeers lists the members of the Raft configuration.
 	ListPeers(ctx context.Context, in *v1.ListPeersRequest, opts ...grpc.CallOption) (*v1.ListPeersResponse, error)
+	// TransferLeadership moves leadership and waits for the new leader.
 	TransferLeadership(ctx context.Context, in *v1.TransferLeadershipRequest, opts ...grpc.CallOption) (*v1.TransferLeadershipResponse, error)
-	// Watch sends the changes of the state, on any server and from any revision.
+	// Watch streams state changes. A watch can resume from its last revision on
+	// any server.
 	Watch(ctx context.Context, in *v1.WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchResponse], error)
+	// AddPeer adds a running server and waits until it is a voter. It is safe to
+	// retry.
 	AddPeer(ctx context.Context, in *v1.AddPeerRequest, opts ...grpc.CallOption) (*v1.AddPeerResponse, error)
+	// RemovePeer removes a server. If it is the leader, leadership is transferred
+	// first.
 	RemovePeer(ctx context.Context, in *v1.RemovePeerRequest, opts ...grpc.CallOption) (*v1.RemovePeerResponse, error)
+	// RaftInfo returns the server's local Raft status. It needs no leader.
 	RaftInfo(ctx context.Context, in *v1.RaftInfoRequest, opts ...grpc.CallOption) (*v1.RaftInfoResponse, error)
+	// SaveSnapshot streams an archive of the replicated state, including every
+	// write acknowledged before the call.
 	SaveSnapshot(ctx context.Context, in *v1.SaveSnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.SnapshotChunk], error)
+	// RestoreSnapshot verifies an archive and then replaces the replicated state
+	// with it.
 	RestoreSnapshot(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.SnapshotChunk, v1.RestoreSnapshotResponse], error)
+	// CreateToken creates an enrollment token. A retry creates another token.
 	CreateToken(ctx context.Context, in *v1.CreateTokenRequest, opts ...grpc.CallOption) (*v1.CreateTokenResponse, error)
+	// ListTokens lists enrollment tokens without their secrets.
 	ListTokens(ctx context.Context, in *v1.ListTokensRequest, opts ...grpc.CallOption) (*v1.ListTokensResponse, error)
+	// RevokeToken invalidates a token. Certificates already issued remain valid.
 	RevokeToken(ctx context.Context, in *v1.RevokeTokenRequest, opts ...grpc.CallOption) (*v1.RevokeTokenResponse, error)
+	// ListIdentities lists the identities recorded by SetIdentity.
 	ListIdentities(ctx context.Context, in *v1.ListIdentitiesRequest, opts ...grpc.CallOption) (*v1.ListIdentitiesResponse, error)
+	// SetIdentity denies or allows an identity. A denial also closes its
+	// connections to the servers.
 	SetIdentity(ctx context.Context, in *v1.SetIdentityRequest, opts ...grpc.CallOption) (*v1.SetIdentityResponse, error)
+	// GetAuthority returns the CA certificates and seal key IDs.
 	GetAuthority(ctx context.Context, in *v1.GetAuthorityRequest, opts ...grpc.CallOption) (*v1.GetAuthorityResponse, error)
+	// RotateAuthority activates a new issuing CA. An empty request rotates the
+	// seal key instead.
 	RotateAuthority(ctx context.Context, in *v1.RotateAuthorityRequest, opts ...grpc.CallOption) (*v1.RotateAuthorityResponse, error)
+	// ListAudit streams audit records and the chain heads needed to verify them.
 	ListAudit(ctx context.Context, in *v1.ListAuditRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ListAuditResponse], error)
+	// Collect streams the server's files for a support bundle.
 	Collect(ctx context.Context, in *v1.CollectRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.CollectResponse], error)
+	// Profile streams a runtime profile of the server process.
 	Profile(ctx context.Context, in *v1.ProfileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ProfileChunk], error)
+	// Health runs the server's local health checks. It needs no leader.
 	Health(ctx context.Context, in *v1.HealthRequest, opts ...grpc.CallOption) (*v1.HealthResponse, error)
+	// GetLimits returns the effective cluster limits.
 	GetLimits(ctx context.Context, in *v1.GetLimitsRequest, opts ...grpc.CallOption) (*v1.GetLimitsResponse, error)
+	// SetLimits replaces all cluster limits.
 	SetLimits(ctx context.Context, in *v1.SetLimitsRequest, opts ...grpc.CallOption) (*v1.SetLimitsResponse, error)
+	// ListPolicies lists intercept policies.
 	ListPolicies(ctx context.Context, in *v1.ListPoliciesRequest, opts ...grpc.CallOption) (*v1.ListPoliciesResponse, error)
+	// PutPolicy creates or replaces an intercept policy.
 	PutPolicy(ctx context.Context, in *v1.PutPolicyRequest, opts ...grpc.CallOption) (*v1.PutPolicyResponse, error)
+	// DeletePolicy deletes a policy. With no policies left, every intercept is
+	// allowed.
 	DeletePolicy(ctx context.Context, in *v1.DeletePolicyRequest, opts ...grpc.CallOption) (*v1.DeletePolicyResponse, error)
 }
 
@@ -565,49 +617,101 @@ func (c *operatorClient) DeletePolicy(ctx context.Context, in *v1.DeletePolicyRe
 // All implementations must embed UnimplementedOperatorServer
 // for forward compatibility.
 //
-// Operator is served by every server. Reads take the metadata
-// "trivet-consistency" (stale, default, linearizable) and "trivet-revision".
+// Operator inspects and manages a cluster. Any server accepts any RPC and
+// forwards writes to the leader. See docs/api.md for roles, consistency and
+// errors.
 type OperatorServer interface {
+	// Status summarizes the cluster from the server's local state. It needs no
+	// leader.
 	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
+	// ListSessions lists client and agent sessions.
 	ListSessions(context.Context, *v1.ListSessionsRequest) (*v1.ListSessionsResponse, error)
+	// ListIntercepts lists intercepts. Clients see only their own.
 	ListIntercepts(context.Context, *v1.ListInterceptsRequest) (*v1.ListInterceptsResponse, error)
+	// GetIntercept returns an intercept by ID or name.
 	GetIntercept(context.Context, *v1.GetInterceptRequest) (*v1.Intercept, error)
+	// CreateIntercept creates an intercept in an existing client session. The
+	// intercept becomes active once an agent has reviewed it.
 	CreateIntercept(context.Context, *v1.CreateInterceptRequest) (*manager.InterceptInfo, error)
+	// DeleteIntercept deletes an intercept. Clients may delete only their own.
 	DeleteIntercept(context.Context, *v1.DeleteInterceptRequest) (*v1.DeleteInterceptResponse, error)
+	// ListNodes lists registered nodes, whether or not they are connected.
 	ListNodes(context.Context, *v1.ListNodesRequest) (*v1.ListNodesResponse, error)
+	// RemoveNode deregisters a node. It fails with FAILED_PRECONDITION while the
+	// node is connected.
 	RemoveNode(context.Context, *v1.RemoveNodeRequest) (*v1.RemoveNodeResponse, error)
+	// ListWorkloads lists the workloads reported by nodes.
 	ListWorkloads(context.Context, *v1.ListWorkloadsRequest) (*v1.ListWorkloadsResponse, error)
+	// PutConfig creates or replaces a configuration entry.
 	PutConfig(context.Context, *v1.PutConfigRequest) (*v1.PutConfigResponse, error)
-	// PutConfigStream answers each request in order; many may be in flight.
+	// PutConfigStream pipelines writes. Responses are in request order, but
+	// outstanding writes may be applied in any order. The first failure ends the
+	// stream.
 	PutConfigStream(grpc.BidiStreamingServer[v1.PutConfigRequest, v1.PutConfigResponse]) error
+	// GetConfig returns a configuration entry.
 	GetConfig(context.Context, *v1.GetConfigRequest) (*v1.GetConfigResponse, error)
+	// ListConfig lists configuration keys without their values.
 	ListConfig(context.Context, *v1.ListConfigRequest) (*v1.ListConfigResponse, error)
+	// DeleteConfig deletes a configuration entry. Deleting a missing key succeeds
+	// unless a precondition fails.
 	DeleteConfig(context.Context, *v1.DeleteConfigRequest) (*v1.DeleteConfigResponse, error)
+	// Digest returns a hash of the server's local state, for comparing replicas.
 	Digest(context.Context, *v1.DigestRequest) (*v1.DigestResponse, error)
+	// ListPeers lists the members of the Raft configuration.
 	ListPeers(context.Context, *v1.ListPeersRequest) (*v1.ListPeersResponse, error)
+	// TransferLeadership moves leadership and waits for the new leader.
 	TransferLeadership(context.Context, *v1.TransferLeadershipRequest) (*v1.TransferLeadershipResponse, error)
-	// Watch sends the changes of the state, on any server and from any revision.
+	// Watch streams state changes. A watch can resume from its last revision on
+	// any server.
 	Watch(*v1.WatchRequest, grpc.ServerStreamingServer[v1.WatchResponse]) error
+	// AddPeer adds a running server and waits until it is a voter. It is safe to
+	// retry.
 	AddPeer(context.Context, *v1.AddPeerRequest) (*v1.AddPeerResponse, error)
+	// RemovePeer removes a server. If it is the leader, leadership is transferred
+	// first.
 	RemovePeer(context.Context, *v1.RemovePeerRequest) (*v1.RemovePeerResponse, error)
+	// RaftInfo returns the server's local Raft status. It needs no leader.
 	RaftInfo(context.Context, *v1.RaftInfoRequest) (*v1.RaftInfoResponse, error)
+	// SaveSnapshot streams an archive of the replicated state, including every
+	// write acknowledged before the call.
 	SaveSnapshot(*v1.SaveSnapshotRequest, grpc.ServerStreamingServer[v1.SnapshotChunk]) error
+	// RestoreSnapshot verifies an archive and then replaces the replicated state
+	// with it.
 	RestoreSnapshot(grpc.ClientStreamingServer[v1.SnapshotChunk, v1.RestoreSnapshotResponse]) error
+	// CreateToken creates an enrollment token. A retry creates another token.
 	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error)
+	// ListTokens lists enrollment tokens without their secrets.
 	ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error)
+	// RevokeToken invalidates a token. Certificates already issued remain valid.
 	RevokeToken(context.Context, *v1.RevokeTokenRequest) (*v1.RevokeTokenResponse, error)
+	// ListIdentities lists the identities recorded by SetIdentity.
 	ListIdentities(context.Context, *v1.ListIdentitiesRequest) (*v1.ListIdentitiesResponse, error)
+	// SetIdentity denies or allows an identity. A denial also closes its
+	// connections to the servers.
 	SetIdentity(context.Context, *v1.SetIdentityRequest) (*v1.SetIdentityResponse, error)
+	// GetAuthority returns the CA certificates and seal key IDs.
 	GetAuthority(context.Context, *v1.GetAuthorityRequest) (*v1.GetAuthorityResponse, error)
+	// RotateAuthority activates a new issuing CA. An empty request rotates the
+	// seal key instead.
 	RotateAuthority(context.Context, *v1.RotateAuthorityRequest) (*v1.RotateAuthorityResponse, error)
+	// ListAudit streams audit records and the chain heads needed to verify them.
 	ListAudit(*v1.ListAuditRequest, grpc.ServerStreamingServer[v1.ListAuditResponse]) error
+	// Collect streams the server's files for a support bundle.
 	Collect(*v1.CollectRequest, grpc.ServerStreamingServer[v1.CollectResponse]) error
+	// Profile streams a runtime profile of the server process.
 	Profile(*v1.ProfileRequest, grpc.ServerStreamingServer[v1.ProfileChunk]) error
+	// Health runs the server's local health checks. It needs no leader.
 	Health(context.Context, *v1.HealthRequest) (*v1.HealthResponse, error)
+	// GetLimits returns the effective cluster limits.
 	GetLimits(context.Context, *v1.GetLimitsRequest) (*v1.GetLimitsResponse, error)
+	// SetLimits replaces all cluster limits.
 	SetLimits(context.Context, *v1.SetLimitsRequest) (*v1.SetLimitsResponse, error)
+	// ListPolicies lists intercept policies.
 	ListPolicies(context.Context, *v1.ListPoliciesRequest) (*v1.ListPoliciesResponse, error)
+	// PutPolicy creates or replaces an intercept policy.
 	PutPolicy(context.Context, *v1.PutPolicyRequest) (*v1.PutPolicyResponse, error)
+	// DeletePolicy deletes a policy. With no policies left, every intercept is
+	// allowed.
 	DeletePolicy(context.Context, *v1.DeletePolicyRequest) (*v1.DeletePolicyResponse, error)
 	mustEmbedUnimplementedOperatorServer()
 }
@@ -1588,10 +1692,13 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Enrollment gives out certificates. Enroll is the one rpc that a connection
-// without a certificate reaches.
+// Enrollment issues certificates. It is also served under a dedicated ALPN
+// protocol, which accepts a missing or recently expired client certificate.
 type EnrollmentClient interface {
+	// Enroll exchanges a token for a certificate. It needs no client certificate.
+	// A retry with the same key does not consume another use.
 	Enroll(ctx context.Context, in *v1.EnrollRequest, opts ...grpc.CallOption) (*v1.EnrollResponse, error)
+	// Renew issues a new certificate for the caller's identity.
 	Renew(ctx context.Context, in *v1.RenewRequest, opts ...grpc.CallOption) (*v1.EnrollResponse, error)
 }
 
@@ -1627,10 +1734,13 @@ func (c *enrollmentClient) Renew(ctx context.Context, in *v1.RenewRequest, opts 
 // All implementations must embed UnimplementedEnrollmentServer
 // for forward compatibility.
 //
-// Enrollment gives out certificates. Enroll is the one rpc that a connection
-// without a certificate reaches.
+// Enrollment issues certificates. It is also served under a dedicated ALPN
+// protocol, which accepts a missing or recently expired client certificate.
 type EnrollmentServer interface {
+	// Enroll exchanges a token for a certificate. It needs no client certificate.
+	// A retry with the same key does not consume another use.
 	Enroll(context.Context, *v1.EnrollRequest) (*v1.EnrollResponse, error)
+	// Renew issues a new certificate for the caller's identity.
 	Renew(context.Context, *v1.RenewRequest) (*v1.EnrollResponse, error)
 	mustEmbedUnimplementedEnrollmentServer()
 }

@@ -26,15 +26,16 @@ var File_trivet_peer_v1_peersvc_peer_service_proto protoreflect.FileDescriptor
 
 const file_trivet_peer_v1_peersvc_peer_service_proto_rawDesc = "" +
 	"\n" +
-	")trivet/peer/v1/peersvc/peer_service.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x19trivet/peer/v1/peer.proto2\xef\t\n" +
+	")trivet/peer/v1/peersvc/peer_service.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x19trivet/peer/v1/peer.proto2\xf5\t\n" +
 	"\x04Peer\x12D\n" +
 	"\x05Hello\x12\x1c.trivet.peer.v1.HelloRequest\x1a\x1d.trivet.peer.v1.HelloResponse\x12J\n" +
 	"\aPropose\x12\x1e.trivet.peer.v1.ProposeRequest\x1a\x1f.trivet.peer.v1.ProposeResponse\x12Y\n" +
 	"\fReadRevision\x12#.trivet.peer.v1.ReadRevisionRequest\x1a$.trivet.peer.v1.ReadRevisionResponse\x12D\n" +
 	"\x05Touch\x12\x1c.trivet.peer.v1.TouchRequest\x1a\x1d.trivet.peer.v1.TouchResponse\x12_\n" +
 	"\x10WatchAttachments\x12'.trivet.peer.v1.WatchAttachmentsRequest\x1a .trivet.peer.v1.AttachmentUpdate0\x01\x12D\n" +
-	"\x04Dial\x12\x19.trivet.peer.v1.DialOffer\x1a!.trivet.peer.v1.DialOfferResponse\x12M\n" +
-	"\bAskAgent\x12\x1f.trivet.peer.v1.AskAgentRequest\x1a .trivet.peer.v1.AskAgentResponse\x12M\n" +
+	"\x04Dial\x12\x19.trivet.peer.v1.DialOffer\x1a!.trivet.peer.v1.DialOfferResponse\x12S\n" +
+	"\n" +
+	"QueryAgent\x12!.trivet.peer.v1.QueryAgentRequest\x1a\".trivet.peer.v1.QueryAgentResponse\x12M\n" +
 	"\bTransfer\x12\x1f.trivet.peer.v1.TransferRequest\x1a .trivet.peer.v1.TransferResponse\x12V\n" +
 	"\vConfirmTerm\x12\".trivet.peer.v1.ConfirmTermRequest\x1a#.trivet.peer.v1.ConfirmTermResponse\x12M\n" +
 	"\bEvidence\x12\x1f.trivet.peer.v1.EvidenceRequest\x1a .trivet.peer.v1.EvidenceResponse\x12A\n" +
@@ -53,7 +54,7 @@ var file_trivet_peer_v1_peersvc_peer_service_proto_goTypes = []any{
 	(*v1.TouchRequest)(nil),            // 3: trivet.peer.v1.TouchRequest
 	(*v1.WatchAttachmentsRequest)(nil), // 4: trivet.peer.v1.WatchAttachmentsRequest
 	(*v1.DialOffer)(nil),               // 5: trivet.peer.v1.DialOffer
-	(*v1.AskAgentRequest)(nil),         // 6: trivet.peer.v1.AskAgentRequest
+	(*v1.QueryAgentRequest)(nil),       // 6: trivet.peer.v1.QueryAgentRequest
 	(*v1.TransferRequest)(nil),         // 7: trivet.peer.v1.TransferRequest
 	(*v1.ConfirmTermRequest)(nil),      // 8: trivet.peer.v1.ConfirmTermRequest
 	(*v1.EvidenceRequest)(nil),         // 9: trivet.peer.v1.EvidenceRequest
@@ -69,7 +70,7 @@ var file_trivet_peer_v1_peersvc_peer_service_proto_goTypes = []any{
 	(*v1.TouchResponse)(nil),           // 19: trivet.peer.v1.TouchResponse
 	(*v1.AttachmentUpdate)(nil),        // 20: trivet.peer.v1.AttachmentUpdate
 	(*v1.DialOfferResponse)(nil),       // 21: trivet.peer.v1.DialOfferResponse
-	(*v1.AskAgentResponse)(nil),        // 22: trivet.peer.v1.AskAgentResponse
+	(*v1.QueryAgentResponse)(nil),      // 22: trivet.peer.v1.QueryAgentResponse
 	(*v1.TransferResponse)(nil),        // 23: trivet.peer.v1.TransferResponse
 	(*v1.ConfirmTermResponse)(nil),     // 24: trivet.peer.v1.ConfirmTermResponse
 	(*v1.EvidenceResponse)(nil),        // 25: trivet.peer.v1.EvidenceResponse
@@ -86,7 +87,7 @@ var file_trivet_peer_v1_peersvc_peer_service_proto_depIdxs = []int32{
 	3,  // 3: trivet.peer.v1.Peer.Touch:input_type -> trivet.peer.v1.TouchRequest
 	4,  // 4: trivet.peer.v1.Peer.WatchAttachments:input_type -> trivet.peer.v1.WatchAttachmentsRequest
 	5,  // 5: trivet.peer.v1.Peer.Dial:input_type -> trivet.peer.v1.DialOffer
-	6,  // 6: trivet.peer.v1.Peer.AskAgent:input_type -> trivet.peer.v1.AskAgentRequest
+	6,  // 6: trivet.peer.v1.Peer.QueryAgent:input_type -> trivet.peer.v1.QueryAgentRequest
 	7,  // 7: trivet.peer.v1.Peer.Transfer:input_type -> trivet.peer.v1.TransferRequest
 	8,  // 8: trivet.peer.v1.Peer.ConfirmTerm:input_type -> trivet.peer.v1.ConfirmTermRequest
 	9,  // 9: trivet.peer.v1.Peer.Evidence:input_type -> trivet.peer.v1.EvidenceRequest
@@ -102,7 +103,7 @@ var file_trivet_peer_v1_peersvc_peer_service_proto_depIdxs = []int32{
 	19, // 19: trivet.peer.v1.Peer.Touch:output_type -> trivet.peer.v1.TouchResponse
 	20, // 20: trivet.peer.v1.Peer.WatchAttachments:output_type -> trivet.peer.v1.AttachmentUpdate
 	21, // 21: trivet.peer.v1.Peer.Dial:output_type -> trivet.peer.v1.DialOfferResponse
-	22, // 22: trivet.peer.v1.Peer.AskAgent:output_type -> trivet.peer.v1.AskAgentResponse
+	22, // 22: trivet.peer.v1.Peer.QueryAgent:output_type -> trivet.peer.v1.QueryAgentResponse
 	23, // 23: trivet.peer.v1.Peer.Transfer:output_type -> trivet.peer.v1.TransferResponse
 	24, // 24: trivet.peer.v1.Peer.ConfirmTerm:output_type -> trivet.peer.v1.ConfirmTermResponse
 	25, // 25: trivet.peer.v1.Peer.Evidence:output_type -> trivet.peer.v1.EvidenceResponse

@@ -27,7 +27,7 @@ const (
 	Peer_Touch_FullMethodName            = "/trivet.peer.v1.Peer/Touch"
 	Peer_WatchAttachments_FullMethodName = "/trivet.peer.v1.Peer/WatchAttachments"
 	Peer_Dial_FullMethodName             = "/trivet.peer.v1.Peer/Dial"
-	Peer_AskAgent_FullMethodName         = "/trivet.peer.v1.Peer/AskAgent"
+	Peer_QueryAgent_FullMethodName       = "/trivet.peer.v1.Peer/QueryAgent"
 	Peer_Transfer_FullMethodName         = "/trivet.peer.v1.Peer/Transfer"
 	Peer_ConfirmTerm_FullMethodName      = "/trivet.peer.v1.Peer/ConfirmTerm"
 	Peer_Evidence_FullMethodName         = "/trivet.peer.v1.Peer/Evidence"
@@ -43,26 +43,46 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Peer is served by servers to servers only.
+// Peer is the internal API between servers. It requires the server role.
+// Requests are never forwarded again; leader-only RPCs fail on a follower.
 type PeerClient interface {
+	// Hello exchanges server descriptions for discovery and clock measurement.
 	Hello(ctx context.Context, in *v1.HelloRequest, opts ...grpc.CallOption) (*v1.HelloResponse, error)
+	// Propose commits and applies commands. Leader only.
 	Propose(ctx context.Context, in *v1.ProposeRequest, opts ...grpc.CallOption) (*v1.ProposeResponse, error)
+	// ReadRevision confirms leadership with a quorum for a linearizable read.
+	// Leader only.
 	ReadRevision(ctx context.Context, in *v1.ReadRevisionRequest, opts ...grpc.CallOption) (*v1.ReadRevisionResponse, error)
+	// Touch applies session keepalives. Leader only.
 	Touch(ctx context.Context, in *v1.TouchRequest, opts ...grpc.CallOption) (*v1.TouchResponse, error)
+	// WatchAttachments streams the receiver's session attachments, then changes
+	// to them.
 	WatchAttachments(ctx context.Context, in *v1.WatchAttachmentsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.AttachmentUpdate], error)
+	// Dial delivers a dial request to a session attached to the receiver.
 	Dial(ctx context.Context, in *v1.DialOffer, opts ...grpc.CallOption) (*v1.DialOfferResponse, error)
-	AskAgent(ctx context.Context, in *v1.AskAgentRequest, opts ...grpc.CallOption) (*v1.AskAgentResponse, error)
+	// QueryAgent sends a DNS query to an agent attached to the receiver.
+	QueryAgent(ctx context.Context, in *v1.QueryAgentRequest, opts ...grpc.CallOption) (*v1.QueryAgentResponse, error)
+	// Transfer moves leadership to another server. Leader only.
 	Transfer(ctx context.Context, in *v1.TransferRequest, opts ...grpc.CallOption) (*v1.TransferResponse, error)
+	// ConfirmTerm returns the receiver's term, so a leader can confirm that it
+	// has not been deposed.
 	ConfirmTerm(ctx context.Context, in *v1.ConfirmTermRequest, opts ...grpc.CallOption) (*v1.ConfirmTermResponse, error)
+	// Evidence exchanges observations of a leader exit, so that survivors can
+	// hold an election without waiting for a timeout.
 	Evidence(ctx context.Context, in *v1.EvidenceRequest, opts ...grpc.CallOption) (*v1.EvidenceResponse, error)
+	// Join adds a server and waits until it is a voter. Leader only.
 	Join(ctx context.Context, in *v1.JoinRequest, opts ...grpc.CallOption) (*v1.JoinResponse, error)
+	// Remove removes a server. Leader only.
 	Remove(ctx context.Context, in *v1.RemoveRequest, opts ...grpc.CallOption) (*v1.RemoveResponse, error)
+	// Digests returns recent state digests, for detecting divergence.
 	Digests(ctx context.Context, in *v1.DigestsRequest, opts ...grpc.CallOption) (*v1.DigestsResponse, error)
+	// FetchState streams the receiver's state to repair a diverged server.
 	FetchState(ctx context.Context, in *v1.FetchStateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.StateChunk], error)
+	// Restore replaces the cluster state with a snapshot archive. Leader only.
 	Restore(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.RestoreChunk, v1.RestoreResponse], error)
-	// Relay joins a tunnel end that arrived here with the one that waits on the
-	// receiver. Metadata "trivet-session" and "trivet-conn-id-bin" name the
-	// latter; frames pass unchanged.
+	// Relay connects a tunnel end on the caller to the end waiting on the
+	// receiver, identified by the metadata "trivet-session" and
+	// "trivet-conn-id-bin". Frames pass through unchanged.
 	Relay(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[manager.TunnelMessage, manager.TunnelMessage], error)
 }
 
@@ -143,10 +163,10 @@ func (c *peerClient) Dial(ctx context.Context, in *v1.DialOffer, opts ...grpc.Ca
 	return out, nil
 }
 
-func (c *peerClient) AskAgent(ctx context.Context, in *v1.AskAgentRequest, opts ...grpc.CallOption) (*v1.AskAgentResponse, error) {
+func (c *peerClient) QueryAgent(ctx context.Context, in *v1.QueryAgentRequest, opts ...grpc.CallOption) (*v1.QueryAgentResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.AskAgentResponse)
-	err := c.cc.Invoke(ctx, Peer_AskAgent_FullMethodName, in, out, cOpts...)
+	out := new(v1.QueryAgentResponse)
+	err := c.cc.Invoke(ctx, Peer_QueryAgent_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -262,26 +282,46 @@ type Peer_RelayClient = grpc.BidiStreamingClient[manager.TunnelMessage, manager.
 // All implementations must embed UnimplementedPeerServer
 // for forward compatibility.
 //
-// Peer is served by servers to servers only.
+// Peer is the internal API between servers. It requires the server role.
+// Requests are never forwarded again; leader-only RPCs fail on a follower.
 type PeerServer interface {
+	// Hello exchanges server descriptions for discovery and clock measurement.
 	Hello(context.Context, *v1.HelloRequest) (*v1.HelloResponse, error)
+	// Propose commits and applies commands. Leader only.
 	Propose(context.Context, *v1.ProposeRequest) (*v1.ProposeResponse, error)
+	// ReadRevision confirms leadership with a quorum for a linearizable read.
+	// Leader only.
 	ReadRevision(context.Context, *v1.ReadRevisionRequest) (*v1.ReadRevisionResponse, error)
+	// Touch applies session keepalives. Leader only.
 	Touch(context.Context, *v1.TouchRequest) (*v1.TouchResponse, error)
+	// WatchAttachments streams the receiver's session attachments, then changes
+	// to them.
 	WatchAttachments(*v1.WatchAttachmentsRequest, grpc.ServerStreamingServer[v1.AttachmentUpdate]) error
+	// Dial delivers a dial request to a session attached to the receiver.
 	Dial(context.Context, *v1.DialOffer) (*v1.DialOfferResponse, error)
-	AskAgent(context.Context, *v1.AskAgentRequest) (*v1.AskAgentResponse, error)
+	// QueryAgent sends a DNS query to an agent attached to the receiver.
+	QueryAgent(context.Context, *v1.QueryAgentRequest) (*v1.QueryAgentResponse, error)
+	// Transfer moves leadership to another server. Leader only.
 	Transfer(context.Context, *v1.TransferRequest) (*v1.TransferResponse, error)
+	// ConfirmTerm returns the receiver's term, so a leader can confirm that it
+	// has not been deposed.
 	ConfirmTerm(context.Context, *v1.ConfirmTermRequest) (*v1.ConfirmTermResponse, error)
+	// Evidence exchanges observations of a leader exit, so that survivors can
+	// hold an election without waiting for a timeout.
 	Evidence(context.Context, *v1.EvidenceRequest) (*v1.EvidenceResponse, error)
+	// Join adds a server and waits until it is a voter. Leader only.
 	Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error)
+	// Remove removes a server. Leader only.
 	Remove(context.Context, *v1.RemoveRequest) (*v1.RemoveResponse, error)
+	// Digests returns recent state digests, for detecting divergence.
 	Digests(context.Context, *v1.DigestsRequest) (*v1.DigestsResponse, error)
+	// FetchState streams the receiver's state to repair a diverged server.
 	FetchState(*v1.FetchStateRequest, grpc.ServerStreamingServer[v1.StateChunk]) error
+	// Restore replaces the cluster state with a snapshot archive. Leader only.
 	Restore(grpc.ClientStreamingServer[v1.RestoreChunk, v1.RestoreResponse]) error
-	// Relay joins a tunnel end that arrived here with the one that waits on the
-	// receiver. Metadata "trivet-session" and "trivet-conn-id-bin" name the
-	// latter; frames pass unchanged.
+	// Relay connects a tunnel end on the caller to the end waiting on the
+	// receiver, identified by the metadata "trivet-session" and
+	// "trivet-conn-id-bin". Frames pass through unchanged.
 	Relay(grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]) error
 	mustEmbedUnimplementedPeerServer()
 }
@@ -311,8 +351,8 @@ func (UnimplementedPeerServer) WatchAttachments(*v1.WatchAttachmentsRequest, grp
 func (UnimplementedPeerServer) Dial(context.Context, *v1.DialOffer) (*v1.DialOfferResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Dial not implemented")
 }
-func (UnimplementedPeerServer) AskAgent(context.Context, *v1.AskAgentRequest) (*v1.AskAgentResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method AskAgent not implemented")
+func (UnimplementedPeerServer) QueryAgent(context.Context, *v1.QueryAgentRequest) (*v1.QueryAgentResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method QueryAgent not implemented")
 }
 func (UnimplementedPeerServer) Transfer(context.Context, *v1.TransferRequest) (*v1.TransferResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Transfer not implemented")
@@ -463,20 +503,20 @@ func _Peer_Dial_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Peer_AskAgent_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.AskAgentRequest)
+func _Peer_QueryAgent_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.QueryAgentRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PeerServer).AskAgent(ctx, in)
+		return srv.(PeerServer).QueryAgent(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Peer_AskAgent_FullMethodName,
+		FullMethod: Peer_QueryAgent_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServer).AskAgent(ctx, req.(*v1.AskAgentRequest))
+		return srv.(PeerServer).QueryAgent(ctx, req.(*v1.QueryAgentRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -642,8 +682,8 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Peer_Dial_Handler,
 		},
 		{
-			MethodName: "AskAgent",
-			Handler:    _Peer_AskAgent_Handler,
+			MethodName: "QueryAgent",
+			Handler:    _Peer_QueryAgent_Handler,
 		},
 		{
 			MethodName: "Transfer",

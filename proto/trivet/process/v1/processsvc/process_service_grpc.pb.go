@@ -29,9 +29,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Processes shows what runs in the containers of nodes.
+// Processes reports the processes running in containers.
 type ProcessesClient interface {
-	// List asks the nodes. What they have not answered in a few seconds is missing, and named.
+	// List queries the nodes. Results that do not arrive within a few seconds are
+	// reported as problems.
 	List(ctx context.Context, in *v1.ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ListResponse], error)
 }
 
@@ -66,9 +67,10 @@ type Processes_ListClient = grpc.ServerStreamingClient[v1.ListResponse]
 // All implementations must embed UnimplementedProcessesServer
 // for forward compatibility.
 //
-// Processes shows what runs in the containers of nodes.
+// Processes reports the processes running in containers.
 type ProcessesServer interface {
-	// List asks the nodes. What they have not answered in a few seconds is missing, and named.
+	// List queries the nodes. Results that do not arrive within a few seconds are
+	// reported as problems.
 	List(*v1.ListRequest, grpc.ServerStreamingServer[v1.ListResponse]) error
 	mustEmbedUnimplementedProcessesServer()
 }

@@ -1,0 +1,101 @@
+package operatorapi
+
+import (
+	commandv1 "trivet/proto/trivet/command/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// ToAuditRecord converts a stored audit record to its API form, which has the
+// same hash.
+func ToAuditRecord(row *commandv1.AuditRow) *operatorv1.AuditRecord {
+	return &operatorv1.AuditRecord{
+		Class:        operatorv1.AuditClass(row.GetClass()),
+		Number:       row.GetNumber(),
+		Revision:     row.GetRevision(),
+		Time:         row.GetTime(),
+		Identity:     row.GetIdentity(),
+		Action:       row.GetAction(),
+		Subject:      row.GetSubject(),
+		Code:         int32(row.GetCode()),
+		Reason:       row.GetReason(),
+		Detail:       row.GetDetail(),
+		PreviousHash: row.GetPreviousHash(),
+		Hash:         row.GetHash(),
+	}
+}
+
+// ToAuditHead converts a stored chain head to its API form.
+func ToAuditHead(h *commandv1.AuditHead) *operatorv1.AuditHead {
+	return &operatorv1.AuditHead{Class: operatorv1.AuditClass(h.GetClass()), Number: h.GetNumber(), Hash: h.GetHash(), Oldest: h.GetOldest()}
+}
+
+// ToLimits converts stored limits to their API form.
+func ToLimits(l *commandv1.Limits) *operatorv1.Limits {
+	return &operatorv1.Limits{
+		SessionsPerIdentity:    l.GetSessionsPerIdentity(),
+		InterceptsPerIdentity:  l.GetInterceptsPerIdentity(),
+		InterceptsPerNamespace: l.GetInterceptsPerNamespace(),
+		ConfigKeys:             l.GetConfigKeys(),
+		ConfigBytes:            l.GetConfigBytes(),
+		Tokens:                 l.GetTokens(),
+		Policies:               l.GetPolicies(),
+		WorkloadsPerNode:       l.GetWorkloadsPerNode(),
+		Nodes:                  l.GetNodes(),
+		AgentsPerNode:          l.GetAgentsPerNode(),
+	}
+}
+
+// fromLimits is the inverse of ToLimits. It preserves nil, which as a
+// precondition differs from empty limits.
+func fromLimits(l *operatorv1.Limits) *commandv1.Limits {
+	if l == nil {
+		return nil
+	}
+	return &commandv1.Limits{
+		SessionsPerIdentity:    l.GetSessionsPerIdentity(),
+		InterceptsPerIdentity:  l.GetInterceptsPerIdentity(),
+		InterceptsPerNamespace: l.GetInterceptsPerNamespace(),
+		ConfigKeys:             l.GetConfigKeys(),
+		ConfigBytes:            l.GetConfigBytes(),
+		Tokens:                 l.GetTokens(),
+		Policies:               l.GetPolicies(),
+		WorkloadsPerNode:       l.GetWorkloadsPerNode(),
+		Nodes:                  l.GetNodes(),
+		AgentsPerNode:          l.GetAgentsPerNode(),
+	}
+}
+
+func toPolicy(row *commandv1.PolicyRow) *operatorv1.Policy {
+	return &operatorv1.Policy{
+		Name:                row.GetName(),
+		Order:               row.GetOrder(),
+		Identities:          row.GetIdentities(),
+		Namespaces:          row.GetNamespaces(),
+		Workloads:           row.GetWorkloads(),
+		AllowSteal:          row.GetAllowSteal(),
+		AllowCopy:           row.GetAllowCopy(),
+		AllowReplace:        row.GetAllowReplace(),
+		RequireFilter:       row.GetRequireFilter(),
+		MaxDuration:         row.GetMaxDuration(),
+		WithheldEnvironment: row.GetWithheldEnvironment(),
+		ModifyRevision:      row.GetModifyRevision(),
+		ChangedAt:           stamp(row.GetChangedAt()),
+	}
+}
+
+// fromPolicy converts p to its stored form, ignoring output-only fields.
+func fromPolicy(p *operatorv1.Policy) *commandv1.PolicyRow {
+	return &commandv1.PolicyRow{
+		Name:                p.GetName(),
+		Order:               p.GetOrder(),
+		Identities:          p.GetIdentities(),
+		Namespaces:          p.GetNamespaces(),
+		Workloads:           p.GetWorkloads(),
+		AllowSteal:          p.GetAllowSteal(),
+		AllowCopy:           p.GetAllowCopy(),
+		AllowReplace:        p.GetAllowReplace(),
+		RequireFilter:       p.GetRequireFilter(),
+		MaxDuration:         p.GetMaxDuration(),
+		WithheldEnvironment: p.GetWithheldEnvironment(),
+	}
+}

@@ -1,0 +1,65 @@
+package operatorapi
+
+import (
+	"bytes"
+	"maps"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"trivet/internal/auditchain"
+	commandv1 "trivet/proto/trivet/command/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// populate sets every field of m to a distinct non-zero value, so that these tests
+// fail if a stored field is added without a conversion.
+func populate[M proto.Message](m M) M {
+	msg := m.ProtoReflect()
+	fields := msg.Descriptor().Fields()
+	for i := range fields.Len() {
+		f, n := fields.Get(i), i+1
+		v := protoreflect.ValueOf(map[protoreflect.Kind]any{
+			protoreflect.BoolKind:   true,
+			protoreflect.EnumKind:   protoreflect.EnumNumber(n),
+			protoreflect.Int64Kind:  int64(n),
+			protoreflect.Uint32Kind: uint32(n),
+			protoreflect.Uint64Kind: uint64(n),
+			protoreflect.StringKind: string(f.Name()),
+			protoreflect.BytesKind:  []byte(f.Name()),
+		}[f.Kind()])
+		if f.IsList() {
+			msg.Mutable(f).List().Append(v)
+		} else {
+			msg.Set(f, v)
+		}
+	}
+	return m
+}
+
+func TestAuditRecordKeepsHash(t *testing.T) {
+	row := populate(new(commandv1.AuditRow))
+	if got, want := auditchain.Hash(ToAuditRecord(row)), auditchain.Hash(row); !bytes.Equal(got, want) {
+		t.Errorf("hash of API record = %x, want %x", got, want)
+	}
+	if !maps.Equal(operatorv1.AuditClass_name, commandv1.AuditClass_name) {
+		t.Errorf("API audit classes = %v, want %v", operatorv1.AuditClass_name, commandv1.AuditClass_name)
+	}
+}
+
+func TestLimitsRoundTrip(t *testing.T) {
+	want := populate(new(commandv1.Limits))
+	if got := fromLimits(ToLimits(want)); !proto.Equal(got, want) {
+		t.Errorf("round trip = %v, want %v", got, want)
+	}
+}
+
+func TestPolicyRoundTrip(t *testing.T) {
+	want := populate(new(commandv1.PolicyRow))
+	got := fromPolicy(toPolicy(want))
+	want.ChangedAt, want.CreateRevision, want.ModifyRevision = 0, 0, 0
+	if !proto.Equal(got, want) {
+		t.Errorf("round trip = %v, want %v", got, want)
+	}
+}
