@@ -50,7 +50,7 @@ func TestConfigProblemsAreNamed(t *testing.T) {
 		"steal":            {minimal + "steal: sklookup", `steal: "sklookup" must be one of auto, sk_lookup, nftables, proxy; did you mean "sk_lookup"?`},
 		"level":            {minimal + "log: {level: loud}", `log.level: "loud" must be one of error, warn, info, debug, trace`},
 		"debug for anyone": {minimal + "debug: {listen: '0.0.0.0:7837'}", "debug.listen: 0.0.0.0 is not a loopback address"},
-		"half a CA":        {minimal + "debug: {kubeconfig: {caKey: k}}", "debug.kubeconfig: caCertificate and caKey belong together"},
+		"half a CA":        {minimal + "debug: {kubeconfig: {caKey: k}}", "debug.kubeconfig: caCertificate and caKey must be set together"},
 		"format":           {minimal + "log: {format: xml}", `log.format: "xml" must be one of text, json`},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -29,10 +29,10 @@ func newKernelTracer(logger *slog.Logger) Tracer {
 func (t kernelTracer) Trace(ctx context.Context, name string, functions, graphs []string, opts TraceOptions, emit func(string) error) error {
 	stats, err := t.tracer.Trace(ctx, ftrace.Request{
 		Tracer: name, Functions: functions, GraphFunctions: graphs, Events: opts.Events,
-		MaxLines: opts.MaxLines, For: opts.Duration, Who: opts.Who,
+		MaxLines: opts.MaxLines, Duration: opts.Duration, Owner: opts.Owner,
 	}, emit)
 	if stats.Lost > 0 {
-		t.logger.Warn("trace lost events", "tracer", name, "caller", opts.Who, "lines", stats.Lines, "lost", stats.Lost)
+		t.logger.Warn("trace lost events", "tracer", name, "caller", opts.Owner, "lines", stats.Lines, "lost", stats.Lost)
 	}
 	return err
 }

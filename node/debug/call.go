@@ -13,81 +13,81 @@ import (
 	"trivet/node/debug/audit"
 )
 
-// Reasons of errors.
+// Error reasons.
 const (
-	// ReasonNotLocal: a caller without certificate is not on this machine.
+	// ReasonNotLocal means that a remote caller presented no certificate.
 	ReasonNotLocal = "NOT_LOCAL"
-	// ReasonRole: the caller's certificate has another role.
+	// ReasonRole means that the caller's role does not permit the call.
 	ReasonRole = "DEBUG_ROLE_REQUIRED"
-	// ReasonBusy: too many calls run.
+	// ReasonBusy means that too many calls are running or queued.
 	ReasonBusy = "DEBUG_BUSY"
-	// ReasonAudit: the call cannot be recorded, and so is not made.
+	// ReasonAudit means that the call was rejected because it could not be audited.
 	ReasonAudit = "AUDIT_UNAVAILABLE"
 )
 
-// call is one call of a method.
+// call describes one RPC for authorization and auditing.
 type call struct {
 	method string
-	// roles may make it.
+	// roles lists the roles that may make the call.
 	roles []pki.Role
-	// what was asked for, for the audit; do may add to it what was given.
-	what map[string]any
-	// strict: it is not made unless it can be recorded.
-	strict bool
-	// do does it, for who it says.
-	do func(ctx context.Context, who string) error
+	// details is written to the audit log. The handler may add results to it.
+	details map[string]any
+	// requireAudit rejects the call if it cannot be audited.
+	requireAudit bool
+	// handle performs the call for the given caller.
+	handle func(ctx context.Context, caller string) error
 }
 
 // serviceRoles may connect, load images and issue kubeconfigs. Operators are included
 // because they already control the machines.
-var keepers = []pki.Role{pki.RoleDebug, pki.RoleOperator}
+var serviceRoles = []pki.Role{pki.RoleDebug, pki.RoleOperator}
 
 // inspectRoles returns the roles that may read logs and trace the kernel.
 func (s *Service) inspectRoles() []pki.Role {
 	if s.cfg.AllowOperators {
-		return keepers
+		return serviceRoles
 	}
 	return []pki.Role{pki.RoleDebug}
 }
 
-// run makes a call: checks who asks, records it and turns its error into a status.
-func (s *Service) run(ctx context.Context, c call) error {
-	who, err := caller(ctx, c.roles)
-	began := time.Now()
-	rec := audit.Record{Time: began, Call: uuid.NewString(), Event: audit.Begin, Who: who, Method: c.method, What: c.what}
-	unrecorded := s.cfg.Audit.Write(rec)
-	if unrecorded != nil {
-		s.cfg.Logger.Error("a debug call is not in the audit", "method", c.method, "who", who, "err", unrecorded)
+// serveCall authorizes, audits and runs c, and returns a gRPC status error.
+func (s *Service) serveCall(ctx context.Context, c call) error {
+	caller, err := authorize(ctx, c.roles)
+	start := time.Now()
+	rec := audit.Record{Time: start, Call: uuid.NewString(), Event: audit.Begin, Caller: caller, Method: c.method, Details: c.details}
+	auditErr := s.cfg.Audit.Write(rec)
+	if auditErr != nil {
+		s.cfg.Logger.Error("failed to audit start of debug call", "method", c.method, "caller", caller, "err", auditErr)
 	}
 	switch {
 	case err != nil:
-	case unrecorded != nil && c.strict:
-		err = errs.New(codes.Unavailable, ReasonAudit, "the call cannot be recorded, and is not made without: %w", unrecorded).
-			WithHint("make room on the node's disk")
+	case auditErr != nil && c.requireAudit:
+		err = errs.New(codes.Unavailable, ReasonAudit, "call rejected because it cannot be audited: %w", auditErr).
+			WithHint("free disk space on the node")
 	default:
-		err = s.admitted(ctx, c, who)
+		err = s.runLimited(ctx, c, caller)
 	}
-	// A caller who went is no fault, whatever it looked like from within.
-	if gone := ctx.Err(); gone != nil && err != nil {
-		err = gone
+	// Errors caused by the caller going away are reported as cancellation.
+	if ctxErr := ctx.Err(); ctxErr != nil && err != nil {
+		err = ctxErr
 	}
 
 	rec.Time, rec.Event = time.Now(), audit.End
-	rec.Took = rec.Time.Sub(began).Round(time.Microsecond).String()
+	rec.Duration = rec.Time.Sub(start).Round(time.Microsecond).String()
 	rec.Code = codes.OK.String()
 	if e := errs.From(err); e != nil {
 		rec.Code, rec.Reason, rec.Message = e.Code.String(), e.Reason, e.Message
 	}
 	if err := s.cfg.Audit.Write(rec); err != nil {
-		s.cfg.Logger.Error("the end of a debug call is not in the audit", "method", c.method, "who", who, "err", err)
+		s.cfg.Logger.Error("failed to audit end of debug call", "method", c.method, "caller", caller, "err", err)
 	}
 	s.cfg.Metrics.calls.WithLabelValues(c.method, rec.Code).Inc()
-	s.cfg.Logger.Info("debug call", "method", c.method, "who", who, "code", rec.Code, "reason", rec.Reason, "took", rec.Took)
+	s.cfg.Logger.Info("debug call", "method", c.method, "caller", caller, "code", rec.Code, "reason", rec.Reason, "duration", rec.Duration)
 	return errs.Status(err)
 }
 
-// admitted makes a call if there is room for one.
-func (s *Service) admitted(ctx context.Context, c call, who string) error {
+// runLimited runs c unless maxCalls calls are already running.
+func (s *Service) runLimited(ctx context.Context, c call, caller string) error {
 	select {
 	case s.calls <- struct{}{}:
 	default:
@@ -96,15 +96,15 @@ func (s *Service) admitted(ctx context.Context, c call, who string) error {
 	defer func() { <-s.calls }()
 	s.cfg.Metrics.open.Inc()
 	defer s.cfg.Metrics.open.Dec()
-	return c.do(ctx, who)
+	return c.handle(ctx, caller)
 }
 
-// coded gives an error that has no code of its own the one that the contract has
-// for it.
-func coded(err error, code codes.Code, reason, what string) error {
+// withDefaultCode wraps err with code and reason unless it is nil or already an
+// *errs.Error.
+func withDefaultCode(err error, code codes.Code, reason, op string) error {
 	var e *errs.Error
 	if err == nil || errors.As(err, &e) {
 		return err
 	}
-	return errs.New(code, reason, "%s: %w", what, err)
+	return errs.New(code, reason, "%s: %w", op, err)
 }

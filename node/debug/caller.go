@@ -17,24 +17,23 @@ import (
 	"trivet/internal/pki"
 )
 
-// certified takes connections of TLS as the listener hands them over, and tells
-// handlers who the peer is.
-type certified struct{}
+// listenerTLS is the gRPC transport credentials for a listener that returns TLS
+// connections. It exposes the peer certificate to handlers.
+type listenerTLS struct{}
 
-// secured is a connection that has done, or will do, a handshake: a *tls.Conn, or
-// one around it.
-type secured interface {
+// tlsConn is a *tls.Conn or a wrapper around one.
+type tlsConn interface {
 	net.Conn
 	HandshakeContext(context.Context) error
 	ConnectionState() tls.ConnectionState
 }
 
-func (certified) ServerHandshake(nc net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	tc, ok := nc.(secured)
+func (listenerTLS) ServerHandshake(nc net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	tc, ok := nc.(tlsConn)
 	if !ok {
-		return nil, nil, fmt.Errorf("serve %s: a %T has no certificate to show", nc.RemoteAddr(), nc)
+		return nil, nil, fmt.Errorf("serve %s: %T is not a TLS connection", nc.RemoteAddr(), nc)
 	}
-	// gRPC has set a deadline, and closes the connection after an error.
+	// gRPC sets the deadline and closes the connection on error.
 	if err := tc.HandshakeContext(context.Background()); err != nil {
 		return nil, nil, err
 	}
@@ -43,28 +42,28 @@ func (certified) ServerHandshake(nc net.Conn) (net.Conn, credentials.AuthInfo, e
 	}, nil
 }
 
-func (certified) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("dial: these are credentials of a server")
+func (listenerTLS) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return nil, nil, errors.New("server credentials cannot be used to dial")
 }
 
-func (certified) Info() credentials.ProtocolInfo {
+func (listenerTLS) Info() credentials.ProtocolInfo {
 	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
 }
-func (c certified) Clone() credentials.TransportCredentials { return c }
-func (certified) OverrideServerName(string) error           { return nil }
+func (c listenerTLS) Clone() credentials.TransportCredentials { return c }
+func (listenerTLS) OverrideServerName(string) error           { return nil }
 
-// caller returns who makes a call, as far as that is known, and an error unless it
-// has one of the roles or is on this machine.
-func caller(ctx context.Context, roles []pki.Role) (string, error) {
+// authorize accepts a TLS caller with one of roles, or a local plaintext caller. It
+// returns the caller's identity or address even on error, for the audit log.
+func authorize(ctx context.Context, roles []pki.Role) (string, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
-		return "unknown", errs.New(codes.Unauthenticated, ReasonNotLocal, "the connection has no address")
+		return "unknown", errs.New(codes.Unauthenticated, ReasonNotLocal, "peer address is unknown")
 	}
 	info, ok := p.AuthInfo.(credentials.TLSInfo)
 	if !ok {
 		if !isLocal(p.Addr) {
 			return p.Addr.String(), errs.New(codes.Unauthenticated, ReasonNotLocal,
-				"%s is another machine and shows no certificate", p.Addr).WithHint("use trivet debug, which brings a certificate")
+				"remote caller %s presented no certificate", p.Addr).WithHint("connect with `trivet debug --node`")
 		}
 		return "local " + p.Addr.String(), nil
 	}
@@ -74,12 +73,12 @@ func caller(ctx context.Context, roles []pki.Role) (string, error) {
 	}
 	if !slices.Contains(roles, id.Role) {
 		return id.String(), errs.New(codes.PermissionDenied, ReasonRole, "%s may not debug nodes", id).
-			WithHint("an operator makes a token for a certificate that may: trivet token create --role debug --name %s", id.Name)
+			WithHint("ask an operator for a debug token: trivet token create --role debug --name %s", id.Name)
 	}
 	return id.String(), nil
 }
 
-// isLocal tells whether an address is on this machine for certain.
+// isLocal reports whether a is a loopback or Unix socket address.
 func isLocal(a net.Addr) bool {
 	switch a := a.(type) {
 	case *net.TCPAddr:
@@ -94,7 +93,7 @@ func isLocal(a net.Addr) bool {
 // debug RPCs authorize their own callers, so that denials reach the audit log.
 func authorizeReflection(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	if _, ok := srv.(*Service); !ok {
-		if _, err := caller(stream.Context(), keepers); err != nil {
+		if _, err := authorize(stream.Context(), serviceRoles); err != nil {
 			return errs.Status(err)
 		}
 	}

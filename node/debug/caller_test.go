@@ -27,7 +27,7 @@ import (
 	"trivet/proto/metropolis/debugsvc"
 )
 
-// readLogs asks for what is there.
+// readLogs requests the backlog and returns the call's status.
 func readLogs(ctx context.Context, client debugsvc.NodeDebugServiceClient) error {
 	stream, err := client.GetLogs(ctx, &debugapi.GetLogsRequest{BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL})
 	if err != nil {
@@ -67,7 +67,7 @@ func startTrace(ctx context.Context, client debugsvc.NodeDebugServiceClient) err
 	return err
 }
 
-func TestACertificateSaysWhoMayCall(t *testing.T) {
+func TestAuthorizationByRole(t *testing.T) {
 	t.Parallel()
 	ca, err := pki.InitCA(filepath.Join(t.TempDir(), "ca"), "test", time.Now())
 	if err != nil {
@@ -80,8 +80,8 @@ func TestACertificateSaysWhoMayCall(t *testing.T) {
 		}
 		return pki.NewSource(b)
 	}
-	r := newRig(t, func(c *debug.Config) {
-		c.Images = loader(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) {
+	f := newFixture(t, func(c *debug.Config) {
+		c.Images = loaderFunc(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) {
 			return debug.LoadResult{}, nil
 		})
 	})
@@ -89,14 +89,14 @@ func TestACertificateSaysWhoMayCall(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.serve(tls.NewListener(ln, pki.ServerConfig(source(pki.RoleNode, "node-1"), pki.Policy{ALPN: []string{"h2"}, Roles: pki.Roles()})), r.service.Serve)
+	f.serve(tls.NewListener(ln, pki.ServerConfig(source(pki.RoleNode, "node-1"), pki.Policy{ALPN: []string{"h2"}, Roles: pki.Roles()})), f.service.Serve)
 
 	calls := 0
 	for _, tt := range []struct {
 		role                      pki.Role
 		logs, trace, image, grant codes.Code
 	}{
-		// There are neither a tracer nor a CA: Unavailable is the answer to who may ask.
+		// No tracer or CA is configured, so authorized callers get Unavailable.
 		{pki.RoleDebug, codes.OK, codes.Unavailable, codes.OK, codes.Unavailable},
 		{pki.RoleOperator, codes.PermissionDenied, codes.PermissionDenied, codes.OK, codes.Unavailable},
 		{pki.RoleClient, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied},
@@ -109,117 +109,117 @@ func TestACertificateSaysWhoMayCall(t *testing.T) {
 		}
 		client := debugsvc.NewNodeDebugServiceClient(conn)
 		if err := readLogs(t.Context(), client); status.Code(err) != tt.logs {
-			t.Errorf("%s reads logs: %v", tt.role, err)
+			t.Errorf("GetLogs() as %s: unexpected result %v", tt.role, err)
 		}
 		if err := startTrace(t.Context(), client); status.Code(err) != tt.trace {
-			t.Errorf("%s traces: %v", tt.role, err)
+			t.Errorf("Trace() as %s: unexpected result %v", tt.role, err)
 		}
-		if err := send(t.Context(), client, nil); status.Code(err) != tt.image {
-			t.Errorf("%s loads an image: %v", tt.role, err)
+		if err := uploadImage(t.Context(), client, nil); status.Code(err) != tt.image {
+			t.Errorf("LoadImage() as %s: unexpected result %v", tt.role, err)
 		}
 		if _, err := client.GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora"}); status.Code(err) != tt.grant {
-			t.Errorf("%s gets a kubeconfig: %v", tt.role, err)
+			t.Errorf("GetDebugKubeconfig() as %s: unexpected result %v", tt.role, err)
 		}
 		if err := describeService(t.Context(), conn); status.Code(err) != tt.image {
 			t.Errorf("reflection as %s = %v, want %s", tt.role, err, tt.image)
 		}
 		conn.Close()
-		const records = 2 * 4 // a beginning and an end of each call
-		for _, rec := range r.records(calls + records)[calls:] {
-			if rec.Who != "spiffe://test/"+string(tt.role)+"/dora" {
-				t.Errorf("the audit says that %s called", rec.Who)
+		const records = 2 * 4 // two records for each of four calls
+		for _, rec := range f.auditRecords(calls + records)[calls:] {
+			if rec.Caller != "spiffe://test/"+string(tt.role)+"/dora" {
+				t.Errorf("audited caller = %s, want the certificate's identity", rec.Caller)
 			}
 		}
 		calls += records
 	}
 }
 
-// afar is a listener whose connections come from another machine.
-type afar struct{ net.Listener }
+// remoteListener makes its connections appear to come from another machine.
+type remoteListener struct{ net.Listener }
 
-type afarConn struct{ net.Conn }
+type remoteConn struct{ net.Conn }
 
-func (a afar) Accept() (net.Conn, error) {
+func (a remoteListener) Accept() (net.Conn, error) {
 	c, err := a.Listener.Accept()
-	return afarConn{c}, err
+	return remoteConn{c}, err
 }
 
-func (afarConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 99} }
+func (remoteConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 99} }
 
-func TestWithoutACertificateOnlyThisMachineMayCall(t *testing.T) {
+func TestServeLocalRejectsRemoteCallers(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	if err := readLogs(t.Context(), r.client()); err != nil {
-		t.Errorf("from this machine: %v", err)
+	f := newFixture(t, nil)
+	if err := readLogs(t.Context(), f.client()); err != nil {
+		t.Errorf("local GetLogs() = %v, want nil", err)
 	}
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.serve(afar{ln}, r.service.ServeLocal)
+	f.serve(remoteListener{ln}, f.service.ServeLocal)
 	conn, err := grpc.NewClient("passthrough:///"+ln.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	if err := readLogs(t.Context(), debugsvc.NewNodeDebugServiceClient(conn)); errs.Reason(err) != debug.ReasonNotLocal {
-		t.Errorf("from another one: %v", err)
+		t.Errorf("remote GetLogs() = %v, want ReasonNotLocal", err)
 	}
-	records := r.records(4)
-	if !strings.HasPrefix(records[0].Who, "local 127.0.0.1:") || records[3].Who != "192.0.2.1:99" || records[3].Reason != debug.ReasonNotLocal {
-		t.Errorf("the audit says %+v", records)
+	records := f.auditRecords(4)
+	if !strings.HasPrefix(records[0].Caller, "local 127.0.0.1:") || records[3].Caller != "192.0.2.1:99" || records[3].Reason != debug.ReasonNotLocal {
+		t.Errorf("unexpected audit record: %+v", records)
 	}
 }
 
-func TestNoKubeconfigWithoutARecordOfIt(t *testing.T) {
+func TestKubeconfigRequiresAudit(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, func(c *debug.Config) {
+	f := newFixture(t, func(c *debug.Config) {
 		c.Audit = audit.New(filepath.Join(t.TempDir(), "none", "audit.jsonl"), audit.DefaultBytes)
 		c.Kubeconfig = kubeconfig.New(kubeconfig.Config{}, time.Now)
 	})
-	client := r.client()
+	client := f.client()
 	_, err := client.GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora"})
 	if status.Code(err) != codes.Unavailable || errs.Reason(err) != debug.ReasonAudit {
-		t.Errorf("a kubeconfig: %v", err)
+		t.Errorf("GetDebugKubeconfig() = %v, want ReasonAudit", err)
 	}
 	if err := readLogs(t.Context(), client); err != nil {
-		t.Errorf("logs, which may tell why: %v", err)
+		t.Errorf("GetLogs() = %v, want nil", err)
 	}
 }
 
-func TestTheAuditHasWhatWasRefused(t *testing.T) {
+func TestDeniedCallIsAudited(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, func(c *debug.Config) { c.Kubeconfig = kubeconfig.New(kubeconfig.Config{}, time.Now) })
-	_, err := r.client().GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora", Groups: []string{"system:masters"}})
+	f := newFixture(t, func(c *debug.Config) { c.Kubeconfig = kubeconfig.New(kubeconfig.Config{}, time.Now) })
+	_, err := f.client().GetDebugKubeconfig(t.Context(), &debugapi.GetDebugKubeconfigRequest{Id: "dora", Groups: []string{"system:masters"}})
 	if errs.Reason(err) != kubeconfig.ReasonForbidden {
-		t.Errorf("it was answered by %v", err)
+		t.Errorf("GetDebugKubeconfig() = %v, want ReasonForbidden", err)
 	}
-	records := r.records(2)
+	records := f.auditRecords(2)
 	begin, end := records[0], records[1]
 	if begin.Event != audit.Begin || begin.Code != "" || end.Event != audit.End || begin.Call != end.Call || begin.Call == "" {
-		t.Errorf("records %+v", records)
+		t.Errorf("records = %+v, want a matching begin and end", records)
 	}
-	if end.Method != "GetDebugKubeconfig" || end.Code != "PermissionDenied" || end.Reason != kubeconfig.ReasonForbidden || end.What["id"] != "dora" || end.Took == "" {
-		t.Errorf("the end is %+v", end)
+	if end.Method != "GetDebugKubeconfig" || end.Code != "PermissionDenied" || end.Reason != kubeconfig.ReasonForbidden || end.Details["id"] != "dora" || end.Duration == "" {
+		t.Errorf("end record = %+v, want the denial", end)
 	}
 }
 
-// TestServeTrustsNoConnectionForWhereItComesFrom: also where something around a
-// listener hides that its connections are of TLS.
-func TestServeTrustsNoConnectionForWhereItComesFrom(t *testing.T) {
+// Serve must not fall back to trusting loopback if a listener wrapper hides the TLS
+// connection.
+func TestServeRejectsPlaintext(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	f := newFixture(t, nil)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.serve(ln, r.service.Serve)
+	f.serve(ln, f.service.Serve)
 	conn, err := grpc.NewClient("passthrough:///"+ln.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	if err := readLogs(t.Context(), debugsvc.NewNodeDebugServiceClient(conn)); status.Code(err) != codes.Unavailable {
-		t.Errorf("a plain connection: %v", err)
+		t.Errorf("plaintext GetLogs() = %v, want Unavailable", err)
 	}
 }

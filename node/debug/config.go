@@ -7,41 +7,42 @@ import (
 	"trivet/node/debug/kubeconfig"
 )
 
-// DefaultListen is where stock clients look for the debug service.
+// DefaultListen is the address at which Metropolis clients expect the debug
+// service.
 const DefaultListen = "127.0.0.1:7837"
 
-// Settings says whether the node can be debugged, and how.
+// Settings is the debug section of the node configuration.
 type Settings struct {
 	// Enabled starts the debug process.
 	Enabled bool `json:"enabled,omitempty"`
 	// AllowOperators lets the operator role read logs and trace the kernel. By
 	// default, these calls require the short-lived debug role.
 	AllowOperators bool `json:"allowOperators,omitempty"`
-	// Listen is where clients without certificates find the debug service, on
-	// loopback; empty: nowhere. All users of the machine can then do what the
-	// service does, as root.
+	// Listen is an optional loopback address for clients without certificates. It
+	// gives every local user full access to the service, which runs as root.
 	Listen string `json:"listen,omitempty"`
-	// ContainerLogs is the folder where the container runtime writes what pods
-	// print, customarily /var/log/pods; empty: it is not shown.
+	// ContainerLogs is the CRI log directory, usually /var/log/pods. If empty,
+	// container logs are not collected.
 	ContainerLogs string `json:"containerLogs,omitempty"`
-	// Kubeconfig says how credentials for a Kubernetes API are made.
+	// Kubeconfig configures the issuing of Kubernetes credentials.
 	Kubeconfig KubeconfigSettings `json:"kubeconfig,omitzero"`
 }
 
-// KubeconfigSettings is how credentials for a Kubernetes API are made. Without a CA
-// there are none.
+// KubeconfigSettings configures GetDebugKubeconfig, which is unavailable without a
+// CA.
 type KubeconfigSettings struct {
-	// CACertificate and CAKey are the CA of clients that the API server trusts.
+	// CACertificate and CAKey are the files of the API server's client CA.
 	CACertificate string `json:"caCertificate,omitempty"`
 	CAKey         string `json:"caKey,omitempty"`
-	// ServerCA is the CA of the API server itself; empty: the same.
+	// ServerCA is the CA file that verifies the API server. The default is
+	// CACertificate.
 	ServerCA string `json:"serverCA,omitempty"`
-	// Server is the URL of the API server; empty: that of this machine.
+	// Server is the URL of the API server. The default is https://127.0.0.1:6443.
 	Server string `json:"server,omitempty"`
-	// Lifetime is how long credentials are good for; 0: an hour.
+	// Lifetime is how long credentials are valid. The default is one hour.
 	Lifetime config.Duration `json:"lifetime,omitempty"`
-	// Allow lists users and groups that are refused otherwise, such as
-	// system:masters.
+	// Allow lists the privileged users and groups, such as system:masters, that may
+	// be issued.
 	Allow []string `json:"allow,omitempty"`
 }
 
@@ -56,21 +57,21 @@ func (d *Settings) Validate(reject func(key, format string, args ...any)) {
 		a, err := netip.ParseAddrPort(d.Listen)
 		switch {
 		case err != nil:
-			reject("debug.listen", "%q is not an address with a port, such as %s", d.Listen, DefaultListen)
+			reject("debug.listen", "invalid address %q, want IP:port such as %s", d.Listen, DefaultListen)
 		case !a.Addr().IsLoopback():
-			reject("debug.listen", "%s is not a loopback address: whoever comes there needs no certificate", a.Addr())
+			reject("debug.listen", "%s is not a loopback address; this listener is unauthenticated", a.Addr())
 		}
 	}
 	k := &d.Kubeconfig
 	if (k.CACertificate == "") != (k.CAKey == "") {
-		reject("debug.kubeconfig", "caCertificate and caKey belong together")
+		reject("debug.kubeconfig", "caCertificate and caKey must be set together")
 	}
 	if k.Lifetime < 0 {
-		reject("debug.kubeconfig.lifetime", "%s is over before it begins", k.Lifetime)
+		reject("debug.kubeconfig.lifetime", "%s is negative", k.Lifetime)
 	}
 }
 
-func (k *KubeconfigSettings) issuer() kubeconfig.Config {
+func (k *KubeconfigSettings) issuerConfig() kubeconfig.Config {
 	return kubeconfig.Config{
 		CACertificate: k.CACertificate, CAKey: k.CAKey, ServerCA: k.ServerCA, Server: k.Server,
 		Lifetime: k.Lifetime.Duration(), Allow: k.Allow,

@@ -21,22 +21,22 @@ import (
 	"trivet/node/debug/logtree"
 )
 
-// This file has a client that is made of nothing but the published tables: names
-// of methods, numbers of fields. It shares no generated code with the service.
+// The client in this file uses only the method names and field numbers of the
+// Metropolis API. It shares no generated code with the service.
 
 const service = "/metropolis.proto.api.NodeDebugService/"
 
-// wire passes encoded messages as they are.
-type wire struct{}
+// rawCodec passes encoded messages through unchanged.
+type rawCodec struct{}
 
-func (wire) Marshal(v any) ([]byte, error) { return *v.(*[]byte), nil }
-func (wire) Unmarshal(data []byte, v any) error {
+func (rawCodec) Marshal(v any) ([]byte, error) { return *v.(*[]byte), nil }
+func (rawCodec) Unmarshal(data []byte, v any) error {
 	*v.(*[]byte) = append([]byte(nil), data...)
 	return nil
 }
-func (wire) Name() string { return "proto" }
+func (rawCodec) Name() string { return "proto" }
 
-// field encodes a field: a number as a varint, text or bytes with its length.
+// field encodes an int as a varint, or a string or []byte as length-delimited.
 func field(number protowire.Number, value any) []byte {
 	switch v := value.(type) {
 	case int:
@@ -46,7 +46,7 @@ func field(number protowire.Number, value any) []byte {
 	case []byte:
 		return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), v)
 	}
-	panic(fmt.Sprintf("a field of type %T", value))
+	panic(fmt.Sprintf("unsupported field type %T", value))
 }
 
 func message(fields ...[]byte) []byte {
@@ -57,14 +57,14 @@ func message(fields ...[]byte) []byte {
 	return out
 }
 
-// values returns what a message has under a number.
-func values(t *testing.T, msg []byte, number protowire.Number) [][]byte {
+// fieldValues returns the values of a length-delimited field.
+func fieldValues(t *testing.T, msg []byte, number protowire.Number) [][]byte {
 	t.Helper()
 	var out [][]byte
 	for len(msg) > 0 {
 		n, typ, size := protowire.ConsumeTag(msg)
 		if size < 0 {
-			t.Fatalf("not a message: %x", msg)
+			t.Fatalf("malformed message: %x", msg)
 		}
 		msg = msg[size:]
 		if typ != protowire.BytesType {
@@ -80,9 +80,9 @@ func values(t *testing.T, msg []byte, number protowire.Number) [][]byte {
 	return out
 }
 
-// stock calls a method, sends messages and returns all answers.
-func stock(ctx context.Context, conn *grpc.ClientConn, method string, send ...[]byte) ([][]byte, error) {
-	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, service+method, grpc.ForceCodec(wire{}))
+// invokeRaw sends messages to a method and returns all responses.
+func invokeRaw(ctx context.Context, conn *grpc.ClientConn, method string, send ...[]byte) ([][]byte, error) {
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, service+method, grpc.ForceCodec(rawCodec{}))
 	if err != nil {
 		return nil, err
 	}
@@ -108,14 +108,14 @@ func stock(ctx context.Context, conn *grpc.ClientConn, method string, send ...[]
 	}
 }
 
-// Numbers of the contract.
+// Enum values from the Metropolis API.
 const (
 	backlogDisable, backlogAll, backlogCount = 1, 2, 3
 	streamDisable                            = 1
 )
 
-// logs encodes a GetLogsRequest.
-func logs(dn string, backlog, count int, filters ...[]byte) []byte {
+// logsRequest encodes a GetLogsRequest.
+func logsRequest(dn string, backlog, count int, filters ...[]byte) []byte {
 	m := message(field(1, dn), field(3, backlog), field(4, count), field(5, streamDisable))
 	for _, f := range filters {
 		m = append(m, field(2, f)...)
@@ -127,11 +127,11 @@ func filter(number protowire.Number, content ...[]byte) []byte {
 	return field(number, message(content...))
 }
 
-func TestStockClientsGetTheDocumentedCodes(t *testing.T) {
+func TestMetropolisStatusCodes(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, func(c *debug.Config) {
+	f := newFixture(t, func(c *debug.Config) {
 		c.Kubeconfig = kubeconfig.New(kubeconfig.Config{CACertificate: filepath.Join(t.TempDir(), "none")}, time.Now)
-		c.Tracer = tracer(func(_ context.Context, name string, _, _ []string, _ debug.TraceOptions, _ func(string) error) error {
+		c.Tracer = tracerFunc(func(_ context.Context, name string, _, _ []string, _ debug.TraceOptions, _ func(string) error) error {
 			switch name {
 			case "busy":
 				return errs.New(codes.FailedPrecondition, "TRACE_BUSY", "a trace is already in progress")
@@ -140,21 +140,21 @@ func TestStockClientsGetTheDocumentedCodes(t *testing.T) {
 			}
 			return errors.New("open trace_pipe: permission denied")
 		})
-		c.Images = loader(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
 			data, err := io.ReadAll(r)
 			switch {
 			case err != nil:
 			case string(data) == "no runtime":
 				err = errs.New(codes.Unavailable, debug.ReasonImages, "connect to containerd")
 			case string(data) == "harmful":
-				err = errs.New(codes.InvalidArgument, "IMAGE_INVALID", "a name leads out of the archive")
+				err = errs.New(codes.InvalidArgument, "IMAGE_INVALID", "path escapes the archive")
 			default:
 				err = errors.New("not an archive")
 			}
 			return debug.LoadResult{}, err
 		})
 	})
-	conn := r.dial()
+	conn := f.dial()
 	eleven := make([][]byte, 11)
 	for i := range eleven {
 		eleven[i] = filter(1)
@@ -168,27 +168,27 @@ func TestStockClientsGetTheDocumentedCodes(t *testing.T) {
 	cases := []request{
 		{"trace while another one runs", "Trace", field(1, "busy"), codes.FailedPrecondition, "already in progress"},
 		{"trace with an unknown tracer", "Trace", field(1, "none"), codes.InvalidArgument, "requested tracer not available"},
-		{"trace that the kernel does not let us read", "Trace", field(1, "function"), codes.Unavailable, "trace_pipe"},
+		{"unreadable trace pipe", "Trace", field(1, "function"), codes.Unavailable, "trace_pipe"},
 		{"image without a runtime", "LoadImage", field(1, "no runtime"), codes.Unavailable, "containerd"},
-		{"image that is none", "LoadImage", field(1, "rubbish"), codes.Unknown, "not an archive"},
-		{"image that a loader refuses with a code of its own", "LoadImage", field(1, "harmful"), codes.Unknown, "leads out"},
-		{"kubeconfig without a CA", "GetDebugKubeconfig", field(1, "debug-user"), codes.Unavailable, "make a kubeconfig"},
-		{"kubeconfig for nobody", "GetDebugKubeconfig", field(2, "viewers"), codes.InvalidArgument, "name of a user"},
-		{"kubeconfig for all rights", "GetDebugKubeconfig", message(field(1, "debug-user"), field(2, "system:masters")), codes.PermissionDenied, "system:masters"},
+		{"malformed image", "LoadImage", field(1, "rubbish"), codes.Unknown, "not an archive"},
+		{"loader error with its own code", "LoadImage", field(1, "harmful"), codes.Unknown, "escapes"},
+		{"kubeconfig without a CA", "GetDebugKubeconfig", field(1, "debug-user"), codes.Unavailable, "issue kubeconfig"},
+		{"kubeconfig without a user", "GetDebugKubeconfig", field(2, "viewers"), codes.InvalidArgument, "invalid user or group name"},
+		{"kubeconfig for a privileged group", "GetDebugKubeconfig", message(field(1, "debug-user"), field(2, "system:masters")), codes.PermissionDenied, "system:masters"},
 		{"unknown method", "GetSecrets", nil, codes.Unimplemented, "GetSecrets"},
 	}
 	for _, method := range []string{"GetLogs", "Logs"} {
 		cases = append(cases, []request{
-			{"more than ten filters", method, logs("", backlogAll, 0, eleven...), codes.InvalidArgument, "11 filters"},
-			{"ten filters", method, logs("", backlogAll, 0, eleven[:10]...), codes.OK, ""},
-			{"empty part in a DN", method, logs("a..b", backlogAll, 0), codes.InvalidArgument, "invalid DN"},
+			{"more than ten filters", method, logsRequest("", backlogAll, 0, eleven...), codes.InvalidArgument, "11 filters"},
+			{"ten filters", method, logsRequest("", backlogAll, 0, eleven[:10]...), codes.OK, ""},
+			{"empty part in a DN", method, logsRequest("a..b", backlogAll, 0), codes.InvalidArgument, "invalid DN"},
 			{"no backlog mode", method, field(1, "a"), codes.InvalidArgument, "unknown backlog_mode 0"},
-			{"unknown backlog mode", method, logs("a", 9, 0), codes.InvalidArgument, "unknown backlog_mode 9"},
-			{"count of zero", method, logs("a", backlogCount, 0), codes.InvalidArgument, "backlog_count"},
-			{"count below zero", method, logs("a", backlogCount, -3), codes.InvalidArgument, "backlog_count"},
-			{"raw and leveled only", method, logs("a", backlogAll, 0, filter(3), filter(4)), codes.InvalidArgument, "only_raw"},
-			{"no severity", method, logs("a", backlogAll, 0, filter(5)), codes.InvalidArgument, "severity 0"},
-			{"unknown severity", method, logs("a", backlogAll, 0, filter(5, field(1, 5))), codes.InvalidArgument, "severity 5"},
+			{"unknown backlog mode", method, logsRequest("a", 9, 0), codes.InvalidArgument, "unknown backlog_mode 9"},
+			{"count of zero", method, logsRequest("a", backlogCount, 0), codes.InvalidArgument, "backlog_count"},
+			{"count below zero", method, logsRequest("a", backlogCount, -3), codes.InvalidArgument, "backlog_count"},
+			{"raw and leveled only", method, logsRequest("a", backlogAll, 0, filter(3), filter(4)), codes.InvalidArgument, "only_raw"},
+			{"no severity", method, logsRequest("a", backlogAll, 0, filter(5)), codes.InvalidArgument, "severity 0"},
+			{"unknown severity", method, logsRequest("a", backlogAll, 0, filter(5, field(1, 5))), codes.InvalidArgument, "severity 5"},
 			{"no stream mode", method, message(field(3, backlogAll)), codes.OK, ""},
 			{"unknown stream mode", method, message(field(3, backlogDisable), field(5, 9)), codes.OK, ""},
 		}...)
@@ -196,7 +196,7 @@ func TestStockClientsGetTheDocumentedCodes(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c.method+"/"+c.name, func(t *testing.T) {
 			t.Parallel()
-			_, err := stock(t.Context(), conn, c.method, c.send)
+			_, err := invokeRaw(t.Context(), conn, c.method, c.send)
 			if status.Code(err) != c.code || !strings.Contains(status.Convert(err).Message(), c.text) {
 				t.Errorf("got %v, want %s with %q", err, c.code, c.text)
 			}
@@ -204,24 +204,24 @@ func TestStockClientsGetTheDocumentedCodes(t *testing.T) {
 	}
 }
 
-func TestStockClientsReadLogsByBothNames(t *testing.T) {
+func TestMetropolisLogMethods(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	r.logs.Append(logtree.Raw("root.a", "one", 0))
-	r.logs.Append(logtree.Raw("root.b", "two \xff", 0))
-	conn := r.dial()
+	f := newFixture(t, nil)
+	f.logs.Append(logtree.Raw("root.a", "one", 0))
+	f.logs.Append(logtree.Raw("root.b", "two \xff", 0))
+	conn := f.dial()
 	for _, method := range []string{"GetLogs", "Logs"} {
-		answers, err := stock(t.Context(), conn, method, logs("root", backlogCount, 5, filter(1)))
-		if err != nil || len(answers) != 1 {
-			t.Fatalf("%s: %d answers, %v", method, len(answers), err)
+		responses, err := invokeRaw(t.Context(), conn, method, logsRequest("root", backlogCount, 5, filter(1)))
+		if err != nil || len(responses) != 1 {
+			t.Fatalf("%s() = %d responses, %v; want 1", method, len(responses), err)
 		}
 		var got []string
-		for _, entry := range values(t, answers[0], 1) {
-			raw := values(t, entry, 3)[0]
-			got = append(got, string(values(t, entry, 1)[0])+": "+string(values(t, raw, 1)[0]))
+		for _, entry := range fieldValues(t, responses[0], 1) {
+			raw := fieldValues(t, entry, 3)[0]
+			got = append(got, string(fieldValues(t, entry, 1)[0])+": "+string(fieldValues(t, raw, 1)[0]))
 		}
 		if want := "root.a: one|root.b: two \uFFFD"; strings.Join(got, "|") != want {
-			t.Errorf("%s: %q", method, got)
+			t.Errorf("%s() returned unexpected entries %q", method, got)
 		}
 	}
 }

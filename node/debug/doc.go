@@ -1,30 +1,28 @@
-// Package debug serves metropolis.proto.api.NodeDebugService on a node: its logs, a
-// kubeconfig, kernel traces and the loading of images.
+// Package debug implements a node's debug process, which serves
+// metropolis.proto.api.NodeDebugService: logs, kernel traces, image loading and
+// kubeconfigs. [Process] wires it together. [Service] validates, authorizes and
+// audits calls, and delegates to a [Tracer] and an [ImageLoader].
 //
-// It owns the contract: what is asked for, what is refused and with which code, who
-// may ask, and the audit of every call. It does not trace and does not know
-// containers: a Tracer and an ImageLoader do.
+// # Access
 //
-// # Who may call
+// [Service.Serve] requires a certificate with the debug role; the operator role
+// suffices for images and kubeconfigs. [Service.ServeLocal] admits every local
+// user. Both offer gRPC reflection.
 //
-// Through Serve, who has a certificate of the role debug; for images and kubeconfigs
-// an operator's will do. The listener's TLS decides which certificates are any good:
+// Each call is audited when it starts and when it ends. If the audit log cannot be
+// written, no kubeconfig is issued. Other calls proceed, because they may be needed
+// to diagnose a full disk.
 //
-//	policy := pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleDebug, pki.RoleOperator}}
-//	err := service.Serve(ctx, tls.NewListener(ln, pki.ServerConfig(source, policy)))
+// # Actors
 //
-// Through ServeLocal, everybody on this machine: whoever configured such a listener
-// has opened it to all local users.
+// Each trace and image load runs in its own actor, so a panic affects one call:
 //
-// # What it promises
+//	root
+//	├── traces
+//	│   └── trace:N         restarts with backoff and reports the gap
+//	└── image-loads
+//	    └── image-load:N    fails the call; the upload cannot be replayed
 //
-//   - Filters and DNs hold for what was logged and for what is being logged.
-//   - A slow reader costs nobody else anything. Where it missed entries, it is told
-//     how many.
-//   - A call ends when its caller goes.
-//   - Each call has two records in the audit. Without an audit no kubeconfig is
-//     given away; other calls go on, since a full disk is a reason to call them.
-//
-// A Service may serve several listeners at once. Every goroutine has ended when
-// Serve, ServeLocal and Follow return.
+// Trace lines and image bytes go directly between the actor's worker and the gRPC
+// stream, never through a mailbox.
 package debug

@@ -11,22 +11,23 @@ import (
 	"trivet/proto/metropolis/debugapi"
 )
 
-// GetDebugKubeconfig implements the contract.
+// GetDebugKubeconfig issues short-lived Kubernetes credentials for the requested
+// user and groups.
 func (s *Service) GetDebugKubeconfig(ctx context.Context, req *debugapi.GetDebugKubeconfigRequest) (*debugapi.GetDebugKubeconfigResponse, error) {
 	out := &debugapi.GetDebugKubeconfigResponse{}
-	what := map[string]any{"id": req.GetId(), "groups": req.GetGroups()}
-	err := s.run(ctx, call{
-		method: "GetDebugKubeconfig", roles: keepers, what: what, strict: true,
-		do: func(context.Context, string) error {
+	details := map[string]any{"id": req.GetId(), "groups": req.GetGroups()}
+	err := s.serveCall(ctx, call{
+		method: "GetDebugKubeconfig", roles: serviceRoles, details: details, requireAudit: true,
+		handle: func(context.Context, string) error {
 			if s.cfg.Kubeconfig == nil {
-				return errs.New(codes.Unavailable, kubeconfig.ReasonUnavailable, "this node knows no CA for clients of Kubernetes").
+				return errs.New(codes.Unavailable, kubeconfig.ReasonUnavailable, "no Kubernetes client CA is configured on this node").
 					WithHint("set debug.kubeconfig in the node's configuration")
 			}
 			issued, err := s.cfg.Kubeconfig.Issue(req.GetId(), req.GetGroups())
 			if err != nil {
 				return err
 			}
-			what["serial"], what["notAfter"] = issued.Serial, issued.NotAfter.UTC().Format(time.RFC3339)
+			details["serial"], details["notAfter"] = issued.Serial, issued.NotAfter.UTC().Format(time.RFC3339)
 			out.DebugKubeconfig = issued.YAML
 			return nil
 		},

@@ -21,9 +21,9 @@ import (
 	"trivet/proto/metropolis/debugsvc"
 )
 
-// send sends an archive in parts as stock clients do: an error of sending is the
-// end of it.
-func send(ctx context.Context, client debugsvc.NodeDebugServiceClient, archive []byte, opts ...grpc.CallOption) error {
+// uploadImage sends an archive like a Metropolis client, which gives up on the
+// first send error.
+func uploadImage(ctx context.Context, client debugsvc.NodeDebugServiceClient, archive []byte, opts ...grpc.CallOption) error {
 	stream, err := client.LoadImage(ctx, opts...)
 	if err != nil {
 		return err
@@ -37,33 +37,33 @@ func send(ctx context.Context, client debugsvc.NodeDebugServiceClient, archive [
 	return err
 }
 
-func TestAnImageIsTakenToTheEndOfTheStream(t *testing.T) {
+func TestLoadImageConsumesStream(t *testing.T) {
 	t.Parallel()
 	archive := bytes.Repeat([]byte("0123456789"), 200_000)
 	var unpacked []bool
-	r := newRig(t, func(c *debug.Config) {
-		c.Images = loader(func(_ context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error) {
+	f := newFixture(t, func(c *debug.Config) {
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error) {
 			unpacked = append(unpacked, opts.Unpack)
-			got := make([]byte, 1500) // and no more, as a reader of tar does
+			got := make([]byte, 1500) // stop before EOF, like a tar reader
 			_, err := io.ReadFull(r, got)
 			if !bytes.Equal(got, archive[:1500]) {
-				err = errors.New("other bytes came")
+				err = errors.New("archive content differs")
 			}
 			return debug.LoadResult{Images: []string{"docker.io/library/a:1", "b"}}, err
 		})
 	})
-	client := r.client()
+	client := f.client()
 	var trailer metadata.MD
-	if err := send(t.Context(), client, archive, grpc.Trailer(&trailer)); err != nil {
+	if err := uploadImage(t.Context(), client, archive, grpc.Trailer(&trailer)); err != nil {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff([]string{"docker.io/library/a:1", "b"}, trailer.Get(debugmd.Image)); d != "" {
 		t.Errorf("images (-want +got):\n%s", d)
 	}
-	if end := r.records(2)[1]; end.What["bytes"] != float64(len(archive)) || end.Code != "OK" {
-		t.Errorf("the audit says %+v", end)
+	if end := f.auditRecords(2)[1]; end.Details["bytes"] != float64(len(archive)) || end.Code != "OK" {
+		t.Errorf("unexpected audit record: %+v", end)
 	}
-	if err := send(metadata.AppendToOutgoingContext(t.Context(), debugmd.Unpack, "true"), client, archive); err != nil {
+	if err := uploadImage(metadata.AppendToOutgoingContext(t.Context(), debugmd.Unpack, "true"), client, archive); err != nil {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff([]bool{false, true}, unpacked); d != "" {
@@ -71,59 +71,59 @@ func TestAnImageIsTakenToTheEndOfTheStream(t *testing.T) {
 	}
 }
 
-// TestAStockClientSeesWhyAnImageWasRefused: it sends everything before it looks.
-func TestAStockClientSeesWhyAnImageWasRefused(t *testing.T) {
+// A Metropolis client sends the whole archive before it reads the status.
+func TestLoadImageDrainsAfterError(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, func(c *debug.Config) {
-		c.Images = loader(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) {
+	f := newFixture(t, func(c *debug.Config) {
+		c.Images = loaderFunc(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) {
 			return debug.LoadResult{}, errors.New("the disk is full")
 		})
 	})
-	err := send(t.Context(), r.client(), make([]byte, 3<<20))
-	if status.Code(err) != codes.Unknown || status.Convert(err).Message() != "import the image: the disk is full" {
-		t.Errorf("it sees %v", err)
+	err := uploadImage(t.Context(), f.client(), make([]byte, 3<<20))
+	if status.Code(err) != codes.Unknown || status.Convert(err).Message() != "import image: the disk is full" {
+		t.Errorf("LoadImage() = %v, want Unknown with the loader's error", err)
 	}
 }
 
-func TestALoaderLearnsThatTheClientWent(t *testing.T) {
+func TestLoadImageCancel(t *testing.T) {
 	t.Parallel()
 	seen := make(chan error, 1)
-	r := newRig(t, func(c *debug.Config) {
-		c.Images = loader(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
+	f := newFixture(t, func(c *debug.Config) {
+		c.Images = loaderFunc(func(_ context.Context, r io.Reader, _ debug.LoadOptions) (debug.LoadResult, error) {
 			_, err := io.Copy(io.Discard, r)
 			seen <- err
 			return debug.LoadResult{}, err
 		})
 	})
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := r.client().LoadImage(ctx)
+	stream, err := f.client().LoadImage(ctx)
 	if err == nil {
 		err = stream.Send(&debugapi.ImagePart{DataPart: []byte("half of it")})
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.records(1)
+	f.auditRecords(1)
 	cancel()
-	// The end of a stream that was cut off must not look like that of the archive.
+	// A canceled upload must not look like EOF.
 	if err := <-seen; err == nil {
-		t.Error("the loader takes half an archive for a whole one")
+		t.Error("reading a canceled upload succeeded, want an error")
 	}
-	if end := r.records(2)[1]; end.Code != codes.Canceled.String() {
-		t.Errorf("the audit says %+v", end)
+	if end := f.auditRecords(2)[1]; end.Code != codes.Canceled.String() {
+		t.Errorf("unexpected audit record: %+v", end)
 	}
 }
 
 func TestLoadImagePanicIsNotRetried(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, func(c *debug.Config) {
-		c.Images = loader(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) { panic("boom") })
+	f := newFixture(t, func(c *debug.Config) {
+		c.Images = loaderFunc(func(context.Context, io.Reader, debug.LoadOptions) (debug.LoadResult, error) { panic("boom") })
 	})
-	err := send(t.Context(), r.client(), []byte("archive"))
+	err := uploadImage(t.Context(), f.client(), []byte("archive"))
 	if status.Code(err) != codes.Unknown || !strings.Contains(err.Error(), "boom") {
 		t.Errorf("LoadImage() = %v, want Unknown with the panic value", err)
 	}
-	if got := r.actors.Stats().Kinds["image-load"]; got.Failures != 1 || got.Restarts != 0 || got.Live != 0 {
+	if got := f.actors.Stats().Kinds["image-load"]; got.Failures != 1 || got.Restarts != 0 || got.Live != 0 {
 		t.Errorf("actor stats = %+v, want 1 failure, no restart and no live actor", got)
 	}
 }

@@ -27,22 +27,22 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// tracer is a debug.Tracer made of a function.
-type tracer func(ctx context.Context, tracer string, functions, graphs []string, opts debug.TraceOptions, emit func(string) error) error
+// tracerFunc adapts a function to debug.Tracer.
+type tracerFunc func(ctx context.Context, tracer string, functions, graphs []string, opts debug.TraceOptions, emit func(string) error) error
 
-func (f tracer) Trace(ctx context.Context, t string, functions, graphs []string, opts debug.TraceOptions, emit func(string) error) error {
+func (f tracerFunc) Trace(ctx context.Context, t string, functions, graphs []string, opts debug.TraceOptions, emit func(string) error) error {
 	return f(ctx, t, functions, graphs, opts, emit)
 }
 
-// loader is a debug.ImageLoader made of a function.
-type loader func(ctx context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error)
+// loaderFunc adapts a function to debug.ImageLoader.
+type loaderFunc func(ctx context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error)
 
-func (f loader) Load(ctx context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error) {
+func (f loaderFunc) Load(ctx context.Context, r io.Reader, opts debug.LoadOptions) (debug.LoadResult, error) {
 	return f(ctx, r, opts)
 }
 
-// rig is a service with its log and its audit.
-type rig struct {
+// fixture is a service with its log tree and audit log.
+type fixture struct {
 	t       *testing.T
 	service *debug.Service
 	actors  *actor.System
@@ -50,75 +50,76 @@ type rig struct {
 	audit   string
 }
 
-// newRig makes a service; change, if set, has the last word on its configuration.
-func newRig(t *testing.T, change func(*debug.Config)) *rig {
+// newFixture creates a service. If configure is not nil, it may modify the
+// configuration.
+func newFixture(t *testing.T, configure func(*debug.Config)) *fixture {
 	t.Helper()
-	r := &rig{t: t, logs: logtree.New(logtree.Config{PerDN: 5000}), audit: filepath.Join(t.TempDir(), "audit.jsonl")}
-	log := audit.New(r.audit, audit.DefaultBytes)
+	f := &fixture{t: t, logs: logtree.New(logtree.Config{PerDN: 5000}), audit: filepath.Join(t.TempDir(), "audit.jsonl")}
+	log := audit.New(f.audit, audit.DefaultBytes)
 	t.Cleanup(func() { log.Close() })
-	r.actors = actor.NewSystem(actor.Options{})
+	f.actors = actor.NewSystem(actor.Options{})
 	cfg := debug.Config{
-		Logs: r.logs, Audit: log, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
-		Metrics: debug.NewMetrics(prometheus.NewRegistry(), r.logs), Actors: r.actors,
+		Logs: f.logs, Audit: log, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Metrics: debug.NewMetrics(prometheus.NewRegistry(), f.logs), Actors: f.actors,
 	}
-	if change != nil {
-		change(&cfg)
+	if configure != nil {
+		configure(&cfg)
 	}
 	var err error
-	if r.service, err = debug.New(cfg); err != nil {
+	if f.service, err = debug.New(cfg); err != nil {
 		t.Fatal(err)
 	}
-	return r
+	return f
 }
 
-// serve has the service serve ln until the test ends.
-func (r *rig) serve(ln net.Listener, serve func(context.Context, net.Listener) error) {
+// serve serves ln until the test ends.
+func (f *fixture) serve(ln net.Listener, serve func(context.Context, net.Listener) error) {
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- serve(ctx, ln) }()
-	r.t.Cleanup(func() {
+	done := make(chan error, 1)
+	go func() { done <- serve(ctx, ln) }()
+	f.t.Cleanup(func() {
 		cancel()
-		if err := <-ended; err != nil {
-			r.t.Errorf("serve: %v", err)
+		if err := <-done; err != nil {
+			f.t.Errorf("serve: %v", err)
 		}
 	})
 }
 
 // dial serves loopback and connects to it without a certificate.
-func (r *rig) dial(opts ...grpc.DialOption) *grpc.ClientConn {
-	r.t.Helper()
+func (f *fixture) dial(opts ...grpc.DialOption) *grpc.ClientConn {
+	f.t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	r.serve(ln, r.service.ServeLocal)
+	f.serve(ln, f.service.ServeLocal)
 	conn, err := grpc.NewClient("passthrough:///"+ln.Addr().String(),
 		append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	r.t.Cleanup(func() { conn.Close() })
+	f.t.Cleanup(func() { conn.Close() })
 	return conn
 }
 
-func (r *rig) client() debugsvc.NodeDebugServiceClient {
-	r.t.Helper()
-	return debugsvc.NewNodeDebugServiceClient(r.dial())
+func (f *fixture) client() debugsvc.NodeDebugServiceClient {
+	f.t.Helper()
+	return debugsvc.NewNodeDebugServiceClient(f.dial())
 }
 
-// records waits for so many records of the audit, and returns them.
-func (r *rig) records(n int) []audit.Record {
-	r.t.Helper()
+// auditRecords waits for at least n audit records and returns them all.
+func (f *fixture) auditRecords(n int) []audit.Record {
+	f.t.Helper()
 	var raw []byte
-	wait.Until(r.t, fmt.Sprintf("%d audit records", n), func() bool {
-		raw, _ = os.ReadFile(r.audit) // created by the first call
+	wait.Until(f.t, fmt.Sprintf("%d audit records", n), func() bool {
+		raw, _ = os.ReadFile(f.audit) // created by the first call
 		return strings.Count(string(raw), "\n") >= n
 	})
 	var out []audit.Record
 	for line := range strings.Lines(string(raw)) {
 		var rec audit.Record
 		if err := json.Unmarshal([]byte(line), &rec); err != nil {
-			r.t.Fatal(err)
+			f.t.Fatal(err)
 		}
 		out = append(out, rec)
 	}

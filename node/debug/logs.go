@@ -16,33 +16,32 @@ import (
 )
 
 const (
-	// maxFilters is how many filters a request may have.
+	// maxFilters limits the number of filters in a request.
 	maxFilters = 10
-	// chunkEntries and chunkBytes bound a message with entries of the backlog.
-	// Stock clients take 4 MiB.
+	// chunkEntries and chunkBytes bound one backlog message. Metropolis clients
+	// accept at most 4 MiB.
 	chunkEntries = 2000
 	chunkBytes   = 1 << 20
 )
 
-// ReasonQuery is the reason of an error about what logs were asked for.
+// ReasonQuery is the error reason for an invalid GetLogs request.
 const ReasonQuery = "BAD_LOG_QUERY"
 
 func badQuery(format string, args ...any) error {
 	return errs.New(codes.InvalidArgument, ReasonQuery, format, args...)
 }
 
-// logQuery is a request, understood.
+// logQuery is a validated GetLogs request.
 type logQuery struct {
 	filter  logtree.Filter
 	backlog int // entries, or logtree.Everything
 	stream  bool
 }
 
-// parseLogs reads a request for logs.
-func parseLogs(req *debugapi.GetLogsRequest) (logQuery, error) {
+func parseLogQuery(req *debugapi.GetLogsRequest) (logQuery, error) {
 	var q logQuery
 	if n := len(req.GetFilters()); n > maxFilters {
-		return q, badQuery("%d filters are more than %d", n, maxFilters)
+		return q, badQuery("request has %d filters, limit is %d", n, maxFilters)
 	}
 	dn, err := logtree.ParseDN(req.GetDn())
 	if err != nil {
@@ -55,7 +54,7 @@ func parseLogs(req *debugapi.GetLogsRequest) (logQuery, error) {
 		}
 	}
 	if q.filter.OnlyRaw && q.filter.OnlyLeveled {
-		return q, badQuery("only_raw and only_leveled leave nothing")
+		return q, badQuery("only_raw and only_leveled are mutually exclusive")
 	}
 	switch mode := req.GetBacklogMode(); mode {
 	case debugapi.GetLogsRequest_BACKLOG_DISABLE:
@@ -65,12 +64,12 @@ func parseLogs(req *debugapi.GetLogsRequest) (logQuery, error) {
 		if req.GetBacklogCount() <= 0 {
 			return q, badQuery("backlog_count is %d, want more than 0", req.GetBacklogCount())
 		}
-		// More than there can be is the same as all.
+		// Clamp to fit an int; the tree never holds this many entries.
 		q.backlog = int(min(req.GetBacklogCount(), 1<<30))
 	default:
 		return q, badQuery("unknown backlog_mode %d", mode)
 	}
-	// The contract takes every other mode as none.
+	// The Metropolis API treats any other mode as disabled.
 	q.stream = req.GetStreamMode() == debugapi.GetLogsRequest_STREAM_UNBUFFERED
 	return q, nil
 }
@@ -84,25 +83,27 @@ func addFilter(to *logtree.Filter, f *logentry.LogFilter) error {
 	case *logentry.LogFilter_OnlyLeveled_:
 		to.OnlyLeveled = true
 	case *logentry.LogFilter_LeveledWithMinimumSeverity_:
-		least := f.LeveledWithMinimumSeverity.GetMinimum()
-		if least < logentry.LeveledLogSeverity_INFO || least > logentry.LeveledLogSeverity_FATAL {
-			return fmt.Errorf("invalid severity %d", least)
+		minimum := f.LeveledWithMinimumSeverity.GetMinimum()
+		if minimum < logentry.LeveledLogSeverity_INFO || minimum > logentry.LeveledLogSeverity_FATAL {
+			return fmt.Errorf("invalid severity %d", minimum)
 		}
-		to.Minimum = max(to.Minimum, least)
+		to.Minimum = max(to.Minimum, minimum)
 	default:
-		// Without it the caller would get what it did not want.
-		return errors.New("this node does not know it")
+		// Ignoring the filter would return entries that the caller excluded.
+		return errors.New("unsupported filter type")
 	}
 	return nil
 }
 
-// GetLogs implements the contract.
+// GetLogs sends the matching backlog and then, if requested, streams new entries. A
+// slow reader never blocks logging; it receives a count of the entries that it
+// missed.
 func (s *Service) GetLogs(req *debugapi.GetLogsRequest, out grpc.ServerStreamingServer[debugapi.GetLogsResponse]) error {
-	return s.run(out.Context(), call{
+	return s.serveCall(out.Context(), call{
 		method: "GetLogs", roles: s.inspectRoles(),
-		what: map[string]any{"dn": req.GetDn(), "backlog": req.GetBacklogMode().String(), "stream": req.GetStreamMode().String()},
-		do: func(ctx context.Context, _ string) error {
-			q, err := parseLogs(req)
+		details: map[string]any{"dn": req.GetDn(), "backlog": req.GetBacklogMode().String(), "stream": req.GetStreamMode().String()},
+		handle: func(ctx context.Context, _ string) error {
+			q, err := parseLogQuery(req)
 			if err != nil {
 				return err
 			}
@@ -111,7 +112,7 @@ func (s *Service) GetLogs(req *debugapi.GetLogsRequest, out grpc.ServerStreaming
 	})
 }
 
-// Logs is GetLogs for newer peers.
+// Logs is the name of GetLogs in newer Metropolis versions.
 func (s *Service) Logs(req *debugapi.GetLogsRequest, out grpc.ServerStreamingServer[debugapi.GetLogsResponse]) error {
 	return s.GetLogs(req, out)
 }
@@ -124,7 +125,7 @@ func (s *Service) sendLogs(ctx context.Context, q logQuery, send func(*debugapi.
 		if !ok {
 			break
 		}
-		if err := send(&debugapi.GetLogsResponse{BacklogEntries: s.entries(q, b)}); err != nil {
+		if err := send(&debugapi.GetLogsResponse{BacklogEntries: s.batchEntries(q, b)}); err != nil {
 			return err
 		}
 	}
@@ -133,15 +134,15 @@ func (s *Service) sendLogs(ctx context.Context, q logQuery, send func(*debugapi.
 		if err != nil {
 			return err
 		}
-		if err := send(&debugapi.GetLogsResponse{StreamEntries: s.entries(q, b)}); err != nil {
+		if err := send(&debugapi.GetLogsResponse{StreamEntries: s.batchEntries(q, b)}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// entries are those of a batch; one in front tells of what was missed.
-func (s *Service) entries(q logQuery, b logtree.Batch) []*logentry.LogEntry {
+// batchEntries returns the entries of b, preceded by a notice if any were missed.
+func (s *Service) batchEntries(q logQuery, b logtree.Batch) []*logentry.LogEntry {
 	if b.Missed == 0 {
 		return b.Entries
 	}
@@ -149,10 +150,9 @@ func (s *Service) entries(q logQuery, b logtree.Batch) []*logentry.LogEntry {
 	return append([]*logentry.LogEntry{missedEntry(q.filter, b.Missed)}, b.Entries...)
 }
 
-// missedEntry says how many entries a reader did not get, in a form that its own
-// filter lets through.
+// missedEntry returns a notice of n missed entries that itself matches f.
 func missedEntry(f logtree.Filter, n uint64) *logentry.LogEntry {
-	text := fmt.Sprintf("%d entries missed: they were read too slowly", n)
+	text := fmt.Sprintf("%d entries missed: reader too slow", n)
 	if f.OnlyLeveled || f.Minimum != logentry.LeveledLogSeverity_INVALID {
 		return logtree.Leveled(f.DN, time.Now(), max(f.Minimum, logentry.LeveledLogSeverity_WARNING), "", text)
 	}

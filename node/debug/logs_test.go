@@ -24,21 +24,21 @@ var (
 	onlyLeveled  = &logentry.LogFilter{Filter: &logentry.LogFilter_OnlyLeveled_{}}
 )
 
-func (r *rig) say(dn string, n int) {
+func (f *fixture) appendLogs(dn string, n int) {
 	for i := range n {
-		r.logs.Append(logtree.Raw(dn, fmt.Sprint(dn, " ", i), 0))
+		f.logs.Append(logtree.Raw(dn, fmt.Sprint(dn, " ", i), 0))
 	}
 }
 
-func TestBacklogComesInBoundedChunks(t *testing.T) {
+func TestBacklogChunking(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	r.say("a", 4500)
+	f := newFixture(t, nil)
+	f.appendLogs("a", 4500)
 	big := strings.Repeat("x", logtree.MaxText)
-	for range 100 { // 6.4 MiB, more than a client takes at once
-		r.logs.Append(logtree.Leveled("b", time.Now(), logentry.LeveledLogSeverity_INFO, "", big))
+	for range 100 { // 6.4 MiB, above the client's message size limit
+		f.logs.Append(logtree.Leveled("b", time.Now(), logentry.LeveledLogSeverity_INFO, "", big))
 	}
-	stream, err := r.client().GetLogs(t.Context(), &debugapi.GetLogsRequest{
+	stream, err := f.client().GetLogs(t.Context(), &debugapi.GetLogsRequest{
 		Filters: []*logentry.LogFilter{withChildren}, BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL,
 	})
 	if err != nil {
@@ -55,21 +55,21 @@ func TestBacklogComesInBoundedChunks(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(m.GetStreamEntries()) != 0 {
-			t.Error("the backlog has entries of the stream")
+			t.Error("backlog message contains stream entries")
 		}
 		sizes = append(sizes, len(m.GetBacklogEntries()))
 		total += len(m.GetBacklogEntries())
 	}
 	if total != 4600 || len(sizes) < 8 || sizes[0] != 2000 {
-		t.Errorf("%d entries came in chunks of %v", total, sizes)
+		t.Errorf("got %d entries in chunks of %v, want 4600 in bounded chunks", total, sizes)
 	}
 }
 
 func TestStreamFollowsBacklogWithoutGapOrRepetition(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	r.say("a", 10)
-	stream, err := r.client().Logs(t.Context(), &debugapi.GetLogsRequest{
+	f := newFixture(t, nil)
+	f.appendLogs("a", 10)
+	stream, err := f.client().Logs(t.Context(), &debugapi.GetLogsRequest{
 		Dn: "a", BacklogMode: debugapi.GetLogsRequest_BACKLOG_COUNT, BacklogCount: 3,
 		StreamMode: debugapi.GetLogsRequest_STREAM_UNBUFFERED,
 	})
@@ -81,55 +81,55 @@ func TestStreamFollowsBacklogWithoutGapOrRepetition(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := m.GetBacklogEntries(); len(got) != 3 || got[0].GetRaw().GetData() != "a 7" {
-		t.Errorf("backlog %v", got)
+		t.Errorf("backlog = %v, want the last 3 entries", got)
 	}
-	r.say("b", 5) // not asked for, in the stream neither
-	r.say("a.c", 5)
-	r.say("a", 2)
+	f.appendLogs("b", 5) // the filter applies to the stream too
+	f.appendLogs("a.c", 5)
+	f.appendLogs("a", 2)
 	for i := range 2 {
 		m, err := stream.Recv()
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got := m.GetStreamEntries(); len(got) != 1 || got[0].GetRaw().GetData() != fmt.Sprint("a ", i) {
-			t.Errorf("stream %v", m)
+			t.Errorf("unexpected stream message %v", m)
 		}
 	}
 }
 
-func TestTheCallEndsAtOnceWhenTheClientGoes(t *testing.T) {
+func TestGetLogsCancel(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	f := newFixture(t, nil)
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := r.client().GetLogs(ctx, &debugapi.GetLogsRequest{
+	stream, err := f.client().GetLogs(ctx, &debugapi.GetLogsRequest{
 		Dn: "silent", BacklogMode: debugapi.GetLogsRequest_BACKLOG_DISABLE, StreamMode: debugapi.GetLogsRequest_STREAM_UNBUFFERED,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.records(1)
+	f.auditRecords(1)
 	cancel()
 	if _, err := stream.Recv(); status.Code(err) != codes.Canceled {
-		t.Errorf("the client sees %v", err)
+		t.Errorf("Recv() = %v, want Canceled", err)
 	}
-	// Nothing is logged there: only the client's leaving can have ended it.
-	if end := r.records(2)[1]; end.Code != codes.Canceled.String() {
-		t.Errorf("the call ended with %+v", end)
+	// The DN is idle, so only the cancellation can have ended the call.
+	if end := f.auditRecords(2)[1]; end.Code != codes.Canceled.String() {
+		t.Errorf("end record = %+v, want Canceled", end)
 	}
-	if n := r.logs.Stats().Readers; n != 0 {
-		t.Errorf("%d readers are left", n)
+	if n := f.logs.Stats().Readers; n != 0 {
+		t.Errorf("open readers = %d, want 0", n)
 	}
 }
 
-// TestASlowClientIsToldWhatItMissed: the client does not read while more is logged
-// than the node keeps. Entries and missed ones together are all that there were.
-func TestASlowClientIsToldWhatItMissed(t *testing.T) {
+// The client stalls while the tree overflows. Every entry must be either delivered
+// or reported as missed.
+func TestGetLogsReportsMissedEntries(t *testing.T) {
 	t.Parallel()
 	for name, filters := range map[string][]*logentry.LogFilter{"raw": nil, "leveled": {onlyLeveled}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, nil)
-			conn := r.dial(grpc.WithInitialWindowSize(1<<16), grpc.WithInitialConnWindowSize(1<<16))
+			f := newFixture(t, nil)
+			conn := f.dial(grpc.WithInitialWindowSize(1<<16), grpc.WithInitialConnWindowSize(1<<16))
 			desc := &grpc.StreamDesc{ServerStreams: true}
 			stream, err := conn.NewStream(t.Context(), desc, "/metropolis.proto.api.NodeDebugService/GetLogs")
 			if err != nil {
@@ -142,13 +142,13 @@ func TestASlowClientIsToldWhatItMissed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			wait.Until(t, "reader registered", func() bool { return r.logs.Stats().Readers > 0 })
+			wait.Until(t, "reader registered", func() bool { return f.logs.Stats().Readers > 0 })
 			const all = 50_000
 			for range all {
 				if filters == nil {
-					r.logs.Append(logtree.Raw("a", strings.Repeat("x", 100), 0))
+					f.logs.Append(logtree.Raw("a", strings.Repeat("x", 100), 0))
 				} else {
-					r.logs.Append(logtree.Leveled("a", time.Now(), logentry.LeveledLogSeverity_INFO, "", strings.Repeat("x", 100)))
+					f.logs.Append(logtree.Leveled("a", time.Now(), logentry.LeveledLogSeverity_INFO, "", strings.Repeat("x", 100)))
 				}
 			}
 			got, missed := 0, 0
@@ -168,7 +168,7 @@ func TestASlowClientIsToldWhatItMissed(t *testing.T) {
 				}
 			}
 			if missed == 0 || got+missed != all {
-				t.Errorf("%d entries came and %d were missed, of %d", got, missed, all)
+				t.Errorf("got %d entries and %d missed, want some missed and %d in total", got, missed, all)
 			}
 		})
 	}

@@ -59,7 +59,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 	metrics := NewMetrics(p.Registry, p.Logs)
 	for _, name := range p.Siblings {
 		wg.Go(func() {
-			if err := nodelog.Receive(ctx, logPipe(p.StateDir, name), logDN(name), p.Logs, metrics.MissedInPipe); err != nil {
+			if err := nodelog.Receive(ctx, logPipe(p.StateDir, name), logDN(name), p.Logs, metrics.countPipeDrops); err != nil {
 				p.Logger.Error("failed to collect process logs", "source", name, "err", err)
 			}
 		})
@@ -76,7 +76,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 		cfg.Images = containerdLoader{p.Containerd}
 	}
 	if k := p.Settings.Kubeconfig; k.CAKey != "" {
-		cfg.Kubeconfig = kubeconfig.New(k.issuer(), time.Now)
+		cfg.Kubeconfig = kubeconfig.New(k.issuerConfig(), time.Now)
 	}
 	service, err := New(cfg)
 	if err != nil {
@@ -85,7 +85,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 	if p.Settings.Listen != "" {
 		wg.Go(func() { p.serveLocal(ctx, service) })
 	}
-	policy := pki.Policy{ALPN: []string{"h2"}, Roles: keepers}
+	policy := pki.Policy{ALPN: []string{"h2"}, Roles: serviceRoles}
 	return service.Serve(ctx, tls.NewListener(relayed, pki.ServerConfig(certs, policy)))
 }
 

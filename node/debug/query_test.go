@@ -12,8 +12,8 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// FuzzLogQuery: every request is either refused as the contract says, or gives a
-// filter that means something.
+// FuzzLogQuery checks that every request yields either InvalidArgument or a valid
+// filter.
 func FuzzLogQuery(f *testing.F) {
 	for _, req := range []*debugapi.GetLogsRequest{
 		{BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL, Filters: []*logentry.LogFilter{{Filter: &logentry.LogFilter_WithChildren_{}}}},
@@ -36,27 +36,27 @@ func FuzzLogQuery(f *testing.F) {
 		if proto.Unmarshal(raw, req) != nil {
 			return
 		}
-		q, err := parseLogs(req)
+		q, err := parseLogQuery(req)
 		if err != nil {
 			if errs.Code(err) != codes.InvalidArgument || errs.Reason(err) != ReasonQuery {
-				t.Fatalf("refused with %v", err)
+				t.Fatalf("parseLogQuery() = %v, want InvalidArgument", err)
 			}
 			return
 		}
 		if len(req.GetFilters()) > maxFilters || q.filter.OnlyRaw && q.filter.OnlyLeveled ||
 			q.filter.Minimum < 0 || q.filter.Minimum > logentry.LeveledLogSeverity_FATAL || q.backlog < logtree.Everything {
-			t.Errorf("%v was taken as %+v", req, q)
+			t.Errorf("parseLogQuery(%v) = %+v, want an error", req, q)
 		}
 		r := tree.Read(q.filter, q.backlog)
 		defer r.Close()
 		for b, ok := r.Backlog(1, 1); ok; b, ok = r.Backlog(1, 1) {
 			if !q.filter.Match(b.Entries[0]) {
-				t.Errorf("%+v gives %v", q, b.Entries[0])
+				t.Errorf("query %+v returned non-matching entry %v", q, b.Entries[0])
 			}
 		}
-		nothing := q.filter.OnlyRaw && q.filter.Minimum != 0 // can be missed
-		if e := missedEntry(q.filter, 1); !nothing && !q.filter.Match(e) {
-			t.Errorf("%+v does not let through what tells of missed entries", q.filter)
+		matchesNothing := q.filter.OnlyRaw && q.filter.Minimum != 0
+		if e := missedEntry(q.filter, 1); !matchesNothing && !q.filter.Match(e) {
+			t.Errorf("filter %+v rejects its own missed entries notice", q.filter)
 		}
 	})
 }

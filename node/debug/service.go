@@ -24,33 +24,33 @@ import (
 )
 
 const (
-	// maxCalls is how many calls may run at once, over all listeners.
+	// maxCalls limits concurrent calls across all listeners.
 	maxCalls = 64
-	// maxConnections is how many connections a listener without certificates has.
+	// maxConnections limits connections to an unauthenticated listener.
 	maxConnections = 64
-	// maxMessage bounds a message of a caller; parts of images are 64 KiB.
+	// maxMessage is the maximum request size in bytes, far above an image chunk.
 	maxMessage = 8 << 20
-	// pingIdle and pingTimeout find callers that are gone without a word.
+	// pingIdle and pingTimeout detect dead connections.
 	pingIdle    = 20 * time.Second
 	pingTimeout = 10 * time.Second
-	// minPing is how often a caller may ask whether the node is there.
+	// minPing is the minimum interval between client keepalive pings.
 	minPing = 5 * time.Second
 )
 
-// Config is what a Service works with.
+// Config holds the dependencies of a Service.
 type Config struct {
-	// Logs is what GetLogs reads.
+	// Logs is the tree that GetLogs serves.
 	Logs *logtree.Tree
-	// Tracer, Images and Kubeconfig do the other calls; without one, its call is
-	// refused as unavailable.
+	// Tracer, Images and Kubeconfig are optional. If one is nil, its RPC returns
+	// Unavailable.
 	Tracer     Tracer
 	Images     ImageLoader
 	Kubeconfig *kubeconfig.Issuer
 	// Audit records the calls.
 	Audit *audit.Log
-	// Logger gets a line for each call, too.
+	// Logger receives one record per call.
 	Logger *slog.Logger
-	// Metrics counts.
+	// Metrics is required.
 	Metrics *Metrics
 	// Actors is the parent of the trace and image load actors.
 	Actors actor.Parent
@@ -58,16 +58,16 @@ type Config struct {
 	AllowOperators bool
 }
 
-// Service is the debug service of a node. Make one with New.
+// Service implements NodeDebugService. It may serve several listeners at once.
 type Service struct {
 	debugsvc.UnimplementedNodeDebugServiceServer
 	cfg   Config
-	calls chan struct{} // holds a token for each call that runs
+	calls chan struct{} // semaphore for running calls
 
 	traces, imageLoads jobRunner
 }
 
-// New makes a service that nobody can reach yet.
+// New returns a Service and spawns its supervisors under cfg.Actors.
 func New(cfg Config) (*Service, error) {
 	traces, err := newJobRunner(cfg.Actors, "trace", traceRestart)
 	if err != nil {
@@ -80,15 +80,14 @@ func New(cfg Config) (*Service, error) {
 	return &Service{cfg: cfg, calls: make(chan struct{}, maxCalls), traces: traces, imageLoads: imageLoads}, nil
 }
 
-// Serve serves a listener, which it closes, until ctx ends; calls are cut off then.
-// Its connections are of TLS, with the handshake done or to come; others are
-// refused.
+// Serve serves ln, which must return TLS connections. When ctx is done, it closes
+// ln, cancels running calls and waits for them.
 func (s *Service) Serve(ctx context.Context, ln net.Listener) error {
-	return s.serve(ctx, ln, certified{})
+	return s.serve(ctx, ln, listenerTLS{})
 }
 
-// ServeLocal is Serve for connections without TLS, which must come from this
-// machine. Whoever can make one may do everything.
+// ServeLocal is like Serve but accepts plaintext connections from this machine, and
+// allows them every call.
 func (s *Service) ServeLocal(ctx context.Context, ln net.Listener) error {
 	return s.serve(ctx, netutil.LimitListener(ln, maxConnections), insecure.NewCredentials())
 }
@@ -105,47 +104,47 @@ func (s *Service) serve(ctx context.Context, ln net.Listener, creds credentials.
 	)
 	debugsvc.RegisterNodeDebugServiceServer(server, s)
 	reflection.Register(server)
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
-		defer close(ended)
+		defer close(done)
 		server.Stop()
 	})
 	err := server.Serve(ln)
 	if stop() {
 		server.Stop()
 	} else {
-		<-ended
+		<-done
 	}
 	if ctx.Err() != nil || errors.Is(err, grpc.ErrServerStopped) {
 		return nil
 	}
-	return fmt.Errorf("serve the debug service at %s: %w", ln.Addr(), err)
+	return fmt.Errorf("serve debug service on %s: %w", ln.Addr(), err)
 }
 
-// Metrics are those of a service.
+// Metrics holds the service's Prometheus metrics.
 type Metrics struct {
 	calls  *prometheus.CounterVec
 	open   prometheus.Gauge
 	missed *prometheus.CounterVec
 }
 
-// Where log entries were missed, as the metric has it.
+// Values of the "by" label on the missed entries counter.
 const (
 	missedPipe   = "pipe"
 	missedReader = "reader"
 )
 
-// NewMetrics makes the metrics of a service and of its log tree.
+// NewMetrics registers the metrics for a service and its log tree.
 func NewMetrics(reg prometheus.Registerer, logs *logtree.Tree) *Metrics {
 	m := &Metrics{
 		calls: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_node_debug_calls_total", Help: "Calls of the debug service that have ended, by method and code.",
+			Name: "trivet_node_debug_calls_total", Help: "Completed debug calls, by method and status code.",
 		}, []string{"method", "code"}),
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "trivet_node_debug_calls_open", Help: "Calls of the debug service that run now.",
+			Name: "trivet_node_debug_calls_open", Help: "Debug calls in progress.",
 		}),
 		missed: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_node_debug_log_missed_total", Help: "Log entries that somebody who should have got them did not, by who.",
+			Name: "trivet_node_debug_log_missed_total", Help: "Log entries not delivered because of a full pipe or a slow reader.",
 		}, []string{"by"}),
 	}
 	m.missed.WithLabelValues(missedPipe)
@@ -155,13 +154,13 @@ func NewMetrics(reg prometheus.Registerer, logs *logtree.Tree) *Metrics {
 			func() float64 { return value(logs.Stats()) })
 	}
 	reg.MustRegister(m.calls, m.open, m.missed,
-		gauge("entries", "Log entries that are kept.", func(s logtree.Stats) float64 { return float64(s.Entries) }),
-		gauge("bytes", "Memory that the log entries take, in bytes.", func(s logtree.Stats) float64 { return float64(s.Bytes) }),
+		gauge("entries", "Log entries held in memory.", func(s logtree.Stats) float64 { return float64(s.Entries) }),
+		gauge("bytes", "Memory used by log entries, in bytes.", func(s logtree.Stats) float64 { return float64(s.Bytes) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "trivet_node_debug_log_dropped_total", Help: "Log entries that have made room for newer ones.",
+			Name: "trivet_node_debug_log_dropped_total", Help: "Log entries evicted to make room for newer ones.",
 		}, func() float64 { return float64(logs.Stats().Dropped) }))
 	return m
 }
 
-// MissedInPipe counts log entries that found no room on their way to the tree.
-func (m *Metrics) MissedInPipe(n uint64) { m.missed.WithLabelValues(missedPipe).Add(float64(n)) }
+// countPipeDrops counts entries dropped because a log pipe was full.
+func (m *Metrics) countPipeDrops(n uint64) { m.missed.WithLabelValues(missedPipe).Add(float64(n)) }

@@ -10,21 +10,20 @@ import (
 	"trivet/node/debug/logtree"
 )
 
-// Source brings the output of what is no process of the node, such as containers.
+// A Source collects logs from outside the node's own processes, such as container
+// output.
 type Source interface {
-	// Run puts lines into the tree, as logtree.Raw makes them, until ctx ends. DNs
-	// begin with containers, then namespace, pod and container: logtree.JoinDN makes
-	// them of names. An error means that it has to be started again.
+	// Run appends entries to tree until ctx is done or an error occurs.
 	Run(ctx context.Context, tree *logtree.Tree) error
 }
 
-// Bounds of the wait before a source that failed is started again.
+// Backoff bounds for restarting a failed source.
 const (
 	sourceRetryMin = time.Second
 	sourceRetryMax = time.Minute
 )
 
-// Follow runs a source until ctx ends, and again whenever it fails.
+// Follow runs s until ctx is done, restarting it after an error or panic.
 func Follow(ctx context.Context, name string, s Source, tree *logtree.Tree, logger *slog.Logger) {
 	backoff := retry.Backoff{Min: sourceRetryMin, Max: sourceRetryMax}
 	for {

@@ -11,16 +11,16 @@ import (
 	"trivet/node/debug/logtree"
 )
 
-// source is a debug.Source made of a function.
-type source func(context.Context, *logtree.Tree) error
+// sourceFunc adapts a function to debug.Source.
+type sourceFunc func(context.Context, *logtree.Tree) error
 
-func (f source) Run(ctx context.Context, tree *logtree.Tree) error { return f(ctx, tree) }
+func (f sourceFunc) Run(ctx context.Context, tree *logtree.Tree) error { return f(ctx, tree) }
 
-func TestASourceThatFailsIsStartedAgain(t *testing.T) {
+func TestFollowRestartsSource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		runs := 0
-		debug.Follow(ctx, "test", source(func(ctx context.Context, tree *logtree.Tree) error {
+		debug.Follow(ctx, "test", sourceFunc(func(ctx context.Context, tree *logtree.Tree) error {
 			runs++
 			switch runs {
 			case 1:
@@ -35,7 +35,7 @@ func TestASourceThatFailsIsStartedAgain(t *testing.T) {
 			return nil
 		}), logtree.New(logtree.Config{}), slog.New(slog.DiscardHandler))
 		if runs != 3 {
-			t.Errorf("it ran %d times", runs)
+			t.Errorf("source ran %d times, want 3", runs)
 		}
 	})
 }

@@ -18,57 +18,57 @@ import (
 	"trivet/proto/metropolis/debugapi"
 )
 
-// Reasons of errors.
+// Error reasons.
 const (
-	// ReasonTrace: the node cannot trace, or a trace broke off.
+	// ReasonTrace means that tracing is unavailable or that a trace was interrupted.
 	ReasonTrace = "TRACE_FAILED"
-	// ReasonLimit: a limit in the metadata of a call makes no sense.
+	// ReasonLimit means that a limit in the call's metadata is invalid.
 	ReasonLimit = "BAD_TRACE_LIMIT"
 )
 
-// TraceOptions are what there is to say besides the contract's fields. The service
-// ends a trace at its limits by itself; a tracer may use them to ask the kernel for
-// no more than is needed.
+// TraceOptions holds the parameters that TraceRequest has no fields for. The
+// service enforces the limits; a Tracer may use them to stop the kernel sooner.
 type TraceOptions struct {
-	// Who traces, for others who have to wait for the end of it.
-	Who string
-	// Events are traced whatever the tracer is, as system:event.
+	// Owner identifies the caller to others who request the same tracer.
+	Owner string
+	// Events lists additional events to trace, as system:event.
 	Events []string
-	// MaxLines is how many lines will be taken; 0: as many as come.
+	// MaxLines limits the number of lines. Zero means no limit.
 	MaxLines int
-	// Duration is how long lines will be taken; 0: until the caller goes.
+	// Duration limits the running time. Zero means no limit.
 	Duration time.Duration
 }
 
-// Tracer has the kernel trace.
+// A Tracer traces the kernel.
 type Tracer interface {
-	// Trace calls emit for each line, from one goroutine at a time, until ctx ends
-	// or emit returns an error, and has undone everything when it returns. Both are
-	// an orderly end: what is returned then does not matter. Errors before that are
-	// those of the contract, as *errs.Error: FailedPrecondition if another trace is
-	// in the way, InvalidArgument for a tracer or filter that the kernel does not
-	// take. Any other becomes Unavailable.
+	// Trace calls emit for each line until ctx is done or emit fails. It releases all
+	// kernel state before it returns or panics, and panics only on the calling
+	// goroutine.
+	//
+	// It returns an *errs.Error with code FailedPrecondition if another trace
+	// conflicts, or InvalidArgument for a bad tracer or filter. Errors of other types
+	// reach the caller as Unavailable.
 	Trace(ctx context.Context, tracer string, functionFilter, graphFilter []string, opts TraceOptions, emit func(line string) error) error
 }
 
-// errEnough ends a trace that has reached a limit.
-var errEnough = errors.New("the caller wanted no more than that")
+// errLimitReached stops a trace at its line or time limit.
+var errLimitReached = errors.New("trace limit reached")
 
-// Trace implements the contract.
+// Trace streams kernel trace lines until the caller cancels or a limit is reached.
 func (s *Service) Trace(req *debugapi.TraceRequest, out grpc.ServerStreamingServer[debugapi.TraceEvent]) error {
-	what := map[string]any{"tracer": req.GetTracer(), "functions": req.GetFunctionFilter(), "graphs": req.GetGraphFunctionFilter()}
-	return s.run(out.Context(), call{method: "Trace", roles: s.inspectRoles(), what: what, do: func(ctx context.Context, who string) error {
+	details := map[string]any{"tracer": req.GetTracer(), "functions": req.GetFunctionFilter(), "graphs": req.GetGraphFunctionFilter()}
+	return s.serveCall(out.Context(), call{method: "Trace", roles: s.inspectRoles(), details: details, handle: func(ctx context.Context, caller string) error {
 		opts, err := traceOptions(ctx)
 		if err != nil {
 			return err
 		}
-		opts.Who = who
+		opts.Owner = caller
 		if s.cfg.Tracer == nil {
-			return errs.New(codes.Unavailable, ReasonTrace, "this node cannot trace")
+			return errs.New(codes.Unavailable, ReasonTrace, "kernel tracing is unavailable on this node; it requires root and tracefs")
 		}
 		t := &traceJob{tracer: s.cfg.Tracer, req: req, opts: opts, out: out}
 		err = s.runTrace(ctx, t)
-		what["lines"] = t.lines
+		details["lines"] = t.lines
 		return err
 	}})
 }
@@ -77,18 +77,18 @@ func (s *Service) Trace(req *debugapi.TraceRequest, out grpc.ServerStreamingServ
 func (s *Service) runTrace(ctx context.Context, t *traceJob) error {
 	if t.opts.Duration > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, t.opts.Duration, errEnough)
+		ctx, cancel = context.WithTimeoutCause(ctx, t.opts.Duration, errLimitReached)
 		defer cancel()
 	}
 	err := s.traces.run(ctx, t.run)
-	if errors.Is(err, actor.ErrStopped) && errors.Is(context.Cause(ctx), errEnough) {
+	if errors.Is(err, actor.ErrStopped) && errors.Is(context.Cause(ctx), errLimitReached) {
 		err = nil
 	}
 	if err == nil && t.unfinished > 0 {
 		return errs.New(codes.Unavailable, ReasonTrace, "trace is incomplete: events were lost after an internal error").
 			WithHint("run `trivet debug logs root.debug --recursive` for the stack trace")
 	}
-	return coded(err, codes.Unavailable, ReasonTrace, "trace")
+	return withDefaultCode(err, codes.Unavailable, ReasonTrace, "trace")
 }
 
 // traceRestart is the restart policy of a trace. It gives up quickly because the
@@ -137,7 +137,7 @@ func (t *traceJob) emit(line string) error {
 	}
 	t.lines++
 	if t.reachedMaxLines() {
-		return errEnough
+		return errLimitReached
 	}
 	return nil
 }
@@ -146,14 +146,14 @@ func (t *traceJob) reachedMaxLines() bool { return t.opts.MaxLines > 0 && t.line
 
 func traceOptions(ctx context.Context) (TraceOptions, error) {
 	o := TraceOptions{Events: metadata.ValueFromIncomingContext(ctx, debugmd.Event)}
-	if text := single(ctx, debugmd.MaxLines); text != "" {
+	if text := metadataValue(ctx, debugmd.MaxLines); text != "" {
 		n, err := strconv.Atoi(text)
 		if err != nil || n <= 0 {
-			return o, errs.New(codes.InvalidArgument, ReasonLimit, "%s is %q, want a number above 0", debugmd.MaxLines, text)
+			return o, errs.New(codes.InvalidArgument, ReasonLimit, "%s is %q, want a positive integer", debugmd.MaxLines, text)
 		}
 		o.MaxLines = n
 	}
-	if text := single(ctx, debugmd.Duration); text != "" {
+	if text := metadataValue(ctx, debugmd.Duration); text != "" {
 		d, err := time.ParseDuration(text)
 		if err != nil || d <= 0 {
 			return o, errs.New(codes.InvalidArgument, ReasonLimit, "%s is %q, want a duration such as 10s", debugmd.Duration, text)
@@ -163,8 +163,8 @@ func traceOptions(ctx context.Context) (TraceOptions, error) {
 	return o, nil
 }
 
-// single returns the last value of a key in the metadata of a call, or "".
-func single(ctx context.Context, key string) string {
+// metadataValue returns the last value of key in the incoming metadata, or "".
+func metadataValue(ctx context.Context, key string) string {
 	if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
 		return values[len(values)-1]
 	}

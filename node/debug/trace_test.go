@@ -20,9 +20,9 @@ import (
 	"trivet/proto/metropolis/debugapi"
 )
 
-// endless says a line again and again, until it may not, and then that it was
-// stopped: as a real tracer does.
-func endless(ctx context.Context, _ string, _, _ []string, _ debug.TraceOptions, emit func(string) error) error {
+// busyTracer emits lines until it is stopped, and then returns an error like the
+// real tracer.
+func busyTracer(ctx context.Context, _ string, _, _ []string, _ debug.TraceOptions, emit func(string) error) error {
 	for {
 		if err := emit("line \xff"); err != nil {
 			return errors.Join(errors.New("undone"), err)
@@ -33,8 +33,8 @@ func endless(ctx context.Context, _ string, _, _ []string, _ debug.TraceOptions,
 	}
 }
 
-// silent has nothing to say.
-func silent(ctx context.Context, _ string, _, _ []string, _ debug.TraceOptions, _ func(string) error) error {
+// idleTracer emits nothing.
+func idleTracer(ctx context.Context, _ string, _, _ []string, _ debug.TraceOptions, _ func(string) error) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
@@ -52,45 +52,45 @@ func drain(stream grpc.ServerStreamingClient[debugapi.TraceEvent]) (lines []stri
 	}
 }
 
-func TestATraceEndsAtItsLimits(t *testing.T) {
+func TestTraceLimits(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		tracer tracer
+		tracer tracerFunc
 		limit  []string
 		lines  int
 	}{
-		"lines": {endless, []string{debugmd.MaxLines, "3"}, 3},
-		"time":  {silent, []string{debugmd.Duration, "10ms"}, 0},
-		"both":  {endless, []string{debugmd.Duration, "1h", debugmd.MaxLines, "1"}, 1},
+		"lines": {busyTracer, []string{debugmd.MaxLines, "3"}, 3},
+		"time":  {idleTracer, []string{debugmd.Duration, "10ms"}, 0},
+		"both":  {busyTracer, []string{debugmd.Duration, "1h", debugmd.MaxLines, "1"}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, func(c *debug.Config) { c.Tracer = tt.tracer })
-			stream, err := r.client().Trace(metadata.AppendToOutgoingContext(t.Context(), tt.limit...), &debugapi.TraceRequest{Tracer: "function"})
+			f := newFixture(t, func(c *debug.Config) { c.Tracer = tt.tracer })
+			stream, err := f.client().Trace(metadata.AppendToOutgoingContext(t.Context(), tt.limit...), &debugapi.TraceRequest{Tracer: "function"})
 			if err != nil {
 				t.Fatal(err)
 			}
 			lines, err := drain(stream)
 			if err != nil || len(lines) != tt.lines {
-				t.Errorf("%d lines, then %v", len(lines), err)
+				t.Errorf("unexpected result: %d lines, %v", len(lines), err)
 			}
 			for _, l := range lines {
 				if l != "line \uFFFD" {
-					t.Errorf("a line is %q", l)
+					t.Errorf("line = %q, want invalid UTF-8 replaced", l)
 				}
 			}
-			if end := r.records(2)[1]; end.Code != "OK" || end.What["lines"] != float64(tt.lines) || end.What["tracer"] != "function" {
-				t.Errorf("the audit says %+v", end)
+			if end := f.auditRecords(2)[1]; end.Code != "OK" || end.Details["lines"] != float64(tt.lines) || end.Details["tracer"] != "function" {
+				t.Errorf("unexpected audit record: %+v", end)
 			}
 		})
 	}
 }
 
-func TestATraceEndsWhenTheClientGoes(t *testing.T) {
+func TestTraceCancel(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, func(c *debug.Config) { c.Tracer = tracer(endless) })
+	f := newFixture(t, func(c *debug.Config) { c.Tracer = tracerFunc(busyTracer) })
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := r.client().Trace(ctx, &debugapi.TraceRequest{Tracer: "function"})
+	stream, err := f.client().Trace(ctx, &debugapi.TraceRequest{Tracer: "function"})
 	if err == nil {
 		_, err = stream.Recv()
 	}
@@ -98,27 +98,27 @@ func TestATraceEndsWhenTheClientGoes(t *testing.T) {
 		t.Fatal(err)
 	}
 	cancel()
-	if end := r.records(2)[1]; end.Code != codes.Canceled.String() {
-		t.Errorf("the audit says %+v", end)
+	if end := f.auditRecords(2)[1]; end.Code != codes.Canceled.String() {
+		t.Errorf("unexpected audit record: %+v", end)
 	}
 }
 
-func TestWhatATracerIsAsked(t *testing.T) {
+func TestTraceOptions(t *testing.T) {
 	t.Parallel()
-	type question struct {
+	type traceArgs struct {
 		Tracer            string
 		Functions, Graphs []string
 		Options           debug.TraceOptions
 	}
-	var got question
-	r := newRig(t, func(c *debug.Config) {
-		c.Tracer = tracer(func(_ context.Context, name string, functions, graphs []string, o debug.TraceOptions, _ func(string) error) error {
-			o.Who = o.Who[:len("local")] // without the port
-			got = question{name, functions, graphs, o}
+	var got traceArgs
+	f := newFixture(t, func(c *debug.Config) {
+		c.Tracer = tracerFunc(func(_ context.Context, name string, functions, graphs []string, o debug.TraceOptions, _ func(string) error) error {
+			o.Owner = o.Owner[:len("local")] // without the port
+			got = traceArgs{name, functions, graphs, o}
 			return nil
 		})
 	})
-	client := r.client()
+	client := f.client()
 	call := func(pairs ...string) error {
 		stream, err := client.Trace(metadata.AppendToOutgoingContext(t.Context(), pairs...), &debugapi.TraceRequest{
 			Tracer: "t", FunctionFilter: []string{"f", "g"}, GraphFunctionFilter: []string{"h"},
@@ -132,9 +132,9 @@ func TestWhatATracerIsAsked(t *testing.T) {
 	if err := call(debugmd.Event, "sched:a", debugmd.Event, "sched:b", debugmd.MaxLines, "7"); err != nil {
 		t.Fatal(err)
 	}
-	want := question{"t", []string{"f", "g"}, []string{"h"}, debug.TraceOptions{Who: "local", Events: []string{"sched:a", "sched:b"}, MaxLines: 7}}
+	want := traceArgs{"t", []string{"f", "g"}, []string{"h"}, debug.TraceOptions{Owner: "local", Events: []string{"sched:a", "sched:b"}, MaxLines: 7}}
 	if d := cmp.Diff(want, got); d != "" {
-		t.Errorf("asked (-want +got):\n%s", d)
+		t.Errorf("tracer arguments (-want +got):\n%s", d)
 	}
 	for _, bad := range [][]string{
 		{debugmd.MaxLines, "0"},
@@ -143,7 +143,7 @@ func TestWhatATracerIsAsked(t *testing.T) {
 		{debugmd.Duration, "10"},
 	} {
 		if err := call(bad...); status.Code(err) != codes.InvalidArgument || errs.Reason(err) != debug.ReasonLimit {
-			t.Errorf("%v: %v", bad, err)
+			t.Errorf("Trace() with metadata %v = %v, want ReasonLimit", bad, err)
 		}
 	}
 }
@@ -162,8 +162,8 @@ func TestTracePanic(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			release := make(chan struct{})
-			r := newRig(t, func(c *debug.Config) {
-				c.Tracer = tracer(func(ctx context.Context, name string, _, _ []string, _ debug.TraceOptions, emit func(string) error) error {
+			f := newFixture(t, func(c *debug.Config) {
+				c.Tracer = tracerFunc(func(ctx context.Context, name string, _, _ []string, _ debug.TraceOptions, emit func(string) error) error {
 					if err := emit("x"); err != nil {
 						return err
 					}
@@ -173,7 +173,7 @@ func TestTracePanic(t *testing.T) {
 					return actor.Await(ctx, release, nil)
 				})
 			})
-			client := r.client()
+			client := f.client()
 			healthy, err := client.Trace(t.Context(), &debugapi.TraceRequest{Tracer: "healthy"})
 			if err != nil {
 				t.Fatal(err)

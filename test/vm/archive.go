@@ -9,17 +9,17 @@ import (
 	"slices"
 )
 
-// writeArchive writes the machine's first file system, in the kernel's format
-// (cpio, "newc"): the named files, executable, with their directories. It is not
-// compressed: an emulated processor unpacks slower than memory is read.
-func writeArchive(file string, content map[string]string) (err error) {
+// writeInitramfs writes a cpio (newc) archive of executables; content maps guest
+// paths to host paths. It is uncompressed because decompression is slow under
+// emulation.
+func writeInitramfs(file string, content map[string]string) (err error) {
 	f, err := os.Create(file)
 	if err != nil {
 		return err
 	}
 	defer func() {
-		if closed := f.Close(); err == nil {
-			err = closed
+		if closeErr := f.Close(); err == nil {
+			err = closeErr
 		}
 	}()
 	a := &archive{w: bufio.NewWriter(f)}
@@ -28,10 +28,10 @@ func writeArchive(file string, content map[string]string) (err error) {
 		names = append(names, name)
 	}
 	slices.Sort(names)
-	made := make(map[string]bool)
+	created := make(map[string]bool)
 	for _, name := range names {
-		if dir := path.Dir(name); dir != "." && !made[dir] {
-			made[dir] = true
+		if dir := path.Dir(name); dir != "." && !created[dir] {
+			created[dir] = true
 			if err := a.add(dir, 0o040755, 0, nil); err != nil {
 				return err
 			}
@@ -67,8 +67,8 @@ func (a *archive) addFile(name, from string) error {
 
 func (a *archive) add(name string, mode int, size int64, content io.Reader) error {
 	a.inode++
-	// Inode, mode, owner, group, links, time, size, device, device of the node,
-	// length of the name, checksum.
+	// Fields: inode, mode, uid, gid, nlink, mtime, size, dev (2), rdev (2), name
+	// length, checksum.
 	n, err := fmt.Fprintf(a.w, "070701%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%s\x00",
 		a.inode, mode, 0, 0, 1, 0, size, 0, 0, 0, 0, len(name)+1, 0, name)
 	a.offset += int64(n)
@@ -89,7 +89,7 @@ func (a *archive) add(name string, mode int, size int64, content io.Reader) erro
 	return a.pad()
 }
 
-// pad fills up to the next four bytes.
+// pad aligns the archive to four bytes.
 func (a *archive) pad() error {
 	n := (4 - a.offset%4) % 4
 	a.offset += n

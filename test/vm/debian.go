@@ -11,12 +11,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"trivet/internal/fsutil"
 )
 
 // metaPackage depends on the newest kernel for virtual machines.
 const metaPackage = "linux-image-cloud-amd64"
 
-// findKernel returns the file of a kernel to boot, and gets it if need be.
+// findKernel returns the path of a kernel image, downloading one if necessary.
 func findKernel(ctx context.Context) (string, error) {
 	if file := os.Getenv("TRIVET_VM_KERNEL"); file != "" {
 		return file, nil
@@ -39,7 +41,7 @@ func findKernel(ctx context.Context) (string, error) {
 	return fetchKernel(ctx, cache)
 }
 
-// fetchKernel gets the kernel's package and keeps the kernel of it.
+// fetchKernel downloads the kernel package and extracts the image into cache.
 func fetchKernel(ctx context.Context, cache string) (string, error) {
 	dir, err := os.MkdirTemp(cache, "fetch-")
 	if err != nil {
@@ -48,8 +50,8 @@ func fetchKernel(ctx context.Context, cache string) (string, error) {
 	defer os.RemoveAll(dir)
 	err = download(ctx, dir)
 	if err != nil && os.Getuid() == 0 {
-		// The lists may be older than the mirror.
-		if _, err := output(ctx, dir, "apt-get", "update", "-qq"); err != nil {
+		// The package lists may be stale.
+		if _, err := runCommand(ctx, dir, "apt-get", "update", "-qq"); err != nil {
 			return "", err
 		}
 		err = download(ctx, dir)
@@ -59,27 +61,27 @@ func fetchKernel(ctx context.Context, cache string) (string, error) {
 	}
 	packages, err := filepath.Glob(filepath.Join(dir, "*.deb"))
 	if err != nil || len(packages) != 1 {
-		return "", fmt.Errorf("apt-get left %v, %w", packages, err)
+		return "", fmt.Errorf("want one downloaded package, got %v: %w", packages, err)
 	}
 	return unpackKernel(ctx, packages[0], cache)
 }
 
-// download puts the newest kernel's package into the directory.
+// download fetches the latest kernel package into dir.
 func download(ctx context.Context, dir string) error {
-	depends, err := output(ctx, dir, "apt-cache", "depends", "--important", metaPackage)
+	depends, err := runCommand(ctx, dir, "apt-cache", "depends", "--important", metaPackage)
 	if err != nil {
 		return err
 	}
 	_, name, ok := strings.Cut(depends, "Depends: linux-image-")
 	if !ok {
-		return fmt.Errorf("%s depends on no kernel: %q", metaPackage, depends)
+		return fmt.Errorf("no kernel among the dependencies of %s: %q", metaPackage, depends)
 	}
 	name, _, _ = strings.Cut(name, "\n")
-	_, err = output(ctx, dir, "apt-get", "download", "-qq", "linux-image-"+strings.TrimSpace(name))
+	_, err = runCommand(ctx, dir, "apt-get", "download", "-qq", "linux-image-"+strings.TrimSpace(name))
 	return err
 }
 
-// unpackKernel takes the kernel, and nothing else, out of a package.
+// unpackKernel extracts the kernel image from deb into cache.
 func unpackKernel(ctx context.Context, deb, cache string) (file string, err error) {
 	cmd := exec.CommandContext(ctx, "dpkg-deb", "--fsys-tarfile", deb)
 	out, err := cmd.StdoutPipe()
@@ -97,7 +99,7 @@ func unpackKernel(ctx context.Context, deb, cache string) (file string, err erro
 	for {
 		h, err := files.Next()
 		if err != nil {
-			return "", fmt.Errorf("look for a kernel in %s: %w", deb, err)
+			return "", fmt.Errorf("find kernel in %s: %w", deb, err)
 		}
 		if !strings.HasPrefix(strings.TrimPrefix(h.Name, "./"), "boot/vmlinuz-") {
 			continue
@@ -106,24 +108,20 @@ func unpackKernel(ctx context.Context, deb, cache string) (file string, err erro
 		if err != nil {
 			return "", err
 		}
-		// Complete or not there, whoever else runs these tests.
-		part := deb + ".kernel"
-		if err := os.WriteFile(part, raw, 0o644); err != nil {
-			return "", err
-		}
+		// Write atomically, because concurrent test runs share the cache.
 		file := filepath.Join(cache, filepath.Base(h.Name))
-		return file, os.Rename(part, file)
+		return file, fsutil.WriteFile(file, raw, 0o644)
 	}
 }
 
-func output(ctx context.Context, dir, name string, args ...string) (string, error) {
+func runCommand(ctx context.Context, dir, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = dir
-	var problems strings.Builder
-	cmd.Stderr = &problems
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return "", fmt.Errorf("%s: %w: %s", cmd, err, strings.TrimSpace(problems.String()))
+		return "", fmt.Errorf("%s: %w: %s", cmd, err, strings.TrimSpace(stderr.String()))
 	}
 	return string(out), nil
 }

@@ -4,33 +4,31 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"os"
 	"os/exec"
 	"runtime"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 
 	"trivet/internal/spawn"
 )
 
 const (
 	emulator = "qemu-system-x86_64"
-	// budget is how long an idle machine may take, several times what it does.
-	// Time counts less while the machine is busy with other things.
-	budget = 120 * time.Second
+	// timeout is several times the usual run time on an idle host. It is scaled by
+	// host load.
+	timeout = 120 * time.Second
 )
 
-// boot runs a machine until it switches itself off. What its kernel says is
-// returned, what is written to its second serial port goes into the file results.
-// The tests get the arguments.
+// boot runs the VM until it powers off and returns the console output. The test
+// binaries receive args, and their output is written to the file results.
 func boot(ctx context.Context, kernel, files, results string, args ...string) (console string, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// One processor: with more, emulated ones now and then wait for each other for
-	// ever while the kernel changes its own code, as it does for every tracer.
-	// Others test meanwhile, and wait less patiently.
+	// Use one CPU: emulated CPUs occasionally deadlock while the kernel patches its
+	// code for a tracer. Run at low priority so that other tests do not time out.
 	cmd := exec.CommandContext(ctx, "nice", "-n", "5", emulator,
 		"-M", "q35", "-accel", "tcg", "-cpu", "max", "-smp", "1", "-m", "1024",
 		"-nographic", "-nodefaults", "-no-reboot",
@@ -38,22 +36,22 @@ func boot(ctx context.Context, kernel, files, results string, args ...string) (c
 		"-kernel", kernel, "-initrd", files, "-append", "console=ttyS0 quiet softlockup_panic=1 panic=-1 -- "+strings.Join(args, " "))
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	// It ends with this process, however that ends.
+	// Kill the emulator if this process dies.
 	spawner := spawn.New()
 	defer spawner.Close()
 	if err := spawner.Start(cmd, nil, syscall.SIGKILL); err != nil {
 		return "", err
 	}
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
-		if spend(ended, budget) {
-			cancel(fmt.Errorf("the virtual machine took more than %s", budget))
+		if timedOut(done, timeout) {
+			cancel(fmt.Errorf("virtual machine timed out after %s", timeout))
 		}
 	}()
 	err = cmd.Wait()
-	close(ended)
+	close(done)
 	<-watched
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
@@ -61,32 +59,32 @@ func boot(ctx context.Context, kernel, files, results string, args ...string) (c
 	return out.String(), err
 }
 
-// spend tells whether the budget is used up before something ends.
-func spend(ended <-chan struct{}, budget time.Duration) bool {
-	const every = time.Second
-	tick := time.NewTicker(every)
+// timedOut waits for done and reports whether the load-adjusted budget ran out
+// first.
+func timedOut(done <-chan struct{}, budget time.Duration) bool {
+	const interval = time.Second
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for left := budget; left > 0; {
 		select {
-		case <-ended:
+		case <-done:
 			return false
 		case <-tick.C:
-			left -= time.Duration(float64(every) / crowd())
+			left -= time.Duration(float64(interval) / loadFactor())
 		}
 	}
 	return true
 }
 
-// crowd is how many want each processor, one at least.
-func crowd() float64 {
-	raw, err := os.ReadFile("/proc/loadavg")
+// loadFactor returns the load average per CPU, but at least 1.
+func loadFactor() float64 {
+	proc, err := procfs.NewDefaultFS()
 	if err != nil {
 		return 1
 	}
-	load, _, _ := strings.Cut(string(raw), " ")
-	n, err := strconv.ParseFloat(load, 64)
+	load, err := proc.LoadAvg()
 	if err != nil {
 		return 1
 	}
-	return max(1, n/float64(runtime.NumCPU()))
+	return max(1, load.Load1/float64(runtime.NumCPU()))
 }

@@ -5,20 +5,20 @@ import (
 	"strings"
 )
 
-// program is what a test program in the machine said.
+// program holds the results of one test binary.
 type program struct {
 	name string
-	// result is "ok", or how it ended; empty if it did not.
+	// result is "ok", the exit error, or empty if the binary did not finish.
 	result string
 	tests  []test
 	output string
 }
 
 type test struct {
-	name    string
-	outcome string // PASS, FAIL or SKIP
-	took    string // by the clock of the machine
-	output  string
+	name     string
+	outcome  string // PASS, FAIL or SKIP
+	duration string // as measured in the guest
+	output   string
 }
 
 var (
@@ -26,16 +26,16 @@ var (
 	resultLine = regexp.MustCompile(`^--- (PASS|FAIL|SKIP): (\S+) \((.*)\)`)
 )
 
-// readResults reads what package init wrote.
+// readResults parses the output of the init command.
 func readResults(text string) []program {
 	var out []program
-	// What a test says goes to it, also when others run beside it.
-	said := make(map[string]string)
+	// Collect output per test, because parallel tests interleave.
+	captured := make(map[string]string)
 	running := ""
 	for line := range strings.Lines(strings.ReplaceAll(text, "\r", "")) {
 		if name, ok := strings.CutPrefix(line, "### start "); ok {
 			out = append(out, program{name: strings.TrimSpace(name)})
-			clear(said)
+			clear(captured)
 			running = ""
 			continue
 		}
@@ -51,9 +51,9 @@ func readResults(text string) []program {
 		if m := runLine.FindStringSubmatch(line); m != nil {
 			running = m[1]
 		} else if m := resultLine.FindStringSubmatch(line); m != nil {
-			p.tests = append(p.tests, test{name: m[2], outcome: m[1], took: m[3], output: said[m[2]]})
+			p.tests = append(p.tests, test{name: m[2], outcome: m[1], duration: m[3], output: captured[m[2]]})
 		} else {
-			said[running] += line
+			captured[running] += line
 		}
 	}
 	return out

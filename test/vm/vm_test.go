@@ -11,14 +11,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// guests are the packages whose tests run in the machine.
+// guests lists the packages whose tests run in the VM.
 var guests = []string{
 	"trivet/test/vm/guest",
 	"trivet/node/debug/ftrace",
 }
 
-// chosen has the tests to run, as the flag -run; all if it is not set.
-const chosen = "TRIVET_VM_RUN"
+// runEnv names the variable that selects tests, like the -run flag.
+const runEnv = "TRIVET_VM_RUN"
 
 // TestVirtualMachine runs the tests of all guests in one boot.
 func TestVirtualMachine(t *testing.T) {
@@ -26,34 +26,34 @@ func TestVirtualMachine(t *testing.T) {
 		t.Skipf("SKIP reason: %s is not installed (Debian package qemu-system-x86)", emulator)
 	}
 	if runtime.GOARCH != "amd64" {
-		t.Skip("SKIP reason: the virtual machine runs programs for amd64 only")
+		t.Skip("SKIP reason: the virtual machine requires amd64")
 	}
 	kernel, err := findKernel(t.Context())
 	if err != nil {
-		t.Skipf("SKIP reason: Debian's kernel cannot be had: %v", err)
+		t.Skipf("SKIP reason: Debian kernel is unavailable: %v", err)
 	}
 	dir := t.TempDir()
 	content := map[string]string{"init": build(t, dir, "build", "trivet/test/vm/init")}
 	for _, pkg := range guests {
-		content["tests/"+short(pkg)] = build(t, dir, "test", pkg)
+		content["tests/"+binaryName(pkg)] = build(t, dir, "test", pkg)
 	}
 	files, results := filepath.Join(dir, "files"), filepath.Join(dir, "results")
-	if err := writeArchive(files, content); err != nil {
+	if err := writeInitramfs(files, content); err != nil {
 		t.Fatal(err)
 	}
 	var args []string
-	if only := os.Getenv(chosen); only != "" {
+	if only := os.Getenv(runEnv); only != "" {
 		args = []string{"-test.run=" + only}
 	}
 	console, err := boot(t.Context(), kernel, files, results, args...)
 	if err != nil {
 		t.Errorf("run the virtual machine: %v", err)
 	}
-	said, err := os.ReadFile(results)
+	captured, err := os.ReadFile(results)
 	if err != nil {
 		t.Error(err)
 	}
-	programs := readResults(string(said))
+	programs := readResults(string(captured))
 	if len(programs) != len(guests) {
 		t.Errorf("%d of %d test programs ran", len(programs), len(guests))
 	}
@@ -61,21 +61,21 @@ func TestVirtualMachine(t *testing.T) {
 		t.Run(p.name, p.report)
 	}
 	if t.Failed() {
-		t.Logf("the machine said:\n%s", console)
+		t.Logf("console output:\n%s", console)
 	}
 }
 
-// short is a name for a package that no other one of ours has.
-func short(pkg string) string {
+// binaryName returns a unique file name for pkg.
+func binaryName(pkg string) string {
 	return strings.ReplaceAll(strings.TrimPrefix(pkg, "trivet/"), "/", "-")
 }
 
-// build makes a program for the machine, which has no libraries.
-func build(t *testing.T, dir, how, pkg string) string {
+// build compiles a static binary with "go build" or "go test -c".
+func build(t *testing.T, dir, verb, pkg string) string {
 	t.Helper()
-	file := filepath.Join(dir, short(pkg))
-	args := []string{how, "-ldflags=-s -w", "-o", file, pkg}
-	if how == "test" {
+	file := filepath.Join(dir, binaryName(pkg))
+	args := []string{verb, "-ldflags=-s -w", "-o", file, pkg}
+	if verb == "test" {
 		args = append([]string{"test", "-c"}, args[1:]...)
 	}
 	cmd := exec.Command("go", args...)
@@ -86,11 +86,11 @@ func build(t *testing.T, dir, how, pkg string) string {
 	return file
 }
 
-// report repeats the outcome of the program's tests.
+// report replays the program's results as subtests.
 func (p program) report(t *testing.T) {
 	for _, test := range p.tests {
 		t.Run(test.name, func(t *testing.T) {
-			t.Logf("took %s", test.took)
+			t.Logf("took %s", test.duration)
 			switch test.outcome {
 			case "SKIP":
 				_, reason, _ := strings.Cut(strings.TrimSpace(test.output), ": ")
@@ -100,9 +100,9 @@ func (p program) report(t *testing.T) {
 			}
 		})
 	}
-	nothing := len(p.tests) == 0 && os.Getenv(chosen) == ""
-	if nothing || p.result != "ok" && !t.Failed() {
-		t.Errorf("it ended with %q and said:\n%s", p.result, p.output)
+	ranNoTests := len(p.tests) == 0 && os.Getenv(runEnv) == ""
+	if ranNoTests || p.result != "ok" && !t.Failed() {
+		t.Errorf("test binary ended with %q:\n%s", p.result, p.output)
 	}
 }
 
@@ -112,8 +112,8 @@ func TestReadResults(t *testing.T) {
 		"\n### start b\npanic: no")
 	want := []program{
 		{name: "a", result: "exit status 1", tests: []test{
-			{name: "TestB", outcome: "SKIP", took: "0.00s", output: "    b_test.go:7: SKIP reason: no\n"},
-			{name: "TestA", outcome: "FAIL", took: "0.10s", output: "    a_test.go:1: wrong\n    --- FAIL: TestA/sub (0.00s)\n"},
+			{name: "TestB", outcome: "SKIP", duration: "0.00s", output: "    b_test.go:7: SKIP reason: no\n"},
+			{name: "TestA", outcome: "FAIL", duration: "0.10s", output: "    a_test.go:1: wrong\n    --- FAIL: TestA/sub (0.00s)\n"},
 		}},
 		{name: "b"},
 	}

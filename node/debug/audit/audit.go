@@ -1,10 +1,9 @@
-// Package audit is the record of who used the debug service of a node: two lines
-// of JSON for each call, when it begins and when it ends.
+// Package audit records calls to a node's debug service as JSON lines, one when a
+// call starts and one when it ends.
 //
-// Files are bounded: a full one is kept as FILE.1 and the one before that is gone.
-// A Log may be used from any goroutine. A line is on its way to the disk when
-// Write returns, so that it outlives the process. A file that cannot be opened is
-// tried again with the next record.
+// A full file is rotated to FILE.1, replacing the previous one. Writes are
+// unbuffered, so records survive a process crash. If the file cannot be opened, the
+// next write tries again.
 package audit
 
 import (
@@ -17,36 +16,37 @@ import (
 	"time"
 )
 
-// DefaultBytes is how large a file may become: some ten thousand calls.
+// DefaultBytes is the default file size limit, enough for tens of thousands of
+// calls.
 const DefaultBytes = 16 << 20
 
-// Record is one line.
+// Record is one line of the audit log.
 type Record struct {
 	Time time.Time `json:"time"`
-	// Call pairs the two records of a call.
+	// Call is an ID shared by the two records of a call.
 	Call string `json:"call"`
-	// Event is begin or end.
+	// Event is Begin or End.
 	Event string `json:"event"`
-	// Who is the caller's identity, or where a caller without one came from.
-	Who    string `json:"who"`
+	// Caller is the caller's identity or, without a certificate, its address.
+	Caller string `json:"caller"`
 	Method string `json:"method"`
-	// What was asked for; of a kubeconfig, at its end, also what was given.
-	What map[string]any `json:"what,omitempty"`
-	// Code, Reason and Message say how the call ended.
+	// Details holds the request parameters and, in the End record, results.
+	Details map[string]any `json:"details,omitempty"`
+	// Code, Reason and Message describe the outcome.
 	Code    string `json:"code,omitempty"`
 	Reason  string `json:"reason,omitempty"`
 	Message string `json:"message,omitempty"`
-	// Took is how long it took, as a Go duration.
-	Took string `json:"took,omitempty"`
+	// Duration is the length of the call, formatted by time.Duration.String.
+	Duration string `json:"duration,omitempty"`
 }
 
-// Events of a Record.
+// Values of Record.Event.
 const (
 	Begin = "begin"
 	End   = "end"
 )
 
-// Log writes records to a file.
+// Log writes records to a file. It is safe for concurrent use.
 type Log struct {
 	path string
 	max  int64
@@ -57,20 +57,20 @@ type Log struct {
 	closed bool     // guarded by mu
 }
 
-// New makes a log that appends to the file at path, which is the owner's alone.
-// maxBytes bounds it.
+// New returns a Log that appends to path, creating it with mode 0600 and rotating
+// it at maxBytes.
 func New(path string, maxBytes int64) *Log { return &Log{path: path, max: maxBytes} }
 
 // open opens the file; l.mu is held.
 func (l *Log) open() error {
 	f, err := os.OpenFile(l.path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("open the audit: %w", err)
+		return fmt.Errorf("open audit log: %w", err)
 	}
 	st, err := f.Stat()
 	if err != nil {
 		f.Close()
-		return fmt.Errorf("open the audit: %w", err)
+		return fmt.Errorf("open audit log: %w", err)
 	}
 	l.f, l.size = f, st.Size()
 	return nil
@@ -80,13 +80,13 @@ func (l *Log) open() error {
 func (l *Log) Write(r Record) error {
 	line, err := json.Marshal(r)
 	if err != nil {
-		return fmt.Errorf("write the audit: %w", err)
+		return fmt.Errorf("write audit log: %w", err)
 	}
 	line = append(line, '\n')
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
-		return fmt.Errorf("write the audit: %w", fs.ErrClosed)
+		return fmt.Errorf("write audit log: %w", fs.ErrClosed)
 	}
 	if l.f == nil {
 		if err := l.open(); err != nil {
@@ -94,22 +94,23 @@ func (l *Log) Write(r Record) error {
 		}
 	}
 	if l.size+int64(len(line)) > l.max && l.size > 0 {
-		if err := l.turn(); err != nil {
+		if err := l.rotate(); err != nil {
 			return err
 		}
 	}
 	n, err := l.f.Write(line)
 	l.size += int64(n)
 	if err != nil {
-		return fmt.Errorf("write the audit: %w", err)
+		return fmt.Errorf("write audit log: %w", err)
 	}
 	return nil
 }
 
-// turn begins a new file; l.mu is held. When it fails the old one goes on.
-func (l *Log) turn() error {
+// rotate starts a new file, or keeps the current one on error. The caller must hold
+// l.mu.
+func (l *Log) rotate() error {
 	if err := os.Rename(l.path, l.path+".1"); err != nil {
-		return fmt.Errorf("turn the audit's file over: %w", err)
+		return fmt.Errorf("rotate audit log: %w", err)
 	}
 	old := l.f
 	if err := l.open(); err != nil {
@@ -118,7 +119,7 @@ func (l *Log) turn() error {
 	return old.Close()
 }
 
-// Close closes the file; there are no records after that.
+// Close closes the file. Later writes fail with fs.ErrClosed.
 func (l *Log) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

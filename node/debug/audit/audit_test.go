@@ -14,7 +14,7 @@ import (
 	"trivet/node/debug/audit"
 )
 
-func read(t *testing.T, path string) []audit.Record {
+func readRecords(t *testing.T, path string) []audit.Record {
 	t.Helper()
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -31,30 +31,30 @@ func read(t *testing.T, path string) []audit.Record {
 	return out
 }
 
-func TestRecordsAreAppendedForTheOwnerAlone(t *testing.T) {
+func TestAppend(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "audit.jsonl")
 	for i := range 2 {
 		l := audit.New(path, audit.DefaultBytes)
-		if err := l.Write(audit.Record{Call: fmt.Sprint(i), Event: audit.Begin, What: map[string]any{"id": "x"}}); err != nil {
+		if err := l.Write(audit.Record{Call: fmt.Sprint(i), Event: audit.Begin, Details: map[string]any{"id": "x"}}); err != nil {
 			t.Fatal(err)
 		}
 		if err := l.Close(); err != nil {
 			t.Fatal(err)
 		}
 		if err := l.Write(audit.Record{}); !errors.Is(err, fs.ErrClosed) {
-			t.Errorf("a record after the end: %v", err)
+			t.Errorf("Write() after Close = %v, want fs.ErrClosed", err)
 		}
 	}
-	if got := read(t, path); len(got) != 2 || got[1].Call != "1" || got[1].What["id"] != "x" {
-		t.Errorf("records %+v", got)
+	if got := readRecords(t, path); len(got) != 2 || got[1].Call != "1" || got[1].Details["id"] != "x" {
+		t.Errorf("records = %+v, want both in order", got)
 	}
 	if st, err := os.Stat(path); err != nil || st.Mode().Perm() != 0o600 {
-		t.Errorf("mode %v, %v", st.Mode(), err)
+		t.Errorf("mode = %v, %v; want 0600", st.Mode(), err)
 	}
 }
 
-func TestFilesAreBounded(t *testing.T) {
+func TestRotation(t *testing.T) {
 	t.Parallel()
 	const limit = 2000
 	path := filepath.Join(t.TempDir(), "audit.jsonl")
@@ -64,7 +64,7 @@ func TestFilesAreBounded(t *testing.T) {
 	for range 4 {
 		wg.Go(func() {
 			for range 50 {
-				if err := l.Write(audit.Record{Who: "somebody"}); err != nil {
+				if err := l.Write(audit.Record{Caller: "alice"}); err != nil {
 					t.Error(err)
 				}
 			}
@@ -72,24 +72,24 @@ func TestFilesAreBounded(t *testing.T) {
 	}
 	wg.Wait()
 	for _, p := range []string{path, path + ".1"} {
-		if st, err := os.Stat(p); err != nil || st.Size() > limit || len(read(t, p)) == 0 {
-			t.Errorf("%s: %v, %v", p, st, err)
+		if st, err := os.Stat(p); err != nil || st.Size() > limit || len(readRecords(t, p)) == 0 {
+			t.Errorf("Stat(%s) = %v, %v; want a non-empty file within the limit", p, st, err)
 		}
 	}
 }
 
-func TestAFolderThatComesLaterIsUsed(t *testing.T) {
+func TestWriteRetriesOpen(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "later")
 	l := audit.New(filepath.Join(dir, "audit.jsonl"), audit.DefaultBytes)
 	defer l.Close()
 	if err := l.Write(audit.Record{}); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("without a folder: %v", err)
+		t.Errorf("Write() without the directory = %v, want fs.ErrNotExist", err)
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if err := l.Write(audit.Record{}); err != nil {
-		t.Errorf("with one: %v", err)
+		t.Errorf("Write() after creating the directory = %v, want nil", err)
 	}
 }

@@ -1,45 +1,29 @@
-// Package ftrace traces the kernel of the machine through tracefs, for people
-// who debug a node: functions, call graphs and events, line by line as the
-// kernel prints them.
+// Package ftrace traces kernel functions, call graphs and events through tracefs.
+// It restores the kernel's state when a trace ends. Authorization is the caller's
+// responsibility.
 //
-// It owns the kernel's tracer while a trace runs and leaves nothing behind. Who
-// may trace, and how the lines travel, is its caller's business.
+// # Concurrent traces
 //
-// # Several traces at once
+// If the kernel allows it, a trace runs in its own tracefs instance, with a private
+// buffer and filters. A machine has at most four. Other tracers, including
+// function_graph, run in the top-level instance, one at a time. Both limits are
+// enforced by locking tracefs directories, so they apply across processes and
+// containers.
 //
-// A trace gets a tracefs instance of its own, with its own buffer and filters,
-// where the kernel lets its tracer run in one; at most four exist at a time on
-// a machine. Other tracers (function_graph among them) exist once: they run
-// in the top instance, one trace at a time, and whoever comes second is told who
-// traces and since when. Both are settled by locks on tracefs' own directories,
-// so that all processes of the machine count, also those in containers.
+// # Filters
 //
-// # What a trace sees
+// Filters are installed before the tracer starts. Only names and glob patterns are
+// accepted: ftrace commands such as f:traceoff would affect the whole machine and
+// outlive the trace. On kernels that forbid function tracing, the "events" tracer
+// still works, with filters such as sched:sched_switch.
 //
-// Filters are in place before the tracer starts: no line is of something that
-// was not asked for. They are names and patterns only; commands of ftrace
-// (f:traceoff) are refused, since they would act on the whole machine and stay.
-// Where a kernel does not permit function tracing, events still work: tracer
-// "events" with filters such as sched:sched_switch.
+// If the reader is slow, the kernel overwrites the oldest events and prints a line
+// with the number lost.
 //
-// The kernel's buffers are small and overwrite the oldest lines when the reader
-// is slow. What is lost is counted, and a line says so at that place.
+// # Errors and recovery
 //
-// # Failure
-//
-// Errors are of package errs with the codes of the published Trace call:
-// InvalidArgument for tracers and filters that cannot be, FailedPrecondition
-// while others trace, Unavailable when the kernel does not let us read. A process
-// that is killed leaves its instance or its tracer running; the next New (or
-// Sweep) on the machine removes what has no owner any more. What other programs
-// trace is never touched.
-//
-// # Example
-//
-//	t, err := ftrace.New(ftrace.Config{})
-//	stats, err := t.Trace(ctx, ftrace.Request{
-//		Tracer:         "function_graph",
-//		GraphFunctions: []string{"vfs_read"},
-//		For:            10 * time.Second,
-//	}, func(line string) error { graph.Add(line); return nil })
+// Errors carry the codes of the Metropolis Trace RPC: InvalidArgument for a bad
+// tracer or filter, FailedPrecondition for a conflicting trace, and Unavailable if
+// tracefs is inaccessible. [New] and [Tracer.Sweep] clean up after killed
+// processes, but never touch the traces of other programs.
 package ftrace

@@ -19,10 +19,10 @@ import (
 	"trivet/internal/errs"
 )
 
-var errEnough = errors.New("seen enough")
+var errStop = errors.New("seen enough")
 
-// meanwhile repeats do until the test calls the function that it returns.
-func meanwhile(t *testing.T, do func() error) (stop func()) {
+// loopInBackground calls do repeatedly until stop is called.
+func loopInBackground(t *testing.T, do func() error) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -41,103 +41,101 @@ func meanwhile(t *testing.T, do func() error) (stop func()) {
 	}
 }
 
-// TestEventsOfTheKernel: this works also where function tracing is not allowed.
-func TestEventsOfTheKernel(t *testing.T) {
-	tr := machine(t)
+// Event tracing works even on kernels that forbid function tracing.
+func TestTraceEvents(t *testing.T) {
+	tr := newKernelTracer(t)
 	program := filepath.Join(t.TempDir(), "seen-by-the-tracer")
 	if err := os.Symlink("/proc/self/exe", program); err != nil {
 		t.Fatal(err)
 	}
-	stop := meanwhile(t, func() error {
+	stop := loopInBackground(t, func() error {
 		cmd := exec.Command(program)
-		cmd.Env = append(os.Environ(), endAtOnce+"=1")
+		cmd.Env = append(os.Environ(), exitEnv+"=1")
 		return cmd.Run()
 	})
 	defer stop()
 	stats, err := tr.Trace(t.Context(), Request{Tracer: "events", Functions: []string{"sched:sched_process_ex[ei]*"}}, func(line string) error {
 		if callgraph.LostEvents(line) == 0 && !strings.Contains(line, ": sched_process_exec: ") && !strings.Contains(line, ": sched_process_exit: ") {
-			t.Errorf("nobody asked for %q", line)
+			t.Errorf("line %q does not match the filter", line)
 		}
 		if strings.Contains(line, program) {
-			return errEnough
+			return errStop
 		}
 		return nil
 	})
-	if !errors.Is(err, errEnough) {
-		t.Errorf("after %+v: %v", stats, err)
+	if !errors.Is(err, errStop) {
+		t.Errorf("Trace() = %+v, %v; want the error from emit", stats, err)
 	}
 }
 
-// TestLimits: a trace ends by itself after its lines or its time.
 func TestLimits(t *testing.T) {
-	tr := machine(t)
+	tr := newKernelTracer(t)
 	busy := Request{Tracer: "nop", Events: []string{"raw_syscalls:sys_enter"}}
 	quiet := Request{Tracer: "nop", Events: []string{"sched:sched_process_hang"}}
 	run := func(t *testing.T, ctx context.Context, r Request) (lines int, stats Stats, err error) {
 		t.Helper()
 		stats, err = tr.Trace(ctx, r, func(string) error { lines++; return nil })
 		if lines != stats.Lines {
-			t.Errorf("%d lines came, %+v were counted", lines, stats)
+			t.Errorf("emitted %d lines, but stats = %+v", lines, stats)
 		}
 		return lines, stats, err
 	}
 	t.Run("lines", func(t *testing.T) {
-		defer meanwhile(t, func() error { unix.Getppid(); return nil })()
+		defer loopInBackground(t, func() error { unix.Getppid(); return nil })()
 		r := busy
 		r.MaxLines = 7
 		if n, _, err := run(t, t.Context(), r); n != 7 || err != nil {
-			t.Errorf("%d lines, %v", n, err)
+			t.Errorf("unexpected result: %d lines, %v", n, err)
 		}
 	})
-	t.Run("time while much happens", func(t *testing.T) {
-		defer meanwhile(t, func() error { unix.Getppid(); return nil })()
+	t.Run("duration with events", func(t *testing.T) {
+		defer loopInBackground(t, func() error { unix.Getppid(); return nil })()
 		r := busy
-		r.For = 20 * time.Millisecond
+		r.Duration = 20 * time.Millisecond
 		if n, _, err := run(t, t.Context(), r); n == 0 || err != nil {
-			t.Errorf("%d lines, %v", n, err)
+			t.Errorf("unexpected result: %d lines, %v", n, err)
 		}
 	})
-	t.Run("time while nothing happens", func(t *testing.T) {
+	t.Run("duration without events", func(t *testing.T) {
 		r := quiet
-		r.For = 20 * time.Millisecond
+		r.Duration = 20 * time.Millisecond
 		if n, _, err := run(t, t.Context(), r); n != 0 || err != nil {
-			t.Errorf("%d lines, %v", n, err)
+			t.Errorf("unexpected result: %d lines, %v", n, err)
 		}
 	})
-	t.Run("the caller's end while nothing happens", func(t *testing.T) {
+	t.Run("context deadline without events", func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 		defer cancel()
 		if _, _, err := run(t, ctx, quiet); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("got %v", err)
+			t.Errorf("Trace() = %v, want DeadlineExceeded", err)
 		}
 	})
 }
 
-// TestLostEventsAreCounted: who reads too slowly learns how much is missing.
 func TestLostEventsAreCounted(t *testing.T) {
-	tr := machine(t)
-	defer meanwhile(t, func() error { unix.Getppid(); return nil })()
+	tr := newKernelTracer(t)
+	defer loopInBackground(t, func() error { unix.Getppid(); return nil })()
 	stalled := false
 	stats, err := tr.Trace(t.Context(), Request{Tracer: "events", Events: []string{"raw_syscalls:sys_enter"}}, func(line string) error {
 		for !stalled {
-			stalled = overrun(t, tr)
+			stalled = hasOverrun(t, tr)
 		}
 		if callgraph.LostEvents(line) > 0 {
-			return errEnough
+			return errStop
 		}
 		return nil
 	})
-	if !errors.Is(err, errEnough) || stats.Lost == 0 {
-		t.Errorf("%+v, %v", stats, err)
+	if !errors.Is(err, errStop) || stats.Lost == 0 {
+		t.Errorf("Trace() = %+v, %v; want lost events", stats, err)
 	}
 }
 
-// overrun tells whether the kernel has written over what nobody had read.
-func overrun(t *testing.T, tr *Tracer) bool {
+// hasOverrun reports whether the kernel has overwritten unread events.
+func hasOverrun(t *testing.T, tr *Tracer) bool {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(tr.root, "instances", instancePrefix+"*", "per_cpu", "*", "stats"))
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no statistics of the buffer: %v", err)
+		t.Fatalf("no buffer statistics found: %v", err)
 	}
 	return slices.ContainsFunc(files, func(file string) bool {
 		raw, err := os.ReadFile(file)
@@ -148,15 +146,14 @@ func overrun(t *testing.T, tr *Tracer) bool {
 	})
 }
 
-// TestFourTracesAtATime, of the whole machine; the fifth is told.
-func TestFourTracesAtATime(t *testing.T) {
-	tr := machine(t)
+func TestInstanceLimit(t *testing.T) {
+	tr := newKernelTracer(t)
 	r := Request{Tracer: "events", Events: []string{"sched:sched_switch"}, MaxLines: 1}
 	trace := func() error {
 		_, err := tr.Trace(t.Context(), r, func(string) error { return nil })
 		return err
 	}
-	var all []*space
+	var all []*session
 	for range maxInstances {
 		s, err := newInstance(tr.root)
 		if err != nil {
@@ -165,21 +162,20 @@ func TestFourTracesAtATime(t *testing.T) {
 		all = append(all, s)
 	}
 	if err := trace(); errs.Code(err) != codes.FailedPrecondition || errs.Reason(err) != "LIMIT_TRACES" {
-		t.Errorf("one more: %v", err)
+		t.Errorf("Trace() at the limit = %v, want LIMIT_TRACES", err)
 	}
 	for i, s := range all {
 		if err := s.close(); err != nil {
 			t.Error(err)
 		}
 		if err := trace(); err != nil {
-			t.Errorf("after %d have ended: %v", i+1, err)
+			t.Errorf("Trace() after closing %d instances = %v, want nil", i+1, err)
 		}
 	}
 }
 
-// TestWhatAKilledProcessLeaves is removed; what a living one has stays.
-func TestWhatAKilledProcessLeaves(t *testing.T) {
-	tr := machine(t)
+func TestSweepRemovesOnlyAbandonedInstances(t *testing.T) {
+	tr := newKernelTracer(t)
 	alive, err := newInstance(tr.root)
 	if err != nil {
 		t.Fatal(err)
@@ -188,39 +184,38 @@ func TestWhatAKilledProcessLeaves(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	unlock(killed.lock) // as the kernel does
+	unlock(killed.lock) // simulate process death
 	if n, err := tr.Sweep(); n != 1 || err != nil {
-		t.Errorf("swept %d, %v", n, err)
+		t.Errorf("Sweep() = %d, %v; want 1, nil", n, err)
 	}
-	if left := instances(t, tr); !slices.Equal(left, []string{alive.dir}) {
-		t.Errorf("left are %v, not %s", left, alive.dir)
+	if left := listInstances(t, tr); !slices.Equal(left, []string{alive.dir}) {
+		t.Errorf("instances = %v, want only %s", left, alive.dir)
 	}
 	if err := alive.close(); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestTracerThatExistsOnce works also where the kernel keeps the filters of
-// functions from us, and ends.
-func TestTracerThatExistsOnce(t *testing.T) {
-	tr := machine(t)
+// The blk tracer exercises the top-level instance even if function filters are
+// inaccessible.
+func TestTopLevelTracer(t *testing.T) {
+	tr := newKernelTracer(t)
 	if !slices.Contains(tr.Available(), "blk") {
 		t.Skip("SKIP reason: this process may not trace block devices")
 	}
-	if _, err := tr.Trace(t.Context(), Request{Tracer: "blk", For: 20 * time.Millisecond}, func(string) error { return nil }); err != nil {
+	if _, err := tr.Trace(t.Context(), Request{Tracer: "blk", Duration: 20 * time.Millisecond}, func(string) error { return nil }); err != nil {
 		t.Error(err)
 	}
-	if now, err := get(tr.root, "current_tracer"); now != tracerNop || err != nil {
-		t.Errorf("the tracer is still %s, %v", now, err)
+	if value, err := readSetting(tr.root, "current_tracer"); value != tracerNop || err != nil {
+		t.Errorf("current_tracer = %s, %v; want nop", value, err)
 	}
 }
 
-// TestWhatTheKernelDoesNotHave is the caller's mistake, and is named.
-func TestWhatTheKernelDoesNotHave(t *testing.T) {
-	tr := machine(t)
+func TestUnknownTracerOrEvent(t *testing.T) {
+	tr := newKernelTracer(t)
 	for _, c := range []struct {
-		r            Request
-		reason, says string
+		r                Request
+		reason, wantText string
 	}{
 		{Request{Tracer: "functoin"}, "TRACER_UNAVAILABLE", "functoin"},
 		{Request{Tracer: ""}, "TRACER_UNAVAILABLE", `""`},
@@ -230,8 +225,8 @@ func TestWhatTheKernelDoesNotHave(t *testing.T) {
 	} {
 		_, err := tr.Trace(t.Context(), c.r, func(line string) error { return fmt.Errorf("traced %q", line) })
 		e := errs.From(err)
-		if e == nil || e.Code != codes.InvalidArgument || e.Reason != c.reason || !strings.Contains(e.Message, c.says) || e.Hint == "" {
-			t.Errorf("%+v: %+v", c.r, e)
+		if e == nil || e.Code != codes.InvalidArgument || e.Reason != c.reason || !strings.Contains(e.Message, c.wantText) || e.Hint == "" {
+			t.Errorf("Trace(%+v) = %+v, want InvalidArgument naming the value", c.r, e)
 		}
 	}
 }

@@ -11,52 +11,53 @@ import (
 )
 
 const (
-	// maxFilters is how many entries a list of filters may have. The kernel
-	// compares each with all of its functions.
+	// maxFilters limits the length of a filter list. The kernel matches each entry
+	// against every function.
 	maxFilters = 256
-	// maxFilterBytes is the longest name that all supported kernels take.
+	// maxFilterBytes is the longest name that all supported kernels accept.
 	maxFilterBytes = 127
 )
 
 const (
 	tracerNop      = "nop"
-	tracerEvents   = "events" // our word for nop with events
+	tracerEvents   = "events" // alias for nop with events enabled
 	tracerFunction = "function"
 	tracerGraph    = "function_graph"
 )
 
-// plan is a request whose filters are known to be only that.
+// plan is a validated Request.
 type plan struct {
-	tracer    string // as the kernel calls it
+	tracer    string // the kernel's name for the tracer
 	functions []string
 	graph     []string
 	events    []event
 }
 
-// event names an event of the kernel; name may be a pattern.
+// event identifies a kernel event. The name may be a pattern.
 type event struct{ system, name string }
 
 func (e event) String() string { return e.system + ":" + e.name }
 
-// newPlan checks a request.
+// newPlan validates r.
 func newPlan(r Request) (plan, error) {
 	p := plan{tracer: r.Tracer, functions: r.Functions, graph: r.GraphFunctions}
 	events := r.Events
 	if r.Tracer == tracerNop || r.Tracer == tracerEvents {
-		// Published clients have one list for what is to be traced.
+		// Metropolis clients have no event list, so they pass events as function
+		// filters.
 		p.tracer, p.functions = tracerNop, nil
 		events = slices.Concat(r.Functions, r.Events)
 		if len(events) == 0 {
-			return plan{}, badFilter("tracer %s traces nothing without events", r.Tracer).
-				WithHint("name events as filters, such as sched:sched_switch")
+			return plan{}, badFilter("tracer %s requires at least one event", r.Tracer).
+				WithHint("specify an event, such as sched:sched_switch")
 		}
 	}
 	if len(r.GraphFunctions) > 0 && r.Tracer != tracerGraph {
-		return plan{}, badFilter("tracer %.40q knows no graph functions", r.Tracer).WithHint("use the tracer " + tracerGraph)
+		return plan{}, badFilter("tracer %.40q does not support graph functions", r.Tracer).WithHint("use the tracer " + tracerGraph)
 	}
 	for _, list := range [][]string{p.functions, p.graph, events} {
 		if len(list) > maxFilters {
-			return plan{}, badFilter("%d filters, at most %d", len(list), maxFilters).WithHint("use patterns: vfs_*")
+			return plan{}, badFilter("too many filters: %d, limit is %d", len(list), maxFilters).WithHint("use patterns: vfs_*")
 		}
 	}
 	for _, f := range slices.Concat(p.functions, p.graph) {
@@ -74,58 +75,58 @@ func newPlan(r Request) (plan, error) {
 	return p, nil
 }
 
-// checkFunction accepts the name of a function, or a pattern with * ? [], with
-// an exclamation mark before it to take functions out again. All else means
-// something else to the kernel: a colon is a command, a number an index.
+// checkFunction accepts a function name or glob pattern, optionally negated with
+// "!". It rejects other syntax, which the kernel would interpret: a colon starts a
+// command, and a number is an index.
 func checkFunction(s string) error {
 	name := strings.TrimPrefix(s, "!")
 	switch {
 	case name == "":
-		return badFilter("function filter %q is empty", s).WithHint("leave the filter out to trace all functions")
+		return badFilter("function filter %q is empty", s).WithHint("omit the filter to trace all functions")
 	case len(s) > maxFilterBytes:
-		return tooLong(s)
+		return tooLongError(s)
 	case strings.Contains(s, ":"):
-		return badFilter("function filter %q: commands of ftrace are not allowed, and events need another tracer", s).
-			WithHint("name functions only; for events use the tracer events")
+		return badFilter("function filter %q must not contain an ftrace command or event", s).
+			WithHint("use the events tracer to trace events")
 	case isDigit(name[0]) || !isWord(name, "*?[]-!"):
 		return badFilter("function filter %q is not a name or a pattern", s).
-			WithHint("one function in each filter, such as vfs_read or vfs_*")
+			WithHint("specify one function per filter, such as vfs_read or vfs_*")
 	}
 	return checkPattern(s, strings.ReplaceAll(name, "[!", "[^"))
 }
 
-// parseEvent reads system:event, where event may be a pattern.
+// parseEvent parses system:event, where event may be a pattern.
 func parseEvent(s string) (event, error) {
 	system, name, ok := strings.Cut(s, ":")
 	switch {
 	case len(s) > maxFilterBytes:
-		return event{}, tooLong(s)
+		return event{}, tooLongError(s)
 	case !ok:
-		return event{}, badFilter("%q is not an event", s).
-			WithHint("events are written system:event, such as sched:sched_switch; functions need the tracer function or function_graph")
+		return event{}, badFilter("invalid event %q", s).
+			WithHint("use system:event, such as sched:sched_switch; to trace functions, use the function or function_graph tracer")
 	case system == "" || system[0] == '.' || !isWord(system, "-"):
-		return event{}, badFilter("event %q: %q is not the name of a system", s, system).WithHint("such as sched:sched_switch")
+		return event{}, badFilter("event %q: invalid subsystem %q", s, system).WithHint("for example, sched:sched_switch")
 	case name == "" || name[0] == '.' || !isWord(name, "-*?[]^"):
-		return event{}, badFilter("event %q: %q is not a name or a pattern", s, name).WithHint("such as sched:sched_switch or sched:*")
+		return event{}, badFilter("event %q: %q is not a name or a pattern", s, name).WithHint("for example, sched:sched_switch or sched:*")
 	}
 	return event{system: system, name: name}, checkPattern(s, name)
 }
 
 func checkPattern(s, pattern string) error {
 	if _, err := path.Match(pattern, ""); err != nil {
-		return badFilter("filter %q: the brackets of the pattern are wrong", s).WithHint("such as vfs_[rw]*")
+		return badFilter("filter %q: malformed bracket expression", s).WithHint("for example, vfs_[rw]*")
 	}
 	return nil
 }
 
-// wordBytes are what names of functions and events consist of. Compilers add
-// dots: foo.isra.0.
+// wordBytes are the characters allowed in function and event names. Compilers add
+// dots, as in foo.isra.0.
 const wordBytes = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.$"
 
-// isWord tells whether s has only bytes of words and those in more.
-func isWord(s, more string) bool {
+// isWord reports whether s consists only of wordBytes and bytes in extra.
+func isWord(s, extra string) bool {
 	for i := range len(s) {
-		if strings.IndexByte(wordBytes, s[i]) < 0 && strings.IndexByte(more, s[i]) < 0 {
+		if strings.IndexByte(wordBytes, s[i]) < 0 && strings.IndexByte(extra, s[i]) < 0 {
 			return false
 		}
 	}
@@ -134,8 +135,8 @@ func isWord(s, more string) bool {
 
 func isDigit(b byte) bool { return '0' <= b && b <= '9' }
 
-func tooLong(s string) error {
-	return badFilter("filter %q… has %d bytes, at most %d", s[:20], len(s), maxFilterBytes).WithHint("use a pattern: vfs_*")
+func tooLongError(s string) error {
+	return badFilter("filter %q… is %d bytes long, limit is %d", s[:20], len(s), maxFilterBytes).WithHint("use a pattern: vfs_*")
 }
 
 func badFilter(format string, args ...any) *errs.Error {

@@ -19,32 +19,33 @@ import (
 	"trivet/internal/callgraph"
 )
 
-// readSize is what is read at once, at most; the kernel gives a page or two.
+// readSize is the read buffer size. The kernel returns a page or two per read.
 const readSize = 16 << 10
 
-// follow lets the trace run and reads it until something ends it.
-func (s *space) follow(ctx context.Context, r Request, emit func(string) error) (stats Stats, err error) {
+// stream enables tracing and emits lines until ctx is done, emit fails or a limit
+// is reached.
+func (s *session) stream(ctx context.Context, r Request, emit func(string) error) (stats Stats, err error) {
 	pipe, err := os.Open(filepath.Join(s.dir, "trace_pipe"))
 	if err != nil {
-		return stats, noTracefs("read the trace: %w", err)
+		return stats, tracefsError("read trace: %w", err)
 	}
 	defer pipe.Close()
-	defer s.leaveOut()()
-	if err := set(s.dir, "tracing_on", "1"); err != nil {
-		return stats, noTracefs("start the trace: %w", err)
+	defer s.excludeThread()()
+	if err := writeSetting(s.dir, "tracing_on", "1"); err != nil {
+		return stats, tracefsError("start trace: %w", err)
 	}
-	if s.held {
-		if err := set(s.dir, heldProcesses); err != nil {
-			return stats, noTracefs("start the trace: %w", err)
+	if s.muted {
+		if err := writeSetting(s.dir, pidFilterFile); err != nil {
+			return stats, tracefsError("start trace: %w", err)
 		}
 	}
 	timed := ctx
-	if r.For > 0 {
+	if r.Duration > 0 {
 		var cancel context.CancelFunc
-		timed, cancel = context.WithTimeout(ctx, r.For)
+		timed, cancel = context.WithTimeout(ctx, r.Duration)
 		defer cancel()
 	}
-	// The kernel stops in time also when emit is slow.
+	// Stop the kernel on time even if emit is blocked.
 	stopped := make(chan error, 1)
 	stop := context.AfterFunc(timed, func() {
 		panicked := actor.Catch(s.pause)
@@ -60,7 +61,7 @@ func (s *space) follow(ctx context.Context, r Request, emit func(string) error) 
 		}
 	}()
 
-	lines := bufio.NewReaderSize(&rest{pipe: pipe}, readSize)
+	lines := bufio.NewReaderSize(&drainingReader{pipe: pipe}, readSize)
 	for r.MaxLines <= 0 || stats.Lines < r.MaxLines {
 		line, err := lines.ReadString('\n')
 		if ctx.Err() != nil {
@@ -77,7 +78,7 @@ func (s *space) follow(ctx context.Context, r Request, emit func(string) error) 
 			return stats, nil
 		}
 		if err != nil {
-			return stats, noTracefs("read the trace: %w", err)
+			return stats, tracefsError("read trace: %w", err)
 		}
 	}
 	return stats, nil
@@ -85,47 +86,47 @@ func (s *space) follow(ctx context.Context, r Request, emit func(string) error) 
 
 // pause stops the kernel from recording events. It ignores errors because close
 // repeats these steps and reports them.
-func (s *space) pause() {
-	if s.held {
-		_ = hold(s.dir)
+func (s *session) pause() {
+	if s.muted {
+		_ = muteFunctions(s.dir)
 	}
-	_ = set(s.dir, "tracing_on", "0")
+	_ = writeSetting(s.dir, "tracing_on", "0")
 }
 
-// leaveOut keeps the calling goroutine's thread out of the trace. Whoever traces
-// what reading a trace does would get ever more of it. The goroutine stays on the
-// thread until it calls the function that is returned.
-func (s *space) leaveOut() (undo func()) {
-	// The kernel counts threads from outside of all containers.
+// excludeThread excludes the current thread from the trace, so that reading events
+// does not generate more. It locks the goroutine to the thread until undo is
+// called.
+func (s *session) excludeThread() (undo func()) {
+	// The filter takes thread IDs from the initial PID namespace.
 	if ns, err := os.Readlink("/proc/self/ns/pid"); err != nil || ns != "pid:[4026531836]" {
 		return func() {}
 	}
 	runtime.LockOSThread()
 	thread := strconv.Itoa(unix.Gettid())
-	for _, list := range leftOut {
-		// Kernels before 5.7 do not have it, and trace a little more.
-		_ = set(s.dir, list, thread)
+	for _, list := range notracePIDFiles {
+		// Best effort: kernels before 5.7 lack these files.
+		_ = writeSetting(s.dir, list, thread)
 	}
 	return runtime.UnlockOSThread
 }
 
-// leftOut are the lists of threads that are not traced.
-var leftOut = []string{"set_ftrace_notrace_pid", "set_event_notrace_pid"}
+// notracePIDFiles list the threads excluded from tracing.
+var notracePIDFiles = []string{"set_ftrace_notrace_pid", "set_event_notrace_pid"}
 
-// rest reads a trace pipe, and after its deadline what is left in the kernel's
-// buffer, without waiting for more.
-type rest struct {
-	pipe   *os.File
-	ending bool
+// drainingReader reads a trace pipe. After the read deadline, it returns the
+// buffered events and then io.EOF.
+type drainingReader struct {
+	pipe     *os.File
+	draining bool
 }
 
-func (r *rest) Read(b []byte) (int, error) {
-	if !r.ending {
+func (r *drainingReader) Read(b []byte) (int, error) {
+	if !r.draining {
 		n, err := r.pipe.Read(b)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
 		}
-		r.ending = true
+		r.draining = true
 		if err := r.pipe.SetReadDeadline(time.Time{}); err != nil {
 			return 0, err
 		}
@@ -146,7 +147,7 @@ func (r *rest) Read(b []byte) (int, error) {
 		return 0, io.EOF
 	}
 	if readErr != nil {
-		return 0, fmt.Errorf("read what is left: %w", readErr)
+		return 0, fmt.Errorf("drain trace buffer: %w", readErr)
 	}
 	return n, nil
 }

@@ -11,19 +11,19 @@ import (
 	"trivet/internal/errs"
 )
 
-// endAtOnce is set in a process that is only to be seen by a tracer.
-const endAtOnce = "TRIVET_TEST_END"
+// exitEnv makes the test binary exit immediately, to generate exec events.
+const exitEnv = "TRIVET_TEST_END"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(endAtOnce) != "" {
+	if os.Getenv(exitEnv) != "" {
 		os.Exit(0)
 	}
 	os.Exit(m.Run())
 }
 
-// alone keeps other runs of these tests away until this one ends: instances are
-// the machine's.
-var alone = sync.OnceValues(func() (lock *os.File, err error) {
+// lockMachine serializes test processes, because tracefs instances are
+// machine-wide.
+var lockMachine = sync.OnceValues(func() (lock *os.File, err error) {
 	lock, err = os.OpenFile(filepath.Join(os.TempDir(), "trivet-ftrace-test.lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
@@ -31,11 +31,11 @@ var alone = sync.OnceValues(func() (lock *os.File, err error) {
 	return lock, unix.Flock(int(lock.Fd()), unix.LOCK_EX)
 })
 
-// machine is a Tracer of this machine's kernel.
-func machine(t *testing.T) *Tracer {
+// newKernelTracer returns a Tracer for the real kernel, or skips the test.
+func newKernelTracer(t *testing.T) *Tracer {
 	t.Helper()
-	if _, err := alone(); err != nil {
-		t.Fatal("keep other runs away:", err)
+	if _, err := lockMachine(); err != nil {
+		t.Fatal("acquire test lock:", err)
 	}
 	tr, err := New(Config{Record: filepath.Join(t.TempDir(), "trace.json")})
 	if errs.Reason(err) == "TRACEFS_UNAVAILABLE" {
@@ -45,15 +45,15 @@ func machine(t *testing.T) *Tracer {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if left := instances(t, tr); len(left) > 0 {
-			t.Errorf("these instances are left: %v", left)
+		if left := listInstances(t, tr); len(left) > 0 {
+			t.Errorf("leaked instances: %v", left)
 		}
 	})
 	return tr
 }
 
-// instances are those of ours that exist now.
-func instances(t *testing.T, tr *Tracer) []string {
+// listInstances returns trivet's current tracefs instances.
+func listInstances(t *testing.T, tr *Tracer) []string {
 	t.Helper()
 	dirs, err := filepath.Glob(filepath.Join(tr.root, "instances", instancePrefix+"*"))
 	if err != nil {
@@ -62,8 +62,8 @@ func instances(t *testing.T, tr *Tracer) []string {
 	return dirs
 }
 
-// idle is what the files of a top instance have while nobody traces.
-var idle = map[string]string{
+// idleSettings is the content of an unused top-level instance.
+var idleSettings = map[string]string{
 	"current_tracer":     "nop",
 	"set_event":          "",
 	"set_ftrace_filter":  "",
@@ -74,34 +74,34 @@ var idle = map[string]string{
 	"trace":              "",
 }
 
-// fakeTracefs is a directory with the files of a kernel that has no instances.
-// Its trace_pipe is a pipe: what is written to it is what the kernel prints.
+// fakeTracefs imitates a kernel without instance support. Its trace_pipe is a FIFO
+// to which the test writes the kernel's output.
 func fakeTracefs(t *testing.T) Config {
 	t.Helper()
 	root := t.TempDir()
-	for file, content := range idle {
-		write(t, root, file, content)
+	for file, content := range idleSettings {
+		writeFile(t, root, file, content)
 	}
-	write(t, root, "available_tracers", "function_graph function hwlat nop")
+	writeFile(t, root, "available_tracers", "function_graph function hwlat nop")
 	if err := unix.Mkfifo(filepath.Join(root, "trace_pipe"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return Config{Root: root, Record: filepath.Join(t.TempDir(), "run", "trace.json")}
 }
 
-func write(t *testing.T, root, file, content string) {
+func writeFile(t *testing.T, root, file, content string) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(root, file), []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// state reads the files that idle has.
-func state(t *testing.T, root string) map[string]string {
+// readSettings returns the current values of the files in idleSettings.
+func readSettings(t *testing.T, root string) map[string]string {
 	t.Helper()
 	out := make(map[string]string)
-	for file := range idle {
-		value, err := get(root, file)
+	for file := range idleSettings {
+		value, err := readSetting(root, file)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,68 +10,67 @@ import (
 	"trivet/internal/errs"
 )
 
-// harmful are tracers that cost a machine more than a look at it is worth.
-// Nobody gets them through us.
-var harmful = map[string]bool{
-	"mmiotrace": true, // takes all processors but one away
-	"hwlat":     true, // holds a processor with interrupts off, half of the time
+// unsafeTracers are too disruptive to offer.
+var unsafeTracers = map[string]bool{
+	"mmiotrace": true, // takes all but one CPU offline
+	"hwlat":     true, // spins with interrupts disabled half of the time
 }
 
-// probe finds out where each of the kernel's tracers can run. Function tracers
-// are tried, since some kernels list them and do not permit them; those are
-// left out. The others would do too much to be tried for nothing.
-func probe(root string, listed []string) (map[string]place, error) {
-	otherwise := untried
-	if !has(root, "instances") {
-		otherwise = top
+// probeTracers determines where each listed tracer can run. It tests the function
+// tracers, which some kernels list but forbid, and omits those that fail. Other
+// tracers are too intrusive to test.
+func probeTracers(root string, listed []string) (map[string]placement, error) {
+	fallback := anyInstance
+	if !fileExists(root, "instances") {
+		fallback = topInstance
 	}
-	out := make(map[string]place)
+	out := make(map[string]placement)
 	for _, name := range listed {
-		if harmful[name] {
+		if unsafeTracers[name] {
 			continue
 		}
-		out[name] = otherwise
-		if otherwise == top || name != tracerFunction && name != tracerGraph {
+		out[name] = fallback
+		if fallback == topInstance || name != tracerFunction && name != tracerGraph {
 			continue
 		}
-		where, err := probeFunctions(root, name)
-		var refused *refusal
+		placed, err := probeFunctions(root, name)
+		var refused *tracerError
 		switch {
 		case errors.As(err, &refused):
 			delete(out, name)
 		case err != nil && errs.Reason(err) != reasonLimit:
 			return nil, err
 		case err == nil:
-			out[name] = where
+			out[name] = placed
 		}
 	}
 	return out, nil
 }
 
 // probeFunctions tries a function tracer on one function, with tracing off.
-func probeFunctions(root, tracer string) (where place, err error) {
+func probeFunctions(root, tracer string) (placed placement, err error) {
 	one, err := firstFunction(root)
 	if err != nil {
-		return untried, &refusal{err}
+		return anyInstance, &tracerError{err}
 	}
 	s, err := newInstance(root)
 	if err != nil {
-		return untried, err
+		return anyInstance, err
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
 	p := plan{tracer: tracer, functions: []string{one}}
-	if tracer == tracerGraph && !has(s.dir, "set_graph_function") {
+	if tracer == tracerGraph && !fileExists(s.dir, "set_graph_function") {
 		// Newer kernels run it in instances, which then share one graph filter.
-		return top, s.setFilters(p)
+		return topInstance, s.setFilters(p)
 	}
 	err = s.setUp(p)
-	if errors.Is(err, errNotHere) {
-		return top, nil
+	if errors.Is(err, errTopLevelOnly) {
+		return topInstance, nil
 	}
-	return instance, err
+	return privateInstance, err
 }
 
-// firstFunction is a function that can be traced, whichever.
+// firstFunction returns an arbitrary traceable function.
 func firstFunction(root string) (string, error) {
 	f, err := os.Open(filepath.Join(root, "available_filter_functions"))
 	if err != nil {
@@ -79,6 +78,6 @@ func firstFunction(root string) (string, error) {
 	}
 	defer f.Close()
 	line, err := bufio.NewReader(f).ReadString('\n')
-	name, _, _ := strings.Cut(strings.TrimSpace(line), " ") // [module]
+	name, _, _ := strings.Cut(strings.TrimSpace(line), " ") // strip the " [module]" suffix
 	return name, err
 }

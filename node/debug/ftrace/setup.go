@@ -13,17 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// errNotHere says that a tracer cannot run in an instance.
-var errNotHere = errors.New("the tracer exists only once")
+// errTopLevelOnly indicates that a tracer cannot run in a private instance.
+var errTopLevelOnly = errors.New("tracer requires the top-level instance")
 
-// refusal is the kernel's answer to the name of a tracer.
-type refusal struct{ err error }
+// tracerError indicates that the kernel rejected a tracer.
+type tracerError struct{ err error }
 
-func (r *refusal) Error() string { return r.err.Error() }
-func (r *refusal) Unwrap() error { return r.err }
+func (r *tracerError) Error() string { return r.err.Error() }
+func (r *tracerError) Unwrap() error { return r.err }
 
 // setUpOrClose calls setUp and closes s if it fails or panics.
-func (s *space) setUpOrClose(p plan) (err error) {
+func (s *session) setUpOrClose(p plan) (err error) {
 	ready := false
 	defer func() {
 		if !ready {
@@ -35,95 +35,96 @@ func (s *space) setUpOrClose(p plan) (err error) {
 	return err
 }
 
-// setUp prepares the space; nothing is traced until tracing_on is set. The
-// tracer comes last: before its filters it would patch every function of the
-// kernel, which alone can stop a small machine for seconds.
-func (s *space) setUp(p plan) error {
-	if err := set(s.dir, "tracing_on", "0"); err != nil {
-		return noTracefs("prepare the trace: %w", err)
+// setUp configures the session with tracing off. It selects the tracer last:
+// without filters, the kernel would patch every function, which can stall a small
+// machine for seconds.
+func (s *session) setUp(p plan) error {
+	if err := writeSetting(s.dir, "tracing_on", "0"); err != nil {
+		return tracefsError("prepare trace: %w", err)
 	}
 	if s.instance {
-		if err := set(s.dir, "buffer_size_kb", bufferKiB()); err != nil {
-			return noTracefs("prepare the trace: %w", err)
+		if err := writeSetting(s.dir, "buffer_size_kb", bufferKiB()); err != nil {
+			return tracefsError("prepare trace: %w", err)
 		}
-	} else if err := set(s.dir, "trace"); err != nil { // what was left in the buffer
-		return noTracefs("prepare the trace: %w", err)
+	} else if err := writeSetting(s.dir, "trace"); err != nil { // clear stale events
+		return tracefsError("prepare trace: %w", err)
 	}
-	// Otherwise a reader that waits is woken only when half of it is full.
-	if err := set(s.dir, "buffer_percent", "0"); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return noTracefs("prepare the trace: %w", err)
+	// By default, readers wake only when the buffer is half full.
+	if err := writeSetting(s.dir, "buffer_percent", "0"); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return tracefsError("prepare trace: %w", err)
 	}
 	if err := s.setFilters(p); err != nil {
 		return err
 	}
 	if p.tracer == tracerGraph {
-		if err := hold(s.dir); err != nil {
-			return noTracefs("prepare the trace: %w", err)
+		if err := muteFunctions(s.dir); err != nil {
+			return tracefsError("prepare trace: %w", err)
 		}
-		s.held = true
+		s.muted = true
 	}
-	switch err := set(s.dir, "current_tracer", p.tracer); {
+	switch err := writeSetting(s.dir, "current_tracer", p.tracer); {
 	case err == nil:
 		return nil
 	case s.instance && errors.Is(err, unix.EINVAL):
-		return errNotHere
+		return errTopLevelOnly
 	default:
-		return &refusal{err}
+		return &tracerError{err}
 	}
 }
 
-// hold keeps the function tracers from all processes, by limiting them to a number
-// that none has. The kernel notes in a process that it is inside of one of the
-// graph's functions; when that function begins while tracing is off, or ends after
-// the tracer has gone, the note stays, and the process's next call is traced
-// whatever it is. So tracing is on, or held, while there is a call graph.
-func hold(dir string) error {
-	highest, err := get("/proc/sys/kernel", "pid_max")
+// muteFunctions silences the function tracers by restricting them to an unused PID.
+//
+// The kernel flags a task while it is inside a graph function. If the function is
+// entered while tracing is off, or returns after the tracer is removed, the flag
+// sticks and the task's next call is traced regardless of filters. So
+// function_graph must be muted whenever tracing is off.
+func muteFunctions(dir string) error {
+	pidMax, err := readSetting("/proc/sys/kernel", "pid_max")
 	if err != nil {
 		return err
 	}
-	n, err := strconv.Atoi(highest)
+	n, err := strconv.Atoi(pidMax)
 	if err != nil {
 		return err
 	}
-	return set(dir, heldProcesses, strconv.Itoa(n-1))
+	return writeSetting(dir, pidFilterFile, strconv.Itoa(n-1))
 }
 
-// heldProcesses has the only processes whose functions are traced; none means all.
-const heldProcesses = "set_ftrace_pid"
+// pidFilterFile restricts function tracing to the listed PIDs. Empty means all.
+const pidFilterFile = "set_ftrace_pid"
 
-func (s *space) setFilters(p plan) error {
+func (s *session) setFilters(p plan) error {
 	for _, f := range []struct {
-		file, what string
+		file, kind string
 		values     []string
 	}{
 		{"set_ftrace_filter", "function", p.functions},
 		{"set_graph_function", "graph", p.graph},
 	} {
 		if len(f.values) == 0 {
-			continue // lists are empty in the beginning: everything
+			continue // the initial empty list matches everything
 		}
 		if strings.HasPrefix(f.values[0], "!") {
-			// There is nothing yet that it could be taken out of.
+			// A leading exclusion needs a set to subtract from.
 			f.values = append([]string{"*"}, f.values...)
 		}
-		err := set(s.dir, f.file, f.values...)
+		err := writeSetting(s.dir, f.file, f.values...)
 		var v *valueError
 		switch {
 		case err == nil:
-		case errors.As(err, &v) && notFound(err):
-			return badFilter("setting %s filter failed: the kernel has no function %s that can be traced", f.what, v.value).
-				WithHint("it may be inlined, or belong to a module that is not loaded; patterns such as %s* find relatives", v.value)
+		case errors.As(err, &v) && isNotFound(err):
+			return badFilter("setting %s filter failed: no traceable function matches %s", f.kind, v.value).
+				WithHint("the function may be inlined or in an unloaded kernel module; try a pattern such as %s*", v.value)
 		case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
-			return &refusal{err}
+			return &tracerError{err}
 		default:
-			return badFilter("setting %s filter failed: %w", f.what, err)
+			return badFilter("setting %s filter failed: %w", f.kind, err)
 		}
-		if everything, err := begins(s.dir, f.file, "#"); err != nil {
-			return noTracefs("read the %s filter: %w", f.what, err)
-		} else if everything {
+		if matchesAll, err := fileHasPrefix(s.dir, f.file, "#"); err != nil {
+			return tracefsError("read %s filter: %w", f.kind, err)
+		} else if matchesAll {
 			// To the kernel an empty list means all functions.
-			return badFilter("the %s filter leaves no function", f.what).WithHint("take fewer functions out with !")
+			return badFilter("%s filter excludes every function", f.kind).WithHint("remove some of the ! exclusions")
 		}
 	}
 	if len(p.events) == 0 {
@@ -133,19 +134,19 @@ func (s *space) setFilters(p plan) error {
 	for i, e := range p.events {
 		names[i] = e.String()
 	}
-	if err := set(s.dir, "set_event", names...); err != nil {
-		return badFilter("trace events: %w", err).WithHint("available_events in tracefs lists them")
+	if err := writeSetting(s.dir, "set_event", names...); err != nil {
+		return badFilter("enable events: %w", err).WithHint("see available_events in tracefs")
 	}
 	return nil
 }
 
-// expand replaces patterns by the events that the kernel has.
-func expand(root string, events []event) ([]event, error) {
+// expandEvents replaces patterns with the matching kernel events.
+func expandEvents(root string, events []event) ([]event, error) {
 	var out []event
 	for _, e := range events {
 		entries, err := os.ReadDir(filepath.Join(root, "events", e.system))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, noTracefs("list the kernel's events: %w", err)
+			return nil, tracefsError("list kernel events: %w", err)
 		}
 		found := false
 		for _, entry := range entries {
@@ -155,11 +156,11 @@ func expand(root string, events []event) ([]event, error) {
 			}
 		}
 		if !found {
-			hint := fmt.Sprintf("%s:* traces all of this system", e.system)
+			hint := fmt.Sprintf("use %s:* to trace the whole subsystem", e.system)
 			if len(entries) == 0 {
-				hint = "available_events in tracefs lists them all"
+				hint = "see available_events in tracefs"
 			}
-			return nil, badFilter("the kernel has no event %s", e).WithHint("%s", hint)
+			return nil, badFilter("unknown kernel event %s", e).WithHint("%s", hint)
 		}
 	}
 	return out, nil

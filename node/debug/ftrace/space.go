@@ -17,57 +17,55 @@ import (
 )
 
 const (
-	// maxInstances is how many instances of ours a machine has at most. Each
-	// has buffers for every processor, and events cost more with each reader.
+	// maxInstances limits trivet's instances per machine. Each has per-CPU buffers
+	// and adds to the cost of every event.
 	maxInstances = 4
-	// instancePrefix is how instances of ours begin, to be found after a crash.
+	// instancePrefix identifies trivet's instances for cleanup after a crash.
 	instancePrefix = "trivet-trace-"
 )
 
 const reasonLimit = "LIMIT_TRACES"
 
-// space is a directory of tracefs to trace in, an instance or the top one. It
-// is ours as long as lock is open.
-type space struct {
+// A session is the exclusive use of a tracefs instance, private or top-level.
+type session struct {
 	dir      string
 	instance bool
 	lock     *os.File
-	held     bool // until follow lets it go; see hold
-	// release puts the directory back to where it was, before the lock goes.
+	muted    bool // setUp called muteFunctions
+	// release restores or removes the instance. It is called with the lock held.
 	release func() error
 }
 
-// close ends whatever traces in the space.
-func (s *space) close() error {
+// close stops tracing and releases the instance.
+func (s *session) close() error {
 	defer unlock(s.lock)
 	return s.release()
 }
 
-// newInstance makes an instance for one trace.
-func newInstance(root string) (*space, error) {
+// newInstance creates a private instance for one trace.
+func newInstance(root string) (*session, error) {
 	for i := range maxInstances {
 		dir := filepath.Join(root, "instances", instancePrefix+strconv.Itoa(i))
-		lock, err := claim(dir)
+		lock, err := claimInstance(dir)
 		if err != nil {
-			return nil, fmt.Errorf("make a tracing instance: %w", err)
+			return nil, fmt.Errorf("create tracing instance: %w", err)
 		}
 		if lock != nil {
-			return &space{dir: dir, instance: true, lock: lock, release: func() error { return removeInstance(dir) }}, nil
+			return &session{dir: dir, instance: true, lock: lock, release: func() error { return removeInstance(dir) }}, nil
 		}
 	}
 	return nil, errs.New(codes.FailedPrecondition, reasonLimit, "%d traces are already in progress on this machine", maxInstances).
-		WithHint("wait for one of them to end")
+		WithHint("wait for one of them to finish")
 }
 
-// claim makes the directory and locks it. It returns nil when the directory
-// belongs to another trace.
-func claim(dir string) (*os.File, error) {
-	// Between making and locking, whoever sweeps may take it for abandoned.
+// claimInstance creates and locks dir. It returns nil if another trace owns it.
+func claimInstance(dir string) (*os.File, error) {
+	// Retry, because a concurrent Sweep may remove the directory before it is locked.
 	for range 10 {
 		err := os.Mkdir(dir, 0o700)
 		if errors.Is(err, fs.ErrExist) {
 			if swept, _ := sweepInstance(dir); !swept {
-				return nil, nil // one that cannot be removed is not free either
+				return nil, nil // in use or not removable
 			}
 			continue
 		}
@@ -81,8 +79,7 @@ func claim(dir string) (*os.File, error) {
 	return nil, nil
 }
 
-// sweepInstance removes an instance that no living process owns, and tells
-// whether it did.
+// sweepInstance removes the instance if it is unlocked and reports whether it did.
 func sweepInstance(dir string) (bool, error) {
 	lock, err := lockDir(dir)
 	if lock == nil {
@@ -95,19 +92,18 @@ func sweepInstance(dir string) (bool, error) {
 	return true, nil
 }
 
-// removeInstance ends an instance. Its filters, events and buffers go with it.
+// removeInstance deletes an instance with its filters, events and buffers.
 func removeInstance(dir string) error {
 	if err := unix.Rmdir(dir); err != nil {
-		// Somebody reads one of its files. It must at least cost nothing.
-		return errors.Join(fmt.Errorf("remove the tracing instance %s: %w", dir, err), set(dir, "tracing_on", "0"), set(dir, "current_tracer", tracerNop))
+		// Another process has one of its files open. At least disable tracing.
+		return errors.Join(fmt.Errorf("remove tracing instance %s: %w", dir, err), writeSetting(dir, "tracing_on", "0"), writeSetting(dir, "current_tracer", tracerNop))
 	}
 	return nil
 }
 
-// lockDir locks a directory for as long as the file that it returns is open, at
-// most as long as this process lives. It returns nil when somebody else has it,
-// or when it is gone. Locks on tracefs hold for the whole machine, whatever is
-// mounted where.
+// lockDir locks dir until the returned file is closed. It returns nil if dir is
+// missing or already locked. The lock applies to every mount of tracefs. Unlike
+// fsutil.TryLock, it never creates dir and detects concurrent removal.
 func lockDir(dir string) (*os.File, error) {
 	f, err := os.Open(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -118,10 +114,10 @@ func lockDir(dir string) (*os.File, error) {
 	}
 	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if err == nil {
-		// What was locked may have been removed meanwhile, and made anew.
-		var mine, there os.FileInfo
-		if mine, err = f.Stat(); err == nil {
-			if there, err = os.Stat(dir); err == nil && os.SameFile(mine, there) {
+		// The directory may have been removed and recreated since it was opened.
+		var locked, current os.FileInfo
+		if locked, err = f.Stat(); err == nil {
+			if current, err = os.Stat(dir); err == nil && os.SameFile(locked, current) {
 				return f, nil
 			}
 		}
@@ -133,23 +129,22 @@ func lockDir(dir string) (*os.File, error) {
 	return nil, fmt.Errorf("lock %s: %w", dir, err)
 }
 
-// unlock gives a lock back at once. Closing alone would leave it to a process
-// that is being started just now, until that has closed its copy.
+// unlock releases the lock explicitly. Closing is not enough, because a child
+// process between fork and exec shares the descriptor.
 func unlock(f *os.File) {
 	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN)
 	f.Close()
 }
 
-// set writes values, each followed by a new line. What a list had before is
-// gone, also without any value.
-func set(dir, file string, values ...string) error {
-	// No O_CREATE: a file that the kernel lacks is an error that says so.
+// writeSetting replaces the content of a tracefs file with one line per value.
+func writeSetting(dir, file string, values ...string) error {
+	// No O_CREATE, so that an unsupported setting yields fs.ErrNotExist.
 	f, err := os.OpenFile(filepath.Join(dir, file), os.O_WRONLY|os.O_TRUNC, 0)
 	if err != nil {
 		return err
 	}
 	for _, v := range values {
-		// One by one, so that the kernel's refusal is of one.
+		// Write values separately to identify the one that the kernel rejects.
 		if _, err := f.WriteString(v + "\n"); err != nil {
 			f.Close()
 			return &valueError{value: v, err: err}
@@ -158,7 +153,7 @@ func set(dir, file string, values ...string) error {
 	return f.Close()
 }
 
-// valueError is the kernel's refusal of a value.
+// valueError indicates that the kernel rejected a value.
 type valueError struct {
 	value string
 	err   error
@@ -167,13 +162,13 @@ type valueError struct {
 func (e *valueError) Error() string { return fmt.Sprintf("%s: %v", e.value, e.err) }
 func (e *valueError) Unwrap() error { return e.err }
 
-func get(dir, file string) (string, error) {
+func readSetting(dir, file string) (string, error) {
 	raw, err := os.ReadFile(filepath.Join(dir, file))
 	return strings.TrimSpace(string(raw)), err
 }
 
-// begins tells whether a file, which may be long, begins with the text.
-func begins(dir, file, text string) (bool, error) {
+// fileHasPrefix reports whether a file starts with text, without reading all of it.
+func fileHasPrefix(dir, file, text string) (bool, error) {
 	f, err := os.Open(filepath.Join(dir, file))
 	if err != nil {
 		return false, err
@@ -187,7 +182,7 @@ func begins(dir, file, text string) (bool, error) {
 	return string(head[:n]) == text, err
 }
 
-func has(dir, file string) bool {
+func fileExists(dir, file string) bool {
 	_, err := os.Stat(filepath.Join(dir, file))
 	return err == nil
 }

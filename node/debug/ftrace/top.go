@@ -16,150 +16,149 @@ import (
 	"trivet/internal/fsutil"
 )
 
-// holding says who uses the top instance. It lies in Config.Record while a
-// trace runs there: for those who find it taken, and for the next process if
-// this one is killed.
-type holding struct {
-	Who    string    `json:"who,omitempty"`
+// ownerRecord is stored in Config.Record while a trace uses the top-level instance.
+// It serves conflict errors and crash recovery.
+type ownerRecord struct {
+	Owner  string    `json:"owner,omitempty"`
 	PID    int       `json:"pid"`
 	Tracer string    `json:"tracer"`
 	Since  time.Time `json:"since"`
-	// Boot is the boot of the machine that it is true for.
+	// Boot is the boot ID at the time of writing.
 	Boot string `json:"boot"`
-	// Restore has the content of files that the trace changes.
+	// Restore holds the original values of savedSettings.
 	Restore map[string]string `json:"restore,omitempty"`
 }
 
-// restored are the settings of the top instance that outlive a trace.
-var restored = []string{"tracing_on", "buffer_percent"}
+// savedSettings are restored when the top-level instance is released.
+var savedSettings = []string{"tracing_on", "buffer_percent"}
 
-// takeTop takes the machine's top instance for one trace.
-func takeTop(root, record, who, tracer string) (s *space, err error) {
+// acquireTop locks the top-level instance for one trace.
+func acquireTop(root, record, owner, tracer string) (s *session, err error) {
 	lock, err := lockDir(root)
 	if err != nil {
-		return nil, fmt.Errorf("take the kernel's tracer: %w", err)
+		return nil, fmt.Errorf("acquire kernel tracer: %w", err)
 	}
 	if lock == nil {
-		return nil, taken(readHolding(record))
+		return nil, inUseError(readOwner(record))
 	}
 	defer func() {
 		if s == nil {
 			unlock(lock)
 		}
 	}()
-	if err := prepareTop(root, record, who, tracer); err != nil {
+	if err := prepareTop(root, record, owner, tracer); err != nil {
 		return nil, err
 	}
-	return &space{dir: root, lock: lock, release: func() error { return releaseTop(root, record) }}, nil
+	return &session{dir: root, lock: lock, release: func() error { return releaseTop(root, record) }}, nil
 }
 
-// prepareTop makes sure that the top instance is idle and writes down who has
-// it from now on.
-func prepareTop(root, record, who, tracer string) error {
+// prepareTop verifies that the top-level instance is idle and records its new
+// owner.
+func prepareTop(root, record, owner, tracer string) error {
 	if _, err := sweepTop(root, record); err != nil {
 		return err
 	}
 	for _, file := range []struct{ name, idle string }{{"current_tracer", tracerNop}, {"set_event", ""}} {
-		now, err := get(root, file.name)
+		value, err := readSetting(root, file.name)
 		if err != nil {
-			return noTracefs("read the kernel's tracer: %w", err)
+			return tracefsError("read kernel tracer state: %w", err)
 		}
-		if now != file.idle {
-			return busy("a trace is already in progress, of a program that is not trivet: %s is %.60q", file.name, now).
-				WithHint("end it, or write %q to %s when nobody needs it any more", file.idle, filepath.Join(root, file.name))
+		if value != file.idle {
+			return busyError("a trace is already in progress outside trivet: %s is %.60q", file.name, value).
+				WithHint("stop that trace or, if it is abandoned, write %q to %s", file.idle, filepath.Join(root, file.name))
 		}
 	}
-	h := holding{Who: who, PID: os.Getpid(), Tracer: tracer, Since: time.Now(), Boot: bootID(), Restore: make(map[string]string)}
-	for _, file := range restored {
-		if value, err := get(root, file); err == nil {
+	h := ownerRecord{Owner: owner, PID: os.Getpid(), Tracer: tracer, Since: time.Now(), Boot: bootID(), Restore: make(map[string]string)}
+	for _, file := range savedSettings {
+		if value, err := readSetting(root, file); err == nil {
 			h.Restore[file] = value
 		}
 	}
-	if err := writeHolding(record, h); err != nil {
-		return fmt.Errorf("note who traces: %w", err)
+	if err := writeOwner(record, h); err != nil {
+		return fmt.Errorf("record trace owner: %w", err)
 	}
 	return nil
 }
 
-// sweepTop stops what a killed process of ours left running in the top
-// instance, and tells whether there was anything. The caller has the lock.
+// sweepTop resets the top-level instance if a dead trivet process left it in use,
+// and reports whether it did. The caller must hold the lock.
 func sweepTop(root, record string) (bool, error) {
-	h := readHolding(record)
+	h := readOwner(record)
 	if h == nil {
 		return false, nil
 	}
-	now, err := get(root, "current_tracer")
+	value, err := readSetting(root, "current_tracer")
 	if err != nil {
-		return false, noTracefs("read the kernel's tracer: %w", err)
+		return false, tracefsError("read kernel tracer state: %w", err)
 	}
-	if h.Boot != bootID() || now != tracerNop && now != h.Tracer {
-		// Somebody else's since then.
-		return false, removeHolding(record)
+	if h.Boot != bootID() || value != tracerNop && value != h.Tracer {
+		// The record is stale, and another program may be tracing.
+		return false, removeOwner(record)
 	}
 	return true, releaseTop(root, record)
 }
 
-// releaseTop leaves the top instance as it was found: idle, without filters.
+// releaseTop restores the top-level instance to its idle state.
 func releaseTop(root, record string) error {
-	var problems []error
-	// What the kernel does not let us open has not been changed either.
+	var failures []error
+	// A setting that cannot be opened was never changed.
 	optional := func(err error) {
 		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
-			problems = append(problems, err)
+			failures = append(failures, err)
 		}
 	}
-	optional(hold(root))
-	problems = append(problems, set(root, "tracing_on", "0"), set(root, "current_tracer", tracerNop))
-	for _, list := range append([]string{"set_event", "set_ftrace_filter", "set_graph_function", heldProcesses, "trace"}, leftOut...) {
-		optional(set(root, list))
+	optional(muteFunctions(root))
+	failures = append(failures, writeSetting(root, "tracing_on", "0"), writeSetting(root, "current_tracer", tracerNop))
+	for _, list := range append([]string{"set_event", "set_ftrace_filter", "set_graph_function", pidFilterFile, "trace"}, notracePIDFiles...) {
+		optional(writeSetting(root, list))
 	}
-	if h := readHolding(record); h != nil {
-		for _, file := range restored {
+	if h := readOwner(record); h != nil {
+		for _, file := range savedSettings {
 			if value, ok := h.Restore[file]; ok {
-				problems = append(problems, set(root, file, value))
+				failures = append(failures, writeSetting(root, file, value))
 			}
 		}
 	}
-	if err := errors.Join(problems...); err != nil {
-		// The record stays, so that the next one tries again.
-		return fmt.Errorf("leave the kernel's tracer idle: %w", err)
+	if err := errors.Join(failures...); err != nil {
+		// Keep the record so that the next sweep retries.
+		return fmt.Errorf("reset kernel tracer: %w", err)
 	}
-	return removeHolding(record)
+	return removeOwner(record)
 }
 
-// taken is the answer for those who come second.
-func taken(h *holding) error {
+// inUseError describes the trace that holds the top-level instance; h may be nil.
+func inUseError(h *ownerRecord) error {
 	if h == nil {
-		return busy("a trace is already in progress").WithHint("wait until it ends")
+		return busyError("a trace is already in progress").WithHint("wait for it to finish")
 	}
 	age := time.Since(h.Since).Round(time.Second)
-	who := cmp.Or(h.Who, "somebody")
-	return busy("a trace is already in progress: %s has been using the tracer %s for %s (process %d)", who, h.Tracer, age, h.PID).
-		WithHint("wait until it ends; the tracers function and events can run beside it").
-		WithMeta("holder", who).WithMeta("tracer", h.Tracer).WithMeta("since", h.Since.UTC().Format(time.RFC3339))
+	owner := cmp.Or(h.Owner, "another user")
+	return busyError("a trace is already in progress: %s has been using the tracer %s for %s (process %d)", owner, h.Tracer, age, h.PID).
+		WithHint("wait for it to finish, or use the function or events tracer, which can run concurrently").
+		WithMeta("owner", owner).WithMeta("tracer", h.Tracer).WithMeta("since", h.Since.UTC().Format(time.RFC3339))
 }
 
-func busy(format string, args ...any) *errs.Error {
+func busyError(format string, args ...any) *errs.Error {
 	return errs.New(codes.FailedPrecondition, "TRACE_IN_PROGRESS", format, args...)
 }
 
-func noTracefs(format string, args ...any) *errs.Error {
+func tracefsError(format string, args ...any) *errs.Error {
 	return errs.New(codes.Unavailable, "TRACEFS_UNAVAILABLE", format, args...).
 		WithHint("tracing needs root, and a kernel with tracefs that is not locked down")
 }
 
-// readHolding returns nil when nobody has written anything that makes sense.
-func readHolding(record string) *holding {
+// readOwner returns nil if the record is missing or invalid.
+func readOwner(record string) *ownerRecord {
 	raw, err := os.ReadFile(record)
-	h := new(holding)
+	h := new(ownerRecord)
 	if err != nil || json.Unmarshal(raw, h) != nil {
 		return nil
 	}
 	return h
 }
 
-// writeHolding replaces the file at once, since others read it without a lock.
-func writeHolding(record string, h holding) error {
+// writeOwner replaces the record atomically, because readers take no lock.
+func writeOwner(record string, h ownerRecord) error {
 	raw, err := json.Marshal(h)
 	if err != nil {
 		return err
@@ -170,15 +169,15 @@ func writeHolding(record string, h holding) error {
 	return fsutil.WriteFile(record, raw, 0o600)
 }
 
-func removeHolding(record string) error {
+func removeOwner(record string) error {
 	if err := os.Remove(record); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// bootID changes with each boot of the machine.
+// bootID returns an ID that is unique to the current boot.
 func bootID() string {
-	id, _ := get("/proc/sys/kernel/random", "boot_id")
+	id, _ := readSetting("/proc/sys/kernel/random", "boot_id")
 	return id
 }

@@ -12,11 +12,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/actor"
 	"trivet/internal/errs"
 )
 
-// TestExclusiveTracer: one trace has it, the second learns whose it is, and
-// afterwards nothing tells that it was used.
+// A second trace is rejected with the owner's name, and the first restores all
+// settings.
 func TestExclusiveTracer(t *testing.T) {
 	config := fakeTracefs(t)
 	first, err := New(config)
@@ -28,11 +29,11 @@ func TestExclusiveTracer(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	lines, ended := make(chan string), make(chan error, 1)
+	lines, done := make(chan string), make(chan error, 1)
 	go func() {
-		_, err := first.Trace(ctx, Request{Tracer: "function_graph", GraphFunctions: []string{"vfs_read", "vfs_w*"}, Who: "alice"},
+		_, err := first.Trace(ctx, Request{Tracer: "function_graph", GraphFunctions: []string{"vfs_read", "vfs_w*"}, Owner: "alice"},
 			func(line string) error { lines <- line; return nil })
-		ended <- err
+		done <- err
 	}()
 	kernel, err := os.OpenFile(filepath.Join(config.Root, "trace_pipe"), os.O_WRONLY, 0)
 	if err != nil {
@@ -43,76 +44,73 @@ func TestExclusiveTracer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if line := <-lines; !strings.HasSuffix(line, "vfs_read();") {
-		t.Errorf("got %q", line)
+		t.Errorf("line = %q, want the vfs_read call", line)
 	}
-	want := maps.Clone(idle)
+	want := maps.Clone(idleSettings)
 	want["current_tracer"] = "function_graph"
 	want["set_graph_function"] = "vfs_read\nvfs_w*"
 	want["buffer_percent"] = "0"
-	if diff := cmp.Diff(want, state(t, config.Root)); diff != "" {
-		t.Errorf("while it traces (-want +got):\n%s", diff)
+	if diff := cmp.Diff(want, readSettings(t, config.Root)); diff != "" {
+		t.Errorf("settings during the trace (-want +got):\n%s", diff)
 	}
 
 	none := func(line string) error { return errors.New("traced " + line) }
 	_, err = second.Trace(t.Context(), Request{Tracer: "function_graph"}, none)
 	e := errs.From(err)
-	if e == nil || e.Code != codes.FailedPrecondition || e.Reason != "TRACE_IN_PROGRESS" || e.Meta["holder"] != "alice" ||
+	if e == nil || e.Code != codes.FailedPrecondition || e.Reason != "TRACE_IN_PROGRESS" || e.Meta["owner"] != "alice" ||
 		!strings.Contains(e.Message, "alice has been using the tracer function_graph for ") {
-		t.Errorf("the second one is told %+v", e)
+		t.Errorf("second Trace() = %+v, want TRACE_IN_PROGRESS naming alice", e)
 	}
 	if n, err := second.Sweep(); n != 0 || err != nil {
-		t.Errorf("swept %d traces of a living process, %v", n, err)
+		t.Errorf("Sweep() = %d, %v; want 0, nil", n, err)
 	}
 
 	cancel()
-	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("it ended with %v", err)
+	if err := <-done; !errors.Is(err, context.Canceled) {
+		t.Errorf("Trace() = %v, want context.Canceled", err)
 	}
-	if diff := cmp.Diff(idle, state(t, config.Root)); diff != "" {
-		t.Errorf("afterwards (-want +got):\n%s", diff)
+	if diff := cmp.Diff(idleSettings, readSettings(t, config.Root)); diff != "" {
+		t.Errorf("settings after the trace (-want +got):\n%s", diff)
 	}
 }
 
-// TestExclusiveTracerOfAKilledProcess is stopped by the next one.
-func TestExclusiveTracerOfAKilledProcess(t *testing.T) {
+func TestNewResetsAbandonedTracer(t *testing.T) {
 	config := fakeTracefs(t)
-	s, err := takeTop(config.Root, config.Record, "", "function")
+	s, err := acquireTop(config.Root, config.Record, "", "function")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := s.setUp(plan{tracer: "function", functions: []string{"vfs_read"}}); err != nil {
 		t.Fatal(err)
 	}
-	unlock(s.lock) // as the kernel does
+	unlock(s.lock) // simulate process death
 	if _, err := New(config); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(idle, state(t, config.Root)); diff != "" {
-		t.Errorf("afterwards (-want +got):\n%s", diff)
+	if diff := cmp.Diff(idleSettings, readSettings(t, config.Root)); diff != "" {
+		t.Errorf("settings after the trace (-want +got):\n%s", diff)
 	}
 }
 
-// TestTracerOfAnotherProgram stays as it is, and whoever wants it is told.
-func TestTracerOfAnotherProgram(t *testing.T) {
+func TestForeignTraceIsUntouched(t *testing.T) {
 	for file, value := range map[string]string{"current_tracer": "function", "set_event": "sched:sched_switch"} {
 		config := fakeTracefs(t)
-		write(t, config.Root, file, value)
-		before := state(t, config.Root)
+		writeFile(t, config.Root, file, value)
+		before := readSettings(t, config.Root)
 		tr, err := New(config)
 		if err != nil {
 			t.Fatal(err)
 		}
 		_, err = tr.Trace(t.Context(), Request{Tracer: "function_graph"}, func(line string) error { return errors.New("traced " + line) })
 		if e := errs.From(err); e == nil || e.Code != codes.FailedPrecondition || !strings.Contains(e.Message, value) {
-			t.Errorf("%s: got %+v", file, e)
+			t.Errorf("%s: unexpected result %+v", file, e)
 		}
-		if diff := cmp.Diff(before, state(t, config.Root)); diff != "" {
+		if diff := cmp.Diff(before, readSettings(t, config.Root)); diff != "" {
 			t.Errorf("%s: afterwards (-want +got):\n%s", file, diff)
 		}
 	}
 }
 
-// TestHarmfulTracersAreNotOffered, though the kernel has them.
 func TestHarmfulTracersAreNotOffered(t *testing.T) {
 	tr, err := New(fakeTracefs(t))
 	if err != nil {
@@ -120,5 +118,33 @@ func TestHarmfulTracersAreNotOffered(t *testing.T) {
 	}
 	if diff := cmp.Diff([]string{"events", "function", "function_graph", "nop"}, tr.Available()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func TestPanicReleasesTracer(t *testing.T) {
+	config := fakeTracefs(t)
+	tr, err := New(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	kernel, err := os.OpenFile(filepath.Join(config.Root, "trace_pipe"), os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer kernel.Close()
+	// The second trace can start only if the first released the lock.
+	for range 2 {
+		if _, err := kernel.WriteString("line\n"); err != nil {
+			t.Fatal(err)
+		}
+		panicked := actor.Catch(func() {
+			_, err = tr.Trace(t.Context(), Request{Tracer: "function_graph"}, func(string) error { panic("boom") })
+		})
+		if panicked == nil {
+			t.Fatalf("Trace() = %v, want a panic", err)
+		}
+		if diff := cmp.Diff(idleSettings, readSettings(t, config.Root)); diff != "" {
+			t.Errorf("settings after the panic (-want +got):\n%s", diff)
+		}
 	}
 }

@@ -24,85 +24,84 @@ const (
 	defaultRecord = "/run/trivet/trace.json"
 )
 
-// Config is where a Tracer works. The zero value is right for a machine.
+// Config configures a Tracer. The zero value uses the standard paths.
 type Config struct {
-	// Root is where tracefs is mounted. Empty means /sys/kernel/tracing, where it
-	// is mounted if nobody has done so.
+	// Root is the tracefs mount point. The default is /sys/kernel/tracing, which is
+	// mounted if necessary.
 	Root string
-	// Record is the file that says who uses the machine's one exclusive tracer.
-	// All processes that trace on the machine should have the same; empty means
+	// Record is the file that records the owner of the top-level instance. All
+	// processes on a machine should use the same one. The default is
 	// /run/trivet/trace.json.
 	Record string
 }
 
-// Tracer traces the kernel. It is safe for concurrent use and needs no end.
+// Tracer traces the kernel. It is safe for concurrent use and need not be closed.
 type Tracer struct {
 	root, record string
-	tracers      map[string]place
+	tracers      map[string]placement
 }
 
-// place is where a tracer can run.
-type place int
+// placement is the kind of instance in which a tracer can run.
+type placement int
 
 const (
-	untried  place = iota // in an instance if the kernel agrees, else in the top one
-	instance              // in an instance
-	top                   // only in the top instance
+	anyInstance placement = iota // try a private instance, then the top-level one
+	privateInstance
+	topInstance
 )
 
-// Request says what to trace, and for how long.
+// Request describes a trace.
 type Request struct {
 	// Tracer is one of Available.
 	Tracer string
-	// Functions limits the tracer to functions, by name or pattern (vfs_*, and
-	// !vfs_read to leave one out); none means all. For the tracers nop and events
-	// these are events, as in Events.
+	// Functions restricts the tracer to these names or patterns (vfs_*, or !vfs_read
+	// to exclude). Empty means all. For the nop and events tracers, the entries are
+	// treated as Events.
 	Functions []string
-	// GraphFunctions limits function_graph to what these functions call.
+	// GraphFunctions restricts function_graph to these functions and their callees.
 	GraphFunctions []string
-	// Events are traced too, whatever the tracer: system:event or a pattern
-	// (sched:sched_switch, syscalls:sys_enter_*).
+	// Events lists events to enable with any tracer, such as sched:sched_switch or
+	// syscalls:sys_enter_*.
 	Events []string
-	// MaxLines ends the trace after so many lines, zero never.
+	// MaxLines limits the number of lines. Zero means no limit.
 	MaxLines int
-	// For ends the trace after that time, zero never.
-	For time.Duration
-	// Who is told to others who want the same tracer meanwhile.
-	Who string
+	// Duration limits the running time. Zero means no limit.
+	Duration time.Duration
+	// Owner appears in the error returned to conflicting traces.
+	Owner string
 }
 
-// Stats is what became of a trace.
+// Stats summarizes a finished trace.
 type Stats struct {
-	// Lines that were given to the caller.
+	// Lines counts the lines emitted.
 	Lines int
-	// Lost events: the kernel wrote them over before they were read.
+	// Lost counts the events that the kernel overwrote before they were read.
 	Lost int
 }
 
-// New looks at what the kernel offers, after it has removed what killed
-// processes left behind. Its error has the reason TRACEFS_UNAVAILABLE when this
-// machine or this process cannot trace at all.
+// New removes abandoned traces and probes the kernel's tracers. If this process
+// cannot trace at all, the error has reason TRACEFS_UNAVAILABLE.
 func New(c Config) (*Tracer, error) {
 	t := &Tracer{root: cmp.Or(c.Root, defaultRoot), record: cmp.Or(c.Record, defaultRecord)}
-	if c.Root == "" && !has(t.root, "available_tracers") {
+	if c.Root == "" && !fileExists(t.root, "available_tracers") {
 		if err := unix.Mount("tracefs", t.root, "tracefs", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
-			return nil, noTracefs("mount tracefs at %s: %w", t.root, err)
+			return nil, tracefsError("mount tracefs at %s: %w", t.root, err)
 		}
 	}
-	listed, err := get(t.root, "available_tracers")
+	listed, err := readSetting(t.root, "available_tracers")
 	if err != nil {
-		return nil, noTracefs("read the kernel's tracers: %w", err)
+		return nil, tracefsError("list kernel tracers: %w", err)
 	}
 	if _, err := t.Sweep(); err != nil {
 		return nil, err
 	}
-	if t.tracers, err = probe(t.root, strings.Fields(listed)); err != nil {
+	if t.tracers, err = probeTracers(t.root, strings.Fields(listed)); err != nil {
 		return nil, err
 	}
 	return t, nil
 }
 
-// Available lists the tracers that work here, in order.
+// Available returns the sorted names of the usable tracers.
 func (t *Tracer) Available() []string {
 	out := []string{tracerEvents}
 	for name := range t.tracers {
@@ -112,11 +111,10 @@ func (t *Tracer) Available() []string {
 	return out
 }
 
-// Sweep ends traces whose process is gone, and says how many there were. It
-// touches nothing that a living process or another program made.
+// Sweep removes the traces of dead trivet processes and returns their number.
 func (t *Tracer) Sweep() (int, error) {
 	swept := 0
-	var problems []error
+	var failures []error
 	dirs, err := filepath.Glob(filepath.Join(t.root, "instances", instancePrefix+"*"))
 	if err != nil {
 		return 0, err
@@ -126,7 +124,7 @@ func (t *Tracer) Sweep() (int, error) {
 		if ok {
 			swept++
 		}
-		problems = append(problems, err)
+		failures = append(failures, err)
 	}
 	lock, err := lockDir(t.root)
 	if lock != nil {
@@ -136,44 +134,43 @@ func (t *Tracer) Sweep() (int, error) {
 			swept++
 		}
 	}
-	if err := errors.Join(append(problems, err)...); err != nil {
+	if err := errors.Join(append(failures, err)...); err != nil {
 		return swept, fmt.Errorf("sweep old traces: %w", err)
 	}
 	return swept, nil
 }
 
-// Trace traces until the context or a limit of the request ends it, and calls
-// emit with each line, from this goroutine and without the line's end. An error
-// of emit ends the trace and is returned; so is the context's. The statistics
-// are true in any case. While emit blocks, the kernel goes on tracing, up to
-// the time limit, and loses what its buffer cannot hold.
+// Trace calls emit on the calling goroutine for each line, without the newline,
+// until ctx is done, emit fails or a limit is reached. The returned Stats are valid
+// even on error. While emit blocks, the kernel keeps tracing and may lose events.
+// The kernel's state is restored even if emit panics.
 func (t *Tracer) Trace(ctx context.Context, r Request, emit func(line string) error) (stats Stats, err error) {
 	p, err := newPlan(r)
 	if err != nil {
 		return Stats{}, err
 	}
-	if p.events, err = expand(t.root, p.events); err != nil {
+	if p.events, err = expandEvents(t.root, p.events); err != nil {
 		return Stats{}, err
 	}
-	s, err := t.start(p, r)
+	s, err := t.openSession(p, r)
 	if err != nil {
 		return Stats{}, err
 	}
 	defer func() {
-		if closed := s.close(); closed != nil {
-			err = errors.Join(err, closed)
+		if closeErr := s.close(); closeErr != nil {
+			err = errors.Join(err, closeErr)
 		}
 	}()
-	return s.follow(ctx, r, emit)
+	return s.stream(ctx, r, emit)
 }
 
-// start finds a place for the trace and sets it up there, ready to be let go.
-func (t *Tracer) start(p plan, r Request) (*space, error) {
-	where, known := t.tracers[p.tracer]
+// openSession acquires and configures an instance, with tracing off.
+func (t *Tracer) openSession(p plan, r Request) (*session, error) {
+	placed, known := t.tracers[p.tracer]
 	if !known {
-		return nil, t.unavailable(r.Tracer, nil)
+		return nil, t.unavailableError(r.Tracer, nil)
 	}
-	if where != top {
+	if placed != topInstance {
 		s, err := newInstance(t.root)
 		if err != nil {
 			return nil, err
@@ -182,47 +179,47 @@ func (t *Tracer) start(p plan, r Request) (*space, error) {
 		if err == nil {
 			return s, nil
 		}
-		if where == instance || !errors.Is(err, errNotHere) {
-			return nil, t.explain(r.Tracer, err)
+		if placed == privateInstance || !errors.Is(err, errTopLevelOnly) {
+			return nil, t.translateError(r.Tracer, err)
 		}
 	}
-	s, err := takeTop(t.root, t.record, r.Who, p.tracer)
+	s, err := acquireTop(t.root, t.record, r.Owner, p.tracer)
 	if err != nil {
 		return nil, err
 	}
 	if err := s.setUpOrClose(p); err != nil {
-		return nil, t.explain(r.Tracer, err)
+		return nil, t.translateError(r.Tracer, err)
 	}
 	return s, nil
 }
 
-// explain makes the kernel's refusal of a tracer one that a caller understands.
-func (t *Tracer) explain(tracer string, err error) error {
-	var refused *refusal
+// translateError converts a tracerError into an error for the user.
+func (t *Tracer) translateError(tracer string, err error) error {
+	var refused *tracerError
 	switch {
 	case !errors.As(err, &refused):
 		return err
 	case errors.Is(err, unix.EBUSY):
-		return busy("a trace is already in progress that the tracer %s cannot run beside", tracer).WithHint("wait until it ends")
+		return busyError("a trace is already in progress that conflicts with tracer %s", tracer).WithHint("wait for it to finish")
 	}
-	return t.unavailable(tracer, err)
+	return t.unavailableError(tracer, err)
 }
 
-func (t *Tracer) unavailable(tracer string, cause error) error {
-	hint := "available here: " + strings.Join(t.Available(), ", ")
+func (t *Tracer) unavailableError(tracer string, cause error) error {
+	hint := "available tracers: " + strings.Join(t.Available(), ", ")
 	if cause == nil {
 		return errs.New(codes.InvalidArgument, "TRACER_UNAVAILABLE", "requested tracer not available: %.40q", tracer).WithHint("%s", hint)
 	}
 	return errs.New(codes.InvalidArgument, "TRACER_UNAVAILABLE", "requested tracer not available: %s: %w", tracer, cause).WithHint("%s", hint)
 }
 
-// bufferKiB is the size of an instance's buffer for each processor: four MiB for
-// the machine, but enough for a burst on each processor.
+// bufferKiB returns the per-CPU buffer size: 4 MiB in total, but at least 128 KiB
+// each.
 func bufferKiB() string {
 	return strconv.Itoa(max(128, 4096/runtime.NumCPU()))
 }
 
-// notFound tells whether the kernel has no such file, or no such thing.
-func notFound(err error) bool {
+// isNotFound reports whether err means that a file or filter target does not exist.
+func isNotFound(err error) bool {
 	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EINVAL)
 }

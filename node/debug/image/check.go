@@ -17,46 +17,45 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// maxChildren is how many parts a document may name: platforms of an index, layers of
-// a manifest.
+// maxChildren limits the manifests in an index and the layers in a manifest.
 const maxChildren = 1000
 
-// found is an image that can be used here.
-type found struct {
-	// name is empty for one that the archive does not name.
+// verifiedImage is a complete image for this platform.
+type verifiedImage struct {
+	// name is empty if the image is untagged.
 	name   string
 	target ocispec.Descriptor
-	// manifest is the one for this machine.
+	// manifest is the manifest for this platform.
 	manifest ocispec.Descriptor
 	bytes    int64
 }
 
-// checker goes from the archive's index to the layers, and finds out whether everything
-// is there and is what it is said to be. Each part it accepts is tied to the one above,
-// so that containerd keeps it for as long as the image.
+// checker walks from the archive's index to the layers and verifies that each blob
+// is present and matches its descriptor. It links verified blobs to their parents
+// for containerd's garbage collector.
 type checker struct {
 	store *store
-	// left is how many bytes layers may still expand to.
-	left, max int64
-	// manifests that were accepted, with their size, and layers with what they expand to.
+	// remaining and max are the budget for uncompressed layers, in bytes.
+	remaining, max int64
+	// manifests and layers cache image sizes and diff IDs.
 	manifests map[digest.Digest]int64
 	layers    map[digest.Digest]digest.Digest
-	// others are platforms that are not this machine's.
-	others []string
+	// otherPlatforms lists the platforms that were skipped.
+	otherPlatforms []string
 }
 
-// check returns the images for this machine.
-func (c *checker) check(ctx context.Context, index ocispec.Descriptor) ([]found, error) {
-	var out []found
+// check verifies and returns the images for this platform.
+func (c *checker) check(ctx context.Context, index ocispec.Descriptor) ([]verifiedImage, error) {
+	var out []verifiedImage
 	var doc ocispec.Index
-	if err := c.store.document(ctx, index, &doc); err != nil {
+	if err := c.store.readJSON(ctx, index, &doc); err != nil {
 		return nil, err
 	}
 	if len(doc.Manifests) == 0 || len(doc.Manifests) > maxChildren {
-		return nil, refuse("the archive's index names %d images", len(doc.Manifests))
+		return nil, invalidError("archive index has an invalid number of images: %d", len(doc.Manifests))
 	}
 	for _, desc := range doc.Manifests {
-		name, err := nameOf(desc)
+		name, err := imageName(desc)
 		if err != nil {
 			return nil, err
 		}
@@ -66,143 +65,144 @@ func (c *checker) check(ctx context.Context, index ocispec.Descriptor) ([]found,
 		}
 		if manifest.Digest != "" {
 			desc.Data = nil
-			out = append(out, found{name: name, target: desc, manifest: manifest, bytes: size})
+			out = append(out, verifiedImage{name: name, target: desc, manifest: manifest, bytes: size})
 		}
 	}
 	if len(out) == 0 {
-		return nil, wrongPlatform(c.others)
+		return nil, platformError(c.otherPlatforms)
 	}
 	return out, nil
 }
 
-// nameOf returns the whole reference of an image, "" if it has none.
-func nameOf(desc ocispec.Descriptor) (string, error) {
+// imageName returns the fully qualified reference of an image, or "" if it has
+// none.
+func imageName(desc ocispec.Descriptor) (string, error) {
 	name := desc.Annotations[images.AnnotationImageName]
 	if name == "" {
-		// It may be the tag alone, which names nothing.
+		// A bare tag is not a usable name.
 		if name = desc.Annotations[ocispec.AnnotationRefName]; !strings.ContainsAny(name, "/:") {
 			return "", nil
 		}
 	}
 	ref, err := reference.ParseDockerRef(name)
 	if err != nil {
-		return "", refuse("%.128q is no name of an image: %w", name, err)
+		return "", invalidError("invalid image name %.128q: %w", name, err)
 	}
 	return ref.String(), nil
 }
 
-// resolve returns the manifest for this machine, which is desc or one that the index
-// desc names, and the size of the image; nothing if it is for other machines.
+// resolve returns this platform's manifest and the image size, given a manifest or
+// an index. It returns a zero descriptor if no platform matches.
 func (c *checker) resolve(ctx context.Context, desc ocispec.Descriptor) (ocispec.Descriptor, int64, error) {
 	none := ocispec.Descriptor{}
 	if !images.IsIndexType(desc.MediaType) {
-		size, err := c.manifest(ctx, desc)
+		size, err := c.checkManifest(ctx, desc)
 		if err != nil || size == 0 {
 			return none, 0, err
 		}
 		return desc, size, nil
 	}
 	var doc ocispec.Index
-	if err := c.store.document(ctx, desc, &doc); err != nil {
+	if err := c.store.readJSON(ctx, desc, &doc); err != nil {
 		return none, 0, err
 	}
 	if len(doc.Manifests) > maxChildren {
-		return none, 0, refuse("%s names %d images", desc.Digest, len(doc.Manifests))
+		return none, 0, invalidError("index %s has too many images: %d", desc.Digest, len(doc.Manifests))
 	}
 	for _, m := range doc.Manifests {
 		if images.IsIndexType(m.MediaType) {
-			return none, 0, refuse("%s is an index of indexes of indexes", desc.Digest)
+			return none, 0, invalidError("index %s is nested too deeply", desc.Digest)
 		}
-		// Those for others need not be in the archive.
+		// Manifests for other platforms may be absent from the archive.
 		if m.Platform != nil && !platforms.Default().Match(*m.Platform) {
-			c.others = append(c.others, platforms.Format(*m.Platform))
+			c.otherPlatforms = append(c.otherPlatforms, platforms.Format(*m.Platform))
 			continue
 		}
-		size, err := c.manifest(ctx, m)
+		size, err := c.checkManifest(ctx, m)
 		if err != nil {
 			return none, 0, err
 		}
 		if size != 0 {
-			return m, size, c.tie(ctx, desc, m)
+			return m, size, c.linkChildren(ctx, desc, m)
 		}
 	}
 	return none, 0, nil
 }
 
-// manifest checks one image and returns its size, 0 if it is for other machines.
-func (c *checker) manifest(ctx context.Context, desc ocispec.Descriptor) (int64, error) {
+// checkManifest verifies an image and returns its size, or 0 if it is for another
+// platform.
+func (c *checker) checkManifest(ctx context.Context, desc ocispec.Descriptor) (int64, error) {
 	if size, done := c.manifests[desc.Digest]; done {
 		return size, nil
 	}
 	if !images.IsManifestType(desc.MediaType) {
-		return 0, refuse("%s is of the type %.64q, which is no image", desc.Digest, desc.MediaType)
+		return 0, invalidError("manifest %s has unsupported media type %.64q", desc.Digest, desc.MediaType)
 	}
 	var doc ocispec.Manifest
-	if err := c.store.document(ctx, desc, &doc); err != nil {
+	if err := c.store.readJSON(ctx, desc, &doc); err != nil {
 		return 0, err
 	}
 	var config ocispec.Image
 	if !images.IsConfigType(doc.Config.MediaType) || len(doc.Layers) > maxChildren {
-		return 0, refuse("%s is no manifest of an image", desc.Digest)
+		return 0, invalidError("%s is not a valid image manifest", desc.Digest)
 	}
-	if err := c.store.document(ctx, doc.Config, &config); err != nil {
+	if err := c.store.readJSON(ctx, doc.Config, &config); err != nil {
 		return 0, err
 	}
 	c.manifests[desc.Digest] = 0
 	if !platforms.Default().Match(config.Platform) {
-		c.others = append(c.others, platforms.Format(config.Platform))
+		c.otherPlatforms = append(c.otherPlatforms, platforms.Format(config.Platform))
 		return 0, nil
 	}
 	if len(doc.Layers) != len(config.RootFS.DiffIDs) {
-		return 0, refuse("%s has %d layers, its configuration says %d", desc.Digest, len(doc.Layers), len(config.RootFS.DiffIDs))
+		return 0, invalidError("manifest %s has %d layers, but its config lists %d", desc.Digest, len(doc.Layers), len(config.RootFS.DiffIDs))
 	}
 	size := desc.Size + doc.Config.Size
 	for i, layer := range doc.Layers {
-		if err := c.layer(ctx, layer, config.RootFS.DiffIDs[i]); err != nil {
+		if err := c.checkLayer(ctx, layer, config.RootFS.DiffIDs[i]); err != nil {
 			return 0, err
 		}
 		size += layer.Size
 	}
-	if err := c.tie(ctx, desc, append([]ocispec.Descriptor{doc.Config}, doc.Layers...)...); err != nil {
+	if err := c.linkChildren(ctx, desc, append([]ocispec.Descriptor{doc.Config}, doc.Layers...)...); err != nil {
 		return 0, err
 	}
 	c.manifests[desc.Digest] = size
 	return size, nil
 }
 
-// tie makes the parts live as long as the whole.
-func (c *checker) tie(ctx context.Context, whole ocispec.Descriptor, parts ...ocispec.Descriptor) error {
-	children := func(context.Context, ocispec.Descriptor) ([]ocispec.Descriptor, error) { return parts, nil }
-	_, err := images.SetChildrenLabels(c.store, children)(ctx, whole)
+// linkChildren protects blobs from garbage collection while parent exists.
+func (c *checker) linkChildren(ctx context.Context, parent ocispec.Descriptor, blobs ...ocispec.Descriptor) error {
+	children := func(context.Context, ocispec.Descriptor) ([]ocispec.Descriptor, error) { return blobs, nil }
+	_, err := images.SetChildrenLabels(c.store, children)(ctx, parent)
 	return err
 }
 
-// layer finds out whether a layer is there, and expands to what the image's
-// configuration says.
-func (c *checker) layer(ctx context.Context, desc ocispec.Descriptor, want digest.Digest) error {
+// checkLayer verifies that a layer is present and has the diff ID want.
+func (c *checker) checkLayer(ctx context.Context, desc ocispec.Descriptor, want digest.Digest) error {
 	if !images.IsLayerType(desc.MediaType) {
-		return refuse("%s is of the type %.64q, which is no layer", desc.Digest, desc.MediaType)
+		return invalidError("layer %s has unsupported media type %.64q", desc.Digest, desc.MediaType)
 	}
-	if err := c.store.describes(ctx, desc); err != nil {
+	if err := c.store.checkBlob(ctx, desc); err != nil {
 		return err
 	}
 	got, done := c.layers[desc.Digest]
 	if !done {
 		var err error
-		if got, err = c.expand(ctx, desc); err != nil {
+		if got, err = c.diffID(ctx, desc); err != nil {
 			return err
 		}
 		c.layers[desc.Digest] = got
 	}
 	if got != want {
-		return refuse("layer %s is not the one that the image's configuration names: it expands to %s, not to %.128s", desc.Digest, got, want)
+		return invalidError("layer %s has diff ID %s, but the image config lists %.128s", desc.Digest, got, want)
 	}
 	return nil
 }
 
-// expand returns the digest of a layer without its compression.
-func (c *checker) expand(ctx context.Context, desc ocispec.Descriptor) (digest.Digest, error) {
-	// One that was unpacked before was checked then, by containerd.
+// diffID returns the digest of the uncompressed layer.
+func (c *checker) diffID(ctx context.Context, desc ocispec.Descriptor) (digest.Digest, error) {
+	// containerd has already verified layers that it unpacked.
 	if info, err := c.store.Info(ctx, desc.Digest); err == nil && info.Labels[labels.LabelUncompressed] != "" {
 		return digest.Digest(info.Labels[labels.LabelUncompressed]), nil
 	}
@@ -211,42 +211,42 @@ func (c *checker) expand(ctx context.Context, desc ocispec.Descriptor) (digest.D
 		return "", err
 	}
 	defer blob.Close()
-	begin := make([]byte, len(magicZstd))
-	if _, err := blob.ReadAt(begin, 0); err != nil && !errors.Is(err, io.EOF) {
+	head := make([]byte, len(magicZstd))
+	if _, err := blob.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
 		return "", fmt.Errorf("read layer %s: %w", desc.Digest, err)
 	}
-	if !isCompressed(begin) {
-		// It was compared with its digest as it came. This goes from header to header.
-		err := c.spend(io.NewSectionReader(blob, 0, desc.Size))
+	if !isCompressed(head) {
+		// The digest was verified on import, so only the tar headers need to be read.
+		err := c.chargeLayer(io.NewSectionReader(blob, 0, desc.Size))
 		if err != nil && !isStoreError(err) {
-			err = damaged(err)
+			err = wrapFormatError(err)
 		}
 		if err != nil {
 			return "", fmt.Errorf("layer %s: %w", desc.Digest, err)
 		}
 		return desc.Digest, nil
 	}
-	in := &input{r: content.NewReader(blob)}
-	stream, err := expand(in)
+	in := &countingReader{r: content.NewReader(blob)}
+	stream, err := decompress(in)
 	if err != nil {
 		return "", err
 	}
 	defer stream.close()
 	sum := digest.Canonical.Digester()
-	err = c.spend(io.TeeReader(&capped{stream, c.left, c.full()}, sum.Hash()))
+	err = c.chargeLayer(io.TeeReader(&limitReader{stream, c.remaining, c.limitError()}, sum.Hash()))
 	switch {
 	case in.err != nil:
 		return "", fmt.Errorf("read layer %s: %w", desc.Digest, in.err)
 	case err != nil:
-		return "", fmt.Errorf("layer %s: %w", desc.Digest, damaged(err))
+		return "", fmt.Errorf("layer %s: %w", desc.Digest, wrapFormatError(err))
 	}
 	return sum.Digest(), nil
 }
 
-// spend reads a layer to its end, and takes what its files have on a disk from what is
-// left: sparse ones may be far larger than the layer.
-func (c *checker) spend(layer io.Reader) error {
-	left := c.left
+// chargeLayer reads a layer and deducts its file sizes from the budget. Sparse
+// files can be far larger than the layer itself.
+func (c *checker) chargeLayer(layer io.Reader) error {
+	remaining := c.remaining
 	for r := tar.NewReader(layer); ; {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) {
@@ -255,30 +255,30 @@ func (c *checker) spend(layer io.Reader) error {
 		if err != nil {
 			return err
 		}
-		if left -= h.Size; left < 0 {
-			return c.full()
+		if remaining -= h.Size; remaining < 0 {
+			return c.limitError()
 		}
 	}
-	c.left = left
-	_, err := io.Copy(io.Discard, layer) // what fills up its last block belongs to it
+	c.remaining = remaining
+	_, err := io.Copy(io.Discard, layer) // the padding is part of the digest
 	return err
 }
 
-func (c *checker) full() error {
-	return tooLarge("the images' layers expand to more than %d MiB", c.max>>20)
+func (c *checker) limitError() error {
+	return tooLargeError("uncompressed layers exceed %d MiB", c.max>>20)
 }
 
-// capped fails where more comes than may.
-type capped struct {
-	r    io.Reader
-	left int64
-	full error
+// limitReader returns limitErr once its byte budget is exceeded.
+type limitReader struct {
+	r         io.Reader
+	remaining int64
+	limitErr  error
 }
 
-func (c *capped) Read(p []byte) (int, error) {
+func (c *limitReader) Read(p []byte) (int, error) {
 	n, err := c.r.Read(p)
-	if c.left -= int64(n); c.left < 0 {
-		return n, c.full
+	if c.remaining -= int64(n); c.remaining < 0 {
+		return n, c.limitErr
 	}
 	return n, err
 }

@@ -10,41 +10,41 @@ import (
 	"trivet/internal/errs"
 )
 
-// Reasons of the errors that Load returns.
+// Reasons for the errors returned by [Loader.Load].
 const (
-	// ReasonInvalid: the archive holds no image that can be used.
+	// ReasonInvalid means that the archive contains no usable image.
 	ReasonInvalid = "IMAGE_INVALID"
-	// ReasonTooLarge: the archive is larger than it may be.
+	// ReasonTooLarge means that the archive exceeds the size limit.
 	ReasonTooLarge = "IMAGE_TOO_LARGE"
-	// ReasonPlatform: the image is for other machines.
+	// ReasonPlatform means that no image matches the node's platform.
 	ReasonPlatform = "IMAGE_PLATFORM"
-	// ReasonStore: containerd did not take it.
+	// ReasonStore means that containerd failed or is unreachable.
 	ReasonStore = "IMAGE_STORE_FAILED"
 )
 
-const hintForms = "load what `docker save NAME:TAG` or `ctr image export` writes, whole and unchanged"
+const formatHint = "use the unmodified output of `docker save NAME:TAG` or `ctr image export`"
 
-func refuse(format string, args ...any) error {
-	return errs.New(codes.InvalidArgument, ReasonInvalid, format, args...).WithHint(hintForms)
+func invalidError(format string, args ...any) error {
+	return errs.New(codes.InvalidArgument, ReasonInvalid, format, args...).WithHint(formatHint)
 }
 
-func tooLarge(format string, args ...any) error {
+func tooLargeError(format string, args ...any) error {
 	return errs.New(codes.ResourceExhausted, ReasonTooLarge, format, args...).
-		WithHint("load fewer images at once, or raise the limit on the node")
+		WithHint("load fewer or smaller images at a time")
 }
 
-// explain makes an error of containerd's one that says whose fault it is.
-func explain(err error) error {
+// wrapStoreError adds a code, reason and hint to a containerd error.
+func wrapStoreError(err error) error {
 	var known *errs.Error
 	switch {
 	case err == nil || errors.As(err, &known):
 		return err
 	case errdefs.IsUnavailable(err):
 		return errs.New(codes.Unavailable, ReasonStore, "containerd unreachable: %w", err).
-			WithHint("see whether it runs on the node, and at the address that the node's configuration has")
+			WithHint("check that containerd is running at the address in the node configuration")
 	case errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded):
 		return err
 	}
-	return errs.New(codes.Internal, ReasonStore, "containerd did not take the image: %w", err).
-		WithHint("see the log of containerd on the node; its disk may be full")
+	return errs.New(codes.Internal, ReasonStore, "store image in containerd: %w", err).
+		WithHint("check containerd's log and the free disk space on the node")
 }

@@ -18,9 +18,9 @@ import (
 	"trivet/test/containerdtest"
 )
 
-// Forms in which FuzzSift has an archive come.
+// Input encodings for FuzzSanitize.
 const (
-	asIs = iota // the plan is not one, but what comes
+	asIs = iota // use the input itself as the archive
 	plain
 	gzipped
 	zstdCompressed
@@ -32,19 +32,18 @@ const (
 	planHead  = 6
 )
 
-// planned is an entry of an archive in the short form that craft reads: its kind, the
-// lengths of its three texts, by how much its size is a lie, and the texts.
-func planned(kind byte, name, link, data string, lie int8) []byte {
-	head := []byte{kind, byte(len(name)), byte(len(link)), 0, 0, byte(lie)}
+// planEntry encodes one entry for buildArchive: the type flag, three lengths, an
+// error to add to the declared size, and then the name, link target and data.
+func planEntry(kind byte, name, link, data string, sizeError int8) []byte {
+	head := []byte{kind, byte(len(name)), byte(len(link)), 0, 0, byte(sizeError)}
 	binary.BigEndian.PutUint16(head[3:], uint16(len(data)))
 	return append(head, name+link+data...)
 }
 
-// craft makes the archive of a plan. An archive itself is a bad thing to change at
-// random: nearly all of it is zeros, and whatever else is hit, the header's sum is wrong.
-// Nor can the fuzzer minimise so much: it tries for a minute each time that it finds
-// something, and hardly does anything else.
-func craft(plan []byte) []byte {
+// buildArchive expands a compact plan into a tar archive. Fuzzing tar directly is
+// ineffective: it is mostly zeros, mutations break the header checksum, and large
+// inputs take a minute each to minimize.
+func buildArchive(plan []byte) []byte {
 	take := func(n int) []byte {
 		part := plan[:min(n, len(plan))]
 		plan = plan[len(part):]
@@ -62,7 +61,7 @@ func craft(plan []byte) []byte {
 		header[156] = head[0]
 		copy(header[157:257], link)
 		copy(header[257:], "ustar\x0000")
-		copy(header[148:], "        ") // what the sum counts in its own place
+		copy(header[148:], "        ") // the checksum field counts as spaces
 		sum := 0
 		for _, b := range header {
 			sum += int(b)
@@ -74,8 +73,8 @@ func craft(plan []byte) []byte {
 	return append(out, make([]byte, 2*blockSize)...)
 }
 
-// compressed returns data in one of the forms.
-func compressed(t *testing.T, form byte, data []byte) []byte {
+// compress returns data in the given encoding.
+func compress(t *testing.T, form byte, data []byte) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	var w io.WriteCloser
@@ -100,68 +99,68 @@ func compressed(t *testing.T, form byte, data []byte) []byte {
 	return out.Bytes()
 }
 
-// FuzzSift: whatever comes, what is passed on is an archive with local names, links that
-// stay inside, and no more bytes than are allowed; and who is refused is told what to do.
-func FuzzSift(f *testing.F) {
-	const max = 1000
+// FuzzSanitize checks that the output is a valid archive within the size limit,
+// with no escaping paths or links, and that every error has a hint.
+func FuzzSanitize(f *testing.F) {
+	const limit = 1000
 	config := `{"os":"linux"}`
 	f.Add(byte(plain), bytes.Join([][]byte{
-		planned(tar.TypeReg, "config.json", "", config, 0),
-		planned(tar.TypeReg, "a/layer.tar", "", "layer", 0),
-		planned(tar.TypeSymlink, "b/layer.tar", "../a/layer.tar", "", 0),
-		planned(tar.TypeReg, "manifest.json", "", `[{"Config":"config.json"}]`, 0),
+		planEntry(tar.TypeReg, "config.json", "", config, 0),
+		planEntry(tar.TypeReg, "a/layer.tar", "", "layer", 0),
+		planEntry(tar.TypeSymlink, "b/layer.tar", "../a/layer.tar", "", 0),
+		planEntry(tar.TypeReg, "manifest.json", "", `[{"Config":"config.json"}]`, 0),
 	}, nil))
-	f.Add(byte(gzipped), append(planned(tar.TypeDir, "blobs/", "", "", 0),
-		planned(tar.TypeReg, "blobs/sha256/"+containerdtest.Digest([]byte(config)), "", config, 0)...))
-	// Names and sizes that come in an entry of their own.
-	f.Add(byte(zstdCompressed), append(planned(tar.TypeXHeader, "x", "", "14 path=../a\n", 0), planned(tar.TypeReg, "a", "", "1", 0)...))
-	f.Add(byte(plain), append(planned(tar.TypeGNULongName, "x", "", "/etc/passwd\x00", 0), planned(tar.TypeReg, "a", "", "1", 0)...))
-	f.Add(byte(plain), planned(tar.TypeReg, "a", "", strings.Repeat("x", 60), 100))
+	f.Add(byte(gzipped), append(planEntry(tar.TypeDir, "blobs/", "", "", 0),
+		planEntry(tar.TypeReg, "blobs/sha256/"+containerdtest.Digest([]byte(config)), "", config, 0)...))
+	// PAX and GNU extension headers.
+	f.Add(byte(zstdCompressed), append(planEntry(tar.TypeXHeader, "x", "", "14 path=../a\n", 0), planEntry(tar.TypeReg, "a", "", "1", 0)...))
+	f.Add(byte(plain), append(planEntry(tar.TypeGNULongName, "x", "", "/etc/passwd\x00", 0), planEntry(tar.TypeReg, "a", "", "1", 0)...))
+	f.Add(byte(plain), planEntry(tar.TypeReg, "a", "", strings.Repeat("x", 60), 100))
 	f.Add(byte(asIs), []byte("\x1f\x8b\x08"))
 	f.Add(byte(asIs), []byte("\x28\xb5\x2f\xfd\x00\xf8"))
 	f.Fuzz(func(t *testing.T, form byte, plan []byte) {
 		archive := plan
 		if form %= forms; form != asIs {
-			archive = compressed(t, form, craft(plan))
+			archive = compress(t, form, buildArchive(plan))
 		}
-		files, err := expand(&input{r: bytes.NewReader(archive)})
+		files, err := decompress(&countingReader{r: bytes.NewReader(archive)})
 		if err != nil {
 			return
 		}
 		defer files.close()
 		var out bytes.Buffer
-		if err := sift(&out, files, max); err != nil {
+		if err := sanitize(&out, files, limit); err != nil {
 			if errs.From(err).Hint == "" {
-				t.Errorf("%v does not say what to do", err)
+				t.Errorf("error %v has no hint", err)
 			}
 			return
 		}
-		left := int64(max)
+		remaining := int64(limit)
 		for r := tar.NewReader(&out); ; {
 			h, err := r.Next()
 			if errors.Is(err, io.EOF) {
 				return
 			}
 			if err != nil {
-				t.Fatalf("what is passed on is no archive: %v", err)
+				t.Fatalf("output is not a tar archive: %v", err)
 			}
-			left -= h.Size
-			if leadsOut(h.Name) || h.Typeflag == tar.TypeSymlink && (path.IsAbs(h.Linkname) || leadsOut(path.Join(path.Dir(h.Name), h.Linkname))) || left < 0 {
-				t.Errorf("%q of %d bytes is passed on, link %q", h.Name, h.Size, h.Linkname)
+			remaining -= h.Size
+			if escapes(h.Name) || h.Typeflag == tar.TypeSymlink && (path.IsAbs(h.Linkname) || escapes(path.Join(path.Dir(h.Name), h.Linkname))) || remaining < 0 {
+				t.Errorf("unsafe entry in output: name %q, size %d, link %q", h.Name, h.Size, h.Linkname)
 			}
 		}
 	})
 }
 
-func leadsOut(name string) bool {
+func escapes(name string) bool {
 	clean := path.Clean(name)
 	return path.IsAbs(clean) || clean == ".." || strings.HasPrefix(clean, "../")
 }
 
-func TestCraftedArchivesAreArchives(t *testing.T) {
+func TestBuildArchive(t *testing.T) {
 	t.Parallel()
-	plan := append(planned(tar.TypeReg, "a", "", "1", 0), planned(tar.TypeSymlink, "b/c", "../a", "", 0)...)
-	if got, err := siftAll(craft(plan), 1<<10); err != nil || got != "a b/c" {
-		t.Errorf("%q, %v", got, err)
+	plan := append(planEntry(tar.TypeReg, "a", "", "1", 0), planEntry(tar.TypeSymlink, "b/c", "../a", "", 0)...)
+	if got, err := sanitizedNames(buildArchive(plan), 1<<10); err != nil || got != "a b/c" {
+		t.Errorf("sanitizedNames() = %q, %v; want both entries", got, err)
 	}
 }

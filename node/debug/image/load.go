@@ -28,110 +28,110 @@ import (
 )
 
 const (
-	// DefaultNamespace is where Kubernetes finds images.
+	// DefaultNamespace is the containerd namespace that Kubernetes uses.
 	DefaultNamespace = "k8s.io"
-	// DefaultMaxBytes is how large what an archive brings may be.
+	// DefaultMaxBytes is the default for Options.MaxBytes.
 	DefaultMaxBytes = 32 << 30
-	// leaseFor is when containerd throws away what a load has left that could not
-	// clean up, because the node died for example.
-	leaseFor = 24 * time.Hour
-	// cleanTimeout bounds the end of a load, and answerTimeout the wait for a daemon
-	// that may not be there.
-	cleanTimeout  = time.Minute
-	answerTimeout = 10 * time.Second
-	// progressEvery is the time between two reports.
-	progressEvery = 100 * time.Millisecond
+	// leaseTTL is how long containerd keeps the content of a load that crashed.
+	leaseTTL = 24 * time.Hour
+	// cleanupTimeout bounds the cleanup after a load, and connectTimeout the first
+	// call to containerd.
+	cleanupTimeout = time.Minute
+	connectTimeout = 10 * time.Second
+	// progressInterval is the minimum time between progress reports.
+	progressInterval = 100 * time.Millisecond
 )
 
-// Loader loads images into a containerd.
+// Loader imports images into containerd. It is safe for concurrent use.
 type Loader struct {
 	// Address is the daemon's socket.
 	Address string
 }
 
-// Options of a load. The zero value is useful.
+// Options configures a load. The zero value uses the defaults.
 type Options struct {
-	// Namespace is containerd's; "" means DefaultNamespace.
+	// Namespace is the containerd namespace. The default is DefaultNamespace.
 	Namespace string
-	// Unpack makes the images ready to run, with Snapshotter or containerd's own
-	// choice. Without it that is done when they are first run.
+	// Unpack unpacks the images now rather than on first use, with Snapshotter or
+	// containerd's default.
 	Unpack      bool
 	Snapshotter string
-	// MaxBytes bounds the files of the archive, and once more what the layers expand
-	// to; 0 means DefaultMaxBytes.
+	// MaxBytes limits both the archive's content and, separately, the uncompressed
+	// layers. The default is DefaultMaxBytes.
 	MaxBytes int64
-	// Progress is told how many bytes of the archive have been read, ten times a second
-	// at most, and once at its end; it may be nil. It holds up the load.
+	// Progress, if set, is called synchronously with the number of bytes read, at
+	// most ten times per second and once at the end.
 	Progress func(read int64)
 }
 
-// Result says what was loaded.
+// Result describes a successful load.
 type Result struct {
 	Images []Image
-	// Bytes is the size of the archive as it came.
+	// Bytes is the size of the archive before decompression.
 	Bytes int64
 }
 
-// Image is one that was loaded.
+// Image describes an imported image.
 type Image struct {
-	// Name is the whole reference, Digest that of what it names.
+	// Name is the fully qualified reference, and Digest is the digest of its target.
 	Name, Digest string
 	// Bytes is the size of the image in containerd's store.
 	Bytes int64
 }
 
-// Load reads an archive to its end and keeps the images in it. Its errors have the
-// reasons of this package, or are those of r and ctx.
+// Load imports the images in the archive r. Errors have one of this package's
+// reasons, or come from r or ctx. Load waits for any pending Read, so r must
+// unblock when ctx is done.
 func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result, err error) {
 	o.Namespace = cmp.Or(o.Namespace, DefaultNamespace)
 	o.MaxBytes = cmp.Or(o.MaxBytes, DefaultMaxBytes)
 	c, err := client.New(l.Address)
 	if err != nil {
-		return Result{}, explain(err)
+		return Result{}, wrapStoreError(err)
 	}
 	defer c.Close()
 	ctx = namespaces.WithNamespace(ctx, o.Namespace)
 	lease, err := newLease(ctx, c, l.Address)
 	if err != nil {
-		return Result{}, explain(err)
+		return Result{}, wrapStoreError(err)
 	}
 	ctx = leases.WithLease(ctx, lease.ID)
 	s := &store{Store: c.ContentStore(), prefix: "trivet-" + lease.ID + "-", refs: map[string]bool{}}
 	defer func() {
-		// Also when ctx has ended.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanTimeout)
+		// Clean up even if ctx is canceled.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
-		cleaned := errors.Join(s.abort(ctx), c.LeasesService().Delete(ctx, lease, leases.SynchronousDelete))
-		if err == nil && cleaned != nil {
-			err = explain(fmt.Errorf("clean up after loading: %w", cleaned))
+		cleanupErr := errors.Join(s.abort(ctx), c.LeasesService().Delete(ctx, lease, leases.SynchronousDelete))
+		if err == nil && cleanupErr != nil {
+			err = wrapStoreError(fmt.Errorf("clean up after loading: %w", cleanupErr))
 		}
 	}()
 
-	in := &input{r: r}
+	in := &countingReader{r: r}
 	index, err := ingest(ctx, s, in, o)
 	if err != nil {
-		return Result{}, explain(err)
+		return Result{}, wrapStoreError(err)
 	}
 	check := checker{
-		store: s, left: o.MaxBytes, max: o.MaxBytes,
+		store: s, remaining: o.MaxBytes, max: o.MaxBytes,
 		manifests: map[digest.Digest]int64{}, layers: map[digest.Digest]digest.Digest{},
 	}
 	all, err := check.check(ctx, index)
 	if err != nil {
-		return Result{}, explain(err)
+		return Result{}, wrapStoreError(err)
 	}
-	named := slices.DeleteFunc(all, func(f found) bool { return f.name == "" })
+	named := slices.DeleteFunc(all, func(f verifiedImage) bool { return f.name == "" })
 	if len(named) == 0 {
-		return Result{}, errs.New(codes.InvalidArgument, ReasonInvalid, "the archive does not say what its images are called").
-			WithHint("save them by name and tag, not by id: docker save NAME:TAG")
+		return Result{}, errs.New(codes.InvalidArgument, ReasonInvalid, "archive contains no tagged images").
+			WithHint("save images by name rather than by ID: docker save NAME:TAG")
 	}
 	if o.Unpack {
 		if err := unpack(ctx, c, named, o.Snapshotter); err != nil {
-			return Result{}, explain(err)
+			return Result{}, wrapStoreError(err)
 		}
 	}
-	if err := publish(ctx, c.ImageService(), named); err != nil {
-		return Result{}, explain(err)
+	if err := tagImages(ctx, c.ImageService(), named); err != nil {
+		return Result{}, wrapStoreError(err)
 	}
 	result.Bytes = in.n
 	for _, f := range named {
@@ -140,17 +140,17 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 	return result, nil
 }
 
-// newLease makes what holds everything until there are images.
+// newLease creates the lease that protects content until the images are tagged.
 func newLease(ctx context.Context, c *client.Client, address string) (leases.Lease, error) {
-	answer, cancel := context.WithTimeout(ctx, answerTimeout)
+	connectCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	// The client waits for a daemon that is not there.
+	// Dial first to fail fast: the containerd client waits for an absent daemon.
 	var d net.Dialer
-	conn, err := d.DialContext(answer, "unix", address)
+	conn, err := d.DialContext(connectCtx, "unix", address)
 	if err == nil {
 		conn.Close()
 		var lease leases.Lease
-		lease, err = c.LeasesService().Create(answer, leases.WithRandomID(), leases.WithExpiration(leaseFor))
+		lease, err = c.LeasesService().Create(connectCtx, leases.WithRandomID(), leases.WithExpiration(leaseTTL))
 		if err == nil {
 			return lease, nil
 		}
@@ -161,26 +161,26 @@ func newLease(ctx context.Context, c *client.Client, address string) (leases.Lea
 	return leases.Lease{}, fmt.Errorf("%w: %w", errdefs.ErrUnavailable, err)
 }
 
-// ingest brings the archive's files into the store and returns its index.
-func ingest(ctx context.Context, s *store, in *input, o Options) (ocispec.Descriptor, error) {
+// ingest writes the archive's blobs to the store and returns its index.
+func ingest(ctx context.Context, s *store, in *countingReader, o Options) (ocispec.Descriptor, error) {
 	none := ocispec.Descriptor{}
-	in.r = &reporter{r: in.r, tell: o.Progress}
-	files, err := expand(in)
+	in.r = &progressReader{r: in.r, report: o.Progress}
+	files, err := decompress(in)
 	if err != nil {
 		return none, errors.Join(in.err, err)
 	}
 	defer files.close()
 	var index ocispec.Descriptor
-	refused := pipe(
-		func(w io.Writer) error { return sift(w, files, o.MaxBytes) },
+	sanitizeErr := pipe(
+		func(w io.Writer) error { return sanitize(w, files, o.MaxBytes) },
 		func(r io.Reader) { index, err = archive.ImportIndex(ctx, s, r) })
 	switch {
 	case in.err != nil:
-		return none, fmt.Errorf("read the archive: %w", in.err)
-	case refused != nil && !errors.Is(refused, errTaken):
-		return none, refused
+		return none, fmt.Errorf("read archive: %w", in.err)
+	case sanitizeErr != nil && !errors.Is(sanitizeErr, errConsumerDone):
+		return none, sanitizeErr
 	case err != nil && !isStoreError(err):
-		return none, refuse("the archive holds no image that can be read: %w", err)
+		return none, invalidError("archive contains no readable image: %w", err)
 	case err != nil:
 		return none, err
 	}
@@ -201,7 +201,7 @@ func pipe(produce func(io.Writer) error, consume func(io.Reader)) error {
 		w.CloseWithError(cmp.Or(producerPanic, err))
 	})
 	consumerPanic := actor.Catch(func() { consume(r) })
-	r.CloseWithError(errTaken)
+	r.CloseWithError(errConsumerDone)
 	wg.Wait()
 	if panicked := cmp.Or(producerPanic, consumerPanic); panicked != nil {
 		panic(panicked)
@@ -209,10 +209,11 @@ func pipe(produce func(io.Writer) error, consume func(io.Reader)) error {
 	return err
 }
 
-// errTaken ends the copying of an archive that is of no further interest.
-var errTaken = errors.New("the archive is no longer read")
+// errConsumerDone stops the producer of a pipe.
+var errConsumerDone = errors.New("pipe consumer has finished")
 
-// isStoreError tells the store's errors from those about what is in the archive.
+// isStoreError reports whether err comes from the store rather than from malformed
+// content.
 func isStoreError(err error) bool {
 	var known *errs.Error
 	return errors.As(err, &known) || errdefs.IsUnavailable(err) || errdefs.IsResourceExhausted(err) || errdefs.IsInternal(err) ||
@@ -220,9 +221,9 @@ func isStoreError(err error) bool {
 		errdefs.IsCanceled(err) || errdefs.IsDeadlineExceeded(err)
 }
 
-func unpack(ctx context.Context, c *client.Client, all []found, snapshotter string) error {
+func unpack(ctx context.Context, c *client.Client, all []verifiedImage, snapshotter string) error {
 	for _, f := range all {
-		// The manifest alone: everything else in the index is for others.
+		// Use the manifest, because the index may refer to missing platforms.
 		i := client.NewImage(c, images.Image{Name: f.name, Target: f.manifest})
 		if err := i.Unpack(ctx, snapshotter); err != nil {
 			return fmt.Errorf("unpack %s: %w", f.name, err)
@@ -231,11 +232,11 @@ func unpack(ctx context.Context, c *client.Client, all []found, snapshotter stri
 	return nil
 }
 
-// publish names the images, all of them or none.
-func publish(ctx context.Context, is images.Store, all []found) (err error) {
+// tagImages creates or updates the image records, rolling back on failure.
+func tagImages(ctx context.Context, is images.Store, all []verifiedImage) (err error) {
 	var undo []func(context.Context) error
 	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanTimeout)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
 		for _, f := range slices.Backward(undo) {
 			err = errors.Join(err, f(ctx))
@@ -261,34 +262,34 @@ func publish(ctx context.Context, is images.Store, all []found) (err error) {
 			})
 		}
 		if err != nil {
-			return fmt.Errorf("name image %s: %w", f.name, err)
+			return fmt.Errorf("tag image %s: %w", f.name, err)
 		}
 	}
 	undo = nil
 	return nil
 }
 
-func wrongPlatform(others []string) error {
-	slices.Sort(others)
-	return errs.New(codes.FailedPrecondition, ReasonPlatform, "the archive has nothing for %s, only for %s",
-		platforms.DefaultString(), strings.Join(slices.Compact(others), ", ")).
+func platformError(otherPlatforms []string) error {
+	slices.Sort(otherPlatforms)
+	return errs.New(codes.FailedPrecondition, ReasonPlatform, "archive has no image for %s, only for %s",
+		platforms.DefaultString(), strings.Join(slices.Compact(otherPlatforms), ", ")).
 		WithHint("build or save the image for the node's platform: docker build --platform, ctr image export --platform")
 }
 
-// reporter tells how much was read.
-type reporter struct {
-	r    io.Reader
-	tell func(int64)
-	n    int64
-	last time.Time
+// progressReader periodically reports the number of bytes read.
+type progressReader struct {
+	r      io.Reader
+	report func(int64)
+	n      int64
+	last   time.Time
 }
 
-func (p *reporter) Read(buf []byte) (int, error) {
+func (p *progressReader) Read(buf []byte) (int, error) {
 	n, err := p.r.Read(buf)
 	p.n += int64(n)
-	if now := time.Now(); p.tell != nil && now.Sub(p.last) >= progressEvery {
+	if now := time.Now(); p.report != nil && now.Sub(p.last) >= progressInterval {
 		p.last = now
-		p.tell(p.n)
+		p.report(p.n)
 	}
 	return n, err
 }

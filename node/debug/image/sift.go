@@ -17,39 +17,39 @@ import (
 )
 
 const (
-	// maxEntries is how many files and links an archive may have: an image has up to
-	// 127 layers, with up to three files each.
+	// maxEntries limits the entries in an archive. An image has up to 127 layers,
+	// with up to three files each.
 	maxEntries = 10_000
-	// maxDocument bounds each file that is read as a whole: indexes, manifests,
-	// configurations.
+	// maxDocument limits the size of files that are read into memory: indexes,
+	// manifests and configs.
 	maxDocument = 4 << 20
-	// maxNameLength is that of a path in the archive.
+	// maxNameLength limits the length of a path in the archive.
 	maxNameLength = 512
-	// maxPadding is what may follow the end of the archive; writers fill up blocks.
+	// maxPadding limits the block padding after the end-of-archive marker.
 	maxPadding = 1 << 20
 )
 
-// documents are read as a whole by who interprets the archive.
+// documents are the files that containerd's importer reads into memory.
 var documents = []string{"index.json", "manifest.json", "oci-layout"}
 
-// sift copies an archive, without what has no meaning for an image, and refuses what no
-// image has. What it has written when it returns an error is part of an archive. max
-// bounds the sum of all files in bytes.
-func sift(w io.Writer, r io.Reader, max int64) error {
+// sanitize copies a tar archive from r to w, dropping irrelevant metadata and
+// rejecting unsafe entries. The total file size is limited to limit bytes. On
+// error, w may have received a partial archive.
+func sanitize(w io.Writer, r io.Reader, limit int64) error {
 	in, out := tar.NewReader(r), tar.NewWriter(w)
-	left := max
+	remaining := limit
 	for n := 0; ; n++ {
 		h, err := in.Next()
 		if errors.Is(err, io.EOF) && n > 0 {
 			break
 		}
 		if err != nil {
-			return damaged(err)
+			return wrapFormatError(err)
 		}
 		if n == maxEntries {
-			return refuse("the archive has more than %d entries, which no image needs", maxEntries)
+			return invalidError("archive has more than %d entries", maxEntries)
 		}
-		name, err := localName(h.Name)
+		name, err := cleanPath(h.Name)
 		if err != nil {
 			return err
 		}
@@ -57,19 +57,19 @@ func sift(w io.Writer, r io.Reader, max int64) error {
 		case tar.TypeDir, tar.TypeXGlobalHeader:
 			continue
 		case tar.TypeSymlink:
-			// Docker's older form has them, from one layer to an equal one.
-			if _, err := localName(path.Join(path.Dir(name), h.Linkname)); err != nil || path.IsAbs(h.Linkname) {
-				return refuse("%s is a link that leads out of the archive", name)
+			// Docker's legacy format uses symlinks for duplicate layers.
+			if _, err := cleanPath(path.Join(path.Dir(name), h.Linkname)); err != nil || path.IsAbs(h.Linkname) {
+				return invalidError("symlink %s escapes the archive", name)
 			}
 			err = out.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: name, Linkname: h.Linkname})
 		case tar.TypeReg:
-			if h.Size > left {
-				return tooLarge("the archive has more than %d MiB in it", max>>20)
+			if h.Size > remaining {
+				return tooLargeError("archive contains more than %d MiB", limit>>20)
 			}
-			left -= h.Size
-			err = siftFile(out, in, h, name)
+			remaining -= h.Size
+			err = sanitizeFile(out, in, h, name)
 		default:
-			return refuse("%s is neither a file nor a folder nor a link", name)
+			return invalidError("%s has an unsupported file type", name)
 		}
 		if err != nil {
 			return err
@@ -80,53 +80,54 @@ func sift(w io.Writer, r io.Reader, max int64) error {
 	}
 	rest, err := io.Copy(io.Discard, io.LimitReader(r, maxPadding+1))
 	if err != nil {
-		return damaged(err)
+		return wrapFormatError(err)
 	}
 	if rest > maxPadding {
-		return refuse("something follows the end of the archive")
+		return invalidError("archive has trailing data")
 	}
 	return nil
 }
 
-// damaged explains what the readers of tar and of compressed streams say.
-func damaged(err error) error {
-	var refusal *errs.Error
+// wrapFormatError converts a tar or decompression error into an error for the user.
+func wrapFormatError(err error) error {
+	var known *errs.Error
 	switch {
-	case errors.As(err, &refusal):
+	case errors.As(err, &known):
 		return err
 	case errors.Is(err, io.EOF):
-		return refuse("the archive is empty")
+		return invalidError("archive is empty")
 	case errors.Is(err, io.ErrUnexpectedEOF):
-		return refuse("the archive is cut off")
+		return invalidError("archive is truncated")
 	case errors.Is(err, zstd.ErrWindowSizeExceeded), errors.Is(err, zstd.ErrDecoderSizeExceeded):
-		return refuse("the archive is compressed with a window of more than %d MiB", maxWindow>>20)
+		return invalidError("archive's compression window exceeds %d MiB", maxWindow>>20)
 	}
-	return refuse("this is no archive of an image: %w", err)
+	return invalidError("not an image archive: %w", err)
 }
 
-// localName returns a path as everybody understands it, below the archive's root.
-func localName(name string) (string, error) {
+// cleanPath returns the canonical form of name, or an error if it is invalid or
+// escapes the archive.
+func cleanPath(name string) (string, error) {
 	clean := path.Clean(name)
-	odd := func(r rune) bool { return r < ' ' || r == '\\' || r == 0x7f || r == '\uFFFD' }
+	invalid := func(r rune) bool { return r < ' ' || r == '\\' || r == 0x7f || r == '\uFFFD' }
 	switch {
-	case len(name) > maxNameLength, strings.ContainsFunc(name, odd):
-		return "", refuse("the archive has a file with a name that no image has: %.64q", name)
+	case len(name) > maxNameLength, strings.ContainsFunc(name, invalid):
+		return "", invalidError("invalid file name %.64q in archive", name)
 	case name == "", path.IsAbs(clean), clean == "..", strings.HasPrefix(clean, "../"):
-		return "", refuse("the archive has a file that is outside of it: %.64q", name)
+		return "", invalidError("path %.64q is outside the archive", name)
 	}
 	return clean, nil
 }
 
-// siftFile copies one file.
-func siftFile(out *tar.Writer, in io.Reader, h *tar.Header, name string) error {
+// sanitizeFile copies a regular file and, for a blob, verifies its digest.
+func sanitizeFile(out *tar.Writer, in io.Reader, h *tar.Header, name string) error {
 	for key := range h.PAXRecords {
 		if strings.HasPrefix(key, "GNU.sparse.") {
-			return refuse("%s is a sparse file, which no image has", name)
+			return invalidError("sparse file %s is not supported", name)
 		}
 	}
 	for _, d := range documents {
 		if name == d && h.Size > maxDocument {
-			return refuse("%s has more than %d MiB", name, maxDocument>>20)
+			return invalidError("%s exceeds %d MiB", name, maxDocument>>20)
 		}
 	}
 	want, isBlob, err := blobDigest(name)
@@ -137,9 +138,9 @@ func siftFile(out *tar.Writer, in io.Reader, h *tar.Header, name string) error {
 		return err
 	}
 	buf := bufio.NewReaderSize(in, 64<<10)
-	if begin, err := buf.Peek(int(min(h.Size, zstd.HeaderMaxSize))); err != nil {
-		return damaged(err)
-	} else if err := checkWindow(name, begin); err != nil {
+	if head, err := buf.Peek(int(min(h.Size, zstd.HeaderMaxSize))); err != nil {
+		return wrapFormatError(err)
+	} else if err := checkWindow(name, head); err != nil {
 		return err
 	}
 	var to io.Writer = out
@@ -148,20 +149,21 @@ func siftFile(out *tar.Writer, in io.Reader, h *tar.Header, name string) error {
 		verifier = want.Verifier()
 		to = io.MultiWriter(out, verifier)
 	}
-	reading := &input{r: buf}
+	reading := &countingReader{r: buf}
 	if _, err := io.Copy(to, reading); err != nil {
 		if reading.err != nil {
-			return damaged(err)
+			return wrapFormatError(err)
 		}
-		return err // of who takes it
+		return err // write error
 	}
 	if isBlob && !verifier.Verified() {
-		return refuse("%s is not what its name says: its digest is another one", name)
+		return invalidError("blob %s does not match its digest", name)
 	}
 	return nil
 }
 
-// blobDigest returns what a blob of an OCI image layout has to be.
+// blobDigest returns the digest encoded in an OCI blob path, or false if name is
+// not one.
 func blobDigest(name string) (digest.Digest, bool, error) {
 	rest, ok := strings.CutPrefix(name, "blobs/")
 	if !ok {
@@ -170,21 +172,21 @@ func blobDigest(name string) (digest.Digest, bool, error) {
 	algorithm, hex, _ := strings.Cut(rest, "/")
 	d := digest.Digest(fmt.Sprintf("%s:%s", algorithm, hex))
 	if err := d.Validate(); err != nil {
-		return "", false, refuse("%.128s is not named after a digest: %w", name, err)
+		return "", false, invalidError("invalid digest in blob name %.128s: %w", name, err)
 	}
 	return d, true, nil
 }
 
-// checkWindow refuses a compressed layer that nobody could read in little memory.
-func checkWindow(name string, begin []byte) error {
-	// A frame to be skipped, which could hide the next one's window.
-	skipped := len(begin) >= 4 && begin[0]&0xf0 == 0x50 && bytes.Equal(begin[1:4], []byte{0x2a, 0x4d, 0x18})
-	if !bytes.HasPrefix(begin, magicZstd) && !skipped {
+// checkWindow rejects a zstd layer that would need too much memory to decompress.
+func checkWindow(name string, head []byte) error {
+	// A skippable frame could hide the next frame's window size.
+	skipped := len(head) >= 4 && head[0]&0xf0 == 0x50 && bytes.Equal(head[1:4], []byte{0x2a, 0x4d, 0x18})
+	if !bytes.HasPrefix(head, magicZstd) && !skipped {
 		return nil
 	}
 	var h zstd.Header
-	if err := h.Decode(begin); err != nil || skipped || h.WindowSize > maxWindow {
-		return refuse("%s is compressed with a window of more than %d MiB", name, maxWindow>>20)
+	if err := h.Decode(head); err != nil || skipped || h.WindowSize > maxWindow {
+		return invalidError("%s is compressed with a window of more than %d MiB", name, maxWindow>>20)
 	}
 	return nil
 }

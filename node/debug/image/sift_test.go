@@ -15,8 +15,8 @@ import (
 	"trivet/test/containerdtest"
 )
 
-// entry makes an archive with one entry, as nobody's tool would write it.
-func entry(t testing.TB, h tar.Header, data string) []byte {
+// tarEntry returns an archive with a single, arbitrary entry.
+func tarEntry(t testing.TB, h tar.Header, data string) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	w := tar.NewWriter(&out)
@@ -33,14 +33,14 @@ func entry(t testing.TB, h tar.Header, data string) []byte {
 	return out.Bytes()
 }
 
-func siftAll(archive []byte, max int64) (string, error) {
-	files, err := expand(&input{r: bytes.NewReader(archive)})
+func sanitizedNames(archive []byte, limit int64) (string, error) {
+	files, err := decompress(&countingReader{r: bytes.NewReader(archive)})
 	if err != nil {
 		return "", err
 	}
 	defer files.close()
 	var out bytes.Buffer
-	if err := sift(&out, files, max); err != nil {
+	if err := sanitize(&out, files, limit); err != nil {
 		return "", err
 	}
 	var names []string
@@ -56,9 +56,9 @@ func siftAll(archive []byte, max int64) (string, error) {
 	}
 }
 
-func TestWhatNoImageHasIsRefused(t *testing.T) {
+func TestSanitizeRejectsInvalidArchives(t *testing.T) {
 	t.Parallel()
-	whole := entry(t, tar.Header{Name: "a"}, strings.Repeat("x", 4096))
+	whole := tarEntry(t, tar.Header{Name: "a"}, strings.Repeat("x", 4096))
 	var declared bytes.Buffer
 	if err := tar.NewWriter(&declared).WriteHeader(&tar.Header{Name: "a", Size: 1 << 50}); err != nil {
 		t.Fatal(err)
@@ -68,41 +68,41 @@ func TestWhatNoImageHasIsRefused(t *testing.T) {
 		reason  string
 		want    string
 	}{
-		"path upwards":         {entry(t, tar.Header{Name: "../a"}, "x"), ReasonInvalid, "outside"},
-		"hidden path upwards":  {entry(t, tar.Header{Name: "a/../../b"}, "x"), ReasonInvalid, "outside"},
-		"absolute path":        {entry(t, tar.Header{Name: "/etc/passwd"}, "x"), ReasonInvalid, "outside"},
-		"odd name":             {entry(t, tar.Header{Name: "a\nb"}, "x"), ReasonInvalid, "name"},
-		"link upwards":         {entry(t, tar.Header{Typeflag: tar.TypeSymlink, Name: "a/b", Linkname: "../../c"}, ""), ReasonInvalid, "leads out"},
-		"absolute link":        {entry(t, tar.Header{Typeflag: tar.TypeSymlink, Name: "a", Linkname: "/c"}, ""), ReasonInvalid, "leads out"},
-		"device":               {entry(t, tar.Header{Typeflag: tar.TypeBlock, Name: "a"}, ""), ReasonInvalid, "neither a file"},
-		"blob of another name": {containerdtest.Tar(t, containerdtest.File{Name: "blobs/sha256/" + containerdtest.Digest([]byte("a")), Data: []byte("b")}), ReasonInvalid, "digest"},
-		"blob without digest":  {entry(t, tar.Header{Name: "blobs/sha256/x"}, "x"), ReasonInvalid, "digest"},
+		"parent path":          {tarEntry(t, tar.Header{Name: "../a"}, "x"), ReasonInvalid, "outside"},
+		"nested parent path":   {tarEntry(t, tar.Header{Name: "a/../../b"}, "x"), ReasonInvalid, "outside"},
+		"absolute path":        {tarEntry(t, tar.Header{Name: "/etc/passwd"}, "x"), ReasonInvalid, "outside"},
+		"control character":    {tarEntry(t, tar.Header{Name: "a\nb"}, "x"), ReasonInvalid, "name"},
+		"link to parent":       {tarEntry(t, tar.Header{Typeflag: tar.TypeSymlink, Name: "a/b", Linkname: "../../c"}, ""), ReasonInvalid, "escapes"},
+		"absolute link":        {tarEntry(t, tar.Header{Typeflag: tar.TypeSymlink, Name: "a", Linkname: "/c"}, ""), ReasonInvalid, "escapes"},
+		"device":               {tarEntry(t, tar.Header{Typeflag: tar.TypeBlock, Name: "a"}, ""), ReasonInvalid, "unsupported file type"},
+		"digest mismatch":      {containerdtest.Tar(t, containerdtest.File{Name: "blobs/sha256/" + containerdtest.Digest([]byte("a")), Data: []byte("b")}), ReasonInvalid, "digest"},
+		"blob without digest":  {tarEntry(t, tar.Header{Name: "blobs/sha256/x"}, "x"), ReasonInvalid, "digest"},
 		"huge file":            {declared.Bytes(), ReasonTooLarge, "more than 1 MiB"},
-		"huge document":        {entry(t, tar.Header{Name: "manifest.json"}, strings.Repeat(" ", maxDocument+1)), ReasonTooLarge, "more than 1 MiB"},
-		"huge window":          {entry(t, tar.Header{Name: "a/layer.tar"}, "\x28\xb5\x2f\xfd\x00\xf8\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"), ReasonInvalid, "window"},
-		"cut in a file":        {whole[:2000], ReasonInvalid, "cut off"},
-		"cut in a header":      {whole[:100], ReasonInvalid, "cut off"},
+		"huge document":        {tarEntry(t, tar.Header{Name: "manifest.json"}, strings.Repeat(" ", maxDocument+1)), ReasonTooLarge, "more than 1 MiB"},
+		"huge window":          {tarEntry(t, tar.Header{Name: "a/layer.tar"}, "\x28\xb5\x2f\xfd\x00\xf8\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"), ReasonInvalid, "window"},
+		"truncated file":       {whole[:2000], ReasonInvalid, "truncated"},
+		"truncated header":     {whole[:100], ReasonInvalid, "truncated"},
 		"nothing":              {nil, ReasonInvalid, "empty"},
-		"no archive":           {[]byte(strings.Repeat("hello ", 200)), ReasonInvalid, "no archive"},
-		"another compression":  {[]byte("BZh91AY&SY"), ReasonInvalid, "bzip2"},
-		"something behind":     {append(bytes.Clone(whole), make([]byte, maxPadding+1)...), ReasonInvalid, "follows the end"},
+		"not an image archive": {[]byte(strings.Repeat("hello ", 200)), ReasonInvalid, "not an image archive"},
+		"bzip2":                {[]byte("BZh91AY&SY"), ReasonInvalid, "bzip2"},
+		"trailing data":        {append(bytes.Clone(whole), make([]byte, maxPadding+1)...), ReasonInvalid, "trailing data"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			got, err := siftAll(tt.archive, 1<<20)
+			got, err := sanitizedNames(tt.archive, 1<<20)
 			if e := errs.From(err); e == nil || e.Reason != tt.reason || !strings.Contains(e.Message, tt.want) || e.Hint == "" {
-				t.Errorf("%q, %+v; want %s, %q", got, e, tt.reason, tt.want)
+				t.Errorf("sanitizedNames() = %q, %+v; want %s with %q", got, e, tt.reason, tt.want)
 			}
 		})
 	}
 }
 
-func TestEndlessEntriesAreRefused(t *testing.T) {
+func TestEntryLimit(t *testing.T) {
 	t.Parallel()
 	read, write := io.Pipe()
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(done)
 		w := tar.NewWriter(write)
 		for {
 			if w.WriteHeader(&tar.Header{Name: "layer"}) != nil {
@@ -110,15 +110,15 @@ func TestEndlessEntriesAreRefused(t *testing.T) {
 			}
 		}
 	}()
-	err := sift(io.Discard, read, 1<<20)
+	err := sanitize(io.Discard, read, 1<<20)
 	read.Close()
-	<-ended
+	<-done
 	if errs.Reason(err) != ReasonInvalid || !strings.Contains(err.Error(), "entries") {
-		t.Errorf("error is %v", err)
+		t.Errorf("sanitize() = %v, want too many entries", err)
 	}
 }
 
-func TestArchivesAreReadCompressedOrNot(t *testing.T) {
+func TestCompressionFormats(t *testing.T) {
 	t.Parallel()
 	plain := containerdtest.Tar(t, containerdtest.File{Name: "./a/b", Data: []byte("1")}, containerdtest.File{Name: "c", Data: nil})
 	pack := func(w io.WriteCloser, out *bytes.Buffer) []byte {
@@ -136,16 +136,16 @@ func TestArchivesAreReadCompressedOrNot(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, archive := range map[string][]byte{"plain": plain, "gzip": pack(gzip.NewWriter(&a), &a), "zstd": pack(zstdWriter, &b)} {
-		if got, err := siftAll(archive, 1<<20); err != nil || got != "a/b c" {
-			t.Errorf("%s: %q, %v", name, got, err)
+		if got, err := sanitizedNames(archive, 1<<20); err != nil || got != "a/b c" {
+			t.Errorf("sanitizedNames(%s) = %q, %v; want both files", name, got, err)
 		}
-		if got, err := siftAll(archive[:len(archive)/2], 1<<20); errs.Reason(err) != ReasonInvalid {
-			t.Errorf("half of %s: %q, %v", name, got, err)
+		if got, err := sanitizedNames(archive[:len(archive)/2], 1<<20); errs.Reason(err) != ReasonInvalid {
+			t.Errorf("sanitizedNames(truncated %s) = %q, %v; want ReasonInvalid", name, got, err)
 		}
 	}
 }
 
-// zeros is an endless file.
+// zeros is an infinite stream of zero bytes.
 type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) {
@@ -156,24 +156,24 @@ func (zeros) Read(p []byte) (int, error) {
 func TestDecompressionBombIsRefused(t *testing.T) {
 	t.Parallel()
 	read, write := io.Pipe()
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(done)
 		z := gzip.NewWriter(write)
 		w := tar.NewWriter(z)
 		if w.WriteHeader(&tar.Header{Name: "layer", Size: 1 << 40}) == nil {
-			_, _ = io.Copy(w, zeros{}) // until nobody reads any more
+			_, _ = io.Copy(w, zeros{}) // ends when the reader closes the pipe
 		}
 	}()
-	in := &input{r: read}
-	files, err := expand(in)
+	in := &countingReader{r: read}
+	files, err := decompress(in)
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = sift(io.Discard, files, 1<<41)
+	err = sanitize(io.Discard, files, 1<<41)
 	read.Close()
-	<-ended
+	<-done
 	if errs.Reason(err) != ReasonInvalid || !strings.Contains(err.Error(), "expands") {
-		t.Errorf("error is %v after %d bytes", err, in.n)
+		t.Errorf("sanitize() = %v after %d bytes, want a compression ratio error", err, in.n)
 	}
 }

@@ -13,11 +13,10 @@ import (
 const (
 	// maxWindow bounds the memory that a zstd stream may ask for.
 	maxWindow = 128 << 20
-	// ratioFrom is how much may come out before the ratio counts, and maxRatio how many
-	// times more than went in: programs and their data shrink to a fifth, zeros to a
-	// thousandth.
-	ratioFrom = 256 << 20
-	maxRatio  = 200
+	// Beyond ratioThreshold bytes of output, the compression ratio may not exceed
+	// maxRatio. Real images reach about 5, and zeros about 1000.
+	ratioThreshold = 256 << 20
+	maxRatio       = 200
 )
 
 var (
@@ -25,17 +24,17 @@ var (
 	magicZstd = []byte{0x28, 0xb5, 0x2f, 0xfd}
 )
 
-// foreign are compressions that are not read, by how they begin.
-var foreign = map[string][]byte{"xz": {0xfd, '7', 'z', 'X', 'Z', 0}, "bzip2": []byte("BZh"), "lz4": {0x04, 0x22, 0x4d, 0x18}}
+// unsupportedMagic identifies compression formats that are rejected by name.
+var unsupportedMagic = map[string][]byte{"xz": {0xfd, '7', 'z', 'X', 'Z', 0}, "bzip2": []byte("BZh"), "lz4": {0x04, 0x22, 0x4d, 0x18}}
 
-// input counts what is read, and remembers why it could not be.
-type input struct {
+// countingReader counts the bytes read and records read errors.
+type countingReader struct {
 	r   io.Reader
 	n   int64
-	err error // other than the end
+	err error // never io.EOF
 }
 
-func (i *input) Read(p []byte) (int, error) {
+func (i *countingReader) Read(p []byte) (int, error) {
 	n, err := i.r.Read(p)
 	i.n += int64(n)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -44,39 +43,40 @@ func (i *input) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// expanded is a stream without its compression, if it had one.
-type expanded struct {
+// decompressor reads a possibly compressed stream and enforces maxRatio.
+type decompressor struct {
 	io.Reader
-	in    *input
+	in    *countingReader
 	n     int64
 	plain bool
 	close func()
 }
 
-// expand finds out whether in is compressed. The caller closes the result.
-func expand(in *input) (*expanded, error) {
+// decompress detects the compression format of in. The caller must close the
+// result.
+func decompress(in *countingReader) (*decompressor, error) {
 	buf := bufio.NewReaderSize(in, 64<<10)
-	begin, err := buf.Peek(6)
+	head, err := buf.Peek(6)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
-	out := &expanded{in: in, close: func() {}}
-	for name, magic := range foreign {
-		if bytes.HasPrefix(begin, magic) {
-			return nil, refuse("the archive is compressed with %s; gzip and zstd are read", name)
+	out := &decompressor{in: in, close: func() {}}
+	for name, magic := range unsupportedMagic {
+		if bytes.HasPrefix(head, magic) {
+			return nil, invalidError("unsupported compression %s; use gzip or zstd", name)
 		}
 	}
 	switch {
-	case bytes.HasPrefix(begin, magicGzip):
+	case bytes.HasPrefix(head, magicGzip):
 		z, err := gzip.NewReader(buf)
 		if err != nil {
-			return nil, refuse("the archive is damaged: %w", err)
+			return nil, invalidError("archive is corrupt: %w", err)
 		}
 		out.Reader = z
-	case bytes.HasPrefix(begin, magicZstd):
+	case bytes.HasPrefix(head, magicZstd):
 		z, err := zstd.NewReader(buf, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true), zstd.WithDecoderMaxWindow(maxWindow))
 		if err != nil {
-			return nil, refuse("the archive is damaged: %w", err)
+			return nil, invalidError("archive is corrupt: %w", err)
 		}
 		out.Reader, out.close = z, z.Close
 	default:
@@ -85,16 +85,16 @@ func expand(in *input) (*expanded, error) {
 	return out, nil
 }
 
-func (e *expanded) Read(p []byte) (int, error) {
+func (e *decompressor) Read(p []byte) (int, error) {
 	n, err := e.Reader.Read(p)
 	e.n += int64(n)
-	if !e.plain && e.n > ratioFrom && e.n/maxRatio > e.in.n {
-		return n, refuse("what is compressed here expands to more than %d times its size, which no image does", maxRatio)
+	if !e.plain && e.n > ratioThreshold && e.n/maxRatio > e.in.n {
+		return n, invalidError("compressed data expands to more than %d times its size", maxRatio)
 	}
 	return n, err
 }
 
-// isCompressed tells whether a layer begins as a compressed one does.
-func isCompressed(begin []byte) bool {
-	return bytes.HasPrefix(begin, magicGzip) || bytes.HasPrefix(begin, magicZstd)
+// isCompressed reports whether head starts with the gzip or zstd magic number.
+func isCompressed(head []byte) bool {
+	return bytes.HasPrefix(head, magicGzip) || bytes.HasPrefix(head, magicZstd)
 }

@@ -1,13 +1,8 @@
-// Package kubeconfig makes short-lived credentials for a Kubernetes API: a
-// client certificate signed by the CA that the API server trusts, in a kubeconfig.
+// Package kubeconfig issues kubeconfigs with short-lived client certificates.
 //
-// Nothing that it issues is stored, and nothing can be revoked: Kubernetes knows
-// no revocation of certificates. That is why they are short-lived, and why names
-// that Kubernetes gives power to by themselves are refused unless the node's
-// configuration allows them.
-//
-// An Issuer may be used from any goroutine. It reads its files for each
-// kubeconfig, so that a CA that was replaced is used at once.
+// Kubernetes cannot revoke certificates, so lifetimes are short, and users and
+// groups with built-in privileges are rejected unless explicitly allowed. Issued
+// credentials are not stored.
 package kubeconfig
 
 import (
@@ -31,56 +26,57 @@ import (
 	"trivet/internal/errs"
 )
 
-// Defaults of a Config.
+// Defaults for [Config].
 const (
-	// DefaultServer is the API server of the node itself.
+	// DefaultServer is the API server on the local machine.
 	DefaultServer = "https://127.0.0.1:6443"
-	// DefaultLifetime is how long a kubeconfig is good for.
+	// DefaultLifetime is how long a certificate is valid.
 	DefaultLifetime = time.Hour
 )
 
-// Bounds of what is asked for.
+// Request limits.
 const (
-	maxName   = 256 // bytes of a user or group
+	maxName   = 256 // bytes in a user or group name
 	maxGroups = 32
 )
 
-// backdate is how much the clock of the API server may be behind.
+// backdate allows for clock skew on the API server.
 const backdate = time.Minute
 
-// Reasons of errors.
+// Error reasons.
 const (
-	// ReasonUnavailable: there is no CA, or it cannot be used.
+	// ReasonUnavailable means that the CA is missing or unusable.
 	ReasonUnavailable = "KUBECONFIG_UNAVAILABLE"
-	// ReasonForbidden: the user or a group has powers that are not given away.
+	// ReasonForbidden means that the user or a group is privileged and not allowed.
 	ReasonForbidden = "KUBE_IDENTITY_FORBIDDEN"
-	// ReasonIdentity: no user or group can have that name.
+	// ReasonIdentity means that the user or groups are invalid.
 	ReasonIdentity = "BAD_KUBE_IDENTITY"
 )
 
-// Config says with what an Issuer works. Zero values have their default.
+// Config configures an Issuer. Zero fields use the defaults.
 type Config struct {
-	// CACertificate and CAKey are files with the CA of client certificates that
-	// the API server trusts (its --client-ca-file), in PEM.
+	// CACertificate and CAKey are the PEM files of the API server's client CA (its
+	// --client-ca-file).
 	CACertificate, CAKey string
-	// ServerCA is the file with the CA of the API server's own certificate; empty:
-	// the same as CACertificate.
+	// ServerCA is the CA file that verifies the API server. The default is
+	// CACertificate.
 	ServerCA string
 	// Server is the URL of the API server.
 	Server string
-	// Lifetime is that of a certificate; it never outlives its CA.
+	// Lifetime is how long a certificate is valid, capped at the CA's expiry.
 	Lifetime time.Duration
-	// Allow lists users and groups that would be refused otherwise.
+	// Allow lists the privileged users and groups that may be issued.
 	Allow []string
 }
 
-// Issuer makes kubeconfigs.
+// Issuer issues kubeconfigs. It rereads the CA for each one, so rotation takes
+// effect immediately. It is safe for concurrent use.
 type Issuer struct {
 	cfg Config
 	now func() time.Time
 }
 
-// New makes an issuer that asks now for the time.
+// New returns an Issuer that uses now as its clock.
 func New(cfg Config, now func() time.Time) *Issuer {
 	cfg.Server = cmp.Or(cfg.Server, DefaultServer)
 	cfg.Lifetime = cmp.Or(cfg.Lifetime, DefaultLifetime)
@@ -88,54 +84,53 @@ func New(cfg Config, now func() time.Time) *Issuer {
 	return &Issuer{cfg: cfg, now: now}
 }
 
-// Issued is a kubeconfig and what the audit wants to know about it.
+// Issued is a kubeconfig with its certificate's details for auditing.
 type Issued struct {
-	// YAML is the file, private key included.
+	// YAML is the kubeconfig, including the private key.
 	YAML string
-	// Serial is that of the certificate, in hexadecimal.
+	// Serial is the certificate's serial number in hexadecimal.
 	Serial   string
 	NotAfter time.Time
 }
 
-// Issue makes a kubeconfig for a user in those groups.
+// Issue returns a kubeconfig for the given user and groups.
 func (i *Issuer) Issue(user string, groups []string) (Issued, error) {
-	if err := i.check(user, groups); err != nil {
+	if err := i.checkIdentity(user, groups); err != nil {
 		return Issued{}, err
 	}
 	out, err := i.issue(user, groups)
 	if err != nil {
-		return Issued{}, errs.New(codes.Unavailable, ReasonUnavailable, "make a kubeconfig for %q: %w", user, err).
-			WithHint("check debug.kubeconfig in the node's configuration: the files must be the CA that the API server takes clients from")
+		return Issued{}, errs.New(codes.Unavailable, ReasonUnavailable, "issue kubeconfig for %q: %w", user, err).
+			WithHint("check that debug.kubeconfig in the node configuration names the API server's client CA")
 	}
 	return out, nil
 }
 
-func (i *Issuer) check(user string, groups []string) error {
+func (i *Issuer) checkIdentity(user string, groups []string) error {
 	if len(groups) > maxGroups {
-		return errs.New(codes.InvalidArgument, ReasonIdentity, "%d groups are more than %d", len(groups), maxGroups).
-			WithHint("name only those whose rights are needed")
+		return errs.New(codes.InvalidArgument, ReasonIdentity, "too many groups: %d, limit is %d", len(groups), maxGroups).
+			WithHint("request only the groups that you need")
 	}
 	for _, name := range append([]string{user}, groups...) {
 		if name == "" || len(name) > maxName || strings.ContainsFunc(name, unicode.IsControl) {
-			return errs.New(codes.InvalidArgument, ReasonIdentity, "%.40q cannot be the name of a user or group", name).
+			return errs.New(codes.InvalidArgument, ReasonIdentity, "invalid user or group name %.40q", name).
 				WithHint("use 1 to %d printable characters", maxName)
 		}
-		if powerful(name) && !slices.Contains(i.cfg.Allow, name) {
-			return errs.New(codes.PermissionDenied, ReasonForbidden, "%q has powers of its own in Kubernetes", name).
-				WithHint("ask for a group that is bound to the rights that are needed, or have the node's operator add it to debug.kubeconfig.allow")
+		if isPrivileged(name) && !slices.Contains(i.cfg.Allow, name) {
+			return errs.New(codes.PermissionDenied, ReasonForbidden, "%q has built-in privileges in Kubernetes", name).
+				WithHint("use a group with an explicit role binding, or add the name to debug.kubeconfig.allow on the node")
 		}
 	}
 	return nil
 }
 
-// clusterAdmins is the group that kubeadm binds to all rights.
+// clusterAdmins is the group that kubeadm binds to cluster-admin.
 const clusterAdmins = "kubeadm:cluster-admins"
 
-// powerful tells whether Kubernetes, or its usual installer, gives power to a name
-// without anybody having bound it to a role. All that begins with system: is
-// reserved for such names: system:masters passes every check, system:nodes reads
-// secrets, and the controllers' users write nearly everything.
-func powerful(name string) bool {
+// isPrivileged reports whether Kubernetes or kubeadm grants name permissions by
+// default. The system: prefix is reserved for such names: system:masters bypasses
+// authorization, and system:nodes can read secrets.
+func isPrivileged(name string) bool {
 	return strings.HasPrefix(name, "system:") || name == clusterAdmins
 }
 
@@ -150,7 +145,7 @@ func (i *Issuer) issue(user string, groups []string) (Issued, error) {
 	}
 	now := i.now()
 	if !ca.Leaf.IsCA || now.After(ca.Leaf.NotAfter) {
-		return Issued{}, fmt.Errorf("%s (until %s) signs no certificates", i.cfg.CACertificate, ca.Leaf.NotAfter.UTC().Format(time.RFC3339))
+		return Issued{}, fmt.Errorf("%s (valid until %s) has expired or is not a CA", i.cfg.CACertificate, ca.Leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 	end := now.Add(i.cfg.Lifetime)
 	if end.After(ca.Leaf.NotAfter) {
@@ -160,7 +155,7 @@ func (i *Issuer) issue(user string, groups []string) (Issued, error) {
 	if err != nil {
 		return Issued{}, err
 	}
-	// Without a serial number it gets a random one.
+	// CreateCertificate generates a random serial number.
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
 		Subject:               pkix.Name{CommonName: user, Organization: groups},
 		NotBefore:             now.Add(-backdate),
@@ -189,9 +184,10 @@ func (i *Issuer) issue(user string, groups []string) (Issued, error) {
 	return Issued{YAML: string(text), Serial: cert.SerialNumber.Text(16), NotAfter: cert.NotAfter}, nil
 }
 
-// document is the kubeconfig. Slices of bytes become base64, which is what it wants.
+// document returns the kubeconfig structure. Byte slices marshal as base64, as the
+// format requires.
 func (i *Issuer) document(serverCA, cert, key []byte) map[string]any {
-	const name = "default" // of the cluster, the user and the context
+	const name = "default" // for the cluster, user and context
 	one := func(kind string, content map[string]any) []map[string]any {
 		return []map[string]any{{"name": name, kind: content}}
 	}

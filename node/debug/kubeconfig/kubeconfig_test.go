@@ -81,15 +81,15 @@ func ecKey(t *testing.T) crypto.Signer {
 	return key
 }
 
-// identity is what an API server reads out of a client certificate.
+// identity is the subject of a client certificate.
 type identity struct {
 	User   string
 	Groups []string
 }
 
-// apiServer demands certificates of the CA, as the API server of Kubernetes does,
-// and answers each request with who sent it.
-func apiServer(t *testing.T, ca authority) string {
+// startAPIServer starts a server that requires a client certificate from ca and
+// responds with the caller's identity. It returns the URL.
+func startAPIServer(t *testing.T, ca authority) string {
 	t.Helper()
 	key := ecKey(t)
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
@@ -104,20 +104,20 @@ func apiServer(t *testing.T, ca authority) string {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		subject := r.TLS.PeerCertificates[0].Subject
 		groups := slices.Sorted(slices.Values(subject.Organization))
-		_ = json.NewEncoder(w).Encode(identity{User: subject.CommonName, Groups: groups}) // the client will say
+		_ = json.NewEncoder(w).Encode(identity{User: subject.CommonName, Groups: groups}) // the client detects a failure
 	}))
 	s.TLS = &tls.Config{
 		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
 		ClientAuth:   tls.RequireAndVerifyClientCert, ClientCAs: clients,
 	}
-	s.Config.ErrorLog = log.New(io.Discard, "", 0) // refusals are wanted
+	s.Config.ErrorLog = log.New(io.Discard, "", 0) // handshake failures are expected
 	s.StartTLS()
 	t.Cleanup(s.Close)
 	return s.URL
 }
 
-// use reads a kubeconfig as kubectl does and asks the server that it names.
-func use(t *testing.T, text string) (identity, error) {
+// fetchIdentity parses a kubeconfig like kubectl and calls its server.
+func fetchIdentity(t *testing.T, text string) (identity, error) {
 	t.Helper()
 	var f struct {
 		APIVersion, Kind string
@@ -145,11 +145,11 @@ func use(t *testing.T, text string) (identity, error) {
 		t.Fatal(err)
 	}
 	if f.APIVersion != "v1" || f.Kind != "Config" || len(f.Contexts) != 1 || len(f.Clusters) != 1 || len(f.Users) != 1 {
-		t.Fatalf("not a kubeconfig of one context:\n%s", text)
+		t.Fatalf("want a kubeconfig with one context, got:\n%s", text)
 	}
 	for _, name := range []string{f.CurrentContext, f.Contexts[0].Name, f.Contexts[0].Context.Cluster, f.Contexts[0].Context.User, f.Clusters[0].Name, f.Users[0].Name} {
 		if name != "default" {
-			t.Errorf("a name is %q, want default", name)
+			t.Errorf("name = %q, want default", name)
 		}
 	}
 	cert, err := tls.X509KeyPair(f.Users[0].User.Certificate, f.Users[0].User.Key)
@@ -169,13 +169,13 @@ func use(t *testing.T, text string) (identity, error) {
 	return id, json.NewDecoder(resp.Body).Decode(&id)
 }
 
-func TestServerOfThatCAReadsUserAndGroupsBack(t *testing.T) {
+func TestIssue(t *testing.T) {
 	t.Parallel()
 	_, ed, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048) // what kubeadm makes
+	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048) // kubeadm's default
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,12 +183,12 @@ func TestServerOfThatCAReadsUserAndGroupsBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			ca := newCA(t, key, time.Now().Add(24*time.Hour))
-			issuer := kubeconfig.New(kubeconfig.Config{CACertificate: ca.cert, CAKey: ca.key, Server: apiServer(t, ca)}, time.Now)
+			issuer := kubeconfig.New(kubeconfig.Config{CACertificate: ca.cert, CAKey: ca.key, Server: startAPIServer(t, ca)}, time.Now)
 			issued, err := issuer.Issue("dora", []string{"viewers", "débogueurs"})
 			if err != nil {
 				t.Fatal(err)
 			}
-			got, err := use(t, issued.YAML)
+			got, err := fetchIdentity(t, issued.YAML)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -196,16 +196,16 @@ func TestServerOfThatCAReadsUserAndGroupsBack(t *testing.T) {
 				t.Errorf("identity (-want +got):\n%s", d)
 			}
 			if left := time.Until(issued.NotAfter); left > kubeconfig.DefaultLifetime || left < kubeconfig.DefaultLifetime/2 {
-				t.Errorf("it is good for %s", left)
+				t.Errorf("certificate is valid for %s, want about DefaultLifetime", left)
 			}
 		})
 	}
 }
 
-func TestServerRefusesWhatHasExpiredOrIsOfAnotherCA(t *testing.T) {
+func TestExpiredOrForeignCertificate(t *testing.T) {
 	t.Parallel()
 	ca, other := newCA(t, ecKey(t), time.Now().Add(24*time.Hour)), newCA(t, ecKey(t), time.Now().Add(24*time.Hour))
-	url := apiServer(t, ca)
+	url := startAPIServer(t, ca)
 	issue := func(from authority, now time.Time) string {
 		t.Helper()
 		issuer := kubeconfig.New(kubeconfig.Config{
@@ -217,18 +217,18 @@ func TestServerRefusesWhatHasExpiredOrIsOfAnotherCA(t *testing.T) {
 		}
 		return issued.YAML
 	}
-	if id, err := use(t, issue(ca, time.Now())); err != nil || id.User != "dora" {
-		t.Fatalf("a good one: %v, %v", id, err)
+	if id, err := fetchIdentity(t, issue(ca, time.Now())); err != nil || id.User != "dora" {
+		t.Fatalf("valid certificate: got %v, %v; want dora", id, err)
 	}
-	if _, err := use(t, issue(ca, time.Now().Add(-11*time.Minute))); err == nil || !strings.Contains(err.Error(), "tls: ") {
-		t.Errorf("an expired one: %v", err)
+	if _, err := fetchIdentity(t, issue(ca, time.Now().Add(-11*time.Minute))); err == nil || !strings.Contains(err.Error(), "tls: ") {
+		t.Errorf("expired certificate: got %v, want a TLS error", err)
 	}
-	if _, err := use(t, issue(other, time.Now())); err == nil || !strings.Contains(err.Error(), "tls: ") {
-		t.Errorf("one of another CA: %v", err)
+	if _, err := fetchIdentity(t, issue(other, time.Now())); err == nil || !strings.Contains(err.Error(), "tls: ") {
+		t.Errorf("certificate from another CA: got %v, want a TLS error", err)
 	}
 }
 
-func TestPowersOfTheirOwnAreNotGivenAway(t *testing.T) {
+func TestPrivilegedNames(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, ecKey(t), time.Now().Add(time.Minute))
 	cfg := kubeconfig.Config{CACertificate: ca.cert, CAKey: ca.key, Allow: []string{"system:masters"}}
@@ -243,7 +243,7 @@ func TestPowersOfTheirOwnAreNotGivenAway(t *testing.T) {
 		{"system:kube-controller-manager", nil},
 	} {
 		if _, err := strict.Issue(tt.user, tt.groups); errs.Code(err) != codes.PermissionDenied || errs.Reason(err) != kubeconfig.ReasonForbidden {
-			t.Errorf("%s %v: %v", tt.user, tt.groups, err)
+			t.Errorf("Issue(%s, %v) = %v, want ReasonForbidden", tt.user, tt.groups, err)
 		}
 	}
 	issued, err := lenient.Issue("debug-user", []string{"system:masters"})
@@ -254,11 +254,11 @@ func TestPowersOfTheirOwnAreNotGivenAway(t *testing.T) {
 		t.Errorf("the certificate outlives its CA by %s", issued.NotAfter.Sub(ca.leaf.NotAfter))
 	}
 	if _, err := lenient.Issue("debug-user", []string{"system:nodes"}); errs.Code(err) != codes.PermissionDenied {
-		t.Errorf("a group that is not allowed: %v", err)
+		t.Errorf("Issue(unlisted group) = %v, want PermissionDenied", err)
 	}
 }
 
-func TestWhatCannotBeIssued(t *testing.T) {
+func TestIssueErrors(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, ecKey(t), time.Now().Add(time.Hour))
 	good := kubeconfig.New(kubeconfig.Config{CACertificate: ca.cert, CAKey: ca.key}, time.Now)
@@ -270,7 +270,7 @@ func TestWhatCannotBeIssued(t *testing.T) {
 		"too many groups": issue(good, "dora", strings.Split(strings.Repeat("g ", 40), " ")...),
 	} {
 		if errs.Code(err) != codes.InvalidArgument {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: unexpected result %v", name, err)
 		}
 	}
 	old, other := newCA(t, ecKey(t), time.Now().Add(-time.Hour)), newCA(t, ecKey(t), time.Now().Add(time.Hour))
@@ -281,11 +281,11 @@ func TestWhatCannotBeIssued(t *testing.T) {
 	} {
 		err := issue(kubeconfig.New(cfg, time.Now), "dora")
 		if errs.Code(err) != codes.Unavailable || errs.From(err).Hint == "" {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: unexpected result %v", name, err)
 		}
 	}
 	if key, err := os.ReadFile(ca.key); err != nil || bytes.Contains([]byte(issue(kubeconfig.New(kubeconfig.Config{CACertificate: ca.key, CAKey: ca.key}, time.Now), "d").Error()), key[40:80]) {
-		t.Errorf("an error shows the key: %v", err)
+		t.Errorf("error message leaks the CA key (read error: %v)", err)
 	}
 }
 

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// ParseDN checks a DN: parts joined by dots, none of them empty. The empty text
-// is the root, above all others.
+// ParseDN validates a DN, a sequence of non-empty parts separated by dots. The
+// empty string is the root.
 func ParseDN(text string) (string, error) {
 	if text == "" {
 		return "", nil
@@ -19,8 +19,8 @@ func ParseDN(text string) (string, error) {
 	return text, nil
 }
 
-// JoinDN makes a DN of names that may contain anything: a dot in one becomes an
-// underscore, and so does an empty one.
+// JoinDN builds a DN from arbitrary names. Dots, invalid UTF-8 and empty names
+// become underscores.
 func JoinDN(parts ...string) string {
 	clean := make([]string, len(parts))
 	for i, p := range parts {
@@ -31,8 +31,8 @@ func JoinDN(parts ...string) string {
 	return strings.Join(clean, ".")
 }
 
-// below tells whether dn is under root, or root itself.
-func below(dn, root string) bool {
+// inSubtree reports whether dn is root or one of its descendants.
+func inSubtree(dn, root string) bool {
 	rest, ok := strings.CutPrefix(dn, root)
 	return ok && (root == "" || rest == "" || rest[0] == '.')
 }

@@ -14,12 +14,12 @@ func TestParseDN(t *testing.T) {
 		".": false, "root.": false, ".root": false, "a..b": false,
 	} {
 		if _, err := ParseDN(text); (err == nil) != ok {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("ParseDN(%q): unexpected result %v", text, err)
 		}
 	}
 }
 
-func TestBelowIsAboutWholeParts(t *testing.T) {
+func TestInSubtree(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		dn, root string
@@ -33,14 +33,13 @@ func TestBelowIsAboutWholeParts(t *testing.T) {
 		{"a", "a.b", false},
 		{"b.a", "a", false},
 	} {
-		if got := below(tt.dn, tt.root); got != tt.want {
-			t.Errorf("below(%q, %q) = %v", tt.dn, tt.root, got)
+		if got := inSubtree(tt.dn, tt.root); got != tt.want {
+			t.Errorf("inSubtree(%q, %q) = %v", tt.dn, tt.root, got)
 		}
 	}
 }
 
-// FuzzDN: whatever names there are, what JoinDN makes of them is a DN with as many
-// parts, below each of its beginnings.
+// FuzzDN checks that JoinDN returns a valid DN with one part per name.
 func FuzzDN(f *testing.F) {
 	f.Add("shop", "api-0", "app")
 	f.Add("", ".", "10.0.0.1:80")
@@ -48,20 +47,20 @@ func FuzzDN(f *testing.F) {
 	f.Fuzz(func(t *testing.T, a, b, c string) {
 		dn := JoinDN(a, b, c)
 		if parsed, err := ParseDN(dn); err != nil || parsed != dn || !utf8.ValidString(dn) {
-			t.Fatalf("%q of %q: %v", dn, []string{a, b, c}, err)
+			t.Fatalf("invalid DN %q from %q: %v", dn, []string{a, b, c}, err)
 		}
 		if n := strings.Count(dn, "."); n != 2 {
-			t.Fatalf("%q has %d dots", dn, n)
+			t.Fatalf("%q has %d dots, want 2", dn, n)
 		}
 		for _, root := range []string{"", JoinDN(a), JoinDN(a, b), dn} {
-			if !below(dn, root) {
+			if !inSubtree(dn, root) {
 				t.Errorf("%q is not below %q", dn, root)
 			}
 		}
-		// What was not made here is taken exactly if none of its parts is empty.
+		// An arbitrary string is valid if and only if no part is empty.
 		_, err := ParseDN(a)
 		if bad := a != "" && slices.Contains(strings.Split(a, "."), ""); bad != (err != nil) {
-			t.Errorf("%q: %v", a, err)
+			t.Errorf("ParseDN(%q): unexpected result %v", a, err)
 		}
 	})
 }

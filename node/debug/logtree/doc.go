@@ -1,23 +1,13 @@
-// Package logtree keeps what was logged on a node, by the dotted path (DN) of
-// what logged it, and hands it to readers.
+// Package logtree stores a node's log entries in memory, keyed by the dotted
+// distinguished name (DN) of their source.
 //
-// # What it promises
+// Each DN holds a limited number of entries, and the tree has a total byte budget.
+// When the budget is exceeded, the largest DN loses its oldest entry, so a noisy
+// container cannot evict the logs of others.
 //
-//   - Memory is bounded: 8,192 entries for each DN, of which the oldest goes
-//     first, and so many bytes for all. When these are used up, the DN that holds
-//     the most gives up its oldest entry, so that a talkative container does not
-//     drive out what others said.
-//   - Entries have one order, that of Append, for all readers.
-//   - A reader is a place in the log and a filter; it has no buffer. One that is
-//     too slow holds up nobody: it learns how many entries that it wanted are gone.
-//   - Text is valid UTF-8 from the moment that it is kept.
+// A [Reader] is a cursor with a filter and no buffer. All readers see entries in
+// the order in which they were appended. A slow reader never blocks writers; it
+// gets a count of the matching entries that it missed.
 //
-// # What it does not do
-//
-// It does not know where entries come from (package nodelog, and sources of
-// package debug), and knows no service.
-//
-// Tree may be used from any goroutine, a Reader by one at a time. Nothing here
-// starts goroutines or reads a clock. Entries belong to the tree once appended
-// and are never changed, which holds for readers too.
+// Entries are valid UTF-8 and must not be modified after they are appended.
 package logtree

@@ -11,32 +11,32 @@ import (
 )
 
 const (
-	// MaxRaw is how many bytes are kept of a raw line.
+	// MaxRaw is the length in bytes at which raw lines are truncated.
 	MaxRaw = 1024
-	// MaxText is how many bytes are kept of the text of a leveled entry. One that
-	// is longer says so in its last line.
+	// MaxText is the length in bytes at which leveled entries are truncated and
+	// marked as such.
 	MaxText = 64 << 10
-	// overhead is what an entry costs beside its text, in bytes, as measured.
+	// overhead is the measured size of an entry in bytes, excluding its text.
 	overhead = 400
 )
 
-// Leveled makes the entry of a text that came through a logger. location is
-// file:line, or empty.
+// Leveled returns an entry for a structured log record. The location is file:line
+// or empty.
 func Leveled(dn string, at time.Time, severity logentry.LeveledLogSeverity, location, text string) *logentry.LogEntry {
-	kept, cut := clip(strings.TrimRight(text, "\n"), MaxText)
+	kept, cut := truncate(strings.TrimRight(text, "\n"), MaxText)
 	lines := strings.Split(kept, "\n")
 	if cut {
-		lines = append(lines, "(the rest of this text was not kept)")
+		lines = append(lines, "(truncated)")
 	}
 	return &logentry.LogEntry{Dn: dn, Kind: &logentry.LogEntry_Leveled_{Leveled: &logentry.LogEntry_Leveled{
 		Lines: lines, Timestamp: timestamppb.New(at), Severity: severity, Location: strings.ToValidUTF8(location, replacement),
 	}}}
 }
 
-// Raw makes the entry of a line of output. length is that of the whole line in
-// bytes, of which line may be the beginning.
+// Raw returns an entry for a line of plain output. If line is already truncated,
+// length is its original size in bytes.
 func Raw(dn, line string, length int) *logentry.LogEntry {
-	kept, cut := clip(line, MaxRaw)
+	kept, cut := truncate(line, MaxRaw)
 	raw := &logentry.LogEntry_Raw{Data: kept}
 	if cut || length > len(line) {
 		raw.OriginalLength = int64(max(length, len(line)))
@@ -44,11 +44,11 @@ func Raw(dn, line string, length int) *logentry.LogEntry {
 	return &logentry.LogEntry{Dn: dn, Kind: &logentry.LogEntry_Raw_{Raw: raw}}
 }
 
-// replacement stands for bytes that are no text.
+// replacement is substituted for invalid UTF-8.
 const replacement = "\uFFFD"
 
-// clip returns the beginning of text as valid UTF-8, at most limit bytes of it.
-func clip(text string, limit int) (kept string, cut bool) {
+// truncate converts text to valid UTF-8 of at most limit bytes.
+func truncate(text string, limit int) (kept string, cut bool) {
 	clean := strings.ToValidUTF8(text, replacement)
 	if len(clean) <= limit {
 		return strings.Clone(clean), false
@@ -59,11 +59,11 @@ func clip(text string, limit int) (kept string, cut bool) {
 	return strings.Clone(clean[:limit]), true
 }
 
-// sizeOf is about what an entry costs in memory, in bytes.
+// sizeOf estimates the memory used by e, in bytes.
 func sizeOf(e *logentry.LogEntry) int {
 	n := overhead + len(e.GetDn()) + len(e.GetRaw().GetData()) + len(e.GetLeveled().GetLocation())
 	for _, l := range e.GetLeveled().GetLines() {
-		n += len(l) + 16 // and its header
+		n += len(l) + 16 // string header
 	}
 	return n
 }

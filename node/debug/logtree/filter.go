@@ -2,21 +2,20 @@ package logtree
 
 import "trivet/proto/metropolis/logentry"
 
-// Filter chooses entries. The zero value chooses the leveled and raw ones of the
-// root itself, of which there are none.
+// Filter selects entries. The zero value selects only the root DN, which has none.
 type Filter struct {
 	DN string
-	// Children adds the entries of everything below DN.
+	// Children includes the descendants of DN.
 	Children bool
-	// OnlyRaw and OnlyLeveled leave out the others.
+	// OnlyRaw and OnlyLeveled restrict the kind of entry.
 	OnlyRaw, OnlyLeveled bool
-	// Minimum, if not 0, leaves out raw entries and less severe ones.
+	// Minimum, if set, excludes raw entries and entries of lower severity.
 	Minimum logentry.LeveledLogSeverity
 }
 
-// Match tells whether the filter chooses e.
+// Match reports whether f selects e.
 func (f *Filter) Match(e *logentry.LogEntry) bool {
-	if e.GetDn() != f.DN && (!f.Children || !below(e.GetDn(), f.DN)) {
+	if e.GetDn() != f.DN && (!f.Children || !inSubtree(e.GetDn(), f.DN)) {
 		return false
 	}
 	leveled := e.GetLeveled()

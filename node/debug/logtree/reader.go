@@ -7,40 +7,40 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// scanStep is how many entries a reader may look at before it lets others in.
+// scanStep is how many entries a reader scans before it yields the lock.
 const scanStep = 4096
 
-// Everything, as the backlog that Read is asked for, is all there is.
+// Everything requests the entire backlog from [Tree.Read].
 const Everything = -1
 
-// Reader reads a Tree from one place on. Whoever made it closes it.
+// Reader is a cursor into a Tree. It is not safe for concurrent use.
 type Reader struct {
 	tree   *Tree
 	filter Filter
-	wake   chan struct{} // holds a token when there may be more to take
+	wake   chan struct{} // signaled when entries may be available
 
-	next   *item  // guarded by tree.mu; the first that was not looked at, nil: none
-	missed uint64 // guarded by tree.mu; chosen entries that went before they were taken
-	mark   uint64 // seq of the last entry that belongs to the backlog
+	next       *item  // guarded by tree.mu; next item to scan, or nil if caught up
+	missed     uint64 // guarded by tree.mu; matching entries evicted unread
+	backlogEnd uint64 // seq of the last entry that belongs to the backlog
 }
 
-// Batch is what a Reader takes at once.
+// Batch is the result of one read.
 type Batch struct {
-	// Missed is how many chosen entries are gone, that were there before Entries.
+	// Missed counts the matching entries evicted unread since the previous batch.
 	Missed uint64
-	// Entries are in the order in which they came. They must not be changed.
+	// Entries is in append order and must not be modified.
 	Entries []*logentry.LogEntry
 }
 
 func (b Batch) empty() bool { return b.Missed == 0 && len(b.Entries) == 0 }
 
-// Read opens a reader of the newest backlog entries that the filter chooses, or
-// of Everything that it does, and of all to come.
+// Read returns a Reader for the last backlog entries that match f, or [Everything],
+// followed by future matches. The caller must close it.
 func (t *Tree) Read(f Filter, backlog int) *Reader {
 	r := &Reader{tree: t, filter: f, wake: make(chan struct{}, 1)}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	r.mark = t.seq
+	r.backlogEnd = t.seq
 	t.readers[r] = struct{}{}
 	if backlog == Everything {
 		r.next = t.first
@@ -55,7 +55,7 @@ func (t *Tree) Read(f Filter, backlog int) *Reader {
 	return r
 }
 
-// Close gives up the place in the log.
+// Close unregisters the reader.
 func (r *Reader) Close() {
 	r.tree.mu.Lock()
 	defer r.tree.mu.Unlock()
@@ -63,19 +63,20 @@ func (r *Reader) Close() {
 	r.next = nil
 }
 
-// offer tells the reader of a new entry; tree.mu is held.
-func (r *Reader) offer(i *item) {
+// onAppend notifies the reader of a new item. The caller must hold tree.mu.
+func (r *Reader) onAppend(i *item) {
 	if r.next != nil {
-		return // it gets there
+		return // the cursor will reach it
 	}
 	if r.filter.Match(i.entry) {
 		r.next = i
-		r.rouse()
+		r.signal()
 	}
 }
 
-// lose tells the reader that an entry goes; tree.mu is held.
-func (r *Reader) lose(i *item) {
+// onEvict notifies the reader that an item is being evicted. The caller must hold
+// tree.mu.
+func (r *Reader) onEvict(i *item) {
 	if r.next == nil || i.seq < r.next.seq {
 		return
 	}
@@ -85,32 +86,32 @@ func (r *Reader) lose(i *item) {
 	if r.next == i {
 		r.next = i.next
 	}
-	r.rouse()
+	r.signal()
 }
 
-func (r *Reader) rouse() {
+func (r *Reader) signal() {
 	select {
 	case r.wake <- struct{}{}:
 	default:
 	}
 }
 
-// Backlog takes what was there when the reader was opened, at most count entries
-// and, unless the first alone is larger, size bytes. It does not wait; false: all
-// has been taken.
+// Backlog returns the next batch of entries that predate the reader, or false if
+// none remain. A batch has at most count entries and size bytes, except that a
+// single entry may exceed size. Backlog does not block.
 func (r *Reader) Backlog(count, size int) (Batch, bool) {
-	b := r.take(count, size, r.mark)
+	b := r.readBatch(count, size, r.backlogEnd)
 	return b, !b.empty()
 }
 
-// Next takes what has come since, one entry at least: it waits until there is one,
-// or until ctx ends, whose error it returns. It is for the time after Backlog.
+// Next blocks until a batch is available or ctx is done. Call it once Backlog is
+// exhausted; the limits are the same.
 func (r *Reader) Next(ctx context.Context, count, size int) (Batch, error) {
 	for {
 		if err := ctx.Err(); err != nil {
 			return Batch{}, err
 		}
-		if b := r.take(count, size, math.MaxUint64); !b.empty() {
+		if b := r.readBatch(count, size, math.MaxUint64); !b.empty() {
 			return b, nil
 		}
 		select {
@@ -120,13 +121,13 @@ func (r *Reader) Next(ctx context.Context, count, size int) (Batch, error) {
 	}
 }
 
-// take collects entries up to that with the number last.
-func (r *Reader) take(count, size int, last uint64) Batch {
+// readBatch collects entries with sequence numbers up to last.
+func (r *Reader) readBatch(count, size int, last uint64) Batch {
 	t := r.tree
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var b Batch
-	for looked := 1; r.next != nil && r.next.seq <= last; looked++ {
+	for scanned := 1; r.next != nil && r.next.seq <= last; scanned++ {
 		i := r.next
 		if r.filter.Match(i.entry) {
 			size -= i.size
@@ -136,7 +137,7 @@ func (r *Reader) take(count, size int, last uint64) Batch {
 			b.Entries = append(b.Entries, i.entry)
 		}
 		r.next = i.next
-		if looked%scanStep == 0 {
+		if scanned%scanStep == 0 {
 			t.mu.Unlock()
 			t.mu.Lock()
 		}

@@ -7,54 +7,54 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// Defaults of a Config.
+// Defaults for [Config].
 const (
-	// DefaultPerDN is how many entries of one DN are kept.
+	// DefaultPerDN is the number of entries retained per DN.
 	DefaultPerDN = 8192
-	// DefaultBytes is what all entries together may take.
+	// DefaultBytes is the memory budget for all entries.
 	DefaultBytes = 64 << 20
 )
 
-// Config bounds a Tree; zero values have their default.
+// Config sets the limits of a Tree. Zero fields use the defaults.
 type Config struct {
 	PerDN int
 	Bytes int
 }
 
-// Tree holds the newest entries of a node. Make one with New.
+// Tree holds a node's recent log entries. It is safe for concurrent use.
 type Tree struct {
 	cfg Config
 
 	mu       sync.Mutex
-	last     *item                // guarded by mu, as all below
-	first    *item                // the oldest
-	seq      uint64               // of last
-	branches map[string]*branch   // by DN; only those with entries
-	fullest  branchHeap           // the same
-	bytes    int                  // of all entries
-	dropped  uint64               // entries that made room for others
-	readers  map[*Reader]struct{} // those that are open
+	last     *item              // this and all later fields are guarded by mu
+	first    *item              // the oldest
+	seq      uint64             // sequence number of the latest entry
+	branches map[string]*branch // by DN; only those with entries
+	fullest  branchHeap         // branches ordered by size
+	bytes    int                // total size of all entries
+	dropped  uint64             // number of evicted entries
+	readers  map[*Reader]struct{}
 }
 
-// item is an entry in its two lists.
+// item links an entry into the global list and its DN's list.
 type item struct {
 	entry      *logentry.LogEntry
 	seq        uint64
 	size       int
 	branch     *branch
-	prev, next *item // in the order of the whole log
-	newer      *item // of the same DN
+	prev, next *item // global order
+	newer      *item // next item with the same DN
 }
 
-// branch is what a DN holds.
+// branch holds the entries of one DN.
 type branch struct {
 	dn             string
 	oldest, newest *item
 	count, bytes   int
-	at             int // in the heap
+	index          int // position in Tree.fullest
 }
 
-// New makes an empty tree.
+// New returns an empty tree.
 func New(cfg Config) *Tree {
 	if cfg.PerDN == 0 {
 		cfg.PerDN = DefaultPerDN
@@ -92,24 +92,24 @@ func (t *Tree) Append(e *logentry.LogEntry) {
 	b.count++
 	b.bytes += i.size
 	t.bytes += i.size
-	heap.Fix(&t.fullest, b.at)
+	heap.Fix(&t.fullest, b.index)
 	for r := range t.readers {
-		r.offer(i)
+		r.onAppend(i)
 	}
 	if b.count > t.cfg.PerDN {
-		t.drop(b)
+		t.evictOldest(b)
 	}
-	// The newest entry stays, however large.
+	// Always keep one entry, however large.
 	for t.bytes > t.cfg.Bytes && t.first != t.last {
-		t.drop(t.fullest[0])
+		t.evictOldest(t.fullest[0])
 	}
 }
 
-// drop removes the oldest entry of a branch; t.mu is held.
-func (t *Tree) drop(b *branch) {
+// evictOldest removes the oldest entry of b. The caller must hold t.mu.
+func (t *Tree) evictOldest(b *branch) {
 	i := b.oldest
 	for r := range t.readers {
-		r.lose(i)
+		r.onEvict(i)
 	}
 	if i.prev != nil {
 		i.prev.next = i.next
@@ -126,22 +126,22 @@ func (t *Tree) drop(b *branch) {
 	b.bytes -= i.size
 	b.count--
 	if b.oldest = i.newer; b.oldest != nil {
-		heap.Fix(&t.fullest, b.at)
+		heap.Fix(&t.fullest, b.index)
 		return
 	}
 	b.newest = nil
-	heap.Remove(&t.fullest, b.at)
+	heap.Remove(&t.fullest, b.index)
 	delete(t.branches, b.dn)
 }
 
-// Stats says how full a tree is.
+// Stats describes the size of a Tree.
 type Stats struct {
 	Entries, DNs, Bytes, Readers int
-	// Dropped counts the entries that made room for others.
+	// Dropped counts evicted entries.
 	Dropped uint64
 }
 
-// Stats returns how full the tree is.
+// Stats returns the tree's current statistics.
 func (t *Tree) Stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -151,7 +151,7 @@ func (t *Tree) Stats() Stats {
 	}
 }
 
-// branchHeap has the branch with the most bytes on top.
+// branchHeap is a max-heap of branches by size in bytes.
 type branchHeap []*branch
 
 func (h branchHeap) Len() int           { return len(h) }
@@ -159,12 +159,12 @@ func (h branchHeap) Less(i, j int) bool { return h[i].bytes > h[j].bytes }
 
 func (h branchHeap) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].at, h[j].at = i, j
+	h[i].index, h[j].index = i, j
 }
 
 func (h *branchHeap) Push(x any) {
 	b := x.(*branch)
-	b.at = len(*h)
+	b.index = len(*h)
 	*h = append(*h, b)
 }
 

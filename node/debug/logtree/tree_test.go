@@ -26,7 +26,7 @@ const (
 	large = 1 << 30
 )
 
-// texts are what entries say.
+// texts returns the text of each entry.
 func texts(entries []*logentry.LogEntry) []string {
 	var out []string
 	for _, e := range entries {
@@ -35,8 +35,8 @@ func texts(entries []*logentry.LogEntry) []string {
 	return out
 }
 
-// backlog reads what is there.
-func backlog(tree *logtree.Tree, f logtree.Filter, n int) []string {
+// readBacklog returns the text of the last n matching entries.
+func readBacklog(tree *logtree.Tree, f logtree.Filter, n int) []string {
 	r := tree.Read(f, n)
 	defer r.Close()
 	var out []string
@@ -54,28 +54,28 @@ func TestEntriesAreBounded(t *testing.T) {
 	line := strings.Repeat("é", 600) // 1,200 bytes
 	raw := logtree.Raw("a", line, len(line)).GetRaw()
 	if len(raw.GetData()) != logtree.MaxRaw || raw.GetOriginalLength() != 1200 || !strings.HasPrefix(line, raw.GetData()) {
-		t.Errorf("a raw line of 1200 bytes has %d left, and says %d", len(raw.GetData()), raw.GetOriginalLength())
+		t.Errorf("Raw(1200 bytes) kept %d bytes with original length %d, want MaxRaw and 1200", len(raw.GetData()), raw.GetOriginalLength())
 	}
 	if raw := logtree.Raw("a", line[:1001], 1001).GetRaw(); !utf8.ValidString(raw.GetData()) || raw.GetOriginalLength() != 0 {
-		t.Errorf("a line that ends within a character: %q, %d", raw.GetData(), raw.GetOriginalLength())
+		t.Errorf("Raw(partial rune) = %q, %d; want valid UTF-8 and 0", raw.GetData(), raw.GetOriginalLength())
 	}
 	if raw := logtree.Raw("a", "begin", 5000).GetRaw(); raw.GetData() != "begin" || raw.GetOriginalLength() != 5000 {
-		t.Errorf("a line that was cut before: %v", raw)
+		t.Errorf("Raw(truncated line) = %v, want original length 5000", raw)
 	}
 	garbage := strings.Repeat("a\xff", 700)
 	if raw := logtree.Raw("a", garbage, len(garbage)).GetRaw(); len(raw.GetData()) > logtree.MaxRaw || !utf8.ValidString(raw.GetData()) {
-		t.Errorf("%d bytes of garbage", len(raw.GetData()))
+		t.Errorf("Raw(invalid UTF-8) kept %d bytes, want valid UTF-8 within MaxRaw", len(raw.GetData()))
 	}
 	leveled := logtree.Leveled("a", time.Unix(1, 2), logentry.LeveledLogSeverity_INFO, "f.go:1", strings.Repeat("x\n", logtree.MaxText)).GetLeveled()
 	size := 0
 	for _, l := range leveled.GetLines() {
 		size += len(l) + 1
 	}
-	if last := leveled.GetLines()[len(leveled.GetLines())-1]; size > logtree.MaxText+100 || !strings.Contains(last, "not kept") {
-		t.Errorf("a long text has %d bytes and ends with %q", size, last)
+	if last := leveled.GetLines()[len(leveled.GetLines())-1]; size > logtree.MaxText+100 || !strings.Contains(last, "truncated") {
+		t.Errorf("Leveled(long text) kept %d bytes ending in %q, want it truncated", size, last)
 	}
 	if got := logtree.Leveled("a", time.Now(), 1, "", "one\ntwo\n").GetLeveled().GetLines(); !cmp.Equal(got, []string{"one", "two"}) {
-		t.Errorf("lines %q", got)
+		t.Errorf("lines = %q, want [one two]", got)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestEachDNKeepsItsNewestEntries(t *testing.T) {
 		}
 	}
 	want := []string{"q", "l7", "l8", "l9"}
-	if d := cmp.Diff(want, backlog(tree, logtree.Filter{Children: true}, logtree.Everything)); d != "" {
+	if d := cmp.Diff(want, readBacklog(tree, logtree.Filter{Children: true}, logtree.Everything)); d != "" {
 		t.Errorf("kept (-want +got):\n%s", d)
 	}
 	if s := tree.Stats(); s.Entries != 4 || s.Dropped != 7 || s.DNs != 2 {
@@ -97,7 +97,7 @@ func TestEachDNKeepsItsNewestEntries(t *testing.T) {
 	}
 }
 
-func TestWhoSaysMostMakesRoom(t *testing.T) {
+func TestLargestDNIsEvictedFirst(t *testing.T) {
 	t.Parallel()
 	tree := logtree.New(logtree.Config{Bytes: 100_000})
 	for i := range 20 {
@@ -110,10 +110,10 @@ func TestWhoSaysMostMakesRoom(t *testing.T) {
 	if s.Bytes > 100_000 || s.Entries+int(s.Dropped) != 1020 {
 		t.Errorf("%+v", s)
 	}
-	if got := backlog(tree, logtree.Filter{DN: "quiet", Children: true}, logtree.Everything); len(got) != 20 {
-		t.Errorf("%d of 20 quiet entries are left", len(got))
+	if got := readBacklog(tree, logtree.Filter{DN: "quiet", Children: true}, logtree.Everything); len(got) != 20 {
+		t.Errorf("quiet entries = %d, want 20", len(got))
 	}
-	// DNs without entries are forgotten.
+	// Empty DNs are removed.
 	for i := range 5000 {
 		tree.Append(logtree.Raw(fmt.Sprint("short-lived.", i), "x", 1))
 	}
@@ -122,9 +122,8 @@ func TestWhoSaysMostMakesRoom(t *testing.T) {
 	}
 }
 
-// TestFiltersHoldForBacklogAndStream holds the reader against the plain
-// definition of the filters, for random logs.
-func TestFiltersHoldForBacklogAndStream(t *testing.T) {
+// Compare the reader with a naive filter implementation on random logs.
+func TestFilters(t *testing.T) {
 	t.Parallel()
 	rnd := rand.New(rand.NewPCG(1, 2))
 	dns := []string{"a", "a.b", "a.b.c", "ab", "c"}
@@ -144,15 +143,15 @@ func TestFiltersHoldForBacklogAndStream(t *testing.T) {
 			for range n {
 				dn, text := dns[rnd.IntN(len(dns))], fmt.Sprint(rnd.Int64())
 				severity := logentry.LeveledLogSeverity(rnd.IntN(5))
-				chosen := dn == f.DN || f.Children && (f.DN == "" || strings.HasPrefix(dn, f.DN+"."))
+				matches := dn == f.DN || f.Children && (f.DN == "" || strings.HasPrefix(dn, f.DN+"."))
 				if severity == 0 {
 					tree.Append(logtree.Raw(dn, text, len(text)))
-					chosen = chosen && !f.OnlyLeveled && f.Minimum == 0
+					matches = matches && !f.OnlyLeveled && f.Minimum == 0
 				} else {
 					tree.Append(logtree.Leveled(dn, time.Now(), severity, "", text))
-					chosen = chosen && !f.OnlyRaw && severity >= f.Minimum
+					matches = matches && !f.OnlyRaw && severity >= f.Minimum
 				}
-				if chosen {
+				if matches {
 					want = append(want, text)
 				}
 			}
@@ -199,61 +198,60 @@ func TestBatchesAreBoundedByBytes(t *testing.T) {
 	r := tree.Read(logtree.Filter{DN: "a"}, logtree.Everything)
 	defer r.Close()
 	if b, _ := r.Backlog(many, 5000); len(b.Entries) != 3 {
-		t.Errorf("%d entries of more than 1,000 bytes in 5,000", len(b.Entries))
+		t.Errorf("Backlog(5000 bytes) = %d entries, want 3", len(b.Entries))
 	}
 	if b, _ := r.Backlog(many, 1); len(b.Entries) != 1 {
-		t.Errorf("%d entries where none fits, want one all the same", len(b.Entries))
+		t.Errorf("Backlog(1 byte) = %d entries, want 1", len(b.Entries))
 	}
 }
 
-func TestASlowReaderLearnsWhatItMissed(t *testing.T) {
+func TestSlowReaderCountsMissed(t *testing.T) {
 	t.Parallel()
 	tree := logtree.New(logtree.Config{PerDN: 10})
-	say := func(dn string, n int) {
+	appendN := func(dn string, n int) {
 		for range n {
 			tree.Append(logtree.Raw(dn, "x", 1))
 		}
 	}
-	say("a", 5)
+	appendN("a", 5)
 	r := tree.Read(logtree.Filter{DN: "a"}, logtree.Everything)
 	defer r.Close()
 	if b, _ := r.Backlog(2, large); b.Missed != 0 || len(b.Entries) != 2 {
 		t.Errorf("%+v", b)
 	}
-	say("b", 30) // not what it reads
-	say("a", 20)
-	// Of 25 entries two were taken, and the newest ten are there.
+	appendN("b", 30) // does not match the filter
+	appendN("a", 20)
+	// Of 25 entries, 2 were read and 10 are retained.
 	b, err := r.Next(t.Context(), many, large)
 	if err != nil || b.Missed != 13 || len(b.Entries) != 10 {
-		t.Errorf("missed %d, got %d, %v", b.Missed, len(b.Entries), err)
+		t.Errorf("unexpected batch: %d missed, %d entries, %v", b.Missed, len(b.Entries), err)
 	}
-	say("a", 1)
+	appendN("a", 1)
 	if b, err := r.Next(t.Context(), many, large); err != nil || b.Missed != 0 || len(b.Entries) != 1 {
-		t.Errorf("missed %d, got %d, %v", b.Missed, len(b.Entries), err)
+		t.Errorf("unexpected batch: %d missed, %d entries, %v", b.Missed, len(b.Entries), err)
 	}
 }
 
-func TestWaitingEndsWithItsContext(t *testing.T) {
+func TestNextCancel(t *testing.T) {
 	t.Parallel()
 	tree := logtree.New(logtree.Config{})
 	r := tree.Read(logtree.Filter{DN: "a"}, 0)
 	defer r.Close()
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error)
+	done := make(chan error)
 	go func() {
 		_, err := r.Next(ctx, 1, large)
-		ended <- err
+		done <- err
 	}()
 	tree.Append(logtree.Raw("b", "not asked for", 13))
 	cancel()
-	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("it ended with %v", err)
+	if err := <-done; !errors.Is(err, context.Canceled) {
+		t.Errorf("Next() = %v, want context.Canceled", err)
 	}
 }
 
-// TestReadersAndWritersAtOnce: every entry that a reader wants is either read, in
-// order, or counted as missed.
-func TestReadersAndWritersAtOnce(t *testing.T) {
+// Every matching entry is either read in order or counted as missed.
+func TestConcurrentReadersAndWriters(t *testing.T) {
 	t.Parallel()
 	const writers, each = 4, 5000
 	tree := logtree.New(logtree.Config{PerDN: 500})
@@ -300,6 +298,6 @@ func TestReadersAndWritersAtOnce(t *testing.T) {
 	writing.Wait()
 	readers.Wait()
 	if s := tree.Stats(); s.Readers != 0 {
-		t.Errorf("%d readers are left", s.Readers)
+		t.Errorf("open readers = %d, want 0", s.Readers)
 	}
 }

@@ -15,16 +15,16 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// Attributes of a logger that say who logs: the path of an actor becomes that of
-// the entry, the others are the same for all of a process.
+// Attributes that identify a record's source. They are omitted from the text: the
+// actor extends the DN, and the others are constant per process.
 const (
 	attrActor   = "actor"
 	attrNode    = "node"
 	attrProcess = "process"
 )
 
-// Handler passes records to next, and gives those of at least level, and of level
-// info in any case, to emit as well. emit must not block.
+// Handler returns a handler that forwards records to next, and also to emit if they
+// are at or above the lower of level and Info. The emit function must not block.
 func Handler(next slog.Handler, level slog.Leveler, emit func(Record)) slog.Handler {
 	f := &formatter{}
 	return &handler{
@@ -38,28 +38,28 @@ type handler struct {
 	level slog.Leveler
 	emit  func(Record)
 
-	part    string // dotted path of the actor
-	grouped bool   // attributes are in a group, where names mean nothing to us
+	actor   string // dotted path of the actor
+	grouped bool   // inside a group, where keys have no special meaning
 	attrs   slog.Handler
-	format  *formatter // what attrs writes to
+	format  *formatter // output of attrs
 }
 
-// formatter is shared by all handlers that came from one.
+// formatter is shared by a handler and all handlers derived from it.
 type formatter struct {
 	mu  sync.Mutex
 	buf bytes.Buffer // guarded by mu
 }
 
-func (h *handler) wants(l slog.Level) bool { return l >= min(slog.LevelInfo, h.level.Level()) }
+func (h *handler) shouldEmit(l slog.Level) bool { return l >= min(slog.LevelInfo, h.level.Level()) }
 
 // Enabled implements slog.Handler.
 func (h *handler) Enabled(ctx context.Context, l slog.Level) bool {
-	return h.wants(l) || h.next.Enabled(ctx, l)
+	return h.shouldEmit(l) || h.next.Enabled(ctx, l)
 }
 
 // Handle implements slog.Handler.
 func (h *handler) Handle(ctx context.Context, rec slog.Record) error {
-	if h.wants(rec.Level) {
+	if h.shouldEmit(rec.Level) {
 		h.emit(h.record(ctx, rec))
 	}
 	if h.next.Enabled(ctx, rec.Level) {
@@ -72,7 +72,7 @@ func (h *handler) Handle(ctx context.Context, rec slog.Record) error {
 func (h *handler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	c := *h
 	c.next = h.next.WithAttrs(attrs)
-	attrs, c.part = h.sift(attrs)
+	attrs, c.actor = h.extractSource(attrs)
 	c.attrs = h.attrs.WithAttrs(attrs)
 	return &c
 }
@@ -85,26 +85,26 @@ func (h *handler) WithGroup(name string) slog.Handler {
 	return &c
 }
 
-// sift takes out the attributes that say who logs.
-func (h *handler) sift(attrs []slog.Attr) (rest []slog.Attr, part string) {
-	part = h.part
+// extractSource removes the source attributes and returns the actor's path.
+func (h *handler) extractSource(attrs []slog.Attr) (rest []slog.Attr, actor string) {
+	actor = h.actor
 	if h.grouped {
-		return attrs, part
+		return attrs, actor
 	}
 	for _, a := range attrs {
 		switch a.Key {
 		case attrActor:
-			part = logtree.JoinDN(strings.Split(a.Value.String(), ".")...)
+			actor = logtree.JoinDN(strings.Split(a.Value.String(), ".")...)
 		case attrNode, attrProcess:
 		default:
 			rest = append(rest, a)
 		}
 	}
-	return rest, part
+	return rest, actor
 }
 
-// bare is how slog writes a record without time and message.
-const bare = `level=INFO msg=""`
+// emptyRecord is the text handler's output for a record with no time or message.
+const emptyRecord = `level=INFO msg=""`
 
 func (h *handler) record(ctx context.Context, rec slog.Record) Record {
 	attrs := make([]slog.Attr, 0, rec.NumAttrs())
@@ -112,17 +112,17 @@ func (h *handler) record(ctx context.Context, rec slog.Record) Record {
 		attrs = append(attrs, a)
 		return true
 	})
-	attrs, part := h.sift(attrs)
-	only := slog.NewRecord(time.Time{}, slog.LevelInfo, "", 0)
-	only.AddAttrs(attrs...)
+	attrs, actor := h.extractSource(attrs)
+	attrsOnly := slog.NewRecord(time.Time{}, slog.LevelInfo, "", 0)
+	attrsOnly.AddAttrs(attrs...)
 
 	h.format.mu.Lock()
 	defer h.format.mu.Unlock()
 	h.format.buf.Reset()
-	_ = h.attrs.Handle(ctx, only) // a buffer takes everything
-	text := strings.TrimSuffix(strings.TrimPrefix(h.format.buf.String(), bare), "\n")
+	_ = h.attrs.Handle(ctx, attrsOnly) // writing to a buffer cannot fail
+	text := strings.TrimSuffix(strings.TrimPrefix(h.format.buf.String(), emptyRecord), "\n")
 	return Record{
-		Time: rec.Time.UnixNano(), Severity: severity(rec.Level), Part: part, Location: location(rec.PC),
+		Time: rec.Time.UnixNano(), Severity: severity(rec.Level), Actor: actor, Location: location(rec.PC),
 		Text: rec.Message + text,
 	}
 }
@@ -139,7 +139,7 @@ func severity(l slog.Level) logentry.LeveledLogSeverity {
 	return logentry.LeveledLogSeverity_INFO
 }
 
-// location is file:line of a program counter, without folders.
+// location returns the base file name and line for pc.
 func location(pc uintptr) string {
 	if pc == 0 {
 		return ""

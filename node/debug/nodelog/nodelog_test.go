@@ -20,8 +20,8 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// crashArg makes the test binary a process that logs to the pipe named next, and
-// crashes.
+// crashArg makes the test binary log to the pipe named by the next argument and
+// then panic.
 const crashArg = "crash"
 
 func TestMain(m *testing.M) {
@@ -39,8 +39,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// received is a pipe that is read into a tree.
-type received struct {
+// receiver reads a pipe into a tree.
+type receiver struct {
 	t      *testing.T
 	tree   *logtree.Tree
 	reader *logtree.Reader
@@ -48,14 +48,14 @@ type received struct {
 }
 
 // receive reads the pipe until the test ends, or until stop is called.
-func receive(t *testing.T, path string) (r *received, stop func()) {
+func receive(t *testing.T, path string) (r *receiver, stop func()) {
 	t.Helper()
-	r = &received{t: t, tree: logtree.New(logtree.Config{})}
+	r = &receiver{t: t, tree: logtree.New(logtree.Config{})}
 	r.reader = r.tree.Read(logtree.Filter{Children: true}, logtree.Everything)
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
-		ended <- nodelog.Receive(ctx, path, "root.p", r.tree, func(n uint64) { r.missed.Add(n) })
+		done <- nodelog.Receive(ctx, path, "root.p", r.tree, func(n uint64) { r.missed.Add(n) })
 	}()
 	stopped := false
 	stop = func() {
@@ -64,7 +64,7 @@ func receive(t *testing.T, path string) (r *received, stop func()) {
 		}
 		stopped = true
 		cancel()
-		if err := <-ended; err != nil {
+		if err := <-done; err != nil {
 			t.Errorf("receive: %v", err)
 		}
 		r.reader.Close()
@@ -73,7 +73,7 @@ func receive(t *testing.T, path string) (r *received, stop func()) {
 	return r, stop
 }
 
-func (r *received) next() *logentry.LogEntry {
+func (r *receiver) next() *logentry.LogEntry {
 	r.t.Helper()
 	b, err := r.reader.Next(r.t.Context(), 1, 1<<30)
 	if err != nil {
@@ -95,7 +95,7 @@ func TestRecordsBecomeEntries(t *testing.T) {
 	agent := log.With("actor", "agents.uid-1", "pod", "shop/api 0")
 	agent.Warn("port is not armed", "port", 80, "err", errors.New("a\nb"))
 	log.WithGroup("g").With("node", "is a value here").Error("grouped", "actor", 1)
-	log.Debug("for nobody")
+	log.Debug("filtered out")
 	log.Log(t.Context(), slog.LevelError+4, "the end", "level", "7")
 
 	r, _ := receive(t, path)
@@ -111,15 +111,15 @@ func TestRecordsBecomeEntries(t *testing.T) {
 			t.Errorf("entry (-want +got):\n%s", d)
 		}
 		if !strings.HasPrefix(l.GetLocation(), "nodelog_test.go:") || l.GetTimestamp().AsTime().IsZero() {
-			t.Errorf("logged at %s, %s", l.GetLocation(), l.GetTimestamp())
+			t.Errorf("location, timestamp = %s, %s; want this file and a non-zero time", l.GetLocation(), l.GetTimestamp())
 		}
 	}
 	if n := strings.Count(own.String(), "\n"); n != 3 {
-		t.Errorf("the process's own log has %d lines:\n%s", n, own.String())
+		t.Errorf("wrapped handler wrote %d lines, want 3:\n%s", n, own.String())
 	}
 }
 
-func TestLongTextsArriveWhole(t *testing.T) {
+func TestLongMessageIsSplit(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "pipe")
 	w, err := nodelog.Open(path)
@@ -140,13 +140,12 @@ func TestLongTextsArriveWhole(t *testing.T) {
 		got.WriteString(line)
 	}
 	if got.String() != text {
-		t.Errorf("%d bytes arrived of %d", got.Len(), len(text))
+		t.Errorf("received %d bytes, want %d", got.Len(), len(text))
 	}
 }
 
-// TestAFullPipeHoldsUpNobody: nobody reads, so that records are dropped; the reader
-// that comes at last gets what fitted, and how many did not.
-func TestAFullPipeHoldsUpNobody(t *testing.T) {
+// A late reader gets the records that fit in the pipe and a count of the rest.
+func TestFullPipeDropsRecords(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "pipe")
 	w, err := nodelog.Open(path)
@@ -160,32 +159,32 @@ func TestAFullPipeHoldsUpNobody(t *testing.T) {
 	}
 	r, _ := receive(t, path)
 	if first := r.next().GetLeveled().GetLines()[0]; !strings.HasPrefix(first, "0 ") {
-		t.Errorf("the first entry is %.10q", first)
+		t.Errorf("first entry = %.10q, want record 0", first)
 	}
 	w.Write(nodelog.Record{Time: 1, Severity: 1, Text: "last"})
-	whole := 1
+	delivered := 1
 	for {
 		e := r.next()
 		if e.GetRaw() != nil {
-			if !strings.HasSuffix(e.GetRaw().GetData(), "entries missed: nobody read them in time") {
-				t.Errorf("a raw line %q", e.GetRaw().GetData())
+			if !strings.HasSuffix(e.GetRaw().GetData(), "entries missed: log pipe was full") {
+				t.Errorf("unexpected raw entry %q", e.GetRaw().GetData())
 			}
 			continue
 		}
 		if e.GetLeveled().GetLines()[0] == "last" {
 			break
 		}
-		whole++
-		if whole%100 == 0 { // there is room again: what was missed can be told
+		delivered++
+		if delivered%100 == 0 { // retry until the drop count fits
 			w.Write(nodelog.Record{Time: 1, Severity: 1, Text: "last"})
 		}
 	}
-	if missed := int(r.missed.Load()); missed == 0 || missed+whole < n {
-		t.Errorf("%d entries came and %d were missed, of %d", whole, missed, n)
+	if missed := int(r.missed.Load()); missed == 0 || missed+delivered < n {
+		t.Errorf("got %d entries and %d missed, want some missed and at least %d in total", delivered, missed, n)
 	}
 }
 
-func TestTheNextReaderGoesOn(t *testing.T) {
+func TestPipeSurvivesReaderRestart(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "pipe")
 	w, err := nodelog.Open(path)
@@ -200,38 +199,38 @@ func TestTheNextReaderGoesOn(t *testing.T) {
 	w.Write(nodelog.Record{Time: 1, Severity: 1, Text: "two"})
 	r, _ = receive(t, path)
 	if got := r.next().GetLeveled().GetLines()[0]; got != "two" {
-		t.Errorf("the next reader begins with %q", got)
+		t.Errorf("first entry after reopening = %q, want two", got)
 	}
 }
 
-func TestTheTraceOfACrashIsInTheLog(t *testing.T) {
+func TestCatchCrash(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "pipe")
 	r, _ := receive(t, path)
 	out, err := exec.Command(os.Args[0], crashArg, path).CombinedOutput()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || !strings.Contains(string(out), "out of cheese") {
-		t.Fatalf("the process ended with %v:\n%s", err, out)
+		t.Fatalf("child process = %v, want a panic:\n%s", err, out)
 	}
 	if got := r.next().GetLeveled().GetLines()[0]; got != "about to crash" {
-		t.Errorf("the first entry is %q", got)
+		t.Errorf("first entry = %q, want the record logged before the crash", got)
 	}
 	var trace []string
 	for !strings.Contains(strings.Join(trace, "\n"), "main.") {
 		trace = append(trace, r.next().GetRaw().GetData())
 	}
 	if !strings.Contains(trace[0], "panic: out of cheese") {
-		t.Errorf("the trace begins with %q", trace[0])
+		t.Errorf("crash output starts with %q, want the panic message", trace[0])
 	}
 }
 
-func TestAFileThatIsNoPipeIsRefused(t *testing.T) {
+func TestOpenRejectsRegularFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := nodelog.Open(path); err == nil || !strings.Contains(err.Error(), "is no pipe") {
-		t.Errorf("opened: %v", err)
+	if _, err := nodelog.Open(path); err == nil || !strings.Contains(err.Error(), "is not a FIFO") {
+		t.Errorf("Open(regular file) = %v, want an error", err)
 	}
 }

@@ -13,47 +13,47 @@ import (
 	"trivet/node/debug/logtree"
 )
 
-// Receive reads the pipe at path into the tree, under dn, until ctx ends. missed
-// is told how many records were dropped before they got into the pipe.
+// Receive reads the FIFO at path into tree, under dn, until ctx is done. It calls
+// missed with the number of records that writers dropped.
 func Receive(ctx context.Context, path, dn string, tree *logtree.Tree, missed func(uint64)) error {
-	f, err := open(path)
+	f, err := openFIFO(path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	stop := context.AfterFunc(ctx, func() { _ = f.SetReadDeadline(time.Now()) })
 	defer stop()
-	// Large enough for every record; what is longer is cut anyway.
-	lines := bufio.NewReaderSize(f, 2*atomic)
+	// Every record fits. Longer raw lines would be truncated anyway.
+	lines := bufio.NewReaderSize(f, 2*pipeBuf)
 	for {
 		line, length, err := readLine(lines)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("read the pipe for logs: %w", err)
+			return fmt.Errorf("read log pipe: %w", err)
 		}
-		missed(take(line, length, dn, tree))
+		missed(appendLine(line, length, dn, tree))
 	}
 }
 
-// take puts a line of a pipe into the tree, and returns how many records it says
-// were dropped before it.
-func take(line []byte, length int, dn string, tree *logtree.Tree) (missed uint64) {
+// appendLine adds a line to tree and returns the drop count that it reports, if
+// any.
+func appendLine(line []byte, length int, dn string, tree *logtree.Tree) (missed uint64) {
 	var r Record
 	switch {
-	case !bytes.HasPrefix(line, []byte(start)) || json.Unmarshal(line, &r) != nil:
+	case !bytes.HasPrefix(line, []byte(recordPrefix)) || json.Unmarshal(line, &r) != nil:
 		tree.Append(logtree.Raw(dn, string(line), length))
 	case r.Missed > 0:
-		tree.Append(logtree.Raw(dn, fmt.Sprintf("%d entries missed: nobody read them in time", r.Missed), 0))
+		tree.Append(logtree.Raw(dn, fmt.Sprintf("%d entries missed: log pipe was full", r.Missed), 0))
 	default:
 		tree.Append(r.Entry(dn))
 	}
 	return r.Missed
 }
 
-// readLine returns the next line without its end, as much of it as the buffer
-// holds, and the length of all of it. The line is valid until the next call.
+// readLine returns the next line, without the newline and truncated to r's buffer,
+// and its original length. The line is valid until the next call.
 func readLine(r *bufio.Reader) (line []byte, length int, err error) {
 	line, err = r.ReadSlice('\n')
 	length = len(line)
@@ -64,7 +64,7 @@ func readLine(r *bufio.Reader) (line []byte, length int, err error) {
 			more, err = r.ReadSlice('\n')
 			length += len(more)
 		}
-		length-- // its end
+		length-- // exclude the newline
 		return line, length, err
 	}
 	line = bytes.TrimSuffix(line, []byte("\n"))

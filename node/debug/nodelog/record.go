@@ -10,47 +10,45 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// atomic is how many bytes the kernel writes to a pipe at once or not at all
-// (PIPE_BUF).
-const atomic = 4096
+// pipeBuf is PIPE_BUF, the largest atomic write to a pipe.
+const pipeBuf = 4096
 
-// Record is one thing that was logged.
+// Record is the wire form of a log record.
 type Record struct {
-	// Time is in nanoseconds since 1970.
+	// Time is in Unix nanoseconds.
 	Time     int64                       `json:"t"`
 	Severity logentry.LeveledLogSeverity `json:"s,omitempty"`
-	// Part is the dotted path of what logged it within its process, or empty.
-	Part string `json:"p,omitempty"`
+	// Actor is the dotted path of the actor that logged the record, if any.
+	Actor string `json:"p,omitempty"`
 	// Location is file:line.
 	Location string `json:"l,omitempty"`
 	Text     string `json:"m,omitempty"`
-	// Missed counts records before this one that were dropped. One with it has
-	// nothing else but Time.
+	// Missed counts the records dropped before this one. If it is set, the only other
+	// field is Time.
 	Missed uint64 `json:"x,omitempty"`
 }
 
-// start is how the line of a record begins.
-const start = `{"t":`
+// recordPrefix starts every encoded record.
+const recordPrefix = `{"t":`
 
-// encode returns the lines of a record, newline included: one, or several if its
-// text is long.
+// encode returns r as newline-terminated JSON lines of at most pipeBuf bytes each.
 func (r Record) encode() [][]byte {
 	line, err := json.Marshal(r)
-	if err == nil && len(line) < atomic {
+	if err == nil && len(line) < pipeBuf {
 		return [][]byte{append(line, '\n')}
 	}
 	if err != nil || len(r.Text) < 2 {
-		// Strings and numbers always encode; names of parts are short.
+		// Splitting cannot help. The caller counts the record as dropped.
 		return nil
 	}
 	first, second := r, r
-	first.Text, second.Text = halve(r.Text)
+	first.Text, second.Text = splitText(r.Text)
 	return append(first.encode(), second.encode()...)
 }
 
-// halve cuts a text of two bytes or more near its middle, after a line end if
-// there is one in the first half, and never within a character.
-func halve(text string) (string, string) {
+// splitText splits text, which must have at least two bytes, near its middle. It
+// prefers a newline in the first half, then a rune boundary.
+func splitText(text string) (string, string) {
 	at := len(text) / 2
 	if i := strings.LastIndexByte(text[:at], '\n'); i > 0 {
 		return text[:i], text[i+1:]
@@ -63,10 +61,10 @@ func halve(text string) (string, string) {
 	return text[:at], text[at:]
 }
 
-// Entry is the record as an entry of the log tree; dn is that of its process.
+// Entry converts r to a log tree entry under the process's dn.
 func (r Record) Entry(dn string) *logentry.LogEntry {
-	if r.Part != "" {
-		dn += "." + r.Part
+	if r.Actor != "" {
+		dn += "." + r.Actor
 	}
 	return logtree.Leveled(dn, time.Unix(0, r.Time), r.Severity, r.Location, r.Text)
 }

@@ -12,28 +12,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// pipeSize is the room in a pipe, in bytes: some thousand records. The kernel
-// gives less to who may not have that much.
+// pipeSize is the requested pipe capacity in bytes, enough for a few thousand
+// records. Unprivileged processes may get less.
 const pipeSize = 1 << 20
 
-// open opens the pipe at path, and makes it if it is not there. It is open for
-// both directions, so that it neither waits for the other end nor breaks without
-// it.
-func open(path string) (*os.File, error) {
+// openFIFO opens the FIFO at path, creating it if necessary. O_RDWR avoids blocking
+// and EPIPE when the other end is absent.
+func openFIFO(path string) (*os.File, error) {
 	if err := unix.Mkfifo(path, 0o600); err != nil && !errors.Is(err, unix.EEXIST) {
-		return nil, fmt.Errorf("make the pipe %s: %w", path, err)
+		return nil, fmt.Errorf("create FIFO %s: %w", path, err)
 	}
 	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("open the pipe for logs: %w", err)
+		return nil, fmt.Errorf("open log pipe: %w", err)
 	}
 	st, err := f.Stat()
 	if err == nil && st.Mode()&fs.ModeNamedPipe == 0 {
-		err = fmt.Errorf("%s is no pipe; remove it", path)
+		err = fmt.Errorf("%s is not a FIFO; remove it", path)
 	}
 	if err == nil {
-		err = control(f, func(fd int) error {
-			_, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, pipeSize) // it works with less
+		err = withFD(f, func(fd int) error {
+			_, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, pipeSize) // best effort
 			return nil
 		})
 	}
@@ -44,8 +43,8 @@ func open(path string) (*os.File, error) {
 	return f, nil
 }
 
-// control runs do with the descriptor of f, which keeps its mode.
-func control(f *os.File, do func(fd int) error) error {
+// withFD calls do with f's descriptor. Unlike f.Fd, it preserves non-blocking mode.
+func withFD(f *os.File, do func(fd int) error) error {
 	rc, err := f.SyscallConn()
 	if err != nil {
 		return err
@@ -54,29 +53,29 @@ func control(f *os.File, do func(fd int) error) error {
 	return errors.Join(rc.Control(func(fd uintptr) { inner = do(int(fd)) }), inner)
 }
 
-// Writer writes records to a pipe.
+// Writer writes records to a FIFO. It is safe for concurrent use.
 type Writer struct {
 	f *os.File
 
 	mu     sync.Mutex
-	missed uint64 // guarded by mu; since the last record that fitted
+	missed uint64 // guarded by mu; drops not yet reported
 }
 
-// Open opens the pipe at path for records of this process.
+// Open returns a Writer for the FIFO at path, creating it if necessary.
 func Open(path string) (*Writer, error) {
-	f, err := open(path)
+	f, err := openFIFO(path)
 	if err != nil {
 		return nil, err
 	}
 	return &Writer{f: f}, nil
 }
 
-// Write writes a record, or counts it if there is no room.
+// Write writes r, or drops and counts it if the pipe is full.
 func (w *Writer) Write(r Record) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.missed > 0 {
-		if !w.put(Record{Time: time.Now().UnixNano(), Missed: w.missed}.encode()[0]) {
+		if !w.tryWrite(Record{Time: time.Now().UnixNano(), Missed: w.missed}.encode()[0]) {
 			w.missed++
 			return
 		}
@@ -87,32 +86,33 @@ func (w *Writer) Write(r Record) {
 		w.missed++
 	}
 	for _, line := range lines {
-		if !w.put(line) {
+		if !w.tryWrite(line) {
 			w.missed++
 			return
 		}
 	}
 }
 
-// put writes a line at once or not at all.
-func (w *Writer) put(line []byte) bool {
-	return control(w.f, func(fd int) error {
+// tryWrite writes line atomically without blocking and reports whether it
+// succeeded.
+func (w *Writer) tryWrite(line []byte) bool {
+	return withFD(w.f, func(fd int) error {
 		_, err := unix.Write(fd, line)
 		return err
 	}) == nil
 }
 
-// CatchCrash has the runtime write the trace of a crash of this process to the
-// pipe, beside standard error.
+// CatchCrash makes the runtime copy crash output to the pipe.
 func (w *Writer) CatchCrash() error {
 	err := debug.SetCrashOutput(w.f, debug.CrashOptions{})
-	// That made writes wait for room. A crash must not hang because nobody reads.
-	err = errors.Join(err, control(w.f, func(fd int) error { return unix.SetNonblock(fd, true) }))
+	// SetCrashOutput made the descriptor blocking. A crash must not hang on a full
+	// pipe.
+	err = errors.Join(err, withFD(w.f, func(fd int) error { return unix.SetNonblock(fd, true) }))
 	if err != nil {
-		return fmt.Errorf("keep the trace of a crash: %w", err)
+		return fmt.Errorf("redirect crash output: %w", err)
 	}
 	return nil
 }
 
-// Close closes the pipe; records after that are dropped.
+// Close closes the pipe. Later records are dropped.
 func (w *Writer) Close() error { return w.f.Close() }

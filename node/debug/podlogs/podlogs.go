@@ -1,15 +1,11 @@
-// Package podlogs brings what containers print into the log tree of a node, from
-// the files that a container runtime writes for Kubernetes (CRI):
+// Package podlogs tails CRI container logs into a log tree. It reads
 //
-//	FOLDER/NAMESPACE_POD_UID/CONTAINER/RESTART.log
+//	DIR/NAMESPACE_POD_UID/CONTAINER/RESTART.log
 //
-// with lines of time, stream, tag and text. Their DN is
-// containers.NAMESPACE.POD.CONTAINER.
+// and stores the lines under the DN containers.NAMESPACE.POD.CONTAINER.
 //
-// The folder is looked at once a second; a file that is replaced meanwhile is read
-// to its end first. At the start, and of a file that has grown by more than that
-// since, only the last 256 KiB are read. Everything is done by the one goroutine of
-// Run.
+// The directory is polled once per second, and each poll reads at most the last 256
+// KiB of a file. A rotated file is read to its end before its replacement.
 package podlogs
 
 import (
@@ -27,25 +23,24 @@ import (
 )
 
 const (
-	// lookEvery is the time between two looks at the folder.
-	lookEvery = time.Second
-	// newest is how much of a file is read at most at a look, from its end, in bytes.
-	newest = 256 << 10
-	// maxFiles bounds the files that are open; a node has some hundred containers.
+	pollInterval = time.Second
+	// maxReadBytes limits the data read from one file per poll.
+	maxReadBytes = 256 << 10
+	// maxFiles limits the number of open files. A node has a few hundred containers.
 	maxFiles = 2048
 )
 
-// Source reads a folder of logs. Make one with New.
+// Source tails a CRI log directory.
 type Source struct {
 	dir   string
 	files map[string]*file // by path
 }
 
-// New makes a source for a folder, customarily /var/log/pods.
+// New returns a Source for dir, usually /var/log/pods.
 func New(dir string) *Source { return &Source{dir: dir} }
 
-// Run brings lines into the tree until ctx ends. It fails if there is no such
-// folder.
+// Run appends log lines to tree until ctx is done. It fails if the directory does
+// not exist.
 func (s *Source) Run(ctx context.Context, tree *logtree.Tree) error {
 	s.files = make(map[string]*file)
 	defer func() {
@@ -53,10 +48,10 @@ func (s *Source) Run(ctx context.Context, tree *logtree.Tree) error {
 			f.f.Close()
 		}
 	}()
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		if err := s.look(tree); err != nil {
+		if err := s.poll(tree); err != nil {
 			return err
 		}
 		select {
@@ -67,19 +62,19 @@ func (s *Source) Run(ctx context.Context, tree *logtree.Tree) error {
 	}
 }
 
-// look reads what is new in all files.
-func (s *Source) look(tree *logtree.Tree) error {
+// poll reads new data from all log files.
+func (s *Source) poll(tree *logtree.Tree) error {
 	if _, err := os.Stat(s.dir); err != nil {
-		return fmt.Errorf("read the logs of containers: %w", err)
+		return fmt.Errorf("read container logs: %w", err)
 	}
 	paths, err := filepath.Glob(filepath.Join(s.dir, "*", "*", "*.log"))
 	if err != nil {
-		return fmt.Errorf("read the logs of containers: %w", err)
+		return fmt.Errorf("read container logs: %w", err)
 	}
-	there := make(map[string]bool, len(paths))
+	present := make(map[string]bool, len(paths))
 	for _, path := range paths {
-		there[path] = true
-		if f := s.files[path]; f != nil && f.replaced(path) {
+		present[path] = true
+		if f := s.files[path]; f != nil && f.isRotated(path) {
 			f.read(tree)
 			f.f.Close()
 			delete(s.files, path)
@@ -87,7 +82,7 @@ func (s *Source) look(tree *logtree.Tree) error {
 		if s.files[path] == nil && len(s.files) < maxFiles {
 			f, err := open(s.dir, path)
 			if errors.Is(err, fs.ErrNotExist) {
-				continue // it went while we looked
+				continue // removed since Glob
 			}
 			if err != nil {
 				return err
@@ -99,7 +94,7 @@ func (s *Source) look(tree *logtree.Tree) error {
 		}
 	}
 	for path, f := range s.files {
-		if !there[path] {
+		if !present[path] {
 			f.read(tree)
 			f.f.Close()
 			delete(s.files, path)
@@ -108,22 +103,22 @@ func (s *Source) look(tree *logtree.Tree) error {
 	return nil
 }
 
-// file is an open log.
+// file is an open log file.
 type file struct {
-	f    *os.File
-	dn   string
-	at   int64  // where to read on
-	rest string // a line whose end has not been written
-	line text   // a line of the container that came in parts
+	f      *os.File
+	dn     string
+	offset int64       // position of the next read
+	rest   string      // unterminated last line of the file
+	line   partialLine // container line being assembled from partial records
 }
 
-// text is the beginning of a line and the length of all of it.
-type text struct {
+// partialLine holds a bounded prefix of a line and the line's full length.
+type partialLine struct {
 	start  string
 	length int
 }
 
-func (t *text) add(part string) {
+func (t *partialLine) add(part string) {
 	t.length += len(part)
 	t.start += part[:min(len(part), max(0, 2*logtree.MaxRaw-len(t.start)))]
 }
@@ -131,13 +126,13 @@ func (t *text) add(part string) {
 func open(dir, path string) (*file, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the logs of containers: %w", err)
+		return nil, fmt.Errorf("read container logs: %w", err)
 	}
-	return &file{f: f, dn: nameOf(dir, path)}, nil
+	return &file{f: f, dn: fileDN(dir, path)}, nil
 }
 
-// nameOf makes the DN of a file.
-func nameOf(dir, path string) string {
+// fileDN returns the DN for a log file.
+func fileDN(dir, path string) string {
 	rel := strings.TrimPrefix(strings.TrimPrefix(path, filepath.Clean(dir)), string(filepath.Separator))
 	pod, rest, _ := strings.Cut(rel, string(filepath.Separator))
 	container, _, _ := strings.Cut(rest, string(filepath.Separator))
@@ -146,54 +141,54 @@ func nameOf(dir, path string) string {
 	return logtree.JoinDN("containers", namespace, pod, container)
 }
 
-// replaced tells whether there is another file at path now.
-func (f *file) replaced(path string) bool {
-	now, err := os.Stat(path)
+// isRotated reports whether path now refers to a different file.
+func (f *file) isRotated(path string) bool {
+	current, err := os.Stat(path)
 	if err != nil {
 		return false
 	}
-	held, err := f.f.Stat()
-	return err == nil && !os.SameFile(now, held)
+	opened, err := f.f.Stat()
+	return err == nil && !os.SameFile(current, opened)
 }
 
-// read brings what is new in the file into the tree. What cannot be read is tried
-// again at the next look.
+// read appends the file's new lines to tree. After an error, the next poll retries.
 func (f *file) read(tree *logtree.Tree) {
 	st, err := f.f.Stat()
 	if err != nil {
 		return
 	}
 	size := st.Size()
-	if size < f.at { // it was emptied
-		f.at, f.rest, f.line = 0, "", text{}
+	if size < f.offset { // truncated
+		f.offset, f.rest, f.line = 0, "", partialLine{}
 	}
-	skip := size-f.at > newest
+	skip := size-f.offset > maxReadBytes
 	if skip {
-		if f.at > 0 {
-			tree.Append(logtree.Raw(f.dn, fmt.Sprintf("%d bytes missed: they were written too fast", size-newest-f.at), 0))
+		if f.offset > 0 {
+			tree.Append(logtree.Raw(f.dn, fmt.Sprintf("%d bytes missed: log rate too high", size-maxReadBytes-f.offset), 0))
 		}
-		f.at, f.rest, f.line = size-newest, "", text{}
+		f.offset, f.rest, f.line = size-maxReadBytes, "", partialLine{}
 	}
-	data, err := io.ReadAll(io.NewSectionReader(f.f, f.at, size-f.at))
+	data, err := io.ReadAll(io.NewSectionReader(f.f, f.offset, size-f.offset))
 	if err != nil {
 		return
 	}
-	f.at += int64(len(data))
+	f.offset += int64(len(data))
 	lines := strings.Split(f.rest+string(data), "\n")
 	f.rest, lines = lines[len(lines)-1], lines[:len(lines)-1]
 	if skip && len(lines) > 0 {
-		lines = lines[1:] // its beginning was left out
+		lines = lines[1:] // the first line is incomplete
 	}
-	if len(f.rest) > newest { // not what a runtime writes
+	if len(f.rest) > maxReadBytes { // too long for a CRI record
 		lines, f.rest = append(lines, f.rest), ""
 	}
 	for _, l := range lines {
-		f.take(l, tree)
+		f.parseRecord(l, tree)
 	}
 }
 
-// take takes a line of the file, which is one of the container or a part of one.
-func (f *file) take(line string, tree *logtree.Tree) {
+// parseRecord handles one CRI record, "TIME STREAM TAG TEXT", where tag P marks a
+// partial line. Other input is stored verbatim.
+func (f *file) parseRecord(line string, tree *logtree.Tree) {
 	fields := strings.SplitN(line, " ", 4)
 	if len(fields) < 4 || fields[1] != "stdout" && fields[1] != "stderr" {
 		tree.Append(logtree.Raw(f.dn, line, len(line)))
@@ -204,5 +199,5 @@ func (f *file) take(line string, tree *logtree.Tree) {
 		return
 	}
 	tree.Append(logtree.Raw(f.dn, f.line.start, f.line.length))
-	f.line = text{}
+	f.line = partialLine{}
 }

@@ -20,30 +20,30 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const line = "2026-11-30T12:00:00.123456789Z "
 
-// folder is one that a source reads.
-type folder struct {
+// fixture reads the entries produced by a running Source.
+type fixture struct {
 	t      *testing.T
 	dir    string
 	reader *logtree.Reader
 }
 
-func follow(t *testing.T, dir string) *folder {
+func startSource(t *testing.T, dir string) *fixture {
 	t.Helper()
 	tree := logtree.New(logtree.Config{})
-	f := &folder{t: t, dir: dir, reader: tree.Read(logtree.Filter{Children: true}, 0)}
+	f := &fixture{t: t, dir: dir, reader: tree.Read(logtree.Filter{Children: true}, 0)}
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- podlogs.New(dir).Run(ctx, tree) }()
+	done := make(chan error, 1)
+	go func() { done <- podlogs.New(dir).Run(ctx, tree) }()
 	t.Cleanup(func() {
 		cancel()
-		if err := <-ended; err != nil {
-			t.Errorf("the source ended with %v", err)
+		if err := <-done; err != nil {
+			t.Errorf("Run() = %v, want nil", err)
 		}
 	})
 	return f
 }
 
-func (f *folder) expect(dn, text string, length int64) {
+func (f *fixture) expect(dn, text string, length int64) {
 	f.t.Helper()
 	b, err := f.reader.Next(f.t.Context(), 1, 1<<30)
 	if err != nil {
@@ -70,18 +70,18 @@ func appendTo(t *testing.T, path, text string) {
 	}
 }
 
-func TestContainersAreFollowed(t *testing.T) { synctest.Test(t, containersAreFollowed) }
+func TestContainersAreFollowed(t *testing.T) { synctest.Test(t, testContainersAreFollowed) }
 
-func containersAreFollowed(t *testing.T) {
+func testContainersAreFollowed(t *testing.T) {
 	dir := t.TempDir()
 	app := filepath.Join(dir, "shop_api.0_uid-1", "app", "0.log")
 	const dn = "containers.shop.api_0.app"
 	appendTo(t, app, line+"stdout F hello world\n"+line+"stderr F \n"+line+"stdout P in ")
-	f := follow(t, dir)
+	f := startSource(t, dir)
 	f.expect(dn, "hello world", 0)
 	f.expect(dn, "", 0)
 
-	// The rest of a line, of the file's and of the container's.
+	// Complete both the unterminated record and the partial line.
 	appendTo(t, app, "parts\n"+line+"stdout F , two\n")
 	f.expect(dn, "in parts, two", 0)
 	long := strings.Repeat("x", 3000)
@@ -89,7 +89,7 @@ func containersAreFollowed(t *testing.T) {
 	f.expect(dn, long[:logtree.MaxRaw], 6000)
 	f.expect(dn, "not of this form", 0)
 
-	// The runtime turns the file over; another container starts.
+	// Rotate the file, then start another container.
 	appendTo(t, app, line+"stdout F last of the old file\n")
 	if err := os.Rename(app, app+".20261130-120000"); err != nil {
 		t.Fatal(err)
@@ -101,12 +101,12 @@ func containersAreFollowed(t *testing.T) {
 	f.expect("containers.kube-system.dns.dns", "resolving", 0)
 }
 
-func TestOnlyTheEndOfALargeFileIsRead(t *testing.T) { synctest.Test(t, onlyTheEndOfALargeFileIsRead) }
+func TestLargeFileIsTailed(t *testing.T) { synctest.Test(t, testLargeFileIsTailed) }
 
-func onlyTheEndOfALargeFileIsRead(t *testing.T) {
+func testLargeFileIsTailed(t *testing.T) {
 	dir := t.TempDir()
 	appendTo(t, filepath.Join(dir, "shop_api_uid-1", "app", "0.log"), strings.Repeat(line+"stdout F a line of the past\n", 20000)+line+"stdout F the end\n")
-	f := follow(t, dir)
+	f := startSource(t, dir)
 	for n := 1; ; n++ {
 		b, err := f.reader.Next(t.Context(), 1, 1<<30)
 		if err != nil {
@@ -115,20 +115,20 @@ func onlyTheEndOfALargeFileIsRead(t *testing.T) {
 		text := b.Entries[0].GetRaw().GetData()
 		if text == "the end" {
 			if n < 1000 || n > 10000 {
-				t.Errorf("%d lines were read of 20,001", n)
+				t.Errorf("read %d of 20001 lines, want only the tail", n)
 			}
 			return
 		}
 		if text != "a line of the past" {
-			t.Fatalf("line %d is %q", n, text)
+			t.Fatalf("unexpected line %d: %q", n, text)
 		}
 	}
 }
 
-func TestAMissingFolderIsAnError(t *testing.T) {
+func TestMissingDirectory(t *testing.T) {
 	t.Parallel()
 	err := podlogs.New(filepath.Join(t.TempDir(), "none")).Run(t.Context(), logtree.New(logtree.Config{}))
 	if !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("Run() = %v, want fs.ErrNotExist", err)
 	}
 }

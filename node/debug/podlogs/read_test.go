@@ -13,8 +13,9 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// grown returns the entries of a file that is looked at after each of its parts.
-func grown(t *testing.T, parts ...[]byte) []*logentry.LogEntry {
+// readInParts appends each part to a file, reads after each, and returns the
+// entries.
+func readInParts(t *testing.T, parts ...[]byte) []*logentry.LogEntry {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "0.log")
 	w, err := os.Create(path)
@@ -40,22 +41,22 @@ func grown(t *testing.T, parts ...[]byte) []*logentry.LogEntry {
 	return b.Entries
 }
 
-// FuzzGrowingFile: whatever a container prints, its entries are text of bounded
-// length, and the same ones wherever the file ended when it was looked at.
+// FuzzGrowingFile checks that entries are bounded, valid UTF-8, and independent of
+// where a poll splits the file.
 func FuzzGrowingFile(f *testing.F) {
 	const start = "2026-11-30T12:00:00Z stdout "
 	f.Add([]byte(start+"F one\n"+start+"P tw\n"+start+"F o\n"), 45)
 	f.Add([]byte("not of this form\n\n   \n"+start+"P \xff\x00\n"), 3)
 	f.Fuzz(func(t *testing.T, data []byte, cut int) {
 		cut = max(0, min(cut, len(data)))
-		entries := grown(t, data)
+		entries := readInParts(t, data)
 		for _, e := range entries {
 			if text := e.GetRaw().GetData(); len(text) > logtree.MaxRaw || !utf8.ValidString(text) {
-				t.Errorf("an entry of %d bytes: %q", len(text), text)
+				t.Errorf("invalid entry of %d bytes: %q", len(text), text)
 			}
 		}
-		if d := cmp.Diff(entries, grown(t, data[:cut], data[cut:]), protocmp.Transform()); d != "" {
-			t.Errorf("cut at %d it is other entries (-whole +cut):\n%s", cut, d)
+		if d := cmp.Diff(entries, readInParts(t, data[:cut], data[cut:]), protocmp.Transform()); d != "" {
+			t.Errorf("entries differ when split at %d (-whole +split):\n%s", cut, d)
 		}
 	})
 }

@@ -1,4 +1,3 @@
-// Package guest has the tests that need a whole kernel to themselves, with all
-// of its tracers. Package vm runs them in a virtual machine; anywhere else they
-// skip.
+// Package guest contains tests that need exclusive use of a kernel with all
+// tracers. They are skipped unless run by package vm.
 package guest

@@ -15,10 +15,10 @@ import (
 //go:embed testdata/function.o
 var function []byte
 
-// TestModulesOnFunctions: modules hang on the kernel's functions by any of these kinds, which
-// few machines have, and see each call until they are taken away.
-func TestModulesOnFunctions(t *testing.T) {
-	require(t)
+// A module must see every call for each function attach type. Few host kernels
+// support them all.
+func TestModuleAttachTypes(t *testing.T) {
+	requireVM(t)
 	for _, kind := range []modbundle.Kind{modbundle.Kprobe, modbundle.Kretprobe, modbundle.Fentry, modbundle.Fexit} {
 		t.Run(string(kind), func(t *testing.T) {
 			b := &modbundle.Bundle{
@@ -31,11 +31,11 @@ func TestModulesOnFunctions(t *testing.T) {
 			if err := b.Manifest.Validate(); err != nil {
 				t.Fatal(err)
 			}
-			var mine atomic.Uint64
+			var ownRows atomic.Uint64
 			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Log: func(string) {}, Sink: func(rows []byte) {
 				for ; len(rows) > 0; rows = rows[8:] {
 					if binary.NativeEndian.Uint64(rows) == uint64(os.Getpid()) {
-						mine.Add(1)
+						ownRows.Add(1)
 					}
 				}
 			}})
@@ -51,11 +51,11 @@ func TestModulesOnFunctions(t *testing.T) {
 			if err := i.Stop(); err != nil {
 				t.Fatal(err)
 			}
-			if n := mine.Load(); n < reads {
-				t.Errorf("%d rows while a file was read %d times", n, reads)
+			if n := ownRows.Load(); n < reads {
+				t.Errorf("got %d rows, want at least %d", n, reads)
 			}
 			if l := i.Counters(); l.Produced != l.Dropped+l.Failed+l.Processed {
-				t.Errorf("the ledger is not exact: %+v", l)
+				t.Errorf("event counters do not add up: %+v", l)
 			}
 		})
 	}

@@ -1,7 +1,5 @@
-// Command init is the first process of the virtual machine that package vm
-// starts: it mounts the kernel's file systems, runs the programs in /tests one
-// after the other, writes what they say to the second serial port, and switches
-// the machine off.
+// Command init is PID 1 of the test VM. It mounts the kernel file systems, runs
+// each binary in /tests with its output on the second serial port, and powers off.
 package main
 
 import (
@@ -16,7 +14,7 @@ import (
 
 func main() {
 	if os.Getpid() != 1 {
-		fmt.Fprintln(os.Stderr, "init: only for the virtual machine of the tests")
+		fmt.Fprintln(os.Stderr, "init: must run as PID 1 in the test VM")
 		os.Exit(2)
 	}
 	if err := run(); err != nil {
@@ -56,18 +54,17 @@ func run() error {
 		return err
 	}
 	for _, program := range programs {
-		test(program, out)
+		runTests(program, out)
 	}
-	// The port is slow, and does not wait when the machine is switched off.
+	// Drain the serial port before powering off.
 	return unix.IoctlSetInt(int(out.Fd()), unix.TCSBRK, 1)
 }
 
-// test runs one program; the reader of the port finds its output between lines
-// that say which it is and how it ended.
-func test(program string, out io.Writer) {
+// runTests runs a test binary and frames its output with start and end markers.
+func runTests(program string, out io.Writer) {
 	name := filepath.Base(program)
 	fmt.Fprintf(out, "\n### start %s\n", name)
-	// What follows -- on the kernel's command line comes here.
+	// The kernel passes init the arguments after "--" on its command line.
 	cmd := exec.Command(program, append([]string{"-test.v", "-test.timeout=10m"}, os.Args[1:]...)...)
 	cmd.Dir = "/tmp"
 	cmd.Env = []string{"TRIVET_VM=1", "HOME=/tmp", "PATH=/bin"}

@@ -1,4 +1,4 @@
-/* Tells who calls the function that it is attached to. */
+/* Emits the PID of each caller of the attached function. */
 #include "trivet.h"
 
 TRIVET_EVENTS(events, 1 << 16);
