@@ -139,7 +139,7 @@ func (p *process) spawn(pulse *heartbeat.Heart) error {
 	}
 	set, changed := p.cfg.Source.Get()
 	p.roster, err = actor.Spawn(p.system, actor.Spec[rosterMsg]{
-		Name: "roster", Kind: "roster",
+		Name: "reconciler", Kind: "reconciler",
 		// Its agents do not restart with it, so it must not.
 		Restart: actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.Escalate},
 		New: func() actor.Behavior[rosterMsg] {
@@ -163,7 +163,7 @@ func (p *process) spawn(pulse *heartbeat.Heart) error {
 	}
 	return errors.Join(
 		spawnLoops(p.system, "workloads", p.cfg.Source.Run, func(ctx context.Context) { p.followSet(ctx, changed) }),
-		spawnLoops(p.system, "link", p.followOrders, p.tellProcesses),
+		spawnLoops(p.system, "control", p.followOrders, p.tellProcesses),
 		p.waitForClients(),
 		p.getReady(),
 	)

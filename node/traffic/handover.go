@@ -5,8 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"trivet/internal/actor"
 	"trivet/node/traffic/agent"
 )
@@ -52,7 +50,7 @@ func (p *process) getReady() error {
 	if p.cfg.Succession.Begin == nil {
 		return nil
 	}
-	return spawnLoops(p.system, "succession", func(ctx context.Context) {
+	return spawnLoops(p.system, "handover", func(ctx context.Context) {
 		if p.informed(ctx) {
 			p.cfg.Succession.Ready()
 		}
@@ -140,31 +138,4 @@ func (p *process) drain(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	return nil
-}
-
-// list returns the agents.
-func (r *roster) list() []*agent.Agent {
-	var out []*agent.Agent
-	for _, m := range r.agents {
-		if !m.retiring {
-			out = append(out, m.agent)
-		}
-	}
-	return out
-}
-
-// yieldAll has all agents give up their pods.
-func (r *roster) yieldAll(ctx *actor.Ctx[rosterMsg], reply actor.Reply[struct{}]) {
-	agents := r.list()
-	ctx.Go("yield", func(ctx context.Context) rosterMsg {
-		var all errgroup.Group
-		for _, a := range agents {
-			all.Go(func() error { return a.Yield(ctx) })
-		}
-		if err := all.Wait(); err != nil {
-			r.cfg.logger.Error("a pod was not given up", "err", err)
-		}
-		reply.Send(struct{}{})
-		return nothing{}
-	})
 }

@@ -1,4 +1,4 @@
-package node
+package traffic
 
 import (
 	"context"
@@ -21,7 +21,7 @@ type sources struct {
 
 // openSources opens them. trouble is told when one does not answer any more.
 func openSources(
-	ctx context.Context, cfg *Config, trouble func(error), registry *prometheus.Registry, logger *slog.Logger,
+	ctx context.Context, cfg *ProcessConfig, trouble func(error), registry *prometheus.Registry, logger *slog.Logger,
 ) (*sources, error) {
 	var all []workload.Watcher
 	out := &sources{}

@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"trivet/internal/actor"
 	"trivet/node/traffic/agent"
 	"trivet/node/workload"
@@ -268,4 +270,31 @@ func (r *roster) onEnded(ctx *actor.Ctx[rosterMsg], m agentEnded) {
 	r.cfg.logger.Error("agent failed too often and gets another chance later",
 		"pod", m.agent.Pod().Name, "after", respawnAfter)
 	ctx.After(respawnAfter, agentGone(m))
+}
+
+// list returns the agents.
+func (r *roster) list() []*agent.Agent {
+	var out []*agent.Agent
+	for _, m := range r.agents {
+		if !m.retiring {
+			out = append(out, m.agent)
+		}
+	}
+	return out
+}
+
+// yieldAll has all agents give up their pods.
+func (r *roster) yieldAll(ctx *actor.Ctx[rosterMsg], reply actor.Reply[struct{}]) {
+	agents := r.list()
+	ctx.Go("yield", func(ctx context.Context) rosterMsg {
+		var all errgroup.Group
+		for _, a := range agents {
+			all.Go(func() error { return a.Yield(ctx) })
+		}
+		if err := all.Wait(); err != nil {
+			r.cfg.logger.Error("a pod was not given up", "err", err)
+		}
+		reply.Send(struct{}{})
+		return nothing{}
+	})
 }

@@ -1,4 +1,4 @@
-package node
+package traffic
 
 import (
 	"context"
@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"trivet/node/ipc"
-	"trivet/node/traffic"
 	"trivet/node/traffic/native"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel/carrier"
@@ -94,13 +93,13 @@ func (s *succession) pass(process string, client *carrier.Begun) error {
 }
 
 // describe is the same for the process's work.
-func (s *succession) describe(keep time.Duration, logger *slog.Logger) traffic.Succession {
+func (s *succession) describe(keep time.Duration, logger *slog.Logger) Succession {
 	tell := func(err error) {
 		if err != nil {
 			logger.Error("holder was not told whose turn it is", "err", err) // it is gone
 		}
 	}
-	return traffic.Succession{
+	return Succession{
 		Begin: s.begin, Ready: func() { tell(s.client.Ready()) }, Retire: s.retire, Keep: keep,
 		Retired: func(sessions []string) {
 			tell(s.client.Retired(sessions))
@@ -111,7 +110,7 @@ func (s *succession) describe(keep time.Duration, logger *slog.Logger) traffic.S
 
 // direct is where clients that can reach this machine come. Without it they go through
 // the servers, so that a failure is no reason to end.
-func (s *succession) direct(ctx context.Context, cfg *Config, logger *slog.Logger) *native.Direct {
+func (s *succession) direct(ctx context.Context, cfg *ProcessConfig, logger *slog.Logger) *native.Direct {
 	ctx, cancel := context.WithTimeout(ctx, passTime)
 	defer cancel()
 	d, err := s.openDirect(ctx, cfg)
@@ -121,7 +120,7 @@ func (s *succession) direct(ctx context.Context, cfg *Config, logger *slog.Logge
 	return d
 }
 
-func (s *succession) openDirect(ctx context.Context, cfg *Config) (*native.Direct, error) {
+func (s *succession) openDirect(ctx context.Context, cfg *ProcessConfig) (*native.Direct, error) {
 	f, err := s.client.Listen(ctx)
 	if f == nil || err != nil {
 		return nil, err
