@@ -14,76 +14,75 @@ import (
 	"trivet/tunnel"
 )
 
-// TestPublishedClientIsReachedInThePod: a client of the newer generation has no
-// dial stream at the manager, which therefore has no way to it.
-func TestPublishedClientIsReachedInThePod(t *testing.T) {
+// Recent Telepresence clients open their dial stream on the agent, not the manager.
+func TestStockClientUsesAgentService(t *testing.T) {
 	t.Parallel()
-	r := newPod(t)
+	r := newPodFixture(t)
 	r.start()
 	r.intercept()
 	if port := r.manager.State().Agents[session].GetApiPort(); port != agentPort {
-		t.Errorf("the agent says that its port is %d, want %d", port, agentPort)
+		t.Errorf("agent API port = %d, want %d", port, agentPort)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	agent := agentsvc.NewAgentClient(r.agent)
 	if v, err := agent.Version(ctx, nil, grpc.WaitForReady(true)); err != nil || v.GetVersion() == "" {
-		t.Fatalf("%v, %v", v, err)
+		t.Fatalf("Version() = %v, %v", v, err)
 	}
-	asked, err := agent.WatchDial(ctx, &manager.SessionInfo{SessionId: "client-1"})
+	requests, err := agent.WatchDial(ctx, &manager.SessionInfo{SessionId: "client-1"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := asked.Header(); err != nil {
+	if _, err := requests.Header(); err != nil {
 		t.Fatal(err)
 	}
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	laptop := greet(t, ln, "laptop")
+	laptop := serveGreeting(t, ln, "laptop")
 	served := make(chan error, 1)
-	go func() { served <- answer(ctx, agent, asked, laptop) }()
+	go func() { served <- serveDialRequest(ctx, agent, requests, laptop) }()
 	c, err := r.dial(4)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := read(c); got != "laptop" {
-		t.Errorf("visitor was answered %q", got)
+	if got := readGreeting(c); got != "laptop" {
+		t.Errorf("unexpected greeting %q", got)
 	}
 	if _, err := c.Write([]byte("hello\n")); err != nil {
 		t.Fatal(err)
 	}
-	if got := read(c); got != "hello" {
-		t.Errorf("and then %q", got)
+	if got := readGreeting(c); got != "hello" {
+		t.Errorf("echo = %q, want hello", got)
 	}
 	if err := errors.Join(c.(*net.TCPConn).CloseWrite(), <-served); err != nil {
-		t.Errorf("the client's end: %v", err)
+		t.Errorf("close tunnel: %v", err)
 	}
 	c.Close()
 
-	// The other way: from the pod, and as the manager has it asked for too.
+	// Outbound connections from the pod work over both paths.
 	id, err := tunnel.NewConnID(tunnel.TCP, netip.MustParseAddrPort("10.9.9.9:4712"), netip.MustParseAddrPort("127.0.0.1:8080"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	info := tunnel.StreamInfo{ConnID: id, SessionID: "client-1"}
 	for name, open := range map[string]func() (tunnel.Stream, func()){
-		"at the agent":   func() (tunnel.Stream, func()) { return openAt(t, ctx, agent, info) },
-		"at the manager": func() (tunnel.Stream, func()) { return r.manager.DialAndWait(info.ConnID) },
+		"via agent":   func() (tunnel.Stream, func()) { return openTunnel(t, ctx, agent, info) },
+		"via manager": func() (tunnel.Stream, func()) { return r.manager.DialAndWait(info.ConnID) },
 	} {
 		s, end := open()
 		if err := tunnel.WaitDialOK(ctx, s); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
 		if m, err := s.Recv(); err != nil || string(m.GetPayload()[1:]) != "app\n" {
-			t.Errorf("%s: the app says %q, %v", name, m.GetPayload(), err)
+			t.Errorf("%s: Recv() = %q, %v; want the application's greeting", name, m.GetPayload(), err)
 		}
 		end()
 	}
 }
 
-func openAt(t *testing.T, ctx context.Context, agent agentsvc.AgentClient, info tunnel.StreamInfo) (*tunnel.ClientStream, func()) {
+func openTunnel(t *testing.T, ctx context.Context, agent agentsvc.AgentClient, info tunnel.StreamInfo) (*tunnel.ClientStream, func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(ctx)
 	raw, err := agent.Tunnel(ctx)
@@ -97,9 +96,9 @@ func openAt(t *testing.T, ctx context.Context, agent agentsvc.AgentClient, info 
 	return s, cancel
 }
 
-// answer is what a client does with a request to dial.
-func answer(ctx context.Context, agent agentsvc.AgentClient, asked agentsvc.Agent_WatchDialClient, local string) error {
-	req, err := asked.Recv()
+// serveDialRequest handles one dial request like a stock client.
+func serveDialRequest(ctx context.Context, agent agentsvc.AgentClient, requests agentsvc.Agent_WatchDialClient, local string) error {
+	req, err := requests.Recv()
 	if err != nil {
 		return err
 	}

@@ -23,34 +23,34 @@ func loadConfig(t *testing.T, doc string) (*node.Config, error) {
 
 const minimal = "name: a\nservers: ['h:7400']\nbundle: b\nstateDir: /s\nworkloadsFile: w.yaml\n"
 
-func TestConfigHasDefaultsAndItsOwnFolder(t *testing.T) {
+func TestConfigDefaultsAndRelativePaths(t *testing.T) {
 	t.Parallel()
 	c, err := loadConfig(t, minimal)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if c.Admin != node.DefaultAdmin || c.Steal != supervisor.StealAuto || c.Log.Level != "info" || c.Log.Format != "text" {
-		t.Errorf("defaults are %+v", c)
+		t.Errorf("unexpected defaults %+v", c)
 	}
 	if !filepath.IsAbs(c.Bundle) || filepath.Base(c.Bundle) != "b" || c.StateDir != "/s" || !filepath.IsAbs(c.WorkloadsFile) {
-		t.Errorf("paths are %q, %q and %q", c.Bundle, c.StateDir, c.WorkloadsFile)
+		t.Errorf("unexpected paths %q, %q and %q", c.Bundle, c.StateDir, c.WorkloadsFile)
 	}
 }
 
-func TestConfigProblemsAreNamed(t *testing.T) {
+func TestInvalidConfig(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ doc, want string }{
 		"empty":            {"", "bundle: missing; name: missing; servers: at least one address is required; stateDir: missing; workloadsFile: required unless containerd is set"},
 		"unknown key":      {minimal + "stateDirr: x", `stateDirr: unknown key; did you mean "stateDir"?`},
 		"server":           {strings.Replace(minimal, "h:7400", "h", 1), `servers[0]: "h" is not HOST:PORT`},
 		"server port":      {strings.Replace(minimal, "h:7400", "h:0", 1), `servers[0]: "0" is not a port`},
-		"server twice":     {strings.Replace(minimal, "'h:7400'", "'h:1', 'h:1'", 1), "servers[1]: duplicate address h:1"},
+		"duplicate server": {strings.Replace(minimal, "'h:7400'", "'h:1', 'h:1'", 1), "servers[1]: duplicate address h:1"},
 		"admin":            {minimal + "admin: here", `admin: "here" is not an address with a port`},
-		"admin for anyone": {minimal + "admin: 0.0.0.0:7411", "admin: 0.0.0.0 is not a loopback address"},
+		"public admin":     {minimal + "admin: 0.0.0.0:7411", "admin: 0.0.0.0 is not a loopback address"},
 		"steal":            {minimal + "steal: sklookup", `steal: "sklookup" must be one of auto, sk_lookup, nftables, proxy; did you mean "sk_lookup"?`},
 		"level":            {minimal + "log: {level: loud}", `log.level: "loud" must be one of error, warn, info, debug, trace`},
-		"debug for anyone": {minimal + "debug: {listen: '0.0.0.0:7837'}", "debug.listen: 0.0.0.0 is not a loopback address"},
-		"half a CA":        {minimal + "debug: {kubeconfig: {caKey: k}}", "debug.kubeconfig: caCertificate and caKey must be set together"},
+		"public debug":     {minimal + "debug: {listen: '0.0.0.0:7837'}", "debug.listen: 0.0.0.0 is not a loopback address"},
+		"CA key only":      {minimal + "debug: {kubeconfig: {caKey: k}}", "debug.kubeconfig: caCertificate and caKey must be set together"},
 		"format":           {minimal + "log: {format: xml}", `log.format: "xml" must be one of text, json`},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -58,10 +58,10 @@ func TestConfigProblemsAreNamed(t *testing.T) {
 			_, err := loadConfig(t, tt.doc)
 			e := errs.From(err)
 			if e == nil || e.Reason != config.ReasonInvalid || e.Hint == "" {
-				t.Fatalf("error is %v (%+v)", err, e)
+				t.Fatalf("LoadConfig() = %v (%+v), want CONFIG_INVALID with a hint", err, e)
 			}
 			if !strings.Contains(e.Message, tt.want) {
-				t.Errorf("message is\n%s\nwant in it\n%s", e.Message, tt.want)
+				t.Errorf("message = %s\nwant substring %s", e.Message, tt.want)
 			}
 		})
 	}

@@ -21,8 +21,8 @@ import (
 	"trivet/test/wait"
 )
 
-// debuggable makes the node one that can be debugged, and returns a client.
-func (r *rig) debuggable() debugsvc.NodeDebugServiceClient {
+// enableDebug makes the node one that can be debugged, and returns a client.
+func (r *fixture) enableDebug() debugsvc.NodeDebugServiceClient {
 	r.t.Helper()
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -49,9 +49,9 @@ func (r *rig) debuggable() debugsvc.NodeDebugServiceClient {
 
 // awaitLog follows the node's log, from what there is on, until an entry below dn
 // says that.
-func (r *rig) awaitLog(client debugsvc.NodeDebugServiceClient, dn, text string) {
+func (r *fixture) awaitLog(client debugsvc.NodeDebugServiceClient, dn, text string) {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), 2*soon)
+	ctx, cancel := context.WithTimeout(r.t.Context(), 2*testTimeout)
 	defer cancel()
 	stream, err := client.GetLogs(ctx, &debugapi.GetLogsRequest{
 		Dn: dn, Filters: []*logentry.LogFilter{{Filter: &logentry.LogFilter_WithChildren_{}}},
@@ -75,10 +75,10 @@ func (r *rig) awaitLog(client debugsvc.NodeDebugServiceClient, dn, text string) 
 
 func TestLogsOfAllProcessesAreInOnePlace(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
-	client := r.debuggable()
+	r := newProxyFixture(t)
+	client := r.enableDebug()
 	r.start()
-	r.awaitAnswer("app")
+	r.awaitGreeting("app")
 	r.awaitLog(client, "root.supervisor", "node starting")
 	r.awaitLog(client, "root.debug", "open to every user")
 	r.awaitLog(client, "root.traffic", "")
@@ -94,19 +94,19 @@ func TestLogsOfAllProcessesAreInOnePlace(t *testing.T) {
 
 func TestTrafficDoesNotNoticeTheEndOfTheDebugProcess(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
-	client := r.debuggable()
-	r.laptop()
+	r := newProxyFixture(t)
+	client := r.enableDebug()
+	r.serveLaptop()
 	stop := r.start()
-	r.awaitAnswer("app")
+	r.awaitGreeting("app")
 	r.intercept()
 	r.awaitLog(client, "root.supervisor", "node starting")
 	traffic, debug := r.trafficPID(), r.pid("debug")
 	kill(t, debug)
-	r.expect(4, "laptop")
+	r.expectGreeting(4, "laptop")
 	wait.Until(r.t, "another debug process", func() bool { pid := r.pid("debug"); return pid != 0 && pid != debug })
 	r.awaitLog(client, "root.debug", "open to every user")
-	r.expect(4, "laptop")
+	r.expectGreeting(4, "laptop")
 	if got := r.trafficPID(); got != traffic {
 		t.Errorf("the traffic process was replaced: %d, then %d", traffic, got)
 	}
@@ -114,15 +114,15 @@ func TestTrafficDoesNotNoticeTheEndOfTheDebugProcess(t *testing.T) {
 	if err := stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
-	if !isGone(debug) {
+	if !hasExited(debug) {
 		t.Error("the debug process has outlived the node")
 	}
 }
 
 func TestMetricsOfTheDebugProcessAreDocumented(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
-	client := r.debuggable()
+	r := newProxyFixture(t)
+	client := r.enableDebug()
 	r.start()
 	r.awaitLog(client, "root.debug", "open to every user")
 	var body string

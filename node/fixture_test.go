@@ -37,9 +37,7 @@ import (
 	"trivet/test/wait"
 )
 
-// The test binary is also the processes of a node: with trafficArg the traffic
-// process, with debugArg the debug process, with nodeArg and a file a whole node; and
-// with appArg an app.
+// These arguments make the test binary act as a node process or as an application.
 const (
 	trafficArg = "traffic-process"
 	debugArg   = "debug-process"
@@ -51,9 +49,9 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
 		case trafficArg:
-			os.Exit(asProcess(kept(node.RunTraffic)))
+			os.Exit(asProcess(withSocket(node.RunTraffic)))
 		case debugArg:
-			os.Exit(asProcess(kept(node.RunDebug)))
+			os.Exit(asProcess(withSocket(node.RunDebug)))
 		case nodeArg:
 			os.Exit(asProcess(nodeProcess))
 		case appArg:
@@ -73,8 +71,8 @@ func asProcess(run func(context.Context) error) int {
 	return 0
 }
 
-// kept is a process that the node starts for itself.
-func kept(run func(context.Context, *os.File) error) func(context.Context) error {
+// withSocket adapts the entry point of a child process.
+func withSocket(run func(context.Context, *os.File) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		socket, err := node.InheritedSocket()
 		if err != nil {
@@ -93,7 +91,7 @@ func nodeProcess(ctx context.Context) error {
 	return node.Run(ctx, cfg)
 }
 
-// appProcess is an app that greets its visitors with their addresses.
+// appProcess greets each connection with its source address.
 func appProcess(ctx context.Context) error {
 	ns, err := netns.Open(os.Args[2])
 	if err != nil {
@@ -115,8 +113,8 @@ func appProcess(ctx context.Context) error {
 	}
 }
 
-// tellingApp starts an appProcess in a pod, with a cgroup of its own as containers have.
-func tellingApp(t *testing.T, pod *netnstest.Namespace) {
+// peerAddressApp starts appProcess in pod, in its own cgroup like a container.
+func peerAddressApp(t *testing.T, pod *netnstest.Namespace) {
 	t.Helper()
 	cgroup := cgrouptest.New(t)
 	cmd := exec.Command(os.Args[0], appArg, pod.Path)
@@ -134,7 +132,7 @@ func tellingApp(t *testing.T, pod *netnstest.Namespace) {
 		_ = cmd.Wait()
 	})
 	if line, err := bufio.NewReader(out).ReadString('\n'); line != "ready\n" {
-		t.Fatalf("the app says %q (%v), want ready", line, err)
+		t.Fatalf("application printed %q, %v; want ready", line, err)
 	}
 }
 
@@ -144,30 +142,30 @@ const (
 	session      = "agent:" + podUID
 	appPort      = 8080
 	agentPort    = 9900
-	// soon is what a visitor may have to wait; tests run on busy machines.
-	soon = 20 * time.Second
+	// testTimeout is generous because tests run on busy machines.
+	testTimeout = 20 * time.Second
 )
 
-// rig is a manager with one server, a node's files, and a pod.
-type rig struct {
+// fixture holds a fake manager, a node's files and one pod.
+type fixture struct {
 	t       *testing.T
 	manager *fakemanager.Manager
 	server  *fakemanager.Server
 	dir     string
 	config  string
-	// place names the pod's network namespace, where it has one.
-	place string
-	// dial visits the pod over the family that it is asked for, 4 or 6.
+	// netnsPath is empty if the pod has no network namespace.
+	netnsPath string
+	// dial connects to the pod over IP version 4 or 6.
 	dial func(family int) (net.Conn, error)
 	// agent is a client's connection to the agent service in the pod.
 	agent *grpc.ClientConn
 }
 
-// newRig makes certificates, manager and configuration. pod describes the pod
-// in the workload file: its place, address and port.
-func newRig(t *testing.T, backend, pod, port string) *rig {
+// newFixture creates the credentials, manager and configuration. pod and port are
+// YAML fragments for the workloads file.
+func newFixture(t *testing.T, backend, pod, port string) *fixture {
 	t.Helper()
-	r := &rig{t: t, manager: fakemanager.New(t, 1), dir: t.TempDir()}
+	r := &fixture{t: t, manager: fakemanager.New(t, 1), dir: t.TempDir()}
 	r.manager.Issue(pki.RoleNode, "node-a", filepath.Join(r.dir, "bundle"))
 	r.server = r.manager.Servers[0]
 	r.manager.Order(&nodev1.WantedAgent{Namespace: "default", Workload: workloadName, PodUid: podUID})
@@ -183,8 +181,8 @@ func newRig(t *testing.T, backend, pod, port string) *rig {
 	return r
 }
 
-// configure writes the node's configuration, with a source of workloads.
-func (r *rig) configure(backend, key string, source any) {
+// configure writes the node configuration with the given workload source.
+func (r *fixture) configure(backend, key string, source any) {
 	r.t.Helper()
 	if err := config.Save(r.config, map[string]any{
 		"name": "node-a", "servers": r.manager.Addresses(), "bundle": "bundle", "stateDir": "state", "admin": "127.0.0.1:0",
@@ -194,25 +192,25 @@ func (r *rig) configure(backend, key string, source any) {
 	}
 }
 
-// newPod makes a rig with a pod in a network namespace of its own, whose app says
+// newPodFixture returns a fixture that uses sk_lookup. Its application greets with
 // "app".
-func newPod(t *testing.T) *rig {
+func newPodFixture(t *testing.T) *fixture {
 	t.Helper()
-	return newPodWith(t, steal.NameSkLookup, greetingApp)
+	return newPodFixtureWith(t, steal.NameSkLookup, greetingApp)
 }
 
-// greetingApp is an app in this process.
+// greetingApp serves in pod's namespace from the test process.
 func greetingApp(t *testing.T, pod *netnstest.Namespace) {
 	t.Helper()
 	ln, err := netns.Listen(t.Context(), pod.NS, "tcp", ":"+strconv.Itoa(appPort))
 	if err != nil {
 		t.Fatal(err)
 	}
-	greet(t, ln, "app")
+	serveGreeting(t, ln, "app")
 }
 
-// newPodWith is newPod with another way of stealing, or another app.
-func newPodWith(t *testing.T, backend string, app func(*testing.T, *netnstest.Namespace)) *rig {
+// newPodFixtureWith is like newPodFixture with the given backend and application.
+func newPodFixtureWith(t *testing.T, backend string, app func(*testing.T, *netnstest.Namespace)) *fixture {
 	t.Helper()
 	err := map[string]func() error{steal.NameSkLookup: steal.Probe, steal.NameNFTables: steal.ProbeRedirect}[backend]()
 	if errors.Is(err, errors.ErrUnsupported) {
@@ -221,11 +219,11 @@ func newPodWith(t *testing.T, backend string, app func(*testing.T, *netnstest.Na
 	if err != nil {
 		t.Fatal(err)
 	}
-	visitor, pod := netnstest.New(t), netnstest.New(t)
-	_, end := netnstest.Connect(t, visitor, pod)
+	downstream, pod := netnstest.New(t), netnstest.New(t)
+	_, end := netnstest.Connect(t, downstream, pod)
 	app(t, pod)
-	r := newRig(t, backend, fmt.Sprintf("ip: %s, netns: %s", end.V4, pod.Path), "")
-	r.place = pod.Path
+	r := newFixture(t, backend, fmt.Sprintf("ip: %s, netns: %s", end.V4, pod.Path), "")
+	r.netnsPath = pod.Path
 	r.dial = func(family int) (net.Conn, error) {
 		ip := end.V4
 		if family == 6 {
@@ -233,12 +231,12 @@ func newPodWith(t *testing.T, backend string, app func(*testing.T, *netnstest.Na
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
-		return netns.Dial(ctx, visitor.NS, "tcp", netip.AddrPortFrom(ip, appPort).String(), nil)
+		return netns.Dial(ctx, downstream.NS, "tcp", netip.AddrPortFrom(ip, appPort).String(), nil)
 	}
 	r.agent, err = grpc.NewClient("passthrough:///"+netip.AddrPortFrom(end.V4, agentPort).String(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-			return netns.Dial(ctx, visitor.NS, "tcp", addr, nil)
+			return netns.Dial(ctx, downstream.NS, "tcp", addr, nil)
 		}))
 	if err != nil {
 		t.Fatal(err)
@@ -247,28 +245,28 @@ func newPodWith(t *testing.T, backend string, app func(*testing.T, *netnstest.Na
 	return r
 }
 
-// newFront makes a rig with a pod that has a listener in front of it.
-func newFront(t *testing.T) *rig {
+// newProxyFixture returns a fixture that uses the proxy backend.
+func newProxyFixture(t *testing.T) *fixture {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	app := greet(t, ln, "app")
+	app := serveGreeting(t, ln, "app")
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	front := free.Addr().String()
+	proxyAddr := free.Addr().String()
 	free.Close()
-	r := newRig(t, steal.NameProxy, "ip: 10.1.2.3", fmt.Sprintf(", listen: %q, app: %q", front, app))
-	r.dial = func(int) (net.Conn, error) { return net.DialTimeout("tcp", front, 5*time.Second) }
+	r := newFixture(t, steal.NameProxy, "ip: 10.1.2.3", fmt.Sprintf(", listen: %q, app: %q", proxyAddr, app))
+	r.dial = func(int) (net.Conn, error) { return net.DialTimeout("tcp", proxyAddr, 5*time.Second) }
 	return r
 }
 
-// greet answers each visitor of ln with a line and then with what the visitor
-// says, until the test ends. It returns the address.
-func greet(t *testing.T, ln net.Listener, line string) string {
+// serveGreeting sends line to each connection on ln and then echoes. It returns
+// ln's address.
+func serveGreeting(t *testing.T, ln net.Listener, line string) string {
 	t.Helper()
 	done := make(chan struct{})
 	go func() {
@@ -281,7 +279,7 @@ func greet(t *testing.T, ln net.Listener, line string) string {
 			go func() {
 				defer c.Close()
 				fmt.Fprintln(c, line)
-				_, _ = io.Copy(c, c) // it ends as the visitor does
+				_, _ = io.Copy(c, c)
 			}()
 		}
 	}()
@@ -289,19 +287,19 @@ func greet(t *testing.T, ln net.Listener, line string) string {
 	return ln.Addr().String()
 }
 
-// laptop has tunnels end at a server that greets with that name.
-func (r *rig) laptop() {
+// serveLaptop routes tunnels to a server that greets with "laptop".
+func (r *fixture) serveLaptop() {
 	r.t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.manager.OnTunnel(fakemanager.Owner(greet(r.t, ln, "laptop")))
+	r.manager.OnTunnel(fakemanager.Owner(serveGreeting(r.t, ln, "laptop")))
 }
 
-// start runs the node in this process, with a traffic process of its own. It
-// returns how to stop it, which the end of the test does too.
-func (r *rig) start() (stop func() error) {
+// start runs the supervisor in the test process until stop is called or the test
+// ends.
+func (r *fixture) start() (stop func() error) {
 	r.t.Helper()
 	cfg, err := node.LoadConfig(r.config)
 	if err != nil {
@@ -324,7 +322,7 @@ func (r *rig) start() (stop func() error) {
 		case err := <-ended:
 			return err
 		case <-time.After(60 * time.Second):
-			return errors.New("the node does not end")
+			return errors.New("node did not stop")
 		}
 	}
 	r.t.Cleanup(func() {
@@ -335,8 +333,8 @@ func (r *rig) start() (stop func() error) {
 	return stop
 }
 
-// intercept makes an intercept and waits until it is active.
-func (r *rig) intercept() {
+// intercept creates an intercept and waits until it is active.
+func (r *fixture) intercept() {
 	r.t.Helper()
 	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", workloadName))
 	r.manager.Await("an active intercept", func(s fakemanager.State) bool {
@@ -344,19 +342,19 @@ func (r *rig) intercept() {
 	})
 }
 
-// answer visits the pod and returns who greets.
-func (r *rig) answer(family int) string {
+// greeting connects to the pod and returns the greeting or the error text.
+func (r *fixture) greeting(family int) string {
 	c, err := r.dial(family)
 	if err != nil {
 		return err.Error()
 	}
 	defer c.Close()
-	return read(c)
+	return readGreeting(c)
 }
 
-// read returns the greeting on c.
-func read(c net.Conn) string {
-	if err := c.SetDeadline(time.Now().Add(soon)); err != nil {
+// readGreeting returns the next message on c or the error text.
+func readGreeting(c net.Conn) string {
+	if err := c.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		return err.Error()
 	}
 	buf := make([]byte, 64)
@@ -367,25 +365,23 @@ func read(c net.Conn) string {
 	return strings.TrimSpace(string(buf[:n]))
 }
 
-// expect visits the pod and fails unless it is greeted so.
-func (r *rig) expect(family int, want string) {
+func (r *fixture) expectGreeting(family int, want string) {
 	r.t.Helper()
-	if got := r.answer(family); got != want {
-		r.t.Fatalf("visitor over IPv%d was answered %q, want %q", family, got, want)
+	if got := r.greeting(family); got != want {
+		r.t.Fatalf("IPv%d greeting = %q, want %q", family, got, want)
 	}
 }
 
-// awaitAnswer visits until somebody greets so.
-func (r *rig) awaitAnswer(want string) {
+// awaitGreeting reconnects until the greeting is want.
+func (r *fixture) awaitGreeting(want string) {
 	r.t.Helper()
-	wait.Until(r.t, "the answer "+want, func() bool { return r.answer(4) == want })
+	wait.Until(r.t, "greeting "+want, func() bool { return r.greeting(4) == want })
 }
 
-// trafficPID returns the process id of the traffic process, 0 for none.
-func (r *rig) trafficPID() int { return r.pid("traffic") }
+func (r *fixture) trafficPID() int { return r.pid("traffic") }
 
-// pid returns the process id of a process that the node keeps, 0 for none.
-func (r *rig) pid(process string) int {
+// pid returns the PID of the named child, or 0 if it is not running.
+func (r *fixture) pid(process string) int {
 	raw, err := os.ReadFile(filepath.Join(r.dir, "state", process+".pid"))
 	if err != nil {
 		return 0
@@ -397,19 +393,19 @@ func (r *rig) pid(process string) int {
 	return pid
 }
 
-// awaitTraffic waits for a traffic process that is not the one given.
-func (r *rig) awaitTraffic(not int) int {
+// awaitTraffic waits for a traffic process other than oldPID.
+func (r *fixture) awaitTraffic(oldPID int) int {
 	r.t.Helper()
 	pid := 0
 	wait.Until(r.t, "a traffic process", func() bool {
 		pid = r.trafficPID()
-		return pid != 0 && pid != not
+		return pid != 0 && pid != oldPID
 	})
 	return pid
 }
 
-// admin asks the admin listener and returns status and body.
-func (r *rig) admin(path string) (int, string) {
+// admin sends a GET request to the admin listener and returns the status and body.
+func (r *fixture) admin(path string) (int, string) {
 	r.t.Helper()
 	addr, err := os.ReadFile(filepath.Join(r.dir, "state", "admin.addr"))
 	if err != nil {
@@ -434,10 +430,10 @@ func freeze(t *testing.T, pid int) {
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	limit := time.Now().Add(soon)
+	limit := time.Now().Add(testTimeout)
 	for !isFrozen(pid) {
 		if time.Now().After(limit) {
-			t.Fatalf("process %d does not stop", pid)
+			t.Fatalf("process %d did not stop", pid)
 		}
 	}
 }
@@ -457,7 +453,6 @@ func isFrozen(pid int) bool {
 	return true
 }
 
-// kill ends a process at once.
 func kill(t *testing.T, pid int) {
 	t.Helper()
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
@@ -465,5 +460,4 @@ func kill(t *testing.T, pid int) {
 	}
 }
 
-// isGone tells whether a process has ended.
-func isGone(pid int) bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
+func hasExited(pid int) bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }

@@ -19,56 +19,56 @@ import (
 	"trivet/test/wait"
 )
 
-func TestInterceptThroughAFront(t *testing.T) {
+func TestInterceptWithProxyBackend(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
-	r.laptop()
+	r := newProxyFixture(t)
+	r.serveLaptop()
 	stop := r.start()
-	r.awaitAnswer("app")
+	r.awaitGreeting("app")
 	r.intercept()
-	r.expect(4, "laptop")
+	r.expectGreeting(4, "laptop")
 	if env := r.manager.State().Intercepts["client-1:one"].GetEnvironment(); env["COLOUR"] != "blue" {
-		t.Errorf("the owner got the environment %v", env)
+		t.Errorf("intercept environment = %v, want the container's", env)
 	}
 	hello := r.manager.State().Hellos[0]
 	if hello.GetStealBackend() != steal.NameProxy || hello.GetStealReason() == "" || hello.GetVersion() != "1.2.3" || hello.GetBootId() == "" {
-		t.Errorf("hello is %v", hello)
+		t.Errorf("unexpected hello %v", hello)
 	}
 	r.manager.SetIntercepts()
-	r.awaitAnswer("app")
+	r.awaitGreeting("app")
 	if err := stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
 	if _, err := r.dial(4); err == nil {
-		t.Error("something still listens in front of the app")
+		t.Error("proxy listener is still open after stop")
 	}
 }
 
-func TestFrontAnswersAfterTheTrafficProcessHung(t *testing.T) {
+func TestProxyRecoversFromHang(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
-	r.laptop()
+	r := newProxyFixture(t)
+	r.serveLaptop()
 	r.start()
-	r.awaitAnswer("app")
+	r.awaitGreeting("app")
 	r.intercept()
 	pid := r.trafficPID()
 	freeze(t, pid)
-	// This one waits in the listener's queue for the next process.
+	// This connection waits in the accept queue for the next process.
 	c, err := r.dial(4)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if got := read(c); got != "app" && got != "laptop" {
-		t.Errorf("visitor was answered %q", got)
+	if got := readGreeting(c); got != "app" && got != "laptop" {
+		t.Errorf("unexpected greeting %q", got)
 	}
 	r.awaitTraffic(pid)
-	r.awaitAnswer("laptop")
+	r.awaitGreeting("laptop")
 }
 
-func TestAdminShowsHealthAndMetricsOfBothProcesses(t *testing.T) {
+func TestAdminEndpoints(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
+	r := newProxyFixture(t)
 	r.start()
 	wait.Until(r.t, "readiness", func() bool { code, _ := r.admin("/readyz"); return code == http.StatusOK })
 	if code, body := r.admin("/livez"); code != http.StatusOK {
@@ -91,64 +91,64 @@ func TestAdminShowsHealthAndMetricsOfBothProcesses(t *testing.T) {
 		return code == http.StatusServiceUnavailable && strings.Contains(body, "not connected to the manager")
 	})
 	if code, _ := r.admin("/else"); code != http.StatusNotFound {
-		t.Errorf("the admin listener serves something else: %d", code)
+		t.Errorf("unknown path: status = %d, want 404", code)
 	}
 }
 
 func TestInterceptStealsOverBothFamilies(t *testing.T) {
 	t.Parallel()
-	r := newPod(t)
-	r.laptop()
+	r := newPodFixture(t)
+	r.serveLaptop()
 	stop := r.start()
-	r.expect(4, "app")
+	r.expectGreeting(4, "app")
 	r.intercept()
-	r.expect(4, "laptop")
-	r.expect(6, "laptop")
+	r.expectGreeting(4, "laptop")
+	r.expectGreeting(6, "laptop")
 	c, err := r.dial(4)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if got := read(c); got != "laptop" {
-		t.Fatalf("visitor was answered %q", got)
+	if got := readGreeting(c); got != "laptop" {
+		t.Fatalf("unexpected greeting %q", got)
 	}
 	r.manager.SetIntercepts()
-	r.awaitAnswer("app")
-	r.expect(6, "app")
-	// The open connection goes on.
+	r.awaitGreeting("app")
+	r.expectGreeting(6, "app")
+	// The established connection is unaffected.
 	if _, err := c.Write([]byte("hello\n")); err != nil {
 		t.Fatal(err)
 	}
-	if got := read(c); got != "hello" {
-		t.Errorf("open connection says %q", got)
+	if got := readGreeting(c); got != "hello" {
+		t.Errorf("echo = %q, want hello", got)
 	}
 	c.Close()
 	pid := r.trafficPID()
 	if err := stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
-	r.expect(4, "app")
-	if !isGone(pid) {
-		t.Error("the traffic process is still there")
+	r.expectGreeting(4, "app")
+	if !hasExited(pid) {
+		t.Error("traffic process is still running after stop")
 	}
 	if log := r.manager.State().Log; !slices.Contains(log, "depart "+session) {
 		t.Errorf("the agent did not depart: %v", log)
 	}
 }
 
-// answersSoon visits the pod every few milliseconds from a second after `from`
-// on, as P4 promises, and fails at the first visitor who is not answered.
-func answersSoon(r *rig, from time.Time) {
+// expectRecovery checks that every connection made a second or more after from is
+// served.
+func expectRecovery(r *fixture, from time.Time) {
 	r.t.Helper()
-	time.Sleep(time.Until(from.Add(time.Second))) // the promise is about time
+	time.Sleep(time.Until(from.Add(time.Second))) // the guarantee under test is a deadline
 	for range 20 {
 		began := time.Now()
-		got := r.answer(4)
+		got := r.greeting(4)
 		if got != "app" && got != "laptop" {
-			r.t.Fatalf("visitor was answered %q", got)
+			r.t.Fatalf("unexpected greeting %q", got)
 		}
 		if took := time.Since(began); took > 2*time.Second {
-			r.t.Errorf("visitor waited %v", took)
+			r.t.Errorf("connection took %v", took)
 		}
 	}
 }
@@ -158,19 +158,19 @@ func TestAppAnswersWhenTheTrafficProcessDies(t *testing.T) {
 	for name, end := range map[string]func(*testing.T, int){"hangs": freeze, "is killed": kill} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newPod(t)
-			r.laptop()
+			r := newPodFixture(t)
+			r.serveLaptop()
 			r.start()
 			r.intercept()
-			r.expect(4, "laptop")
+			r.expectGreeting(4, "laptop")
 			pid := r.trafficPID()
 			from := time.Now()
 			end(t, pid)
-			answersSoon(r, from)
+			expectRecovery(r, from)
 			r.awaitTraffic(pid)
-			r.awaitAnswer("laptop")
+			r.awaitGreeting("laptop")
 			if log := r.manager.State().Log; slices.Contains(log, "depart "+session) {
-				t.Errorf("the session was given up: %v", log)
+				t.Errorf("agent session was ended: %v", log)
 			}
 		})
 	}
@@ -178,133 +178,133 @@ func TestAppAnswersWhenTheTrafficProcessDies(t *testing.T) {
 
 func TestConnectionInTheAcceptQueueSurvives(t *testing.T) {
 	t.Parallel()
-	r := newPod(t)
-	r.laptop()
+	r := newPodFixture(t)
+	r.serveLaptop()
 	r.start()
 	r.intercept()
 	pid := r.trafficPID()
 	freeze(t, pid)
-	// The last beat is fresh: this one is stolen, and nobody accepts it.
+	// The heartbeat is still fresh, so this connection is stolen but not accepted.
 	c, err := r.dial(4)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if got := read(c); got != "laptop" {
-		t.Errorf("visitor was answered %q by the next traffic process", got)
+	if got := readGreeting(c); got != "laptop" {
+		t.Errorf("greeting after restart = %q, want laptop", got)
 	}
 	if next := r.trafficPID(); next == pid {
 		t.Error("the traffic process was not replaced")
 	}
 }
 
-func TestRestartWithoutAManagerLeavesTraffic(t *testing.T) {
+func TestRestartWithoutManagerFailsOpen(t *testing.T) {
 	t.Parallel()
-	r := newPod(t)
-	r.laptop()
+	r := newPodFixture(t)
+	r.serveLaptop()
 	r.start()
 	r.intercept()
-	r.expect(4, "laptop")
+	r.expectGreeting(4, "laptop")
 	r.server.Kill()
 	pid := r.trafficPID()
 	kill(t, pid)
 	r.awaitTraffic(pid)
-	// The new process does not know what the manager wants.
-	answersSoon(r, time.Now())
-	// It knows which agents it has to have, and has them at once.
+	// The new process does not know the intercepts.
+	expectRecovery(r, time.Now())
+	// Its agents start from the persisted state and reconnect immediately.
 	r.server.Start()
-	r.awaitAnswer("laptop")
+	r.awaitGreeting("laptop")
 	if n := len(r.manager.State().Hellos); n < 1 {
-		t.Errorf("the node said hello %d times", n)
+		t.Errorf("got %d hellos, want at least 1", n)
 	}
 }
 
-func TestDeathOfTheHolderGivesThePodBack(t *testing.T) {
+func TestSupervisorDeathFailsOpen(t *testing.T) {
 	t.Parallel()
 	for _, backend := range []string{steal.NameSkLookup, steal.NameNFTables} {
 		t.Run(backend, func(t *testing.T) {
 			t.Parallel()
-			r := newPodWith(t, backend, greetingApp)
-			r.laptop()
-			killHolder := r.startHolder()
+			r := newPodFixtureWith(t, backend, greetingApp)
+			r.serveLaptop()
+			killSupervisor := r.startSupervisor()
 			r.intercept()
-			r.expect(4, "laptop")
-			r.expect(6, "laptop")
+			r.expectGreeting(4, "laptop")
+			r.expectGreeting(6, "laptop")
 			pid := r.trafficPID()
 			from := time.Now()
-			killHolder()
+			killSupervisor()
 			if backend == steal.NameNFTables {
-				answersSoon(r, from) // what the rules need to end by themselves
+				expectRecovery(r, from) // wait for the rules to expire
 			}
-			r.expect(4, "app")
-			r.expect(6, "app")
-			wait.Until(r.t, "the end of the traffic process", func() bool { return isGone(pid) })
-			// Nothing is in the way of the next one.
+			r.expectGreeting(4, "app")
+			r.expectGreeting(6, "app")
+			wait.Until(r.t, "the traffic process to exit", func() bool { return hasExited(pid) })
+			// A new node can start over the leftovers.
 			r.start()
-			r.awaitAnswer("laptop")
+			r.awaitGreeting("laptop")
 		})
 	}
 }
 
-// startHolder starts the node as a process of its own and returns how to kill it.
-func (r *rig) startHolder() (kill func()) {
+// startSupervisor runs the node in a separate process and returns a function that
+// kills it.
+func (r *fixture) startSupervisor() (kill func()) {
 	r.t.Helper()
-	holder := exec.Command(os.Args[0], nodeArg, r.config)
+	sup := exec.Command(os.Args[0], nodeArg, r.config)
 	log, err := os.Create(filepath.Join(r.dir, "node.log"))
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	defer log.Close()
-	holder.Stdout, holder.Stderr = log, log
-	if err := holder.Start(); err != nil {
+	sup.Stdout, sup.Stderr = log, log
+	if err := sup.Start(); err != nil {
 		r.t.Fatal(err)
 	}
 	kill = sync.OnceFunc(func() {
-		_ = holder.Process.Kill()
-		if err := holder.Wait(); err == nil {
-			r.t.Error("the holder was killed and says nothing of it")
+		_ = sup.Process.Kill()
+		if err := sup.Wait(); err == nil {
+			r.t.Error("killed supervisor exited with status 0")
 		}
 	})
 	r.t.Cleanup(kill)
 	return kill
 }
 
-// TestAppSeesWhoIsPassedOn has connections stolen that nobody takes, so that they go on
-// to the app.
-func TestAppSeesWhoIsPassedOn(t *testing.T) {
+// No client accepts the stolen connections, so they fall back to the application.
+func TestFallbackPreservesSourceAddress(t *testing.T) {
 	t.Parallel()
-	r := newPodWith(t, steal.NameSkLookup, tellingApp)
+	r := newPodFixtureWith(t, steal.NameSkLookup, peerAddressApp)
 	r.manager.OnTunnel(nil)
 	r.start()
 	r.intercept()
-	var visitors []net.Conn
+	var conns []net.Conn
 	for _, family := range []int{4, 6} {
 		c, err := r.dial(family)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		visitors = append(visitors, c)
+		conns = append(conns, c)
 	}
-	for _, c := range visitors {
-		if got, want := read(c), c.LocalAddr().String(); got != want {
-			t.Errorf("the app takes %s for %s: %s", want, got, r.manager.State().Intercepts["client-1:one"].GetMessage())
+	for _, c := range conns {
+		if got, want := readGreeting(c), c.LocalAddr().String(); got != want {
+			t.Errorf("application saw source %s as %s: %s", want, got, r.manager.State().Intercepts["client-1:one"].GetMessage())
 		}
 		c.Close()
 	}
-	wait.Until(r.t, "two connections that went on to the app", func() bool {
+	wait.Until(r.t, "two fallback connections", func() bool {
 		_, metrics := r.admin("/metrics")
 		return strings.Contains(metrics, `trivet_node_connections_total{outcome="app",reason="owner_away"} 2`)
 	})
 }
 
-func TestWorkloadsAreFollowed(t *testing.T) {
+func TestWorkloadFileChanges(t *testing.T) {
 	t.Parallel()
-	r := newPod(t)
-	r.laptop()
+	r := newPodFixture(t)
+	r.serveLaptop()
 	r.start()
 	r.intercept()
-	r.expect(4, "laptop")
+	r.expectGreeting(4, "laptop")
 	path := filepath.Join(r.dir, "workloads.yaml")
 	old, err := os.ReadFile(path)
 	if err != nil {
@@ -313,19 +313,19 @@ func TestWorkloadsAreFollowed(t *testing.T) {
 	if err := os.WriteFile(path, []byte("workloads: []\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.manager.Await("the end of the agent", func(s fakemanager.State) bool {
+	r.manager.Await("the agent to depart", func(s fakemanager.State) bool {
 		return slices.Contains(s.Log, "depart "+session) && len(s.Workloads.GetWorkloads()) == 0
 	})
-	r.awaitAnswer("app")
+	r.awaitGreeting("app")
 	if err := os.WriteFile(path, old, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.awaitAnswer("laptop")
+	r.awaitGreeting("laptop")
 }
 
 func TestBadSetupIsRefusedBeforeAnythingStarts(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
+	r := newProxyFixture(t)
 	tests := map[string]struct {
 		change func(*node.Config)
 		reason string
@@ -346,32 +346,32 @@ func TestBadSetupIsRefusedBeforeAnythingStarts(t *testing.T) {
 			err = node.Run(t.Context(), cfg)
 			e := errs.From(err)
 			if e == nil || (e.Reason != tt.reason && tt.reason != "BUNDLE_MISSING") || e.Hint == "" {
-				t.Errorf("error is %v (%+v), want %s with a hint", err, e, tt.reason)
+				t.Errorf("Run() = %v (%+v), want %s with a hint", err, e, tt.reason)
 			}
 			if _, err := os.Stat(cfg.StateDir); err == nil {
-				t.Error("it left something behind")
+				t.Error("state directory was created")
 			}
 		})
 	}
 }
 
-func TestStateBelongsToOneNode(t *testing.T) {
+func TestStateDirIsLocked(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
+	r := newProxyFixture(t)
 	r.start()
-	r.awaitAnswer("app")
+	r.awaitGreeting("app")
 	cfg, err := node.LoadConfig(r.config)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := node.Run(t.Context(), cfg); errs.Reason(err) != "STATE_IN_USE" {
-		t.Errorf("a second node with the same state: %v", err)
+		t.Errorf("second Run() = %v, want STATE_IN_USE", err)
 	}
 }
 
 func TestAdminPortInUseIsAnError(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
+	r := newProxyFixture(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -383,6 +383,6 @@ func TestAdminPortInUseIsAnError(t *testing.T) {
 	}
 	cfg.Admin = ln.Addr().String()
 	if err := node.Run(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "open admin listener") {
-		t.Errorf("error is %v", err)
+		t.Errorf("Run() = %v, want an admin listener error", err)
 	}
 }

@@ -21,8 +21,8 @@ import (
 	"trivet/test/wait"
 )
 
-// visits makes the rig's visitors come from there.
-func (r *rig) visits(from *netnstest.Namespace, pod netip.Addr) {
+// dialFrom makes the fixture connect to pod from the given namespace.
+func (r *fixture) dialFrom(from *netnstest.Namespace, pod netip.Addr) {
 	r.dial = func(int) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
@@ -30,38 +30,37 @@ func (r *rig) visits(from *netnstest.Namespace, pod netip.Addr) {
 	}
 }
 
-func TestPodThatComesBackUnderTheSamePathIsAttachedAgain(t *testing.T) {
+func TestReattachAfterNamespaceIsReplaced(t *testing.T) {
 	t.Parallel()
-	r := newPod(t)
-	r.laptop()
+	r := newPodFixture(t)
+	r.serveLaptop()
 	r.start()
 	r.intercept()
-	r.expect(4, "laptop")
+	r.expectGreeting(4, "laptop")
 	r.manager.Await("the agent", func(s fakemanager.State) bool { return s.Agents[session] != nil })
 
-	// The name of the pod's namespace now stands for another one.
-	visitor, pod := netnstest.New(t), netnstest.New(t)
-	_, end := netnstest.Connect(t, visitor, pod)
+	// Bind the pod's path to a new namespace.
+	downstream, pod := netnstest.New(t), netnstest.New(t)
+	_, end := netnstest.Connect(t, downstream, pod)
 	ln, err := netns.Listen(t.Context(), pod.NS, "tcp", ":"+strconv.Itoa(appPort))
 	if err != nil {
 		t.Fatal(err)
 	}
-	greet(t, ln, "app")
-	r.visits(visitor, end.V4)
-	r.expect(4, "app")
-	name := filepath.Base(r.place)
+	serveGreeting(t, ln, "app")
+	r.dialFrom(downstream, end.V4)
+	r.expectGreeting(4, "app")
+	name := filepath.Base(r.netnsPath)
 	if err := netns.Unbind(name); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := pod.NS.Bind(name); err != nil {
 		t.Fatal(err)
 	}
-	r.awaitAnswer("laptop")
+	r.awaitGreeting("laptop")
 }
 
-// newContainer makes a rig whose pod is a container, and nothing but containerd to
-// tell of it.
-func newContainer(t *testing.T) (*rig, *containerdtest.Container, *netnstest.Namespace) {
+// newContainerFixture returns a fixture whose pod is discovered through containerd.
+func newContainerFixture(t *testing.T) (*fixture, *containerdtest.Container, *netnstest.Namespace) {
 	t.Helper()
 	err := steal.Probe()
 	if errors.Is(err, errors.ErrUnsupported) {
@@ -75,41 +74,41 @@ func newContainer(t *testing.T) (*rig, *containerdtest.Container, *netnstest.Nam
 		ID: "echo-0", Env: []string{"GREETING=app", "COLOUR=blue"},
 		Labels: map[string]string{"trivet/workload": workloadName, "trivet/container": "app", "trivet/port.http": strconv.Itoa(appPort)},
 	})
-	visitor := netnstest.New(t)
-	_, end := netnstest.Connect(t, visitor, c.Net(t))
-	r := newRig(t, steal.NameSkLookup, "ip: 10.0.0.1, hostNetwork: true", "")
+	downstream := netnstest.New(t)
+	_, end := netnstest.Connect(t, downstream, c.Net(t))
+	r := newFixture(t, steal.NameSkLookup, "ip: 10.0.0.1, hostNetwork: true", "")
 	r.configure(steal.NameSkLookup, "containerd", map[string]any{"address": d.Address, "namespaces": []string{"default"}})
 	r.manager.Order(&nodev1.WantedAgent{
 		Namespace: "default", Workload: workloadName, PodUid: workload.PodUID("node-a", "default", "echo-0"),
 	})
-	r.visits(visitor, end.V4)
-	return r, c, visitor
+	r.dialFrom(downstream, end.V4)
+	return r, c, downstream
 }
 
 func TestContainerIsInterceptedAgainAfterItsRestart(t *testing.T) {
 	t.Parallel()
-	r, c, visitor := newContainer(t)
-	r.laptop()
+	r, c, downstream := newContainerFixture(t)
+	r.serveLaptop()
 	r.start()
-	r.awaitAnswer("app") // it may be a moment before it listens
+	r.awaitGreeting("app") // it may not be listening yet
 	r.intercept()
-	r.expect(4, "laptop")
+	r.expectGreeting(4, "laptop")
 	if env := r.manager.State().Intercepts["client-1:one"].GetEnvironment(); env["COLOUR"] != "blue" {
-		t.Errorf("the owner got the environment %v", env)
+		t.Errorf("intercept environment = %v, want the container's", env)
 	}
 	c.Stop(t)
 	c.Start(t)
-	_, end := netnstest.Connect(t, visitor, c.Net(t))
-	r.visits(visitor, end.V4)
-	r.awaitAnswer("laptop")
+	_, end := netnstest.Connect(t, downstream, c.Net(t))
+	r.dialFrom(downstream, end.V4)
+	r.awaitGreeting("laptop")
 	r.manager.SetIntercepts()
-	r.awaitAnswer("app")
+	r.awaitGreeting("app")
 }
 
 func TestReplacedContainerIsPaused(t *testing.T) {
 	t.Parallel()
-	r, c, _ := newContainer(t)
-	r.laptop()
+	r, c, _ := newContainerFixture(t)
+	r.serveLaptop()
 	stop := r.start()
 	replace := func() {
 		r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", workloadName, func(i *manager.InterceptInfo) {
@@ -120,26 +119,26 @@ func TestReplacedContainerIsPaused(t *testing.T) {
 		})
 	}
 	replace()
-	// It was approved, so the app is away.
+	// Approval implies that the container is paused.
 	if got := c.Status(t); got != "paused" {
-		t.Errorf("the container is %s", got)
+		t.Errorf("container status = %s, want paused", got)
 	}
-	r.expect(4, "laptop")
+	r.expectGreeting(4, "laptop")
 
 	pid := r.trafficPID()
 	kill(t, pid)
 	r.awaitTraffic(pid)
-	r.awaitAnswer("laptop")
+	r.awaitGreeting("laptop")
 	wait.Until(r.t, "the next pause", func() bool { return c.Status(t) == "paused" })
 	r.manager.SetIntercepts()
-	wait.Until(r.t, "the app's return", func() bool { return c.Status(t) == "running" })
-	r.expect(4, "app")
+	wait.Until(r.t, "the container to resume", func() bool { return c.Status(t) == "running" })
+	r.expectGreeting(4, "app")
 
 	replace()
 	if err := stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
 	if got := c.Status(t); got != "running" {
-		t.Errorf("the container is %s after the end of the node", got)
+		t.Errorf("container status after stop = %s, want running", got)
 	}
 }

@@ -24,9 +24,8 @@ import (
 	"trivet/test/wait"
 )
 
-// launch runs the node as a process of its own, which can put another program in its
-// place.
-func (r *rig) launch() *exec.Cmd {
+// launch runs the node in a separate process, so that it can exec itself.
+func (r *fixture) launch() *exec.Cmd {
 	r.t.Helper()
 	log, err := os.Create(filepath.Join(r.dir, "node.log"))
 	if err != nil {
@@ -39,53 +38,51 @@ func (r *rig) launch() *exec.Cmd {
 	}
 	r.t.Cleanup(func() {
 		defer log.Close()
-		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have ended
+		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have exited already
 		if err := cmd.Wait(); err != nil {
-			r.t.Errorf("the node ended with %v", err)
+			r.t.Errorf("node exited with %v", err)
 		}
 		if r.t.Failed() {
 			text, _ := os.ReadFile(log.Name())
-			r.t.Logf("the node says:\n%s", text)
+			r.t.Logf("node log:\n%s", text)
 		}
 	})
 	return cmd
 }
 
-// replace sends a signal to the holder and waits for another traffic process to serve.
-func (r *rig) replace(holder *exec.Cmd, sig syscall.Signal) {
+// replace signals the supervisor and waits for a new active traffic process.
+func (r *fixture) replace(sup *exec.Cmd, sig syscall.Signal) {
 	r.t.Helper()
 	pid := r.trafficPID()
-	if err := holder.Process.Signal(sig); err != nil {
+	if err := sup.Process.Signal(sig); err != nil {
 		r.t.Fatal(err)
 	}
 	r.awaitTraffic(pid)
 }
 
-// talkPause is between two rounds of a talk, and between two visitors: many of them must
-// not keep the machine so busy that the node's processes count as hanging.
-const talkPause = 50 * time.Millisecond
+// echoInterval paces the load, which could otherwise cause heartbeat timeouts.
+const echoInterval = 50 * time.Millisecond
 
-// talk is a connection that says random bytes and wants them back, until it is told to
-// stop.
-type talk struct {
+// An echoStream sends random data and verifies the echo until it is stopped.
+type echoStream struct {
 	rounds atomic.Int64
 	stop   chan struct{}
 	ended  chan error
 }
 
-func startTalk(c net.Conn, seed uint64) *talk {
-	x := &talk{stop: make(chan struct{}), ended: make(chan error, 1)}
+func startEchoStream(c net.Conn, seed uint64) *echoStream {
+	x := &echoStream{stop: make(chan struct{}), ended: make(chan error, 1)}
 	go func() { x.ended <- x.run(c, seed) }()
 	return x
 }
 
-func (x *talk) run(c net.Conn, seed uint64) error {
+func (x *echoStream) run(c net.Conn, seed uint64) error {
 	defer c.Close()
 	if err := c.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
 	random := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8)})
-	said, heard := make([]byte, 8<<10), make([]byte, 8<<10)
+	sent, received := make([]byte, 8<<10), make([]byte, 8<<10)
 	for {
 		select {
 		case <-x.stop:
@@ -93,35 +90,35 @@ func (x *talk) run(c net.Conn, seed uint64) error {
 				return err
 			}
 			if n, err := io.Copy(io.Discard, c); n > 0 || err != nil {
-				return fmt.Errorf("at the end came %d bytes, %w", n, err)
+				return fmt.Errorf("read %d trailing bytes: %w", n, err)
 			}
 			return nil
 		default:
 		}
-		_, _ = random.Read(said) // never fails
-		if _, err := c.Write(said); err != nil {
+		_, _ = random.Read(sent) // never fails
+		if _, err := c.Write(sent); err != nil {
 			return fmt.Errorf("in round %d: %w", x.rounds.Load()+1, err)
 		}
-		if _, err := io.ReadFull(c, heard); err != nil {
+		if _, err := io.ReadFull(c, received); err != nil {
 			return fmt.Errorf("in round %d: %w", x.rounds.Load()+1, err)
 		}
-		if !bytes.Equal(said, heard) {
-			return fmt.Errorf("in round %d other bytes came back: %x, not %x", x.rounds.Load()+1, sha256.Sum256(heard), sha256.Sum256(said))
+		if !bytes.Equal(sent, received) {
+			return fmt.Errorf("round %d: echo hash = %x, want %x", x.rounds.Load()+1, sha256.Sum256(received), sha256.Sum256(sent))
 		}
 		x.rounds.Add(1)
-		time.Sleep(talkPause)
+		time.Sleep(echoInterval)
 	}
 }
 
-// goOn waits until all have said something more than now.
-func (r *rig) goOn(talks []*talk) {
+// awaitProgress waits until every stream has completed another full round.
+func (r *fixture) awaitProgress(streams []*echoStream) {
 	r.t.Helper()
-	before := make([]int64, len(talks))
-	for i, x := range talks {
+	before := make([]int64, len(streams))
+	for i, x := range streams {
 		before[i] = x.rounds.Load()
 	}
-	wait.Until(r.t, "all connections to say more", func() bool {
-		for i, x := range talks {
+	wait.Until(r.t, "progress on all connections", func() bool {
+		for i, x := range streams {
 			select {
 			case err := <-x.ended:
 				r.t.Fatalf("connection %d ended: %v", i, err)
@@ -135,28 +132,28 @@ func (r *rig) goOn(talks []*talk) {
 	})
 }
 
-func (r *rig) talks(n int, with string) []*talk {
+func (r *fixture) openStreams(n int, greeting string) []*echoStream {
 	r.t.Helper()
-	out := make([]*talk, n)
+	out := make([]*echoStream, n)
 	for i := range out {
 		c, err := r.dial(4)
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		if got := read(c); got != with {
-			r.t.Fatalf("visitor was answered %q, want %q", got, with)
+		if got := readGreeting(c); got != greeting {
+			r.t.Fatalf("greeting = %q, want %q", got, greeting)
 		}
-		out[i] = startTalk(c, uint64(i))
+		out[i] = startEchoStream(c, uint64(i))
 	}
 	return out
 }
 
-// givenUp are connections that were taken for the owner of the intercept, who did not
-// answer, and that the node has passed to the app.
-func (r *rig) givenUp(n int) []*talk {
+// openFallbackStreams opens connections that are stolen, time out and fall back to
+// the application.
+func (r *fixture) openFallbackStreams(n int) []*echoStream {
 	r.t.Helper()
 	r.manager.OnTunnel(fakemanager.Silent)
-	defer r.laptop()
+	defer r.serveLaptop()
 	conns := make([]net.Conn, n)
 	for i := range conns {
 		c, err := r.dial(4)
@@ -165,65 +162,64 @@ func (r *rig) givenUp(n int) []*talk {
 		}
 		conns[i] = c
 	}
-	out := make([]*talk, n)
-	for i, c := range conns { // all wait at the same time
-		if got := read(c); got != "app" {
-			r.t.Fatalf("visitor was answered %q", got)
+	out := make([]*echoStream, n)
+	for i, c := range conns { // the timeouts overlap
+		if got := readGreeting(c); got != "app" {
+			r.t.Fatalf("unexpected greeting %q", got)
 		}
-		out[i] = startTalk(c, uint64(i))
+		out[i] = startEchoStream(c, uint64(i))
 	}
 	return out
 }
 
-// TestUpgradesBreakNoConnection: neither those that go to the owner of an intercept nor
-// those that the node passes to the app, and nobody who comes meanwhile notices.
+// Upgrades must not affect tunneled, fallback or newly arriving connections.
 func TestUpgradesBreakNoConnection(t *testing.T) {
 	t.Parallel()
-	redirected := func(t *testing.T) *rig { return newPodWith(t, steal.NameNFTables, greetingApp) }
-	for name, rigOf := range map[string]func(*testing.T) *rig{"stolen": newPod, "redirected": redirected, "in front": newFront} {
+	redirected := func(t *testing.T) *fixture { return newPodFixtureWith(t, steal.NameNFTables, greetingApp) }
+	for name, setup := range map[string]func(*testing.T) *fixture{"stolen": newPodFixture, "redirected": redirected, "proxied": newProxyFixture} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			const each = 15
-			r := rigOf(t)
-			r.laptop()
-			holder := r.launch()
-			r.awaitAnswer("app")
-			all := r.talks(each, "app")
+			r := setup(t)
+			r.serveLaptop()
+			sup := r.launch()
+			r.awaitGreeting("app")
+			all := r.openStreams(each, "app")
 			r.intercept()
-			all = append(all, r.talks(each, "laptop")...)
-			all = append(all, r.givenUp(each/3)...)
+			all = append(all, r.openStreams(each, "laptop")...)
+			all = append(all, r.openFallbackStreams(each/3)...)
 
-			var visits atomic.Int64
+			var dials atomic.Int64
 			stop := make(chan struct{})
-			var visitors sync.WaitGroup
-			visitors.Go(func() {
+			var dialer sync.WaitGroup
+			dialer.Go(func() {
 				for {
 					select {
 					case <-stop:
 						return
 					default:
 					}
-					if got := r.answer(4); got != "laptop" {
-						t.Errorf("a visitor after %d others was answered %q", visits.Load(), got)
+					if got := r.greeting(4); got != "laptop" {
+						t.Errorf("connection %d: greeting = %q, want laptop", dials.Load(), got)
 						return
 					}
-					visits.Add(1)
-					time.Sleep(talkPause)
+					dials.Add(1)
+					time.Sleep(echoInterval)
 				}
 			})
 			for round, sig := range []syscall.Signal{syscall.SIGUSR2, syscall.SIGUSR1, syscall.SIGUSR2} {
-				r.goOn(all)
-				r.replace(holder, sig)
-				seen := visits.Load()
-				wait.Until(r.t, "visitors of the next process", func() bool { return visits.Load() > seen+2 || t.Failed() })
-				all = append(all, r.talks(each/3, "laptop")...)
-				t.Logf("after replacement %d there are %d connections and were %d visitors", round+1, len(all), visits.Load())
+				r.awaitProgress(all)
+				r.replace(sup, sig)
+				seen := dials.Load()
+				wait.Until(r.t, "connections to the new process", func() bool { return dials.Load() > seen+2 || t.Failed() })
+				all = append(all, r.openStreams(each/3, "laptop")...)
+				t.Logf("replacement %d: %d open connections, %d short ones", round+1, len(all), dials.Load())
 			}
-			r.goOn(all)
+			r.awaitProgress(all)
 			close(stop)
-			visitors.Wait()
+			dialer.Wait()
 			if _, metrics := r.admin("/metrics"); !strings.Contains(metrics, "trivet_node_traffic_retired 3") {
-				t.Error("three processes keep their connections, which the metrics do not say")
+				t.Error("metrics do not show 3 retired processes")
 			}
 			for _, x := range all {
 				close(x.stop)
@@ -238,77 +234,76 @@ func TestUpgradesBreakNoConnection(t *testing.T) {
 				t.Error(err)
 			}
 			if log := r.manager.State().Log; slices.Contains(log, "depart "+session) {
-				t.Errorf("the agent's session was given up: %v", log)
+				t.Errorf("agent session was ended: %v", log)
 			}
 		})
 	}
 }
 
-func TestRetiredProcessesEndWhenNothingIsOpen(t *testing.T) {
+func TestRetiredProcessExitsWhenDrained(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
-	r.laptop()
-	holder := r.launch()
-	r.awaitAnswer("app")
+	r := newProxyFixture(t)
+	r.serveLaptop()
+	sup := r.launch()
+	r.awaitGreeting("app")
 	r.intercept()
-	talks := r.talks(1, "laptop")
+	streams := r.openStreams(1, "laptop")
 	first := r.trafficPID()
-	r.replace(holder, syscall.SIGUSR2)
-	r.goOn(talks)
-	if isGone(first) {
-		t.Fatal("the process that has the connection has ended")
+	r.replace(sup, syscall.SIGUSR2)
+	r.awaitProgress(streams)
+	if hasExited(first) {
+		t.Fatal("retired process exited with a connection open")
 	}
-	close(talks[0].stop)
-	if err := <-talks[0].ended; err != nil {
+	close(streams[0].stop)
+	if err := <-streams[0].ended; err != nil {
 		t.Error(err)
 	}
-	wait.Until(r.t, "the end of the first process", func() bool { return isGone(first) })
+	wait.Until(r.t, "the retired process to exit", func() bool { return hasExited(first) })
 }
 
-// TestUpgradeToWhatDoesNotWorkIsRefused: the node goes on as it was.
-func TestUpgradeToWhatDoesNotWorkIsRefused(t *testing.T) {
+func TestFailedPreflightAbortsUpgrade(t *testing.T) {
 	t.Parallel()
-	r := newFront(t)
-	r.laptop()
-	holder := r.launch()
-	r.awaitAnswer("app")
+	r := newProxyFixture(t)
+	r.serveLaptop()
+	sup := r.launch()
+	r.awaitGreeting("app")
 	r.intercept()
-	talks := r.talks(1, "laptop")
+	streams := r.openStreams(1, "laptop")
 	pid := r.trafficPID()
 	raw, err := os.ReadFile(r.config)
 	if err != nil {
 		t.Fatal(err)
 	}
-	refused := func(what string) {
+	expectRejection := func(reason string) {
 		t.Helper()
-		if err := holder.Process.Signal(syscall.SIGUSR2); err != nil {
+		if err := sup.Process.Signal(syscall.SIGUSR2); err != nil {
 			t.Fatal(err)
 		}
-		wait.Until(r.t, "the refusal because of "+what, func() bool {
+		wait.Until(r.t, "a rejection mentioning "+reason, func() bool {
 			log, err := os.ReadFile(filepath.Join(r.dir, "node.log"))
-			return err == nil && strings.Contains(string(log), "upgrade failed") && strings.Contains(string(log), what)
+			return err == nil && strings.Contains(string(log), "upgrade failed") && strings.Contains(string(log), reason)
 		})
-		r.goOn(talks)
+		r.awaitProgress(streams)
 		if now := r.trafficPID(); now != pid {
-			t.Errorf("process %d has taken the place of %d", now, pid)
+			t.Errorf("traffic PID = %d, want %d", now, pid)
 		}
 	}
 	if err := os.WriteFile(r.config, append(slices.Clone(raw), "nonsense: 1\n"...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	refused("nonsense")
+	expectRejection("nonsense")
 	moved := bytes.Replace(raw, []byte("stateDir: state"), []byte("stateDir: elsewhere"), 1)
 	if err := os.WriteFile(r.config, moved, 0o600); err != nil || bytes.Equal(moved, raw) {
 		t.Fatalf("%v in %s", err, raw)
 	}
-	refused("stateDir has changed")
+	expectRejection("stateDir has changed")
 	if err := os.WriteFile(r.config, raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.replace(holder, syscall.SIGUSR2)
-	r.goOn(talks)
-	close(talks[0].stop)
-	if err := <-talks[0].ended; err != nil {
+	r.replace(sup, syscall.SIGUSR2)
+	r.awaitProgress(streams)
+	close(streams[0].stop)
+	if err := <-streams[0].ended; err != nil {
 		t.Error(err)
 	}
 }

@@ -14,84 +14,84 @@ import (
 	"trivet/node/workload"
 )
 
-// Attacher gets backends from the holder.
-type Attacher struct {
-	holder *ipc.Client
-	// successor: visitors were served by another process until a moment ago.
+// A podAttacher builds steal backends from the supervisor's descriptors.
+type podAttacher struct {
+	supervisor *ipc.Client
+	// successor is set if this process replaces a running one.
 	successor bool
 
 	mu      sync.Mutex
-	beating map[*beating]struct{} // guarded by mu
+	tracked map[*trackedBackend]struct{} // guarded by mu
 }
 
-// NewAttacher makes an Attacher, for a process that takes another one's place or not.
-func NewAttacher(holder *ipc.Client, successor bool) *Attacher {
-	return &Attacher{holder: holder, successor: successor, beating: map[*beating]struct{}{}}
+func newPodAttacher(supervisor *ipc.Client, successor bool) *podAttacher {
+	return &podAttacher{supervisor: supervisor, successor: successor, tracked: map[*trackedBackend]struct{}{}}
 }
 
-// Beat passes a heartbeat to the backends that do not read the shared one.
-func (a *Attacher) Beat() error {
+// Beat sends a heartbeat to the backends that do not use the shared map.
+func (a *podAttacher) Beat() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	var problems []error
-	for b := range a.beating {
-		problems = append(problems, b.Beat())
+	var errs []error
+	for b := range a.tracked {
+		errs = append(errs, b.Beat())
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// beating is a backend with a heartbeat of its own, which gets one for as long as it
-// is open.
-type beating struct {
+// A trackedBackend receives the attacher's heartbeats until it is closed.
+type trackedBackend struct {
 	steal.Backend
-	attacher *Attacher
+	attacher *podAttacher
 }
 
-// follow begins to pass heartbeats on.
-func (a *Attacher) follow(b steal.Backend) (steal.Backend, error) {
-	// The heart knows nothing against it yet; its next beat is a moment away.
+// track registers b for heartbeats.
+func (a *podAttacher) track(b steal.Backend) (steal.Backend, error) {
+	// Beat once now, or the backend would be stale until the next tick.
 	if err := b.Beat(); err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
-	f := &beating{Backend: b, attacher: a}
+	f := &trackedBackend{Backend: b, attacher: a}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.beating[f] = struct{}{}
+	a.tracked[f] = struct{}{}
 	return f, nil
 }
 
-// Close ends the use of the backend.
-func (b *beating) Close() error {
+// Close unregisters and closes the backend.
+func (b *trackedBackend) Close() error {
 	b.attacher.mu.Lock()
-	delete(b.attacher.beating, b)
+	delete(b.attacher.tracked, b)
 	b.attacher.mu.Unlock()
 	return b.Backend.Close()
 }
 
-// Attach returns the backend for a pod, which the caller closes. That does not
-// end the attachment; Detach does.
-func (a *Attacher) Attach(ctx context.Context, pod *workload.Pod) (steal.Backend, error) {
-	fronts := frontsOf(pod)
+// Attach returns a backend for pod, which the caller must close. The supervisor
+// keeps the attachment until Detach.
+func (a *podAttacher) Attach(ctx context.Context, pod *workload.Pod) (steal.Backend, error) {
+	proxied := proxyPorts(pod)
 	req := ipc.AttachRequest{UID: pod.UID, Net: pod.Net}
-	for _, f := range fronts {
+	for _, f := range proxied {
 		req.ProxyAddrs = append(req.ProxyAddrs, f.Listen.String())
 	}
-	attached, files, err := a.holder.Attach(ctx, req)
+	attached, files, err := a.supervisor.Attach(ctx, req)
 	if err != nil {
 		return nil, fmt.Errorf("attach to pod %s/%s: %w", pod.Namespace, pod.Name, err)
 	}
-	backend, err := a.open(attached, pod, fronts, files)
+	backend, err := a.openBackend(attached, pod, proxied, files)
 	if err != nil {
 		return nil, fmt.Errorf("attach to pod %s/%s: %w", pod.Namespace, pod.Name, err)
 	}
 	return backend, nil
 }
 
-// Detach gives the pod back to its app.
-func (a *Attacher) Detach(ctx context.Context, uid string) error { return a.holder.Detach(ctx, uid) }
+// Detach closes the supervisor's attachment to a pod.
+func (a *podAttacher) Detach(ctx context.Context, uid string) error {
+	return a.supervisor.Detach(ctx, uid)
+}
 
-// frontsOf returns the ports of the pod that have an address in front.
-func frontsOf(pod *workload.Pod) []workload.Port {
+// proxyPorts returns the ports of pod that have a listen address.
+func proxyPorts(pod *workload.Pod) []workload.Port {
 	var out []workload.Port
 	for _, c := range pod.Containers {
 		for _, p := range c.Ports {
@@ -103,15 +103,15 @@ func frontsOf(pod *workload.Pod) []workload.Port {
 	return out
 }
 
-// open makes the backend of its descriptors, which it owns.
-func (a *Attacher) open(attached ipc.Attached, pod *workload.Pod, fronts []workload.Port, files []*os.File) (steal.Backend, error) {
+// openBackend builds a backend and takes ownership of files.
+func (a *podAttacher) openBackend(attached ipc.Attached, pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
 	name := attached.Backend
 	if name == steal.NameNFTables {
 		r, err := steal.AdoptRedirect(files, attached.Table)
 		if err != nil {
 			return nil, err
 		}
-		return a.follow(r)
+		return a.track(r)
 	}
 	if name == steal.NameSkLookup {
 		set, err := steal.FilesFrom(files)
@@ -126,15 +126,15 @@ func (a *Attacher) open(attached ipc.Attached, pod *workload.Pod, fronts []workl
 		return w, nil
 	}
 	defer closeFiles(files)
-	if name != steal.NameProxy || len(files) != len(fronts) {
-		return nil, fmt.Errorf("holder gave %d descriptors for %s, want one for each of %d addresses",
-			len(files), name, len(fronts))
+	if name != steal.NameProxy || len(files) != len(proxied) {
+		return nil, fmt.Errorf("got %d descriptors for backend %s, want %d",
+			len(files), name, len(proxied))
 	}
-	return a.openProxy(pod, fronts, files)
+	return a.openProxy(pod, proxied, files)
 }
 
-func (a *Attacher) openProxy(pod *workload.Pod, fronts []workload.Port, files []*os.File) (steal.Backend, error) {
-	cfg := steal.ProxyConfig{Wait: a.successor} // nobody goes to the app before ports are armed
+func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
+	cfg := steal.ProxyConfig{Wait: a.successor} // arm ports before accepting
 	fail := func(err error) (steal.Backend, error) {
 		for _, r := range cfg.Routes {
 			r.Listener.Close()
@@ -144,22 +144,22 @@ func (a *Attacher) openProxy(pod *workload.Pod, fronts []workload.Port, files []
 	for i, f := range files {
 		ln, err := net.FileListener(f)
 		if err != nil {
-			return fail(fmt.Errorf("listener %s: %w", fronts[i].Listen, err))
+			return fail(fmt.Errorf("listener %s: %w", proxied[i].Listen, err))
 		}
 		tcp, ok := ln.(*net.TCPListener)
 		if !ok {
 			ln.Close()
-			return fail(errors.New("descriptor is of no TCP listener"))
+			return fail(errors.New("descriptor is not a TCP listener"))
 		}
 		cfg.Routes = append(cfg.Routes, steal.Route{
-			Listener: tcp, Original: netip.AddrPortFrom(pod.IP, fronts[i].Number), App: fronts[i].App,
+			Listener: tcp, Original: netip.AddrPortFrom(pod.IP, proxied[i].Number), App: proxied[i].App,
 		})
 	}
 	p, err := steal.NewProxy(cfg)
 	if err != nil {
 		return fail(err)
 	}
-	return a.follow(p)
+	return a.track(p)
 }
 
 func closeFiles(files []*os.File) {

@@ -1,24 +1,21 @@
-// Package traffic is the process of a node that carries traffic: it puts an
-// agent beside each pod that the manager wants one for, and serves what they
-// steal.
+// Package traffic implements the node's traffic process. It runs an agent for each
+// pod that the manager selects and carries the stolen traffic. [RunProcess] is the
+// entry point.
 //
-// It owns the tree of actors:
+// Its main actors are:
 //
-//	link       the manager's orders, the watch over its servers
-//	workloads  follows the source of workloads
-//	roster     starts and retires agents as orders and workloads demand; a pod
-//	           that visitors reach through a listener of ours always has one
-//	agents     one actor per pod (package agent)
-//	tunnels    the stolen connections (package agent)
+//	control     receives the desired state from the manager (package control)
+//	workloads   watches the workload sources (package workload)
+//	reconciler  starts and retires agents to match both
+//	agents      one actor per pod (package agent)
+//	forwarder   owns the stolen connections (package forward)
+//	native      accepts carriers from trivet clients (package native)
 //
-// and the heartbeat, which goes on for as long as connections are accepted. It
-// does not own descriptors that must outlive it; those are the holder's, and
-// are asked for (package handoff).
+// The process sends heartbeats as long as its accept loops make progress (package
+// heartbeat). Descriptors that must survive a crash belong to the supervisor.
 //
-// Without a manager, and after a restart, the last orders hold (package link).
-// One process can take the place of another, which keeps what it has open (Succession).
-// At the end nothing is armed any more, the agents' sessions are given up, open
-// connections have had ten seconds to end and those that are left are reset.
-//
-// Run is the only entry; everything it starts has ended when it returns.
+// The last desired state stays in effect without a manager and across restarts. On
+// shutdown the process disarms all ports, ends the agent sessions, and resets the
+// connections still open after a grace period. On upgrade it keeps them; see
+// [Handover].
 package traffic

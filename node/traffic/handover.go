@@ -10,75 +10,78 @@ import (
 )
 
 const (
-	// yieldTimeout bounds the giving up of all pods.
+	// yieldTimeout bounds yielding all pods.
 	yieldTimeout = 4 * time.Second
-	// informedWithin is how long agents may take to learn from a manager that is there
-	// what there is to do.
-	informedWithin = 10 * time.Second
+	// syncTimeout is how long a connected successor waits for its agents' first
+	// snapshots.
+	syncTimeout = 10 * time.Second
 )
 
-// Succession is how one process takes the place of another without a visitor noticing.
-// The zero value is that of a process without a forerunner, which none will follow.
-type Succession struct {
-	// Begin is closed when the process before this one has given up its place; nil:
-	// there is none. Ready is called when this one could take it.
-	Begin <-chan struct{}
-	Ready func()
-	// Retire is closed when another process could take this one's place. Retired is
-	// called when nothing is taken here any more, with the sessions that have carriers.
+// Handover coordinates replacing one traffic process with another without
+// disturbing traffic. The zero value describes a process with no predecessor and no
+// successor.
+type Handover struct {
+	// Activated is closed when the predecessor has retired, and is nil without one.
+	// Ready is called when this process can take over.
+	Activated <-chan struct{}
+	Ready     func()
+	// Retire is closed when a successor is ready. Retired is called once this process
+	// has stopped accepting, with the sessions that have carriers to it.
 	Retire  <-chan struct{}
 	Retired func(sessions []string)
-	// Keep is how long connections may last after that.
-	Keep time.Duration
+	// DrainTimeout is how long connections may stay open after that.
+	DrainTimeout time.Duration
 }
 
-// begun waits until the process may serve; false: ctx has ended.
-func (s *Succession) begun(ctx context.Context) bool {
-	if s.Begin == nil {
+// waitActive blocks until the predecessor, if any, has retired. It returns false if
+// ctx is done first.
+func (s *Handover) waitActive(ctx context.Context) bool {
+	if s.Activated == nil {
 		return true
 	}
 	select {
-	case <-s.Begin:
+	case <-s.Activated:
 		return true
 	case <-ctx.Done():
 		return false
 	}
 }
 
-// getReady tells when a successor knows all that the process before it knows.
-func (p *process) getReady() error {
-	if p.cfg.Succession.Begin == nil {
+// spawnReadiness calls Handover.Ready once a successor's agents have synced.
+func (p *process) spawnReadiness() error {
+	if p.cfg.Handover.Activated == nil {
 		return nil
 	}
 	return spawnLoops(p.system, "handover", func(ctx context.Context) {
-		if p.informed(ctx) {
-			p.cfg.Succession.Ready()
+		if p.waitSynced(ctx) {
+			p.cfg.Handover.Ready()
 		}
 	})
 }
 
-// informed waits until the agents know what there is to do; false: ctx has ended. Without
-// a manager that takes as long as that is away: the process before this one knows better.
-func (p *process) informed(ctx context.Context) bool {
-	agents, err := actor.Ask(ctx, p.roster, func(r actor.Reply[[]*agent.Agent]) rosterMsg { return newcomers{r} })
+// waitSynced blocks until every agent has an intercept snapshot, and returns false
+// if ctx is done first. It never times out while the manager is unreachable,
+// because only the predecessor knows the intercepts then.
+func (p *process) waitSynced(ctx context.Context) bool {
+	agents, err := actor.Ask(ctx, p.reconciler, func(r actor.Reply[[]*agent.Agent]) reconcilerMsg { return listAgents{r} })
 	if err != nil {
 		return false
 	}
-	late := time.NewTimer(informedWithin)
-	defer late.Stop()
+	timeout := time.NewTimer(syncTimeout)
+	defer timeout.Stop()
 	for _, a := range agents {
-		for waits := true; waits; {
+		for waiting := true; waiting; {
 			select {
 			case <-a.Synced():
-				waits = false
+				waiting = false
 			case <-a.Done():
-				waits = false
-			case <-late.C:
+				waiting = false
+			case <-timeout.C:
 				if p.status.isConnected() {
-					p.cfg.Logger.Warn("an agent has yet to be told what there is to do", "pod", a.Pod().Name)
+					p.cfg.Logger.Warn("taking over before agent has synced", "pod", a.Pod().Name)
 					return true
 				}
-				late.Reset(informedWithin)
+				timeout.Reset(syncTimeout)
 			case <-ctx.Done():
 				return false
 			}
@@ -87,30 +90,30 @@ func (p *process) informed(ctx context.Context) bool {
 	return true
 }
 
-// retire gives the place up and keeps what is open, until it has ended or its time is
-// over, ctx ends, or the tree of actors fails.
+// retire yields all pods to the successor and drains connections, until the drain
+// timeout, ctx is done, or an actor failure escalates.
 func (p *process) retire(ctx context.Context, failed <-chan error) error {
-	p.cfg.Logger.Info("another process takes the place of this one")
+	p.cfg.Logger.Info("handing over to new traffic process")
 	yctx, cancel := context.WithTimeout(ctx, yieldTimeout)
-	_, err := actor.Ask(yctx, p.roster, func(r actor.Reply[struct{}]) rosterMsg { return yield{r} })
+	_, err := actor.Ask(yctx, p.reconciler, func(r actor.Reply[struct{}]) reconcilerMsg { return yield{r} })
 	cancel()
 	if err != nil {
-		p.cfg.Logger.Error("pods were not given up in time", "err", err)
+		p.cfg.Logger.Error("failed to yield pods", "err", err)
 	}
 	var sessions []string
 	if p.cfg.Native != nil {
 		sessions = p.cfg.Native.Sessions()
 	}
-	p.cfg.Succession.Retired(sessions)
-	p.leave()
+	p.cfg.Handover.Retired(sessions)
+	p.cancelActive()
 	if p.cfg.Native != nil {
 		p.cfg.Native.Retire()
 	}
 
-	keep, cancel := context.WithTimeout(ctx, p.cfg.Succession.Keep)
+	drainCtx, cancel := context.WithTimeout(ctx, p.cfg.Handover.DrainTimeout)
 	defer cancel()
 	drained := make(chan error, 1)
-	go func() { drained <- p.drain(keep) }()
+	go func() { drained <- p.drain(drainCtx) }()
 	select {
 	case err := <-failed:
 		cancel()
@@ -120,11 +123,12 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 	}
 }
 
-// drain waits until nothing is open, and nobody asks how it ended.
+// drain waits until all connections have closed and clients can no longer try to
+// resume them.
 func (p *process) drain(ctx context.Context) error {
-	if err := p.tunnels.Drain(ctx); err != nil {
+	if err := p.forwarder.Drain(ctx); err != nil {
 		if ctx.Err() != nil {
-			return nil // what is left is reset
+			return nil // stop resets the remainder
 		}
 		return err
 	}

@@ -9,16 +9,15 @@ import (
 // loopMsg reports that a loop has returned.
 type loopMsg struct{}
 
-// loops is an actor that only runs loops, each until its context ends. It
-// gives them what a goroutine lacks: a name, a restart with backoff, and
-// someone who waits for them.
+// loops is an actor that runs long-lived functions as workers, which gives them a
+// name, an owner and restarts.
 type loops struct{ run []func(context.Context) }
 
-// spawnLoops starts such an actor.
+// spawnLoops starts a loops actor.
 func spawnLoops(parent actor.Parent, name string, run ...func(context.Context)) error {
 	_, err := actor.Spawn(parent, actor.Spec[loopMsg]{
 		Name: name, Kind: name,
-		// Without them the node is deaf; give the process a new start then.
+		// The node cannot work without them, so repeated failures restart the process.
 		Restart: actor.RestartPolicy{OnExceed: actor.Escalate},
 		New:     func() actor.Behavior[loopMsg] { return &loops{run: run} },
 	})

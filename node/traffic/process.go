@@ -25,9 +25,9 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// renewEvery is how often the certificate is read again: others than this
-// process may renew it too, long before it expires.
-const renewEvery = time.Minute
+// reloadInterval is how often credentials are reread, since another process may
+// renew them.
+const reloadInterval = time.Minute
 
 // ProcessConfig configures RunProcess.
 type ProcessConfig struct {
@@ -64,7 +64,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	defer wg.Wait()
 	defer cfg.Supervisor.Close()
 
-	s := newSuccession(cfg.Supervisor, welcome)
+	s := newSupervisorLink(cfg.Supervisor, welcome)
 	if cfg.HeartbeatMap != nil {
 		beat, err := steal.AdoptBeat(cfg.HeartbeatMap)
 		if err != nil {
@@ -77,8 +77,8 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	if err != nil {
 		return err
 	}
-	board := &notices{tell: s.client.Status}
-	sources, err := openSources(ctx, &cfg, board.trouble, registry, logger)
+	status := &statusMerger{send: s.client.Status}
+	sources, err := openSources(ctx, &cfg, status.setWarning, registry, logger)
 	if err != nil {
 		return err
 	}
@@ -93,47 +93,47 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	}
 	defer pool.Close()
 	control.RegisterPoolMetrics(registry, pool)
-	inner, stop := context.WithCancel(context.WithoutCancel(ctx))
+	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	wg.Go(func() { reread(inner, sources, certs, logger) })
+	wg.Go(func() { reloadLoop(background, sources, certs, logger) })
 	wg.Go(func() {
-		enroll.Keep(inner, certs, enroll.Asker(certs, func() []string { return cfg.Servers }), logger)
+		enroll.Keep(background, certs, enroll.Asker(certs, func() []string { return cfg.Servers }), logger)
 	})
 
 	clients := native.New(native.Config{
-		Name: cfg.Name, Certs: certs, Pool: pool, Logger: logger, Process: welcome.Process, Pass: s.pass,
+		Name: cfg.Name, Certs: certs, Pool: pool, Logger: logger, Process: welcome.Process, Pass: s.passConn,
 	})
-	s.follow(clients, logger)
+	s.handleEvents(clients, logger)
 	wg.Go(func() {
 		defer cancel()
 		if err := cfg.Supervisor.Run(); err != nil {
 			logger.Error("supervisor connection failed", "err", err)
 		}
 	})
-	address := clients.Open(s.direct(ctx, &cfg, logger))
-	attacher := NewAttacher(s.client, s.begin != nil)
+	address := clients.Open(s.directListener(ctx, &cfg, logger))
+	attacher := newPodAttacher(s.client, s.activated != nil)
 	return Run(ctx, Config{
 		Hello: &nodev1.NodeHello{
 			Name: cfg.Name, BootId: welcome.BootID, Version: cfg.Version,
-			StealBackend: welcome.Backend, StealReason: welcome.Reason, Kernel: kernel(),
+			StealBackend: welcome.Backend, StealReason: welcome.Reason, Kernel: kernelRelease(),
 			CarrierAddress: address, Modules: cfg.ModulesEnabled, Labels: cfg.Labels,
 		},
-		Source: sources, Pool: pool, Ledger: ledger, Held: welcome.AttachedPods,
+		Source: sources, Pool: pool, Ledger: ledger, AttachedPods: welcome.AttachedPods,
 		Attach: attacher.Attach, Detach: attacher.Detach, Replace: sources.replace,
-		Beat:   func() error { return errors.Join(s.beat(), attacher.Beat()) },
-		Status: board.status, AgentPort: cfg.AgentPort,
-		Native: clients, Succession: s.describe(cfg.DrainTimeout, logger),
-		Logger: logger, Level: cfg.Level, Registry: registry, LinkMetrics: metrics,
+		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
+		Status: status.setStatus, AgentPort: cfg.AgentPort,
+		Native: clients, Handover: s.handover(cfg.DrainTimeout, logger),
+		Logger: logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
 	})
 }
 
-// reread reads workloads and certificate again when told to, and the
-// certificate now and then.
-func reread(ctx context.Context, source workload.Watcher, certs *pki.Source, logger *slog.Logger) {
+// reloadLoop reloads workloads and credentials on SIGHUP, and credentials
+// periodically.
+func reloadLoop(ctx context.Context, source workload.Watcher, certs *pki.Source, logger *slog.Logger) {
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP)
 	defer signal.Stop(hup)
-	tick := time.NewTicker(renewEvery)
+	tick := time.NewTicker(reloadInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -144,13 +144,13 @@ func reread(ctx context.Context, source workload.Watcher, certs *pki.Source, log
 		case <-tick.C:
 		}
 		if err := certs.Reload(); err != nil {
-			logger.Warn("certificate was not read again, the old one stays", "err", err)
+			logger.Warn("failed to reload credentials; keeping current ones", "err", err)
 		}
 	}
 }
 
-// kernel returns the release of the running kernel.
-func kernel() string {
+// kernelRelease returns the release of the running kernel.
+func kernelRelease() string {
 	var u unix.Utsname
 	if err := unix.Uname(&u); err != nil {
 		return "unknown"

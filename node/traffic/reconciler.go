@@ -14,132 +14,130 @@ import (
 )
 
 const (
-	// detachTimeout bounds the end of an attachment.
+	// detachTimeout bounds a detach request.
 	detachTimeout = 5 * time.Second
-	// respawnAfter is the wait before an agent that failed too often gets
-	// another chance.
-	respawnAfter = 30 * time.Second
+	// respawnDelay is the pause before replacing an agent that exceeded its restart
+	// limit.
+	respawnDelay = 30 * time.Second
 )
 
-// rosterMsg is a message to the roster.
-type rosterMsg interface{ isRosterMsg() }
+// reconcilerMsg is a message to the reconciler.
+type reconcilerMsg interface{ isReconcilerMsg() }
 
-// newOrders: the manager wishes something else.
-type newOrders struct{ orders *nodev1.NodeOrders }
+// desiredChanged carries a new desired state from the manager.
+type desiredChanged struct{ desired *nodev1.NodeOrders }
 
-// newSet: something else runs here.
-type newSet struct{ set *workload.Set }
+// workloadsChanged carries a new set of local workloads.
+type workloadsChanged struct{ set *workload.Set }
 
-// agentEnded: an agent has ended, asked to or not.
+// agentEnded reports that an agent's actor has stopped.
 type agentEnded struct {
 	uid   string
 	agent *agent.Agent
 }
 
-// agentGone: there is nothing left of an agent, so that the next one may start.
+// agentGone reports that an agent is cleaned up, so that its pod can get a new one.
 type agentGone struct {
 	uid   string
 	agent *agent.Agent
 }
 
-// dismiss retires all agents for good.
-type dismiss struct{ reply actor.Reply[struct{}] }
+// shutdown retires all agents permanently.
+type shutdown struct{ reply actor.Reply[struct{}] }
 
-// yield gives all pods to another process. The agents stay, for what is open.
+// yield hands all pods to the next process. The agents remain for their open
+// connections.
 type yield struct{ reply actor.Reply[struct{}] }
 
-// newcomers asks for the agents that there are.
-type newcomers struct{ reply actor.Reply[[]*agent.Agent] }
+// listAgents requests the agents that are not retiring.
+type listAgents struct{ reply actor.Reply[[]*agent.Agent] }
 
-// nothing: a worker has nothing to say.
-type nothing struct{}
+// workerDone is returned by workers that have no result.
+type workerDone struct{}
 
-func (newOrders) isRosterMsg()  {}
-func (newSet) isRosterMsg()     {}
-func (agentEnded) isRosterMsg() {}
-func (agentGone) isRosterMsg()  {}
-func (dismiss) isRosterMsg()    {}
-func (yield) isRosterMsg()      {}
-func (newcomers) isRosterMsg()  {}
-func (nothing) isRosterMsg()    {}
+func (desiredChanged) isReconcilerMsg()   {}
+func (workloadsChanged) isReconcilerMsg() {}
+func (agentEnded) isReconcilerMsg()       {}
+func (agentGone) isReconcilerMsg()        {}
+func (shutdown) isReconcilerMsg()         {}
+func (yield) isReconcilerMsg()            {}
+func (listAgents) isReconcilerMsg()       {}
+func (workerDone) isReconcilerMsg()       {}
 
-// rosterConfig describes the roster.
-type rosterConfig struct {
+type reconcilerConfig struct {
 	// parent is where agents are spawned.
 	parent actor.Parent
-	// agent makes the configuration of a pod's agent.
+	// agent returns the configuration of a pod's agent.
 	agent func(*workload.Pod) agent.Config
-	// inFront says whether visitors of a pod connect to the node, not to the
-	// app.
-	inFront func(*workload.Pod) bool
+	// isProxied reports whether a pod uses the proxy backend.
+	isProxied func(*workload.Pod) bool
 	// detach ends the attachment to a pod.
 	detach func(ctx context.Context, uid string) error
-	// begun waits until the pods are this process's; false: ctx has ended.
-	begun func(ctx context.Context) bool
-	// held are pods that may be attached and that nobody wants.
-	held []string
-	// count is told how many agents there are.
-	count  func(int)
-	first  newOrders
-	logger *slog.Logger
-	set    *workload.Set
+	// waitActive is Handover.waitActive.
+	waitActive func(ctx context.Context) bool
+	// attached lists pods attached for an earlier process, which may no longer be
+	// needed.
+	attached []string
+	// onCount receives the number of agents.
+	onCount func(int)
+	initial desiredChanged
+	logger  *slog.Logger
+	set     *workload.Set
 }
 
-// roster keeps one agent for each pod that the manager wants one for and that
-// runs here.
-type roster struct {
-	cfg    rosterConfig
-	orders *nodev1.NodeOrders
-	set    *workload.Set
-	agents map[string]*member
-	// closing holds who waits for the end of all agents.
+// The reconciler actor keeps one agent for each local pod that needs one.
+type reconciler struct {
+	cfg     reconcilerConfig
+	desired *nodev1.NodeOrders
+	set     *workload.Set
+	agents  map[string]*agentEntry
+	// closing holds the replies to send once all agents have stopped.
 	closing []actor.Reply[struct{}]
 	closed  bool
-	// yielded: the pods are another process's.
+	// yielded is set once the pods belong to the next process.
 	yielded bool
 }
 
-// member is an agent of the roster.
-type member struct {
+type agentEntry struct {
 	agent    *agent.Agent
 	retiring bool
 }
 
-func (r *roster) Start(ctx *actor.Ctx[rosterMsg]) error {
-	r.agents = map[string]*member{}
-	r.orders, r.set = r.cfg.first.orders, r.cfg.set
-	want := r.want()
-	for _, uid := range r.cfg.held {
+func (r *reconciler) Start(ctx *actor.Ctx[reconcilerMsg]) error {
+	r.agents = map[string]*agentEntry{}
+	r.desired, r.set = r.cfg.initial.desired, r.cfg.set
+	want := r.desiredPods()
+	for _, uid := range r.cfg.attached {
 		if want[uid] == nil {
-			r.detach(ctx, uid)
+			r.detachWhenActive(ctx, uid)
 		}
 	}
 	r.reconcile(ctx)
 	return nil
 }
 
-func (r *roster) Handle(ctx *actor.Ctx[rosterMsg], m rosterMsg) error {
+func (r *reconciler) Handle(ctx *actor.Ctx[reconcilerMsg], m reconcilerMsg) error {
 	switch m := m.(type) {
-	case newOrders:
-		r.orders = m.orders
-	case newSet:
+	case desiredChanged:
+		r.desired = m.desired
+	case workloadsChanged:
 		r.set = m.set
 	case agentEnded:
 		r.onEnded(ctx, m)
 	case agentGone:
-		if now := r.agents[m.uid]; now != nil && now.agent == m.agent {
+		if entry := r.agents[m.uid]; entry != nil && entry.agent == m.agent {
 			delete(r.agents, m.uid)
 		}
-	case dismiss:
+	case shutdown:
 		r.closed = true
 		r.closing = append(r.closing, m.reply)
-		r.forgetEnded()
+		r.dropFailed()
 	case yield:
 		r.yielded = true
 		r.yieldAll(ctx, m.reply)
-	case newcomers:
-		m.reply.Send(r.list())
-	case nothing:
+	case listAgents:
+		m.reply.Send(r.liveAgents())
+	case workerDone:
 	}
 	if r.yielded && !r.closed {
 		return nil
@@ -148,31 +146,30 @@ func (r *roster) Handle(ctx *actor.Ctx[rosterMsg], m rosterMsg) error {
 	return nil
 }
 
-func (r *roster) Stop(*actor.Ctx[rosterMsg], actor.Reason) {
+func (r *reconciler) Stop(*actor.Ctx[reconcilerMsg], actor.Reason) {
 	for _, w := range r.closing {
 		w.Fail(actor.ErrStopped)
 	}
 }
 
-// want returns the pods that shall have an agent.
-func (r *roster) want() map[string]*workload.Pod {
+// desiredPods returns the pods that need an agent, by UID.
+func (r *reconciler) desiredPods() map[string]*workload.Pod {
 	out := map[string]*workload.Pod{}
 	if r.closed {
 		return out
 	}
-	for _, w := range r.orders.GetAgents() {
+	for _, w := range r.desired.GetAgents() {
 		if p := r.set.Pod(w.GetNamespace(), w.GetWorkload(), w.GetPodUid()); p != nil {
 			out[p.UID] = p
 		}
 	}
-	// Where the node itself listens in front of an app, visitors depend on it
-	// whether or not anybody wants an agent.
-	if r.set == nil || r.cfg.inFront == nil {
+	// All traffic to a proxied pod passes through its agent, so it always needs one.
+	if r.set == nil || r.cfg.isProxied == nil {
 		return out
 	}
 	for _, w := range r.set.Workloads {
 		for _, p := range w.Pods {
-			if r.cfg.inFront(p) {
+			if r.cfg.isProxied(p) {
 				out[p.UID] = p
 			}
 		}
@@ -180,9 +177,9 @@ func (r *roster) want() map[string]*workload.Pod {
 	return out
 }
 
-// reconcile starts and retires agents until there are the wanted ones.
-func (r *roster) reconcile(ctx *actor.Ctx[rosterMsg]) {
-	want := r.want()
+// reconcile starts and retires agents to match desiredPods.
+func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
+	want := r.desiredPods()
 	for uid, m := range r.agents {
 		if !m.retiring && !want[uid].Equal(m.agent.Pod()) {
 			r.retire(ctx, uid, m, want[uid] == nil && !r.closed)
@@ -193,7 +190,7 @@ func (r *roster) reconcile(ctx *actor.Ctx[rosterMsg]) {
 			r.spawn(ctx, uid, pod)
 		}
 	}
-	r.cfg.count(len(r.agents))
+	r.cfg.onCount(len(r.agents))
 	if r.closed && len(r.agents) == 0 {
 		for _, w := range r.closing {
 			w.Send(struct{}{})
@@ -202,8 +199,8 @@ func (r *roster) reconcile(ctx *actor.Ctx[rosterMsg]) {
 	}
 }
 
-// forgetEnded drops the agents that wait for another chance.
-func (r *roster) forgetEnded() {
+// dropFailed removes agents that are waiting out respawnDelay.
+func (r *reconciler) dropFailed() {
 	for uid, m := range r.agents {
 		select {
 		case <-m.agent.Done():
@@ -213,28 +210,28 @@ func (r *roster) forgetEnded() {
 	}
 }
 
-// spawn starts an agent and a worker that waits for its end.
-func (r *roster) spawn(ctx *actor.Ctx[rosterMsg], uid string, pod *workload.Pod) {
+// spawn starts an agent and a worker that reports its exit.
+func (r *reconciler) spawn(ctx *actor.Ctx[reconcilerMsg], uid string, pod *workload.Pod) {
 	a, err := agent.Spawn(r.cfg.parent, r.cfg.agent(pod))
 	if err != nil {
-		r.cfg.logger.Error("agent was not started", "pod", pod.Name, "err", err)
+		r.cfg.logger.Error("failed to start agent", "pod", pod.Name, "err", err)
 		return // the group of agents is stopping
 	}
-	r.agents[uid] = &member{agent: a}
-	ctx.Go("await "+uid, func(ctx context.Context) rosterMsg {
+	r.agents[uid] = &agentEntry{agent: a}
+	ctx.Go("await "+uid, func(ctx context.Context) reconcilerMsg {
 		select {
 		case <-a.Done():
 			return agentEnded{uid, a}
 		case <-ctx.Done():
-			return nothing{}
+			return workerDone{}
 		}
 	})
 }
 
-// retire ends an agent, and its attachment if nobody wants that either.
-func (r *roster) retire(ctx *actor.Ctx[rosterMsg], uid string, m *member, detach bool) {
+// retire stops an agent and optionally detaches its pod.
+func (r *reconciler) retire(ctx *actor.Ctx[reconcilerMsg], uid string, m *agentEntry, detach bool) {
 	m.retiring = true
-	ctx.Go("retire "+uid, func(ctx context.Context) rosterMsg {
+	ctx.Go("retire "+uid, func(ctx context.Context) reconcilerMsg {
 		if m.agent.Retire(ctx) == nil && detach {
 			r.detachNow(ctx, uid)
 		}
@@ -242,38 +239,38 @@ func (r *roster) retire(ctx *actor.Ctx[rosterMsg], uid string, m *member, detach
 	})
 }
 
-// detach gives a pod back that nobody wants.
-func (r *roster) detach(ctx *actor.Ctx[rosterMsg], uid string) {
-	ctx.Go("detach "+uid, func(ctx context.Context) rosterMsg {
-		if r.cfg.begun(ctx) {
+// detachWhenActive detaches a pod once this process is the active one.
+func (r *reconciler) detachWhenActive(ctx *actor.Ctx[reconcilerMsg], uid string) {
+	ctx.Go("detach "+uid, func(ctx context.Context) reconcilerMsg {
+		if r.cfg.waitActive(ctx) {
 			r.detachNow(ctx, uid)
 		}
-		return nothing{}
+		return workerDone{}
 	})
 }
 
-func (r *roster) detachNow(ctx context.Context, uid string) {
+func (r *reconciler) detachNow(ctx context.Context, uid string) {
 	ctx, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
 	if err := r.cfg.detach(ctx, uid); err != nil {
-		r.cfg.logger.Warn("pod was not detached", "uid", uid, "err", err)
+		r.cfg.logger.Warn("failed to detach pod", "uid", uid, "err", err)
 	}
 }
 
-func (r *roster) onEnded(ctx *actor.Ctx[rosterMsg], m agentEnded) {
-	now := r.agents[m.uid]
-	if now == nil || now.agent != m.agent || now.retiring {
+func (r *reconciler) onEnded(ctx *actor.Ctx[reconcilerMsg], m agentEnded) {
+	entry := r.agents[m.uid]
+	if entry == nil || entry.agent != m.agent || entry.retiring {
 		return
 	}
-	// It was given up. What failed that often will not work in a moment.
-	now.retiring = true
-	r.cfg.logger.Error("agent failed too often and gets another chance later",
-		"pod", m.agent.Pod().Name, "after", respawnAfter)
-	ctx.After(respawnAfter, agentGone(m))
+	// The agent exceeded its restart limit; an immediate retry would fail too.
+	entry.retiring = true
+	r.cfg.logger.Error("agent exceeded its restart limit; respawning later",
+		"pod", m.agent.Pod().Name, "after", respawnDelay)
+	ctx.After(respawnDelay, agentGone(m))
 }
 
-// list returns the agents.
-func (r *roster) list() []*agent.Agent {
+// liveAgents returns the agents that are not retiring.
+func (r *reconciler) liveAgents() []*agent.Agent {
 	var out []*agent.Agent
 	for _, m := range r.agents {
 		if !m.retiring {
@@ -283,18 +280,18 @@ func (r *roster) list() []*agent.Agent {
 	return out
 }
 
-// yieldAll has all agents give up their pods.
-func (r *roster) yieldAll(ctx *actor.Ctx[rosterMsg], reply actor.Reply[struct{}]) {
-	agents := r.list()
-	ctx.Go("yield", func(ctx context.Context) rosterMsg {
+// yieldAll yields all pods concurrently and then replies.
+func (r *reconciler) yieldAll(ctx *actor.Ctx[reconcilerMsg], reply actor.Reply[struct{}]) {
+	agents := r.liveAgents()
+	ctx.Go("yield", func(ctx context.Context) reconcilerMsg {
 		var all errgroup.Group
 		for _, a := range agents {
 			all.Go(func() error { return a.Yield(ctx) })
 		}
 		if err := all.Wait(); err != nil {
-			r.cfg.logger.Error("a pod was not given up", "err", err)
+			r.cfg.logger.Error("failed to yield pod", "err", err)
 		}
 		reply.Send(struct{}{})
-		return nothing{}
+		return workerDone{}
 	})
 }

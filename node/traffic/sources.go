@@ -12,16 +12,17 @@ import (
 	"trivet/node/workload/containerd"
 )
 
-// sources are what the configuration names to tell what runs here.
+// sources combines the configured workload sources.
 type sources struct {
 	workload.Watcher
-	// replace pauses containers; nil: no source can.
+	// replace pauses containers. It is nil if no source supports that.
 	replace func(uid string, containers []string) <-chan error
 }
 
-// openSources opens them. trouble is told when one does not answer any more.
+// openSources opens the workload sources. onHealth receives an error when one
+// becomes unreachable, and nil when it recovers.
 func openSources(
-	ctx context.Context, cfg *ProcessConfig, trouble func(error), registry *prometheus.Registry, logger *slog.Logger,
+	ctx context.Context, cfg *ProcessConfig, onHealth func(error), registry *prometheus.Registry, logger *slog.Logger,
 ) (*sources, error) {
 	var all []workload.Watcher
 	out := &sources{}
@@ -32,13 +33,13 @@ func openSources(
 		}
 		registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "trivet_node_workload_files_refused_total",
-			Help: "Times that a changed workload file was wrong and the old content stayed.",
+			Help: "Invalid workload file updates that were ignored.",
 		}, func() float64 { return float64(file.Rejected()) }))
 		all = append(all, file)
 	}
 	if cfg.Containerd != nil {
 		source, err := containerd.Open(ctx, containerd.Config{
-			Settings: *cfg.Containerd, Node: cfg.Name, Dir: cfg.StateDir, State: trouble, Logger: logger, Registry: registry,
+			Settings: *cfg.Containerd, Node: cfg.Name, Dir: cfg.StateDir, State: onHealth, Logger: logger, Registry: registry,
 		})
 		if err != nil {
 			return nil, err
@@ -52,29 +53,29 @@ func openSources(
 	return out, nil
 }
 
-// notices adds to the status of a traffic process what is wrong beside it.
-type notices struct {
-	tell func(ipc.Status) error
+// A statusMerger adds workload source warnings to the process status.
+type statusMerger struct {
+	send func(ipc.Status) error
 
-	mu  sync.Mutex
-	now ipc.Status // guarded by mu
+	mu      sync.Mutex
+	current ipc.Status // guarded by mu
 }
 
-func (n *notices) status(s ipc.Status) error {
+func (n *statusMerger) setStatus(s ipc.Status) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s.Warning = n.now.Warning
-	n.now = s
-	return n.tell(s)
+	s.Warning = n.current.Warning
+	n.current = s
+	return n.send(s)
 }
 
-func (n *notices) trouble(err error) {
+func (n *statusMerger) setWarning(err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.now.Warning = ""
+	n.current.Warning = ""
 	if err != nil {
-		n.now.Warning = err.Error()
+		n.current.Warning = err.Error()
 	}
-	// It fails when the holder is gone, which ends this process.
-	_ = n.tell(n.now)
+	// This fails only if the supervisor has exited, which stops the process.
+	_ = n.send(n.current)
 }

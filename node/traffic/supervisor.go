@@ -17,50 +17,47 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// passTime bounds the handing over of a client to another process.
-const passTime = 3 * time.Second
+// ipcTimeout bounds a request to the supervisor.
+const ipcTimeout = 3 * time.Second
 
-// succession is what a traffic process and the holder have to say to each other about
-// whose turn it is.
-type succession struct {
+// supervisorLink adapts the IPC connection for heartbeats and handovers.
+type supervisorLink struct {
 	client *ipc.Client
-	// beatMap is what the steal programs read, nil if there are none. Only the process
-	// that serves writes it.
+	// beatMap is nil without sk_lookup. Only the active process writes it.
 	beatMap *steal.Beat
-	serving atomic.Bool
-	// begin and retire are closed when it is this process's turn, and another one's;
-	// begin is nil without a process before this one.
-	begin, retire chan struct{}
+	active  atomic.Bool
+	// activated and retire back the channels of Handover.
+	activated, retire chan struct{}
 }
 
-func newSuccession(client *ipc.Client, w ipc.Welcome) *succession {
-	s := &succession{client: client, retire: make(chan struct{})}
-	s.serving.Store(!w.Successor)
+func newSupervisorLink(client *ipc.Client, w ipc.Welcome) *supervisorLink {
+	s := &supervisorLink{client: client, retire: make(chan struct{})}
+	s.active.Store(!w.Successor)
 	if w.Successor {
-		s.begin = make(chan struct{})
+		s.activated = make(chan struct{})
 	}
 	return s
 }
 
-// follow has the holder's words reach who they are for.
-func (s *succession) follow(n *native.Native, logger *slog.Logger) {
-	begin := sync.OnceFunc(func() {
-		if s.begin != nil {
-			close(s.begin)
+// handleEvents installs the callbacks for the supervisor's events.
+func (s *supervisorLink) handleEvents(n *native.Native, logger *slog.Logger) {
+	activate := sync.OnceFunc(func() {
+		if s.activated != nil {
+			close(s.activated)
 		}
 	})
 	s.client.On = ipc.Events{
 		Activate: func(sessions []string) {
 			n.Expect(sessions)
-			s.serving.Store(true)
-			begin()
+			s.active.Store(true)
+			activate()
 		},
 		Retire: sync.OnceFunc(func() { close(s.retire) }),
 		Conn: func(f *os.File, first []byte) {
 			defer f.Close()
 			conn, err := net.FileConn(f)
 			if err != nil {
-				logger.Warn("a client that another process was reached by is lost", "err", err)
+				logger.Warn("failed to adopt passed client connection", "err", err)
 				return
 			}
 			n.Take(&carrier.Begun{Conn: conn, First: first})
@@ -68,66 +65,66 @@ func (s *succession) follow(n *native.Native, logger *slog.Logger) {
 	}
 }
 
-// beat shows the heartbeat.
-func (s *succession) beat() error {
-	if s.beatMap != nil && s.serving.Load() {
+// sendHeartbeat writes the shared map while active, and otherwise sends a message.
+func (s *supervisorLink) sendHeartbeat() error {
+	if s.beatMap != nil && s.active.Load() {
 		return s.beatMap.Write()
 	}
 	return s.client.Heartbeat()
 }
 
-// pass gives a client to another process of the node.
-func (s *succession) pass(process string, client *carrier.Begun) error {
+// passConn passes a client connection to another traffic process.
+func (s *supervisorLink) passConn(process string, client *carrier.Begun) error {
 	file, ok := client.Conn.(interface{ File() (*os.File, error) })
 	if !ok {
-		return fmt.Errorf("a connection of type %T cannot be handed over", client.Conn)
+		return fmt.Errorf("cannot pass connection of type %T", client.Conn)
 	}
 	f, err := file.File()
 	if err != nil {
-		return fmt.Errorf("hand a client over: %w", err)
+		return fmt.Errorf("duplicate client connection: %w", err)
 	}
 	defer f.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), passTime)
+	ctx, cancel := context.WithTimeout(context.Background(), ipcTimeout)
 	defer cancel()
 	return s.client.PassConn(ctx, process, f, client.First)
 }
 
-// describe is the same for the process's work.
-func (s *succession) describe(keep time.Duration, logger *slog.Logger) Succession {
-	tell := func(err error) {
+// handover returns a Handover that is driven by the supervisor.
+func (s *supervisorLink) handover(drainTimeout time.Duration, logger *slog.Logger) Handover {
+	logError := func(err error) {
 		if err != nil {
-			logger.Error("holder was not told whose turn it is", "err", err) // it is gone
+			logger.Error("failed to report handover state to supervisor", "err", err)
 		}
 	}
-	return Succession{
-		Begin: s.begin, Ready: func() { tell(s.client.Ready()) }, Retire: s.retire, Keep: keep,
+	return Handover{
+		Activated: s.activated, Ready: func() { logError(s.client.Ready()) }, Retire: s.retire, DrainTimeout: drainTimeout,
 		Retired: func(sessions []string) {
-			tell(s.client.Retired(sessions))
-			s.serving.Store(false)
+			logError(s.client.Retired(sessions))
+			s.active.Store(false)
 		},
 	}
 }
 
-// direct is where clients that can reach this machine come. Without it they go through
-// the servers, so that a failure is no reason to end.
-func (s *succession) direct(ctx context.Context, cfg *ProcessConfig, logger *slog.Logger) *native.Direct {
-	ctx, cancel := context.WithTimeout(ctx, passTime)
+// directListener returns the listener for direct client connections, or nil. A
+// failure is not fatal, because clients can use a relay.
+func (s *supervisorLink) directListener(ctx context.Context, cfg *ProcessConfig, logger *slog.Logger) *native.Direct {
+	ctx, cancel := context.WithTimeout(ctx, ipcTimeout)
 	defer cancel()
 	d, err := s.openDirect(ctx, cfg)
 	if err != nil {
-		logger.Warn("clients reach this node through servers only; set another address in listen, or none", "err", err)
+		logger.Warn("direct connections unavailable, clients will use relays; change or clear the listen setting", "err", err)
 	}
 	return d
 }
 
-func (s *succession) openDirect(ctx context.Context, cfg *ProcessConfig) (*native.Direct, error) {
+func (s *supervisorLink) openDirect(ctx context.Context, cfg *ProcessConfig) (*native.Direct, error) {
 	f, err := s.client.Listen(ctx)
 	if f == nil || err != nil {
 		return nil, err
 	}
 	ln, err := net.FileListener(f)
 	if err := errors.Join(err, f.Close()); err != nil {
-		return nil, fmt.Errorf("take the listener for clients: %w", err)
+		return nil, fmt.Errorf("adopt client listener: %w", err)
 	}
 	return native.NewDirect(ln, cfg.Advertise, cfg.Servers[0])
 }

@@ -26,71 +26,70 @@ import (
 )
 
 const (
-	// DefaultDrain is how long open connections may take to end.
-	DefaultDrain = 10 * time.Second
-	// retireTimeout bounds the end of all agents, stopTimeout that of the rest.
+	// DefaultShutdownGrace is how long connections may stay open on shutdown.
+	DefaultShutdownGrace = 10 * time.Second
+	// retireTimeout bounds stopping the agents, and stopTimeout each later step.
 	retireTimeout = 5 * time.Second
 	stopTimeout   = 5 * time.Second
 )
 
-// Config describes a traffic process.
+// Config holds the dependencies of Run.
 type Config struct {
-	// Hello is what the node says of itself.
+	// Hello describes the node to the manager.
 	Hello *nodev1.NodeHello
-	// Source tells what runs here.
+	// Source reports the local workloads.
 	Source workload.Watcher
 	Pool   *serverpool.Pool
 	Ledger *control.Ledger
-	// Attach and Detach are the holder's part.
+	// Attach and Detach manage pod attachments.
 	Attach func(context.Context, *workload.Pod) (steal.Backend, error)
 	Detach func(ctx context.Context, uid string) error
-	// Replace pauses the containers whose app an intercept replaces; nil: nobody can.
+	// Replace pauses containers; see agent.Config. It may be nil.
 	Replace func(uid string, containers []string) <-chan error
-	// Held are pods that the holder has attachments to.
-	Held []string
+	// AttachedPods lists the UIDs of pods that are already attached.
+	AttachedPods []string
 	// Beat writes the heartbeat.
 	Beat func() error
-	// Status tells the holder how things are.
+	// Status reports status changes to the supervisor.
 	Status func(ipc.Status) error
-	// AgentPort is where agents serve published clients in their pods; 0: nowhere.
+	// AgentPort is the port of the agent service in pods. Zero disables it.
 	AgentPort uint16
-	// Native reaches clients that have carriers; nil: they are not used.
+	// Native accepts carriers from trivet clients. It may be nil.
 	Native *native.Native
-	// Drain is how long open connections may take to end; zero means
-	// DefaultDrain.
-	Drain time.Duration
-	// Succession is how the process takes the place of another one, and gives up its own.
-	Succession Succession
+	// ShutdownGrace overrides DefaultShutdownGrace if nonzero.
+	ShutdownGrace time.Duration
+	// Handover links the process to its predecessor and successor.
+	Handover Handover
 
 	Logger *slog.Logger
-	// Level is that of the Logger; the manager changes it. Nil: it stays.
+	// Level, if set, lets the manager change Logger's level.
 	Level    *loglevel.Var
 	Registry prometheus.Registerer
-	// LinkMetrics are those that Pool and Ledger were made with.
-	LinkMetrics *control.Metrics
+	// ControlMetrics are the metrics of the control stream.
+	ControlMetrics *control.Metrics
 }
 
-// process is one call of Run.
+// process is the state of one call to Run.
 type process struct {
-	cfg     Config
-	system  *actor.System
-	tunnels *forward.Forwarder
-	roster  actor.Ref[rosterMsg]
-	status  statusBoard
-	// here ends when another process has taken this one's place.
-	here  context.Context
-	leave context.CancelFunc
+	cfg        Config
+	system     *actor.System
+	forwarder  *forward.Forwarder
+	reconciler actor.Ref[reconcilerMsg]
+	status     statusReporter
+	// activeCtx is canceled when the process retires.
+	activeCtx    context.Context
+	cancelActive context.CancelFunc
 }
 
-// Run carries traffic until ctx ends, and some time longer for what is open.
-// The error says what did not end in order, or why it could not begin.
+// Run carries traffic until ctx is done or the process has retired and drained. All
+// its goroutines have exited when it returns.
 func Run(ctx context.Context, cfg Config) error {
-	if cfg.Drain == 0 {
-		cfg.Drain = DefaultDrain
+	if cfg.ShutdownGrace == 0 {
+		cfg.ShutdownGrace = DefaultShutdownGrace
 	}
-	p := &process{cfg: cfg, status: statusBoard{tell: cfg.Status, logger: cfg.Logger}}
-	p.here, p.leave = context.WithCancel(context.Background())
-	defer p.leave()
+	p := &process{cfg: cfg, status: statusReporter{send: cfg.Status, logger: cfg.Logger}}
+	p.activeCtx, p.cancelActive = context.WithCancel(context.Background())
+	defer p.cancelActive()
 	failed := make(chan error, 1)
 	p.system = actor.NewSystem(actor.Options{
 		Logger: cfg.Logger,
@@ -103,31 +102,31 @@ func Run(ctx context.Context, cfg Config) error {
 	})
 	cfg.Registry.MustRegister(p.system.Collector("trivet_node"))
 
-	pulse := heartbeat.New(cfg.Logger, cfg.Registry)
-	beating, stopBeating := context.WithCancel(context.WithoutCancel(ctx))
+	monitor := heartbeat.New(cfg.Logger, cfg.Registry)
+	heartbeatCtx, stopHeartbeat := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
-	wg.Go(func() { pulse.Run(beating, cfg.Beat) })
+	wg.Go(func() { monitor.Run(heartbeatCtx, cfg.Beat) })
 	defer wg.Wait()
-	defer stopBeating()
+	defer stopHeartbeat()
 
-	err := p.spawn(pulse)
+	err := p.spawn(monitor)
 	if err == nil {
 		select {
 		case <-ctx.Done():
 		case err = <-failed:
-			cfg.Logger.Error("the tree of actors has failed", "err", err)
-		case <-cfg.Succession.Retire:
+			cfg.Logger.Error("actor failure escalated; exiting", "err", err)
+		case <-cfg.Handover.Retire:
 			err = p.retire(ctx, failed)
 		}
 	}
 	return errors.Join(err, p.stop(context.WithoutCancel(ctx)))
 }
 
-// spawn makes the tree of actors, owners of others first.
-func (p *process) spawn(pulse *heartbeat.Heart) error {
+// spawn starts the actors in dependency order.
+func (p *process) spawn(monitor *heartbeat.Heart) error {
 	metrics := agent.NewMetrics(p.cfg.Registry)
 	var err error
-	p.tunnels, err = forward.Spawn(p.system, forward.Config{
+	p.forwarder, err = forward.Spawn(p.system, forward.Config{
 		Pool: p.cfg.Pool, Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(),
 	})
 	if err != nil {
@@ -138,23 +137,23 @@ func (p *process) spawn(pulse *heartbeat.Heart) error {
 		return err
 	}
 	set, changed := p.cfg.Source.Get()
-	p.roster, err = actor.Spawn(p.system, actor.Spec[rosterMsg]{
+	p.reconciler, err = actor.Spawn(p.system, actor.Spec[reconcilerMsg]{
 		Name: "reconciler", Kind: "reconciler",
-		// Its agents do not restart with it, so it must not.
+		// A restart would lose track of the running agents.
 		Restart: actor.RestartPolicy{Intensity: actor.NoRestart, OnExceed: actor.Escalate},
-		New: func() actor.Behavior[rosterMsg] {
-			return &roster{cfg: rosterConfig{
+		New: func() actor.Behavior[reconcilerMsg] {
+			return &reconciler{cfg: reconcilerConfig{
 				parent: agents,
 				agent: func(pod *workload.Pod) agent.Config {
 					return agent.Config{
 						Pod: pod, Node: p.cfg.Hello.GetName(), Version: agent.ContractVersion, Pool: p.cfg.Pool,
-						ServicePort: p.cfg.AgentPort, Attach: p.cfg.Attach, Replace: p.cfg.Replace, Heartbeat: pulse, Forwarder: p.tunnels, Logger: p.cfg.Logger, Metrics: metrics,
-						Activated: p.cfg.Succession.Begin,
+						ServicePort: p.cfg.AgentPort, Attach: p.cfg.Attach, Replace: p.cfg.Replace, Heartbeat: monitor, Forwarder: p.forwarder, Logger: p.cfg.Logger, Metrics: metrics,
+						Activated: p.cfg.Handover.Activated,
 					}
 				},
-				inFront: p.inFront,
-				detach:  p.cfg.Detach, begun: p.cfg.Succession.begun, held: p.cfg.Held, count: p.status.agents,
-				first: newOrders{p.cfg.Ledger.Last()}, set: set, logger: p.cfg.Logger,
+				isProxied: p.isProxied,
+				detach:    p.cfg.Detach, waitActive: p.cfg.Handover.waitActive, attached: p.cfg.AttachedPods, onCount: p.status.setAgents,
+				initial: desiredChanged{p.cfg.Ledger.Last()}, set: set, logger: p.cfg.Logger,
 			}}
 		},
 	})
@@ -162,10 +161,10 @@ func (p *process) spawn(pulse *heartbeat.Heart) error {
 		return err
 	}
 	return errors.Join(
-		spawnLoops(p.system, "workloads", p.cfg.Source.Run, func(ctx context.Context) { p.followSet(ctx, changed) }),
-		spawnLoops(p.system, "control", p.followOrders, p.tellProcesses),
-		p.waitForClients(),
-		p.getReady(),
+		spawnLoops(p.system, "workloads", p.cfg.Source.Run, func(ctx context.Context) { p.watchWorkloads(ctx, changed) }),
+		spawnLoops(p.system, "control", p.watchDesiredState, p.reportProcesses),
+		p.spawnNative(),
+		p.spawnReadiness(),
 	)
 }
 
@@ -176,20 +175,20 @@ func (p *process) carriers() *carrier.Node {
 	return p.cfg.Native.Node
 }
 
-func (p *process) waitForClients() error {
+func (p *process) spawnNative() error {
 	if p.cfg.Native == nil {
 		return nil
 	}
 	p.cfg.Registry.MustRegister(p.cfg.Native)
 	return spawnLoops(p.system, "native", func(ctx context.Context) {
-		if p.cfg.Succession.begun(ctx) {
+		if p.cfg.Handover.waitActive(ctx) {
 			p.cfg.Native.Run(ctx)
 		}
 	})
 }
 
-// followSet tells the roster what runs here.
-func (p *process) followSet(ctx context.Context, changed <-chan struct{}) {
+// watchWorkloads passes workload changes to the reconciler.
+func (p *process) watchWorkloads(ctx context.Context, changed <-chan struct{}) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -198,128 +197,131 @@ func (p *process) followSet(ctx context.Context, changed <-chan struct{}) {
 		}
 		var set *workload.Set
 		set, changed = p.cfg.Source.Get()
-		if p.roster.Push(ctx, newSet{set}) != nil {
+		if p.reconciler.Push(ctx, workloadsChanged{set}) != nil {
 			return
 		}
 	}
 }
 
-// followOrders tells the roster what the manager wishes.
-func (p *process) followOrders(ctx context.Context) {
+// watchDesiredState passes the manager's desired state to the reconciler until the
+// process retires.
+func (p *process) watchDesiredState(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(p.here, cancel)()
-	p.useLevel(p.cfg.Ledger.Last().GetLogLevel())
+	defer context.AfterFunc(p.activeCtx, cancel)()
+	p.applyLogLevel(p.cfg.Ledger.Last().GetLogLevel())
 	control := &control.Control{
 		Pool: p.cfg.Pool, Ledger: p.cfg.Ledger, Source: p.cfg.Source, Hello: p.cfg.Hello,
-		Logger: p.cfg.Logger, Metrics: p.cfg.LinkMetrics, Connected: p.status.connected,
+		Logger: p.cfg.Logger, Metrics: p.cfg.ControlMetrics, Connected: p.status.setConnected,
 		Orders: func(o *nodev1.NodeOrders) {
-			p.useLevel(o.GetLogLevel())
-			// It fails only when everything ends.
-			_ = p.roster.Push(ctx, newOrders{o})
+			p.applyLogLevel(o.GetLogLevel())
+			// Push fails only on shutdown.
+			_ = p.reconciler.Push(ctx, desiredChanged{o})
 		},
 	}
 	control.Run(ctx)
 }
 
-// tellProcesses answers what runs in the containers, until another process does.
-func (p *process) tellProcesses(ctx context.Context) {
+// reportProcesses serves process list requests until the process retires.
+func (p *process) reportProcesses(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(p.here, cancel)()
-	teller := processes.Reporter{Node: p.cfg.Hello.GetName(), Pool: p.cfg.Pool, Source: p.cfg.Source, Logger: p.cfg.Logger}
-	teller.Run(ctx)
+	defer context.AfterFunc(p.activeCtx, cancel)()
+	reporter := processes.Reporter{Node: p.cfg.Hello.GetName(), Pool: p.cfg.Pool, Source: p.cfg.Source, Logger: p.cfg.Logger}
+	reporter.Run(ctx)
 }
 
-// useLevel logs as much as the manager wishes; nil: as configured.
-func (p *process) useLevel(wish *nodev1.LogLevel) {
+// applyLogLevel applies the manager's log level override, or clears it if desired
+// is nil or expired.
+func (p *process) applyLogLevel(desired *nodev1.LogLevel) {
 	if p.cfg.Level == nil {
 		return
 	}
-	var during time.Duration
-	if until := wish.GetUntil(); until != 0 {
-		if during = time.Until(time.Unix(0, until)); during <= 0 {
-			wish = nil
+	var duration time.Duration
+	if until := desired.GetUntil(); until != 0 {
+		if duration = time.Until(time.Unix(0, until)); duration <= 0 {
+			desired = nil
 		}
 	}
-	if wish == nil {
+	if desired == nil {
 		p.cfg.Level.Reset()
 		return
 	}
-	_, level, err := loglevel.Parse(wish.GetLevel())
+	_, level, err := loglevel.Parse(desired.GetLevel())
 	if err != nil {
-		p.cfg.Logger.Warn("the level that the manager wishes is not known here", "level", wish.GetLevel())
+		p.cfg.Logger.Warn("ignoring unknown log level from manager", "level", desired.GetLevel())
 		return
 	}
-	p.cfg.Level.Override(level, during)
+	p.cfg.Level.Override(level, duration)
 }
 
-// stop ends everything in order: first nothing more is stolen, then what is
-// open may end, then the rest goes.
+// stop disarms all pods, drains connections and stops the actors.
 func (p *process) stop(ctx context.Context) error {
-	var problems []error
-	bound := func(d time.Duration, what string, f func(context.Context) error) {
+	var errs []error
+	step := func(d time.Duration, desc string, f func(context.Context) error) {
 		ctx, cancel := context.WithTimeout(ctx, d)
 		defer cancel()
 		if err := f(ctx); err != nil && !errors.Is(err, actor.ErrStopped) {
-			p.cfg.Logger.Warn("traffic process does not end in order", "step", what, "err", err)
-			problems = append(problems, err)
+			p.cfg.Logger.Warn("shutdown step failed", "step", desc, "err", err)
+			errs = append(errs, err)
 		}
 	}
-	bound(retireTimeout, "retire agents", func(ctx context.Context) error {
-		_, err := actor.Ask(ctx, p.roster, func(r actor.Reply[struct{}]) rosterMsg { return dismiss{r} })
+	step(retireTimeout, "retire agents", func(ctx context.Context) error {
+		_, err := actor.Ask(ctx, p.reconciler, func(r actor.Reply[struct{}]) reconcilerMsg { return shutdown{r} })
 		return err
 	})
-	if p.tunnels != nil {
-		bound(p.cfg.Drain, "drain connections", func(ctx context.Context) error {
-			if err := p.tunnels.Drain(ctx); err != nil && ctx.Err() == nil {
+	if p.forwarder != nil {
+		step(p.cfg.ShutdownGrace, "drain connections", func(ctx context.Context) error {
+			if err := p.forwarder.Drain(ctx); err != nil && ctx.Err() == nil {
 				return err
 			}
-			return nil // what is left is reset next
+			return nil // the next step resets the remainder
 		})
-		bound(stopTimeout, "reset connections", p.tunnels.Stop)
+		step(stopTimeout, "reset connections", p.forwarder.Stop)
 	}
-	bound(stopTimeout, "stop actors", p.system.Shutdown)
+	step(stopTimeout, "stop actors", p.system.Shutdown)
 	if p.cfg.Native != nil {
 		p.cfg.Native.Close()
 	}
 	p.cfg.Pool.Close()
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// statusBoard collects the status and tells of each change.
-type statusBoard struct {
-	tell   func(ipc.Status) error
+// A statusReporter sends the status whenever it changes.
+type statusReporter struct {
+	send   func(ipc.Status) error
 	logger *slog.Logger
 
-	mu  sync.Mutex
-	now ipc.Status // guarded by mu
+	mu      sync.Mutex
+	current ipc.Status // guarded by mu
 }
 
-func (b *statusBoard) connected(is bool) { b.update(func(s *ipc.Status) { s.Connected = is }) }
-
-func (b *statusBoard) isConnected() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.now.Connected
+func (b *statusReporter) setConnected(connected bool) {
+	b.update(func(s *ipc.Status) { s.Connected = connected })
 }
 
-func (b *statusBoard) agents(n int) { b.update(func(s *ipc.Status) { s.Agents = n }) }
-
-func (b *statusBoard) update(change func(*ipc.Status)) {
+func (b *statusReporter) isConnected() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	before := b.now
-	change(&b.now)
-	if b.now == before {
+	return b.current.Connected
+}
+
+func (b *statusReporter) setAgents(n int) { b.update(func(s *ipc.Status) { s.Agents = n }) }
+
+func (b *statusReporter) update(change func(*ipc.Status)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	before := b.current
+	change(&b.current)
+	if b.current == before {
 		return
 	}
-	if err := b.tell(b.now); err != nil {
-		b.logger.Warn("holder was not told the status", "err", err)
+	if err := b.send(b.current); err != nil {
+		b.logger.Warn("failed to send status to supervisor", "err", err)
 	}
 }
 
-// inFront: a proxy stands where connections cannot be stolen.
-func (p *process) inFront(pod *workload.Pod) bool {
-	return len(frontsOf(pod)) > 0 && (p.cfg.Hello.GetStealBackend() == steal.NameProxy || !pod.Net.Known())
+// isProxied reports whether pod uses the proxy backend.
+func (p *process) isProxied(pod *workload.Pod) bool {
+	return len(proxyPorts(pod)) > 0 && (p.cfg.Hello.GetStealBackend() == steal.NameProxy || !pod.Net.Known())
 }

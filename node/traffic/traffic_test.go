@@ -29,16 +29,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// limit bounds every wait of a test.
-const limit = 20 * time.Second
+const testTimeout = 20 * time.Second
 
-// rig is a traffic process inside the test, with two pods that have a listener
-// in front of them; the test is its holder.
-type rig struct {
+// fixture calls Run with two proxied pods and acts as the supervisor.
+type fixture struct {
 	t       *testing.T
 	manager *fakemanager.Manager
 	dir     string
-	fronts  map[string]*net.TCPListener // by uid
+	proxied map[string]*net.TCPListener // by uid
 	app     string
 	stop    func() error
 
@@ -57,22 +55,22 @@ workloads:
     {name: echo-1, uid: u1, ip: 10.0.0.2, hostNetwork: true, containers: [{name: app, ports: [{port: 8080, listen: "127.0.0.1:1", app: "127.0.0.1:2"}]}]}]}
 `
 
-func start(t *testing.T, drain time.Duration, held ...string) *rig {
+func start(t *testing.T, drain time.Duration, attached ...string) *fixture {
 	t.Helper()
-	r := &rig{
-		t: t, manager: fakemanager.New(t, 1), dir: t.TempDir(), fronts: map[string]*net.TCPListener{},
+	r := &fixture{
+		t: t, manager: fakemanager.New(t, 1), dir: t.TempDir(), proxied: map[string]*net.TCPListener{},
 		changed: make(chan struct{}), proxies: map[string]*steal.Proxy{},
 	}
-	r.app = greet(t, "app")
+	r.app = startGreeter(t, "app")
 	for _, uid := range []string{"u0", "u1"} {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.fronts[uid] = ln.(*net.TCPListener)
+		r.proxied[uid] = ln.(*net.TCPListener)
 		t.Cleanup(func() { ln.Close() })
 	}
-	r.write(pods)
+	r.writeWorkloads(pods)
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
 	registry := prometheus.NewRegistry()
 	source, err := workload.Open(r.file(), "node-a", logger)
@@ -90,10 +88,10 @@ func start(t *testing.T, drain time.Duration, held ...string) *rig {
 	go func() {
 		ended <- traffic.Run(ctx, traffic.Config{
 			Hello:  &nodev1.NodeHello{Name: "node-a", Version: "1.0.0"},
-			Source: source, Pool: pool, Ledger: ledger, LinkMetrics: metrics,
-			Attach: r.attach, Detach: r.detach, Held: held, Beat: r.beat,
-			Status: func(s ipc.Status) error { r.update(func() { r.status = s }); return nil },
-			Drain:  drain, Logger: logger, Registry: registry,
+			Source: source, Pool: pool, Ledger: ledger, ControlMetrics: metrics,
+			Attach: r.attach, Detach: r.detach, AttachedPods: attached, Beat: r.beat,
+			Status:        func(s ipc.Status) error { r.update(func() { r.status = s }); return nil },
+			ShutdownGrace: drain, Logger: logger, Registry: registry,
 		})
 	}()
 	var once sync.Once
@@ -113,9 +111,9 @@ func start(t *testing.T, drain time.Duration, held ...string) *rig {
 	return r
 }
 
-func (r *rig) file() string { return filepath.Join(r.dir, "workloads.yaml") }
+func (r *fixture) file() string { return filepath.Join(r.dir, "workloads.yaml") }
 
-func (r *rig) write(doc string) {
+func (r *fixture) writeWorkloads(doc string) {
 	r.t.Helper()
 	if err := os.WriteFile(r.file()+".new", []byte(doc), 0o600); err != nil {
 		r.t.Fatal(err)
@@ -125,7 +123,7 @@ func (r *rig) write(doc string) {
 	}
 }
 
-func (r *rig) update(f func()) {
+func (r *fixture) update(f func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f()
@@ -133,13 +131,13 @@ func (r *rig) update(f func()) {
 	r.changed = make(chan struct{})
 }
 
-// await waits until the holder's side is as wanted.
-func (r *rig) await(what string, wanted func() bool) {
+// await waits until cond, which runs with r.mu held, returns true.
+func (r *fixture) await(desc string, cond func() bool) {
 	r.t.Helper()
-	end := time.After(limit)
+	end := time.After(testTimeout)
 	for {
 		r.mu.Lock()
-		ok, changed := wanted(), r.changed
+		ok, changed := cond(), r.changed
 		r.mu.Unlock()
 		if ok {
 			return
@@ -147,14 +145,14 @@ func (r *rig) await(what string, wanted func() bool) {
 		select {
 		case <-changed:
 		case <-end:
-			r.t.Fatalf("waited in vain for %s", what)
+			r.t.Fatalf("timed out waiting for %s", desc)
 		}
 	}
 }
 
-func (r *rig) attach(_ context.Context, pod *workload.Pod) (steal.Backend, error) {
-	// The proxy owns its listener; the holder keeps the first one.
-	f, err := r.fronts[pod.UID].File()
+func (r *fixture) attach(_ context.Context, pod *workload.Pod) (steal.Backend, error) {
+	// Like the supervisor, keep the listener and pass a duplicate.
+	f, err := r.proxied[pod.UID].File()
 	if err != nil {
 		return nil, err
 	}
@@ -173,12 +171,12 @@ func (r *rig) attach(_ context.Context, pod *workload.Pod) (steal.Backend, error
 	return p, p.Beat()
 }
 
-func (r *rig) detach(_ context.Context, uid string) error {
+func (r *fixture) detach(_ context.Context, uid string) error {
 	r.update(func() { r.detached = append(r.detached, uid) })
 	return nil
 }
 
-func (r *rig) beat() error {
+func (r *fixture) beat() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.beats++
@@ -190,7 +188,7 @@ func (r *rig) beat() error {
 	return nil
 }
 
-func greet(t *testing.T, line string) string {
+func startGreeter(t *testing.T, line string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -207,7 +205,7 @@ func greet(t *testing.T, line string) string {
 			go func() {
 				defer c.Close()
 				fmt.Fprintln(c, line)
-				_, _ = io.Copy(c, c) // it ends as the visitor does
+				_, _ = io.Copy(c, c)
 			}()
 		}
 	}()
@@ -215,15 +213,15 @@ func greet(t *testing.T, line string) string {
 	return ln.Addr().String()
 }
 
-// visit connects to a pod and returns the greeting with the open connection.
-func (r *rig) visit(uid string) (net.Conn, string) {
+// dial connects to a pod and returns the connection and its greeting.
+func (r *fixture) dial(uid string) (net.Conn, string) {
 	r.t.Helper()
-	c, err := net.Dial("tcp", r.fronts[uid].Addr().String())
+	c, err := net.Dial("tcp", r.proxied[uid].Addr().String())
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { c.Close() })
-	if err := c.SetDeadline(time.Now().Add(limit)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		r.t.Fatal(err)
 	}
 	buf := make([]byte, 64)
@@ -234,7 +232,7 @@ func (r *rig) visit(uid string) (net.Conn, string) {
 	return c, strings.TrimSpace(string(buf[:n]))
 }
 
-func wanted(uids ...string) []*nodev1.WantedAgent {
+func wantedAgents(uids ...string) []*nodev1.WantedAgent {
 	var out []*nodev1.WantedAgent
 	for _, uid := range uids {
 		out = append(out, &nodev1.WantedAgent{Namespace: "default", Workload: "echo", PodUid: uid})
@@ -242,7 +240,7 @@ func wanted(uids ...string) []*nodev1.WantedAgent {
 	return out
 }
 
-func (r *rig) awaitAgents(uids ...string) {
+func (r *fixture) awaitAgents(uids ...string) {
 	r.t.Helper()
 	r.manager.Await(fmt.Sprintf("agents %v", uids), func(s fakemanager.State) bool {
 		var have []string
@@ -254,32 +252,32 @@ func (r *rig) awaitAgents(uids ...string) {
 	})
 }
 
-func TestAgentsComeAndGoAsOrdered(t *testing.T) {
+func TestAgentsFollowDesiredState(t *testing.T) {
 	t.Parallel()
-	// u1 and one that no longer exists are held for a process before this one.
+	// An earlier process left two attachments, one to a deleted pod.
 	r := start(t, 0, "u1", "old")
-	r.await("the end of what nobody wants", func() bool {
+	r.await("unneeded pods to be detached", func() bool {
 		return slices.Contains(r.detached, "old") && slices.Contains(r.detached, "u1")
 	})
-	r.manager.Order(wanted("u0", "u1", "elsewhere")...)
+	r.manager.Order(wantedAgents("u0", "u1", "elsewhere")...)
 	r.awaitAgents("u0", "u1")
 	r.await("the status", func() bool { return r.status == ipc.Status{Connected: true, Agents: 2} })
-	r.manager.Order(wanted("u1")...)
+	r.manager.Order(wantedAgents("u1")...)
 	r.awaitAgents("u1")
-	r.await("the pod to be given back", func() bool { return slices.Contains(r.detached, "u0") })
-	r.manager.Order(wanted("u0", "u1")...)
+	r.await("the pod to be detached", func() bool { return slices.Contains(r.detached, "u0") })
+	r.manager.Order(wantedAgents("u0", "u1")...)
 	r.awaitAgents("u0", "u1")
 	// A pod that changes gets a new agent.
-	r.write(strings.Replace(pods, "10.0.0.1", "10.0.0.9", 1))
+	r.writeWorkloads(strings.Replace(pods, "10.0.0.1", "10.0.0.9", 1))
 	r.manager.Await("the new address", func(s fakemanager.State) bool { return s.Agents["agent:u0"].GetPodIp() == "10.0.0.9" })
-	r.write("workloads: []")
+	r.writeWorkloads("workloads: []")
 	r.awaitAgents()
 }
 
-func TestOrdersOutliveTheProcess(t *testing.T) {
+func TestDesiredStateIsPersisted(t *testing.T) {
 	t.Parallel()
 	r := start(t, 0)
-	r.manager.Order(wanted("u0")...)
+	r.manager.Order(wantedAgents("u0")...)
 	r.awaitAgents("u0")
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
@@ -290,64 +288,64 @@ func TestOrdersOutliveTheProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := ledger.Last().GetAgents(); len(got) != 1 || got[0].GetPodUid() != "u0" {
-		t.Errorf("kept orders are %v", got)
+		t.Errorf("persisted agents = %v, want u0", got)
 	}
 	if slices.Contains(r.detached, "u0") {
-		t.Error("the pod was given back, though the next process will want it")
+		t.Error("shutdown detached a pod that the next process needs")
 	}
 }
 
 func TestEveryPodOfTheWorkloadIsIntercepted(t *testing.T) {
 	t.Parallel()
 	r := start(t, 0)
-	r.manager.OnTunnel(fakemanager.Owner(greet(t, "laptop")))
-	r.manager.Order(wanted("u0", "u1")...)
+	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+	r.manager.Order(wantedAgents("u0", "u1")...)
 	r.awaitAgents("u0", "u1")
 	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo"))
 	for _, uid := range []string{"u0", "u1"} {
-		for end := time.Now().Add(limit); ; time.Sleep(5 * time.Millisecond) {
-			c, got := r.visit(uid)
+		for end := time.Now().Add(testTimeout); ; time.Sleep(5 * time.Millisecond) {
+			c, got := r.dial(uid)
 			c.Close()
 			if got == "laptop" {
 				break
 			}
 			if time.Now().After(end) {
-				t.Fatalf("pod %s answers %q", uid, got)
+				t.Fatalf("pod %s: greeting = %q, want laptop", uid, got)
 			}
 		}
 	}
 }
 
-func TestOpenConnectionsMayEndInPeace(t *testing.T) {
+func TestShutdownGrace(t *testing.T) {
 	t.Parallel()
-	for name, peace := range map[string]bool{"in time": true, "not in time": false} {
+	for name, graceful := range map[string]bool{"closed within grace period": true, "reset after grace period": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			drain := limit
-			if !peace {
+			drain := testTimeout
+			if !graceful {
 				drain = 200 * time.Millisecond
 			}
 			r := start(t, drain)
-			r.manager.OnTunnel(fakemanager.Owner(greet(t, "laptop")))
-			r.manager.Order(wanted("u0")...)
+			r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+			r.manager.Order(wantedAgents("u0")...)
 			r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo"))
 			var c net.Conn
-			for end := time.Now().Add(limit); ; time.Sleep(5 * time.Millisecond) {
+			for end := time.Now().Add(testTimeout); ; time.Sleep(5 * time.Millisecond) {
 				got := ""
 				if r.isAttached("u0") {
-					if c, got = r.visit("u0"); got == "laptop" {
+					if c, got = r.dial("u0"); got == "laptop" {
 						break
 					}
 					c.Close()
 				}
 				if time.Now().After(end) {
-					t.Fatalf("pod answers %q", got)
+					t.Fatalf("greeting = %q, want laptop", got)
 				}
 			}
 			ended := make(chan error, 1)
 			go func() { ended <- r.stop() }()
 			r.manager.Await("the departure", func(s fakemanager.State) bool { return slices.Contains(s.Log, "depart agent:u0") })
-			if !peace {
+			if !graceful {
 				if _, err := c.Read(make([]byte, 1)); err == nil || err == io.EOF {
 					t.Errorf("the open connection ended with %v, want a reset", err)
 				}
@@ -357,7 +355,7 @@ func TestOpenConnectionsMayEndInPeace(t *testing.T) {
 					t.Fatal(err)
 				}
 				if got, err := io.ReadAll(c); err != nil || string(got) != "bye" {
-					t.Errorf("the open connection says %q, %v", got, err)
+					t.Errorf("echo = %q, %v; want bye", got, err)
 				}
 			}
 			if err := <-ended; err != nil {
@@ -367,7 +365,7 @@ func TestOpenConnectionsMayEndInPeace(t *testing.T) {
 	}
 }
 
-func (r *rig) isAttached(uid string) bool {
+func (r *fixture) isAttached(uid string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.proxies[uid] != nil
