@@ -1,11 +1,9 @@
-// Package devenv runs a whole small cluster on this machine: servers, a node
-// and a sample workload, each a process of its own, with certificates, in one
-// directory that holds everything they make.
+// Package devenv runs a small cluster on the local machine: servers, a node and a
+// sample workload, each in its own process, with all files in one directory.
 //
-// As root the sample lives in a network namespace of its own behind a veth
-// pair, because traffic of a host to itself is never stolen. Without root the
-// node puts a plain listener in front of the sample.
+// With root privileges, the sample runs in a network namespace behind a veth pair,
+// because a host's traffic to itself is never stolen. Otherwise the node proxies a
+// plain listener to the sample.
 //
-// Everything that Start started ends with Close, or, if this process dies,
-// with it.
+// All processes stop when [Env.Close] is called or the calling process dies.
 package devenv

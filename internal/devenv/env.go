@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	// ClusterName is the name in the identities of an environment.
+	// ClusterName is the cluster name in the environment's certificates.
 	ClusterName = "dev"
 	// SampleNamespace and SampleName name the sample workload, SamplePort its
 	// port.
@@ -34,94 +34,94 @@ const (
 	SamplePort      = "http"
 	samplePort      = 8080
 	leafTTL         = 365 * 24 * time.Hour
-	readyPoll       = 20 * time.Millisecond
+	pollInterval    = 20 * time.Millisecond
 )
 
-// Options of an environment.
+// Options configures an [Env].
 type Options struct {
-	// Dir holds everything; made if missing. An environment that was stopped
-	// can be started again in the same directory.
+	// Dir holds all files and is created if necessary. A stopped environment can be
+	// restarted from the same directory.
 	Dir string
 	// Servers is 1, 3 or 5; Nodes is 0 or 1.
 	Servers, Nodes int
-	// Modules has the node run modules, whoever has signed them.
+	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
-	// Operator has the context "dev" use the operator's identity, so that one person can do
-	// everything.
+	// Operator gives the "dev" context the operator role instead of the client role.
 	Operator bool
-	// Compat, if not empty, has each server serve published peers without
-	// certificates on loopback, confined to these namespaces.
+	// Compat, if not empty, opens a plaintext loopback listener on each server for
+	// stock Telepresence peers, restricted to these namespaces.
 	Compat []string
-	// Exe is the trivet binary; empty means this one.
+	// Exe is the trivet binary. The default is the running executable.
 	Exe string
-	// Progress is told of each step, may be nil.
+	// Progress, if not nil, is called after each startup step.
 	Progress func(format string, args ...any)
 }
 
-// Env is a running environment. Its fields do not change after Start.
+// An Env is a running environment. Only AddServer and DropServer modify its fields.
 type Env struct {
 	Dir string
-	// Servers are the server processes, server-1 first; Addresses their main
-	// ports.
+	// Servers are the server processes, starting with server-1. Addresses are their
+	// API addresses.
 	Servers   []*launch.Process
 	Addresses []string
-	// CompatAddresses are where servers serve peers without certificates.
+	// CompatAddresses are the addresses of the servers' plaintext listeners.
 	CompatAddresses []string
 	// Node and Sample are nil without a node.
 	Node, Sample *launch.Process
-	// ContextFile has the contexts "dev" (the user's client identity) and
+	// ContextFile is the CLI configuration file, with the contexts "dev" and
 	// "dev-operator".
 	ContextFile string
-	// StealBackend is what the node uses, StealReason why it is not
-	// sk_lookup.
+	// StealBackend is the node's steal backend. If it is not sk_lookup, StealReason
+	// explains why.
 	StealBackend, StealReason string
-	// ModulesReason is why the kernel runs no modules; empty: it does, or nobody asked.
+	// ModulesReason, if not empty, explains why modules cannot run although
+	// Options.Modules is set.
 	ModulesReason string
-	// URLs reach the sample as a visitor does, IPv4 first.
+	// URLs are the sample's URLs, IPv4 first.
 	URLs []string
-	// TrafficPIDFile holds the process id of the node's traffic process.
+	// TrafficPIDFile holds the PID of the node's traffic process.
 	TrafficPIDFile string
 
 	exe string
 	net *network
 }
 
-// Start starts an environment and returns once all of it answers. On error
-// nothing is left running.
+// Start starts an environment and waits until it is ready. On error, no process is
+// left running.
 func Start(ctx context.Context, o Options) (*Env, error) {
-	e, err := prepare(o)
+	e, err := newEnv(o)
 	if err != nil {
 		return nil, err
 	}
-	say := o.Progress
-	if say == nil {
-		say = func(string, ...any) {}
+	progress := o.Progress
+	if progress == nil {
+		progress = func(string, ...any) {}
 	}
-	if err := e.start(ctx, o, say); err != nil {
+	if err := e.start(ctx, o, progress); err != nil {
 		return nil, errors.Join(err, e.Close())
 	}
 	return e, nil
 }
 
-func prepare(o Options) (*Env, error) {
+func newEnv(o Options) (*Env, error) {
 	dir, err := filepath.Abs(o.Dir)
 	if err != nil {
-		return nil, fmt.Errorf("directory of the environment: %w", err)
+		return nil, fmt.Errorf("resolve environment directory: %w", err)
 	}
 	exe := o.Exe
 	if exe == "" {
 		if exe, err = os.Executable(); err != nil {
-			return nil, fmt.Errorf("find this program: %w", err)
+			return nil, fmt.Errorf("locate trivet executable: %w", err)
 		}
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the environment's directory: %w", err)
+		return nil, fmt.Errorf("create environment directory: %w", err)
 	}
 	return &Env{Dir: dir, exe: exe, ContextFile: filepath.Join(dir, "context.yaml")}, nil
 }
 
-func (e *Env) start(ctx context.Context, o Options, say func(string, ...any)) error {
-	if err := e.identities(o); err != nil {
+func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any)) error {
+	if err := e.issueCredentials(o); err != nil {
 		return err
 	}
 	if err := e.configureServers(o.Servers, o.Compat); err != nil {
@@ -138,26 +138,26 @@ func (e *Env) start(ctx context.Context, o Options, say func(string, ...any)) er
 	if err := e.WaitAllReady(ctx); err != nil {
 		return err
 	}
-	say("%d servers are up, a leader is elected", len(e.Servers))
+	progress("leader elected (servers: %d)", len(e.Servers))
 	if o.Nodes == 0 {
 		return nil
 	}
 	if err := e.startSample(ctx); err != nil {
 		return err
 	}
-	say("the sample answers on %s", strings.Join(e.URLs, " and "))
+	progress("sample application listening on %s", strings.Join(e.URLs, " and "))
 	if err := e.startNode(ctx, o.Modules); err != nil {
 		return err
 	}
-	say("the node is connected (steal backend: %s)", e.StealBackend)
+	progress("node connected (steal backend: %s)", e.StealBackend)
 	return nil
 }
 
-func (e *Env) proc(name string, args ...string) *launch.Process {
+func (e *Env) newProcess(name string, args ...string) *launch.Process {
 	return &launch.Process{Name: name, LogFile: filepath.Join(e.Dir, name+".log"), Path: e.exe, Args: args}
 }
 
-// UserName is the name of the client identity that Start makes.
+// UserName returns the name of the client identity that [Start] creates.
 func UserName() string {
 	u, err := user.Current()
 	if err != nil {
@@ -175,22 +175,22 @@ func UserName() string {
 	return name
 }
 
-func (e *Env) identities(o Options) error {
-	want := provision.Options{Dir: e.Dir, Cluster: ClusterName, TTL: leafTTL}
+func (e *Env) issueCredentials(o Options) error {
+	missing := provision.Options{Dir: e.Dir, Cluster: ClusterName, TTL: leafTTL}
 	add := func(list *[]string, dir, name string) {
 		if _, err := os.Stat(filepath.Join(e.Dir, dir, name)); err != nil {
 			*list = append(*list, name)
 		}
 	}
 	for i := range o.Servers {
-		add(&want.Servers, provision.ServersDir, launch.ServerName(i))
+		add(&missing.Servers, provision.ServersDir, launch.ServerName(i))
 	}
 	if o.Nodes > 0 {
-		add(&want.Nodes, provision.NodesDir, nodeName)
+		add(&missing.Nodes, provision.NodesDir, nodeName)
 	}
-	add(&want.Clients, provision.ClientsDir, UserName())
-	add(&want.Operators, provision.OperatorDir, UserName())
-	_, err := provision.Init(want, time.Now())
+	add(&missing.Clients, provision.ClientsDir, UserName())
+	add(&missing.Operators, provision.OperatorDir, UserName())
+	_, err := provision.Init(missing, time.Now())
 	return err
 }
 
@@ -274,8 +274,7 @@ func (e *Env) WaitAllReady(ctx context.Context) error {
 	return nil
 }
 
-// WaitReady waits until one server, by its place in Servers, is in contact with
-// a leader.
+// WaitReady waits until Servers[i] is in contact with a leader.
 func (e *Env) WaitReady(ctx context.Context, i int) error {
 	return e.Servers[i].WaitReady(ctx)
 }
@@ -290,8 +289,8 @@ func (e *Env) NodeMetric(ctx context.Context, name string) (float64, error) {
 	return e.Node.Metric(ctx, name)
 }
 
-// startSample starts the sample workload, in its own network if possible, and
-// writes the workload file.
+// startSample writes the workloads file and starts the sample, in its own network
+// namespace if possible.
 func (e *Env) startSample(ctx context.Context) error {
 	if err := steal.Probe(); err != nil {
 		e.StealReason = err.Error()
@@ -304,21 +303,22 @@ func (e *Env) startSample(ctx context.Context) error {
 	if e.net != nil {
 		e.StealBackend = steal.NameSkLookup
 		pod["netns"], pod["ip"] = e.net.path, e.net.pod4.String()
-		// Like a container it has a cgroup of its own: it is shown its visitors there.
+		// The sample needs its own cgroup, like a container, for source addresses to be
+		// preserved.
 		args = append(args, "--netns", e.net.path, "--cgroup", e.net.name, "--listen", ":"+strconv.Itoa(samplePort))
 		for _, ip := range []netip.Addr{e.net.pod4, e.net.pod6} {
 			e.URLs = append(e.URLs, "http://"+netip.AddrPortFrom(ip, samplePort).String()+"/")
 		}
 	} else {
 		e.StealBackend = steal.NameProxy
-		ports, err := launch.FreeAddrs(2)
+		addrs, err := launch.FreeAddrs(2)
 		if err != nil {
 			return err
 		}
 		pod["hostNetwork"], pod["ip"] = true, "127.0.0.1"
-		port["listen"], port["app"] = ports[0], ports[1]
-		args = append(args, "--listen", ports[1])
-		e.URLs = []string{"http://" + ports[0] + "/"}
+		port["listen"], port["app"] = addrs[0], addrs[1]
+		args = append(args, "--listen", addrs[1])
+		e.URLs = []string{"http://" + addrs[0] + "/"}
 	}
 	pod["containers"] = []any{map[string]any{
 		"name": "app", "env": map[string]string{"SAMPLE_GREETING": "hello from the sample"}, "ports": []any{port},
@@ -329,7 +329,7 @@ func (e *Env) startSample(ctx context.Context) error {
 	if err := config.Save(filepath.Join(e.Dir, "workloads.yaml"), file, 0o600); err != nil {
 		return err
 	}
-	e.Sample = e.proc("sample", args...)
+	e.Sample = e.newProcess("sample", args...)
 	if err := e.Sample.Start(); err != nil {
 		return err
 	}
@@ -340,18 +340,18 @@ func (e *Env) startSample(ctx context.Context) error {
 		return err
 	}
 	if _, err := http.Get(e.URLs[1]); err != nil {
-		e.URLs = e.URLs[:1] // no IPv6 here
+		e.URLs = e.URLs[:1] // IPv6 is unavailable
 	}
 	return nil
 }
 
 func (e *Env) startNode(ctx context.Context, modules bool) error {
-	ports, err := launch.FreeAddrs(1)
+	addrs, err := launch.FreeAddrs(1)
 	if err != nil {
 		return err
 	}
 	if modules {
-		if err := tryModule(); err != nil {
+		if err := probeModules(); err != nil {
 			e.ModulesReason = err.Error()
 		}
 	}
@@ -359,27 +359,28 @@ func (e *Env) startNode(ctx context.Context, modules bool) error {
 	path := filepath.Join(e.Dir, nodeName+".yaml")
 	if err := config.Save(path, &nodeConfig{
 		Name: nodeName, Servers: e.Addresses, Bundle: filepath.Join(e.Dir, provision.NodesDir, nodeName), StateDir: state,
-		WorkloadsFile: filepath.Join(e.Dir, "workloads.yaml"), Admin: ports[0], Steal: e.StealBackend,
+		WorkloadsFile: filepath.Join(e.Dir, "workloads.yaml"), Admin: addrs[0], Steal: e.StealBackend,
 		Debug:  debug.Settings{Enabled: true, AllowOperators: true},
 		Listen: "127.0.0.1:0", Modules: node.ModulesConfig{Enabled: modules, AllowUnsigned: modules},
 	}, 0o600); err != nil {
 		return err
 	}
 	e.TrafficPIDFile = filepath.Join(state, "traffic.pid")
-	e.Node = e.proc(nodeName, "node", "run", "--config", path)
-	e.Node.AdminAddr = ports[0]
+	e.Node = e.newProcess(nodeName, "node", "run", "--config", path)
+	e.Node.AdminAddr = addrs[0]
 	if err := e.Node.Start(); err != nil {
 		return err
 	}
 	return e.Node.WaitReady(ctx)
 }
 
-// TrafficPID is the process id of the node's traffic process.
+// TrafficPID returns the PID of the node's traffic process.
 func (e *Env) TrafficPID() (int, error) {
 	return launch.ReadPIDFile(e.TrafficPIDFile)
 }
 
-// Close stops everything, the node first.
+// Close stops all processes, starting with the node, and removes the sample's
+// network.
 func (e *Env) Close() error {
 	var errs []error
 	stop := func(p *launch.Process) {
@@ -391,14 +392,15 @@ func (e *Env) Close() error {
 	stop(e.Sample)
 	errs = append(errs, launch.StopAll(e.Servers))
 	if e.net != nil {
-		// Where the sample could not make one, there is none; an empty one costs nothing.
+		// Best effort: the sample may have failed to create the cgroup, and an empty
+		// one is harmless.
 		_ = cgroup.Remove(e.net.name)
 		errs = append(errs, e.net.Close())
 	}
 	return errors.Join(errs...)
 }
 
-// Procs lists all processes.
+// Procs returns all processes of the environment.
 func (e *Env) Procs() []*launch.Process {
 	out := slices.Clone(e.Servers)
 	for _, p := range []*launch.Process{e.Node, e.Sample} {

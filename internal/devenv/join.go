@@ -9,9 +9,11 @@ import (
 	"trivet/internal/provision"
 )
 
-// AddServer adds a server that joins the cluster once it is started, as the
-// last of Servers and Addresses. Without a token its bundle is made here. No
-// other method may run meanwhile; Operators made before do not know it.
+// AddServer appends a server to Servers that joins the cluster once the caller
+// starts it. If token is empty, AddServer issues the server's credentials itself.
+// Existing [Operators] do not include the new server.
+//
+// AddServer must not be called concurrently with other methods.
 func (e *Env) AddServer(name, token string) (*launch.Process, error) {
 	if token == "" {
 		if _, err := provision.Init(provision.Options{
@@ -20,11 +22,11 @@ func (e *Env) AddServer(name, token string) (*launch.Process, error) {
 			return nil, err
 		}
 	}
-	ports, err := launch.FreeAddrs(2)
+	addrs, err := launch.FreeAddrs(2)
 	if err != nil {
 		return nil, err
 	}
-	cfg := e.serverConfig(name, ports[0], ports[1])
+	cfg := e.serverConfig(name, addrs[0], addrs[1])
 	cfg.Join, cfg.Token = e.Addresses, token
 	p, err := launch.NewServer(e.exe, e.Dir, cfg)
 	if err != nil {
@@ -34,17 +36,17 @@ func (e *Env) AddServer(name, token string) (*launch.Process, error) {
 	return p, nil
 }
 
-// DropServer stops the last server and forgets it. No other method may run
-// meanwhile.
+// DropServer stops the last server and removes it from Servers. It must not be
+// called concurrently with other methods.
 func (e *Env) DropServer() error {
 	last := len(e.Servers) - 1
 	if last < 0 {
-		return errors.New("there is no server")
+		return errors.New("no server to drop")
 	}
 	err := e.Servers[last].Stop()
 	e.Servers, e.Addresses = e.Servers[:last], e.Addresses[:last]
 	return err
 }
 
-// DataDir is where the server of that name keeps its data.
+// DataDir returns the data directory of the named server.
 func (e *Env) DataDir(name string) string { return filepath.Join(e.Dir, name) }

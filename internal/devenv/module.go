@@ -8,13 +8,13 @@ import (
 	"trivet/node/module/ebpf"
 )
 
-// SampleModule is one that shows something on every machine.
+// SampleModule is a built-in module that produces rows on any machine.
 const SampleModule = "exec-snoop"
 
-// tryModule says why the kernel does not take it, if that is so.
-func tryModule() error {
+// probeModules returns an error if SampleModule cannot be loaded into the kernel.
+func probeModules() error {
 	if os.Getuid() != 0 {
-		return errors.New("only root can load programs into the kernel")
+		return errors.New("loading eBPF programs requires root")
 	}
 	b, err := modules.Bundle(SampleModule)
 	if err != nil {

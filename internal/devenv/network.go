@@ -13,39 +13,38 @@ import (
 	"trivet/internal/netns"
 )
 
-// The sample's network: a /30 and a /126 out of ranges that stay on this
-// machine.
+// The sample's network is a /30 and a /126 from private address ranges.
 const (
-	linkTries = 64
-	v4Bits    = 30
-	v6Bits    = 126
+	maxLinkAttempts = 64
+	v4Bits          = 30
+	v6Bits          = 126
 )
 
-// network is the namespace of the sample and the veth pair to it.
+// network is the sample's network namespace and its veth pair.
 type network struct {
-	// name is the namespace's for `ip netns`; path can be opened.
+	// name is the name shown by "ip netns", and path is the namespace file.
 	name, path string
 	// pod4 and pod6 are the sample's addresses.
 	pod4, pod6 netip.Addr
 	link       string
 }
 
-// newNetwork makes a namespace with a veth pair; dir makes the names stable
-// and different from those of other environments.
+// newNetwork creates a namespace and a veth pair. Names and addresses derive from
+// dir, so they are stable across restarts and differ between environments.
 func newNetwork(dir string) (*network, error) {
 	h := fnv.New32a()
 	h.Write([]byte(dir))
 	seed := h.Sum32()
 	ns, err := netns.New()
 	if err != nil {
-		return nil, fmt.Errorf("make the sample's network namespace: %w", err)
+		return nil, fmt.Errorf("create sample network namespace: %w", err)
 	}
 	defer ns.Close()
 	var lastErr error
-	for i := range uint32(linkTries) {
-		n := numbered(seed + i)
+	for i := range uint32(maxLinkAttempts) {
+		n := networkFromSeed(seed + i)
 		if _, err := netlink.LinkByName(n.link); err == nil {
-			lastErr = fmt.Errorf("interface %s exists already", n.link)
+			lastErr = fmt.Errorf("interface %s already exists", n.link)
 			continue
 		}
 		path, err := ns.Bind(n.name)
@@ -59,10 +58,10 @@ func newNetwork(dir string) (*network, error) {
 		}
 		return n, nil
 	}
-	return nil, fmt.Errorf("make the sample's network: %w", lastErr)
+	return nil, fmt.Errorf("create sample network: %w", lastErr)
 }
 
-func numbered(seed uint32) *network {
+func networkFromSeed(seed uint32) *network {
 	a, b := byte(seed>>6), byte(seed<<2)
 	return &network{
 		name: fmt.Sprintf("trivet-dev-%04x", seed&0x3fff), link: fmt.Sprintf("trv%04x", seed&0x3fff),
@@ -78,7 +77,7 @@ func (n *network) connect(ns *netns.Handle) error {
 		veth.PeerNamespace = netlink.NsFd(fd)
 		return netlink.LinkAdd(veth)
 	}); err != nil {
-		return fmt.Errorf("make the veth pair %s: %w", n.link, err)
+		return fmt.Errorf("create veth pair %s: %w", n.link, err)
 	}
 	host, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -93,18 +92,18 @@ func (n *network) connect(ns *netns.Handle) error {
 		return err
 	}
 	defer pod.Close()
-	// Both ends up before the first address: an interface that gets its address
-	// without a carrier learns of the carrier late.
-	if err := errors.Join(up(pod, "lo"), up(host, n.link), up(pod, peer)); err != nil {
+	// Bring both ends up first: an interface that is assigned an address while the
+	// link is down is slow to notice it coming up.
+	if err := errors.Join(setLinkUp(pod, "lo"), setLinkUp(host, n.link), setLinkUp(pod, peer)); err != nil {
 		return err
 	}
 	return errors.Join(
-		address(host, n.link, n.pod4.Prev(), v4Bits), address(pod, peer, n.pod4, v4Bits),
-		address(host, n.link, n.pod6.Prev(), v6Bits), address(pod, peer, n.pod6, v6Bits),
+		addAddress(host, n.link, n.pod4.Prev(), v4Bits), addAddress(pod, peer, n.pod4, v4Bits),
+		addAddress(host, n.link, n.pod6.Prev(), v6Bits), addAddress(pod, peer, n.pod6, v6Bits),
 	)
 }
 
-func up(h *netlink.Handle, name string) error {
+func setLinkUp(h *netlink.Handle, name string) error {
 	l, err := h.LinkByName(name)
 	if err != nil {
 		return fmt.Errorf("find interface %s: %w", name, err)
@@ -115,7 +114,7 @@ func up(h *netlink.Handle, name string) error {
 	return nil
 }
 
-func address(h *netlink.Handle, name string, ip netip.Addr, bits int) error {
+func addAddress(h *netlink.Handle, name string, ip netip.Addr, bits int) error {
 	l, err := h.LinkByName(name)
 	if err != nil {
 		return fmt.Errorf("find interface %s: %w", name, err)
@@ -125,16 +124,16 @@ func address(h *netlink.Handle, name string, ip netip.Addr, bits int) error {
 		a.Flags = unix.IFA_F_NODAD
 	}
 	if err := h.AddrAdd(l, a); err != nil {
-		// A machine without IPv6 still has a working sample.
+		// IPv6 is optional.
 		if ip.Is6() && (errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM)) {
 			return nil
 		}
-		return fmt.Errorf("give %s the address %s: %w", name, ip, err)
+		return fmt.Errorf("interface %s: add address %s: %w", name, ip, err)
 	}
 	return nil
 }
 
-// Close removes the pair and the namespace's name.
+// Close deletes the veth pair and the namespace file.
 func (n *network) Close() error {
 	var errLink error
 	if l, err := netlink.LinkByName(n.link); err == nil {

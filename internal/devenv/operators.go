@@ -15,8 +15,8 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// Operators asks each server of an environment by itself, as an operator, so
-// that what one says can be compared with what another says.
+// Operators holds a separate operator connection to each server, so that their
+// responses can be compared.
 type Operators struct {
 	env *Env
 	// Clients are in the order of Env.Servers.
@@ -24,7 +24,7 @@ type Operators struct {
 	pools   []*client.Pool
 }
 
-// Operators connects to every server. The caller must Close.
+// Operators connects to every server. The caller must close the result.
 func (e *Env) Operators(ctx context.Context) (*Operators, error) {
 	file, err := client.LoadFile(e.ContextFile)
 	if err != nil {
@@ -55,7 +55,8 @@ func (o *Operators) Close() {
 	}
 }
 
-// Leader is the leader's place among the servers.
+// Leader waits until a running server is reported as the leader and returns its
+// index.
 func (o *Operators) Leader(ctx context.Context) (int, error) {
 	for {
 		for i, p := range o.env.Servers {
@@ -64,10 +65,10 @@ func (o *Operators) Leader(ctx context.Context) (int, error) {
 			}
 			st, err := o.Clients[i].Status(ctx, &operatorv1.StatusRequest{})
 			if errs.Code(err) == codes.Unavailable {
-				continue // it is back, but the connection to it is not
+				continue // not yet reconnected after a restart
 			}
 			if err != nil {
-				return 0, fmt.Errorf("ask %s who leads: %w", p.Name, err)
+				return 0, fmt.Errorf("get status of %s: %w", p.Name, err)
 			}
 			for j, q := range o.env.Servers {
 				if q.Name == st.GetLeader() && q.Running() {
@@ -76,15 +77,15 @@ func (o *Operators) Leader(ctx context.Context) (int, error) {
 			}
 		}
 		select {
-		case <-time.After(readyPoll):
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
-			return 0, fmt.Errorf("no server knows a leader: %w", ctx.Err())
+			return 0, fmt.Errorf("wait for a leader: %w", ctx.Err())
 		}
 	}
 }
 
-// FirstWrite writes through all servers but one until the first write is
-// acknowledged and returns when that was.
+// FirstWrite retries a write on every running server except dead and returns the
+// time of the first acknowledgment.
 func (o *Operators) FirstWrite(ctx context.Context, dead int) (time.Time, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -100,7 +101,7 @@ func (o *Operators) FirstWrite(ctx context.Context, dead int) (time.Time, error)
 		}
 		n++
 		go func() {
-			at, err := acknowledged(ctx, op)
+			at, err := writeUntilAcked(ctx, op)
 			results <- result{at, err}
 		}()
 	}
@@ -121,10 +122,10 @@ func (o *Operators) FirstWrite(ctx context.Context, dead int) (time.Time, error)
 	return first, nil
 }
 
-// probeValue has the size of the writes that the benches of other stores use.
+// probeValue has the same size as the values written by the benchmarks.
 var probeValue = bytes.Repeat([]byte("x"), 256)
 
-func acknowledged(ctx context.Context, op operatorsvc.OperatorClient) (time.Time, error) {
+func writeUntilAcked(ctx context.Context, op operatorsvc.OperatorClient) (time.Time, error) {
 	for {
 		_, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "probe", Value: probeValue})
 		if err == nil {
@@ -136,23 +137,23 @@ func acknowledged(ctx context.Context, op operatorsvc.OperatorClient) (time.Time
 	}
 }
 
-// SameState waits until all running servers show one revision and returns it;
-// an error if they then hold different states.
+// SameState waits until all running servers are at the same revision and returns
+// it. It returns an error if their state digests then differ.
 func (o *Operators) SameState(ctx context.Context) (revision uint64, err error) {
 	for {
-		same, rev, err := o.digests(ctx)
+		same, rev, err := o.compareDigests(ctx)
 		if err != nil || same {
 			return rev, err
 		}
 		select {
-		case <-time.After(readyPoll):
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
-			return 0, fmt.Errorf("the servers did not come to the same revision: %w", ctx.Err())
+			return 0, fmt.Errorf("wait for servers to reach the same revision: %w", ctx.Err())
 		}
 	}
 }
 
-func (o *Operators) digests(ctx context.Context) (same bool, revision uint64, err error) {
+func (o *Operators) compareDigests(ctx context.Context) (same bool, revision uint64, err error) {
 	var first *operatorv1.DigestResponse
 	for i, op := range o.Clients {
 		if !o.env.Servers[i].Running() {
@@ -160,10 +161,10 @@ func (o *Operators) digests(ctx context.Context) (same bool, revision uint64, er
 		}
 		got, err := op.Digest(ctx, &operatorv1.DigestRequest{})
 		if errs.Code(err) == codes.Unavailable {
-			return false, 0, nil // it is back, but the connection to it is not
+			return false, 0, nil // not yet reconnected after a restart
 		}
 		if err != nil {
-			return false, 0, fmt.Errorf("ask %s for its digest: %w", o.env.Servers[i].Name, err)
+			return false, 0, fmt.Errorf("get state digest of %s: %w", o.env.Servers[i].Name, err)
 		}
 		switch {
 		case first == nil:

@@ -16,21 +16,21 @@ import (
 )
 
 const (
-	sampleHeaderTimeout = 10 * time.Second
-	sampleShutdown      = 5 * time.Second
-	sampleBody          = 1 << 30
+	sampleHeaderTimeout   = 10 * time.Second
+	sampleShutdownTimeout = 5 * time.Second
+	sampleMaxBody         = 1 << 30
 )
 
-// SampleAnswer is what the sample's answers begin with.
+// SampleAnswer is the prefix of the sample's responses.
 const SampleAnswer = "sample app"
 
-// RunSample serves the sample workload until ctx ends: a plain HTTP server that
-// says who it is and echoes what it is sent. nsPath, when not empty, is the
-// network namespace to listen in, and group the cgroup to live in.
+// RunSample runs the sample HTTP server until ctx is done. It describes each
+// request in its response and echoes the body of POST /echo. If set, nsPath is the
+// network namespace to listen in and group is the cgroup to join.
 func RunSample(ctx context.Context, nsPath, group, address string) error {
 	if group != "" {
-		if err := join(group); err != nil {
-			slog.Warn("the sample may not see who its visitors are", "err", err)
+		if err := joinCgroup(group); err != nil {
+			slog.Warn("cannot join cgroup; source addresses may not be preserved", "err", err)
 		}
 	}
 	ln, err := sampleListener(ctx, nsPath, address)
@@ -42,12 +42,12 @@ func RunSample(ctx context.Context, nsPath, group, address string) error {
 		fmt.Fprintf(w, "%s, process %d, %s %s from %s\n", SampleAnswer, os.Getpid(), r.Method, r.URL.Path, r.RemoteAddr)
 	})
 	mux.HandleFunc("POST /echo", func(w http.ResponseWriter, r *http.Request) {
-		// The visitor's end shows whether the copy was complete.
-		_, _ = io.Copy(w, http.MaxBytesReader(w, r.Body, sampleBody))
+		// The caller can detect a truncated response.
+		_, _ = io.Copy(w, http.MaxBytesReader(w, r.Body, sampleMaxBody))
 	})
 	srv := &http.Server{Handler: mux, ReadHeaderTimeout: sampleHeaderTimeout}
 	stop := context.AfterFunc(ctx, func() {
-		sctx, cancel := context.WithTimeout(context.Background(), sampleShutdown)
+		sctx, cancel := context.WithTimeout(context.Background(), sampleShutdownTimeout)
 		defer cancel()
 		if err := srv.Shutdown(sctx); err != nil {
 			srv.Close()
@@ -72,7 +72,7 @@ func sampleListener(ctx context.Context, nsPath, address string) (net.Listener, 
 	return netns.Listen(ctx, ns, "tcp", address)
 }
 
-func join(group string) error {
+func joinCgroup(group string) error {
 	dir, err := cgroup.Make(group)
 	if err != nil {
 		return err

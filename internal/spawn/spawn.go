@@ -1,10 +1,9 @@
-// Package spawn starts processes that end with this one, in a network
-// namespace of the caller's choice.
+// Package spawn starts child processes that do not outlive their parent, optionally
+// in another network namespace.
 //
-// The kernel ties a child's parent-death signal to the thread that forked it, so
-// that a Spawner forks on one thread that lives as long as it. The thread visits
-// the namespace that a child is to be born in. A Spawner is safe for concurrent
-// use.
+// Linux sends the parent-death signal when the forking thread exits, not the
+// process. A [Spawner] therefore forks from one dedicated thread, which temporarily
+// enters the child's namespace.
 package spawn
 
 import (
@@ -19,13 +18,13 @@ import (
 	"trivet/internal/netns"
 )
 
-// Spawner owns the thread from which processes are started.
+// A Spawner owns the thread that starts processes. It is safe for concurrent use.
 type Spawner struct {
 	jobs chan func()
 	done chan struct{}
 }
 
-// New starts the thread. The caller closes the Spawner.
+// New returns a Spawner. The caller must close it.
 func New() *Spawner {
 	s := &Spawner{jobs: make(chan func()), done: make(chan struct{})}
 	go func() {
@@ -36,12 +35,11 @@ func New() *Spawner {
 }
 
 func (s *Spawner) loop() {
-	// Never unlocked: the thread ends with its goroutine.
+	// Never unlocked, so that the thread exits with the goroutine.
 	runtime.LockOSThread()
 	if unix.Gettid() == unix.Getpid() {
-		// The first thread's namespace is what others see as the process's, and it
-		// cannot end before the process. It stays with this goroutine, so that the
-		// next gets another one.
+		// The main thread cannot exit, and its namespace appears as that of the whole
+		// process. Keep it locked so that the next goroutine gets a different thread.
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
@@ -55,9 +53,9 @@ func (s *Spawner) loop() {
 	}
 }
 
-// Start starts cmd as the leader of a process group that gets sig when this
-// process dies; in namespace ns, or in this process's when ns is nil. It sets
-// cmd.SysProcAttr. It may not be called after Close.
+// Start starts cmd in a new process group, in ns if that is not nil. The child
+// receives sig when the Spawner is closed or the calling process dies. Start
+// overwrites cmd.SysProcAttr and must not be called after Close.
 func (s *Spawner) Start(cmd *exec.Cmd, ns *netns.Handle, sig syscall.Signal) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: sig, Setpgid: true}
 	errc := make(chan error, 1)
@@ -72,7 +70,7 @@ func (s *Spawner) Start(cmd *exec.Cmd, ns *netns.Handle, sig syscall.Signal) err
 }
 
 func startIn(cmd *exec.Cmd, ns *netns.Handle) error {
-	home, err := netns.Current()
+	parentNS, err := netns.Current()
 	if err != nil {
 		return err
 	}
@@ -80,17 +78,17 @@ func startIn(cmd *exec.Cmd, ns *netns.Handle) error {
 		return h.WithFD(func(fd int) error { return unix.Setns(fd, unix.CLONE_NEWNET) })
 	}
 	if err := enter(ns); err != nil {
-		return errors.Join(err, home.Close())
+		return errors.Join(err, parentNS.Close())
 	}
-	started := cmd.Start()
-	if err := enter(home); err != nil {
-		// Every later child would be in the wrong place.
-		panic(fmt.Sprintf("spawn: no way back from a network namespace: %v", err))
+	startErr := cmd.Start()
+	if err := enter(parentNS); err != nil {
+		// Later children would start in the wrong namespace.
+		panic(fmt.Sprintf("spawn: restore network namespace: %v", err))
 	}
-	return errors.Join(started, home.Close())
+	return errors.Join(startErr, parentNS.Close())
 }
 
-// Close ends the thread: the kernel sends every process that still runs its
+// Close terminates the thread, which sends running children their parent-death
 // signal.
 func (s *Spawner) Close() {
 	close(s.jobs)

@@ -15,39 +15,39 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestProcessesEndWithTheirSpawner(t *testing.T) {
+func TestCloseSignalsChildren(t *testing.T) {
 	s := New()
 	cmd := exec.Command("sleep", "300")
 	if err := s.Start(cmd, nil, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	if pg, err := syscall.Getpgid(cmd.Process.Pid); err != nil || pg != cmd.Process.Pid {
-		t.Errorf("its process group is %d (%v), not its own %d", pg, err, cmd.Process.Pid)
+		t.Errorf("Getpgid() = %d, %v; want %d", pg, err, cmd.Process.Pid)
 	}
 	s.Close()
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }()
 	select {
-	case <-ended:
+	case <-exited:
 	case <-time.After(30 * time.Second):
-		t.Error("the process did not end with its spawner")
+		t.Error("child still running after Close")
 		_ = cmd.Process.Kill()
-		<-ended
+		<-exited
 	}
 	if st, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || st.Signal() != syscall.SIGKILL {
-		t.Errorf("it ended with %v, not by the signal", cmd.ProcessState)
+		t.Errorf("exit status = %v, want SIGKILL", cmd.ProcessState)
 	}
 }
 
-func TestErrorsOfTheStartAreReturned(t *testing.T) {
+func TestStartError(t *testing.T) {
 	s := New()
 	defer s.Close()
 	if err := s.Start(exec.Command("/nonexistent"), nil, syscall.SIGKILL); err == nil {
-		t.Error("a program that is not there was started")
+		t.Error("Start() succeeded for a nonexistent program")
 	}
 }
 
-func TestAProcessIsBornInItsNamespace(t *testing.T) {
+func TestStartInNamespace(t *testing.T) {
 	netnstest.Require(t)
 	ns, err := netns.New()
 	if err != nil {
@@ -56,7 +56,7 @@ func TestAProcessIsBornInItsNamespace(t *testing.T) {
 	defer ns.Close()
 	s := New()
 	defer s.Close()
-	where := func(ns *netns.Handle) string {
+	childNamespace := func(ns *netns.Handle) string {
 		cmd := exec.Command("readlink", "/proc/self/ns/net")
 		r, w, err := os.Pipe()
 		if err != nil {
@@ -79,15 +79,15 @@ func TestAProcessIsBornInItsNamespace(t *testing.T) {
 		}
 		return string(line[:n])
 	}
-	home, err := os.Readlink("/proc/self/ns/net")
+	parentNS, err := os.Readlink("/proc/self/ns/net")
 	if err != nil {
 		t.Fatal(err)
 	}
-	there := where(ns)
-	if there == home+"\n" {
-		t.Error("it was born in this process's namespace")
+	childNS := childNamespace(ns)
+	if childNS == parentNS+"\n" {
+		t.Error("child started in the parent's namespace")
 	}
-	if back := where(nil); back != home+"\n" {
-		t.Errorf("the next one was born in %s, want %s", back, home)
+	if got := childNamespace(nil); got != parentNS+"\n" {
+		t.Errorf("namespace of the next child = %s, want %s", got, parentNS)
 	}
 }

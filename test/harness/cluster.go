@@ -26,31 +26,30 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// Contexts of a cluster's context file, by identity. The first is the current
-// one.
+// Names of the CLI contexts of a Cluster. ClientContext is the current one.
 const (
 	ClientContext      = "dev"
 	OperatorContext    = "dev-operator"
 	OtherClientContext = "bob"
 )
 
-// The app of a cluster.
+// The workload of a Cluster.
 const (
 	Namespace = devenv.SampleNamespace
 	Workload  = "web"
 	PortName  = "http"
 	port      = 8080
-	// A second port of the app, for who is not in the first one's way.
+	// A second TCP port, which can be intercepted independently.
 	AdminPortName = "admin"
 	adminPort     = 8081
-	// A UDP port, on which nothing listens unless a test has something there.
-	UDPPortName  = "dns"
-	datagramPort = 53
-	// agentPort is that of the agent service in the pod, where there is one.
+	// A UDP port. Tests that use it must start their own listener.
+	UDPPortName = "dns"
+	udpPort     = 53
+	// agentPort is the port of the Telepresence agent service in the pod.
 	agentPort = 9900
 )
 
-// NodeName is the node's, in its certificate too.
+// NodeName is the name of the cluster's only node.
 const NodeName = "node-1"
 
 const (
@@ -58,52 +57,54 @@ const (
 	leafTTL      = 24 * time.Hour
 )
 
-// Cluster is a running manager with a node, an app and a visitor.
+// A Cluster is three servers and, optionally, a node and an application.
 type Cluster struct {
-	// Dir holds everything.
+	// Dir holds the configuration, credentials, data and logs.
 	Dir string
-	// Started is when the first leader was there.
+	// Started is when the servers first became ready.
 	Started time.Time
-	// Debug has the node serve its debug service from its next start on.
+	// Debug enables the node's debug service. It takes effect at the next StartNode.
 	Debug bool
-	// Modules has it run modules, whoever has signed them.
+	// Modules lets the node run unsigned modules. It takes effect at the next
+	// StartNode.
 	Modules bool
-	// Dev has the servers, Ops asks each of them by itself.
+	// Dev holds the server processes, and Ops an operator connection to each.
 	Dev *devenv.Env
 	Ops *devenv.Operators
 	// DirectAddr is where the node takes clients itself.
 	DirectAddr string
-	// Node is the node's holder, the last one that was started, Program what it runs;
-	// empty: that of Binary.
+	// Node is the most recently started node supervisor. NodeBinary is its
+	// executable, by default that of [Binary].
 	Node       *Process
 	NodeBinary string
-	// Pod is the app's place, Visitor the visitors'.
+	// Pod and DownstreamNS are the network namespaces of the application and its
+	// callers.
 	Pod, DownstreamNS *netnstest.Namespace
-	// Nginx is the app.
+	// Nginx is the application.
 	Nginx *Nginx
-	// V4 and V6 make connections to the app as visitors do, Admin to its
-	// second port.
+	// V4 and V6 connect to the application's main port, and Admin to its second port.
 	V4, V6, Admin *Downstream
-	// Containerd is the socket of a daemon that tells the node what runs, in place of
-	// the app; "" for none.
+	// Containerd, if set, is the socket from which the node discovers workloads
+	// instead of reading the workloads file.
 	Containerd string
 
-	nodes int
-	// agentPort is where agents serve published clients in the pod; 0: nowhere.
+	nodeStarts int
+	// agentPort is the pod port that serves stock Telepresence clients, or 0 if
+	// disabled.
 	agentPort int
 }
 
 // DialUDP makes a socket of a visitor, of either family, which takes nothing but
 // answers from the app's UDP port. The caller closes it.
-func (c *Cluster) DialUDP(ctx context.Context, v *Downstream) (net.Conn, error) {
-	return netns.Dial(ctx, c.DownstreamNS.NS, "udp", netip.AddrPortFrom(v.to.Addr(), datagramPort).String(), nil)
+func (c *Cluster) DialUDP(ctx context.Context, d *Downstream) (net.Conn, error) {
+	return netns.Dial(ctx, c.DownstreamNS.NS, "udp", netip.AddrPortFrom(d.to.Addr(), udpPort).String(), nil)
 }
 
-// URL is the address of a file of the app for a visitor.
-func (v *Downstream) URL(path string) string { return "http://" + v.to.String() + "/" + path }
+// URL returns the URL of a file served by the application.
+func (d *Downstream) URL(path string) string { return "http://" + d.to.String() + "/" + path }
 
-// Start starts a cluster whose node prefers the servers in their order. It
-// ends with the test.
+// Start starts three servers, the application and a node. They stop when the test
+// ends.
 func Start(t testing.TB) *Cluster {
 	t.Helper()
 	c := StartServers(t)
@@ -111,15 +112,16 @@ func Start(t testing.TB) *Cluster {
 	return c
 }
 
-// StartAppAndNode starts what StartServers does not.
+// StartAppAndNode adds the application and the node to a cluster from
+// [StartServers].
 func (c *Cluster) StartAppAndNode(t testing.TB) {
 	t.Helper()
 	c.startApp(t)
 	c.StartNode(t, 0)
 }
 
-// StartCompat is Start with listeners for published peers without certificates,
-// which are confined to the app's namespace.
+// StartCompat is like [Start] but also opens the plaintext listeners for stock
+// Telepresence peers, restricted to [Namespace].
 func StartCompat(t testing.TB) *Cluster {
 	t.Helper()
 	c := StartServers(t, Namespace)
@@ -129,7 +131,7 @@ func StartCompat(t testing.TB) *Cluster {
 	return c
 }
 
-// AgentAddress is where the agent in the pod serves published clients.
+// AgentAddress returns the address of the Telepresence agent service in the pod.
 func (c *Cluster) AgentAddress() string {
 	return netip.AddrPortFrom(c.V4.to.Addr(), uint16(c.agentPort)).String()
 }
@@ -149,8 +151,8 @@ func (c *Cluster) DialAgent(t testing.TB, address string) *grpc.ClientConn {
 	return conn
 }
 
-// StartServers starts three servers and nothing else. They serve published peers
-// without certificates in the namespaces that are named.
+// StartServers starts three servers and no node. They accept plaintext Telepresence
+// peers in the namespaces listed in compat.
 func StartServers(t testing.TB, compat ...string) *Cluster {
 	t.Helper()
 	return startServers(t, devenv.Options{Exe: Binary(t), Compat: compat})
@@ -176,7 +178,7 @@ func startServers(t testing.TB, o devenv.Options) *Cluster {
 			t.Error(err)
 		}
 	})
-	c.identities(t)
+	c.issueCredentials(t)
 	if c.Ops, err = env.Operators(Deadline(t, startTimeout)); err != nil {
 		t.Fatal(err)
 	}
@@ -184,9 +186,8 @@ func startServers(t testing.TB, o devenv.Options) *Cluster {
 	return c
 }
 
-// identities adds the node's and a second client's to what the servers came
-// with.
-func (c *Cluster) identities(t testing.TB) {
+// issueCredentials issues credentials for the node and a second client.
+func (c *Cluster) issueCredentials(t testing.TB) {
 	t.Helper()
 	_, err := provision.Init(provision.Options{
 		Dir: c.Dir, Cluster: devenv.ClusterName, Nodes: []string{NodeName}, Clients: []string{OtherClientContext}, TTL: leafTTL,
@@ -198,24 +199,25 @@ func (c *Cluster) identities(t testing.TB) {
 }
 
 // CredentialsDir is the directory of an identity's certificate, by its role's folder.
-func (c *Cluster) CredentialsDir(folder, name string) string {
-	return filepath.Join(c.Dir, folder, name)
+func (c *Cluster) CredentialsDir(roleDir, name string) string {
+	return filepath.Join(c.Dir, roleDir, name)
 }
 
-// AddContext adds a context for the cluster's servers with a bundle.
-func (c *Cluster) AddContext(t testing.TB, name, bundle string) {
+// AddContext adds a CLI context that uses the credentials in credsDir.
+func (c *Cluster) AddContext(t testing.TB, name, credsDir string) {
 	t.Helper()
 	file, err := client.LoadFile(c.Dev.ContextFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	file.Put(client.Context{Name: name, Servers: c.Dev.Addresses, Bundle: bundle, Namespace: Namespace})
+	file.Put(client.Context{Name: name, Servers: c.Dev.Addresses, Bundle: credsDir, Namespace: Namespace})
 	if err := file.Save(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// startApp makes the network and starts nginx in the pod.
+// startApp creates the network namespaces, starts nginx and writes the workloads
+// file.
 func (c *Cluster) startApp(t testing.TB) {
 	t.Helper()
 	c.DownstreamNS, c.Pod = netnstest.New(t), netnstest.New(t)
@@ -227,20 +229,20 @@ func (c *Cluster) startApp(t testing.TB) {
 	any4, any6 := netip.IPv4Unspecified(), netip.IPv6Unspecified()
 	c.Nginx = StartNginx(t, c.Pod, t.TempDir(), App, netip.AddrPortFrom(any4, port), netip.AddrPortFrom(any6, port),
 		netip.AddrPortFrom(any4, adminPort), netip.AddrPortFrom(any6, adminPort))
-	c.save(t, "workloads.yaml", map[string]any{"workloads": []any{map[string]any{
+	c.writeConfig(t, "workloads.yaml", map[string]any{"workloads": []any{map[string]any{
 		"namespace": Namespace, "name": Workload, "kind": "Deployment", "pods": []any{map[string]any{
 			"name": Workload + "-0", "netns": c.Pod.Path, "ip": end.V4.String(), "containers": []any{map[string]any{
 				"name": "nginx", "ports": []any{
 					map[string]any{"name": PortName, "port": port},
 					map[string]any{"name": AdminPortName, "port": adminPort},
-					map[string]any{"name": UDPPortName, "port": datagramPort, "protocol": "UDP"},
+					map[string]any{"name": UDPPortName, "port": udpPort, "protocol": "UDP"},
 				},
 			}},
 		}},
 	}}})
 }
 
-func (c *Cluster) save(t testing.TB, name string, v any) (path string) {
+func (c *Cluster) writeConfig(t testing.TB, name string, v any) (path string) {
 	t.Helper()
 	path = filepath.Join(c.Dir, name)
 	if err := config.Save(path, v, 0o600); err != nil {
@@ -249,7 +251,8 @@ func (c *Cluster) save(t testing.TB, name string, v any) (path string) {
 	return path
 }
 
-// NodeConfig is the node's configuration as a file has it.
+// NodeConfig returns the contents of the node's configuration file, with the server
+// list rotated to begin at index first.
 func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 	t.Helper()
 	if c.DirectAddr == "" {
@@ -278,15 +281,15 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 	return conf
 }
 
-// StartNode starts the node, again if it has ended, and waits until it is
-// ready. It turns to the server with that place first.
+// StartNode starts the node and waits until it is ready. The node tries the server
+// at index first before the others.
 func (c *Cluster) StartNode(t testing.TB, first int) {
 	t.Helper()
 	conf := c.NodeConfig(t, first)
-	path := c.save(t, NodeName+".yaml", conf)
-	c.nodes++
+	path := c.writeConfig(t, NodeName+".yaml", conf)
+	c.nodeStarts++
 	c.Node = Launch(t, Command{
-		Name: fmt.Sprintf("%s-%d", NodeName, c.nodes), Path: cmp.Or(c.NodeBinary, Binary(t)), Args: []string{"node", "run", "--config", path},
+		Name: fmt.Sprintf("%s-%d", NodeName, c.nodeStarts), Path: cmp.Or(c.NodeBinary, Binary(t)), Args: []string{"node", "run", "--config", path},
 	})
 	c.Node.AdminAddr = conf["admin"].(string)
 	if err := c.Node.WaitReady(Deadline(t, startTimeout)); err != nil {
@@ -294,7 +297,7 @@ func (c *Cluster) StartNode(t testing.TB, first int) {
 	}
 }
 
-// TrafficPID is the process id of the node's traffic process.
+// TrafficPID returns the PID of the node's traffic process.
 func (c *Cluster) TrafficPID(t testing.TB) int {
 	t.Helper()
 	pid, err := launch.ReadPIDFile(filepath.Join(c.Dir, NodeName, "traffic.pid"))
@@ -304,7 +307,7 @@ func (c *Cluster) TrafficPID(t testing.TB) int {
 	return pid
 }
 
-// Restart starts a server that has ended and waits until it is ready.
+// Restart starts a stopped server and waits until it is ready.
 func (c *Cluster) Restart(t testing.TB, server int) {
 	t.Helper()
 	if err := c.Dev.Servers[server].Start(); err != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Exit codes of curl: what became of a connection.
+// Exit codes of curl.
 const (
 	CurlOK           = 0
 	CurlRefused      = 7
@@ -20,11 +20,10 @@ const (
 	CurlReceiveError = 56
 )
 
-// CurlResult is how a run of curl ended.
+// A CurlResult is the outcome of a curl command.
 type CurlResult struct {
 	Code int
-	// Out is what it printed, up to 1 MiB; SHA256 is of all of it, Size the
-	// length.
+	// Out is the first MiB of the output. SHA256 and Size cover all of it.
 	Out     string
 	SHA256  string
 	Size    int64
@@ -32,30 +31,29 @@ type CurlResult struct {
 	Elapsed time.Duration
 }
 
-// curlOut keeps the beginning of what curl prints and sums all of it up.
+// curlOut hashes curl's output and retains the first maxCurlOutput bytes.
 type curlOut struct {
 	head bytes.Buffer
 	size int64
 	sum  io.Writer
 }
 
-const curlHead = 1 << 20
+const maxCurlOutput = 1 << 20
 
 func (o *curlOut) Write(p []byte) (int, error) {
 	o.size += int64(len(p))
-	if room := curlHead - o.head.Len(); room > 0 {
+	if room := maxCurlOutput - o.head.Len(); room > 0 {
 		o.head.Write(p[:min(room, len(p))])
 	}
 	return o.sum.Write(p)
 }
 
-// Curl runs curl in the visitor's place. It follows no configuration file of
-// the user.
+// Curl runs curl in the downstream namespace, ignoring .curlrc and proxy settings.
 func (c *Cluster) Curl(ctx context.Context, t testing.TB, args ...string) CurlResult {
 	t.Helper()
 	sum := sha256.New()
 	out := &curlOut{sum: sum}
-	began := time.Now()
+	start := time.Now()
 	p := Launch(t, Command{
 		Name: "curl", Path: Curl.Path(t), Args: append([]string{"-q", "--silent", "--show-error", "--noproxy", "*"}, args...),
 		Net: c.DownstreamNS, Stdout: out, Quiet: true,
@@ -66,6 +64,6 @@ func (c *Cluster) Curl(ctx context.Context, t testing.TB, args ...string) CurlRe
 	}
 	return CurlResult{
 		Code: code, Out: out.head.String(), SHA256: hex.EncodeToString(sum.Sum(nil)), Size: out.size, Err: p.Stderr(),
-		Elapsed: time.Since(began),
+		Elapsed: time.Since(start),
 	}
 }

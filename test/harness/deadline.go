@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Deadline is a context that ends with the test or after d.
+// Deadline returns a context that is canceled after d or when the test ends.
 func Deadline(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)

@@ -12,12 +12,12 @@ var (
 	dirs   = map[testing.TB]string{} // guarded by dirsMu
 )
 
-// keepVariable makes directories stay whatever the outcome.
-const keepVariable = "TRIVET_KEEP"
+// keepEnv names the environment variable that preserves the directories of passing
+// tests.
+const keepEnv = "TRIVET_KEEP"
 
-// Dir is the test's own directory, for logs, certificates and data. It stays
-// when the test fails, or with TRIVET_KEEP=1. What is big belongs into
-// t.TempDir, which never does.
+// Dir returns a per-test directory for logs, credentials and data. It is kept if
+// the test fails or TRIVET_KEEP=1, so put large files in t.TempDir instead.
 func Dir(t testing.TB) string {
 	t.Helper()
 	dirsMu.Lock()
@@ -35,8 +35,8 @@ func Dir(t testing.TB) string {
 		dirsMu.Lock()
 		delete(dirs, t)
 		dirsMu.Unlock()
-		if t.Failed() || os.Getenv(keepVariable) == "1" {
-			t.Logf("what the processes wrote is in %s", dir)
+		if t.Failed() || os.Getenv(keepEnv) == "1" {
+			t.Logf("logs and data kept in %s", dir)
 			return
 		}
 		if err := os.RemoveAll(dir); err != nil {

@@ -1,26 +1,21 @@
-// Package harness runs the product as its users do: the trivet binary as
-// processes of their own, nginx from Debian as the app and as the developer's
-// process, and curl or plain sockets as visitors, each in its place in the
-// network.
+// Package harness runs the real trivet binary for end-to-end tests.
 //
-// A Cluster is three servers and a node on the machine's own namespace, a pod
-// (a namespace with nginx in it) and a visitor (another namespace with a veth
-// pair to the pod). Nothing in it is made faster or more patient than what a
-// user gets.
+// A [Cluster] has three servers and a node in the host's network namespace, a pod
+// namespace in which nginx plays the application, and a downstream namespace from
+// which callers reach the pod over a veth pair. All timeouts have their production
+// defaults.
 //
-// Everything ends with the test that started it, also when it fails, and with
-// the test process, also when that is killed. What the processes wrote is kept
-// when a test fails; the test's output says where.
+// Processes stop when the test that started them ends or the test binary dies. If a
+// test fails, their logs are kept and the test output shows where.
 //
-// Functions that take a testing.TB end the test on errors of the environment;
-// what a test is about comes back as a value. They may be called from the
-// test's own goroutine only, the methods of Visitor from any.
+// Functions that take a testing.TB fail the test on setup errors and must be called
+// from the test's goroutine.
 //
-//	func TestMain(m *testing.M) { os.Exit(systest.Main(m)) }
+//	func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 //
-//	func TestVisitorsReachTheApp(t *testing.T) {
-//		systest.Require(t, systest.NGINX)
-//		c := systest.Start(t)
+//	func TestIntercept(t *testing.T) {
+//		harness.Require(t, harness.NGINX)
+//		c := harness.Start(t)
 //		...
 //	}
 package harness

@@ -18,17 +18,17 @@ import (
 	"trivet/test/wait"
 )
 
-// Who answers a visitor.
+// Names of the backends that can serve a request.
 const (
 	// App is the nginx in the pod.
 	App = "app"
-	// Local is the process that an intercept brings traffic to.
+	// Local is the developer's process, which receives intercepted traffic.
 	Local = "local"
 )
 
-// visitTimeout is how long a visitor waits: a held connection is given to the
-// app after five seconds, and has to be answered then.
-const visitTimeout = 8 * time.Second
+// requestTimeout exceeds the five seconds for which the node may hold a connection
+// before passing it to the application.
+const requestTimeout = 8 * time.Second
 
 // Response is one request on a connection of its own.
 type Response struct {
@@ -39,17 +39,17 @@ type Response struct {
 }
 
 // Latency is how long the visitor waited.
-func (v Response) Latency() time.Duration { return v.End.Sub(v.Start) }
+func (r Response) Latency() time.Duration { return r.End.Sub(r.Start) }
 
-// String says what became of the visit.
-func (v Response) String() string {
-	if v.Err != nil {
-		return fmt.Sprintf("error after %s: %v", v.Latency().Round(time.Millisecond), v.Err)
+// String describes the outcome for test output.
+func (r Response) String() string {
+	if r.Err != nil {
+		return fmt.Sprintf("error after %s: %v", r.Latency().Round(time.Millisecond), r.Err)
 	}
-	return fmt.Sprintf("answered by %s after %s", v.Backend, v.Latency().Round(time.Millisecond))
+	return fmt.Sprintf("served by %s after %s", r.Backend, r.Latency().Round(time.Millisecond))
 }
 
-// Conn is a connection of a visitor, on which requests follow each other.
+// A Conn is a keep-alive HTTP connection from a [Downstream].
 type Conn struct {
 	net.Conn
 	br *bufio.Reader
@@ -68,8 +68,8 @@ func NewDownstream(from *netnstest.Namespace, to netip.AddrPort) *Downstream {
 }
 
 // Dial opens a connection.
-func (v *Downstream) Dial(ctx context.Context) (*Conn, error) {
-	conn, err := launch.Dial(ctx, v.ns.NS, v.to.String())
+func (d *Downstream) Dial(ctx context.Context) (*Conn, error) {
+	conn, err := launch.Dial(ctx, d.ns.NS, d.to.String())
 	if err != nil {
 		return nil, err
 	}
@@ -77,17 +77,17 @@ func (v *Downstream) Dial(ctx context.Context) (*Conn, error) {
 }
 
 // Get sends one request on a new connection.
-func (v *Downstream) Get(ctx context.Context) Response {
+func (d *Downstream) Get(ctx context.Context) Response {
 	out := Response{Start: time.Now()}
-	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	out.Backend, out.Err = v.get(ctx)
+	out.Backend, out.Err = d.get(ctx)
 	out.End = time.Now()
 	return out
 }
 
-func (v *Downstream) get(ctx context.Context) (by string, err error) {
-	conn, err := v.Dial(ctx)
+func (d *Downstream) get(ctx context.Context) (backend string, err error) {
+	conn, err := d.Dial(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -97,7 +97,7 @@ func (v *Downstream) get(ctx context.Context) (by string, err error) {
 
 // Get sends a request for index.html and returns who answered it. The
 // connection stays open.
-func (c *Conn) Get(ctx context.Context) (by string, err error) {
+func (c *Conn) Get(ctx context.Context) (backend string, err error) {
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Now()) })
 	defer stop()
 	defer func() {
@@ -117,19 +117,19 @@ func (c *Conn) Get(ctx context.Context) (by string, err error) {
 	if err != nil {
 		return "", err
 	}
-	by = strings.TrimSpace(string(body))
-	if resp.StatusCode != http.StatusOK || by != App && by != Local {
-		return "", fmt.Errorf("unknown answer: %s, %q", resp.Status, body)
+	backend = strings.TrimSpace(string(body))
+	if resp.StatusCode != http.StatusOK || backend != App && backend != Local {
+		return "", fmt.Errorf("unexpected response: %s, %q", resp.Status, body)
 	}
-	return by, nil
+	return backend, nil
 }
 
 // GetConcurrently makes n visits at the same time.
-func GetConcurrently(ctx context.Context, n int, visitors ...*Downstream) []Response {
+func GetConcurrently(ctx context.Context, n int, downstreams ...*Downstream) []Response {
 	out := make([]Response, n)
 	var wg sync.WaitGroup
 	for i := range out {
-		wg.Go(func() { out[i] = visitors[i%len(visitors)].Get(ctx) })
+		wg.Go(func() { out[i] = downstreams[i%len(downstreams)].Get(ctx) })
 	}
 	wg.Wait()
 	return out
@@ -137,39 +137,38 @@ func GetConcurrently(ctx context.Context, n int, visitors ...*Downstream) []Resp
 
 // CheckBackend is nil if all visits were answered by that one, and otherwise tells
 // of the first that was not.
-func CheckBackend(visits []Response, by string) error {
-	for i, v := range visits {
-		if v.Err != nil || v.Backend != by {
-			return fmt.Errorf("visit %d of %d: %v, want it answered by %s", i+1, len(visits), v, by)
+func CheckBackend(responses []Response, backend string) error {
+	for i, r := range responses {
+		if r.Err != nil || r.Backend != backend {
+			return fmt.Errorf("request %d of %d: %v, want backend %s", i+1, len(responses), r, backend)
 		}
 	}
 	return nil
 }
 
-// visitorsOfLoad is how many visitors a Load has.
-const visitorsOfLoad = 4
+// loadWorkers is the concurrency of a Load.
+const loadWorkers = 4
 
-// Load is visitors who come one after the other, until it is stopped.
+// A Load sends requests back to back until it is stopped.
 type Load struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	mu  sync.Mutex
-	all []Response // guarded by mu
+	mu        sync.Mutex
+	responses []Response // guarded by mu
 }
 
-// StartLoad starts a load, which the caller stops. A visit that is under way
-// then is finished, so that nothing is lost because a test moved on.
-func StartLoad(visitors ...*Downstream) *Load {
+// StartLoad starts a Load. The caller must call Stop.
+func StartLoad(downstreams ...*Downstream) *Load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &Load{cancel: cancel}
-	for i := range visitorsOfLoad {
-		v := visitors[i%len(visitors)]
+	for i := range loadWorkers {
+		d := downstreams[i%len(downstreams)]
 		l.wg.Go(func() {
 			for ctx.Err() == nil {
-				visit := v.Get(context.WithoutCancel(ctx))
+				resp := d.Get(context.WithoutCancel(ctx))
 				l.mu.Lock()
-				l.all = append(l.all, visit)
+				l.responses = append(l.responses, resp)
 				l.mu.Unlock()
 			}
 		})
@@ -177,52 +176,53 @@ func StartLoad(visitors ...*Downstream) *Load {
 	return l
 }
 
-// Await waits until so many visits that began after a time were answered by
-// one.
-func (l *Load) Await(ctx context.Context, n int, by string, after time.Time) error {
+// Await waits until backend has served n requests that started after the given
+// time.
+func (l *Load) Await(ctx context.Context, n int, backend string, after time.Time) error {
 	return wait.Poll(ctx, func() error {
-		if got := l.count(by, after); got < n {
-			return fmt.Errorf("%d of %d visits were answered by %s", got, n, by)
+		if got := l.count(backend, after); got < n {
+			return fmt.Errorf("%d of %d requests served by %s", got, n, backend)
 		}
 		return nil
 	})
 }
 
-func (l *Load) count(by string, after time.Time) int {
+func (l *Load) count(backend string, after time.Time) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n := 0
-	for _, v := range l.all {
-		if v.Err == nil && v.Backend == by && v.Start.After(after) {
+	for _, r := range l.responses {
+		if r.Err == nil && r.Backend == backend && r.Start.After(after) {
 			n++
 		}
 	}
 	return n
 }
 
-// Stop ends the load and returns all visits. It may be called again.
+// Stop waits for the requests in flight and returns all responses. It is
+// idempotent.
 func (l *Load) Stop() []Response {
 	l.cancel()
 	l.wg.Wait()
-	return l.all
+	return l.responses
 }
 
 // StartedAfter returns the visits that began after a time.
-func StartedAfter(visits []Response, at time.Time) []Response {
+func StartedAfter(responses []Response, at time.Time) []Response {
 	var out []Response
-	for _, v := range visits {
-		if v.Start.After(at) {
-			out = append(out, v)
+	for _, r := range responses {
+		if r.Start.After(at) {
+			out = append(out, r)
 		}
 	}
 	return out
 }
 
 // MaxLatency is the time of the visit that took the longest.
-func MaxLatency(visits []Response) time.Duration {
+func MaxLatency(responses []Response) time.Duration {
 	var longest time.Duration
-	for _, v := range visits {
-		longest = max(longest, v.Latency())
+	for _, r := range responses {
+		longest = max(longest, r.Latency())
 	}
 	return longest
 }

@@ -17,43 +17,44 @@ import (
 // EchoConns are connections of visitors to an echo that stay open: each says random bytes
 // and wants exactly those back, again and again, until Finish.
 type EchoConns struct {
-	all  []*talk
-	stop chan struct{}
+	conns []*echoConn
+	stop  chan struct{}
 }
 
-type talk struct {
+type echoConn struct {
 	rounds atomic.Int64
-	ended  chan error
+	errc   chan error
 }
 
 const (
-	// talkSize is what is said in a round, in bytes.
-	talkSize = 16 << 10
-	// talkPause is between two rounds: many talks must not keep the machine busy.
-	talkPause = 50 * time.Millisecond
+	// echoSize is the number of bytes per round trip.
+	echoSize = 16 << 10
+	// echoInterval paces round trips so that many connections do not saturate the
+	// CPU.
+	echoInterval = 50 * time.Millisecond
 )
 
 // StartEchoConns opens count connections, one after the other. They end with the test.
-func StartEchoConns(t testing.TB, count int, visitors ...*Downstream) *EchoConns {
+func StartEchoConns(t testing.TB, count int, downstreams ...*Downstream) *EchoConns {
 	t.Helper()
 	ctx := Deadline(t, startTimeout)
 	x := &EchoConns{stop: make(chan struct{})}
 	for i := range count {
-		conn, err := visitors[i%len(visitors)].Dial(ctx)
+		conn, err := downstreams[i%len(downstreams)].Dial(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { conn.Close() })
-		k := &talk{ended: make(chan error, 1)}
-		x.all = append(x.all, k)
-		go func() { k.ended <- k.run(conn, uint64(i), x.stop) }()
+		ec := &echoConn{errc: make(chan error, 1)}
+		x.conns = append(x.conns, ec)
+		go func() { ec.errc <- ec.run(conn, uint64(i), x.stop) }()
 	}
 	return x
 }
 
-func (k *talk) run(conn *Conn, seed uint64, stop <-chan struct{}) error {
+func (ec *echoConn) run(conn *Conn, seed uint64, stop <-chan struct{}) error {
 	random := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), 2})
-	said, heard := make([]byte, talkSize), make([]byte, talkSize)
+	sent, got := make([]byte, echoSize), make([]byte, echoSize)
 	for {
 		select {
 		case <-stop:
@@ -61,59 +62,59 @@ func (k *talk) run(conn *Conn, seed uint64, stop <-chan struct{}) error {
 				return err
 			}
 			if n, err := io.Copy(io.Discard, conn); n > 0 || err != nil {
-				return fmt.Errorf("at the end came %d bytes, %v", n, err)
+				return fmt.Errorf("after half-close: read %d bytes, error %v; want a clean EOF", n, err)
 			}
 			return nil
 		default:
 		}
-		_, _ = random.Read(said) // never fails
-		if _, err := conn.Write(said); err != nil {
-			return fmt.Errorf("round %d: %w", k.rounds.Load()+1, err)
+		_, _ = random.Read(sent) // never fails
+		if _, err := conn.Write(sent); err != nil {
+			return fmt.Errorf("round %d: %w", ec.rounds.Load()+1, err)
 		}
-		if n, err := io.ReadFull(conn, heard); err != nil {
-			return fmt.Errorf("round %d, after %d bytes: %w", k.rounds.Load()+1, n, err)
+		if n, err := io.ReadFull(conn, got); err != nil {
+			return fmt.Errorf("round %d, after %d bytes: %w", ec.rounds.Load()+1, n, err)
 		}
-		if !bytes.Equal(said, heard) {
-			return fmt.Errorf("round %d: other bytes came back than were said", k.rounds.Load()+1)
+		if !bytes.Equal(sent, got) {
+			return fmt.Errorf("round %d: reply differs from the bytes sent", ec.rounds.Load()+1)
 		}
-		k.rounds.Add(1)
-		time.Sleep(talkPause)
+		ec.rounds.Add(1)
+		time.Sleep(echoInterval)
 	}
 }
 
 // AwaitProgress waits until all have said and heard something that is newer than the call.
-func (x *EchoConns) AwaitProgress(t testing.TB, within time.Duration) {
+func (x *EchoConns) AwaitProgress(t testing.TB, timeout time.Duration) {
 	t.Helper()
-	before := make([]int64, len(x.all))
-	for i, k := range x.all {
-		before[i] = k.rounds.Load()
+	before := make([]int64, len(x.conns))
+	for i, ec := range x.conns {
+		before[i] = ec.rounds.Load()
 	}
-	wait.For(t, within, "all connections go on", func() error {
-		for i, k := range x.all {
+	wait.For(t, timeout, "all connections make progress", func() error {
+		for i, ec := range x.conns {
 			select {
-			case err := <-k.ended:
-				t.Fatalf("connection %d ended: %v", i, err)
+			case err := <-ec.errc:
+				t.Fatalf("connection %d failed: %v", i, err)
 			default:
 			}
-			if k.rounds.Load() < before[i]+2 {
-				return fmt.Errorf("connection %d does not", i)
+			if ec.rounds.Load() < before[i]+2 {
+				return fmt.Errorf("connection %d is stalled", i)
 			}
 		}
 		return nil
 	})
 }
 
-// Finish ends all in order and returns what was wrong with one.
+// Finish closes the connections gracefully and returns the first error.
 func (x *EchoConns) Finish(ctx context.Context) error {
 	close(x.stop)
-	for i, k := range x.all {
+	for i, ec := range x.conns {
 		select {
-		case err := <-k.ended:
+		case err := <-ec.errc:
 			if err != nil {
 				return fmt.Errorf("connection %d: %w", i, err)
 			}
 		case <-ctx.Done():
-			return fmt.Errorf("connection %d does not end: %w", i, ctx.Err())
+			return fmt.Errorf("wait for connection %d to close: %w", i, ctx.Err())
 		}
 	}
 	return nil

@@ -11,24 +11,24 @@ import (
 // end of the test.
 func BlockPort(t testing.TB, address string) {
 	t.Helper()
-	port, table := cutTable(address)
-	nft(t, fmt.Sprintf("table inet %s { chain out { type filter hook output priority 0; tcp dport %s drop; tcp sport %s drop; }; }", table, port, port))
+	port, table := nftTable(address)
+	runNft(t, fmt.Sprintf("table inet %s { chain out { type filter hook output priority 0; tcp dport %s drop; tcp sport %s drop; }; }", table, port, port))
 	t.Cleanup(func() { UnblockPort(t, address) })
 }
 
 // UnblockPort ends BlockPort; it may be called again.
 func UnblockPort(t testing.TB, address string) {
 	t.Helper()
-	_, table := cutTable(address)
-	nft(t, fmt.Sprintf("table inet %s {}\ndelete table inet %s", table, table))
+	_, table := nftTable(address)
+	runNft(t, fmt.Sprintf("table inet %s {}\ndelete table inet %s", table, table))
 }
 
-func cutTable(address string) (port, table string) {
+func nftTable(address string) (port, table string) {
 	port = address[strings.LastIndexByte(address, ':')+1:]
 	return port, "trivet_cut_" + port
 }
 
-func nft(t testing.TB, script string) {
+func runNft(t testing.TB, script string) {
 	t.Helper()
 	cmd := exec.Command("nft", "-f", "-")
 	cmd.Stdin = strings.NewReader(script)

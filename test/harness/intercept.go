@@ -16,7 +16,7 @@ import (
 	"trivet/test/wait"
 )
 
-// Event is a line of `trivet intercept create -o jsonl`.
+// An Event is one line of output from "trivet intercept create -o jsonl".
 type Event struct {
 	Event      string    `json:"event"`
 	Time       time.Time `json:"time"`
@@ -34,39 +34,40 @@ type Event struct {
 	Missed     uint64    `json:"missed"`
 }
 
-// Intercept is a `trivet intercept create` in the foreground.
+// An Intercept is a running "trivet intercept create" command.
 type Intercept struct {
 	*Process
 	Name string
-	// ID and Session are what the manager calls the intercept and its owner.
+	// ID and Session identify the intercept and its client session. They are set by
+	// [Cluster.Intercept].
 	ID, Session string
 
-	events events
+	events eventLog
 }
 
-// events reads lines as they come.
-type events struct {
-	mu   sync.Mutex
-	part []byte        // guarded by mu; of a line that is not complete
-	all  []Event       // guarded by mu
-	bad  error         // guarded by mu
-	wake chan struct{} // guarded by mu; closed and replaced with each event
+// eventLog is an io.Writer that parses one Event per line.
+type eventLog struct {
+	mu        sync.Mutex
+	partial   []byte        // guarded by mu; the incomplete last line
+	all       []Event       // guarded by mu
+	decodeErr error         // guarded by mu
+	wake      chan struct{} // guarded by mu; closed and replaced with each event
 }
 
-func (e *events) Write(p []byte) (int, error) {
+func (e *eventLog) Write(p []byte) (int, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.part = append(e.part, p...)
+	e.partial = append(e.partial, p...)
 	for {
-		line, rest, complete := bytes.Cut(e.part, []byte("\n"))
+		line, rest, complete := bytes.Cut(e.partial, []byte("\n"))
 		if !complete {
 			return len(p), nil
 		}
 		var ev Event
-		if err := json.Unmarshal(line, &ev); err != nil && e.bad == nil {
-			e.bad = fmt.Errorf("the command printed no event: %q: %w", line, err)
+		if err := json.Unmarshal(line, &ev); err != nil && e.decodeErr == nil {
+			e.decodeErr = fmt.Errorf("decode event %q: %w", line, err)
 		}
-		e.all, e.part = append(e.all, ev), bytes.Clone(rest)
+		e.all, e.partial = append(e.all, ev), bytes.Clone(rest)
 		close(e.wake)
 		e.wake = make(chan struct{})
 	}
@@ -74,16 +75,15 @@ func (e *events) Write(p []byte) (int, error) {
 
 // InterceptOptions describes an intercept.
 type InterceptOptions struct {
-	// Name of the intercept; Port is the workload's, by name (default
-	// PortName).
+	// Name is the intercept's name. Port is the workload port, by default PortName.
 	Name, Port string
-	// Context is whose it is (default ClientContext).
+	// Context is the CLI context, by default ClientContext.
 	Context string
-	// Attach is the place of the server to begin with.
+	// Attach is the index of the server to connect to first.
 	Attach int
 	// LocalPort is the local port.
 	LocalPort int
-	// Args come last.
+	// Args are appended to the command line.
 	Args []string
 }
 
@@ -102,7 +102,7 @@ func (o InterceptOptions) args(c *Cluster) []string {
 // test.
 func (c *Cluster) StartIntercept(t testing.TB, o InterceptOptions) *Intercept {
 	t.Helper()
-	i := &Intercept{Name: o.Name, events: events{wake: make(chan struct{})}}
+	i := &Intercept{Name: o.Name, events: eventLog{wake: make(chan struct{})}}
 	if o.Context == "" {
 		o.Context = ClientContext
 	}
@@ -112,43 +112,44 @@ func (c *Cluster) StartIntercept(t testing.TB, o InterceptOptions) *Intercept {
 	return i
 }
 
-// activeTimeout is how long an intercept may take until it is active; an agent
-// has to be started for the first one.
+// activeTimeout bounds the activation of an intercept, including starting its
+// agent.
 const activeTimeout = 30 * time.Second
 
-// Intercept starts the command and waits until the intercept is active and
-// brings a visitor.
+// Intercept starts an intercept and waits until a request reaches the [Local]
+// backend.
 func (c *Cluster) Intercept(t testing.TB, o InterceptOptions) *Intercept {
 	t.Helper()
 	i := c.StartIntercept(t, o)
 	created := i.Await(t, activeTimeout, "created", 0)
 	i.ID, i.Session = created.ID, created.Session
 	i.Await(t, activeTimeout, "active", 0)
-	v := c.V4
+	d := c.V4
 	if o.Port == AdminPortName {
-		v = c.Admin
+		d = c.Admin
 	}
-	wait.For(t, activeTimeout, "visitors reach the local process", func() error {
-		return CheckBackend([]Response{v.Get(t.Context())}, Local)
+	wait.For(t, activeTimeout, "requests reach the local process", func() error {
+		return CheckBackend([]Response{d.Get(t.Context())}, Local)
 	})
 	return i
 }
 
-// Mark is how many events there were so far.
+// Mark returns the number of events so far, for use as the from argument of other
+// methods.
 func (i *Intercept) Mark() int {
 	i.events.mu.Lock()
 	defer i.events.mu.Unlock()
 	return len(i.events.all)
 }
 
-// All returns the events after the first so many.
+// All returns the events starting at index from.
 func (i *Intercept) All(from int) []Event {
 	i.events.mu.Lock()
 	defer i.events.mu.Unlock()
 	return slices.Clone(i.events.all[min(from, len(i.events.all)):])
 }
 
-// Events returns those of a kind after the first so many of all.
+// Events is like All but returns only events of the given kind.
 func (i *Intercept) Events(kind string, from int) []Event {
 	var out []Event
 	for _, e := range i.All(from) {
@@ -159,8 +160,8 @@ func (i *Intercept) Events(kind string, from int) []Event {
 	return out
 }
 
-// Await waits for the first event of a kind after so many, and ends the test
-// if it does not come.
+// Await returns the first event of the given kind at or after index from. It fails
+// the test if none arrives within d.
 func (i *Intercept) Await(t testing.TB, d time.Duration, kind string, from int) Event {
 	t.Helper()
 	e, err := i.await(Deadline(t, d), kind, from)
@@ -173,32 +174,33 @@ func (i *Intercept) Await(t testing.TB, d time.Duration, kind string, from int) 
 func (i *Intercept) await(ctx context.Context, kind string, from int) (Event, error) {
 	for {
 		i.events.mu.Lock()
-		wake, bad := i.events.wake, i.events.bad
+		wake, decodeErr := i.events.wake, i.events.decodeErr
 		i.events.mu.Unlock()
-		if bad != nil {
-			return Event{}, bad
+		if decodeErr != nil {
+			return Event{}, decodeErr
 		}
 		running := i.Running()
 		if got := i.Events(kind, from); len(got) > 0 {
 			return got[0], nil
 		}
 		if !running {
-			return Event{}, fmt.Errorf("intercept %s ended before it said %q: exit code %d, %s",
+			return Event{}, fmt.Errorf("intercept %s exited before event %q: exit code %d, %s",
 				i.Name, kind, i.ExitState().ExitCode(), i.Stderr())
 		}
 		select {
 		case <-wake:
 		case <-i.Done():
 		case <-ctx.Done():
-			return Event{}, fmt.Errorf("intercept %s did not say %q: %w", i.Name, kind, ctx.Err())
+			return Event{}, fmt.Errorf("intercept %s: wait for event %q: %w", i.Name, kind, ctx.Err())
 		}
 	}
 }
 
-// interrupted is the exit code after Ctrl-C.
-const interrupted = 130
+// exitInterrupted is the exit code after SIGINT.
+const exitInterrupted = 130
 
-// Interrupt is the developer's Ctrl-C; it waits for the command's end.
+// Interrupt sends SIGINT to the command, waits for it to exit and checks the exit
+// code.
 func (i *Intercept) Interrupt(t testing.TB) {
 	t.Helper()
 	if err := i.Signal(syscall.SIGINT); err != nil {
@@ -208,7 +210,7 @@ func (i *Intercept) Interrupt(t testing.TB) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if code != interrupted {
-		t.Fatalf("intercept %s ended with %d after Ctrl-C, want %d: %s", i.Name, code, interrupted, i.Stderr())
+	if code != exitInterrupted {
+		t.Fatalf("intercept %s: exit code after SIGINT = %d, want %d: %s", i.Name, code, exitInterrupted, i.Stderr())
 	}
 }

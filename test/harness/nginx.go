@@ -13,16 +13,16 @@ import (
 	"trivet/internal/netns/netnstest"
 )
 
-// Nginx is a running nginx that serves the files of a directory, and takes
-// files below /upload/ by PUT.
+// Nginx is a running nginx that serves a directory and accepts PUT requests under
+// /upload/.
 type Nginx struct {
 	*Process
-	// Root is the directory of what it serves; index.html is its name.
+	// Root is the document root. Its index.html contains the backend's name.
 	Root string
 	Port int
 }
 
-// nginxConf has one worker: what a test measures is not nginx's.
+// nginxConf uses a single worker to leave the CPU to the processes under test.
 const nginxConf = `daemon off;
 user root;
 worker_processes 1;
@@ -47,9 +47,9 @@ http {
 }
 `
 
-// StartNginx starts nginx, in a network namespace or, with nil, beside the
-// test, and waits until it answers. dir is made for it; name is what
-// index.html says.
+// StartNginx starts nginx in ns, or in the test's namespace if ns is nil, and waits
+// until it accepts connections. It keeps its files in dir and serves name as
+// index.html.
 func StartNginx(t testing.TB, ns *netnstest.Namespace, dir, name string, listen ...netip.AddrPort) *Nginx {
 	t.Helper()
 	n := &Nginx{Root: filepath.Join(dir, "html"), Port: int(listen[0].Port())}
@@ -87,7 +87,7 @@ func StartNginx(t testing.TB, ns *netnstest.Namespace, dir, name string, listen 
 	return n
 }
 
-// loopback is where an unspecified address is reached from nearby.
+// loopback maps an unspecified address to the loopback address of the same family.
 func loopback(a netip.Addr) netip.Addr {
 	switch {
 	case !a.IsUnspecified():
@@ -106,7 +106,7 @@ func (n *Nginx) WriteFile(t testing.TB, name string, content []byte) {
 	}
 }
 
-// FreePort is a TCP port on IPv4 loopback that nobody uses right now.
+// FreePort returns a TCP port that is currently unused on 127.0.0.1.
 func FreePort(t testing.TB) int {
 	t.Helper()
 	addrs, err := launch.FreeAddrs(1)
@@ -116,10 +116,9 @@ func FreePort(t testing.TB) int {
 	return int(netip.MustParseAddrPort(addrs[0]).Port())
 }
 
-// StartLocal starts the nginx on the developer's machine that an intercept
-// brings its traffic to; its name is Local.
+// StartLocal starts an nginx named [Local] that plays the developer's process.
 func StartLocal(t testing.TB) *Nginx {
 	t.Helper()
-	at := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(FreePort(t)))
-	return StartNginx(t, nil, t.TempDir(), Local, at)
+	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(FreePort(t)))
+	return StartNginx(t, nil, t.TempDir(), Local, addr)
 }

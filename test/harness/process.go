@@ -11,47 +11,47 @@ import (
 	"trivet/internal/netns/netnstest"
 )
 
-// Command describes a process.
+// A Command describes a process to [Launch].
 type Command struct {
-	// Name is unique in the test; the process's log is called so.
+	// Name identifies the process in errors and names its log file.
 	Name string
 	Path string
 	Args []string
-	// Env is added to the test's own environment.
+	// Env is added to the test's environment.
 	Env []string
-	// Net is where the process lives; nil means beside the test.
+	// Net is the network namespace to run in, or nil for the test's.
 	Net *netnstest.Namespace
-	// Stdout gets what the process says, from one goroutine, beside the log.
+	// Stdout, if not nil, receives a copy of standard output.
 	Stdout io.Writer
-	// Quiet keeps what the process says out of the log.
+	// Quiet keeps standard output out of the log file.
 	Quiet bool
 }
 
 // A Process is a child process of a test, with its standard error captured.
 type Process struct {
 	*launch.Process
-	stderr buffer
+	stderr syncBuffer
 }
 
-// buffer is a bytes.Buffer for two.
-type buffer struct {
+// syncBuffer is a bytes.Buffer that is safe for concurrent use.
+type syncBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer // guarded by mu
 }
 
-func (b *buffer) Write(p []byte) (int, error) {
+func (b *syncBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.buf.Write(p)
 }
 
-func (b *buffer) String() string {
+func (b *syncBuffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.buf.String()
 }
 
-// Launch starts a process. It ends with the test.
+// Launch starts a process and stops it when the test ends.
 func Launch(t testing.TB, c Command) *Process {
 	t.Helper()
 	p := new(Process)

@@ -10,19 +10,19 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// Tool is a program that a test needs, and where it comes from.
+// A Tool is an external command and the Debian package that provides it.
 type Tool struct {
 	Command, Package string
 }
 
-// Tools of the tests.
+// Tools that tests can pass to [Require].
 var (
 	NGINX = Tool{Command: "nginx", Package: "nginx-light"}
 	Curl  = Tool{Command: "curl", Package: "curl"}
 )
 
-// path finds a tool. Daemons are in directories that a user's PATH may lack.
-func (tool Tool) path() (string, bool) {
+// lookPath searches PATH and then the sbin directories, which PATH may omit.
+func (tool Tool) lookPath() (string, bool) {
 	if path, err := exec.LookPath(tool.Command); err == nil {
 		return path, true
 	}
@@ -35,18 +35,18 @@ func (tool Tool) path() (string, bool) {
 	return "", false
 }
 
-// Path is where a tool that was required is.
+// Path returns the path of the tool, failing the test if it is not installed.
 func (tool Tool) Path(t testing.TB) string {
 	t.Helper()
-	path, ok := tool.path()
+	path, ok := tool.lookPath()
 	if !ok {
-		t.Fatalf("%s is not here (Debian package %s)", tool.Command, tool.Package)
+		t.Fatalf("%s is not installed (Debian package %s)", tool.Command, tool.Package)
 	}
 	return path
 }
 
-// Require skips the test when the kernel or the user's rights do not let the
-// node steal connections, or when a tool is missing, and says which.
+// Require skips the test if the kernel or the current privileges do not allow
+// stealing connections, or if any of tools is missing.
 func Require(t testing.TB, tools ...Tool) {
 	t.Helper()
 	var unsupported *steal.ErrUnsupported
@@ -55,10 +55,10 @@ func Require(t testing.TB, tools ...Tool) {
 	case errors.As(err, &unsupported):
 		t.Skipf("SKIP reason: %v", unsupported)
 	default:
-		t.Fatalf("stealing should work here: %v", err)
+		t.Fatalf("probe steal support: %v", err)
 	}
 	for _, tool := range tools {
-		if _, ok := tool.path(); !ok {
+		if _, ok := tool.lookPath(); !ok {
 			t.Skipf("SKIP reason: %s is not installed (Debian package %s)", tool.Command, tool.Package)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"trivet/test/wait"
 )
 
-// listed is the shape of lists in JSON.
-type listed[T any] struct {
+// listOutput is the JSON output of a list command.
+type listOutput[T any] struct {
 	Items []T `json:"items"`
 }
 
@@ -26,7 +26,7 @@ type InterceptInfo struct {
 	Message     string `json:"message"`
 }
 
-// Session is a session as `trivet session list -o json` shows it.
+// Session is an item of "trivet session list -o json".
 type Session struct {
 	ID       string   `json:"id"`
 	Kind     string   `json:"kind"`
@@ -34,25 +34,25 @@ type Session struct {
 	Attached []string `json:"attached"`
 }
 
-// Intercepts asks one server, by its place among them, for all intercepts.
+// Intercepts returns the intercepts listed by one server, sorted by ID.
 func (c *Cluster) Intercepts(t testing.TB, server int) []InterceptInfo {
 	t.Helper()
 	r := c.Trivet(t, OperatorContext, "intercept", "list", "--server", c.Dev.Addresses[server], "-o", "json")
-	out := JSON[listed[InterceptInfo]](t, r).Items
+	out := JSON[listOutput[InterceptInfo]](t, r).Items
 	slices.SortFunc(out, func(a, b InterceptInfo) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 
-// Sessions asks one server for all sessions, ordered by id.
+// Sessions returns the sessions listed by one server, sorted by ID.
 func (c *Cluster) Sessions(t testing.TB, server int) []Session {
 	t.Helper()
 	r := c.Trivet(t, OperatorContext, "session", "list", "--server", c.Dev.Addresses[server], "-o", "json")
-	out := JSON[listed[Session]](t, r).Items
+	out := JSON[listOutput[Session]](t, r).Items
 	slices.SortFunc(out, func(a, b Session) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 
-// SessionIDs are the ids of all sessions that a server knows.
+// SessionIDs is like Sessions but returns only the IDs.
 func (c *Cluster) SessionIDs(t testing.TB, server int) []string {
 	t.Helper()
 	var out []string
@@ -63,13 +63,13 @@ func (c *Cluster) SessionIDs(t testing.TB, server int) []string {
 }
 
 const (
-	// sameStateTimeout is how long servers may take to come to one revision.
+	// sameStateTimeout bounds the wait for servers to reach the same revision.
 	sameStateTimeout = 20 * time.Second
-	// leadTimeout is how long it may take until a given server leads.
-	leadTimeout = 30 * time.Second
+	// transferTimeout bounds a leadership transfer, including retries.
+	transferTimeout = 30 * time.Second
 )
 
-// WantSameState ends the test unless all running servers come to hold the same
+// WantSameState fails the test unless all running servers converge to the same
 // state.
 func (c *Cluster) WantSameState(t testing.TB) (revision uint64) {
 	t.Helper()
@@ -80,7 +80,7 @@ func (c *Cluster) WantSameState(t testing.TB) (revision uint64) {
 	return revision
 }
 
-// Leader is the leader's place among the servers.
+// Leader waits for a leader and returns its index.
 func (c *Cluster) Leader(t testing.TB) int {
 	t.Helper()
 	leader, err := c.Ops.Leader(Deadline(t, sameStateTimeout))
@@ -93,81 +93,80 @@ func (c *Cluster) Leader(t testing.TB) int {
 // MakeLeader makes a server the leader, as an operator would.
 func (c *Cluster) MakeLeader(t testing.TB, server int) {
 	t.Helper()
-	wait.For(t, leadTimeout, "the server leads", func() error {
+	wait.For(t, transferTimeout, "leadership is transferred", func() error {
 		leader := c.Leader(t)
 		if leader == server {
 			return nil
 		}
 		r := c.Trivet(t, OperatorContext, "operator", "raft", "transfer-leadership", "--to", c.Dev.Servers[server].Name)
-		return fmt.Errorf("%s led; transfer: exit %d, %s", c.Dev.Servers[leader].Name, r.Code, r.Err)
+		return fmt.Errorf("leader is %s; transfer-leadership: exit %d, %s", c.Dev.Servers[leader].Name, r.Code, r.Err)
 	})
 }
 
-// AwaitCarriers waits until native carriers go through a server, and the node can
-// use some.
+// AwaitCarriers waits until the node has a carrier and the given server relays one.
 func (c *Cluster) AwaitCarriers(t testing.TB, server int) {
 	t.Helper()
-	c.awaitNode(t)
-	c.awaitCarriers(t, "carriers through "+c.Dev.Servers[server].Name, func(through []float64) bool { return through[server] > 0 })
+	c.awaitAnyNodeCarrier(t)
+	c.awaitRelayedCarriers(t, "carriers through "+c.Dev.Servers[server].Name, func(perServer []float64) bool { return perServer[server] > 0 })
 }
 
-// AwaitDirect waits until the node has carriers, none of which goes through a server.
+// AwaitDirect waits until the node has a carrier and no server relays any.
 func (c *Cluster) AwaitDirect(t testing.TB) {
 	t.Helper()
-	c.awaitNode(t)
+	c.awaitAnyNodeCarrier(t)
 	c.AwaitNoCarriers(t)
 }
 
-func (c *Cluster) awaitNode(t testing.TB) {
+func (c *Cluster) awaitAnyNodeCarrier(t testing.TB) {
 	t.Helper()
-	c.awaitAtNode(t, func(n float64) bool { return n > 0 })
+	c.awaitNodeCarrierCount(t, func(n float64) bool { return n > 0 })
 }
 
-// AwaitNodeCarriers waits until the node has so many carriers.
+// AwaitNodeCarriers waits until the node has exactly want carriers.
 func (c *Cluster) AwaitNodeCarriers(t testing.TB, want int) {
 	t.Helper()
-	c.awaitAtNode(t, func(n float64) bool { return int(n) == want })
+	c.awaitNodeCarrierCount(t, func(n float64) bool { return int(n) == want })
 }
 
-func (c *Cluster) awaitAtNode(t testing.TB, enough func(float64) bool) {
+func (c *Cluster) awaitNodeCarrierCount(t testing.TB, cond func(float64) bool) {
 	t.Helper()
 	wait.For(t, startTimeout, "carriers at the node", func() error {
 		n, err := c.Node.Metric(t.Context(), "trivet_node_carriers")
-		if err == nil && !enough(n) {
-			err = fmt.Errorf("there are %g", n)
+		if err == nil && !cond(n) {
+			err = fmt.Errorf("node has %g carriers", n)
 		}
 		return err
 	})
 }
 
-// AwaitNoCarriers waits until those of clients that have ended are gone.
+// AwaitNoCarriers waits until no server relays a carrier.
 func (c *Cluster) AwaitNoCarriers(t testing.TB) {
 	t.Helper()
-	c.awaitCarriers(t, "no carriers", func(through []float64) bool { return slices.Max(through) == 0 })
+	c.awaitRelayedCarriers(t, "no carriers", func(perServer []float64) bool { return slices.Max(perServer) == 0 })
 }
 
-func (c *Cluster) awaitCarriers(t testing.TB, what string, wanted func(through []float64) bool) {
+func (c *Cluster) awaitRelayedCarriers(t testing.TB, desc string, cond func(perServer []float64) bool) {
 	t.Helper()
 	ctx := Deadline(t, startTimeout)
-	wait.For(t, startTimeout, what, func() error {
-		through, err := c.Carriers(ctx)
-		if err == nil && !wanted(through) {
-			err = fmt.Errorf("there are %v", through)
+	wait.For(t, startTimeout, desc, func() error {
+		perServer, err := c.Carriers(ctx)
+		if err == nil && !cond(perServer) {
+			err = fmt.Errorf("carriers per server: %v", perServer)
 		}
 		return err
 	})
 }
 
-// Carriers is how many native carriers go through each server.
+// Carriers returns the number of carriers relayed by each server.
 func (c *Cluster) Carriers(ctx context.Context) ([]float64, error) {
-	through := make([]float64, len(c.Dev.Servers))
-	for i := range through {
+	perServer := make([]float64, len(c.Dev.Servers))
+	for i := range perServer {
 		var err error
-		if through[i], err = c.Dev.Metric(ctx, i, "trivet_relay_streams"); err != nil {
+		if perServer[i], err = c.Dev.Metric(ctx, i, "trivet_relay_streams"); err != nil {
 			return nil, err
 		}
 	}
-	return through, nil
+	return perServer, nil
 }
 
 // RunningServers are the places of the servers that run.

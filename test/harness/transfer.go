@@ -16,8 +16,8 @@ import (
 	"trivet/test/wait"
 )
 
-// StartEcho starts a local process, in the test's own, that says what it hears. It
-// returns its port, and ends with the test.
+// StartEcho starts an in-process TCP echo server and returns its port. The server
+// stops when the test ends.
 func StartEcho(t testing.TB) int {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -32,7 +32,7 @@ func StartEcho(t testing.TB) int {
 				return
 			}
 			wg.Go(func() {
-				_, _ = io.Copy(c, c) // it ends as the visitor does
+				_, _ = io.Copy(c, c) // the peer detects any error
 				c.Close()
 			})
 		}
@@ -41,39 +41,39 @@ func StartEcho(t testing.TB) int {
 	return ln.Addr().(*net.TCPAddr).Port
 }
 
-// Transfers are connections of visitors to an echo, each of which sends random
-// bytes and wants exactly those back.
+// Transfers is a set of bulk transfers through an echo server. Each sends random
+// bytes and verifies the checksum of the reply.
 type Transfers struct {
-	moved   atomic.Int64
-	begun   atomic.Int64
-	results chan result
-	count   int
-	// gate, if it is not nil, is what readers wait for after the first bytes.
+	received atomic.Int64
+	started  atomic.Int64
+	results  chan transferResult
+	count    int
+	// gate, if not nil, blocks readers after their first read until it is closed.
 	gate <-chan struct{}
 }
 
-type result struct {
+type transferResult struct {
 	stall time.Duration
 	err   error
 }
 
-// StartTransfers begins count transfers of size bytes each.
-func StartTransfers(ctx context.Context, count, size int, visitors ...*Downstream) *Transfers {
-	return startTransfers(ctx, nil, count, size, visitors)
+// StartTransfers starts count transfers of size bytes each.
+func StartTransfers(ctx context.Context, count, size int, downstreams ...*Downstream) *Transfers {
+	return startTransfers(ctx, nil, count, size, downstreams)
 }
 
 // StartStalledTransfers is StartTransfers with readers that stop after their first bytes until
 // the gate is closed.
-func StartStalledTransfers(ctx context.Context, gate <-chan struct{}, count, size int, visitors ...*Downstream) *Transfers {
-	return startTransfers(ctx, gate, count, size, visitors)
+func StartStalledTransfers(ctx context.Context, gate <-chan struct{}, count, size int, downstreams ...*Downstream) *Transfers {
+	return startTransfers(ctx, gate, count, size, downstreams)
 }
 
-func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, visitors []*Downstream) *Transfers {
-	x := &Transfers{results: make(chan result, count), count: count, gate: gate}
+func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, downstreams []*Downstream) *Transfers {
+	x := &Transfers{results: make(chan transferResult, count), count: count, gate: gate}
 	for i := range count {
 		go func() {
-			r := result{}
-			r.stall, r.err = x.transfer(ctx, visitors[i%len(visitors)], size, uint64(i))
+			r := transferResult{}
+			r.stall, r.err = x.transfer(ctx, downstreams[i%len(downstreams)], size, uint64(i))
 			x.results <- r
 		}()
 	}
@@ -83,8 +83,8 @@ func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, 
 // AwaitBytes waits until so many bytes have come back, of all together.
 func (x *Transfers) AwaitBytes(ctx context.Context, n int64) error {
 	return wait.Poll(ctx, func() error {
-		if got := x.moved.Load(); got < n {
-			return fmt.Errorf("%d of %d bytes have come back", got, n)
+		if got := x.received.Load(); got < n {
+			return fmt.Errorf("received %d of %d bytes", got, n)
 		}
 		return nil
 	})
@@ -93,38 +93,38 @@ func (x *Transfers) AwaitBytes(ctx context.Context, n int64) error {
 // AwaitStarted waits until all have got their first bytes back.
 func (x *Transfers) AwaitStarted(ctx context.Context) error {
 	return wait.Poll(ctx, func() error {
-		if got := int(x.begun.Load()); got < x.count {
-			return fmt.Errorf("%d of %d transfers have begun", got, x.count)
+		if got := int(x.started.Load()); got < x.count {
+			return fmt.Errorf("%d of %d transfers started", got, x.count)
 		}
 		return nil
 	})
 }
 
-// Wait waits for the end of all, and returns the longest time that each had to wait
-// for its next bytes.
+// Wait waits for all transfers to finish and returns the longest read stall of
+// each.
 func (x *Transfers) Wait() (stalls []time.Duration, err error) {
-	var problems []error
+	var errs []error
 	for range x.count {
 		r := <-x.results
 		stalls = append(stalls, r.stall)
-		problems = append(problems, r.err)
+		errs = append(errs, r.err)
 	}
-	return stalls, errors.Join(problems...)
+	return stalls, errors.Join(errs...)
 }
 
-func (x *Transfers) transfer(ctx context.Context, v *Downstream, size int, seed uint64) (stall time.Duration, err error) {
-	conn, err := v.Dial(ctx)
+func (x *Transfers) transfer(ctx context.Context, d *Downstream, size int, seed uint64) (stall time.Duration, err error) {
+	conn, err := d.Dial(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	sent, got := sha256.New(), sha256.New()
-	wrote := make(chan error, 1)
+	writeErr := make(chan error, 1)
 	go func() {
 		src := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), 1})
 		_, err := io.CopyN(io.MultiWriter(conn, sent), src, int64(size))
-		wrote <- errors.Join(err, conn.Conn.(*net.TCPConn).CloseWrite())
+		writeErr <- errors.Join(err, conn.Conn.(*net.TCPConn).CloseWrite())
 	}()
 	buf, total, last := make([]byte, 64<<10), 0, time.Now()
 	for {
@@ -133,10 +133,10 @@ func (x *Transfers) transfer(ctx context.Context, v *Downstream, size int, seed 
 		stall, last = max(stall, now.Sub(last)), now
 		got.Write(buf[:n])
 		if total == 0 && n > 0 {
-			x.begun.Add(1)
+			x.started.Add(1)
 		}
 		total += n
-		x.moved.Add(int64(n))
+		x.received.Add(int64(n))
 		if x.gate != nil {
 			<-x.gate
 		}
@@ -147,11 +147,11 @@ func (x *Transfers) transfer(ctx context.Context, v *Downstream, size int, seed 
 			return stall, fmt.Errorf("transfer %d, after %d of %d bytes: %w", seed, total, size, err)
 		}
 	}
-	if err := <-wrote; err != nil {
+	if err := <-writeErr; err != nil {
 		return stall, fmt.Errorf("transfer %d: %w", seed, err)
 	}
 	if total != size || string(sent.Sum(nil)) != string(got.Sum(nil)) {
-		return stall, fmt.Errorf("transfer %d: %d bytes came back that are not the %d that were sent", seed, total, size)
+		return stall, fmt.Errorf("transfer %d: the %d bytes received differ from the %d sent", seed, total, size)
 	}
 	return stall, nil
 }

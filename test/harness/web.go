@@ -17,8 +17,8 @@ import (
 	"trivet/internal/launch"
 )
 
-// StartWeb starts a local process, in the test's own, that serves HTTP/1.1, HTTP/2 without
-// TLS, and gRPC at one port, which it returns. It ends with the test.
+// StartWeb starts an in-process server for HTTP/1.1, plaintext HTTP/2 and gRPC and
+// returns its port. The server stops when the test ends.
 func StartWeb(t testing.TB) int {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -52,23 +52,23 @@ func StartWeb(t testing.TB) int {
 }
 
 // CheckProtocols asks what StartWeb serves, in all three ways.
-func (v *Downstream) CheckProtocols(ctx context.Context) error {
+func (d *Downstream) CheckProtocols(ctx context.Context) error {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return launch.Dial(ctx, v.ns.NS, v.to.String())
+		return launch.Dial(ctx, d.ns.NS, d.to.String())
 	}
-	for want, choose := range map[string]func(*http.Protocols){
+	for want, enable := range map[string]func(*http.Protocols){
 		"HTTP/1.1": func(p *http.Protocols) { p.SetHTTP1(true) },
 		"HTTP/2.0": func(p *http.Protocols) { p.SetUnencryptedHTTP2(true) },
 	} {
 		tr := &http.Transport{DialContext: dial, Protocols: new(http.Protocols)}
-		choose(tr.Protocols)
-		err := get(ctx, tr, v.URL(""), want)
+		enable(tr.Protocols)
+		err := checkBody(ctx, tr, d.URL(""), want)
 		tr.CloseIdleConnections()
 		if err != nil {
 			return fmt.Errorf("%s: %w", want, err)
 		}
 	}
-	conn, err := grpc.NewClient("passthrough:///"+v.to.String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+	conn, err := grpc.NewClient("passthrough:///"+d.to.String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx, "", "") }))
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func (v *Downstream) CheckProtocols(ctx context.Context) error {
 	return nil
 }
 
-func get(ctx context.Context, tr *http.Transport, url, want string) error {
+func checkBody(ctx context.Context, tr *http.Transport, url, want string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func get(ctx context.Context, tr *http.Transport, url, want string) error {
 	}
 	defer res.Body.Close()
 	if body, err := io.ReadAll(res.Body); err != nil || string(body) != want {
-		return fmt.Errorf("the answer is %q, %w", body, err)
+		return fmt.Errorf("unexpected response %q: %w", body, err)
 	}
 	return nil
 }

@@ -15,15 +15,16 @@ import (
 
 const (
 	chaosDuration = 15 * time.Minute
-	// chaosVariable replaces chaosDuration.
-	chaosVariable = "TRIVET_CHAOS_DURATION"
-	// findWithin is how long the checkers may take to find a deliberate bug.
-	findWithin = 2 * time.Minute
-	// findRun is one attempt of it: a run is judged at its end.
-	findRun = 25 * time.Second
+	// chaosDurationEnv overrides chaosDuration.
+	chaosDurationEnv = "TRIVET_CHAOS_DURATION"
+	// detectTimeout bounds the search for one planted bug.
+	detectTimeout = 2 * time.Minute
+	// detectRunDuration is the length of one attempt. The checkers run at its end.
+	detectRunDuration = 25 * time.Second
 )
 
-// requireChaos skips what needs a proof's time or cannot run here.
+// requireChaos skips the test unless long-running tests are enabled and chaos runs
+// are supported.
 func requireChaos(t *testing.T) {
 	t.Helper()
 	requireProof(t)
@@ -32,7 +33,8 @@ func requireChaos(t *testing.T) {
 	}
 }
 
-// chaosDir is the directory of a run; it stays unless the run was clean.
+// chaosDir creates the directory for a run. The caller removes it if the run
+// passes.
 func chaosDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "trivet-chaos-")
@@ -42,14 +44,14 @@ func chaosDir(t *testing.T) string {
 	return dir
 }
 
-// TestChaos disturbs a cluster with all kinds of faults, by a fresh seed.
+// TestChaos injects every kind of fault, using a random seed.
 func TestChaos(t *testing.T) {
 	requireChaos(t)
 	d := chaosDuration
-	if text := os.Getenv(chaosVariable); text != "" {
+	if text := os.Getenv(chaosDurationEnv); text != "" {
 		var err error
 		if d, err = time.ParseDuration(text); err != nil {
-			t.Fatalf("%s: %v", chaosVariable, err)
+			t.Fatalf("%s: %v", chaosDurationEnv, err)
 		}
 	}
 	o := chaos.Options{
@@ -65,28 +67,27 @@ func TestChaos(t *testing.T) {
 	t.Log(text.String())
 	for _, name := range chaos.Kinds() {
 		if res.Faults[name] == 0 && d >= chaosDuration {
-			t.Errorf("%s did not come in %s", name, d)
+			t.Errorf("fault %s was not injected within %s", name, d)
 		}
 	}
 	if !res.Clean() {
-		t.Fatalf("seed %d was not clean; everything is in %s", o.Seed, o.Dir)
+		t.Fatalf("seed %d failed; artifacts are in %s", o.Seed, o.Dir)
 	}
 	if err := os.RemoveAll(o.Dir); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestPlantedBugsAreFound builds the servers with deliberate bugs and wants the
-// checkers to find each of them. A checker that finds nothing in a sick cluster
-// says nothing about a healthy one.
+// TestPlantedBugsAreFound validates the checkers: it runs servers with deliberate
+// bugs and requires each bug to be detected.
 func TestPlantedBugsAreFound(t *testing.T) {
 	requireChaos(t)
 	exe := harness.Binary(t, chaos.PlantedTags)
 	for _, bug := range []struct {
 		name fault.Bug
-		// by are the checkers whose business it is.
-		by     []string
-		faults []string
+		// checkers are expected to detect the bug.
+		checkers []string
+		faults   []string
 	}{
 		{fault.AckBeforeCommit, []string{"linearizable", "acknowledged writes", "one winner"}, []string{"kill", "partition"}},
 		{fault.StaleRead, []string{"linearizable"}, []string{"partition", "asymmetric", "delay"}},
@@ -95,12 +96,12 @@ func TestPlantedBugsAreFound(t *testing.T) {
 		{fault.DoubleApply, []string{"exactly once", "linearizable"}, []string{"kill", "stop"}},
 	} {
 		t.Run(string(bug.name), func(t *testing.T) {
-			began := time.Now()
-			for attempt := 1; time.Since(began) < findWithin; attempt++ {
+			start := time.Now()
+			for attempt := 1; time.Since(start) < detectTimeout; attempt++ {
 				dir := chaosDir(t)
 				seed := rand.Uint64()
 				res, err := chaos.Execute(t.Context(), chaos.Options{
-					Exe: exe, Dir: dir, Seed: seed, Duration: findRun, Faults: bug.faults, Plant: string(bug.name),
+					Exe: exe, Dir: dir, Seed: seed, Duration: detectRunDuration, Faults: bug.faults, Plant: string(bug.name),
 				})
 				if err != nil {
 					t.Logf("attempt %d (seed %d) ended early: %v", attempt, seed, err)
@@ -112,13 +113,13 @@ func TestPlantedBugsAreFound(t *testing.T) {
 					continue
 				}
 				for _, v := range res.Violations() {
-					if slices.Contains(bug.by, v.Checker) {
-						t.Logf("found after %s, in run %d, seed %d: %s", time.Since(began).Round(time.Second), attempt, seed, v)
+					if slices.Contains(bug.checkers, v.Checker) {
+						t.Logf("found after %s, in run %d, seed %d: %s", time.Since(start).Round(time.Second), attempt, seed, v)
 						return
 					}
 				}
 			}
-			t.Errorf("not found within %s", findWithin)
+			t.Errorf("not found within %s", detectTimeout)
 		})
 	}
 }

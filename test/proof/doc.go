@@ -1,3 +1,3 @@
-// Package proof holds the long proofs that `make proof` runs. Without
-// TRIVET_PROOF=1 its tests skip.
+// Package proof holds the long-running tests of "make proof". They are skipped
+// unless TRIVET_PROOF=1.
 package proof

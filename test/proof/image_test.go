@@ -23,17 +23,17 @@ import (
 const (
 	// imageBytes is the size of the image.
 	imageBytes = 1 << 30
-	// imageMemory is how much memory its load may take at any moment.
+	// imageMemory is the peak memory growth allowed while loading it.
 	imageMemory = 64 << 20
 )
 
-// TestImageIsLoadedInLittleMemory loads an image that is larger than a node has memory
-// for, with a compressed layer, and unpacks it.
-func TestImageIsLoadedInLittleMemory(t *testing.T) {
+// TestImageLoaderMemory checks that loading and unpacking a large gzipped image
+// uses bounded memory.
+func TestImageLoaderMemory(t *testing.T) {
 	requireProof(t)
 	d := containerdtest.Start(t)
-	// Once for its sums, and once more as it is read.
-	layer, size := sha256.New(), new(counter)
+	// Generate the layer twice, first for its digest and size, to avoid storing it.
+	layer, size := sha256.New(), new(countingWriter)
 	if err := writeLayer(size, layer); err != nil {
 		t.Fatal(err)
 	}
@@ -47,8 +47,8 @@ func TestImageIsLoadedInLittleMemory(t *testing.T) {
 	}()
 
 	debug.FreeOSMemory()
-	forgetPeak(t, os.Getpid())
-	before, began := resident(t, os.Getpid()), time.Now()
+	resetPeakRSS(t, os.Getpid())
+	before, start := currentRSS(t, os.Getpid()), time.Now()
 	reports := 0
 	result, err := image.Loader{Address: d.Address}.Load(t.Context(), archive, image.Options{
 		Unpack: true, Snapshotter: "native", Progress: func(int64) { reports++ },
@@ -71,21 +71,22 @@ func TestImageIsLoadedInLittleMemory(t *testing.T) {
 	if grown > imageMemory {
 		t.Errorf("the load took %d MiB of memory, want at most %d", grown>>20, imageMemory>>20)
 	}
-	t.Logf("%d MiB were loaded and unpacked in %s with at most %.1f MiB of memory",
-		result.Bytes>>20, time.Since(began).Round(100*time.Millisecond), float64(grown)/(1<<20))
+	t.Logf("loaded and unpacked %d MiB in %s; peak memory growth %.1f MiB",
+		result.Bytes>>20, time.Since(start).Round(100*time.Millisecond), float64(grown)/(1<<20))
 }
 
-// counter counts what is written.
-type counter int64
+// countingWriter counts the bytes written to it.
+type countingWriter int64
 
-func (c *counter) Write(p []byte) (int, error) {
-	*c += counter(len(p))
+func (c *countingWriter) Write(p []byte) (int, error) {
+	*c += countingWriter(len(p))
 	return len(p), nil
 }
 
-// writeLayer writes a layer with one large file, and once more without its compression.
+// writeLayer writes a layer with one large file: gzipped to w and uncompressed to
+// plain.
 func writeLayer(w, plain io.Writer) error {
-	z, err := gzip.NewWriterLevel(w, gzip.NoCompression) // of chance there is none
+	z, err := gzip.NewWriterLevel(w, gzip.NoCompression) // random data does not compress
 	if err != nil {
 		return err
 	}
@@ -102,7 +103,7 @@ func writeLayer(w, plain io.Writer) error {
 	return z.Close()
 }
 
-// writeImage writes an archive as `docker save` does, with a layer of that size.
+// writeImage writes a "docker save" archive with one layer of the given size.
 func writeImage(w io.Writer, layer int64, config []byte) error {
 	manifest, err := json.Marshal([]map[string]any{
 		{"Config": "config.json", "RepoTags": []string{"registry.test/large:1"}, "Layers": []string{"layer.tar"}},
@@ -130,8 +131,8 @@ func writeImage(w io.Writer, layer int64, config []byte) error {
 	return out.Close()
 }
 
-// forgetPeak has the kernel measure the peak of a process anew.
-func forgetPeak(t *testing.T, pid int) {
+// resetPeakRSS resets the peak resident set size of a process.
+func resetPeakRSS(t *testing.T, pid int) {
 	t.Helper()
 	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0); err != nil {
 		t.Fatal(err)
@@ -156,8 +157,8 @@ func peakRSS(pid int) (int, error) {
 	return int(status.VmHWM), err
 }
 
-// resident is the memory that a process has, in bytes.
-func resident(t *testing.T, pid int) int {
+// currentRSS returns the resident set size of a process in bytes.
+func currentRSS(t *testing.T, pid int) int {
 	t.Helper()
 	status, err := procStatus(pid)
 	if err != nil {

@@ -18,13 +18,13 @@ import (
 	"trivet/test/wait"
 )
 
-// clientMemory is what the whole process of a command may take that sends an image: it
-// has about 40 MiB before it does anything, most of that its program.
+// clientMemory bounds the total RSS of the CLI while it sends an image. About 40
+// MiB of that is its baseline, mostly the executable.
 const clientMemory = 96 << 20
 
-// TestImageTakesLittleMemoryOnItsWay loads an image of 1 GiB as a user does, through the
-// servers, and looks at each process that it passes.
-func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
+// TestImageUploadMemory loads a 1 GiB image through the CLI and a relay, and checks
+// the peak memory of every process on the path.
+func TestImageUploadMemory(t *testing.T) {
 	requireProof(t)
 	d := containerdtest.Start(t)
 	c := harness.StartServers(t)
@@ -34,7 +34,7 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 	if err := os.WriteFile(small, containerdtest.Tar(t, containerdtest.Image{Name: "registry.test/small:1"}.Docker(t)...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, waitTimeout, "the node takes an image", func() error {
+	wait.For(t, waitTimeout, "a small image is loaded", func() error {
 		if r := c.Trivet(t, harness.OperatorContext, "debug", "load-image", "--all-nodes", small); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
@@ -50,14 +50,14 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 		pids[s.Name] = s.PID()
 	}
 	before := make(map[string]int, len(pids))
-	large := largeImage(t)
+	large := writeLargeImage(t)
 	for name, pid := range pids {
-		forgetPeak(t, pid)
-		before[name] = resident(t, pid)
+		resetPeakRSS(t, pid)
+		before[name] = currentRSS(t, pid)
 	}
 
 	var out bytes.Buffer
-	began := time.Now()
+	start := time.Now()
 	p := harness.Launch(t, harness.Command{
 		Name: "load", Path: harness.Binary(t), Env: c.Env(harness.OperatorContext), Stdout: &out,
 		Args: []string{"debug", "load-image", "--all-nodes", "-o", "jsonl", large},
@@ -68,32 +68,32 @@ func TestImageTakesLittleMemoryOnItsWay(t *testing.T) {
 			client = n
 		}
 	}
-	took := time.Since(began)
+	elapsed := time.Since(start)
 	if code, err := p.Wait(t.Context()); code != 0 || err != nil {
 		t.Fatalf("exit %d, %v: %s%s", code, err, out.String(), p.Stderr())
 	}
 	wantEvents(t, out.String())
-	t.Logf("%d MiB went to the node in %s", imageBytes>>20, took.Round(100*time.Millisecond))
-	t.Logf("the client had at most %.1f MiB in all", float64(client)/(1<<20))
+	t.Logf("uploaded %d MiB in %s", imageBytes>>20, elapsed.Round(100*time.Millisecond))
+	t.Logf("client peak RSS: %.1f MiB", float64(client)/(1<<20))
 	if client == 0 || client > clientMemory {
-		t.Errorf("the client had %d MiB, want at most %d", client>>20, clientMemory>>20)
+		t.Errorf("client peak RSS = %d MiB, want at most %d", client>>20, clientMemory>>20)
 	}
 	for name, pid := range pids {
 		peak, err := peakRSS(pid)
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("%s: at most %.1f MiB more than the %.1f before", name, float64(peak-before[name])/(1<<20), float64(before[name])/(1<<20))
+		t.Logf("%s: peak RSS %.1f MiB above its initial %.1f MiB", name, float64(peak-before[name])/(1<<20), float64(before[name])/(1<<20))
 		if peak-before[name] > imageMemory {
-			t.Errorf("%s took %d MiB, want at most %d", name, (peak-before[name])>>20, imageMemory>>20)
+			t.Errorf("%s grew by %d MiB, want at most %d", name, (peak-before[name])>>20, imageMemory>>20)
 		}
 	}
 }
 
-// largeImage writes the archive of an image of imageBytes.
-func largeImage(t *testing.T) (path string) {
+// writeLargeImage writes an image archive of about imageBytes and returns its path.
+func writeLargeImage(t *testing.T) (path string) {
 	t.Helper()
-	layer, size := sha256.New(), new(counter)
+	layer, size := sha256.New(), new(countingWriter)
 	if err := writeLayer(size, layer); err != nil {
 		t.Fatal(err)
 	}
@@ -109,8 +109,8 @@ func largeImage(t *testing.T) (path string) {
 	return path
 }
 
-// wantEvents wants the command to have said how far it was, with rising numbers, and what
-// has been loaded.
+// wantEvents checks that the command reported monotonic progress and the loaded
+// image.
 func wantEvents(t *testing.T, out string) {
 	t.Helper()
 	progress, last, loaded := 0, int64(0), false
@@ -124,7 +124,7 @@ func wantEvents(t *testing.T, out string) {
 			t.Fatalf("%s: %v", line, err)
 		}
 		if e.Bytes < last {
-			t.Errorf("%d bytes after %d", e.Bytes, last)
+			t.Errorf("progress fell to %d bytes from %d", e.Bytes, last)
 		}
 		last = e.Bytes
 		switch e.Event {
@@ -135,6 +135,6 @@ func wantEvents(t *testing.T, out string) {
 		}
 	}
 	if progress < 2 || last < imageBytes || !loaded {
-		t.Errorf("it said:\n%s", out)
+		t.Errorf("missing progress or loaded events in:\n%s", out)
 	}
 }

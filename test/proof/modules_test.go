@@ -29,16 +29,17 @@ import (
 )
 
 const (
-	// moduleCycles is how often a module comes and goes; moduleCyclesVariable replaces it.
-	moduleCycles         = 10_000
-	moduleCyclesVariable = "TRIVET_MODULE_CYCLES"
-	// moduleWarm is how many cycles fill what is only made once.
-	moduleWarm = 200
+	// moduleCycles is the number of deploy and undeploy cycles. moduleCyclesEnv
+	// overrides it.
+	moduleCycles    = 10_000
+	moduleCyclesEnv = "TRIVET_MODULE_CYCLES"
+	// warmupCycles run before the baseline is taken, to exclude one-time allocations.
+	warmupCycles = 200
 )
 
-// TestModulesComeAndGo deploys and undeploys a module again and again. Afterwards the kernel and the
-// process that runs modules have no more than before.
-func TestModulesComeAndGo(t *testing.T) {
+// TestModuleCyclesDoNotLeak repeatedly deploys and undeploys modules and checks for
+// leaked goroutines, descriptors, memory, processes and eBPF objects.
+func TestModuleCyclesDoNotLeak(t *testing.T) {
 	requireProof(t)
 	binary, logger := harness.Binary(t), slog.New(slog.DiscardHandler)
 	rows, err := sqlite.Open(filepath.Join(t.TempDir(), "rows.db"), sqlite.Options{Logger: logger})
@@ -55,7 +56,7 @@ func TestModulesComeAndGo(t *testing.T) {
 		}
 		return w, nil
 	}})
-	// Most of them the one that starts fastest; it has rows all the time.
+	// Mostly use cpu-profile, which starts fastest and always produces rows.
 	var bundles [20][]byte
 	for i := range bundles {
 		name := "cpu-profile"
@@ -80,51 +81,51 @@ func TestModulesComeAndGo(t *testing.T) {
 		}
 	}
 	kernel := bpftest.List(t)
-	for n := range moduleWarm {
+	for n := range warmupCycles {
 		cycle(n)
 	}
-	before, began, cycles := holding(t), time.Now(), int(variable(t, moduleCyclesVariable, moduleCycles))
+	before, start, cycles := currentUsage(t), time.Now(), int(envUint(t, moduleCyclesEnv, moduleCycles))
 	for n := range cycles {
 		cycle(n)
 		if n%1000 == 999 {
-			t.Logf("%d cycles after %s: %+v", n+1, time.Since(began).Round(time.Second), holding(t))
+			t.Logf("%d cycles after %s: %+v", n+1, time.Since(start).Round(time.Second), currentUsage(t))
 		}
 	}
-	after := holding(t)
-	t.Logf("%d cycles in %s; before %+v, after %+v", cycles, time.Since(began).Round(time.Second), before, after)
+	after := currentUsage(t)
+	t.Logf("%d cycles in %s; before %+v, after %+v", cycles, time.Since(start).Round(time.Second), before, after)
 	if after.goroutines > before.goroutines || after.descriptors > before.descriptors || after.heap > before.heap+1<<20 {
-		t.Errorf("before it had %+v, now %+v", before, after)
+		t.Errorf("resource usage grew from %+v to %+v", before, after)
 	}
 	if _, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil); !errors.Is(err, syscall.ECHILD) {
-		t.Errorf("there are processes left: %v", err)
+		t.Errorf("Wait4() = %v, want ECHILD: child processes remain", err)
 	}
 	bpftest.WantGone(t, kernel)
 }
 
-// held is what a process has; heap in bytes.
-type held struct{ goroutines, descriptors, heap int }
+// resourceUsage counts the resources of a process. heap is in bytes.
+type resourceUsage struct{ goroutines, descriptors, heap int }
 
-// holding returns that of this process.
-func holding(t *testing.T) held {
+// currentUsage returns the resource usage of the test process.
+func currentUsage(t *testing.T) resourceUsage {
 	t.Helper()
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		t.Fatal(err)
 	}
 	runtime.GC()
-	runtime.GC() // what finalizers have let go
+	runtime.GC() // collect objects released by finalizers
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	return held{runtime.NumGoroutine(), len(files), int(m.HeapAlloc)}
+	return resourceUsage{runtime.NumGoroutine(), len(files), int(m.HeapAlloc)}
 }
 
-// TestBusyGuestBesideTransfers: a guest that never rests delays no intercepted connection by more than
-// stallMore, although both are on one machine.
-func TestBusyGuestBesideTransfers(t *testing.T) {
+// TestBusyGuestDoesNotStallTransfers checks that a CPU-bound WASM guest delays
+// intercepted connections on the same machine by at most maxExtraStall.
+func TestBusyGuestDoesNotStallTransfers(t *testing.T) {
 	requireProof(t)
 	const (
-		rounds, size = 30, 16 << 20
-		stallMore    = 50 * time.Millisecond
+		rounds, size  = 30, 16 << 20
+		maxExtraStall = 50 * time.Millisecond
 	)
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, os.DirFS("testdata/busy")); err != nil {
@@ -136,7 +137,7 @@ func TestBusyGuestBesideTransfers(t *testing.T) {
 	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})
 	i.Await(t, waitTimeout, "active", 0)
 	ctx := harness.Deadline(t, 10*time.Minute)
-	// stalls has the longest wait of each transfer for its next bytes.
+	// stalls returns the longest read stall of each transfer, sorted.
 	stalls := func() (all []time.Duration) {
 		t.Helper()
 		for range rounds {
@@ -149,31 +150,31 @@ func TestBusyGuestBesideTransfers(t *testing.T) {
 		slices.Sort(all)
 		return all
 	}
-	stalls() // what is first is slow
-	alone := stalls()
+	stalls() // warm up
+	baseline := stalls()
 	if r := c.Trivet(t, harness.OperatorContext, "module", "deploy", dir); r.Code != 0 {
 		t.Fatal(r.Err)
 	}
 	wait.For(t, waitTimeout, "the guest is busy", func() error {
 		if guestCPU(t) < time.Second {
-			return errors.New("it is not")
+			return errors.New("guest has used less than 1s of CPU")
 		}
 		return nil
 	})
-	used, began := guestCPU(t), time.Now()
-	beside := stalls()
-	share := float64(guestCPU(t)-used) / float64(time.Since(began))
-	t.Logf("the longest wait of each of %d transfers for its next bytes: median %s, maximum %s alone; median %s, maximum %s beside a guest that had %.0f%% of a CPU",
-		rounds, ms(alone[rounds/2]), ms(alone[rounds-1]), ms(beside[rounds/2]), ms(beside[rounds-1]), 100*share)
+	used, start := guestCPU(t), time.Now()
+	loaded := stalls()
+	share := float64(guestCPU(t)-used) / float64(time.Since(start))
+	t.Logf("longest stall in %d transfers: median %s, max %s at baseline; median %s, max %s with a guest using %.0f%% of a CPU",
+		rounds, formatMillis(baseline[rounds/2]), formatMillis(baseline[rounds-1]), formatMillis(loaded[rounds/2]), formatMillis(loaded[rounds-1]), 100*share)
 	if share < 0.1 {
 		t.Error("the guest was not busy")
 	}
-	if more := beside[rounds/2] - alone[rounds/2]; more > stallMore {
-		t.Errorf("transfers wait %s longer", more)
+	if more := loaded[rounds/2] - baseline[rounds/2]; more > maxExtraStall {
+		t.Errorf("median stall grew by %s", more)
 	}
 }
 
-// guestCPU is the CPU time that processes of modules have used.
+// guestCPU returns the total CPU time of all module worker processes.
 func guestCPU(t *testing.T) (sum time.Duration) {
 	t.Helper()
 	procs, err := procfs.AllProcs()

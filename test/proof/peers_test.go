@@ -28,52 +28,52 @@ import (
 
 const (
 	peerKills = 50
-	// pairs are a client and the agent of a workload each, of either generation:
-	// every server has clients whose agents are at every other server.
-	pairs = 9
-	// back is how long a peer may take after it has arrived again until its
-	// intercept is served.
-	back = 10 * time.Second
+	// numPairs is the number of client and agent pairs per Telepresence version: one
+	// for each combination of their two servers.
+	numPairs = 9
+	// recoveryTimeout bounds the time from a peer's reconnection until its intercept
+	// is served.
+	recoveryTimeout = 10 * time.Second
 )
 
-// TestPeersOutliveLeaders kills the leader again and again under published
-// peers of both generations.
-func TestPeersOutliveLeaders(t *testing.T) {
+// TestCompatPeersSurviveLeaderKills repeatedly kills the leader under simulated
+// Telepresence 2.20 and 2.30 peers.
+func TestCompatPeersSurviveLeaderKills(t *testing.T) {
 	requireProof(t)
 	f := newFleet(t)
 	for n := range peerKills {
-		if !t.Run(fmt.Sprintf("kill %d", n+1), f.round) {
+		if !t.Run(fmt.Sprintf("kill %d", n+1), f.runRound) {
 			break
 		}
 	}
-	t.Logf("%d leaders killed under %d peers: %d times a peer's connection went with the server; %d older clients ended their sessions themselves; "+
-		"from an older agent's arrival to its intercept served %s", f.kills, 4*pairs, f.hit, f.gaveUp, spread(f.backAfter))
+	t.Logf("%d leaders killed with %d peers: %d disconnects; %d sessions closed by 2.20 clients; "+
+		"time from 2.20 agent reconnect to served intercept: %s", f.kills, 4*numPairs, f.disconnected, f.departed, formatStats(f.recoveryTimes))
 }
 
-// fleet is all peers.
+// A fleet is a set of simulated peers.
 type fleet struct {
-	c     *harness.Cluster
-	ca    *pki.CA
-	older []*olderPair
-	newer []*newerPair
+	c    *harness.Cluster
+	ca   *pki.CA
+	v220 []*pairV220
+	v230 []*pairV230
 
-	kills, hit, gaveUp int
-	backAfter          []time.Duration
+	kills, disconnected, departed int
+	recoveryTimes                 []time.Duration
 }
 
-// link is where a peer's connection is.
-type link struct{ server atomic.Int32 }
+// An attachment records which server a peer is connected to.
+type attachment struct{ server atomic.Int32 }
 
-type olderPair struct {
-	agentAt, clientAt link
+type pairV220 struct {
+	agentAt, clientAt attachment
 	agent             *peersim.OlderAgent
 	client            *peersim.OlderClient
 	spec              *manager.InterceptSpec
 	id                string
 }
 
-type newerPair struct {
-	agentAt, clientAt link
+type pairV230 struct {
+	agentAt, clientAt attachment
 	agent             *peersim.NewerAgent
 	client            *peersim.NewerClient
 	id                string
@@ -85,84 +85,84 @@ func newFleet(t *testing.T) *fleet {
 	if f.ca, err = pki.LoadCA(filepath.Join(f.c.Dir, provision.CADir)); err != nil {
 		t.Fatal(err)
 	}
-	f.report(t)
+	f.startFakeNode(t)
 	ctx := harness.Deadline(t, waitTimeout)
-	for i := range pairs {
-		o := &olderPair{spec: wanted("older", i)}
+	for i := range numPairs {
+		o := &pairV220{spec: interceptSpec("v220", i)}
 		o.agent = peersim.StartOlderAgent(t.Context(), peersim.OlderAgentConfig{
-			Dial: f.dialer(t, pki.RoleNode, harness.NodeName, i%3, &o.agentAt), Info: agent("older", i),
+			Dial: f.dialer(t, pki.RoleNode, harness.NodeName, i%3, &o.agentAt), Info: agentInfo("v220", i),
 		})
 		t.Cleanup(o.agent.Close)
 		o.client = peersim.StartOlderClient(t.Context(), peersim.OlderClientConfig{
-			Dial: f.dialer(t, pki.RoleClient, workloadOf("older", i), i/3, &o.clientAt), Info: laptop("older", i), Root: true,
+			Dial: f.dialer(t, pki.RoleClient, workloadOf("v220", i), i/3, &o.clientAt), Info: clientInfo("v220", i), Root: true,
 		})
 		t.Cleanup(o.client.Close)
-		n := new(newerPair)
-		info := agent("newer", i)
+		n := new(pairV230)
+		info := agentInfo("v230", i)
 		info.Kind, info.PodUid = "Deployment", info.GetPodName()
 		n.agent = peersim.StartNewerAgent(t.Context(), peersim.NewerAgentConfig{
 			Dial: f.dialer(t, pki.RoleNode, harness.NodeName, i%3, &n.agentAt), Info: info,
 		})
 		t.Cleanup(n.agent.Close)
 		n.client = peersim.StartNewerClient(t.Context(), peersim.NewerClientConfig{
-			Dial: f.dialer(t, pki.RoleClient, workloadOf("newer", i), i/3, &n.clientAt), Info: laptop("newer", i), Root: true,
+			Dial: f.dialer(t, pki.RoleClient, workloadOf("v230", i), i/3, &n.clientAt), Info: clientInfo("v230", i), Root: true,
 		})
 		t.Cleanup(n.client.Close)
 		for _, r := range []*peersim.Record{o.agent.Record, o.client.Record, n.agent.Record, n.client.Record} {
-			f.await(t, ctx, r, 0, peersim.Is(peersim.Ready))
+			f.await(ctx, t, r, 0, peersim.Is(peersim.Ready))
 		}
-		o.create(t, ctx)
-		made, err := n.client.Intercept(ctx, wanted("newer", i))
+		o.create(ctx, t)
+		created, err := n.client.Intercept(ctx, interceptSpec("v230", i))
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.id = made.GetId()
-		f.older, f.newer = append(f.older, o), append(f.newer, n)
+		n.id = created.GetId()
+		f.v220, f.v230 = append(f.v220, o), append(f.v230, n)
 	}
 	return f
 }
 
-func (o *olderPair) create(t *testing.T, ctx context.Context) {
+func (o *pairV220) create(ctx context.Context, t *testing.T) {
 	t.Helper()
-	made, err := o.client.Intercept(ctx, o.spec)
+	created, err := o.client.Intercept(ctx, o.spec)
 	if err != nil {
 		t.Fatal(err)
 	}
-	o.id = made.GetId()
+	o.id = created.GetId()
 }
 
-func workloadOf(generation string, i int) string { return fmt.Sprintf("%s-%d", generation, i) }
-func podOf(generation string, i int) string      { return fmt.Sprintf("%s-%d-0", generation, i) }
-func versionOf(generation string) string {
-	if generation == "older" {
+func workloadOf(release string, i int) string { return fmt.Sprintf("%s-%d", release, i) }
+func podOf(release string, i int) string      { return fmt.Sprintf("%s-%d-0", release, i) }
+func versionOf(release string) string {
+	if release == "v220" {
 		return "2.20.2"
 	}
 	return "2.30.0"
 }
 
-func laptop(generation string, i int) *manager.ClientInfo {
-	name := workloadOf(generation, i)
-	return &manager.ClientInfo{Name: name, InstallId: name, Product: "telepresence", Version: versionOf(generation), Namespace: harness.Namespace}
+func clientInfo(release string, i int) *manager.ClientInfo {
+	name := workloadOf(release, i)
+	return &manager.ClientInfo{Name: name, InstallId: name, Product: "telepresence", Version: versionOf(release), Namespace: harness.Namespace}
 }
 
-func agent(generation string, i int) *manager.AgentInfo {
+func agentInfo(release string, i int) *manager.AgentInfo {
 	return &manager.AgentInfo{
-		Name: workloadOf(generation, i), Namespace: harness.Namespace, PodName: podOf(generation, i), PodIp: fmt.Sprintf("10.0.0.%d", i+1),
-		Product: "telepresence", Version: versionOf(generation),
-		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: "telepresence", Version: versionOf(generation)}},
+		Name: workloadOf(release, i), Namespace: harness.Namespace, PodName: podOf(release, i), PodIp: fmt.Sprintf("10.0.0.%d", i+1),
+		Product: "telepresence", Version: versionOf(release),
+		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: "telepresence", Version: versionOf(release)}},
 	}
 }
 
-func wanted(generation string, i int) *manager.InterceptSpec {
+func interceptSpec(release string, i int) *manager.InterceptSpec {
 	return &manager.InterceptSpec{
-		Name: "one", Client: workloadOf(generation, i), Agent: workloadOf(generation, i), Namespace: harness.Namespace, Mechanism: "tcp",
+		Name: "one", Client: workloadOf(release, i), Agent: workloadOf(release, i), Namespace: harness.Namespace, Mechanism: "tcp",
 		PortIdentifier: harness.PortName, TargetHost: "127.0.0.1", TargetPort: 9090,
 	}
 }
 
-// connect makes a connection that stays with the server it reached for as long
-// as that lives, and then goes to another one: what a service of a cluster does.
-func (f *fleet) connect(t *testing.T, src *pki.Source, home int, at *link) (*grpc.ClientConn, error) {
+// connect returns a connection that prefers the server at index home and redials
+// another if it fails, like a connection to a Kubernetes Service.
+func (f *fleet) connect(t *testing.T, src *pki.Source, home int, at *attachment) (*grpc.ClientConn, error) {
 	creds := portmux.ClientCredentials(pki.ClientConfig(src, pki.Policy{ALPN: []string{"h2"}}), nil)
 	return grpc.NewClient("passthrough:///manager", grpc.WithTransportCredentials(creds),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
@@ -180,7 +180,7 @@ func (f *fleet) connect(t *testing.T, src *pki.Source, home int, at *link) (*grp
 		}))
 }
 
-func (f *fleet) dialer(t *testing.T, role pki.Role, name string, home int, at *link) peersim.Dialer {
+func (f *fleet) dialer(t *testing.T, role pki.Role, name string, home int, at *attachment) peersim.Dialer {
 	t.Helper()
 	src := f.source(t, role, name)
 	return func(context.Context) (grpc.ClientConnInterface, func(), error) {
@@ -198,12 +198,12 @@ func (f *fleet) source(t *testing.T, role pki.Role, name string) *pki.Source {
 	return pki.NewSource(b)
 }
 
-// report plays the node that has the agents' pods.
-func (f *fleet) report(t *testing.T) {
+// startFakeNode simulates the node that hosts the agents' pods.
+func (f *fleet) startFakeNode(t *testing.T) {
 	var list []*commandv1.WorkloadReport
-	for _, generation := range []string{"newer", "older"} {
-		for i := range pairs {
-			a := agent(generation, i)
+	for _, release := range []string{"v220", "v230"} {
+		for i := range numPairs {
+			a := agentInfo(release, i)
 			list = append(list, &commandv1.WorkloadReport{Namespace: a.GetNamespace(), Name: a.GetName(), Kind: "Deployment", Pods: []*commandv1.Pod{{
 				Name: a.GetPodName(), Uid: a.GetPodName(), Ip: a.GetPodIp(), Containers: []*commandv1.Container{{
 					Name: "app", Ports: []*commandv1.ContainerPort{{Name: harness.PortName, Port: 8080, Protocol: "TCP"}},
@@ -211,7 +211,7 @@ func (f *fleet) report(t *testing.T) {
 			}}})
 		}
 	}
-	cc, err := f.connect(t, f.source(t, pki.RoleNode, harness.NodeName), 0, new(link))
+	cc, err := f.connect(t, f.source(t, pki.RoleNode, harness.NodeName), 0, new(attachment))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -224,13 +224,13 @@ func (f *fleet) report(t *testing.T) {
 		cc.Close()
 	})
 	wg.Go(func() {
-		told := sync.OnceFunc(func() { close(first) })
+		markSynced := sync.OnceFunc(func() { close(first) })
 		for ctx.Err() == nil {
 			stream, err := nodesvc.NewNodeControlClient(cc).Sync(ctx, grpc.WaitForReady(true))
 			if err != nil {
 				continue
 			}
-			_ = stream.Send(&nodev1.NodeReport{ // an error comes with Recv
+			_ = stream.Send(&nodev1.NodeReport{ // Recv reports any error
 				Hello:     &nodev1.NodeHello{Name: harness.NodeName, BootId: "boot", Version: "v1", StealBackend: "proxy"},
 				Workloads: &nodev1.Workloads{Workloads: list},
 			})
@@ -238,28 +238,29 @@ func (f *fleet) report(t *testing.T) {
 				if _, err := stream.Recv(); err != nil {
 					break
 				}
-				told()
+				markSynced()
 			}
 		}
 	})
 	select {
 	case <-first:
 	case <-time.After(waitTimeout):
-		t.Fatal("the node has no orders")
+		t.Fatal("timed out waiting for the node's desired state")
 	}
 }
 
-func (f *fleet) await(t *testing.T, ctx context.Context, r *peersim.Record, mark uint64, is func(peersim.Event) bool) peersim.Event {
+func (f *fleet) await(ctx context.Context, t *testing.T, r *peersim.Record, mark uint64, match func(peersim.Event) bool) peersim.Event {
 	t.Helper()
-	e, _, err := r.Wait(ctx, mark, is)
+	e, _, err := r.Wait(ctx, mark, match)
 	if err != nil {
-		t.Fatalf("%v; its record: %v", err, r.Since(mark))
+		t.Fatalf("%v; peer events: %v", err, r.Since(mark))
 	}
 	return e
 }
 
-// noticed lists what a peer saw that it must not have if its server lived on.
-func noticed(r *peersim.Record, mark uint64) []peersim.Event {
+// disruptions returns the events since mark that a peer must not see while its
+// server is up.
+func disruptions(r *peersim.Record, mark uint64) []peersim.Event {
 	return slices.DeleteFunc(r.Since(mark), func(e peersim.Event) bool {
 		switch e.Kind {
 		case peersim.Snapshot, peersim.Pods, peersim.Network, peersim.Reviewed, peersim.Level:
@@ -271,84 +272,85 @@ func noticed(r *peersim.Record, mark uint64) []peersim.Event {
 	})
 }
 
-// round kills the leader and looks at what the peers make of it.
-func (f *fleet) round(t *testing.T) {
+// runRound kills the leader and checks that all peers recover.
+func (f *fleet) runRound(t *testing.T) {
 	leader := f.c.Leader(t)
 	type peer struct {
 		*peersim.Record
-		name string
-		mark uint64
-		hit  bool
+		name         string
+		mark         uint64
+		disconnected bool
 	}
 	var all []peer
-	add := func(name string, r *peersim.Record, at *link) peer {
+	add := func(name string, r *peersim.Record, at *attachment) peer {
 		p := peer{r, name, r.Mark(), int(at.server.Load()) == leader}
 		all = append(all, p)
 		return p
 	}
-	var olderAgents, olderClients []peer
-	for i, o := range f.older {
-		olderAgents = append(olderAgents, add(fmt.Sprintf("older agent %d", i), o.agent.Record, &o.agentAt))
-		olderClients = append(olderClients, add(fmt.Sprintf("older client %d", i), o.client.Record, &o.clientAt))
+	var agentsV220, clientsV220 []peer
+	for i, o := range f.v220 {
+		agentsV220 = append(agentsV220, add(fmt.Sprintf("2.20 agent %d", i), o.agent.Record, &o.agentAt))
+		clientsV220 = append(clientsV220, add(fmt.Sprintf("2.20 client %d", i), o.client.Record, &o.clientAt))
 	}
-	var newer []peer
-	for i, n := range f.newer {
-		newer = append(newer, add(fmt.Sprintf("newer agent %d", i), n.agent.Record, &n.agentAt))
-		add(fmt.Sprintf("newer client %d", i), n.client.Record, &n.clientAt)
+	var agentsV230 []peer
+	for i, n := range f.v230 {
+		agentsV230 = append(agentsV230, add(fmt.Sprintf("2.30 agent %d", i), n.agent.Record, &n.agentAt))
+		add(fmt.Sprintf("2.30 client %d", i), n.client.Record, &n.clientAt)
 	}
 	if err := f.c.Dev.Servers[leader].Kill(); err != nil {
 		t.Fatal(err)
 	}
 	f.kills++
 	ctx := harness.Deadline(t, waitTimeout)
-	for i, o := range f.older {
-		f.outlive(t, ctx, o, olderAgents[i].mark, olderAgents[i].hit, olderClients[i].mark)
+	for i, o := range f.v220 {
+		f.awaitRecoveryV220(ctx, t, o, agentsV220[i].mark, agentsV220[i].disconnected, clientsV220[i].mark)
 	}
-	for i, n := range f.newer {
-		if newer[i].hit {
-			// It says itself that it is back; until then it serves what it knows.
-			f.await(t, ctx, n.agent.Record, newer[i].mark, func(e peersim.Event) bool { return e.Kind == peersim.Reconnected && e.Err == nil })
+	for i, n := range f.v230 {
+		if agentsV230[i].disconnected {
+			// The agent serves its cached state until it reconnects, so wait for that
+			// first.
+			f.await(ctx, t, n.agent.Record, agentsV230[i].mark, func(e peersim.Event) bool { return e.Kind == peersim.Reconnected && e.Err == nil })
 		}
-		f.goOn(t, n)
+		f.awaitRecoveryV230(t, n)
 	}
 	for _, p := range all {
-		if p.hit {
-			f.hit++
+		if p.disconnected {
+			f.disconnected++
 			continue
 		}
-		if saw := noticed(p.Record, p.mark); len(saw) > 0 {
-			t.Errorf("%s, whose server lives, noticed: %v", p.name, saw)
+		if events := disruptions(p.Record, p.mark); len(events) > 0 {
+			t.Errorf("%s was disrupted although its server is up: %v", p.name, events)
 		}
 	}
 	f.c.Restart(t, leader)
 	f.c.WantSameState(t)
 }
 
-// outlive waits until an older pair is as it was.
-func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMark uint64, agentHit bool, clientMark uint64) {
+// awaitRecoveryV220 waits until the intercept of a 2.20 pair is served again.
+func (f *fleet) awaitRecoveryV220(ctx context.Context, t *testing.T, o *pairV220, agentMark uint64, agentDisconnected bool, clientMark uint64) {
 	t.Helper()
 	arrived := time.Now()
-	if agentHit {
-		arrived = f.await(t, ctx, o.agent.Record, agentMark, peersim.Is(peersim.Arrived)).At
+	if agentDisconnected {
+		arrived = f.await(ctx, t, o.agent.Record, agentMark, peersim.Is(peersim.Arrived)).At
 	}
-	// A client that ended its session itself, with a Depart that got through, has
-	// lost its intercept; its user makes it again.
+	// A client whose Depart succeeded has lost its intercept. Recreate it, as the
+	// user would.
 	var departed bool
-	wait.For(t, back, "the client has a session", func() error {
+	wait.For(t, recoveryTimeout, "the client has a session", func() error {
 		departed = false
 		for _, e := range o.client.Since(clientMark) {
 			departed = departed || e.Kind == peersim.Departed && e.Err == nil
 		}
 		if o.client.Session() == nil {
-			return fmt.Errorf("none: %v", o.client.Since(clientMark))
+			return fmt.Errorf("no session; events: %v", o.client.Since(clientMark))
 		}
 		return nil
 	})
 	if departed {
-		f.gaveUp++
-		o.create(t, ctx)
+		f.departed++
+		o.create(ctx, t)
 	}
-	wait.For(t, back, "the intercept is served", func() error {
+	wait.For(t, recoveryTimeout, "the intercept is served", func() error {
 		if own := o.client.Intercepts(); len(own) != 1 || own[0].GetId() != o.id || own[0].GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 			return fmt.Errorf("the client sees %v: %v", own, o.client.Since(clientMark))
 		}
@@ -357,15 +359,16 @@ func (f *fleet) outlive(t *testing.T, ctx context.Context, o *olderPair, agentMa
 		}
 		return nil
 	})
-	if agentHit {
-		f.backAfter = append(f.backAfter, time.Since(arrived))
+	if agentDisconnected {
+		f.recoveryTimes = append(f.recoveryTimes, time.Since(arrived))
 	}
 }
 
-// goOn waits until a newer pair is as it was. Neither has another session ever.
-func (f *fleet) goOn(t *testing.T, n *newerPair) {
+// awaitRecoveryV230 waits until the intercept of a 2.30 pair is served again, and
+// checks that both peers kept their sessions.
+func (f *fleet) awaitRecoveryV230(t *testing.T, n *pairV230) {
 	t.Helper()
-	wait.For(t, waitTimeout, "the newer intercept is served", func() error {
+	wait.For(t, waitTimeout, "the 2.30 intercept is served", func() error {
 		if own := n.client.Intercepts(); len(own) != 1 || own[0].GetId() != n.id || own[0].GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 			return fmt.Errorf("the client sees %v", own)
 		}

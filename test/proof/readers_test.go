@@ -7,15 +7,16 @@ import (
 	"trivet/test/harness"
 )
 
-// TestReadersThatStop: 32 visitors read nothing for a minute. Then they get every byte,
-// and meanwhile they have kept neither memory nor another visitor waiting.
-func TestReadersThatStop(t *testing.T) {
+// TestStalledReaders pauses 32 readers for a minute. Memory must stay bounded,
+// another transfer must complete meanwhile, and the readers must then receive every
+// byte.
+func TestStalledReaders(t *testing.T) {
 	requireProof(t)
 	const (
 		readers, size = 32, 64 << 20
 		stop          = time.Minute
-		// perReader is what one may cost a process: the windows of both directions
-		// and its buffers; slack is for what a collector has not yet given back.
+		// perReader covers a stream's buffers and both of its windows. slack allows for
+		// garbage that has not been collected.
 		perReader, slack = 1 << 20, 48 << 20
 	)
 	c := harness.Start(t)
@@ -23,37 +24,37 @@ func TestReadersThatStop(t *testing.T) {
 	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitCarriers(t, 0)
 	ctx := harness.Deadline(t, 5*time.Minute)
-	alone := func() time.Duration {
+	timeTransfer := func() time.Duration {
 		t.Helper()
-		began := time.Now()
+		start := time.Now()
 		if _, err := harness.StartTransfers(ctx, 1, size, c.V4).Wait(); err != nil {
 			t.Fatal(err)
 		}
-		return time.Since(began)
+		return time.Since(start)
 	}
-	alone() // memory and windows are warm
-	before := alone()
+	timeTransfer() // warm up memory and flow-control windows
+	before := timeTransfer()
 	pids := map[string]int{"client": i.PID(), "node": c.TrafficPID(t)}
 	for _, s := range c.Dev.Servers {
 		pids[s.Name] = s.PID()
 	}
-	was := make(map[string]int, len(pids))
+	initialRSS := make(map[string]int, len(pids))
 	for name, pid := range pids {
-		was[name] = resident(t, pid)
+		initialRSS[name] = currentRSS(t, pid)
 	}
 	gate := make(chan struct{})
 	x := harness.StartStalledTransfers(ctx, gate, readers, size, c.V4, c.V6)
 	half := time.NewTicker(stop / 2)
 	defer half.Stop()
-	<-half.C // until then they fill what the kernel keeps for them
-	beside := alone()
-	t.Logf("64 MiB there and back: %s alone, %s beside %d readers that stopped", ms(before), ms(beside), readers)
+	<-half.C // let the socket buffers fill
+	loaded := timeTransfer()
+	t.Logf("64 MiB round trip: %s at baseline, %s with %d stalled readers", formatMillis(before), formatMillis(loaded), readers)
 	<-half.C
 	for name, pid := range pids {
-		grown := resident(t, pid) - was[name]
-		t.Logf("%s: %d KiB more than before", name, grown>>10)
+		grown := currentRSS(t, pid) - initialRSS[name]
+		t.Logf("%s: RSS grew by %d KiB", name, grown>>10)
 		if grown > readers*perReader+slack {
-			t.Errorf("%s has taken %d KiB for %d readers that stopped", name, grown>>10, readers)
+			t.Errorf("%s: RSS grew by %d KiB with %d stalled readers", name, grown>>10, readers)
 		}
 	}
 	close(gate)

@@ -11,8 +11,8 @@ import (
 	"trivet/test/harness"
 )
 
-// relayRounds is how often each kind of loss is gone through; TRIVET_ROUNDS
-// changes it.
+// relayRounds returns the number of rounds per failure mode. TRIVET_ROUNDS
+// overrides it.
 func relayRounds() int {
 	if n, err := strconv.Atoi(os.Getenv("TRIVET_ROUNDS")); err == nil {
 		return n
@@ -25,17 +25,17 @@ const (
 	relaySize    = 4 << 20
 )
 
-// loss is how a server that relays is lost, and comes back.
-type loss struct {
+// A pathFailure breaks the path of a carrier and later repairs it.
+type pathFailure struct {
 	name string
-	// leads: it is the leader, too. direct: it is not a server that is lost, but the
-	// way past the servers.
-	leads, direct bool
-	begin         func(t *testing.T, c *harness.Cluster, server int)
-	end           func(t *testing.T, c *harness.Cluster, server int)
+	// leader makes the relay the Raft leader first. direct breaks the direct path
+	// instead of a relay.
+	leader, direct bool
+	inject         func(t *testing.T, c *harness.Cluster, server int)
+	heal           func(t *testing.T, c *harness.Cluster, server int)
 }
 
-func signal(sig syscall.Signal) func(*testing.T, *harness.Cluster, int) {
+func signalServer(sig syscall.Signal) func(*testing.T, *harness.Cluster, int) {
 	return func(t *testing.T, c *harness.Cluster, server int) {
 		t.Helper()
 		if err := c.Dev.Servers[server].Signal(sig); err != nil {
@@ -44,46 +44,46 @@ func signal(sig syscall.Signal) func(*testing.T, *harness.Cluster, int) {
 	}
 }
 
-func killed(t *testing.T, c *harness.Cluster, server int) {
+func killServer(t *testing.T, c *harness.Cluster, server int) {
 	t.Helper()
 	if err := c.Dev.Servers[server].Kill(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func started(t *testing.T, c *harness.Cluster, server int) { t.Helper(); c.Restart(t, server) }
+func restartServer(t *testing.T, c *harness.Cluster, server int) { t.Helper(); c.Restart(t, server) }
 
-func cutOff(t *testing.T, c *harness.Cluster, server int) {
+func blockServer(t *testing.T, c *harness.Cluster, server int) {
 	t.Helper()
 	harness.BlockPort(t, c.Dev.Addresses[server])
 }
 
-func joined(t *testing.T, c *harness.Cluster, server int) {
+func unblockServer(t *testing.T, c *harness.Cluster, server int) {
 	t.Helper()
 	harness.UnblockPort(t, c.Dev.Addresses[server])
 }
 
-var losses = []loss{
-	{name: "killed", begin: killed, end: started},
-	{name: "stopped", begin: signal(syscall.SIGSTOP), end: signal(syscall.SIGCONT)},
-	{name: "cut off", begin: cutOff, end: joined},
-	{name: "killed, being the leader", leads: true, begin: killed, end: started},
-	{name: "cut off from the node itself", direct: true, begin: func(t *testing.T, c *harness.Cluster, _ int) {
+var pathFailures = []pathFailure{
+	{name: "killed", inject: killServer, heal: restartServer},
+	{name: "stopped", inject: signalServer(syscall.SIGSTOP), heal: signalServer(syscall.SIGCONT)},
+	{name: "partitioned", inject: blockServer, heal: unblockServer},
+	{name: "leader killed", leader: true, inject: killServer, heal: restartServer},
+	{name: "direct path blocked", direct: true, inject: func(t *testing.T, c *harness.Cluster, _ int) {
 		t.Helper()
 		harness.BlockPort(t, c.DirectAddr)
-	}, end: func(t *testing.T, c *harness.Cluster, _ int) {
+	}, heal: func(t *testing.T, c *harness.Cluster, _ int) {
 		t.Helper()
 		harness.UnblockPort(t, c.DirectAddr)
 	}},
 }
 
-// TestConnectionsOutliveTheirRelay: 64 transfers go through one server, which is
-// lost in the middle of them. All of them finish, and no byte is wrong.
-func TestConnectionsOutliveTheirRelay(t *testing.T) {
+// TestConnectionsSurviveRelayLoss breaks the path of 64 running transfers and
+// checks that all of them complete intact.
+func TestConnectionsSurviveRelayLoss(t *testing.T) {
 	requireProof(t)
 	c := harness.Start(t)
 	echo := harness.StartEcho(t)
-	for _, l := range losses {
+	for _, l := range pathFailures {
 		t.Run(l.name, func(t *testing.T) {
 			var stalls []time.Duration
 			for n := range relayRounds() {
@@ -94,15 +94,15 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 				stalls = append(stalls, got...)
 			}
 			slices.Sort(stalls)
-			t.Logf("%d rounds of %d transfers: the longest wait of each for its next bytes had the median %s, p99 %s, maximum %s",
-				relayRounds(), relayStreams, ms(stalls[len(stalls)/2]), ms(stalls[len(stalls)*99/100]), ms(stalls[len(stalls)-1]))
+			t.Logf("%d rounds of %d transfers: longest stall median %s, p99 %s, max %s",
+				relayRounds(), relayStreams, formatMillis(stalls[len(stalls)/2]), formatMillis(stalls[len(stalls)*99/100]), formatMillis(stalls[len(stalls)-1]))
 		})
 	}
 }
 
-func relayRound(t *testing.T, c *harness.Cluster, l loss, server, echo int) ([]time.Duration, error) {
+func relayRound(t *testing.T, c *harness.Cluster, l pathFailure, server, echo int) ([]time.Duration, error) {
 	t.Helper()
-	if l.leads {
+	if l.leader {
 		c.MakeLeader(t, server)
 	} else {
 		c.MakeLeader(t, (server+1)%len(c.Dev.Servers))
@@ -125,14 +125,14 @@ func relayRound(t *testing.T, c *harness.Cluster, l loss, server, echo int) ([]t
 	if err := x.AwaitStarted(ctx); err != nil {
 		return nil, err
 	}
-	through, err := c.Carriers(ctx)
+	perServer, err := c.Carriers(ctx)
 	if err != nil {
 		return nil, err
 	}
-	t.Logf("carriers through each server: %v; server %d is lost, or the direct way", through, server)
-	l.begin(t, c, server)
+	t.Logf("carriers per server: %v; client attached to server %d", perServer, server)
+	l.inject(t, c, server)
 	stalls, err := x.Wait()
-	l.end(t, c, server)
+	l.heal(t, c, server)
 	if err := c.Dev.WaitReady(harness.Deadline(t, waitTimeout), server); err != nil {
 		return nil, err
 	}

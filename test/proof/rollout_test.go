@@ -32,51 +32,51 @@ const (
 	snoop        = "exec-snoop"
 )
 
-// TestRolloutsOutliveTheirLeaders: fifty nodes, rollouts that do well and that have to go back,
-// and a leader that is killed in the middle of each. Afterwards every node runs what the servers
-// say that it runs, and that is what is wanted.
-func TestRolloutsOutliveTheirLeaders(t *testing.T) {
+// TestRolloutsSurviveLeaderKills kills the leader during successful and failing
+// rollouts to 50 simulated nodes. After each, the desired, reported and running
+// versions must match.
+func TestRolloutsSurviveLeaderKills(t *testing.T) {
 	requireProof(t)
-	f := newRollouts(t)
+	f := newRolloutFixture(t)
 	f.deploy(t, 0, 0)
-	var took []time.Duration
+	var elapsed []time.Duration
 	for n := range rolloutKills {
 		version := n + 1
-		// Every third one has a node that fails in its first wave, and every third a later one.
-		f.fail(version, [][]int{nil, {2, 12, 22, 32, 42}, {9, 19, 29, 39, 49}}[n%3])
-		began := time.Now()
+		// Cycle through success, failure in the first wave and failure in the second.
+		f.failOn(version, [][]int{nil, {2, 12, 22, 32, 42}, {9, 19, 29, 39, 49}}[n%3])
+		start := time.Now()
 		go func() {
-			time.Sleep(rand.N(700 * time.Millisecond)) // the moment is what is tried
-			f.killed <- f.kill(t)
+			time.Sleep(rand.N(700 * time.Millisecond)) // kill at a random point of the rollout
+			f.killed <- f.killLeader(t)
 		}()
 		f.deploy(t, version, n%3)
-		took = append(took, time.Since(began))
+		elapsed = append(elapsed, time.Since(start))
 		f.c.Restart(t, <-f.killed)
-		f.agree(t)
+		f.awaitConverged(t)
 	}
 	f.c.WantSameState(t)
-	t.Logf("%d leaders killed during rollouts to %d nodes, which took %s", rolloutKills, moduleNodes, spread(took))
+	t.Logf("%d leaders killed during rollouts to %d nodes, which took %s", rolloutKills, moduleNodes, formatStats(elapsed))
 }
 
-// rollouts is nodes that run modules, each with its stream to some server.
-type rollouts struct {
+// rolloutFixture is a cluster with simulated module agents.
+type rolloutFixture struct {
 	*fleet
-	agents []*peersim.ModuleAgent
-	api    modulesvc.ModulesClient
-	killed chan int
-	wants  string // the digest that all nodes should run
+	agents  []*peersim.ModuleAgent
+	api     modulesvc.ModulesClient
+	killed  chan int
+	desired string // the digest that all nodes should run
 
 	mu    sync.Mutex
-	fails map[string]map[int]bool // guarded by mu; nodes by digest
+	fails map[string]map[int]bool // guarded by mu; failing nodes by digest
 }
 
-func newRollouts(t *testing.T) *rollouts {
-	f := &rollouts{fleet: &fleet{c: harness.StartServers(t)}, killed: make(chan int, 1), fails: make(map[string]map[int]bool)}
+func newRolloutFixture(t *testing.T) *rolloutFixture {
+	f := &rolloutFixture{fleet: &fleet{c: harness.StartServers(t)}, killed: make(chan int, 1), fails: make(map[string]map[int]bool)}
 	var err error
 	if f.ca, err = pki.LoadCA(filepath.Join(f.c.Dir, provision.CADir)); err != nil {
 		t.Fatal(err)
 	}
-	operator, err := f.connect(t, f.source(t, pki.RoleOperator, "root"), 0, new(link))
+	operator, err := f.connect(t, f.source(t, pki.RoleOperator, "root"), 0, new(attachment))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func newRollouts(t *testing.T) *rollouts {
 	})
 	for i := range moduleNodes {
 		name := fmt.Sprintf("sim-%02d", i)
-		conn, err := f.connect(t, f.source(t, pki.RoleNode, name), i%3, new(link))
+		conn, err := f.connect(t, f.source(t, pki.RoleNode, name), i%3, new(attachment))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -106,36 +106,37 @@ func newRollouts(t *testing.T) *rollouts {
 		}
 		agent := &peersim.ModuleAgent{Node: name, Replaces: true, Behaviour: func(req *deployer.DeployModuleReq) peersim.Answer {
 			a := peersim.Answer{After: rand.N(50 * time.Millisecond)}
-			if order := orderOf(req); f.failing(order, i) {
-				a.Failure = "the kernel has no such function"
+			if digest := assignedDigest(req); f.failing(digest, i) {
+				a.Failure = "kernel function not found"
 			}
 			return a
 		}}
 		f.agents = append(f.agents, agent)
 		wg.Go(func() {
-			_ = agent.Run(ctx, conn) // it ends with ctx
+			_ = agent.Run(ctx, conn) // returns when ctx is done
 			conn.Close()
 		})
 	}
 	return f
 }
 
-func orderOf(req *deployer.DeployModuleReq) string {
-	order, ok, err := modbundle.ParseAssignment(req.GetModule().GetEbpf().GetCode())
+func assignedDigest(req *deployer.DeployModuleReq) string {
+	assignment, ok, err := modbundle.ParseAssignment(req.GetModule().GetEbpf().GetCode())
 	if !ok || err != nil {
 		return ""
 	}
-	return order.Digest.String()
+	return assignment.Digest.String()
 }
 
-func (f *rollouts) failing(digest string, node int) bool {
+func (f *rolloutFixture) failing(digest string, node int) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.fails[digest][node]
 }
 
-// bundle makes a version of a module: a folder, and its digest.
-func (f *rollouts) bundle(version int) (path, digest string) {
+// bundle creates the bundle file for a version, if necessary, and returns its path
+// and digest.
+func (f *rolloutFixture) bundle(version int) (path, digest string) {
 	path = filepath.Join(f.c.Dir, fmt.Sprintf("snoop-%d.trivet", version))
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -154,7 +155,7 @@ func (f *rollouts) bundle(version int) (path, digest string) {
 	return path, modbundle.DigestOf(raw).String()
 }
 
-func (f *rollouts) fail(version int, nodes []int) {
+func (f *rolloutFixture) failOn(version int, nodes []int) {
 	_, digest := f.bundle(version)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -164,28 +165,28 @@ func (f *rollouts) fail(version int, nodes []int) {
 	}
 }
 
-// deploy rolls a version out and waits for its end, which is the wave in which it has to go
-// back; 0: none.
-func (f *rollouts) deploy(t *testing.T, version, back int) {
+// deploy rolls out a version and expects it to fail in failingWave, or to succeed
+// if that is 0.
+func (f *rolloutFixture) deploy(t *testing.T, version, failingWave int) {
 	t.Helper()
 	path, digest := f.bundle(version)
 	if r := f.c.Trivet(t, harness.OperatorContext, "module", "push", path); r.Code != 0 {
 		t.Fatalf("push: exit %d, %s", r.Code, r.Err)
 	}
 	r := f.c.Trivet(t, harness.OperatorContext, "module", "deploy", path, "--waves", "10,50", "--max-failed", "5", "--no-check", "--wait", "--timeout", "30s")
-	if back == 0 {
+	if failingWave == 0 {
 		if r.Code != 0 {
 			t.Fatalf("version %d: exit %d, %s", version, r.Code, r.Err)
 		}
-		f.wants = digest
+		f.desired = digest
 		return
 	}
-	if want := fmt.Sprintf("nodes of wave %d have failed", back); r.Code == 0 || !strings.Contains(r.Err, want) {
+	if want := fmt.Sprintf("nodes of wave %d have failed", failingWave); r.Code == 0 || !strings.Contains(r.Err, want) {
 		t.Errorf("version %d: exit %d, %s; want %q", version, r.Code, r.Err, want)
 	}
 }
 
-func (f *rollouts) kill(t *testing.T) int {
+func (f *rolloutFixture) killLeader(t *testing.T) int {
 	leader := f.c.Leader(t)
 	if err := f.c.Dev.Servers[leader].Kill(); err != nil {
 		t.Error(err)
@@ -193,23 +194,24 @@ func (f *rollouts) kill(t *testing.T) int {
 	return leader
 }
 
-// agree waits until every node runs what is wanted, and the servers say so.
-func (f *rollouts) agree(t *testing.T) {
+// awaitConverged waits until every node runs the desired digest and the servers
+// report that.
+func (f *rolloutFixture) awaitConverged(t *testing.T) {
 	t.Helper()
 	wait.For(t, waitTimeout, "servers and nodes agree", func() error {
 		res, err := f.api.List(t.Context(), new(modulev1.ListRequest))
 		if err != nil {
 			return err
 		}
-		said := make(map[string]*commandv1.InstanceRow)
+		reported := make(map[string]*commandv1.InstanceRow)
 		for _, i := range res.GetModules()[0].GetInstances() {
-			said[i.GetNode()] = i
+			reported[i.GetNode()] = i
 		}
 		for _, a := range f.agents {
-			i := said[a.Node]
-			runs := orderOf(&deployer.DeployModuleReq{Module: a.Running()[snoop]})
-			if i.GetState() != deployer.ModuleInstanceState_SUCCEEDED || i.GetDigest() != runs || runs != f.wants {
-				return errors.Join(fmt.Errorf("node %s runs %.20s, is said to be %v with %.20s, and should run %.20s", a.Node, runs, i.GetState(), i.GetDigest(), f.wants), a.Broken())
+			i := reported[a.Node]
+			runs := assignedDigest(&deployer.DeployModuleReq{Module: a.Running()[snoop]})
+			if i.GetState() != deployer.ModuleInstanceState_SUCCEEDED || i.GetDigest() != runs || runs != f.desired {
+				return errors.Join(fmt.Errorf("node %s runs %.20s and is reported as %v with %.20s, want %.20s", a.Node, runs, i.GetState(), i.GetDigest(), f.desired), a.Broken())
 			}
 		}
 		return nil

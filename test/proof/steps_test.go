@@ -14,34 +14,34 @@ import (
 )
 
 const (
-	stepRounds = 6
-	// stepRoundsVariable and stepSeedVariable replace stepRounds and the fresh
-	// seed.
-	stepRoundsVariable = "TRIVET_STEPS_ROUNDS"
-	stepSeedVariable   = "TRIVET_STEPS_SEED"
-	// stepLate is how far beyond the duration that was measured a kill may come.
-	stepLate = 1.2
-	// stepTries bounds the repetitions of an operation that was interrupted.
-	stepTries = 6
+	crashRounds = 6
+	// crashRoundsEnv and crashSeedEnv override crashRounds and the random seed.
+	crashRoundsEnv = "TRIVET_STEPS_ROUNDS"
+	crashSeedEnv   = "TRIVET_STEPS_SEED"
+	// killWindow is the range of kill times, as a multiple of the operation's normal
+	// duration.
+	killWindow = 1.2
+	// maxCommandAttempts bounds the retries of an interrupted operation.
+	maxCommandAttempts = 6
 )
 
-// TestKilledAtAnyStep kills a server at a random moment of each operation that
-// changes more than one thing, starts it again, and repeats the operation until
-// it is done. The cluster is whole afterwards each time.
-func TestKilledAtAnyStep(t *testing.T) {
+// TestCrashDuringOperations kills and restarts a server at random points of each
+// multi-step operation. Retrying the operation must succeed and leave the cluster
+// healthy.
+func TestCrashDuringOperations(t *testing.T) {
 	requireProof(t)
-	// So low that snapshots of the log are taken all the time.
+	// Make the servers take Raft snapshots continuously.
 	t.Setenv("TRIVET_SERVER_SNAPSHOT_THRESHOLD", "40")
 	t.Setenv("TRIVET_SERVER_SNAPSHOT_INTERVAL", "100ms")
 	t.Setenv("TRIVET_SERVER_SNAPSHOT_TRAILING_LOGS", "20")
-	seed := variable(t, stepSeedVariable, rand.Uint64())
-	rounds := variable(t, stepRoundsVariable, stepRounds)
-	t.Logf("seed %d (%s repeats it), %d rounds of each operation", seed, stepSeedVariable, rounds)
-	s := &steps{c: harness.StartServers(t), rnd: rand.New(rand.NewPCG(seed, 0))}
+	seed := envUint(t, crashSeedEnv, rand.Uint64())
+	rounds := envUint(t, crashRoundsEnv, crashRounds)
+	t.Logf("seed %d (set %s to reproduce), %d rounds per operation", seed, crashSeedEnv, rounds)
+	s := &crashFixture{c: harness.StartServers(t), rnd: rand.New(rand.NewPCG(seed, 0))}
 	s.fill(t)
 	s.w = startKeyWriter(s.c)
 	defer s.w.stop()
-	for _, op := range []stepOp{
+	for _, op := range []operation{
 		{"snapshot save", s.save},
 		{"snapshot restore", s.restore},
 		{"join", s.join},
@@ -50,26 +50,26 @@ func TestKilledAtAnyStep(t *testing.T) {
 		{"rotate the issuing CA", s.rotateCA},
 		{"rotate the seal key", s.rotateSeal},
 	} {
-		var took time.Duration
-		if !t.Run(op.name+"/undisturbed", func(t *testing.T) { took = s.round(t, op, nil) }) {
+		var elapsed time.Duration
+		if !t.Run(op.name+"/undisturbed", func(t *testing.T) { elapsed = s.runRound(t, op, nil) }) {
 			return
 		}
 		for n := range rounds {
-			// One part of the duration after the other, at a random place in it.
-			at := time.Duration((float64(n) + s.rnd.Float64()) / float64(rounds) * stepLate * float64(took))
-			k := &stepKill{at: at, who: s.rnd.IntN(3), down: time.Duration(s.rnd.IntN(400)) * time.Millisecond}
-			if !t.Run(fmt.Sprintf("%s/kill %d", op.name, n+1), func(t *testing.T) { s.round(t, op, k) }) {
+			// Spread the kills over the window, one at a random point in each interval.
+			at := time.Duration((float64(n) + s.rnd.Float64()) / float64(rounds) * killWindow * float64(elapsed))
+			k := &crashPlan{at: at, victim: s.rnd.IntN(3), down: time.Duration(s.rnd.IntN(400)) * time.Millisecond}
+			if !t.Run(fmt.Sprintf("%s/kill %d", op.name, n+1), func(t *testing.T) { s.runRound(t, op, k) }) {
 				return
 			}
 		}
 	}
 }
 
-func variable(t *testing.T, name string, otherwise uint64) uint64 {
+func envUint(t *testing.T, name string, fallback uint64) uint64 {
 	t.Helper()
 	text := os.Getenv(name)
 	if text == "" {
-		return otherwise
+		return fallback
 	}
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
@@ -78,55 +78,56 @@ func variable(t *testing.T, name string, otherwise uint64) uint64 {
 	return n
 }
 
-// steps is a run.
-type steps struct {
+// crashFixture holds the state of TestCrashDuringOperations.
+type crashFixture struct {
 	c   *harness.Cluster
 	rnd *rand.Rand
 	w   *keyWriter
-	// made numbers what has to have a new name.
-	made int
+	// seq makes generated names unique.
+	seq int
 }
 
-// stepOp is an operation. Its function prepares and checks it, and hands what
-// is to be disturbed to the function that it is given.
-type stepOp struct {
+// An operation is a multi-step command. run sets it up, executes it through
+// runWithCrash, and checks the result.
+type operation struct {
 	name string
-	run  func(t *testing.T, disturbed func(involved *launch.Process, args func() []string))
+	run  func(t *testing.T, runWithCrash func(involved *launch.Process, args func() []string))
 }
 
-// stepKill is when and whom: 0 the leader, 1 a follower, 2 the server that the
-// operation is about, if there is one, or else the other follower.
-type stepKill struct {
+// A crashPlan describes one kill. victim is 0 for the leader, 1 for a follower, and
+// 2 for the server that the operation concerns or, if there is none, the other
+// follower.
+type crashPlan struct {
 	at, down time.Duration
-	who      int
+	victim   int
 }
 
-// round does an operation once, and returns how long it took.
-func (s *steps) round(t *testing.T, op stepOp, k *stepKill) (took time.Duration) {
+// runRound runs op once, with a crash unless k is nil, and returns its duration.
+func (s *crashFixture) runRound(t *testing.T, op operation, k *crashPlan) (elapsed time.Duration) {
 	op.run(t, func(involved *launch.Process, args func() []string) {
-		began := time.Now()
+		start := time.Now()
 		killed := make(chan error, 1)
 		switch {
 		case k == nil:
 			killed <- nil
 		default:
-			victim := s.victim(t, k.who, involved)
-			began = time.Now()
-			go func() { killed <- k.do(victim) }()
-			defer func() { t.Logf("%s was killed %s after the beginning, for %s", victim.Name, k.at, k.down) }()
+			victim := s.chooseVictim(t, k.victim, involved)
+			start = time.Now()
+			go func() { killed <- k.execute(victim) }()
+			defer func() { t.Logf("killed %s after %s, down for %s", victim.Name, k.at, k.down) }()
 		}
-		s.toItsEnd(t, args)
-		took = time.Since(began)
+		s.retryCommand(t, args)
+		elapsed = time.Since(start)
 		if err := <-killed; err != nil {
 			t.Fatal(err)
 		}
 	})
-	s.whole(t)
-	return took
+	s.checkHealthy(t)
+	return elapsed
 }
 
-// do kills and starts again.
-func (k *stepKill) do(p *launch.Process) error {
+// execute kills and restarts p.
+func (k *crashPlan) execute(p *launch.Process) error {
 	<-time.After(k.at)
 	if err := p.Kill(); err != nil {
 		return err
@@ -135,23 +136,24 @@ func (k *stepKill) do(p *launch.Process) error {
 	return p.Start()
 }
 
-func (s *steps) victim(t *testing.T, who int, involved *launch.Process) *launch.Process {
+func (s *crashFixture) chooseVictim(t *testing.T, victim int, involved *launch.Process) *launch.Process {
 	t.Helper()
 	leader := s.c.Leader(t)
 	switch {
-	case who == 0:
+	case victim == 0:
 		return s.c.Dev.Servers[leader]
-	case who == 2 && involved != nil:
+	case victim == 2 && involved != nil:
 		return involved
 	}
-	return s.c.Dev.Servers[(leader+who)%3]
+	return s.c.Dev.Servers[(leader+victim)%3]
 }
 
-// toItsEnd repeats a command until it succeeds.
-func (s *steps) toItsEnd(t *testing.T, args func() []string) {
+// retryCommand runs the command returned by args until it succeeds or args returns
+// nil.
+func (s *crashFixture) retryCommand(t *testing.T, args func() []string) {
 	t.Helper()
 	var r harness.Result
-	for try := range stepTries {
+	for try := range maxCommandAttempts {
 		a := args()
 		if a == nil {
 			return
@@ -161,39 +163,40 @@ func (s *steps) toItsEnd(t *testing.T, args func() []string) {
 		}
 		t.Logf("attempt %d of %v: %s", try+1, a, r.Err)
 	}
-	t.Fatalf("not done after %d attempts: %s", stepTries, r.Err)
+	t.Fatalf("command failed after %d attempts: %s", maxCommandAttempts, r.Err)
 }
 
-func (s *steps) name(prefix string) string {
-	s.made++
-	return fmt.Sprintf("%s-%d", prefix, s.made)
+func (s *crashFixture) uniqueName(prefix string) string {
+	s.seq++
+	return fmt.Sprintf("%s-%d", prefix, s.seq)
 }
 
-// save saves a snapshot into a new file, and inspects it.
-func (s *steps) save(t *testing.T, disturbed func(*launch.Process, func() []string)) {
+// save saves a snapshot to a new file and inspects it.
+func (s *crashFixture) save(t *testing.T, runWithCrash func(*launch.Process, func() []string)) {
 	var file string
-	disturbed(nil, func() []string {
-		file = filepath.Join(s.c.Dir, s.name("saved"))
+	runWithCrash(nil, func() []string {
+		file = filepath.Join(s.c.Dir, s.uniqueName("saved"))
 		return []string{"operator", "snapshot", "save", file}
 	})
 	if r := s.c.Trivet(t, harness.OperatorContext, "operator", "snapshot", "inspect", file); r.Code != 0 {
-		t.Errorf("what was saved is damaged: %s", r.Err)
+		t.Errorf("inspect saved snapshot: %s", r.Err)
 	}
 }
 
-// restore goes back to a snapshot, from a state that can be told from it.
-func (s *steps) restore(t *testing.T, disturbed func(*launch.Process, func() []string)) {
-	before, after := s.name("before"), s.name("after")
+// restore restores a snapshot, using a marker key to distinguish the two states.
+func (s *crashFixture) restore(t *testing.T, runWithCrash func(*launch.Process, func() []string)) {
+	before, after := s.uniqueName("before"), s.uniqueName("after")
 	s.put(t, "marker", before)
 	kept := s.w.acked()
-	file := filepath.Join(s.c.Dir, s.name("archive"))
-	s.toItsEnd(t, func() []string { return []string{"operator", "snapshot", "save", file} })
+	file := filepath.Join(s.c.Dir, s.uniqueName("archive"))
+	s.retryCommand(t, func() []string { return []string{"operator", "snapshot", "save", file} })
 	s.put(t, "marker", after)
 	epoch := s.epoch(t)
 	first := true
-	disturbed(nil, func() []string {
+	runWithCrash(nil, func() []string {
 		if !first {
-			// Interrupted: one state or the other, and on all the same one.
+			// After an interrupted restore, all servers must agree on either the old or
+			// the new state.
 			if got := s.marker(t); got != before && got != after {
 				t.Errorf("after an interrupted restore the marker is %q", got)
 			}
@@ -201,7 +204,7 @@ func (s *steps) restore(t *testing.T, disturbed func(*launch.Process, func() []s
 		first = false
 		return []string{"operator", "snapshot", "restore", file, "--yes"}
 	})
-	s.w.forget(kept)
+	s.w.resetTo(kept)
 	if got := s.marker(t); got != before {
 		t.Errorf("after the restore the marker is %q, want %q", got, before)
 	}
@@ -210,12 +213,12 @@ func (s *steps) restore(t *testing.T, disturbed func(*launch.Process, func() []s
 	}
 }
 
-// join takes a fourth server in, which has a certificate or a token for one. It
-// is there until remove.
-func (s *steps) join(t *testing.T, disturbed func(*launch.Process, func() []string)) {
-	name, token := s.name("joiner"), ""
-	if s.made%2 == 0 {
-		token = s.token(t, "server", name)
+// join adds a fourth server, using either credentials or a join token, and then
+// removes it.
+func (s *crashFixture) join(t *testing.T, runWithCrash func(*launch.Process, func() []string)) {
+	name, token := s.uniqueName("joiner"), ""
+	if s.seq%2 == 0 {
+		token = s.createToken(t, "server", name)
 	}
 	p, err := s.c.Dev.AddServer(name, token)
 	if err != nil {
@@ -225,14 +228,14 @@ func (s *steps) join(t *testing.T, disturbed func(*launch.Process, func() []stri
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
-	disturbed(p, func() []string { return []string{"operator", "raft", "add-peer", address} })
-	s.members(t, 4)
-	s.removed(t, name, nil)
+	runWithCrash(p, func() []string { return []string{"operator", "raft", "add-peer", address} })
+	s.awaitVoters(t, 4)
+	s.removeFourth(t, name, nil)
 }
 
-// remove takes a fourth server out.
-func (s *steps) remove(t *testing.T, disturbed func(*launch.Process, func() []string)) {
-	name := s.name("leaver")
+// remove adds a fourth server and crashes a server during its removal.
+func (s *crashFixture) remove(t *testing.T, runWithCrash func(*launch.Process, func() []string)) {
+	name := s.uniqueName("leaver")
 	p, err := s.c.Dev.AddServer(name, "")
 	if err != nil {
 		t.Fatal(err)
@@ -241,13 +244,13 @@ func (s *steps) remove(t *testing.T, disturbed func(*launch.Process, func() []st
 		t.Fatal(err)
 	}
 	address := s.c.Dev.Addresses[3]
-	s.toItsEnd(t, func() []string { return []string{"operator", "raft", "add-peer", address} })
-	s.members(t, 4)
-	s.removed(t, name, func(args func() []string) { disturbed(p, args) })
+	s.retryCommand(t, func() []string { return []string{"operator", "raft", "add-peer", address} })
+	s.awaitVoters(t, 4)
+	s.removeFourth(t, name, func(args func() []string) { runWithCrash(p, args) })
 }
 
-// removed removes the fourth server, and stops it.
-func (s *steps) removed(t *testing.T, name string, disturbed func(args func() []string)) {
+// removeFourth removes the fourth server from the cluster and stops it.
+func (s *crashFixture) removeFourth(t *testing.T, name string, runWithCrash func(args func() []string)) {
 	t.Helper()
 	args := func() []string {
 		for _, p := range s.peers(t) {
@@ -257,18 +260,18 @@ func (s *steps) removed(t *testing.T, name string, disturbed func(args func() []
 		}
 		return nil
 	}
-	if disturbed == nil {
-		s.toItsEnd(t, args)
+	if runWithCrash == nil {
+		s.retryCommand(t, args)
 	} else {
-		disturbed(args)
+		runWithCrash(args)
 	}
 	if err := s.c.Dev.DropServer(); err != nil {
 		t.Error(err)
 	}
 }
 
-// replace loses a server with its disk and puts a new one in its place.
-func (s *steps) replace(t *testing.T, disturbed func(*launch.Process, func() []string)) {
+// replace wipes a follower and adds it back as a new member.
+func (s *crashFixture) replace(t *testing.T, runWithCrash func(*launch.Process, func() []string)) {
 	i := (s.c.Leader(t) + 1) % 3
 	p, address := s.c.Dev.Servers[i], s.c.Dev.Addresses[i]
 	old := ""
@@ -286,7 +289,7 @@ func (s *steps) replace(t *testing.T, disturbed func(*launch.Process, func() []s
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
-	disturbed(p, func() []string { return []string{"operator", "raft", "add-peer", address, "--replaces", old} })
+	runWithCrash(p, func() []string { return []string{"operator", "raft", "add-peer", address, "--replaces", old} })
 	for _, x := range s.peers(t) {
 		if x.GetId() == old {
 			t.Errorf("%s is still a member", old)
@@ -294,10 +297,10 @@ func (s *steps) replace(t *testing.T, disturbed func(*launch.Process, func() []s
 	}
 }
 
-func (s *steps) rotateCA(_ *testing.T, disturbed func(*launch.Process, func() []string)) {
-	disturbed(nil, func() []string { return []string{"ca", "rotate", "--dir", s.c.Dir} })
+func (s *crashFixture) rotateCA(_ *testing.T, runWithCrash func(*launch.Process, func() []string)) {
+	runWithCrash(nil, func() []string { return []string{"ca", "rotate", "--dir", s.c.Dir} })
 }
 
-func (s *steps) rotateSeal(_ *testing.T, disturbed func(*launch.Process, func() []string)) {
-	disturbed(nil, func() []string { return []string{"ca", "rotate", "--seal-key"} })
+func (s *crashFixture) rotateSeal(_ *testing.T, runWithCrash func(*launch.Process, func() []string)) {
+	runWithCrash(nil, func() []string { return []string{"ca", "rotate", "--seal-key"} })
 }

@@ -19,14 +19,14 @@ import (
 
 const (
 	tokenRounds = 15
-	// racers ask at once with one token, each with a key of its own and each
-	// beginning with another server.
+	// racers is the number of concurrent enrollments. Each has its own key, and they
+	// are spread over the servers.
 	racers = 9
 )
 
-// TestTokenRace gives one token for one use to many, who ask all three servers
-// at once, and kills the leader's process under them. Exactly one gets a
-// certificate, and it works on every server.
+// TestTokenRace redeems a single-use token concurrently on all servers while the
+// leader is killed. Exactly one caller must get a certificate, and every server
+// must accept it.
 func TestTokenRace(t *testing.T) {
 	requireProof(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -53,8 +53,8 @@ func TestTokenRace(t *testing.T) {
 	}
 }
 
-// tokenRound is one race. The leader is killed a little later in each round, so
-// that it dies before, while and after the token is consumed.
+// tokenRound runs one race. The kill comes later in each round, so that it falls
+// before, during and after the token's consumption.
 func tokenRound(ctx context.Context, t *testing.T, env *devenv.Env, ops *devenv.Operators, n int) {
 	leader, err := ops.Leader(ctx)
 	if err != nil {
@@ -97,7 +97,7 @@ func tokenRound(ctx context.Context, t *testing.T, env *devenv.Env, ops *devenv.
 		}
 	}
 	if len(winners) != 1 {
-		t.Errorf("%d of %d have a certificate: %v", len(winners), racers, winners)
+		t.Errorf("%d of %d racers got a certificate, want 1: %v", len(winners), racers, winners)
 	}
 	if err := env.Servers[leader].Start(); err != nil {
 		t.Fatal(err)
@@ -106,18 +106,18 @@ func tokenRound(ctx context.Context, t *testing.T, env *devenv.Env, ops *devenv.
 		t.Fatal(err)
 	}
 	for _, i := range winners {
-		works(ctx, t, env, filepath.Join(dir, fmt.Sprint(i)))
+		checkCredentials(ctx, t, env, filepath.Join(dir, fmt.Sprint(i)))
 	}
 	if _, err := ops.SameState(ctx); err != nil {
 		t.Error(err)
 	}
 }
 
-// works asks each server with a certificate.
-func works(ctx context.Context, t *testing.T, env *devenv.Env, bundle string) {
+// checkCredentials checks that every server accepts the credentials in dir.
+func checkCredentials(ctx context.Context, t *testing.T, env *devenv.Env, dir string) {
 	t.Helper()
 	for _, address := range env.Addresses {
-		pool, err := client.Dial(ctx, client.Context{Name: "winner", Servers: []string{address}, Bundle: bundle}, client.Options{})
+		pool, err := client.Dial(ctx, client.Context{Name: "winner", Servers: []string{address}, Bundle: dir}, client.Options{})
 		if err != nil {
 			t.Errorf("the winner's certificate at %s: %v", address, err)
 			continue

@@ -22,30 +22,29 @@ import (
 	"trivet/test/wait"
 )
 
-// The state is of a size that takes a while to write.
+// The filler keys make snapshots large enough to be interrupted.
 const (
-	fillKeys  = 40
-	fillBytes = 64 << 10
-	writeWait = 2 * time.Second
-	// writePause leaves the machine to the operations.
+	fillKeys     = 40
+	fillBytes    = 64 << 10
+	writeTimeout = 2 * time.Second
+	// writePause keeps the background writer from saturating the CPU.
 	writePause = 5 * time.Millisecond
-	// wholeWithin is how long a cluster may take to be whole once all servers
-	// run again.
-	wholeWithin = 30 * time.Second
+	// healthyTimeout bounds recovery once all servers are running again.
+	healthyTimeout = 30 * time.Second
 )
 
-func (s *steps) fill(t *testing.T) {
+func (s *crashFixture) fill(t *testing.T) {
 	t.Helper()
 	for n := range fillKeys {
 		s.put(t, fmt.Sprintf("fill-%d", n), strings.Repeat("x", fillBytes))
 	}
 }
 
-func (s *steps) put(t *testing.T, key, value string) {
+func (s *crashFixture) put(t *testing.T, key, value string) {
 	t.Helper()
 	n := 0
-	wait.For(t, wholeWithin, "a write is acknowledged", func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), writeWait)
+	wait.For(t, healthyTimeout, "a write is acknowledged", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), writeTimeout)
 		defer cancel()
 		n++
 		_, err := s.c.Ops.Clients[n%3].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: key, Value: []byte(value)})
@@ -53,13 +52,13 @@ func (s *steps) put(t *testing.T, key, value string) {
 	})
 }
 
-// marker is the marker as all servers have it.
-func (s *steps) marker(t *testing.T) (value string) {
+// marker waits until all servers agree on the marker key and returns its value.
+func (s *crashFixture) marker(t *testing.T) (value string) {
 	t.Helper()
-	wait.For(t, wholeWithin, "the servers have one marker", func() error {
+	wait.For(t, healthyTimeout, "the servers agree on the marker", func() error {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), engine.MetaConsistency, "linearizable")
 		for i, op := range s.c.Ops.Clients {
-			cctx, cancel := context.WithTimeout(ctx, writeWait)
+			cctx, cancel := context.WithTimeout(ctx, writeTimeout)
 			r, err := op.GetConfig(cctx, &operatorv1.GetConfigRequest{Key: "marker"})
 			cancel()
 			if err != nil {
@@ -75,9 +74,9 @@ func (s *steps) marker(t *testing.T) (value string) {
 	return value
 }
 
-func (s *steps) epoch(t *testing.T) (epoch uint64) {
+func (s *crashFixture) epoch(t *testing.T) (epoch uint64) {
 	t.Helper()
-	wait.For(t, wholeWithin, "a server tells the restore epoch", func() error {
+	wait.For(t, healthyTimeout, "RaftInfo succeeds", func() error {
 		r, err := s.c.Ops.Clients[0].RaftInfo(t.Context(), &operatorv1.RaftInfoRequest{})
 		epoch = r.GetRestoreEpoch()
 		return err
@@ -85,11 +84,11 @@ func (s *steps) epoch(t *testing.T) (epoch uint64) {
 	return epoch
 }
 
-func (s *steps) peers(t *testing.T) (out []*operatorv1.Peer) {
+func (s *crashFixture) peers(t *testing.T) (out []*operatorv1.Peer) {
 	t.Helper()
 	n := 0
-	wait.For(t, wholeWithin, "a server lists its peers", func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), writeWait)
+	wait.For(t, healthyTimeout, "ListPeers succeeds", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), writeTimeout)
 		defer cancel()
 		n++
 		r, err := s.c.Ops.Clients[n%3].ListPeers(ctx, &operatorv1.ListPeersRequest{})
@@ -99,19 +98,19 @@ func (s *steps) peers(t *testing.T) (out []*operatorv1.Peer) {
 	return out
 }
 
-// members wants so many voters, and nobody else, with one leader, by every
-// server that is one of them.
-func (s *steps) members(t *testing.T, want int) {
+// awaitVoters waits until every server reports the same leader and exactly want
+// members, all of them voters.
+func (s *crashFixture) awaitVoters(t *testing.T, want int) {
 	t.Helper()
-	if err := s.c.Dev.WaitAllReady(harness.Deadline(t, wholeWithin)); err != nil {
+	if err := s.c.Dev.WaitAllReady(harness.Deadline(t, healthyTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	ops, err := s.c.Dev.Operators(harness.Deadline(t, wholeWithin))
+	ops, err := s.c.Dev.Operators(harness.Deadline(t, healthyTimeout))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ops.Close()
-	wait.For(t, wholeWithin, fmt.Sprintf("there are %d voters", want), func() error {
+	wait.For(t, healthyTimeout, fmt.Sprintf("the cluster has %d voters", want), func() error {
 		first := ""
 		for i, op := range ops.Clients {
 			r, err := op.ListPeers(t.Context(), &operatorv1.ListPeersRequest{})
@@ -131,34 +130,34 @@ func (s *steps) members(t *testing.T, want int) {
 				first = leader
 			}
 			if voters != want || len(r.GetPeers()) != want || leader == "" || leader != first {
-				return fmt.Errorf("%s shows %v", s.c.Dev.Servers[i].Name, r.GetPeers())
+				return fmt.Errorf("%s lists %v", s.c.Dev.Servers[i].Name, r.GetPeers())
 			}
 		}
 		return nil
 	})
 	s.w.pause()
 	defer s.w.resume()
-	if _, err := ops.SameState(harness.Deadline(t, wholeWithin)); err != nil {
+	if _, err := ops.SameState(harness.Deadline(t, healthyTimeout)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// whole wants what must hold after any operation, interrupted or not.
-func (s *steps) whole(t *testing.T) {
+// checkHealthy checks the invariants that must hold after every operation.
+func (s *crashFixture) checkHealthy(t *testing.T) {
 	t.Helper()
-	s.members(t, 3)
-	s.kept(t)
+	s.awaitVoters(t, 3)
+	s.checkAckedWrites(t)
 	if r := s.c.Trivet(t, harness.ClientContext, "intercept", "list"); r.Code != 0 {
-		t.Errorf("a client's call: %s", r.Err)
+		t.Errorf("intercept list: %s", r.Err)
 	}
-	s.login(t)
+	s.checkLogin(t)
 	for _, p := range s.c.Dev.Servers {
 		dir := s.c.Dev.DataDir(p.Name)
-		// Snapshots are taken all the time: what is being written is not left over.
-		wait.For(t, wholeWithin, "nothing is left over", func() error {
+		// Poll, because a snapshot in progress also has temporary files.
+		wait.For(t, healthyTimeout, "no temporary files remain", func() error {
 			return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 				if err == nil && (strings.Contains(e.Name(), ".tmp") || strings.HasPrefix(e.Name(), "incoming")) {
-					err = fmt.Errorf("left over: %s", path)
+					err = fmt.Errorf("leftover file %s", path)
 				}
 				return err
 			})
@@ -166,8 +165,8 @@ func (s *steps) whole(t *testing.T) {
 	}
 }
 
-// kept wants all acknowledged writes on every server.
-func (s *steps) kept(t *testing.T) {
+// checkAckedWrites checks that every server has all acknowledged writes.
+func (s *crashFixture) checkAckedWrites(t *testing.T) {
 	t.Helper()
 	s.w.pause()
 	defer s.w.resume()
@@ -178,7 +177,7 @@ func (s *steps) kept(t *testing.T) {
 	}
 	for i, op := range s.c.Ops.Clients {
 		for key := range keys {
-			wait.For(t, wholeWithin, "a read is answered", func() error {
+			wait.For(t, healthyTimeout, "GetConfig succeeds", func() error {
 				_, err := op.GetConfig(ctx, &operatorv1.GetConfigRequest{Key: key})
 				if errs.Code(err) == codes.NotFound {
 					t.Fatalf("%s has lost the acknowledged write %s", s.c.Dev.Servers[i].Name, key)
@@ -187,22 +186,22 @@ func (s *steps) kept(t *testing.T) {
 			})
 		}
 	}
-	s.w.seen(keys)
+	s.w.markVerified(keys)
 }
 
-func (s *steps) token(t *testing.T, role, name string) string {
+func (s *crashFixture) createToken(t *testing.T, role, name string) string {
 	t.Helper()
 	r := s.c.Trivet(t, harness.OperatorContext, "token", "create", "--role", role, "--name", name)
 	if r.Code != 0 {
-		t.Fatalf("make a token: %s", r.Err)
+		t.Fatalf("token create: %s", r.Err)
 	}
 	return string(bytes.TrimSpace([]byte(r.Out)))
 }
 
-// login gets a certificate for a new token, and uses it.
-func (s *steps) login(t *testing.T) {
+// checkLogin logs in with a new token and uses the resulting certificate.
+func (s *crashFixture) checkLogin(t *testing.T) {
 	t.Helper()
-	token := s.token(t, "viewer", s.name("visitor"))
+	token := s.createToken(t, "viewer", s.uniqueName("guest"))
 	env := []string{"TRIVET_CONFIG=" + filepath.Join(t.TempDir(), "context.yaml")}
 	r := harness.Trivet(t, env, "login", "--token", token, "--server", s.c.Dev.Addresses[s.rnd.IntN(3)])
 	if r.Code != 0 {
@@ -213,14 +212,14 @@ func (s *steps) login(t *testing.T) {
 	}
 }
 
-// keyWriter writes new keys, one after the other, until it is stopped.
+// A keyWriter writes sequential keys until it is stopped.
 type keyWriter struct {
 	stop func()
-	gate sync.Mutex // held by who must not see writes
+	gate sync.Mutex // held to pause the writer
 
 	mu    sync.Mutex
-	since time.Time       // guarded by mu; writes that began before do not count
-	keys  map[string]bool // guarded by mu; acknowledged and not looked for yet, and every tenth of those
+	since time.Time       // guarded by mu; earlier writes are ignored
+	keys  map[string]bool // guarded by mu; acknowledged keys to verify
 }
 
 func startKeyWriter(c *harness.Cluster) *keyWriter {
@@ -232,12 +231,12 @@ func startKeyWriter(c *harness.Cluster) *keyWriter {
 		defer close(done)
 		for n := 0; ctx.Err() == nil; n++ {
 			w.gate.Lock()
-			began, key := time.Now(), fmt.Sprintf("w-%d", n)
-			wctx, cancel := context.WithTimeout(ctx, writeWait)
+			start, key := time.Now(), fmt.Sprintf("w-%d", n)
+			wctx, cancel := context.WithTimeout(ctx, writeTimeout)
 			_, err := c.Ops.Clients[n%3].PutConfig(wctx, &operatorv1.PutConfigRequest{Key: key, Value: []byte("v")})
 			cancel()
 			if err == nil {
-				w.ack(key, began)
+				w.ack(key, start)
 			}
 			w.gate.Unlock()
 			<-time.After(writePause)
@@ -249,32 +248,31 @@ func startKeyWriter(c *harness.Cluster) *keyWriter {
 func (w *keyWriter) pause()  { w.gate.Lock() }
 func (w *keyWriter) resume() { w.gate.Unlock() }
 
-func (w *keyWriter) ack(key string, began time.Time) {
+func (w *keyWriter) ack(key string, start time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if began.After(w.since) {
+	if start.After(w.since) {
 		w.keys[key] = true
 	}
 }
 
-// acked are the writes that every server must have.
+// acked returns the keys that every server must have.
 func (w *keyWriter) acked() map[string]bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.keys)
 }
 
-// forget goes back to the writes of a snapshot: others are lost as they should
-// be, except those that begin now.
-func (w *keyWriter) forget(kept map[string]bool) {
+// resetTo replaces the expected keys with those of a restored snapshot.
+func (w *keyWriter) resetTo(kept map[string]bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.since, w.keys = time.Now(), maps.Clone(kept)
 }
 
-// seen drops most of the keys that were found: what was found once on all
-// servers is looked for again only here and there.
-func (w *keyWriter) seen(keys map[string]bool) {
+// markVerified drops nine in ten of keys, so that later rounds recheck only a
+// sample.
+func (w *keyWriter) markVerified(keys map[string]bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for key := range keys {

@@ -22,7 +22,7 @@ func countBPFPrograms(t *testing.T, name string) (n int) {
 		id = next
 		p, err := ebpf.NewProgramFromID(id)
 		if errors.Is(err, os.ErrNotExist) {
-			continue // it has gone in between
+			continue // unloaded during the iteration
 		}
 		if err != nil {
 			t.Fatal(err)

@@ -15,9 +15,9 @@ import (
 	"trivet/test/wait"
 )
 
-// lookInto reads the log of a node that can be debugged, through the servers, with a
-// certificate for that; another one is not enough.
-func lookInto(t *testing.T, c *harness.Cluster) {
+// testDebugAccess checks that the debug role can read a node's log through a relay
+// and that the operator role cannot.
+func testDebugAccess(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	env := loginDebugUser(t, c)
 	read := []string{"debug", "logs", "root.supervisor", "--node", harness.NodeName}
@@ -28,11 +28,11 @@ func lookInto(t *testing.T, c *harness.Cluster) {
 		return nil
 	})
 	if os.Getuid() == 0 {
-		lookIntoKernel(t, env)
+		checkTrace(t, env)
 	}
 	c.Trivet(t, harness.OperatorContext, read...).WantFailure(t, render.ExitDenied, "may not debug nodes", "--role debug")
 	if r := c.Trivet(t, harness.OperatorContext, "audit", "list"); !strings.Contains(r.Out, "node.debug") {
-		t.Errorf("the manager's audit does not have it:\n%s%s", r.Out, r.Err)
+		t.Errorf("access is missing from the audit log:\n%s%s", r.Out, r.Err)
 	}
 }
 
@@ -47,8 +47,8 @@ func loginDebugUser(t *testing.T, c *harness.Cluster) (env []string) {
 	return env
 }
 
-// lookIntoKernel sees programs start.
-func lookIntoKernel(t *testing.T, env []string) {
+// checkTrace traces exec events while starting processes.
+func checkTrace(t *testing.T, env []string) {
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -1,7 +1,7 @@
-// Package system holds the system tests: the trivet binary as servers, node
-// and command line, nginx from Debian in a network namespace, curl in another.
+// Package system holds end-to-end tests of the trivet binary as servers, node and
+// CLI.
 //
-// They need root and a kernel with sk_lookup, nginx and curl, and skip with
-// the reason where one of these is missing. They run one after the other,
-// because several of them say how long something may take.
+// The tests need root, a kernel with sk_lookup, nginx and curl, and are skipped if
+// one of these is missing. They do not run in parallel because some are sensitive
+// to load.
 package system

@@ -7,38 +7,38 @@ import (
 	"trivet/test/harness"
 )
 
-// TestExistingConnections has visitors who are connected to the app before an
-// intercept begins, and an owner who says what is to become of them.
+// TestExistingConnections checks how each --existing mode treats connections that
+// were opened before the intercept.
 func TestExistingConnections(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	local := harness.StartLocal(t)
 	for _, tc := range []struct {
-		mode, told string
-		ends       bool
+		mode, wantMessage string
+		wantClosed        bool
 	}{
 		{"keep", "2 existing connections: left with the application", false},
 		{"drain", "2 existing connections: closed when idle", true},
 		{"kill", "2 existing connections: closed", true},
 	} {
-		early := []*harness.Conn{open(t, c.V4), open(t, c.V6)}
+		early := []*harness.Conn{openConn(t, c.V4), openConn(t, c.V6)}
 		for _, conn := range early {
-			ask(t, conn, harness.App)
+			wantConnBackend(t, conn, harness.App)
 		}
 		i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port, Args: []string{"--existing", tc.mode}})
-		if got := i.Events("active", 0)[0].Message; !strings.Contains(got, tc.told) {
-			t.Errorf("%s: the owner was told %q, want %q", tc.mode, got, tc.told)
+		if got := i.Events("active", 0)[0].Message; !strings.Contains(got, tc.wantMessage) {
+			t.Errorf("%s: active message = %q, want it to contain %q", tc.mode, got, tc.wantMessage)
 		}
 		for _, conn := range early {
-			if tc.ends {
-				ends(t, conn, waitTimeout)
+			if tc.wantClosed {
+				awaitPeerClose(t, conn, waitTimeout)
 			} else {
-				ask(t, conn, harness.App)
+				wantConnBackend(t, conn, harness.App)
 			}
 			conn.Close()
 		}
 		wantBackend(t, c, harness.Local)
 		i.Interrupt(t)
-		released(t, c)
+		awaitReleased(t, c)
 	}
 }

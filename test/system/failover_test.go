@@ -16,12 +16,11 @@ import (
 	"trivet/test/harness"
 )
 
-// rounds is how many leaders die per case; one of three has to come back
-// before the next.
-const rounds = 2
+// leaderKills is the number of leaders killed per case.
+const leaderKills = 2
 
-// TestInterceptSurvivesLeaderLoss kills leaders under an intercept whose client
-// is attached to the leader, and to another server.
+// TestInterceptSurvivesLeaderLoss kills the leader during an intercept, with the
+// client attached either to the leader or to a follower.
 func TestInterceptSurvivesLeaderLoss(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
@@ -34,29 +33,29 @@ func TestInterceptSurvivesLeaderLoss(t *testing.T) {
 		{"attached to a follower", func(leader int) int { return (leader + 1) % 3 }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			for range rounds {
+			for range leaderKills {
 				leader := c.Leader(t)
 				attach := tc.attach(leader)
 				i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port, Attach: attach})
 				if got := i.Await(t, waitTimeout, "connected", 0).Address; got != c.Dev.Addresses[attach] {
 					t.Fatalf("the client is attached to %s, want %s", got, c.Dev.Addresses[attach])
 				}
-				loseLeader(t, c, i, leader)
+				checkLeaderCrash(t, c, i, leader)
 				i.Interrupt(t)
 			}
 		})
 	}
-	// Each in turn, so that the node's own server is among them.
+	// Stop each server in turn, so that the node's server is included.
 	for server, p := range c.Dev.Servers {
-		t.Run("the leader is told to stop/"+p.Name, func(t *testing.T) { stopLeader(t, c, local, server) })
+		t.Run("graceful stop/"+p.Name, func(t *testing.T) { testGracefulLeaderStop(t, c, local, server) })
 	}
 	wantBackend(t, c, harness.App)
 	c.WantSameState(t)
 }
 
-// stopLeader tells the leader, to which the client is attached, to stop, under
-// load and while somebody writes through another server.
-func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader int) {
+// testGracefulLeaderStop sends SIGTERM to the leader while the client is attached
+// to it, requests are flowing, and writes go through a follower.
+func testGracefulLeaderStop(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader int) {
 	c.MakeLeader(t, leader)
 	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port, Attach: leader})
 	sessions := c.SessionIDs(t, leader)
@@ -65,9 +64,9 @@ func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader i
 	w := startWriter(c, (leader+1)%3)
 	defer w.stop()
 
-	// A busy machine may have cost it the lead meanwhile.
+	// On a busy machine, leadership may have moved.
 	c.MakeLeader(t, leader)
-	signalled := time.Now()
+	signaled := time.Now()
 	stopped := c.Dev.Servers[leader]
 	if err := stopped.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
@@ -75,7 +74,7 @@ func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader i
 	select {
 	case <-stopped.Done():
 	case <-harness.Deadline(t, waitTimeout).Done():
-		t.Fatalf("%s did not end", stopped.Name)
+		t.Fatalf("%s did not exit", stopped.Name)
 	}
 	ended := time.Now()
 	if err := load.Await(harness.Deadline(t, waitTimeout), 20, harness.Local, ended); err != nil {
@@ -83,24 +82,24 @@ func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader i
 	}
 	longest, err := w.stop()
 	if err != nil {
-		t.Errorf("a write failed while the leader stopped: %v", err)
+		t.Errorf("write failed during leader shutdown: %v", err)
 	}
 	if longest > time.Second {
-		t.Errorf("a write took %s while the leader stopped", longest)
+		t.Errorf("write took %s during leader shutdown", longest)
 	}
 	if next := c.Leader(t); next == leader {
-		t.Errorf("%s still leads", stopped.Name)
+		t.Errorf("%s is still the leader", stopped.Name)
 	}
 	wantLogged(t, stopped.LogFile, "leadership handed over")
-	visits := load.Stop()
-	if err := harness.CheckBackend(visits, harness.Local); err != nil {
-		t.Errorf("while the leader stopped: %v", err)
+	responses := load.Stop()
+	if err := harness.CheckBackend(responses, harness.Local); err != nil {
+		t.Errorf("during leader shutdown: %v", err)
 	}
-	if got := harness.MaxLatency(visits); got > time.Second {
-		t.Errorf("a visitor waited for %s while the leader stopped", got)
+	if got := harness.MaxLatency(responses); got > time.Second {
+		t.Errorf("request took %s during leader shutdown", got)
 	}
-	t.Logf("%s ended %s after SIGTERM, the longest write took %s, the longest visit %s", stopped.Name,
-		ended.Sub(signalled).Round(time.Millisecond), longest.Round(time.Millisecond), harness.MaxLatency(visits).Round(time.Millisecond))
+	t.Logf("%s exited %s after SIGTERM; slowest write %s, slowest request %s", stopped.Name,
+		ended.Sub(signaled).Round(time.Millisecond), longest.Round(time.Millisecond), harness.MaxLatency(responses).Round(time.Millisecond))
 	wantIntercept(t, c, i)
 	wantSessions(t, c, sessions)
 	c.Restart(t, leader)
@@ -108,7 +107,7 @@ func stopLeader(t *testing.T, c *harness.Cluster, local *harness.Nginx, leader i
 	i.Interrupt(t)
 }
 
-// writer writes through one server, one write after the other.
+// A writer sends sequential writes to one server.
 type writer struct {
 	stop func() (longest time.Duration, err error)
 }
@@ -121,11 +120,11 @@ func startWriter(c *harness.Cluster, server int) *writer {
 	go func() {
 		defer close(done)
 		for failed == nil && ctx.Err() == nil {
-			began := time.Now()
-			// One that is under way at the end is waited for.
+			start := time.Now()
+			// Let the last write finish after stop is called.
 			_, failed = c.Ops.Clients[server].PutConfig(context.WithoutCancel(ctx),
-				&operatorv1.PutConfigRequest{Key: "writer", Value: []byte(began.String())})
-			longest = max(longest, time.Since(began))
+				&operatorv1.PutConfigRequest{Key: "writer", Value: []byte(start.String())})
+			longest = max(longest, time.Since(start))
 		}
 	}()
 	return &writer{stop: func() (time.Duration, error) {
@@ -137,37 +136,37 @@ func startWriter(c *harness.Cluster, server int) *writer {
 
 func wantLogged(t *testing.T, file, text string) {
 	t.Helper()
-	if err := logged(file, text); err != nil {
+	if err := checkLogged(file, text); err != nil {
 		t.Error(err)
 	}
 }
 
-// logged wants a text in a log.
-func logged(file, text string) error {
+// checkLogged returns an error unless the log file contains text.
+func checkLogged(file, text string) error {
 	raw, err := os.ReadFile(file)
 	if err == nil && !strings.Contains(string(raw), text) {
-		err = fmt.Errorf("%s does not say %q", file, text)
+		err = fmt.Errorf("%s does not contain %q", file, text)
 	}
 	return err
 }
 
-// wantSessions wants exactly these sessions on every server that runs.
+// wantSessions checks that every running server lists exactly the given sessions.
 func wantSessions(t *testing.T, c *harness.Cluster, want []string) {
 	t.Helper()
 	for _, s := range c.RunningServers() {
 		if diff := cmp.Diff(want, c.SessionIDs(t, s)); diff != "" {
-			t.Errorf("%s: the sessions before and after differ (-before +after):\n%s", c.Dev.Servers[s].Name, diff)
+			t.Errorf("%s: sessions changed (-before +after):\n%s", c.Dev.Servers[s].Name, diff)
 		}
 	}
 }
 
-// loseLeader kills the leader, checks what must have survived, and starts it
-// again.
-func loseLeader(t *testing.T, c *harness.Cluster, i *harness.Intercept, leader int) {
+// checkLeaderCrash kills and restarts the leader and checks that the intercept and
+// all sessions survive.
+func checkLeaderCrash(t *testing.T, c *harness.Cluster, i *harness.Intercept, leader int) {
 	t.Helper()
 	sessions := c.SessionIDs(t, leader)
 	if !slices.Contains(sessions, i.Session) {
-		t.Fatalf("the servers have the sessions %v, which lack the intercept's %s", sessions, i.Session)
+		t.Fatalf("sessions = %v, want them to include %s", sessions, i.Session)
 	}
 	killed := time.Now()
 	if err := c.Dev.Servers[leader].Kill(); err != nil {
@@ -177,11 +176,11 @@ func loseLeader(t *testing.T, c *harness.Cluster, i *harness.Intercept, leader i
 	if err != nil {
 		t.Fatal(err)
 	}
-	visits := harness.GetConcurrently(t.Context(), 20, c.V4, c.V6)
-	if err := harness.CheckBackend(visits, harness.Local); err != nil {
+	responses := harness.GetConcurrently(t.Context(), 20, c.V4, c.V6)
+	if err := harness.CheckBackend(responses, harness.Local); err != nil {
 		t.Errorf("after the failover: %v", err)
 	}
-	t.Logf("%s was killed: first write after %s, 20 connections more answered after %s", c.Dev.Servers[leader].Name,
+	t.Logf("killed %s: first write after %s, 20 requests served %s later", c.Dev.Servers[leader].Name,
 		acked.Sub(killed).Round(time.Millisecond), time.Since(acked).Round(time.Millisecond))
 	wantIntercept(t, c, i)
 
@@ -194,14 +193,14 @@ func loseLeader(t *testing.T, c *harness.Cluster, i *harness.Intercept, leader i
 	}
 }
 
-// wantIntercept wants the intercept, and no other, ACTIVE on every server that
-// runs, each asked by itself.
+// wantIntercept checks that every running server lists i as the only intercept and
+// as active.
 func wantIntercept(t *testing.T, c *harness.Cluster, i *harness.Intercept) {
 	t.Helper()
 	for _, s := range c.RunningServers() {
 		got := c.Intercepts(t, s)
 		if len(got) != 1 || got[0].ID != i.ID || got[0].Disposition != "ACTIVE" || got[0].OwnerState != "PRESENT" {
-			t.Errorf("%s shows %+v, want the intercept %s ACTIVE with its owner PRESENT", c.Dev.Servers[s].Name, got, i.ID)
+			t.Errorf("%s lists %+v, want intercept %s ACTIVE with owner PRESENT", c.Dev.Servers[s].Name, got, i.ID)
 		}
 	}
 }

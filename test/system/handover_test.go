@@ -20,40 +20,39 @@ import (
 	"trivet/test/wait"
 )
 
-// TestConnectionsOutliveUpgradesOfTheNode: three in a row, each to a program that was
-// put in the place of the last one. Connections go on to the owner of the intercept,
-// although their carriers die between the upgrades, and nobody who comes meanwhile is
-// answered by anybody else.
-func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
+// TestConnectionsSurviveNodeUpgrades upgrades the node three times, breaking the
+// carriers in between. Open connections must keep working, and every new connection
+// must reach the intercepting client.
+func TestConnectionsSurviveNodeUpgrades(t *testing.T) {
 	c := harness.StartServers(t)
 	c.NodeBinary = filepath.Join(c.Dir, "trivet")
-	install(t, c.NodeBinary)
+	installBinary(t, c.NodeBinary)
 	c.StartAppAndNode(t)
 	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})
 	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitDirect(t)
 	active := i.Mark()
 
-	const each = 30
-	all := []*harness.EchoConns{harness.StartEchoConns(t, each, c.V4, c.V6)}
-	goOn := func() {
+	const connsPerRound = 30
+	all := []*harness.EchoConns{harness.StartEchoConns(t, connsPerRound, c.V4, c.V6)}
+	awaitProgress := func() {
 		t.Helper()
 		for _, x := range all {
 			x.AwaitProgress(t, 2*waitTimeout)
 		}
 	}
-	// Much is on its way all the time, to readers who take it at the end.
+	// Stalled readers keep data in flight during every upgrade.
 	ctx, gate := harness.Deadline(t, 4*waitTimeout), make(chan struct{})
 	transfers := harness.StartStalledTransfers(ctx, gate, 8, 4<<20, c.V4, c.V6)
 	if err := transfers.AwaitStarted(ctx); err != nil {
 		t.Fatal(err)
 	}
-	calls := startCalls(c.V4, c.V6)
-	defer calls.stop()
-	holder := c.Node.PID()
-	refuse(t, c)
-	for _, between := range []func(){
-		func() { harness.BlockPort(t, c.DirectAddr) }, // everything goes through servers
+	prober := startEchoProber(c.V4, c.V6)
+	defer prober.stop()
+	supervisorPID := c.Node.PID()
+	checkBrokenUpgrade(t, c)
+	for _, disrupt := range []func(){
+		func() { harness.BlockPort(t, c.DirectAddr) }, // force the relay path
 		func() {
 			if err := c.Dev.Servers[1].Kill(); err != nil {
 				t.Fatal(err)
@@ -61,33 +60,34 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 		},
 		func() { c.Restart(t, 1); harness.UnblockPort(t, c.DirectAddr) },
 	} {
-		goOn()
-		install(t, c.NodeBinary)
+		awaitProgress()
+		installBinary(t, c.NodeBinary)
 		upgradeNode(t, c)
-		between()
-		goOn()
-		calls.goOn(t)
-		all = append(all, harness.StartEchoConns(t, each, c.V6, c.V4))
+		disrupt()
+		awaitProgress()
+		prober.awaitProgress(t)
+		all = append(all, harness.StartEchoConns(t, connsPerRound, c.V6, c.V4))
 	}
-	goOn()
+	awaitProgress()
 	close(gate)
 	if _, err := transfers.Wait(); err != nil {
 		t.Error(err)
 	}
-	if err := calls.stop(); err != nil {
-		t.Errorf("one who came meanwhile: %v", err)
+	if err := prober.stop(); err != nil {
+		t.Errorf("new connection during the upgrades: %v", err)
 	}
-	if !c.Node.Running() || c.Node.PID() != holder {
-		t.Error("the node is another process now")
+	if !c.Node.Running() || c.Node.PID() != supervisorPID {
+		t.Error("the node supervisor exited or changed its PID")
 	}
 	for _, kind := range []string{"waiting", "no-agent", "failed", "active"} {
 		if e := i.Events(kind, active); len(e) > 0 {
-			t.Errorf("the intercept was not active all the time: %+v", e)
+			t.Errorf("intercept did not stay active: %+v", e)
 		}
 	}
 
-	// A connection of an old process ends with its intercept, too.
-	last := open(t, c.V4)
+	// Deleting the intercept must also reset connections held by a draining traffic
+	// process.
+	last := openConn(t, c.V4)
 	if _, err := last.Write([]byte("a")); err != nil {
 		t.Fatal(err)
 	}
@@ -107,44 +107,44 @@ func TestConnectionsOutliveUpgradesOfTheNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := last.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("a connection of a removed intercept ended with %v", err)
+		t.Errorf("Read() after deleting the intercept = %v, want ECONNRESET", err)
 	}
 	c.WantSameState(t)
 }
 
-// install puts the program in the place of what is there.
-func install(t *testing.T, path string) {
+// installBinary replaces the file at path with a fresh copy of trivet.
+func installBinary(t *testing.T, path string) {
 	t.Helper()
 	program, err := os.ReadFile(harness.Binary(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	put(t, path, program)
+	writeExecutable(t, path, program)
 }
 
-func put(t *testing.T, path string, program []byte) {
+func writeExecutable(t *testing.T, path string, program []byte) {
 	t.Helper()
 	if err := fsutil.WriteFile(path, program, 0o700); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// refuse offers the node a program that does not work, which changes nothing.
-func refuse(t *testing.T, c *harness.Cluster) {
+// checkBrokenUpgrade checks that the node rejects an upgrade to a broken binary.
+func checkBrokenUpgrade(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	before := c.TrafficPID(t)
-	put(t, c.NodeBinary, []byte("#!/bin/sh\necho this is broken\nexit 0\n"))
+	writeExecutable(t, c.NodeBinary, []byte("#!/bin/sh\necho this is broken\nexit 0\n"))
 	if err := c.Node.Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, waitTimeout, "the node says why it goes on as it is", func() error {
+	wait.For(t, waitTimeout, "the node logs why the upgrade failed", func() error {
 		if !strings.Contains(c.Node.Stderr(), "this is broken") {
-			return errors.New("it does not")
+			return errors.New("condition not met")
 		}
 		return nil
 	})
 	if now := c.TrafficPID(t); now != before {
-		t.Errorf("process %d has taken the place of %d", now, before)
+		t.Errorf("traffic PID = %d, want %d", now, before)
 	}
 }
 
@@ -155,30 +155,30 @@ func upgradeNode(t *testing.T, c *harness.Cluster) {
 	if err := c.Node.Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, waitTimeout, "another process serves", func() error {
+	wait.For(t, waitTimeout, "a new traffic process is active", func() error {
 		if c.TrafficPID(t) == before {
-			return errors.New("it is the same")
+			return errors.New("traffic PID is unchanged")
 		}
 		return nil
 	})
 }
 
-// calls are visitors who come one after the other, say something to an echo and leave.
-type calls struct {
+// An echoProber repeatedly opens a connection, checks one round trip and closes it.
+type echoProber struct {
 	cancel context.CancelFunc
-	ended  chan struct{}
+	done   chan struct{}
 	count  atomic.Int64
-	err    error // of the one who was the last because of it
+	err    error // the first failure, which stops the prober
 }
 
-func startCalls(visitors ...*harness.Downstream) *calls {
+func startEchoProber(downstreams ...*harness.Downstream) *echoProber {
 	ctx, cancel := context.WithCancel(context.Background())
-	x := &calls{cancel: cancel, ended: make(chan struct{})}
+	x := &echoProber{cancel: cancel, done: make(chan struct{})}
 	go func() {
-		defer close(x.ended)
+		defer close(x.done)
 		for n := 0; ctx.Err() == nil; n++ {
-			if err := call(visitors[n%len(visitors)], n); err != nil {
-				x.err = fmt.Errorf("call %d: %w", n+1, err)
+			if err := probeEcho(downstreams[n%len(downstreams)], n); err != nil {
+				x.err = fmt.Errorf("probe %d: %w", n+1, err)
 				return
 			}
 			x.count.Add(1)
@@ -187,9 +187,9 @@ func startCalls(visitors ...*harness.Downstream) *calls {
 	return x
 }
 
-var errOther = errors.New("that is no echo")
+var errEchoMismatch = errors.New("echo mismatch")
 
-func call(v *harness.Downstream, n int) error {
+func probeEcho(v *harness.Downstream, n int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	conn, err := v.Dial(ctx)
@@ -197,39 +197,39 @@ func call(v *harness.Downstream, n int) error {
 		return err
 	}
 	defer conn.Close()
-	said := fmt.Appendf(nil, "call %d", n)
-	heard := make([]byte, len(said))
+	sent := fmt.Appendf(nil, "probe %d", n)
+	got := make([]byte, len(sent))
 	if err := conn.SetDeadline(time.Now().Add(waitTimeout)); err != nil {
 		return err
 	}
-	if _, err := conn.Write(said); err != nil {
+	if _, err := conn.Write(sent); err != nil {
 		return err
 	}
-	if _, err := io.ReadFull(conn, heard); err != nil || !bytes.Equal(said, heard) {
-		return fmt.Errorf("%q was answered by %q: %w", said, heard, cmp.Or(err, errOther))
+	if _, err := io.ReadFull(conn, got); err != nil || !bytes.Equal(sent, got) {
+		return fmt.Errorf("sent %q, received %q: %w", sent, got, cmp.Or(err, errEchoMismatch))
 	}
 	return nil
 }
 
-// goOn waits for calls that begin after it.
-func (x *calls) goOn(t *testing.T) {
+// awaitProgress waits for probes that start after the call to succeed.
+func (x *echoProber) awaitProgress(t *testing.T) {
 	t.Helper()
 	before := x.count.Load()
-	wait.For(t, waitTimeout, "visitors are served", func() error {
+	wait.For(t, waitTimeout, "new connections are served", func() error {
 		select {
-		case <-x.ended:
+		case <-x.done:
 			t.Fatal(x.err)
 		default:
 		}
 		if n := x.count.Load() - before; n < 3 {
-			return fmt.Errorf("%d were", n)
+			return fmt.Errorf("only %d probes succeeded", n)
 		}
 		return nil
 	})
 }
 
-func (x *calls) stop() error {
+func (x *echoProber) stop() error {
 	x.cancel()
-	<-x.ended
+	<-x.done
 	return x.err
 }

@@ -12,8 +12,8 @@ import (
 	"trivet/test/wait"
 )
 
-// TestModulesRunOnNodes: deployed by a command, seen in the kernel, through an upgrade of the
-// node and the loss of the leader, until nothing of it is left.
+// TestModulesRunOnNodes deploys a module, upgrades the node and undeploys the
+// module, checking the kernel's eBPF programs at each step.
 func TestModulesRunOnNodes(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
@@ -23,7 +23,7 @@ func TestModulesRunOnNodes(t *testing.T) {
 	c.StartAppAndNode(t)
 	list := func(want string) {
 		t.Helper()
-		wait.For(t, waitTimeout, "the module is "+want, func() error {
+		wait.For(t, waitTimeout, "module list contains "+want, func() error {
 			r := c.Trivet(t, harness.OperatorContext, "module", "list", "-o", "json")
 			if !strings.Contains(strings.Join(strings.Fields(r.Out), ""), want) {
 				return errors.New(r.Out + r.Err)
@@ -40,19 +40,19 @@ func TestModulesRunOnNodes(t *testing.T) {
 	ok("module", "deploy", "exec-snoop")
 	list(`"node":"` + harness.NodeName + `","state":"running"`)
 	if n := countBPFPrograms(t, "on_exec"); n != 1 {
-		t.Errorf("the kernel has %d programs of it", n)
+		t.Errorf("got %d loaded programs, want 1", n)
 	}
 
 	upgradeNode(t, c)
-	wait.For(t, waitTimeout, "the next process runs it", func() error {
+	wait.For(t, waitTimeout, "the upgraded node runs the module", func() error {
 		if n := countBPFPrograms(t, "on_exec"); n != 1 {
-			return errors.New("it does not")
+			return errors.New("condition not met")
 		}
 		return nil
 	})
 	list(`"state":"running"`)
 
-	// One that no kernel takes fails with words, and the node goes on.
+	// A module that cannot be attached fails without affecting the node.
 	bad := t.TempDir()
 	if err := os.CopyFS(bad, os.DirFS("../../modules/exec-snoop")); err != nil {
 		t.Fatal(err)
@@ -73,9 +73,9 @@ func TestModulesRunOnNodes(t *testing.T) {
 
 	ok("module", "undeploy", "exec-snoop")
 	list(`"name":"exec-snoop","state":"undeployed"`)
-	wait.For(t, waitTimeout, "nothing of it is in the kernel", func() error {
+	wait.For(t, waitTimeout, "the eBPF program is unloaded", func() error {
 		if n := countBPFPrograms(t, "on_exec"); n != 0 {
-			return errors.New("there is")
+			return errors.New("still loaded")
 		}
 		return nil
 	})

@@ -12,8 +12,8 @@ import (
 	"trivet/test/harness"
 )
 
-// paths counts how the connections of an intercept come, as the user sees it.
-func paths(t *testing.T, c *harness.Cluster) map[string]int {
+// countPaths returns the number of connections per path in "tunnel list".
+func countPaths(t *testing.T, c *harness.Cluster) map[string]int {
 	t.Helper()
 	r := c.Trivet(t, harness.ClientContext, "tunnel", "list", "-o", "json")
 	out := make(map[string]int)
@@ -24,54 +24,54 @@ func paths(t *testing.T, c *harness.Cluster) map[string]int {
 	return out
 }
 
-// TestConnectionsOutliveTheDirectWay: they go on through a server.
-func TestConnectionsOutliveTheDirectWay(t *testing.T) {
+// TestConnectionsSurviveDirectPathLoss checks that open connections move to a
+// relay.
+func TestConnectionsSurviveDirectPathLoss(t *testing.T) {
 	c := harness.Start(t)
 	const streams = 8
 	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})
 	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitDirect(t)
 	var conns []net.Conn
-	said := func(what string) {
+	echoOnAll := func(desc string) {
 		t.Helper()
 		for _, conn := range conns {
-			if _, err := conn.Write([]byte(what)); err != nil {
+			if _, err := conn.Write([]byte(desc)); err != nil {
 				t.Fatal(err)
 			}
 		}
 		for _, conn := range conns {
-			got := make([]byte, len(what))
-			if _, err := io.ReadFull(conn, got); err != nil || string(got) != what {
-				t.Fatalf("%q, %v; want %q", got, err, what)
+			got := make([]byte, len(desc))
+			if _, err := io.ReadFull(conn, got); err != nil || string(got) != desc {
+				t.Fatalf("read %q, %v; want %q", got, err, desc)
 			}
 		}
 	}
 	for range streams {
-		conns = append(conns, open(t, c.V4))
+		conns = append(conns, openConn(t, c.V4))
 	}
-	said("directly")
-	if got := paths(t, c); got["direct"] != streams {
+	echoOnAll("directly")
+	if got := countPaths(t, c); got["direct"] != streams {
 		t.Errorf("paths: %v", got)
 	}
 	harness.BlockPort(t, c.DirectAddr)
-	said("through a server")
-	if got := paths(t, c); got["relay"] != streams {
-		t.Errorf("paths after the direct way was lost: %v", got)
+	echoOnAll("relayed")
+	if got := countPaths(t, c); got["relay"] != streams {
+		t.Errorf("paths after blocking the direct path: %v", got)
 	}
-	// New ones do not wait for the way that is lost.
-	conns = append(conns, open(t, c.V6))
-	said("once more")
+	// New connections must not wait for the blocked path.
+	conns = append(conns, openConn(t, c.V6))
+	echoOnAll("once more")
 }
 
-// TestConnectionsOutliveALaptopThatSleeps: longer than the node believes in its
-// carriers. (Where it wakes up it may have another address; carriers are bound to
-// none.)
-func TestConnectionsOutliveALaptopThatSleeps(t *testing.T) {
+// TestConnectionsSurviveClientSuspend pauses the client until the node drops its
+// carriers, as when a laptop sleeps.
+func TestConnectionsSurviveClientSuspend(t *testing.T) {
 	c := harness.Start(t)
 	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})
 	i.Await(t, waitTimeout, "active", 0)
 	c.AwaitDirect(t)
-	conn := open(t, c.V4)
+	conn := openConn(t, c.V4)
 	for n := range 2 {
 		if _, err := conn.Write([]byte("a")); err != nil {
 			t.Fatal(err)
@@ -85,7 +85,7 @@ func TestConnectionsOutliveALaptopThatSleeps(t *testing.T) {
 		if err := i.Signal(syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := conn.Write([]byte("b")); err != nil { // the node finds out
+		if _, err := conn.Write([]byte("b")); err != nil { // makes the node notice
 			t.Fatal(err)
 		}
 		c.AwaitNodeCarriers(t, 0)
@@ -93,17 +93,17 @@ func TestConnectionsOutliveALaptopThatSleeps(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := io.ReadFull(conn, make([]byte, 1)); err != nil {
-			t.Fatalf("what was said while it slept: %v", err)
+			t.Fatalf("read the byte sent during the pause: %v", err)
 		}
 	}
 	if e := i.Await(t, waitTimeout, "resumed", 0); e.Message == "" {
-		t.Error("the user is not told in words")
+		t.Error("resumed event has no message")
 	}
 }
 
-// TestConnectionsOutliveTheirRelay: transfers go on when the server that relays
-// them dies, and end when their intercept is removed.
-func TestConnectionsOutliveTheirRelay(t *testing.T) {
+// TestConnectionsSurviveRelayLoss checks that transfers continue when their relay
+// is killed.
+func TestConnectionsSurviveRelayLoss(t *testing.T) {
 	c := harness.Start(t)
 	const streams, size = 16, 4 << 20
 	echo := harness.StartEcho(t)
@@ -126,14 +126,14 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 	for _, s := range stalls {
 		longest = max(longest, s)
 	}
-	t.Logf("the longest wait for the next bytes was %s", longest.Round(time.Millisecond))
+	t.Logf("longest stall: %s", longest.Round(time.Millisecond))
 	if e := i.Await(t, waitTimeout, "resumed", 0); e.Message == "" {
-		t.Error("the user is not told in words")
+		t.Error("resumed event has no message")
 	}
 	c.Restart(t, 1)
 
-	// A connection that stands still, too, ends with its intercept.
-	conn := open(t, c.V4)
+	// Deleting the intercept resets idle connections.
+	conn := openConn(t, c.V4)
 	if _, err := conn.Write([]byte("a")); err != nil {
 		t.Fatal(err)
 	}
@@ -148,7 +148,7 @@ func TestConnectionsOutliveTheirRelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("a connection of a removed intercept ended with %v", err)
+		t.Errorf("Read() after deleting the intercept = %v, want ECONNRESET", err)
 	}
-	t.Logf("it ended %s after the removal", time.Since(removed).Round(time.Millisecond))
+	t.Logf("connection reset %s after the deletion", time.Since(removed).Round(time.Millisecond))
 }

@@ -29,39 +29,39 @@ import (
 	"trivet/test/wait"
 )
 
-// The canaries: secrets of the workload, one in its process's environment and
-// one that the workloads file states.
+// Canary secrets, one in the workload process's environment and one in the
+// workloads file.
 const (
 	processCanary = "canary-process-6f20d1"
-	statedCanary  = "canary-stated-b71e58"
+	fileCanary    = "canary-stated-b71e58"
 )
 
-var canaries = []string{processCanary, statedCanary}
+var canaries = []string{processCanary, fileCanary}
 
-// maxAttempts is how often one write may have to be tried while servers are
-// restarted one after the other. Each attempt goes to another server, and a
-// server that has no leader holds a write for a while before it gives up.
+// maxAttempts bounds the attempts per write during a rolling restart. Each attempt
+// uses a different server, and a server without a leader holds a write for a while
+// before failing it.
 const maxAttempts = 4
 
-// TestOperations is a day of an operator: every server is restarted in turn and
-// two are killed, while clients write and an intercept is up; then everything is
-// collected that one would send to somebody else, and no secret is in it.
+// TestOperations restarts every server and kills two while clients write and an
+// intercept is active. It then checks that no diagnostic output or file leaks a
+// secret.
 func TestOperations(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	plantSecrets(t, c)
 	local := harness.StartLocal(t)
 	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
-	ownerHasThem(t, c, local)
+	wantSecretsInCommandEnv(t, c, local)
 	wantHealthy(t, c)
-	snapshotOften(t, c)
+	lowerSnapshotThreshold(t, c)
 
 	w := startWriters(c)
 	for server := range c.Dev.Servers {
-		restart(t, c, w, server)
+		stopAndRestart(t, c, w, server)
 	}
 	for _, server := range []int{c.Leader(t), (c.Leader(t) + 1) % 3} {
-		killAndStart(t, c, w, server)
+		killAndRestart(t, c, w, server)
 	}
 	w.stop()
 	w.wantAll(t, c)
@@ -71,7 +71,7 @@ func TestOperations(t *testing.T) {
 	wantDocumentedMetrics(t, c)
 	wantNoSecrets(t, c)
 
-	// What is written at the end is looked at, too.
+	// Shut everything down so that the final writes to disk are checked too.
 	if err := i.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
@@ -87,63 +87,62 @@ func TestOperations(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	wantNothingOnDisk(t, c)
+	wantNoSecretsOnDisk(t, c)
 }
 
-// plantSecrets gives the workload an environment and starts its node again, so
-// that its agent arrives with it.
+// plantSecrets adds the canaries to the workload's environment and restarts the
+// node to pick them up.
 func plantSecrets(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	// nginx overwrites its own environment with its title.
-	holder := harness.Launch(t, harness.Command{
+	// Use a separate process: nginx overwrites its environment with its process
+	// title.
+	envProcess := harness.Launch(t, harness.Command{
 		Name: "environment", Path: "/bin/sleep", Args: []string{"3600"}, Env: []string{"PROCESS_PASSWORD=" + processCanary},
 	})
 	path := filepath.Join(c.Dir, "workloads.yaml")
-	f := load(t, path)
+	f := loadConfig(t, path)
 	container := f["workloads"].([]any)[0].(map[string]any)["pods"].([]any)[0].(map[string]any)["containers"].([]any)[0].(map[string]any)
-	container["pid"] = holder.PID()
-	container["env"] = map[string]any{"STATED_PASSWORD": statedCanary}
-	save(t, path, f)
+	container["pid"] = envProcess.PID()
+	container["env"] = map[string]any{"STATED_PASSWORD": fileCanary}
+	saveConfig(t, path, f)
 	if err := c.Node.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	c.StartNode(t, 0)
 }
 
-// ownerHasThem wants the environment where it belongs: with the command of who
-// intercepts the workload.
-func ownerHasThem(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
+// wantSecretsInCommandEnv checks that the intercepting user's command does receive
+// the secrets.
+func wantSecretsInCommandEnv(t *testing.T, c *harness.Cluster, local *harness.Nginx) {
 	t.Helper()
 	r := c.Trivet(t, harness.ClientContext, "intercept", "create", "second", "--workload", harness.Workload,
 		"--port", fmt.Sprintf("%d:%s", local.Port, harness.AdminPortName), "--", "env")
 	for _, canary := range canaries {
 		if r.Code != 0 || !strings.Contains(r.Out, canary) {
-			t.Fatalf("%s is not in the environment of the owner's command: exit %d, %s%s", canary, r.Code, r.Out, r.Err)
+			t.Fatalf("%s is missing from the command's environment: exit %d, %s%s", canary, r.Code, r.Out, r.Err)
 		}
 	}
 }
 
-// snapshotOften changes the servers' configuration so that they take snapshots
-// of their logs under the little that a test writes. It holds from their next
-// start on.
-func snapshotOften(t *testing.T, c *harness.Cluster) {
+// lowerSnapshotThreshold makes the servers take Raft snapshots under the test's
+// light load, starting at their next restart.
+func lowerSnapshotThreshold(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	for _, p := range c.Dev.Servers {
 		path := filepath.Join(c.Dir, p.Name+".yaml")
-		f := load(t, path)
+		f := loadConfig(t, path)
 		f["snapshot"] = map[string]any{"threshold": 200, "interval": "1s", "trailingLogs": 50}
-		save(t, path, f)
+		saveConfig(t, path, f)
 		if r := c.Trivet(t, "", "config", "validate", "--config", path); r.Code != 0 {
-			t.Fatalf("the changed configuration of %s: %s", p.Name, r.Err)
+			t.Fatalf("validate configuration of %s: %s", p.Name, r.Err)
 		}
 	}
 }
 
-// wantHealthy wants doctor to find nothing, within the time that servers need to
-// measure and compare each other anew.
+// wantHealthy waits until "trivet doctor" reports no problems.
 func wantHealthy(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	wait.For(t, waitTimeout, "doctor finds nothing", func() error {
+	wait.For(t, waitTimeout, "doctor reports no problems", func() error {
 		r := c.Trivet(t, harness.OperatorContext, "doctor", "-o", "jsonl")
 		seen := map[string]int{}
 		for line := range strings.Lines(r.Out) {
@@ -152,7 +151,7 @@ func wantHealthy(t *testing.T, c *harness.Cluster) {
 				t.Fatalf("doctor printed %q: %v", line, err)
 			}
 			seen[f.Check]++
-			// How full this machine's disk is says nothing about the servers.
+			// Free disk space depends on the machine.
 			if f.Level != "ok" && f.Check != "disk" {
 				return fmt.Errorf("%s", line)
 			}
@@ -164,35 +163,35 @@ func wantHealthy(t *testing.T, c *harness.Cluster) {
 	})
 }
 
-// restart stops a server in order and starts it again, in the middle of writes.
-func restart(t *testing.T, c *harness.Cluster, w *writers, server int) {
+// stopAndRestart restarts a server gracefully and checks that writes continue.
+func stopAndRestart(t *testing.T, c *harness.Cluster, w *writers, server int) {
 	t.Helper()
 	p := c.Dev.Servers[server]
-	w.progress(t)
+	w.awaitProgress(t)
 	if err := p.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	w.progress(t)
+	w.awaitProgress(t)
 	c.Restart(t, server)
-	w.progress(t)
+	w.awaitProgress(t)
 }
 
-// killAndStart kills a server with SIGKILL and starts it again.
-func killAndStart(t *testing.T, c *harness.Cluster, w *writers, server int) {
+// killAndRestart is like stopAndRestart but uses SIGKILL.
+func killAndRestart(t *testing.T, c *harness.Cluster, w *writers, server int) {
 	t.Helper()
-	w.progress(t)
+	w.awaitProgress(t)
 	if err := c.Dev.Servers[server].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	w.progress(t)
+	w.awaitProgress(t)
 	c.Restart(t, server)
-	w.progress(t)
+	w.awaitProgress(t)
 }
 
-// writersCount is how many clients write at once.
-const writersCount = 6
+// numWriters is the number of concurrent writers.
+const numWriters = 6
 
-// writers write, each its own keys one after the other, every write until it is
+// writers write distinct keys concurrently, retrying each write until it is
 // acknowledged.
 type writers struct {
 	cancel context.CancelFunc
@@ -200,15 +199,15 @@ type writers struct {
 
 	mu       sync.Mutex
 	acked    []string      // guarded by mu
-	attempts int           // guarded by mu; the most that one write took
+	attempts int           // guarded by mu; maximum over all writes
 	slowest  time.Duration // guarded by mu
-	last     error         // guarded by mu; of a failed attempt
+	lastErr  error         // guarded by mu
 }
 
 func startWriters(c *harness.Cluster) *writers {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &writers{cancel: cancel}
-	for n := range writersCount {
+	for n := range numWriters {
 		w.wg.Go(func() {
 			for k := 0; ctx.Err() == nil; k++ {
 				w.write(ctx, c, fmt.Sprintf("writer-%d/%05d", n, k), n+k)
@@ -218,20 +217,20 @@ func startWriters(c *harness.Cluster) *writers {
 	return w
 }
 
-// write writes one key, beginning with some server.
+// write writes one key, trying the servers in turn.
 func (w *writers) write(ctx context.Context, c *harness.Cluster, key string, first int) {
-	began := time.Now()
+	start := time.Now()
 	for attempt := 1; ctx.Err() == nil; attempt++ {
-		// Long enough for a server that holds a write until there is a leader.
+		// Allow for the server to hold the write during an election.
 		actx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		_, err := c.Ops.Clients[(first+attempt)%len(c.Ops.Clients)].PutConfig(actx, &operatorv1.PutConfigRequest{Key: key, Value: []byte(key)})
 		cancel()
 		w.mu.Lock()
 		if err == nil {
 			w.acked = append(w.acked, key)
-			w.slowest = max(w.slowest, time.Since(began))
+			w.slowest = max(w.slowest, time.Since(start))
 		} else if ctx.Err() == nil {
-			w.last = err
+			w.lastErr = err
 		}
 		w.attempts = max(w.attempts, attempt)
 		w.mu.Unlock()
@@ -247,11 +246,11 @@ func (w *writers) count() int {
 	return len(w.acked)
 }
 
-// progress waits until a good many more writes were acknowledged.
-func (w *writers) progress(t *testing.T) {
+// awaitProgress waits for 100 more acknowledged writes.
+func (w *writers) awaitProgress(t *testing.T) {
 	t.Helper()
 	from := w.count()
-	wait.For(t, waitTimeout, "writes go on", func() error {
+	wait.For(t, waitTimeout, "writes make progress", func() error {
 		if n := w.count() - from; n < 100 {
 			return fmt.Errorf("%d writes were acknowledged", n)
 		}
@@ -264,23 +263,23 @@ func (w *writers) stop() {
 	w.wg.Wait()
 }
 
-// wantAll wants every acknowledged write on every server.
+// wantAll checks that every server has every acknowledged write.
 func (w *writers) wantAll(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	t.Logf("%d writes were acknowledged, the slowest after %s, none with more than %d attempts (the last failure: %v)",
-		len(w.acked), w.slowest.Round(time.Millisecond), w.attempts, w.last)
+	t.Logf("%d writes acknowledged; slowest %s; at most %d attempts; last error: %v",
+		len(w.acked), w.slowest.Round(time.Millisecond), w.attempts, w.lastErr)
 	if w.attempts > maxAttempts {
 		t.Errorf("a write took %d attempts, want at most %d", w.attempts, maxAttempts)
 	}
 	c.WantSameState(t)
 	ctx := harness.Deadline(t, 2*time.Minute)
 	for i, op := range c.Ops.Clients {
-		// One linearizable look; after it the server's own state is enough.
+		// After one linearizable read the server is up to date, so stale reads suffice.
 		lctx := metadata.AppendToOutgoingContext(ctx, engine.MetaConsistency, "linearizable")
 		for n, key := range w.acked {
 			got, err := op.GetConfig(lctx, &operatorv1.GetConfigRequest{Key: key})
 			if err != nil || string(got.GetValue()) != key {
-				t.Fatalf("server %d: the acknowledged write of %s: %q, %v", i, key, got.GetValue(), err)
+				t.Fatalf("server %d: GetConfig(%q) = %q, %v; want the acknowledged value", i, key, got.GetValue(), err)
 			}
 			if n == 0 {
 				lctx = metadata.AppendToOutgoingContext(ctx, engine.MetaConsistency, "stale")
@@ -289,7 +288,7 @@ func (w *writers) wantAll(t *testing.T, c *harness.Cluster) {
 	}
 }
 
-// scrape reads the metrics at an admin address.
+// scrape returns the metrics served at an admin address.
 func scrape(t *testing.T, address string) []byte {
 	t.Helper()
 	resp, err := http.Get("http://" + address + "/metrics")
@@ -307,11 +306,11 @@ func scrape(t *testing.T, address string) []byte {
 // adminAddr is where a process's configuration says that its metrics are.
 func adminAddr(t *testing.T, c *harness.Cluster, name string) string {
 	t.Helper()
-	return load(t, filepath.Join(c.Dir, name+".yaml"))["admin"].(string)
+	return loadConfig(t, filepath.Join(c.Dir, name+".yaml"))["admin"].(string)
 }
 
-// wantDocumentedMetrics compares what the node exposes with the catalogue. The
-// servers' own test does that for theirs; here nothing may be unknown.
+// wantDocumentedMetrics compares the node's metrics with docs/metrics.md. The
+// server metrics have their own test.
 func wantDocumentedMetrics(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	const file = "../../docs/metrics.md"
@@ -328,27 +327,27 @@ func wantDocumentedMetrics(t *testing.T, c *harness.Cluster) {
 	}
 }
 
-// look is something that may be shown to others, and a word that is in it for
-// certain: one that is not found tells that nothing was looked at.
-type look struct {
-	where, known string
+// An artifact is output that must not contain secrets. It must contain marker,
+// which shows that the content is searchable plaintext.
+type artifact struct {
+	name, marker string
 	content      []byte
 }
 
-func (l look) check(t *testing.T) {
+func (a artifact) check(t *testing.T) {
 	t.Helper()
-	if !bytes.Contains(l.content, []byte(l.known)) {
-		t.Errorf("%s (%d bytes) does not even hold %q, so a secret would not be found either", l.where, len(l.content), l.known)
+	if !bytes.Contains(a.content, []byte(a.marker)) {
+		t.Errorf("%s (%d bytes) lacks the marker %q, so the search for secrets is meaningless", a.name, len(a.content), a.marker)
 	}
 	for _, canary := range canaries {
-		if bytes.Contains(l.content, []byte(canary)) {
-			t.Errorf("%s shows %s", l.where, canary)
+		if bytes.Contains(a.content, []byte(canary)) {
+			t.Errorf("%s leaks %s", a.name, canary)
 		}
 	}
 }
 
-// wantNoSecrets looks at everything that the running cluster shows to anybody
-// but the owner of the intercept.
+// wantNoSecrets checks all output that is available to users other than the
+// intercept's owner.
 func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	dir := t.TempDir()
@@ -362,17 +361,17 @@ func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 	}
 	bundle := filepath.Join(dir, "bundle.tar.gz")
 	operator("operator", "bundle", "--file", bundle, "--cpu-profile", "1s")
-	wantBundle(t, c, bundle)
+	checkSupportBundle(t, c, bundle)
 
 	export := operator("audit", "export")
-	look{"the audit", "intercept.create", export}.check(t)
+	artifact{"audit log", "intercept.create", export}.check(t)
 	saved := filepath.Join(dir, "audit.jsonl")
 	if err := os.WriteFile(saved, export, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, out := range [][]byte{operator("audit", "verify", saved), operator("audit", "verify")} {
 		if !strings.Contains(string(out), "security") || !strings.Contains(string(out), "whole") {
-			t.Errorf("audit verify says %s", out)
+			t.Errorf("unexpected audit verify output: %s", out)
 		}
 	}
 
@@ -382,27 +381,27 @@ func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	look{"the saved snapshot", harness.Workload + "-0", raw}.check(t)
-	look{"the snapshot's inspection", "intercepts", operator("operator", "snapshot", "inspect", snapshot, "-o", "json")}.check(t)
+	artifact{"saved snapshot", harness.Workload + "-0", raw}.check(t)
+	artifact{"snapshot inspect", "intercepts", operator("operator", "snapshot", "inspect", snapshot, "-o", "json")}.check(t)
 	for _, list := range [][]string{{"session", "list"}, {"intercept", "list"}, {"workload", "list"}, {"node", "list"}, {"status"}} {
-		look{strings.Join(list, " "), "\"", operator(append(list, "-o", "json")...)}.check(t)
+		artifact{strings.Join(list, " "), "\"", operator(append(list, "-o", "json")...)}.check(t)
 	}
 	other := c.Trivet(t, harness.OtherClientContext, "workload", "list", "-o", "json")
-	look{"the list of another client", harness.Workload, []byte(other.Out + other.Err)}.check(t)
+	artifact{"workload list as another client", harness.Workload, []byte(other.Out + other.Err)}.check(t)
 	for _, p := range c.Dev.Servers {
-		look{"metrics of " + p.Name, "trivet_build_info", scrape(t, adminAddr(t, c, p.Name))}.check(t)
+		artifact{"metrics of " + p.Name, "trivet_build_info", scrape(t, adminAddr(t, c, p.Name))}.check(t)
 		log, err := os.ReadFile(p.LogFile)
 		if err != nil {
 			t.Fatal(err)
 		}
-		look{"the log of " + p.Name, `"level"`, log}.check(t)
+		artifact{"the log of " + p.Name, `"level"`, log}.check(t)
 	}
-	look{"metrics of the node", "trivet_node", scrape(t, adminAddr(t, c, harness.NodeName))}.check(t)
+	artifact{"metrics of the node", "trivet_node", scrape(t, adminAddr(t, c, harness.NodeName))}.check(t)
 }
 
-// wantBundle looks into a support bundle, and into the profiles in it, which
-// are packed once more.
-func wantBundle(t *testing.T, c *harness.Cluster, path string) {
+// checkSupportBundle checks that a support bundle is complete and that no file in
+// it, including the compressed profiles, contains a secret.
+func checkSupportBundle(t *testing.T, c *harness.Cluster, path string) {
 	t.Helper()
 	f, err := os.Open(path)
 	if err != nil {
@@ -432,16 +431,16 @@ func wantBundle(t *testing.T, c *harness.Cluster, path string) {
 			}
 		}
 		names = append(names, strings.TrimPrefix(h.Name, "trivet-bundle/"))
-		known := ""
+		marker := ""
 		switch filepath.Base(h.Name) {
 		case "metrics.txt":
-			known = "trivet_raft_term"
+			marker = "trivet_raft_term"
 		case "log.jsonl":
-			known = `"level"`
+			marker = `"level"`
 		case "config.yaml":
-			known = "dataDir"
+			marker = "dataDir"
 		}
-		look{h.Name + " in the bundle", known, b}.check(t)
+		artifact{h.Name + " in the bundle", marker, b}.check(t)
 	}
 	want := []string{"version.txt", "doctor.json"}
 	for _, p := range c.Dev.Servers {
@@ -456,30 +455,29 @@ func wantBundle(t *testing.T, c *harness.Cluster, path string) {
 	}
 }
 
-// wantNothingOnDisk looks at every file that the servers and the node keep: the
-// logs and snapshots of Raft, keys, what the node remembers. The workloads file
-// is the source of the secret and no copy of it.
-func wantNothingOnDisk(t *testing.T, c *harness.Cluster) {
+// wantNoSecretsOnDisk checks the data directories and logs of the servers and the
+// node.
+func wantNoSecretsOnDisk(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	for _, p := range c.Dev.Servers {
 		var all []byte
 		snapshots := 0
-		files(t, filepath.Join(c.Dir, p.Name), func(path string, content []byte) {
+		walkFiles(t, filepath.Join(c.Dir, p.Name), func(path string, content []byte) {
 			all = append(all, content...)
 			if strings.Contains(path, "snapshots") && filepath.Base(path) == "state.bin" {
 				snapshots++
-				look{path, harness.Workload + "-0", content}.check(t)
+				artifact{path, harness.Workload + "-0", content}.check(t)
 			}
 		})
-		look{"the data directory of " + p.Name, harness.Workload + "-0", all}.check(t)
+		artifact{"the data directory of " + p.Name, harness.Workload + "-0", all}.check(t)
 		if snapshots == 0 {
 			t.Errorf("%s has taken no snapshot", p.Name)
 		}
 	}
 	var all []byte
-	files(t, filepath.Join(c.Dir, harness.NodeName), func(_ string, content []byte) { all = append(all, content...) })
-	look{"the state directory of the node", "", all}.check(t)
-	// Not those of commands: the owner's says what the owner was given.
+	walkFiles(t, filepath.Join(c.Dir, harness.NodeName), func(_ string, content []byte) { all = append(all, content...) })
+	artifact{"the state directory of the node", "", all}.check(t)
+	// Skip the CLI logs: the owner's command prints the secrets.
 	logs := []string{c.Node.LogFile}
 	for _, p := range c.Dev.Servers {
 		logs = append(logs, p.LogFile)
@@ -489,11 +487,11 @@ func wantNothingOnDisk(t *testing.T, c *harness.Cluster) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		look{path, "level", content}.check(t)
+		artifact{path, "level", content}.check(t)
 	}
 }
 
-func files(t *testing.T, dir string, each func(path string, content []byte)) {
+func walkFiles(t *testing.T, dir string, fn func(path string, content []byte)) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() {
@@ -501,7 +499,7 @@ func files(t *testing.T, dir string, each func(path string, content []byte)) {
 		}
 		content, err := os.ReadFile(path)
 		if err == nil {
-			each(path, content)
+			fn(path, content)
 		}
 		return err
 	})

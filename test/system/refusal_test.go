@@ -21,8 +21,8 @@ import (
 	"trivet/test/harness"
 )
 
-// TestBadInput gives the real binary what it has to refuse: each time with an
-// exit code, one line of cause and one of what to do.
+// TestBadInput checks the exit code, error and hint for invalid commands and
+// credentials.
 func TestBadInput(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
@@ -34,8 +34,8 @@ func TestBadInput(t *testing.T) {
 		}
 		return append([]string{"intercept", "create", "mine", "--workload", harness.Workload}, args...)
 	}
-	foreignContext(t, c)
-	expiredContext(t, c)
+	addForeignContext(t, c)
+	addExpiredContext(t, c)
 	c.AddContext(t, "node", c.CredentialsDir(provision.NodesDir, harness.NodeName))
 
 	main := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Port})
@@ -52,12 +52,12 @@ func TestBadInput(t *testing.T) {
 		},
 		{"expired certificate", "expired", create(), render.ExitDenied, "expired at", "trivet login"},
 		{
-			"client's certificate for an operator's rpc", harness.ClientContext,
+			"operator RPC with client role", harness.ClientContext,
 			[]string{"session", "list"},
 			render.ExitDenied, "role client may not call", "roles [operator viewer]",
 		},
 		{
-			"node's certificate for a client's rpc", "node", create(), render.ExitDenied,
+			"client RPC with node role", "node", create(), render.ExitDenied,
 			"role node may not call", "roles [client operator]",
 		},
 		{"unknown flag", "", create("--worklaod", "x"), render.ExitUsage, "unknown flag --worklaod; did you mean --workload?", "--help"},
@@ -67,33 +67,33 @@ func TestBadInput(t *testing.T) {
 			"workload default/wbe not found", "check the name and the namespace",
 		},
 		{
-			"taken port", harness.OtherClientContext, create(), render.ExitConflict,
+			"port already intercepted", harness.OtherClientContext, create(), render.ExitConflict,
 			fmt.Sprintf("conflicts with intercept %q of client", main.ID), "ask",
 		},
 		{
-			"port that the workload does not have", "", create("--port", port+":htpt"), render.ExitUsage,
+			"unknown port", "", create("--port", port+":htpt"), render.ExitUsage,
 			`has no port "htpt": pass one of dns/UDP, http/TCP, admin/TCP`, "as it declares it",
 		},
-		{"several ports and none named", "", create(), render.ExitUsage, "has several ports", "as it declares it"},
-		{"port that is none", "", create("--port", "99999"), render.ExitUsage, `"99999" is not a port`, "LOCAL or LOCAL:REMOTE"},
+		{"ambiguous port", "", create(), render.ExitUsage, "has several ports", "as it declares it"},
+		{"port out of range", "", create("--port", "99999"), render.ExitUsage, `"99999" is not a port`, "LOCAL or LOCAL:REMOTE"},
 		{"unknown context", "nowhere", create(), render.ExitNotFound, `"nowhere"`, harness.ClientContext},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if tc.name == "taken port" {
+			if tc.name == "port already intercepted" {
 				tc.args = create("--port", port+":"+harness.PortName)
 			}
 			c.Trivet(t, tc.context, tc.args...).WantFailure(t, tc.code, tc.cause, tc.hint)
 		})
 	}
-	// Nobody has lost or left anything.
+	// The failed commands must not have changed any state.
 	wantBackend(t, c, harness.Local)
 	wantIntercept(t, c, main)
 	wantSessions(t, c, before)
 	c.WantSameState(t)
 }
 
-// entries are the files in a directory and what is in them.
-func entries(t *testing.T, dir string) map[string]string {
+// readTree returns the contents of all files under dir by relative path.
+func readTree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	out := make(map[string]string)
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -110,9 +110,9 @@ func entries(t *testing.T, dir string) map[string]string {
 	return out
 }
 
-// foreignContext adds a context whose certificate is that of another cluster
-// of the same name.
-func foreignContext(t *testing.T, c *harness.Cluster) {
+// addForeignContext adds a context with credentials from another cluster of the
+// same name.
+func addForeignContext(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	dir := filepath.Join(c.Dir, "foreign")
 	if _, err := provision.Init(provision.Options{
@@ -123,10 +123,9 @@ func foreignContext(t *testing.T, c *harness.Cluster) {
 	c.AddContext(t, "foreign", filepath.Join(dir, provision.ClientsDir, "mallory"))
 }
 
-// expiredContext adds a context whose certificate ended so long ago that it is
-// not renewed any more. It comes from a CA of that time: this cluster's is too
-// young.
-func expiredContext(t *testing.T, c *harness.Cluster) {
+// addExpiredContext adds a context whose certificate is too old to renew. It needs
+// a separate, backdated CA.
+func addExpiredContext(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	dir := filepath.Join(c.Dir, "expired")
 	if _, err := provision.Init(provision.Options{
@@ -137,9 +136,9 @@ func expiredContext(t *testing.T, c *harness.Cluster) {
 	c.AddContext(t, "expired", filepath.Join(dir, provision.ClientsDir, "sleeper"))
 }
 
-// TestDaemonsRefuseBadConfigurations starts servers and a node that must not
-// run.
-func TestDaemonsRefuseBadConfigurations(t *testing.T) {
+// TestDaemonsRejectBadConfig checks that servers and nodes exit with a useful error
+// if they are misconfigured.
+func TestDaemonsRejectBadConfig(t *testing.T) {
 	harness.Require(t)
 	c := harness.StartServers(t)
 	victim := c.Dev.Servers[2]
@@ -148,10 +147,10 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 	}
 	server := func(t *testing.T, change func(f map[string]any)) harness.Result {
 		t.Helper()
-		f := load(t, filepath.Join(c.Dir, victim.Name+".yaml"))
+		f := loadConfig(t, filepath.Join(c.Dir, victim.Name+".yaml"))
 		change(f)
 		path := filepath.Join(harness.Dir(t), "server.yaml")
-		save(t, path, f)
+		saveConfig(t, path, f)
 		return harness.Trivet(t, nil, "server", "run", "--config", path)
 	}
 	t.Run("main port in use", func(t *testing.T) {
@@ -162,7 +161,7 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 		server(t, func(f map[string]any) { f["admin"] = c.Dev.Addresses[0] }).
 			WantFailure(t, render.ExitConflict, "address already in use", "change listen or admin in")
 	})
-	t.Run("unknown key of a server", func(t *testing.T) {
+	t.Run("unknown server key", func(t *testing.T) {
 		server(t, func(f map[string]any) { f["advertize"] = f["advertise"] }).
 			WantFailure(t, render.ExitUsage, `advertize: unknown key; did you mean "advertise"?`, "keys allowed")
 	})
@@ -170,30 +169,30 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 		server(t, func(f map[string]any) { f["bundle"] = c.CredentialsDir(provision.ServersDir, c.Dev.Servers[0].Name) }).
 			WantFailure(t, render.ExitUsage, "the certificate is for server", "correct these keys")
 	})
-	t.Run("certificate of a client for a server", func(t *testing.T) {
+	t.Run("server with client certificate", func(t *testing.T) {
 		server(t, func(f map[string]any) {
 			f["bundle"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
 		}).
 			WantFailure(t, render.ExitUsage, "not for a server", "correct these keys")
 	})
-	t.Run("unknown key of a node", func(t *testing.T) {
+	t.Run("unknown node key", func(t *testing.T) {
 		f := c.NodeConfig(t, 0)
 		f["workloadFile"] = f["workloadsFile"]
 		path := filepath.Join(harness.Dir(t), "node.yaml")
-		save(t, path, f)
+		saveConfig(t, path, f)
 		harness.Trivet(t, nil, "node", "run", "--config", path).
 			WantFailure(t, render.ExitUsage, `workloadFile: unknown key; did you mean "workloadsFile"?`, "keys allowed")
 	})
-	t.Run("certificate of a client for a node", func(t *testing.T) {
+	t.Run("node with client certificate", func(t *testing.T) {
 		f := c.NodeConfig(t, 0)
 		f["bundle"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
 		path := filepath.Join(harness.Dir(t), "node.yaml")
-		save(t, path, f)
+		saveConfig(t, path, f)
 		harness.Trivet(t, nil, "node", "run", "--config", path).
 			WantFailure(t, render.ExitConflict, "not node", "bundle to this node's credentials directory")
 	})
 	t.Run("wiped Raft state", func(t *testing.T) {
-		// A copy, so that the server itself can come back.
+		// Work on a copy so that the real server can restart.
 		dir := filepath.Join(harness.Dir(t), "data")
 		if err := os.CopyFS(dir, os.DirFS(filepath.Join(c.Dir, victim.Name))); err != nil {
 			t.Fatal(err)
@@ -201,14 +200,14 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 		if err := os.RemoveAll(filepath.Join(dir, "raft")); err != nil {
 			t.Fatal(err)
 		}
-		before := entries(t, dir)
+		before := readTree(t, dir)
 		server(t, func(f map[string]any) { f["dataDir"] = dir }).
 			WantFailure(t, render.ExitConflict, "its Raft state is missing", "replace the server under a new ID")
-		if diff := cmp.Diff(before, entries(t, dir)); diff != "" {
-			t.Errorf("the refused server changed its data directory (-before +after):\n%s", diff)
+		if diff := cmp.Diff(before, readTree(t, dir)); diff != "" {
+			t.Errorf("failed start changed the data directory (-before +after):\n%s", diff)
 		}
 	})
-	// The server that was taken for all this is as good as before.
+	// The failed starts must not have damaged the server.
 	c.Restart(t, 2)
 	c.WantSameState(t)
 	for _, p := range c.Dev.Servers {
@@ -217,12 +216,12 @@ func TestDaemonsRefuseBadConfigurations(t *testing.T) {
 			t.Fatal(err)
 		}
 		if strings.Contains(string(raw), "panic") {
-			t.Errorf("%s: a panic is in its log", p.Name)
+			t.Errorf("%s logged a panic", p.Name)
 		}
 	}
 }
 
-func load(t *testing.T, path string) map[string]any {
+func loadConfig(t *testing.T, path string) map[string]any {
 	t.Helper()
 	f, err := config.Load[map[string]any](path)
 	if err != nil {
@@ -231,7 +230,7 @@ func load(t *testing.T, path string) map[string]any {
 	return *f
 }
 
-func save(t *testing.T, path string, v any) {
+func saveConfig(t *testing.T, path string, v any) {
 	t.Helper()
 	if err := config.Save(path, v, 0o600); err != nil {
 		t.Fatal(err)

@@ -17,9 +17,9 @@ import (
 	"trivet/test/wait"
 )
 
-// TestRowsReachPeople: what a module sees on a node is shown to those who may see it, live and
-// afterwards, and a node that does not answer is named.
-func TestRowsReachPeople(t *testing.T) {
+// TestModuleWatchAndQuery checks that authorized users can watch and query a
+// module's rows, and that unreachable nodes are reported.
+func TestModuleWatchAndQuery(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
@@ -30,7 +30,7 @@ func TestRowsReachPeople(t *testing.T) {
 		t.Fatalf("deploy: exit %d, %s", r.Code, r.Err)
 	}
 
-	// A program with a name that no other has.
+	// A unique program name distinguishes our rows from those of other processes.
 	witness := filepath.Join(t.TempDir(), "rows-witness")
 	if err := os.Symlink("/bin/true", witness); err != nil {
 		t.Fatal(err)
@@ -41,7 +41,7 @@ func TestRowsReachPeople(t *testing.T) {
 		Args: []string{"module", "watch", "exec-snoop", "--filter", "arguments~^" + witness + " seen", "--columns", "command,arguments", "-o", "jsonl"},
 	})
 	var row struct{ Node, Arguments string }
-	wait.For(t, waitTimeout, "the program is shown", func() error {
+	wait.For(t, waitTimeout, "the watch prints a row", func() error {
 		if err := exec.Command(witness, "seen").Run(); err != nil {
 			t.Fatal(err)
 		}
@@ -54,11 +54,11 @@ func TestRowsReachPeople(t *testing.T) {
 		return json.Unmarshal(line, &row)
 	})
 	if row.Node != harness.NodeName || row.Arguments != witness+" seen" {
-		t.Errorf("it is shown as %+v", row)
+		t.Errorf("unexpected row %+v", row)
 	}
 
 	query := []string{"module", "query", `SELECT DISTINCT arguments FROM "exec-snoop" WHERE arguments LIKE '%rows-witness seen'`, "-o", "jsonl"}
-	wait.For(t, waitTimeout, "it can be queried", func() error {
+	wait.For(t, waitTimeout, "the query returns the row", func() error {
 		if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != 0 || strings.TrimSpace(r.Out) != fmt.Sprintf(`{"arguments":%q,"node":%q}`, witness+" seen", harness.NodeName) {
 			return fmt.Errorf("exit %d, %s%s", r.Code, r.Out, r.Err)
 		}
@@ -68,7 +68,7 @@ func TestRowsReachPeople(t *testing.T) {
 		t.Errorf("status: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	if r := c.Trivet(t, harness.OperatorContext, "audit", "list"); !strings.Contains(r.Out, "node.rows") {
-		t.Errorf("the manager's audit does not have it:\n%s%s", r.Out, r.Err)
+		t.Errorf("access is missing from the audit log:\n%s%s", r.Out, r.Err)
 	}
 	wantModuleMetrics(t, c)
 	c.Trivet(t, harness.ClientContext, query[:3]...).WantFailure(t, render.ExitDenied, "role client may not call", "operator")
@@ -76,17 +76,17 @@ func TestRowsReachPeople(t *testing.T) {
 	if err := c.Node.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, waitTimeout, "the watch names the node", func() error {
+	wait.For(t, waitTimeout, "the watch reports the lost node", func() error {
 		if text := watch.Stderr(); !strings.Contains(text, "node "+harness.NodeName+" disconnected") {
 			return errors.New(text)
 		}
 		return nil
 	})
 	if r := c.Trivet(t, harness.OperatorContext, query...); r.Code != render.ExitUnavailable || !strings.Contains(r.Err, "no result from node "+harness.NodeName) {
-		t.Errorf("a query of a node that is gone: exit %d, %s%s", r.Code, r.Out, r.Err)
+		t.Errorf("query with the node down: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	c.StartNode(t, 0)
-	wait.For(t, waitTimeout, "the node is watched again", func() error {
+	wait.For(t, waitTimeout, "the watch reconnects to the node", func() error {
 		if text := watch.Stderr(); !strings.Contains(text, "node "+harness.NodeName+" connected") {
 			return errors.New(text)
 		}
@@ -94,7 +94,7 @@ func TestRowsReachPeople(t *testing.T) {
 	})
 }
 
-// wantModuleMetrics compares what a node that runs modules says of them with the catalogue.
+// wantModuleMetrics compares the node's module metrics with docs/metrics.md.
 func wantModuleMetrics(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	exposed, err := metricdoc.Exposed(bytes.NewReader(scrape(t, adminAddr(t, c, harness.NodeName))))

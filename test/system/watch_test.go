@@ -27,12 +27,12 @@ func (w *watchOutput) Write(p []byte) (int, error) {
 	return w.buf.Write(p)
 }
 
-// change is one line of a watch.
+// A change is one line of watch output.
 type change struct {
 	Op       string `json:"op"`
 	Key      string `json:"key"`
 	Revision uint64 `json:"revision"`
-	Action   string `json:"action"` // of an audit record
+	Action   string `json:"action"` // audit records only
 	Number   uint64 `json:"number"`
 	Class    string `json:"class"`
 }
@@ -48,15 +48,15 @@ func (w *watchOutput) changes(t *testing.T) []change {
 		}
 		var c change
 		if err := json.Unmarshal(line, &c); err != nil {
-			t.Fatalf("the watch printed %q: %v", line, err)
+			t.Fatalf("decode watch output %q: %v", line, err)
 		}
 		out = append(out, c)
 	}
 	return out
 }
 
-// watch starts a command that shows what happens, attached to one server first.
-func watch(t *testing.T, c *harness.Cluster, name string, first int, args ...string) (*harness.Process, *watchOutput) {
+// startWatch starts a streaming command that connects to the server at index first.
+func startWatch(t *testing.T, c *harness.Cluster, name string, first int, args ...string) (*harness.Process, *watchOutput) {
 	t.Helper()
 	out := new(watchOutput)
 	for i := range c.Dev.Addresses {
@@ -67,13 +67,13 @@ func watch(t *testing.T, c *harness.Cluster, name string, first int, args ...str
 	}), out
 }
 
-// TestWatchCommandsOutliveTheirServer: each change is shown once and in order,
-// whatever server dies.
-func TestWatchCommandsOutliveTheirServer(t *testing.T) {
+// TestWatchCommandsFailOver checks that watches print each change once and in order
+// while each server in turn is killed.
+func TestWatchCommandsFailOver(t *testing.T) {
 	c := harness.Start(t)
-	sessions, sessionsOut := watch(t, c, "session-watch", 0, "session", "watch")
-	workloads, workloadsOut := watch(t, c, "workload-watch", 1, "workload", "watch")
-	audit, auditOut := watch(t, c, "audit-follow", 2, "audit", "list", "--follow", "--class", "action")
+	sessions, sessionsOut := startWatch(t, c, "session-watch", 0, "session", "watch")
+	workloads, workloadsOut := startWatch(t, c, "workload-watch", 1, "workload", "watch")
+	audit, auditOut := startWatch(t, c, "audit-follow", 2, "audit", "list", "--follow", "--class", "action")
 
 	put := func(key string) {
 		t.Helper()
@@ -81,15 +81,15 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 			t.Fatalf("set %s: %s", key, r.Err)
 		}
 	}
-	// seen has a session come, and go when that was shown: what comes and goes while a
-	// watch has no server, or before it has begun, never was for it.
-	seen := func() {
+	// cycleSession opens a session and closes it only after the watch has printed it.
+	// A watch does not report sessions that begin and end while it is disconnected.
+	cycleSession := func() {
 		t.Helper()
 		i := c.StartIntercept(t, harness.InterceptOptions{Name: "watched", LocalPort: harness.FreePort(t)})
 		id := i.Await(t, waitTimeout, "created", 0).Session
-		shown := func(want string) {
+		awaitOps := func(want string) {
 			t.Helper()
-			wait.For(t, waitTimeout, "the session was shown: "+want, func() error {
+			wait.For(t, waitTimeout, "the session watch prints "+want, func() error {
 				var ops []string
 				for _, x := range sessionsOut.changes(t) {
 					if x.Key == id && (len(ops) == 0 || ops[len(ops)-1] != x.Op) {
@@ -102,32 +102,32 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 				return nil
 			})
 		}
-		shown("put")
+		awaitOps("put")
 		i.Interrupt(t)
-		shown("put delete")
+		awaitOps("put delete")
 	}
 	put("a/0")
-	seen()
+	cycleSession()
 	for server := range c.Dev.Servers {
 		if err := c.Dev.Servers[server].Kill(); err != nil {
 			t.Fatal(err)
 		}
 		put(fmt.Sprintf("a/%d", server+1))
-		seen()
+		cycleSession()
 		c.Restart(t, server)
 		c.WantSameState(t)
 	}
-	wait.For(t, waitTimeout, "each record was shown once", func() error {
+	wait.For(t, waitTimeout, "each audit record is printed once", func() error {
 		counts := make(map[uint64]int)
 		for _, x := range auditOut.changes(t) {
 			counts[x.Number]++
 			if counts[x.Number] > 1 || x.Class != "action" {
-				t.Fatalf("record %d of class %s was shown %d times", x.Number, x.Class, counts[x.Number])
+				t.Fatalf("record %d of class %s printed %d times", x.Number, x.Class, counts[x.Number])
 			}
 		}
 		for n := range uint64(len(counts)) {
 			if counts[n+1] == 0 {
-				return fmt.Errorf("record %d was left out", n+1)
+				return fmt.Errorf("record %d is missing", n+1)
 			}
 		}
 		if len(counts) < len(c.Dev.Servers)+1 {
@@ -138,7 +138,7 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 	var last uint64
 	for _, x := range sessionsOut.changes(t) {
 		if x.Revision < last {
-			t.Errorf("revision %d was shown after %d", x.Revision, last)
+			t.Errorf("revision %d printed after %d", x.Revision, last)
 		}
 		last = x.Revision
 	}
@@ -158,7 +158,7 @@ func TestWatchCommandsOutliveTheirServer(t *testing.T) {
 	}
 }
 
-// TestLogLevelCommand: what it sets can be seen in the servers' logs.
+// TestLogLevelCommand checks that log level changes take effect on every server.
 func TestLogLevelCommand(t *testing.T) {
 	c := harness.StartServers(t)
 	op := func(args ...string) harness.Result {
@@ -175,12 +175,12 @@ func TestLogLevelCommand(t *testing.T) {
 		t.Errorf("list: %s", r.Out)
 	}
 	for _, s := range c.Dev.Servers {
-		wait.For(t, waitTimeout, s.Name+" logs at debug", func() error { return logged(s.LogFile, "the log is at another level") })
+		wait.For(t, waitTimeout, s.Name+" logs at debug", func() error { return checkLogged(s.LogFile, "the log is at another level") })
 	}
 	op("loglevel", "reset")
 	for _, s := range c.Dev.Servers {
 		wait.For(t, waitTimeout, s.Name+" logs as configured", func() error {
-			return logged(s.LogFile, "the log is at its configured level again")
+			return checkLogged(s.LogFile, "the log is at its configured level again")
 		})
 	}
 	if r := op("loglevel", "list", "-o", "jsonl"); r.Out != "" {

@@ -1,6 +1,6 @@
 name: busy
 version: 1.0.0
-description: A guest that takes as long as it may for each event, and gets more than it can do
+description: A CPU-bound guest that receives events faster than it can process them
 programs:
   - {name: on_sample, attach: perf, hertz: 1000}
 events: events
