@@ -7,55 +7,55 @@ import (
 	"time"
 )
 
-// writers are the numbers of writers and readers of every case.
-var writers = []int{1, 64, 1024}
+// concurrencies are the numbers of concurrent writers or readers to measure.
+var concurrencies = []int{1, 64, 1024}
 
-// raftCase is one row's load and what to say of it.
+// A raftCase is a named load.
 type raftCase struct {
 	name string
 	load load
-	// baseline, when set, is the case to compare with: the other store has no
-	// call like this one.
+	// baseline, if set, is the case to compare with because etcd has no equivalent
+	// RPC.
 	baseline string
 }
 
-// raftCases are all cases, in the order in which they are measured.
+// raftCases returns all cases in measurement order.
 func raftCases(duration time.Duration) []raftCase {
 	var out []raftCase
-	for _, n := range writers {
-		unary := fmt.Sprintf("put, %s, to the leader", count(n, "writer"))
+	for _, n := range concurrencies {
+		unary := fmt.Sprintf("put, %s, to the leader", pluralize(n, "writer"))
 		out = append(out,
-			raftCase{name: unary, load: load{op: put, workers: n, duration: duration}},
-			raftCase{name: fmt.Sprintf("put, %s, over all servers", count(n, "writer")), load: load{op: put, workers: n, spread: true, duration: duration}},
-			raftCase{name: fmt.Sprintf("put stream, %s, to the leader", count(n, "writer")), load: load{op: putStream, workers: n, duration: duration}, baseline: unary},
+			raftCase{name: unary, load: load{op: opPut, workers: n, duration: duration}},
+			raftCase{name: fmt.Sprintf("put, %s, over all servers", pluralize(n, "writer")), load: load{op: opPut, workers: n, spread: true, duration: duration}},
+			raftCase{name: fmt.Sprintf("put stream, %s, to the leader", pluralize(n, "writer")), load: load{op: opPutStream, workers: n, duration: duration}, baseline: unary},
 		)
 		if n > maxConns {
 			out = append(out, raftCase{
-				name:     fmt.Sprintf("put stream, %s on %d streams", count(n, "write"), maxConns),
-				load:     load{op: putStream, workers: n, streams: maxConns, duration: duration},
+				name:     fmt.Sprintf("put stream, %s on %d streams", pluralize(n, "write"), maxConns),
+				load:     load{op: opPutStream, workers: n, streams: maxConns, duration: duration},
 				baseline: unary,
 			})
 		}
 	}
-	for _, n := range writers {
+	for _, n := range concurrencies {
 		out = append(out,
-			raftCase{name: fmt.Sprintf("get linearizable, %s", count(n, "reader")), load: load{op: getLinearizable, workers: n, spread: true, duration: duration}},
-			raftCase{name: fmt.Sprintf("get stale, %s", count(n, "reader")), load: load{op: getStale, workers: n, spread: true, duration: duration}},
+			raftCase{name: fmt.Sprintf("get linearizable, %s", pluralize(n, "reader")), load: load{op: opGetLinearizable, workers: n, spread: true, duration: duration}},
+			raftCase{name: fmt.Sprintf("get stale, %s", pluralize(n, "reader")), load: load{op: opGetStale, workers: n, spread: true, duration: duration}},
 		)
 	}
 	return out
 }
 
-func count(n int, what string) string {
+func pluralize(n int, desc string) string {
 	if n == 1 {
-		return "1 " + what
+		return "1 " + desc
 	}
-	return fmt.Sprintf("%d %ss", n, what)
+	return fmt.Sprintf("%d %ss", n, desc)
 }
 
-// keep returns the cases whose names contain one of the words, and those that
-// they are compared with.
-func keep(cases []raftCase, words []string) []raftCase {
+// filterCases returns the cases whose names contain any of words, plus their
+// baselines.
+func filterCases(cases []raftCase, words []string) []raftCase {
 	if len(words) == 0 {
 		return cases
 	}
@@ -68,11 +68,11 @@ func keep(cases []raftCase, words []string) []raftCase {
 	return slices.DeleteFunc(cases, func(c raftCase) bool { return !slices.Contains(want, c.name) })
 }
 
-// raftTarget is what the design asks of one case, as a multiple of etcd's
-// figure for the unary case with as many writers.
+// A raftTarget is a required throughput, as a multiple of etcd's unary throughput
+// at the same concurrency.
 type raftTarget struct {
-	name, against string
-	want          float64
+	name, baseline string
+	want           float64
 }
 
 func raftTargetList() []raftTarget {
@@ -80,7 +80,7 @@ func raftTargetList() []raftTarget {
 		{name: "put, 1 writer, to the leader", want: 0.8},
 		{name: "put, 64 writers, to the leader", want: 1.3},
 		{name: "put, 1024 writers, to the leader", want: 1.3},
-		{name: "put stream, 1024 writers, to the leader", against: "put, 1024 writers, to the leader", want: 2},
-		{name: "put stream, 1024 writes on 100 streams", against: "put, 1024 writers, to the leader", want: 2},
+		{name: "put stream, 1024 writers, to the leader", baseline: "put, 1024 writers, to the leader", want: 2},
+		{name: "put stream, 1024 writes on 100 streams", baseline: "put, 1024 writers, to the leader", want: 2},
 	}
 }

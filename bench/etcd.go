@@ -19,25 +19,25 @@ import (
 	"trivet/internal/launch"
 )
 
-// Names of the baselines in results. With TLS etcd does what trivet does; the
-// plaintext one is what most published figures of etcd measure.
+// Names of the etcd baselines. The TLS one is comparable to trivet; most published
+// etcd results use plaintext.
 const (
 	etcdTLS   = "etcd"
 	etcdPlain = "etcd plaintext"
 )
 
-// etcdOptions say which etcd.
+// etcdOptions configures an etcd store.
 type etcdOptions struct {
 	exe, dir string
-	// tls: with client certificates, between the servers too.
+	// tls enables mutual TLS for clients and peers.
 	tls bool
-	// apart puts every server into a network namespace of its own.
-	apart bool
+	// isolated runs each server in its own network namespace.
+	isolated bool
 }
 
-// etcdFile is the configuration file of one server; all else has etcd's
-// defaults, the syncing of the log to disk among them.
-type etcdFile struct {
+// etcdConfig is the configuration file of one server. Other settings, including
+// fsync, keep etcd's defaults.
+type etcdConfig struct {
 	Name      string   `json:"name"`
 	DataDir   string   `json:"data-dir"`
 	Client    string   `json:"listen-client-urls"`
@@ -48,20 +48,19 @@ type etcdFile struct {
 	State     string   `json:"initial-cluster-state"`
 	Logger    string   `json:"logger"`
 	Outputs   []string `json:"log-outputs"`
-	// Two sections with one form; nil: plaintext.
-	ClientTLS *etcdTLSFile `json:"client-transport-security,omitempty"`
-	PeerTLS   *etcdTLSFile `json:"peer-transport-security,omitempty"`
+	// Both are nil for plaintext.
+	ClientTLS *etcdTLSConfig `json:"client-transport-security,omitempty"`
+	PeerTLS   *etcdTLSConfig `json:"peer-transport-security,omitempty"`
 }
 
-type etcdTLSFile struct {
+type etcdTLSConfig struct {
 	Cert string `json:"cert-file"`
 	Key  string `json:"key-file"`
 	CA   string `json:"trusted-ca-file"`
 	Auth bool   `json:"client-cert-auth"`
 }
 
-// findEtcd returns the path of etcd and its version, or why it cannot be
-// measured.
+// findEtcd returns the path and version of the installed etcd.
 func findEtcd(ctx context.Context) (exe, version string, err error) {
 	exe, err = exec.LookPath("etcd")
 	if err != nil {
@@ -69,30 +68,30 @@ func findEtcd(ctx context.Context) (exe, version string, err error) {
 	}
 	out, err := exec.CommandContext(ctx, exe, "--version").Output()
 	if err != nil {
-		return "", "", fmt.Errorf("ask etcd for its version: %w", err)
+		return "", "", fmt.Errorf("get etcd version: %w", err)
 	}
 	first, _, _ := strings.Cut(string(out), "\n")
 	return exe, strings.TrimPrefix(first, "etcd Version: "), nil
 }
 
-// newEtcd writes the files of three servers; no process runs yet.
+// newEtcd configures a three-server etcd store without starting it.
 func newEtcd(o etcdOptions) (*store, error) {
-	site, err := newSite(o.dir, o.apart)
+	topo, err := newTopology(o.dir, o.isolated)
 	if err != nil {
 		return nil, err
 	}
-	st := &store{dialect: etcdDialect{}, name: etcdPlain, what: "plaintext everywhere, log synced to disk", site: site, creds: insecure.NewCredentials()}
+	st := &store{dialect: etcdDialect{}, name: etcdPlain, desc: "plaintext everywhere, log synced to disk", topo: topo, creds: insecure.NewCredentials()}
 	if o.tls {
-		st.name, st.what = etcdTLS, "mutual TLS everywhere, log synced to disk"
+		st.name, st.desc = etcdTLS, "mutual TLS everywhere, log synced to disk"
 	}
 	if err := configureEtcd(st, o); err != nil {
-		return nil, errors.Join(err, site.close())
+		return nil, errors.Join(err, topo.close())
 	}
 	return st, nil
 }
 
 func configureEtcd(st *store, o etcdOptions) error {
-	addrs, err := st.site.listen(2)
+	addrs, err := st.topo.freeAddrs(2)
 	if err != nil {
 		return err
 	}
@@ -100,7 +99,7 @@ func configureEtcd(st *store, o etcdOptions) error {
 	var certs *etcdCerts
 	if o.tls {
 		scheme = "https://"
-		if certs, err = newEtcdCerts(o.dir, st.site.hosts); err != nil {
+		if certs, err = newEtcdCerts(o.dir, st.topo.hosts); err != nil {
 			return err
 		}
 		st.creds = credentials.NewTLS(certs.client)
@@ -111,12 +110,12 @@ func configureEtcd(st *store, o etcdOptions) error {
 		list = append(list, launch.ServerName(i)+"="+scheme+a[1])
 	}
 	for i, a := range addrs {
-		f := etcdFile{
+		f := etcdConfig{
 			Name: launch.ServerName(i), DataDir: filepath.Join(o.dir, launch.ServerName(i)), Client: scheme + a[0], Advertise: scheme + a[0],
 			Peer: scheme + a[1], PeerAdv: scheme + a[1], Cluster: strings.Join(list, ","), State: "new", Logger: "zap", Outputs: []string{"stderr"},
 		}
 		if o.tls {
-			section := etcdTLSFile{Cert: certs.cert[i], Key: certs.key[i], CA: certs.ca, Auth: true}
+			section := etcdTLSConfig{Cert: certs.cert[i], Key: certs.key[i], CA: certs.ca, Auth: true}
 			f.ClientTLS, f.PeerTLS = &section, &section
 		}
 		path := filepath.Join(o.dir, launch.ServerName(i)+".yaml")
@@ -140,21 +139,20 @@ func (etcdDialect) get(key string, linearizable bool) call {
 	return call{method: "/etcdserverpb.KV/Range", body: encodeRange(key, !linearizable)}
 }
 
-func (etcdDialect) leads(ctx context.Context, cc *grpc.ClientConn) (bool, error) {
+func (etcdDialect) isLeader(ctx context.Context, cc *grpc.ClientConn) (bool, error) {
 	var in, out []byte
 	if err := cc.Invoke(ctx, "/etcdserverpb.Maintenance/Status", &in, &out); err != nil {
 		return false, err
 	}
-	return decodeLeads(out)
+	return decodeIsLeader(out)
 }
 
-// elected looks for the record of Raft's change of state. Its times have
-// milliseconds.
-func (etcdDialect) elected(log string) (time.Time, bool) {
-	return lastRecord(log, "became leader at term", "ts")
+// electionTime has only millisecond precision for etcd.
+func (etcdDialect) electionTime(log string) (time.Time, bool) {
+	return lastRecordTime(log, "became leader at term", "ts")
 }
 
-// clientTLS is the configuration of etcd's clients.
+// clientTLS returns the TLS configuration for etcd clients.
 func clientTLS(cert tls.Certificate, roots *x509.CertPool) *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots, Certificates: []tls.Certificate{cert}, NextProtos: []string{"h2"}}
 }

@@ -18,15 +18,15 @@ import (
 	"trivet/internal/launch"
 )
 
-// etcdCerts are P-256 certificates, as trivet's are, by a CA of their own.
-// etcd wants addresses in them, which trivet's do not have.
+// etcdCerts holds P-256 certificates, like trivet's. They come from a separate CA
+// because etcd requires IP SANs.
 type etcdCerts struct {
 	ca        string
 	cert, key []string // by server
 	client    *tls.Config
 }
 
-// issuer signs the certificates of one bench.
+// An issuer signs etcd certificates.
 type issuer struct {
 	dir    string
 	cert   *x509.Certificate
@@ -37,17 +37,17 @@ type issuer struct {
 func newEtcdCerts(dir string, hosts []string) (*etcdCerts, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make etcd's CA: %w", err)
+		return nil, fmt.Errorf("create etcd CA: %w", err)
 	}
-	tmpl := template("bench CA", 1)
+	tmpl := certTemplate("bench CA", 1)
 	tmpl.IsCA, tmpl.KeyUsage = true, x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, &key.PublicKey, key)
 	if err != nil {
-		return nil, fmt.Errorf("make etcd's CA: %w", err)
+		return nil, fmt.Errorf("create etcd CA: %w", err)
 	}
 	is := &issuer{dir: dir, key: key, serial: 1}
 	if is.cert, err = x509.ParseCertificate(der); err != nil {
-		return nil, fmt.Errorf("make etcd's CA: %w", err)
+		return nil, fmt.Errorf("create etcd CA: %w", err)
 	}
 	out := &etcdCerts{ca: filepath.Join(dir, "etcd-ca.crt")}
 	if err := writePEM(out.ca, "CERTIFICATE", der); err != nil {
@@ -74,27 +74,27 @@ func newEtcdCerts(dir string, hosts []string) (*etcdCerts, error) {
 	return out, nil
 }
 
-func template(name string, serial int64) *x509.Certificate {
+func certTemplate(name string, serial int64) *x509.Certificate {
 	now := time.Now()
 	return &x509.Certificate{
 		SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: name}, BasicConstraintsValid: true,
 		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(leafTTL), KeyUsage: x509.KeyUsageDigitalSignature,
-		// Servers of etcd are clients of each other.
+		// etcd servers are also clients of each other.
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 }
 
-// issue writes a certificate and its key and returns their files.
+// issue writes a certificate and its key and returns their paths.
 func (is *issuer) issue(name, host string) (certFile, keyFile string, err error) {
 	fail := func(err error) (string, string, error) {
-		return "", "", fmt.Errorf("make etcd's certificate of %s: %w", name, err)
+		return "", "", fmt.Errorf("issue etcd certificate for %s: %w", name, err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return fail(err)
 	}
 	is.serial++
-	tmpl := template(name, is.serial)
+	tmpl := certTemplate(name, is.serial)
 	if host != "" {
 		tmpl.IPAddresses = []net.IP{net.ParseIP(host)}
 	}

@@ -17,88 +17,91 @@ import (
 	"trivet/test/netsim"
 )
 
-// mode is a way to take the leader away.
-type mode struct {
-	// name is that on the command line, what that in results.
-	name, what string
-	// target is the median of the time to the first acknowledged write that the
-	// design asks for, milliseconds; 0: none.
+// A failureMode is a method of failing the leader.
+type failureMode struct {
+	// name is used on the command line and desc in results.
+	name, desc string
+	// target is the target median time to the first acknowledged write in
+	// milliseconds, or 0 for none.
 	target float64
-	// apart: the servers need a network that can be cut. disturbed: they need to
-	// be built to be disturbed from inside. ours: only trivet can do it.
-	apart, disturbed, ours bool
-	// keepsLeader: the old leader goes on to serve, so writes through it count.
+	// isolated modes need the simulated network, needsHooks modes need the chaos
+	// build tag, and trivetOnly modes are not run on etcd.
+	isolated, needsHooks, trivetOnly bool
+	// keepsLeader is set if the old leader keeps serving, so that writes through it
+	// count.
 	keepsLeader bool
-	strike      func(ctx context.Context, st *store, t *trivet, leader int) error
-	heal        func(ctx context.Context, st *store, t *trivet, leader int) error
+	inject      func(ctx context.Context, st *store, t *trivetStore, leader int) error
+	heal        func(ctx context.Context, st *store, t *trivetStore, leader int) error
 }
 
-// Modes are the names of the faults of the failover bench.
+// Modes returns the names of the failure modes of [Failover].
 func Modes() []string {
 	var out []string
-	for _, m := range modes() {
+	for _, m := range allModes() {
 		out = append(out, m.name)
 	}
 	return out
 }
 
-// The targets of the design.
+// Target failover times in milliseconds.
 const (
-	quickTarget = 100
+	crashTarget = 100
 	hangTarget  = 1500
 )
 
-func modes() []mode {
-	return []mode{
-		{name: "kill", what: "SIGKILL of the leader", target: quickTarget, strike: strikeSignal(syscall.SIGKILL), heal: healKill},
-		{name: "stop", what: "SIGSTOP of the leader", target: hangTarget, strike: strikeSignal(syscall.SIGSTOP), heal: healStop},
-		{name: "transfer", what: "transfer of leadership", ours: true, keepsLeader: true, strike: strikeTransfer, heal: nothing},
-		{name: "disk", what: "hung disk of the leader", ours: true, disturbed: true, strike: strikeDisk, heal: healDisk},
-		{name: "partition", what: "leader cut off", target: hangTarget, apart: true, strike: strikePartition, heal: healPartition},
+func allModes() []failureMode {
+	return []failureMode{
+		{name: "kill", desc: "SIGKILL of the leader", target: crashTarget, inject: injectSignal(syscall.SIGKILL), heal: healKill},
+		{name: "stop", desc: "SIGSTOP of the leader", target: hangTarget, inject: injectSignal(syscall.SIGSTOP), heal: healStop},
+		{name: "transfer", desc: "leadership transfer", trivetOnly: true, keepsLeader: true, inject: injectTransfer, heal: healNoop},
+		{name: "disk", desc: "leader disk hung", trivetOnly: true, needsHooks: true, inject: injectDiskHang, heal: healDisk},
+		{name: "partition", desc: "leader partitioned", target: hangTarget, isolated: true, inject: injectPartition, heal: healPartition},
 	}
 }
 
-// modesNamed returns those, in the order in which they are run.
-func modesNamed(names []string) ([]mode, error) {
-	all := modes()
+// modesNamed returns the named modes in execution order.
+func modesNamed(names []string) ([]failureMode, error) {
+	all := allModes()
 	for _, n := range names {
 		if !slices.Contains(Modes(), n) {
 			return nil, fmt.Errorf("unknown mode %q: use %v", n, Modes())
 		}
 	}
-	return slices.DeleteFunc(all, func(m mode) bool { return !slices.Contains(names, m.name) }), nil
+	return slices.DeleteFunc(all, func(m failureMode) bool { return !slices.Contains(names, m.name) }), nil
 }
 
-func nothing(context.Context, *store, *trivet, int) error { return nil }
+func healNoop(context.Context, *store, *trivetStore, int) error { return nil }
 
-func strikeSignal(sig syscall.Signal) func(context.Context, *store, *trivet, int) error {
-	return func(_ context.Context, st *store, _ *trivet, leader int) error { return st.procs[leader].Signal(sig) }
+func injectSignal(sig syscall.Signal) func(context.Context, *store, *trivetStore, int) error {
+	return func(_ context.Context, st *store, _ *trivetStore, leader int) error {
+		return st.procs[leader].Signal(sig)
+	}
 }
 
-func healKill(ctx context.Context, st *store, _ *trivet, leader int) error {
+func healKill(ctx context.Context, st *store, _ *trivetStore, leader int) error {
 	if _, err := st.procs[leader].Wait(ctx); err != nil {
 		return err
 	}
 	return st.procs[leader].Start()
 }
 
-func healStop(_ context.Context, st *store, _ *trivet, leader int) error {
+func healStop(_ context.Context, st *store, _ *trivetStore, leader int) error {
 	return st.procs[leader].Signal(syscall.SIGCONT)
 }
 
-func strikeTransfer(ctx context.Context, _ *store, t *trivet, leader int) error {
-	ops, end, err := t.operators()
+func injectTransfer(ctx context.Context, _ *store, t *trivetStore, leader int) error {
+	ops, closeAll, err := t.operators()
 	if err != nil {
 		return err
 	}
-	defer end()
-	if _, err := ops[leader].TransferLeadership(ctx, &operatorv1.TransferLeadershipRequest{To: launch.ServerName((leader + 1) % servers)}); err != nil {
+	defer closeAll()
+	if _, err := ops[leader].TransferLeadership(ctx, &operatorv1.TransferLeadershipRequest{To: launch.ServerName((leader + 1) % numServers)}); err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}
 	return nil
 }
 
-func strikeDisk(_ context.Context, _ *store, t *trivet, leader int) error {
+func injectDiskHang(_ context.Context, _ *store, t *trivetStore, leader int) error {
 	raw, err := json.Marshal(fault.Faults{StoreHang: true})
 	if err != nil {
 		return err
@@ -106,34 +109,33 @@ func strikeDisk(_ context.Context, _ *store, t *trivet, leader int) error {
 	return fsutil.WriteFile(t.faultFile(leader), raw, 0o600)
 }
 
-// healDisk lets writes go on. A server whose disk hung too long has ended
-// itself.
-func healDisk(ctx context.Context, st *store, t *trivet, leader int) error {
+// healDisk unblocks the disk and restarts the server if the hang made it exit.
+func healDisk(ctx context.Context, st *store, t *trivetStore, leader int) error {
 	if err := os.Remove(t.faultFile(leader)); err != nil {
 		return fmt.Errorf("heal the disk: %w", err)
 	}
 	p := st.procs[leader]
-	// It may be on its way out: what counts is that it serves again.
-	return until(ctx, func() (bool, error) {
+	// The server may still be exiting, so poll until it accepts a write.
+	return pollUntil(ctx, func() (bool, error) {
 		if !p.Running() {
 			return false, p.Start()
 		}
-		return st.invoke(ctx, st.control[leader], st.put("whole", []byte{1}), time.Second) == nil, nil
+		return st.invoke(ctx, st.control[leader], st.put("ready", []byte{1}), time.Second) == nil, nil
 	})
 }
 
-// strikePartition cuts a server off from its peers and from clients.
-func strikePartition(_ context.Context, st *store, _ *trivet, leader int) error {
+// injectPartition isolates a server from its peers and clients.
+func injectPartition(_ context.Context, st *store, _ *trivetStore, leader int) error {
 	var errs []error
-	for i := range servers {
+	for i := range numServers {
 		if i != leader {
-			errs = append(errs, st.site.net.SetBoth(launch.ServerName(leader), launch.ServerName(i), netsim.Rule{Cut: true}))
+			errs = append(errs, st.topo.net.SetBoth(launch.ServerName(leader), launch.ServerName(i), netsim.Rule{Cut: true}))
 		}
 	}
-	return errors.Join(append(errs, st.site.net.SetBoth(launch.ServerName(leader), clientHost, netsim.Rule{Cut: true}))...)
+	return errors.Join(append(errs, st.topo.net.SetBoth(launch.ServerName(leader), clientHost, netsim.Rule{Cut: true}))...)
 }
 
-func healPartition(_ context.Context, st *store, _ *trivet, _ int) error {
-	st.site.net.Heal()
+func healPartition(_ context.Context, st *store, _ *trivetStore, _ int) error {
+	st.topo.net.Heal()
 	return nil
 }

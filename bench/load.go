@@ -15,43 +15,43 @@ import (
 )
 
 const (
-	// maxConns bounds the connections of one load: beyond it writers share.
+	// maxConns bounds the connections of a load. Additional workers share them.
 	maxConns = 100
-	// keySpace is the number of different keys; valueSize the size of values.
+	// keySpace is the number of distinct keys, and valueSize the size of a value in
+	// bytes.
 	keySpace  = 10_000
 	valueSize = 256
 	// warmUp is how long a load runs before it is measured.
 	warmUp = 300 * time.Millisecond
-	// callTimeout bounds one call under load, far above what it takes.
+	// callTimeout is a generous bound on one RPC under load.
 	callTimeout = 20 * time.Second
 	// connectTimeout bounds finding the leader and making all connections.
 	connectTimeout = 20 * time.Second
 )
 
-// operation is what a load does.
+// An operation is the type of request that a load sends.
 type operation int
 
 const (
-	put operation = iota
-	putStream
-	getLinearizable
-	getStale
+	opPut operation = iota
+	opPutStream
+	opGetLinearizable
+	opGetStale
 )
 
-// load is one case: so many workers, each with one operation under way at a
-// time.
+// A load is a set of workers with one request in flight each.
 type load struct {
 	op      operation
 	workers int
-	// spread is over all servers; else everything goes to the leader.
+	// spread sends requests to all servers instead of only the leader.
 	spread bool
-	// streams, if not 0, is over how many streams the workers of putStream
-	// share; else each has its own.
+	// streams is the number of streams that opPutStream workers share. Zero means one
+	// per worker.
 	streams  int
 	duration time.Duration
 }
 
-// sample is what one load came to.
+// A sample is one measurement of a load.
 type sample struct {
 	perSecond float64
 	p50, p99  time.Duration
@@ -59,13 +59,13 @@ type sample struct {
 	cpu time.Duration
 }
 
-// run puts a load on a store.
+// run applies the load to st and measures it.
 func (l load) run(ctx context.Context, st *store) (sample, error) {
 	fail := func(err error) (sample, error) { return sample{}, fmt.Errorf("load on %s: %w", st.name, err) }
 	conns, err := l.connect(ctx, st)
 	defer func() {
 		for _, cc := range conns {
-			_ = cc.Close() // the first close always works
+			_ = cc.Close() // fails only if already closed
 		}
 	}()
 	if err != nil {
@@ -75,15 +75,15 @@ func (l load) run(ctx context.Context, st *store) (sample, error) {
 	defer cancel(nil)
 	m := newMeter(l.workers)
 	var wg sync.WaitGroup
-	l.work(ctx, st, conns, m, func(fn func() error) {
+	l.startWorkers(ctx, st, conns, m, func(fn func() error) {
 		wg.Go(func() {
-			if err := fn(); err != nil && !m.over.Load() {
+			if err := fn(); err != nil && !m.stopped.Load() {
 				cancel(err)
 			}
 		})
 	})
 	sampled, err := l.measure(ctx, st, m)
-	m.over.Store(true)
+	m.stopped.Store(true)
 	cancel(nil)
 	wg.Wait()
 	if err != nil {
@@ -92,9 +92,9 @@ func (l load) run(ctx context.Context, st *store) (sample, error) {
 	return sampled, nil
 }
 
-// measure waits for the warm-up and the measured time.
+// measure waits for the warm-up and then samples for l.duration.
 func (l load) measure(ctx context.Context, st *store, m *meter) (sample, error) {
-	if err := pause(ctx, warmUp); err != nil {
+	if err := sleep(ctx, warmUp); err != nil {
 		return sample{}, err
 	}
 	before, err := st.cpu()
@@ -102,29 +102,29 @@ func (l load) measure(ctx context.Context, st *store, m *meter) (sample, error) 
 		return sample{}, err
 	}
 	start := time.Now()
-	m.open.Store(true)
-	if err := pause(ctx, l.duration); err != nil {
+	m.recording.Store(true)
+	if err := sleep(ctx, l.duration); err != nil {
 		return sample{}, err
 	}
-	m.open.Store(false)
-	took := time.Since(start)
+	m.recording.Store(false)
+	elapsed := time.Since(start)
 	after, err := st.cpu()
 	if err != nil {
 		return sample{}, err
 	}
 	all := m.latencies()
 	if len(all) == 0 {
-		// A stall is a result: every call took at least as long.
-		return sample{p50: took, p99: took}, nil
+		// Report a stall as a result: every call took at least this long.
+		return sample{p50: elapsed, p99: elapsed}, nil
 	}
 	slices.Sort(all)
 	return sample{
-		perSecond: float64(len(all)) / took.Seconds(), p50: all[len(all)/2], p99: all[len(all)*99/100],
+		perSecond: float64(len(all)) / elapsed.Seconds(), p50: all[len(all)/2], p99: all[len(all)*99/100],
 		cpu: (after - before) * 10_000 / time.Duration(len(all)),
 	}, nil
 }
 
-func pause(ctx context.Context, d time.Duration) error {
+func sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -135,8 +135,8 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// connect makes the connections and waits until they are up. Those that it
-// returns with an error are to be closed too.
+// connect opens the connections and waits until they are ready. The caller must
+// close them, even on error.
 func (l load) connect(ctx context.Context, st *store) ([]*grpc.ClientConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
@@ -146,13 +146,13 @@ func (l load) connect(ctx context.Context, st *store) ([]*grpc.ClientConn, error
 	}
 	n := min(l.workers, maxConns)
 	if l.spread {
-		n = max(n, servers)
+		n = max(n, numServers)
 	}
 	var conns []*grpc.ClientConn
 	for i := range n {
 		at := leader
 		if l.spread {
-			at = i % servers
+			at = i % numServers
 		}
 		cc, err := st.dial(at)
 		if err != nil {
@@ -171,20 +171,20 @@ func (l load) connect(ctx context.Context, st *store) ([]*grpc.ClientConn, error
 	return conns, nil
 }
 
-// work starts the workers.
-func (l load) work(ctx context.Context, st *store, conns []*grpc.ClientConn, m *meter, goDo func(func() error)) {
-	if l.op == putStream {
-		l.stream(ctx, st, conns, m, goDo)
+// startWorkers starts each worker through spawn.
+func (l load) startWorkers(ctx context.Context, st *store, conns []*grpc.ClientConn, m *meter, spawn func(func() error)) {
+	if l.op == opPutStream {
+		l.startStreams(ctx, st, conns, m, spawn)
 		return
 	}
 	for w := range l.workers {
-		goDo(func() error { return l.worker(ctx, st, conns, w, m) })
+		spawn(func() error { return l.runWorker(ctx, st, conns, w, m) })
 	}
 }
 
-// worker calls again and again. Spread, it goes from connection to connection,
-// so that one worker sees all servers too.
-func (l load) worker(ctx context.Context, st *store, conns []*grpc.ClientConn, w int, m *meter) error {
+// runWorker sends requests until ctx is done. With l.spread it rotates through the
+// connections, so that even a single worker reaches all servers.
+func (l load) runWorker(ctx context.Context, st *store, conns []*grpc.ClientConn, w int, m *meter) error {
 	value := make([]byte, valueSize)
 	for n := 0; ctx.Err() == nil; n++ {
 		at := w
@@ -197,12 +197,13 @@ func (l load) worker(ctx context.Context, st *store, conns []*grpc.ClientConn, w
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.method, err)
 		}
-		m.count(w, start)
+		m.record(w, start)
 	}
 	return nil
 }
 
-// key gives each worker keys of its own as long as there are enough.
+// key returns the nth key of worker w. Workers do not share keys until the key
+// space wraps.
 func (l load) key(w, n int) string {
 	return fmt.Sprintf("%08d", (w+n*l.workers)%keySpace)
 }
@@ -210,31 +211,30 @@ func (l load) key(w, n int) string {
 func (l load) call(st *store, w, n int, value []byte) call {
 	key := l.key(w, n)
 	switch l.op {
-	case getLinearizable:
+	case opGetLinearizable:
 		return st.get(key, true)
-	case getStale:
+	case opGetStale:
 		return st.get(key, false)
 	default:
 		return st.put(key, value)
 	}
 }
 
-// stream writes through streams: each has its share of the workers as writes
-// under way.
-func (l load) stream(ctx context.Context, st *store, conns []*grpc.ClientConn, m *meter, goDo func(func() error)) {
+// startStreams divides the workers among streams, each as one write in flight.
+func (l load) startStreams(ctx context.Context, st *store, conns []*grpc.ClientConn, m *meter, spawn func(func() error)) {
 	n := l.streams
 	if n == 0 {
 		n = l.workers
 	}
 	for s := range n {
 		first, last := s*l.workers/n, (s+1)*l.workers/n
-		goDo(func() error { return l.oneStream(ctx, st, conns[s%len(conns)], first, last-first, m) })
+		spawn(func() error { return l.runStream(ctx, st, conns[s%len(conns)], first, last-first, m) })
 	}
 }
 
-// oneStream keeps so many writes under way. Answers come in the order of
-// requests, so a queue of start times is enough.
-func (l load) oneStream(ctx context.Context, st *store, cc *grpc.ClientConn, first, window int, m *meter) error {
+// runStream keeps window writes in flight. Responses arrive in request order, so a
+// ring of start times suffices.
+func (l load) runStream(ctx context.Context, st *store, cc *grpc.ClientConn, first, window int, m *meter) error {
 	stream, err := cc.NewStream(metadata.NewOutgoingContext(ctx, metadata.MD{}), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, methodPutStream)
 	if err != nil {
 		return fmt.Errorf("open a stream: %w", err)
@@ -256,7 +256,7 @@ func (l load) oneStream(ctx context.Context, st *store, cc *grpc.ClientConn, fir
 		if err := stream.RecvMsg((*[]byte)(nil)); err != nil {
 			return fmt.Errorf("stream: %w", err)
 		}
-		m.count(first, started[n%window])
+		m.record(first, started[n%window])
 		if err := send(n); err != nil {
 			return fmt.Errorf("stream: %w", errors.Join(err, stream.RecvMsg((*[]byte)(nil))))
 		}
@@ -264,30 +264,29 @@ func (l load) oneStream(ctx context.Context, st *store, cc *grpc.ClientConn, fir
 	return nil
 }
 
-// meter takes the latencies of what ends while it is open. Each worker writes
-// its own list.
+// A meter collects the latencies of requests that complete while it is recording.
+// Each worker has its own list.
 type meter struct {
-	open, over atomic.Bool
-	lists      []latencyList
+	recording, stopped atomic.Bool
+	lists              []latencyList
 }
 
-// latencyList is as large as a cache line or more: its neighbours are other
-// workers'.
+// latencyList is padded to a cache line to avoid false sharing.
 type latencyList struct {
-	mu   sync.Mutex
-	took []time.Duration // guarded by mu
-	_    [32]byte
+	mu      sync.Mutex
+	elapsed []time.Duration // guarded by mu
+	_       [32]byte
 }
 
 func newMeter(workers int) *meter { return &meter{lists: make([]latencyList, workers)} }
 
-func (m *meter) count(worker int, start time.Time) {
-	if !m.open.Load() {
+func (m *meter) record(worker int, start time.Time) {
+	if !m.recording.Load() {
 		return
 	}
 	l := &m.lists[worker]
 	l.mu.Lock()
-	l.took = append(l.took, time.Since(start))
+	l.elapsed = append(l.elapsed, time.Since(start))
 	l.mu.Unlock()
 }
 
@@ -296,7 +295,7 @@ func (m *meter) latencies() []time.Duration {
 	for i := range m.lists {
 		l := &m.lists[i]
 		l.mu.Lock()
-		all = append(all, l.took...)
+		all = append(all, l.elapsed...)
 		l.mu.Unlock()
 	}
 	return all

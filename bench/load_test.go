@@ -18,8 +18,8 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// fake is a server that takes everything. The first one leads.
-type fake struct {
+// fakeServer counts requests and reports server-1 as the leader.
+type fakeServer struct {
 	operatorsvc.UnimplementedOperatorServer
 	name  string
 	puts  atomic.Int64
@@ -27,11 +27,11 @@ type fake struct {
 	fails atomic.Bool
 }
 
-func (f *fake) Status(context.Context, *operatorv1.StatusRequest) (*operatorv1.StatusResponse, error) {
+func (f *fakeServer) Status(context.Context, *operatorv1.StatusRequest) (*operatorv1.StatusResponse, error) {
 	return &operatorv1.StatusResponse{Server: f.name, Leader: launch.ServerName(0)}, nil
 }
 
-func (f *fake) PutConfig(_ context.Context, req *operatorv1.PutConfigRequest) (*operatorv1.PutConfigResponse, error) {
+func (f *fakeServer) PutConfig(_ context.Context, req *operatorv1.PutConfigRequest) (*operatorv1.PutConfigResponse, error) {
 	if f.fails.Load() || len(req.GetValue()) == 0 {
 		return nil, errors.New("no")
 	}
@@ -39,12 +39,12 @@ func (f *fake) PutConfig(_ context.Context, req *operatorv1.PutConfigRequest) (*
 	return new(operatorv1.PutConfigResponse), nil
 }
 
-func (f *fake) GetConfig(context.Context, *operatorv1.GetConfigRequest) (*operatorv1.GetConfigResponse, error) {
+func (f *fakeServer) GetConfig(context.Context, *operatorv1.GetConfigRequest) (*operatorv1.GetConfigResponse, error) {
 	f.gets.Add(1)
 	return new(operatorv1.GetConfigResponse), nil
 }
 
-func (f *fake) PutConfigStream(s grpc.BidiStreamingServer[operatorv1.PutConfigRequest, operatorv1.PutConfigResponse]) error {
+func (f *fakeServer) PutConfigStream(s grpc.BidiStreamingServer[operatorv1.PutConfigRequest, operatorv1.PutConfigResponse]) error {
 	for {
 		if _, err := s.Recv(); err != nil {
 			return err
@@ -56,17 +56,18 @@ func (f *fake) PutConfigStream(s grpc.BidiStreamingServer[operatorv1.PutConfigRe
 	}
 }
 
-// fakes is a store of three of them, beside processes that do nothing.
-func fakes(t *testing.T) (*store, []*fake) {
+// newFakeStore returns a store of three fakeServers, with idle placeholder
+// processes.
+func newFakeStore(t *testing.T) (*store, []*fakeServer) {
 	t.Helper()
-	st := &store{dialect: trivetDialect{}, name: "fake", site: &site{dir: t.TempDir()}, creds: insecure.NewCredentials()}
-	var all []*fake
-	for i := range servers {
+	st := &store{dialect: trivetDialect{}, name: "fake", topo: &topology{dir: t.TempDir()}, creds: insecure.NewCredentials()}
+	var all []*fakeServer
+	for i := range numServers {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		f := &fake{name: launch.ServerName(i)}
+		f := &fakeServer{name: launch.ServerName(i)}
 		srv := grpc.NewServer()
 		operatorsvc.RegisterOperatorServer(srv, f)
 		served := make(chan error, 1)
@@ -92,78 +93,78 @@ func fakes(t *testing.T) (*store, []*fake) {
 	return st, all
 }
 
-func TestLoadGoesWhereItIsSent(t *testing.T) {
+func TestLoadDistribution(t *testing.T) {
 	for name, c := range map[string]struct {
-		load  load
-		other bool // servers that do not lead get some of it
-		count func(*fake) int64
+		load          load
+		wantFollowers bool
+		count         func(*fakeServer) int64
 	}{
-		"puts to the leader": {load{op: put, workers: 3}, false, func(f *fake) int64 { return f.puts.Load() }},
-		"puts, spread":       {load{op: put, workers: 1, spread: true}, true, func(f *fake) int64 { return f.puts.Load() }},
-		"stale gets, spread": {load{op: getStale, workers: 4, spread: true}, true, func(f *fake) int64 { return f.gets.Load() }},
-		"a stream each":      {load{op: putStream, workers: 3}, false, func(f *fake) int64 { return f.puts.Load() }},
-		"one stream for all": {load{op: putStream, workers: 7, streams: 1}, false, func(f *fake) int64 { return f.puts.Load() }},
+		"puts to the leader": {load{op: opPut, workers: 3}, false, func(f *fakeServer) int64 { return f.puts.Load() }},
+		"puts, spread":       {load{op: opPut, workers: 1, spread: true}, true, func(f *fakeServer) int64 { return f.puts.Load() }},
+		"stale gets, spread": {load{op: opGetStale, workers: 4, spread: true}, true, func(f *fakeServer) int64 { return f.gets.Load() }},
+		"stream per worker":  {load{op: opPutStream, workers: 3}, false, func(f *fakeServer) int64 { return f.puts.Load() }},
+		"shared stream":      {load{op: opPutStream, workers: 7, streams: 1}, false, func(f *fakeServer) int64 { return f.puts.Load() }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			st, all := fakes(t)
+			st, all := newFakeStore(t)
 			c.load.duration = 50 * time.Millisecond
 			got, err := c.load.run(t.Context(), st)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if got.perSecond <= 0 || got.p50 <= 0 || got.p99 < got.p50 {
-				t.Errorf("got %+v", got)
+				t.Errorf("run() = %+v, want a positive rate and ordered percentiles", got)
 			}
 			if c.count(all[0]) == 0 {
-				t.Error("the leader got nothing")
+				t.Error("leader received no requests")
 			}
-			if some := c.count(all[1]) > 0 && c.count(all[2]) > 0; some != c.other {
-				t.Errorf("the others got %d and %d", c.count(all[1]), c.count(all[2]))
+			if got := c.count(all[1]) > 0 && c.count(all[2]) > 0; got != c.wantFollowers {
+				t.Errorf("followers received %d and %d requests", c.count(all[1]), c.count(all[2]))
 			}
 		})
 	}
 }
 
-func TestLoadEndsWithTheFirstError(t *testing.T) {
-	st, all := fakes(t)
+func TestLoadStopsOnError(t *testing.T) {
+	st, all := newFakeStore(t)
 	all[0].fails.Store(true)
-	if _, err := (load{op: put, workers: 2, duration: time.Hour}).run(t.Context(), st); err == nil {
-		t.Error("a load on a server that refuses was measured")
+	if _, err := (load{op: opPut, workers: 2, duration: time.Hour}).run(t.Context(), st); err == nil {
+		t.Error("run() succeeded against a failing server")
 	}
 }
 
-func TestWorkersHaveKeysOfTheirOwn(t *testing.T) {
+func TestWorkerKeysAreDistinct(t *testing.T) {
 	l := load{workers: 64}
 	seen := make(map[string]bool)
 	for w := range l.workers {
 		for n := range 100 {
 			key := l.key(w, n)
 			if len(key) != 8 || seen[key] {
-				t.Fatalf("worker %d, write %d: key %q", w, n, key)
+				t.Fatalf("key(%d, %d) = %q, want a unique 8-byte key", w, n, key)
 			}
 			seen[key] = true
 		}
 	}
 }
 
-func TestCasesAreChosenWithWhatTheyAreComparedWith(t *testing.T) {
+func TestFilterCasesKeepsBaselines(t *testing.T) {
 	var got []string
-	for _, c := range keep(raftCases(time.Second), []string{"put stream, 64"}) {
+	for _, c := range filterCases(raftCases(time.Second), []string{"put stream, 64"}) {
 		got = append(got, c.name)
 	}
 	want := []string{"put, 64 writers, to the leader", "put stream, 64 writers, to the leader"}
 	if !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("filterCases() = %q, want %q", got, want)
 	}
 	for _, target := range raftTargetList() {
-		if len(keep(raftCases(time.Second), []string{target.name})) == 0 {
-			t.Errorf("no case of the target %q", target.name)
+		if len(filterCases(raftCases(time.Second), []string{target.name})) == 0 {
+			t.Errorf("target %q matches no case", target.name)
 		}
 	}
 }
 
-func TestProbesTellWhenAServerTookAWrite(t *testing.T) {
-	st, all := fakes(t)
+func TestProbes(t *testing.T) {
+	st, all := newFakeStore(t)
 	p, err := connectProbes(t.Context(), st)
 	if err != nil {
 		t.Fatal(err)
@@ -173,17 +174,17 @@ func TestProbesTellWhenAServerTookAWrite(t *testing.T) {
 	p.start(t.Context(), st, 0)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	if err := until(ctx, func() (bool, error) { _, ok := p.after(at, 2); return ok, nil }); err != nil {
+	if err := pollUntil(ctx, func() (bool, error) { _, ok := p.firstAfter(at, 2); return ok, nil }); err != nil {
 		t.Fatal(err)
 	}
-	if _, ok := p.after(at, 1); ok {
-		t.Error("a server that refuses took a write")
+	if _, ok := p.firstAfter(at, 1); ok {
+		t.Error("recorded a write through the failing server")
 	}
-	if _, ok := p.after(at, 0); ok {
-		t.Error("the server that was left out took a write")
+	if _, ok := p.firstAfter(at, 0); ok {
+		t.Error("recorded a write through the excluded server")
 	}
 	all[1].fails.Store(false)
-	if err := until(ctx, func() (bool, error) { _, ok := p.after(at, 1); return ok, nil }); err != nil {
+	if err := pollUntil(ctx, func() (bool, error) { _, ok := p.firstAfter(at, 1); return ok, nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := p.close(); err != nil {

@@ -22,27 +22,27 @@ import (
 	"trivet/node/module/worker"
 )
 
-// flooding is a module that has a million events written whenever a program of a certain name is
-// started, and a guest that makes a row of every 16th. trivet module build makes it.
+// floodFS holds a module that emits a million events whenever floodProgram runs.
+// Its guest converts every 16th event to a row. Rebuild it with "make gen".
 //
 //go:embed flood
-var flooding embed.FS
+var floodFS embed.FS
 
-// floodProgram is that name.
+// floodProgram is the executable name that triggers the flood module.
 const floodProgram = "trivet-flood"
 
-// ModulesOptions tune the bench of modules.
+// ModulesOptions configures [Modules].
 type ModulesOptions struct {
-	// Exe is the trivet binary that modules run in.
+	// Exe is the trivet binary that runs the module workers.
 	Exe string
-	// Rounds is how often every case is measured, Floods how many millions of events
-	// each time has.
+	// Rounds is the number of measurements per case, and Floods the millions of
+	// events in each.
 	Rounds, Floods int
 	Progress       io.Writer
 }
 
-// Modules measures how many events of 64 bytes nodes make rows of in a second of CPU time, and
-// what that costs more than if modules had no processes of their own. It needs root.
+// Modules measures how many 64-byte events a node converts to rows per CPU second,
+// with and without a separate worker process. It requires root.
 func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 	res = NewResult("modules")
 	dir, err := os.MkdirTemp("", "trivet-bench-")
@@ -58,7 +58,7 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	guest, plain, err := floods()
+	guest, plain, err := floodBundles()
 	if err != nil {
 		return nil, err
 	}
@@ -66,15 +66,15 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 		Command: func() *exec.Cmd { return exec.Command(o.Exe, "node", "module") }, Logger: slog.New(slog.DiscardHandler),
 	})
 	defer host.Close()
-	apart := func(b *modbundle.Bundle) (flooded, error) { return host.Start(ctx, b, func([]byte) {}) }
-	inside := func(b *modbundle.Bundle) (flooded, error) {
+	isolated := func(b *modbundle.Bundle) (runningModule, error) { return host.Start(ctx, b, func([]byte) {}) }
+	inProcess := func(b *modbundle.Bundle) (runningModule, error) {
 		return instance.Start(ctx, instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: func([]byte) {}, Log: func(string) {}})
 	}
 	cases := []moduleCase{
-		{"64 B events through a guest", guest, apart},
-		{"64 B events as rows", plain, apart},
-		{"through a guest, without a process of its own", guest, inside},
-		{"as rows, without a process of its own", plain, inside},
+		{"64 B events through a guest", guest, isolated},
+		{"64 B events as rows", plain, isolated},
+		{"through a guest, in process", guest, inProcess},
+		{"as rows, in process", plain, inProcess},
 	}
 	all, starts, exact := make([][]float64, len(cases)), []float64(nil), 0.0
 	for round := range o.Rounds {
@@ -83,9 +83,9 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", c.name, err)
 			}
-			took, l, err := m.measure(ctx, c, o.Floods)
-			if err == nil && (l.Processed == 0 || took <= idle) {
-				err = errors.New("nothing was measured")
+			elapsed, l, err := m.measure(ctx, c, o.Floods)
+			if err == nil && (l.Processed == 0 || elapsed <= idle) {
+				err = errors.New("no measurable work")
 			}
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", c.name, err)
@@ -96,9 +96,9 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 			if l.Produced == l.Dropped+l.Failed+l.Processed {
 				exact++
 			}
-			used := float64(l.Processed) / 1e6 / (took - idle).Seconds()
+			used := float64(l.Processed) / 1e6 / (elapsed - idle).Seconds()
 			all[i] = append(all[i], used)
-			fmt.Fprintf(o.Progress, "round %d of %d, %s: %.1f million events per CPU second, %d%% lost in the ring\n",
+			fmt.Fprintf(o.Progress, "round %d of %d, %s: %.1f million events per CPU second, %d%% dropped by the ring buffer\n",
 				round+1, o.Rounds, c.name, used, 100*l.Dropped/l.Produced)
 		}
 	}
@@ -108,17 +108,17 @@ func Modules(ctx context.Context, o ModulesOptions) (res *Result, err error) {
 			res.Targets = append(res.Targets, Target{Name: c.name + ": million events per CPU second", Want: ">= 5", Got: row.Median, Met: row.Median >= 5})
 		}
 	}
-	res.Add("a module starts and ends", "CPU time", "ms", starts)
+	res.Add("module start and stop", "CPU time", "ms", starts)
 	want := float64(len(cases) * o.Rounds)
 	res.Targets = append(res.Targets, Target{
-		Name: "times that every event was accounted for", Want: fmt.Sprintf("= %.0f", want), Got: exact, Met: exact == want,
+		Name: "runs with exact event accounting", Want: fmt.Sprintf("= %.0f", want), Got: exact, Met: exact == want,
 	})
 	return res, nil
 }
 
-// floods returns the flooding module, and one whose events are the rows.
-func floods() (guest, plain *modbundle.Bundle, err error) {
-	files, err := fs.Sub(flooding, "flood")
+// floodBundles returns the flood module with and without its WASM guest.
+func floodBundles() (guest, plain *modbundle.Bundle, err error) {
+	files, err := fs.Sub(floodFS, "flood")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -134,8 +134,8 @@ func floods() (guest, plain *modbundle.Bundle, err error) {
 	return guest, plain, err
 }
 
-// flooded is a module that runs.
-type flooded interface {
+// runningModule is implemented by both worker and in-process modules.
+type runningModule interface {
 	Stop() error
 	Counters() instance.Counters
 }
@@ -143,7 +143,7 @@ type flooded interface {
 type moduleCase struct {
 	name   string
 	bundle *modbundle.Bundle
-	start  func(*modbundle.Bundle) (flooded, error)
+	start  func(*modbundle.Bundle) (runningModule, error)
 }
 
 type modulesBench struct {
@@ -151,9 +151,9 @@ type modulesBench struct {
 	program string
 }
 
-// measure returns the CPU time that a module costs from its start to its end, with so many floods
-// in between. What it costs to write the events is the flooding program's.
-func (m *modulesBench) measure(ctx context.Context, c moduleCase, floods int) (took time.Duration, l instance.Counters, err error) {
+// measure returns the CPU time used to start a module, process the given number of
+// floods and stop it. The cost of producing the events is excluded.
+func (m *modulesBench) measure(ctx context.Context, c moduleCase, floods int) (elapsed time.Duration, l instance.Counters, err error) {
 	before := usedCPU()
 	r, err := c.start(c.bundle)
 	if err != nil {
@@ -171,7 +171,7 @@ func (m *modulesBench) measure(ctx context.Context, c moduleCase, floods int) (t
 	return usedCPU() - before - writing, r.Counters(), err
 }
 
-// usedCPU is what this process has used so far, and those that it has started and that have ended.
+// usedCPU returns the CPU time of this process and its reaped children.
 func usedCPU() (sum time.Duration) {
 	for _, who := range []int{unix.RUSAGE_SELF, unix.RUSAGE_CHILDREN} {
 		var u unix.Rusage

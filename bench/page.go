@@ -13,14 +13,14 @@ var pageText string
 
 var page = html.Must(html.New("page").Parse(pageText))
 
-// chart is what one metric of one case is for all who were measured.
+// A chart compares one metric of one case across the measured systems.
 type chart struct {
 	Case, Metric, Unit string
 	Bars               []bar
 	Height             int
 }
 
-// bar is a median with its range; places are pixels.
+// A bar shows a median and its range. Coordinates are in pixels.
 type bar struct {
 	Name, Text        string
 	Y, TextY          int
@@ -30,12 +30,11 @@ type bar struct {
 
 const (
 	barHeight = 22
-	// barWidth is that of the longest one.
+	// barWidth is the width of the longest bar.
 	barWidth = 420
 )
 
-// charts makes one of rows that differ in what follows the last colon of their
-// case.
+// charts groups rows whose case names differ only after the last colon.
 func (r *Result) charts() []*chart {
 	var (
 		out  []*chart
@@ -56,15 +55,15 @@ func (r *Result) charts() []*chart {
 		rows[id] = append(rows[id], x)
 	}
 	for id, c := range byID {
-		most := 0.0
+		maxValue := 0.0
 		for _, x := range rows[id] {
-			most = max(most, x.Max)
+			maxValue = max(maxValue, x.Max)
 		}
-		if most == 0 {
-			most = 1
+		if maxValue == 0 {
+			maxValue = 1
 		}
 		for i, x := range rows[id] {
-			scale := barWidth / most
+			scale := barWidth / maxValue
 			c.Bars = append(c.Bars, bar{
 				Name: x.Case, Text: strings.TrimSpace(fmt.Sprintf("%.4g %s", x.Median, x.Unit)), Y: i * barHeight, TextY: i*barHeight + 14,
 				Width: x.Median * scale, Low: x.Min * scale, Range: (x.Max - x.Min) * scale, Ours: x.Case == native,
@@ -75,7 +74,7 @@ func (r *Result) charts() []*chart {
 	return out
 }
 
-// HTML writes the result as one page with charts that needs nothing else.
+// HTML writes the result as a self-contained page with charts.
 func (r *Result) HTML(w io.Writer) error {
 	return page.Execute(w, struct {
 		*Result

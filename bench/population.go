@@ -20,27 +20,27 @@ import (
 )
 
 const (
-	// perWorkload is how many intercepts share a workload.
-	perWorkload = 10
-	// movers is how many calls are under way while the cluster fills.
-	movers = 256
-	// remainEvery keeps an agent alive, whose session lasts 70 s without.
-	remainEvery = 15 * time.Second
-	// moveTimeout bounds the filling.
-	moveTimeout = 10 * time.Minute
-	namespace   = "bench"
-	product     = "telepresence"
-	version     = "2.30.0"
+	// interceptsPerWorkload is the number of intercepts that share an agent.
+	interceptsPerWorkload = 10
+	// populateWorkers is the number of concurrent RPCs while populating a cluster.
+	populateWorkers = 256
+	// heartbeatInterval is well below the 70 s TTL of an agent session.
+	heartbeatInterval = 15 * time.Second
+	// populateTimeout bounds populating a cluster.
+	populateTimeout = 10 * time.Minute
+	namespace       = "bench"
+	product         = "telepresence"
+	version         = "2.30.0"
 )
 
-// population is what fills a manager: one node with workloads, an agent for
-// each, client sessions, and intercepts of some of them. The agents stay alive
-// by their Remains, the clients by the length of their sessions.
+// A population is synthetic cluster state: a node with workloads, an agent per
+// workload, client sessions and intercepts. Agents send heartbeats; client sessions
+// outlast the run without them.
 type population struct {
-	what   string
-	t      *trivet
+	desc   string
+	t      *trivetStore
 	agents []*manager.SessionInfo
-	// nodes and clients are a connection per server in these roles.
+	// nodes and clients hold one connection per server with the respective role.
 	nodes, clients       []*grpc.ClientConn
 	sessions, intercepts int
 	next                 atomic.Uint64
@@ -48,51 +48,51 @@ type population struct {
 	wg                   sync.WaitGroup
 }
 
-// populate fills a manager and returns once everything is there.
-func populate(ctx context.Context, t *trivet, o FailoverOptions) (*population, error) {
+// populate creates the sessions and intercepts requested by o.
+func populate(ctx context.Context, t *trivetStore, o FailoverOptions) (*population, error) {
 	start := time.Now()
 	p := &population{
 		t: t, sessions: o.Sessions, intercepts: o.Intercepts,
-		what: fmt.Sprintf("%d sessions, %d intercepts", o.Sessions, o.Intercepts),
+		desc: fmt.Sprintf("%d sessions, %d intercepts", o.Sessions, o.Intercepts),
 	}
-	life, cancel := context.WithCancel(ctx)
+	runCtx, cancel := context.WithCancel(ctx)
 	p.cancel = cancel
-	ctx, done := context.WithTimeout(ctx, moveTimeout)
+	ctx, done := context.WithTimeout(ctx, populateTimeout)
 	defer done()
-	if err := p.fill(ctx, life); err != nil {
-		return nil, errors.Join(fmt.Errorf("fill the manager: %w", err), p.close())
+	if err := p.fill(ctx, runCtx); err != nil {
+		return nil, errors.Join(fmt.Errorf("populate cluster: %w", err), p.close())
 	}
-	fmt.Fprintf(o.Progress, "%s are there after %s\n", p.what, time.Since(start).Round(time.Second))
+	fmt.Fprintf(o.Progress, "created %s in %s\n", p.desc, time.Since(start).Round(time.Second))
 	return p, nil
 }
 
-func (p *population) fill(ctx, life context.Context) error {
-	if err := p.t.unlimit(ctx); err != nil {
+func (p *population) fill(ctx, runCtx context.Context) error {
+	if err := p.t.raiseLimits(ctx); err != nil {
 		return err
 	}
 	for i := range p.t.procs {
 		for _, c := range []struct {
-			folder string
-			to     *[]*grpc.ClientConn
+			roleDir string
+			to      *[]*grpc.ClientConn
 		}{{provision.NodesDir, &p.nodes}, {provision.ClientsDir, &p.clients}} {
-			cc, err := p.t.client(i, c.folder)
+			cc, err := p.t.dialAs(i, c.roleDir)
 			if err != nil {
 				return err
 			}
 			*c.to = append(*c.to, cc)
 		}
 	}
-	workloads := (p.intercepts + perWorkload - 1) / perWorkload
-	if err := p.report(ctx, life, workloads); err != nil {
+	workloads := (p.intercepts + interceptsPerWorkload - 1) / interceptsPerWorkload
+	if err := p.startFakeNode(ctx, runCtx, workloads); err != nil {
 		return err
 	}
 	if p.sessions < workloads {
-		return fmt.Errorf("%d sessions are fewer than the %d agents of %d intercepts", p.sessions, workloads, p.intercepts)
+		return fmt.Errorf("%d sessions are too few: %d agents are needed for %d intercepts", p.sessions, workloads, p.intercepts)
 	}
 	p.agents = make([]*manager.SessionInfo, workloads)
-	err := each(ctx, workloads, func(ctx context.Context, i int) error {
-		s, err := p.manager(p.nodes).ArriveAsAgent(ctx, &manager.AgentInfo{
-			Name: app(i), Namespace: namespace, Kind: "Deployment", PodName: app(i) + "-0", PodUid: uid(i), PodIp: "10.0.0.5",
+	err := forEach(ctx, workloads, func(ctx context.Context, i int) error {
+		s, err := p.nextManager(p.nodes).ArriveAsAgent(ctx, &manager.AgentInfo{
+			Name: workloadName(i), Namespace: namespace, Kind: "Deployment", PodName: workloadName(i) + "-0", PodUid: podUID(i), PodIp: "10.0.0.5",
 			Product: product, Version: version, Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: product, Version: version}},
 		})
 		p.agents[i] = s
@@ -101,10 +101,10 @@ func (p *population) fill(ctx, life context.Context) error {
 	if err != nil {
 		return fmt.Errorf("agents: %w", err)
 	}
-	p.wg.Go(func() { p.remain(life) })
+	p.wg.Go(func() { p.sendHeartbeats(runCtx) })
 	owners := make([]*manager.SessionInfo, p.sessions-workloads)
-	err = each(ctx, len(owners), func(ctx context.Context, i int) (err error) {
-		owners[i], err = p.manager(p.clients).ArriveAsClient(ctx, &manager.ClientInfo{
+	err = forEach(ctx, len(owners), func(ctx context.Context, i int) (err error) {
+		owners[i], err = p.nextManager(p.clients).ArriveAsClient(ctx, &manager.ClientInfo{
 			Name: fmt.Sprintf("client-%d", i), InstallId: fmt.Sprintf("install-%d", i), Product: product, Version: version, Namespace: namespace,
 		})
 		return err
@@ -112,8 +112,8 @@ func (p *population) fill(ctx, life context.Context) error {
 	if err != nil {
 		return fmt.Errorf("clients: %w", err)
 	}
-	err = each(ctx, p.intercepts, func(ctx context.Context, i int) error {
-		return p.intercept(ctx, i, owners[i%len(owners)])
+	err = forEach(ctx, p.intercepts, func(ctx context.Context, i int) error {
+		return p.createIntercept(ctx, i, owners[i%len(owners)])
 	})
 	if err != nil {
 		return fmt.Errorf("intercepts: %w", err)
@@ -121,40 +121,41 @@ func (p *population) fill(ctx, life context.Context) error {
 	return nil
 }
 
-func app(i int) string { return fmt.Sprintf("app-%d", i) }
-func uid(i int) string { return fmt.Sprintf("pod-%d", i) }
+func workloadName(i int) string { return fmt.Sprintf("app-%d", i) }
+func podUID(i int) string       { return fmt.Sprintf("pod-%d", i) }
 
-// report tells of the workloads as a node does, and goes on to do so.
-func (p *population) report(ctx, life context.Context, workloads int) error {
+// startFakeNode reports the workloads as a node would and keeps its stream open
+// until runCtx is done.
+func (p *population) startFakeNode(ctx, runCtx context.Context, workloads int) error {
 	list := new(nodev1.Workloads)
 	for i := range workloads {
 		list.Workloads = append(list.Workloads, &commandv1.WorkloadReport{
-			Namespace: namespace, Name: app(i), Kind: "Deployment", Pods: []*commandv1.Pod{{
-				Name: app(i) + "-0", Uid: uid(i), Ip: "10.0.0.5",
+			Namespace: namespace, Name: workloadName(i), Kind: "Deployment", Pods: []*commandv1.Pod{{
+				Name: workloadName(i) + "-0", Uid: podUID(i), Ip: "10.0.0.5",
 				Containers: []*commandv1.Container{{Name: "app", Ports: []*commandv1.ContainerPort{{Name: "http", Port: 8080, Protocol: "TCP"}}}},
 			}},
 		})
 	}
 	first := &nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: benchName, BootId: "bench", Version: "bench", StealBackend: "none"}, Workloads: list}
-	known := make(chan struct{})
+	synced := make(chan struct{})
 	p.wg.Go(func() {
-		for n := 0; life.Err() == nil; n++ {
-			// How the stream ended does not matter: the next is on another server.
-			_ = p.follow(life, p.nodes[n%len(p.nodes)], first, known)
-			_ = pause(life, askTimeout/10) // the loop looks at life
+		for n := 0; runCtx.Err() == nil; n++ {
+			// After any error, reconnect to the next server.
+			_ = p.runNodeStream(runCtx, p.nodes[n%len(p.nodes)], first, synced)
+			_ = sleep(runCtx, controlTimeout/10) // the loop condition checks runCtx
 			first = &nodev1.NodeReport{Hello: first.GetHello()}
 		}
 	})
 	select {
-	case <-known:
+	case <-synced:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("report %d workloads: %w", workloads, ctx.Err())
 	}
 }
 
-// follow is one stream of the node. It closes known with the first answer.
-func (p *population) follow(ctx context.Context, cc *grpc.ClientConn, first *nodev1.NodeReport, known chan struct{}) error {
+// runNodeStream runs one Sync stream and closes synced on the first response.
+func (p *population) runNodeStream(ctx context.Context, cc *grpc.ClientConn, first *nodev1.NodeReport, synced chan struct{}) error {
 	stream, err := nodesvc.NewNodeControlClient(cc).Sync(ctx)
 	if err != nil {
 		return err
@@ -168,64 +169,63 @@ func (p *population) follow(ctx context.Context, cc *grpc.ClientConn, first *nod
 		}
 		if first.GetWorkloads() != nil {
 			select {
-			case <-known:
+			case <-synced:
 			default:
-				close(known)
+				close(synced)
 			}
 		}
 	}
 }
 
-// intercept makes an intercept and lets its agent approve it.
-func (p *population) intercept(ctx context.Context, i int, owner *manager.SessionInfo) error {
-	at := i / perWorkload
-	made, err := p.manager(p.clients).CreateIntercept(ctx, &manager.CreateInterceptRequest{Session: owner, InterceptSpec: &manager.InterceptSpec{
-		Name: fmt.Sprintf("intercept-%d", i), Client: benchName, Agent: app(at), Namespace: namespace, Mechanism: "http",
+// createIntercept creates an intercept and activates it as its agent.
+func (p *population) createIntercept(ctx context.Context, i int, owner *manager.SessionInfo) error {
+	at := i / interceptsPerWorkload
+	created, err := p.nextManager(p.clients).CreateIntercept(ctx, &manager.CreateInterceptRequest{Session: owner, InterceptSpec: &manager.InterceptSpec{
+		Name: fmt.Sprintf("intercept-%d", i), Client: benchName, Agent: workloadName(at), Namespace: namespace, Mechanism: "http",
 		TargetHost: "127.0.0.1", TargetPort: 8080, PortIdentifier: "http", HeaderFilters: map[string]string{"x-bench": fmt.Sprint(i)},
 	}})
 	if err != nil {
 		return err
 	}
-	_, err = p.manager(p.nodes).ReviewIntercept(ctx, &manager.ReviewInterceptRequest{
-		Session: p.agents[at], Id: made.GetId(), Disposition: manager.InterceptDispositionType_ACTIVE, PodIp: "10.0.0.5",
+	_, err = p.nextManager(p.nodes).ReviewIntercept(ctx, &manager.ReviewInterceptRequest{
+		Session: p.agents[at], Id: created.GetId(), Disposition: manager.InterceptDispositionType_ACTIVE, PodIp: "10.0.0.5",
 	})
 	return err
 }
 
-// remain keeps the agents alive.
-func (p *population) remain(ctx context.Context) {
-	for pause(ctx, remainEvery) == nil {
-		// An agent that one round misses is reached by the next.
-		_ = each(ctx, len(p.agents), func(ctx context.Context, i int) error {
-			ctx, cancel := context.WithTimeout(ctx, remainEvery/3)
+// sendHeartbeats keeps the agent sessions alive.
+func (p *population) sendHeartbeats(ctx context.Context) {
+	for sleep(ctx, heartbeatInterval) == nil {
+		// Errors are tolerated: the next round is still within the TTL.
+		_ = forEach(ctx, len(p.agents), func(ctx context.Context, i int) error {
+			ctx, cancel := context.WithTimeout(ctx, heartbeatInterval/3)
 			defer cancel()
-			_, err := p.manager(p.nodes).Remain(ctx, &manager.RemainRequest{Session: p.agents[i]})
+			_, err := p.nextManager(p.nodes).Remain(ctx, &manager.RemainRequest{Session: p.agents[i]})
 			if err != nil {
-				_, err = p.manager(p.nodes).Remain(ctx, &manager.RemainRequest{Session: p.agents[i]})
+				_, err = p.nextManager(p.nodes).Remain(ctx, &manager.RemainRequest{Session: p.agents[i]})
 			}
 			return err
 		})
 	}
 }
 
-// manager is the service on one server after the other.
-func (p *population) manager(conns []*grpc.ClientConn) managersvc.ManagerClient {
+// nextManager returns a client for the next server in round-robin order.
+func (p *population) nextManager(conns []*grpc.ClientConn) managersvc.ManagerClient {
 	return managersvc.NewManagerClient(conns[p.next.Add(1)%uint64(len(conns))])
 }
 
-// missing is how many sessions and intercepts less than at first the server
-// that knows least has.
-func (p *population) missing(ctx context.Context) (float64, error) {
-	ops, end, err := p.t.operators()
+// countLost returns the most sessions and intercepts missing on any one server.
+func (p *population) countLost(ctx context.Context) (float64, error) {
+	ops, closeAll, err := p.t.operators()
 	if err != nil {
 		return 0, err
 	}
-	defer end()
+	defer closeAll()
 	worst := 0
 	for i, op := range ops {
 		st, err := op.Status(ctx, new(operatorv1.StatusRequest), grpc.WaitForReady(true))
 		if err != nil {
-			return 0, fmt.Errorf("ask %s what it holds: %w", p.t.procs[i].Name, err)
+			return 0, fmt.Errorf("get status of %s: %w", p.t.procs[i].Name, err)
 		}
 		lost := max(0, p.sessions-int(st.GetAgents()+st.GetClients())) + max(0, p.intercepts-int(st.GetIntercepts()))
 		worst = max(worst, lost)
@@ -243,14 +243,13 @@ func (p *population) close() error {
 	return errors.Join(errs...)
 }
 
-// each does something for the numbers below n, several at a time, until the
-// first error.
-func each(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
+// forEach calls do concurrently for each i in [0, n), stopping at the first error.
+func forEach(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var next atomic.Int64
 	var wg sync.WaitGroup
-	for range min(movers, n) {
+	for range min(populateWorkers, n) {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				i := int(next.Add(1)) - 1

@@ -11,24 +11,22 @@ import (
 )
 
 const (
-	// probesPerServer write at the same time through each server.
+	// probesPerServer is the number of concurrent writers per server.
 	probesPerServer = 2
-	// probeTimeout bounds one write: etcd loses what it had forwarded to the
-	// old leader, so a client that waits measures only its own patience.
+	// probeTimeout bounds one write. etcd drops requests forwarded to a dead leader,
+	// so a long timeout would dominate the measurement.
 	probeTimeout = 250 * time.Millisecond
-	// probePause follows an error, so that refusals do not take the CPU that the
-	// election needs.
+	// probePause follows an error, so that retries do not starve the election of CPU.
 	probePause = time.Millisecond
 )
 
 // write is one acknowledged write of a probe.
 type write struct {
 	server       int
-	began, acked time.Time
+	start, acked time.Time
 }
 
-// probes write through some servers of a store, without pause, until they are
-// stopped.
+// probes write to a store continuously until they are stopped.
 type probes struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
@@ -38,8 +36,7 @@ type probes struct {
 	writes []write // guarded by mu
 }
 
-// connectProbes makes connections and uses them, so that the fault finds them
-// as warm as those of clients at work.
+// connectProbes opens the probe connections and warms each up with a write.
 func connectProbes(ctx context.Context, st *store) (*probes, error) {
 	p := &probes{cancel: func() {}}
 	for i := range st.procs {
@@ -49,8 +46,8 @@ func connectProbes(ctx context.Context, st *store) (*probes, error) {
 				return nil, errors.Join(err, p.close())
 			}
 			p.conns = append(p.conns, cc)
-			err = until(ctx, func() (bool, error) {
-				return st.invoke(ctx, cc, st.put("probe", make([]byte, valueSize)), askTimeout) == nil, nil
+			err = pollUntil(ctx, func() (bool, error) {
+				return st.invoke(ctx, cc, st.put("probe", make([]byte, valueSize)), controlTimeout) == nil, nil
 			})
 			if err != nil {
 				return nil, errors.Join(fmt.Errorf("probe %s: %w", st.procs[i].Name, err), p.close())
@@ -60,31 +57,31 @@ func connectProbes(ctx context.Context, st *store) (*probes, error) {
 	return p, nil
 }
 
-// start starts writing through all servers but one (-1: through all).
-func (p *probes) start(ctx context.Context, st *store, but int) {
+// start starts writing through all servers except exclude, which may be -1.
+func (p *probes) start(ctx context.Context, st *store, exclude int) {
 	ctx, p.cancel = context.WithCancel(ctx)
 	for n, cc := range p.conns {
 		server := n / probesPerServer
-		if server == but {
+		if server == exclude {
 			continue
 		}
 		p.wg.Go(func() {
 			c := st.put(fmt.Sprintf("probe%d", n), make([]byte, valueSize))
 			for ctx.Err() == nil {
-				began := time.Now()
+				start := time.Now()
 				if err := st.invoke(ctx, cc, c, probeTimeout); err != nil {
-					_ = pause(ctx, probePause) // the loop looks at ctx
+					_ = sleep(ctx, probePause) // the loop condition checks ctx
 					continue
 				}
 				p.mu.Lock()
-				p.writes = append(p.writes, write{server: server, began: began, acked: time.Now()})
+				p.writes = append(p.writes, write{server: server, start: start, acked: time.Now()})
 				p.mu.Unlock()
 			}
 		})
 	}
 }
 
-// stop ends the writing and returns what was acknowledged.
+// stop stops the probes and returns their acknowledged writes.
 func (p *probes) stop() []write {
 	p.cancel()
 	p.wg.Wait()
@@ -100,9 +97,9 @@ func (p *probes) close() error {
 	return errors.Join(errs...)
 }
 
-// after returns the first write that was acknowledged after a moment, through a
-// server (-1: any), and whether there is one.
-func (p *probes) after(at time.Time, server int) (first write, ok bool) {
+// firstAfter returns the first write acknowledged after the given time by server,
+// or by any server if that is -1.
+func (p *probes) firstAfter(at time.Time, server int) (first write, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, w := range p.writes {

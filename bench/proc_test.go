@@ -27,7 +27,7 @@ func TestSelectTree(t *testing.T) {
 	}
 }
 
-func TestElectionIsReadFromTheLog(t *testing.T) {
+func TestElectionTime(t *testing.T) {
 	trivet := strings.Join([]string{
 		`{"time":"2026-01-02T03:04:05.000000001Z","level":"INFO","msg":"entering leader state","component":"raft"}`,
 		`{"time":"2026-01-02T03:04:06Z","level":"INFO","msg":"entering follower state"}`,
@@ -35,14 +35,14 @@ func TestElectionIsReadFromTheLog(t *testing.T) {
 		`entering leader state, but not a record`,
 	}, "\n")
 	want := time.Date(2026, 1, 2, 3, 4, 7, 500e6, time.UTC)
-	if at, ok := (trivetDialect{}).elected(trivet); !ok || !at.Equal(want) {
-		t.Errorf("got %v %v, want %v", at, ok, want)
+	if at, ok := (trivetDialect{}).electionTime(trivet); !ok || !at.Equal(want) {
+		t.Errorf("electionTime() = %v, %v; want %v", at, ok, want)
 	}
 	etcd := `{"level":"info","ts":"2026-01-02T03:04:07.500Z","caller":"raft/node.go:327","msg":"x became leader at term 3"}`
-	if at, ok := (etcdDialect{}).elected(etcd); !ok || !at.Equal(want) {
-		t.Errorf("got %v %v, want %v", at, ok, want)
+	if at, ok := (etcdDialect{}).electionTime(etcd); !ok || !at.Equal(want) {
+		t.Errorf("electionTime() = %v, %v; want %v", at, ok, want)
 	}
-	if _, ok := (etcdDialect{}).elected("quiet\n"); ok {
-		t.Error("an election out of nothing")
+	if _, ok := (etcdDialect{}).electionTime("quiet\n"); ok {
+		t.Error("electionTime() found an election in an unrelated log")
 	}
 }

@@ -12,11 +12,11 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// profileCases runs every case once more on every trivet store while its
-// servers profile themselves: that costs, so it is not counted.
-func profileCases(ctx context.Context, dir string, cases []raftCase, stores []*trivet) error {
+// profileCases reruns every case on every trivet store with CPU profiling. These
+// runs are excluded from the results because of the overhead.
+func profileCases(ctx context.Context, dir string, cases []raftCase, stores []*trivetStore) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return fmt.Errorf("make the directory of profiles: %w", err)
+		return fmt.Errorf("create profile directory: %w", err)
 	}
 	for _, c := range cases {
 		for _, t := range stores {
@@ -28,16 +28,16 @@ func profileCases(ctx context.Context, dir string, cases []raftCase, stores []*t
 	return nil
 }
 
-func profileCase(ctx context.Context, dir string, c raftCase, t *trivet) error {
+func profileCase(ctx context.Context, dir string, c raftCase, t *trivetStore) error {
 	leader, err := t.leader(ctx)
 	if err != nil {
 		return err
 	}
-	ops, end, err := t.operators()
+	ops, closeAll, err := t.operators()
 	if err != nil {
 		return err
 	}
-	defer end()
+	defer closeAll()
 	done := make(chan error, len(ops))
 	for i, op := range ops {
 		name := fmt.Sprintf("%s, %s, server %d", c.name, t.name, i+1)
@@ -70,7 +70,7 @@ func profileCase(ctx context.Context, dir string, c raftCase, t *trivet) error {
 	return err
 }
 
-// fileName makes a name for a file of words.
+// fileName converts words to a lowercase, hyphenated file name.
 func fileName(words string) string {
 	return strings.Join(strings.FieldsFunc(strings.ToLower(words), func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < '0' || r > '9')

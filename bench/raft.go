@@ -13,46 +13,45 @@ import (
 const (
 	// startTimeout bounds the start of one store.
 	startTimeout = 60 * time.Second
-	// fillWorkers write every key once, so that reads find something.
+	// fillWorkers is the concurrency of writeAllKeys.
 	fillWorkers = 64
 )
 
-// RaftOptions tune the bench of writes and reads.
+// RaftOptions configures [Raft].
 type RaftOptions struct {
 	// Exe is the trivet binary.
 	Exe string
-	// Dir, when set, holds data and logs and is kept. It is on the disk that is
-	// measured.
+	// Dir, if set, holds the data and logs and is kept after the run. Put it on the
+	// disk to be measured.
 	Dir string
-	// Rounds is how often every case is measured, Duration how long.
+	// Rounds is the number of measurements per case, and Duration the length of each.
 	Rounds   int
 	Duration time.Duration
-	// Cases, when set, keeps only cases whose name contains one of these.
+	// Cases, if set, selects the cases whose names contain any of these strings.
 	Cases []string
-	// Also are other trivet binaries to compare with, each with its default log
-	// store; they are named after their files.
+	// Also lists other trivet binaries to compare. Results use their file names.
 	Also []string
-	// NoEtcd leaves etcd out.
+	// NoEtcd skips the etcd baseline.
 	NoEtcd bool
-	// Profiles, when set, is the directory that receives CPU profiles of the
-	// servers in every case, taken in a round that is not counted.
+	// Profiles, if set, is a directory for server CPU profiles, taken in an extra
+	// round.
 	Profiles string
-	// Progress is told of each round.
+	// Progress receives a line per round.
 	Progress io.Writer
 }
 
-// Raft measures durable writes and reads through gRPC on three servers, beside
-// etcd when it is installed.
+// Raft measures durable writes and reads over gRPC on three servers, and compares
+// them with etcd if it is installed.
 func Raft(ctx context.Context, o RaftOptions) (res *Result, err error) {
 	res = NewResult("raft")
 	dir := o.Dir
 	if dir == "" {
 		if dir, err = os.MkdirTemp("", "trivet-bench-"); err != nil {
-			return nil, fmt.Errorf("make a directory: %w", err)
+			return nil, fmt.Errorf("create temporary directory: %w", err)
 		}
 		defer os.RemoveAll(dir)
 	}
-	stores, ours, err := raftStores(ctx, o, dir, res)
+	stores, trivets, err := raftStores(ctx, o, dir, res)
 	defer func() {
 		for _, st := range stores {
 			err = errors.Join(err, st.close())
@@ -62,11 +61,11 @@ func Raft(ctx context.Context, o RaftOptions) (res *Result, err error) {
 		return nil, err
 	}
 	for _, st := range stores {
-		if err := begin(ctx, st, res); err != nil {
+		if err := startAndFill(ctx, st, res); err != nil {
 			return nil, err
 		}
 	}
-	cases := keep(raftCases(o.Duration), o.Cases)
+	cases := filterCases(raftCases(o.Duration), o.Cases)
 	t := newTally()
 	for round := range o.Rounds {
 		if err := raftRound(ctx, round, cases, stores, t); err != nil {
@@ -75,73 +74,73 @@ func Raft(ctx context.Context, o RaftOptions) (res *Result, err error) {
 		fmt.Fprintf(o.Progress, "round %d of %d, load average %.2f\n", round+1, o.Rounds, loadAverage())
 	}
 	if o.Profiles != "" {
-		if err := profileCases(ctx, o.Profiles, cases, ours); err != nil {
+		if err := profileCases(ctx, o.Profiles, cases, trivets); err != nil {
 			return nil, err
 		}
 	}
 	for _, c := range cases {
-		raftRows(res, c, stores, t)
+		addRaftRows(res, c, stores, t)
 	}
-	raftTargets(res, stores, t)
+	addRaftTargets(res, stores, t)
 	return res, nil
 }
 
-// raftStores makes the stores that can be had, ours again by themselves; the
-// others are noted.
-func raftStores(ctx context.Context, o RaftOptions, dir string, res *Result) (stores []*store, ours []*trivet, err error) {
+// raftStores configures all available stores and also returns the trivet ones
+// separately. The caller must close stores, even on error.
+func raftStores(ctx context.Context, o RaftOptions, dir string, res *Result) (stores []*store, trivets []*trivetStore, err error) {
 	t, err := newTrivet(trivetOptions{exe: o.Exe, dir: filepath.Join(dir, "trivet")})
 	if err != nil {
 		return nil, nil, err
 	}
-	stores, ours = append(stores, &t.store), append(ours, t)
+	stores, trivets = append(stores, &t.store), append(trivets, t)
 	for _, exe := range o.Also {
 		name := filepath.Base(exe)
 		t, err := newTrivet(trivetOptions{exe: exe, dir: filepath.Join(dir, "also-"+name), name: name})
 		if err != nil {
-			return stores, ours, err
+			return stores, trivets, err
 		}
-		stores, ours = append(stores, &t.store), append(ours, t)
+		stores, trivets = append(stores, &t.store), append(trivets, t)
 	}
 	if o.NoEtcd {
-		return stores, ours, nil
+		return stores, trivets, nil
 	}
 	exe, version, err := findEtcd(ctx)
 	if err != nil {
-		res.Note("rows of etcd are left out: %v", err)
-		return stores, ours, nil
+		res.Note("skipped etcd: %v", err)
+		return stores, trivets, nil
 	}
-	res.Note("etcd is version %s", version)
+	res.Note("etcd version %s", version)
 	for _, tls := range []bool{true, false} {
 		sub := filepath.Join(dir, "etcd-plaintext")
 		if tls {
 			sub = filepath.Join(dir, "etcd-tls")
 		}
 		if err := os.MkdirAll(sub, 0o700); err != nil {
-			return stores, ours, fmt.Errorf("make etcd's directory: %w", err)
+			return stores, trivets, fmt.Errorf("create etcd directory: %w", err)
 		}
 		st, err := newEtcd(etcdOptions{exe: exe, dir: sub, tls: tls})
 		if err != nil {
-			return stores, ours, err
+			return stores, trivets, err
 		}
 		stores = append(stores, st)
 	}
-	return stores, ours, nil
+	return stores, trivets, nil
 }
 
-// begin starts a store and fills it.
-func begin(ctx context.Context, st *store, res *Result) error {
+// startAndFill starts a store and writes the initial keys.
+func startAndFill(ctx context.Context, st *store, res *Result) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	if err := st.start(ctx); err != nil {
 		return err
 	}
-	res.Note("%s: %s", st.name, st.what)
-	return fill(ctx, st)
+	res.Note("%s: %s", st.name, st.desc)
+	return writeAllKeys(ctx, st)
 }
 
-// fill writes every key once.
-func fill(ctx context.Context, st *store) error {
-	l := load{op: put, workers: fillWorkers}
+// writeAllKeys writes every key once, so that reads find a value.
+func writeAllKeys(ctx context.Context, st *store) error {
+	l := load{op: opPut, workers: fillWorkers}
 	conns, err := l.connect(ctx, st)
 	if err != nil {
 		return fmt.Errorf("fill %s: %w", st.name, err)
@@ -171,13 +170,13 @@ func fill(ctx context.Context, st *store) error {
 	return nil
 }
 
-// raftRound measures every case on every store once. The stores take turns
-// within a case, and another one begins in each round.
+// raftRound measures every case on every store once. The order of the stores
+// rotates between rounds.
 func raftRound(ctx context.Context, round int, cases []raftCase, stores []*store, t *tally) error {
 	for _, c := range cases {
 		for i := range stores {
 			st := stores[(i+round)%len(stores)]
-			if _, ok := st.dialect.(trivetDialect); c.load.op == putStream && !ok {
+			if _, ok := st.dialect.(trivetDialect); c.load.op == opPutStream && !ok {
 				continue
 			}
 			s, err := c.load.run(ctx, st)

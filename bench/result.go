@@ -15,7 +15,7 @@ import (
 	"trivet/internal/build"
 )
 
-// Result is what a bench prints with -o json.
+// A Result is the output of a benchmark.
 type Result struct {
 	Bench   string   `json:"bench"`
 	Commit  string   `json:"commit"`
@@ -23,12 +23,11 @@ type Result struct {
 	Rows    []Row    `json:"rows"`
 	Targets []Target `json:"targets"`
 
-	// Notes say what was left out and why, and how the stores were set up. They
-	// are for people: the table shows them.
+	// Notes describe the setup and any skipped cases. They are omitted from JSON.
 	Notes []string `json:"-"`
 }
 
-// Machine says where it ran.
+// Machine describes the host that ran the benchmark.
 type Machine struct {
 	CPUs   int    `json:"cpus"`
 	Kernel string `json:"kernel"`
@@ -36,7 +35,7 @@ type Machine struct {
 	Load float64 `json:"load"`
 }
 
-// Row is one case and metric.
+// A Row summarizes one metric of one case.
 type Row struct {
 	Case   string  `json:"case"`
 	Metric string  `json:"metric"`
@@ -45,12 +44,12 @@ type Row struct {
 	Min    float64 `json:"min"`
 	Median float64 `json:"median"`
 	Max    float64 `json:"max"`
-	// Ratio is the median to that of a baseline, by its name: the median over
-	// the rounds of this figure by the baseline's of the same round.
+	// Ratio maps a baseline's name to the median of the per-round ratios to that
+	// baseline.
 	Ratio map[string]float64 `json:"ratio,omitempty"`
 }
 
-// Target compares a figure with what the design asks for.
+// A Target compares a measurement with its performance target.
 type Target struct {
 	Name string  `json:"name"`
 	Want string  `json:"want"`
@@ -58,7 +57,7 @@ type Target struct {
 	Met  bool    `json:"met"`
 }
 
-// NewResult starts a result.
+// NewResult returns an empty result for the named benchmark.
 func NewResult(bench string) *Result {
 	return &Result{
 		Bench: bench, Commit: build.Commit(), Rows: []Row{}, Targets: []Target{},
@@ -66,7 +65,7 @@ func NewResult(bench string) *Result {
 	}
 }
 
-// Add adds a row over samples.
+// Add appends a row that summarizes samples and returns it.
 func (r *Result) Add(name, metric, unit string, samples []float64) Row {
 	s := slices.Sorted(slices.Values(samples))
 	row := Row{Case: name, Metric: metric, Unit: unit, N: len(s)}
@@ -77,8 +76,8 @@ func (r *Result) Add(name, metric, unit string, samples []float64) Row {
 	return row
 }
 
-// Compare adds to the last row the ratio of its samples to a baseline's of the
-// same rounds. Without samples of the baseline nothing is added.
+// Compare records the ratio of samples to base in the last row. It does nothing if
+// base is empty.
 func (r *Result) Compare(baseline string, samples, base []float64) {
 	ratio, ok := ratioOf(samples, base)
 	if !ok {
@@ -91,13 +90,13 @@ func (r *Result) Compare(baseline string, samples, base []float64) {
 	row.Ratio[baseline] = ratio
 }
 
-// Note adds a note.
+// Note appends a formatted note.
 func (r *Result) Note(format string, args ...any) {
 	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
 
-// ratioOf is the median of the rounds' ratios: what disturbed one round
-// disturbed both sides of it.
+// ratioOf returns the median of the per-round ratios, which cancels out noise that
+// affects a whole round.
 func ratioOf(samples, base []float64) (float64, bool) {
 	var ratios []float64
 	for i := range min(len(samples), len(base)) {
@@ -112,7 +111,7 @@ func ratioOf(samples, base []float64) (float64, bool) {
 	return round(median(ratios)), true
 }
 
-// percentile of samples, by the nearest rank.
+// percentile returns the pth percentile of samples by the nearest-rank method.
 func percentile(samples []float64, p float64) float64 {
 	s := slices.Sorted(slices.Values(samples))
 	if len(s) == 0 {
@@ -138,7 +137,7 @@ func (r *Result) JSON(w io.Writer) error {
 	return enc.Encode(r)
 }
 
-// Table writes the result for people.
+// Table writes the result as a text table.
 func (r *Result) Table(w io.Writer) {
 	fmt.Fprintf(w, "%s, commit %s, %d CPUs, kernel %s, load %.2f\n", r.Bench, r.Commit, r.Machine.CPUs, r.Machine.Kernel, r.Machine.Load)
 	for _, n := range r.Notes {

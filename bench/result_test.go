@@ -8,9 +8,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestResultHasTheAgreedForm(t *testing.T) {
+func TestResultJSON(t *testing.T) {
 	r := &Result{Bench: "b", Commit: "c", Machine: Machine{CPUs: 2, Kernel: "k", Load: 1.5}, Targets: []Target{}}
-	r.Note("for people only")
+	r.Note("not in JSON")
 	rates := []float64{30, 10, 20}
 	r.Add("case", "rate", "/s", rates)
 	r.Compare("other", rates, []float64{10, 10, 10})
@@ -35,13 +35,13 @@ func TestResultHasTheAgreedForm(t *testing.T) {
 	}
 }
 
-func TestRatioComparesRoundsWithTheirOwn(t *testing.T) {
-	// The machine was slow in the second round, for both.
+func TestRatioOf(t *testing.T) {
+	// The second round was slow for both sides.
 	if got, ok := ratioOf([]float64{100, 10, 90}, []float64{50, 5, 45}); !ok || got != 2 {
-		t.Errorf("got %v %v, want 2", got, ok)
+		t.Errorf("ratioOf() = %v, %v; want 2, true", got, ok)
 	}
 	if _, ok := ratioOf([]float64{1}, []float64{0}); ok {
-		t.Error("a ratio to nothing")
+		t.Error("ratioOf() succeeded with a zero baseline")
 	}
 }
 
@@ -49,10 +49,10 @@ func TestPercentile(t *testing.T) {
 	s := []float64{5, 1, 4, 2, 3}
 	for p, want := range map[float64]float64{50: 3, 95: 5, 20: 1, 21: 2} {
 		if got := percentile(s, p); got != want {
-			t.Errorf("p%v is %v, want %v", p, got, want)
+			t.Errorf("percentile(%v) = %v, want %v", p, got, want)
 		}
 	}
 	if got := percentile(nil, 50); got != 0 {
-		t.Errorf("of nothing: %v", got)
+		t.Errorf("percentile(nil) = %v, want 0", got)
 	}
 }

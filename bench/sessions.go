@@ -20,42 +20,41 @@ import (
 )
 
 const (
-	// The rhythms of keepalives: of the older generation of published peers, and
-	// of the newer one's agents.
-	olderEvery = 5 * time.Second
-	newerEvery = 60 * time.Second
-	// keepers is how many keepalives may be under way. One is answered when the
-	// leader has it, for which it waits up to 50 ms with others.
-	keepers = 4096
-	// leaderCores and sessionBytes are the design's targets.
-	leaderCores  = 1.0
-	sessionBytes = 4 << 10
+	// Heartbeat intervals of Telepresence 2.20 peers and 2.30 agents.
+	heartbeatV220 = 5 * time.Second
+	heartbeatV230 = 60 * time.Second
+	// heartbeatWorkers bounds the heartbeats in flight. Each may wait 50 ms to be
+	// batched to the leader.
+	heartbeatWorkers = 4096
+	// Performance targets.
+	targetLeaderCores  = 1.0
+	targetSessionBytes = 4 << 10
 )
 
-// SessionsOptions tune the bench of sessions.
+// SessionsOptions configures [Sessions].
 type SessionsOptions struct {
 	// Exe is the trivet binary.
 	Exe string
-	// Dir, when set, holds the servers' data and logs and is kept.
+	// Dir, if set, holds the servers' data and logs and is kept after the run.
 	Dir string
-	// Sessions are held over Connections, half of them by peers of the older
-	// generation.
+	// Sessions are spread over Connections. Half simulate Telepresence 2.20 and half
+	// 2.30.
 	Sessions, Connections int
-	// Rounds of measuring, each of Time.
+	// Rounds is the number of measurements, and Time the length of each.
 	Rounds int
 	Time   time.Duration
-	// Progress is told what goes on.
+	// Progress receives progress messages.
 	Progress io.Writer
 }
 
-// Sessions holds many sessions and measures what their keepalives cost.
+// Sessions measures the cost of keeping many sessions alive.
 func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 	res = NewResult("sessions")
-	t, end, err := soleTrivet(ctx, o.Exe, &o.Dir)
+	t, cleanup, err := startTrivet(ctx, o.Exe, &o.Dir)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, end()) }()
+	defer func() { err = errors.Join(err, cleanup()) }()
 	leader, err := t.leader(ctx)
 	if err != nil {
 		return nil, err
@@ -64,7 +63,7 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	h, err := hold(ctx, t, o)
+	h, err := startSessionLoad(ctx, t, o)
 	if err != nil {
 		return nil, err
 	}
@@ -83,12 +82,12 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 		if err != nil {
 			return nil, err
 		}
-		h.measure()
-		began := time.Now()
-		if err := pause(ctx, o.Time); err != nil {
+		h.startRecording()
+		start := time.Now()
+		if err := sleep(ctx, o.Time); err != nil {
 			return nil, err
 		}
-		took := time.Since(began).Seconds()
+		elapsed := time.Since(start).Seconds()
 		c1, err := processCPU(t.procs[leader])
 		if err != nil {
 			return nil, err
@@ -97,63 +96,63 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 		if err != nil {
 			return nil, err
 		}
-		lat := h.measured()
-		cores, all = append(cores, (c1-c0).Seconds()/took), append(all, (a1-a0).Seconds()/took)
+		lat := h.stopRecording()
+		cores, all = append(cores, (c1-c0).Seconds()/elapsed), append(all, (a1-a0).Seconds()/elapsed)
 		p50, p99 = append(p50, percentile(lat, 50)), append(p99, percentile(lat, 99))
-		fmt.Fprintf(o.Progress, "round %d: %.2f cores of the leader, %.0f keepalives per second\n", round+1, cores[round], float64(len(lat))/took)
+		fmt.Fprintf(o.Progress, "round %d: leader used %.2f cores, %.0f heartbeats per second\n", round+1, cores[round], float64(len(lat))/elapsed)
 	}
 	if now, err := t.leader(ctx); err != nil || now != leader {
-		return nil, errors.Join(err, errors.New("the leader changed while it was measured: the machine is too busy"))
+		return nil, errors.Join(err, errors.New("leader changed during the measurement; the machine is too busy"))
 	}
-	lost, err := h.missing(ctx)
+	lost, err := h.countLost(ctx)
 	if err != nil {
 		return nil, err
 	}
 	name := fmt.Sprintf("%d sessions over %d connections", o.Sessions, o.Connections)
-	used := res.Add(name, "CPU of the leader", "cores", cores)
-	res.Add(name, "CPU of all servers", "cores", all)
-	res.Add(name, "keepalive, p50", "ms", p50)
-	res.Add(name, "keepalive, p99", "ms", p99)
-	each := res.Add(name, "memory of the leader per session", "bytes", []float64{float64(after-before) / float64(o.Sessions)})
+	used := res.Add(name, "leader CPU", "cores", cores)
+	res.Add(name, "total server CPU", "cores", all)
+	res.Add(name, "heartbeat, p50", "ms", p50)
+	res.Add(name, "heartbeat, p99", "ms", p99)
+	perSession := res.Add(name, "leader memory per session", "bytes", []float64{float64(after-before) / float64(o.Sessions)})
 	gone := res.Add(name, "sessions lost", "sessions", []float64{lost})
-	failed := res.Add(name, "keepalives that failed", "calls", []float64{float64(h.failed.Load())})
+	failed := res.Add(name, "failed heartbeats", "calls", []float64{float64(h.failed.Load())})
 	res.Targets = append(
 		res.Targets,
-		Target{Name: "CPU of the leader", Want: "< 1 core", Got: used.Median, Met: used.Median < leaderCores},
-		Target{Name: "memory per session", Want: "< 4096 bytes", Got: each.Median, Met: each.Median < sessionBytes},
+		Target{Name: "leader CPU", Want: "< 1 core", Got: used.Median, Met: used.Median < targetLeaderCores},
+		Target{Name: "memory per session", Want: "< 4096 bytes", Got: perSession.Median, Met: perSession.Median < targetSessionBytes},
 		Target{Name: "sessions lost", Want: "0", Got: gone.Median, Met: gone.Median == 0 && failed.Median == 0},
 	)
 	return res, nil
 }
 
-// soleTrivet starts three servers that nothing is compared with. end stops them.
-func soleTrivet(ctx context.Context, exe string, dir *string) (t *trivet, end func() error, err error) {
+// startTrivet starts a trivet store without limits. The caller must call cleanup.
+func startTrivet(ctx context.Context, exe string, dir *string) (t *trivetStore, cleanup func() error, err error) {
 	remove := func() error { return nil }
 	if *dir == "" {
 		if *dir, err = os.MkdirTemp("", "trivet-bench-"); err != nil {
-			return nil, nil, fmt.Errorf("make a directory: %w", err)
+			return nil, nil, fmt.Errorf("create temporary directory: %w", err)
 		}
 		remove = func() error { return os.RemoveAll(*dir) }
 	}
 	if t, err = newTrivet(trivetOptions{exe: exe, dir: filepath.Join(*dir, "trivet")}); err != nil {
 		return nil, nil, errors.Join(err, remove())
 	}
-	end = func() error { return errors.Join(t.close(), remove()) }
+	cleanup = func() error { return errors.Join(t.close(), remove()) }
 	sctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	err = t.start(sctx)
 	if err == nil {
-		err = t.unlimit(sctx)
+		err = t.raiseLimits(sctx)
 	}
 	if err != nil {
-		return nil, nil, errors.Join(err, end())
+		return nil, nil, errors.Join(err, cleanup())
 	}
-	return t, end, nil
+	return t, cleanup, nil
 }
 
-// holding is sessions that are kept alive.
-type holding struct {
-	t        *trivet
+// A sessionLoad keeps a set of sessions alive.
+type sessionLoad struct {
+	t        *trivetStore
 	sessions int
 	conns    []*grpc.ClientConn
 	failed   atomic.Uint64
@@ -162,26 +161,26 @@ type holding struct {
 
 	mu        sync.Mutex
 	latencies []float64 // milliseconds; guarded by mu
-	on        bool      // guarded by mu
+	recording bool      // guarded by mu
 }
 
-// hold lets the sessions arrive and starts to keep them alive.
-func hold(ctx context.Context, t *trivet, o SessionsOptions) (*holding, error) {
-	h := &holding{t: t, sessions: o.Sessions}
+// startSessionLoad creates the sessions and starts their heartbeats.
+func startSessionLoad(ctx context.Context, t *trivetStore, o SessionsOptions) (*sessionLoad, error) {
+	h := &sessionLoad{t: t, sessions: o.Sessions}
 	for i := range o.Connections {
-		cc, err := t.client(i%len(t.procs), provision.ClientsDir)
+		cc, err := t.dialAs(i%len(t.procs), provision.ClientsDir)
 		if err != nil {
 			return nil, errors.Join(err, h.close())
 		}
 		h.conns = append(h.conns, cc)
 	}
-	began := time.Now()
+	start := time.Now()
 	ids := make([]*manager.SessionInfo, o.Sessions)
-	life, cancel := context.WithCancel(ctx)
+	runCtx, cancel := context.WithCancel(ctx)
 	h.cancel = cancel
-	fill, done := context.WithTimeout(ctx, moveTimeout)
+	fill, done := context.WithTimeout(ctx, populateTimeout)
 	defer done()
-	err := each(fill, o.Sessions, func(ctx context.Context, i int) (err error) {
+	err := forEach(fill, o.Sessions, func(ctx context.Context, i int) (err error) {
 		version := "2.20.2"
 		if i%2 == 1 {
 			version = "2.30.0"
@@ -192,44 +191,45 @@ func hold(ctx context.Context, t *trivet, o SessionsOptions) (*holding, error) {
 		return err
 	})
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("let %d sessions arrive: %w", o.Sessions, err), h.close())
+		return nil, errors.Join(fmt.Errorf("create %d sessions: %w", o.Sessions, err), h.close())
 	}
-	fmt.Fprintf(o.Progress, "%d sessions are there after %s\n", o.Sessions, time.Since(began).Round(time.Second))
-	due := make(chan int, keepers)
-	for range keepers {
+	fmt.Fprintf(o.Progress, "created %d sessions in %s\n", o.Sessions, time.Since(start).Round(time.Second))
+	due := make(chan int, heartbeatWorkers)
+	for range heartbeatWorkers {
 		h.wg.Go(func() {
 			for i := range due {
-				h.remain(life, i, ids[i])
+				h.sendHeartbeat(runCtx, i, ids[i])
 			}
 		})
 	}
 	h.wg.Go(func() {
 		defer close(due)
-		h.beat(life, due)
+		h.scheduleHeartbeats(runCtx, due)
 	})
 	return h, nil
 }
 
-func (h *holding) client(i int) managersvc.ManagerClient {
+func (h *sessionLoad) client(i int) managersvc.ManagerClient {
 	return managersvc.NewManagerClient(h.conns[i%len(h.conns)])
 }
 
-// beat says whose keepalive is due, evenly over each period.
-func (h *holding) beat(ctx context.Context, due chan<- int) {
+// scheduleHeartbeats sends session indexes to due, spread evenly over each
+// interval.
+func (h *sessionLoad) scheduleHeartbeats(ctx context.Context, due chan<- int) {
 	const step = 10 * time.Millisecond
 	tick := time.NewTicker(step)
 	defer tick.Stop()
 	var sent [2]int
-	began := time.Now()
+	start := time.Now()
 	for {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return
 		}
-		for kind, every := range [2]time.Duration{olderEvery, newerEvery} {
+		for kind, every := range [2]time.Duration{heartbeatV220, heartbeatV230} {
 			half := (h.sessions + 1 - kind) / 2
-			want := int(float64(half) * time.Since(began).Seconds() / every.Seconds())
+			want := int(float64(half) * time.Since(start).Seconds() / every.Seconds())
 			for ; sent[kind] < want; sent[kind]++ {
 				select {
 				case due <- 2*(sent[kind]%half) + kind:
@@ -241,10 +241,10 @@ func (h *holding) beat(ctx context.Context, due chan<- int) {
 	}
 }
 
-func (h *holding) remain(ctx context.Context, i int, session *manager.SessionInfo) {
-	ctx, cancel := context.WithTimeout(ctx, olderEvery*3)
+func (h *sessionLoad) sendHeartbeat(ctx context.Context, i int, session *manager.SessionInfo) {
+	ctx, cancel := context.WithTimeout(ctx, heartbeatV220*3)
 	defer cancel()
-	began := time.Now()
+	start := time.Now()
 	_, err := h.client(i).Remain(ctx, &manager.RemainRequest{Session: session}, grpc.WaitForReady(true))
 	if err != nil {
 		if ctx.Err() == nil {
@@ -254,44 +254,43 @@ func (h *holding) remain(ctx context.Context, i int, session *manager.SessionInf
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.on {
-		h.latencies = append(h.latencies, float64(time.Since(began))/float64(time.Millisecond))
+	if h.recording {
+		h.latencies = append(h.latencies, float64(time.Since(start))/float64(time.Millisecond))
 	}
 }
 
-func (h *holding) measure() {
+func (h *sessionLoad) startRecording() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.on, h.latencies = true, nil
+	h.recording, h.latencies = true, nil
 }
 
-func (h *holding) measured() []float64 {
+func (h *sessionLoad) stopRecording() []float64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.on = false
+	h.recording = false
 	return h.latencies
 }
 
-// missing is how many sessions the server that knows least has less than at
-// first.
-func (h *holding) missing(ctx context.Context) (float64, error) {
-	ops, end, err := h.t.operators()
+// countLost returns the most sessions missing on any one server.
+func (h *sessionLoad) countLost(ctx context.Context) (float64, error) {
+	ops, closeAll, err := h.t.operators()
 	if err != nil {
 		return 0, err
 	}
-	defer end()
+	defer closeAll()
 	worst := 0
 	for i, op := range ops {
 		st, err := op.Status(ctx, new(operatorv1.StatusRequest), grpc.WaitForReady(true))
 		if err != nil {
-			return 0, fmt.Errorf("ask %s what it holds: %w", h.t.procs[i].Name, err)
+			return 0, fmt.Errorf("get status of %s: %w", h.t.procs[i].Name, err)
 		}
 		worst = max(worst, h.sessions-int(st.GetClients()))
 	}
 	return float64(worst), nil
 }
 
-func (h *holding) close() error {
+func (h *sessionLoad) close() error {
 	if h.cancel != nil {
 		h.cancel()
 	}

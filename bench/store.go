@@ -21,81 +21,80 @@ import (
 )
 
 const (
-	servers = 3
-	// poll is how often a question is repeated until the answer is the wanted
-	// one.
-	poll = 10 * time.Millisecond
-	// askTimeout bounds such a question.
-	askTimeout = 2 * time.Second
+	numServers   = 3
+	pollInterval = 10 * time.Millisecond
+	// controlTimeout bounds an RPC that is not part of the load.
+	controlTimeout = 2 * time.Second
 )
 
-// call is one request, encoded.
+// A call is an encoded request.
 type call struct {
 	method string
 	body   []byte
 	md     metadata.MD
 }
 
-// dialect is how a kind of store is spoken to.
+// A dialect abstracts the differences between the trivet and etcd APIs.
 type dialect interface {
 	put(key string, value []byte) call
 	get(key string, linearizable bool) call
-	// leads says whether the server at the other end leads.
-	leads(ctx context.Context, cc *grpc.ClientConn) (bool, error)
-	// elected finds in a server's log when it last became the leader.
-	elected(log string) (time.Time, bool)
+	// isLeader reports whether the server behind cc is the leader.
+	isLeader(ctx context.Context, cc *grpc.ClientConn) (bool, error)
+	// electionTime returns when a server last became the leader, according to its
+	// log.
+	electionTime(log string) (time.Time, bool)
 }
 
-// store is three server processes and the ways to them.
+// A store is a three-server cluster.
 type store struct {
 	dialect
-	// name is that in the results, what else is to be known about it.
-	name, what string
+	// name labels the store in results, and desc describes its setup.
+	name, desc string
 	procs      []*launch.Process
 	addresses  []string
 	creds      credentials.TransportCredentials
-	site       *site
-	// control is a connection per server for questions beside the load.
+	topo       *topology
+	// control holds one connection per server for RPCs that are not part of the load.
 	control []*grpc.ClientConn
 }
 
-// site is where the processes of a store run: on this host's loopback, or each
-// in a network namespace of its own.
-type site struct {
+// A topology is the network of a store: either loopback or one namespace per
+// server.
+type topology struct {
 	dir   string
 	hosts []string
-	// spaces are the namespaces of the hosts; nil: here.
-	spaces []*netns.Handle
-	net    *netsim.Network
-	// from is where clients dial from, nil: here.
-	from *netns.Handle
+	// namespaces holds each host's network namespace. Entries are nil on loopback.
+	namespaces []*netns.Handle
+	net        *netsim.Network
+	// clientNS is the namespace that clients dial from, or nil on loopback.
+	clientNS *netns.Handle
 }
 
 const clientHost = "clients"
 
-// newSite prepares a place for three processes with their files in dir. apart
-// gives each a namespace.
-func newSite(dir string, apart bool) (*site, error) {
-	s := &site{dir: dir}
-	if apart {
+// newTopology creates the network for three servers. If isolated is set, each gets
+// a namespace.
+func newTopology(dir string, isolated bool) (*topology, error) {
+	s := &topology{dir: dir}
+	if isolated {
 		s.net = netsim.New(netsim.Options{})
 	}
-	for i := range servers {
-		if err := s.add(i); err != nil {
+	for i := range numServers {
+		if err := s.addHost(i); err != nil {
 			return nil, errors.Join(err, s.close())
 		}
 	}
-	if apart {
+	if isolated {
 		h, err := s.net.Add(clientHost)
 		if err != nil {
 			return nil, errors.Join(err, s.close())
 		}
-		s.from = h.NS
+		s.clientNS = h.NS
 	}
 	return s, nil
 }
 
-func (s *site) add(i int) error {
+func (s *topology) addHost(i int) error {
 	host, ns := "127.0.0.1", (*netns.Handle)(nil)
 	if s.net != nil {
 		h, err := s.net.Add(launch.ServerName(i))
@@ -104,18 +103,18 @@ func (s *site) add(i int) error {
 		}
 		host, ns = h.Addr.String(), h.NS
 	}
-	s.hosts, s.spaces = append(s.hosts, host), append(s.spaces, ns)
+	s.hosts, s.namespaces = append(s.hosts, host), append(s.namespaces, ns)
 	return nil
 }
 
-// listen chooses n addresses per server that nobody uses right now.
-func (s *site) listen(n int) ([][]string, error) {
+// freeAddrs returns n unused addresses for each server.
+func (s *topology) freeAddrs(n int) ([][]string, error) {
 	if s.net == nil {
-		addrs, err := launch.FreeAddrs(servers * n)
+		addrs, err := launch.FreeAddrs(numServers * n)
 		return slices.Collect(slices.Chunk(addrs, n)), err
 	}
 	// Every port is free in a new namespace.
-	addrs := make([][]string, servers)
+	addrs := make([][]string, numServers)
 	for i, host := range s.hosts {
 		for j := range n {
 			addrs[i] = append(addrs[i], net.JoinHostPort(host, strconv.Itoa(7400+j)))
@@ -124,18 +123,17 @@ func (s *site) listen(n int) ([][]string, error) {
 	return addrs, nil
 }
 
-func (s *site) close() error {
+func (s *topology) close() error {
 	if s.net != nil {
 		return s.net.Close()
 	}
 	return nil
 }
 
-// start starts the processes and waits until one of them leads and writes are
-// open.
+// start starts the servers and waits until they accept writes.
 func (st *store) start(ctx context.Context) error {
 	for i, p := range st.procs {
-		p.NetNS, p.DeathSignal = st.site.spaces[i], syscall.SIGKILL
+		p.NetNS, p.DeathSignal = st.topo.namespaces[i], syscall.SIGKILL
 		if err := p.Start(); err != nil {
 			return err
 		}
@@ -147,14 +145,14 @@ func (st *store) start(ctx context.Context) error {
 		}
 		st.control = append(st.control, cc)
 	}
-	return st.whole(ctx)
+	return st.awaitWritable(ctx)
 }
 
-// whole waits until every server takes writes.
-func (st *store) whole(ctx context.Context) error {
+// awaitWritable waits until every server accepts a write.
+func (st *store) awaitWritable(ctx context.Context) error {
 	for i, p := range st.procs {
-		c := st.put("whole", []byte{1})
-		err := p.WaitUntil(ctx, func() error { return st.invoke(ctx, st.control[i], c, askTimeout) })
+		c := st.put("ready", []byte{1})
+		err := p.WaitUntil(ctx, func() error { return st.invoke(ctx, st.control[i], c, controlTimeout) })
 		if err != nil {
 			return fmt.Errorf("%s: %w", st.name, err)
 		}
@@ -162,7 +160,7 @@ func (st *store) whole(ctx context.Context) error {
 	return nil
 }
 
-// invoke makes one call and does not look at the answer.
+// invoke makes one call and discards the response.
 func (st *store) invoke(ctx context.Context, cc *grpc.ClientConn, c call, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -172,12 +170,12 @@ func (st *store) invoke(ctx context.Context, cc *grpc.ClientConn, c call, timeou
 	return cc.Invoke(ctx, c.method, &c.body, (*[]byte)(nil))
 }
 
-// dial makes a connection to a server. It connects when it is first used, or
-// told to, and again by itself on the schedule of trivet's own clients.
+// dial returns a lazy connection to server i that reconnects with the same backoff
+// as trivet's clients.
 func (st *store) dial(i int) (*grpc.ClientConn, error) {
 	cc, err := grpc.NewClient("passthrough:///"+st.addresses[i],
 		grpc.WithTransportCredentials(st.creds),
-		grpc.WithContextDialer(st.site.dial),
+		grpc.WithContextDialer(st.topo.dial),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond},
 			MinConnectTimeout: time.Second,
@@ -185,27 +183,27 @@ func (st *store) dial(i int) (*grpc.ClientConn, error) {
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(passthrough{})),
 		grpc.WithDisableServiceConfig())
 	if err != nil {
-		return nil, fmt.Errorf("make a client of %s: %w", st.procs[i].Name, err)
+		return nil, fmt.Errorf("create client for %s: %w", st.procs[i].Name, err)
 	}
 	return cc, nil
 }
 
-func (s *site) dial(ctx context.Context, address string) (net.Conn, error) {
-	return launch.Dial(ctx, s.from, address)
+func (s *topology) dial(ctx context.Context, address string) (net.Conn, error) {
+	return launch.Dial(ctx, s.clientNS, address)
 }
 
-// leader waits until one server leads and returns its place.
+// leader waits for a leader and returns its index.
 func (st *store) leader(ctx context.Context) (int, error) {
 	at := -1
-	err := until(ctx, func() (bool, error) {
+	err := pollUntil(ctx, func() (bool, error) {
 		for i, p := range st.procs {
 			if !p.Running() {
 				continue
 			}
-			actx, cancel := context.WithTimeout(ctx, askTimeout)
-			leads, err := st.leads(actx, st.control[i])
+			actx, cancel := context.WithTimeout(ctx, controlTimeout)
+			isLeader, err := st.isLeader(actx, st.control[i])
 			cancel()
-			if err == nil && leads {
+			if err == nil && isLeader {
 				at = i
 				return true, nil
 			}
@@ -218,7 +216,7 @@ func (st *store) leader(ctx context.Context) (int, error) {
 	return at, nil
 }
 
-// cpu is the CPU time that all servers have used since they were started.
+// cpu returns the total CPU time of the servers since they started.
 func (st *store) cpu() (time.Duration, error) {
 	var sum time.Duration
 	for _, p := range st.procs {
@@ -231,22 +229,22 @@ func (st *store) cpu() (time.Duration, error) {
 	return sum, nil
 }
 
-// close ends the processes; their files stay.
+// close stops the servers and keeps their files.
 func (st *store) close() error {
 	var errs []error
 	for _, cc := range st.control {
 		errs = append(errs, cc.Close())
 	}
-	return errors.Join(append(errs, launch.StopAll(st.procs), st.site.close())...)
+	return errors.Join(append(errs, launch.StopAll(st.procs), st.topo.close())...)
 }
 
-// until repeats a question until the answer is yes, an error, or ctx ends.
-func until(ctx context.Context, ask func() (bool, error)) error {
-	tick := time.NewTicker(poll)
+// pollUntil calls cond until it returns true or an error, or ctx is done.
+func pollUntil(ctx context.Context, cond func() (bool, error)) error {
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		yes, err := ask()
-		if err != nil || yes {
+		ok, err := cond()
+		if err != nil || ok {
 			return err
 		}
 		select {

@@ -6,106 +6,106 @@ import (
 	"time"
 )
 
-// roundTimeout bounds one round, the healing included.
+// roundTimeout bounds one failover, including recovery.
 const roundTimeout = 90 * time.Second
 
-// takeover is what one failover came to, in milliseconds.
-type takeover struct {
-	// first is from the fault to the first acknowledged write, leader to the
-	// first through the new leader itself, open from the election to that.
-	// longest is how long the slowest write took.
-	first, leader, open, longest float64
-	// elected is from the fault to the election.
+// A failoverSample holds the timings of one failover in milliseconds.
+type failoverSample struct {
+	// firstWrite and leaderWrite run from the fault to the first write acknowledged
+	// by any server and by the new leader. electionToWrite runs from the election to
+	// the latter.
+	firstWrite, leaderWrite, electionToWrite, slowestWrite float64
+	// elected runs from the fault to the election.
 	elected float64
-	// lost is how many sessions and intercepts were missing afterwards.
+	// lost is the number of sessions and intercepts missing afterward.
 	lost float64
 }
 
-// failoverRound takes the leader away once; it ends with all servers up.
-func failoverRound(ctx context.Context, m mode, st *store, t *trivet, people *population) (takeover, error) {
+// failoverRound fails the leader once and waits for all servers to recover.
+func failoverRound(ctx context.Context, m failureMode, st *store, t *trivetStore, pop *population) (failoverSample, error) {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
 	leader, err := st.leader(ctx)
 	if err != nil {
-		return takeover{}, err
+		return failoverSample{}, err
 	}
 	p, err := connectProbes(ctx, st)
 	if err != nil {
-		return takeover{}, err
+		return failoverSample{}, err
 	}
-	defer func() { _ = p.close() }() // the connections have served
-	said := make([]int64, len(st.procs))
+	defer func() { _ = p.close() }() // does not affect the result
+	logOffsets := make([]int64, len(st.procs))
 	for i, proc := range st.procs {
-		said[i] = proc.LogSize()
+		logOffsets[i] = proc.LogSize()
 	}
-	but := leader
+	exclude := leader
 	if m.keepsLeader {
-		but = -1
+		exclude = -1
 	}
 	at := time.Now()
 	if m.keepsLeader {
-		// Its strike returns only when it is over.
-		p.start(ctx, st, but)
+		// inject blocks until the transfer is complete, so start probing first.
+		p.start(ctx, st, exclude)
 	}
-	if err := m.strike(ctx, st, t, leader); err != nil {
-		return takeover{}, err
+	if err := m.inject(ctx, st, t, leader); err != nil {
+		return failoverSample{}, err
 	}
 	if !m.keepsLeader {
-		p.start(ctx, st, but)
+		p.start(ctx, st, exclude)
 	}
-	r, err := watchFailover(ctx, st, p, leader, at, said)
+	r, err := watchFailover(ctx, st, p, leader, at, logOffsets)
 	if err != nil {
-		return takeover{}, err
+		return failoverSample{}, err
 	}
 	if err := m.heal(ctx, st, t, leader); err != nil {
-		return takeover{}, err
+		return failoverSample{}, err
 	}
-	if err := st.whole(ctx); err != nil {
-		return takeover{}, err
+	if err := st.awaitWritable(ctx); err != nil {
+		return failoverSample{}, err
 	}
-	if people != nil && st == &t.store {
-		r.lost, err = people.missing(ctx)
+	if pop != nil && st == &t.store {
+		r.lost, err = pop.countLost(ctx)
 	}
 	return r, err
 }
 
-// watchFailover waits until a new leader takes writes and stops the probes.
-// Only writes that were acknowledged after the election count: one that the old
-// leader had committed may be answered later than the fault.
-func watchFailover(ctx context.Context, st *store, p *probes, old int, at time.Time, said []int64) (takeover, error) {
+// watchFailover waits until a new leader accepts a write and then stops the probes.
+// It ignores writes acknowledged before the election, which the old leader may have
+// committed.
+func watchFailover(ctx context.Context, st *store, p *probes, old int, at time.Time, logOffsets []int64) (failoverSample, error) {
 	next := -1
 	var elected time.Time
-	err := until(ctx, func() (bool, error) {
+	err := pollUntil(ctx, func() (bool, error) {
 		for i, proc := range st.procs {
 			if i == old {
 				continue
 			}
-			text, err := proc.LogSince(said[i])
+			text, err := proc.LogSince(logOffsets[i])
 			if err != nil {
 				return false, err
 			}
-			if when, ok := st.elected(text); ok && when.After(elected) && when.After(at.Add(-time.Millisecond)) {
+			if when, ok := st.electionTime(text); ok && when.After(elected) && when.After(at.Add(-time.Millisecond)) {
 				next, elected = i, when
 			}
 		}
 		if next < 0 {
 			return false, nil
 		}
-		_, ok := p.after(elected, next)
+		_, ok := p.firstAfter(elected, next)
 		return ok, nil
 	})
 	writes := p.stop()
 	if err != nil {
-		return takeover{}, fmt.Errorf("wait for a new leader and a write through it: %w", err)
+		return failoverSample{}, fmt.Errorf("wait for a new leader and a write through it: %w", err)
 	}
-	first, _ := p.after(elected, -1)
-	through, _ := p.after(elected, next)
-	r := takeover{
-		first: millis(first.acked.Sub(at)), leader: millis(through.acked.Sub(at)), open: millis(through.acked.Sub(elected)),
+	first, _ := p.firstAfter(elected, -1)
+	viaLeader, _ := p.firstAfter(elected, next)
+	r := failoverSample{
+		firstWrite: millis(first.acked.Sub(at)), leaderWrite: millis(viaLeader.acked.Sub(at)), electionToWrite: millis(viaLeader.acked.Sub(elected)),
 		elected: millis(elected.Sub(at)),
 	}
 	for _, w := range writes {
-		r.longest = max(r.longest, millis(w.acked.Sub(w.began)))
+		r.slowestWrite = max(r.slowestWrite, millis(w.acked.Sub(w.start)))
 	}
 	return r, nil
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// tally keeps the samples by case and store, in the order of rounds.
+// A tally holds samples by case and store, in round order.
 type tally struct{ samples map[[2]string][]sample }
 
 func newTally() *tally { return &tally{samples: make(map[[2]string][]sample)} }
@@ -15,7 +15,7 @@ func (t *tally) add(name, store string, s sample) {
 	t.samples[key] = append(t.samples[key], s)
 }
 
-func (t *tally) of(name, store string, value func(sample) float64) []float64 {
+func (t *tally) values(name, store string, value func(sample) float64) []float64 {
 	var out []float64
 	for _, s := range t.samples[[2]string{name, store}] {
 		out = append(out, value(s))
@@ -25,16 +25,16 @@ func (t *tally) of(name, store string, value func(sample) float64) []float64 {
 
 func perSecond(s sample) float64 { return s.perSecond }
 
-// millis turns a duration into the unit of results.
+// millis converts d to milliseconds.
 func millis(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-func raftRows(res *Result, c raftCase, stores []*store, t *tally) {
-	against := c.name
+func addRaftRows(res *Result, c raftCase, stores []*store, t *tally) {
+	baseline := c.name
 	if c.baseline != "" {
-		against = c.baseline
+		baseline = c.baseline
 	}
 	for _, st := range stores {
-		rates := t.of(c.name, st.name, perSecond)
+		rates := t.values(c.name, st.name, perSecond)
 		if len(rates) == 0 {
 			continue
 		}
@@ -42,32 +42,32 @@ func raftRows(res *Result, c raftCase, stores []*store, t *tally) {
 		res.Add(name, "rate", "/s", rates)
 		if _, ok := st.dialect.(trivetDialect); ok {
 			for _, base := range []string{etcdTLS, etcdPlain} {
-				res.Compare(base, rates, t.of(against, base, perSecond))
+				res.Compare(base, rates, t.values(baseline, base, perSecond))
 			}
 		}
-		res.Add(name, "p50", "ms", t.of(c.name, st.name, func(s sample) float64 { return millis(s.p50) }))
-		res.Add(name, "p99", "ms", t.of(c.name, st.name, func(s sample) float64 { return millis(s.p99) }))
-		res.Add(name, "server CPU", "s/10k", t.of(c.name, st.name, func(s sample) float64 { return s.cpu.Seconds() }))
+		res.Add(name, "p50", "ms", t.values(c.name, st.name, func(s sample) float64 { return millis(s.p50) }))
+		res.Add(name, "p99", "ms", t.values(c.name, st.name, func(s sample) float64 { return millis(s.p99) }))
+		res.Add(name, "server CPU", "s/10k", t.values(c.name, st.name, func(s sample) float64 { return s.cpu.Seconds() }))
 	}
 }
 
-func raftTargets(res *Result, stores []*store, t *tally) {
+func addRaftTargets(res *Result, stores []*store, t *tally) {
 	for _, want := range raftTargetList() {
-		against := want.against
-		if against == "" {
-			against = want.name
+		baseline := want.baseline
+		if baseline == "" {
+			baseline = want.name
 		}
 		for _, st := range stores {
 			if _, ok := st.dialect.(trivetDialect); !ok {
 				continue
 			}
 			for _, base := range []string{etcdTLS, etcdPlain} {
-				ratio, ok := ratioOf(t.of(want.name, st.name, perSecond), t.of(against, base, perSecond))
+				ratio, ok := ratioOf(t.values(want.name, st.name, perSecond), t.values(baseline, base, perSecond))
 				if !ok {
 					continue
 				}
 				res.Targets = append(res.Targets, Target{
-					Name: fmt.Sprintf("%s: %s against %s", want.name, st.name, base),
+					Name: fmt.Sprintf("%s: %s vs. %s", want.name, st.name, base),
 					Want: fmt.Sprintf(">= %.1f", want.want), Got: ratio, Met: ratio >= want.want,
 				})
 			}

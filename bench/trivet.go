@@ -31,38 +31,38 @@ const (
 	leafTTL     = 7 * 24 * time.Hour
 )
 
-// trivetOptions say which trivet.
+// trivetOptions configures a trivet store.
 type trivetOptions struct {
 	exe string
 	dir string
-	// name of the store in results; empty: made of logStore.
+	// name labels the store in results. The default is "trivet".
 	name string
-	// apart puts every server into a network namespace of its own.
-	apart bool
-	// faults lets the servers be disturbed through faultFile, if they were
-	// built for that.
+	// isolated runs each server in its own network namespace.
+	isolated bool
+	// faults enables fault injection through faultFile in servers built with the
+	// chaos tag.
 	faults bool
 }
 
-// trivet is a store of three trivet servers.
-type trivet struct {
+// A trivetStore is a store of three trivet servers.
+type trivetStore struct {
 	store
 	operator *pki.Source
 	pkiDir   string
 }
 
-// newTrivet writes the files of three servers; no process runs yet.
-func newTrivet(o trivetOptions) (*trivet, error) {
+// newTrivet configures a trivet store without starting it.
+func newTrivet(o trivetOptions) (*trivetStore, error) {
 	name := cmp.Or(o.name, "trivet")
-	t := &trivet{pkiDir: filepath.Join(o.dir, "pki")}
+	t := &trivetStore{pkiDir: filepath.Join(o.dir, "pki")}
 	want := provision.Options{
 		Dir: t.pkiDir, Cluster: clusterName, Operators: []string{benchName}, Clients: []string{benchName}, Nodes: []string{benchName}, TTL: leafTTL,
 	}
-	for i := range servers {
+	for i := range numServers {
 		want.Servers = append(want.Servers, launch.ServerName(i))
 	}
 	if err := os.MkdirAll(t.pkiDir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the directory of %s: %w", name, err)
+		return nil, fmt.Errorf("create directory for %s: %w", name, err)
 	}
 	if _, err := provision.Init(want, time.Now()); err != nil {
 		return nil, err
@@ -71,22 +71,22 @@ func newTrivet(o trivetOptions) (*trivet, error) {
 	if t.operator, err = pki.OpenSource(filepath.Join(t.pkiDir, provision.OperatorDir, benchName)); err != nil {
 		return nil, err
 	}
-	site, err := newSite(o.dir, o.apart)
+	topo, err := newTopology(o.dir, o.isolated)
 	if err != nil {
 		return nil, err
 	}
 	t.store = store{
-		dialect: trivetDialect{}, name: name, what: "mutual TLS everywhere, log synced to disk", site: site,
+		dialect: trivetDialect{}, name: name, desc: "mutual TLS everywhere, log synced to disk", topo: topo,
 		creds: portmux.ClientCredentials(pki.ClientConfig(t.operator, pki.Policy{ALPN: []string{"h2"}}), nil),
 	}
 	if err := t.configure(o); err != nil {
-		return nil, errors.Join(err, site.close())
+		return nil, errors.Join(err, topo.close())
 	}
 	return t, nil
 }
 
-func (t *trivet) configure(o trivetOptions) error {
-	addrs, err := t.site.listen(2)
+func (t *trivetStore) configure(o trivetOptions) error {
+	addrs, err := t.topo.freeAddrs(2)
 	if err != nil {
 		return err
 	}
@@ -120,62 +120,66 @@ func (t *trivet) configure(o trivetOptions) error {
 	return nil
 }
 
-// faultFile disturbs a server from inside (internal/fault).
-func (t *trivet) faultFile(i int) string {
-	return filepath.Join(t.site.dir, launch.ServerName(i)+".faults")
+// faultFile returns the file from which server i reads injected faults (see
+// internal/fault).
+func (t *trivetStore) faultFile(i int) string {
+	return filepath.Join(t.topo.dir, launch.ServerName(i)+".faults")
 }
 
-// client connects to a server as what the bundle says, with gRPC's own codec.
-func (t *trivet) client(i int, folder string) (*grpc.ClientConn, error) {
-	src, err := pki.OpenSource(filepath.Join(t.pkiDir, folder, benchName))
+// dialAs connects to server i with the credentials in roleDir and the standard
+// protobuf codec.
+func (t *trivetStore) dialAs(i int, roleDir string) (*grpc.ClientConn, error) {
+	src, err := pki.OpenSource(filepath.Join(t.pkiDir, roleDir, benchName))
 	if err != nil {
 		return nil, err
 	}
 	cc, err := grpc.NewClient("passthrough:///"+t.addresses[i],
 		grpc.WithTransportCredentials(portmux.ClientCredentials(pki.ClientConfig(src, pki.Policy{ALPN: []string{"h2"}}), nil)),
-		grpc.WithContextDialer(t.site.dial), grpc.WithDisableServiceConfig())
+		grpc.WithContextDialer(t.topo.dial), grpc.WithDisableServiceConfig())
 	if err != nil {
-		return nil, fmt.Errorf("make a client of %s: %w", t.procs[i].Name, err)
+		return nil, fmt.Errorf("create client for %s: %w", t.procs[i].Name, err)
 	}
 	return cc, nil
 }
 
-// operators connects to every server as an operator.
-func (t *trivet) operators() ([]operatorsvc.OperatorClient, func(), error) {
+// operators returns an operator client for each server and a function that closes
+// them.
+func (t *trivetStore) operators() ([]operatorsvc.OperatorClient, func(), error) {
 	var conns []*grpc.ClientConn
-	end := func() {
+	closeAll := func() {
 		for _, cc := range conns {
-			_ = cc.Close() // the first close always works
+			_ = cc.Close() // fails only if already closed
 		}
 	}
 	var out []operatorsvc.OperatorClient
 	for i := range t.procs {
-		cc, err := t.client(i, provision.OperatorDir)
+		cc, err := t.dialAs(i, provision.OperatorDir)
 		if err != nil {
-			end()
+			closeAll()
 			return nil, nil, err
 		}
 		conns = append(conns, cc)
 		out = append(out, operatorsvc.NewOperatorClient(cc))
 	}
-	return out, end, nil
+	return out, closeAll, nil
 }
 
-// many is above all that a bench puts into the state.
-const many = 1 << 30
+// noLimit exceeds the number of objects that any benchmark creates.
+const noLimit = 1 << 30
 
-// unlimit takes the bounds of the state away: here one identity stands for many.
-func (t *trivet) unlimit(ctx context.Context) error {
-	ops, end, err := t.operators()
+// raiseLimits lifts the cluster's quotas, because one identity simulates many
+// clients.
+func (t *trivetStore) raiseLimits(ctx context.Context) error {
+	ops, closeAll, err := t.operators()
 	if err != nil {
 		return err
 	}
-	defer end()
+	defer closeAll()
 	_, err = ops[0].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{
-		SessionsPerIdentity: many, InterceptsPerIdentity: many, InterceptsPerNamespace: many, WorkloadsPerNode: many, AgentsPerNode: many,
+		SessionsPerIdentity: noLimit, InterceptsPerIdentity: noLimit, InterceptsPerNamespace: noLimit, WorkloadsPerNode: noLimit, AgentsPerNode: noLimit,
 	}}, grpc.WaitForReady(true))
 	if err != nil {
-		return fmt.Errorf("take the limits away: %w", err)
+		return fmt.Errorf("raise limits: %w", err)
 	}
 	return nil
 }
@@ -199,7 +203,7 @@ func (trivetDialect) get(key string, linearizable bool) call {
 	return call{method: operatorService + "GetConfig", body: encodeGet(key), md: metadata.Pairs(engine.MetaConsistency, level)}
 }
 
-func (trivetDialect) leads(ctx context.Context, cc *grpc.ClientConn) (bool, error) {
+func (trivetDialect) isLeader(ctx context.Context, cc *grpc.ClientConn) (bool, error) {
 	var in, out []byte
 	if err := cc.Invoke(ctx, operatorService+"Status", &in, &out, grpc.ForceCodecV2(passthrough{})); err != nil {
 		return false, err
@@ -211,14 +215,14 @@ func (trivetDialect) leads(ctx context.Context, cc *grpc.ClientConn) (bool, erro
 	return st.GetServer() != "" && st.GetServer() == st.GetLeader(), nil
 }
 
-// elected looks for Raft's own record, which has the moment.
-func (trivetDialect) elected(log string) (time.Time, bool) {
-	return lastRecord(log, "entering leader state", "time")
+// electionTime uses the timestamp of hashicorp/raft's state change message.
+func (trivetDialect) electionTime(log string) (time.Time, bool) {
+	return lastRecordTime(log, "entering leader state", "time")
 }
 
-// lastRecord finds the last record of a log of JSON objects whose text contains
-// words, and the time in one of its fields.
-func lastRecord(log, words, field string) (at time.Time, ok bool) {
+// lastRecordTime returns the time in field of the last JSON log record that
+// contains words.
+func lastRecordTime(log, words, field string) (at time.Time, ok bool) {
 	for line := range strings.Lines(log) {
 		if !strings.Contains(line, words) {
 			continue

@@ -11,51 +11,51 @@ import (
 	"time"
 )
 
-// TunnelOptions tune the bench of tunnels.
+// TunnelOptions configures [Tunnel].
 type TunnelOptions struct {
-	// Dir, when set, holds what the processes say and is kept.
+	// Dir, if set, holds the logs and is kept after the run.
 	Dir string
-	// Rounds is how often every case is measured.
+	// Rounds is the number of measurements per case.
 	Rounds int
-	// Designs and Cases, when set, are what is measured: designs by name, cases
-	// whose name contains one of the words.
+	// Designs selects designs by name, and Cases selects cases by substring. The
+	// default is all.
 	Designs, Cases []string
-	// Short has everything take less time and say less.
+	// Short trades accuracy for a shorter run.
 	Short bool
-	// Profiles, when set, is a directory for CPU profiles of our own processes in
-	// every case, of rounds that are not counted.
+	// Profiles, if set, is a directory for CPU profiles of trivet's processes, taken
+	// in an extra round.
 	Profiles string
-	// Progress is told what goes on.
+	// Progress receives progress messages.
 	Progress io.Writer
 }
 
-// tunnelCase is a load and what is to be known of it.
+// A tunnelCase is a named load and its metrics.
 type tunnelCase struct {
 	name string
 	load tunnelLoad
-	// window is how long it is measured.
+	// window is the measurement duration.
 	window time.Duration
-	// metrics are what it shows, the most important one first.
+	// metrics lists the reported metrics, the primary one first.
 	metrics []tunnelMetric
 }
 
 type tunnelMetric struct{ name, unit string }
 
-// tunnelCases are all that are measured in rounds.
+// tunnelCases returns the cases that are measured in rounds.
 func tunnelCases() []tunnelCase {
-	moves := []tunnelMetric{{rate, "Gbit/s"}, {perGiB, "s/GiB"}, {perCPU, "GiB/s"}, {evenly, ""}, {garbage, "%"}}
-	answers := []tunnelMetric{{p50, "us"}, {rate, "/s"}}
+	bulkMetrics := []tunnelMetric{{metricRate, "Gbit/s"}, {metricCPUPerGiB, "s/GiB"}, {metricGiBPerCPU, "GiB/s"}, {metricFairness, ""}, {metricAllocated, "%"}}
+	latencyMetrics := []tunnelMetric{{metricP50, "us"}, {metricRate, "/s"}}
 	const long, quick = 1200 * time.Millisecond, 400 * time.Millisecond
 	return []tunnelCase{
-		{"bulk in, 1 stream", bulk{1, true}, long, moves},
-		{"bulk out, 1 stream", bulk{1, false}, long, moves},
-		{"bulk in, 64 streams", bulk{64, true}, long, moves},
-		{"bulk out, 64 streams", bulk{64, false}, long, moves},
-		{"64 B there and back, 1 visitor", questions{1, 64}, quick, answers},
-		{"64 B there and back, 64 visitors", questions{64, 64}, quick, answers},
-		{"4 KiB there and back, 1 visitor", questions{1, 4 << 10}, quick, answers},
-		{"4 KiB there and back, 64 visitors", questions{64, 4 << 10}, quick, answers},
-		{"connections, 16 at a time", arrivals{16}, long, []tunnelMetric{{rate, "/s"}, {perConn, "us"}}},
+		{"bulk in, 1 stream", bulkLoad{1, true}, long, bulkMetrics},
+		{"bulk out, 1 stream", bulkLoad{1, false}, long, bulkMetrics},
+		{"bulk in, 64 streams", bulkLoad{64, true}, long, bulkMetrics},
+		{"bulk out, 64 streams", bulkLoad{64, false}, long, bulkMetrics},
+		{"64 B round trip, 1 connection", roundTripLoad{1, 64}, quick, latencyMetrics},
+		{"64 B round trip, 64 connections", roundTripLoad{64, 64}, quick, latencyMetrics},
+		{"4 KiB round trip, 1 connection", roundTripLoad{1, 4 << 10}, quick, latencyMetrics},
+		{"4 KiB round trip, 64 connections", roundTripLoad{64, 4 << 10}, quick, latencyMetrics},
+		{"connections, 16 at a time", connectLoad{16}, long, []tunnelMetric{{metricRate, "/s"}, {metricCPUPerConn, "us"}}},
 	}
 }
 
@@ -63,13 +63,14 @@ func allDesigns() []string {
 	return []string{native, direct, splicing, overHAProxy, overNginx, overSocat, grpcTuned, grpcDefault, overSSH, overStunnel}
 }
 
-// wanted says whether a case is to be measured.
-func (o TunnelOptions) wanted(name string) bool {
+// includesCase reports whether the named case is selected.
+func (o TunnelOptions) includesCase(name string) bool {
 	return len(o.Cases) == 0 || slices.ContainsFunc(o.Cases, func(w string) bool { return strings.Contains(name, w) })
 }
 
-// Tunnel measures native tunnels beside others: visitors connect to the node's end,
-// the application is behind the client's. All but one go through a relay.
+// Tunnel compares native tunnels with alternative designs. The load connects to the
+// node end, and the application is behind the client end. All designs except
+// native-direct use a relay.
 func Tunnel(ctx context.Context, o TunnelOptions) (res *Result, err error) {
 	res = NewResult("tunnel")
 	if o.Dir == "" {
@@ -85,58 +86,57 @@ func Tunnel(ctx context.Context, o TunnelOptions) (res *Result, err error) {
 			}
 		}
 	}
-	a, err := newApp(here)
+	a, err := newApp(localhost)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, a.close()) }()
-	w, err := newWorkshop(o.Dir, a.address(), o.Profiles)
+	w, err := newDesignBuilder(o.Dir, a.address(), o.Profiles)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, w.close()) }()
-	b := &tunnelBench{TunnelOptions: o, app: a, workshop: w, res: res, tally: newTunnelTally(), chosen: len(o.Designs) > 0}
+	b := &tunnelBench{TunnelOptions: o, app: a, builder: w, res: res, tally: newTunnelTally(), explicitDesigns: len(o.Designs) > 0}
 	defer func() { err = errors.Join(err, b.stop()) }()
 	for _, c := range tunnelCases() {
-		if o.wanted(c.name) {
+		if o.includesCase(c.name) {
 			b.tally.cases = append(b.tally.cases, c)
 		}
 	}
 	if err := b.start(); err != nil {
 		return nil, err
 	}
-	if err := b.rounds(ctx); err != nil && (ctx.Err() == nil || b.full == 0) {
+	if err := b.runRounds(ctx); err != nil && (ctx.Err() == nil || b.completedRounds == 0) {
 		return nil, err
 	}
 	if err := b.stop(); err != nil {
 		return nil, err
 	}
-	b.tally.rows(res)
+	b.tally.addRows(res)
 	if ctx.Err() != nil {
-		res.Note("interrupted after %d rounds", b.full)
-	} else if err := b.once(ctx); err != nil {
+		res.Note("interrupted after %d rounds", b.completedRounds)
+	} else if err := b.runScenarios(ctx); err != nil {
 		return nil, err
 	}
-	b.tally.targets(res)
+	b.tally.addTargets(res)
 	return res, nil
 }
 
-// tunnelBench is one run.
+// tunnelBench holds the state of one Tunnel run.
 type tunnelBench struct {
 	TunnelOptions
-	app      *application
-	workshop *workshop
-	res      *Result
-	designs  []*design
-	raw      *design
-	tally    *tunnelTally
-	// full counts the rounds that are complete.
-	full int
-	// chosen: the designs are those that were asked for, not all that there are.
-	chosen bool
+	app             *application
+	builder         *designBuilder
+	res             *Result
+	designs         []*design
+	raw             *design
+	tally           *tunnelTally
+	completedRounds int
+	// explicitDesigns is set if the user selected the designs.
+	explicitDesigns bool
 }
 
-func (b *tunnelBench) say(format string, args ...any) {
+func (b *tunnelBench) logf(format string, args ...any) {
 	fmt.Fprintf(b.Progress, format+"\n", args...)
 }
 
@@ -149,15 +149,15 @@ func (b *tunnelBench) start() error {
 	}
 	b.raw = &design{name: rawTCP, entry: b.app.address()}
 	for _, name := range b.Designs {
-		if lacks := missing(name); lacks != "" {
-			b.res.Note("%s was left out: %s is not installed", name, lacks)
+		if dep := missingDependency(name); dep != "" {
+			b.res.Note("skipped %s: %s is not installed", name, dep)
 			continue
 		}
 		if len(b.tally.cases) == 0 {
 			continue
 		}
-		b.say("start %s", name)
-		d, err := b.workshop.build(name, false)
+		b.logf("start %s", name)
+		d, err := b.builder.build(name, false)
 		if err != nil {
 			return err
 		}
@@ -175,8 +175,8 @@ func (b *tunnelBench) stop() error {
 	return err
 }
 
-// rounds measures the designs in turns, each between two measurements of raw TCP.
-func (b *tunnelBench) rounds(ctx context.Context) error {
+// runRounds measures the designs in turn, each between two measurements of raw TCP.
+func (b *tunnelBench) runRounds(ctx context.Context) error {
 	if b.Profiles != "" {
 		if err := b.profile(ctx); err != nil {
 			return err
@@ -187,41 +187,41 @@ func (b *tunnelBench) rounds(ctx context.Context) error {
 	}
 	for round := range b.Rounds {
 		for _, c := range b.tally.cases {
-			before, err := b.cell(ctx, c, b.raw)
+			before, err := b.measure(ctx, c, b.raw)
 			if err != nil {
 				return err
 			}
-			// Who was first in a round is last in the next one.
+			// Rotate the order of the designs between rounds.
 			for i := range b.designs {
 				d := b.designs[(i+round)%len(b.designs)]
-				f, err := b.cell(ctx, c, d)
+				f, err := b.measure(ctx, c, d)
 				if err != nil {
 					return err
 				}
-				after, err := b.cell(ctx, c, b.raw)
+				after, err := b.measure(ctx, c, b.raw)
 				if err != nil {
 					return err
 				}
-				b.tally.add(c.name, d.name, f, between(before, after))
+				b.tally.add(c.name, d.name, f, mean(before, after))
 				before = after
 			}
 		}
-		b.full++
-		b.say("round %d of %d, load %.1f", round+1, b.Rounds, loadAverage())
+		b.completedRounds++
+		b.logf("round %d of %d, load %.1f", round+1, b.Rounds, loadAverage())
 	}
 	return nil
 }
 
-// between is the mean of two measurements.
-func between(a, b figures) figures {
-	out := make(figures)
+// mean returns the mean of two measurements.
+func mean(a, b measurement) measurement {
+	out := make(measurement)
 	for name := range a {
 		out[name] = (a[name] + b[name]) / 2
 	}
 	return out
 }
 
-func (b *tunnelBench) cell(ctx context.Context, c tunnelCase, d *design) (figures, error) {
+func (b *tunnelBench) measure(ctx context.Context, c tunnelCase, d *design) (measurement, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -233,8 +233,8 @@ func (b *tunnelBench) cell(ctx context.Context, c tunnelCase, d *design) (figure
 		window /= 2
 	}
 	f, err := c.load.run(d.entry, b.app, d.cost, window)
-	if x, ok := c.load.(bulk); ok && x.streams > 1 && d != b.raw {
-		err = errors.Join(err, d.calm(leftWithin)) // what was on its way is not to disturb the next
+	if x, ok := c.load.(bulkLoad); ok && x.streams > 1 && d != b.raw {
+		err = errors.Join(err, d.awaitIdle(flushTimeout)) // drain buffers before the next case
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s over %s: %w", c.name, d.name, err)
@@ -242,23 +242,23 @@ func (b *tunnelBench) cell(ctx context.Context, c tunnelCase, d *design) (figure
 	return f, nil
 }
 
-// profile runs every case once more, which is not counted. All cases of a run
-// share the files.
+// profile reruns every case with CPU profiling, writing one profile per process.
+// These runs are excluded from the results.
 func (b *tunnelBench) profile(ctx context.Context) error {
 	for _, d := range b.designs {
-		if slices.ContainsFunc(d.procs, func(p *proc) bool { return p.tell == "" }) {
-			continue // the others would be killed by the signals
+		if slices.ContainsFunc(d.procs, func(p *tunnelProcess) bool { return p.allocSocket == "" }) {
+			continue // the profiling signals would kill third-party programs
 		}
 		if err := d.profile(true); err != nil {
 			return err
 		}
 		for _, c := range b.tally.cases {
 			c.window *= 4
-			f, err := b.cell(ctx, c, d)
+			f, err := b.measure(ctx, c, d)
 			if err != nil {
 				return err
 			}
-			b.say("profiled %s over %s: %s", c.name, d.name, f)
+			b.logf("profiled %s over %s: %s", c.name, d.name, f)
 		}
 		if err := d.profile(false); err != nil {
 			return err

@@ -9,36 +9,36 @@ import (
 	"time"
 )
 
-// What a visitor wants of the application: the first byte says it, the second one
-// numbers the visitor. The application answers both with the first.
+// Each connection to the application starts with a mode byte and an argument byte,
+// usually the stream number. The application acknowledges by echoing the mode.
 const (
-	wantEcho  = 'e' // to hear what he says
-	wantSink  = 's' // to be listened to
-	wantFlood = 'f' // to be given as much as he takes
-	wantDrip  = 'd' // to be given a little all the time
-	wantGift  = 'g' // to be given as many MiB as the second byte says, no more
+	modeEcho     = 'e' // echo the input
+	modeSink     = 's' // count and discard the input
+	modeFlood    = 'f' // send as fast as possible
+	modeDrip     = 'd' // send a slow, verifiable stream
+	modeDownload = 'g' // send as many MiB as the argument specifies
 )
 
 const (
-	// maxVisitors is how many of them can be told apart.
-	maxVisitors = 64
-	// writeSize and readSize are those of bulk transfers, of both ends.
+	// maxStreams is the number of streams that can be counted separately.
+	maxStreams = 64
+	// writeSize and readSize are the buffer sizes for bulk transfers.
 	writeSize, readSize = 128 << 10, 256 << 10
-	// dripEvery and dripSize are a stream that moves without costing much.
-	dripEvery, dripSize = 5 * time.Millisecond, 512
-	// connLimit bounds everything that is done with one connection.
-	connLimit = 2 * time.Minute
+	// dripInterval and dripSize keep a stream active at little cost.
+	dripInterval, dripSize = 5 * time.Millisecond, 512
+	// connTimeout bounds the lifetime of a connection.
+	connTimeout = 2 * time.Minute
 )
 
-// application is the application behind the client's end of every tunnel.
+// application is the TCP server behind the client end of every tunnel.
 type application struct {
 	ln net.Listener
-	// sunk counts what each visitor has said to a sink.
-	sunk [maxVisitors]atomic.Uint64
+	// received counts the bytes of each modeSink stream.
+	received [maxStreams]atomic.Uint64
 }
 
-func newApp(at place) (*application, error) {
-	ln, err := at.listen()
+func newApp(host netHost) (*application, error) {
+	ln, err := host.listen()
 	if err != nil {
 		return nil, fmt.Errorf("start the application: %w", err)
 	}
@@ -62,30 +62,30 @@ func (a *application) address() string { return a.ln.Addr().String() }
 
 func (a *application) close() error { return a.ln.Close() }
 
-// serve ends as the visitor does. Errors are his to see.
+// serve handles one connection. Errors are left for the peer to detect.
 func (a *application) serve(conn *net.TCPConn) {
 	defer conn.Close()
-	var want [2]byte
-	if _, err := io.ReadFull(conn, want[:]); err != nil {
+	var header [2]byte
+	if _, err := io.ReadFull(conn, header[:]); err != nil {
 		return
 	}
-	if _, err := conn.Write(want[:1]); err != nil {
+	if _, err := conn.Write(header[:1]); err != nil {
 		return
 	}
-	switch want[0] {
-	case wantEcho:
-		echoTo(conn)
-	case wantSink:
-		total(conn, &a.sunk[want[1]%maxVisitors])
-	case wantGift:
-		_ = give(conn, int(want[1]))
-	case wantFlood, wantDrip:
+	switch header[0] {
+	case modeEcho:
+		echo(conn)
+	case modeSink:
+		drain(conn, &a.received[header[1]%maxStreams])
+	case modeDownload:
+		_ = writeMiB(conn, int(header[1]))
+	case modeFlood, modeDrip:
 		gone := make(chan struct{})
 		go func() {
 			defer close(gone)
 			_, _ = io.Copy(io.Discard, conn)
 		}()
-		if want[0] == wantFlood {
+		if header[0] == modeFlood {
 			flood(conn, gone)
 		} else {
 			drip(conn, gone)
@@ -93,8 +93,9 @@ func (a *application) serve(conn *net.TCPConn) {
 	}
 }
 
-// echoTo does not splice: the application is to cost every design the same.
-func echoTo(conn net.Conn) {
+// echo avoids io.Copy, which would splice, so that the application costs the same
+// for every design.
+func echo(conn net.Conn) {
 	buf := make([]byte, 8<<10)
 	for {
 		n, err := conn.Read(buf)
@@ -107,8 +108,8 @@ func echoTo(conn net.Conn) {
 	}
 }
 
-// total reads to the end and keeps count.
-func total(conn net.Conn, n *atomic.Uint64) {
+// drain reads conn to the end, adding the bytes read to n.
+func drain(conn net.Conn, n *atomic.Uint64) {
 	buf := make([]byte, readSize)
 	for {
 		k, err := conn.Read(buf)
@@ -119,8 +120,8 @@ func total(conn net.Conn, n *atomic.Uint64) {
 	}
 }
 
-// give writes so many MiB.
-func give(conn net.Conn, mib int) error {
+// writeMiB writes mib MiB of zeros.
+func writeMiB(conn net.Conn, mib int) error {
 	buf := make([]byte, writeSize)
 	for range mib << 20 / writeSize {
 		if _, err := conn.Write(buf); err != nil {
@@ -130,7 +131,7 @@ func give(conn net.Conn, mib int) error {
 	return nil
 }
 
-// flood writes until it is to stop.
+// flood writes until stop is closed or a write fails.
 func flood(conn net.Conn, stop <-chan struct{}) {
 	buf := make([]byte, writeSize)
 	for {
@@ -145,9 +146,9 @@ func flood(conn net.Conn, stop <-chan struct{}) {
 	}
 }
 
-// drip writes a pattern in which every byte follows from its place.
+// drip slowly writes the bytes of patternAt until stop is closed or a write fails.
 func drip(conn net.Conn, stop <-chan struct{}) {
-	tick := time.NewTicker(dripEvery)
+	tick := time.NewTicker(dripInterval)
 	defer tick.Stop()
 	buf := make([]byte, dripSize)
 	for at := 0; ; at += len(buf) {
@@ -165,34 +166,34 @@ func drip(conn net.Conn, stop <-chan struct{}) {
 	}
 }
 
-// patternAt has no period that a lost or doubled block could have.
+// patternAt returns byte i of a sequence with no short period, which exposes lost
+// or duplicated blocks.
 func patternAt(i int) byte { return byte(uint32(i) * 2654435761 >> 23) }
 
-// visit connects to a tunnel, or to the application itself, and waits for the
-// answer.
-func visit(address string, want byte, number int) (*net.TCPConn, error) {
-	return here.visit(address, want, number)
+// openStream connects to a tunnel or the application and completes the handshake.
+func openStream(address string, mode byte, number int) (*net.TCPConn, error) {
+	return localhost.openStream(address, mode, number)
 }
 
-func (p place) visit(address string, want byte, number int) (*net.TCPConn, error) {
+func (p netHost) openStream(address string, mode byte, number int) (*net.TCPConn, error) {
 	conn, err := p.dial(address)
 	if err != nil {
 		return nil, err
 	}
-	err = conn.SetDeadline(time.Now().Add(connLimit))
+	err = conn.SetDeadline(time.Now().Add(connTimeout))
 	if err == nil {
-		_, err = conn.Write([]byte{want, byte(number)})
+		_, err = conn.Write([]byte{mode, byte(number)})
 	}
-	answer := make([]byte, 1)
+	reply := make([]byte, 1)
 	if err == nil {
-		_, err = io.ReadFull(conn, answer)
+		_, err = io.ReadFull(conn, reply)
 	}
-	if err == nil && answer[0] != want {
-		err = fmt.Errorf("the application answers %q to %q", answer, want)
+	if err == nil && reply[0] != mode {
+		err = fmt.Errorf("handshake reply is %q, want %q", reply, mode)
 	}
 	if err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("visit %s: %w", address, err)
+		return nil, fmt.Errorf("open stream to %s: %w", address, err)
 	}
 	return conn, nil
 }

@@ -9,20 +9,20 @@ import (
 	"trivet/bench/ends"
 )
 
-// A tunnel is calm when it uses less than a tenth of a CPU. Streams that nobody reads
-// count as stalled after stalledWithin at the latest, and what those of the last case
-// have left on the way may take leftWithin of the next one's time.
-const calmEvery, stalledWithin, leftWithin = 300 * time.Millisecond, 10 * time.Second, 2 * time.Second
+// A tunnel is idle if it uses less than 10% of a CPU during idleSampleInterval.
+// stallTimeout bounds the wait for its buffers to fill, and flushTimeout the wait
+// for them to empty.
+const idleSampleInterval, stallTimeout, flushTimeout = 300 * time.Millisecond, 10 * time.Second, 2 * time.Second
 
-// cost is what the processes of a tunnel have used since their start.
+// cost is the cumulative resource usage of a tunnel's processes.
 type cost struct {
 	cpu time.Duration
-	// allocated is in bytes and has an entry for each process; it is empty when one
-	// of them does not say.
+	// allocated holds the heap bytes allocated by each process. It is empty unless
+	// all of them report it.
 	allocated []uint64
 }
 
-// since is what was used after an earlier reading of the same processes.
+// since returns the usage since an earlier reading of the same processes.
 func (c cost) since(before cost) cost {
 	c.cpu -= before.cpu
 	c.allocated = slices.Clone(c.allocated)
@@ -32,14 +32,14 @@ func (c cost) since(before cost) cost {
 	return c
 }
 
-// cost reads what the tunnel has used so far.
+// cost returns the tunnel's resource usage so far.
 func (d *design) cost() (c cost, err error) {
 	for _, p := range d.procs {
-		if p.tell == "" {
+		if p.allocSocket == "" {
 			c.allocated = nil
 			break
 		}
-		n, err := ends.Allocated(p.tell)
+		n, err := ends.Allocated(p.allocSocket)
 		if err != nil {
 			return cost{}, err
 		}
@@ -49,8 +49,7 @@ func (d *design) cost() (c cost, err error) {
 	return c, err
 }
 
-// cpu is what all processes of the tunnel have used, and those that they have
-// started.
+// cpu returns the total CPU time of the tunnel's processes and their descendants.
 func (d *design) cpu() (time.Duration, error) {
 	var roots []int
 	for _, p := range d.procs {
@@ -70,14 +69,14 @@ func (d *design) cpu() (time.Duration, error) {
 	return sum, nil
 }
 
-// calm waits until the tunnel has filled or emptied what buffers there are on the way,
-// for at most that long.
-func (d *design) calm(within time.Duration) error {
+// awaitIdle waits up to timeout for the tunnel to finish filling or draining its
+// buffers.
+func (d *design) awaitIdle(timeout time.Duration) error {
 	last, err := d.cpu()
-	for end := time.Now().Add(within); err == nil && time.Now().Before(end); {
-		time.Sleep(calmEvery)
+	for end := time.Now().Add(timeout); err == nil && time.Now().Before(end); {
+		time.Sleep(idleSampleInterval)
 		var now time.Duration
-		if now, err = d.cpu(); now-last < calmEvery/10 {
+		if now, err = d.cpu(); now-last < idleSampleInterval/10 {
 			break
 		}
 		last = now
@@ -85,7 +84,7 @@ func (d *design) calm(within time.Duration) error {
 	return err
 }
 
-// relayMemory is in bytes.
+// relayMemory returns the total RSS of the relay and its children in bytes.
 func (d *design) relayMemory() (int64, error) {
 	tree, err := processTree(d.relay.PID())
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 	"trivet/internal/retry"
 )
 
-// The designs, by their names in the results.
+// Names of the tunnel designs.
 const (
 	rawTCP      = "raw"
 	splicing    = "splice"
@@ -32,25 +32,25 @@ const (
 	overSocat   = "socat"
 )
 
-// tunnelUp is how long a tunnel may take until its first visitor gets through.
-const tunnelUp = 20 * time.Second
+// tunnelStartTimeout bounds the time until a new tunnel carries a connection.
+const tunnelStartTimeout = 20 * time.Second
 
-// workshop is what designs are made of.
-type workshop struct {
+// A designBuilder holds the resources shared by all designs.
+type designBuilder struct {
 	dir, exe string
 	certs    map[pki.Role]string
 	key      []byte
-	// app is the application, which is where the client's ends are, in laptop;
-	// everything else is in site.
-	app          string
-	site, laptop place
-	// profiles is a directory, or empty.
+	// app is the application's address. The application and the client ends run on
+	// laptop, and all other processes on cluster.
+	app             string
+	cluster, laptop netHost
+	// profiles is the directory for CPU profiles, or empty to disable them.
 	profiles string
-	// sockets is a directory of its own: the name of a socket must be short.
+	// sockets is a separate directory because Unix socket paths must be short.
 	sockets string
 }
 
-func newWorkshop(dir, app, profiles string) (*workshop, error) {
+func newDesignBuilder(dir, app, profiles string) (*designBuilder, error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -59,176 +59,175 @@ func newWorkshop(dir, app, profiles string) (*workshop, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &workshop{dir: dir, exe: exe, certs: certs, key: make([]byte, 32), profiles: profiles}
-	w.app, w.site, w.laptop = app, here, here
-	_, _ = rand.Read(w.key) // never fails
-	if w.sockets, err = os.MkdirTemp("", "trivet-bench-"); err != nil {
+	b := &designBuilder{dir: dir, exe: exe, certs: certs, key: make([]byte, 32), profiles: profiles}
+	b.app, b.cluster, b.laptop = app, localhost, localhost
+	_, _ = rand.Read(b.key) // never fails
+	if b.sockets, err = os.MkdirTemp("", "trivet-bench-"); err != nil {
 		return nil, err
 	}
-	return w, nil
+	return b, nil
 }
 
-// close kills what was not stopped.
-func (w *workshop) close() error {
-	return os.RemoveAll(w.sockets)
+// close removes the socket directory.
+func (b *designBuilder) close() error {
+	return os.RemoveAll(b.sockets)
 }
 
 // A tunnelProcess is one hop of a tunnel.
-type proc struct {
+type tunnelProcess struct {
 	*launch.Process
-	// allocSocket is the process's ends.Part.AllocSocket. It is empty for third-party programs.
-	tell string
+	// allocSocket is the process's hop.Hop.AllocSocket. It is empty for third-party programs.
+	allocSocket string
 }
 
-// design is the processes of one tunnel.
+// A design is one tunnel implementation and its processes.
 type design struct {
 	name string
-	// entry is where visitors connect, who are in site.
-	entry string
-	site  place
-	// procs are its processes in the order in which they are started: the relay,
-	// or, where there is none, the node's end; the client's end; the others. Raw
-	// TCP has none.
-	procs []*proc
-	// relay is nil when the client's end goes to the node's by itself.
-	relay *proc
+	// entry is the address of the node end, on the host cluster.
+	entry   string
+	cluster netHost
+	// procs are in start order: the relay (or the node end if there is none), the
+	// client end, then the rest. Raw TCP has no processes.
+	procs []*tunnelProcess
+	// relay is nil for a direct tunnel.
+	relay *tunnelProcess
 }
 
-// part makes one of our own processes.
-func (w *workshop) part(name string, p ends.Part) (*proc, error) {
-	p.Key, p.Tell = w.key, filepath.Join(w.sockets, fileName(name))
-	if w.profiles != "" {
-		p.Profile = filepath.Join(w.profiles, fileName(name)+".pprof")
+// newHop returns a process that runs p in a copy of this executable.
+func (b *designBuilder) newHop(name string, p ends.Hop) (*tunnelProcess, error) {
+	p.Key, p.AllocSocket = b.key, filepath.Join(b.sockets, fileName(name))
+	if b.profiles != "" {
+		p.Profile = filepath.Join(b.profiles, fileName(name)+".pprof")
 	}
 	args, err := p.Args()
 	if err != nil {
 		return nil, err
 	}
-	made := w.command(name, w.exe, PartCommand, args)
-	made.tell = p.Tell
-	return made, nil
+	proc := b.newProcess(name, b.exe, HopCommand, args)
+	proc.allocSocket = p.AllocSocket
+	return proc, nil
 }
 
-// PartCommand is the command of this program that plays a part.
-const PartCommand = "part"
+// HopCommand is the hidden subcommand that runs one hop of a tunnel.
+const HopCommand = "hop"
 
-func (w *workshop) command(name, exe string, args ...string) *proc {
-	return &proc{Process: &launch.Process{
-		Name: name, Path: exe, Args: args, LogFile: filepath.Join(w.dir, fileName(name)+".log"), DeathSignal: syscall.SIGKILL,
+func (b *designBuilder) newProcess(name, exe string, args ...string) *tunnelProcess {
+	return &tunnelProcess{Process: &launch.Process{
+		Name: name, Path: exe, Args: args, LogFile: filepath.Join(b.dir, fileName(name)+".log"), DeathSignal: syscall.SIGKILL,
 	}}
 }
 
-// addresses are where a design's processes listen, as far as they do.
+// addresses are the listen addresses available to a design.
 type addresses struct {
-	// entry is the node's end, relay and second are relays, back is for what a
-	// client's end has its relay listen at: all in the workshop's site.
-	entry, relay, second, back string
-	// client is the client's end, in the laptop.
+	// These are on the cluster host: the node end, two relays, and the port for ssh
+	// -R.
+	entry, relay, spareRelay, reverse string
+	// client is the client end, on the laptop host.
 	client string
 }
 
-func (w *workshop) addresses() (addresses, error) {
-	site, err := w.site.ports(4)
+func (b *designBuilder) addresses() (addresses, error) {
+	cluster, err := b.cluster.freeAddrs(4)
 	if err != nil {
 		return addresses{}, err
 	}
-	laptop, err := w.laptop.ports(1)
+	laptop, err := b.laptop.freeAddrs(1)
 	if err != nil {
 		return addresses{}, err
 	}
-	return addresses{entry: site[0], relay: site[1], second: site[2], back: site[3], client: laptop[0]}, nil
+	return addresses{entry: cluster[0], relay: cluster[1], spareRelay: cluster[2], reverse: cluster[3], client: laptop[0]}, nil
 }
 
-// build makes a design and waits until a visitor gets through. spare gives it a
-// second relay.
-func (w *workshop) build(name string, spare bool) (d *design, err error) {
-	d = &design{name: name, site: w.site}
+// build starts the named design and waits until it carries a connection. spare adds
+// a second relay.
+func (b *designBuilder) build(name string, spare bool) (d *design, err error) {
+	d = &design{name: name, cluster: b.cluster}
 	defer func() {
 		if err != nil {
 			err = errors.Join(fmt.Errorf("start %s: %w", name, err), d.stop())
 		}
 	}()
-	at, err := w.addresses()
+	addrs, err := b.addresses()
 	if err != nil {
 		return d, err
 	}
-	d.entry = at.entry
+	d.entry = addrs.entry
 	switch name {
 	case overSSH:
-		err = w.ssh(d, at)
+		err = b.addSSH(d, addrs)
 	case overStunnel:
-		err = w.stunnel(d, at)
+		err = b.addStunnel(d, addrs)
 	case overHAProxy, overNginx, overSocat:
-		err = w.proxy(d, at)
+		err = b.addProxy(d, addrs)
 	default:
-		err = w.own(d, at, spare)
+		err = b.addBuiltin(d, addrs, spare)
 	}
 	if err != nil {
 		return d, err
 	}
 	for i, p := range d.procs {
-		if p.NetNS = w.site.ns; i == 1 {
-			p.NetNS = w.laptop.ns
+		if p.NetNS = b.cluster.ns; i == 1 {
+			p.NetNS = b.laptop.ns
 		}
 	}
 	if name != direct {
 		d.relay = d.procs[0]
 	}
-	return d, d.start(at.relay)
+	return d, d.start(addrs.relay)
 }
 
-// own makes the processes of a design that has only our own.
-func (w *workshop) own(d *design, at addresses, spare bool) error {
-	relays := []string{at.relay}
+// addBuiltin adds the processes of a design that needs no third-party programs.
+func (b *designBuilder) addBuiltin(d *design, addrs addresses, spare bool) error {
+	relays := []string{addrs.relay}
 	if spare {
-		relays = append(relays, at.second)
+		relays = append(relays, addrs.spareRelay)
 	}
-	server, client, node := w.certs[pki.RoleServer], w.certs[pki.RoleClient], w.certs[pki.RoleNode]
+	server, client, node := b.certs[pki.RoleServer], b.certs[pki.RoleClient], b.certs[pki.RoleNode]
 	plain := d.name == grpcDefault
-	var parts []member
+	var hops []namedHop
 	switch d.name {
 	case splicing:
-		parts = []member{
-			{"relay", ends.Part{Kind: ends.Forward, Listen: at.relay, To: at.client}},
-			{"client", ends.Part{Kind: ends.Forward, Listen: at.client, To: w.app}},
-			{"node", ends.Part{Kind: ends.Forward, Listen: at.entry, To: at.relay}},
+		hops = []namedHop{
+			{"relay", ends.Hop{Kind: ends.Forward, Listen: addrs.relay, To: addrs.client}},
+			{"client", ends.Hop{Kind: ends.Forward, Listen: addrs.client, To: b.app}},
+			{"node", ends.Hop{Kind: ends.Forward, Listen: addrs.entry, To: addrs.relay}},
 		}
 	case native:
-		parts = []member{
-			{"relay", ends.Part{Kind: ends.NativeRelay, Listen: at.relay}},
-			{"client", ends.Part{Kind: ends.NativeClient, Relays: relays, To: w.app, Certs: client}},
-			{"node", ends.Part{Kind: ends.NativeNode, Listen: at.entry, Relays: relays, Certs: node}},
+		hops = []namedHop{
+			{"relay", ends.Hop{Kind: ends.NativeRelay, Listen: addrs.relay}},
+			{"client", ends.Hop{Kind: ends.NativeClient, Relays: relays, To: b.app, Certs: client}},
+			{"node", ends.Hop{Kind: ends.NativeNode, Listen: addrs.entry, Relays: relays, Certs: node}},
 		}
 		if spare {
-			parts = append(parts, member{"spare", ends.Part{Kind: ends.NativeRelay, Listen: at.second}})
+			hops = append(hops, namedHop{"spare", ends.Hop{Kind: ends.NativeRelay, Listen: addrs.spareRelay}})
 		}
 	case direct:
-		parts = []member{
-			{"node", ends.Part{Kind: ends.NativeNode, Listen: at.entry, Direct: at.relay, Certs: node}},
-			{"client", ends.Part{Kind: ends.NativeClient, Direct: at.relay, To: w.app, Certs: client}},
+		hops = []namedHop{
+			{"node", ends.Hop{Kind: ends.NativeNode, Listen: addrs.entry, Direct: addrs.relay, Certs: node}},
+			{"client", ends.Hop{Kind: ends.NativeClient, Direct: addrs.relay, To: b.app, Certs: client}},
 		}
 	case grpcTuned, grpcDefault:
-		parts = []member{
-			{"relay", ends.Part{Kind: ends.GRPCRelay, Listen: at.relay, Certs: server, Plain: plain}},
-			{"client", ends.Part{Kind: ends.GRPCClient, Relays: relays, To: w.app, Certs: client, Plain: plain}},
-			{"node", ends.Part{Kind: ends.GRPCNode, Listen: at.entry, Relays: relays, Certs: node, Plain: plain}},
+		hops = []namedHop{
+			{"relay", ends.Hop{Kind: ends.GRPCRelay, Listen: addrs.relay, Certs: server, DefaultGRPC: plain}},
+			{"client", ends.Hop{Kind: ends.GRPCClient, Relays: relays, To: b.app, Certs: client, DefaultGRPC: plain}},
+			{"node", ends.Hop{Kind: ends.GRPCNode, Listen: addrs.entry, Relays: relays, Certs: node, DefaultGRPC: plain}},
 		}
 	default:
-		return errors.New("there is no such design")
+		return errors.New("unknown design")
 	}
-	return w.add(d, parts...)
+	return b.addHops(d, hops...)
 }
 
-// member is one of our own processes of a design, by its role there.
-type member struct {
+// A namedHop is a hop and its role in a design.
+type namedHop struct {
 	role string
-	ends.Part
+	ends.Hop
 }
 
-// add adds our own processes to a design.
-func (w *workshop) add(d *design, parts ...member) error {
-	for _, x := range parts {
-		p, err := w.part(d.name+" "+x.role, x.Part)
+// addHops adds a process to d for each hop.
+func (b *designBuilder) addHops(d *design, hops ...namedHop) error {
+	for _, x := range hops {
+		p, err := b.newHop(d.name+" "+x.role, x.Hop)
 		if err != nil {
 			return err
 		}
@@ -237,10 +236,11 @@ func (w *workshop) add(d *design, parts ...member) error {
 	return nil
 }
 
-// start starts relay and ends in turn and waits for the first visitor. first is where
-// the first process listens: ssh, which comes next, does not try again.
+// start starts the processes and waits until the tunnel carries a connection. It
+// waits for the first process to listen on first before starting the rest, because
+// ssh does not retry.
 func (d *design) start(first string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), tunnelUp)
+	ctx, cancel := context.WithTimeout(context.Background(), tunnelStartTimeout)
 	defer cancel()
 	for i, p := range d.procs {
 		if err := p.Start(); err != nil {
@@ -250,7 +250,7 @@ func (d *design) start(first string) error {
 			continue
 		}
 		err := p.WaitUntil(ctx, func() error {
-			conn, err := d.site.dial(first)
+			conn, err := d.cluster.dial(first)
 			if err != nil {
 				return err
 			}
@@ -261,22 +261,22 @@ func (d *design) start(first string) error {
 		}
 	}
 	for {
-		conn, err := d.site.visit(d.entry, wantEcho, 0)
+		conn, err := d.cluster.openStream(d.entry, modeEcho, 0)
 		if err == nil {
 			return conn.Close()
 		}
 		for _, p := range d.procs {
 			if !p.Running() {
-				return fmt.Errorf("%s has ended: %s", p.Name, p.LogTail())
+				return fmt.Errorf("%s exited: %s", p.Name, p.LogTail())
 			}
 		}
-		if retry.Sleep(ctx, 10*poll) != nil {
+		if retry.Sleep(ctx, 10*pollInterval) != nil {
 			return err
 		}
 	}
 }
 
-// stop ends the processes, the ends before the relay.
+// stop stops the processes in reverse start order.
 func (d *design) stop() error {
 	var err error
 	for _, p := range slices.Backward(d.procs) {
@@ -285,7 +285,7 @@ func (d *design) stop() error {
 	return err
 }
 
-// profile starts or ends the profiles of all processes.
+// profile starts or stops CPU profiling in all processes.
 func (d *design) profile(on bool) error {
 	sig := syscall.SIGUSR2
 	if on {

@@ -17,9 +17,9 @@ import (
 	"trivet/test/netsim"
 )
 
-// TestMain also plays the parts of designs, as trivet-bench does.
+// TestMain also implements HopCommand, because designs re-execute the test binary.
 func TestMain(m *testing.M) {
-	if len(os.Args) == 3 && os.Args[1] == PartCommand {
+	if len(os.Args) == 3 && os.Args[1] == HopCommand {
 		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 		err := ends.Run(ctx, os.Args[2])
 		stop()
@@ -32,11 +32,11 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func free() (cost, error) { return cost{}, nil }
+func zeroCost() (cost, error) { return cost{}, nil }
 
-func startApp(t *testing.T, at place) *application {
+func startApp(t *testing.T, host netHost) *application {
 	t.Helper()
-	a, err := newApp(at)
+	a, err := newApp(host)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,9 +44,9 @@ func startApp(t *testing.T, at place) *application {
 	return a
 }
 
-func TestEveryDesignMovesAFile(t *testing.T) {
-	a := startApp(t, here)
-	w, err := newWorkshop(t.TempDir(), a.address(), "")
+func TestDesignsTransferData(t *testing.T) {
+	a := startApp(t, localhost)
+	w, err := newDesignBuilder(t.TempDir(), a.address(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,8 +57,8 @@ func TestEveryDesignMovesAFile(t *testing.T) {
 	}()
 	for _, name := range allDesigns() {
 		t.Run(name, func(t *testing.T) {
-			if lacks := missing(name); lacks != "" || name == overSSH && os.Getuid() != 0 {
-				t.Logf("not tested: needs root, or %s", lacks)
+			if dep := missingDependency(name); dep != "" || name == overSSH && os.Getuid() != 0 {
+				t.Logf("not tested: requires root or a missing program (%s)", dep)
 				return
 			}
 			d, err := w.build(name, false)
@@ -71,19 +71,19 @@ func TestEveryDesignMovesAFile(t *testing.T) {
 				}
 			}()
 			for _, in := range []bool{true, false} {
-				f, err := transfer{here, in, 1}.run(d.entry, a, d.cost, 0)
-				if err != nil || f[rate] <= 0 {
-					t.Errorf("in: %t: %v, %v", in, f, err)
+				f, err := transferLoad{localhost, in, 1}.run(d.entry, a, d.cost, 0)
+				if err != nil || f[metricRate] <= 0 {
+					t.Errorf("inbound=%t: run() = %v, %v; want a positive rate", in, f, err)
 				}
-				if _, ok := f[garbage]; ok != (d.procs[0].tell != "" && name != overStunnel) {
-					t.Errorf("in: %t: the figures are %v", in, f)
+				if _, ok := f[metricAllocated]; ok != (d.procs[0].allocSocket != "" && name != overStunnel) {
+					t.Errorf("inbound=%t: run() = %v, want allocations only for built-in designs", in, f)
 				}
 			}
 		})
 	}
 }
 
-func TestATransferHasToBeWhole(t *testing.T) {
+func TestShortTransferFails(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -96,25 +96,25 @@ func TestATransferHasToBeWhole(t *testing.T) {
 		}
 		defer conn.Close()
 		_, _ = io.ReadFull(conn, make([]byte, 2))
-		_, _ = conn.Write([]byte{wantGift, 1, 2, 3})
+		_, _ = conn.Write([]byte{modeDownload, 1, 2, 3})
 	}()
-	_, err = transfer{here, false, 1}.run(ln.Addr().String(), new(application), free, 0)
+	_, err = transferLoad{localhost, false, 1}.run(ln.Addr().String(), new(application), zeroCost, 0)
 	if err == nil || !strings.Contains(err.Error(), "3 of 1048576 bytes") {
-		t.Errorf("3 bytes for a MiB: %v", err)
+		t.Errorf("run() = %v, want a short transfer error", err)
 	}
 }
 
-func TestOnlyNativeTunnelsGoOverTheSlowPathUnasked(t *testing.T) {
+func TestOnSlowPath(t *testing.T) {
 	for name, want := range map[string][2]bool{native: {true, true}, direct: {true, true}, splicing: {false, true}, overHAProxy: {false, false}} {
 		for i, chosen := range []bool{false, true} {
-			if got := (&tunnelBench{chosen: chosen}).onSlowPath(name); got != want[i] {
-				t.Errorf("%s, chosen: %t: %t", name, chosen, got)
+			if got := (&tunnelBench{explicitDesigns: chosen}).onSlowPath(name); got != want[i] {
+				t.Errorf("onSlowPath(%q) with explicitDesigns=%t is %t, want the opposite", name, chosen, got)
 			}
 		}
 	}
 }
 
-func TestTheSlowPathIsSlow(t *testing.T) {
+func TestSlowPathDelaysPackets(t *testing.T) {
 	netnstest.Require(t)
 	path, err := newSlowPath()
 	if err != nil {
@@ -126,15 +126,15 @@ func TestTheSlowPathIsSlow(t *testing.T) {
 		}
 	}()
 	a := startApp(t, path.laptop)
-	began := time.Now()
-	if _, err := (transfer{path.site, true, 1}).run(a.address(), a, free, 0); err != nil {
+	start := time.Now()
+	if _, err := (transferLoad{path.cluster, true, 1}).run(a.address(), a, zeroCost, 0); err != nil {
 		t.Fatal(err)
 	}
-	// To connect, to be answered, and the file with its end.
-	if took := time.Since(began); took < 3*2*slowDelay {
-		t.Errorf("it took %s", took)
+	// Three round trips: connect, handshake, and the transfer with its FIN.
+	if elapsed := time.Since(start); elapsed < 3*2*slowDelay {
+		t.Errorf("transfer took %s, want at least three round trips", elapsed)
 	}
-	if c := path.net.Counters()[netsim.Pair{From: "site", To: "laptop"}]; c.Bytes < 1<<20 || c.Waited != c.Packets {
+	if c := path.net.Counters()[netsim.Pair{From: "cluster", To: "laptop"}]; c.Bytes < 1<<20 || c.Waited != c.Packets {
 		t.Errorf("%+v", c)
 	}
 }

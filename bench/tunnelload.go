@@ -13,12 +13,11 @@ import (
 	"time"
 )
 
-// figures are what one case has shown of one design in one round, by the names of
-// the metrics.
-type figures map[string]float64
+// A measurement maps metric names to their values for one case, design and round.
+type measurement map[string]float64
 
-// String has no units: these are the cases'.
-func (f figures) String() string {
+// String formats the metrics without units, which depend on the case.
+func (f measurement) String() string {
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(f)) {
 		out = append(out, fmt.Sprintf("%s %.4g", name, f[name]))
@@ -26,51 +25,53 @@ func (f figures) String() string {
 	return strings.Join(out, ", ")
 }
 
-// The metrics of all cases. Rates are Gbit/s of bulk transfers, else per second.
+// Metric names. Rates are in Gbit/s for bulk transfers and operations per second
+// otherwise.
 const (
-	rate    = "rate"
-	p50     = "p50"
-	perGiB  = "CPU"
-	perCPU  = "bytes per CPU"
-	evenly  = "min/max stream"
-	perConn = "CPU per connection"
-	// garbage is what the process that allocates most allocates, in percent of what
-	// the tunnel moves.
-	garbage = "allocated"
+	metricRate       = "rate"
+	metricP50        = "p50"
+	metricCPUPerGiB  = "CPU"
+	metricGiBPerCPU  = "bytes per CPU"
+	metricFairness   = "min/max stream"
+	metricCPUPerConn = "CPU per connection"
+	// metricAllocated is the highest heap allocation of any process, as a percentage
+	// of the bytes transferred.
+	metricAllocated = "allocated"
 )
 
-// costMeter says what the processes of a tunnel have used.
+// A costMeter returns a tunnel's cumulative resource usage.
 type costMeter func() (cost, error)
 
-// tunnelLoad is the load of a case.
+// A tunnelLoad generates the traffic of a case.
 type tunnelLoad interface {
-	// run puts it on a tunnel whose entry is address for about that long.
-	run(address string, a *application, used costMeter, window time.Duration) (figures, error)
+	// run loads the tunnel at address and measures it for about window.
+	run(address string, a *application, used costMeter, window time.Duration) (measurement, error)
 }
 
-// bulk is streams that move as much as they can in one direction.
-type bulk struct {
+// bulkLoad saturates streams in one direction.
+type bulkLoad struct {
 	streams int
-	// in: from the visitors to the application.
-	in bool
+	// inbound sends data toward the application.
+	inbound bool
 }
 
-// drainTime is how long streams may take to end in order; then they are reset.
-const drainTime = time.Second
+// drainTimeout is how long streams may take to close gracefully before they are
+// reset.
+const drainTimeout = time.Second
 
-// settle is how long the streams fill what buffers there are on the way before what
-// arrives is counted. Many fill many.
-func (b bulk) settle(window time.Duration) time.Duration {
+// warmUp returns how long to let buffers fill before measuring. More streams need
+// longer.
+func (b bulkLoad) warmUp(window time.Duration) time.Duration {
 	if b.streams == 1 {
 		return window / 4
 	}
 	return min(2*window, 3*time.Second)
 }
 
-func (b bulk) run(address string, a *application, used costMeter, window time.Duration) (f figures, err error) {
-	want, counts := byte(wantFlood), new([maxVisitors]atomic.Uint64)
-	if b.in {
-		want, counts = wantSink, &a.sunk
+func (b bulkLoad) run(address string, a *application, used costMeter, window time.Duration) (f measurement, err error) {
+	mode, counts := byte(modeFlood), new([maxStreams]atomic.Uint64)
+	if b.inbound {
+		mode, counts = modeSink, &a.received
 	}
 	var conns []*net.TCPConn
 	defer func() {
@@ -79,8 +80,8 @@ func (b bulk) run(address string, a *application, used costMeter, window time.Du
 		}
 	}()
 	for i := range b.streams {
-		// All are there before any moves: those that come later would starve.
-		conn, err := visit(address, want, i)
+		// Open all streams before transferring, or the later ones would starve.
+		conn, err := openStream(address, mode, i)
 		if err != nil {
 			return nil, err
 		}
@@ -90,45 +91,46 @@ func (b bulk) run(address string, a *application, used costMeter, window time.Du
 	var wg sync.WaitGroup
 	for i, c := range conns {
 		wg.Go(func() {
-			if b.in {
+			if b.inbound {
 				flood(c, stop)
-				_ = c.CloseWrite()            // what is wrong shows in the figures
-				_, _ = io.Copy(io.Discard, c) // until the application has all of it
+				_ = c.CloseWrite()            // a failure shows in the measurement
+				_, _ = io.Copy(io.Discard, c) // wait for the application to finish reading
 				return
 			}
-			total(c, &counts[i])
+			drain(c, &counts[i])
 		})
 	}
-	time.Sleep(b.settle(window))
-	before, began := snapshot(counts), time.Now()
+	time.Sleep(b.warmUp(window))
+	before, start := snapshot(counts), time.Now()
 	usedBefore, err := used()
 	time.Sleep(window)
 	usedAfter, err2 := used()
-	after, took := snapshot(counts), time.Since(began)
+	after, elapsed := snapshot(counts), time.Since(start)
 	close(stop)
 	for _, c := range conns {
-		if !b.in {
+		if !b.inbound {
 			err2 = errors.Join(err2, c.CloseWrite())
 		}
-		// What fills the buffers on the way can take a slow tunnel minutes.
-		err2 = errors.Join(err2, c.SetDeadline(time.Now().Add(drainTime)), c.SetLinger(0))
+		// A slow tunnel can take minutes to drain its buffers.
+		err2 = errors.Join(err2, c.SetDeadline(time.Now().Add(drainTimeout)), c.SetLinger(0))
 	}
 	wg.Wait()
 	if err := errors.Join(err, err2); err != nil {
 		return nil, err
 	}
-	return bulkFigures(before[:b.streams], after[:b.streams], took, usedAfter.since(usedBefore)), nil
+	return bulkMeasurement(before[:b.streams], after[:b.streams], elapsed, usedAfter.since(usedBefore)), nil
 }
 
-func snapshot(counts *[maxVisitors]atomic.Uint64) (out [maxVisitors]uint64) {
+func snapshot(counts *[maxStreams]atomic.Uint64) (out [maxStreams]uint64) {
 	for i := range counts {
 		out[i] = counts[i].Load()
 	}
 	return out
 }
 
-// bulkFigures says what moved between two moments.
-func bulkFigures(before, after []uint64, took time.Duration, used cost) figures {
+// bulkMeasurement computes the metrics from two readings of the per-stream byte
+// counts.
+func bulkMeasurement(before, after []uint64, elapsed time.Duration, used cost) measurement {
 	const gib = 1 << 30
 	var moved []float64
 	sum := 0.0
@@ -136,28 +138,28 @@ func bulkFigures(before, after []uint64, took time.Duration, used cost) figures 
 		moved = append(moved, float64(after[i]-before[i]))
 		sum += moved[i]
 	}
-	f := figures{rate: sum * 8 / 1e9 / took.Seconds()}
+	f := measurement{metricRate: sum * 8 / 1e9 / elapsed.Seconds()}
 	if used.cpu > 0 && sum > 0 {
-		f[perGiB], f[perCPU] = used.cpu.Seconds()/(sum/gib), sum/gib/used.cpu.Seconds()
+		f[metricCPUPerGiB], f[metricGiBPerCPU] = used.cpu.Seconds()/(sum/gib), sum/gib/used.cpu.Seconds()
 	}
 	if len(used.allocated) > 0 && sum > 0 {
-		f[garbage] = 100 * float64(slices.Max(used.allocated)) / sum
+		f[metricAllocated] = 100 * float64(slices.Max(used.allocated)) / sum
 	}
 	if len(moved) > 1 && sum > 0 {
-		f[evenly] = slices.Min(moved) / slices.Max(moved)
+		f[metricFairness] = slices.Min(moved) / slices.Max(moved)
 	}
 	return f
 }
 
-// questions are visitors who say something and wait until they have heard it back.
-type questions struct{ visitors, size int }
+// roundTripLoad sends fixed-size echo requests back to back on each connection.
+type roundTripLoad struct{ conns, size int }
 
-func (q questions) run(address string, _ *application, _ costMeter, window time.Duration) (figures, error) {
-	took := make([][]float64, q.visitors)
-	errc := make(chan error, q.visitors)
+func (q roundTripLoad) run(address string, _ *application, _ costMeter, window time.Duration) (measurement, error) {
+	elapsed := make([][]float64, q.conns)
+	errc := make(chan error, q.conns)
 	var conns []*net.TCPConn
-	for range q.visitors {
-		conn, err := visit(address, wantEcho, 0)
+	for range q.conns {
+		conn, err := openStream(address, modeEcho, 0)
 		if err != nil {
 			return nil, err
 		}
@@ -170,8 +172,8 @@ func (q questions) run(address string, _ *application, _ costMeter, window time.
 		go func() {
 			buf := make([]byte, q.size)
 			for {
-				began := time.Now()
-				if began.After(end) {
+				start := time.Now()
+				if start.After(end) {
 					errc <- nil
 					return
 				}
@@ -183,8 +185,8 @@ func (q questions) run(address string, _ *application, _ costMeter, window time.
 					errc <- err
 					return
 				}
-				if began.After(counted) {
-					took[i] = append(took[i], float64(time.Since(began))/float64(time.Microsecond))
+				if start.After(counted) {
+					elapsed[i] = append(elapsed[i], float64(time.Since(start))/float64(time.Microsecond))
 				}
 			}
 		}()
@@ -193,14 +195,14 @@ func (q questions) run(address string, _ *application, _ costMeter, window time.
 	for range conns {
 		err = errors.Join(err, <-errc)
 	}
-	all := slices.Concat(took...)
-	return figures{rate: float64(len(all)) / window.Seconds(), p50: percentile(all, 50)}, err
+	all := slices.Concat(elapsed...)
+	return measurement{metricRate: float64(len(all)) / window.Seconds(), metricP50: percentile(all, 50)}, err
 }
 
-// arrivals are visitors who come, get one answer, and go.
-type arrivals struct{ dialers int }
+// connectLoad repeatedly opens a connection, completes the handshake and closes it.
+type connectLoad struct{ dialers int }
 
-func (r arrivals) run(address string, _ *application, used costMeter, window time.Duration) (figures, error) {
+func (r connectLoad) run(address string, _ *application, used costMeter, window time.Duration) (measurement, error) {
 	var n atomic.Uint64
 	errc := make(chan error, r.dialers)
 	stop := make(chan struct{})
@@ -213,7 +215,7 @@ func (r arrivals) run(address string, _ *application, used costMeter, window tim
 					return
 				default:
 				}
-				conn, err := visit(address, wantEcho, 0)
+				conn, err := openStream(address, modeEcho, 0)
 				if err != nil {
 					errc <- err
 					return
@@ -223,20 +225,20 @@ func (r arrivals) run(address string, _ *application, used costMeter, window tim
 			}
 		}()
 	}
-	time.Sleep(window) // a tunnel may get ready for what comes
-	before, began := n.Load(), time.Now()
+	time.Sleep(window) // let the tunnel warm up its connection pools
+	before, start := n.Load(), time.Now()
 	usedBefore, err := used()
 	time.Sleep(window)
 	usedAfter, err2 := used()
-	made, took := n.Load()-before, time.Since(began)
+	opened, elapsed := n.Load()-before, time.Since(start)
 	close(stop)
 	err = errors.Join(err, err2)
 	for range r.dialers {
 		err = errors.Join(err, <-errc)
 	}
-	f := figures{rate: float64(made) / took.Seconds()}
-	if made > 0 {
-		f[perConn] = float64(usedAfter.since(usedBefore).cpu.Microseconds()) / float64(made)
+	f := measurement{metricRate: float64(opened) / elapsed.Seconds()}
+	if opened > 0 {
+		f[metricCPUPerConn] = float64(usedAfter.since(usedBefore).cpu.Microseconds()) / float64(opened)
 	}
 	return f, err
 }

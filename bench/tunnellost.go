@@ -11,46 +11,46 @@ import (
 	"time"
 )
 
-// What streams do when their relay is lost.
+// Parameters of the relay loss cases.
 const (
-	// losses is how often it is.
-	losses = 3
-	// watched is how long they are looked at afterwards.
-	watched = 10 * time.Second
+	// relayLossRounds is the number of relay failures per case.
+	relayLossRounds = 3
+	// relayLossWindow is how long streams are observed after a failure.
+	relayLossWindow = 10 * time.Second
 )
 
-// story is what a visitor has seen.
-type story struct {
-	// pause is the longest one after the loss.
+// streamStats describes one stream during a relay failure.
+type streamStats struct {
+	// pause is the longest gap between reads.
 	pause time.Duration
-	// wrong is set when a byte came that did not follow, broken when the stream
-	// ended.
-	wrong, broken bool
+	// corrupt is set if a byte did not match the pattern, and broken if the stream
+	// ended early.
+	corrupt, broken bool
 }
 
-// lost takes the relay from 64 streams in which something moves all the time. Only
-// native tunnels have another one to go to.
-func (b *tunnelBench) lost(_ context.Context, name, kind string, how syscall.Signal, within float64) error {
+// measureRelayLoss sends sig to the relay of 64 active streams. Only native tunnels
+// can fail over, so other designs are skipped.
+func (b *tunnelBench) measureRelayLoss(_ context.Context, name, kind string, sig syscall.Signal, targetSeconds float64) error {
 	if kind != native {
 		return nil
 	}
 	var pauses []float64
-	wrong, broken, times := 0.0, 0.0, losses
+	corrupt, broken, times := 0.0, 0.0, relayLossRounds
 	if b.Short {
 		times = 1
 	}
 	for range times {
-		err := b.with(kind, true, func(d *design) error {
-			conns, err := crowd(d.entry, wantDrip, maxVisitors, idleTime)
-			defer leave(conns)
+		err := b.withDesign(kind, true, func(d *design) error {
+			conns, err := openStreams(d.entry, modeDrip, maxStreams, openTimeout)
+			defer resetAll(conns)
 			if err != nil {
 				return err
 			}
-			seen, err := follow(conns, func() error { return d.relay.Signal(how) })
+			seen, err := observeStreams(conns, func() error { return d.relay.Signal(sig) })
 			for _, s := range seen {
 				pauses = append(pauses, s.pause.Seconds())
-				if s.wrong {
-					wrong++
+				if s.corrupt {
+					corrupt++
 				}
 				if s.broken {
 					broken++
@@ -65,30 +65,30 @@ func (b *tunnelBench) lost(_ context.Context, name, kind string, how syscall.Sig
 	p99 := percentile(pauses, 99)
 	b.res.Add(name+", 64 streams: "+kind, "pause", "s", pauses)
 	b.res.Add(name+", 64 streams: "+kind, "pause, p99", "s", []float64{p99})
-	b.res.Add(name+", 64 streams: "+kind, "wrong or broken", "", []float64{wrong + broken})
-	b.tally.atMost(name+": p99 of the pause, s", within, p99)
-	b.tally.atMost(name+": streams with a wrong byte or a wrong end", 0, wrong+broken)
+	b.res.Add(name+", 64 streams: "+kind, "corrupt or broken", "", []float64{corrupt + broken})
+	b.tally.atMost(name+": p99 pause, s", targetSeconds, p99)
+	b.tally.atMost(name+": corrupt or broken streams", 0, corrupt+broken)
 	return nil
 }
 
-// follow reads streams while their relay is lost.
-func follow(conns []*net.TCPConn, lose func() error) ([]story, error) {
-	out := make([]story, len(conns))
-	end := time.Now().Add(time.Second + watched)
+// observeStreams verifies conns and calls failRelay after one second.
+func observeStreams(conns []*net.TCPConn, failRelay func() error) ([]streamStats, error) {
+	out := make([]streamStats, len(conns))
+	end := time.Now().Add(time.Second + relayLossWindow)
 	var wg sync.WaitGroup
 	for i, c := range conns {
-		wg.Go(func() { out[i] = read(c, end) })
+		wg.Go(func() { out[i] = verifyStream(c, end) })
 	}
 	time.Sleep(time.Second)
-	err := lose()
+	err := failRelay()
 	wg.Wait()
 	return out, err
 }
 
-// read checks every byte until the end of the time. The longest pause of a stream
-// that moves every few milliseconds is the one of the loss.
-func read(conn net.Conn, end time.Time) (s story) {
-	_ = conn.SetReadDeadline(end) // fails where reading does
+// verifyStream checks every byte until end. Data normally arrives every few
+// milliseconds, so the longest pause is the failover time.
+func verifyStream(conn net.Conn, end time.Time) (s streamStats) {
+	_ = conn.SetReadDeadline(end) // if this fails, so does Read
 	buf := make([]byte, 4*dripSize)
 	last := time.Now()
 	for at := 0; ; {
@@ -96,7 +96,7 @@ func read(conn net.Conn, end time.Time) (s story) {
 		now := time.Now()
 		s.pause, last = max(s.pause, now.Sub(last)), now
 		for i, x := range buf[:n] {
-			s.wrong = s.wrong || x != patternAt(at+i)
+			s.corrupt = s.corrupt || x != patternAt(at+i)
 		}
 		at += n
 		if err != nil {

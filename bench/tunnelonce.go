@@ -14,51 +14,57 @@ import (
 )
 
 const (
-	// idleDialers open streams at the same time, for at most idleTime.
-	idleDialers, idleTime = 32, 60 * time.Second
-	// fewIdle is enough to see what a stream costs who has no target.
-	fewIdle = 1000
-	// stalledReaders is how many visitors do not read what they asked for.
+	// openStreams uses openWorkers goroutines and gives up after openTimeout.
+	openWorkers, openTimeout = 32, 60 * time.Second
+	// baselineIdleStreams suffices to estimate the per-stream cost of designs that
+	// have no target.
+	baselineIdleStreams = 1000
+	// stalledReaders is the number of connections that request data and never read
+	// it.
 	stalledReaders = 32
 )
 
-// fair is the case of streams that have the same to do.
-const fair = "64 streams over 5 s"
+// fairnessCase is the name of the case run by measureFairness.
+const fairnessCase = "64 streams over 5 s"
 
-// once measures what would not gain by rounds that take turns, each design by
-// itself and from its start.
-func (b *tunnelBench) once(ctx context.Context) error {
+// runScenarios runs the cases that need a fresh tunnel and do not benefit from
+// alternating rounds.
+func (b *tunnelBench) runScenarios(ctx context.Context) error {
 	for _, c := range []struct {
 		name string
 		run  func(ctx context.Context, name, kind string) error
 	}{
-		{fair, b.even},
-		{"stalled readers", b.stalled},
-		{"relay killed", func(ctx context.Context, name, kind string) error { return b.lost(ctx, name, kind, unix.SIGKILL, 1) }},
-		{"relay stopped", func(ctx context.Context, name, kind string) error { return b.lost(ctx, name, kind, unix.SIGSTOP, 3) }},
-		{"idle streams", b.idle},
+		{fairnessCase, b.measureFairness},
+		{"stalled readers", b.measureStalled},
+		{"relay killed", func(ctx context.Context, name, kind string) error {
+			return b.measureRelayLoss(ctx, name, kind, unix.SIGKILL, 1)
+		}},
+		{"relay stopped", func(ctx context.Context, name, kind string) error {
+			return b.measureRelayLoss(ctx, name, kind, unix.SIGSTOP, 3)
+		}},
+		{"idle streams", b.measureIdle},
 	} {
-		if !b.wanted(c.name) {
+		if !b.includesCase(c.name) {
 			continue
 		}
 		for _, d := range b.Designs {
-			// Those whose relay is a proxy of Debian's are only there to compare relays
-			// in rounds; the direct way has none that could be lost or be full.
-			if missing(d) != "" || slices.Contains(proxies, d) || d == direct && c.name != fair {
+			// The third-party proxies are only baselines for relay throughput, and the
+			// direct design has no relay to fail or fill.
+			if missingDependency(d) != "" || slices.Contains(proxies, d) || d == direct && c.name != fairnessCase {
 				continue
 			}
-			b.say("%s: %s", c.name, d)
+			b.logf("%s: %s", c.name, d)
 			if err := c.run(ctx, c.name, d); err != nil {
 				return fmt.Errorf("%s over %s: %w", c.name, d, err)
 			}
 		}
 	}
-	return errors.Join(b.slow(ctx), ctx.Err())
+	return errors.Join(b.runSlowPath(ctx), ctx.Err())
 }
 
-// with builds a design for one measurement.
-func (b *tunnelBench) with(kind string, spare bool, f func(*design) error) (err error) {
-	d, err := b.workshop.build(kind, spare)
+// withDesign runs f on a newly started design.
+func (b *tunnelBench) withDesign(kind string, spare bool, f func(*design) error) (err error) {
+	d, err := b.builder.build(kind, spare)
 	if err != nil {
 		return err
 	}
@@ -66,37 +72,36 @@ func (b *tunnelBench) with(kind string, spare bool, f func(*design) error) (err 
 	return f(d)
 }
 
-// even is whether streams that want as much as they can get, get as much as each
-// other.
-func (b *tunnelBench) even(_ context.Context, name, kind string) error {
+// measureFairness measures how evenly saturating streams share the bandwidth.
+func (b *tunnelBench) measureFairness(_ context.Context, name, kind string) error {
 	window := 5 * time.Second
 	if b.Short {
 		window /= 5
 	}
-	return b.with(kind, false, func(d *design) error {
-		f, err := bulk{64, true}.run(d.entry, b.app, d.cost, window)
+	return b.withDesign(kind, false, func(d *design) error {
+		f, err := bulkLoad{64, true}.run(d.entry, b.app, d.cost, window)
 		if err != nil {
 			return err
 		}
-		b.res.Add(name+": "+kind, evenly, "", []float64{f[evenly]})
+		b.res.Add(name+": "+kind, metricFairness, "", []float64{f[metricFairness]})
 		if kind == native {
-			b.tally.atLeast(name+": slowest against fastest", 0.5, round(f[evenly]))
+			b.tally.atLeast(name+": slowest vs. fastest", 0.5, round(f[metricFairness]))
 		}
 		return nil
 	})
 }
 
-// stalled is what a stream loses to others whose visitors do not read, and what
-// these cost the relay.
-func (b *tunnelBench) stalled(_ context.Context, name, kind string) error {
+// measureStalled measures how stalled readers affect another stream and the relay's
+// memory.
+func (b *tunnelBench) measureStalled(_ context.Context, name, kind string) error {
 	window := time.Second
 	if b.Short {
 		window /= 4
 	}
-	return b.with(kind, false, func(d *design) error {
-		var alone, beside, memory []float64
+	return b.withDesign(kind, false, func(d *design) error {
+		var alone, contended, memory []float64
 		for range 3 {
-			f, err := bulk{1, false}.run(d.entry, b.app, d.cost, window)
+			f, err := bulkLoad{1, false}.run(d.entry, b.app, d.cost, window)
 			if err != nil {
 				return err
 			}
@@ -104,50 +109,50 @@ func (b *tunnelBench) stalled(_ context.Context, name, kind string) error {
 			if err != nil {
 				return err
 			}
-			conns, err := crowd(d.entry, wantFlood, stalledReaders, idleTime)
+			conns, err := openStreams(d.entry, modeFlood, stalledReaders, openTimeout)
 			if err != nil {
 				return err
 			}
-			err = d.calm(stalledWithin)
+			err = d.awaitIdle(stallTimeout)
 			after, err2 := d.relayMemory()
 			err = errors.Join(err, err2)
-			var g figures
+			var g measurement
 			if err == nil {
-				g, err = bulk{1, false}.run(d.entry, b.app, d.cost, window)
+				g, err = bulkLoad{1, false}.run(d.entry, b.app, d.cost, window)
 			}
-			leave(conns)
+			resetAll(conns)
 			if err != nil {
 				return err
 			}
-			alone, beside = append(alone, f[rate]), append(beside, g[rate])
+			alone, contended = append(alone, f[metricRate]), append(contended, g[metricRate])
 			memory = append(memory, float64(after-before)/stalledReaders/1024)
 		}
-		b.res.Add(name+", 32, a stream beside them: "+kind, rate, "Gbit/s", beside)
-		b.res.Compare("alone", beside, alone)
-		row := b.res.Add(name+", 32, memory of the relay for each: "+kind, "memory", "KiB", memory)
+		b.res.Add(name+", 32, concurrent stream: "+kind, metricRate, "Gbit/s", contended)
+		b.res.Compare("alone", contended, alone)
+		row := b.res.Add(name+", 32, relay memory per reader: "+kind, "memory", "KiB", memory)
 		if kind == native {
-			if got, ok := ratioOf(beside, alone); ok {
-				b.tally.atLeast(name+": a stream beside them against one alone", 0.9, got)
+			if got, ok := ratioOf(contended, alone); ok {
+				b.tally.atLeast(name+": concurrent stream vs. alone", 0.9, got)
 			}
-			b.tally.atMost(name+": KiB of the relay for each", 256, row.Median)
+			b.tally.atMost(name+": relay KiB per reader", 256, row.Median)
 		}
 		return nil
 	})
 }
 
-// idle is what the relay needs for streams on which nothing moves.
-func (b *tunnelBench) idle(_ context.Context, name, kind string) error {
+// measureIdle measures the relay's memory and descriptors per idle stream.
+func (b *tunnelBench) measureIdle(_ context.Context, name, kind string) error {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
 		return err
 	}
-	n := min(9000, (int(limit.Cur)-500)/2) // visitor and application are both here
+	n := min(9000, (int(limit.Cur)-500)/2) // this process holds both ends of each stream
 	if b.Short {
-		n = min(n, fewIdle/4)
+		n = min(n, baselineIdleStreams/4)
 	} else if kind != native {
-		n = min(n, fewIdle)
+		n = min(n, baselineIdleStreams)
 	}
-	return b.with(kind, false, func(d *design) error {
+	return b.withDesign(kind, false, func(d *design) error {
 		before, err := d.relayMemory()
 		if err != nil {
 			return err
@@ -156,13 +161,13 @@ func (b *tunnelBench) idle(_ context.Context, name, kind string) error {
 		if err != nil {
 			return err
 		}
-		conns, err := crowd(d.entry, wantEcho, n, idleTime)
-		defer leave(conns)
+		conns, err := openStreams(d.entry, modeEcho, n, openTimeout)
+		defer resetAll(conns)
 		if len(conns) == 0 {
 			return err
 		}
 		if err != nil {
-			b.res.Note("%s over %s: %d of %d were open when one was refused: %v", name, kind, len(conns), n, err)
+			b.res.Note("%s over %s: opened only %d of %d streams: %v", name, kind, len(conns), n, err)
 		}
 		time.Sleep(time.Second)
 		after, err := d.relayMemory()
@@ -173,35 +178,35 @@ func (b *tunnelBench) idle(_ context.Context, name, kind string) error {
 		if err != nil {
 			return err
 		}
-		each := round(float64(after-before) / float64(len(conns)) / 1024)
-		more := round(float64(fdsAfter-fdsBefore) / float64(len(conns)))
-		b.res.Add(fmt.Sprintf("%s, %d: %s", name, len(conns), kind), "memory of the relay", "KiB", []float64{each})
-		b.res.Add(fmt.Sprintf("%s, %d: %s", name, len(conns), kind), "descriptors", "", []float64{more})
+		kibPerStream := round(float64(after-before) / float64(len(conns)) / 1024)
+		fdsPerStream := round(float64(fdsAfter-fdsBefore) / float64(len(conns)))
+		b.res.Add(fmt.Sprintf("%s, %d: %s", name, len(conns), kind), "relay memory", "KiB", []float64{kibPerStream})
+		b.res.Add(fmt.Sprintf("%s, %d: %s", name, len(conns), kind), "descriptors", "", []float64{fdsPerStream})
 		if kind == native {
-			b.tally.atMost(fmt.Sprintf("%s, %d: KiB of the relay for each", name, len(conns)), 18, each)
-			b.tally.atMost(fmt.Sprintf("%s, %d: descriptors of the relay for each", name, len(conns)), 2.05, more)
+			b.tally.atMost(fmt.Sprintf("%s, %d: relay KiB per stream", name, len(conns)), 18, kibPerStream)
+			b.tally.atMost(fmt.Sprintf("%s, %d: relay descriptors per stream", name, len(conns)), 2.05, fdsPerStream)
 		}
 		return nil
 	})
 }
 
-// crowd is n visitors, or as many as there are after a while. After an error there
-// are some.
-func crowd(address string, want byte, n int, within time.Duration) ([]*net.TCPConn, error) {
+// openStreams opens up to n streams within timeout. It returns those that it
+// opened, even on error.
+func openStreams(address string, mode byte, n int, timeout time.Duration) ([]*net.TCPConn, error) {
 	var (
 		mu    sync.Mutex
 		conns []*net.TCPConn
 		wg    sync.WaitGroup
 		first error
 	)
-	end := time.Now().Add(within)
-	for i := range min(n, idleDialers) {
+	end := time.Now().Add(timeout)
+	for i := range min(n, openWorkers) {
 		wg.Go(func() {
-			for range (n - i + idleDialers - 1) / idleDialers {
+			for range (n - i + openWorkers - 1) / openWorkers {
 				if time.Now().After(end) {
 					return
 				}
-				conn, err := visit(address, want, i)
+				conn, err := openStream(address, mode, i)
 				mu.Lock()
 				if err != nil {
 					first = cmp.Or(first, err)
@@ -215,13 +220,13 @@ func crowd(address string, want byte, n int, within time.Duration) ([]*net.TCPCo
 	}
 	wg.Wait()
 	if len(conns) == 0 && first == nil {
-		first = errors.New("no visitor got through")
+		first = errors.New("no stream could be opened")
 	}
 	return conns, first
 }
 
-// leave resets connections: nobody is to read what is still on its way.
-func leave(conns []*net.TCPConn) {
+// resetAll resets conns, discarding any data in flight.
+func resetAll(conns []*net.TCPConn) {
 	for _, c := range conns {
 		_ = c.SetLinger(0)
 		c.Close()

@@ -8,29 +8,29 @@ import (
 	"trivet/internal/netns"
 )
 
-// place is where parts of a tunnel run.
-type place struct {
+// A netHost is an IP address in a network namespace.
+type netHost struct {
 	ip string
-	// ns is nil for this process's own namespace. Who made the place closes it.
+	// ns is nil for this process's namespace. The netHost does not own it.
 	ns *netns.Handle
 }
 
-// here is the loopback of this process.
-var here = place{ip: "127.0.0.1"}
+// localhost is this process's loopback address.
+var localhost = netHost{ip: "127.0.0.1"}
 
-// listen listens at a port that nobody uses.
-func (p place) listen() (net.Listener, error) {
+// listen listens on an unused port.
+func (p netHost) listen() (net.Listener, error) {
 	return launch.Listen(p.ns, p.ip)
 }
 
-// ports chooses n addresses that nobody uses right now.
-func (p place) ports(n int) ([]string, error) {
+// freeAddrs returns n unused addresses on the host.
+func (p netHost) freeAddrs(n int) ([]string, error) {
 	return launch.FreeAddrsIn(p.ns, p.ip, n)
 }
 
-// dial connects from the place.
-func (p place) dial(address string) (*net.TCPConn, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), connLimit)
+// dial connects from the host to address.
+func (p netHost) dial(address string) (*net.TCPConn, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), connTimeout)
 	defer cancel()
 	conn, err := launch.Dial(ctx, p.ns, address)
 	if err != nil {

@@ -9,17 +9,17 @@ import (
 	"trivet/bench/ends"
 )
 
-// proxies are the designs that proxy makes.
+// proxies are the designs that addProxy implements.
 var proxies = []string{overHAProxy, overNginx, overSocat}
 
-// proxy has a plain proxy of Debian's as the relay of the design splice: what
-// differs between the two is the relay alone.
-func (w *workshop) proxy(d *design, at addresses) error {
-	exe, err := find(d.name)
+// addProxy builds the splice design with a third-party proxy as its relay, so that
+// only the relay differs.
+func (b *designBuilder) addProxy(d *design, addrs addresses) error {
+	exe, err := lookPath(d.name)
 	if err != nil {
 		return err
 	}
-	dir := filepath.Join(w.dir, d.name)
+	dir := filepath.Join(b.dir, d.name)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
@@ -28,23 +28,22 @@ func (w *workshop) proxy(d *design, at addresses) error {
 	var args []string
 	switch d.name {
 	case overHAProxy:
-		text, args = haproxyConfig(at.relay, at.client), []string{"-db", "-f", config}
+		text, args = haproxyConfig(addrs.relay, addrs.client), []string{"-db", "-f", config}
 	case overNginx:
-		text = nginxConfig(nginxStream(exe), filepath.Join(dir, "pid"), at.relay, at.client)
+		text = nginxConfig(nginxStreamModule(exe), filepath.Join(dir, "pid"), addrs.relay, addrs.client)
 		args = []string{"-p", dir, "-e", "stderr", "-c", config}
 	case overSocat:
-		args = socatArgs(at.relay, at.client)
+		args = socatArgs(addrs.relay, addrs.client)
 	}
 	if err := os.WriteFile(config, []byte(text), 0o600); err != nil {
 		return err
 	}
-	d.procs = append(d.procs, w.command(d.name+" relay", exe, args...))
-	return w.add(d, member{"client", ends.Part{Kind: ends.Forward, Listen: at.client, To: w.app}},
-		member{"node", ends.Part{Kind: ends.Forward, Listen: at.entry, To: at.relay}})
+	d.procs = append(d.procs, b.newProcess(d.name+" relay", exe, args...))
+	return b.addHops(d, namedHop{"client", ends.Hop{Kind: ends.Forward, Listen: addrs.client, To: b.app}},
+		namedHop{"node", ends.Hop{Kind: ends.Forward, Listen: addrs.entry, To: addrs.relay}})
 }
 
-// haproxyConfig has the kernel move the bytes where haproxy thinks that it pays, on
-// all CPUs, which is its default.
+// haproxyConfig enables automatic splicing. haproxy uses all CPUs by default.
 func haproxyConfig(listen, to string) string {
 	return strings.Join([]string{
 		"global", "  maxconn 4000",
@@ -53,8 +52,8 @@ func haproxyConfig(listen, to string) string {
 	}, "\n")
 }
 
-// nginxStream is where Debian has the module for a given nginx.
-func nginxStream(exe string) string {
+// nginxStreamModule returns Debian's path of the stream module for an nginx binary.
+func nginxStreamModule(exe string) string {
 	return filepath.Join(filepath.Dir(exe), "../lib/nginx/modules/ngx_stream_module.so")
 }
 
@@ -76,8 +75,8 @@ stream {
 `, module, pid, listen, to)
 }
 
-// socatArgs have a process for each connection, with buffers like those of the
-// others, which does not end before both directions have.
+// socatArgs makes socat fork per connection, use buffers comparable to the other
+// relays', and support half-close.
 func socatArgs(listen, to string) []string {
 	at := strings.LastIndexByte(listen, ':')
 	return []string{

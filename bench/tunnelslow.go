@@ -13,125 +13,124 @@ import (
 	"trivet/test/netsim"
 )
 
-// The way between a laptop and the cluster that the design asks about: half a round
-// trip, and the part of the packets that is lost, in each direction.
+// One-way delay and packet loss rate of the slow path between a laptop and the
+// cluster.
 const (
 	slowDelay = 25 * time.Millisecond
 	slowLoss  = 0.001
-	// slowSize and slowShort are how much is moved, MiB.
-	slowSize, slowShort = 200, 20
-	// slowRounds is how often, at most.
+	// slowMiB and slowShortMiB are the transfer sizes of a normal and a short run.
+	slowMiB, slowShortMiB = 200, 20
+	// slowRounds is the maximum number of rounds.
 	slowRounds = 3
-	// slowWithin bounds a transfer: where TCP takes every loss for a full path, 200 MiB
-	// would need minutes.
-	slowWithin = 30 * time.Second
+	// slowTimeout bounds a transfer. With loss-based congestion control, 200 MiB
+	// would take minutes.
+	slowTimeout = 30 * time.Second
 )
 
-// slowPath is two places with a bad network between them: visitors, node's ends and
-// relays are in site, the application and the client's ends in laptop.
+// A slowPath is two hosts joined by a slow, lossy link.
 type slowPath struct {
-	net          *netsim.Network
-	site, laptop place
+	net             *netsim.Network
+	cluster, laptop netHost
 }
 
-// newSlowPath needs root and TUN devices. The caller closes its net, after all that
-// runs in the places has ended.
+// newSlowPath requires root and TUN devices. The caller must close its net after
+// stopping all processes on it.
 func newSlowPath() (*slowPath, error) {
 	p := &slowPath{net: netsim.New(netsim.Options{})}
 	for _, at := range []struct {
 		name string
-		*place
-	}{{"site", &p.site}, {"laptop", &p.laptop}} {
+		*netHost
+	}{{"cluster", &p.cluster}, {"laptop", &p.laptop}} {
 		h, err := p.net.Add(at.name)
 		if err != nil {
 			return nil, errors.Join(err, p.net.Close())
 		}
-		*at.place = place{ip: h.Addr.String(), ns: h.NS}
+		*at.netHost = netHost{ip: h.Addr.String(), ns: h.NS}
 	}
-	if err := p.net.SetBoth("site", "laptop", netsim.Rule{Delay: slowDelay, Loss: slowLoss}); err != nil {
+	if err := p.net.SetBoth("cluster", "laptop", netsim.Rule{Delay: slowDelay, Loss: slowLoss}); err != nil {
 		return nil, errors.Join(err, p.net.Close())
 	}
 	return p, nil
 }
 
-// transfer is a file that goes from a visitor to the application, or comes from it.
-// All of it has to arrive, or as much as can in slowWithin.
-type transfer struct {
-	from place
-	in   bool
-	mib  int
+// transferLoad sends a fixed amount of data to or from the application. A short
+// transfer is an error unless slowTimeout expired.
+type transferLoad struct {
+	from    netHost
+	inbound bool
+	mib     int
 }
 
-func (x transfer) run(entry string, a *application, used costMeter, _ time.Duration) (figures, error) {
-	want, size := byte(wantGift), uint64(x.mib)<<20
-	if x.in {
-		want = wantSink
+func (x transferLoad) run(entry string, a *application, used costMeter, _ time.Duration) (measurement, error) {
+	mode, size := byte(modeDownload), uint64(x.mib)<<20
+	if x.inbound {
+		mode = modeSink
 	}
-	conn, err := x.from.visit(entry, want, x.mib)
+	conn, err := x.from.openStream(entry, mode, x.mib)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	// What is on its way when the time is over is nobody's.
-	err = errors.Join(conn.SetDeadline(time.Now().Add(slowWithin)), conn.SetLinger(0))
-	sunk := &a.sunk[x.mib%maxVisitors]
-	before, began := sunk.Load(), time.Now()
+	// Discard any data still in flight at the deadline.
+	err = errors.Join(conn.SetDeadline(time.Now().Add(slowTimeout)), conn.SetLinger(0))
+	received := &a.received[x.mib%maxStreams]
+	before, start := received.Load(), time.Now()
 	usedBefore, err2 := used()
 	if err = errors.Join(err, err2); err != nil {
 		return nil, err
 	}
-	if x.in {
-		if err = give(conn, x.mib); err == nil {
+	if x.inbound {
+		if err = writeMiB(conn, x.mib); err == nil {
 			err = conn.CloseWrite()
 		}
 	}
-	var came atomic.Uint64
-	total(conn, &came) // a sink hangs up when it has everything
-	took := time.Since(began)
-	got := came.Load()
-	if x.in {
-		got = sunk.Load() - before
+	var downloaded atomic.Uint64
+	drain(conn, &downloaded) // a sink closes the connection after reading everything
+	elapsed := time.Since(start)
+	got := downloaded.Load()
+	if x.inbound {
+		got = received.Load() - before
 	}
 	usedAfter, err2 := used()
-	if got != size && took < slowWithin {
+	if got != size && elapsed < slowTimeout {
 		err2 = errors.Join(err, err2, fmt.Errorf("%d of %d bytes arrived", got, size))
 	}
-	return bulkFigures([]uint64{0}, []uint64{got}, took, usedAfter.since(usedBefore)), err2
+	return bulkMeasurement([]uint64{0}, []uint64{got}, elapsed, usedAfter.since(usedBefore)), err2
 }
 
-// slowCases are files both ways. Visitors are at from.
-func slowCases(from place, short bool) (out []tunnelCase) {
-	mib := slowSize
+// slowCases returns a transfer in each direction, dialed from the given host.
+func slowCases(from netHost, short bool) (out []tunnelCase) {
+	mib := slowMiB
 	if short {
-		mib = slowShort
+		mib = slowShortMiB
 	}
-	for _, way := range []string{"in", "out"} {
+	for _, direction := range []string{"in", "out"} {
 		out = append(out, tunnelCase{
-			name:    fmt.Sprintf("%d MiB %s, %d ms there and back, %g %% lost", mib, way, 2*slowDelay.Milliseconds(), 100*slowLoss),
-			load:    transfer{from, way == "in", mib},
-			metrics: []tunnelMetric{{rate, "Gbit/s"}, {perGiB, "s/GiB"}},
+			name:    fmt.Sprintf("%d MiB %s, %d ms RTT, %g%% loss", mib, direction, 2*slowDelay.Milliseconds(), 100*slowLoss),
+			load:    transferLoad{from, direction == "in", mib},
+			metrics: []tunnelMetric{{metricRate, "Gbit/s"}, {metricCPUPerGiB, "s/GiB"}},
 		})
 	}
 	return out
 }
 
-// onSlowPath says whether a design is measured there. A file takes a while, so that it
-// is the native ones unless others are asked for; not those that are there to compare
-// relays.
+// onSlowPath reports whether to measure a design on the slow path. Transfers there
+// take long, so the default is native tunnels only. The proxy baselines are never
+// included.
 func (b *tunnelBench) onSlowPath(name string) bool {
-	return missing(name) == "" && !slices.Contains(proxies, name) && (b.chosen || name == native || name == direct)
+	return missingDependency(name) == "" && !slices.Contains(proxies, name) && (b.explicitDesigns || name == native || name == direct)
 }
 
-// slow measures the slow path in rounds of its own.
-func (b *tunnelBench) slow(ctx context.Context) (err error) {
-	unwanted := func(c tunnelCase) bool { return !b.wanted(c.name) }
+// runSlowPath measures the slow path in separate rounds.
+func (b *tunnelBench) runSlowPath(ctx context.Context) (err error) {
+	unwanted := func(c tunnelCase) bool { return !b.includesCase(c.name) }
 	designs := slices.DeleteFunc(slices.Clone(b.Designs), func(d string) bool { return !b.onSlowPath(d) })
-	if len(designs) == 0 || len(slices.DeleteFunc(slowCases(here, b.Short), unwanted)) == 0 {
+	if len(designs) == 0 || len(slices.DeleteFunc(slowCases(localhost, b.Short), unwanted)) == 0 {
 		return nil
 	}
 	path, err := newSlowPath()
 	if err != nil {
-		b.res.Note("the slow path was left out: %v", err)
+		b.res.Note("skipped the slow path: %v", err)
 		return nil
 	}
 	defer func() { err = errors.Join(err, path.net.Close()) }()
@@ -140,29 +139,29 @@ func (b *tunnelBench) slow(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, a.close()) }()
-	w := *b.workshop
-	w.app, w.site, w.laptop = a.address(), path.site, path.laptop
-	far := &tunnelBench{TunnelOptions: b.TunnelOptions, app: a, workshop: &w, res: b.res, tally: newTunnelTally()}
-	far.Profiles, far.Rounds, far.Designs = "", min(b.Rounds, slowRounds), designs
-	far.tally.cases = slices.DeleteFunc(slowCases(path.site, b.Short), unwanted)
-	defer func() { err = errors.Join(err, far.stop()) }()
-	if err := far.start(); err != nil {
+	w := *b.builder
+	w.app, w.cluster, w.laptop = a.address(), path.cluster, path.laptop
+	slowBench := &tunnelBench{TunnelOptions: b.TunnelOptions, app: a, builder: &w, res: b.res, tally: newTunnelTally()}
+	slowBench.Profiles, slowBench.Rounds, slowBench.Designs = "", min(b.Rounds, slowRounds), designs
+	slowBench.tally.cases = slices.DeleteFunc(slowCases(path.cluster, b.Short), unwanted)
+	defer func() { err = errors.Join(err, slowBench.stop()) }()
+	if err := slowBench.start(); err != nil {
 		return err
 	}
-	if err := far.rounds(ctx); err != nil {
+	if err := slowBench.runRounds(ctx); err != nil {
 		return err
 	}
-	far.tally.rows(b.res)
-	for _, c := range far.tally.cases {
-		raw := samples(far.tally.raw[[2]string{c.name, native}], rate)
-		if got, ok := ratioOf(far.tally.of(c.name, native, rate), raw); ok {
-			b.tally.atLeast(c.name+": rate against plain TCP", 0.8, got)
+	slowBench.tally.addRows(b.res)
+	for _, c := range slowBench.tally.cases {
+		raw := samples(slowBench.tally.raw[[2]string{c.name, native}], metricRate)
+		if got, ok := ratioOf(slowBench.tally.values(c.name, native, metricRate), raw); ok {
+			b.tally.atLeast(c.name+": rate vs. plain TCP", 0.8, got)
 		}
 	}
-	control, _ := os.ReadFile("/proc/sys/net/ipv4/tcp_congestion_control") // empty where there is none
+	control, _ := os.ReadFile("/proc/sys/net/ipv4/tcp_congestion_control") // informational only
 	b.res.Note("congestion control on the slow path: %s", strings.TrimSpace(string(control)))
 	for pair, c := range path.net.Counters() {
-		b.res.Note("the slow path %s: %d packets, %d lost, %d more dropped", pair, c.Packets, c.Lost, c.Dropped()-c.Lost)
+		b.res.Note("slow path %s: %d packets, %d lost by design, %d dropped otherwise", pair, c.Packets, c.Lost, c.Dropped()-c.Lost)
 	}
 	return nil
 }

@@ -16,130 +16,128 @@ import (
 )
 
 const (
-	// seenWithin is the design's target, milliseconds.
-	seenWithin = 500
-	// watchedAgents is how many agents a snapshot holds.
+	// deliveryTargetMillis is the target p99 delivery latency.
+	deliveryTargetMillis = 500
+	// watchedAgents is the number of agents in a snapshot.
 	watchedAgents = 20
-	// lastSeen bounds the wait for a change at the last watcher.
-	lastSeen = 30 * time.Second
+	// deliveryTimeout bounds the wait for a change to reach every watcher.
+	deliveryTimeout = 30 * time.Second
 )
 
-// WatchOptions tune the bench of watches.
+// WatchOptions configures [Watch].
 type WatchOptions struct {
 	// Exe is the trivet binary.
 	Exe string
-	// Dir, when set, holds the servers' data and logs and is kept.
+	// Dir, if set, holds the servers' data and logs and is kept after the run.
 	Dir string
-	// Watchers is how many watch over so many Connections.
+	// Watchers are spread over Connections.
 	Watchers, Connections int
-	// Changes is how often something changes.
+	// Changes is the number of changes to measure.
 	Changes int
-	// Progress is told what goes on.
+	// Progress receives progress messages.
 	Progress io.Writer
 }
 
-// Watch lets many clients watch the agents of a namespace, and measures how long
-// a change takes until they see it: from the moment when the change is asked
-// for, so that the write is a part of it.
+// Watch measures how long a change to an agent takes to reach many watchers. The
+// time includes the write itself.
 func Watch(ctx context.Context, o WatchOptions) (res *Result, err error) {
 	res = NewResult("watch")
-	t, end, err := soleTrivet(ctx, o.Exe, &o.Dir)
+	t, cleanup, err := startTrivet(ctx, o.Exe, &o.Dir)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, end()) }()
+	defer func() { err = errors.Join(err, cleanup()) }()
 	for _, kind := range []watchKind{deltaWatch, snapshotWatch} {
-		if err := o.kind(ctx, t, kind, res); err != nil {
+		if err := o.measure(ctx, t, kind, res); err != nil {
 			return nil, fmt.Errorf("%s: %w", kind.name, err)
 		}
 	}
 	return res, nil
 }
 
-// watchKind is one of the forms in which agents can be watched.
+// A watchKind is one of the RPCs that watch agents.
 type watchKind struct {
 	name string
-	// open opens a watch; the function that it returns receives one message.
+	// open starts a watch and returns a function that receives one message.
 	open func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (recv func() error, err error)
 }
 
 var (
-	deltaWatch = watchKind{"changes (newer clients)", func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (func() error, error) {
+	deltaWatch = watchKind{"deltas (Telepresence 2.30)", func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (func() error, error) {
 		w, err := c.WatchAgentsDelta(ctx, s)
 		return func() error { _, err := w.Recv(); return err }, err
 	}}
-	snapshotWatch = watchKind{"snapshots (older clients)", func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (func() error, error) {
+	snapshotWatch = watchKind{"snapshots (Telepresence 2.20)", func(ctx context.Context, c managersvc.ManagerClient, s *manager.SessionInfo) (func() error, error) {
 		w, err := c.WatchAgents(ctx, s)
 		return func() error { _, err := w.Recv(); return err }, err
 	}}
 )
 
-func (o WatchOptions) kind(ctx context.Context, t *trivet, kind watchKind, res *Result) (err error) {
-	a := &audience{t: t, seen: make(chan time.Time, o.Watchers)}
+func (o WatchOptions) measure(ctx context.Context, t *trivetStore, kind watchKind, res *Result) (err error) {
+	a := &watcherGroup{t: t, delivered: make(chan time.Time, o.Watchers)}
 	ctx, cancel := context.WithCancel(ctx)
 	defer func() { cancel(); err = errors.Join(err, a.close()) }()
-	change, err := a.stage(ctx)
+	change, err := a.createAgents(ctx)
 	if err != nil {
 		return err
 	}
-	if err := a.watch(ctx, o, kind); err != nil {
+	if err := a.startWatches(ctx, o, kind); err != nil {
 		return err
 	}
-	fmt.Fprintf(o.Progress, "%s: %d watch\n", kind.name, o.Watchers)
+	fmt.Fprintf(o.Progress, "%s: started %d watchers\n", kind.name, o.Watchers)
 	cpu0, err := t.cpu()
 	if err != nil {
 		return err
 	}
 	var p50, p99, last []float64
 	for range o.Changes {
-		began := time.Now()
+		start := time.Now()
 		if err := change(ctx); err != nil {
-			return fmt.Errorf("change something: %w", err)
+			return fmt.Errorf("update agent: %w", err)
 		}
-		took, err := a.collect(ctx, o.Watchers, began)
+		elapsed, err := a.collectLatencies(ctx, o.Watchers, start)
 		if err != nil {
 			return err
 		}
-		p50, p99, last = append(p50, percentile(took, 50)), append(p99, percentile(took, 99)), append(last, percentile(took, 100))
+		p50, p99, last = append(p50, percentile(elapsed, 50)), append(p99, percentile(elapsed, 99)), append(last, percentile(elapsed, 100))
 	}
 	cpu1, err := t.cpu()
 	if err != nil {
 		return err
 	}
 	name := fmt.Sprintf("%d watchers over %d connections, %s", o.Watchers, o.Connections, kind.name)
-	res.Add(name, "seen, p50", "ms", p50)
-	row := res.Add(name, "seen, p99", "ms", p99)
-	res.Add(name, "seen by the last", "ms", last)
-	res.Add(name, "CPU of all servers per change", "s", []float64{(cpu1 - cpu0).Seconds() / float64(o.Changes)})
-	res.Targets = append(res.Targets, Target{Name: "p99, " + kind.name, Want: "< 500 ms", Got: row.Median, Met: row.Median < seenWithin})
+	res.Add(name, "delivery, p50", "ms", p50)
+	row := res.Add(name, "delivery, p99", "ms", p99)
+	res.Add(name, "delivery, max", "ms", last)
+	res.Add(name, "server CPU per change", "s", []float64{(cpu1 - cpu0).Seconds() / float64(o.Changes)})
+	res.Targets = append(res.Targets, Target{Name: "p99, " + kind.name, Want: "< 500 ms", Got: row.Median, Met: row.Median < deliveryTargetMillis})
 	return nil
 }
 
-// audience is clients that watch.
-type audience struct {
-	t     *trivet
+// A watcherGroup is a set of watching clients.
+type watcherGroup struct {
+	t     *trivetStore
 	conns []*grpc.ClientConn
 	wg    sync.WaitGroup
-	// seen gets the time at which a watcher saw something.
-	seen chan time.Time
+	// delivered receives the arrival time of each message.
+	delivered chan time.Time
 }
 
-// stage brings the agents that are watched, and returns what changes one of
-// them.
-func (a *audience) stage(ctx context.Context) (change func(context.Context) error, err error) {
-	cc, err := a.t.client(0, provision.NodesDir)
+// createAgents creates the watched agents and returns a function that updates one.
+func (a *watcherGroup) createAgents(ctx context.Context) (change func(context.Context) error, err error) {
+	cc, err := a.t.dialAs(0, provision.NodesDir)
 	if err != nil {
 		return nil, err
 	}
 	a.conns = append(a.conns, cc)
 	p := &population{t: a.t, nodes: []*grpc.ClientConn{cc}}
-	if err := p.report(ctx, ctx, watchedAgents); err != nil {
+	if err := p.startFakeNode(ctx, ctx, watchedAgents); err != nil {
 		return nil, err
 	}
 	m := managersvc.NewManagerClient(cc)
 	arrive := func(ctx context.Context, i, port int) error {
 		_, err := m.ArriveAsAgent(ctx, &manager.AgentInfo{
-			Name: app(i), Namespace: namespace, Kind: "Deployment", PodName: app(i) + "-0", PodUid: uid(i), PodIp: "10.0.0.5", ApiPort: int32(port),
+			Name: workloadName(i), Namespace: namespace, Kind: "Deployment", PodName: workloadName(i) + "-0", PodUid: podUID(i), PodIp: "10.0.0.5", ApiPort: int32(port),
 			Product: product, Version: version, Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: product, Version: version}},
 		})
 		return err
@@ -157,19 +155,20 @@ func (a *audience) stage(ctx context.Context) (change func(context.Context) erro
 	}, nil
 }
 
-// watch opens the watches and waits until each has shown what is there.
-func (a *audience) watch(ctx context.Context, o WatchOptions, kind watchKind) error {
+// startWatches opens the watches and waits until each has received the initial
+// state.
+func (a *watcherGroup) startWatches(ctx context.Context, o WatchOptions, kind watchKind) error {
 	for i := range o.Connections {
-		cc, err := a.t.client(i%len(a.t.procs), provision.ClientsDir)
+		cc, err := a.t.dialAs(i%len(a.t.procs), provision.ClientsDir)
 		if err != nil {
 			return err
 		}
 		a.conns = append(a.conns, cc)
 	}
 	conns := a.conns[len(a.conns)-o.Connections:]
-	fill, done := context.WithTimeout(ctx, moveTimeout)
+	fill, done := context.WithTimeout(ctx, populateTimeout)
 	defer done()
-	return each(fill, o.Watchers, func(_ context.Context, i int) error {
+	return forEach(fill, o.Watchers, func(_ context.Context, i int) error {
 		m := managersvc.NewManagerClient(conns[i%len(conns)])
 		s, err := m.ArriveAsClient(ctx, &manager.ClientInfo{
 			Name: fmt.Sprintf("watcher-%d", i), InstallId: fmt.Sprintf("install-%d", i), Product: product, Version: version, Namespace: namespace,
@@ -187,7 +186,7 @@ func (a *audience) watch(ctx context.Context, o WatchOptions, kind watchKind) er
 		a.wg.Go(func() {
 			for recv() == nil {
 				select {
-				case a.seen <- time.Now():
+				case a.delivered <- time.Now():
 				case <-ctx.Done():
 					return
 				}
@@ -197,25 +196,26 @@ func (a *audience) watch(ctx context.Context, o WatchOptions, kind watchKind) er
 	})
 }
 
-// collect waits until all have seen a change, and returns how long it took them.
-func (a *audience) collect(ctx context.Context, n int, began time.Time) ([]float64, error) {
-	limit := time.NewTimer(lastSeen)
+// collectLatencies waits for n deliveries and returns their latencies in
+// milliseconds.
+func (a *watcherGroup) collectLatencies(ctx context.Context, n int, start time.Time) ([]float64, error) {
+	limit := time.NewTimer(deliveryTimeout)
 	defer limit.Stop()
-	took := make([]float64, 0, n)
-	for len(took) < n {
+	elapsed := make([]float64, 0, n)
+	for len(elapsed) < n {
 		select {
-		case at := <-a.seen:
-			took = append(took, float64(at.Sub(began))/float64(time.Millisecond))
+		case at := <-a.delivered:
+			elapsed = append(elapsed, float64(at.Sub(start))/float64(time.Millisecond))
 		case <-limit.C:
-			return nil, fmt.Errorf("%d of %d watchers saw the change within %s", len(took), n, lastSeen)
+			return nil, fmt.Errorf("only %d of %d watchers received the change within %s", len(elapsed), n, deliveryTimeout)
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
-	return took, nil
+	return elapsed, nil
 }
 
-func (a *audience) close() error {
+func (a *watcherGroup) close() error {
 	a.wg.Wait()
 	var errs []error
 	for _, cc := range a.conns {

@@ -7,28 +7,28 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// passthrough is a codec whose messages are encoded already (*[]byte), so that
-// one client costs the same whatever server it talks to. Answers are not looked
-// at unless they are asked for: nil takes none.
+// passthrough is a gRPC codec for pre-encoded messages (*[]byte), so that the
+// client's cost does not depend on the server's API.
 type passthrough struct{}
 
-// Name is that of the codec that servers expect.
+// Name returns the codec name that servers expect.
 func (passthrough) Name() string { return "proto" }
 
-// Marshal hands the bytes over as they are; they must not be changed after.
+// Marshal returns the bytes without copying. The caller must not modify them
+// afterward.
 func (passthrough) Marshal(v any) (mem.BufferSlice, error) {
 	b, ok := v.(*[]byte)
 	if !ok {
-		return nil, fmt.Errorf("encode a %T: only bytes pass through", v)
+		return nil, fmt.Errorf("marshal: got %T, want *[]byte", v)
 	}
 	return mem.BufferSlice{mem.SliceBuffer(*b)}, nil
 }
 
-// Unmarshal copies the bytes, if anybody wants them.
+// Unmarshal copies data into v, or discards it if v is a nil *[]byte.
 func (passthrough) Unmarshal(data mem.BufferSlice, v any) error {
 	b, ok := v.(*[]byte)
 	if !ok {
-		return fmt.Errorf("decode into a %T: only bytes pass through", v)
+		return fmt.Errorf("unmarshal: got %T, want *[]byte", v)
 	}
 	if b != nil {
 		*b = data.Materialize()
@@ -36,20 +36,19 @@ func (passthrough) Unmarshal(data mem.BufferSlice, v any) error {
 	return nil
 }
 
-// Fields of the few requests that the load consists of. Both stores put key
-// and value into the first two.
+// Protobuf field numbers. trivet and etcd use the same ones for key and value.
 const (
 	fieldKey   protowire.Number = 1
 	fieldValue protowire.Number = 2
-	// fieldSerializable is RangeRequest's.
+	// In etcd's RangeRequest.
 	fieldSerializable protowire.Number = 7
-	// Of StatusResponse and the header in it.
+	// In etcd's StatusResponse and its header.
 	fieldHeader   protowire.Number = 1
 	fieldMemberID protowire.Number = 2
 	fieldLeader   protowire.Number = 4
 )
 
-// encodePut is a request of a key and a value.
+// encodePut encodes a put request for either store.
 func encodePut(key string, value []byte) []byte {
 	out := protowire.AppendTag(make([]byte, 0, len(key)+len(value)+8), fieldKey, protowire.BytesType)
 	out = protowire.AppendString(out, key)
@@ -57,12 +56,12 @@ func encodePut(key string, value []byte) []byte {
 	return protowire.AppendBytes(out, value)
 }
 
-// encodeGet is a request of a key.
+// encodeGet encodes a request for one key.
 func encodeGet(key string) []byte {
 	return protowire.AppendString(protowire.AppendTag(nil, fieldKey, protowire.BytesType), key)
 }
 
-// encodeRange is etcd's read of one key.
+// encodeRange encodes an etcd RangeRequest for one key.
 func encodeRange(key string, serializable bool) []byte {
 	out := encodeGet(key)
 	if serializable {
@@ -71,13 +70,13 @@ func encodeRange(key string, serializable bool) []byte {
 	return out
 }
 
-// decodeLeads says whether an answer to etcd's Status is the leader's own.
-func decodeLeads(answer []byte) (bool, error) {
+// decodeIsLeader reports whether an etcd StatusResponse came from the leader.
+func decodeIsLeader(reply []byte) (bool, error) {
 	var member, leader uint64
-	err := fields(answer, func(n protowire.Number, value uint64, body []byte) error {
+	err := walkFields(reply, func(n protowire.Number, value uint64, body []byte) error {
 		switch n {
 		case fieldHeader:
-			return fields(body, func(n protowire.Number, value uint64, _ []byte) error {
+			return walkFields(body, func(n protowire.Number, value uint64, _ []byte) error {
 				if n == fieldMemberID {
 					member = value
 				}
@@ -91,9 +90,9 @@ func decodeLeads(answer []byte) (bool, error) {
 	return leader != 0 && member == leader, err
 }
 
-// fields walks over a message and gives the value of a varint field or the
-// body of one with a length.
-func fields(msg []byte, each func(n protowire.Number, value uint64, body []byte) error) error {
+// walkFields calls fn for each field of msg, with the value of a varint or the body
+// of a length-delimited field.
+func walkFields(msg []byte, fn func(n protowire.Number, value uint64, body []byte) error) error {
 	for len(msg) > 0 {
 		n, typ, size := protowire.ConsumeTag(msg)
 		if size < 0 {
@@ -114,7 +113,7 @@ func fields(msg []byte, each func(n protowire.Number, value uint64, body []byte)
 			return fmt.Errorf("decode field %d: %w", n, protowire.ParseError(size))
 		}
 		msg = msg[size:]
-		if err := each(n, value, body); err != nil {
+		if err := fn(n, value, body); err != nil {
 			return err
 		}
 	}

@@ -14,17 +14,17 @@ import (
 	"time"
 )
 
-// tellWithin bounds a question and its answer.
-const tellWithin = 5 * time.Second
+// allocTimeout bounds a call to Allocated.
+const allocTimeout = 5 * time.Second
 
-// tell has whoever connects to the socket p.Tell know what this process has
-// allocated. The function that it returns waits for its end, which is ctx's.
-func (p Part) tell(ctx context.Context) (wait func(), err error) {
-	// One that was killed has left its own.
-	if err := os.Remove(p.Tell); err != nil && !errors.Is(err, fs.ErrNotExist) {
+// serveAllocated reports this process's total allocations to each connection on
+// h.AllocSocket until ctx is done. The returned function waits for it to stop.
+func (h Hop) serveAllocated(ctx context.Context) (wait func(), err error) {
+	// Remove the socket left by a killed process.
+	if err := os.Remove(h.AllocSocket); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	ln, err := new(net.ListenConfig).Listen(ctx, "unix", p.Tell)
+	ln, err := new(net.ListenConfig).Listen(ctx, "unix", h.AllocSocket)
 	if err != nil {
 		return nil, err
 	}
@@ -39,37 +39,37 @@ func (p Part) tell(ctx context.Context) (wait func(), err error) {
 			if err != nil {
 				continue
 			}
-			_, _ = conn.Write(binary.BigEndian.AppendUint64(nil, allocated())) // who asks sees that it is short
+			_, _ = conn.Write(binary.BigEndian.AppendUint64(nil, allocated())) // the reader detects a short write
 			conn.Close()
 		}
 	})
 	return wg.Wait, nil
 }
 
-// allocated is runtime.MemStats.TotalAlloc, for which nothing has to stop.
+// allocated returns runtime.MemStats.TotalAlloc without stopping the world.
 func allocated() uint64 {
 	s := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
 	metrics.Read(s)
 	return s[0].Value.Uint64()
 }
 
-// Allocated asks the part with this Part.Tell how many bytes it has allocated since
-// its start.
+// Allocated returns the total heap bytes allocated by the hop that listens on
+// socket.
 func Allocated(socket string) (uint64, error) {
 	fail := func(err error) (uint64, error) {
-		return 0, fmt.Errorf("ask what a part has allocated: %w", err)
+		return 0, fmt.Errorf("read allocation counter: %w", err)
 	}
-	conn, err := net.DialTimeout("unix", socket, tellWithin)
+	conn, err := net.DialTimeout("unix", socket, allocTimeout)
 	if err != nil {
 		return fail(err)
 	}
 	defer conn.Close()
-	var answer [8]byte
-	if err := conn.SetDeadline(time.Now().Add(tellWithin)); err != nil {
+	var reply [8]byte
+	if err := conn.SetDeadline(time.Now().Add(allocTimeout)); err != nil {
 		return fail(err)
 	}
-	if _, err := io.ReadFull(conn, answer[:]); err != nil {
+	if _, err := io.ReadFull(conn, reply[:]); err != nil {
 		return fail(err)
 	}
-	return binary.BigEndian.Uint64(answer[:]), nil
+	return binary.BigEndian.Uint64(reply[:]), nil
 }

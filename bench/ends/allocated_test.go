@@ -7,41 +7,41 @@ import (
 	"testing"
 )
 
-func TestAPartTellsWhatItAllocates(t *testing.T) {
-	dir, err := os.MkdirTemp("", "") // a test's own is too long a name for a socket
+func TestAllocated(t *testing.T) {
+	dir, err := os.MkdirTemp("", "") // t.TempDir is too long for a socket path
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	p := Part{Tell: filepath.Join(dir, "tell")}
-	if err := os.WriteFile(p.Tell, nil, 0o600); err != nil { // of one that was killed
+	h := Hop{AllocSocket: filepath.Join(dir, "socket")}
+	if err := os.WriteFile(h.AllocSocket, nil, 0o600); err != nil { // simulate a stale socket
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	wait, err := p.tell(ctx)
+	wait, err := h.serveAllocated(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	ask := func() uint64 {
-		n, err := Allocated(p.Tell)
+	read := func() uint64 {
+		n, err := Allocated(h.AllocSocket)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return n
 	}
 	const size = 64 << 20
-	before := ask()
-	keep = make([]byte, size)
-	if got := ask() - before; got < size || got > 2*size {
-		t.Errorf("%d bytes were allocated, want %d and a few", got, size)
+	before := read()
+	sink = make([]byte, size)
+	if got := read() - before; got < size || got > 2*size {
+		t.Errorf("Allocated() grew by %d, want about %d", got, size)
 	}
 	cancel()
 	wait()
-	if _, err := Allocated(p.Tell); err == nil {
-		t.Error("it answers after its end")
+	if _, err := Allocated(h.AllocSocket); err == nil {
+		t.Error("Allocated() succeeded after the server stopped")
 	}
 }
 
-// keep has what is allocated be allocated for something.
-var keep []byte
+// sink keeps the compiler from eliminating the test's allocation.
+var sink []byte

@@ -8,10 +8,11 @@ import (
 	"trivet/internal/pki"
 )
 
-// Cluster is the name of the cluster that the parts belong to.
+// Cluster is the cluster name in the hops' certificates.
 const Cluster = "bench"
 
-// Certificates makes one for each role below dir, and returns where it is.
+// Certificates issues credentials for each role under dir and returns their
+// directories.
 func Certificates(dir string) (map[pki.Role]string, error) {
 	now := time.Now()
 	ca, err := pki.InitCA(filepath.Join(dir, "ca"), Cluster, now)

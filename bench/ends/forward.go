@@ -7,32 +7,32 @@ import (
 	"sync"
 )
 
-// forward is the cheapest proxy that there is: the kernel moves the bytes.
-func (p Part) forward(ctx context.Context) error {
-	return accept(ctx, p.Listen, func(in *net.TCPConn) {
+// runForwarder runs a minimal TCP proxy that splices in the kernel.
+func (h Hop) runForwarder(ctx context.Context) error {
+	return listenAndServe(ctx, h.Listen, func(in *net.TCPConn) {
 		defer in.Close()
-		conn, err := new(net.Dialer).DialContext(ctx, "tcp", p.To)
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", h.To)
 		if err != nil {
 			return
 		}
 		out := conn.(*net.TCPConn)
 		defer out.Close()
-		var back sync.WaitGroup
-		back.Go(func() { pass(in, out) })
-		pass(out, in)
-		back.Wait()
+		var wg sync.WaitGroup
+		wg.Go(func() { copyHalf(in, out) })
+		copyHalf(out, in)
+		wg.Wait()
 	})
 }
 
-// pass moves one direction and its end.
-func pass(to, from *net.TCPConn) {
+// copyHalf copies one direction of a connection and propagates EOF.
+func copyHalf(to, from *net.TCPConn) {
 	if _, err := io.Copy(to, from); err != nil {
-		// An application must not take a broken transfer for a whole one.
+		// Reset both sides so that a truncated transfer does not look complete.
 		_ = to.SetLinger(0)
 		_ = from.SetLinger(0)
 		_ = to.Close()
 		_ = from.Close()
 		return
 	}
-	_ = to.CloseWrite() // fails when the other direction has broken
+	_ = to.CloseWrite() // fails if the other direction was reset
 }

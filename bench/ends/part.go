@@ -1,10 +1,9 @@
-// Package ends is what the processes of a tunnel do while trivet-bench measures
-// them: the node's end, where visitors connect; the relay; and the client's end,
-// which reaches the application. Each runs in a process of its own, so that the
-// kernel says what it costs.
+// Package hop implements the hops of a benchmarked tunnel: the node end, which
+// accepts connections; the relay; and the client end, which dials the application.
+// Each runs in its own process so that its resource usage can be measured.
 //
-// The native and the published tunnel are the product's own code; what is here
-// only takes the place of the manager that tells the ends of each other.
+// The native and gRPC tunnels use the production code. This package replaces only
+// the manager that introduces the ends to each other.
 package ends
 
 import (
@@ -23,82 +22,85 @@ import (
 	"trivet/internal/pki"
 )
 
-// The kinds of parts.
+// Values of Hop.Kind.
 const (
-	// Forward passes a connection on as it is.
+	// Forward is a plain TCP proxy.
 	Forward = "forward"
-	// NativeNode, NativeRelay and NativeClient are those of a native tunnel.
+	// NativeNode, NativeRelay and NativeClient form a native tunnel.
 	NativeNode   = "native-node"
 	NativeRelay  = "native-relay"
 	NativeClient = "native-client"
-	// GRPCNode, GRPCRelay and GRPCClient are those of the published tunnel.
+	// GRPCNode, GRPCRelay and GRPCClient form a Telepresence gRPC tunnel.
 	GRPCNode   = "grpc-node"
 	GRPCRelay  = "grpc-relay"
 	GRPCClient = "grpc-client"
 )
 
-// Part is one process of a tunnel.
-type Part struct {
+// A Hop is one process of a tunnel.
+type Hop struct {
 	Kind string
-	// Listen is where connections come in, if any do.
+	// Listen is the address to accept connections on, if any.
 	Listen string
-	// Relays are those that the ends use; the first one is preferred.
+	// Relays are the relay addresses, in order of preference.
 	Relays []string
-	// Direct, if set, is where a native client's end reaches the node's, which
-	// listens there, without a relay.
+	// Direct, if set, is the address at which a native node accepts its client
+	// without a relay.
 	Direct string
-	// To is where connections go to: the application, or the next part.
+	// To is the address of the application or the next hop.
 	To string
-	// Certs is the directory of a certificate.
+	// Certs is the credentials directory.
 	Certs string
-	// Key is the cluster's, from which tickets follow.
+	// Key is the cluster key from which tickets are derived.
 	Key []byte
-	// Plain has gRPC use its own codec and its own settings.
-	Plain bool
-	// Profile, if set, is a file for a CPU profile from SIGUSR1 to SIGUSR2.
+	// DefaultGRPC selects gRPC's default codec and settings instead of the tuned
+	// ones.
+	DefaultGRPC bool
+	// Profile, if set, is the path of a CPU profile that SIGUSR1 starts and SIGUSR2
+	// stops.
 	Profile string
-	// Tell, if set, is a Unix socket at which Allocated has its answer.
-	Tell string
+	// AllocSocket, if set, is the Unix socket on which the hop serves [Allocated].
+	AllocSocket string
 }
 
-// Args is the part in one argument of a command line.
-func (p Part) Args() (string, error) {
-	raw, err := json.Marshal(p)
+// Args encodes the hop as a single command-line argument.
+func (h Hop) Args() (string, error) {
+	raw, err := json.Marshal(h)
 	return string(raw), err
 }
 
-// Run is the part that Args has made, until ctx ends.
+// Run runs the hop encoded by [Hop.Args] until ctx is done.
 func Run(ctx context.Context, args string) error {
-	var p Part
-	if err := json.Unmarshal([]byte(args), &p); err != nil {
-		return fmt.Errorf("read what part to play: %w", err)
+	var h Hop
+	if err := json.Unmarshal([]byte(args), &h); err != nil {
+		return fmt.Errorf("decode hop: %w", err)
 	}
-	if p.Profile != "" {
-		defer p.profile(ctx)()
+	if h.Profile != "" {
+		defer h.handleProfileSignals(ctx)()
 	}
-	if p.Tell != "" {
+	if h.AllocSocket != "" {
 		ctx, cancel := context.WithCancel(ctx)
-		wait, err := p.tell(ctx)
+		wait, err := h.serveAllocated(ctx)
 		if err != nil {
 			cancel()
-			return fmt.Errorf("listen for questions: %w", err)
+			return fmt.Errorf("listen on allocation socket: %w", err)
 		}
 		defer wait()
 		defer cancel()
 	}
 	run, ok := map[string]func(context.Context) error{
-		Forward:    p.forward,
-		NativeNode: p.nativeNode, NativeRelay: p.nativeRelay, NativeClient: p.nativeClient,
-		GRPCNode: p.grpcNode, GRPCRelay: p.grpcRelay, GRPCClient: p.grpcClient,
-	}[p.Kind]
+		Forward:    h.runForwarder,
+		NativeNode: h.runNativeNode, NativeRelay: h.runNativeRelay, NativeClient: h.runNativeClient,
+		GRPCNode: h.runGRPCNode, GRPCRelay: h.runGRPCRelay, GRPCClient: h.runGRPCClient,
+	}[h.Kind]
 	if !ok {
-		return fmt.Errorf("there is no part %q", p.Kind)
+		return fmt.Errorf("unknown hop kind %q", h.Kind)
 	}
 	return run(ctx)
 }
 
-// profile waits for the signals; the function that it returns waits for its end.
-func (p Part) profile(ctx context.Context) (wait func()) {
+// handleProfileSignals starts and stops CPU profiling on signals until ctx is done.
+// The returned function waits for it to stop.
+func (h Hop) handleProfileSignals(ctx context.Context) (wait func()) {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGUSR1, syscall.SIGUSR2)
 	var wg sync.WaitGroup
@@ -111,12 +113,12 @@ func (p Part) profile(ctx context.Context) (wait func()) {
 					pprof.StopCPUProfile()
 					continue
 				}
-				f, err := os.Create(filepath.Clean(p.Profile))
+				f, err := os.Create(filepath.Clean(h.Profile))
 				if err == nil {
 					err = pprof.StartCPUProfile(f)
 				}
 				if err != nil {
-					fmt.Fprintln(os.Stderr, "no profile:", err)
+					fmt.Fprintln(os.Stderr, "start CPU profile:", err)
 				}
 			case <-ctx.Done():
 				return
@@ -126,17 +128,17 @@ func (p Part) profile(ctx context.Context) (wait func()) {
 	return wg.Wait
 }
 
-func (p Part) source() (*pki.Source, error) {
-	b, err := pki.LoadBundle(p.Certs)
+func (h Hop) loadCredentials() (*pki.Source, error) {
+	b, err := pki.LoadBundle(h.Certs)
 	if err != nil {
 		return nil, err
 	}
 	return pki.NewSource(b), nil
 }
 
-// accept serves connections to an address until ctx ends. What is still open then
-// ends with the process.
-func accept(ctx context.Context, address string, serve func(*net.TCPConn)) error {
+// listenAndServe calls serve for each connection until ctx is done. Open
+// connections last until the process exits.
+func listenAndServe(ctx context.Context, address string, serve func(*net.TCPConn)) error {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	if err != nil {
 		return err

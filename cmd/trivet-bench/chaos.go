@@ -13,29 +13,28 @@ import (
 	"trivet/test/chaos"
 )
 
-// chaosRun is the subcommand that disturbs a cluster. Its exit status is 0 only
-// for a run that was judged and clean.
-func chaosRun(output, exe *string) *cobra.Command {
+// newChaosCommand returns the chaos command, which exits 0 only if the run passes.
+func newChaosCommand(output, exe *string) *cobra.Command {
 	o := chaos.Options{Duration: 15 * time.Minute}
 	keep := false
 	cmd := &cobra.Command{
 		Use:   "chaos",
-		Short: "Disturb three servers under load and judge what clients saw",
-		Long: "Start three servers in network namespaces, let clients work, and make faults of a seeded\n" +
-			"schedule happen: " + strings.Join(chaos.Kinds(), ", ") + ".\n" +
-			"Needs root, and for the faults of disk and clock a trivet that was built with\n" +
+		Short: "Inject faults into a cluster and check its consistency",
+		Long: "Run three servers under load, inject faults from a seeded schedule, and check\n" +
+			"the history that clients observed.\n\nFaults: " + strings.Join(chaos.Kinds(), ", ") + ".\n" +
+			"\nRequires root. Disk and clock faults require a trivet binary built with\n" +
 			"-tags " + chaos.Tags + ".",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
-			if o.Exe, err = trivet(*exe); err != nil {
+			if o.Exe, err = findTrivet(*exe); err != nil {
 				return err
 			}
 			if o.Seed == 0 {
 				o.Seed = rand.Uint64()
 			}
 			if o.Replay != "" && !cmd.Flags().Changed("duration") {
-				o.Duration = 0 // to the end of the schedule
+				o.Duration = 0 // replay the entire schedule
 			}
 			temporary := o.Dir == ""
 			if temporary {
@@ -57,8 +56,8 @@ func chaosRun(output, exe *string) *cobra.Command {
 			switch {
 			case err != nil:
 				return err
-			case !res.Clean():
-				return errors.New("the run was not clean")
+			case !res.Passed():
+				return errors.New("chaos run failed")
 			case temporary && !keep:
 				return os.RemoveAll(o.Dir)
 			}
@@ -66,13 +65,13 @@ func chaosRun(output, exe *string) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.DurationVar(&o.Duration, "duration", o.Duration, "how long faults come")
-	f.Uint64Var(&o.Seed, "seed", 0, "seed of schedule, load and network (default: a fresh one)")
-	f.StringSliceVar(&o.Faults, "faults", nil, "kinds of faults to draw from (default: all)")
-	f.StringVar(&o.Replay, "replay", "", "follow the schedule.jsonl of an earlier run; give its --seed too")
-	f.StringVar(&o.Dir, "dir", "", "directory of the run; kept (default: a temporary one, kept when the run is not clean)")
-	f.BoolVar(&keep, "keep", false, "keep the temporary directory of a clean run too")
-	f.StringVar(&o.Plant, "plant", "", "deliberate bug of servers that were built with -tags "+chaos.PlantedTags)
+	f.DurationVar(&o.Duration, "duration", o.Duration, "How long to inject faults")
+	f.Uint64Var(&o.Seed, "seed", 0, "Seed for the schedule, load and network (default: random)")
+	f.StringSliceVar(&o.Faults, "faults", nil, "Kinds of fault to inject (default: all)")
+	f.StringVar(&o.Replay, "replay", "", "Replay the schedule.jsonl of an earlier run; also pass its --seed")
+	f.StringVar(&o.Dir, "dir", "", "Directory to keep artifacts in (default: temporary, kept on failure)")
+	f.BoolVar(&keep, "keep", false, "Keep the temporary directory even if the run passes")
+	f.StringVar(&o.Plant, "plant", "", "Enable a deliberate bug; requires a binary built with -tags "+chaos.PlantedTags)
 	_ = f.MarkHidden("plant")
 	return cmd
 }

@@ -9,34 +9,34 @@ import (
 	"trivet/bench"
 )
 
-func failover(output, exe *string) *cobra.Command {
+func newFailoverCommand(output, exe *string) *cobra.Command {
 	o := bench.FailoverOptions{Rounds: 20, Progress: os.Stderr}
 	cmd := &cobra.Command{
 		Use:   "failover",
-		Short: "Time from the loss of the leader to the first acknowledged write",
-		Long: "Take the leader of three servers away, by every mode that is possible here, and measure the\n" +
-			"time to the first acknowledged write, beside etcd when it is installed. Modes: " + strings.Join(bench.Modes(), ", ") + ".\n" +
-			"disk needs a trivet that was built with -tags chaos, partition needs root.\n" +
-			"With --sessions the manager is filled first, and what it lost is counted after each round.",
+		Short: "Measure the write outage after a leader failure",
+		Long: "Fail the leader of a three-server cluster and measure the time to the first\n" +
+			"acknowledged write. If etcd is installed, it is measured for comparison.\n\nModes: " + strings.Join(bench.Modes(), ", ") + ".\n" +
+			"The disk mode requires a binary built with -tags chaos; partition requires root.\n\n" +
+			"With --sessions, the cluster is populated first and checked for lost sessions\nand intercepts after each round.",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
-			if o.Exe, err = trivet(*exe); err != nil {
+			if o.Exe, err = findTrivet(*exe); err != nil {
 				return err
 			}
 			res, err := bench.Failover(cmd.Context(), o)
 			if err != nil {
 				return err
 			}
-			return show(res, *output, os.Stdout)
+			return printResult(res, *output, os.Stdout)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Dir, "dir", "", "directory for data and logs; kept (default: a temporary one)")
-	f.IntVar(&o.Rounds, "rounds", o.Rounds, "how often the leader is taken away by each mode")
-	f.StringSliceVar(&o.Modes, "mode", nil, "modes to run (default: all that are possible)")
-	f.IntVar(&o.Sessions, "sessions", 0, "sessions that trivet holds meanwhile; etcd is left out then")
-	f.IntVar(&o.Intercepts, "intercepts", 0, "intercepts that trivet holds meanwhile; 1 in 10 sessions is an agent's")
-	f.BoolVar(&o.NoEtcd, "no-etcd", false, "leave etcd out")
+	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in (default: temporary)")
+	f.IntVar(&o.Rounds, "rounds", o.Rounds, "Number of failovers per mode")
+	f.StringSliceVar(&o.Modes, "mode", nil, "Modes to run (default: all supported)")
+	f.IntVar(&o.Sessions, "sessions", 0, "Number of sessions to create first; implies --no-etcd")
+	f.IntVar(&o.Intercepts, "intercepts", 0, "Number of intercepts to create first; every 10 use one of --sessions for their agent")
+	f.BoolVar(&o.NoEtcd, "no-etcd", false, "Skip the etcd comparison")
 	return cmd
 }

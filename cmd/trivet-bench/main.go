@@ -1,4 +1,5 @@
-// Command trivet-bench measures trivet. It is not part of the product's image.
+// Command trivet-bench runs trivet's benchmarks and chaos tests. It is not shipped
+// in the container image.
 package main
 
 import (
@@ -20,22 +21,22 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := root().ExecuteContext(ctx); err != nil {
+	if err := newRootCommand().ExecuteContext(ctx); err != nil {
 		fmt.Fprintln(os.Stderr, "Error:", err)
 		os.Exit(1)
 	}
 }
 
-func root() *cobra.Command {
-	cmd := &cobra.Command{Use: "trivet-bench", Short: "Measure trivet", SilenceUsage: true, SilenceErrors: true}
+func newRootCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "trivet-bench", Short: "Run trivet benchmarks and chaos tests", SilenceUsage: true, SilenceErrors: true}
 	var output, exe string
-	cmd.PersistentFlags().StringVarP(&output, "output", "o", "table", "table or json")
-	cmd.PersistentFlags().StringVar(&exe, "trivet", "", "the trivet binary (default: beside this one, then PATH)")
-	cmd.AddCommand(failover(&output, &exe), raft(&output, &exe), sessions(&output, &exe), watch(&output, &exe), tunnel(&output), moduleEngine(&output, &exe), part(), chaosRun(&output, &exe))
+	cmd.PersistentFlags().StringVarP(&output, "output", "o", "table", "Output format: table or json")
+	cmd.PersistentFlags().StringVar(&exe, "trivet", "", "Path to the trivet binary (default: next to trivet-bench, then in PATH)")
+	cmd.AddCommand(newFailoverCommand(&output, &exe), newRaftCommand(&output, &exe), newSessionsCommand(&output, &exe), newWatchCommand(&output, &exe), newTunnelCommand(&output), newModulesCommand(&output, &exe), newHopCommand(), newChaosCommand(&output, &exe))
 	return cmd
 }
 
-func show(r *bench.Result, output string, w io.Writer) error {
+func printResult(r *bench.Result, output string, w io.Writer) error {
 	switch output {
 	case "json":
 		return r.JSON(w)
@@ -43,23 +44,23 @@ func show(r *bench.Result, output string, w io.Writer) error {
 		r.Table(w)
 		return nil
 	}
-	return fmt.Errorf("unknown output %q: use table or json", output)
+	return fmt.Errorf("unknown output format %q: use table or json", output)
 }
 
-// trivet finds the binary to measure.
-func trivet(flag string) (string, error) {
+// findTrivet returns the path of the binary to measure.
+func findTrivet(flag string) (string, error) {
 	if flag != "" {
 		return filepath.Abs(flag)
 	}
 	if self, err := os.Executable(); err == nil {
-		beside := filepath.Join(filepath.Dir(self), "trivet")
-		if _, err := os.Stat(beside); err == nil {
-			return beside, nil
+		sibling := filepath.Join(filepath.Dir(self), "trivet")
+		if _, err := os.Stat(sibling); err == nil {
+			return sibling, nil
 		}
 	}
 	path, err := exec.LookPath("trivet")
 	if err != nil {
-		return "", errors.New("find the trivet binary: run `make build`, or give --trivet")
+		return "", errors.New("trivet binary not found: run `make build` or pass --trivet")
 	}
 	return path, nil
 }

@@ -9,87 +9,85 @@ import (
 	"trivet/bench"
 )
 
-func sessions(output, exe *string) *cobra.Command {
+func newSessionsCommand(output, exe *string) *cobra.Command {
 	o := bench.SessionsOptions{Sessions: 100_000, Connections: 1800, Rounds: 3, Time: 20 * time.Second, Progress: os.Stderr}
 	cmd := &cobra.Command{
 		Use:   "sessions",
-		Short: "What it costs to keep many sessions alive",
-		Long: `Let many clients arrive, half of them of the older generation, which sends a
-keepalive every 5 s, half of the newer one, which sends one a minute, and measure
-the CPU and the memory of the leader.`,
-		Args: cobra.NoArgs,
+		Short: "Measure the cost of keeping many sessions alive",
+		Long:  "Create many client sessions and measure the leader's CPU and memory. Half send\na heartbeat every 5 seconds, like Telepresence 2.20, and half every minute.",
+		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
-			if o.Exe, err = trivet(*exe); err != nil {
+			if o.Exe, err = findTrivet(*exe); err != nil {
 				return err
 			}
 			res, err := bench.Sessions(cmd.Context(), o)
 			if err != nil {
 				return err
 			}
-			return show(res, *output, os.Stdout)
+			return printResult(res, *output, os.Stdout)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Dir, "dir", "", "directory for data and logs; kept (default: a temporary one)")
-	f.IntVar(&o.Sessions, "sessions", o.Sessions, "how many sessions")
-	f.IntVar(&o.Connections, "connections", o.Connections, "over how many connections")
-	f.IntVar(&o.Rounds, "rounds", o.Rounds, "how often it is measured")
-	f.DurationVar(&o.Time, "time", o.Time, "for how long each time")
+	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in (default: temporary)")
+	f.IntVar(&o.Sessions, "sessions", o.Sessions, "Number of sessions")
+	f.IntVar(&o.Connections, "connections", o.Connections, "Number of gRPC connections")
+	f.IntVar(&o.Rounds, "rounds", o.Rounds, "Number of measurements")
+	f.DurationVar(&o.Time, "time", o.Time, "Duration of each measurement")
 	return cmd
 }
 
-func watch(output, exe *string) *cobra.Command {
+func newWatchCommand(output, exe *string) *cobra.Command {
 	o := bench.WatchOptions{Watchers: 10_000, Connections: 200, Changes: 20, Progress: os.Stderr}
 	cmd := &cobra.Command{
 		Use:   "watch",
-		Short: "How long many watchers take to see a change",
-		Long: `Let many clients watch the agents of a namespace, in changes as newer ones do and
-in snapshots as older ones do, and measure how long a change of one agent takes
-until all have seen it.`,
-		Args: cobra.NoArgs,
+		Short: "Measure how fast a change reaches many watchers",
+		Long:  "Start many watches on the agents of a namespace and measure how long an update\ntakes to reach all of them, for both delta and snapshot watches.",
+		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
-			if o.Exe, err = trivet(*exe); err != nil {
+			if o.Exe, err = findTrivet(*exe); err != nil {
 				return err
 			}
 			res, err := bench.Watch(cmd.Context(), o)
 			if err != nil {
 				return err
 			}
-			return show(res, *output, os.Stdout)
+			return printResult(res, *output, os.Stdout)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Dir, "dir", "", "directory for data and logs; kept (default: a temporary one)")
-	f.IntVar(&o.Watchers, "watchers", o.Watchers, "how many watch")
-	f.IntVar(&o.Connections, "connections", o.Connections, "over how many connections")
-	f.IntVar(&o.Changes, "changes", o.Changes, "how often something changes")
+	f.StringVar(&o.Dir, "dir", "", "Directory to keep data and logs in (default: temporary)")
+	f.IntVar(&o.Watchers, "watchers", o.Watchers, "Number of watchers")
+	f.IntVar(&o.Connections, "connections", o.Connections, "Number of gRPC connections")
+	f.IntVar(&o.Changes, "changes", o.Changes, "Number of changes to measure")
 	return cmd
 }
 
-func moduleEngine(output, exe *string) *cobra.Command {
+func newModulesCommand(output, exe *string) *cobra.Command {
 	o := bench.ModulesOptions{Rounds: 5, Floods: 10, Progress: os.Stderr}
 	cmd := &cobra.Command{
 		Use:   "modules",
-		Short: "How many events modules can make rows of (root)",
-		Long: `Have a program of the kernel write more events than anybody can use, and measure how
-many of them a node makes rows of in a second of CPU time, and whether all others are accounted
-for. The same is measured for modules without processes of their own, which nodes do not have.`,
+		Short: "Measure module event throughput",
+		Long: `Flood a module with eBPF events, measure how many it converts to rows per CPU
+second, and check that every dropped event is counted. Modules are also run in
+process, to show the overhead of worker processes.
+
+Requires root.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
-			if o.Exe, err = trivet(*exe); err != nil {
+			if o.Exe, err = findTrivet(*exe); err != nil {
 				return err
 			}
 			res, err := bench.Modules(cmd.Context(), o)
 			if err != nil {
 				return err
 			}
-			return show(res, *output, os.Stdout)
+			return printResult(res, *output, os.Stdout)
 		},
 	}
-	cmd.Flags().IntVar(&o.Rounds, "rounds", o.Rounds, "how often it is measured")
-	cmd.Flags().IntVar(&o.Floods, "floods", o.Floods, "how many million events each time")
+	cmd.Flags().IntVar(&o.Rounds, "rounds", o.Rounds, "Number of measurements")
+	cmd.Flags().IntVar(&o.Floods, "floods", o.Floods, "Millions of events per measurement")
 	return cmd
 }

@@ -10,22 +10,25 @@ import (
 	"trivet/bench/ends"
 )
 
-func tunnel(output *string) *cobra.Command {
+func newTunnelCommand(output *string) *cobra.Command {
 	o := bench.TunnelOptions{Rounds: 5, Progress: os.Stderr}
 	var page string
 	cmd := &cobra.Command{
 		Use:   "tunnel",
-		Short: "Native tunnels through a relay, beside other ways to do it",
-		Long: `Measure connections of visitors to an application through a relay: over native
-tunnels, over the published gRPC tunnel, over plain splicing proxies, and, when they
-are installed, over ssh and stunnel, and with haproxy, nginx and socat as the relay
-between such proxies; native tunnels also without a relay. Every end and every relay
-is a process of its own on loopback. The designs take turns, each between two
-measurements of plain TCP.
+		Short: "Compare native tunnels with other tunnel designs",
+		Long: `Measure throughput, latency and resource usage of these tunnel designs:
 
-One case is a file that goes over a path with a delay and with losses, between two
-network namespaces. It needs root and is left out otherwise; only native tunnels are
-measured there unless --designs names others.`,
+  native, native-direct   trivet's tunnel, with and without a relay
+  grpc, grpc-default      the Telepresence gRPC tunnel, tuned and untuned
+  splice                  a chain of plain TCP proxies
+  haproxy, nginx, socat   the same chain with that program as the relay
+  ssh, stunnel            encrypted tunnels
+
+Programs that are not installed are skipped. Every hop is a separate process on
+loopback, and each design runs between two baseline measurements of plain TCP.
+
+As root, a file is also transferred over a link with delay and packet loss. That
+case uses only the native designs unless --designs names others.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.Short && !cmd.Flags().Changed("rounds") {
@@ -35,21 +38,21 @@ measured there unless --designs names others.`,
 			if err != nil {
 				return err
 			}
-			return errors.Join(savePage(res, page), show(res, *output, os.Stdout))
+			return errors.Join(writeHTML(res, page), printResult(res, *output, os.Stdout))
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Dir, "dir", "", "a new directory for logs; kept (default: a temporary one)")
-	f.IntVar(&o.Rounds, "rounds", o.Rounds, "how often every case is measured")
-	f.StringSliceVar(&o.Designs, "designs", nil, "designs to measure (default: native,native-direct,splice,haproxy,nginx,socat,grpc,grpc-default,ssh,stunnel; without haproxy, nginx and socat if --short)")
-	f.StringArrayVar(&o.Cases, "cases", nil, "measure only cases whose name contains this (repeatable)")
-	f.BoolVar(&o.Short, "short", false, "less time for everything, one round, fewer designs")
-	f.StringVar(&page, "html", "", "file for a page with charts")
-	f.StringVar(&o.Profiles, "profiles", "", "directory for CPU profiles of our own processes, of a round that is not counted")
+	f.StringVar(&o.Dir, "dir", "", "New directory to keep logs in (default: temporary)")
+	f.IntVar(&o.Rounds, "rounds", o.Rounds, "Number of measurements per case")
+	f.StringSliceVar(&o.Designs, "designs", nil, "Designs to measure (default: all; --short omits haproxy, nginx and socat)")
+	f.StringArrayVar(&o.Cases, "cases", nil, "Run only cases whose name contains this string (repeatable)")
+	f.BoolVar(&o.Short, "short", false, "Run one shorter round with fewer designs")
+	f.StringVar(&page, "html", "", "Write an HTML report with charts to this file")
+	f.StringVar(&o.Profiles, "profiles", "", "Directory for CPU profiles of the built-in designs, taken in an extra round")
 	return cmd
 }
 
-func savePage(res *bench.Result, path string) error {
+func writeHTML(res *bench.Result, path string) error {
 	if path == "" {
 		return nil
 	}
@@ -60,10 +63,11 @@ func savePage(res *bench.Result, path string) error {
 	return errors.Join(res.HTML(f), f.Close())
 }
 
-// part is a process of such a tunnel.
-func part() *cobra.Command {
+// newHopCommand returns the hidden command that runs one hop of a benchmarked
+// tunnel.
+func newHopCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: bench.PartCommand, Hidden: true, Args: cobra.ExactArgs(1),
+		Use: bench.HopCommand, Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return ends.Run(cmd.Context(), args[0]) },
 	}
 }

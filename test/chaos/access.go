@@ -20,8 +20,8 @@ import (
 // agentTTL is longer than any run.
 const agentTTL = 24 * time.Hour
 
-// access makes the connections of clients, from their own namespace.
-type access struct {
+// dialer connects to the servers from the clients' network namespace.
+type dialer struct {
 	servers  []*Server
 	from     *netns.Handle
 	ca       *pki.CA
@@ -31,66 +31,66 @@ type access struct {
 	conns map[[2]int]*grpc.ClientConn // guarded by mu; by server and number
 }
 
-// Operator implements load.Access. The connection is made when it is first
-// asked for and remade by itself.
-func (a *access) Operator(server, number int) *grpc.ClientConn {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+// Operator implements [load.Dialer]. Connections are created on first use and
+// reconnect automatically.
+func (d *dialer) Operator(server, number int) *grpc.ClientConn {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	key := [2]int{server, number}
-	cc := a.conns[key]
+	cc := d.conns[key]
 	if cc == nil {
-		cc = a.dial(server, a.operator)
-		a.conns[key] = cc
+		cc = d.dial(server, d.operator)
+		d.conns[key] = cc
 	}
 	return cc
 }
 
-// Agent implements load.Access.
-func (a *access) Agent(namespace, workload, podUID string) ([]*grpc.ClientConn, func(), error) {
+// Agent implements [load.Dialer].
+func (d *dialer) Agent(namespace, workload, podUID string) ([]*grpc.ClientConn, func(), error) {
 	id := pki.ID{Cluster: clusterName, Role: pki.RoleAgent, Name: namespace + "/Deployment/" + workload + "/" + podUID}
-	b, err := a.ca.Issue(pki.Template{ID: id, TTL: agentTTL}, time.Now())
+	b, err := d.ca.Issue(pki.Template{ID: id, TTL: agentTTL}, time.Now())
 	if err != nil {
 		return nil, nil, fmt.Errorf("issue %s: %w", id, err)
 	}
 	source := pki.NewSource(b)
 	var conns []*grpc.ClientConn
-	for i := range a.servers {
-		conns = append(conns, a.dial(i, source))
+	for i := range d.servers {
+		conns = append(conns, d.dial(i, source))
 	}
 	return conns, func() {
 		for _, cc := range conns {
-			_ = cc.Close() // the first close always works
+			_ = cc.Close() // fails only if already closed
 		}
 	}, nil
 }
 
-func (a *access) dial(server int, source *pki.Source) *grpc.ClientConn {
+func (d *dialer) dial(server int, source *pki.Source) *grpc.ClientConn {
 	conf := pki.ClientConfig(source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
-	cc, err := grpc.NewClient("passthrough:///"+a.servers[server].Address,
+	cc, err := grpc.NewClient("passthrough:///"+d.servers[server].Address,
 		grpc.WithTransportCredentials(credentials.NewTLS(conf)),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-			return netns.Dial(ctx, a.from, "tcp", address, nil)
+			return netns.Dial(ctx, d.from, "tcp", address, nil)
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond},
 			MinConnectTimeout: time.Second,
 		}),
-		// Its timeout is also that of unacknowledged data, which notices a cut.
+		// The keepalive timeout also sets TCP_USER_TIMEOUT, which detects partitions.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second, PermitWithoutStream: true}),
 		grpc.WithDisableServiceConfig())
 	if err != nil {
-		// Only options that contradict each other get here.
-		panic(fmt.Sprintf("chaos: make a client: %v", err))
+		// NewClient fails only on invalid options.
+		panic(fmt.Sprintf("chaos: create gRPC client: %v", err))
 	}
 	cc.Connect()
 	return cc
 }
 
-func (a *access) close() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (d *dialer) close() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	var errs []error
-	for _, cc := range a.conns {
+	for _, cc := range d.conns {
 		errs = append(errs, cc.Close())
 	}
 	return errors.Join(errs...)

@@ -23,31 +23,30 @@ const (
 	clientHost   = "clients"
 	dataSubdir   = "data"
 	mainPort     = ":7400"
-	servers      = 3
-	// diskSize is that of a server's disk: room for a log that is compacted
-	// often, quickly filled, and more than what servers call nearly full, so that
-	// it is no reason to hand leadership over.
+	numServers   = 3
+	// diskSize is small enough to fill quickly, but leaves enough free space that
+	// servers do not give up leadership because of it.
 	diskSize = 192 << 20
 	leafTTL  = 24 * time.Hour
-	// A snapshot is taken, and the log behind it dropped, often enough for a
-	// short partition to end in an installation of a snapshot.
+	// Compact the log aggressively, so that even a short partition forces a snapshot
+	// installation.
 	snapshotThreshold = 256
 	snapshotInterval  = 2 * time.Second
 	trailingLogs      = 64
 )
 
-// Cluster is three servers and the clients' place. Its methods may be called
-// from several goroutines; the faults change it one at a time.
+// A Cluster is three servers and a client host on a simulated network. Its methods
+// are safe for concurrent use, but faults are injected one at a time.
 type Cluster struct {
 	Dir     string
 	Servers []*Server
 	Net     *netsim.Network
 
 	clients *netsim.Host
-	access  *access
+	dialer  *dialer
 }
 
-// newCluster prepares a cluster in an empty directory; no process runs yet.
+// newCluster prepares a cluster in an empty directory without starting it.
 func newCluster(o Options) (*Cluster, error) {
 	reapDisks()
 	c := &Cluster{Dir: o.Dir, Net: netsim.New(netsim.Options{Seed: o.Seed})}
@@ -65,7 +64,7 @@ func (c *Cluster) prepare(o Options) error {
 	}
 	var hosts []*netsim.Host
 	var cfgs []launch.ServerConfig
-	for i := range servers {
+	for i := range numServers {
 		name := launch.ServerName(i)
 		host, err := c.Net.Add(name)
 		if err != nil {
@@ -104,10 +103,10 @@ func (c *Cluster) prepare(o Options) error {
 	if _, err := provision.Init(ids, time.Now()); err != nil {
 		return err
 	}
-	return c.openAccess(ids.Dir)
+	return c.initDialer(ids.Dir)
 }
 
-func (c *Cluster) openAccess(pkiDir string) error {
+func (c *Cluster) initDialer(pkiDir string) error {
 	ca, err := pki.LoadCA(filepath.Join(pkiDir, provision.CADir))
 	if err != nil {
 		return err
@@ -116,31 +115,31 @@ func (c *Cluster) openAccess(pkiDir string) error {
 	if err != nil {
 		return err
 	}
-	c.access = &access{servers: c.Servers, from: c.clients.NS, ca: ca, operator: operator, conns: make(map[[2]int]*grpc.ClientConn)}
+	c.dialer = &dialer{servers: c.Servers, from: c.clients.NS, ca: ca, operator: operator, conns: make(map[[2]int]*grpc.ClientConn)}
 	return nil
 }
 
-// start starts all servers and waits until they are a whole.
+// start starts all servers and waits until the cluster is healthy.
 func (c *Cluster) start(ctx context.Context) error {
 	for _, s := range c.Servers {
 		if err := s.Start(); err != nil {
 			return err
 		}
 	}
-	_, err := c.awaitWhole(ctx, nil)
+	_, err := c.awaitHealthy(ctx, nil)
 	return err
 }
 
-// others are the servers but one.
+// others returns all servers except the one at index i.
 func (c *Cluster) others(i int) []*Server {
-	return []*Server{c.Servers[(i+1)%servers], c.Servers[(i+2)%servers]}
+	return []*Server{c.Servers[(i+1)%numServers], c.Servers[(i+2)%numServers]}
 }
 
-// Close ends all processes and removes everything but the directory.
+// Close stops the servers and removes the network and the disks. It keeps Dir.
 func (c *Cluster) Close() error {
 	var errs []error
-	if c.access != nil {
-		errs = append(errs, c.access.close())
+	if c.dialer != nil {
+		errs = append(errs, c.dialer.close())
 	}
 	c.Net.Heal()
 	errs = append(errs, launch.StopAll(c.Servers), c.Net.Close())

@@ -12,26 +12,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// diskSource starts the source of our mounts, so that those that a killed run
-// left can be told from others: the id of its process follows.
+// diskSource prefixes the source of our mounts. The PID that follows identifies
+// mounts leaked by a killed run.
 const diskSource = "trivet-chaos-"
 
-// mountDisk makes a memory disk of a size in bytes.
+// mountDisk mounts a tmpfs of size bytes at dir.
 func mountDisk(dir string, size int) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make the disk %s: %w", dir, err)
+		return fmt.Errorf("create mount point %s: %w", dir, err)
 	}
 	source := diskSource + strconv.Itoa(os.Getpid())
 	if err := unix.Mount(source, dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, fmt.Sprintf("size=%d,mode=0700", size)); err != nil {
-		return fmt.Errorf("mount the disk %s: %w", dir, err)
+		return fmt.Errorf("mount tmpfs at %s: %w", dir, err)
 	}
 	return nil
 }
 
-// unmountDisk takes a disk away, with what is on it.
+// unmountDisk unmounts dir, discarding its contents.
 func unmountDisk(dir string) error {
 	if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
-		return fmt.Errorf("unmount the disk %s: %w", dir, err)
+		return fmt.Errorf("unmount %s: %w", dir, err)
 	}
 	return nil
 }
@@ -48,24 +48,24 @@ func reapDisks() {
 		if !found || err != nil || !errors.Is(unix.Kill(n, 0), unix.ESRCH) {
 			continue
 		}
-		_ = unmountDisk(m.MountPoint) // another run may have been quicker
+		_ = unmountDisk(m.MountPoint) // a concurrent run may have removed it
 	}
 }
 
-// free is the number of bytes that are left on a disk.
-func free(dir string) (int64, error) {
+// freeBytes returns the available space on the file system of dir.
+func freeBytes(dir string) (int64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
-		return 0, fmt.Errorf("look at the disk %s: %w", dir, err)
+		return 0, fmt.Errorf("statfs %s: %w", dir, err)
 	}
 	return int64(st.Bavail) * st.Bsize, nil
 }
 
-// ballast is the file that fills a disk up.
+// ballast is the name of the file that fillDisk creates.
 const ballast = "ballast"
 
-// fill leaves nothing of a disk.
-func fill(dir string) error {
+// fillDisk consumes all free space on the file system of dir.
+func fillDisk(dir string) error {
 	f, err := os.OpenFile(filepath.Join(dir, ballast), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return fmt.Errorf("fill the disk: %w", err)
@@ -84,10 +84,10 @@ func fill(dir string) error {
 	return nil
 }
 
-// relieve takes the ballast away.
-func relieve(dir string) error {
+// removeBallast undoes fillDisk.
+func removeBallast(dir string) error {
 	if err := os.Remove(filepath.Join(dir, ballast)); err != nil {
-		return fmt.Errorf("empty the disk: %w", err)
+		return fmt.Errorf("remove ballast: %w", err)
 	}
 	return nil
 }

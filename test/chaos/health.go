@@ -16,29 +16,29 @@ import (
 )
 
 const (
-	// control is the number of the harness's own connections.
-	control = -1
-	// askTime bounds one question to a server.
-	askTime = time.Second
-	// lookEvery is the pause between two looks at something that gives no sign.
-	lookEvery = 25 * time.Millisecond
+	// controlConn is the connection number used for RPCs that are not part of the
+	// load.
+	controlConn = -1
+	// rpcTimeout bounds one control RPC.
+	rpcTimeout   = time.Second
+	pollInterval = 25 * time.Millisecond
 )
 
-// operator is the harness's own way to a server.
+// operator returns the control client for server i.
 func (c *Cluster) operator(i int) operatorsvc.OperatorClient {
-	return operatorsvc.NewOperatorClient(c.access.Operator(i, control))
+	return operatorsvc.NewOperatorClient(c.dialer.Operator(i, controlConn))
 }
 
 func (c *Cluster) status(ctx context.Context, i int) (*operatorv1.StatusResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
 	return c.operator(i).Status(ctx, &operatorv1.StatusRequest{})
 }
 
-// poll repeats f until it returns nil, or its last error when ctx ends; an error
-// that only says that ctx has ended does not hide the one before it.
-func poll(ctx context.Context, what string, f func(context.Context) error) error {
-	tick := time.NewTicker(lookEvery)
+// poll calls f until it returns nil or ctx is done. In the latter case it returns
+// the last error from a call that was not itself canceled.
+func poll(ctx context.Context, desc string, f func(context.Context) error) error {
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	var last error
 	for {
@@ -53,12 +53,13 @@ func poll(ctx context.Context, what string, f func(context.Context) error) error
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("%s: %w", what, err)
+			return fmt.Errorf("%s: %w", desc, err)
 		}
 	}
 }
 
-// leader finds the server that leads by its own word, in the newest term.
+// leader waits until a server claims leadership and returns the claimant with the
+// highest term.
 func (c *Cluster) leader(ctx context.Context) (index int, term uint64, err error) {
 	err = poll(ctx, "find the leader", func(ctx context.Context) error {
 		term = 0
@@ -72,14 +73,14 @@ func (c *Cluster) leader(ctx context.Context) (index int, term uint64, err error
 			}
 		}
 		if term == 0 {
-			return errors.New("no server says that it leads")
+			return errors.New("no server claims leadership")
 		}
 		return nil
 	})
 	return index, term, err
 }
 
-// term is the newest that any server knows, 0 when none answers.
+// term returns the highest term of any reachable server, or 0 if none is reachable.
 func (c *Cluster) term(ctx context.Context) (term uint64) {
 	for i := range c.Servers {
 		if st, err := c.status(ctx, i); err == nil {
@@ -89,14 +90,14 @@ func (c *Cluster) term(ctx context.Context) (term uint64) {
 	return term
 }
 
-// awaitWhole waits until all servers run, follow one leader, have what any of
-// them had when it was called, and take writes; it returns how long that took.
-// Before each look it calls first, unless that is nil.
-func (c *Cluster) awaitWhole(ctx context.Context, first func() error) (time.Duration, error) {
-	began := time.Now()
-	err := poll(ctx, "the servers did not become a whole", func(ctx context.Context) error {
-		if first != nil {
-			if err := first(); err != nil {
+// awaitHealthy waits until all servers are running, agree on a leader, have caught
+// up and accept writes. It returns the time that took. If beforeCheck is not nil,
+// it runs before each attempt.
+func (c *Cluster) awaitHealthy(ctx context.Context, beforeCheck func() error) (time.Duration, error) {
+	start := time.Now()
+	err := poll(ctx, "wait for a healthy cluster", func(ctx context.Context) error {
+		if beforeCheck != nil {
+			if err := beforeCheck(); err != nil {
 				return err
 			}
 		}
@@ -105,35 +106,35 @@ func (c *Cluster) awaitWhole(ctx context.Context, first func() error) (time.Dura
 		states := make([]*operatorv1.StatusResponse, len(c.Servers))
 		for i, s := range c.Servers {
 			if !s.Running() {
-				return fmt.Errorf("%s does not run", s.Name)
+				return fmt.Errorf("%s is not running", s.Name)
 			}
 			st, err := c.status(ctx, i)
 			switch {
 			case err != nil:
-				return fmt.Errorf("%s does not answer: %w", s.Name, err)
+				return fmt.Errorf("get status of %s: %w", s.Name, err)
 			case !st.GetReady() || st.GetLeader() == "":
 				return fmt.Errorf("%s has no contact with a leader (term %d)", s.Name, st.GetTerm())
 			case leader == "":
 				leader = st.GetLeader()
 			case leader != st.GetLeader():
-				return fmt.Errorf("%s follows %s, another one %s", s.Name, st.GetLeader(), leader)
+				return fmt.Errorf("%s follows %s, but another server follows %s", s.Name, st.GetLeader(), leader)
 			}
 			states[i] = st
 			revision = max(revision, st.GetRevision())
 		}
 		for i := range c.Servers {
-			if err := c.catchUp(ctx, i, revision); err != nil {
+			if err := c.checkCaughtUp(ctx, i, revision); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
-	return time.Since(began), err
+	return time.Since(start), err
 }
 
-// catchUp wants a server to take a write and to show a revision.
-func (c *Cluster) catchUp(ctx context.Context, i int, revision uint64) error {
-	wctx, cancel := context.WithTimeout(ctx, 3*askTime)
+// checkCaughtUp checks that server i accepts a write and has reached revision.
+func (c *Cluster) checkCaughtUp(ctx context.Context, i int, revision uint64) error {
+	wctx, cancel := context.WithTimeout(ctx, 3*rpcTimeout)
 	defer cancel()
 	req := &operatorv1.PutConfigRequest{Key: "probe-" + c.Servers[i].Name, Value: []byte(time.Now().String())}
 	if _, err := c.operator(i).PutConfig(wctx, req); err != nil {
@@ -141,7 +142,7 @@ func (c *Cluster) catchUp(ctx context.Context, i int, revision uint64) error {
 	}
 	st, err := c.status(ctx, i)
 	if err != nil {
-		return fmt.Errorf("%s does not answer any more: %w", c.Servers[i].Name, err)
+		return fmt.Errorf("get status of %s: %w", c.Servers[i].Name, err)
 	}
 	if st.GetRevision() < revision {
 		return fmt.Errorf("%s is at revision %d, behind %d", c.Servers[i].Name, st.GetRevision(), revision)
@@ -149,17 +150,18 @@ func (c *Cluster) catchUp(ctx context.Context, i int, revision uint64) error {
 	return nil
 }
 
-// quiet waits until all servers are at one revision, with no work going on.
-func (c *Cluster) quiet(ctx context.Context) ([]check.State, error) {
+// awaitConverged waits until all servers are at the same revision. The load must be
+// stopped.
+func (c *Cluster) awaitConverged(ctx context.Context) ([]check.State, error) {
 	var states []check.State
-	err := poll(ctx, "the servers did not come to the same revision", func(ctx context.Context) error {
+	err := poll(ctx, "wait for servers to reach the same revision", func(ctx context.Context) error {
 		states = nil
 		for i := range c.Servers {
-			actx, cancel := context.WithTimeout(ctx, askTime)
+			actx, cancel := context.WithTimeout(ctx, rpcTimeout)
 			d, err := c.operator(i).Digest(actx, &operatorv1.DigestRequest{})
 			cancel()
 			if err != nil {
-				return fmt.Errorf("ask %s for its digest: %w", c.Servers[i].Name, err)
+				return fmt.Errorf("get state digest of %s: %w", c.Servers[i].Name, err)
 			}
 			states = append(states, check.State{
 				Server: i, Revision: d.GetRevision(), Schema: d.GetSchema(), Digest: hex.EncodeToString(d.GetDigest()),
@@ -175,9 +177,9 @@ func (c *Cluster) quiet(ctx context.Context) ([]check.State, error) {
 	return states, err
 }
 
-// dump reads everything that a server holds, by the first message of a watch.
-func (c *Cluster) dump(ctx context.Context, i int, rows map[string]check.Row, ids map[string]bool) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*askTime)
+// dumpState reads the full state of server i from the first batch of a watch.
+func (c *Cluster) dumpState(ctx context.Context, i int, rows map[string]check.Row, ids map[string]bool) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*rpcTimeout)
 	defer cancel()
 	ctx = metadata.AppendToOutgoingContext(ctx, engine.MetaConsistency, "stale")
 	stream, err := c.operator(i).Watch(ctx, &operatorv1.WatchRequest{})

@@ -12,28 +12,26 @@ import (
 	"trivet/internal/launch"
 )
 
-// TestPollTellsWhatWasWrong: the look that the end of the context cuts short
-// must not hide what the looks before it found.
-func TestPollTellsWhatWasWrong(t *testing.T) {
+// A final call that is canceled must not hide the error of the previous one.
+func TestPollKeepsLastRealError(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	looks := 0
-	err := poll(ctx, "not whole", func(ctx context.Context) error {
-		if looks++; looks == 1 {
-			return errors.New("server-3 does not run")
+	calls := 0
+	err := poll(ctx, "wait for a healthy cluster", func(ctx context.Context) error {
+		if calls++; calls == 1 {
+			return errors.New("server-3 is not running")
 		}
 		cancel()
 		return ctx.Err()
 	})
-	if err == nil || !strings.Contains(err.Error(), "server-3 does not run") {
+	if err == nil || !strings.Contains(err.Error(), "server-3 is not running") {
 		t.Errorf("%v", err)
 	}
 }
 
-// TestAServerThatGivesUpLateIsStarted: a server that gave up on its hung disk
-// ends a while after the fault is over (found by a run with seed
-// 18072719607946664731); it must be started then, but only once.
-func TestAServerThatGivesUpLateIsStarted(t *testing.T) {
+// A server that gave up on a hung disk may exit after the fault is healed (found
+// with seed 18072719607946664731). It must then be restarted, but only once.
+func TestRestartAfterLateExit(t *testing.T) {
 	s := &Server{Process: &launch.Process{
 		Name: "server-1", Path: "sleep", Args: []string{"600"}, LogFile: filepath.Join(t.TempDir(), "log"),
 	}}
@@ -42,19 +40,19 @@ func TestAServerThatGivesUpLateIsStarted(t *testing.T) {
 	if err := s.Start(); err != nil {
 		t.Fatal(err)
 	}
-	x := &execution{ending: s}
-	if err := x.startIfEnded(); err != nil || len(x.evidence) != 0 {
-		t.Fatalf("it still runs: %v, %v", err, x.evidence)
+	x := &execution{mayExit: s}
+	if err := x.restartIfExited(); err != nil || len(x.evidence) != 0 {
+		t.Fatalf("restartIfExited() on a running server = %v with evidence %v, want no action", err, x.evidence)
 	}
-	for _, again := range []bool{true, false} {
+	for _, wantRunning := range []bool{true, false} {
 		if err := s.Signal(syscall.SIGTERM); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := s.Wait(ctx); err != nil {
 			t.Fatal(err)
 		}
-		if err := x.startIfEnded(); err != nil || s.Running() != again {
-			t.Fatalf("started again: %t, want %t; %v, %v", s.Running(), again, err, x.evidence)
+		if err := x.restartIfExited(); err != nil || s.Running() != wantRunning {
+			t.Fatalf("Running() = %t, want %t; error %v, evidence %v", s.Running(), wantRunning, err, x.evidence)
 		}
 	}
 }

@@ -8,30 +8,30 @@ import (
 	"trivet/test/chaos/load"
 )
 
-// judge lets the cluster come to rest, reads its final state, and checks
-// everything.
-func (r *Run) judge(ctx context.Context, h *load.History) error {
-	qctx, cancel := context.WithTimeout(ctx, quietWithin)
+// verify waits for the servers to converge, reads their final states and runs the
+// checkers.
+func (r *Run) verify(ctx context.Context, h *load.History) error {
+	qctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
-	states, err := r.c.quiet(qctx)
+	states, err := r.cluster.awaitConverged(qctx)
 	if err != nil {
 		return err
 	}
 	for i := range states {
 		states[i].Rows = make(map[string]check.Row)
 		ids := make(map[string]bool)
-		if err := r.c.dump(ctx, i, states[i].Rows, ids); err != nil {
+		if err := r.cluster.dumpState(ctx, i, states[i].Rows, ids); err != nil {
 			return err
 		}
-		r.final(h, states[i], ids)
+		r.addFinalReads(h, states[i], ids)
 	}
-	attribute(h)
-	r.result.verdict(h, states)
+	addSessionDeletions(h)
+	r.result.runCheckers(h, states)
 	return nil
 }
 
-// final adds what a server holds in the end as a read of everything.
-func (r *Run) final(h *load.History, s check.State, ids map[string]bool) {
+// addFinalReads appends a server's final state to the history as one read per key.
+func (r *Run) addFinalReads(h *load.History, s check.State, ids map[string]bool) {
 	at := r.now()
 	read := func(key, value string, rev uint64) {
 		h.Ops = append(h.Ops, check.Op{
@@ -57,13 +57,14 @@ func (r *Run) final(h *load.History, s check.State, ids map[string]bool) {
 	}
 	for key := range s.Rows {
 		if !seen[key] {
-			delete(s.Rows, key) // not the load's
+			delete(s.Rows, key) // not written by the load
 		}
 	}
 }
 
-// attribute gives each session's life the ends of it that the watches showed.
-func attribute(h *load.History) {
+// addSessionDeletions copies the session deletions seen by watches into the session
+// histories.
+func addSessionDeletions(h *load.History) {
 	gone := make(map[string][]int64)
 	for _, s := range h.Streams {
 		for _, b := range s.Batches {
@@ -74,7 +75,7 @@ func attribute(h *load.History) {
 			}
 		}
 	}
-	for i := range h.Lives {
-		h.Lives[i].Gone = append(h.Lives[i].Gone, gone[h.Lives[i].ID]...)
+	for i := range h.Sessions {
+		h.Sessions[i].Gone = append(h.Sessions[i].Gone, gone[h.Sessions[i].ID]...)
 	}
 }

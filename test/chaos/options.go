@@ -15,50 +15,50 @@ import (
 	"trivet/internal/launch"
 )
 
-// Options of a Run.
+// Options configures a [Run].
 type Options struct {
-	// Exe is the trivet binary; see Tags for what it should be built with.
+	// Exe is the trivet binary, ideally built with [Tags].
 	Exe string
 	// Dir receives logs, schedule and history; it must be empty or missing.
 	Dir string
-	// Seed decides schedule, load and network.
+	// Seed seeds the schedule, the load and the network.
 	Seed uint64
-	// Duration is how long faults come. A run takes a little longer.
+	// Duration is how long to keep injecting faults. The run takes slightly longer.
 	Duration time.Duration
-	// Faults names the kinds to draw from; empty: all that are possible.
+	// Faults lists the kinds of fault to inject. The default is all supported kinds.
 	Faults []string
-	// Replay is a schedule to follow instead of drawing one; Duration then only
-	// ends it earlier, 0: not.
+	// Replay is the path of a recorded schedule to follow. A nonzero Duration
+	// truncates it.
 	Replay string
-	// Plant is a deliberate bug of the servers (internal/fault.Bug).
+	// Plant enables a deliberate server bug (see [fault.Bug]).
 	Plant string
-	// Progress is told what happens, nil: nobody.
+	// Progress, if not nil, receives progress messages.
 	Progress io.Writer
 }
 
-// Tags are the build tags of a server that can be disturbed from inside, and
-// PlantedTags those of one that has the deliberate bugs too.
+// Tags are the build tags that enable fault injection in a server. PlantedTags also
+// include the deliberate bugs.
 const (
 	Tags        = "chaos"
 	PlantedTags = "chaos,planted"
 )
 
-// Kinds lists the names of all kinds of faults.
+// Kinds returns the names of all kinds of fault.
 func Kinds() []string {
 	var out []string
-	for _, k := range kinds() {
+	for _, k := range allKinds() {
 		out = append(out, k.name)
 	}
 	return out
 }
 
-// Possible says why no run is possible for this process, nil if one is.
-func Possible() error {
+// CheckSupported returns an error if this process cannot perform a chaos run.
+func CheckSupported() error {
 	if os.Geteuid() != 0 {
-		return errors.New("a chaos run makes network namespaces and mounts, which needs root")
+		return errors.New("chaos runs require root to create network namespaces and mounts")
 	}
 	if err := unix.Access("/dev/net/tun", unix.R_OK|unix.W_OK); err != nil {
-		return fmt.Errorf("a chaos run needs TUN devices: /dev/net/tun: %w", err)
+		return fmt.Errorf("chaos runs require /dev/net/tun: %w", err)
 	}
 	return nil
 }
@@ -67,46 +67,46 @@ func (o Options) validate() error {
 	var problems []error
 	bad := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
 	if o.Exe == "" {
-		bad("no trivet binary is given")
+		bad("trivet binary is required")
 	}
 	if o.Dir == "" {
-		bad("no directory is given")
+		bad("directory is required")
 	}
 	if o.Duration <= 0 && o.Replay == "" {
-		bad("the duration %s is not positive", o.Duration)
+		bad("duration must be positive, got %s", o.Duration)
 	}
 	for _, name := range o.Faults {
 		if !slices.Contains(Kinds(), name) {
-			bad("there is no fault %q; there are %s", name, strings.Join(Kinds(), ", "))
+			bad("unknown fault %q; valid faults are %s", name, strings.Join(Kinds(), ", "))
 		}
 	}
 	return errors.Join(problems...)
 }
 
-// chosen are the kinds to draw from; left are those that the binary cannot be
-// disturbed by.
-func (o Options) chosen() (chosen []kind, left []string, err error) {
-	able, err := launch.HasBuildTag(o.Exe, Tags)
+// selectKinds returns the requested kinds of fault that the binary supports, and
+// the names of those it does not.
+func (o Options) selectKinds() (chosen []faultKind, skipped []string, err error) {
+	hasHooks, err := launch.HasBuildTag(o.Exe, Tags)
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, k := range kinds() {
+	for _, k := range allKinds() {
 		switch {
 		case len(o.Faults) > 0 && !slices.Contains(o.Faults, k.name):
-		case k.hooks && !able:
-			left = append(left, k.name)
+		case k.needsHooks && !hasHooks:
+			skipped = append(skipped, k.name)
 		default:
 			chosen = append(chosen, k)
 		}
 	}
 	if len(chosen) == 0 {
-		return nil, left, fmt.Errorf("no fault is left: %s needs a server built with -tags %s", strings.Join(left, ", "), Tags)
+		return nil, skipped, fmt.Errorf("no usable faults: %s requires a server built with -tags %s", strings.Join(skipped, ", "), Tags)
 	}
-	return chosen, left, nil
+	return chosen, skipped, nil
 }
 
-// knownBug says whether there is such a deliberate bug.
-func knownBug(name string) bool {
+// isKnownBug reports whether name is empty or names a deliberate bug.
+func isKnownBug(name string) bool {
 	return name == "" || slices.Contains([]fault.Bug{
 		fault.AckBeforeCommit, fault.StaleRead, fault.EarlyExpiry, fault.SkippedEvent, fault.DoubleApply,
 	}, fault.Bug(name))

@@ -17,71 +17,72 @@ import (
 )
 
 const (
-	// perKey bounds the search for an order of the operations on one key.
-	perKey = 20 * time.Second
-	// uncheckedShare is how many of the keys may be without a verdict.
-	uncheckedShare = 0.02
-	// leastRate is how many acknowledged writes per second the whole run must
-	// have had, faults and all; far below what an idle machine does.
-	leastRate = 5
+	// perKeyTimeout bounds the linearizability search for one key.
+	perKeyTimeout = 20 * time.Second
+	// maxUncheckedFraction is the fraction of keys whose search may time out.
+	maxUncheckedFraction = 0.02
+	// minWriteRate is the required average of acknowledged writes per second. It is
+	// far below the rate of an idle machine.
+	minWriteRate = 5
 )
 
-// StepResult is what became of a step.
+// A StepResult is the outcome of a [Step].
 type StepResult struct {
 	Step
-	// Server is the target that was chosen.
+	// Server is the name of the resolved target.
 	Server string `json:"server,omitempty"`
-	// At is when it began, nanoseconds of the run.
+	// At is the step's start time in nanoseconds since the start of the run.
 	At int64 `json:"atNs"`
 	// Evidence proves that the fault happened.
 	Evidence []string `json:"evidence"`
-	// Outage is the time from the beginning to the first acknowledged write
-	// that was called after it; 0: not looked at.
+	// Outage is the time from the injection to the first acknowledgment of a later
+	// write, or 0 if not measured.
 	Outage time.Duration `json:"outageNs"`
-	// Whole is how long after its end all servers were a whole.
-	Whole time.Duration `json:"wholeNs"`
-	// Error says why the step does not count.
+	// Recovery is the time from healing the fault until the cluster was healthy.
+	Recovery time.Duration `json:"recoveryNs"`
+	// Error is set if the step failed.
 	Error string `json:"error,omitempty"`
 }
 
-// Verdict of one checker.
+// A Verdict is the result of one checker.
 type Verdict struct {
 	Checker string `json:"checker"`
-	// Judged says how much was looked at, Unchecked how much could not be.
-	Judged     int               `json:"judged"`
+	// Checked and Unchecked count the items that were and were not verified.
+	Checked    int               `json:"checked"`
 	Unchecked  int               `json:"unchecked,omitempty"`
 	Violations []check.Violation `json:"violations,omitempty"`
 }
 
-// Result of a run.
+// A Result is the outcome of a run.
 type Result struct {
 	Seed     uint64                `json:"seed"`
 	Plant    string                `json:"plant,omitempty"`
 	Dir      string                `json:"dir"`
-	Took     time.Duration         `json:"tookNs"`
-	LeftOut  []string              `json:"leftOut,omitempty"`
+	Elapsed  time.Duration         `json:"elapsedNs"`
+	Skipped  []string              `json:"skipped,omitempty"`
 	Faults   map[string]int        `json:"faults"`
 	Steps    []StepResult          `json:"steps"`
 	Ops      map[string]load.Count `json:"operations"`
 	Verdicts []Verdict             `json:"verdicts"`
-	// Unexpected are answers that no fault explains.
+	// Unexpected lists errors that no injected fault explains.
 	Unexpected []string `json:"unexpected,omitempty"`
-	// Longest is the longest time without an acknowledged write.
-	Longest time.Duration `json:"longestNs"`
-	// Idle is set when less work was done than proves anything.
-	Idle string `json:"idle,omitempty"`
+	// LongestOutage is the longest interval without an acknowledged write.
+	LongestOutage time.Duration `json:"longestOutageNs"`
+	// Inconclusive is set if the clients did too little for the checks to be
+	// meaningful.
+	Inconclusive string `json:"inconclusive,omitempty"`
 }
 
-// verdict runs all checkers.
-func (r *Result) verdict(h *load.History, states []check.State) {
+// runCheckers runs all checkers and stores their verdicts.
+func (r *Result) runCheckers(h *load.History, states []check.State) {
 	r.Ops, r.Unexpected = h.Counts, h.Unexpected
-	linear := check.Linearizable(h.Ops, perKey)
-	add := func(checker string, judged, unchecked int, v []check.Violation) {
-		r.Verdicts = append(r.Verdicts, Verdict{Checker: checker, Judged: judged, Unchecked: unchecked, Violations: v})
+	linear := check.Linearizable(h.Ops, perKeyTimeout)
+	add := func(checker string, checked, unchecked int, v []check.Violation) {
+		r.Verdicts = append(r.Verdicts, Verdict{Checker: checker, Checked: checked, Unchecked: unchecked, Violations: v})
 	}
-	if n := len(linear.Unchecked); float64(n) > uncheckedShare*float64(linear.Keys) {
+	if n := len(linear.Unchecked); float64(n) > maxUncheckedFraction*float64(linear.Keys) {
 		linear.Violations = append(linear.Violations, check.Violation{
-			Checker: "linearizable", What: fmt.Sprintf("%d of %d keys took longer than %s each: nothing is known of them", n, linear.Keys, perKey),
+			Checker: "linearizable", Message: fmt.Sprintf("%d of %d keys are unchecked: search timed out after %s", n, linear.Keys, perKeyTimeout),
 		})
 	}
 	batches, changes := 0, 0
@@ -93,24 +94,24 @@ func (r *Result) verdict(h *load.History, states []check.State) {
 	}
 	add("linearizable", linear.Ops, len(linear.Unchecked), linear.Violations)
 	add("revisions", len(h.Ops), 0, check.Revisions(h.Ops))
-	add("one winner", r.Ops["cas"].OK, 0, check.Winners(h.Ops))
-	add("exactly once", len(h.Repeats), 0, check.Repeats(h.Repeats))
-	add("acknowledged writes", r.Ops["put"].OK+r.Ops["cas"].OK, 0, check.Lost(h.Ops, states))
+	add("one winner", r.Ops["cas"].OK, 0, check.SingleWinner(h.Ops))
+	add("exactly once", len(h.Repeats), 0, check.ExactlyOnce(h.Repeats))
+	add("acknowledged writes", r.Ops["put"].OK+r.Ops["cas"].OK, 0, check.Durability(h.Ops, states))
 	add("watch", changes, 0, check.Streams(h.Streams, "config", h.Ops))
 	add("snapshots", len(h.Sets), 0, check.Sets(h.Sets))
-	add("expiry", len(h.Lives), 0, check.Expiry(h.Lives))
-	add("digests", len(states), 0, check.Same(states))
-	if done, want := r.Ops["put"].OK+r.Ops["cas"].OK, int(leastRate*r.Took.Seconds()); done < want {
-		r.Idle = fmt.Sprintf("%d writes were acknowledged in %s, %d would prove something", done, r.Took.Round(time.Second), want)
+	add("expiry", len(h.Sessions), 0, check.Expiry(h.Sessions))
+	add("digests", len(states), 0, check.Digests(states))
+	if done, want := r.Ops["put"].OK+r.Ops["cas"].OK, int(minWriteRate*r.Elapsed.Seconds()); done < want {
+		r.Inconclusive = fmt.Sprintf("%d writes acknowledged in %s, want at least %d", done, r.Elapsed.Round(time.Second), want)
 	}
 	for _, v := range r.Verdicts {
-		if v.Judged == 0 {
-			r.Idle = strings.TrimPrefix(r.Idle+"; "+v.Checker+" had nothing to judge", "; ")
+		if v.Checked == 0 {
+			r.Inconclusive = strings.TrimPrefix(r.Inconclusive+"; "+v.Checker+" had no data to check", "; ")
 		}
 	}
 }
 
-// Violations are those of all checkers.
+// Violations returns the violations of all checkers.
 func (r *Result) Violations() []check.Violation {
 	var out []check.Violation
 	for _, v := range r.Verdicts {
@@ -119,8 +120,8 @@ func (r *Result) Violations() []check.Violation {
 	return out
 }
 
-// Failures are the reasons why the run proves nothing or too little: faults
-// that did not happen, phases without work, unexpected answers.
+// Failures returns the problems other than violations: failed steps, unexpected
+// errors and insufficient load.
 func (r *Result) Failures() []string {
 	var out []string
 	for _, s := range r.Steps {
@@ -129,14 +130,14 @@ func (r *Result) Failures() []string {
 		}
 	}
 	out = append(out, r.Unexpected...)
-	if r.Idle != "" {
-		out = append(out, r.Idle)
+	if r.Inconclusive != "" {
+		out = append(out, r.Inconclusive)
 	}
 	return out
 }
 
-// Clean says that the run was judged and everything held.
-func (r *Result) Clean() bool {
+// Passed reports whether the checkers ran and there were no violations or failures.
+func (r *Result) Passed() bool {
 	return len(r.Verdicts) > 0 && len(r.Violations()) == 0 && len(r.Failures()) == 0
 }
 
@@ -146,35 +147,35 @@ func (r *Result) JSON(w io.Writer) error {
 	enc.SetIndent("", "  ")
 	return enc.Encode(struct {
 		*Result
-		Clean    bool     `json:"clean"`
+		Passed   bool     `json:"passed"`
 		Failures []string `json:"failures,omitempty"`
-	}{r, r.Clean(), r.Failures()})
+	}{r, r.Passed(), r.Failures()})
 }
 
-// Text writes a summary for people.
+// Text writes a human-readable summary.
 func (r *Result) Text(w io.Writer) {
-	fmt.Fprintf(w, "seed %d, %s\n\nfaults\n", r.Seed, r.Took.Round(time.Second))
+	fmt.Fprintf(w, "seed %d, %s\n\nfaults\n", r.Seed, r.Elapsed.Round(time.Second))
 	for _, name := range sortedKeys(r.Faults) {
-		var outage, whole time.Duration
+		var outage, recovery time.Duration
 		for _, s := range r.Steps {
 			if s.Fault == name {
-				outage, whole = max(outage, s.Outage), max(whole, s.Whole)
+				outage, recovery = max(outage, s.Outage), max(recovery, s.Recovery)
 			}
 		}
-		fmt.Fprintf(w, "  %-24s %4d   slowest first write %8s, slowest to be whole %8s\n", name, r.Faults[name],
-			outage.Round(time.Millisecond), whole.Round(time.Millisecond))
+		fmt.Fprintf(w, "  %-24s %4d   max outage %8s, max recovery %8s\n", name, r.Faults[name],
+			outage.Round(time.Millisecond), recovery.Round(time.Millisecond))
 	}
-	if len(r.LeftOut) > 0 {
-		fmt.Fprintf(w, "  left out: %s\n", strings.Join(r.LeftOut, ", "))
+	if len(r.Skipped) > 0 {
+		fmt.Fprintf(w, "  skipped: %s\n", strings.Join(r.Skipped, ", "))
 	}
 	fmt.Fprintf(w, "\noperations                      ok  refused   failed  unknown\n")
 	for _, name := range sortedKeys(r.Ops) {
 		c := r.Ops[name]
 		fmt.Fprintf(w, "  %-24s %8d %8d %8d %8d\n", name, c.OK, c.Refused, c.Failed, c.Unknown)
 	}
-	fmt.Fprintf(w, "  longest time without an acknowledged write: %s\n\nchecks\n", r.Longest.Round(time.Millisecond))
+	fmt.Fprintf(w, "  longest time without an acknowledged write: %s\n\nchecks\n", r.LongestOutage.Round(time.Millisecond))
 	for _, v := range r.Verdicts {
-		fmt.Fprintf(w, "  %-24s %8d judged, %d not checked, %d violations\n", v.Checker, v.Judged, v.Unchecked, len(v.Violations))
+		fmt.Fprintf(w, "  %-24s %8d checked, %d unchecked, %d violations\n", v.Checker, v.Checked, v.Unchecked, len(v.Violations))
 	}
 	for _, v := range r.Violations() {
 		fmt.Fprintf(w, "VIOLATION %s\n", v)
@@ -182,11 +183,11 @@ func (r *Result) Text(w io.Writer) {
 	for _, f := range r.Failures() {
 		fmt.Fprintf(w, "FAILURE %s\n", f)
 	}
-	if r.Clean() {
-		fmt.Fprintln(w, "\nclean")
+	if r.Passed() {
+		fmt.Fprintln(w, "\nPASS")
 		return
 	}
-	fmt.Fprintf(w, "\nnot clean; seed %d; everything is in %s\n", r.Seed, r.Dir)
+	fmt.Fprintf(w, "\nFAIL: seed %d; artifacts are in %s\n", r.Seed, r.Dir)
 }
 
 func sortedKeys[V any](m map[string]V) []string {
@@ -198,17 +199,18 @@ func sortedKeys[V any](m map[string]V) []string {
 	return keys
 }
 
-// cutIntercept tells the register of an intercept from a configuration key.
+// cutIntercept returns the intercept ID in a register key, and whether the key is
+// an intercept's.
 func cutIntercept(key string) (id string, ok bool) {
 	return strings.CutPrefix(key, load.InterceptPrefix)
 }
 
-// interceptName is what comes after the session in an intercept's id.
+// interceptName returns the name part of an intercept ID ("session:name").
 func interceptName(id string) string { return id[strings.LastIndexByte(id, ':')+1:] }
 
-// keep copies the data of the servers from their memory disks, for a look at
-// it after the run.
-func (c *Cluster) keep() error {
+// saveData copies the servers' data from their tmpfs disks into Dir for later
+// inspection.
+func (c *Cluster) saveData() error {
 	var errs []error
 	for _, s := range c.Servers {
 		to := filepath.Join(c.Dir, s.Name+".data")

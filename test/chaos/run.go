@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -20,45 +19,45 @@ import (
 )
 
 const (
-	startWithin = 60 * time.Second
-	// wholeWithin bounds how long after the end of a fault all servers are a
-	// whole again.
-	wholeWithin = 45 * time.Second
-	quietWithin = 30 * time.Second
+	startTimeout = 60 * time.Second
+	// recoveryTimeout bounds the time from healing a fault until the cluster is
+	// healthy.
+	recoveryTimeout = 45 * time.Second
+	convergeTimeout = 30 * time.Second
 )
 
-// The clients of a run.
+// Parameters of the load.
 const (
 	registerClients  = 8
 	agentClients     = 4
 	interceptClients = 2
-	watchClients     = servers + 1
-	think            = 20 * time.Millisecond
+	watchClients     = numServers + 1
+	thinkTime        = 20 * time.Millisecond
 )
 
 // Run is one chaos run.
 type Run struct {
-	opts   Options
-	kinds  map[string]kind
-	began  time.Time
-	c      *Cluster
-	load   *load.Load
-	writes *writes
-	result *Result
-	steps  *json.Encoder
+	opts    Options
+	kinds   map[string]faultKind
+	start   time.Time
+	cluster *Cluster
+	load    *load.Load
+	writes  *writeTracker
+	result  *Result
+	steps   *json.Encoder
 }
 
-// Execute makes a run. The error is about what made it impossible to go on or
-// to judge; whether the manager kept its promises is in the result, which is
-// there also with an error, but for one about the options.
+// Execute performs a chaos run. Violations are reported in the result; an error
+// means that the run could not be completed. The result is nil only if the run
+// never started.
 func Execute(ctx context.Context, o Options) (*Result, error) {
-	if !knownBug(o.Plant) {
-		return nil, fmt.Errorf("there is no deliberate bug %q", o.Plant)
+	if !isKnownBug(o.Plant) {
+		return nil, fmt.Errorf("unknown planted bug %q", o.Plant)
 	}
-	if err := errors.Join(o.validate(), Possible()); err != nil {
+	if err := errors.Join(o.validate(), CheckSupported()); err != nil {
 		return nil, err
 	}
-	chosen, left, err := o.chosen()
+	chosen, skipped, err := o.selectKinds()
 	if err != nil {
 		return nil, err
 	}
@@ -69,26 +68,27 @@ func Execute(ctx context.Context, o Options) (*Result, error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the directory of the run: %w", err)
+		return nil, fmt.Errorf("create run directory: %w", err)
 	}
-	if there, err := os.ReadDir(o.Dir); err != nil || len(there) > 0 {
-		return nil, errors.Join(err, fmt.Errorf("the directory %s is not empty", o.Dir))
+	if entries, err := os.ReadDir(o.Dir); err != nil || len(entries) > 0 {
+		return nil, errors.Join(err, fmt.Errorf("directory %s is not empty", o.Dir))
 	}
 	r := &Run{
-		opts: o, kinds: make(map[string]kind), writes: newWrites(),
-		result: &Result{Seed: o.Seed, Dir: o.Dir, Plant: o.Plant, LeftOut: left, Faults: make(map[string]int)},
+		opts: o, kinds: make(map[string]faultKind), writes: newWriteTracker(),
+		result: &Result{Seed: o.Seed, Dir: o.Dir, Plant: o.Plant, Skipped: skipped, Faults: make(map[string]int)},
 	}
-	for _, k := range kinds() {
+	for _, k := range allKinds() {
 		r.kinds[k.name] = k
 	}
-	if len(left) > 0 {
-		r.say("left out, because the server was not built with -tags %s: %v", Tags, left)
+	if len(skipped) > 0 {
+		r.logf("skipping faults that require -tags %s: %v", Tags, skipped)
 	}
-	return r.result, r.whole(ctx, chosen)
+	return r.result, r.run(ctx, chosen)
 }
 
-// steps is where the steps come from; the source ends with false.
-func steps(o Options, chosen []kind) (func() (Step, bool), error) {
+// newStepSource returns a function that yields the next step, or false at the end
+// of a replay.
+func newStepSource(o Options, chosen []faultKind) (func() (Step, bool), error) {
 	if o.Replay == "" {
 		s := newScheduler(o.Seed, chosen)
 		return func() (Step, bool) { return s.next(), true }, nil
@@ -107,83 +107,69 @@ func steps(o Options, chosen []kind) (func() (Step, bool), error) {
 	}, nil
 }
 
-// whole is the run from the first process to the verdict.
-func (r *Run) whole(ctx context.Context, chosen []kind) (err error) {
+// run starts the cluster, injects the faults and verifies the history.
+func (r *Run) run(ctx context.Context, chosen []faultKind) (err error) {
 	schedule, err := os.Create(filepath.Join(r.opts.Dir, "schedule.jsonl"))
 	if err != nil {
 		return fmt.Errorf("record the schedule: %w", err)
 	}
 	defer func() { err = errors.Join(err, schedule.Close()) }()
 	r.steps = json.NewEncoder(schedule)
-	if r.c, err = newCluster(r.opts); err != nil {
+	if r.cluster, err = newCluster(r.opts); err != nil {
 		return err
 	}
 	defer func() {
-		if err != nil || !r.result.Clean() {
-			err = errors.Join(err, r.c.keep())
+		if err != nil || !r.result.Passed() {
+			err = errors.Join(err, r.cluster.saveData())
 		}
-		err = errors.Join(err, r.c.Close())
+		err = errors.Join(err, r.cluster.Close())
 	}()
-	sctx, cancel := context.WithTimeout(ctx, startWithin)
+	sctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	if err := r.c.start(sctx); err != nil {
+	if err := r.cluster.start(sctx); err != nil {
 		return err
 	}
-	next, err := steps(r.opts, r.able(ctx, chosen))
+	next, err := newStepSource(r.opts, chosen)
 	if err != nil {
 		return err
 	}
-	r.began = time.Now()
-	r.say("three servers are up; seed %d", r.opts.Seed)
+	r.start = time.Now()
+	r.logf("cluster is ready; seed %d", r.opts.Seed)
 	r.load = load.Start(ctx, load.Config{
-		Access: r.c.access, Servers: servers, Began: r.began, Seed: r.opts.Seed, Registers: registerClients, Agents: agentClients,
-		Intercepts: interceptClients, Watches: watchClients, Think: think, OnWrite: r.writes.note,
+		Dialer: r.cluster.dialer, Servers: numServers, Start: r.start, Seed: r.opts.Seed, Registers: registerClients, Agents: agentClients,
+		Intercepts: interceptClients, Watches: watchClients, ThinkTime: thinkTime, OnWrite: r.writes.record,
 	})
-	err = r.disturb(ctx, next)
+	err = r.runSteps(ctx, next)
 	history := r.load.Stop()
-	r.result.Took = time.Since(r.began)
-	r.result.Longest, _ = r.writes.gap()
+	r.result.Elapsed = time.Since(r.start)
+	r.result.LongestOutage, _ = r.writes.longestGap()
 	if err == nil {
-		err = r.judge(ctx, &history)
+		err = r.verify(ctx, &history)
 	} else if ctx.Err() == nil {
-		// It did not come back; what clients saw until then still says much.
-		attribute(&history)
-		r.result.verdict(&history, nil)
+		// The cluster did not recover, but the history so far is still worth checking.
+		addSessionDeletions(&history)
+		r.result.runCheckers(&history, nil)
 	}
-	if err != nil || !r.result.Clean() {
-		err = errors.Join(err, r.save("history.json", history))
+	if err != nil || !r.result.Passed() {
+		err = errors.Join(err, r.saveJSON("history.json", history))
 	}
-	return errors.Join(err, r.save("result.json", r.result))
+	return errors.Join(err, r.saveJSON("result.json", r.result))
 }
 
-// able leaves those kinds out that the servers cannot do.
-func (r *Run) able(ctx context.Context, chosen []kind) []kind {
-	if r.c.changesMembers(ctx) {
-		return chosen
-	}
-	return slices.DeleteFunc(slices.Clone(chosen), func(k kind) bool {
-		if k.members {
-			r.result.LeftOut = append(r.result.LeftOut, k.name)
-			r.say("left out, because the servers cannot change their members: %s", k.name)
-		}
-		return k.members
-	})
-}
+func (r *Run) now() int64 { return int64(time.Since(r.start)) }
 
-func (r *Run) now() int64 { return int64(time.Since(r.began)) }
-
-func (r *Run) say(format string, args ...any) {
+func (r *Run) logf(format string, args ...any) {
 	at := time.Duration(0)
-	if !r.began.IsZero() {
-		at = time.Since(r.began).Round(time.Millisecond)
+	if !r.start.IsZero() {
+		at = time.Since(r.start).Round(time.Millisecond)
 	}
 	fmt.Fprintf(r.opts.Progress, "%9s  %s\n", at, fmt.Sprintf(format, args...))
 }
 
-// disturb executes steps until the time is over. It returns an error when the
-// cluster does not come back.
-func (r *Run) disturb(ctx context.Context, next func() (Step, bool)) error {
-	for r.opts.Duration == 0 || time.Since(r.began) < r.opts.Duration {
+// runSteps executes steps until the duration has elapsed. It returns an error if
+// the cluster fails to recover.
+func (r *Run) runSteps(ctx context.Context, next func() (Step, bool)) error {
+	for r.opts.Duration == 0 || time.Since(r.start) < r.opts.Duration {
 		step, more := next()
 		if !more {
 			return nil
@@ -191,7 +177,7 @@ func (r *Run) disturb(ctx context.Context, next func() (Step, bool)) error {
 		if err := r.steps.Encode(step); err != nil {
 			return fmt.Errorf("record the schedule: %w", err)
 		}
-		done, err := r.execute(ctx, step)
+		done, err := r.runStep(ctx, step)
 		r.result.Steps = append(r.result.Steps, done)
 		if err != nil {
 			return err
@@ -203,15 +189,15 @@ func (r *Run) disturb(ctx context.Context, next func() (Step, bool)) error {
 	return nil
 }
 
-// execute makes one step and waits until the cluster is a whole again.
-func (r *Run) execute(ctx context.Context, step Step) (StepResult, error) {
+// runStep executes one step and waits for the cluster to recover.
+func (r *Run) runStep(ctx context.Context, step Step) (StepResult, error) {
 	k, ok := r.kinds[step.Fault]
 	if !ok {
-		return StepResult{Step: step}, fmt.Errorf("there is no fault %q", step.Fault)
+		return StepResult{Step: step}, fmt.Errorf("unknown fault %q", step.Fault)
 	}
-	x := &execution{run: r, c: r.c, step: step, rnd: rand.New(rand.NewPCG(r.opts.Seed, uint64(step.N)+1)), began: time.Now()}
+	x := &execution{run: r, cluster: r.cluster, step: step, rnd: rand.New(rand.NewPCG(r.opts.Seed, uint64(step.N)+1)), start: time.Now()}
 	out := StepResult{Step: step, At: r.now()}
-	err := x.choose(ctx)
+	err := x.resolveTarget(ctx)
 	if err == nil {
 		err = k.run(ctx, x)
 	}
@@ -226,48 +212,48 @@ func (r *Run) execute(ctx context.Context, step Step) (StepResult, error) {
 	if ctx.Err() != nil {
 		return out, ctx.Err()
 	}
-	if err := r.repair(ctx); err != nil {
+	if err := r.healAll(ctx); err != nil {
 		return out, err
 	}
-	wctx, cancel := context.WithTimeout(ctx, wholeWithin)
+	wctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
-	out.Whole, err = r.c.awaitWhole(wctx, x.startIfEnded)
+	out.Recovery, err = r.cluster.awaitHealthy(wctx, x.restartIfExited)
 	out.Evidence = x.evidence
 	if err != nil {
 		out.Error = strings.TrimPrefix(out.Error+"; "+err.Error(), "; ")
-		r.say("%s at %s: %s", step, out.Server, out.Error)
-		return out, fmt.Errorf("%s, after %s: %w", step, wholeWithin, err)
+		r.logf("%s at %s: %s", step, out.Server, out.Error)
+		return out, fmt.Errorf("%s, after %s: %w", step, recoveryTimeout, err)
 	}
 	switch {
 	case out.Error != "":
-		r.say("%s at %s FAILED: %s (%v)", step, out.Server, out.Error, out.Evidence)
+		r.logf("%s at %s FAILED: %s (%v)", step, out.Server, out.Error, out.Evidence)
 	default:
-		r.say("%s at %s: first write after %s, whole %s after its end; %v", step, out.Server,
-			out.Outage.Round(time.Millisecond), out.Whole.Round(time.Millisecond), out.Evidence)
+		r.logf("%s at %s: outage %s, recovery %s; %v", step, out.Server,
+			out.Outage.Round(time.Millisecond), out.Recovery.Round(time.Millisecond), out.Evidence)
 	}
 	return out, nil
 }
 
-// repair takes away what a fault that failed half way has left.
-func (r *Run) repair(ctx context.Context) error {
-	r.c.Net.Heal()
+// healAll undoes any effects left by a step that failed partway.
+func (r *Run) healAll(ctx context.Context) error {
+	r.cluster.Net.Heal()
 	var errs []error
-	for _, s := range r.c.Servers {
-		errs = append(errs, s.Disturb(fault.Faults{}))
+	for _, s := range r.cluster.Servers {
+		errs = append(errs, s.SetFaults(fault.Faults{}))
 		if _, err := os.Stat(filepath.Join(s.Data, ballast)); err == nil {
-			errs = append(errs, relieve(s.Data))
+			errs = append(errs, removeBallast(s.Data))
 		}
 		if !s.Running() {
 			errs = append(errs, s.Start())
-		} else if s.stopped() {
+		} else if s.isPaused() {
 			errs = append(errs, s.Signal(syscall.SIGCONT))
 		}
 	}
 	return errors.Join(append(errs, ctx.Err())...)
 }
 
-// save writes something as JSON into the directory of the run.
-func (r *Run) save(name string, v any) error {
+// saveJSON writes v to a file in the run's directory.
+func (r *Run) saveJSON(name string, v any) error {
 	raw, err := json.Marshal(v)
 	if err == nil {
 		err = os.WriteFile(filepath.Join(r.opts.Dir, name), raw, 0o600)

@@ -11,29 +11,29 @@ import (
 	"time"
 )
 
-// Step is one fault of a schedule. Whom it is about is chosen when it begins:
-// "leader" and "follower" are what they are then.
+// A Step is one fault in a schedule.
 type Step struct {
 	N     int    `json:"n"`
 	Fault string `json:"fault"`
-	// Target is leader, follower or the place of a server.
+	// Target is "leader", "follower" or a server index. It is resolved when the step
+	// starts.
 	Target string `json:"target,omitempty"`
-	// Way is a variant of the fault.
-	Way string `json:"way,omitempty"`
-	// Size is its strength, in the fault's own unit.
+	// Variant selects a variant of the fault.
+	Variant string `json:"variant,omitempty"`
+	// Size is the fault's magnitude. The unit depends on the fault.
 	Size float64 `json:"size,omitempty"`
-	// Hold is how long it lasts at least, Pause the time until the next one,
-	// milliseconds.
+	// Hold is the fault's minimum duration and Pause the delay before the next step,
+	// in milliseconds.
 	Hold  int64 `json:"holdMs"`
 	Pause int64 `json:"pauseMs"`
 }
 
 func (s Step) hold() time.Duration { return time.Duration(s.Hold) * time.Millisecond }
 
-// String names the step for people.
+// String returns a short description of the step.
 func (s Step) String() string {
 	parts := []string{s.Fault}
-	for _, p := range []string{s.Target, s.Way} {
+	for _, p := range []string{s.Target, s.Variant} {
 		if p != "" {
 			parts = append(parts, p)
 		}
@@ -44,15 +44,16 @@ func (s Step) String() string {
 	return fmt.Sprintf("#%d %s for %s", s.N, strings.Join(parts, " "), s.hold())
 }
 
-// scheduler draws steps: all kinds in a random order, then again in another.
+// A scheduler generates steps from successive random permutations of the fault
+// kinds.
 type scheduler struct {
 	rnd   *rand.Rand
-	kinds []kind
-	left  []kind
+	kinds []faultKind
+	left  []faultKind
 	n     int
 }
 
-func newScheduler(seed uint64, kinds []kind) *scheduler {
+func newScheduler(seed uint64, kinds []faultKind) *scheduler {
 	return &scheduler{rnd: rand.New(rand.NewPCG(seed, 0)), kinds: kinds}
 }
 
@@ -64,12 +65,12 @@ func (s *scheduler) next() Step {
 	k := s.left[0]
 	s.left = s.left[1:]
 	s.n++
-	step := Step{N: s.n, Fault: k.name, Hold: between(s.rnd, 2000, 5000), Pause: between(s.rnd, 200, 1500)}
+	step := Step{N: s.n, Fault: k.name, Hold: randBetween(s.rnd, 2000, 5000), Pause: randBetween(s.rnd, 200, 1500)}
 	if len(k.targets) > 0 {
 		step.Target = k.targets[s.rnd.IntN(len(k.targets))]
 	}
-	if len(k.ways) > 0 {
-		step.Way = k.ways[s.rnd.IntN(len(k.ways))]
+	if len(k.variants) > 0 {
+		step.Variant = k.variants[s.rnd.IntN(len(k.variants))]
 	}
 	if k.size != nil {
 		step.Size = k.size(s.rnd)
@@ -77,14 +78,14 @@ func (s *scheduler) next() Step {
 	return step
 }
 
-func between(r *rand.Rand, from, to int64) int64 { return from + r.Int64N(to-from+1) }
+func randBetween(r *rand.Rand, from, to int64) int64 { return from + r.Int64N(to-from+1) }
 
-// uniform draws from a range.
+// uniform returns a generator of values in [from, to).
 func uniform(from, to float64) func(*rand.Rand) float64 {
 	return func(r *rand.Rand) float64 { return from + r.Float64()*(to-from) }
 }
 
-// replayer gives the steps of a recorded schedule.
+// A replayer holds the remaining steps of a recorded schedule.
 type replayer struct{ steps []Step }
 
 // readSchedule reads the steps that an earlier run wrote.

@@ -9,8 +9,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func draw(seed uint64, n int) []Step {
-	s := newScheduler(seed, kinds())
+func generateSteps(seed uint64, n int) []Step {
+	s := newScheduler(seed, allKinds())
 	var out []Step
 	for range n {
 		out = append(out, s.next())
@@ -18,13 +18,13 @@ func draw(seed uint64, n int) []Step {
 	return out
 }
 
-func TestScheduleFollowsFromItsSeed(t *testing.T) {
-	n := 3 * len(kinds())
-	first := draw(1, n)
-	if d := cmp.Diff(first, draw(1, n)); d != "" {
+func TestScheduleIsDeterministic(t *testing.T) {
+	n := 3 * len(allKinds())
+	first := generateSteps(1, n)
+	if d := cmp.Diff(first, generateSteps(1, n)); d != "" {
 		t.Errorf("the same seed gave another schedule (-first +second):\n%s", d)
 	}
-	if cmp.Equal(first, draw(2, n)) {
+	if cmp.Equal(first, generateSteps(2, n)) {
 		t.Error("another seed gave the same schedule")
 	}
 	times := make(map[string]int)
@@ -33,13 +33,13 @@ func TestScheduleFollowsFromItsSeed(t *testing.T) {
 	}
 	for _, name := range Kinds() {
 		if times[name] != 3 {
-			t.Errorf("%s comes %d times in %d steps, want 3", name, times[name], n)
+			t.Errorf("%s occurs %d times in %d steps, want 3", name, times[name], n)
 		}
 	}
 }
 
-func TestScheduleCanBeReplayed(t *testing.T) {
-	want := draw(3, 10)
+func TestScheduleReplay(t *testing.T) {
+	want := generateSteps(3, 10)
 	path := filepath.Join(t.TempDir(), "schedule.jsonl")
 	f, err := os.Create(path)
 	if err != nil {
@@ -54,7 +54,7 @@ func TestScheduleCanBeReplayed(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	next, err := steps(Options{Replay: path}, nil)
+	next, err := newStepSource(Options{Replay: path}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,17 +67,17 @@ func TestScheduleCanBeReplayed(t *testing.T) {
 	}
 }
 
-func TestOptionsThatMakeNoSense(t *testing.T) {
+func TestInvalidOptions(t *testing.T) {
 	for name, o := range map[string]Options{
-		"nothing":          {},
-		"no duration":      {Exe: "trivet", Dir: "x"},
-		"an unknown fault": {Exe: "trivet", Dir: "x", Duration: 1, Faults: []string{"earthquake"}},
+		"nothing":       {},
+		"no duration":   {Exe: "trivet", Dir: "x"},
+		"unknown fault": {Exe: "trivet", Dir: "x", Duration: 1, Faults: []string{"earthquake"}},
 	} {
 		if err := o.validate(); err == nil {
-			t.Errorf("%s: taken", name)
+			t.Errorf("%s: validate() = nil, want an error", name)
 		}
 	}
 	if _, err := Execute(t.Context(), Options{Plant: "moth"}); err == nil {
-		t.Error("an unknown bug was planted")
+		t.Error("Execute() accepted an unknown planted bug")
 	}
 }

@@ -41,8 +41,8 @@ func (s *Server) Kill() error {
 	return nil
 }
 
-// stopped says whether the kernel has the process stopped.
-func (s *Server) stopped() bool {
+// isPaused reports whether the process is stopped by a signal.
+func (s *Server) isPaused() bool {
 	proc, err := procfs.NewProc(s.PID())
 	if err != nil {
 		return false
@@ -51,8 +51,8 @@ func (s *Server) stopped() bool {
 	return err == nil && stat.State == "T"
 }
 
-// Disturb replaces the faults that the server has from inside.
-func (s *Server) Disturb(f fault.Faults) error {
+// SetFaults replaces the faults injected into the server.
+func (s *Server) SetFaults(f fault.Faults) error {
 	if f == (fault.Faults{}) {
 		if err := os.Remove(s.Faults); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
@@ -66,16 +66,15 @@ func (s *Server) Disturb(f fault.Faults) error {
 	return fsutil.WriteFile(s.Faults, raw, 0o600)
 }
 
-// forgetSeen makes Seen tell only of what is still to come.
-func (s *Server) forgetSeen() error {
+// resetSeen clears the record returned by Seen.
+func (s *Server) resetSeen() error {
 	if err := os.Remove(s.Faults + fault.SeenSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// Seen reads what the server says it was disturbed by; it is empty when it was
-// not since forgetSeen.
+// Seen returns the injected faults that the server has hit since resetSeen.
 func (s *Server) Seen() (fault.Seen, error) {
 	var seen fault.Seen
 	raw, err := os.ReadFile(s.Faults + fault.SeenSuffix)
@@ -88,8 +87,8 @@ func (s *Server) Seen() (fault.Seen, error) {
 	return seen, err
 }
 
-// dataDir is the server's data directory, below the root of its disk.
+// dataDir returns the server's data directory.
 func (s *Server) dataDir() string { return filepath.Join(s.Data, dataSubdir) }
 
-// raftDir is where the server keeps its log and its snapshots.
+// raftDir returns the directory of the server's Raft log and snapshots.
 func (s *Server) raftDir() string { return filepath.Join(s.dataDir(), "raft") }

@@ -14,10 +14,10 @@ import (
 	"trivet/test/harness"
 )
 
-// TestSmoke is a short run of four kinds of faults. Its seed is fresh; it is
-// printed, and the run is kept, when something is wrong.
+// TestSmoke is a short run with four kinds of fault and a random seed. On failure
+// it prints the seed and keeps the run's directory.
 func TestSmoke(t *testing.T) {
-	if err := chaos.Possible(); err != nil {
+	if err := chaos.CheckSupported(); err != nil {
 		t.Skipf("SKIP reason: %v", err)
 	}
 	defer goleak.VerifyNone(t)
@@ -27,21 +27,21 @@ func TestSmoke(t *testing.T) {
 		t.Fatal(err)
 	}
 	seed := rand.Uint64()
-	var log strings.Builder
+	var logOffset strings.Builder
 	res, err := chaos.Execute(t.Context(), chaos.Options{
-		Exe: exe, Dir: dir, Seed: seed, Duration: 12 * time.Second, Progress: &log,
+		Exe: exe, Dir: dir, Seed: seed, Duration: 12 * time.Second, Progress: &logOffset,
 		Faults: []string{"kill", "stop", "partition", "loss"},
 	})
 	if err != nil {
-		t.Fatalf("seed %d, directory %s: %v\n%s", seed, dir, err, &log)
+		t.Fatalf("seed %d, directory %s: %v\n%s", seed, dir, err, &logOffset)
 	}
-	if !res.Clean() {
+	if !res.Passed() {
 		var text strings.Builder
 		res.Text(&text)
-		t.Fatalf("%s%s", &log, &text)
+		t.Fatalf("%s%s", &logOffset, &text)
 	}
 	if len(res.Steps) < 2 {
-		t.Errorf("only %d faults in %s", len(res.Steps), res.Took)
+		t.Errorf("only %d faults in %s", len(res.Steps), res.Elapsed)
 	}
 	if err := os.RemoveAll(filepath.Clean(dir)); err != nil {
 		t.Error(err)

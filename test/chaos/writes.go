@@ -6,25 +6,25 @@ import (
 	"time"
 )
 
-// writes follows the acknowledged writes of the load.
-type writes struct {
+// A writeTracker tracks the load's acknowledged writes.
+type writeTracker struct {
 	mu      sync.Mutex
-	waiting map[*writesWait]bool // guarded by mu
-	last    int64                // guarded by mu; when the newest was acknowledged
-	longest int64                // guarded by mu; between two of them
-	at      int64                // guarded by mu; when the longest time without one ended
+	waiting map[*writeWaiter]bool // guarded by mu
+	last    int64                 // guarded by mu; time of the latest acknowledgment
+	longest int64                 // guarded by mu; longest gap between acknowledgments
+	at      int64                 // guarded by mu; end of the longest gap
 }
 
-type writesWait struct {
+type writeWaiter struct {
 	since, first int64
 	left         int
 	done         chan struct{}
 }
 
-func newWrites() *writes { return &writes{waiting: make(map[*writesWait]bool)} }
+func newWriteTracker() *writeTracker { return &writeTracker{waiting: make(map[*writeWaiter]bool)} }
 
-// note takes a write in; it is load.Config.OnWrite.
-func (w *writes) note(called, returned int64) {
+// record is the load's OnWrite callback.
+func (w *writeTracker) record(called, returned int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if gap := returned - w.last; gap > w.longest && w.last > 0 {
@@ -45,14 +45,14 @@ func (w *writes) note(called, returned int64) {
 	}
 }
 
-// await waits until n writes were acknowledged that were called after since,
-// and returns when the first of them was, 0 if none.
-func (w *writes) await(ctx context.Context, since int64, n int, within time.Duration) (first int64, ok bool) {
-	x := &writesWait{since: since, left: n, done: make(chan struct{})}
+// await waits for n acknowledged writes that were called at or after since. It
+// returns the time of the first acknowledgment, or 0 if there was none.
+func (w *writeTracker) await(ctx context.Context, since int64, n int, timeout time.Duration) (first int64, ok bool) {
+	x := &writeWaiter{since: since, left: n, done: make(chan struct{})}
 	w.mu.Lock()
 	w.waiting[x] = true
 	w.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, within)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	select {
 	case <-x.done:
@@ -65,8 +65,9 @@ func (w *writes) await(ctx context.Context, since int64, n int, within time.Dura
 	return x.first, ok
 }
 
-// gap is the longest time without an acknowledged write, and when it ended.
-func (w *writes) gap() (longest time.Duration, at int64) {
+// longestGap returns the longest interval without an acknowledged write and its end
+// time.
+func (w *writeTracker) longestGap() (longest time.Duration, at int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return time.Duration(w.longest), w.at

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-func TestWritesAreAwaitedByTheirCall(t *testing.T) {
+func TestWriteTrackerAwait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWrites()
+		w := newWriteTracker()
 		type result struct {
 			first int64
 			ok    bool
@@ -20,29 +20,29 @@ func TestWritesAreAwaitedByTheirCall(t *testing.T) {
 			got <- result{first, ok}
 		}()
 		synctest.Wait()
-		w.note(99, 150) // called before
-		w.note(100, 160)
-		w.note(110, 170)
+		w.record(99, 150) // called too early to count
+		w.record(100, 160)
+		w.record(110, 170)
 		if r := <-got; r.first != 160 || !r.ok {
-			t.Errorf("%+v, want the first at 160", r)
+			t.Errorf("await() = %+v, want 160, true", r)
 		}
 		if first, ok := w.await(t.Context(), 100, 1, time.Minute); first != 0 || ok {
-			t.Errorf("nothing came and it is %d, %v", first, ok)
+			t.Errorf("await() without writes = %d, %v; want 0, false", first, ok)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, ok := w.await(ctx, 0, 1, time.Minute); ok {
-			t.Error("it waited for nothing with an ended context")
+			t.Error("await() succeeded with a canceled context")
 		}
 	})
 }
 
-func TestTheLongestTimeWithoutAWrite(t *testing.T) {
-	w := newWrites()
+func TestWriteTrackerLongestGap(t *testing.T) {
+	w := newWriteTracker()
 	for _, at := range []int64{1000, 1010, 1500, 1490, 1600} {
-		w.note(0, at)
+		w.record(0, at)
 	}
-	if longest, at := w.gap(); longest != 490 || at != 1500 {
-		t.Errorf("%d until %d, want 490 until 1500", longest, at)
+	if longest, at := w.longestGap(); longest != 490 || at != 1500 {
+		t.Errorf("longestGap() = %d, %d; want 490, 1500", longest, at)
 	}
 }

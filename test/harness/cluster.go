@@ -71,7 +71,7 @@ type Cluster struct {
 	// Dev holds the server processes, and Ops an operator connection to each.
 	Dev *devenv.Env
 	Ops *devenv.Operators
-	// DirectAddr is where the node takes clients itself.
+	// DirectAddr is the address at which the node accepts direct client connections.
 	DirectAddr string
 	// Node is the most recently started node supervisor. NodeBinary is its
 	// executable, by default that of [Binary].
@@ -94,8 +94,8 @@ type Cluster struct {
 	agentPort int
 }
 
-// DialUDP makes a socket of a visitor, of either family, which takes nothing but
-// answers from the app's UDP port. The caller closes it.
+// DialUDP returns a socket connected to the application's UDP port, using the
+// address family of d. The caller must close it.
 func (c *Cluster) DialUDP(ctx context.Context, d *Downstream) (net.Conn, error) {
 	return netns.Dial(ctx, c.DownstreamNS.NS, "udp", netip.AddrPortFrom(d.to.Addr(), udpPort).String(), nil)
 }
@@ -136,8 +136,8 @@ func (c *Cluster) AgentAddress() string {
 	return netip.AddrPortFrom(c.V4.to.Addr(), uint16(c.agentPort)).String()
 }
 
-// DialAgent is a connection to the agent in the pod, as published clients make it.
-// It ends with the test.
+// DialAgent connects to the agent service in plaintext, as a stock Telepresence
+// client does. The connection is closed when the test ends.
 func (c *Cluster) DialAgent(t testing.TB, address string) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -158,7 +158,7 @@ func StartServers(t testing.TB, compat ...string) *Cluster {
 	return startServers(t, devenv.Options{Exe: Binary(t), Compat: compat})
 }
 
-// StartServersWithBinary is StartServers with another program.
+// StartServersWithBinary is like [StartServers] but runs exe.
 func StartServersWithBinary(t testing.TB, exe string) *Cluster {
 	t.Helper()
 	return startServers(t, devenv.Options{Exe: exe})
@@ -198,7 +198,7 @@ func (c *Cluster) issueCredentials(t testing.TB) {
 	c.AddContext(t, OtherClientContext, c.CredentialsDir(provision.ClientsDir, OtherClientContext))
 }
 
-// CredentialsDir is the directory of an identity's certificate, by its role's folder.
+// CredentialsDir returns the credentials directory of the named identity.
 func (c *Cluster) CredentialsDir(roleDir, name string) string {
 	return filepath.Join(c.Dir, roleDir, name)
 }

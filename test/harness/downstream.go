@@ -30,15 +30,15 @@ const (
 // before passing it to the application.
 const requestTimeout = 8 * time.Second
 
-// Response is one request on a connection of its own.
+// A Response is the outcome of one HTTP request on a new connection.
 type Response struct {
 	Start, End time.Time
-	// Backend is App or Local, empty with an error.
+	// Backend is App or Local, or empty if Err is set.
 	Backend string
 	Err     error
 }
 
-// Latency is how long the visitor waited.
+// Latency returns the duration of the request, including connection setup.
 func (r Response) Latency() time.Duration { return r.End.Sub(r.Start) }
 
 // String describes the outcome for test output.
@@ -55,14 +55,14 @@ type Conn struct {
 	br *bufio.Reader
 }
 
-// Downstream makes connections from a namespace to one address. Its methods are
-// safe for concurrent use.
+// A Downstream is a caller of the application: it connects from one network
+// namespace to one address. It is safe for concurrent use.
 type Downstream struct {
 	ns *netnstest.Namespace
 	to netip.AddrPort
 }
 
-// NewDownstream makes one.
+// NewDownstream returns a Downstream that dials to from the namespace from.
 func NewDownstream(from *netnstest.Namespace, to netip.AddrPort) *Downstream {
 	return &Downstream{from, to}
 }
@@ -95,7 +95,7 @@ func (d *Downstream) get(ctx context.Context) (backend string, err error) {
 	return conn.Get(ctx)
 }
 
-// Get sends a request for index.html and returns who answered it. The
+// Get requests index.html and returns the name of the backend that served it. The
 // connection stays open.
 func (c *Conn) Get(ctx context.Context) (backend string, err error) {
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Now()) })
@@ -124,7 +124,7 @@ func (c *Conn) Get(ctx context.Context) (backend string, err error) {
 	return backend, nil
 }
 
-// GetConcurrently makes n visits at the same time.
+// GetConcurrently sends n concurrent requests, spread over downstreams.
 func GetConcurrently(ctx context.Context, n int, downstreams ...*Downstream) []Response {
 	out := make([]Response, n)
 	var wg sync.WaitGroup
@@ -135,8 +135,7 @@ func GetConcurrently(ctx context.Context, n int, downstreams ...*Downstream) []R
 	return out
 }
 
-// CheckBackend is nil if all visits were answered by that one, and otherwise tells
-// of the first that was not.
+// CheckBackend returns an error unless backend served all the responses.
 func CheckBackend(responses []Response, backend string) error {
 	for i, r := range responses {
 		if r.Err != nil || r.Backend != backend {
@@ -207,7 +206,7 @@ func (l *Load) Stop() []Response {
 	return l.responses
 }
 
-// StartedAfter returns the visits that began after a time.
+// StartedAfter returns the responses to requests that started after the given time.
 func StartedAfter(responses []Response, at time.Time) []Response {
 	var out []Response
 	for _, r := range responses {
@@ -218,7 +217,7 @@ func StartedAfter(responses []Response, at time.Time) []Response {
 	return out
 }
 
-// MaxLatency is the time of the visit that took the longest.
+// MaxLatency returns the highest latency among responses.
 func MaxLatency(responses []Response) time.Duration {
 	var longest time.Duration
 	for _, r := range responses {

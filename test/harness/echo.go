@@ -14,8 +14,8 @@ import (
 	"trivet/test/wait"
 )
 
-// EchoConns are connections of visitors to an echo that stay open: each says random bytes
-// and wants exactly those back, again and again, until Finish.
+// EchoConns is a set of long-lived connections to an echo server. Each repeatedly
+// sends random bytes and verifies the reply until Finish is called.
 type EchoConns struct {
 	conns []*echoConn
 	stop  chan struct{}
@@ -34,7 +34,8 @@ const (
 	echoInterval = 50 * time.Millisecond
 )
 
-// StartEchoConns opens count connections, one after the other. They end with the test.
+// StartEchoConns opens count connections, spread over downstreams. They are closed
+// when the test ends.
 func StartEchoConns(t testing.TB, count int, downstreams ...*Downstream) *EchoConns {
 	t.Helper()
 	ctx := Deadline(t, startTimeout)
@@ -82,7 +83,8 @@ func (ec *echoConn) run(conn *Conn, seed uint64, stop <-chan struct{}) error {
 	}
 }
 
-// AwaitProgress waits until all have said and heard something that is newer than the call.
+// AwaitProgress waits until every connection completes a round trip that started
+// after the call.
 func (x *EchoConns) AwaitProgress(t testing.TB, timeout time.Duration) {
 	t.Helper()
 	before := make([]int64, len(x.conns))

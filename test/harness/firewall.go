@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// BlockPort drops every packet to and from a port of this machine, until Rejoin or the
-// end of the test.
+// BlockPort drops all local TCP packets to and from the port of address, until
+// [UnblockPort] is called or the test ends.
 func BlockPort(t testing.TB, address string) {
 	t.Helper()
 	port, table := nftTable(address)
@@ -16,7 +16,7 @@ func BlockPort(t testing.TB, address string) {
 	t.Cleanup(func() { UnblockPort(t, address) })
 }
 
-// UnblockPort ends BlockPort; it may be called again.
+// UnblockPort undoes [BlockPort]. It is idempotent.
 func UnblockPort(t testing.TB, address string) {
 	t.Helper()
 	_, table := nftTable(address)

@@ -73,7 +73,7 @@ func (e *eventLog) Write(p []byte) (int, error) {
 	}
 }
 
-// InterceptOptions describes an intercept.
+// InterceptOptions are the arguments of "trivet intercept create".
 type InterceptOptions struct {
 	// Name is the intercept's name. Port is the workload port, by default PortName.
 	Name, Port string
@@ -81,7 +81,7 @@ type InterceptOptions struct {
 	Context string
 	// Attach is the index of the server to connect to first.
 	Attach int
-	// LocalPort is the local port.
+	// LocalPort receives the intercepted traffic.
 	LocalPort int
 	// Args are appended to the command line.
 	Args []string
@@ -98,8 +98,8 @@ func (o InterceptOptions) args(c *Cluster) []string {
 	}, o.Args...)
 }
 
-// StartIntercept starts the command and does not wait for anything. It ends with the
-// test.
+// StartIntercept starts an intercept without waiting for it to become active. The
+// command is stopped when the test ends.
 func (c *Cluster) StartIntercept(t testing.TB, o InterceptOptions) *Intercept {
 	t.Helper()
 	i := &Intercept{Name: o.Name, events: eventLog{wake: make(chan struct{})}}

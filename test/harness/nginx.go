@@ -98,7 +98,7 @@ func loopback(a netip.Addr) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1})
 }
 
-// WriteFile makes a file to be served.
+// WriteFile creates a file in the document root.
 func (n *Nginx) WriteFile(t testing.TB, name string, content []byte) {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(n.Root, name), content, 0o644); err != nil {

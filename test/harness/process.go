@@ -73,5 +73,5 @@ func Launch(t testing.TB, c Command) *Process {
 	return p
 }
 
-// Stderr is what the process has written to standard error so far.
+// Stderr returns the process's standard error so far.
 func (p *Process) Stderr() string { return p.stderr.String() }

@@ -16,7 +16,7 @@ type listOutput[T any] struct {
 	Items []T `json:"items"`
 }
 
-// InterceptInfo is an intercept as `trivet intercept list -o json` shows it.
+// InterceptInfo is an item of "trivet intercept list -o json".
 type InterceptInfo struct {
 	ID          string `json:"id"`
 	Name        string `json:"name"`
@@ -90,7 +90,7 @@ func (c *Cluster) Leader(t testing.TB) int {
 	return leader
 }
 
-// MakeLeader makes a server the leader, as an operator would.
+// MakeLeader transfers leadership to the given server through the CLI.
 func (c *Cluster) MakeLeader(t testing.TB, server int) {
 	t.Helper()
 	wait.For(t, transferTimeout, "leadership is transferred", func() error {
@@ -169,7 +169,7 @@ func (c *Cluster) Carriers(ctx context.Context) ([]float64, error) {
 	return perServer, nil
 }
 
-// RunningServers are the places of the servers that run.
+// RunningServers returns the indexes of the running servers.
 func (c *Cluster) RunningServers() []int {
 	var out []int
 	for i, p := range c.Dev.Servers {

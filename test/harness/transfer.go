@@ -62,8 +62,8 @@ func StartTransfers(ctx context.Context, count, size int, downstreams ...*Downst
 	return startTransfers(ctx, nil, count, size, downstreams)
 }
 
-// StartStalledTransfers is StartTransfers with readers that stop after their first bytes until
-// the gate is closed.
+// StartStalledTransfers is like [StartTransfers], but each reader blocks after its
+// first read until gate is closed.
 func StartStalledTransfers(ctx context.Context, gate <-chan struct{}, count, size int, downstreams ...*Downstream) *Transfers {
 	return startTransfers(ctx, gate, count, size, downstreams)
 }
@@ -80,7 +80,7 @@ func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, 
 	return x
 }
 
-// AwaitBytes waits until so many bytes have come back, of all together.
+// AwaitBytes waits until the transfers have received n bytes in total.
 func (x *Transfers) AwaitBytes(ctx context.Context, n int64) error {
 	return wait.Poll(ctx, func() error {
 		if got := x.received.Load(); got < n {
@@ -90,7 +90,7 @@ func (x *Transfers) AwaitBytes(ctx context.Context, n int64) error {
 	})
 }
 
-// AwaitStarted waits until all have got their first bytes back.
+// AwaitStarted waits until every transfer has received data.
 func (x *Transfers) AwaitStarted(ctx context.Context) error {
 	return wait.Poll(ctx, func() error {
 		if got := int(x.started.Load()); got < x.count {

@@ -51,7 +51,7 @@ func StartWeb(t testing.TB) int {
 	return ln.Addr().(*net.TCPAddr).Port
 }
 
-// CheckProtocols asks what StartWeb serves, in all three ways.
+// CheckProtocols calls a [StartWeb] server over HTTP/1.1, HTTP/2 and gRPC.
 func (d *Downstream) CheckProtocols(ctx context.Context) error {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return launch.Dial(ctx, d.ns.NS, d.to.String())

@@ -28,7 +28,7 @@ const (
 func requireChaos(t *testing.T) {
 	t.Helper()
 	requireProof(t)
-	if err := chaos.Possible(); err != nil {
+	if err := chaos.CheckSupported(); err != nil {
 		t.Skipf("SKIP reason: %v", err)
 	}
 }
@@ -70,7 +70,7 @@ func TestChaos(t *testing.T) {
 			t.Errorf("fault %s was not injected within %s", name, d)
 		}
 	}
-	if !res.Clean() {
+	if !res.Passed() {
 		t.Fatalf("seed %d failed; artifacts are in %s", o.Seed, o.Dir)
 	}
 	if err := os.RemoveAll(o.Dir); err != nil {

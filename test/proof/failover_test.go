@@ -16,8 +16,8 @@ const (
 	// burstSize is the number of concurrent connections opened right after a
 	// failover.
 	burstSize = 20
-	// waitTimeout is how long the cluster may take to come to rest, far above what
-	// it takes on an idle machine.
+	// waitTimeout bounds the wait for the cluster to converge. It is far above the
+	// time needed on an idle machine.
 	waitTimeout = 60 * time.Second
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// countBPFPrograms counts those of a name that are in the kernel.
+// countBPFPrograms returns the number of loaded eBPF programs with the given name.
 func countBPFPrograms(t *testing.T, name string) (n int) {
 	t.Helper()
 	for id := ebpf.ProgramID(0); ; {

@@ -36,7 +36,8 @@ func testDebugAccess(t *testing.T, c *harness.Cluster) {
 	}
 }
 
-// loginDebugUser returns the environment of somebody who may debug nodes.
+// loginDebugUser logs in with the debug role and returns that user's CLI
+// environment.
 func loginDebugUser(t *testing.T, c *harness.Cluster) (env []string) {
 	t.Helper()
 	token := strings.TrimSpace(c.Trivet(t, harness.OperatorContext, "token", "create", "--role", "debug", "--name", "dora").Out)

@@ -8,8 +8,8 @@ import (
 	"trivet/test/harness"
 )
 
-// waitTimeout is how long the cluster may take to come to rest after something was
-// broken, far above what it takes on an idle machine.
+// waitTimeout bounds the wait for the cluster to converge. It is far above the time
+// needed on an idle machine.
 const waitTimeout = 30 * time.Second
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }

@@ -148,7 +148,7 @@ func checkBrokenUpgrade(t *testing.T, c *harness.Cluster) {
 	}
 }
 
-// upgradeNode has the node do so, and waits until the next traffic process serves.
+// upgradeNode triggers an upgrade and waits until a new traffic process is active.
 func upgradeNode(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	before := c.TrafficPID(t)

@@ -303,7 +303,7 @@ func scrape(t *testing.T, address string) []byte {
 	return body
 }
 
-// adminAddr is where a process's configuration says that its metrics are.
+// adminAddr returns the admin address from the named daemon's configuration file.
 func adminAddr(t *testing.T, c *harness.Cluster, name string) string {
 	t.Helper()
 	return loadConfig(t, filepath.Join(c.Dir, name+".yaml"))["admin"].(string)

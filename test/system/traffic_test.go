@@ -132,7 +132,7 @@ func checkUpload(t *testing.T, c *harness.Cluster, v *harness.Downstream, i *har
 	t.Logf("up %.0f MiB/s", float64(size)/r.Elapsed.Seconds()/(1<<20))
 }
 
-// wantBackend wants new connections over both families answered by one.
+// wantBackend checks that backend serves new IPv4 and IPv6 connections.
 func wantBackend(t *testing.T, c *harness.Cluster, backend string) {
 	t.Helper()
 	if err := harness.CheckBackend(harness.GetConcurrently(t.Context(), 20, c.V4, c.V6), backend); err != nil {

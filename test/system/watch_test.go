@@ -15,7 +15,8 @@ import (
 	"trivet/test/wait"
 )
 
-// watchOutput is what a watch command has printed, line by line.
+// watchOutput collects the output of a watch command. It is safe for concurrent
+// use.
 type watchOutput struct {
 	mu  sync.Mutex
 	buf bytes.Buffer // guarded by mu

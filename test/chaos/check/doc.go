@@ -1,46 +1,45 @@
-// Package check judges what a chaos run recorded. Every checker is a pure
-// function over a history: it asks nobody and changes nothing, so that each is
-// tested on a history with a planted violation and on a clean one, and a
-// recorded run can be judged again.
+// Package check verifies the history recorded by a chaos run. Each checker is a
+// pure function, so it can be tested on synthetic histories and rerun on recorded
+// ones.
 //
-// Times are nanoseconds since the beginning of the run, by one monotonic
-// clock. Values that writers write are unique over the whole run.
+// Times are nanoseconds since the start of the run, on one monotonic clock. Written
+// values are unique within a run.
 package check
 
 import "fmt"
 
-// Violation is one thing that must not have happened.
+// A Violation is a breach of a consistency guarantee.
 type Violation struct {
 	// Checker names the rule, such as "linearizable".
 	Checker string `json:"checker"`
-	// What says what was seen and why it is wrong.
-	What string `json:"what"`
+	// Message describes the offending observation.
+	Message string `json:"message"`
 }
 
-// String returns checker: what.
-func (v Violation) String() string { return v.Checker + ": " + v.What }
+// String formats v as "checker: message".
+func (v Violation) String() string { return v.Checker + ": " + v.Message }
 
-// report collects violations of one checker and stops at a number that a
-// reader can take in.
+// A report collects up to maxViolations violations for one checker and counts the
+// rest.
 type report struct {
 	checker string
 	found   []Violation
-	more    int
+	omitted int
 }
 
 const maxViolations = 20
 
 func (r *report) add(format string, args ...any) {
 	if len(r.found) == maxViolations {
-		r.more++
+		r.omitted++
 		return
 	}
-	r.found = append(r.found, Violation{Checker: r.checker, What: fmt.Sprintf(format, args...)})
+	r.found = append(r.found, Violation{Checker: r.checker, Message: fmt.Sprintf(format, args...)})
 }
 
 func (r *report) violations() []Violation {
-	if r.more > 0 {
-		return append(r.found, Violation{Checker: r.checker, What: fmt.Sprintf("and %d more", r.more)})
+	if r.omitted > 0 {
+		return append(r.found, Violation{Checker: r.checker, Message: fmt.Sprintf("and %d more", r.omitted)})
 	}
 	return r.found
 }

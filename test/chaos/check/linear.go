@@ -10,20 +10,20 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// Linear is what Linearizable found.
-type Linear struct {
-	// Keys and Ops that were judged.
+// LinearizabilityResult is the result of [Linearizable].
+type LinearizabilityResult struct {
+	// Keys and Ops count the keys and operations examined.
 	Keys, Ops int
-	// Unchecked lists the keys that took longer than the limit.
+	// Unchecked lists the keys whose search timed out.
 	Unchecked  []string
 	Violations []Violation
 }
 
-// Linearizable searches, key by key, for an order of the operations that a
-// register could have seen. Stale reads and failed operations take no part;
-// writes with an unknown outcome may take effect at any time after their call,
-// or never. A key that takes longer than limit counts as unchecked.
-func Linearizable(ops []Op, limit time.Duration) Linear {
+// Linearizable checks that the operations on each key are linearizable. Stale reads
+// and failed operations are ignored. A write with an unknown outcome may take
+// effect at any time after its call, or never. The search for each key is abandoned
+// after limit.
+func Linearizable(ops []Op, limit time.Duration) LinearizabilityResult {
 	byKey := make(map[string][]porcupine.Operation)
 	for _, o := range ops {
 		if o.Kind == Stale || o.Result == Failed || o.Kind == Get && o.Result != OK {
@@ -35,24 +35,24 @@ func Linearizable(ops []Op, limit time.Duration) Linear {
 		}
 		byKey[o.Key] = append(byKey[o.Key], porcupine.Operation{ClientId: o.Client, Input: o, Output: o, Call: o.Call, Return: end})
 	}
-	out := Linear{Keys: len(byKey)}
+	out := LinearizabilityResult{Keys: len(byKey)}
 	r := report{checker: "linearizable"}
-	for _, key := range sorted(byKey) {
+	for _, key := range sortedKeys(byKey) {
 		history := byKey[key]
 		out.Ops += len(history)
-		switch result, info := porcupine.CheckOperationsVerbose(register, history, limit); result {
+		switch result, info := porcupine.CheckOperationsVerbose(registerModel, history, limit); result {
 		case porcupine.Unknown:
 			out.Unchecked = append(out.Unchecked, key)
 		case porcupine.Illegal:
-			r.add("key %s: %d operations fit no order of a register; %s", key, len(history), stuckAt(info, history))
+			r.add("key %s: history of %d operations is not linearizable; %s", key, len(history), explainFailure(info, history))
 		}
 	}
 	out.Violations = r.violations()
 	return out
 }
 
-// register is the model: its state is the value, "" for an absent one.
-var register = porcupine.Model{
+// registerModel models one key. Its state is the value, or "" if the key is absent.
+var registerModel = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, input, output any) (bool, any) {
 		value, o := state.(string), input.(Op)
@@ -66,8 +66,8 @@ var register = porcupine.Model{
 		case o.Expect == value:
 			return true, o.Value
 		}
-		// A compare-and-set that met another value: acknowledged it cannot be,
-		// without an answer it has just not happened.
+		// A compare-and-set with the wrong expected value cannot have succeeded. If its
+		// outcome is unknown, it had no effect.
 		return o.Result == Unknown, state
 	},
 	DescribeOperation: func(input, _ any) string { return describe(input.(Op)) },
@@ -95,8 +95,9 @@ func millis(ns int64) string {
 	return fmt.Sprintf("%.3f ms", float64(ns)/1e6)
 }
 
-// stuckAt shows the first operations that the longest order found leaves out.
-func stuckAt(info porcupine.LinearizationInfo, history []porcupine.Operation) string {
+// explainFailure describes the first operations missing from the longest partial
+// linearization.
+func explainFailure(info porcupine.LinearizationInfo, history []porcupine.Operation) string {
 	var longest []porcupine.Operation
 	for _, part := range info.PartialLinearizationsOperations() {
 		for _, order := range part {
@@ -119,15 +120,15 @@ func stuckAt(info porcupine.LinearizationInfo, history []porcupine.Operation) st
 	const show = 3
 	var lines []string
 	if n := len(longest); n > 0 {
-		lines = append(lines, "the longest order ends with "+describe(longest[n-1].Input.(Op)))
+		lines = append(lines, "the longest linearization ends with "+describe(longest[n-1].Input.(Op)))
 	}
 	for _, o := range left[:min(show, len(left))] {
-		lines = append(lines, "no place for "+describe(o))
+		lines = append(lines, "cannot order "+describe(o))
 	}
 	return strings.Join(lines, "; ")
 }
 
-func sorted[V any](m map[string]V) []string {
+func sortedKeys[V any](m map[string]V) []string {
 	keys := make([]string, 0, len(m))
 	for k := range m {
 		keys = append(keys, k)

@@ -2,10 +2,11 @@ package check
 
 import "math"
 
-// Kind of an operation on a register.
+// Kind is the type of a register operation.
 type Kind string
 
-// The kinds. Get is a linearizable read; Stale reads one server's own state.
+// Operation kinds. Get is a linearizable read, and Stale reads a server's local
+// state.
 const (
 	Put   Kind = "put"
 	CAS   Kind = "cas"
@@ -13,12 +14,11 @@ const (
 	Stale Kind = "stale"
 )
 
-// Outcome of an operation as its caller knows it.
+// Outcome is the result of an operation as observed by its caller.
 type Outcome string
 
-// The outcomes. An operation that certainly had no effect (it was never sent,
-// or was refused for a reason that is not about its key) is Failed and proves
-// nothing.
+// Outcomes. Failed means that the operation definitely had no effect: it was never
+// sent, or was rejected for a reason unrelated to its key.
 const (
 	OK       Outcome = "ok"
 	Conflict Outcome = "conflict"
@@ -34,30 +34,29 @@ const Never = math.MaxInt64
 // of an intercept.
 type Op struct {
 	Client int     `json:"client"`
-	Server int     `json:"server"` // that gave the answer
+	Server int     `json:"server"` // the server that responded
 	Kind   Kind    `json:"kind"`
 	Key    string  `json:"key"`
-	Value  string  `json:"value,omitempty"`  // written or read; "": absent
-	Expect string  `json:"expect,omitempty"` // CAS: what the expected revision held; "": absent
+	Value  string  `json:"value,omitempty"`  // value written or read; empty if absent
+	Expect string  `json:"expect,omitempty"` // CAS: the value at IfRev; empty if absent
 	IfRev  uint64  `json:"ifRev,omitempty"`  // CAS: the expected revision
-	Rev    uint64  `json:"rev,omitempty"`    // modify revision that was written or read; 0: not known, or absent
-	State  uint64  `json:"state,omitempty"`  // reads: revision of the state that answered
+	Rev    uint64  `json:"rev,omitempty"`    // the key's modify revision; 0 if unknown or absent
+	State  uint64  `json:"state,omitempty"`  // reads: the server's state revision
 	Call   int64   `json:"call"`
 	Return int64   `json:"return"`
 	Result Outcome `json:"result"`
-	// Tries is how often it was sent, under one request number.
+	// Tries counts the attempts, all of which use the same request number.
 	Tries int    `json:"tries,omitempty"`
 	Error string `json:"error,omitempty"`
 }
 
-func (o Op) writes() bool { return o.Kind == Put || o.Kind == CAS }
+func (o Op) isWrite() bool { return o.Kind == Put || o.Kind == CAS }
 
-// Repeat is a write that was sent again, under the same request number, after
-// it had been acknowledged.
+// A Repeat is an acknowledged write that was resent with the same request number.
 type Repeat struct {
 	Key string `json:"key"`
-	// First and Second are the revisions of the two answers; Error is set when
-	// the second was a refusal.
+	// First and Second are the revisions in the two responses. Error is set if the
+	// second attempt was rejected.
 	First  uint64 `json:"first"`
 	Second uint64 `json:"second,omitempty"`
 	Error  string `json:"error,omitempty"`

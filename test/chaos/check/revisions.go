@@ -5,10 +5,9 @@ import (
 	"slices"
 )
 
-// Revisions holds what was said about revisions together: a revision of a key
-// means one value, whoever reads it, and a state that a server answered from,
-// stale or not, shows each key as the newest write at or below the state's
-// revision left it.
+// Revisions checks that each revision of a key has a single value, and that every
+// read, including a stale one, returns the latest write at or below the server's
+// state revision.
 func Revisions(ops []Op) []Violation {
 	r := report{checker: "revisions"}
 	byKey := make(map[string][]write)
@@ -43,7 +42,7 @@ func Revisions(ops []Op) []Violation {
 			continue
 		}
 		writes := byKey[o.Key]
-		// The newest known write at or below the state.
+		// Find the latest known write at or below the state revision.
 		i, found := slices.BinarySearchFunc(writes, o.State, func(w write, rev uint64) int { return cmp.Compare(w.rev, rev) })
 		if !found {
 			i--
@@ -65,20 +64,20 @@ type write struct {
 
 func describeRead(o Op) string { return "key " + o.Key + ", " + describe(o) }
 
-// Winners allows at most one acknowledged compare-and-set per key and expected
-// revision.
-func Winners(ops []Op) []Violation {
-	type at struct {
+// SingleWinner checks that at most one compare-and-set succeeds per key and
+// expected revision.
+func SingleWinner(ops []Op) []Violation {
+	type keyRevision struct {
 		key string
 		rev uint64
 	}
 	r := report{checker: "one winner"}
-	won := make(map[at]Op)
+	won := make(map[keyRevision]Op)
 	for _, o := range ops {
 		if o.Kind != CAS || o.Result != OK {
 			continue
 		}
-		k := at{o.Key, o.IfRev}
+		k := keyRevision{o.Key, o.IfRev}
 		if first, ok := won[k]; ok && first.Value != o.Value {
 			r.add("key %s: both %s and %s replaced revision %d", o.Key, describe(first), describe(o), o.IfRev)
 		}
@@ -87,27 +86,27 @@ func Winners(ops []Op) []Violation {
 	return r.violations()
 }
 
-// Repeats wants the same answer for the same request number.
-func Repeats(repeats []Repeat) []Violation {
+// ExactlyOnce checks that resending a request returns the original response.
+func ExactlyOnce(repeats []Repeat) []Violation {
 	r := report{checker: "exactly once"}
 	for _, x := range repeats {
 		switch {
 		case x.Error != "":
-			r.add("key %s: the write of revision %d was refused when it was repeated: %s", x.Key, x.First, x.Error)
+			r.add("key %s: resending the write at revision %d was rejected: %s", x.Key, x.First, x.Error)
 		case x.First != x.Second:
-			r.add("key %s: one request number was answered with revision %d and with revision %d", x.Key, x.First, x.Second)
+			r.add("key %s: the same request was acknowledged with revision %d and with revision %d", x.Key, x.First, x.Second)
 		}
 	}
 	return r.violations()
 }
 
-// Row is what a server holds under a key at the end.
+// A Row is the final value of a key on one server.
 type Row struct {
 	Value string `json:"value"`
 	Rev   uint64 `json:"rev"`
 }
 
-// State is everything that one server holds at the end of a run.
+// State is the final state of one server.
 type State struct {
 	Server   int            `json:"server"`
 	Revision uint64         `json:"revision"`
@@ -116,14 +115,14 @@ type State struct {
 	Rows     map[string]Row `json:"rows"`
 }
 
-// Lost looks for acknowledged writes that a final state has neither itself nor
-// as something newer, and for rows that nobody wrote.
-func Lost(ops []Op, states []State) []Violation {
+// Durability checks that each final state has every acknowledged write or a later
+// one, and no value that was never written.
+func Durability(ops []Op, states []State) []Violation {
 	r := report{checker: "acknowledged writes"}
 	last := make(map[string]Op)
 	wrote := make(map[string]Op)
 	for _, o := range ops {
-		if !o.writes() || o.Result != OK && o.Result != Unknown {
+		if !o.isWrite() || o.Result != OK && o.Result != Unknown {
 			continue
 		}
 		wrote[o.Key+"\x00"+o.Value] = o
@@ -132,20 +131,20 @@ func Lost(ops []Op, states []State) []Violation {
 		}
 	}
 	for _, s := range states {
-		for _, key := range sorted(last) {
+		for _, key := range sortedKeys(last) {
 			want, have := last[key], s.Rows[key]
 			switch {
 			case have.Rev < want.Rev:
-				r.add("server %d at revision %d has %s@%d under %s; acknowledged was %s", s.Server, s.Revision,
+				r.add("server %d at revision %d has %s@%d for key %s; last acknowledged write: %s", s.Server, s.Revision,
 					quote(have.Value), have.Rev, key, describe(want))
 			case have.Rev == want.Rev && have.Value != want.Value:
-				r.add("server %d has %s under %s; acknowledged was %s", s.Server, quote(have.Value), key, describe(want))
+				r.add("server %d has %s for key %s; last acknowledged write: %s", s.Server, quote(have.Value), key, describe(want))
 			}
 		}
-		for _, key := range sorted(s.Rows) {
+		for _, key := range sortedKeys(s.Rows) {
 			if row := s.Rows[key]; row.Value != "" {
 				if _, ok := wrote[key+"\x00"+row.Value]; !ok {
-					r.add("server %d has %s@%d under %s, which nobody wrote", s.Server, row.Value, row.Rev, key)
+					r.add("server %d has %s@%d for key %s, which was never written", s.Server, row.Value, row.Rev, key)
 				}
 			}
 		}
@@ -153,8 +152,8 @@ func Lost(ops []Op, states []State) []Violation {
 	return r.violations()
 }
 
-// Same wants equal digests of all servers, at one revision.
-func Same(states []State) []Violation {
+// Digests checks that all servers have the same revision, schema and state digest.
+func Digests(states []State) []Violation {
 	r := report{checker: "digests"}
 	for i := 1; i < len(states); i++ {
 		first, s := states[0], states[i]

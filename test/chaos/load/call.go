@@ -17,41 +17,39 @@ import (
 )
 
 const (
-	// attemptTime is how long one server may take to answer; then another one
-	// is asked.
-	attemptTime = time.Second
-	// writeTime is how long a write is retried before its outcome counts as
-	// unknown.
-	writeTime = 8 * time.Second
-	// avoidFor is how long a server that gave no answer is left alone, so that
-	// the work goes on where it can.
-	avoidFor = time.Second
-	// redial is the pause while no server can be reached.
-	redial = 20 * time.Millisecond
+	// attemptTimeout bounds one attempt on one server.
+	attemptTimeout = time.Second
+	// writeTimeout bounds all attempts of a write.
+	writeTimeout = 8 * time.Second
+	// avoidDuration is how long a server is deprioritized after a timeout.
+	avoidDuration = time.Second
+	// retryDelay is the mean pause between attempts.
+	retryDelay = 20 * time.Millisecond
 )
 
-// noLeader is the reason of a call that was not passed on and will not be.
-const noLeader = "NO_LEADER"
+// reasonNoLeader marks a request that was not forwarded to a leader and never will
+// be.
+const reasonNoLeader = "NO_LEADER"
 
-// answer is what became of a call.
-type answer struct {
+// A callResult is the outcome of an RPC, including its retries.
+type callResult struct {
 	server, tries int
 	result        check.Outcome
 	err           error
 }
 
-// conns are the worker's own connections as an operator.
+// conns returns the worker's operator connection to each server.
 func (w *worker) conns() []*grpc.ClientConn {
-	out := make([]*grpc.ClientConn, w.l.cfg.Servers)
+	out := make([]*grpc.ClientConn, w.load.cfg.Servers)
 	for i := range out {
-		out[i] = w.l.cfg.Access.Operator(i, w.number)
+		out[i] = w.load.cfg.Dialer.Operator(i, w.number)
 	}
 	return out
 }
 
-// pick chooses a server that is connected, another one than last if there is
-// one; -1: none.
-func (w *worker) pick(conns []*grpc.ClientConn, last int) int {
+// pickServer returns a connected server, preferring one other than last, or -1 if
+// none is connected.
+func (w *worker) pickServer(conns []*grpc.ClientConn, last int) int {
 	best := -1
 	for _, i := range w.rnd.Perm(len(conns)) {
 		if conns[i].GetState() != connectivity.Ready {
@@ -68,34 +66,35 @@ func (w *worker) pick(conns []*grpc.ClientConn, last int) int {
 	return best
 }
 
-// write sends a numbered write until its outcome is known or the time is up.
-func (w *worker) write(ctx context.Context, conns []*grpc.ClientConn, call func(context.Context, *grpc.ClientConn) error) answer {
+// write sends a write with a new request number, retrying until its outcome is
+// known or writeTimeout expires.
+func (w *worker) write(ctx context.Context, conns []*grpc.ClientConn, call func(context.Context, *grpc.ClientConn) error) callResult {
 	w.writes++
 	return w.send(ctx, conns, w.writes, -1, call)
 }
 
-// again repeats the last write at another server than it was answered by.
-func (w *worker) again(ctx context.Context, conns []*grpc.ClientConn, last int, call func(context.Context, *grpc.ClientConn) error) answer {
+// resend repeats the previous write, preferably on a server other than last.
+func (w *worker) resend(ctx context.Context, conns []*grpc.ClientConn, last int, call func(context.Context, *grpc.ClientConn) error) callResult {
 	return w.send(ctx, conns, w.writes, last, call)
 }
 
-func (w *worker) send(ctx context.Context, conns []*grpc.ClientConn, number uint64, last int, call func(context.Context, *grpc.ClientConn) error) answer {
-	ctx, cancel := context.WithTimeout(ctx, writeTime)
+func (w *worker) send(ctx context.Context, conns []*grpc.ClientConn, number uint64, last int, call func(context.Context, *grpc.ClientConn) error) callResult {
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	ctx = metadata.AppendToOutgoingContext(ctx, engine.MetaRequest, fmt.Sprintf("%s/%d/%d", w.name, number, number))
-	out := answer{server: last, result: check.Failed}
+	out := callResult{server: last, result: check.Failed}
 	for {
-		i := w.pick(conns, out.server)
+		i := w.pickServer(conns, out.server)
 		if i < 0 {
-			if !w.pause(ctx, redial) {
+			if !w.sleep(ctx, retryDelay) {
 				return out
 			}
 			continue
 		}
-		actx, stop := context.WithTimeout(ctx, attemptTime)
+		actx, stop := context.WithTimeout(ctx, attemptTimeout)
 		err := call(actx, conns[i])
 		stop()
-		w.learn(i, err)
+		w.noteTimeout(i, err)
 		out.server, out.err = i, err
 		out.tries++
 		switch result := outcome(err); result {
@@ -105,27 +104,27 @@ func (w *worker) send(ctx context.Context, conns []*grpc.ClientConn, number uint
 		case check.Unknown:
 			out.result = check.Unknown
 		case check.Failed:
-			if !passing(err) {
-				// Nothing that another attempt could change. The number makes
-				// it the answer to all attempts.
+			if !isTransient(err) {
+				// Requests are deduplicated by number, so a permanent error also settles
+				// earlier attempts.
 				out.result = check.Failed
 				return out
 			}
 		}
-		if ctx.Err() != nil || !w.pause(ctx, redial) {
+		if ctx.Err() != nil || !w.sleep(ctx, retryDelay) {
 			return out
 		}
 	}
 }
 
-// learn notes whether a server answered at all.
-func (w *worker) learn(server int, err error) {
+// noteTimeout deprioritizes the server if err is a timeout.
+func (w *worker) noteTimeout(server int, err error) {
 	if errs.Code(err) == codes.DeadlineExceeded {
-		w.avoid[server] = time.Now().Add(avoidFor)
+		w.avoid[server] = time.Now().Add(avoidDuration)
 	}
 }
 
-// outcome reads what an error says of a write's effect.
+// outcome classifies the effect of a write that returned err.
 func outcome(err error) check.Outcome {
 	switch errs.Code(err) {
 	case codes.OK:
@@ -136,7 +135,7 @@ func outcome(err error) check.Outcome {
 		}
 		return check.Failed
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
-		if errs.Reason(err) == noLeader {
+		if errs.Reason(err) == reasonNoLeader {
 			return check.Failed
 		}
 		return check.Unknown
@@ -144,30 +143,29 @@ func outcome(err error) check.Outcome {
 	return check.Failed
 }
 
-// passing says that a refusal had to do with the moment.
-func passing(err error) bool {
-	return slices.Contains([]codes.Code{codes.Unavailable, codes.ResourceExhausted}, errs.Code(err)) || errs.Reason(err) == noLeader
+// isTransient reports whether a retry might succeed.
+func isTransient(err error) bool {
+	return slices.Contains([]codes.Code{codes.Unavailable, codes.ResourceExhausted}, errs.Code(err)) || errs.Reason(err) == reasonNoLeader
 }
 
-// read makes one read at one server of the worker's choice; ok is false when
-// none is connected.
-func (w *worker) read(ctx context.Context, conns []*grpc.ClientConn, level string, call func(context.Context, *grpc.ClientConn) error) (answer, bool) {
-	i := w.pick(conns, -1)
+// read makes a single read attempt. It returns false if no server is connected.
+func (w *worker) read(ctx context.Context, conns []*grpc.ClientConn, level string, call func(context.Context, *grpc.ClientConn) error) (callResult, bool) {
+	i := w.pickServer(conns, -1)
 	if i < 0 {
-		return answer{}, false
+		return callResult{}, false
 	}
-	ctx, cancel := context.WithTimeout(ctx, attemptTime)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	err := call(metadata.AppendToOutgoingContext(ctx, engine.MetaConsistency, level), conns[i])
-	w.learn(i, err)
-	a := answer{server: i, tries: 1, result: check.OK, err: err}
+	w.noteTimeout(i, err)
+	res := callResult{server: i, tries: 1, result: check.OK, err: err}
 	if err != nil {
-		a.result = check.Failed
+		res.result = check.Failed
 	}
-	return a, true
+	return res, true
 }
 
-func text(err error) string {
+func errorText(err error) string {
 	if err == nil {
 		return ""
 	}

@@ -14,112 +14,112 @@ import (
 	"trivet/test/chaos/check"
 )
 
-// InterceptPrefix starts the keys of the registers that are intercepts: the
-// rest is the intercept's id, and the value is its name or, when it is not
-// there, empty.
+// InterceptPrefix precedes the ID in the key of a register that models an
+// intercept. The register's value is the intercept's name, or empty if it does not
+// exist.
 const InterceptPrefix = "intercept/"
 
-// intercepts is a client that arrives, makes, looks at and removes intercepts
-// on a workload of its own, and departs.
-func (w *worker) intercepts(ctx context.Context) {
+// runIntercepts repeatedly opens a session, cycles intercepts on the worker's
+// workload, and departs.
+func (w *worker) runIntercepts(ctx context.Context) {
 	conns := w.conns()
-	app := workload(w.number % w.l.cfg.Intercepts)
-	for life := 0; w.pause(ctx, time.Second); life++ {
-		l := check.Life{Period: clientPeriod}
-		name := fmt.Sprintf("%s-%d", w.name, life)
-		if !w.arrive(ctx, conns, &l, func(ctx context.Context, c managersvc.ManagerClient) (*manager.SessionInfo, error) {
+	app := workloadName(w.number % w.load.cfg.Intercepts)
+	for seq := 0; w.sleep(ctx, time.Second); seq++ {
+		sess := check.Session{TTL: clientTTL}
+		name := fmt.Sprintf("%s-%d", w.name, seq)
+		if !w.arrive(ctx, conns, &sess, func(ctx context.Context, c managersvc.ManagerClient) (*manager.SessionInfo, error) {
 			return c.ArriveAsClient(ctx, &manager.ClientInfo{Name: name, InstallId: name, Product: product, Version: version})
 		}) {
 			continue
 		}
 		open := true
 		for n := 0; open && n < 10; n++ {
-			open = w.intercept(ctx, conns, &l, name, app, fmt.Sprintf("i%d-%d-%d", w.number, life, n))
+			open = w.cycleIntercept(ctx, conns, &sess, name, app, fmt.Sprintf("i%d-%d-%d", w.number, seq, n))
 		}
-		w.depart(ctx, conns, &l)
-		w.l.life(l)
+		w.depart(ctx, conns, &sess)
+		w.load.addSession(sess)
 	}
 }
 
-// intercept is the life of one intercept; false: the session is to end.
-func (w *worker) intercept(ctx context.Context, conns []*grpc.ClientConn, l *check.Life, client, app, name string) bool {
-	key := InterceptPrefix + l.ID + ":" + name
-	session := &manager.SessionInfo{SessionId: l.ID}
+// cycleIntercept creates, reads and removes one intercept. It reports whether the
+// session should continue.
+func (w *worker) cycleIntercept(ctx context.Context, conns []*grpc.ClientConn, sess *check.Session, client, app, name string) bool {
+	key := InterceptPrefix + sess.ID + ":" + name
+	session := &manager.SessionInfo{SessionId: sess.ID}
 	req := &manager.CreateInterceptRequest{Session: session, InterceptSpec: &manager.InterceptSpec{
 		Name: name, Client: client, Agent: app, Namespace: namespace, Mechanism: "tcp", TargetHost: "127.0.0.1", TargetPort: 8080,
 		ContainerPort: 8080, Protocol: "TCP",
 	}}
-	made := w.change(ctx, conns, key, name, "create", func(ctx context.Context, cc *grpc.ClientConn) error {
+	created := w.writeIntercept(ctx, conns, key, name, "create", func(ctx context.Context, cc *grpc.ClientConn) error {
 		_, err := managersvc.NewManagerClient(cc).CreateIntercept(ctx, req)
 		return err
 	})
-	if made == check.Failed {
-		// Its workload has no agent right now, or an intercept of before is in
-		// the way.
-		return w.pause(ctx, 500*time.Millisecond) && w.remain(ctx, conns, l)
+	if created == check.Failed {
+		// The workload has no agent at the moment, or an earlier intercept conflicts.
+		return w.sleep(ctx, 500*time.Millisecond) && w.remain(ctx, conns, sess)
 	}
-	looks := 1 + w.rnd.IntN(5)
-	for range looks {
-		if !w.pause(ctx, 100*time.Millisecond) {
+	reads := 1 + w.rnd.IntN(5)
+	for range reads {
+		if !w.sleep(ctx, 100*time.Millisecond) {
 			break
 		}
-		w.look(ctx, conns, key, session, name)
+		w.readIntercept(ctx, conns, key, session, name)
 	}
-	alive := w.remain(ctx, conns, l)
-	w.change(context.WithoutCancel(ctx), conns, key, "", "remove", func(ctx context.Context, cc *grpc.ClientConn) error {
+	alive := w.remain(ctx, conns, sess)
+	w.writeIntercept(context.WithoutCancel(ctx), conns, key, "", "remove", func(ctx context.Context, cc *grpc.ClientConn) error {
 		_, err := managersvc.NewManagerClient(cc).RemoveIntercept(ctx, &manager.RemoveInterceptRequest2{Session: session, Name: name})
 		return err
 	})
-	w.look(ctx, conns, key, session, name)
+	w.readIntercept(ctx, conns, key, session, name)
 	return alive && ctx.Err() == nil
 }
 
-// change makes or removes an intercept.
-func (w *worker) change(ctx context.Context, conns []*grpc.ClientConn, key, value, what string,
+// writeIntercept creates or removes an intercept and records the operation.
+func (w *worker) writeIntercept(ctx context.Context, conns []*grpc.ClientConn, key, value, kind string,
 	call func(context.Context, *grpc.ClientConn) error,
 ) check.Outcome {
-	o := check.Op{Client: w.number, Kind: check.Put, Key: key, Value: value, Call: w.l.now()}
-	a := w.write(ctx, conns, call)
-	w.l.count(what, a.result)
-	o.Return, o.Server, o.Tries, o.Result = w.l.now(), a.server, a.tries, a.result
-	if a.result == check.Unknown {
+	o := check.Op{Client: w.number, Kind: check.Put, Key: key, Value: value, Call: w.load.now()}
+	res := w.write(ctx, conns, call)
+	w.load.count(kind, res.result)
+	o.Return, o.Server, o.Tries, o.Result = w.load.now(), res.server, res.tries, res.result
+	if res.result == check.Unknown {
 		o.Return = check.Never
 	}
-	switch code := errs.Code(a.err); {
-	case a.result != check.Failed || a.tries == 0 || passing(a.err):
+	switch code := errs.Code(res.err); {
+	case res.result != check.Failed || res.tries == 0 || isTransient(res.err):
 	case code != codes.NotFound && code != codes.FailedPrecondition:
-		w.l.unexpected("%s: %s", what, text(a.err))
+		w.load.addUnexpected("%s: %s", kind, errorText(res.err))
 	}
-	w.keep(o)
-	return a.result
+	w.recordUncounted(o)
+	return res.result
 }
 
-// look reads an intercept.
-func (w *worker) look(ctx context.Context, conns []*grpc.ClientConn, key string, session *manager.SessionInfo, name string) {
-	o := check.Op{Client: w.number, Kind: check.Get, Key: key, Call: w.l.now()}
-	a, ok := w.read(ctx, conns, "linearizable", func(ctx context.Context, cc *grpc.ClientConn) error {
+// readIntercept reads an intercept and records the operation.
+func (w *worker) readIntercept(ctx context.Context, conns []*grpc.ClientConn, key string, session *manager.SessionInfo, name string) {
+	o := check.Op{Client: w.number, Kind: check.Get, Key: key, Call: w.load.now()}
+	res, ok := w.read(ctx, conns, "linearizable", func(ctx context.Context, cc *grpc.ClientConn) error {
 		_, err := managersvc.NewManagerClient(cc).GetIntercept(ctx, &manager.GetInterceptRequest{Session: session, Name: name})
 		return err
 	})
 	if !ok {
 		return
 	}
-	o.Return, o.Server, o.Result = w.l.now(), a.server, a.result
+	o.Return, o.Server, o.Result = w.load.now(), res.server, res.result
 	switch {
-	case a.err == nil:
+	case res.err == nil:
 		o.Value = name
-	case errs.Reason(a.err) == "INTERCEPT_NOT_FOUND":
+	case errs.Reason(res.err) == "INTERCEPT_NOT_FOUND":
 		o.Result = check.OK
-	case !passing(a.err) && outcome(a.err) != check.Unknown:
-		w.l.unexpected("look at an intercept: %s", text(a.err))
+	case !isTransient(res.err) && outcome(res.err) != check.Unknown:
+		w.load.addUnexpected("get intercept: %s", errorText(res.err))
 	}
-	w.l.count("look", o.Result)
-	w.keep(o)
+	w.load.count("get-intercept", o.Result)
+	w.recordUncounted(o)
 }
 
-// keep records an operation that is counted under another name.
-func (w *worker) keep(o check.Op) {
-	w.l.mu.Lock()
-	defer w.l.mu.Unlock()
-	w.l.hist.Ops = append(w.l.hist.Ops, o)
+// recordUncounted records an operation that the caller has already counted.
+func (w *worker) recordUncounted(o check.Op) {
+	w.load.mu.Lock()
+	defer w.load.mu.Unlock()
+	w.load.hist.Ops = append(w.load.hist.Ops, o)
 }

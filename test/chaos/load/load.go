@@ -14,46 +14,46 @@ import (
 	"trivet/test/chaos/check"
 )
 
-// Access gives the load its connections.
-type Access interface {
-	// Operator is a connection to one server as an operator, that of a number
-	// of independent ones with that number.
+// A Dialer provides connections to the servers.
+type Dialer interface {
+	// Operator returns an operator connection to a server. Each number has a separate
+	// connection.
 	Operator(server, number int) *grpc.ClientConn
-	// Agent makes connections to all servers as an agent of that pod. The
-	// caller calls done when it is through with them.
+	// Agent connects to every server as the agent of a pod. done closes the
+	// connections.
 	Agent(namespace, workload, podUID string) (conns []*grpc.ClientConn, done func(), err error)
 }
 
-// Config of a Load.
+// Config configures a [Load].
 type Config struct {
-	Access  Access
+	Dialer  Dialer
 	Servers int
-	// Began is the beginning of the run; all times count from it.
-	Began time.Time
+	// Start is the origin of all recorded times.
+	Start time.Time
 	Seed  uint64
 	// Registers, Agents, Intercepts and Watches are the numbers of clients of
 	// each kind.
 	Registers, Agents, Intercepts, Watches int
-	// Think is the mean pause of a register client between two operations.
-	Think time.Duration
-	// OnWrite is told of each acknowledged write to a register, with the times
-	// of call and return. It must not block.
+	// ThinkTime is the mean pause between a register client's operations.
+	ThinkTime time.Duration
+	// OnWrite is called with the call and return times of each acknowledged register
+	// write. It must not block.
 	OnWrite func(called, returned int64)
 }
 
-// History is what was recorded.
+// History holds the observations of all clients.
 type History struct {
-	Ops     []check.Op
-	Repeats []check.Repeat
-	Lives   []check.Life
-	Streams []check.Stream
-	Sets    []check.SetStream
-	// Unexpected are answers that no fault explains.
+	Ops      []check.Op
+	Repeats  []check.Repeat
+	Sessions []check.Session
+	Streams  []check.Stream
+	Sets     []check.SetStream
+	// Unexpected lists errors that no injected fault explains.
 	Unexpected []string
 	Counts     map[string]Count
 }
 
-// Count sums up one kind of operation.
+// Count tallies the outcomes of one kind of operation.
 type Count struct {
 	OK      int `json:"ok"`
 	Refused int `json:"refused"`
@@ -61,7 +61,7 @@ type Count struct {
 	Unknown int `json:"unknown"`
 }
 
-// Load is running work. Make it with Start, end it with Stop.
+// A Load is a set of running clients. It is safe for concurrent use.
 type Load struct {
 	cfg    Config
 	cancel context.CancelFunc
@@ -72,7 +72,7 @@ type Load struct {
 	hist History // guarded by mu
 }
 
-// Start starts the clients.
+// Start starts the clients. The caller must call [Load.Stop].
 func Start(ctx context.Context, cfg Config) *Load {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &Load{cfg: cfg, cancel: cancel, hist: History{Counts: make(map[string]Count)}}
@@ -83,22 +83,22 @@ func Start(ctx context.Context, cfg Config) *Load {
 	start := func(n int, run func(*worker, context.Context)) {
 		for range n {
 			w := &worker{
-				l: l, number: number, name: fmt.Sprintf("chaos-%x-%d", cfg.Seed, number),
+				load: l, number: number, name: fmt.Sprintf("chaos-%x-%d", cfg.Seed, number),
 				rnd: rand.New(rand.NewPCG(cfg.Seed, uint64(number))), avoid: make([]time.Time, cfg.Servers),
 			}
 			number++
 			l.wg.Go(func() { run(w, ctx) })
 		}
 	}
-	start(cfg.Registers, (*worker).registers)
-	start(cfg.Agents, (*worker).agents)
-	start(cfg.Intercepts, (*worker).intercepts)
-	start(cfg.Watches, (*worker).watches)
-	start(min(cfg.Watches, cfg.Servers), (*worker).sets)
+	start(cfg.Registers, (*worker).runRegisters)
+	start(cfg.Agents, (*worker).runAgents)
+	start(cfg.Intercepts, (*worker).runIntercepts)
+	start(cfg.Watches, (*worker).runWatches)
+	start(min(cfg.Watches, cfg.Servers), (*worker).runInterceptWatches)
 	return l
 }
 
-// Stop ends the clients and returns what they recorded.
+// Stop stops the clients, waits for them and returns their history.
 func (l *Load) Stop() History {
 	l.cancel()
 	l.wg.Wait()
@@ -107,8 +107,8 @@ func (l *Load) Stop() History {
 	return l.hist
 }
 
-// now is the time of the run.
-func (l *Load) now() int64 { return int64(time.Since(l.cfg.Began)) }
+// now returns the nanoseconds since the start of the run.
+func (l *Load) now() int64 { return int64(time.Since(l.cfg.Start)) }
 
 func (l *Load) record(o check.Op) {
 	l.mu.Lock()
@@ -143,10 +143,10 @@ func (l *Load) countLocked(kind string, result check.Outcome) {
 	l.hist.Counts[kind] = c
 }
 
-// maxUnexpected bounds what is kept of answers that should not have been.
+// maxUnexpected bounds History.Unexpected.
 const maxUnexpected = 50
 
-func (l *Load) unexpected(format string, args ...any) {
+func (l *Load) addUnexpected(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.hist.Unexpected) < maxUnexpected {
@@ -154,14 +154,14 @@ func (l *Load) unexpected(format string, args ...any) {
 	}
 }
 
-func (l *Load) life(x check.Life) {
+func (l *Load) addSession(x check.Session) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	x.Signs, x.Gone = slices.Clone(x.Signs), slices.Clone(x.Gone)
-	l.hist.Lives = append(l.hist.Lives, x)
+	x.Heartbeats, x.Gone = slices.Clone(x.Heartbeats), slices.Clone(x.Gone)
+	l.hist.Sessions = append(l.hist.Sessions, x)
 }
 
-func (l *Load) stream(x check.Stream) {
+func (l *Load) addStream(x check.Stream) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.hist.Streams = append(l.hist.Streams, x)
@@ -169,17 +169,16 @@ func (l *Load) stream(x check.Stream) {
 
 // worker is one client.
 type worker struct {
-	l      *Load
+	load   *Load
 	number int
 	name   string
 	rnd    *rand.Rand
 	writes uint64
-	// avoid is until when a server that gave no answer is asked only if there
-	// is no other one.
+	// avoid holds, per server, the time until which it is used only as a last resort.
 	avoid []time.Time
 }
 
-// pause waits for about d; false: the load ends.
-func (w *worker) pause(ctx context.Context, d time.Duration) bool {
+// sleep pauses for d ± 50%. It returns false if ctx is done.
+func (w *worker) sleep(ctx context.Context, d time.Duration) bool {
 	return retry.Sleep(ctx, d/2+time.Duration(w.rnd.Int64N(int64(d)+1))) == nil
 }

@@ -17,18 +17,18 @@ import (
 	"trivet/test/chaos/check"
 )
 
-// A key serves for so many operations, or until so many outcomes on it are
-// unknown: the search for an order must stay short.
+// A key is retired at either of these limits, to keep the linearizability search
+// short.
 const (
 	maxOpsPerKey     = 250
 	maxUnknownPerKey = 4
 )
 
-// repeatOneIn acknowledged writes is sent once more under its number.
+// One in repeatOneIn acknowledged writes is resent with the same request number.
 const repeatOneIn = 16
 
-// slot is a register that several clients use; when its key has served, the
-// next takes its place.
+// A slot is a register shared by several clients. It moves to a new key when the
+// current one is retired.
 type slot struct {
 	number int
 
@@ -36,12 +36,13 @@ type slot struct {
 	name          string // guarded by mu
 	generation    int    // guarded by mu
 	used, unknown int    // guarded by mu
-	value         string // guarded by mu; the newest known
-	rev           uint64 // guarded by mu; of value
+	value         string // guarded by mu; latest known value
+	rev           uint64 // guarded by mu; revision of value
 }
 
-// take returns the key and what is known of it.
-func (s *slot) take() (key, value string, rev uint64) {
+// acquire returns the key for the next operation, with its latest known value and
+// revision.
+func (s *slot) acquire() (key, value string, rev uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.used >= maxOpsPerKey || s.unknown >= maxUnknownPerKey {
@@ -52,8 +53,8 @@ func (s *slot) take() (key, value string, rev uint64) {
 	return s.name, s.value, s.rev
 }
 
-// learn takes in the result of an operation.
-func (s *slot) learn(o check.Op) {
+// observe updates the slot with the result of an operation.
+func (s *slot) observe(o check.Op) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if o.Key != s.name {
@@ -67,13 +68,13 @@ func (s *slot) learn(o check.Op) {
 	}
 }
 
-// registers is a client that writes and reads keys.
-func (w *worker) registers(ctx context.Context) {
+// runRegisters reads and writes keys until ctx is done.
+func (w *worker) runRegisters(ctx context.Context) {
 	conns := w.conns()
-	for w.pause(ctx, w.l.cfg.Think) {
-		s := w.l.slots[w.rnd.IntN(len(w.l.slots))]
-		key, value, rev := s.take()
-		o := check.Op{Client: w.number, Key: key, Call: w.l.now()}
+	for w.sleep(ctx, w.load.cfg.ThinkTime) {
+		s := w.load.slots[w.rnd.IntN(len(w.load.slots))]
+		key, value, rev := s.acquire()
+		o := check.Op{Client: w.number, Key: key, Call: w.load.now()}
 		switch n := w.rnd.IntN(100); {
 		case n < 20:
 			o.Kind = check.Put
@@ -89,8 +90,8 @@ func (w *worker) registers(ctx context.Context) {
 		} else if !w.get(ctx, conns, &o) {
 			continue
 		}
-		s.learn(o)
-		w.l.record(o)
+		s.observe(o)
+		w.load.record(o)
 	}
 }
 
@@ -105,87 +106,86 @@ func (w *worker) put(ctx context.Context, conns []*grpc.ClientConn, o *check.Op)
 		resp, err = operatorsvc.NewOperatorClient(cc).PutConfig(ctx, req)
 		return err
 	}
-	// A write that was sent is seen through, also when the load is to end.
-	a := w.write(context.WithoutCancel(ctx), conns, call)
-	o.Return, o.Server, o.Tries, o.Result, o.Error = w.l.now(), a.server, a.tries, a.result, text(a.err)
+	// Finish the write even if the load is stopping, so that its outcome is known.
+	res := w.write(context.WithoutCancel(ctx), conns, call)
+	o.Return, o.Server, o.Tries, o.Result, o.Error = w.load.now(), res.server, res.tries, res.result, errorText(res.err)
 	switch {
-	case a.result == check.OK:
+	case res.result == check.OK:
 		o.Error = ""
 		o.Rev = resp.GetRevision()
 		if w.rnd.IntN(repeatOneIn) == 0 {
-			w.repeat(ctx, conns, a.server, o, call, &resp)
+			w.repeatWrite(ctx, conns, res.server, o, call, &resp)
 		}
-	case a.result == check.Unknown:
+	case res.result == check.Unknown:
 		o.Return = check.Never
-	case a.result == check.Failed && a.tries > 0 && !passing(a.err):
-		w.l.unexpected("%s of %s: %s", o.Kind, o.Key, o.Error)
+	case res.result == check.Failed && res.tries > 0 && !isTransient(res.err):
+		w.load.addUnexpected("%s of %s: %s", o.Kind, o.Key, o.Error)
 	}
 }
 
-// repeat sends an acknowledged write again.
-func (w *worker) repeat(ctx context.Context, conns []*grpc.ClientConn, last int, o *check.Op,
+// repeatWrite resends an acknowledged write and records the response.
+func (w *worker) repeatWrite(ctx context.Context, conns []*grpc.ClientConn, last int, o *check.Op,
 	call func(context.Context, *grpc.ClientConn) error, resp **operatorv1.PutConfigResponse,
 ) {
-	a := w.again(ctx, conns, last, call)
+	res := w.resend(ctx, conns, last, call)
 	r := check.Repeat{Key: o.Key, First: o.Rev}
-	switch a.result {
+	switch res.result {
 	case check.OK:
 		r.Second = (*resp).GetRevision()
 	case check.Conflict:
-		r.Error = text(a.err)
+		r.Error = errorText(res.err)
 	default:
-		return // nothing was learned
+		return // inconclusive
 	}
-	w.l.mu.Lock()
-	defer w.l.mu.Unlock()
-	w.l.hist.Repeats = append(w.l.hist.Repeats, r)
-	w.l.countLocked("repeat", a.result)
+	w.load.mu.Lock()
+	defer w.load.mu.Unlock()
+	w.load.hist.Repeats = append(w.load.hist.Repeats, r)
+	w.load.countLocked("repeat", res.result)
 }
 
-// get reads; false: no server was connected.
+// get reads a key. It returns false if no server is connected.
 func (w *worker) get(ctx context.Context, conns []*grpc.ClientConn, o *check.Op) bool {
 	level := "linearizable"
 	if o.Kind == check.Stale {
 		level = "stale"
 	}
 	var resp *operatorv1.GetConfigResponse
-	a, ok := w.read(ctx, conns, level, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
+	res, ok := w.read(ctx, conns, level, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
 		resp, err = operatorsvc.NewOperatorClient(cc).GetConfig(ctx, &operatorv1.GetConfigRequest{Key: o.Key})
 		return err
 	})
 	if !ok {
 		return false
 	}
-	o.Return, o.Server, o.Tries, o.Result = w.l.now(), a.server, 1, a.result
+	o.Return, o.Server, o.Tries, o.Result = w.load.now(), res.server, 1, res.result
 	switch {
-	case a.err == nil:
+	case res.err == nil:
 		o.Value, o.Rev, o.State = string(resp.GetValue()), resp.GetModifyRevision(), resp.GetRevision()
-	case errs.Code(a.err) == codes.NotFound:
+	case errs.Code(res.err) == codes.NotFound:
 		o.Result = check.OK
 	default:
-		o.Error = text(a.err)
-		if !passing(a.err) && outcome(a.err) != check.Unknown {
-			w.l.unexpected("%s of %s: %s", o.Kind, o.Key, o.Error)
+		o.Error = errorText(res.err)
+		if !isTransient(res.err) && outcome(res.err) != check.Unknown {
+			w.load.addUnexpected("%s of %s: %s", o.Kind, o.Key, o.Error)
 		}
 	}
 	return true
 }
 
-// askTime is how long an answer to Ask may take: it is asked of servers that
-// cannot answer yet.
-const askTime = 10 * time.Second
+// burstTimeout is long because ReadBurst targets paused servers.
+const burstTimeout = 10 * time.Second
 
-// Ask sends n linearizable reads of keys in use to one server at the same time
-// and returns a function that waits for the answers, which are recorded like
-// all others. A server that was stopped finds them when it goes on.
-func (l *Load) Ask(ctx context.Context, server, n int) (wait func()) {
+// ReadBurst sends n concurrent linearizable reads to one server and returns a
+// function that waits until they are recorded. If the server is paused, it receives
+// them the moment it resumes.
+func (l *Load) ReadBurst(ctx context.Context, server, n int) (wait func()) {
 	var wg sync.WaitGroup
-	cc := l.cfg.Access.Operator(server, asker)
+	cc := l.cfg.Dialer.Operator(server, burstClient)
 	for i := range n {
-		key, _, _ := l.slots[i%len(l.slots)].take()
-		o := check.Op{Client: asker - i, Server: server, Kind: check.Get, Key: key, Call: l.now(), Tries: 1}
+		key, _, _ := l.slots[i%len(l.slots)].acquire()
+		o := check.Op{Client: burstClient - i, Server: server, Kind: check.Get, Key: key, Call: l.now(), Tries: 1}
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, askTime)
+			ctx, cancel := context.WithTimeout(ctx, burstTimeout)
 			defer cancel()
 			ctx = metadata.AppendToOutgoingContext(ctx, engine.MetaConsistency, "linearizable")
 			resp, err := operatorsvc.NewOperatorClient(cc).GetConfig(ctx, &operatorv1.GetConfigRequest{Key: o.Key})
@@ -194,7 +194,7 @@ func (l *Load) Ask(ctx context.Context, server, n int) (wait func()) {
 			case err == nil:
 				o.Value, o.Rev, o.State = string(resp.GetValue()), resp.GetModifyRevision(), resp.GetRevision()
 			case errs.Code(err) != codes.NotFound:
-				o.Result, o.Error = check.Failed, text(err)
+				o.Result, o.Error = check.Failed, errorText(err)
 			}
 			l.record(o)
 		})
@@ -202,6 +202,6 @@ func (l *Load) Ask(ctx context.Context, server, n int) (wait func()) {
 	return wg.Wait
 }
 
-// asker is the number of Ask's connection, and of the first of its clients;
-// the others count down from it.
-const asker = -100
+// burstClient is the connection number of ReadBurst. Its client numbers count down
+// from here.
+const burstClient = -100

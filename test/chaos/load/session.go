@@ -18,118 +18,117 @@ const (
 	namespace = "chaos"
 	product   = "chaos"
 	version   = "v2.20.0"
-	// agentPeriod is what a session of the newer generation is owed.
-	agentPeriod = 70 * time.Second
-	// clientPeriod likewise.
-	clientPeriod = 24 * time.Hour
-	// remainEvery is far below the period, and long enough that a period cut
-	// to a tenth would end in between.
-	remainEvery = 10 * time.Second
+	// agentTTL is the session TTL of an agent that reports its pod UID.
+	agentTTL = 70 * time.Second
+	// clientTTL is the session TTL of a client.
+	clientTTL = 24 * time.Hour
+	// heartbeatInterval is far below agentTTL, but long enough to expose a TTL
+	// shortened to a tenth.
+	heartbeatInterval = 10 * time.Second
 )
 
-// workload is the name of the app of one intercept client; the agents spread
-// over them.
-func workload(n int) string { return fmt.Sprintf("app-%d", n) }
+// workloadName returns the workload of the nth intercept client.
+func workloadName(n int) string { return fmt.Sprintf("app-%d", n) }
 
-// agents is a sequence of agents, each with a pod of its own: it arrives, shows
-// signs of life for a while, and then departs or falls silent.
-func (w *worker) agents(ctx context.Context) {
-	apps := max(1, w.l.cfg.Intercepts)
-	for life := 0; w.pause(ctx, time.Second); life++ {
-		uid := fmt.Sprintf("pod-%x-%d-%d", w.l.cfg.Seed, w.number, life)
-		app := workload((w.number + life) % apps)
-		conns, done, err := w.l.cfg.Access.Agent(namespace, app, uid)
+// runAgents simulates a series of agents, each in a new pod. Each sends heartbeats
+// for a while and then either departs or goes silent.
+func (w *worker) runAgents(ctx context.Context) {
+	apps := max(1, w.load.cfg.Intercepts)
+	for seq := 0; w.sleep(ctx, time.Second); seq++ {
+		uid := fmt.Sprintf("pod-%x-%d-%d", w.load.cfg.Seed, w.number, seq)
+		app := workloadName((w.number + seq) % apps)
+		conns, done, err := w.load.cfg.Dialer.Agent(namespace, app, uid)
 		if err != nil {
-			w.l.unexpected("connect an agent: %v", err)
+			w.load.addUnexpected("connect an agent: %v", err)
 			return
 		}
-		w.agent(ctx, conns, app, uid)
+		w.runAgent(ctx, conns, app, uid)
 		done()
 	}
 }
 
-func (w *worker) agent(ctx context.Context, conns []*grpc.ClientConn, app, uid string) {
+func (w *worker) runAgent(ctx context.Context, conns []*grpc.ClientConn, app, uid string) {
 	info := &manager.AgentInfo{
 		Name: app, Namespace: namespace, Kind: "Deployment", PodName: uid, PodUid: uid, Product: product, Version: version,
 		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: product, Version: version}},
 	}
-	l := check.Life{Period: agentPeriod}
-	if !w.arrive(ctx, conns, &l, func(ctx context.Context, c managersvc.ManagerClient) (*manager.SessionInfo, error) {
+	sess := check.Session{TTL: agentTTL}
+	if !w.arrive(ctx, conns, &sess, func(ctx context.Context, c managersvc.ManagerClient) (*manager.SessionInfo, error) {
 		return c.ArriveAsAgent(ctx, info)
 	}) {
 		return
 	}
-	defer func() { w.l.life(l) }()
-	stays := time.Duration(15+w.rnd.IntN(45)) * time.Second
-	end := time.Now().Add(stays)
+	defer func() { w.load.addSession(sess) }()
+	lifetime := time.Duration(15+w.rnd.IntN(45)) * time.Second
+	end := time.Now().Add(lifetime)
 	for time.Now().Before(end) {
-		if !w.pause(ctx, remainEvery) || !w.remain(ctx, conns, &l) {
+		if !w.sleep(ctx, heartbeatInterval) || !w.remain(ctx, conns, &sess) {
 			return
 		}
 	}
 	if w.rnd.IntN(2) == 0 {
-		w.depart(ctx, conns, &l)
+		w.depart(ctx, conns, &sess)
 	}
 }
 
-// arrive starts a session; false: nobody knows whether there is one.
-func (w *worker) arrive(ctx context.Context, conns []*grpc.ClientConn, l *check.Life,
+// arrive opens a session and reports whether that definitely succeeded.
+func (w *worker) arrive(ctx context.Context, conns []*grpc.ClientConn, sess *check.Session,
 	call func(context.Context, managersvc.ManagerClient) (*manager.SessionInfo, error),
 ) bool {
 	var info *manager.SessionInfo
-	began := w.l.now()
-	a := w.write(ctx, conns, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
+	start := w.load.now()
+	res := w.write(ctx, conns, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
 		info, err = call(ctx, managersvc.NewManagerClient(cc))
 		return err
 	})
-	w.l.count("arrive", a.result)
-	if a.result != check.OK {
-		if a.tries > 0 && a.result == check.Failed && !passing(a.err) {
-			w.l.unexpected("arrive: %s", text(a.err))
+	w.load.count("arrive", res.result)
+	if res.result != check.OK {
+		if res.tries > 0 && res.result == check.Failed && !isTransient(res.err) {
+			w.load.addUnexpected("arrive: %s", errorText(res.err))
 		}
 		return false
 	}
-	l.ID = info.GetSessionId()
-	l.Signs = append(l.Signs, check.Span{Call: began, Return: w.l.now()})
+	sess.ID = info.GetSessionId()
+	sess.Heartbeats = append(sess.Heartbeats, check.Span{Call: start, Return: w.load.now()})
 	return true
 }
 
-// remain shows a sign of life; false: the session is gone.
-func (w *worker) remain(ctx context.Context, conns []*grpc.ClientConn, l *check.Life) bool {
-	began := w.l.now()
-	a, ok := w.read(ctx, conns, "default", func(ctx context.Context, cc *grpc.ClientConn) error {
-		_, err := managersvc.NewManagerClient(cc).Remain(ctx, &manager.RemainRequest{Session: &manager.SessionInfo{SessionId: l.ID}})
+// remain sends a heartbeat. It returns false if the session no longer exists.
+func (w *worker) remain(ctx context.Context, conns []*grpc.ClientConn, sess *check.Session) bool {
+	start := w.load.now()
+	res, ok := w.read(ctx, conns, "default", func(ctx context.Context, cc *grpc.ClientConn) error {
+		_, err := managersvc.NewManagerClient(cc).Remain(ctx, &manager.RemainRequest{Session: &manager.SessionInfo{SessionId: sess.ID}})
 		return err
 	})
 	if !ok {
 		return true
 	}
-	w.l.count("remain", a.result)
+	w.load.count("remain", res.result)
 	switch {
-	case a.err == nil:
-		l.Signs = append(l.Signs, check.Span{Call: began, Return: w.l.now()})
-	case errs.Code(a.err) == codes.NotFound:
-		l.Gone = append(l.Gone, w.l.now())
+	case res.err == nil:
+		sess.Heartbeats = append(sess.Heartbeats, check.Span{Call: start, Return: w.load.now()})
+	case errs.Code(res.err) == codes.NotFound:
+		sess.Gone = append(sess.Gone, w.load.now())
 		return false
-	case errs.Code(a.err) == codes.Aborted || passing(a.err) || outcome(a.err) == check.Unknown:
+	case errs.Code(res.err) == codes.Aborted || isTransient(res.err) || outcome(res.err) == check.Unknown:
 	default:
-		w.l.unexpected("remain: %s", text(a.err))
+		w.load.addUnexpected("remain: %s", errorText(res.err))
 	}
 	return true
 }
 
-func (w *worker) depart(ctx context.Context, conns []*grpc.ClientConn, l *check.Life) {
-	l.DepartCall = w.l.now()
-	a := w.write(context.WithoutCancel(ctx), conns, func(ctx context.Context, cc *grpc.ClientConn) error {
-		_, err := managersvc.NewManagerClient(cc).Depart(ctx, &manager.SessionInfo{SessionId: l.ID})
+func (w *worker) depart(ctx context.Context, conns []*grpc.ClientConn, sess *check.Session) {
+	sess.DepartCall = w.load.now()
+	res := w.write(context.WithoutCancel(ctx), conns, func(ctx context.Context, cc *grpc.ClientConn) error {
+		_, err := managersvc.NewManagerClient(cc).Depart(ctx, &manager.SessionInfo{SessionId: sess.ID})
 		return err
 	})
-	w.l.count("depart", a.result)
-	if a.result != check.OK {
+	w.load.count("depart", res.result)
+	if res.result != check.OK {
 		return
 	}
-	l.Departed = w.l.now()
-	if w.pause(ctx, 2*check.Lag) {
-		w.remain(ctx, conns, l) // which must be refused by now
+	sess.Departed = w.load.now()
+	if w.sleep(ctx, 2*check.MaxDepartLag) {
+		w.remain(ctx, conns, sess) // must be rejected by now
 	}
 }

@@ -17,41 +17,40 @@ import (
 	"trivet/test/chaos/check"
 )
 
-// stayAtServer is how long a reader stays with one server, about: going on
-// elsewhere is part of what is tested.
-const stayAtServer = 10 * time.Second
+// meanStreamDuration limits each watch, so that resuming is exercised.
+const meanStreamDuration = 10 * time.Second
 
-// watches is a reader of the whole state's changes. The first ones prefer a
-// server each, so that all are compared; the others go around.
-func (w *worker) watches(ctx context.Context) {
-	first := w.l.cfg.Registers + w.l.cfg.Agents + w.l.cfg.Intercepts
+// runWatches watches the full state. The first readers are pinned to one server
+// each, so that all servers are compared; the rest switch at random.
+func (w *worker) runWatches(ctx context.Context) {
+	first := w.load.cfg.Registers + w.load.cfg.Agents + w.load.cfg.Intercepts
 	reader := w.number - first
 	conns := w.conns()
 	var after uint64
-	for at := reader % w.l.cfg.Servers; w.pause(ctx, redial); {
-		s := check.Stream{Reader: reader, Server: at, After: after}
-		err := w.follow(ctx, conns[at], &s)
+	for server := reader % w.load.cfg.Servers; w.sleep(ctx, retryDelay); {
+		s := check.Stream{Reader: reader, Server: server, After: after}
+		err := w.recordStream(ctx, conns[server], &s)
 		if n := len(s.Batches); n > 0 {
 			after = s.Batches[n-1].Revision
 		}
 		switch code := errs.Code(err); {
-		case ctx.Err() != nil, code == codes.Canceled, code == codes.DeadlineExceeded, passing(err), outcome(err) == check.Unknown:
+		case ctx.Err() != nil, code == codes.Canceled, code == codes.DeadlineExceeded, isTransient(err), outcome(err) == check.Unknown:
 		default:
-			s.Refused = text(err)
+			s.Refused = errorText(err)
 		}
 		if len(s.Batches) > 0 || s.Refused != "" {
-			w.l.stream(s)
-			w.l.count("watch", check.OK)
+			w.load.addStream(s)
+			w.load.count("watch", check.OK)
 		}
-		if reader >= w.l.cfg.Servers {
-			at = w.rnd.IntN(w.l.cfg.Servers)
+		if reader >= w.load.cfg.Servers {
+			server = w.rnd.IntN(w.load.cfg.Servers)
 		}
 	}
 }
 
-// follow reads one stream for a while.
-func (w *worker) follow(ctx context.Context, cc *grpc.ClientConn, s *check.Stream) error {
-	ctx, cancel := context.WithTimeout(ctx, stayAtServer/2+time.Duration(w.rnd.Int64N(int64(stayAtServer))))
+// recordStream records one watch until it fails or a random timeout expires.
+func (w *worker) recordStream(ctx context.Context, cc *grpc.ClientConn, s *check.Stream) error {
+	ctx, cancel := context.WithTimeout(ctx, meanStreamDuration/2+time.Duration(w.rnd.Int64N(int64(meanStreamDuration))))
 	defer cancel()
 	stream, err := operatorsvc.NewOperatorClient(cc).Watch(ctx, &operatorv1.WatchRequest{AfterRevision: s.After})
 	if err != nil {
@@ -72,19 +71,20 @@ func (w *worker) follow(ctx context.Context, cc *grpc.ClientConn, s *check.Strea
 		if resp.GetRevision() == 0 {
 			continue // the rest of the batch follows
 		}
-		b.Revision, b.At = resp.GetRevision(), w.l.now()
+		b.Revision, b.At = resp.GetRevision(), w.load.now()
 		s.Batches = append(s.Batches, b)
 		b = check.Batch{}
 	}
 }
 
-// sets is a reader of the published watch of all intercepts at one server.
-func (w *worker) sets(ctx context.Context) {
-	first := w.l.cfg.Registers + w.l.cfg.Agents + w.l.cfg.Intercepts + w.l.cfg.Watches
-	at := (w.number - first) % w.l.cfg.Servers
-	cc := w.conns()[at]
-	for w.pause(ctx, redial) {
-		s := check.SetStream{Server: at, Name: fmt.Sprintf("intercepts at server %d from %d", at, w.l.now())}
+// runInterceptWatches records the Telepresence WatchIntercepts stream of one
+// server.
+func (w *worker) runInterceptWatches(ctx context.Context) {
+	first := w.load.cfg.Registers + w.load.cfg.Agents + w.load.cfg.Intercepts + w.load.cfg.Watches
+	server := (w.number - first) % w.load.cfg.Servers
+	cc := w.conns()[server]
+	for w.sleep(ctx, retryDelay) {
+		s := check.SetStream{Server: server, Name: fmt.Sprintf("intercepts at server %d from %d", server, w.load.now())}
 		stream, err := managersvc.NewManagerClient(cc).WatchIntercepts(ctx, &manager.SessionInfo{})
 		for err == nil {
 			var snap *manager.InterceptInfoSnapshot
@@ -97,13 +97,13 @@ func (w *worker) sets(ctx context.Context) {
 			}
 		}
 		if len(s.Sets) > 0 {
-			w.l.mu.Lock()
-			w.l.hist.Sets = append(w.l.hist.Sets, s)
-			w.l.mu.Unlock()
-			w.l.count("snapshots", check.OK)
+			w.load.mu.Lock()
+			w.load.hist.Sets = append(w.load.hist.Sets, s)
+			w.load.mu.Unlock()
+			w.load.count("snapshots", check.OK)
 		}
-		if ctx.Err() == nil && !passing(err) && outcome(err) != check.Unknown {
-			w.l.unexpected("watch of intercepts: %s", text(err))
+		if ctx.Err() == nil && !isTransient(err) && outcome(err) != check.Unknown {
+			w.load.addUnexpected("watch intercepts: %s", errorText(err))
 		}
 	}
 }
