@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/bench"
-	"trivet/bench/ends"
+	"trivet/bench/hop"
 )
 
 func newTunnelCommand(output *string) *cobra.Command {
@@ -68,6 +68,6 @@ func writeHTML(res *bench.Result, path string) error {
 func newHopCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: bench.HopCommand, Hidden: true, Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return ends.Run(cmd.Context(), args[0]) },
+		RunE: func(cmd *cobra.Command, args []string) error { return hop.Run(cmd.Context(), args[0]) },
 	}
 }

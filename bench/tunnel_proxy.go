@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"trivet/bench/ends"
+	"trivet/bench/hop"
 )
 
 // proxies are the designs that addProxy implements.
@@ -39,8 +39,8 @@ func (b *designBuilder) addProxy(d *design, addrs addresses) error {
 		return err
 	}
 	d.procs = append(d.procs, b.newProcess(d.name+" relay", exe, args...))
-	return b.addHops(d, namedHop{"client", ends.Hop{Kind: ends.Forward, Listen: addrs.client, To: b.app}},
-		namedHop{"node", ends.Hop{Kind: ends.Forward, Listen: addrs.entry, To: addrs.relay}})
+	return b.addHops(d, namedHop{"client", hop.Hop{Kind: hop.Forward, Listen: addrs.client, To: b.app}},
+		namedHop{"node", hop.Hop{Kind: hop.Forward, Listen: addrs.entry, To: addrs.relay}})
 }
 
 // haproxyConfig enables automatic splicing. haproxy uses all CPUs by default.

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/bench/ends"
+	"trivet/bench/hop"
 	"trivet/internal/launch"
 	"trivet/internal/pki"
 	"trivet/internal/retry"
@@ -55,7 +55,7 @@ func newDesignBuilder(dir, app, profiles string) (*designBuilder, error) {
 	if err != nil {
 		return nil, err
 	}
-	certs, err := ends.Certificates(filepath.Join(dir, "pki"))
+	certs, err := hop.Certificates(filepath.Join(dir, "pki"))
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +94,7 @@ type design struct {
 }
 
 // newHop returns a process that runs p in a copy of this executable.
-func (b *designBuilder) newHop(name string, p ends.Hop) (*tunnelProcess, error) {
+func (b *designBuilder) newHop(name string, p hop.Hop) (*tunnelProcess, error) {
 	p.Key, p.AllocSocket = b.key, filepath.Join(b.sockets, fileName(name))
 	if b.profiles != "" {
 		p.Profile = filepath.Join(b.profiles, fileName(name)+".pprof")
@@ -188,29 +188,29 @@ func (b *designBuilder) addBuiltin(d *design, addrs addresses, spare bool) error
 	switch d.name {
 	case splicing:
 		hops = []namedHop{
-			{"relay", ends.Hop{Kind: ends.Forward, Listen: addrs.relay, To: addrs.client}},
-			{"client", ends.Hop{Kind: ends.Forward, Listen: addrs.client, To: b.app}},
-			{"node", ends.Hop{Kind: ends.Forward, Listen: addrs.entry, To: addrs.relay}},
+			{"relay", hop.Hop{Kind: hop.Forward, Listen: addrs.relay, To: addrs.client}},
+			{"client", hop.Hop{Kind: hop.Forward, Listen: addrs.client, To: b.app}},
+			{"node", hop.Hop{Kind: hop.Forward, Listen: addrs.entry, To: addrs.relay}},
 		}
 	case native:
 		hops = []namedHop{
-			{"relay", ends.Hop{Kind: ends.NativeRelay, Listen: addrs.relay}},
-			{"client", ends.Hop{Kind: ends.NativeClient, Relays: relays, To: b.app, Certs: client}},
-			{"node", ends.Hop{Kind: ends.NativeNode, Listen: addrs.entry, Relays: relays, Certs: node}},
+			{"relay", hop.Hop{Kind: hop.NativeRelay, Listen: addrs.relay}},
+			{"client", hop.Hop{Kind: hop.NativeClient, Relays: relays, To: b.app, Certs: client}},
+			{"node", hop.Hop{Kind: hop.NativeNode, Listen: addrs.entry, Relays: relays, Certs: node}},
 		}
 		if spare {
-			hops = append(hops, namedHop{"spare", ends.Hop{Kind: ends.NativeRelay, Listen: addrs.spareRelay}})
+			hops = append(hops, namedHop{"spare", hop.Hop{Kind: hop.NativeRelay, Listen: addrs.spareRelay}})
 		}
 	case direct:
 		hops = []namedHop{
-			{"node", ends.Hop{Kind: ends.NativeNode, Listen: addrs.entry, Direct: addrs.relay, Certs: node}},
-			{"client", ends.Hop{Kind: ends.NativeClient, Direct: addrs.relay, To: b.app, Certs: client}},
+			{"node", hop.Hop{Kind: hop.NativeNode, Listen: addrs.entry, Direct: addrs.relay, Certs: node}},
+			{"client", hop.Hop{Kind: hop.NativeClient, Direct: addrs.relay, To: b.app, Certs: client}},
 		}
 	case grpcTuned, grpcDefault:
 		hops = []namedHop{
-			{"relay", ends.Hop{Kind: ends.GRPCRelay, Listen: addrs.relay, Certs: server, DefaultGRPC: plain}},
-			{"client", ends.Hop{Kind: ends.GRPCClient, Relays: relays, To: b.app, Certs: client, DefaultGRPC: plain}},
-			{"node", ends.Hop{Kind: ends.GRPCNode, Listen: addrs.entry, Relays: relays, Certs: node, DefaultGRPC: plain}},
+			{"relay", hop.Hop{Kind: hop.GRPCRelay, Listen: addrs.relay, Certs: server, DefaultGRPC: plain}},
+			{"client", hop.Hop{Kind: hop.GRPCClient, Relays: relays, To: b.app, Certs: client, DefaultGRPC: plain}},
+			{"node", hop.Hop{Kind: hop.GRPCNode, Listen: addrs.entry, Relays: relays, Certs: node, DefaultGRPC: plain}},
 		}
 	default:
 		return errors.New("unknown design")
@@ -221,7 +221,7 @@ func (b *designBuilder) addBuiltin(d *design, addrs addresses, spare bool) error
 // A namedHop is a hop and its role in a design.
 type namedHop struct {
 	role string
-	ends.Hop
+	hop.Hop
 }
 
 // addHops adds a process to d for each hop.

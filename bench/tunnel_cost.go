@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"trivet/bench/ends"
+	"trivet/bench/hop"
 )
 
 // A tunnel is idle if it uses less than 10% of a CPU during idleSampleInterval.
@@ -39,7 +39,7 @@ func (d *design) cost() (c cost, err error) {
 			c.allocated = nil
 			break
 		}
-		n, err := ends.Allocated(p.allocSocket)
+		n, err := hop.Allocated(p.allocSocket)
 		if err != nil {
 			return cost{}, err
 		}

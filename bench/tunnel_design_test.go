@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/bench/ends"
+	"trivet/bench/hop"
 	"trivet/internal/netns/netnstest"
 	"trivet/test/netsim"
 )
@@ -21,7 +21,7 @@ import (
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == HopCommand {
 		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-		err := ends.Run(ctx, os.Args[2])
+		err := hop.Run(ctx, os.Args[2])
 		stop()
 		if err != nil {
 			fmt.Fprintln(os.Stderr, err)

@@ -4,7 +4,7 @@
 //
 // The native and gRPC tunnels use the production code. This package replaces only
 // the manager that introduces the ends to each other.
-package ends
+package hop
 
 import (
 	"context"

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"trivet/bench/ends"
+	"trivet/bench/hop"
 	"trivet/internal/pki"
 )
 
@@ -108,7 +108,7 @@ func (b *designBuilder) addStunnel(d *design, addrs addresses) error {
 		}
 		return b.newProcess("stunnel "+role, exe, path), nil
 	}
-	relay, err := b.newHop("stunnel relay", ends.Hop{Kind: ends.Forward, Listen: addrs.relay, To: addrs.client})
+	relay, err := b.newHop("stunnel relay", hop.Hop{Kind: hop.Forward, Listen: addrs.relay, To: addrs.client})
 	if err != nil {
 		return err
 	}
