@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 
+	"trivet/internal/actor"
 	"trivet/node/control"
 	"trivet/node/module"
 	"trivet/node/relayclient"
@@ -55,7 +56,11 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			return err
 		}
 		defer pool.Close()
+		actors := actor.NewSystem(actor.Options{Name: modulesProcess, Logger: in.logger})
+		defer func() { _ = actors.Shutdown(context.WithoutCancel(ctx)) }() // fails only on cancellation
+		in.registry.MustRegister(actors.Collector("trivet_node_modules"))
 		return module.Run(ctx, module.Config{
+			Actors:        actors,
 			StateDir:      in.cfg.StateDir,
 			TrustedKeys:   in.cfg.Modules.Trust,
 			WorkerCommand: func() *exec.Cmd { return childCommand(nil, moduleProcess) },

@@ -1,4 +1,4 @@
-/* Sums the bytes of each process up, and makes a row of every 16th event. */
+/* Sums bytes per process and emits a row for every 16th event. */
 #include "trivet.h"
 
 #define EXPORT(name) __attribute__((export_name(name), used))
@@ -27,8 +27,8 @@ static struct {
 } sums[4096];
 
 EXPORT("trivet_abi") u32 abi(void) { return 1; }
-EXPORT("trivet_input") void *place_for_events(u32 size) { return size <= sizeof(input) ? input : 0; }
-EXPORT("trivet_output") void *place_for_rows(u32 size) { return size <= sizeof(output) ? output : 0; }
+EXPORT("trivet_input") void *input_buffer(u32 size) { return size <= sizeof(input) ? input : 0; }
+EXPORT("trivet_output") void *output_buffer(u32 size) { return size <= sizeof(output) ? output : 0; }
 
 EXPORT("trivet_batch") u64 batch(u32 size, u32 count)
 {

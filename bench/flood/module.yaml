@@ -1,9 +1,10 @@
 name: flood
 version: 1.0.0
-description: More events than anybody can use
+description: Benchmark that overloads the event pipeline
 programs:
   - {name: flood, attach: btfTracepoint, target: sched_process_exec}
 events: events
+budget: {cpu: 1000} # saturates CPUs on purpose
 columns:
   - {name: when, type: time}
   - {name: pid, type: u32}

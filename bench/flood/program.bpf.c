@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: GPL-2.0 */
-/* Writes a million events when a program called trivet-flood is started: what they cost is
- * that program's, what becomes of them is the node's. */
+/* Emits a million events when trivet-flood is executed. Producing them is charged to that
+ * process, so the benchmark can measure the consumer separately. */
 #include "trivet.h"
 
-static long (*const bpf_loop)(u32 count, void *each, void *with, u64 flags) = (void *)181;
+static long (*const bpf_loop)(u32 count, void *callback, void *arg, u64 flags) = (void *)181;
 
 struct event {
 	u64 when;
@@ -21,7 +21,7 @@ struct event {
 
 TRIVET_EVENTS(events, 1 << 20);
 
-static int each(u32 i, void *with)
+static int emit_event(u32 i, void *arg)
 {
 	struct event *e = trivet_begin(&events, sizeof(*e));
 
@@ -42,6 +42,6 @@ PROGRAM(flood)
 
 	bpf_get_current_comm(name, sizeof(name));
 	if (name[0] == 't' && name[7] == 'f' && name[8] == 'l' && name[11] == 'd')
-		bpf_loop(1000000, each, NULL, 0);
+		bpf_loop(1000000, emit_event, NULL, 0);
 	return 0;
 }

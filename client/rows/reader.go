@@ -22,7 +22,7 @@ const (
 	maxMessage = 64 << 20
 )
 
-// ReasonDisconnected: a node is not connected to the manager.
+// ReasonDisconnected means that a node is not connected to the manager.
 const ReasonDisconnected = "NODE_AWAY"
 
 // A Reader calls the Rows service on a set of nodes.

@@ -24,12 +24,12 @@ const (
 // An Event is a response or an error from one node.
 type Event struct {
 	Node string
-	// Response are rows, or what there is to say about them.
+	// Response holds rows and status changes. It is nil if Err is set.
 	Response *rowv1.WatchResponse
-	// Joined is set in the first news after the node was gone, or if it came later than the
-	// others.
+	// Joined marks the first response from a node that reconnected or joined after the
+	// watch began.
 	Joined bool
-	// Err says why there is no news any more. The node is watched again when it is back.
+	// Err reports that the node became unavailable. The watch resumes when it returns.
 	Err error
 }
 

@@ -15,7 +15,7 @@ import (
 // A Frame is a node in a call tree.
 type Frame struct {
 	Name string
-	// Tooltip is shown when somebody points at it.
+	// Tooltip is shown on hover.
 	Tooltip string
 	// Weight is the cost including callees. It is raised to the sum of the children
 	// if that is larger.

@@ -9,9 +9,9 @@ import (
 	"trivet/internal/errs"
 )
 
-// Assignment is what a node is told about a bundle. It travels where a published module has the
-// text of its program for the kernel: agents that take it for one fail to compile it, and say
-// why.
+// An Assignment tells a node to run or check a bundle. It is sent in the eBPF source
+// field of the Tricorder contract, as C text that fails to compile with a clear
+// message on a stock agent.
 type Assignment struct {
 	Digest Digest
 	// Size is the bundle size in bytes.
@@ -40,7 +40,7 @@ func (a Assignment) String() string {
 	return assignmentHeader + fmt.Sprintf(assignmentFormat, action, a.Digest, a.Size, a.Generation, a.Term, a.Revision)
 }
 
-// ParseAssignment reads an order. ok is false for a text that is a program of its own.
+// ParseAssignment decodes an assignment. ok is false if code is ordinary C source.
 func ParseAssignment(code string) (a Assignment, ok bool, err error) {
 	line, ok := strings.CutPrefix(code, assignmentHeader)
 	if !ok {

@@ -74,8 +74,8 @@ type Bundle struct {
 	// Wasm is the guest program. It is empty if the module has no guest or uses the
 	// Tricorder module's.
 	Wasm []byte
-	// Tricorder is the module for published agents, see Message. A bundle may have nothing else:
-	// then it runs only there.
+	// Tricorder is the encoded module for stock Tricorder agents. A bundle that contains
+	// nothing else runs only on those agents.
 	Tricorder []byte
 }
 

@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	// TricorderFile is the module as published agents are told it: a message
-	// tricorder.pb.module.Module, whose half for the kernel is C text.
+	// TricorderFile holds an encoded tricorder.pb.module.Module, whose eBPF program is C
+	// source.
 	TricorderFile = "tricorder.pb"
-	// TricorderSource is the file that the published command line makes a module of. Its code is in
-	// the only *.bcc or *.c, and the only *.wasm, beside it.
+	// TricorderSource is the module description used by the Tricorder CLI. The code is
+	// read from the only *.bcc or *.c file and the only *.wasm file in the same directory.
 	TricorderSource = "module.json"
 	// maxTricorder is the gRPC message limit of stock agents, minus room for the
 	// envelope.
@@ -41,7 +41,7 @@ const (
 // wasmMagic begins every WebAssembly program.
 var wasmMagic = []byte("\x00asm")
 
-// TricorderModule returns the module for published agents; nil: there is none.
+// TricorderModule returns the module for stock Tricorder agents, or nil.
 func (b *Bundle) TricorderModule() *module.Module {
 	if b.Tricorder == nil {
 		return nil
@@ -122,7 +122,7 @@ func (b *Bundle) tricorderManifest() (*Manifest, error) {
 	return m, nil
 }
 
-// FromTricorder makes a bundle of what the published command line makes a module of.
+// FromTricorder builds a bundle from the named Tricorder module description in dir.
 func FromTricorder(dir fs.FS, name string) (*Bundle, error) {
 	message, err := readTricorder(dir, name)
 	if err != nil {

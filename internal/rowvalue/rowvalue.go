@@ -12,7 +12,7 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
-// Encode makes a message of a value.
+// Encode returns the protobuf form of v. It panics if the type is not supported.
 func Encode(v any) *rowv1.Value {
 	switch v := v.(type) {
 	case nil:
@@ -39,7 +39,7 @@ func Encode(v any) *rowv1.Value {
 	panic(fmt.Sprintf("rowvalue: unsupported type %T", v))
 }
 
-// Decode returns the value of a message; nil for a kind that this program does not know.
+// Decode returns the Go value of m, or nil if its kind is unset or unknown.
 func Decode(m *rowv1.Value) any {
 	switch k := m.GetKind().(type) {
 	case *rowv1.Value_Unsigned:
@@ -65,7 +65,7 @@ func Decode(m *rowv1.Value) any {
 	return nil
 }
 
-// EncodeRow makes a message of the values of a row.
+// EncodeRow returns the protobuf form of a row.
 func EncodeRow(values []any) *rowv1.Row {
 	out := &rowv1.Row{Values: make([]*rowv1.Value, len(values))}
 	for i, v := range values {

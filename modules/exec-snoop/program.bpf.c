@@ -16,7 +16,7 @@ struct linux_binprm {
 	const char *filename;
 } KERNEL;
 
-/* One row, see module.yaml. */
+/* The row layout. It must match the columns in module.yaml. */
 struct event {
 	u64 when;
 	u32 pid;
@@ -29,7 +29,7 @@ struct event {
 
 TRIVET_EVENTS(events, 1 << 20);
 
-/* on_exec runs when a process has become another program: its memory is that one's. */
+/* on_exec runs after a successful exec, so task->mm belongs to the new program. */
 PROGRAM(on_exec)
 {
 	struct task_struct *task = (void *)ctx[0];
@@ -46,7 +46,7 @@ PROGRAM(on_exec)
 	bpf_get_current_comm(e->command, sizeof(e->command));
 	bpf_probe_read_kernel_str(e->path, sizeof(e->path), file->filename);
 
-	/* Arguments end with a zero each; in a row they are one text. */
+	/* Join the NUL-terminated arguments with spaces. */
 	size = task->mm->arg_end - task->mm->arg_start;
 	if (size > sizeof(e->arguments))
 		size = sizeof(e->arguments);

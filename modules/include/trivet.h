@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /*
- * What modules need of the kernel's BPF interface, and the way that their events
- * take. It includes nothing, so that the bytes of an object depend on its sources
- * and the compiler alone.
+ * BPF definitions and event helpers for trivet modules. This header includes no
+ * other headers, which keeps builds reproducible.
  *
  *	TRIVET_EVENTS(events, 1 << 20);
  *
@@ -16,7 +15,7 @@
  *		return 0;
  *	}
  *
- * Where a program is attached is said in module.yaml, not here.
+ * Attach points are declared in module.yaml.
  */
 #ifndef TRIVET_H
 #define TRIVET_H
@@ -34,15 +33,15 @@ typedef long long s64;
 #define SEC(name) __attribute__((section(name), used))
 #define ALWAYS_INLINE static inline __attribute__((always_inline))
 
-/* PROGRAM is a function that the module attaches. Its context is an array of the
- * arguments of the place, or what the kernel gives to that kind of program. */
+/* PROGRAM defines an eBPF program. ctx points to the tracepoint's arguments or to
+ * the context struct of the program type. */
 #define PROGRAM(name) SEC("trivet/" #name) int name(u64 *ctx)
 
-/* KERNEL marks a type of the kernel, of which only the fields that are used have to
- * be declared: they are found by name on every kernel. */
+/* KERNEL marks a kernel struct for CO-RE relocation. Declare only the fields that
+ * you use; they are resolved by name at load time. */
 #define KERNEL __attribute__((preserve_access_index))
 
-/* Maps are declared by their properties, as libbpf has it. */
+/* Map definitions follow libbpf. */
 #define __uint(name, value) int(*name)[value]
 #define __type(name, value) typeof(value) *name
 
@@ -53,7 +52,7 @@ typedef long long s64;
 #define BPF_MAP_TYPE_LRU_HASH 9
 #define BPF_MAP_TYPE_RINGBUF 27
 
-/* Helpers of the kernel, by its numbers. */
+/* Helper IDs from include/uapi/linux/bpf.h. */
 static void *(*const bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
 static long (*const bpf_map_update_elem)(void *map, const void *key, const void *value, u64 flags) = (void *)2;
 static long (*const bpf_map_delete_elem)(void *map, const void *key) = (void *)3;
@@ -82,11 +81,10 @@ static u64 (*const bpf_ringbuf_query)(void *ring, u64 flags) = (void *)134;
 #define BPF_RB_FORCE_WAKEUP 2
 #define BPF_RB_AVAIL_DATA 0
 
-/* trivet_counts is what has happened to events, on each CPU. Nothing is ever taken
- * away from it: the node compares. */
+/* trivet_counts holds the per-CPU event counters. They are never reset. */
 struct trivet_counts {
 	u64 produced;
-	u64 dropped; /* of these, because the node does not keep up */
+	u64 dropped; /* ring buffer full, or skipped by sampling */
 };
 
 struct {
@@ -96,36 +94,36 @@ struct {
 	__type(value, struct trivet_counts);
 } trivet_counts SEC(".maps");
 
-/* TRIVET_EVENTS is the ring that events leave by; size is in bytes, a power of two
- * and of 4,096 at least. */
+/* TRIVET_EVENTS declares the event ring buffer. size is in bytes and must be a
+ * power of two of at least one page. */
 #define TRIVET_EVENTS(name, size)                \
 	struct {                                 \
 		__uint(type, BPF_MAP_TYPE_RINGBUF); \
 		__uint(max_entries, size);       \
 	} name SEC(".maps")
 
-/* trivet_wake is how many bytes wait in the ring before the node is woken. It looks by
- * itself after a while; waking it for each event costs more than the event. */
+/* trivet_wake is the backlog in bytes at which the reader is woken. The reader also
+ * polls, because a wakeup per event costs more than the event. */
 static const volatile u64 trivet_wake = 128 << 10;
 
-/* trivet_shift is how often half of the events is left out. A node raises it while it does not
- * keep up, for modules that say `sample: true`. Each event then stands for trivet_weight(). */
+/* trivet_shift is the sampling exponent. An overloaded node raises it for modules with
+ * `sample: true`. Each emitted event then represents trivet_weight() events. */
 volatile u32 trivet_shift;
 
 #define trivet_weight() (1u << trivet_shift)
 
-/* trivet_begin returns room for an event, or NULL, which is counted. What it returns has to be
- * given to trivet_end or trivet_cancel. */
+/* trivet_begin reserves space for an event, which must then be passed to trivet_end.
+ * If the event is dropped, it counts the drop and returns NULL. */
 ALWAYS_INLINE void *trivet_begin(void *ring, u64 size)
 {
 	u32 zero = 0;
 	struct trivet_counts *counts = bpf_map_lookup_elem(&trivet_counts, &zero);
-	u32 others = trivet_weight() - 1;
-	void *event = others && bpf_get_prandom_u32() & others ? NULL : bpf_ringbuf_reserve(ring, size, 0);
+	u32 mask = trivet_weight() - 1;
+	void *event = mask && bpf_get_prandom_u32() & mask ? NULL : bpf_ringbuf_reserve(ring, size, 0);
 
-	if (!counts) /* never: the array has one entry */
+	if (!counts) /* unreachable, but the verifier requires the check */
 		goto out;
-	/* An interrupt may run another program on this CPU in between. */
+	/* Atomic, because an interrupt may run another program on this CPU. */
 	__sync_fetch_and_add(&counts->produced, 1);
 	if (!event)
 		__sync_fetch_and_add(&counts->dropped, 1);
@@ -138,7 +136,7 @@ ALWAYS_INLINE void trivet_end(void *ring, void *event)
 	bpf_ringbuf_submit(event, bpf_ringbuf_query(ring, BPF_RB_AVAIL_DATA) >= trivet_wake ? BPF_RB_FORCE_WAKEUP : BPF_RB_NO_WAKEUP);
 }
 
-/* Tracing needs helpers that the kernel has for its own licence only. */
+/* Tracing helpers are available only to GPL-compatible programs. */
 char trivet_license[] SEC("license") = "GPL";
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 #include "trivet.h"
 
-/* States of a TCP connection, by the kernel's numbers. */
+/* TCP states from include/net/tcp_states.h. */
 #define TCP_ESTABLISHED 1
 #define TCP_SYN_SENT 2
 
@@ -29,10 +29,10 @@ struct sock {
 } KERNEL;
 
 struct inet_sock {
-	u16 inet_sport; /* network byte order; stays when a connection fails */
+	u16 inet_sport; /* network byte order; preserved after a failed connect */
 } KERNEL;
 
-/* One row, see module.yaml. */
+/* The row layout. It must match the columns in module.yaml. */
 struct event {
 	u64 when;
 	u64 took;
@@ -47,8 +47,8 @@ struct event {
 
 TRIVET_EVENTS(events, 1 << 18);
 
-/* Who has begun a connection, and when. What is never finished is pushed out by others. */
-struct beginning {
+/* A connection attempt in progress. The LRU map evicts attempts that never complete. */
+struct attempt {
 	u64 when;
 	u32 pid;
 	char command[16];
@@ -58,10 +58,10 @@ struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 10240);
 	__type(key, u64);
-	__type(value, struct beginning);
-} begun SEC(".maps");
+	__type(value, struct attempt);
+} attempts SEC(".maps");
 
-ALWAYS_INLINE void address(u8 *to, u16 family, u32 v4, const struct in6_addr *v6)
+ALWAYS_INLINE void copy_address(u8 *to, u16 family, u32 v4, const struct in6_addr *v6)
 {
 	if (family == AF_INET6) {
 		bpf_probe_read_kernel(to, 16, v6);
@@ -72,14 +72,14 @@ ALWAYS_INLINE void address(u8 *to, u16 family, u32 v4, const struct in6_addr *v6
 	__builtin_memcpy(to + 12, &v4, 4);
 }
 
-/* on_state sees a connection change its state: from nothing to SYN_SENT in the process that
- * connects, from there to something else in whatever runs when the answer comes. */
+/* on_state handles TCP state changes. The change to SYN_SENT runs in the connecting process,
+ * but the next one runs in an arbitrary context, so the process is recorded at the start. */
 PROGRAM(on_state)
 {
 	struct sock *sk = (void *)ctx[0];
 	int before = ctx[1], after = ctx[2];
 	u64 key = (u64)sk;
-	struct beginning *b;
+	struct attempt *b;
 	struct event *e;
 	u64 now;
 	u16 family, port = 0;
@@ -87,15 +87,15 @@ PROGRAM(on_state)
 	if (sk->sk_protocol != IPPROTO_TCP)
 		return 0;
 	if (after == TCP_SYN_SENT) {
-		struct beginning fresh = {.when = bpf_ktime_get_ns(), .pid = bpf_get_current_pid_tgid() >> 32};
+		struct attempt attempt = {.when = bpf_ktime_get_ns(), .pid = bpf_get_current_pid_tgid() >> 32};
 
-		bpf_get_current_comm(fresh.command, sizeof(fresh.command));
-		bpf_map_update_elem(&begun, &key, &fresh, BPF_ANY);
+		bpf_get_current_comm(attempt.command, sizeof(attempt.command));
+		bpf_map_update_elem(&attempts, &key, &attempt, BPF_ANY);
 		return 0;
 	}
 	if (before != TCP_SYN_SENT)
 		return 0;
-	b = bpf_map_lookup_elem(&begun, &key);
+	b = bpf_map_lookup_elem(&attempts, &key);
 	if (!b)
 		return 0;
 	now = bpf_ktime_get_ns();
@@ -106,14 +106,14 @@ PROGRAM(on_state)
 		e->took = now - b->when;
 		e->pid = b->pid;
 		__builtin_memcpy(e->command, b->command, sizeof(e->command));
-		address(e->from, family, sk->__sk_common.skc_rcv_saddr, &sk->__sk_common.skc_v6_rcv_saddr);
-		address(e->to, family, sk->__sk_common.skc_daddr, &sk->__sk_common.skc_v6_daddr);
+		copy_address(e->from, family, sk->__sk_common.skc_rcv_saddr, &sk->__sk_common.skc_v6_rcv_saddr);
+		copy_address(e->to, family, sk->__sk_common.skc_daddr, &sk->__sk_common.skc_v6_daddr);
 		bpf_probe_read_kernel(&port, sizeof(port), &((struct inet_sock *)sk)->inet_sport);
 		e->from_port = __builtin_bswap16(port);
 		e->to_port = __builtin_bswap16(sk->__sk_common.skc_dport);
 		e->ok = after == TCP_ESTABLISHED;
 		trivet_end(&events, e);
 	}
-	bpf_map_delete_elem(&begun, &key);
+	bpf_map_delete_elem(&attempts, &key);
 	return 0;
 }

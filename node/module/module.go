@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"trivet/internal/actor"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
 	"trivet/internal/serverpool"
@@ -40,6 +41,8 @@ type Config struct {
 	TrustedKeys []string
 	// WorkerCommand returns an unstarted command that calls [worker.Run].
 	WorkerCommand func() *exec.Cmd
+	// Actors supervises the module actors.
+	Actors *actor.System
 	// Pool connects to the servers.
 	Pool *serverpool.Pool
 	// Certs holds the node's credentials.
@@ -86,28 +89,26 @@ func (m *process) run(ctx context.Context) (err error) {
 			m.Logger.Error("rows service failed", "err", err)
 		}
 	})
-	fetch := func(ctx context.Context, o modbundle.Assignment) (raw, signature []byte, err error) {
+	fetch := func(ctx context.Context, digest modbundle.Digest) (raw, signature []byte, err error) {
 		err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
-			raw, signature, err = modbundle.Receive(ctx, modulesvc.NewModulesClient(conn), &modulev1.PullRequest{Digest: o.Digest.String()})
+			raw, signature, err = modbundle.Receive(ctx, modulesvc.NewModulesClient(conn), &modulev1.PullRequest{Digest: digest.String()})
 			return err
 		})
 		return raw, signature, err
 	}
-	agent := deploy.New(deploy.Config{
-		Agent: &deployer.Agent{Id: uuid.NewString(), NodeName: certs.Bundle().ID.Name}, Trusted: trusted, Fetch: fetch,
+	agent, err := deploy.New(deploy.Config{
+		Actors: m.Actors,
+		Agent:  &deployer.Agent{Id: uuid.NewString(), NodeName: certs.Bundle().ID.Name}, Trusted: trusted, Fetch: fetch,
 		Check: m.workers.Check, Start: m.runs.Track(m.start), Logger: m.Logger,
 	})
-	defer func() {
-		if err := agent.Close(); err != nil {
-			m.Logger.Warn("modules did not end well", "err", err)
-		}
-	}()
+	if err != nil {
+		return err
+	}
+	defer agent.Close()
 	pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
-		stream, err := deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx)
-		if err != nil {
-			return err
-		}
-		return agent.Serve(stream)
+		return agent.Serve(ctx, func(ctx context.Context) (deploy.Stream, error) {
+			return deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx)
+		})
 	})
 	return nil
 }

@@ -69,7 +69,7 @@ func TestPublishedAgents(t *testing.T) {
 
 	// What is made for our nodes fails, and goes although the agent has never had it.
 	other := r.deploy(ours(t))
-	r.await(other, map[string]string{"compat:worker": `FAILED #error "this module is a bundle of trivet, which this agent cannot run"`, "worker": "SUCCEEDED"})
+	r.await(other, map[string]string{"compat:worker": `FAILED #error "this module is a trivet bundle, which this agent cannot run"`, "worker": "SUCCEEDED"})
 	r.undeploy(other)
 	r.await(other, map[string]string{})
 	runs("return 2")

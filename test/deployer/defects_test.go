@@ -32,13 +32,13 @@ import (
 //     TestUnknownIDs, TestAgentsThatAreWrong
 //   - one server, whose end is that of all: TestAnotherServerGoesOn
 //   - listeners without authentication: TestCompatIsOffUnlessAskedFor and TestAuthorisationMatrix in cluster
-//   - probes that stay when another one of the module cannot be attached: TestStartThatFailsLeavesNothing
+//   - probes that stay when another one of the module cannot be attached: TestStartRejectsWrongABI
 //     in node/module/instance
 //   - loops that read events without rest, and go on after the module is gone: the tests of
 //     node/module/instance, which end only when no goroutine is left
-//   - WebAssembly without bounds: TestGuestsThatDoWrong in node/module/wasm
-//   - WebAssembly that sees the agent's environment: TestGuestsSeeNothing in node/module/wasm
-//   - memory that published programs lose with each event: TestPublishedProgram in node/module/wasm
+//   - WebAssembly without bounds: TestGuestFaults in node/module/wasm
+//   - WebAssembly that sees the agent's environment: TestWASIReturnsENOSYS in node/module/wasm
+//   - memory that published programs lose with each event: TestTricorderGuest in node/module/wasm
 //   - an agent that stops to tell its processes, and has all others stop, or the server end:
 //     TestProcessesOfContainers
 

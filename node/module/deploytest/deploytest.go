@@ -1,12 +1,14 @@
-// Package deploytest plays the manager for a [deploy.Agent], in tests.
+// Package deploytest provides a fake manager for testing a [deploy.Agent].
 package deploytest
 
 import (
 	"context"
-	"io"
+	"errors"
 	"log/slog"
+	"sync"
 	"testing"
 
+	"trivet/internal/actor"
 	"trivet/internal/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/proto/tricorder/deployer"
@@ -14,78 +16,131 @@ import (
 	"trivet/proto/tricorder/moduleebpf"
 )
 
-// Manager gives orders to an agent, one after the other.
+// A Manager is the manager's end of an agent's stream.
 type Manager struct {
-	// Answers has what the agent says by itself.
-	Answers chan *deployer.DeployModuleResp
-	orders  chan *deployer.DeployModuleReq
-	ctx     context.Context
-	// bundle and signature are what the agent gets that asks for one.
-	bundle, signature []byte
-	revision          uint64
+	// Requests and Responses carry the messages of the stream.
+	Requests  chan *deployer.DeployModuleReq
+	Responses chan *deployer.DeployModuleResp
+	// Actors is the agent's actor system.
+	Actors *actor.System
+
+	t          testing.TB
+	agent      *deploy.Agent
+	disconnect func()
+	revision   uint64
+	bundles    sync.Map // modbundle.Digest to signedBundle
 }
 
-// Connect serves an agent until the test ends, which then has to end well. It sets Agent and Fetch,
-// and Logger if there is none.
+type signedBundle struct{ raw, signature []byte }
+
+// Connect runs an agent until the test ends. It sets cfg.Agent, cfg.Actors and
+// cfg.Logger. If cfg.Fetch is nil, it uses [Manager.Fetch].
 func Connect(t testing.TB, cfg deploy.Config) *Manager {
 	t.Helper()
-	ctx, cancel := context.WithCancel(context.Background())
-	m := &Manager{ctx: ctx, orders: make(chan *deployer.DeployModuleReq), Answers: make(chan *deployer.DeployModuleResp)}
-	cfg.Agent = &deployer.Agent{Id: "agent", NodeName: "node"}
-	cfg.Fetch = func(context.Context, modbundle.Assignment) ([]byte, []byte, error) { return m.bundle, m.signature, nil }
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
+	m := &Manager{
+		Requests:   make(chan *deployer.DeployModuleReq),
+		Responses:  make(chan *deployer.DeployModuleResp),
+		Actors:     actor.NewSystem(actor.Options{}),
+		t:          t,
+		disconnect: func() {},
 	}
-	a := deploy.New(cfg)
-	served := make(chan error, 1)
-	go func() { served <- a.Serve(stream{m}) }()
+	cfg.Agent = &deployer.Agent{Id: "agent", NodeName: "node"}
+	cfg.Actors, cfg.Logger = m.Actors, slog.New(slog.DiscardHandler)
+	if cfg.Fetch == nil {
+		cfg.Fetch = m.Fetch
+	}
+	var err error
+	if m.agent, err = deploy.New(cfg); err != nil {
+		t.Fatal(err)
+	}
 	t.Cleanup(func() {
-		cancel()
-		<-served
-		if err := a.Close(); err != nil {
+		m.disconnect()
+		m.agent.Close()
+		if err := m.Actors.Shutdown(context.Background()); err != nil {
 			t.Error(err)
 		}
 	})
-	<-m.Answers // who it is
+	m.Reconnect()
 	return m
 }
 
-// Deploy has a bundle run, and returns the answer.
-func (m *Manager) Deploy(id string, bundle, signature []byte) *deployer.DeployModuleResp {
-	m.bundle, m.signature = bundle, signature
-	m.revision++
-	o := modbundle.Assignment{Digest: modbundle.DigestOf(bundle), Size: int64(len(bundle)), Generation: m.revision, Term: 1, Revision: m.revision}
-	m.orders <- &deployer.DeployModuleReq{
-		ModuleId: id, Deploy: deployer.DeployModuleReq_DEPLOY, Module: &module.Module{Name: id, Ebpf: &moduleebpf.Program{Code: o.String()}},
+// Reconnect replaces the stream and consumes the agent's first message.
+func (m *Manager) Reconnect() {
+	m.t.Helper()
+	m.disconnect()
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error)
+	go func() {
+		done <- m.agent.Serve(ctx, func(ctx context.Context) (deploy.Stream, error) { return stream{ctx, m}, nil })
+	}()
+	m.disconnect = func() {
+		cancel()
+		<-done
 	}
-	return <-m.Answers
+	if first := <-m.Responses; first.GetAgent().GetNodeName() != "node" || first.GetModuleId() != "" {
+		m.t.Errorf("first message = %v, want only the agent's identity", first)
+	}
 }
 
-// Undeploy has a module end, and returns the answer.
+// Fetch returns a bundle that was passed to Assign.
+func (m *Manager) Fetch(_ context.Context, digest modbundle.Digest) (raw, signature []byte, err error) {
+	value, _ := m.bundles.Load(digest)
+	b, ok := value.(signedBundle)
+	if !ok {
+		return nil, nil, errors.New("bundle not found")
+	}
+	return b.raw, b.signature, nil
+}
+
+// Assign stores a bundle and returns an assignment for it with the next revision.
+func (m *Manager) Assign(bundle, signature []byte) modbundle.Assignment {
+	digest := modbundle.DigestOf(bundle)
+	m.bundles.Store(digest, signedBundle{bundle, signature})
+	m.revision++
+	return modbundle.Assignment{Digest: digest, Size: int64(len(bundle)), Generation: m.revision, Term: 1, Revision: m.revision}
+}
+
+// Deploy deploys a bundle and returns the next response.
+func (m *Manager) Deploy(id string, bundle, signature []byte) *deployer.DeployModuleResp {
+	m.Requests <- DeployRequest(id, m.Assign(bundle, signature).String())
+	return <-m.Responses
+}
+
+// Undeploy undeploys a module and returns the next response.
 func (m *Manager) Undeploy(id string) *deployer.DeployModuleResp {
-	m.orders <- &deployer.DeployModuleReq{ModuleId: id, Deploy: deployer.DeployModuleReq_UNDEPLOY}
-	return <-m.Answers
+	m.Requests <- &deployer.DeployModuleReq{ModuleId: id, Deploy: deployer.DeployModuleReq_UNDEPLOY}
+	return <-m.Responses
 }
 
-// stream is the agent's end.
-type stream struct{ m *Manager }
+// DeployRequest returns a deploy request. code is an encoded assignment or C source.
+func DeployRequest(id, code string) *deployer.DeployModuleReq {
+	return &deployer.DeployModuleReq{
+		ModuleId: id,
+		Deploy:   deployer.DeployModuleReq_DEPLOY,
+		Module:   &module.Module{Name: id, Ebpf: &moduleebpf.Program{Code: code}},
+	}
+}
 
-func (s stream) Context() context.Context { return s.m.ctx }
+// stream is the agent's end of the stream.
+type stream struct {
+	ctx     context.Context
+	manager *Manager
+}
 
-func (s stream) Send(r *deployer.DeployModuleResp) error {
+func (s stream) Send(resp *deployer.DeployModuleResp) error {
 	select {
-	case s.m.Answers <- r:
+	case s.manager.Responses <- resp:
 		return nil
-	case <-s.m.ctx.Done():
-		return io.EOF
+	case <-s.ctx.Done():
+		return s.ctx.Err()
 	}
 }
 
 func (s stream) Recv() (*deployer.DeployModuleReq, error) {
 	select {
-	case r := <-s.m.orders:
-		return r, nil
-	case <-s.m.ctx.Done():
-		return nil, io.EOF
+	case req := <-s.manager.Requests:
+		return req, nil
+	case <-s.ctx.Done():
+		return nil, s.ctx.Err()
 	}
 }

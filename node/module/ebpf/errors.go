@@ -24,7 +24,8 @@ const (
 	ReasonDamaged = modbundle.ReasonBundle
 	// ReasonRejected means that the verifier found the program unsafe.
 	ReasonRejected = "MODULE_REJECTED"
-	// ReasonTooComplex: the verifier has given up.
+	// ReasonTooComplex means that the verifier could not prove that the program
+	// terminates.
 	ReasonTooComplex = "MODULE_TOO_COMPLEX"
 	// ReasonField means that the program reads a struct field that this kernel lacks.
 	ReasonField = "MODULE_FIELD_MISSING"

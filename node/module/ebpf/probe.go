@@ -19,6 +19,7 @@ import (
 	"github.com/cilium/ebpf/link"
 	"github.com/cilium/ebpf/ringbuf"
 	"github.com/cilium/ebpf/rlimit"
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/modbundle"
 )
@@ -51,13 +52,15 @@ type Probe struct {
 	manifest   *modbundle.Manifest
 	types      *btf.Cache
 	collection *ebpf.Collection
-	links      []link.Link
-	// iterators indexes the iterator links by program name.
-	iterators map[string]*link.Iter
+	stats      io.Closer // keeps BPF run-time statistics enabled
 	// Events reads the module's ring buffer.
 	Events *ringbuf.Reader
 	// Missing lists the optional programs that this kernel cannot run.
 	Missing []string
+
+	mu        sync.Mutex
+	links     []link.Link           // guarded by mu after Attach
+	iterators map[string]*link.Iter // guarded by mu after Attach; by program name
 }
 
 // Load loads the bundle's programs into the kernel without attaching them. Errors
@@ -96,6 +99,13 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 		p.Missing = append(p.Missing, e.Meta[metaProgram])
 	}
 	if p.Events, err = ringbuf.NewReader(p.collection.Maps[b.Manifest.Events]); err != nil {
+		p.collection.Close()
+		return nil, classify("", err)
+	}
+	// Statistics are off by default. The kernel collects them while any process holds
+	// such a descriptor, regardless of kernel.bpf_stats_enabled.
+	if p.stats, err = ebpf.EnableStats(unix.BPF_STATS_RUN_TIME); err != nil {
+		err = errors.Join(fmt.Errorf("enable BPF statistics: %w", err), p.Events.Close())
 		p.collection.Close()
 		return nil, classify("", err)
 	}
@@ -170,7 +180,7 @@ func (p *Probe) Attach() error {
 			p.Missing = append(p.Missing, decl.Name)
 			continue
 		}
-		return errors.Join(e, p.detach())
+		return errors.Join(e, p.Detach())
 	}
 	if len(p.links) == 0 {
 		return newError(ReasonSupport, "", errors.New("no program could be attached"))
@@ -178,8 +188,8 @@ func (p *Probe) Attach() error {
 	return nil
 }
 
-// CheckTargets finds out whether the programs have their places, with others in their stead that
-// do nothing. The error is an [errs.Error].
+// CheckTargets verifies the attach targets by briefly attaching no-op programs to
+// them. Errors are of type [errs.Error].
 func (p *Probe) CheckTargets() error {
 	spec := &ebpf.CollectionSpec{Programs: make(map[string]*ebpf.ProgramSpec)}
 	for _, decl := range p.manifest.Programs {
@@ -209,11 +219,14 @@ func (p *Probe) CheckTargets() error {
 	}
 	defer noop.Close()
 	trial := &Probe{manifest: p.manifest, collection: noop, iterators: make(map[string]*link.Iter)}
-	return errors.Join(trial.Attach(), trial.detach())
+	return errors.Join(trial.Attach(), trial.Detach())
 }
 
 // Detach detaches all programs. Events already in the ring buffer remain readable.
-func (p *Probe) detach() error {
+func (p *Probe) Detach() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	// Close links concurrently, because some types take 100 ms each.
 	errs := make([]error, len(p.links))
 	var wg sync.WaitGroup
 	for i, l := range p.links {
@@ -225,11 +238,9 @@ func (p *Probe) detach() error {
 	return errors.Join(errs...)
 }
 
-func (p *Probe) Detach() error { return p.detach() }
-
 // Close detaches the programs and releases all kernel resources.
 func (p *Probe) Close() error {
-	err := errors.Join(p.detach(), p.Events.Close())
+	err := errors.Join(p.Detach(), p.Events.Close(), p.stats.Close())
 	p.collection.Close()
 	return err
 }
@@ -237,14 +248,14 @@ func (p *Probe) Close() error {
 // Iterate runs the named iterator program once; its output arrives as events. It
 // does nothing if program is not an attached iterator.
 func (p *Probe) Iterate(program string) error {
-	if i := p.iterators[program]; i != nil {
-		return iterate(i)
+	p.mu.Lock()
+	iterator := p.iterators[program]
+	if iterator == nil {
+		p.mu.Unlock()
+		return nil
 	}
-	return nil
-}
-
-func iterate(i *link.Iter) error {
-	f, err := i.Open()
+	f, err := iterator.Open()
+	p.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("open iterator: %w", err)
 	}
@@ -260,8 +271,7 @@ func (p *Probe) Sample(shift uint32) error {
 	return p.collection.Variables[shiftVariable].Set(shift)
 }
 
-// RunTime returns the total run time of the programs. It advances only while BPF
-// statistics are enabled; see [ebpf.EnableStats].
+// RunTime returns the total run time of the programs.
 func (p *Probe) RunTime() (sum time.Duration, err error) {
 	for _, program := range p.collection.Programs {
 		s, err := program.Stats()

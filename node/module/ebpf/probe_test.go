@@ -202,16 +202,16 @@ func TestRefusals(t *testing.T) {
 		want     string
 		wantText string
 	}{
-		{modbundle.Program{Name: "reads_nothing", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid mem access"},
-		{modbundle.Program{Name: "reads_beyond", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid access to map value"},
-		{modbundle.Program{Name: "has_no_end", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonTooComplex, "large"},
-		{modbundle.Program{Name: "reads_a_field_that_is_not_there", Attach: modbundle.BTFTracepoint, Target: "sched_process_exec"}, ReasonField, ""},
-		{modbundle.Program{Name: "fine", Attach: modbundle.Tracepoint, Target: "sched/sched_process_lunch"}, ReasonTarget, "sched_process_lunch"},
-		{modbundle.Program{Name: "fine", Attach: modbundle.RawTracepoint, Target: "sched_process_lunch"}, ReasonTarget, ""},
-		{modbundle.Program{Name: "fine", Attach: modbundle.BTFTracepoint, Target: "sched_process_lunch"}, ReasonTarget, "sched_process_lunch"},
+		{modbundle.Program{Name: "null_deref", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid mem access"},
+		{modbundle.Program{Name: "out_of_bounds", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid access to map value"},
+		{modbundle.Program{Name: "infinite_loop", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonTooComplex, "does not terminate"},
+		{modbundle.Program{Name: "missing_field", Attach: modbundle.BTFTracepoint, Target: "sched_process_exec"}, ReasonField, ""},
+		{modbundle.Program{Name: "fine", Attach: modbundle.Tracepoint, Target: "sched/sched_process_missing"}, ReasonTarget, "sched_process_missing"},
+		{modbundle.Program{Name: "fine", Attach: modbundle.RawTracepoint, Target: "sched_process_missing"}, ReasonTarget, ""},
+		{modbundle.Program{Name: "fine", Attach: modbundle.BTFTracepoint, Target: "sched_process_missing"}, ReasonTarget, "sched_process_missing"},
 		{modbundle.Program{Name: "fine", Attach: modbundle.Uprobe, Target: "main.Nothing", Binary: "/bin/true"}, ReasonTarget, "Nothing"},
-		{modbundle.Program{Name: "fine", Attach: modbundle.Uprobe, Target: "main", Binary: "/bin/lunch"}, ReasonTarget, "lunch"},
-		{modbundle.Program{Name: "fine", Attach: modbundle.XDP, Target: "lunch0"}, ReasonTarget, "lunch0"},
+		{modbundle.Program{Name: "fine", Attach: modbundle.Uprobe, Target: "main", Binary: "/bin/missing"}, ReasonTarget, "missing"},
+		{modbundle.Program{Name: "fine", Attach: modbundle.XDP, Target: "missing0"}, ReasonTarget, "missing0"},
 		{modbundle.Program{Name: "missing", Attach: modbundle.Tracepoint, Target: "sched/sched_process_exec"}, ReasonDamaged, "missing"},
 	} {
 		t.Run(c.program.Name+" at "+c.program.Target, func(t *testing.T) {
@@ -221,6 +221,9 @@ func TestRefusals(t *testing.T) {
 				if err2 := p.Close(); err2 != nil {
 					t.Error(err2)
 				}
+			}
+			if err == nil {
+				t.Fatalf("program was attached, want reason %q", c.want)
 			}
 			if p := errs.From(err).Meta[metaProgram]; errs.Reason(err) != c.want || !strings.Contains(err.Error(), c.wantText) || p != "" && p != c.program.Name {
 				t.Errorf("error = %v\nwant reason %q and text %q", err, c.want, c.wantText)

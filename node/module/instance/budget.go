@@ -1,99 +1,105 @@
 package instance
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
-	"io"
+	"runtime"
 	"time"
 
-	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/modbundle"
 )
 
-// budgetWindow is the time over which a module's costs are looked at. Tests change it.
-var budgetWindow = 10 * time.Second
-
-// ReasonBudget: a module cost its node more than its manifest allows.
+// ReasonBudget means that a module was detached because it exceeded its budget.
 const ReasonBudget = "MODULE_OVER_BUDGET"
 
-// budget holds a module to that of its manifest.
-type budget struct {
-	i *Instance
-	// stats has the kernel measure how long programs run; nil: nobody asks.
-	stats io.Closer
-	since time.Time
-	last  costs
-}
+// budgetWindow is the period to which a budget applies. Tests override it.
+var budgetWindow = 10 * time.Second
 
-// costs are totals.
-type costs struct {
+// checksPerWindow sets how promptly a module is detached once it has used up its
+// CPU time for the window.
+const checksPerWindow = 40
+
+// defaultCPUPercent is the budget of a module that sets none: a quarter of one CPU,
+// or 2% of a larger machine. The verifier only proves that a program terminates,
+// and recent kernels accept loops that run for seconds.
+//
+// The default covers only the eBPF programs, whose time is taken directly from the
+// traced workloads. The scheduler already limits the impact of the worker process.
+var defaultCPUPercent = max(25, 2*runtime.NumCPU())
+
+// usage is a snapshot of an instance's cumulative costs.
+type usage struct {
+	time           time.Time
 	cpu            time.Duration
 	produced, lost uint64
 }
 
-func (i *Instance) startBudget() (*budget, error) {
-	b := &budget{i: i, since: time.Now()}
+func (i *Instance) readUsage() (usage, error) {
+	cpu, err := i.probe.RunTime()
+	if err != nil {
+		return usage{}, err
+	}
 	if i.cfg.Bundle.Manifest.Budget.CPU > 0 {
-		var err error
-		if b.stats, err = ebpf.EnableStats(uint32(unix.BPF_STATS_RUN_TIME)); err != nil {
-			return nil, fmt.Errorf("have the kernel measure how long programs run: %w", err)
+		var self unix.Rusage
+		if err := unix.Getrusage(unix.RUSAGE_SELF, &self); err != nil {
+			return usage{}, fmt.Errorf("read process CPU time: %w", err)
 		}
+		cpu += time.Duration(self.Utime.Nano() + self.Stime.Nano())
 	}
-	var err error
-	b.last, err = b.costs()
-	return b, err
+	c := i.Counters()
+	return usage{time: time.Now(), cpu: cpu, produced: c.Produced, lost: c.Dropped + c.Failed}, nil
 }
 
-func (b *budget) close() {
-	if b.stats != nil {
-		_ = b.stats.Close() // it is only a descriptor
-	}
-}
-
-func (b *budget) costs() (c costs, err error) {
-	if b.stats != nil {
-		var own unix.Rusage
-		if err := unix.Getrusage(unix.RUSAGE_SELF, &own); err != nil {
-			return c, fmt.Errorf("ask for the CPU time of a module: %w", err)
+// enforceBudget runs until ctx is done or the module exceeds its budget, and then
+// detaches the programs. It has its own goroutine so that a blocked sink cannot keep
+// a runaway program attached.
+func (i *Instance) enforceBudget(ctx context.Context, start usage) (err error) {
+	defer func() { err = errors.Join(err, i.probe.Detach()) }()
+	ticker := time.NewTicker(budgetWindow / checksPerWindow)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return nil
 		}
-		inKernel, err := b.i.probe.RunTime()
+		now, err := i.readUsage()
 		if err != nil {
-			return c, err
+			return err
 		}
-		c.cpu = time.Duration(own.Utime.Nano()+own.Stime.Nano()) + inKernel
+		if err := checkBudget(i.cfg.Bundle.Manifest.Budget, start, now); err != nil {
+			return err
+		}
+		if now.time.Sub(start.time) >= budgetWindow {
+			start = now
+		}
 	}
-	counters := b.i.Counters()
-	c.produced, c.lost = counters.Produced, counters.Dropped+counters.Failed
-	return c, nil
 }
 
-// check returns an error when the module has cost too much since it was looked at last.
-func (b *budget) check() error {
-	took := time.Since(b.since)
-	if took < budgetWindow {
+// checkBudget returns an error if the usage since the start of the window exceeds
+// budget. The loss rate is evaluated only for a complete window.
+func checkBudget(budget modbundle.Budget, start, now usage) error {
+	elapsed, cpu := now.time.Sub(start.time), now.cpu-start.cpu
+	limit := cmp.Or(budget.CPU, defaultCPUPercent)
+	if 100*cpu.Seconds() > float64(limit)*max(elapsed, budgetWindow).Seconds() {
+		return errs.New(codes.ResourceExhausted, ReasonBudget, "detached for exceeding its CPU budget: used %s in %s, limit is %d%% of a CPU over %s",
+			cpu.Round(time.Millisecond), elapsed.Round(time.Millisecond), limit, budgetWindow).
+			WithHint("do less work per event, or raise budget.cpu in module.yaml")
+	}
+	produced, lost := now.produced-start.produced, now.lost-start.lost
+	if budget.Lost == 0 || produced == 0 || elapsed < budgetWindow {
 		return nil
 	}
-	now, err := b.costs()
-	if err != nil {
-		return err
+	if percent := int(100 * lost / produced); percent > budget.Lost {
+		return errs.New(codes.ResourceExhausted, ReasonBudget, "detached for exceeding its loss budget: lost %d%% of its events in %s, limit is %d%%",
+			percent, elapsed.Round(time.Millisecond), budget.Lost).
+			WithHint("produce fewer events, or raise budget.lost in module.yaml")
 	}
-	cpu, produced, lost := now.cpu-b.last.cpu, now.produced-b.last.produced, now.lost-b.last.lost
-	b.since, b.last = time.Now(), now
-	over := func(what string, is, most int) error {
-		return errs.New(codes.ResourceExhausted, ReasonBudget, "over %s it %s, its budget is %d %%", took.Round(time.Second), fmt.Sprintf(what, is), most).
-			WithHint("have it make fewer events, or give it a larger budget in module.yaml")
-	}
-	most := b.i.cfg.Bundle.Manifest.Budget
-	if percent := int(100 * cpu / took); most.CPU > 0 && percent > most.CPU {
-		err = over("took %d %% of a CPU", percent, most.CPU)
-	}
-	if most.Lost > 0 && produced > 0 {
-		if percent := int(100 * lost / produced); percent > most.Lost {
-			err = errors.Join(err, over("lost %d %% of its events", percent, most.Lost))
-		}
-	}
-	return err
+	return nil
 }

@@ -21,9 +21,13 @@ import (
 	"trivet/node/module/ebpf"
 	published "trivet/proto/tricorder/module"
 	"trivet/proto/tricorder/modulewasm"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// unlimitedCPU exempts the overload tests from the default budget.
+const unlimitedCPU = 100_000
 
 //go:embed testdata/burst.o
 var object []byte
@@ -35,6 +39,7 @@ func burstModule(t *testing.T, wasm, function string, columns ...modbundle.Type)
 	b := &modbundle.Bundle{
 		Manifest: &modbundle.Manifest{
 			Name: "burst", Version: "1", Events: "events", WasmFunction: function,
+			Budget:   modbundle.Budget{CPU: unlimitedCPU},
 			Programs: []modbundle.Program{{Name: "burst", Attach: modbundle.BTFTracepoint, Target: "sched_process_exec"}},
 		},
 		Objects: map[string][]byte{modbundle.AnyArchitecture: object},
@@ -163,8 +168,7 @@ func TestTricorderGuest(t *testing.T) {
 }
 
 func TestRepeatedGuestFailuresStopInstance(t *testing.T) {
-	b := burstModule(t, "rows.wasm", "", "u64", "text[5]")
-	b.Manifest.Columns[1].Type = "text[9]" // 24-byte rows, but the guest writes 16-byte rows
+	b := burstModule(t, "rows.wasm", "", "u64", "text[9]") // 24-byte rows, but the guest writes 16-byte rows
 	i := start(t, b, func([]byte) {})
 	for ended := false; !ended; {
 		burst(t, "burst-3")
@@ -194,7 +198,7 @@ func TestStartRejectsWrongABI(t *testing.T) {
 func TestBudgets(t *testing.T) {
 	defer func(d time.Duration) { budgetWindow = d }(budgetWindow)
 	budgetWindow = 200 * time.Millisecond
-	for name, budget := range map[string]modbundle.Budget{"% of its events": {Lost: 1}, "% of a CPU": {CPU: 1}} {
+	for name, budget := range map[string]modbundle.Budget{"% of its events": {Lost: 1, CPU: unlimitedCPU}, "% of a CPU": {CPU: 1}} {
 		b := burstModule(t, "", "", "u32", "u32")
 		b.Manifest.Budget = budget
 		i := start(t, b, func([]byte) {})
@@ -228,6 +232,27 @@ func TestSampling(t *testing.T) {
 	}
 	if err := i.Stop(); err != nil {
 		t.Fatal(err)
+	}
+	checkCounters(t, i.Counters(), i.Counters().Rows)
+}
+
+func TestDefaultBudgetDetachesWhileSinkIsBlocked(t *testing.T) {
+	defer func(window time.Duration, percent int) { budgetWindow, defaultCPUPercent = window, percent }(budgetWindow, defaultCPUPercent)
+	budgetWindow, defaultCPUPercent = 5*time.Second, 1
+	b := burstModule(t, "", "", "u32", "u32")
+	b.Manifest.Budget = modbundle.Budget{}
+	blocked, unblock := context.WithCancel(t.Context())
+	defer unblock()
+	i := start(t, b, func([]byte) { <-blocked.Done() })
+	wait.Until(t, "programs are detached", func() bool {
+		before := i.Counters().Produced
+		burst(t, "burst-6")
+		return i.Counters().Produced == before
+	})
+	unblock()
+	<-i.Done()
+	if err := i.Err(); errs.Reason(err) != ReasonBudget {
+		t.Errorf("Err() = %v, want reason %s", err, ReasonBudget)
 	}
 	checkCounters(t, i.Counters(), i.Counters().Rows)
 }

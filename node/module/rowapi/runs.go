@@ -27,39 +27,42 @@ type run struct {
 	previous instance.Counters
 }
 
-// Track makes a function that starts modules one whose modules are known here.
-func (r *Runs) Track(start func(context.Context, *modbundle.Bundle) (deploy.Running, error)) func(context.Context, *modbundle.Bundle) (deploy.Running, error) {
+// Track wraps start so that r records the outcome of every call that is not canceled.
+func (r *Runs) Track(start deploy.StartFunc) deploy.StartFunc {
 	return func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
-		now, err := start(ctx, b)
+		current, err := start(ctx, b)
+		if err != nil && ctx.Err() != nil {
+			return nil, err
+		}
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if r.modules == nil {
 			r.modules = make(map[string]*run)
 		}
-		last := &run{current: now, err: err}
+		last := &run{current: current, err: err}
 		if old := r.modules[b.Manifest.Name]; old != nil {
 			last.previous = old.counters()
 		}
 		r.modules[b.Manifest.Name] = last
-		return now, err
+		return current, err
 	}
 }
 
 func (last *run) counters() instance.Counters {
 	counters := last.previous
 	if c, ok := last.current.(counterSource); ok {
-		now := c.Counters()
-		counters.Produced += now.Produced
-		counters.Dropped += now.Dropped
-		counters.Failed += now.Failed
-		counters.Processed += now.Processed
-		counters.Rows += now.Rows
+		current := c.Counters()
+		counters.Produced += current.Produced
+		counters.Dropped += current.Dropped
+		counters.Failed += current.Failed
+		counters.Processed += current.Processed
+		counters.Rows += current.Rows
 	}
 	return counters
 }
 
-// Status returns the sum of all ledgers of a module, whether it runs, and if it does not
-// although it was to, why.
+// Status returns a module's cumulative counters, whether it is running, and the error
+// that stopped it, if any.
 func (r *Runs) Status(module string) (counters instance.Counters, runs bool, failure error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -10,7 +10,9 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
+	"sync"
 	"testing"
 
 	"trivet/internal/bpftest"
@@ -18,6 +20,7 @@ import (
 	"trivet/node/module/deploy"
 	"trivet/node/module/deploytest"
 	"trivet/proto/tricorder/deployer"
+	"trivet/test/wait"
 )
 
 // archive returns a tar file with one entry, bypassing bundle validation.
@@ -39,7 +42,7 @@ func archive(t *testing.T, name, manifest string) []byte {
 // no kernel objects and does not affect a healthy module.
 func TestBadModules(t *testing.T) {
 	rows := make(chan struct{}, 1)
-	h, burst := newHost(t, workerArg), trigger(t)
+	h, burst := newHost(t, workerArg), trigger(t, "burst-3")
 	public, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -85,16 +88,16 @@ func TestBadModules(t *testing.T) {
 		failsLater bool
 		want       string
 	}{
-		{"unsafe program", kernel("reads_nothing", "rawTracepoint", "sched_process_exec"), false, "verifier rejected the program (reads_nothing)"},
-		{"infinite kernel loop", kernel("has_no_end", "rawTracepoint", "sched_process_exec"), false, "does not terminate (has_no_end)"},
-		{"missing target", kernel("fine", "tracepoint", "sched/sched_process_lunch"), false, "attach target not found (fine)"},
-		{"missing field", kernel("reads_a_field_that_is_not_there", "btfTracepoint", "sched_process_exec"), false, "reads a field that this kernel lacks"},
+		{"unsafe program", kernel("null_deref", "rawTracepoint", "sched_process_exec"), false, "verifier rejected the program (null_deref)"},
+		{"infinite kernel loop", kernel("infinite_loop", "rawTracepoint", "sched_process_exec"), false, "does not terminate (infinite_loop)"},
+		{"missing target", kernel("fine", "tracepoint", "sched/sched_process_missing"), false, "attach target not found (fine)"},
+		{"missing field", kernel("missing_field", "btfTracepoint", "sched_process_exec"), false, "reads a field that this kernel lacks"},
 		{"guest reads out of bounds", guest("beyond"), true, "out of bounds memory access"},
 		{"infinite guest loop", endless, true, "exceeded the instruction limit"},
 		{"infinite guest recursion", guest("recursion"), true, "stopped"},
 		{"guest exhausts memory", guest("greedy"), true, "out of bounds memory access"},
 		{"guest declares too much memory", guest("huge"), false, "memory"},
-		{"3 GB global variable", bundle(t, "bad", oversizedObject, "{name: hungry, attach: rawTracepoint, target: sched_process_exec}", nil), false, "memory limit of 512 MiB"},
+		{"3 GB global variable", bundle(t, "bad", oversizedObject, "{name: oversized, attach: rawTracepoint, target: sched_process_exec}", nil), false, "memory limit of 512 MiB"},
 		{"wrong ABI version", guest("version"), false, "unsupported ABI version 2, want 1"},
 		{"truncated", endless[:len(endless)/2], false, "truncated"},
 		{"oversized manifest", archive(t, modbundle.ManifestFile, strings.Repeat("#", 1<<20)), false, "module.yaml has 1048576 bytes"},
@@ -110,7 +113,7 @@ func TestBadModules(t *testing.T) {
 				for r = nil; r == nil; {
 					burst()
 					select {
-					case r = <-m.Answers:
+					case r = <-m.Responses:
 					default:
 					}
 				}
@@ -127,7 +130,40 @@ func TestBadModules(t *testing.T) {
 			<-rows
 		})
 	}
+	t.Run("long kernel loop", func(t *testing.T) {
+		before := bpftest.List(t)
+		raw := kernel("long_loop", "rawTracepoint", "sched_process_exec")
+		r, want := m.Deploy("bad", raw, signature(raw)), "does not terminate (long_loop)"
+		if r.GetState() == deployer.ModuleInstanceState_SUCCEEDED {
+			// This kernel accepts the loop, so the default budget must detach it.
+			r, want = triggerUntilResponse(t, m, trigger(t, "spin-1")), "exceeding its CPU budget"
+		}
+		t.Log(r.GetDesc())
+		if r.GetState() != deployer.ModuleInstanceState_FAILED || !strings.Contains(r.GetDesc(), want) {
+			t.Errorf("response = %v\nwant FAILED with %q", r, want)
+		}
+		bpftest.WantGone(t, before)
+	})
 	if r := m.Deploy("bad", endless, signature(good)); !strings.Contains(r.GetDesc(), "not signed by a trusted key") {
 		t.Errorf("Deploy() with another bundle's signature = %v, want a signature error", r)
 	}
+}
+
+// triggerUntilResponse calls fire until the agent sends a response. The load grows
+// with the number of CPUs, as the default budget does.
+func triggerUntilResponse(t *testing.T, m *deploytest.Manager, fire func()) (resp *deployer.DeployModuleResp) {
+	t.Helper()
+	wait.Until(t, "agent reports a failure", func() bool {
+		var wg sync.WaitGroup
+		for range 2 + runtime.NumCPU()/8 {
+			wg.Go(fire)
+		}
+		wg.Wait()
+		select {
+		case resp = <-m.Responses:
+		default:
+		}
+		return resp != nil
+	})
+	return resp
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -23,6 +24,10 @@ import (
 // workers; startCPUSeconds catches busy ones.
 const startTimeout = 2 * time.Minute
 
+// maxStarting limits concurrent starts and checks, which is when a worker needs the
+// most memory.
+const maxStarting = 4
+
 // Config configures a [Host].
 type Config struct {
 	// Command returns an unstarted command that calls [Run] with file descriptor 3.
@@ -32,12 +37,15 @@ type Config struct {
 
 // A Host starts worker processes. It is safe for concurrent use.
 type Host struct {
-	cfg     Config
-	spawner *spawn.Spawner
+	cfg      Config
+	spawner  *spawn.Spawner
+	starting chan struct{} // semaphore
 }
 
 // New returns a Host. The caller must close it after all its workers have exited.
-func New(cfg Config) *Host { return &Host{cfg: cfg, spawner: spawn.New()} }
+func New(cfg Config) *Host {
+	return &Host{cfg: cfg, spawner: spawn.New(), starting: make(chan struct{}, maxStarting)}
+}
 
 // Close releases the Host and kills any remaining workers.
 func (h *Host) Close() { h.spawner.Close() }
@@ -58,23 +66,21 @@ func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, sink func(rows []
 
 // startModule starts a worker and waits until it is ready or has exited.
 func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messageKind, sink func([]byte)) (*Worker, error) {
+	select {
+	case h.starting <- struct{}{}:
+		defer func() { <-h.starting }()
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
 	raw, err := b.Pack()
 	if err != nil {
 		return nil, err
 	}
-	conn, child, err := socketPair()
-	if err != nil {
-		return nil, fmt.Errorf("create worker socket: %w", err)
-	}
-	logger := h.cfg.Logger.With("module", b.Manifest.Name)
-	w := &Worker{sink: sink, conn: conn, cmd: h.cfg.Command(), stderr: stderrLogger{logger: logger}, ready: make(chan struct{}), done: make(chan struct{})}
+	w := &Worker{sink: sink, ready: make(chan struct{}), done: make(chan struct{})}
+	w.stderr.logger = h.cfg.Logger.With("module", b.Manifest.Name)
 	_, w.rowSize = b.Manifest.Offsets()
-	w.cmd.ExtraFiles, w.cmd.Stderr = []*os.File{child}, &w.stderr
-	err = h.spawner.Start(w.cmd, nil, syscall.SIGKILL)
-	child.Close()
-	if err != nil {
-		conn.Close()
-		return nil, fmt.Errorf("start worker: %w", err)
+	if w.cmd, w.conn, err = h.startProcess(&w.stderr); err != nil {
+		return nil, err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, errs.New(codes.DeadlineExceeded, ReasonTooSlow, "module did not start within %s", startTimeout))
 	defer cancel()
@@ -86,6 +92,23 @@ func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messag
 	case <-w.done:
 		return nil, w.Err()
 	}
+}
+
+// startProcess starts a worker process. The caller must wait for the command and
+// close the connection.
+func (h *Host) startProcess(stderr io.Writer) (*exec.Cmd, *net.UnixConn, error) {
+	conn, child, err := socketPair()
+	if err != nil {
+		return nil, nil, fmt.Errorf("create worker socket: %w", err)
+	}
+	defer child.Close()
+	cmd := h.cfg.Command()
+	cmd.ExtraFiles, cmd.Stderr = []*os.File{child}, stderr
+	if err := h.spawner.Start(cmd, nil, syscall.SIGKILL); err != nil {
+		conn.Close()
+		return nil, nil, fmt.Errorf("start worker: %w", err)
+	}
+	return cmd, conn, nil
 }
 
 func socketPair() (parent *net.UnixConn, child *os.File, err error) {

@@ -26,7 +26,7 @@ const (
 	// ReasonDied means that a worker process exited unexpectedly. The error code is
 	// Aborted.
 	ReasonDied = "MODULE_DIED"
-	// ReasonOutOfMemory: a module needs more memory than it may have.
+	// ReasonOutOfMemory means that a module exceeded the worker's memory limit.
 	ReasonOutOfMemory = "MODULE_OUT_OF_MEMORY"
 )
 
@@ -73,7 +73,7 @@ func (w *Worker) Stop() error {
 	return w.Err()
 }
 
-// Counters returns the counts.
+// Counters returns the current event counters.
 func (w *Worker) Counters() instance.Counters {
 	w.mu.Lock()
 	defer w.mu.Unlock()

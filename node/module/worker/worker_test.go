@@ -57,7 +57,7 @@ func newHost(t *testing.T, process string) *Host {
 }
 
 // Paths of eBPF objects, relative to the parent directory.
-const burstObject, badObject, oversizedObject = "instance/testdata/burst.o", "ebpf/testdata/bad.o", "worker/testdata/hungry.o"
+const burstObject, badObject, oversizedObject = "instance/testdata/burst.o", "ebpf/testdata/bad.o", "worker/testdata/oversized.o"
 
 // bundle packs a module with one program and two u32 columns.
 func bundle(t *testing.T, name, object, program string, wasm []byte) []byte {
@@ -82,9 +82,9 @@ columns: [{name: number, type: u32}, {name: how, type: u32}]
 
 // trigger returns a function that executes a program with the given name. The test
 // programs react only to specific names.
-func trigger(t *testing.T) func() {
+func trigger(t *testing.T, name string) func() {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "burst-3")
+	path := filepath.Join(t.TempDir(), name)
 	if err := os.Symlink("/bin/true", path); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func open(t *testing.T, raw []byte) *modbundle.Bundle {
 }
 
 func TestRowsAndCounters(t *testing.T) {
-	h, burst := newHost(t, workerArg), trigger(t)
+	h, burst := newHost(t, workerArg), trigger(t, "burst-3")
 	before := bpftest.List(t)
 	var rows []byte
 	w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), func(b []byte) { rows = append(rows, b...) })
@@ -135,7 +135,7 @@ func TestRowsAndCounters(t *testing.T) {
 // TestCountersAfterKill checks that undelivered events count as failed and that no
 // kernel objects leak.
 func TestCountersAfterKill(t *testing.T) {
-	h, burst := newHost(t, workerArg), trigger(t)
+	h, burst := newHost(t, workerArg), trigger(t, "burst-3")
 	before := bpftest.List(t)
 	arrived, kill := uint64(0), make(chan struct{})
 	w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), func(b []byte) {
@@ -177,8 +177,8 @@ func TestCheck(t *testing.T) {
 		}
 	}
 	for attach, want := range map[string]string{
-		"tracepoint, target: sched/sched_process_lunch": ebpf.ReasonTarget, "rawTracepoint, target: sched_process_lunch": ebpf.ReasonTarget,
-		"uprobe, binary: /bin/true, target: lunch": ebpf.ReasonTarget, "xdp, target: lunch0": ebpf.ReasonTarget,
+		"tracepoint, target: sched/sched_process_missing": ebpf.ReasonTarget, "rawTracepoint, target: sched_process_missing": ebpf.ReasonTarget,
+		"uprobe, binary: /bin/true, target: missing": ebpf.ReasonTarget, "xdp, target: missing0": ebpf.ReasonTarget,
 		"xdp, target: lo": "", "tcxEgress, target: lo": "", "cgroup, target: egress": "", "perf, hertz: 9": "",
 	} {
 		b := open(t, bundle(t, "fine", badObject, "{name: fine, attach: "+attach+"}", nil))
@@ -193,7 +193,7 @@ func TestCheck(t *testing.T) {
 func TestStartCPULimit(t *testing.T) {
 	err := newHost(t, lowCPUArg).Check(t.Context(), open(t, bundle(t, "bomb", burstObject, burstProgram, bomb(100, 50000))))
 	if errs.Reason(err) != ReasonTooSlow {
-		t.Errorf("%v", err)
+		t.Errorf("Check() = %v, want reason %s", err, ReasonTooSlow)
 	}
 }
 
@@ -204,10 +204,12 @@ func TestStartWithBrokenWorker(t *testing.T) {
 	if _, err := h.Start(t.Context(), b, nil); errs.Reason(err) != ReasonDied {
 		t.Errorf("Start() with a worker that exits = %v, want MODULE_DIED", err)
 	}
-	h.cfg.Command = func() *exec.Cmd { return exec.Command("sleep", "1000") }
 	ctx, cancel := context.WithCancelCause(t.Context())
-	cancel(errors.New("enough"))
-	if _, err := h.Start(ctx, b, nil); err == nil || !strings.Contains(err.Error(), "enough") {
+	h.cfg.Command = func() *exec.Cmd {
+		cancel(errors.New("canceled by test"))
+		return exec.Command("sleep", "1000")
+	}
+	if _, err := h.Start(ctx, b, nil); err == nil || !strings.Contains(err.Error(), "canceled by test") {
 		t.Errorf("Start() with a silent worker = %v, want the cancellation cause", err)
 	}
 }

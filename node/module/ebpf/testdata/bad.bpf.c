@@ -1,11 +1,11 @@
-/* Programs that no kernel runs, and one that every kernel does. */
+/* Faulty programs for tests, and one valid program. */
 #include "trivet.h"
 
 TRIVET_EVENTS(events, 4096);
 
 struct task_struct {
 	int tgid;
-	int favourite_colour;
+	int no_such_field;
 } KERNEL;
 
 PROGRAM(fine)
@@ -13,7 +13,7 @@ PROGRAM(fine)
 	return 0;
 }
 
-PROGRAM(reads_nothing)
+PROGRAM(null_deref)
 {
 	u32 one = 1;
 	u64 *value = bpf_map_lookup_elem(&trivet_counts, &one);
@@ -21,7 +21,7 @@ PROGRAM(reads_nothing)
 	return *value; /* may be NULL */
 }
 
-PROGRAM(reads_beyond)
+PROGRAM(out_of_bounds)
 {
 	u32 zero = 0;
 	u8 *value = bpf_map_lookup_elem(&trivet_counts, &zero);
@@ -29,16 +29,39 @@ PROGRAM(reads_beyond)
 	return value ? value[1000] : 0;
 }
 
-PROGRAM(has_no_end)
+/* triggered reports whether the current command is "spin-<id>". The loops below are attached to
+ * every exec on the machine, so they must run only for the test's own process. */
+ALWAYS_INLINE int triggered(char id)
+{
+	char comm[16];
+
+	bpf_get_current_comm(comm, sizeof(comm));
+	return comm[0] == 's' && comm[1] == 'p' && comm[2] == 'i' && comm[3] == 'n' && comm[4] == '-' &&
+	       comm[5] == id && !comm[6];
+}
+
+/* No verifier can prove that this loop terminates. Tests never trigger it. */
+PROGRAM(infinite_loop)
+{
+	if (triggered('0'))
+		while (bpf_ktime_get_ns())
+			;
+	return 0;
+}
+
+/* Older verifiers reject this loop as too complex. Linux 7.3 accepts it. */
+PROGRAM(long_loop)
 {
 	u64 n = bpf_ktime_get_ns();
 
-	for (u32 i = 0; i < 2000000000; i++)
+	if (!triggered('1'))
+		return 0;
+	for (u32 i = 0; i < 100000000; i++)
 		n = n * 31 + (n >> 7);
 	return n;
 }
 
-PROGRAM(reads_a_field_that_is_not_there)
+PROGRAM(missing_field)
 {
-	return ((struct task_struct *)ctx[0])->favourite_colour;
+	return ((struct task_struct *)ctx[0])->no_such_field;
 }

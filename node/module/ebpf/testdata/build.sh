@@ -1,5 +1,5 @@
 #!/bin/sh
-# Compiles the programs of the tests, into a directory or where they are.
+# Compiles the test programs. Usage: build.sh [OUTPUT_DIR]
 set -eu
 cd "$(dirname "$0")"
 object=${1:-.}/bad.o

@@ -1,23 +1,23 @@
-/* Writes many events at once when a program of a certain name is started. */
+/* Emits a burst of events when a program named burst-* is executed. */
 #include "trivet.h"
 
 TRIVET_EVENTS(events, 1 << 16);
 
-static long (*const bpf_loop)(u32 count, void *each, void *with, u64 flags) = (void *)181;
+static long (*const bpf_loop)(u32 count, void *callback, void *arg, u64 flags) = (void *)181;
 
-/* What the guest of the tests takes. */
+/* Matches the event in ../../wasm/testdata/rows.c. */
 struct event {
 	u32 number;
-	u32 how;
+	u32 action;
 };
 
-static int each(u32 i, void *with)
+static int emit_event(u32 i, void *arg)
 {
 	struct event *e = trivet_begin(&events, sizeof(*e));
 
 	if (e) {
 		e->number = i;
-		e->how = with ? trivet_weight() : 0;
+		e->action = arg ? trivet_weight() : 0;
 		trivet_end(&events, e);
 	}
 	return 0;
@@ -28,9 +28,9 @@ PROGRAM(burst)
 	char name[16];
 
 	bpf_get_current_comm(name, sizeof(name));
-	/* burst-N: N zeros; burst-w: as many as burst-6, which say what they stand for */
+	/* burst-3 emits 10^3 events and burst-6 10^6. burst-w emits 10^6 with their sampling weight. */
 	if (name[0] != 'b' || name[1] != 'u' || name[2] != 'r' || name[3] != 's' || name[4] != 't' || name[5] != '-')
 		return 0;
-	bpf_loop(name[6] == '3' ? 1000 : 1000000, each, name[6] == 'w' ? name : NULL, 0);
+	bpf_loop(name[6] == '3' ? 1000 : 1000000, emit_event, name[6] == 'w' ? name : NULL, 0);
 	return 0;
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Compiles the guests of the tests, into a directory or where they are.
+# Compiles the test programs. Usage: build.sh [OUTPUT_DIR]
 set -eu
 out=${1:-.}
 cd "$(dirname "$0")"

@@ -1,5 +1,5 @@
-// A guest with the host's interface. It makes a row of every event whose number is even,
-// sums up all, and misbehaves when an event says so.
+// A guest with the batch ABI. It sums the event numbers, emits a row for each even one,
+// and performs the action that an event requests.
 #define EXPORT(name) __attribute__((export_name(name), used))
 #define IMPORT(name) __attribute__((import_module("trivet"), import_name(name)))
 
@@ -10,7 +10,7 @@ IMPORT("log") void log_line(const char *text, u32 size);
 
 struct event {
   u32 number;
-  u32 how; // 0, or what to do wrong
+  u32 action; // 0, or one of the constants below
 };
 
 struct row {
@@ -18,21 +18,21 @@ struct row {
   u64 sum;
 };
 
-enum { ENDLESS = 1, TRAP, BEYOND, RECURSE, GREEDY, STOP_EARLY, LIE, SAY };
+enum { ENDLESS = 1, TRAP, OUT_OF_BOUNDS, RECURSE, GROW_MEMORY, STOP_EARLY, INVALID_RESULT, LOG_LINE };
 
 static unsigned char input[1 << 16], output[1 << 16];
 static u64 sum;
 
 EXPORT("trivet_abi") u32 abi(void) { return 1; }
-EXPORT("trivet_input") void *place_for_events(u32 size) { return size <= sizeof input ? input : 0; }
-EXPORT("trivet_output") void *place_for_rows(u32 size) { return size <= sizeof output ? output : 0; }
+EXPORT("trivet_input") void *input_buffer(u32 size) { return size <= sizeof input ? input : 0; }
+EXPORT("trivet_output") void *output_buffer(u32 size) { return size <= sizeof output ? output : 0; }
 
 static volatile u32 depth;
 static u32 recurse(u32 n) {
-  volatile u32 room[64];
-  room[n % 64] = n;
+  volatile u32 frame[64];
+  frame[n % 64] = n;
   depth++;
-  return recurse(n + 1) + room[n % 64];
+  return recurse(n + 1) + frame[n % 64];
 }
 
 EXPORT("trivet_batch") u64 batch(u32 size, u32 count) {
@@ -43,17 +43,17 @@ EXPORT("trivet_batch") u64 batch(u32 size, u32 count) {
     const struct event *e = (const struct event *)(at + 8);
     at += 8 + ((*(const u32 *)at + 7) & ~7u);
     sum += e->number;
-    switch (e->how) {
+    switch (e->action) {
     case ENDLESS:
       for (volatile u32 forever = 1; forever;)
         ;
     case TRAP:
       __builtin_trap();
-    case BEYOND:
+    case OUT_OF_BOUNDS:
       return *(volatile u32 *)0xfffffff0;
     case RECURSE:
       return recurse(0);
-    case GREEDY:
+    case GROW_MEMORY:
       while (__builtin_wasm_memory_grow(0, 1) != (unsigned long)-1)
         ;
       break;
@@ -61,9 +61,9 @@ EXPORT("trivet_batch") u64 batch(u32 size, u32 count) {
       if (i > 0)
         return (u64)i << 32 | n * sizeof *rows;
       break;
-    case LIE:
+    case INVALID_RESULT:
       return ~0ull;
-    case SAY:
+    case LOG_LINE:
       log_line("hello", 5);
     }
     if (e->number % 2 == 0)

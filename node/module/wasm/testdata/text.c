@@ -1,5 +1,5 @@
-// A guest with the interface of published modules. It has the fault of their usual library:
-// the memory of its output is never freed.
+// A guest with the Tricorder ABI. Like Tricorder's standard library, it never frees
+// its output buffer.
 #define EXPORT(name) __attribute__((export_name(name), used))
 
 typedef unsigned int u32;
@@ -7,7 +7,7 @@ typedef unsigned int u32;
 extern unsigned char __heap_base;
 static u32 top;
 
-static void *take(u32 size) {
+static void *alloc(u32 size) {
   if (!top)
     top = (u32)&__heap_base;
   u32 at = (top + 15) & ~15u;
@@ -21,8 +21,8 @@ static void *take(u32 size) {
 static char *in, *out;
 static u32 in_len, in_cap, out_len, out_cap;
 
-EXPORT("malloc_input_buf") void *malloc_input_buf(u32 cap) { return in_cap = cap, in_len = 0, in = take(cap); }
-EXPORT("malloc_output_buf") void *malloc_output_buf(u32 cap) { return out_cap = cap, out_len = 0, out = take(cap); }
+EXPORT("malloc_input_buf") void *malloc_input_buf(u32 cap) { return in_cap = cap, in_len = 0, in = alloc(cap); }
+EXPORT("malloc_output_buf") void *malloc_output_buf(u32 cap) { return out_cap = cap, out_len = 0, out = alloc(cap); }
 EXPORT("free_input_buf") void free_input_buf(void) { in = 0; }
 EXPORT("free_output_buf") void free_output_buf(void) { in = 0; }
 EXPORT("get_input_buf") void *get_input_buf(void) { return in; }
@@ -36,7 +36,7 @@ EXPORT("set_output_buf_len") void set_output_buf_len(u32 n) { out_len = n; }
 
 __attribute__((import_module("wasi_snapshot_preview1"), import_name("fd_write"))) u32 fd_write(u32, u32, u32, u32);
 
-// quote returns what it got in quotes, and a zero behind it.
+// quote returns its input in quotes, NUL-terminated.
 EXPORT("quote") u32 quote(void) {
   fd_write(1, 0, 0, 0);
   char *to = malloc_output_buf(in_len + 3);

@@ -1,0 +1,295 @@
+package deploy
+
+import (
+	"context"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/actor"
+	"trivet/internal/errs"
+	"trivet/internal/modbundle"
+	"trivet/node/module/instance"
+)
+
+// A message is a *request from the manager or the result of a background step.
+type message interface{ isMessage() }
+
+type (
+	// prepared reports that a version was fetched and checked.
+	prepared struct {
+		version *version
+		bundle  *modbundle.Bundle
+		err     error
+	}
+	// started reports that a worker is running. It may arrive after exited.
+	started struct{ worker *worker }
+	// exited reports that the current worker has stopped or failed to start.
+	exited struct {
+		ran bool // false if it failed to start
+		err error
+	}
+)
+
+func (*request) isMessage() {}
+func (prepared) isMessage() {}
+func (started) isMessage()  {}
+func (exited) isMessage()   {}
+
+// A version is a bundle that the manager has assigned.
+type version struct {
+	req    *request          // the latest request for this bundle; receives its status
+	bundle *modbundle.Bundle // nil until prepared
+}
+
+func (v *version) matches(req *request) bool {
+	return v != nil && v.req.assignment.Digest == req.assignment.Digest
+}
+
+// A worker is one run of a version.
+type worker struct {
+	version  *version
+	cancel   context.CancelFunc
+	running  bool
+	stopping bool
+}
+
+// moduleState is the part of a module actor that survives restarts.
+type moduleState struct {
+	id          string
+	ref         actor.Ref[message] // guarded by Agent.mu
+	lastOffered *request           // guarded by Agent.mu
+
+	req     *request             // the latest request handled
+	applied modbundle.Assignment // the latest assignment that ran; zero if undeployed
+	active  *version             // has run, and is kept running until next is prepared
+	next    *version             // is being prepared or started
+	// budgetErr is set if the bundle in applied exceeded its budget.
+	budgetErr error
+}
+
+// moduleActor drives one module toward its latest assignment. All blocking work
+// runs in the background, so it can always react to a new request.
+type moduleActor struct {
+	*moduleState
+	agent *Agent
+
+	worker        *worker
+	cancelPrepare context.CancelFunc // non-nil once preparation of next has begun
+	crashed       bool               // the actor is failing because its worker did
+}
+
+// Start resumes the module after a restart.
+func (m *moduleActor) Start(c *actor.Ctx[message]) error {
+	if m.req != nil {
+		m.reconcile(c)
+	}
+	return nil
+}
+
+// Handle updates the state and starts the next step. It fails if the worker crashed.
+func (m *moduleActor) Handle(c *actor.Ctx[message], msg message) error {
+	switch msg := msg.(type) {
+	case *request:
+		m.handleRequest(msg)
+	case prepared:
+		m.handlePrepared(c, msg)
+	case started:
+		m.handleStarted(c, msg)
+	case exited:
+		if err := m.handleExited(c, msg); err != nil {
+			m.crashed = true
+			return err
+		}
+	}
+	m.reconcile(c)
+	return nil
+}
+
+// Stop reports the consequences of a panic or of quarantine. The runtime has
+// already canceled and awaited the background steps, including the worker.
+func (m *moduleActor) Stop(_ *actor.Ctx[message], reason actor.Reason) {
+	if reason == actor.ReasonFailed {
+		m.agent.mu.Lock()
+		m.agent.unregisterLocked(m.moduleState)
+		m.agent.mu.Unlock()
+		m.req.reportIfPending(errActorFailed)
+	}
+	if reason == actor.ReasonStopped || m.crashed {
+		return
+	}
+	if m.active != nil {
+		m.active.req.report(errActorFailed)
+	}
+	// Drop the pending request, which may have caused the panic.
+	m.req.reportIfPending(errActorFailed)
+	m.clearNext()
+}
+
+func (m *moduleActor) handleRequest(req *request) {
+	if m.req != nil {
+		m.req.reportIfPending(errSuperseded)
+	}
+	m.req = req
+	if m.next.matches(req) {
+		m.next.req = req // resent after a reconnect; keep the progress
+		return
+	}
+	m.clearNext()
+	switch {
+	case req.undeploy:
+		m.active, m.applied, m.budgetErr = nil, modbundle.Assignment{}, nil
+	case req.assignment.Before(m.applied):
+		req.report(errSuperseded)
+	case m.budgetErr != nil && req.assignment.Digest == m.applied.Digest:
+		req.report(m.budgetErr)
+	case m.active.matches(req):
+		m.active.req, m.applied = req, req.assignment
+		if m.worker != nil && m.worker.running && !m.worker.stopping {
+			req.report(nil)
+		}
+	default:
+		m.next = &version{req: req}
+	}
+}
+
+func (m *moduleActor) handlePrepared(c *actor.Ctx[message], msg prepared) {
+	if msg.version != m.next {
+		return // superseded
+	}
+	req := m.next.req
+	if msg.err != nil {
+		c.Logger().Warn("module rejected", "bundle", req.assignment.Digest, "err", msg.err)
+	}
+	if msg.err != nil || req.assignment.Check {
+		req.report(msg.err)
+		m.clearNext()
+		return
+	}
+	m.next.bundle = msg.bundle
+}
+
+func (m *moduleActor) handleStarted(c *actor.Ctx[message], msg started) {
+	w := msg.worker
+	if w != m.worker || w.stopping {
+		return
+	}
+	w.running = true
+	if w.version == m.next {
+		m.clearNext()
+	}
+	m.active, m.applied, m.budgetErr = w.version, w.version.req.assignment, nil
+	c.Logger().Info("module started", "bundle", m.applied.Digest, "generation", m.applied.Generation)
+	w.version.req.report(nil)
+}
+
+// handleExited returns an error if the supervisor should restart the module.
+func (m *moduleActor) handleExited(c *actor.Ctx[message], msg exited) error {
+	w := m.worker
+	m.worker = nil
+	req, err := w.version.req, msg.err
+	if w.stopping {
+		c.Logger().Info("module stopped", "bundle", req.assignment.Digest, "err", err)
+		return nil
+	}
+	if msg.ran {
+		err = errs.New(codes.Aborted, ReasonStopped, "module stopped: %w", err).WithHint("%s", errs.From(err).Hint)
+	}
+	c.Logger().Warn("module failed", "bundle", req.assignment.Digest, "err", err)
+	req.report(err)
+	if errs.Reason(msg.err) == instance.ReasonBudget {
+		m.applied, m.budgetErr = req.assignment, err
+	}
+	switch {
+	case w.version == m.next:
+		m.clearNext() // reconcile falls back to the active version
+	case !msg.ran || errs.Code(msg.err) == codes.Aborted:
+		return err
+	default:
+		m.active = nil
+	}
+	return nil
+}
+
+func (m *moduleActor) clearNext() {
+	if m.cancelPrepare != nil {
+		m.cancelPrepare()
+	}
+	m.next, m.cancelPrepare = nil, nil
+}
+
+// reconcile starts the steps needed to reach the desired state, and stops the
+// actor when it has nothing left to manage.
+func (m *moduleActor) reconcile(c *actor.Ctx[message]) {
+	want := m.active
+	if m.next != nil {
+		if m.next.bundle != nil {
+			want = m.next
+		} else if m.cancelPrepare == nil {
+			m.prepareNext(c)
+		}
+	}
+	switch {
+	case m.worker != nil:
+		// Versions must not overlap, or events would be recorded twice.
+		if m.worker.version != want {
+			m.worker.stopping = true
+			m.worker.cancel()
+		}
+	case want != nil:
+		m.startWorker(c, want)
+	case m.next == nil:
+		if m.req.undeploy {
+			m.req.reportIfPending(nil)
+		}
+		if m.applied == (modbundle.Assignment{}) && m.agent.retire(m.moduleState) {
+			c.StopSelf()
+		}
+	}
+}
+
+// prepareNext fetches the next version in the background. It also checks the bundle
+// if the manager asked for that or if it would replace a working version.
+func (m *moduleActor) prepareNext(c *actor.Ctx[message]) {
+	next, assignment := m.next, m.next.req.assignment
+	check := assignment.Check || m.active != nil
+	ctx, cancel := context.WithCancel(c.Context())
+	m.cancelPrepare = cancel
+	c.Go("prepare", func(context.Context) message {
+		bundle, err := m.agent.fetchBundle(ctx, assignment.Digest)
+		if err == nil && check {
+			err = m.agent.cfg.Check(ctx, bundle)
+		}
+		return prepared{version: next, bundle: bundle, err: err}
+	})
+}
+
+// startWorker runs v in the background. One goroutine owns the module from start
+// to stop, so the module cannot outlive the actor.
+func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
+	ctx, cancel := context.WithCancel(c.Context())
+	w := &worker{version: v, cancel: cancel}
+	m.worker = w
+	ready := make(chan struct{})
+	c.Go("run", func(context.Context) message {
+		defer cancel()
+		running, err := m.agent.cfg.Start(ctx, v.bundle)
+		if err != nil {
+			return exited{err: err}
+		}
+		close(ready)
+		select {
+		case <-running.Done():
+			return exited{ran: true, err: running.Err()}
+		case <-ctx.Done():
+			return exited{ran: true, err: running.Stop()}
+		}
+	})
+	c.Go("await start", func(context.Context) message {
+		select {
+		case <-ready:
+			return started{w}
+		case <-ctx.Done():
+			return nil
+		}
+	})
+}

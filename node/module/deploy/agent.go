@@ -1,0 +1,229 @@
+package deploy
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/actor"
+	"trivet/internal/errs"
+	"trivet/internal/modbundle"
+	"trivet/proto/tricorder/deployer"
+	"trivet/proto/tricorder/module"
+)
+
+// Error reasons.
+const (
+	// ReasonSource means that a module contains only BCC source, which trivet nodes
+	// cannot compile.
+	ReasonSource = "MODULE_SOURCE_UNSUPPORTED"
+	// ReasonStale means that the node has received a newer assignment.
+	ReasonStale = "MODULE_ASSIGNMENT_STALE"
+	// ReasonStopped means that a module stopped without being undeployed.
+	ReasonStopped = "MODULE_STOPPED"
+	// ReasonBusy means that the node has too many pending module requests.
+	ReasonBusy = "MODULE_BUSY"
+)
+
+const (
+	// mailboxSize can be small: requests queue only during a restart backoff.
+	mailboxSize = 16
+	// maxActors covers the manager's limit of 100 modules, each with a pre-flight check.
+	maxActors = 256
+)
+
+// restartPolicy has a short maximum delay, because an undeploy waits for it.
+var restartPolicy = actor.RestartPolicy{Min: 250 * time.Millisecond, Max: 2 * time.Second, Intensity: 5, Window: time.Minute}
+
+var (
+	errSuperseded  = errs.New(codes.Aborted, ReasonStale, "superseded by a newer assignment")
+	errActorFailed = errs.New(codes.Internal, ReasonStopped, "module actor failed").WithHint("see the node's log")
+)
+
+// Running is a started module.
+type Running interface {
+	// Done returns a channel that is closed when the module has stopped.
+	Done() <-chan struct{}
+	// Err returns the error that terminated the module. The code Aborted means that
+	// the worker crashed and that a restart may help.
+	Err() error
+	// Stop stops the module and waits until its resources are released.
+	Stop() error
+}
+
+// A StartFunc starts a module. ctx applies only to startup.
+type StartFunc func(ctx context.Context, b *modbundle.Bundle) (Running, error)
+
+// Config configures an [Agent]. Its functions are called concurrently.
+type Config struct {
+	// Agent identifies the node to the manager.
+	Agent *deployer.Agent
+	// Actors is the system in which the module actors run.
+	Actors *actor.System
+	// Fetch downloads a bundle and its signature. The Agent verifies both.
+	Fetch func(ctx context.Context, digest modbundle.Digest) (raw, signature []byte, err error)
+	// Trusted lists the signing keys. If it is empty, signatures are not checked.
+	Trusted []ed25519.PublicKey
+	// Check runs a pre-flight check.
+	Check  func(ctx context.Context, b *modbundle.Bundle) error
+	Start  StartFunc
+	Logger *slog.Logger
+}
+
+// An Agent routes the manager's requests to the module actors.
+type Agent struct {
+	cfg   Config
+	group *actor.Group
+
+	mu      sync.Mutex
+	modules map[string]*moduleState // guarded by mu; by module ID
+}
+
+// New returns an Agent with no modules. The caller must close it.
+func New(cfg Config) (*Agent, error) {
+	group, err := actor.SpawnGroup(cfg.Actors, "modules", actor.GroupPolicy{})
+	if err != nil {
+		return nil, err
+	}
+	return &Agent{cfg: cfg, group: group, modules: make(map[string]*moduleState)}, nil
+}
+
+// Close stops all modules and waits for them.
+func (a *Agent) Close() {
+	a.group.RequestStop()
+	<-a.group.Done()
+}
+
+// Serve opens a stream to the manager and handles its requests until the stream
+// fails or ctx is done. It always returns a non-nil error. The stream must end when
+// the context passed to open is canceled.
+func (a *Agent) Serve(ctx context.Context, open func(context.Context) (Stream, error)) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stream, err := open(ctx)
+	if err != nil {
+		return err
+	}
+	s := newSession(cancel)
+	s.send(&deployer.DeployModuleResp{Agent: a.cfg.Agent})
+	wg.Go(func() { s.sendLoop(ctx, stream) })
+	for {
+		msg, err := stream.Recv()
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		req, err := s.newRequest(msg)
+		if err == nil {
+			err = a.dispatch(req)
+		}
+		if err != nil {
+			a.cfg.Logger.Warn("module request rejected", "module", req.id, "err", err)
+			req.report(err)
+		}
+	}
+}
+
+// dispatch delivers req to its actor, spawning one if needed. It never waits for
+// room in the mailbox.
+func (a *Agent) dispatch(req *request) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if state := a.modules[req.id]; state != nil {
+		if err := state.offerLocked(req); !errors.Is(err, actor.ErrStopped) {
+			return err
+		}
+		delete(a.modules, req.id) // quarantined; the manager's retry gets a new actor
+	}
+	if len(a.modules) >= maxActors {
+		return errs.New(codes.ResourceExhausted, ReasonBusy, "node has reached its limit of %d module actors", maxActors)
+	}
+	kind := "module"
+	if req.assignment.Check {
+		kind = "preflight"
+	}
+	state := &moduleState{id: req.id}
+	ref, err := actor.Spawn(a.group, actor.Spec[message]{
+		Name:     kind + ":" + req.id,
+		Kind:     kind,
+		Capacity: mailboxSize,
+		Restart:  restartPolicy,
+		New:      func() actor.Behavior[message] { return &moduleActor{agent: a, moduleState: state} },
+		Lost: func(msg message) {
+			if lost, ok := msg.(*request); ok {
+				lost.report(errActorFailed)
+			}
+		},
+	})
+	if err != nil {
+		return errs.New(codes.Unavailable, "NODE_STOPPING", "node is shutting down: %w", err)
+	}
+	state.ref, a.modules[req.id] = ref, state
+	return state.offerLocked(req)
+}
+
+// offerLocked puts req in the actor's mailbox. The caller holds Agent.mu.
+func (s *moduleState) offerLocked(req *request) error {
+	err := s.ref.Offer(req)
+	if errors.Is(err, actor.ErrFull) {
+		return errs.New(codes.ResourceExhausted, ReasonBusy, "too many pending requests for module %s: %w", s.id, err)
+	}
+	if err == nil {
+		s.lastOffered = req
+	}
+	return err
+}
+
+// retire unregisters an idle actor. It reports false if another request is already
+// in the actor's mailbox.
+func (a *Agent) retire(s *moduleState) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if s.lastOffered != s.req {
+		return false
+	}
+	a.unregisterLocked(s)
+	return true
+}
+
+func (a *Agent) unregisterLocked(s *moduleState) {
+	if a.modules[s.id] == s {
+		delete(a.modules, s.id)
+	}
+}
+
+// fetchBundle downloads a bundle and verifies its digest and signature.
+func (a *Agent) fetchBundle(ctx context.Context, digest modbundle.Digest) (*modbundle.Bundle, error) {
+	raw, signature, err := a.cfg.Fetch(ctx, digest)
+	if err != nil {
+		return nil, fmt.Errorf("fetch bundle %s: %w", digest, err)
+	}
+	if got := modbundle.DigestOf(raw); got != digest {
+		return nil, errs.New(codes.DataLoss, modbundle.ReasonBundle, "fetched bundle has digest %s, want %s", got, digest)
+	}
+	if len(a.cfg.Trusted) > 0 {
+		if _, err := modbundle.Verify(a.cfg.Trusted, digest, signature); err != nil {
+			return nil, err
+		}
+	}
+	b, err := modbundle.Open(raw)
+	if err == nil && len(b.Objects) == 0 {
+		return nil, sourceOnlyError(b.TricorderModule())
+	}
+	return b, err
+}
+
+func sourceOnlyError(m *module.Module) error {
+	return errs.New(codes.Unimplemented, ReasonSource, "module %q contains only BCC source, which trivet nodes cannot compile", m.GetName()).
+		WithHint("add module.yaml and program.bpf.c next to module.json and run `trivet module build`")
+}

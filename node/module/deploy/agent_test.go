@@ -1,0 +1,355 @@
+package deploy_test
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/modbundle"
+	"trivet/modules"
+	"trivet/node/module/deploy"
+	"trivet/node/module/deploytest"
+	"trivet/node/module/instance"
+	"trivet/proto/tricorder/deployer"
+)
+
+var errKilled = errs.New(codes.Aborted, "MODULE_DIED", "signal: killed")
+
+// fakeModule runs until its context is canceled.
+type fakeModule struct {
+	ctx     context.Context
+	exit    context.CancelCauseFunc
+	version string
+}
+
+func (m *fakeModule) Done() <-chan struct{} { return m.ctx.Done() }
+func (m *fakeModule) Err() error            { return context.Cause(m.ctx) }
+func (m *fakeModule) Stop() error           { m.exit(nil); return nil }
+
+// fixture is an agent with fake modules. A version named "STEP-FAULT", such as
+// "fetch-hangs" or "start-fails", injects that fault.
+type fixture struct {
+	*deploytest.Manager
+	t *testing.T
+
+	mu       sync.Mutex
+	started  []*fakeModule // guarded by mu
+	noFaults bool          // guarded by mu
+}
+
+// withFixture runs test with a fake clock. A missing response fails as a deadlock.
+func withFixture(t *testing.T, test func(*fixture), trusted ...ed25519.PublicKey) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		f := &fixture{t: t}
+		t.Cleanup(func() { f.wantRunning() }) // after the agent is closed
+		f.Manager = deploytest.Connect(t, deploy.Config{
+			Trusted: trusted,
+			Fetch: func(ctx context.Context, digest modbundle.Digest) ([]byte, []byte, error) {
+				raw, signature, err := f.Fetch(ctx, digest)
+				return raw, signature, errors.Join(err, f.injectFault(ctx, "fetch", raw))
+			},
+			Check: func(ctx context.Context, b *modbundle.Bundle) error { return f.injectFault(ctx, "check", b.Source) },
+			Start: f.start,
+		})
+		test(f)
+		f.wantNoResponse()
+	})
+}
+
+func (f *fixture) injectFault(ctx context.Context, step string, manifest []byte) error {
+	f.mu.Lock()
+	disabled := f.noFaults
+	f.mu.Unlock()
+	switch {
+	case disabled:
+	case bytes.Contains(manifest, []byte(step+"-hangs")):
+		<-ctx.Done()
+		return ctx.Err()
+	case bytes.Contains(manifest, []byte(step+"-fails")):
+		return errors.New(step + " failed " + strings.Repeat("x", 8<<10))
+	case bytes.Contains(manifest, []byte(step+"-panics")):
+		panic(step)
+	}
+	return nil
+}
+
+func (f *fixture) start(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+	if err := f.injectFault(ctx, "start", b.Source); err != nil {
+		return nil, err
+	}
+	m := &fakeModule{version: b.Manifest.Version}
+	m.ctx, m.exit = context.WithCancelCause(context.Background())
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.started = append(f.started, m)
+	return m, nil
+}
+
+// modules waits until the agent is idle and returns all modules started so far.
+func (f *fixture) modules() []*fakeModule {
+	synctest.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.started)
+}
+
+func (f *fixture) assign(version string) modbundle.Assignment {
+	f.t.Helper()
+	b, err := modules.Bundle("exec-snoop")
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	b.Source = bytes.Replace(b.Source, []byte(b.Manifest.Version), []byte(version), 1)
+	raw, err := b.Pack()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return f.Assign(raw, nil)
+}
+
+func (f *fixture) send(id string, a modbundle.Assignment) {
+	f.Requests <- deploytest.DeployRequest(id, a.String())
+	synctest.Wait()
+}
+
+func (f *fixture) mustDeploy(id, version string) {
+	f.t.Helper()
+	f.send(id, f.assign(version))
+	f.wantSuccess(<-f.Responses, id)
+}
+
+func (f *fixture) wantSuccess(resp *deployer.DeployModuleResp, id string) {
+	f.t.Helper()
+	if resp.GetModuleId() != id || resp.GetState() != deployer.ModuleInstanceState_SUCCEEDED || resp.GetAgent() != nil {
+		f.t.Fatalf("response = %v, want SUCCEEDED for %s", resp, id)
+	}
+}
+
+func (f *fixture) wantFailure(resp *deployer.DeployModuleResp, id, text string) {
+	f.t.Helper()
+	desc := resp.GetDesc()
+	if resp.GetModuleId() != id || resp.GetState() != deployer.ModuleInstanceState_FAILED || !strings.Contains(desc, text) || len(desc) > 4<<10 {
+		f.t.Fatalf("response = %v, want FAILED for %s with %q in at most 4 KiB", resp, id, text)
+	}
+}
+
+// wantNoResponse advances the fake clock past any restart backoff.
+func (f *fixture) wantNoResponse() {
+	f.t.Helper()
+	select {
+	case resp := <-f.Responses:
+		f.t.Fatalf("unexpected response %v", resp)
+	case <-time.After(time.Hour):
+	}
+}
+
+func (f *fixture) wantRunning(versions ...string) {
+	f.t.Helper()
+	var got []string
+	for _, m := range f.modules() {
+		if m.Err() == nil {
+			got = append(got, m.version)
+		}
+	}
+	if !slices.Equal(got, versions) {
+		f.t.Errorf("running versions = %q, want %q", got, versions)
+	}
+}
+
+func (f *fixture) wantStarts(want int) {
+	f.t.Helper()
+	if got := len(f.modules()); got != want {
+		f.t.Errorf("modules started = %d, want %d", got, want)
+	}
+}
+
+func (f *fixture) wantNoActors() {
+	f.t.Helper()
+	synctest.Wait()
+	if kinds := f.Actors.Stats().Kinds; kinds["module"].Live+kinds["preflight"].Live != 0 {
+		f.t.Errorf("actors are still live: %+v", kinds)
+	}
+}
+
+func TestRequestsAreIdempotent(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		first := f.assign("v1")
+		for range 2 {
+			f.send("m", first)
+			f.wantSuccess(<-f.Responses, "m")
+			f.Reconnect()
+		}
+		f.mustDeploy("m", "v1")
+		f.wantStarts(1)
+		f.wantRunning("v1")
+
+		f.mustDeploy("m", "v2")
+		f.send("m", first) // from a lagging server
+		f.wantFailure(<-f.Responses, "m", "superseded")
+		f.wantRunning("v2")
+
+		f.wantSuccess(f.Undeploy("m"), "m")
+		f.wantRunning()
+		f.wantSuccess(f.Undeploy("m"), "m")
+		f.wantNoActors()
+	})
+}
+
+func TestFailuresAreReported(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.send("m", f.assign("start-fails"))
+		f.wantFailure(<-f.Responses, "m", "start failed")
+		f.mu.Lock()
+		f.noFaults = true
+		f.mu.Unlock()
+		f.mustDeploy("m", "start-fails")
+
+		f.modules()[0].exit(errors.New("guest trapped"))
+		f.wantFailure(<-f.Responses, "m", "guest trapped")
+		f.wantNoResponse()
+		f.mustDeploy("m", "start-fails")
+
+		missing := modbundle.Assignment{Digest: modbundle.DigestOf(nil), Size: 1, Term: 2}.String()
+		for want, code := range map[string]string{
+			"bundle not found": missing,
+			"malformed":        missing[:len(missing)-9],
+			"module build":     "int kprobe__sys_clone(void *ctx) { return 0; }",
+		} {
+			f.Requests <- deploytest.DeployRequest("m", code)
+			f.wantFailure(<-f.Responses, "m", want)
+		}
+		f.wantStarts(2)
+		f.wantRunning("start-fails")
+	})
+}
+
+func TestBrokenVersionLeavesWorkingVersionRunning(t *testing.T) {
+	for version, starts := range map[string]int{"fetch-fails": 1, "check-fails": 1, "start-fails": 2, "check-panics": 2, "start-panics": 2} {
+		t.Run(version, func(t *testing.T) {
+			withFixture(t, func(f *fixture) {
+				f.mustDeploy("m", "v1")
+				f.send("m", f.assign(version))
+				f.wantFailure(<-f.Responses, "m", "failed")
+				f.wantNoResponse() // restarting v1 is not a success of the new version
+				f.wantRunning("v1")
+				f.wantStarts(starts)
+			})
+		})
+	}
+}
+
+func TestHangingRequestDelaysNoUndeploy(t *testing.T) {
+	for _, version := range []string{"fetch-hangs", "check-hangs", "start-hangs"} {
+		t.Run(version, func(t *testing.T) {
+			withFixture(t, func(f *fixture) {
+				f.mustDeploy("m", "v1")
+				f.mustDeploy("other", "v1")
+				preflight := f.assign("check-hangs")
+				preflight.Check = true
+				f.send("rollout", preflight)
+				f.send("m", f.assign(version))
+
+				f.wantSuccess(f.Undeploy("other"), "other")
+				f.wantFailure(f.Undeploy("m"), "m", "superseded") // answers the deploy
+				f.wantSuccess(<-f.Responses, "m")
+				f.wantRunning()
+			})
+		})
+	}
+}
+
+func TestPreflightStartsNothing(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		good, bad := f.assign("v1"), f.assign("check-fails")
+		good.Check, bad.Check = true, true
+		f.send("good", good)
+		f.wantSuccess(<-f.Responses, "good")
+		f.send("bad", bad)
+		f.wantFailure(<-f.Responses, "bad", "check failed")
+		f.wantStarts(0)
+		f.wantNoActors()
+	})
+}
+
+func TestCrashedWorkerIsRestarted(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		const restarts = 5
+		f.mustDeploy("m", "v1")
+		for i := range restarts {
+			f.modules()[i].exit(errKilled)
+			f.wantFailure(<-f.Responses, "m", "killed")
+			f.wantSuccess(<-f.Responses, "m")
+			f.wantRunning("v1")
+		}
+		f.modules()[restarts].exit(errKilled)
+		f.wantFailure(<-f.Responses, "m", "killed")
+		f.wantNoResponse()
+		if got := f.Actors.Stats().Kinds["module"]; got.Restarts != restarts || got.Quarantined != 1 {
+			f.t.Errorf("actor stats = %+v, want %d restarts, then quarantine", got, restarts)
+		}
+		f.mustDeploy("m", "v1") // the manager's retry
+	})
+}
+
+func TestFullMailboxRejectsRequestsInOrder(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		const mailboxSize = 16
+		f.mustDeploy("m", "v1")
+		f.modules()[0].exit(errKilled)
+		f.wantFailure(<-f.Responses, "m", "killed")
+		// The actor handles nothing until the fake clock ends its backoff.
+		for range mailboxSize {
+			f.send("m", f.assign("v1"))
+		}
+		f.send("m", f.assign("v2"))
+		for range mailboxSize - 1 {
+			<-f.Responses
+		}
+		f.wantSuccess(<-f.Responses, "m")
+		f.wantFailure(<-f.Responses, "m", "too many pending requests")
+		if got := f.Actors.Stats().Kinds["module"].Full; got != 1 {
+			f.t.Errorf("rejected messages = %d, want 1", got)
+		}
+		f.mustDeploy("m", "v2") // the manager's retry
+		f.wantRunning("v2")
+	})
+}
+
+func TestOverBudgetModuleStaysDetached(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.mustDeploy("m", "v1")
+		f.modules()[0].exit(errs.New(codes.ResourceExhausted, instance.ReasonBudget, "over budget").WithHint("raise it"))
+		f.wantFailure(<-f.Responses, "m", "over budget; raise it")
+		f.wantNoResponse()
+		f.Reconnect()
+		f.send("m", f.assign("v1"))
+		f.wantFailure(<-f.Responses, "m", "over budget")
+		f.wantStarts(1)
+
+		f.wantSuccess(f.Undeploy("m"), "m")
+		f.mustDeploy("m", "v1")
+	})
+}
+
+func TestUnsignedModuleIsRejected(t *testing.T) {
+	key, _, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	withFixture(t, func(f *fixture) {
+		f.send("m", f.assign("v1"))
+		f.wantFailure(<-f.Responses, "m", "not signed")
+		f.wantStarts(0)
+	}, key)
+}
