@@ -170,6 +170,10 @@ func TestCompatPeersAreConfined(t *testing.T) {
 	// Other services, and what changes the cluster, are not there.
 	_, err = operatorsvc.NewOperatorClient(conn).Status(f.ctx, new(operatorv1.StatusRequest))
 	wantCode(t, "the operator service", err, codes.Unimplemented, "")
+	for _, version := range []string{"v1", "v1alpha"} {
+		err = callStream(f.ctx, conn, "/grpc.reflection."+version+".ServerReflection/ServerReflectionInfo")
+		wantCode(t, "reflection "+version, err, codes.Unimplemented, "")
+	}
 	_, err = stock.SetLogLevel(f.ctx, &manager.LogLevelRequest{LogLevel: "debug"})
 	wantCode(t, "the log level", err, codes.Unimplemented, "")
 	if _, err := stock.Version(f.ctx, new(emptypb.Empty)); err != nil {

@@ -20,6 +20,10 @@ import (
 // maxCSR bounds a signing request; one for a P-256 key has about 500 bytes.
 const maxCSR = 8 << 10
 
+// ServerDNSName is in the certificate of every server and of no other role, so
+// that TLS clients without SPIFFE support can verify a server.
+const ServerDNSName = "server.trivet"
+
 // DefaultTTL is how long a leaf of role lives when its holder can renew it
 // without a restart: 7 days for servers, a day for nodes and agents, 12 hours
 // for people, an hour for debug.
@@ -164,6 +168,9 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	if t.ID.Role == RoleServer {
+		tmpl.DNSNames = append([]string{ServerDNSName}, t.DNS...)
 	}
 	if t.ID.Role.serves() {
 		tmpl.ExtKeyUsage = append(tmpl.ExtKeyUsage, x509.ExtKeyUsageServerAuth)

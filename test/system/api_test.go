@@ -1,0 +1,106 @@
+package system
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"trivet/test/harness"
+	"trivet/test/wait"
+)
+
+// TestAPIDocs runs the commands in docs/api.md against `trivet dev`, then checks
+// that reflection also works for the services that have no example there.
+func TestAPIDocs(t *testing.T) {
+	if _, err := exec.LookPath("grpcurl"); err != nil {
+		t.Skip("SKIP reason: grpcurl is not on PATH")
+	}
+	doc, err := os.ReadFile("../../docs/api.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	sh := &docShell{dir: harness.Dir(t)}
+	dev := harness.Launch(t, harness.Command{Name: "dev", Path: harness.Binary(t), Args: []string{"dev", "--dir", filepath.Join(sh.dir, ".trivet")}})
+	wait.For(t, time.Minute, "trivet dev is ready", func() error {
+		if out := dev.Stderr(); !strings.Contains(out, "Ctrl") {
+			return fmt.Errorf("output so far: %s", out)
+		}
+		return nil
+	})
+
+	examples := 0
+	for _, block := range regexp.MustCompile("(?s)```(sh|console)(\n.*?)```").FindAllStringSubmatch(string(doc), -1) {
+		if block[1] == "sh" {
+			sh.setup += block[2]
+			continue
+		}
+		for _, example := range strings.Split(block[2], "\n$ ")[1:] {
+			command, want, _ := strings.Cut(example, "\n")
+			sh.check(t, command, want)
+			examples++
+		}
+	}
+	if examples == 0 {
+		t.Fatal("docs/api.md has no examples")
+	}
+
+	for _, service := range strings.Fields(sh.check(t, "rpc $SERVER list", "")) {
+		// -protoset-out resolves every transitive import.
+		sh.check(t, "rpc -protoset-out /dev/null $SERVER describe "+service, service+" is a service")
+		if !strings.Contains(string(doc), strings.Replace(service, "v1alpha", "v1", 1)) {
+			t.Errorf("docs/api.md does not mention %s", service)
+		}
+	}
+
+	// A validation error also proves that the request reached its handler.
+	const node, server, invalid = "nodes/node-1", "servers/server-2", "ERROR: Code: InvalidArgument"
+	for _, tc := range []struct{ creds, method, request, want string }{
+		{server, "trivet.peer.v1.Peer/ConfirmTerm", `{}`, `"term"`},
+		{server, "trivet.process.v1.Processes/List", `{}`, ""},
+		{node, "trivet.operator.v1.Enrollment/Renew", `{}`, invalid},
+		{node, "trivet.carrier.v1.Carriers/GetRelayTickets", `{"service": 1}`, `"relays"`},
+		{node, "trivet.node.v1.NodeControl/Sync", `{}`, invalid},
+		{node, "tricorder.deployer.servicepb.ModuleDeployer/DeployModule", `{}`, invalid},
+		{node, "tricorder.deployer.servicepb.ProcessCollector/ReportProcess", `{}`, invalid},
+		{node, "grpc.reflection.v1.ServerReflection/ServerReflectionInfo", `{"listServices": ""}`, "Operator"},
+		{node, "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", `{"listServices": ""}`, "Operator"},
+	} {
+		sh.check(t, fmt.Sprintf("CREDS=.trivet/%s; rpc -d '%s' $SERVER %s", tc.creds, tc.request, tc.method), tc.want)
+	}
+
+	if out, err := sh.run(t, "grpcurl -insecure -connect-timeout 2 $SERVER list"); err == nil {
+		t.Errorf("reflection succeeded without a client certificate:\n%s", out)
+	}
+}
+
+// A docShell runs commands from the documentation.
+type docShell struct {
+	dir   string
+	setup string // runs before every command
+}
+
+func (s *docShell) run(t *testing.T, command string) (string, error) {
+	cmd := exec.CommandContext(harness.Deadline(t, waitTimeout), "sh", "-ec", s.setup+command)
+	cmd.Dir, cmd.WaitDelay = s.dir, time.Second
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// check runs command and returns its output, which must contain want. Spacing is
+// ignored and "..." matches anything. The command must fail if and only if want
+// starts with "ERROR:".
+func (s *docShell) check(t *testing.T, command, want string) string {
+	t.Helper()
+	out, err := s.run(t, command)
+	squeeze := func(text string) string { return strings.Join(strings.Fields(text), "") }
+	pattern := regexp.MustCompile(strings.ReplaceAll(regexp.QuoteMeta(squeeze(want)), `\.\.\.`, ".*"))
+	if (err != nil) != strings.HasPrefix(want, "ERROR:") || !pattern.MatchString(squeeze(out)) {
+		t.Errorf("%s: error %v, output:\n%s\nwant:\n%s", command, err, out, want)
+	}
+	return out
+}
