@@ -86,7 +86,7 @@ type Config struct {
 	Version string
 	Logger  *slog.Logger
 	// Lookups answers questions about names; nil: the system's resolver.
-	Lookups dns.Lookups
+	DNS dns.Upstream
 	// TunnelIdle ends published tunnels on which nothing moves.
 	TunnelIdle tunnel.IdleLimits
 	// Level is that of the Logger; the server changes it as operators ask for. Nil:

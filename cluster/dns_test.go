@@ -5,38 +5,36 @@ import (
 	"errors"
 	"io"
 	"net"
-	"net/netip"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	"github.com/miekg/dns"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"trivet/cluster"
+	"trivet/internal/dnstest"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/test/wait"
 )
 
-// fakeLookups has one name, and one that fails.
-type fakeLookups struct{ net.Resolver }
+// fakeUpstream resolves one name and fails for another.
+type fakeUpstream struct{}
 
-func (*fakeLookups) LookupNetIP(_ context.Context, _, host string) ([]netip.Addr, error) {
-	switch host {
-	case "outside.example.":
-		return []netip.Addr{netip.MustParseAddr("192.0.2.1")}, nil
-	case "broken.default.":
-		return nil, &net.DNSError{Err: "server misbehaving", Name: host, IsTemporary: true}
+func (fakeUpstream) Lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
+	if name == "broken.default." {
+		return nil, &net.DNSError{Err: "server misbehaving", Name: name, IsTemporary: true}
 	}
-	return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
+	return dnstest.Zone{"outside.example.": {"A 192.0.2.1"}}.Lookup(ctx, name, qtype)
 }
 
 // TestLookupDNS asks an older agent that is attached to one server through
 // another one, and the server's resolver when it does not answer.
 func TestLookupDNS(t *testing.T) {
-	f := newFleet(t, 3, func(c *cluster.Config) { c.Lookups = new(fakeLookups) })
+	f := newFleet(t, 3, func(c *cluster.Config) { c.DNS = fakeUpstream{} })
 	alice, node := f.manager(0, pki.RoleClient, "alice"), f.manager(1, pki.RoleNode, "node-1")
 	sess := f.arriveClient(alice, "alice")
 	ask := func(client managersvc.ManagerClient, s *manager.SessionInfo, name string) (*manager.DNSResponse, error) {

@@ -5,76 +5,136 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync/atomic"
+	"os"
+	"slices"
+	"sync"
 	"time"
+
+	"github.com/miekg/dns"
 )
 
 const (
-	// answerTime is how long a name server may take. The system's resolver asks
-	// twice, so that a dead one costs no answer within resolveTimeout.
-	answerTime = 1500 * time.Millisecond
-	// avoidTime is how long one that took longer is passed over.
-	avoidTime = 10 * time.Second
+	// exchangeTimeout leaves time to try other servers within resolveTimeout.
+	exchangeTimeout = 1500 * time.Millisecond
+	// failurePenalty is how long an unresponsive server is tried last.
+	failurePenalty = 10 * time.Second
+	// udpSize is the EDNS buffer size that avoids fragmentation (DNS Flag Day 2020).
+	udpSize = 1232
 )
 
-// NameServers are lookups at servers of the caller's choice, host:port each: at
-// the first one that answers. The system's table of hosts comes before them.
-func NameServers(addresses []string) (Lookups, error) {
+// NameServers returns an Upstream that consults the hosts file and then the given
+// name servers (host:port) in order.
+func NameServers(addresses []string) (Upstream, error) {
 	if len(addresses) == 0 {
-		return nil, errors.New("no name server")
+		return nil, errors.New("no name servers specified")
 	}
-	servers := make([]nameServer, len(addresses))
-	for i, a := range addresses {
-		host, port, err := net.SplitHostPort(a)
+	for _, address := range addresses {
+		host, port, err := net.SplitHostPort(address)
 		if err == nil && (host == "" || port == "" || port == "0") {
-			err = errors.New("host or port is missing")
+			err = errors.New("missing host or port")
 		}
 		if err != nil {
-			return nil, fmt.Errorf("name server %q: %w", a, err)
+			return nil, fmt.Errorf("name server %q: %w", address, err)
 		}
-		servers[i].address = a
 	}
-	return &net.Resolver{PreferGo: true, StrictErrors: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-		to := &servers[0] // if all are silent
-		for i := range servers {
-			if time.Now().UnixNano() >= servers[i].avoid.Load() {
-				to = &servers[i]
-				break
-			}
+	return &client{addresses: addresses}, nil
+}
+
+// A client is an Upstream backed by the hosts file and recursive name servers.
+type client struct {
+	addresses  []string
+	resolvConf string   // read on every lookup if addresses is empty
+	failedAt   sync.Map // address to time.Time
+}
+
+func (c *client) Lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
+	if !ValidName(name) {
+		return nil, nil // appending the namespace made it too long
+	}
+	if records := lookupHosts(ctx, name, qtype); len(records) > 0 {
+		return filterType(records, qtype), nil
+	}
+	servers := c.servers()
+	query := new(dns.Msg).SetQuestion(name, qtype).SetEdns0(udpSize, false)
+	var lastErr error
+	for _, server := range slices.Repeat(servers, 2) { // UDP is lossy
+		resp, err := exchange(ctx, query, server)
+		switch {
+		case err != nil && ctx.Err() != nil:
+			return nil, fmt.Errorf("lookup %s: %w", name, ctx.Err())
+		case err != nil:
+			c.failedAt.Store(server, time.Now())
+			lastErr = &net.DNSError{Name: name, Server: server, Err: err.Error(), IsTimeout: os.IsTimeout(err), IsTemporary: true}
+		case resp.Rcode == dns.RcodeSuccess, resp.Rcode == dns.RcodeNameError:
+			return filterType(resp.Answer, qtype), nil
+		default:
+			lastErr = &net.DNSError{Name: name, Server: server, Err: dns.RcodeToString[resp.Rcode], IsTemporary: resp.Rcode == dns.RcodeServerFailure}
 		}
-		conn, err := new(net.Dialer).DialContext(ctx, network, to.address)
-		if udp, ok := conn.(*net.UDPConn); ok {
-			return question{udp, to}, nil
+	}
+	return nil, lastErr
+}
+
+// servers returns the addresses to try, with recently failed ones last.
+func (c *client) servers() []string {
+	addresses := c.addresses
+	if len(addresses) == 0 {
+		addresses = readResolvConf(c.resolvConf)
+	}
+	var healthy, failed []string
+	for _, address := range addresses {
+		if at, ok := c.failedAt.Load(address); ok && time.Since(at.(time.Time)) < failurePenalty {
+			failed = append(failed, address)
+		} else {
+			healthy = append(healthy, address)
 		}
-		return conn, err
-	}}, nil
-}
-
-type nameServer struct {
-	address string
-	// avoid is until when the server is passed over, in Unix nanoseconds.
-	avoid atomic.Int64
-}
-
-// question is given up after answerTime, whatever the resolver grants.
-type question struct {
-	*net.UDPConn
-	to *nameServer
-}
-
-// SetDeadline is how the resolver says until when it waits.
-func (q question) SetDeadline(t time.Time) error {
-	if soon := time.Now().Add(answerTime); t.IsZero() || soon.Before(t) {
-		t = soon
 	}
-	return q.UDPConn.SetDeadline(t)
+	return append(healthy, failed...)
 }
 
-// Read reads the answer.
-func (q question) Read(p []byte) (int, error) {
-	n, err := q.UDPConn.Read(p)
-	if err != nil { // silent, or nobody is there
-		q.to.avoid.Store(time.Now().Add(avoidTime).UnixNano())
+// readResolvConf returns the name servers in a file. As resolv.conf(5) specifies,
+// the default is the local machine.
+func readResolvConf(path string) []string {
+	conf, err := dns.ClientConfigFromFile(path)
+	if err != nil || len(conf.Servers) == 0 {
+		return []string{"127.0.0.1:53"}
 	}
-	return n, err
+	addresses := make([]string, len(conf.Servers))
+	for i, host := range conf.Servers {
+		addresses[i] = net.JoinHostPort(host, conf.Port)
+	}
+	return addresses
+}
+
+// exchange sends query over UDP, and again over TCP if the response is truncated.
+func exchange(ctx context.Context, query *dns.Msg, server string) (*dns.Msg, error) {
+	c := dns.Client{Timeout: exchangeTimeout}
+	resp, _, err := c.ExchangeContext(ctx, query, server)
+	if resp != nil && resp.Truncated {
+		c.Net = "tcp"
+		resp, _, err = c.ExchangeContext(ctx, query, server)
+	}
+	return resp, err
+}
+
+// hostsOnly cannot dial, so it resolves only the names in the hosts file.
+var hostsOnly = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+	return nil, errors.ErrUnsupported
+}}
+
+// lookupHosts returns the hosts file's records for name. For A and AAAA it returns
+// both families, because an entry for either one overrides DNS.
+func lookupHosts(ctx context.Context, name string, qtype uint16) []dns.RR {
+	if addr, ok := parseReverse(name); ok && qtype == dns.TypePTR {
+		hosts, _ := hostsOnly.LookupAddr(ctx, addr.String())
+		records := make([]dns.RR, len(hosts))
+		for i, host := range hosts {
+			records[i] = &dns.PTR{Hdr: newHeader(name, qtype), Ptr: dns.Fqdn(host)}
+		}
+		return records
+	}
+	if qtype != dns.TypeA && qtype != dns.TypeAAAA {
+		return nil
+	}
+	addrs, _ := hostsOnly.LookupNetIP(ctx, "ip", name)
+	return toRecords(name, addrs)
 }

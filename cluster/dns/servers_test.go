@@ -5,8 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/net/dns/dnsmessage"
-
 	"trivet/cluster/dns"
 	"trivet/internal/dnstest"
 )
@@ -20,7 +18,7 @@ func TestSilentNameServersArePassedOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	answers := dnstest.Listen(t, dnstest.Zone{"db.example.": {&dnsmessage.AResource{A: [4]byte{192, 0, 2, 1}}}})
+	answers := dnstest.Listen(t, dnstest.Zone{"db.example.": {"A 192.0.2.1"}})
 	lookups, err := dns.NameServers([]string{silent.LocalAddr().String(), answers})
 	if err != nil {
 		t.Fatal(err)

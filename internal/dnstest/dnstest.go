@@ -1,39 +1,34 @@
-// Package dnstest is a name server for tests.
+// Package dnstest provides a name server for tests.
 package dnstest
 
 import (
+	"context"
 	"net"
-	"reflect"
 	"testing"
 
-	"golang.org/x/net/dns/dnsmessage"
+	"github.com/miekg/dns"
 )
 
-// Zone has the records of names, which end with a dot. What is not in it is not
-// found.
-type Zone map[string][]dnsmessage.ResourceBody
+// A Zone maps fully qualified names to records in zone file syntax, starting at
+// the type, such as "A 192.0.2.1". Other names do not exist.
+type Zone map[string][]string
 
-// Serve answers the questions that come to conn until the test ends, and closes it
-// then.
-func Serve(t testing.TB, conn net.PacketConn, zone Zone) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		buf := make([]byte, 1500)
-		for {
-			n, from, err := conn.ReadFrom(buf)
-			if err != nil {
-				return
-			}
-			if raw := zone.answer(buf[:n]); raw != nil {
-				_, _ = conn.WriteTo(raw, from) // who has asked asks again
-			}
+// Lookup returns the records of type qtype for name. It fails on a syntax error.
+func (z Zone) Lookup(_ context.Context, name string, qtype uint16) ([]dns.RR, error) {
+	var records []dns.RR
+	for _, text := range z[name] {
+		rr, err := dns.NewRR(name + " 1 IN " + text)
+		if err != nil {
+			return nil, err
 		}
-	}()
-	t.Cleanup(func() { conn.Close(); <-done })
+		if rr.Header().Rrtype == qtype {
+			records = append(records, rr)
+		}
+	}
+	return records, nil
 }
 
-// Listen is Serve on a port of the loopback, whose address it returns.
+// Listen serves zone on a loopback UDP port and returns its address.
 func Listen(t testing.TB, zone Zone) string {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -44,39 +39,37 @@ func Listen(t testing.TB, zone Zone) string {
 	return conn.LocalAddr().String()
 }
 
-func (z Zone) answer(question []byte) []byte {
-	var m dnsmessage.Message
-	if m.Unpack(question) != nil || len(m.Questions) != 1 {
-		return nil
-	}
-	q := m.Questions[0]
-	m.Response, m.Additionals = true, nil
-	records, ok := z[q.Name.String()]
-	if !ok {
-		m.RCode = dnsmessage.RCodeNameError
-	}
-	for _, r := range records {
-		if typeOf(r) == q.Type {
-			m.Answers = append(m.Answers, dnsmessage.Resource{Header: dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class, TTL: 1}, Body: r})
-		}
-	}
-	raw, err := m.Pack()
-	if err != nil {
-		return nil
-	}
-	return raw
+// Serve answers queries on conn until the test ends, then closes conn.
+func Serve(t testing.TB, conn net.PacketConn, zone Zone) {
+	start(t, &dns.Server{PacketConn: conn}, zone)
 }
 
-// typeOf is a record's type, which its body does not tell.
-func typeOf(r dnsmessage.ResourceBody) dnsmessage.Type {
-	return map[reflect.Type]dnsmessage.Type{
-		reflect.TypeFor[*dnsmessage.AResource]():     dnsmessage.TypeA,
-		reflect.TypeFor[*dnsmessage.AAAAResource]():  dnsmessage.TypeAAAA,
-		reflect.TypeFor[*dnsmessage.CNAMEResource](): dnsmessage.TypeCNAME,
-		reflect.TypeFor[*dnsmessage.MXResource]():    dnsmessage.TypeMX,
-		reflect.TypeFor[*dnsmessage.NSResource]():    dnsmessage.TypeNS,
-		reflect.TypeFor[*dnsmessage.PTRResource]():   dnsmessage.TypePTR,
-		reflect.TypeFor[*dnsmessage.SRVResource]():   dnsmessage.TypeSRV,
-		reflect.TypeFor[*dnsmessage.TXTResource]():   dnsmessage.TypeTXT,
-	}[reflect.TypeOf(r)]
+// ServeTCP is like Serve for a TCP listener.
+func ServeTCP(t testing.TB, ln net.Listener, zone Zone) { start(t, &dns.Server{Listener: ln}, zone) }
+
+func start(t testing.TB, srv *dns.Server, zone Zone) {
+	srv.Handler = dns.HandlerFunc(func(w dns.ResponseWriter, req *dns.Msg) {
+		q, resp := req.Question[0], new(dns.Msg).SetReply(req)
+		resp.Authoritative = true
+		if _, ok := zone[q.Name]; !ok {
+			resp.Rcode = dns.RcodeNameError
+		}
+		var err error
+		if resp.Answer, err = zone.Lookup(t.Context(), q.Name, q.Qtype); err != nil {
+			t.Errorf("invalid zone: %v", err)
+		}
+		if srv.PacketConn != nil {
+			resp.Truncate(dns.MinMsgSize)
+		}
+		_ = w.WriteMsg(resp) // the client retries
+	})
+	started, done := make(chan struct{}), make(chan error, 1)
+	srv.NotifyStartedFunc = func() { close(started) }
+	go func() { done <- srv.ActivateAndServe() }()
+	select {
+	case <-started:
+		t.Cleanup(func() { _ = srv.Shutdown(); <-done })
+	case err := <-done:
+		t.Fatalf("start name server: %v", err)
+	}
 }

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 
-	"golang.org/x/net/dns/dnsmessage"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/dnstest"
@@ -49,15 +48,9 @@ func wireName(name string) []byte {
 const far = "far.example."
 
 var farZone = dnstest.Zone{
-	far: {
-		&dnsmessage.AAAAResource{AAAA: netip.MustParseAddr("2001:db8::1").As16()},
-		&dnsmessage.MXResource{Pref: 10, MX: dnsmessage.MustNewName("mail.example.")},
-		&dnsmessage.NSResource{NS: dnsmessage.MustNewName("ns.example.")},
-		&dnsmessage.SRVResource{Priority: 1, Weight: 2, Port: 80, Target: dnsmessage.MustNewName("web.example.")},
-		&dnsmessage.TXTResource{TXT: []string{"text"}},
-	},
-	"alias.example.":          {&dnsmessage.CNAMEResource{CNAME: dnsmessage.MustNewName(far)}},
-	"1.2.0.192.in-addr.arpa.": {&dnsmessage.PTRResource{PTR: dnsmessage.MustNewName(far)}},
+	far:                       {"AAAA 2001:db8::1", "MX 10 mail.example.", "NS ns.example.", "SRV 1 2 80 web.example.", "TXT text"},
+	"alias.example.":          {"CNAME " + far},
+	"1.2.0.192.in-addr.arpa.": {"PTR " + far},
 }
 
 // farRecords are the answers, by type.

@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/net/dns/dnsmessage"
-
 	"trivet/internal/dnstest"
 	"trivet/test/harness"
 	"trivet/test/wait"
@@ -23,7 +21,7 @@ import (
 const identityName = "who.shop."
 
 func zone(name string) dnstest.Zone {
-	return dnstest.Zone{identityName: {&dnsmessage.TXTResource{TXT: []string{name}}}}
+	return dnstest.Zone{identityName: {"TXT " + name}}
 }
 
 // startAppDNS starts a DNS server on all addresses of the pod.

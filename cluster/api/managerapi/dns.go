@@ -123,7 +123,7 @@ func (s *Service) LookupDNS(ctx context.Context, req *manager.DNSRequest) (*mana
 	if out := s.askAgents(ctx, root, sess, req); out != nil {
 		return out, nil
 	}
-	out, err := s.cfg.Resolver.Query(ctx, s.scope(ctx, root, sess), req.GetName(), dns.Type(req.GetType()))
+	out, err := s.cfg.Resolver.Query(ctx, s.scope(ctx, root, sess), req.GetName(), uint16(req.GetType()))
 	if err == nil {
 		return out, nil
 	}

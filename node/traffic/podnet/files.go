@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/miekg/dns"
+
 	"golang.org/x/sys/unix"
 
 	"trivet/node/workload"
@@ -89,13 +91,12 @@ func read(places []place, use func(io.Reader) error) error {
 
 // parseResolvers reads the nameserver lines of a resolv.conf.
 func parseResolvers(r io.Reader) (out []netip.Addr) {
-	lines := bufio.NewScanner(r)
-	for lines.Scan() && len(out) < maxResolvers {
-		f := strings.Fields(lines.Text())
-		if len(f) < 2 || f[0] != "nameserver" {
-			continue
-		}
-		if ip, err := netip.ParseAddr(f[1]); err == nil && ip.Zone() == "" {
+	conf, err := dns.ClientConfigFromReader(r)
+	if err != nil {
+		return nil
+	}
+	for _, server := range conf.Servers {
+		if ip, err := netip.ParseAddr(server); err == nil && ip.Zone() == "" && len(out) < maxResolvers {
 			out = append(out, ip.Unmap())
 		}
 	}

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-	"golang.org/x/net/dns/dnsmessage"
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/dnstest"
@@ -101,7 +100,7 @@ func answer(t *testing.T, pod *netnstest.Namespace, name string, ip netip.Addr) 
 	}); err != nil {
 		t.Fatal(err)
 	}
-	dnstest.Serve(t, conn, dnstest.Zone{name: {&dnsmessage.AResource{A: ip.As4()}}})
+	dnstest.Serve(t, conn, dnstest.Zone{name: {"A " + ip.String()}})
 }
 
 func TestNamesAsThePodKnowsThem(t *testing.T) {

@@ -109,7 +109,7 @@ func (f *serverFile) config(path string) (cluster.Config, error) {
 			WithHint("each entry must be a public key file created by 'trivet module key'")
 	}
 	if len(f.NameServers) > 0 {
-		if cfg.Lookups, err = dns.NameServers(f.NameServers); err != nil {
+		if cfg.DNS, err = dns.NameServers(f.NameServers); err != nil {
 			return cfg, errs.New(codes.InvalidArgument, config.ReasonInvalid, "%s: nameServers: %w", path, err).
 				WithHint("each entry must be host:port, such as 10.0.0.53:53")
 		}
