@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -184,10 +185,7 @@ func Usagef(format string, args ...any) *errs.Error {
 
 // UserName returns the user's login name, or "" if it is unknown.
 func (a *App) UserName() string {
-	if u := a.Getenv("USER"); u != "" {
-		return u
-	}
-	return a.Getenv("LOGNAME")
+	return cmp.Or(a.Getenv("USER"), a.Getenv("LOGNAME"), a.Getenv("USERNAME"))
 }
 
 // Main runs the process's command line and returns the exit code.

@@ -1,24 +1,50 @@
+// Package daemon implements the commands that require Linux: the server and node
+// daemons, the development cluster, local module runs and the offline tools. On
+// other systems it provides placeholders that return an error.
 package daemon
 
 import (
+	"runtime"
+	"slices"
+	"strings"
+
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
 )
 
-// Commands returns the Linux-only commands.
-func Commands() []cli.Factory {
-	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newPauseCmd, newModuleCmd, newOperatorCmd}
+// linuxOnly lists the commands that have a placeholder on other systems.
+var linuxOnly = []string{
+	"config", "demo", "dev", "module run", "node run",
+	"operator recover", "operator snapshot inspect", "operator state", "server",
 }
 
-// newModuleCmd extends the portable module command.
-func newModuleCmd(a *cli.App) *cobra.Command {
-	return under("module", newModuleRunCmd(a))
+// newPlaceholder returns a hidden command at path that fails regardless of its
+// arguments.
+func newPlaceholder(path string) cli.Factory {
+	return func(*cli.App) *cobra.Command {
+		names := strings.Split(path, " ")
+		last := len(names) - 1
+		cmd := &cobra.Command{
+			Use:                names[last],
+			Short:              "This command is available only on Linux",
+			Hidden:             true,
+			Args:               cobra.ArbitraryArgs,
+			FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true},
+			RunE:               func(*cobra.Command, []string) error { return unsupportedError(path) },
+		}
+		for _, parent := range slices.Backward(names[:last]) {
+			cmd = under(parent, cmd)
+		}
+		return cmd
+	}
 }
 
-// newOperatorCmd adds the offline tools to the portable operator command.
-func newOperatorCmd(a *cli.App) *cobra.Command {
-	return under("operator", newRecoverCmd(a), newStateCmd(a), under("snapshot", newSnapshotInspectCmd(a)))
+func unsupportedError(command string) error {
+	return errs.New(codes.Unimplemented, "LINUX_ONLY", "trivet %s is not supported on %s", command, runtime.GOOS).
+		WithHint("run it on a Linux host, virtual machine or container")
 }
 
 // under returns a group that is merged into the portable command of that name.

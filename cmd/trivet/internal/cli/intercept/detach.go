@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -56,7 +55,7 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 	}
 	child := exec.Command(exe, detachedArgs(a.Args)...)
 	child.Stdout, child.Stderr = log, log
-	child.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	child.SysProcAttr = detachedProcAttr()
 	if err := child.Start(); err != nil {
 		return fmt.Errorf("start background process: %w", err)
 	}
@@ -79,7 +78,7 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 			return failure
 		}
 		if !cli.Sleep(cmd.Context(), detachPoll) {
-			_ = child.Process.Signal(syscall.SIGINT) // it may have exited already
+			_ = terminate(child.Process) // it may have exited already
 			<-exited
 			return cli.ErrInterrupted
 		}

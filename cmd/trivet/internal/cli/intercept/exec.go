@@ -22,9 +22,6 @@ import (
 // interceptIDVariable passes the intercept's ID to the command.
 const interceptIDVariable = "TRIVET_INTERCEPT_ID"
 
-// forwarded are the signals that the command gets too.
-var forwarded = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}
-
 // runCommand runs command with the workload's environment and returns its exit code
 // as a [cli.ExitStatus]. It terminates the command if the intercept ends first.
 func runCommand(ctx context.Context, a *cli.App, report *reporter, i *client.Intercept, command []string) error {
@@ -32,7 +29,7 @@ func runCommand(ctx context.Context, a *cli.App, report *reporter, i *client.Int
 	cmd.Env = environment(os.Environ(), i)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, a.Out, a.Err
 	signals := make(chan os.Signal, 8)
-	signal.Notify(signals, forwarded...)
+	signal.Notify(signals, forwardedSignals...)
 	defer signal.Stop(signals)
 	if err := cmd.Start(); err != nil {
 		code := codes.FailedPrecondition
@@ -66,7 +63,7 @@ func runCommand(ctx context.Context, a *cli.App, report *reporter, i *client.Int
 			}
 		case <-interceptDone:
 			interceptDone, interceptErr = nil, interceptError(i)
-			_ = cmd.Process.Signal(syscall.SIGTERM)
+			_ = terminate(cmd.Process)
 		case err := <-exited:
 			code, err := exitCode(err)
 			if err != nil {

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package demo implements "trivet demo". It starts a cluster, intercepts a sample
 // workload, injects failures and reports measurements.
 //

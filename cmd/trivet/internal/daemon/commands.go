@@ -1,0 +1,24 @@
+//go:build linux
+
+package daemon
+
+import (
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+)
+
+// Commands returns the Linux-only commands.
+func Commands() []cli.Factory {
+	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newPauseCmd, newModuleCmd, newOperatorCmd}
+}
+
+// newModuleCmd extends the portable module command.
+func newModuleCmd(a *cli.App) *cobra.Command {
+	return under("module", newModuleRunCmd(a))
+}
+
+// newOperatorCmd adds the offline tools to the portable operator command.
+func newOperatorCmd(a *cli.App) *cobra.Command {
+	return under("operator", newRecoverCmd(a), newStateCmd(a), under("snapshot", newSnapshotInspectCmd(a)))
+}

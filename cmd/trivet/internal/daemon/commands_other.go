@@ -1,0 +1,18 @@
+//go:build !linux
+
+package daemon
+
+import (
+	"context"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/modbundle"
+)
+
+// Commands returns placeholders for the Linux-only commands.
+func Commands() []cli.Factory { return cli.Map(linuxOnly, newPlaceholder) }
+
+// CheckModule returns an error: loading eBPF programs requires Linux.
+func CheckModule(context.Context, *cli.App, *modbundle.Bundle) error {
+	return unsupportedError("module verify --load")
+}

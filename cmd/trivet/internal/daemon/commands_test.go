@@ -1,0 +1,35 @@
+//go:build linux
+
+package daemon
+
+import (
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/internal/render"
+)
+
+func TestEveryCommandHasAPlaceholder(t *testing.T) {
+	f := &clitest.Fixture{T: t, Commands: cli.Map(linuxOnly, newPlaceholder)}
+	var check func(*cobra.Command)
+	check = func(cmd *cobra.Command) {
+		for _, sub := range cmd.Commands() {
+			check(sub)
+		}
+		if cmd.HasSubCommands() || cmd.Hidden {
+			return
+		}
+		args := append(strings.Fields(cmd.CommandPath()), "--config", "file", "arg", "-o", "json")
+		if _, stderr, code := f.Run(args...); code != render.ExitFailure || !strings.Contains(stderr, "LINUX_ONLY") {
+			t.Errorf("%v: exit %d, %s; want LINUX_ONLY", args, code, stderr)
+		}
+	}
+	for _, newCommand := range Commands() {
+		check(newCommand(f.NewApp(io.Discard, io.Discard)))
+	}
+}
