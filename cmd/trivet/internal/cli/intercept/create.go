@@ -2,6 +2,7 @@ package intercept
 
 import (
 	"context"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,7 +30,7 @@ const (
 // createOptions holds the flags of "intercept create".
 type createOptions struct {
 	workload, attach string
-	ports            []string
+	ports, allowEnv  []string
 	lease            time.Duration
 	force, detach    bool
 	path, existing   string
@@ -102,6 +103,7 @@ failed, removed, started or exited.`,
 	f.StringVar(&o.path, "path", string(client.PathAuto), "Tunnel `path`: auto, direct (to the node) or relay (through a server)")
 	cli.CompleteFlag(cmd, "path", cli.CompleteValues(pathNames()...))
 	f.StringVar(&o.attach, "attach", "", "Connect to this server `address` first; the others are used for failover")
+	f.StringSliceVar(&o.allowEnv, "allow-env", nil, "Pass withheld workload variables that match these `patterns` to COMMAND")
 	f.SortFlags = false
 	return cmd
 }
@@ -149,6 +151,14 @@ func (o createOptions) spec(name string, command bool) (client.InterceptSpec, er
 	spec.Existing = mode
 	if o.lease < 0 {
 		return spec, cli.Usagef("--for must not be negative")
+	}
+	for _, pattern := range o.allowEnv {
+		if _, err := path.Match(pattern, ""); err != nil {
+			return spec, cli.Usagef("invalid --allow-env %q: %w", pattern, err)
+		}
+	}
+	if len(o.allowEnv) > 0 && !command {
+		return spec, cli.Usagef("--allow-env requires a command after --")
 	}
 	if command {
 		if o.detach {
@@ -199,7 +209,7 @@ func runIntercept(ctx context.Context, a *cli.App, o createOptions, spec client.
 		return err
 	}
 	if len(command) > 0 {
-		return runCommand(ctx, a, report, intercept, command)
+		return runCommand(ctx, a, report, intercept, command, o.allowEnv)
 	}
 	select {
 	case <-ctx.Done():

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"strings"
 	"sync"
 	"time"
 
@@ -43,6 +44,7 @@ type eventView struct {
 	Pid        int              `json:"pid,omitempty"`
 	ExitCode   *int             `json:"exitCode,omitempty"`
 	Missed     uint64           `json:"missed,omitempty"`
+	Withheld   []string         `json:"withheld,omitempty"`
 }
 
 // A reporter prints events, one per line. Printing is safe for concurrent use.
@@ -126,6 +128,16 @@ func (r *reporter) created(i *client.Intercept) {
 		Event: eventCreated, Time: r.now().UTC(), Intercept: spec.GetName(), ID: info.GetId(),
 		Session: info.GetClientSession().GetSessionId(),
 	}, text)
+}
+
+// withheldEnv warns about workload variables that the command does not receive.
+func (r *reporter) withheldEnv(intercept string, names []string) {
+	v := eventView{
+		Event: client.EventWarning, Time: r.now().UTC(), Intercept: intercept, Withheld: names,
+		Message: "workload environment variables withheld: " + strings.Join(names, ", "),
+		Hint:    "they can affect local programs; if you trust the workload, pass them with --allow-env NAME",
+	}
+	r.show(v, "warning: "+v.Message)
 }
 
 func (r *reporter) started(pid int, name string) {

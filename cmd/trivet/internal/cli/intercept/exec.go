@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"os/signal"
 	"slices"
-	"strings"
 	"syscall"
 
 	"golang.org/x/term"
@@ -24,9 +23,14 @@ const interceptIDVariable = "TRIVET_INTERCEPT_ID"
 
 // runCommand runs command with the workload's environment and returns its exit code
 // as a [cli.ExitStatus]. It terminates the command if the intercept ends first.
-func runCommand(ctx context.Context, a *cli.App, report *reporter, i *client.Intercept, command []string) error {
+func runCommand(ctx context.Context, a *cli.App, report *reporter, i *client.Intercept, command, allowEnv []string) error {
+	env, withheld := filterEnv(i.Info().GetEnvironment(), allowEnv)
+	if len(withheld) > 0 {
+		report.withheldEnv(i.Spec().Name, withheld)
+	}
 	cmd := exec.Command(command[0], command[1:]...)
-	cmd.Env = environment(os.Environ(), i)
+	// If a name is repeated, os/exec uses the last value.
+	cmd.Env = slices.Concat(os.Environ(), env, []string{interceptIDVariable + "=" + i.ID()})
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, a.Out, a.Err
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, forwardedSignals...)
@@ -100,28 +104,4 @@ func exitCode(err error) (int, error) {
 		return 128 + int(status.Signal()), nil
 	}
 	return exit.ExitCode(), nil
-}
-
-// kept are the variables that belong to this machine: with the workload's
-// values the command would not even start.
-var kept = []string{"PATH", "HOME", "USER", "LOGNAME", "SHELL", "PWD", "OLDPWD", "TMPDIR", "TERM", "HOSTNAME", "_"}
-
-// environment is own overlaid with the workload's.
-func environment(own []string, i *client.Intercept) []string {
-	return merge(own, i.Info().GetEnvironment(), i.ID())
-}
-
-func merge(own []string, workload map[string]string, id string) []string {
-	out := slices.DeleteFunc(slices.Clone(own), func(pair string) bool {
-		name, _, _ := strings.Cut(pair, "=")
-		_, theirs := workload[name]
-		return name == interceptIDVariable || theirs && !slices.Contains(kept, name)
-	})
-	for name, value := range workload {
-		if !slices.Contains(kept, name) && name != interceptIDVariable {
-			out = append(out, name+"="+value)
-		}
-	}
-	slices.Sort(out)
-	return append(out, interceptIDVariable+"="+id)
 }
