@@ -217,3 +217,6 @@ func message[R any](s *stored[R]) proto.Message {
 	m, _ := any(s.row).(proto.Message)
 	return m
 }
+
+// TableNames returns the names of all tables.
+func TableNames() []string { return slices.Clone(tableNames[1:]) }

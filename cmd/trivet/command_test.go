@@ -7,11 +7,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
+	"trivet/internal/render"
+	processv1 "trivet/proto/trivet/process/v1"
 )
 
 func TestMain(m *testing.M) { clitest.Main(m) }
@@ -69,6 +72,12 @@ func TestBadCommandLines(t *testing.T) {
 		"intercept get a b",
 		"context use",
 		"intercept lst -o json",
+		"module watch exits --for -1s",
+		"module sign exits",
+		"loglevel set debug --node a --agent b",
+		"operator state --data-dir data --table sesions",
+		"intercept create api -w web -p 80 --allow-env PATH",
+		"intercept create api -w web -p 80 --allow-env [ -- sh",
 	)
 }
 
@@ -86,7 +95,7 @@ func TestHelp(t *testing.T) {
 			t.Errorf("trivet %v: exit %d, stderr %q", args, code, errOut)
 		}
 	}
-	r.Golden("help", "intercept --help", "intercept create --help", "operator raft")
+	r.Golden("help", "--help", "intercept --help", "intercept create --help", "operator raft")
 }
 
 func TestEveryCommandIsDocumented(t *testing.T) {
@@ -220,5 +229,40 @@ func TestConfigCommands(t *testing.T) {
 	}
 	if _, _, code := r.Run("config", "schema", "--kind", "boat"); code != 2 {
 		t.Errorf("an unknown kind: exit %d", code)
+	}
+}
+
+func TestUnknownSubcommandsFail(t *testing.T) {
+	t.Parallel()
+	r := clitest.New(t, 0, commands...)
+	var check func(*cobra.Command)
+	check = func(cmd *cobra.Command) {
+		if !cmd.HasSubCommands() {
+			return
+		}
+		path := strings.TrimPrefix(cmd.CommandPath(), "trivet") + " bogus"
+		for _, line := range []string{path, "help" + path} {
+			if _, stderr, code := r.Run(strings.Fields(line)...); code != render.ExitUsage || !strings.Contains(stderr, "unknown command") {
+				t.Errorf("%q: exit %d, %s; want an unknown command error", line, code, stderr)
+			}
+		}
+		for _, sub := range cmd.Commands() {
+			check(sub)
+		}
+	}
+	check(cli.NewRoot(r.NewApp(nil, nil), commands))
+}
+
+// A dead server makes the process list incomplete only if a node is missing.
+func TestProcessListWithServerDown(t *testing.T) {
+	t.Parallel()
+	r := clitest.New(t, 1, commands...)
+	clitest.Populate(r)
+	responses := []*processv1.ListResponse{{Problem: "server s2 is unreachable"}, {Node: "n2"}, {Node: "n1"}}
+	for n, want := range map[int]int{3: render.ExitOK, 2: render.ExitFailure} {
+		r.Manager.Change(func() { r.Manager.Processes = responses[:n] })
+		if _, stderr, code := r.Run("process", "list"); code != want {
+			t.Errorf("%d of 2 nodes reporting: exit %d, want %d: %s", n-1, code, want, stderr)
+		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/term"
+	"google.golang.org/grpc/codes"
 
 	"trivet/client"
 	"trivet/internal/errs"
@@ -193,4 +194,10 @@ func Main(commands ...Factory) int {
 	ctx, stop := notifyContext()
 	defer stop()
 	return NewApp(os.Stdin, os.Stdout, os.Stderr, os.LookupEnv).Run(ctx, os.Args[1:], commands...)
+}
+
+// PartialFailuref returns the error for a command that printed an incomplete
+// result. Its exit code is 1.
+func PartialFailuref(format string, args ...any) *errs.Error {
+	return errs.New(codes.Unknown, "PARTIAL_FAILURE", format, args...)
 }

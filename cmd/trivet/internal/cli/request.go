@@ -81,3 +81,11 @@ func ForEachMessage[M any](stream grpc.ServerStreamingClient[M], fn func(*M) err
 		}
 	}
 }
+
+// ListNodes returns all nodes and the revision at which they were read.
+func ListNodes(ctx context.Context, api operatorsvc.OperatorClient) ([]*operatorv1.Node, uint64, error) {
+	return AllPages(func(p *operatorv1.Page) ([]*operatorv1.Node, string, uint64, error) {
+		r, err := api.ListNodes(ctx, &operatorv1.ListNodesRequest{Page: p})
+		return r.GetNodes(), r.GetNextPageToken(), r.GetRevision(), err
+	})
+}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -55,16 +56,20 @@ denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
 	for _, newCommand := range commands {
 		mergeCommand(root, newCommand(a))
 	}
-	markUsage(root)
+	configureHelp(root)
+	enforceUsage(root)
 	return root
 }
 
-// markUsage makes cobra's argument and flag validation failures usage errors, for
-// cmd and its descendants.
-func markUsage(cmd *cobra.Command) {
+// enforceUsage makes cmd and its descendants fail with a usage error on an invalid
+// command line. By default, cobra exits 0 for an unknown subcommand.
+func enforceUsage(cmd *cobra.Command) {
+	if !cmd.Runnable() {
+		Group(cmd)
+	}
 	if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
-			err := check(cmd, args)
+			err := cmp.Or(check(cmd, args), cmd.ValidateRequiredFlags(), cmd.ValidateFlagGroups(), validateDurations(cmd))
 			if err == nil || errs.Code(err) == usageCode {
 				return err
 			}
@@ -72,8 +77,20 @@ func markUsage(cmd *cobra.Command) {
 		}
 	}
 	for _, sub := range cmd.Commands() {
-		markUsage(sub)
+		enforceUsage(sub)
 	}
+}
+
+// validateDurations rejects negative duration flags, which commands would
+// otherwise treat as unset.
+func validateDurations(cmd *cobra.Command) error {
+	var invalid error
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		if d, err := cmd.Flags().GetDuration(f.Name); err == nil && d < 0 {
+			invalid = Usagef("--%s must not be negative", f.Name)
+		}
+	})
+	return invalid
 }
 
 // mergeCommand adds cmd to parent. If parent already has a command with that name,

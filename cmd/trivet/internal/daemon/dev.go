@@ -4,16 +4,18 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/daemon/demo"
 	"trivet/internal/devenv"
+	"trivet/internal/retry"
 )
 
 const devStartTimeout = time.Minute
@@ -27,7 +29,7 @@ func newDevCmd(app *cli.App) *cobra.Command {
 
 Starts servers, a node and a sample workload with mutual TLS, and runs until
 interrupted. Processes that exit are restarted.`,
-		Args: cobra.NoArgs,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return runDev(cmd.Context(), app, o)
 		},
@@ -62,39 +64,37 @@ func runDev(ctx context.Context, app *cli.App, o devenv.Options) error {
 		}
 	}
 	fmt.Fprintln(app.Err, "\nPress Ctrl-C to stop.")
-	superviseProcesses(ctx, app, env)
+	err = superviseProcesses(ctx, app, env)
 	fmt.Fprintln(app.Err, "stopping")
-	return env.Close()
+	return errors.Join(err, env.Close())
 }
 
 // restartDelay gives the user time to observe the cluster with a process down.
 const restartDelay = 2 * time.Second
 
-// superviseProcesses restarts processes that exit until ctx is done.
-func superviseProcesses(ctx context.Context, app *cli.App, env *devenv.Env) {
-	var wg sync.WaitGroup
+// superviseProcesses restarts processes that exit, until ctx is done or a restart
+// fails.
+func superviseProcesses(ctx context.Context, app *cli.App, env *devenv.Env) error {
+	g, ctx := errgroup.WithContext(ctx)
 	for _, p := range env.Procs() {
-		wg.Go(func() {
+		g.Go(func() error {
 			for {
 				select {
 				case <-p.Done():
 				case <-ctx.Done():
-					return
+					return nil
 				}
 				fmt.Fprintf(app.Err, "%s exited; restarting in %s (log: %s)\n", p.Name, restartDelay, p.LogFile)
-				select {
-				case <-time.After(restartDelay):
-				case <-ctx.Done():
-					return
+				if retry.Sleep(ctx, restartDelay) != nil {
+					return nil
 				}
 				if err := p.Start(); err != nil {
-					fmt.Fprintf(app.Err, "failed to restart %s: %v\n", p.Name, err)
-					return
+					return fmt.Errorf("restart %s: %w", p.Name, err)
 				}
 			}
 		})
 	}
-	wg.Wait()
+	return g.Wait()
 }
 
 func newDemoCmd(app *cli.App) *cobra.Command {
@@ -108,7 +108,7 @@ func newDemoCmd(app *cli.App) *cobra.Command {
 Starts a local cluster, intercepts a sample workload, kills servers and the
 node's traffic process, and prints the measured recovery times. Exits with code
 1 if a step fails.`,
-		Args: cobra.NoArgs,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.Out = app.Out
 			if asJSON {
@@ -145,7 +145,7 @@ func newSampleCmd(*cli.App) *cobra.Command {
 		Use:    "sample",
 		Short:  "Run the sample workload used by dev and demo",
 		Hidden: true,
-		Args:   cobra.NoArgs,
+		Args:   cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return devenv.RunSample(cmd.Context(), ns, group, listen)
 		},

@@ -111,7 +111,7 @@ func isStack(c modbundle.Column) bool {
 // runModule prints rows until ctx is done or maxRows is reached; 0 means no limit.
 // If svgFile is set, it writes a flame graph there instead.
 func runModule(ctx context.Context, a *cli.App, b *modbundle.Bundle, maxRows uint64, svgFile string) error {
-	p := &rowPrinter{RowTable: module.RowTable{App: a, Columns: b.Manifest.Columns}, layout: row.NewLayout(b.Manifest), maxRows: maxRows, limitReached: make(chan struct{})}
+	p := &rowPrinter{RowTable: module.RowTable{App: a, Columns: b.Manifest.Columns}, layout: row.NewLayout(b.Manifest), maxRows: maxRows, done: make(chan struct{})}
 	p.layout.Symbols = symbols.New()
 	if svgFile != "" {
 		p.stacks = new(flame.Counter)
@@ -122,10 +122,11 @@ func runModule(ctx context.Context, a *cli.App, b *modbundle.Bundle, maxRows uin
 	}
 	select {
 	case <-ctx.Done():
-	case <-p.limitReached:
+	case <-p.done:
 	case <-i.Done():
 	}
 	err = i.Stop()
+	err = errors.Join(err, p.err) // Stop has waited for the last call to handleRows
 	l := i.Counters()
 	a.Printer().Notef("%d events: %d processed, %d dropped, %d failed; %d rows", l.Produced, l.Processed, l.Dropped, l.Failed, l.Rows)
 	if p.stacks != nil {
@@ -149,24 +150,25 @@ type rowPrinter struct {
 	maxRows uint64
 	shown   uint64
 	// If stacks is not nil, rows are added to it instead of being printed.
-	stacks       *flame.Counter
-	limitReached chan struct{}
-	once         sync.Once
+	stacks *flame.Counter
+	done   chan struct{}
+	once   sync.Once
+	err    error // first write error
 }
 
 func (p *rowPrinter) handleRows(b []byte) {
 	clock := row.Now()
-	for ; len(b) >= p.layout.Size && (p.maxRows == 0 || p.shown < p.maxRows); b = b[p.layout.Size:] {
+	for ; p.err == nil && len(b) >= p.layout.Size && (p.maxRows == 0 || p.shown < p.maxRows); b = b[p.layout.Size:] {
 		values := p.layout.Values(b[:p.layout.Size], clock)
 		if p.stacks != nil {
 			p.stacks.Add(p.stack(values))
 		} else {
-			p.Print(values)
+			p.err = p.Print(values)
 		}
 		p.shown++
 	}
-	if p.maxRows > 0 && p.shown == p.maxRows {
-		p.once.Do(func() { close(p.limitReached) })
+	if p.err != nil || p.maxRows > 0 && p.shown == p.maxRows {
+		p.once.Do(func() { close(p.done) })
 	}
 }
 

@@ -23,7 +23,7 @@ func newNodeCmd(app *cli.App) *cobra.Command {
 	run := &cobra.Command{
 		Use:   "run --config FILE",
 		Short: "Run the node daemon",
-		Args:  cobra.NoArgs,
+		Args:  cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			cfg, err := node.LoadConfig(path)
 			if err != nil {
@@ -57,7 +57,7 @@ func newNodeProcessCmd(role, short string, run func(context.Context, *os.File) e
 		Use:    role,
 		Short:  short,
 		Hidden: true,
-		Args:   cobra.NoArgs,
+		Args:   cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			socket, err := node.InheritedSocket()
 			if err != nil {

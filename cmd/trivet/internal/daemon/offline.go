@@ -110,6 +110,9 @@ POINT is a revision (1234), a log index (index:1234) or a time
 			if dir == "" {
 				return cli.Usagef("--data-dir is required").WithHint("specify the data directory of a stopped server, or a copy of it")
 			}
+			if names := fsm.TableNames(); table != "" && !slices.Contains(names, table) {
+				return cli.Usagef("unknown --table %q", table).WithHint("use one of: %s", strings.Join(names, ", "))
+			}
 			point, err := parsePoint(at)
 			if err != nil {
 				return err

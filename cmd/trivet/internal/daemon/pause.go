@@ -18,7 +18,7 @@ func newPauseCmd(*cli.App) *cobra.Command {
 		Use:    "pause",
 		Short:  "Keep a container's namespaces alive until terminated",
 		Hidden: true,
-		Args:   cobra.NoArgs,
+		Args:   cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			// PID 1 inherits orphans. Ignoring SIGCHLD makes the kernel reap them.
 			signal.Ignore(syscall.SIGCHLD)

@@ -31,7 +31,7 @@ func newServerCmd(app *cli.App) *cobra.Command {
 
 On SIGTERM, the server transfers leadership, redirects its clients to the other
 servers and exits.`,
-		Args: cobra.NoArgs,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			f, err := loadServerFile(path)
 			if err != nil {

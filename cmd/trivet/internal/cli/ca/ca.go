@@ -32,7 +32,7 @@ Writes one credentials directory (ca.crt, tls.crt, tls.key) for each name. Run
 the command again with the same --dir and --cluster to add names. No server is
 needed.`,
 		Example: `  trivet ca init --dir pki --cluster prod --server-name server-1 --operator-name alice`,
-		Args:    cobra.NoArgs,
+		Args:    cli.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if o.Dir == "" || o.Cluster == "" {
 				return errs.New(codes.InvalidArgument, "USAGE", "--dir and --cluster are required").

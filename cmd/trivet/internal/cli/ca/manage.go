@@ -4,8 +4,10 @@ import (
 	"crypto/x509"
 	"encoding/hex"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -78,6 +80,8 @@ func offlineCA(dir string) (caView, error) {
 	}
 	if ring, err := seal.Load(dir); err == nil {
 		v.SealKey, v.SealKeys = ring.Active(), ring.IDs()
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return caView{}, err
 	}
 	return v, nil
 }

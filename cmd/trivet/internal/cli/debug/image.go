@@ -158,10 +158,7 @@ func (t *debugTarget) loadOn(ctx context.Context, pool *client.Pool, l *imageLoa
 // imageLoads returns a pending load for each node in the cluster.
 func imageLoads(ctx context.Context, pool *client.Pool, size int64) ([]*imageLoad, error) {
 	api := operatorsvc.NewOperatorClient(pool)
-	nodes, _, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Node, string, uint64, error) {
-		r, err := api.ListNodes(ctx, &operatorv1.ListNodesRequest{Page: p})
-		return r.GetNodes(), r.GetNextPageToken(), r.GetRevision(), err
-	})
+	nodes, _, err := cli.ListNodes(ctx, api)
 	if err != nil {
 		return nil, err
 	}
@@ -187,7 +184,7 @@ func reportLoads(a *cli.App, loads []*imageLoad) error {
 		}
 	}
 	if failed > 0 {
-		return errs.New(codes.Unknown, "IMAGE_NOT_EVERYWHERE", "failed to load the image on %d of %d nodes", failed, len(all)).
+		return cli.PartialFailuref("failed to load the image on %d of %d nodes", failed, len(all)).
 			WithHint("fix the errors above, then retry each node with --node")
 	}
 	return nil

@@ -45,8 +45,8 @@ reached.`,
 		Args: cli.NoArgs,
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
-			case limit < 0 || duration < 0:
-				return cli.Usagef("--max-lines and --for must not be negative")
+			case limit < 0:
+				return cli.Usagef("--max-lines must not be negative")
 			case req.Tracer == "" && len(req.FunctionFilter)+len(req.GraphFunctionFilter) > 0:
 				return cli.Usagef("--function and --graph-function require --tracer").WithHint("use --tracer function or --tracer function_graph")
 			case req.Tracer == "" && len(events) == 0:

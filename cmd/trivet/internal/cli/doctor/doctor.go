@@ -22,7 +22,7 @@ import (
 )
 
 // levels lists the finding levels in order of increasing severity.
-var levels = []string{"ok", "warning", "critical"}
+var levels = []string{"skipped", "ok", "warning", "critical"}
 
 // A Finding is the result of one check.
 type Finding struct {
@@ -118,7 +118,7 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 		mu.Unlock()
 		h, err := api.Health(ctx, &operatorv1.HealthRequest{})
 		if errs.Code(err) == codes.PermissionDenied {
-			add(Finding{st.GetServer(), "health", "ok", "requires the operator or viewer role", ""})
+			add(Finding{st.GetServer(), "health", "skipped", "requires the operator or viewer role", ""})
 			return
 		}
 		if err != nil {
@@ -140,16 +140,7 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 	}
 	findings = append(findings, checkLeader(serversByLeader)...)
 	findings = append(findings, checkClocks(offsets)...)
-	if v, err := digest.Collect(ctx, c); err == nil {
-		f := Finding{"manager", "state", "ok", "all servers have the same state", ""}
-		switch {
-		case !v.Comparable:
-			f.Message = "servers are unreachable or at different revisions"
-		case !v.Equal:
-			f.Level, f.Message, f.Hint = "critical", "state digests differ at the same revision", "run 'trivet operator digest' to identify the server"
-		}
-		findings = append(findings, f)
-	}
+	findings = append(findings, checkState(ctx, c))
 	slices.SortStableFunc(findings, func(x, y Finding) int { return slices.Index(levels, y.Level) - slices.Index(levels, x.Level) })
 	return findings
 }
@@ -206,4 +197,19 @@ func checkClocks(offsets []time.Duration) []Finding {
 		f.Message = fmt.Sprintf("server clocks are %s apart", spread.Round(time.Millisecond))
 	}
 	return []Finding{f}
+}
+
+// checkState compares the servers' state digests.
+func checkState(ctx context.Context, c client.Context) Finding {
+	f := Finding{Target: "manager", Check: "state", Level: "ok", Message: "all servers have the same state"}
+	switch v, err := digest.Collect(ctx, c); {
+	case err != nil:
+		f.Level, f.Message = "skipped", render.Cause(err)
+	case !v.Comparable:
+		f.Level, f.Message = "skipped", "servers are unreachable or at different revisions"
+	case !v.Equal:
+		f.Level, f.Message = "critical", "state digests differ at the same revision"
+		f.Hint = "run 'trivet operator digest' to identify the server"
+	}
+	return f
 }

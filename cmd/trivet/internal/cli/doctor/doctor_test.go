@@ -27,6 +27,9 @@ func TestDoctor(t *testing.T) {
 			r.Manager.Health["s2"].Time = timestamppb.New(r.Now.Add(3 * time.Second))
 		}, 1, `"check":"clocks","level":"critical","message":"server clocks are 3s apart"`},
 		"no leader": {func(r *clitest.Fixture) { r.Manager.Status.Leader = "" }, 1, `"check":"leader","level":"critical","message":"no leader"`},
+		"state not comparable": {func(r *clitest.Fixture) {
+			r.Manager.Digests["s3"].Revision++
+		}, 0, `"check":"state","level":"skipped"`},
 		"diverged state": {func(r *clitest.Fixture) {
 			r.Manager.Digests["s3"] = &operatorv1.DigestResponse{Server: "s3", Revision: 42, Schema: 1, Digest: []byte{1}}
 		}, 1, `"check":"state","level":"critical"`},

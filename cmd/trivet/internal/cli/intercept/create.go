@@ -149,9 +149,6 @@ func (o createOptions) spec(name string, command bool) (client.InterceptSpec, er
 		return spec, cli.Usagef("invalid --existing %s: must be one of %s", o.existing, strings.Join(existing.Names(), ", "))
 	}
 	spec.Existing = mode
-	if o.lease < 0 {
-		return spec, cli.Usagef("--for must not be negative")
-	}
 	for _, pattern := range o.allowEnv {
 		if _, err := path.Match(pattern, ""); err != nil {
 			return spec, cli.Usagef("invalid --allow-env %q: %w", pattern, err)
@@ -191,7 +188,11 @@ func runIntercept(ctx context.Context, a *cli.App, o createOptions, spec client.
 	}
 	defer pool.Close()
 	defer report.closeSession(ctx, session)
-	defer tunnel.Serve(a, session)()
+	if stop, err := tunnel.Serve(a, session); err != nil {
+		report.event(warningEvent(spec.Name, err))
+	} else {
+		defer stop()
+	}
 
 	if len(command) == 0 {
 		if err := client.CheckListener(startCtx, spec); err != nil {

@@ -63,15 +63,17 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 	go func() { exited <- child.Wait() }()
 	v := detachedView{Name: spec.Name, Pid: child.Process.Pid, Log: log.Name()}
 	for {
+		// Check for exit first, so that the log is complete if the process is gone.
+		running := len(exited) == 0
 		active, failure := readLog(log.Name(), &v)
 		switch {
-		case active:
+		case active && running && failure == nil:
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
 				_, err := fmt.Fprintf(w, "intercept %s is active in the background (pid %d, log %s)\nTo stop it, run: trivet intercept delete %s\n",
 					v.Name, v.Pid, v.Log, v.Name)
 				return err
 			})
-		case len(exited) > 0:
+		case !running:
 			if failure == nil {
 				failure = errs.New(codes.Unknown, "DETACHED_ENDED", "background process exited unexpectedly").WithHint("see %s", v.Log)
 			}

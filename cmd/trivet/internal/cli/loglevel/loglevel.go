@@ -84,9 +84,6 @@ func newSetCmd(a *cli.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if duration < 0 {
-				return cli.Usagef("invalid --for %s: must not be negative", duration)
-			}
 			key, err := target.key(a)
 			if err != nil {
 				return err
@@ -174,7 +171,9 @@ func newListCmd(a *cli.App) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if l, err := settings.ParseLogLevel(r.GetValue()); err == nil && l.In(a.Now()) {
+				if l, err := settings.ParseLogLevel(r.GetValue()); err != nil {
+					a.Printer().Notef("Warning: ignoring invalid override %s: %s", k.GetKey(), render.Cause(err))
+				} else if l.In(a.Now()) {
 					rows = append(rows, viewLevel(k.GetKey(), l))
 				}
 			}

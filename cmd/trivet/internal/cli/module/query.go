@@ -1,6 +1,7 @@
 package module
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -65,7 +66,7 @@ Requires the operator or debug role.`,
 			}
 			if len(q.results) > len(failed) {
 				printFailures(a, failed)
-				return showResults(a, q)
+				return cmp.Or(showResults(a, q), incompleteError(failed))
 			}
 			if errs.Code(failed[0].Err) == codes.InvalidArgument {
 				return failed[0].Err // the query itself is invalid
@@ -84,6 +85,14 @@ func printFailures(a *cli.App, failed []rows.Failure) {
 	for _, f := range failed {
 		a.Printer().Notef("Warning: no result from node %s: %s", f.Node, render.Cause(f.Err))
 	}
+}
+
+// incompleteError returns an error if any node failed.
+func incompleteError(failed []rows.Failure) error {
+	if len(failed) == 0 {
+		return nil
+	}
+	return cli.PartialFailuref("result is incomplete: %d node(s) failed", len(failed))
 }
 
 // rowQuery collects query results from several nodes.

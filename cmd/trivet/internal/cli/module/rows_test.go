@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"io"
 	"log/slog"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
@@ -176,7 +178,7 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 	}
 	out, errOut, code := query("SELECT pid, pid * 2 AS twice FROM exits WHERE pid > 1", "--max-rows", "1")
 	want := "NODE  PID  TWICE\na     2    4\nb     2    4\n"
-	if code != 0 || out != want {
+	if code != render.ExitFailure || out != want {
 		t.Errorf("exit %d, %s", code, cmp.Diff(want, out))
 	}
 	for _, want := range []string{"no result from node closed: ", "result from node a truncated", "2097152 rows of exits were dropped on node b"} {
@@ -200,6 +202,26 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 	} {
 		if _, errOut, code := query(tt.sql, "--node", tt.node); code != tt.code || !strings.Contains(errOut, tt.text) {
 			t.Errorf("%s on %s: exit %d, %s", tt.sql, tt.node, code, errOut)
+		}
+	}
+}
+
+func TestModuleWatchFailsIfModuleNeverRuns(t *testing.T) {
+	t.Parallel()
+	r := clitest.New(t, 1, newTestCommand)
+	addRowNode(r, "a")
+	if _, stderr, code := r.Run("module", "watch", "typo", "--for", "200ms", "--context", "shop-operator"); code == 0 {
+		t.Errorf("exit 0, want a failure: %s", stderr)
+	}
+}
+
+func TestRowTableReturnsWriteErrors(t *testing.T) {
+	_, out := io.Pipe()
+	out.Close()
+	table := RowTable{App: &cli.App{Out: out}, Columns: []modbundle.Column{nodeColumn}}
+	for range 2 { // with and without the header
+		if err := table.Print([]any{"a"}); !errors.Is(err, io.ErrClosedPipe) {
+			t.Errorf("Print() = %v, want %v", err, io.ErrClosedPipe)
 		}
 	}
 }

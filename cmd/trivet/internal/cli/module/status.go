@@ -1,6 +1,7 @@
 package module
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
+	"trivet/client/rows"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
@@ -93,29 +95,43 @@ Requires the operator role. Viewers see the states without counters.`,
 				return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", args[0]).WithHint("run 'trivet module list' to see the available modules")
 			}
 			all := cli.Map(viewDeployed(res.GetModules()[i]).Nodes, func(v onNodeView) moduleStatusView { return moduleStatusView{onNodeView: v} })
-			for _, v := range all {
-				r.Nodes = append(r.Nodes, v.Node)
-			}
-			if len(all) > 0 {
-				var mu sync.Mutex
-				failed, err := r.Each(ctx, func(ctx context.Context, node string, api rowsvc.RowsClient) error {
-					s, err := api.Status(ctx, &rowv1.StatusRequest{Module: args[0]})
-					if err != nil {
-						return err
-					}
-					mu.Lock()
-					defer mu.Unlock()
-					all[slices.Index(r.Nodes, node)].Counts = &moduleCountsView{
-						s.GetProduced(), s.GetUsed(), s.GetFull(), s.GetBroken(), s.GetRows(), s.GetWritten(), s.GetDropped(),
-					}
-					return nil
-				})
-				if err != nil {
-					a.Printer().Notef("the nodes did not say what became of events: %s", render.Cause(err))
-				}
-				printFailures(a, failed)
-			}
-			return render.List(a.Printer(), all, res.GetRevision(), "module instances", moduleStatusColumns)
+			err = fetchCounters(ctx, a, r, args[0], all)
+			return cmp.Or(render.List(a.Printer(), all, res.GetRevision(), "module instances", moduleStatusColumns), err)
 		},
 	}
+}
+
+// fetchCounters asks each node in instances for the module's counters and fills
+// them in.
+func fetchCounters(ctx context.Context, a *cli.App, r *rows.Reader, module string, instances []moduleStatusView) error {
+	if len(instances) == 0 {
+		return nil
+	}
+	r.Nodes = cli.Map(instances, func(v moduleStatusView) string { return v.Node })
+	var mu sync.Mutex
+	failed, err := r.Each(ctx, func(ctx context.Context, node string, api rowsvc.RowsClient) error {
+		s, err := api.Status(ctx, &rowv1.StatusRequest{Module: module})
+		if err != nil {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		instances[slices.Index(r.Nodes, node)].Counts = &moduleCountsView{
+			s.GetProduced(), s.GetUsed(), s.GetFull(), s.GetBroken(), s.GetRows(), s.GetWritten(), s.GetDropped(),
+		}
+		return nil
+	})
+	if len(failed) == len(instances) && errs.Code(failed[0].Err) == codes.PermissionDenied {
+		err = failed[0].Err
+	}
+	if errs.Code(err) == codes.PermissionDenied {
+		// Viewers may see the states but not the counters.
+		a.Printer().Notef("Counters omitted: %s", render.Cause(err))
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("fetch counters: %w", err)
+	}
+	printFailures(a, failed)
+	return incompleteError(failed)
 }

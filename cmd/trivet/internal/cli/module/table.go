@@ -19,10 +19,12 @@ type RowTable struct {
 }
 
 // Print prints one row. It takes a value, possibly nil, for each column.
-func (t *RowTable) Print(values []any) {
+func (t *RowTable) Print(values []any) error {
 	if t.headerColumns < len(t.Columns) && !t.App.Printer().Format.Structured() {
 		t.headerColumns = len(t.Columns)
-		t.writeLine(func(i int) string { return strings.ToUpper(t.Columns[i].Name) })
+		if err := t.writeLine(func(i int) string { return render.Clean(strings.ToUpper(t.Columns[i].Name)) }); err != nil {
+			return err
+		}
 	}
 	named := make(map[string]any, len(values))
 	for i, v := range values {
@@ -30,14 +32,13 @@ func (t *RowTable) Print(values []any) {
 			named[t.Columns[i].Name] = v
 		}
 	}
-	_ = render.Object(t.App.Printer(), named, func(io.Writer) error { // nobody may listen any more
-		t.writeLine(func(i int) string { return formatCell(values[i]) })
-		return nil
+	return render.Object(t.App.Printer(), named, func(io.Writer) error {
+		return t.writeLine(func(i int) string { return formatCell(values[i]) })
 	})
 }
 
 // writeLine prints one line with fixed-width columns.
-func (t *RowTable) writeLine(cell func(int) string) {
+func (t *RowTable) writeLine(cell func(int) string) error {
 	var out strings.Builder
 	for i, c := range t.Columns {
 		if i == len(t.Columns)-1 {
@@ -46,7 +47,8 @@ func (t *RowTable) writeLine(cell func(int) string) {
 		}
 		fmt.Fprintf(&out, "%-*s  ", max(columnWidth(c.Type), len(c.Name)), cell(i))
 	}
-	_, _ = fmt.Fprintln(t.App.Out, strings.TrimRight(out.String(), " "))
+	_, err := fmt.Fprintln(t.App.Out, strings.TrimRight(out.String(), " "))
+	return err
 }
 
 // columnWidth returns a width that fits most values of type t.

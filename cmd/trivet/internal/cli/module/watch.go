@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/client/rows"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
 	"trivet/internal/modbundle"
 	"trivet/internal/render"
 	"trivet/internal/rowvalue"
@@ -81,10 +83,14 @@ Requires the operator or debug role.`,
 			if cmd.Context().Err() != nil {
 				return cli.ExitStatus(render.ExitCode(context.Cause(cmd.Context())))
 			}
-			if errors.Is(err, errLimitReached) {
-				return nil
+			if !errors.Is(err, errLimitReached) {
+				return err
 			}
-			return err
+			if !w.observed && w.shown == 0 {
+				return errs.New(codes.Unavailable, "MODULE_NOT_OBSERVED", "module %s was not running on any reachable node", args[0]).
+					WithHint("run 'trivet module list' to see the deployed modules")
+			}
+			return nil
 		},
 	}
 	f := cmd.Flags()
@@ -97,13 +103,15 @@ Requires the operator or debug role.`,
 }
 
 // errLimitReached stops a watch at --for or --max-rows.
-var errLimitReached = errors.New("enough")
+var errLimitReached = errors.New("limit reached")
 
 // rowWatch prints the events of "module watch".
 type rowWatch struct {
 	RowTable
 	module         string
 	maxRows, shown uint64
+	// observed is set once any node reports that the module is running.
+	observed bool
 	// idle marks the nodes last reported as not running the module.
 	idle map[string]bool
 	// positions maps each node's column indexes to table column indexes.
@@ -119,6 +127,7 @@ func (w *rowWatch) handleEvent(e rows.Event) error {
 	if e.Joined {
 		note("node %s connected", e.Node)
 	}
+	w.observed = w.observed || e.Response.GetRunning().GetYes()
 	if r := e.Response.GetRunning(); r != nil && r.GetYes() == w.idle[e.Node] {
 		w.idle[e.Node] = !r.GetYes()
 		switch {
@@ -139,7 +148,9 @@ func (w *rowWatch) handleEvent(e rows.Event) error {
 		for i, v := range r.GetValues() {
 			values[w.positions[e.Node][i]] = rowvalue.Decode(v)
 		}
-		w.Print(values)
+		if err := w.Print(values); err != nil {
+			return err
+		}
 		if w.shown++; w.shown == w.maxRows {
 			return errLimitReached
 		}

@@ -57,10 +57,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "List nodes",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
-			rows, revision, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Node, string, uint64, error) {
-				r, err := q.API.ListNodes(q.Ctx, &operatorv1.ListNodesRequest{Page: p})
-				return r.GetNodes(), r.GetNextPageToken(), r.GetRevision(), err
-			})
+			rows, revision, err := cli.ListNodes(q.Ctx, q.API)
 			if err != nil {
 				return err
 			}

@@ -69,13 +69,17 @@ code is 1.`,
 			if err != nil {
 				return err
 			}
-			return render.Object(a.Printer(), v, func(w io.Writer) error {
+			err = render.Object(a.Printer(), v, func(w io.Writer) error {
 				for _, s := range slices.Sorted(maps.Keys(v.Missing)) {
 					a.Printer().Notef("Warning: failed to collect from %s: %s", s, v.Missing[s])
 				}
 				_, err := fmt.Fprintf(w, "saved %s (%s) from %s\n", v.File, render.Bytes(uint64(v.Bytes)), strings.Join(v.Servers, ", "))
 				return err
 			})
+			if err == nil && len(v.Missing) > 0 {
+				return cli.PartialFailuref("support bundle is incomplete: %d server(s) failed", len(v.Missing))
+			}
+			return err
 		},
 	}
 	cmd.Flags().StringVar(&file, "file", "", "Write the archive to this new `file` (default trivet-bundle-TIME.tar.gz)")

@@ -86,7 +86,7 @@ func TestBundleRejectsPathTraversal(t *testing.T) {
 		})
 		path := filepath.Join(t.TempDir(), "b.tar.gz")
 		_, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator")
-		if code != 0 || !strings.Contains(errOut, "sent invalid file name") {
+		if code != 1 || !strings.Contains(errOut, "sent invalid file name") {
 			t.Fatalf("%q: exit %d, %s", name, code, errOut)
 		}
 		for file := range unpack(t, path) {

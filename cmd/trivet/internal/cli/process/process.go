@@ -2,15 +2,20 @@
 package process
 
 import (
-	"errors"
-	"io"
+	"context"
+	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 
+	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 	processv1 "trivet/proto/trivet/process/v1"
 	"trivet/proto/trivet/process/v1/processsvc"
 )
@@ -59,36 +64,87 @@ Requires the operator or viewer role.`,
 				return err
 			}
 			defer pool.Close()
-			stream, err := processsvc.NewProcessesClient(pool).List(ctx, &processv1.ListRequest{Node: node})
-			if err != nil {
-				return err
-			}
-			all := []processView{}
-			for {
-				r, err := stream.Recv()
-				if errors.Is(err, io.EOF) {
-					break
-				}
-				if err != nil {
-					return err
-				}
-				if r.GetProblem() != "" {
-					a.Printer().Notef("%s", r.GetProblem())
-				}
-				all = append(all, viewProcesses(r)...)
-			}
-			return render.List(a.Printer(), all, 0, "processes", []render.Column[processView]{
-				{Name: "NODE", Value: func(v processView) string { return v.Node }},
-				{Name: "POD", Value: func(v processView) string { return v.Pod }},
-				{Name: "CONTAINER", Value: func(v processView) string { return v.Container }},
-				{Name: "PID", Value: func(v processView) string { return strconv.Itoa(int(v.PID)) }},
-				{Name: "AGE", Value: func(v processView) string { return a.Age(&v.StartedAt) }},
-				{Name: "ID", Wide: true, Value: func(v processView) string { return v.ContainerID }},
-			})
+			return listProcesses(ctx, a, pool, node)
 		},
 	}
 	list.Flags().StringVar(&node, "node", "", "List only the processes on this `node`")
 	cmd := cli.Group(&cobra.Command{Use: "process", Short: "Inspect container processes"})
 	cmd.AddCommand(list)
 	return cmd
+}
+
+// listProcesses prints the processes on node, or on all nodes if it is empty.
+func listProcesses(ctx context.Context, a *cli.App, pool *client.Pool, node string) error {
+	var responses []*processv1.ListResponse
+	err := pool.Do(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		responses = nil
+		stream, err := processsvc.NewProcessesClient(conn).List(ctx, &processv1.ListRequest{Node: node})
+		if err != nil {
+			return err
+		}
+		return cli.ForEachMessage(stream, func(r *processv1.ListResponse) error {
+			responses = append(responses, r)
+			return nil
+		})
+	})
+	if err != nil {
+		return err
+	}
+	var processes []processView
+	var failed []string
+	for _, r := range responses {
+		processes = append(processes, viewProcesses(r)...)
+		if r.GetProblem() != "" {
+			a.Printer().Notef("Warning: %s", r.GetProblem())
+			if r.GetNode() != "" {
+				failed = append(failed, r.GetNode())
+			}
+		}
+	}
+	if err := render.List(a.Printer(), processes, 0, "processes", columns(a)); err != nil {
+		return err
+	}
+	if node == "" {
+		nodes, _, err := cli.ListNodes(ctx, operatorsvc.NewOperatorClient(pool))
+		if err != nil {
+			return fmt.Errorf("check for missing nodes: %w", err)
+		}
+		failed = append(failed, missingNodes(a, nodes, responses)...)
+	}
+	if len(failed) > 0 {
+		return cli.PartialFailuref("process list is incomplete for nodes: %s", strings.Join(failed, ", "))
+	}
+	return nil
+}
+
+// missingNodes returns the nodes that an outage kept from responding. A dead
+// server is not a failure in itself, because its nodes reconnect to the others.
+func missingNodes(a *cli.App, nodes []*operatorv1.Node, responses []*processv1.ListResponse) []string {
+	responded := make(map[string]bool)
+	for _, r := range responses {
+		responded[r.GetNode()] = true
+	}
+	serverDown := responded[""] // a response without a node reports an unreachable server
+	var missing []string
+	for _, n := range nodes {
+		switch {
+		case responded[n.GetName()]:
+		case serverDown || !n.GetConnected():
+			missing = append(missing, n.GetName())
+		default:
+			a.Printer().Notef("Warning: node %s does not report processes", n.GetName())
+		}
+	}
+	return missing
+}
+
+func columns(a *cli.App) []render.Column[processView] {
+	return []render.Column[processView]{
+		{Name: "NODE", Value: func(v processView) string { return v.Node }},
+		{Name: "POD", Value: func(v processView) string { return v.Pod }},
+		{Name: "CONTAINER", Value: func(v processView) string { return v.Container }},
+		{Name: "PID", Value: func(v processView) string { return strconv.Itoa(int(v.PID)) }},
+		{Name: "AGE", Value: func(v processView) string { return a.Age(&v.StartedAt) }},
+		{Name: "ID", Wide: true, Value: func(v processView) string { return v.ContainerID }},
+	}
 }

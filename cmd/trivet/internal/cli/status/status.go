@@ -22,15 +22,16 @@ import (
 
 // statusView is the output of the status command.
 type statusView struct {
-	Context   string       `json:"context"`
-	ClusterID string       `json:"clusterId"`
-	Ready     bool         `json:"ready"`
-	Leader    string       `json:"leader"`
-	Term      uint64       `json:"term"`
-	Revision  uint64       `json:"revision"`
-	Counts    countsView   `json:"counts"`
-	Servers   []serverView `json:"servers"`
-	Nodes     []node.View  `json:"nodes"`
+	Context    string       `json:"context"`
+	ClusterID  string       `json:"clusterId"`
+	Ready      bool         `json:"ready"`
+	Leader     string       `json:"leader"`
+	Term       uint64       `json:"term"`
+	Revision   uint64       `json:"revision"`
+	Counts     countsView   `json:"counts"`
+	Servers    []serverView `json:"servers"`
+	Nodes      []node.View  `json:"nodes"`
+	NodesError string       `json:"nodesError,omitempty"`
 }
 
 type countsView struct {
@@ -84,10 +85,11 @@ doctor" or the "ready" field of -o json.`,
 
 // probe is one server's response.
 type probe struct {
-	address string
-	status  *operatorv1.StatusResponse
-	nodes   []*operatorv1.Node
-	err     error
+	address  string
+	status   *operatorv1.StatusResponse
+	nodes    []*operatorv1.Node
+	nodesErr error // the status is valid even if listing nodes failed
+	err      error
 }
 
 // collectStatus queries all servers concurrently and merges their responses.
@@ -121,6 +123,7 @@ func collectStatus(ctx context.Context, c client.Context) (statusView, error) {
 		Servers: joinServers(probes, st),
 		Nodes:   []node.View{},
 	}
+	v.NodesError = render.Cause(best.nodesErr)
 	for _, n := range best.nodes {
 		v.Nodes = append(v.Nodes, node.NewView(n))
 	}
@@ -153,10 +156,7 @@ func probeServer(ctx context.Context, c client.Context, addr string) probe {
 	if p.status, p.err = api.Status(ctx, &operatorv1.StatusRequest{}); p.err != nil {
 		return p
 	}
-	// A caller that may not list nodes still gets a status.
-	if nodes, err := api.ListNodes(ctx, &operatorv1.ListNodesRequest{}); err == nil {
-		p.nodes = nodes.GetNodes()
-	}
+	p.nodes, _, p.nodesErr = cli.ListNodes(ctx, api)
 	return p
 }
 
@@ -233,6 +233,9 @@ func printStatus(a *cli.App, w io.Writer, v statusView) error {
 		return err
 	}
 	p := a.Printer()
+	if v.NodesError != "" {
+		p.Notef("Warning: failed to list nodes: %s", v.NodesError)
+	}
 	if err := render.List(p, v.Servers, 0, "servers", []render.Column[serverView]{
 		{Name: "SERVER", Value: func(s serverView) string { return cmp.Or(s.Name, s.Address) }},
 		{Name: "ADDRESS", Value: func(s serverView) string { return s.Address }},

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -65,11 +64,10 @@ func tunnelsDir(a *cli.App) (string, error) {
 
 // Serve makes the session's connections visible to "trivet tunnel list" until stop
 // is called.
-func Serve(a *cli.App, s *client.Session) (stop func()) {
+func Serve(a *cli.App, s *client.Session) (stop func(), err error) {
 	ln, err := listenTunnels(a)
 	if err != nil {
-		slog.Debug("trivet tunnel list will not show this intercept", "err", err)
-		return func() {}
+		return nil, fmt.Errorf("'trivet tunnel list' will not show this intercept: %w", err)
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -84,7 +82,7 @@ func Serve(a *cli.App, s *client.Session) (stop func()) {
 			conn.Close()
 		}
 	})
-	return func() { ln.Close(); wg.Wait() }
+	return func() { ln.Close(); wg.Wait() }, nil
 }
 
 func listenTunnels(a *cli.App) (net.Listener, error) {

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 )
 
@@ -65,10 +66,13 @@ func (r *Report) Table(w io.Writer) {
 	}
 	fmt.Fprintf(w, "\nrequests: %d sent, %d failed, %d lost in flight on the killed server; leader failover: %s\n",
 		r.RequestsTotal, r.RequestsFailed, r.RequestsInFlightLost, formatMillis(r.LeaderFailoverMs))
-	if r.OK {
-		fmt.Fprintln(w, "Demo passed.")
-	} else {
+	switch {
+	case !r.OK:
 		fmt.Fprintln(w, "Demo FAILED.")
+	case slices.ContainsFunc(r.Steps, func(s Step) bool { return s.Skipped }):
+		fmt.Fprintln(w, "Demo passed, but some steps were skipped.")
+	default:
+		fmt.Fprintln(w, "Demo passed.")
 	}
 }
 
