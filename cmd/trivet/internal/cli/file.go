@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 	"trivet/internal/render"
 )
 
@@ -36,32 +37,39 @@ func WriteNewFile(file string, r io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("write %s: %w", file, err)
 	}
-	return nil
+	return fsutil.SyncDir(filepath.Dir(file))
 }
 
 // maxTokenText limits the size of a token file.
 const maxTokenText = 1 << 10
 
-// ReadToken reads a token from where text says: "-" is standard input, "@FILE"
-// a file, so that it need not stand on the command line for all to see.
-func (a *App) ReadToken(text string) (string, error) {
-	var in io.Reader
-	switch {
-	case text == "-":
+// ReadToken resolves a --token value as [App.ReadValue] does and trims whitespace.
+func (a *App) ReadToken(arg string) (string, error) {
+	data, err := a.ReadValue("token", arg, maxTokenText)
+	return strings.TrimSpace(string(data)), err
+}
+
+// ReadValue returns standard input if arg is "-", the content of a file if it is
+// "@FILE", and otherwise arg itself. It rejects more than limit bytes. The name
+// describes the value in errors.
+func (a *App) ReadValue(name, arg string, limit int) ([]byte, error) {
+	var in io.Reader = strings.NewReader(arg)
+	if arg == "-" {
 		in = a.In
-	case strings.HasPrefix(text, "@"):
-		f, err := os.Open(text[1:])
+	} else if path, ok := strings.CutPrefix(arg, "@"); ok {
+		f, err := os.Open(path)
 		if err != nil {
-			return "", errs.New(usageCode, render.ReasonUsage, "read the token: %w", err).WithHint("give --token @FILE the file that holds it")
+			return nil, Usagef("read %s: %w", name, err).WithHint("check the file name after @")
 		}
 		defer f.Close()
 		in = f
-	default:
-		return text, nil
 	}
-	data, err := io.ReadAll(io.LimitReader(in, maxTokenText))
+	data, err := io.ReadAll(io.LimitReader(in, int64(limit)+1))
 	if err != nil {
-		return "", fmt.Errorf("read the token: %w", err)
+		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
-	return strings.TrimSpace(string(data)), nil
+	if len(data) > limit {
+		return nil, Usagef("%s exceeds %s", name, render.Bytes(uint64(limit)))
+	}
+	return data, nil
 }

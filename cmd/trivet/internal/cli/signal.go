@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -34,17 +33,5 @@ func notifyContext() (context.Context, func()) {
 	return ctx, func() {
 		cancel(nil)
 		<-done
-	}
-}
-
-// Sleep waits; false: ctx ended first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

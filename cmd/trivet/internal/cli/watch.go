@@ -2,14 +2,17 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"trivet/client"
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -45,16 +48,16 @@ server fails, the watch resumes on another.
 
 Requires the operator or viewer role.`,
 		Args: NoArgs,
-		RunE: a.WithStream(func(ctx context.Context, api operatorsvc.OperatorClient) error {
+		RunE: a.WithStream(func(ctx context.Context, pool *client.Pool) error {
 			w := tableWatch{a: a, table: table, format: format, known: make(map[string]struct{})}
-			return a.Reopen(ctx, func(ctx context.Context) (bool, error) { return w.run(ctx, api) })
+			return a.Follow(ctx, pool, w.run)
 		}),
 	}
 }
 
 // WithStream returns a cobra RunE function for a command that streams until
 // interrupted. The timeout applies only to connecting.
-func (a *App) WithStream(fn func(context.Context, operatorsvc.OperatorClient) error) func(*cobra.Command, []string) error {
+func (a *App) WithStream(fn func(context.Context, *client.Pool) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, _ []string) error {
 		if err := a.RequireStreamingFormat(cmd); err != nil {
 			return err
@@ -66,7 +69,7 @@ func (a *App) WithStream(fn func(context.Context, operatorsvc.OperatorClient) er
 			return err
 		}
 		defer pool.Close()
-		err = fn(cmd.Context(), operatorsvc.NewOperatorClient(pool))
+		err = fn(cmd.Context(), pool)
 		if cmd.Context().Err() != nil {
 			return ExitStatus(render.ExitCode(context.Cause(cmd.Context())))
 		}
@@ -83,30 +86,25 @@ func (a *App) RequireStreamingFormat(cmd *cobra.Command) error {
 	return nil
 }
 
-// Reopen calls open again and again, as long as it ends for a reason that
-// another server may not have. open says whether it has received anything.
-func (a *App) Reopen(ctx context.Context, open func(context.Context) (worked bool, err error)) error {
-	wait := ReopenMin
-	for {
-		worked, err := open(ctx)
-		switch status.Code(err) {
-		case codes.Unavailable, codes.Aborted, codes.OutOfRange:
-		default:
-			return err
+// Follow runs a stream until ctx is done, reopening it when its server fails. fn
+// reports whether it received any message, so that each outage is announced once.
+func (a *App) Follow(ctx context.Context, pool *client.Pool, fn func(context.Context, operatorsvc.OperatorClient) (received bool, err error)) error {
+	announced := false
+	return pool.RunStream(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		received, err := fn(ctx, operatorsvc.NewOperatorClient(conn))
+		if received {
+			announced = false
 		}
-		if worked {
-			wait = ReopenMin
+		if err == nil || errors.Is(err, io.EOF) {
+			return status.Error(codes.Unavailable, "server closed the stream")
+		}
+		return err
+	}, func(err error) {
+		if !announced {
+			announced = true
 			a.Printer().Notef("stream interrupted; reconnecting: %s", render.Cause(err))
 		}
-		t := time.NewTimer(wait)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
-			return ctx.Err()
-		}
-		wait = min(2*wait, ReopenMax)
-	}
+	})
 }
 
 // tableWatch prints the changes to one table.
@@ -120,7 +118,7 @@ type tableWatch struct {
 	known map[string]struct{}
 }
 
-func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (worked bool, err error) {
+func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (received bool, err error) {
 	stream, err := api.Watch(ctx, &operatorv1.WatchRequest{AfterRevision: w.after, Tables: []string{w.table}})
 	if err != nil {
 		return false, err
@@ -131,9 +129,9 @@ func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (w
 	for {
 		r, err := stream.Recv()
 		if err != nil {
-			return worked, err
+			return received, err
 		}
-		worked = true
+		received = true
 		if r.GetFull() {
 			full = make(map[string]struct{})
 		}
@@ -142,7 +140,7 @@ func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (w
 				full[c.GetKey()] = struct{}{}
 			}
 			if err := w.printChange(c); err != nil {
-				return worked, err
+				return received, err
 			}
 		}
 		if r.GetRevision() == 0 {
@@ -155,7 +153,7 @@ func (w *tableWatch) run(ctx context.Context, api operatorsvc.OperatorClient) (w
 		for key := range w.known {
 			if _, ok := full[key]; !ok {
 				if err := w.printChange(&operatorv1.Change{Revision: w.after, Key: key, Op: "delete"}); err != nil {
-					return worked, err
+					return received, err
 				}
 			}
 		}

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -14,13 +13,13 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/genproto/googleapis/rpc/code"
-
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/genproto/googleapis/rpc/code"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
@@ -97,18 +96,7 @@ func (f *auditFlags) streamRecords(q cli.Request, follow bool, fn func(*operator
 	if err != nil {
 		return err
 	}
-	for {
-		r, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if err := fn(r); err != nil {
-			return err
-		}
-	}
+	return cli.ForEachMessage(stream, fn)
 }
 
 var auditColumns = []render.Column[auditView]{
@@ -143,7 +131,7 @@ Records are shown oldest first. The cluster retains a limited number per class.`
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if follow {
-			return a.WithStream(func(ctx context.Context, api operatorsvc.OperatorClient) error { return followAudit(ctx, a, api, f) })(cmd, args)
+			return a.WithStream(func(ctx context.Context, pool *client.Pool) error { return followAudit(ctx, a, pool, f) })(cmd, args)
 		}
 		return a.WithAPI(func(q cli.Request) error {
 			var rows []auditView
@@ -172,7 +160,7 @@ const auditReplaced = "AUDIT_REPLACED"
 
 // followAudit prints new records. Each class is numbered separately, so each has
 // its own stream that resumes after the last record printed.
-func followAudit(ctx context.Context, a *cli.App, api operatorsvc.OperatorClient, f auditFlags) error {
+func followAudit(ctx context.Context, a *cli.App, pool *client.Pool, f auditFlags) error {
 	if err := f.validate(); err != nil {
 		return err
 	}
@@ -185,9 +173,9 @@ func followAudit(ctx context.Context, a *cli.App, api operatorsvc.OperatorClient
 	for _, class := range classes {
 		cursor := auditFlags{class: class, after: f.after}
 		g.Go(func() error {
-			return a.Reopen(ctx, func(ctx context.Context) (worked bool, err error) {
+			return a.Follow(ctx, pool, func(ctx context.Context, api operatorsvc.OperatorClient) (received bool, err error) {
 				err = cursor.streamRecords(cli.Request{Ctx: ctx, API: api}, true, func(r *operatorv1.ListAuditResponse) error {
-					worked = true
+					received = true
 					mu.Lock()
 					defer mu.Unlock()
 					for _, rec := range r.GetRecords() {
@@ -201,7 +189,7 @@ func followAudit(ctx context.Context, a *cli.App, api operatorsvc.OperatorClient
 				if errs.Reason(err) == auditReplaced {
 					cursor.after = 0 // the restored log has its own numbering
 				}
-				return worked, err
+				return received, err
 			})
 		})
 	}

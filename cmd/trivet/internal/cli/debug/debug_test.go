@@ -27,6 +27,7 @@ import (
 	"trivet/node/debug/kubeconfig"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/logentry"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { clitest.Main(m) }
@@ -141,9 +142,7 @@ func TestDebugLogsFollowsUntilInterrupted(t *testing.T) {
 	t.Parallel()
 	r, d, address := newLocalNode(t)
 	run := r.Start("debug", "logs", "--address", address, "--follow", "--tail", "0")
-	for d.logs.Stats().Readers == 0 {
-		time.Sleep(time.Millisecond)
-	}
+	wait.Until(t, "log stream is open", func() bool { return d.logs.Stats().Readers > 0 })
 	d.logs.Append(logtree.Raw("root", "live", 0))
 	if line, ok := run.Out.Next(20 * time.Second); !ok || !strings.HasSuffix(line, " R live") {
 		t.Errorf("line = %q, want the new entry", line)

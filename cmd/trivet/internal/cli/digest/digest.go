@@ -16,6 +16,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -119,7 +120,7 @@ func Collect(ctx context.Context, c client.Context) (Comparison, error) {
 			return v, err
 		}
 		// Retrying does not help if a server is unreachable.
-		if v.compare(); v.Comparable || unreachable.Load() || round == maxRetries || !cli.Sleep(ctx, retryDelay) {
+		if v.compare(); v.Comparable || unreachable.Load() || round == maxRetries || retry.Sleep(ctx, retryDelay) != nil {
 			return v, nil
 		}
 	}

@@ -25,6 +25,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/test/fakemanager"
+	"trivet/test/wait"
 	"trivet/tunnel"
 )
 
@@ -347,16 +348,14 @@ func TestDetach(t *testing.T) {
 		t.Errorf("delete: exit %d, %s", code, errOut)
 	}
 	// The background process exits and closes its session.
-	deadline := time.Now().Add(10 * time.Second)
-	for left := 1; left > 0 && time.Now().Before(deadline); {
-		r.Manager.Change(func() { left = len(r.Manager.Sessions) })
-		time.Sleep(10 * time.Millisecond) // another process: it gives no event
-	}
-	r.Manager.Change(func() {
-		if len(r.Manager.Sessions) != 0 {
-			t.Error("background process did not exit")
+	t.Cleanup(func() {
+		if t.Failed() {
 			_ = syscall.Kill(v.Pid, syscall.SIGKILL)
 		}
+	})
+	wait.Until(t, "session is closed", func() (closed bool) {
+		r.Manager.Change(func() { closed = len(r.Manager.Sessions) == 0 })
+		return closed
 	})
 
 	r.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))

@@ -20,6 +20,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/internal/retry"
 )
 
 // detachPoll is the interval for polling the background process's log.
@@ -79,7 +80,7 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 			}
 			return failure
 		}
-		if !cli.Sleep(cmd.Context(), detachPoll) {
+		if retry.Sleep(cmd.Context(), detachPoll) != nil {
 			_ = terminate(child.Process) // it may have exited already
 			<-exited
 			return cli.ErrInterrupted

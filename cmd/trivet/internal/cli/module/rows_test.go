@@ -25,6 +25,7 @@ import (
 	"trivet/node/module/rowapi"
 	"trivet/node/module/sink/sqlite"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/wait"
 )
 
 // rowNode is a node that serves module rows through the fake manager.
@@ -130,11 +131,7 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 	}
 	waitStderr := func(want string) {
 		t.Helper()
-		for end := time.Now().Add(20 * time.Second); !strings.Contains(run.Err.String(), want); time.Sleep(10 * time.Millisecond) {
-			if time.Now().After(end) {
-				t.Fatalf("stderr does not contain %q: %s", want, run.Err)
-			}
-		}
+		wait.Until(t, "stderr contains "+want, func() bool { return strings.Contains(run.Err.String(), want) })
 	}
 	appendUntilSeen(onA, numbers(11, 1), "a 11 1")
 	onB := b.start("pid", "signal") // a different version adds a column
@@ -166,9 +163,7 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 		if name == "b" {
 			table.Append(make([]byte, 16<<20)) // overflows the queue
 		}
-		for n.rows.Stats()["exits"].Written == 0 {
-			time.Sleep(10 * time.Millisecond) // rows are written together
-		}
+		wait.Until(t, "rows are written", func() bool { return n.rows.Stats()["exits"].Written > 0 })
 	}
 	r.Manager.AddNode("closed", false)
 	r.Manager.Change(func() { r.Manager.Nodes = append(r.Manager.Nodes, &operatorv1.Node{Name: "other", Connected: true}) }) // runs no modules

@@ -3,9 +3,7 @@ package operator
 import (
 	"fmt"
 	"io"
-	"os"
 	"strconv"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -103,7 +101,7 @@ VALUE may be @FILE to read a file, or - to read standard input.`,
 		},
 	}
 	cmd.RunE = a.WithAPI(func(q cli.Request) error {
-		value, err := readValue(a, q.Args[1])
+		value, err := a.ReadValue("value", q.Args[1], maxConfigValue)
 		if err != nil {
 			return err
 		}
@@ -142,30 +140,4 @@ func newClusterConfigDeleteCmd(a *cli.App) *cobra.Command {
 			})
 		}),
 	}
-}
-
-// readValue is text itself, what "@FILE" names, or standard input for "-".
-func readValue(a *cli.App, text string) ([]byte, error) {
-	var in io.Reader
-	switch {
-	case text == "-":
-		in = a.In
-	case strings.HasPrefix(text, "@"):
-		f, err := os.Open(text[1:])
-		if err != nil {
-			return nil, cli.Usagef("read the value: %w", err)
-		}
-		defer f.Close()
-		in = f
-	default:
-		return []byte(text), nil
-	}
-	value, err := io.ReadAll(io.LimitReader(in, maxConfigValue+1))
-	if err != nil {
-		return nil, cli.Usagef("read the value: %w", err)
-	}
-	if len(value) > maxConfigValue {
-		return nil, cli.Usagef("the value is larger than %s, which is all that a key may have", render.Bytes(maxConfigValue))
-	}
-	return value, nil
 }

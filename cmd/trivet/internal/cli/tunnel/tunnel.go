@@ -19,6 +19,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
+	"trivet/internal/retry"
 	"trivet/internal/sockerr"
 )
 
@@ -158,7 +159,7 @@ switching paths.`,
 			if err != nil {
 				return err
 			}
-			if len(before) > 0 && !cli.Sleep(cmd.Context(), rateWindow) {
+			if len(before) > 0 && retry.Sleep(cmd.Context(), rateWindow) != nil {
 				return cli.ErrInterrupted
 			}
 			rows, err := listTunnels(cmd.Context(), a)
