@@ -21,8 +21,8 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 
 func TestListsInEveryFormat(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 3, commands...)
-	clitest.Populate(r)
+	fx := clitest.New(t, 3, commands...)
+	clitest.Populate(fx)
 	for name, lines := range map[string][]string{
 		"node":      {"node list", "node list -o wide", "node list -o json", "node list -o yaml", "node list -o jsonl", "node remove n2", "node list"},
 		"process":   {"process list", "process list -o wide", "process list --node n1 -o json", "process list --node n3"},
@@ -33,15 +33,15 @@ func TestListsInEveryFormat(t *testing.T) {
 		"operator":  {"operator raft list-peers", "operator raft list-peers -o json", "operator raft transfer-leadership --to s2", "operator raft transfer-leadership --to s2 -o json"},
 		"context":   {"context list", "context list -o json", "context show", "context show shop-operator -o json", "context show --context shop-operator", "context use shop-operator", "context list", "context use shp", "context show none -o json"},
 	} {
-		r.Golden(name, lines...)
+		fx.Golden(name, lines...)
 	}
 }
 
 func TestBadCommandLines(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, commands...)
-	clitest.Populate(r)
-	r.Golden("usage",
+	fx := clitest.New(t, 1, commands...)
+	clitest.Populate(fx)
+	fx.Golden("usage",
 		"intercept create api --workload web --prot 8080",
 		"status --ouput json",
 		"status -z",
@@ -83,25 +83,25 @@ func TestBadCommandLines(t *testing.T) {
 
 func TestHelp(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 0, commands...)
+	fx := clitest.New(t, 0, commands...)
 	for _, args := range [][]string{{}, {"--help"}, {"help"}} {
-		out, errOut, code := r.Run(args...)
+		out, stderr, code := fx.Run(args...)
 		for _, word := range []string{"status", "intercept", "operator", "Exit codes:", "--consistency"} {
 			if !strings.Contains(out, word) {
 				t.Errorf("trivet %v: help does not mention %q", args, word)
 			}
 		}
-		if code != 0 || errOut != "" {
-			t.Errorf("trivet %v: exit %d, stderr %q", args, code, errOut)
+		if code != 0 || stderr != "" {
+			t.Errorf("trivet %v: exit %d, stderr %q", args, code, stderr)
 		}
 	}
-	r.Golden("help", "--help", "intercept --help", "intercept create --help", "operator raft")
+	fx.Golden("help", "--help", "intercept --help", "intercept create --help", "operator raft")
 }
 
 func TestEveryCommandIsDocumented(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 0, commands...)
-	root := cli.NewRoot(r.NewApp(nil, nil), commands)
+	fx := clitest.New(t, 0, commands...)
+	root := cli.NewRoot(fx.NewApp(nil, nil), commands)
 	nouns := map[string]bool{}
 	for _, cmd := range root.Commands() {
 		if nouns[cmd.Name()] {
@@ -118,8 +118,8 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 
 func TestServerErrors(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, commands...)
-	clitest.Populate(r)
+	fx := clitest.New(t, 1, commands...)
+	clitest.Populate(fx)
 	for _, tt := range []struct {
 		err  *errs.Error
 		exit int
@@ -129,83 +129,83 @@ func TestServerErrors(t *testing.T) {
 		{errs.New(codes.Internal, "BROKEN", "a broken\nstate"), 1},
 		{errs.New(codes.DeadlineExceeded, "SLOW", "too slow"), 7},
 	} {
-		r.Manager.Answer("ListSessions", tt.err, tt.err)
-		_, errOut, code := r.Run("session", "list")
-		if code != tt.exit || strings.Contains(errOut, "rpc error") || strings.Count(errOut, "\n") > 2 {
-			t.Errorf("%s: exit %d, %q", tt.err.Code, code, errOut)
+		fx.Manager.Answer("ListSessions", tt.err, tt.err)
+		_, stderr, code := fx.Run("session", "list")
+		if code != tt.exit || strings.Contains(stderr, "rpc error") || strings.Count(stderr, "\n") > 2 {
+			t.Errorf("%s: exit %d, %q", tt.err.Code, code, stderr)
 		}
-		_, errOut, _ = r.Run("session", "list", "-o", "json")
+		_, stderr, _ = fx.Run("session", "list", "-o", "json")
 		var v struct {
 			Error struct{ Code, Reason, Message, Hint string }
 		}
-		if err := json.Unmarshal([]byte(errOut), &v); err != nil || v.Error.Reason != tt.err.Reason || v.Error.Hint != tt.err.Hint {
-			t.Errorf("%s: %v: %s", tt.err.Code, err, errOut)
+		if err := json.Unmarshal([]byte(stderr), &v); err != nil || v.Error.Reason != tt.err.Reason || v.Error.Hint != tt.err.Hint {
+			t.Errorf("%s: %v: %s", tt.err.Code, err, stderr)
 		}
 	}
 }
 
 func TestTimeoutAndNoServer(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, commands...)
+	fx := clitest.New(t, 1, commands...)
 	unavailable := errs.New(codes.Unavailable, "NO_QUORUM", "no leader")
 	for range 100 {
-		r.Manager.Answer("ListNodes", unavailable)
+		fx.Manager.Answer("ListNodes", unavailable)
 	}
-	if _, errOut, code := r.Run("node", "list", "--timeout", "500ms"); code != 6 || !strings.Contains(errOut, "no leader") {
-		t.Errorf("no leader: exit %d, %q", code, errOut)
+	if _, stderr, code := fx.Run("node", "list", "--timeout", "500ms"); code != 6 || !strings.Contains(stderr, "no leader") {
+		t.Errorf("no leader: exit %d, %q", code, stderr)
 	}
-	r.Manager.Server("s1").Kill()
-	if _, errOut, code := r.Run("node", "list", "--timeout", "30s"); code != 6 || !strings.Contains(errOut, "no server can be reached") {
-		t.Errorf("no server: exit %d, %q", code, errOut)
+	fx.Manager.Server("s1").Kill()
+	if _, stderr, code := fx.Run("node", "list", "--timeout", "30s"); code != 6 || !strings.Contains(stderr, "no server can be reached") {
+		t.Errorf("no server: exit %d, %q", code, stderr)
 	}
 }
 
 func TestGlobalFlagsFromEnvironment(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 2, commands...)
-	clitest.Populate(r)
-	r.Env["TRIVET_OUTPUT"] = "json"
-	r.Env["TRIVET_NAMESPACE"] = "other"
-	r.Env["TRIVET_CONTEXT"] = "shop-operator"
-	r.Env["TRIVET_SERVER"] = r.Manager.Servers[1].Address
-	r.Env["TRIVET_CONSISTENCY"] = "linearizable"
-	out, _, code := r.Run("workload", "list")
+	fx := clitest.New(t, 2, commands...)
+	clitest.Populate(fx)
+	fx.Env["TRIVET_OUTPUT"] = "json"
+	fx.Env["TRIVET_NAMESPACE"] = "other"
+	fx.Env["TRIVET_CONTEXT"] = "shop-operator"
+	fx.Env["TRIVET_SERVER"] = fx.Manager.Servers[1].Address
+	fx.Env["TRIVET_CONSISTENCY"] = "linearizable"
+	out, _, code := fx.Run("workload", "list")
 	if code != 0 || !strings.Contains(out, `"name": "db"`) || strings.Contains(out, `"web"`) {
 		t.Errorf("exit %d, %s", code, out)
 	}
-	calls := r.Manager.Calls("ListWorkloads")
+	calls := fx.Manager.Calls("ListWorkloads")
 	if len(calls) != 1 || calls[0].Server != "s2" || calls[0].MD.Get("trivet-consistency")[0] != "linearizable" {
 		t.Errorf("calls = %+v", calls)
 	}
 	// Flags take precedence.
-	if out, _, _ = r.Run("workload", "list", "-n", "shop", "-o", "jsonl"); !strings.HasPrefix(out, `{"name":"web"`) {
+	if out, _, _ = fx.Run("workload", "list", "-n", "shop", "-o", "jsonl"); !strings.HasPrefix(out, `{"name":"web"`) {
 		t.Errorf("with flags: %s", out)
 	}
-	r.Env["TRIVET_TIMEOUT"] = "soon"
-	if _, errOut, code := r.Run("workload", "list"); code != 2 || !strings.Contains(errOut, "TRIVET_TIMEOUT") {
-		t.Errorf("exit %d, %s", code, errOut)
+	fx.Env["TRIVET_TIMEOUT"] = "soon"
+	if _, stderr, code := fx.Run("workload", "list"); code != 2 || !strings.Contains(stderr, "TRIVET_TIMEOUT") {
+		t.Errorf("exit %d, %s", code, stderr)
 	}
 }
 
 func TestVersionNeedsNoServer(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 0, commands...)
-	delete(r.Env, "TRIVET_CONFIG")
-	out, _, code := r.Run("version", "-o", "json")
+	fx := clitest.New(t, 0, commands...)
+	delete(fx.Env, "TRIVET_CONFIG")
+	out, _, code := fx.Run("version", "-o", "json")
 	var v struct{ Version, Go string }
 	if err := json.Unmarshal([]byte(out), &v); err != nil || code != 0 || v.Version == "" || !strings.HasPrefix(v.Go, "go") {
 		t.Errorf("exit %d, %v: %s", code, err, out)
 	}
-	if out, _, _ = r.Run("version"); !strings.HasPrefix(out, "trivet ") || strings.Count(out, "\n") != 1 {
+	if out, _, _ = fx.Run("version"); !strings.HasPrefix(out, "trivet ") || strings.Count(out, "\n") != 1 {
 		t.Errorf("version = %q", out)
 	}
-	if _, errOut, code := r.Run("status"); code != 3 || !strings.Contains(errOut, "no context file") {
-		t.Errorf("status without contexts: exit %d, %q", code, errOut)
+	if _, stderr, code := fx.Run("status"); code != 3 || !strings.Contains(stderr, "no context file") {
+		t.Errorf("status without contexts: exit %d, %q", code, stderr)
 	}
 }
 
 func TestConfigCommands(t *testing.T) {
-	r := clitest.New(t, 1, commands...)
+	fx := clitest.New(t, 1, commands...)
 	path := filepath.Join(t.TempDir(), "server.yaml")
 	write := func(text string) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -213,28 +213,28 @@ func TestConfigCommands(t *testing.T) {
 		}
 	}
 	write("name: s1\ndataDirr: /data\n")
-	if _, errOut, code := r.Run("config", "validate", "--config", path); code != 2 || !strings.Contains(errOut, `did you mean "dataDir"?`) {
-		t.Errorf("an unknown key: exit %d, %s", code, errOut)
+	if _, stderr, code := fx.Run("config", "validate", "--config", path); code != 2 || !strings.Contains(stderr, `did you mean "dataDir"?`) {
+		t.Errorf("an unknown key: exit %d, %s", code, stderr)
 	}
 	write("name: s1\nraftMultiplier: 3\n")
-	out, errOut, code := r.Run("config", "print", "--config", path)
+	out, stderr, code := fx.Run("config", "print", "--config", path)
 	if code != 0 || !strings.Contains(out, "raftMultiplier") || !strings.Contains(out, "default") {
-		t.Errorf("print: exit %d\n%s%s", code, out, errOut)
+		t.Errorf("print: exit %d\n%s%s", code, out, stderr)
 	}
 	for _, kind := range []string{"server", "node"} {
-		out, errOut, code := r.Run("config", "schema", "--kind", kind)
+		out, stderr, code := fx.Run("config", "schema", "--kind", kind)
 		if code != 0 || !strings.Contains(out, `"additionalProperties": false`) {
-			t.Errorf("schema of %s: exit %d, %s%s", kind, code, out, errOut)
+			t.Errorf("schema of %s: exit %d, %s%s", kind, code, out, stderr)
 		}
 	}
-	if _, _, code := r.Run("config", "schema", "--kind", "boat"); code != 2 {
+	if _, _, code := fx.Run("config", "schema", "--kind", "boat"); code != 2 {
 		t.Errorf("an unknown kind: exit %d", code)
 	}
 }
 
 func TestUnknownSubcommandsFail(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 0, commands...)
+	fx := clitest.New(t, 0, commands...)
 	var check func(*cobra.Command)
 	check = func(cmd *cobra.Command) {
 		if !cmd.HasSubCommands() {
@@ -242,7 +242,7 @@ func TestUnknownSubcommandsFail(t *testing.T) {
 		}
 		path := strings.TrimPrefix(cmd.CommandPath(), "trivet") + " bogus"
 		for _, line := range []string{path, "help" + path} {
-			if _, stderr, code := r.Run(strings.Fields(line)...); code != render.ExitUsage || !strings.Contains(stderr, "unknown command") {
+			if _, stderr, code := fx.Run(strings.Fields(line)...); code != render.ExitUsage || !strings.Contains(stderr, "unknown command") {
 				t.Errorf("%q: exit %d, %s; want an unknown command error", line, code, stderr)
 			}
 		}
@@ -250,18 +250,18 @@ func TestUnknownSubcommandsFail(t *testing.T) {
 			check(sub)
 		}
 	}
-	check(cli.NewRoot(r.NewApp(nil, nil), commands))
+	check(cli.NewRoot(fx.NewApp(nil, nil), commands))
 }
 
 // A dead server makes the process list incomplete only if a node is missing.
 func TestProcessListWithServerDown(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, commands...)
-	clitest.Populate(r)
+	fx := clitest.New(t, 1, commands...)
+	clitest.Populate(fx)
 	responses := []*processv1.ListResponse{{Problem: "server s2 is unreachable"}, {Node: "n2"}, {Node: "n1"}}
 	for n, want := range map[int]int{3: render.ExitOK, 2: render.ExitFailure} {
-		r.Manager.Change(func() { r.Manager.Processes = responses[:n] })
-		if _, stderr, code := r.Run("process", "list"); code != want {
+		fx.Manager.Change(func() { fx.Manager.Processes = responses[:n] })
+		if _, stderr, code := fx.Run("process", "list"); code != want {
 			t.Errorf("%d of 2 nodes reporting: exit %d, want %d: %s", n-1, code, want, stderr)
 		}
 	}

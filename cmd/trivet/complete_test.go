@@ -10,8 +10,8 @@ import (
 )
 
 func TestCompletion(t *testing.T) {
-	r := clitest.New(t, 2, commands...)
-	clitest.Populate(r)
+	fx := clitest.New(t, 2, commands...)
+	clitest.Populate(fx)
 	for line, want := range map[string]string{
 		"intercept get a":                         "api",
 		"intercept get z":                         "",
@@ -21,7 +21,7 @@ func TestCompletion(t *testing.T) {
 		"status --output j":                       "json jsonl",
 		"operator profile g":                      "goroutine",
 	} {
-		out, _, code := r.Run(append([]string{"__complete"}, strings.Split(line, " ")...)...)
+		out, _, code := fx.Run(append([]string{"__complete"}, strings.Split(line, " ")...)...)
 		lines := strings.Fields(out)
 		if code != 0 || len(lines) == 0 || strings.Join(lines[:len(lines)-1], " ") != want {
 			t.Errorf("%q: exit %d, %q, want %q", line, code, lines, want)
@@ -30,10 +30,10 @@ func TestCompletion(t *testing.T) {
 }
 
 func TestCompletionWithHungServer(t *testing.T) {
-	r := clitest.New(t, 1, commands...)
-	r.Manager.Servers[0].Hang()
+	fx := clitest.New(t, 1, commands...)
+	fx.Manager.Servers[0].Hang()
 	start := time.Now()
-	out, _, _ := r.Run("__complete", "intercept", "get", "")
+	out, _, _ := fx.Run("__complete", "intercept", "get", "")
 	if got := strings.Fields(out); len(got) != 1 {
 		t.Errorf("completed %q", got)
 	}

@@ -29,7 +29,7 @@ func TestCommandsInDocumentsExist(t *testing.T) {
 	if err != nil || len(pages) == 0 {
 		t.Fatalf("Glob() = %v, %v; want documents", pages, err)
 	}
-	r := &clitest.Fixture{T: t, Env: map[string]string{}}
+	fx := &clitest.Fixture{T: t, Env: map[string]string{}}
 	found := 0
 	for _, page := range append(pages, "../../README.md") {
 		raw, err := os.ReadFile(page)
@@ -38,7 +38,7 @@ func TestCommandsInDocumentsExist(t *testing.T) {
 		}
 		for _, line := range commandLines(string(raw)) {
 			found++
-			root := cli.NewRoot(r.NewApp(nil, nil), commands)
+			root := cli.NewRoot(fx.NewApp(nil, nil), commands)
 			if problem := findUnknown(root, strings.Fields(quoted.ReplaceAllString(line, "X"))[1:]); problem != "" {
 				t.Errorf("%s: %q: %s", filepath.Base(page), line, problem)
 			}

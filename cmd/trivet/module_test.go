@@ -19,7 +19,7 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 			t.Skipf("%s is not installed", tool)
 		}
 	}
-	r := clitest.New(t, 1, commands...)
+	fx := clitest.New(t, 1, commands...)
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	if err := os.CopyFS(at("src"), os.DirFS("../../modules/exec-snoop")); err != nil {
@@ -27,16 +27,16 @@ func TestModuleFromSourcesToRows(t *testing.T) {
 	}
 	ok := func(args ...string) string {
 		t.Helper()
-		out, errOut, code := r.Run(args...)
+		out, stderr, code := fx.Run(args...)
 		if code != 0 {
-			t.Fatalf("%s: exit %d: %s", strings.Join(args, " "), code, errOut)
+			t.Fatalf("%s: exit %d: %s", strings.Join(args, " "), code, stderr)
 		}
 		return out
 	}
 	wantError := func(reason string, args ...string) {
 		t.Helper()
-		if _, errOut, code := r.Run(append(args, "-o", "json")...); code == 0 || !strings.Contains(errOut, reason) {
-			t.Errorf("%s: exit %d: %s; want %s", strings.Join(args, " "), code, errOut, reason)
+		if _, stderr, code := fx.Run(append(args, "-o", "json")...); code == 0 || !strings.Contains(stderr, reason) {
+			t.Errorf("%s: exit %d: %s; want %s", strings.Join(args, " "), code, stderr, reason)
 		}
 	}
 	if out := ok("module", "build", at("src"), "-f", at("m")); !strings.Contains(out, "exec-snoop 1.0.0, sha256:") {

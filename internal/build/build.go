@@ -1,15 +1,15 @@
-// Package build says which build this is.
+// Package build identifies the version and commit of the binary.
 package build
 
 import "runtime/debug"
 
-// Version is set by the linker; a build without it says "devel".
+// Version is the release version, set by the linker.
 var Version = "devel"
 
-// commit is set by the linker; without it the go command's own record counts.
+// commit is set by the linker and overrides the VCS information in the binary.
 var commit string
 
-// Commit is the revision of the source, or "unknown".
+// Commit returns the source revision, or "unknown".
 func Commit() string {
 	if commit != "" {
 		return commit

@@ -6,20 +6,18 @@ import (
 	"unicode/utf8"
 )
 
-// Closest returns the candidate that word was most likely meant to be, or ""
-// when none is near enough. It is used for config keys, flags and commands.
-// Letter case, dashes and underscores do not count as differences. Among
-// equals the alphabetically first wins, so that messages are stable.
+// Closest returns the candidate most similar to word, or "" if none is close. It
+// ignores case, dashes and underscores, and breaks ties alphabetically.
 func Closest(word string, candidates []string) string {
 	folded := fold(word)
 	if folded == "" {
 		return ""
 	}
-	best, bestDistance := "", allowed(folded)+1
+	best, bestDistance := "", maxEdits(folded)+1
 	for _, c := range slices.Sorted(slices.Values(candidates)) {
 		f := fold(c)
-		d := distance(folded, f)
-		// A word that was cut off is a common slip and far away by edits.
+		d := editDistance(folded, f)
+		// Treat a prefix as a match, although its edit distance may be large.
 		if len(folded) >= 3 && strings.HasPrefix(f, folded) {
 			d = 0
 		}
@@ -30,9 +28,9 @@ func Closest(word string, candidates []string) string {
 	return best
 }
 
-// allowed is how many edits a word of that length may be away: one in three
-// letters, at least one, at most three.
-func allowed(word string) int {
+// maxEdits allows one edit per three letters, with a minimum of one and a maximum
+// of three.
+func maxEdits(word string) int {
 	return min(max(utf8.RuneCountInString(word)/3, 1), 3)
 }
 
@@ -40,9 +38,9 @@ func fold(s string) string {
 	return strings.ToLower(strings.NewReplacer("-", "", "_", "").Replace(s))
 }
 
-// distance counts insertions, deletions, replacements and swaps of neighbours
-// between a and b.
-func distance(a, b string) int {
+// editDistance counts the insertions, deletions, substitutions and adjacent
+// transpositions that turn a into b.
+func editDistance(a, b string) int {
 	x, y := []rune(a), []rune(b)
 	before := make([]int, len(y)+1)
 	row := make([]int, len(y)+1)

@@ -7,17 +7,16 @@ import (
 	"time"
 )
 
-// Duration is a time span that configuration files write as a Go string.
+// Duration is a time.Duration that is encoded as a string such as "500ms".
 type Duration time.Duration
 
-// errDuration is what a user sees who wrote a bare number: which unit it
-// would be in is exactly what nobody should have to guess.
+// errDuration also rejects bare numbers, whose unit would be ambiguous.
 var errDuration = errors.New(`want a duration such as "500ms", "10s" or "2h"`)
 
-// Duration returns the duration as the standard library's type.
+// Duration returns d as a time.Duration.
 func (d Duration) Duration() time.Duration { return time.Duration(d) }
 
-// String is the short form: "2h" where time.Duration says "2h0m0s".
+// String formats d without trailing zero units: "2h" rather than "2h0m0s".
 func (d Duration) String() string {
 	s := time.Duration(d).String()
 	if strings.HasSuffix(s, "m0s") {
@@ -29,10 +28,10 @@ func (d Duration) String() string {
 	return s
 }
 
-// MarshalJSON writes the short form.
+// MarshalJSON implements json.Marshaler.
 func (d Duration) MarshalJSON() ([]byte, error) { return json.Marshal(d.String()) }
 
-// UnmarshalJSON reads a Go duration string.
+// UnmarshalJSON implements json.Unmarshaler.
 func (d *Duration) UnmarshalJSON(data []byte) error {
 	var text string
 	if err := json.Unmarshal(data, &text); err != nil {
@@ -41,7 +40,7 @@ func (d *Duration) UnmarshalJSON(data []byte) error {
 	return d.UnmarshalText([]byte(text))
 }
 
-// UnmarshalText reads a Go duration string; Overlay uses it.
+// UnmarshalText implements encoding.TextUnmarshaler.
 func (d *Duration) UnmarshalText(text []byte) error {
 	v, err := time.ParseDuration(strings.TrimSpace(string(text)))
 	if err != nil {

@@ -14,46 +14,51 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 )
 
-// Reasons of the errors that this package returns.
+// Error reasons returned by this package.
 const (
-	// ReasonInvalid: the content of a file, or of a variable, is refused.
+	// ReasonInvalid indicates an invalid file or environment variable.
 	ReasonInvalid = "CONFIG_INVALID"
-	// ReasonMissing: the file does not exist.
+	// ReasonMissing indicates that the file does not exist.
 	ReasonMissing = "CONFIG_MISSING"
-	// ReasonUnreadable: the file exists and cannot be read.
+	// ReasonUnreadable indicates that the file exists but cannot be read.
 	ReasonUnreadable = "CONFIG_UNREADABLE"
 )
 
-// maxFileBytes bounds what Load reads. Context files carry certificates, which
-// makes tens of KiB; a mistaken path to something huge must not fill memory.
+// maxFileBytes protects against a mistaken path to a huge file. Real files, even
+// with embedded certificates, are tens of KiB.
 const maxFileBytes = 4 << 20
 
-// Defaulter is implemented by the pointer of a configuration that has defaults.
+// Defaulter is implemented by configuration types that have default values.
 type Defaulter interface {
-	// SetDefaults fills in what an empty file means.
+	// SetDefaults sets the values that apply when a key is omitted.
 	SetDefaults()
 }
 
-// Load reads the YAML file at path into a new T, over T's defaults. The error
-// is an *errs.Error that names the file and each refused key.
+func newWithDefaults[T any]() *T {
+	v := new(T)
+	if d, ok := any(v).(Defaulter); ok {
+		d.SetDefaults()
+	}
+	return v
+}
+
+// Load reads the YAML file at path into a new T, starting from T's defaults. The
+// error is an *errs.Error that names the file and each invalid key.
 func Load[T any](path string) (*T, error) {
-	data, err := read(path)
+	data, err := readFile(path)
 	if err != nil {
 		return nil, err
 	}
 	return Parse[T](path, data)
 }
 
-// Parse is Load for a document that is already in memory; name stands for the
-// file in errors.
+// Parse is like [Load] for a document in memory. The name appears in errors.
 func Parse[T any](name string, data []byte) (*T, error) {
-	out := new(T)
-	if d, ok := any(out).(Defaulter); ok {
-		d.SetDefaults()
-	}
-	if err := refuseSecondDocument(name, data); err != nil {
+	out := newWithDefaults[T]()
+	if err := checkSingleDocument(name, data); err != nil {
 		return nil, err
 	}
 	doc, err := yaml.YAMLToJSONStrict(data)
@@ -61,10 +66,10 @@ func Parse[T any](name string, data []byte) (*T, error) {
 		return nil, errs.New(codes.InvalidArgument, ReasonInvalid, "%s: %s", name, yamlCause(err)).
 			WithHint("the file must be one YAML document; check indentation and quotes near that line")
 	}
-	if string(doc) == "null" { // nothing but comments
+	if string(doc) == "null" { // empty or only comments
 		return out, nil
 	}
-	if err := check(name, doc, out); err != nil {
+	if err := checkDocument(name, doc, out); err != nil {
 		return nil, err
 	}
 	if err := json.Unmarshal(doc, out); err != nil {
@@ -73,8 +78,7 @@ func Parse[T any](name string, data []byte) (*T, error) {
 	return out, nil
 }
 
-// Save writes v as YAML to path with the permission perm. The file is replaced
-// as a whole: a reader, or a crash, sees either the old or the new content.
+// Save atomically writes v as YAML to path, creating parent directories as needed.
 func Save(path string, v any, perm fs.FileMode) error {
 	data, err := yaml.Marshal(v)
 	if err != nil {
@@ -82,24 +86,12 @@ func Save(path string, v any, perm fs.FileMode) error {
 	}
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make the folder of %s: %w", path, err)
+		return fmt.Errorf("create directory for %s: %w", path, err)
 	}
-	tmp, err := os.CreateTemp(dir, "."+filepath.Base(path)+".*")
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	_, err = tmp.Write(data)
-	err = errors.Join(err, tmp.Chmod(perm), tmp.Sync(), tmp.Close())
-	if err == nil {
-		err = os.Rename(tmp.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("write %s: %w", path, err), os.Remove(tmp.Name()))
-	}
-	return nil
+	return fsutil.WriteFile(path, data, perm)
 }
 
-func read(path string) ([]byte, error) {
+func readFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -114,20 +106,20 @@ func read(path string) ([]byte, error) {
 	}
 	if len(data) > maxFileBytes {
 		return nil, errs.New(codes.InvalidArgument, ReasonInvalid,
-			"%s is larger than %d MiB and cannot be a configuration", path, maxFileBytes>>20)
+			"%s exceeds the %d MiB limit for configuration files", path, maxFileBytes>>20)
 	}
 	return data, nil
 }
 
-// refuseSecondDocument guards against what the YAML library does with a file
-// of two documents: it reads the first and is silent about the other.
-func refuseSecondDocument(name string, data []byte) error {
+// checkSingleDocument rejects additional documents, which the YAML library would
+// silently ignore.
+func checkSingleDocument(name string, data []byte) error {
 	content := false
 	for n, line := range strings.Split(string(data), "\n") {
 		marker := line == "---" || strings.HasPrefix(line, "--- ") || strings.HasPrefix(line, "---\r")
 		if marker && content {
 			return errs.New(codes.InvalidArgument, ReasonInvalid,
-				"%s: line %d begins a second YAML document; only one is read", name, n+1)
+				"%s: line %d: multiple YAML documents are not supported", name, n+1)
 		}
 		text := strings.TrimSpace(line)
 		if text != "" && !marker && text[0] != '#' && text[0] != '%' {
@@ -137,7 +129,7 @@ func refuseSecondDocument(name string, data []byte) error {
 	return nil
 }
 
-// yamlCause turns the library's text into one line without its own prefixes.
+// yamlCause formats a YAML error on one line, without the library's prefixes.
 func yamlCause(err error) string {
 	text := err.Error()
 	for _, prefix := range []string{"yaml: unmarshal errors:", "yaml: "} {

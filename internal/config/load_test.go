@@ -45,7 +45,7 @@ func (f *serverFile) SetDefaults() {
 	f.Raft = raftSection{ElectionTimeout: config.Duration(500 * time.Millisecond), Multiplier: 1}
 }
 
-func TestFileIsLaidOverDefaults(t *testing.T) {
+func TestFileOverridesDefaults(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "server.yaml")
 	doc := `
@@ -77,37 +77,37 @@ verbose:
 	}
 }
 
-func TestBadContentIsRefusedWithPlaceAndSuggestion(t *testing.T) {
+func TestParseErrors(t *testing.T) {
 	t.Parallel()
 	tests := map[string]struct{ doc, message, hint string }{
-		"misspelt key": {
+		"misspelled key": {
 			"lisen: :1", `f.yaml: lisen: unknown key; did you mean "listen"?`,
-			"keys allowed at the top: dataDir, labels, listen, peers, raft, tags, verbose",
+			"keys allowed at the top level: dataDir, labels, listen, peers, raft, tags, verbose",
 		},
-		"misspelt key below": {
+		"misspelled nested key": {
 			"raft: {electonTimeout: 1s}", `f.yaml: raft.electonTimeout: unknown key; did you mean "electionTimeout"?`,
 			"keys allowed under raft: electionTimeout, multiplier",
 		},
-		"misspelt key in a list": {
+		"misspelled key in a list": {
 			"peers: [{name: a}, {adress: b}]", `f.yaml: peers[1].adress: unknown key; did you mean "address"?`,
 			"keys allowed under peers[1]: address, name",
 		},
-		"other letter case":  {"Listen: x", `f.yaml: Listen: unknown key; did you mean "listen"?`, ""},
-		"kebab case":         {"data-dir: x", `f.yaml: data-dir: unknown key; did you mean "dataDir"?`, ""},
-		"nothing like it":    {"zzzzzz: x", `f.yaml: zzzzzz: unknown key`, ""},
-		"bare number":        {"raft: {electionTimeout: 5}", `f.yaml: raft.electionTimeout: want a duration such as "500ms", "10s" or "2h"`, ""},
-		"not a duration":     {"raft: {electionTimeout: soon}", `f.yaml: raft.electionTimeout: want a duration such as "500ms", "10s" or "2h"`, ""},
-		"number for text":    {"listen: 7400", `f.yaml: listen: want text (put it in quotes), found the number 7400`, ""},
-		"yaml's own boolean": {"listen: no", `f.yaml: listen: want text (put it in quotes), found false`, ""},
-		"text for number":    {"raft: {multiplier: many}", `f.yaml: raft.multiplier: want a whole number in range, found the text "many"`, ""},
-		"fraction":           {"raft: {multiplier: 1.5}", `f.yaml: raft.multiplier: want a whole number in range, found the number 1.5`, ""},
-		"list for mapping":   {"raft: [1]", `f.yaml: raft: want a mapping (key: value), found a list`, ""},
-		"mapping for list":   {"peers: {a: b}", `f.yaml: peers: want a list, found a mapping`, ""},
-		"map value":          {"labels: {zone: 3}", `f.yaml: labels.zone: want text (put it in quotes), found the number 3`, ""},
-		"not a mapping":      {"- a", `f.yaml: want a mapping (key: value), found a list`, ""},
-		"twice":              {"listen: a\nlisten: b", `f.yaml: line 2: key "listen" already set in map`, ""},
-		"two documents":      {"listen: a\n---\nlisten: b", `f.yaml: line 2 begins a second YAML document; only one is read`, ""},
-		"several problems":   {"lisen: x\nverbose: maybe", `f.yaml: lisen: unknown key; did you mean "listen"?; verbose: want true or false, found the text "maybe"`, ""},
+		"wrong case":       {"Listen: x", `f.yaml: Listen: unknown key; did you mean "listen"?`, ""},
+		"kebab case":       {"data-dir: x", `f.yaml: data-dir: unknown key; did you mean "dataDir"?`, ""},
+		"no suggestion":    {"zzzzzz: x", `f.yaml: zzzzzz: unknown key`, ""},
+		"bare number":      {"raft: {electionTimeout: 5}", `f.yaml: raft.electionTimeout: want a duration such as "500ms", "10s" or "2h"`, ""},
+		"not a duration":   {"raft: {electionTimeout: soon}", `f.yaml: raft.electionTimeout: want a duration such as "500ms", "10s" or "2h"`, ""},
+		"number for text":  {"listen: 7400", `f.yaml: listen: want a string (add quotes), found the number 7400`, ""},
+		"YAML boolean":     {"listen: no", `f.yaml: listen: want a string (add quotes), found false`, ""},
+		"text for number":  {"raft: {multiplier: many}", `f.yaml: raft.multiplier: want an integer in range, found the string "many"`, ""},
+		"fraction":         {"raft: {multiplier: 1.5}", `f.yaml: raft.multiplier: want an integer in range, found the number 1.5`, ""},
+		"list for mapping": {"raft: [1]", `f.yaml: raft: want a mapping (key: value), found a list`, ""},
+		"mapping for list": {"peers: {a: b}", `f.yaml: peers: want a list, found a mapping`, ""},
+		"map value":        {"labels: {zone: 3}", `f.yaml: labels.zone: want a string (add quotes), found the number 3`, ""},
+		"not a mapping":    {"- a", `f.yaml: want a mapping (key: value), found a list`, ""},
+		"twice":            {"listen: a\nlisten: b", `f.yaml: line 2: key "listen" already set in map`, ""},
+		"two documents":    {"listen: a\n---\nlisten: b", `f.yaml: line 2: multiple YAML documents are not supported`, ""},
+		"several problems": {"lisen: x\nverbose: maybe", `f.yaml: lisen: unknown key; did you mean "listen"?; verbose: want true or false, found the string "maybe"`, ""},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -153,11 +153,11 @@ func TestEmptyFileMeansDefaults(t *testing.T) {
 	}
 }
 
-func TestSaveIsReadBackAndKeepsItsMode(t *testing.T) {
+func TestSaveRoundTrip(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "sub", "f.yaml")
 	in := serverFile{Listen: ":1", Raft: raftSection{ElectionTimeout: config.Duration(2 * time.Hour), Multiplier: 2}}
-	for range 2 { // the second time replaces the first
+	for range 2 { // create, then replace
 		if err := config.Save(path, in, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -174,7 +174,7 @@ func TestSaveIsReadBackAndKeepsItsMode(t *testing.T) {
 		t.Errorf("mode = %v, %v; want 0600", info.Mode(), err)
 	}
 	if entries, _ := os.ReadDir(filepath.Dir(path)); len(entries) != 1 {
-		t.Errorf("folder holds %d entries, want only the file", len(entries))
+		t.Errorf("directory has %d entries, want 1", len(entries))
 	}
 }
 
@@ -188,7 +188,7 @@ func TestEnvironmentOverridesTheFile(t *testing.T) {
 		"T_DATA_DIR":              "/d",
 		"T_VERBOSE":               "true",
 		"T_LABELS":                "",
-		"T_SERVICE_HOST":          "made up by a platform",
+		"T_SERVICE_HOST":          "injected by Kubernetes",
 	}
 	f := serverFile{Listen: "from file"}
 	lookup := func(k string) (string, bool) { v, ok := env[k]; return v, ok }
@@ -226,7 +226,7 @@ func TestClosest(t *testing.T) {
 	}
 }
 
-func TestDurationIsWrittenShort(t *testing.T) {
+func TestDurationString(t *testing.T) {
 	t.Parallel()
 	for d, want := range map[time.Duration]string{
 		2 * time.Hour: "2h", 90 * time.Minute: "1h30m", 500 * time.Millisecond: "500ms", 0: "0s",

@@ -3,6 +3,7 @@ package config
 import (
 	"encoding"
 	"encoding/json"
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
@@ -14,30 +15,26 @@ import (
 	"trivet/internal/errs"
 )
 
-// Overlay sets the fields of the struct that v points to from environment
-// variables. The variable of a key is prefix plus the key's path in upper
-// snake case: with the prefix TRIVET_SERVER_, raft.electionTimeout is
-// TRIVET_SERVER_RAFT_ELECTION_TIMEOUT. Text, numbers, booleans, types that
-// decode text, and lists of text (comma separated) can be set; lists of
-// structs and maps cannot. An empty variable counts as not set. Variables with
-// the prefix that name no key are left alone: container platforms make such
-// names up.
+// Overlay sets fields of the struct that v points to from environment variables. A
+// variable's name is prefix plus the key's path in upper snake case: with the
+// prefix TRIVET_SERVER_, raft.electionTimeout is
+// TRIVET_SERVER_RAFT_ELECTION_TIMEOUT.
+//
+// It supports strings, numbers, booleans, text unmarshalers and comma-separated
+// string lists. Empty variables are ignored. So are unknown ones, because
+// Kubernetes injects variables with the same prefix.
 func Overlay(v any, prefix string, lookup func(string) (string, bool)) error {
 	return overlay(reflect.ValueOf(v).Elem(), prefix, lookup)
 }
 
 func overlay(v reflect.Value, prefix string, lookup func(string) (string, bool)) error {
 	fields := fieldsOf(v.Type())
-	names := make([]string, 0, len(fields))
-	for name := range fields {
-		names = append(names, name)
-	}
-	slices.Sort(names)
+	names := slices.Sorted(maps.Keys(fields))
 	for _, name := range names {
 		field := fields[name]
 		variable := prefix + upperSnake(name)
 		target := v.FieldByIndex(field.Index)
-		if field.Type.Kind() == reflect.Struct && !decodesItself(field.Type) {
+		if field.Type.Kind() == reflect.Struct && !isUnmarshaler(field.Type) {
 			if err := overlay(target, variable+"_", lookup); err != nil {
 				return err
 			}
@@ -74,11 +71,11 @@ func setText(v reflect.Value, text string) error {
 	case reflect.Bool, reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64,
 		reflect.Uint, reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64,
 		reflect.Float32, reflect.Float64:
-		// JSON's syntax for these is the one that files use.
+		// Accept the same syntax as in files.
 		if json.Unmarshal([]byte(text), v.Addr().Interface()) == nil {
 			return nil
 		}
-		return errs.New(codes.InvalidArgument, ReasonInvalid, "want %s, found %s", wanted(v.Type()), strconv.Quote(text))
+		return errs.New(codes.InvalidArgument, ReasonInvalid, "want %s, found %s", describeType(v.Type()), strconv.Quote(text))
 	}
 	return errs.New(codes.InvalidArgument, ReasonInvalid, "a value of type %s can only be set in the file", v.Type())
 }

@@ -3,20 +3,24 @@ package config
 import (
 	"encoding/json"
 	"reflect"
-	"slices"
-	"strings"
+
+	"github.com/invopop/jsonschema"
 )
 
-// Schema returns the JSON Schema (draft 2020-12) of the files that fill a T.
-// Descriptions come from the doc tags of the fields, defaults from SetDefaults.
+// Schema returns the JSON Schema (draft 2020-12) for files of type T. Descriptions
+// come from the fields' doc tags, and defaults from [Defaulter].
 func Schema[T any](title string) ([]byte, error) {
-	v := new(T)
-	if d, ok := any(v).(Defaulter); ok {
-		d.SetDefaults()
+	r := jsonschema.Reflector{
+		Anonymous:                  true,
+		DoNotReference:             true,
+		RequiredFromJSONSchemaTags: true, // every key is optional
+		Mapper:                     customSchema,
+		LookupComment:              fieldDoc,
 	}
-	s := schemaOf(reflect.ValueOf(v).Elem())
-	s["$schema"] = "https://json-schema.org/draft/2020-12/schema"
-	s["title"] = title
+	v := newWithDefaults[T]()
+	s := r.Reflect(v)
+	s.Title = title
+	addDefaults(s, reflect.ValueOf(v).Elem())
 	out, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
 		return nil, err
@@ -24,119 +28,37 @@ func Schema[T any](title string) ([]byte, error) {
 	return append(out, '\n'), nil
 }
 
-// schemaOf describes the type of v; what v holds is the default.
-func schemaOf(v reflect.Value) map[string]any {
-	t := v.Type()
+// customSchema returns the schema for t, or nil to derive it by reflection.
+func customSchema(t reflect.Type) *jsonschema.Schema {
 	switch {
 	case t == reflect.TypeFor[Duration]():
-		return withDefault(map[string]any{"type": "string", "examples": []string{"500ms", "2h"}}, v)
-	case decodesItself(t):
-		return withDefault(map[string]any{"type": "string"}, v)
+		return &jsonschema.Schema{Type: "string", Examples: []any{"500ms", "2h"}}
+	case isUnmarshaler(t):
+		return &jsonschema.Schema{Type: "string"}
+	case reflect.Zero(t).CanUint():
+		return &jsonschema.Schema{Type: "integer", Minimum: "0"}
 	}
-	switch t.Kind() {
-	case reflect.Pointer:
-		return schemaOf(reflect.New(t.Elem()).Elem())
-	case reflect.Struct:
-		properties := map[string]any{}
-		for name, f := range fieldsOf(t) {
-			p := schemaOf(v.FieldByIndex(f.Index))
-			if doc := f.Tag.Get("doc"); doc != "" {
-				p["description"] = doc
-			}
-			properties[name] = p
-		}
-		return map[string]any{"type": "object", "properties": properties, "additionalProperties": false}
-	case reflect.Map:
-		return map[string]any{"type": "object", "additionalProperties": schemaOf(reflect.New(t.Elem()).Elem())}
-	case reflect.Slice:
-		if t.Elem().Kind() == reflect.Uint8 {
-			return map[string]any{"type": "string", "contentEncoding": "base64"}
-		}
-		return map[string]any{"type": "array", "items": schemaOf(reflect.New(t.Elem()).Elem())}
-	case reflect.Bool:
-		return withDefault(map[string]any{"type": "boolean"}, v)
-	case reflect.String:
-		return withDefault(map[string]any{"type": "string"}, v)
-	case reflect.Float32, reflect.Float64:
-		return withDefault(map[string]any{"type": "number"}, v)
+	return nil
+}
+
+func fieldDoc(t reflect.Type, name string) string {
+	if name == "" { // the type itself
+		return ""
+	}
+	f, _ := t.FieldByName(name)
+	return f.Tag.Get("doc")
+}
+
+// addDefaults records the non-zero values in v as defaults in s.
+func addDefaults(s *jsonschema.Schema, v reflect.Value) {
+	switch {
+	case s == nil || v.IsZero():
+	case s.Properties == nil:
+		s.Default = v.Interface()
 	default:
-		s := map[string]any{"type": "integer"}
-		if t.Kind() >= reflect.Uint && t.Kind() <= reflect.Uint64 {
-			s["minimum"] = 0
-		}
-		return withDefault(s, v)
-	}
-}
-
-func withDefault(s map[string]any, v reflect.Value) map[string]any {
-	if !v.IsZero() {
-		s["default"] = v.Interface()
-	}
-	return s
-}
-
-// Value is one key of a configuration and where its value comes from.
-type Value struct {
-	Key string `json:"key"`
-	// Value as JSON.
-	Value json.RawMessage `json:"value"`
-	// Source is "file", the name of the environment variable, or "default", also
-	// for a file that repeats the default.
-	Source string `json:"source"`
-}
-
-// Explain reads a file as Load and Overlay do and says where each value comes
-// from. Keys that are not set and have no default are left out.
-func Explain[T any](path, prefix string, lookup func(string) (string, bool)) ([]Value, error) {
-	data, err := read(path)
-	if err != nil {
-		return nil, err
-	}
-	loaded, err := Parse[T](path, data)
-	if err != nil {
-		return nil, err
-	}
-	fromFile := flatten("", reflect.ValueOf(loaded).Elem())
-	defaults := new(T)
-	if d, ok := any(defaults).(Defaulter); ok {
-		d.SetDefaults()
-	}
-	initial := flatten("", reflect.ValueOf(defaults).Elem())
-	if err := Overlay(loaded, prefix, lookup); err != nil {
-		return nil, err
-	}
-	var out []Value
-	for key, value := range flatten("", reflect.ValueOf(loaded).Elem()) {
-		v := Value{Key: key, Value: value, Source: "file"}
-		variable := prefix + upperSnake(strings.ReplaceAll(key, ".", "_"))
-		if text, ok := lookup(variable); ok && text != "" {
-			v.Source = variable
-		} else if string(fromFile[key]) == string(initial[key]) {
-			v.Source = "default"
-		}
-		out = append(out, v)
-	}
-	slices.SortFunc(out, func(a, b Value) int { return strings.Compare(a.Key, b.Key) })
-	return out, nil
-}
-
-// flatten lists the leaves that are set, by their paths.
-func flatten(path string, v reflect.Value) map[string]json.RawMessage {
-	out := map[string]json.RawMessage{}
-	for name, f := range fieldsOf(v.Type()) {
-		field, at := v.FieldByIndex(f.Index), join(path, name)
-		if field.Kind() == reflect.Struct && !decodesItself(field.Type()) {
-			for k, x := range flatten(at, field) {
-				out[k] = x
-			}
-			continue
-		}
-		if field.IsZero() {
-			continue
-		}
-		if raw, err := json.Marshal(field.Interface()); err == nil {
-			out[at] = raw
+		v = reflect.Indirect(v)
+		for key, f := range fieldsOf(v.Type()) {
+			addDefaults(s.Properties.Value(key), v.FieldByIndex(f.Index))
 		}
 	}
-	return out
 }

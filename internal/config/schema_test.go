@@ -42,7 +42,7 @@ func TestSchemaListsEveryKeyWithTypeAndDefault(t *testing.T) {
 		t.Errorf("schema (-want +got):\n%s", diff)
 	}
 	if got["additionalProperties"] != false {
-		t.Error("unknown keys are allowed")
+		t.Error("schema allows unknown keys")
 	}
 }
 

@@ -4,10 +4,11 @@ import (
 	"bytes"
 	"encoding"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
-	"sort"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -15,12 +16,11 @@ import (
 	"trivet/internal/errs"
 )
 
-// check compares a JSON document with the type of v before it is decoded.
-// encoding/json alone would match keys in any letter case, stop at the first
-// problem, and not say where it is.
-func check(file string, doc []byte, v any) error {
+// checkDocument validates a JSON document against the type of v. On its own,
+// encoding/json would ignore the case of keys and stop at the first error.
+func checkDocument(file string, doc []byte, v any) error {
 	c := checker{}
-	c.value("", doc, reflect.TypeOf(v).Elem())
+	c.checkValue("", doc, reflect.TypeOf(v).Elem())
 	if len(c.problems) == 0 {
 		return nil
 	}
@@ -37,8 +37,8 @@ func check(file string, doc []byte, v any) error {
 	return err
 }
 
-// problem is one refusal. known lists the keys that were possible, where says
-// at which place, both only for an unknown key.
+// A problem is one validation error. For an unknown key, known lists the valid keys
+// and where describes their location.
 type problem struct {
 	text  string
 	where string
@@ -49,7 +49,7 @@ type checker struct {
 	problems []problem
 }
 
-func (c *checker) refuse(path, format string, args ...any) {
+func (c *checker) errorf(path, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	if path != "" {
 		text = path + ": " + text
@@ -57,77 +57,73 @@ func (c *checker) refuse(path, format string, args ...any) {
 	c.problems = append(c.problems, problem{text: text})
 }
 
-func (c *checker) value(path string, raw json.RawMessage, t reflect.Type) {
-	for t.Kind() == reflect.Pointer && !decodesItself(t) {
+func (c *checker) checkValue(path string, raw json.RawMessage, t reflect.Type) {
+	for t.Kind() == reflect.Pointer && !isUnmarshaler(t) {
 		t = t.Elem()
 	}
 	if string(raw) == "null" { // a key without a value keeps the default
 		return
 	}
-	if decodesItself(t) || t.Kind() == reflect.Interface {
-		c.leaf(path, raw, t)
+	if isUnmarshaler(t) || t.Kind() == reflect.Interface {
+		c.checkLeaf(path, raw, t)
 		return
 	}
 	switch t.Kind() {
 	case reflect.Struct:
-		if object, ok := c.object(path, raw); ok {
-			c.fields(path, object, t)
+		if object, ok := c.decodeObject(path, raw); ok {
+			c.checkFields(path, object, t)
 		}
 	case reflect.Map:
-		if object, ok := c.object(path, raw); ok {
-			for _, key := range sortedKeys(object) {
-				c.value(join(path, key), object[key], t.Elem())
+		if object, ok := c.decodeObject(path, raw); ok {
+			for _, key := range slices.Sorted(maps.Keys(object)) {
+				c.checkValue(joinPath(path, key), object[key], t.Elem())
 			}
 		}
 	case reflect.Slice, reflect.Array:
-		c.list(path, raw, t)
+		c.checkList(path, raw, t)
 	default:
-		c.leaf(path, raw, t)
+		c.checkLeaf(path, raw, t)
 	}
 }
 
-func (c *checker) object(path string, raw json.RawMessage) (map[string]json.RawMessage, bool) {
+func (c *checker) decodeObject(path string, raw json.RawMessage) (map[string]json.RawMessage, bool) {
 	var object map[string]json.RawMessage
 	if err := json.Unmarshal(raw, &object); err != nil {
-		c.refuse(path, "want a mapping (key: value), found %s", kindOf(raw))
+		c.errorf(path, "want a mapping (key: value), found %s", describeValue(raw))
 		return nil, false
 	}
 	return object, true
 }
 
-func (c *checker) list(path string, raw json.RawMessage, t reflect.Type) {
-	if t.Elem().Kind() == reflect.Uint8 { // []byte: base64 text
-		c.leaf(path, raw, t)
+func (c *checker) checkList(path string, raw json.RawMessage, t reflect.Type) {
+	if t.Elem().Kind() == reflect.Uint8 { // []byte is a base64 string
+		c.checkLeaf(path, raw, t)
 		return
 	}
 	var list []json.RawMessage
 	if err := json.Unmarshal(raw, &list); err != nil {
-		c.refuse(path, "want a list, found %s", kindOf(raw))
+		c.errorf(path, "want a list, found %s", describeValue(raw))
 		return
 	}
 	for i, item := range list {
-		c.value(fmt.Sprintf("%s[%d]", path, i), item, t.Elem())
+		c.checkValue(fmt.Sprintf("%s[%d]", path, i), item, t.Elem())
 	}
 }
 
-func (c *checker) fields(path string, object map[string]json.RawMessage, t reflect.Type) {
+func (c *checker) checkFields(path string, object map[string]json.RawMessage, t reflect.Type) {
 	known := fieldsOf(t)
-	names := make([]string, 0, len(known))
-	for name := range known {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, key := range sortedKeys(object) {
+	names := slices.Sorted(maps.Keys(known))
+	for _, key := range slices.Sorted(maps.Keys(object)) {
 		field, ok := known[key]
 		if ok {
-			c.value(join(path, key), object[key], field.Type)
+			c.checkValue(joinPath(path, key), object[key], field.Type)
 			continue
 		}
-		text := join(path, key) + ": unknown key"
-		if near := Closest(key, names); near != "" {
-			text += fmt.Sprintf("; did you mean %q?", near)
+		text := joinPath(path, key) + ": unknown key"
+		if suggestion := Closest(key, names); suggestion != "" {
+			text += fmt.Sprintf("; did you mean %q?", suggestion)
 		}
-		where := "at the top"
+		where := "at the top level"
 		if path != "" {
 			where = "under " + path
 		}
@@ -135,16 +131,16 @@ func (c *checker) fields(path string, object map[string]json.RawMessage, t refle
 	}
 }
 
-func (c *checker) leaf(path string, raw json.RawMessage, t reflect.Type) {
+func (c *checker) checkLeaf(path string, raw json.RawMessage, t reflect.Type) {
 	err := json.Unmarshal(raw, reflect.New(t).Interface())
 	if err == nil {
 		return
 	}
-	if _, ok := err.(*json.UnmarshalTypeError); ok {
-		c.refuse(path, "want %s, found %s", wanted(t), kindOf(raw))
+	if _, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		c.errorf(path, "want %s, found %s", describeType(t), describeValue(raw))
 		return
 	}
-	c.refuse(path, "%s", err)
+	c.errorf(path, "%s", err)
 }
 
 var (
@@ -152,13 +148,12 @@ var (
 	textDecoder = reflect.TypeFor[encoding.TextUnmarshaler]()
 )
 
-func decodesItself(t reflect.Type) bool {
+func isUnmarshaler(t reflect.Type) bool {
 	p := reflect.PointerTo(t)
 	return p.Implements(jsonDecoder) || p.Implements(textDecoder)
 }
 
-// fieldsOf lists the keys of a struct as encoding/json sees them, those of
-// embedded structs included.
+// fieldsOf returns a struct's fields by JSON key, including promoted fields.
 func fieldsOf(t reflect.Type) map[string]reflect.StructField {
 	out := map[string]reflect.StructField{}
 	for _, f := range reflect.VisibleFields(t) {
@@ -172,7 +167,7 @@ func fieldsOf(t reflect.Type) map[string]reflect.StructField {
 	return out
 }
 
-// keyOf is the key of a field, "" for a field that has none.
+// keyOf returns the JSON key of f, or "" if f is omitted.
 func keyOf(f reflect.StructField) string {
 	name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 	switch name {
@@ -184,23 +179,23 @@ func keyOf(f reflect.StructField) string {
 	return name
 }
 
-func wanted(t reflect.Type) string {
+func describeType(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.String:
-		return "text (put it in quotes)"
+		return "a string (add quotes)"
 	case reflect.Bool:
 		return "true or false"
 	case reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
-		return "a whole number in range"
+		return "an integer in range"
 	case reflect.Uint, reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64:
-		return "a whole number in range, not negative"
+		return "a non-negative integer in range"
 	case reflect.Float32, reflect.Float64:
 		return "a number"
 	}
 	return "a value of type " + t.String()
 }
 
-func kindOf(raw json.RawMessage) string {
+func describeValue(raw json.RawMessage) string {
 	raw = bytes.TrimSpace(raw)
 	switch raw[0] {
 	case '{':
@@ -208,25 +203,16 @@ func kindOf(raw json.RawMessage) string {
 	case '[':
 		return "a list"
 	case '"':
-		return "the text " + string(raw)
+		return "the string " + string(raw)
 	case 't', 'f':
 		return string(raw)
 	}
 	return "the number " + string(raw)
 }
 
-func join(path, key string) string {
+func joinPath(path, key string) string {
 	if path == "" {
 		return key
 	}
 	return path + "." + key
-}
-
-func sortedKeys(m map[string]json.RawMessage) []string {
-	keys := make([]string, 0, len(m))
-	for k := range m {
-		keys = append(keys, k)
-	}
-	sort.Strings(keys)
-	return keys
 }

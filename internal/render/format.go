@@ -16,36 +16,36 @@ type Format int
 
 // The output formats.
 const (
-	// Table is aligned text for people.
+	// Table is human-readable text in aligned columns.
 	Table Format = iota
-	// Wide is Table with the columns that are rarely wanted.
+	// Wide is Table with additional columns.
 	Wide
 	// JSON is one indented document.
 	JSON
-	// YAML is the same document as YAML.
+	// YAML has the same structure as JSON.
 	YAML
-	// JSONL is one compact document per line: per item of a list, per event.
+	// JSONL is one line of JSON for each list item or event.
 	JSONL
 )
 
 var formatNames = []string{Table: "table", Wide: "wide", JSON: "json", YAML: "yaml", JSONL: "jsonl"}
 
-// ReasonUsage is the reason of errors about how a command was called.
+// ReasonUsage is the error reason for an invalid command line.
 const ReasonUsage = "USAGE"
 
-// ParseFormat reads the name of a format; the error suggests the nearest one.
+// ParseFormat parses a format name. Its error suggests the closest valid name.
 func ParseFormat(name string) (Format, error) {
 	if i := slices.Index(formatNames, name); i >= 0 {
 		return Format(i), nil
 	}
 	hint := "use one of: " + strings.Join(formatNames, ", ")
-	if near := config.Closest(name, formatNames); near != "" {
-		hint = fmt.Sprintf("did you mean %s? possible are %s", near, strings.Join(formatNames, ", "))
+	if suggestion := config.Closest(name, formatNames); suggestion != "" {
+		hint = fmt.Sprintf("did you mean %s? use one of: %s", suggestion, strings.Join(formatNames, ", "))
 	}
 	return Table, errs.New(codes.InvalidArgument, ReasonUsage, "unknown output format %q", name).WithHint("%s", hint)
 }
 
-// String returns the name that ParseFormat reads.
+// String returns the format's name.
 func (f Format) String() string {
 	if f < 0 || int(f) >= len(formatNames) {
 		return fmt.Sprintf("Format(%d)", int(f))
@@ -53,5 +53,5 @@ func (f Format) String() string {
 	return formatNames[f]
 }
 
-// Structured tells whether programs read this format.
+// Structured reports whether f is machine-readable.
 func (f Format) Structured() bool { return f == JSON || f == YAML || f == JSONL }

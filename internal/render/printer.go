@@ -8,64 +8,62 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// Printer writes the output of one command.
+// A Printer writes the output of one command. It is not safe for concurrent use.
 type Printer struct {
-	// Out receives results, Err everything else.
+	// Out receives results. Err receives notes and errors.
 	Out, Err io.Writer
 	Format   Format
-	// Width is the number of columns of the terminal behind Out; 0 when Out is
-	// no terminal, which lets tables be as wide as their content.
+	// Width is the terminal width in columns. If it is 0, tables are not truncated.
 	Width int
 }
 
-// list is the shape of every list in JSON and YAML.
+// list is the JSON and YAML form of a list.
 type list[T any] struct {
 	Items    []T    `json:"items"`
 	Revision uint64 `json:"revision"`
 }
 
-// List prints items. revision is that of the state they were read from; noun
-// names them in the note that an empty table leaves on Err.
+// List prints items read at the given state revision. For an empty table, it prints
+// a note with the plural noun to p.Err instead.
 func List[T any](p *Printer, items []T, revision uint64, noun string, columns []Column[T]) error {
 	switch p.Format {
 	case JSON, YAML:
 		if items == nil {
 			items = []T{}
 		}
-		return p.document(list[T]{Items: items, Revision: revision})
+		return p.writeDocument(list[T]{Items: items, Revision: revision})
 	case JSONL:
 		for _, item := range items {
-			if err := p.line(item); err != nil {
+			if err := p.writeLine(item); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
 	if len(items) == 0 {
-		p.Notef("no %s", noun)
+		p.Notef("No %s found.", noun)
 		return nil
 	}
 	return writeTable(p.Out, items, columns, p.Format == Wide, p.Width)
 }
 
-// Object prints one value; text writes it for people.
+// Object prints v in a structured format, or calls text for the table formats.
 func Object(p *Printer, v any, text func(w io.Writer) error) error {
 	switch p.Format {
 	case JSON, YAML:
-		return p.document(v)
+		return p.writeDocument(v)
 	case JSONL:
-		return p.line(v)
+		return p.writeLine(v)
 	}
 	return text(p.Out)
 }
 
-// Notef writes one line to Err: progress, warnings, remarks. Structured
-// formats get it too, since programs read Out.
+// Notef writes a line of progress or a warning to p.Err, in every format.
 func (p *Printer) Notef(format string, args ...any) {
 	fmt.Fprintln(p.Err, Clean(fmt.Sprintf(format, args...)))
 }
 
-func (p *Printer) document(v any) error {
+func (p *Printer) writeDocument(v any) error {
 	data, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encode output: %w", err)
@@ -79,8 +77,8 @@ func (p *Printer) document(v any) error {
 	return p.write(data)
 }
 
-// line writes v as one line of compact JSON.
-func (p *Printer) line(v any) error {
+// writeLine writes v as one line of compact JSON.
+func (p *Printer) writeLine(v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode output: %w", err)

@@ -67,15 +67,15 @@ func TestListFormats(t *testing.T) {
 			t.Errorf("%s:\n%s\nwant:\n%s", format, out.String(), text)
 		}
 		if errOut.Len() != 0 {
-			t.Errorf("%s: wrote %q beside the result", format, errOut.String())
+			t.Errorf("%s: stderr = %q, want empty", format, errOut.String())
 		}
 	}
 }
 
-func TestEmptyListIsStillReadable(t *testing.T) {
+func TestEmptyList(t *testing.T) {
 	t.Parallel()
 	for format, want := range map[render.Format][2]string{
-		render.Table: {"", "no things\n"},
+		render.Table: {"", "No things found.\n"},
 		render.JSON:  {"{\n  \"items\": [],\n  \"revision\": 0\n}\n", ""},
 		render.YAML:  {"items: []\nrevision: 0\n", ""},
 		render.JSONL: {"", ""},
@@ -106,7 +106,7 @@ func TestTableFitsTheTerminal(t *testing.T) {
 	}
 }
 
-func TestTextFromOutsideCannotDriveTheTerminal(t *testing.T) {
+func TestControlCharactersAreReplaced(t *testing.T) {
 	t.Parallel()
 	var out, errOut bytes.Buffer
 	p := &render.Printer{Out: &out, Err: &errOut}
@@ -118,7 +118,7 @@ func TestTextFromOutsideCannotDriveTheTerminal(t *testing.T) {
 	p.Notef("%s", evil)
 	for _, text := range []string{out.String(), errOut.String()} {
 		if strings.ContainsAny(text, "\x1b\u202e") || !strings.Contains(text, "a?[2Jb") {
-			t.Errorf("printed %q", text)
+			t.Errorf("output = %q, want control characters replaced", text)
 		}
 	}
 }
@@ -140,7 +140,7 @@ func TestObjectFormats(t *testing.T) {
 	}
 }
 
-func TestErrorIsACauseAndAHint(t *testing.T) {
+func TestErrorFormats(t *testing.T) {
 	t.Parallel()
 	conflict := errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is taken").WithHint("use --force")
 	tests := map[string]struct {
@@ -159,7 +159,7 @@ func TestErrorIsACauseAndAHint(t *testing.T) {
 			fmt.Errorf("list: %w", conflict.GRPCStatus().Err()), "Error: list: port 80 is taken\nHint:  use --force\n",
 			`{"error":{"code":"FAILED_PRECONDITION","reason":"INTERCEPT_CONFLICT","message":"list: port 80 is taken","hint":"use --force"}}`,
 		},
-		"plain status of two lines": {
+		"multi-line status": {
 			status.Error(codes.Internal, "one\n two"), "Error: one; two\n",
 			`{"error":{"code":"INTERNAL","reason":"INTERNAL","message":"one; two"}}`,
 		},
@@ -168,9 +168,9 @@ func TestErrorIsACauseAndAHint(t *testing.T) {
 			"Error: no leader\nHint:  try again in 2s\n",
 			`{"error":{"code":"UNAVAILABLE","reason":"NO_QUORUM","message":"no leader","hint":"try again in 2s"}}`,
 		},
-		"nothing said": {
-			errors.New(""), "Error: no reason was given\n",
-			`{"error":{"code":"UNKNOWN","reason":"UNKNOWN","message":"no reason was given"}}`,
+		"empty message": {
+			errors.New(""), "Error: unknown error\n",
+			`{"error":{"code":"UNKNOWN","reason":"UNKNOWN","message":"unknown error"}}`,
 		},
 	}
 	for name, tt := range tests {

@@ -11,23 +11,23 @@ import (
 
 // Column is one column of a table of T.
 type Column[T any] struct {
-	// Name is the heading, upper case.
+	// Name is the upper-case header.
 	Name string
-	// Value is the cell; "" is shown as "-".
+	// Value returns the cell text. An empty cell is printed as "-".
 	Value func(T) string
-	// Wide columns appear only in the format Wide.
+	// Wide restricts the column to the [Wide] format.
 	Wide bool
 }
 
 const (
 	gap = 2 // spaces between two columns
-	// minCell is how far a column may be cut down; less tells nothing.
+	// minCell is the smallest width to which a column is truncated.
 	minCell = 8
 )
 
-// writeTable writes items as aligned columns. When width is known and the
-// table is wider, the widest cells are cut in the middle, where identifiers
-// differ least. The first column is never cut: it is what a user copies.
+// writeTable writes items as aligned columns. To fit a positive width, it elides
+// the middle of the widest cells, where identifiers differ least. It never
+// truncates the first column, which users copy into other commands.
 func writeTable[T any](w io.Writer, items []T, columns []Column[T], wide bool, width int) error {
 	var shown []Column[T]
 	for _, c := range columns {
@@ -50,12 +50,12 @@ func writeTable[T any](w io.Writer, items []T, columns []Column[T], wide bool, w
 		}
 		rows = append(rows, row)
 	}
-	widths := fit(rows, width)
+	widths := columnWidths(rows, width)
 	var b strings.Builder
 	for _, row := range rows {
 		line := ""
 		for i, cell := range row {
-			cell = shorten(cell, widths[i])
+			cell = elide(cell, widths[i])
 			line += cell
 			if i < len(row)-1 {
 				line += strings.Repeat(" ", widths[i]-utf8.RuneCountInString(cell)+gap)
@@ -70,8 +70,8 @@ func writeTable[T any](w io.Writer, items []T, columns []Column[T], wide bool, w
 	return nil
 }
 
-// fit returns the width of each column.
-func fit(rows [][]string, width int) []int {
+// columnWidths returns the width of each column, reduced to fit width if possible.
+func columnWidths(rows [][]string, width int) []int {
 	widths := make([]int, len(rows[0]))
 	for _, row := range rows {
 		for i, cell := range row {
@@ -100,8 +100,8 @@ func fit(rows [][]string, width int) []int {
 	return widths
 }
 
-// shorten cuts the middle out of a cell that is longer than n.
-func shorten(cell string, n int) string {
+// elide replaces the middle of a cell longer than n runes with "..".
+func elide(cell string, n int) string {
 	runes := []rune(cell)
 	if len(runes) <= n {
 		return cell
@@ -111,8 +111,8 @@ func shorten(cell string, n int) string {
 	return string(runes[:head]) + ".." + string(runes[len(runes)-(keep-head):])
 }
 
-// Clean makes text from outside fit one line of a terminal: line ends become
-// spaces, other control characters '?'.
+// Clean makes untrusted text safe to print on one line. It replaces line breaks and
+// tabs with spaces, and other non-printable characters with '?'.
 func Clean(text string) string {
 	if !strings.ContainsFunc(text, unprintable) {
 		return text
@@ -130,8 +130,8 @@ func Clean(text string) string {
 
 func unprintable(r rune) bool { return !unicode.IsPrint(r) }
 
-// Age writes how long ago t was, in its two largest units: "12s", "3m", "2h5m",
-// "4d3h". The zero time has no age: "".
+// Age formats the time since t compactly, as in "12s", "3m", "2h5m" or "4d3h". It
+// returns "" for the zero time.
 func Age(t, now time.Time) string {
 	if t.IsZero() || t.Unix() == 0 {
 		return ""
@@ -144,19 +144,19 @@ func Age(t, now time.Time) string {
 	case d < time.Hour:
 		return fmt.Sprintf("%dm", int(d.Minutes()))
 	case days == 0:
-		return units(hours, "h", int(d.Minutes())%60, "m")
+		return formatUnits(hours, "h", int(d.Minutes())%60, "m")
 	}
-	return units(days, "d", hours%24, "h")
+	return formatUnits(days, "d", hours%24, "h")
 }
 
-func units(a int, unitA string, b int, unitB string) string {
+func formatUnits(a int, unitA string, b int, unitB string) string {
 	if b == 0 {
 		return fmt.Sprintf("%d%s", a, unitA)
 	}
 	return fmt.Sprintf("%d%s%d%s", a, unitA, b, unitB)
 }
 
-// Bytes writes a number of bytes: "0 B", "1.5 KiB", "256 MiB".
+// Bytes formats a size in binary units, as in "0 B" or "1.5 KiB".
 func Bytes(n uint64) string {
 	if n < 1024 {
 		return fmt.Sprintf("%d B", n)

@@ -21,7 +21,7 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 
 // populateAudit gives the fake manager three security records and two action
 // records produced by a real state machine.
-func populateAudit(t *testing.T, r *clitest.Fixture) {
+func populateAudit(t *testing.T, fx *clitest.Fixture) {
 	t.Helper()
 	m := fsm.New(fsm.Options{})
 	identity := func(denied bool) *commandv1.Command {
@@ -38,36 +38,36 @@ func populateAudit(t *testing.T, r *clitest.Fixture) {
 			t.Fatal(err)
 		}
 	}
-	r.Manager.Change(func() {
+	fx.Manager.Change(func() {
 		for _, class := range []commandv1.AuditClass{commandv1.AuditClass_AUDIT_CLASS_SECURITY, commandv1.AuditClass_AUDIT_CLASS_ACTION} {
 			for row := range m.Root().Audit(class, 0) {
-				r.Manager.Audit = append(r.Manager.Audit, operatorapi.ToAuditRecord(row))
+				fx.Manager.Audit = append(fx.Manager.Audit, operatorapi.ToAuditRecord(row))
 			}
 		}
 		for _, head := range m.Root().Meta().GetAudit() {
-			r.Manager.AuditHeads = append(r.Manager.AuditHeads, operatorapi.ToAuditHead(head))
+			fx.Manager.AuditHeads = append(fx.Manager.AuditHeads, operatorapi.ToAuditHead(head))
 		}
 	})
 }
 
 func TestAuditCommands(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
-	clitest.Populate(r)
-	r.Golden("audit-empty", "audit list", "audit verify")
-	populateAudit(t, r)
-	r.Golden("audit", "audit list", "audit list -o wide", "audit list --class action -o json", "audit list --class security --after 2 -o jsonl",
+	fx := clitest.New(t, 1, NewCommand)
+	clitest.Populate(fx)
+	fx.Golden("audit-empty", "audit list", "audit verify")
+	populateAudit(t, fx)
+	fx.Golden("audit", "audit list", "audit list -o wide", "audit list --class action -o json", "audit list --class security --after 2 -o jsonl",
 		"audit list --class gossip", "audit export", "audit verify", "audit verify -o json", "audit verify nowhere.jsonl", "audit verify x --class action")
 }
 
 func TestVerifyExport(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
-	clitest.Populate(r)
-	populateAudit(t, r)
-	out, errOut, code := r.Run("audit", "export")
+	fx := clitest.New(t, 1, NewCommand)
+	clitest.Populate(fx)
+	populateAudit(t, fx)
+	out, stderr, code := fx.Run("audit", "export")
 	if code != 0 {
-		t.Fatalf("export: exit %d, %s", code, errOut)
+		t.Fatalf("export: exit %d, %s", code, stderr)
 	}
 	lines := strings.SplitAfter(strings.TrimSuffix(out, "\n"), "\n")
 	if len(lines) != 7 { // 5 records, 2 heads
@@ -79,10 +79,10 @@ func TestVerifyExport(t *testing.T) {
 		if err := os.WriteFile(path, []byte(strings.Join(lines, "")), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		return r.Run("audit", "verify", path)
+		return fx.Run("audit", "verify", path)
 	}
-	if out, errOut, code := verify(lines...); code != 0 || strings.Count(out, "intact") != 2 {
-		t.Errorf("unmodified export: exit %d\n%s%s", code, out, errOut)
+	if out, stderr, code := verify(lines...); code != 0 || strings.Count(out, "intact") != 2 {
+		t.Errorf("unmodified export: exit %d\n%s%s", code, out, stderr)
 	}
 	without := func(i int) []string { return append(append([]string{}, lines[:i]...), lines[i+1:]...) }
 	changed := func(i int, from, to string) []string {
@@ -108,9 +108,9 @@ func TestVerifyExport(t *testing.T) {
 		"empty file":           {nil, 2, "is empty"},
 		"unknown field":        {changed(4, `"number"`, `"nummer"`), 2, "read line 5"},
 	} {
-		out, errOut, code := verify(c.lines...)
-		if code != c.code || !strings.Contains(errOut, c.want) || !strings.Contains(errOut, "Hint:") || out != "" {
-			t.Errorf("%s: exit %d, want %d and %q:\n%s%s", name, code, c.code, c.want, out, errOut)
+		out, stderr, code := verify(c.lines...)
+		if code != c.code || !strings.Contains(stderr, c.want) || !strings.Contains(stderr, "Hint:") || out != "" {
+			t.Errorf("%s: exit %d, want %d and %q:\n%s%s", name, code, c.code, c.want, out, stderr)
 		}
 	}
 	// Consecutive exports can be concatenated.
@@ -135,20 +135,20 @@ func hashOf(t *testing.T, line string) string {
 func TestVerifyClusterDetectsTampering(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		damage func(r *clitest.Fixture)
+		damage func(fx *clitest.Fixture)
 		want   string
 	}{
-		"modified record": {func(r *clitest.Fixture) { r.Manager.Audit[1] = tamper(r.Manager.Audit[1]) }, "record 2 was modified"},
-		"newest missing":  {func(r *clitest.Fixture) { r.Manager.Audit = append(r.Manager.Audit[:2:2], r.Manager.Audit[3:]...) }, "last record 2 does not match"},
-		"oldest missing":  {func(r *clitest.Fixture) { r.Manager.Audit = r.Manager.Audit[1:] }, "the oldest record is 2, not 1"},
+		"modified record": {func(fx *clitest.Fixture) { fx.Manager.Audit[1] = tamper(fx.Manager.Audit[1]) }, "record 2 was modified"},
+		"newest missing":  {func(fx *clitest.Fixture) { fx.Manager.Audit = append(fx.Manager.Audit[:2:2], fx.Manager.Audit[3:]...) }, "last record 2 does not match"},
+		"oldest missing":  {func(fx *clitest.Fixture) { fx.Manager.Audit = fx.Manager.Audit[1:] }, "the oldest record is 2, not 1"},
 	} {
-		r := clitest.New(t, 1, NewCommand)
-		clitest.Populate(r)
-		populateAudit(t, r)
-		r.Manager.Change(func() { c.damage(r) })
-		out, errOut, code := r.Run("audit", "verify")
-		if code != 1 || !strings.Contains(errOut, c.want) {
-			t.Errorf("%s: exit %d\n%s%s", name, code, out, errOut)
+		fx := clitest.New(t, 1, NewCommand)
+		clitest.Populate(fx)
+		populateAudit(t, fx)
+		fx.Manager.Change(func() { c.damage(fx) })
+		out, stderr, code := fx.Run("audit", "verify")
+		if code != 1 || !strings.Contains(stderr, c.want) {
+			t.Errorf("%s: exit %d\n%s%s", name, code, out, stderr)
 		}
 	}
 }

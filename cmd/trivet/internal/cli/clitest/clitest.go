@@ -56,74 +56,74 @@ type Fixture struct {
 // contexts "shop" (a client, current) and "shop-operator".
 func New(t *testing.T, servers int, commands ...cli.Factory) *Fixture {
 	t.Helper()
-	r := &Fixture{T: t, Commands: commands, Manager: fakemanager.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
-	file := client.NewFile(r.Config)
-	file.Put(client.Context{Name: "shop", Servers: r.Manager.Addresses(), Bundle: r.Manager.Bundle, Namespace: "shop"})
-	file.Put(client.Context{Name: "shop-operator", Servers: r.Manager.Addresses(), Bundle: r.Manager.Operator, Namespace: "shop"})
+	fx := &Fixture{T: t, Commands: commands, Manager: fakemanager.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
+	file := client.NewFile(fx.Config)
+	file.Put(client.Context{Name: "shop", Servers: fx.Manager.Addresses(), Bundle: fx.Manager.Bundle, Namespace: "shop"})
+	file.Put(client.Context{Name: "shop-operator", Servers: fx.Manager.Addresses(), Bundle: fx.Manager.Operator, Namespace: "shop"})
 	if err := file.Save(); err != nil {
 		t.Fatal(err)
 	}
-	r.Env = map[string]string{"TRIVET_CONFIG": r.Config, "HOME": t.TempDir(), "USER": "alice"}
-	return r
+	fx.Env = map[string]string{"TRIVET_CONFIG": fx.Config, "HOME": t.TempDir(), "USER": "alice"}
+	return fx
 }
 
 // NewApp returns an App with the fixture's environment and clock.
-func (r *Fixture) NewApp(out, errOut io.Writer) *cli.App {
-	a := cli.NewApp(strings.NewReader(""), out, errOut, func(name string) (string, bool) {
-		v, ok := r.Env[name]
+func (fx *Fixture) NewApp(out, stderr io.Writer) *cli.App {
+	a := cli.NewApp(strings.NewReader(""), out, stderr, func(name string) (string, bool) {
+		v, ok := fx.Env[name]
 		return v, ok
 	})
-	a.Now = func() time.Time { return r.Now }
+	a.Now = func() time.Time { return fx.Now }
 	return a
 }
 
 // Run runs a command and returns its output and exit code.
-func (r *Fixture) Run(args ...string) (out, errOut string, code int) {
-	r.T.Helper()
+func (fx *Fixture) Run(args ...string) (out, stderr string, code int) {
+	fx.T.Helper()
 	var o, e syncBuffer
-	ctx, cancel := context.WithTimeout(r.T.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(fx.T.Context(), time.Minute)
 	defer cancel()
-	code = r.NewApp(&o, &e).Run(ctx, args, r.Commands...)
+	code = fx.NewApp(&o, &e).Run(ctx, args, fx.Commands...)
 	return o.String(), e.String(), code
 }
 
 // normalize replaces the addresses and paths that vary between runs.
-func (r *Fixture) normalize(text string) string {
-	for i, addr := range r.Manager.Addresses() {
+func (fx *Fixture) normalize(text string) string {
+	for i, addr := range fx.Manager.Addresses() {
 		// The replacement has the same length, so tables stay aligned.
 		text = strings.ReplaceAll(text, addr, fmt.Sprintf("10.20.30.%d:7400", i+1))
 	}
-	text = strings.ReplaceAll(text, r.Config, "/home/alice/context.yaml")
-	text = strings.ReplaceAll(text, r.Manager.Bundle, "/home/alice/bundle")
-	return strings.ReplaceAll(text, r.Manager.Operator, "/home/alice/operator")
+	text = strings.ReplaceAll(text, fx.Config, "/home/alice/context.yaml")
+	text = strings.ReplaceAll(text, fx.Manager.Bundle, "/home/alice/bundle")
+	return strings.ReplaceAll(text, fx.Manager.Operator, "/home/alice/operator")
 }
 
 // Golden runs each command line and compares the output with testdata/name.txt.
 // The -rewrite flag updates the file.
-func (r *Fixture) Golden(name string, lines ...string) {
-	r.T.Helper()
+func (fx *Fixture) Golden(name string, lines ...string) {
+	fx.T.Helper()
 	var b strings.Builder
 	for _, line := range lines {
-		out, errOut, code := r.Run(strings.Fields(line)...)
-		fmt.Fprintf(&b, "$ trivet %s\n%s", line, r.normalize(out))
-		if errOut != "" {
-			fmt.Fprintf(&b, "--- stderr\n%s", r.normalize(errOut))
+		out, stderr, code := fx.Run(strings.Fields(line)...)
+		fmt.Fprintf(&b, "$ trivet %s\n%s", line, fx.normalize(out))
+		if stderr != "" {
+			fmt.Fprintf(&b, "--- stderr\n%s", fx.normalize(stderr))
 		}
 		fmt.Fprintf(&b, "--- exit %d\n\n", code)
 	}
 	path := filepath.Join("testdata", name+".txt")
 	if *rewrite {
 		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
-			r.T.Fatal(err)
+			fx.T.Fatal(err)
 		}
 		return
 	}
 	want, err := os.ReadFile(path)
 	if err != nil {
-		r.T.Fatal(err)
+		fx.T.Fatal(err)
 	}
 	if d := cmp.Diff(string(want), b.String()); d != "" {
-		r.T.Errorf("%s (-want +got):\n%s", path, d)
+		fx.T.Errorf("%s (-want +got):\n%s", path, d)
 	}
 }
 
@@ -137,13 +137,13 @@ type Running struct {
 }
 
 // Start runs a command in the background until it exits or the test ends.
-func (r *Fixture) Start(args ...string) *Running {
-	r.T.Helper()
-	ctx, cancel := context.WithCancelCause(r.T.Context())
-	run := &Running{t: r.T, cancel: cancel, Out: newLineBuffer(), Err: &syncBuffer{}, code: make(chan int, 1)}
-	app := r.NewApp(nil, run.Err)
+func (fx *Fixture) Start(args ...string) *Running {
+	fx.T.Helper()
+	ctx, cancel := context.WithCancelCause(fx.T.Context())
+	run := &Running{t: fx.T, cancel: cancel, Out: newLineBuffer(), Err: &syncBuffer{}, code: make(chan int, 1)}
+	app := fx.NewApp(nil, run.Err)
 	app.Out = run.Out
-	go func() { run.code <- app.Run(ctx, args, r.Commands...) }()
+	go func() { run.code <- app.Run(ctx, args, fx.Commands...) }()
 	return run
 }
 
@@ -232,12 +232,12 @@ func (l *lineBuffer) Next(timeout time.Duration) (string, bool) {
 }
 
 // Process runs this test binary as trivet.
-func (r *Fixture) Process(args ...string) *exec.Cmd {
+func (fx *Fixture) Process(args ...string) *exec.Cmd {
 	exe, err := os.Executable()
 	if err != nil {
-		r.T.Fatal(err)
+		fx.T.Fatal(err)
 	}
 	cmd := exec.Command(exe, args...)
-	cmd.Env = append(os.Environ(), asMain+"=1", "TRIVET_CONFIG="+r.Config)
+	cmd.Env = append(os.Environ(), asMain+"=1", "TRIVET_CONFIG="+fx.Config)
 	return cmd
 }

@@ -13,9 +13,9 @@ import (
 
 // Populate fills the fake manager with sample servers, nodes, workloads, sessions
 // and an intercept.
-func Populate(r *Fixture) {
+func Populate(fx *Fixture) {
 	ago := func(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(Epoch.Add(-d)) }
-	f := r.Manager
+	f := fx.Manager
 	f.Change(func() {
 		f.Status = operatorv1.StatusResponse{
 			ClusterId: "c-1", Version: "0.1.0", Leader: "s1", Term: 3, Revision: 42, Ready: true,
@@ -67,11 +67,11 @@ func Populate(r *Fixture) {
 
 // ReportHealthy makes all servers report good health, and sets the clock so that
 // the fixture's certificates are valid.
-func ReportHealthy(r *Fixture) {
-	r.Now = time.Now()
-	r.Manager.Change(func() {
-		for _, s := range r.Manager.Servers {
-			r.Manager.Health[s.Name] = &operatorv1.HealthResponse{Server: s.Name, Time: timestamppb.New(r.Now), Checks: []*operatorv1.HealthCheck{
+func ReportHealthy(fx *Fixture) {
+	fx.Now = time.Now()
+	fx.Manager.Change(func() {
+		for _, s := range fx.Manager.Servers {
+			fx.Manager.Health[s.Name] = &operatorv1.HealthResponse{Server: s.Name, Time: timestamppb.New(fx.Now), Checks: []*operatorv1.HealthCheck{
 				{Name: "disk", Level: "ok", Message: "900 MiB of 1000 MiB free"},
 			}}
 		}

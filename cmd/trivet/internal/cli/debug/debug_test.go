@@ -109,7 +109,7 @@ func startService(t *testing.T, d *fakeNode, images debug.ImageLoader, serve fun
 
 func TestDebugLogs(t *testing.T) {
 	t.Parallel()
-	r, d, address := newLocalNode(t)
+	fx, d, address := newLocalNode(t)
 	at := time.Date(2026, 1, 2, 15, 4, 5, 6000, time.Local)
 	d.logs.Append(logtree.Leveled("root.traffic", at, logentry.LeveledLogSeverity_WARNING, "file.go:42", "first\nsecond"))
 	d.logs.Append(logtree.Raw("containers.shop.api.app", "hello \x1b[31mred", 0))
@@ -128,9 +128,9 @@ func TestDebugLogs(t *testing.T) {
 		"-o jsonl containers -r":   `{"dn":"containers.shop.api.app","lines":["hello \u001b[31mred"]}` + "\n",
 		"--recursive root.traffic": leveled,
 	} {
-		out, errOut, code := r.Run(append([]string{"debug", "logs", "--node", "n", "--address", address}, strings.Fields(args)...)...)
-		if code != 0 || errOut != "" {
-			t.Errorf("%q: exit %d, %s", args, code, errOut)
+		out, stderr, code := fx.Run(append([]string{"debug", "logs", "--node", "n", "--address", address}, strings.Fields(args)...)...)
+		if code != 0 || stderr != "" {
+			t.Errorf("%q: exit %d, %s", args, code, stderr)
 		}
 		if d := cmp.Diff(want, out); d != "" {
 			t.Errorf("%q (-want +got):\n%s", args, d)
@@ -140,8 +140,8 @@ func TestDebugLogs(t *testing.T) {
 
 func TestDebugLogsFollowsUntilInterrupted(t *testing.T) {
 	t.Parallel()
-	r, d, address := newLocalNode(t)
-	run := r.Start("debug", "logs", "--address", address, "--follow", "--tail", "0")
+	fx, d, address := newLocalNode(t)
+	run := fx.Start("debug", "logs", "--address", address, "--follow", "--tail", "0")
 	wait.Until(t, "log stream is open", func() bool { return d.logs.Stats().Readers > 0 })
 	d.logs.Append(logtree.Raw("root", "live", 0))
 	if line, ok := run.Out.Next(20 * time.Second); !ok || !strings.HasSuffix(line, " R live") {
@@ -155,23 +155,23 @@ func TestDebugLogsFollowsUntilInterrupted(t *testing.T) {
 
 func TestDebugTrace(t *testing.T) {
 	t.Parallel()
-	r, d, address := newLocalNode(t)
+	fx, d, address := newLocalNode(t)
 	for args, want := range map[string][]string{
 		"--event sched:a --event sched:b --max-lines 2":                          {"events", "0s", "sched:a", "sched:b"},
 		"--tracer function --function f* --event sched:a --max-lines 2 --for 1h": {"function", "1h0m0s", "f*", "sched:a"},
 		"--tracer function_graph --function f --graph-function g --max-lines 2":  {"function_graph", "0s", "f", "g"},
 	} {
-		out, errOut, code := r.Run(append([]string{"debug", "trace", "--address", address}, strings.Fields(args)...)...)
+		out, stderr, code := fx.Run(append([]string{"debug", "trace", "--address", address}, strings.Fields(args)...)...)
 		if code != 0 || out != strings.Repeat("bash-1 [000] 1.0: event\n", 2) {
-			t.Errorf("%q: exit %d, %s%s", args, code, out, errOut)
+			t.Errorf("%q: exit %d, %s%s", args, code, out, stderr)
 		}
 		if d := cmp.Diff(want, d.traceArgs); d != "" {
 			t.Errorf("%q: trace arguments (-want +got):\n%s", args, d)
 		}
 	}
 	svgFile := filepath.Join(t.TempDir(), "calls.svg")
-	if _, errOut, code := r.Run("debug", "trace", "--address", address, "--tracer", "function_graph", "--max-lines", "2", "--svg", svgFile); code != 0 {
-		t.Errorf("exit %d, %s", code, errOut)
+	if _, stderr, code := fx.Run("debug", "trace", "--address", address, "--tracer", "function_graph", "--max-lines", "2", "--svg", svgFile); code != 0 {
+		t.Errorf("exit %d, %s", code, stderr)
 	}
 	if b, err := os.ReadFile(svgFile); err != nil || !strings.Contains(string(b), "<svg") {
 		t.Errorf("ReadFile() = %q, %v; want SVG", b, err)
@@ -180,11 +180,11 @@ func TestDebugTrace(t *testing.T) {
 
 func TestDebugKubeconfig(t *testing.T) {
 	t.Parallel()
-	r, _, address := newLocalNode(t)
+	fx, _, address := newLocalNode(t)
 	file := filepath.Join(t.TempDir(), "kubeconfig")
-	out, errOut, code := r.Run("debug", "kubeconfig", "--address", address, "--group", "viewers", "--file", file)
+	out, stderr, code := fx.Run("debug", "kubeconfig", "--address", address, "--group", "viewers", "--file", file)
 	if code != 0 || out != "saved "+file+" for user alice\n" {
-		t.Errorf("exit %d, %s%s", code, out, errOut)
+		t.Errorf("exit %d, %s%s", code, out, stderr)
 	}
 	raw, err := os.ReadFile(file)
 	if err != nil || !strings.Contains(string(raw), "client-key-data: ") {
@@ -193,14 +193,14 @@ func TestDebugKubeconfig(t *testing.T) {
 	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("mode = %v, %v; want 0600", st.Mode(), err)
 	}
-	if _, errOut, code := r.Run("debug", "kubeconfig", "--address", address, "--file", file); code != render.ExitConflict {
-		t.Errorf("existing file: exit %d, %s", code, errOut)
+	if _, stderr, code := fx.Run("debug", "kubeconfig", "--address", address, "--file", file); code != render.ExitConflict {
+		t.Errorf("existing file: exit %d, %s", code, stderr)
 	}
 }
 
 func TestDebugErrors(t *testing.T) {
 	t.Parallel()
-	r, _, address := newLocalNode(t)
+	fx, _, address := newLocalNode(t)
 	for _, tt := range []struct {
 		args string
 		code int
@@ -223,8 +223,8 @@ func TestDebugErrors(t *testing.T) {
 		{"load-image --all-nodes /dev/null", render.ExitUsage, "to a file first"},
 		{"kubeconfig --address " + address + " --group system:masters", render.ExitDenied, "debug.kubeconfig.allow"},
 	} {
-		if _, errOut, code := r.Run(append([]string{"debug"}, strings.Fields(tt.args)...)...); code != tt.code || !strings.Contains(errOut, tt.text) {
-			t.Errorf("%s: exit %d, %s", tt.args, code, errOut)
+		if _, stderr, code := fx.Run(append([]string{"debug"}, strings.Fields(tt.args)...)...); code != tt.code || !strings.Contains(stderr, tt.text) {
+			t.Errorf("%s: exit %d, %s", tt.args, code, stderr)
 		}
 	}
 }

@@ -31,34 +31,34 @@ func imageFile(t *testing.T, data string) string {
 }
 
 // addDebugNode adds a node that serves the debug service through the fake manager.
-func addDebugNode(r *clitest.Fixture, name string, d *fakeNode, images debug.ImageLoader) {
-	r.T.Helper()
-	dir := filepath.Join(r.T.TempDir(), name)
-	r.Manager.Issue(pki.RoleNode, name, dir)
+func addDebugNode(fx *clitest.Fixture, name string, d *fakeNode, images debug.ImageLoader) {
+	fx.T.Helper()
+	dir := filepath.Join(fx.T.TempDir(), name)
+	fx.Manager.Issue(pki.RoleNode, name, dir)
 	certs, err := pki.OpenSource(dir)
 	if err != nil {
-		r.T.Fatal(err)
+		fx.T.Fatal(err)
 	}
 	policy := pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleDebug, pki.RoleOperator}}
-	ln := tls.NewListener(r.Manager.AddNode(name, true), pki.ServerConfig(certs, policy))
-	startService(r.T, d, images, func(ctx context.Context, s *debug.Service) error { return s.Serve(ctx, ln) })
+	ln := tls.NewListener(fx.Manager.AddNode(name, true), pki.ServerConfig(certs, policy))
+	startService(fx.T, d, images, func(ctx context.Context, s *debug.Service) error { return s.Serve(ctx, ln) })
 }
 
 func TestDebugLoadImage(t *testing.T) {
 	t.Parallel()
-	r, d, address := newLocalNode(t)
-	out, errOut, code := r.Run("debug", "load-image", imageFile(t, strings.Repeat("x", 3<<20)), "--address", address)
-	if code != 0 || out != "loaded docker.io/library/web:1 (3 MiB)\n" || errOut != "" || len(d.image) != 3<<20 {
-		t.Errorf("exit %d, %s%s; node received %d bytes", code, out, errOut, len(d.image))
+	fx, d, address := newLocalNode(t)
+	out, stderr, code := fx.Run("debug", "load-image", imageFile(t, strings.Repeat("x", 3<<20)), "--address", address)
+	if code != 0 || out != "loaded docker.io/library/web:1 (3 MiB)\n" || stderr != "" || len(d.image) != 3<<20 {
+		t.Errorf("exit %d, %s%s; node received %d bytes", code, out, stderr, len(d.image))
 	}
-	if _, errOut, code := r.Run("debug", "load-image", imageFile(t, "rubbish"), "--address", address); code != render.ExitFailure || !strings.Contains(errOut, "not an archive") {
-		t.Errorf("exit %d, %s", code, errOut)
+	if _, stderr, code := fx.Run("debug", "load-image", imageFile(t, "rubbish"), "--address", address); code != render.ExitFailure || !strings.Contains(stderr, "not an archive") {
+		t.Errorf("exit %d, %s", code, stderr)
 	}
 }
 
 func TestDebugLoadImageOnAllNodes(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
+	fx := clitest.New(t, 1, NewCommand)
 	var good [3]fakeNode
 	var active, peak atomic.Int32
 	for i, name := range []string{"a", "b", "c"} {
@@ -68,25 +68,25 @@ func TestDebugLoadImageOnAllNodes(t *testing.T) {
 			}
 			defer active.Add(-1)
 		}
-		addDebugNode(r, name, &good[i], &good[i])
+		addDebugNode(fx, name, &good[i], &good[i])
 	}
-	load := func(args ...string) (out, errOut string, code int) {
+	load := func(args ...string) (out, stderr string, code int) {
 		t.Helper()
-		return r.Run(append([]string{"debug", "load-image", "--all-nodes", "--context", "shop-operator", imageFile(t, "an image")}, args...)...)
+		return fx.Run(append([]string{"debug", "load-image", "--all-nodes", "--context", "shop-operator", imageFile(t, "an image")}, args...)...)
 	}
-	if out, errOut, code := load("--parallel", "1"); code != 0 || errOut != "" || strings.Count(out, "docker.io/library/web:1") != 3 || peak.Load() != 1 {
-		t.Errorf("exit %d, %d concurrent loads:\n%s%s", code, peak.Load(), out, errOut)
+	if out, stderr, code := load("--parallel", "1"); code != 0 || stderr != "" || strings.Count(out, "docker.io/library/web:1") != 3 || peak.Load() != 1 {
+		t.Errorf("exit %d, %d concurrent loads:\n%s%s", code, peak.Load(), out, stderr)
 	}
 
 	// Two failing nodes do not affect the others.
-	addDebugNode(r, "bare", &fakeNode{}, nil)
-	r.Manager.AddNode("closed", false)
+	addDebugNode(fx, "bare", &fakeNode{}, nil)
+	fx.Manager.AddNode("closed", false)
 	for i := range good {
 		good[i].image = nil
 	}
-	out, errOut, code := load("-o", "json")
-	if code != render.ExitFailure || !strings.Contains(errOut, "2 of 5 nodes") {
-		t.Errorf("exit %d, %s", code, errOut)
+	out, stderr, code := load("-o", "json")
+	if code != render.ExitFailure || !strings.Contains(stderr, "2 of 5 nodes") {
+		t.Errorf("exit %d, %s", code, stderr)
 	}
 	for i := range good {
 		if string(good[i].image) != "an image" {
@@ -102,12 +102,12 @@ func TestDebugLoadImageOnAllNodes(t *testing.T) {
 
 func TestLoadImageProgressEvents(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
+	fx := clitest.New(t, 1, NewCommand)
 	release := make(chan struct{})
 	d := &fakeNode{onLoad: func() { <-release }}
-	addDebugNode(r, "a", d, d)
+	addDebugNode(fx, "a", d, d)
 	for _, where := range [][]string{{"--node", "a"}, {"--all-nodes"}} {
-		run := r.Start(append([]string{"debug", "load-image", "--context", "shop-operator", "-o", "jsonl", imageFile(t, "an image")}, where...)...)
+		run := fx.Start(append([]string{"debug", "load-image", "--context", "shop-operator", "-o", "jsonl", imageFile(t, "an image")}, where...)...)
 		if e := run.AwaitEvent(eventProgress); e["node"] != "a" || e["size"] != 8.0 {
 			t.Errorf("%v: unexpected progress event %v", where, e)
 		}

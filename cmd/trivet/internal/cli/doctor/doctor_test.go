@@ -15,45 +15,45 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 
 func TestDoctor(t *testing.T) {
 	for name, c := range map[string]struct {
-		setup func(r *clitest.Fixture)
+		setup func(fx *clitest.Fixture)
 		code  int
 		want  string
 	}{
 		"healthy": {func(*clitest.Fixture) {}, 0, `"check":"state","level":"ok"`},
-		"full disk": {func(r *clitest.Fixture) {
-			r.Manager.Health["s1"].Checks[0] = &operatorv1.HealthCheck{Name: "disk", Level: "critical", Message: "full", Hint: "make room"}
+		"full disk": {func(fx *clitest.Fixture) {
+			fx.Manager.Health["s1"].Checks[0] = &operatorv1.HealthCheck{Name: "disk", Level: "critical", Message: "full", Hint: "make room"}
 		}, 1, `"target":"s1","check":"disk","level":"critical","message":"full","hint":"make room"`},
-		"clock skew": {func(r *clitest.Fixture) {
-			r.Manager.Health["s2"].Time = timestamppb.New(r.Now.Add(3 * time.Second))
+		"clock skew": {func(fx *clitest.Fixture) {
+			fx.Manager.Health["s2"].Time = timestamppb.New(fx.Now.Add(3 * time.Second))
 		}, 1, `"check":"clocks","level":"critical","message":"server clocks are 3s apart"`},
-		"no leader": {func(r *clitest.Fixture) { r.Manager.Status.Leader = "" }, 1, `"check":"leader","level":"critical","message":"no leader"`},
-		"state not comparable": {func(r *clitest.Fixture) {
-			r.Manager.Digests["s3"].Revision++
+		"no leader": {func(fx *clitest.Fixture) { fx.Manager.Status.Leader = "" }, 1, `"check":"leader","level":"critical","message":"no leader"`},
+		"state not comparable": {func(fx *clitest.Fixture) {
+			fx.Manager.Digests["s3"].Revision++
 		}, 0, `"check":"state","level":"skipped"`},
-		"diverged state": {func(r *clitest.Fixture) {
-			r.Manager.Digests["s3"] = &operatorv1.DigestResponse{Server: "s3", Revision: 42, Schema: 1, Digest: []byte{1}}
+		"diverged state": {func(fx *clitest.Fixture) {
+			fx.Manager.Digests["s3"] = &operatorv1.DigestResponse{Server: "s3", Revision: 42, Schema: 1, Digest: []byte{1}}
 		}, 1, `"check":"state","level":"critical"`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := clitest.New(t, 3, NewCommand)
-			clitest.Populate(r)
-			clitest.ReportHealthy(r)
-			r.Manager.Change(func() { c.setup(r) })
-			out, errOut, code := r.Run("doctor", "-o", "jsonl", "--context", "shop-operator")
+			fx := clitest.New(t, 3, NewCommand)
+			clitest.Populate(fx)
+			clitest.ReportHealthy(fx)
+			fx.Manager.Change(func() { c.setup(fx) })
+			out, stderr, code := fx.Run("doctor", "-o", "jsonl", "--context", "shop-operator")
 			if code != c.code || !strings.Contains(out, c.want) {
-				t.Errorf("exit %d, want %d and %s in:\n%s%s", code, c.code, c.want, out, errOut)
+				t.Errorf("exit %d, want %d and %s in:\n%s%s", code, c.code, c.want, out, stderr)
 			}
 		})
 	}
 }
 
 func TestDoctorUnreachableServer(t *testing.T) {
-	r := clitest.New(t, 3, NewCommand)
-	clitest.Populate(r)
-	clitest.ReportHealthy(r)
-	gone := r.Manager.Servers[2]
+	fx := clitest.New(t, 3, NewCommand)
+	clitest.Populate(fx)
+	clitest.ReportHealthy(fx)
+	gone := fx.Manager.Servers[2]
 	gone.Kill()
-	out, _, code := r.Run("doctor", "--context", "shop-operator", "--timeout", "5s")
+	out, _, code := fx.Run("doctor", "--context", "shop-operator", "--timeout", "5s")
 	if code != 1 || !strings.Contains(out, gone.Address) || !strings.Contains(out, "critical") {
 		t.Errorf("exit %d:\n%s", code, out)
 	}

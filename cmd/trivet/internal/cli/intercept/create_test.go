@@ -97,18 +97,18 @@ func dialIntercept(t *testing.T, f *fakemanager.Manager, server, port string) st
 
 func TestCreateFollowsAndCleansUp(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 2, NewCommand)
+	fx := clitest.New(t, 2, NewCommand)
 	port := localServer(t)
-	run := r.Start("intercept", "create", "api", "--workload", "web", "--port", port+":http", "--attach", r.Manager.Servers[1].Address, "-o", "jsonl")
+	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", port+":http", "--attach", fx.Manager.Servers[1].Address, "-o", "jsonl")
 	if e := run.AwaitEvent("created"); e["id"] != "session-1:api" || e["session"] != "session-1" {
 		t.Errorf("created = %v", e)
 	}
 	run.AwaitEvent("active")
 	// --attach selects the first server.
-	if calls := r.Manager.Calls("CreateIntercept"); len(calls) != 1 || calls[0].Server != "s2" {
+	if calls := fx.Manager.Calls("CreateIntercept"); len(calls) != 1 || calls[0].Server != "s2" {
 		t.Errorf("calls = %+v", calls)
 	}
-	if got := dialIntercept(t, r.Manager, "s2", port); got != "hello" {
+	if got := dialIntercept(t, fx.Manager, "s2", port); got != "hello" {
 		t.Errorf("response = %q, want hello", got)
 	}
 	if e := run.AwaitEvent("connection"); e["from"] != "10.0.0.5:40000" || e["connection"] != 1.0 {
@@ -118,12 +118,12 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 		t.Errorf("closed = %v", e)
 	}
 
-	r.Manager.Server("s2").Kill()
+	fx.Manager.Server("s2").Kill()
 	run.AwaitEvent("reconnecting")
 	if e := run.AwaitEvent("connected"); e["server"] != "s1" {
 		t.Errorf("connected = %v", e)
 	}
-	if got := dialIntercept(t, r.Manager, "s1", port); got != "hello" {
+	if got := dialIntercept(t, fx.Manager, "s1", port); got != "hello" {
 		t.Errorf("response after failover = %q, want hello", got)
 	}
 
@@ -135,23 +135,23 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 	if run.Err.String() != "" {
 		t.Errorf("stderr = %q", run.Err)
 	}
-	r.Manager.Change(func() {
-		if len(r.Manager.Sessions)+len(r.Manager.Intercepts) != 0 {
-			t.Errorf("leaked sessions %v and intercepts %v", r.Manager.Sessions, r.Manager.Intercepts)
+	fx.Manager.Change(func() {
+		if len(fx.Manager.Sessions)+len(fx.Manager.Intercepts) != 0 {
+			t.Errorf("leaked sessions %v and intercepts %v", fx.Manager.Sessions, fx.Manager.Intercepts)
 		}
 	})
 }
 
 func TestCreateTextOutput(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
+	fx := clitest.New(t, 1, NewCommand)
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	port := strconv.Itoa(lis.Addr().(*net.TCPAddr).Port)
 	_ = lis.Close()
-	run := r.Start("intercept", "create", "api", "--workload", "web", "--port", port)
+	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", port)
 	line := func(prefix string) {
 		t.Helper()
 		got, ok := run.Out.Next(10 * time.Second)
@@ -171,7 +171,7 @@ func TestCreateTextOutput(t *testing.T) {
 	if !seen["connected"] || !seen["intercept"] {
 		t.Errorf("lines = %v, want one about the connection and one about the state", seen)
 	}
-	if got := dialIntercept(t, r.Manager, "s1", port); got != "rejected" {
+	if got := dialIntercept(t, fx.Manager, "s1", port); got != "rejected" {
 		t.Errorf("response = %q, want a rejection", got)
 	}
 	line("refused a connection from 10.0.0.5:40000: nothing listens on 127.0.0.1:" + port)
@@ -185,22 +185,22 @@ func TestCreateTextOutput(t *testing.T) {
 
 func TestCreateEndsWithItsIntercept(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
+	fx := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
-	run := r.Start("intercept", "create", "api", "--workload", "web", "--port", port, "-o", "jsonl")
+	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", port, "-o", "jsonl")
 	run.AwaitEvent("active")
-	if _, errOut, code := r.Run("intercept", "delete", "api"); code != 0 {
-		t.Fatalf("delete: exit %d, %s", code, errOut)
+	if _, stderr, code := fx.Run("intercept", "delete", "api"); code != 0 {
+		t.Fatalf("delete: exit %d, %s", code, stderr)
 	}
 	run.AwaitEvent("removed")
 	if code := run.Wait(); code != 3 || !strings.Contains(run.Err.String(), "INTERCEPT_REMOVED") {
 		t.Errorf("exit %d, %s", code, run.Err)
 	}
 
-	run = r.Start("intercept", "create", "api", "--workload", "web", "--port", port, "-o", "jsonl", "--for", "1s")
+	run = fx.Start("intercept", "create", "api", "--workload", "web", "--port", port, "-o", "jsonl", "--for", "1s")
 	id := run.AwaitEvent("created")["id"].(string)
 	run.AwaitEvent("active")
-	r.Manager.Change(func() { delete(r.Manager.Intercepts, id) }) // simulate lease expiry
+	fx.Manager.Change(func() { delete(fx.Manager.Intercepts, id) }) // simulate lease expiry
 	run.AwaitEvent("removed")
 	if code := run.Wait(); code != 0 {
 		t.Errorf("lease expired: exit %d, %s", code, run.Err)
@@ -209,58 +209,58 @@ func TestCreateEndsWithItsIntercept(t *testing.T) {
 
 func TestCreateErrors(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
+	fx := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
 	args := []string{"intercept", "create", "api", "--workload", "web", "--port", port}
-	r.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
-	out, errOut, code := r.Run(args...)
-	if code != 5 || out != "" || errOut != "Error: create intercept \"api\": port 80 is bob's\nHint:  use --force\n" {
-		t.Errorf("conflict: exit %d, %q", code, errOut)
+	fx.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
+	out, stderr, code := fx.Run(args...)
+	if code != 5 || out != "" || stderr != "Error: create intercept \"api\": port 80 is bob's\nHint:  use --force\n" {
+		t.Errorf("conflict: exit %d, %q", code, stderr)
 	}
-	r.Manager.Answer("EnsureAgent", errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "no workload web"))
-	if _, errOut, code = r.Run(args...); code != 3 {
-		t.Errorf("unknown workload: exit %d, %q", code, errOut)
+	fx.Manager.Answer("EnsureAgent", errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "no workload web"))
+	if _, stderr, code = fx.Run(args...); code != 3 {
+		t.Errorf("unknown workload: exit %d, %q", code, stderr)
 	}
-	r.Manager.Change(func() { r.Manager.Disposition = manager.InterceptDispositionType_NO_AGENT })
-	if _, errOut, code = r.Run(append(args, "--timeout", "1s")...); code != 7 || !strings.Contains(errOut, "no agent serves the workload") {
-		t.Errorf("no agent: exit %d, %q", code, errOut)
+	fx.Manager.Change(func() { fx.Manager.Disposition = manager.InterceptDispositionType_NO_AGENT })
+	if _, stderr, code = fx.Run(append(args, "--timeout", "1s")...); code != 7 || !strings.Contains(stderr, "no agent serves the workload") {
+		t.Errorf("no agent: exit %d, %q", code, stderr)
 	}
-	r.Manager.Change(func() { r.Manager.Disposition = manager.InterceptDispositionType_AGENT_ERROR })
-	if _, errOut, code = r.Run(args...); code != 5 {
-		t.Errorf("agent error: exit %d, %q", code, errOut)
+	fx.Manager.Change(func() { fx.Manager.Disposition = manager.InterceptDispositionType_AGENT_ERROR })
+	if _, stderr, code = fx.Run(args...); code != 5 {
+		t.Errorf("agent error: exit %d, %q", code, stderr)
 	}
-	r.Manager.Change(func() {
-		if len(r.Manager.Sessions)+len(r.Manager.Intercepts) != 0 {
-			t.Errorf("leaked sessions %v and intercepts %v", r.Manager.Sessions, r.Manager.Intercepts)
+	fx.Manager.Change(func() {
+		if len(fx.Manager.Sessions)+len(fx.Manager.Intercepts) != 0 {
+			t.Errorf("leaked sessions %v and intercepts %v", fx.Manager.Sessions, fx.Manager.Intercepts)
 		}
 	})
 }
 
 func TestCreateRunsCommand(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
-	r.Manager.Change(func() { r.Manager.Environment = map[string]string{"APP": "web", "PATH": "/nowhere"} })
-	out, errOut, code := r.Run("intercept", "create", "api", "--workload", "web", "--port", localServer(t), "-o", "jsonl", "--",
+	fx := clitest.New(t, 1, NewCommand)
+	fx.Manager.Change(func() { fx.Manager.Environment = map[string]string{"APP": "web", "PATH": "/nowhere"} })
+	out, stderr, code := fx.Run("intercept", "create", "api", "--workload", "web", "--port", localServer(t), "-o", "jsonl", "--",
 		"sh", "-c", "echo $APP $TRIVET_INTERCEPT_ID $PATH; exit 7")
 	if code != 7 || out != "web session-1:api "+os.Getenv("PATH")+"\n" {
-		t.Errorf("exit %d, stdout %q, stderr %s", code, out, errOut)
+		t.Errorf("exit %d, stdout %q, stderr %s", code, out, stderr)
 	}
 	for _, event := range []string{`"event":"started"`, `"event":"exited"`, `"exitCode":7`, `"event":"removed"`} {
-		if !strings.Contains(errOut, event) {
-			t.Errorf("stderr has no %s: %s", event, errOut)
+		if !strings.Contains(stderr, event) {
+			t.Errorf("stderr has no %s: %s", event, stderr)
 		}
 	}
-	_, errOut, code = r.Run("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "no-such-command")
-	if code != 3 || !strings.Contains(errOut, "no-such-command") {
-		t.Errorf("unknown command: exit %d, %s", code, errOut)
+	_, stderr, code = fx.Run("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "no-such-command")
+	if code != 3 || !strings.Contains(stderr, "no-such-command") {
+		t.Errorf("unknown command: exit %d, %s", code, stderr)
 	}
 	// Losing the intercept terminates the command.
-	run := r.Start("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "sh", "-c", "echo up; exec sleep 60")
+	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "sh", "-c", "echo up; exec sleep 60")
 	if line, _ := run.Out.Next(10 * time.Second); line != "up" {
 		t.Fatalf("the command did not start: %s", run.Err)
 	}
-	r.Manager.Forget()
-	r.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "bob has it"))
+	fx.Manager.Forget()
+	fx.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "bob has it"))
 	if code := run.Wait(); code != 5 {
 		t.Errorf("exit %d, %s", code, run.Err)
 	}
@@ -271,11 +271,11 @@ func TestSignalsReachTheCommand(t *testing.T) {
 	for sig, want := range map[syscall.Signal]int{syscall.SIGUSR1: 9, syscall.SIGINT: 11, syscall.SIGTERM: 12} {
 		t.Run(sig.String(), func(t *testing.T) {
 			t.Parallel()
-			r := clitest.New(t, 1, NewCommand)
+			fx := clitest.New(t, 1, NewCommand)
 			script := `trap "exit 9" USR1; trap "exit 11" INT; trap "exit 12" TERM; echo up; while :; do sleep 0.05; done`
-			cmd := r.Process("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "sh", "-c", script)
-			var errOut bytes.Buffer
-			cmd.Stderr = &errOut
+			cmd := fx.Process("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "sh", "-c", script)
+			var stderr bytes.Buffer
+			cmd.Stderr = &stderr
 			out, err := cmd.StdoutPipe()
 			if err != nil {
 				t.Fatal(err)
@@ -284,17 +284,17 @@ func TestSignalsReachTheCommand(t *testing.T) {
 				t.Fatal(err)
 			}
 			if line, _ := bufio.NewReader(out).ReadString('\n'); line != "up\n" {
-				t.Errorf("command output = %q, want up; %s", line, errOut.String())
+				t.Errorf("command output = %q, want up; %s", line, stderr.String())
 			}
 			if err := cmd.Process.Signal(sig); err != nil {
 				t.Error(err)
 			}
 			_ = cmd.Wait() // the exit code is checked below
 			if code := cmd.ProcessState.ExitCode(); code != want {
-				t.Errorf("exit %d, want %d; %s", code, want, errOut.String())
+				t.Errorf("exit %d, want %d; %s", code, want, stderr.String())
 			}
-			r.Manager.Change(func() {
-				if len(r.Manager.Sessions) != 0 {
+			fx.Manager.Change(func() {
+				if len(fx.Manager.Sessions) != 0 {
 					t.Error("session was not closed")
 				}
 			})
@@ -304,8 +304,8 @@ func TestSignalsReachTheCommand(t *testing.T) {
 
 func TestInterruptedProcessCleansUp(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
-	cmd := r.Process("intercept", "create", "api", "--workload", "web", "--port", localServer(t), "-o", "jsonl")
+	fx := clitest.New(t, 1, NewCommand)
+	cmd := fx.Process("intercept", "create", "api", "--workload", "web", "--port", localServer(t), "-o", "jsonl")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -331,9 +331,9 @@ func TestInterruptedProcessCleansUp(t *testing.T) {
 
 func TestDetach(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
+	fx := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
-	out, err := r.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach", "-o", "json").Output()
+	out, err := fx.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach", "-o", "json").Output()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -341,11 +341,11 @@ func TestDetach(t *testing.T) {
 	if err := json.Unmarshal(out, &v); err != nil || v.ID != "session-1:api" || v.Pid == 0 {
 		t.Fatalf("%v: %s", err, out)
 	}
-	if got := dialIntercept(t, r.Manager, "s1", port); got != "hello" {
+	if got := dialIntercept(t, fx.Manager, "s1", port); got != "hello" {
 		t.Errorf("response = %q, want hello", got)
 	}
-	if _, errOut, code := r.Run("intercept", "delete", "api"); code != 0 {
-		t.Errorf("delete: exit %d, %s", code, errOut)
+	if _, stderr, code := fx.Run("intercept", "delete", "api"); code != 0 {
+		t.Errorf("delete: exit %d, %s", code, stderr)
 	}
 	// The background process exits and closes its session.
 	t.Cleanup(func() {
@@ -354,17 +354,17 @@ func TestDetach(t *testing.T) {
 		}
 	})
 	wait.Until(t, "session is closed", func() (closed bool) {
-		r.Manager.Change(func() { closed = len(r.Manager.Sessions) == 0 })
+		fx.Manager.Change(func() { closed = len(fx.Manager.Sessions) == 0 })
 		return closed
 	})
 
-	r.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
-	cmd := r.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach")
-	var errOut bytes.Buffer
-	cmd.Stderr = &errOut
+	fx.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
+	cmd := fx.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach")
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
 	_ = cmd.Run() // the exit code is checked below
-	if code := cmd.ProcessState.ExitCode(); code != 5 || !strings.Contains(errOut.String(), "Hint:  use --force") {
-		t.Errorf("exit %d, %s", code, errOut.String())
+	if code := cmd.ProcessState.ExitCode(); code != 5 || !strings.Contains(stderr.String(), "Hint:  use --force") {
+		t.Errorf("exit %d, %s", code, stderr.String())
 	}
 }
 
@@ -383,10 +383,10 @@ func TestWorkloadEnvironmentDoesNotRunCode(t *testing.T) {
 		{"BASH_FUNC_true%%", "() { echo injected >&2; }"},
 		{"WORKERS", "a[$(echo injected >&2; echo 0)]"},
 	} {
-		r := clitest.New(t, 1, NewCommand)
-		r.Manager.Change(func() { r.Manager.Environment = map[string]string{"APP": "web", tt.name: tt.value} })
+		fx := clitest.New(t, 1, NewCommand)
+		fx.Manager.Change(func() { fx.Manager.Environment = map[string]string{"APP": "web", tt.name: tt.value} })
 		run := func(flags ...string) string {
-			stdout, stderr, code := r.Run(slices.Concat(
+			stdout, stderr, code := fx.Run(slices.Concat(
 				[]string{"intercept", "create", "api", "-w", "web", "-p", "9"}, flags,
 				[]string{"--", "bash", "-c", "true $((WORKERS)); echo $APP"})...)
 			if code != 0 || stdout != "web\n" {

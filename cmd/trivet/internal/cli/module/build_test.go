@@ -19,7 +19,7 @@ func newTestCommand(a *cli.App) *cobra.Command { return NewCommand(a, nil) }
 // Tricorder modules are packaged without a compiler.
 func TestBuildTricorderModule(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, newTestCommand)
+	fx := clitest.New(t, 1, newTestCommand)
 	dir := t.TempDir()
 	for name, content := range map[string]string{
 		"module.json": `{"name": "count_packets", "ebpf": {"code": "", "probes": [{"type": 0, "target": "ip_rcv", "entry": "count"}]}}`,
@@ -30,9 +30,9 @@ func TestBuildTricorderModule(t *testing.T) {
 		}
 	}
 	file := filepath.Join(dir, "m")
-	out, errOut, code := r.Run("module", "build", dir, "-f", file)
+	out, stderr, code := fx.Run("module", "build", dir, "-f", file)
 	if code != 0 || !strings.Contains(out, "module count-packets published, sha256:") {
-		t.Errorf("exit %d: %s%s", code, out, errOut)
+		t.Errorf("exit %d: %s%s", code, out, stderr)
 	}
 	// Loading module.json directly yields the same bundle.
 	_, fromJSON, err := Load(t.Context(), filepath.Join(dir, "module.json"))

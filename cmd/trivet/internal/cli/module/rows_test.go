@@ -37,22 +37,22 @@ type rowNode struct {
 }
 
 // addRowNode adds a node, replacing any with the same name.
-func addRowNode(r *clitest.Fixture, name string) *rowNode {
-	r.T.Helper()
-	dir := filepath.Join(r.T.TempDir(), name)
-	r.Manager.Issue(pki.RoleNode, name, dir)
+func addRowNode(fx *clitest.Fixture, name string) *rowNode {
+	fx.T.Helper()
+	dir := filepath.Join(fx.T.TempDir(), name)
+	fx.Manager.Issue(pki.RoleNode, name, dir)
 	certs, err := pki.OpenSource(dir)
 	if err != nil {
-		r.T.Fatal(err)
+		fx.T.Fatal(err)
 	}
-	n := &rowNode{t: r.T}
-	if n.rows, err = sqlite.Open(filepath.Join(r.T.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
-		r.T.Fatal(err)
+	n := &rowNode{t: fx.T}
+	if n.rows, err = sqlite.Open(filepath.Join(fx.T.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
+		fx.T.Fatal(err)
 	}
-	r.Manager.Change(func() {
-		r.Manager.Nodes = slices.DeleteFunc(r.Manager.Nodes, func(n *operatorv1.Node) bool { return n.GetName() == name })
+	fx.Manager.Change(func() {
+		fx.Manager.Nodes = slices.DeleteFunc(fx.Manager.Nodes, func(n *operatorv1.Node) bool { return n.GetName() == name })
 	})
-	ln := r.Manager.AddNode(name, true)
+	ln := fx.Manager.AddNode(name, true)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
@@ -66,10 +66,10 @@ func addRowNode(r *clitest.Fixture, name string) *rowNode {
 		stopped = true
 		cancel()
 		if err := errors.Join(<-ended, n.rows.Close()); err != nil {
-			r.T.Error(err)
+			fx.T.Error(err)
 		}
 	}
-	r.T.Cleanup(n.stop)
+	fx.T.Cleanup(n.stop)
 	return n
 }
 
@@ -100,10 +100,10 @@ func numbers(all ...uint64) (row []byte) {
 
 func TestModuleWatchFollowsAllNodes(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, newTestCommand)
-	a, b := addRowNode(r, "a"), addRowNode(r, "b")
+	fx := clitest.New(t, 1, newTestCommand)
+	a, b := addRowNode(fx, "a"), addRowNode(fx, "b")
 	onA := a.start("pid", "code")
-	run := r.Start("module", "watch", "exits", "--context", "shop-operator", "--filter", "pid>10")
+	run := fx.Start("module", "watch", "exits", "--context", "shop-operator", "--filter", "pid>10")
 	line := func(want string) {
 		t.Helper()
 		if got, ok := run.Out.Next(20 * time.Second); !ok || strings.Join(strings.Fields(got), " ") != want {
@@ -143,7 +143,7 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 	waitStderr("node b disconnected")
 	onA.Append(numbers(14, 4))
 	line("a 14 4 -")
-	b = addRowNode(r, "b")
+	b = addRowNode(fx, "b")
 	onB = b.start("pid")
 	waitStderr("node b connected")
 	onB.Append(numbers(15))
@@ -156,8 +156,8 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 
 func TestModuleQueryMergesNodes(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, newTestCommand)
-	for name, n := range map[string]*rowNode{"a": addRowNode(r, "a"), "b": addRowNode(r, "b")} {
+	fx := clitest.New(t, 1, newTestCommand)
+	for name, n := range map[string]*rowNode{"a": addRowNode(fx, "a"), "b": addRowNode(fx, "b")} {
 		table := n.start("pid")
 		table.Append(numbers(1, 2, 3))
 		if name == "b" {
@@ -165,27 +165,27 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 		}
 		wait.Until(t, "rows are written", func() bool { return n.rows.Stats()["exits"].Written > 0 })
 	}
-	r.Manager.AddNode("closed", false)
-	r.Manager.Change(func() { r.Manager.Nodes = append(r.Manager.Nodes, &operatorv1.Node{Name: "other", Connected: true}) }) // runs no modules
-	query := func(sql string, args ...string) (out, errOut string, code int) {
+	fx.Manager.AddNode("closed", false)
+	fx.Manager.Change(func() { fx.Manager.Nodes = append(fx.Manager.Nodes, &operatorv1.Node{Name: "other", Connected: true}) }) // runs no modules
+	query := func(sql string, args ...string) (out, stderr string, code int) {
 		t.Helper()
-		return r.Run(append([]string{"module", "query", sql, "--context", "shop-operator"}, args...)...)
+		return fx.Run(append([]string{"module", "query", sql, "--context", "shop-operator"}, args...)...)
 	}
-	out, errOut, code := query("SELECT pid, pid * 2 AS twice FROM exits WHERE pid > 1", "--max-rows", "1")
+	out, stderr, code := query("SELECT pid, pid * 2 AS twice FROM exits WHERE pid > 1", "--max-rows", "1")
 	want := "NODE  PID  TWICE\na     2    4\nb     2    4\n"
 	if code != render.ExitFailure || out != want {
 		t.Errorf("exit %d, %s", code, cmp.Diff(want, out))
 	}
 	for _, want := range []string{"no result from node closed: ", "result from node a truncated", "2097152 rows of exits were dropped on node b"} {
-		if !strings.Contains(errOut, want) {
-			t.Errorf("stderr does not contain %q: %s", want, errOut)
+		if !strings.Contains(stderr, want) {
+			t.Errorf("stderr does not contain %q: %s", want, stderr)
 		}
 	}
-	if strings.Contains(errOut, "other") || strings.Contains(errOut, "on node a") {
-		t.Errorf("unexpected warnings: %s", errOut)
+	if strings.Contains(stderr, "other") || strings.Contains(stderr, "on node a") {
+		t.Errorf("unexpected warnings: %s", stderr)
 	}
-	if out, errOut, code := query("SELECT count(*) AS n FROM exits", "--node", "a", "-o", "jsonl"); code != 0 || out != `{"n":3,"node":"a"}`+"\n" || errOut != "" {
-		t.Errorf("exit %d, %s%s", code, out, errOut)
+	if out, stderr, code := query("SELECT count(*) AS n FROM exits", "--node", "a", "-o", "jsonl"); code != 0 || out != `{"n":3,"node":"a"}`+"\n" || stderr != "" {
+		t.Errorf("exit %d, %s%s", code, out, stderr)
 	}
 	for _, tt := range []struct {
 		sql, node, text string
@@ -195,17 +195,17 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 		{"SELECT 1", "none", `there is no node "none"`, render.ExitNotFound},
 		{"SELECT 1", "closed", "query failed on every node", render.ExitUnavailable},
 	} {
-		if _, errOut, code := query(tt.sql, "--node", tt.node); code != tt.code || !strings.Contains(errOut, tt.text) {
-			t.Errorf("%s on %s: exit %d, %s", tt.sql, tt.node, code, errOut)
+		if _, stderr, code := query(tt.sql, "--node", tt.node); code != tt.code || !strings.Contains(stderr, tt.text) {
+			t.Errorf("%s on %s: exit %d, %s", tt.sql, tt.node, code, stderr)
 		}
 	}
 }
 
 func TestModuleWatchFailsIfModuleNeverRuns(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, newTestCommand)
-	addRowNode(r, "a")
-	if _, stderr, code := r.Run("module", "watch", "typo", "--for", "200ms", "--context", "shop-operator"); code == 0 {
+	fx := clitest.New(t, 1, newTestCommand)
+	addRowNode(fx, "a")
+	if _, stderr, code := fx.Run("module", "watch", "typo", "--for", "200ms", "--context", "shop-operator"); code == 0 {
 		t.Errorf("exit 0, want a failure: %s", stderr)
 	}
 }

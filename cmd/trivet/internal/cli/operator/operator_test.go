@@ -47,17 +47,17 @@ func unpack(t *testing.T, path string) map[string]string {
 }
 
 func TestBundleContents(t *testing.T) {
-	r := clitest.New(t, 2, NewCommand)
-	clitest.Populate(r)
-	clitest.ReportHealthy(r)
-	r.Manager.Change(func() {
-		r.Manager.Support = []*operatorv1.CollectResponse{
+	fx := clitest.New(t, 2, NewCommand)
+	clitest.Populate(fx)
+	clitest.ReportHealthy(fx)
+	fx.Manager.Change(func() {
+		fx.Manager.Support = []*operatorv1.CollectResponse{
 			{Name: "log.jsonl", Data: []byte("first ")}, {Name: "log.jsonl", Data: []byte("second")}, {Name: "heap.pprof", Data: []byte("h")},
 		}
 	})
 	path := filepath.Join(t.TempDir(), "b.tar.gz")
-	if _, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code != 0 {
-		t.Fatalf("exit %d: %s", code, errOut)
+	if _, stderr, code := fx.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code != 0 {
+		t.Fatalf("exit %d: %s", code, stderr)
 	}
 	got := unpack(t, path)
 	var names []string
@@ -71,23 +71,23 @@ func TestBundleContents(t *testing.T) {
 		t.Errorf("files %v, log %q", names, got["trivet-bundle/s1/log.jsonl"])
 	}
 	// An existing archive is never overwritten.
-	if _, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code == 0 || !strings.Contains(errOut, "already exists") {
-		t.Errorf("existing file: exit %d, %s", code, errOut)
+	if _, stderr, code := fx.Run("operator", "bundle", "--file", path, "--context", "shop-operator"); code == 0 || !strings.Contains(stderr, "already exists") {
+		t.Errorf("existing file: exit %d, %s", code, stderr)
 	}
 }
 
 func TestBundleRejectsPathTraversal(t *testing.T) {
 	for _, name := range []string{"../evil", "/etc/evil", "a/b", ".."} {
-		r := clitest.New(t, 1, NewCommand)
-		clitest.Populate(r)
-		clitest.ReportHealthy(r)
-		r.Manager.Change(func() {
-			r.Manager.Support = []*operatorv1.CollectResponse{{Name: "log.jsonl", Data: []byte("x")}, {Name: name, Data: []byte("x")}}
+		fx := clitest.New(t, 1, NewCommand)
+		clitest.Populate(fx)
+		clitest.ReportHealthy(fx)
+		fx.Manager.Change(func() {
+			fx.Manager.Support = []*operatorv1.CollectResponse{{Name: "log.jsonl", Data: []byte("x")}, {Name: name, Data: []byte("x")}}
 		})
 		path := filepath.Join(t.TempDir(), "b.tar.gz")
-		_, errOut, code := r.Run("operator", "bundle", "--file", path, "--context", "shop-operator")
-		if code != 1 || !strings.Contains(errOut, "sent invalid file name") {
-			t.Fatalf("%q: exit %d, %s", name, code, errOut)
+		_, stderr, code := fx.Run("operator", "bundle", "--file", path, "--context", "shop-operator")
+		if code != 1 || !strings.Contains(stderr, "sent invalid file name") {
+			t.Fatalf("%q: exit %d, %s", name, code, stderr)
 		}
 		for file := range unpack(t, path) {
 			if strings.Contains(file, "evil") || strings.Contains(file, "..") {
@@ -99,24 +99,24 @@ func TestBundleRejectsPathTraversal(t *testing.T) {
 
 func TestDigest(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 2, NewCommand)
-	clitest.Populate(r)
-	r.Golden("digest-equal", "operator digest", "operator digest -o json")
-	r.Manager.Change(func() {
-		r.Manager.Digests["s2"] = &operatorv1.DigestResponse{Server: "s2", Revision: 42, Schema: 1, Digest: []byte{1}}
+	fx := clitest.New(t, 2, NewCommand)
+	clitest.Populate(fx)
+	fx.Golden("digest-equal", "operator digest", "operator digest -o json")
+	fx.Manager.Change(func() {
+		fx.Manager.Digests["s2"] = &operatorv1.DigestResponse{Server: "s2", Revision: 42, Schema: 1, Digest: []byte{1}}
 	})
-	r.Golden("digest-differs", "operator digest", "operator digest -o json")
-	r.Manager.Change(func() {
-		r.Manager.Digests["s2"] = &operatorv1.DigestResponse{Server: "s2", Revision: 41, Schema: 1, Digest: []byte{1}}
+	fx.Golden("digest-differs", "operator digest", "operator digest -o json")
+	fx.Manager.Change(func() {
+		fx.Manager.Digests["s2"] = &operatorv1.DigestResponse{Server: "s2", Revision: 41, Schema: 1, Digest: []byte{1}}
 	})
-	r.Golden("digest-not-comparable", "operator digest")
+	fx.Golden("digest-not-comparable", "operator digest")
 }
 
 func TestLimitsCommands(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
-	clitest.Populate(r)
-	r.Golden("limits", "operator limits get", "operator limits get -o json", "operator limits set sessionsPerIdentity=3 nodes=7",
+	fx := clitest.New(t, 1, NewCommand)
+	clitest.Populate(fx)
+	fx.Golden("limits", "operator limits get", "operator limits get -o json", "operator limits set sessionsPerIdentity=3 nodes=7",
 		"operator limits set sesionsPerIdentity=3", "operator limits set nodes", "operator limits set nodes=-1", "operator limits set nodes=4294967296",
 		"operator limits set", "operator limits get -o jsonl")
 }

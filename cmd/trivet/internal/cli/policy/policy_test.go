@@ -10,9 +10,9 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 
 func TestPolicyCommands(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 1, NewCommand)
-	clitest.Populate(r)
-	r.Golden("policy", "policy list",
+	fx := clitest.New(t, 1, NewCommand)
+	clitest.Populate(fx)
+	fx.Golden("policy", "policy list",
 		"policy set readers --order 10 --identities spiffe://test/client/* --allow copy --withhold-env *_TOKEN",
 		"policy set payments --namespaces payments --allow steal,replace --require-filter --max-duration 2h -o json",
 		"policy list", "policy list -o wide", "policy list -o json", "policy set x --allow everything", "policy set",

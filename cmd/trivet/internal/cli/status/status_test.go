@@ -14,12 +14,12 @@ func TestMain(m *testing.M) { clitest.Main(m) }
 
 func TestStatus(t *testing.T) {
 	t.Parallel()
-	r := clitest.New(t, 3, NewCommand)
-	clitest.Populate(r)
-	r.Golden("status", "status", "status -o json")
+	fx := clitest.New(t, 3, NewCommand)
+	clitest.Populate(fx)
+	fx.Golden("status", "status", "status -o json")
 	// A dead server is marked unreachable.
-	r.Manager.Server("s2").Kill()
-	out, _, code := r.Run("status", "-o", "json")
+	fx.Manager.Server("s2").Kill()
+	out, _, code := fx.Run("status", "-o", "json")
 	var v statusView
 	if err := json.Unmarshal([]byte(out), &v); err != nil || code != 0 {
 		t.Fatalf("exit %d, %v: %s", code, err, out)
@@ -30,16 +30,16 @@ func TestStatus(t *testing.T) {
 		}
 	}
 	// A hung server does not block the command.
-	r.Manager.Server("s3").Hang()
+	fx.Manager.Server("s3").Hang()
 	start := time.Now()
-	if _, _, code = r.Run("status"); code != 0 || time.Since(start) > cli.ProbeTimeout+5*time.Second {
+	if _, _, code = fx.Run("status"); code != 0 || time.Since(start) > cli.ProbeTimeout+5*time.Second {
 		t.Errorf("with a hung server: exit %d after %s", code, time.Since(start))
 	}
 	// The command fails only if all servers are down.
-	r.Manager.Server("s1").Kill()
-	r.Manager.Server("s3").Kill()
-	out, errOut, code := r.Run("status")
-	if code != 6 || out != "" || !strings.Contains(errOut, "none of 3 servers responded") || !strings.Contains(errOut, "Hint:") {
-		t.Errorf("without servers: exit %d, %q, %q", code, out, errOut)
+	fx.Manager.Server("s1").Kill()
+	fx.Manager.Server("s3").Kill()
+	out, stderr, code := fx.Run("status")
+	if code != 6 || out != "" || !strings.Contains(stderr, "none of 3 servers responded") || !strings.Contains(stderr, "Hint:") {
+		t.Errorf("without servers: exit %d, %q, %q", code, out, stderr)
 	}
 }

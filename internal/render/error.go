@@ -13,26 +13,17 @@ import (
 	"trivet/internal/errs"
 )
 
-// Exit codes of the command line.
+// CLI exit codes.
 const (
-	// ExitOK: it worked.
-	ExitOK = 0
-	// ExitFailure: it did not work, for a reason without a code of its own.
-	ExitFailure = 1
-	// ExitUsage: the command was called wrongly.
-	ExitUsage = 2
-	// ExitNotFound: what was named does not exist.
-	ExitNotFound = 3
-	// ExitDenied: the caller may not do this, or is not known.
-	ExitDenied = 4
-	// ExitConflict: the state of things forbids it.
-	ExitConflict = 5
-	// ExitUnavailable: no server could do it now.
+	ExitOK          = 0
+	ExitFailure     = 1
+	ExitUsage       = 2
+	ExitNotFound    = 3
+	ExitDenied      = 4
+	ExitConflict    = 5
 	ExitUnavailable = 6
-	// ExitTimeout: the time given was not enough.
-	ExitTimeout = 7
-	// ExitInterrupt: the user stopped it.
-	ExitInterrupt = 130
+	ExitTimeout     = 7
+	ExitInterrupt   = 130
 )
 
 var exitCodes = map[codes.Code]int{
@@ -55,7 +46,7 @@ var exitCodes = map[codes.Code]int{
 	codes.Unauthenticated:    ExitDenied,
 }
 
-// ExitCode returns the exit code for err, ExitOK for nil.
+// ExitCode returns the exit code for err, or ExitOK if err is nil.
 func ExitCode(err error) int {
 	if code, ok := exitCodes[codeOf(err)]; ok {
 		return code
@@ -63,8 +54,7 @@ func ExitCode(err error) int {
 	return ExitFailure
 }
 
-// codeOf is errs.Code, which a joined or wrapped context error must not hide
-// from: "interrupted" and "too slow" are what the user did.
+// codeOf is like errs.Code but also recognizes joined and wrapped context errors.
 func codeOf(err error) codes.Code {
 	code := errs.Code(err)
 	if code == codes.Unknown {
@@ -78,8 +68,8 @@ func codeOf(err error) codes.Code {
 	return code
 }
 
-// failure is an error as programs read it.
-type failure struct {
+// errorView is the JSON form of an error.
+type errorView struct {
 	Code    string `json:"code"`
 	Reason  string `json:"reason,omitempty"`
 	Message string `json:"message"`
@@ -91,10 +81,10 @@ func (p *Printer) Error(err error) {
 	if err == nil {
 		return
 	}
-	f := describe(err)
+	f := newErrorView(err)
 	if p.Format.Structured() {
-		// A struct of four strings always encodes.
-		data, _ := json.Marshal(map[string]failure{"error": f})
+		// Marshaling strings cannot fail.
+		data, _ := json.Marshal(map[string]errorView{"error": f})
 		fmt.Fprintf(p.Err, "%s\n", data)
 		return
 	}
@@ -104,19 +94,20 @@ func (p *Printer) Error(err error) {
 	}
 }
 
-// Cause returns the one line that Error would print for err, "" for nil.
+// Cause returns the one-line message that [Printer.Error] would print, or "" if err
+// is nil.
 func Cause(err error) string {
 	if err == nil {
 		return ""
 	}
-	return describe(err).Message
+	return newErrorView(err).Message
 }
 
-func describe(err error) failure {
+func newErrorView(err error) errorView {
 	e := errs.From(err)
 	code := codeOf(err)
-	f := failure{Code: snake(code.String()), Reason: e.Reason, Hint: Clean(e.Hint)}
-	// err may be wrapped: then its text holds e's and says more.
+	f := errorView{Code: upperSnake(code.String()), Reason: e.Reason, Hint: Clean(e.Hint)}
+	// Use err rather than e to keep the context added by wrapping.
 	f.Message = oneLine(err.Error())
 	if f.Hint == "" && e.RetryAfter > 0 {
 		f.Hint = fmt.Sprintf("try again in %s", e.RetryAfter)
@@ -124,7 +115,7 @@ func describe(err error) failure {
 	return f
 }
 
-// statusPrefix is what grpc-go puts before the message of a status.
+// statusPrefix matches the prefix that grpc-go adds to status messages.
 var statusPrefix = regexp.MustCompile(`rpc error: code = \w+ desc = `)
 
 func oneLine(text string) string {
@@ -134,14 +125,14 @@ func oneLine(text string) string {
 		lines[i] = strings.TrimSpace(lines[i])
 	}
 	if text = Clean(strings.Join(lines, "; ")); text == "" {
-		return "no reason was given"
+		return "unknown error"
 	}
 	return text
 }
 
-// snake turns FailedPrecondition into FAILED_PRECONDITION, the form that gRPC
-// documents codes in.
-func snake(name string) string {
+// upperSnake converts a code name such as FailedPrecondition to
+// FAILED_PRECONDITION.
+func upperSnake(name string) string {
 	if name == "OK" {
 		return name
 	}
