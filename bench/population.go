@@ -13,7 +13,6 @@ import (
 	"trivet/internal/provision"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -129,10 +128,10 @@ func podUID(i int) string       { return fmt.Sprintf("pod-%d", i) }
 func (p *population) startFakeNode(ctx, runCtx context.Context, workloads int) error {
 	list := new(nodev1.Workloads)
 	for i := range workloads {
-		list.Workloads = append(list.Workloads, &commandv1.WorkloadReport{
-			Namespace: namespace, Name: workloadName(i), Kind: "Deployment", Pods: []*commandv1.Pod{{
+		list.Workloads = append(list.Workloads, &nodev1.Workload{
+			Namespace: namespace, Name: workloadName(i), Kind: "Deployment", Pods: []*nodev1.Pod{{
 				Name: workloadName(i) + "-0", Uid: podUID(i), Ip: "10.0.0.5",
-				Containers: []*commandv1.Container{{Name: "app", Ports: []*commandv1.ContainerPort{{Name: "http", Port: 8080, Protocol: "TCP"}}}},
+				Containers: []*nodev1.Container{{Name: "app", Ports: []*nodev1.ContainerPort{{Name: "http", Port: 8080, Protocol: "TCP"}}}},
 			}},
 		})
 	}

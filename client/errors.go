@@ -18,6 +18,8 @@ const (
 	ReasonNotServing = serverpool.ReasonNotServing
 	// ReasonStreamEnded means that a server closed one of a session's streams.
 	ReasonStreamEnded = serverpool.ReasonStreamEnded
+	// ReasonWrongNode means that a relay connected to a node other than the requested one.
+	ReasonWrongNode = "WRONG_NODE"
 	// ReasonClosed means that the pool has been closed.
 	ReasonClosed = serverpool.ReasonClosed
 )

@@ -11,9 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
-	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/ticket"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -69,18 +66,12 @@ type nativeNode struct {
 	direct                  direct
 
 	mu     sync.Mutex
-	grant  []byte        // guarded by mu
-	relays []nativeRelay // guarded by mu
-	more   chan struct{} // guarded by mu; closed when there are new passes
+	grant  []byte         // guarded by mu
+	relays []relayTickets // guarded by mu
+	more   chan struct{}  // guarded by mu; closed when there are new passes
 	// heir is the same node, when it was missing from a list and is back. It has the
 	// grant and the passes that the old one's streams need to go on.
 	heir atomic.Pointer[nativeNode]
-}
-
-// nativeRelay is a server and what it takes.
-type nativeRelay struct {
-	address string
-	passes  [][]byte
 }
 
 func newNatives(s *Session) *natives {
@@ -101,7 +92,9 @@ func (n *natives) run(ctx context.Context) {
 	for {
 		wait := time.Hour // until there is an intercept
 		if len(n.s.all()) > 0 {
-			got, err := carriersvc.NewCarriersClient(n.s.pool).GetPasses(ctx, &carrierv1.GetPassesRequest{SessionId: n.s.ID(), Passes: n.passes()})
+			got, err := carriersvc.NewCarriersClient(n.s.pool).GetRelayTickets(ctx, &carrierv1.GetRelayTicketsRequest{
+				Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: n.s.ID(), Count: n.passes(),
+			})
 			switch {
 			case ctx.Err() != nil:
 				return
@@ -142,7 +135,7 @@ func (x *nativeNode) provide() {
 	x.mu.Lock()
 	left := 0
 	for _, r := range x.relays {
-		left += len(r.passes)
+		left += len(r.tickets)
 	}
 	x.mu.Unlock()
 	if left < 2*want {
@@ -164,7 +157,7 @@ func sleep(ctx context.Context, d time.Duration, event <-chan struct{}) bool {
 }
 
 // use takes new passes and grants.
-func (n *natives) use(got *carrierv1.GetPassesResponse) {
+func (n *natives) use(got *carrierv1.GetRelayTicketsResponse) {
 	session := n.s.ID()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -270,10 +263,7 @@ func (x *nativeNode) config() carrier.ClientConfig {
 	s := x.n.s
 	return carrier.ClientConfig{
 		TLS: pki.ClientConfig(s.pool.source, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}, Names: func(id pki.ID) error {
-			if id.String() != x.identity {
-				return errs.New(codes.Unauthenticated, ReasonWrongNode, "%s answers for node %s", id, x.name)
-			}
-			return nil
+			return verifyNodeIdentity(id, x.name, x.identity)
 		}}),
 		Reach: x.reach, Grant: x.shown, Target: x.target, Budget: &x.n.budget, Logger: s.opts.Log,
 		Resumed: x.n.resumed, Reached: x.reached,
@@ -293,16 +283,7 @@ func (x *nativeNode) shown() []byte {
 func (x *nativeNode) renew(grant []byte, relays []*carrierv1.Relay) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.grant, x.relays = grant, nil
-	for _, r := range relays {
-		nr := nativeRelay{address: r.GetAddress()}
-		for _, p := range r.GetPasses() {
-			if p.GetNode() == x.name {
-				nr.passes = append(nr.passes, p.GetTicket())
-			}
-		}
-		x.relays = append(x.relays, nr)
-	}
+	x.grant, x.relays = grant, ticketsForNode(relays, x.name)
 	close(x.more)
 	x.more = make(chan struct{})
 }
@@ -322,15 +303,15 @@ func (x *nativeNode) pass(ctx context.Context, attempt int) (address string, pas
 		// One whose passes are used up is passed over: it has more connections than
 		// the others anyway.
 		r := &x.relays[attempt%len(x.relays)]
-		for i := 1; len(r.passes) == 0 && i < len(x.relays); i++ {
+		for i := 1; len(r.tickets) == 0 && i < len(x.relays); i++ {
 			r = &x.relays[(attempt+i)%len(x.relays)]
 		}
-		if len(r.passes) > 0 {
-			address, pass = r.address, r.passes[0]
-			r.passes = r.passes[1:]
+		if len(r.tickets) > 0 {
+			address, pass = r.address, r.tickets[0]
+			r.tickets = r.tickets[1:]
 			left := 0
 			for _, r := range x.relays {
-				left += len(r.passes)
+				left += len(r.tickets)
 			}
 			x.mu.Unlock()
 			if left < fewPasses {

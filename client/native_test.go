@@ -12,8 +12,8 @@ import (
 func TestNodeThatWasMissing(t *testing.T) {
 	t.Parallel()
 	n := openSession(t, dialFake(t, fakemanager.New(t, 1), fast())).natives
-	list := func(grant string) *carrierv1.GetPassesResponse {
-		return &carrierv1.GetPassesResponse{Nodes: []*carrierv1.Peer{{Node: "a", Identity: "id", Grant: []byte(grant)}}}
+	list := func(grant string) *carrierv1.GetRelayTicketsResponse {
+		return &carrierv1.GetRelayTicketsResponse{Nodes: []*carrierv1.Peer{{Node: "a", Identity: "id", Grant: []byte(grant)}}}
 	}
 	n.use(list("first"))
 	n.mu.Lock()
@@ -25,8 +25,8 @@ func TestNodeThatWasMissing(t *testing.T) {
 	if got := string(first.shown()); got != "second" {
 		t.Errorf("connections from before would show %q", got)
 	}
-	n.use(new(carrierv1.GetPassesResponse))
-	n.use(new(carrierv1.GetPassesResponse))
+	n.use(new(carrierv1.GetRelayTicketsResponse))
+	n.use(new(carrierv1.GetRelayTicketsResponse))
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(n.old)+len(n.nodes) != 0 {

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 	"time"
@@ -20,65 +21,59 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// ReasonWrongNode: another node answered than the one that was to be reached.
-const ReasonWrongNode = "WRONG_NODE"
-
-// servicePingAfter notices that a node or a relay is lost; traces and rows may be silent
-// for long.
-const servicePingAfter = 10 * time.Second
-
-// relayTimeout is what one relay may take, which may have to ask others, before the next
-// one is tried.
-const relayTimeout = 5 * time.Second
-
-// MaxRowNodes is how many nodes DialRows takes at once.
+// MaxRowNodes is the maximum number of nodes in one call of [Pool.DialRows].
 const MaxRowNodes = 100
 
-// DialDebug connects to the debug service of a node through the relays of the servers.
-// They see neither what is asked nor the answers: TLS is between the caller and the node.
-// purpose goes into the manager's audit log. The connection outlives the pool, but can
-// then not be made anew.
+const (
+	// serviceKeepalive detects a lost node or relay under an idle trace or watch.
+	serviceKeepalive = 10 * time.Second
+	// relayTimeout bounds an attempt at one relay, which may forward to another.
+	relayTimeout = 5 * time.Second
+)
+
+// DialDebug connects to the debug service of a node. See [Pool.DialNodes].
 func (p *Pool) DialDebug(ctx context.Context, node, purpose string) (*grpc.ClientConn, error) {
-	conns, err := p.dialService(ctx, []string{node}, ticket.DebugOf, func(ctx context.Context, nodes []string) (*carrierv1.GetPassesResponse, error) {
-		return carriersvc.NewCarriersClient(p).GetDebugPasses(ctx, &carrierv1.GetDebugPassesRequest{Node: nodes[0], Purpose: purpose})
-	})
+	conns, err := p.DialNodes(ctx, carrierv1.Service_SERVICE_DEBUG, []string{node}, purpose)
 	if err != nil {
 		return nil, err
 	}
 	return conns[0], nil
 }
 
-// DialRows does the same for the rows of modules on some nodes, and returns a connection
-// for each.
+// DialRows connects to the row service of each node. See [Pool.DialNodes].
 func (p *Pool) DialRows(ctx context.Context, nodes []string, purpose string) ([]*grpc.ClientConn, error) {
-	return p.dialService(ctx, nodes, ticket.RowsOf, func(ctx context.Context, nodes []string) (*carrierv1.GetPassesResponse, error) {
-		return carriersvc.NewCarriersClient(p).GetRowPasses(ctx, &carrierv1.GetRowPassesRequest{Nodes: nodes, Purpose: purpose})
-	})
+	return p.DialNodes(ctx, carrierv1.Service_SERVICE_ROWS, nodes, purpose)
 }
 
-// askPasses asks for what it takes to reach a service of some nodes.
-type askPasses func(ctx context.Context, nodes []string) (*carrierv1.GetPassesResponse, error)
-
-// dialService connects to a service of some nodes, which passes name as of says.
-func (p *Pool) dialService(ctx context.Context, nodes []string, of func(string) string, ask askPasses) ([]*grpc.ClientConn, error) {
-	// A node that there is not, or a role that is not enough, is told as it is; gRPC would
-	// make one text of it.
-	got, err := ask(ctx, nodes)
+// DialNodes returns one connection per node to a gRPC service on that node. The
+// connections pass through the servers' relays with end-to-end TLS. The manager
+// records purpose in its audit log.
+//
+// The caller must close the connections. They survive [Pool.Close], but cannot
+// get new relay tickets to reconnect afterward.
+func (p *Pool) DialNodes(ctx context.Context, service carrierv1.Service, nodes []string, purpose string) ([]*grpc.ClientConn, error) {
+	fetch := func(ctx context.Context, nodes ...string) (*carrierv1.GetRelayTicketsResponse, error) {
+		req := &carrierv1.GetRelayTicketsRequest{Service: service, Nodes: nodes, Purpose: purpose}
+		return carriersvc.NewCarriersClient(p).GetRelayTickets(ctx, req)
+	}
+	// Fetch eagerly: from inside a dialer, gRPC would flatten NotFound and
+	// PermissionDenied into Unavailable.
+	resp, err := fetch(ctx, nodes...)
 	if err != nil {
 		return nil, err
 	}
 	conns := make([]*grpc.ClientConn, len(nodes))
 	for i, node := range nodes {
-		w := &serviceWay{pool: p, ask: ask, node: node, named: of(node)}
-		w.learn(got)
-		tls := pki.ClientConfig(p.source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}, Names: w.check})
+		d := &relayDialer{pool: p, fetch: fetch, node: node}
+		d.storeTickets(resp)
+		tlsConfig := pki.ClientConfig(p.source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}, Names: d.verifyNode})
 		conns[i], err = grpc.NewClient("passthrough:///"+node,
-			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return w.dial(ctx) }),
-			grpc.WithTransportCredentials(credentials.NewTLS(tls)),
-			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: servicePingAfter, Timeout: p.opts.PingTimeout}))
+			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return d.dial(ctx) }),
+			grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)),
+			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: serviceKeepalive, Timeout: p.opts.PingTimeout}))
 		if err != nil {
-			for _, c := range conns[:i] {
-				c.Close()
+			for _, conn := range conns[:i] {
+				_ = conn.Close()
 			}
 			return nil, err
 		}
@@ -86,92 +81,114 @@ func (p *Pool) dialService(ctx context.Context, nodes []string, of func(string) 
 	return conns, nil
 }
 
-// serviceWay finds ways to a service of one node.
-type serviceWay struct {
-	pool *Pool
-	ask  askPasses
-	// node is its name, named what passes have in its place.
-	node, named string
-
-	mu       sync.Mutex
-	identity string              // guarded by mu
-	passes   map[string][][]byte // guarded by mu; by the address of the relay
-	until    time.Time           // guarded by mu; when they end
+// relayTickets holds the unused tickets for one node at one relay.
+type relayTickets struct {
+	address string
+	tickets [][]byte
 }
 
-// learn takes an answer of a server, which may be about other nodes too.
-func (w *serviceWay) learn(got *carrierv1.GetPassesResponse) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.passes, w.until = make(map[string][][]byte), time.Now().Add(time.Duration(got.GetValidFor()))
-	for _, r := range got.GetRelays() {
-		for _, p := range r.GetPasses() {
-			if p.GetNode() == w.named {
-				w.passes[r.GetAddress()] = append(w.passes[r.GetAddress()], p.GetTicket())
+// ticketsForNode extracts the tickets for node, keeping the order of the relays.
+func ticketsForNode(relays []*carrierv1.Relay, node string) []relayTickets {
+	out := make([]relayTickets, len(relays))
+	for i, relay := range relays {
+		out[i].address = relay.GetAddress()
+		for _, t := range relay.GetTickets() {
+			if t.GetNode() == node {
+				out[i].tickets = append(out[i].tickets, t.GetTicket())
 			}
 		}
 	}
-	for _, n := range got.GetNodes() {
-		if n.GetNode() == w.node {
-			w.identity = n.GetIdentity()
+	return out
+}
+
+// A relayDialer opens relayed connections to one service of one node.
+type relayDialer struct {
+	pool  *Pool
+	fetch func(ctx context.Context, nodes ...string) (*carrierv1.GetRelayTicketsResponse, error)
+	node  string
+
+	mu       sync.Mutex
+	identity string // the node's expected SPIFFE ID
+	relays   []relayTickets
+	expires  time.Time
+}
+
+func (d *relayDialer) storeTickets(resp *carrierv1.GetRelayTicketsResponse) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.relays = ticketsForNode(resp.GetRelays(), d.node)
+	d.expires = time.Now().Add(time.Duration(resp.GetValidFor()))
+	for _, peer := range resp.GetNodes() {
+		if peer.GetNode() == d.node {
+			d.identity = peer.GetIdentity()
 		}
 	}
 }
 
-// check has only the node that was meant answer.
-func (w *serviceWay) check(id pki.ID) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if id.String() != w.identity {
-		return errs.New(codes.Unauthenticated, ReasonWrongNode, "%s answers for node %s", id, w.node)
+// takeTickets removes and returns one unexpired ticket for each relay that has one.
+func (d *relayDialer) takeTickets() []relayTickets {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Now().After(d.expires) {
+		return nil
+	}
+	var taken []relayTickets
+	for i, r := range d.relays {
+		if len(r.tickets) > 0 {
+			taken = append(taken, relayTickets{r.address, r.tickets[:1]})
+			d.relays[i].tickets = r.tickets[1:]
+		}
+	}
+	// A second dial usually means that the first relay has failed.
+	if len(d.relays) > 0 {
+		d.relays = append(d.relays[1:], d.relays[0])
+	}
+	return taken
+}
+
+func (d *relayDialer) verifyNode(id pki.ID) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return verifyNodeIdentity(id, d.node, d.identity)
+}
+
+// verifyNodeIdentity guards against a relay that connects to the wrong node.
+func verifyNodeIdentity(got pki.ID, node, want string) error {
+	if got.String() != want {
+		return errs.New(codes.Unauthenticated, ReasonWrongNode, "expected node %s, but reached %s", node, got)
 	}
 	return nil
 }
 
-// dial tries a pass of each relay. The node waits at all of them that it reaches.
-func (w *serviceWay) dial(ctx context.Context) (net.Conn, error) {
-	passes := w.take()
-	if len(passes) == 0 {
-		got, err := w.ask(ctx, []string{w.node})
+// dial tries each relay in turn. With fresh tickets it starts at the server that
+// issued them, which is known to be responsive.
+func (d *relayDialer) dial(ctx context.Context) (net.Conn, error) {
+	relays := d.takeTickets()
+	if len(relays) == 0 {
+		resp, err := d.fetch(ctx, d.node)
 		if err != nil {
 			return nil, err
 		}
-		w.learn(got)
-		passes = w.take()
+		d.storeTickets(resp)
+		relays = d.takeTickets()
 	}
-	failed := []error{errors.New("reach node " + w.node + " through the servers")}
-	for address, pass := range passes {
-		conn, err := w.join(ctx, address, pass)
+	failures := []error{fmt.Errorf("cannot reach node %s through the servers", d.node)}
+	for _, r := range relays {
+		conn, err := d.dialRelay(ctx, r.address, r.tickets[0])
 		if err == nil {
 			return conn, nil
 		}
-		failed = append(failed, err)
+		failures = append(failures, err)
 	}
-	return nil, errors.Join(failed...)
+	return nil, errors.Join(failures...)
 }
 
-func (w *serviceWay) join(ctx context.Context, address string, pass []byte) (net.Conn, error) {
+func (d *relayDialer) dialRelay(ctx context.Context, address string, relayTicket []byte) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
-	conn, err := w.pool.opts.Dialer(ctx, address)
+	conn, err := d.pool.opts.Dialer(ctx, address)
 	if err != nil {
 		return nil, err
 	}
-	return conn, carrier.Join(ctx, conn, ticket.Reach, pass)
-}
-
-// take returns a pass for each relay that has some left which are still good.
-func (w *serviceWay) take() map[string][]byte {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	out := make(map[string][]byte)
-	if time.Now().After(w.until) {
-		return out
-	}
-	for address, p := range w.passes {
-		if len(p) > 0 {
-			out[address], w.passes[address] = p[0], p[1:]
-		}
-	}
-	return out
+	return conn, carrier.Join(ctx, conn, ticket.Reach, relayTicket)
 }

@@ -239,10 +239,10 @@ func (f *fleet) plantWorkload() {
 	must(f.t, err)
 	must(f.t, stream.Send(&nodev1.NodeReport{
 		Hello: &nodev1.NodeHello{Name: "node-1", BootId: "boot", Version: "v1", StealBackend: "proxy"},
-		Workloads: &nodev1.Workloads{Workloads: []*commandv1.WorkloadReport{{
+		Workloads: &nodev1.Workloads{Workloads: []*nodev1.Workload{{
 			Namespace: "default", Name: "echo", Kind: "Deployment",
-			Pods: []*commandv1.Pod{{Name: "echo-0", Uid: podUID, Ip: "10.0.0.5", Containers: []*commandv1.Container{{
-				Name: "app", Ports: []*commandv1.ContainerPort{{Name: "http", Port: 8080, Protocol: "TCP"}},
+			Pods: []*nodev1.Pod{{Name: "echo-0", Uid: podUID, Ip: "10.0.0.5", Containers: []*nodev1.Container{{
+				Name: "app", Ports: []*nodev1.ContainerPort{{Name: "http", Port: 8080, Protocol: "TCP"}},
 				Environment: map[string]string{"PASSWORD": workloadCanary},
 			}}}},
 		}}},

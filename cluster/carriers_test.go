@@ -16,9 +16,9 @@ import (
 	"trivet/test/wait"
 )
 
-func (f *fleet) passes(at *clustertest.Member, role pki.Role, name, session string) (*carrierv1.GetPassesResponse, error) {
+func (f *fleet) passes(at *clustertest.Member, role pki.Role, name, session string) (*carrierv1.GetRelayTicketsResponse, error) {
 	f.t.Helper()
-	return carriersvc.NewCarriersClient(f.Conn(at, role, name)).GetPasses(f.ctx, &carrierv1.GetPassesRequest{SessionId: session})
+	return carriersvc.NewCarriersClient(f.Conn(at, role, name)).GetRelayTickets(f.ctx, &carrierv1.GetRelayTicketsRequest{Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: session})
 }
 
 // intercepting arrives as a client that intercepts the workload of the fleet.
@@ -46,7 +46,7 @@ func TestPassesForAClientAndItsNode(t *testing.T) {
 	}
 	for _, at := range f.Servers {
 		// What was written is known everywhere soon.
-		var client *carrierv1.GetPassesResponse
+		var client *carrierv1.GetRelayTicketsResponse
 		wait.Until(t, at.Name+" knows who serves the intercept", func() bool {
 			client, err = f.passes(at, pki.RoleClient, "alice", sess.GetSessionId())
 			must(t, err)
@@ -77,8 +77,8 @@ func (f *fleet) checkRelays(asked *clustertest.Member, relays []*carrierv1.Relay
 	seen := make(map[string]bool)
 	for _, r := range relays {
 		seen[r.GetServer()+" "+r.GetAddress()] = true
-		if len(r.GetPasses()) != passes || r.GetPasses()[0].GetNode() != "node-1" {
-			f.t.Errorf("%s: %d passes, want %d", r.GetServer(), len(r.GetPasses()), passes)
+		if len(r.GetTickets()) != passes || r.GetTickets()[0].GetNode() != "node-1" {
+			f.t.Errorf("%s: %d passes, want %d", r.GetServer(), len(r.GetTickets()), passes)
 		}
 	}
 	for _, m := range f.Servers {
@@ -111,7 +111,7 @@ func TestPassesAreForTheOwnerOfASession(t *testing.T) {
 	}
 	got, err := f.passes(f.Servers[2], pki.RoleClient, "alice", sess)
 	must(t, err)
-	if len(got.GetNodes()) != 0 || len(got.GetRelays()) != 3 || len(got.GetRelays()[0].GetPasses()) != 0 {
+	if len(got.GetNodes()) != 0 || len(got.GetRelays()) != 3 || len(got.GetRelays()[0].GetTickets()) != 0 {
 		t.Errorf("without an intercept: %v", got)
 	}
 }

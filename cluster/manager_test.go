@@ -19,7 +19,6 @@ import (
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -34,7 +33,7 @@ type fleet struct {
 	*clustertest.Cluster
 	t      *testing.T
 	ctx    context.Context
-	orders chan *nodev1.NodeOrders
+	orders chan *nodev1.DesiredState
 }
 
 const podUID = "pod-uid-1"
@@ -52,17 +51,17 @@ func newFleet(t *testing.T, servers int, tune ...func(*cluster.Config)) *fleet {
 		for _, f := range tune {
 			f(c)
 		}
-	}), t: t, ctx: testContext(t), orders: make(chan *nodev1.NodeOrders, 64)}
+	}), t: t, ctx: testContext(t), orders: make(chan *nodev1.DesiredState, 64)}
 	stream, err := nodesvc.NewNodeControlClient(f.Conn(f.Servers[0], pki.RoleNode, "node-1")).Sync(f.ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
 	must(t, stream.Send(&nodev1.NodeReport{
 		Hello: &nodev1.NodeHello{Name: "node-1", BootId: "boot", Version: "v1", StealBackend: "proxy"},
-		Workloads: &nodev1.Workloads{Workloads: []*commandv1.WorkloadReport{{
+		Workloads: &nodev1.Workloads{Workloads: []*nodev1.Workload{{
 			Namespace: "default", Name: "echo", Kind: "Deployment",
-			Pods: []*commandv1.Pod{{Name: "echo-0", Uid: podUID, Ip: "10.0.0.5", Containers: []*commandv1.Container{{
-				Name: "app", Ports: []*commandv1.ContainerPort{{Name: "http", Port: 8080, Protocol: "TCP"}},
+			Pods: []*nodev1.Pod{{Name: "echo-0", Uid: podUID, Ip: "10.0.0.5", Containers: []*nodev1.Container{{
+				Name: "app", Ports: []*nodev1.ContainerPort{{Name: "http", Port: 8080, Protocol: "TCP"}},
 			}}}},
 		}}},
 	}))

@@ -15,7 +15,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -25,7 +24,7 @@ import (
 
 // sync opens a node's stream to a server with a hello and returns the stream
 // and the first orders, or how it ended.
-func (f *fleet) sync(at *clustertest.Member, name string, report *nodev1.NodeReport) (nodesvc.NodeControl_SyncClient, *nodev1.NodeOrders, error) {
+func (f *fleet) sync(at *clustertest.Member, name string, report *nodev1.NodeReport) (nodesvc.NodeControl_SyncClient, *nodev1.DesiredState, error) {
 	f.t.Helper()
 	stream, err := nodesvc.NewNodeControlClient(f.Conn(at, pki.RoleNode, name)).Sync(f.ctx)
 	must(f.t, err)
@@ -61,7 +60,7 @@ func TestOrdersFollowWhatIsWanted(t *testing.T) {
 	}()
 	next, err := stream.Recv()
 	must(t, err)
-	want := []*nodev1.WantedAgent{{Namespace: "default", Workload: "echo", PodUid: podUID}}
+	want := []*nodev1.AgentAssignment{{Namespace: "default", Workload: "echo", PodUid: podUID}}
 	if d := cmp.Diff(want, next.GetAgents(), protocmp.Transform()); d != "" {
 		t.Errorf("wanted agents (-want +got):\n%s", d)
 	}
@@ -106,9 +105,9 @@ func TestNodesThatAreTurnedAway(t *testing.T) {
 		change(x)
 		return x
 	}
-	many := make([]*commandv1.Pod, 10_001)
+	many := make([]*nodev1.Pod, 10_001)
 	for i := range many {
-		many[i] = new(commandv1.Pod)
+		many[i] = new(nodev1.Pod)
 	}
 	for name, c := range map[string]struct {
 		report *nodev1.NodeReport
@@ -121,7 +120,7 @@ func TestNodesThatAreTurnedAway(t *testing.T) {
 		"from the future": {hello("node-2", fence(func(x *nodev1.Fence) { x.Revision += 1000 })), codes.FailedPrecondition, "REVISION_AHEAD"},
 		"too many pods": {&nodev1.NodeReport{
 			Hello:     hello("node-2", nil).GetHello(),
-			Workloads: &nodev1.Workloads{Workloads: []*commandv1.WorkloadReport{{Namespace: "n", Name: "w", Pods: many}}},
+			Workloads: &nodev1.Workloads{Workloads: []*nodev1.Workload{{Namespace: "n", Name: "w", Pods: many}}},
 		}, codes.InvalidArgument, "TOO_LARGE"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 )
 
 // show dials the relay of a server with the n-th pass for it.
-func (f *fleet) show(at *clustertest.Member, use ticket.Use, got *carrierv1.GetPassesResponse, n int) net.Conn {
+func (f *fleet) show(at *clustertest.Member, use ticket.Use, got *carrierv1.GetRelayTicketsResponse, n int) net.Conn {
 	f.t.Helper()
 	for _, r := range got.GetRelays() {
 		if r.GetServer() != at.Server.ID() {
@@ -24,7 +24,7 @@ func (f *fleet) show(at *clustertest.Member, use ticket.Use, got *carrierv1.GetP
 		must(f.t, err)
 		f.t.Cleanup(func() { _ = conn.Close() })
 		must(f.t, conn.SetDeadline(time.Now().Add(clustertest.Wait)))
-		_, err = conn.Write(ticket.Preamble(use, r.GetPasses()[n].GetTicket()))
+		_, err = conn.Write(ticket.Preamble(use, r.GetTickets()[n].GetTicket()))
 		must(f.t, err)
 		return conn
 	}
@@ -39,7 +39,7 @@ func TestClientsReachANodeThroughAnyServer(t *testing.T) {
 	sess := f.intercepting("alice")
 	node, err := f.passes(f.Servers[0], pki.RoleNode, "node-1", "")
 	must(t, err)
-	var client *carrierv1.GetPassesResponse
+	var client *carrierv1.GetRelayTicketsResponse
 	wait.Until(t, "the client has passes", func() bool {
 		client, err = f.passes(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())
 		must(t, err)
@@ -52,7 +52,7 @@ func TestClientsReachANodeThroughAnyServer(t *testing.T) {
 		var conn net.Conn
 		// That the node waits has to get around first; every try takes a pass.
 		wait.Until(t, at.Name+" finds the node", func() bool {
-			if used == len(client.GetRelays()[0].GetPasses()) {
+			if used == len(client.GetRelays()[0].GetTickets()) {
 				used = 0
 				client, err = f.passes(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())
 				must(t, err)

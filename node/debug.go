@@ -15,6 +15,7 @@ import (
 	"trivet/node/debug/image"
 	"trivet/node/debug/logtree"
 	"trivet/node/relayclient"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
 const (
@@ -60,7 +61,7 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 			return err
 		}
 		defer pool.Close()
-		return p.Run(ctx, relayclient.ListenDebug(ctx, in.wg, pool, logger), certs)
+		return p.Run(ctx, relayclient.Listen(ctx, in.wg, pool, logger, carrierv1.Service_SERVICE_DEBUG), certs)
 	})
 }
 

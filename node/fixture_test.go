@@ -168,7 +168,7 @@ func newFixture(t *testing.T, backend, pod, port string) *fixture {
 	r := &fixture{t: t, manager: fakemanager.New(t, 1), dir: t.TempDir()}
 	r.manager.Issue(pki.RoleNode, "node-a", filepath.Join(r.dir, "bundle"))
 	r.server = r.manager.Servers[0]
-	r.manager.Order(&nodev1.WantedAgent{Namespace: "default", Workload: workloadName, PodUid: podUID})
+	r.manager.Order(&nodev1.AgentAssignment{Namespace: "default", Workload: workloadName, PodUid: podUID})
 
 	workloads := fmt.Sprintf("workloads: [{namespace: default, name: %s, pods: [{name: echo-0, uid: %s, %s, "+
 		"containers: [{name: app, env: {COLOUR: blue}, ports: [{name: http, port: %d%s}]}]}]}]\n",

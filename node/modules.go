@@ -9,6 +9,7 @@ import (
 	"trivet/node/control"
 	"trivet/node/module"
 	"trivet/node/relayclient"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
 // ModulesConfig configures eBPF and WASM modules on a node.
@@ -66,7 +67,7 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			WorkerCommand: func() *exec.Cmd { return childCommand(nil, moduleProcess) },
 			Pool:          pool,
 			Certs:         certs,
-			Listener:      relayclient.ListenRows(ctx, in.wg, pool, in.logger),
+			Listener:      relayclient.Listen(ctx, in.wg, pool, in.logger, carrierv1.Service_SERVICE_ROWS),
 			Registry:      in.registry,
 			Logger:        in.logger,
 		})

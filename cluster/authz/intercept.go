@@ -83,6 +83,9 @@ func (g *Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 	if err != nil {
 		return nil, errs.Status(err)
 	}
+	if err := checkService(id, req); err != nil {
+		return nil, errs.Status(g.refuse(id, info.FullMethod, err))
+	}
 	resp, err := next(WithCaller(ctx, id), req)
 	return resp, errs.Status(err)
 }

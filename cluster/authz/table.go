@@ -120,10 +120,8 @@ var table = map[string][]pki.Role{
 	nodeSvc + "Sync":        roles(pki.RoleNode),
 	nodeSvc + "AdmitClient": roles(pki.RoleNode),
 
-	carrierSvc + "GetPasses":      roles(pki.RoleClient, pki.RoleOperator, pki.RoleNode),
-	carrierSvc + "GetDebugPasses": roles(pki.RoleDebug, pki.RoleOperator, pki.RoleNode),
-	// Not for viewers: rows can have command lines and other secrets of what runs.
-	carrierSvc + "GetRowPasses": roles(pki.RoleDebug, pki.RoleOperator, pki.RoleNode),
+	// Narrowed per service by serviceRoles.
+	carrierSvc + "GetRelayTickets": roles(pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode),
 
 	moduleSvc + "Push":     roles(pki.RoleOperator),
 	moduleSvc + "Store":    roles(pki.RoleServer),

@@ -22,7 +22,7 @@ type Control struct {
 	// Hello describes the node. Its fence is filled in on each connect.
 	Hello *nodev1.NodeHello
 	// OnDesiredState is called, serially, with each accepted desired state.
-	Orders func(*nodev1.NodeOrders)
+	Orders func(*nodev1.DesiredState)
 	// OnConnected is called with true when a stream delivers its first accepted
 	// state, and with false when that stream ends.
 	Connected func(bool)

@@ -66,7 +66,7 @@ type rig struct {
 	source  *source
 	pool    *serverpool.Pool
 	ledger  *control.Ledger
-	orders  chan *nodev1.NodeOrders
+	orders  chan *nodev1.DesiredState
 	linked  chan bool
 }
 
@@ -74,7 +74,7 @@ func newRig(t *testing.T, servers int, dir string) *rig {
 	t.Helper()
 	r := &rig{
 		manager: fakemanager.New(t, servers), source: newSource(t, oneWorkload),
-		orders: make(chan *nodev1.NodeOrders, 16), linked: make(chan bool, 64),
+		orders: make(chan *nodev1.DesiredState, 16), linked: make(chan bool, 64),
 	}
 	r.servers = r.manager.Servers
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
@@ -87,7 +87,7 @@ func newRig(t *testing.T, servers int, dir string) *rig {
 	control := &control.Control{
 		Pool: r.pool, Ledger: r.ledger, Source: r.source, Logger: logger, Metrics: metrics,
 		Hello:     &nodev1.NodeHello{Name: "node-a", BootId: "boot", Version: "1.0.0", StealBackend: "proxy", StealReason: "no root", Kernel: "6"},
-		Orders:    func(o *nodev1.NodeOrders) { r.orders <- o },
+		Orders:    func(o *nodev1.DesiredState) { r.orders <- o },
 		Connected: func(is bool) { r.linked <- is },
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -101,7 +101,7 @@ func newRig(t *testing.T, servers int, dir string) *rig {
 	return r
 }
 
-func (r *rig) next(t *testing.T) *nodev1.NodeOrders {
+func (r *rig) next(t *testing.T) *nodev1.DesiredState {
 	t.Helper()
 	select {
 	case o := <-r.orders:
@@ -115,9 +115,9 @@ func (r *rig) next(t *testing.T) *nodev1.NodeOrders {
 func TestNodeReportsAndTakesOrders(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1, t.TempDir())
-	want := &nodev1.WantedAgent{Namespace: "default", Workload: "echo", PodUid: "u0"}
+	want := &nodev1.AgentAssignment{Namespace: "default", Workload: "echo", PodUid: "u0"}
 	r.manager.Order(want)
-	if d := cmp.Diff([]*nodev1.WantedAgent{want}, r.next(t).GetAgents(), protocmp.Transform()); d != "" {
+	if d := cmp.Diff([]*nodev1.AgentAssignment{want}, r.next(t).GetAgents(), protocmp.Transform()); d != "" {
 		t.Errorf("orders (-want +got):\n%s", d)
 	}
 	st := r.manager.State()
@@ -167,8 +167,8 @@ func TestNodeLeavesAServerThatHangs(t *testing.T) {
 func TestNodeRefusesOrdersOfThePast(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1, t.TempDir())
-	fence := func(term, revision uint64) *nodev1.NodeOrders {
-		return &nodev1.NodeOrders{Fence: &nodev1.Fence{ClusterId: fakemanager.ClusterID, Term: term, Revision: revision}}
+	fence := func(term, revision uint64) *nodev1.DesiredState {
+		return &nodev1.DesiredState{Fence: &nodev1.Fence{ClusterId: fakemanager.ClusterID, Term: term, Revision: revision}}
 	}
 	r.manager.OrderRaw(fence(5, 7))
 	r.next(t)
@@ -184,7 +184,7 @@ func TestNodeRefusesAnotherCluster(t *testing.T) {
 	r := newRig(t, 1, t.TempDir())
 	r.manager.Order()
 	r.next(t)
-	foreign := &nodev1.NodeOrders{Fence: &nodev1.Fence{ClusterId: "other", Term: 9, Revision: 9}}
+	foreign := &nodev1.DesiredState{Fence: &nodev1.Fence{ClusterId: "other", Term: 9, Revision: 9}}
 	r.manager.OrderRaw(foreign)
 	// It turns away, says hello again, and still belongs to the first.
 	r.manager.Await("a second hello", func(st fakemanager.State) bool { return len(st.Hellos) >= 2 })

@@ -51,7 +51,7 @@ type Ledger struct {
 	metrics *Metrics
 
 	mu   sync.Mutex
-	last *nodev1.NodeOrders // guarded by mu; nil before the first; immutable
+	last *nodev1.DesiredState // guarded by mu; nil before the first; immutable
 }
 
 // OpenLedger reads what the ledger in dir holds. A ledger that cannot be read
@@ -65,7 +65,7 @@ func OpenLedger(dir string, metrics *Metrics) (*Ledger, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read last orders: %w", err)
 	}
-	orders := &nodev1.NodeOrders{}
+	orders := &nodev1.DesiredState{}
 	if err := protojson.Unmarshal(data, orders); err != nil {
 		return nil, errs.New(codes.DataLoss, "ORDERS_DAMAGED", "read last orders from %s: %w", l.path, err).
 			WithHint("remove the file: the node then takes the manager's next orders, whatever they are")
@@ -75,7 +75,7 @@ func OpenLedger(dir string, metrics *Metrics) (*Ledger, error) {
 }
 
 // Last returns the highest orders so far, nil if there were none. Read only.
-func (l *Ledger) Last() *nodev1.NodeOrders {
+func (l *Ledger) Last() *nodev1.DesiredState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.last
@@ -84,7 +84,7 @@ func (l *Ledger) Last() *nodev1.NodeOrders {
 // Accept takes orders that are not lower than the highest so far and keeps
 // them. An error has ReasonForeignCluster or ReasonStaleOrders, or says that
 // they could not be written; in that case they hold for this process only.
-func (l *Ledger) Accept(orders *nodev1.NodeOrders) error {
+func (l *Ledger) Accept(orders *nodev1.DesiredState) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	fence, last := orders.GetFence(), l.last.GetFence()
@@ -119,7 +119,7 @@ func (l *Ledger) Accept(orders *nodev1.NodeOrders) error {
 
 // write replaces the file as a whole: a crash leaves the old or the new one. While one
 // process takes the place of another both write; then the higher orders stay.
-func (l *Ledger) write(orders *nodev1.NodeOrders) error {
+func (l *Ledger) write(orders *nodev1.DesiredState) error {
 	data, err := protojson.MarshalOptions{Multiline: true}.Marshal(orders)
 	if err != nil {
 		return fmt.Errorf("keep orders: %w", err)
@@ -132,7 +132,7 @@ func (l *Ledger) write(orders *nodev1.NodeOrders) error {
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		return fmt.Errorf("keep orders: %w", err)
 	}
-	there := new(nodev1.NodeOrders)
+	there := new(nodev1.DesiredState)
 	if old, err := os.ReadFile(l.path); err == nil && protojson.Unmarshal(old, there) == nil && CompareFence(there.GetFence(), orders.GetFence()) > 0 {
 		return nil
 	}

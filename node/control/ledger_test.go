@@ -15,10 +15,10 @@ import (
 )
 
 // orders makes orders of cluster a.
-func orders(epoch, term, revision uint64, uids ...string) *nodev1.NodeOrders {
-	o := &nodev1.NodeOrders{Fence: &nodev1.Fence{ClusterId: "a", RestoreEpoch: epoch, Term: term, Revision: revision}}
+func orders(epoch, term, revision uint64, uids ...string) *nodev1.DesiredState {
+	o := &nodev1.DesiredState{Fence: &nodev1.Fence{ClusterId: "a", RestoreEpoch: epoch, Term: term, Revision: revision}}
 	for _, uid := range uids {
-		o.Agents = append(o.Agents, &nodev1.WantedAgent{Namespace: "default", Workload: "echo", PodUid: uid})
+		o.Agents = append(o.Agents, &nodev1.AgentAssignment{Namespace: "default", Workload: "echo", PodUid: uid})
 	}
 	return o
 }
@@ -54,7 +54,7 @@ func TestLedgerKeepsTheHighestOrders(t *testing.T) {
 	unfenced := orders(9, 9, 9)
 	unfenced.Fence.ClusterId = ""
 	for i, step := range []struct {
-		orders *nodev1.NodeOrders
+		orders *nodev1.DesiredState
 		reason string
 	}{
 		{orders(0, 3, 10, "x"), ""},

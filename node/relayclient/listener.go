@@ -1,53 +1,66 @@
 package relayclient
 
 import (
+	"context"
+	"log/slog"
 	"net"
 	"sync"
+
+	"trivet/internal/serverpool"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-// Listener makes a net.Listener of what relays have joined: its Serve is that of a
-// Config.
-type Listener struct {
-	conns chan net.Conn
-	done  chan struct{}
-	once  sync.Once
-}
+// listenerIdleConns is the number of idle connections per relay for [Listen].
+const listenerIdleConns = 2
 
-// NewListener makes one whose connections wait until they are accepted.
-func NewListener() *Listener {
-	return &Listener{conns: make(chan net.Conn), done: make(chan struct{})}
-}
-
-// Serve hands a connection to Accept. It waits for that, so that no more are joined than
-// are accepted.
-func (l *Listener) Serve(conn net.Conn, _ string) {
-	select {
-	case l.conns <- conn:
-	case <-l.done:
-		conn.Close()
+// Listen returns a listener for relayed connections to service. The caller must
+// perform the TLS handshake on them. The listener's goroutine runs in wg until
+// the listener is closed or ctx is done.
+func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logger *slog.Logger, service carrierv1.Service) net.Listener {
+	ctx, cancel := context.WithCancel(ctx)
+	l := &listener{conns: make(chan net.Conn), closed: make(chan struct{})}
+	l.close = sync.OnceFunc(func() {
+		close(l.closed)
+		cancel()
+	})
+	// Blocking until Accept keeps the relays from sending more clients than are served.
+	serve := func(conn net.Conn, _ string) {
+		select {
+		case l.conns <- conn:
+		case <-ctx.Done():
+			_ = conn.Close()
+		}
 	}
+	wg.Go(func() {
+		Run(ctx, Config{Service: service, IdleConns: listenerIdleConns, Pool: pool, Serve: serve, Logger: logger})
+	})
+	return l
 }
 
-// Accept implements net.Listener.
-func (l *Listener) Accept() (net.Conn, error) {
+type listener struct {
+	conns  chan net.Conn
+	closed chan struct{}
+	close  func()
+}
+
+func (l *listener) Accept() (net.Conn, error) {
 	select {
 	case conn := <-l.conns:
 		return conn, nil
-	case <-l.done:
+	case <-l.closed:
 		return nil, net.ErrClosed
 	}
 }
 
-// Close implements net.Listener. Connections that were accepted go on.
-func (l *Listener) Close() error {
-	l.once.Do(func() { close(l.done) })
+func (l *listener) Close() error {
+	l.close()
 	return nil
 }
 
-// Addr implements net.Listener. There is no address: a relay's belongs to others.
-func (l *Listener) Addr() net.Addr { return relayed{} }
+func (l *listener) Addr() net.Addr { return relayAddr{} }
 
-type relayed struct{}
+// relayAddr is a placeholder, since the listener has no local address.
+type relayAddr struct{}
 
-func (relayed) Network() string { return "relay" }
-func (relayed) String() string  { return "relay" }
+func (relayAddr) Network() string { return "relay" }
+func (relayAddr) String() string  { return "relay" }

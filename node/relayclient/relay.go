@@ -3,46 +3,48 @@ package relayclient
 import (
 	"context"
 	"sync"
+
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-// relay is a server that the node waits at.
+// A relay holds the unused tickets for one server.
 type relay struct {
 	address string
-	cancel  context.CancelFunc
+	cancel  context.CancelFunc // closes the idle connections
 
-	mu     sync.Mutex
-	passes [][]byte      // guarded by mu
-	more   chan struct{} // guarded by mu; closed when there are others
+	mu       sync.Mutex
+	tickets  []*carrierv1.RelayTicket
+	refilled chan struct{} // closed and replaced by setTickets
 }
 
-// renew replaces the passes: the old ones end sooner.
-func (r *relay) renew(passes [][]byte) {
+// setTickets discards the old tickets, which would expire sooner.
+func (r *relay) setTickets(tickets []*carrierv1.RelayTicket) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.passes = passes
-	close(r.more)
-	r.more = make(chan struct{})
+	r.tickets = tickets
+	close(r.refilled)
+	r.refilled = make(chan struct{})
 }
 
-// pass returns one, for one connection. starve is called when there are fewer than few.
-func (r *relay) pass(ctx context.Context, few int, starve func()) ([]byte, error) {
+// takeTicket removes and returns a ticket, waiting for one if necessary. It calls
+// requestRefill if fewer than lowWater remain.
+func (r *relay) takeTicket(ctx context.Context, lowWater int, requestRefill func()) ([]byte, error) {
 	for {
+		var taken *carrierv1.RelayTicket
 		r.mu.Lock()
-		if len(r.passes) > 0 {
-			p := r.passes[0]
-			r.passes = r.passes[1:]
-			left := len(r.passes)
-			r.mu.Unlock()
-			if left < few {
-				starve()
-			}
-			return p, nil
+		if len(r.tickets) > 0 {
+			taken, r.tickets = r.tickets[0], r.tickets[1:]
 		}
-		more := r.more
+		remaining, refilled := len(r.tickets), r.refilled
 		r.mu.Unlock()
-		starve()
+		if remaining < lowWater {
+			requestRefill()
+		}
+		if taken != nil {
+			return taken.GetTicket(), nil
+		}
 		select {
-		case <-more:
+		case <-refilled:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}

@@ -25,7 +25,7 @@ const (
 type reconcilerMsg interface{ isReconcilerMsg() }
 
 // desiredChanged carries a new desired state from the manager.
-type desiredChanged struct{ desired *nodev1.NodeOrders }
+type desiredChanged struct{ desired *nodev1.DesiredState }
 
 // workloadsChanged carries a new set of local workloads.
 type workloadsChanged struct{ set *workload.Set }
@@ -88,7 +88,7 @@ type reconcilerConfig struct {
 // The reconciler actor keeps one agent for each local pod that needs one.
 type reconciler struct {
 	cfg     reconcilerConfig
-	desired *nodev1.NodeOrders
+	desired *nodev1.DesiredState
 	set     *workload.Set
 	agents  map[string]*agentEntry
 	// closing holds the replies to send once all agents have stopped.

@@ -213,7 +213,7 @@ func (p *process) watchDesiredState(ctx context.Context) {
 	control := &control.Control{
 		Pool: p.cfg.Pool, Ledger: p.cfg.Ledger, Source: p.cfg.Source, Hello: p.cfg.Hello,
 		Logger: p.cfg.Logger, Metrics: p.cfg.ControlMetrics, Connected: p.status.setConnected,
-		Orders: func(o *nodev1.NodeOrders) {
+		Orders: func(o *nodev1.DesiredState) {
 			p.applyLogLevel(o.GetLogLevel())
 			// Push fails only on shutdown.
 			_ = p.reconciler.Push(ctx, desiredChanged{o})

@@ -232,10 +232,10 @@ func (r *fixture) dial(uid string) (net.Conn, string) {
 	return c, strings.TrimSpace(string(buf[:n]))
 }
 
-func wantedAgents(uids ...string) []*nodev1.WantedAgent {
-	var out []*nodev1.WantedAgent
+func wantedAgents(uids ...string) []*nodev1.AgentAssignment {
+	var out []*nodev1.AgentAssignment
 	for _, uid := range uids {
-		out = append(out, &nodev1.WantedAgent{Namespace: "default", Workload: "echo", PodUid: uid})
+		out = append(out, &nodev1.AgentAssignment{Namespace: "default", Workload: "echo", PodUid: uid})
 	}
 	return out
 }

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // Port protocols, spelled as in the manager API.
@@ -93,10 +93,10 @@ func (s *Set) Equal(o *Set) bool {
 
 // Report converts the set for the manager. It omits environments, which the agent
 // sends only to the owner of an intercept.
-func (s *Set) Report() []*commandv1.WorkloadReport {
-	out := make([]*commandv1.WorkloadReport, 0, len(s.Workloads))
+func (s *Set) Report() []*nodev1.Workload {
+	out := make([]*nodev1.Workload, 0, len(s.Workloads))
 	for _, w := range s.Workloads {
-		r := &commandv1.WorkloadReport{Namespace: w.Namespace, Name: w.Name, Kind: w.Kind}
+		r := &nodev1.Workload{Namespace: w.Namespace, Name: w.Name, Kind: w.Kind}
 		for _, p := range w.Pods {
 			r.Pods = append(r.Pods, p.report())
 		}
@@ -105,12 +105,12 @@ func (s *Set) Report() []*commandv1.WorkloadReport {
 	return out
 }
 
-func (p *Pod) report() *commandv1.Pod {
-	r := &commandv1.Pod{Name: p.Name, Uid: p.UID, Ip: p.IP.String()}
+func (p *Pod) report() *nodev1.Pod {
+	r := &nodev1.Pod{Name: p.Name, Uid: p.UID, Ip: p.IP.String()}
 	for _, c := range p.Containers {
-		rc := &commandv1.Container{Name: c.Name, Id: c.ID()}
+		rc := &nodev1.Container{Name: c.Name, Id: c.ID()}
 		for _, port := range c.Ports {
-			rc.Ports = append(rc.Ports, &commandv1.ContainerPort{
+			rc.Ports = append(rc.Ports, &nodev1.ContainerPort{
 				Name: port.Name, Port: int32(port.Number), Protocol: port.Protocol,
 			})
 		}

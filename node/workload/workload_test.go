@@ -20,7 +20,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/node/workload"
-	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/wait"
 )
 
@@ -68,20 +68,20 @@ func TestReportIsSortedAndComplete(t *testing.T) {
 	t.Parallel()
 	set := parse(t, "node-a", validFile)
 	got := set.Report()
-	port := func(name string, n int32, proto string) *commandv1.ContainerPort {
-		return &commandv1.ContainerPort{Name: name, Port: n, Protocol: proto}
+	port := func(name string, n int32, proto string) *nodev1.ContainerPort {
+		return &nodev1.ContainerPort{Name: name, Port: n, Protocol: proto}
 	}
 	web0 := set.Workloads[1].Pods[0].UID
-	want := []*commandv1.WorkloadReport{
-		{Namespace: "apps", Name: "api", Kind: "StatefulSet", Pods: []*commandv1.Pod{{
+	want := []*nodev1.Workload{
+		{Namespace: "apps", Name: "api", Kind: "StatefulSet", Pods: []*nodev1.Pod{{
 			Name: "api-0.host", Uid: set.Workloads[0].Pods[0].UID, Ip: "fd00::1",
-			Containers: []*commandv1.Container{{Name: "app", Ports: []*commandv1.ContainerPort{port("", 80, "TCP")}}},
+			Containers: []*nodev1.Container{{Name: "app", Ports: []*nodev1.ContainerPort{port("", 80, "TCP")}}},
 		}}},
-		{Namespace: "default", Name: "web", Kind: "Deployment", Pods: []*commandv1.Pod{
-			{Name: "web-0", Uid: web0, Ip: "10.0.0.1", Containers: []*commandv1.Container{{
-				Name: "app", Ports: []*commandv1.ContainerPort{port("http", 8080, "TCP"), port("", 53, "UDP")},
+		{Namespace: "default", Name: "web", Kind: "Deployment", Pods: []*nodev1.Pod{
+			{Name: "web-0", Uid: web0, Ip: "10.0.0.1", Containers: []*nodev1.Container{{
+				Name: "app", Ports: []*nodev1.ContainerPort{port("http", 8080, "TCP"), port("", 53, "UDP")},
 			}}},
-			{Name: "web-1", Uid: "given", Ip: "10.0.0.2", Containers: []*commandv1.Container{{Name: "app"}}},
+			{Name: "web-1", Uid: "given", Ip: "10.0.0.2", Containers: []*nodev1.Container{{Name: "app"}}},
 		}},
 	}
 	if d := cmp.Diff(want, got, protocmp.Transform()); d != "" {

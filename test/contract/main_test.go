@@ -22,7 +22,6 @@ import (
 	"trivet/internal/provision"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -123,7 +122,7 @@ const kind = "Deployment"
 type world struct {
 	c    *harness.Cluster
 	ca   *pki.CA
-	node grpc.BidiStreamingClient[nodev1.NodeReport, nodev1.NodeOrders]
+	node grpc.BidiStreamingClient[nodev1.NodeReport, nodev1.DesiredState]
 	// orders are what the node is to run.
 	orders orders
 
@@ -172,7 +171,7 @@ func newWorld(t *testing.T) *world {
 	if w.node, err = nodesvc.NewNodeControlClient(w.nodes[0]).Sync(ctx); err != nil {
 		t.Fatal(err)
 	}
-	var list []*commandv1.WorkloadReport
+	var list []*nodev1.Workload
 	for i := range total {
 		for _, name := range []string{"db", "web"} {
 			list = append(list, workload(namespace(i), name))
@@ -215,11 +214,11 @@ func newWorld(t *testing.T) *world {
 // orders are the newest ones of the node.
 type orders struct {
 	mu      sync.Mutex
-	newest  *nodev1.NodeOrders // guarded by mu
-	changed chan struct{}      // guarded by mu; closed with the next ones
+	newest  *nodev1.DesiredState // guarded by mu
+	changed chan struct{}        // guarded by mu; closed with the next ones
 }
 
-func (o *orders) take(n *nodev1.NodeOrders) {
+func (o *orders) take(n *nodev1.DesiredState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.changed != nil {
@@ -261,12 +260,12 @@ func podUID(ns, name string, n int) string {
 }
 func podIP(name string, n int) string { return fmt.Sprintf("10.1.%d.%d", len(name), n+1) }
 
-func workload(ns, name string) *commandv1.WorkloadReport {
-	w := &commandv1.WorkloadReport{Namespace: ns, Name: name, Kind: kind}
+func workload(ns, name string) *nodev1.Workload {
+	w := &nodev1.Workload{Namespace: ns, Name: name, Kind: kind}
 	for n := range workloads[name] {
-		w.Pods = append(w.Pods, &commandv1.Pod{
-			Name: podName(name, n), Uid: podUID(ns, name, n), Ip: podIP(name, n), Containers: []*commandv1.Container{{
-				Name: "app", Ports: []*commandv1.ContainerPort{
+		w.Pods = append(w.Pods, &nodev1.Pod{
+			Name: podName(name, n), Uid: podUID(ns, name, n), Ip: podIP(name, n), Containers: []*nodev1.Container{{
+				Name: "app", Ports: []*nodev1.ContainerPort{
 					{Name: "http", Port: 8080, Protocol: "TCP"}, {Name: "admin", Port: 8081, Protocol: "TCP"}, {Name: "dns", Port: 53, Protocol: "UDP"},
 				},
 			}},

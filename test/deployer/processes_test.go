@@ -15,7 +15,6 @@ import (
 	"trivet/internal/pki"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/deployersvc"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	processv1 "trivet/proto/trivet/process/v1"
 	"trivet/proto/trivet/process/v1/processsvc"
@@ -91,12 +90,12 @@ func (r *rig) processes(server int, node string) (lines []string, err error) {
 func workloads(namespaces ...string) *nodev1.Workloads {
 	w := new(nodev1.Workloads)
 	for _, ns := range namespaces {
-		pod := &commandv1.Pod{Name: ns + "-0", Uid: ns + "-uid", Ip: "10.0.0.5"}
+		pod := &nodev1.Pod{Name: ns + "-0", Uid: ns + "-uid", Ip: "10.0.0.5"}
 		for _, name := range []string{"app", "gone"} {
-			pod.Containers = append(pod.Containers, &commandv1.Container{Name: name, Id: "containerd://" + ns + name})
+			pod.Containers = append(pod.Containers, &nodev1.Container{Name: name, Id: "containerd://" + ns + name})
 		}
-		pod.Containers = append(pod.Containers, &commandv1.Container{Name: "ended"})
-		w.Workloads = append(w.Workloads, &commandv1.WorkloadReport{Namespace: ns, Name: "web", Kind: "Deployment", Pods: []*commandv1.Pod{pod}})
+		pod.Containers = append(pod.Containers, &nodev1.Container{Name: "ended"})
+		w.Workloads = append(w.Workloads, &nodev1.Workload{Namespace: ns, Name: "web", Kind: "Deployment", Pods: []*nodev1.Pod{pod}})
 	}
 	return w
 }
@@ -156,7 +155,7 @@ func TestProcessesOfContainers(t *testing.T) {
 
 	// A container that is not answered about costs its line, and is named.
 	silent := workloads("default")
-	silent.Workloads[0].Pods[0].Containers = append(silent.Workloads[0].Pods[0].Containers, &commandv1.Container{Name: "silent", Id: "containerd://s"})
+	silent.Workloads[0].Pods[0].Containers = append(silent.Workloads[0].Pods[0].Containers, &nodev1.Container{Name: "silent", Id: "containerd://s"})
 	r.node(0, "n1", "boot", silent)
 	for (<-first.asked).GetName() != "silent" {
 	}

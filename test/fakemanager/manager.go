@@ -67,7 +67,7 @@ type Manager struct {
 	calls    []Call
 	dialed   map[string]bool   // connection IDs passed to Dial
 	relays   map[string]string // relay address by node name
-	desired  *nodev1.NodeOrders
+	desired  *nodev1.DesiredState
 	onTunnel TunnelFunc
 	onAdmit  func(*nodev1.AdmitClientRequest) error
 }

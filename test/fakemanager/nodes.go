@@ -12,15 +12,15 @@ import (
 )
 
 // Order sends all nodes a desired state with these agents and the next revision.
-func (m *Manager) Order(agents ...*nodev1.WantedAgent) {
+func (m *Manager) Order(agents ...*nodev1.AgentAssignment) {
 	m.Change(func() {
 		fence := &nodev1.Fence{ClusterId: ClusterID, Term: 1, Revision: m.desired.GetFence().GetRevision() + 1}
-		m.desired = &nodev1.NodeOrders{Fence: fence, Agents: agents}
+		m.desired = &nodev1.DesiredState{Fence: fence, Agents: agents}
 	})
 }
 
 // OrderRaw sends desired to all nodes as it is.
-func (m *Manager) OrderRaw(desired *nodev1.NodeOrders) { m.Change(func() { m.desired = desired }) }
+func (m *Manager) OrderRaw(desired *nodev1.DesiredState) { m.Change(func() { m.desired = desired }) }
 
 // OnAdmit sets the handler for AdmitClient. Without one every client is admitted.
 func (m *Manager) OnAdmit(fn func(*nodev1.AdmitClientRequest) error) {
@@ -47,13 +47,13 @@ func (s *nodeService) Sync(stream nodesvc.NodeControl_SyncServer) error {
 			}
 		}
 	}()
-	var last *nodev1.NodeOrders
-	return watch(ctx, s.m, stream.Send, func() ([]*nodev1.NodeOrders, bool) {
+	var last *nodev1.DesiredState
+	return watch(ctx, s.m, stream.Send, func() ([]*nodev1.DesiredState, bool) {
 		if proto.Equal(last, s.m.desired) {
 			return nil, true
 		}
 		last = s.m.desired
-		return []*nodev1.NodeOrders{last}, true
+		return []*nodev1.DesiredState{last}, true
 	})
 }
 

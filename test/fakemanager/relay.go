@@ -73,25 +73,17 @@ type carrierService struct {
 	m *Manager
 }
 
-func (c *carrierService) GetDebugPasses(_ context.Context, r *carrierv1.GetDebugPassesRequest) (*carrierv1.GetPassesResponse, error) {
-	return c.passes([]string{r.GetNode()}, ticket.DebugOf)
-}
-
-func (c *carrierService) GetRowPasses(_ context.Context, r *carrierv1.GetRowPassesRequest) (*carrierv1.GetPassesResponse, error) {
-	return c.passes(r.GetNodes(), ticket.RowsOf)
-}
-
-func (c *carrierService) passes(nodes []string, of func(string) string) (*carrierv1.GetPassesResponse, error) {
+func (c *carrierService) GetRelayTickets(_ context.Context, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
-	out := &carrierv1.GetPassesResponse{ValidFor: int64(ticket.Life)}
-	for _, node := range nodes {
+	out := &carrierv1.GetRelayTicketsResponse{ValidFor: int64(ticket.Life)}
+	for _, node := range req.GetNodes() {
 		address, ok := c.m.relays[node]
 		if !ok {
 			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", node)
 		}
 		out.Nodes = append(out.Nodes, &carrierv1.Peer{Node: node, Identity: pki.ID{Cluster: Cluster, Role: pki.RoleNode, Name: node}.String()})
-		out.Relays = append(out.Relays, &carrierv1.Relay{Address: address, Passes: []*carrierv1.Pass{{Node: of(node), Ticket: []byte("pass")}}})
+		out.Relays = append(out.Relays, &carrierv1.Relay{Address: address, Tickets: []*carrierv1.RelayTicket{{Node: node, Ticket: []byte("ticket")}}})
 	}
 	return out, nil
 }

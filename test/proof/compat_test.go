@@ -18,7 +18,6 @@ import (
 	"trivet/internal/portmux"
 	"trivet/internal/provision"
 	"trivet/proto/telepresence/manager"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/test/harness"
@@ -200,13 +199,13 @@ func (f *fleet) source(t *testing.T, role pki.Role, name string) *pki.Source {
 
 // startFakeNode simulates the node that hosts the agents' pods.
 func (f *fleet) startFakeNode(t *testing.T) {
-	var list []*commandv1.WorkloadReport
+	var list []*nodev1.Workload
 	for _, release := range []string{"v220", "v230"} {
 		for i := range numPairs {
 			a := agentInfo(release, i)
-			list = append(list, &commandv1.WorkloadReport{Namespace: a.GetNamespace(), Name: a.GetName(), Kind: "Deployment", Pods: []*commandv1.Pod{{
-				Name: a.GetPodName(), Uid: a.GetPodName(), Ip: a.GetPodIp(), Containers: []*commandv1.Container{{
-					Name: "app", Ports: []*commandv1.ContainerPort{{Name: harness.PortName, Port: 8080, Protocol: "TCP"}},
+			list = append(list, &nodev1.Workload{Namespace: a.GetNamespace(), Name: a.GetName(), Kind: "Deployment", Pods: []*nodev1.Pod{{
+				Name: a.GetPodName(), Uid: a.GetPodName(), Ip: a.GetPodIp(), Containers: []*nodev1.Container{{
+					Name: "app", Ports: []*nodev1.ContainerPort{{Name: harness.PortName, Port: 8080, Protocol: "TCP"}},
 				}},
 			}}})
 		}

@@ -70,34 +70,40 @@ type Service struct {
 // New makes the service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
-// GetPasses gives a client what it needs to reach the nodes that serve its
-// intercepts, and a node what it needs to be reached.
-func (s *Service) GetPasses(ctx context.Context, req *carrierv1.GetPassesRequest) (*carrierv1.GetPassesResponse, error) {
+// GetRelayTickets issues tickets with which a node offers a service or a user reaches it.
+func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	relays, err := s.relays()
 	if err != nil {
 		return nil, err
 	}
-	me := authz.Caller(ctx)
-	m := s.minter(me)
-	out := &carrierv1.GetPassesResponse{ValidFor: int64(ticket.Life)}
-	if me.Role == pki.RoleNode {
-		out.GrantKeys = m.keys.GrantKeys(me.Name)
-		out.Relays = m.relays(relays, ticket.Offer, []string{me.Name}, enough(req, offerPasses, 1))
-		return out, nil
+	m := s.newMinter(authz.Caller(ctx), relays)
+	if req.GetService() == carrierv1.Service_SERVICE_TUNNEL {
+		return s.tunnelTickets(ctx, m, req)
+	}
+	return s.auditedTickets(ctx, m, req)
+}
+
+// tunnelTickets issues tickets for carriers. A client reaches only the nodes that
+// serve its intercepts.
+func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
+	if m.caller.Role == pki.RoleNode {
+		resp := m.mintTickets(ticket.Offer, []string{m.caller.Name}, enough(req, offerPasses, 1))
+		resp.GrantKeys = m.keys.GrantKeys(m.caller.Name)
+		return resp, nil
 	}
 	root, session, err := s.session(ctx, req.GetSessionId())
 	if err != nil {
 		return nil, err
 	}
 	nodes := nodesOf(root, session.GetId())
+	resp := m.mintTickets(ticket.Reach, nodes, enough(req, reachPasses, len(nodes)))
 	for _, node := range nodes {
 		row, _ := root.Node(node)
-		out.Nodes = append(out.Nodes, &carrierv1.Peer{
-			Node: node, Identity: row.GetIdentity(), Address: row.GetCarrierAddress(), Grant: m.grant(node, session),
+		resp.Nodes = append(resp.Nodes, &carrierv1.Peer{
+			Node: node, Identity: row.GetIdentity(), Address: row.GetCarrierAddress(), Grant: m.mintGrant(node, session),
 		})
 	}
-	out.Relays = m.relays(relays, ticket.Reach, nodes, enough(req, reachPasses, len(nodes)))
-	return out, nil
+	return resp, nil
 }
 
 // relays lists the servers for an answer, if this one may give any.
@@ -111,8 +117,8 @@ func (s *Service) relays() ([]Relay, error) {
 }
 
 // enough is how many passes there are for each of some nodes.
-func enough(req *carrierv1.GetPassesRequest, usual, nodes int) int {
-	n := min(max(int(req.GetPasses()), usual), morePasses)
+func enough(req *carrierv1.GetRelayTicketsRequest, usual, nodes int) int {
+	n := min(max(int(req.GetCount()), usual), morePasses)
 	return max(min(n, mostPasses/max(nodes, 1)), min(usual, reachPasses))
 }
 
@@ -169,39 +175,4 @@ func nodesOf(root *fsm.Root, session string) []string {
 	}
 	slices.Sort(out)
 	return out[:min(len(out), maxNodes)]
-}
-
-// minter makes the tickets of one answer.
-type minter struct {
-	keys    ticket.Keys
-	holder  string
-	expires time.Time
-}
-
-func (s *Service) minter(caller pki.ID) minter {
-	now := time.Now()
-	return minter{keys: s.cfg.Keys(now), holder: caller.String(), expires: now.Add(ticket.Life + ticket.Slack)}
-}
-
-// relays gives n passes per node and server.
-func (m minter) relays(relays []Relay, use ticket.Use, nodes []string, n int) []*carrierv1.Relay {
-	out := make([]*carrierv1.Relay, len(relays))
-	for i, r := range relays {
-		out[i] = &carrierv1.Relay{Server: r.ID, Address: r.Address}
-		for _, node := range nodes {
-			for range n {
-				out[i].Passes = append(out[i].Passes, &carrierv1.Pass{Node: node, Ticket: m.keys.MintPass(ticket.Pass{
-					Use: use, Holder: m.holder, Node: node, Server: r.ID, Expires: m.expires,
-				})})
-			}
-		}
-	}
-	return out
-}
-
-// grant proves to a node that the session is the caller's.
-func (m minter) grant(node string, session *commandv1.SessionRow) []byte {
-	return ticket.MintGrant(m.keys.GrantKeys(node)[0], ticket.Grant{
-		Node: node, Client: m.holder, Session: session.GetId(), Epoch: session.GetCreateRevision(), Expires: m.expires,
-	})
 }

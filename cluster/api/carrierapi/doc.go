@@ -1,8 +1,8 @@
-// Package carrierapi serves trivet.carrier.v1.Carriers: it gives clients and
-// nodes what they need to meet over native tunnels.
+// Package carrierapi implements trivet.carrier.v1.Carriers, which issues relay
+// tickets and session grants.
 //
-// What it gives is minted here and now, from the state of this server and the
-// cluster's keys. Nothing is written, so that any server answers, through a
-// change of the leader too; only one that has not heard of a leader for a while
-// does not, because its state may be that of before a partition.
+// Tickets are derived from the cluster's keys and are not stored, so any server
+// can issue tunnel tickets, even during an election. A server that has lost
+// contact with the leader refuses, because its state may predate a partition.
+// Package authz decides which roles may use each service.
 package carrierapi

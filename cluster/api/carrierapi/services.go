@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/authz"
 	"trivet/cluster/engine"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -16,74 +15,64 @@ import (
 )
 
 const (
-	// servicePasses are given to a node and to a person, per node and server.
-	servicePasses = 8
-	// maxServiceNodes is how many nodes a person may ask for at once.
-	maxServiceNodes = 100
-	// maxPurpose bounds what a person says of a call, in bytes.
+	// serviceTickets is the number of tickets per node and relay for an audited service.
+	serviceTickets = 8
+	// maxPurpose is the maximum length of a purpose in bytes.
 	maxPurpose = 200
 )
 
-// service is one of a node's for people. Who may do what there is the node's to decide, by
-// the certificate; here it is put on record.
-type service struct {
-	// of is what passes name instead of the node.
-	of func(node string) string
-	// action is what the audit calls it.
-	action string
+// An auditedService is a node service for users. The manager records each access;
+// the node authorizes the individual RPCs.
+type auditedService struct {
+	endpoint func(node string) string // the service's name at a relay
+	action   string                   // the action in the audit log
+	maxNodes int                      // per request
 }
 
-// GetDebugPasses gives a node what it needs for its debug service to be reached, and
-// a person what reaches it.
-func (s *Service) GetDebugPasses(ctx context.Context, req *carrierv1.GetDebugPassesRequest) (*carrierv1.GetPassesResponse, error) {
-	return s.servicePasses(ctx, service{ticket.DebugOf, "node.debug"}, []string{req.GetNode()}, req.GetPurpose())
+var auditedServices = map[carrierv1.Service]auditedService{
+	carrierv1.Service_SERVICE_DEBUG: {ticket.DebugOf, "node.debug", 1},
+	carrierv1.Service_SERVICE_ROWS:  {ticket.RowsOf, "node.rows", 100},
 }
 
-// GetRowPasses does the same for the rows of modules.
-func (s *Service) GetRowPasses(ctx context.Context, req *carrierv1.GetRowPassesRequest) (*carrierv1.GetPassesResponse, error) {
-	return s.servicePasses(ctx, service{ticket.RowsOf, "node.rows"}, req.GetNodes(), req.GetPurpose())
-}
-
-func (s *Service) servicePasses(ctx context.Context, x service, nodes []string, purpose string) (*carrierv1.GetPassesResponse, error) {
-	relays, err := s.relays()
-	if err != nil {
-		return nil, err
+// auditedTickets issues tickets for an audited service.
+func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
+	service, ok := auditedServices[req.GetService()]
+	if !ok {
+		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "unknown node service %s", req.GetService())
 	}
-	me := authz.Caller(ctx)
-	m := s.minter(me)
-	out := &carrierv1.GetPassesResponse{ValidFor: int64(ticket.Life)}
-	if me.Role == pki.RoleNode {
-		out.Relays = m.relays(relays, ticket.Offer, []string{x.of(me.Name)}, servicePasses)
-		return out, nil
+	m.endpoint = service.endpoint
+	if m.caller.Role == pki.RoleNode {
+		return m.mintTickets(ticket.Offer, []string{m.caller.Name}, serviceTickets), nil
 	}
+	nodes, purpose := req.GetNodes(), req.GetPurpose()
 	if len(purpose) > maxPurpose {
-		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "purpose has %d bytes, at most %d", len(purpose), maxPurpose)
+		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "purpose is %d bytes long; the limit is %d", len(purpose), maxPurpose)
 	}
-	if n := len(nodes); n == 0 || n > maxServiceNodes {
-		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "passes for %d nodes, want 1 to %d", n, maxServiceNodes)
+	if n := len(nodes); n == 0 || n > service.maxNodes {
+		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "tickets requested for %d nodes; must be 1 to %d", n, service.maxNodes)
 	}
 	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
 		return nil, err
 	}
-	named := make([]string, len(nodes))
+	peers := make([]*carrierv1.Peer, len(nodes))
 	for i, name := range nodes {
 		row, ok := root.Node(name)
 		if !ok {
-			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", name).
-				WithHint("`trivet node list` shows the nodes")
+			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "node %q not found", name).
+				WithHint("run `trivet node list` to see the nodes")
 		}
-		named[i] = x.of(name)
-		out.Nodes = append(out.Nodes, &carrierv1.Peer{Node: name, Identity: row.GetIdentity()})
+		peers[i] = &carrierv1.Peer{Node: name, Identity: row.GetIdentity()}
 	}
-	_, err = s.cfg.Core.Propose(ctx, me.String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{
+	_, err = s.cfg.Core.Propose(ctx, m.caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{
 		RecordAudit: &commandv1.RecordAudit{
-			Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: x.action, Subject: strings.Join(nodes, " "), Detail: purpose,
+			Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: service.action, Subject: strings.Join(nodes, " "), Detail: purpose,
 		},
 	}})
 	if err != nil {
 		return nil, err
 	}
-	out.Relays = m.relays(relays, ticket.Reach, named, servicePasses)
-	return out, nil
+	resp := m.mintTickets(ticket.Reach, nodes, serviceTickets)
+	resp.Nodes = peers
+	return resp, nil
 }

@@ -69,7 +69,7 @@ func New(cfg Config) *Service { return &Service{cfg: cfg} }
 func AttachmentID(node string) string { return "node:" + node }
 
 // Sync serves one node until its stream ends.
-func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.NodeOrders]) error {
+func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) error {
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
 	me := authz.Caller(ctx)
@@ -138,7 +138,7 @@ func (s *Service) catchUp(ctx context.Context, highest *nodev1.Fence) error {
 	return err
 }
 
-func (s *Service) receive(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.NodeOrders]) error {
+func (s *Service) receive(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) error {
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -167,17 +167,17 @@ func (s *Service) report(ctx context.Context, r *nodev1.NodeReport) error {
 		return errs.New(codes.InvalidArgument, "TOO_LARGE", "%d workloads with %d pods in one report, the limits are %d and %d", len(ws), pods, maxWorkloads, maxPods)
 	}
 	_, err := s.cfg.Core.Propose(ctx, me.String(), nil, &commandv1.Command{Op: &commandv1.Command_ReportWorkloads{
-		ReportWorkloads: &commandv1.ReportWorkloads{Node: me.Name, Workloads: ws},
+		ReportWorkloads: &commandv1.ReportWorkloads{Node: me.Name, Workloads: toStoredWorkloads(ws)},
 	}})
 	return err
 }
 
 // orders sends the wish whenever it changes, until the reports end.
-func (s *Service) orders(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.NodeOrders], reports <-chan error) error {
+func (s *Service) orders(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState], reports <-chan error) error {
 	node := authz.Caller(stream.Context()).Name
 	root := s.cfg.Core.Root()
 	cur := s.cfg.Core.WatchFrom(root)
-	var last *nodev1.NodeOrders
+	var last *nodev1.DesiredState
 	levelEnds := time.NewTimer(0)
 	defer levelEnds.Stop()
 	for {
@@ -218,15 +218,15 @@ func concernsNodes(e fsm.Event) bool {
 }
 
 // sameWish compares orders without their fences.
-func sameWish(a, b *nodev1.NodeOrders) bool {
-	return proto.Equal(&nodev1.NodeOrders{Agents: a.GetAgents(), LogLevel: a.GetLogLevel()},
-		&nodev1.NodeOrders{Agents: b.GetAgents(), LogLevel: b.GetLogLevel()})
+func sameWish(a, b *nodev1.DesiredState) bool {
+	return proto.Equal(&nodev1.DesiredState{Agents: a.GetAgents(), LogLevel: a.GetLogLevel()},
+		&nodev1.DesiredState{Agents: b.GetAgents(), LogLevel: b.GetLogLevel()})
 }
 
 // wish is everything the manager wants of a node.
-func (s *Service) wish(root *fsm.Root, node string) *nodev1.NodeOrders {
+func (s *Service) wish(root *fsm.Root, node string) *nodev1.DesiredState {
 	meta := root.Meta()
-	out := &nodev1.NodeOrders{Fence: &nodev1.Fence{
+	out := &nodev1.DesiredState{Fence: &nodev1.Fence{
 		ClusterId: meta.GetClusterId(), RestoreEpoch: meta.GetRestoreEpoch(),
 		// The term in which the newest entry was written, not the one this
 		// server is in: two servers that show the same state must agree.
@@ -244,7 +244,7 @@ func (s *Service) wish(root *fsm.Root, node string) *nodev1.NodeOrders {
 		}
 		for _, p := range w.GetPods() {
 			if p.GetNode() == node {
-				out.Agents = append(out.Agents, &nodev1.WantedAgent{Namespace: w.GetNamespace(), Workload: w.GetName(), PodUid: p.GetUid()})
+				out.Agents = append(out.Agents, &nodev1.AgentAssignment{Namespace: w.GetNamespace(), Workload: w.GetName(), PodUid: p.GetUid()})
 			}
 		}
 	}

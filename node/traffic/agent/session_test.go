@@ -159,7 +159,10 @@ func TestSessionIsResumedAtAnotherServer(t *testing.T) {
 	r := newFixture(t, fixtureOptions{servers: 3})
 	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
 	r.awaitSession()
-	r.activate()
+	// The intercept starts out active, because a review that is in flight when its
+	// server dies is legitimately sent again.
+	r.activate(func(i *manager.InterceptInfo) { i.Disposition = active })
+	wait.Until(t, "the port to be armed", func() bool { return metricValue(t, r.metrics.armed) == 1 })
 	for _, s := range r.servers {
 		s.Kill()
 		// The remaining servers carry the intercept.
@@ -176,8 +179,8 @@ func TestSessionIsResumedAtAnotherServer(t *testing.T) {
 	if !slices.Contains(log, "reconnect "+session) {
 		t.Errorf("the agent did not resume its session: %v", log)
 	}
-	if n := len(r.manager.State().Reviews); n != 1 {
-		t.Errorf("got %d reviews, want 1", n)
+	if n := len(r.manager.State().Reviews); n != 0 {
+		t.Errorf("got %d reviews of an active intercept, want 0", n)
 	}
 }
 

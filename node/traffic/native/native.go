@@ -22,7 +22,6 @@ import (
 	"trivet/internal/ticket"
 	"trivet/node/relayclient"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
 )
@@ -131,7 +130,10 @@ func (n *Native) Run(ctx context.Context) {
 
 // meet waits for clients at relays until ctx ends, and renews what they have to show.
 func (n *Native) meet(ctx context.Context, offers int) {
-	relayclient.New(relayclient.Config{Offers: offers, Pool: n.cfg.Pool, Ask: n.ask, Serve: n.take, Logger: n.cfg.Logger, Dial: n.cfg.Dial}).Run(ctx)
+	relayclient.Run(ctx, relayclient.Config{
+		Service: carrierv1.Service_SERVICE_TUNNEL, IdleConns: offers, Pool: n.cfg.Pool,
+		OnGrantKeys: n.setGrantKeys, Serve: n.take, Logger: n.cfg.Logger, Dial: n.cfg.Dial,
+	})
 }
 
 // placeWithin is how long visitors that wait for a carrier keep a process from being
@@ -159,15 +161,11 @@ func (n *Native) Close() {
 	n.carriers.Wait()
 }
 
-// ask gets passes, and the keys of what clients show.
-func (n *Native) ask(ctx context.Context, server carriersvc.CarriersClient, passes int32) (*carrierv1.GetPassesResponse, error) {
-	got, err := server.GetPasses(ctx, &carrierv1.GetPassesRequest{Passes: passes})
-	if err == nil {
-		n.mu.Lock()
-		n.keys = got.GetGrantKeys()
-		n.mu.Unlock()
-	}
-	return got, err
+// setGrantKeys replaces the keys that verify session grants.
+func (n *Native) setGrantKeys(keys [][]byte) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.keys = keys
 }
 
 // take has a client that a relay has brought be served.

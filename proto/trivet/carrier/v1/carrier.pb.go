@@ -4,7 +4,9 @@
 // 	protoc        v3.21.12
 // source: trivet/carrier/v1/carrier.proto
 
-// How clients and nodes reach each other by native tunnels.
+// Carriers are end-to-end TLS connections between a client and a node, made
+// directly or through a server's relay. This package defines the tickets that
+// admit them to a relay and the records of their handshake.
 
 package carrierv1
 
@@ -23,31 +25,97 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type GetPassesRequest struct {
+// Service identifies a node service that can be reached through a relay.
+type Service int32
+
+const (
+	// Not a valid service.
+	Service_SERVICE_UNSPECIFIED Service = 0
+	// Carriers for intercepted connections. Requires the client or operator role.
+	Service_SERVICE_TUNNEL Service = 1
+	// Logs, tracing and image loading. Requires the debug or operator role.
+	Service_SERVICE_DEBUG Service = 2
+	// The rows that modules produce. Requires the debug or operator role.
+	Service_SERVICE_ROWS Service = 3
+)
+
+// Enum value maps for Service.
+var (
+	Service_name = map[int32]string{
+		0: "SERVICE_UNSPECIFIED",
+		1: "SERVICE_TUNNEL",
+		2: "SERVICE_DEBUG",
+		3: "SERVICE_ROWS",
+	}
+	Service_value = map[string]int32{
+		"SERVICE_UNSPECIFIED": 0,
+		"SERVICE_TUNNEL":      1,
+		"SERVICE_DEBUG":       2,
+		"SERVICE_ROWS":        3,
+	}
+)
+
+func (x Service) Enum() *Service {
+	p := new(Service)
+	*p = x
+	return p
+}
+
+func (x Service) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Service) Descriptor() protoreflect.EnumDescriptor {
+	return file_trivet_carrier_v1_carrier_proto_enumTypes[0].Descriptor()
+}
+
+func (Service) Type() protoreflect.EnumType {
+	return &file_trivet_carrier_v1_carrier_proto_enumTypes[0]
+}
+
+func (x Service) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Service.Descriptor instead.
+func (Service) EnumDescriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{0}
+}
+
+// GetRelayTicketsRequest selects a service. A node always gets tickets to accept
+// connections for itself, so it sets only service and count.
+type GetRelayTicketsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The client's session; empty when a node asks.
-	SessionId string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// How many passes per node and relay the caller needs soon; the server has a
-	// bound. 0: as many as it takes to be there.
-	Passes        int32 `protobuf:"varint,2,opt,name=passes,proto3" json:"passes,omitempty"`
+	// The service to reach or offer. Required.
+	Service Service `protobuf:"varint,1,opt,name=service,proto3,enum=trivet.carrier.v1.Service" json:"service,omitempty"`
+	// For SERVICE_TUNNEL, the caller's session. Its intercepts determine the nodes.
+	SessionId string `protobuf:"bytes,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// For SERVICE_TUNNEL, the desired number of tickets per node and relay. The
+	// server clamps it, so 0 selects the minimum.
+	Count int32 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// For other services, the nodes to reach: one for SERVICE_DEBUG, and up to 100
+	// for SERVICE_ROWS.
+	Nodes []string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// For other services, a note for the audit log of at most 200 bytes.
+	Purpose       string `protobuf:"bytes,5,opt,name=purpose,proto3" json:"purpose,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetPassesRequest) Reset() {
-	*x = GetPassesRequest{}
+func (x *GetRelayTicketsRequest) Reset() {
+	*x = GetRelayTicketsRequest{}
 	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetPassesRequest) String() string {
+func (x *GetRelayTicketsRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetPassesRequest) ProtoMessage() {}
+func (*GetRelayTicketsRequest) ProtoMessage() {}
 
-func (x *GetPassesRequest) ProtoReflect() protoreflect.Message {
+func (x *GetRelayTicketsRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -59,162 +127,77 @@ func (x *GetPassesRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetPassesRequest.ProtoReflect.Descriptor instead.
-func (*GetPassesRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use GetRelayTicketsRequest.ProtoReflect.Descriptor instead.
+func (*GetRelayTicketsRequest) Descriptor() ([]byte, []int) {
 	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *GetPassesRequest) GetSessionId() string {
+func (x *GetRelayTicketsRequest) GetService() Service {
+	if x != nil {
+		return x.Service
+	}
+	return Service_SERVICE_UNSPECIFIED
+}
+
+func (x *GetRelayTicketsRequest) GetSessionId() string {
 	if x != nil {
 		return x.SessionId
 	}
 	return ""
 }
 
-func (x *GetPassesRequest) GetPasses() int32 {
+func (x *GetRelayTicketsRequest) GetCount() int32 {
 	if x != nil {
-		return x.Passes
+		return x.Count
 	}
 	return 0
 }
 
-type GetDebugPassesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node to reach; empty when a node asks.
-	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// What for, as the record is to say it.
-	Purpose       string `protobuf:"bytes,2,opt,name=purpose,proto3" json:"purpose,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetDebugPassesRequest) Reset() {
-	*x = GetDebugPassesRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetDebugPassesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetDebugPassesRequest) ProtoMessage() {}
-
-func (x *GetDebugPassesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetDebugPassesRequest.ProtoReflect.Descriptor instead.
-func (*GetDebugPassesRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *GetDebugPassesRequest) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *GetDebugPassesRequest) GetPurpose() string {
-	if x != nil {
-		return x.Purpose
-	}
-	return ""
-}
-
-type GetRowPassesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The nodes to reach, at most 100; empty when a node asks.
-	Nodes []string `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// What for, as the record is to say it.
-	Purpose       string `protobuf:"bytes,2,opt,name=purpose,proto3" json:"purpose,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetRowPassesRequest) Reset() {
-	*x = GetRowPassesRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetRowPassesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetRowPassesRequest) ProtoMessage() {}
-
-func (x *GetRowPassesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetRowPassesRequest.ProtoReflect.Descriptor instead.
-func (*GetRowPassesRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *GetRowPassesRequest) GetNodes() []string {
+func (x *GetRelayTicketsRequest) GetNodes() []string {
 	if x != nil {
 		return x.Nodes
 	}
 	return nil
 }
 
-func (x *GetRowPassesRequest) GetPurpose() string {
+func (x *GetRelayTicketsRequest) GetPurpose() string {
 	if x != nil {
 		return x.Purpose
 	}
 	return ""
 }
 
-type GetPassesResponse struct {
+// GetRelayTicketsResponse holds tickets for every relay.
+type GetRelayTicketsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Servers that relay, the one that answers first.
+	// All relays, starting with the responding server.
 	Relays []*Relay `protobuf:"bytes,1,rep,name=relays,proto3" json:"relays,omitempty"`
-	// For a client: the nodes that serve what it intercepts.
+	// The nodes that the tickets reach. Empty if the caller is a node.
 	Nodes []*Peer `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// For a node: the keys that grants for it are made with, newest first.
+	// The keys that verify session grants, newest first. Set only for a node that
+	// requests SERVICE_TUNNEL.
 	GrantKeys [][]byte `protobuf:"bytes,3,rep,name=grant_keys,json=grantKeys,proto3" json:"grant_keys,omitempty"`
-	// Nanoseconds that passes and grants are good for from now on.
+	// How long the tickets and grants remain valid, in nanoseconds.
 	ValidFor      int64 `protobuf:"varint,4,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetPassesResponse) Reset() {
-	*x = GetPassesResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
+func (x *GetRelayTicketsResponse) Reset() {
+	*x = GetRelayTicketsResponse{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetPassesResponse) String() string {
+func (x *GetRelayTicketsResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetPassesResponse) ProtoMessage() {}
+func (*GetRelayTicketsResponse) ProtoMessage() {}
 
-func (x *GetPassesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
+func (x *GetRelayTicketsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -225,54 +208,55 @@ func (x *GetPassesResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetPassesResponse.ProtoReflect.Descriptor instead.
-func (*GetPassesResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{3}
+// Deprecated: Use GetRelayTicketsResponse.ProtoReflect.Descriptor instead.
+func (*GetRelayTicketsResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *GetPassesResponse) GetRelays() []*Relay {
+func (x *GetRelayTicketsResponse) GetRelays() []*Relay {
 	if x != nil {
 		return x.Relays
 	}
 	return nil
 }
 
-func (x *GetPassesResponse) GetNodes() []*Peer {
+func (x *GetRelayTicketsResponse) GetNodes() []*Peer {
 	if x != nil {
 		return x.Nodes
 	}
 	return nil
 }
 
-func (x *GetPassesResponse) GetGrantKeys() [][]byte {
+func (x *GetRelayTicketsResponse) GetGrantKeys() [][]byte {
 	if x != nil {
 		return x.GrantKeys
 	}
 	return nil
 }
 
-func (x *GetPassesResponse) GetValidFor() int64 {
+func (x *GetRelayTicketsResponse) GetValidFor() int64 {
 	if x != nil {
 		return x.ValidFor
 	}
 	return 0
 }
 
-// Relay is a server, and what it takes from the caller. Each pass is good for one
-// connection.
+// Relay is a server and the tickets that it accepts from the caller.
 type Relay struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Server string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	// HOST:PORT of its main port.
-	Address       string  `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Passes        []*Pass `protobuf:"bytes,3,rep,name=passes,proto3" json:"passes,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The server's ID.
+	Server string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// The host:port of the server's main listener.
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// The tickets for all requested nodes.
+	Tickets       []*RelayTicket `protobuf:"bytes,3,rep,name=tickets,proto3" json:"tickets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Relay) Reset() {
 	*x = Relay{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -284,7 +268,7 @@ func (x *Relay) String() string {
 func (*Relay) ProtoMessage() {}
 
 func (x *Relay) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -297,7 +281,7 @@ func (x *Relay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relay.ProtoReflect.Descriptor instead.
 func (*Relay) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{4}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Relay) GetServer() string {
@@ -314,38 +298,39 @@ func (x *Relay) GetAddress() string {
 	return ""
 }
 
-func (x *Relay) GetPasses() []*Pass {
+func (x *Relay) GetTickets() []*RelayTicket {
 	if x != nil {
-		return x.Passes
+		return x.Tickets
 	}
 	return nil
 }
 
-// Pass lets its holder be joined with a node: the client that wants to reach it,
-// or the node itself, which then waits.
-type Pass struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Ticket        []byte                 `protobuf:"bytes,2,opt,name=ticket,proto3" json:"ticket,omitempty"`
+// RelayTicket admits one connection to one relay.
+type RelayTicket struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the node that the connection leads to or comes from.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The opaque ticket to send in the relay preamble.
+	Ticket        []byte `protobuf:"bytes,2,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Pass) Reset() {
-	*x = Pass{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
+func (x *RelayTicket) Reset() {
+	*x = RelayTicket{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Pass) String() string {
+func (x *RelayTicket) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Pass) ProtoMessage() {}
+func (*RelayTicket) ProtoMessage() {}
 
-func (x *Pass) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
+func (x *RelayTicket) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -356,34 +341,35 @@ func (x *Pass) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Pass.ProtoReflect.Descriptor instead.
-func (*Pass) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{5}
+// Deprecated: Use RelayTicket.ProtoReflect.Descriptor instead.
+func (*RelayTicket) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *Pass) GetNode() string {
+func (x *RelayTicket) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *Pass) GetTicket() []byte {
+func (x *RelayTicket) GetTicket() []byte {
 	if x != nil {
 		return x.Ticket
 	}
 	return nil
 }
 
-// Peer is a node as a client reaches it.
+// Peer describes a node to a client.
 type Peer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// SPIFFE id in its certificate.
+	// The node's name.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The SPIFFE ID that the node's certificate must contain.
 	Identity string `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
-	// HOST:PORT where it listens itself; empty: nowhere.
+	// For SERVICE_TUNNEL, the host:port for direct carriers, if the node has one.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
-	// Proves to the node whose session the client has.
+	// For SERVICE_TUNNEL, the session grant to send in Hello.
 	Grant         []byte `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -391,7 +377,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -403,7 +389,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -416,7 +402,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{6}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Peer) GetNode() string {
@@ -447,11 +433,12 @@ func (x *Peer) GetGrant() []byte {
 	return nil
 }
 
-// Hello is the first record of a carrier, from the client.
+// Hello is the client's first record on a carrier, after the TLS handshake.
 type Hello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Grant []byte                 `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`
-	// Set when the carrier is for a stream that has lost its own.
+	// The session grant, which proves that the client owns its session.
+	Grant []byte `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`
+	// Set to resume a stream that has lost its carrier.
 	Resume        *Resume `protobuf:"bytes,2,opt,name=resume,proto3" json:"resume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -459,7 +446,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +458,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +471,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Hello) GetGrant() []byte {
@@ -501,13 +488,13 @@ func (x *Hello) GetResume() *Resume {
 	return nil
 }
 
-// Welcome answers Hello.
+// Welcome is the node's response to Hello.
 type Welcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set when a stream is resumed.
+	// The node's receive position, if a stream is being resumed.
 	Position *Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
-	// Names the process of the node that has the streams opened on this carrier. The
-	// client shows it as the server name in TLS when it resumes one of them.
+	// Identifies the node process that owns this carrier's streams. To resume one
+	// of them, the client sends this value as the TLS server name.
 	Process       string `protobuf:"bytes,2,opt,name=process,proto3" json:"process,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -515,7 +502,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -527,7 +514,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -540,7 +527,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Welcome) GetPosition() *Position {
@@ -557,16 +544,16 @@ func (x *Welcome) GetProcess() string {
 	return ""
 }
 
-// Open asks the client to reach a target for a visitor.
+// Open asks the client to dial its local process for an inbound connection.
 type Open struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 16 random bytes.
+	// 16 random bytes that identify the stream.
 	StreamId []byte `protobuf:"bytes,1,opt,name=stream_id,json=streamId,proto3" json:"stream_id,omitempty"`
-	// Connection id of the published tunnel contract: visitor, target, protocol.
+	// The source, destination and protocol, as a Telepresence connection ID.
 	ConnId []byte `protobuf:"bytes,2,opt,name=conn_id,json=connId,proto3" json:"conn_id,omitempty"`
-	// Nanoseconds that reaching the target may take.
+	// The timeout for the local dial, in nanoseconds.
 	DialTimeout int64 `protobuf:"varint,3,opt,name=dial_timeout,json=dialTimeout,proto3" json:"dial_timeout,omitempty"`
-	// How many other visitors wait for a carrier.
+	// The number of other inbound connections waiting for a carrier.
 	Waiting       int32 `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -574,7 +561,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -586,7 +573,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -599,7 +586,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Open) GetStreamId() []byte {
@@ -630,7 +617,7 @@ func (x *Open) GetWaiting() int32 {
 	return 0
 }
 
-// Opened answers Open when the target was reached.
+// Opened is the response to Open if the local dial succeeded.
 type Opened struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -639,7 +626,7 @@ type Opened struct {
 
 func (x *Opened) Reset() {
 	*x = Opened{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +638,7 @@ func (x *Opened) String() string {
 func (*Opened) ProtoMessage() {}
 
 func (x *Opened) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,14 +651,15 @@ func (x *Opened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Opened.ProtoReflect.Descriptor instead.
 func (*Opened) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
 }
 
-// Refused answers any of them, and ends the carrier unless it answers Open.
+// Refused rejects a Hello, which closes the carrier, or an Open, which does not.
 type Refused struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UPPER_SNAKE and stable.
-	Reason        string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	// A stable UPPER_SNAKE_CASE error reason.
+	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	// A description for users.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -679,7 +667,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +679,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +692,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Refused) GetReason() string {
@@ -721,12 +709,14 @@ func (x *Refused) GetMessage() string {
 	return ""
 }
 
-// Resume names a stream and says what of it has arrived.
+// Resume identifies a stream to continue on a new carrier.
 type Resume struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	StreamId []byte                 `protobuf:"bytes,1,opt,name=stream_id,json=streamId,proto3" json:"stream_id,omitempty"`
-	// Higher than any before: of two carriers for one stream the newer one counts.
-	Generation    uint64    `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID from the stream's Open record.
+	StreamId []byte `protobuf:"bytes,1,opt,name=stream_id,json=streamId,proto3" json:"stream_id,omitempty"`
+	// Increases with every attempt. The carrier with the highest value wins.
+	Generation uint64 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The client's receive position.
 	Position      *Position `protobuf:"bytes,3,opt,name=position,proto3" json:"position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -734,7 +724,7 @@ type Resume struct {
 
 func (x *Resume) Reset() {
 	*x = Resume{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -746,7 +736,7 @@ func (x *Resume) String() string {
 func (*Resume) ProtoMessage() {}
 
 func (x *Resume) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -759,7 +749,7 @@ func (x *Resume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resume.ProtoReflect.Descriptor instead.
 func (*Resume) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Resume) GetStreamId() []byte {
@@ -783,19 +773,22 @@ func (x *Resume) GetPosition() *Position {
 	return nil
 }
 
-// Position is how much has arrived of a direction of a stream.
+// Position is the receiver's state for one direction of a stream.
 type Position struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Received      uint64                 `protobuf:"varint,1,opt,name=received,proto3" json:"received,omitempty"`
-	Limit         uint64                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
-	Ended         bool                   `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of bytes received.
+	Received uint64 `protobuf:"varint,1,opt,name=received,proto3" json:"received,omitempty"`
+	// The flow control limit: the offset up to which the peer may send.
+	Limit uint64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Whether the end of the stream has been received.
+	Ended         bool `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -807,7 +800,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -820,7 +813,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Position) GetReceived() uint64 {
@@ -848,28 +841,25 @@ var File_trivet_carrier_v1_carrier_proto protoreflect.FileDescriptor
 
 const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/carrier/v1/carrier.proto\x12\x11trivet.carrier.v1\"I\n" +
-	"\x10GetPassesRequest\x12\x1d\n" +
+	"\x1ftrivet/carrier/v1/carrier.proto\x12\x11trivet.carrier.v1\"\xb3\x01\n" +
+	"\x16GetRelayTicketsRequest\x124\n" +
+	"\aservice\x18\x01 \x01(\x0e2\x1a.trivet.carrier.v1.ServiceR\aservice\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x16\n" +
-	"\x06passes\x18\x02 \x01(\x05R\x06passes\"E\n" +
-	"\x15GetDebugPassesRequest\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
-	"\apurpose\x18\x02 \x01(\tR\apurpose\"E\n" +
-	"\x13GetRowPassesRequest\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\tR\x05nodes\x12\x18\n" +
-	"\apurpose\x18\x02 \x01(\tR\apurpose\"\xb0\x01\n" +
-	"\x11GetPassesResponse\x120\n" +
+	"session_id\x18\x02 \x01(\tR\tsessionId\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x05R\x05count\x12\x14\n" +
+	"\x05nodes\x18\x04 \x03(\tR\x05nodes\x12\x18\n" +
+	"\apurpose\x18\x05 \x01(\tR\apurpose\"\xb6\x01\n" +
+	"\x17GetRelayTicketsResponse\x120\n" +
 	"\x06relays\x18\x01 \x03(\v2\x18.trivet.carrier.v1.RelayR\x06relays\x12-\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x17.trivet.carrier.v1.PeerR\x05nodes\x12\x1d\n" +
 	"\n" +
 	"grant_keys\x18\x03 \x03(\fR\tgrantKeys\x12\x1b\n" +
-	"\tvalid_for\x18\x04 \x01(\x03R\bvalidFor\"j\n" +
+	"\tvalid_for\x18\x04 \x01(\x03R\bvalidFor\"s\n" +
 	"\x05Relay\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\x12/\n" +
-	"\x06passes\x18\x03 \x03(\v2\x17.trivet.carrier.v1.PassR\x06passes\"2\n" +
-	"\x04Pass\x12\x12\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x128\n" +
+	"\atickets\x18\x03 \x03(\v2\x1e.trivet.carrier.v1.RelayTicketR\atickets\"9\n" +
+	"\vRelayTicket\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06ticket\x18\x02 \x01(\fR\x06ticket\"f\n" +
 	"\x04Peer\x12\x12\n" +
@@ -901,7 +891,12 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\bPosition\x12\x1a\n" +
 	"\breceived\x18\x01 \x01(\x04R\breceived\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x04R\x05limit\x12\x14\n" +
-	"\x05ended\x18\x03 \x01(\bR\x05endedB*Z(trivet/proto/trivet/carrier/v1;carrierv1b\x06proto3"
+	"\x05ended\x18\x03 \x01(\bR\x05ended*[\n" +
+	"\aService\x12\x17\n" +
+	"\x13SERVICE_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eSERVICE_TUNNEL\x10\x01\x12\x11\n" +
+	"\rSERVICE_DEBUG\x10\x02\x12\x10\n" +
+	"\fSERVICE_ROWS\x10\x03B*Z(trivet/proto/trivet/carrier/v1;carrierv1b\x06proto3"
 
 var (
 	file_trivet_carrier_v1_carrier_proto_rawDescOnce sync.Once
@@ -915,35 +910,36 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 	return file_trivet_carrier_v1_carrier_proto_rawDescData
 }
 
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
-	(*GetPassesRequest)(nil),      // 0: trivet.carrier.v1.GetPassesRequest
-	(*GetDebugPassesRequest)(nil), // 1: trivet.carrier.v1.GetDebugPassesRequest
-	(*GetRowPassesRequest)(nil),   // 2: trivet.carrier.v1.GetRowPassesRequest
-	(*GetPassesResponse)(nil),     // 3: trivet.carrier.v1.GetPassesResponse
-	(*Relay)(nil),                 // 4: trivet.carrier.v1.Relay
-	(*Pass)(nil),                  // 5: trivet.carrier.v1.Pass
-	(*Peer)(nil),                  // 6: trivet.carrier.v1.Peer
-	(*Hello)(nil),                 // 7: trivet.carrier.v1.Hello
-	(*Welcome)(nil),               // 8: trivet.carrier.v1.Welcome
-	(*Open)(nil),                  // 9: trivet.carrier.v1.Open
-	(*Opened)(nil),                // 10: trivet.carrier.v1.Opened
-	(*Refused)(nil),               // 11: trivet.carrier.v1.Refused
-	(*Resume)(nil),                // 12: trivet.carrier.v1.Resume
-	(*Position)(nil),              // 13: trivet.carrier.v1.Position
+	(Service)(0),                    // 0: trivet.carrier.v1.Service
+	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
+	(*GetRelayTicketsResponse)(nil), // 2: trivet.carrier.v1.GetRelayTicketsResponse
+	(*Relay)(nil),                   // 3: trivet.carrier.v1.Relay
+	(*RelayTicket)(nil),             // 4: trivet.carrier.v1.RelayTicket
+	(*Peer)(nil),                    // 5: trivet.carrier.v1.Peer
+	(*Hello)(nil),                   // 6: trivet.carrier.v1.Hello
+	(*Welcome)(nil),                 // 7: trivet.carrier.v1.Welcome
+	(*Open)(nil),                    // 8: trivet.carrier.v1.Open
+	(*Opened)(nil),                  // 9: trivet.carrier.v1.Opened
+	(*Refused)(nil),                 // 10: trivet.carrier.v1.Refused
+	(*Resume)(nil),                  // 11: trivet.carrier.v1.Resume
+	(*Position)(nil),                // 12: trivet.carrier.v1.Position
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
-	4,  // 0: trivet.carrier.v1.GetPassesResponse.relays:type_name -> trivet.carrier.v1.Relay
-	6,  // 1: trivet.carrier.v1.GetPassesResponse.nodes:type_name -> trivet.carrier.v1.Peer
-	5,  // 2: trivet.carrier.v1.Relay.passes:type_name -> trivet.carrier.v1.Pass
-	12, // 3: trivet.carrier.v1.Hello.resume:type_name -> trivet.carrier.v1.Resume
-	13, // 4: trivet.carrier.v1.Welcome.position:type_name -> trivet.carrier.v1.Position
-	13, // 5: trivet.carrier.v1.Resume.position:type_name -> trivet.carrier.v1.Position
-	6,  // [6:6] is the sub-list for method output_type
-	6,  // [6:6] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
+	3,  // 1: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
+	5,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
+	4,  // 3: trivet.carrier.v1.Relay.tickets:type_name -> trivet.carrier.v1.RelayTicket
+	11, // 4: trivet.carrier.v1.Hello.resume:type_name -> trivet.carrier.v1.Resume
+	12, // 5: trivet.carrier.v1.Welcome.position:type_name -> trivet.carrier.v1.Position
+	12, // 6: trivet.carrier.v1.Resume.position:type_name -> trivet.carrier.v1.Position
+	7,  // [7:7] is the sub-list for method output_type
+	7,  // [7:7] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -956,13 +952,14 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   14,
+			NumEnums:      1,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_trivet_carrier_v1_carrier_proto_goTypes,
 		DependencyIndexes: file_trivet_carrier_v1_carrier_proto_depIdxs,
+		EnumInfos:         file_trivet_carrier_v1_carrier_proto_enumTypes,
 		MessageInfos:      file_trivet_carrier_v1_carrier_proto_msgTypes,
 	}.Build()
 	File_trivet_carrier_v1_carrier_proto = out.File

@@ -4,7 +4,7 @@
 // 	protoc        v3.21.12
 // source: trivet/node/v1/node.proto
 
-// What a node tells the manager and what the manager wants of it.
+// The control protocol between nodes and the manager.
 
 package nodev1
 
@@ -13,7 +13,6 @@ import (
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
-	v1 "trivet/proto/trivet/command/v1"
 	unsafe "unsafe"
 )
 
@@ -24,15 +23,18 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Fence orders the manager's wishes. A node keeps the highest one it has seen
-// and refuses anything lower; fields compare in this order. Another cluster_id
-// is refused outright.
+// Fence orders desired states by restore epoch, then term, then revision. A node
+// rejects a fence that is lower than one it has seen or is from another cluster.
 type Fence struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	RestoreEpoch  uint64                 `protobuf:"varint,2,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
-	Term          uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
-	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The unique ID of the cluster.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Increases whenever the cluster is restored from a snapshot.
+	RestoreEpoch uint64 `protobuf:"varint,2,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
+	// The Raft term of the latest applied entry.
+	Term uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
+	// The revision of the replicated state.
+	Revision      uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -95,11 +97,12 @@ func (x *Fence) GetRevision() uint64 {
 	return 0
 }
 
-// NodeReport goes up. The first one carries a hello.
+// NodeReport is a message from a node to the manager.
 type NodeReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Hello *NodeHello             `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
-	// Complete list of what runs here; absent: unchanged.
+	// Required in the first message of a stream and ignored afterward.
+	Hello *NodeHello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
+	// Replaces the node's workloads. If unset, they are unchanged.
 	Workloads     *Workloads `protobuf:"bytes,2,opt,name=workloads,proto3" json:"workloads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -149,21 +152,29 @@ func (x *NodeReport) GetWorkloads() *Workloads {
 	return nil
 }
 
+// NodeHello describes a node.
 type NodeHello struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	BootId       string                 `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	Version      string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	StealBackend string                 `protobuf:"bytes,4,opt,name=steal_backend,json=stealBackend,proto3" json:"steal_backend,omitempty"`
-	StealReason  string                 `protobuf:"bytes,5,opt,name=steal_reason,json=stealReason,proto3" json:"steal_reason,omitempty"`
-	Kernel       string                 `protobuf:"bytes,6,opt,name=kernel,proto3" json:"kernel,omitempty"`
-	// Highest fence seen; the server answers only once it knows that much.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's name, which must match its certificate.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Changes whenever the node restarts.
+	BootId string `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
+	// The node's trivet version.
+	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	// The backend that the node uses to steal traffic.
+	StealBackend string `protobuf:"bytes,4,opt,name=steal_backend,json=stealBackend,proto3" json:"steal_backend,omitempty"`
+	// Why that backend was selected.
+	StealReason string `protobuf:"bytes,5,opt,name=steal_reason,json=stealReason,proto3" json:"steal_reason,omitempty"`
+	// The kernel release, as in uname -r.
+	Kernel string `protobuf:"bytes,6,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	// The highest fence that the node has seen. The server catches up to it
+	// before responding.
 	Highest *Fence `protobuf:"bytes,7,opt,name=highest,proto3" json:"highest,omitempty"`
-	// HOST:PORT where it takes carriers of clients; empty: nowhere.
+	// The host:port for direct carriers, or empty if they are disabled.
 	CarrierAddress string `protobuf:"bytes,8,opt,name=carrier_address,json=carrierAddress,proto3" json:"carrier_address,omitempty"`
-	// It runs modules.
+	// Whether the node runs modules.
 	Modules bool `protobuf:"varint,9,opt,name=modules,proto3" json:"modules,omitempty"`
-	// By which operators select it.
+	// Labels for node selectors.
 	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -269,9 +280,11 @@ func (x *NodeHello) GetLabels() map[string]string {
 	return nil
 }
 
+// Workloads wraps a list so that an empty list differs from an absent one.
 type Workloads struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Workloads     []*v1.WorkloadReport   `protobuf:"bytes,1,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 10,000 workloads with 10,000 pods in total.
+	Workloads     []*Workload `protobuf:"bytes,1,rep,name=workloads,proto3" json:"workloads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -306,38 +319,42 @@ func (*Workloads) Descriptor() ([]byte, []int) {
 	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *Workloads) GetWorkloads() []*v1.WorkloadReport {
+func (x *Workloads) GetWorkloads() []*Workload {
 	if x != nil {
 		return x.Workloads
 	}
 	return nil
 }
 
-// NodeOrders goes down: the complete wish, every time.
-type NodeOrders struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Fence  *Fence                 `protobuf:"bytes,1,opt,name=fence,proto3" json:"fence,omitempty"`
-	Agents []*WantedAgent         `protobuf:"bytes,2,rep,name=agents,proto3" json:"agents,omitempty"`
-	// How much the node's processes log; absent: as its configuration says.
-	LogLevel      *LogLevel `protobuf:"bytes,3,opt,name=log_level,json=logLevel,proto3" json:"log_level,omitempty"`
+// Workload is a group of equivalent pods.
+type Workload struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The workload's namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The workload's name, unique within the namespace.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The kind of workload, such as "Deployment".
+	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The workload's pods on this node.
+	Pods          []*Pod `protobuf:"bytes,4,rep,name=pods,proto3" json:"pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *NodeOrders) Reset() {
-	*x = NodeOrders{}
+func (x *Workload) Reset() {
+	*x = Workload{}
 	mi := &file_trivet_node_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *NodeOrders) String() string {
+func (x *Workload) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*NodeOrders) ProtoMessage() {}
+func (*Workload) ProtoMessage() {}
 
-func (x *NodeOrders) ProtoReflect() protoreflect.Message {
+func (x *Workload) ProtoReflect() protoreflect.Message {
 	mi := &file_trivet_node_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -349,38 +366,320 @@ func (x *NodeOrders) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use NodeOrders.ProtoReflect.Descriptor instead.
-func (*NodeOrders) Descriptor() ([]byte, []int) {
+// Deprecated: Use Workload.ProtoReflect.Descriptor instead.
+func (*Workload) Descriptor() ([]byte, []int) {
 	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *NodeOrders) GetFence() *Fence {
+func (x *Workload) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Workload) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Workload) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Workload) GetPods() []*Pod {
+	if x != nil {
+		return x.Pods
+	}
+	return nil
+}
+
+// Pod is a group of containers that share a network namespace.
+type Pod struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pod's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The pod's unique ID.
+	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The pod's IP address.
+	Ip string `protobuf:"bytes,3,opt,name=ip,proto3" json:"ip,omitempty"`
+	// The pod's containers.
+	Containers    []*Container `protobuf:"bytes,4,rep,name=containers,proto3" json:"containers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pod) Reset() {
+	*x = Pod{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pod) ProtoMessage() {}
+
+func (x *Pod) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pod.ProtoReflect.Descriptor instead.
+func (*Pod) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Pod) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Pod) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *Pod) GetIp() string {
+	if x != nil {
+		return x.Ip
+	}
+	return ""
+}
+
+func (x *Pod) GetContainers() []*Container {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
+// Container is one container of a pod.
+type Container struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The container's name, unique within the pod.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The ports that the container declares.
+	Ports []*ContainerPort `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
+	// Environment variables, which the manager stores encrypted. trivet's own
+	// nodes leave this empty and send them through the pod's agent instead.
+	Environment map[string]string `protobuf:"bytes,3,rep,name=environment,proto3" json:"environment,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// RUNTIME://ID of the running instance, or empty if it is stopped or unknown.
+	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Container) Reset() {
+	*x = Container{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Container) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Container) ProtoMessage() {}
+
+func (x *Container) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Container.ProtoReflect.Descriptor instead.
+func (*Container) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Container) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Container) GetPorts() []*ContainerPort {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *Container) GetEnvironment() map[string]string {
+	if x != nil {
+		return x.Environment
+	}
+	return nil
+}
+
+func (x *Container) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// ContainerPort is a port that a container declares.
+type ContainerPort struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An optional name, such as "http".
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The port number.
+	Port int32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	// "TCP" or "UDP".
+	Protocol      string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContainerPort) Reset() {
+	*x = ContainerPort{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContainerPort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContainerPort) ProtoMessage() {}
+
+func (x *ContainerPort) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContainerPort.ProtoReflect.Descriptor instead.
+func (*ContainerPort) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ContainerPort) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ContainerPort) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *ContainerPort) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+// DesiredState is the complete state that a node should reconcile to.
+type DesiredState struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Orders this state relative to others.
+	Fence *Fence `protobuf:"bytes,1,opt,name=fence,proto3" json:"fence,omitempty"`
+	// The agents to run. The node stops all others.
+	Agents []*AgentAssignment `protobuf:"bytes,2,rep,name=agents,proto3" json:"agents,omitempty"`
+	// Overrides the node's configured log level, if set.
+	LogLevel      *LogLevel `protobuf:"bytes,3,opt,name=log_level,json=logLevel,proto3" json:"log_level,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DesiredState) Reset() {
+	*x = DesiredState{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DesiredState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DesiredState) ProtoMessage() {}
+
+func (x *DesiredState) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DesiredState.ProtoReflect.Descriptor instead.
+func (*DesiredState) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DesiredState) GetFence() *Fence {
 	if x != nil {
 		return x.Fence
 	}
 	return nil
 }
 
-func (x *NodeOrders) GetAgents() []*WantedAgent {
+func (x *DesiredState) GetAgents() []*AgentAssignment {
 	if x != nil {
 		return x.Agents
 	}
 	return nil
 }
 
-func (x *NodeOrders) GetLogLevel() *LogLevel {
+func (x *DesiredState) GetLogLevel() *LogLevel {
 	if x != nil {
 		return x.LogLevel
 	}
 	return nil
 }
 
-// LogLevel replaces the configured level for a while.
+// LogLevel is a log level override.
 type LogLevel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// error, warn, info, debug or trace.
+	// One of error, warn, info, debug and trace.
 	Level string `protobuf:"bytes,1,opt,name=level,proto3" json:"level,omitempty"`
-	// Unix nanoseconds by the manager's clock at which it ends; 0: not by itself.
+	// The expiry in Unix nanoseconds on the manager's clock, or 0 for none.
 	Until         int64 `protobuf:"varint,2,opt,name=until,proto3" json:"until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -388,7 +687,7 @@ type LogLevel struct {
 
 func (x *LogLevel) Reset() {
 	*x = LogLevel{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[5]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -400,7 +699,7 @@ func (x *LogLevel) String() string {
 func (*LogLevel) ProtoMessage() {}
 
 func (x *LogLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[5]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -413,7 +712,7 @@ func (x *LogLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLevel.ProtoReflect.Descriptor instead.
 func (*LogLevel) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LogLevel) GetLevel() string {
@@ -430,31 +729,34 @@ func (x *LogLevel) GetUntil() int64 {
 	return 0
 }
 
-// WantedAgent asks the node for an agent beside one pod.
-type WantedAgent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Workload      string                 `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
-	PodUid        string                 `protobuf:"bytes,3,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
+// AgentAssignment instructs a node to run an agent for one pod.
+type AgentAssignment struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of the pod's workload.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The name of the pod's workload.
+	Workload string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The pod's unique ID.
+	PodUid        string `protobuf:"bytes,3,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *WantedAgent) Reset() {
-	*x = WantedAgent{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[6]
+func (x *AgentAssignment) Reset() {
+	*x = AgentAssignment{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *WantedAgent) String() string {
+func (x *AgentAssignment) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*WantedAgent) ProtoMessage() {}
+func (*AgentAssignment) ProtoMessage() {}
 
-func (x *WantedAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[6]
+func (x *AgentAssignment) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -465,40 +767,40 @@ func (x *WantedAgent) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use WantedAgent.ProtoReflect.Descriptor instead.
-func (*WantedAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{6}
+// Deprecated: Use AgentAssignment.ProtoReflect.Descriptor instead.
+func (*AgentAssignment) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *WantedAgent) GetNamespace() string {
+func (x *AgentAssignment) GetNamespace() string {
 	if x != nil {
 		return x.Namespace
 	}
 	return ""
 }
 
-func (x *WantedAgent) GetWorkload() string {
+func (x *AgentAssignment) GetWorkload() string {
 	if x != nil {
 		return x.Workload
 	}
 	return ""
 }
 
-func (x *WantedAgent) GetPodUid() string {
+func (x *AgentAssignment) GetPodUid() string {
 	if x != nil {
 		return x.PodUid
 	}
 	return ""
 }
 
-// AdmitClientRequest names a client that came to a pod's agent.
+// AdmitClientRequest describes a client's request to an agent.
 type AdmitClientRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The client's session, as it says.
+	// The session ID that the client presented.
 	SessionId string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	PodUid    string `protobuf:"bytes,2,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
-	// Where it wants to connect to from the pod, an address with a port; empty
-	// when it wants nothing but to be there.
+	// The unique ID of the agent's pod.
+	PodUid string `protobuf:"bytes,2,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
+	// The IP address and port that the client wants to dial from the pod, if any.
 	Destination   string `protobuf:"bytes,3,opt,name=destination,proto3" json:"destination,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -506,7 +808,7 @@ type AdmitClientRequest struct {
 
 func (x *AdmitClientRequest) Reset() {
 	*x = AdmitClientRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[7]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +820,7 @@ func (x *AdmitClientRequest) String() string {
 func (*AdmitClientRequest) ProtoMessage() {}
 
 func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[7]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +833,7 @@ func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitClientRequest.ProtoReflect.Descriptor instead.
 func (*AdmitClientRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AdmitClientRequest) GetSessionId() string {
@@ -555,6 +857,7 @@ func (x *AdmitClientRequest) GetDestination() string {
 	return ""
 }
 
+// AdmitClientResponse indicates that the client is admitted.
 type AdmitClientResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -563,7 +866,7 @@ type AdmitClientResponse struct {
 
 func (x *AdmitClientResponse) Reset() {
 	*x = AdmitClientResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[8]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -575,7 +878,7 @@ func (x *AdmitClientResponse) String() string {
 func (*AdmitClientResponse) ProtoMessage() {}
 
 func (x *AdmitClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[8]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -588,14 +891,14 @@ func (x *AdmitClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitClientResponse.ProtoReflect.Descriptor instead.
 func (*AdmitClientResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 var File_trivet_node_v1_node_proto protoreflect.FileDescriptor
 
 const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x19trivet/node/v1/node.proto\x12\x0etrivet.node.v1\x1a\x1ftrivet/command/v1/command.proto\"{\n" +
+	"\x19trivet/node/v1/node.proto\x12\x0etrivet.node.v1\"{\n" +
 	"\x05Fence\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12#\n" +
@@ -620,18 +923,41 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	" \x03(\v2%.trivet.node.v1.NodeHello.LabelsEntryR\x06labels\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"L\n" +
-	"\tWorkloads\x12?\n" +
-	"\tworkloads\x18\x01 \x03(\v2!.trivet.command.v1.WorkloadReportR\tworkloads\"\xa5\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"C\n" +
+	"\tWorkloads\x126\n" +
+	"\tworkloads\x18\x01 \x03(\v2\x18.trivet.node.v1.WorkloadR\tworkloads\"y\n" +
+	"\bWorkload\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\x12'\n" +
+	"\x04pods\x18\x04 \x03(\v2\x13.trivet.node.v1.PodR\x04pods\"v\n" +
+	"\x03Pod\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x0e\n" +
+	"\x02ip\x18\x03 \x01(\tR\x02ip\x129\n" +
 	"\n" +
-	"NodeOrders\x12+\n" +
-	"\x05fence\x18\x01 \x01(\v2\x15.trivet.node.v1.FenceR\x05fence\x123\n" +
-	"\x06agents\x18\x02 \x03(\v2\x1b.trivet.node.v1.WantedAgentR\x06agents\x125\n" +
+	"containers\x18\x04 \x03(\v2\x19.trivet.node.v1.ContainerR\n" +
+	"containers\"\xf2\x01\n" +
+	"\tContainer\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
+	"\x05ports\x18\x02 \x03(\v2\x1d.trivet.node.v1.ContainerPortR\x05ports\x12L\n" +
+	"\venvironment\x18\x03 \x03(\v2*.trivet.node.v1.Container.EnvironmentEntryR\venvironment\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\x1a>\n" +
+	"\x10EnvironmentEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
+	"\rContainerPort\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\xab\x01\n" +
+	"\fDesiredState\x12+\n" +
+	"\x05fence\x18\x01 \x01(\v2\x15.trivet.node.v1.FenceR\x05fence\x127\n" +
+	"\x06agents\x18\x02 \x03(\v2\x1f.trivet.node.v1.AgentAssignmentR\x06agents\x125\n" +
 	"\tlog_level\x18\x03 \x01(\v2\x18.trivet.node.v1.LogLevelR\blogLevel\"6\n" +
 	"\bLogLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\tR\x05level\x12\x14\n" +
-	"\x05until\x18\x02 \x01(\x03R\x05until\"`\n" +
-	"\vWantedAgent\x12\x1c\n" +
+	"\x05until\x18\x02 \x01(\x03R\x05until\"d\n" +
+	"\x0fAgentAssignment\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x17\n" +
 	"\apod_uid\x18\x03 \x01(\tR\x06podUid\"n\n" +
@@ -654,34 +980,42 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 	return file_trivet_node_v1_node_proto_rawDescData
 }
 
-var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_trivet_node_v1_node_proto_goTypes = []any{
 	(*Fence)(nil),               // 0: trivet.node.v1.Fence
 	(*NodeReport)(nil),          // 1: trivet.node.v1.NodeReport
 	(*NodeHello)(nil),           // 2: trivet.node.v1.NodeHello
 	(*Workloads)(nil),           // 3: trivet.node.v1.Workloads
-	(*NodeOrders)(nil),          // 4: trivet.node.v1.NodeOrders
-	(*LogLevel)(nil),            // 5: trivet.node.v1.LogLevel
-	(*WantedAgent)(nil),         // 6: trivet.node.v1.WantedAgent
-	(*AdmitClientRequest)(nil),  // 7: trivet.node.v1.AdmitClientRequest
-	(*AdmitClientResponse)(nil), // 8: trivet.node.v1.AdmitClientResponse
-	nil,                         // 9: trivet.node.v1.NodeHello.LabelsEntry
-	(*v1.WorkloadReport)(nil),   // 10: trivet.command.v1.WorkloadReport
+	(*Workload)(nil),            // 4: trivet.node.v1.Workload
+	(*Pod)(nil),                 // 5: trivet.node.v1.Pod
+	(*Container)(nil),           // 6: trivet.node.v1.Container
+	(*ContainerPort)(nil),       // 7: trivet.node.v1.ContainerPort
+	(*DesiredState)(nil),        // 8: trivet.node.v1.DesiredState
+	(*LogLevel)(nil),            // 9: trivet.node.v1.LogLevel
+	(*AgentAssignment)(nil),     // 10: trivet.node.v1.AgentAssignment
+	(*AdmitClientRequest)(nil),  // 11: trivet.node.v1.AdmitClientRequest
+	(*AdmitClientResponse)(nil), // 12: trivet.node.v1.AdmitClientResponse
+	nil,                         // 13: trivet.node.v1.NodeHello.LabelsEntry
+	nil,                         // 14: trivet.node.v1.Container.EnvironmentEntry
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	2,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
 	3,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
 	0,  // 2: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
-	9,  // 3: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
-	10, // 4: trivet.node.v1.Workloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	0,  // 5: trivet.node.v1.NodeOrders.fence:type_name -> trivet.node.v1.Fence
-	6,  // 6: trivet.node.v1.NodeOrders.agents:type_name -> trivet.node.v1.WantedAgent
-	5,  // 7: trivet.node.v1.NodeOrders.log_level:type_name -> trivet.node.v1.LogLevel
-	8,  // [8:8] is the sub-list for method output_type
-	8,  // [8:8] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	13, // 3: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
+	4,  // 4: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
+	5,  // 5: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
+	6,  // 6: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
+	7,  // 7: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
+	14, // 8: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
+	0,  // 9: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
+	10, // 10: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
+	9,  // 11: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_node_proto_init() }
@@ -695,7 +1029,7 @@ func file_trivet_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

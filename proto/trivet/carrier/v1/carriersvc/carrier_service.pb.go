@@ -25,27 +25,19 @@ var File_trivet_carrier_v1_carriersvc_carrier_service_proto protoreflect.FileDes
 
 const file_trivet_carrier_v1_carriersvc_carrier_service_proto_rawDesc = "" +
 	"\n" +
-	"2trivet/carrier/v1/carriersvc/carrier_service.proto\x12\x11trivet.carrier.v1\x1a\x1ftrivet/carrier/v1/carrier.proto2\xa2\x02\n" +
-	"\bCarriers\x12V\n" +
-	"\tGetPasses\x12#.trivet.carrier.v1.GetPassesRequest\x1a$.trivet.carrier.v1.GetPassesResponse\x12`\n" +
-	"\x0eGetDebugPasses\x12(.trivet.carrier.v1.GetDebugPassesRequest\x1a$.trivet.carrier.v1.GetPassesResponse\x12\\\n" +
-	"\fGetRowPasses\x12&.trivet.carrier.v1.GetRowPassesRequest\x1a$.trivet.carrier.v1.GetPassesResponseB6Z4trivet/proto/trivet/carrier/v1/carriersvc;carriersvcb\x06proto3"
+	"2trivet/carrier/v1/carriersvc/carrier_service.proto\x12\x11trivet.carrier.v1\x1a\x1ftrivet/carrier/v1/carrier.proto2t\n" +
+	"\bCarriers\x12h\n" +
+	"\x0fGetRelayTickets\x12).trivet.carrier.v1.GetRelayTicketsRequest\x1a*.trivet.carrier.v1.GetRelayTicketsResponseB6Z4trivet/proto/trivet/carrier/v1/carriersvc;carriersvcb\x06proto3"
 
 var file_trivet_carrier_v1_carriersvc_carrier_service_proto_goTypes = []any{
-	(*v1.GetPassesRequest)(nil),      // 0: trivet.carrier.v1.GetPassesRequest
-	(*v1.GetDebugPassesRequest)(nil), // 1: trivet.carrier.v1.GetDebugPassesRequest
-	(*v1.GetRowPassesRequest)(nil),   // 2: trivet.carrier.v1.GetRowPassesRequest
-	(*v1.GetPassesResponse)(nil),     // 3: trivet.carrier.v1.GetPassesResponse
+	(*v1.GetRelayTicketsRequest)(nil),  // 0: trivet.carrier.v1.GetRelayTicketsRequest
+	(*v1.GetRelayTicketsResponse)(nil), // 1: trivet.carrier.v1.GetRelayTicketsResponse
 }
 var file_trivet_carrier_v1_carriersvc_carrier_service_proto_depIdxs = []int32{
-	0, // 0: trivet.carrier.v1.Carriers.GetPasses:input_type -> trivet.carrier.v1.GetPassesRequest
-	1, // 1: trivet.carrier.v1.Carriers.GetDebugPasses:input_type -> trivet.carrier.v1.GetDebugPassesRequest
-	2, // 2: trivet.carrier.v1.Carriers.GetRowPasses:input_type -> trivet.carrier.v1.GetRowPassesRequest
-	3, // 3: trivet.carrier.v1.Carriers.GetPasses:output_type -> trivet.carrier.v1.GetPassesResponse
-	3, // 4: trivet.carrier.v1.Carriers.GetDebugPasses:output_type -> trivet.carrier.v1.GetPassesResponse
-	3, // 5: trivet.carrier.v1.Carriers.GetRowPasses:output_type -> trivet.carrier.v1.GetPassesResponse
-	3, // [3:6] is the sub-list for method output_type
-	0, // [0:3] is the sub-list for method input_type
+	0, // 0: trivet.carrier.v1.Carriers.GetRelayTickets:input_type -> trivet.carrier.v1.GetRelayTicketsRequest
+	1, // 1: trivet.carrier.v1.Carriers.GetRelayTickets:output_type -> trivet.carrier.v1.GetRelayTicketsResponse
+	1, // [1:2] is the sub-list for method output_type
+	0, // [0:1] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name

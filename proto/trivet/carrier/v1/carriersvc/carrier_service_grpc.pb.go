@@ -20,27 +20,23 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Carriers_GetPasses_FullMethodName      = "/trivet.carrier.v1.Carriers/GetPasses"
-	Carriers_GetDebugPasses_FullMethodName = "/trivet.carrier.v1.Carriers/GetDebugPasses"
-	Carriers_GetRowPasses_FullMethodName   = "/trivet.carrier.v1.Carriers/GetRowPasses"
+	Carriers_GetRelayTickets_FullMethodName = "/trivet.carrier.v1.Carriers/GetRelayTickets"
 )
 
 // CarriersClient is the client API for Carriers service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Carriers is served by every server to clients and nodes.
+// Carriers issues the tickets with which clients and nodes connect through relays.
 type CarriersClient interface {
-	// GetPasses gives the caller what it needs to meet the other through relays:
-	// a client its nodes, a node whoever comes. It is to be asked again before what
-	// it gave is no longer good. Any server that has seen the leader lately
-	// answers.
-	GetPasses(ctx context.Context, in *v1.GetPassesRequest, opts ...grpc.CallOption) (*v1.GetPassesResponse, error)
-	// GetDebugPasses is the same for the debug service of a node. The answer to a
-	// person is on record by then.
-	GetDebugPasses(ctx context.Context, in *v1.GetDebugPassesRequest, opts ...grpc.CallOption) (*v1.GetPassesResponse, error)
-	// GetRowPasses is the same for the rows of modules on some nodes.
-	GetRowPasses(ctx context.Context, in *v1.GetRowPassesRequest, opts ...grpc.CallOption) (*v1.GetPassesResponse, error)
+	// GetRelayTickets returns single-use tickets for a node service. Callers that
+	// keep connecting must call it again before the tickets expire. A user's
+	// request for any service but SERVICE_TUNNEL is recorded in the audit log.
+	//
+	// It fails with PERMISSION_DENIED if the caller's role may not use the service,
+	// with NOT_FOUND for an unknown session or node, and with UNAVAILABLE if the
+	// server has lost contact with the leader.
+	GetRelayTickets(ctx context.Context, in *v1.GetRelayTicketsRequest, opts ...grpc.CallOption) (*v1.GetRelayTicketsResponse, error)
 }
 
 type carriersClient struct {
@@ -51,30 +47,10 @@ func NewCarriersClient(cc grpc.ClientConnInterface) CarriersClient {
 	return &carriersClient{cc}
 }
 
-func (c *carriersClient) GetPasses(ctx context.Context, in *v1.GetPassesRequest, opts ...grpc.CallOption) (*v1.GetPassesResponse, error) {
+func (c *carriersClient) GetRelayTickets(ctx context.Context, in *v1.GetRelayTicketsRequest, opts ...grpc.CallOption) (*v1.GetRelayTicketsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.GetPassesResponse)
-	err := c.cc.Invoke(ctx, Carriers_GetPasses_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *carriersClient) GetDebugPasses(ctx context.Context, in *v1.GetDebugPassesRequest, opts ...grpc.CallOption) (*v1.GetPassesResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.GetPassesResponse)
-	err := c.cc.Invoke(ctx, Carriers_GetDebugPasses_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *carriersClient) GetRowPasses(ctx context.Context, in *v1.GetRowPassesRequest, opts ...grpc.CallOption) (*v1.GetPassesResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.GetPassesResponse)
-	err := c.cc.Invoke(ctx, Carriers_GetRowPasses_FullMethodName, in, out, cOpts...)
+	out := new(v1.GetRelayTicketsResponse)
+	err := c.cc.Invoke(ctx, Carriers_GetRelayTickets_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -85,18 +61,16 @@ func (c *carriersClient) GetRowPasses(ctx context.Context, in *v1.GetRowPassesRe
 // All implementations must embed UnimplementedCarriersServer
 // for forward compatibility.
 //
-// Carriers is served by every server to clients and nodes.
+// Carriers issues the tickets with which clients and nodes connect through relays.
 type CarriersServer interface {
-	// GetPasses gives the caller what it needs to meet the other through relays:
-	// a client its nodes, a node whoever comes. It is to be asked again before what
-	// it gave is no longer good. Any server that has seen the leader lately
-	// answers.
-	GetPasses(context.Context, *v1.GetPassesRequest) (*v1.GetPassesResponse, error)
-	// GetDebugPasses is the same for the debug service of a node. The answer to a
-	// person is on record by then.
-	GetDebugPasses(context.Context, *v1.GetDebugPassesRequest) (*v1.GetPassesResponse, error)
-	// GetRowPasses is the same for the rows of modules on some nodes.
-	GetRowPasses(context.Context, *v1.GetRowPassesRequest) (*v1.GetPassesResponse, error)
+	// GetRelayTickets returns single-use tickets for a node service. Callers that
+	// keep connecting must call it again before the tickets expire. A user's
+	// request for any service but SERVICE_TUNNEL is recorded in the audit log.
+	//
+	// It fails with PERMISSION_DENIED if the caller's role may not use the service,
+	// with NOT_FOUND for an unknown session or node, and with UNAVAILABLE if the
+	// server has lost contact with the leader.
+	GetRelayTickets(context.Context, *v1.GetRelayTicketsRequest) (*v1.GetRelayTicketsResponse, error)
 	mustEmbedUnimplementedCarriersServer()
 }
 
@@ -107,14 +81,8 @@ type CarriersServer interface {
 // pointer dereference when methods are called.
 type UnimplementedCarriersServer struct{}
 
-func (UnimplementedCarriersServer) GetPasses(context.Context, *v1.GetPassesRequest) (*v1.GetPassesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetPasses not implemented")
-}
-func (UnimplementedCarriersServer) GetDebugPasses(context.Context, *v1.GetDebugPassesRequest) (*v1.GetPassesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetDebugPasses not implemented")
-}
-func (UnimplementedCarriersServer) GetRowPasses(context.Context, *v1.GetRowPassesRequest) (*v1.GetPassesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetRowPasses not implemented")
+func (UnimplementedCarriersServer) GetRelayTickets(context.Context, *v1.GetRelayTicketsRequest) (*v1.GetRelayTicketsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetRelayTickets not implemented")
 }
 func (UnimplementedCarriersServer) mustEmbedUnimplementedCarriersServer() {}
 func (UnimplementedCarriersServer) testEmbeddedByValue()                  {}
@@ -137,56 +105,20 @@ func RegisterCarriersServer(s grpc.ServiceRegistrar, srv CarriersServer) {
 	s.RegisterService(&Carriers_ServiceDesc, srv)
 }
 
-func _Carriers_GetPasses_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.GetPassesRequest)
+func _Carriers_GetRelayTickets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.GetRelayTicketsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(CarriersServer).GetPasses(ctx, in)
+		return srv.(CarriersServer).GetRelayTickets(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Carriers_GetPasses_FullMethodName,
+		FullMethod: Carriers_GetRelayTickets_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(CarriersServer).GetPasses(ctx, req.(*v1.GetPassesRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Carriers_GetDebugPasses_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.GetDebugPassesRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(CarriersServer).GetDebugPasses(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Carriers_GetDebugPasses_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(CarriersServer).GetDebugPasses(ctx, req.(*v1.GetDebugPassesRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Carriers_GetRowPasses_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.GetRowPassesRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(CarriersServer).GetRowPasses(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Carriers_GetRowPasses_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(CarriersServer).GetRowPasses(ctx, req.(*v1.GetRowPassesRequest))
+		return srv.(CarriersServer).GetRelayTickets(ctx, req.(*v1.GetRelayTicketsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -199,16 +131,8 @@ var Carriers_ServiceDesc = grpc.ServiceDesc{
 	HandlerType: (*CarriersServer)(nil),
 	Methods: []grpc.MethodDesc{
 		{
-			MethodName: "GetPasses",
-			Handler:    _Carriers_GetPasses_Handler,
-		},
-		{
-			MethodName: "GetDebugPasses",
-			Handler:    _Carriers_GetDebugPasses_Handler,
-		},
-		{
-			MethodName: "GetRowPasses",
-			Handler:    _Carriers_GetRowPasses_Handler,
+			MethodName: "GetRelayTickets",
+			Handler:    _Carriers_GetRelayTickets_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -28,14 +28,16 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// NodeControl is served by every server to the nodes.
+// NodeControl is the manager's API for nodes. It requires the node role.
 type NodeControlClient interface {
-	// Sync keeps a node and the manager in step for as long as it is open.
-	Sync(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.NodeReport, v1.NodeOrders], error)
-	// AdmitClient answers whether a published client without a certificate may
-	// use the agent of a pod that runs on the node, and connect from there to
-	// somewhere. It may not when the answer is an error: NotFound for a session
-	// that is over, PermissionDenied for one that has no business there.
+	// Sync registers a node, receives its workloads, and sends its desired state
+	// on connect and after every change. The node counts as connected while the
+	// stream is open.
+	Sync(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.NodeReport, v1.DesiredState], error)
+	// AdmitClient checks whether a stock Telepresence client, which has no
+	// certificate, may use the agent of one of the node's pods. It fails with
+	// NOT_FOUND if the session has ended, and with PERMISSION_DENIED if the session
+	// may not use the pod or reach the destination.
 	AdmitClient(ctx context.Context, in *v1.AdmitClientRequest, opts ...grpc.CallOption) (*v1.AdmitClientResponse, error)
 }
 
@@ -47,18 +49,18 @@ func NewNodeControlClient(cc grpc.ClientConnInterface) NodeControlClient {
 	return &nodeControlClient{cc}
 }
 
-func (c *nodeControlClient) Sync(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.NodeReport, v1.NodeOrders], error) {
+func (c *nodeControlClient) Sync(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.NodeReport, v1.DesiredState], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &NodeControl_ServiceDesc.Streams[0], NodeControl_Sync_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[v1.NodeReport, v1.NodeOrders]{ClientStream: stream}
+	x := &grpc.GenericClientStream[v1.NodeReport, v1.DesiredState]{ClientStream: stream}
 	return x, nil
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type NodeControl_SyncClient = grpc.BidiStreamingClient[v1.NodeReport, v1.NodeOrders]
+type NodeControl_SyncClient = grpc.BidiStreamingClient[v1.NodeReport, v1.DesiredState]
 
 func (c *nodeControlClient) AdmitClient(ctx context.Context, in *v1.AdmitClientRequest, opts ...grpc.CallOption) (*v1.AdmitClientResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -74,14 +76,16 @@ func (c *nodeControlClient) AdmitClient(ctx context.Context, in *v1.AdmitClientR
 // All implementations must embed UnimplementedNodeControlServer
 // for forward compatibility.
 //
-// NodeControl is served by every server to the nodes.
+// NodeControl is the manager's API for nodes. It requires the node role.
 type NodeControlServer interface {
-	// Sync keeps a node and the manager in step for as long as it is open.
-	Sync(grpc.BidiStreamingServer[v1.NodeReport, v1.NodeOrders]) error
-	// AdmitClient answers whether a published client without a certificate may
-	// use the agent of a pod that runs on the node, and connect from there to
-	// somewhere. It may not when the answer is an error: NotFound for a session
-	// that is over, PermissionDenied for one that has no business there.
+	// Sync registers a node, receives its workloads, and sends its desired state
+	// on connect and after every change. The node counts as connected while the
+	// stream is open.
+	Sync(grpc.BidiStreamingServer[v1.NodeReport, v1.DesiredState]) error
+	// AdmitClient checks whether a stock Telepresence client, which has no
+	// certificate, may use the agent of one of the node's pods. It fails with
+	// NOT_FOUND if the session has ended, and with PERMISSION_DENIED if the session
+	// may not use the pod or reach the destination.
 	AdmitClient(context.Context, *v1.AdmitClientRequest) (*v1.AdmitClientResponse, error)
 	mustEmbedUnimplementedNodeControlServer()
 }
@@ -93,7 +97,7 @@ type NodeControlServer interface {
 // pointer dereference when methods are called.
 type UnimplementedNodeControlServer struct{}
 
-func (UnimplementedNodeControlServer) Sync(grpc.BidiStreamingServer[v1.NodeReport, v1.NodeOrders]) error {
+func (UnimplementedNodeControlServer) Sync(grpc.BidiStreamingServer[v1.NodeReport, v1.DesiredState]) error {
 	return status.Error(codes.Unimplemented, "method Sync not implemented")
 }
 func (UnimplementedNodeControlServer) AdmitClient(context.Context, *v1.AdmitClientRequest) (*v1.AdmitClientResponse, error) {
@@ -121,11 +125,11 @@ func RegisterNodeControlServer(s grpc.ServiceRegistrar, srv NodeControlServer) {
 }
 
 func _NodeControl_Sync_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(NodeControlServer).Sync(&grpc.GenericServerStream[v1.NodeReport, v1.NodeOrders]{ServerStream: stream})
+	return srv.(NodeControlServer).Sync(&grpc.GenericServerStream[v1.NodeReport, v1.DesiredState]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type NodeControl_SyncServer = grpc.BidiStreamingServer[v1.NodeReport, v1.NodeOrders]
+type NodeControl_SyncServer = grpc.BidiStreamingServer[v1.NodeReport, v1.DesiredState]
 
 func _NodeControl_AdmitClient_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.AdmitClientRequest)
