@@ -153,7 +153,7 @@ func TestInlineIdentityWorks(t *testing.T) {
 	f := fakemanager.New(t, 1)
 	c := contextOf(f)
 	for file, field := range map[string]*string{"ca.crt": &c.CA, "tls.crt": &c.Certificate, "tls.key": &c.Key} {
-		data, err := os.ReadFile(filepath.Join(f.Bundle, file))
+		data, err := os.ReadFile(filepath.Join(f.ClientDir, file))
 		if err != nil {
 			t.Fatal(err)
 		}

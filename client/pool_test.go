@@ -53,7 +53,7 @@ func TestUnavailableIsTriedElsewhereUnderTheSameNumber(t *testing.T) {
 	f := fakemanager.New(t, 3)
 	p := dialFake(t, f, fast())
 	noQuorum := errs.New(codes.Unavailable, "NO_QUORUM", "no leader")
-	f.Answer("PutConfig", noQuorum, noQuorum)
+	f.InjectErrors("PutConfig", noQuorum, noQuorum)
 	api := operatorsvc.NewOperatorClient(p)
 	_, err := api.PutConfig(t.Context(), &operatorv1.PutConfigRequest{Key: "a"})
 	if errs.Code(err) != codes.Unimplemented { // the fake's own answer, at last
@@ -82,7 +82,7 @@ func TestOtherErrorsAreFinalAndTyped(t *testing.T) {
 	f := fakemanager.New(t, 2)
 	p := dialFake(t, f, fast())
 	conflict := errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "taken").WithHint("use --force")
-	f.Answer("Status", conflict)
+	f.InjectErrors("Status", conflict)
 	_, err := operatorsvc.NewOperatorClient(p).Status(t.Context(), &operatorv1.StatusRequest{})
 	e := errs.From(err)
 	if e.Reason != "INTERCEPT_CONFLICT" || e.Hint != "use --force" || strings.Contains(err.Error(), "rpc error") {
@@ -98,7 +98,7 @@ func TestTheLastWordOfAServerBeatsTimeIsUp(t *testing.T) {
 	f := fakemanager.New(t, 1)
 	p := dialFake(t, f, fast())
 	for range 100 {
-		f.Answer("Status", errs.New(codes.Unavailable, "NO_QUORUM", "no leader"))
+		f.InjectErrors("Status", errs.New(codes.Unavailable, "NO_QUORUM", "no leader"))
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -202,7 +202,7 @@ func TestCertificatesAreExplained(t *testing.T) {
 	f := fakemanager.New(t, 2)
 	other := fakemanager.New(t, 0)
 	ctx := contextOf(f)
-	ctx.Bundle = other.Bundle
+	ctx.Bundle = other.ClientDir
 	_, err := Dial(t.Context(), ctx, Options{Patience: time.Hour})
 	if e := errs.From(err); e.Reason != pki.ReasonForeignCA || e.Hint == "" || e.Code != codes.Unauthenticated {
 		t.Errorf("foreign CA: %v (%s %s, hint %q)", err, e.Code, e.Reason, e.Hint)

@@ -14,7 +14,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // contextOf is a context for a client of f.
 func contextOf(f *fakemanager.Manager) Context {
-	return Context{Name: "test", Servers: f.Addresses(), Bundle: f.Bundle, Namespace: "shop"}
+	return Context{Name: "test", Servers: f.Addresses(), Bundle: f.ClientDir, Namespace: "shop"}
 }
 
 // fast are options under which a hung server is noticed soon.

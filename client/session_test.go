@@ -88,7 +88,7 @@ func TestForgottenSessionArrivesAnewWithItsIntercepts(t *testing.T) {
 	it := intercept(t, s)
 	await(t, s, EventActive)
 	old := s.ID()
-	f.Forget()
+	f.Reset()
 	await(t, s, EventRenewed)
 	await(t, s, EventActive)
 	if s.ID() == old {
@@ -120,7 +120,7 @@ func TestSessionOfARestoredSnapshotGoesOn(t *testing.T) {
 		sessions, intercepts := f.Sessions, f.Intercepts
 		restore = func() { f.Sessions, f.Intercepts = sessions, intercepts }
 	})
-	f.Forget()
+	f.Reset()
 	await(t, s, EventRenewed)
 	await(t, s, EventActive)
 	if s.ID() == old {
@@ -150,8 +150,8 @@ func TestInterceptThatCannotBeMadeAgainFails(t *testing.T) {
 	await(t, s, EventConnected)
 	it := intercept(t, s)
 	await(t, s, EventActive)
-	f.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, ReasonConflict, "bob has it now"))
-	f.Forget()
+	f.InjectErrors("CreateIntercept", errs.New(codes.FailedPrecondition, ReasonConflict, "bob has it now"))
+	f.Reset()
 	if e := await(t, s, EventFailed); errs.Reason(e.Err) != ReasonConflict {
 		t.Errorf("failed with %v, want %s", e.Err, ReasonConflict)
 	}
@@ -169,8 +169,8 @@ func TestObstaclesThatPassAreWaitedFor(t *testing.T) {
 	intercept(t, s)
 	await(t, s, EventActive)
 	// Its nodes have not reported the workload again yet.
-	f.Answer("EnsureAgent", errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "workload not found"))
-	f.Forget()
+	f.InjectErrors("EnsureAgent", errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "workload not found"))
+	f.Reset()
 	await(t, s, EventWarning)
 	await(t, s, EventActive)
 }
@@ -198,9 +198,9 @@ func TestSessionShowsSignsOfLife(t *testing.T) {
 	f := fakemanager.New(t, 1)
 	s := openSession(t, dialFake(t, f, fast()), func(o *SessionOptions) { o.RemainEvery = 10 * time.Millisecond })
 	await(t, s, EventConnected)
-	f.Answer("Remain", nil, errs.New(codes.Internal, "X", "an error that is not about the session"), nil)
+	f.InjectErrors("Remain", nil, errs.New(codes.Internal, "X", "an error that is not about the session"), nil)
 	// The third answer says that the session is gone.
-	f.Answer("Remain", errs.New(codes.NotFound, "SESSION_NOT_FOUND", "gone"))
+	f.InjectErrors("Remain", errs.New(codes.NotFound, "SESSION_NOT_FOUND", "gone"))
 	if e := await(t, s, EventReconnecting); errs.Code(e.Err) != codes.NotFound {
 		t.Errorf("cause = %v, want NotFound", e.Err)
 	}
@@ -256,7 +256,7 @@ func TestCloseDoesNotHangWithoutServers(t *testing.T) {
 func TestArrivalIsRefusedWithTheManagersWords(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	f.Answer("ArriveAsClient", errs.New(codes.InvalidArgument, "MISSING_FIELD", "name must not be empty"))
+	f.InjectErrors("ArriveAsClient", errs.New(codes.InvalidArgument, "MISSING_FIELD", "name must not be empty"))
 	_, err := OpenSession(t.Context(), dialFake(t, f, fast()), SessionOptions{})
 	if err == nil || err.Error() != "open a session: name must not be empty" || errs.Code(err) != codes.InvalidArgument {
 		t.Errorf("error = %v", err)
@@ -280,7 +280,7 @@ func TestStateOfTheInterceptIsTold(t *testing.T) {
 		{manager.InterceptDispositionType_ACTIVE, EventActive},
 		{manager.InterceptDispositionType_AGENT_ERROR, EventFailed},
 	} {
-		f.Dispose(step.disposition, "because")
+		f.SetDisposition(step.disposition, "because")
 		if e := await(t, s, step.kind); e.Intercept != "api" || e.Message == "" {
 			t.Errorf("event = %+v", e)
 		}
@@ -380,7 +380,7 @@ func TestRefusalHasTheReasonOfTheCreation(t *testing.T) {
 	f.Prepared = &manager.PreparedIntercept{Error: "port 80 is taken by bob", ErrorCategory: 1}
 	conflict := errs.New(codes.FailedPrecondition, ReasonConflict, "port 80 is taken by bob").WithHint("use --force")
 	s := openSession(t, dialFake(t, f, fast()))
-	f.Answer("CreateIntercept", conflict)
+	f.InjectErrors("CreateIntercept", conflict)
 	_, err := s.Intercept(t.Context(), spec())
 	if e := errs.From(err); e.Reason != ReasonConflict || e.Hint != "use --force" ||
 		err.Error() != `create intercept "api": port 80 is taken by bob` {

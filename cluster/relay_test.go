@@ -61,7 +61,7 @@ func TestClientsReachANodeThroughAnyServer(t *testing.T) {
 			used++
 			_, err := io.ReadFull(conn, answer)
 			must(t, err)
-			return ticket.Status(answer[0]) != ticket.Nobody
+			return ticket.Status(answer[0]) != ticket.NotListening
 		})
 		if s := ticket.Status(answer[0]); s != ticket.Joined {
 			t.Fatalf("%s: %s", at.Name, s)

@@ -119,7 +119,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	})
 	nodes := nodeapi.New(nodeapi.Config{Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log})
 	carriers := carrierapi.New(carrierapi.Config{
-		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HearsLeader: func() bool { return health.HasLeader(s.replica) },
+		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
 	})
 	registerUpstream := func(g *grpc.Server) {
 		managersvc.RegisterManagerServer(g, svc.manager)

@@ -168,7 +168,7 @@ func newFixture(t *testing.T, backend, pod, port string) *fixture {
 	r := &fixture{t: t, manager: fakemanager.New(t, 1), dir: t.TempDir()}
 	r.manager.Issue(pki.RoleNode, "node-a", filepath.Join(r.dir, "bundle"))
 	r.server = r.manager.Servers[0]
-	r.manager.Order(&nodev1.AgentAssignment{Namespace: "default", Workload: workloadName, PodUid: podUID})
+	r.manager.AssignAgents(&nodev1.AgentAssignment{Namespace: "default", Workload: workloadName, PodUid: podUID})
 
 	workloads := fmt.Sprintf("workloads: [{namespace: default, name: %s, pods: [{name: echo-0, uid: %s, %s, "+
 		"containers: [{name: app, env: {COLOUR: blue}, ports: [{name: http, port: %d%s}]}]}]}]\n",
@@ -294,7 +294,7 @@ func (r *fixture) serveLaptop() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.manager.OnTunnel(fakemanager.Owner(serveGreeting(r.t, ln, "laptop")))
+	r.manager.OnTunnel(fakemanager.ForwardTo(serveGreeting(r.t, ln, "laptop")))
 }
 
 // start runs the supervisor in the test process until stop is called or the test
@@ -336,7 +336,7 @@ func (r *fixture) start() (stop func() error) {
 // intercept creates an intercept and waits until it is active.
 func (r *fixture) intercept() {
 	r.t.Helper()
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", workloadName))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", workloadName))
 	r.manager.Await("an active intercept", func(s fakemanager.State) bool {
 		return s.Intercepts["client-1:one"].GetDisposition() == manager.InterceptDispositionType_ACTIVE
 	})

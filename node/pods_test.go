@@ -78,7 +78,7 @@ func newContainerFixture(t *testing.T) (*fixture, *containerdtest.Container, *ne
 	_, end := netnstest.Connect(t, downstream, c.Net(t))
 	r := newFixture(t, steal.NameSkLookup, "ip: 10.0.0.1, hostNetwork: true", "")
 	r.configure(steal.NameSkLookup, "containerd", map[string]any{"address": d.Address, "namespaces": []string{"default"}})
-	r.manager.Order(&nodev1.AgentAssignment{
+	r.manager.AssignAgents(&nodev1.AgentAssignment{
 		Namespace: "default", Workload: workloadName, PodUid: workload.PodUID("node-a", "default", "echo-0"),
 	})
 	r.dialFrom(downstream, end.V4)
@@ -111,7 +111,7 @@ func TestReplacedContainerIsPaused(t *testing.T) {
 	r.serveLaptop()
 	stop := r.start()
 	replace := func() {
-		r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", workloadName, func(i *manager.InterceptInfo) {
+		r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", workloadName, func(i *manager.InterceptInfo) {
 			i.Spec.Replace = true
 		}))
 		r.manager.Await("an active intercept", func(s fakemanager.State) bool {

@@ -59,8 +59,8 @@ func (h Hop) dialRelay(ctx context.Context, address string, use ticket.Use, role
 	if err != nil {
 		return nil, err
 	}
-	relayTicket := h.keys().MintPass(ticket.Pass{
-		Use: use, Holder: pki.ID{Cluster: Cluster, Role: role, Name: name}.String(), Node: NodeName, Server: address,
+	relayTicket := h.keys().MintTicket(ticket.RelayTicket{
+		Use: use, Subject: pki.ID{Cluster: Cluster, Role: role, Name: name}.String(), Node: NodeName, Server: address,
 		Expires: time.Now().Add(time.Minute),
 	})
 	return conn, carrier.Join(ctx, conn, use, relayTicket)

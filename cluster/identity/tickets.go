@@ -12,9 +12,9 @@ import (
 const (
 	// ticketsFollow is how long after that tickets are still made with the key
 	// before.
-	ticketsFollow = 2 * ticket.Life
+	ticketsFollow = 2 * ticket.TTL
 	// ticketsEnd is when those are refused: all have ended by then.
-	ticketsEnd = ticketsFollow + 2*ticket.Life
+	ticketsEnd = ticketsFollow + 2*ticket.TTL
 )
 
 // Tickets returns the keys that tickets are made and checked with at a moment.

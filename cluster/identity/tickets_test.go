@@ -36,12 +36,12 @@ func TestTicketsOutliveAChangeOfKeys(t *testing.T) {
 	apply(t, machine, changed, &commandv1.KeyRow{Id: id, Kind: KindSeal, Sealed: ring.Seal(id, secret), SealKeyId: ring.Active(), Active: true})
 
 	grantAt := func(keys ticket.Keys, at time.Time) []byte {
-		return ticket.MintGrant(keys.GrantKeys("n")[0], ticket.Grant{Node: "n", Expires: at.Add(ticket.Life)})
+		return ticket.MintGrant(keys.GrantKeys("n")[0], ticket.Grant{Node: "n", Expires: at.Add(ticket.TTL)})
 	}
-	for after := time.Duration(0); after < 2*ticketsEnd; after += ticket.Life / 4 {
+	for after := time.Duration(0); after < 2*ticketsEnd; after += ticket.TTL / 4 {
 		now := changed.Add(after)
 		had := before
-		if fetched := now.Add(-ticket.Life); !fetched.Before(changed) {
+		if fetched := now.Add(-ticket.TTL); !fetched.Before(changed) {
 			had = s.Tickets(fetched)
 		}
 		if _, err := ticket.VerifyGrant(had.GrantKeys("n"), grantAt(s.Tickets(now), now), now); err != nil {

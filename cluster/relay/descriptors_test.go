@@ -127,7 +127,7 @@ func (g *rig) pair(node string) (client, server *net.TCPConn, answer ticket.Stat
 	server = g.show(g.pass(ticket.Offer, node))
 	for {
 		client = g.show(g.pass(ticket.Reach, node))
-		if answer = status(g.t, client); answer != ticket.Nobody {
+		if answer = status(g.t, client); answer != ticket.NotListening {
 			return client, server, answer
 		}
 		_ = client.Close() // the offer is on its way

@@ -29,8 +29,8 @@ type offer struct {
 // offer lets a node wait until it is joined or closes the connection. That it
 // does is noticed at once, because a client that is joined with nobody would
 // wait in vain.
-func (r *Relay) offer(e *end, pass ticket.Pass) {
-	o := &offer{end: e, holder: pass.Holder, released: make(chan struct{})}
+func (r *Relay) offer(e *end, pass ticket.RelayTicket) {
+	o := &offer{end: e, holder: pass.Subject, released: make(chan struct{})}
 	if status, why := r.enter(pass.Node, o); status != ticket.Joined {
 		r.refuse(e, status, why)
 		return
@@ -52,7 +52,7 @@ func (r *Relay) enter(node string, o *offer) (ticket.Status, refusal) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.leaving {
-		return ticket.Leaving, refusedLeaving
+		return ticket.Draining, refusedLeaving
 	}
 	w := r.nodes[node]
 	if w == nil {

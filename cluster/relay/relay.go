@@ -54,7 +54,7 @@ type Relay struct {
 	// ctx ends the ways to other servers.
 	ctx    context.Context
 	cancel context.CancelFunc
-	once   *ticket.Once
+	once   *ticket.ReplayGuard
 	chunks chunks
 	count  counters
 
@@ -71,7 +71,7 @@ type Relay struct {
 func New(cfg Config) *Relay {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Relay{
-		cfg: cfg, ctx: ctx, cancel: cancel, once: ticket.NewOnce(0), nodes: make(map[string]*waiting),
+		cfg: cfg, ctx: ctx, cancel: cancel, once: ticket.NewReplayGuard(0), nodes: make(map[string]*waiting),
 		streams: make(map[*stream]struct{}), clients: make(map[string]int), idle: make(chan struct{}),
 	}
 }
@@ -101,27 +101,27 @@ func (r *Relay) Serve(conn net.Conn) {
 }
 
 // admit reads and checks the pass. It returns Joined when the holder may be.
-func (r *Relay) admit(e *end) (ticket.Pass, ticket.Status, refusal) {
+func (r *Relay) admit(e *end) (ticket.RelayTicket, ticket.Status, refusal) {
 	_ = e.conn.SetReadDeadline(time.Now().Add(preambleTimeout)) // fails only where reading does
 	use, raw, err := ticket.ReadPreamble(e.conn)
 	if err != nil {
-		return ticket.Pass{}, ticket.Refused, refusedPreamble
+		return ticket.RelayTicket{}, ticket.Refused, refusedPreamble
 	}
 	_ = e.conn.SetReadDeadline(time.Time{}) // as above
 	now := time.Now()
-	pass, err := r.cfg.Keys(now).VerifyPass(raw, r.cfg.Self, now)
-	if err != nil || pass.Use != use || r.cfg.Denied(pass.Holder) {
-		r.cfg.Logger.Debug("a pass was refused", "remote", e.conn.RemoteAddr(), "holder", pass.Holder, "node", pass.Node, "err", err)
+	pass, err := r.cfg.Keys(now).VerifyTicket(raw, r.cfg.Self, now)
+	if err != nil || pass.Use != use || r.cfg.Denied(pass.Subject) {
+		r.cfg.Logger.Debug("a pass was refused", "remote", e.conn.RemoteAddr(), "holder", pass.Subject, "node", pass.Node, "err", err)
 		return pass, ticket.Refused, refusedPass
 	}
 	if r.isLeaving() {
-		return pass, ticket.Leaving, refusedLeaving
+		return pass, ticket.Draining, refusedLeaving
 	}
 	if r.cfg.Crowded != nil && r.cfg.Crowded() || e.crowded() {
 		return pass, ticket.Overloaded, refusedCrowded
 	}
 	// Last, so that a pass that was not used remains good.
-	switch err := r.once.Take(pass, now); errs.Reason(err) {
+	switch err := r.once.Redeem(pass, now); errs.Reason(err) {
 	case "":
 		return pass, ticket.Joined, 0
 	case ticket.ReasonBusy:
@@ -138,8 +138,8 @@ func (r *Relay) refuse(e *end, status ticket.Status, why refusal) {
 
 // reach joins a client with the node that it wants, and returns when that is
 // over.
-func (r *Relay) reach(e *end, pass ticket.Pass) {
-	if r.hasEnough(pass.Holder) {
+func (r *Relay) reach(e *end, pass ticket.RelayTicket) {
+	if r.hasEnough(pass.Subject) {
 		r.refuse(e, ticket.Overloaded, refusedIdentity)
 		return
 	}
@@ -148,11 +148,11 @@ func (r *Relay) reach(e *end, pass ticket.Pass) {
 			o.end.reset() // it had gone; the next one
 			continue
 		}
-		r.join(e, o.end, pass.Holder, o.holder)
+		r.join(e, o.end, pass.Subject, o.holder)
 		return
 	}
 	if pass.Use == ticket.Hop {
-		r.refuse(e, ticket.Nobody, refusedNobody)
+		r.refuse(e, ticket.NotListening, refusedNobody)
 		return
 	}
 	other, status := r.forward(pass)
@@ -160,12 +160,12 @@ func (r *Relay) reach(e *end, pass ticket.Pass) {
 		r.refuse(e, status, refusedNobody)
 		return
 	}
-	r.join(e, other, pass.Holder, "")
+	r.join(e, other, pass.Subject, "")
 }
 
 // forward finds another server that joins the holder with the node.
-func (r *Relay) forward(pass ticket.Pass) (*end, ticket.Status) {
-	status := ticket.Nobody
+func (r *Relay) forward(pass ticket.RelayTicket) (*end, ticket.Status) {
+	status := ticket.NotListening
 	for _, s := range r.cfg.Elsewhere(pass.Node) {
 		if s.ID == r.cfg.Self {
 			continue
@@ -175,7 +175,7 @@ func (r *Relay) forward(pass ticket.Pass) (*end, ticket.Status) {
 		case e != nil:
 			return e, ticket.Joined
 		case r.ctx.Err() != nil:
-			return nil, ticket.Leaving
+			return nil, ticket.Draining
 		case err != nil:
 			r.cfg.Logger.Debug("a client could not be forwarded", "server", s.ID, "node", pass.Node, "err", err)
 		case answer == ticket.Overloaded:
@@ -186,7 +186,7 @@ func (r *Relay) forward(pass ticket.Pass) (*end, ticket.Status) {
 }
 
 // hop asks another server. Its answer is Joined if and only if there is an end.
-func (r *Relay) hop(s Server, pass ticket.Pass) (*end, ticket.Status, error) {
+func (r *Relay) hop(s Server, pass ticket.RelayTicket) (*end, ticket.Status, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, hopTimeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Address)
@@ -209,10 +209,10 @@ func (r *Relay) hop(s Server, pass ticket.Pass) (*end, ticket.Status, error) {
 }
 
 // ask shows a pass for the holder of another one, and returns the answer.
-func (r *Relay) ask(conn net.Conn, s Server, pass ticket.Pass) (ticket.Status, error) {
+func (r *Relay) ask(conn net.Conn, s Server, pass ticket.RelayTicket) (ticket.Status, error) {
 	now := time.Now()
-	mine := r.cfg.Keys(now).MintPass(ticket.Pass{
-		Use: ticket.Hop, Holder: pass.Holder, Node: pass.Node, Server: s.ID, Expires: now.Add(hopTimeout + ticket.Slack),
+	mine := r.cfg.Keys(now).MintTicket(ticket.RelayTicket{
+		Use: ticket.Hop, Subject: pass.Subject, Node: pass.Node, Server: s.ID, Expires: now.Add(hopTimeout + ticket.ClockSkew),
 	})
 	if _, err := conn.Write(ticket.Preamble(ticket.Hop, mine)); err != nil {
 		return ticket.Refused, err

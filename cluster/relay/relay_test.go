@@ -20,22 +20,22 @@ func TestBadPassesAreRefusedAndDisturbNobody(t *testing.T) {
 	client, node := g.joined("n1")
 	g.wait("n1", 1)
 
-	change := func(use ticket.Use, f func(*ticket.Pass)) []byte {
+	change := func(use ticket.Use, f func(*ticket.RelayTicket)) []byte {
 		p := g.pass(use, "n1")
 		f(&p)
-		return clusterKeys.MintPass(p)
+		return clusterKeys.MintTicket(p)
 	}
-	good := change(ticket.Reach, func(*ticket.Pass) {})
+	good := change(ticket.Reach, func(*ticket.RelayTicket) {})
 	foreign := ticket.Derive(bytes.Repeat([]byte{8}, 32))
 	flipped := bytes.Clone(good)
 	flipped[20] ^= 1
 	for what, first := range map[string][]byte{
-		"expired":                ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.Pass) { p.Expires = time.Now() })),
-		"for another relay":      ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.Pass) { p.Server = "s2" })),
-		"of another cluster":     ticket.Preamble(ticket.Reach, foreign.MintPass(g.pass(ticket.Reach, "n1"))),
+		"expired":                ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Expires = time.Now() })),
+		"for another relay":      ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Server = "s2" })),
+		"of another cluster":     ticket.Preamble(ticket.Reach, foreign.MintTicket(g.pass(ticket.Reach, "n1"))),
 		"changed":                ticket.Preamble(ticket.Reach, flipped),
 		"empty":                  ticket.Preamble(ticket.Reach, nil),
-		"a node's, to reach it":  ticket.Preamble(ticket.Reach, change(ticket.Offer, func(*ticket.Pass) {})),
+		"a node's, to reach it":  ticket.Preamble(ticket.Reach, change(ticket.Offer, func(*ticket.RelayTicket) {})),
 		"a client's, as a node":  ticket.Preamble(ticket.Offer, good),
 		"a client's, as a hop":   ticket.Preamble(ticket.Hop, good),
 		"of an unknown use":      ticket.Preamble(9, good),
@@ -71,7 +71,7 @@ func TestNobodyWaits(t *testing.T) {
 	t.Parallel()
 	g := newRig(t, "s1")
 	g.wait("n2", 1)
-	refused(t, "another node waits", g.show(g.pass(ticket.Reach, "n1")), ticket.Nobody)
+	refused(t, "another node waits", g.show(g.pass(ticket.Reach, "n1")), ticket.NotListening)
 }
 
 // TestDeadOffersAreSkipped: a client is joined with a connection that lives,
@@ -146,7 +146,7 @@ func TestForwardedOnce(t *testing.T) {
 	a.others.Store(&[]Server{{"a", a.address}, {"gone", "127.0.0.1:1"}, {"b", b.address}})
 	b.others.Store(&[]Server{{"c", c.address}})
 	c.wait("n1", 1)
-	refused(t, "two hops", a.show(a.pass(ticket.Reach, "n1")), ticket.Nobody)
+	refused(t, "two hops", a.show(a.pass(ticket.Reach, "n1")), ticket.NotListening)
 	node := b.wait("n1", 1)[0]
 	client := a.show(a.pass(ticket.Reach, "n1"))
 	for what, conn := range map[string]io.Reader{"client": client, "node": node} {
@@ -197,9 +197,9 @@ func TestStop(t *testing.T) {
 				defer close(stopped)
 				g.Stop(grace)
 			}()
-			refused(t, "an offer that waits", waits, ticket.Leaving)
-			refused(t, "a new client", g.show(g.pass(ticket.Reach, "n1")), ticket.Leaving)
-			refused(t, "a new offer", g.show(g.pass(ticket.Offer, "n1")), ticket.Leaving)
+			refused(t, "an offer that waits", waits, ticket.Draining)
+			refused(t, "a new client", g.show(g.pass(ticket.Reach, "n1")), ticket.Draining)
+			refused(t, "a new offer", g.show(g.pass(ticket.Offer, "n1")), ticket.Draining)
 			if grace < patience {
 				if _, err := client.Read(make([]byte, 1)); err == nil || err == io.EOF {
 					t.Errorf("%v, want a reset", err)
@@ -224,7 +224,7 @@ func TestStreamsOfAClientAreBounded(t *testing.T) {
 	node := g.wait("n1", 1)[0]
 	refused(t, "a third stream", g.show(g.pass(ticket.Reach, "n1")), ticket.Overloaded)
 	bob := g.pass(ticket.Reach, "n1")
-	bob.Holder = "spiffe://test/client/bob"
+	bob.Subject = "spiffe://test/client/bob"
 	client := g.show(bob)
 	if s := status(t, client); s != ticket.Joined {
 		t.Errorf("another client: %s", s)

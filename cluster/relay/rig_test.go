@@ -83,12 +83,12 @@ func serve(ln net.Listener, r *Relay, wg *sync.WaitGroup) {
 }
 
 // pass is one that is good.
-func (g *rig) pass(use ticket.Use, node string) ticket.Pass {
+func (g *rig) pass(use ticket.Use, node string) ticket.RelayTicket {
 	holder := "spiffe://test/client/ann"
 	if use == ticket.Offer {
 		holder = "spiffe://test/node/" + node
 	}
-	return ticket.Pass{Use: use, Holder: holder, Node: node, Server: g.id, Expires: time.Now().Add(time.Minute)}
+	return ticket.RelayTicket{Use: use, Subject: holder, Node: node, Server: g.id, Expires: time.Now().Add(time.Minute)}
 }
 
 // dial connects and sends something first.
@@ -108,9 +108,9 @@ func dial(t testing.TB, address string, first []byte) *net.TCPConn {
 	return conn.(*net.TCPConn)
 }
 
-func (g *rig) show(p ticket.Pass) *net.TCPConn {
+func (g *rig) show(p ticket.RelayTicket) *net.TCPConn {
 	g.t.Helper()
-	return dial(g.t, g.address, ticket.Preamble(p.Use, clusterKeys.MintPass(p)))
+	return dial(g.t, g.address, ticket.Preamble(p.Use, clusterKeys.MintTicket(p)))
 }
 
 // wait makes n connections on which a node waits, and returns when all do.

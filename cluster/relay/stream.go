@@ -22,7 +22,7 @@ func (r *Relay) join(client, node *end, clientID, nodeID string) {
 	s := &stream{client: client, node: node, clientID: clientID, nodeID: nodeID}
 	if !r.begin(s) {
 		node.reset()
-		r.refuse(client, ticket.Leaving, refusedLeaving)
+		r.refuse(client, ticket.Draining, refusedLeaving)
 		return
 	}
 	defer r.end(s)
@@ -114,7 +114,7 @@ func (r *Relay) Stop(grace time.Duration) {
 		r.cancel()
 		for _, w := range r.nodes {
 			for _, o := range w.offers {
-				_ = o.end.say(ticket.Leaving) // who has gone needs no answer
+				_ = o.end.say(ticket.Draining) // who has gone needs no answer
 				o.end.wake()
 			}
 		}

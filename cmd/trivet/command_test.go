@@ -129,7 +129,7 @@ func TestServerErrors(t *testing.T) {
 		{errs.New(codes.Internal, "BROKEN", "a broken\nstate"), 1},
 		{errs.New(codes.DeadlineExceeded, "SLOW", "too slow"), 7},
 	} {
-		fx.Manager.Answer("ListSessions", tt.err, tt.err)
+		fx.Manager.InjectErrors("ListSessions", tt.err, tt.err)
 		_, stderr, code := fx.Run("session", "list")
 		if code != tt.exit || strings.Contains(stderr, "rpc error") || strings.Count(stderr, "\n") > 2 {
 			t.Errorf("%s: exit %d, %q", tt.err.Code, code, stderr)
@@ -149,7 +149,7 @@ func TestTimeoutAndNoServer(t *testing.T) {
 	fx := clitest.New(t, 1, commands...)
 	unavailable := errs.New(codes.Unavailable, "NO_QUORUM", "no leader")
 	for range 100 {
-		fx.Manager.Answer("ListNodes", unavailable)
+		fx.Manager.InjectErrors("ListNodes", unavailable)
 	}
 	if _, stderr, code := fx.Run("node", "list", "--timeout", "500ms"); code != 6 || !strings.Contains(stderr, "no leader") {
 		t.Errorf("no leader: exit %d, %q", code, stderr)

@@ -1,10 +1,9 @@
-// Package errs carries the errors that reach a user: a code, a stable reason,
-// what happened and what to do about it.
+// Package errs defines user-facing errors, which have a gRPC code, a stable reason,
+// a message and an optional hint.
 //
-// The package owns the shape, not the catalogue: each package declares the
-// reasons it detects. Conversion to a gRPC status happens once, at the edge of
-// a service (Status), and back again once, in a client (From); nothing in
-// between looks at text.
+// Each package declares its own reasons; docs/reasons.md lists them all. Servers
+// convert errors with [Status] and clients convert them back with [From], so no
+// code needs to inspect error text.
 package errs
 
 import (
@@ -21,30 +20,28 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// Domain is the ErrorInfo domain of every error that trivet makes.
+// Domain is the google.rpc.ErrorInfo domain of trivet's errors.
 const Domain = "trivet"
 
-// Error is an error with a code, a reason and a hint. The zero value is not
-// useful; make one with New.
+// Error is a user-facing error. Create one with [New].
 type Error struct {
-	// Code is the gRPC code that a client sees.
+	// Code is the gRPC status code.
 	Code codes.Code
-	// Reason is UPPER_SNAKE and stable: programs may branch on it.
+	// Reason is a stable UPPER_SNAKE_CASE identifier for programs to match.
 	Reason string
-	// Message says what was attempted and why it did not work, one line.
+	// Message describes the failure in one line.
 	Message string
-	// Hint says what to do, one line; may be empty.
+	// Hint optionally suggests a remedy in one line.
 	Hint string
-	// RetryAfter asks the client to wait that long before it tries again;
-	// zero when a retry would not help.
+	// RetryAfter, if positive, is how long the client should wait before retrying.
 	RetryAfter time.Duration
-	// Meta holds further facts by key (leader address, revision, ...).
+	// Meta holds additional details, such as the leader's address.
 	Meta map[string]string
 
 	cause error
 }
 
-// New makes an Error.
+// New returns an Error whose message is formatted as by [fmt.Errorf].
 func New(code codes.Code, reason, format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
 	return &Error{Code: code, Reason: reason, Message: err.Error(), cause: errors.Unwrap(err)}
@@ -64,7 +61,7 @@ func (e *Error) WithRetry(d time.Duration) *Error {
 	return &c
 }
 
-// WithMeta returns a copy of e with one more fact.
+// WithMeta returns a copy of e with the metadata key set to value.
 func (e *Error) WithMeta(key, value string) *Error {
 	c := *e
 	c.Meta = map[string]string{key: value}
@@ -76,13 +73,13 @@ func (e *Error) WithMeta(key, value string) *Error {
 	return &c
 }
 
-// Error returns the message, without hint.
+// Error returns the message without the hint.
 func (e *Error) Error() string { return e.Message }
 
 // Unwrap returns the error that was wrapped with %w, if any.
 func (e *Error) Unwrap() error { return e.cause }
 
-// GRPCStatus makes an Error usable wherever grpc-go looks for a status.
+// GRPCStatus returns e as a gRPC status with ErrorInfo and RetryInfo details.
 func (e *Error) GRPCStatus() *status.Status {
 	s := status.New(e.Code, e.Message)
 	info := &errdetails.ErrorInfo{Reason: e.Reason, Domain: Domain, Metadata: e.Meta}
@@ -93,8 +90,7 @@ func (e *Error) GRPCStatus() *status.Status {
 		}
 		info.Metadata = meta
 	}
-	// WithDetails fails only for an OK status or a message that does not
-	// marshal; neither can come from here, and the plain status is still right.
+	// If the details cannot be attached, the plain status is still correct.
 	if e.RetryAfter > 0 {
 		if d, err := s.WithDetails(info, &errdetails.RetryInfo{RetryDelay: durationpb.New(e.RetryAfter)}); err == nil {
 			return d
@@ -107,9 +103,9 @@ func (e *Error) GRPCStatus() *status.Status {
 	return s
 }
 
-// Status returns the error to hand to grpc-go: an Error keeps code and
-// details, context errors get their codes, a status passes, the rest is
-// Internal with its text.
+// Status converts err for returning from a gRPC handler. An Error or status keeps
+// its code and details, a context error gets the matching code, and any other error
+// becomes Internal.
 func Status(err error) error {
 	if err == nil {
 		return nil
@@ -130,8 +126,8 @@ func Status(err error) error {
 	return status.Error(codes.Internal, err.Error())
 }
 
-// From reads an error that came over gRPC (or any other) back into an Error.
-// It returns nil for nil. Errors without details get the code's name as reason.
+// From converts any error, including one received over gRPC, to an Error. It
+// returns nil if err is nil. If err has no reason, one is derived from its code.
 func From(err error) *Error {
 	if err == nil {
 		return nil
@@ -158,14 +154,14 @@ func From(err error) *Error {
 			out.Meta = d.GetMetadata()
 			out.Hint = d.GetMetadata()["hint"]
 		case *errdetails.RetryInfo:
-			// Whoever answered may ask for less than nothing.
+			// The peer may send a negative delay.
 			out.RetryAfter = max(0, d.GetRetryDelay().AsDuration())
 		}
 	}
 	return out
 }
 
-// Code returns the gRPC code of err (OK for nil).
+// Code returns the gRPC code of err, or OK if err is nil.
 func Code(err error) codes.Code {
 	if err == nil {
 		return codes.OK
@@ -173,7 +169,7 @@ func Code(err error) codes.Code {
 	return From(err).Code
 }
 
-// Reason returns the reason of err ("" for nil).
+// Reason returns the reason of err, or "" if err is nil.
 func Reason(err error) string {
 	if err == nil {
 		return ""

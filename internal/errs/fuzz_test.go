@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// FuzzFrom: whatever status a server answers with, it is an error with a reason
-// and a wait that makes sense, and it stays the same when it is passed on.
+// FuzzFrom checks that any status converts to a well-formed Error that survives
+// another round trip.
 func FuzzFrom(f *testing.F) {
 	add := func(s *status.Status, details ...*errdetails.RetryInfo) {
 		for _, d := range details {
@@ -35,21 +35,21 @@ func FuzzFrom(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		p := new(spb.Status)
 		if proto.Unmarshal(raw, p) != nil || p.GetCode() == 0 {
-			return // no status, or none of an error
+			return // not an error status
 		}
 		e := From(status.ErrorProto(p))
 		if e.Code != codes.Code(p.GetCode()) || e.Message != p.GetMessage() {
-			t.Errorf("%v was read as %s %q", p, e.Code, e.Message)
+			t.Errorf("From(%v) has code %s and message %q", p, e.Code, e.Message)
 		}
 		if e.Reason == "" {
-			t.Errorf("%v has no reason", p)
+			t.Errorf("From(%v) has no reason", p)
 		}
 		if e.RetryAfter < 0 {
-			t.Errorf("%v is to be tried again %s ago", p, -e.RetryAfter)
+			t.Errorf("From(%v).RetryAfter = -%s, want at least 0", p, -e.RetryAfter)
 		}
 		again := From(e.GRPCStatus().Err())
 		if again.Code != e.Code || again.Reason != e.Reason || again.Hint != e.Hint || again.RetryAfter != e.RetryAfter {
-			t.Errorf("%+v becomes %+v when it is passed on", e, again)
+			t.Errorf("round trip of %+v = %+v", e, again)
 		}
 	})
 }

@@ -1,9 +1,8 @@
-// Package existing names what is to become of the connections that run between
-// visitors and an app when an intercept of the app's port begins.
+// Package existing defines how an agent treats connections that are already
+// established when an intercept begins.
 //
-// The choice travels in the metadata of the intercept's specification, which the
-// published contract leaves to its users: agents of others ignore it, and keep
-// such connections.
+// The mode travels in the free-form metadata of the Telepresence InterceptSpec.
+// Stock agents ignore it and keep such connections.
 package existing
 
 import (
@@ -15,29 +14,28 @@ import (
 	"trivet/internal/errs"
 )
 
-// Mode is the choice. The zero value means Keep.
+// A Mode is a policy for established connections. The zero value means Keep.
 type Mode string
 
-// The choices.
+// The supported modes.
 const (
-	// Keep leaves them alone: they stay with the app until they end.
+	// Keep leaves connections with the application until they end.
 	Keep Mode = "keep"
-	// Drain ends each when it is idle, and those that are left at a deadline.
+	// Drain closes each connection when it is idle, or at a deadline.
 	Drain Mode = "drain"
-	// Kill ends all of them at once.
+	// Kill closes all connections immediately.
 	Kill Mode = "kill"
 )
 
-// ReasonBadMode: there is no such choice.
+// ReasonBadMode is the error reason for an unknown mode.
 const ReasonBadMode = "BAD_EXISTING"
 
-// key is where the metadata has it.
-const key = "trivet-existing"
+const metadataKey = "trivet-existing"
 
-// Names lists the choices as users write them.
+// Names returns the names of all modes.
 func Names() []string { return []string{string(Keep), string(Drain), string(Kill)} }
 
-// Parse reads a choice; no text is Keep.
+// Parse returns the named mode. The empty string means Keep.
 func Parse(text string) (Mode, error) {
 	switch m := Mode(text); m {
 	case "":
@@ -49,16 +47,16 @@ func Parse(text string) (Mode, error) {
 	if near := config.Closest(text, Names()); near != "" {
 		hint = "did you mean " + near + "?"
 	}
-	return Keep, errs.New(codes.InvalidArgument, ReasonBadMode, "existing connections cannot be treated by %q", text).WithHint("%s", hint)
+	return Keep, errs.New(codes.InvalidArgument, ReasonBadMode, "unknown mode %q for existing connections", text).WithHint("%s", hint)
 }
 
-// Metadata is how a specification says it; nil for Keep.
+// Metadata encodes m as intercept metadata. It returns nil for Keep.
 func (m Mode) Metadata() map[string]string {
 	if m == "" || m == Keep {
 		return nil
 	}
-	return map[string]string{key: string(m)}
+	return map[string]string{metadataKey: string(m)}
 }
 
-// Of is the reverse of Metadata.
-func Of(metadata map[string]string) (Mode, error) { return Parse(metadata[key]) }
+// FromMetadata returns the mode encoded in intercept metadata.
+func FromMetadata(metadata map[string]string) (Mode, error) { return Parse(metadata[metadataKey]) }

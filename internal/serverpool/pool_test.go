@@ -132,7 +132,7 @@ func TestRetrySkipsServerThatIsDown(t *testing.T) {
 		pool, _ := connect(t, m)
 		fail(m.Servers[1])
 		for range 2 { // before and after the pool learns that s2 is down
-			m.Answer("Status", errNoQuorum)
+			m.InjectErrors("Status", errNoQuorum)
 			wantServer(t, pool, "s3")
 		}
 		wantServer(t, pool, "s1")

@@ -1,33 +1,19 @@
-// Package ticket makes and checks the short-lived proofs with which clients
-// and nodes meet over native tunnels.
+// Package ticket creates and verifies the short-lived tokens that connect clients
+// to nodes.
 //
-// # Two kinds
+// A [RelayTicket] admits one connection to one relay. It is sent in a [Preamble],
+// and the relay responds with a [Status]. The relay records the ticket's nonce in a
+// [ReplayGuard] to prevent reuse.
 //
-// A [Pass] is good for one connection through one relay. Servers mint and
-// verify passes; the relay that takes one remembers its nonce ([Once]), so that
-// it is not taken twice.
+// A [Grant] proves to a node that a client owns a session. It can be reused until
+// it expires, but only with that client's certificate.
 //
-// A [Grant] proves to a node whose session a client has. It may be shown as
-// often as the client likes: what it says stays true until it ends, and the
-// client's certificate has to agree with it.
+// All keys are derived from the cluster's keys by [Derive], so any server can
+// verify the tickets of any other without shared storage. Grant keys are derived
+// per node, so a node cannot forge grants for other nodes.
 //
-// A pass is shown to a relay in a [Preamble], and answered with a [Status].
+// A token consists of a version, a kind, its claims in a fixed order, and an
+// HMAC-SHA-256 of all these. It is about 150 bytes long and is not encrypted.
 //
-// # Keys
-//
-// All keys follow from one of the cluster ([Derive]), so that any server can
-// mint what any other verifies and nothing is stored. The key of grants
-// follows from the name of the node too: a node can verify, and forge, only
-// what is meant for itself.
-//
-// # Form
-//
-// Version, kind, claims in a fixed order, HMAC-SHA-256 of all that: about 150
-// bytes, never more than [MaxLen]. Nothing of a ticket is secret but the right
-// to use it.
-//
-// # Concurrency
-//
-// Keys never change once made; all functions and [Once] may be used by several
-// goroutines.
+// Everything in this package is safe for concurrent use.
 package ticket

@@ -11,50 +11,51 @@ import (
 	"trivet/internal/errs"
 )
 
-// Reasons of the errors that this package makes.
+// Error reasons returned by this package.
 const (
-	// ReasonInvalid: it is no ticket, was changed, or was made with a key that
-	// is not known here.
+	// ReasonInvalid means that a ticket is malformed, altered, or signed with an
+	// unknown key.
 	ReasonInvalid = "TICKET_INVALID"
-	// ReasonExpired: the time of the ticket is over.
+	// ReasonExpired means that a ticket has expired.
 	ReasonExpired = "TICKET_EXPIRED"
-	// ReasonForeign: the pass is for another server.
-	ReasonForeign = "TICKET_FOREIGN"
-	// ReasonUsed: the pass was used before.
+	// ReasonWrongServer means that a relay ticket is for another server.
+	ReasonWrongServer = "TICKET_FOREIGN"
+	// ReasonUsed means that a relay ticket has already been used.
 	ReasonUsed = "TICKET_USED"
-	// ReasonBusy: so many passes are remembered that no other is taken.
+	// ReasonBusy means that the replay guard is full.
 	ReasonBusy = "TICKET_BUSY"
 )
 
-// Life is how long tickets are good for, as whoever gets them is told. They are
-// made to last Slack longer, because the clocks of servers and nodes differ.
+// TTL is the lifetime advertised to a ticket's recipient. Tickets are valid for
+// ClockSkew longer, to tolerate differences between clocks.
 const (
-	Life  = time.Minute
-	Slack = 5 * time.Second
+	TTL       = time.Minute
+	ClockSkew = 5 * time.Second
 )
 
 const (
 	// version is the first byte of every ticket.
 	version = 1
 
-	kindPass  = 1
+	kindRelay = 1
 	kindGrant = 2
 
-	// MaxText is the longest name in a ticket, in bytes: a SPIFFE id fits.
-	MaxText = 512
-	// MaxLen is the longest ticket that is looked at, in bytes.
+	// MaxString is the maximum length of a string claim in bytes, enough for a SPIFFE
+	// ID.
+	MaxString = 512
+	// MaxLen is the maximum length of a ticket in bytes.
 	MaxLen = 1024
 
-	headLen = 2
+	headerLen = 2
 )
 
-// encoder writes a ticket.
+// An encoder serializes the claims of a ticket.
 type encoder struct {
-	out []byte
-	bad bool // a text was too long
+	out    []byte
+	failed bool // a string exceeded MaxString
 }
 
-func begin(kind byte) *encoder {
+func newEncoder(kind byte) *encoder {
 	return &encoder{out: append(make([]byte, 0, 256), version, kind)}
 }
 
@@ -63,18 +64,18 @@ func (e *encoder) bytes(b []byte)   { e.out = append(e.out, b...) }
 func (e *encoder) uint64(n uint64)  { e.out = binary.BigEndian.AppendUint64(e.out, n) }
 func (e *encoder) time(t time.Time) { e.uint64(uint64(t.UnixNano())) }
 
-func (e *encoder) text(s string) {
-	if len(s) > MaxText {
-		e.bad = true
+func (e *encoder) string(s string) {
+	if len(s) > MaxString {
+		e.failed = true
 		return
 	}
 	e.out = binary.BigEndian.AppendUint16(e.out, uint16(len(s)))
 	e.out = append(e.out, s...)
 }
 
-// seal returns the ticket, nil if nobody would take it.
-func (e *encoder) seal(key []byte) []byte {
-	if e.bad || len(e.out)+sha256.Size > MaxLen {
+// sign appends the MAC and returns the ticket, or nil if it exceeds a size limit.
+func (e *encoder) sign(key []byte) []byte {
+	if e.failed || len(e.out)+sha256.Size > MaxLen {
 		return nil
 	}
 	return mac(key, e.out).Sum(e.out)
@@ -86,33 +87,34 @@ func mac(key, text []byte) interface{ Sum([]byte) []byte } {
 	return h
 }
 
-// decoder reads the claims of a ticket that is known to be genuine. After an
-// error all that it returns is empty.
+// A decoder reads the claims of an authenticated ticket. After an error it returns
+// zero values.
 type decoder struct {
-	rest []byte
-	bad  bool
+	rest   []byte
+	failed bool
 }
 
-// open finds the key that made the ticket.
-func open(keys [][]byte, kind byte, ticket []byte) (*decoder, error) {
-	if len(ticket) < headLen+sha256.Size || len(ticket) > MaxLen {
-		return nil, invalid("%d bytes are no ticket", len(ticket))
+// authenticate checks the ticket's header and MAC and returns a decoder for its
+// claims.
+func authenticate(keys [][]byte, kind byte, ticket []byte) (*decoder, error) {
+	if len(ticket) < headerLen+sha256.Size || len(ticket) > MaxLen {
+		return nil, invalidError("bad length %d", len(ticket))
 	}
 	text, sum := ticket[:len(ticket)-sha256.Size], ticket[len(ticket)-sha256.Size:]
 	if text[0] != version || text[1] != kind {
-		return nil, invalid("it has version %d and kind %d, not %d and %d", text[0], text[1], version, kind)
+		return nil, invalidError("version %d and kind %d, expected %d and %d", text[0], text[1], version, kind)
 	}
 	for _, key := range keys {
 		if hmac.Equal(mac(key, text).Sum(nil), sum) {
-			return &decoder{rest: text[headLen:]}, nil
+			return &decoder{rest: text[headerLen:]}, nil
 		}
 	}
-	return nil, invalid("it was changed, or made with a key that is not known here")
+	return nil, invalidError("signature does not match any known key")
 }
 
 func (d *decoder) bytes(n int) []byte {
-	if d.bad || len(d.rest) < n {
-		d.bad = true
+	if d.failed || len(d.rest) < n {
+		d.failed = true
 		return make([]byte, n)
 	}
 	out := d.rest[:n]
@@ -124,35 +126,35 @@ func (d *decoder) byte() byte      { return d.bytes(1)[0] }
 func (d *decoder) uint64() uint64  { return binary.BigEndian.Uint64(d.bytes(8)) }
 func (d *decoder) time() time.Time { return time.Unix(0, int64(d.uint64())) }
 
-func (d *decoder) text() string {
+func (d *decoder) string() string {
 	n := int(binary.BigEndian.Uint16(d.bytes(2)))
-	if n > MaxText {
-		d.bad = true
+	if n > MaxString {
+		d.failed = true
 		return ""
 	}
 	text := d.bytes(n)
-	if d.bad {
+	if d.failed {
 		return ""
 	}
 	return string(text)
 }
 
-func (d *decoder) end() error {
-	if d.bad || len(d.rest) > 0 {
-		return invalid("its claims are not those of this version")
+func (d *decoder) finish() error {
+	if d.failed || len(d.rest) > 0 {
+		return invalidError("malformed claims")
 	}
 	return nil
 }
 
-func fresh(expires, now time.Time) error {
+func checkExpiry(expires, now time.Time) error {
 	if now.Before(expires) {
 		return nil
 	}
-	return errs.New(codes.Unauthenticated, ReasonExpired, "the ticket ended %s ago", now.Sub(expires).Round(time.Millisecond)).
-		WithHint("fetch new ones; if those have ended too, the clocks differ")
+	return errs.New(codes.Unauthenticated, ReasonExpired, "ticket expired %s ago", now.Sub(expires).Round(time.Millisecond)).
+		WithHint("request new tickets; if they are also expired, check for clock skew")
 }
 
-func invalid(format string, args ...any) *errs.Error {
-	return errs.New(codes.Unauthenticated, ReasonInvalid, "read a ticket: "+format, args...).
-		WithHint("fetch new ones from a server of this cluster")
+func invalidError(format string, args ...any) *errs.Error {
+	return errs.New(codes.Unauthenticated, ReasonInvalid, "invalid ticket: "+format, args...).
+		WithHint("request new tickets from a server of this cluster")
 }

@@ -2,45 +2,44 @@ package ticket
 
 import "time"
 
-// Grant proves to a node whose session a client has.
+// A Grant, or session grant, proves to a node that a client owns a session.
 type Grant struct {
-	// Node is the name of the node that it is for.
+	// Node is the name of the node that verifies the grant.
 	Node string
-	// Client is the SPIFFE id of the session's owner.
+	// Client is the SPIFFE ID of the session's owner.
 	Client string
-	// Session is the session's id.
+	// Session is the session ID.
 	Session string
-	// Epoch tells sessions of one id apart: a higher one is newer.
+	// Epoch distinguishes sessions with the same ID. Higher is newer.
 	Epoch uint64
-	// Expires is when it ends, to the nanosecond.
+	// Expires is the first instant at which verification fails.
 	Expires time.Time
 }
 
-// MintGrant makes a grant with a key of the node that it is for, see
-// [Keys.GrantKeys]. It returns nil when a name is longer than MaxText: no node
-// would take it.
+// MintGrant signs g with one of the node's keys; see [Keys.GrantKeys]. It returns
+// nil if a claim is longer than MaxString.
 func MintGrant(key []byte, g Grant) []byte {
-	e := begin(kindGrant)
+	e := newEncoder(kindGrant)
 	e.time(g.Expires)
 	e.uint64(g.Epoch)
-	e.text(g.Node)
-	e.text(g.Client)
-	e.text(g.Session)
-	return e.seal(key)
+	e.string(g.Node)
+	e.string(g.Client)
+	e.string(g.Session)
+	return e.sign(key)
 }
 
-// VerifyGrant returns what a grant says if one of keys has made it and it has
-// not ended. The error is an [errs.Error] with a reason of this package.
+// VerifyGrant returns the claims of a grant if it is signed with one of keys and
+// has not expired.
 func VerifyGrant(keys [][]byte, ticket []byte, now time.Time) (Grant, error) {
-	d, err := open(keys, kindGrant, ticket)
+	d, err := authenticate(keys, kindGrant, ticket)
 	if err != nil {
 		return Grant{}, err
 	}
-	g := Grant{Expires: d.time(), Epoch: d.uint64(), Node: d.text(), Client: d.text(), Session: d.text()}
-	if err := d.end(); err != nil {
+	g := Grant{Expires: d.time(), Epoch: d.uint64(), Node: d.string(), Client: d.string(), Session: d.string()}
+	if err := d.finish(); err != nil {
 		return Grant{}, err
 	}
-	if err := fresh(g.Expires, now); err != nil {
+	if err := checkExpiry(g.Expires, now); err != nil {
 		return Grant{}, err
 	}
 	return g, nil

@@ -5,36 +5,35 @@ import (
 	"crypto/sha256"
 )
 
-// Keys are what servers mint and verify with. The zero value verifies nothing
-// and must not mint.
+// Keys holds a server's signing keys. The zero value rejects all tickets and must
+// not be used to mint them.
 type Keys struct {
-	roots [][]byte
-	pass  [][]byte
+	grantRoots [][]byte
+	relay      [][]byte
 }
 
-// Derive makes the keys that follow from those of the cluster, which are
-// random and have 32 bytes each. What is minted is minted with the first; what
-// any of them has minted is accepted.
+// Derive derives ticket keys from the cluster's random 32-byte keys. The first key
+// signs, and all of them verify.
 func Derive(cluster ...[]byte) Keys {
 	var k Keys
 	for _, root := range cluster {
-		k.roots = append(k.roots, derive(root, "trivet ticket grant"))
-		k.pass = append(k.pass, derive(root, "trivet ticket pass"))
+		k.grantRoots = append(k.grantRoots, derive(root, "trivet ticket grant"))
+		k.relay = append(k.relay, derive(root, "trivet ticket relay"))
 	}
 	return k
 }
 
-// GrantKeys returns the keys of grants for a node, the one to mint with first.
+// GrantKeys returns the grant keys for a node, starting with the signing key.
 func (k Keys) GrantKeys(node string) [][]byte {
-	out := make([][]byte, len(k.roots))
-	for i, root := range k.roots {
+	out := make([][]byte, len(k.grantRoots))
+	for i, root := range k.grantRoots {
 		out[i] = derive(root, node)
 	}
 	return out
 }
 
-// derive is HKDF-Expand of RFC 5869 with SHA-256 for one block, which is all
-// that a key takes. Extraction is for keys that are not uniformly random.
+// derive computes one block of HKDF-Expand (RFC 5869) with SHA-256. The extract
+// step is unnecessary because key is uniformly random.
 func derive(key []byte, info string) []byte {
 	h := hmac.New(sha256.New, key)
 	h.Write([]byte(info))

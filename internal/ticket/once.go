@@ -9,63 +9,56 @@ import (
 	"trivet/internal/errs"
 )
 
-// DefaultRemembered bounds the nonces of a Once: more than 2,000 connections a
-// second with passes that are good for a minute. They take about 5 MiB then.
-const DefaultRemembered = 1 << 17
+// DefaultMaxNonces allows over 2,000 connections per second with one-minute
+// tickets, in about 5 MiB.
+const DefaultMaxNonces = 1 << 17
 
-// Once takes every pass once. It remembers nonces until their passes end, up
-// to a bound; over that it takes none rather than one twice. Make it with
-// NewOnce.
-type Once struct {
+// A ReplayGuard ensures that each relay ticket is used only once. It stores nonces
+// until their tickets expire, and rejects all tickets while it is full.
+type ReplayGuard struct {
 	max int
 
 	mu    sync.Mutex
 	count int                                   // guarded by mu
-	spent map[int64]map[[NonceLen]byte]struct{} // guarded by mu; by the span in which they end
+	spent map[int64]map[[NonceLen]byte]struct{} // guarded by mu; keyed by expiry bucket
 }
 
-// span is how long nonces are forgotten after their end at most.
-const span = 10 * time.Second
+// bucketWidth is the granularity at which expired nonces are evicted.
+const bucketWidth = 10 * time.Second
 
-// NewOnce makes a guard that remembers up to most nonces; 0: DefaultRemembered.
-func NewOnce(most int) *Once {
-	if most <= 0 {
-		most = DefaultRemembered
+// NewReplayGuard returns a guard that stores up to limit nonces, or
+// DefaultMaxNonces if limit is not positive.
+func NewReplayGuard(limit int) *ReplayGuard {
+	if limit <= 0 {
+		limit = DefaultMaxNonces
 	}
-	return &Once{max: most, spent: make(map[int64]map[[NonceLen]byte]struct{})}
+	return &ReplayGuard{max: limit, spent: make(map[int64]map[[NonceLen]byte]struct{})}
 }
 
-// Take uses a verified pass up. The error has ReasonUsed or ReasonBusy.
-func (o *Once) Take(p Pass, now time.Time) error {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	current := now.UnixNano() / int64(span)
-	for end, nonces := range o.spent {
-		if end < current {
-			o.count -= len(nonces)
-			delete(o.spent, end)
+// Redeem marks a verified ticket as used. It fails with ReasonUsed or ReasonBusy.
+func (g *ReplayGuard) Redeem(t RelayTicket, now time.Time) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	current := now.UnixNano() / int64(bucketWidth)
+	for bucket, nonces := range g.spent {
+		if bucket < current {
+			g.count -= len(nonces)
+			delete(g.spent, bucket)
 		}
 	}
-	end := p.Expires.UnixNano() / int64(span)
-	if _, used := o.spent[end][p.Nonce]; used {
-		return errs.New(codes.AlreadyExists, ReasonUsed, "the pass was used before").
-			WithHint("every connection takes a pass of its own")
+	bucket := t.Expires.UnixNano() / int64(bucketWidth)
+	if _, used := g.spent[bucket][t.Nonce]; used {
+		return errs.New(codes.AlreadyExists, ReasonUsed, "relay ticket has already been used").
+			WithHint("use a new ticket for each connection")
 	}
-	if o.count >= o.max {
-		return errs.New(codes.ResourceExhausted, ReasonBusy, "%d passes were used in the last minute", o.count).
-			WithHint("use another server").WithRetry(span)
+	if g.count >= g.max {
+		return errs.New(codes.ResourceExhausted, ReasonBusy, "too many relay tickets used in the last minute (%d)", g.count).
+			WithHint("use another server").WithRetry(bucketWidth)
 	}
-	if o.spent[end] == nil {
-		o.spent[end] = make(map[[NonceLen]byte]struct{})
+	if g.spent[bucket] == nil {
+		g.spent[bucket] = make(map[[NonceLen]byte]struct{})
 	}
-	o.spent[end][p.Nonce] = struct{}{}
-	o.count++
+	g.spent[bucket][t.Nonce] = struct{}{}
+	g.count++
 	return nil
-}
-
-// Remembered is how many nonces are remembered.
-func (o *Once) Remembered() int {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.count
 }

@@ -9,79 +9,79 @@ import (
 	"trivet/internal/errs"
 )
 
-// Use is what a pass is good for.
+// Use is the role in which a ticket's subject connects to a relay.
 type Use byte
 
-// Uses; the numbers are on the wire, here and in the relay's preamble.
+// These values are part of the wire format.
 const (
-	// Reach: a client wants to be joined with the node.
+	// Reach is for a client that connects to a node.
 	Reach Use = 1
-	// Offer: the node waits to be joined with a client.
+	// Offer is for a node's idle connection, which waits for a client.
 	Offer Use = 2
-	// Hop: another server forwards a client.
+	// Hop is for a server that forwards a client to another relay.
 	Hop Use = 3
 )
 
-// NonceLen is the length of a pass's nonce, in bytes.
+// NonceLen is the length of a relay ticket's nonce in bytes.
 const NonceLen = 16
 
-// DebugOf is what passes name instead of a node when they are for its debug service.
-// No node has such a name.
-func DebugOf(node string) string { return node + "/debug" }
+// DebugEndpoint returns the name of a node's debug service at a relay. It cannot
+// collide with a node name.
+func DebugEndpoint(node string) string { return node + "/debug" }
 
-// RowsOf is the same for the rows of its modules.
-func RowsOf(node string) string { return node + "/rows" }
+// RowsEndpoint returns the name of a node's row service at a relay.
+func RowsEndpoint(node string) string { return node + "/rows" }
 
-// Pass lets its holder make one connection through one relay.
-type Pass struct {
+// A RelayTicket admits one connection to one relay.
+type RelayTicket struct {
 	Use Use
-	// Holder is the SPIFFE id of whom it was given to.
-	Holder string
-	// Node is the name of the node that is reached, or waits.
+	// Subject is the SPIFFE ID that the ticket was issued to.
+	Subject string
+	// Node is the node name, or service endpoint, by which the relay pairs
+	// connections.
 	Node string
-	// Server is the id of the one server that takes it.
+	// Server is the ID of the only server that accepts the ticket.
 	Server string
-	// Expires is when it ends, to the nanosecond.
+	// Expires is the first instant at which verification fails.
 	Expires time.Time
-	// Nonce is set by MintPass.
+	// Nonce is set by MintTicket.
 	Nonce [NonceLen]byte
 }
 
-// MintPass makes a pass with a nonce of its own. It returns nil when a name is
-// longer than MaxText: no server would take it.
-func (k Keys) MintPass(p Pass) []byte {
-	// Never fails: the program ends instead.
-	_, _ = rand.Read(p.Nonce[:])
-	e := begin(kindPass)
-	e.byte(byte(p.Use))
-	e.time(p.Expires)
-	e.bytes(p.Nonce[:])
-	e.text(p.Holder)
-	e.text(p.Node)
-	e.text(p.Server)
-	return e.seal(k.pass[0])
+// MintTicket signs t with a new nonce. It returns nil if a claim is longer than
+// MaxString.
+func (k Keys) MintTicket(t RelayTicket) []byte {
+	// rand.Read never returns an error.
+	_, _ = rand.Read(t.Nonce[:])
+	e := newEncoder(kindRelay)
+	e.byte(byte(t.Use))
+	e.time(t.Expires)
+	e.bytes(t.Nonce[:])
+	e.string(t.Subject)
+	e.string(t.Node)
+	e.string(t.Server)
+	return e.sign(k.relay[0])
 }
 
-// VerifyPass returns what a pass says if it is genuine, is for that server and
-// has not ended. Whether it was used already is for [Once] to tell. The error
-// is an [errs.Error] with a reason of this package.
-func (k Keys) VerifyPass(ticket []byte, server string, now time.Time) (Pass, error) {
-	d, err := open(k.pass, kindPass, ticket)
+// VerifyTicket returns the claims of a relay ticket if it is authentic, is for
+// server, and has not expired. It does not detect reuse; see [ReplayGuard].
+func (k Keys) VerifyTicket(ticket []byte, server string, now time.Time) (RelayTicket, error) {
+	d, err := authenticate(k.relay, kindRelay, ticket)
 	if err != nil {
-		return Pass{}, err
+		return RelayTicket{}, err
 	}
-	p := Pass{Use: Use(d.byte()), Expires: d.time()}
-	copy(p.Nonce[:], d.bytes(NonceLen))
-	p.Holder, p.Node, p.Server = d.text(), d.text(), d.text()
-	if err := d.end(); err != nil {
-		return Pass{}, err
+	t := RelayTicket{Use: Use(d.byte()), Expires: d.time()}
+	copy(t.Nonce[:], d.bytes(NonceLen))
+	t.Subject, t.Node, t.Server = d.string(), d.string(), d.string()
+	if err := d.finish(); err != nil {
+		return RelayTicket{}, err
 	}
-	if p.Server != server {
-		return Pass{}, errs.New(codes.PermissionDenied, ReasonForeign, "the pass is for server %s, this is %s", p.Server, server).
-			WithHint("use the passes that came with the address of this server")
+	if t.Server != server {
+		return RelayTicket{}, errs.New(codes.PermissionDenied, ReasonWrongServer, "relay ticket is for server %s, not %s", t.Server, server).
+			WithHint("use a ticket that was issued for this server's address")
 	}
-	if err := fresh(p.Expires, now); err != nil {
-		return Pass{}, err
+	if err := checkExpiry(t.Expires, now); err != nil {
+		return RelayTicket{}, err
 	}
-	return p, nil
+	return t, nil
 }

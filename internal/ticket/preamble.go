@@ -9,85 +9,85 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// ReasonPreamble: what came to a relay is not how a pass is shown.
+// ReasonPreamble means that a relay connection began with a malformed preamble.
 const ReasonPreamble = "TICKET_PREAMBLE"
 
-// Magic is what a connection to a relay begins with.
+// Magic is the prefix of every relay connection.
 const Magic = "TRVT"
 
-// preambleHead is magic, version, use and the length of the pass.
-const preambleHead = len(Magic) + 1 + 1 + 2
+// preambleHeaderLen covers the magic, version, use and ticket length.
+const preambleHeaderLen = len(Magic) + 1 + 1 + 2
 
-// Status is the one byte with which a relay answers. Joined comes when there is
-// somebody at the other end, whose bytes follow; after any other the relay
-// closes the connection. Who offers hears nothing until then.
+// Status is a relay's one-byte response to a preamble. An idle node connection gets
+// no response until a client arrives. After any status but Joined, the relay closes
+// the connection.
 type Status byte
 
-// Statuses; the numbers are on the wire.
+// These values are part of the wire format.
 const (
-	// Joined: the other side's bytes follow.
+	// Joined means that the peer's data follows.
 	Joined Status = 0
-	// Refused: the pass is not good. Another one may be.
+	// Refused means that the ticket was rejected.
 	Refused Status = 2
-	// Nobody: the node waits at no relay.
-	Nobody Status = 3
-	// Overloaded: the relay has as much to do as it can.
+	// NotListening means that the node has no idle connection at any relay.
+	NotListening Status = 3
+	// Overloaded means that the relay is at capacity.
 	Overloaded Status = 4
-	// Leaving: the relay shuts down.
-	Leaving Status = 5
+	// Draining means that the relay is shutting down.
+	Draining Status = 5
 )
 
-// String names the status.
+// String returns a short description of s.
 func (s Status) String() string {
 	switch s {
 	case Joined:
 		return "joined"
 	case Refused:
 		return "refused"
-	case Nobody:
-		return "nobody there"
+	case NotListening:
+		return "node is not listening"
 	case Overloaded:
 		return "overloaded"
-	case Leaving:
-		return "leaving"
+	case Draining:
+		return "shutting down"
 	}
 	return "unknown"
 }
 
-// Preamble is what whoever dials a relay sends first, to show a pass. The
-// caller's own bytes may follow at once.
-func Preamble(use Use, pass []byte) []byte {
-	out := make([]byte, 0, preambleHead+len(pass))
+// Preamble returns the bytes that open a relay connection. The caller may send data
+// after them without waiting for the status.
+func Preamble(use Use, ticket []byte) []byte {
+	out := make([]byte, 0, preambleHeaderLen+len(ticket))
 	out = append(out, Magic...)
 	out = append(out, version, byte(use))
-	out = binary.BigEndian.AppendUint16(out, uint16(len(pass)))
-	return append(out, pass...)
+	out = binary.BigEndian.AppendUint16(out, uint16(len(ticket)))
+	return append(out, ticket...)
 }
 
-// ReadPreamble reads what Preamble made and not one byte more. The error is
-// that of reading, or has ReasonPreamble.
+// ReadPreamble reads exactly one preamble from r and returns its use and ticket. A
+// malformed preamble fails with ReasonPreamble.
 func ReadPreamble(r io.Reader) (Use, []byte, error) {
-	var head [preambleHead]byte
+	var head [preambleHeaderLen]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return 0, nil, err
 	}
 	use, n := Use(head[5]), int(binary.BigEndian.Uint16(head[6:]))
 	switch {
 	case string(head[:4]) != Magic || head[4] != version:
-		return 0, nil, badPreamble("it begins with %x", head[:5])
+		return 0, nil, badPreamble("unexpected prefix %x", head[:5])
 	case use < Reach || use > Hop:
-		return 0, nil, badPreamble("use %d is unknown", use)
+		return 0, nil, badPreamble("unknown use %d", use)
 	case n > MaxLen:
-		return 0, nil, badPreamble("a pass of %d bytes", n)
+		return 0, nil, badPreamble("ticket too long (%d bytes)", n)
 	}
-	pass := make([]byte, n)
-	if _, err := io.ReadFull(r, pass); err != nil {
+	ticket := make([]byte, n)
+	if _, err := io.ReadFull(r, ticket); err != nil {
 		return 0, nil, err
 	}
-	return use, pass, nil
+	return use, ticket, nil
 }
 
 func badPreamble(format string, args ...any) *errs.Error {
-	return errs.New(codes.InvalidArgument, ReasonPreamble, "read a relay's preamble: "+format, args...).
-		WithHint("only clients and nodes of this version speak to relays")
+	return errs.New(codes.InvalidArgument, ReasonPreamble, "invalid relay preamble: "+format, args...).
+		WithHint("check that the peer runs a compatible version of trivet")
 }

@@ -16,182 +16,180 @@ import (
 )
 
 var (
-	start = time.Unix(1_800_000_000, 123)
-	older = bytes.Repeat([]byte{1}, 32)
-	newer = bytes.Repeat([]byte{2}, 32)
+	start  = time.Unix(1_800_000_000, 123)
+	oldKey = bytes.Repeat([]byte{1}, 32)
+	newKey = bytes.Repeat([]byte{2}, 32)
 )
 
-func aPass() Pass {
-	return Pass{
-		Use: Reach, Holder: "spiffe://prod/client/ann", Node: "worker-7",
+func testTicket() RelayTicket {
+	return RelayTicket{
+		Use: Reach, Subject: "spiffe://prod/client/ann", Node: "worker-7",
 		Server: "0f9d4d0e-8a47-4a6c-9d0e-1f2f3a4b5c6d", Expires: start.Add(time.Minute),
 	}
 }
 
-func aGrant() Grant {
+func testGrant() Grant {
 	return Grant{
 		Node: "worker-7", Client: "spiffe://prod/client/ann", Session: "0f9d4d0e-8a47-4a6c-9d0e-1f2f3a4b5c6d",
 		Epoch: 1 << 40, Expires: start.Add(time.Minute),
 	}
 }
 
-func wantReason(t *testing.T, what string, err error, reason string) {
+func wantReason(t *testing.T, name string, err error, reason string) {
 	t.Helper()
 	if errs.Reason(err) != reason {
-		t.Errorf("%s: %v, want %s", what, err, reason)
+		t.Errorf("%s: error = %v, want reason %q", name, err, reason)
 	}
 }
 
-func TestPassesSayWhatTheyWereMadeFor(t *testing.T) {
+func TestRelayTicketRoundTrip(t *testing.T) {
 	t.Parallel()
-	k, want := Derive(older), aPass()
-	made := k.MintPass(want)
-	got, err := k.VerifyPass(made, want.Server, start)
+	k, want := Derive(oldKey), testTicket()
+	encoded := k.MintTicket(want)
+	got, err := k.VerifyTicket(encoded, want.Server, start)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got.Nonce == want.Nonce {
-		t.Error("it has no nonce")
+		t.Error("MintTicket() did not set a nonce")
 	}
 	want.Nonce = got.Nonce
 	if d := cmp.Diff(want, got); d != "" {
 		t.Error(d)
 	}
-	if len(made) > 250 {
-		t.Errorf("it has %d bytes", len(made))
+	if len(encoded) > 250 {
+		t.Errorf("encoded length = %d, want at most 250", len(encoded))
 	}
-	if bytes.Equal(made, k.MintPass(want)) {
-		t.Error("two passes are equal")
+	if bytes.Equal(encoded, k.MintTicket(want)) {
+		t.Error("MintTicket() returned the same ticket twice")
 	}
 }
 
-func TestGrantsSayWhatTheyWereMadeFor(t *testing.T) {
+func TestGrantRoundTrip(t *testing.T) {
 	t.Parallel()
-	keys, want := Derive(older).GrantKeys("worker-7"), aGrant()
-	made := MintGrant(keys[0], want)
-	got, err := VerifyGrant(keys, made, start)
+	keys, want := Derive(oldKey).GrantKeys("worker-7"), testGrant()
+	encoded := MintGrant(keys[0], want)
+	got, err := VerifyGrant(keys, encoded, start)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Error(d)
 	}
-	if len(made) > 250 {
-		t.Errorf("it has %d bytes", len(made))
+	if len(encoded) > 250 {
+		t.Errorf("encoded length = %d, want at most 250", len(encoded))
 	}
 }
 
-func TestWhatIsRefused(t *testing.T) {
+func TestVerifyRejects(t *testing.T) {
 	t.Parallel()
-	k, pass, grant := Derive(older), aPass(), aGrant()
-	made := k.MintPass(pass)
-	_, err := Derive(newer).VerifyPass(made, pass.Server, start)
-	wantReason(t, "a pass of another cluster", err, ReasonInvalid)
-	_, err = k.VerifyPass(made, "another", start)
-	wantReason(t, "a pass for another relay", err, ReasonForeign)
-	_, err = k.VerifyPass(made, pass.Server, pass.Expires.Add(-1))
-	wantReason(t, "a pass in its last nanosecond", err, "")
-	_, err = k.VerifyPass(made, pass.Server, pass.Expires)
-	wantReason(t, "a pass at its end", err, ReasonExpired)
-	_, err = Keys{}.VerifyPass(made, pass.Server, start)
-	wantReason(t, "a pass where no key is known", err, ReasonInvalid)
+	k, ticket, grant := Derive(oldKey), testTicket(), testGrant()
+	encoded := k.MintTicket(ticket)
+	_, err := Derive(newKey).VerifyTicket(encoded, ticket.Server, start)
+	wantReason(t, "ticket from another cluster", err, ReasonInvalid)
+	_, err = k.VerifyTicket(encoded, "another", start)
+	wantReason(t, "ticket for another relay", err, ReasonWrongServer)
+	_, err = k.VerifyTicket(encoded, ticket.Server, ticket.Expires.Add(-1))
+	wantReason(t, "ticket just before expiry", err, "")
+	_, err = k.VerifyTicket(encoded, ticket.Server, ticket.Expires)
+	wantReason(t, "ticket at expiry", err, ReasonExpired)
+	_, err = Keys{}.VerifyTicket(encoded, ticket.Server, start)
+	wantReason(t, "ticket without keys", err, ReasonInvalid)
 
 	keys := k.GrantKeys("worker-7")
 	granted := MintGrant(keys[0], grant)
 	_, err = VerifyGrant(k.GrantKeys("worker-8"), granted, start)
-	wantReason(t, "a grant for another node", err, ReasonInvalid)
-	_, err = VerifyGrant(Derive(newer).GrantKeys("worker-7"), granted, start)
-	wantReason(t, "a grant of another cluster", err, ReasonInvalid)
+	wantReason(t, "grant for another node", err, ReasonInvalid)
+	_, err = VerifyGrant(Derive(newKey).GrantKeys("worker-7"), granted, start)
+	wantReason(t, "grant from another cluster", err, ReasonInvalid)
 	_, err = VerifyGrant(keys, granted, grant.Expires)
-	wantReason(t, "a grant at its end", err, ReasonExpired)
+	wantReason(t, "grant at expiry", err, ReasonExpired)
 
-	// Neither is taken for the other, whatever the keys.
-	_, err = VerifyGrant([][]byte{k.pass[0]}, made, start)
-	wantReason(t, "a pass as a grant", err, ReasonInvalid)
-	_, err = Keys{pass: keys}.VerifyPass(granted, pass.Server, start)
-	wantReason(t, "a grant as a pass", err, ReasonInvalid)
+	// The two kinds are not interchangeable, even under the same key.
+	_, err = VerifyGrant([][]byte{k.relay[0]}, encoded, start)
+	wantReason(t, "ticket used as grant", err, ReasonInvalid)
+	_, err = Keys{relay: keys}.VerifyTicket(granted, ticket.Server, start)
+	wantReason(t, "grant used as ticket", err, ReasonInvalid)
 }
 
-func TestEveryCutAndEveryFlippedBitIsNoticed(t *testing.T) {
+func TestCorruptionIsDetected(t *testing.T) {
 	t.Parallel()
-	k, pass := Derive(older), aPass()
+	k, ticket := Derive(oldKey), testTicket()
 	keys := k.GrantKeys("worker-7")
-	for what, made := range map[string][]byte{"pass": k.MintPass(pass), "grant": MintGrant(keys[0], aGrant())} {
+	for name, encoded := range map[string][]byte{"ticket": k.MintTicket(ticket), "grant": MintGrant(keys[0], testGrant())} {
 		refused := func(bad []byte) bool {
-			_, errPass := k.VerifyPass(bad, pass.Server, start)
+			_, errTicket := k.VerifyTicket(bad, ticket.Server, start)
 			_, errGrant := VerifyGrant(keys, bad, start)
-			return errs.Reason(errPass) == ReasonInvalid && errs.Reason(errGrant) == ReasonInvalid
+			return errs.Reason(errTicket) == ReasonInvalid && errs.Reason(errGrant) == ReasonInvalid
 		}
-		for n := range made {
-			if !refused(made[:n]) {
-				t.Fatalf("%s cut to %d bytes", what, n)
+		for n := range encoded {
+			if !refused(encoded[:n]) {
+				t.Fatalf("%s truncated to %d bytes was accepted", name, n)
 			}
 			for bit := range 8 {
-				bad := bytes.Clone(made)
+				bad := bytes.Clone(encoded)
 				bad[n] ^= 1 << bit
 				if !refused(bad) {
-					t.Fatalf("%s: byte %d bit %d", what, n, bit)
+					t.Fatalf("%s with byte %d bit %d flipped was accepted", name, n, bit)
 				}
 			}
 		}
-		if !refused(append(bytes.Clone(made), 0)) {
-			t.Errorf("%s: one byte more", what)
+		if !refused(append(bytes.Clone(encoded), 0)) {
+			t.Errorf("%s with a trailing byte was accepted", name)
 		}
 	}
 }
 
-// TestKeysOverlap: when the cluster's key changes, what either has made is
-// accepted, by servers and by nodes.
-func TestKeysOverlap(t *testing.T) {
+func TestKeyRotation(t *testing.T) {
 	t.Parallel()
-	before, during, after := Derive(older), Derive(newer, older), Derive(newer)
-	pass := aPass()
+	before, during, after := Derive(oldKey), Derive(newKey, oldKey), Derive(newKey)
+	ticket := testTicket()
 	for _, tc := range []struct {
-		what         string
+		name         string
 		mint, verify Keys
 		reason       string
 	}{
-		{"old by both", before, during, ""},
-		{"both by new", during, after, ""},
-		{"old by new", before, after, ReasonInvalid},
-		{"both by old", during, before, ReasonInvalid},
+		{"minted before, verified during rotation", before, during, ""},
+		{"minted during, verified after rotation", during, after, ""},
+		{"minted before, verified after rotation", before, after, ReasonInvalid},
+		{"minted during, verified before rotation", during, before, ReasonInvalid},
 	} {
-		_, err := tc.verify.VerifyPass(tc.mint.MintPass(pass), pass.Server, start)
-		wantReason(t, "pass, "+tc.what, err, tc.reason)
-		_, err = VerifyGrant(tc.verify.GrantKeys("n"), MintGrant(tc.mint.GrantKeys("n")[0], aGrant()), start)
-		wantReason(t, "grant, "+tc.what, err, tc.reason)
+		_, err := tc.verify.VerifyTicket(tc.mint.MintTicket(ticket), ticket.Server, start)
+		wantReason(t, "ticket, "+tc.name, err, tc.reason)
+		_, err = VerifyGrant(tc.verify.GrantKeys("n"), MintGrant(tc.mint.GrantKeys("n")[0], testGrant()), start)
+		wantReason(t, "grant, "+tc.name, err, tc.reason)
 	}
 }
 
 func TestDerivationIsHKDF(t *testing.T) {
 	t.Parallel()
-	want, err := hkdf.Expand(sha256.New, older, "worker-7", sha256.Size)
+	want, err := hkdf.Expand(sha256.New, oldKey, "worker-7", sha256.Size)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(derive(older, "worker-7"), want) {
-		t.Error("another key")
+	if !bytes.Equal(derive(oldKey, "worker-7"), want) {
+		t.Error("derive() differs from hkdf.Expand()")
 	}
 }
 
-func TestNamesAreBounded(t *testing.T) {
+func TestClaimLengthLimit(t *testing.T) {
 	t.Parallel()
-	k, pass, grant := Derive(older), aPass(), aGrant()
-	pass.Holder = strings.Repeat("h", MaxText)
-	if _, err := k.VerifyPass(k.MintPass(pass), pass.Server, start); err != nil {
-		t.Errorf("the longest holder: %v", err)
+	k, ticket, grant := Derive(oldKey), testTicket(), testGrant()
+	ticket.Subject = strings.Repeat("h", MaxString)
+	if _, err := k.VerifyTicket(k.MintTicket(ticket), ticket.Server, start); err != nil {
+		t.Errorf("VerifyTicket() with the longest subject = %v", err)
 	}
-	pass.Holder += "h"
+	ticket.Subject += "h"
 	grant.Session = strings.Repeat("s", 1<<16)
-	if k.MintPass(pass) != nil || MintGrant(older, grant) != nil {
-		t.Error("a ticket with too long a name was made")
+	if k.MintTicket(ticket) != nil || MintGrant(oldKey, grant) != nil {
+		t.Error("minted a ticket with an oversized claim")
 	}
 }
 
-func TestPassesAreTakenOnce(t *testing.T) {
+func TestRedeemSucceedsOnce(t *testing.T) {
 	t.Parallel()
-	k, o := Derive(older), NewOnce(0)
-	pass, err := k.VerifyPass(k.MintPass(aPass()), aPass().Server, start)
+	k, o := Derive(oldKey), NewReplayGuard(0)
+	ticket, err := k.VerifyTicket(k.MintTicket(testTicket()), testTicket().Server, start)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -199,7 +197,7 @@ func TestPassesAreTakenOnce(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
-			switch err := o.Take(pass, start); errs.Reason(err) {
+			switch err := o.Redeem(ticket, start); errs.Reason(err) {
 			case "":
 				taken.Add(1)
 			case ReasonUsed:
@@ -210,27 +208,27 @@ func TestPassesAreTakenOnce(t *testing.T) {
 	}
 	wg.Wait()
 	if taken.Load() != 1 {
-		t.Errorf("it was taken %d times", taken.Load())
+		t.Errorf("Redeem() succeeded %d times, want 1", taken.Load())
 	}
-	wantReason(t, "at its last moment", o.Take(pass, pass.Expires.Add(-1)), ReasonUsed)
+	wantReason(t, "reuse just before expiry", o.Redeem(ticket, ticket.Expires.Add(-1)), ReasonUsed)
 }
 
-func TestOnceIsBoundedAndForgets(t *testing.T) {
+func TestReplayGuardEviction(t *testing.T) {
 	t.Parallel()
-	o := NewOnce(3)
+	o := NewReplayGuard(3)
 	take := func(n byte, now time.Time) error {
-		return o.Take(Pass{Nonce: [NonceLen]byte{n}, Expires: now.Add(time.Minute)}, now)
+		return o.Redeem(RelayTicket{Nonce: [NonceLen]byte{n}, Expires: now.Add(time.Minute)}, now)
 	}
 	for n := range byte(3) {
 		if err := take(n, start); err != nil {
 			t.Fatal(err)
 		}
 	}
-	wantReason(t, "one too many", take(3, start), ReasonBusy)
-	wantReason(t, "a used one", take(0, start), ReasonUsed)
-	later := start.Add(time.Minute + span)
-	wantReason(t, "after their end", take(3, later), "")
-	if o.Remembered() != 1 {
-		t.Errorf("%d are remembered", o.Remembered())
+	wantReason(t, "new ticket while full", take(3, start), ReasonBusy)
+	wantReason(t, "used ticket while full", take(0, start), ReasonUsed)
+	later := start.Add(time.Minute + bucketWidth)
+	wantReason(t, "new ticket after eviction", take(3, later), "")
+	if o.count != 1 {
+		t.Errorf("%d nonces stored, want 1", o.count)
 	}
 }

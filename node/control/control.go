@@ -15,25 +15,25 @@ import (
 )
 
 // Stream is the node's end of the control stream. All fields are required.
-type Control struct {
+type Stream struct {
 	Pool   *serverpool.Pool
-	Ledger *Ledger
+	Fences *FenceStore
 	Source workload.Source
 	// Hello describes the node. Its fence is filled in on each connect.
 	Hello *nodev1.NodeHello
 	// OnDesiredState is called, serially, with each accepted desired state.
-	Orders func(*nodev1.DesiredState)
+	OnDesiredState func(*nodev1.DesiredState)
 	// OnConnected is called with true when a stream delivers its first accepted
 	// state, and with false when that stream ends.
-	Connected func(bool)
-	Logger    *slog.Logger
-	Metrics   *Metrics
+	OnConnected func(bool)
+	Logger      *slog.Logger
+	Metrics     *Metrics
 }
 
 // Run keeps the stream open until ctx is done.
-func (s *Control) Run(ctx context.Context) { s.Pool.RunStream(ctx, "control", s.sync) }
+func (s *Stream) Run(ctx context.Context) { s.Pool.RunStream(ctx, "control", s.sync) }
 
-func (s *Control) sync(ctx context.Context, conn *serverpool.Conn) error {
+func (s *Stream) sync(ctx context.Context, conn *serverpool.Conn) error {
 	var sender sync.WaitGroup
 	defer sender.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -43,13 +43,13 @@ func (s *Control) sync(ctx context.Context, conn *serverpool.Conn) error {
 		return err
 	}
 	hello := proto.CloneOf(s.Hello)
-	hello.Highest = s.Ledger.Last().GetFence()
+	hello.Highest = s.Fences.Last().GetFence()
 	sender.Go(func() { s.sendReports(ctx, stream, hello) })
 	return s.recvDesiredStates(stream, conn.Server)
 }
 
 // sendReports sends hello with the current workloads, and then every change.
-func (s *Control) sendReports(ctx context.Context, stream nodesvc.NodeControl_SyncClient, hello *nodev1.NodeHello) {
+func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_SyncClient, hello *nodev1.NodeHello) {
 	for ; ; hello = nil {
 		set, changed := s.Source.Get()
 		if stream.Send(&nodev1.NodeReport{Hello: hello, Workloads: &nodev1.Workloads{Workloads: set.Report()}}) != nil {
@@ -64,12 +64,12 @@ func (s *Control) sendReports(ctx context.Context, stream nodesvc.NodeControl_Sy
 }
 
 // recvDesiredStates applies desired states until the stream fails.
-func (s *Control) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server string) error {
+func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server string) error {
 	connected := false
 	defer func() {
 		if connected {
 			s.Metrics.connected.Set(0)
-			s.Connected(false)
+			s.OnConnected(false)
 		}
 	}()
 	for {
@@ -77,11 +77,11 @@ func (s *Control) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, serve
 		if err != nil {
 			return err
 		}
-		switch err := s.Ledger.Accept(desired); errs.Reason(err) {
+		switch err := s.Fences.Accept(desired); errs.Reason(err) {
 		case "":
 		case ReasonForeignCluster:
 			return err
-		case ReasonStaleOrders:
+		case ReasonStaleFence:
 			s.Logger.Warn("ignoring stale desired state", "server", server, "err", err)
 			continue
 		default:
@@ -90,9 +90,9 @@ func (s *Control) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, serve
 		if !connected {
 			connected = true
 			s.Metrics.connected.Set(1)
-			s.Connected(true)
+			s.OnConnected(true)
 			s.Logger.Info("control stream connected", "server", server, "agents", len(desired.GetAgents()))
 		}
-		s.Orders(desired)
+		s.OnDesiredState(desired)
 	}
 }

@@ -21,20 +21,20 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// source is a workload source that a test sets.
-type source struct {
+// fakeSource is a workload source that tests can update.
+type fakeSource struct {
 	mu      sync.Mutex
 	set     *workload.Set
 	changed chan struct{}
 }
 
-func newSource(t *testing.T, doc string) *source {
-	s := &source{changed: make(chan struct{})}
-	s.put(t, doc)
+func newFakeSource(t *testing.T, doc string) *fakeSource {
+	s := &fakeSource{changed: make(chan struct{})}
+	s.update(t, doc)
 	return s
 }
 
-func (s *source) put(t *testing.T, doc string) {
+func (s *fakeSource) update(t *testing.T, doc string) {
 	t.Helper()
 	set, err := workload.Parse("test", "node-a", []byte(doc))
 	if err != nil {
@@ -47,7 +47,7 @@ func (s *source) put(t *testing.T, doc string) {
 	s.changed = make(chan struct{})
 }
 
-func (s *source) Get() (*workload.Set, <-chan struct{}) {
+func (s *fakeSource) Get() (*workload.Set, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.set, s.changed
@@ -59,163 +59,163 @@ workloads:
    containers: [{name: app, env: {SECRET: x}, ports: [{name: http, port: 80}]}]}]}
 `
 
-// rig is a node's conversation with a manager.
-type rig struct {
-	manager *fakemanager.Manager
-	servers []*fakemanager.Server
-	source  *source
-	pool    *serverpool.Pool
-	ledger  *control.Ledger
-	orders  chan *nodev1.DesiredState
-	linked  chan bool
+// A fixture runs a control stream against a fake manager.
+type fixture struct {
+	manager   *fakemanager.Manager
+	servers   []*fakemanager.Server
+	source    *fakeSource
+	pool      *serverpool.Pool
+	fences    *control.FenceStore
+	states    chan *nodev1.DesiredState
+	connected chan bool
 }
 
-func newRig(t *testing.T, servers int, dir string) *rig {
+func newFixture(t *testing.T, servers int, dir string) *fixture {
 	t.Helper()
-	r := &rig{
-		manager: fakemanager.New(t, servers), source: newSource(t, oneWorkload),
-		orders: make(chan *nodev1.DesiredState, 16), linked: make(chan bool, 64),
+	f := &fixture{
+		manager: fakemanager.New(t, servers), source: newFakeSource(t, oneWorkload),
+		states: make(chan *nodev1.DesiredState, 16), connected: make(chan bool, 64),
 	}
-	r.servers = r.manager.Servers
+	f.servers = f.manager.Servers
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
 	metrics := control.NewMetrics(prometheus.NewRegistry())
 	var err error
-	if r.ledger, err = control.OpenLedger(dir, metrics); err != nil {
+	if f.fences, err = control.OpenFenceStore(dir, metrics); err != nil {
 		t.Fatal(err)
 	}
-	r.pool = r.manager.NodePool(logger)
-	control := &control.Control{
-		Pool: r.pool, Ledger: r.ledger, Source: r.source, Logger: logger, Metrics: metrics,
-		Hello:     &nodev1.NodeHello{Name: "node-a", BootId: "boot", Version: "1.0.0", StealBackend: "proxy", StealReason: "no root", Kernel: "6"},
-		Orders:    func(o *nodev1.DesiredState) { r.orders <- o },
-		Connected: func(is bool) { r.linked <- is },
+	f.pool = f.manager.NodePool(logger)
+	stream := &control.Stream{
+		Pool: f.pool, Fences: f.fences, Source: f.source, Logger: logger, Metrics: metrics,
+		Hello:          &nodev1.NodeHello{Name: "node-a", BootId: "boot", Version: "1.0.0", StealBackend: "proxy", StealReason: "no root", Kernel: "6"},
+		OnDesiredState: func(o *nodev1.DesiredState) { f.states <- o },
+		OnConnected:    func(connected bool) { f.connected <- connected },
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
-	wg.Go(func() { control.Run(ctx) })
+	wg.Go(func() { stream.Run(ctx) })
 	t.Cleanup(func() {
 		cancel()
 		wg.Wait()
-		r.pool.Close()
+		f.pool.Close()
 	})
-	return r
+	return f
 }
 
-func (r *rig) next(t *testing.T) *nodev1.DesiredState {
+func (f *fixture) nextState(t *testing.T) *nodev1.DesiredState {
 	t.Helper()
 	select {
-	case o := <-r.orders:
+	case o := <-f.states:
 		return o
 	case <-time.After(20 * time.Second):
-		t.Fatal("no orders came")
+		t.Fatal("timed out waiting for a desired state")
 		return nil
 	}
 }
 
-func TestNodeReportsAndTakesOrders(t *testing.T) {
+func TestReportsWorkloadsAndReceivesDesiredState(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1, t.TempDir())
+	f := newFixture(t, 1, t.TempDir())
 	want := &nodev1.AgentAssignment{Namespace: "default", Workload: "echo", PodUid: "u0"}
-	r.manager.Order(want)
-	if d := cmp.Diff([]*nodev1.AgentAssignment{want}, r.next(t).GetAgents(), protocmp.Transform()); d != "" {
-		t.Errorf("orders (-want +got):\n%s", d)
+	f.manager.AssignAgents(want)
+	if d := cmp.Diff([]*nodev1.AgentAssignment{want}, f.nextState(t).GetAgents(), protocmp.Transform()); d != "" {
+		t.Errorf("desired state mismatch (-want +got):\n%s", d)
 	}
-	st := r.manager.State()
+	st := f.manager.State()
 	hello := &nodev1.NodeHello{Name: "node-a", BootId: "boot", Version: "1.0.0", StealBackend: "proxy", StealReason: "no root", Kernel: "6"}
 	if d := cmp.Diff(hello, st.Hellos[0], protocmp.Transform()); d != "" {
 		t.Errorf("hello (-want +got):\n%s", d)
 	}
 	w := st.Workloads.GetWorkloads()
 	if len(w) != 1 || w[0].GetName() != "echo" || w[0].GetPods()[0].GetUid() != "u0" {
-		t.Fatalf("report is %v", w)
+		t.Fatalf("reported workloads = %v, want echo with pod u0", w)
 	}
 	if env := w[0].GetPods()[0].GetContainers()[0].GetEnvironment(); len(env) > 0 {
-		t.Errorf("the report tells secrets: %v", env)
+		t.Errorf("report leaks the environment: %v", env)
 	}
-	r.source.put(t, "workloads: []")
-	r.manager.Await("an empty report", func(s fakemanager.State) bool {
+	f.source.update(t, "workloads: []")
+	f.manager.Await("an empty report", func(s fakemanager.State) bool {
 		return s.Workloads != nil && len(s.Workloads.GetWorkloads()) == 0
 	})
 }
 
-func TestNodeMovesToAnotherServer(t *testing.T) {
+func TestFailover(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 3, t.TempDir())
-	r.manager.Order()
-	first := r.next(t)
-	for i, s := range r.servers {
+	f := newFixture(t, 3, t.TempDir())
+	f.manager.AssignAgents()
+	first := f.nextState(t)
+	for i, s := range f.servers {
 		s.Kill()
-		r.manager.Await("a hello to the next server", func(st fakemanager.State) bool { return len(st.Hellos) >= i+2 })
-		r.next(t)
+		f.manager.Await("a hello to the next server", func(st fakemanager.State) bool { return len(st.Hellos) >= i+2 })
+		f.nextState(t)
 		s.Start()
 	}
-	hellos := r.manager.State().Hellos
+	hellos := f.manager.State().Hellos
 	if d := cmp.Diff(first.GetFence(), hellos[1].GetHighest(), protocmp.Transform()); d != "" {
-		t.Errorf("the second hello does not tell the highest fence (-want +got):\n%s", d)
+		t.Errorf("fence in second hello (-want +got):\n%s", d)
 	}
 }
 
-func TestNodeLeavesAServerThatHangs(t *testing.T) {
+func TestFailoverFromHungServer(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2, t.TempDir())
-	r.manager.Order()
-	r.next(t)
-	r.servers[0].Hang()
-	r.manager.Await("a hello to the other server", func(st fakemanager.State) bool { return len(st.Hellos) == 2 })
+	f := newFixture(t, 2, t.TempDir())
+	f.manager.AssignAgents()
+	f.nextState(t)
+	f.servers[0].Hang()
+	f.manager.Await("a hello to the other server", func(st fakemanager.State) bool { return len(st.Hellos) == 2 })
 }
 
-func TestNodeRefusesOrdersOfThePast(t *testing.T) {
+func TestRejectsStaleState(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1, t.TempDir())
+	f := newFixture(t, 1, t.TempDir())
 	fence := func(term, revision uint64) *nodev1.DesiredState {
 		return &nodev1.DesiredState{Fence: &nodev1.Fence{ClusterId: fakemanager.ClusterID, Term: term, Revision: revision}}
 	}
-	r.manager.OrderRaw(fence(5, 7))
-	r.next(t)
-	r.manager.OrderRaw(fence(4, 100))
-	r.manager.OrderRaw(fence(5, 8))
-	if got := r.next(t).GetFence(); got.GetTerm() != 5 || got.GetRevision() != 8 {
-		t.Errorf("node took orders of %v", got)
+	f.manager.SetDesiredState(fence(5, 7))
+	f.nextState(t)
+	f.manager.SetDesiredState(fence(4, 100))
+	f.manager.SetDesiredState(fence(5, 8))
+	if got := f.nextState(t).GetFence(); got.GetTerm() != 5 || got.GetRevision() != 8 {
+		t.Errorf("accepted fence = %v, want term 5 revision 8", got)
 	}
 }
 
-func TestNodeRefusesAnotherCluster(t *testing.T) {
+func TestRejectsForeignCluster(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1, t.TempDir())
-	r.manager.Order()
-	r.next(t)
+	f := newFixture(t, 1, t.TempDir())
+	f.manager.AssignAgents()
+	f.nextState(t)
 	foreign := &nodev1.DesiredState{Fence: &nodev1.Fence{ClusterId: "other", Term: 9, Revision: 9}}
-	r.manager.OrderRaw(foreign)
-	// It turns away, says hello again, and still belongs to the first.
-	r.manager.Await("a second hello", func(st fakemanager.State) bool { return len(st.Hellos) >= 2 })
-	if got := r.ledger.Last().GetFence().GetClusterId(); got != fakemanager.ClusterID {
-		t.Errorf("node belongs to cluster %q", got)
+	f.manager.SetDesiredState(foreign)
+	// The node drops the stream and reconnects.
+	f.manager.Await("a second hello", func(st fakemanager.State) bool { return len(st.Hellos) >= 2 })
+	if got := f.fences.Last().GetFence().GetClusterId(); got != fakemanager.ClusterID {
+		t.Errorf("stored cluster ID changed to %q", got)
 	}
 	select {
-	case o := <-r.orders:
-		t.Errorf("node took orders of another cluster: %v", o)
+	case o := <-f.states:
+		t.Errorf("accepted the desired state of another cluster: %v", o)
 	default:
 	}
 }
 
-func TestConnectedIsTold(t *testing.T) {
+func TestOnConnected(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 1, t.TempDir())
-	r.manager.Order()
+	f := newFixture(t, 1, t.TempDir())
+	f.manager.AssignAgents()
 	expect := func(want bool) {
 		t.Helper()
 		select {
-		case got := <-r.linked:
+		case got := <-f.connected:
 			if got != want {
-				t.Fatalf("connected is %v, want %v", got, want)
+				t.Fatalf("OnConnected(%v), want %v", got, want)
 			}
 		case <-time.After(20 * time.Second):
-			t.Fatalf("connected was not told to be %v", want)
+			t.Fatalf("timed out waiting for OnConnected(%v)", want)
 		}
 	}
 	expect(true)
-	r.servers[0].Kill()
+	f.servers[0].Kill()
 	expect(false)
-	r.servers[0].Start()
+	f.servers[0].Start()
 	expect(true)
 }

@@ -2,6 +2,7 @@ package control
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,35 +10,35 @@ import (
 	"path/filepath"
 	"sync"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// Reasons for refusing orders, as the metric has them.
+// Values of the reason label for rejected states.
 const (
-	refusedLower    = "lower"
-	refusedForeign  = "foreign_cluster"
-	refusedUnfenced = "unfenced"
+	rejectedLower    = "lower"
+	rejectedForeign  = "foreign_cluster"
+	rejectedUnfenced = "unfenced"
 )
 
-// Reasons of the errors of Ledger.Accept.
+// Error reasons returned by [FenceStore.Accept].
 const (
-	// ReasonForeignCluster: the orders are of another cluster than all before.
+	// ReasonForeignCluster means that a desired state comes from another cluster.
 	ReasonForeignCluster = "FOREIGN_CLUSTER"
-	// ReasonStaleOrders: higher orders were seen before.
-	ReasonStaleOrders = "STALE_ORDERS"
+	// ReasonStaleFence means that a newer desired state has already been accepted.
+	ReasonStaleFence = "STALE_FENCE"
 )
 
-// ordersFile is where the last orders are kept, in the node's state directory.
-const ordersFile = "orders.json"
+// stateFile holds the last desired state in the node's state directory.
+const stateFile = "desired-state.json"
 
-// CompareFence orders two fences of the same cluster.
-func CompareFence(a, b *nodev1.Fence) int {
+// compareFences orders two fences of the same cluster.
+func compareFences(a, b *nodev1.Fence) int {
 	return cmp.Or(
 		cmp.Compare(a.GetRestoreEpoch(), b.GetRestoreEpoch()),
 		cmp.Compare(a.GetTerm(), b.GetTerm()),
@@ -45,108 +46,94 @@ func CompareFence(a, b *nodev1.Fence) int {
 	)
 }
 
-// Ledger keeps the highest orders, in memory and on disk.
-type Ledger struct {
+// A FenceStore keeps the desired state with the highest fence in memory and on
+// disk. It is safe for concurrent use.
+type FenceStore struct {
 	path    string
 	metrics *Metrics
 
 	mu   sync.Mutex
-	last *nodev1.DesiredState // guarded by mu; nil before the first; immutable
+	last *nodev1.DesiredState // guarded by mu; never modified in place
 }
 
-// OpenLedger reads what the ledger in dir holds. A ledger that cannot be read
-// is an error: without it, orders from the past could not be told apart.
-func OpenLedger(dir string, metrics *Metrics) (*Ledger, error) {
-	l := &Ledger{path: filepath.Join(dir, ordersFile), metrics: metrics}
-	data, err := os.ReadFile(l.path)
+// OpenFenceStore loads the store in dir. A corrupt file is an error, because stale
+// states could not be detected without it.
+func OpenFenceStore(dir string, metrics *Metrics) (*FenceStore, error) {
+	s := &FenceStore{path: filepath.Join(dir, stateFile), metrics: metrics}
+	data, err := os.ReadFile(s.path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return l, nil
+		return s, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read last orders: %w", err)
+		return nil, fmt.Errorf("read desired state: %w", err)
 	}
-	orders := &nodev1.DesiredState{}
-	if err := protojson.Unmarshal(data, orders); err != nil {
-		return nil, errs.New(codes.DataLoss, "ORDERS_DAMAGED", "read last orders from %s: %w", l.path, err).
-			WithHint("remove the file: the node then takes the manager's next orders, whatever they are")
+	desired := &nodev1.DesiredState{}
+	if err := protojson.Unmarshal(data, desired); err != nil {
+		return nil, errs.New(codes.DataLoss, "DESIRED_STATE_CORRUPT", "parse desired state %s: %w", s.path, err).
+			WithHint("remove the file; the node will then accept the next state from any manager")
 	}
-	l.last = orders
-	return l, nil
+	s.last = desired
+	return s, nil
 }
 
-// Last returns the highest orders so far, nil if there were none. Read only.
-func (l *Ledger) Last() *nodev1.DesiredState {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.last
+// Last returns the newest accepted state, or nil. The caller must not modify it.
+func (s *FenceStore) Last() *nodev1.DesiredState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.last
 }
 
-// Accept takes orders that are not lower than the highest so far and keeps
-// them. An error has ReasonForeignCluster or ReasonStaleOrders, or says that
-// they could not be written; in that case they hold for this process only.
-func (l *Ledger) Accept(orders *nodev1.DesiredState) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	fence, last := orders.GetFence(), l.last.GetFence()
+// Accept stores desired unless it fails with ReasonForeignCluster or
+// ReasonStaleFence. Any other error means that the state was accepted but could not
+// be persisted.
+func (s *FenceStore) Accept(desired *nodev1.DesiredState) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	fence, last := desired.GetFence(), s.last.GetFence()
 	if fence.GetClusterId() == "" {
-		l.metrics.ordersRefused.WithLabelValues(refusedUnfenced).Inc()
-		return errs.New(codes.InvalidArgument, ReasonStaleOrders, "refuse orders: they name no cluster")
+		s.metrics.rejected.WithLabelValues(rejectedUnfenced).Inc()
+		return errs.New(codes.InvalidArgument, ReasonStaleFence, "desired state has no cluster ID")
 	}
 	if last != nil {
 		if fence.GetClusterId() != last.GetClusterId() {
-			l.metrics.ordersRefused.WithLabelValues(refusedForeign).Inc()
+			s.metrics.rejected.WithLabelValues(rejectedForeign).Inc()
 			return errs.New(codes.FailedPrecondition, ReasonForeignCluster,
-				"refuse orders: they come from cluster %s, this node belongs to %s",
+				"desired state is from cluster %s, but this node belongs to %s",
 				fence.GetClusterId(), last.GetClusterId()).
-				WithHint("to move the node to the other cluster, stop it and remove %s", l.path)
+				WithHint("to move the node to the other cluster, stop it and remove %s", s.path)
 		}
-		if CompareFence(fence, last) < 0 {
-			l.metrics.ordersRefused.WithLabelValues(refusedLower).Inc()
-			return errs.New(codes.Aborted, ReasonStaleOrders,
-				"refuse orders (epoch %d, term %d, revision %d): lower than (%d, %d, %d)",
+		if compareFences(fence, last) < 0 {
+			s.metrics.rejected.WithLabelValues(rejectedLower).Inc()
+			return errs.New(codes.Aborted, ReasonStaleFence,
+				"desired state (epoch %d, term %d, revision %d) is older than (%d, %d, %d)",
 				fence.GetRestoreEpoch(), fence.GetTerm(), fence.GetRevision(),
 				last.GetRestoreEpoch(), last.GetTerm(), last.GetRevision())
 		}
 	}
-	changed := !proto.Equal(orders, l.last)
-	l.last = proto.CloneOf(orders)
-	l.metrics.orders.Inc()
+	changed := !proto.Equal(desired, s.last)
+	s.last = proto.CloneOf(desired)
+	s.metrics.accepted.Inc()
 	if !changed {
 		return nil
 	}
-	return l.write(l.last)
+	return s.persist(s.last)
 }
 
-// write replaces the file as a whole: a crash leaves the old or the new one. While one
-// process takes the place of another both write; then the higher orders stay.
-func (l *Ledger) write(orders *nodev1.DesiredState) error {
-	data, err := protojson.MarshalOptions{Multiline: true}.Marshal(orders)
+// persist atomically replaces the file. During an upgrade two traffic processes
+// write it, and the higher fence wins.
+func (s *FenceStore) persist(desired *nodev1.DesiredState) error {
+	data, err := protojson.MarshalOptions{Multiline: true}.Marshal(desired)
 	if err != nil {
-		return fmt.Errorf("keep orders: %w", err)
+		return fmt.Errorf("encode desired state: %w", err)
 	}
-	lock, err := os.OpenFile(l.path+".lock", os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := fsutil.Lock(context.Background(), s.path+".lock")
 	if err != nil {
-		return fmt.Errorf("keep orders: %w", err)
+		return err
 	}
 	defer lock.Close()
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
-		return fmt.Errorf("keep orders: %w", err)
-	}
-	there := new(nodev1.DesiredState)
-	if old, err := os.ReadFile(l.path); err == nil && protojson.Unmarshal(old, there) == nil && CompareFence(there.GetFence(), orders.GetFence()) > 0 {
+	stored := new(nodev1.DesiredState)
+	if old, err := os.ReadFile(s.path); err == nil && protojson.Unmarshal(old, stored) == nil && compareFences(stored.GetFence(), desired.GetFence()) > 0 {
 		return nil
 	}
-	tmp := l.path + ".new"
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return fmt.Errorf("keep orders: %w", err)
-	}
-	_, err = f.Write(append(data, '\n'))
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("keep orders: %w", err)
-	}
-	if err := os.Rename(tmp, l.path); err != nil {
-		return fmt.Errorf("keep orders: %w", err)
-	}
-	return nil
+	return fsutil.WriteFile(s.path, append(data, '\n'), 0o600)
 }

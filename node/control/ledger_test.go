@@ -14,8 +14,8 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// orders makes orders of cluster a.
-func orders(epoch, term, revision uint64, uids ...string) *nodev1.DesiredState {
+// newState returns a desired state of cluster "a" with an agent for each pod UID.
+func newState(epoch, term, revision uint64, uids ...string) *nodev1.DesiredState {
 	o := &nodev1.DesiredState{Fence: &nodev1.Fence{ClusterId: "a", RestoreEpoch: epoch, Term: term, Revision: revision}}
 	for _, uid := range uids {
 		o.Agents = append(o.Agents, &nodev1.AgentAssignment{Namespace: "default", Workload: "echo", PodUid: uid})
@@ -23,17 +23,17 @@ func orders(epoch, term, revision uint64, uids ...string) *nodev1.DesiredState {
 	return o
 }
 
-func openLedger(t *testing.T, dir string) (*Ledger, *Metrics) {
+func openStore(t *testing.T, dir string) (*FenceStore, *Metrics) {
 	t.Helper()
 	m := NewMetrics(prometheus.NewRegistry())
-	l, err := OpenLedger(dir, m)
+	s, err := OpenFenceStore(dir, m)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return l, m
+	return s, m
 }
 
-func value(t *testing.T, m prometheus.Metric) float64 {
+func metricValue(t *testing.T, m prometheus.Metric) float64 {
 	t.Helper()
 	var d dto.Metric
 	if err := m.Write(&d); err != nil {
@@ -42,62 +42,62 @@ func value(t *testing.T, m prometheus.Metric) float64 {
 	return d.GetCounter().GetValue() + d.GetGauge().GetValue()
 }
 
-func TestLedgerKeepsTheHighestOrders(t *testing.T) {
+func TestFenceStoreKeepsNewestState(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	l, m := openLedger(t, dir)
-	if l.Last() != nil {
-		t.Fatalf("a new ledger has orders: %v", l.Last())
+	s, m := openStore(t, dir)
+	if s.Last() != nil {
+		t.Fatalf("Last() of a new store = %v, want nil", s.Last())
 	}
-	foreign := orders(9, 9, 9)
+	foreign := newState(9, 9, 9)
 	foreign.Fence.ClusterId = "b"
-	unfenced := orders(9, 9, 9)
+	unfenced := newState(9, 9, 9)
 	unfenced.Fence.ClusterId = ""
 	for i, step := range []struct {
-		orders *nodev1.DesiredState
-		reason string
+		desired *nodev1.DesiredState
+		reason  string
 	}{
-		{orders(0, 3, 10, "x"), ""},
-		{orders(0, 3, 10, "x"), ""}, // the same again is in order
-		{orders(0, 3, 9), ReasonStaleOrders},
-		{orders(0, 2, 99), ReasonStaleOrders},
-		{orders(0, 4, 1), ""},                // a later term
-		{orders(1, 1, 1, "y"), ""},           // a later restore outranks it
-		{orders(0, 9, 9), ReasonStaleOrders}, // and everything before
+		{newState(0, 3, 10, "x"), ""},
+		{newState(0, 3, 10, "x"), ""}, // an equal fence is accepted
+		{newState(0, 3, 9), ReasonStaleFence},
+		{newState(0, 2, 99), ReasonStaleFence},
+		{newState(0, 4, 1), ""},      // the term outranks the revision
+		{newState(1, 1, 1, "y"), ""}, // the epoch outranks the term
+		{newState(0, 9, 9), ReasonStaleFence},
 		{foreign, ReasonForeignCluster},
-		{unfenced, ReasonStaleOrders},
+		{unfenced, ReasonStaleFence},
 	} {
-		if got := errs.Reason(l.Accept(step.orders)); got != step.reason {
+		if got := errs.Reason(s.Accept(step.desired)); got != step.reason {
 			t.Errorf("step %d: reason %q, want %q", i, got, step.reason)
 		}
 	}
-	want := orders(1, 1, 1, "y")
-	if d := cmp.Diff(want, l.Last(), protocmp.Transform()); d != "" {
-		t.Errorf("orders (-want +got):\n%s", d)
+	want := newState(1, 1, 1, "y")
+	if d := cmp.Diff(want, s.Last(), protocmp.Transform()); d != "" {
+		t.Errorf("desired state mismatch (-want +got):\n%s", d)
 	}
-	for reason, n := range map[string]float64{refusedLower: 3, refusedForeign: 1, refusedUnfenced: 1} {
-		if got := value(t, m.ordersRefused.WithLabelValues(reason)); got != n {
-			t.Errorf("%v orders are counted as %s, want %v", got, reason, n)
+	for reason, n := range map[string]float64{rejectedLower: 3, rejectedForeign: 1, rejectedUnfenced: 1} {
+		if got := metricValue(t, m.rejected.WithLabelValues(reason)); got != n {
+			t.Errorf("%v states rejected as %s, want %v", got, reason, n)
 		}
 	}
-	// The next process goes on from there.
-	next, _ := openLedger(t, dir)
+	// The state survives a restart.
+	next, _ := openStore(t, dir)
 	if d := cmp.Diff(want, next.Last(), protocmp.Transform()); d != "" {
-		t.Errorf("orders after a restart (-want +got):\n%s", d)
+		t.Errorf("Last() after reopening (-want +got):\n%s", d)
 	}
-	if got := errs.Reason(next.Accept(orders(0, 9, 9))); got != ReasonStaleOrders {
-		t.Errorf("lower orders after a restart: reason %q", got)
+	if got := errs.Reason(next.Accept(newState(0, 9, 9))); got != ReasonStaleFence {
+		t.Errorf("Accept(stale) after reopening: reason %q, want STALE_FENCE", got)
 	}
 }
 
-func TestDamagedLedgerIsAnError(t *testing.T) {
+func TestOpenCorruptFenceStore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, ordersFile), []byte("{\"fence\": "), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, stateFile), []byte("{\"fence\": "), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, err := OpenLedger(dir, NewMetrics(prometheus.NewRegistry()))
-	if e := errs.From(err); e == nil || e.Reason != "ORDERS_DAMAGED" || e.Hint == "" {
-		t.Errorf("error is %v", err)
+	_, err := OpenFenceStore(dir, NewMetrics(prometheus.NewRegistry()))
+	if e := errs.From(err); e == nil || e.Reason != "DESIRED_STATE_CORRUPT" || e.Hint == "" {
+		t.Errorf("OpenFenceStore() = %v, want DESIRED_STATE_CORRUPT with a hint", err)
 	}
 }

@@ -6,33 +6,32 @@ import (
 	"trivet/internal/serverpool"
 )
 
-// Metrics count what happens between node and manager. They are registered by
-// whoever makes them.
+// Metrics holds the metrics of the control stream and the fence store.
 type Metrics struct {
-	connected     prometheus.Gauge
-	ordersRefused *prometheus.CounterVec
-	orders        prometheus.Counter
+	connected prometheus.Gauge
+	rejected  *prometheus.CounterVec
+	accepted  prometheus.Counter
 }
 
-// NewMetrics makes the metrics and registers them.
+// NewMetrics creates the metrics and registers them with reg.
 func NewMetrics(reg prometheus.Registerer) *Metrics {
 	m := &Metrics{
 		connected: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "trivet_node_manager_connected",
-			Help: "1 while a server has sent this node its orders on a stream that is still open.",
+			Help: "Whether the control stream is open and has delivered a desired state.",
 		}),
-		orders: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "trivet_node_orders_accepted_total",
-			Help: "Orders of the manager that were accepted.",
+		accepted: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "trivet_node_desired_states_accepted_total",
+			Help: "Number of desired states accepted from the manager.",
 		}),
-		ordersRefused: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_node_orders_refused_total",
-			Help: "Orders of the manager that were refused, by reason.",
+		rejected: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "trivet_node_desired_states_rejected_total",
+			Help: "Number of desired states rejected, by reason.",
 		}, []string{"reason"}),
 	}
-	reg.MustRegister(m.connected, m.orders, m.ordersRefused)
-	for _, reason := range []string{refusedLower, refusedForeign, refusedUnfenced} {
-		m.ordersRefused.WithLabelValues(reason)
+	reg.MustRegister(m.connected, m.accepted, m.rejected)
+	for _, reason := range []string{rejectedLower, rejectedForeign, rejectedUnfenced} {
+		m.rejected.WithLabelValues(reason)
 	}
 	return m
 }

@@ -83,7 +83,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		return err
 	}
 	metrics := control.NewMetrics(registry)
-	ledger, err := control.OpenLedger(cfg.StateDir, metrics)
+	ledger, err := control.OpenFenceStore(cfg.StateDir, metrics)
 	if err != nil {
 		return err
 	}

@@ -40,7 +40,7 @@ type Config struct {
 	// Source reports the local workloads.
 	Source workload.Watcher
 	Pool   *serverpool.Pool
-	Ledger *control.Ledger
+	Ledger *control.FenceStore
 	// Attach and Detach manage pod attachments.
 	Attach func(context.Context, *workload.Pod) (steal.Backend, error)
 	Detach func(ctx context.Context, uid string) error
@@ -210,10 +210,10 @@ func (p *process) watchDesiredState(ctx context.Context) {
 	defer cancel()
 	defer context.AfterFunc(p.activeCtx, cancel)()
 	p.applyLogLevel(p.cfg.Ledger.Last().GetLogLevel())
-	control := &control.Control{
-		Pool: p.cfg.Pool, Ledger: p.cfg.Ledger, Source: p.cfg.Source, Hello: p.cfg.Hello,
-		Logger: p.cfg.Logger, Metrics: p.cfg.ControlMetrics, Connected: p.status.setConnected,
-		Orders: func(o *nodev1.DesiredState) {
+	control := &control.Stream{
+		Pool: p.cfg.Pool, Fences: p.cfg.Ledger, Source: p.cfg.Source, Hello: p.cfg.Hello,
+		Logger: p.cfg.Logger, Metrics: p.cfg.ControlMetrics, OnConnected: p.status.setConnected,
+		OnDesiredState: func(o *nodev1.DesiredState) {
 			p.applyLogLevel(o.GetLogLevel())
 			// Push fails only on shutdown.
 			_ = p.reconciler.Push(ctx, desiredChanged{o})

@@ -78,7 +78,7 @@ func start(t *testing.T, drain time.Duration, attached ...string) *fixture {
 		t.Fatal(err)
 	}
 	metrics := control.NewMetrics(registry)
-	ledger, err := control.OpenLedger(r.dir, metrics)
+	ledger, err := control.OpenFenceStore(r.dir, metrics)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -259,13 +259,13 @@ func TestAgentsFollowDesiredState(t *testing.T) {
 	r.await("unneeded pods to be detached", func() bool {
 		return slices.Contains(r.detached, "old") && slices.Contains(r.detached, "u1")
 	})
-	r.manager.Order(wantedAgents("u0", "u1", "elsewhere")...)
+	r.manager.AssignAgents(wantedAgents("u0", "u1", "elsewhere")...)
 	r.awaitAgents("u0", "u1")
 	r.await("the status", func() bool { return r.status == ipc.Status{Connected: true, Agents: 2} })
-	r.manager.Order(wantedAgents("u1")...)
+	r.manager.AssignAgents(wantedAgents("u1")...)
 	r.awaitAgents("u1")
 	r.await("the pod to be detached", func() bool { return slices.Contains(r.detached, "u0") })
-	r.manager.Order(wantedAgents("u0", "u1")...)
+	r.manager.AssignAgents(wantedAgents("u0", "u1")...)
 	r.awaitAgents("u0", "u1")
 	// A pod that changes gets a new agent.
 	r.writeWorkloads(strings.Replace(pods, "10.0.0.1", "10.0.0.9", 1))
@@ -277,13 +277,13 @@ func TestAgentsFollowDesiredState(t *testing.T) {
 func TestDesiredStateIsPersisted(t *testing.T) {
 	t.Parallel()
 	r := start(t, 0)
-	r.manager.Order(wantedAgents("u0")...)
+	r.manager.AssignAgents(wantedAgents("u0")...)
 	r.awaitAgents("u0")
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
 	r.awaitAgents() // it departed
-	ledger, err := control.OpenLedger(r.dir, control.NewMetrics(prometheus.NewRegistry()))
+	ledger, err := control.OpenFenceStore(r.dir, control.NewMetrics(prometheus.NewRegistry()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -298,10 +298,10 @@ func TestDesiredStateIsPersisted(t *testing.T) {
 func TestEveryPodOfTheWorkloadIsIntercepted(t *testing.T) {
 	t.Parallel()
 	r := start(t, 0)
-	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
-	r.manager.Order(wantedAgents("u0", "u1")...)
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
+	r.manager.AssignAgents(wantedAgents("u0", "u1")...)
 	r.awaitAgents("u0", "u1")
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo"))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo"))
 	for _, uid := range []string{"u0", "u1"} {
 		for end := time.Now().Add(testTimeout); ; time.Sleep(5 * time.Millisecond) {
 			c, got := r.dial(uid)
@@ -326,9 +326,9 @@ func TestShutdownGrace(t *testing.T) {
 				drain = 200 * time.Millisecond
 			}
 			r := start(t, drain)
-			r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
-			r.manager.Order(wantedAgents("u0")...)
-			r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo"))
+			r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
+			r.manager.AssignAgents(wantedAgents("u0")...)
+			r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo"))
 			var c net.Conn
 			for end := time.Now().Add(testTimeout); ; time.Sleep(5 * time.Millisecond) {
 				got := ""

@@ -16,8 +16,8 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// Intercept returns a waiting intercept of port 8080, modified by opts.
-func Intercept(session, name, workload string, opts ...func(*manager.InterceptInfo)) *manager.InterceptInfo {
+// NewIntercept returns a waiting intercept of port 8080, modified by opts.
+func NewIntercept(session, name, workload string, opts ...func(*manager.InterceptInfo)) *manager.InterceptInfo {
 	info := &manager.InterceptInfo{
 		Id:          session + ":" + name,
 		Disposition: manager.InterceptDispositionType_WAITING,
@@ -44,8 +44,8 @@ func (m *Manager) SetIntercepts(intercepts ...*manager.InterceptInfo) {
 	})
 }
 
-// Dispose sets the disposition of every intercept.
-func (m *Manager) Dispose(disposition manager.InterceptDispositionType, message string) {
+// SetDisposition sets the disposition of every intercept.
+func (m *Manager) SetDisposition(disposition manager.InterceptDispositionType, message string) {
 	m.Change(func() {
 		for id, info := range m.Intercepts {
 			info = proto.CloneOf(info)

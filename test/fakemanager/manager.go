@@ -35,9 +35,9 @@ const (
 // inside [Manager.Change].
 type Manager struct {
 	CA *pki.CA
-	// Bundle and Operator are credential directories for the client
+	// ClientDir and Operator are credential directories for the client
 	// alice and the operator olga.
-	Bundle, Operator string
+	ClientDir, OperatorDir string
 	// Servers are named s1, s2, and so on.
 	Servers []*Server
 	// Tunnels receives the tunnels that clients open.
@@ -106,12 +106,12 @@ func New(t testing.TB, servers int) *Manager {
 		t.Fatal(err)
 	}
 	m := &Manager{
-		CA:         ca,
-		Bundle:     filepath.Join(t.TempDir(), "client"),
-		Operator:   filepath.Join(t.TempDir(), "operator"),
-		Tunnels:    make(chan *Tunnel, 1024),
-		Sessions:   map[string]*manager.ClientInfo{},
-		Intercepts: map[string]*manager.InterceptInfo{},
+		CA:          ca,
+		ClientDir:   filepath.Join(t.TempDir(), "client"),
+		OperatorDir: filepath.Join(t.TempDir(), "operator"),
+		Tunnels:     make(chan *Tunnel, 1024),
+		Sessions:    map[string]*manager.ClientInfo{},
+		Intercepts:  map[string]*manager.InterceptInfo{},
 		Prepared: &manager.PreparedIntercept{
 			Namespace: "shop", Protocol: "TCP", ContainerPort: 80, ContainerName: "web", WorkloadKind: "process",
 		},
@@ -126,8 +126,8 @@ func New(t testing.TB, servers int) *Manager {
 		dialed:   map[string]bool{},
 		relays:   map[string]string{},
 	}
-	m.Issue(pki.RoleClient, "alice", m.Bundle)
-	m.Issue(pki.RoleOperator, "olga", m.Operator)
+	m.Issue(pki.RoleClient, "alice", m.ClientDir)
+	m.Issue(pki.RoleOperator, "olga", m.OperatorDir)
 	for i := range servers {
 		s := &Server{m: m, Name: fmt.Sprintf("s%d", i+1), Address: "127.0.0.1:0"}
 		m.Servers = append(m.Servers, s)
@@ -239,9 +239,9 @@ func (m *Manager) Await(desc string, cond func(State) bool) {
 	}
 }
 
-// Answer queues one result for each of the next calls of method. A nil
+// InjectErrors queues one result for each of the next calls of method. A nil
 // entry lets that call proceed normally.
-func (m *Manager) Answer(method string, results ...error) {
+func (m *Manager) InjectErrors(method string, results ...error) {
 	m.Change(func() { m.injected[method] = append(m.injected[method], results...) })
 }
 

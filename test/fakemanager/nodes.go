@@ -11,16 +11,18 @@ import (
 	"trivet/proto/trivet/node/v1/nodesvc"
 )
 
-// Order sends all nodes a desired state with these agents and the next revision.
-func (m *Manager) Order(agents ...*nodev1.AgentAssignment) {
+// AssignAgents sends all nodes a desired state with these agents and the next revision.
+func (m *Manager) AssignAgents(agents ...*nodev1.AgentAssignment) {
 	m.Change(func() {
 		fence := &nodev1.Fence{ClusterId: ClusterID, Term: 1, Revision: m.desired.GetFence().GetRevision() + 1}
 		m.desired = &nodev1.DesiredState{Fence: fence, Agents: agents}
 	})
 }
 
-// OrderRaw sends desired to all nodes as it is.
-func (m *Manager) OrderRaw(desired *nodev1.DesiredState) { m.Change(func() { m.desired = desired }) }
+// SetDesiredState sends desired to all nodes as it is.
+func (m *Manager) SetDesiredState(desired *nodev1.DesiredState) {
+	m.Change(func() { m.desired = desired })
+}
 
 // OnAdmit sets the handler for AdmitClient. Without one every client is admitted.
 func (m *Manager) OnAdmit(fn func(*nodev1.AdmitClientRequest) error) {

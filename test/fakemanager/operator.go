@@ -24,18 +24,18 @@ type OperatorData struct {
 	Workloads []*operatorv1.Workload
 	Clients   []*operatorv1.Session
 	Peers     []*operatorv1.Peer
-	// Digests are by server name.
+	// Digests is keyed by server name.
 	Digests map[string]*operatorv1.DigestResponse
-	// Health is by server name.
+	// Health is keyed by server name.
 	Health map[string]*operatorv1.HealthResponse
-	// Audit and AuditHeads are what ListAudit sends, one record an answer.
+	// Audit and AuditHeads are sent by ListAudit, one record per message.
 	Audit      []*operatorv1.AuditRecord
 	AuditHeads []*operatorv1.AuditHead
-	// Limits are those in force.
+	// Limits is read by GetLimits and replaced by SetLimits.
 	Limits *operatorv1.Limits
-	// Policies are in the order in which they are listed.
+	// Policies is returned in this order by ListPolicies.
 	Policies []*operatorv1.Policy
-	// Support is what each server sends for a support bundle.
+	// Support is each server's contribution to a support bundle.
 	Support []*operatorv1.CollectResponse
 }
 
@@ -47,7 +47,7 @@ func newOperatorData() OperatorData {
 	}
 }
 
-// operatorService is trivet.operator.v1.Operator at one server.
+// operatorService implements trivet.operator.v1.Operator.
 type operatorService struct {
 	operatorsvc.UnimplementedOperatorServer
 	server *Server

@@ -9,7 +9,7 @@ import (
 	"trivet/proto/trivet/process/v1/processsvc"
 )
 
-// processService is trivet.process.v1.Processes at one server.
+// processService implements trivet.process.v1.Processes.
 type processService struct {
 	processsvc.UnimplementedProcessesServer
 	m *Manager

@@ -14,10 +14,10 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// AddNode adds a node. If it serves people, for debugging or with rows of modules, those
-// who reach it through the servers come out of the listener, which the caller closes;
-// otherwise the listener is nil, and they are told that nobody is there.
-func (m *Manager) AddNode(name string, serves bool) net.Listener {
+// AddNode registers a node. If listening is true, it returns a listener for relayed
+// connections to the node, which the caller must close. Otherwise it returns nil,
+// and the relay responds that the node is not listening.
+func (m *Manager) AddNode(name string, listening bool) net.Listener {
 	m.t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -27,38 +27,38 @@ func (m *Manager) AddNode(name string, serves bool) net.Listener {
 		m.Nodes = append(m.Nodes, &operatorv1.Node{Name: name, Connected: true, Modules: true})
 		m.relays[name] = ln.Addr().String()
 	})
-	if serves {
-		return relayed{ln, ticket.Joined}
+	if listening {
+		return relayListener{ln, ticket.Joined}
 	}
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(done)
 		for {
-			conn, err := relayed{ln, ticket.Nobody}.Accept()
+			conn, err := relayListener{ln, ticket.NotListening}.Accept()
 			if err != nil {
 				return
 			}
 			conn.Close()
 		}
 	}()
-	m.t.Cleanup(func() { ln.Close(); <-ended })
+	m.t.Cleanup(func() { ln.Close(); <-done })
 	return nil
 }
 
-// relayed answers whoever shows a pass as a relay does.
-type relayed struct {
+// relayListener reads each connection's preamble and responds with a fixed status.
+type relayListener struct {
 	net.Listener
-	answer ticket.Status
+	status ticket.Status
 }
 
-func (l relayed) Accept() (net.Conn, error) {
+func (l relayListener) Accept() (net.Conn, error) {
 	for {
 		conn, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
 		if _, _, err = ticket.ReadPreamble(conn); err == nil {
-			_, err = conn.Write([]byte{byte(l.answer)})
+			_, err = conn.Write([]byte{byte(l.status)})
 		}
 		if err == nil {
 			return conn, nil
@@ -67,7 +67,7 @@ func (l relayed) Accept() (net.Conn, error) {
 	}
 }
 
-// carrierService is trivet.carrier.v1.Carriers, as far as people need it.
+// carrierService issues relay tickets for the nodes added with AddNode.
 type carrierService struct {
 	carriersvc.UnimplementedCarriersServer
 	m *Manager
@@ -76,7 +76,7 @@ type carrierService struct {
 func (c *carrierService) GetRelayTickets(_ context.Context, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
-	out := &carrierv1.GetRelayTicketsResponse{ValidFor: int64(ticket.Life)}
+	out := &carrierv1.GetRelayTicketsResponse{ValidFor: int64(ticket.TTL)}
 	for _, node := range req.GetNodes() {
 		address, ok := c.m.relays[node]
 		if !ok {

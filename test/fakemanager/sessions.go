@@ -12,8 +12,8 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// Forget deletes all client sessions and intercepts, as if the cluster had lost its data.
-func (m *Manager) Forget() {
+// Reset deletes all client sessions and intercepts, as if the cluster had lost its data.
+func (m *Manager) Reset() {
 	m.Change(func() {
 		m.Sessions = map[string]*manager.ClientInfo{}
 		m.Intercepts = map[string]*manager.InterceptInfo{}

@@ -103,8 +103,8 @@ func (s *managerService) Tunnel(stream managersvc.Manager_TunnelServer) error {
 	return onTunnel(s.server, info, client, stream)
 }
 
-// Owner returns a TunnelFunc that connects each tunnel to addr.
-func Owner(addr string) TunnelFunc {
+// ForwardTo returns a TunnelFunc that connects each tunnel to addr.
+func ForwardTo(addr string) TunnelFunc {
 	return func(_ *Server, info tunnel.StreamInfo, _ string, stream tunnel.Stream) error {
 		ctx, protocol := stream.(grpc.ServerStream).Context(), info.ConnID.Protocol()
 		conn, err := new(net.Dialer).DialContext(ctx, protocol.String(), addr)

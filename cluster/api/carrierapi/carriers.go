@@ -19,60 +19,59 @@ import (
 )
 
 const (
-	// reachPasses are given to a client per node and server, offerPasses to a
-	// node per server.
-	reachPasses = 8
-	offerPasses = 16
-	// mostPasses is what a caller with many connections to make gets at the most,
-	// for all nodes together.
-	mostPasses = 2048
-	// morePasses is that for one node.
-	morePasses = 128
-	// maxNodes bounds an answer to about 2 MiB with five servers. What a client
-	// intercepts on further nodes is served over the published contract.
+	// minClientTickets and minNodeTickets are the default ticket counts per node and
+	// relay.
+	minClientTickets = 8
+	minNodeTickets   = 16
+	// maxTicketsPerRelay caps the tickets for all nodes together.
+	maxTicketsPerRelay = 2048
+	// maxTicketsPerNode caps the tickets per node and relay.
+	maxTicketsPerNode = 128
+	// maxNodes limits a response to about 2 MiB with five servers. Intercepts on
+	// further nodes use the Telepresence gRPC tunnel.
 	maxNodes = 256
-	// maxRelays bounds it against a configuration that nobody should have.
+	// maxRelays bounds the response size in an unusually large cluster.
 	maxRelays = 9
-	// again is when to ask a server that has lost the leader once more.
-	again = time.Second
+	// noLeaderRetry is the retry delay that a leaderless server suggests.
+	noLeaderRetry = time.Second
 )
 
-// Core is what the handler needs of the engine.
+// Core is the subset of the engine that the service uses.
 type Core interface {
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
 	Root() *fsm.Root
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 }
 
-// Relay is a server that relays.
+// A Relay is a server that relays connections.
 type Relay struct {
-	// ID is what passes for it name, Address its main port.
+	// ID is the server ID, and Address the host:port of its main listener.
 	ID, Address string
 }
 
-// Config of a Service.
+// Config configures a [Service].
 type Config struct {
 	Core Core
-	// Keys are those that tickets are made with at a moment.
+	// Keys returns the ticket keys in effect at now.
 	Keys func(now time.Time) ticket.Keys
-	// Relays lists all servers, this one first.
+	// Relays returns all servers, starting with this one.
 	Relays func() ([]Relay, error)
-	// HearsLeader says whether this server has lately heard of a leader.
-	HearsLeader func() bool
+	// HasLeader reports whether this server has had recent contact with a leader.
+	HasLeader func() bool
 }
 
-// Service is the carriers service.
+// Service implements trivet.carrier.v1.Carriers.
 type Service struct {
 	carriersvc.UnimplementedCarriersServer
 	cfg Config
 }
 
-// New makes the service.
+// New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
 // GetRelayTickets issues tickets with which a node offers a service or a user reaches it.
 func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
-	relays, err := s.relays()
+	relays, err := s.listRelays()
 	if err != nil {
 		return nil, err
 	}
@@ -87,16 +86,16 @@ func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTi
 // serve its intercepts.
 func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	if m.caller.Role == pki.RoleNode {
-		resp := m.mintTickets(ticket.Offer, []string{m.caller.Name}, enough(req, offerPasses, 1))
+		resp := m.mintTickets(ticket.Offer, []string{m.caller.Name}, ticketCount(req, minNodeTickets, 1))
 		resp.GrantKeys = m.keys.GrantKeys(m.caller.Name)
 		return resp, nil
 	}
-	root, session, err := s.session(ctx, req.GetSessionId())
+	root, session, err := s.lookupSession(ctx, req.GetSessionId())
 	if err != nil {
 		return nil, err
 	}
-	nodes := nodesOf(root, session.GetId())
-	resp := m.mintTickets(ticket.Reach, nodes, enough(req, reachPasses, len(nodes)))
+	nodes := interceptedNodes(root, session.GetId())
+	resp := m.mintTickets(ticket.Reach, nodes, ticketCount(req, minClientTickets, len(nodes)))
 	for _, node := range nodes {
 		row, _ := root.Node(node)
 		resp.Nodes = append(resp.Nodes, &carrierv1.Peer{
@@ -106,28 +105,27 @@ func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.Ge
 	return resp, nil
 }
 
-// relays lists the servers for an answer, if this one may give any.
-func (s *Service) relays() ([]Relay, error) {
-	if !s.cfg.HearsLeader() {
-		return nil, errs.New(codes.Unavailable, "NO_LEADER", "this server has heard of no leader for a while and may not know who serves what").
-			WithHint("ask another server").WithRetry(again)
+// listRelays returns the relays to issue tickets for. It fails without a leader.
+func (s *Service) listRelays() ([]Relay, error) {
+	if !s.cfg.HasLeader() {
+		return nil, errs.New(codes.Unavailable, "NO_LEADER", "server has lost contact with the leader; its state may be stale").
+			WithHint("retry on another server").WithRetry(noLeaderRetry)
 	}
 	relays, err := s.cfg.Relays()
 	return relays[:min(len(relays), maxRelays)], err
 }
 
-// enough is how many passes there are for each of some nodes.
-func enough(req *carrierv1.GetRelayTicketsRequest, usual, nodes int) int {
-	n := min(max(int(req.GetCount()), usual), morePasses)
-	return max(min(n, mostPasses/max(nodes, 1)), min(usual, reachPasses))
+// ticketCount clamps the requested number of tickets per node and relay.
+func ticketCount(req *carrierv1.GetRelayTicketsRequest, minimum, nodes int) int {
+	n := min(max(int(req.GetCount()), minimum), maxTicketsPerNode)
+	return max(min(n, maxTicketsPerRelay/max(nodes, 1)), min(minimum, minClientTickets))
 }
 
-// session returns the caller's session and the state that it was found in,
-// which is not older than what the caller has seen. It is called unknown only
-// after a linearizable look.
-func (s *Service) session(ctx context.Context, id string) (*fsm.Root, *commandv1.SessionRow, error) {
+// lookupSession returns the caller's session and the state that contains it. It
+// confirms with a linearizable read before reporting NotFound.
+func (s *Service) lookupSession(ctx context.Context, id string) (*fsm.Root, *commandv1.SessionRow, error) {
 	if id == "" {
-		return nil, nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "session id must not be empty").
+		return nil, nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "session ID must not be empty").
 			WithHint("send the session that ArriveAsClient returned")
 	}
 	level, seen, err := engine.ReadOptions(ctx)
@@ -149,16 +147,17 @@ func (s *Service) session(ctx context.Context, id string) (*fsm.Root, *commandv1
 	}
 	if !ok || row.GetKind() != commandv1.SessionKind_SESSION_KIND_CLIENT {
 		return nil, nil, errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %q not found", id).
-			WithHint("the session has expired or departed; arrive again")
+			WithHint("the session has expired or was closed; open a new one")
 	}
-	if me := authz.Caller(ctx).String(); row.GetIdentity() != me {
-		return nil, nil, errs.New(codes.PermissionDenied, "SESSION_NOT_YOURS", "session %q does not belong to %s", id, me)
+	if caller := authz.Caller(ctx).String(); row.GetIdentity() != caller {
+		return nil, nil, errs.New(codes.PermissionDenied, "SESSION_NOT_YOURS", "session %q does not belong to %s", id, caller)
 	}
 	return root, row, nil
 }
 
-// nodesOf lists the nodes with pods that a session intercepts, in order.
-func nodesOf(root *fsm.Root, session string) []string {
+// interceptedNodes returns the sorted names of the nodes whose pods the session
+// intercepts.
+func interceptedNodes(root *fsm.Root, session string) []string {
 	found := make(map[string]bool)
 	var out []string
 	for row := range root.InterceptsOf(session) {

@@ -22,20 +22,20 @@ type minter struct {
 func (s *Service) newMinter(caller pki.ID, relays []Relay) minter {
 	now := time.Now()
 	return minter{
-		keys: s.cfg.Keys(now), caller: caller, relays: relays, expires: now.Add(ticket.Life + ticket.Slack),
+		keys: s.cfg.Keys(now), caller: caller, relays: relays, expires: now.Add(ticket.TTL + ticket.ClockSkew),
 		endpoint: func(node string) string { return node },
 	}
 }
 
 // mintTickets returns a response with count tickets per node and relay.
 func (m minter) mintTickets(use ticket.Use, nodes []string, count int) *carrierv1.GetRelayTicketsResponse {
-	resp := &carrierv1.GetRelayTicketsResponse{ValidFor: int64(ticket.Life)}
+	resp := &carrierv1.GetRelayTicketsResponse{ValidFor: int64(ticket.TTL)}
 	for _, r := range m.relays {
 		relay := &carrierv1.Relay{Server: r.ID, Address: r.Address}
 		for _, node := range nodes {
-			claims := ticket.Pass{Use: use, Holder: m.caller.String(), Node: m.endpoint(node), Server: r.ID, Expires: m.expires}
+			claims := ticket.RelayTicket{Use: use, Subject: m.caller.String(), Node: m.endpoint(node), Server: r.ID, Expires: m.expires}
 			for range count {
-				relay.Tickets = append(relay.Tickets, &carrierv1.RelayTicket{Node: node, Ticket: m.keys.MintPass(claims)})
+				relay.Tickets = append(relay.Tickets, &carrierv1.RelayTicket{Node: node, Ticket: m.keys.MintTicket(claims)})
 			}
 		}
 		resp.Relays = append(resp.Relays, relay)

@@ -30,8 +30,8 @@ type auditedService struct {
 }
 
 var auditedServices = map[carrierv1.Service]auditedService{
-	carrierv1.Service_SERVICE_DEBUG: {ticket.DebugOf, "node.debug", 1},
-	carrierv1.Service_SERVICE_ROWS:  {ticket.RowsOf, "node.rows", 100},
+	carrierv1.Service_SERVICE_DEBUG: {ticket.DebugEndpoint, "node.debug", 1},
+	carrierv1.Service_SERVICE_ROWS:  {ticket.RowsEndpoint, "node.rows", 100},
 }
 
 // auditedTickets issues tickets for an audited service.

@@ -106,7 +106,7 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 	if err := managed(ctx, spec.GetNamespace()); err != nil {
 		return nil, err
 	}
-	switch mode, err := existing.Of(spec.GetMetadata()); {
+	switch mode, err := existing.FromMetadata(spec.GetMetadata()); {
 	case err != nil:
 		return nil, err
 	case mode != existing.Keep && sess.GetCompat():

@@ -1,10 +1,9 @@
-// Package nodeapi serves trivet.node.v1.NodeControl: the stream that keeps a
-// node and the manager in step.
+// Package nodeapi implements trivet.node.v1.NodeControl.
 //
-// Up come hello and workloads, which become commands; down go orders, which
-// are the state's complete wish for that node, fenced by cluster, epoch, term
-// and revision. The handler first waits until this server knows everything the
-// node has seen, so that a node never hears an older wish after a newer one.
+// On the control stream, a node's hello and workload reports become Raft commands,
+// and the node receives its complete desired state after every change. A server
+// first catches up to the highest revision that the node has seen, so the desired
+// state never moves backward.
 package nodeapi
 
 import (
@@ -31,13 +30,13 @@ import (
 )
 
 const (
-	// maxWorkloads and maxPods bound one report.
-	maxWorkloads = 10_000
-	maxPods      = 10_000
-	catchUp      = 10 * time.Second
+	// maxWorkloads and maxPods limit the size of one report.
+	maxWorkloads   = 10_000
+	maxPods        = 10_000
+	catchUpTimeout = 10 * time.Second
 )
 
-// Core is what the handler needs of the engine.
+// Core is the subset of the engine that the service uses.
 type Core interface {
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
@@ -45,72 +44,72 @@ type Core interface {
 	WatchFrom(root *fsm.Root) *fsm.Cursor
 }
 
-// Config of a Service.
+// Config configures a [Service].
 type Config struct {
 	Core     Core
 	Registry *presence.Registry
-	// Admit decides on clients that came to a pod's agent.
+	// Admit returns an error unless the client may use the pod's agent.
 	Admit func(context.Context, *nodev1.AdmitClientRequest) error
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
 	Logger   *slog.Logger
 }
 
-// Service is the node control service.
+// Service implements trivet.node.v1.NodeControl.
 type Service struct {
 	nodesvc.UnimplementedNodeControlServer
 	cfg Config
 }
 
-// New makes the service.
+// New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
-// AttachmentID is the name under which a node's stream is registered.
+// AttachmentID returns the key of a node's control stream in the presence registry.
 func AttachmentID(node string) string { return "node:" + node }
 
-// Sync serves one node until its stream ends.
+// Sync serves the control stream of one node.
 func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) error {
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
-	me := authz.Caller(ctx)
+	caller := authz.Caller(ctx)
 	first, err := stream.Recv()
 	if err != nil {
 		return err
 	}
 	hello := first.GetHello()
 	if hello == nil {
-		return errs.New(codes.InvalidArgument, "MISSING_FIELD", "the first report has no hello")
+		return errs.New(codes.InvalidArgument, "MISSING_FIELD", "first report must contain a hello")
 	}
-	if hello.GetName() != me.Name {
-		return errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "the certificate is for node %q, the hello is from %q", me.Name, hello.GetName()).
-			WithHint("set the node's name to that in its certificate")
+	if hello.GetName() != caller.Name {
+		return errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "certificate is for node %q, but the hello names %q", caller.Name, hello.GetName()).
+			WithHint("set the node's name to the name in its certificate")
 	}
 	if err := s.catchUp(ctx, hello.GetHighest()); err != nil {
 		return err
 	}
-	if _, err := s.cfg.Core.Propose(ctx, me.String(), nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
+	if _, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
 		Node: &commandv1.NodeRow{
 			Name: hello.GetName(), BootId: hello.GetBootId(), Version: hello.GetVersion(), StealBackend: hello.GetStealBackend(),
-			StealReason: hello.GetStealReason(), Kernel: hello.GetKernel(), Identity: me.String(),
+			StealReason: hello.GetStealReason(), Kernel: hello.GetKernel(), Identity: caller.String(),
 			CarrierAddress: hello.GetCarrierAddress(), Modules: hello.GetModules(), Labels: hello.GetLabels(),
 		},
 	}}}); err != nil {
 		return err
 	}
-	if err := s.report(ctx, first); err != nil {
+	if err := s.proposeWorkloads(ctx, first); err != nil {
 		return err
 	}
-	detach := s.cfg.Registry.OpenWatch(AttachmentID(me.Name))
+	detach := s.cfg.Registry.OpenWatch(AttachmentID(caller.Name))
 	defer detach(false)
 
-	reports := make(chan error, 1)
-	go func() { reports <- s.receive(ctx, stream) }()
-	err = s.orders(ctx, stream, reports)
+	recvErr := make(chan error, 1)
+	go func() { recvErr <- s.recvLoop(ctx, stream) }()
+	err = s.sendLoop(ctx, stream, recvErr)
 	cancel()
 	return err
 }
 
-// AdmitClient answers whether a client may use the agent of a pod.
+// AdmitClient checks whether a client may use the agent of a pod.
 func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientRequest) (*nodev1.AdmitClientResponse, error) {
 	if err := s.cfg.Admit(ctx, req); err != nil {
 		return nil, err
@@ -118,27 +117,27 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	return new(nodev1.AdmitClientResponse), nil
 }
 
-// catchUp waits until this server knows what the node knows.
+// catchUpTimeout waits until this server has applied the node's highest fence.
 func (s *Service) catchUp(ctx context.Context, highest *nodev1.Fence) error {
 	if highest == nil {
 		return nil
 	}
 	meta := s.cfg.Core.Root().Meta()
 	if id := meta.GetClusterId(); highest.GetClusterId() != "" && id != "" && highest.GetClusterId() != id {
-		return errs.New(codes.FailedPrecondition, "FOREIGN_CLUSTER", "the node belongs to cluster %q, this is %q", highest.GetClusterId(), id).
-			WithHint("remove the node's state directory if it has moved on purpose")
+		return errs.New(codes.FailedPrecondition, "FOREIGN_CLUSTER", "node belongs to cluster %q, not %q", highest.GetClusterId(), id).
+			WithHint("to move the node to this cluster, remove its state directory")
 	}
 	if highest.GetRestoreEpoch() < meta.GetRestoreEpoch() {
-		// The state was restored since; revisions from before say nothing.
+		// Revisions from before a restore are not comparable.
 		return nil
 	}
-	wctx, cancel := context.WithTimeout(ctx, catchUp)
+	wctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	_, err := s.cfg.Core.Read(wctx, engine.Default, highest.GetRevision())
 	return err
 }
 
-func (s *Service) receive(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) error {
+func (s *Service) recvLoop(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState]) error {
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -147,89 +146,89 @@ func (s *Service) receive(ctx context.Context, stream grpc.BidiStreamingServer[n
 		if err != nil {
 			return err
 		}
-		if err := s.report(ctx, r); err != nil {
+		if err := s.proposeWorkloads(ctx, r); err != nil {
 			return err
 		}
 	}
 }
 
-func (s *Service) report(ctx context.Context, r *nodev1.NodeReport) error {
+func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) error {
 	if r.GetWorkloads() == nil {
 		return nil
 	}
-	me := authz.Caller(ctx)
-	ws := r.GetWorkloads().GetWorkloads()
+	caller := authz.Caller(ctx)
+	workloads := r.GetWorkloads().GetWorkloads()
 	pods := 0
-	for _, w := range ws {
+	for _, w := range workloads {
 		pods += len(w.GetPods())
 	}
-	if len(ws) > maxWorkloads || pods > maxPods {
-		return errs.New(codes.InvalidArgument, "TOO_LARGE", "%d workloads with %d pods in one report, the limits are %d and %d", len(ws), pods, maxWorkloads, maxPods)
+	if len(workloads) > maxWorkloads || pods > maxPods {
+		return errs.New(codes.InvalidArgument, "TOO_LARGE", "report has %d workloads and %d pods; the limits are %d and %d", len(workloads), pods, maxWorkloads, maxPods)
 	}
-	_, err := s.cfg.Core.Propose(ctx, me.String(), nil, &commandv1.Command{Op: &commandv1.Command_ReportWorkloads{
-		ReportWorkloads: &commandv1.ReportWorkloads{Node: me.Name, Workloads: toStoredWorkloads(ws)},
+	_, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_ReportWorkloads{
+		ReportWorkloads: &commandv1.ReportWorkloads{Node: caller.Name, Workloads: toStoredWorkloads(workloads)},
 	}})
 	return err
 }
 
-// orders sends the wish whenever it changes, until the reports end.
-func (s *Service) orders(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState], reports <-chan error) error {
+// sendLoop sends the desired state on every change until the stream ends.
+func (s *Service) sendLoop(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState], recvErr <-chan error) error {
 	node := authz.Caller(stream.Context()).Name
 	root := s.cfg.Core.Root()
-	cur := s.cfg.Core.WatchFrom(root)
+	cursor := s.cfg.Core.WatchFrom(root)
 	var last *nodev1.DesiredState
-	levelEnds := time.NewTimer(0)
-	defer levelEnds.Stop()
+	levelExpiry := time.NewTimer(0)
+	defer levelExpiry.Stop()
 	for {
-		if next := s.wish(root, node); last == nil || !sameWish(last, next) {
+		if next := s.desiredState(root, node); last == nil || !equalIgnoringFence(last, next) {
 			if err := stream.Send(next); err != nil {
 				return err
 			}
 			last = next
 		}
-		levelEnds.Stop()
+		levelExpiry.Stop()
 		if until := last.GetLogLevel().GetUntil(); until != 0 {
-			// Another level may take its place.
-			levelEnds.Reset(time.Until(time.Unix(0, until)))
+			// When this override expires, another one may apply.
+			levelExpiry.Reset(time.Until(time.Unix(0, until)))
 		}
-		for again := false; !again; {
+		for changed := false; !changed; {
 			select {
-			case err := <-reports:
+			case err := <-recvErr:
 				return err
-			case <-levelEnds.C:
-				again = true
+			case <-levelExpiry.C:
+				changed = true
 				continue
-			case <-cur.Wait():
+			case <-cursor.Wait():
 			case <-ctx.Done():
 				return ctx.Err()
 			case <-s.cfg.Stopping:
 				return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
 			}
-			batch := cur.Next()
+			batch := cursor.Next()
 			root = batch.Root
-			again = batch.Resync || slices.ContainsFunc(batch.Events, concernsNodes)
+			changed = batch.Resync || slices.ContainsFunc(batch.Events, affectsNodes)
 		}
 	}
 }
 
-// concernsNodes says whether an event may change the wish for a node.
-func concernsNodes(e fsm.Event) bool {
+// affectsNodes reports whether e can change a node's desired state.
+func affectsNodes(e fsm.Event) bool {
 	return e.Table == fsm.TableWorkloads || e.Table == fsm.TableConfig && settings.IsLogLevel(e.Key)
 }
 
-// sameWish compares orders without their fences.
-func sameWish(a, b *nodev1.DesiredState) bool {
+// equalIgnoringFence reports whether two desired states have the same content.
+func equalIgnoringFence(a, b *nodev1.DesiredState) bool {
 	return proto.Equal(&nodev1.DesiredState{Agents: a.GetAgents(), LogLevel: a.GetLogLevel()},
 		&nodev1.DesiredState{Agents: b.GetAgents(), LogLevel: b.GetLogLevel()})
 }
 
-// wish is everything the manager wants of a node.
-func (s *Service) wish(root *fsm.Root, node string) *nodev1.DesiredState {
+// desiredState computes the desired state of a node.
+func (s *Service) desiredState(root *fsm.Root, node string) *nodev1.DesiredState {
 	meta := root.Meta()
 	out := &nodev1.DesiredState{Fence: &nodev1.Fence{
 		ClusterId: meta.GetClusterId(), RestoreEpoch: meta.GetRestoreEpoch(),
-		// The term in which the newest entry was written, not the one this
-		// server is in: two servers that show the same state must agree.
+		// Use the term of the last applied entry, not the current term, so that servers
+		// with the same state produce the same fence.
 		Term: root.Position().Term, Revision: root.Revision(),
 	}}
 	if l := settings.LogLevelOf(root, time.Now(), settings.NodeLogLevel(node), settings.KeyLogLevel); l.Level != "" {

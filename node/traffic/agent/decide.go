@@ -143,7 +143,7 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Targ
 	if err != nil {
 		return forward.Target{}, forward.Port{}, err
 	}
-	mode, err := existing.Of(spec.GetMetadata())
+	mode, err := existing.FromMetadata(spec.GetMetadata())
 	if err != nil {
 		return forward.Target{}, forward.Port{}, rejectf("%v", err)
 	}

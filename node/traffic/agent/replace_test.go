@@ -56,7 +56,7 @@ func TestReplaceApprovedAfterPause(t *testing.T) {
 	t.Parallel()
 	p := &fakePauser{hold: true}
 	r := newFixture(t, fixtureOptions{replace: p.replace})
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withReplace))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", withReplace))
 	wait.Until(t, "the pause request", p.requested("uid-0: app"))
 	if got := r.manager.State().Reviews; len(got) > 0 {
 		t.Errorf("reviews before the pause = %v, want none", got)
@@ -76,7 +76,7 @@ func TestReplaceRejectedWhenPauseFails(t *testing.T) {
 	t.Parallel()
 	p := &fakePauser{hold: true}
 	r := newFixture(t, fixtureOptions{replace: p.replace})
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withReplace))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", withReplace))
 	wait.Until(t, "the pause request", p.requested("uid-0: app"))
 	p.reply(errors.New("freezer unavailable"))
 	r.manager.Await("the rejection", func(s fakemanager.State) bool {
@@ -90,7 +90,7 @@ func TestPauseRetriedForActiveIntercept(t *testing.T) {
 	t.Parallel()
 	p := &fakePauser{hold: true}
 	r := newFixture(t, fixtureOptions{replace: p.replace})
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withReplace, func(i *manager.InterceptInfo) {
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", withReplace, func(i *manager.InterceptInfo) {
 		i.Disposition = manager.InterceptDispositionType_ACTIVE
 	}))
 	wait.Until(t, "the pause request", p.requested("uid-0: app"))

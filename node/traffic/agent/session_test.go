@@ -31,7 +31,7 @@ func (r *fixture) awaitSession() {
 // activate creates an intercept and waits until it is active.
 func (r *fixture) activate(change ...func(*manager.InterceptInfo)) {
 	r.t.Helper()
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", change...))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", change...))
 	r.awaitActive("client-1:one")
 }
 
@@ -63,7 +63,7 @@ func TestAgentInfo(t *testing.T) {
 func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	expectGreeting(t, r.dial(), "app")
 	r.activate()
 	reviews := r.manager.State().Reviews
@@ -95,9 +95,9 @@ func TestRejectionNamesConflict(t *testing.T) {
 	r.awaitSession()
 	r.activate()
 	r.manager.SetIntercepts(
-		fakemanager.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) { i.Disposition = active }),
-		fakemanager.Intercept("client-0", "two", "echo"),
-		fakemanager.Intercept("client-2", "three", "echo", func(i *manager.InterceptInfo) { i.Spec.ContainerName = "x" }),
+		fakemanager.NewIntercept("client-1", "one", "echo", func(i *manager.InterceptInfo) { i.Disposition = active }),
+		fakemanager.NewIntercept("client-0", "two", "echo"),
+		fakemanager.NewIntercept("client-2", "three", "echo", func(i *manager.InterceptInfo) { i.Spec.ContainerName = "x" }),
 	)
 	r.manager.Await("the rejections", func(s fakemanager.State) bool {
 		return s.Intercepts["client-0:two"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR &&
@@ -123,7 +123,7 @@ func TestAttachFailureIsReportedInReview(t *testing.T) {
 			return attach(ctx, p)
 		}
 	}})
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo"))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo"))
 	r.manager.Await("the rejection", func(s fakemanager.State) bool {
 		return s.Intercepts["client-1:one"].GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR
 	})
@@ -133,7 +133,7 @@ func TestAttachFailureIsReportedInReview(t *testing.T) {
 	// The agent keeps retrying, so a later intercept succeeds.
 	fixed.Store(true)
 	wait.Until(t, "an active intercept", func() bool {
-		r.manager.SetIntercepts(fakemanager.Intercept("client-2", "two", "echo"))
+		r.manager.SetIntercepts(fakemanager.NewIntercept("client-2", "two", "echo"))
 		var d manager.InterceptDispositionType
 		r.manager.Await("a review", func(s fakemanager.State) bool {
 			d = s.Intercepts["client-2:two"].GetDisposition()
@@ -146,7 +146,7 @@ func TestAttachFailureIsReportedInReview(t *testing.T) {
 func TestPortWithoutProxyListenerIsRejected(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
 		i.Spec.ContainerPort = 9090
 	}))
 	r.manager.Await("the rejection", func(s fakemanager.State) bool {
@@ -157,7 +157,7 @@ func TestPortWithoutProxyListenerIsRejected(t *testing.T) {
 func TestSessionIsResumedAtAnotherServer(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 3})
-	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.awaitSession()
 	// The intercept starts out active, because a review that is in flight when its
 	// server dies is legitimately sent again.
@@ -187,7 +187,7 @@ func TestSessionIsResumedAtAnotherServer(t *testing.T) {
 func TestFailoverFromHungServer(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
-	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.awaitSession()
 	r.activate()
 	r.servers[0].Hang()
@@ -216,7 +216,7 @@ func TestExpiredSessionIsRecreated(t *testing.T) {
 func TestInterceptSurvivesManagerOutage(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.awaitSession()
 	r.activate()
 	r.servers[0].Kill()
@@ -249,7 +249,7 @@ func TestReviewIsRepeatedWhenAnInterceptWaitsAgain(t *testing.T) {
 	r.awaitSession()
 	r.activate()
 	// The intercept waits again after its client reconnects.
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", func(i *manager.InterceptInfo) {
 		i.Disposition = manager.InterceptDispositionType_NO_CLIENT
 	}))
 	wait.Until(t, "a disarmed port", func() bool { return metricValue(t, r.metrics.armed) == 0 })

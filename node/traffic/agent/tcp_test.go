@@ -50,7 +50,7 @@ func TestTunnelCopiesBothDirections(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
 	seen := make(chan tunnel.StreamInfo, 1)
-	owner := fakemanager.Owner(startGreeter(t, "laptop"))
+	owner := fakemanager.ForwardTo(startGreeter(t, "laptop"))
 	var client atomic.Value
 	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
 		client.Store(c)
@@ -94,7 +94,7 @@ func TestTunnelCopiesBothDirections(t *testing.T) {
 func TestHeldConnectionIsRetriedOnTheOtherServer(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
-	owner := fakemanager.Owner(startGreeter(t, "laptop"))
+	owner := fakemanager.ForwardTo(startGreeter(t, "laptop"))
 	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
 		if s == r.servers[0] {
 			return status.Error(codes.Unavailable, "client has no dial stream on this server")
@@ -122,7 +122,7 @@ func TestHeldConnectionIsRetriedOnTheOtherServer(t *testing.T) {
 func TestLostDialRequestIsRetried(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
-	owner := fakemanager.Owner(startGreeter(t, "laptop"))
+	owner := fakemanager.ForwardTo(startGreeter(t, "laptop"))
 	var requests atomic.Int32
 	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
 		if requests.Add(1) == 1 {
@@ -188,7 +188,7 @@ func TestHeldConnectionGoesToTheAppWhenTheInterceptEnds(t *testing.T) {
 func TestOpenConnectionOutlivesTheIntercept(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.activate()
 	c := r.dial()
 	expectGreeting(t, c, "laptop")
@@ -219,7 +219,7 @@ func TestBrokenTunnelResetsDownstream(t *testing.T) {
 func TestServerDeathResetsOpenTunnels(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
-	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.activate()
 	c := r.dial()
 	expectGreeting(t, c, "laptop")
@@ -245,7 +245,7 @@ func TestHeldLimitFallsBackToApp(t *testing.T) {
 func TestOpenLimitResetsConnection(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{forwarder: forward.Config{MaxOpen: 1}})
-	r.manager.OnTunnel(fakemanager.Owner(startGreeter(t, "laptop")))
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.activate()
 	expectGreeting(t, r.dial(), "laptop")
 	r.expectDialReset()

@@ -96,7 +96,7 @@ func startUDPEcho(t *testing.T, ns *netnstest.Namespace, address, name string) *
 
 // udpClient simulates an intercepting client whose target echoes with name.
 func udpClient(t *testing.T, name string) fakemanager.TunnelFunc {
-	return fakemanager.Owner(startUDPEcho(t, nil, "127.0.0.1:0", name).LocalAddr().String())
+	return fakemanager.ForwardTo(startUDPEcho(t, nil, "127.0.0.1:0", name).LocalAddr().String())
 }
 
 // withUDPPort makes an intercept target a UDP port.
@@ -169,7 +169,7 @@ func TestFlowFollowsRouteChanges(t *testing.T) {
 	awaitResponder("app")
 	r.activate(withUDPPort(otherPort))
 	awaitResponder("one")
-	r.manager.SetIntercepts(fakemanager.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-2", "one", "echo", withUDPPort(otherPort)))
 	r.awaitActive("client-2:one")
 	awaitResponder("two")
 	r.manager.SetIntercepts()
@@ -222,7 +222,7 @@ func TestFallbackFlowMovesToNewIntercept(t *testing.T) {
 	if got := exchange(t, downstream, "y", replyTimeout); got != "app y" || time.Since(start) >= forward.FlowHoldTimeout {
 		t.Errorf("second reply = %q after %v, want one from the application without a hold", got, time.Since(start))
 	}
-	r.manager.SetIntercepts(fakemanager.Intercept("client-2", "one", "echo", withUDPPort(otherPort)))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-2", "one", "echo", withUDPPort(otherPort)))
 	r.awaitActive("client-2:one")
 	wait.Until(t, "a reply from the new client", func() bool { return exchange(t, downstream, "z", 300*time.Millisecond) == "two z" })
 	r.awaitCount("app", "owner_away", 1)
@@ -257,7 +257,7 @@ func TestConnectedUDPSocketRejectsIntercept(t *testing.T) {
 	if err := errors.Join(err, connErr); err != nil {
 		t.Fatal(err)
 	}
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withUDPPort(dnsPort)))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", withUDPPort(dnsPort)))
 	r.manager.Await("the rejection", func(s fakemanager.State) bool {
 		i := s.Intercepts["client-1:one"]
 		return i.GetDisposition() == manager.InterceptDispositionType_AGENT_ERROR &&
@@ -268,7 +268,7 @@ func TestConnectedUDPSocketRejectsIntercept(t *testing.T) {
 func TestProxyBackendRejectsUDP(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	r.manager.SetIntercepts(fakemanager.Intercept("client-1", "one", "echo", withUDPPort(dnsPort)))
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", withUDPPort(dnsPort)))
 	r.manager.Await("the rejection", func(s fakemanager.State) bool {
 		return strings.Contains(s.Intercepts["client-1:one"].GetMessage(), steal.ErrOnlyTCP.Error())
 	})

@@ -58,8 +58,8 @@ func New(t *testing.T, servers int, commands ...cli.Factory) *Fixture {
 	t.Helper()
 	fx := &Fixture{T: t, Commands: commands, Manager: fakemanager.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
 	file := client.NewFile(fx.Config)
-	file.Put(client.Context{Name: "shop", Servers: fx.Manager.Addresses(), Bundle: fx.Manager.Bundle, Namespace: "shop"})
-	file.Put(client.Context{Name: "shop-operator", Servers: fx.Manager.Addresses(), Bundle: fx.Manager.Operator, Namespace: "shop"})
+	file.Put(client.Context{Name: "shop", Servers: fx.Manager.Addresses(), Bundle: fx.Manager.ClientDir, Namespace: "shop"})
+	file.Put(client.Context{Name: "shop-operator", Servers: fx.Manager.Addresses(), Bundle: fx.Manager.OperatorDir, Namespace: "shop"})
 	if err := file.Save(); err != nil {
 		t.Fatal(err)
 	}
@@ -94,8 +94,8 @@ func (fx *Fixture) normalize(text string) string {
 		text = strings.ReplaceAll(text, addr, fmt.Sprintf("10.20.30.%d:7400", i+1))
 	}
 	text = strings.ReplaceAll(text, fx.Config, "/home/alice/context.yaml")
-	text = strings.ReplaceAll(text, fx.Manager.Bundle, "/home/alice/bundle")
-	return strings.ReplaceAll(text, fx.Manager.Operator, "/home/alice/operator")
+	text = strings.ReplaceAll(text, fx.Manager.ClientDir, "/home/alice/bundle")
+	return strings.ReplaceAll(text, fx.Manager.OperatorDir, "/home/alice/operator")
 }
 
 // Golden runs each command line and compares the output with testdata/name.txt.

@@ -93,7 +93,7 @@ func TestDebugLoadImageOnAllNodes(t *testing.T) {
 			t.Errorf("node %d received %q, want the image", i, good[i].image)
 		}
 	}
-	for _, want := range []string{"no container runtime", "set containerd", "nobody there", "debug: {enabled: true}"} {
+	for _, want := range []string{"no container runtime", "set containerd", "node is not listening", "debug: {enabled: true}"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("output does not contain %q:\n%s", want, out)
 		}

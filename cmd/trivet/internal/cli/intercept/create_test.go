@@ -212,12 +212,12 @@ func TestCreateErrors(t *testing.T) {
 	fx := clitest.New(t, 1, NewCommand)
 	port := localServer(t)
 	args := []string{"intercept", "create", "api", "--workload", "web", "--port", port}
-	fx.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
+	fx.Manager.InjectErrors("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
 	out, stderr, code := fx.Run(args...)
 	if code != 5 || out != "" || stderr != "Error: create intercept \"api\": port 80 is bob's\nHint:  use --force\n" {
 		t.Errorf("conflict: exit %d, %q", code, stderr)
 	}
-	fx.Manager.Answer("EnsureAgent", errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "no workload web"))
+	fx.Manager.InjectErrors("EnsureAgent", errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "no workload web"))
 	if _, stderr, code = fx.Run(args...); code != 3 {
 		t.Errorf("unknown workload: exit %d, %q", code, stderr)
 	}
@@ -259,8 +259,8 @@ func TestCreateRunsCommand(t *testing.T) {
 	if line, _ := run.Out.Next(10 * time.Second); line != "up" {
 		t.Fatalf("the command did not start: %s", run.Err)
 	}
-	fx.Manager.Forget()
-	fx.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "bob has it"))
+	fx.Manager.Reset()
+	fx.Manager.InjectErrors("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "bob has it"))
 	if code := run.Wait(); code != 5 {
 		t.Errorf("exit %d, %s", code, run.Err)
 	}
@@ -358,7 +358,7 @@ func TestDetach(t *testing.T) {
 		return closed
 	})
 
-	fx.Manager.Answer("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
+	fx.Manager.InjectErrors("CreateIntercept", errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "port 80 is bob's").WithHint("use --force"))
 	cmd := fx.Process("intercept", "create", "api", "--workload", "web", "--port", port, "--detach")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
