@@ -63,6 +63,7 @@ type heldStreams struct {
 type presence struct {
 	dial, watch int
 	since       instant // when dial last became or stopped being zero
+	closed      bool    // see owner.Closed
 }
 
 func newAttachments(c *clock, ev attachmentEvents) *attachments {
@@ -150,7 +151,7 @@ func (t *attachments) apply(r *serverReport, a Attachment, news bool) {
 	p.watch += after.watch - before.watch
 	has := p.dial > 0
 	if had != has {
-		p.since = t.clock.now()
+		p.since, p.closed = t.clock.now(), had && news
 		t.events.Owner(id)
 	}
 	switch {
@@ -192,7 +193,7 @@ func (t *attachments) owner(sessionID string) owner {
 	if p == nil {
 		return owner{}
 	}
-	return owner{Present: p.dial > 0, Since: p.since}
+	return owner{Present: p.dial > 0, Since: p.since, Closed: p.closed}
 }
 
 // size returns the number of sessions with a stream or a memory of one, and of

@@ -88,3 +88,36 @@ func soonest(a, b time.Duration) time.Duration {
 		return min(a, b)
 	}
 }
+
+// proposalState limits an actor to one proposal at a time, with backoff after
+// proposals that fail.
+type proposalState struct {
+	inFlight bool
+	failures int // consecutive
+	retryAt  instant
+}
+
+// throttle records result, the outcome of the proposal in flight (zero if it has
+// not finished), and returns the part of d that may be executed now.
+func (s proposalState) throttle(d decision, key string, now instant, result outcome, lim *Limits) (proposalState, decision) {
+	switch result {
+	case 0:
+	case outcomeApplied:
+		s = proposalState{}
+	default:
+		s.inFlight = false
+		s.failures++
+		s.retryAt = now.add(backoff(lim, key, s.failures))
+	}
+	switch {
+	case len(d.Commands) == 0:
+		s.failures = 0
+		return s, d
+	case s.inFlight:
+		return s, decision{} // the outcome triggers the next decision
+	case s.failures > 0 && now < s.retryAt:
+		return s, decision{Wake: s.retryAt.sub(now)}
+	}
+	s.inFlight = true
+	return s, decision{Commands: d.Commands}
+}

@@ -36,6 +36,9 @@ type owner struct {
 	Present bool
 	// Since is when that last changed; zero if it never did.
 	Since instant
+	// Closed reports whether a live server saw the last dial stream end. It is
+	// false if the stream was lost with its server or this leader never saw it.
+	Closed bool
 }
 
 // interceptEvent is one reason to decide. Owner and Wall are looked up for

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -11,227 +12,231 @@ import (
 )
 
 const (
-	// maxAttempts is how often a node is told the same before somebody has to look
-	// at why it fails.
+	// maxAttempts is how many times an assignment is tried before it needs a
+	// manual retry.
 	maxAttempts = 5
-	// maxOrders is how many nodes one decision is about, at most.
-	maxOrders = 256
-	// maxReason bounds what a rollout tells of one node's failure, in bytes.
-	maxReason = 300
+	// maxNodesPerDecision bounds the size of one proposal.
+	maxNodesPerDecision = 256
+	// maxNodeError bounds the node error in a rollout's message, in bytes. The
+	// state machine truncates the whole message at 1 KiB.
+	maxNodeError = 800
 )
 
-// moduleMemory is all that the actor of a module remembers.
-type moduleMemory struct {
-	// Asked: commands are on their way.
-	Asked bool
-	// Failures counts decisions in a row that changed nothing, and RetryAt is when
-	// the next may be sent.
-	Failures int
-	RetryAt  instant
-}
-
-// moduleLook is one look at a module: what it finds to do.
-type moduleLook struct {
-	root *fsm.Root
-	row  *commandv1.ModuleRow
-	wall time.Time
-	lim  *Limits
+// modulePlan accumulates one decision about a module.
+type modulePlan struct {
+	root    *fsm.Root
+	module  *commandv1.ModuleRow
+	rollout *commandv1.RolloutRow // nil unless one is unfinished
+	wall    time.Time
+	lim     *Limits
 
 	cmds []*commandv1.Command
 	wake time.Duration
 }
 
-// decideModule decides about a module: which of its nodes have been silent for too
-// long, which may try again, and how its rollout goes on. Times are compared with the
-// wall clock, because the state has no other.
-func decideModule(
-	root *fsm.Root, name string, m moduleMemory, now instant, wall time.Time, answer outcome, lim *Limits,
-) (moduleMemory, decision) {
-	row, ok := root.Module(name)
+// decideModule times out and retries a module's assignments and drives its
+// rollout. It uses the wall clock because the times in the state do.
+func decideModule(root *fsm.Root, name string, wall time.Time, lim *Limits) decision {
+	module, ok := root.Module(name)
 	if !ok {
-		return m, decision{Done: true}
+		return decision{Done: true}
 	}
-	switch answer {
-	case 0:
-	case outcomeApplied:
-		m = moduleMemory{}
-	default:
-		m.Asked = false
-		m.Failures++
-		m.RetryAt = now.add(backoff(lim, name, m.Failures))
+	rollout, _ := root.UnfinishedRollout(name)
+	m := &modulePlan{root: root, module: module, rollout: rollout, wall: wall, lim: lim}
+	m.planInstances()
+	switch rollout.GetState() {
+	case commandv1.RolloutState_ROLLOUT_STATE_PREFLIGHT:
+		m.planPreflight()
+	case commandv1.RolloutState_ROLLOUT_STATE_RUNNING:
+		m.planWave()
+	case commandv1.RolloutState_ROLLOUT_STATE_PAUSED:
+		m.assignNodes(0)
 	}
-	look := &moduleLook{root: root, row: row, wall: wall, lim: lim}
-	look.instances()
-	if rollout, ok := root.UnfinishedRollout(name); ok {
-		look.rollout(rollout)
-	}
-	switch {
-	case len(look.cmds) == 0:
-		m.Failures = 0
-		// The wall clock may be set while we wait.
-		return m, decision{Wake: min(look.wake, leaseLook)}
-	case m.Asked:
-		return m, decision{} // the answer will bring us back
-	case m.Failures > 0 && now < m.RetryAt:
-		return m, decision{Wake: m.RetryAt.sub(now)}
-	}
-	m.Asked = true
-	return m, decision{Commands: look.cmds}
+	return decision{Commands: m.cmds, Wake: min(m.wake, leaseLook)}
 }
 
-// until tells whether a time has come, and else has the actor woken then.
-func (l *moduleLook) until(from int64, d time.Duration) bool {
-	left := time.Unix(0, from).Add(d).Sub(l.wall)
+// elapsed reports whether d has passed since the Unix time from, in nanoseconds.
+// If not, it schedules a wakeup for that moment.
+func (m *modulePlan) elapsed(from int64, d time.Duration) bool {
+	left := time.Unix(0, from).Add(d).Sub(m.wall)
 	if left <= 0 {
 		return true
 	}
-	l.wake = soonest(l.wake, left)
+	m.wake = soonest(m.wake, left)
 	return false
 }
 
-// instances finds nodes that have not answered, and those that may try again.
-func (l *moduleLook) instances() {
-	again := &commandv1.ResetInstances{Module: l.row.GetName()}
-	for i := range l.root.InstancesOf(l.row.GetName()) {
-		if len(l.cmds)+len(again.Items) >= maxOrders {
-			break // the rest has its turn after these
-		}
-		switch i.GetState() {
-		case deployer.ModuleInstanceState_IN_PROGRESS:
-			if l.until(i.GetOrderedAt(), l.lim.ModuleAnswer) {
-				l.cmds = append(l.cmds, &commandv1.Command{Op: &commandv1.Command_ReportInstance{ReportInstance: &commandv1.ReportInstance{
-					Module: i.GetModule(), Node: i.GetNode(), Generation: i.GetGeneration(), State: deployer.ModuleInstanceState_FAILED,
-					Message: fmt.Sprintf("the node has not answered for %s", l.lim.ModuleAnswer),
-				}}})
-			}
-		case deployer.ModuleInstanceState_FAILED:
-			if canRetry(i) && l.until(i.GetAnsweredAt(), l.lim.ModuleRetry<<(max(i.GetAttempts(), 1)-1)) {
-				again.Items = append(again.Items, &commandv1.ResetInstances_Item{Node: i.GetNode(), SeenModifyRevision: i.GetModifyRevision()})
-			}
-		}
-	}
-	if len(again.Items) > 0 {
-		l.cmds = append(l.cmds, &commandv1.Command{Op: &commandv1.Command_ResetInstances{ResetInstances: again}})
-	}
-}
-
-func canRetry(i *commandv1.InstanceRow) bool { return i.GetAttempts() < maxAttempts }
-
-// advance has a rollout go on, or back.
-func (l *moduleLook) advance(r *commandv1.RolloutRow, back bool, why string, args ...any) {
-	// It takes the place of all else: what that is for may be another thing then.
-	l.cmds = []*commandv1.Command{{Op: &commandv1.Command_AdvanceRollout{AdvanceRollout: &commandv1.AdvanceRollout{
-		Id: r.GetId(), SeenModifyRevision: r.GetModifyRevision(), RollBack: back, Message: fmt.Sprintf(why, args...),
-	}}}}
-}
-
-// tooMany says whether more than a rollout's threshold has gone wrong.
-func tooMany(r *commandv1.RolloutRow, bad, of int) bool {
-	return uint64(bad)*100 > uint64(r.GetFailureThreshold())*uint64(of)
-}
-
-func (l *moduleLook) rollout(r *commandv1.RolloutRow) {
-	p := l.root.Progress(r)
-	if r.GetState() == commandv1.RolloutState_ROLLOUT_STATE_CHECKING {
-		switch {
-		case tooMany(r, p.Unfit, p.Nodes):
-			l.advance(r, true, "%d of %d nodes could not run it; %s", p.Unfit, p.Nodes, l.unfit(r))
-		case p.Checked == p.Nodes:
-			l.advance(r, false, "")
-		case l.until(r.GetWaveBeganAt(), l.lim.ModuleCheck):
-			l.advance(r, false, "%d of %d nodes have not said whether they could run it", p.Nodes-p.Checked, p.Nodes)
-		}
-		return
-	}
-	paused := r.GetState() == commandv1.RolloutState_ROLLOUT_STATE_PAUSED
-	if !paused && tooMany(r, p.Failed, p.Wave) {
-		l.advance(r, true, "%d of the %d nodes of wave %d have failed; %s", p.Failed, p.Wave, r.GetWave()+1, l.failed(r))
-		return
-	}
-	room := p.Wave - p.Reached
-	if most := int(r.GetMaxUnavailable()); most > 0 {
-		room = min(room, most-(p.Reached-p.Succeeded))
-	}
-	if paused {
-		room = 0
-	}
-	var nodes []string
-	for node, reached := range l.root.DueIn(r) {
-		if len(nodes) == maxOrders {
+// planInstances fails assignments that have timed out and retries failed ones.
+func (m *modulePlan) planInstances() {
+	reset := &commandv1.ResetInstances{Module: m.module.GetName()}
+	for i := range m.root.InstancesOf(m.module.GetName()) {
+		if len(m.cmds)+len(reset.Items) >= maxNodesPerDecision {
 			break
 		}
-		if !reached {
-			if room <= 0 {
+		switch {
+		case i.GetState() == deployer.ModuleInstanceState_IN_PROGRESS && m.elapsed(i.GetAssignedAt(), m.lim.AssignmentTimeout):
+			m.cmds = append(m.cmds, &commandv1.Command{Op: &commandv1.Command_ReportInstance{ReportInstance: &commandv1.ReportInstance{
+				Module: i.GetModule(), Node: i.GetNode(), Generation: i.GetGeneration(), State: deployer.ModuleInstanceState_FAILED,
+				Message: fmt.Sprintf("no response within %s", m.lim.AssignmentTimeout),
+			}}})
+		case willRetry(i) && m.elapsed(i.GetReportedAt(), m.lim.ModuleRetry<<(max(i.GetAttempts(), 1)-1)):
+			reset.Items = append(reset.Items, &commandv1.ResetInstances_Item{Node: i.GetNode(), SeenModifyRevision: i.GetModifyRevision()})
+		}
+	}
+	if len(reset.Items) > 0 {
+		m.cmds = append(m.cmds, &commandv1.Command{Op: &commandv1.Command_ResetInstances{ResetInstances: reset}})
+	}
+}
+
+func willRetry(i *commandv1.InstanceRow) bool {
+	return i.GetState() == deployer.ModuleInstanceState_FAILED && i.GetAttempts() < maxAttempts
+}
+
+func (m *modulePlan) planPreflight() {
+	switch p := m.root.Progress(m.rollout); {
+	case m.tooManyFailed(p.CheckFailed, p.Nodes):
+		m.rollBack("pre-flight check failed on %d of %d nodes; %s", p.CheckFailed, p.Nodes, m.firstPreflightError())
+	case p.Checked == p.Nodes:
+		m.advance("")
+	case m.elapsed(m.rollout.GetWaveStartedAt(), m.lim.PreflightTimeout):
+		// Nodes check a bundle again before they replace a running version.
+		m.advance("pre-flight check timed out on %d of %d nodes", p.Nodes-p.Checked, p.Nodes)
+	}
+}
+
+func (m *modulePlan) planWave() {
+	r, p := m.rollout, m.root.Progress(m.rollout)
+	// Assigned exceeds Wave if nodes left the rollout or already had the bundle.
+	size := max(p.Wave, p.Assigned)
+	switch {
+	case m.tooManyFailed(p.Failed, size):
+		m.rollBack("%d of %d nodes failed in wave %d; %s", p.Failed, size, r.GetWave()+1, m.firstInstanceError())
+		return
+	case p.Lost > max(p.Succeeded, 1):
+		// A bundle that crashes its host would otherwise take down one
+		// replacement canary after another.
+		m.rollBack("%d nodes disconnected after receiving the new version", p.Lost)
+		return
+	case p.Nodes == 0 && (r.GetFromDigest() != "" || p.Lost > 0):
+		m.rollBack("no connected node matches the selector, so the new version cannot be verified")
+		return
+	case p.Nodes == 0:
+		// No working version is at stake, and nodes can join late.
+		m.advance("no connected node matched the selector")
+		return
+	}
+
+	slots := p.Wave - p.Assigned
+	if limit := int(r.GetMaxUnavailable()); limit > 0 {
+		slots = min(slots, limit-(p.Assigned-p.Succeeded))
+	}
+	if m.assignNodes(slots) || p.Succeeded+p.Failed < p.Assigned {
+		return // wait for results
+	}
+	if p.Assigned < p.Wave {
+		if !slices.ContainsFunc(m.assignedInstances(), willRetry) {
+			m.rollBack("%d failed nodes use up the max-unavailable limit; %s", p.Failed, m.firstInstanceError())
+		}
+		return
+	}
+	if r.GetBakeTime() == 0 || m.elapsed(m.bakeStart(), time.Duration(r.GetBakeTime())) {
+		m.advance("%d of %d nodes updated", p.Succeeded, p.Nodes+p.Absent)
+	}
+}
+
+// tooManyFailed reports whether failed out of total nodes exceeds the rollout's
+// threshold. No threshold tolerates the failure of every node.
+func (m *modulePlan) tooManyFailed(failed, total int) bool {
+	return failed*100 > int(m.rollout.GetFailureThreshold())*total || failed > 0 && failed == total
+}
+
+// assignNodes assigns the new bundle to at most slots more nodes, and again to
+// nodes whose assignment was reset. It reports whether there were any.
+func (m *modulePlan) assignNodes(slots int) bool {
+	var nodes []string
+	for node, reassign := range m.root.PendingNodes(m.rollout) {
+		if len(nodes) == maxNodesPerDecision {
+			break
+		}
+		if !reassign {
+			if slots <= 0 {
 				continue
 			}
-			room--
+			slots--
 		}
 		nodes = append(nodes, node)
 	}
-	switch {
-	case len(nodes) > 0:
-		l.cmds = append(l.cmds, &commandv1.Command{Op: &commandv1.Command_OrderInstances{OrderInstances: &commandv1.OrderInstances{
-			Module: r.GetModule(), Generation: l.row.GetGeneration(), Digest: r.GetToDigest(), Nodes: nodes,
-		}}})
-	case paused || p.Succeeded+p.Failed < p.Reached:
-	case p.Reached < p.Wave:
-		if l.hopeless(r) {
-			l.advance(r, true, "%d nodes have failed, and no more may be without the module; %s", p.Failed, l.failed(r))
-		}
-	case l.until(max(r.GetWaveBeganAt(), l.lastSuccess(r)), time.Duration(r.GetBakeTime())):
-		l.advance(r, false, "%d of %d nodes run it", p.Succeeded, p.Nodes)
+	if len(nodes) == 0 {
+		return false
 	}
+	m.cmds = append(m.cmds, &commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: &commandv1.AssignInstances{
+		Module: m.module.GetName(), Generation: m.module.GetGeneration(), Digest: m.rollout.GetToDigest(), Nodes: nodes,
+	}}})
+	return true
 }
 
-// reached yields the nodes of a rollout that were told.
-func (l *moduleLook) reached(r *commandv1.RolloutRow, each func(*commandv1.InstanceRow)) {
-	for i := range l.root.InstancesOf(r.GetModule()) {
-		if i.GetDigest() == r.GetToDigest() && i.GetWanted() == deployer.ModuleState_DEPLOYED {
-			each(i)
+func (m *modulePlan) advance(format string, args ...any) {
+	m.transition(&commandv1.AdvanceRollout{Message: fmt.Sprintf(format, args...)})
+}
+
+func (m *modulePlan) rollBack(format string, args ...any) {
+	m.transition(&commandv1.AdvanceRollout{Message: fmt.Sprintf(format, args...), RollBack: true})
+}
+
+func (m *modulePlan) transition(op *commandv1.AdvanceRollout) {
+	op.Id, op.SeenModifyRevision = m.rollout.GetId(), m.rollout.GetModifyRevision()
+	// Drop pending commands: advancing the rollout may invalidate them.
+	m.cmds = []*commandv1.Command{{Op: &commandv1.Command_AdvanceRollout{AdvanceRollout: op}}}
+}
+
+func (m *modulePlan) participates(name string) bool {
+	node, _ := m.root.Node(name)
+	return fsm.Participates(m.rollout, node)
+}
+
+// assignedInstances returns the instances that [fsm.Progress.Assigned] counts.
+func (m *modulePlan) assignedInstances() []*commandv1.InstanceRow {
+	var instances []*commandv1.InstanceRow
+	for i := range m.root.InstancesOf(m.module.GetName()) {
+		if i.GetDigest() == m.rollout.GetToDigest() && i.GetDesiredState() == deployer.ModuleState_DEPLOYED && m.participates(i.GetNode()) {
+			instances = append(instances, i)
 		}
 	}
+	return instances
 }
 
-// hopeless: none of those that failed will try again.
-func (l *moduleLook) hopeless(r *commandv1.RolloutRow) bool {
-	hope := false
-	l.reached(r, func(i *commandv1.InstanceRow) {
-		hope = hope || i.GetState() == deployer.ModuleInstanceState_FAILED && canRetry(i)
-	})
-	return !hope
-}
-
-func (l *moduleLook) lastSuccess(r *commandv1.RolloutRow) (at int64) {
-	l.reached(r, func(i *commandv1.InstanceRow) {
+// bakeStart returns the time of the wave's last successful start.
+func (m *modulePlan) bakeStart() int64 {
+	start := m.rollout.GetWaveStartedAt()
+	for _, i := range m.assignedInstances() {
 		if i.GetState() == deployer.ModuleInstanceState_SUCCEEDED {
-			at = max(at, i.GetAnsweredAt())
+			start = max(start, i.GetReportedAt())
 		}
-	})
-	return at
+	}
+	return start
 }
 
-// failed and unfit tell of the first node that was in the way.
-func (l *moduleLook) failed(r *commandv1.RolloutRow) (text string) {
-	l.reached(r, func(i *commandv1.InstanceRow) {
-		if text == "" && i.GetState() == deployer.ModuleInstanceState_FAILED {
-			text = reason(i.GetNode(), i.GetMessage())
-		}
-	})
-	return text
-}
-
-func (l *moduleLook) unfit(r *commandv1.RolloutRow) string {
-	for check := range l.root.ChecksOf(r) {
-		if check.GetProblem() != "" {
-			return reason(check.GetNode(), check.GetProblem())
+func (m *modulePlan) firstInstanceError() string {
+	for _, i := range m.assignedInstances() {
+		if i.GetState() == deployer.ModuleInstanceState_FAILED {
+			return nodeError(i.GetNode(), i.GetMessage())
 		}
 	}
 	return ""
 }
 
-func reason(node, text string) string {
-	if len(text) > maxReason {
-		text = strings.ToValidUTF8(text[:maxReason], "") + "…"
+func (m *modulePlan) firstPreflightError() string {
+	for check := range m.root.PreflightsOf(m.rollout) {
+		if check.GetProblem() != "" && m.participates(check.GetNode()) {
+			return nodeError(check.GetNode(), check.GetProblem())
+		}
+	}
+	return ""
+}
+
+func nodeError(node, text string) string {
+	if len(text) > maxNodeError {
+		text = strings.ToValidUTF8(text[:maxNodeError], "") + "…"
 	}
 	return node + ": " + text
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -55,7 +56,7 @@ type Leader struct {
 	directory  directory // the projector's
 
 	// The groups are set when the root starts, before anything uses them.
-	agents, clients, intercepts, modules *actor.Group
+	agents, clients, intercepts, modules, nodes *actor.Group
 
 	projector atomic.Pointer[actor.Ref[projectorMsg]]
 	janitor   atomic.Pointer[actor.Ref[janitorMsg]]
@@ -104,6 +105,10 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 		Ended:    func(id string) { l.sessions.event(id, sessionEvent{Kind: sessionEnded}) },
 		Owner:    l.owners.add,
 		Exists: func(id string) bool {
+			if node, ok := strings.CutPrefix(id, moduleStreamPrefix); ok {
+				_, ok = cfg.Replicator.Root().Node(node)
+				return ok
+			}
 			_, ok := cfg.Replicator.Root().Session(id)
 			return ok
 		},

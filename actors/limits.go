@@ -41,12 +41,19 @@ type Limits struct {
 	// RetryMin and RetryMax bound the exponential backoff of a proposal that
 	// did not take effect.
 	RetryMin, RetryMax time.Duration
-	// ModuleAnswer is how long a node may take to say what became of a module, and
-	// ModuleCheck how long all nodes may to say whether they could run it.
-	ModuleAnswer, ModuleCheck time.Duration
+	// AssignmentTimeout is how long a node may take to say what became of a module, and
+	// PreflightTimeout how long all nodes may to say whether they could run it.
+	AssignmentTimeout, PreflightTimeout time.Duration
 	// ModuleRetry is how long a node that failed waits before it is told again; it
 	// doubles each time.
 	ModuleRetry time.Duration
+	// NodeGrace is how long a node may take to reopen its module stream before
+	// it is marked absent.
+	NodeGrace time.Duration
+	// NodeFailoverGrace replaces NodeGrace after a change of leader or the loss
+	// of the node's server. It must exceed the time that a node needs to detect
+	// a hung server by keepalive and connect to another.
+	NodeFailoverGrace time.Duration
 
 	// ProposeTimeout bounds one proposal and one confirmation of leadership.
 	// After it the outcome counts as unknown.
@@ -56,21 +63,23 @@ type Limits struct {
 // DefaultLimits are the limits of a production leader.
 func DefaultLimits() Limits {
 	return Limits{
-		AgentPeriod:      70 * time.Second,
-		OlderAgentPeriod: 15 * time.Second,
-		EndedAgentPeriod: 15 * time.Second,
-		ClientPeriod:     24 * time.Hour,
-		OwnerGrace:       5 * time.Second,
-		FailoverGrace:    10 * time.Second,
-		Tick:             time.Second,
-		PauseGap:         5 * time.Second,
-		QuarantineRetry:  60 * time.Second,
-		RetryMin:         100 * time.Millisecond,
-		RetryMax:         5 * time.Second,
-		ModuleAnswer:     2 * time.Minute,
-		ModuleCheck:      time.Minute,
-		ModuleRetry:      15 * time.Second,
-		ProposeTimeout:   10 * time.Second,
+		AgentPeriod:       70 * time.Second,
+		OlderAgentPeriod:  15 * time.Second,
+		EndedAgentPeriod:  15 * time.Second,
+		ClientPeriod:      24 * time.Hour,
+		OwnerGrace:        5 * time.Second,
+		FailoverGrace:     10 * time.Second,
+		Tick:              time.Second,
+		PauseGap:          5 * time.Second,
+		QuarantineRetry:   60 * time.Second,
+		RetryMin:          100 * time.Millisecond,
+		RetryMax:          5 * time.Second,
+		AssignmentTimeout: 2 * time.Minute,
+		PreflightTimeout:  time.Minute,
+		ModuleRetry:       15 * time.Second,
+		NodeGrace:         5 * time.Second,
+		NodeFailoverGrace: 30 * time.Second,
+		ProposeTimeout:    10 * time.Second,
 	}
 }
 
@@ -92,9 +101,11 @@ func (l Limits) validate() error {
 		{"quarantine retry", l.QuarantineRetry},
 		{"shortest retry", l.RetryMin},
 		{"longest retry", l.RetryMax},
-		{"module answer", l.ModuleAnswer},
-		{"module check", l.ModuleCheck},
+		{"module answer", l.AssignmentTimeout},
+		{"module check", l.PreflightTimeout},
 		{"module retry", l.ModuleRetry},
+		{"node grace", l.NodeGrace},
+		{"node failover grace", l.NodeFailoverGrace},
 		{"propose timeout", l.ProposeTimeout},
 	} {
 		if f.d <= 0 {

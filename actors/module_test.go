@@ -34,13 +34,15 @@ type fleet struct {
 	// without is the largest number of nodes seen at once that did not run "b" and
 	// were told to.
 	without int
+	// down holds the nodes that have no module stream.
+	down map[string]bool
 }
 
 func nodeName(i int) string { return fmt.Sprintf("n%03d", i) }
 
 // newFleet has nodes that run bundle "a" of module "snoop", and pushes "b".
 func newFleet(s *stage, nodes int) *fleet {
-	f := &fleet{stage: s, nodes: nodes, runs: make(map[string]string), answer: func(string, string) string { return "" }}
+	f := &fleet{stage: s, nodes: nodes, down: make(map[string]bool), runs: make(map[string]string), answer: func(string, string) string { return "" }}
 	for i := range nodes {
 		f.must(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
 			Node: &commandv1.NodeRow{Name: nodeName(i), BootId: "1", Modules: true},
@@ -49,9 +51,10 @@ func newFleet(s *stage, nodes int) *fleet {
 	for _, d := range []string{"a", "b"} {
 		f.must(&commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: &commandv1.PutBundle{Digest: digest(d), Size: 1, Module: "snoop"}}})
 	}
-	f.must(&commandv1.Command{Op: &commandv1.Command_DeployModule{DeployModule: &commandv1.DeployModule{Name: "snoop", Digest: digest("a")}}})
+	f.must(&commandv1.Command{StampedId: "r0", Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{Module: "snoop", Digest: digest("a")}}})
 	s.start()
 	f.settle(time.Second)
+	f.without = 0 // ignore the initial rollout
 	return f
 }
 
@@ -60,16 +63,22 @@ func newFleet(s *stage, nodes int) *fleet {
 func (f *fleet) turn() {
 	for i := range f.nodes {
 		node := nodeName(i)
+		if f.down[node] {
+			continue
+		}
+		if id := ModuleStreamID(node); !f.leader.attachments.owner(id).Present {
+			f.attach("a", id, 1, 0)
+		}
 		root := f.m.Root()
 		m, _ := root.Module("snoop")
-		if digest, due := root.OrderFor("snoop", node); due {
-			f.apply(&commandv1.Command{Op: &commandv1.Command_OrderInstances{OrderInstances: &commandv1.OrderInstances{
+		if digest, due := root.PendingAssignment("snoop", node); due {
+			f.apply(&commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: &commandv1.AssignInstances{
 				Module: "snoop", Generation: m.GetGeneration(), Digest: digest, Nodes: []string{node},
 			}}})
 		}
-		if rollout, due := root.CheckFor("snoop", node); due {
+		if rollout, due := root.PendingPreflight("snoop", node); due {
 			if problem := f.answer(node, rollout.GetToDigest()); problem != "silence" {
-				f.apply(&commandv1.Command{Op: &commandv1.Command_ReportCheck{ReportCheck: &commandv1.ReportCheck{
+				f.apply(&commandv1.Command{Op: &commandv1.Command_ReportPreflight{ReportPreflight: &commandv1.ReportPreflight{
 					Rollout: rollout.GetId(), Node: node, Problem: problem,
 				}}})
 			}
@@ -87,7 +96,7 @@ func (f *fleet) obey(i *commandv1.InstanceRow) {
 	}
 	state := succeeded
 	switch {
-	case i.GetWanted() == deployer.ModuleState_UNDEPLOYED:
+	case i.GetDesiredState() == deployer.ModuleState_UNDEPLOYED:
 		delete(f.runs, i.GetNode())
 	case problem != "":
 		state = failed
@@ -107,7 +116,7 @@ func (f *fleet) settle(d time.Duration) {
 		without := 0
 		if r, ok := f.m.Root().UnfinishedRollout("snoop"); ok {
 			p := f.m.Root().Progress(r)
-			without = p.Reached - p.Succeeded
+			without = p.Assigned - p.Succeeded
 		}
 		f.without = max(f.without, without)
 		f.turn()
@@ -131,7 +140,7 @@ func (f *fleet) want(state commandv1.RolloutState, wave uint32, message string) 
 		runs = digest("b")
 	}
 	for i := range f.nodes {
-		if node := nodeName(i); f.answer(node, runs) == "" && f.runs[node] != runs {
+		if node := nodeName(i); !f.down[node] && f.answer(node, runs) == "" && f.runs[node] != runs {
 			f.t.Errorf("node %s runs %.10q, not %.10q", node, f.runs[node], runs)
 		}
 	}
@@ -141,7 +150,7 @@ func (f *fleet) want(state commandv1.RolloutState, wave uint32, message string) 
 func (f *fleet) told() int {
 	nodes := make(map[string]bool)
 	f.sent(func(c *commandv1.Command) bool {
-		if o := c.GetOrderInstances(); o.GetDigest() == digest("b") {
+		if o := c.GetAssignInstances(); o.GetDigest() == digest("b") {
 			for _, n := range o.GetNodes() {
 				nodes[n] = true
 			}
@@ -167,14 +176,14 @@ func TestRolloutGoesInWaves(t *testing.T) {
 	t.Parallel()
 	onStage(t, func(t *testing.T, s *stage) {
 		f := newFleet(s, 50)
-		f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 50, 100}, MaxUnavailable: 4, BakeTime: int64(time.Minute), Check: true})
+		f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 50, 100}, MaxUnavailable: 4, BakeTime: int64(time.Minute), Preflight: true})
 		began := time.Now()
 		f.settle(30 * time.Second)
 		if n := f.told(); n != 5 {
 			t.Errorf("%d nodes were told in the first wave", n)
 		}
 		f.settle(3*time.Minute + 30*time.Second)
-		f.want(rolloutDone, 2, "50 of 50 nodes run it")
+		f.want(rolloutDone, 2, "50 of 50 nodes updated")
 		if f.without != 4 {
 			t.Errorf("%d nodes were without it at once, not 4", f.without)
 		}
@@ -188,24 +197,27 @@ func TestRolloutGoesInWaves(t *testing.T) {
 func TestRolloutGoesBack(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		answer    func(node, d string) string
-		op        *commandv1.StartRollout
-		wave      uint32
-		told      int
-		message   string
-		unchecked bool
+		answer  func(node, d string) string
+		op      *commandv1.StartRollout
+		wave    uint32
+		told    int
+		message string
 	}{
+		"every node fails within the threshold": {
+			answer: rejectB, op: &commandv1.StartRollout{FailureThreshold: 100},
+			told: 50, message: "50 of 50 nodes failed in wave 1; n000: verifier error",
+		},
 		"in the canary": {
 			answer: failing(3), op: &commandv1.StartRollout{Waves: []uint32{10, 100}, FailureThreshold: 15},
-			told: 5, message: "1 of the 5 nodes of wave 1 have failed; n003: the kernel has no such function",
+			told: 5, message: "1 of 5 nodes failed in wave 1; n003: the kernel has no such function",
 		},
 		"in the first wave with too many": {
 			answer: failing(9), op: &commandv1.StartRollout{Waves: []uint32{10, 40, 100}, FailureThreshold: 5},
-			wave: 1, told: 20, message: "2 of the 20 nodes of wave 2 have failed; n009",
+			wave: 1, told: 20, message: "2 of 20 nodes failed in wave 2; n009",
 		},
 		"before it begins": {
-			answer: failing(9), op: &commandv1.StartRollout{Waves: []uint32{10, 100}, FailureThreshold: 5, Check: true},
-			message: "5 of 50 nodes could not run it; n009: the kernel",
+			answer: failing(9), op: &commandv1.StartRollout{Waves: []uint32{10, 100}, FailureThreshold: 5, Preflight: true},
+			message: "pre-flight check failed on 5 of 50 nodes; n009: the kernel",
 		},
 		"when nodes are silent": {
 			answer: func(node, d string) string {
@@ -214,11 +226,11 @@ func TestRolloutGoesBack(t *testing.T) {
 				}
 				return ""
 			},
-			op: &commandv1.StartRollout{Waves: []uint32{10, 100}, Check: true}, told: 5, message: "n000: the node has not answered for 2m0s",
+			op: &commandv1.StartRollout{Waves: []uint32{10, 100}, Preflight: true}, told: 5, message: "n000: no response within 2m0s",
 		},
 		"when no more may be unavailable": {
 			answer: failing(0), op: &commandv1.StartRollout{Waves: []uint32{100}, FailureThreshold: 50, MaxUnavailable: 2},
-			told: 11, message: "2 nodes have failed, and no more may be without the module",
+			told: 11, message: "2 failed nodes use up the max-unavailable limit",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -248,12 +260,12 @@ func TestRolloutsOutliveLeaders(t *testing.T) {
 				// The second is for those who propose.
 				chance, faults := rand.New(rand.NewPCG(seed, 0)), rand.New(rand.NewPCG(seed, 1))
 				f := newFleet(s, 30)
-				state, wave, message := rolloutDone, uint32(2), "of 30 nodes run it"
+				state, wave, message := rolloutDone, uint32(2), "of 30 nodes updated"
 				if seed%2 == 1 {
 					f.answer = failing(20)
-					state, message = rolloutRolledBack, "1 of the 30 nodes"
+					state, message = rolloutRolledBack, "1 of 30 nodes"
 				}
-				f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 50, 100}, MaxUnavailable: 3, Check: seed%4 > 1 && seed%2 == 0})
+				f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 50, 100}, MaxUnavailable: 3, Preflight: seed%4 > 1 && seed%2 == 0})
 				for range 20 {
 					f.set(func() {
 						f.onPropose = func(*commandv1.Command) fault { return fault(faults.IntN(3)) }
@@ -289,7 +301,7 @@ func TestFailedNodesTryAgain(t *testing.T) {
 			}
 			return ""
 		}
-		f.must(&commandv1.Command{Op: &commandv1.Command_DeployModule{DeployModule: &commandv1.DeployModule{Name: "snoop", Digest: digest("b")}}})
+		f.rollOut(&commandv1.StartRollout{FailureThreshold: 100})
 		f.settle(time.Hour)
 		var pauses []time.Duration
 		for i := range tries[1:] {

@@ -107,6 +107,7 @@ func (p *projector) enlist(root *fsm.Root) {
 	for row := range root.Intercepts {
 		p.initial = append(p.initial, rowKey{fsm.TableIntercepts, row.Id})
 	}
+	p.initial = append(p.initial, nodesKey)
 	for row := range root.Modules {
 		p.initial = append(p.initial, rowKey{fsm.TableModules, row.GetName()})
 	}
@@ -178,7 +179,7 @@ func (p *projector) read() {
 		switch e.Table {
 		case fsm.TableSessions, fsm.TableIntercepts, fsm.TableModules:
 			p.changed = append(p.changed, rowKey{e.Table, e.Key})
-		case fsm.TableInstances, fsm.TableChecks:
+		case fsm.TableInstances, fsm.TablePreflights:
 			module, _, _ := strings.Cut(e.Key, "/")
 			p.changed = append(p.changed, rowKey{fsm.TableModules, module})
 		case fsm.TableRollouts:
@@ -186,6 +187,10 @@ func (p *projector) read() {
 				p.changed = append(p.changed, rowKey{fsm.TableModules, row.GetModule()})
 			}
 		case fsm.TableNodes:
+			if e.Op == fsm.Delete {
+				p.l.attachments.forget(ModuleStreamID(e.Key))
+			}
+			p.changed = append(p.changed, nodesKey)
 			// A rollout is for the nodes that there are.
 			for row := range batch.Root.Modules {
 				if _, ok := batch.Root.UnfinishedRollout(row.GetName()); ok {
@@ -232,7 +237,7 @@ func (p *projector) work(root *fsm.Root, keys []rowKey, budget int) ([]rowKey, i
 			return keys[i:], budget
 		}
 		switch key.table {
-		case fsm.TableIntercepts, fsm.TableModules:
+		case fsm.TableIntercepts, fsm.TableModules, fsm.TableNodes:
 			p.actor(root, key)
 			budget -= actorCost
 		default:
@@ -258,6 +263,9 @@ func (p *projector) session(root *fsm.Root, id string) {
 func (p *projector) lookAtOwners(root *fsm.Root) {
 	// In the order of the ids, so that equal histories take equal courses.
 	for _, session := range slices.Sorted(maps.Keys(p.l.owners.take())) {
+		if strings.HasPrefix(session, moduleStreamPrefix) {
+			p.changed = append(p.changed, nodesKey)
+		}
 		for row := range root.InterceptsOf(session) {
 			p.changed = append(p.changed, rowKey{fsm.TableIntercepts, row.Id})
 		}
@@ -267,7 +275,10 @@ func (p *projector) lookAtOwners(root *fsm.Root) {
 
 // created returns the revision that made a row with an actor.
 func created(root *fsm.Root, key rowKey) (uint64, bool) {
-	if key.table == fsm.TableModules {
+	switch key.table {
+	case fsm.TableNodes:
+		return 0, root.Len(fsm.TableNodes) > 0
+	case fsm.TableModules:
 		row, ok := root.Module(key.id)
 		return row.GetCreateRevision(), ok
 	}
@@ -313,9 +324,12 @@ func (p *projector) spawn(root *fsm.Root, key rowKey, created uint64) {
 	}
 	var ref actor.Ref[rowMsg]
 	var err error
-	if key.table == fsm.TableModules {
+	switch key.table {
+	case fsm.TableNodes:
+		ref, err = p.l.spawnNodes()
+	case fsm.TableModules:
 		ref, err = p.l.spawnModule(key.id)
-	} else {
+	default:
 		row, _ := root.Intercept(key.id)
 		ref, err = p.l.spawnIntercept(row)
 	}

@@ -35,6 +35,7 @@ func (r *root) Start(ctx *actor.Ctx[rootMsg]) error {
 	}{
 		{"intercepts", &l.intercepts},
 		{"modules", &l.modules},
+		{"nodes", &l.nodes},
 		{"agents", &l.agents},
 		{"clients", &l.clients},
 	} {

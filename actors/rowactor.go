@@ -61,7 +61,9 @@ func (l *Leader) spawnRow(group *actor.Group, name, kind string, remember func()
 // Start looks at the row: the first incarnation has not seen it yet, and a
 // later one has lost what the one before it had.
 func (a *rowActor) Start(ctx *actor.Ctx[rowMsg]) error {
-	a.alive.Add(1)
+	if a.alive != nil {
+		a.alive.Add(1)
+	}
 	a.execute(ctx, 0)
 	return nil
 }
@@ -87,7 +89,9 @@ func (a *rowActor) Handle(ctx *actor.Ctx[rowMsg], m rowMsg) error {
 
 // Stop tells the janitor about an actor that was given up.
 func (a *rowActor) Stop(_ *actor.Ctx[rowMsg], why actor.Reason) {
-	a.alive.Add(-1)
+	if a.alive != nil {
+		a.alive.Add(-1)
+	}
 	if why == actor.ReasonFailed {
 		a.l.quarantine.add(a.key, a.l.clock.now().add(a.l.cfg.Limits.QuarantineRetry))
 	}

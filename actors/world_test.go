@@ -123,7 +123,8 @@ func (w *world) checkRules(c *commandv1.Command) {
 		if a := op.AdvanceRollout; a.SeenModifyRevision == 0 {
 			w.t.Errorf("rollout %s decided without a revision", a.Id)
 		}
-	case *commandv1.Command_ExpireSessions, *commandv1.Command_OrderInstances, *commandv1.Command_ReportInstance, *commandv1.Command_ResetInstances:
+	case *commandv1.Command_ExpireSessions, *commandv1.Command_AssignInstances, *commandv1.Command_ReportInstance, *commandv1.Command_ResetInstances,
+		*commandv1.Command_SetNodePresence:
 	default:
 		w.t.Errorf("unexpected command %T", c.Op)
 	}

@@ -22,7 +22,15 @@ func (s *Server) SetClockOffset(id string, offset time.Duration) { s.dir.Observe
 func (s *Server) Corrupt() error {
 	return s.replica.SwapState(func(*fsm.Root) (io.ReadCloser, error) {
 		var buf bytes.Buffer
-		_, err := s.machine.Snapshot().WithRestoreEpoch(77).WriteTo(&buf)
+		if _, err := s.machine.Snapshot().WriteTo(&buf); err != nil {
+			return nil, err
+		}
+		scratch := fsm.New(fsm.Options{})
+		if err := scratch.Restore(&buf); err != nil {
+			return nil, err
+		}
+		scratch.Root().Meta().RestoreEpoch = 77
+		_, err := scratch.Snapshot().WriteTo(&buf)
 		return io.NopCloser(&buf), err
 	})
 }

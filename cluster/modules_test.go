@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -23,6 +22,7 @@ import (
 	"trivet/proto/tricorder/deployersvc"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
+	"trivet/test/wait"
 )
 
 // bundles is the module service of a server, for somebody.
@@ -73,23 +73,29 @@ func say(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient, state de
 	must(t, s.Send(&deployer.DeployModuleResp{ModuleId: "exec-snoop", State: state, Desc: desc}))
 }
 
-// state waits until the only instance is so; "" means that there is none.
-func (f *fleet) state(want string) {
+// waitForInstance waits until the only instance has the given node, state and
+// message. The empty string waits until no instance is left.
+func (f *fleet) waitForInstance(want string) {
 	f.t.Helper()
-	got := ""
-	for range 500 {
-		res, err := f.bundles(f.Servers[0], pki.RoleViewer, "eve").List(f.ctx, new(modulev1.ListRequest))
-		must(f.t, err)
-		got = ""
-		for _, i := range res.GetModules()[0].GetInstances() {
-			got = fmt.Sprintf("%s %s %s", i.GetNode(), i.GetState(), i.GetMessage())
+	f.waitForModule("instance is "+want, func(m *modulev1.Module) bool {
+		got := ""
+		for _, i := range m.GetInstances() {
+			got = fmt.Sprint(i.GetNode(), " ", strings.TrimPrefix(i.GetState().String(), "INSTANCE_STATE_"), " ", i.GetMessage())
 		}
-		if got = strings.TrimSpace(got); got == want {
-			return
+		return strings.TrimSpace(got) == want
+	})
+}
+
+func (f *fleet) waitForModule(desc string, cond func(*modulev1.Module) bool) {
+	f.t.Helper()
+	api := f.bundles(f.Servers[0], pki.RoleViewer, "eve")
+	wait.For(f.t, wait.Timeout, desc, func() error {
+		res, err := api.Get(f.ctx, &modulev1.GetRequest{Name: "exec-snoop"})
+		if err == nil && !cond(res.GetModule()) {
+			err = fmt.Errorf("module = %v", res.GetModule())
 		}
-		time.Sleep(10 * time.Millisecond) // a poll
-	}
-	f.t.Fatalf("the module is %q, want %q", got, want)
+		return err
+	})
 }
 
 // TestModulesGetToNodes: pushed to one server, deployed by another, run by an agent of a third.
@@ -106,17 +112,21 @@ func TestModulesGetToNodes(t *testing.T) {
 	must(t, err)
 
 	agent := f.deployer(f.Servers[2], "node-1")
+	preflight, _ := told(t, agent)
+	must(t, agent.Send(&deployer.DeployModuleResp{ModuleId: preflight.GetModuleId(), State: deployer.ModuleInstanceState_SUCCEEDED}))
 	req, order := told(t, agent)
 	if req.GetModuleId() != "exec-snoop" || order.Digest.String() != first.GetBundle().GetDigest() || order.Size != int64(len(raw)) {
 		t.Errorf("the agent is told %v, %+v", req, order)
 	}
-	f.state("node-1 IN_PROGRESS")
+	f.waitForInstance("node-1 STARTING")
 	got, _, err := modbundle.Receive(f.ctx, f.bundles(f.Servers[2], pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: order.Digest.String()})
 	if err != nil || modbundle.DigestOf(got) != order.Digest {
 		t.Errorf("%d bytes were pulled, %v", len(got), err)
 	}
-	say(t, agent, deployer.ModuleInstanceState_FAILED, "the verifier says no")
-	f.state("node-1 FAILED the verifier says no")
+	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "")
+	f.waitForModule("rollout is done", (*modulev1.Module).GetDeployed)
+	say(t, agent, deployer.ModuleInstanceState_FAILED, "worker exited")
+	f.waitForInstance("node-1 FAILED worker exited")
 
 	// Another server says the same again, because an agent cannot say what it has.
 	must(t, agent.CloseSend())
@@ -125,11 +135,11 @@ func TestModulesGetToNodes(t *testing.T) {
 		t.Errorf("it is told %+v, and then %+v", order, again)
 	}
 	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "")
-	f.state("node-1 SUCCEEDED")
+	f.waitForInstance("node-1 RUNNING")
 
 	// Two orders one after the other: the answer to the first is not one to the second.
 	second, _ := f.push(f.Servers[2], "2.0.0")
-	_, err = ops.Deploy(f.ctx, &modulev1.DeployRequest{Name: "exec-snoop", Digest: second.GetBundle().GetDigest()})
+	_, err = ops.Deploy(f.ctx, &modulev1.DeployRequest{Name: "exec-snoop", Digest: second.GetBundle().GetDigest(), Strategy: &modulev1.Strategy{SkipPreflight: true}})
 	must(t, err)
 	_, newer := told(t, agent)
 	if !order.Before(newer) || newer.Digest == order.Digest {
@@ -141,9 +151,9 @@ func TestModulesGetToNodes(t *testing.T) {
 		t.Errorf("it is told %v", req)
 	}
 	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // that it runs
-	f.state("node-1 IN_PROGRESS")
+	f.waitForInstance("node-1 STOPPING")
 	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // that it does not
-	f.state("")
+	f.waitForInstance("")
 	f.SameDigests()
 }
 

@@ -31,12 +31,8 @@ func (t *tx) arriveAgent(op *commandv1.ArriveAgent) *commandv1.Result {
 		return res
 	}
 	sealed := op.GetSealedEnvironments()
-	if t.since2() {
-		if res := t.agentLimits(id, info, sealed, live); res != nil {
-			return res
-		}
-	} else {
-		sealed = nil
+	if res := t.agentLimits(id, info, sealed, live); res != nil {
+		return res
 	}
 	row := old
 	if !live || !proto.Equal(old.GetAgent(), info) || !bytes.Equal(old.GetSealedEnvironments(), sealed) {

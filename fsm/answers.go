@@ -20,7 +20,7 @@ const (
 // row, a server's answer keeps only the name, because all callers of a server
 // share the room for its answers.
 func (t *tx) memo(w *writer, res *commandv1.Result) *commandv1.Result {
-	if t.since2() && w.isServer() && proto.Size(res) > bigAnswer {
+	if w.isServer() && proto.Size(res) > bigAnswer {
 		return onlyName(res)
 	}
 	row := res.GetConfig()

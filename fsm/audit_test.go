@@ -96,27 +96,6 @@ func TestNoSecretIsOnRecord(t *testing.T) {
 	}
 }
 
-// TestOlderCommandsKeepTheOlderRules: while a server that knows only version 1
-// is there, nothing may happen that it does not do too.
-func TestOlderCommandsKeepTheOlderRules(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, Options{})
-	for i := range 100 {
-		c := cmdArriveClient(fmt.Sprintf("c%d", i))
-		c.Version, c.Identity = 1, "spiffe://c/client/alice"
-		if res := r.do(c); res.GetCode() != commandv1.Code_CODE_OK {
-			t.Fatalf("session %d: %v", i, res)
-		}
-	}
-	if n := r.m.Root().Len(TableAudit); n != 0 {
-		t.Errorf("%d audit records", n)
-	}
-	put := &commandv1.Command{Version: 1, Op: &commandv1.Command_PutKey{PutKey: &commandv1.PutKey{Key: &commandv1.KeyRow{Id: "k", Kind: "x"}}}}
-	if res := r.do(put); res.GetCode() != commandv1.Code_CODE_INVALID_ARGUMENT {
-		t.Errorf("an operation of version 2 in a command of version 1: %v", res)
-	}
-}
-
 // TestEveryOperationIsInTheAuditOrNotOnPurpose: the class in the table of
 // operations and the texts belong together.
 func TestEveryOperationIsInTheAuditOrNotOnPurpose(t *testing.T) {

@@ -114,8 +114,6 @@ func (t *tx) describedModules(res *commandv1.Result) recorded {
 	case *commandv1.Command_PutBundle:
 		x := op.PutBundle
 		return recorded{"bundle.push", x.GetDigest(), strings.TrimSpace(x.GetModule() + " " + x.GetVersion())}
-	case *commandv1.Command_DeployModule:
-		return recorded{"module.deploy", op.DeployModule.GetName(), op.DeployModule.GetDigest()}
 	case *commandv1.Command_UndeployModule:
 		return recorded{"module.undeploy", op.UndeployModule.GetName(), ""}
 	case *commandv1.Command_DeleteModule:

@@ -6,9 +6,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// reportCheck takes a node's word for whether it could run what a rollout brings.
+// reportPreflight takes a node's word for whether it could run what a rollout brings.
 // Nothing was changed there for it, so that it can be asked again at any time.
-func (t *tx) reportCheck(op *commandv1.ReportCheck) *commandv1.Result {
+func (t *tx) reportPreflight(op *commandv1.ReportPreflight) *commandv1.Result {
 	if res := t.actsAsNode(op.GetNode()); res != nil {
 		return res
 	}
@@ -19,27 +19,29 @@ func (t *tx) reportCheck(op *commandv1.ReportCheck) *commandv1.Result {
 	if _, ok := t.work.nodes.get(op.GetNode()); !ok {
 		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonNodeNotFound, "node %q not found", cut(op.GetNode(), maxText))
 	}
-	if rollout.GetState() != rolloutChecking {
+	if rollout.GetState() != rolloutPreflight {
 		return staleGeneration("rollout %q does not wait for checks any more", rollout.GetId())
 	}
-	row := &commandv1.CheckRow{
+	row := &commandv1.PreflightRow{
 		Module: rollout.GetModule(), Node: op.GetNode(), Rollout: rollout.GetId(), Problem: cut(op.GetProblem(), maxResultText),
 	}
-	old, _ := t.work.checks.get(checkKind.key(row))
+	old, _ := t.work.checks.get(preflightKind.key(row))
 	if old.GetRollout() != row.GetRollout() || old.GetProblem() != row.GetProblem() {
 		put(t, &t.work.checks, row)
 	}
 	return done()
 }
 
-// checksOf yields what nodes have said of a module's rollouts, by node.
-func (r *Root) checksOf(module string) iter.Seq[*commandv1.CheckRow] { return under(&r.checks, module) }
+// preflightsOf yields what nodes have said of a module's rollouts, by node.
+func (r *Root) preflightsOf(module string) iter.Seq[*commandv1.PreflightRow] {
+	return under(&r.checks, module)
+}
 
-// ChecksOf yields what nodes have said of a rollout, by node. Only a module's last
+// PreflightsOf yields what nodes have said of a rollout, by node. Only a module's last
 // rollout has all of them.
-func (r *Root) ChecksOf(rollout *commandv1.RolloutRow) iter.Seq[*commandv1.CheckRow] {
-	return func(yield func(*commandv1.CheckRow) bool) {
-		for row := range r.checksOf(rollout.GetModule()) {
+func (r *Root) PreflightsOf(rollout *commandv1.RolloutRow) iter.Seq[*commandv1.PreflightRow] {
+	return func(yield func(*commandv1.PreflightRow) bool) {
+		for row := range r.preflightsOf(rollout.GetModule()) {
 			if row.GetRollout() == rollout.GetId() && !yield(row) {
 				return
 			}
@@ -47,12 +49,12 @@ func (r *Root) ChecksOf(rollout *commandv1.RolloutRow) iter.Seq[*commandv1.Check
 	}
 }
 
-// CheckFor returns the rollout that a node has to be asked about, if there is one of
+// PendingPreflight returns the rollout that a node has to be asked about, if there is one of
 // that module.
-func (r *Root) CheckFor(module, node string) (*commandv1.RolloutRow, bool) {
+func (r *Root) PendingPreflight(module, node string) (*commandv1.RolloutRow, bool) {
 	rollout, _ := r.UnfinishedRollout(module)
 	row, _ := r.Node(node)
-	if rollout.GetState() != rolloutChecking || !selects(rollout.GetSelector(), row) {
+	if rollout.GetState() != rolloutPreflight || !selects(rollout.GetSelector(), row) {
 		return nil, false
 	}
 	check, _ := r.checks.get(instanceKey(module, node))

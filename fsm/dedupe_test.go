@@ -44,18 +44,16 @@ func TestBytesPerWriterAreBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, Options{})
 	arrive := func(n uint64) *commandv1.Result {
-		c := cmdArriveClient(fmt.Sprintf("client-%d", n))
-		c.GetArriveClient().Info.Namespace = strings.Repeat("n", 900<<10)
-		c.Version = 1 // later ones take no such thing
+		c := cmdWithLargeResult(fmt.Sprint(n))
 		return r.entry(r.stamp(withRequest(c, "client/w", n, 1)))[0]
 	}
 	n := uint64(1)
-	for ; n < 20; n++ {
+	for ; n < 40; n++ {
 		if res := arrive(n); res.GetReason() == ReasonDedupeFull {
 			break
 		}
 	}
-	if n != 6 {
+	if n != 18 {
 		t.Errorf("refused at %d", n)
 	}
 }
@@ -108,10 +106,8 @@ func TestWritersAreBounded(t *testing.T) {
 func TestAnswersOverallAreBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, Options{})
-	for i := range 90 {
-		c := cmdArriveClient(fmt.Sprintf("client-%d", i))
-		c.GetArriveClient().Info.Namespace = strings.Repeat("n", 900<<10)
-		c.Version = 1 // later ones take no such thing
+	for i := range 300 {
+		c := cmdWithLargeResult(fmt.Sprint(i))
 		r.advance(time.Millisecond)
 		r.entry(r.stamp(withRequest(c, fmt.Sprintf("client/%02d", i), 1, 1)))
 	}
@@ -119,7 +115,7 @@ func TestAnswersOverallAreBounded(t *testing.T) {
 	if root.dedupeBytes > defaultBounds.bytes || root.dedupeBytes < defaultBounds.bytes/2 {
 		t.Errorf("%d bytes are kept", root.dedupeBytes)
 	}
-	if _, ok := root.writers.get((&writer{name: "client/89"}).key()); !ok {
+	if _, ok := root.writers.get((&writer{name: "client/299"}).key()); !ok {
 		t.Error("the newest writer was forgotten")
 	}
 	if _, ok := root.writers.get((&writer{name: "client/00"}).key()); ok {
@@ -169,19 +165,13 @@ func TestWriterThatForgetsItself(t *testing.T) {
 			Server: &commandv1.ServerRow{Id: "s1", BootId: boot},
 		}}}
 	}
-	for version, want := range map[uint32]writer{1: {lowest: 1, answers: 1}, 2: {lowest: retiredLowest}} {
-		r := newRig(t, Options{})
-		do := func(c *commandv1.Command) {
-			c.Version = version
-			r.ok(c)
-		}
-		do(server("b1"))
-		do(withRequest(cmdPutConfig("k", "v"), "server/s1/b1", 1, 1))
-		do(withRequest(server("b2"), "server/s1/b1", 2, 1))
-		w, _ := r.m.Root().writers.get((&writer{name: "server/s1/b1"}).key())
-		if w == nil || w.answers != want.answers || w.lowest != want.lowest {
-			t.Errorf("version %d: writer is %+v", version, w)
-		}
+	r := newRig(t, Options{})
+	r.ok(server("b1"))
+	r.ok(withRequest(cmdPutConfig("k", "v"), "server/s1/b1", 1, 1))
+	r.ok(withRequest(server("b2"), "server/s1/b1", 2, 1))
+	w, _ := r.m.Root().writers.get((&writer{name: "server/s1/b1"}).key())
+	if w == nil || w.answers != 0 || !w.retired() {
+		t.Errorf("writer = %+v, want it retired with no results", w)
 	}
 }
 
@@ -263,4 +253,11 @@ func TestTermIsCheckedAfterTheAnswer(t *testing.T) {
 	if res := r.ok(fenced(1)); !res.GetRepeated() {
 		t.Errorf("result is %v", compact(res))
 	}
+}
+
+// cmdWithLargeResult returns a command whose result is about 250 KiB.
+func cmdWithLargeResult(uid string) *commandv1.Command {
+	info := agentInfo("web", uid)
+	info.Environment = map[string]string{"BIG": strings.Repeat("n", 250<<10)}
+	return cmdArriveAgent(info)
 }

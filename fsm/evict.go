@@ -30,7 +30,7 @@ var defaultBounds = dedupeBounds{
 }
 
 func (t *tx) maxBytesOf(w *writer) int {
-	if t.since2() && w.isServer() {
+	if w.isServer() {
 		return t.work.bounds.serverBytes
 	}
 	return t.work.bounds.writerBytes
@@ -74,7 +74,7 @@ func (t *tx) dropWriter(key string) {
 // makeRoomFor forgets a writer if there is no room for a new one.
 func (t *tx) makeRoomFor(w *writer) {
 	b := t.work.bounds
-	if t.since2() && w.identity != "" && t.work.shares[w.identity].writers >= b.identityWriters {
+	if w.identity != "" && t.work.shares[w.identity].writers >= b.identityWriters {
 		t.evictOf(w.identity, w.key())
 	}
 	if t.work.writers.rows.Len() >= b.writers {
@@ -86,7 +86,7 @@ func (t *tx) makeRoomFor(w *writer) {
 // the one that has just been used and stays.
 func (t *tx) keepWithin(w *writer) {
 	b := t.work.bounds
-	for t.since2() && w.identity != "" && t.work.shares[w.identity].bytes > b.identityBytes &&
+	for w.identity != "" && t.work.shares[w.identity].bytes > b.identityBytes &&
 		t.evictOf(w.identity, w.key()) {
 		continue
 	}
@@ -133,10 +133,8 @@ func (t *tx) evict(keep *writer, measure func(share) int) bool {
 		return measure(s)
 	}
 	most := 0
-	if t.since2() {
-		for identity := range t.work.shares { // in any order: it is a maximum
-			most = max(most, held(identity))
-		}
+	for identity := range t.work.shares { // in any order: it is a maximum
+		most = max(most, held(identity))
 	}
 	victim := ""
 	t.work.writers.indexes[writersByUse].Scan(func(_, key string) bool {
@@ -210,27 +208,4 @@ func (t *tx) retire(w *writer) *writer {
 	next.usedAt = t.steady()
 	t.putWriter(&next)
 	return &next
-}
-
-// forgetIncarnations drops the writers of a server's earlier processes: nobody
-// is left to ask for their answers. It is what version 1 does.
-func (t *tx) forgetIncarnations(names []string, bootID string) {
-	var prefixes []string
-	for _, name := range names {
-		if name != "" {
-			prefixes = append(prefixes, serverWriters+name+"/")
-		}
-	}
-	var gone []string
-	for w := range t.work.writers.all {
-		if slices.ContainsFunc(prefixes, func(p string) bool {
-			boot, ok := strings.CutPrefix(w.name, p)
-			return ok && boot != bootID
-		}) {
-			gone = append(gone, w.key())
-		}
-	}
-	for _, key := range gone {
-		t.forget(key)
-	}
 }

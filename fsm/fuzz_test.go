@@ -64,7 +64,7 @@ func FuzzApply(f *testing.F) {
 func seedCommands(r *rig) []*commandv1.Command {
 	lines := []string{
 		"init c1", "server s1 b2 req=server/s1/b2:1:1", "put a b", "delete greeting if=7",
-		"identity spiffe://c/client/alice denied", "token t2 role=client", "enrol t1 role=client name=alice key=k",
+		"identity spiffe://c/client/alice denied", "token t2 role=client", "enroll t1 role=client name=alice key=k",
 		"revoke t1", "arrive-client bob", "arrive-agent web uid=w2", "depart alice", "expire alice@8 agent:w1@9",
 		"set-generation agent:w1 older", "create alice two agent=web cport=81 header=X:y path=/api force",
 		"remove alice one", "remove intercept=alice:one", "review agent:w1 alice:one agent_error",
@@ -72,21 +72,21 @@ func seedCommands(r *rig) []*commandv1.Command {
 		"ensure-agent alice default web", "uninstall alice default web", "remove-node n1",
 		"key k kind=issuing active sealed=x if=0", "delete-key issuing/1", "policy p order=1 who=* steal copy filter max=60 withheld=AWS_*",
 		"delete-policy all", "limits sessions=1 bytes=10", "record snapshot.save x class=security detail=y", "remove-server s1",
-		"bundle snoop c signer=k", "deploy snoop b", "undeploy snoop", "delete-module snoop", "order snoop b n1 gen=20",
-		"answer snoop n1 failed message=x gen=21", "reset snoop n1@21", "rollout snoop b wave=50 wave=100 max=1", "control r1 paused",
+		"bundle snoop c signer=k", "presence absent=n1", "undeploy snoop", "delete-module snoop", "assign snoop b n1 gen=20",
+		"result snoop n1 failed message=x gen=21", "reset snoop n1@21", "rollout snoop b wave=50 wave=100 max=1", "control r1 paused",
 		"advance r1 seen=22 back",
 	}
 	in := &interpreter{rig: r}
 	makers := map[string]func(arguments) *commandv1.Command{
 		"init": in.initCluster, "server": in.putServer, "put": in.putConfig, "delete": in.deleteConfig,
-		"identity": in.putIdentity, "token": in.createToken, "enrol": in.consumeToken, "revoke": in.revokeToken,
+		"identity": in.putIdentity, "token": in.createToken, "enroll": in.consumeToken, "revoke": in.revokeToken,
 		"arrive-client": in.arriveClient, "arrive-agent": in.arriveAgent, "depart": in.depart,
 		"expire": in.expire, "set-generation": in.setGeneration, "create": in.create, "remove": in.remove,
 		"review": in.review, "set": in.set, "put-node": in.putNode, "remove-node": in.removeNode,
 		"report": in.report, "ensure-agent": in.ensureAgent, "uninstall": in.uninstall, "key": in.putKey, "delete-key": in.deleteKey, "policy": in.putPolicy,
 		"delete-policy": in.deletePolicy, "limits": in.setLimits, "record": in.recordAudit, "remove-server": in.removeServer,
-		"bundle": in.putBundle, "deploy": in.deploy, "undeploy": in.undeploy, "delete-module": in.deleteModule,
-		"order": in.order, "answer": in.answer, "reset": in.reset, "rollout": in.startRollout, "control": in.controlRollout, "advance": in.advanceRollout,
+		"bundle": in.putBundle, "presence": in.setNodePresence, "undeploy": in.undeploy, "delete-module": in.deleteModule,
+		"assign": in.order, "result": in.answer, "reset": in.reset, "rollout": in.startRollout, "control": in.controlRollout, "advance": in.advanceRollout,
 	}
 	var out []*commandv1.Command
 	for _, line := range lines {

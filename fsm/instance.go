@@ -16,9 +16,9 @@ const (
 	instanceFailed     = deployer.ModuleInstanceState_FAILED
 )
 
-// orderInstances notes an order before it is sent, so that no answer can arrive
+// assignInstances notes an order before it is sent, so that no answer can arrive
 // before the question is on record.
-func (t *tx) orderInstances(op *commandv1.OrderInstances) *commandv1.Result {
+func (t *tx) assignInstances(op *commandv1.AssignInstances) *commandv1.Result {
 	if res := first(t.leaderOnly("nodes are told"), t.bounded("order", op, maxCommandBytes)); res != nil {
 		return res
 	}
@@ -44,9 +44,18 @@ func (t *tx) orderInstances(op *commandv1.OrderInstances) *commandv1.Result {
 }
 
 // mayOrder refuses an order for what nobody wants on these nodes.
-func (t *tx) mayOrder(m *commandv1.ModuleRow, op *commandv1.OrderInstances) *commandv1.Result {
+func (t *tx) mayOrder(m *commandv1.ModuleRow, op *commandv1.AssignInstances) *commandv1.Result {
 	rollout, under := t.work.UnfinishedRollout(m.GetName())
+	// When a rollout redeploys the current bundle, nodes that should run it anyway
+	// are exempt from the rollout's limits.
+	changesNode := func(name string) bool {
+		node, _ := t.work.nodes.get(name)
+		return wantedOn(m, node) != op.GetDigest()
+	}
 	if under && op.GetDigest() == rollout.GetToDigest() {
+		if !slices.ContainsFunc(op.GetNodes(), changesNode) {
+			return nil
+		}
 		return t.mayReach(rollout, op.GetNodes())
 	}
 	for _, name := range op.GetNodes() {
@@ -79,11 +88,11 @@ func (t *tx) order(module, node, digest string) {
 		return // it is named twice
 	}
 	row := &commandv1.InstanceRow{Module: module, Node: node, Attempts: 1}
-	if old.GetDigest() == digest && old.GetWanted() == wanted {
+	if old.GetDigest() == digest && old.GetDesiredState() == wanted {
 		row.Attempts, row.Message = old.GetAttempts()+1, old.GetMessage()
 	}
-	row.Digest, row.Wanted, row.State = digest, wanted, instanceInProgress
-	row.Generation, row.OrderedAt = t.revision(), t.now()
+	row.Digest, row.DesiredState, row.State = digest, wanted, instanceInProgress
+	row.Generation, row.AssignedAt = t.revision(), t.now()
 	put(t, &t.work.instances, row)
 }
 
@@ -106,13 +115,13 @@ func (t *tx) reportInstance(op *commandv1.ReportInstance) *commandv1.Result {
 	}
 	row := edit(old)
 	if row.State, row.Message = op.GetState(), ""; row.GetState() != old.GetState() {
-		row.AnsweredAt = t.now()
+		row.ReportedAt = t.now()
 	}
 	if op.GetState() == instanceFailed {
 		row.Message = cut(op.GetMessage(), maxResultText)
 	}
 	switch {
-	case op.GetState() == instanceSucceeded && old.GetWanted() == undeployed:
+	case op.GetState() == instanceSucceeded && old.GetDesiredState() == undeployed:
 		drop(t, &t.work.instances, instanceKey(op.GetModule(), op.GetNode()))
 	case row.GetState() != old.GetState() || row.GetMessage() != old.GetMessage():
 		put(t, &t.work.instances, row)
@@ -194,26 +203,6 @@ func (r *Root) InstancesOn(node string) iter.Seq[*commandv1.InstanceRow] {
 	return r.instances.by(instancesByNode, part(node))
 }
 
-// Due yields the nodes that have to be ordered for a module to be as it is wanted,
-// by name. Not among them are those that an unfinished rollout has reached, and
-// those that were told the right thing, whether they have not answered or failed:
-// who wants that repeated resets them first.
-func (r *Root) Due(module string) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		m, ok := r.Module(module)
-		if !ok {
-			return
-		}
-		rollout, _ := r.UnfinishedRollout(module)
-		for node := range r.Nodes {
-			i, _ := r.Instance(module, node.GetName())
-			if isDue(i, wantedOn(m, node)) && !reachedBy(rollout, i) && !yield(node.GetName()) {
-				return
-			}
-		}
-	}
-}
-
 // isDue tells whether a node has to be told what is wanted there; i may be nil.
 func isDue(i *commandv1.InstanceRow, digest string) bool {
 	switch {
@@ -222,15 +211,15 @@ func isDue(i *commandv1.InstanceRow, digest string) bool {
 	case i.GetState() == instanceInit:
 		return true
 	case digest == "":
-		return i.GetWanted() != undeployed
+		return i.GetDesiredState() != undeployed
 	}
-	return i.GetWanted() != deployed || i.GetDigest() != digest
+	return i.GetDesiredState() != deployed || i.GetDigest() != digest
 }
 
-// OrderFor returns what a node has to be ordered about a module for it to be as it is wanted
+// PendingAssignment returns what a node has to be ordered about a module for it to be as it is wanted
 // there: a digest to run, or none to take it away. due is false if it was told that already,
 // and for nodes that an unfinished rollout has reached: those are its actor's affair.
-func (r *Root) OrderFor(module, node string) (digest string, due bool) {
+func (r *Root) PendingAssignment(module, node string) (digest string, due bool) {
 	m, ok := r.Module(module)
 	if !ok {
 		return "", false

@@ -51,20 +51,18 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return res
 	}
 	spec := op.GetSpec()
-	if res := t.checkSpec(spec); res != nil {
+	if res := checkSpec(spec); res != nil {
 		return res
 	}
 	if op.GetLease() < 0 {
 		return invalid("lease must not be negative")
 	}
-	if t.since2() {
-		if res := first(
-			t.bounded("intercept", spec, maxSpecBytes),
-			tooLong("name", spec.GetName(), "client", spec.GetClient(), "agent", spec.GetAgent(), "namespace", spec.GetNamespace(),
-				"mechanism", spec.GetMechanism(), "port identifier", spec.GetPortIdentifier(), "service name", spec.GetServiceName()),
-		); res != nil {
-			return res
-		}
+	if res := first(
+		t.bounded("intercept", spec, maxSpecBytes),
+		tooLong("name", spec.GetName(), "client", spec.GetClient(), "agent", spec.GetAgent(), "namespace", spec.GetNamespace(),
+			"mechanism", spec.GetMechanism(), "port identifier", spec.GetPortIdentifier(), "service name", spec.GetServiceName()),
+	); res != nil {
+		return res
 	}
 	if session.GetCompat() && (spec.GetReplace() || op.GetForce()) {
 		return refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonCompatNotAllowed,
@@ -86,18 +84,16 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return hinted(refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonPortUnresolved, "%v", unresolved),
 			"name a port of the workload as it declares it, or by number; with /TCP or /UDP where both have it")
 	}
-	var policy *commandv1.PolicyRow
-	var ports []*manager.InterceptSpec
-	if t.since2() {
-		if ports, res = t.furtherPorts(session, workload, resolved); res != nil {
-			return res
-		}
-		if res := t.interceptLimits(session, resolved); res != nil {
-			return res
-		}
-		if policy, res = t.work.CheckPolicy(session.GetIdentity(), resolved); res != nil {
-			return res
-		}
+	ports, res := t.furtherPorts(session, workload, resolved)
+	if res != nil {
+		return res
+	}
+	if res := t.interceptLimits(session, resolved); res != nil {
+		return res
+	}
+	policy, res := t.work.CheckPolicy(session.GetIdentity(), resolved)
+	if res != nil {
+		return res
 	}
 	displaced, res := t.displace(session, resolved, id, op.GetForce())
 	if res != nil {
@@ -139,7 +135,7 @@ func (t *tx) after(d int64) int64 {
 }
 
 // checkSpec asks for what the contract asks for; a name need not be one.
-func (t *tx) checkSpec(spec *manager.InterceptSpec) *commandv1.Result {
+func checkSpec(spec *manager.InterceptSpec) *commandv1.Result {
 	switch {
 	case spec.GetClient() == "":
 		return invalid("client must not be empty")
@@ -149,8 +145,6 @@ func (t *tx) checkSpec(spec *manager.InterceptSpec) *commandv1.Result {
 		return invalid("namespace must not be empty")
 	case spec.GetMechanism() == "":
 		return invalid("mechanism must not be empty")
-	case spec.GetName() == "" && !t.since2():
-		return invalid("name must not be empty")
 	}
 	if host := spec.GetTargetHost(); host != "" {
 		if addr, err := netip.ParseAddr(host); err != nil || addr.Zone() != "" {
@@ -227,7 +221,7 @@ func (t *tx) displace(
 ) (told string, res *commandv1.Result) {
 	all := t.work.conflicts(spec, id, 0)
 	for _, c := range all {
-		if !c.Displaceable() || !force && !(t.since2() && c.leftBy(session, spec)) {
+		if !c.Displaceable() || !force && !c.leftBy(session, spec) {
 			return "", c.result()
 		}
 	}

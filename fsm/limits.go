@@ -50,11 +50,6 @@ func (t *tx) setLimits(op *commandv1.SetLimits) *commandv1.Result {
 	return done()
 }
 
-// since2 tells whether the rules that came with command version 2 hold for
-// this command. Servers that know only version 1 apply the commands that are
-// made while they are there, and must come to the same state.
-func (t *tx) since2() bool { return t.cmd.GetVersion() >= 2 }
-
 // sessionLimit refuses a session of a kind too many of the caller's. Commands
 // of the leader itself have no such bound.
 func (t *tx) sessionLimit(kind commandv1.SessionKind, limit uint32, reason, name string) *commandv1.Result {

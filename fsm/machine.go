@@ -111,9 +111,7 @@ func (m *Machine) apply(
 		was := m.work.meta.GetTime()
 		m.work.meta.Time = max(was, c.GetTime())
 		t := &tx{work: m.work, enc: m.enc, cmd: c, events: events, start: len(events)}
-		if t.since2() {
-			t.tick(was)
-		}
+		t.tick(was)
 		results[i] = t.execute(ops[i])
 		events = t.events
 	}

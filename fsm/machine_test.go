@@ -155,8 +155,7 @@ func TestUnknownEnvelopeFieldIsIgnored(t *testing.T) {
 func TestCommandOlderThanItsOperationIsRefused(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, Options{})
-	c := r.stamp(cmdPutConfig("a", "1"))
-	c.Version = 0
+	c := r.stamp(cmdUpgradeProbe(1))
 	if res := r.entry(c)[0]; res.GetReason() != ReasonInvalid {
 		t.Errorf("result is %v", compact(res))
 	}
@@ -342,10 +341,10 @@ func populate(r *rig) {
 	}}})
 	r.ok(cmdPutBundle("snoop", "a"))
 	r.ok(cmdPutBundle("snoop", "b"))
-	generation := r.ok(cmdDeploy("snoop", "a")).GetModule().GetGeneration()
+	generation := deploy(r.ok, cmdStartRollout("snoop", "a")).GetRevision()
 	r.ok(cmdOrder("snoop", generation, "a", "n1"))
 	start := cmdStartRollout("snoop", "b", 50, 100)
-	start.StampedId, start.GetStartRollout().Check = "r1", true
+	start.StampedId, start.GetStartRollout().Preflight = "r1", true
 	r.ok(start)
-	r.ok(&commandv1.Command{Op: &commandv1.Command_ReportCheck{ReportCheck: &commandv1.ReportCheck{Rollout: "r1", Node: "n1"}}})
+	r.ok(&commandv1.Command{Op: &commandv1.Command_ReportPreflight{ReportPreflight: &commandv1.ReportPreflight{Rollout: "r1", Node: "n1"}}})
 }

@@ -16,18 +16,6 @@ const (
 	undeployed = deployer.ModuleState_UNDEPLOYED
 )
 
-func (t *tx) deployModule(op *commandv1.DeployModule) *commandv1.Result {
-	if res := first(t.operatorOnly("modules"), checkName("module name", op.GetName()), checkLabels("the selector", op.GetSelector()),
-		t.bundleOf(op.GetName(), op.GetDigest()), t.noRollout(op.GetName())); res != nil {
-		return res
-	}
-	row, res := t.moduleNamed(op.GetName())
-	if res != nil {
-		return res
-	}
-	return withModule(t.want(row, op.GetDigest(), deployed, op.GetSelector()))
-}
-
 // moduleNamed returns the row of a module, or a new one that is not stored yet.
 func (t *tx) moduleNamed(name string) (*commandv1.ModuleRow, *commandv1.Result) {
 	if row, ok := t.work.modules.get(name); ok {
@@ -111,8 +99,8 @@ func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {
 			drop(t, &t.work.bundles, bundle.GetDigest())
 		}
 	}
-	for _, check := range slices.Collect(t.work.checksOf(name)) {
-		drop(t, &t.work.checks, checkKind.key(check))
+	for _, check := range slices.Collect(t.work.preflightsOf(name)) {
+		drop(t, &t.work.checks, preflightKind.key(check))
 	}
 	drop(t, &t.work.modules, name)
 	return done()

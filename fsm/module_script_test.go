@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"slices"
 	"strings"
 
 	"trivet/proto/tricorder/deployer"
@@ -30,8 +29,25 @@ func cmdPutBundle(module, digest string) *commandv1.Command {
 	}}}
 }
 
-func cmdDeploy(module, digest string) *commandv1.Command {
-	return &commandv1.Command{Op: &commandv1.Command_DeployModule{DeployModule: &commandv1.DeployModule{Name: module, Digest: digestOf(digest)}}}
+// deploy starts a single-wave rollout and completes it without involving nodes.
+// It returns the result of the last command applied.
+func deploy(apply func(*commandv1.Command) *commandv1.Result, start *commandv1.Command) *commandv1.Result {
+	res := apply(start)
+	if res.GetRollout() == nil {
+		return res
+	}
+	return apply(cmdAdvance(res.GetRollout(), false))
+}
+
+// dueNodes returns the nodes that have a pending assignment for module.
+func dueNodes(root *Root, module string) []string {
+	var nodes []string
+	for node := range root.Nodes {
+		if _, due := root.PendingAssignment(module, node.GetName()); due {
+			nodes = append(nodes, node.GetName())
+		}
+	}
+	return nodes
 }
 
 func cmdUndeploy(module string) *commandv1.Command {
@@ -43,7 +59,7 @@ func cmdDeleteModule(module string) *commandv1.Command {
 }
 
 func cmdOrder(module string, generation uint64, digest string, nodes ...string) *commandv1.Command {
-	return &commandv1.Command{Op: &commandv1.Command_OrderInstances{OrderInstances: &commandv1.OrderInstances{
+	return &commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: &commandv1.AssignInstances{
 		Module: module, Generation: generation, Digest: digestOf(digest), Nodes: nodes,
 	}}}
 }
@@ -98,10 +114,20 @@ func labels(a arguments, name string) map[string]string {
 	return out
 }
 
-func (in *interpreter) deploy(a arguments) *commandv1.Command {
-	c := cmdDeploy(a.pos(0), a.pos(1))
-	c.GetDeployModule().Selector = labels(a, "on")
-	return c
+func (in *interpreter) deploy(a arguments) string {
+	defer func(identity string) { in.identity = identity }(in.identity)
+	return in.tell(deploy(func(c *commandv1.Command) *commandv1.Result {
+		if c.GetAdvanceRollout() != nil {
+			in.identity = "" // the leader
+		}
+		return in.do(c)
+	}, in.startRollout(a)))
+}
+
+func (in *interpreter) setNodePresence(a arguments) *commandv1.Command {
+	return &commandv1.Command{Op: &commandv1.Command_SetNodePresence{SetNodePresence: &commandv1.SetNodePresence{
+		Absent: a.named["absent"], Present: a.named["present"],
+	}}}
 }
 
 func (in *interpreter) undeploy(a arguments) *commandv1.Command     { return cmdUndeploy(a.pos(0)) }
@@ -112,7 +138,7 @@ func (in *interpreter) order(a arguments) *commandv1.Command {
 	m, _ := in.m.Root().Module(a.pos(0))
 	c := cmdOrder(a.pos(0), m.GetGeneration(), strings.TrimPrefix(a.pos(1), "nothing"), a.positional[2:]...)
 	if g := a.get("gen", ""); g != "" {
-		c.GetOrderInstances().Generation = number(g)
+		c.GetAssignInstances().Generation = number(g)
 	}
 	return c
 }
@@ -150,12 +176,12 @@ func (in *interpreter) startRollout(a arguments) *commandv1.Command {
 	}
 	op.MaxUnavailable, op.FailureThreshold = uint32(number(a.get("max", "0"))), uint32(number(a.get("threshold", "0")))
 	op.BakeTime = int64(duration(a.get("bake", "0")))
-	op.Selector, op.Check = labels(a, "on"), a.has("check")
+	op.Selector, op.Preflight = labels(a, "on"), a.has("preflight")
 	return c
 }
 
-func (in *interpreter) reportCheck(a arguments) *commandv1.Command {
-	return &commandv1.Command{Op: &commandv1.Command_ReportCheck{ReportCheck: &commandv1.ReportCheck{
+func (in *interpreter) reportPreflight(a arguments) *commandv1.Command {
+	return &commandv1.Command{Op: &commandv1.Command_ReportPreflight{ReportPreflight: &commandv1.ReportPreflight{
 		Rollout: a.pos(0), Node: a.pos(1), Problem: a.get("problem", ""),
 	}}}
 }
@@ -178,10 +204,10 @@ func (in *interpreter) advanceRollout(a arguments) *commandv1.Command {
 
 func (in *interpreter) due(a arguments) string {
 	root := in.m.Root()
-	text := "due: " + strings.Join(slices.Collect(root.Due(a.pos(0))), " ")
+	text := "due: " + strings.Join(dueNodes(root, a.pos(0)), " ")
 	if rollout, ok := root.UnfinishedRollout(a.pos(0)); ok {
 		text += "; in the rollout:"
-		for node, reached := range root.DueIn(rollout) {
+		for node, reached := range root.PendingNodes(rollout) {
 			if text += " " + node; reached {
 				text += " (again)"
 			}

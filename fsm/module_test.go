@@ -25,7 +25,7 @@ func genModules(t *rapid.T, c *commandv1.Command) {
 	case 0, 1, 2:
 		c.Op = cmdPutBundle(module, digest).Op
 	case 3, 4:
-		c.Op = cmdDeploy(module, digest).Op
+		c.Op = cmdStartRollout(module, digest).Op
 	case 5:
 		c.Op = cmdUndeploy(module).Op
 	case 6:
@@ -36,7 +36,11 @@ func genModules(t *rapid.T, c *commandv1.Command) {
 func genInstances(t *rapid.T, c *commandv1.Command) {
 	module, generation := genModule.Draw(t, "module"), genRevision.Draw(t, "generation")
 	c.Identity = rapid.SampledFrom([]string{"", "", "", "spiffe://c/node/n1"}).Draw(t, "who")
-	switch rapid.IntRange(0, 2).Draw(t, "instance op") {
+	switch rapid.IntRange(0, 3).Draw(t, "instance op") {
+	case 3:
+		c.Op = &commandv1.Command_SetNodePresence{SetNodePresence: &commandv1.SetNodePresence{
+			Absent: genModuleNodes.Draw(t, "absent"), Present: genModuleNodes.Draw(t, "present"),
+		}}
 	case 0:
 		c.Op = cmdOrder(module, generation, genDigest.Draw(t, "digest"), genModuleNodes.Draw(t, "nodes")...).Op
 	case 1:
@@ -51,9 +55,9 @@ func genRollouts(t *rapid.T, c *commandv1.Command) {
 	switch rapid.IntRange(0, 4).Draw(t, "rollout op") {
 	case 0, 1:
 		c.Op = cmdStartRollout(genModule.Draw(t, "module"), genDigest.Draw(t, "digest"), 50, 100).Op
-		c.GetStartRollout().Check = rapid.Bool().Draw(t, "check")
+		c.GetStartRollout().Preflight = rapid.Bool().Draw(t, "check")
 	case 4:
-		c.Op = &commandv1.Command_ReportCheck{ReportCheck: &commandv1.ReportCheck{Rollout: id, Node: "n1"}}
+		c.Op = &commandv1.Command_ReportPreflight{ReportPreflight: &commandv1.ReportPreflight{Rollout: id, Node: "n1"}}
 	case 2:
 		c.Op = &commandv1.Command_ControlRollout{ControlRollout: &commandv1.ControlRollout{
 			Id: id, State: commandv1.RolloutState(rapid.Int32Range(0, 7).Draw(t, "state")),
@@ -106,9 +110,9 @@ func (f *fleet) order() {
 	if m.GetState() != deployed {
 		digest = ""
 	}
-	f.apply(cmdOrder("snoop", m.GetGeneration(), digest, slices.Collect(root.Due("snoop"))...))
+	f.apply(cmdOrder("snoop", m.GetGeneration(), digest, dueNodes(root, "snoop")...))
 	rollout, _ := root.UnfinishedRollout("snoop")
-	for node := range root.DueIn(rollout) {
+	for node := range root.PendingNodes(rollout) {
 		f.apply(cmdOrder("snoop", m.GetGeneration(), rollout.GetToDigest(), node))
 	}
 	for i := range f.m.Root().Instances {
@@ -129,7 +133,7 @@ func (f *fleet) deliver(i *commandv1.InstanceRow, fails bool) {
 	if !fails {
 		state = instanceSucceeded
 		f.runs[node] = i.GetDigest()
-		if i.GetWanted() == undeployed {
+		if i.GetDesiredState() == undeployed {
 			delete(f.runs, node)
 		}
 	}
@@ -174,7 +178,7 @@ func TestNoStaleAnswerWins(t *testing.T) {
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			switch rapid.IntRange(0, 12).Draw(t, "step") {
 			case 0:
-				f.apply(cmdDeploy("snoop", digest.Draw(t, "digest")))
+				deploy(f.apply, cmdStartRollout("snoop", digest.Draw(t, "digest")))
 			case 1:
 				f.apply(cmdUndeploy("snoop"))
 			case 2:
@@ -266,7 +270,7 @@ func TestModulesAndBundlesAreBounded(t *testing.T) {
 		entry = append(entry, r.stamp(cmdPutBundle(fmt.Sprint("m", i), fmt.Sprint("bundle ", i))))
 	}
 	for i := range maxModules {
-		entry = append(entry, r.stamp(cmdDeploy(fmt.Sprint("m", i), fmt.Sprint("bundle ", i))))
+		entry = append(entry, r.stamp(cmdStartRollout(fmt.Sprint("m", i), fmt.Sprint("bundle ", i))))
 	}
 	for i, res := range r.entry(entry...) {
 		if res.GetCode() != commandv1.Code_CODE_OK {
@@ -279,13 +283,9 @@ func TestModulesAndBundlesAreBounded(t *testing.T) {
 			t.Errorf("%s is there: %v", name, ok)
 		}
 	}
-	for _, c := range []*commandv1.Command{
-		cmdDeploy(fmt.Sprint("m", maxModules+1), fmt.Sprint("bundle ", maxModules+1)),
-		cmdStartRollout(fmt.Sprint("m", maxModules+1), fmt.Sprint("bundle ", maxModules+1)),
-	} {
-		if res := r.do(c); res.GetReason() != ReasonLimitModules {
-			t.Errorf("one module more: %v", compact(res))
-		}
+	c := cmdStartRollout(fmt.Sprint("m", maxModules+1), fmt.Sprint("bundle ", maxModules+1))
+	if res := r.do(c); res.GetReason() != ReasonLimitModules {
+		t.Errorf("one module more: %v", compact(res))
 	}
 }
 
@@ -311,7 +311,7 @@ func TestRestoredNodesAreToldAgain(t *testing.T) {
 	if err := root.Verify(); err != nil {
 		t.Fatal(err)
 	}
-	if due := slices.Collect(root.Due("snoop")); !slices.Equal(due, []string{"n1"}) {
+	if due := dueNodes(root, "snoop"); !slices.Equal(due, []string{"n1"}) {
 		t.Errorf("due are %v", due)
 	}
 	if err := saved.Root().Verify(); err != nil {

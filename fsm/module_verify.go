@@ -22,7 +22,7 @@ func (r *Root) moduleProblems(yield func(string) bool) {
 	for i := range r.Instances {
 		_, module := r.Module(i.GetModule())
 		_, node := r.Node(i.GetNode())
-		if (!module || !node || i.GetDigest() == "" || i.GetWanted() != deployed && i.GetWanted() != undeployed ||
+		if (!module || !node || i.GetDigest() == "" || i.GetDesiredState() != deployed && i.GetDesiredState() != undeployed ||
 			i.GetGeneration() > i.GetModifyRevision()) &&
 			!yield(fmt.Sprintf("instance %q is malformed or of nothing", instanceKind.key(i))) {
 			return
@@ -31,7 +31,7 @@ func (r *Root) moduleProblems(yield func(string) bool) {
 	for c := range r.Checks {
 		_, module := r.Module(c.GetModule())
 		_, node := r.Node(c.GetNode())
-		if (!module || !node || c.GetRollout() == "") && !yield(fmt.Sprintf("check %q is malformed or of nothing", checkKind.key(c))) {
+		if (!module || !node || c.GetRollout() == "") && !yield(fmt.Sprintf("check %q is malformed or of nothing", preflightKind.key(c))) {
 			return
 		}
 	}

@@ -43,13 +43,11 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 		return res
 	}
 	old, known := t.work.nodes.get(name)
-	if t.since2() {
-		if res := t.bounded("node information", op.GetNode(), maxNodeBytes); res != nil {
-			return res
-		}
-		if limit := t.work.limits.GetNodes(); !known && uint32(t.work.nodes.rows.Len()) >= limit {
-			return overLimit(ReasonLimitNodes, "nodes", "there are %d nodes, which is all there may be", limit)
-		}
+	if res := t.bounded("node information", op.GetNode(), maxNodeBytes); res != nil {
+		return res
+	}
+	if limit := t.work.limits.GetNodes(); !known && uint32(t.work.nodes.rows.Len()) >= limit {
+		return overLimit(ReasonLimitNodes, "nodes", "there are %d nodes, which is all there may be", limit)
 	}
 	if known && old.GetBootId() == op.GetNode().GetBootId() && old.GetVersion() == op.GetNode().GetVersion() {
 		t.record = recordNever // it has only connected again
@@ -65,6 +63,8 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 		row.Identity = caller
 	}
 	row.ReportedAt = t.now()
+	// A restarted node gets a new grace period to open its module stream.
+	row.ModulesAbsent = old.GetModulesAbsent() && old.GetBootId() == row.GetBootId()
 	put(t, &t.work.nodes, row)
 	return withNode(row)
 }
@@ -82,4 +82,31 @@ func (t *tx) removeNode(op *commandv1.RemoveNode) *commandv1.Result {
 	t.dropInstancesOn(name)
 	drop(t, &t.work.nodes, name)
 	return done()
+}
+
+func (t *tx) setNodePresence(op *commandv1.SetNodePresence) *commandv1.Result {
+	if res := first(t.leaderOnly("set node presence"), t.bounded("node presence", op, maxCommandBytes)); res != nil {
+		return res
+	}
+	for _, name := range op.GetPresent() {
+		t.setModulesAbsent(name, false)
+	}
+	for _, name := range op.GetAbsent() {
+		t.setModulesAbsent(name, true)
+		// Withdraw open assignments so that they do not time out as failures.
+		for _, i := range slices.Collect(t.work.InstancesOn(name)) {
+			if i.GetState() == instanceInProgress {
+				t.resetInstance(i)
+			}
+		}
+	}
+	return done()
+}
+
+func (t *tx) setModulesAbsent(name string, absent bool) {
+	if row, ok := t.work.nodes.get(name); ok && row.GetModulesAbsent() != absent {
+		row = edit(row)
+		row.ModulesAbsent = absent
+		put(t, &t.work.nodes, row)
+	}
 }

@@ -3,7 +3,6 @@ package fsm
 import (
 	"fmt"
 	"reflect"
-	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -48,8 +47,8 @@ const (
 var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_InitCluster]():  on(1, security, (*commandv1.Command).GetInitCluster, (*tx).initCluster),
 	reflect.TypeFor[*commandv1.Command_PutServer]():    on(1, lifecycle, (*commandv1.Command).GetPutServer, (*tx).putServer),
-	reflect.TypeFor[*commandv1.Command_RemoveServer](): on(2, security, (*commandv1.Command).GetRemoveServer, (*tx).removeServer),
-	reflect.TypeFor[*commandv1.Command_SetLimits]():    on(2, security, (*commandv1.Command).GetSetLimits, (*tx).setLimits),
+	reflect.TypeFor[*commandv1.Command_RemoveServer](): on(1, security, (*commandv1.Command).GetRemoveServer, (*tx).removeServer),
+	reflect.TypeFor[*commandv1.Command_SetLimits]():    on(1, security, (*commandv1.Command).GetSetLimits, (*tx).setLimits),
 
 	reflect.TypeFor[*commandv1.Command_PutConfig]():    on(1, action, (*commandv1.Command).GetPutConfig, (*tx).putConfig),
 	reflect.TypeFor[*commandv1.Command_DeleteConfig](): on(1, action, (*commandv1.Command).GetDeleteConfig, (*tx).deleteConfig),
@@ -58,8 +57,8 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_CreateToken]():  on(1, security, (*commandv1.Command).GetCreateToken, (*tx).createToken),
 	reflect.TypeFor[*commandv1.Command_ConsumeToken](): on(1, security, (*commandv1.Command).GetConsumeToken, (*tx).consumeToken),
 	reflect.TypeFor[*commandv1.Command_RevokeToken]():  on(1, security, (*commandv1.Command).GetRevokeToken, (*tx).revokeToken),
-	reflect.TypeFor[*commandv1.Command_PutKey]():       on(2, security, (*commandv1.Command).GetPutKey, (*tx).putKey),
-	reflect.TypeFor[*commandv1.Command_DeleteKey]():    on(2, security, (*commandv1.Command).GetDeleteKey, (*tx).deleteKey),
+	reflect.TypeFor[*commandv1.Command_PutKey]():       on(1, security, (*commandv1.Command).GetPutKey, (*tx).putKey),
+	reflect.TypeFor[*commandv1.Command_DeleteKey]():    on(1, security, (*commandv1.Command).GetDeleteKey, (*tx).deleteKey),
 
 	reflect.TypeFor[*commandv1.Command_ArriveClient]():   on(1, lifecycle, (*commandv1.Command).GetArriveClient, (*tx).arriveClient),
 	reflect.TypeFor[*commandv1.Command_ArriveAgent]():    on(1, lifecycle, (*commandv1.Command).GetArriveAgent, (*tx).arriveAgent),
@@ -71,33 +70,31 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_RemoveIntercept](): on(1, action, (*commandv1.Command).GetRemoveIntercept, (*tx).removeIntercept),
 	reflect.TypeFor[*commandv1.Command_ReviewIntercept](): on(1, unrecorded, (*commandv1.Command).GetReviewIntercept, (*tx).reviewIntercept),
 	reflect.TypeFor[*commandv1.Command_SetIntercept]():    on(1, lifecycle, (*commandv1.Command).GetSetIntercept, (*tx).setIntercept),
-	reflect.TypeFor[*commandv1.Command_PutPolicy]():       on(2, security, (*commandv1.Command).GetPutPolicy, (*tx).putPolicy),
-	reflect.TypeFor[*commandv1.Command_DeletePolicy]():    on(2, security, (*commandv1.Command).GetDeletePolicy, (*tx).deletePolicy),
+	reflect.TypeFor[*commandv1.Command_PutPolicy]():       on(1, security, (*commandv1.Command).GetPutPolicy, (*tx).putPolicy),
+	reflect.TypeFor[*commandv1.Command_DeletePolicy]():    on(1, security, (*commandv1.Command).GetDeletePolicy, (*tx).deletePolicy),
 
 	reflect.TypeFor[*commandv1.Command_PutNode]():         on(1, lifecycle, (*commandv1.Command).GetPutNode, (*tx).putNode),
 	reflect.TypeFor[*commandv1.Command_RemoveNode]():      on(1, action, (*commandv1.Command).GetRemoveNode, (*tx).removeNode),
 	reflect.TypeFor[*commandv1.Command_ReportWorkloads](): on(1, unrecorded, (*commandv1.Command).GetReportWorkloads, (*tx).reportWorkloads),
 	reflect.TypeFor[*commandv1.Command_EnsureAgent]():     on(1, action, (*commandv1.Command).GetEnsureAgent, (*tx).ensureAgent),
-	reflect.TypeFor[*commandv1.Command_UninstallAgents](): on(2, action, (*commandv1.Command).GetUninstallAgents, (*tx).uninstallAgents),
+	reflect.TypeFor[*commandv1.Command_UninstallAgents](): on(1, action, (*commandv1.Command).GetUninstallAgents, (*tx).uninstallAgents),
 
-	reflect.TypeFor[*commandv1.Command_RecordAudit](): on(2, unrecorded, (*commandv1.Command).GetRecordAudit, (*tx).recordAudit),
+	reflect.TypeFor[*commandv1.Command_RecordAudit](): on(1, unrecorded, (*commandv1.Command).GetRecordAudit, (*tx).recordAudit),
 
-	reflect.TypeFor[*commandv1.Command_PutBundle]():      on(3, action, (*commandv1.Command).GetPutBundle, (*tx).putBundle),
-	reflect.TypeFor[*commandv1.Command_DeployModule]():   on(3, action, (*commandv1.Command).GetDeployModule, (*tx).deployModule),
-	reflect.TypeFor[*commandv1.Command_UndeployModule](): on(3, action, (*commandv1.Command).GetUndeployModule, (*tx).undeployModule),
-	reflect.TypeFor[*commandv1.Command_DeleteModule]():   on(3, action, (*commandv1.Command).GetDeleteModule, (*tx).deleteModule),
-	reflect.TypeFor[*commandv1.Command_OrderInstances](): on(3, unrecorded, (*commandv1.Command).GetOrderInstances, (*tx).orderInstances),
-	reflect.TypeFor[*commandv1.Command_ReportInstance](): on(3, unrecorded, (*commandv1.Command).GetReportInstance, (*tx).reportInstance),
-	reflect.TypeFor[*commandv1.Command_ResetInstances](): on(3, unrecorded, (*commandv1.Command).GetResetInstances, (*tx).resetInstances),
-	reflect.TypeFor[*commandv1.Command_StartRollout]():   on(3, action, (*commandv1.Command).GetStartRollout, (*tx).startRollout),
-	reflect.TypeFor[*commandv1.Command_ControlRollout](): on(3, action, (*commandv1.Command).GetControlRollout, (*tx).controlRollout),
-	reflect.TypeFor[*commandv1.Command_ReportCheck]():    on(3, unrecorded, (*commandv1.Command).GetReportCheck, (*tx).reportCheck),
-	reflect.TypeFor[*commandv1.Command_AdvanceRollout](): on(3, action, (*commandv1.Command).GetAdvanceRollout, (*tx).advanceRollout),
+	reflect.TypeFor[*commandv1.Command_PutBundle]():       on(1, action, (*commandv1.Command).GetPutBundle, (*tx).putBundle),
+	reflect.TypeFor[*commandv1.Command_UndeployModule]():  on(1, action, (*commandv1.Command).GetUndeployModule, (*tx).undeployModule),
+	reflect.TypeFor[*commandv1.Command_DeleteModule]():    on(1, action, (*commandv1.Command).GetDeleteModule, (*tx).deleteModule),
+	reflect.TypeFor[*commandv1.Command_AssignInstances](): on(1, unrecorded, (*commandv1.Command).GetAssignInstances, (*tx).assignInstances),
+	reflect.TypeFor[*commandv1.Command_ReportInstance]():  on(1, unrecorded, (*commandv1.Command).GetReportInstance, (*tx).reportInstance),
+	reflect.TypeFor[*commandv1.Command_ResetInstances]():  on(1, unrecorded, (*commandv1.Command).GetResetInstances, (*tx).resetInstances),
+	reflect.TypeFor[*commandv1.Command_StartRollout]():    on(1, action, (*commandv1.Command).GetStartRollout, (*tx).startRollout),
+	reflect.TypeFor[*commandv1.Command_ControlRollout]():  on(1, action, (*commandv1.Command).GetControlRollout, (*tx).controlRollout),
+	reflect.TypeFor[*commandv1.Command_ReportPreflight](): on(1, unrecorded, (*commandv1.Command).GetReportPreflight, (*tx).reportPreflight),
+	reflect.TypeFor[*commandv1.Command_AdvanceRollout]():  on(1, action, (*commandv1.Command).GetAdvanceRollout, (*tx).advanceRollout),
+	reflect.TypeFor[*commandv1.Command_SetNodePresence](): on(1, unrecorded, (*commandv1.Command).GetSetNodePresence, (*tx).setNodePresence),
+
+	reflect.TypeFor[*commandv1.Command_UpgradeProbe](): {minVersion: 2, apply: func(*tx) *commandv1.Result { return done() }},
 }
-
-// sealedSince is the command version in which environments can be sealed. A
-// program of version 1 loses sealed bytes, so they mean nothing in its commands.
-const sealedSince = 2
 
 // MinVersion returns the lowest command version with which c can be applied:
 // that in which its operation came, or what it says if that is later. The
@@ -108,29 +105,7 @@ func MinVersion(c *commandv1.Command) (version uint32, ok bool) {
 	if !ok {
 		return 0, false
 	}
-	if sealed(c) {
-		return max(op.minVersion, sealedSince), true
-	}
 	return op.minVersion, true
-}
-
-// sealed tells whether a command holds a sealed environment.
-func sealed(c *commandv1.Command) bool {
-	switch op := c.GetOp().(type) {
-	case *commandv1.Command_ArriveAgent:
-		return len(op.ArriveAgent.GetSealedEnvironments()) > 0
-	case *commandv1.Command_ReviewIntercept:
-		return len(op.ReviewIntercept.GetSealedEnvironment()) > 0
-	case *commandv1.Command_ReportWorkloads:
-		for _, w := range op.ReportWorkloads.GetWorkloads() {
-			for _, pod := range w.GetPods() {
-				if slices.ContainsFunc(pod.GetContainers(), func(c *commandv1.Container) bool { return len(c.GetSealedEnvironment()) > 0 }) {
-					return true
-				}
-			}
-		}
-	}
-	return false
 }
 
 // UnknownCommandError reports a command that a newer program made. Skipping it

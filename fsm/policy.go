@@ -143,17 +143,6 @@ func leaseUnder(p *commandv1.PolicyRow, lease int64) int64 {
 	return longest
 }
 
-// Withheld tells whether an environment variable is kept from an intercept's
-// owner by the policy that allowed the intercept. The policy counts as it is
-// now; when it is gone, nobody can say what it withheld, so everything is.
-func (r *Root) Withheld(row *commandv1.InterceptRow, key string) bool {
-	if row.GetPolicy() == "" {
-		return false
-	}
-	p, ok := r.Policy(row.GetPolicy())
-	return !ok || Withheld(p, key)
-}
-
 // Withheld tells whether a policy keeps an environment variable from the owner
 // of an intercept.
 func Withheld(p *commandv1.PolicyRow, key string) bool {

@@ -45,19 +45,6 @@ func (e *PortError) Error() string {
 		e.Identifier, e.Workload, strings.Join(e.Matches, ", "))
 }
 
-// ResolvePort finds the port that an identifier names: a name or a number,
-// optionally followed by /TCP or /UDP. Exactly one port of the workload must
-// match; the empty identifier matches all of them. A workload that declares no
-// port at all, as bare processes may, is taken at the caller's word for a
-// number. It returns the name of the container and the port, or an error,
-// usually a *PortError, that says what to pass. The port is shared with the
-// row.
-func ResolvePort(
-	workload *commandv1.WorkloadRow, identifier string,
-) (container string, port *commandv1.ContainerPort, err error) {
-	return resolvePort(workload, "", identifier)
-}
-
 type portOf struct {
 	container string
 	port      *commandv1.ContainerPort
@@ -119,6 +106,11 @@ func declaredPorts(workload *commandv1.WorkloadRow, container string) []portOf {
 	return out
 }
 
+// resolvePort returns the container and port that identifier refers to. An
+// identifier is a name or number, optionally followed by /TCP or /UDP, and must
+// match exactly one port; the empty identifier matches all of them. If the
+// workload declares no ports, any number is accepted. The error is usually a
+// [*PortError].
 func resolvePort(
 	workload *commandv1.WorkloadRow, container, identifier string,
 ) (string, *commandv1.ContainerPort, error) {
@@ -172,7 +164,7 @@ func parsePortID(s string) (portID, error) {
 			return id, fmt.Errorf("port %q has neither name nor number", s)
 		}
 	}
-	if !isNumeric(text) {
+	if text == "" || strings.Trim(text, "0123456789") != "" {
 		id.name = text
 		return id, nil
 	}

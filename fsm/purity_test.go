@@ -37,9 +37,9 @@ var forbidden = map[string]string{
 
 // allowed are the packages outside of the standard library.
 var allowed = []string{
-	"google.golang.org/protobuf/", "github.com/tidwall/btree",
+	"google.golang.org/protobuf/", "github.com/tidwall/btree", "github.com/blang/semver/v4",
 	"trivet/proto/trivet/command/v1", "trivet/proto/telepresence/manager",
-	"trivet/proto/tricorder/deployer",
+	"trivet/proto/tricorder/deployer", "trivet/internal/auditchain",
 }
 
 // TestPurity enforces the law of the package: no clock, no randomness, no I/O,

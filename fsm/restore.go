@@ -179,7 +179,7 @@ func (l *loader) record(rec *commandv1.SnapshotRecord) error {
 		err = load(l, &l.root.instances, rec)
 	case TableRollouts:
 		err = load(l, &l.root.rollouts, rec)
-	case TableChecks:
+	case TablePreflights:
 		err = load(l, &l.root.checks, rec)
 	case TableDedupe:
 		err = l.dedupe(rec)

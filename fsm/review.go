@@ -31,13 +31,11 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 		return invalid("%v is not a verdict on an intercept", review.GetDisposition())
 	}
 	row = reviewed(row, session, review)
-	if t.since2() {
-		if res := first(sealedTooLarge(op.GetSealedEnvironment()), t.bounded("review", review, maxReviewBytes)); res != nil {
-			return res
-		}
-		row.Message = cut(row.GetMessage(), maxLine)
-		row.SealedEnvironment = op.GetSealedEnvironment()
+	if res := first(sealedTooLarge(op.GetSealedEnvironment()), t.bounded("review", review, maxReviewBytes)); res != nil {
+		return res
 	}
+	row.Message = cut(row.GetMessage(), maxLine)
+	row.SealedEnvironment = op.GetSealedEnvironment()
 	t.touch(row)
 	return withIntercept(row)
 }

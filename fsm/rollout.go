@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"iter"
+	"maps"
 	"slices"
 
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -16,7 +17,7 @@ const (
 )
 
 const (
-	rolloutChecking   = commandv1.RolloutState_ROLLOUT_STATE_CHECKING
+	rolloutPreflight  = commandv1.RolloutState_ROLLOUT_STATE_PREFLIGHT
 	rolloutRunning    = commandv1.RolloutState_ROLLOUT_STATE_RUNNING
 	rolloutPaused     = commandv1.RolloutState_ROLLOUT_STATE_PAUSED
 	rolloutDone       = commandv1.RolloutState_ROLLOUT_STATE_DONE
@@ -30,32 +31,42 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	}
 	if res := first(t.operatorOnly("rollouts"), checkName("module name", op.GetModule()), checkRollout(op),
 		checkLabels("the selector", op.GetSelector()),
-		t.bundleOf(op.GetModule(), op.GetDigest()), t.noRollout(op.GetModule())); res != nil {
+		t.bundleOf(op.GetModule(), op.GetDigest())); res != nil {
 		return res
 	}
-	if _, ok := t.work.rollouts.get(t.cmd.GetStampedId()); ok {
-		return invalid("there is a rollout %q already", t.cmd.GetStampedId())
+	waves := op.GetWaves()
+	if len(waves) == 0 {
+		waves = []uint32{everyNode}
 	}
 	m, res := t.moduleNamed(op.GetModule())
 	if res != nil {
 		return res
 	}
 	row := &commandv1.RolloutRow{
-		Id: t.cmd.GetStampedId(), Module: op.GetModule(), ToDigest: op.GetDigest(), Waves: op.GetWaves(),
+		Id: t.cmd.GetStampedId(), Module: op.GetModule(), ToDigest: op.GetDigest(), Waves: waves,
 		MaxUnavailable: op.GetMaxUnavailable(), BakeTime: op.GetBakeTime(), FailureThreshold: op.GetFailureThreshold(),
-		State: rolloutRunning, WaveBeganAt: t.now(), CreatedBy: t.cmd.GetIdentity(), CreatedAt: t.now(), Selector: op.GetSelector(),
+		State: rolloutRunning, WaveStartedAt: t.now(), CreatedBy: t.cmd.GetIdentity(), CreatedAt: t.now(), Selector: op.GetSelector(),
 	}
-	if op.GetCheck() {
-		row.State = rolloutChecking
+	if op.GetPreflight() {
+		row.State = rolloutPreflight
 	}
 	if m.GetState() == deployed {
-		if row.FromDigest = m.GetDigest(); row.GetFromDigest() == op.GetDigest() {
-			return refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonModuleDeployed,
-				"bundle %s is what module %q runs already", op.GetDigest(), m.GetName())
-		}
+		row.FromDigest = m.GetDigest()
 	}
-	if len(row.GetWaves()) == 0 {
-		row.Waves = []uint32{everyNode}
+	if current, ok := t.work.UnfinishedRollout(m.GetName()); ok && samePlan(current, row) {
+		return withRollout(current) // a retry, or a user reattaching to the rollout
+	}
+	if res := t.noRollout(m.GetName()); res != nil {
+		return res
+	}
+	if _, ok := t.work.rollouts.get(row.GetId()); ok {
+		return invalid("rollout %q already exists", row.GetId())
+	}
+	// Retry earlier failures of this bundle, which would end the rollout at once.
+	for _, i := range slices.Collect(t.work.InstancesOf(m.GetName())) {
+		if reachedBy(row, i) && i.GetState() == instanceFailed {
+			t.resetInstance(i)
+		}
 	}
 	if m.GetGeneration() == 0 {
 		t.regenerate(m)
@@ -67,6 +78,16 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	}
 	put(t, &t.work.rollouts, row)
 	return withRollout(row)
+}
+
+// samePlan reports whether a and b deploy the same bundle in the same way.
+func samePlan(a, b *commandv1.RolloutRow) bool {
+	return a.GetToDigest() == b.GetToDigest() &&
+		maps.Equal(a.GetSelector(), b.GetSelector()) &&
+		slices.Equal(a.GetWaves(), b.GetWaves()) &&
+		a.GetMaxUnavailable() == b.GetMaxUnavailable() &&
+		a.GetBakeTime() == b.GetBakeTime() &&
+		a.GetFailureThreshold() == b.GetFailureThreshold()
 }
 
 func checkRollout(op *commandv1.StartRollout) *commandv1.Result {
@@ -108,7 +129,7 @@ func (t *tx) controlRollout(op *commandv1.ControlRollout) *commandv1.Result {
 	case rolloutAborted:
 		return withRollout(t.endRollout(row, rolloutAborted, op.GetMessage()))
 	case rolloutPaused, rolloutRunning:
-		if row.GetState() == rolloutChecking {
+		if row.GetState() == rolloutPreflight {
 			return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutChecking,
 				"rollout %q has yet to begin: nodes say whether they could run it", row.GetId()), "wait a moment, or abort it")
 		}
@@ -141,15 +162,15 @@ func (t *tx) advanceRollout(op *commandv1.AdvanceRollout) *commandv1.Result {
 	switch {
 	case op.GetRollBack():
 		row = t.endRollout(row, rolloutRolledBack, op.GetMessage())
-	case row.GetState() == rolloutChecking:
+	case row.GetState() == rolloutPreflight:
 		row = edit(row)
-		row.State, row.WaveBeganAt, row.Message = rolloutRunning, t.now(), cut(op.GetMessage(), maxResultText)
+		row.State, row.WaveStartedAt, row.Message = rolloutRunning, t.now(), cut(op.GetMessage(), maxResultText)
 		put(t, &t.work.rollouts, row)
 	case int(row.GetWave())+1 >= len(row.GetWaves()):
 		row = t.endRollout(row, rolloutDone, op.GetMessage())
 	default:
 		row = edit(row)
-		row.Wave, row.WaveBeganAt, row.Message = row.GetWave()+1, t.now(), cut(op.GetMessage(), maxResultText)
+		row.Wave, row.WaveStartedAt, row.Message = row.GetWave()+1, t.now(), cut(op.GetMessage(), maxResultText)
 		put(t, &t.work.rollouts, row)
 	}
 	return withRollout(row)
@@ -196,7 +217,7 @@ func rolloutEnded(row *commandv1.RolloutRow) *commandv1.Result {
 // unfinished tells whether a rollout is checking, running or paused.
 func unfinished(row *commandv1.RolloutRow) bool {
 	switch row.GetState() {
-	case rolloutChecking, rolloutRunning, rolloutPaused:
+	case rolloutPreflight, rolloutRunning, rolloutPaused:
 		return true
 	}
 	return false
@@ -205,7 +226,7 @@ func unfinished(row *commandv1.RolloutRow) bool {
 // reachedBy tells whether a node has been told to run what an unfinished rollout
 // brings; the rollout may be nil.
 func reachedBy(row *commandv1.RolloutRow, i *commandv1.InstanceRow) bool {
-	return unfinished(row) && i.GetWanted() == deployed && i.GetDigest() == row.GetToDigest()
+	return unfinished(row) && i.GetDesiredState() == deployed && i.GetDigest() == row.GetToDigest()
 }
 
 // mayReach holds a rollout to its bounds, whatever its actor decides. Nodes that it
@@ -217,7 +238,7 @@ func (t *tx) mayReach(row *commandv1.RolloutRow, nodes []string) *commandv1.Resu
 		if i, _ := t.work.Instance(row.GetModule(), name); reachedBy(row, i) {
 			continue
 		}
-		if node, _ := t.work.nodes.get(name); !selects(row.GetSelector(), node) {
+		if node, _ := t.work.nodes.get(name); !Participates(row, node) {
 			return notWanted("rollout %q is not for node %q", row.GetId(), name)
 		}
 		more[name] = true
@@ -229,78 +250,91 @@ func (t *tx) mayReach(row *commandv1.RolloutRow, nodes []string) *commandv1.Resu
 	case len(more) == 0:
 	case row.GetState() == rolloutPaused:
 		return over(ReasonRolloutPaused, "rollout %q is paused", row.GetId())
-	case row.GetState() == rolloutChecking:
+	case row.GetState() == rolloutPreflight:
 		return over(ReasonRolloutChecking, "rollout %q has yet to begin", row.GetId())
-	case p.Reached+len(more) > p.Wave:
-		return over(ReasonRolloutBounds, "wave %d of rollout %q has %d nodes, not %d", row.GetWave(), row.GetId(), p.Wave, p.Reached+len(more))
-	case most > 0 && uint64(p.Reached-p.Succeeded+len(more)) > uint64(most):
+	case p.Assigned+len(more) > p.Wave:
+		return over(ReasonRolloutBounds, "wave %d of rollout %q has %d nodes, not %d", row.GetWave(), row.GetId(), p.Wave, p.Assigned+len(more))
+	case most > 0 && uint64(p.Assigned-p.Succeeded+len(more)) > uint64(most):
 		return over(ReasonRolloutBounds, "rollout %q may leave %d nodes without the module at a time, not %d",
-			row.GetId(), most, p.Reached-p.Succeeded+len(more))
+			row.GetId(), most, p.Assigned-p.Succeeded+len(more))
 	}
 	return nil
 }
 
-// Progress counts the nodes of a rollout.
+// Progress counts the nodes that a rollout selects. Absent nodes count only
+// toward Absent and Lost.
 type Progress struct {
-	// Nodes are all that it is for.
 	Nodes int
-	// Wave is how many nodes the present wave may have reached at its end.
-	Wave int
-	// Reached nodes were told to run the new bundle. Of them, Succeeded run it and
-	// Failed could not; the others have not answered.
-	Reached, Succeeded, Failed int
-	// Checked nodes have said whether they could run it; Unfit ones could not.
-	Checked, Unfit int
+	Wave  int // nodes to be assigned by the end of the current wave
+
+	Assigned  int // nodes asked to run the new bundle
+	Succeeded int // assigned nodes that run it
+	Failed    int // assigned nodes that failed
+
+	Checked     int // nodes that finished the pre-flight check
+	CheckFailed int // checked nodes that failed it
+
+	Absent int
+	Lost   int // absent nodes that received their assignment during the rollout
 }
 
-// Progress returns how far an unfinished rollout is. For one that has ended the
-// nodes reached are 0.
+// Progress returns the progress of an unfinished rollout.
 func (r *Root) Progress(row *commandv1.RolloutRow) Progress {
-	p := Progress{}
+	var p Progress
 	for node := range r.Nodes {
 		if !selects(row.GetSelector(), node) {
+			continue
+		}
+		i, _ := r.Instance(row.GetModule(), node.GetName())
+		if node.GetModulesAbsent() {
+			p.Absent++
+			if reachedBy(row, i) && i.GetGeneration() > row.GetCreateRevision() {
+				p.Lost++
+			}
 			continue
 		}
 		p.Nodes++
 		if check, _ := r.checks.get(instanceKey(row.GetModule(), node.GetName())); check.GetRollout() == row.GetId() {
 			p.Checked++
 			if check.GetProblem() != "" {
-				p.Unfit++
+				p.CheckFailed++
+			}
+		}
+		if reachedBy(row, i) {
+			p.Assigned++
+			switch i.GetState() {
+			case instanceSucceeded:
+				p.Succeeded++
+			case instanceFailed:
+				p.Failed++
 			}
 		}
 	}
 	if waves := row.GetWaves(); int(row.GetWave()) < len(waves) {
-		// Rounded up, so that the first wave of any rollout has a node.
+		// Round up so that the first wave is never empty.
 		p.Wave = (p.Nodes*int(waves[row.GetWave()]) + everyNode - 1) / everyNode
-	}
-	for i := range r.InstancesOf(row.GetModule()) {
-		if !reachedBy(row, i) {
-			continue
-		}
-		p.Reached++
-		switch i.GetState() {
-		case instanceSucceeded:
-			p.Succeeded++
-		case instanceFailed:
-			p.Failed++
-		}
 	}
 	return p
 }
 
-// DueIn yields the nodes that an unfinished rollout still has to tell, by name:
+// Participates reports whether node is selected by the rollout and not absent.
+func Participates(rollout *commandv1.RolloutRow, node *commandv1.NodeRow) bool {
+	return selects(rollout.GetSelector(), node) && !node.GetModulesAbsent()
+}
+
+// PendingNodes yields the nodes that an unfinished rollout still has to tell, by name:
 // those that it has not reached, and those that it has and that must be told again
 // (reached is true then; a pause does not hold these up).
-func (r *Root) DueIn(row *commandv1.RolloutRow) iter.Seq2[string, bool] {
+func (r *Root) PendingNodes(row *commandv1.RolloutRow) iter.Seq2[string, bool] {
 	return func(yield func(node string, reached bool) bool) {
-		if !unfinished(row) || row.GetState() == rolloutChecking {
+		if !unfinished(row) || row.GetState() == rolloutPreflight {
 			return
 		}
 		for node := range r.Nodes {
 			i, _ := r.Instance(row.GetModule(), node.GetName())
 			reached := reachedBy(row, i)
 			due := reached && i.GetState() == instanceInit || !reached && selects(row.GetSelector(), node)
-			if due && !yield(node.GetName(), reached) {
+			if due && !node.GetModulesAbsent() && !yield(node.GetName(), reached) {
 				return
 			}
 		}

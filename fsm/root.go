@@ -137,7 +137,7 @@ func (r *Root) Modules(yield func(*commandv1.ModuleRow) bool) { r.modules.all(yi
 func (r *Root) Instances(yield func(*commandv1.InstanceRow) bool) { r.instances.all(yield) }
 
 // Checks yields what nodes have said of rollouts that were yet to begin, by module and node.
-func (r *Root) Checks(yield func(*commandv1.CheckRow) bool) { r.checks.all(yield) }
+func (r *Root) Checks(yield func(*commandv1.PreflightRow) bool) { r.checks.all(yield) }
 
 // Rollouts yields all rollouts, by id.
 func (r *Root) Rollouts(yield func(*commandv1.RolloutRow) bool) { r.rollouts.all(yield) }
@@ -210,7 +210,7 @@ func (r *Root) Len(t Table) int {
 		return r.instances.rows.Len()
 	case TableRollouts:
 		return r.rollouts.rows.Len()
-	case TableChecks:
+	case TablePreflights:
 		return r.checks.rows.Len()
 	}
 	return 0

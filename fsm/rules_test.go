@@ -30,8 +30,8 @@ func TestVersionOrder(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if va.less(vb) != (i < j) {
-				t.Errorf("%s < %s is %v", a, b, va.less(vb))
+			if va.LT(vb) != (i < j) {
+				t.Errorf("%s < %s is %v", a, b, va.LT(vb))
 			}
 		}
 	}
@@ -40,21 +40,21 @@ func TestVersionOrder(t *testing.T) {
 func TestMalformedVersions(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
-		"":                            "MAJOR.MINOR.PATCH",
-		"1":                           "MAJOR.MINOR.PATCH",
-		"1.2":                         "MAJOR.MINOR.PATCH",
-		"1.2.3.4":                     "MAJOR.MINOR.PATCH",
-		"1.2.x":                       "not a number",
-		"1..3":                        "not a number",
-		"01.2.3":                      "starts with a zero",
-		"1.2.99999999999999999999999": "too large",
-		"1.2.3-":                      "pre-release part",
-		"1.2.3-a..b":                  "pre-release part",
-		"1.2.3-01":                    "starts with a zero",
-		"1.2.3-ä":                     "pre-release part",
-		"1.2.3+":                      "build part",
-		"1.2.3+a_b":                   "build part",
-		"vv1.2.3":                     "not a number",
+		"":                            "Version string empty",
+		"1":                           "No Major.Minor.Patch",
+		"1.2":                         "No Major.Minor.Patch",
+		"1.2.3.4":                     "Invalid character(s) found in patch number",
+		"1.2.x":                       "Invalid character(s) found in patch number",
+		"1..3":                        "invalid syntax",
+		"01.2.3":                      "must not contain leading zeroes",
+		"1.2.99999999999999999999999": "out of range",
+		"1.2.3-":                      "Prerelease is empty",
+		"1.2.3-a..b":                  "Prerelease is empty",
+		"1.2.3-01":                    "must not contain leading zeroes",
+		"1.2.3-ä":                     "Invalid character(s) found in prerelease",
+		"1.2.3+":                      "Build meta data is empty",
+		"1.2.3+a_b":                   "Invalid character(s) found in build meta data",
+		"vv1.2.3":                     "Invalid character(s) found in major number",
 	} {
 		if _, err := parseVersion(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", text, err)

@@ -25,7 +25,7 @@ type tables struct {
 	modules    table[*commandv1.ModuleRow]
 	instances  table[*commandv1.InstanceRow]
 	rollouts   table[*commandv1.RolloutRow]
-	checks     table[*commandv1.CheckRow]
+	checks     table[*commandv1.PreflightRow]
 }
 
 func newTables() tables {
@@ -47,7 +47,7 @@ func newTables() tables {
 		modules:    newTable(moduleKind),
 		instances:  newTable(instanceKind),
 		rollouts:   newTable(rolloutKind),
-		checks:     newTable(checkKind),
+		checks:     newTable(preflightKind),
 	}
 }
 
@@ -282,11 +282,11 @@ var rolloutKind = rowKind(
 	},
 )
 
-var checkKind = rowKind(
-	TableChecks,
-	func() *commandv1.CheckRow { return new(commandv1.CheckRow) },
-	func(row *commandv1.CheckRow) string { return instanceKey(row.GetModule(), row.GetNode()) },
-	func(row *commandv1.CheckRow, create, modify uint64) {
+var preflightKind = rowKind(
+	TablePreflights,
+	func() *commandv1.PreflightRow { return new(commandv1.PreflightRow) },
+	func(row *commandv1.PreflightRow) string { return instanceKey(row.GetModule(), row.GetNode()) },
+	func(row *commandv1.PreflightRow, create, modify uint64) {
 		row.CreateRevision, row.ModifyRevision = create, modify
 	},
 )

@@ -45,7 +45,7 @@ func newInterpreter(t *testing.T) *interpreter {
 		"delete":         command(in.deleteConfig),
 		"identity":       command(in.putIdentity),
 		"token":          command(in.createToken),
-		"enrol":          command(in.consumeToken),
+		"enroll":         command(in.consumeToken),
 		"revoke":         command(in.revokeToken),
 		"arrive-client":  command(in.arriveClient),
 		"arrive-agent":   command(in.arriveAgent),
@@ -70,16 +70,18 @@ func newInterpreter(t *testing.T) *interpreter {
 		"record":         command(in.recordAudit),
 		"audit":          in.audit,
 		"bundle":         command(in.putBundle),
-		"deploy":         command(in.deploy),
+		"deploy":         in.deploy,
+		"presence":       command(in.setNodePresence),
+		"upgrade-probe":  command(func(arguments) *commandv1.Command { return cmdUpgradeProbe(CommandVersion) }),
 		"undeploy":       command(in.undeploy),
 		"delete-module":  command(in.deleteModule),
-		"order":          command(in.order),
-		"answer":         command(in.answer),
+		"assign":         command(in.order),
+		"result":         command(in.answer),
 		"reset":          command(in.reset),
 		"rollout":        command(in.startRollout),
 		"control":        command(in.controlRollout),
 		"advance":        command(in.advanceRollout),
-		"fit":            command(in.reportCheck),
+		"preflight":      command(in.reportPreflight),
 		"due":            in.due,
 		"progress":       in.progress,
 		"nothing":        command(func(arguments) *commandv1.Command { return &commandv1.Command{} }),
@@ -265,7 +267,7 @@ func (in *interpreter) rows(a arguments) string {
 		return list(root.Instances)
 	case "rollouts":
 		return list(root.Rollouts)
-	case "checks":
+	case "preflights":
 		return list(root.Checks)
 	case "meta":
 		return compact(root.Meta())
@@ -331,7 +333,7 @@ func (in *interpreter) check(a arguments) string {
 
 func (in *interpreter) resolve(a arguments) string {
 	row, _ := in.m.Root().Workload(a.pos(0), a.pos(1))
-	container, port, err := ResolvePort(row, a.pos(2))
+	container, port, err := resolvePort(row, "", a.pos(2))
 	if err != nil {
 		return err.Error()
 	}
@@ -588,12 +590,12 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 	in := newInterpreter(t)
 	ops := (&commandv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	names := []string{
-		"init", "server", "put", "delete", "identity", "token", "enrol", "revoke",
+		"init", "server", "put", "delete", "identity", "token", "enroll", "revoke",
 		"arrive-client", "arrive-agent", "depart", "expire", "set-generation", "create", "remove",
 		"review", "set", "put-node", "remove-node", "report", "ensure-agent", "uninstall",
 		"remove-server", "key", "delete-key", "policy", "delete-policy", "limits", "record",
-		"bundle", "deploy", "undeploy", "delete-module", "order", "answer", "reset",
-		"rollout", "control", "advance", "fit",
+		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
+		"rollout", "control", "advance", "preflight", "presence", "upgrade-probe",
 	}
 	if ops.Len() != len(names) || ops.Len() != len(appliers) {
 		t.Errorf("%d operations, %d verbs, %d appliers", ops.Len(), len(names), len(appliers))

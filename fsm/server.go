@@ -38,13 +38,11 @@ func (t *tx) putServer(op *commandv1.PutServer) *commandv1.Result {
 	case row.GetBootId() == "":
 		return invalid("server boot id must not be empty")
 	}
-	if t.since2() {
-		if res := first(t.bounded("server", row, maxServerBytes), tooLong("id", row.GetId(), "name", row.GetName(), "boot id", row.GetBootId())); res != nil {
-			return res
-		}
+	if res := first(t.bounded("server", row, maxServerBytes), tooLong("id", row.GetId(), "name", row.GetName(), "boot id", row.GetBootId())); res != nil {
+		return res
 	}
 	old, ok := t.work.servers.get(row.GetId())
-	if want := op.IfModifyRevision; t.since2() && want != nil && *want != old.GetModifyRevision() {
+	if want := op.IfModifyRevision; want != nil && *want != old.GetModifyRevision() {
 		return hinted(refuse(commandv1.Code_CODE_ABORTED, ReasonConflict,
 			"server %q was changed: modify revision is %d, not %d", row.GetId(), old.GetModifyRevision(), *want),
 			"read the row again and repeat the registration on what it holds now")
@@ -52,10 +50,7 @@ func (t *tx) putServer(op *commandv1.PutServer) *commandv1.Result {
 	if ok && old.GetBootId() == row.GetBootId() && old.GetVersion() == row.GetVersion() {
 		t.record = recordNever // it has started before
 	}
-	switch {
-	case !t.since2():
-		t.forgetIncarnations([]string{row.GetId(), row.GetName()}, row.GetBootId())
-	case ok && old.GetBootId() != row.GetBootId():
+	if ok && old.GetBootId() != row.GetBootId() {
 		t.retireProcess(old)
 	}
 	row = edit(row)

@@ -28,15 +28,13 @@ func (t *tx) arriveClient(op *commandv1.ArriveClient) *commandv1.Result {
 		}
 		return withSession(row)
 	}
-	if t.since2() {
-		if res := first(
-			t.bounded("client information", info, maxClientBytes),
-			tooLong("name", info.GetName(), "install ID", info.GetInstallId(), "product", info.GetProduct(), "version", info.GetVersion(),
-				"namespace", info.GetNamespace()),
-			t.sessionLimit(commandv1.SessionKind_SESSION_KIND_CLIENT, t.work.limits.GetSessionsPerIdentity(), ReasonLimitSessions, "sessionsPerIdentity"),
-		); res != nil {
-			return res
-		}
+	if res := first(
+		t.bounded("client information", info, maxClientBytes),
+		tooLong("name", info.GetName(), "install ID", info.GetInstallId(), "product", info.GetProduct(), "version", info.GetVersion(),
+			"namespace", info.GetNamespace()),
+		t.sessionLimit(commandv1.SessionKind_SESSION_KIND_CLIENT, t.work.limits.GetSessionsPerIdentity(), ReasonLimitSessions, "sessionsPerIdentity"),
+	); res != nil {
+		return res
 	}
 	row := &commandv1.SessionRow{
 		Id:        id,
@@ -68,9 +66,9 @@ func checkClient(info *manager.ClientInfo) *commandv1.Result {
 	}
 	v, err := parseVersion(info.GetVersion())
 	if err != nil {
-		return invalid("%v", err)
+		return invalid("invalid version %q: %v", info.GetVersion(), err)
 	}
-	if v.less(minClientVersion) {
+	if v.LT(minClientVersion) {
 		return invalid("client version must be at least 2.6.0")
 	}
 	return nil

@@ -36,16 +36,6 @@ func (m *Machine) Snapshot() *Snapshot { return &Snapshot{root: m.Root()} }
 // Root returns the state in the snapshot.
 func (s *Snapshot) Root() *Root { return s.root }
 
-// WithRestoreEpoch returns a snapshot of the same state under another restore
-// epoch. An operator who restores an old snapshot raises the epoch, so that
-// nodes refuse orders from the time that was undone.
-func (s *Snapshot) WithRestoreEpoch(epoch uint64) *Snapshot {
-	root := *s.root
-	root.meta = edit(root.meta)
-	root.meta.RestoreEpoch = epoch
-	return &Snapshot{root: &root}
-}
-
 // WriteTo writes the snapshot: a header, a record per row and a trailer with
 // their number, the SHA-256 of everything before it, and the digest of the
 // state. Memory use does not depend on the size of the state.

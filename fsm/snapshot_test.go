@@ -90,10 +90,9 @@ func sameState(t *testing.T, a, b *Root) {
 func TestSnapshotOfManyAnswersIsCutIntoRecords(t *testing.T) {
 	t.Parallel()
 	a := newRig(t, Options{})
-	for i := range uint64(40) {
+	for i := range uint64(120) {
 		c := cmdArriveClient(fmt.Sprintf("client-%d", i))
-		c.GetArriveClient().Info.Namespace = strings.Repeat("n", 16<<10)
-		c.Version = 1 // later ones take no such thing
+		c.GetArriveClient().Info.ApiKey = strings.Repeat("n", 3<<10)
 		a.ok(withRequest(c, "server/s1/b1", i+1, 1))
 	}
 	snapshot := snapshotOf(t, a.m)
@@ -130,13 +129,13 @@ func TestRestoreEpoch(t *testing.T) {
 	r := newRig(t, Options{})
 	populate(r)
 	var out bytes.Buffer
-	if _, err := r.m.Snapshot().WithRestoreEpoch(5).WriteTo(&out); err != nil {
+	if _, err := r.m.Snapshot().Restored(r.m.Root()).WriteTo(&out); err != nil {
 		t.Fatal(err)
 	}
 	if got := r.m.Root().Meta().GetRestoreEpoch(); got != 0 {
 		t.Errorf("the machine's own epoch became %d", got)
 	}
-	if got := restored(t, out.String()).m.Root().Meta().GetRestoreEpoch(); got != 5 {
+	if got := restored(t, out.String()).m.Root().Meta().GetRestoreEpoch(); got != 1 {
 		t.Errorf("epoch is %d", got)
 	}
 }
@@ -431,7 +430,7 @@ func TestMalformedRowsAreRefused(t *testing.T) {
 		},
 		"instance of nothing": {
 			[]*commandv1.SnapshotFrame{record(t, TableInstances, &commandv1.InstanceRow{
-				Module: "snoop", Node: "n1", Digest: digestOf("a"), Wanted: deployed,
+				Module: "snoop", Node: "n1", Digest: digestOf("a"), DesiredState: deployed,
 			})},
 			"malformed or of nothing",
 		},

@@ -34,13 +34,13 @@ const (
 	TableModules
 	TableInstances
 	TableRollouts
-	TableChecks
+	TablePreflights
 )
 
 var tableNames = [...]string{
 	"", "sessions", "intercepts", "nodes", "workloads", "identities", "tokens", "dedupe", "config",
 	"servers", "meta", "keys", "policies", "audit", "bundles", "modules", "instances", "rollouts",
-	"checks",
+	"preflights",
 }
 
 // String returns the table's name, plural and lower case.

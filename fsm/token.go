@@ -25,11 +25,9 @@ func (t *tx) createToken(op *commandv1.CreateToken) *commandv1.Result {
 		return refuse(commandv1.Code_CODE_ALREADY_EXISTS, ReasonTokenExists,
 			"token %q already exists", op.GetId())
 	}
-	if t.since2() {
-		t.dropExpiredTokens()
-		if limit := t.work.limits.GetTokens(); uint32(t.work.tokens.rows.Len()) >= limit {
-			return overLimit(ReasonLimitTokens, "tokens", "there are %d tokens, which is all there may be", limit)
-		}
+	t.dropExpiredTokens()
+	if limit := t.work.limits.GetTokens(); uint32(t.work.tokens.rows.Len()) >= limit {
+		return overLimit(ReasonLimitTokens, "tokens", "there are %d tokens, which is all there may be", limit)
 	}
 	row := &commandv1.TokenRow{
 		Id:         op.GetId(),
@@ -109,8 +107,6 @@ func (t *tx) consumeToken(op *commandv1.ConsumeToken) *commandv1.Result {
 	switch {
 	case row.GetRevoked():
 		return denied(ReasonTokenRevoked, "token %q was revoked", row.GetId())
-	case expired && !t.since2():
-		return denied(ReasonTokenExpired, "token %q has expired", row.GetId())
 	case row.GetRole() != op.GetRole():
 		return denied(ReasonTokenInvalid, "token %q is for role %q, not %q",
 			row.GetId(), row.GetRole(), op.GetRole())

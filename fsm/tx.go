@@ -44,13 +44,8 @@ func (t *tx) tick(was int64) {
 	meta.SteadyTime += min(meta.GetTime()-was, maxTick)
 }
 
-// steady is the time by which writers are idle.
-func (t *tx) steady() int64 {
-	if t.since2() {
-		return t.work.meta.GetSteadyTime()
-	}
-	return t.now()
-}
+// steadyNow returns the time by which idle writers expire.
+func (t *tx) steady() int64 { return t.work.meta.GetSteadyTime() }
 
 func (t *tx) revision() uint64 { return t.work.revision }
 
@@ -59,7 +54,7 @@ func (t *tx) execute(op *applier) *commandv1.Result {
 	res := t.guarded(op)
 	if !res.GetRepeated() {
 		res.Revision = t.revision()
-		if op != nil && t.since2() {
+		if op != nil {
 			t.audit(op, res)
 		}
 	}
@@ -96,9 +91,7 @@ func (t *tx) guarded(op *applier) *commandv1.Result {
 	}
 	res := op.apply(t)
 	res.Revision = t.revision()
-	if t.since2() {
-		res.Message, res.Hint = cut(res.GetMessage(), maxResultText), cut(res.GetHint(), maxResultText)
-	}
+	res.Message, res.Hint = cut(res.GetMessage(), maxResultText), cut(res.GetHint(), maxResultText)
 	if slot != nil {
 		t.settle(slot, res)
 	}

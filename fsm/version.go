@@ -3,4 +3,4 @@
 package fsm
 
 // CommandVersion is the newest command format this program knows.
-const CommandVersion uint32 = 3
+const CommandVersion uint32 = 2

@@ -19,10 +19,10 @@ func FuzzVersion(f *testing.F) {
 			}
 			return
 		}
-		if !AtLeast(a, a) || !AtLeast(a, b) && !AtLeast(b, a) || va.less(vb) && vb.less(va) {
+		if !AtLeast(a, a) || !AtLeast(a, b) && !AtLeast(b, a) || va.LT(vb) && vb.LT(va) {
 			t.Errorf("%q and %q have no order", a, b)
 		}
-		if ec == nil && va.less(vb) && vb.less(vc) && !va.less(vc) {
+		if ec == nil && va.LT(vb) && vb.LT(vc) && !va.LT(vc) {
 			t.Errorf("%q < %q < %q, but not the first and the last", a, b, c)
 		}
 	})

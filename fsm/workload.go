@@ -27,7 +27,7 @@ func (t *tx) reportWorkloads(op *commandv1.ReportWorkloads) *commandv1.Result {
 	if res != nil {
 		return res
 	}
-	if limit := t.work.limits.GetWorkloadsPerNode(); t.since2() && uint32(len(reports)) > limit {
+	if limit := t.work.limits.GetWorkloadsPerNode(); uint32(len(reports)) > limit {
 		return overLimit(ReasonLimitWorkloads, "workloadsPerNode", "node %q reports %d workloads, it may report %d", node, len(reports), limit)
 	}
 	keys := slices.Collect(maps.Keys(reports))
@@ -75,10 +75,8 @@ func (t *tx) checkReport(
 				return nil, res
 			}
 		}
-		if t.since2() {
-			if res := t.bounded("report", w, maxCommandBytes); res != nil {
-				return nil, res
-			}
+		if res := t.bounded("report", w, maxCommandBytes); res != nil {
+			return nil, res
 		}
 		key := workloadKey(w.GetNamespace(), w.GetName())
 		if reports[key] != nil {

@@ -60,7 +60,7 @@ type Meta struct {
 var tables = []fsm.Table{
 	fsm.TableSessions, fsm.TableIntercepts, fsm.TableNodes, fsm.TableWorkloads, fsm.TableIdentities, fsm.TableTokens,
 	fsm.TableConfig, fsm.TableServers, fsm.TableKeys, fsm.TablePolicies, fsm.TableAudit, fsm.TableDedupe,
-	fsm.TableBundles, fsm.TableModules, fsm.TableInstances, fsm.TableRollouts, fsm.TableChecks,
+	fsm.TableBundles, fsm.TableModules, fsm.TableInstances, fsm.TableRollouts, fsm.TablePreflights,
 }
 
 func describe(root *fsm.Root) Meta {

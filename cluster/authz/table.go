@@ -131,6 +131,7 @@ var table = map[string][]pki.Role{
 	moduleSvc + "Control":  roles(pki.RoleOperator),
 	moduleSvc + "Retry":    roles(pki.RoleOperator),
 	moduleSvc + "Delete":   roles(pki.RoleOperator),
+	moduleSvc + "Get":      roles(pki.RoleOperator, pki.RoleViewer),
 	moduleSvc + "List":     roles(pki.RoleOperator, pki.RoleViewer),
 
 	deployerSvc + "DeployModule":   roles(pki.RoleNode),

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"trivet/internal/fsutil"
 	"trivet/internal/modbundle"
 )
 
@@ -20,7 +21,7 @@ import (
 type Store struct{ dir string }
 
 // partial is the beginning of names of files that are being written.
-const partial = ".partial-"
+const partial = ".tmp-"
 
 // Open opens a directory, or makes it. What a crash has left half written is removed.
 func Open(dir string) (*Store, error) {
@@ -42,31 +43,14 @@ func (s *Store) path(d modbundle.Digest) string {
 }
 
 // Put keeps a bundle. It is on the disk when it returns.
-func (s *Store) Put(d modbundle.Digest, raw []byte) (err error) {
+func (s *Store) Put(d modbundle.Digest, raw []byte) error {
 	if _, err := os.Stat(s.path(d)); err == nil {
 		return nil
 	}
-	f, err := os.CreateTemp(s.dir, partial)
-	if err != nil {
-		return fmt.Errorf("keep bundle %s: %w", d, err)
+	if err := fsutil.WriteFile(s.path(d), raw, 0o600); err != nil {
+		return fmt.Errorf("store bundle %s: %w", d, err)
 	}
-	_, err = f.Write(raw)
-	err = errors.Join(err, f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), s.path(d))
-	}
-	if err != nil {
-		return fmt.Errorf("keep bundle %s: %w", d, errors.Join(err, os.Remove(f.Name())))
-	}
-	return syncDir(s.dir)
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
+	return nil
 }
 
 // Get returns a bundle, or an error that is fs.ErrNotExist. One that is damaged is removed,

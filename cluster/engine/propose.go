@@ -49,7 +49,7 @@ func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd
 	if err != nil {
 		return nil, err
 	}
-	if e.cfg.Secrets != nil && cmd.GetVersion() >= sealedVersion {
+	if e.cfg.Secrets != nil {
 		// After the digest: a command that is sent again is the same although
 		// another key may seal it by then.
 		e.cfg.Secrets.Seal(cmd)
@@ -89,10 +89,6 @@ func (e *Engine) apply(ctx context.Context, cmds []*commandv1.Command) ([]*comma
 	unknown := false
 	results, err := atLeader(ctx, e,
 		func(ctx context.Context) ([]*commandv1.Result, error) {
-			cmds, err := e.stampRegistrations(ctx, cmds)
-			if err != nil {
-				return nil, err
-			}
 			return e.cfg.Replica.Propose(ctx, cmds)
 		},
 		func(ctx context.Context, c peersvc.PeerClient) ([]*commandv1.Result, error) {
@@ -134,10 +130,6 @@ func (e *Engine) ProposeHere(ctx context.Context, cmds []*commandv1.Command) ([]
 	e.settle(ctx, cmds...)
 	if err := e.cap(cmds); err != nil {
 		return nil, err
-	}
-	cmds, err := e.stampRegistrations(ctx, cmds)
-	if err != nil {
-		return nil, transportError(err)
 	}
 	res, err := e.cfg.Replica.Propose(ctx, cmds)
 	return res, transportError(err)

@@ -2,12 +2,9 @@ package engine
 
 import (
 	"context"
-	"fmt"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -16,9 +13,6 @@ import (
 
 // firstVersion is the command version that every program knows.
 const firstVersion = 1
-
-// sealedVersion is the first command version in which environments are sealed.
-const sealedVersion = 2
 
 // Version is the newest command version that all servers can apply: while one
 // of them runs an older program, nobody makes commands that it does not know,
@@ -82,49 +76,6 @@ func (e *Engine) cap(cmds []*commandv1.Command) error {
 		}
 	}
 	return nil
-}
-
-// stampRegistrations gives registrations of servers the version that this
-// server, which leads, knows that all can apply. A server that has just started
-// takes too low a one, and by the rules of version 1 nothing keeps a registration
-// that comes late from undoing the present one. The commands that are changed are
-// copies: an earlier attempt may still hold the others.
-func (e *Engine) stampRegistrations(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Command, error) {
-	registers := func(c *commandv1.Command) bool {
-		return c.GetPutServer().GetServer() != nil && c.GetPutServer().IfModifyRevision != nil
-	}
-	if !slices.ContainsFunc(cmds, registers) {
-		return cmds, nil
-	}
-	if err := e.catchUpHere(ctx); err != nil {
-		return nil, err
-	}
-	out := slices.Clone(cmds)
-	for i, c := range out {
-		if registers(c) {
-			out[i] = proto.CloneOf(c)
-			if err := e.stampVersion(out[i]); err != nil {
-				return nil, err
-			}
-		}
-	}
-	return out, nil
-}
-
-// catchUpHere waits until this server, which leads, has had the newest state
-// once, and knows the members.
-func (e *Engine) catchUpHere(ctx context.Context) error {
-	if !e.caughtUp.Load() {
-		rev, err := e.cfg.Replica.ReadRevision(ctx)
-		if err != nil {
-			return err
-		}
-		if err := e.cfg.Replica.WaitRevision(ctx, rev); err != nil {
-			return fmt.Errorf("wait for revision %d before a server is registered: %w", rev, err)
-		}
-		e.caughtUp.Store(true)
-	}
-	return e.poll(ctx, func() bool { return e.cfg.Members == nil || len(e.cfg.Members()) > 0 })
 }
 
 // settleTime is how long a command that needs the newest version waits for a

@@ -24,7 +24,7 @@ func TestCommandsStayWithinWhatTheOldestServerKnows(t *testing.T) {
 	}
 	members := map[string]uint32{"s1": fsm.CommandVersion, "s2": 0}
 	e := &Engine{cfg: Config{Machine: m, Replica: idOnly{}, BootID: "b", Members: func() map[string]uint32 { return members }}}
-	newer := &commandv1.Command{Op: &commandv1.Command_SetLimits{SetLimits: &commandv1.SetLimits{}}}
+	newer := &commandv1.Command{Op: &commandv1.Command_UpgradeProbe{UpgradeProbe: &commandv1.UpgradeProbe{}}}
 	check := func(when string, want uint32, refused bool) {
 		t.Helper()
 		if got := e.Version(); got != want {

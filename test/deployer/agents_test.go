@@ -16,11 +16,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
-	"trivet/internal/modbundle"
 	"trivet/internal/pki"
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/tricorder/deployersvc"
-	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/peersim"
@@ -38,7 +36,7 @@ func TestPublishedAgents(t *testing.T) {
 	r.run(own, r.Conn(r.Servers[1], pki.RoleNode, "worker"))
 	stock := &peersim.ModuleAgent{Node: "worker", Behaviour: compile}
 	kill, _ := r.run(stock, r.plain(0))
-	r.await(name, map[string]string{"compat:worker": "SUCCEEDED", "worker": "SUCCEEDED"})
+	r.await(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
 	runs := func(text string) {
 		t.Helper()
 		got, err := proto.Marshal(stock.Running()[name])
@@ -58,18 +56,18 @@ func TestPublishedAgents(t *testing.T) {
 	wait.Until(t, "it runs the second version", func() bool {
 		return strings.Contains(stock.Running()[name].GetEbpf().GetCode(), "return 2")
 	})
-	r.await(name, map[string]string{"compat:worker": "SUCCEEDED", "worker": "SUCCEEDED"})
+	r.await(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
 
 	// Another process on the same node, on another server, takes the place of the first.
 	kill()
 	r.run(stock, r.plain(2))
 	wait.Until(t, "it runs again", func() bool { return len(stock.Running()) == 1 })
 	runs("return 2")
-	r.await(name, map[string]string{"compat:worker": "SUCCEEDED", "worker": "SUCCEEDED"})
+	r.await(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
 
 	// What is made for our nodes fails, and goes although the agent has never had it.
-	other := r.deploy(ours(t))
-	r.await(other, map[string]string{"compat:worker": `FAILED #error "this module is a trivet bundle, which this agent cannot run"`, "worker": "SUCCEEDED"})
+	other := r.startRollout(ours(t), &modulev1.Strategy{FailureThreshold: 50})
+	r.await(other, map[string]string{"compat:worker": `FAILED #error "this module is a trivet bundle, which this agent cannot run"`, "worker": "RUNNING"})
 	r.undeploy(other)
 	r.await(other, map[string]string{})
 	runs("return 2")
@@ -80,7 +78,7 @@ func TestNodesAreNotTakenOver(t *testing.T) {
 	r := newRig(t, 1)
 	name := r.deploy(published(t, "int x;"))
 	kill, _ := r.run(&peersim.ModuleAgent{Node: "n"}, r.plain(0))
-	r.await(name, map[string]string{"compat:n": "SUCCEEDED"})
+	r.await(name, map[string]string{"compat:n": "RUNNING"})
 	elsewhere := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 	conn, err := grpc.NewClient("passthrough:///"+r.Servers[0].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) { return elsewhere.DialContext(ctx, "tcp", to) }))
@@ -99,7 +97,7 @@ func TestPublishedNodesAreForgotten(t *testing.T) {
 	name := r.deploy(published(t, "int x;"))
 	agent := &peersim.ModuleAgent{Node: "n"}
 	kill, _ := r.run(agent, r.plain(0))
-	r.await(name, map[string]string{"compat:n": "SUCCEEDED"})
+	r.await(name, map[string]string{"compat:n": "RUNNING"})
 	remove := func(node string) string {
 		_, err := r.operator().RemoveNode(r.ctx, &operatorv1.RemoveNodeRequest{Name: node})
 		return errs.Reason(err)
@@ -132,7 +130,7 @@ func TestAgentsThatAreWrong(t *testing.T) {
 	name := r.deploy(published(t, "int x;"))
 	good := &peersim.ModuleAgent{Node: "good"}
 	r.run(good, r.plain(0))
-	r.await(name, map[string]string{"compat:good": "SUCCEEDED"})
+	r.await(name, map[string]string{"compat:good": "RUNNING"})
 
 	conn := r.plain(0)
 	who := &deployer.Agent{Id: "a", PodId: "p", NodeName: "wrong"}
@@ -183,35 +181,14 @@ func TestRolloutsReachPublishedAgents(t *testing.T) {
 	r := newRig(t, 1)
 	agent := &peersim.ModuleAgent{Node: "n", Behaviour: compile}
 	r.run(agent, r.plain(0))
-	rollout := func(b *modbundle.Bundle) (name string, end func(commandv1.RolloutState)) {
-		row := r.push(b)
-		_, err := r.modules().Deploy(r.ctx, &modulev1.DeployRequest{
-			Name: row.GetModule(), Digest: row.GetDigest(), Strategy: &modulev1.Strategy{Check: true},
-		})
-		must(t, err)
-		return row.GetModule(), func(want commandv1.RolloutState) {
-			t.Helper()
-			wait.Until(t, "the rollout ends with "+want.String(), func() bool {
-				res, err := r.modules().List(r.ctx, new(modulev1.ListRequest))
-				must(t, err)
-				for _, m := range res.GetModules() {
-					if m.GetRow().GetName() == row.GetModule() {
-						return m.GetRollout().GetState() == want
-					}
-				}
-				return false
-			})
-		}
-	}
 	wait.Until(t, "the node is known", func() bool {
 		nodes, err := r.operator().ListNodes(r.ctx, new(operatorv1.ListNodesRequest))
 		must(t, err)
 		return len(nodes.GetNodes()) == 1
 	})
-	name, end := rollout(published(t, "int x;"))
-	end(commandv1.RolloutState_ROLLOUT_STATE_DONE)
-	r.await(name, map[string]string{"compat:n": "SUCCEEDED"})
-	name, end = rollout(ours(t))
-	end(commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK)
+	name := r.deploy(published(t, "int x;"))
+	r.await(name, map[string]string{"compat:n": "RUNNING"})
+	name = r.startRollout(ours(t), nil)
+	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK)
 	r.await(name, map[string]string{})
 }

@@ -92,7 +92,7 @@ func TestStreamsRest(t *testing.T) {
 	for i := range many {
 		r.collect(conn, fmt.Sprint("n", i))
 	}
-	r.await(r.deploy(published(t, "int x;")), everywhere("SUCCEEDED"))
+	r.await(r.deploy(published(t, "int x;")), everywhere("RUNNING"))
 	all, waiting := 0, 0
 	for range 50 {
 		a, w := handlers()
@@ -117,7 +117,7 @@ func TestHandlersEndWithTheirAgents(t *testing.T) {
 	kill()
 	gone()
 	// After a change, and with questions that nobody will answer.
-	r.deploy(published(t, "int x;"))
+	r.startRollout(published(t, "int x;"), nil)
 	_, kill = r.fleet(func(*deployer.DeployModuleReq) peersim.Answer { return peersim.Answer{Silent: true} })
 	there()
 	kill()
@@ -129,7 +129,7 @@ func TestFastAnswersCount(t *testing.T) {
 	agents, _ := r.fleet(func(*deployer.DeployModuleReq) peersim.Answer { return peersim.Answer{Twice: true} })
 	for round := range 5 {
 		name := r.deploy(published(t, fmt.Sprint("int round = ", round, ";")))
-		r.await(name, everywhere("SUCCEEDED"))
+		r.await(name, everywhere("RUNNING"))
 		for _, a := range agents {
 			if code := a.Running()[name].GetEbpf().GetCode(); !strings.Contains(code, fmt.Sprint("= ", round, ";")) {
 				t.Errorf("in round %d node %s runs %q", round, a.Node, code)
@@ -145,15 +145,15 @@ func TestFastAnswersCount(t *testing.T) {
 func TestDeadAgentsBlockNothing(t *testing.T) {
 	r := newRig(t, 1)
 	agent := &peersim.ModuleAgent{Node: "n", Behaviour: func(*deployer.DeployModuleReq) peersim.Answer { return peersim.Answer{Dies: true} }}
-	_, died := r.run(agent, r.plain(0))
 	name := r.deploy(published(t, "int first;"))
+	_, died := r.run(agent, r.plain(0))
 	<-died
-	r.await(name, map[string]string{"compat:n": "IN_PROGRESS"})
+	r.await(name, map[string]string{"compat:n": "absent"})
 	r.undeploy(name)
 	r.deploy(published(t, "int second;"))
 	next := &peersim.ModuleAgent{Node: "n"}
 	r.run(next, r.plain(0))
-	r.await(name, map[string]string{"compat:n": "SUCCEEDED"})
+	r.await(name, map[string]string{"compat:n": "RUNNING"})
 	if code := next.Running()[name].GetEbpf().GetCode(); code != "int second;" {
 		t.Errorf("it runs %q", code)
 	}
@@ -166,7 +166,7 @@ func TestLateAgentsAreTold(t *testing.T) {
 		agent := &peersim.ModuleAgent{Node: "n"}
 		kill, _ := r.run(agent, r.plain(0))
 		wait.Until(t, "it runs the module", func() bool { return agent.Running()[name] != nil })
-		r.await(name, map[string]string{"compat:n": "SUCCEEDED"})
+		r.await(name, map[string]string{"compat:n": "RUNNING"})
 		kill()
 	}
 }
@@ -174,13 +174,14 @@ func TestLateAgentsAreTold(t *testing.T) {
 func TestFailuresKeepTheirWords(t *testing.T) {
 	r := newRig(t, 1)
 	const why = "line 7: no such probe"
+	name := r.deploy(published(t, "int x;"))
 	r.run(&peersim.ModuleAgent{Node: "n", Behaviour: func(*deployer.DeployModuleReq) peersim.Answer {
 		return peersim.Answer{Failure: why}
 	}}, r.plain(0))
-	r.await(r.deploy(published(t, "int x;")), map[string]string{"compat:n": "FAILED " + why})
+	r.await(name, map[string]string{"compat:n": "FAILED " + why})
 	res, err := r.modules().List(r.ctx, new(modulev1.ListRequest))
 	must(t, err)
-	if i := res.GetModules()[0].GetInstances()[0]; i.GetAttempts() != 1 || i.GetOrderedAt() == 0 {
+	if i := res.GetModules()[0].GetInstances()[0]; i.GetAttempts() != 1 || i.GetAssignTime() == nil {
 		t.Errorf("the attempt is %v", i)
 	}
 }
@@ -195,7 +196,7 @@ func TestModulesStayUntilTheyAreGone(t *testing.T) {
 		return peersim.Answer{}
 	}}, r.plain(0))
 	name := r.deploy(published(t, "int x;"))
-	r.await(name, map[string]string{"compat:n": "SUCCEEDED"})
+	r.await(name, map[string]string{"compat:n": "RUNNING"})
 	remove := func() string {
 		_, err := r.modules().Delete(r.ctx, &modulev1.DeleteRequest{Name: name})
 		return errs.Reason(err)
@@ -238,7 +239,7 @@ func TestAnotherServerGoesOn(t *testing.T) {
 		r.node(i, node, "boot", nil)
 		a := &peersim.ModuleAgent{Node: node, Replaces: true}
 		r.run(a, r.Conn(at, pki.RoleNode, node))
-		agents, want[node] = append(agents, a), "SUCCEEDED"
+		agents, want[node] = append(agents, a), "RUNNING"
 	}
 	r.await(name, want)
 	r.Stop(lost)

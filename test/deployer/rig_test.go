@@ -20,7 +20,6 @@ import (
 	"trivet/internal/pki"
 	"trivet/modules"
 	"trivet/proto/tricorder/deployer"
-	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -114,16 +113,35 @@ func (r *rig) operator() operatorsvc.OperatorClient {
 	return operatorsvc.NewOperatorClient(r.operators())
 }
 
-// deploy pushes a bundle and wants it everywhere.
-func (r *rig) deploy(b *modbundle.Bundle) (name string) {
+// startRollout pushes a bundle and starts its rollout. The strategy may be nil.
+func (r *rig) startRollout(b *modbundle.Bundle, strategy *modulev1.Strategy) (name string) {
 	r.t.Helper()
-	row := r.push(b)
-	_, err := r.modules().Deploy(r.ctx, &modulev1.DeployRequest{Name: row.GetModule(), Digest: row.GetDigest()})
+	pushed := r.push(b)
+	_, err := r.modules().Deploy(r.ctx, &modulev1.DeployRequest{Name: pushed.GetModule(), Digest: pushed.GetDigest(), Strategy: strategy})
 	must(r.t, err)
-	return row.GetModule()
+	return pushed.GetModule()
 }
 
-func (r *rig) push(b *modbundle.Bundle) *commandv1.BundleRow {
+// deploy rolls out a bundle and waits for the rollout to complete.
+func (r *rig) deploy(b *modbundle.Bundle) (name string) {
+	r.t.Helper()
+	name = r.startRollout(b, nil)
+	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_DONE)
+	return name
+}
+
+func (r *rig) waitForRollout(name string, want modulev1.RolloutState) {
+	r.t.Helper()
+	wait.For(r.t, wait.Timeout, "rollout is "+want.String(), func() error {
+		res, err := r.modules().Get(r.ctx, &modulev1.GetRequest{Name: name})
+		if err == nil && res.GetModule().GetRollout().GetState() != want {
+			err = fmt.Errorf("module = %v", res.GetModule())
+		}
+		return err
+	})
+}
+
+func (r *rig) push(b *modbundle.Bundle) *modulev1.Bundle {
 	r.t.Helper()
 	raw, err := b.Pack()
 	must(r.t, err)
@@ -177,12 +195,12 @@ func (r *rig) instances(module string) map[string]string {
 	out := make(map[string]string)
 	for _, m := range res.GetModules() {
 		for _, i := range m.GetInstances() {
-			if m.GetRow().GetName() != module {
+			if m.GetName() != module {
 				continue
 			}
-			out[i.GetNode()] = strings.TrimSpace(fmt.Sprint(i.GetState(), " ", i.GetMessage()))
-			if i.GetDigest() != m.GetRow().GetDigest() {
-				out[i.GetNode()] = "another version"
+			out[i.GetNode()] = strings.TrimSpace(strings.TrimPrefix(i.GetState().String(), "INSTANCE_STATE_") + " " + i.GetMessage())
+			if i.GetAbsent() {
+				out[i.GetNode()] = "absent"
 			}
 		}
 	}

@@ -16,7 +16,6 @@ import (
 	"trivet/internal/pki"
 	"trivet/internal/provision"
 	"trivet/proto/tricorder/deployer"
-	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -173,7 +172,7 @@ func (f *rolloutFixture) deploy(t *testing.T, version, failingWave int) {
 	if r := f.c.Trivet(t, harness.OperatorContext, "module", "push", path); r.Code != 0 {
 		t.Fatalf("push: exit %d, %s", r.Code, r.Err)
 	}
-	r := f.c.Trivet(t, harness.OperatorContext, "module", "deploy", path, "--waves", "10,50", "--max-failed", "5", "--no-check", "--wait", "--timeout", "30s")
+	r := f.c.Trivet(t, harness.OperatorContext, "module", "deploy", path, "--waves", "10,50", "--max-failed", "5", "--skip-preflight", "--wait", "--timeout", "30s")
 	if failingWave == 0 {
 		if r.Code != 0 {
 			t.Fatalf("version %d: exit %d, %s", version, r.Code, r.Err)
@@ -181,7 +180,7 @@ func (f *rolloutFixture) deploy(t *testing.T, version, failingWave int) {
 		f.desired = digest
 		return
 	}
-	if want := fmt.Sprintf("nodes of wave %d have failed", failingWave); r.Code == 0 || !strings.Contains(r.Err, want) {
+	if want := fmt.Sprintf("nodes failed in wave %d", failingWave); r.Code == 0 || !strings.Contains(r.Err, want) {
 		t.Errorf("version %d: exit %d, %s; want %q", version, r.Code, r.Err, want)
 	}
 }
@@ -203,14 +202,14 @@ func (f *rolloutFixture) awaitConverged(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		reported := make(map[string]*commandv1.InstanceRow)
+		reported := make(map[string]*modulev1.Instance)
 		for _, i := range res.GetModules()[0].GetInstances() {
 			reported[i.GetNode()] = i
 		}
 		for _, a := range f.agents {
 			i := reported[a.Node]
 			runs := assignedDigest(&deployer.DeployModuleReq{Module: a.Running()[snoop]})
-			if i.GetState() != deployer.ModuleInstanceState_SUCCEEDED || i.GetDigest() != runs || runs != f.desired {
+			if i.GetState() != modulev1.InstanceState_INSTANCE_STATE_RUNNING || i.GetDigest() != runs || runs != f.desired {
 				return errors.Join(fmt.Errorf("node %s runs %.20s and is reported as %v with %.20s, want %.20s", a.Node, runs, i.GetState(), i.GetDigest(), f.desired), a.Broken())
 			}
 		}

@@ -66,8 +66,9 @@ func TestModulesRunOnNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := exec.LookPath("clang-14"); err == nil {
-		ok("module", "deploy", bad)
-		list(`"state":"failed"`)
+		if r := c.Trivet(t, harness.OperatorContext, "module", "deploy", bad); r.Code == 0 || !strings.Contains(r.Err, "sched_process_lunch") {
+			t.Errorf("deploy of a broken module: exit %d, stderr %q; want a failure that names the tracepoint", r.Code, r.Err)
+		}
 		ok("module", "undeploy", "lunch")
 	}
 

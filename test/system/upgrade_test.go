@@ -3,16 +3,26 @@ package system
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
 	"trivet/cluster/engine"
+	"trivet/fsm"
+	"trivet/internal/devenv"
 	"trivet/internal/errs"
+	"trivet/internal/pki"
+	"trivet/internal/portmux"
+	"trivet/internal/provision"
+	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	peerv1 "trivet/proto/trivet/peer/v1"
+	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/test/harness"
 	"trivet/test/wait"
 )
@@ -27,7 +37,7 @@ func TestRollingUpgrade(t *testing.T) {
 	writes := startKeyWriter(ctx, t, c)
 	for i, server := range c.Dev.Servers {
 		awaitWrites(t, writes)
-		if err := setLimits(ctx, c, i); errs.Code(err) != codes.FailedPrecondition || errs.From(err).Reason != "UPGRADE_IN_PROGRESS" {
+		if err := proposeUpgradeProbe(ctx, t, c); errs.Code(err) != codes.FailedPrecondition || errs.From(err).Reason != "UPGRADE_IN_PROGRESS" {
 			t.Errorf("new operation with %d servers upgraded: got %v, want UPGRADE_IN_PROGRESS", i, err)
 		}
 		if err := server.Stop(); err != nil {
@@ -41,7 +51,7 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Fatalf("upgraded %s: %v", server.Name, err)
 		}
 	}
-	wait.For(t, 30*time.Second, "the new operation is accepted", func() error { return setLimits(ctx, c, 0) })
+	wait.For(t, 30*time.Second, "the new operation is accepted", func() error { return proposeUpgradeProbe(ctx, t, c) })
 	awaitWrites(t, writes)
 	acked := writes.stop()
 	for i, op := range c.Ops.Clients {
@@ -59,8 +69,31 @@ func TestRollingUpgrade(t *testing.T) {
 
 func writeKey(n int) string { return fmt.Sprintf("write-%05d", n) }
 
-func setLimits(ctx context.Context, c *harness.Cluster, i int) error {
-	_, err := c.Ops.Clients[i].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{Tokens: 5000}})
+// proposeUpgradeProbe forwards the test-only operation of the newest command
+// version to the leader, as another server would.
+func proposeUpgradeProbe(ctx context.Context, t *testing.T, c *harness.Cluster) error {
+	ca, err := pki.LoadCA(filepath.Join(c.Dir, provision.CADir))
+	if err != nil {
+		return err
+	}
+	id := pki.ID{Cluster: devenv.ClusterName, Role: pki.RoleServer, Name: c.Dev.Servers[0].Name}
+	creds, err := ca.Issue(pki.Template{ID: id}, time.Now())
+	if err != nil {
+		return err
+	}
+	config := pki.ClientConfig(pki.NewSource(creds), pki.Policy{ALPN: []string{"h2"}})
+	conn, err := grpc.NewClient(c.Dev.Addresses[c.Leader(t)], grpc.WithTransportCredentials(portmux.ClientCredentials(config, nil)))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	res, err := peersvc.NewPeerClient(conn).Propose(ctx, &peerv1.ProposeRequest{Commands: []*commandv1.Command{{
+		Version: fsm.CommandVersion,
+		Op:      &commandv1.Command_UpgradeProbe{UpgradeProbe: &commandv1.UpgradeProbe{}},
+	}}})
+	if err == nil && res.GetResults()[0].GetCode() != commandv1.Code_CODE_OK {
+		err = fmt.Errorf("probe rejected: %v", res.GetResults()[0])
+	}
 	return err
 }
 

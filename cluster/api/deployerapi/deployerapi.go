@@ -14,11 +14,14 @@ import (
 	"io"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"trivet/actors"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
 	"trivet/cluster/presence"
@@ -32,6 +35,9 @@ import (
 	"trivet/proto/tricorder/moduletype"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
+
+// busyRetryDelay is the pause before resending requests that a busy node rejected.
+const busyRetryDelay = time.Second
 
 // Core is what the handler needs of the engine.
 type Core interface {
@@ -71,6 +77,8 @@ type agent struct {
 	node, who string
 	// published is nil for agents of trivet's nodes.
 	published *published
+	// busy is signaled when the node rejects a request for lack of mailbox space.
+	busy chan struct{}
 
 	mu     sync.Mutex
 	orders map[string]*orders // guarded by mu; by module
@@ -133,7 +141,10 @@ func (s *Service) DeployModule(stream grpc.BidiStreamingServer[deployer.DeployMo
 	if first.GetAgent() == nil {
 		return errs.New(codes.InvalidArgument, "MISSING_FIELD", "the first message does not say which agent it is")
 	}
-	a := &agent{Service: s, stream: stream, node: me.Name, who: me.String(), orders: make(map[string]*orders), asked: make(map[string]bool)}
+	a := &agent{
+		Service: s, stream: stream, node: me.Name, who: me.String(),
+		orders: make(map[string]*orders), asked: make(map[string]bool), busy: make(chan struct{}, 1),
+	}
 	if name := first.GetAgent().GetNodeName(); authz.Confined(ctx) != nil {
 		a.node = authz.CompatNode(name)
 		leave, err := a.arrive(ctx, first.GetAgent())
@@ -145,6 +156,8 @@ func (s *Service) DeployModule(stream grpc.BidiStreamingServer[deployer.DeployMo
 		return errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "the certificate is for node %q, the agent is on %q", me.Name, name).
 			WithHint("set the node's name to that in its certificate")
 	}
+	closeStream := s.cfg.Registry.OpenOwner(actors.ModuleStreamID(a.node))
+	defer closeStream(false)
 	answers := make(chan error, 1)
 	go func() { answers <- a.hear(ctx) }()
 	return a.tell(ctx, answers)
@@ -154,6 +167,7 @@ func (s *Service) DeployModule(stream grpc.BidiStreamingServer[deployer.DeployMo
 func (a *agent) tell(ctx context.Context, answers <-chan error) error {
 	root := a.cfg.Core.Root()
 	cur := a.cfg.Core.WatchFrom(root)
+	var resend <-chan time.Time
 	for {
 		if err := a.order(ctx, root); err != nil {
 			return err
@@ -169,6 +183,12 @@ func (a *agent) tell(ctx context.Context, answers <-chan error) error {
 			case err := <-answers:
 				return err
 			case <-cur.Wait():
+			case <-a.busy:
+				if resend == nil {
+					resend = time.After(busyRetryDelay)
+				}
+			case <-resend:
+				resend, again = nil, true
 			case <-ctx.Done():
 				return ctx.Err()
 			case <-a.cfg.Stopping:
@@ -176,7 +196,7 @@ func (a *agent) tell(ctx context.Context, answers <-chan error) error {
 			}
 			batch := cur.Next()
 			root = batch.Root
-			again = batch.Resync || slices.ContainsFunc(batch.Events, concernsModules)
+			again = again || batch.Resync || slices.ContainsFunc(batch.Events, concernsModules)
 		}
 	}
 }
@@ -192,11 +212,11 @@ func (a *agent) order(ctx context.Context, root *fsm.Root) error {
 		return nil // its other stream is about to say what it is
 	}
 	for m := range root.Modules {
-		digest, due := root.OrderFor(m.GetName(), a.node)
+		digest, due := root.PendingAssignment(m.GetName(), a.node)
 		if !due {
 			continue
 		}
-		_, err := a.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_OrderInstances{OrderInstances: &commandv1.OrderInstances{
+		_, err := a.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: &commandv1.AssignInstances{
 			Module: m.GetName(), Generation: m.GetGeneration(), Digest: digest, Nodes: []string{a.node},
 		}}})
 		switch errs.Code(err) {
@@ -236,7 +256,7 @@ func (a *agent) say(root *fsm.Root) error {
 
 // request is an order as the contract has it.
 func request(root *fsm.Root, i *commandv1.InstanceRow) (*deployer.DeployModuleReq, error) {
-	if i.GetWanted() != deployer.ModuleState_DEPLOYED {
+	if i.GetDesiredState() != deployer.ModuleState_DEPLOYED {
 		return &deployer.DeployModuleReq{ModuleId: i.GetModule(), Deploy: deployer.DeployModuleReq_UNDEPLOY}, nil
 	}
 	return deploy(root, i.GetModule(), i.GetModule(), i.GetDigest(), modbundle.Assignment{Generation: i.GetGeneration()})
@@ -296,17 +316,42 @@ func unlessOvertaken(err error) error {
 
 // report is what an agent's answer means; nil: nobody waits for it.
 func (a *agent) report(r *deployer.DeployModuleResp) (*commandv1.Command, error) {
-	if a.wasAsked(r.GetModuleId()) {
+	busy := a.published == nil && strings.HasPrefix(r.GetDesc(), modbundle.BusyPrefix)
+	if a.finishPreflight(r.GetModuleId()) {
+		if busy {
+			a.scheduleResend(r.GetModuleId(), 0)
+			return nil, nil
+		}
 		return checked(a.node, r), nil
 	}
 	generation, ok := a.answered(r.GetModuleId())
 	if !ok {
 		return nil, errs.New(codes.InvalidArgument, "NOT_ASKED", "the agent answers about module %q, which it was told nothing about", r.GetModuleId())
 	}
-	if generation == 0 {
+	if busy {
+		a.scheduleResend(r.GetModuleId(), generation)
+	}
+	if busy || generation == 0 {
 		return nil, nil
 	}
 	return &commandv1.Command{Op: &commandv1.Command_ReportInstance{ReportInstance: &commandv1.ReportInstance{
 		Module: r.GetModuleId(), Node: a.node, Generation: generation, State: a.stateOf(r), Message: r.GetDesc(),
 	}}}, nil
+}
+
+// scheduleResend marks a request as unsent and wakes the send loop. The id is a
+// module name or, for a pre-flight check, a rollout ID. If the node stays busy,
+// the module's actor eventually times the request out.
+func (a *agent) scheduleResend(id string, generation uint64) {
+	a.cfg.Logger.Debug("node is busy; resending module request", "node", a.node, "id", id)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.asked, id)
+	if o := a.orders[id]; o != nil && o.sent == generation {
+		o.sent = 0
+	}
+	select {
+	case a.busy <- struct{}{}:
+	default:
+	}
 }

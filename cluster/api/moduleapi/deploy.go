@@ -15,29 +15,32 @@ import (
 	modulev1 "trivet/proto/trivet/module/v1"
 )
 
-// Deploy implements the service.
-func (s *Service) Deploy(ctx context.Context, req *modulev1.DeployRequest) (*modulev1.Module, error) {
-	how := req.GetStrategy()
-	if how == nil {
-		return s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_DeployModule{
-			DeployModule: &commandv1.DeployModule{Name: req.GetName(), Digest: req.GetDigest(), Selector: req.GetSelector()},
-		}})
-	}
-	return s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{
-		Module: req.GetName(), Digest: req.GetDigest(), Selector: req.GetSelector(), Waves: how.GetWaves(), MaxUnavailable: how.GetMaxUnavailable(),
-		BakeTime: how.GetBakeTime(), FailureThreshold: how.GetFailureThreshold(), Check: how.GetCheck(),
+// Deploy starts a rollout, which the module's actor on the leader then drives.
+func (s *Service) Deploy(ctx context.Context, req *modulev1.DeployRequest) (*modulev1.DeployResponse, error) {
+	strategy := req.GetStrategy()
+	m, err := s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{
+		Module:           req.GetName(),
+		Digest:           req.GetDigest(),
+		Selector:         req.GetSelector(),
+		Waves:            strategy.GetWaves(),
+		MaxUnavailable:   strategy.GetMaxUnavailable(),
+		BakeTime:         int64(strategy.GetBakeTime().AsDuration()),
+		FailureThreshold: strategy.GetFailureThreshold(),
+		Preflight:        !strategy.GetSkipPreflight(),
 	}}})
+	return &modulev1.DeployResponse{Module: m}, err
 }
 
 // Undeploy implements the service.
-func (s *Service) Undeploy(ctx context.Context, req *modulev1.UndeployRequest) (*modulev1.Module, error) {
-	return s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_UndeployModule{
+func (s *Service) Undeploy(ctx context.Context, req *modulev1.UndeployRequest) (*modulev1.UndeployResponse, error) {
+	m, err := s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_UndeployModule{
 		UndeployModule: &commandv1.UndeployModule{Name: req.GetName()},
 	}})
+	return &modulev1.UndeployResponse{Module: m}, err
 }
 
 // Control implements the service.
-func (s *Service) Control(ctx context.Context, req *modulev1.ControlRequest) (*modulev1.Module, error) {
+func (s *Service) Control(ctx context.Context, req *modulev1.ControlRequest) (*modulev1.ControlResponse, error) {
 	root, _, err := s.module(ctx, req.GetName())
 	if err != nil {
 		return nil, err
@@ -47,13 +50,14 @@ func (s *Service) Control(ctx context.Context, req *modulev1.ControlRequest) (*m
 		return nil, errs.New(codes.FailedPrecondition, fsm.ReasonRolloutEnded, "there is no rollout of module %q under way", req.GetName()).
 			WithHint("trivet module list shows what became of the last one")
 	}
-	return s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ControlRollout{
-		ControlRollout: &commandv1.ControlRollout{Id: rollout.GetId(), State: req.GetState(), Message: req.GetMessage()},
+	m, err := s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ControlRollout{
+		ControlRollout: &commandv1.ControlRollout{Id: rollout.GetId(), State: rolloutStateFromAPI(req.GetState()), Message: req.GetMessage()},
 	}})
+	return &modulev1.ControlResponse{Module: m}, err
 }
 
 // Retry implements the service.
-func (s *Service) Retry(ctx context.Context, req *modulev1.RetryRequest) (*modulev1.Module, error) {
+func (s *Service) Retry(ctx context.Context, req *modulev1.RetryRequest) (*modulev1.RetryResponse, error) {
 	root, _, err := s.module(ctx, req.GetName())
 	if err != nil {
 		return nil, err
@@ -68,7 +72,8 @@ func (s *Service) Retry(ctx context.Context, req *modulev1.RetryRequest) (*modul
 	if len(reset.GetItems()) < len(req.GetNodes()) {
 		return nil, errs.New(codes.NotFound, fsm.ReasonNodeNotFound, "some of the nodes %q have nothing of module %q", req.GetNodes(), req.GetName())
 	}
-	return s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ResetInstances{ResetInstances: reset}})
+	m, err := s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ResetInstances{ResetInstances: reset}})
+	return &modulev1.RetryResponse{Module: m}, err
 }
 
 // Delete implements the service.
@@ -88,11 +93,11 @@ func (s *Service) change(ctx context.Context, name string, cmd *commandv1.Comman
 	if err != nil {
 		return nil, err
 	}
-	return view(root, row), nil
+	return moduleToAPI(root, row), nil
 }
 
 func (s *Service) module(ctx context.Context, name string) (*fsm.Root, *commandv1.ModuleRow, error) {
-	root, err := s.cfg.Core.Read(ctx, engine.Default, 0)
+	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -103,20 +108,13 @@ func (s *Service) module(ctx context.Context, name string) (*fsm.Root, *commandv
 	return root, row, nil
 }
 
-func view(root *fsm.Root, row *commandv1.ModuleRow) *modulev1.Module {
-	out := &modulev1.Module{Row: row, Instances: slices.Collect(root.InstancesOf(row.GetName()))}
-	for rollout := range root.RolloutsOf(row.GetName()) {
-		out.Rollout = rollout // the last one stays
+// Get returns one module.
+func (s *Service) Get(ctx context.Context, req *modulev1.GetRequest) (*modulev1.GetResponse, error) {
+	root, row, err := s.module(ctx, req.GetName())
+	if err != nil {
+		return nil, err
 	}
-	if out.Rollout != nil {
-		p := root.Progress(out.Rollout)
-		out.Progress = &modulev1.Progress{
-			Nodes: uint32(p.Nodes), Wave: uint32(p.Wave), Reached: uint32(p.Reached),
-			Succeeded: uint32(p.Succeeded), Failed: uint32(p.Failed), Checked: uint32(p.Checked),
-		}
-		out.Checks = slices.Collect(root.ChecksOf(out.Rollout))
-	}
-	return out
+	return &modulev1.GetResponse{Module: moduleToAPI(root, row)}, nil
 }
 
 // List implements the service.
@@ -125,9 +123,12 @@ func (s *Service) List(ctx context.Context, _ *modulev1.ListRequest) (*modulev1.
 	if err != nil {
 		return nil, err
 	}
-	out := &modulev1.ListResponse{Revision: root.Revision(), Bundles: slices.Collect(root.Bundles)}
+	out := &modulev1.ListResponse{Revision: root.Revision()}
+	for row := range root.Bundles {
+		out.Bundles = append(out.Bundles, bundleToAPI(row))
+	}
 	for row := range root.Modules {
-		out.Modules = append(out.Modules, view(root, row))
+		out.Modules = append(out.Modules, moduleToAPI(root, row))
 	}
 	return out, nil
 }

@@ -58,27 +58,29 @@ type Service struct {
 // New makes the service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
-// receive reads a bundle to its end and keeps it.
-func (s *Service) receive(recv func() (*modulev1.PushRequest, error)) (b *modbundle.Bundle, raw, signature []byte, err error) {
-	in := chunks.Reader(func() ([]byte, error) {
-		m, err := recv()
+// receiveBundle reads a bundle chunk by chunk, validates it and stores it locally.
+func (s *Service) receiveBundle(next func() ([]byte, error)) (*modbundle.Bundle, []byte, error) {
+	raw, err := io.ReadAll(io.LimitReader(chunks.Reader(next), modbundle.MaxSize+1))
+	if err != nil {
+		return nil, nil, err
+	}
+	b, err := modbundle.Open(raw)
+	if err != nil {
+		return nil, nil, err
+	}
+	return b, raw, s.cfg.Blobs.Put(modbundle.DigestOf(raw), raw)
+}
+
+// Push implements the service.
+func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modulev1.PushResponse]) error {
+	var signature []byte
+	b, raw, err := s.receiveBundle(func() ([]byte, error) {
+		m, err := in.Recv()
 		if len(m.GetSignature()) > 0 {
 			signature = m.GetSignature()
 		}
 		return m.GetData(), err
 	})
-	if raw, err = io.ReadAll(io.LimitReader(in, modbundle.MaxSize+1)); err != nil {
-		return nil, nil, nil, err
-	}
-	if b, err = modbundle.Open(raw); err != nil {
-		return nil, nil, nil, err
-	}
-	return b, raw, signature, s.cfg.Blobs.Put(modbundle.DigestOf(raw), raw)
-}
-
-// Push implements the service.
-func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modulev1.PushResponse]) error {
-	b, raw, signature, err := s.receive(in.Recv)
 	if err != nil {
 		return err
 	}
@@ -87,7 +89,7 @@ func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modul
 		return err
 	}
 	ctx := in.Context()
-	stored, all, err := s.spread(ctx, raw, signature)
+	stored, all, err := s.spread(ctx, raw)
 	if err != nil {
 		return err
 	}
@@ -101,12 +103,12 @@ func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modul
 	if err != nil {
 		return err
 	}
-	return in.SendAndClose(&modulev1.PushResponse{Bundle: res.GetBundle(), Servers: uint32(stored)})
+	return in.SendAndClose(&modulev1.PushResponse{Bundle: bundleToAPI(res.GetBundle()), Servers: uint32(stored)})
 }
 
 // spread has the other servers store a bundle. It returns how many have it, this one
 // included, and how many there are.
-func (s *Service) spread(ctx context.Context, raw, signature []byte) (stored, all int, err error) {
+func (s *Service) spread(ctx context.Context, raw []byte) (stored, all int, err error) {
 	others, err := s.cfg.Others()
 	if err != nil {
 		return 0, 0, err
@@ -116,7 +118,7 @@ func (s *Service) spread(ctx context.Context, raw, signature []byte) (stored, al
 	done := make(chan error, len(others))
 	var wg sync.WaitGroup
 	for _, x := range others {
-		wg.Go(func() { done <- send(ctx, x, raw, signature) })
+		wg.Go(func() { done <- send(ctx, x, raw) })
 	}
 	wg.Wait()
 	close(done)
@@ -129,15 +131,12 @@ func (s *Service) spread(ctx context.Context, raw, signature []byte) (stored, al
 	return stored, 1 + len(others), nil
 }
 
-func send(ctx context.Context, to modulesvc.ModulesClient, raw, signature []byte) error {
+func send(ctx context.Context, to modulesvc.ModulesClient, raw []byte) error {
 	stream, err := to.Store(ctx)
 	if err != nil {
 		return err
 	}
-	err = stream.Send(&modulev1.PushRequest{Signature: signature})
-	if err == nil {
-		_, err = chunks.Writer(func(p []byte) error { return stream.Send(&modulev1.PushRequest{Data: p}) }).Write(raw)
-	}
+	_, err = chunks.Writer(func(p []byte) error { return stream.Send(&modulev1.StoreRequest{Data: p}) }).Write(raw)
 	if err != nil && !errors.Is(err, io.EOF) { // whose reason comes with the answer
 		return err
 	}
@@ -145,17 +144,21 @@ func send(ctx context.Context, to modulesvc.ModulesClient, raw, signature []byte
 	return err
 }
 
-// Store implements the service.
-func (s *Service) Store(in grpc.ClientStreamingServer[modulev1.PushRequest, modulev1.PushResponse]) error {
-	if _, _, _, err := s.receive(in.Recv); err != nil {
+// Store saves a bundle that another server is replicating.
+func (s *Service) Store(in grpc.ClientStreamingServer[modulev1.StoreRequest, modulev1.StoreResponse]) error {
+	_, _, err := s.receiveBundle(func() ([]byte, error) {
+		m, err := in.Recv()
+		return m.GetData(), err
+	})
+	if err != nil {
 		return err
 	}
-	return in.SendAndClose(new(modulev1.PushResponse))
+	return in.SendAndClose(new(modulev1.StoreResponse))
 }
 
 // Pull implements the service. What this server lacks it gets from another one first.
 func (s *Service) Pull(req *modulev1.PullRequest, out grpc.ServerStreamingServer[modulev1.PullResponse]) error {
-	raw, err := s.bytes(out.Context(), req.GetDigest(), req.GetHere())
+	raw, err := s.bytes(out.Context(), req.GetDigest(), req.GetLocalOnly())
 	if err != nil {
 		return err
 	}
@@ -204,7 +207,7 @@ func (s *Service) fetch(ctx context.Context, d modbundle.Digest) ([]byte, error)
 		return nil, err
 	}
 	for _, x := range others {
-		raw, _, err := modbundle.Receive(ctx, x, &modulev1.PullRequest{Digest: d.String(), Here: true})
+		raw, _, err := modbundle.Receive(ctx, x, &modulev1.PullRequest{Digest: d.String(), LocalOnly: true})
 		if err == nil && modbundle.DigestOf(raw) == d {
 			return raw, s.cfg.Blobs.Put(d, raw)
 		}

@@ -4,9 +4,10 @@
 // 	protoc        v3.21.12
 // source: trivet/command/v1/command.proto
 
-// The commands of the replicated log and the rows they make. Nothing here is
-// served over the network by itself; the snapshot format and the forwarding
-// between servers use the same messages.
+// Package trivet.command.v1 is the storage schema of the manager: the commands
+// in the Raft log, the rows they produce and the snapshot format. It is not a
+// public API. Times are Unix nanoseconds on the leader's clock, and durations
+// are nanoseconds.
 
 package commandv1
 
@@ -26,8 +27,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Entry is the payload of one Raft log entry. Its commands are applied in
-// order and become visible to readers together.
+// Entry is the payload of one Raft log entry. Its commands are applied in order
+// and become visible atomically.
 type Entry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Commands      []*Command             `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`
@@ -72,26 +73,24 @@ func (x *Entry) GetCommands() []*Command {
 	return nil
 }
 
-// Command asks the state machine for one change. Time, ids and randomness are
-// stamped by the leader; the state machine has no other source of them.
+// Command requests one change to the state. The leader stamps times and IDs,
+// because the state machine has no clock or source of randomness.
 type Command struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Format of the command. A replica that meets a higher one than it knows
-	// stops, because applying it differently from its peers would be worse.
+	// The command version. A replica stops at a version it does not support, so
+	// that it cannot diverge from its peers.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	// Makes the command safe to repeat. Absent: not deduplicated.
+	// If set, makes the command safe to retry.
 	RequestId *RequestId `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// SPIFFE URI of the authenticated caller; empty for the leader itself.
+	// The caller's SPIFFE URI, or empty for the leader's own commands.
 	Identity string `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
-	// Leader's clock, unix nanoseconds, never less than that of an earlier
-	// command of the same leader.
+	// Never decreases between commands of the same leader.
 	Time int64 `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
-	// The term under which an actor decided this; refused when the log entry's
-	// own term differs. 0: not fenced.
+	// If nonzero, the command is rejected unless its log entry has this term.
 	ExpectedTerm uint64 `protobuf:"varint,5,opt,name=expected_term,json=expectedTerm,proto3" json:"expected_term,omitempty"`
-	// A fresh UUID v4, for operations that create something whose id the caller
-	// does not choose. The leader makes it, unless the server that took the call
-	// did: clients' sessions have ids that show whose they are.
+	// A new UUID for operations that create a row with a generated ID. The leader
+	// sets it unless the server that received the RPC already has, as it does for
+	// client sessions, whose IDs encode their owner.
 	StampedId string `protobuf:"bytes,6,opt,name=stamped_id,json=stampedId,proto3" json:"stamped_id,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
@@ -125,16 +124,17 @@ type Command struct {
 	//	*Command_SetLimits
 	//	*Command_RecordAudit
 	//	*Command_PutBundle
-	//	*Command_DeployModule
 	//	*Command_UndeployModule
 	//	*Command_DeleteModule
-	//	*Command_OrderInstances
+	//	*Command_AssignInstances
 	//	*Command_ReportInstance
 	//	*Command_ResetInstances
 	//	*Command_StartRollout
 	//	*Command_ControlRollout
 	//	*Command_AdvanceRollout
-	//	*Command_ReportCheck
+	//	*Command_ReportPreflight
+	//	*Command_SetNodePresence
+	//	*Command_UpgradeProbe
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -489,15 +489,6 @@ func (x *Command) GetPutBundle() *PutBundle {
 	return nil
 }
 
-func (x *Command) GetDeployModule() *DeployModule {
-	if x != nil {
-		if x, ok := x.Op.(*Command_DeployModule); ok {
-			return x.DeployModule
-		}
-	}
-	return nil
-}
-
 func (x *Command) GetUndeployModule() *UndeployModule {
 	if x != nil {
 		if x, ok := x.Op.(*Command_UndeployModule); ok {
@@ -516,10 +507,10 @@ func (x *Command) GetDeleteModule() *DeleteModule {
 	return nil
 }
 
-func (x *Command) GetOrderInstances() *OrderInstances {
+func (x *Command) GetAssignInstances() *AssignInstances {
 	if x != nil {
-		if x, ok := x.Op.(*Command_OrderInstances); ok {
-			return x.OrderInstances
+		if x, ok := x.Op.(*Command_AssignInstances); ok {
+			return x.AssignInstances
 		}
 	}
 	return nil
@@ -570,10 +561,28 @@ func (x *Command) GetAdvanceRollout() *AdvanceRollout {
 	return nil
 }
 
-func (x *Command) GetReportCheck() *ReportCheck {
+func (x *Command) GetReportPreflight() *ReportPreflight {
 	if x != nil {
-		if x, ok := x.Op.(*Command_ReportCheck); ok {
-			return x.ReportCheck
+		if x, ok := x.Op.(*Command_ReportPreflight); ok {
+			return x.ReportPreflight
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetNodePresence() *SetNodePresence {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetNodePresence); ok {
+			return x.SetNodePresence
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetUpgradeProbe() *UpgradeProbe {
+	if x != nil {
+		if x, ok := x.Op.(*Command_UpgradeProbe); ok {
+			return x.UpgradeProbe
 		}
 	}
 	return nil
@@ -703,10 +712,6 @@ type Command_PutBundle struct {
 	PutBundle *PutBundle `protobuf:"bytes,96,opt,name=put_bundle,json=putBundle,proto3,oneof"`
 }
 
-type Command_DeployModule struct {
-	DeployModule *DeployModule `protobuf:"bytes,98,opt,name=deploy_module,json=deployModule,proto3,oneof"`
-}
-
 type Command_UndeployModule struct {
 	UndeployModule *UndeployModule `protobuf:"bytes,99,opt,name=undeploy_module,json=undeployModule,proto3,oneof"`
 }
@@ -715,8 +720,8 @@ type Command_DeleteModule struct {
 	DeleteModule *DeleteModule `protobuf:"bytes,100,opt,name=delete_module,json=deleteModule,proto3,oneof"`
 }
 
-type Command_OrderInstances struct {
-	OrderInstances *OrderInstances `protobuf:"bytes,101,opt,name=order_instances,json=orderInstances,proto3,oneof"`
+type Command_AssignInstances struct {
+	AssignInstances *AssignInstances `protobuf:"bytes,101,opt,name=assign_instances,json=assignInstances,proto3,oneof"`
 }
 
 type Command_ReportInstance struct {
@@ -739,8 +744,16 @@ type Command_AdvanceRollout struct {
 	AdvanceRollout *AdvanceRollout `protobuf:"bytes,106,opt,name=advance_rollout,json=advanceRollout,proto3,oneof"`
 }
 
-type Command_ReportCheck struct {
-	ReportCheck *ReportCheck `protobuf:"bytes,107,opt,name=report_check,json=reportCheck,proto3,oneof"`
+type Command_ReportPreflight struct {
+	ReportPreflight *ReportPreflight `protobuf:"bytes,107,opt,name=report_preflight,json=reportPreflight,proto3,oneof"`
+}
+
+type Command_SetNodePresence struct {
+	SetNodePresence *SetNodePresence `protobuf:"bytes,108,opt,name=set_node_presence,json=setNodePresence,proto3,oneof"`
+}
+
+type Command_UpgradeProbe struct {
+	UpgradeProbe *UpgradeProbe `protobuf:"bytes,127,opt,name=upgrade_probe,json=upgradeProbe,proto3,oneof"`
 }
 
 func (*Command_InitCluster) isCommand_Op() {}
@@ -803,13 +816,11 @@ func (*Command_RecordAudit) isCommand_Op() {}
 
 func (*Command_PutBundle) isCommand_Op() {}
 
-func (*Command_DeployModule) isCommand_Op() {}
-
 func (*Command_UndeployModule) isCommand_Op() {}
 
 func (*Command_DeleteModule) isCommand_Op() {}
 
-func (*Command_OrderInstances) isCommand_Op() {}
+func (*Command_AssignInstances) isCommand_Op() {}
 
 func (*Command_ReportInstance) isCommand_Op() {}
 
@@ -821,21 +832,24 @@ func (*Command_ControlRollout) isCommand_Op() {}
 
 func (*Command_AdvanceRollout) isCommand_Op() {}
 
-func (*Command_ReportCheck) isCommand_Op() {}
+func (*Command_ReportPreflight) isCommand_Op() {}
 
-// RequestId numbers the commands of one writer. The state machine keeps the
-// results of all numbers at or above `lowest` and answers a repetition with
-// the stored result.
+func (*Command_SetNodePresence) isCommand_Op() {}
+
+func (*Command_UpgradeProbe) isCommand_Op() {}
+
+// RequestId numbers the commands of one writer. The state machine stores the
+// results from `lowest` upward and returns them to retries.
 type RequestId struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Who numbers: "<role>/<name>/<boot id>".
+	// "<role>/<name>/<boot id>".
 	Writer string `protobuf:"bytes,1,opt,name=writer,proto3" json:"writer,omitempty"`
-	// Starts at 1, grows by one per command.
+	// Starts at 1 and increases by one per command.
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// The lowest number whose answer the writer still waits for.
+	// The lowest number whose result the writer is still waiting for.
 	Lowest uint64 `protobuf:"varint,3,opt,name=lowest,proto3" json:"lowest,omitempty"`
-	// Digest of the operation as the writer sent it, before any stamp. Another
-	// digest under the same number is refused.
+	// The digest of the operation before stamping. Reusing a number with a
+	// different digest is an error.
 	PayloadDigest []byte `protobuf:"bytes,4,opt,name=payload_digest,json=payloadDigest,proto3" json:"payload_digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -899,12 +913,11 @@ func (x *RequestId) GetPayloadDigest() []byte {
 	return nil
 }
 
-// InitCluster is the first command of a cluster. Repeating it with the same
-// id changes nothing.
+// InitCluster is the first command of a cluster. It is idempotent.
 type InitCluster struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Key of the payload hashes in the dedupe table, 32 random bytes.
+	// 32 random bytes that key the payload hashes in the dedupe table.
 	DedupeKey     []byte `protobuf:"bytes,2,opt,name=dedupe_key,json=dedupeKey,proto3" json:"dedupe_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -954,15 +967,13 @@ func (x *InitCluster) GetDedupeKey() []byte {
 	return nil
 }
 
-// PutServer records a server's incarnation. Results that the one before waited
-// for are dropped: nobody can ask for them any more; since version 2 what comes
-// under its numbers later is refused.
+// PutServer registers a server process. It drops the stored results of the
+// previous process and rejects that process's later commands.
 type PutServer struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Server *ServerRow             `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	// Only if the row is at this revision; 0: only if there is none. A registration
-	// of an earlier process that was on its way for long must not undo a later
-	// one. Since version 2; earlier rules do not look at it.
+	// Compare-and-set, as in PutConfig. It keeps a delayed registration from
+	// overwriting a newer one.
 	IfModifyRevision *uint64 `protobuf:"varint,2,opt,name=if_modify_revision,json=ifModifyRevision,proto3,oneof" json:"if_modify_revision,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -1012,12 +1023,13 @@ func (x *PutServer) GetIfModifyRevision() uint64 {
 	return 0
 }
 
+// PutConfig sets a configuration key.
 type PutConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// Compare-and-set: the row's modify_revision must equal this. Absent: no
-	// condition. 0: the key must not exist.
+	// If set, the row must have this modify_revision. Zero means that the row
+	// must not exist.
 	IfModifyRevision *uint64 `protobuf:"varint,3,opt,name=if_modify_revision,json=ifModifyRevision,proto3,oneof" json:"if_modify_revision,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -1074,6 +1086,7 @@ func (x *PutConfig) GetIfModifyRevision() uint64 {
 	return 0
 }
 
+// DeleteConfig deletes a configuration key.
 type DeleteConfig struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Key              string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1126,7 +1139,7 @@ func (x *DeleteConfig) GetIfModifyRevision() uint64 {
 	return 0
 }
 
-// PutIdentity narrows what the certificate of an identity may do.
+// PutIdentity denies an identity or lifts the denial.
 type PutIdentity struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
@@ -1187,17 +1200,18 @@ func (x *PutIdentity) GetReason() string {
 	return ""
 }
 
+// CreateToken creates an enrollment token.
 type CreateToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id is the public half, secret_hash the SHA-256 of the secret half.
-	Id         string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The public part of the token.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The SHA-256 of the secret part.
 	SecretHash []byte `protobuf:"bytes,2,opt,name=secret_hash,json=secretHash,proto3" json:"secret_hash,omitempty"`
 	Role       string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
-	// Glob of the names that may be enrolled with it.
-	NameGlob string `protobuf:"bytes,4,opt,name=name_glob,json=nameGlob,proto3" json:"name_glob,omitempty"`
-	Uses     uint32 `protobuf:"varint,5,opt,name=uses,proto3" json:"uses,omitempty"`
-	// Unix nanoseconds.
-	ExpiresAt     int64 `protobuf:"varint,6,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	// Matches the names that the token may enroll.
+	NameGlob      string `protobuf:"bytes,4,opt,name=name_glob,json=nameGlob,proto3" json:"name_glob,omitempty"`
+	Uses          uint32 `protobuf:"varint,5,opt,name=uses,proto3" json:"uses,omitempty"`
+	ExpiresAt     int64  `protobuf:"varint,6,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1274,14 +1288,15 @@ func (x *CreateToken) GetExpiresAt() int64 {
 	return 0
 }
 
+// ConsumeToken spends one use of an enrollment token.
 type ConsumeToken struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Id         string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	SecretHash []byte                 `protobuf:"bytes,2,opt,name=secret_hash,json=secretHash,proto3" json:"secret_hash,omitempty"`
 	Role       string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
 	Name       string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	// Digest of the public key that is being enrolled; the same key may present
-	// a used token again and gets the same answer.
+	// The digest of the public key being enrolled. A retry with the same key does
+	// not spend another use.
 	KeyDigest     []byte `protobuf:"bytes,5,opt,name=key_digest,json=keyDigest,proto3" json:"key_digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1352,6 +1367,7 @@ func (x *ConsumeToken) GetKeyDigest() []byte {
 	return nil
 }
 
+// RevokeToken revokes an enrollment token.
 type RevokeToken struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1396,11 +1412,11 @@ func (x *RevokeToken) GetId() string {
 	return ""
 }
 
+// ArriveClient creates a client session.
 type ArriveClient struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Info  *manager.ClientInfo    `protobuf:"bytes,1,opt,name=info,proto3" json:"info,omitempty"`
-	// Marks everything this session makes as coming from a peer without a
-	// certificate.
+	// Whether the client connected without a certificate.
 	Compat        bool `protobuf:"varint,2,opt,name=compat,proto3" json:"compat,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1450,13 +1466,14 @@ func (x *ArriveClient) GetCompat() bool {
 	return false
 }
 
+// ArriveAgent creates or updates an agent session.
 type ArriveAgent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Info  *manager.AgentInfo     `protobuf:"bytes,1,opt,name=info,proto3" json:"info,omitempty"`
-	// ReconnectAgent: restore under this id if absent.
+	// Set by ReconnectAgent to recreate the session under its previous ID.
 	SessionId string `protobuf:"bytes,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	Compat    bool   `protobuf:"varint,3,opt,name=compat,proto3" json:"compat,omitempty"`
-	// Sealed environments of the containers, whose own maps are empty then.
+	// The encrypted container environments. If set, those in info are empty.
 	SealedEnvironments []byte `protobuf:"bytes,4,opt,name=sealed_environments,json=sealedEnvironments,proto3" json:"sealed_environments,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -1520,6 +1537,7 @@ func (x *ArriveAgent) GetSealedEnvironments() []byte {
 	return nil
 }
 
+// Depart deletes a session and its intercepts.
 type Depart struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -1564,8 +1582,8 @@ func (x *Depart) GetSessionId() string {
 	return ""
 }
 
-// ExpireSessions removes sessions whose time has run out. A session that
-// changed since the leader looked is left alone.
+// ExpireSessions deletes timed-out sessions, except those that changed after
+// the leader read them.
 type ExpireSessions struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Items         []*ExpireSessions_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
@@ -1610,6 +1628,7 @@ func (x *ExpireSessions) GetItems() []*ExpireSessions_Item {
 	return nil
 }
 
+// SetGeneration records which Telepresence protocol variant a peer uses.
 type SetGeneration struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -1662,13 +1681,14 @@ func (x *SetGeneration) GetGeneration() Generation {
 	return Generation_GENERATION_UNSPECIFIED
 }
 
+// CreateIntercept creates an intercept for a client session.
 type CreateIntercept struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	Spec      *manager.InterceptSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Displace a conflicting intercept whose owner is away.
+	// Displace conflicting intercepts whose owners are away.
 	Force bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
-	// Nanoseconds; 0 = as long as the session lives.
+	// The maximum lifetime, or zero for the lifetime of the session.
 	Lease         int64 `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1732,12 +1752,13 @@ func (x *CreateIntercept) GetLease() int64 {
 	return 0
 }
 
+// RemoveIntercept deletes an intercept. Its owner sets session_id and name; an
+// operator sets id.
 type RemoveIntercept struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Owner's form: session and name. Operator's form: id alone.
-	SessionId     string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Id            string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Id            string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1793,10 +1814,11 @@ func (x *RemoveIntercept) GetId() string {
 	return ""
 }
 
+// ReviewIntercept records an agent's approval or rejection of an intercept.
 type ReviewIntercept struct {
 	state  protoimpl.MessageState          `protogen:"open.v1"`
 	Review *manager.ReviewInterceptRequest `protobuf:"bytes,1,opt,name=review,proto3" json:"review,omitempty"`
-	// The sealed environment; the review's own map is empty then.
+	// The encrypted environment. If set, the one in review is empty.
 	SealedEnvironment []byte `protobuf:"bytes,2,opt,name=sealed_environment,json=sealedEnvironment,proto3" json:"sealed_environment,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1846,8 +1868,8 @@ func (x *ReviewIntercept) GetSealedEnvironment() []byte {
 	return nil
 }
 
-// SetIntercept is the intercept actor's decision. It applies only to the row
-// as the actor saw it.
+// SetIntercept applies a decision of the intercept's actor, provided that the
+// row is still at seen_modify_revision.
 type SetIntercept struct {
 	state              protoimpl.MessageState           `protogen:"open.v1"`
 	Id                 string                           `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1855,9 +1877,9 @@ type SetIntercept struct {
 	Disposition        manager.InterceptDispositionType `protobuf:"varint,3,opt,name=disposition,proto3,enum=telepresence.manager.InterceptDispositionType" json:"disposition,omitempty"`
 	Message            string                           `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	OwnerState         OwnerState                       `protobuf:"varint,5,opt,name=owner_state,json=ownerState,proto3,enum=trivet.command.v1.OwnerState" json:"owner_state,omitempty"`
-	// Also forget which agent serves it.
+	// Also clear the serving agent.
 	ClearAgent bool `protobuf:"varint,6,opt,name=clear_agent,json=clearAgent,proto3" json:"clear_agent,omitempty"`
-	// The intercept's lease ran out: remove it instead.
+	// Delete the intercept, because its lease has expired.
 	Remove        bool `protobuf:"varint,7,opt,name=remove,proto3" json:"remove,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1942,6 +1964,7 @@ func (x *SetIntercept) GetRemove() bool {
 	return false
 }
 
+// PutNode registers a node.
 type PutNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          *NodeRow               `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -1986,7 +2009,7 @@ func (x *PutNode) GetNode() *NodeRow {
 	return nil
 }
 
-// ReportWorkloads replaces everything that one node said about workloads.
+// ReportWorkloads replaces the workloads reported by one node.
 type ReportWorkloads struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -2039,6 +2062,7 @@ func (x *ReportWorkloads) GetWorkloads() []*WorkloadReport {
 	return nil
 }
 
+// WorkloadReport lists the pods of a workload on one node.
 type WorkloadReport struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -2107,6 +2131,7 @@ func (x *WorkloadReport) GetPods() []*Pod {
 	return nil
 }
 
+// EnsureAgent requests agents for the pods of a workload.
 type EnsureAgent struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -2167,14 +2192,14 @@ func (x *EnsureAgent) GetName() string {
 	return ""
 }
 
-// UninstallAgents takes back what EnsureAgent asked for. Unless all workloads
-// that it names are there nothing changes.
+// UninstallAgents reverses EnsureAgent. It changes nothing if any named
+// workload does not exist.
 type UninstallAgents struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of a client.
+	// The caller's client session.
 	SessionId string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Workloads; empty: all of the namespace.
+	// Workload names, or empty for all workloads in the namespace.
 	Names         []string `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2231,6 +2256,7 @@ func (x *UninstallAgents) GetNames() []string {
 	return nil
 }
 
+// RemoveNode deletes a node with its pods and module instances.
 type RemoveNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2275,9 +2301,8 @@ func (x *RemoveNode) GetName() string {
 	return ""
 }
 
-// RemoveServer forgets a server that left the Raft configuration, and the
-// results that the incarnation waited for that its row names; what comes under
-// its numbers later is refused.
+// RemoveServer deletes a server that has left the Raft configuration, drops its
+// stored results and rejects its later commands.
 type RemoveServer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2322,12 +2347,12 @@ func (x *RemoveServer) GetId() string {
 	return ""
 }
 
-// PutKey stores a key of the cluster. What is secret in it is sealed: no
-// replica can read it by the state alone.
+// PutKey stores a cluster key. The private part is sealed and cannot be
+// recovered from the state alone.
 type PutKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   *KeyRow                `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Compare-and-set as in PutConfig.
+	// Compare-and-set, as in PutConfig.
 	IfModifyRevision *uint64 `protobuf:"varint,2,opt,name=if_modify_revision,json=ifModifyRevision,proto3,oneof" json:"if_modify_revision,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -2377,6 +2402,7 @@ func (x *PutKey) GetIfModifyRevision() uint64 {
 	return 0
 }
 
+// DeleteKey deletes an inactive cluster key.
 type DeleteKey struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Id               string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2429,6 +2455,7 @@ func (x *DeleteKey) GetIfModifyRevision() uint64 {
 	return 0
 }
 
+// PutPolicy creates or replaces an intercept policy.
 type PutPolicy struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Policy           *PolicyRow             `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
@@ -2481,6 +2508,7 @@ func (x *PutPolicy) GetIfModifyRevision() uint64 {
 	return 0
 }
 
+// DeletePolicy deletes an intercept policy.
 type DeletePolicy struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Name             string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2533,13 +2561,11 @@ func (x *DeletePolicy) GetIfModifyRevision() uint64 {
 	return 0
 }
 
-// SetLimits replaces the limits of the cluster; a field that is 0 means the
-// default.
+// SetLimits replaces the cluster's limits.
 type SetLimits struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Limits *Limits                `protobuf:"bytes,1,opt,name=limits,proto3" json:"limits,omitempty"`
-	// The limits that hold, defaults filled in, as the caller saw them; refused
-	// if they have changed since. Absent: no condition.
+	// If set, the effective limits, including defaults, must equal these.
 	IfLimits      *Limits `protobuf:"bytes,2,opt,name=if_limits,json=ifLimits,proto3" json:"if_limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2589,16 +2615,16 @@ func (x *SetLimits) GetIfLimits() *Limits {
 	return nil
 }
 
-// RecordAudit notes an action that changes nothing here: a snapshot that was
-// saved, a debug call, a certificate that was issued.
+// RecordAudit audits an action that does not otherwise change the state, such
+// as saving a snapshot or issuing a certificate.
 type RecordAudit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Class AuditClass             `protobuf:"varint,1,opt,name=class,proto3,enum=trivet.command.v1.AuditClass" json:"class,omitempty"`
-	// What was done, such as "snapshot.save".
+	// For example "snapshot.save".
 	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
-	// To what.
+	// The object of the action.
 	Subject string `protobuf:"bytes,3,opt,name=subject,proto3" json:"subject,omitempty"`
-	// Anything else worth keeping; never a secret.
+	// Must not contain secrets.
 	Detail        string `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2662,18 +2688,56 @@ func (x *RecordAudit) GetDetail() string {
 	return ""
 }
 
-// Result is the outcome of one command. Refusals are results, not errors: all
-// replicas agree on them.
+// UpgradeProbe is a no-op that only tests propose. It requires the newest
+// command version, so it exercises version gating during a rolling upgrade.
+type UpgradeProbe struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpgradeProbe) Reset() {
+	*x = UpgradeProbe{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpgradeProbe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpgradeProbe) ProtoMessage() {}
+
+func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpgradeProbe.ProtoReflect.Descriptor instead.
+func (*UpgradeProbe) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
+}
+
+// Result is the outcome of one command. A rejection is a result too, and is the
+// same on every replica.
 type Result struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The revision of the command.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Code     Code   `protobuf:"varint,2,opt,name=code,proto3,enum=trivet.command.v1.Code" json:"code,omitempty"`
-	// UPPER_SNAKE, stable; empty when code is OK.
+	// A stable UPPER_SNAKE_CASE identifier, empty on success.
 	Reason  string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	Hint    string `protobuf:"bytes,5,opt,name=hint,proto3" json:"hint,omitempty"`
-	// True when this is the stored answer to an earlier sending of the command.
+	// Whether this is the stored result of an earlier attempt.
 	Repeated bool `protobuf:"varint,6,opt,name=repeated,proto3" json:"repeated,omitempty"`
 	// Types that are valid to be assigned to Row:
 	//
@@ -2696,7 +2760,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2708,7 +2772,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2721,7 +2785,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -2967,7 +3031,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3043,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3015,7 +3079,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xec\x17\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xcd\x18\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3061,17 +3125,18 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"set_limits\x18U \x01(\v2\x1c.trivet.command.v1.SetLimitsH\x00R\tsetLimits\x12C\n" +
 	"\frecord_audit\x18V \x01(\v2\x1e.trivet.command.v1.RecordAuditH\x00R\vrecordAudit\x12=\n" +
 	"\n" +
-	"put_bundle\x18` \x01(\v2\x1c.trivet.command.v1.PutBundleH\x00R\tputBundle\x12F\n" +
-	"\rdeploy_module\x18b \x01(\v2\x1f.trivet.command.v1.DeployModuleH\x00R\fdeployModule\x12L\n" +
+	"put_bundle\x18` \x01(\v2\x1c.trivet.command.v1.PutBundleH\x00R\tputBundle\x12L\n" +
 	"\x0fundeploy_module\x18c \x01(\v2!.trivet.command.v1.UndeployModuleH\x00R\x0eundeployModule\x12F\n" +
-	"\rdelete_module\x18d \x01(\v2\x1f.trivet.command.v1.DeleteModuleH\x00R\fdeleteModule\x12L\n" +
-	"\x0forder_instances\x18e \x01(\v2!.trivet.command.v1.OrderInstancesH\x00R\x0eorderInstances\x12L\n" +
+	"\rdelete_module\x18d \x01(\v2\x1f.trivet.command.v1.DeleteModuleH\x00R\fdeleteModule\x12O\n" +
+	"\x10assign_instances\x18e \x01(\v2\".trivet.command.v1.AssignInstancesH\x00R\x0fassignInstances\x12L\n" +
 	"\x0freport_instance\x18f \x01(\v2!.trivet.command.v1.ReportInstanceH\x00R\x0ereportInstance\x12L\n" +
 	"\x0freset_instances\x18g \x01(\v2!.trivet.command.v1.ResetInstancesH\x00R\x0eresetInstances\x12F\n" +
 	"\rstart_rollout\x18h \x01(\v2\x1f.trivet.command.v1.StartRolloutH\x00R\fstartRollout\x12L\n" +
 	"\x0fcontrol_rollout\x18i \x01(\v2!.trivet.command.v1.ControlRolloutH\x00R\x0econtrolRollout\x12L\n" +
-	"\x0fadvance_rollout\x18j \x01(\v2!.trivet.command.v1.AdvanceRolloutH\x00R\x0eadvanceRollout\x12C\n" +
-	"\freport_check\x18k \x01(\v2\x1e.trivet.command.v1.ReportCheckH\x00R\vreportCheckB\x04\n" +
+	"\x0fadvance_rollout\x18j \x01(\v2!.trivet.command.v1.AdvanceRolloutH\x00R\x0eadvanceRollout\x12O\n" +
+	"\x10report_preflight\x18k \x01(\v2\".trivet.command.v1.ReportPreflightH\x00R\x0freportPreflight\x12P\n" +
+	"\x11set_node_presence\x18l \x01(\v2\".trivet.command.v1.SetNodePresenceH\x00R\x0fsetNodePresence\x12F\n" +
+	"\rupgrade_probe\x18\x7f \x01(\v2\x1f.trivet.command.v1.UpgradeProbeH\x00R\fupgradeProbeB\x04\n" +
 	"\x02op\"z\n" +
 	"\tRequestId\x12\x16\n" +
 	"\x06writer\x18\x01 \x01(\tR\x06writer\x12\x16\n" +
@@ -3215,7 +3280,8 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x16\n" +
-	"\x06detail\x18\x04 \x01(\tR\x06detail\"\xdd\x06\n" +
+	"\x06detail\x18\x04 \x01(\tR\x06detail\"\x0e\n" +
+	"\fUpgradeProbe\"\xdd\x06\n" +
 	"\x06Result\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12+\n" +
 	"\x04code\x18\x02 \x01(\x0e2\x17.trivet.command.v1.CodeR\x04code\x12\x16\n" +
@@ -3249,7 +3315,7 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),                          // 0: trivet.command.v1.Entry
 	(*Command)(nil),                        // 1: trivet.command.v1.Command
@@ -3284,42 +3350,43 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*DeletePolicy)(nil),                   // 30: trivet.command.v1.DeletePolicy
 	(*SetLimits)(nil),                      // 31: trivet.command.v1.SetLimits
 	(*RecordAudit)(nil),                    // 32: trivet.command.v1.RecordAudit
-	(*Result)(nil),                         // 33: trivet.command.v1.Result
-	(*ExpireSessions_Item)(nil),            // 34: trivet.command.v1.ExpireSessions.Item
-	(*PutBundle)(nil),                      // 35: trivet.command.v1.PutBundle
-	(*DeployModule)(nil),                   // 36: trivet.command.v1.DeployModule
+	(*UpgradeProbe)(nil),                   // 33: trivet.command.v1.UpgradeProbe
+	(*Result)(nil),                         // 34: trivet.command.v1.Result
+	(*ExpireSessions_Item)(nil),            // 35: trivet.command.v1.ExpireSessions.Item
+	(*PutBundle)(nil),                      // 36: trivet.command.v1.PutBundle
 	(*UndeployModule)(nil),                 // 37: trivet.command.v1.UndeployModule
 	(*DeleteModule)(nil),                   // 38: trivet.command.v1.DeleteModule
-	(*OrderInstances)(nil),                 // 39: trivet.command.v1.OrderInstances
+	(*AssignInstances)(nil),                // 39: trivet.command.v1.AssignInstances
 	(*ReportInstance)(nil),                 // 40: trivet.command.v1.ReportInstance
 	(*ResetInstances)(nil),                 // 41: trivet.command.v1.ResetInstances
 	(*StartRollout)(nil),                   // 42: trivet.command.v1.StartRollout
 	(*ControlRollout)(nil),                 // 43: trivet.command.v1.ControlRollout
 	(*AdvanceRollout)(nil),                 // 44: trivet.command.v1.AdvanceRollout
-	(*ReportCheck)(nil),                    // 45: trivet.command.v1.ReportCheck
-	(*ServerRow)(nil),                      // 46: trivet.command.v1.ServerRow
-	(*manager.ClientInfo)(nil),             // 47: telepresence.manager.ClientInfo
-	(*manager.AgentInfo)(nil),              // 48: telepresence.manager.AgentInfo
-	(Generation)(0),                        // 49: trivet.command.v1.Generation
-	(*manager.InterceptSpec)(nil),          // 50: telepresence.manager.InterceptSpec
-	(*manager.ReviewInterceptRequest)(nil), // 51: telepresence.manager.ReviewInterceptRequest
-	(manager.InterceptDispositionType)(0),  // 52: telepresence.manager.InterceptDispositionType
-	(OwnerState)(0),                        // 53: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),                        // 54: trivet.command.v1.NodeRow
-	(*Pod)(nil),                            // 55: trivet.command.v1.Pod
-	(*KeyRow)(nil),                         // 56: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),                      // 57: trivet.command.v1.PolicyRow
-	(*Limits)(nil),                         // 58: trivet.command.v1.Limits
-	(AuditClass)(0),                        // 59: trivet.command.v1.AuditClass
-	(Code)(0),                              // 60: trivet.command.v1.Code
-	(*SessionRow)(nil),                     // 61: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),                   // 62: trivet.command.v1.InterceptRow
-	(*WorkloadRow)(nil),                    // 63: trivet.command.v1.WorkloadRow
-	(*ConfigRow)(nil),                      // 64: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),                       // 65: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),                      // 66: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),                      // 67: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),                     // 68: trivet.command.v1.RolloutRow
+	(*ReportPreflight)(nil),                // 45: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),                // 46: trivet.command.v1.SetNodePresence
+	(*ServerRow)(nil),                      // 47: trivet.command.v1.ServerRow
+	(*manager.ClientInfo)(nil),             // 48: telepresence.manager.ClientInfo
+	(*manager.AgentInfo)(nil),              // 49: telepresence.manager.AgentInfo
+	(Generation)(0),                        // 50: trivet.command.v1.Generation
+	(*manager.InterceptSpec)(nil),          // 51: telepresence.manager.InterceptSpec
+	(*manager.ReviewInterceptRequest)(nil), // 52: telepresence.manager.ReviewInterceptRequest
+	(manager.InterceptDispositionType)(0),  // 53: telepresence.manager.InterceptDispositionType
+	(OwnerState)(0),                        // 54: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),                        // 55: trivet.command.v1.NodeRow
+	(*Pod)(nil),                            // 56: trivet.command.v1.Pod
+	(*KeyRow)(nil),                         // 57: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),                      // 58: trivet.command.v1.PolicyRow
+	(*Limits)(nil),                         // 59: trivet.command.v1.Limits
+	(AuditClass)(0),                        // 60: trivet.command.v1.AuditClass
+	(Code)(0),                              // 61: trivet.command.v1.Code
+	(*SessionRow)(nil),                     // 62: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),                   // 63: trivet.command.v1.InterceptRow
+	(*WorkloadRow)(nil),                    // 64: trivet.command.v1.WorkloadRow
+	(*ConfigRow)(nil),                      // 65: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),                       // 66: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),                      // 67: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),                      // 68: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),                     // 69: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -3353,52 +3420,53 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	30, // 28: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
 	31, // 29: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
 	32, // 30: trivet.command.v1.Command.record_audit:type_name -> trivet.command.v1.RecordAudit
-	35, // 31: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	36, // 32: trivet.command.v1.Command.deploy_module:type_name -> trivet.command.v1.DeployModule
-	37, // 33: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	38, // 34: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	39, // 35: trivet.command.v1.Command.order_instances:type_name -> trivet.command.v1.OrderInstances
-	40, // 36: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	41, // 37: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	42, // 38: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	43, // 39: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	44, // 40: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	45, // 41: trivet.command.v1.Command.report_check:type_name -> trivet.command.v1.ReportCheck
-	46, // 42: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	47, // 43: trivet.command.v1.ArriveClient.info:type_name -> telepresence.manager.ClientInfo
-	48, // 44: trivet.command.v1.ArriveAgent.info:type_name -> telepresence.manager.AgentInfo
-	34, // 45: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	49, // 46: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	50, // 47: trivet.command.v1.CreateIntercept.spec:type_name -> telepresence.manager.InterceptSpec
-	51, // 48: trivet.command.v1.ReviewIntercept.review:type_name -> telepresence.manager.ReviewInterceptRequest
-	52, // 49: trivet.command.v1.SetIntercept.disposition:type_name -> telepresence.manager.InterceptDispositionType
-	53, // 50: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	54, // 51: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	22, // 52: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	55, // 53: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	56, // 54: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	57, // 55: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	58, // 56: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	58, // 57: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	59, // 58: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
-	60, // 59: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	61, // 60: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	62, // 61: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	54, // 62: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	63, // 63: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	64, // 64: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	65, // 65: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	46, // 66: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	56, // 67: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	57, // 68: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	66, // 69: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	67, // 70: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	68, // 71: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	72, // [72:72] is the sub-list for method output_type
-	72, // [72:72] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	36, // 31: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	37, // 32: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	38, // 33: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	39, // 34: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	40, // 35: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	41, // 36: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	42, // 37: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	43, // 38: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	44, // 39: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	45, // 40: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	46, // 41: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	33, // 42: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
+	47, // 43: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	48, // 44: trivet.command.v1.ArriveClient.info:type_name -> telepresence.manager.ClientInfo
+	49, // 45: trivet.command.v1.ArriveAgent.info:type_name -> telepresence.manager.AgentInfo
+	35, // 46: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	50, // 47: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	51, // 48: trivet.command.v1.CreateIntercept.spec:type_name -> telepresence.manager.InterceptSpec
+	52, // 49: trivet.command.v1.ReviewIntercept.review:type_name -> telepresence.manager.ReviewInterceptRequest
+	53, // 50: trivet.command.v1.SetIntercept.disposition:type_name -> telepresence.manager.InterceptDispositionType
+	54, // 51: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	55, // 52: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	22, // 53: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	56, // 54: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	57, // 55: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	58, // 56: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	59, // 57: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	59, // 58: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	60, // 59: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
+	61, // 60: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	62, // 61: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	63, // 62: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	55, // 63: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	64, // 64: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	65, // 65: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	66, // 66: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	47, // 67: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	57, // 68: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	58, // 69: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	67, // 70: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	68, // 71: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	69, // 72: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	73, // [73:73] is the sub-list for method output_type
+	73, // [73:73] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -3439,16 +3507,17 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_SetLimits)(nil),
 		(*Command_RecordAudit)(nil),
 		(*Command_PutBundle)(nil),
-		(*Command_DeployModule)(nil),
 		(*Command_UndeployModule)(nil),
 		(*Command_DeleteModule)(nil),
-		(*Command_OrderInstances)(nil),
+		(*Command_AssignInstances)(nil),
 		(*Command_ReportInstance)(nil),
 		(*Command_ResetInstances)(nil),
 		(*Command_StartRollout)(nil),
 		(*Command_ControlRollout)(nil),
 		(*Command_AdvanceRollout)(nil),
-		(*Command_ReportCheck)(nil),
+		(*Command_ReportPreflight)(nil),
+		(*Command_SetNodePresence)(nil),
+		(*Command_UpgradeProbe)(nil),
 	}
 	file_trivet_command_v1_command_proto_msgTypes[4].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[5].OneofWrappers = []any{}
@@ -3457,7 +3526,7 @@ func file_trivet_command_v1_command_proto_init() {
 	file_trivet_command_v1_command_proto_msgTypes[28].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[29].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[30].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[33].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[34].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -3477,7 +3546,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

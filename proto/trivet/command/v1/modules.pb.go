@@ -4,9 +4,7 @@
 // 	protoc        v3.21.12
 // source: trivet/command/v1/modules.proto
 
-// Modules, the bundles that they are made of, what each node was told of them,
-// and their rollouts: rows, and the operations that change them. The rules are in
-// the state machine's bundle.go, module.go, instance.go and rollout.go.
+// This file defines the rows and operations for modules and their rollouts.
 
 package commandv1
 
@@ -26,21 +24,22 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// RolloutState is the phase of a rollout.
 type RolloutState int32
 
 const (
 	RolloutState_ROLLOUT_STATE_UNSPECIFIED RolloutState = 0
 	RolloutState_ROLLOUT_STATE_RUNNING     RolloutState = 1
-	// No further node is reached.
+	// No further nodes are updated.
 	RolloutState_ROLLOUT_STATE_PAUSED RolloutState = 2
-	// The module's digest is now the new one.
+	// The new bundle has become the module's desired state.
 	RolloutState_ROLLOUT_STATE_DONE RolloutState = 3
-	// The leader ended it because too much went wrong; the module is as before.
+	// The leader ended the rollout. The module is unchanged.
 	RolloutState_ROLLOUT_STATE_ROLLED_BACK RolloutState = 4
-	// Somebody ended it; the module is as before.
+	// An operator ended the rollout. The module is unchanged.
 	RolloutState_ROLLOUT_STATE_ABORTED RolloutState = 5
-	// It has yet to begin: all nodes are asked whether they could run it.
-	RolloutState_ROLLOUT_STATE_CHECKING RolloutState = 6
+	// The nodes are checking the bundle. No wave has started.
+	RolloutState_ROLLOUT_STATE_PREFLIGHT RolloutState = 6
 )
 
 // Enum value maps for RolloutState.
@@ -52,7 +51,7 @@ var (
 		3: "ROLLOUT_STATE_DONE",
 		4: "ROLLOUT_STATE_ROLLED_BACK",
 		5: "ROLLOUT_STATE_ABORTED",
-		6: "ROLLOUT_STATE_CHECKING",
+		6: "ROLLOUT_STATE_PREFLIGHT",
 	}
 	RolloutState_value = map[string]int32{
 		"ROLLOUT_STATE_UNSPECIFIED": 0,
@@ -61,7 +60,7 @@ var (
 		"ROLLOUT_STATE_DONE":        3,
 		"ROLLOUT_STATE_ROLLED_BACK": 4,
 		"ROLLOUT_STATE_ABORTED":     5,
-		"ROLLOUT_STATE_CHECKING":    6,
+		"ROLLOUT_STATE_PREFLIGHT":   6,
 	}
 )
 
@@ -92,21 +91,21 @@ func (RolloutState) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{0}
 }
 
-// BundleRow is a bundle that was pushed. Its bytes are on the servers' disks, not
-// in the replicated state.
+// BundleRow describes a pushed module bundle. The content is stored on the
+// servers' disks, outside the replicated state.
 type BundleRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "sha256:" and 64 hexadecimal digits.
+	// "sha256:" followed by 64 hexadecimal digits.
 	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	// Bytes.
+	// In bytes.
 	Size uint64 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	// Name and version in its manifest.
+	// The name and version come from the manifest.
 	Module  string `protobuf:"bytes,3,opt,name=module,proto3" json:"module,omitempty"`
 	Version string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
-	// ed25519, and the id of the key; both empty: nobody has signed it.
+	// The Ed25519 signature and its key ID. Both are empty if unsigned.
 	Signature []byte `protobuf:"bytes,5,opt,name=signature,proto3" json:"signature,omitempty"`
 	Signer    string `protobuf:"bytes,6,opt,name=signer,proto3" json:"signer,omitempty"`
-	// SPIFFE URI of who pushed it first, and when (unix nanoseconds).
+	// The SPIFFE URI of the first user to push the bundle.
 	PushedBy       string `protobuf:"bytes,7,opt,name=pushed_by,json=pushedBy,proto3" json:"pushed_by,omitempty"`
 	PushedAt       int64  `protobuf:"varint,8,opt,name=pushed_at,json=pushedAt,proto3" json:"pushed_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
@@ -215,27 +214,27 @@ func (x *BundleRow) GetModifyRevision() uint64 {
 	return 0
 }
 
-// ModuleRow is what is wanted of a module on all nodes that it selects but those
-// that an unfinished rollout has reached.
+// ModuleRow is the desired state of a module on every node that an unfinished
+// rollout has not reached.
 type ModuleRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Of the bundle that runs, or ran before the module was undeployed; empty: none
-	// was ever deployed everywhere.
+	// The bundle of the last completed rollout, if any. It is kept when the
+	// module is undeployed.
 	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// The other digest that was wanted before this one.
+	// The bundle that digest replaced.
 	PreviousDigest string `protobuf:"bytes,3,opt,name=previous_digest,json=previousDigest,proto3" json:"previous_digest,omitempty"`
 	// DEPLOYED or UNDEPLOYED.
 	State deployer.ModuleState `protobuf:"varint,4,opt,name=state,proto3,enum=tricorder.deployer.servicepb.ModuleState" json:"state,omitempty"`
-	// Revision of the command that last changed what is wanted. So it only grows,
-	// also when a module of the same name is deleted and made again.
+	// The revision at which the desired state last changed. It keeps increasing
+	// even if the module is deleted and recreated.
 	Generation uint64 `protobuf:"varint,5,opt,name=generation,proto3" json:"generation,omitempty"`
-	// SPIFFE URI of who changed it, and when.
+	// A SPIFFE URI, or empty for the leader.
 	ChangedBy      string `protobuf:"bytes,6,opt,name=changed_by,json=changedBy,proto3" json:"changed_by,omitempty"`
 	ChangedAt      int64  `protobuf:"varint,7,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,8,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,9,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	// Labels that a node must have; none: all nodes.
+	// The labels that a node must have. Empty selects all nodes.
 	Selector      map[string]string `protobuf:"bytes,10,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -341,30 +340,29 @@ func (x *ModuleRow) GetSelector() map[string]string {
 	return nil
 }
 
-// InstanceRow is what one node was told of one module, and what became of it. A
-// node without a row was told nothing, or has confirmed that nothing is left.
+// InstanceRow is the latest assignment of a module to a node, and its outcome.
+// It is deleted when the node confirms an undeploy.
 type InstanceRow struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
 	Node   string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Names the last order: revision of the command that made it. An answer counts
-	// only for the order that it names, and a node ignores orders with a lower one
-	// than it has seen.
+	// The revision of the assignment. Reports must carry it, and nodes ignore
+	// assignments older than the last one they saw.
 	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The bundle that it was told to run, or to take away.
+	// The bundle to start or stop.
 	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
-	// DEPLOYED or UNDEPLOYED: which of the two.
-	Wanted deployer.ModuleState `protobuf:"varint,5,opt,name=wanted,proto3,enum=tricorder.deployer.servicepb.ModuleState" json:"wanted,omitempty"`
-	// INIT: it has to be told (again). IN_PROGRESS: the order may be on its way.
+	// DEPLOYED or UNDEPLOYED.
+	DesiredState deployer.ModuleState `protobuf:"varint,5,opt,name=desired_state,json=desiredState,proto3,enum=tricorder.deployer.servicepb.ModuleState" json:"desired_state,omitempty"`
+	// INIT means that the instance needs a new assignment, IN_PROGRESS that the
+	// node has not responded yet.
 	State deployer.ModuleInstanceState `protobuf:"varint,6,opt,name=state,proto3,enum=tricorder.deployer.servicepb.ModuleInstanceState" json:"state,omitempty"`
-	// Why it failed last; empty after a success.
+	// The last error. A success clears it.
 	Message string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
-	// How often it was told the same.
-	Attempts uint32 `protobuf:"varint,8,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// Unix nanoseconds: the last order, and when it first had the state that it has
-	// reported last; 0: it has not answered yet.
-	OrderedAt      int64  `protobuf:"varint,9,opt,name=ordered_at,json=orderedAt,proto3" json:"ordered_at,omitempty"`
-	AnsweredAt     int64  `protobuf:"varint,12,opt,name=answered_at,json=answeredAt,proto3" json:"answered_at,omitempty"`
+	// The number of consecutive identical assignments.
+	Attempts   uint32 `protobuf:"varint,8,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	AssignedAt int64  `protobuf:"varint,9,opt,name=assigned_at,json=assignedAt,proto3" json:"assigned_at,omitempty"`
+	// When the node first reported its current state, or zero.
+	ReportedAt     int64  `protobuf:"varint,12,opt,name=reported_at,json=reportedAt,proto3" json:"reported_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,10,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,11,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -429,9 +427,9 @@ func (x *InstanceRow) GetDigest() string {
 	return ""
 }
 
-func (x *InstanceRow) GetWanted() deployer.ModuleState {
+func (x *InstanceRow) GetDesiredState() deployer.ModuleState {
 	if x != nil {
-		return x.Wanted
+		return x.DesiredState
 	}
 	return deployer.ModuleState(0)
 }
@@ -457,16 +455,16 @@ func (x *InstanceRow) GetAttempts() uint32 {
 	return 0
 }
 
-func (x *InstanceRow) GetOrderedAt() int64 {
+func (x *InstanceRow) GetAssignedAt() int64 {
 	if x != nil {
-		return x.OrderedAt
+		return x.AssignedAt
 	}
 	return 0
 }
 
-func (x *InstanceRow) GetAnsweredAt() int64 {
+func (x *InstanceRow) GetReportedAt() int64 {
 	if x != nil {
-		return x.AnsweredAt
+		return x.ReportedAt
 	}
 	return 0
 }
@@ -485,14 +483,14 @@ func (x *InstanceRow) GetModifyRevision() uint64 {
 	return 0
 }
 
-// CheckRow is a node's word on whether it could run what a rollout brings.
-type CheckRow struct {
+// PreflightRow is the result of a rollout's pre-flight check on one node.
+type PreflightRow struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
 	Node   string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Id of the rollout.
+	// The rollout ID.
 	Rollout string `protobuf:"bytes,3,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	// Why it could not; empty: it could.
+	// The error, or empty if the check passed.
 	Problem        string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,5,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,6,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
@@ -500,20 +498,20 @@ type CheckRow struct {
 	sizeCache      protoimpl.SizeCache
 }
 
-func (x *CheckRow) Reset() {
-	*x = CheckRow{}
+func (x *PreflightRow) Reset() {
+	*x = PreflightRow{}
 	mi := &file_trivet_command_v1_modules_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CheckRow) String() string {
+func (x *PreflightRow) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CheckRow) ProtoMessage() {}
+func (*PreflightRow) ProtoMessage() {}
 
-func (x *CheckRow) ProtoReflect() protoreflect.Message {
+func (x *PreflightRow) ProtoReflect() protoreflect.Message {
 	mi := &file_trivet_command_v1_modules_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -525,86 +523,85 @@ func (x *CheckRow) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CheckRow.ProtoReflect.Descriptor instead.
-func (*CheckRow) Descriptor() ([]byte, []int) {
+// Deprecated: Use PreflightRow.ProtoReflect.Descriptor instead.
+func (*PreflightRow) Descriptor() ([]byte, []int) {
 	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *CheckRow) GetModule() string {
+func (x *PreflightRow) GetModule() string {
 	if x != nil {
 		return x.Module
 	}
 	return ""
 }
 
-func (x *CheckRow) GetNode() string {
+func (x *PreflightRow) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *CheckRow) GetRollout() string {
+func (x *PreflightRow) GetRollout() string {
 	if x != nil {
 		return x.Rollout
 	}
 	return ""
 }
 
-func (x *CheckRow) GetProblem() string {
+func (x *PreflightRow) GetProblem() string {
 	if x != nil {
 		return x.Problem
 	}
 	return ""
 }
 
-func (x *CheckRow) GetCreateRevision() uint64 {
+func (x *PreflightRow) GetCreateRevision() uint64 {
 	if x != nil {
 		return x.CreateRevision
 	}
 	return 0
 }
 
-func (x *CheckRow) GetModifyRevision() uint64 {
+func (x *PreflightRow) GetModifyRevision() uint64 {
 	if x != nil {
 		return x.ModifyRevision
 	}
 	return 0
 }
 
-// RolloutRow brings a bundle to the nodes in waves.
+// RolloutRow tracks the deployment of a bundle in waves.
 type RolloutRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A UUID.
 	Id     string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Module string `protobuf:"bytes,2,opt,name=module,proto3" json:"module,omitempty"`
-	// What the module ran when it began; empty: nothing.
+	// The bundle that was deployed when the rollout started, if any.
 	FromDigest string `protobuf:"bytes,3,opt,name=from_digest,json=fromDigest,proto3" json:"from_digest,omitempty"`
 	ToDigest   string `protobuf:"bytes,4,opt,name=to_digest,json=toDigest,proto3" json:"to_digest,omitempty"`
-	// Percentage of the selected nodes that each wave ends with, at least one node:
-	// rising, the last is 100.
+	// The cumulative percentage of nodes in each wave, increasing to 100.
 	Waves []uint32 `protobuf:"varint,5,rep,packed,name=waves,proto3" json:"waves,omitempty"`
-	// How many of the nodes reached may be without the module at a time, because
-	// they have not answered or have failed; 0: any number.
+	// How many updated nodes may be starting or failed at once. Zero means no
+	// limit.
 	MaxUnavailable uint32 `protobuf:"varint,6,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
-	// Nanoseconds that a wave has to do well before the next.
+	// How long a wave must stay healthy before the rollout advances.
 	BakeTime int64 `protobuf:"varint,7,opt,name=bake_time,json=bakeTime,proto3" json:"bake_time,omitempty"`
-	// Percentage of a wave's nodes that may fail; with more it is rolled back.
+	// The percentage of a wave's nodes that may fail without causing a rollback.
 	FailureThreshold uint32       `protobuf:"varint,8,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
 	State            RolloutState `protobuf:"varint,9,opt,name=state,proto3,enum=trivet.command.v1.RolloutState" json:"state,omitempty"`
-	// Counts from 0.
+	// The index of the current wave.
 	Wave uint32 `protobuf:"varint,10,opt,name=wave,proto3" json:"wave,omitempty"`
-	// Unix nanoseconds; of a rollout that has yet to begin: when it was made.
-	WaveBeganAt int64 `protobuf:"varint,11,opt,name=wave_began_at,json=waveBeganAt,proto3" json:"wave_began_at,omitempty"`
-	// Why it is in its state.
+	// When the current wave or the pre-flight check started.
+	WaveStartedAt int64 `protobuf:"varint,11,opt,name=wave_started_at,json=waveStartedAt,proto3" json:"wave_started_at,omitempty"`
+	// The reason for the current state.
 	Message   string `protobuf:"bytes,12,opt,name=message,proto3" json:"message,omitempty"`
 	CreatedBy string `protobuf:"bytes,13,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
 	CreatedAt int64  `protobuf:"varint,14,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	// 0: it has not ended.
+	// Zero until the rollout ends.
 	EndedAt        int64  `protobuf:"varint,15,opt,name=ended_at,json=endedAt,proto3" json:"ended_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,16,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,17,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	// The module's, once this is done.
+	// Becomes the module's selector when the rollout completes.
 	Selector      map[string]string `protobuf:"bytes,18,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -710,9 +707,9 @@ func (x *RolloutRow) GetWave() uint32 {
 	return 0
 }
 
-func (x *RolloutRow) GetWaveBeganAt() int64 {
+func (x *RolloutRow) GetWaveStartedAt() int64 {
 	if x != nil {
-		return x.WaveBeganAt
+		return x.WaveStartedAt
 	}
 	return 0
 }
@@ -766,9 +763,9 @@ func (x *RolloutRow) GetSelector() map[string]string {
 	return nil
 }
 
-// PutBundle makes a bundle known whose bytes are stored. The oldest that no module
-// needs makes room for it. Doing it again adds a
-// signature, if there is one, and changes nothing else.
+// PutBundle registers a bundle whose content is already stored, evicting the
+// oldest unused bundle if necessary. For a known bundle it only updates the
+// signature.
 type PutBundle struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Digest        string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
@@ -853,68 +850,7 @@ func (x *PutBundle) GetSigner() string {
 	return ""
 }
 
-// DeployModule wants a bundle on all nodes that have the labels, without waves.
-type DeployModule struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Digest        string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	Selector      map[string]string      `protobuf:"bytes,3,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeployModule) Reset() {
-	*x = DeployModule{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeployModule) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeployModule) ProtoMessage() {}
-
-func (x *DeployModule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeployModule.ProtoReflect.Descriptor instead.
-func (*DeployModule) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *DeployModule) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *DeployModule) GetDigest() string {
-	if x != nil {
-		return x.Digest
-	}
-	return ""
-}
-
-func (x *DeployModule) GetSelector() map[string]string {
-	if x != nil {
-		return x.Selector
-	}
-	return nil
-}
-
-// UndeployModule wants a module on no node. It ends a rollout of it.
+// UndeployModule stops a module on all nodes and aborts its rollout.
 type UndeployModule struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -924,7 +860,7 @@ type UndeployModule struct {
 
 func (x *UndeployModule) Reset() {
 	*x = UndeployModule{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -936,7 +872,7 @@ func (x *UndeployModule) String() string {
 func (*UndeployModule) ProtoMessage() {}
 
 func (x *UndeployModule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -949,7 +885,7 @@ func (x *UndeployModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeployModule.ProtoReflect.Descriptor instead.
 func (*UndeployModule) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{7}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *UndeployModule) GetName() string {
@@ -959,7 +895,7 @@ func (x *UndeployModule) GetName() string {
 	return ""
 }
 
-// DeleteModule forgets a module that no node has any more, its rollouts and its
+// DeleteModule deletes a module without instances, with its rollouts and
 // bundles.
 type DeleteModule struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -970,7 +906,7 @@ type DeleteModule struct {
 
 func (x *DeleteModule) Reset() {
 	*x = DeleteModule{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +918,7 @@ func (x *DeleteModule) String() string {
 func (*DeleteModule) ProtoMessage() {}
 
 func (x *DeleteModule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +931,7 @@ func (x *DeleteModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteModule.ProtoReflect.Descriptor instead.
 func (*DeleteModule) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{8}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DeleteModule) GetName() string {
@@ -1005,35 +941,34 @@ func (x *DeleteModule) GetName() string {
 	return ""
 }
 
-// OrderInstances notes what nodes are told, before anything is sent to them. All
-// of the order is noted, or nothing.
-type OrderInstances struct {
+// AssignInstances atomically records assignments before they are sent to nodes.
+type AssignInstances struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
-	// The module's generation as the leader saw it.
+	// The module generation that the proposer read.
 	Generation uint64 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The bundle to run; empty: take the module away.
+	// The bundle to run, or empty to stop the module.
 	Digest        string   `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	Nodes         []string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *OrderInstances) Reset() {
-	*x = OrderInstances{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[9]
+func (x *AssignInstances) Reset() {
+	*x = AssignInstances{}
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *OrderInstances) String() string {
+func (x *AssignInstances) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*OrderInstances) ProtoMessage() {}
+func (*AssignInstances) ProtoMessage() {}
 
-func (x *OrderInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[9]
+func (x *AssignInstances) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,49 +979,49 @@ func (x *OrderInstances) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use OrderInstances.ProtoReflect.Descriptor instead.
-func (*OrderInstances) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{9}
+// Deprecated: Use AssignInstances.ProtoReflect.Descriptor instead.
+func (*AssignInstances) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *OrderInstances) GetModule() string {
+func (x *AssignInstances) GetModule() string {
 	if x != nil {
 		return x.Module
 	}
 	return ""
 }
 
-func (x *OrderInstances) GetGeneration() uint64 {
+func (x *AssignInstances) GetGeneration() uint64 {
 	if x != nil {
 		return x.Generation
 	}
 	return 0
 }
 
-func (x *OrderInstances) GetDigest() string {
+func (x *AssignInstances) GetDigest() string {
 	if x != nil {
 		return x.Digest
 	}
 	return ""
 }
 
-func (x *OrderInstances) GetNodes() []string {
+func (x *AssignInstances) GetNodes() []string {
 	if x != nil {
 		return x.Nodes
 	}
 	return nil
 }
 
-// ReportInstance is a node's answer to an order, or what became of it later.
+// ReportInstance records the outcome of an assignment, or a later change to it.
 type ReportInstance struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
 	Node   string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// That of the order.
+	// The generation of the assignment.
 	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
 	// SUCCEEDED or FAILED.
 	State deployer.ModuleInstanceState `protobuf:"varint,4,opt,name=state,proto3,enum=tricorder.deployer.servicepb.ModuleInstanceState" json:"state,omitempty"`
-	// Why it failed.
+	// The error, if the state is FAILED.
 	Message       string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1094,7 +1029,7 @@ type ReportInstance struct {
 
 func (x *ReportInstance) Reset() {
 	*x = ReportInstance{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +1041,7 @@ func (x *ReportInstance) String() string {
 func (*ReportInstance) ProtoMessage() {}
 
 func (x *ReportInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +1054,7 @@ func (x *ReportInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportInstance.ProtoReflect.Descriptor instead.
 func (*ReportInstance) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{10}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReportInstance) GetModule() string {
@@ -1157,9 +1092,8 @@ func (x *ReportInstance) GetMessage() string {
 	return ""
 }
 
-// ResetInstances has nodes told again: they failed, did not answer in time, or
-// have lost what they had. Those that changed since the caller looked are left
-// alone.
+// ResetInstances marks instances for reassignment, except those that changed
+// after the proposer read them.
 type ResetInstances struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Module        string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
@@ -1170,7 +1104,7 @@ type ResetInstances struct {
 
 func (x *ResetInstances) Reset() {
 	*x = ResetInstances{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1116,7 @@ func (x *ResetInstances) String() string {
 func (*ResetInstances) ProtoMessage() {}
 
 func (x *ResetInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1129,7 @@ func (x *ResetInstances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetInstances.ProtoReflect.Descriptor instead.
 func (*ResetInstances) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{11}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResetInstances) GetModule() string {
@@ -1212,26 +1146,27 @@ func (x *ResetInstances) GetItems() []*ResetInstances_Item {
 	return nil
 }
 
-// StartRollout begins one; its id is the stamped one.
+// StartRollout starts a rollout under the stamped ID. See RolloutRow for the
+// fields. If an identical rollout is unfinished, the result is that rollout.
 type StartRollout struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
 	Digest string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// As in the row; no waves: all nodes at once.
+	// Empty means a single wave.
 	Waves            []uint32          `protobuf:"varint,3,rep,packed,name=waves,proto3" json:"waves,omitempty"`
 	MaxUnavailable   uint32            `protobuf:"varint,4,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	BakeTime         int64             `protobuf:"varint,5,opt,name=bake_time,json=bakeTime,proto3" json:"bake_time,omitempty"`
 	FailureThreshold uint32            `protobuf:"varint,6,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
 	Selector         map[string]string `protobuf:"bytes,7,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Ask all nodes first whether they could run it.
-	Check         bool `protobuf:"varint,8,opt,name=check,proto3" json:"check,omitempty"`
+	// Check the bundle on all nodes before the first wave.
+	Preflight     bool `protobuf:"varint,8,opt,name=preflight,proto3" json:"preflight,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +1178,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +1191,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{12}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StartRollout) GetModule() string {
@@ -1308,39 +1243,39 @@ func (x *StartRollout) GetSelector() map[string]string {
 	return nil
 }
 
-func (x *StartRollout) GetCheck() bool {
+func (x *StartRollout) GetPreflight() bool {
 	if x != nil {
-		return x.Check
+		return x.Preflight
 	}
 	return false
 }
 
-// ReportCheck is a node's word on a rollout that has yet to begin.
-type ReportCheck struct {
+// ReportPreflight records the result of a node's pre-flight check.
+type ReportPreflight struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Rollout string                 `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	Node    string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Why it could not run it; empty: it could.
+	// The error, or empty if the check passed.
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReportCheck) Reset() {
-	*x = ReportCheck{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[13]
+func (x *ReportPreflight) Reset() {
+	*x = ReportPreflight{}
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReportCheck) String() string {
+func (x *ReportPreflight) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReportCheck) ProtoMessage() {}
+func (*ReportPreflight) ProtoMessage() {}
 
-func (x *ReportCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[13]
+func (x *ReportPreflight) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,33 +1286,33 @@ func (x *ReportCheck) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReportCheck.ProtoReflect.Descriptor instead.
-func (*ReportCheck) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{13}
+// Deprecated: Use ReportPreflight.ProtoReflect.Descriptor instead.
+func (*ReportPreflight) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *ReportCheck) GetRollout() string {
+func (x *ReportPreflight) GetRollout() string {
 	if x != nil {
 		return x.Rollout
 	}
 	return ""
 }
 
-func (x *ReportCheck) GetNode() string {
+func (x *ReportPreflight) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
 	return ""
 }
 
-func (x *ReportCheck) GetProblem() string {
+func (x *ReportPreflight) GetProblem() string {
 	if x != nil {
 		return x.Problem
 	}
 	return ""
 }
 
-// ControlRollout pauses a rollout, resumes or aborts it.
+// ControlRollout pauses, resumes or aborts a rollout.
 type ControlRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1390,7 +1325,7 @@ type ControlRollout struct {
 
 func (x *ControlRollout) Reset() {
 	*x = ControlRollout{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1402,7 +1337,7 @@ func (x *ControlRollout) String() string {
 func (*ControlRollout) ProtoMessage() {}
 
 func (x *ControlRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1415,7 +1350,7 @@ func (x *ControlRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlRollout.ProtoReflect.Descriptor instead.
 func (*ControlRollout) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{14}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ControlRollout) GetId() string {
@@ -1439,8 +1374,8 @@ func (x *ControlRollout) GetMessage() string {
 	return ""
 }
 
-// AdvanceRollout is the rollout actor's decision: the first wave after the checks,
-// the next one, the end after the last, or back. It applies only to the row as the actor saw it.
+// AdvanceRollout starts the next wave, completes the rollout or rolls it back,
+// provided that the row is still at seen_modify_revision.
 type AdvanceRollout struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Id                 string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1453,7 +1388,7 @@ type AdvanceRollout struct {
 
 func (x *AdvanceRollout) Reset() {
 	*x = AdvanceRollout{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +1400,7 @@ func (x *AdvanceRollout) String() string {
 func (*AdvanceRollout) ProtoMessage() {}
 
 func (x *AdvanceRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1478,7 +1413,7 @@ func (x *AdvanceRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceRollout.ProtoReflect.Descriptor instead.
 func (*AdvanceRollout) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{15}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AdvanceRollout) GetId() string {
@@ -1509,6 +1444,60 @@ func (x *AdvanceRollout) GetMessage() string {
 	return ""
 }
 
+// SetNodePresence sets or clears NodeRow.modules_absent for the named nodes.
+// Unknown nodes are ignored.
+type SetNodePresence struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Absent        []string               `protobuf:"bytes,1,rep,name=absent,proto3" json:"absent,omitempty"`
+	Present       []string               `protobuf:"bytes,2,rep,name=present,proto3" json:"present,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetNodePresence) Reset() {
+	*x = SetNodePresence{}
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetNodePresence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetNodePresence) ProtoMessage() {}
+
+func (x *SetNodePresence) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetNodePresence.ProtoReflect.Descriptor instead.
+func (*SetNodePresence) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *SetNodePresence) GetAbsent() []string {
+	if x != nil {
+		return x.Absent
+	}
+	return nil
+}
+
+func (x *SetNodePresence) GetPresent() []string {
+	if x != nil {
+		return x.Present
+	}
+	return nil
+}
+
 type ResetInstances_Item struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Node               string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -1519,7 +1508,7 @@ type ResetInstances_Item struct {
 
 func (x *ResetInstances_Item) Reset() {
 	*x = ResetInstances_Item{}
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1531,7 +1520,7 @@ func (x *ResetInstances_Item) String() string {
 func (*ResetInstances_Item) ProtoMessage() {}
 
 func (x *ResetInstances_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_modules_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_modules_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1544,7 +1533,7 @@ func (x *ResetInstances_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetInstances_Item.ProtoReflect.Descriptor instead.
 func (*ResetInstances_Item) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{11, 0}
+	return file_trivet_command_v1_modules_proto_rawDescGZIP(), []int{10, 0}
 }
 
 func (x *ResetInstances_Item) GetNode() string {
@@ -1596,32 +1585,32 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	" \x03(\v2*.trivet.command.v1.ModuleRow.SelectorEntryR\bselector\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc5\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd4\x03\n" +
 	"\vInstanceRow\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
-	"\x06digest\x18\x04 \x01(\tR\x06digest\x12A\n" +
-	"\x06wanted\x18\x05 \x01(\x0e2).tricorder.deployer.servicepb.ModuleStateR\x06wanted\x12G\n" +
+	"\x06digest\x18\x04 \x01(\tR\x06digest\x12N\n" +
+	"\rdesired_state\x18\x05 \x01(\x0e2).tricorder.deployer.servicepb.ModuleStateR\fdesiredState\x12G\n" +
 	"\x05state\x18\x06 \x01(\x0e21.tricorder.deployer.servicepb.ModuleInstanceStateR\x05state\x12\x18\n" +
 	"\amessage\x18\a \x01(\tR\amessage\x12\x1a\n" +
-	"\battempts\x18\b \x01(\rR\battempts\x12\x1d\n" +
-	"\n" +
-	"ordered_at\x18\t \x01(\x03R\torderedAt\x12\x1f\n" +
-	"\vanswered_at\x18\f \x01(\x03R\n" +
-	"answeredAt\x12'\n" +
+	"\battempts\x18\b \x01(\rR\battempts\x12\x1f\n" +
+	"\vassigned_at\x18\t \x01(\x03R\n" +
+	"assignedAt\x12\x1f\n" +
+	"\vreported_at\x18\f \x01(\x03R\n" +
+	"reportedAt\x12'\n" +
 	"\x0fcreate_revision\x18\n" +
 	" \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\v \x01(\x04R\x0emodifyRevision\"\xbc\x01\n" +
-	"\bCheckRow\x12\x16\n" +
+	"\x0fmodify_revision\x18\v \x01(\x04R\x0emodifyRevision\"\xc0\x01\n" +
+	"\fPreflightRow\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
 	"\arollout\x18\x03 \x01(\tR\arollout\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x12'\n" +
 	"\x0fcreate_revision\x18\x05 \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\"\xb5\x05\n" +
+	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\"\xb9\x05\n" +
 	"\n" +
 	"RolloutRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -1635,8 +1624,8 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x11failure_threshold\x18\b \x01(\rR\x10failureThreshold\x125\n" +
 	"\x05state\x18\t \x01(\x0e2\x1f.trivet.command.v1.RolloutStateR\x05state\x12\x12\n" +
 	"\x04wave\x18\n" +
-	" \x01(\rR\x04wave\x12\"\n" +
-	"\rwave_began_at\x18\v \x01(\x03R\vwaveBeganAt\x12\x18\n" +
+	" \x01(\rR\x04wave\x12&\n" +
+	"\x0fwave_started_at\x18\v \x01(\x03R\rwaveStartedAt\x12\x18\n" +
 	"\amessage\x18\f \x01(\tR\amessage\x12\x1d\n" +
 	"\n" +
 	"created_by\x18\r \x01(\tR\tcreatedBy\x12\x1d\n" +
@@ -1655,19 +1644,12 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x06module\x18\x03 \x01(\tR\x06module\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\tR\aversion\x12\x1c\n" +
 	"\tsignature\x18\x05 \x01(\fR\tsignature\x12\x16\n" +
-	"\x06signer\x18\x06 \x01(\tR\x06signer\"\xc2\x01\n" +
-	"\fDeployModule\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\x12I\n" +
-	"\bselector\x18\x03 \x03(\v2-.trivet.command.v1.DeployModule.SelectorEntryR\bselector\x1a;\n" +
-	"\rSelectorEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"$\n" +
+	"\x06signer\x18\x06 \x01(\tR\x06signer\"$\n" +
 	"\x0eUndeployModule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\"\n" +
 	"\fDeleteModule\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"v\n" +
-	"\x0eOrderInstances\x12\x16\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"w\n" +
+	"\x0fAssignInstances\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
@@ -1687,7 +1669,7 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x05items\x18\x02 \x03(\v2&.trivet.command.v1.ResetInstances.ItemR\x05items\x1aL\n" +
 	"\x04Item\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x120\n" +
-	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\"\xe5\x02\n" +
+	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\"\xed\x02\n" +
 	"\fStartRollout\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
@@ -1695,12 +1677,12 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x0fmax_unavailable\x18\x04 \x01(\rR\x0emaxUnavailable\x12\x1b\n" +
 	"\tbake_time\x18\x05 \x01(\x03R\bbakeTime\x12+\n" +
 	"\x11failure_threshold\x18\x06 \x01(\rR\x10failureThreshold\x12I\n" +
-	"\bselector\x18\a \x03(\v2-.trivet.command.v1.StartRollout.SelectorEntryR\bselector\x12\x14\n" +
-	"\x05check\x18\b \x01(\bR\x05check\x1a;\n" +
+	"\bselector\x18\a \x03(\v2-.trivet.command.v1.StartRollout.SelectorEntryR\bselector\x12\x1c\n" +
+	"\tpreflight\x18\b \x01(\bR\tpreflight\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +
-	"\vReportCheck\x12\x18\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Y\n" +
+	"\x0fReportPreflight\x12\x18\n" +
 	"\arollout\x18\x01 \x01(\tR\arollout\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\"q\n" +
@@ -1712,15 +1694,18 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\x12\x1b\n" +
 	"\troll_back\x18\x03 \x01(\bR\brollBack\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\tR\amessage*\xd0\x01\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\"C\n" +
+	"\x0fSetNodePresence\x12\x16\n" +
+	"\x06absent\x18\x01 \x03(\tR\x06absent\x12\x18\n" +
+	"\apresent\x18\x02 \x03(\tR\apresent*\xd1\x01\n" +
 	"\fRolloutState\x12\x1d\n" +
 	"\x19ROLLOUT_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ROLLOUT_STATE_RUNNING\x10\x01\x12\x18\n" +
 	"\x14ROLLOUT_STATE_PAUSED\x10\x02\x12\x16\n" +
 	"\x12ROLLOUT_STATE_DONE\x10\x03\x12\x1d\n" +
 	"\x19ROLLOUT_STATE_ROLLED_BACK\x10\x04\x12\x19\n" +
-	"\x15ROLLOUT_STATE_ABORTED\x10\x05\x12\x1a\n" +
-	"\x16ROLLOUT_STATE_CHECKING\x10\x06B*Z(trivet/proto/trivet/command/v1;commandv1b\x06proto3"
+	"\x15ROLLOUT_STATE_ABORTED\x10\x05\x12\x1b\n" +
+	"\x17ROLLOUT_STATE_PREFLIGHT\x10\x06B*Z(trivet/proto/trivet/command/v1;commandv1b\x06proto3"
 
 var (
 	file_trivet_command_v1_modules_proto_rawDescOnce sync.Once
@@ -1735,50 +1720,48 @@ func file_trivet_command_v1_modules_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_modules_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_command_v1_modules_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_trivet_command_v1_modules_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_trivet_command_v1_modules_proto_goTypes = []any{
 	(RolloutState)(0),                 // 0: trivet.command.v1.RolloutState
 	(*BundleRow)(nil),                 // 1: trivet.command.v1.BundleRow
 	(*ModuleRow)(nil),                 // 2: trivet.command.v1.ModuleRow
 	(*InstanceRow)(nil),               // 3: trivet.command.v1.InstanceRow
-	(*CheckRow)(nil),                  // 4: trivet.command.v1.CheckRow
+	(*PreflightRow)(nil),              // 4: trivet.command.v1.PreflightRow
 	(*RolloutRow)(nil),                // 5: trivet.command.v1.RolloutRow
 	(*PutBundle)(nil),                 // 6: trivet.command.v1.PutBundle
-	(*DeployModule)(nil),              // 7: trivet.command.v1.DeployModule
-	(*UndeployModule)(nil),            // 8: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),              // 9: trivet.command.v1.DeleteModule
-	(*OrderInstances)(nil),            // 10: trivet.command.v1.OrderInstances
-	(*ReportInstance)(nil),            // 11: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),            // 12: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),              // 13: trivet.command.v1.StartRollout
-	(*ReportCheck)(nil),               // 14: trivet.command.v1.ReportCheck
-	(*ControlRollout)(nil),            // 15: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),            // 16: trivet.command.v1.AdvanceRollout
+	(*UndeployModule)(nil),            // 7: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),              // 8: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),           // 9: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),            // 10: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),            // 11: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),              // 12: trivet.command.v1.StartRollout
+	(*ReportPreflight)(nil),           // 13: trivet.command.v1.ReportPreflight
+	(*ControlRollout)(nil),            // 14: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),            // 15: trivet.command.v1.AdvanceRollout
+	(*SetNodePresence)(nil),           // 16: trivet.command.v1.SetNodePresence
 	nil,                               // 17: trivet.command.v1.ModuleRow.SelectorEntry
 	nil,                               // 18: trivet.command.v1.RolloutRow.SelectorEntry
-	nil,                               // 19: trivet.command.v1.DeployModule.SelectorEntry
-	(*ResetInstances_Item)(nil),       // 20: trivet.command.v1.ResetInstances.Item
-	nil,                               // 21: trivet.command.v1.StartRollout.SelectorEntry
-	(deployer.ModuleState)(0),         // 22: tricorder.deployer.servicepb.ModuleState
-	(deployer.ModuleInstanceState)(0), // 23: tricorder.deployer.servicepb.ModuleInstanceState
+	(*ResetInstances_Item)(nil),       // 19: trivet.command.v1.ResetInstances.Item
+	nil,                               // 20: trivet.command.v1.StartRollout.SelectorEntry
+	(deployer.ModuleState)(0),         // 21: tricorder.deployer.servicepb.ModuleState
+	(deployer.ModuleInstanceState)(0), // 22: tricorder.deployer.servicepb.ModuleInstanceState
 }
 var file_trivet_command_v1_modules_proto_depIdxs = []int32{
-	22, // 0: trivet.command.v1.ModuleRow.state:type_name -> tricorder.deployer.servicepb.ModuleState
+	21, // 0: trivet.command.v1.ModuleRow.state:type_name -> tricorder.deployer.servicepb.ModuleState
 	17, // 1: trivet.command.v1.ModuleRow.selector:type_name -> trivet.command.v1.ModuleRow.SelectorEntry
-	22, // 2: trivet.command.v1.InstanceRow.wanted:type_name -> tricorder.deployer.servicepb.ModuleState
-	23, // 3: trivet.command.v1.InstanceRow.state:type_name -> tricorder.deployer.servicepb.ModuleInstanceState
+	21, // 2: trivet.command.v1.InstanceRow.desired_state:type_name -> tricorder.deployer.servicepb.ModuleState
+	22, // 3: trivet.command.v1.InstanceRow.state:type_name -> tricorder.deployer.servicepb.ModuleInstanceState
 	0,  // 4: trivet.command.v1.RolloutRow.state:type_name -> trivet.command.v1.RolloutState
 	18, // 5: trivet.command.v1.RolloutRow.selector:type_name -> trivet.command.v1.RolloutRow.SelectorEntry
-	19, // 6: trivet.command.v1.DeployModule.selector:type_name -> trivet.command.v1.DeployModule.SelectorEntry
-	23, // 7: trivet.command.v1.ReportInstance.state:type_name -> tricorder.deployer.servicepb.ModuleInstanceState
-	20, // 8: trivet.command.v1.ResetInstances.items:type_name -> trivet.command.v1.ResetInstances.Item
-	21, // 9: trivet.command.v1.StartRollout.selector:type_name -> trivet.command.v1.StartRollout.SelectorEntry
-	0,  // 10: trivet.command.v1.ControlRollout.state:type_name -> trivet.command.v1.RolloutState
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	22, // 6: trivet.command.v1.ReportInstance.state:type_name -> tricorder.deployer.servicepb.ModuleInstanceState
+	19, // 7: trivet.command.v1.ResetInstances.items:type_name -> trivet.command.v1.ResetInstances.Item
+	20, // 8: trivet.command.v1.StartRollout.selector:type_name -> trivet.command.v1.StartRollout.SelectorEntry
+	0,  // 9: trivet.command.v1.ControlRollout.state:type_name -> trivet.command.v1.RolloutState
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_modules_proto_init() }
@@ -1792,7 +1775,7 @@ func file_trivet_command_v1_modules_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_modules_proto_rawDesc), len(file_trivet_command_v1_modules_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   21,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -4,6 +4,9 @@
 // 	protoc        v3.21.12
 // source: trivet/command/v1/rows.proto
 
+// This file defines rows and the snapshot format. A row is immutable once it is
+// visible to readers. Revisions count commands, not Raft log entries.
+
 package commandv1
 
 import (
@@ -22,7 +25,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Code of a result; numbers are those of gRPC so that handlers map by value.
+// Code is the status of a Result. The values equal the gRPC status codes.
 type Code int32
 
 const (
@@ -93,6 +96,7 @@ func (Code) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{0}
 }
 
+// SessionKind distinguishes client sessions from agent sessions.
 type SessionKind int32
 
 const (
@@ -142,14 +146,16 @@ func (SessionKind) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{1}
 }
 
-// Generation of a Telepresence peer, as it has shown itself.
+// Generation is the Telepresence protocol variant that a peer has been seen to
+// use.
 type Generation int32
 
 const (
 	Generation_GENERATION_UNSPECIFIED Generation = 0
-	// Calls WatchDial or WatchLookupDNS on the manager; sends Remain every 5 s.
+	// Calls WatchDial or WatchLookupDNS on the manager and sends Remain every 5
+	// s.
 	Generation_GENERATION_OLDER Generation = 1
-	// Keeps its own state, sends Remain once a minute.
+	// Keeps its own state and sends Remain once a minute.
 	Generation_GENERATION_NEWER Generation = 2
 )
 
@@ -194,16 +200,17 @@ func (Generation) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{2}
 }
 
-// OwnerState says whether the owner of an intercept can be reached. It is what
-// agents are shown; the owner itself sees the disposition.
+// OwnerState tracks whether the owner of an intercept is reachable. It affects
+// only the disposition that agents see.
 type OwnerState int32
 
 const (
 	OwnerState_OWNER_STATE_UNSPECIFIED OwnerState = 0
 	OwnerState_OWNER_STATE_PRESENT     OwnerState = 1
-	// New connections go to the app; agents do not see the intercept.
+	// The intercept is hidden from agents, so new connections reach the
+	// application.
 	OwnerState_OWNER_STATE_AWAY OwnerState = 2
-	// The owner is back; agents see WAITING until one of them approves.
+	// The owner has reconnected. Agents see WAITING until one of them approves.
 	OwnerState_OWNER_STATE_REARMING OwnerState = 3
 )
 
@@ -250,15 +257,16 @@ func (OwnerState) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{3}
 }
 
+// AuditClass selects an audit chain.
 type AuditClass int32
 
 const (
 	AuditClass_AUDIT_CLASS_UNSPECIFIED AuditClass = 0
-	// Keys, identities, tokens, membership, refusals by policy.
+	// Keys, identities, tokens, membership and policies.
 	AuditClass_AUDIT_CLASS_SECURITY AuditClass = 1
-	// What people did.
+	// User actions.
 	AuditClass_AUDIT_CLASS_ACTION AuditClass = 2
-	// Sessions and agents that came and went.
+	// Arrivals and departures of sessions.
 	AuditClass_AUDIT_CLASS_LIFECYCLE AuditClass = 3
 )
 
@@ -305,21 +313,21 @@ func (AuditClass) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{4}
 }
 
+// SessionRow is a client or agent session.
 type SessionRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Kind  SessionKind            `protobuf:"varint,2,opt,name=kind,proto3,enum=trivet.command.v1.SessionKind" json:"kind,omitempty"`
-	// SPIFFE URI; a call that names the session must come from it.
-	Identity   string              `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
-	Client     *manager.ClientInfo `protobuf:"bytes,4,opt,name=client,proto3" json:"client,omitempty"`
-	Agent      *manager.AgentInfo  `protobuf:"bytes,5,opt,name=agent,proto3" json:"agent,omitempty"`
-	Generation Generation          `protobuf:"varint,6,opt,name=generation,proto3,enum=trivet.command.v1.Generation" json:"generation,omitempty"`
-	Compat     bool                `protobuf:"varint,7,opt,name=compat,proto3" json:"compat,omitempty"`
-	// Unix nanoseconds, leader's clock.
-	CreatedAt      int64  `protobuf:"varint,8,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	CreateRevision uint64 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
-	ModifyRevision uint64 `protobuf:"varint,10,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	// Sealed environments of an agent's containers.
+	// The SPIFFE URI of the only identity that may use the session.
+	Identity       string              `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
+	Client         *manager.ClientInfo `protobuf:"bytes,4,opt,name=client,proto3" json:"client,omitempty"`
+	Agent          *manager.AgentInfo  `protobuf:"bytes,5,opt,name=agent,proto3" json:"agent,omitempty"`
+	Generation     Generation          `protobuf:"varint,6,opt,name=generation,proto3,enum=trivet.command.v1.Generation" json:"generation,omitempty"`
+	Compat         bool                `protobuf:"varint,7,opt,name=compat,proto3" json:"compat,omitempty"`
+	CreatedAt      int64               `protobuf:"varint,8,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	CreateRevision uint64              `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	ModifyRevision uint64              `protobuf:"varint,10,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
+	// The encrypted environments of an agent's containers.
 	SealedEnvironments []byte `protobuf:"bytes,11,opt,name=sealed_environments,json=sealedEnvironments,proto3" json:"sealed_environments,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -432,16 +440,17 @@ func (x *SessionRow) GetSealedEnvironments() []byte {
 	return nil
 }
 
+// InterceptRow is an intercept of one port.
 type InterceptRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "<client session id>:<name>"
+	// "<client session id>:<name>".
 	Id          string                           `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	SessionId   string                           `protobuf:"bytes,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	Spec        *manager.InterceptSpec           `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
 	Disposition manager.InterceptDispositionType `protobuf:"varint,4,opt,name=disposition,proto3,enum=telepresence.manager.InterceptDispositionType" json:"disposition,omitempty"`
 	Message     string                           `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
 	OwnerState  OwnerState                       `protobuf:"varint,6,opt,name=owner_state,json=ownerState,proto3,enum=trivet.command.v1.OwnerState" json:"owner_state,omitempty"`
-	// The agent that approved it.
+	// The agent that approved the intercept.
 	AgentSessionId    string `protobuf:"bytes,7,opt,name=agent_session_id,json=agentSessionId,proto3" json:"agent_session_id,omitempty"`
 	PodIp             string `protobuf:"bytes,8,opt,name=pod_ip,json=podIp,proto3" json:"pod_ip,omitempty"`
 	PodName           string `protobuf:"bytes,9,opt,name=pod_name,json=podName,proto3" json:"pod_name,omitempty"`
@@ -450,27 +459,26 @@ type InterceptRow struct {
 	FtpPort           int32  `protobuf:"varint,12,opt,name=ftp_port,json=ftpPort,proto3" json:"ftp_port,omitempty"`
 	MountPoint        string `protobuf:"bytes,13,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
 	MechanismArgsDesc string `protobuf:"bytes,14,opt,name=mechanism_args_desc,json=mechanismArgsDesc,proto3" json:"mechanism_args_desc,omitempty"`
-	// Secret: only the owner may see it.
+	// Secret: visible only to the owner.
 	Environment map[string]string `protobuf:"bytes,15,rep,name=environment,proto3" json:"environment,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Mounts      map[string]int32  `protobuf:"bytes,16,rep,name=mounts,proto3" json:"mounts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	Headers     map[string]string `protobuf:"bytes,17,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Metadata    map[string]string `protobuf:"bytes,18,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Compat      bool              `protobuf:"varint,19,opt,name=compat,proto3" json:"compat,omitempty"`
-	// Unix nanoseconds, leader's clock; lease_until 0 = with the session.
-	CreatedAt      int64  `protobuf:"varint,20,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	ModifiedAt     int64  `protobuf:"varint,21,opt,name=modified_at,json=modifiedAt,proto3" json:"modified_at,omitempty"`
+	CreatedAt   int64             `protobuf:"varint,20,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	ModifiedAt  int64             `protobuf:"varint,21,opt,name=modified_at,json=modifiedAt,proto3" json:"modified_at,omitempty"`
+	// Zero if the intercept lasts as long as its session.
 	LeaseUntil     int64  `protobuf:"varint,22,opt,name=lease_until,json=leaseUntil,proto3" json:"lease_until,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,23,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,24,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	// SPIFFE URI of the owner.
+	// The owner's SPIFFE URI.
 	Identity string `protobuf:"bytes,25,opt,name=identity,proto3" json:"identity,omitempty"`
-	// The environment, sealed; then `environment` is empty. Of a build that
-	// knows no sealing it is the other way round.
+	// The encrypted environment. If set, environment is empty.
 	SealedEnvironment []byte `protobuf:"bytes,26,opt,name=sealed_environment,json=sealedEnvironment,proto3" json:"sealed_environment,omitempty"`
-	// Name of the policy that allowed it; empty: none applied.
+	// The name of the policy that allowed the intercept, if any.
 	Policy string `protobuf:"bytes,27,opt,name=policy,proto3" json:"policy,omitempty"`
-	// Id of the intercept that this one is a further port of. It lives as long as
-	// that one; only agents and operators see it.
+	// For an additional port, the ID of the parent intercept. A child is deleted
+	// with its parent and is visible only to agents and operators.
 	Parent        string `protobuf:"bytes,28,opt,name=parent,proto3" json:"parent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -702,27 +710,31 @@ func (x *InterceptRow) GetParent() string {
 	return ""
 }
 
+// NodeRow is a registered node.
 type NodeRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// New with every start of the node's holder process.
+	// Changes each time the node's supervisor starts.
 	BootId  string `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
 	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	// "sk_lookup" or "proxy".
+	// The backend that redirects traffic, such as "sk_lookup" or "proxy".
 	StealBackend string `protobuf:"bytes,4,opt,name=steal_backend,json=stealBackend,proto3" json:"steal_backend,omitempty"`
-	// Why steal_backend is not sk_lookup; empty otherwise.
+	// Why the backend is not sk_lookup.
 	StealReason    string `protobuf:"bytes,5,opt,name=steal_reason,json=stealReason,proto3" json:"steal_reason,omitempty"`
 	Kernel         string `protobuf:"bytes,6,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	Identity       string `protobuf:"bytes,7,opt,name=identity,proto3" json:"identity,omitempty"`
 	ReportedAt     int64  `protobuf:"varint,8,opt,name=reported_at,json=reportedAt,proto3" json:"reported_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,10,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	// HOST:PORT where clients reach it without a server between them; empty: nowhere.
+	// The HOST:PORT at which clients can reach the node without a relay, if any.
 	CarrierAddress string `protobuf:"bytes,11,opt,name=carrier_address,json=carrierAddress,proto3" json:"carrier_address,omitempty"`
-	// It runs modules.
+	// Whether modules are enabled.
 	Modules bool `protobuf:"varint,12,opt,name=modules,proto3" json:"modules,omitempty"`
-	// As its configuration has them.
-	Labels        map[string]string `protobuf:"bytes,13,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// From the node's configuration.
+	Labels map[string]string `protobuf:"bytes,13,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Set by the leader when the node has had no module stream for a grace
+	// period. Rollouts skip absent nodes.
+	ModulesAbsent bool `protobuf:"varint,14,opt,name=modules_absent,json=modulesAbsent,proto3" json:"modules_absent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -848,15 +860,23 @@ func (x *NodeRow) GetLabels() map[string]string {
 	return nil
 }
 
+func (x *NodeRow) GetModulesAbsent() bool {
+	if x != nil {
+		return x.ModulesAbsent
+	}
+	return false
+}
+
+// Container is a container of a pod.
 type Container struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Ports []*ContainerPort       `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
-	// Secret: only the owner of an intercept may see it.
+	// Secret: visible only to the owner of an intercept.
 	Environment map[string]string `protobuf:"bytes,3,rep,name=environment,proto3" json:"environment,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The environment, sealed; then the map is empty.
+	// The encrypted environment. If set, environment is empty.
 	SealedEnvironment []byte `protobuf:"bytes,4,opt,name=sealed_environment,json=sealedEnvironment,proto3" json:"sealed_environment,omitempty"`
-	// RUNTIME://ID of what runs now, another one after each start; empty: nothing, or it is not known.
+	// RUNTIME://ID of the running container, if known. It changes on restart.
 	Id            string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -927,6 +947,7 @@ func (x *Container) GetId() string {
 	return ""
 }
 
+// ContainerPort is a port that a container declares.
 type ContainerPort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -988,12 +1009,13 @@ func (x *ContainerPort) GetProtocol() string {
 	return ""
 }
 
+// Pod is a replica of a workload.
 type Pod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Uid   string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Ip    string                 `protobuf:"bytes,3,opt,name=ip,proto3" json:"ip,omitempty"`
-	// Set by the manager from the report's sender.
+	// Set by the manager to the reporting node.
 	Node          string       `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	Containers    []*Container `protobuf:"bytes,5,rep,name=containers,proto3" json:"containers,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1065,13 +1087,14 @@ func (x *Pod) GetContainers() []*Container {
 	return nil
 }
 
+// WorkloadRow merges the nodes' reports of a workload.
 type WorkloadRow struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Kind      string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	Pods      []*Pod                 `protobuf:"bytes,4,rep,name=pods,proto3" json:"pods,omitempty"`
-	// Somebody asked for agents; nodes start one per pod and keep it.
+	// Whether nodes should run an agent for each pod.
 	AgentWanted    bool   `protobuf:"varint,5,opt,name=agent_wanted,json=agentWanted,proto3" json:"agent_wanted,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,6,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,7,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
@@ -1158,6 +1181,7 @@ func (x *WorkloadRow) GetModifyRevision() uint64 {
 	return 0
 }
 
+// ConfigRow is a configuration entry.
 type ConfigRow struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Key            string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1226,6 +1250,7 @@ func (x *ConfigRow) GetModifyRevision() uint64 {
 	return 0
 }
 
+// IdentityRow records whether an identity is denied.
 type IdentityRow struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Uri            string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
@@ -1310,6 +1335,7 @@ func (x *IdentityRow) GetModifyRevision() uint64 {
 	return 0
 }
 
+// TokenRow is an enrollment token.
 type TokenRow struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Id         string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1319,7 +1345,7 @@ type TokenRow struct {
 	UsesLeft   uint32                 `protobuf:"varint,5,opt,name=uses_left,json=usesLeft,proto3" json:"uses_left,omitempty"`
 	ExpiresAt  int64                  `protobuf:"varint,6,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	Revoked    bool                   `protobuf:"varint,7,opt,name=revoked,proto3" json:"revoked,omitempty"`
-	// Digests of the keys that were enrolled with it.
+	// The digests of the keys enrolled with the token.
 	KeyDigests     [][]byte `protobuf:"bytes,8,rep,name=key_digests,json=keyDigests,proto3" json:"key_digests,omitempty"`
 	CreatedBy      string   `protobuf:"bytes,9,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
 	CreatedAt      int64    `protobuf:"varint,10,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
@@ -1443,16 +1469,17 @@ func (x *TokenRow) GetModifyRevision() uint64 {
 	return 0
 }
 
+// ServerRow is a registered server.
 type ServerRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Raft server id: a UUID kept in the data directory.
+	// The Raft server ID, a UUID stored in the data directory.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Name in its certificate.
+	// The name in the server's certificate.
 	Name    string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	BootId  string `protobuf:"bytes,4,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
-	// The highest command version it can apply.
+	// The highest command version that the server supports.
 	CommandVersion uint32 `protobuf:"varint,6,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
 	StartedAt      int64  `protobuf:"varint,7,opt,name=started_at,json=startedAt,proto3" json:"started_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,8,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
@@ -1554,7 +1581,7 @@ func (x *ServerRow) GetModifyRevision() uint64 {
 	return 0
 }
 
-// DedupeRow holds the results that one writer may still ask for.
+// DedupeRow holds the results of the commands that a writer may still retry.
 type DedupeRow struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Identity       string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
@@ -1639,12 +1666,13 @@ func (x *DedupeRow) GetModifyRevision() uint64 {
 	return 0
 }
 
+// DedupeResult is the stored result of one command.
 type DedupeResult struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// Keyed hash of the payload.
+	// The keyed hash of the payload.
 	Hash []byte `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`
-	// Serialised Result.
+	// A serialized Result.
 	Result        []byte `protobuf:"bytes,3,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1701,22 +1729,21 @@ func (x *DedupeResult) GetResult() []byte {
 	return nil
 }
 
-// MetaRow is the state machine's own bookkeeping.
+// MetaRow holds cluster-wide bookkeeping.
 type MetaRow struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	DedupeKey []byte                 `protobuf:"bytes,2,opt,name=dedupe_key,json=dedupeKey,proto3" json:"dedupe_key,omitempty"`
-	// Grows when a snapshot is restored by hand, so that orders from before it
-	// are refused.
+	// Increases when an operator restores a snapshot, so that nodes reject
+	// assignments from before the restore.
 	RestoreEpoch uint64 `protobuf:"varint,3,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
-	// Last stamp applied, unix nanoseconds.
-	Time int64 `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
-	// Of the cluster; a field that is 0 means the default.
+	// The latest command time applied.
+	Time   int64   `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
 	Limits *Limits `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"`
-	// Heads of the audit chains, by class.
+	// The head of each audit chain.
 	Audit []*AuditHead `protobuf:"bytes,6,rep,name=audit,proto3" json:"audit,omitempty"`
-	// Like time, but a clock that jumps ahead does not take it along: writers are
-	// forgotten by it. 0 before command version 2.
+	// Like time, but does not follow forward clock jumps. Idle writers expire by
+	// it.
 	SteadyTime    int64 `protobuf:"varint,7,opt,name=steady_time,json=steadyTime,proto3" json:"steady_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1801,15 +1828,15 @@ func (x *MetaRow) GetSteadyTime() int64 {
 	return 0
 }
 
-// AuditHead is where a chain of audit records stands.
+// AuditHead is the head of an audit chain.
 type AuditHead struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Class AuditClass             `protobuf:"varint,1,opt,name=class,proto3,enum=trivet.command.v1.AuditClass" json:"class,omitempty"`
-	// Number of the newest record; the first has 1.
+	// The number of the newest record. Numbers start at 1.
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// Hash of the newest record.
+	// The hash of the newest record.
 	Hash []byte `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`
-	// Number of the oldest record that is still kept.
+	// The number of the oldest retained record.
 	Oldest        uint64 `protobuf:"varint,4,opt,name=oldest,proto3" json:"oldest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1873,19 +1900,17 @@ func (x *AuditHead) GetOldest() uint64 {
 	return 0
 }
 
-// Limits bound what one identity or the cluster may hold in the state. 0 means
-// the default.
+// Limits bounds the size of the state. A zero field selects the default.
 type Limits struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
 	SessionsPerIdentity    uint32                 `protobuf:"varint,1,opt,name=sessions_per_identity,json=sessionsPerIdentity,proto3" json:"sessions_per_identity,omitempty"`
 	InterceptsPerIdentity  uint32                 `protobuf:"varint,2,opt,name=intercepts_per_identity,json=interceptsPerIdentity,proto3" json:"intercepts_per_identity,omitempty"`
 	InterceptsPerNamespace uint32                 `protobuf:"varint,3,opt,name=intercepts_per_namespace,json=interceptsPerNamespace,proto3" json:"intercepts_per_namespace,omitempty"`
 	ConfigKeys             uint32                 `protobuf:"varint,4,opt,name=config_keys,json=configKeys,proto3" json:"config_keys,omitempty"`
-	// Bytes of all configuration values together.
-	ConfigBytes uint64 `protobuf:"varint,5,opt,name=config_bytes,json=configBytes,proto3" json:"config_bytes,omitempty"`
-	Tokens      uint32 `protobuf:"varint,6,opt,name=tokens,proto3" json:"tokens,omitempty"`
-	Policies    uint32 `protobuf:"varint,7,opt,name=policies,proto3" json:"policies,omitempty"`
-	// Workloads that one node may report.
+	// The total size of all configuration values.
+	ConfigBytes      uint64 `protobuf:"varint,5,opt,name=config_bytes,json=configBytes,proto3" json:"config_bytes,omitempty"`
+	Tokens           uint32 `protobuf:"varint,6,opt,name=tokens,proto3" json:"tokens,omitempty"`
+	Policies         uint32 `protobuf:"varint,7,opt,name=policies,proto3" json:"policies,omitempty"`
 	WorkloadsPerNode uint32 `protobuf:"varint,8,opt,name=workloads_per_node,json=workloadsPerNode,proto3" json:"workloads_per_node,omitempty"`
 	Nodes            uint32 `protobuf:"varint,9,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	AgentsPerNode    uint32 `protobuf:"varint,10,opt,name=agents_per_node,json=agentsPerNode,proto3" json:"agents_per_node,omitempty"`
@@ -1993,21 +2018,20 @@ func (x *Limits) GetAgentsPerNode() uint32 {
 	return 0
 }
 
-// KeyRow is a key of the cluster.
+// KeyRow is a cluster key.
 type KeyRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "issuing/<serial>", "ticket/<number>", ...
+	// For example "issuing/<serial>" or "ticket/<number>".
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// "issuing" or "ticket".
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
-	// The secret half, sealed with the seal key of seal_key_id.
+	// The private part, encrypted with the key named by seal_key_id.
 	Sealed    []byte `protobuf:"bytes,3,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	SealKeyId string `protobuf:"bytes,4,opt,name=seal_key_id,json=sealKeyId,proto3" json:"seal_key_id,omitempty"`
-	// The public half: PEM for an issuing CA.
+	// The public part. For an issuing CA it is PEM.
 	Public []byte `protobuf:"bytes,5,opt,name=public,proto3" json:"public,omitempty"`
-	// The one in use; the others of its kind are kept for what they signed.
-	Active bool `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`
-	// Unix nanoseconds.
+	// At most one key of a kind is active. The others remain for verification.
+	Active         bool   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`
 	NotAfter       int64  `protobuf:"varint,7,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
 	CreatedAt      int64  `protobuf:"varint,8,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,9,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
@@ -2116,27 +2140,25 @@ func (x *KeyRow) GetModifyRevision() uint64 {
 	return 0
 }
 
-// PolicyRow narrows what clients may do with intercepts. The rules are in the
-// state machine's policy.go.
+// PolicyRow restricts the intercepts that clients may create.
 type PolicyRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Lower ones are asked first; the first that matches decides.
+	// Policies are evaluated in ascending order, and the first match decides.
 	Order uint32 `protobuf:"varint,2,opt,name=order,proto3" json:"order,omitempty"`
-	// Whom and what it is about: globs of identities, namespaces and workloads;
-	// empty: all.
-	Identities []string `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"`
-	Namespaces []string `protobuf:"bytes,4,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
-	Workloads  []string `protobuf:"bytes,5,rep,name=workloads,proto3" json:"workloads,omitempty"`
-	// What a match allows.
-	AllowSteal   bool `protobuf:"varint,6,opt,name=allow_steal,json=allowSteal,proto3" json:"allow_steal,omitempty"`
-	AllowCopy    bool `protobuf:"varint,7,opt,name=allow_copy,json=allowCopy,proto3" json:"allow_copy,omitempty"`
-	AllowReplace bool `protobuf:"varint,8,opt,name=allow_replace,json=allowReplace,proto3" json:"allow_replace,omitempty"`
-	// An intercept must filter by a header or a path.
+	// Glob patterns, as are namespaces and workloads. An empty list matches
+	// everything.
+	Identities   []string `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"`
+	Namespaces   []string `protobuf:"bytes,4,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	Workloads    []string `protobuf:"bytes,5,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	AllowSteal   bool     `protobuf:"varint,6,opt,name=allow_steal,json=allowSteal,proto3" json:"allow_steal,omitempty"`
+	AllowCopy    bool     `protobuf:"varint,7,opt,name=allow_copy,json=allowCopy,proto3" json:"allow_copy,omitempty"`
+	AllowReplace bool     `protobuf:"varint,8,opt,name=allow_replace,json=allowReplace,proto3" json:"allow_replace,omitempty"`
+	// Require a header or path filter.
 	RequireFilter bool `protobuf:"varint,9,opt,name=require_filter,json=requireFilter,proto3" json:"require_filter,omitempty"`
-	// Nanoseconds; 0: no bound.
+	// The maximum lease, or zero for no limit.
 	MaxDuration int64 `protobuf:"varint,10,opt,name=max_duration,json=maxDuration,proto3" json:"max_duration,omitempty"`
-	// Keys of the environment that the owner does not get; globs.
+	// Glob patterns of environment variables to hide from the owner.
 	WithheldEnvironment []string `protobuf:"bytes,11,rep,name=withheld_environment,json=withheldEnvironment,proto3" json:"withheld_environment,omitempty"`
 	ChangedAt           int64    `protobuf:"varint,12,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
 	CreateRevision      uint64   `protobuf:"varint,13,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
@@ -2273,22 +2295,21 @@ func (x *PolicyRow) GetModifyRevision() uint64 {
 	return 0
 }
 
-// AuditRow is one record of a chain. Its hash covers all other fields but the
-// revisions that the table keeps.
+// AuditRow is one record of a hash chain. The hash covers all other fields
+// except create_revision and modify_revision.
 type AuditRow struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Class  AuditClass             `protobuf:"varint,1,opt,name=class,proto3,enum=trivet.command.v1.AuditClass" json:"class,omitempty"`
 	Number uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// Revision of the command that made it.
+	// The revision of the audited command.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Unix nanoseconds, leader's clock.
-	Time int64 `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
-	// SPIFFE URI of the caller; empty: the leader itself.
+	Time     int64  `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
+	// The caller's SPIFFE URI, or empty for the leader.
 	Identity string `protobuf:"bytes,5,opt,name=identity,proto3" json:"identity,omitempty"`
-	// Such as "intercept.create".
+	// For example "intercept.create".
 	Action  string `protobuf:"bytes,6,opt,name=action,proto3" json:"action,omitempty"`
 	Subject string `protobuf:"bytes,7,opt,name=subject,proto3" json:"subject,omitempty"`
-	// Code and reason of the result.
+	// The code and reason come from the command's result.
 	Code           Code   `protobuf:"varint,8,opt,name=code,proto3,enum=trivet.command.v1.Code" json:"code,omitempty"`
 	Reason         string `protobuf:"bytes,9,opt,name=reason,proto3" json:"reason,omitempty"`
 	Detail         string `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
@@ -2428,7 +2449,7 @@ func (x *AuditRow) GetModifyRevision() uint64 {
 	return 0
 }
 
-// Snapshot stream: a header, records, a trailer; each length-delimited.
+// SnapshotHeader is the first frame of a snapshot.
 type SnapshotHeader struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Format   uint32                 `protobuf:"varint,1,opt,name=format,proto3" json:"format,omitempty"`
@@ -2437,7 +2458,7 @@ type SnapshotHeader struct {
 	Term     uint64                 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
 	Schema   uint32                 `protobuf:"varint,5,opt,name=schema,proto3" json:"schema,omitempty"`
 	Meta     *MetaRow               `protobuf:"bytes,6,opt,name=meta,proto3" json:"meta,omitempty"`
-	// Version of the newest command applied.
+	// The highest command version applied.
 	CommandVersion uint32 `protobuf:"varint,7,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2522,9 +2543,10 @@ func (x *SnapshotHeader) GetCommandVersion() uint32 {
 	return 0
 }
 
+// SnapshotRecord holds one row.
 type SnapshotRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Table number; an unknown one fails the restore unless optional.
+	// An unknown table fails the restore unless the record is optional.
 	Table         uint32 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
 	Row           []byte `protobuf:"bytes,2,opt,name=row,proto3" json:"row,omitempty"`
 	Optional      bool   `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"`
@@ -2583,10 +2605,11 @@ func (x *SnapshotRecord) GetOptional() bool {
 	return false
 }
 
+// SnapshotTrailer is the last frame of a snapshot.
 type SnapshotTrailer struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Records uint64                 `protobuf:"varint,1,opt,name=records,proto3" json:"records,omitempty"`
-	// SHA-256 over all bytes before the trailer.
+	// The hash of all bytes before the trailer.
 	Sha256 []byte `protobuf:"bytes,2,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	// The state digest at the header's revision.
 	Digest        []byte `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
@@ -2645,7 +2668,8 @@ func (x *SnapshotTrailer) GetDigest() []byte {
 	return nil
 }
 
-// SnapshotFrame is what stands in the stream.
+// SnapshotFrame is one length-delimited element of a snapshot: a header, then
+// records, then a trailer.
 type SnapshotFrame struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Frame:
@@ -2813,7 +2837,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfd\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x04\n" +
 	"\aNodeRow\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -2829,7 +2853,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	" \x01(\x04R\x0emodifyRevision\x12'\n" +
 	"\x0fcarrier_address\x18\v \x01(\tR\x0ecarrierAddress\x12\x18\n" +
 	"\amodules\x18\f \x01(\bR\amodules\x12>\n" +
-	"\x06labels\x18\r \x03(\v2&.trivet.command.v1.NodeRow.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x18\r \x03(\v2&.trivet.command.v1.NodeRow.LabelsEntryR\x06labels\x12%\n" +
+	"\x0emodules_absent\x18\x0e \x01(\bR\rmodulesAbsent\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa7\x02\n" +

@@ -4,17 +4,18 @@
 // 	protoc        v3.21.12
 // source: trivet/module/v1/module.proto
 
-// Bundles of modules: how they get to the servers and from there to the nodes. The
-// services are in modulesvc.
+// Package trivet.module.v1 is the API for storing module bundles and deploying
+// them to nodes. The service is defined in modulesvc.
 
 package modulev1
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
-	v1 "trivet/proto/trivet/command/v1"
 	unsafe "unsafe"
 )
 
@@ -25,137 +26,179 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// PushRequest is a piece of a bundle.
-type PushRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Data  []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	// Of the whole, in the first message; empty: it is not signed.
-	Signature     []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
+// InstanceState is the phase of a module on one node.
+type InstanceState int32
 
-func (x *PushRequest) Reset() {
-	*x = PushRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
+const (
+	// Not used.
+	InstanceState_INSTANCE_STATE_UNSPECIFIED InstanceState = 0
+	// The desired state has not been sent to the node yet.
+	InstanceState_INSTANCE_STATE_PENDING InstanceState = 1
+	// The node has been asked to start the module and has not responded.
+	InstanceState_INSTANCE_STATE_STARTING InstanceState = 2
+	// The node has confirmed that the module is running.
+	InstanceState_INSTANCE_STATE_RUNNING InstanceState = 3
+	// The node has been asked to stop the module and has not responded.
+	InstanceState_INSTANCE_STATE_STOPPING InstanceState = 4
+	// The node could not start, run or stop the module.
+	InstanceState_INSTANCE_STATE_FAILED InstanceState = 5
+)
 
-func (x *PushRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PushRequest) ProtoMessage() {}
-
-func (x *PushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
+// Enum value maps for InstanceState.
+var (
+	InstanceState_name = map[int32]string{
+		0: "INSTANCE_STATE_UNSPECIFIED",
+		1: "INSTANCE_STATE_PENDING",
+		2: "INSTANCE_STATE_STARTING",
+		3: "INSTANCE_STATE_RUNNING",
+		4: "INSTANCE_STATE_STOPPING",
+		5: "INSTANCE_STATE_FAILED",
 	}
-	return mi.MessageOf(x)
+	InstanceState_value = map[string]int32{
+		"INSTANCE_STATE_UNSPECIFIED": 0,
+		"INSTANCE_STATE_PENDING":     1,
+		"INSTANCE_STATE_STARTING":    2,
+		"INSTANCE_STATE_RUNNING":     3,
+		"INSTANCE_STATE_STOPPING":    4,
+		"INSTANCE_STATE_FAILED":      5,
+	}
+)
+
+func (x InstanceState) Enum() *InstanceState {
+	p := new(InstanceState)
+	*p = x
+	return p
 }
 
-// Deprecated: Use PushRequest.ProtoReflect.Descriptor instead.
-func (*PushRequest) Descriptor() ([]byte, []int) {
+func (x InstanceState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (InstanceState) Descriptor() protoreflect.EnumDescriptor {
+	return file_trivet_module_v1_module_proto_enumTypes[0].Descriptor()
+}
+
+func (InstanceState) Type() protoreflect.EnumType {
+	return &file_trivet_module_v1_module_proto_enumTypes[0]
+}
+
+func (x InstanceState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use InstanceState.Descriptor instead.
+func (InstanceState) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *PushRequest) GetData() []byte {
-	if x != nil {
-		return x.Data
+// RolloutState is the phase of a rollout.
+type RolloutState int32
+
+const (
+	// Not used.
+	RolloutState_ROLLOUT_STATE_UNSPECIFIED RolloutState = 0
+	// The nodes are loading the bundle without attaching it.
+	RolloutState_ROLLOUT_STATE_PREFLIGHT RolloutState = 1
+	// The nodes are being updated wave by wave.
+	RolloutState_ROLLOUT_STATE_RUNNING RolloutState = 2
+	// No further nodes are updated until the rollout is resumed.
+	RolloutState_ROLLOUT_STATE_PAUSED RolloutState = 3
+	// The bundle has become the module's desired state. A module that was not
+	// deployed reaches this state even if no node is connected, so check
+	// Module.instances to see where it runs.
+	RolloutState_ROLLOUT_STATE_DONE RolloutState = 4
+	// The rollout failed. Updated nodes return to their previous state.
+	RolloutState_ROLLOUT_STATE_ROLLED_BACK RolloutState = 5
+	// An operator ended the rollout. Updated nodes return to their previous
+	// state.
+	RolloutState_ROLLOUT_STATE_ABORTED RolloutState = 6
+)
+
+// Enum value maps for RolloutState.
+var (
+	RolloutState_name = map[int32]string{
+		0: "ROLLOUT_STATE_UNSPECIFIED",
+		1: "ROLLOUT_STATE_PREFLIGHT",
+		2: "ROLLOUT_STATE_RUNNING",
+		3: "ROLLOUT_STATE_PAUSED",
+		4: "ROLLOUT_STATE_DONE",
+		5: "ROLLOUT_STATE_ROLLED_BACK",
+		6: "ROLLOUT_STATE_ABORTED",
 	}
-	return nil
-}
-
-func (x *PushRequest) GetSignature() []byte {
-	if x != nil {
-		return x.Signature
+	RolloutState_value = map[string]int32{
+		"ROLLOUT_STATE_UNSPECIFIED": 0,
+		"ROLLOUT_STATE_PREFLIGHT":   1,
+		"ROLLOUT_STATE_RUNNING":     2,
+		"ROLLOUT_STATE_PAUSED":      3,
+		"ROLLOUT_STATE_DONE":        4,
+		"ROLLOUT_STATE_ROLLED_BACK": 5,
+		"ROLLOUT_STATE_ABORTED":     6,
 	}
-	return nil
+)
+
+func (x RolloutState) Enum() *RolloutState {
+	p := new(RolloutState)
+	*p = x
+	return p
 }
 
-type PushResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Bundle *v1.BundleRow          `protobuf:"bytes,1,opt,name=bundle,proto3" json:"bundle,omitempty"`
-	// How many servers have the bytes by now.
-	Servers       uint32 `protobuf:"varint,2,opt,name=servers,proto3" json:"servers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+func (x RolloutState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (x *PushResponse) Reset() {
-	*x = PushResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
+func (RolloutState) Descriptor() protoreflect.EnumDescriptor {
+	return file_trivet_module_v1_module_proto_enumTypes[1].Descriptor()
 }
 
-func (x *PushResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
+func (RolloutState) Type() protoreflect.EnumType {
+	return &file_trivet_module_v1_module_proto_enumTypes[1]
 }
 
-func (*PushResponse) ProtoMessage() {}
-
-func (x *PushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+func (x RolloutState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use PushResponse.ProtoReflect.Descriptor instead.
-func (*PushResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use RolloutState.Descriptor instead.
+func (RolloutState) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *PushResponse) GetBundle() *v1.BundleRow {
-	if x != nil {
-		return x.Bundle
-	}
-	return nil
-}
-
-func (x *PushResponse) GetServers() uint32 {
-	if x != nil {
-		return x.Servers
-	}
-	return 0
-}
-
-type PullRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	// Only what this server has itself.
-	Here          bool `protobuf:"varint,2,opt,name=here,proto3" json:"here,omitempty"`
+// Bundle describes one pushed version of a module.
+type Bundle struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the content: "sha256:" followed by 64 hexadecimal digits.
+	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The size in bytes.
+	Size uint64 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
+	// The module name from the manifest.
+	Module string `protobuf:"bytes,3,opt,name=module,proto3" json:"module,omitempty"`
+	// The version from the manifest.
+	Version string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	// The ID of the signing key, or empty if the bundle is unsigned.
+	Signer string `protobuf:"bytes,5,opt,name=signer,proto3" json:"signer,omitempty"`
+	// The SPIFFE URI of the first user to push the bundle.
+	PushedBy string `protobuf:"bytes,6,opt,name=pushed_by,json=pushedBy,proto3" json:"pushed_by,omitempty"`
+	// When the bundle was first pushed.
+	PushTime      *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=push_time,json=pushTime,proto3" json:"push_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PullRequest) Reset() {
-	*x = PullRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[2]
+func (x *Bundle) Reset() {
+	*x = Bundle{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PullRequest) String() string {
+func (x *Bundle) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PullRequest) ProtoMessage() {}
+func (*Bundle) ProtoMessage() {}
 
-func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[2]
+func (x *Bundle) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -166,50 +209,97 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
-func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{2}
+// Deprecated: Use Bundle.ProtoReflect.Descriptor instead.
+func (*Bundle) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *PullRequest) GetDigest() string {
+func (x *Bundle) GetDigest() string {
 	if x != nil {
 		return x.Digest
 	}
 	return ""
 }
 
-func (x *PullRequest) GetHere() bool {
+func (x *Bundle) GetSize() uint64 {
 	if x != nil {
-		return x.Here
+		return x.Size
 	}
-	return false
+	return 0
 }
 
-// PullResponse is a piece of a bundle.
-type PullResponse struct {
+func (x *Bundle) GetModule() string {
+	if x != nil {
+		return x.Module
+	}
+	return ""
+}
+
+func (x *Bundle) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *Bundle) GetSigner() string {
+	if x != nil {
+		return x.Signer
+	}
+	return ""
+}
+
+func (x *Bundle) GetPushedBy() string {
+	if x != nil {
+		return x.PushedBy
+	}
+	return ""
+}
+
+func (x *Bundle) GetPushTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PushTime
+	}
+	return nil
+}
+
+// Module is the desired and observed state of a module.
+type Module struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Data  []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	// In the first message.
-	Signature     []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
+	// The module name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Whether the selected nodes should run the module. It is false until the
+	// first rollout completes.
+	Deployed bool `protobuf:"varint,2,opt,name=deployed,proto3" json:"deployed,omitempty"`
+	// The bundle of the last completed rollout, if any.
+	Digest string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The bundle that digest replaced, if any. Deploy it to roll back.
+	PreviousDigest string `protobuf:"bytes,4,opt,name=previous_digest,json=previousDigest,proto3" json:"previous_digest,omitempty"`
+	// The labels that a node must have. Empty selects all nodes.
+	Selector map[string]string `protobuf:"bytes,5,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The nodes that have or should have the module, sorted by name.
+	Instances []*Instance `protobuf:"bytes,6,rep,name=instances,proto3" json:"instances,omitempty"`
+	// The most recent rollout.
+	Rollout       *Rollout `protobuf:"bytes,7,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PullResponse) Reset() {
-	*x = PullResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[3]
+func (x *Module) Reset() {
+	*x = Module{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PullResponse) String() string {
+func (x *Module) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PullResponse) ProtoMessage() {}
+func (*Module) ProtoMessage() {}
 
-func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[3]
+func (x *Module) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -220,105 +310,413 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
-func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{3}
+// Deprecated: Use Module.ProtoReflect.Descriptor instead.
+func (*Module) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *PullResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-func (x *PullResponse) GetSignature() []byte {
-	if x != nil {
-		return x.Signature
-	}
-	return nil
-}
-
-type DeployRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Digest string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	// Labels that a node must have; none: all nodes.
-	Selector map[string]string `protobuf:"bytes,3,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Absent: all nodes at once.
-	Strategy      *Strategy `protobuf:"bytes,4,opt,name=strategy,proto3" json:"strategy,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeployRequest) Reset() {
-	*x = DeployRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeployRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeployRequest) ProtoMessage() {}
-
-func (x *DeployRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeployRequest.ProtoReflect.Descriptor instead.
-func (*DeployRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *DeployRequest) GetName() string {
+func (x *Module) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *DeployRequest) GetDigest() string {
+func (x *Module) GetDeployed() bool {
+	if x != nil {
+		return x.Deployed
+	}
+	return false
+}
+
+func (x *Module) GetDigest() string {
 	if x != nil {
 		return x.Digest
 	}
 	return ""
 }
 
-func (x *DeployRequest) GetSelector() map[string]string {
+func (x *Module) GetPreviousDigest() string {
+	if x != nil {
+		return x.PreviousDigest
+	}
+	return ""
+}
+
+func (x *Module) GetSelector() map[string]string {
 	if x != nil {
 		return x.Selector
 	}
 	return nil
 }
 
-func (x *DeployRequest) GetStrategy() *Strategy {
+func (x *Module) GetInstances() []*Instance {
 	if x != nil {
-		return x.Strategy
+		return x.Instances
 	}
 	return nil
 }
 
-// Strategy says how a bundle gets to the nodes; the fields are those of a
-// trivet.command.v1.RolloutRow.
+func (x *Module) GetRollout() *Rollout {
+	if x != nil {
+		return x.Rollout
+	}
+	return nil
+}
+
+// Instance is the state of a module on one node.
+type Instance struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node name.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The last known state.
+	State InstanceState `protobuf:"varint,2,opt,name=state,proto3,enum=trivet.module.v1.InstanceState" json:"state,omitempty"`
+	// Whether the node is disconnected, in which case state may be out of date.
+	// The node converges to the desired state when it reconnects.
+	Absent bool `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`
+	// The bundle of the node's latest assignment, if any.
+	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The last error. A success clears it.
+	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
+	// How many times the latest assignment has been attempted.
+	Attempts uint32 `protobuf:"varint,6,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	// When the latest attempt started, if there was one.
+	AssignTime    *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=assign_time,json=assignTime,proto3" json:"assign_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Instance) Reset() {
+	*x = Instance{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Instance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Instance) ProtoMessage() {}
+
+func (x *Instance) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Instance.ProtoReflect.Descriptor instead.
+func (*Instance) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Instance) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Instance) GetState() InstanceState {
+	if x != nil {
+		return x.State
+	}
+	return InstanceState_INSTANCE_STATE_UNSPECIFIED
+}
+
+func (x *Instance) GetAbsent() bool {
+	if x != nil {
+		return x.Absent
+	}
+	return false
+}
+
+func (x *Instance) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Instance) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Instance) GetAttempts() uint32 {
+	if x != nil {
+		return x.Attempts
+	}
+	return 0
+}
+
+func (x *Instance) GetAssignTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AssignTime
+	}
+	return nil
+}
+
+// Rollout is the deployment of one bundle.
+type Rollout struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A unique ID.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The bundle being deployed.
+	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The current phase.
+	State RolloutState `protobuf:"varint,3,opt,name=state,proto3,enum=trivet.module.v1.RolloutState" json:"state,omitempty"`
+	// The reason for the state. After a rollback it includes a node's error.
+	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	// The current wave, starting at 1.
+	Wave uint32 `protobuf:"varint,5,opt,name=wave,proto3" json:"wave,omitempty"`
+	// The number of waves.
+	WaveCount uint32 `protobuf:"varint,6,opt,name=wave_count,json=waveCount,proto3" json:"wave_count,omitempty"`
+	// Node counts. Unset once the rollout has ended.
+	Progress *Progress `protobuf:"bytes,7,opt,name=progress,proto3" json:"progress,omitempty"`
+	// The errors of the pre-flight check, by node name.
+	PreflightErrors map[string]string `protobuf:"bytes,8,rep,name=preflight_errors,json=preflightErrors,proto3" json:"preflight_errors,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The SPIFFE URI of the user who started the rollout.
+	CreatedBy string `protobuf:"bytes,9,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
+	// When the rollout started.
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	// When the rollout ended. Unset while it is in progress.
+	EndTime       *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Rollout) Reset() {
+	*x = Rollout{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rollout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rollout) ProtoMessage() {}
+
+func (x *Rollout) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
+func (*Rollout) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Rollout) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Rollout) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Rollout) GetState() RolloutState {
+	if x != nil {
+		return x.State
+	}
+	return RolloutState_ROLLOUT_STATE_UNSPECIFIED
+}
+
+func (x *Rollout) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Rollout) GetWave() uint32 {
+	if x != nil {
+		return x.Wave
+	}
+	return 0
+}
+
+func (x *Rollout) GetWaveCount() uint32 {
+	if x != nil {
+		return x.WaveCount
+	}
+	return 0
+}
+
+func (x *Rollout) GetProgress() *Progress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+func (x *Rollout) GetPreflightErrors() map[string]string {
+	if x != nil {
+		return x.PreflightErrors
+	}
+	return nil
+}
+
+func (x *Rollout) GetCreatedBy() string {
+	if x != nil {
+		return x.CreatedBy
+	}
+	return ""
+}
+
+func (x *Rollout) GetCreateTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreateTime
+	}
+	return nil
+}
+
+func (x *Rollout) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+// Progress counts the nodes of a rollout. Only absent includes absent nodes.
+type Progress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Nodes that match the selector.
+	Nodes uint32 `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	// Nodes to be updated by the end of the current wave.
+	WaveSize uint32 `protobuf:"varint,2,opt,name=wave_size,json=waveSize,proto3" json:"wave_size,omitempty"`
+	// Nodes that have been asked to run the bundle.
+	Assigned uint32 `protobuf:"varint,3,opt,name=assigned,proto3" json:"assigned,omitempty"`
+	// Assigned nodes that run the bundle.
+	Succeeded uint32 `protobuf:"varint,4,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
+	// Assigned nodes that failed.
+	Failed uint32 `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
+	// Nodes that have finished the pre-flight check.
+	Checked uint32 `protobuf:"varint,6,opt,name=checked,proto3" json:"checked,omitempty"`
+	// Nodes that match the selector but are disconnected.
+	Absent        uint32 `protobuf:"varint,7,opt,name=absent,proto3" json:"absent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Progress) Reset() {
+	*x = Progress{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Progress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Progress) ProtoMessage() {}
+
+func (x *Progress) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Progress.ProtoReflect.Descriptor instead.
+func (*Progress) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Progress) GetNodes() uint32 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
+}
+
+func (x *Progress) GetWaveSize() uint32 {
+	if x != nil {
+		return x.WaveSize
+	}
+	return 0
+}
+
+func (x *Progress) GetAssigned() uint32 {
+	if x != nil {
+		return x.Assigned
+	}
+	return 0
+}
+
+func (x *Progress) GetSucceeded() uint32 {
+	if x != nil {
+		return x.Succeeded
+	}
+	return 0
+}
+
+func (x *Progress) GetFailed() uint32 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *Progress) GetChecked() uint32 {
+	if x != nil {
+		return x.Checked
+	}
+	return 0
+}
+
+func (x *Progress) GetAbsent() uint32 {
+	if x != nil {
+		return x.Absent
+	}
+	return 0
+}
+
+// Strategy controls a rollout. The default is a pre-flight check followed by a
+// single wave in which no node may fail.
 type Strategy struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	Waves            []uint32               `protobuf:"varint,1,rep,packed,name=waves,proto3" json:"waves,omitempty"`
-	MaxUnavailable   uint32                 `protobuf:"varint,2,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
-	BakeTime         int64                  `protobuf:"varint,3,opt,name=bake_time,json=bakeTime,proto3" json:"bake_time,omitempty"`
-	FailureThreshold uint32                 `protobuf:"varint,4,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
-	// Ask all nodes first whether they could run it.
-	Check         bool `protobuf:"varint,5,opt,name=check,proto3" json:"check,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The cumulative percentage of nodes in each wave, increasing to 100.
+	Waves []uint32 `protobuf:"varint,1,rep,packed,name=waves,proto3" json:"waves,omitempty"`
+	// How many updated nodes may be starting or failed at once. Zero means no
+	// limit.
+	MaxUnavailable uint32 `protobuf:"varint,2,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
+	// How long each wave must stay healthy before the rollout advances.
+	BakeTime *durationpb.Duration `protobuf:"bytes,3,opt,name=bake_time,json=bakeTime,proto3" json:"bake_time,omitempty"`
+	// The percentage of a wave's nodes that may fail. A wave in which every node
+	// fails is always rolled back.
+	FailureThreshold uint32 `protobuf:"varint,4,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
+	// Start the first wave without a pre-flight check.
+	SkipPreflight bool `protobuf:"varint,5,opt,name=skip_preflight,json=skipPreflight,proto3" json:"skip_preflight,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -367,11 +765,11 @@ func (x *Strategy) GetMaxUnavailable() uint32 {
 	return 0
 }
 
-func (x *Strategy) GetBakeTime() int64 {
+func (x *Strategy) GetBakeTime() *durationpb.Duration {
 	if x != nil {
 		return x.BakeTime
 	}
-	return 0
+	return nil
 }
 
 func (x *Strategy) GetFailureThreshold() uint32 {
@@ -381,23 +779,447 @@ func (x *Strategy) GetFailureThreshold() uint32 {
 	return 0
 }
 
-func (x *Strategy) GetCheck() bool {
+func (x *Strategy) GetSkipPreflight() bool {
 	if x != nil {
-		return x.Check
+		return x.SkipPreflight
 	}
 	return false
 }
 
-type UndeployRequest struct {
+// PushRequest carries one chunk of a bundle.
+type PushRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next bytes of the bundle.
+	Data []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	// The signature of the whole bundle, if any. Set it in the first message.
+	Signature     []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PushRequest) Reset() {
+	*x = PushRequest{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PushRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PushRequest) ProtoMessage() {}
+
+func (x *PushRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PushRequest.ProtoReflect.Descriptor instead.
+func (*PushRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *PushRequest) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *PushRequest) GetSignature() []byte {
+	if x != nil {
+		return x.Signature
+	}
+	return nil
+}
+
+// PushResponse is the result of Push.
+type PushResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The stored bundle.
+	Bundle *Bundle `protobuf:"bytes,1,opt,name=bundle,proto3" json:"bundle,omitempty"`
+	// The number of servers that stored it.
+	Servers       uint32 `protobuf:"varint,2,opt,name=servers,proto3" json:"servers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PushResponse) Reset() {
+	*x = PushResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PushResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PushResponse) ProtoMessage() {}
+
+func (x *PushResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PushResponse.ProtoReflect.Descriptor instead.
+func (*PushResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *PushResponse) GetBundle() *Bundle {
+	if x != nil {
+		return x.Bundle
+	}
+	return nil
+}
+
+func (x *PushResponse) GetServers() uint32 {
+	if x != nil {
+		return x.Servers
+	}
+	return 0
+}
+
+// StoreRequest carries one chunk of a bundle between servers.
+type StoreRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next bytes of the bundle.
+	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreRequest) Reset() {
+	*x = StoreRequest{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreRequest) ProtoMessage() {}
+
+func (x *StoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreRequest.ProtoReflect.Descriptor instead.
+func (*StoreRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *StoreRequest) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+// StoreResponse is the result of Store.
+type StoreResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreResponse) Reset() {
+	*x = StoreResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreResponse) ProtoMessage() {}
+
+func (x *StoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreResponse.ProtoReflect.Descriptor instead.
+func (*StoreResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{9}
+}
+
+// PullRequest selects a bundle to download.
+type PullRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The bundle digest.
+	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// Fail instead of fetching a missing bundle from another server.
+	LocalOnly     bool `protobuf:"varint,2,opt,name=local_only,json=localOnly,proto3" json:"local_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PullRequest) Reset() {
+	*x = PullRequest{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PullRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PullRequest) ProtoMessage() {}
+
+func (x *PullRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
+func (*PullRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *PullRequest) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *PullRequest) GetLocalOnly() bool {
+	if x != nil {
+		return x.LocalOnly
+	}
+	return false
+}
+
+// PullResponse carries one chunk of a bundle.
+type PullResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The next bytes of the bundle.
+	Data []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	// The signature of the whole bundle, if any. Set in the first message.
+	Signature     []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PullResponse) Reset() {
+	*x = PullResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PullResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PullResponse) ProtoMessage() {}
+
+func (x *PullResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
+func (*PullResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *PullResponse) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *PullResponse) GetSignature() []byte {
+	if x != nil {
+		return x.Signature
+	}
+	return nil
+}
+
+// DeployRequest describes a rollout.
+type DeployRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The module name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The digest of a pushed bundle of that module.
+	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The labels that a node must have. Empty selects all nodes.
+	Selector map[string]string `protobuf:"bytes,3,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Optional rollout settings.
+	Strategy      *Strategy `protobuf:"bytes,4,opt,name=strategy,proto3" json:"strategy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeployRequest) Reset() {
+	*x = DeployRequest{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeployRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeployRequest) ProtoMessage() {}
+
+func (x *DeployRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeployRequest.ProtoReflect.Descriptor instead.
+func (*DeployRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *DeployRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DeployRequest) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *DeployRequest) GetSelector() map[string]string {
+	if x != nil {
+		return x.Selector
+	}
+	return nil
+}
+
+func (x *DeployRequest) GetStrategy() *Strategy {
+	if x != nil {
+		return x.Strategy
+	}
+	return nil
+}
+
+// DeployResponse is the result of Deploy.
+type DeployResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The module with its new rollout.
+	Module        *Module `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeployResponse) Reset() {
+	*x = DeployResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeployResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeployResponse) ProtoMessage() {}
+
+func (x *DeployResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeployResponse.ProtoReflect.Descriptor instead.
+func (*DeployResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *DeployResponse) GetModule() *Module {
+	if x != nil {
+		return x.Module
+	}
+	return nil
+}
+
+// UndeployRequest selects a module to stop.
+type UndeployRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The module name.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UndeployRequest) Reset() {
 	*x = UndeployRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[6]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -409,7 +1231,7 @@ func (x *UndeployRequest) String() string {
 func (*UndeployRequest) ProtoMessage() {}
 
 func (x *UndeployRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[6]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -422,7 +1244,7 @@ func (x *UndeployRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndeployRequest.ProtoReflect.Descriptor instead.
 func (*UndeployRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{6}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *UndeployRequest) GetName() string {
@@ -432,20 +1254,68 @@ func (x *UndeployRequest) GetName() string {
 	return ""
 }
 
-// ControlRequest is about the rollout of a module that has not ended.
+// UndeployResponse is the result of Undeploy.
+type UndeployResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The updated module.
+	Module        *Module `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UndeployResponse) Reset() {
+	*x = UndeployResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UndeployResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UndeployResponse) ProtoMessage() {}
+
+func (x *UndeployResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UndeployResponse.ProtoReflect.Descriptor instead.
+func (*UndeployResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *UndeployResponse) GetModule() *Module {
+	if x != nil {
+		return x.Module
+	}
+	return nil
+}
+
+// ControlRequest changes the state of a module's unfinished rollout.
 type ControlRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The module name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// PAUSED, RUNNING or ABORTED.
-	State         v1.RolloutState `protobuf:"varint,2,opt,name=state,proto3,enum=trivet.command.v1.RolloutState" json:"state,omitempty"`
-	Message       string          `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	State RolloutState `protobuf:"varint,2,opt,name=state,proto3,enum=trivet.module.v1.RolloutState" json:"state,omitempty"`
+	// An optional reason, stored in Rollout.message.
+	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ControlRequest) Reset() {
 	*x = ControlRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[7]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -457,7 +1327,7 @@ func (x *ControlRequest) String() string {
 func (*ControlRequest) ProtoMessage() {}
 
 func (x *ControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[7]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -470,7 +1340,7 @@ func (x *ControlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlRequest.ProtoReflect.Descriptor instead.
 func (*ControlRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{7}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ControlRequest) GetName() string {
@@ -480,11 +1350,11 @@ func (x *ControlRequest) GetName() string {
 	return ""
 }
 
-func (x *ControlRequest) GetState() v1.RolloutState {
+func (x *ControlRequest) GetState() RolloutState {
 	if x != nil {
 		return x.State
 	}
-	return v1.RolloutState(0)
+	return RolloutState_ROLLOUT_STATE_UNSPECIFIED
 }
 
 func (x *ControlRequest) GetMessage() string {
@@ -494,10 +1364,58 @@ func (x *ControlRequest) GetMessage() string {
 	return ""
 }
 
+// ControlResponse is the result of Control.
+type ControlResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The updated module.
+	Module        *Module `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ControlResponse) Reset() {
+	*x = ControlResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ControlResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ControlResponse) ProtoMessage() {}
+
+func (x *ControlResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ControlResponse.ProtoReflect.Descriptor instead.
+func (*ControlResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *ControlResponse) GetModule() *Module {
+	if x != nil {
+		return x.Module
+	}
+	return nil
+}
+
+// RetryRequest selects instances to retry.
 type RetryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// None: all that have failed.
+	// The module name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Node names. Empty selects all nodes on which the module failed.
 	Nodes         []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -505,7 +1423,7 @@ type RetryRequest struct {
 
 func (x *RetryRequest) Reset() {
 	*x = RetryRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[8]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -517,7 +1435,7 @@ func (x *RetryRequest) String() string {
 func (*RetryRequest) ProtoMessage() {}
 
 func (x *RetryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[8]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -530,7 +1448,7 @@ func (x *RetryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryRequest.ProtoReflect.Descriptor instead.
 func (*RetryRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{8}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RetryRequest) GetName() string {
@@ -547,16 +1465,64 @@ func (x *RetryRequest) GetNodes() []string {
 	return nil
 }
 
+// RetryResponse is the result of Retry.
+type RetryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The updated module.
+	Module        *Module `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetryResponse) Reset() {
+	*x = RetryResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetryResponse) ProtoMessage() {}
+
+func (x *RetryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetryResponse.ProtoReflect.Descriptor instead.
+func (*RetryResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *RetryResponse) GetModule() *Module {
+	if x != nil {
+		return x.Module
+	}
+	return nil
+}
+
+// DeleteRequest selects a module to delete.
 type DeleteRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The module name.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[9]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -568,7 +1534,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[9]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -581,7 +1547,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{9}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeleteRequest) GetName() string {
@@ -591,6 +1557,7 @@ func (x *DeleteRequest) GetName() string {
 	return ""
 }
 
+// DeleteResponse is the result of Delete.
 type DeleteResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -599,7 +1566,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[10]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -611,7 +1578,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[10]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -624,9 +1591,102 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{10}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{21}
 }
 
+// GetRequest selects a module to read.
+type GetRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The module name.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetRequest) Reset() {
+	*x = GetRequest{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetRequest) ProtoMessage() {}
+
+func (x *GetRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
+func (*GetRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *GetRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// GetResponse is the result of Get.
+type GetResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The requested module.
+	Module        *Module `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetResponse) Reset() {
+	*x = GetResponse{}
+	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetResponse) ProtoMessage() {}
+
+func (x *GetResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_module_v1_module_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
+func (*GetResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *GetResponse) GetModule() *Module {
+	if x != nil {
+		return x.Module
+	}
+	return nil
+}
+
+// ListRequest is the request of List.
 type ListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -635,7 +1695,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[11]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -647,7 +1707,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[11]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -660,21 +1720,25 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{11}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{24}
 }
 
+// ListResponse is the result of List.
 type ListResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Modules       []*Module              `protobuf:"bytes,1,rep,name=modules,proto3" json:"modules,omitempty"`
-	Bundles       []*v1.BundleRow        `protobuf:"bytes,2,rep,name=bundles,proto3" json:"bundles,omitempty"`
-	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All modules, sorted by name.
+	Modules []*Module `protobuf:"bytes,1,rep,name=modules,proto3" json:"modules,omitempty"`
+	// All bundles, sorted by digest.
+	Bundles []*Bundle `protobuf:"bytes,2,rep,name=bundles,proto3" json:"bundles,omitempty"`
+	// The revision of the cluster state that was read.
+	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[12]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -686,7 +1750,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[12]
+	mi := &file_trivet_module_v1_module_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -699,7 +1763,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{12}
+	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListResponse) GetModules() []*Module {
@@ -709,7 +1773,7 @@ func (x *ListResponse) GetModules() []*Module {
 	return nil
 }
 
-func (x *ListResponse) GetBundles() []*v1.BundleRow {
+func (x *ListResponse) GetBundles() []*Bundle {
 	if x != nil {
 		return x.Bundles
 	}
@@ -723,188 +1787,85 @@ func (x *ListResponse) GetRevision() uint64 {
 	return 0
 }
 
-// Module is one with what became of it on each node.
-type Module struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Row       *v1.ModuleRow          `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
-	Instances []*v1.InstanceRow      `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
-	// The last one, if there was any.
-	Rollout  *v1.RolloutRow `protobuf:"bytes,3,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	Progress *Progress      `protobuf:"bytes,4,opt,name=progress,proto3" json:"progress,omitempty"`
-	// What nodes have said before it began.
-	Checks        []*v1.CheckRow `protobuf:"bytes,5,rep,name=checks,proto3" json:"checks,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Module) Reset() {
-	*x = Module{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Module) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Module) ProtoMessage() {}
-
-func (x *Module) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Module.ProtoReflect.Descriptor instead.
-func (*Module) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *Module) GetRow() *v1.ModuleRow {
-	if x != nil {
-		return x.Row
-	}
-	return nil
-}
-
-func (x *Module) GetInstances() []*v1.InstanceRow {
-	if x != nil {
-		return x.Instances
-	}
-	return nil
-}
-
-func (x *Module) GetRollout() *v1.RolloutRow {
-	if x != nil {
-		return x.Rollout
-	}
-	return nil
-}
-
-func (x *Module) GetProgress() *Progress {
-	if x != nil {
-		return x.Progress
-	}
-	return nil
-}
-
-func (x *Module) GetChecks() []*v1.CheckRow {
-	if x != nil {
-		return x.Checks
-	}
-	return nil
-}
-
-// Progress counts the nodes of a rollout.
-type Progress struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// All that it is for.
-	Nodes uint32 `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	// That the present wave ends with.
-	Wave uint32 `protobuf:"varint,2,opt,name=wave,proto3" json:"wave,omitempty"`
-	// That were told; of these, those that run it, and those that could not.
-	Reached   uint32 `protobuf:"varint,3,opt,name=reached,proto3" json:"reached,omitempty"`
-	Succeeded uint32 `protobuf:"varint,4,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
-	Failed    uint32 `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
-	// That have said whether they could run it.
-	Checked       uint32 `protobuf:"varint,6,opt,name=checked,proto3" json:"checked,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Progress) Reset() {
-	*x = Progress{}
-	mi := &file_trivet_module_v1_module_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Progress) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Progress) ProtoMessage() {}
-
-func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_module_v1_module_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Progress.ProtoReflect.Descriptor instead.
-func (*Progress) Descriptor() ([]byte, []int) {
-	return file_trivet_module_v1_module_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *Progress) GetNodes() uint32 {
-	if x != nil {
-		return x.Nodes
-	}
-	return 0
-}
-
-func (x *Progress) GetWave() uint32 {
-	if x != nil {
-		return x.Wave
-	}
-	return 0
-}
-
-func (x *Progress) GetReached() uint32 {
-	if x != nil {
-		return x.Reached
-	}
-	return 0
-}
-
-func (x *Progress) GetSucceeded() uint32 {
-	if x != nil {
-		return x.Succeeded
-	}
-	return 0
-}
-
-func (x *Progress) GetFailed() uint32 {
-	if x != nil {
-		return x.Failed
-	}
-	return 0
-}
-
-func (x *Progress) GetChecked() uint32 {
-	if x != nil {
-		return x.Checked
-	}
-	return 0
-}
-
 var File_trivet_module_v1_module_proto protoreflect.FileDescriptor
 
 const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\n" +
-	"\x1dtrivet/module/v1/module.proto\x12\x10trivet.module.v1\x1a\x1ftrivet/command/v1/modules.proto\"?\n" +
+	"\x1dtrivet/module/v1/module.proto\x12\x10trivet.module.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd4\x01\n" +
+	"\x06Bundle\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
+	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x16\n" +
+	"\x06module\x18\x03 \x01(\tR\x06module\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\tR\aversion\x12\x16\n" +
+	"\x06signer\x18\x05 \x01(\tR\x06signer\x12\x1b\n" +
+	"\tpushed_by\x18\x06 \x01(\tR\bpushedBy\x127\n" +
+	"\tpush_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bpushTime\"\xe9\x02\n" +
+	"\x06Module\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bdeployed\x18\x02 \x01(\bR\bdeployed\x12\x16\n" +
+	"\x06digest\x18\x03 \x01(\tR\x06digest\x12'\n" +
+	"\x0fprevious_digest\x18\x04 \x01(\tR\x0epreviousDigest\x12B\n" +
+	"\bselector\x18\x05 \x03(\v2&.trivet.module.v1.Module.SelectorEntryR\bselector\x128\n" +
+	"\tinstances\x18\x06 \x03(\v2\x1a.trivet.module.v1.InstanceR\tinstances\x123\n" +
+	"\arollout\x18\a \x01(\v2\x19.trivet.module.v1.RolloutR\arollout\x1a;\n" +
+	"\rSelectorEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf8\x01\n" +
+	"\bInstance\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x125\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1f.trivet.module.v1.InstanceStateR\x05state\x12\x16\n" +
+	"\x06absent\x18\x03 \x01(\bR\x06absent\x12\x16\n" +
+	"\x06digest\x18\x04 \x01(\tR\x06digest\x12\x18\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\x12\x1a\n" +
+	"\battempts\x18\x06 \x01(\rR\battempts\x12;\n" +
+	"\vassign_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"assignTime\"\x9e\x04\n" +
+	"\aRollout\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x124\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x1e.trivet.module.v1.RolloutStateR\x05state\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\x12\x12\n" +
+	"\x04wave\x18\x05 \x01(\rR\x04wave\x12\x1d\n" +
+	"\n" +
+	"wave_count\x18\x06 \x01(\rR\twaveCount\x126\n" +
+	"\bprogress\x18\a \x01(\v2\x1a.trivet.module.v1.ProgressR\bprogress\x12Y\n" +
+	"\x10preflight_errors\x18\b \x03(\v2..trivet.module.v1.Rollout.PreflightErrorsEntryR\x0fpreflightErrors\x12\x1d\n" +
+	"\n" +
+	"created_by\x18\t \x01(\tR\tcreatedBy\x12;\n" +
+	"\vcreate_time\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"createTime\x125\n" +
+	"\bend_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x1aB\n" +
+	"\x14PreflightErrorsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc1\x01\n" +
+	"\bProgress\x12\x14\n" +
+	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x12\x1b\n" +
+	"\twave_size\x18\x02 \x01(\rR\bwaveSize\x12\x1a\n" +
+	"\bassigned\x18\x03 \x01(\rR\bassigned\x12\x1c\n" +
+	"\tsucceeded\x18\x04 \x01(\rR\tsucceeded\x12\x16\n" +
+	"\x06failed\x18\x05 \x01(\rR\x06failed\x12\x18\n" +
+	"\achecked\x18\x06 \x01(\rR\achecked\x12\x16\n" +
+	"\x06absent\x18\a \x01(\rR\x06absent\"\xd5\x01\n" +
+	"\bStrategy\x12\x14\n" +
+	"\x05waves\x18\x01 \x03(\rR\x05waves\x12'\n" +
+	"\x0fmax_unavailable\x18\x02 \x01(\rR\x0emaxUnavailable\x126\n" +
+	"\tbake_time\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\bbakeTime\x12+\n" +
+	"\x11failure_threshold\x18\x04 \x01(\rR\x10failureThreshold\x12%\n" +
+	"\x0eskip_preflight\x18\x05 \x01(\bR\rskipPreflight\"?\n" +
 	"\vPushRequest\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1c\n" +
-	"\tsignature\x18\x02 \x01(\fR\tsignature\"^\n" +
-	"\fPushResponse\x124\n" +
-	"\x06bundle\x18\x01 \x01(\v2\x1c.trivet.command.v1.BundleRowR\x06bundle\x12\x18\n" +
-	"\aservers\x18\x02 \x01(\rR\aservers\"9\n" +
+	"\tsignature\x18\x02 \x01(\fR\tsignature\"Z\n" +
+	"\fPushResponse\x120\n" +
+	"\x06bundle\x18\x01 \x01(\v2\x18.trivet.module.v1.BundleR\x06bundle\x12\x18\n" +
+	"\aservers\x18\x02 \x01(\rR\aservers\"\"\n" +
+	"\fStoreRequest\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\x0f\n" +
+	"\rStoreResponse\"D\n" +
 	"\vPullRequest\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
-	"\x04here\x18\x02 \x01(\bR\x04here\"@\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
+	"\n" +
+	"local_only\x18\x02 \x01(\bR\tlocalOnly\"@\n" +
 	"\fPullResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\"\xfb\x01\n" +
@@ -915,43 +1876,52 @@ const file_trivet_module_v1_module_proto_rawDesc = "" +
 	"\bstrategy\x18\x04 \x01(\v2\x1a.trivet.module.v1.StrategyR\bstrategy\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x01\n" +
-	"\bStrategy\x12\x14\n" +
-	"\x05waves\x18\x01 \x03(\rR\x05waves\x12'\n" +
-	"\x0fmax_unavailable\x18\x02 \x01(\rR\x0emaxUnavailable\x12\x1b\n" +
-	"\tbake_time\x18\x03 \x01(\x03R\bbakeTime\x12+\n" +
-	"\x11failure_threshold\x18\x04 \x01(\rR\x10failureThreshold\x12\x14\n" +
-	"\x05check\x18\x05 \x01(\bR\x05check\"%\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"B\n" +
+	"\x0eDeployResponse\x120\n" +
+	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"%\n" +
 	"\x0fUndeployRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"u\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"D\n" +
+	"\x10UndeployResponse\x120\n" +
+	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"t\n" +
 	"\x0eControlRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
-	"\x05state\x18\x02 \x01(\x0e2\x1f.trivet.command.v1.RolloutStateR\x05state\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"8\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1e.trivet.module.v1.RolloutStateR\x05state\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"C\n" +
+	"\x0fControlResponse\x120\n" +
+	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"8\n" +
 	"\fRetryRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"#\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"A\n" +
+	"\rRetryResponse\x120\n" +
+	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"#\n" +
 	"\rDeleteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x10\n" +
-	"\x0eDeleteResponse\"\r\n" +
-	"\vListRequest\"\x96\x01\n" +
+	"\x0eDeleteResponse\" \n" +
+	"\n" +
+	"GetRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"?\n" +
+	"\vGetResponse\x120\n" +
+	"\x06module\x18\x01 \x01(\v2\x18.trivet.module.v1.ModuleR\x06module\"\r\n" +
+	"\vListRequest\"\x92\x01\n" +
 	"\fListResponse\x122\n" +
-	"\amodules\x18\x01 \x03(\v2\x18.trivet.module.v1.ModuleR\amodules\x126\n" +
-	"\abundles\x18\x02 \x03(\v2\x1c.trivet.command.v1.BundleRowR\abundles\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x9c\x02\n" +
-	"\x06Module\x12.\n" +
-	"\x03row\x18\x01 \x01(\v2\x1c.trivet.command.v1.ModuleRowR\x03row\x12<\n" +
-	"\tinstances\x18\x02 \x03(\v2\x1e.trivet.command.v1.InstanceRowR\tinstances\x127\n" +
-	"\arollout\x18\x03 \x01(\v2\x1d.trivet.command.v1.RolloutRowR\arollout\x126\n" +
-	"\bprogress\x18\x04 \x01(\v2\x1a.trivet.module.v1.ProgressR\bprogress\x123\n" +
-	"\x06checks\x18\x05 \x03(\v2\x1b.trivet.command.v1.CheckRowR\x06checks\"\x9e\x01\n" +
-	"\bProgress\x12\x14\n" +
-	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x12\x12\n" +
-	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x18\n" +
-	"\areached\x18\x03 \x01(\rR\areached\x12\x1c\n" +
-	"\tsucceeded\x18\x04 \x01(\rR\tsucceeded\x12\x16\n" +
-	"\x06failed\x18\x05 \x01(\rR\x06failed\x12\x18\n" +
-	"\achecked\x18\x06 \x01(\rR\acheckedB(Z&trivet/proto/trivet/module/v1;modulev1b\x06proto3"
+	"\amodules\x18\x01 \x03(\v2\x18.trivet.module.v1.ModuleR\amodules\x122\n" +
+	"\abundles\x18\x02 \x03(\v2\x18.trivet.module.v1.BundleR\abundles\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision*\xbc\x01\n" +
+	"\rInstanceState\x12\x1e\n" +
+	"\x1aINSTANCE_STATE_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16INSTANCE_STATE_PENDING\x10\x01\x12\x1b\n" +
+	"\x17INSTANCE_STATE_STARTING\x10\x02\x12\x1a\n" +
+	"\x16INSTANCE_STATE_RUNNING\x10\x03\x12\x1b\n" +
+	"\x17INSTANCE_STATE_STOPPING\x10\x04\x12\x19\n" +
+	"\x15INSTANCE_STATE_FAILED\x10\x05*\xd1\x01\n" +
+	"\fRolloutState\x12\x1d\n" +
+	"\x19ROLLOUT_STATE_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17ROLLOUT_STATE_PREFLIGHT\x10\x01\x12\x19\n" +
+	"\x15ROLLOUT_STATE_RUNNING\x10\x02\x12\x18\n" +
+	"\x14ROLLOUT_STATE_PAUSED\x10\x03\x12\x16\n" +
+	"\x12ROLLOUT_STATE_DONE\x10\x04\x12\x1d\n" +
+	"\x19ROLLOUT_STATE_ROLLED_BACK\x10\x05\x12\x19\n" +
+	"\x15ROLLOUT_STATE_ABORTED\x10\x06B(Z&trivet/proto/trivet/module/v1;modulev1b\x06proto3"
 
 var (
 	file_trivet_module_v1_module_proto_rawDescOnce sync.Once
@@ -965,48 +1935,72 @@ func file_trivet_module_v1_module_proto_rawDescGZIP() []byte {
 	return file_trivet_module_v1_module_proto_rawDescData
 }
 
-var file_trivet_module_v1_module_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_trivet_module_v1_module_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_trivet_module_v1_module_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_trivet_module_v1_module_proto_goTypes = []any{
-	(*PushRequest)(nil),     // 0: trivet.module.v1.PushRequest
-	(*PushResponse)(nil),    // 1: trivet.module.v1.PushResponse
-	(*PullRequest)(nil),     // 2: trivet.module.v1.PullRequest
-	(*PullResponse)(nil),    // 3: trivet.module.v1.PullResponse
-	(*DeployRequest)(nil),   // 4: trivet.module.v1.DeployRequest
-	(*Strategy)(nil),        // 5: trivet.module.v1.Strategy
-	(*UndeployRequest)(nil), // 6: trivet.module.v1.UndeployRequest
-	(*ControlRequest)(nil),  // 7: trivet.module.v1.ControlRequest
-	(*RetryRequest)(nil),    // 8: trivet.module.v1.RetryRequest
-	(*DeleteRequest)(nil),   // 9: trivet.module.v1.DeleteRequest
-	(*DeleteResponse)(nil),  // 10: trivet.module.v1.DeleteResponse
-	(*ListRequest)(nil),     // 11: trivet.module.v1.ListRequest
-	(*ListResponse)(nil),    // 12: trivet.module.v1.ListResponse
-	(*Module)(nil),          // 13: trivet.module.v1.Module
-	(*Progress)(nil),        // 14: trivet.module.v1.Progress
-	nil,                     // 15: trivet.module.v1.DeployRequest.SelectorEntry
-	(*v1.BundleRow)(nil),    // 16: trivet.command.v1.BundleRow
-	(v1.RolloutState)(0),    // 17: trivet.command.v1.RolloutState
-	(*v1.ModuleRow)(nil),    // 18: trivet.command.v1.ModuleRow
-	(*v1.InstanceRow)(nil),  // 19: trivet.command.v1.InstanceRow
-	(*v1.RolloutRow)(nil),   // 20: trivet.command.v1.RolloutRow
-	(*v1.CheckRow)(nil),     // 21: trivet.command.v1.CheckRow
+	(InstanceState)(0),            // 0: trivet.module.v1.InstanceState
+	(RolloutState)(0),             // 1: trivet.module.v1.RolloutState
+	(*Bundle)(nil),                // 2: trivet.module.v1.Bundle
+	(*Module)(nil),                // 3: trivet.module.v1.Module
+	(*Instance)(nil),              // 4: trivet.module.v1.Instance
+	(*Rollout)(nil),               // 5: trivet.module.v1.Rollout
+	(*Progress)(nil),              // 6: trivet.module.v1.Progress
+	(*Strategy)(nil),              // 7: trivet.module.v1.Strategy
+	(*PushRequest)(nil),           // 8: trivet.module.v1.PushRequest
+	(*PushResponse)(nil),          // 9: trivet.module.v1.PushResponse
+	(*StoreRequest)(nil),          // 10: trivet.module.v1.StoreRequest
+	(*StoreResponse)(nil),         // 11: trivet.module.v1.StoreResponse
+	(*PullRequest)(nil),           // 12: trivet.module.v1.PullRequest
+	(*PullResponse)(nil),          // 13: trivet.module.v1.PullResponse
+	(*DeployRequest)(nil),         // 14: trivet.module.v1.DeployRequest
+	(*DeployResponse)(nil),        // 15: trivet.module.v1.DeployResponse
+	(*UndeployRequest)(nil),       // 16: trivet.module.v1.UndeployRequest
+	(*UndeployResponse)(nil),      // 17: trivet.module.v1.UndeployResponse
+	(*ControlRequest)(nil),        // 18: trivet.module.v1.ControlRequest
+	(*ControlResponse)(nil),       // 19: trivet.module.v1.ControlResponse
+	(*RetryRequest)(nil),          // 20: trivet.module.v1.RetryRequest
+	(*RetryResponse)(nil),         // 21: trivet.module.v1.RetryResponse
+	(*DeleteRequest)(nil),         // 22: trivet.module.v1.DeleteRequest
+	(*DeleteResponse)(nil),        // 23: trivet.module.v1.DeleteResponse
+	(*GetRequest)(nil),            // 24: trivet.module.v1.GetRequest
+	(*GetResponse)(nil),           // 25: trivet.module.v1.GetResponse
+	(*ListRequest)(nil),           // 26: trivet.module.v1.ListRequest
+	(*ListResponse)(nil),          // 27: trivet.module.v1.ListResponse
+	nil,                           // 28: trivet.module.v1.Module.SelectorEntry
+	nil,                           // 29: trivet.module.v1.Rollout.PreflightErrorsEntry
+	nil,                           // 30: trivet.module.v1.DeployRequest.SelectorEntry
+	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 32: google.protobuf.Duration
 }
 var file_trivet_module_v1_module_proto_depIdxs = []int32{
-	16, // 0: trivet.module.v1.PushResponse.bundle:type_name -> trivet.command.v1.BundleRow
-	15, // 1: trivet.module.v1.DeployRequest.selector:type_name -> trivet.module.v1.DeployRequest.SelectorEntry
-	5,  // 2: trivet.module.v1.DeployRequest.strategy:type_name -> trivet.module.v1.Strategy
-	17, // 3: trivet.module.v1.ControlRequest.state:type_name -> trivet.command.v1.RolloutState
-	13, // 4: trivet.module.v1.ListResponse.modules:type_name -> trivet.module.v1.Module
-	16, // 5: trivet.module.v1.ListResponse.bundles:type_name -> trivet.command.v1.BundleRow
-	18, // 6: trivet.module.v1.Module.row:type_name -> trivet.command.v1.ModuleRow
-	19, // 7: trivet.module.v1.Module.instances:type_name -> trivet.command.v1.InstanceRow
-	20, // 8: trivet.module.v1.Module.rollout:type_name -> trivet.command.v1.RolloutRow
-	14, // 9: trivet.module.v1.Module.progress:type_name -> trivet.module.v1.Progress
-	21, // 10: trivet.module.v1.Module.checks:type_name -> trivet.command.v1.CheckRow
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	31, // 0: trivet.module.v1.Bundle.push_time:type_name -> google.protobuf.Timestamp
+	28, // 1: trivet.module.v1.Module.selector:type_name -> trivet.module.v1.Module.SelectorEntry
+	4,  // 2: trivet.module.v1.Module.instances:type_name -> trivet.module.v1.Instance
+	5,  // 3: trivet.module.v1.Module.rollout:type_name -> trivet.module.v1.Rollout
+	0,  // 4: trivet.module.v1.Instance.state:type_name -> trivet.module.v1.InstanceState
+	31, // 5: trivet.module.v1.Instance.assign_time:type_name -> google.protobuf.Timestamp
+	1,  // 6: trivet.module.v1.Rollout.state:type_name -> trivet.module.v1.RolloutState
+	6,  // 7: trivet.module.v1.Rollout.progress:type_name -> trivet.module.v1.Progress
+	29, // 8: trivet.module.v1.Rollout.preflight_errors:type_name -> trivet.module.v1.Rollout.PreflightErrorsEntry
+	31, // 9: trivet.module.v1.Rollout.create_time:type_name -> google.protobuf.Timestamp
+	31, // 10: trivet.module.v1.Rollout.end_time:type_name -> google.protobuf.Timestamp
+	32, // 11: trivet.module.v1.Strategy.bake_time:type_name -> google.protobuf.Duration
+	2,  // 12: trivet.module.v1.PushResponse.bundle:type_name -> trivet.module.v1.Bundle
+	30, // 13: trivet.module.v1.DeployRequest.selector:type_name -> trivet.module.v1.DeployRequest.SelectorEntry
+	7,  // 14: trivet.module.v1.DeployRequest.strategy:type_name -> trivet.module.v1.Strategy
+	3,  // 15: trivet.module.v1.DeployResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 16: trivet.module.v1.UndeployResponse.module:type_name -> trivet.module.v1.Module
+	1,  // 17: trivet.module.v1.ControlRequest.state:type_name -> trivet.module.v1.RolloutState
+	3,  // 18: trivet.module.v1.ControlResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 19: trivet.module.v1.RetryResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 20: trivet.module.v1.GetResponse.module:type_name -> trivet.module.v1.Module
+	3,  // 21: trivet.module.v1.ListResponse.modules:type_name -> trivet.module.v1.Module
+	2,  // 22: trivet.module.v1.ListResponse.bundles:type_name -> trivet.module.v1.Bundle
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_trivet_module_v1_module_proto_init() }
@@ -1019,13 +2013,14 @@ func file_trivet_module_v1_module_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_module_v1_module_proto_rawDesc), len(file_trivet_module_v1_module_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   16,
+			NumEnums:      2,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_trivet_module_v1_module_proto_goTypes,
 		DependencyIndexes: file_trivet_module_v1_module_proto_depIdxs,
+		EnumInfos:         file_trivet_module_v1_module_proto_enumTypes,
 		MessageInfos:      file_trivet_module_v1_module_proto_msgTypes,
 	}.Build()
 	File_trivet_module_v1_module_proto = out.File

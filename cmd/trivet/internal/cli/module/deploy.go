@@ -2,39 +2,44 @@ package module
 
 import (
 	"context"
-	"fmt"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
-	commandv1 "trivet/proto/trivet/command/v1"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
-// deployFlags say which nodes get a module, and in which order.
-type deployFlags struct {
-	on             map[string]string
+// strategyFlags are the flags that configure a rollout.
+type strategyFlags struct {
 	waves          []uint
 	bake           time.Duration
 	maxUnavailable uint32
 	maxFailed      uint32
-	noCheck, wait  bool
+	skipPreflight  bool
 }
 
-// strategy returns nil if all nodes get it at once and nobody waits for them.
-func (f *deployFlags) strategy() *modulev1.Strategy {
-	if len(f.waves) == 0 && f.bake == 0 && f.maxUnavailable == 0 && f.maxFailed == 0 {
-		if !f.wait {
-			return nil
-		}
-		return &modulev1.Strategy{FailureThreshold: 100}
+func addStrategyFlags(cmd *cobra.Command) *strategyFlags {
+	f, flags := new(strategyFlags), cmd.Flags()
+	flags.UintSliceVar(&f.waves, "waves", nil, "Cumulative `percentages` of nodes per wave; a final 100 is implied")
+	flags.DurationVar(&f.bake, "bake", 0, "How long each wave must stay healthy before the rollout continues")
+	flags.Uint32Var(&f.maxUnavailable, "max-unavailable", 0, "Maximum `number` of nodes that are starting or failed at once (default no limit)")
+	flags.Uint32Var(&f.maxFailed, "max-failed", 0, "Maximum `percentage` of a wave's nodes that may fail")
+	flags.BoolVar(&f.skipPreflight, "skip-preflight", false, "Do not check the module on all nodes before the first wave")
+	return f
+}
+
+func (f *strategyFlags) strategy() *modulev1.Strategy {
+	s := &modulev1.Strategy{
+		MaxUnavailable:   f.maxUnavailable,
+		BakeTime:         durationpb.New(f.bake),
+		FailureThreshold: f.maxFailed,
+		SkipPreflight:    f.skipPreflight,
 	}
-	s := &modulev1.Strategy{MaxUnavailable: f.maxUnavailable, BakeTime: int64(f.bake), FailureThreshold: f.maxFailed, Check: !f.noCheck}
 	for _, w := range f.waves {
 		s.Waves = append(s.Waves, uint32(w))
 	}
@@ -45,169 +50,188 @@ func (f *deployFlags) strategy() *modulev1.Strategy {
 }
 
 func newDeployCmd(a *cli.App) *cobra.Command {
-	var f deployFlags
 	cmd := &cobra.Command{
 		Use:   "deploy MODULE",
-		Short: "Run a module on the nodes (role operator)",
-		Long: `Push a module and run it on all nodes that have modules enabled, those that come later
-included. What ran before under the same name is replaced.
+		Short: "Deploy a module to the nodes",
+		Long: `Upload a module and roll it out to the nodes that have modules enabled,
+replacing any version with the same name. MODULE is a bundle file, a source
+directory, the name of a built-in module, or a Tricorder module.json.
 
-With waves, all nodes say first whether they could run it. Then the first wave gets it, and each
-next one after the bake time. When too many nodes fail, all go back to what ran before.`,
-		Example: `  trivet module deploy exec-snoop && trivet module list
-  trivet module deploy ./exits --waves 5,25 --bake 10m --max-failed 2 --on zone=a --wait`,
+Every node first loads the module without running it (the pre-flight check).
+The nodes are then updated, in waves if --waves is set. If too many fail, all of
+them return to the previous version. Disconnected nodes are skipped and catch up
+when they reconnect.
+
+The command waits for the rollout, and fails if it is rolled back or the module
+runs on no node. Interrupting the command does not stop the rollout.
+
+Requires the operator role.`,
+		Example: `  # Deploy a built-in module to all nodes
+  trivet module deploy exec-snoop
+
+  # Deploy to 5%, 25% and then all of the nodes in zone a
+  trivet module deploy ./exits --waves 5,25 --bake 10m --on zone=a`,
 		Args: cli.OneArg("a module"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx, cancel := a.TimeoutOr(cmd.Context(), cli.DefaultTimeout)
-			defer cancel()
-			pool, err := a.Dial(ctx)
-			if err != nil {
-				return err
-			}
-			defer pool.Close()
-			api := modulesvc.NewModulesClient(pool)
-			b, digest, err := push(ctx, a, api, args[0])
-			if err != nil {
-				return err
-			}
-			m, err := api.Deploy(ctx, &modulev1.DeployRequest{Name: b.Manifest.Name, Digest: digest.String(), Selector: f.on, Strategy: f.strategy()})
-			switch {
-			case errs.Reason(err) == "MODULE_DEPLOYED":
-				a.Printer().Notef("module %s runs already, as it is", b.Manifest.Name)
-				return nil
-			case err != nil:
-				return err
-			case !f.wait:
-				return showModule(a, m)
-			}
-			return followRollout(cmd.Context(), a, api, m)
-		},
 	}
-	flags := cmd.Flags()
-	flags.StringToStringVar(&f.on, "on", nil, "only nodes with these `labels`: KEY=VALUE,…")
-	flags.UintSliceVar(&f.waves, "waves", nil, "`percentages` of the nodes after each wave; the last is 100")
-	flags.DurationVar(&f.bake, "bake", 0, "how long each wave has to do well before the next")
-	flags.Uint32Var(&f.maxUnavailable, "max-unavailable", 0, "how many `nodes` may be without the module at a time (default: any number)")
-	flags.Uint32Var(&f.maxFailed, "max-failed", 0, "`percentage` of a wave's nodes that may fail")
-	flags.BoolVar(&f.noCheck, "no-check", false, "do not ask all nodes first whether they could run it")
-	flags.BoolVar(&f.wait, "wait", false, "wait until all nodes have answered, or have gone back")
-	return cmd
-}
-
-// rolloutPoll is how often a rollout is looked at that somebody waits for.
-const rolloutPoll = 500 * time.Millisecond
-
-// ReasonRolledBack: the rollout that somebody waited for has not come to its end.
-const ReasonRolledBack = "ROLLED_BACK"
-
-// followRollout tells how a rollout goes on until it has ended.
-func followRollout(ctx context.Context, a *cli.App, api modulesvc.ModulesClient, m *modulev1.Module) error {
-	id, said := m.GetRollout().GetId(), ""
-	for {
-		r := m.GetRollout()
-		if line := describeRollout(m); line != said && r.GetId() == id {
-			a.Printer().Notef("%s", line)
-			said = line
-		}
-		switch {
-		case r.GetId() != id:
-			return errs.New(codes.Aborted, ReasonRolledBack, "another rollout of module %s has begun since", m.GetRow().GetName())
-		case r.GetState() == commandv1.RolloutState_ROLLOUT_STATE_DONE:
-			return showModule(a, m)
-		case r.GetEndedAt() != 0:
-			return errs.New(codes.Aborted, ReasonRolledBack, "the rollout of module %s has ended: %s", m.GetRow().GetName(), r.GetMessage()).
-				WithHint("the nodes go back to what ran before")
-		}
-		select {
-		case <-time.After(rolloutPoll):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		res, err := api.List(ctx, new(modulev1.ListRequest))
+	flags := addStrategyFlags(cmd)
+	selector := cmd.Flags().StringToString("on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")
+	return withWait(a, cmd, (*waiter).waitForRollout, func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+		b, digest, err := push(ctx, api, args[0])
 		if err != nil {
-			return err
+			return nil, err
 		}
-		for _, other := range res.GetModules() {
-			if other.GetRow().GetName() == m.GetRow().GetName() {
-				m = other
-			}
-		}
-	}
+		res, err := api.Deploy(ctx, &modulev1.DeployRequest{
+			Name: b.Manifest.Name, Digest: digest.String(), Selector: *selector, Strategy: flags.strategy(),
+		})
+		return res.GetModule(), err
+	})
 }
 
-// describeRollout says in one line how far a rollout is; "": there was none.
-func describeRollout(m *modulev1.Module) string {
-	r, p := m.GetRollout(), m.GetProgress()
-	if r == nil {
-		return ""
+func newRollbackCmd(a *cli.App) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "rollback NAME",
+		Short: "Return a module to its previous version",
+		Long: `Roll out the version that was deployed before the current one, to the same
+nodes. Rolling back twice restores the current version.
+
+A failed rollout rolls back automatically. To cancel one that is in progress,
+use "trivet module abort".
+
+Requires the operator role.`,
+		Args: cli.OneArg("a module name"),
 	}
-	state := strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(r.GetState().String(), "ROLLOUT_STATE_")), "_", " ")
+	flags := addStrategyFlags(cmd)
+	return withWait(a, cmd, (*waiter).waitForRollout, func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+		current, err := api.Get(ctx, &modulev1.GetRequest{Name: args[0]})
+		if err != nil {
+			return nil, err
+		}
+		m := current.GetModule()
+		if err := checkRollback(m); err != nil {
+			return nil, err
+		}
+		// Naming the digest makes the RPC safe to retry on another server.
+		res, err := api.Deploy(ctx, &modulev1.DeployRequest{
+			Name: m.GetName(), Digest: m.GetPreviousDigest(), Selector: m.GetSelector(), Strategy: flags.strategy(),
+		})
+		return res.GetModule(), err
+	})
+}
+
+func checkRollback(m *modulev1.Module) error {
 	switch {
-	case r.GetEndedAt() != 0:
-		return strings.TrimSuffix(state+": "+r.GetMessage(), ": ")
-	case r.GetState() == commandv1.RolloutState_ROLLOUT_STATE_CHECKING:
-		return fmt.Sprintf("checking: %d of %d nodes have answered", p.GetChecked(), p.GetNodes())
+	case inProgress(m.GetRollout()):
+		return errs.New(codes.FailedPrecondition, "ROLLOUT_UNFINISHED", "module %s has a rollout in progress", m.GetName()).
+			WithHint("cancel it with: trivet module abort %s", m.GetName())
+	case !m.GetDeployed():
+		return errs.New(codes.FailedPrecondition, "NO_PREVIOUS_VERSION", "module %s is not deployed", m.GetName())
+	case m.GetPreviousDigest() == "":
+		return errs.New(codes.FailedPrecondition, "NO_PREVIOUS_VERSION", "module %s has no previous version", m.GetName()).
+			WithHint("stop it with: trivet module undeploy %s", m.GetName())
 	}
-	return fmt.Sprintf("%s, wave %d of %d: %d of %d nodes run it, %d failed", state, r.GetWave()+1, len(r.GetWaves()), p.GetSucceeded(), p.GetWave(), p.GetFailed())
+	return nil
 }
 
 func newUndeployCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "undeploy NAME",
-		Short: "End a module on all nodes (role operator)",
-		Args:  cli.OneArg("the name of a module"),
-		RunE: withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
-			m, err := api.Undeploy(ctx, &modulev1.UndeployRequest{Name: args[0]})
-			if err != nil {
-				return err
-			}
-			return showModule(a, m)
-		}),
+		Short: "Stop a module on all nodes",
+		Long: `Stop a module on all nodes and abort its rollout, if any. The command waits for
+the connected nodes and lists the others, which stop the module when they
+reconnect.
+
+Requires the operator role.`,
+		Args: cli.OneArg("a module name"),
+	}
+	return withWait(a, cmd, (*waiter).waitForNodes, func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+		res, err := api.Undeploy(ctx, &modulev1.UndeployRequest{Name: args[0]})
+		return res.GetModule(), err
+	})
+}
+
+// setRolloutState adds the --reason flag to cmd and returns the change that puts
+// a module's rollout into the given state.
+func setRolloutState(cmd *cobra.Command, state modulev1.RolloutState) changeFunc {
+	reason := cmd.Flags().String("reason", "", "Explanatory `text` to show in the rollout's status")
+	return func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+		res, err := api.Control(ctx, &modulev1.ControlRequest{Name: args[0], State: state, Message: *reason})
+		return res.GetModule(), err
 	}
 }
 
-// newControlCmd makes a command that changes the state of a rollout.
-func newControlCmd(a *cli.App, verb, short string, state commandv1.RolloutState) *cobra.Command {
-	var why string
+func newPauseCmd(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   verb + " NAME",
-		Short: short + " (role operator)",
-		Args:  cli.OneArg("the name of a module"),
-		RunE: withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
-			m, err := api.Control(ctx, &modulev1.ControlRequest{Name: args[0], State: state, Message: why})
-			if err != nil {
-				return err
-			}
-			return showModule(a, m)
-		}),
+		Use:   "pause NAME",
+		Short: "Pause a rollout",
+		Long: `Pause a rollout. Nodes that already have the new version keep it.
+
+Requires the operator role.`,
+		Args: cli.OneArg("a module name"),
 	}
-	cmd.Flags().StringVar(&why, "why", "", "`text` that others see")
+	pause := setRolloutState(cmd, modulev1.RolloutState_ROLLOUT_STATE_PAUSED)
+	cmd.RunE = withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
+		m, err := pause(ctx, api, args)
+		if err != nil {
+			return err
+		}
+		return showModule(a, m)
+	})
 	return cmd
 }
 
-func newRetryCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "retry NAME [NODE…]",
-		Short: "Have nodes try again that could not run a module (role operator)",
-		Args:  cobra.MinimumNArgs(1),
-		RunE: withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
-			m, err := api.Retry(ctx, &modulev1.RetryRequest{Name: args[0], Nodes: args[1:]})
-			if err != nil {
-				return err
-			}
-			return showModule(a, m)
-		}),
+func newResumeCmd(a *cli.App) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "resume NAME",
+		Short: "Resume a paused rollout",
+		Long: `Resume a paused rollout and wait for it, as "trivet module deploy" does.
+
+Requires the operator role.`,
+		Args: cli.OneArg("a module name"),
 	}
+	return withWait(a, cmd, (*waiter).waitForRollout, setRolloutState(cmd, modulev1.RolloutState_ROLLOUT_STATE_RUNNING))
+}
+
+func newAbortCmd(a *cli.App) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "abort NAME",
+		Short: "Cancel a rollout in progress",
+		Long: `Cancel a rollout and wait for the nodes to return to their previous state.
+
+Requires the operator role.`,
+		Args: cli.OneArg("a module name"),
+	}
+	return withWait(a, cmd, (*waiter).waitForNodes, setRolloutState(cmd, modulev1.RolloutState_ROLLOUT_STATE_ABORTED))
+}
+
+func newRetryCmd(a *cli.App) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "retry NAME [NODE...]",
+		Short: "Retry a module on nodes where it failed",
+		Long: `Retry a module on the given nodes, or on all nodes where it failed. The command
+fails if any of them fails again.
+
+Requires the operator role.`,
+		Args: cobra.MinimumNArgs(1),
+	}
+	return withWait(a, cmd, (*waiter).waitForRetry, func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+		res, err := api.Retry(ctx, &modulev1.RetryRequest{Name: args[0], Nodes: args[1:]})
+		return res.GetModule(), err
+	})
 }
 
 func newDeleteCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "delete NAME",
-		Short: "Forget a module that no node has any more (role operator)",
-		Args:  cli.OneArg("the name of a module"),
-		RunE: withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
-			_, err := api.Delete(ctx, &modulev1.DeleteRequest{Name: args[0]})
-			return err
-		}),
+		Short: "Delete an undeployed module",
+		Long: `Delete a module with its bundles and rollout history. Every node must have
+confirmed that the module is stopped.
+
+Requires the operator role.`,
+		Args: cli.OneArg("a module name"),
 	}
+	cmd.RunE = withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
+		_, err := api.Delete(ctx, &modulev1.DeleteRequest{Name: args[0]})
+		return err
+	})
+	return cmd
 }

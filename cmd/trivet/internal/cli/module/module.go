@@ -19,7 +19,6 @@ import (
 	"trivet/internal/modbundle"
 	"trivet/internal/render"
 	"trivet/modules"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // File name suffixes of a module bundle and of its detached signature.
@@ -36,9 +35,7 @@ func NewCommand(a *cli.App, check CheckFunc) *cobra.Command {
 	})
 	cmd.AddCommand(newBuildCmd(a), newKeyCmd(a), newSignCmd(a), newVerifyCmd(a, check),
 		newPushCmd(a), newDeployCmd(a), newUndeployCmd(a), newListCmd(a),
-		newControlCmd(a, "pause", "Have a rollout reach no further nodes", commandv1.RolloutState_ROLLOUT_STATE_PAUSED),
-		newControlCmd(a, "resume", "Have a paused rollout go on", commandv1.RolloutState_ROLLOUT_STATE_RUNNING),
-		newControlCmd(a, "abort", "End a rollout; the nodes go back to what ran before", commandv1.RolloutState_ROLLOUT_STATE_ABORTED),
+		newRollbackCmd(a), newPauseCmd(a), newResumeCmd(a), newAbortCmd(a),
 		newRetryCmd(a), newDeleteCmd(a),
 		newWatchCmd(a), newQueryCmd(a), newStatusCmd(a))
 	return cmd

@@ -90,7 +90,7 @@ Requires the operator role. Viewers see the states without counters.`,
 			if err != nil {
 				return err
 			}
-			i := slices.IndexFunc(res.GetModules(), func(m *modulev1.Module) bool { return m.GetRow().GetName() == args[0] })
+			i := slices.IndexFunc(res.GetModules(), func(m *modulev1.Module) bool { return m.GetName() == args[0] })
 			if i < 0 {
 				return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", args[0]).WithHint("run 'trivet module list' to see the available modules")
 			}

@@ -30,6 +30,7 @@ const (
 	Modules_Control_FullMethodName  = "/trivet.module.v1.Modules/Control"
 	Modules_Retry_FullMethodName    = "/trivet.module.v1.Modules/Retry"
 	Modules_Delete_FullMethodName   = "/trivet.module.v1.Modules/Delete"
+	Modules_Get_FullMethodName      = "/trivet.module.v1.Modules/Get"
 	Modules_List_FullMethodName     = "/trivet.module.v1.Modules/List"
 )
 
@@ -37,25 +38,32 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Modules keeps bundles and says where they run.
+// Modules stores module bundles and deploys them to nodes. RPCs require the
+// operator role unless noted. An RPC that changes a module returns once the
+// change is committed; poll Get to see its effect on the nodes.
 type ModulesClient interface {
-	// Push stores a bundle on a majority of the servers before it answers.
+	// Push uploads a bundle. It succeeds only if a majority of the servers have
+	// stored it.
 	Push(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.PushRequest, v1.PushResponse], error)
-	// Store is Push between servers: the receiver only keeps the bytes.
-	Store(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.PushRequest, v1.PushResponse], error)
-	// Pull sends a bundle.
+	// Store replicates a pushed bundle to a server. Only servers may call it.
+	Store(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.StoreRequest, v1.StoreResponse], error)
+	// Pull downloads a bundle. Nodes and servers may call it too.
 	Pull(ctx context.Context, in *v1.PullRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.PullResponse], error)
-	// Deploy wants a bundle on all nodes, at once or in waves.
-	Deploy(ctx context.Context, in *v1.DeployRequest, opts ...grpc.CallOption) (*v1.Module, error)
-	// Undeploy wants a module on no node.
-	Undeploy(ctx context.Context, in *v1.UndeployRequest, opts ...grpc.CallOption) (*v1.Module, error)
-	// Control pauses a rollout, resumes or aborts it.
-	Control(ctx context.Context, in *v1.ControlRequest, opts ...grpc.CallOption) (*v1.Module, error)
-	// Retry has nodes that have failed told again.
-	Retry(ctx context.Context, in *v1.RetryRequest, opts ...grpc.CallOption) (*v1.Module, error)
-	// Delete forgets a module that no node has any more.
+	// Deploy starts a rollout. If an identical rollout is in progress, Deploy
+	// returns it; any other unfinished rollout is a FAILED_PRECONDITION error.
+	Deploy(ctx context.Context, in *v1.DeployRequest, opts ...grpc.CallOption) (*v1.DeployResponse, error)
+	// Undeploy stops a module on all nodes and aborts its rollout, if any.
+	Undeploy(ctx context.Context, in *v1.UndeployRequest, opts ...grpc.CallOption) (*v1.UndeployResponse, error)
+	// Control pauses, resumes or aborts a rollout.
+	Control(ctx context.Context, in *v1.ControlRequest, opts ...grpc.CallOption) (*v1.ControlResponse, error)
+	// Retry resends a module's desired state to nodes.
+	Retry(ctx context.Context, in *v1.RetryRequest, opts ...grpc.CallOption) (*v1.RetryResponse, error)
+	// Delete deletes a module with its bundles and rollouts. The module must be
+	// undeployed and have no instances.
 	Delete(ctx context.Context, in *v1.DeleteRequest, opts ...grpc.CallOption) (*v1.DeleteResponse, error)
-	// List shows all modules and bundles.
+	// Get returns one module, using a linearizable read. Viewers may call it too.
+	Get(ctx context.Context, in *v1.GetRequest, opts ...grpc.CallOption) (*v1.GetResponse, error)
+	// List returns all modules and bundles. Viewers may call it too.
 	List(ctx context.Context, in *v1.ListRequest, opts ...grpc.CallOption) (*v1.ListResponse, error)
 }
 
@@ -80,18 +88,18 @@ func (c *modulesClient) Push(ctx context.Context, opts ...grpc.CallOption) (grpc
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Modules_PushClient = grpc.ClientStreamingClient[v1.PushRequest, v1.PushResponse]
 
-func (c *modulesClient) Store(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.PushRequest, v1.PushResponse], error) {
+func (c *modulesClient) Store(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[v1.StoreRequest, v1.StoreResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Modules_ServiceDesc.Streams[1], Modules_Store_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[v1.PushRequest, v1.PushResponse]{ClientStream: stream}
+	x := &grpc.GenericClientStream[v1.StoreRequest, v1.StoreResponse]{ClientStream: stream}
 	return x, nil
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Modules_StoreClient = grpc.ClientStreamingClient[v1.PushRequest, v1.PushResponse]
+type Modules_StoreClient = grpc.ClientStreamingClient[v1.StoreRequest, v1.StoreResponse]
 
 func (c *modulesClient) Pull(ctx context.Context, in *v1.PullRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.PullResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -112,9 +120,9 @@ func (c *modulesClient) Pull(ctx context.Context, in *v1.PullRequest, opts ...gr
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Modules_PullClient = grpc.ServerStreamingClient[v1.PullResponse]
 
-func (c *modulesClient) Deploy(ctx context.Context, in *v1.DeployRequest, opts ...grpc.CallOption) (*v1.Module, error) {
+func (c *modulesClient) Deploy(ctx context.Context, in *v1.DeployRequest, opts ...grpc.CallOption) (*v1.DeployResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.Module)
+	out := new(v1.DeployResponse)
 	err := c.cc.Invoke(ctx, Modules_Deploy_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -122,9 +130,9 @@ func (c *modulesClient) Deploy(ctx context.Context, in *v1.DeployRequest, opts .
 	return out, nil
 }
 
-func (c *modulesClient) Undeploy(ctx context.Context, in *v1.UndeployRequest, opts ...grpc.CallOption) (*v1.Module, error) {
+func (c *modulesClient) Undeploy(ctx context.Context, in *v1.UndeployRequest, opts ...grpc.CallOption) (*v1.UndeployResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.Module)
+	out := new(v1.UndeployResponse)
 	err := c.cc.Invoke(ctx, Modules_Undeploy_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -132,9 +140,9 @@ func (c *modulesClient) Undeploy(ctx context.Context, in *v1.UndeployRequest, op
 	return out, nil
 }
 
-func (c *modulesClient) Control(ctx context.Context, in *v1.ControlRequest, opts ...grpc.CallOption) (*v1.Module, error) {
+func (c *modulesClient) Control(ctx context.Context, in *v1.ControlRequest, opts ...grpc.CallOption) (*v1.ControlResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.Module)
+	out := new(v1.ControlResponse)
 	err := c.cc.Invoke(ctx, Modules_Control_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -142,9 +150,9 @@ func (c *modulesClient) Control(ctx context.Context, in *v1.ControlRequest, opts
 	return out, nil
 }
 
-func (c *modulesClient) Retry(ctx context.Context, in *v1.RetryRequest, opts ...grpc.CallOption) (*v1.Module, error) {
+func (c *modulesClient) Retry(ctx context.Context, in *v1.RetryRequest, opts ...grpc.CallOption) (*v1.RetryResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.Module)
+	out := new(v1.RetryResponse)
 	err := c.cc.Invoke(ctx, Modules_Retry_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -156,6 +164,16 @@ func (c *modulesClient) Delete(ctx context.Context, in *v1.DeleteRequest, opts .
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.DeleteResponse)
 	err := c.cc.Invoke(ctx, Modules_Delete_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *modulesClient) Get(ctx context.Context, in *v1.GetRequest, opts ...grpc.CallOption) (*v1.GetResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.GetResponse)
+	err := c.cc.Invoke(ctx, Modules_Get_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -176,25 +194,32 @@ func (c *modulesClient) List(ctx context.Context, in *v1.ListRequest, opts ...gr
 // All implementations must embed UnimplementedModulesServer
 // for forward compatibility.
 //
-// Modules keeps bundles and says where they run.
+// Modules stores module bundles and deploys them to nodes. RPCs require the
+// operator role unless noted. An RPC that changes a module returns once the
+// change is committed; poll Get to see its effect on the nodes.
 type ModulesServer interface {
-	// Push stores a bundle on a majority of the servers before it answers.
+	// Push uploads a bundle. It succeeds only if a majority of the servers have
+	// stored it.
 	Push(grpc.ClientStreamingServer[v1.PushRequest, v1.PushResponse]) error
-	// Store is Push between servers: the receiver only keeps the bytes.
-	Store(grpc.ClientStreamingServer[v1.PushRequest, v1.PushResponse]) error
-	// Pull sends a bundle.
+	// Store replicates a pushed bundle to a server. Only servers may call it.
+	Store(grpc.ClientStreamingServer[v1.StoreRequest, v1.StoreResponse]) error
+	// Pull downloads a bundle. Nodes and servers may call it too.
 	Pull(*v1.PullRequest, grpc.ServerStreamingServer[v1.PullResponse]) error
-	// Deploy wants a bundle on all nodes, at once or in waves.
-	Deploy(context.Context, *v1.DeployRequest) (*v1.Module, error)
-	// Undeploy wants a module on no node.
-	Undeploy(context.Context, *v1.UndeployRequest) (*v1.Module, error)
-	// Control pauses a rollout, resumes or aborts it.
-	Control(context.Context, *v1.ControlRequest) (*v1.Module, error)
-	// Retry has nodes that have failed told again.
-	Retry(context.Context, *v1.RetryRequest) (*v1.Module, error)
-	// Delete forgets a module that no node has any more.
+	// Deploy starts a rollout. If an identical rollout is in progress, Deploy
+	// returns it; any other unfinished rollout is a FAILED_PRECONDITION error.
+	Deploy(context.Context, *v1.DeployRequest) (*v1.DeployResponse, error)
+	// Undeploy stops a module on all nodes and aborts its rollout, if any.
+	Undeploy(context.Context, *v1.UndeployRequest) (*v1.UndeployResponse, error)
+	// Control pauses, resumes or aborts a rollout.
+	Control(context.Context, *v1.ControlRequest) (*v1.ControlResponse, error)
+	// Retry resends a module's desired state to nodes.
+	Retry(context.Context, *v1.RetryRequest) (*v1.RetryResponse, error)
+	// Delete deletes a module with its bundles and rollouts. The module must be
+	// undeployed and have no instances.
 	Delete(context.Context, *v1.DeleteRequest) (*v1.DeleteResponse, error)
-	// List shows all modules and bundles.
+	// Get returns one module, using a linearizable read. Viewers may call it too.
+	Get(context.Context, *v1.GetRequest) (*v1.GetResponse, error)
+	// List returns all modules and bundles. Viewers may call it too.
 	List(context.Context, *v1.ListRequest) (*v1.ListResponse, error)
 	mustEmbedUnimplementedModulesServer()
 }
@@ -209,26 +234,29 @@ type UnimplementedModulesServer struct{}
 func (UnimplementedModulesServer) Push(grpc.ClientStreamingServer[v1.PushRequest, v1.PushResponse]) error {
 	return status.Error(codes.Unimplemented, "method Push not implemented")
 }
-func (UnimplementedModulesServer) Store(grpc.ClientStreamingServer[v1.PushRequest, v1.PushResponse]) error {
+func (UnimplementedModulesServer) Store(grpc.ClientStreamingServer[v1.StoreRequest, v1.StoreResponse]) error {
 	return status.Error(codes.Unimplemented, "method Store not implemented")
 }
 func (UnimplementedModulesServer) Pull(*v1.PullRequest, grpc.ServerStreamingServer[v1.PullResponse]) error {
 	return status.Error(codes.Unimplemented, "method Pull not implemented")
 }
-func (UnimplementedModulesServer) Deploy(context.Context, *v1.DeployRequest) (*v1.Module, error) {
+func (UnimplementedModulesServer) Deploy(context.Context, *v1.DeployRequest) (*v1.DeployResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Deploy not implemented")
 }
-func (UnimplementedModulesServer) Undeploy(context.Context, *v1.UndeployRequest) (*v1.Module, error) {
+func (UnimplementedModulesServer) Undeploy(context.Context, *v1.UndeployRequest) (*v1.UndeployResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Undeploy not implemented")
 }
-func (UnimplementedModulesServer) Control(context.Context, *v1.ControlRequest) (*v1.Module, error) {
+func (UnimplementedModulesServer) Control(context.Context, *v1.ControlRequest) (*v1.ControlResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Control not implemented")
 }
-func (UnimplementedModulesServer) Retry(context.Context, *v1.RetryRequest) (*v1.Module, error) {
+func (UnimplementedModulesServer) Retry(context.Context, *v1.RetryRequest) (*v1.RetryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Retry not implemented")
 }
 func (UnimplementedModulesServer) Delete(context.Context, *v1.DeleteRequest) (*v1.DeleteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
+}
+func (UnimplementedModulesServer) Get(context.Context, *v1.GetRequest) (*v1.GetResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Get not implemented")
 }
 func (UnimplementedModulesServer) List(context.Context, *v1.ListRequest) (*v1.ListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
@@ -262,11 +290,11 @@ func _Modules_Push_Handler(srv interface{}, stream grpc.ServerStream) error {
 type Modules_PushServer = grpc.ClientStreamingServer[v1.PushRequest, v1.PushResponse]
 
 func _Modules_Store_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(ModulesServer).Store(&grpc.GenericServerStream[v1.PushRequest, v1.PushResponse]{ServerStream: stream})
+	return srv.(ModulesServer).Store(&grpc.GenericServerStream[v1.StoreRequest, v1.StoreResponse]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Modules_StoreServer = grpc.ClientStreamingServer[v1.PushRequest, v1.PushResponse]
+type Modules_StoreServer = grpc.ClientStreamingServer[v1.StoreRequest, v1.StoreResponse]
 
 func _Modules_Pull_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(v1.PullRequest)
@@ -369,6 +397,24 @@ func _Modules_Delete_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Modules_Get_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.GetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ModulesServer).Get(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Modules_Get_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ModulesServer).Get(ctx, req.(*v1.GetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Modules_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.ListRequest)
 	if err := dec(in); err != nil {
@@ -413,6 +459,10 @@ var Modules_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Delete",
 			Handler:    _Modules_Delete_Handler,
+		},
+		{
+			MethodName: "Get",
+			Handler:    _Modules_Get_Handler,
 		},
 		{
 			MethodName: "List",

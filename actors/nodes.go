@@ -1,0 +1,82 @@
+package actors
+
+import (
+	"time"
+
+	"trivet/fsm"
+	"trivet/internal/actor"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// moduleStreamPrefix distinguishes the attachments of module streams from those
+// of sessions.
+const moduleStreamPrefix = "modules:"
+
+// ModuleStreamID returns the [Attachment.SessionID] under which servers report a
+// node's module stream, counted as a dial stream.
+func ModuleStreamID(node string) string { return moduleStreamPrefix + node }
+
+// nodesKey identifies the nodes actor, which covers the whole table.
+var nodesKey = rowKey{table: fsm.TableNodes}
+
+// spawnNodes starts the actor that records which nodes are absent. Absence is
+// replicated so that the state machine can enforce wave sizes and a new leader
+// need not wait again for nodes that are long gone.
+func (l *Leader) spawnNodes() (actor.Ref[rowMsg], error) {
+	return l.spawnRow(l.nodes, "presence", "nodes", func() rowSpec {
+		var state proposalState
+		return rowSpec{
+			key: nodesKey, settle: moduleSettle,
+			look: func(ctx *actor.Ctx[rowMsg], result outcome) (d decision) {
+				now, lim := l.clock.now(), &l.cfg.Limits
+				d = decideNodes(l.cfg.Replicator.Root(), l.attachments.owner, now, l.sys.Now(), lim)
+				state, d = state.throttle(d, "nodes", now, result, lim)
+				for _, c := range d.Commands {
+					op := c.GetSetNodePresence()
+					ctx.Logger().Info("node presence changed", "absent", op.GetAbsent(), "present", op.GetPresent())
+				}
+				return d
+			},
+		}
+	})
+}
+
+// decideNodes compares each node's absent flag with its module stream, which it
+// looks up with streamOf.
+func decideNodes(root *fsm.Root, streamOf func(id string) owner, now instant, wall time.Time, lim *Limits) decision {
+	var d decision
+	op := &commandv1.SetNodePresence{}
+	for node := range root.Nodes {
+		if len(op.Absent)+len(op.Present) == maxNodesPerDecision {
+			break
+		}
+		if !node.GetModules() {
+			continue
+		}
+		switch stream := streamOf(ModuleStreamID(node.GetName())); {
+		case stream.Present && node.GetModulesAbsent():
+			op.Present = append(op.Present, node.GetName())
+		case !stream.Present && !node.GetModulesAbsent():
+			if left := graceLeft(node, stream, now, wall, lim); left > 0 {
+				d.Wake = soonest(d.Wake, left)
+			} else {
+				op.Absent = append(op.Absent, node.GetName())
+			}
+		}
+	}
+	if len(op.Absent)+len(op.Present) > 0 {
+		d.Commands = []*commandv1.Command{{Op: &commandv1.Command_SetNodePresence{SetNodePresence: op}}}
+	}
+	return d
+}
+
+// graceLeft returns how much longer a disconnected node counts as present.
+func graceLeft(node *commandv1.NodeRow, stream owner, now instant, wall time.Time, lim *Limits) time.Duration {
+	grace := lim.NodeFailoverGrace
+	if stream.Closed {
+		grace = lim.NodeGrace
+	}
+	// A node registers before it opens its module stream.
+	sinceRegistration := wall.Sub(time.Unix(0, node.GetReportedAt())).Abs()
+	return grace - min(now.sub(stream.Since), sinceRegistration)
+}

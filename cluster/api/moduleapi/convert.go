@@ -1,0 +1,128 @@
+package moduleapi
+
+import (
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"trivet/fsm"
+	"trivet/proto/tricorder/deployer"
+	commandv1 "trivet/proto/trivet/command/v1"
+	modulev1 "trivet/proto/trivet/module/v1"
+)
+
+var rolloutStates = map[commandv1.RolloutState]modulev1.RolloutState{
+	commandv1.RolloutState_ROLLOUT_STATE_PREFLIGHT:   modulev1.RolloutState_ROLLOUT_STATE_PREFLIGHT,
+	commandv1.RolloutState_ROLLOUT_STATE_RUNNING:     modulev1.RolloutState_ROLLOUT_STATE_RUNNING,
+	commandv1.RolloutState_ROLLOUT_STATE_PAUSED:      modulev1.RolloutState_ROLLOUT_STATE_PAUSED,
+	commandv1.RolloutState_ROLLOUT_STATE_DONE:        modulev1.RolloutState_ROLLOUT_STATE_DONE,
+	commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK: modulev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK,
+	commandv1.RolloutState_ROLLOUT_STATE_ABORTED:     modulev1.RolloutState_ROLLOUT_STATE_ABORTED,
+}
+
+func rolloutStateFromAPI(state modulev1.RolloutState) commandv1.RolloutState {
+	for stored, public := range rolloutStates {
+		if public == state {
+			return stored
+		}
+	}
+	return commandv1.RolloutState_ROLLOUT_STATE_UNSPECIFIED
+}
+
+func bundleToAPI(row *commandv1.BundleRow) *modulev1.Bundle {
+	return &modulev1.Bundle{
+		Digest:   row.GetDigest(),
+		Size:     row.GetSize(),
+		Module:   row.GetModule(),
+		Version:  row.GetVersion(),
+		Signer:   row.GetSigner(),
+		PushedBy: row.GetPushedBy(),
+		PushTime: timestamp(row.GetPushedAt()),
+	}
+}
+
+func moduleToAPI(root *fsm.Root, row *commandv1.ModuleRow) *modulev1.Module {
+	m := &modulev1.Module{
+		Name:           row.GetName(),
+		Deployed:       row.GetState() == deployer.ModuleState_DEPLOYED,
+		Digest:         row.GetDigest(),
+		PreviousDigest: row.GetPreviousDigest(),
+		Selector:       row.GetSelector(),
+	}
+	for node := range root.Nodes {
+		i, assigned := root.Instance(row.GetName(), node.GetName())
+		_, pending := root.PendingAssignment(row.GetName(), node.GetName())
+		if !assigned && !pending {
+			continue
+		}
+		m.Instances = append(m.Instances, &modulev1.Instance{
+			Node:       node.GetName(),
+			State:      instanceState(i, pending),
+			Absent:     node.GetModulesAbsent(),
+			Digest:     i.GetDigest(),
+			Message:    i.GetMessage(),
+			Attempts:   i.GetAttempts(),
+			AssignTime: timestamp(i.GetAssignedAt()),
+		})
+	}
+	if rollouts := slices.Collect(root.RolloutsOf(row.GetName())); len(rollouts) > 0 {
+		m.Rollout = rolloutToAPI(root, rollouts[len(rollouts)-1])
+	}
+	return m
+}
+
+func instanceState(i *commandv1.InstanceRow, pending bool) modulev1.InstanceState {
+	switch {
+	case pending || i.GetState() == deployer.ModuleInstanceState_INIT:
+		return modulev1.InstanceState_INSTANCE_STATE_PENDING
+	case i.GetState() == deployer.ModuleInstanceState_FAILED:
+		return modulev1.InstanceState_INSTANCE_STATE_FAILED
+	case i.GetDesiredState() == deployer.ModuleState_UNDEPLOYED:
+		return modulev1.InstanceState_INSTANCE_STATE_STOPPING
+	case i.GetState() == deployer.ModuleInstanceState_SUCCEEDED:
+		return modulev1.InstanceState_INSTANCE_STATE_RUNNING
+	}
+	return modulev1.InstanceState_INSTANCE_STATE_STARTING
+}
+
+func rolloutToAPI(root *fsm.Root, row *commandv1.RolloutRow) *modulev1.Rollout {
+	r := &modulev1.Rollout{
+		Id:              row.GetId(),
+		Digest:          row.GetToDigest(),
+		State:           rolloutStates[row.GetState()],
+		Message:         row.GetMessage(),
+		Wave:            row.GetWave() + 1,
+		WaveCount:       uint32(len(row.GetWaves())),
+		PreflightErrors: make(map[string]string),
+		CreatedBy:       row.GetCreatedBy(),
+		CreateTime:      timestamp(row.GetCreatedAt()),
+		EndTime:         timestamp(row.GetEndedAt()),
+	}
+	for check := range root.PreflightsOf(row) {
+		if check.GetProblem() != "" {
+			r.PreflightErrors[check.GetNode()] = check.GetProblem()
+		}
+	}
+	if row.GetEndedAt() == 0 {
+		p := root.Progress(row)
+		r.Progress = &modulev1.Progress{
+			Nodes:     uint32(p.Nodes),
+			WaveSize:  uint32(p.Wave),
+			Assigned:  uint32(p.Assigned),
+			Succeeded: uint32(p.Succeeded),
+			Failed:    uint32(p.Failed),
+			Checked:   uint32(p.Checked),
+			Absent:    uint32(p.Absent),
+		}
+	}
+	return r
+}
+
+// timestamp converts Unix nanoseconds, mapping zero to nil.
+func timestamp(ns int64) *timestamppb.Timestamp {
+	if ns == 0 {
+		return nil
+	}
+	return timestamppb.New(time.Unix(0, ns))
+}

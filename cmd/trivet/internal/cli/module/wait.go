@@ -1,0 +1,184 @@
+package module
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+	modulev1 "trivet/proto/trivet/module/v1"
+	"trivet/proto/trivet/module/v1/modulesvc"
+)
+
+// maxNodeWarnings bounds the per-node warnings that one command prints.
+const maxNodeWarnings = 10
+
+// A changeFunc changes a module's desired state and returns the module.
+type changeFunc func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error)
+
+// withWait adds the --wait flag to cmd and makes it run change, followed by
+// confirm. Only an explicit --timeout limits confirm: a rollout can take hours.
+func withWait(a *cli.App, cmd *cobra.Command, confirm func(*waiter, context.Context) error, change changeFunc) *cobra.Command {
+	wait := cmd.Flags().Bool("wait", true, "Wait for the nodes to confirm the change")
+	cmd.RunE = withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
+		m, err := change(ctx, api, args)
+		if err != nil {
+			return err
+		}
+		if !*wait {
+			a.Printer().Notef("change accepted but not confirmed by any node; check with: trivet module list")
+			return showModule(a, m)
+		}
+		if a.Flags.Timeout == 0 {
+			ctx = cmd.Context()
+		}
+		w := &waiter{api: api, notef: a.Printer().Notef, module: m, nodes: args[1:]}
+		if err := confirm(w, ctx); err != nil {
+			return err
+		}
+		return showModule(a, w.module)
+	})
+	return cmd
+}
+
+// A waiter polls a module until the outcome of a change is known.
+type waiter struct {
+	api    modulesvc.ModulesClient
+	notef  func(format string, args ...any)
+	module *modulev1.Module // the latest state
+	nodes  []string         // if not empty, other nodes are ignored
+
+	lastProgress string
+}
+
+// waitForRollout returns nil if the rollout completes and the module runs on at
+// least one node. Failures within the rollout's threshold are only warnings.
+func (w *waiter) waitForRollout(ctx context.Context) error {
+	if err := w.poll(ctx, func() bool { return !inProgress(w.module.GetRollout()) && w.settled() }); err != nil {
+		return err
+	}
+	w.warnAboutNodes()
+	r, v := w.module.GetRollout(), w.view()
+	if r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_DONE {
+		return w.checkRunning()
+	}
+	outcome := "rolled back"
+	if r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_ABORTED {
+		outcome = "aborted"
+	}
+	err := errs.New(codes.Aborted, "ROLLED_BACK", "rollout of module %s was %s: %s", v.Name, outcome, cmp.Or(r.GetMessage(), "no reason given"))
+	if !w.module.GetDeployed() {
+		return err.WithHint("the module is not deployed")
+	}
+	return err.WithHint("the previous version is running on %d of %d nodes", len(v.nodesIn(stateRunning)), len(v.Nodes))
+}
+
+// waitForNodes returns nil if every connected node reaches the desired state.
+func (w *waiter) waitForNodes(ctx context.Context) error {
+	if err := w.poll(ctx, w.settled); err != nil {
+		return err
+	}
+	w.warnAboutNodes()
+	return w.checkNoFailures()
+}
+
+// waitForRetry is like waitForNodes, but a deployed module must also be running.
+func (w *waiter) waitForRetry(ctx context.Context) error {
+	if err := w.waitForNodes(ctx); err != nil || !w.module.GetDeployed() {
+		return err
+	}
+	return w.checkRunning()
+}
+
+// poll refreshes w.module and prints progress until done returns true.
+func (w *waiter) poll(ctx context.Context, done func() bool) error {
+	name, rollout := w.module.GetName(), w.module.GetRollout().GetId()
+	backoff := retry.Backoff{Min: 50 * time.Millisecond, Max: 500 * time.Millisecond}
+	for !done() {
+		w.printProgress()
+		if err := backoff.Wait(ctx); err != nil {
+			return unconfirmedError(name, err)
+		}
+		res, err := w.api.Get(ctx, &modulev1.GetRequest{Name: name})
+		if err != nil {
+			return unconfirmedError(name, err)
+		}
+		if w.module = res.GetModule(); w.module.GetRollout().GetId() != rollout {
+			return unconfirmedError(name, status.Error(codes.Aborted, "another rollout has started"))
+		}
+	}
+	return nil
+}
+
+func unconfirmedError(module string, cause error) error {
+	return errs.New(errs.Code(cause), "MODULE_UNCONFIRMED", "stopped waiting for module %s: %w", module, errs.From(cause)).
+		WithHint("the change was accepted and may still take effect; check with: trivet module list")
+}
+
+func (w *waiter) view() deployedView {
+	v := viewDeployed(w.module)
+	if len(w.nodes) > 0 {
+		v.Nodes = slices.DeleteFunc(v.Nodes, func(n onNodeView) bool { return !slices.Contains(w.nodes, n.Node) })
+	}
+	return v
+}
+
+// settled reports whether every connected node has responded.
+func (w *waiter) settled() bool {
+	return len(w.view().nodesIn(statePending, stateStarting, stateStopping)) == 0
+}
+
+func (w *waiter) printProgress() {
+	line := "waiting for the nodes to confirm"
+	if r := w.module.GetRollout(); inProgress(r) {
+		line = describeRollout(r)
+	}
+	if line != w.lastProgress {
+		w.notef("%s", line)
+		w.lastProgress = line
+	}
+}
+
+func (w *waiter) warnAboutNodes() {
+	nodes := w.view().nodesIn(stateFailed, stateAbsent)
+	for i, n := range nodes {
+		switch {
+		case i == maxNodeWarnings:
+			w.notef("warning: %d more nodes are failed or absent; see: trivet module status %s", len(nodes)-i, w.module.GetName())
+			return
+		case n.State == stateAbsent:
+			w.notef("warning: node %s is absent and will catch up when it reconnects", n.Node)
+		default:
+			w.notef("warning: node %s failed: %s", n.Node, n.Message)
+		}
+	}
+}
+
+func (w *waiter) checkNoFailures() error {
+	v := w.view()
+	failed := v.nodesIn(stateFailed)
+	if len(failed) == 0 {
+		return nil
+	}
+	return errs.New(codes.Aborted, "MODULE_NODES_FAILED", "module %s failed on %d of %d nodes; %s: %s",
+		v.Name, len(failed), len(v.Nodes), failed[0].Node, failed[0].Message)
+}
+
+// checkRunning returns an error unless at least one node runs the module.
+func (w *waiter) checkRunning() error {
+	if len(w.view().nodesIn(stateRunning)) > 0 {
+		return nil
+	}
+	if err := w.checkNoFailures(); err != nil {
+		return err
+	}
+	return errs.New(codes.FailedPrecondition, "MODULE_NO_NODES", "module %s is not running: no matching node is connected", w.module.GetName()).
+		WithHint("matching nodes start a deployed module when they connect; check their labels and modules.enabled setting")
+}
