@@ -254,7 +254,7 @@ func TestEveryUnaryCallIsKnownAsReadOrWrite(t *testing.T) {
 	}
 	for _, m := range []string{
 		"Status", "ListSessions", "ListIntercepts", "GetIntercept", "ListNodes", "ListWorkloads", "GetConfig", "ListConfig", "Digest",
-		"ListPeers", "TransferLeadership", "RaftInfo", "Health", "ListTokens", "ListIdentities", "GetAuthority", "GetLimits", "ListPolicies",
+		"ListPeers", "TransferLeadership", "RaftInfo", "GetActors", "Health", "ListTokens", "ListIdentities", "GetAuthority", "GetLimits", "ListPolicies",
 		// Not numbered: repeated, they do the same again (a token that nobody was
 		// told the secret of is of no use).
 		"AddPeer", "RemovePeer", "CreateToken", "RotateAuthority",

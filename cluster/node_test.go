@@ -34,7 +34,7 @@ func (f *fleet) sync(at *clustertest.Member, name string, report *nodev1.NodeRep
 }
 
 func hello(name string, highest *nodev1.Fence) *nodev1.NodeReport {
-	return &nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: name, BootId: "boot", Version: "v1", StealBackend: "proxy", Highest: highest, Modules: true}}
+	return &nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: name, BootId: "boot", Version: "v1", StealBackend: "proxy", Highest: highest, Modules: true, Debug: true}}
 }
 
 func TestOrdersFollowWhatIsWanted(t *testing.T) {

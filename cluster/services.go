@@ -17,6 +17,7 @@ import (
 	"trivet/cluster/health"
 	"trivet/cluster/identity"
 	"trivet/cluster/integrity"
+	"trivet/cluster/leader"
 	"trivet/cluster/limits"
 	"trivet/cluster/listener"
 	"trivet/cluster/membership"
@@ -103,16 +104,18 @@ func (s *Server) wireServices() (err error) {
 // handlers assigns the gRPC services to endpoints.
 func (s *Server) handlers(svc *services) listener.Handlers {
 	admin := membership.NewAdmin(s.discovery, s.membership)
+	inspector := leader.Inspector{Name: s.cfg.Name, System: s.leader.System(), IsLeader: s.replica.IsLeader, OnLeader: s.dir.TryLeader}
 	operator := operatorapi.New(operatorapi.Config{
 		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
 		Health: s.health, Authority: svc.authority, Creator: svc.manager, View: s.view, Stopping: s.stopping, Logger: s.log,
+		Actors: inspector.Actors,
 		SupportFiles: []support.File{
 			support.Process(s.ID(), s.local), support.Config(s.cfg.Describe), support.Health(s.health),
 			support.Metrics(svc.metrics), support.Log(s.cfg.RecentLog),
 		},
 	})
 	peer := peerapi.New(peerapi.Config{
-		Engine: s.engine, Registry: s.registry, Exchange: svc.exchange,
+		Engine: s.engine, Registry: s.registry, Exchange: svc.exchange, Actors: inspector.LocalActors,
 		Info: s.discovery.Info, Hello: s.discovery.HandleHello, Members: admin,
 		Voting: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Ask,
 		States: integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor}, Stopping: s.stopping,

@@ -15,7 +15,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/actor"
 	"trivet/internal/loglevel"
+	"trivet/node/inspect"
 	"trivet/node/ipc"
 )
 
@@ -70,6 +72,15 @@ type childEnv struct {
 	logger       *slog.Logger
 	level        *loglevel.Var
 	wg           *sync.WaitGroup // goroutines that runChild waits for
+}
+
+// startActors creates the actor system of an auxiliary process and exports its
+// metrics and supervision tree. The stop function waits for all actors.
+func (env childEnv) startActors(process string, logger *slog.Logger) (system *actor.System, stop func()) {
+	system = actor.NewSystem(actor.Options{Logger: logger})
+	env.registry.MustRegister(system.Collector("trivet_node_" + process))
+	inspect.Publish(env.supervisor, system)
+	return system, func() { _ = system.Shutdown(context.Background()) } // fails only on cancellation
 }
 
 // connectChild takes ownership of socket and performs the handshake. On success the

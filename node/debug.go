@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/actor"
 	"trivet/node/control"
 	nodedebug "trivet/node/debug"
 	"trivet/node/debug/image"
@@ -46,8 +45,8 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 		if err := lowerPriority(debugMemory); err != nil {
 			logger.Warn("failed to lower process priority", "err", err)
 		}
-		actors := actor.NewSystem(actor.Options{Logger: logger})
-		in.registry.MustRegister(actors.Collector("trivet_node_debug"))
+		actors, stopActors := in.startActors(debugProcess, logger)
+		defer stopActors()
 		p := nodedebug.Process{
 			Settings: in.cfg.Debug, StateDir: in.cfg.StateDir,
 			Logs: logs, Siblings: []string{supervisorProcess, trafficProcess, modulesProcess},

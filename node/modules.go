@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 
-	"trivet/internal/actor"
 	"trivet/node/control"
 	"trivet/node/module"
 	"trivet/node/relayclient"
@@ -57,9 +56,8 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			return err
 		}
 		defer pool.Close()
-		actors := actor.NewSystem(actor.Options{Name: modulesProcess, Logger: in.logger})
-		defer func() { _ = actors.Shutdown(context.WithoutCancel(ctx)) }() // fails only on cancellation
-		in.registry.MustRegister(actors.Collector("trivet_node_modules"))
+		actors, stopActors := in.startActors(modulesProcess, in.logger)
+		defer stopActors()
 		return module.Run(ctx, module.Config{
 			Actors:        actors,
 			StateDir:      in.cfg.StateDir,

@@ -32,6 +32,7 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 		Advertise:      cfg.Advertise,
 		AgentPort:      cfg.Compat.AgentPort,
 		ModulesEnabled: cfg.Modules.Enabled,
+		DebugEnabled:   cfg.Debug.Enabled,
 		DrainTimeout:   cfg.DrainTimeout.Duration(),
 		Logger:         logger,
 		Level:          env.level,

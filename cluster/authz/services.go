@@ -16,7 +16,8 @@ var serviceRoles = map[carrierv1.Service][]pki.Role{
 	carrierv1.Service_SERVICE_TUNNEL: {pki.RoleClient, pki.RoleOperator, pki.RoleNode},
 	carrierv1.Service_SERVICE_DEBUG:  {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
 	// Viewers are excluded because rows can contain secrets such as command lines.
-	carrierv1.Service_SERVICE_ROWS: {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
+	carrierv1.Service_SERVICE_ROWS:    {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
+	carrierv1.Service_SERVICE_INSPECT: {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
 }
 
 // checkService applies serviceRoles if req is a request for relay tickets. A

@@ -110,6 +110,7 @@ var table = map[string][]pki.Role{
 	opSvc + "ListAudit":          roles(pki.RoleOperator),
 	opSvc + "Collect":            roles(pki.RoleOperator),
 	opSvc + "Profile":            roles(pki.RoleOperator),
+	opSvc + "GetActors":          roles(pki.RoleOperator),
 	opSvc + "Health":             roles(pki.RoleOperator, pki.RoleViewer),
 	opSvc + "GetLimits":          roles(pki.RoleOperator, pki.RoleViewer),
 	opSvc + "SetLimits":          roles(pki.RoleOperator),
@@ -152,6 +153,7 @@ var table = map[string][]pki.Role{
 	peerSvc + "Join":             roles(pki.RoleServer),
 	peerSvc + "Remove":           roles(pki.RoleServer),
 	peerSvc + "Digests":          roles(pki.RoleServer),
+	peerSvc + "GetActors":        roles(pki.RoleServer),
 	peerSvc + "FetchState":       roles(pki.RoleServer),
 	peerSvc + "Restore":          roles(pki.RoleServer),
 

@@ -134,7 +134,7 @@ func (a *Admin) TransferLeadership(ctx context.Context, nameOrID string) (from, 
 	case target.ID:
 		return from, from, nil
 	}
-	err = a.dir.tryLeader(func() error { return a.Transfer(target.ID) }, func(c peersvc.PeerClient) error {
+	err = a.dir.TryLeader(func() error { return a.Transfer(target.ID) }, func(c peersvc.PeerClient) error {
 		_, err := c.Transfer(ctx, &peerv1.TransferRequest{To: target.ID})
 		return err
 	})

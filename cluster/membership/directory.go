@@ -207,7 +207,7 @@ func (d *Directory) OnLeader(ctx context.Context, local func() error, remote fun
 	deadline := time.Now().Add(leaderTimeout)
 	var backoff retry.Backoff
 	for {
-		err := d.tryLeader(local, remote)
+		err := d.TryLeader(local, remote)
 		reason := errs.Reason(err)
 		retryable := reason == "NO_LEADER" || reason == "NOT_LEADER" || errors.Is(err, replica.ErrNotLeader)
 		if !retryable || time.Now().After(deadline) {
@@ -219,7 +219,9 @@ func (d *Directory) OnLeader(ctx context.Context, local func() error, remote fun
 	}
 }
 
-func (d *Directory) tryLeader(local func() error, remote func(peersvc.PeerClient) error) error {
+// TryLeader calls local if this server is the leader, or else remote with a client
+// for the leader. It does not retry.
+func (d *Directory) TryLeader(local func() error, remote func(peersvc.PeerClient) error) error {
 	id, address := d.raft.Leader()
 	switch id {
 	case d.raft.ID():

@@ -32,6 +32,9 @@ func DebugEndpoint(node string) string { return node + "/debug" }
 // RowsEndpoint returns the name of a node's row service at a relay.
 func RowsEndpoint(node string) string { return node + "/rows" }
 
+// InspectEndpoint returns the name of a node's inspector service at a relay.
+func InspectEndpoint(node string) string { return node + "/inspect" }
+
 // A RelayTicket admits one connection to one relay.
 type RelayTicket struct {
 	Use Use

@@ -13,15 +13,19 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/actor"
 	"trivet/internal/enroll"
 	"trivet/internal/loglevel"
 	"trivet/internal/pki"
 	"trivet/node/control"
+	"trivet/node/inspect"
 	"trivet/node/ipc"
+	"trivet/node/relayclient"
 	"trivet/node/traffic/native"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/node/workload/containerd"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -47,6 +51,7 @@ type ProcessConfig struct {
 	Advertise        string
 	AgentPort        uint16
 	ModulesEnabled   bool
+	DebugEnabled     bool
 	DrainTimeout     time.Duration
 
 	Logger   *slog.Logger
@@ -110,20 +115,27 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 			logger.Error("supervisor connection failed", "err", err)
 		}
 	})
+	wg.Go(func() {
+		ln := relayclient.Listen(background, &wg, pool, logger, carrierv1.Service_SERVICE_INSPECT)
+		if err := inspect.Serve(background, ln, certs, cfg.Supervisor); err != nil {
+			logger.Error("node inspector failed", "err", err)
+		}
+	})
 	address := clients.Open(s.directListener(ctx, &cfg, logger))
 	attacher := newPodAttacher(s.client, s.activated != nil)
 	return Run(ctx, Config{
 		Hello: &nodev1.NodeHello{
 			Name: cfg.Name, BootId: welcome.BootID, Version: cfg.Version,
 			StealBackend: welcome.Backend, StealReason: welcome.Reason, Kernel: kernelRelease(),
-			CarrierAddress: address, Modules: cfg.ModulesEnabled, Labels: cfg.Labels,
+			CarrierAddress: address, Modules: cfg.ModulesEnabled, Debug: cfg.DebugEnabled, Labels: cfg.Labels,
 		},
 		Source: sources, Pool: pool, Ledger: ledger, AttachedPods: welcome.AttachedPods,
 		Attach: attacher.Attach, Detach: attacher.Detach, Replace: sources.replace,
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
 		Status: status.setStatus, AgentPort: cfg.AgentPort,
 		Native: clients, Handover: s.handover(cfg.DrainTimeout, logger),
-		Logger: logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
+		PublishActors: func(system *actor.System) { inspect.Publish(cfg.Supervisor, system) },
+		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
 	})
 }
 

@@ -60,6 +60,8 @@ type Config struct {
 	ShutdownGrace time.Duration
 	// Handover links the process to its predecessor and successor.
 	Handover Handover
+	// PublishActors, if set, receives the actor system for inspection.
+	PublishActors func(*actor.System)
 
 	Logger *slog.Logger
 	// Level, if set, lets the manager change Logger's level.
@@ -101,6 +103,9 @@ func Run(ctx context.Context, cfg Config) error {
 		},
 	})
 	cfg.Registry.MustRegister(p.system.Collector("trivet_node"))
+	if cfg.PublishActors != nil {
+		cfg.PublishActors(p.system)
+	}
 
 	monitor := heartbeat.New(cfg.Logger, cfg.Registry)
 	heartbeatCtx, stopHeartbeat := context.WithCancel(context.WithoutCancel(ctx))

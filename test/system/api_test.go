@@ -24,7 +24,7 @@ func TestAPIDocs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sh := &docShell{dir: harness.Dir(t)}
+	sh := &docShell{dir: harness.Dir(t), setup: fmt.Sprintf(`trivet() { %q "$@"; }`, harness.Binary(t))}
 	dev := harness.Launch(t, harness.Command{Name: "dev", Path: harness.Binary(t), Args: []string{"dev", "--dir", filepath.Join(sh.dir, ".trivet")}})
 	wait.For(t, time.Minute, "trivet dev is ready", func() error {
 		if out := dev.Stderr(); !strings.Contains(out, "Ctrl") {
@@ -71,6 +71,14 @@ func TestAPIDocs(t *testing.T) {
 		{node, "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", `{"listServices": ""}`, "Operator"},
 	} {
 		sh.check(t, fmt.Sprintf("CREDS=.trivet/%s; rpc -d '%s' $SERVER %s", tc.creds, tc.request, tc.method), tc.want)
+	}
+
+	// Modules and tracing require root.
+	if os.Getuid() == 0 {
+		const proxy = "trivet debug proxy --node node-1 node.sock "
+		sh.check(t, proxy+"--service rows -- grpcurl -plaintext unix:node.sock describe", "trivet.row.v1.Rows is a service")
+		sh.check(t, proxy+`-- grpcurl -plaintext -H 'trivet-max-lines: 1' -d '{"tracer": "events", "functionFilter": ["sched:sched_switch"]}' `+
+			"unix:node.sock metropolis.proto.api.NodeDebugService/Trace", "sched_switch")
 	}
 
 	if out, err := sh.run(t, "grpcurl -insecure -connect-timeout 2 $SERVER list"); err == nil {

@@ -30,8 +30,9 @@ type auditedService struct {
 }
 
 var auditedServices = map[carrierv1.Service]auditedService{
-	carrierv1.Service_SERVICE_DEBUG: {ticket.DebugEndpoint, "node.debug", 1},
-	carrierv1.Service_SERVICE_ROWS:  {ticket.RowsEndpoint, "node.rows", 100},
+	carrierv1.Service_SERVICE_DEBUG:   {ticket.DebugEndpoint, "node.debug", 1},
+	carrierv1.Service_SERVICE_ROWS:    {ticket.RowsEndpoint, "node.rows", 100},
+	carrierv1.Service_SERVICE_INSPECT: {ticket.InspectEndpoint, "node.inspect", 1},
 }
 
 // auditedTickets issues tickets for an audited service.
@@ -61,6 +62,10 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 		if !ok {
 			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "node %q not found", name).
 				WithHint("run `trivet node list` to see the nodes")
+		}
+		if req.GetService() == carrierv1.Service_SERVICE_DEBUG && !row.GetDebug() {
+			return nil, errs.New(codes.FailedPrecondition, "DEBUG_DISABLED", "debugging is disabled on node %q", name).
+				WithHint("set debug.enabled to true in the node's configuration and restart the node")
 		}
 		peers[i] = &carrierv1.Peer{Node: name, Identity: row.GetIdentity()}
 	}

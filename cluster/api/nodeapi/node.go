@@ -91,7 +91,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 		Node: &commandv1.NodeRow{
 			Name: hello.GetName(), BootId: hello.GetBootId(), Version: hello.GetVersion(), StealBackend: hello.GetStealBackend(),
 			StealReason: hello.GetStealReason(), Kernel: hello.GetKernel(), Identity: caller.String(),
-			CarrierAddress: hello.GetCarrierAddress(), Modules: hello.GetModules(), Labels: hello.GetLabels(),
+			CarrierAddress: hello.GetCarrierAddress(), Modules: hello.GetModules(), Debug: hello.GetDebug(), Labels: hello.GetLabels(),
 		},
 	}}}); err != nil {
 		return err

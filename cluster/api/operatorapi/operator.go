@@ -91,6 +91,8 @@ type Config struct {
 	Authority Authority
 	// Stopping is closed when the server shuts down; watches end then.
 	Stopping <-chan struct{}
+	// Actors returns the leader's supervision tree.
+	Actors func(context.Context) (*operatorv1.GetActorsResponse, error)
 	// SupportFiles are sent by Collect, along with the status and profiles.
 	SupportFiles []support.File
 	Logger       *slog.Logger

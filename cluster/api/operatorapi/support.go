@@ -133,3 +133,8 @@ func timedProfile(ctx context.Context, kind string, d time.Duration) ([]byte, er
 	stop()
 	return buf.Bytes(), ctx.Err()
 }
+
+// GetActors returns the leader's supervision tree.
+func (s *Service) GetActors(ctx context.Context, _ *operatorv1.GetActorsRequest) (*operatorv1.GetActorsResponse, error) {
+	return s.cfg.Actors(ctx)
+}

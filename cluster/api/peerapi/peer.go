@@ -16,6 +16,7 @@ import (
 	"trivet/cluster/rendezvous"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 )
@@ -45,6 +46,8 @@ type Config struct {
 	Restore func(ctx context.Context, caller string, archive io.Reader) (*peerv1.RestoreResponse, error)
 	// QueryAgent asks an agent whose stream of questions this server holds.
 	QueryAgent func(ctx context.Context, agent string, question *manager.DNSRequest) (*manager.DNSResponse, error)
+	// Actors returns the local supervision tree. It fails on a follower.
+	Actors func() (*operatorv1.GetActorsResponse, error)
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
 }
@@ -174,4 +177,9 @@ func (s *Service) Transfer(_ context.Context, req *peerv1.TransferRequest) (*pee
 // waits here.
 func (s *Service) Relay(stream grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]) error {
 	return s.cfg.Exchange.ServeRelay(stream)
+}
+
+// GetActors returns the supervision tree if this server is the leader.
+func (s *Service) GetActors(_ context.Context, _ *operatorv1.GetActorsRequest) (*operatorv1.GetActorsResponse, error) {
+	return s.cfg.Actors()
 }

@@ -37,6 +37,8 @@ const (
 	Service_SERVICE_DEBUG Service = 2
 	// The rows that modules produce. Requires the debug or operator role.
 	Service_SERVICE_ROWS Service = 3
+	// Actor supervision trees. Requires the debug or operator role.
+	Service_SERVICE_INSPECT Service = 4
 )
 
 // Enum value maps for Service.
@@ -46,12 +48,14 @@ var (
 		1: "SERVICE_TUNNEL",
 		2: "SERVICE_DEBUG",
 		3: "SERVICE_ROWS",
+		4: "SERVICE_INSPECT",
 	}
 	Service_value = map[string]int32{
 		"SERVICE_UNSPECIFIED": 0,
 		"SERVICE_TUNNEL":      1,
 		"SERVICE_DEBUG":       2,
 		"SERVICE_ROWS":        3,
+		"SERVICE_INSPECT":     4,
 	}
 )
 
@@ -891,12 +895,13 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\bPosition\x12\x1a\n" +
 	"\breceived\x18\x01 \x01(\x04R\breceived\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x04R\x05limit\x12\x14\n" +
-	"\x05ended\x18\x03 \x01(\bR\x05ended*[\n" +
+	"\x05ended\x18\x03 \x01(\bR\x05ended*p\n" +
 	"\aService\x12\x17\n" +
 	"\x13SERVICE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSERVICE_TUNNEL\x10\x01\x12\x11\n" +
 	"\rSERVICE_DEBUG\x10\x02\x12\x10\n" +
-	"\fSERVICE_ROWS\x10\x03B*Z(trivet/proto/trivet/carrier/v1;carrierv1b\x06proto3"
+	"\fSERVICE_ROWS\x10\x03\x12\x13\n" +
+	"\x0fSERVICE_INSPECT\x10\x04B*Z(trivet/proto/trivet/carrier/v1;carrierv1b\x06proto3"
 
 var (
 	file_trivet_carrier_v1_carrier_proto_rawDescOnce sync.Once

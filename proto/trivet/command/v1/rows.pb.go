@@ -735,6 +735,8 @@ type NodeRow struct {
 	// Set by the leader when the node has had no module stream for a grace
 	// period. Rollouts skip absent nodes.
 	ModulesAbsent bool `protobuf:"varint,14,opt,name=modules_absent,json=modulesAbsent,proto3" json:"modules_absent,omitempty"`
+	// Whether the node's debug service is enabled.
+	Debug         bool `protobuf:"varint,15,opt,name=debug,proto3" json:"debug,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -863,6 +865,13 @@ func (x *NodeRow) GetLabels() map[string]string {
 func (x *NodeRow) GetModulesAbsent() bool {
 	if x != nil {
 		return x.ModulesAbsent
+	}
+	return false
+}
+
+func (x *NodeRow) GetDebug() bool {
+	if x != nil {
+		return x.Debug
 	}
 	return false
 }
@@ -2837,7 +2846,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xba\x04\n" +
 	"\aNodeRow\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -2854,7 +2863,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x0fcarrier_address\x18\v \x01(\tR\x0ecarrierAddress\x12\x18\n" +
 	"\amodules\x18\f \x01(\bR\amodules\x12>\n" +
 	"\x06labels\x18\r \x03(\v2&.trivet.command.v1.NodeRow.LabelsEntryR\x06labels\x12%\n" +
-	"\x0emodules_absent\x18\x0e \x01(\bR\rmodulesAbsent\x1a9\n" +
+	"\x0emodules_absent\x18\x0e \x01(\bR\rmodulesAbsent\x12\x14\n" +
+	"\x05debug\x18\x0f \x01(\bR\x05debug\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa7\x02\n" +

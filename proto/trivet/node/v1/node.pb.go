@@ -175,7 +175,9 @@ type NodeHello struct {
 	// Whether the node runs modules.
 	Modules bool `protobuf:"varint,9,opt,name=modules,proto3" json:"modules,omitempty"`
 	// Labels for node selectors.
-	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Labels map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whether the node's debug service is enabled.
+	Debug         bool `protobuf:"varint,11,opt,name=debug,proto3" json:"debug,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -278,6 +280,13 @@ func (x *NodeHello) GetLabels() map[string]string {
 		return x.Labels
 	}
 	return nil
+}
+
+func (x *NodeHello) GetDebug() bool {
+	if x != nil {
+		return x.Debug
+	}
+	return false
 }
 
 // Workloads wraps a list so that an empty list differs from an absent one.
@@ -908,7 +917,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"NodeReport\x12/\n" +
 	"\x05hello\x18\x01 \x01(\v2\x19.trivet.node.v1.NodeHelloR\x05hello\x127\n" +
-	"\tworkloads\x18\x02 \x01(\v2\x19.trivet.node.v1.WorkloadsR\tworkloads\"\xa0\x03\n" +
+	"\tworkloads\x18\x02 \x01(\v2\x19.trivet.node.v1.WorkloadsR\tworkloads\"\xb6\x03\n" +
 	"\tNodeHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -920,7 +929,8 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x0fcarrier_address\x18\b \x01(\tR\x0ecarrierAddress\x12\x18\n" +
 	"\amodules\x18\t \x01(\bR\amodules\x12=\n" +
 	"\x06labels\x18\n" +
-	" \x03(\v2%.trivet.node.v1.NodeHello.LabelsEntryR\x06labels\x1a9\n" +
+	" \x03(\v2%.trivet.node.v1.NodeHello.LabelsEntryR\x06labels\x12\x14\n" +
+	"\x05debug\x18\v \x01(\bR\x05debug\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"C\n" +

@@ -38,7 +38,7 @@ Requires the debug role.`,
 	cmd.PersistentFlags().StringVar(&t.node, "node", "", "Target node `name`")
 	cmd.PersistentFlags().StringVar(&t.address, "address", "",
 		"Connect to the local node at this loopback `address`, such as 127.0.0.1:7837")
-	cmd.AddCommand(newLogsCmd(t), newTraceCmd(t), newKubeconfigCmd(t), newLoadImageCmd(t))
+	cmd.AddCommand(newLogsCmd(t), newTraceCmd(t), newKubeconfigCmd(t), newLoadImageCmd(t), newProxyCmd(t))
 	return cmd
 }
 

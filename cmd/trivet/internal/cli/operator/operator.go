@@ -23,6 +23,6 @@ Most subcommands require the operator role.`,
 	snapshot.AddCommand(newSnapshotSaveCmd(a), newSnapshotRestoreCmd(a))
 	limits := cli.Group(&cobra.Command{Use: "limits", Short: "Manage per-identity and cluster-wide resource limits"})
 	limits.AddCommand(newLimitsGetCmd(a), newLimitsSetCmd(a))
-	operator.AddCommand(raft, snapshot, limits, newClusterConfigCmd(a), digest.NewCommand(a), newBundleCmd(a), newProfileCmd(a))
+	operator.AddCommand(raft, snapshot, limits, newClusterConfigCmd(a), digest.NewCommand(a), newBundleCmd(a), newProfileCmd(a), newActorsCmd(a))
 	return operator
 }

@@ -26,7 +26,7 @@ var File_trivet_operator_v1_operatorsvc_operator_service_proto protoreflect.File
 
 const file_trivet_operator_v1_operatorsvc_operator_service_proto_rawDesc = "" +
 	"\n" +
-	"5trivet/operator/v1/operatorsvc/operator_service.proto\x12\x12trivet.operator.v1\x1a\"telepresence/manager/manager.proto\x1a\x1etrivet/operator/v1/audit.proto\x1a\x1ftrivet/operator/v1/config.proto\x1a!trivet/operator/v1/identity.proto\x1a!trivet/operator/v1/operator.proto\x1a\x1ftrivet/operator/v1/policy.proto\x1a\x1dtrivet/operator/v1/raft.proto\x1a trivet/operator/v1/support.proto\x1a\x1etrivet/operator/v1/watch.proto2\xde\x1c\n" +
+	"5trivet/operator/v1/operatorsvc/operator_service.proto\x12\x12trivet.operator.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/operator/v1/actors.proto\x1a\x1etrivet/operator/v1/audit.proto\x1a\x1ftrivet/operator/v1/config.proto\x1a!trivet/operator/v1/identity.proto\x1a!trivet/operator/v1/operator.proto\x1a\x1ftrivet/operator/v1/policy.proto\x1a\x1dtrivet/operator/v1/raft.proto\x1a trivet/operator/v1/support.proto\x1a\x1etrivet/operator/v1/watch.proto2\xb8\x1d\n" +
 	"\bOperator\x12O\n" +
 	"\x06Status\x12!.trivet.operator.v1.StatusRequest\x1a\".trivet.operator.v1.StatusResponse\x12a\n" +
 	"\fListSessions\x12'.trivet.operator.v1.ListSessionsRequest\x1a(.trivet.operator.v1.ListSessionsResponse\x12g\n" +
@@ -63,7 +63,8 @@ const file_trivet_operator_v1_operatorsvc_operator_service_proto_rawDesc = "" +
 	"\fGetAuthority\x12'.trivet.operator.v1.GetAuthorityRequest\x1a(.trivet.operator.v1.GetAuthorityResponse\x12j\n" +
 	"\x0fRotateAuthority\x12*.trivet.operator.v1.RotateAuthorityRequest\x1a+.trivet.operator.v1.RotateAuthorityResponse\x12Z\n" +
 	"\tListAudit\x12$.trivet.operator.v1.ListAuditRequest\x1a%.trivet.operator.v1.ListAuditResponse0\x01\x12T\n" +
-	"\aCollect\x12\".trivet.operator.v1.CollectRequest\x1a#.trivet.operator.v1.CollectResponse0\x01\x12Q\n" +
+	"\aCollect\x12\".trivet.operator.v1.CollectRequest\x1a#.trivet.operator.v1.CollectResponse0\x01\x12X\n" +
+	"\tGetActors\x12$.trivet.operator.v1.GetActorsRequest\x1a%.trivet.operator.v1.GetActorsResponse\x12Q\n" +
 	"\aProfile\x12\".trivet.operator.v1.ProfileRequest\x1a .trivet.operator.v1.ProfileChunk0\x01\x12O\n" +
 	"\x06Health\x12!.trivet.operator.v1.HealthRequest\x1a\".trivet.operator.v1.HealthResponse\x12X\n" +
 	"\tGetLimits\x12$.trivet.operator.v1.GetLimitsRequest\x1a%.trivet.operator.v1.GetLimitsResponse\x12X\n" +
@@ -74,7 +75,9 @@ const file_trivet_operator_v1_operatorsvc_operator_service_proto_rawDesc = "" +
 	"\n" +
 	"Enrollment\x12O\n" +
 	"\x06Enroll\x12!.trivet.operator.v1.EnrollRequest\x1a\".trivet.operator.v1.EnrollResponse\x12M\n" +
-	"\x05Renew\x12 .trivet.operator.v1.RenewRequest\x1a\".trivet.operator.v1.EnrollResponseB9Z7trivet/proto/trivet/operator/v1/operatorsvc;operatorsvcb\x06proto3"
+	"\x05Renew\x12 .trivet.operator.v1.RenewRequest\x1a\".trivet.operator.v1.EnrollResponse2u\n" +
+	"\rNodeInspector\x12d\n" +
+	"\rGetNodeActors\x12(.trivet.operator.v1.GetNodeActorsRequest\x1a).trivet.operator.v1.GetNodeActorsResponseB9Z7trivet/proto/trivet/operator/v1/operatorsvc;operatorsvcb\x06proto3"
 
 var file_trivet_operator_v1_operatorsvc_operator_service_proto_goTypes = []any{
 	(*v1.StatusRequest)(nil),              // 0: trivet.operator.v1.StatusRequest
@@ -108,53 +111,57 @@ var file_trivet_operator_v1_operatorsvc_operator_service_proto_goTypes = []any{
 	(*v1.RotateAuthorityRequest)(nil),     // 28: trivet.operator.v1.RotateAuthorityRequest
 	(*v1.ListAuditRequest)(nil),           // 29: trivet.operator.v1.ListAuditRequest
 	(*v1.CollectRequest)(nil),             // 30: trivet.operator.v1.CollectRequest
-	(*v1.ProfileRequest)(nil),             // 31: trivet.operator.v1.ProfileRequest
-	(*v1.HealthRequest)(nil),              // 32: trivet.operator.v1.HealthRequest
-	(*v1.GetLimitsRequest)(nil),           // 33: trivet.operator.v1.GetLimitsRequest
-	(*v1.SetLimitsRequest)(nil),           // 34: trivet.operator.v1.SetLimitsRequest
-	(*v1.ListPoliciesRequest)(nil),        // 35: trivet.operator.v1.ListPoliciesRequest
-	(*v1.PutPolicyRequest)(nil),           // 36: trivet.operator.v1.PutPolicyRequest
-	(*v1.DeletePolicyRequest)(nil),        // 37: trivet.operator.v1.DeletePolicyRequest
-	(*v1.EnrollRequest)(nil),              // 38: trivet.operator.v1.EnrollRequest
-	(*v1.RenewRequest)(nil),               // 39: trivet.operator.v1.RenewRequest
-	(*v1.StatusResponse)(nil),             // 40: trivet.operator.v1.StatusResponse
-	(*v1.ListSessionsResponse)(nil),       // 41: trivet.operator.v1.ListSessionsResponse
-	(*v1.ListInterceptsResponse)(nil),     // 42: trivet.operator.v1.ListInterceptsResponse
-	(*v1.Intercept)(nil),                  // 43: trivet.operator.v1.Intercept
-	(*manager.InterceptInfo)(nil),         // 44: telepresence.manager.InterceptInfo
-	(*v1.DeleteInterceptResponse)(nil),    // 45: trivet.operator.v1.DeleteInterceptResponse
-	(*v1.ListNodesResponse)(nil),          // 46: trivet.operator.v1.ListNodesResponse
-	(*v1.RemoveNodeResponse)(nil),         // 47: trivet.operator.v1.RemoveNodeResponse
-	(*v1.ListWorkloadsResponse)(nil),      // 48: trivet.operator.v1.ListWorkloadsResponse
-	(*v1.PutConfigResponse)(nil),          // 49: trivet.operator.v1.PutConfigResponse
-	(*v1.GetConfigResponse)(nil),          // 50: trivet.operator.v1.GetConfigResponse
-	(*v1.ListConfigResponse)(nil),         // 51: trivet.operator.v1.ListConfigResponse
-	(*v1.DeleteConfigResponse)(nil),       // 52: trivet.operator.v1.DeleteConfigResponse
-	(*v1.DigestResponse)(nil),             // 53: trivet.operator.v1.DigestResponse
-	(*v1.ListPeersResponse)(nil),          // 54: trivet.operator.v1.ListPeersResponse
-	(*v1.TransferLeadershipResponse)(nil), // 55: trivet.operator.v1.TransferLeadershipResponse
-	(*v1.WatchResponse)(nil),              // 56: trivet.operator.v1.WatchResponse
-	(*v1.AddPeerResponse)(nil),            // 57: trivet.operator.v1.AddPeerResponse
-	(*v1.RemovePeerResponse)(nil),         // 58: trivet.operator.v1.RemovePeerResponse
-	(*v1.RaftInfoResponse)(nil),           // 59: trivet.operator.v1.RaftInfoResponse
-	(*v1.RestoreSnapshotResponse)(nil),    // 60: trivet.operator.v1.RestoreSnapshotResponse
-	(*v1.CreateTokenResponse)(nil),        // 61: trivet.operator.v1.CreateTokenResponse
-	(*v1.ListTokensResponse)(nil),         // 62: trivet.operator.v1.ListTokensResponse
-	(*v1.RevokeTokenResponse)(nil),        // 63: trivet.operator.v1.RevokeTokenResponse
-	(*v1.ListIdentitiesResponse)(nil),     // 64: trivet.operator.v1.ListIdentitiesResponse
-	(*v1.SetIdentityResponse)(nil),        // 65: trivet.operator.v1.SetIdentityResponse
-	(*v1.GetAuthorityResponse)(nil),       // 66: trivet.operator.v1.GetAuthorityResponse
-	(*v1.RotateAuthorityResponse)(nil),    // 67: trivet.operator.v1.RotateAuthorityResponse
-	(*v1.ListAuditResponse)(nil),          // 68: trivet.operator.v1.ListAuditResponse
-	(*v1.CollectResponse)(nil),            // 69: trivet.operator.v1.CollectResponse
-	(*v1.ProfileChunk)(nil),               // 70: trivet.operator.v1.ProfileChunk
-	(*v1.HealthResponse)(nil),             // 71: trivet.operator.v1.HealthResponse
-	(*v1.GetLimitsResponse)(nil),          // 72: trivet.operator.v1.GetLimitsResponse
-	(*v1.SetLimitsResponse)(nil),          // 73: trivet.operator.v1.SetLimitsResponse
-	(*v1.ListPoliciesResponse)(nil),       // 74: trivet.operator.v1.ListPoliciesResponse
-	(*v1.PutPolicyResponse)(nil),          // 75: trivet.operator.v1.PutPolicyResponse
-	(*v1.DeletePolicyResponse)(nil),       // 76: trivet.operator.v1.DeletePolicyResponse
-	(*v1.EnrollResponse)(nil),             // 77: trivet.operator.v1.EnrollResponse
+	(*v1.GetActorsRequest)(nil),           // 31: trivet.operator.v1.GetActorsRequest
+	(*v1.ProfileRequest)(nil),             // 32: trivet.operator.v1.ProfileRequest
+	(*v1.HealthRequest)(nil),              // 33: trivet.operator.v1.HealthRequest
+	(*v1.GetLimitsRequest)(nil),           // 34: trivet.operator.v1.GetLimitsRequest
+	(*v1.SetLimitsRequest)(nil),           // 35: trivet.operator.v1.SetLimitsRequest
+	(*v1.ListPoliciesRequest)(nil),        // 36: trivet.operator.v1.ListPoliciesRequest
+	(*v1.PutPolicyRequest)(nil),           // 37: trivet.operator.v1.PutPolicyRequest
+	(*v1.DeletePolicyRequest)(nil),        // 38: trivet.operator.v1.DeletePolicyRequest
+	(*v1.EnrollRequest)(nil),              // 39: trivet.operator.v1.EnrollRequest
+	(*v1.RenewRequest)(nil),               // 40: trivet.operator.v1.RenewRequest
+	(*v1.GetNodeActorsRequest)(nil),       // 41: trivet.operator.v1.GetNodeActorsRequest
+	(*v1.StatusResponse)(nil),             // 42: trivet.operator.v1.StatusResponse
+	(*v1.ListSessionsResponse)(nil),       // 43: trivet.operator.v1.ListSessionsResponse
+	(*v1.ListInterceptsResponse)(nil),     // 44: trivet.operator.v1.ListInterceptsResponse
+	(*v1.Intercept)(nil),                  // 45: trivet.operator.v1.Intercept
+	(*manager.InterceptInfo)(nil),         // 46: telepresence.manager.InterceptInfo
+	(*v1.DeleteInterceptResponse)(nil),    // 47: trivet.operator.v1.DeleteInterceptResponse
+	(*v1.ListNodesResponse)(nil),          // 48: trivet.operator.v1.ListNodesResponse
+	(*v1.RemoveNodeResponse)(nil),         // 49: trivet.operator.v1.RemoveNodeResponse
+	(*v1.ListWorkloadsResponse)(nil),      // 50: trivet.operator.v1.ListWorkloadsResponse
+	(*v1.PutConfigResponse)(nil),          // 51: trivet.operator.v1.PutConfigResponse
+	(*v1.GetConfigResponse)(nil),          // 52: trivet.operator.v1.GetConfigResponse
+	(*v1.ListConfigResponse)(nil),         // 53: trivet.operator.v1.ListConfigResponse
+	(*v1.DeleteConfigResponse)(nil),       // 54: trivet.operator.v1.DeleteConfigResponse
+	(*v1.DigestResponse)(nil),             // 55: trivet.operator.v1.DigestResponse
+	(*v1.ListPeersResponse)(nil),          // 56: trivet.operator.v1.ListPeersResponse
+	(*v1.TransferLeadershipResponse)(nil), // 57: trivet.operator.v1.TransferLeadershipResponse
+	(*v1.WatchResponse)(nil),              // 58: trivet.operator.v1.WatchResponse
+	(*v1.AddPeerResponse)(nil),            // 59: trivet.operator.v1.AddPeerResponse
+	(*v1.RemovePeerResponse)(nil),         // 60: trivet.operator.v1.RemovePeerResponse
+	(*v1.RaftInfoResponse)(nil),           // 61: trivet.operator.v1.RaftInfoResponse
+	(*v1.RestoreSnapshotResponse)(nil),    // 62: trivet.operator.v1.RestoreSnapshotResponse
+	(*v1.CreateTokenResponse)(nil),        // 63: trivet.operator.v1.CreateTokenResponse
+	(*v1.ListTokensResponse)(nil),         // 64: trivet.operator.v1.ListTokensResponse
+	(*v1.RevokeTokenResponse)(nil),        // 65: trivet.operator.v1.RevokeTokenResponse
+	(*v1.ListIdentitiesResponse)(nil),     // 66: trivet.operator.v1.ListIdentitiesResponse
+	(*v1.SetIdentityResponse)(nil),        // 67: trivet.operator.v1.SetIdentityResponse
+	(*v1.GetAuthorityResponse)(nil),       // 68: trivet.operator.v1.GetAuthorityResponse
+	(*v1.RotateAuthorityResponse)(nil),    // 69: trivet.operator.v1.RotateAuthorityResponse
+	(*v1.ListAuditResponse)(nil),          // 70: trivet.operator.v1.ListAuditResponse
+	(*v1.CollectResponse)(nil),            // 71: trivet.operator.v1.CollectResponse
+	(*v1.GetActorsResponse)(nil),          // 72: trivet.operator.v1.GetActorsResponse
+	(*v1.ProfileChunk)(nil),               // 73: trivet.operator.v1.ProfileChunk
+	(*v1.HealthResponse)(nil),             // 74: trivet.operator.v1.HealthResponse
+	(*v1.GetLimitsResponse)(nil),          // 75: trivet.operator.v1.GetLimitsResponse
+	(*v1.SetLimitsResponse)(nil),          // 76: trivet.operator.v1.SetLimitsResponse
+	(*v1.ListPoliciesResponse)(nil),       // 77: trivet.operator.v1.ListPoliciesResponse
+	(*v1.PutPolicyResponse)(nil),          // 78: trivet.operator.v1.PutPolicyResponse
+	(*v1.DeletePolicyResponse)(nil),       // 79: trivet.operator.v1.DeletePolicyResponse
+	(*v1.EnrollResponse)(nil),             // 80: trivet.operator.v1.EnrollResponse
+	(*v1.GetNodeActorsResponse)(nil),      // 81: trivet.operator.v1.GetNodeActorsResponse
 }
 var file_trivet_operator_v1_operatorsvc_operator_service_proto_depIdxs = []int32{
 	0,  // 0: trivet.operator.v1.Operator.Status:input_type -> trivet.operator.v1.StatusRequest
@@ -189,58 +196,62 @@ var file_trivet_operator_v1_operatorsvc_operator_service_proto_depIdxs = []int32
 	28, // 29: trivet.operator.v1.Operator.RotateAuthority:input_type -> trivet.operator.v1.RotateAuthorityRequest
 	29, // 30: trivet.operator.v1.Operator.ListAudit:input_type -> trivet.operator.v1.ListAuditRequest
 	30, // 31: trivet.operator.v1.Operator.Collect:input_type -> trivet.operator.v1.CollectRequest
-	31, // 32: trivet.operator.v1.Operator.Profile:input_type -> trivet.operator.v1.ProfileRequest
-	32, // 33: trivet.operator.v1.Operator.Health:input_type -> trivet.operator.v1.HealthRequest
-	33, // 34: trivet.operator.v1.Operator.GetLimits:input_type -> trivet.operator.v1.GetLimitsRequest
-	34, // 35: trivet.operator.v1.Operator.SetLimits:input_type -> trivet.operator.v1.SetLimitsRequest
-	35, // 36: trivet.operator.v1.Operator.ListPolicies:input_type -> trivet.operator.v1.ListPoliciesRequest
-	36, // 37: trivet.operator.v1.Operator.PutPolicy:input_type -> trivet.operator.v1.PutPolicyRequest
-	37, // 38: trivet.operator.v1.Operator.DeletePolicy:input_type -> trivet.operator.v1.DeletePolicyRequest
-	38, // 39: trivet.operator.v1.Enrollment.Enroll:input_type -> trivet.operator.v1.EnrollRequest
-	39, // 40: trivet.operator.v1.Enrollment.Renew:input_type -> trivet.operator.v1.RenewRequest
-	40, // 41: trivet.operator.v1.Operator.Status:output_type -> trivet.operator.v1.StatusResponse
-	41, // 42: trivet.operator.v1.Operator.ListSessions:output_type -> trivet.operator.v1.ListSessionsResponse
-	42, // 43: trivet.operator.v1.Operator.ListIntercepts:output_type -> trivet.operator.v1.ListInterceptsResponse
-	43, // 44: trivet.operator.v1.Operator.GetIntercept:output_type -> trivet.operator.v1.Intercept
-	44, // 45: trivet.operator.v1.Operator.CreateIntercept:output_type -> telepresence.manager.InterceptInfo
-	45, // 46: trivet.operator.v1.Operator.DeleteIntercept:output_type -> trivet.operator.v1.DeleteInterceptResponse
-	46, // 47: trivet.operator.v1.Operator.ListNodes:output_type -> trivet.operator.v1.ListNodesResponse
-	47, // 48: trivet.operator.v1.Operator.RemoveNode:output_type -> trivet.operator.v1.RemoveNodeResponse
-	48, // 49: trivet.operator.v1.Operator.ListWorkloads:output_type -> trivet.operator.v1.ListWorkloadsResponse
-	49, // 50: trivet.operator.v1.Operator.PutConfig:output_type -> trivet.operator.v1.PutConfigResponse
-	49, // 51: trivet.operator.v1.Operator.PutConfigStream:output_type -> trivet.operator.v1.PutConfigResponse
-	50, // 52: trivet.operator.v1.Operator.GetConfig:output_type -> trivet.operator.v1.GetConfigResponse
-	51, // 53: trivet.operator.v1.Operator.ListConfig:output_type -> trivet.operator.v1.ListConfigResponse
-	52, // 54: trivet.operator.v1.Operator.DeleteConfig:output_type -> trivet.operator.v1.DeleteConfigResponse
-	53, // 55: trivet.operator.v1.Operator.Digest:output_type -> trivet.operator.v1.DigestResponse
-	54, // 56: trivet.operator.v1.Operator.ListPeers:output_type -> trivet.operator.v1.ListPeersResponse
-	55, // 57: trivet.operator.v1.Operator.TransferLeadership:output_type -> trivet.operator.v1.TransferLeadershipResponse
-	56, // 58: trivet.operator.v1.Operator.Watch:output_type -> trivet.operator.v1.WatchResponse
-	57, // 59: trivet.operator.v1.Operator.AddPeer:output_type -> trivet.operator.v1.AddPeerResponse
-	58, // 60: trivet.operator.v1.Operator.RemovePeer:output_type -> trivet.operator.v1.RemovePeerResponse
-	59, // 61: trivet.operator.v1.Operator.RaftInfo:output_type -> trivet.operator.v1.RaftInfoResponse
-	21, // 62: trivet.operator.v1.Operator.SaveSnapshot:output_type -> trivet.operator.v1.SnapshotChunk
-	60, // 63: trivet.operator.v1.Operator.RestoreSnapshot:output_type -> trivet.operator.v1.RestoreSnapshotResponse
-	61, // 64: trivet.operator.v1.Operator.CreateToken:output_type -> trivet.operator.v1.CreateTokenResponse
-	62, // 65: trivet.operator.v1.Operator.ListTokens:output_type -> trivet.operator.v1.ListTokensResponse
-	63, // 66: trivet.operator.v1.Operator.RevokeToken:output_type -> trivet.operator.v1.RevokeTokenResponse
-	64, // 67: trivet.operator.v1.Operator.ListIdentities:output_type -> trivet.operator.v1.ListIdentitiesResponse
-	65, // 68: trivet.operator.v1.Operator.SetIdentity:output_type -> trivet.operator.v1.SetIdentityResponse
-	66, // 69: trivet.operator.v1.Operator.GetAuthority:output_type -> trivet.operator.v1.GetAuthorityResponse
-	67, // 70: trivet.operator.v1.Operator.RotateAuthority:output_type -> trivet.operator.v1.RotateAuthorityResponse
-	68, // 71: trivet.operator.v1.Operator.ListAudit:output_type -> trivet.operator.v1.ListAuditResponse
-	69, // 72: trivet.operator.v1.Operator.Collect:output_type -> trivet.operator.v1.CollectResponse
-	70, // 73: trivet.operator.v1.Operator.Profile:output_type -> trivet.operator.v1.ProfileChunk
-	71, // 74: trivet.operator.v1.Operator.Health:output_type -> trivet.operator.v1.HealthResponse
-	72, // 75: trivet.operator.v1.Operator.GetLimits:output_type -> trivet.operator.v1.GetLimitsResponse
-	73, // 76: trivet.operator.v1.Operator.SetLimits:output_type -> trivet.operator.v1.SetLimitsResponse
-	74, // 77: trivet.operator.v1.Operator.ListPolicies:output_type -> trivet.operator.v1.ListPoliciesResponse
-	75, // 78: trivet.operator.v1.Operator.PutPolicy:output_type -> trivet.operator.v1.PutPolicyResponse
-	76, // 79: trivet.operator.v1.Operator.DeletePolicy:output_type -> trivet.operator.v1.DeletePolicyResponse
-	77, // 80: trivet.operator.v1.Enrollment.Enroll:output_type -> trivet.operator.v1.EnrollResponse
-	77, // 81: trivet.operator.v1.Enrollment.Renew:output_type -> trivet.operator.v1.EnrollResponse
-	41, // [41:82] is the sub-list for method output_type
-	0,  // [0:41] is the sub-list for method input_type
+	31, // 32: trivet.operator.v1.Operator.GetActors:input_type -> trivet.operator.v1.GetActorsRequest
+	32, // 33: trivet.operator.v1.Operator.Profile:input_type -> trivet.operator.v1.ProfileRequest
+	33, // 34: trivet.operator.v1.Operator.Health:input_type -> trivet.operator.v1.HealthRequest
+	34, // 35: trivet.operator.v1.Operator.GetLimits:input_type -> trivet.operator.v1.GetLimitsRequest
+	35, // 36: trivet.operator.v1.Operator.SetLimits:input_type -> trivet.operator.v1.SetLimitsRequest
+	36, // 37: trivet.operator.v1.Operator.ListPolicies:input_type -> trivet.operator.v1.ListPoliciesRequest
+	37, // 38: trivet.operator.v1.Operator.PutPolicy:input_type -> trivet.operator.v1.PutPolicyRequest
+	38, // 39: trivet.operator.v1.Operator.DeletePolicy:input_type -> trivet.operator.v1.DeletePolicyRequest
+	39, // 40: trivet.operator.v1.Enrollment.Enroll:input_type -> trivet.operator.v1.EnrollRequest
+	40, // 41: trivet.operator.v1.Enrollment.Renew:input_type -> trivet.operator.v1.RenewRequest
+	41, // 42: trivet.operator.v1.NodeInspector.GetNodeActors:input_type -> trivet.operator.v1.GetNodeActorsRequest
+	42, // 43: trivet.operator.v1.Operator.Status:output_type -> trivet.operator.v1.StatusResponse
+	43, // 44: trivet.operator.v1.Operator.ListSessions:output_type -> trivet.operator.v1.ListSessionsResponse
+	44, // 45: trivet.operator.v1.Operator.ListIntercepts:output_type -> trivet.operator.v1.ListInterceptsResponse
+	45, // 46: trivet.operator.v1.Operator.GetIntercept:output_type -> trivet.operator.v1.Intercept
+	46, // 47: trivet.operator.v1.Operator.CreateIntercept:output_type -> telepresence.manager.InterceptInfo
+	47, // 48: trivet.operator.v1.Operator.DeleteIntercept:output_type -> trivet.operator.v1.DeleteInterceptResponse
+	48, // 49: trivet.operator.v1.Operator.ListNodes:output_type -> trivet.operator.v1.ListNodesResponse
+	49, // 50: trivet.operator.v1.Operator.RemoveNode:output_type -> trivet.operator.v1.RemoveNodeResponse
+	50, // 51: trivet.operator.v1.Operator.ListWorkloads:output_type -> trivet.operator.v1.ListWorkloadsResponse
+	51, // 52: trivet.operator.v1.Operator.PutConfig:output_type -> trivet.operator.v1.PutConfigResponse
+	51, // 53: trivet.operator.v1.Operator.PutConfigStream:output_type -> trivet.operator.v1.PutConfigResponse
+	52, // 54: trivet.operator.v1.Operator.GetConfig:output_type -> trivet.operator.v1.GetConfigResponse
+	53, // 55: trivet.operator.v1.Operator.ListConfig:output_type -> trivet.operator.v1.ListConfigResponse
+	54, // 56: trivet.operator.v1.Operator.DeleteConfig:output_type -> trivet.operator.v1.DeleteConfigResponse
+	55, // 57: trivet.operator.v1.Operator.Digest:output_type -> trivet.operator.v1.DigestResponse
+	56, // 58: trivet.operator.v1.Operator.ListPeers:output_type -> trivet.operator.v1.ListPeersResponse
+	57, // 59: trivet.operator.v1.Operator.TransferLeadership:output_type -> trivet.operator.v1.TransferLeadershipResponse
+	58, // 60: trivet.operator.v1.Operator.Watch:output_type -> trivet.operator.v1.WatchResponse
+	59, // 61: trivet.operator.v1.Operator.AddPeer:output_type -> trivet.operator.v1.AddPeerResponse
+	60, // 62: trivet.operator.v1.Operator.RemovePeer:output_type -> trivet.operator.v1.RemovePeerResponse
+	61, // 63: trivet.operator.v1.Operator.RaftInfo:output_type -> trivet.operator.v1.RaftInfoResponse
+	21, // 64: trivet.operator.v1.Operator.SaveSnapshot:output_type -> trivet.operator.v1.SnapshotChunk
+	62, // 65: trivet.operator.v1.Operator.RestoreSnapshot:output_type -> trivet.operator.v1.RestoreSnapshotResponse
+	63, // 66: trivet.operator.v1.Operator.CreateToken:output_type -> trivet.operator.v1.CreateTokenResponse
+	64, // 67: trivet.operator.v1.Operator.ListTokens:output_type -> trivet.operator.v1.ListTokensResponse
+	65, // 68: trivet.operator.v1.Operator.RevokeToken:output_type -> trivet.operator.v1.RevokeTokenResponse
+	66, // 69: trivet.operator.v1.Operator.ListIdentities:output_type -> trivet.operator.v1.ListIdentitiesResponse
+	67, // 70: trivet.operator.v1.Operator.SetIdentity:output_type -> trivet.operator.v1.SetIdentityResponse
+	68, // 71: trivet.operator.v1.Operator.GetAuthority:output_type -> trivet.operator.v1.GetAuthorityResponse
+	69, // 72: trivet.operator.v1.Operator.RotateAuthority:output_type -> trivet.operator.v1.RotateAuthorityResponse
+	70, // 73: trivet.operator.v1.Operator.ListAudit:output_type -> trivet.operator.v1.ListAuditResponse
+	71, // 74: trivet.operator.v1.Operator.Collect:output_type -> trivet.operator.v1.CollectResponse
+	72, // 75: trivet.operator.v1.Operator.GetActors:output_type -> trivet.operator.v1.GetActorsResponse
+	73, // 76: trivet.operator.v1.Operator.Profile:output_type -> trivet.operator.v1.ProfileChunk
+	74, // 77: trivet.operator.v1.Operator.Health:output_type -> trivet.operator.v1.HealthResponse
+	75, // 78: trivet.operator.v1.Operator.GetLimits:output_type -> trivet.operator.v1.GetLimitsResponse
+	76, // 79: trivet.operator.v1.Operator.SetLimits:output_type -> trivet.operator.v1.SetLimitsResponse
+	77, // 80: trivet.operator.v1.Operator.ListPolicies:output_type -> trivet.operator.v1.ListPoliciesResponse
+	78, // 81: trivet.operator.v1.Operator.PutPolicy:output_type -> trivet.operator.v1.PutPolicyResponse
+	79, // 82: trivet.operator.v1.Operator.DeletePolicy:output_type -> trivet.operator.v1.DeletePolicyResponse
+	80, // 83: trivet.operator.v1.Enrollment.Enroll:output_type -> trivet.operator.v1.EnrollResponse
+	80, // 84: trivet.operator.v1.Enrollment.Renew:output_type -> trivet.operator.v1.EnrollResponse
+	81, // 85: trivet.operator.v1.NodeInspector.GetNodeActors:output_type -> trivet.operator.v1.GetNodeActorsResponse
+	43, // [43:86] is the sub-list for method output_type
+	0,  // [0:43] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name
@@ -259,7 +270,7 @@ func file_trivet_operator_v1_operatorsvc_operator_service_proto_init() {
 			NumEnums:      0,
 			NumMessages:   0,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_trivet_operator_v1_operatorsvc_operator_service_proto_goTypes,
 		DependencyIndexes: file_trivet_operator_v1_operatorsvc_operator_service_proto_depIdxs,

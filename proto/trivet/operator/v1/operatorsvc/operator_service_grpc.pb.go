@@ -53,6 +53,7 @@ const (
 	Operator_RotateAuthority_FullMethodName    = "/trivet.operator.v1.Operator/RotateAuthority"
 	Operator_ListAudit_FullMethodName          = "/trivet.operator.v1.Operator/ListAudit"
 	Operator_Collect_FullMethodName            = "/trivet.operator.v1.Operator/Collect"
+	Operator_GetActors_FullMethodName          = "/trivet.operator.v1.Operator/GetActors"
 	Operator_Profile_FullMethodName            = "/trivet.operator.v1.Operator/Profile"
 	Operator_Health_FullMethodName             = "/trivet.operator.v1.Operator/Health"
 	Operator_GetLimits_FullMethodName          = "/trivet.operator.v1.Operator/GetLimits"
@@ -147,6 +148,8 @@ type OperatorClient interface {
 	ListAudit(ctx context.Context, in *v1.ListAuditRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ListAuditResponse], error)
 	// Collect streams the server's files for a support bundle.
 	Collect(ctx context.Context, in *v1.CollectRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.CollectResponse], error)
+	// GetActors returns the leader's actor supervision tree.
+	GetActors(ctx context.Context, in *v1.GetActorsRequest, opts ...grpc.CallOption) (*v1.GetActorsResponse, error)
 	// Profile streams a runtime profile of the server process.
 	Profile(ctx context.Context, in *v1.ProfileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ProfileChunk], error)
 	// Health runs the server's local health checks. It needs no leader.
@@ -534,6 +537,16 @@ func (c *operatorClient) Collect(ctx context.Context, in *v1.CollectRequest, opt
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_CollectClient = grpc.ServerStreamingClient[v1.CollectResponse]
 
+func (c *operatorClient) GetActors(ctx context.Context, in *v1.GetActorsRequest, opts ...grpc.CallOption) (*v1.GetActorsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.GetActorsResponse)
+	err := c.cc.Invoke(ctx, Operator_GetActors_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *operatorClient) Profile(ctx context.Context, in *v1.ProfileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ProfileChunk], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[6], Operator_Profile_FullMethodName, cOpts...)
@@ -698,6 +711,8 @@ type OperatorServer interface {
 	ListAudit(*v1.ListAuditRequest, grpc.ServerStreamingServer[v1.ListAuditResponse]) error
 	// Collect streams the server's files for a support bundle.
 	Collect(*v1.CollectRequest, grpc.ServerStreamingServer[v1.CollectResponse]) error
+	// GetActors returns the leader's actor supervision tree.
+	GetActors(context.Context, *v1.GetActorsRequest) (*v1.GetActorsResponse, error)
 	// Profile streams a runtime profile of the server process.
 	Profile(*v1.ProfileRequest, grpc.ServerStreamingServer[v1.ProfileChunk]) error
 	// Health runs the server's local health checks. It needs no leader.
@@ -818,6 +833,9 @@ func (UnimplementedOperatorServer) ListAudit(*v1.ListAuditRequest, grpc.ServerSt
 }
 func (UnimplementedOperatorServer) Collect(*v1.CollectRequest, grpc.ServerStreamingServer[v1.CollectResponse]) error {
 	return status.Error(codes.Unimplemented, "method Collect not implemented")
+}
+func (UnimplementedOperatorServer) GetActors(context.Context, *v1.GetActorsRequest) (*v1.GetActorsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetActors not implemented")
 }
 func (UnimplementedOperatorServer) Profile(*v1.ProfileRequest, grpc.ServerStreamingServer[v1.ProfileChunk]) error {
 	return status.Error(codes.Unimplemented, "method Profile not implemented")
@@ -1387,6 +1405,24 @@ func _Operator_Collect_Handler(srv interface{}, stream grpc.ServerStream) error 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_CollectServer = grpc.ServerStreamingServer[v1.CollectResponse]
 
+func _Operator_GetActors_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.GetActorsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).GetActors(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_GetActors_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).GetActors(ctx, req.(*v1.GetActorsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Operator_Profile_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(v1.ProfileRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -1618,6 +1654,10 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Operator_RotateAuthority_Handler,
 		},
 		{
+			MethodName: "GetActors",
+			Handler:    _Operator_GetActors_Handler,
+		},
+		{
 			MethodName: "Health",
 			Handler:    _Operator_Health_Handler,
 		},
@@ -1829,6 +1869,118 @@ var Enrollment_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Renew",
 			Handler:    _Enrollment_Renew_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "trivet/operator/v1/operatorsvc/operator_service.proto",
+}
+
+const (
+	NodeInspector_GetNodeActors_FullMethodName = "/trivet.operator.v1.NodeInspector/GetNodeActors"
+)
+
+// NodeInspectorClient is the client API for NodeInspector service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// NodeInspector is served by every node and reached through a relay, as
+// SERVICE_INSPECT. It requires the operator or debug role.
+type NodeInspectorClient interface {
+	// GetNodeActors returns the actor supervision tree of each of the node's
+	// processes. A process that does not respond is listed with an error.
+	GetNodeActors(ctx context.Context, in *v1.GetNodeActorsRequest, opts ...grpc.CallOption) (*v1.GetNodeActorsResponse, error)
+}
+
+type nodeInspectorClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewNodeInspectorClient(cc grpc.ClientConnInterface) NodeInspectorClient {
+	return &nodeInspectorClient{cc}
+}
+
+func (c *nodeInspectorClient) GetNodeActors(ctx context.Context, in *v1.GetNodeActorsRequest, opts ...grpc.CallOption) (*v1.GetNodeActorsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.GetNodeActorsResponse)
+	err := c.cc.Invoke(ctx, NodeInspector_GetNodeActors_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// NodeInspectorServer is the server API for NodeInspector service.
+// All implementations must embed UnimplementedNodeInspectorServer
+// for forward compatibility.
+//
+// NodeInspector is served by every node and reached through a relay, as
+// SERVICE_INSPECT. It requires the operator or debug role.
+type NodeInspectorServer interface {
+	// GetNodeActors returns the actor supervision tree of each of the node's
+	// processes. A process that does not respond is listed with an error.
+	GetNodeActors(context.Context, *v1.GetNodeActorsRequest) (*v1.GetNodeActorsResponse, error)
+	mustEmbedUnimplementedNodeInspectorServer()
+}
+
+// UnimplementedNodeInspectorServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedNodeInspectorServer struct{}
+
+func (UnimplementedNodeInspectorServer) GetNodeActors(context.Context, *v1.GetNodeActorsRequest) (*v1.GetNodeActorsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetNodeActors not implemented")
+}
+func (UnimplementedNodeInspectorServer) mustEmbedUnimplementedNodeInspectorServer() {}
+func (UnimplementedNodeInspectorServer) testEmbeddedByValue()                       {}
+
+// UnsafeNodeInspectorServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to NodeInspectorServer will
+// result in compilation errors.
+type UnsafeNodeInspectorServer interface {
+	mustEmbedUnimplementedNodeInspectorServer()
+}
+
+func RegisterNodeInspectorServer(s grpc.ServiceRegistrar, srv NodeInspectorServer) {
+	// If the following call panics, it indicates UnimplementedNodeInspectorServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&NodeInspector_ServiceDesc, srv)
+}
+
+func _NodeInspector_GetNodeActors_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.GetNodeActorsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeInspectorServer).GetNodeActors(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeInspector_GetNodeActors_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeInspectorServer).GetNodeActors(ctx, req.(*v1.GetNodeActorsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// NodeInspector_ServiceDesc is the grpc.ServiceDesc for NodeInspector service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var NodeInspector_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "trivet.operator.v1.NodeInspector",
+	HandlerType: (*NodeInspectorServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "GetNodeActors",
+			Handler:    _NodeInspector_GetNodeActors_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

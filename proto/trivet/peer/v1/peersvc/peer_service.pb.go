@@ -11,6 +11,7 @@ import (
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	manager "trivet/proto/telepresence/manager"
+	v11 "trivet/proto/trivet/operator/v1"
 	v1 "trivet/proto/trivet/peer/v1"
 	unsafe "unsafe"
 )
@@ -26,7 +27,8 @@ var File_trivet_peer_v1_peersvc_peer_service_proto protoreflect.FileDescriptor
 
 const file_trivet_peer_v1_peersvc_peer_service_proto_rawDesc = "" +
 	"\n" +
-	")trivet/peer/v1/peersvc/peer_service.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x19trivet/peer/v1/peer.proto2\xf5\t\n" +
+	")trivet/peer/v1/peersvc/peer_service.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/operator/v1/actors.proto\x1a\x19trivet/peer/v1/peer.proto2\xcf\n" +
+	"\n" +
 	"\x04Peer\x12D\n" +
 	"\x05Hello\x12\x1c.trivet.peer.v1.HelloRequest\x1a\x1d.trivet.peer.v1.HelloResponse\x12J\n" +
 	"\aPropose\x12\x1e.trivet.peer.v1.ProposeRequest\x1a\x1f.trivet.peer.v1.ProposeResponse\x12Y\n" +
@@ -40,7 +42,8 @@ const file_trivet_peer_v1_peersvc_peer_service_proto_rawDesc = "" +
 	"\vConfirmTerm\x12\".trivet.peer.v1.ConfirmTermRequest\x1a#.trivet.peer.v1.ConfirmTermResponse\x12M\n" +
 	"\bEvidence\x12\x1f.trivet.peer.v1.EvidenceRequest\x1a .trivet.peer.v1.EvidenceResponse\x12A\n" +
 	"\x04Join\x12\x1b.trivet.peer.v1.JoinRequest\x1a\x1c.trivet.peer.v1.JoinResponse\x12G\n" +
-	"\x06Remove\x12\x1d.trivet.peer.v1.RemoveRequest\x1a\x1e.trivet.peer.v1.RemoveResponse\x12J\n" +
+	"\x06Remove\x12\x1d.trivet.peer.v1.RemoveRequest\x1a\x1e.trivet.peer.v1.RemoveResponse\x12X\n" +
+	"\tGetActors\x12$.trivet.operator.v1.GetActorsRequest\x1a%.trivet.operator.v1.GetActorsResponse\x12J\n" +
 	"\aDigests\x12\x1e.trivet.peer.v1.DigestsRequest\x1a\x1f.trivet.peer.v1.DigestsResponse\x12M\n" +
 	"\n" +
 	"FetchState\x12!.trivet.peer.v1.FetchStateRequest\x1a\x1a.trivet.peer.v1.StateChunk0\x01\x12J\n" +
@@ -60,25 +63,27 @@ var file_trivet_peer_v1_peersvc_peer_service_proto_goTypes = []any{
 	(*v1.EvidenceRequest)(nil),         // 9: trivet.peer.v1.EvidenceRequest
 	(*v1.JoinRequest)(nil),             // 10: trivet.peer.v1.JoinRequest
 	(*v1.RemoveRequest)(nil),           // 11: trivet.peer.v1.RemoveRequest
-	(*v1.DigestsRequest)(nil),          // 12: trivet.peer.v1.DigestsRequest
-	(*v1.FetchStateRequest)(nil),       // 13: trivet.peer.v1.FetchStateRequest
-	(*v1.RestoreChunk)(nil),            // 14: trivet.peer.v1.RestoreChunk
-	(*manager.TunnelMessage)(nil),      // 15: telepresence.manager.TunnelMessage
-	(*v1.HelloResponse)(nil),           // 16: trivet.peer.v1.HelloResponse
-	(*v1.ProposeResponse)(nil),         // 17: trivet.peer.v1.ProposeResponse
-	(*v1.ReadRevisionResponse)(nil),    // 18: trivet.peer.v1.ReadRevisionResponse
-	(*v1.TouchResponse)(nil),           // 19: trivet.peer.v1.TouchResponse
-	(*v1.AttachmentUpdate)(nil),        // 20: trivet.peer.v1.AttachmentUpdate
-	(*v1.DialOfferResponse)(nil),       // 21: trivet.peer.v1.DialOfferResponse
-	(*v1.QueryAgentResponse)(nil),      // 22: trivet.peer.v1.QueryAgentResponse
-	(*v1.TransferResponse)(nil),        // 23: trivet.peer.v1.TransferResponse
-	(*v1.ConfirmTermResponse)(nil),     // 24: trivet.peer.v1.ConfirmTermResponse
-	(*v1.EvidenceResponse)(nil),        // 25: trivet.peer.v1.EvidenceResponse
-	(*v1.JoinResponse)(nil),            // 26: trivet.peer.v1.JoinResponse
-	(*v1.RemoveResponse)(nil),          // 27: trivet.peer.v1.RemoveResponse
-	(*v1.DigestsResponse)(nil),         // 28: trivet.peer.v1.DigestsResponse
-	(*v1.StateChunk)(nil),              // 29: trivet.peer.v1.StateChunk
-	(*v1.RestoreResponse)(nil),         // 30: trivet.peer.v1.RestoreResponse
+	(*v11.GetActorsRequest)(nil),       // 12: trivet.operator.v1.GetActorsRequest
+	(*v1.DigestsRequest)(nil),          // 13: trivet.peer.v1.DigestsRequest
+	(*v1.FetchStateRequest)(nil),       // 14: trivet.peer.v1.FetchStateRequest
+	(*v1.RestoreChunk)(nil),            // 15: trivet.peer.v1.RestoreChunk
+	(*manager.TunnelMessage)(nil),      // 16: telepresence.manager.TunnelMessage
+	(*v1.HelloResponse)(nil),           // 17: trivet.peer.v1.HelloResponse
+	(*v1.ProposeResponse)(nil),         // 18: trivet.peer.v1.ProposeResponse
+	(*v1.ReadRevisionResponse)(nil),    // 19: trivet.peer.v1.ReadRevisionResponse
+	(*v1.TouchResponse)(nil),           // 20: trivet.peer.v1.TouchResponse
+	(*v1.AttachmentUpdate)(nil),        // 21: trivet.peer.v1.AttachmentUpdate
+	(*v1.DialOfferResponse)(nil),       // 22: trivet.peer.v1.DialOfferResponse
+	(*v1.QueryAgentResponse)(nil),      // 23: trivet.peer.v1.QueryAgentResponse
+	(*v1.TransferResponse)(nil),        // 24: trivet.peer.v1.TransferResponse
+	(*v1.ConfirmTermResponse)(nil),     // 25: trivet.peer.v1.ConfirmTermResponse
+	(*v1.EvidenceResponse)(nil),        // 26: trivet.peer.v1.EvidenceResponse
+	(*v1.JoinResponse)(nil),            // 27: trivet.peer.v1.JoinResponse
+	(*v1.RemoveResponse)(nil),          // 28: trivet.peer.v1.RemoveResponse
+	(*v11.GetActorsResponse)(nil),      // 29: trivet.operator.v1.GetActorsResponse
+	(*v1.DigestsResponse)(nil),         // 30: trivet.peer.v1.DigestsResponse
+	(*v1.StateChunk)(nil),              // 31: trivet.peer.v1.StateChunk
+	(*v1.RestoreResponse)(nil),         // 32: trivet.peer.v1.RestoreResponse
 }
 var file_trivet_peer_v1_peersvc_peer_service_proto_depIdxs = []int32{
 	0,  // 0: trivet.peer.v1.Peer.Hello:input_type -> trivet.peer.v1.HelloRequest
@@ -93,28 +98,30 @@ var file_trivet_peer_v1_peersvc_peer_service_proto_depIdxs = []int32{
 	9,  // 9: trivet.peer.v1.Peer.Evidence:input_type -> trivet.peer.v1.EvidenceRequest
 	10, // 10: trivet.peer.v1.Peer.Join:input_type -> trivet.peer.v1.JoinRequest
 	11, // 11: trivet.peer.v1.Peer.Remove:input_type -> trivet.peer.v1.RemoveRequest
-	12, // 12: trivet.peer.v1.Peer.Digests:input_type -> trivet.peer.v1.DigestsRequest
-	13, // 13: trivet.peer.v1.Peer.FetchState:input_type -> trivet.peer.v1.FetchStateRequest
-	14, // 14: trivet.peer.v1.Peer.Restore:input_type -> trivet.peer.v1.RestoreChunk
-	15, // 15: trivet.peer.v1.Peer.Relay:input_type -> telepresence.manager.TunnelMessage
-	16, // 16: trivet.peer.v1.Peer.Hello:output_type -> trivet.peer.v1.HelloResponse
-	17, // 17: trivet.peer.v1.Peer.Propose:output_type -> trivet.peer.v1.ProposeResponse
-	18, // 18: trivet.peer.v1.Peer.ReadRevision:output_type -> trivet.peer.v1.ReadRevisionResponse
-	19, // 19: trivet.peer.v1.Peer.Touch:output_type -> trivet.peer.v1.TouchResponse
-	20, // 20: trivet.peer.v1.Peer.WatchAttachments:output_type -> trivet.peer.v1.AttachmentUpdate
-	21, // 21: trivet.peer.v1.Peer.Dial:output_type -> trivet.peer.v1.DialOfferResponse
-	22, // 22: trivet.peer.v1.Peer.QueryAgent:output_type -> trivet.peer.v1.QueryAgentResponse
-	23, // 23: trivet.peer.v1.Peer.Transfer:output_type -> trivet.peer.v1.TransferResponse
-	24, // 24: trivet.peer.v1.Peer.ConfirmTerm:output_type -> trivet.peer.v1.ConfirmTermResponse
-	25, // 25: trivet.peer.v1.Peer.Evidence:output_type -> trivet.peer.v1.EvidenceResponse
-	26, // 26: trivet.peer.v1.Peer.Join:output_type -> trivet.peer.v1.JoinResponse
-	27, // 27: trivet.peer.v1.Peer.Remove:output_type -> trivet.peer.v1.RemoveResponse
-	28, // 28: trivet.peer.v1.Peer.Digests:output_type -> trivet.peer.v1.DigestsResponse
-	29, // 29: trivet.peer.v1.Peer.FetchState:output_type -> trivet.peer.v1.StateChunk
-	30, // 30: trivet.peer.v1.Peer.Restore:output_type -> trivet.peer.v1.RestoreResponse
-	15, // 31: trivet.peer.v1.Peer.Relay:output_type -> telepresence.manager.TunnelMessage
-	16, // [16:32] is the sub-list for method output_type
-	0,  // [0:16] is the sub-list for method input_type
+	12, // 12: trivet.peer.v1.Peer.GetActors:input_type -> trivet.operator.v1.GetActorsRequest
+	13, // 13: trivet.peer.v1.Peer.Digests:input_type -> trivet.peer.v1.DigestsRequest
+	14, // 14: trivet.peer.v1.Peer.FetchState:input_type -> trivet.peer.v1.FetchStateRequest
+	15, // 15: trivet.peer.v1.Peer.Restore:input_type -> trivet.peer.v1.RestoreChunk
+	16, // 16: trivet.peer.v1.Peer.Relay:input_type -> telepresence.manager.TunnelMessage
+	17, // 17: trivet.peer.v1.Peer.Hello:output_type -> trivet.peer.v1.HelloResponse
+	18, // 18: trivet.peer.v1.Peer.Propose:output_type -> trivet.peer.v1.ProposeResponse
+	19, // 19: trivet.peer.v1.Peer.ReadRevision:output_type -> trivet.peer.v1.ReadRevisionResponse
+	20, // 20: trivet.peer.v1.Peer.Touch:output_type -> trivet.peer.v1.TouchResponse
+	21, // 21: trivet.peer.v1.Peer.WatchAttachments:output_type -> trivet.peer.v1.AttachmentUpdate
+	22, // 22: trivet.peer.v1.Peer.Dial:output_type -> trivet.peer.v1.DialOfferResponse
+	23, // 23: trivet.peer.v1.Peer.QueryAgent:output_type -> trivet.peer.v1.QueryAgentResponse
+	24, // 24: trivet.peer.v1.Peer.Transfer:output_type -> trivet.peer.v1.TransferResponse
+	25, // 25: trivet.peer.v1.Peer.ConfirmTerm:output_type -> trivet.peer.v1.ConfirmTermResponse
+	26, // 26: trivet.peer.v1.Peer.Evidence:output_type -> trivet.peer.v1.EvidenceResponse
+	27, // 27: trivet.peer.v1.Peer.Join:output_type -> trivet.peer.v1.JoinResponse
+	28, // 28: trivet.peer.v1.Peer.Remove:output_type -> trivet.peer.v1.RemoveResponse
+	29, // 29: trivet.peer.v1.Peer.GetActors:output_type -> trivet.operator.v1.GetActorsResponse
+	30, // 30: trivet.peer.v1.Peer.Digests:output_type -> trivet.peer.v1.DigestsResponse
+	31, // 31: trivet.peer.v1.Peer.FetchState:output_type -> trivet.peer.v1.StateChunk
+	32, // 32: trivet.peer.v1.Peer.Restore:output_type -> trivet.peer.v1.RestoreResponse
+	16, // 33: trivet.peer.v1.Peer.Relay:output_type -> telepresence.manager.TunnelMessage
+	17, // [17:34] is the sub-list for method output_type
+	0,  // [0:17] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name

@@ -12,6 +12,7 @@ import (
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
 	manager "trivet/proto/telepresence/manager"
+	v11 "trivet/proto/trivet/operator/v1"
 	v1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -33,6 +34,7 @@ const (
 	Peer_Evidence_FullMethodName         = "/trivet.peer.v1.Peer/Evidence"
 	Peer_Join_FullMethodName             = "/trivet.peer.v1.Peer/Join"
 	Peer_Remove_FullMethodName           = "/trivet.peer.v1.Peer/Remove"
+	Peer_GetActors_FullMethodName        = "/trivet.peer.v1.Peer/GetActors"
 	Peer_Digests_FullMethodName          = "/trivet.peer.v1.Peer/Digests"
 	Peer_FetchState_FullMethodName       = "/trivet.peer.v1.Peer/FetchState"
 	Peer_Restore_FullMethodName          = "/trivet.peer.v1.Peer/Restore"
@@ -74,6 +76,8 @@ type PeerClient interface {
 	Join(ctx context.Context, in *v1.JoinRequest, opts ...grpc.CallOption) (*v1.JoinResponse, error)
 	// Remove removes a server. Leader only.
 	Remove(ctx context.Context, in *v1.RemoveRequest, opts ...grpc.CallOption) (*v1.RemoveResponse, error)
+	// GetActors returns the actor supervision tree. Leader only.
+	GetActors(ctx context.Context, in *v11.GetActorsRequest, opts ...grpc.CallOption) (*v11.GetActorsResponse, error)
 	// Digests returns recent state digests, for detecting divergence.
 	Digests(ctx context.Context, in *v1.DigestsRequest, opts ...grpc.CallOption) (*v1.DigestsResponse, error)
 	// FetchState streams the receiver's state to repair a diverged server.
@@ -223,6 +227,16 @@ func (c *peerClient) Remove(ctx context.Context, in *v1.RemoveRequest, opts ...g
 	return out, nil
 }
 
+func (c *peerClient) GetActors(ctx context.Context, in *v11.GetActorsRequest, opts ...grpc.CallOption) (*v11.GetActorsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v11.GetActorsResponse)
+	err := c.cc.Invoke(ctx, Peer_GetActors_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *peerClient) Digests(ctx context.Context, in *v1.DigestsRequest, opts ...grpc.CallOption) (*v1.DigestsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.DigestsResponse)
@@ -313,6 +327,8 @@ type PeerServer interface {
 	Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error)
 	// Remove removes a server. Leader only.
 	Remove(context.Context, *v1.RemoveRequest) (*v1.RemoveResponse, error)
+	// GetActors returns the actor supervision tree. Leader only.
+	GetActors(context.Context, *v11.GetActorsRequest) (*v11.GetActorsResponse, error)
 	// Digests returns recent state digests, for detecting divergence.
 	Digests(context.Context, *v1.DigestsRequest) (*v1.DigestsResponse, error)
 	// FetchState streams the receiver's state to repair a diverged server.
@@ -368,6 +384,9 @@ func (UnimplementedPeerServer) Join(context.Context, *v1.JoinRequest) (*v1.JoinR
 }
 func (UnimplementedPeerServer) Remove(context.Context, *v1.RemoveRequest) (*v1.RemoveResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Remove not implemented")
+}
+func (UnimplementedPeerServer) GetActors(context.Context, *v11.GetActorsRequest) (*v11.GetActorsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetActors not implemented")
 }
 func (UnimplementedPeerServer) Digests(context.Context, *v1.DigestsRequest) (*v1.DigestsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Digests not implemented")
@@ -611,6 +630,24 @@ func _Peer_Remove_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Peer_GetActors_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v11.GetActorsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServer).GetActors(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peer_GetActors_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServer).GetActors(ctx, req.(*v11.GetActorsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Peer_Digests_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.DigestsRequest)
 	if err := dec(in); err != nil {
@@ -704,6 +741,10 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Remove",
 			Handler:    _Peer_Remove_Handler,
+		},
+		{
+			MethodName: "GetActors",
+			Handler:    _Peer_GetActors_Handler,
 		},
 		{
 			MethodName: "Digests",
