@@ -134,7 +134,7 @@ func (a *podAttacher) openBackend(attached ipc.Attached, pod *workload.Pod, prox
 }
 
 func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
-	cfg := steal.ProxyConfig{Wait: a.successor} // arm ports before accepting
+	cfg := steal.ProxyConfig{DeferAccept: a.successor} // arm ports before accepting
 	fail := func(err error) (steal.Backend, error) {
 		for _, r := range cfg.Routes {
 			r.Listener.Close()

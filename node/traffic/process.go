@@ -121,7 +121,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 			logger.Error("node inspector failed", "err", err)
 		}
 	})
-	address := clients.Open(s.directListener(ctx, &cfg, logger))
+	address := clients.SetDirect(s.directListener(ctx, &cfg, logger))
 	attacher := newPodAttacher(s.client, s.activated != nil)
 	return Run(ctx, Config{
 		Hello: &nodev1.NodeHello{

@@ -60,7 +60,7 @@ func (s *supervisorLink) handleEvents(n *native.Native, logger *slog.Logger) {
 				logger.Warn("failed to adopt passed client connection", "err", err)
 				return
 			}
-			n.Take(&carrier.Begun{Conn: conn, First: first})
+			n.ServeConn(&carrier.Begun{Conn: conn, First: first})
 		},
 	}
 }

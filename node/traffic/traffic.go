@@ -128,7 +128,7 @@ func Run(ctx context.Context, cfg Config) error {
 }
 
 // spawn starts the actors in dependency order.
-func (p *process) spawn(monitor *heartbeat.Heart) error {
+func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	metrics := agent.NewMetrics(p.cfg.Registry)
 	var err error
 	p.forwarder, err = forward.Spawn(p.system, forward.Config{

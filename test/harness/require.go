@@ -49,7 +49,7 @@ func (tool Tool) Path(t testing.TB) string {
 // stealing connections, or if any of tools is missing.
 func Require(t testing.TB, tools ...Tool) {
 	t.Helper()
-	var unsupported *steal.ErrUnsupported
+	var unsupported *steal.UnsupportedError
 	switch err := steal.Probe(); {
 	case err == nil:
 	case errors.As(err, &unsupported):

@@ -1,4 +1,4 @@
-// Package cgrouptest makes cgroups for apps in tests.
+// Package cgrouptest creates cgroups for test processes.
 //
 //	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(cgrouptest.New(t).Fd())}
 package cgrouptest
@@ -12,10 +12,10 @@ import (
 	"trivet/internal/cgroup"
 )
 
-// made numbers the cgroups of this process.
-var made atomic.Int32
+// sequence makes cgroup names unique within the process.
+var sequence atomic.Int32
 
-// Root is the root of the hierarchy, until the test ends.
+// Root opens the root cgroup for the duration of the test.
 func Root(t testing.TB) *os.File {
 	t.Helper()
 	root, err := cgroup.Root()
@@ -26,11 +26,11 @@ func Root(t testing.TB) *os.File {
 	return root
 }
 
-// New makes a cgroup that goes with the test, whose processes have to have ended by
-// then: start them after it.
+// New creates a cgroup that is removed when the test ends. Call it before starting
+// its processes, so that their cleanup runs first.
 func New(t testing.TB) *os.File {
 	t.Helper()
-	name := fmt.Sprintf("trivet-test-%d-%d", os.Getpid(), made.Add(1))
+	name := fmt.Sprintf("trivet-test-%d-%d", os.Getpid(), sequence.Add(1))
 	dir, err := cgroup.Make(name)
 	if err != nil {
 		t.Fatal(err)

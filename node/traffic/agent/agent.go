@@ -50,7 +50,7 @@ type Config struct {
 	// Replace pauses exactly the named containers of a pod and reports the result on
 	// the channel. If it is nil, replaced containers keep running but get no traffic.
 	Replace   func(uid string, containers []string) <-chan error
-	Heartbeat *heartbeat.Heart
+	Heartbeat *heartbeat.Monitor
 	Forwarder *forward.Forwarder
 	Logger    *slog.Logger
 	Metrics   *Metrics

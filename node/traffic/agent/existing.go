@@ -30,7 +30,7 @@ func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], port forward.Port, mode
 	if port.Protocol != steal.TCP {
 		return ""
 	}
-	conns, err := a.pod.Backend.Visits(port.Number)
+	conns, err := a.pod.Backend.ExistingConns(port.Number)
 	if err != nil {
 		a.cfg.Logger.Warn("failed to list existing connections", "port", port, "err", err)
 		return "existing connections stay with the application"
@@ -76,16 +76,16 @@ func (a *agentActor) closeExisting(ctx context.Context, pod *forward.Pod, to *fo
 	}()
 	var queued map[netip.AddrPort]bool
 	for {
-		conns, err := pod.Backend.Visits(port)
+		conns, err := pod.Backend.ExistingConns(port)
 		if err != nil {
 			a.cfg.Logger.Warn("failed to list existing connections", "port", port, "err", err)
 			return
 		}
 		expired := !time.Now().Before(deadline)
-		var due []steal.Visit
+		var due []steal.ExistingConn
 		due, queued = connsToClose(conns, queued, expired)
 		for _, v := range due {
-			if err := v.End(); err != nil {
+			if err := v.Reset(); err != nil {
 				a.cfg.Logger.Warn("failed to close existing connection", "port", port, "source", v.From, "err", err)
 				continue
 			}
@@ -108,7 +108,7 @@ func (a *agentActor) closeExisting(ctx context.Context, pod *forward.Pod, to *fo
 // connsToClose returns the idle connections, or all of them if expired is set. A
 // connection in an accept queue is skipped the first time, because it may be a
 // stolen one. Pass next as queued to the following call.
-func connsToClose(conns []steal.Visit, queued map[netip.AddrPort]bool, expired bool) (due []steal.Visit, next map[netip.AddrPort]bool) {
+func connsToClose(conns []steal.ExistingConn, queued map[netip.AddrPort]bool, expired bool) (due []steal.ExistingConn, next map[netip.AddrPort]bool) {
 	next = map[netip.AddrPort]bool{}
 	for _, v := range conns {
 		if v.Queued {

@@ -44,11 +44,11 @@ func TestExistingConnections(t *testing.T) {
 
 func TestConnsToClose(t *testing.T) {
 	t.Parallel()
-	conn := func(port uint16, idle time.Duration, queued bool) steal.Visit {
-		return steal.Visit{From: netip.AddrPortFrom(netip.IPv6Loopback(), port), Idle: idle, Queued: queued}
+	conn := func(port uint16, idle time.Duration, queued bool) steal.ExistingConn {
+		return steal.ExistingConn{From: netip.AddrPortFrom(netip.IPv6Loopback(), port), Idle: idle, Queued: queued}
 	}
-	conns := []steal.Visit{conn(1, 0, false), conn(2, drainIdle, false), conn(3, drainIdle, true), conn(4, 0, true)}
-	ports := func(conns []steal.Visit) (out []uint16) {
+	conns := []steal.ExistingConn{conn(1, 0, false), conn(2, drainIdle, false), conn(3, drainIdle, true), conn(4, 0, true)}
+	ports := func(conns []steal.ExistingConn) (out []uint16) {
 		for _, v := range conns {
 			out = append(out, v.From.Port())
 		}

@@ -34,7 +34,7 @@ type reviewState struct {
 func (a *agentActor) approvalReview(port forward.Port, s served) *manager.ReviewInterceptRequest {
 	message := "served on node " + a.cfg.Node + " by " + a.pod.Backend.Name()
 	if port.Protocol == steal.TCP {
-		if err := a.pod.Backend.HidesVisitors(netip.AddrPortFrom(a.cfg.Pod.IP, port.Number)); err != nil {
+		if err := a.pod.Backend.CheckSourceIP(netip.AddrPortFrom(a.cfg.Pod.IP, port.Number)); err != nil {
 			message += "; " + err.Error()
 		}
 	}

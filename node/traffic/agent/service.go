@@ -18,7 +18,7 @@ const (
 
 // servicePort returns port, or 0 if pod has no network namespace of its own.
 func servicePort(pod *workload.Pod, port uint16) uint16 {
-	if !podnet.Of(pod).Own() {
+	if !podnet.Of(pod).HasNamespace() {
 		return 0
 	}
 	return port

@@ -69,7 +69,7 @@ func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	reviews := r.manager.State().Reviews
 	want := []*manager.ReviewInterceptRequest{{
 		Session: &manager.SessionInfo{SessionId: session}, Id: "client-1:one", Disposition: active,
-		Message: "served on node node-a by proxy; the app cannot be shown its visitors' addresses: it is reached from outside its pod" +
+		Message: "served on node node-a by proxy; source IP addresses are not preserved: the proxy connects from outside the pod" +
 			"; 1 existing connection: left with the application",
 		PodIp: "10.1.2.3", MechanismArgsDesc: "all TCP connections",
 		Environment: map[string]string{"TELEPRESENCE_CONTAINER": "app"},

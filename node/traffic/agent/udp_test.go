@@ -39,7 +39,7 @@ type udpFixture struct {
 
 func newUDPFixture(t *testing.T, forwarder forward.Config) *udpFixture {
 	t.Helper()
-	var unsupported *steal.ErrUnsupported
+	var unsupported *steal.UnsupportedError
 	if err := steal.Probe(); errors.As(err, &unsupported) {
 		t.Skip(err)
 	} else if err != nil {

@@ -27,12 +27,12 @@ type deadliner interface{ SetDeadline(time.Time) error }
 type acceptor struct {
 	pod       *Pod
 	forwarder *Forwarder
-	heartbeat *heartbeat.Heart
+	heartbeat *heartbeat.Monitor
 }
 
 // AcceptLoop returns a function that serves pod's stolen TCP connections until its
 // context is done. The caller must run it once while holding a reference to pod.
-func (f *Forwarder) AcceptLoop(pod *Pod, hb *heartbeat.Heart) func(context.Context) {
+func (f *Forwarder) AcceptLoop(pod *Pod, hb *heartbeat.Monitor) func(context.Context) {
 	pod.loops.Add(1)
 	return (&acceptor{pod: pod, forwarder: f, heartbeat: hb}).run
 }
@@ -41,8 +41,8 @@ func (f *Forwarder) AcceptLoop(pod *Pod, hb *heartbeat.Heart) func(context.Conte
 // accept queue, which no other process would serve.
 func (a *acceptor) run(ctx context.Context) {
 	defer a.pod.loops.Done()
-	loop := a.heartbeat.Loop(a.pod.name)
-	defer loop.End()
+	loop := a.heartbeat.Register(a.pod.name)
+	defer loop.Unregister()
 	ln := a.pod.Backend.Listener()
 	waker, canWake := ln.(deadliner)
 	if !canWake {
@@ -53,7 +53,7 @@ func (a *acceptor) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if canWake {
 			loop.Alive()
-			_ = waker.SetDeadline(time.Now().Add(heartbeat.Round))
+			_ = waker.SetDeadline(time.Now().Add(heartbeat.PollInterval))
 		} else {
 			loop.Waiting()
 		}

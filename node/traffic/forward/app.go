@@ -16,7 +16,7 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		return c.forwardFlowToApp(ctx, cause)
 	}
 	dialCtx, cancel := context.WithTimeout(ctx, appDialTimeout)
-	dialed, err := c.pod.Backend.DialApp(dialCtx, c.dst, steal.VisitorOf(c.conn))
+	dialed, err := c.pod.Backend.DialApp(dialCtx, c.dst, steal.SourceAddr(c.conn))
 	cancel()
 	app := dialed.Conn
 	c.releasePod()
@@ -29,8 +29,8 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		}
 		return outcomeReset, reasonAppUnreachable
 	}
-	if dialed.Hidden != nil {
-		c.forwarder.metrics.sourceLost.WithLabelValues(dialed.Hidden.Reason).Inc()
+	if dialed.SourceErr != nil {
+		c.forwarder.metrics.sourceLost.WithLabelValues(dialed.SourceErr.Reason).Inc()
 	}
 	stop := context.AfterFunc(ctx, func() { tunnel.Reset(app) })
 	defer stop()

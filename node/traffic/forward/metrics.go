@@ -100,7 +100,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "trivet_node_flows_displaced_total",
 		Help: "Idle UDP flows evicted to make room for new ones.",
-	}, func() float64 { return float64(m.datagrams.Displaced.Load()) }))
+	}, func() float64 { return float64(m.datagrams.Evicted.Load()) }))
 	reg.MustRegister(m.connections, m.open, m.held, m.retries, m.sourceLost,
 		m.dialsDropped, bytes("to_client", m.bytes.Out.Load), bytes("from_client", m.bytes.In.Load))
 	for _, cause := range sourceip.Reasons() {

@@ -25,12 +25,12 @@ const dnsTimeout = 5 * time.Second
 type receiver struct {
 	pod       *Pod
 	forwarder *Forwarder
-	heartbeat *heartbeat.Heart
+	heartbeat *heartbeat.Monitor
 	dnsPorts  map[uint16]bool
 }
 
 // ReceiveLoop is like AcceptLoop for UDP. spec determines which ports serve DNS.
-func (f *Forwarder) ReceiveLoop(pod *Pod, hb *heartbeat.Heart, spec *workload.Pod) func(context.Context) {
+func (f *Forwarder) ReceiveLoop(pod *Pod, hb *heartbeat.Monitor, spec *workload.Pod) func(context.Context) {
 	pod.loops.Add(1)
 	return (&receiver{pod: pod, forwarder: f, heartbeat: hb, dnsPorts: dnsPorts(spec)}).run
 }
@@ -53,14 +53,14 @@ func dnsPorts(pod *workload.Pod) map[uint16]bool {
 // flows, so that further datagrams reach the port's next owner.
 func (r *receiver) run(ctx context.Context) {
 	defer r.pod.loops.Done()
-	loop := r.heartbeat.Loop(r.pod.name + " datagrams")
-	defer loop.End()
+	loop := r.heartbeat.Register(r.pod.name + " datagrams")
+	defer loop.Unregister()
 	in := r.pod.Backend.Datagrams()
-	flows := udp.NewFlows(in, udp.Limits{Questions: func(port uint16) bool { return r.dnsPorts[port] }}, r.forwarder.metrics.datagrams)
+	flows := udp.NewFlows(in, udp.Limits{IsQueryPort: func(port uint16) bool { return r.dnsPorts[port] }}, r.forwarder.metrics.datagrams)
 	defer flows.Close()
 	for ctx.Err() == nil {
 		loop.Alive()
-		_ = in.SetReadDeadline(time.Now().Add(heartbeat.Round))
+		_ = in.SetReadDeadline(time.Now().Add(heartbeat.PollInterval))
 		flow, err := flows.Next()
 		switch {
 		case flow != nil:

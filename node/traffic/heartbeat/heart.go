@@ -11,62 +11,61 @@ import (
 )
 
 const (
-	// Every is the time between two beats.
-	Every = 50 * time.Millisecond
-	// Round is how long a loop that can be woken up may rest before it says
-	// that it is there.
-	Round = 100 * time.Millisecond
-	// Limit is how old the last sign of a loop may be for the heart to beat.
-	Limit = 300 * time.Millisecond
+	// Interval is the time between heartbeats.
+	Interval = 50 * time.Millisecond
+	// PollInterval is how long a loop should block at most between calls to Alive.
+	PollInterval = 100 * time.Millisecond
+	// StallTimeout is how long after its last Alive a loop counts as stalled.
+	StallTimeout = 300 * time.Millisecond
 )
 
-// Heart beats. Make one with New.
-type Heart struct {
-	logger         *slog.Logger
-	beats, missing prometheus.Counter
+// A Monitor watches loops and sends heartbeats. It is safe for concurrent use.
+type Monitor struct {
+	logger          *slog.Logger
+	beats, withheld prometheus.Counter
 
 	mu    sync.Mutex
 	loops map[*Loop]struct{} // guarded by mu
 }
 
-// New makes a heart and registers its metrics.
-func New(logger *slog.Logger, reg prometheus.Registerer) *Heart {
-	h := &Heart{
+// New returns a Monitor and registers its metrics.
+func New(logger *slog.Logger, reg prometheus.Registerer) *Monitor {
+	h := &Monitor{
 		logger: logger,
 		loops:  map[*Loop]struct{}{},
 		beats: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "trivet_node_beats_total",
-			Help: "Heartbeats that were written.",
+			Help: "Heartbeats sent.",
 		}),
-		missing: prometheus.NewCounter(prometheus.CounterOpts{
+		withheld: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "trivet_node_beats_withheld_total",
-			Help: "Heartbeats that were not written because an accept loop gave no sign of life.",
+			Help: "Heartbeats withheld because an accept loop stalled.",
 		}),
 	}
-	reg.MustRegister(h.beats, h.missing)
+	reg.MustRegister(h.beats, h.withheld)
 	return h
 }
 
-// Run calls beat every Every while all loops live, until ctx ends. A beat that
-// cannot be written is logged; whoever reads it draws the conclusion.
-func (h *Heart) Run(ctx context.Context, beat func() error) {
-	tick := time.NewTicker(Every)
+// Run calls beat every Interval while no loop is stalled, until ctx is done. Errors
+// are logged.
+func (h *Monitor) Run(ctx context.Context, beat func() error) {
+	tick := time.NewTicker(Interval)
 	defer tick.Stop()
-	stuck := ""
+	stalled := ""
 	for {
-		if name := h.stuck(); name == "" {
+		if name := h.stalledLoop(); name == "" {
 			if err := beat(); err != nil {
-				h.logger.Error("heartbeat was not written", "err", err)
+				h.logger.Error("failed to send heartbeat", "err", err)
 			} else {
 				h.beats.Inc()
 			}
-			stuck = ""
+			stalled = ""
 		} else {
-			h.missing.Inc()
-			if stuck == "" {
-				h.logger.Error("an accept loop is stuck, the heart stops", "loop", name)
+			h.withheld.Inc()
+			if stalled == "" {
+				h.logger.Error("accept loop stalled; withholding heartbeat", "loop", name)
 			}
-			stuck = name
+			stalled = name
 		}
 		select {
 		case <-ctx.Done():
@@ -76,48 +75,48 @@ func (h *Heart) Run(ctx context.Context, beat func() error) {
 	}
 }
 
-// stuck returns the name of a loop without a sign of life, or "".
-func (h *Heart) stuck() string {
+// stalledLoop returns the name of a stalled loop, or "".
+func (h *Monitor) stalledLoop() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for l := range h.loops {
-		if last := l.last.Load(); last != resting && time.Since(l.began)-time.Duration(last) > Limit {
+		if last := l.last.Load(); last != blocked && time.Since(l.started)-time.Duration(last) > StallTimeout {
 			return l.name
 		}
 	}
 	return ""
 }
 
-// resting stands for a sign of life that does not grow old.
-const resting = -1
+// blocked is the value of Loop.last after Waiting.
+const blocked = -1
 
-// Loop is one accept loop. Its methods are for that loop's goroutine.
+// A Loop reports the progress of one accept loop.
 type Loop struct {
-	heart *Heart
-	name  string
-	began time.Time
-	last  atomic.Int64 // since began, or resting
+	monitor *Monitor
+	name    string
+	started time.Time
+	last    atomic.Int64 // nanoseconds since started, or blocked
 }
 
-// Loop adds a loop, which is alive now. name is for logs.
-func (h *Heart) Loop(name string) *Loop {
-	l := &Loop{heart: h, name: name, began: time.Now()}
+// Register starts watching a loop. name appears in logs.
+func (h *Monitor) Register(name string) *Loop {
+	l := &Loop{monitor: h, name: name, started: time.Now()}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.loops[l] = struct{}{}
 	return l
 }
 
-// Alive says that the loop has come round.
-func (l *Loop) Alive() { l.last.Store(int64(time.Since(l.began))) }
+// Alive records progress.
+func (l *Loop) Alive() { l.last.Store(int64(time.Since(l.started))) }
 
-// Waiting says that the loop is about to wait for as long as it takes. The
-// next Alive ends it.
-func (l *Loop) Waiting() { l.last.Store(resting) }
+// Waiting exempts the loop until the next Alive. Call it before a blocking call
+// that has no deadline.
+func (l *Loop) Waiting() { l.last.Store(blocked) }
 
-// End takes the loop out.
-func (l *Loop) End() {
-	l.heart.mu.Lock()
-	defer l.heart.mu.Unlock()
-	delete(l.heart.loops, l)
+// Unregister stops watching the loop.
+func (l *Loop) Unregister() {
+	l.monitor.mu.Lock()
+	defer l.monitor.mu.Unlock()
+	delete(l.monitor.loops, l)
 }

@@ -17,8 +17,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// beating runs a heart and counts its beats.
-func beating(t *testing.T) (*heartbeat.Heart, *atomic.Int64) {
+// startMonitor runs a Monitor and counts its heartbeats.
+func startMonitor(t *testing.T) (*heartbeat.Monitor, *atomic.Int64) {
 	t.Helper()
 	h := heartbeat.New(slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	var beats atomic.Int64
@@ -28,7 +28,7 @@ func beating(t *testing.T) (*heartbeat.Heart, *atomic.Int64) {
 		defer close(done)
 		h.Run(ctx, func() error {
 			if beats.Add(1) == 2 {
-				return errors.New("one beat that could not be written")
+				return errors.New("transient failure")
 			}
 			return nil
 		})
@@ -37,55 +37,55 @@ func beating(t *testing.T) (*heartbeat.Heart, *atomic.Int64) {
 	return h, &beats
 }
 
-// during counts the beats of a time span.
-func during(beats *atomic.Int64, d time.Duration) int64 {
+// countBeats returns the number of heartbeats during the next d.
+func countBeats(beats *atomic.Int64, d time.Duration) int64 {
 	before := beats.Load()
 	time.Sleep(d)
 	synctest.Wait()
 	return beats.Load() - before
 }
 
-func TestHeartBeatsWithoutLoops(t *testing.T) {
+func TestBeatsWithoutLoops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, beats := beating(t)
-		if got := during(beats, time.Second); got < 19 {
-			t.Errorf("%d beats in a second", got)
+		_, beats := startMonitor(t)
+		if got := countBeats(beats, time.Second); got < 19 {
+			t.Errorf("got %d heartbeats in a second, want at least 19", got)
 		}
 	})
 }
 
-func TestStuckLoopStopsTheHeart(t *testing.T) {
+func TestStalledLoopWithholdsHeartbeat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, beats := beating(t)
-		l := h.Loop("pod")
-		other := h.Loop("other pod")
+		h, beats := startMonitor(t)
+		l := h.Register("pod")
+		other := h.Register("other pod")
 		other.Waiting()
-		for range 10 { // a loop that comes round
+		for range 10 {
 			l.Alive()
-			if got := during(beats, heartbeat.Round); got == 0 {
-				t.Fatal("the heart does not beat for a loop that lives")
+			if got := countBeats(beats, heartbeat.PollInterval); got == 0 {
+				t.Fatal("no heartbeat while the loop makes progress")
 			}
 		}
-		time.Sleep(heartbeat.Limit) // and now one that does not
+		time.Sleep(heartbeat.StallTimeout) // stall
 		synctest.Wait()
-		if got := during(beats, time.Second); got != 0 {
-			t.Errorf("%d beats while a loop is stuck", got)
+		if got := countBeats(beats, time.Second); got != 0 {
+			t.Errorf("got %d heartbeats while stalled, want 0", got)
 		}
 		l.Alive()
-		if got := during(beats, heartbeat.Limit); got == 0 {
-			t.Error("the heart does not beat again")
+		if got := countBeats(beats, heartbeat.StallTimeout); got == 0 {
+			t.Error("heartbeats did not resume")
 		}
 		time.Sleep(time.Second)
-		l.End()
+		l.Unregister()
 		synctest.Wait()
-		if got := during(beats, time.Second); got < 19 {
-			t.Errorf("%d beats in the second after the stuck loop is gone", got)
+		if got := countBeats(beats, time.Second); got < 19 {
+			t.Errorf("got %d heartbeats after Unregister, want at least 19", got)
 		}
-		other.Alive() // it is back from its wait, and is watched again
-		time.Sleep(2 * heartbeat.Limit)
+		other.Alive() // ends the exemption
+		time.Sleep(2 * heartbeat.StallTimeout)
 		synctest.Wait()
-		if got := during(beats, time.Second); got != 0 {
-			t.Errorf("%d beats while the other loop is stuck", got)
+		if got := countBeats(beats, time.Second); got != 0 {
+			t.Errorf("got %d heartbeats while the other loop stalled, want 0", got)
 		}
 	})
 }

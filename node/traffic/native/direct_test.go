@@ -28,9 +28,9 @@ func listenDirect(t *testing.T, address, advertise string) (*Direct, error) {
 	return NewDirect(ln, advertise, "127.0.0.1:7400")
 }
 
-// TestStrangersAreBounded: who says nothing keeps a place for as long as a handshake
-// may take, and nobody beyond the bound costs more than his connection.
-func TestStrangersAreBounded(t *testing.T) {
+// Silent connections occupy a handshake slot; those over the limit are closed
+// immediately.
+func TestHandshakeLimit(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	ca, err := pki.InitCA(filepath.Join(t.TempDir(), "ca"), "test", now)
@@ -46,34 +46,34 @@ func TestStrangersAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d.Address != d.Addr().String() {
-		t.Errorf("clients are told %s, it listens on %s", d.Address, d.Addr())
+		t.Errorf("Address = %s, want %s", d.Address, d.Addr())
 	}
 	n := New(Config{Name: "node", Certs: pki.NewSource(b), Logger: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(t.Context())
 	var listening sync.WaitGroup
-	listening.Go(func() { n.listen(ctx, d) })
-	const beyond = 10
-	conns := make([]net.Conn, maxStrangers+beyond)
+	listening.Go(func() { n.acceptLoop(ctx, d) })
+	const excess = 10
+	conns := make([]net.Conn, maxHandshakes+excess)
 	for i := range conns {
 		if conns[i], err = net.Dial("tcp", d.Address); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for i, conn := range conns { // they are taken in order
+	for i, conn := range conns { // accepted in order
 		wait := time.Now()
-		if i >= maxStrangers {
+		if i >= maxHandshakes {
 			wait = wait.Add(time.Minute)
 		}
 		if err := conn.SetReadDeadline(wait); err != nil {
 			t.Fatal(err)
 		}
 		_, err := conn.Read(make([]byte, 1))
-		if closed := errors.Is(err, io.EOF); closed != (i >= maxStrangers) || !closed && !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("stranger %d: %v", i+1, err)
+		if closed := errors.Is(err, io.EOF); closed != (i >= maxHandshakes) || !closed && !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Fatalf("connection %d: unexpected read result %v", i+1, err)
 		}
 	}
-	if got := n.strangers.Load(); got != beyond {
-		t.Errorf("%d are counted, want %d", got, beyond)
+	if got := n.rejected.Load(); got != excess {
+		t.Errorf("rejected = %d, want %d", got, excess)
 	}
 	for _, conn := range conns {
 		conn.Close()
@@ -83,7 +83,7 @@ func TestStrangersAreBounded(t *testing.T) {
 	n.Close()
 }
 
-func TestAddressForClients(t *testing.T) {
+func TestAdvertiseAddress(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ listen, advertise, want string }{
 		{"[::]:0", "", "127.0.0.1"}, {"127.0.0.2:0", "", "127.0.0.2"}, {"[::]:0", "node.example:7410", "node.example"},

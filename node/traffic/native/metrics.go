@@ -7,16 +7,16 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 }
 
 var (
-	descCarriers  = desc("carriers", "Native carriers of clients that are there now.")
-	descStreams   = desc("carrier_streams", "Visitors' connections that native carriers carry now.")
-	descOpens     = desc("carrier_streams_total", "Visitors' connections that clients were asked for over native carriers, by outcome.", "outcome")
-	descStrangers = desc("direct_refused_total", "Direct connections of clients that were closed because too many others had yet to prove who they are.")
-	descResumes   = desc("carrier_resumes_total", "Times that a connection went on over another carrier.")
+	descCarriers = desc("carriers", "Client carriers currently open.")
+	descStreams  = desc("carrier_streams", "Streams currently open on carriers.")
+	descOpens    = desc("carrier_streams_total", "Attempts to open a stream on a carrier, by outcome.", "outcome")
+	descRejected = desc("direct_refused_total", "Direct client connections closed because too many handshakes were pending.")
+	descResumes  = desc("carrier_resumes_total", "Streams resumed on another carrier.")
 )
 
 // Describe implements prometheus.Collector.
 func (n *Native) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{descCarriers, descStreams, descOpens, descResumes, descStrangers} {
+	for _, d := range []*prometheus.Desc{descCarriers, descStreams, descOpens, descResumes, descRejected} {
 		ch <- d
 	}
 }
@@ -28,6 +28,6 @@ func (n *Native) Collect(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(descStreams, prometheus.GaugeValue, float64(s.Streams))
 	ch <- prometheus.MustNewConstMetric(descOpens, prometheus.CounterValue, float64(s.Opened), "opened")
 	ch <- prometheus.MustNewConstMetric(descOpens, prometheus.CounterValue, float64(s.Rejected), "rejected")
-	ch <- prometheus.MustNewConstMetric(descStrangers, prometheus.CounterValue, float64(n.strangers.Load()))
+	ch <- prometheus.MustNewConstMetric(descRejected, prometheus.CounterValue, float64(n.rejected.Load()))
 	ch <- prometheus.MustNewConstMetric(descResumes, prometheus.CounterValue, float64(s.Resumed))
 }

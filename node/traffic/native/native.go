@@ -1,8 +1,6 @@
-// Package native has a node wait at the relays for clients, and serves the carriers
-// that come of it.
-//
-// Clients that can reach the node come by themselves ([Direct]), the others by relays
-// (package meet). What clients have to show (grants) follows from the manager.
+// Package native accepts carriers from trivet's own clients, directly ([Direct]) or
+// through the servers' relays (package relayclient). A client authenticates with
+// its certificate and a session grant signed by the manager.
 package native
 
 import (
@@ -27,86 +25,86 @@ import (
 )
 
 const (
-	// offers is how many connections wait at each relay: visitors come in bursts.
-	offers = 16
-	// retryMin and retryMax are the wait after a client could not be taken.
+	// idleConnsPerRelay is the number of idle connections kept at each relay to
+	// absorb bursts.
+	idleConnsPerRelay = 16
+	// retryMin and retryMax bound the backoff after an Accept error.
 	retryMin, retryMax = 100 * time.Millisecond, 5 * time.Second
-	// memory is what all streams of the process may have for their windows.
-	memory = 256 << 20
+	// windowBudget limits the flow-control windows of all streams, in bytes.
+	windowBudget = 256 << 20
 )
 
-// Config describes a node's part.
+// Config configures a Native.
 type Config struct {
-	// Name is the node's.
+	// Name is the node name.
 	Name string
-	// Certs is its certificate.
+	// Certs holds the node's credentials.
 	Certs  *pki.Source
 	Pool   *serverpool.Pool
 	Logger *slog.Logger
 	// Dial connects to relays; nil means the system's dialer.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Process names this one among those of the node, Pass gives a client to another
-	// one; see carrier.NodeConfig.
+	// Process and Pass route resumed streams between traffic processes; see
+	// carrier.NodeConfig.
 	Process string
 	Pass    func(process string, client *carrier.Begun) error
 }
 
-// Native is the carriers of a node.
+// Native accepts and owns the carriers of a traffic process.
 type Native struct {
 	*carrier.Node
 	cfg Config
-	// waiting is for clients that come by themselves, carriers are what came of them and
-	// of the others.
-	waiting, carriers sync.WaitGroup
-	// unknown has an entry for each client that came and has yet to prove who it is,
-	// strangers counts those that were closed because there were too many.
-	unknown   chan struct{}
-	strangers atomic.Uint64
-	// open ends when clients are to find another process, see Retire.
-	open context.Context
-	shut context.CancelFunc
-	// direct is where clients come by themselves; nil: nowhere.
+	// acceptLoops and carriers track the goroutines that Run and Close wait for.
+	acceptLoops, carriers sync.WaitGroup
+	// handshakes is a semaphore of size maxHandshakes. rejected counts the
+	// connections that found it full.
+	handshakes chan struct{}
+	rejected   atomic.Uint64
+	// acceptCtx is canceled by Retire and Close.
+	acceptCtx     context.Context
+	stopAccepting context.CancelFunc
+	// direct is nil if direct connections are disabled.
 	direct *Direct
 
 	mu     sync.Mutex
-	keys   [][]byte // guarded by mu; of grants
+	keys   [][]byte // guarded by mu; verify session grants
 	closed bool     // guarded by mu
 }
 
-// New makes a Native that nobody can reach before Run.
+// New returns a Native. Call Run to accept carriers.
 func New(cfg Config) *Native {
-	n := &Native{cfg: cfg, unknown: make(chan struct{}, maxStrangers)}
-	n.open, n.shut = context.WithCancel(context.Background())
+	n := &Native{cfg: cfg, handshakes: make(chan struct{}, maxHandshakes)}
+	n.acceptCtx, n.stopAccepting = context.WithCancel(context.Background())
 	n.Node = carrier.NewNode(carrier.NodeConfig{
-		TLS:    n.tls(),
-		Grant:  n.grant,
-		Budget: &flow.Budget{Bytes: memory}, Process: cfg.Process, Pass: cfg.Pass,
+		TLS:    n.tlsConfig(),
+		Grant:  n.verifyGrant,
+		Budget: &flow.Budget{Bytes: windowBudget}, Process: cfg.Process, Pass: cfg.Pass,
 	})
 	return n
 }
 
-func (n *Native) tls() *tls.Config {
+func (n *Native) tlsConfig() *tls.Config {
 	return pki.ServerConfig(n.cfg.Certs, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleClient, pki.RoleOperator}})
 }
 
-// grant says whose session a client proves to have.
-func (n *Native) grant(shown []byte, client pki.ID) (string, error) {
+// verifyGrant returns the session that token grants to client on this node.
+func (n *Native) verifyGrant(token []byte, client pki.ID) (string, error) {
 	n.mu.Lock()
 	keys := n.keys
 	n.mu.Unlock()
-	g, err := ticket.VerifyGrant(keys, shown, time.Now())
+	g, err := ticket.VerifyGrant(keys, token, time.Now())
 	switch {
 	case err != nil:
-		return "", errs.New(codes.PermissionDenied, carrier.ReasonGrant, "the grant is not good: %w", err)
+		return "", errs.New(codes.PermissionDenied, carrier.ReasonGrant, "invalid session grant: %w", err)
 	case g.Client != client.String() || g.Node != n.cfg.Name:
-		return "", errs.New(codes.PermissionDenied, carrier.ReasonGrant, "the grant is for %s at node %s", g.Client, g.Node)
+		return "", errs.New(codes.PermissionDenied, carrier.ReasonGrant, "session grant was issued to %s for node %s", g.Client, g.Node)
 	}
 	return g.Session, nil
 }
 
-// Open says where clients come by themselves, nil for nowhere, and returns the address that
-// they are told. It is called before Run, which closes the listener.
-func (n *Native) Open(d *Direct) string {
+// SetDirect sets the direct listener, which may be nil, and returns its advertised
+// address. Call it before Run, which closes the listener.
+func (n *Native) SetDirect(d *Direct) string {
 	if d == nil {
 		return ""
 	}
@@ -114,46 +112,47 @@ func (n *Native) Open(d *Direct) string {
 	return d.Address
 }
 
-// Run takes clients and waits at the relays until ctx ends, or Retire is called. Carriers
-// go on until Close.
+// Run accepts carriers until Retire is called, and returns when ctx is done.
+// Carriers stay open until Close.
 func (n *Native) Run(ctx context.Context) {
-	defer n.waiting.Wait()
-	open, cancel := context.WithCancel(ctx)
+	defer n.acceptLoops.Wait()
+	acceptCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(n.open, cancel)()
+	defer context.AfterFunc(n.acceptCtx, cancel)()
 	if d := n.direct; d != nil {
-		n.waiting.Go(func() { n.listen(open, d) })
+		n.acceptLoops.Go(func() { n.acceptLoop(acceptCtx, d) })
 	}
-	n.meet(open, offers)
-	n.meet(ctx, 0) // the keys of grants are needed for as long as there are streams
+	n.runRelayClient(acceptCtx, idleConnsPerRelay)
+	n.runRelayClient(ctx, 0) // keep the grant keys fresh for resuming streams
 }
 
-// meet waits for clients at relays until ctx ends, and renews what they have to show.
-func (n *Native) meet(ctx context.Context, offers int) {
+// runRelayClient keeps idle connections at the relays and refreshes the grant keys
+// until ctx is done.
+func (n *Native) runRelayClient(ctx context.Context, idleConns int) {
 	relayclient.Run(ctx, relayclient.Config{
-		Service: carrierv1.Service_SERVICE_TUNNEL, IdleConns: offers, Pool: n.cfg.Pool,
-		OnGrantKeys: n.setGrantKeys, Serve: n.take, Logger: n.cfg.Logger, Dial: n.cfg.Dial,
+		Service: carrierv1.Service_SERVICE_TUNNEL, IdleConns: idleConns, Pool: n.cfg.Pool,
+		OnGrantKeys: n.setGrantKeys, Serve: n.serveRelayed, Logger: n.cfg.Logger, Dial: n.cfg.Dial,
 	})
 }
 
-// placeWithin is how long visitors that wait for a carrier keep a process from being
-// left by clients.
-const placeWithin = time.Second
+// retireGrace is how long Retire keeps accepting for connections that still wait
+// for a carrier.
+const retireGrace = time.Second
 
-// Retire has clients find another process of the node. Streams go on, also over further
-// carriers.
+// Retire directs clients to the next traffic process. Open streams continue and can
+// still be resumed.
 func (n *Native) Retire() {
 	n.Node.Retire()
-	for end := time.Now().Add(placeWithin); n.Waiting() && time.Now().Before(end); {
-		time.Sleep(placeWithin / 50)
+	for end := time.Now().Add(retireGrace); n.Waiting() && time.Now().Before(end); {
+		time.Sleep(retireGrace / 50)
 	}
-	n.shut()
+	n.stopAccepting()
 }
 
-// Close resets what is open, ends all carriers, and waits for that. Run must have
+// Close resets all streams and waits for the carriers to close. Run must have
 // returned.
 func (n *Native) Close() {
-	n.shut()
+	n.stopAccepting()
 	n.mu.Lock()
 	n.closed = true
 	n.mu.Unlock()
@@ -168,11 +167,11 @@ func (n *Native) setGrantKeys(keys [][]byte) {
 	n.keys = keys
 }
 
-// take has a client that a relay has brought be served.
-func (n *Native) take(conn net.Conn, relay string) {
+// serveRelayed serves a connection from a relay in the background.
+func (n *Native) serveRelayed(conn net.Conn, relay string) {
 	n.carriers.Go(func() {
 		if err := n.Accept(conn, func() {}); err != nil {
-			n.cfg.Logger.Debug("carrier ended", "relay", relay, "err", err)
+			n.cfg.Logger.Debug("relayed carrier closed", "relay", relay, "err", err)
 		}
 	})
 }

@@ -19,33 +19,32 @@ import (
 )
 
 const (
-	// maxResolvers is how many a resolv.conf may name; more are ignored, as the
-	// C library does.
+	// maxResolvers matches MAXNS in the C library.
 	maxResolvers = 3
-	// maxFile bounds what is read of a file, which may belong to the pod.
+	// maxFile limits the bytes read from a file that the pod controls.
 	maxFile = 1 << 20
 )
 
-// place is where a file of a pod may be: below a root, which links in it do not
-// lead out of.
-type place struct{ root, path string }
+// A location is a path below a root that symbolic links cannot escape.
+type location struct{ root, path string }
 
-// places lists where a pod's file of /etc is, the best first: with one of its
-// processes, where ip-netns(8) has it for its network namespace, or the node's.
-func places(pod *workload.Pod, name string) (out []place) {
+// etcLocations returns the candidates for a pod's /etc/name in order of preference:
+// its containers, the ip-netns(8) directory, the host.
+func etcLocations(pod *workload.Pod, name string) (out []location) {
 	for _, c := range pod.Containers {
 		if pid := c.PID(); pid > 0 {
-			out = append(out, place{filepath.Join("/proc", strconv.Itoa(pid), "root"), "etc/" + name})
+			out = append(out, location{filepath.Join("/proc", strconv.Itoa(pid), "root"), "etc/" + name})
 		}
 	}
 	if pod.Net.Path != "" {
-		out = append(out, place{"/", filepath.Join("etc/netns", filepath.Base(pod.Net.Path), name)})
+		out = append(out, location{"/", filepath.Join("etc/netns", filepath.Base(pod.Net.Path), name)})
 	}
-	return append(out, place{"/", "etc/" + name})
+	return append(out, location{"/", "etc/" + name})
 }
 
-// open opens a regular file. The pod may have put anything there.
-func (p place) open() (*os.File, error) {
+// open opens the file if it is regular. The pod could have put a FIFO or a device
+// there.
+func (p location) open() (*os.File, error) {
 	fail := func(err error) (*os.File, error) {
 		return nil, fmt.Errorf("open %s: %w", filepath.Join(p.root, p.path), err)
 	}
@@ -72,21 +71,21 @@ func (p place) open() (*os.File, error) {
 	return f, nil
 }
 
-// read gives the first file that is there to use, until that accepts one.
-func read(places []place, use func(io.Reader) error) error {
-	var problems []error
-	for _, p := range places {
+// readFirst calls parse on each readable location until it succeeds.
+func readFirst(locations []location, parse func(io.Reader) error) error {
+	var errs []error
+	for _, p := range locations {
 		f, err := p.open()
 		if err == nil {
-			err = use(io.LimitReader(f, maxFile))
+			err = parse(io.LimitReader(f, maxFile))
 			f.Close()
 		}
 		if err == nil {
 			return nil
 		}
-		problems = append(problems, err)
+		errs = append(errs, err)
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
 // parseResolvers reads the nameserver lines of a resolv.conf.
@@ -103,7 +102,7 @@ func parseResolvers(r io.Reader) (out []netip.Addr) {
 	return out
 }
 
-// parseHosts reads the addresses of a name, which has no dot at its end, from a
+// parseHosts returns the addresses of name, given without a trailing dot, in a
 // hosts file.
 func parseHosts(r io.Reader, name string) (out []netip.Addr) {
 	lines := bufio.NewScanner(r)

@@ -14,16 +14,15 @@ import (
 
 const dnsPort = 53
 
-// Lookup returns the addresses of a fully qualified name, with a dot at its end,
-// as the pod's hosts file or its resolvers know them; none when there is no such
-// name.
+// Lookup resolves a name with a trailing dot using the pod's hosts file and
+// resolvers. An unknown name yields no addresses and no error.
 func (n Network) Lookup(ctx context.Context, name string) ([]netip.Addr, error) {
 	var ips []netip.Addr
-	err := read(n.hosts, func(r io.Reader) error {
+	err := readFirst(n.hosts, func(r io.Reader) error {
 		ips = parseHosts(r, strings.TrimSuffix(name, "."))
 		return nil
 	})
-	// A pod without a hosts file is one whose names are all elsewhere.
+	// A missing hosts file is not an error.
 	if err != nil || len(ips) == 0 {
 		if ips, err = n.resolve(ctx, name); err != nil {
 			return nil, fmt.Errorf("look up %s: %w", name, err)
@@ -33,12 +32,12 @@ func (n Network) Lookup(ctx context.Context, name string) ([]netip.Addr, error) 
 	return slices.Compact(ips), nil
 }
 
-// resolve asks the pod's resolvers.
+// resolve queries the pod's resolvers.
 func (n Network) resolve(ctx context.Context, name string) ([]netip.Addr, error) {
 	var servers []netip.Addr
-	if err := read(n.resolvers, func(r io.Reader) error {
+	if err := readFirst(n.resolvers, func(r io.Reader) error {
 		if servers = parseResolvers(r); len(servers) == 0 {
-			return errors.New("no resolver is named")
+			return errors.New("no nameserver in resolv.conf")
 		}
 		return nil
 	}); err != nil {
@@ -46,8 +45,7 @@ func (n Network) resolve(ctx context.Context, name string) ([]netip.Addr, error)
 	}
 	var next atomic.Uint32
 	r := &net.Resolver{PreferGo: true, StrictErrors: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-		// The address is one of this process's own resolvers; each attempt asks
-		// the pod's next one.
+		// Ignore the host's resolver address and rotate through the pod's.
 		server := servers[int(next.Add(1)-1)%len(servers)]
 		return n.DialContext(ctx, network, netip.AddrPortFrom(server, dnsPort).String())
 	}}

@@ -1,9 +1,7 @@
-// Package podnet is the network as a pod has it: connections that come from the
-// pod, listeners that are in it, and names as its resolver knows them.
+// Package podnet dials, listens and resolves names from inside a pod's network.
 //
-// A pod whose network namespace is not known (one that is served by a listener in
-// front of it) has the node's network, in which its declared ports are reached at
-// the addresses of its app.
+// A proxied pod, whose network namespace is unknown, uses the node's network, with
+// its declared ports mapped to the application's addresses.
 package podnet
 
 import (
@@ -18,19 +16,19 @@ import (
 	"trivet/tunnel"
 )
 
-// ErrNoNamespace: the pod has no network namespace of its own that is known.
+// ErrNoNamespace is returned by Listen for host-network and proxied pods.
 var ErrNoNamespace = errors.New("the pod has no network namespace of its own")
 
-// Network is a pod's. Its methods may be called from any goroutine.
+// Network is a pod's view of the network. It is safe for concurrent use.
 type Network struct {
 	pod *workload.Pod
-	// hosts and resolvers are where the pod's files may be.
-	hosts, resolvers []place
+	// hosts and resolvers locate /etc/hosts and /etc/resolv.conf.
+	hosts, resolvers []location
 }
 
 // Of returns the network of a pod.
 func Of(pod *workload.Pod) Network {
-	return Network{pod, places(pod, "hosts"), places(pod, "resolv.conf")}
+	return Network{pod, etcLocations(pod, "hosts"), etcLocations(pod, "resolv.conf")}
 }
 
 // DialContext connects from the pod to a literal address; network is "tcp" or
@@ -39,7 +37,7 @@ func (n Network) DialContext(ctx context.Context, network, address string) (net.
 	if n.pod.Refusal != "" {
 		return nil, fmt.Errorf("dial from pod %s: %s", n.pod.Name, n.pod.Refusal)
 	}
-	if n.Own() {
+	if n.HasNamespace() {
 		ns, err := n.pod.Net.Open()
 		if err != nil {
 			return nil, err
@@ -51,15 +49,14 @@ func (n Network) DialContext(ctx context.Context, network, address string) (net.
 	if err != nil {
 		return nil, fmt.Errorf("dial from pod %s: %w", n.pod.Name, err)
 	}
-	return tunnel.SystemDial(ctx, network, n.app(network, to).String())
+	return tunnel.SystemDial(ctx, network, n.appAddr(network, to).String())
 }
 
-// Own says whether the pod has a network namespace of its own that is known.
-func (n Network) Own() bool { return n.pod.Net.Path != "" }
+// HasNamespace reports whether the pod has a known network namespace of its own.
+func (n Network) HasNamespace() bool { return n.pod.Net.Path != "" }
 
-// app is where a port of the pod is reached if the pod's address is not one that
-// can be dialled.
-func (n Network) app(network string, to netip.AddrPort) netip.AddrPort {
+// appAddr maps a port of a proxied pod to the application's real address.
+func (n Network) appAddr(network string, to netip.AddrPort) netip.AddrPort {
 	if n.pod.Net.Known() || network != "tcp" || to.Addr() != n.pod.IP {
 		return to
 	}
@@ -73,10 +70,10 @@ func (n Network) app(network string, to netip.AddrPort) netip.AddrPort {
 	return to
 }
 
-// Listen makes a TCP listener on all addresses of the pod. Another process of
-// the node may listen on the same port, as one that takes over does.
+// Listen listens on all addresses of the pod with SO_REUSEPORT, so that the next
+// traffic process can bind the same port.
 func (n Network) Listen(ctx context.Context, port uint16) (*net.TCPListener, error) {
-	if !n.Own() {
+	if !n.HasNamespace() {
 		return nil, ErrNoNamespace
 	}
 	ns, err := n.pod.Net.Open()

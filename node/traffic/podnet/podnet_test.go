@@ -24,15 +24,16 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func write(t *testing.T, dir, name, text string) place {
+func writeFile(t *testing.T, dir, name, text string) location {
 	t.Helper()
 	if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return place{dir, name}
+	return location{dir, name}
 }
 
-// newPod makes a pod in a network namespace of its own, and its address.
+// newPod returns a pod with its own namespace, a peer namespace, and the pod's end
+// of the link.
 func newPod(t *testing.T) (*workload.Pod, *netnstest.Namespace, netnstest.End) {
 	t.Helper()
 	netnstest.Require(t)
@@ -41,7 +42,7 @@ func newPod(t *testing.T) (*workload.Pod, *netnstest.Namespace, netnstest.End) {
 	return &workload.Pod{Name: "echo-0", IP: end.V4, Net: workload.Net{Path: pod.Path}}, outside, end
 }
 
-func TestConnectionsStartInThePod(t *testing.T) {
+func TestDialUsesPodAddress(t *testing.T) {
 	t.Parallel()
 	pod, outside, end := newPod(t)
 	ln, err := netns.Listen(t.Context(), outside.NS, "tcp", ":7777")
@@ -61,11 +62,11 @@ func TestConnectionsStartInThePod(t *testing.T) {
 	}
 	defer got.Close()
 	if from := got.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap(); from != end.V4 {
-		t.Errorf("the connection comes from %v, want the pod's %v", from, end.V4)
+		t.Errorf("source = %v, want %v", from, end.V4)
 	}
 }
 
-func TestSeveralProcessesListenInThePod(t *testing.T) {
+func TestListenSharesPort(t *testing.T) {
 	t.Parallel()
 	pod, outside, end := newPod(t)
 	var listeners []*net.TCPListener
@@ -86,12 +87,12 @@ func TestSeveralProcessesListenInThePod(t *testing.T) {
 		c.Close()
 	}
 	if _, err := Of(&workload.Pod{Net: workload.Net{Host: true}}).Listen(t.Context(), 9900); !errors.Is(err, ErrNoNamespace) {
-		t.Errorf("in the host's network: %v", err)
+		t.Errorf("Listen() on the host network = %v, want ErrNoNamespace", err)
 	}
 }
 
-// answer is a resolver in the pod's network that knows one name.
-func answer(t *testing.T, pod *netnstest.Namespace, name string, ip netip.Addr) {
+// startResolver serves one A record in the pod.
+func startResolver(t *testing.T, pod *netnstest.Namespace, name string, ip netip.Addr) {
 	t.Helper()
 	var conn net.PacketConn
 	if err := pod.NS.Do(func() (err error) {
@@ -103,18 +104,18 @@ func answer(t *testing.T, pod *netnstest.Namespace, name string, ip netip.Addr) 
 	dnstest.Serve(t, conn, dnstest.Zone{name: {"A " + ip.String()}})
 }
 
-func TestNamesAsThePodKnowsThem(t *testing.T) {
+func TestLookup(t *testing.T) {
 	t.Parallel()
 	netnstest.Require(t)
 	ns := netnstest.New(t)
 	ns.SetUp(t, "lo", true)
 	want := netip.MustParseAddr("10.5.5.5")
-	answer(t, ns, "db.shop.", want)
+	startResolver(t, ns, "db.shop.", want)
 	dir := t.TempDir()
 	n := Network{
 		pod:       &workload.Pod{Net: workload.Net{Path: ns.Path}},
-		hosts:     []place{{dir, "missing"}, write(t, dir, "hosts", "10.1.1.1 app App.shop # db.shop\nfe80::1%eth0 app\n::ffff:10.1.1.2\tapp\n")},
-		resolvers: []place{write(t, dir, "empty", "search shop\n"), write(t, dir, "resolv.conf", "nameserver 127.0.0.1\noptions timeout:1\n")},
+		hosts:     []location{{dir, "missing"}, writeFile(t, dir, "hosts", "10.1.1.1 app App.shop # db.shop\nfe80::1%eth0 app\n::ffff:10.1.1.2\tapp\n")},
+		resolvers: []location{writeFile(t, dir, "empty", "search shop\n"), writeFile(t, dir, "resolv.conf", "nameserver 127.0.0.1\noptions timeout:1\n")},
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -123,19 +124,19 @@ func TestNamesAsThePodKnowsThem(t *testing.T) {
 		"app.shop.": {netip.MustParseAddr("10.1.1.1")},
 	} {
 		if got, err := n.Lookup(ctx, name); err != nil || !slices.Equal(got, ips) {
-			t.Errorf("%s: %v, %v; want %v", name, got, err, ips)
+			t.Errorf("Lookup(%s) = %v, %v; want %v", name, got, err, ips)
 		}
 	}
 }
 
-func TestFilesOfAPodDoNotLeadOutOfIt(t *testing.T) {
+func TestOpenStaysInRoot(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	root := filepath.Join(dir, "root")
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	secret := write(t, dir, "secret", "10.1.1.1 secret\n")
+	secret := writeFile(t, dir, "secret", "10.1.1.1 secret\n")
 	if err := os.Symlink(filepath.Join(secret.root, secret.path), filepath.Join(root, "link")); err != nil {
 		t.Fatal(err)
 	}
@@ -146,10 +147,10 @@ func TestFilesOfAPodDoNotLeadOutOfIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"link", "up", "pipe", ".", "none"} {
-		if f, err := (place{root, name}).open(); err == nil {
+		if f, err := (location{root, name}).open(); err == nil {
 			text, _ := io.ReadAll(f)
 			f.Close()
-			t.Errorf("%s: %q was read", name, text)
+			t.Errorf("open(%s) succeeded and read %q, want an error", name, text)
 		}
 	}
 }

@@ -13,35 +13,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sizes and places in the kernel's messages (linux/inet_diag.h).
+// Sizes and offsets from linux/inet_diag.h.
 const (
-	// idSize is that of inet_diag_sockid: ports, addresses, interface, cookie.
+	// idSize is the size of inet_diag_sockid.
 	idSize = 48
-	// answerSize is that of inet_diag_msg, after which attributes follow.
-	answerSize = 4 + idSize + 20
-	// queues is where the bytes to read and to send are said.
-	queues = 4 + idSize + 4
-	// inode is where the socket's inode is.
-	inode = 4 + idSize + 16
+	// diagMsgSize is the size of inet_diag_msg, without attributes.
+	diagMsgSize = 4 + idSize + 20
+	// queuesOffset locates idiag_rqueue and idiag_wqueue.
+	queuesOffset = 4 + idSize + 4
+	// inodeOffset locates idiag_inode.
+	inodeOffset = 4 + idSize + 16
 )
 
-// id names one socket, in the kernel's form.
-type id [idSize]byte
+// sockID is an encoded inet_diag_sockid.
+type sockID [idSize]byte
 
-// idOf names a socket by its addresses, whatever its cookie.
-func idOf(local, remote netip.AddrPort) (out id) {
+// idOf identifies a socket by its addresses.
+func idOf(local, remote netip.AddrPort) (out sockID) {
 	binary.BigEndian.PutUint16(out[0:], local.Port())
 	binary.BigEndian.PutUint16(out[2:], remote.Port())
 	copy(out[4:20], local.Addr().AsSlice())
 	copy(out[20:36], remote.Addr().AsSlice())
 	for i := 40; i < idSize; i++ {
-		out[i] = 0xff // any cookie
+		out[i] = 0xff // INET_DIAG_NOCOOKIE
 	}
 	return out
 }
 
-// addresses is the reverse of idOf.
-func (i id) addresses(family byte) (local, remote netip.AddrPort) {
+// addresses is the inverse of idOf.
+func (i sockID) addresses(family byte) (local, remote netip.AddrPort) {
 	read := func(b []byte) netip.Addr {
 		if family == unix.AF_INET {
 			return netip.AddrFrom4([4]byte(b))
@@ -58,7 +58,7 @@ type request struct {
 	// info asks for tcp_info.
 	info   bool
 	states uint32
-	id     id
+	id     sockID
 }
 
 // Len implements nl.NetlinkRequestData.
@@ -75,31 +75,30 @@ func (r request) Serialize() []byte {
 	return append(b, r.id[:]...)
 }
 
-// send asks the kernel from the calling thread's namespace.
+// send executes the request in the calling thread's namespace.
 func (r request) send(kind, flags int) ([][]byte, error) {
 	req := nl.NewNetlinkRequest(kind, flags)
 	req.AddData(r)
-	answers, err := req.Execute(unix.NETLINK_SOCK_DIAG, 0)
-	// What has come and gone meanwhile is missing or there twice, which is as
-	// good as having asked a moment earlier or later.
+	replies, err := req.Execute(unix.NETLINK_SOCK_DIAG, 0)
+	// An interrupted dump only misses or repeats sockets that changed meanwhile.
 	if errors.Is(err, netlink.ErrDumpInterrupted) {
 		err = nil
 	}
-	return answers, err
+	return replies, err
 }
 
-// parse reads inet_diag_msg and the attributes that are used here.
-func parse(b []byte) (Socket, error) {
-	if len(b) < answerSize {
-		return Socket{}, fmt.Errorf("the kernel describes a socket in %d bytes, want %d", len(b), answerSize)
+// parseSocket decodes an inet_diag_msg and its attributes.
+func parseSocket(b []byte) (Socket, error) {
+	if len(b) < diagMsgSize {
+		return Socket{}, fmt.Errorf("inet_diag_msg has %d bytes, want at least %d", len(b), diagMsgSize)
 	}
-	s := Socket{family: b[0], id: id(b[4 : 4+idSize])}
+	s := Socket{family: b[0], id: sockID(b[4 : 4+idSize])}
 	s.Local, s.Remote = s.id.addresses(s.family)
-	s.Inode = binary.NativeEndian.Uint32(b[inode:])
-	s.waiting = binary.NativeEndian.Uint64(b[queues:]) != 0 // both numbers at once
-	attrs, err := nl.ParseRouteAttr(b[answerSize:])
+	s.Inode = binary.NativeEndian.Uint32(b[inodeOffset:])
+	s.pending = binary.NativeEndian.Uint64(b[queuesOffset:]) != 0 // covers both queues
+	attrs, err := nl.ParseRouteAttr(b[diagMsgSize:])
 	if err != nil {
-		return Socket{}, fmt.Errorf("read what the kernel says of a socket: %w", err)
+		return Socket{}, fmt.Errorf("parse inet_diag attributes: %w", err)
 	}
 	for _, a := range attrs {
 		switch a.Attr.Type {
@@ -108,15 +107,15 @@ func parse(b []byte) (Socket, error) {
 				s.Cgroup = binary.NativeEndian.Uint64(a.Value)
 			}
 		case netlink.INET_DIAG_INFO:
-			s.sent = age(a.Value, unsafe.Offsetof(unix.TCPInfo{}.Last_data_sent))
-			s.received = age(a.Value, unsafe.Offsetof(unix.TCPInfo{}.Last_data_recv))
+			s.sent = readMillis(a.Value, unsafe.Offsetof(unix.TCPInfo{}.Last_data_sent))
+			s.received = readMillis(a.Value, unsafe.Offsetof(unix.TCPInfo{}.Last_data_recv))
 		}
 	}
 	return s, nil
 }
 
-// age reads a number of milliseconds.
-func age(info []byte, at uintptr) time.Duration {
+// readMillis decodes a duration field of tcp_info.
+func readMillis(info []byte, at uintptr) time.Duration {
 	if len(info) < int(at)+4 {
 		return 0
 	}

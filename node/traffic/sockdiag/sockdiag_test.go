@@ -12,91 +12,91 @@ import (
 	"trivet/internal/netns/netnstest"
 )
 
-// pod is a pod with a listener for both families, and who visits it.
+// pod is a namespace with a dual-stack listener, linked to a downstream namespace.
 type pod struct {
-	ns, visitor *netns.Handle
-	end         netnstest.End
-	ln          *net.TCPListener
+	ns, downstream *netns.Handle
+	end            netnstest.End
+	ln             *net.TCPListener
 }
 
 func newPod(t *testing.T) pod {
 	t.Helper()
 	netnstest.Require(t)
-	visitor, inside := netnstest.New(t), netnstest.New(t)
-	_, end := netnstest.Connect(t, visitor, inside)
+	downstream, inside := netnstest.New(t), netnstest.New(t)
+	_, end := netnstest.Connect(t, downstream, inside)
 	ln, err := netns.Listen(t.Context(), inside.NS, "tcp", ":8080")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { ln.Close() })
-	return pod{inside.NS, visitor.NS, end, ln}
+	return pod{inside.NS, downstream.NS, end, ln}
 }
 
 // connect returns both ends of a connection.
-func (p pod) connect(t *testing.T, from *netns.Handle, to netip.Addr) (visitor, app net.Conn) {
+func (p pod) connect(t *testing.T, from *netns.Handle, to netip.Addr) (downstream, app net.Conn) {
 	t.Helper()
-	visitor, err := netns.Dial(t.Context(), from, "tcp", netip.AddrPortFrom(to, 8080).String(), nil)
+	downstream, err := netns.Dial(t.Context(), from, "tcp", netip.AddrPortFrom(to, 8080).String(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { visitor.Close() })
+	t.Cleanup(func() { downstream.Close() })
 	app, err = p.ln.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { app.Close() })
-	return visitor, app
+	return downstream, app
 }
 
-func TestConnectionsOfOthersAreListedAndEnded(t *testing.T) {
+func TestConnectionsAndDestroy(t *testing.T) {
 	p := newPod(t)
-	visitors := make(map[netip.AddrPort]net.Conn)
+	conns := make(map[netip.AddrPort]net.Conn)
 	for _, to := range []netip.Addr{p.end.V4, p.end.V6} {
-		visitor, app := p.connect(t, p.visitor, to)
-		p.connect(t, p.ns, to) // the pod's own
-		// A question and its answer: now nothing is owed.
+		downstream, app := p.connect(t, p.downstream, to)
+		p.connect(t, p.ns, to) // pod-local
+		// Complete one request and response.
 		buf := make([]byte, 1)
-		for _, way := range [][2]net.Conn{{visitor, app}, {app, visitor}} {
-			if _, err := way[0].Write(buf); err != nil {
+		for _, pair := range [][2]net.Conn{{downstream, app}, {app, downstream}} {
+			if _, err := pair[0].Write(buf); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := io.ReadFull(way[1], buf); err != nil {
+			if _, err := io.ReadFull(pair[1], buf); err != nil {
 				t.Fatal(err)
 			}
 		}
-		visitors[visitor.LocalAddr().(*net.TCPAddr).AddrPort()] = visitor
+		conns[downstream.LocalAddr().(*net.TCPAddr).AddrPort()] = downstream
 	}
 	open, err := Connections(p.ns, 8080)
 	if err != nil || len(open) != 2 {
-		t.Fatalf("%v (%v), want the two of others", open, err)
+		t.Fatalf("Connections() = %v, %v; want the two inbound ones", open, err)
 	}
 	for _, s := range open { // in any order
-		visitor := visitors[s.Remote]
-		if visitor == nil || s.Inode == 0 {
-			t.Fatalf("%+v, want one of %v", s, visitors)
+		downstream := conns[s.Remote]
+		if downstream == nil || s.Inode == 0 {
+			t.Fatalf("%+v, want one of %v", s, conns)
 		}
 		if err := Destroy(p.ns, s); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := visitor.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("visitor sees %v, want a reset", err)
+		if _, err := downstream.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("Read() = %v, want a reset", err)
 		}
 		if err := Destroy(p.ns, s); err != nil {
-			t.Errorf("a second time: %v", err)
+			t.Errorf("second Destroy() = %v, want nil", err)
 		}
 	}
 	if open, err := Connections(p.ns, 8080); err != nil || len(open) != 0 {
-		t.Errorf("%v (%v) are left", open, err)
+		t.Errorf("Connections() = %v, %v; want none", open, err)
 	}
 }
 
-func TestConnectionThatOwesAnAnswerIsNotIdle(t *testing.T) {
+func TestPendingRequestIsNotIdle(t *testing.T) {
 	p := newPod(t)
-	visitor, app := p.connect(t, p.visitor, p.end.V4)
-	if _, err := visitor.Write([]byte("question")); err != nil {
+	downstream, app := p.connect(t, p.downstream, p.end.V4)
+	if _, err := downstream.Write([]byte("question")); err != nil {
 		t.Fatal(err)
 	}
-	// Unread, it waits in the kernel.
+	// The request is still unread.
 	open, err := Connections(p.ns, 8080)
 	if err != nil || len(open) != 1 || open[0].Idle() != 0 {
 		t.Errorf("%+v (%v), want one that is not idle", open, err)
@@ -114,7 +114,7 @@ func TestListenerIsFound(t *testing.T) {
 			t.Errorf("%v: %+v, %v", ip, s, err)
 		}
 	}
-	if s, err := Listener(p.ns, netip.AddrPortFrom(p.end.V4, 8081)); !errors.Is(err, ErrNobody) {
-		t.Errorf("where nobody listens: %+v, %v", s, err)
+	if s, err := Listener(p.ns, netip.AddrPortFrom(p.end.V4, 8081)); !errors.Is(err, ErrNoListener) {
+		t.Errorf("Listener() = %+v, %v; want ErrNoListener", s, err)
 	}
 }

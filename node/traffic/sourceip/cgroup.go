@@ -10,11 +10,11 @@ import (
 	"trivet/internal/cgroup"
 )
 
-// hooks are the programs on one cgroup.
-type hooks []link.Link
+// cgroupLinks are the program links on one cgroup.
+type cgroupLinks []link.Link
 
-// hook attaches the programs beside those that others have there.
-func (k *kernel) hook(id uint64) (h hooks, err error) {
+// attachCgroup attaches the programs to a cgroup, alongside any existing ones.
+func (k *objects) attachCgroup(id uint64) (h cgroupLinks, err error) {
 	dir, err := cgroup.Open(id)
 	if err != nil {
 		return nil, err
@@ -32,10 +32,10 @@ func (k *kernel) hook(id uint64) (h hooks, err error) {
 	return h, nil
 }
 
-func (h hooks) close() error {
-	var problems []error
+func (h cgroupLinks) close() error {
+	var errs []error
 	for _, l := range h {
-		problems = append(problems, l.Close())
+		errs = append(errs, l.Close())
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }

@@ -17,62 +17,61 @@ import (
 	"trivet/internal/netns"
 )
 
-// attempts is how many source ports are tried for one connection. The next ones are
-// those that were used longest ago, so that more would hardly help.
-const attempts = 16
+// maxPortAttempts limits the source ports tried per connection. Ports are used
+// round-robin, so more attempts would rarely help.
+const maxPortAttempts = 16
 
-// errTaken says that the connection would have the addresses of another one.
-var errTaken = errors.New("all source ports that were tried are taken")
+// errPortInUse reports a collision with another connection's addresses.
+var errPortInUse = errors.New("no free source port")
 
-// Dial connects from the pod to an address of its own, where the app sees the
-// visitor as its peer. The error is a *Hidden if it would not; nothing has reached
-// the app then.
+// Dial connects to app from inside the pod, so that the application sees original
+// as the peer address. If that is impossible it returns an *Error without having
+// connected.
 //
-// The source port has to be known before the app can accept, so that it is chosen
-// here and not by connect.
-func (n *Names) Dial(ctx context.Context, app, visitor netip.AddrPort) (net.Conn, error) {
-	if app.Addr().Is4() != visitor.Addr().Is4() {
-		return nil, hidden(ReasonUnsupported, fmt.Errorf("%v and %v are of different families", visitor, app))
+// Dial chooses the source port itself, because the mapping must exist before the
+// application can accept.
+func (n *Rewriter) Dial(ctx context.Context, app, original netip.AddrPort) (net.Conn, error) {
+	if app.Addr().Is4() != original.Addr().Is4() {
+		return nil, newError(ReasonUnsupported, fmt.Errorf("%v and %v have different address families", original, app))
 	}
-	for range attempts {
-		conn, err := n.attempt(ctx, app, visitor)
-		if err == nil || !errors.Is(err, errTaken) {
+	for range maxPortAttempts {
+		conn, err := n.tryDial(ctx, app, original)
+		if err == nil || !errors.Is(err, errPortInUse) {
 			return conn, err
 		}
 	}
-	return nil, hidden(ReasonLimit, errTaken)
+	return nil, newError(ReasonLimit, errPortInUse)
 }
 
-func (n *Names) attempt(ctx context.Context, app, visitor netip.AddrPort) (net.Conn, error) {
+func (n *Rewriter) tryDial(ctx context.Context, app, original netip.AddrPort) (net.Conn, error) {
 	source := netip.AddrPortFrom(app.Addr(), n.ports.next())
-	ours := connectionOf(source, app)
-	named := false
+	key := connectionOf(source, app)
+	mapped := false
 	conn, err := netns.Dial(ctx, n.ns, "tcp", app.String(), func(_, _ string, c syscall.RawConn) error {
-		if named {
-			return errTaken // the dialer tries again what cannot be
+		if mapped {
+			return errPortInUse // net.Dialer retries EADDRNOTAVAIL, which cannot help here
 		}
 		if err := bind(c, source); err != nil {
 			return err
 		}
-		err := n.name(ours, visitor)
-		named = err == nil
+		err := n.addMapping(key, original)
+		mapped = err == nil
 		return err
 	})
 	if err != nil {
-		if named {
-			n.forget(ours)
+		if mapped {
+			n.removeMapping(key)
 		}
-		// Bound, it can only be that there has just been such a connection.
-		if named && errors.Is(err, unix.EADDRNOTAVAIL) {
-			err = errTaken
+		// After a successful bind, this means that the addresses are in TIME_WAIT.
+		if mapped && errors.Is(err, unix.EADDRNOTAVAIL) {
+			err = errPortInUse
 		}
 		return nil, err
 	}
-	return &namedConn{TCPConn: conn.(*net.TCPConn), forget: sync.OnceFunc(func() { n.forget(ours) })}, nil
+	return &mappedConn{TCPConn: conn.(*net.TCPConn), removeMapping: sync.OnceFunc(func() { n.removeMapping(key) })}, nil
 }
 
-// bind gives a socket its address and port. Others may have the port, for other
-// connections.
+// bind binds the socket to source with SO_REUSEADDR.
 func bind(c syscall.RawConn, source netip.AddrPort) error {
 	sa, err := netns.Sockaddr(source)
 	if err != nil {
@@ -87,7 +86,7 @@ func bind(c syscall.RawConn, source netip.AddrPort) error {
 		return err
 	}
 	if errors.Is(bindErr, unix.EADDRINUSE) {
-		return errTaken
+		return errPortInUse
 	}
 	if bindErr != nil {
 		return fmt.Errorf("bind source %v: %w", source, bindErr)
@@ -95,28 +94,28 @@ func bind(c syscall.RawConn, source netip.AddrPort) error {
 	return nil
 }
 
-// namedConn is a connection whose visitor is forgotten when it is closed.
-type namedConn struct {
+// mappedConn removes its mapping when it is closed.
+type mappedConn struct {
 	*net.TCPConn
-	forget func()
+	removeMapping func()
 }
 
 // Close closes the connection.
-func (c *namedConn) Close() error {
-	defer c.forget()
+func (c *mappedConn) Close() error {
+	defer c.removeMapping()
 	return c.TCPConn.Close()
 }
 
-// ports goes round the upper half of the source ports that a pod has. The lower one
-// stays the app's: connect does not choose a port that somebody has bound, not even for
-// the minute after its connection has ended.
-type ports struct {
+// A portRange cycles through the upper half of a pod's ephemeral ports. The lower
+// half is left to the application, because connect skips explicitly bound ports,
+// even in TIME_WAIT.
+type portRange struct {
 	first, count uint32
 	last         atomic.Uint32
 }
 
-// read finds the ports.
-func (p *ports) read(ns *netns.Handle) error {
+// read initializes p from the ip_local_port_range of ns.
+func (p *portRange) read(ns *netns.Handle) error {
 	return ns.Do(func() error {
 		const path = "/proc/sys/net/ipv4/ip_local_port_range"
 		text, err := os.ReadFile(path)
@@ -125,7 +124,7 @@ func (p *ports) read(ns *netns.Handle) error {
 		}
 		var first, last uint32
 		if _, err := fmt.Sscan(string(text), &first, &last); err != nil || first == 0 || last < first || last > 65535 {
-			return fmt.Errorf("%s says %q: %w", path, text, err)
+			return fmt.Errorf("parse %s: invalid range %q: %w", path, text, err)
 		}
 		p.count = (last - first + 2) / 2
 		p.first = last - p.count + 1
@@ -134,4 +133,4 @@ func (p *ports) read(ns *netns.Handle) error {
 	})
 }
 
-func (p *ports) next() uint16 { return uint16(p.first + p.last.Add(1)%p.count) }
+func (p *portRange) next() uint16 { return uint16(p.first + p.last.Add(1)%p.count) }

@@ -16,147 +16,145 @@ import (
 	"trivet/node/traffic/sockdiag"
 )
 
-// maxCgroups is how many cgroups of one pod have the programs at a time. A
-// container that starts again is in another one; those that are gone cost two
-// descriptors each until then.
+// maxCgroups limits the attached cgroups per pod. Each container restart adds one,
+// at two descriptors each.
 const maxCgroups = 16
 
-// Reasons of a Hidden, for metrics.
+// Values of Error.Reason, which are also metric labels.
 const (
-	// ReasonUnsupported: the kernel, or somebody else's program, is in the way.
+	// ReasonUnsupported means that the programs cannot be loaded or attached.
 	ReasonUnsupported = "unsupported"
-	// ReasonNoCgroup: the app has no cgroup (version 2) of its own.
+	// ReasonNoCgroup means that the application is in the root of the cgroup v2
+	// hierarchy.
 	ReasonNoCgroup = "no_cgroup"
-	// ReasonLimit: too many connections of the pod are passed on at once.
+	// ReasonLimit means that source ports or map entries are exhausted.
 	ReasonLimit = "limit"
-	// ReasonNoNamespace: the app is reached from outside its pod.
+	// ReasonNoNamespace means that the node connects from outside the pod.
 	ReasonNoNamespace = "outside"
 )
 
-// Reasons lists them all.
+// Reasons returns all values of Error.Reason.
 func Reasons() []string {
 	return []string{ReasonUnsupported, ReasonNoCgroup, ReasonLimit, ReasonNoNamespace}
 }
 
-// Hidden says why an app cannot be shown its visitors.
-type Hidden struct {
+// An Error explains why a source address cannot be preserved.
+type Error struct {
 	Reason string
 	Err    error
 }
 
-// Error returns the cause.
-func (h *Hidden) Error() string {
-	return "the app cannot be shown its visitors' addresses: " + h.Err.Error()
+func (h *Error) Error() string {
+	return "source IP addresses are not preserved: " + h.Err.Error()
 }
 
 // Unwrap returns the cause.
-func (h *Hidden) Unwrap() error { return h.Err }
+func (h *Error) Unwrap() error { return h.Err }
 
-func hidden(reason string, err error) *Hidden { return &Hidden{Reason: reason, Err: err} }
+func newError(reason string, err error) *Error { return &Error{Reason: reason, Err: err} }
 
-// Names shows the apps in one pod their visitors.
-type Names struct {
+// A Rewriter preserves source addresses in one pod. It is safe for concurrent use.
+type Rewriter struct {
 	ns    *netns.Handle
-	ports ports
+	ports portRange
 
-	mu     sync.Mutex
-	kernel *kernel          // guarded by mu; nil when closed
-	hooked map[uint64]hooks // guarded by mu; by cgroup
-	order  []uint64         // guarded by mu; the oldest first
+	mu      sync.Mutex
+	objects *objects               // guarded by mu; nil when closed
+	links   map[uint64]cgroupLinks // guarded by mu; by cgroup
+	order   []uint64               // guarded by mu; the oldest first
 }
 
-// New makes Names for the pod with this network namespace, which stays the
-// caller's and has to be open for as long. It returns a *Hidden where the kernel
-// cannot do it.
-func New(ns *netns.Handle) (*Names, error) {
+// New returns a Rewriter for ns, which the caller must keep open. It returns an
+// *Error if the kernel lacks support.
+func New(ns *netns.Handle) (*Rewriter, error) {
 	k, err := load(ns)
 	if err != nil {
-		return nil, hidden(ReasonUnsupported, err)
+		return nil, newError(ReasonUnsupported, err)
 	}
-	n := &Names{ns: ns, kernel: k, hooked: map[uint64]hooks{}}
+	n := &Rewriter{ns: ns, objects: k, links: map[uint64]cgroupLinks{}}
 	if err := n.ports.read(ns); err != nil {
 		return nil, errors.Join(err, n.Close())
 	}
 	return n, nil
 }
 
-// Close takes the programs back. What is open shows the pod's address then.
-func (n *Names) Close() error {
+// Close detaches the programs. Open connections then show the pod's address.
+func (n *Rewriter) Close() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.kernel == nil {
+	if n.objects == nil {
 		return nil
 	}
-	problems := []error{n.kernel.close()}
-	for _, h := range n.hooked {
-		problems = append(problems, h.close())
+	errs := []error{n.objects.close()}
+	for _, h := range n.links {
+		errs = append(errs, h.close())
 	}
-	n.kernel, n.hooked, n.order = nil, nil, nil
-	return errors.Join(problems...)
+	n.objects, n.links, n.order = nil, nil, nil
+	return errors.Join(errs...)
 }
 
-// Prepare makes sure that whatever listens at an address of the pod can be shown
-// its visitors, and returns a *Hidden if it cannot. Nobody may listen there: that
-// is sockdiag.ErrNobody.
-func (n *Names) Prepare(app netip.AddrPort) error {
+// Prepare attaches the programs to the cgroup of the listener at app. It returns
+// sockdiag.ErrNoListener if there is none, and an *Error if rewriting is
+// impossible.
+func (n *Rewriter) Prepare(app netip.AddrPort) error {
 	s, err := sockdiag.Listener(n.ns, app)
 	switch {
-	case errors.Is(err, sockdiag.ErrNobody):
+	case errors.Is(err, sockdiag.ErrNoListener):
 		return err
 	case err != nil:
-		return hidden(ReasonUnsupported, err)
+		return newError(ReasonUnsupported, err)
 	case s.Cgroup <= cgroup.RootID:
-		return hidden(ReasonNoCgroup, errors.New("it runs in the root of the cgroup hierarchy (version 2)"))
+		return newError(ReasonNoCgroup, errors.New("the application runs in the root cgroup"))
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.kernel == nil {
+	if n.objects == nil {
 		return os.ErrClosed
 	}
-	if n.hooked[s.Cgroup] != nil {
+	if n.links[s.Cgroup] != nil {
 		return nil
 	}
-	h, err := n.kernel.hook(s.Cgroup)
+	h, err := n.objects.attachCgroup(s.Cgroup)
 	if err != nil {
-		return hidden(ReasonUnsupported, err)
+		return newError(ReasonUnsupported, err)
 	}
-	n.hooked[s.Cgroup], n.order = h, append(n.order, s.Cgroup)
+	n.links[s.Cgroup], n.order = h, append(n.order, s.Cgroup)
 	if len(n.order) <= maxCgroups {
 		return nil
 	}
 	oldest := n.order[0]
 	n.order = slices.Delete(n.order, 0, 1)
-	gone := n.hooked[oldest]
-	delete(n.hooked, oldest)
-	return gone.close()
+	evicted := n.links[oldest]
+	delete(n.links, oldest)
+	return evicted.close()
 }
 
-// name has a connection of ours to an app show a visitor. It returns errTaken when there
-// is such a connection.
-func (n *Names) name(c connection, visitor netip.AddrPort) error {
-	err := n.withMap(func(m *ebpf.Map) error { return m.Update(c, shownAs(visitor), ebpf.UpdateNoExist) })
+// addMapping makes c appear to come from original. It returns errPortInUse if c is
+// already mapped.
+func (n *Rewriter) addMapping(c connection, original netip.AddrPort) error {
+	err := n.withMap(func(m *ebpf.Map) error { return m.Update(c, newSourceEntry(original), ebpf.UpdateNoExist) })
 	if errors.Is(err, ebpf.ErrKeyExist) {
-		return errTaken
+		return errPortInUse
 	}
 	if errors.Is(err, unix.E2BIG) {
-		return hidden(ReasonLimit, errors.New("too many of them are there at once"))
+		return newError(ReasonLimit, errors.New("too many connections"))
 	}
 	if err != nil {
-		return fmt.Errorf("name a visitor: %w", err)
+		return fmt.Errorf("add source address mapping: %w", err)
 	}
 	return nil
 }
 
-// forget is the reverse of name. It fails when everything is forgotten already.
-func (n *Names) forget(c connection) {
+// removeMapping undoes addMapping. It can fail only after Close.
+func (n *Rewriter) removeMapping(c connection) {
 	_ = n.withMap(func(m *ebpf.Map) error { return m.Delete(c) })
 }
 
-func (n *Names) withMap(fn func(*ebpf.Map) error) error {
+func (n *Rewriter) withMap(fn func(*ebpf.Map) error) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.kernel == nil {
+	if n.objects == nil {
 		return os.ErrClosed
 	}
-	return fn(n.kernel.Visitors)
+	return fn(n.objects.Sources)
 }

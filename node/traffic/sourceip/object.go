@@ -19,23 +19,23 @@ import (
 //go:embed visitor.bpf.o
 var object []byte
 
-// cookieVariable is where the object has the pod's namespace.
+// cookieVariable restricts the programs to the pod's network namespace.
 const cookieVariable = "netns_cookie"
 
-// kernel is the loaded object.
-type kernel struct {
-	Peer4    *ebpf.Program `ebpf:"trivet_peer4"`
-	Peer6    *ebpf.Program `ebpf:"trivet_peer6"`
-	Visitors *ebpf.Map     `ebpf:"trivet_visitors"`
+// objects holds the loaded programs and map.
+type objects struct {
+	Peer4   *ebpf.Program `ebpf:"trivet_peer4"`
+	Peer6   *ebpf.Program `ebpf:"trivet_peer6"`
+	Sources *ebpf.Map     `ebpf:"trivet_visitors"`
 }
 
-func load(ns *netns.Handle) (*kernel, error) {
+func load(ns *netns.Handle) (*objects, error) {
 	if err := rlimit.RemoveMemlock(); err != nil {
 		return nil, err
 	}
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
-		return nil, fmt.Errorf("read the programs: %w", err)
+		return nil, fmt.Errorf("parse BPF object: %w", err)
 	}
 	cookie, err := cookieOf(ns)
 	if err != nil {
@@ -44,19 +44,18 @@ func load(ns *netns.Handle) (*kernel, error) {
 	if err := spec.Variables[cookieVariable].Set(cookie); err != nil {
 		return nil, fmt.Errorf("set %s: %w", cookieVariable, err)
 	}
-	k := &kernel{}
+	k := &objects{}
 	if err := spec.LoadAndAssign(k, nil); err != nil {
-		return nil, fmt.Errorf("load the programs: %w", err)
+		return nil, fmt.Errorf("load getpeername programs: %w", err)
 	}
 	return k, nil
 }
 
-func (k *kernel) close() error {
-	return errors.Join(k.Peer4.Close(), k.Peer6.Close(), k.Visitors.Close())
+func (k *objects) close() error {
+	return errors.Join(k.Peer4.Close(), k.Peer6.Close(), k.Sources.Close())
 }
 
-// cookieOf returns what programs know a namespace by; 0 where the kernel does not
-// tell (before Linux 5.14).
+// cookieOf returns the namespace's cookie, or 0 before Linux 5.14.
 func cookieOf(ns *netns.Handle) (cookie uint64, err error) {
 	err = ns.Do(func() error {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
@@ -73,7 +72,8 @@ func cookieOf(ns *netns.Handle) (cookie uint64, err error) {
 	return cookie, err
 }
 
-// connection is struct connection of the object: one of ours as the app has it.
+// connection mirrors the program's struct connection: a forwarded connection from
+// the application's point of view.
 type connection struct {
 	Peer, Local [16]byte
 	PeerPort    [2]byte // network byte order
@@ -81,27 +81,27 @@ type connection struct {
 	Family      uint32
 }
 
-// connectionOf describes the connection from one of our sockets to the app.
-func connectionOf(ours, app netip.AddrPort) connection {
-	c := connection{PeerPort: bigEndian(ours.Port()), LocalPort: app.Port(), Family: unix.AF_INET6}
+// connectionOf returns the map key for a connection from local to app.
+func connectionOf(local, app netip.AddrPort) connection {
+	c := connection{PeerPort: bigEndian(local.Port()), LocalPort: app.Port(), Family: unix.AF_INET6}
 	if app.Addr().Is4() {
 		c.Family = unix.AF_INET
 	}
-	copy(c.Peer[:], ours.Addr().AsSlice())
+	copy(c.Peer[:], local.Addr().AsSlice())
 	copy(c.Local[:], app.Addr().AsSlice())
 	return c
 }
 
-// shown is struct visitor of the object.
-type shown struct {
+// sourceEntry mirrors the program's struct source.
+type sourceEntry struct {
 	Addr [16]byte
 	Port [2]byte // network byte order
 	_    [2]byte
 }
 
-func shownAs(visitor netip.AddrPort) shown {
-	s := shown{Port: bigEndian(visitor.Port())}
-	copy(s.Addr[:], visitor.Addr().AsSlice())
+func newSourceEntry(original netip.AddrPort) sourceEntry {
+	s := sourceEntry{Port: bigEndian(original.Port())}
+	copy(s.Addr[:], original.Addr().AsSlice())
 	return s
 }
 

@@ -12,8 +12,7 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
-// TestObjectIsWhatItsSourceCompilesTo builds the object again and compares bytes.
-func TestObjectIsWhatItsSourceCompilesTo(t *testing.T) {
+func TestObjectIsUpToDate(t *testing.T) {
 	for _, tool := range []string{"clang-14", "llvm-strip-14"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skipf("the object is only reproducible with LLVM 14: %v", err)
@@ -28,31 +27,30 @@ func TestObjectIsWhatItsSourceCompilesTo(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, object) {
-		t.Error("visitor.bpf.o differs from what bpf/build.sh makes; run it and commit the result")
+		t.Error("sourceip.bpf.o is out of date; run bpf/build.sh")
 	}
 }
 
-// TestGoAgreesWithC holds the layouts that are written out twice together.
-func TestGoAgreesWithC(t *testing.T) {
+func TestLayoutsMatchC(t *testing.T) {
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
 		t.Fatal(err)
 	}
 	m := spec.Maps["trivet_visitors"]
 	var c connection
-	offsets(t, m.Key, unsafe.Sizeof(c), map[string]uintptr{
+	checkOffsets(t, m.Key, unsafe.Sizeof(c), map[string]uintptr{
 		"peer": unsafe.Offsetof(c.Peer), "local": unsafe.Offsetof(c.Local), "peer_port": unsafe.Offsetof(c.PeerPort),
 		"local_port": unsafe.Offsetof(c.LocalPort), "family": unsafe.Offsetof(c.Family),
 	})
-	var s shown
-	offsets(t, m.Value, unsafe.Sizeof(s), map[string]uintptr{"addr": unsafe.Offsetof(s.Addr), "port": unsafe.Offsetof(s.Port)})
+	var s sourceEntry
+	checkOffsets(t, m.Value, unsafe.Sizeof(s), map[string]uintptr{"addr": unsafe.Offsetof(s.Addr), "port": unsafe.Offsetof(s.Port)})
 }
 
-func offsets(t *testing.T, typ btf.Type, size uintptr, want map[string]uintptr) {
+func checkOffsets(t *testing.T, typ btf.Type, size uintptr, want map[string]uintptr) {
 	t.Helper()
 	s, ok := btf.As[*btf.Struct](typ)
 	if !ok {
-		t.Fatalf("%v is no struct", typ)
+		t.Fatalf("%v is not a struct", typ)
 	}
 	if uintptr(s.Size) != size || len(s.Members) != len(want) {
 		t.Errorf("%v has %d bytes and %d members, want %d and %d", s, s.Size, len(s.Members), size, len(want))

@@ -21,25 +21,24 @@ import (
 	"trivet/node/traffic/udp"
 )
 
-// Options of an attachment. The zero value is the usual one.
+// Options configures the attachment of a kernel backend.
 type Options struct {
-	// StaleAfter is how old the heartbeat may be before connections go to the
-	// app; zero means DefaultStaleAfter.
+	// StaleAfter is the heartbeat age at which sk_lookup stops stealing. Zero means
+	// DefaultStaleAfter.
 	StaleAfter time.Duration
-	// AllowHost permits the machine's own network namespace, where a wildcard
-	// key takes the port of every process of the machine.
+	// AllowHost permits attaching to the host's network namespace, where a wildcard
+	// key affects every process.
 	AllowHost bool
 }
 
-// Attachment is the kernel's side of stealing in one network namespace: a
-// listener and a socket for datagrams there, the program that steers to them, and
-// the link that keeps the program in place. The holder owns it. Nothing is armed
-// by it.
+// An Attachment holds the kernel objects for one network namespace: a TCP listener,
+// a UDP socket, and the link of the program that steers traffic to them. The
+// supervisor owns it. It is safe for concurrent use.
 type Attachment struct {
 	ns        *netns.Handle
 	listener  *net.TCPListener
 	datagrams *os.File
-	ports     table
+	ports     keyTable
 	stats     *bpfMap
 	beat      *Beat
 
@@ -47,10 +46,8 @@ type Attachment struct {
 	link link.Link // nil when closed; guarded by mu
 }
 
-// Attach makes the listener in the namespace and attaches the program. Neither
-// ns nor beat passes into the attachment: the caller may close them once it
-// returned. It refuses the machine's own namespace (ErrHostNetwork) unless the
-// options allow it, and returns *ErrUnsupported when the machine cannot do it.
+// Attach attaches the program to ns with no keys armed. The caller may close ns and
+// beat afterwards. Errors include steal.ErrHostNetwork and *steal.UnsupportedError.
 func Attach(ns *netns.Handle, beat *Beat, opts Options) (*Attachment, error) {
 	if opts.StaleAfter == 0 {
 		opts.StaleAfter = DefaultStaleAfter
@@ -59,7 +56,7 @@ func Attach(ns *netns.Handle, beat *Beat, opts Options) (*Attachment, error) {
 		return nil, fmt.Errorf("attach to %v: negative StaleAfter %v", ns, opts.StaleAfter)
 	}
 	if !opts.AllowHost {
-		if err := refuseHost(ns); err != nil {
+		if err := RejectHost(ns); err != nil {
 			return nil, err
 		}
 	}
@@ -71,8 +68,7 @@ func Attach(ns *netns.Handle, beat *Beat, opts Options) (*Attachment, error) {
 	return a, nil
 }
 
-// attach fills a; the link comes last, so that the program never runs without
-// a listener.
+// attach creates the link last, so that the program never runs without a listener.
 func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts Options) (err error) {
 	f, err := ns.File()
 	if err != nil {
@@ -84,89 +80,86 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts Options) (err err
 	if a.beat, err = beat.clone(); err != nil {
 		return err
 	}
-	if a.listener, err = listen(a.ns); err != nil {
+	if a.listener, err = Listen(a.ns); err != nil {
 		return err
 	}
 	if a.datagrams, err = udp.Bind(a.ns); err != nil {
 		return err
 	}
-	k, err := load(beat, opts.StaleAfter)
+	k, err := loadObjects(beat, opts.StaleAfter)
 	if err != nil {
 		return err
 	}
 	a.ports.m, a.stats = &bpfMap{m: k.Ports}, &bpfMap{m: k.Stats}
-	// The program keeps its maps and the link will keep the program.
+	// The link keeps the program alive, and the program its maps.
 	defer k.Program.Close()
 	defer k.Sockets.Close()
 	for slot, socket := range map[uint32]syscall.Conn{listenerSlot: a.listener, datagramSlot: a.datagrams} {
-		if err := give(k.Sockets, slot, socket); err != nil {
+		if err := putSocket(k.Sockets, slot, socket); err != nil {
 			return err
 		}
 	}
 	return a.ns.WithFD(func(fd int) error {
 		l, err := link.AttachNetNs(fd, k.Program)
 		if err != nil {
-			return fmt.Errorf("attach steal program: %w", unsupported("sk_lookup links", err))
+			return fmt.Errorf("attach steal program: %w", WrapUnsupported("sk_lookup links", err))
 		}
 		a.link = l
 		return nil
 	})
 }
 
-// listen makes the listener: one socket for both families, or for IPv4 alone
-// where the kernel was started without IPv6.
-func listen(ns *netns.Handle) (*net.TCPListener, error) {
+// Listen opens a dual-stack listener on a free port in ns, or an IPv4 listener if
+// the kernel has no IPv6.
+func Listen(ns *netns.Handle) (*net.TCPListener, error) {
 	ln, err := netns.Listen(context.Background(), ns, "tcp", ":0")
 	if errors.Is(err, unix.EAFNOSUPPORT) {
 		ln, err = netns.Listen(context.Background(), ns, "tcp4", ":0")
 	}
-	return ln, unsupported("entering network namespaces", err)
+	return ln, WrapUnsupported("entering network namespaces", err)
 }
 
-// refuseHost returns an error when ns is the namespace of this process or of
-// the machine's first one. Where the kernel hides the first process from this
-// one (no CAP_SYS_PTRACE over it, hidepid), or shows it the first one of a
-// container, only the former can be told; it is the machine's own wherever the
-// node is deployed as documented.
-func refuseHost(ns *netns.Handle) error {
-	own, err := netns.Current()
+// RejectHost returns steal.ErrHostNetwork if ns is the namespace of this process or
+// of the host's init. The second check is skipped if init is not visible (hidepid,
+// no CAP_SYS_PTRACE, or a PID namespace); a node deployed as documented runs on the
+// host network anyway.
+func RejectHost(ns *netns.Handle) error {
+	self, err := netns.Current()
 	if err != nil {
-		return fmt.Errorf("tell %v from the machine's own namespace: %w", ns, err)
+		return fmt.Errorf("compare %v with the host namespace: %w", ns, err)
 	}
-	defer own.Close()
-	first, err := netns.Open("/proc/1/ns/net")
+	defer self.Close()
+	initNS, err := netns.Open("/proc/1/ns/net")
 	switch {
-	case err == nil && !amongAllProcesses():
-		first.Close()
-		first = own
+	case err == nil && !inInitialPIDNamespace():
+		initNS.Close()
+		initNS = self
 	case err == nil:
-		defer first.Close()
+		defer initNS.Close()
 	case errors.Is(err, os.ErrPermission), errors.Is(err, os.ErrNotExist):
-		first = own
+		initNS = self
 	default:
-		return fmt.Errorf("tell %v from the machine's own namespace: %w", ns, err)
+		return fmt.Errorf("compare %v with the host namespace: %w", ns, err)
 	}
-	if ns.ID() != own.ID() && ns.ID() != first.ID() {
+	if ns.ID() != self.ID() && ns.ID() != initNS.ID() {
 		return nil
 	}
 	return errs.New(codes.FailedPrecondition, "HOST_NETWORK", "attach to %v: %w", ns, ErrHostNetwork).
-		WithHint("set hostNetwork: true in the workload source to steal from the whole machine's ports")
+		WithHint("set hostNetwork: true in the workload source to intercept host ports")
 }
 
-// initialPIDNamespace is the inode of the machine's first process namespace,
-// the same on all machines (PROC_PID_INIT_INO in include/linux/proc_ns.h).
+// initialPIDNamespace is PROC_PID_INIT_INO from include/linux/proc_ns.h.
 const initialPIDNamespace = "pid:[4026531836]"
 
-// amongAllProcesses tells whether process 1 is the machine's first one, and not
-// that of a container whose process namespace the node shares. When the kernel
-// does not say, it is taken for the machine's.
-func amongAllProcesses() bool {
+// inInitialPIDNamespace reports whether PID 1 is the host's init. It assumes so if
+// /proc is unreadable.
+func inInitialPIDNamespace() bool {
 	ns, err := os.Readlink("/proc/self/ns/pid")
 	return err != nil || ns == initialPIDNamespace
 }
 
-// give puts a socket where the program finds it.
-func give(sockets *ebpf.Map, slot uint32, socket syscall.Conn) error {
+// putSocket stores socket in the program's sockmap.
+func putSocket(sockets *ebpf.Map, slot uint32, socket syscall.Conn) error {
 	rc, err := socket.SyscallConn()
 	if err != nil {
 		return err
@@ -176,12 +169,12 @@ func give(sockets *ebpf.Map, slot uint32, socket syscall.Conn) error {
 		return err
 	}
 	if putErr != nil {
-		return fmt.Errorf("give socket %d to the program: %w", slot, unsupported("sockmaps with listeners and UDP sockets", putErr))
+		return fmt.Errorf("store socket in sockmap slot %d: %w", slot, WrapUnsupported("sockmaps with listeners and UDP sockets", putErr))
 	}
 	return nil
 }
 
-// Namespace returns which namespace it is.
+// Namespace returns the ID of the attached network namespace.
 func (a *Attachment) Namespace() netns.ID { return a.ns.ID() }
 
 // ListenerAddr returns the address of the listener in the namespace. Nobody
@@ -193,7 +186,7 @@ func (a *Attachment) ListenerAddr() netip.AddrPort {
 // ArmedKeys returns what the traffic processes armed.
 func (a *Attachment) ArmedKeys() ([]Key, error) { return a.ports.keys() }
 
-// Stats returns what became of connections since Attach.
+// Stats returns the counters accumulated since Attach.
 func (a *Attachment) Stats() (Stats, error) {
 	s, err := readStats(a.stats)
 	if err != nil {
@@ -203,14 +196,12 @@ func (a *Attachment) Stats() (Stats, error) {
 	return s, err
 }
 
-// DisarmAll stops all stealing of new connections; a traffic process can arm
-// again. The holder calls it when no traffic process will come.
+// DisarmAll disarms every key.
 func (a *Attachment) DisarmAll() error { return a.ports.clear() }
 
-// Close gives the namespace back to its app: first nothing is armed, then the
-// program is detached, then the listener closes. Connections that no traffic
-// process accepted are reset by that, unless one still has the listener.
-// Closing twice is an error and harmless.
+// Close disarms all keys, detaches the program and closes the listener. Queued
+// connections are reset unless a Backend still holds the listener. A second call
+// returns an error.
 func (a *Attachment) Close() error {
 	errs := []error{a.DisarmAll(), a.detach(), a.listener.Close(), a.closeRest()}
 	if err := errors.Join(errs...); err != nil {
@@ -231,7 +222,7 @@ func (a *Attachment) detach() error {
 	return l.Close()
 }
 
-// closeRest closes what is left when link and listener are closed.
+// closeRest closes everything but the link and the listener.
 func (a *Attachment) closeRest() error {
 	errs := []error{a.ports.m.close(), a.stats.close()}
 	if a.datagrams != nil {
@@ -246,8 +237,7 @@ func (a *Attachment) closeRest() error {
 	return errors.Join(errs...)
 }
 
-// abandon closes what a failed Attach or Resume had made; its own errors would
-// only hide the first one.
+// abandon cleans up after a failed Attach or Resume, ignoring errors.
 func (a *Attachment) abandon() {
 	_ = a.detach()
 	if a.listener != nil {

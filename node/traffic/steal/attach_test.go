@@ -13,63 +13,63 @@ import (
 	"trivet/internal/netns"
 )
 
-func TestCloseGivesThePodBack(t *testing.T) {
-	r := newRig(t)
-	r.app(t, "tcp", ":8080", "app")
-	answer(t, r.worker.Listener(), "steal")
+func TestCloseStopsStealing(t *testing.T) {
+	r := newFixture(t)
+	r.StartApp(t, "tcp", ":8080", "app")
+	Serve(t, r.backend.Listener(), "steal")
 	r.arm(t, 8080)
-	dsts := []netip.AddrPort{r.v4(8080), r.v6(8080)}
-	stolen := r.visit(t, dsts[0])
-	if got := ask(t, stolen); got != "steal" {
-		t.Fatalf("%s answers", got)
+	dsts := []netip.AddrPort{r.V4(8080), r.V6(8080)}
+	stolen := r.Dial(t, dsts[0])
+	if got := ReadName(t, stolen); got != "steal" {
+		t.Fatalf("unexpected responder %s", got)
 	}
-	// The worker is still there, with its listener and its armed keys.
+	// The backend stays open, with its listener and armed keys.
 	if err := r.att.Close(); err != nil {
 		t.Fatal(err)
 	}
 	for _, dst := range dsts {
-		if got := r.whoAnswers(t, dst); got != "app" {
-			t.Errorf("%v: %s answers", dst, got)
+		if got := r.Responder(t, dst); got != "app" {
+			t.Errorf("%v: unexpected responder %s", dst, got)
 		}
 	}
-	if keys, err := r.worker.ArmedKeys(); err != nil || len(keys) != 0 {
-		t.Errorf("armed %v (%v), want none", keys, err)
+	if keys, err := r.backend.ArmedKeys(); err != nil || len(keys) != 0 {
+		t.Errorf("ArmedKeys() = %v, %v; want none", keys, err)
 	}
-	r.arm(t, 8080) // moves nothing: the program is gone
-	if got := r.whoAnswers(t, dsts[0]); got != "app" {
-		t.Errorf("armed after the close: %s answers", got)
+	r.arm(t, 8080) // no effect: the program is detached
+	if got := r.Responder(t, dsts[0]); got != "app" {
+		t.Errorf("responder after Close = %s, want app", got)
 	}
-	if got := ask(t, stolen); got != "steal" {
-		t.Errorf("connection from before: %s answers", got)
+	if got := ReadName(t, stolen); got != "steal" {
+		t.Errorf("established connection: responder = %s, want steal", got)
 	}
 	if err := r.att.Close(); err == nil {
-		t.Error("the second close was no error")
+		t.Error("second Close() = nil, want an error")
 	}
 }
 
-func TestCloseResetsWhatNobodyAccepted(t *testing.T) {
-	r := newBareRig(t, Options{StaleAfter: time.Hour})
+func TestCloseResetsQueuedConnections(t *testing.T) {
+	r := newBareFixture(t, Options{StaleAfter: time.Hour})
 	w := r.adopt(t)
-	r.worker = w
+	r.backend = w
 	if err := w.Beat(); err != nil {
 		t.Fatal(err)
 	}
 	r.arm(t, 8080)
-	waiting := r.visit(t, r.v4(8080))
+	waiting := r.Dial(t, r.V4(8080))
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.att.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := tryAsk(waiting, answerTimeout); !errors.Is(err, syscall.ECONNRESET) &&
+	if _, err := TryReadName(waiting, Timeout); !errors.Is(err, syscall.ECONNRESET) &&
 		!errors.Is(err, syscall.EPIPE) && !errors.Is(err, io.EOF) {
 		t.Errorf("got %v, want a reset", err)
 	}
 }
 
-func TestTheMachinesOwnNamespaceIsRefused(t *testing.T) {
-	require(t)
+func TestAttachRejectsHostNamespace(t *testing.T) {
+	requireSkLookup(t)
 	beat, err := NewBeat()
 	if err != nil {
 		t.Fatal(err)
@@ -90,7 +90,7 @@ func TestTheMachinesOwnNamespaceIsRefused(t *testing.T) {
 	if e := errs.From(err); e.Reason != "HOST_NETWORK" || e.Hint == "" {
 		t.Errorf("reason %q, hint %q", e.Reason, e.Hint)
 	}
-	// Nothing is armed, so this moves nobody's traffic.
+	// No key is armed, so host traffic is unaffected.
 	att, err = Attach(host, beat, Options{AllowHost: true})
 	if err != nil {
 		t.Fatal(err)
@@ -100,19 +100,18 @@ func TestTheMachinesOwnNamespaceIsRefused(t *testing.T) {
 	}
 }
 
-// TestHandoverKeepsStealing is the holder re-executing itself: everything it
-// had is gone but for the descriptors it handed over.
+// Simulates an exec of the supervisor, in which only the descriptors survive.
 func TestHandoverKeepsStealing(t *testing.T) {
-	r := newRig(t)
-	r.app(t, "tcp", ":8080", "app")
+	r := newFixture(t)
+	r.StartApp(t, "tcp", ":8080", "app")
 	r.arm(t, 8080)
 	h, err := r.att.Handover()
 	if err != nil {
 		t.Fatal(err)
 	}
-	waiting := r.visit(t, r.v4(8080))
+	waiting := r.Dial(t, r.V4(8080))
 	r.att.abandon()
-	if err := r.worker.Close(); err != nil {
+	if err := r.backend.Close(); err != nil {
 		t.Fatal(err)
 	}
 	again, err := HandoverFrom(h.List())
@@ -123,27 +122,27 @@ func TestHandoverKeepsStealing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.att.Close()
-	if r.att.Namespace() != r.pod.NS.ID() {
-		t.Errorf("resumed in %v, want %v", r.att.Namespace(), r.pod.NS.ID())
+	if r.att.Namespace() != r.Pod.NS.ID() {
+		t.Errorf("resumed in %v, want %v", r.att.Namespace(), r.Pod.NS.ID())
 	}
-	r.worker = r.adopt(t)
-	answer(t, r.worker.Listener(), "steal")
-	if got := ask(t, waiting); got != "steal" {
-		t.Errorf("connection that waited: %s answers", got)
+	r.backend = r.adopt(t)
+	Serve(t, r.backend.Listener(), "steal")
+	if got := ReadName(t, waiting); got != "steal" {
+		t.Errorf("queued connection: responder = %s, want steal", got)
 	}
-	if got := r.whoAnswers(t, r.v6(8080)); got != "steal" {
-		t.Errorf("new connection: %s answers", got)
+	if got := r.Responder(t, r.V6(8080)); got != "steal" {
+		t.Errorf("new connection: unexpected responder %s", got)
 	}
 	if err := r.att.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got := r.whoAnswers(t, r.v4(8080)); got != "app" {
-		t.Errorf("after the close: %s answers", got)
+	if got := r.Responder(t, r.V4(8080)); got != "app" {
+		t.Errorf("responder after Close = %s, want app", got)
 	}
 }
 
 func TestWrongDescriptorsAreRefused(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	before := openFiles(t)
 	for i := range FileCount {
 		for j := range i {
@@ -158,7 +157,7 @@ func TestWrongDescriptorsAreRefused(t *testing.T) {
 			}
 			if w, err := Adopt(files); err == nil {
 				w.Close()
-				t.Errorf("descriptors %d and %d may be swapped", i, j)
+				t.Errorf("Adopt accepted swapped descriptors %d and %d", i, j)
 			}
 		}
 		files, err := r.att.Files()
@@ -173,14 +172,14 @@ func TestWrongDescriptorsAreRefused(t *testing.T) {
 		}
 		if w, err := Adopt(files); err == nil {
 			w.Close()
-			t.Errorf("descriptor %d may be missing", i)
+			t.Errorf("Adopt accepted missing descriptor %d", i)
 		}
 	}
 	if _, err := FilesFrom(make([]*os.File, 3)); err == nil {
-		t.Error("three descriptors are enough")
+		t.Error("FilesFrom accepted three descriptors")
 	}
 	if _, err := Resume(Handover{}); err == nil {
-		t.Error("resumed from nothing")
+		t.Error("Resume accepted an empty Handover")
 	}
 	if after := openFiles(t); after != before {
 		t.Errorf("%d descriptors open, %d before", after, before)
@@ -188,10 +187,10 @@ func TestWrongDescriptorsAreRefused(t *testing.T) {
 }
 
 func TestNoDescriptorIsLeaked(t *testing.T) {
-	r := newRig(t)
-	r.app(t, "tcp", ":8080", "app")
+	r := newFixture(t)
+	r.StartApp(t, "tcp", ":8080", "app")
 	round := func() {
-		att, err := Attach(r.pod.NS, r.beat, Options{})
+		att, err := Attach(r.Pod.NS, r.beat, Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -204,8 +203,8 @@ func TestNoDescriptorIsLeaked(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, dst := range []netip.AddrPort{r.v4(8080), r.v4(9090)} {
-			if app, err := w.DialApp(t.Context(), dst, somebody); err == nil {
+		for _, dst := range []netip.AddrPort{r.V4(8080), r.V4(9090)} {
+			if app, err := w.DialApp(t.Context(), dst, Source); err == nil {
 				app.Conn.Close()
 			}
 		}
@@ -219,15 +218,15 @@ func TestNoDescriptorIsLeaked(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	round() // what the runtime and libraries open once
+	round() // warm up lazily opened descriptors
 	before := openFiles(t)
 	for range 10 {
 		round()
 	}
-	eventually(t, func() bool { return openFiles(t) <= before }, "descriptors stay open")
+	eventually(t, func() bool { return openFiles(t) <= before }, "descriptors to be closed")
 }
 
-// openFiles returns how many descriptors this process has.
+// openFiles returns the number of open descriptors.
 func openFiles(t *testing.T) int {
 	t.Helper()
 	list, err := os.ReadDir("/proc/self/fd")
@@ -240,7 +239,7 @@ func openFiles(t *testing.T) int {
 // eventually polls for what the outside world does without telling.
 func eventually(t *testing.T, ok func() bool, what string) {
 	t.Helper()
-	deadline := time.After(answerTimeout)
+	deadline := time.After(Timeout)
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for !ok() {
@@ -254,27 +253,27 @@ func eventually(t *testing.T, ok func() bool, what string) {
 
 func TestUnsupportedIsTyped(t *testing.T) {
 	for _, cause := range []error{syscall.EPERM, syscall.ENOSYS} {
-		err := unsupported("feature", cause)
-		var typed *ErrUnsupported
+		err := WrapUnsupported("feature", cause)
+		var typed *UnsupportedError
 		if !errors.As(err, &typed) || typed.Feature != "feature" {
 			t.Errorf("%v became %v, want *ErrUnsupported", cause, err)
 		}
 		if !errors.Is(err, errors.ErrUnsupported) || !errors.Is(err, cause) {
 			t.Errorf("%v matches neither errors.ErrUnsupported nor its cause", err)
 		}
-		if again := unsupported("other", err); again != err {
+		if again := WrapUnsupported("other", err); again != err {
 			t.Errorf("wrapped twice: %v", again)
 		}
 	}
 	for _, defect := range []error{syscall.EACCES, syscall.EINVAL, io.EOF, nil} {
-		if err := unsupported("feature", defect); err != defect {
+		if err := WrapUnsupported("feature", defect); err != defect {
 			t.Errorf("%v became %v", defect, err)
 		}
 	}
 }
 
 func BenchmarkAttach(b *testing.B) {
-	require(b)
+	requireSkLookup(b)
 	ns, err := netns.New()
 	if err != nil {
 		b.Fatal(err)

@@ -10,34 +10,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// DefaultStaleAfter is how old the heartbeat may be before the program passes
-// connections to the app. A writer should beat at least four times as often.
+// DefaultStaleAfter is the heartbeat age at which new connections go to the
+// application. Heartbeats should be at least four times as frequent.
 const DefaultStaleAfter = 500 * time.Millisecond
 
-// Beat is the heartbeat of a traffic process: one number in a BPF map that
-// every steal program reads. All attachments that one process serves share
-// one.
+// Beat is the traffic process's heartbeat: a timestamp in a BPF map that all
+// attachments share. It is safe for concurrent use.
 type Beat struct {
 	m *bpfMap
 }
 
-// NewBeat makes a heartbeat that was never written, which the programs take
-// for stale. The holder makes it and keeps it across traffic processes.
+// NewBeat creates a heartbeat map, which is stale until the first Write.
 func NewBeat() (*Beat, error) {
 	if err := rlimit.RemoveMemlock(); err != nil {
-		return nil, fmt.Errorf("make heartbeat: %w", unsupported("locked memory for BPF maps", err))
+		return nil, fmt.Errorf("create heartbeat map: %w", WrapUnsupported("locked memory for BPF maps", err))
 	}
 	m, err := ebpf.NewMap(&ebpf.MapSpec{
 		Name: "trivet_beat", Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: 1,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("make heartbeat: %w", unsupported("BPF maps", err))
+		return nil, fmt.Errorf("create heartbeat map: %w", WrapUnsupported("BPF maps", err))
 	}
 	return &Beat{m: &bpfMap{m: m}}, nil
 }
 
-// AdoptBeat makes a Beat of a descriptor from File of another process. It owns
-// the file, also when it fails.
+// AdoptBeat returns a Beat for a descriptor from Beat.File. It always closes f.
 func AdoptBeat(f *os.File) (*Beat, error) {
 	m, err := adoptMap(f, ebpf.Array, 4, 8)
 	if err != nil {
@@ -46,7 +43,7 @@ func AdoptBeat(f *os.File) (*Beat, error) {
 	return &Beat{m: m}, nil
 }
 
-// Write says that the traffic process serves now.
+// Write records a heartbeat.
 func (b *Beat) Write() error {
 	now, err := monotonic()
 	if err != nil {
@@ -55,25 +52,24 @@ func (b *Beat) Write() error {
 	return b.put(now)
 }
 
-// Age returns how long ago the heartbeat was written; ok is false when it
-// never was. The holder watches it to find a traffic process that hangs.
+// Age returns the time since the last Write. ok is false if there was none.
 func (b *Beat) Age() (age time.Duration, ok bool, err error) {
-	var then uint64
-	err = b.m.with(func(m *ebpf.Map) error { return m.Lookup(uint32(0), &then) })
+	var last uint64
+	err = b.m.with(func(m *ebpf.Map) error { return m.Lookup(uint32(0), &last) })
 	if err != nil {
 		return 0, false, fmt.Errorf("read heartbeat: %w", err)
 	}
 	now, err := monotonic()
-	if err != nil || then == 0 {
+	if err != nil || last == 0 {
 		return 0, false, err
 	}
-	return time.Duration(now) - time.Duration(then), true, nil
+	return time.Duration(now) - time.Duration(last), true, nil
 }
 
-// File returns a second descriptor, for another process. The caller closes it.
+// File returns a duplicate descriptor, which the caller must close.
 func (b *Beat) File() (*os.File, error) { return b.m.file() }
 
-// Close lets go of the heartbeat. Attachments made with it keep it.
+// Close closes the descriptor. Attachments keep their own.
 func (b *Beat) Close() error { return b.m.close() }
 
 func (b *Beat) clone() (*Beat, error) {

@@ -8,8 +8,8 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// bpfMap is a map that may be closed while others use it, which the library's
-// own may not: a use then gets os.ErrClosed.
+// bpfMap wraps an ebpf.Map so that it can be closed during concurrent use. Later
+// operations return os.ErrClosed.
 type bpfMap struct {
 	mu sync.RWMutex
 	m  *ebpf.Map // nil when closed; guarded by mu
@@ -25,16 +25,16 @@ func (b *bpfMap) with(fn func(*ebpf.Map) error) error {
 	return fn(b.m)
 }
 
-// file returns a second descriptor of the map.
+// file returns a duplicate descriptor.
 func (b *bpfMap) file() (f *os.File, err error) {
 	err = b.with(func(m *ebpf.Map) error {
-		f, err = rawFile(m.FD(), "steal map")
+		f, err = DupFD(m.FD(), "steal map")
 		return err
 	})
 	return f, err
 }
 
-// clone returns a second bpfMap of the map, closed on its own.
+// clone returns an independently closable handle.
 func (b *bpfMap) clone() (c *bpfMap, err error) {
 	err = b.with(func(m *ebpf.Map) error {
 		dup, err := m.Clone()
@@ -47,7 +47,7 @@ func (b *bpfMap) clone() (c *bpfMap, err error) {
 	return c, err
 }
 
-// close closes the map; nil and a second time are no error.
+// close is idempotent and accepts a nil receiver.
 func (b *bpfMap) close() error {
 	if b == nil {
 		return nil
@@ -59,10 +59,10 @@ func (b *bpfMap) close() error {
 	return m.Close() // nil-safe
 }
 
-// adoptMap makes a map of a descriptor and checks that it is of the expected
-// shape: descriptors that travelled can arrive in the wrong order.
+// adoptMap opens a map from f and checks its type, to catch descriptors passed in
+// the wrong order.
 func adoptMap(f *os.File, kind ebpf.MapType, key, value uint32) (*bpfMap, error) {
-	fd, err := release(f)
+	fd, err := ReleaseFD(f)
 	if err != nil {
 		return nil, err
 	}

@@ -12,12 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// childEnv makes the test binary a traffic process: "serve" accepts, "hang"
-// does not.
-const childEnv = "TRIVET_STEAL_CHILD"
+// ModeEnv is the environment variable that carries the mode passed to StartSelf.
+const ModeEnv = "TRIVET_STEAL_CHILD"
 
-// childMain adopts what the parent handed down, arms port 8080 and beats until
-// it is killed. It says "ready" when it has.
+// childMain simulates a traffic process: it arms port 8080, prints "ready" and
+// sends heartbeats. It accepts connections only in mode "serve".
 func childMain(mode string) {
 	die := func(err error) {
 		fmt.Fprintln(os.Stderr, "child:", err)
@@ -50,7 +49,7 @@ func childMain(mode string) {
 				if err != nil {
 					die(err)
 				}
-				go reply(conn, fmt.Sprintf("child %d at %v", os.Getpid(), OriginalDst(conn)))
+				go ServeConn(conn, fmt.Sprintf("child %d at %v", os.Getpid(), OriginalDst(conn)))
 			}
 		}()
 	}
@@ -68,15 +67,15 @@ type child struct {
 	done bool
 }
 
-// startChild starts a traffic process and waits until it serves.
-func (r *rig) startChild(t *testing.T, mode string) *child {
+// startChild starts a traffic process and waits until it is ready.
+func (r *fixture) startChild(t *testing.T, mode string) *child {
 	t.Helper()
 	files, err := r.att.Files()
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := &child{cmd: exec.Command("/proc/self/exe")}
-	c.cmd.Env = append(os.Environ(), childEnv+"="+mode)
+	c.cmd.Env = append(os.Environ(), ModeEnv+"="+mode)
 	c.cmd.Stderr = os.Stderr
 	c.cmd.ExtraFiles = files.List()
 	out, err := c.cmd.StdoutPipe()
@@ -90,7 +89,7 @@ func (r *rig) startChild(t *testing.T, mode string) *child {
 	}
 	t.Cleanup(c.kill)
 	if line, err := bufio.NewReader(out).ReadString('\n'); line != "ready\n" {
-		t.Fatalf("child says %q (%v), want ready", line, err)
+		t.Fatalf("child printed %q, %v; want ready", line, err)
 	}
 	return c
 }
@@ -104,82 +103,80 @@ func (c *child) kill() {
 	}
 }
 
-func (c *child) answers(dst netip.AddrPort) string {
+func (c *child) nameAt(dst netip.AddrPort) string {
 	return fmt.Sprintf("child %d at %v", c.cmd.Process.Pid, dst)
 }
 
 func TestAnotherProcessServes(t *testing.T) {
-	r := newBareRig(t, Options{})
-	r.app(t, "tcp", ":8080", "app")
+	r := newBareFixture(t, Options{})
+	r.StartApp(t, "tcp", ":8080", "app")
 	c := r.startChild(t, "serve")
-	for _, dst := range []netip.AddrPort{r.v4(8080), r.v6(8080)} {
-		if got := r.whoAnswers(t, dst); got != c.answers(dst) {
-			t.Errorf("%v: %s answers", dst, got)
+	for _, dst := range []netip.AddrPort{r.V4(8080), r.V6(8080)} {
+		if got := r.Responder(t, dst); got != c.nameAt(dst) {
+			t.Errorf("%v: unexpected responder %s", dst, got)
 		}
 	}
 }
 
-func TestKilledProcessLeavesTheApp(t *testing.T) {
-	r := newBareRig(t, Options{})
-	r.app(t, "tcp", ":8080", "app")
+func TestKilledProcessFailsOpen(t *testing.T) {
+	r := newBareFixture(t, Options{})
+	r.StartApp(t, "tcp", ":8080", "app")
 	c := r.startChild(t, "serve")
-	if got := r.whoAnswers(t, r.v4(8080)); got != c.answers(r.v4(8080)) {
-		t.Fatalf("%s answers", got)
+	if got := r.Responder(t, r.V4(8080)); got != c.nameAt(r.V4(8080)) {
+		t.Fatalf("unexpected responder %s", got)
 	}
 	c.kill()
 	died := time.Now()
-	r.wantAppSince(t, died, r.v4(8080))
-	r.wantAppSince(t, died, r.v6(8080))
+	r.ExpectAppSince(t, died, r.V4(8080))
+	r.ExpectAppSince(t, died, r.V6(8080))
 
-	// The next one finds the keys and takes over.
+	// The keys stay armed for the next process.
 	keys, err := r.att.ArmedKeys()
 	if err != nil || len(keys) != 2 {
-		t.Errorf("armed %v (%v), want 2 keys", keys, err)
+		t.Errorf("armed keys = %v, %v; want 2", keys, err)
 	}
 	next := r.startChild(t, "serve")
-	if got := r.whoAnswers(t, r.v4(8080)); got != next.answers(r.v4(8080)) {
-		t.Errorf("after the restart %s answers", got)
+	if got := r.Responder(t, r.V4(8080)); got != next.nameAt(r.V4(8080)) {
+		t.Errorf("after restart: unexpected responder %s", got)
 	}
 }
 
-func TestStoppedProcessLeavesTheApp(t *testing.T) {
-	r := newBareRig(t, Options{})
-	r.app(t, "tcp", ":8080", "app")
+func TestStoppedProcessFailsOpen(t *testing.T) {
+	r := newBareFixture(t, Options{})
+	r.StartApp(t, "tcp", ":8080", "app")
 	c := r.startChild(t, "serve")
 	if err := c.cmd.Process.Signal(unix.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	stopped := time.Now()
-	r.wantAppSince(t, stopped, r.v4(8080))
-	r.wantAppSince(t, stopped, r.v6(8080))
+	r.ExpectAppSince(t, stopped, r.V4(8080))
+	r.ExpectAppSince(t, stopped, r.V6(8080))
 }
 
-// TestWaitingConnectionSurvivesTheProcess has a connection in the accept queue
-// of a process that is killed before it accepts.
 func TestWaitingConnectionSurvivesTheProcess(t *testing.T) {
-	r := newBareRig(t, Options{})
-	r.app(t, "tcp", ":8080", "app")
+	r := newBareFixture(t, Options{})
+	r.StartApp(t, "tcp", ":8080", "app")
 	first := r.startChild(t, "hang")
-	v4, v6 := r.visit(t, r.v4(8080)), r.visit(t, r.v6(8080))
+	v4, v6 := r.Dial(t, r.V4(8080)), r.Dial(t, r.V6(8080))
 	if s, err := r.att.Stats(); err != nil || s.Stolen < 2 {
 		t.Fatalf("%d stolen (%v), want 2", s.Stolen, err)
 	}
 	first.kill()
 	second := r.startChild(t, "serve")
-	if got := ask(t, v4); got != second.answers(r.v4(8080)) {
-		t.Errorf("v4: %s answers", got)
+	if got := ReadName(t, v4); got != second.nameAt(r.V4(8080)) {
+		t.Errorf("IPv4: unexpected responder %s", got)
 	}
-	if got := ask(t, v6); got != second.answers(r.v6(8080)) {
-		t.Errorf("v6: %s answers", got)
+	if got := ReadName(t, v6); got != second.nameAt(r.V6(8080)) {
+		t.Errorf("IPv6: unexpected responder %s", got)
 	}
 }
 
-// TestHandingDescriptorsOnDoesNotBlockTheListener guards the open socket's
-// flag: a listener that became blocking could not be closed or stopped.
-func TestHandingDescriptorsOnDoesNotBlockTheListener(t *testing.T) {
-	r := newRig(t)
+// O_NONBLOCK is shared between processes, and Close cannot interrupt a blocking
+// Accept.
+func TestListenerStaysNonblocking(t *testing.T) {
+	r := newFixture(t)
 	r.startChild(t, "hang")
-	if f, err := listenerFile(r.att.listener); err != nil {
+	if f, err := DupListener(r.att.listener); err != nil {
 		t.Fatal(err)
 	} else {
 		defer f.Close()
@@ -190,27 +187,27 @@ func TestHandingDescriptorsOnDoesNotBlockTheListener(t *testing.T) {
 	}
 }
 
-// TestTwoProcessesOverlap is an upgrade: the new process serves while the old
-// one still has its connections.
+// As in an upgrade, the new process accepts while the old one keeps its
+// connections.
 func TestTwoProcessesOverlap(t *testing.T) {
-	r := newRig(t)
-	r.app(t, "tcp", ":8080", "app")
-	answer(t, r.worker.Listener(), "old")
+	r := newFixture(t)
+	r.StartApp(t, "tcp", ":8080", "app")
+	Serve(t, r.backend.Listener(), "old")
 	r.arm(t, 8080)
-	old := r.visit(t, r.v4(8080))
-	if got := ask(t, old); got != "old" {
-		t.Fatalf("%s answers", got)
+	old := r.Dial(t, r.V4(8080))
+	if got := ReadName(t, old); got != "old" {
+		t.Fatalf("unexpected responder %s", got)
 	}
 	next := r.startChild(t, "serve")
-	if err := r.worker.Listener().Close(); err != nil {
+	if err := r.backend.Listener().Close(); err != nil {
 		t.Fatal(err)
 	}
 	for range 10 {
-		if got := r.whoAnswers(t, r.v4(8080)); got != next.answers(r.v4(8080)) {
-			t.Fatalf("new connection: %s answers", got)
+		if got := r.Responder(t, r.V4(8080)); got != next.nameAt(r.V4(8080)) {
+			t.Fatalf("new connection: unexpected responder %s", got)
 		}
 	}
-	if got := ask(t, old); got != "old" {
-		t.Errorf("old connection: %s answers", got)
+	if got := ReadName(t, old); got != "old" {
+		t.Errorf("established connection: responder = %s, want old", got)
 	}
 }

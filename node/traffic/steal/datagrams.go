@@ -9,29 +9,28 @@ import (
 	"trivet/node/traffic/udp"
 )
 
-// stolenDatagrams are those of a Worker.
+// stolenDatagrams implements steal.Datagrams.
 type stolenDatagrams struct{ *udp.Socket }
 
-// prepare makes sure that datagrams of a port can be stolen and answered.
+// prepare checks that port can be stolen and opens the reply sockets.
 func (d *stolenDatagrams) prepare(port uint16) error {
 	if port == d.Port() {
-		return fmt.Errorf("the node itself has port %d in the pod", port)
+		return fmt.Errorf("port %d is used by the node's own socket", port)
 	}
-	open, connected, err := d.Bound(port)
+	open, connected, err := d.CountSockets(port)
 	if err != nil {
 		return err
 	}
-	// An app may have both: then what it is connected to stays with it, as open
-	// TCP connections do, and everybody else is stolen from it. One that has no
-	// socket at all may have yet to start.
+	// With both kinds of socket, connected peers stay with the application and the
+	// rest is stolen. With neither, the application may still be starting.
 	if open == 0 && connected > 0 {
 		return ErrConnected
 	}
-	return d.Open()
+	return d.EnableReplies()
 }
 
-// DialApp implements Datagrams. It never fails because the app does not listen:
-// what is sent then says so.
+// DialApp implements steal.Datagrams. A missing listener is reported by a later
+// read or write.
 func (d *stolenDatagrams) DialApp(ctx context.Context, dst netip.AddrPort) (net.Conn, error) {
-	return dialSelf(ctx, d.Namespace(), "udp", dst)
+	return DialSelf(ctx, d.Namespace(), "udp", dst)
 }

@@ -19,40 +19,36 @@ var (
 	loopback6 = netip.IPv6Loopback()
 )
 
-// App is a connection to an app.
+// App is a connection to the application.
 type App struct {
 	Conn net.Conn
-	// Hidden says why the app takes the pod, or this process, for its visitor;
-	// nil: it sees the one that was named.
-	Hidden *sourceip.Hidden
+	// SourceErr is nil if the application sees the original source address, and
+	// otherwise gives the reason.
+	SourceErr *sourceip.Error
 }
 
 // dialFunc connects to one address of a pod.
 type dialFunc func(context.Context, netip.AddrPort) (App, error)
 
-// dialApp connects, inside the namespace, to the app that a connection to dst
-// would have reached: to dst itself, and when nothing listens there, to the
-// same port on the loopback address of the same family, so that an app which
-// hides behind a sidecar on loopback is found too.
-//
-// The program never steals such a connection: it is the pod's own traffic,
-// with the destination's address as its source.
+// dialApp connects to dst and, if that is unreachable, to the same port on
+// loopback, where an application behind a sidecar may listen. Such connections are
+// pod-local and never stolen.
 func dialApp(ctx context.Context, dst netip.AddrPort, dial dialFunc) (App, error) {
 	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
 	if !dst.IsValid() || dst.Port() == 0 || dst.Addr().IsUnspecified() {
-		return App{}, fmt.Errorf("dial app at %v: not an address to connect to", dst)
+		return App{}, fmt.Errorf("dial application at %v: invalid address", dst)
 	}
 	app, err := dial(ctx, dst)
 	if err == nil || ctx.Err() != nil {
 		return app, err
 	}
 	loopback := loopbackOf(dst.Addr())
-	if dst.Addr() == loopback || !isElsewhere(err) {
+	if dst.Addr() == loopback || !isUnreachable(err) {
 		return App{}, err
 	}
-	app, second := dial(ctx, netip.AddrPortFrom(loopback, dst.Port()))
-	if second != nil {
-		return App{}, errors.Join(err, second)
+	app, loopbackErr := dial(ctx, netip.AddrPortFrom(loopback, dst.Port()))
+	if loopbackErr != nil {
+		return App{}, errors.Join(err, loopbackErr)
 	}
 	return app, nil
 }
@@ -64,9 +60,9 @@ func loopbackOf(addr netip.Addr) netip.Addr {
 	return loopback6
 }
 
-// isElsewhere tells whether the app, if it runs, listens on another address:
-// nothing listens here, or the namespace does not have the address.
-func isElsewhere(err error) bool {
+// isUnreachable reports whether err means that the address has no listener or does
+// not exist in the namespace.
+func isUnreachable(err error) bool {
 	for _, e := range []error{
 		unix.ECONNREFUSED, unix.EADDRNOTAVAIL, unix.ENETUNREACH, unix.EHOSTUNREACH,
 	} {
@@ -77,12 +73,12 @@ func isElsewhere(err error) bool {
 	return false
 }
 
-// dialSelf connects to an address of the namespace from that same address.
-func dialSelf(ctx context.Context, ns *netns.Handle, network string, addr netip.AddrPort) (net.Conn, error) {
+// DialSelf connects to addr in ns, using the same IP address as the source.
+func DialSelf(ctx context.Context, ns *netns.Handle, network string, addr netip.AddrPort) (net.Conn, error) {
 	source := netip.AddrPortFrom(addr.Addr(), 0)
 	if source.Addr().Zone() != "" {
-		// Binding would need the interface's index. IPv6 takes a destination
-		// of its own as the source without being told.
+		// Binding would need the interface index, and IPv6 picks a local destination as
+		// the source anyway.
 		source = netip.AddrPort{}
 	}
 	conn, err := netns.Dial(ctx, ns, network, addr.String(), func(_, _ string, c syscall.RawConn) error {
@@ -92,13 +88,13 @@ func dialSelf(ctx context.Context, ns *netns.Handle, network string, addr netip.
 		return bindSource(c, source)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("dial app at %v: %w", addr, err)
+		return nil, fmt.Errorf("dial application at %v: %w", addr, err)
 	}
 	return conn, nil
 }
 
-// bindSource fixes the source address, which IPv4 would choose otherwise for
-// an interface's secondary address, and leaves the port to connect.
+// bindSource sets the source IP, since IPv4 would otherwise use the interface's
+// primary address.
 func bindSource(c syscall.RawConn, source netip.AddrPort) error {
 	sa, err := netns.Sockaddr(source)
 	if err != nil {
@@ -106,8 +102,7 @@ func bindSource(c syscall.RawConn, source netip.AddrPort) error {
 	}
 	var bindErr error
 	err = c.Control(func(fd uintptr) {
-		// Without it bind would reserve a port for this socket alone, whatever
-		// it connects to, and the namespace would run out of them.
+		// Leave the port to connect. Reserving it in bind would exhaust the port range.
 		if bindErr = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1); bindErr == nil {
 			bindErr = unix.Bind(int(fd), sa)
 		}

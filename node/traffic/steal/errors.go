@@ -9,53 +9,50 @@ import (
 )
 
 var (
-	// ErrHostNetwork is returned (wrapped, with a hint) for an attachment to
-	// the machine's own network namespace that was not asked for.
-	ErrHostNetwork = errors.New("it is the machine's own network namespace")
+	// ErrHostNetwork reports an attachment to the host's network namespace without
+	// Options.AllowHost.
+	ErrHostNetwork = errors.New("host network namespace not allowed")
 	// ErrTooManyKeys is returned by Arm when MaxKeys keys are armed.
 	ErrTooManyKeys = fmt.Errorf("more than %d keys", MaxKeys)
-	// ErrNoIPv6 is returned by Arm for an IPv6 key in a namespace whose
-	// listener is of IPv4 only. The app keeps that traffic.
-	ErrNoIPv6 = errors.New("the listener takes only IPv4")
-	// ErrOnlyTCP is returned by Arm for a UDP key of a Proxy or a Redirected.
-	ErrOnlyTCP = errors.New("UDP can only be intercepted where the kernel steers it (sk_lookup)")
-	// ErrConnected is returned by Arm for a UDP port whose datagrams cannot be
-	// stolen.
-	ErrConnected = errors.New("the app has connected its socket to one peer: the kernel gives it what that peer " +
-		"sends before anybody else is asked")
+	// ErrNoIPv6 is returned by Arm for an IPv6 key if the listener is IPv4-only.
+	ErrNoIPv6 = errors.New("listener does not support IPv6")
+	// ErrOnlyTCP is returned by Arm for a UDP key if the backend supports only TCP.
+	ErrOnlyTCP = errors.New("intercepting UDP requires the sk_lookup backend")
+	// ErrConnected is returned by Arm for a UDP port that has only connected sockets.
+	ErrConnected = errors.New("the application's UDP socket is connected to a peer, " +
+		"so its datagrams cannot be intercepted")
 )
 
-// ErrUnsupported says that this machine cannot steal in a certain way: it is too
-// old, or this process has not the rights. It matches errors.ErrUnsupported.
-type ErrUnsupported struct {
-	// Feature is what is missing, for a person.
+// An UnsupportedError reports that a backend needs a missing kernel feature or
+// privilege. It matches errors.UnsupportedError.
+type UnsupportedError struct {
+	// Feature names the missing feature.
 	Feature string
-	// Err is what the kernel said.
+	// Err is the underlying error.
 	Err error
 }
 
-// Error returns feature and cause.
-func (e *ErrUnsupported) Error() string {
-	return fmt.Sprintf("%s: unsupported here: %v", e.Feature, e.Err)
+func (e *UnsupportedError) Error() string {
+	return fmt.Sprintf("%s not supported: %v", e.Feature, e.Err)
 }
 
 // Unwrap returns the cause.
-func (e *ErrUnsupported) Unwrap() error { return e.Err }
+func (e *UnsupportedError) Unwrap() error { return e.Err }
 
-// Is reports whether target is errors.ErrUnsupported.
-func (e *ErrUnsupported) Is(target error) bool { return target == errors.ErrUnsupported }
+// Is reports whether target is errors.UnsupportedError.
+func (e *UnsupportedError) Is(target error) bool { return target == errors.ErrUnsupported }
 
-// unsupported returns err as *ErrUnsupported when it tells of a missing
-// feature or right, and unchanged when it does not: a program that the
-// verifier refuses, for one, is a defect.
-func unsupported(feature string, err error) error {
-	var typed *ErrUnsupported
+// WrapUnsupported returns a *steal.UnsupportedError if err indicates a missing
+// feature or privilege. Other errors, such as a verifier rejection, are returned
+// unchanged.
+func WrapUnsupported(feature string, err error) error {
+	var typed *UnsupportedError
 	if err == nil || errors.As(err, &typed) {
 		return err
 	}
 	for _, missing := range []error{ebpf.ErrNotSupported, unix.EPERM, unix.ENOSYS, unix.EOPNOTSUPP} {
 		if errors.Is(err, missing) {
-			return &ErrUnsupported{Feature: feature, Err: err}
+			return &UnsupportedError{Feature: feature, Err: err}
 		}
 	}
 	return err

@@ -10,16 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FileCount is how many descriptors Files has.
+// FileCount is the number of descriptors in Files.
 const FileCount = 6
 
-// Files are the descriptors that make a Worker in another process. They can
-// travel as exec.Cmd.ExtraFiles or over a unix socket; List and FilesFrom fix
-// their order. Whoever holds a Files closes it.
-//
-// All are close-on-exec in the process that made them. The sockets stay
-// non-blocking on the way: the flag belongs to the open socket, and a process
-// that cleared it would clear it for all.
+// Files holds the descriptors from which another process builds a Backend. They are
+// close-on-exec. The sockets must stay nonblocking, because that flag is shared
+// between processes.
 type Files struct {
 	Namespace, Listener, Datagrams, Ports, Beat, Stats *os.File
 }
@@ -29,10 +25,10 @@ func (f Files) List() []*os.File {
 	return []*os.File{f.Namespace, f.Listener, f.Datagrams, f.Ports, f.Beat, f.Stats}
 }
 
-// FilesFrom is the reverse of List.
+// FilesFrom is the inverse of Files.List.
 func FilesFrom(list []*os.File) (Files, error) {
 	if len(list) != FileCount {
-		return Files{}, fmt.Errorf("steal needs %d descriptors, got %d", FileCount, len(list))
+		return Files{}, fmt.Errorf("sk_lookup backend needs %d descriptors, got %d", FileCount, len(list))
 	}
 	return Files{
 		Namespace: list[0], Listener: list[1], Datagrams: list[2], Ports: list[3], Beat: list[4], Stats: list[5],
@@ -40,13 +36,13 @@ func FilesFrom(list []*os.File) (Files, error) {
 }
 
 // Close closes the descriptors that are set.
-func (f Files) Close() error { return closeFiles(f.List()) }
+func (f Files) Close() error { return CloseFiles(f.List()) }
 
-// HandoverCount is how many descriptors Handover has.
+// HandoverCount is the number of descriptors in Handover.
 const HandoverCount = FileCount + 1
 
-// Handover is everything an Attachment owns, for a holder that re-executes
-// itself. Nobody else may have Link: who has it keeps the program attached.
+// Handover holds all descriptors of an Attachment, for an exec of the supervisor.
+// Link keeps the program attached, so it must not reach any other process.
 type Handover struct {
 	Files
 	Link *os.File
@@ -55,19 +51,19 @@ type Handover struct {
 // List returns the descriptors in their fixed order, those of Files first.
 func (h Handover) List() []*os.File { return append(h.Files.List(), h.Link) }
 
-// HandoverFrom is the reverse of List.
+// HandoverFrom is the inverse of Handover.List.
 func HandoverFrom(list []*os.File) (Handover, error) {
 	if len(list) != HandoverCount {
-		return Handover{}, fmt.Errorf("steal needs %d descriptors, got %d", HandoverCount, len(list))
+		return Handover{}, fmt.Errorf("sk_lookup backend needs %d descriptors, got %d", HandoverCount, len(list))
 	}
 	files, err := FilesFrom(list[:FileCount])
 	return Handover{Files: files, Link: list[FileCount]}, err
 }
 
 // Close closes the descriptors that are set.
-func (h Handover) Close() error { return closeFiles(h.List()) }
+func (h Handover) Close() error { return CloseFiles(h.List()) }
 
-func closeFiles(list []*os.File) error {
+func CloseFiles(list []*os.File) error {
 	var errs []error
 	for _, f := range list {
 		if f != nil {
@@ -77,10 +73,8 @@ func closeFiles(list []*os.File) error {
 	return errors.Join(errs...)
 }
 
-// dup returns a second descriptor of what c has open, without touching the
-// flags of what is open. (The File methods of net connections give a file that
-// turns the open socket into a blocking one, for all processes, as soon as its
-// Fd is asked for.)
+// dup duplicates c's descriptor. The File methods of package net are unsuitable:
+// calling Fd on their result makes the socket blocking in all processes.
 func dup(c syscall.Conn) (int, error) {
 	rc, err := c.SyscallConn()
 	if err != nil {
@@ -96,8 +90,8 @@ func dup(c syscall.Conn) (int, error) {
 	return n, dupErr
 }
 
-// socketFile returns a second descriptor of a socket.
-func socketFile(c syscall.Conn, name string) (*os.File, error) {
+// DupSocket returns a duplicate of c that stays nonblocking.
+func DupSocket(c syscall.Conn, name string) (*os.File, error) {
 	fd, err := dup(c)
 	if err != nil {
 		return nil, fmt.Errorf("duplicate %s: %w", name, err)
@@ -105,11 +99,11 @@ func socketFile(c syscall.Conn, name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// listenerFile returns a second descriptor of a listener.
-func listenerFile(ln *net.TCPListener) (*os.File, error) { return socketFile(ln, "steal listener") }
+// DupListener is DupSocket for a backend's listener.
+func DupListener(ln *net.TCPListener) (*os.File, error) { return DupSocket(ln, "steal listener") }
 
-// rawFile returns a second descriptor of fd.
-func rawFile(fd int, name string) (*os.File, error) {
+// DupFD returns a close-on-exec duplicate of fd.
+func DupFD(fd int, name string) (*os.File, error) {
 	n, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("duplicate %s: %w", name, err)
@@ -117,8 +111,8 @@ func rawFile(fd int, name string) (*os.File, error) {
 	return os.NewFile(uintptr(n), name), nil
 }
 
-// release takes the descriptor out of f, which is closed.
-func release(f *os.File) (int, error) {
+// ReleaseFD closes f and returns a raw duplicate of its descriptor.
+func ReleaseFD(f *os.File) (int, error) {
 	if f == nil {
 		return -1, errors.New("descriptor is missing")
 	}
@@ -126,8 +120,8 @@ func release(f *os.File) (int, error) {
 	return dup(f)
 }
 
-// adoptListener makes a listener of a descriptor.
-func adoptListener(f *os.File) (*net.TCPListener, error) {
+// AdoptListener returns the TCP listener that f refers to, and closes f.
+func AdoptListener(f *os.File) (*net.TCPListener, error) {
 	if f == nil {
 		return nil, errors.New("descriptor is missing")
 	}
@@ -139,7 +133,7 @@ func adoptListener(f *os.File) (*net.TCPListener, error) {
 	tcp, ok := ln.(*net.TCPListener)
 	if !ok {
 		ln.Close()
-		return nil, fmt.Errorf("listener is of %s, want TCP", ln.Addr().Network())
+		return nil, fmt.Errorf("got a %s listener, want TCP", ln.Addr().Network())
 	}
 	return tcp, nil
 }

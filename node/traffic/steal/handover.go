@@ -9,8 +9,7 @@ import (
 	"trivet/internal/netns"
 )
 
-// Files returns a fresh set of descriptors for a traffic process. The caller
-// closes them after they were sent.
+// Files returns duplicate descriptors for Adopt. The caller must close them.
 func (a *Attachment) Files() (f Files, err error) {
 	defer func() {
 		if err != nil {
@@ -22,10 +21,10 @@ func (a *Attachment) Files() (f Files, err error) {
 	if f.Namespace, err = a.ns.File(); err != nil {
 		return f, err
 	}
-	if f.Listener, err = listenerFile(a.listener); err != nil {
+	if f.Listener, err = DupListener(a.listener); err != nil {
 		return f, err
 	}
-	if f.Datagrams, err = socketFile(a.datagrams, "stolen datagrams"); err != nil {
+	if f.Datagrams, err = DupSocket(a.datagrams, "stolen datagrams"); err != nil {
 		return f, err
 	}
 	if f.Ports, err = a.ports.m.file(); err != nil {
@@ -38,8 +37,8 @@ func (a *Attachment) Files() (f Files, err error) {
 	return f, err
 }
 
-// Handover returns descriptors of everything, for Resume in the holder's next
-// incarnation. The program stays attached as long as anybody has them.
+// Handover returns duplicate descriptors for Resume. The program stays attached
+// while they are open.
 func (a *Attachment) Handover() (Handover, error) {
 	files, err := a.Files()
 	if err != nil {
@@ -60,14 +59,14 @@ func (a *Attachment) linkFile() (*os.File, error) {
 	case nil:
 		return nil, os.ErrClosed
 	case interface{ FD() int }:
-		return rawFile(l.FD(), "steal link")
+		return DupFD(l.FD(), "steal link")
 	default:
 		return nil, fmt.Errorf("link of kind %T has no descriptor", l)
 	}
 }
 
-// Resume makes the Attachment again that Handover described. It owns the
-// files, also when it fails.
+// Resume rebuilds an Attachment from h. It takes ownership of the files, even on
+// error.
 func Resume(h Handover) (*Attachment, error) {
 	a := &Attachment{}
 	if err := a.resume(h); err != nil {
@@ -85,7 +84,7 @@ func (a *Attachment) resume(h Handover) (err error) {
 	if a.ns, err = netns.FromFile(h.Namespace); err != nil {
 		return err
 	}
-	if a.listener, err = adoptListener(h.Listener); err != nil {
+	if a.listener, err = AdoptListener(h.Listener); err != nil {
 		return err
 	}
 	if h.Datagrams == nil {
@@ -101,7 +100,7 @@ func (a *Attachment) resume(h Handover) (err error) {
 	if a.stats, err = adoptStats(h.Stats); err != nil {
 		return err
 	}
-	fd, err := release(h.Link)
+	fd, err := ReleaseFD(h.Link)
 	if err != nil {
 		return err
 	}

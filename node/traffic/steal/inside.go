@@ -10,83 +10,85 @@ import (
 	"trivet/node/traffic/sourceip"
 )
 
-// inside is what backends have in common that are in the pod's network namespace:
-// the way to the app.
+// Pod implements the steal.Backend methods that only need the pod's network
+// namespace.
 type inside struct {
-	ns *netns.Handle
-	// names shows apps their visitors; nil where that cannot be, for the reason in
-	// nameless.
-	names    *sourceip.Names
-	nameless *sourceip.Hidden
+	NS *netns.Handle
+	// rewriter is nil if source addresses cannot be preserved; rewriterErr then gives
+	// the reason.
+	rewriter    *sourceip.Rewriter
+	rewriterErr *sourceip.Error
 }
 
-// enter takes a namespace over.
+// Adopt returns a Pod that owns the namespace descriptor f.
 func enter(f *os.File) (inside, error) {
 	if f == nil {
-		return inside{}, errors.New("descriptor of the namespace is missing")
+		return inside{}, errors.New("namespace descriptor is missing")
 	}
 	ns, err := netns.FromFile(f)
 	if err != nil {
 		return inside{}, err
 	}
-	in := inside{ns: ns}
-	if in.names, err = sourceip.New(ns); errors.As(err, &in.nameless) {
+	in := inside{NS: ns}
+	if in.rewriter, err = sourceip.New(ns); errors.As(err, &in.rewriterErr) {
 		err = nil
 	}
 	return in, err
 }
 
-// leave closes what enter has opened.
-func (in *inside) leave() error {
-	var problems []error
-	if in.names != nil {
-		problems = append(problems, in.names.Close())
+// CloseNamespace releases the resources opened by Adopt.
+func (in *inside) CloseNamespace() error {
+	var errs []error
+	if in.rewriter != nil {
+		errs = append(errs, in.rewriter.Close())
 	}
-	if in.ns != nil {
-		if err := in.ns.Close(); !errors.Is(err, os.ErrClosed) {
-			problems = append(problems, err)
+	if in.NS != nil {
+		if err := in.NS.Close(); !errors.Is(err, os.ErrClosed) {
+			errs = append(errs, err)
 		}
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// DialApp implements Port. An app that listens on loopback only is found too.
+// DialApp implements steal.Backend. It also finds applications that listen only on
+// loopback.
 func (in *inside) DialApp(ctx context.Context, dst, from netip.AddrPort) (App, error) {
 	return dialApp(ctx, dst, func(ctx context.Context, addr netip.AddrPort) (App, error) {
 		return in.dialAs(ctx, addr, from)
 	})
 }
 
-// dialAs connects to one address of the pod as a visitor, or else as the pod.
+// dialAs connects to addr with from as the apparent source or, failing that, with
+// the pod's address.
 func (in *inside) dialAs(ctx context.Context, addr, from netip.AddrPort) (App, error) {
-	hidden := in.hides(addr)
-	if hidden == nil {
-		conn, err := in.names.Dial(ctx, addr, from)
-		if !errors.As(err, &hidden) {
+	srcErr := in.prepareRewrite(addr)
+	if srcErr == nil {
+		conn, err := in.rewriter.Dial(ctx, addr, from)
+		if !errors.As(err, &srcErr) {
 			return App{Conn: conn}, err
 		}
 	}
-	conn, err := dialSelf(ctx, in.ns, "tcp", addr)
-	return App{Conn: conn, Hidden: hidden}, err
+	conn, err := DialSelf(ctx, in.NS, "tcp", addr)
+	return App{Conn: conn, SourceErr: srcErr}, err
 }
 
-// HidesVisitors implements Port.
-func (in *inside) HidesVisitors(dst netip.AddrPort) error {
+// CheckSourceIP implements steal.Backend.
+func (in *inside) CheckSourceIP(dst netip.AddrPort) error {
 	ip := dst.Addr().Unmap()
 	for _, addr := range []netip.Addr{ip, loopbackOf(ip)} {
-		if hidden := in.hides(netip.AddrPortFrom(addr, dst.Port())); hidden != nil {
-			return hidden
+		if srcErr := in.prepareRewrite(netip.AddrPortFrom(addr, dst.Port())); srcErr != nil {
+			return srcErr
 		}
 	}
 	return nil
 }
 
-// hides says why an app that listens at an address of the pod cannot be shown its
-// visitors; nil: it can, or nobody listens there.
-func (in *inside) hides(addr netip.AddrPort) (hidden *sourceip.Hidden) {
-	if in.names == nil {
-		return in.nameless
+// prepareRewrite sets up source rewriting for the listener at addr. It returns nil
+// if there is no listener.
+func (in *inside) prepareRewrite(addr netip.AddrPort) (srcErr *sourceip.Error) {
+	if in.rewriter == nil {
+		return in.rewriterErr
 	}
-	errors.As(in.names.Prepare(addr), &hidden)
-	return hidden
+	errors.As(in.rewriter.Prepare(addr), &srcErr)
+	return srcErr
 }

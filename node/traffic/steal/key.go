@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MaxKeys is how many keys can be armed in one network namespace. The BPF
-// program has the same number.
+// MaxKeys limits the armed keys of a backend. It matches MAX_KEYS in the sk_lookup
+// program.
 const MaxKeys = 256
 
 // keySize is the size of struct key in the BPF program.
@@ -19,7 +19,7 @@ const keySize = 20
 // Protocol is an IP protocol number.
 type Protocol uint8
 
-// The protocols that can be stolen. A Proxy takes TCP only.
+// Supported protocols.
 const (
 	TCP Protocol = unix.IPPROTO_TCP
 	UDP Protocol = unix.IPPROTO_UDP
@@ -36,7 +36,7 @@ func (p Protocol) String() string {
 	return fmt.Sprintf("protocol %d", uint8(p))
 }
 
-// slot is where the BPF program finds the socket for what has the protocol.
+// slotOf returns the sockmap index of the socket for p.
 func (p Protocol) slot() uint32 {
 	if p == UDP {
 		return datagramSlot
@@ -44,25 +44,23 @@ func (p Protocol) slot() uint32 {
 	return listenerSlot
 }
 
-// Key names connections or datagrams to steal: those to one address and port, or
-// to one port on any address of a family.
+// A Key selects traffic to steal by destination.
 type Key struct {
-	// Addr is the local address of the pod. 0.0.0.0 stands for every IPv4
-	// address and :: for every IPv6 address; an exact key wins over such a
-	// one. A v4-mapped address is its IPv4 address, a zone is ignored.
+	// Addr is a local address of the pod, or 0.0.0.0 or :: for all addresses of that
+	// family. Mapped IPv4 addresses are unmapped and zones are ignored.
 	Addr netip.Addr
-	// Port is the port that visitors dial; not zero.
+	// Port must not be zero.
 	Port uint16
 	// Protocol is TCP or UDP; zero means TCP.
 	Protocol Protocol
 }
 
-// TCPKey returns the key of one address and port.
+// TCPKey returns the key for TCP connections to addr.
 func TCPKey(addr netip.AddrPort) Key {
 	return Key{Addr: addr.Addr(), Port: addr.Port(), Protocol: TCP}
 }
 
-// AnyAddress returns the two keys of a TCP port on all addresses, IPv4's first.
+// AnyAddress returns the IPv4 and IPv6 wildcard keys for a TCP port.
 func AnyAddress(port uint16) [2]Key {
 	return [2]Key{
 		{Addr: netip.IPv4Unspecified(), Port: port, Protocol: TCP},
@@ -78,8 +76,8 @@ func (k Key) String() string {
 	return k.Protocol.String() + " " + netip.AddrPortFrom(k.Addr, k.Port).String()
 }
 
-// canonical returns the one form that equal keys share.
-func (k Key) canonical() (Key, error) {
+// Canonical validates k and normalizes it, so that equivalent keys compare equal.
+func (k Key) Canonical() (Key, error) {
 	if k.Protocol == 0 {
 		k.Protocol = TCP
 	}
@@ -95,19 +93,17 @@ func (k Key) canonical() (Key, error) {
 	return k, nil
 }
 
-// wildcard returns the key of any address that covers k.
-func (k Key) wildcard() Key {
-	any4 := k.Addr.Unmap().Is4()
+// Wildcard returns the wildcard key that covers k.
+func (k Key) Wildcard() Key {
+	is4 := k.Addr.Unmap().Is4()
 	k.Addr = netip.IPv6Unspecified()
-	if any4 {
+	if is4 {
 		k.Addr = netip.IPv4Unspecified()
 	}
 	return k
 }
 
-// encode returns a canonical key as the BPF program has it: the address in
-// network byte order, IPv4 in the first four of 16 bytes; the port in the
-// machine's; family; protocol.
+// encodeKey returns a canonical key in the layout of the program's struct key.
 func (k Key) encode() []byte {
 	b := make([]byte, keySize)
 	family := byte(unix.AF_INET6)
@@ -120,10 +116,10 @@ func (k Key) encode() []byte {
 	return b
 }
 
-// decodeKey is the reverse of encode.
+// decodeKey is the inverse of encodeKey.
 func decodeKey(b []byte) (Key, error) {
 	if len(b) != keySize {
-		return Key{}, fmt.Errorf("key of %d bytes, want %d", len(b), keySize)
+		return Key{}, fmt.Errorf("key has %d bytes, want %d", len(b), keySize)
 	}
 	k := Key{Port: binary.NativeEndian.Uint16(b[16:]), Protocol: Protocol(b[19])}
 	switch b[18] {
@@ -132,7 +128,7 @@ func decodeKey(b []byte) (Key, error) {
 	case unix.AF_INET6:
 		k.Addr = netip.AddrFrom16([16]byte(b[:16]))
 	default:
-		return Key{}, fmt.Errorf("key of address family %d", b[18])
+		return Key{}, fmt.Errorf("key has unknown address family %d", b[18])
 	}
 	return k, nil
 }

@@ -27,7 +27,7 @@ func TestKeyEncoding(t *testing.T) {
 		{"fd77::7", append([]byte{0xfd, 0x77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7}, v6...)},
 		{"fe80::7%eth0", append([]byte{0xfe, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7}, v6...)},
 	} {
-		k, err := Key{Addr: netip.MustParseAddr(tc.addr), Port: 8080}.canonical()
+		k, err := Key{Addr: netip.MustParseAddr(tc.addr), Port: 8080}.Canonical()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -41,7 +41,7 @@ func TestKeyEncoding(t *testing.T) {
 	}
 }
 
-func TestDecodeKeyRefusesNonsense(t *testing.T) {
+func TestDecodeKeyRejectsInvalidInput(t *testing.T) {
 	for _, b := range [][]byte{nil, make([]byte, keySize-1), make([]byte, keySize), make([]byte, keySize+1)} {
 		if k, err := decodeKey(b); err == nil {
 			t.Errorf("%v was decoded as %v", b, k)
@@ -67,7 +67,7 @@ func TestWildcardIsOfTheSameFamily(t *testing.T) {
 	all := AnyAddress(80)
 	for addr, want := range map[string]Key{"10.0.0.7": all[0], "fd77::7": all[1], "::": all[1]} {
 		k := Key{Addr: netip.MustParseAddr(addr), Port: 80, Protocol: TCP}
-		if got := k.wildcard(); got != want {
+		if got := k.Wildcard(); got != want {
 			t.Errorf("%s: %v, want %v", addr, got, want)
 		}
 	}
@@ -78,7 +78,7 @@ func FuzzKeyRoundTrip(f *testing.F) {
 	f.Add(make([]byte, 16), uint16(1))
 	f.Fuzz(func(t *testing.T, addr []byte, port uint16) {
 		a, _ := netip.AddrFromSlice(addr)
-		k, err := Key{Addr: a, Port: port}.canonical()
+		k, err := Key{Addr: a, Port: port}.Canonical()
 		if err != nil {
 			return
 		}

@@ -20,7 +20,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	mode := os.Getenv(childEnv)
+	mode := os.Getenv(ModeEnv)
 	if spec, ok := strings.CutPrefix(mode, "app "); ok {
 		appMain(spec)
 		return
@@ -36,12 +36,11 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// require skips when this machine cannot steal, for the reason that Probe
-// gives.
-func require(t testing.TB) {
+// requireSkLookup skips the test if sk_lookup is unsupported.
+func requireSkLookup(t testing.TB) {
 	t.Helper()
 	err := Probe()
-	var missing *ErrUnsupported
+	var missing *UnsupportedError
 	if errors.As(err, &missing) {
 		t.Skip(err)
 	}
@@ -50,55 +49,54 @@ func require(t testing.TB) {
 	}
 }
 
-// somebody is a visitor that only the app hears of.
-var somebody = netip.MustParseAddrPort("198.51.100.7:50000")
+// Source is an arbitrary source address for DialApp.
+var Source = netip.MustParseAddrPort("198.51.100.7:50000")
 
-// answerTimeout bounds every wait of a test for the other side.
-const answerTimeout = 10 * time.Second
+// Timeout bounds waits for a peer.
+const Timeout = 10 * time.Second
 
-// rig is a visitor and a pod, joined by a cable, and an attachment to the pod
+// fixture is a visitor and a pod, joined by a cable, and an attachment to the pod
 // with a worker in this process.
-type rig struct {
-	visitor, pod *netnstest.Namespace
-	end          netnstest.End // the pod's
-	visitorV4    netip.Addr
-	beat         *Beat
-	att          *Attachment
-	worker       *Worker
+type fixture struct {
+	Downstream, Pod *netnstest.Namespace
+	End             netnstest.End // the pod's
+	DownstreamV4    netip.Addr
+	beat            *Beat
+	att             *Attachment
+	backend         *Worker
 }
 
-// newRig makes a rig. The heartbeat is fresh for the whole test unless the
-// test writes it.
-func newRig(t testing.TB) *rig {
+// newFixture returns a fixture whose heartbeat stays fresh for the whole test.
+func newFixture(t testing.TB) *fixture {
 	t.Helper()
-	r := newBareRig(t, Options{StaleAfter: time.Hour})
-	r.worker = r.adopt(t)
-	if err := r.worker.Beat(); err != nil {
+	r := newBareFixture(t, Options{StaleAfter: time.Hour})
+	r.backend = r.adopt(t)
+	if err := r.backend.Beat(); err != nil {
 		t.Fatal(err)
 	}
 	return r
 }
 
-// newBareRig makes a rig without a worker and without a heartbeat.
-func newBareRig(t testing.TB, opts Options) *rig {
+// newBareFixture returns a fixture with no backend and no heartbeat.
+func newBareFixture(t testing.TB, opts Options) *fixture {
 	t.Helper()
-	require(t)
-	r := &rig{visitor: netnstest.New(t), pod: netnstest.New(t)}
-	visitor, end := netnstest.Connect(t, r.visitor, r.pod)
-	r.visitorV4, r.end = visitor.V4, end
+	requireSkLookup(t)
+	r := &fixture{Downstream: netnstest.New(t), Pod: netnstest.New(t)}
+	downstream, end := netnstest.Connect(t, r.Downstream, r.Pod)
+	r.DownstreamV4, r.End = downstream.V4, end
 	var err error
 	if r.beat, err = NewBeat(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { r.beat.Close() })
-	if r.att, err = Attach(r.pod.NS, r.beat, opts); err != nil {
+	if r.att, err = Attach(r.Pod.NS, r.beat, opts); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { r.att.Close() })
 	return r
 }
 
-func (r *rig) adopt(t testing.TB) *Worker {
+func (r *fixture) adopt(t testing.TB) *Worker {
 	t.Helper()
 	files, err := r.att.Files()
 	if err != nil {
@@ -113,46 +111,46 @@ func (r *rig) adopt(t testing.TB) *Worker {
 }
 
 // arm arms a port on all addresses.
-func (r *rig) arm(t *testing.T, port uint16) {
+func (r *fixture) arm(t *testing.T, port uint16) {
 	t.Helper()
 	for _, k := range AnyAddress(port) {
-		if err := r.worker.Arm(k); err != nil {
+		if err := r.backend.Arm(k); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// app starts an app in the pod that answers with a name.
-func (r *rig) app(t *testing.T, network, address, name string) {
+// StartApp starts a server in the pod that responds with name.
+func (r *fixture) StartApp(t *testing.T, network, address, name string) {
 	t.Helper()
-	ln, err := netns.Listen(t.Context(), r.pod.NS, network, address)
+	ln, err := netns.Listen(t.Context(), r.Pod.NS, network, address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer(t, ln, name)
+	Serve(t, ln, name)
 }
 
-// v4 and v6 are the pod's addresses with a port.
-func (r *rig) v4(port uint16) netip.AddrPort { return netip.AddrPortFrom(r.end.V4, port) }
-func (r *rig) v6(port uint16) netip.AddrPort { return netip.AddrPortFrom(r.end.V6, port) }
+// V4 returns the pod's IPv4 address with port.
+func (r *fixture) V4(port uint16) netip.AddrPort { return netip.AddrPortFrom(r.End.V4, port) }
+func (r *fixture) V6(port uint16) netip.AddrPort { return netip.AddrPortFrom(r.End.V6, port) }
 
-// visit connects from the visitor's side.
-func (r *rig) visit(t *testing.T, addr netip.AddrPort) net.Conn {
+// Dial connects to addr from the downstream namespace.
+func (r *fixture) Dial(t *testing.T, addr netip.AddrPort) net.Conn {
 	t.Helper()
-	return dialIn(t, r.visitor.NS, addr)
+	return DialIn(t, r.Downstream.NS, addr)
 }
 
-// whoAnswers connects from the visitor's side and returns who answered.
-func (r *rig) whoAnswers(t *testing.T, addr netip.AddrPort) string {
+// Responder connects to addr and returns the name of the server that responds.
+func (r *fixture) Responder(t *testing.T, addr netip.AddrPort) string {
 	t.Helper()
-	conn := r.visit(t, addr)
+	conn := r.Dial(t, addr)
 	defer conn.Close()
-	return ask(t, conn)
+	return ReadName(t, conn)
 }
 
-func dialIn(t *testing.T, ns *netns.Handle, addr netip.AddrPort) net.Conn {
+func DialIn(t *testing.T, ns *netns.Handle, addr netip.AddrPort) net.Conn {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), answerTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), Timeout)
 	defer cancel()
 	conn, err := netns.Dial(ctx, ns, "tcp", addr.String(), nil)
 	if err != nil {
@@ -162,9 +160,8 @@ func dialIn(t *testing.T, ns *netns.Handle, addr netip.AddrPort) net.Conn {
 	return conn
 }
 
-// answer serves a listener until the test ends: every line gets the name and
-// the address that the connection says it has.
-func answer(t testing.TB, ln net.Listener, name string) {
+// Serve responds to every line received on ln with name, until the test ends.
+func Serve(t testing.TB, ln net.Listener, name string) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var conns []net.Conn
@@ -177,7 +174,7 @@ func answer(t testing.TB, ln net.Listener, name string) {
 			mu.Lock()
 			conns = append(conns, conn)
 			mu.Unlock()
-			wg.Go(func() { reply(conn, name) })
+			wg.Go(func() { ServeConn(conn, name) })
 		}
 	})
 	t.Cleanup(func() {
@@ -191,7 +188,7 @@ func answer(t testing.TB, ln net.Listener, name string) {
 	})
 }
 
-func reply(conn net.Conn, name string) {
+func ServeConn(conn net.Conn, name string) {
 	defer conn.Close()
 	lines := bufio.NewScanner(conn)
 	for lines.Scan() {
@@ -201,8 +198,8 @@ func reply(conn net.Conn, name string) {
 	}
 }
 
-// tryAsk asks a connection for its name.
-func tryAsk(conn net.Conn, timeout time.Duration) (string, error) {
+// TryReadName requests the server's name over conn.
+func TryReadName(conn net.Conn, timeout time.Duration) (string, error) {
 	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return "", err
 	}
@@ -216,17 +213,17 @@ func tryAsk(conn net.Conn, timeout time.Duration) (string, error) {
 	return line[:len(line)-1], nil
 }
 
-func ask(t *testing.T, conn net.Conn) string {
+func ReadName(t *testing.T, conn net.Conn) string {
 	t.Helper()
-	name, err := tryAsk(conn, answerTimeout)
+	name, err := TryReadName(conn, Timeout)
 	if err != nil {
-		t.Fatalf("ask %v: %v", conn.RemoteAddr(), err)
+		t.Fatalf("read name from %v: %v", conn.RemoteAddr(), err)
 	}
 	return name
 }
 
-// counted returns one counter of a backend.
-func counted(t *testing.T, b Backend, get func(Stats) uint64) uint64 {
+// Stat returns one counter of b.
+func Stat(t *testing.T, b Backend, get func(Stats) uint64) uint64 {
 	t.Helper()
 	s, err := b.Stats()
 	if err != nil {

@@ -19,24 +19,23 @@ var object []byte
 const (
 	beatMap       = "trivet_beat"
 	staleVariable = "stale_after_ns"
-	// listenerSlot and datagramSlot are the places of our sockets in the
-	// sockmap, and what keys point to.
+	// listenerSlot and datagramSlot are the sockmap indexes that armed keys map to.
 	listenerSlot = uint32(0)
 	datagramSlot = uint32(1)
 )
 
-// kernel is the loaded object.
-type kernel struct {
+// objects holds the loaded program and maps.
+type objects struct {
 	Program *ebpf.Program `ebpf:"trivet_steal"`
 	Ports   *ebpf.Map     `ebpf:"trivet_ports"`
 	Sockets *ebpf.Map     `ebpf:"trivet_sockets"`
 	Stats   *ebpf.Map     `ebpf:"trivet_stats"`
 }
 
-// load loads the object with the shared heartbeat.
-func load(beat *Beat, staleAfter time.Duration) (*kernel, error) {
+// loadObjects loads the program with beat as its heartbeat map.
+func loadObjects(beat *Beat, staleAfter time.Duration) (*objects, error) {
 	if err := rlimit.RemoveMemlock(); err != nil {
-		return nil, unsupported("locked memory for BPF maps", err)
+		return nil, WrapUnsupported("locked memory for BPF maps", err)
 	}
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
@@ -49,14 +48,14 @@ func load(beat *Beat, staleAfter time.Duration) (*kernel, error) {
 	if err := v.Set(uint64(staleAfter.Nanoseconds())); err != nil {
 		return nil, fmt.Errorf("set %s: %w", staleVariable, err)
 	}
-	k := &kernel{}
+	k := &objects{}
 	err = beat.m.with(func(m *ebpf.Map) error {
 		return spec.LoadAndAssign(k, &ebpf.CollectionOptions{
 			MapReplacements: map[string]*ebpf.Map{beatMap: m},
 		})
 	})
 	if err != nil {
-		return nil, fmt.Errorf("load steal program: %w", unsupported("sk_lookup programs", err))
+		return nil, fmt.Errorf("load steal program: %w", WrapUnsupported("sk_lookup programs", err))
 	}
 	return k, nil
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestObjectIsWhatItsSourceCompilesTo builds the object again, from a copy in
-// another directory, and compares bytes.
-func TestObjectIsWhatItsSourceCompilesTo(t *testing.T) {
+// The second build, from a copy, checks that the output does not depend on the
+// path.
+func TestObjectIsUpToDate(t *testing.T) {
 	for _, tool := range []string{"clang-14", "llvm-strip-14"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skipf("the object is only reproducible with LLVM 14: %v", err)
@@ -38,12 +38,12 @@ func TestObjectIsWhatItsSourceCompilesTo(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(got, want) {
-			t.Errorf("steal.bpf.o differs from what bpf/build.sh makes in %s; run it and commit the result", dir)
+			t.Errorf("steal.bpf.o differs from the build in %s; run bpf/build.sh", dir)
 		}
 	}
 }
 
-// member is where a field of a C struct is.
+// member describes a field of a C struct.
 type member struct {
 	Name         string
 	Offset, Size int
@@ -53,7 +53,7 @@ func members(t *testing.T, typ btf.Type) (list []member, size int) {
 	t.Helper()
 	s, ok := btf.As[*btf.Struct](typ)
 	if !ok {
-		t.Fatalf("%v is no struct", typ)
+		t.Fatalf("%v is not a struct", typ)
 	}
 	for _, m := range s.Members {
 		n, err := btf.Sizeof(m.Type)
@@ -65,8 +65,7 @@ func members(t *testing.T, typ btf.Type) (list []member, size int) {
 	return list, int(s.Size)
 }
 
-// TestGoAgreesWithC holds the layouts that are written out twice together.
-func TestGoAgreesWithC(t *testing.T) {
+func TestLayoutsMatchC(t *testing.T) {
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
 		t.Fatal(err)
@@ -77,7 +76,7 @@ func TestGoAgreesWithC(t *testing.T) {
 		t.Errorf("key of %d bytes, want %d (-want +got)\n%s", size, keySize, diff)
 	}
 	if n := spec.Maps["trivet_ports"].MaxEntries; n != MaxKeys {
-		t.Errorf("room for %d keys, want %d", n, MaxKeys)
+		t.Errorf("MaxEntries = %d, want %d", n, MaxKeys)
 	}
 	stats, size := members(t, spec.Maps["trivet_stats"].Value)
 	want = []member{

@@ -9,76 +9,68 @@ import (
 	"trivet/node/traffic/udp"
 )
 
-// Names of the backends, as status shows them.
+// Backend names, as used in the configuration and in status output.
 const (
-	// NameSkLookup is the Worker's.
 	NameSkLookup = "sk_lookup"
-	// NameNFTables is the Redirected's.
 	NameNFTables = "nftables"
-	// NameProxy is the Proxy's.
-	NameProxy = "proxy"
+	NameProxy    = "proxy"
 )
 
-// Port is what an agent needs of a backend to steal from one pod.
+// A Backend steals the traffic of one pod. It is safe for concurrent use.
 type Port interface {
-	// Listener gives the stolen connections. Their LocalAddr is the original
-	// destination. It is the same listener at every call; closing it ends the
-	// stealing of this Port.
+	// Listener returns the listener for stolen connections, whose LocalAddr is their
+	// original destination. Every call returns the same listener.
 	Listener() net.Listener
-	// Arm starts stealing new connections of the key. Arming twice is no
-	// error.
+	// Arm starts stealing new connections that match the key. It is idempotent.
 	Arm(Key) error
-	// Disarm stops stealing new connections of the key. Those stolen before
-	// may still come from Listener. Disarming what is not armed is no error.
+	// Disarm undoes Arm and is idempotent. Connections stolen earlier may still
+	// arrive on Listener.
 	Disarm(Key) error
-	// ArmedKeys returns what is armed, in no order, also by a process before
-	// this one.
+	// ArmedKeys returns the armed keys in any order, including those armed by other
+	// processes.
 	ArmedKeys() ([]Key, error)
-	// DialApp connects to the app that would have had a visitor's connection to
-	// dst, and shows it the visitor's address if that can be. Such a connection is
-	// never stolen.
-	DialApp(ctx context.Context, dst, visitor netip.AddrPort) (App, error)
-	// HidesVisitors says why the app at dst would not see the visitors' addresses;
-	// nil: it sees them, or there is no app.
-	HidesVisitors(dst netip.AddrPort) error
-	// Visits lists the connections that visitors have with the app itself, on one
-	// of its ports.
-	Visits(port uint16) ([]Visit, error)
-	// Datagrams gives the stolen datagrams, and nil where none can be stolen. It
-	// is the same at every call, and belongs to the Port.
+	// DialApp connects to the application that serves dst, preserving the source
+	// address if possible. The connection is never stolen.
+	DialApp(ctx context.Context, dst, source netip.AddrPort) (App, error)
+	// CheckSourceIP returns an error if DialApp could not preserve source addresses
+	// for an application listening at dst.
+	CheckSourceIP(dst netip.AddrPort) error
+	// ExistingConns lists the inbound connections that the application itself has on
+	// port.
+	ExistingConns(port uint16) ([]ExistingConn, error)
+	// Datagrams returns the socket for stolen UDP traffic, or nil if UDP is
+	// unsupported. The backend owns it.
 	Datagrams() Datagrams
 }
 
-// Datagrams are the stolen datagrams of a pod. What it does is said at
-// datagram.Socket.
+// Datagrams receives a pod's stolen datagrams and sends replies. See udp.Socket.
 type Datagrams interface {
-	udp.Wire
-	// SetReadDeadline ends a Receive that waits until then.
+	udp.Transport
+	// SetReadDeadline sets the deadline for Receive.
 	SetReadDeadline(time.Time) error
-	// DialApp makes a socket whose datagrams go to the app that would have had
-	// those to dst, and are never stolen. The app sees them come from dst's
-	// address.
+	// DialApp returns a socket connected to the application at dst. Its datagrams
+	// have dst's IP address as their source and are never stolen.
 	DialApp(ctx context.Context, dst netip.AddrPort) (net.Conn, error)
 }
 
 // Backend is a Port with what the process that owns it needs.
 type Backend interface {
 	Port
-	// Name is one of the names above.
+	// Name returns one of the Name constants.
 	Name() string
-	// Beat says that the process serves now. While it is not called for
-	// Options.StaleAfter, new connections go to the app.
+	// Beat records a heartbeat. While the heartbeat is stale, new connections go to
+	// the application.
 	Beat() error
-	// Stats returns what became of connections so far.
+	// Stats returns the backend's counters.
 	Stats() (Stats, error)
-	// Yield ends the taking of connections and datagrams here, for a process that
-	// has the same descriptors: nothing is disarmed, and nobody is refused. Listener
-	// gives what was taken, and ends.
+	// Yield stops accepting in this process without disarming, so that another
+	// process with the same descriptors can take over. Listener returns the
+	// connections already accepted and then net.ErrClosed.
 	Yield() error
-	// Drain waits, after Yield, until nothing is left that the backend itself passes
-	// to the app, or until ctx ends.
+	// Drain waits, after Yield, until the connections that the backend proxies itself
+	// have closed or ctx is done.
 	Drain(context.Context)
-	// Close ends the use of the backend in this process.
+	// Close releases this process's resources.
 	Close() error
 }
 
@@ -88,12 +80,11 @@ var (
 	_ Backend = (*Proxy)(nil)
 )
 
-// VisitorOf returns the address of who has made a stolen connection, or the zero
-// AddrPort when the connection is not TCP.
-func VisitorOf(c net.Conn) netip.AddrPort { return addrPort(c.RemoteAddr()) }
+// SourceAddr returns the remote address of c, or the zero value if c is not TCP.
+func SourceAddr(c net.Conn) netip.AddrPort { return addrPort(c.RemoteAddr()) }
 
-// OriginalDst returns the address that the visitor of a stolen connection
-// dialled, or the zero AddrPort when the connection is not TCP.
+// OriginalDst returns the address that the peer of a stolen connection dialed, or
+// the zero value if c is not TCP.
 func OriginalDst(c net.Conn) netip.AddrPort { return addrPort(c.LocalAddr()) }
 
 func addrPort(addr net.Addr) netip.AddrPort {
@@ -102,6 +93,6 @@ func addrPort(addr net.Addr) netip.AddrPort {
 		return netip.AddrPort{}
 	}
 	ap := a.AddrPort()
-	// A listener for both families gives IPv4 addresses in their mapped form.
+	// A dual-stack listener reports IPv4 addresses in mapped form.
 	return netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())
 }

@@ -12,18 +12,17 @@ import (
 	"trivet/node/traffic/steal/nat"
 )
 
-// Probe tells whether this process can steal by sk_lookup on this machine, by
-// attaching to a scratch namespace. It returns nil, *ErrUnsupported, or
-// another error when it should have worked and did not. It takes some tens of
-// milliseconds and remembers nothing.
+// Probe checks that sk_lookup works by attaching to a scratch namespace, which
+// takes tens of milliseconds. It returns a *steal.UnsupportedError if a kernel
+// feature or privilege is missing.
 func Probe() error {
-	ns, err := scratch()
+	ns, err := NewScratch()
 	if err != nil {
 		return fmt.Errorf("probe: %w", err)
 	}
 	defer ns.Close()
 	if err := features.HaveProgramType(ebpf.SkLookup); err != nil {
-		return fmt.Errorf("probe: %w", unsupported("sk_lookup programs (Linux 5.9)", err))
+		return fmt.Errorf("probe: %w", WrapUnsupported("sk_lookup programs (Linux 5.9)", err))
 	}
 	beat, err := NewBeat()
 	if err != nil {
@@ -40,31 +39,32 @@ func Probe() error {
 	return nil
 }
 
-// ProbeRedirect is Probe for stealing by nftables.
+// Probe checks that nftables redirects work, in a scratch namespace. It returns a
+// *steal.UnsupportedError if a kernel feature or privilege is missing.
 func ProbeRedirect() error {
-	ns, err := scratch()
+	ns, err := NewScratch()
 	if err != nil {
 		return fmt.Errorf("probe: %w", err)
 	}
 	defer ns.Close()
-	table := nat.Table{NS: ns, Name: "trivet-probe"}
+	table := nat.NATTable{NS: ns, Name: "trivet-probe"}
 	if err = table.Create(); err == nil {
-		err = errors.Join(table.Keep(aliveFor), table.Add(nat.Rule{Addr: loopback4, Port: 1, To: 1}))
+		err = errors.Join(table.Keep(leaseDuration), table.Add(nat.NATRule{Addr: loopback4, Port: 1, To: 1}))
 	}
 	if nat.IsMissing(err) {
-		err = &ErrUnsupported{Feature: "redirecting by nftables", Err: err}
+		err = &UnsupportedError{Feature: "nftables redirect", Err: err}
 	}
 	if err != nil {
-		return fmt.Errorf("probe: %w", unsupported("redirecting by nftables", err))
+		return fmt.Errorf("probe: %w", WrapUnsupported("nftables redirect", err))
 	}
 	return nil
 }
 
-// scratch makes a namespace to try things in.
-func scratch() (*netns.Handle, error) {
+// NewScratch returns an empty network namespace for probing.
+func NewScratch() (*netns.Handle, error) {
 	ns, err := netns.New()
 	if errors.Is(err, unix.EINVAL) {
-		return nil, &ErrUnsupported{Feature: "network namespaces", Err: err}
+		return nil, &UnsupportedError{Feature: "network namespaces", Err: err}
 	}
-	return ns, unsupported("network namespaces", err)
+	return ns, WrapUnsupported("network namespaces", err)
 }

@@ -16,92 +16,87 @@ import (
 )
 
 const (
-	// appTimeout is how long the app has to take a passed-through connection.
-	appTimeout = 5 * time.Second
-	// acceptPause is how long an accept loop waits when the process has run
-	// out of descriptors: connections end meanwhile and free some.
-	acceptPause = 50 * time.Millisecond
+	// appDialTimeout bounds dialing the application for a passed-through connection.
+	appDialTimeout = 5 * time.Second
+	// acceptRetryDelay is the pause after an Accept error, which usually means that
+	// the process is out of file descriptors.
+	acceptRetryDelay = 50 * time.Millisecond
 )
 
-// Proxy is the fallback backend: a listener in front of the app, for where
-// connections cannot be steered in the kernel. It accepts everything, hands
-// out what is armed and splices the rest to the app. Against a Worker it
-// lacks two things: the app does not see its visitors' addresses, and when the
-// process ends so do the connections it splices, and new ones are refused.
+// Backend accepts every connection on its routes. It steals those that match an
+// armed key and passes the others through to the application.
 type Proxy struct {
 	cfg      ProxyConfig
 	listener *proxyListener
 	dialer   net.Dialer
 	counts   proxyCounts
 	started  time.Time
-	// beaten is when the heartbeat was written, since started; zero: never.
-	beaten atomic.Int64
+	// lastBeat is the time of the last heartbeat in nanoseconds since started, or 0.
+	lastBeat atomic.Int64
 
-	// ctx ends when Close is called; it belongs to the goroutines below.
+	// ctx is canceled by Close.
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	// accepting are those that serve the routes, from begin on.
-	accepting sync.WaitGroup
-	begin     func()
+	// accepting tracks the accept loops.
+	accepting      sync.WaitGroup
+	startAccepting func()
 
 	mu     sync.Mutex
 	armed  map[Key]bool            // guarded by mu
-	conns  map[*net.TCPConn]uint16 // visitors being spliced, and the port they meant; guarded by mu
+	conns  map[*net.TCPConn]uint16 // guarded by mu; original port of passed-through connections
 	closed bool                    // guarded by mu
-	// fewer has an entry when one of conns has ended.
-	fewer chan struct{}
+	// connClosed is signaled when an entry leaves conns.
+	connClosed chan struct{}
 }
 
-// proxyCounts are the counters of a Proxy.
 type proxyCounts struct {
 	stolen, stale, notArmed, overflow, refused atomic.Uint64
 }
 
-// NewProxy starts a Proxy. The caller closes it; when NewProxy fails, the
-// listeners are still the caller's.
+// New starts a proxy. On success it takes ownership of the listeners in cfg.
 func NewProxy(cfg ProxyConfig) (*Proxy, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("start proxy: %w", err)
 	}
 	cfg = cfg.withDefaults()
 	p := &Proxy{
-		cfg:     cfg,
-		started: time.Now(),
-		armed:   map[Key]bool{},
-		conns:   map[*net.TCPConn]uint16{},
-		fewer:   make(chan struct{}, 1),
+		cfg:        cfg,
+		started:    time.Now(),
+		armed:      map[Key]bool{},
+		conns:      map[*net.TCPConn]uint16{},
+		connClosed: make(chan struct{}, 1),
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.listener = &proxyListener{
-		addr:  cfg.Routes[0].Listener.Addr(),
-		queue: make(chan proxied, cfg.Queue),
-		done:  make(chan struct{}),
-		pass:  p.pass,
+		addr:        cfg.Routes[0].Listener.Addr(),
+		queue:       make(chan proxied, cfg.Queue),
+		done:        make(chan struct{}),
+		passThrough: p.passThrough,
 	}
-	p.begin = sync.OnceFunc(func() {
+	p.startAccepting = sync.OnceFunc(func() {
 		for _, r := range cfg.Routes {
-			p.accepting.Go(func() { p.serve(r) })
+			p.accepting.Go(func() { p.acceptLoop(r) })
 		}
 	})
-	if !cfg.Wait {
-		p.begin()
+	if !cfg.DeferAccept {
+		p.startAccepting()
 	}
 	return p, nil
 }
 
-// Name implements Backend.
+// Name implements steal.Backend.
 func (p *Proxy) Name() string { return NameProxy }
 
-// Listener implements Port.
+// Listener implements steal.Backend.
 func (p *Proxy) Listener() net.Listener {
-	p.begin()
+	p.startAccepting()
 	return p.listener
 }
 
-// Arm implements Port.
+// Arm implements steal.Backend.
 func (p *Proxy) Arm(k Key) error {
-	k, err := k.canonical()
+	k, err := k.Canonical()
 	if err != nil {
 		return fmt.Errorf("arm: %w", err)
 	}
@@ -117,9 +112,9 @@ func (p *Proxy) Arm(k Key) error {
 	return nil
 }
 
-// Disarm implements Port.
+// Disarm implements steal.Backend.
 func (p *Proxy) Disarm(k Key) error {
-	k, err := k.canonical()
+	k, err := k.Canonical()
 	if err != nil {
 		return fmt.Errorf("disarm: %w", err)
 	}
@@ -129,40 +124,40 @@ func (p *Proxy) Disarm(k Key) error {
 	return nil
 }
 
-// ArmedKeys implements Port.
+// ArmedKeys implements steal.Backend.
 func (p *Proxy) ArmedKeys() ([]Key, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Collect(maps.Keys(p.armed)), nil
 }
 
-// DialApp implements Port: it connects to the app of the route that dst
-// belongs to, by address or else by port.
+// DialApp implements steal.Backend. It selects the route by address, or else by
+// port.
 func (p *Proxy) DialApp(ctx context.Context, dst, _ netip.AddrPort) (App, error) {
 	conn, err := p.dialRoute(ctx, dst)
-	return App{Conn: conn, Hidden: outside}, err
+	return App{Conn: conn, SourceErr: errOutsidePod}, err
 }
 
-// outside is why a Proxy's app does not see visitors.
-var outside = &sourceip.Hidden{Reason: sourceip.ReasonNoNamespace, Err: errors.New("it is reached from outside its pod")}
+// errOutsidePod explains why this backend never preserves source addresses.
+var errOutsidePod = &sourceip.Error{Reason: sourceip.ReasonNoNamespace, Err: errors.New("the proxy connects from outside the pod")}
 
-// HidesVisitors implements Port.
-func (p *Proxy) HidesVisitors(netip.AddrPort) error { return outside }
+// CheckSourceIP implements steal.Backend.
+func (p *Proxy) CheckSourceIP(netip.AddrPort) error { return errOutsidePod }
 
 func (p *Proxy) dialRoute(ctx context.Context, dst netip.AddrPort) (net.Conn, error) {
 	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
 	byPort := -1
 	for i, r := range p.cfg.Routes {
-		own := r.original(r.Listener.Addr())
-		if own == dst {
+		original := r.original(r.Listener.Addr())
+		if original == dst {
 			return p.dial(ctx, r)
 		}
-		if own.Port() == dst.Port() && byPort < 0 {
+		if original.Port() == dst.Port() && byPort < 0 {
 			byPort = i
 		}
 	}
 	if byPort < 0 {
-		return nil, fmt.Errorf("dial app at %v: no route has that port", dst)
+		return nil, fmt.Errorf("dial application at %v: no route for this port", dst)
 	}
 	return p.dial(ctx, p.cfg.Routes[byPort])
 }
@@ -170,21 +165,21 @@ func (p *Proxy) dialRoute(ctx context.Context, dst netip.AddrPort) (net.Conn, er
 func (p *Proxy) dial(ctx context.Context, r Route) (net.Conn, error) {
 	conn, err := p.dialer.DialContext(ctx, "tcp", r.App.String())
 	if err != nil {
-		return nil, fmt.Errorf("dial app: %w", err)
+		return nil, fmt.Errorf("dial application: %w", err)
 	}
 	return conn, nil
 }
 
-// Datagrams implements Port: a Proxy has none.
+// Datagrams returns nil: this backend does not support UDP.
 func (p *Proxy) Datagrams() Datagrams { return nil }
 
-// Beat implements Backend.
+// Beat implements steal.Backend.
 func (p *Proxy) Beat() error {
-	p.beaten.Store(max(1, int64(time.Since(p.started))))
+	p.lastBeat.Store(max(1, int64(time.Since(p.started))))
 	return nil
 }
 
-// Stats implements Backend.
+// Stats implements steal.Backend.
 func (p *Proxy) Stats() (Stats, error) {
 	return Stats{
 		Stolen: p.counts.stolen.Load(), Stale: p.counts.stale.Load(),
@@ -193,7 +188,7 @@ func (p *Proxy) Stats() (Stats, error) {
 	}, nil
 }
 
-// Yield implements Backend.
+// Yield implements steal.Backend.
 func (p *Proxy) Yield() error {
 	err := p.closeRoutes()
 	p.accepting.Wait()
@@ -201,7 +196,7 @@ func (p *Proxy) Yield() error {
 	return err
 }
 
-// Drain implements Backend.
+// Drain implements steal.Backend.
 func (p *Proxy) Drain(ctx context.Context) {
 	for {
 		p.mu.Lock()
@@ -211,7 +206,7 @@ func (p *Proxy) Drain(ctx context.Context) {
 			return
 		}
 		select {
-		case <-p.fewer:
+		case <-p.connClosed:
 		case <-ctx.Done():
 			return
 		}
@@ -228,9 +223,8 @@ func (p *Proxy) closeRoutes() error {
 	return errors.Join(errs...)
 }
 
-// Close ends everything: the listeners, the connections being spliced, those
-// that wait for Accept. Stolen connections that were accepted go on. It
-// returns when all goroutines have ended.
+// Close closes the listeners, resets queued and passed-through connections, and
+// waits for all goroutines. Connections already returned by Accept stay open.
 func (p *Proxy) Close() error {
 	p.mu.Lock()
 	p.closed = true
@@ -246,18 +240,17 @@ func (p *Proxy) Close() error {
 	return err
 }
 
-// serve accepts the connections of a route.
-func (p *Proxy) serve(r Route) {
+func (p *Proxy) acceptLoop(r Route) {
 	for {
 		conn, err := r.Listener.AcceptTCP()
 		switch {
 		case err == nil:
-			p.take(conn, r)
+			p.dispatch(conn, r)
 		case p.ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 			return
 		default:
 			select {
-			case <-time.After(acceptPause):
+			case <-time.After(acceptRetryDelay):
 			case <-p.ctx.Done():
 				return
 			}
@@ -265,8 +258,8 @@ func (p *Proxy) serve(r Route) {
 	}
 }
 
-// take decides what becomes of a connection.
-func (p *Proxy) take(conn *net.TCPConn, r Route) {
+// dispatch steals conn or passes it through.
+func (p *Proxy) dispatch(conn *net.TCPConn, r Route) {
 	dst := r.original(conn.LocalAddr())
 	switch {
 	case !p.isArmed(dst):
@@ -279,26 +272,26 @@ func (p *Proxy) take(conn *net.TCPConn, r Route) {
 	default:
 		p.counts.overflow.Add(1)
 	}
-	p.pass(conn, r)
+	p.passThrough(conn, r)
 }
 
 func (p *Proxy) isArmed(dst netip.AddrPort) bool {
-	k, err := TCPKey(dst).canonical()
+	k, err := TCPKey(dst).Canonical()
 	if err != nil {
 		return false
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.armed[k] || p.armed[k.wildcard()]
+	return p.armed[k] || p.armed[k.Wildcard()]
 }
 
 func (p *Proxy) isBeating() bool {
-	beaten := time.Duration(p.beaten.Load())
-	return beaten != 0 && time.Since(p.started)-beaten <= p.cfg.StaleAfter
+	last := time.Duration(p.lastBeat.Load())
+	return last != 0 && time.Since(p.started)-last <= p.cfg.StaleAfter
 }
 
-// pass splices a connection to the app, on a goroutine of its own.
-func (p *Proxy) pass(conn *net.TCPConn, r Route) {
+// passThrough proxies conn to the application in a new goroutine.
+func (p *Proxy) passThrough(conn *net.TCPConn, r Route) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -317,15 +310,15 @@ func (p *Proxy) pass(conn *net.TCPConn, r Route) {
 			defer p.mu.Unlock()
 			delete(p.conns, conn)
 			select {
-			case p.fewer <- struct{}{}:
+			case p.connClosed <- struct{}{}:
 			default:
 			}
 		}()
-		ctx, cancel := context.WithTimeout(p.ctx, appTimeout)
+		ctx, cancel := context.WithTimeout(p.ctx, appDialTimeout)
 		app, err := p.dial(ctx, r)
 		cancel()
 		if err != nil {
-			// What the visitor would have seen from an app that is not there.
+			// A direct connection would have been refused too.
 			p.counts.refused.Add(1)
 			reset(conn)
 			return

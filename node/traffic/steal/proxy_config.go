@@ -9,72 +9,70 @@ import (
 )
 
 const (
-	// DefaultProxyConns is how many passed-through connections a Proxy holds;
-	// each costs two descriptors.
-	DefaultProxyConns = 4096
-	// DefaultProxyQueue is how many stolen connections wait for Accept.
-	DefaultProxyQueue = 128
+	// DefaultMaxConns limits passed-through connections, which use two descriptors
+	// each.
+	DefaultMaxConns = 4096
+	// DefaultQueue limits the stolen connections waiting for Accept.
+	DefaultQueue = 128
 )
 
-// Route is one port of an app behind a Proxy.
+// A Route is one proxied port of an application.
 type Route struct {
-	// Listener is where visitors arrive. The Proxy owns it.
+	// Listener receives the downstream connections.
 	Listener *net.TCPListener
-	// Original is the address that visitors mean: what keys are matched with
-	// and what stolen connections show as their LocalAddr. The zero value
-	// means the address that the visitor connected to.
+	// Original is the destination that keys are matched against and that stolen
+	// connections report as LocalAddr. It defaults to the connection's real local
+	// address.
 	Original netip.AddrPort
-	// App is where the app really listens.
+	// App is the application's listen address.
 	App netip.AddrPort
 }
 
-// ProxyConfig configures a Proxy. Only Routes must be set.
+// Config configures a Backend. Only Routes is required.
 type ProxyConfig struct {
 	Routes []Route
-	// StaleAfter is how old the heartbeat may be before armed connections go
-	// to the app; zero means DefaultStaleAfter.
+	// StaleAfter is the heartbeat age at which stealing stops. Zero means
+	// steal.DefaultStaleAfter.
 	StaleAfter time.Duration
-	// MaxConns bounds passed-through connections; those beyond it are reset
-	// and counted. Zero means DefaultProxyConns.
+	// MaxConns limits passed-through connections; excess ones are reset and counted.
+	// Zero means DefaultMaxConns.
 	MaxConns int
-	// Queue bounds stolen connections that wait for Accept; those beyond it go
-	// to the app and are counted. Zero means DefaultProxyQueue.
+	// Queue limits stolen connections waiting for Accept; excess ones are passed
+	// through and counted. Zero means DefaultQueue.
 	Queue int
-	// Wait: nobody is let in before Listener is called. Until then the listeners keep
-	// visitors waiting, so that ports can be armed first.
-	Wait bool
+	// DeferAccept leaves connections in the kernel's queue until Listener is first
+	// called, so that ports can be armed beforehand.
+	DeferAccept bool
 }
 
-// validate returns all problems of the configuration.
 func (c ProxyConfig) validate() error {
-	var problems []error
+	var errs []error
 	if len(c.Routes) == 0 {
-		problems = append(problems, errors.New("no route"))
+		errs = append(errs, errors.New("no route"))
 	}
 	for i, r := range c.Routes {
 		if r.Listener == nil {
-			problems = append(problems, fmt.Errorf("route %d has no listener", i))
+			errs = append(errs, fmt.Errorf("route %d has no listener", i))
 		}
 		if !r.App.IsValid() || r.App.Port() == 0 {
-			problems = append(problems, fmt.Errorf("route %d has no app address", i))
+			errs = append(errs, fmt.Errorf("route %d has no application address", i))
 		}
 	}
 	if c.StaleAfter < 0 || c.MaxConns < 0 || c.Queue < 0 {
-		problems = append(problems, errors.New("negative limit"))
+		errs = append(errs, errors.New("negative limit"))
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// withDefaults replaces zero limits.
 func (c ProxyConfig) withDefaults() ProxyConfig {
 	if c.StaleAfter == 0 {
 		c.StaleAfter = DefaultStaleAfter
 	}
 	if c.MaxConns == 0 {
-		c.MaxConns = DefaultProxyConns
+		c.MaxConns = DefaultMaxConns
 	}
 	if c.Queue == 0 {
-		c.Queue = DefaultProxyQueue
+		c.Queue = DefaultQueue
 	}
 	return c
 }

@@ -7,15 +7,14 @@ import (
 	"sync"
 )
 
-// proxied is a connection that a Proxy stole.
+// proxied is a stolen connection waiting for Accept.
 type proxied struct {
 	conn  *net.TCPConn
 	route Route
 	dst   netip.AddrPort
 }
 
-// original returns the address that a visitor of the route means who arrived
-// at local.
+// original returns the original destination of a connection accepted at local.
 func (r Route) original(local net.Addr) netip.AddrPort {
 	addr := r.Original
 	if !addr.IsValid() {
@@ -24,13 +23,12 @@ func (r Route) original(local net.Addr) netip.AddrPort {
 	return netip.AddrPortFrom(addr.Addr().Unmap(), addr.Port())
 }
 
-// proxyListener gives what a Proxy stole.
+// proxyListener is a net.Listener over the queue of stolen connections.
 type proxyListener struct {
-	addr  net.Addr
-	queue chan proxied
-	done  chan struct{}
-	// pass gives a connection to the app.
-	pass func(*net.TCPConn, Route)
+	addr        net.Addr
+	queue       chan proxied
+	done        chan struct{}
+	passThrough func(*net.TCPConn, Route)
 
 	mu       sync.Mutex
 	closed   bool // guarded by mu
@@ -64,7 +62,7 @@ func (l *proxyListener) Accept() (net.Conn, error) {
 	return nil, &net.OpError{Op: "accept", Net: "tcp", Addr: l.addr, Err: net.ErrClosed}
 }
 
-// finish ends the stealing: Accept still gives what waits for it.
+// finish stops queueing. Accept still returns the queued connections.
 func (l *proxyListener) finish() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,8 +75,7 @@ func (l *proxyListener) finish() {
 // Addr returns the address of the first route's listener.
 func (l *proxyListener) Addr() net.Addr { return l.addr }
 
-// Close ends the stealing: what waits for Accept goes to the app, and so does
-// every connection after it.
+// Close stops stealing. Queued and future connections are passed through.
 func (l *proxyListener) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,15 +92,15 @@ func (l *proxyListener) Close() error {
 			if !more {
 				return nil
 			}
-			l.pass(c.conn, c.route)
+			l.passThrough(c.conn, c.route)
 		default:
 			return nil
 		}
 	}
 }
 
-// stolenConn is a connection that shows its original destination. The rest is
-// the TCP connection's, half close and splicing included.
+// stolenConn overrides LocalAddr. Embedding the TCPConn keeps CloseWrite and
+// splice(2) working.
 type stolenConn struct {
 	*net.TCPConn
 	local net.Addr
@@ -112,36 +109,32 @@ type stolenConn struct {
 // LocalAddr returns the original destination.
 func (c *stolenConn) LocalAddr() net.Addr { return c.local }
 
-// splice copies both ways until both ends have said that they are done, and
-// closes both. One end's half close is passed on; its reset resets the other,
-// and so does the death of this process.
+// splice copies between a and b until both directions reach EOF, then closes both.
+// It propagates half-closes and resets. If this process dies, both are reset.
 func splice(a, b *net.TCPConn) {
 	setLinger(a, b, lingerReset)
 	var wg sync.WaitGroup
-	wg.Go(func() { pump(b, a) })
-	pump(a, b)
+	wg.Go(func() { copyStream(b, a) })
+	copyStream(a, b)
 	wg.Wait()
 	setLinger(a, b, lingerNone)
 	a.Close()
 	b.Close()
 }
 
-// What the kernel does when a connection is closed, by us or because this
-// process has died.
+// Arguments to SetLinger. They also apply when the process dies.
 const (
-	lingerReset = 0  // resets it
-	lingerNone  = -1 // sends what is left and ends it in order
+	lingerReset = 0  // close sends RST
+	lingerNone  = -1 // close flushes and sends FIN
 )
 
-// setLinger is for closes that are still to come. It fails, which does not
-// matter, for a connection that is closed already.
+// setLinger ignores errors, which only occur on closed connections.
 func setLinger(a, b *net.TCPConn, sec int) {
 	_ = a.SetLinger(sec)
 	_ = b.SetLinger(sec)
 }
 
-// pump copies one way.
-func pump(dst, src *net.TCPConn) {
+func copyStream(dst, src *net.TCPConn) {
 	if _, err := io.Copy(dst, src); err != nil {
 		reset(src)
 		reset(dst)
@@ -151,8 +144,7 @@ func pump(dst, src *net.TCPConn) {
 	_ = dst.CloseWrite()
 }
 
-// reset closes a connection so that its peer sees a reset: the bytes it may
-// still wait for will not come.
+// reset closes c with a TCP reset.
 func reset(c *net.TCPConn) {
 	_ = c.SetLinger(lingerReset)
 	c.Close()

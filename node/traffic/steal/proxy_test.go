@@ -13,11 +13,10 @@ import (
 	"time"
 )
 
-// meant is the address that visitors of the proxy under test mean.
-var meant = netip.MustParseAddrPort("10.0.0.7:8080")
+// originalAddr is the pod address that the test proxy stands in for.
+var originalAddr = netip.MustParseAddrPort("10.0.0.7:8080")
 
-// listenHere makes a listener on loopback.
-func listenHere(t testing.TB) *net.TCPListener {
+func listenLoopback(t testing.TB) *net.TCPListener {
 	t.Helper()
 	ln, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.AddrPortFrom(loopback4, 0)))
 	if err != nil {
@@ -29,14 +28,14 @@ func listenHere(t testing.TB) *net.TCPListener {
 
 func addrOf(ln net.Listener) netip.AddrPort { return ln.Addr().(*net.TCPAddr).AddrPort() }
 
-// newProxy starts a proxy in front of an app that answers "app", with a fresh
-// heartbeat, and returns the address that visitors dial.
+// newProxy starts a proxy with a fresh heartbeat in front of a server named "app",
+// and returns its listen address.
 func newProxy(t *testing.T, change func(*ProxyConfig)) (*Proxy, netip.AddrPort) {
 	t.Helper()
-	app, front := listenHere(t), listenHere(t)
-	answer(t, app, "app")
+	app, proxyAddr := listenLoopback(t), listenLoopback(t)
+	Serve(t, app, "app")
 	cfg := ProxyConfig{
-		Routes:     []Route{{Listener: front, Original: meant, App: addrOf(app)}},
+		Routes:     []Route{{Listener: proxyAddr, Original: originalAddr, App: addrOf(app)}},
 		StaleAfter: time.Hour,
 	}
 	if change != nil {
@@ -50,10 +49,10 @@ func newProxy(t *testing.T, change func(*ProxyConfig)) (*Proxy, netip.AddrPort) 
 	if err := p.Beat(); err != nil {
 		t.Fatal(err)
 	}
-	return p, addrOf(front)
+	return p, addrOf(proxyAddr)
 }
 
-func dialHere(t *testing.T, addr netip.AddrPort) *net.TCPConn {
+func dialLoopback(t *testing.T, addr netip.AddrPort) *net.TCPConn {
 	t.Helper()
 	conn, err := net.DialTCP("tcp", nil, net.TCPAddrFromAddrPort(addr))
 	if err != nil {
@@ -63,49 +62,49 @@ func dialHere(t *testing.T, addr netip.AddrPort) *net.TCPConn {
 	return conn
 }
 
-// whoIsThere makes one visit that may be refused at any point.
-func whoIsThere(front netip.AddrPort) (string, error) {
-	conn, err := net.DialTimeout("tcp", front.String(), answerTimeout)
+// tryResponderAt returns the name of the server that responds at proxyAddr.
+func tryResponderAt(proxyAddr netip.AddrPort) (string, error) {
+	conn, err := net.DialTimeout("tcp", proxyAddr.String(), Timeout)
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
-	return tryAsk(conn, answerTimeout)
+	return TryReadName(conn, Timeout)
 }
 
-func TestProxyStealsWhatIsArmed(t *testing.T) {
-	p, front := newProxy(t, nil)
-	answer(t, p.Listener(), "steal")
-	want := func(who string) {
+func TestProxyStealsArmedKeys(t *testing.T) {
+	p, proxyAddr := newProxy(t, nil)
+	Serve(t, p.Listener(), "steal")
+	want := func(name string) {
 		t.Helper()
-		if got := ask(t, dialHere(t, front)); got != who {
-			t.Errorf("%s answers, want %s", got, who)
+		if got := ReadName(t, dialLoopback(t, proxyAddr)); got != name {
+			t.Errorf("responder = %s, want %s", got, name)
 		}
 	}
 	want("app")
-	kept := dialHere(t, front)
-	if got := ask(t, kept); got != "app" {
-		t.Fatalf("%s answers", got)
+	kept := dialLoopback(t, proxyAddr)
+	if got := ReadName(t, kept); got != "app" {
+		t.Fatalf("unexpected responder %s", got)
 	}
-	for _, k := range []Key{TCPKey(meant), AnyAddress(meant.Port())[0]} {
+	for _, k := range []Key{TCPKey(originalAddr), AnyAddress(originalAddr.Port())[0]} {
 		if err := p.Arm(k); err != nil {
 			t.Fatal(err)
 		}
 		want("steal")
 		if keys, err := p.ArmedKeys(); err != nil || len(keys) != 1 || keys[0] != k {
-			t.Errorf("armed %v (%v), want %v", keys, err, k)
+			t.Errorf("ArmedKeys() = %v, %v; want %v", keys, err, k)
 		}
 		if err := p.Disarm(k); err != nil {
 			t.Fatal(err)
 		}
 		want("app")
 	}
-	if err := p.Arm(TCPKey(netip.AddrPortFrom(meant.Addr().Next(), meant.Port()))); err != nil {
+	if err := p.Arm(TCPKey(netip.AddrPortFrom(originalAddr.Addr().Next(), originalAddr.Port()))); err != nil {
 		t.Fatal(err)
 	}
 	want("app")
-	if got := ask(t, kept); got != "app" {
-		t.Errorf("the connection from before is answered by %s", got)
+	if got := ReadName(t, kept); got != "app" {
+		t.Errorf("established connection: responder = %s, want app", got)
 	}
 	s, err := p.Stats()
 	if err != nil || s.Stolen != 2 || s.NotArmed != 5 {
@@ -114,88 +113,88 @@ func TestProxyStealsWhatIsArmed(t *testing.T) {
 }
 
 func TestProxyShowsTheOriginalDestination(t *testing.T) {
-	p, front := newProxy(t, nil)
-	if err := p.Arm(TCPKey(meant)); err != nil {
+	p, proxyAddr := newProxy(t, nil)
+	if err := p.Arm(TCPKey(originalAddr)); err != nil {
 		t.Fatal(err)
 	}
-	visitor := dialHere(t, front)
+	downstream := dialLoopback(t, proxyAddr)
 	conn, err := p.Listener().Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if got := OriginalDst(conn); got != meant {
-		t.Errorf("original destination %v, want %v", got, meant)
+	if got := OriginalDst(conn); got != originalAddr {
+		t.Errorf("OriginalDst() = %v, want %v", got, originalAddr)
 	}
-	if conn.RemoteAddr().String() != visitor.LocalAddr().String() {
-		t.Errorf("visitor %v, want %v", conn.RemoteAddr(), visitor.LocalAddr())
+	if conn.RemoteAddr().String() != downstream.LocalAddr().String() {
+		t.Errorf("RemoteAddr() = %v, want %v", conn.RemoteAddr(), downstream.LocalAddr())
 	}
 }
 
-func TestProxyWithoutOriginalUsesTheFront(t *testing.T) {
-	p, front := newProxy(t, func(c *ProxyConfig) { c.Routes[0].Original = netip.AddrPort{} })
-	if err := p.Arm(TCPKey(front)); err != nil {
+func TestOriginalDefaultsToListenAddress(t *testing.T) {
+	p, proxyAddr := newProxy(t, func(c *ProxyConfig) { c.Routes[0].Original = netip.AddrPort{} })
+	if err := p.Arm(TCPKey(proxyAddr)); err != nil {
 		t.Fatal(err)
 	}
-	dialHere(t, front)
+	dialLoopback(t, proxyAddr)
 	conn, err := p.Listener().Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if got := OriginalDst(conn); got != front {
-		t.Errorf("original destination %v, want %v", got, front)
+	if got := OriginalDst(conn); got != proxyAddr {
+		t.Errorf("OriginalDst() = %v, want %v", got, proxyAddr)
 	}
 }
 
 func TestProxyDialsTheApp(t *testing.T) {
-	p, front := newProxy(t, nil)
-	if err := p.Arm(TCPKey(meant)); err != nil {
+	p, proxyAddr := newProxy(t, nil)
+	if err := p.Arm(TCPKey(originalAddr)); err != nil {
 		t.Fatal(err)
 	}
-	answer(t, p.Listener(), "steal")
-	for _, dst := range []netip.AddrPort{meant, netip.AddrPortFrom(loopback4, meant.Port())} {
-		app, err := p.DialApp(t.Context(), dst, somebody)
+	Serve(t, p.Listener(), "steal")
+	for _, dst := range []netip.AddrPort{originalAddr, netip.AddrPortFrom(loopback4, originalAddr.Port())} {
+		app, err := p.DialApp(t.Context(), dst, Source)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer app.Conn.Close()
-		if got := ask(t, app.Conn); got != "app" {
-			t.Errorf("%v: %s answers", dst, got)
+		if got := ReadName(t, app.Conn); got != "app" {
+			t.Errorf("%v: unexpected responder %s", dst, got)
 		}
 	}
-	if app, err := p.DialApp(t.Context(), front, somebody); err == nil {
+	if app, err := p.DialApp(t.Context(), proxyAddr, Source); err == nil {
 		app.Conn.Close()
-		t.Error("dialled an app on a port that has no route")
+		t.Error("DialApp succeeded for a port without a route")
 	}
 }
 
 func TestProxyWithoutHeartbeatPassesToTheApp(t *testing.T) {
-	p, front := newProxy(t, nil)
-	if err := p.Arm(TCPKey(meant)); err != nil {
+	p, proxyAddr := newProxy(t, nil)
+	if err := p.Arm(TCPKey(originalAddr)); err != nil {
 		t.Fatal(err)
 	}
-	answer(t, p.Listener(), "steal")
-	p.beaten.Store(0)
-	if got := ask(t, dialHere(t, front)); got != "app" {
-		t.Errorf("never beaten: %s answers", got)
+	Serve(t, p.Listener(), "steal")
+	p.lastBeat.Store(0)
+	if got := ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
+		t.Errorf("before first heartbeat: responder = %s, want app", got)
 	}
 	if err := p.Beat(); err != nil {
 		t.Fatal(err)
 	}
-	if got := ask(t, dialHere(t, front)); got != "steal" {
-		t.Errorf("beaten: %s answers", got)
+	if got := ReadName(t, dialLoopback(t, proxyAddr)); got != "steal" {
+		t.Errorf("after heartbeat: responder = %s, want steal", got)
 	}
-	if n := counted(t, p, func(s Stats) uint64 { return s.Stale }); n != 1 {
+	if n := Stat(t, p, func(s Stats) uint64 { return s.Stale }); n != 1 {
 		t.Errorf("%d stale, want 1", n)
 	}
 }
 
-func TestProxyHeartbeatGrowsOld(t *testing.T) {
+func TestProxyHeartbeatExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &Proxy{cfg: ProxyConfig{StaleAfter: DefaultStaleAfter}, started: time.Now()}
 		if p.isBeating() {
-			t.Error("beating before the first beat")
+			t.Error("heartbeat is fresh before the first Beat")
 		}
 		if err := p.Beat(); err != nil {
 			t.Fatal(err)
@@ -206,35 +205,35 @@ func TestProxyHeartbeatGrowsOld(t *testing.T) {
 		}
 		time.Sleep(time.Millisecond)
 		if p.isBeating() {
-			t.Error("beating long after the last beat")
+			t.Error("heartbeat is still fresh after StaleAfter")
 		}
 	})
 }
 
 func TestProxyQueueIsBounded(t *testing.T) {
-	p, front := newProxy(t, func(c *ProxyConfig) { c.Queue = 1 })
-	if err := p.Arm(TCPKey(meant)); err != nil {
+	p, proxyAddr := newProxy(t, func(c *ProxyConfig) { c.Queue = 1 })
+	if err := p.Arm(TCPKey(originalAddr)); err != nil {
 		t.Fatal(err)
 	}
-	waiting := dialHere(t, front)
+	waiting := dialLoopback(t, proxyAddr)
 	eventually(t, func() bool {
-		return counted(t, p, func(s Stats) uint64 { return s.Stolen }) == 1
-	}, "nothing is stolen")
-	if got := ask(t, dialHere(t, front)); got != "app" {
-		t.Errorf("beyond the queue: %s answers", got)
+		return Stat(t, p, func(s Stats) uint64 { return s.Stolen }) == 1
+	}, "a stolen connection")
+	if got := ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
+		t.Errorf("queue full: responder = %s, want app", got)
 	}
-	if n := counted(t, p, func(s Stats) uint64 { return s.Overflow }); n != 1 {
+	if n := Stat(t, p, func(s Stats) uint64 { return s.Overflow }); n != 1 {
 		t.Errorf("%d overflowed, want 1", n)
 	}
-	// Closing the listener gives the waiting one to the app.
+	// Closing the listener passes the queued connection through.
 	if err := p.Listener().Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got := ask(t, waiting); got != "app" {
-		t.Errorf("the waiting connection: %s answers", got)
+	if got := ReadName(t, waiting); got != "app" {
+		t.Errorf("queued connection: responder = %s, want app", got)
 	}
-	if got := ask(t, dialHere(t, front)); got != "app" {
-		t.Errorf("after the listener's close: %s answers", got)
+	if got := ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
+		t.Errorf("after Close: responder = %s, want app", got)
 	}
 	if _, err := p.Listener().Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("accept: %v, want ErrClosed", err)
@@ -242,27 +241,27 @@ func TestProxyQueueIsBounded(t *testing.T) {
 }
 
 func TestProxyConnectionsAreBounded(t *testing.T) {
-	p, front := newProxy(t, func(c *ProxyConfig) { c.MaxConns = 1 })
-	first := dialHere(t, front)
-	if got := ask(t, first); got != "app" {
-		t.Fatalf("%s answers", got)
+	p, proxyAddr := newProxy(t, func(c *ProxyConfig) { c.MaxConns = 1 })
+	first := dialLoopback(t, proxyAddr)
+	if got := ReadName(t, first); got != "app" {
+		t.Fatalf("unexpected responder %s", got)
 	}
-	if name, err := whoIsThere(front); err == nil {
-		t.Errorf("%s answers beyond the limit", name)
+	if name, err := tryResponderAt(proxyAddr); err == nil {
+		t.Errorf("%s responded beyond MaxConns", name)
 	}
-	if n := counted(t, p, func(s Stats) uint64 { return s.Refused }); n != 1 {
+	if n := Stat(t, p, func(s Stats) uint64 { return s.Refused }); n != 1 {
 		t.Errorf("%d refused, want 1", n)
 	}
 	first.Close()
 	eventually(t, func() bool {
-		name, err := whoIsThere(front)
+		name, err := tryResponderAt(proxyAddr)
 		return err == nil && name == "app"
-	}, "the place of an ended connection stays taken")
+	}, "capacity to be released")
 }
 
 func TestProxyPassesHalfCloseOn(t *testing.T) {
-	app := listenHere(t)
-	_, front := newProxy(t, func(c *ProxyConfig) { c.Routes[0].App = addrOf(app) })
+	app := listenLoopback(t)
+	_, proxyAddr := newProxy(t, func(c *ProxyConfig) { c.Routes[0].App = addrOf(app) })
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
@@ -272,7 +271,7 @@ func TestProxyPassesHalfCloseOn(t *testing.T) {
 			return
 		}
 		defer conn.Close()
-		// The answer comes after the request's end.
+		// Respond only after EOF.
 		all, err := io.ReadAll(conn)
 		if err != nil {
 			t.Error(err)
@@ -281,78 +280,78 @@ func TestProxyPassesHalfCloseOn(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	visitor := dialHere(t, front)
-	if _, err := io.WriteString(visitor, "a whole request"); err != nil {
+	downstream := dialLoopback(t, proxyAddr)
+	if _, err := io.WriteString(downstream, "a whole request"); err != nil {
 		t.Fatal(err)
 	}
-	if err := visitor.CloseWrite(); err != nil {
+	if err := downstream.CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
-	if err := visitor.SetReadDeadline(time.Now().Add(answerTimeout)); err != nil {
+	if err := downstream.SetReadDeadline(time.Now().Add(Timeout)); err != nil {
 		t.Fatal(err)
 	}
-	got, err := io.ReadAll(visitor)
+	got, err := io.ReadAll(downstream)
 	if err != nil || string(got) != "a whole request" {
-		t.Errorf("answer %q, %v", got, err)
+		t.Errorf("response = %q, %v; want the request", got, err)
 	}
 }
 
 func TestProxyPassesResetsOn(t *testing.T) {
-	app := listenHere(t)
-	_, front := newProxy(t, func(c *ProxyConfig) { c.Routes[0].App = addrOf(app) })
-	visitor := dialHere(t, front)
+	app := listenLoopback(t)
+	_, proxyAddr := newProxy(t, func(c *ProxyConfig) { c.Routes[0].App = addrOf(app) })
+	downstream := dialLoopback(t, proxyAddr)
 	conn, err := app.AcceptTCP()
 	if err != nil {
 		t.Fatal(err)
 	}
 	reset(conn)
-	if err := visitor.SetReadDeadline(time.Now().Add(answerTimeout)); err != nil {
+	if err := downstream.SetReadDeadline(time.Now().Add(Timeout)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := visitor.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+	if _, err := downstream.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("read: %v, want a reset", err)
 	}
 }
 
-func TestProxyWithoutAppResetsVisitors(t *testing.T) {
-	gone := listenHere(t)
+func TestUnreachableAppResetsDownstream(t *testing.T) {
+	gone := listenLoopback(t)
 	gone.Close()
-	p, front := newProxy(t, func(c *ProxyConfig) { c.Routes[0].App = addrOf(gone) })
-	if name, err := whoIsThere(front); err == nil {
-		t.Errorf("%s answers", name)
+	p, proxyAddr := newProxy(t, func(c *ProxyConfig) { c.Routes[0].App = addrOf(gone) })
+	if name, err := tryResponderAt(proxyAddr); err == nil {
+		t.Errorf("unexpected responder %s", name)
 	}
-	if n := counted(t, p, func(s Stats) uint64 { return s.Refused }); n != 1 {
+	if n := Stat(t, p, func(s Stats) uint64 { return s.Refused }); n != 1 {
 		t.Errorf("%d refused, want 1", n)
 	}
 }
 
 func TestProxyCloseEndsEverything(t *testing.T) {
-	p, front := newProxy(t, nil)
-	passed := dialHere(t, front)
-	if got := ask(t, passed); got != "app" {
-		t.Fatalf("%s answers", got)
+	p, proxyAddr := newProxy(t, nil)
+	passed := dialLoopback(t, proxyAddr)
+	if got := ReadName(t, passed); got != "app" {
+		t.Fatalf("unexpected responder %s", got)
 	}
-	if err := p.Arm(TCPKey(meant)); err != nil {
+	if err := p.Arm(TCPKey(originalAddr)); err != nil {
 		t.Fatal(err)
 	}
-	taken := dialHere(t, front)
+	taken := dialLoopback(t, proxyAddr)
 	conn, err := p.Listener().Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	waiting := dialHere(t, front)
+	waiting := dialLoopback(t, proxyAddr)
 	if err := p.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for what, c := range map[string]net.Conn{"passed": passed, "waiting": waiting} {
-		if name, err := tryAsk(c, answerTimeout); err == nil {
-			t.Errorf("%s connection: %s answers", what, name)
+	for kind, c := range map[string]net.Conn{"passed": passed, "waiting": waiting} {
+		if name, err := TryReadName(c, Timeout); err == nil {
+			t.Errorf("%s connection: %s responded after Close", kind, name)
 		}
 	}
-	go reply(conn, "steal")
-	if got := ask(t, taken); got != "steal" {
-		t.Errorf("accepted connection: %s answers", got)
+	go ServeConn(conn, "steal")
+	if got := ReadName(t, taken); got != "steal" {
+		t.Errorf("accepted connection: responder = %s, want steal", got)
 	}
 	if err := p.Close(); err != nil {
 		t.Errorf("close again: %v", err)
@@ -360,23 +359,23 @@ func TestProxyCloseEndsEverything(t *testing.T) {
 }
 
 func TestProxyConfigIsChecked(t *testing.T) {
-	ln := listenHere(t)
+	ln := listenLoopback(t)
 	for name, cfg := range map[string]ProxyConfig{
 		"no route":    {},
-		"no listener": {Routes: []Route{{App: meant}}},
+		"no listener": {Routes: []Route{{App: originalAddr}}},
 		"no app":      {Routes: []Route{{Listener: ln}}},
-		"negative":    {Routes: []Route{{Listener: ln, App: meant}}, Queue: -1},
+		"negative":    {Routes: []Route{{Listener: ln, App: originalAddr}}, Queue: -1},
 	} {
 		if p, err := NewProxy(cfg); err == nil {
 			p.Close()
-			t.Errorf("%s: accepted", name)
+			t.Errorf("%s: New() succeeded, want an error", name)
 		}
 	}
 }
 
 // TestBackendsHaveOneFace runs an agent's use of a Port against both.
 func TestBackendsHaveOneFace(t *testing.T) {
-	use := func(t *testing.T, b Backend, dst netip.AddrPort, visit func() net.Conn) {
+	use := func(t *testing.T, b Backend, dst netip.AddrPort, dial func() net.Conn) {
 		t.Helper()
 		if err := b.Arm(TCPKey(dst)); err != nil {
 			t.Fatal(err)
@@ -384,14 +383,14 @@ func TestBackendsHaveOneFace(t *testing.T) {
 		if err := b.Beat(); err != nil {
 			t.Fatal(err)
 		}
-		visitor := visit()
+		downstream := dial()
 		conn, err := b.Listener().Accept()
 		if err != nil {
 			t.Fatal(err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), answerTimeout)
+		ctx, cancel := context.WithTimeout(t.Context(), Timeout)
 		defer cancel()
-		reached, err := b.DialApp(ctx, OriginalDst(conn), VisitorOf(conn))
+		reached, err := b.DialApp(ctx, OriginalDst(conn), SourceAddr(conn))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -399,19 +398,19 @@ func TestBackendsHaveOneFace(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { _, _ = io.Copy(app, conn); app.Close() })
 		wg.Go(func() { _, _ = io.Copy(conn, app); conn.Close() })
-		if got := ask(t, visitor); got != "app" {
-			t.Errorf("%s answers", got)
+		if got := ReadName(t, downstream); got != "app" {
+			t.Errorf("unexpected responder %s", got)
 		}
-		visitor.Close()
+		downstream.Close()
 		wg.Wait()
 	}
 	t.Run(NameProxy, func(t *testing.T) {
-		p, front := newProxy(t, nil)
-		use(t, p, meant, func() net.Conn { return dialHere(t, front) })
+		p, proxyAddr := newProxy(t, nil)
+		use(t, p, originalAddr, func() net.Conn { return dialLoopback(t, proxyAddr) })
 	})
 	t.Run(NameSkLookup, func(t *testing.T) {
-		r := newRig(t)
-		r.app(t, "tcp", ":8080", "app")
-		use(t, r.worker, r.v4(8080), func() net.Conn { return r.visit(t, r.v4(8080)) })
+		r := newFixture(t)
+		r.StartApp(t, "tcp", ":8080", "app")
+		use(t, r.backend, r.V4(8080), func() net.Conn { return r.Dial(t, r.V4(8080)) })
 	})
 }

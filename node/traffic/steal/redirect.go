@@ -13,30 +13,29 @@ import (
 	"trivet/node/traffic/steal/nat"
 )
 
-// RedirectFileCount is how many descriptors Redirection.Files has.
+// FileCount is the number of descriptors returned by Attachment.Files.
 const RedirectFileCount = 2
 
-// Redirection is the kernel's side of stealing by nftables in one network
-// namespace: a listener there, and a table of rules that lead to it. The holder owns
-// it, and nothing is armed by it.
+// An Attachment holds the listener and the nftables table for one pod. The
+// supervisor owns it.
 type Redirection struct {
 	ns       *netns.Handle
 	listener *net.TCPListener
-	table    nat.Table
+	table    nat.NATTable
 }
 
-// Redirect makes the listener and the table in the namespace, which stays the
-// caller's. One table of that name that is there already goes. It refuses the
-// machine's own namespace (ErrHostNetwork) unless the options allow it.
+// Attach creates a listener and an empty table in ns, replacing any table of that
+// name. The caller may close ns afterwards. Errors include steal.ErrHostNetwork and
+// *steal.UnsupportedError.
 func Redirect(ns *netns.Handle, table string, opts Options) (*Redirection, error) {
 	if !opts.AllowHost {
-		if err := refuseHost(ns); err != nil {
+		if err := RejectHost(ns); err != nil {
 			return nil, err
 		}
 	}
 	r := &Redirection{}
 	if err := r.open(ns, table); err != nil {
-		return nil, errors.Join(fmt.Errorf("redirect in %v: %w", ns, err), r.closeFiles())
+		return nil, errors.Join(fmt.Errorf("attach to %v: %w", ns, err), r.closeFiles())
 	}
 	return r, nil
 }
@@ -49,46 +48,46 @@ func (r *Redirection) open(ns *netns.Handle, table string) error {
 	if r.ns, err = netns.FromFile(f); err != nil {
 		return err
 	}
-	if r.listener, err = listen(r.ns); err != nil {
+	if r.listener, err = Listen(r.ns); err != nil {
 		return err
 	}
-	r.table = nat.Table{NS: r.ns, Name: table}
-	return unsupported("redirecting by nftables", r.table.Create())
+	r.table = nat.NATTable{NS: r.ns, Name: table}
+	return WrapUnsupported("nftables redirect", r.table.Create())
 }
 
-// ResumeRedirect makes a Redirection again in the holder's next life, of what Files and
-// Table gave. It owns the files, also when it fails. What is armed stays so.
+// Resume rebuilds an Attachment from the results of Files and Table, keeping its
+// keys armed. It takes ownership of files, even on error.
 func ResumeRedirect(files []*os.File, table string) (*Redirection, error) {
 	if len(files) != RedirectFileCount {
-		return nil, errors.Join(fmt.Errorf("redirecting needs %d descriptors, got %d", RedirectFileCount, len(files)), closeFiles(files))
+		return nil, errors.Join(fmt.Errorf("nftables backend needs %d descriptors, got %d", RedirectFileCount, len(files)), CloseFiles(files))
 	}
 	r := &Redirection{}
 	var err error
 	if r.ns, err = netns.FromFile(files[0]); err != nil {
 		files[1].Close()
-		return nil, fmt.Errorf("resume redirection: %w", err)
+		return nil, fmt.Errorf("resume attachment: %w", err)
 	}
-	if r.listener, err = adoptListener(files[1]); err != nil {
-		return nil, errors.Join(fmt.Errorf("resume redirection: %w", err), r.closeFiles())
+	if r.listener, err = AdoptListener(files[1]); err != nil {
+		return nil, errors.Join(fmt.Errorf("resume attachment: %w", err), r.closeFiles())
 	}
-	r.table = nat.Table{NS: r.ns, Name: table}
+	r.table = nat.NATTable{NS: r.ns, Name: table}
 	return r, nil
 }
 
-// Namespace returns which namespace it is.
+// Namespace returns the ID of the attached network namespace.
 func (r *Redirection) Namespace() netns.ID { return r.ns.ID() }
 
-// Table is the table's name, which a traffic process needs to adopt.
+// Table returns the table name to pass to Adopt and Resume.
 func (r *Redirection) Table() string { return r.table.Name }
 
-// Files returns fresh descriptors for AdoptRedirect, which the caller closes after
-// they were sent.
+// Files returns duplicate descriptors for Adopt or Resume. The caller must close
+// them.
 func (r *Redirection) Files() ([]*os.File, error) {
 	ns, err := r.ns.File()
 	if err != nil {
 		return nil, fmt.Errorf("hand over %v: %w", r.ns, err)
 	}
-	ln, err := listenerFile(r.listener)
+	ln, err := DupListener(r.listener)
 	if err != nil {
 		ns.Close()
 		return nil, fmt.Errorf("hand over %v: %w", r.ns, err)
@@ -96,25 +95,25 @@ func (r *Redirection) Files() ([]*os.File, error) {
 	return []*os.File{ns, ln}, nil
 }
 
-// DisarmAll stops all stealing of new connections.
+// DisarmAll disarms every key.
 func (r *Redirection) DisarmAll() error { return r.table.Clear() }
 
-// Close gives the namespace back to its app: first the table goes, then the
-// listener. Unlike those of an Attachment, stolen connections end with it.
+// Close removes the table and closes the listener. Unlike with sk_lookup, this
+// breaks established stolen connections.
 func (r *Redirection) Close() error { return errors.Join(r.table.Remove(), r.closeFiles()) }
 
 func (r *Redirection) closeFiles() error {
-	var problems []error
+	var errs []error
 	if r.listener != nil {
-		problems = append(problems, r.listener.Close())
+		errs = append(errs, r.listener.Close())
 	}
 	if r.ns != nil {
-		problems = append(problems, r.ns.Close())
+		errs = append(errs, r.ns.Close())
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// originalDst is the destination of a connection before it was redirected.
+// originalDst returns c's destination before NAT.
 func originalDst(c *net.TCPConn) (*net.TCPAddr, error) {
 	rc, err := c.SyscallConn()
 	if err != nil {
@@ -124,8 +123,8 @@ func originalDst(c *net.TCPConn) (*net.TCPAddr, error) {
 	var addr net.TCPAddr
 	var optErr error
 	err = rc.Control(func(fd uintptr) {
-		// The library has no reader of such addresses; these two take as many bytes
-		// as one has, and more.
+		// x/sys/unix has no getter for SO_ORIGINAL_DST, so borrow two whose structs are
+		// large enough.
 		if v4 {
 			var m *unix.IPv6Mreq
 			if m, optErr = unix.GetsockoptIPv6Mreq(int(fd), unix.SOL_IP, unix.SO_ORIGINAL_DST); optErr == nil {
@@ -143,16 +142,15 @@ func originalDst(c *net.TCPConn) (*net.TCPAddr, error) {
 	return &addr, errors.Join(err, optErr)
 }
 
-// SweepRedirects removes the tables that a node which did not end in order has left
-// in any network namespace of the machine. prefix is what the names of its tables
-// begin with. It returns how many there were.
+// Sweep removes the tables whose names start with prefix from all network
+// namespaces, and returns their number.
 func SweepRedirects(ctx context.Context, prefix string) (int, error) {
 	swept := 0
 	err := netns.Each(func(ns *netns.Handle) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n, err := nat.Sweep(ns, prefix)
+		n, err := nat.SweepNamespace(ns, prefix)
 		swept += n
 		return err
 	})

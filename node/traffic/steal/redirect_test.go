@@ -19,8 +19,8 @@ import (
 	"trivet/node/traffic/steal/nat"
 )
 
-// redirectMain is a traffic process that steals port 8080 by nftables until it is
-// killed. It says "ready" when it does.
+// redirectMain simulates a traffic process: it arms port 8080, prints "ready" and
+// serves until it is killed.
 func redirectMain(table string) {
 	die := func(err error) {
 		fmt.Fprintln(os.Stderr, "child:", err)
@@ -41,7 +41,7 @@ func redirectMain(table string) {
 			if err != nil {
 				die(err)
 			}
-			go reply(conn, "steal")
+			go ServeConn(conn, "steal")
 		}
 	}()
 	fmt.Println("ready")
@@ -52,8 +52,8 @@ func redirectMain(table string) {
 	}
 }
 
-// newRedirect makes a visitor and a pod, and a redirection in the pod.
-func newRedirect(t *testing.T) (*rig, *Redirection) {
+// newRedirect returns a test network with an attachment to its pod.
+func newRedirect(t *testing.T) (*fixture, *Redirection) {
 	t.Helper()
 	err := ProbeRedirect()
 	if errors.Is(err, errors.ErrUnsupported) {
@@ -62,24 +62,24 @@ func newRedirect(t *testing.T) (*rig, *Redirection) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &rig{visitor: netnstest.New(t), pod: netnstest.New(t)}
-	visitor, end := netnstest.Connect(t, r.visitor, r.pod)
-	r.visitorV4, r.end = visitor.V4, end
-	red, err := Redirect(r.pod.NS, "trivet-test-1", Options{})
+	r := &fixture{Downstream: netnstest.New(t), Pod: netnstest.New(t)}
+	downstream, end := netnstest.Connect(t, r.Downstream, r.Pod)
+	r.DownstreamV4, r.End = downstream.V4, end
+	att, err := Redirect(r.Pod.NS, "trivet-test-1", Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { red.Close() })
-	return r, red
+	t.Cleanup(func() { att.Close() })
+	return r, att
 }
 
-func adoptRedirect(t *testing.T, red *Redirection) *Redirected {
+func adoptRedirect(t *testing.T, att *Redirection) *Redirected {
 	t.Helper()
-	files, err := red.Files()
+	files, err := att.Files()
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, err := AdoptRedirect(files, red.Table())
+	w, err := AdoptRedirect(files, att.Table())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,13 +87,13 @@ func adoptRedirect(t *testing.T, red *Redirection) *Redirected {
 	return w
 }
 
-// telling is a listener that tells the original destinations of what it accepts.
-type telling struct {
+// dstRecorder reports the original destination of each accepted connection.
+type dstRecorder struct {
 	net.Listener
 	dsts chan<- netip.AddrPort
 }
 
-func (l telling) Accept() (net.Conn, error) {
+func (l dstRecorder) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err == nil {
 		l.dsts <- OriginalDst(c)
@@ -101,16 +101,15 @@ func (l telling) Accept() (net.Conn, error) {
 	return c, err
 }
 
-// TestRedirectedConnections: new ones come to us with their original destination,
-// those from before, the pod's own and ours go to the app.
+// New connections are stolen; established and pod-local ones reach the application.
 func TestRedirectedConnections(t *testing.T) {
-	r, red := newRedirect(t)
-	r.app(t, "tcp", ":8080", "app")
-	w := adoptRedirect(t, red)
-	dsts := []netip.AddrPort{r.v4(8080), r.v6(8080)}
-	early4, early6 := r.visit(t, dsts[0]), r.visit(t, dsts[1])
-	if ask(t, early4) != "app" || ask(t, early6) != "app" {
-		t.Fatal("the app does not answer")
+	r, att := newRedirect(t)
+	r.StartApp(t, "tcp", ":8080", "app")
+	w := adoptRedirect(t, att)
+	dsts := []netip.AddrPort{r.V4(8080), r.V6(8080)}
+	early4, early6 := r.Dial(t, dsts[0]), r.Dial(t, dsts[1])
+	if ReadName(t, early4) != "app" || ReadName(t, early6) != "app" {
+		t.Fatal("application did not respond")
 	}
 	for _, k := range AnyAddress(8080) {
 		if err := w.Arm(k); err != nil {
@@ -118,115 +117,113 @@ func TestRedirectedConnections(t *testing.T) {
 		}
 	}
 	if keys, err := w.ArmedKeys(); err != nil || len(keys) != 2 {
-		t.Errorf("armed %v (%v), want 2 keys", keys, err)
+		t.Errorf("armed keys = %v, %v; want 2", keys, err)
 	}
 	accepted := make(chan netip.AddrPort, 16)
-	answer(t, telling{w.Listener(), accepted}, "steal")
+	Serve(t, dstRecorder{w.Listener(), accepted}, "steal")
 	for _, dst := range dsts {
 		if err := w.table.Keep(time.Minute); err != nil {
 			t.Fatal(err)
 		}
-		if got := r.whoAnswers(t, dst); got != "steal" {
-			t.Fatalf("%v: %s answers", dst, got)
+		if got := r.Responder(t, dst); got != "steal" {
+			t.Fatalf("%v: unexpected responder %s", dst, got)
 		}
 		if got := <-accepted; got != dst {
-			t.Errorf("original destination %v, want %v", got, dst)
+			t.Errorf("OriginalDst() = %v, want %v", got, dst)
 		}
-		if got := ask(t, dialIn(t, r.pod.NS, dst)); got != "app" {
-			t.Errorf("%v from the pod: %s answers", dst, got)
+		if got := ReadName(t, DialIn(t, r.Pod.NS, dst)); got != "app" {
+			t.Errorf("%v from the pod: responder = %s, want app", dst, got)
 		}
-		app, err := w.DialApp(t.Context(), dst, somebody)
+		app, err := w.DialApp(t.Context(), dst, Source)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := ask(t, app.Conn); got != "app" {
-			t.Errorf("DialApp: %s answers", got)
+		if got := ReadName(t, app.Conn); got != "app" {
+			t.Errorf("DialApp: responder = %s, want app", got)
 		}
 		app.Conn.Close()
 	}
-	if ask(t, early4) != "app" || ask(t, early6) != "app" {
-		t.Error("a connection from before does not go on")
+	if ReadName(t, early4) != "app" || ReadName(t, early6) != "app" {
+		t.Error("established connection no longer reaches the application")
 	}
 	if err := w.Disarm(AnyAddress(8080)[0]); err != nil {
 		t.Fatal(err)
 	}
-	if got4, got6 := r.whoAnswers(t, dsts[0]), r.whoAnswers(t, dsts[1]); got4 != "app" || got6 != "steal" {
-		t.Errorf("IPv4 alone was disarmed: %s and %s answer", got4, got6)
+	if got4, got6 := r.Responder(t, dsts[0]), r.Responder(t, dsts[1]); got4 != "app" || got6 != "steal" {
+		t.Errorf("after disarming IPv4: responders = %s, %s; want app, steal", got4, got6)
 	}
-	if err := w.Arm(Key{Addr: r.end.V4, Port: 8080, Protocol: UDP}); !errors.Is(err, ErrOnlyTCP) {
+	if err := w.Arm(Key{Addr: r.End.V4, Port: 8080, Protocol: UDP}); !errors.Is(err, ErrOnlyTCP) {
 		t.Errorf("arming UDP: %v", err)
 	}
-	// Nothing is stolen any more, and what was goes on.
-	late := r.visit(t, dsts[1])
-	if got := ask(t, late); got != "steal" {
-		t.Fatalf("%s answers", got)
+	// DisarmAll leaves stolen connections open.
+	late := r.Dial(t, dsts[1])
+	if got := ReadName(t, late); got != "steal" {
+		t.Fatalf("unexpected responder %s", got)
 	}
-	if err := red.DisarmAll(); err != nil {
+	if err := att.DisarmAll(); err != nil {
 		t.Fatal(err)
 	}
-	if got := r.whoAnswers(t, dsts[1]); got != "app" {
-		t.Errorf("when all is disarmed %s answers", got)
+	if got := r.Responder(t, dsts[1]); got != "app" {
+		t.Errorf("after DisarmAll: responder = %s, want app", got)
 	}
-	if got := ask(t, late); got != "steal" {
-		t.Errorf("an open connection: %s answers", got)
+	if got := ReadName(t, late); got != "steal" {
+		t.Errorf("established connection: responder = %s, want steal", got)
 	}
-	if err := red.Close(); err != nil {
+	if err := att.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got := r.whoAnswers(t, dsts[1]); got != "app" {
-		t.Errorf("after the end %s answers", got)
+	if got := r.Responder(t, dsts[1]); got != "app" {
+		t.Errorf("after Close: responder = %s, want app", got)
 	}
 }
 
 // startRedirect starts a traffic process.
-func startRedirect(t *testing.T, red *Redirection) *exec.Cmd {
+func startRedirect(t *testing.T, att *Redirection) *exec.Cmd {
 	t.Helper()
-	files, err := red.Files()
+	files, err := att.Files()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer closeFiles(files)
-	return startSelf(t, "redirect "+red.Table(), files, nil)
+	defer CloseFiles(files)
+	return StartSelf(t, "redirect "+att.Table(), files, nil)
 }
 
-// TestRedirectedProcessLeavesTheApp: a process that is killed, with everybody who
-// could clean up, and one that hangs.
-func TestRedirectedProcessLeavesTheApp(t *testing.T) {
+// The rules must expire without any cleanup.
+func TestFailsOpen(t *testing.T) {
 	for name, signal := range map[string]unix.Signal{"killed": unix.SIGKILL, "hangs": unix.SIGSTOP} {
 		t.Run(name, func(t *testing.T) {
-			r, red := newRedirect(t)
-			r.app(t, "tcp", ":8080", "app")
-			cmd := startRedirect(t, red)
-			if got := r.whoAnswers(t, r.v4(8080)); got != "steal" {
-				t.Fatalf("%s answers", got)
+			r, att := newRedirect(t)
+			r.StartApp(t, "tcp", ":8080", "app")
+			cmd := startRedirect(t, att)
+			if got := r.Responder(t, r.V4(8080)); got != "steal" {
+				t.Fatalf("unexpected responder %s", got)
 			}
 			if err := cmd.Process.Signal(signal); err != nil {
 				t.Fatal(err)
 			}
 			since := time.Now()
-			r.wantAppSince(t, since, r.v4(8080))
-			r.wantAppSince(t, since, r.v6(8080))
+			r.ExpectAppSince(t, since, r.V4(8080))
+			r.ExpectAppSince(t, since, r.V6(8080))
 		})
 	}
 }
 
-// TestLeftTablesAreSwept leaves a table as a killed node does.
-func TestLeftTablesAreSwept(t *testing.T) {
+func TestSweep(t *testing.T) {
 	r, _ := newRedirect(t)
 	prefix := fmt.Sprintf("trivet-test-%d-", os.Getpid())
-	left, other := nat.Table{NS: r.pod.NS, Name: prefix + "x"}, nat.Table{NS: r.pod.NS, Name: "trivet-other"}
-	if err := errors.Join(left.Create(), other.Create(), other.Add(nat.Rule{Addr: loopback4, Port: 1, To: 2})); err != nil {
+	left, other := nat.NATTable{NS: r.Pod.NS, Name: prefix + "x"}, nat.NATTable{NS: r.Pod.NS, Name: "trivet-other"}
+	if err := errors.Join(left.Create(), other.Create(), other.Add(nat.NATRule{Addr: loopback4, Port: 1, To: 2})); err != nil {
 		t.Fatal(err)
 	}
 	if n, err := SweepRedirects(t.Context(), prefix); err != nil || n != 2 {
 		t.Errorf("swept %d tables (%v), want one for each family", n, err)
 	}
 	if rules, err := other.Rules(); err != nil || len(rules) != 1 {
-		t.Errorf("somebody else's table has the rules %v (%v)", rules, err)
+		t.Errorf("rules of unrelated table = %v, %v; want one", rules, err)
 	}
 }
 
-func TestRedirectingTheMachineIsRefused(t *testing.T) {
+func TestHostNamespaceIsRejected(t *testing.T) {
 	netnstest.Require(t)
 	host, err := netns.Current()
 	if err != nil {
@@ -248,54 +245,54 @@ func TestPodsInOneNamespace(t *testing.T) {
 		Port
 		Beat() error
 	}
-	check := func(t *testing.T, r *rig, a, b backend, closeA func() error) {
+	check := func(t *testing.T, r *fixture, a, b backend, closeA func() error) {
 		t.Helper()
 		for port, w := range map[uint16]backend{8080: a, 9090: b} {
-			name := "steal " + portString(port)
-			r.app(t, "tcp", ":"+portString(port), "app "+portString(port))
+			name := "steal " + PortString(port)
+			r.StartApp(t, "tcp", ":"+PortString(port), "app "+PortString(port))
 			for _, k := range AnyAddress(port) {
 				if err := w.Arm(k); err != nil {
 					t.Fatal(err)
 				}
 			}
-			answer(t, w.Listener(), name)
+			Serve(t, w.Listener(), name)
 		}
 		beat := func() {
 			if err := errors.Join(a.Beat(), b.Beat()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		who := func() []string {
+		responders := func() []string {
 			beat()
-			return []string{r.whoAnswers(t, r.v4(8080)), r.whoAnswers(t, r.v6(9090))}
+			return []string{r.Responder(t, r.V4(8080)), r.Responder(t, r.V6(9090))}
 		}
-		if got := who(); !slices.Equal(got, []string{"steal 8080", "steal 9090"}) {
-			t.Errorf("%s answer", strings.Join(got, " and "))
+		if got := responders(); !slices.Equal(got, []string{"steal 8080", "steal 9090"}) {
+			t.Errorf("responders = %s, want both stolen", strings.Join(got, " and "))
 		}
 		if err := closeA(); err != nil {
 			t.Fatal(err)
 		}
-		if got := who(); !slices.Equal(got, []string{"app 8080", "steal 9090"}) {
-			t.Errorf("when the first has gone: %s answer", strings.Join(got, " and "))
+		if got := responders(); !slices.Equal(got, []string{"app 8080", "steal 9090"}) {
+			t.Errorf("after closing the first: responders = %s, want only the second stolen", strings.Join(got, " and "))
 		}
 	}
 	t.Run(NameSkLookup, func(t *testing.T) {
-		r := newRig(t)
-		second, err := Attach(r.pod.NS, r.beat, Options{StaleAfter: time.Hour})
+		r := newFixture(t)
+		second, err := Attach(r.Pod.NS, r.beat, Options{StaleAfter: time.Hour})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer second.Close()
-		other := &rig{att: second}
-		check(t, r, r.worker, other.adopt(t), r.att.Close)
+		other := &fixture{att: second}
+		check(t, r, r.backend, other.adopt(t), r.att.Close)
 	})
 	t.Run(NameNFTables, func(t *testing.T) {
-		r, red := newRedirect(t)
-		second, err := Redirect(r.pod.NS, "trivet-test-2", Options{})
+		r, att := newRedirect(t)
+		second, err := Redirect(r.Pod.NS, "trivet-test-2", Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer second.Close()
-		check(t, r, adoptRedirect(t, red), adoptRedirect(t, second), red.Close)
+		check(t, r, adoptRedirect(t, att), adoptRedirect(t, second), att.Close)
 	})
 }

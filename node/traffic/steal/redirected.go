@@ -15,41 +15,38 @@ import (
 )
 
 const (
-	// aliveFor is how long rules redirect after a beat. A heart that has stopped
-	// because a loop is stuck has done so for some 300 ms already; after a second the
-	// app has to answer.
-	aliveFor = 600 * time.Millisecond
-	// aliveEvery is how often that is said at most: each time is a transaction with
-	// the kernel.
-	aliveEvery = 150 * time.Millisecond
+	// leaseDuration is how long the rules stay active after a heartbeat. With the 300
+	// ms needed to detect a stuck loop, it keeps failing open under a second.
+	leaseDuration = 600 * time.Millisecond
+	// renewInterval limits lease renewals, each of which is a kernel transaction.
+	renewInterval = 150 * time.Millisecond
 )
 
-// Redirected is the traffic process's side of a Redirection. Against a Worker it lacks
-// UDP, and an app whose port is armed gets connection tracking.
+// Backend is the traffic process's side of an Attachment.
 type Redirected struct {
 	inside
 	listener *redirectedListener
 	port     uint16
-	table    nat.Table
+	table    nat.NATTable
 	stolen   atomic.Uint64
 
 	mu sync.Mutex
-	// armed is how many keys are; guarded by mu.
+	// armed mirrors the table's rules; guarded by mu.
 	armed map[Key]bool
-	// kept is when the rules were last kept alive; guarded by mu.
-	kept time.Time
+	// renewed is the time of the last lease renewal; guarded by mu.
+	renewed time.Time
 }
 
-// AdoptRedirect makes a Redirected of what the holder gave. It owns the files, also
-// when it fails.
+// Adopt returns a Backend for the results of Attachment.Files and Attachment.Table.
+// It takes ownership of files, even on error.
 func AdoptRedirect(files []*os.File, table string) (*Redirected, error) {
 	if len(files) != RedirectFileCount {
-		return nil, errors.Join(fmt.Errorf("redirecting needs %d descriptors, got %d", RedirectFileCount, len(files)), closeFiles(files))
+		return nil, errors.Join(fmt.Errorf("nftables backend needs %d descriptors, got %d", RedirectFileCount, len(files)), CloseFiles(files))
 	}
 	r := &Redirected{armed: map[Key]bool{}}
 	if err := r.adopt(files[0], files[1], table); err != nil {
-		_ = closeFiles(files) // those that were taken over are closed already
-		return nil, errors.Join(fmt.Errorf("adopt redirection: %w", err), r.Close())
+		_ = CloseFiles(files) // some are already closed
+		return nil, errors.Join(fmt.Errorf("adopt attachment: %w", err), r.Close())
 	}
 	return r, nil
 }
@@ -58,13 +55,13 @@ func (r *Redirected) adopt(ns, listener *os.File, table string) (err error) {
 	if r.inside, err = enter(ns); err != nil {
 		return err
 	}
-	ln, err := adoptListener(listener)
+	ln, err := AdoptListener(listener)
 	if err != nil {
 		return fmt.Errorf("listener: %w", err)
 	}
 	r.port = ln.Addr().(*net.TCPAddr).AddrPort().Port()
-	r.listener = &redirectedListener{TCPListener: ln, own: r.port, stolen: &r.stolen}
-	r.table = nat.Table{NS: r.ns, Name: table}
+	r.listener = &redirectedListener{TCPListener: ln, ownPort: r.port, stolen: &r.stolen}
+	r.table = nat.NATTable{NS: r.NS, Name: table}
 	keys, err := r.ArmedKeys()
 	for _, k := range keys {
 		r.armed[k] = true
@@ -72,15 +69,15 @@ func (r *Redirected) adopt(ns, listener *os.File, table string) (err error) {
 	return err
 }
 
-// Name implements Backend.
+// Name implements steal.Backend.
 func (r *Redirected) Name() string { return NameNFTables }
 
-// Listener implements Port.
+// Listener implements steal.Backend.
 func (r *Redirected) Listener() net.Listener { return r.listener }
 
-// Arm implements Port.
+// Arm implements steal.Backend.
 func (r *Redirected) Arm(k Key) error {
-	k, err := k.canonical()
+	k, err := k.Canonical()
 	if err != nil {
 		return fmt.Errorf("arm: %w", err)
 	}
@@ -92,16 +89,16 @@ func (r *Redirected) Arm(k Key) error {
 	if !r.armed[k] && len(r.armed) >= MaxKeys {
 		return fmt.Errorf("arm %v: %w", k, ErrTooManyKeys)
 	}
-	if err := r.table.Add(nat.Rule{Addr: k.Addr, Port: k.Port, To: r.port}); err != nil {
+	if err := r.table.Add(nat.NATRule{Addr: k.Addr, Port: k.Port, To: r.port}); err != nil {
 		return fmt.Errorf("arm %v: %w", k, err)
 	}
 	r.armed[k] = true
-	return r.keep()
+	return r.renewLocked()
 }
 
-// Disarm implements Port.
+// Disarm implements steal.Backend.
 func (r *Redirected) Disarm(k Key) error {
-	k, err := k.canonical()
+	k, err := k.Canonical()
 	if err != nil {
 		return fmt.Errorf("disarm: %w", err)
 	}
@@ -114,7 +111,7 @@ func (r *Redirected) Disarm(k Key) error {
 	return nil
 }
 
-// ArmedKeys implements Port.
+// ArmedKeys implements steal.Backend.
 func (r *Redirected) ArmedKeys() ([]Key, error) {
 	rules, err := r.table.Rules()
 	var out []Key
@@ -124,35 +121,34 @@ func (r *Redirected) ArmedKeys() ([]Key, error) {
 	return out, err
 }
 
-// Datagrams implements Port: there are none.
+// Datagrams returns nil: this backend does not support UDP.
 func (r *Redirected) Datagrams() Datagrams { return nil }
 
-// Beat implements Backend.
+// Beat implements steal.Backend.
 func (r *Redirected) Beat() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.armed) == 0 || time.Since(r.kept) < aliveEvery {
+	if len(r.armed) == 0 || time.Since(r.renewed) < renewInterval {
 		return nil
 	}
-	return r.keep()
+	return r.renewLocked()
 }
 
-// keep is called with mu held.
-func (r *Redirected) keep() error {
-	if err := r.table.Keep(aliveFor); err != nil {
-		return fmt.Errorf("keep redirecting: %w", err)
+func (r *Redirected) renewLocked() error {
+	if err := r.table.Keep(leaseDuration); err != nil {
+		return fmt.Errorf("renew redirect lease: %w", err)
 	}
-	r.kept = time.Now()
+	r.renewed = time.Now()
 	return nil
 }
 
-// Stats implements Backend. Connections that went to the app are not known here.
+// Stats implements steal.Backend. Only Stolen and Direct are counted.
 func (r *Redirected) Stats() (Stats, error) {
 	return Stats{Stolen: r.stolen.Load(), Direct: r.listener.direct.Load()}, nil
 }
 
-// Yield implements Backend. Connections that wait in the listener's queue are for who has
-// it, too; the rules live on by that process's heartbeat.
+// Yield implements steal.Backend. The next process accepts the queued connections
+// and renews the lease.
 func (r *Redirected) Yield() error {
 	if err := r.listener.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 		return fmt.Errorf("yield to another process: %w", err)
@@ -160,35 +156,35 @@ func (r *Redirected) Yield() error {
 	return nil
 }
 
-// Drain implements Backend: the kernel passes connections to the app.
+// Drain returns immediately, because this backend proxies no connections itself.
 func (r *Redirected) Drain(context.Context) {}
 
-// Close closes this process's descriptors and nothing else. What is armed stops
-// being redirected by itself.
+// Close closes this process's descriptors. The rules become inactive when the lease
+// expires.
 func (r *Redirected) Close() error {
-	var problems []error
+	var errs []error
 	if r.listener != nil {
 		if err := r.listener.Close(); !errors.Is(err, net.ErrClosed) {
-			problems = append(problems, err)
+			errs = append(errs, err)
 		}
 	}
-	if err := errors.Join(append(problems, r.leave())...); err != nil {
-		return fmt.Errorf("close redirection: %w", err)
+	if err := errors.Join(append(errs, r.CloseNamespace())...); err != nil {
+		return fmt.Errorf("close nftables backend: %w", err)
 	}
 	return nil
 }
 
-// redirectedListener gives redirected connections only, with the address that their
-// visitors dialled.
+// redirectedListener returns redirected connections with their original
+// destination.
 type redirectedListener struct {
 	*net.TCPListener
-	own    uint16
-	stolen *atomic.Uint64
-	direct atomic.Uint64
+	ownPort uint16
+	stolen  *atomic.Uint64
+	direct  atomic.Uint64
 }
 
-// Accept waits for a redirected connection. Those that somebody made to the
-// listener's own port are closed.
+// Accept returns the next redirected connection, closing any made directly to the
+// listener's port.
 func (l *redirectedListener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.AcceptTCP()
@@ -196,7 +192,7 @@ func (l *redirectedListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		dst, err := originalDst(c)
-		if err == nil && dst.Port != int(l.own) {
+		if err == nil && dst.Port != int(l.ownPort) {
 			l.stolen.Add(1)
 			return &stolenConn{TCPConn: c, local: dst}, nil
 		}

@@ -6,37 +6,33 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// Stats counts what became of connections, since the attachment or the proxy
-// was made. The BPF program counts lookups, of which a connection can cause
-// more than one (SYN cookies), and a stray packet one too. Each datagram for an
-// armed key is one.
+// Stats holds a backend's cumulative counters. The sk_lookup backend counts socket
+// lookups: one per datagram, and usually one per connection.
 type Stats struct {
-	// Stolen were handed to us.
+	// Stolen counts traffic delivered to the backend.
 	Stolen uint64
-	// Self were for an armed key but the pod's own, and went to the app.
+	// Self counts pod-local traffic to an armed key.
 	Self uint64
-	// Stale were for an armed key, while no process showed a heartbeat, and
-	// went to the app.
+	// Stale counts traffic left to the application because the heartbeat was stale.
 	Stale uint64
-	// NoListener were for an armed key whose listener was gone, and went to
-	// the app.
+	// NoListener counts traffic left to the application because the backend's socket
+	// was closed.
 	NoListener uint64
-	// AssignError were for an armed key, but the kernel refused our listener
-	// (another program had chosen one), and went where the kernel sent them.
+	// AssignError counts failures of bpf_sk_assign, for example because another
+	// program had selected a socket.
 	AssignError uint64
-	// NotArmed were for no armed key; datagrams are not counted.
+	// NotArmed counts TCP traffic that matched no key.
 	NotArmed uint64
-	// Overrun were stolen datagrams that no process read in time: the socket's
-	// buffer was full. Only an Attachment counts them.
+	// Overrun counts stolen datagrams dropped from a full socket buffer. Only
+	// sklookup.Attachment sets it.
 	Overrun uint64
-	// Direct were made to the port of our listener itself and closed. Counted
-	// by each Worker for itself.
+	// Direct counts connections to the listener's own port that this process closed.
 	Direct uint64
-	// Overflow were for an armed key, but the queue to the agent was full, and
-	// went to the app. Only a Proxy counts it.
+	// Overflow counts connections that the proxy passed through because its queue was
+	// full.
 	Overflow uint64
-	// Refused were for the app, but the limit of connections was reached, or
-	// the app did not answer, and were reset. Only a Proxy counts it.
+	// Refused counts connections that the proxy reset because of its limit or an
+	// unreachable application.
 	Refused uint64
 }
 
@@ -45,7 +41,7 @@ type kernelStats struct {
 	Stolen, Self, Stale, NoListener, AssignError, NotArmed uint64
 }
 
-// kernelStatsSize is its size.
+// kernelStatsSize is the size of struct stats in bytes.
 const kernelStatsSize = 6 * 8
 
 func readStats(m *bpfMap) (Stats, error) {

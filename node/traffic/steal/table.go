@@ -10,13 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// table is the set of armed keys of a namespace, as the program reads it.
-type table struct {
+// keyTable is the program's map of armed keys.
+type keyTable struct {
 	m *bpfMap
 }
 
 // arm adds a canonical key.
-func (t table) arm(k Key) error {
+func (t keyTable) arm(k Key) error {
 	err := t.m.with(func(m *ebpf.Map) error { return m.Put(k.encode(), k.Protocol.slot()) })
 	switch {
 	case err == nil:
@@ -28,7 +28,7 @@ func (t table) arm(k Key) error {
 }
 
 // disarm removes a canonical key.
-func (t table) disarm(k Key) error {
+func (t keyTable) disarm(k Key) error {
 	err := t.m.with(func(m *ebpf.Map) error { return m.Delete(k.encode()) })
 	if err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 		return fmt.Errorf("disarm %v: %w", k, err)
@@ -36,23 +36,21 @@ func (t table) disarm(k Key) error {
 	return nil
 }
 
-// has tells whether the program would steal for a canonical key.
-func (t table) has(k Key) bool {
+// has reports whether the canonical key k or its wildcard is armed.
+func (t keyTable) has(k Key) bool {
 	var slot uint32
 	return t.m.with(func(m *ebpf.Map) error {
 		err := m.Lookup(k.encode(), &slot)
 		if errors.Is(err, ebpf.ErrKeyNotExist) {
-			err = m.Lookup(k.wildcard().encode(), &slot)
+			err = m.Lookup(k.Wildcard().encode(), &slot)
 		}
 		return err
 	}) == nil
 }
 
-// keys returns the armed keys.
-//
-// Keys that come and go meanwhile may be missed or make the iteration start
-// over, so a key can be seen twice: the set takes that out.
-func (t table) keys() ([]Key, error) {
+// keys returns the armed keys. Concurrent updates can restart the iteration, so
+// duplicates are removed.
+func (t keyTable) keys() ([]Key, error) {
 	seen := map[Key]bool{}
 	err := t.m.with(func(m *ebpf.Map) error {
 		var raw []byte
@@ -74,7 +72,7 @@ func (t table) keys() ([]Key, error) {
 }
 
 // clear removes all keys.
-func (t table) clear() error {
+func (t keyTable) clear() error {
 	keys, err := t.keys()
 	if err != nil {
 		return err

@@ -22,8 +22,8 @@ import (
 	"trivet/node/traffic/sourceip"
 )
 
-// appMain is an app that tells everybody who asks which address accept and
-// getpeername gave for them. It says "ready" when it listens.
+// appMain runs an application that responds with the peer addresses from accept and
+// getpeername.
 func appMain(spec string) {
 	die := func(err error) {
 		fmt.Fprintln(os.Stderr, "app:", err)
@@ -43,18 +43,18 @@ func appMain(spec string) {
 		die(err)
 	}
 	defer file.Close()
-	listener := int(file.Fd()) // and now it blocks
+	listener := int(file.Fd()) // Fd makes it blocking
 	fmt.Println("ready")
 	for {
 		fd, accepted, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
 		if err != nil {
 			die(err)
 		}
-		go tell(fd, accepted)
+		go servePeerAddrs(fd, accepted)
 	}
 }
 
-func tell(fd int, accepted unix.Sockaddr) {
+func servePeerAddrs(fd int, accepted unix.Sockaddr) {
 	f := os.NewFile(uintptr(fd), "visitor")
 	defer f.Close()
 	lines := bufio.NewScanner(f)
@@ -77,18 +77,19 @@ func address(sa unix.Sockaddr) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// startApp starts an app in the pod and in a cgroup.
-func (r *rig) startApp(t testing.TB, cgroup *os.File, network, address string) {
+// startAppProcess runs appMain in the pod and in cgroup.
+func (r *fixture) startAppProcess(t testing.TB, cgroup *os.File, network, address string) {
 	t.Helper()
-	startSelf(t, "app "+strings.Join([]string{r.pod.Path, network, address}, " "), nil,
+	StartSelf(t, "app "+strings.Join([]string{r.Pod.Path, network, address}, " "), nil,
 		&syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(cgroup.Fd())})
 }
 
-// startSelf starts the test binary in one of its modes and waits until it is ready.
-func startSelf(t testing.TB, mode string, files []*os.File, attr *syscall.SysProcAttr) *exec.Cmd {
+// StartSelf runs the test binary with ModeEnv set to mode and waits for it to print
+// "ready". The process is killed when the test ends.
+func StartSelf(t testing.TB, mode string, files []*os.File, attr *syscall.SysProcAttr) *exec.Cmd {
 	t.Helper()
 	cmd := exec.Command("/proc/self/exe")
-	cmd.Env = append(os.Environ(), childEnv+"="+mode)
+	cmd.Env = append(os.Environ(), ModeEnv+"="+mode)
 	cmd.Stderr, cmd.ExtraFiles, cmd.SysProcAttr = os.Stderr, files, attr
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -102,13 +103,14 @@ func startSelf(t testing.TB, mode string, files []*os.File, attr *syscall.SysPro
 		_ = cmd.Wait()
 	})
 	if line, err := bufio.NewReader(out).ReadString('\n'); line != "ready\n" {
-		t.Fatalf("%s says %q (%v), want ready", mode, line, err)
+		t.Fatalf("%s printed %q, %v; want ready", mode, line, err)
 	}
 	return cmd
 }
 
-// passOn gives every stolen connection to the app, and the answers of DialApp.
-func (r *rig) passOn(t *testing.T) <-chan App {
+// forwardAllToApp proxies every stolen connection to the application and reports
+// each result of DialApp.
+func (r *fixture) forwardAllToApp(t *testing.T) <-chan App {
 	t.Helper()
 	apps := make(chan App, 64)
 	done := make(chan struct{})
@@ -116,11 +118,11 @@ func (r *rig) passOn(t *testing.T) <-chan App {
 	go func() {
 		defer close(done)
 		for {
-			conn, err := r.worker.Listener().Accept()
+			conn, err := r.backend.Listener().Accept()
 			if err != nil {
 				return
 			}
-			app, err := r.worker.DialApp(t.Context(), OriginalDst(conn), VisitorOf(conn))
+			app, err := r.backend.DialApp(t.Context(), OriginalDst(conn), SourceAddr(conn))
 			if err != nil {
 				t.Error(err)
 				conn.Close()
@@ -131,80 +133,78 @@ func (r *rig) passOn(t *testing.T) <-chan App {
 			wg.Go(func() { _, _ = io.Copy(conn, app.Conn); conn.Close() })
 		}
 	}()
-	t.Cleanup(func() { r.worker.Listener().Close(); <-done; wg.Wait() })
+	t.Cleanup(func() { r.backend.Listener().Close(); <-done; wg.Wait() })
 	return apps
 }
 
-// TestAppSeesItsVisitors: by accept as by getpeername, whatever the app listens on.
-func TestAppSeesItsVisitors(t *testing.T) {
-	r := newRig(t)
+func TestSourceAddressIsPreserved(t *testing.T) {
+	r := newFixture(t)
 	cgroup := cgrouptest.New(t)
-	apps := r.passOn(t)
+	apps := r.forwardAllToApp(t)
 	for i, tc := range []struct {
 		name, network, listen string
 		dst                   []netip.Addr
 	}{
-		{"IPv4", "tcp4", "", []netip.Addr{r.end.V4}},
-		{"IPv6", "tcp6", "", []netip.Addr{r.end.V6}},
-		{"both", "tcp", "", []netip.Addr{r.end.V4, r.end.V6}},
-		{"loopback", "tcp4", "127.0.0.1", []netip.Addr{r.end.V4}},
+		{"IPv4", "tcp4", "", []netip.Addr{r.End.V4}},
+		{"IPv6", "tcp6", "", []netip.Addr{r.End.V6}},
+		{"both", "tcp", "", []netip.Addr{r.End.V4, r.End.V6}},
+		{"loopback", "tcp4", "127.0.0.1", []netip.Addr{r.End.V4}},
 	} {
 		port := uint16(8000 + i)
-		r.startApp(t, cgroup, tc.network, net.JoinHostPort(tc.listen, portString(port)))
+		r.startAppProcess(t, cgroup, tc.network, net.JoinHostPort(tc.listen, PortString(port)))
 		r.arm(t, port)
 		for _, dst := range tc.dst {
-			conn := r.visit(t, netip.AddrPortFrom(dst, port))
+			conn := r.Dial(t, netip.AddrPortFrom(dst, port))
 			me := conn.LocalAddr().(*net.TCPAddr).AddrPort()
 			want := netip.AddrPortFrom(me.Addr().Unmap(), me.Port())
-			got := strings.Fields(ask(t, conn))
-			if app := <-apps; app.Hidden != nil {
-				t.Error(app.Hidden)
+			got := strings.Fields(ReadName(t, conn))
+			if app := <-apps; app.SourceErr != nil {
+				t.Error(app.SourceErr)
 			}
 			for _, text := range got {
 				if a, err := netip.ParseAddrPort(text); err != nil || netip.AddrPortFrom(a.Addr().Unmap(), a.Port()) != want {
-					t.Errorf("%s app at %v takes %v for %v", tc.name, dst, want, got)
+					t.Errorf("%s: application at %v saw source %v as %v", tc.name, dst, want, got)
 					break
 				}
 			}
 			if tc.listen != "" {
 				continue
 			}
-			own := dialIn(t, r.pod.NS, netip.AddrPortFrom(dst, port))
-			if got := ask(t, own); !strings.Contains(got, dst.String()) {
-				t.Errorf("%s app takes its own pod for %s", tc.name, got)
+			ownPort := DialIn(t, r.Pod.NS, netip.AddrPortFrom(dst, port))
+			if got := ReadName(t, ownPort); !strings.Contains(got, dst.String()) {
+				t.Errorf("%s: source of pod-local connection = %s, want the pod's address", tc.name, got)
 			}
 		}
 	}
 }
 
-// TestAppWithoutCgroupIsReachedAllTheSame: and we know that it does not see who
-// comes.
-func TestAppWithoutCgroupIsReachedAllTheSame(t *testing.T) {
-	r := newRig(t)
-	apps := r.passOn(t)
-	r.startApp(t, cgrouptest.Root(t), "tcp", ":8080")
+// The connection succeeds, and the loss of the source address is reported.
+func TestDialAppWithoutCgroup(t *testing.T) {
+	r := newFixture(t)
+	apps := r.forwardAllToApp(t)
+	r.startAppProcess(t, cgrouptest.Root(t), "tcp", ":8080")
 	r.arm(t, 8080)
-	var hidden *sourceip.Hidden
-	if err := r.worker.HidesVisitors(r.v4(8080)); !errors.As(err, &hidden) || hidden.Reason != sourceip.ReasonNoCgroup {
-		t.Errorf("hides visitors because of %v", err)
+	var srcErr *sourceip.Error
+	if err := r.backend.CheckSourceIP(r.V4(8080)); !errors.As(err, &srcErr) || srcErr.Reason != sourceip.ReasonNoCgroup {
+		t.Errorf("CheckSourceIP() = %v, want ReasonNoCgroup", err)
 	}
-	if got := ask(t, r.visit(t, r.v4(8080))); !strings.Contains(got, r.end.V4.String()) {
-		t.Errorf("the app sees %s, want the pod's address", got)
+	if got := ReadName(t, r.Dial(t, r.V4(8080))); !strings.Contains(got, r.End.V4.String()) {
+		t.Errorf("source = %s, want the pod's address", got)
 	}
-	if app := <-apps; app.Hidden == nil || app.Hidden.Reason != sourceip.ReasonNoCgroup {
-		t.Errorf("hidden because of %v", app.Hidden)
+	if app := <-apps; app.SourceErr == nil || app.SourceErr.Reason != sourceip.ReasonNoCgroup {
+		t.Errorf("SourceErr = %v, want ReasonNoCgroup", app.SourceErr)
 	}
 }
 
-// TestVisitorsLeavePortsToTheApp makes more connections than there are ports for.
-func TestVisitorsLeavePortsToTheApp(t *testing.T) {
-	r := newRig(t)
-	r.startApp(t, cgrouptest.New(t), "tcp", ":8080")
-	r.pod.Sysctl(t, "ipv4/ip_local_port_range", "50000 50009")
+// Only half of the ephemeral ports are used for preserving source addresses.
+func TestSourcePortExhaustion(t *testing.T) {
+	r := newFixture(t)
+	r.startAppProcess(t, cgrouptest.New(t), "tcp", ":8080")
+	r.Pod.Sysctl(t, "ipv4/ip_local_port_range", "50000 50009")
 	w := r.adopt(t)
 	var apps []App
 	for i := range uint16(8) {
-		app, err := w.DialApp(t.Context(), r.v4(8080), netip.AddrPortFrom(somebody.Addr(), 1+i))
+		app, err := w.DialApp(t.Context(), r.V4(8080), netip.AddrPortFrom(Source.Addr(), 1+i))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -212,30 +212,29 @@ func TestVisitorsLeavePortsToTheApp(t *testing.T) {
 		apps = append(apps, app)
 	}
 	for i, app := range apps {
-		want := fmt.Sprintf("%v]:%d ", somebody.Addr(), 1+i) // in its mapped form
+		want := fmt.Sprintf("%v]:%d ", Source.Addr(), 1+i) // in its mapped form
 		if i >= 5 {
-			want = r.end.V4.String()
-			if app.Hidden == nil || app.Hidden.Reason != sourceip.ReasonLimit {
-				t.Errorf("number %d is hidden because of %v", i, app.Hidden)
+			want = r.End.V4.String()
+			if app.SourceErr == nil || app.SourceErr.Reason != sourceip.ReasonLimit {
+				t.Errorf("connection %d: SourceErr = %v, want ReasonLimit", i, app.SourceErr)
 			}
 		}
-		if got := ask(t, app.Conn); !strings.Contains(got, want) {
-			t.Errorf("the app takes number %d for %s, want %s", i, got, want)
+		if got := ReadName(t, app.Conn); !strings.Contains(got, want) {
+			t.Errorf("connection %d: source = %s, want %s", i, got, want)
 		}
 	}
 }
 
-// BenchmarkDialApp compares what a connection that is passed on costs when the app sees
-// its visitor, and when it does not.
+// BenchmarkDialApp measures the cost of preserving the source address.
 func BenchmarkDialApp(b *testing.B) {
-	r := newRig(b)
-	r.startApp(b, cgrouptest.New(b), "tcp", ":8080")
-	unnamed := inside{ns: r.worker.ns, nameless: &sourceip.Hidden{Reason: sourceip.ReasonUnsupported, Err: errors.ErrUnsupported}}
-	for name, in := range map[string]*inside{"shown": &r.worker.inside, "hidden": &unnamed} {
+	r := newFixture(b)
+	r.startAppProcess(b, cgrouptest.New(b), "tcp", ":8080")
+	unnamed := inside{NS: r.backend.NS, rewriterErr: &sourceip.Error{Reason: sourceip.ReasonUnsupported, Err: errors.ErrUnsupported}}
+	for name, in := range map[string]*inside{"shown": &r.backend.inside, "hidden": &unnamed} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
-				app, err := in.DialApp(b.Context(), r.v4(8080), somebody)
-				if err != nil || (app.Hidden == nil) != (name == "shown") {
+				app, err := in.DialApp(b.Context(), r.V4(8080), Source)
+				if err != nil || (app.SourceErr == nil) != (name == "shown") {
 					b.Fatalf("%+v, %v", app, err)
 				}
 				app.Conn.Close()

@@ -12,55 +12,55 @@ import (
 	"trivet/node/traffic/sockdiag"
 )
 
-// Visit is a connection between a visitor and the app that goes past us.
-type Visit struct {
+// An ExistingConn is an inbound connection of the application that was not stolen.
+type ExistingConn struct {
 	From netip.AddrPort
-	// Idle is how long nobody has owed anybody an answer; 0: somebody does.
+	// Idle is the time since the last response, or 0 if a request is outstanding.
 	Idle time.Duration
-	// Queued says that nobody has accepted it yet. It may have been stolen a moment
-	// ago then, and not be the app's.
+	// Queued is set if the connection is still in an accept queue, which may be that
+	// of the backend.
 	Queued bool
-	// End resets it, for both of them.
-	End func() error
+	// Reset resets the connection at both ends.
+	Reset func() error
 }
 
-// Visits implements Port. Stolen connections are the pod's too, by their
-// addresses; those have ends in a traffic process.
-func (in *inside) Visits(port uint16) ([]Visit, error) {
-	open, err := sockdiag.Connections(in.ns, port)
+// ExistingConns implements steal.Backend. Stolen connections have the same
+// addresses as the application's, so they are excluded by socket inode.
+func (in *inside) ExistingConns(port uint16) ([]ExistingConn, error) {
+	open, err := sockdiag.Connections(in.NS, port)
 	if err != nil || len(open) == 0 {
 		return nil, err
 	}
 	ours, err := ownSockets()
 	if err != nil {
-		return nil, fmt.Errorf("tell the app's connections from the node's: %w", err)
+		return nil, fmt.Errorf("list the node's sockets: %w", err)
 	}
-	var out []Visit
+	var out []ExistingConn
 	for _, s := range open {
 		if !ours[s.Inode] {
-			out = append(out, Visit{
+			out = append(out, ExistingConn{
 				From: s.Remote, Idle: s.Idle(), Queued: s.Inode == 0,
-				End: func() error { return sockdiag.Destroy(in.ns, s) },
+				Reset: func() error { return sockdiag.Destroy(in.NS, s) },
 			})
 		}
 	}
 	return out, nil
 }
 
-// Visits implements Port: those that the Proxy passes on.
-func (p *Proxy) Visits(port uint16) ([]Visit, error) {
+// ExistingConns implements steal.Backend. It lists the passed-through connections.
+func (p *Proxy) ExistingConns(port uint16) ([]ExistingConn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var out []Visit
+	var out []ExistingConn
 	for conn, to := range p.conns {
 		if to != port {
 			continue
 		}
 		idle, err := sockdiag.Idle(conn)
 		if err != nil {
-			continue // it has just ended
+			continue // closed concurrently
 		}
-		out = append(out, Visit{From: addrPort(conn.RemoteAddr()), Idle: idle, End: func() error { reset(conn); return nil }})
+		out = append(out, ExistingConn{From: addrPort(conn.RemoteAddr()), Idle: idle, Reset: func() error { reset(conn); return nil }})
 	}
 	return out, nil
 }

@@ -14,22 +14,21 @@ import (
 	"trivet/node/traffic/udp"
 )
 
-// Worker is the traffic process's side of an attachment. Several processes can
-// each have one for the same attachment, as during an upgrade: they share the
-// armed keys, and every connection goes to one of those that accept.
+// Backend is the traffic process's side of an Attachment. During an upgrade two
+// processes have one each: they share the armed keys and the accept queue.
 type Worker struct {
 	inside
 	listener  *stolenListener
 	datagrams *stolenDatagrams
-	ports     table
+	ports     keyTable
 	beat      *Beat
 	stats     *bpfMap
-	// v4only: the listener cannot take IPv6.
+	// v4only is set if the listener does not support IPv6.
 	v4only bool
 }
 
-// Adopt makes a Worker of descriptors from the holder. It owns the files, also
-// when it fails.
+// Adopt returns a Backend for the result of Attachment.Files. It takes ownership of
+// f, even on error.
 func Adopt(f Files) (*Worker, error) {
 	w := &Worker{}
 	if err := w.adopt(f); err != nil {
@@ -44,15 +43,15 @@ func (w *Worker) adopt(f Files) (err error) {
 	if w.inside, err = enter(f.Namespace); err != nil {
 		return err
 	}
-	ln, err := adoptListener(f.Listener)
+	ln, err := AdoptListener(f.Listener)
 	if err != nil {
 		return fmt.Errorf("listener: %w", err)
 	}
-	w.listener = &stolenListener{TCPListener: ln, own: ln.Addr().(*net.TCPAddr).AddrPort().Port()}
+	w.listener = &stolenListener{TCPListener: ln, ownPort: ln.Addr().(*net.TCPAddr).AddrPort().Port()}
 	if w.v4only, err = isV4Only(ln); err != nil {
 		return fmt.Errorf("listener: %w", err)
 	}
-	socket, err := udp.Adopt(f.Datagrams, w.ns)
+	socket, err := udp.Adopt(f.Datagrams, w.NS)
 	if err != nil {
 		return err
 	}
@@ -70,16 +69,16 @@ func (w *Worker) adopt(f Files) (err error) {
 	return nil
 }
 
-// Name implements Backend.
+// Name implements steal.Backend.
 func (w *Worker) Name() string { return NameSkLookup }
 
-// Listener implements Port.
+// Listener implements steal.Backend.
 func (w *Worker) Listener() net.Listener { return w.listener }
 
-// Arm implements Port. It fails with ErrNoIPv6 for an IPv6 key where the
-// listener takes only IPv4, with ErrTooManyKeys, and with ErrConnected.
+// Arm implements steal.Backend. Errors include steal.ErrNoIPv6,
+// steal.ErrTooManyKeys and steal.ErrConnected.
 func (w *Worker) Arm(k Key) error {
-	k, err := k.canonical()
+	k, err := k.Canonical()
 	if err != nil {
 		return fmt.Errorf("arm: %w", err)
 	}
@@ -94,33 +93,33 @@ func (w *Worker) Arm(k Key) error {
 	return w.ports.arm(k)
 }
 
-// Disarm implements Port.
+// Disarm implements steal.Backend.
 func (w *Worker) Disarm(k Key) error {
-	k, err := k.canonical()
+	k, err := k.Canonical()
 	if err != nil {
 		return fmt.Errorf("disarm: %w", err)
 	}
 	return w.ports.disarm(k)
 }
 
-// ArmedKeys implements Port.
+// ArmedKeys implements steal.Backend.
 func (w *Worker) ArmedKeys() ([]Key, error) { return w.ports.keys() }
 
-// Datagrams implements Port.
+// Datagrams implements steal.Backend.
 func (w *Worker) Datagrams() Datagrams { return w.datagrams }
 
-// Beat implements Backend. It is the heartbeat of the whole process: one call
-// serves all Workers whose attachments were made with the same Beat.
+// Beat implements steal.Backend. One call covers all attachments that share the
+// heartbeat map.
 func (w *Worker) Beat() error { return w.beat.Write() }
 
-// Stats implements Backend.
+// Stats implements steal.Backend.
 func (w *Worker) Stats() (Stats, error) {
 	s, err := readStats(w.stats)
 	s.Direct = w.listener.direct.Load()
 	return s, err
 }
 
-// Yield implements Backend. What is in the queue of the listener is for who has it.
+// Yield implements steal.Backend. The next process accepts the queued connections.
 func (w *Worker) Yield() error {
 	err := w.listener.Close()
 	if errors.Is(err, net.ErrClosed) {
@@ -132,11 +131,11 @@ func (w *Worker) Yield() error {
 	return nil
 }
 
-// Drain implements Backend: the kernel passes connections to the app.
+// Drain returns immediately, because this backend proxies no connections itself.
 func (w *Worker) Drain(context.Context) {}
 
-// Close closes this process's descriptors and nothing else: keys stay armed
-// for whoever adopts next, and connections that were accepted go on.
+// Close closes this process's descriptors. Keys stay armed and accepted connections
+// stay open.
 func (w *Worker) Close() error {
 	var errs []error
 	if w.listener != nil {
@@ -151,24 +150,24 @@ func (w *Worker) Close() error {
 	if w.beat != nil {
 		errs = append(errs, w.beat.Close())
 	}
-	errs = append(errs, w.leave())
+	errs = append(errs, w.CloseNamespace())
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("close worker: %w", err)
+		return fmt.Errorf("close sk_lookup backend: %w", err)
 	}
 	return nil
 }
 
-// stolenListener gives stolen connections only.
+// stolenListener filters out connections that were not stolen.
 type stolenListener struct {
 	*net.TCPListener
-	// own is the port that the listener itself has in the namespace.
-	own    uint16
-	armed  func(Key) bool
-	direct atomic.Uint64
+	// ownPort is the port that the listener is bound to.
+	ownPort uint16
+	armed   func(Key) bool
+	direct  atomic.Uint64
 }
 
-// Accept waits for a stolen connection. Connections that somebody made to the
-// listener's own port are closed: that port serves nothing.
+// Accept returns the next stolen connection, closing any made directly to the
+// listener's port.
 func (l *stolenListener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.AcceptTCP()
@@ -176,7 +175,7 @@ func (l *stolenListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		dst := OriginalDst(c)
-		if dst.Port() != l.own || l.armed(TCPKey(dst)) {
+		if dst.Port() != l.ownPort || l.armed(TCPKey(dst)) {
 			return c, nil
 		}
 		l.direct.Add(1)
@@ -184,7 +183,7 @@ func (l *stolenListener) Accept() (net.Conn, error) {
 	}
 }
 
-// isV4Only tells whether a listener cannot take IPv6.
+// isV4Only reports whether ln is an AF_INET socket.
 func isV4Only(ln *net.TCPListener) (bool, error) {
 	rc, err := ln.SyscallConn()
 	if err != nil {

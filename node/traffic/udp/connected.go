@@ -9,17 +9,16 @@ import (
 	"strings"
 )
 
-// states of a UDP socket in the kernel's list; the others do not occur.
+// stateConnected is TCP_ESTABLISHED, the state of a connected socket in
+// /proc/net/udp.
 const stateConnected = "01"
 
-// Bound counts the pod's own sockets of a port, over all addresses: those that
-// take anybody's datagrams, and those that are connected to one peer. The kernel
-// gives a connected socket what that peer sends before it asks anybody else, so
-// that it cannot be stolen.
-func (s *Socket) Bound(port uint16) (open, connected int, err error) {
+// CountSockets counts the pod's UDP sockets on port. Datagrams from a connected
+// socket's peer bypass sk_lookup and cannot be stolen.
+func (s *Socket) CountSockets(port uint16) (unconnected, connected int, err error) {
 	err = s.ns.Do(func() error {
 		for _, name := range []string{"udp", "udp6"} {
-			// Of this thread: the process's first one is elsewhere.
+			// Only this thread is in the pod's namespace, so /proc/self would be wrong.
 			f, err := os.Open("/proc/thread-self/net/" + name)
 			if os.IsNotExist(err) {
 				continue // the kernel has no IPv6
@@ -27,24 +26,24 @@ func (s *Socket) Bound(port uint16) (open, connected int, err error) {
 			if err != nil {
 				return err
 			}
-			a, b, err := count(f, port)
+			a, b, err := countSockets(f, port)
 			f.Close()
 			if err != nil {
 				return err
 			}
-			open, connected = open+a, connected+b
+			unconnected, connected = unconnected+a, connected+b
 		}
 		return nil
 	})
 	if err != nil {
-		return 0, 0, fmt.Errorf("look for the sockets of port %d: %w", port, err)
+		return 0, 0, fmt.Errorf("count UDP sockets on port %d: %w", port, err)
 	}
-	return open, connected, nil
+	return unconnected, connected, nil
 }
 
-// count reads the kernel's list: a line of titles, then one socket a line as
+// countSockets reads the kernel's list: a line of titles, then one socket a line as
 // "number: local remote state ...", with addresses as "HEX:PORT".
-func count(r io.Reader, port uint16) (open, connected int, err error) {
+func countSockets(r io.Reader, port uint16) (unconnected, connected int, err error) {
 	lines := bufio.NewScanner(r)
 	for lines.Scan() {
 		fields := strings.Fields(lines.Text())
@@ -58,8 +57,8 @@ func count(r io.Reader, port uint16) (open, connected int, err error) {
 		if fields[3] == stateConnected {
 			connected++
 		} else {
-			open++
+			unconnected++
 		}
 	}
-	return open, connected, lines.Err()
+	return unconnected, connected, lines.Err()
 }

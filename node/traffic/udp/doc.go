@@ -1,38 +1,15 @@
-// Package udp receives the UDP datagrams that were stolen in a pod, tells
-// their visitors apart and answers in the pod's name.
+// Package udp receives a pod's stolen UDP datagrams, groups them into flows, and
+// replies from the pod's address.
 //
-// # Two sockets in the pod
+// One unconnected socket ([Bind]) receives the datagrams for all intercepted ports,
+// with their original destination. Replies must come from that destination, which
+// the application has already bound, so they leave through a raw socket: this
+// package writes the UDP header, and the kernel adds the IP header, routes and
+// fragments.
 //
-// One unconnected socket (Bind) takes the datagrams of all ports and visitors:
-// package steal has the kernel steer them there. It shows for each where it came
-// from and which address and port it was sent to. The answer has to come from
-// that same address and port, which belong to the app's own socket and so cannot
-// be bound a second time. It leaves through a raw socket: the UDP header is
-// written here, the kernel writes the IP header, chooses the way and cuts what is
-// too long for it into fragments.
+// [Flows] presents each pair of source and destination as a net.Conn. Datagrams
+// that exceed the [Limits] are dropped and counted.
 //
-// # Flows
-//
-// Flows turns datagrams into connections: a Flow is what one visitor sends to one
-// address, as a net.Conn whose Reads and Writes are one datagram each. What has no
-// room, in the table, in a flow's queue or in that of all flows, is dropped and
-// counted, as a network would.
-//
-// # Ownership and concurrency
-//
-// A Socket owns its descriptors; closing it ends a Receive that waits. One
-// goroutine calls Flows.Next, which never waits for a flow; everything else may
-// be called from any goroutine. Nothing here has a goroutine of its own.
-//
-// # Example
-//
-//	socket, err := datagram.Adopt(file, ns)
-//	err = socket.Open() // from now on it can answer
-//	flows := datagram.NewFlows(socket, datagram.Limits{}, new(datagram.Counters))
-//	for {
-//		flow, err := flows.Next()
-//		if flow != nil {
-//			go serve(flow) // flow.LocalAddr is what the visitor sent to
-//		}
-//	}
+// The package starts no goroutines. Only one goroutine may call Flows.Next; other
+// methods are safe for concurrent use.
 package udp

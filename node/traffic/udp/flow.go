@@ -7,25 +7,23 @@ import (
 	"time"
 )
 
-// Flow is what one visitor sends to one address of the pod, and what it is
-// answered. Each Read and Write is one datagram; one goroutine may read. There is
-// no end that a visitor could send: a flow ends when somebody closes it, or when
-// it has been quiet and a new one needs its place. The visitor's next datagram
-// then begins another one.
+// A Flow is the traffic between one peer and one address of the pod. Each Read or
+// Write is one datagram, and only one goroutine may read. After a flow is closed or
+// evicted, the peer's next datagram starts a new one.
 type Flow struct {
 	table *Flows
 	key   flowKey
-	// wake has a token when something may have changed for Read.
+	// wake is signaled when Read may be able to proceed.
 	wake chan struct{}
 
-	place    *list.Element // guarded by table.mu, as all below
-	moved    time.Time     // when something did last
-	queue    [][]byte
-	bytes    int // of the queue, overhead included
-	open     int // datagrams without an answer; less than zero: there were more answers
-	closed   bool
-	deadline time.Time   // Read's; zero: none
-	timer    *time.Timer // wakes Read then
+	element    *list.Element // this and the following fields are guarded by table.mu
+	lastActive time.Time
+	queue      [][]byte
+	bytes      int // size of queue, including overhead
+	unanswered int // datagrams received minus replies
+	closed     bool
+	deadline   time.Time   // read deadline
+	timer      *time.Timer // wakes Read at the deadline
 }
 
 var _ net.Conn = (*Flow)(nil)
@@ -38,7 +36,7 @@ func (f *Flow) signal() {
 	}
 }
 
-// Read waits for a datagram and copies what fits.
+// Read waits for a datagram and truncates it to fit b.
 func (f *Flow) Read(b []byte) (int, error) {
 	if err := f.Await(); err != nil {
 		return 0, err
@@ -56,8 +54,8 @@ func (f *Flow) Read(b []byte) (int, error) {
 	return copy(b, next), nil
 }
 
-// Await waits until Read has a datagram or an error, and returns the error. A
-// reader needs no buffer before that.
+// Await blocks until Read would not block, so that idle flows need no buffer. It
+// returns the error that Read would.
 func (f *Flow) Await() error {
 	for {
 		ready, err := f.ready()
@@ -80,13 +78,12 @@ func (f *Flow) ready() (bool, error) {
 	return len(f.queue) > 0, nil
 }
 
-// Write answers the visitor. A datagram that is lost on the way to it, in the
-// pod's own network too, is no error; one that is too large for any way is
-// (EMSGSIZE).
+// Write sends a reply. Packet loss is not an error, but an oversized datagram fails
+// with EMSGSIZE.
 func (f *Flow) Write(b []byte) (int, error) {
 	f.table.mu.Lock()
 	closed := f.closed
-	f.table.touch(f, time.Now())
+	f.table.touchLocked(f, time.Now())
 	f.table.mu.Unlock()
 	if closed {
 		return 0, net.ErrClosed
@@ -97,24 +94,24 @@ func (f *Flow) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Close ends the flow and drops what it has not read. A second time is no error.
+// Close closes the flow and drops unread datagrams. It is idempotent.
 func (f *Flow) Close() error {
 	f.table.mu.Lock()
 	defer f.table.mu.Unlock()
-	f.table.remove(f)
+	f.table.removeLocked(f)
 	return nil
 }
 
-// LocalAddr is what the visitor sends to.
+// LocalAddr returns the original destination.
 func (f *Flow) LocalAddr() net.Addr { return net.UDPAddrFromAddrPort(f.key.dst) }
 
-// RemoteAddr is the visitor's.
-func (f *Flow) RemoteAddr() net.Addr { return net.UDPAddrFromAddrPort(f.key.visitor) }
+// RemoteAddr returns the peer's address.
+func (f *Flow) RemoteAddr() net.Addr { return net.UDPAddrFromAddrPort(f.key.peer) }
 
-// SetDeadline is SetReadDeadline: Write never waits for long.
+// SetDeadline is equivalent to SetReadDeadline.
 func (f *Flow) SetDeadline(t time.Time) error { return f.SetReadDeadline(t) }
 
-// SetReadDeadline ends a Read that waits until then; the zero time is no limit.
+// SetReadDeadline implements net.Conn.
 func (f *Flow) SetReadDeadline(t time.Time) error {
 	f.table.mu.Lock()
 	defer f.table.mu.Unlock()
@@ -133,5 +130,5 @@ func (f *Flow) SetReadDeadline(t time.Time) error {
 	return nil
 }
 
-// SetWriteDeadline does nothing: Write never waits for long.
+// SetWriteDeadline does nothing, because Write blocks only briefly.
 func (f *Flow) SetWriteDeadline(time.Time) error { return nil }

@@ -12,34 +12,30 @@ import (
 	"time"
 )
 
-// Limits of a pod's flows. Zero means the default of that name.
+// Limits bounds a pod's flows. Zero fields use the defaults.
 type Limits struct {
-	// Flows is how many there can be.
+	// Flows is the maximum number of flows.
 	Flows int
-	// FlowBytes and Bytes are what may wait to be read in one flow and in all of
-	// them.
+	// FlowBytes and Bytes limit the queued bytes per flow and in total.
 	FlowBytes, Bytes int
-	// Quiet is how long nothing must have moved in a flow for it to make room for
-	// a new one when there is none left.
-	Quiet time.Duration
-	// Questions tells the ports at which each datagram is a question with one
-	// answer: a flow there ends as soon as all are answered. nil: none is known.
-	Questions func(port uint16) bool
+	// EvictAfter is how long a flow must be idle to be evicted from a full table.
+	EvictAfter time.Duration
+	// IsQueryPort, if set, reports whether each datagram to port expects exactly one
+	// reply, as with DNS. Such flows close once all queries are answered.
+	IsQueryPort func(port uint16) bool
 }
 
-// The defaults.
+// Default limits.
 const (
-	// DefaultFlows leaves something of the 256 tunnels that servers let a user
-	// have.
+	// DefaultFlows stays below the servers' limit of 256 tunnels per user.
 	DefaultFlows = 192
-	// DefaultFlowBytes has room for sixteen of the largest datagrams.
-	DefaultFlowBytes = 1 << 20
-	DefaultBytes     = 16 << 20
-	DefaultQuiet     = 2 * time.Second
+	// DefaultFlowBytes holds about 16 maximum-size datagrams.
+	DefaultFlowBytes  = 1 << 20
+	DefaultBytes      = 16 << 20
+	DefaultEvictAfter = 2 * time.Second
 )
 
-// overhead is counted for each datagram that waits, so that empty ones are
-// bounded too.
+// overhead is charged per queued datagram, so that empty ones are bounded too.
 const overhead = 64
 
 func (l Limits) withDefaults() Limits {
@@ -51,77 +47,73 @@ func (l Limits) withDefaults() Limits {
 			*v.limit = v.value
 		}
 	}
-	if l.Quiet == 0 {
-		l.Quiet = DefaultQuiet
+	if l.EvictAfter == 0 {
+		l.EvictAfter = DefaultEvictAfter
 	}
 	return l
 }
 
-// Counters say what became of datagrams. Several Flows may share them.
+// Counters holds datagram statistics. Several Flows may share one.
 type Counters struct {
-	// Received were taken for a flow, Answered were sent to visitors.
+	// Received counts queued datagrams and Answered counts sent replies.
 	Received, Answered atomic.Uint64
-	// NoFlow found the table of flows full, NoRoom a queue.
+	// NoFlow and NoRoom count drops due to a full table and a full queue.
 	NoFlow, NoRoom atomic.Uint64
-	// Unsent were answers that the kernel did not take: too large, no way to the
-	// visitor, no memory.
+	// Unsent counts replies that the kernel rejected.
 	Unsent atomic.Uint64
-	// Displaced counts flows, not datagrams: those that made room for new ones.
-	Displaced atomic.Uint64
+	// Evicted counts idle flows closed to make room.
+	Evicted atomic.Uint64
 }
 
-// Wire is what Flows needs of a Socket.
-type Wire interface {
-	Receive(b []byte) (n int, visitor, dst netip.AddrPort, err error)
-	Reply(b []byte, from, visitor netip.AddrPort) error
+// Transport is the part of Socket that Flows uses.
+type Transport interface {
+	Receive(b []byte) (n int, peer, dst netip.AddrPort, err error)
+	Reply(b []byte, from, peer netip.AddrPort) error
 }
 
-// Flows is the table of a pod's flows. They leave it when they are closed; the
-// table ends with its last flow and needs no Close.
+// Flows is the table of a pod's open flows.
 type Flows struct {
-	wire   Wire
-	limits Limits
-	counts *Counters
-	buf    []byte // Next's
+	transport Transport
+	limits    Limits
+	counts    *Counters
+	buf       []byte // used only by Next
 
 	mu    sync.Mutex
 	byKey map[flowKey]*Flow // guarded by mu
-	// active has the flows, the one in which something moved last in front;
-	// guarded by mu.
+	// active lists the flows, most recently used first; guarded by mu.
 	active list.List
-	bytes  int // guarded by mu; that wait, overhead included
+	bytes  int // guarded by mu; queued bytes, including overhead
 }
 
-// flowKey names a flow: two visitors, or two addresses of the pod, never share one.
-type flowKey struct{ visitor, dst netip.AddrPort }
+type flowKey struct{ peer, dst netip.AddrPort }
 
-// NewFlows makes an empty table. The wire stays the caller's, and has to be open
-// for as long as there are flows.
-func NewFlows(wire Wire, limits Limits, counts *Counters) *Flows {
+// NewFlows returns an empty table. The caller must keep transport open while flows
+// exist.
+func NewFlows(transport Transport, limits Limits, counts *Counters) *Flows {
 	return &Flows{
-		wire: wire, limits: limits.withDefaults(), counts: counts,
+		transport: transport, limits: limits.withDefaults(), counts: counts,
 		buf: make([]byte, MaxSize), byKey: map[flowKey]*Flow{},
 	}
 }
 
-// Next waits for one datagram and gives it to its flow, which it returns if it is
-// a new one, to be closed by the caller, and else nil. The error is the wire's.
+// Next receives one datagram and queues it. If that starts a new flow, Next returns
+// it and the caller must close it; otherwise it returns nil.
 func (t *Flows) Next() (*Flow, error) {
-	n, visitor, dst, err := t.wire.Receive(t.buf)
+	n, peer, dst, err := t.transport.Receive(t.buf)
 	if err != nil {
 		return nil, err
 	}
-	return t.take(flowKey{visitor, dst}, t.buf[:n], time.Now()), nil
+	return t.enqueue(flowKey{peer, dst}, t.buf[:n], time.Now()), nil
 }
 
-// take returns the flow if the datagram has begun it.
-func (t *Flows) take(key flowKey, b []byte, now time.Time) *Flow {
+// enqueue queues b and returns its flow if that is new.
+func (t *Flows) enqueue(key flowKey, b []byte, now time.Time) *Flow {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f := t.byKey[key]
-	fresh := f == nil
-	if fresh {
-		if len(t.byKey) >= t.limits.Flows && !t.displace(now) {
+	isNew := f == nil
+	if isNew {
+		if len(t.byKey) >= t.limits.Flows && !t.evictLocked(now) {
 			t.counts.NoFlow.Add(1)
 			return nil
 		}
@@ -132,51 +124,51 @@ func (t *Flows) take(key flowKey, b []byte, now time.Time) *Flow {
 		t.counts.NoRoom.Add(1)
 		return nil
 	}
-	if fresh {
+	if isNew {
 		t.byKey[key] = f
-		f.place = t.active.PushFront(f)
+		f.element = t.active.PushFront(f)
 	}
-	t.touch(f, now)
+	t.touchLocked(f, now)
 	f.queue = append(f.queue, append([]byte(nil), b...))
 	f.bytes += size
-	f.open++
+	f.unanswered++
 	t.bytes += size
 	t.counts.Received.Add(1)
 	f.signal()
-	if fresh {
+	if isNew {
 		return f
 	}
 	return nil
 }
 
-// touch says that something has moved in a flow. It is called with mu held.
-func (t *Flows) touch(f *Flow, now time.Time) {
+// touchLocked marks f as recently used.
+func (t *Flows) touchLocked(f *Flow, now time.Time) {
 	if !f.closed {
-		f.moved = now
-		t.active.MoveToFront(f.place)
+		f.lastActive = now
+		t.active.MoveToFront(f.element)
 	}
 }
 
-// displace ends the flow that has been quiet for the longest, if that is long
-// enough. It is called with mu held.
-func (t *Flows) displace(now time.Time) bool {
+// evictLocked closes the least recently used flow if it has been idle long enough,
+// and reports whether it did.
+func (t *Flows) evictLocked(now time.Time) bool {
 	oldest := t.active.Back()
-	if oldest == nil || now.Sub(oldest.Value.(*Flow).moved) < t.limits.Quiet {
+	if oldest == nil || now.Sub(oldest.Value.(*Flow).lastActive) < t.limits.EvictAfter {
 		return false
 	}
-	t.counts.Displaced.Add(1)
-	t.remove(oldest.Value.(*Flow))
+	t.counts.Evicted.Add(1)
+	t.removeLocked(oldest.Value.(*Flow))
 	return true
 }
 
-// remove ends a flow. It is called with mu held.
-func (t *Flows) remove(f *Flow) {
+// removeLocked closes f.
+func (t *Flows) removeLocked(f *Flow) {
 	if f.closed {
 		return
 	}
 	f.closed = true
 	delete(t.byKey, f.key)
-	t.active.Remove(f.place)
+	t.active.Remove(f.element)
 	t.bytes -= f.bytes
 	f.queue, f.bytes = nil, 0
 	if f.timer != nil {
@@ -185,30 +177,30 @@ func (t *Flows) remove(f *Flow) {
 	f.signal()
 }
 
-// Close ends all flows. New ones may still begin.
+// Close closes all current flows. The table remains usable.
 func (t *Flows) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, f := range t.byKey {
-		t.remove(f)
+		t.removeLocked(f)
 	}
 }
 
-// answered ends a flow that has no open question.
-func (t *Flows) answered(f *Flow) {
+// recordReply counts a reply and closes a query flow that has no more pending.
+func (t *Flows) recordReply(f *Flow) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	f.open--
-	if f.open <= 0 && t.limits.Questions != nil && t.limits.Questions(f.key.dst.Port()) {
-		t.remove(f)
+	f.unanswered--
+	if f.unanswered <= 0 && t.limits.IsQueryPort != nil && t.limits.IsQueryPort(f.key.dst.Port()) {
+		t.removeLocked(f)
 	}
 }
 
-// reply sends an answer. One that cannot be sent is lost, as any datagram may be;
-// only the end of the wire is an error.
+// reply sends b to f's peer. Errors other than os.ErrClosed and EMSGSIZE count as
+// packet loss.
 func (t *Flows) reply(f *Flow, b []byte) error {
-	err := t.wire.Reply(b, f.key.dst, f.key.visitor)
-	t.answered(f)
+	err := t.transport.Reply(b, f.key.dst, f.key.peer)
+	t.recordReply(f)
 	switch {
 	case err == nil:
 		t.counts.Answered.Add(1)
@@ -216,7 +208,7 @@ func (t *Flows) reply(f *Flow, b []byte) error {
 		return err
 	case errors.Is(err, syscall.EMSGSIZE):
 		t.counts.Unsent.Add(1)
-		return fmt.Errorf("flow of %v: %w", f.key.visitor, err)
+		return fmt.Errorf("flow from %v: %w", f.key.peer, err)
 	default:
 		t.counts.Unsent.Add(1)
 	}

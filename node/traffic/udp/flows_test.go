@@ -14,31 +14,31 @@ import (
 	"time"
 )
 
-// fakeWire has what the test sends.
-type fakeWire struct {
+// fakeTransport is a Transport backed by channels.
+type fakeTransport struct {
 	in  chan packet
 	out chan packet
 	err error
 }
 
 type packet struct {
-	visitor, dst netip.AddrPort
-	text         string
+	peer, dst netip.AddrPort
+	text      string
 }
 
-func (w *fakeWire) Receive(b []byte) (int, netip.AddrPort, netip.AddrPort, error) {
+func (w *fakeTransport) Receive(b []byte) (int, netip.AddrPort, netip.AddrPort, error) {
 	p, ok := <-w.in
 	if !ok {
 		return 0, netip.AddrPort{}, netip.AddrPort{}, os.ErrClosed
 	}
-	return copy(b, p.text), p.visitor, p.dst, nil
+	return copy(b, p.text), p.peer, p.dst, nil
 }
 
-func (w *fakeWire) Reply(b []byte, from, visitor netip.AddrPort) error {
+func (w *fakeTransport) Reply(b []byte, from, peer netip.AddrPort) error {
 	if w.err != nil {
 		return w.err
 	}
-	w.out <- packet{visitor, from, string(b)}
+	w.out <- packet{peer, from, string(b)}
 	return nil
 }
 
@@ -49,22 +49,22 @@ var (
 	dns6  = netip.MustParseAddrPort("[fd77::7]:53")
 )
 
-// table is Flows with a fake wire.
+// table is a Flows with a fake transport.
 type table struct {
 	*Flows
-	t    *testing.T
-	wire *fakeWire
+	t         *testing.T
+	transport *fakeTransport
 }
 
 func newTable(t *testing.T, limits Limits) *table {
-	w := &fakeWire{in: make(chan packet, 1), out: make(chan packet, 16)}
+	w := &fakeTransport{in: make(chan packet, 1), out: make(chan packet, 16)}
 	return &table{NewFlows(w, limits, &Counters{}), t, w}
 }
 
-// send has the table take a datagram and returns the flow that it has begun.
-func (t *table) send(visitor, dst netip.AddrPort, text string) *Flow {
+// send delivers a datagram and returns its flow if that is new.
+func (t *table) send(peer, dst netip.AddrPort, text string) *Flow {
 	t.t.Helper()
-	t.wire.in <- packet{visitor, dst, text}
+	t.transport.in <- packet{peer, dst, text}
 	f, err := t.Next()
 	if err != nil {
 		t.t.Fatal(err)
@@ -72,8 +72,7 @@ func (t *table) send(visitor, dst netip.AddrPort, text string) *Flow {
 	return f
 }
 
-// reads wants the next datagrams of a flow.
-func reads(t *testing.T, f *Flow, want ...string) {
+func expectReads(t *testing.T, f *Flow, want ...string) {
 	t.Helper()
 	for _, text := range want {
 		b := make([]byte, 100)
@@ -84,33 +83,33 @@ func reads(t *testing.T, f *Flow, want ...string) {
 	}
 }
 
-func TestEachVisitorAndAddressHasItsFlow(t *testing.T) {
+func TestFlowPerAddressPair(t *testing.T) {
 	t.Parallel()
 	tb := newTable(t, Limits{})
 	a := tb.send(alice, dns, "a1")
 	if again := tb.send(alice, dns, ""); again != nil {
-		t.Error("the second datagram began a flow of its own")
+		t.Error("second datagram started a new flow")
 	}
 	b, c := tb.send(bob, dns, "b1"), tb.send(alice, dns6, "c1")
 	tb.send(alice, dns, "a3")
-	reads(t, a, "a1", "", "a3")
-	reads(t, b, "b1")
-	reads(t, c, "c1")
+	expectReads(t, a, "a1", "", "a3")
+	expectReads(t, b, "b1")
+	expectReads(t, c, "c1")
 	if a.RemoteAddr().String() != alice.String() || a.LocalAddr().String() != dns.String() {
-		t.Errorf("flow of %v to %v, want %v to %v", a.RemoteAddr(), a.LocalAddr(), alice, dns)
+		t.Errorf("flow is from %v to %v, want %v to %v", a.RemoteAddr(), a.LocalAddr(), alice, dns)
 	}
 	if n, err := b.Write([]byte("answer")); n != 6 || err != nil {
-		t.Errorf("answer: %d, %v", n, err)
+		t.Errorf("Write() = %d, %v; want 6, nil", n, err)
 	}
-	if got := <-tb.wire.out; got != (packet{bob, dns, "answer"}) {
-		t.Errorf("answered %+v", got)
+	if got := <-tb.transport.out; got != (packet{bob, dns, "answer"}) {
+		t.Errorf("unexpected reply %+v", got)
 	}
 	if got := tb.counts.Received.Load(); got != 5 {
 		t.Errorf("%d received, want 5", got)
 	}
 }
 
-func TestClosedFlowBeginsAnew(t *testing.T) {
+func TestNewFlowAfterClose(t *testing.T) {
 	t.Parallel()
 	tb := newTable(t, Limits{})
 	old := tb.send(alice, dns, "one")
@@ -127,22 +126,21 @@ func TestClosedFlowBeginsAnew(t *testing.T) {
 	if next == nil {
 		t.Fatal("no new flow")
 	}
-	_ = old.Close() // of no concern to the next one
-	reads(t, next, "two")
+	_ = old.Close() // must not affect the new flow
+	expectReads(t, next, "two")
 	tb.Close()
 	if _, err := next.Read(nil); !errors.Is(err, net.ErrClosed) || tb.bytes != 0 || tb.active.Len() != 0 {
 		t.Errorf("after Close: %v, %d bytes, %d flows", err, tb.bytes, tb.active.Len())
 	}
 }
 
-// TestTableNeverGrows: a flow gives way when it has been quiet, and only then.
-func TestTableNeverGrows(t *testing.T) {
+func TestFullTableEvictsIdleFlows(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		tb := newTable(t, Limits{Flows: 2, Quiet: time.Second})
+		tb := newTable(t, Limits{Flows: 2, EvictAfter: time.Second})
 		a, b := tb.send(alice, dns, ""), tb.send(bob, dns, "")
 		if tb.send(alice, dns6, "lost") != nil || tb.counts.NoFlow.Load() != 1 {
-			t.Errorf("a third flow, %d datagrams without one; want none, 1", tb.counts.NoFlow.Load())
+			t.Errorf("NoFlow = %d, want 1 and no third flow", tb.counts.NoFlow.Load())
 		}
 		time.Sleep(time.Second - time.Nanosecond)
 		if _, err := a.Write([]byte("answer")); err != nil {
@@ -150,41 +148,40 @@ func TestTableNeverGrows(t *testing.T) {
 		}
 		time.Sleep(time.Nanosecond)
 		c := tb.send(alice, dns6, "c")
-		if c == nil || tb.counts.Displaced.Load() != 1 {
-			t.Fatalf("flow %v, %d displaced; want one", c, tb.counts.Displaced.Load())
+		if c == nil || tb.counts.Evicted.Load() != 1 {
+			t.Fatalf("flow = %v, Evicted = %d; want a flow and 1", c, tb.counts.Evicted.Load())
 		}
 		if _, err := b.Read(nil); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("the quiet flow: %v, want it closed", err)
+			t.Errorf("Read() on evicted flow = %v, want ErrClosed", err)
 		}
-		reads(t, a, "")
+		expectReads(t, a, "")
 		if len(tb.byKey) != 2 || tb.active.Len() != 2 {
-			t.Errorf("%d flows, %d in order; want 2", len(tb.byKey), tb.active.Len())
+			t.Errorf("%d flows in map, %d in list; want 2", len(tb.byKey), tb.active.Len())
 		}
 	})
 }
 
-// TestAnsweredQuestionsEndTheirFlow: a resolver may ask twice from one port, and each
-// user has few tunnels.
-func TestAnsweredQuestionsEndTheirFlow(t *testing.T) {
+// A resolver may send two queries from one port.
+func TestQueryFlowClosesAfterReplies(t *testing.T) {
 	t.Parallel()
-	tb := newTable(t, Limits{Questions: func(port uint16) bool { return port == 53 }})
+	tb := newTable(t, Limits{IsQueryPort: func(port uint16) bool { return port == 53 }})
 	f := tb.send(alice, dns, "A?")
 	tb.send(alice, dns, "AAAA?")
 	other := tb.send(alice, netip.AddrPortFrom(dns.Addr(), 54), "x")
-	reads(t, f, "A?", "AAAA?")
+	expectReads(t, f, "A?", "AAAA?")
 	for i, want := range []error{nil, nil, net.ErrClosed} {
 		if _, err := f.Write([]byte("!")); !errors.Is(err, want) {
-			t.Errorf("answer %d: %v, want %v", i, err, want)
+			t.Errorf("reply %d: Write() = %v, want %v", i, err, want)
 		}
 		if _, err := other.Write([]byte("!")); err != nil {
 			t.Errorf("another port: %v", err)
 		}
 	}
 	if _, err := f.Read(nil); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("after the last answer: %v, want the end", err)
+		t.Errorf("Read() after last reply = %v, want ErrClosed", err)
 	}
 	if tb.send(alice, dns, "A?") == nil {
-		t.Error("the next question began no flow")
+		t.Error("next query did not start a flow")
 	}
 }
 
@@ -195,21 +192,21 @@ func TestQueuesAreBounded(t *testing.T) {
 	tb := newTable(t, Limits{FlowBytes: 2 * size, Bytes: 3 * size})
 	a := tb.send(alice, dns, text)
 	tb.send(alice, dns, text)
-	tb.send(alice, dns, "") // beyond the flow's
+	tb.send(alice, dns, "") // exceeds FlowBytes
 	b := tb.send(bob, dns, text)
-	if tb.send(bob, dns, "") != nil || tb.send(alice, dns6, "") != nil { // beyond everybody's
-		t.Error("a flow began without a datagram")
+	if tb.send(bob, dns, "") != nil || tb.send(alice, dns6, "") != nil { // exceeds Bytes
+		t.Error("dropped datagram started a flow")
 	}
 	if got := tb.counts.NoRoom.Load(); got != 3 {
-		t.Errorf("%d datagrams found no room, want 3", got)
+		t.Errorf("NoRoom = %d, want 3", got)
 	}
-	reads(t, a, text, text)
-	reads(t, b, text)
+	expectReads(t, a, text, text)
+	expectReads(t, b, text)
 	if tb.bytes != 0 || a.bytes != 0 {
-		t.Errorf("%d and %d bytes wait in empty queues", tb.bytes, a.bytes)
+		t.Errorf("queued bytes = %d and %d, want 0", tb.bytes, a.bytes)
 	}
 	if tb.send(alice, dns6, text) == nil {
-		t.Error("there is room again, and no flow")
+		t.Error("no flow started after the queues drained")
 	}
 }
 
@@ -218,15 +215,15 @@ func TestReadEndsAtItsDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tb := newTable(t, Limits{})
 		f := tb.send(alice, dns, "x")
-		reads(t, f, "x")
-		began := time.Now()
-		if err := f.SetDeadline(began.Add(time.Second)); err != nil {
+		expectReads(t, f, "x")
+		start := time.Now()
+		if err := f.SetDeadline(start.Add(time.Second)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := f.Read(nil); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(began) != time.Second {
-			t.Errorf("read: %v after %v", err, time.Since(began))
+		if _, err := f.Read(nil); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != time.Second {
+			t.Errorf("read: %v after %v", err, time.Since(start))
 		}
-		// A reader that waits learns of a change, and of the end.
+		// A new deadline and Close both wake a blocked reader.
 		if err := f.SetDeadline(time.Time{}); err != nil {
 			t.Fatal(err)
 		}
@@ -240,7 +237,7 @@ func TestReadEndsAtItsDeadline(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("read: %v, want the deadline", err)
+			t.Errorf("Read() = %v, want ErrDeadlineExceeded", err)
 		}
 		if err := f.SetReadDeadline(time.Now().Add(time.Hour)); err != nil {
 			t.Fatal(err)
@@ -252,7 +249,7 @@ func TestReadEndsAtItsDeadline(t *testing.T) {
 		synctest.Wait()
 		f.Close()
 		if err := <-ended; !errors.Is(err, net.ErrClosed) {
-			t.Errorf("read: %v, want the end", err)
+			t.Errorf("Read() = %v, want ErrClosed", err)
 		}
 		if err := f.SetDeadline(time.Time{}); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("deadline of a closed flow: %v", err)
@@ -260,28 +257,27 @@ func TestReadEndsAtItsDeadline(t *testing.T) {
 	})
 }
 
-// TestLostAnswersAreNoErrors: the flow goes on, as it would on any network.
-func TestLostAnswersAreNoErrors(t *testing.T) {
+func TestWriteIgnoresPacketLoss(t *testing.T) {
 	t.Parallel()
 	tb := newTable(t, Limits{})
 	f := tb.send(alice, dns, "x")
 	for _, tc := range []struct{ err, want error }{
 		{syscall.ENETUNREACH, nil}, {syscall.EPERM, nil}, {syscall.EMSGSIZE, syscall.EMSGSIZE}, {os.ErrClosed, os.ErrClosed},
 	} {
-		tb.wire.err = tc.err
+		tb.transport.err = tc.err
 		if _, err := f.Write([]byte("x")); !errors.Is(err, tc.want) {
 			t.Errorf("%v: write returns %v, want %v", tc.err, err, tc.want)
 		}
 	}
 	if got := tb.counts.Unsent.Load(); got != 3 {
-		t.Errorf("%d answers were not sent, want 3", got)
+		t.Errorf("Unsent = %d, want 3", got)
 	}
 }
 
-// TestFlowsInUse is for the race detector.
-func TestFlowsInUse(t *testing.T) {
+// This test is for the race detector.
+func TestConcurrentUse(t *testing.T) {
 	t.Parallel()
-	tb := newTable(t, Limits{Flows: 4, Quiet: time.Nanosecond})
+	tb := newTable(t, Limits{Flows: 4, EvictAfter: time.Nanosecond})
 	var wg sync.WaitGroup
 	for i := range 2000 {
 		f := tb.send(netip.AddrPortFrom(alice.Addr(), uint16(i%8+1)), dns, "x")
@@ -301,16 +297,17 @@ func TestFlowsInUse(t *testing.T) {
 	tb.Close()
 	wg.Wait()
 	if tb.bytes != 0 {
-		t.Errorf("%d bytes wait in no queue", tb.bytes)
+		t.Errorf("queued bytes = %d, want 0", tb.bytes)
 	}
 }
 
-// TestHeader compares with a sum that was made by hand, after RFC 768: the kernel
-// checks all others in the tests of package steal.
+// The checksum was computed by hand from RFC 768. The sklookup tests check others
+// against the kernel.
 func TestHeader(t *testing.T) {
 	t.Parallel()
 	got := header(netip.MustParseAddrPort("1.2.3.4:53"), netip.MustParseAddrPort("5.6.7.8:80"), []byte{0xab, 0xcd, 0xef})
-	// 0102+0304+0506+0708 + 0011+000b + 0035+0050+000b + abcd+ef00 = 1ab8d -> ab8e, of which the complement
+	// 0102+0304+0506+0708 + 0011+000b + 0035+0050+000b + abcd+ef00 = 1ab8d; ^ab8e =
+	// 5471
 	if want := []byte{0, 53, 0, 80, 0, 11, 0x54, 0x71}; !bytes.Equal(got[:], want) {
 		t.Errorf("header %x, want %x", got, want)
 	}
@@ -323,7 +320,7 @@ func TestSocketsAreCounted(t *testing.T) {
   102: 0200000A:0035 0100000A:1234 01 00000000:00000000 00:00000000 00000000     0        0 2 2 0 0
   103: 0200000A:1035 0100000A:0035 01 00000000:00000000 00:00000000 00000000     0        0 3 2 0 0
 `
-	open, connected, err := count(strings.NewReader(list), 53)
+	open, connected, err := countSockets(strings.NewReader(list), 53)
 	if open != 1 || connected != 1 || err != nil {
 		t.Errorf("%d open, %d connected, %v; want 1, 1", open, connected, err)
 	}

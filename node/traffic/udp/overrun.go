@@ -8,21 +8,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The kernel's account of a socket's memory (SK_MEMINFO_ in linux/sock_diag.h): a
-// number of 32 bits each, that of dropped datagrams at the end.
+// SK_MEMINFO_VARS and SK_MEMINFO_DROPS from linux/sock_diag.h.
 const (
-	accounts       = 9
-	accountDropped = 8
+	memInfoVars  = 9
+	memInfoDrops = 8
 )
 
-// Overrun returns how many datagrams a socket that Bind made has dropped because
-// its buffer was full, in all processes.
+// Overrun returns the number of datagrams that a socket from Bind has dropped
+// because its buffer was full.
 func Overrun(f *os.File) (uint64, error) {
 	rc, err := f.SyscallConn()
 	if err != nil {
 		return 0, err
 	}
-	var info [accounts]uint32
+	var info [memInfoVars]uint32
 	size := uint32(unsafe.Sizeof(info))
 	var errno unix.Errno
 	err = rc.Control(func(fd uintptr) {
@@ -33,7 +32,7 @@ func Overrun(f *os.File) (uint64, error) {
 		return 0, err
 	}
 	if errno != 0 {
-		return 0, fmt.Errorf("read what a socket has dropped: %w", errno)
+		return 0, fmt.Errorf("get SO_MEMINFO: %w", errno)
 	}
-	return uint64(info[accountDropped]), nil
+	return uint64(info[memInfoDrops]), nil
 }

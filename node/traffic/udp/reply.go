@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// headerSize is that of a UDP header.
+// headerSize is the size of a UDP header.
 const headerSize = 8
 
 // replySocket is a raw socket of one family that sends UDP packets from any port.
@@ -23,9 +23,9 @@ type replySocket struct {
 
 func (r *replySocket) close() error { return r.file.Close() }
 
-// Open makes the sockets that answers leave by; a second time it does nothing. A
-// namespace without IPv6 has one for IPv4 only.
-func (s *Socket) Open() error {
+// EnableReplies opens the raw sockets that Reply uses, skipping IPv6 if it is
+// unavailable. It is idempotent.
+func (s *Socket) EnableReplies() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -44,23 +44,23 @@ func (s *Socket) Open() error {
 			for _, r := range out {
 				r.close()
 			}
-			return fmt.Errorf("make a socket to answer datagrams: %w", err)
+			return fmt.Errorf("open raw UDP socket: %w", err)
 		}
 		out[family] = r
 	}
 	s.out = out
-	return s.keepTime()
+	return s.enableTimestamps()
 }
 
-// keepTime has the kernel note when datagrams arrive. That costs the machine a
-// little for every packet, so nobody asks for it before a UDP port is intercepted.
-func (s *Socket) keepTime() error {
+// enableTimestamps turns on receive timestamps. They add a cost to every packet on
+// the machine, so this waits until a UDP port is intercepted.
+func (s *Socket) enableTimestamps() error {
 	var sysErr error
 	err := s.conn.Control(func(fd uintptr) {
 		sysErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1)
 	})
 	if err = errors.Join(err, sysErr); err != nil {
-		return fmt.Errorf("have the kernel note when datagrams arrive: %w", err)
+		return fmt.Errorf("set SO_TIMESTAMPNS: %w", err)
 	}
 	return nil
 }
@@ -74,8 +74,8 @@ func (s *Socket) openReply(family int) (*replySocket, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &replySocket{file: os.NewFile(uintptr(fd), "answers to datagrams")}
-	if err = deafen(fd, family); err == nil {
+	r := &replySocket{file: os.NewFile(uintptr(fd), "raw UDP socket")}
+	if err = dropIncoming(fd, family); err == nil {
 		r.conn, err = r.file.SyscallConn()
 	}
 	if err != nil {
@@ -85,16 +85,15 @@ func (s *Socket) openReply(family int) (*replySocket, error) {
 	return r, nil
 }
 
-// deafen keeps copies of the pod's traffic away: a raw socket is given every UDP
-// packet that arrives.
-func deafen(fd, family int) error {
-	nothing := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: 0}
-	prog := unix.SockFprog{Len: 1, Filter: &nothing}
+// dropIncoming stops a raw socket from receiving a copy of every UDP packet.
+func dropIncoming(fd, family int) error {
+	dropAll := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: 0}
+	prog := unix.SockFprog{Len: 1, Filter: &dropAll}
 	if err := unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &prog); err != nil {
 		return fmt.Errorf("attach filter: %w", err)
 	}
-	// Bound to loopback it is not even offered what comes from outside. That only
-	// saves time, and cannot be where loopback is down.
+	// Binding to loopback skips the filter for external traffic. It is only an
+	// optimization, and fails if loopback is down.
 	var loopback unix.Sockaddr = &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}
 	if family == unix.AF_INET6 {
 		loopback = &unix.SockaddrInet6{Addr: [16]byte{15: 1}}
@@ -103,25 +102,23 @@ func deafen(fd, family int) error {
 	return nil
 }
 
-// Reply sends a datagram to a visitor from the address that it had sent to,
-// whatever socket has that address in the pod. It fails with os.ErrClosed before
-// Open and after Close, and with EMSGSIZE for more than fits into a datagram. It
-// does not keep b.
-func (s *Socket) Reply(b []byte, from, visitor netip.AddrPort) error {
+// Reply sends b to peer with from as the source, even if another socket has bound
+// that address. It returns os.ErrClosed before EnableReplies and after Close, and
+// EMSGSIZE if b is too large.
+func (s *Socket) Reply(b []byte, from, peer netip.AddrPort) error {
 	if len(b) > MaxSize {
-		return fmt.Errorf("answer datagram of %v: %w", visitor, unix.EMSGSIZE)
+		return fmt.Errorf("reply to %v: %w", peer, unix.EMSGSIZE)
 	}
 	family, to, source := unix.AF_INET6, unix.Sockaddr(nil), []byte(nil)
-	if visitor.Addr().Is4() {
-		family, to = unix.AF_INET, &unix.SockaddrInet4{Addr: visitor.Addr().As4()}
+	if peer.Addr().Is4() {
+		family, to = unix.AF_INET, &unix.SockaddrInet4{Addr: peer.Addr().As4()}
 		source = unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: from.Addr().As4()})
 	} else {
-		zone, _ := strconv.ParseUint(visitor.Addr().Zone(), 10, 32) // "" is 0: the routes decide
-		to = &unix.SockaddrInet6{Addr: visitor.Addr().As16(), ZoneId: uint32(zone)}
+		zone, _ := strconv.ParseUint(peer.Addr().Zone(), 10, 32) // no zone yields 0, which uses the routing table
+		to = &unix.SockaddrInet6{Addr: peer.Addr().As16(), ZoneId: uint32(zone)}
 		source = unix.PktInfo6(&unix.Inet6Pktinfo{Addr: from.Addr().As16(), Ifindex: uint32(zone)})
 	}
-	// Closing while it is used must not happen: the number of the descriptor may
-	// be another one's by then. The files see to that.
+	// The write needs no lock: os.File guards against a concurrent Close.
 	s.mu.RLock()
 	out := s.out[family]
 	closed := s.closed
@@ -129,19 +126,19 @@ func (s *Socket) Reply(b []byte, from, visitor netip.AddrPort) error {
 	if out == nil || closed {
 		return os.ErrClosed
 	}
-	header := header(from, visitor, b)
+	header := header(from, peer, b)
 	var sysErr error
 	err := out.conn.Write(func(fd uintptr) bool {
 		_, sysErr = unix.SendmsgBuffers(int(fd), [][]byte{header[:], b}, source, to, 0)
 		return !errors.Is(sysErr, unix.EAGAIN)
 	})
 	if err != nil {
-		err = s.why(err)
+		err = s.translateErr(err)
 	} else {
 		err = sysErr
 	}
 	if err != nil {
-		return fmt.Errorf("answer datagram of %v: %w", visitor, err)
+		return fmt.Errorf("reply to %v: %w", peer, err)
 	}
 	return nil
 }
@@ -152,27 +149,27 @@ func header(from, to netip.AddrPort, b []byte) (h [headerSize]byte) {
 	binary.BigEndian.PutUint16(h[0:], from.Port())
 	binary.BigEndian.PutUint16(h[2:], to.Port())
 	binary.BigEndian.PutUint16(h[4:], uint16(size))
-	// The checksum covers the addresses, the protocol and the size, too.
-	sum := add(0, from.Addr().AsSlice())
-	sum = add(sum, to.Addr().AsSlice())
+	// Start with the pseudo-header.
+	sum := addChecksum(0, from.Addr().AsSlice())
+	sum = addChecksum(sum, to.Addr().AsSlice())
 	sum += unix.IPPROTO_UDP + uint64(size)
-	sum = add(add(sum, h[:]), b)
+	sum = addChecksum(addChecksum(sum, h[:]), b)
 	for sum > 0xffff {
 		sum = sum>>16 + sum&0xffff
 	}
 	sum ^= 0xffff
 	if sum == 0 {
-		sum = 0xffff // zero would say that there is none
+		sum = 0xffff // zero means no checksum
 	}
 	binary.BigEndian.PutUint16(h[6:], uint16(sum))
 	return h
 }
 
-// add adds b to a sum as numbers of 16 bits; an odd last byte is followed by a
-// zero. Datagrams are too short for the sum to overflow.
-func add(sum uint64, b []byte) uint64 {
+// addChecksum adds b, padded to an even length, to an unfolded Internet checksum.
+// Datagrams are too short to overflow it.
+func addChecksum(sum uint64, b []byte) uint64 {
 	for ; len(b) >= 4; b = b[4:] {
-		sum += uint64(binary.BigEndian.Uint32(b)) // folding takes the halves apart
+		sum += uint64(binary.BigEndian.Uint32(b)) // folding adds the two halves later
 	}
 	if len(b) >= 2 {
 		sum += uint64(binary.BigEndian.Uint16(b))

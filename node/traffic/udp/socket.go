@@ -16,23 +16,19 @@ import (
 	"trivet/internal/netns"
 )
 
-// MaxSize is the payload of the largest datagram, in bytes (IPv6's; IPv4's is 20
-// bytes less).
+// MaxSize is the maximum UDP payload over IPv6, in bytes. For IPv4 it is 20 less.
 const MaxSize = 1<<16 - 1 - headerSize
 
-// receiveBuffer is how many bytes, with the kernel's own overhead, wait for
-// Receive: some thousand questions to a name server, or some thirty of the
-// largest datagrams.
+// receiveBuffer is the socket buffer size in bytes, enough for thousands of DNS
+// queries or about 30 maximum-size datagrams.
 const receiveBuffer = 4 << 20
 
-// MaxAge is how long a datagram can wait and still be received: a process that
-// begins to serve finds what was sent to the one before it, and whoever sent
-// something has given up by then.
+// MaxAge is the age at which Receive discards a datagram. A restarted process finds
+// old ones whose senders have timed out.
 const MaxAge = 5 * time.Second
 
-// Bind makes the socket that takes a pod's stolen datagrams, on a free port of
-// its namespace: one for both families, or of IPv4 only where the kernel has no
-// IPv6. The caller closes it.
+// Bind opens the socket for a pod's stolen datagrams on a free port in ns. It is
+// dual-stack unless the kernel has no IPv6. The caller must close it.
 func Bind(ns *netns.Handle) (*os.File, error) {
 	fd := -1
 	err := ns.Do(func() (err error) {
@@ -43,7 +39,7 @@ func Bind(ns *netns.Handle) (*os.File, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("make a socket for datagrams in network namespace %v: %w", ns, err)
+		return nil, fmt.Errorf("open UDP socket in network namespace %v: %w", ns, err)
 	}
 	return os.NewFile(uintptr(fd), "stolen datagrams"), nil
 }
@@ -53,18 +49,18 @@ func bind(family int) (int, error) {
 	if err != nil {
 		return -1, fmt.Errorf("socket: %w", err)
 	}
-	if err := prepare(fd, family); err != nil {
+	if err := configure(fd, family); err != nil {
 		unix.Close(fd)
 		return -1, err
 	}
 	return fd, nil
 }
 
-// prepare has the socket tell each datagram's destination, and binds it.
-func prepare(fd, family int) error {
-	var any4 unix.Sockaddr = &unix.SockaddrInet4{}
+// configure enables original destination reporting and binds the socket.
+func configure(fd, family int) error {
+	var wildcard unix.Sockaddr = &unix.SockaddrInet4{}
 	if family == unix.AF_INET6 {
-		any4 = &unix.SockaddrInet6{}
+		wildcard = &unix.SockaddrInet6{}
 		for option, value := range map[int]int{unix.IPV6_V6ONLY: 0, unix.IPV6_RECVORIGDSTADDR: 1} {
 			if err := unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, option, value); err != nil {
 				return fmt.Errorf("set IPv6 option %d: %w", option, err)
@@ -75,39 +71,38 @@ func prepare(fd, family int) error {
 		return fmt.Errorf("set IP_RECVORIGDSTADDR: %w", err)
 	}
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBuffer) != nil {
-		// Without the right to that, as much as the machine allows anybody.
+		// Without CAP_NET_ADMIN, settle for net.core.rmem_max.
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, receiveBuffer)
 	}
-	if err := unix.Bind(fd, any4); err != nil {
+	if err := unix.Bind(fd, wildcard); err != nil {
 		return fmt.Errorf("bind: %w", err)
 	}
 	return nil
 }
 
-// Socket takes the stolen datagrams of a pod, and answers them.
+// A Socket receives a pod's stolen datagrams and sends replies.
 type Socket struct {
 	ns   *netns.Handle
 	in   *os.File
 	conn syscall.RawConn
-	oob  []byte // Receive's
+	oob  []byte // used only by Receive
 	port uint16
 
 	mu     sync.RWMutex
 	closed bool                 // guarded by mu
-	out    map[int]*replySocket // guarded by mu; by address family, empty before Open
+	out    map[int]*replySocket // guarded by mu; by address family, nil before EnableReplies
 }
 
-// Adopt makes a Socket of one that Bind made, perhaps in another process. It owns
-// the file, also when it fails, but not the namespace, which has to stay open for
-// as long as the Socket is.
+// Adopt returns a Socket for a file from Bind. It takes ownership of f, even on
+// error. The caller must keep ns open.
 func Adopt(f *os.File, ns *netns.Handle) (*Socket, error) {
 	s := &Socket{ns: ns, in: f, oob: make([]byte, 256)}
 	if f == nil {
-		return nil, errors.New("adopt socket for datagrams: descriptor is missing")
+		return nil, errors.New("adopt UDP socket: descriptor is missing")
 	}
 	if err := s.adopt(); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("adopt socket for datagrams: %w", err)
+		return nil, fmt.Errorf("adopt UDP socket: %w", err)
 	}
 	return s, nil
 }
@@ -120,7 +115,7 @@ func (s *Socket) adopt() (err error) {
 	var protocol int
 	var sysErr error
 	err = s.conn.Control(func(fd uintptr) {
-		// Descriptors that travelled can arrive in the wrong order.
+		// Catch descriptors passed in the wrong order.
 		if protocol, sysErr = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PROTOCOL); sysErr == nil {
 			addr, sysErr = unix.Getsockname(int(fd))
 		}
@@ -131,24 +126,22 @@ func (s *Socket) adopt() (err error) {
 	case sysErr != nil:
 		return sysErr
 	case protocol != unix.IPPROTO_UDP:
-		return fmt.Errorf("it is a socket of protocol %d", protocol)
+		return fmt.Errorf("socket has protocol %d, want UDP", protocol)
 	}
 	s.port = addrPort(addr).Port()
 	return nil
 }
 
-// Port is the one that the socket itself has in the pod. Nobody needs to send
-// anything there.
+// Port returns the port that the socket itself is bound to.
 func (s *Socket) Port() uint16 { return s.port }
 
-// Namespace is the pod's.
+// Namespace returns the pod's network namespace.
 func (s *Socket) Namespace() *netns.Handle { return s.ns }
 
-// Receive waits for a datagram, of which it writes as much to b as fits, and says
-// which visitor sent it to which address. An IPv4 address is never in its mapped
-// form; the zone of a link-local one is the interface's number in the pod. Only
-// one goroutine may call it.
-func (s *Socket) Receive(b []byte) (n int, visitor, dst netip.AddrPort, err error) {
+// Receive reads one datagram into b and returns its source and original
+// destination. Addresses are unmapped, and zones are interface indexes in the pod.
+// Only one goroutine may call it.
+func (s *Socket) Receive(b []byte) (n int, peer, dst netip.AddrPort, err error) {
 	for {
 		var oobn int
 		var from unix.Sockaddr
@@ -159,27 +152,27 @@ func (s *Socket) Receive(b []byte) (n int, visitor, dst netip.AddrPort, err erro
 		})
 		switch {
 		case err != nil:
-			return 0, visitor, dst, s.why(err)
+			return 0, peer, dst, s.translateErr(err)
 		case errors.Is(sysErr, unix.EINTR):
 			continue
 		case sysErr != nil:
-			return 0, visitor, dst, fmt.Errorf("receive datagram: %w", sysErr)
+			return 0, peer, dst, fmt.Errorf("receive datagram: %w", sysErr)
 		}
-		visitor = addrPort(from)
-		var sent time.Time
-		if dst, sent, err = about(s.oob[:oobn]); err != nil {
-			return 0, visitor, dst, err
+		peer = addrPort(from)
+		var arrived time.Time
+		if dst, arrived, err = parseControl(s.oob[:oobn]); err != nil {
+			return 0, peer, dst, err
 		}
-		// What was sent to the socket's own port is meant for nobody. Passed on
-		// to the app it would come back here.
-		if dst.Port() != s.port && (sent.IsZero() || time.Since(sent) < MaxAge) {
-			return n, visitor, dst, nil
+		// Drop datagrams sent to the socket's own port: forwarding them would loop.
+		if dst.Port() != s.port && (arrived.IsZero() || time.Since(arrived) < MaxAge) {
+			return n, peer, dst, nil
 		}
 	}
 }
 
-// why returns the error of a descriptor; of a closed one the runtime has its own.
-func (s *Socket) why(err error) error {
+// translateErr replaces the runtime's internal error for a closed file with
+// os.ErrClosed.
+func (s *Socket) translateErr(err error) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
@@ -188,11 +181,10 @@ func (s *Socket) why(err error) error {
 	return err
 }
 
-// SetReadDeadline ends a Receive that waits until then with
-// os.ErrDeadlineExceeded; the zero time is no limit.
+// SetReadDeadline sets the deadline for Receive.
 func (s *Socket) SetReadDeadline(t time.Time) error { return s.in.SetReadDeadline(t) }
 
-// Close closes this process's descriptors; a second time is no error.
+// Close closes this process's descriptors and interrupts Receive. It is idempotent.
 func (s *Socket) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,11 +199,12 @@ func (s *Socket) Close() error {
 	return errors.Join(errs...)
 }
 
-// about reads where a datagram was sent to, and when it arrived if the kernel says.
-func about(oob []byte) (dst netip.AddrPort, at time.Time, err error) {
+// parseControl returns a datagram's original destination and, if reported, its
+// arrival time.
+func parseControl(oob []byte) (dst netip.AddrPort, at time.Time, err error) {
 	messages, err := unix.ParseSocketControlMessage(oob)
 	if err != nil {
-		return dst, at, fmt.Errorf("read a datagram's destination: %w", err)
+		return dst, at, fmt.Errorf("parse control message: %w", err)
 	}
 	for i := range messages {
 		m := &messages[i]
@@ -225,12 +218,12 @@ func about(oob []byte) (dst netip.AddrPort, at time.Time, err error) {
 		}
 	}
 	if !dst.IsValid() {
-		return dst, at, errors.New("the kernel does not tell a datagram's destination")
+		return dst, at, errors.New("control message has no original destination")
 	}
 	return dst, at, nil
 }
 
-// addrPort returns an address as the rest of the node has it.
+// addrPort converts a to an unmapped address.
 func addrPort(a unix.Sockaddr) netip.AddrPort {
 	switch a := a.(type) {
 	case *unix.SockaddrInet4:
