@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 )
@@ -16,9 +17,8 @@ import (
 const (
 	// discoverInterval is how often a watch lists the nodes.
 	discoverInterval = 2 * time.Second
-	// maxRetryDelay limits the backoff for a node that is connected but whose stream
-	// fails.
-	maxRetryDelay = 30 * time.Second
+	// Backoff bounds for a node that is connected but whose stream fails.
+	minRetryDelay, maxRetryDelay = 250 * time.Millisecond, 30 * time.Second
 )
 
 // An Event is a response or an error from one node.
@@ -38,7 +38,6 @@ type Event struct {
 // handle is too slow, nodes drop rows and report how many.
 func (r *Reader) Watch(ctx context.Context, req *rowv1.WatchRequest, handle func(Event) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
 	w := &watch{Reader: r, req: req, events: make(chan Event), cancel: cancel, nodes: make(map[string]*nodeState)}
 	defer w.wg.Wait()
 	defer cancel(nil)
@@ -70,8 +69,12 @@ type watch struct {
 type nodeState struct {
 	open    bool // a stream is open or being opened
 	down    bool // the node was reported as unavailable
-	wait    time.Duration
+	backoff retry.Backoff
 	retryAt time.Time
+}
+
+func newNodeState() *nodeState {
+	return &nodeState{backoff: retry.Backoff{Min: minRetryDelay, Max: maxRetryDelay}}
 }
 
 // discoverNodes periodically opens missing streams until ctx is done.
@@ -146,7 +149,8 @@ func (w *watch) claimNode(name string, first bool) bool {
 	n := w.nodes[name]
 	if n == nil {
 		// Report a late joiner like a node that has reconnected.
-		n = &nodeState{down: !first}
+		n = newNodeState()
+		n.down = !first
 		w.nodes[name] = n
 	}
 	if n.open || time.Now().Before(n.retryAt) {
@@ -161,8 +165,7 @@ func (w *watch) markClosed(name string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.nodes[name]
-	n.open, n.retryAt = false, time.Now().Add(n.wait)
-	n.wait = min(max(2*n.wait, discoverInterval), maxRetryDelay)
+	n.open, n.retryAt = false, time.Now().Add(n.backoff.Next())
 }
 
 // reportDown emits an error event once per outage.
@@ -170,7 +173,7 @@ func (w *watch) reportDown(ctx context.Context, name string, err error) {
 	w.mu.Lock()
 	n := w.nodes[name]
 	if n == nil {
-		n = new(nodeState)
+		n = newNodeState()
 		w.nodes[name] = n
 	}
 	known := n.down || n.open
@@ -186,7 +189,8 @@ func (w *watch) markUp(name string) (wasDown bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.nodes[name]
-	wasDown, n.down, n.wait = n.down, false, 0
+	wasDown, n.down = n.down, false
+	n.backoff.Reset()
 	return wasDown
 }
 

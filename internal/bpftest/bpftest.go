@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"testing"
@@ -12,6 +13,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
+
+	"trivet/test/wait"
 )
 
 // pinDir is the BPF file system, where pinned objects outlive their process.
@@ -55,14 +58,17 @@ func List(t testing.TB) Objects {
 			m.Close()
 		}
 	}
-	links := new(link.Iterator)
-	defer links.Close()
-	for links.Next() {
-		if info, err := links.Link.Info(); err == nil {
-			all[fmt.Sprint("link ", links.ID)] = fmt.Sprint("of program ", info.Program)
+	// Iteration fails with EAGAIN while another process is creating a link.
+	wait.For(t, wait.Timeout, "list BPF links", func() error {
+		links := new(link.Iterator)
+		defer links.Close()
+		for links.Next() {
+			if info, err := links.Link.Info(); err == nil {
+				all[fmt.Sprint("link ", links.ID)] = fmt.Sprint("of program ", info.Program)
+			}
 		}
-	}
-	hasNext(t, links.Err())
+		return links.Err()
+	})
 	_ = filepath.WalkDir(pinDir, func(path string, _ fs.DirEntry, err error) error { // it may not be mounted
 		if err == nil {
 			all["pin "+path] = ""
@@ -86,21 +92,17 @@ func hasNext(t testing.TB, err error) bool {
 // eventually released.
 func WantGone(t testing.TB, before Objects) {
 	t.Helper()
-	left := List(t)
-	for limit := time.Now().Add(releaseTimeout); ; time.Sleep(20 * time.Millisecond) {
-		now := List(t)
-		for name := range left {
-			_, old := before[name]
-			if _, here := now[name]; old || !here {
-				delete(left, name)
-			}
+	leaked := List(t)
+	wait.For(t, releaseTimeout, "BPF objects are released", func() error {
+		current := List(t)
+		maps.DeleteFunc(leaked, func(id, _ string) bool {
+			_, existed := before[id]
+			_, exists := current[id]
+			return existed || !exists
+		})
+		if len(leaked) > 0 {
+			return fmt.Errorf("leaked %v", leaked)
 		}
-		if len(left) == 0 {
-			return
-		}
-		if time.Now().After(limit) {
-			t.Errorf("still in the kernel: %v", left)
-			return
-		}
-	}
+		return nil
+	})
 }

@@ -24,7 +24,7 @@ func Encode(v any) *rowv1.Value {
 	case float64:
 		return &rowv1.Value{Kind: &rowv1.Value_Number{Number: v}}
 	case bool:
-		return &rowv1.Value{Kind: &rowv1.Value_Truth{Truth: v}}
+		return &rowv1.Value{Kind: &rowv1.Value_Boolean{Boolean: v}}
 	case string:
 		return &rowv1.Value{Kind: &rowv1.Value_Text{Text: strings.ToValidUTF8(v, "\uFFFD")}} // queries can return invalid UTF-8
 	case []byte:
@@ -48,8 +48,8 @@ func Decode(m *rowv1.Value) any {
 		return k.Signed
 	case *rowv1.Value_Number:
 		return k.Number
-	case *rowv1.Value_Truth:
-		return k.Truth
+	case *rowv1.Value_Boolean:
+		return k.Boolean
 	case *rowv1.Value_Text:
 		return k.Text
 	case *rowv1.Value_Raw:

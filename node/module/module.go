@@ -1,23 +1,33 @@
 // Package module implements the modules process of a node.
+//
+// Package deploy receives assignments from the manager and runs one actor per
+// module. Each actor starts a child process (package worker), in which package
+// instance connects the eBPF programs to the WASM guest. Rows flow from the worker
+// to package sink, bypassing the actor, and package rowapi serves them to users.
 package module
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
 
 	"trivet/internal/actor"
+	"trivet/internal/errs"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
 	"trivet/internal/serverpool"
 	"trivet/node/module/deploy"
 	"trivet/node/module/rowapi"
+	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
 	"trivet/node/module/symbols"
 	"trivet/node/module/worker"
@@ -30,6 +40,9 @@ import (
 const (
 	// rowsFile is the SQLite database in the state directory.
 	rowsFile = "rows.db"
+	// fetchTimeout allows a download attempt on each of three servers, within the two
+	// minutes that the manager waits for a result.
+	fetchTimeout = 100 * time.Second
 )
 
 // Config configures the modules process.
@@ -53,59 +66,56 @@ type Config struct {
 	Logger   *slog.Logger
 }
 
-type process struct {
-	Config
-	symbols *symbols.Table
-	rows    *sqlite.Store
-	runs    rowapi.Runs
-	workers *worker.Host
-}
-
 // Run runs the modules assigned to the node and serves their rows until ctx is done.
 func Run(ctx context.Context, cfg Config) error {
-	return (&process{Config: cfg, symbols: symbols.New()}).run(ctx)
-}
-
-func (m *process) run(ctx context.Context) (err error) {
-	trusted, err := modbundle.ReadKeys(m.TrustedKeys)
+	trusted, err := modbundle.ReadKeys(cfg.TrustedKeys)
+	if err != nil {
+		return fmt.Errorf("read trusted keys: %w", err)
+	}
+	workers := worker.New(worker.Config{Command: cfg.WorkerCommand, Logger: cfg.Logger})
+	defer workers.Close()
+	store, err := sqlite.Open(filepath.Join(cfg.StateDir, rowsFile), sqlite.Options{Query: workers.Query, Logger: cfg.Logger})
 	if err != nil {
 		return err
 	}
-	if m.rows, err = sqlite.Open(filepath.Join(m.StateDir, rowsFile), sqlite.Options{Logger: m.Logger}); err != nil {
-		return err
-	}
-	defer m.rows.Close()
-	if err := rowapi.Register(m.Registry, &m.runs, m.rows); err != nil {
-		return err
-	}
-	m.workers = worker.New(worker.Config{Command: m.WorkerCommand, Logger: m.Logger})
-	defer m.workers.Close()
-	pool, certs := m.Pool, m.Certs
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	wg.Go(func() {
-		service := rowapi.New(rowapi.Config{Rows: m.rows, Runs: &m.runs, Logger: m.Logger})
-		if err := service.Serve(ctx, m.Listener, certs); err != nil {
-			m.Logger.Error("rows service failed", "err", err)
-		}
-	})
-	fetch := func(ctx context.Context, digest modbundle.Digest) (raw, signature []byte, err error) {
-		err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
-			raw, signature, err = modbundle.Receive(ctx, modulesvc.NewModulesClient(conn), &modulev1.PullRequest{Digest: digest.String()})
-			return err
-		})
-		return raw, signature, err
-	}
+	defer store.Close()
+	router := sink.NewRouter(map[string]sink.Sink{sqlite.Name: store}, cfg.Logger)
+	defer router.Close()
+	runs, symbolTable := new(rowapi.Runs), symbols.New()
+	cfg.Registry.MustRegister(runs, router)
+
 	agent, err := deploy.New(deploy.Config{
-		Actors: m.Actors,
-		Agent:  &deployer.Agent{Id: uuid.NewString(), NodeName: certs.Bundle().ID.Name}, Trusted: trusted, Fetch: fetch,
-		Check: m.workers.Check, Start: m.runs.Track(m.start), Logger: m.Logger,
+		Agent:   &deployer.Agent{Id: uuid.NewString(), NodeName: cfg.Certs.Bundle().ID.Name},
+		Actors:  cfg.Actors,
+		Trusted: trusted,
+		Fetch: func(ctx context.Context, digest modbundle.Digest) ([]byte, []byte, error) {
+			return fetchBundle(ctx, cfg.Pool, digest)
+		},
+		Check: workers.Check,
+		Start: runs.Track(func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+			w, err := workers.Start(ctx, b, router.Table(sink.NewSchema(b.Manifest, symbolTable)).Append)
+			if err != nil {
+				return nil, err
+			}
+			return w, nil
+		}),
+		Logger: cfg.Logger,
 	})
 	if err != nil {
 		return err
 	}
 	defer agent.Close()
-	pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		// Modules keep recording even if their rows cannot be served.
+		service := rowapi.New(rowapi.Config{Router: router, Store: store, Runs: runs, Logger: cfg.Logger})
+		if err := service.Serve(ctx, cfg.Listener, cfg.Certs); err != nil {
+			cfg.Logger.Error("rows service failed", "err", err)
+		}
+	})
+	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 		return agent.Serve(ctx, func(ctx context.Context) (deploy.Stream, error) {
 			return deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx)
 		})
@@ -113,11 +123,17 @@ func (m *process) run(ctx context.Context) (err error) {
 	return nil
 }
 
-// start has a module run, and its rows kept.
-func (m *process) start(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
-	w, err := m.workers.Start(ctx, b, m.rows.Table(b.Manifest, m.symbols).Append)
-	if err != nil {
-		return nil, err
-	}
-	return w, nil
+// fetchBundle downloads a bundle, moving to the next server if one is down or stalls.
+func fetchBundle(ctx context.Context, pool *serverpool.Pool, digest modbundle.Digest) (raw, signature []byte, err error) {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
+		raw, signature, err = modbundle.Receive(ctx, modulesvc.NewModulesClient(conn), &modulev1.PullRequest{Digest: digest.String()})
+		if errs.Code(err) == codes.DeadlineExceeded {
+			// The server passes health checks, but the download stalled.
+			return errs.New(codes.Unavailable, serverpool.ReasonStreamEnded, "download from server %s: %w", conn, err)
+		}
+		return err
+	})
+	return raw, signature, err
 }

@@ -21,6 +21,7 @@ import (
 	"trivet/modules"
 	"trivet/node/module/deploy"
 	"trivet/node/module/deploytest"
+	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
 	"trivet/node/module/worker"
 	"trivet/proto/tricorder/deployer"
@@ -47,10 +48,12 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer rows.Close()
+	router := sink.NewRouter(map[string]sink.Sink{sqlite.Name: rows}, logger)
+	defer router.Close()
 	workers := worker.New(worker.Config{Command: func() *exec.Cmd { return exec.Command(binary, "node", "module") }, Logger: logger})
 	t.Cleanup(workers.Close)
 	m := deploytest.Connect(t, deploy.Config{Check: workers.Check, Start: func(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
-		w, err := workers.Start(ctx, b, rows.Table(b.Manifest, nil).Append)
+		w, err := workers.Start(ctx, b, router.Table(sink.NewSchema(b.Manifest, nil)).Append)
 		if err != nil {
 			return nil, err
 		}

@@ -64,6 +64,13 @@ func TestModuleWatchAndQuery(t *testing.T) {
 		}
 		return nil
 	})
+	// An oversized query fails for its caller and leaves the watch connected.
+	if r := c.Trivet(t, harness.OperatorContext, "module", "query", "SELECT length(randomblob(200000000))"); r.Code == 0 || !strings.Contains(r.Err, "row size limit") {
+		t.Errorf("oversized query: exit %d, %s%s", r.Code, r.Out, r.Err)
+	}
+	if text := watch.Stderr(); strings.Contains(text, "disconnected") {
+		t.Errorf("watch was interrupted: %s", text)
+	}
 	if r := c.Trivet(t, harness.OperatorContext, "module", "status", "exec-snoop"); r.Code != 0 || !strings.Contains(r.Out, harness.NodeName+"  running  ") || r.Err != "" {
 		t.Errorf("status: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}

@@ -317,7 +317,7 @@ func TestFullMailboxRejectsRequestsInOrder(t *testing.T) {
 			<-f.Responses
 		}
 		f.wantSuccess(<-f.Responses, "m")
-		f.wantFailure(<-f.Responses, "m", "too many pending requests")
+		f.wantFailure(<-f.Responses, "m", modbundle.BusyPrefix+"too many pending requests")
 		if got := f.Actors.Stats().Kinds["module"].Full; got != 1 {
 			f.t.Errorf("rejected messages = %d, want 1", got)
 		}

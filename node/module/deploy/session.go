@@ -154,6 +154,9 @@ func newResponse(id string, err error) *deployer.DeployModuleResp {
 		return &deployer.DeployModuleResp{ModuleId: id, State: deployer.ModuleInstanceState_SUCCEEDED}
 	}
 	desc := err.Error()
+	if errs.Reason(err) == ReasonBusy {
+		desc = modbundle.BusyPrefix + desc
+	}
 	if hint := errs.From(err).Hint; hint != "" {
 		desc += "; " + hint
 	}

@@ -3,6 +3,7 @@ package ebpf
 import (
 	_ "embed"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
@@ -12,7 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cilium/ebpf"
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
@@ -204,7 +207,6 @@ func TestRefusals(t *testing.T) {
 	}{
 		{modbundle.Program{Name: "null_deref", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid mem access"},
 		{modbundle.Program{Name: "out_of_bounds", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonRejected, "invalid access to map value"},
-		{modbundle.Program{Name: "infinite_loop", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}, ReasonTooComplex, "does not terminate"},
 		{modbundle.Program{Name: "missing_field", Attach: modbundle.BTFTracepoint, Target: "sched_process_exec"}, ReasonField, ""},
 		{modbundle.Program{Name: "fine", Attach: modbundle.Tracepoint, Target: "sched/sched_process_missing"}, ReasonTarget, "sched_process_missing"},
 		{modbundle.Program{Name: "fine", Attach: modbundle.RawTracepoint, Target: "sched_process_missing"}, ReasonTarget, ""},
@@ -232,5 +234,21 @@ func TestRefusals(t *testing.T) {
 				t.Errorf("error has %d bytes, want at most 4000", len(err.Error()))
 			}
 		})
+	}
+}
+
+// TestLongLoop checks the error for a loop that is too long to verify. On kernels
+// that accept the loop, it checks the error that older kernels return instead, and
+// TestBadModules in package worker checks that the CPU budget detaches it.
+func TestLongLoop(t *testing.T) {
+	requireRoot(t)
+	p, err := NewLoader().Load(badModule(modbundle.Program{Name: "long_loop", Attach: modbundle.RawTracepoint, Target: "sched_process_exec"}))
+	if err == nil {
+		defer p.Close()
+		log := append(make([]string, 10_000), "BPF program is too large. Processed 1000001 insn")
+		err = classify("", fmt.Errorf("program long_loop: %w", &ebpf.VerifierError{Cause: unix.E2BIG, Log: log}))
+	}
+	if e := errs.From(err); e.Reason != ReasonTooComplex || e.Meta[metaProgram] != "long_loop" || !strings.Contains(err.Error(), "large") || len(err.Error()) > 4000 {
+		t.Errorf("error = %v, want a short %s error for long_loop", err, ReasonTooComplex)
 	}
 }

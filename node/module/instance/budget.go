@@ -26,8 +26,8 @@ var budgetWindow = 10 * time.Second
 const checksPerWindow = 40
 
 // defaultCPUPercent is the budget of a module that sets none: a quarter of one CPU,
-// or 2% of a larger machine. The verifier only proves that a program terminates,
-// and recent kernels accept loops that run for seconds.
+// or 2% of a larger machine. The verifier does not bound a program's run time:
+// recent kernels accept loops that run for seconds.
 //
 // The default covers only the eBPF programs, whose time is taken directly from the
 // traced workloads. The scheduler already limits the impact of the worker process.

@@ -1,43 +1,18 @@
 package rowapi
 
-import (
-	"github.com/prometheus/client_golang/prometheus"
+import "github.com/prometheus/client_golang/prometheus"
 
-	"trivet/node/module/sink/sqlite"
-)
+var eventsDesc = prometheus.NewDesc("trivet_node_modules_events_total", "Module events by outcome.", []string{"module", "outcome"}, nil)
 
-// collector exports the event counters.
-type collector struct {
-	runs         *Runs
-	rows         *sqlite.Store
-	events, kept *prometheus.Desc
-}
+// Describe implements [prometheus.Collector].
+func (r *Runs) Describe(out chan<- *prometheus.Desc) { out <- eventsDesc }
 
-// Register registers the event metrics of the modules in runs.
-func Register(reg prometheus.Registerer, runs *Runs, rows *sqlite.Store) error {
-	return reg.Register(&collector{
-		runs: runs, rows: rows,
-		events: prometheus.NewDesc("trivet_node_modules_events_total", "Module events by outcome.", []string{"module", "fate"}, nil),
-		kept:   prometheus.NewDesc("trivet_node_modules_rows_total", "Rows of modules, by what became of them.", []string{"module", "fate"}, nil),
-	})
-}
-
-// Describe implements prometheus.Collector.
-func (c *collector) Describe(out chan<- *prometheus.Desc) { out <- c.events; out <- c.kept }
-
-// Collect implements prometheus.Collector.
-func (c *collector) Collect(out chan<- prometheus.Metric) {
-	count := func(d *prometheus.Desc, n uint64, module, outcome string) {
-		out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), module, outcome)
-	}
-	for _, name := range c.runs.names() {
-		counters, _, _ := c.runs.Status(name)
-		count(c.events, counters.Processed, name, "used")
-		count(c.events, counters.Dropped, name, "full")
-		count(c.events, counters.Failed, name, "broken")
-	}
-	for name, s := range c.rows.Stats() {
-		count(c.kept, s.Written, name, "written")
-		count(c.kept, s.Dropped, name, "dropped")
+// Collect implements [prometheus.Collector].
+func (r *Runs) Collect(out chan<- prometheus.Metric) {
+	for _, module := range r.names() {
+		c, _, _ := r.Status(module)
+		for outcome, n := range map[string]uint64{"processed": c.Processed, "dropped": c.Dropped, "failed": c.Failed} {
+			out <- prometheus.MustNewConstMetric(eventsDesc, prometheus.CounterValue, float64(n), module, outcome)
+		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -12,6 +13,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/rowvalue"
+	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
@@ -28,7 +30,7 @@ const (
 const ReasonSlow = "QUERY_TOO_SLOW"
 
 // errTruncated stops a query that has reached the result limit.
-var errTruncated = errors.New("enough")
+var errTruncated = errors.New("result truncated")
 
 // Query runs a read-only SQL statement and streams the result.
 func (s *Service) Query(req *rowv1.QueryRequest, out grpc.ServerStreamingServer[rowv1.QueryResponse]) error {
@@ -43,22 +45,39 @@ func (s *Service) query(ctx context.Context, req *rowv1.QueryRequest, send func(
 	if err != nil {
 		return err
 	}
-	defer release()
-	ctx, cancel := context.WithTimeoutCause(ctx, queryTimeout, errs.New(codes.DeadlineExceeded, ReasonSlow, "query timed out after %s", queryTimeout).
+	ctx, cancel := context.WithTimeoutCause(ctx, s.queryTimeout, errs.New(codes.DeadlineExceeded, ReasonSlow, "query timed out after %s", s.queryTimeout).
 		WithHint("narrow the query, for example with a WHERE clause"))
 	defer cancel()
+	// Only returning from the handler interrupts a blocked send. Without this
+	// goroutine, a client that stops reading would hold its slot forever.
+	done := make(chan error, 1)
+	s.activeQueries.Go(func() {
+		err := s.sendResults(ctx, req, send)
+		release()
+		done <- err
+	})
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (s *Service) sendResults(ctx context.Context, req *rowv1.QueryRequest, send func(*rowv1.QueryResponse) error) error {
 	maxRows := cmp.Or(min(int(req.GetMaxRows()), maxQueryRows), maxQueryRows)
 	next, size, rows, bytes := new(rowv1.QueryResponse), 0, 0, 0
 	var modules []string
-	err = s.cfg.Rows.Query(ctx, req.GetSql(), func(names, tables []string) error {
+	onHeader := func(names, tables []string) error {
 		modules = tables
 		for _, name := range names {
 			next.Columns = append(next.Columns, &rowv1.Column{Name: name})
 		}
 		return nil
-	}, func(values []any) error {
+	}
+	onRow := func(values []any) error {
 		if rows == maxRows || bytes >= maxQueryBytes {
-			next.More = true
+			next.Truncated = true
 			return errTruncated
 		}
 		m := rowvalue.EncodeRow(values)
@@ -71,11 +90,12 @@ func (s *Service) query(ctx context.Context, req *rowv1.QueryRequest, send func(
 		full := next
 		next, size = new(rowv1.QueryResponse), 0
 		return send(full)
-	})
+	}
+	err := s.cfg.Store.Query(ctx, req.GetSql(), sqlite.Results{Header: onHeader, Row: onRow})
 	if err != nil && !errors.Is(err, errTruncated) {
 		return err
 	}
-	gaps, err := s.cfg.Rows.Gaps(ctx, modules)
+	gaps, err := s.findGaps(ctx, modules)
 	if err != nil {
 		return err
 	}
@@ -83,4 +103,27 @@ func (s *Service) query(ctx context.Context, req *rowv1.QueryRequest, send func(
 		next.Gaps = append(next.Gaps, &rowv1.Gap{Module: g.Module, Rows: g.Rows, After: g.After, Before: g.Before})
 	}
 	return send(next)
+}
+
+// findGaps returns the gaps recorded in the store, extended by the rows dropped
+// since each module's last write.
+func (s *Service) findGaps(ctx context.Context, modules []string) ([]sqlite.Gap, error) {
+	gaps, err := s.cfg.Store.Gaps(ctx, modules)
+	if err != nil {
+		return nil, err
+	}
+	for _, module := range modules {
+		stats := s.cfg.Router.Stats(sqlite.Name, module)
+		if stats.Unrecorded == 0 {
+			continue
+		}
+		i := slices.IndexFunc(gaps, func(g sqlite.Gap) bool { return g.Module == module })
+		if i < 0 {
+			i = len(gaps)
+			gaps = append(gaps, sqlite.Gap{Module: module, After: stats.LastWrite.UnixMilli()})
+		}
+		gaps[i].Rows += stats.Unrecorded
+		gaps[i].Before = time.Now().UnixMilli()
+	}
+	return gaps, nil
 }

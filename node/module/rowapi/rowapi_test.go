@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -27,9 +28,11 @@ import (
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
 	"trivet/node/module/row"
+	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -41,20 +44,22 @@ type fixture struct {
 	t       *testing.T
 	ca      *pki.CA
 	address string
-	rows    *sqlite.Store
+	rows    *sink.Router
 	runs    Runs
 }
 
-func newFixture(t *testing.T) *fixture {
+func newFixture(t *testing.T, options ...func(*Service)) *fixture {
 	t.Helper()
 	r := &fixture{t: t}
 	var err error
 	if r.ca, err = pki.InitCA(t.TempDir(), "test", time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	if r.rows, err = sqlite.Open(filepath.Join(t.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
+	store, err := sqlite.Open(filepath.Join(t.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
 		t.Fatal(err)
 	}
+	r.rows = sink.NewRouter(map[string]sink.Sink{sqlite.Name: store}, slog.New(slog.DiscardHandler))
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -63,12 +68,15 @@ func newFixture(t *testing.T) *fixture {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	certs := r.identity(pki.RoleNode, "node-1")
-	go func() {
-		done <- New(Config{Rows: r.rows, Runs: &r.runs, Logger: slog.New(slog.DiscardHandler)}).Serve(ctx, ln, certs)
-	}()
+	service := New(Config{Router: r.rows, Store: store, Runs: &r.runs, Logger: slog.New(slog.DiscardHandler)})
+	for _, option := range options {
+		option(service)
+	}
+	go func() { done <- service.Serve(ctx, ln, certs) }()
 	t.Cleanup(func() {
 		cancel()
-		if err := errors.Join(<-done, r.rows.Close()); err != nil {
+		r.rows.Close()
+		if err := errors.Join(<-done, store.Close()); err != nil {
 			t.Error(err)
 		}
 	})
@@ -95,7 +103,7 @@ func (r *fixture) identity(role pki.Role, name string) *pki.Source {
 // client returns a client authenticated with the given role.
 func (r *fixture) client(role pki.Role) rowsvc.RowsClient {
 	r.t.Helper()
-	tls := pki.ClientConfig(r.identity(role, "somebody"), pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}})
+	tls := pki.ClientConfig(r.identity(role, "alice"), pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}})
 	conn, err := grpc.NewClient("passthrough:///"+r.address, grpc.WithTransportCredentials(credentials.NewTLS(tls)))
 	if err != nil {
 		r.t.Fatal(err)
@@ -130,16 +138,16 @@ func (f *fakeModule) setCounters(counters instance.Counters) {
 }
 
 // start starts a version of the module, or records a failed start if fail is set.
-func (r *fixture) start(fail error, columns ...modbundle.Column) (*fakeModule, *sqlite.Table) {
+func (r *fixture) start(fail error, columns ...modbundle.Column) (*fakeModule, *sink.Table) {
 	r.t.Helper()
 	b := &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: module, Columns: columns}}
 	var f *fakeModule
-	var table *sqlite.Table
+	var table *sink.Table
 	_, err := r.runs.Track(func(_ context.Context, b *modbundle.Bundle) (deploy.Running, error) {
 		if fail != nil {
 			return nil, fail
 		}
-		f, table = &fakeModule{done: make(chan struct{})}, r.rows.Table(b.Manifest, nil)
+		f, table = &fakeModule{done: make(chan struct{})}, r.rows.Table(sink.NewSchema(b.Manifest, nil))
 		return f, nil
 	})(r.t.Context(), b)
 	if !errors.Is(err, fail) {
@@ -211,8 +219,8 @@ func TestWatchAcrossLifecycle(t *testing.T) {
 	state := func(running bool, failure string) {
 		t.Helper()
 		s.next(func(m *rowv1.WatchResponse) bool {
-			last := m.GetRunning()
-			return last != nil && last.GetYes() == running && strings.Contains(last.GetMessage(), failure)
+			got := m.GetState()
+			return got != nil && got.GetRunning() == running && strings.Contains(got.GetError(), failure)
 		})
 	}
 	state(false, "")
@@ -225,22 +233,25 @@ func TestWatchAcrossLifecycle(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	f.setCounters(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
-	if m := s.next(func(m *rowv1.WatchResponse) bool { return m.GetFull() > 0 }); m.GetFull() != 5 || m.GetBroken() != 1 {
+	if m := s.next(func(m *rowv1.WatchResponse) bool { return m.GetEventsDropped() > 0 }); m.GetEventsDropped() != 5 || m.GetEventsFailed() != 1 {
 		t.Errorf("response = %v, want 5 dropped events and 1 failed", m)
 	}
 	_ = f.Stop()
 	newer, table := r.start(nil, other, number)
 	newer.setCounters(instance.Counters{Produced: 1, Dropped: 1})
 	table.Append(numbers(7, 8))
-	m := s.next(hasRows)
+	m := s.next(func(m *rowv1.WatchResponse) bool { return len(m.GetColumns()) > 0 })
 	if len(m.GetColumns()) != 2 || m.GetColumns()[0].GetName() != "other" || m.GetColumns()[1].GetType() != "u64" {
 		t.Errorf("columns after upgrade = %v, want other and n", m.GetColumns())
+	}
+	if !hasRows(m) {
+		m = s.next(hasRows)
 	}
 	if diff := cmp.Diff([][]any{{uint64(7), uint64(8)}}, values(m.GetRows())); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	st, err := r.client(pki.RoleDebug).Status(t.Context(), &rowv1.StatusRequest{Module: module})
-	if err != nil || !st.GetRunning().GetYes() || st.GetProduced() != 11 || st.GetFull() != 6 || st.GetBroken() != 1 || st.GetUsed() != 4 {
+	if err != nil || !st.GetState().GetRunning() || st.GetEventsProduced() != 11 || st.GetEventsDropped() != 6 || st.GetEventsFailed() != 1 || st.GetEventsProcessed() != 4 {
 		t.Errorf("Status() = %v, %v; want the totals of both versions", st, err)
 	}
 }
@@ -271,7 +282,12 @@ func TestWatchRejectsInvalidRequests(t *testing.T) {
 	r := newFixture(t)
 	r.start(nil, number)
 	for _, req := range []*rowv1.WatchRequest{
-		{Conditions: []string{"n"}}, {Conditions: []string{"none=1"}}, {Conditions: []string{"n=many"}}, {Columns: []string{"none"}},
+		{Conditions: []string{"n"}},
+		{Conditions: []string{"none=1"}},
+		{Conditions: []string{"n=many"}},
+		{Columns: []string{"none"}},
+		{Columns: slices.Repeat([]string{"n"}, maxWatchColumns+1)},
+		{Conditions: []string{"n~" + strings.Repeat("x", maxWatchRequestBytes)}},
 	} {
 		if _, err := r.watch(req).stream.Recv(); errs.Reason(err) != row.ReasonCondition {
 			t.Errorf("%v: %v", req, err)
@@ -300,20 +316,18 @@ func TestQueries(t *testing.T) {
 	r := newFixture(t)
 	_, table := r.start(nil, number)
 	table.Append(numbers(1, 20_000))
-	for r.rows.Stats()[module].Written == 0 {
-		time.Sleep(10 * time.Millisecond) // rows are written together
-	}
+	r.awaitWritten(20_000)
 	rows, last, err := r.query(&rowv1.QueryRequest{Sql: "SELECT n, 'x' || n AS x, NULL FROM counter ORDER BY n"})
-	if err != nil || len(rows) != 20_000 || last.GetMore() || len(last.GetGaps()) != 0 {
+	if err != nil || len(rows) != 20_000 || last.GetTruncated() || len(last.GetGaps()) != 0 {
 		t.Fatalf("got %d rows, last response %v, error %v; want 20000 rows", len(rows), last, err)
 	}
 	if diff := cmp.Diff([]any{int64(20_000), "x20000", nil}, rows[19_999]); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	if rows, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter", MaxRows: 3}); err != nil || len(rows) != 3 || !last.GetMore() {
+	if rows, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter", MaxRows: 3}); err != nil || len(rows) != 3 || !last.GetTruncated() {
 		t.Errorf("got %d rows, last response %v, error %v; want 3 rows, truncated", len(rows), last, err)
 	}
-	if rows, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter WHERE n < 4", MaxRows: 3}); err != nil || len(rows) != 3 || last.GetMore() {
+	if rows, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter WHERE n < 4", MaxRows: 3}); err != nil || len(rows) != 3 || last.GetTruncated() {
 		t.Errorf("got %d rows, last response %v, error %v; want 3 rows, complete", len(rows), last, err)
 	}
 	table.Append(make([]byte, 16<<20)) // larger than the queue
@@ -342,9 +356,7 @@ func TestMetrics(t *testing.T) {
 	f.setCounters(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
 	table.Append(make([]byte, 16<<20))
 	reg := prometheus.NewRegistry()
-	if err := Register(reg, &r.runs, r.rows); err != nil {
-		t.Fatal(err)
-	}
+	reg.MustRegister(&r.runs, r.rows)
 	families, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
@@ -357,9 +369,63 @@ func TestMetrics(t *testing.T) {
 	}
 	const events, rows = "trivet_node_modules_events_total ", "trivet_node_modules_rows_total "
 	if diff := cmp.Diff(map[string]float64{
-		events + "broken counter": 1, events + "full counter": 5, events + "used counter": 4,
-		rows + "dropped counter": 2 << 20, rows + "written counter": 0,
+		events + "counter failed": 1, events + "counter dropped": 5, events + "counter processed": 4,
+		rows + "counter dropped": 2 << 20, rows + "counter written": 0,
 	}, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
+}
+
+func (r *fixture) awaitWritten(rows uint64) {
+	r.t.Helper()
+	wait.Until(r.t, "rows are written", func() bool { return r.rows.Stats(sqlite.Name, module).Written == rows })
+}
+
+func TestQueryReportsGaps(t *testing.T) {
+	t.Parallel()
+	const oversized = 2 << 20 // rows; more than the queue holds
+	r := newFixture(t)
+	_, table := r.start(nil, number)
+	table.Append(numbers(1, 1))
+	r.awaitWritten(1)
+	firstDrop := time.Now().UnixMilli()
+	wantGap := func(rows uint64) {
+		t.Helper()
+		_, last, err := r.query(&rowv1.QueryRequest{Sql: "SELECT count(*) FROM counter JOIN trivet_ranges"})
+		if err != nil || len(last.GetGaps()) != 1 {
+			t.Fatalf("last response = %v, %v; want one gap", last, err)
+		}
+		if g := last.GetGaps()[0]; g.GetModule() != module || g.GetRows() != rows || g.GetAfter() == 0 || g.GetAfter() > firstDrop || g.GetBefore() < firstDrop {
+			t.Errorf("gap = %v, want %d rows in a period that includes %d", g, rows, firstDrop)
+		}
+	}
+	table.Append(make([]byte, 8*oversized))
+	wantGap(oversized)
+	table.Append(numbers(2, 2)) // records the gap in the store
+	r.awaitWritten(2)
+	wantGap(oversized)
+	table.Append(make([]byte, 8*oversized))
+	wantGap(2 * oversized)
+}
+
+func TestStalledClientsReleaseQuerySlots(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, func(s *Service) { s.queryTimeout = 2 * time.Second })
+	for range maxQueries {
+		const endless = "WITH RECURSIVE x(n) AS (SELECT 1 UNION ALL SELECT n FROM x) SELECT zeroblob(1000000) FROM x"
+		stream, err := r.client(pki.RoleOperator).Query(t.Context(), &rowv1.QueryRequest{Sql: endless})
+		if err == nil {
+			_, err = stream.Header() // waits until the query has a slot
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	wait.For(t, wait.Timeout, "another query succeeds", func() error {
+		_, _, err := r.query(&rowv1.QueryRequest{Sql: "SELECT 1"})
+		if err != nil && errs.Reason(err) != ReasonBusy {
+			t.Errorf("Query() = %v, want success or reason %s", err, ReasonBusy)
+		}
+		return err
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,6 +18,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
@@ -44,7 +46,9 @@ var Readers = []pki.Role{pki.RoleOperator, pki.RoleDebug}
 
 // Config holds the dependencies of a [Service].
 type Config struct {
-	Rows   *sqlite.Store
+	// Router provides live rows. Store must be its sink named [sqlite.Name].
+	Router *sink.Router
+	Store  *sqlite.Store
 	Runs   *Runs
 	Logger *slog.Logger
 }
@@ -54,11 +58,13 @@ type Service struct {
 	rowsvc.UnimplementedRowsServer
 	cfg              Config
 	watches, queries chan struct{} // semaphores
+	queryTimeout     time.Duration
+	activeQueries    sync.WaitGroup
 }
 
 // New returns a Service. Call Serve to accept connections.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, watches: make(chan struct{}, maxWatches), queries: make(chan struct{}, maxQueries)}
+	return &Service{cfg: cfg, watches: make(chan struct{}, maxWatches), queries: make(chan struct{}, maxQueries), queryTimeout: queryTimeout}
 }
 
 // Serve accepts connections on ln until ctx is done. It then closes ln and cancels
@@ -72,12 +78,13 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source)
 	)
 	rowsvc.RegisterRowsServer(server, s)
 	reflection.Register(server)
+	defer s.activeQueries.Wait()
+	defer server.Stop() // waits for handlers
 	stop := context.AfterFunc(ctx, server.Stop)
 	defer stop()
 	if err := server.Serve(ln); err != nil && ctx.Err() == nil && !errors.Is(err, grpc.ErrServerStopped) {
 		return fmt.Errorf("serve rows: %w", err)
 	}
-	server.Stop() // wait for handlers
 	return nil
 }
 
@@ -89,7 +96,7 @@ func (s *Service) admit(ctx context.Context, slots chan struct{}, call, request 
 		return nil, errs.New(codes.ResourceExhausted, ReasonBusy, "too many concurrent row requests on this node (limit %d)", cap(slots)).
 			WithHint("try again later")
 	}
-	s.cfg.Logger.Info("serving rows", "who", caller(ctx), "call", call, "what", request[:min(len(request), maxLogged)])
+	s.cfg.Logger.Info("serving rows", "user", caller(ctx), "call", call, "request", request[:min(len(request), maxLogged)])
 	return func() { <-slots }, nil
 }
 
@@ -106,19 +113,24 @@ func caller(ctx context.Context) string {
 
 // Status returns the state and counters of a module.
 func (s *Service) Status(_ context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
-	counters, runs, failure := s.cfg.Runs.Status(req.GetModule())
-	kept := s.cfg.Rows.Stats()[req.GetModule()]
+	counters, running, failure := s.cfg.Runs.Status(req.GetModule())
+	stored := s.cfg.Router.Stats(sqlite.Name, req.GetModule())
 	return &rowv1.StatusResponse{
-		Running:  moduleState(runs, failure),
-		Produced: counters.Produced, Used: counters.Processed, Full: counters.Dropped, Broken: counters.Failed,
-		Rows: counters.Rows, Written: kept.Written, Dropped: kept.Dropped,
+		State:           moduleState(running, failure),
+		EventsProduced:  counters.Produced,
+		EventsProcessed: counters.Processed,
+		EventsDropped:   counters.Dropped,
+		EventsFailed:    counters.Failed,
+		Rows:            counters.Rows,
+		RowsWritten:     stored.Written,
+		RowsDropped:     stored.Dropped,
 	}, nil
 }
 
-func moduleState(running bool, failure error) *rowv1.Running {
-	r := &rowv1.Running{Yes: running}
+func moduleState(running bool, failure error) *rowv1.ModuleState {
+	r := &rowv1.ModuleState{Running: running}
 	if failure != nil {
-		r.Message = failure.Error()
+		r.Error = failure.Error()
 	}
 	return r
 }

@@ -4,21 +4,28 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
 	"trivet/internal/rowvalue"
 	"trivet/node/module/instance"
 	"trivet/node/module/row"
-	"trivet/node/module/sink/sqlite"
+	"trivet/node/module/sink"
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
 // statusInterval is how often a watch polls the module's state and counters.
 const statusInterval = time.Second
 
+// These limits bound the cost of a watch's regular expressions and projected rows.
+const maxWatchRequestBytes, maxWatchColumns = 4 << 10, 64
+
 // Watch streams a module's rows as they are produced.
 func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[rowv1.WatchResponse]) error {
+	if proto.Size(req) > maxWatchRequestBytes || len(req.GetColumns()) > maxWatchColumns {
+		return errs.Status(errs.New(codes.InvalidArgument, row.ReasonCondition, "watch request exceeds %d bytes or %d columns", maxWatchRequestBytes, maxWatchColumns))
+	}
 	w := &watch{Service: s, req: req, send: out.Send}
 	for _, text := range req.GetConditions() {
 		c, err := row.ParseCondition(text)
@@ -33,18 +40,18 @@ func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[
 		return errs.Status(err)
 	}
 	defer release()
-	rows := s.cfg.Rows.Follow(req.GetModule())
+	rows := s.cfg.Router.Subscribe(req.GetModule())
 	defer rows.Close()
 	tick := time.NewTicker(statusInterval)
 	defer tick.Stop()
 	w.counters, _, _ = s.cfg.Runs.Status(req.GetModule())
 	w.pollStatus()
 	for {
-		if err := w.sendBatches(rows.Take()); err != nil {
+		if err := w.sendBatches(rows.Drain()); err != nil {
 			return errs.Status(err)
 		}
 		select {
-		case <-rows.Wake():
+		case <-rows.Ready():
 		case <-tick.C:
 			w.pollStatus()
 		case <-ctx.Done():
@@ -65,7 +72,7 @@ type watch struct {
 	size int // encoded size of the rows in next
 
 	counters instance.Counters
-	state    *rowv1.Running
+	state    *rowv1.ModuleState
 
 	layout   *row.Layout // layout of the latest rows
 	selected []int       // indexes of the requested columns
@@ -81,37 +88,35 @@ func (w *watch) response() *rowv1.WatchResponse {
 
 // pollStatus adds state changes and newly lost events to the next response.
 func (w *watch) pollStatus() {
-	counters, runs, failure := w.cfg.Runs.Status(w.req.GetModule())
-	if r := moduleState(runs, failure); !proto.Equal(r, w.state) {
-		w.state, w.response().Running = r, r
+	counters, running, failure := w.cfg.Runs.Status(w.req.GetModule())
+	if r := moduleState(running, failure); !proto.Equal(r, w.state) {
+		w.state, w.response().State = r, r
 	}
 	if counters.Dropped > w.counters.Dropped || counters.Failed > w.counters.Failed {
-		w.response().Full += counters.Dropped - w.counters.Dropped
-		w.response().Broken += counters.Failed - w.counters.Failed
+		w.response().EventsDropped += counters.Dropped - w.counters.Dropped
+		w.response().EventsFailed += counters.Failed - w.counters.Failed
 	}
 	w.counters = counters
 }
 
 // sendBatches sends the matching rows along with any pending status.
-func (w *watch) sendBatches(rows []sqlite.Rows, missed uint64) error {
+func (w *watch) sendBatches(batches []sink.Batch, missed uint64) error {
 	if missed > 0 {
 		w.response().Missed += missed
 	}
-	clock := row.Now()
-	for _, r := range rows {
-		if r.Layout != w.layout {
-			if err := w.setSchema(r); err != nil {
+	for _, batch := range batches {
+		if batch.Layout != w.layout {
+			if err := w.setSchema(batch); err != nil {
 				return err
 			}
 		}
-		for rest := r.Rows; len(rest) >= r.Layout.Size; rest = rest[r.Layout.Size:] {
-			values := r.Layout.Values(rest[:r.Layout.Size], clock)
+		for values := range batch.Rows() {
 			if !w.matches(values) {
 				continue
 			}
 			selected := make([]any, len(w.selected))
-			for i, at := range w.selected {
-				selected[i] = values[at]
+			for i, index := range w.selected {
+				selected[i] = values[index]
 			}
 			m := rowvalue.EncodeRow(selected)
 			w.response().Rows = append(w.response().Rows, m)
@@ -126,19 +131,19 @@ func (w *watch) sendBatches(rows []sqlite.Rows, missed uint64) error {
 }
 
 // setSchema switches to the columns of a new module version.
-func (w *watch) setSchema(r sqlite.Rows) (err error) {
-	if w.matches, err = r.Layout.Filter(w.conditions); err != nil {
+func (w *watch) setSchema(batch sink.Batch) (err error) {
+	if w.matches, err = batch.Layout.Filter(w.conditions); err != nil {
 		return err
 	}
-	if w.selected, err = r.Layout.Columns(w.req.GetColumns()); err != nil {
+	if w.selected, err = batch.Layout.Columns(w.req.GetColumns()); err != nil {
 		return err
 	}
 	if err := w.flush(); err != nil { // pending rows have the old columns
 		return err
 	}
-	w.layout = r.Layout
-	for _, at := range w.selected {
-		c := r.Columns[at]
+	w.layout = batch.Layout
+	for _, index := range w.selected {
+		c := batch.Columns[index]
 		w.response().Columns = append(w.response().Columns, &rowv1.Column{Name: c.Name, Type: string(c.Type)})
 	}
 	return nil

@@ -8,7 +8,7 @@ import (
 
 // A fileID identifies a file across mount namespaces.
 type fileID struct {
-	device string
+	device uint64
 	inode  uint64
 	path   string
 }

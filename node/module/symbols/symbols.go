@@ -13,6 +13,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 const (
@@ -141,30 +143,26 @@ func (t *Table) findMapping(pid uint32, address uint64) (mapping, bool) {
 
 // readMaps returns the executable mappings of a process, or nil if it has exited.
 func readMaps(pid uint32) (out []mapping) {
-	f, err := os.Open(fmt.Sprintf("/proc/%d/maps", pid))
+	proc, err := procfs.NewProc(int(pid))
 	if err != nil {
 		return nil
 	}
-	defer f.Close()
-	lines := bufio.NewScanner(f)
-	for lines.Scan() {
-		// 55d0-55e0 r-xp 00001000 fd:00 1234    /usr/bin/x
-		var m mapping
-		var flags, device string
-		var inode uint64
-		line := lines.Text()
-		if n, _ := fmt.Sscanf(line, "%x-%x %s %x %s %d", &m.start, &m.end, &flags, &m.offset, &device, &inode); n != 6 || !strings.Contains(flags, "x") {
+	maps, err := proc.ProcMaps()
+	if err != nil {
+		return nil
+	}
+	for _, m := range maps {
+		if !m.Perms.Execute || m.Pathname == "" { // JIT code has no symbols
 			continue
 		}
-		if at := strings.IndexByte(line, '/'); at >= 0 {
-			m.path = line[at:]
-		} else if at := strings.IndexByte(line, '['); at >= 0 {
-			m.path = strings.Trim(line[at:], "[]")
-		} else {
-			continue // code that was made while it runs
+		path := m.Pathname
+		if !filepath.IsAbs(path) {
+			path = strings.Trim(path, "[]") // such as [vdso]
 		}
-		m.file = fileID{device, inode, m.path}
-		out = append(out, m)
+		out = append(out, mapping{
+			start: uint64(m.StartAddr), end: uint64(m.EndAddr), offset: uint64(m.Offset),
+			path: path, file: fileID{device: m.Dev, inode: m.Inode, path: path},
+		})
 	}
 	return out
 }

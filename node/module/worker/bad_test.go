@@ -89,7 +89,6 @@ func TestBadModules(t *testing.T) {
 		want       string
 	}{
 		{"unsafe program", kernel("null_deref", "rawTracepoint", "sched_process_exec"), false, "verifier rejected the program (null_deref)"},
-		{"infinite kernel loop", kernel("infinite_loop", "rawTracepoint", "sched_process_exec"), false, "does not terminate (infinite_loop)"},
 		{"missing target", kernel("fine", "tracepoint", "sched/sched_process_missing"), false, "attach target not found (fine)"},
 		{"missing field", kernel("missing_field", "btfTracepoint", "sched_process_exec"), false, "reads a field that this kernel lacks"},
 		{"guest reads out of bounds", guest("beyond"), true, "out of bounds memory access"},

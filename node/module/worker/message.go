@@ -21,6 +21,12 @@ const (
 	// msgExit is the worker's last message. The body is a google.rpc.Status, or empty
 	// on success.
 	msgExit
+	// msgQuery is a request from the host. The body is a queryRequest in JSON.
+	msgQuery
+	// msgResultHeader starts a query result. The body is a resultHeader in JSON.
+	msgResultHeader
+	// msgResultRow carries one trivet.row.v1.Row of a query result.
+	msgResultRow
 )
 
 // A header precedes every message.

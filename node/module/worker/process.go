@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
@@ -82,13 +83,16 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 	if err := limitMemory(); err != nil {
 		return err
 	}
-	removeLimit, err := p.limitCPU()
-	if err != nil {
-		return err
-	}
 	req, raw, err := (&reader{src: p.host, limit: modbundle.MaxSize}).next()
 	if err != nil {
 		return fmt.Errorf("read host request: %w", err)
+	}
+	if req.Kind == msgQuery {
+		return runQuery(ctx, p.host, raw)
+	}
+	removeLimit, err := p.limitCPU()
+	if err != nil {
+		return err
 	}
 	b, err := modbundle.Open(raw)
 	if err != nil {
@@ -174,17 +178,19 @@ func (p *process) logLine(line string) {
 func limitMemory() error {
 	runtime.GOMAXPROCS(maxProcs)
 	debug.SetMemoryLimit(memoryLimit / 4 * 3)
-	var pages, data uint64
-	raw, err := os.ReadFile("/proc/self/statm")
-	if err == nil {
-		_, err = fmt.Sscan(string(raw), &pages, &pages, &pages, &pages, &pages, &data)
+	self, err := procfs.Self()
+	if err != nil {
+		return fmt.Errorf("read memory usage: %w", err)
 	}
-	if err == nil {
-		// RLIMIT_AS would also count address space that Go reserves but never uses.
-		limit := data*uint64(os.Getpagesize()) + memoryLimit
-		err = unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: limit, Max: limit})
+	usage, err := self.NewStatus()
+	if err != nil {
+		return fmt.Errorf("read memory usage: %w", err)
 	}
-	return errors.Join(err, os.WriteFile("/proc/self/oom_score_adj", []byte(oomScoreAdj), 0o644))
+	// RLIMIT_AS would also count address space that Go reserves but never uses.
+	limit := usage.VmData + memoryLimit
+	return errors.Join(
+		unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: limit, Max: limit}),
+		os.WriteFile("/proc/self/oom_score_adj", []byte(oomScoreAdj), 0o644))
 }
 
 // limitCPU makes the process exit if it uses startCPUSeconds of CPU time before

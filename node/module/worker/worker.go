@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"os/exec"
@@ -132,7 +133,7 @@ func (w *Worker) serve(kind messageKind, bundle []byte) {
 }
 
 // errExit signals that the worker has sent msgExit.
-var errExit = errors.New("goodbye")
+var errExit = errors.New("worker exited")
 
 // handleMessage reads and handles one message.
 func (w *Worker) handleMessage(r *reader) error {
@@ -158,14 +159,20 @@ func (w *Worker) handleMessage(r *reader) error {
 		w.counters.Processed, w.counters.Failed = h.Processed, h.Failed
 		w.counters.Rows += uint64(len(body) / w.rowSize)
 	case msgExit:
-		s := new(spb.Status)
-		if err := proto.Unmarshal(body, s); err != nil {
-			return err
-		}
-		if s.GetCode() != 0 {
-			w.err = errs.From(status.ErrorProto(s))
-		}
+		w.err = decodeExit(body)
 		return errExit
+	}
+	return nil
+}
+
+// decodeExit returns the error in a msgExit body, or nil.
+func decodeExit(body []byte) error {
+	s := new(spb.Status)
+	if err := proto.Unmarshal(body, s); err != nil {
+		return fmt.Errorf("decode worker status: %w", err)
+	}
+	if err := status.ErrorProto(s); err != nil {
+		return errs.From(err)
 	}
 	return nil
 }

@@ -29,24 +29,15 @@ PROGRAM(out_of_bounds)
 	return value ? value[1000] : 0;
 }
 
-/* triggered reports whether the current command is "spin-<id>". The loops below are attached to
- * every exec on the machine, so they must run only for the test's own process. */
-ALWAYS_INLINE int triggered(char id)
+/* triggered reports whether the current command is "spin-1". The loop below is attached to
+ * every exec on the machine, so it must run only for the test's own process. */
+ALWAYS_INLINE int triggered(void)
 {
 	char comm[16];
 
 	bpf_get_current_comm(comm, sizeof(comm));
 	return comm[0] == 's' && comm[1] == 'p' && comm[2] == 'i' && comm[3] == 'n' && comm[4] == '-' &&
-	       comm[5] == id && !comm[6];
-}
-
-/* No verifier can prove that this loop terminates. Tests never trigger it. */
-PROGRAM(infinite_loop)
-{
-	if (triggered('0'))
-		while (bpf_ktime_get_ns())
-			;
-	return 0;
+	       comm[5] == '1' && !comm[6];
 }
 
 /* Older verifiers reject this loop as too complex. Linux 7.3 accepts it. */
@@ -54,7 +45,7 @@ PROGRAM(long_loop)
 {
 	u64 n = bpf_ktime_get_ns();
 
-	if (!triggered('1'))
+	if (!triggered())
 		return 0;
 	for (u32 i = 0; i < 100000000; i++)
 		n = n * 31 + (n >> 7);

@@ -1,7 +1,7 @@
-// Package sqlite keeps the rows of modules on their node, in one SQLite file, until they are
-// too old or too many.
+// Package sqlite is the sink that stores module rows in a SQLite database on the
+// node, subject to a size and an age limit.
 //
-// Every module has a table of its name. Rows are written by one goroutine, in batches;
-// who makes them never waits: what does not fit into the queue is dropped and counted, and
-// the table of ranges (trivet_ranges) says where. Queries read, and can do nothing else.
+// Each module has a table with its name. The table trivet_ranges records every
+// batch and the number of rows dropped before it. Queries are read-only and run on
+// separate connections with limited memory and temporary storage.
 package sqlite

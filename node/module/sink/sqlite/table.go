@@ -11,132 +11,76 @@ import (
 	"github.com/ncruces/go-sqlite3"
 
 	"trivet/internal/modbundle"
-	"trivet/node/module/row"
+	"trivet/node/module/sink"
 )
 
-// Table is that of a module. It is safe for concurrent use.
-type Table struct {
-	store   *Store
-	name    string
-	columns []modbundle.Column
-	layout  *row.Layout
-
-	waiting []byte // guarded by store.mu
-	lost    uint64 // guarded by store.mu; rows that were dropped since the last range
-	wrote   int64  // guarded by store.mu; when the last range was written, in unix ms
-	stats   Stats  // guarded by store.mu; of all versions of the module
-	made    bool   // belongs to the writer
-}
-
-// Table returns that of a module, which queries soon find. Columns that another version of
-// the module did not have are added, none is taken away. symbols names the functions
-// in stacks; nil: they stay numbers.
-func (s *Store) Table(m *modbundle.Manifest, symbols row.Symbols) *Table {
+// Write stores a batch in one transaction, creating or extending its table first.
+func (s *Store) Write(b sink.Batch) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := &Table{store: s, name: m.Name, columns: m.Columns, layout: row.NewLayout(m)}
-	t.layout.Symbols = symbols
-	if old := s.tables[m.Name]; old != nil {
-		// What waits has the columns of the version before, and would be misread.
-		t.lost, t.wrote, t.stats = old.lost+uint64(len(old.waiting)/old.layout.Size), old.wrote, old.stats
-		t.stats.Dropped += t.lost - old.lost
-		s.waiting -= len(old.waiting)
-		old.waiting = nil
-	}
-	s.tables[m.Name] = t
-	s.wakeWriter()
-	return t
-}
-
-// Append adds rows, one behind the other. It never waits.
-func (t *Table) Append(rows []byte) {
-	s := t.store
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, f := range s.followers[t.name] {
-		f.put(t, rows)
-	}
-	// One may have as much as is left for all others, so that there always is something.
-	if len(t.waiting)+len(rows) > s.o.queue-s.waiting {
-		n := uint64(len(rows) / t.layout.Size)
-		t.lost += n
-		t.stats.Dropped += n
-		return
-	}
-	s.waiting += len(rows)
-	t.waiting = append(t.waiting, rows...)
-	s.wakeWriter()
-}
-
-func (s *Store) wakeWriter() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
-
-// batch is what is written of a table at once.
-type batch struct {
-	table *Table
-	rows  []byte
-	lost  uint64
-}
-
-func (b batch) insert(db *sqlite3.Conn) (n uint64, err error) {
-	t := b.table
-	if !t.made {
-		if err := t.make(db); err != nil {
-			return 0, err
+	if s.schemas[b.Module] != b.Schema {
+		if err := ensureTable(s.db, b.Schema); err != nil {
+			return fmt.Errorf("create table %s: %w", b.Module, err)
 		}
-		t.made = true
+		s.schemas[b.Module] = b.Schema
 	}
-	if len(b.rows) == 0 {
-		return 0, nil
+	if b.Len() == 0 {
+		return nil
 	}
-	names, marks := make([]string, len(t.columns)), make([]string, len(t.columns))
-	for i, c := range t.columns {
-		names[i], marks[i] = sqlite3.QuoteIdentifier(c.Name), "?"
+	if err := insertBatch(s.db, b); err != nil {
+		return fmt.Errorf("insert into %s: %w", b.Module, err)
+	}
+	s.rowCounts[b.Module] += int64(b.Len())
+	return nil
+}
+
+func insertBatch(db *sqlite3.Conn, b sink.Batch) (err error) {
+	tx, err := db.BeginImmediate()
+	if err != nil {
+		return err
+	}
+	defer tx.End(&err)
+	names, params := make([]string, len(b.Columns)), make([]string, len(b.Columns))
+	for i, c := range b.Columns {
+		names[i], params[i] = sqlite3.QuoteIdentifier(c.Name), "?"
 	}
 	stmt, _, err := db.Prepare(fmt.Sprintf("INSERT INTO %s (%s) VALUES (%s)",
-		sqlite3.QuoteIdentifier(t.name), strings.Join(names, ", "), strings.Join(marks, ", ")))
+		sqlite3.QuoteIdentifier(b.Module), strings.Join(names, ", "), strings.Join(params, ", ")))
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer func() { err = errors.Join(err, stmt.Close()) }()
-	clock := row.Now()
-	first := int64(0)
-	for rest := b.rows; len(rest) >= t.layout.Size; rest = rest[t.layout.Size:] {
-		for i, v := range t.layout.Values(rest[:t.layout.Size], clock) {
+	for values := range b.Rows() {
+		for i, v := range values {
 			if err := bind(stmt, i+1, v); err != nil {
-				return n, err
+				return err
 			}
 		}
 		if err := stmt.Exec(); err != nil {
-			return n, err
-		}
-		if n++; n == 1 {
-			first = db.LastInsertRowID()
+			return err
 		}
 	}
-	now := time.Now().UnixMilli()
-	return n, db.Exec(fmt.Sprintf("INSERT INTO trivet_ranges VALUES (%s, %d, %d, %d, %d, %d)",
-		sqlite3.Quote(t.name), first, db.LastInsertRowID(), now, now, b.lost))
+	last, now := db.LastInsertRowID(), time.Now().UnixMilli()
+	first := last - int64(b.Len()) + 1
+	return db.Exec(fmt.Sprintf("INSERT INTO trivet_ranges VALUES (%s, %d, %d, %d, %d, %d)",
+		sqlite3.Quote(b.Module), first, last, now, now, b.Dropped))
 }
 
-// make makes the table, or adds the columns that it lacks.
-func (t *Table) make(db *sqlite3.Conn) error {
-	table := sqlite3.QuoteIdentifier(t.name)
-	defs := make([]string, len(t.columns))
-	for i, c := range t.columns {
-		defs[i] = sqlite3.QuoteIdentifier(c.Name) + " " + declared(c.Type)
+// ensureTable creates the module's table or adds missing columns. It never drops a
+// column.
+func ensureTable(db *sqlite3.Conn, schema *sink.Schema) error {
+	table := sqlite3.QuoteIdentifier(schema.Module)
+	defs := make([]string, len(schema.Columns))
+	for i, c := range schema.Columns {
+		defs[i] = sqlite3.QuoteIdentifier(c.Name) + " " + sqlType(c.Type)
 	}
-	// Numbers of rows are never used again, so that those of a range are its own.
+	// AUTOINCREMENT prevents reuse of row IDs, which would make ranges overlap.
 	if err := db.Exec(fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (trivet_row INTEGER PRIMARY KEY AUTOINCREMENT, %s)",
 		table, strings.Join(defs, ", "))); err != nil {
 		return err
 	}
-	for i, c := range t.columns {
-		if _, _, _, _, _, err := db.TableColumnMetadata("", t.name, c.Name); err == nil {
+	for i, c := range schema.Columns {
+		if _, _, _, _, _, err := db.TableColumnMetadata("", schema.Module, c.Name); err == nil {
 			continue
 		}
 		if err := db.Exec(fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s", table, defs[i])); err != nil {
@@ -146,15 +90,15 @@ func (t *Table) make(db *sqlite3.Conn) error {
 	return nil
 }
 
-// declared is SQLite's type for a column.
-func declared(t modbundle.Type) string {
+// sqlType returns the SQLite type of a column.
+func sqlType(t modbundle.Type) string {
 	switch t {
 	case "f64":
 		return "REAL"
 	case "time", "ip":
 		return "TEXT"
 	}
-	switch of, _, _ := t.Array(); of {
+	switch elem, _, _ := t.Array(); elem {
 	case "text", modbundle.UserStack, modbundle.KernelStack:
 		return "TEXT"
 	case "bytes":
@@ -163,32 +107,32 @@ func declared(t modbundle.Type) string {
 	return "INTEGER"
 }
 
-// timeFormat sorts as text, and is understood by SQLite's functions.
+// timeFormat sorts lexically and is accepted by SQLite's date functions.
 const timeFormat = "2006-01-02T15:04:05.000000Z"
 
-func bind(stmt *sqlite3.Stmt, at int, v any) error {
+func bind(stmt *sqlite3.Stmt, param int, v any) error {
 	switch v := v.(type) {
 	case uint64:
 		if v > math.MaxInt64 {
-			return stmt.BindText(at, fmt.Sprint(v))
+			return stmt.BindText(param, fmt.Sprint(v))
 		}
-		return stmt.BindInt64(at, int64(v))
+		return stmt.BindInt64(param, int64(v))
 	case int64:
-		return stmt.BindInt64(at, v)
+		return stmt.BindInt64(param, v)
 	case float64:
-		return stmt.BindFloat(at, v)
+		return stmt.BindFloat(param, v)
 	case bool:
-		return stmt.BindBool(at, v)
+		return stmt.BindBool(param, v)
 	case string:
-		return stmt.BindText(at, v)
+		return stmt.BindText(param, v)
 	case []byte:
-		return stmt.BindBlob(at, v)
+		return stmt.BindBlob(param, v)
 	case time.Time:
-		return stmt.BindText(at, v.UTC().Format(timeFormat))
+		return stmt.BindText(param, v.UTC().Format(timeFormat))
 	case time.Duration:
-		return stmt.BindInt64(at, int64(v))
+		return stmt.BindInt64(param, int64(v))
 	case netip.Addr:
-		return stmt.BindText(at, v.String())
+		return stmt.BindText(param, v.String())
 	}
-	return fmt.Errorf("a %T cannot be kept", v)
+	return fmt.Errorf("unsupported column value of type %T", v)
 }

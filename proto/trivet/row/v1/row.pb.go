@@ -4,7 +4,7 @@
 // 	protoc        v3.21.12
 // source: trivet/row/v1/row.proto
 
-// Rows of modules, as nodes give them to people. The service is in rowsvc.
+// Messages of the Rows service, through which users read module output from a node.
 
 package rowv1
 
@@ -23,11 +23,12 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Column is what a value of each row is.
+// Column describes one value of each row.
 type Column struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// As a module's manifest has it; empty: it is the result of a query.
+	// The name from the module manifest or the query.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The manifest type, such as "u32" or "text[16]". Empty in query results.
 	Type          string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -77,9 +78,10 @@ func (x *Column) GetType() string {
 	return ""
 }
 
+// Row is one record of module output or of a query result.
 type Row struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In the order of the columns.
+	// One value per column, in column order.
 	Values        []*Value `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -122,15 +124,17 @@ func (x *Row) GetValues() []*Value {
 	return nil
 }
 
-// Value is nothing if none is set.
+// Value is a single typed value.
 type Value struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unset for NULL.
+	//
 	// Types that are valid to be assigned to Kind:
 	//
 	//	*Value_Unsigned
 	//	*Value_Signed
 	//	*Value_Number
-	//	*Value_Truth
+	//	*Value_Boolean
 	//	*Value_Text
 	//	*Value_Raw
 	//	*Value_Time
@@ -205,10 +209,10 @@ func (x *Value) GetNumber() float64 {
 	return 0
 }
 
-func (x *Value) GetTruth() bool {
+func (x *Value) GetBoolean() bool {
 	if x != nil {
-		if x, ok := x.Kind.(*Value_Truth); ok {
-			return x.Truth
+		if x, ok := x.Kind.(*Value_Boolean); ok {
+			return x.Boolean
 		}
 	}
 	return false
@@ -264,41 +268,47 @@ type isValue_Kind interface {
 }
 
 type Value_Unsigned struct {
+	// A u8, u16, u32 or u64 column.
 	Unsigned uint64 `protobuf:"varint,1,opt,name=unsigned,proto3,oneof"`
 }
 
 type Value_Signed struct {
+	// An i8, i16, i32 or i64 column, or a SQL INTEGER.
 	Signed int64 `protobuf:"zigzag64,2,opt,name=signed,proto3,oneof"`
 }
 
 type Value_Number struct {
+	// An f64 column or a SQL REAL.
 	Number float64 `protobuf:"fixed64,3,opt,name=number,proto3,oneof"`
 }
 
-type Value_Truth struct {
-	Truth bool `protobuf:"varint,4,opt,name=truth,proto3,oneof"`
+type Value_Boolean struct {
+	// A bool column.
+	Boolean bool `protobuf:"varint,4,opt,name=boolean,proto3,oneof"`
 }
 
 type Value_Text struct {
+	// A text or stack column, or SQL TEXT. Invalid UTF-8 is replaced by U+FFFD.
 	Text string `protobuf:"bytes,5,opt,name=text,proto3,oneof"`
 }
 
 type Value_Raw struct {
+	// A bytes column or a SQL BLOB.
 	Raw []byte `protobuf:"bytes,6,opt,name=raw,proto3,oneof"`
 }
 
 type Value_Time struct {
-	// Unix nanoseconds.
+	// A time in Unix nanoseconds.
 	Time int64 `protobuf:"fixed64,7,opt,name=time,proto3,oneof"`
 }
 
 type Value_Duration struct {
-	// Nanoseconds.
+	// A duration in nanoseconds.
 	Duration int64 `protobuf:"zigzag64,8,opt,name=duration,proto3,oneof"`
 }
 
 type Value_Ip struct {
-	// 4 or 16 bytes.
+	// An IP address of 4 or 16 bytes.
 	Ip []byte `protobuf:"bytes,9,opt,name=ip,proto3,oneof"`
 }
 
@@ -308,7 +318,7 @@ func (*Value_Signed) isValue_Kind() {}
 
 func (*Value_Number) isValue_Kind() {}
 
-func (*Value_Truth) isValue_Kind() {}
+func (*Value_Boolean) isValue_Kind() {}
 
 func (*Value_Text) isValue_Kind() {}
 
@@ -320,13 +330,70 @@ func (*Value_Duration) isValue_Kind() {}
 
 func (*Value_Ip) isValue_Kind() {}
 
+// ModuleState is the state of a module on the node.
+type ModuleState struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the module is running.
+	Running bool `protobuf:"varint,1,opt,name=running,proto3" json:"running,omitempty"`
+	// The error that stopped the module or prevented it from starting, if any.
+	Error         string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ModuleState) Reset() {
+	*x = ModuleState{}
+	mi := &file_trivet_row_v1_row_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ModuleState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ModuleState) ProtoMessage() {}
+
+func (x *ModuleState) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_row_v1_row_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ModuleState.ProtoReflect.Descriptor instead.
+func (*ModuleState) Descriptor() ([]byte, []int) {
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ModuleState) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *ModuleState) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+// WatchRequest selects live rows. It is limited to 4 KiB and 64 columns.
 type WatchRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
-	// Only these, in this order; none: all.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The module name.
+	Module string `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
+	// The columns to return, in order. Empty selects all columns.
 	Columns []string `protobuf:"bytes,2,rep,name=columns,proto3" json:"columns,omitempty"`
-	// Only rows of which all of these are true. Each has a column, one of = != < > ~,
-	// and a value: pid=12.
+	// Filters that a row must all satisfy, such as "pid=12". The operators are
+	// =, !=, <, > and ~ (regular expression match).
 	Conditions    []string `protobuf:"bytes,3,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -334,7 +401,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[3]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -346,7 +413,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[3]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -359,7 +426,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{3}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *WatchRequest) GetModule() string {
@@ -383,27 +450,28 @@ func (x *WatchRequest) GetConditions() []string {
 	return nil
 }
 
-// WatchResponse is what has come since the one before. The first one comes at once.
+// WatchResponse holds the rows and changes since the previous response.
 type WatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of the rows from here on; absent: as before.
+	// The columns of this and later responses. Set each time the module starts.
 	Columns []*Column `protobuf:"bytes,1,rep,name=columns,proto3" json:"columns,omitempty"`
-	Rows    []*Row    `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
-	// Rows, whether wanted or not, that the reader was too slow for.
+	// The matching rows, oldest first.
+	Rows []*Row `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
+	// The number of rows, matching or not, skipped because the client was too slow.
 	Missed uint64 `protobuf:"varint,3,opt,name=missed,proto3" json:"missed,omitempty"`
-	// Events of which there will never be rows: the node did not keep up with them, or
-	// the module could make nothing of them.
-	Full   uint64 `protobuf:"varint,4,opt,name=full,proto3" json:"full,omitempty"`
-	Broken uint64 `protobuf:"varint,5,opt,name=broken,proto3" json:"broken,omitempty"`
-	// Whether the module runs; absent: as before.
-	Running       *Running `protobuf:"bytes,6,opt,name=running,proto3" json:"running,omitempty"`
+	// The number of events lost to a full ring buffer or to sampling.
+	EventsDropped uint64 `protobuf:"varint,4,opt,name=events_dropped,json=eventsDropped,proto3" json:"events_dropped,omitempty"`
+	// The number of events that could not be converted to rows.
+	EventsFailed uint64 `protobuf:"varint,5,opt,name=events_failed,json=eventsFailed,proto3" json:"events_failed,omitempty"`
+	// Set in the first response and whenever the state changes.
+	State         *ModuleState `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[4]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -415,7 +483,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[4]
+	mi := &file_trivet_row_v1_row_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -428,7 +496,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{4}
+	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *WatchResponse) GetColumns() []*Column {
@@ -452,85 +520,33 @@ func (x *WatchResponse) GetMissed() uint64 {
 	return 0
 }
 
-func (x *WatchResponse) GetFull() uint64 {
+func (x *WatchResponse) GetEventsDropped() uint64 {
 	if x != nil {
-		return x.Full
+		return x.EventsDropped
 	}
 	return 0
 }
 
-func (x *WatchResponse) GetBroken() uint64 {
+func (x *WatchResponse) GetEventsFailed() uint64 {
 	if x != nil {
-		return x.Broken
+		return x.EventsFailed
 	}
 	return 0
 }
 
-func (x *WatchResponse) GetRunning() *Running {
+func (x *WatchResponse) GetState() *ModuleState {
 	if x != nil {
-		return x.Running
+		return x.State
 	}
 	return nil
 }
 
-type Running struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Yes   bool                   `protobuf:"varint,1,opt,name=yes,proto3" json:"yes,omitempty"`
-	// Why it does not, if it has failed.
-	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Running) Reset() {
-	*x = Running{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Running) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Running) ProtoMessage() {}
-
-func (x *Running) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Running.ProtoReflect.Descriptor instead.
-func (*Running) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *Running) GetYes() bool {
-	if x != nil {
-		return x.Yes
-	}
-	return false
-}
-
-func (x *Running) GetMessage() string {
-	if x != nil {
-		return x.Message
-	}
-	return ""
-}
-
+// QueryRequest is a SQL query over the node's stored rows.
 type QueryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One SELECT in SQLite's dialect.
+	// One SQLite SELECT statement of at most 64 KiB. Tables are named after modules.
 	Sql string `protobuf:"bytes,1,opt,name=sql,proto3" json:"sql,omitempty"`
-	// How many rows are wanted at most; 0: as many as the node gives.
+	// The maximum number of rows. Zero selects the node's limit of 100,000.
 	MaxRows       uint32 `protobuf:"varint,2,opt,name=max_rows,json=maxRows,proto3" json:"max_rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -580,14 +596,16 @@ func (x *QueryRequest) GetMaxRows() uint32 {
 	return 0
 }
 
+// QueryResponse is one part of a query result.
 type QueryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In the first message.
+	// The result columns. Set in the first response.
 	Columns []*Column `protobuf:"bytes,1,rep,name=columns,proto3" json:"columns,omitempty"`
-	Rows    []*Row    `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
-	// There are more rows, which the node does not give.
-	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
-	// What was asked for and is not there, in the last message.
+	// The next result rows.
+	Rows []*Row `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
+	// Whether the result was cut off at max_rows or 32 MiB. Set in the last response.
+	Truncated bool `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// The rows missing from the queried tables. Set in the last response.
 	Gaps          []*Gap `protobuf:"bytes,4,rep,name=gaps,proto3" json:"gaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -637,9 +655,9 @@ func (x *QueryResponse) GetRows() []*Row {
 	return nil
 }
 
-func (x *QueryResponse) GetMore() bool {
+func (x *QueryResponse) GetTruncated() bool {
 	if x != nil {
-		return x.More
+		return x.Truncated
 	}
 	return false
 }
@@ -651,14 +669,16 @@ func (x *QueryResponse) GetGaps() []*Gap {
 	return nil
 }
 
-// Gap says that rows of a module were not kept.
+// Gap summarizes the rows of a module that the node dropped instead of storing.
 type Gap struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Module string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
-	Rows   uint64                 `protobuf:"varint,2,opt,name=rows,proto3" json:"rows,omitempty"`
-	// Unix milliseconds: the first of them came after one time, the last before the
-	// other.
-	After         int64 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The module name.
+	Module string `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
+	// The number of dropped rows.
+	Rows uint64 `protobuf:"varint,2,opt,name=rows,proto3" json:"rows,omitempty"`
+	// The start of the affected period, in Unix milliseconds.
+	After int64 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`
+	// The end of the affected period, in Unix milliseconds.
 	Before        int64 `protobuf:"varint,4,opt,name=before,proto3" json:"before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -722,9 +742,11 @@ func (x *Gap) GetBefore() int64 {
 	return 0
 }
 
+// StatusRequest selects a module.
 type StatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Module        string                 `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The module name.
+	Module        string `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -766,20 +788,25 @@ func (x *StatusRequest) GetModule() string {
 	return ""
 }
 
-// StatusResponse says what has become of the events of a module since the node's process for
-// modules was started. Those that are in no other number are on their way.
+// StatusResponse holds a module's totals since the node's modules process started.
 type StatusResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Running  *Running               `protobuf:"bytes,1,opt,name=running,proto3" json:"running,omitempty"`
-	Produced uint64                 `protobuf:"varint,2,opt,name=produced,proto3" json:"produced,omitempty"`
-	Used     uint64                 `protobuf:"varint,3,opt,name=used,proto3" json:"used,omitempty"`
-	Full     uint64                 `protobuf:"varint,4,opt,name=full,proto3" json:"full,omitempty"`
-	Broken   uint64                 `protobuf:"varint,5,opt,name=broken,proto3" json:"broken,omitempty"`
-	// Rows that were made of those used, and how many of them the node has kept, at
-	// least for a while, and how many not.
-	Rows          uint64 `protobuf:"varint,6,opt,name=rows,proto3" json:"rows,omitempty"`
-	Written       uint64 `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
-	Dropped       uint64 `protobuf:"varint,8,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The current state.
+	State *ModuleState `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	// Events generated in the kernel. Each is processed, dropped, failed or in flight.
+	EventsProduced uint64 `protobuf:"varint,2,opt,name=events_produced,json=eventsProduced,proto3" json:"events_produced,omitempty"`
+	// Events converted to rows or filtered out by the module.
+	EventsProcessed uint64 `protobuf:"varint,3,opt,name=events_processed,json=eventsProcessed,proto3" json:"events_processed,omitempty"`
+	// Events lost to a full ring buffer or to sampling.
+	EventsDropped uint64 `protobuf:"varint,4,opt,name=events_dropped,json=eventsDropped,proto3" json:"events_dropped,omitempty"`
+	// Events that could not be converted to rows.
+	EventsFailed uint64 `protobuf:"varint,5,opt,name=events_failed,json=eventsFailed,proto3" json:"events_failed,omitempty"`
+	// Rows generated from processed events. Each is written, dropped or queued.
+	Rows uint64 `protobuf:"varint,6,opt,name=rows,proto3" json:"rows,omitempty"`
+	// Rows written to the node's database, including those that have since expired.
+	RowsWritten uint64 `protobuf:"varint,7,opt,name=rows_written,json=rowsWritten,proto3" json:"rows_written,omitempty"`
+	// Rows lost to a full queue or a write error.
+	RowsDropped   uint64 `protobuf:"varint,8,opt,name=rows_dropped,json=rowsDropped,proto3" json:"rows_dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -814,37 +841,37 @@ func (*StatusResponse) Descriptor() ([]byte, []int) {
 	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *StatusResponse) GetRunning() *Running {
+func (x *StatusResponse) GetState() *ModuleState {
 	if x != nil {
-		return x.Running
+		return x.State
 	}
 	return nil
 }
 
-func (x *StatusResponse) GetProduced() uint64 {
+func (x *StatusResponse) GetEventsProduced() uint64 {
 	if x != nil {
-		return x.Produced
+		return x.EventsProduced
 	}
 	return 0
 }
 
-func (x *StatusResponse) GetUsed() uint64 {
+func (x *StatusResponse) GetEventsProcessed() uint64 {
 	if x != nil {
-		return x.Used
+		return x.EventsProcessed
 	}
 	return 0
 }
 
-func (x *StatusResponse) GetFull() uint64 {
+func (x *StatusResponse) GetEventsDropped() uint64 {
 	if x != nil {
-		return x.Full
+		return x.EventsDropped
 	}
 	return 0
 }
 
-func (x *StatusResponse) GetBroken() uint64 {
+func (x *StatusResponse) GetEventsFailed() uint64 {
 	if x != nil {
-		return x.Broken
+		return x.EventsFailed
 	}
 	return 0
 }
@@ -856,16 +883,16 @@ func (x *StatusResponse) GetRows() uint64 {
 	return 0
 }
 
-func (x *StatusResponse) GetWritten() uint64 {
+func (x *StatusResponse) GetRowsWritten() uint64 {
 	if x != nil {
-		return x.Written
+		return x.RowsWritten
 	}
 	return 0
 }
 
-func (x *StatusResponse) GetDropped() uint64 {
+func (x *StatusResponse) GetRowsDropped() uint64 {
 	if x != nil {
-		return x.Dropped
+		return x.RowsDropped
 	}
 	return 0
 }
@@ -879,41 +906,41 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\"3\n" +
 	"\x03Row\x12,\n" +
-	"\x06values\x18\x01 \x03(\v2\x14.trivet.row.v1.ValueR\x06values\"\xe9\x01\n" +
+	"\x06values\x18\x01 \x03(\v2\x14.trivet.row.v1.ValueR\x06values\"\xed\x01\n" +
 	"\x05Value\x12\x1c\n" +
 	"\bunsigned\x18\x01 \x01(\x04H\x00R\bunsigned\x12\x18\n" +
 	"\x06signed\x18\x02 \x01(\x12H\x00R\x06signed\x12\x18\n" +
-	"\x06number\x18\x03 \x01(\x01H\x00R\x06number\x12\x16\n" +
-	"\x05truth\x18\x04 \x01(\bH\x00R\x05truth\x12\x14\n" +
+	"\x06number\x18\x03 \x01(\x01H\x00R\x06number\x12\x1a\n" +
+	"\aboolean\x18\x04 \x01(\bH\x00R\aboolean\x12\x14\n" +
 	"\x04text\x18\x05 \x01(\tH\x00R\x04text\x12\x12\n" +
 	"\x03raw\x18\x06 \x01(\fH\x00R\x03raw\x12\x14\n" +
 	"\x04time\x18\a \x01(\x10H\x00R\x04time\x12\x1c\n" +
 	"\bduration\x18\b \x01(\x12H\x00R\bduration\x12\x10\n" +
 	"\x02ip\x18\t \x01(\fH\x00R\x02ipB\x06\n" +
-	"\x04kind\"`\n" +
+	"\x04kind\"=\n" +
+	"\vModuleState\x12\x18\n" +
+	"\arunning\x18\x01 \x01(\bR\arunning\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"`\n" +
 	"\fWatchRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x12\x1e\n" +
 	"\n" +
 	"conditions\x18\x03 \x03(\tR\n" +
-	"conditions\"\xde\x01\n" +
+	"conditions\"\xfe\x01\n" +
 	"\rWatchResponse\x12/\n" +
 	"\acolumns\x18\x01 \x03(\v2\x15.trivet.row.v1.ColumnR\acolumns\x12&\n" +
 	"\x04rows\x18\x02 \x03(\v2\x12.trivet.row.v1.RowR\x04rows\x12\x16\n" +
-	"\x06missed\x18\x03 \x01(\x04R\x06missed\x12\x12\n" +
-	"\x04full\x18\x04 \x01(\x04R\x04full\x12\x16\n" +
-	"\x06broken\x18\x05 \x01(\x04R\x06broken\x120\n" +
-	"\arunning\x18\x06 \x01(\v2\x16.trivet.row.v1.RunningR\arunning\"5\n" +
-	"\aRunning\x12\x10\n" +
-	"\x03yes\x18\x01 \x01(\bR\x03yes\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\";\n" +
+	"\x06missed\x18\x03 \x01(\x04R\x06missed\x12%\n" +
+	"\x0eevents_dropped\x18\x04 \x01(\x04R\reventsDropped\x12#\n" +
+	"\revents_failed\x18\x05 \x01(\x04R\feventsFailed\x120\n" +
+	"\x05state\x18\x06 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\";\n" +
 	"\fQueryRequest\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\tR\x03sql\x12\x19\n" +
-	"\bmax_rows\x18\x02 \x01(\rR\amaxRows\"\xa4\x01\n" +
+	"\bmax_rows\x18\x02 \x01(\rR\amaxRows\"\xae\x01\n" +
 	"\rQueryResponse\x12/\n" +
 	"\acolumns\x18\x01 \x03(\v2\x15.trivet.row.v1.ColumnR\acolumns\x12&\n" +
-	"\x04rows\x18\x02 \x03(\v2\x12.trivet.row.v1.RowR\x04rows\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\x12&\n" +
+	"\x04rows\x18\x02 \x03(\v2\x12.trivet.row.v1.RowR\x04rows\x12\x1c\n" +
+	"\ttruncated\x18\x03 \x01(\bR\ttruncated\x12&\n" +
 	"\x04gaps\x18\x04 \x03(\v2\x12.trivet.row.v1.GapR\x04gaps\"_\n" +
 	"\x03Gap\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x12\n" +
@@ -921,16 +948,16 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x05after\x18\x03 \x01(\x03R\x05after\x12\x16\n" +
 	"\x06before\x18\x04 \x01(\x03R\x06before\"'\n" +
 	"\rStatusRequest\x12\x16\n" +
-	"\x06module\x18\x01 \x01(\tR\x06module\"\xe6\x01\n" +
+	"\x06module\x18\x01 \x01(\tR\x06module\"\xbc\x02\n" +
 	"\x0eStatusResponse\x120\n" +
-	"\arunning\x18\x01 \x01(\v2\x16.trivet.row.v1.RunningR\arunning\x12\x1a\n" +
-	"\bproduced\x18\x02 \x01(\x04R\bproduced\x12\x12\n" +
-	"\x04used\x18\x03 \x01(\x04R\x04used\x12\x12\n" +
-	"\x04full\x18\x04 \x01(\x04R\x04full\x12\x16\n" +
-	"\x06broken\x18\x05 \x01(\x04R\x06broken\x12\x12\n" +
-	"\x04rows\x18\x06 \x01(\x04R\x04rows\x12\x18\n" +
-	"\awritten\x18\a \x01(\x04R\awritten\x12\x18\n" +
-	"\adropped\x18\b \x01(\x04R\adroppedB\"Z trivet/proto/trivet/row/v1;rowv1b\x06proto3"
+	"\x05state\x18\x01 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\x12'\n" +
+	"\x0fevents_produced\x18\x02 \x01(\x04R\x0eeventsProduced\x12)\n" +
+	"\x10events_processed\x18\x03 \x01(\x04R\x0feventsProcessed\x12%\n" +
+	"\x0eevents_dropped\x18\x04 \x01(\x04R\reventsDropped\x12#\n" +
+	"\revents_failed\x18\x05 \x01(\x04R\feventsFailed\x12\x12\n" +
+	"\x04rows\x18\x06 \x01(\x04R\x04rows\x12!\n" +
+	"\frows_written\x18\a \x01(\x04R\vrowsWritten\x12!\n" +
+	"\frows_dropped\x18\b \x01(\x04R\vrowsDroppedB\"Z trivet/proto/trivet/row/v1;rowv1b\x06proto3"
 
 var (
 	file_trivet_row_v1_row_proto_rawDescOnce sync.Once
@@ -949,9 +976,9 @@ var file_trivet_row_v1_row_proto_goTypes = []any{
 	(*Column)(nil),         // 0: trivet.row.v1.Column
 	(*Row)(nil),            // 1: trivet.row.v1.Row
 	(*Value)(nil),          // 2: trivet.row.v1.Value
-	(*WatchRequest)(nil),   // 3: trivet.row.v1.WatchRequest
-	(*WatchResponse)(nil),  // 4: trivet.row.v1.WatchResponse
-	(*Running)(nil),        // 5: trivet.row.v1.Running
+	(*ModuleState)(nil),    // 3: trivet.row.v1.ModuleState
+	(*WatchRequest)(nil),   // 4: trivet.row.v1.WatchRequest
+	(*WatchResponse)(nil),  // 5: trivet.row.v1.WatchResponse
 	(*QueryRequest)(nil),   // 6: trivet.row.v1.QueryRequest
 	(*QueryResponse)(nil),  // 7: trivet.row.v1.QueryResponse
 	(*Gap)(nil),            // 8: trivet.row.v1.Gap
@@ -962,11 +989,11 @@ var file_trivet_row_v1_row_proto_depIdxs = []int32{
 	2, // 0: trivet.row.v1.Row.values:type_name -> trivet.row.v1.Value
 	0, // 1: trivet.row.v1.WatchResponse.columns:type_name -> trivet.row.v1.Column
 	1, // 2: trivet.row.v1.WatchResponse.rows:type_name -> trivet.row.v1.Row
-	5, // 3: trivet.row.v1.WatchResponse.running:type_name -> trivet.row.v1.Running
+	3, // 3: trivet.row.v1.WatchResponse.state:type_name -> trivet.row.v1.ModuleState
 	0, // 4: trivet.row.v1.QueryResponse.columns:type_name -> trivet.row.v1.Column
 	1, // 5: trivet.row.v1.QueryResponse.rows:type_name -> trivet.row.v1.Row
 	8, // 6: trivet.row.v1.QueryResponse.gaps:type_name -> trivet.row.v1.Gap
-	5, // 7: trivet.row.v1.StatusResponse.running:type_name -> trivet.row.v1.Running
+	3, // 7: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
 	8, // [8:8] is the sub-list for method output_type
 	8, // [8:8] is the sub-list for method input_type
 	8, // [8:8] is the sub-list for extension type_name
@@ -983,7 +1010,7 @@ func file_trivet_row_v1_row_proto_init() {
 		(*Value_Unsigned)(nil),
 		(*Value_Signed)(nil),
 		(*Value_Number)(nil),
-		(*Value_Truth)(nil),
+		(*Value_Boolean)(nil),
 		(*Value_Text)(nil),
 		(*Value_Raw)(nil),
 		(*Value_Time)(nil),

@@ -142,7 +142,7 @@ func (q *rowQuery) queryNode(ctx context.Context, node string, api rowsvc.RowsCl
 			row[nodeColumn.Name] = node
 			r.rows = append(r.rows, row)
 		}
-		r.more = r.more || m.GetMore()
+		r.more = r.more || m.GetTruncated()
 		r.gaps = append(r.gaps, m.GetGaps()...)
 	}
 }

@@ -23,6 +23,7 @@ import (
 	"trivet/internal/render"
 	"trivet/node/module/deploy"
 	"trivet/node/module/rowapi"
+	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/wait"
@@ -31,7 +32,7 @@ import (
 // rowNode is a node that serves module rows through the fake manager.
 type rowNode struct {
 	t    *testing.T
-	rows *sqlite.Store
+	rows *sink.Router
 	runs rowapi.Runs
 	stop func()
 }
@@ -46,9 +47,11 @@ func addRowNode(fx *clitest.Fixture, name string) *rowNode {
 		fx.T.Fatal(err)
 	}
 	n := &rowNode{t: fx.T}
-	if n.rows, err = sqlite.Open(filepath.Join(fx.T.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)}); err != nil {
+	store, err := sqlite.Open(filepath.Join(fx.T.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
 		fx.T.Fatal(err)
 	}
+	n.rows = sink.NewRouter(map[string]sink.Sink{sqlite.Name: store}, slog.New(slog.DiscardHandler))
 	fx.Manager.Change(func() {
 		fx.Manager.Nodes = slices.DeleteFunc(fx.Manager.Nodes, func(n *operatorv1.Node) bool { return n.GetName() == name })
 	})
@@ -56,7 +59,7 @@ func addRowNode(fx *clitest.Fixture, name string) *rowNode {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- rowapi.New(rowapi.Config{Rows: n.rows, Runs: &n.runs, Logger: slog.New(slog.DiscardHandler)}).Serve(ctx, ln, certs)
+		ended <- rowapi.New(rowapi.Config{Router: n.rows, Store: store, Runs: &n.runs, Logger: slog.New(slog.DiscardHandler)}).Serve(ctx, ln, certs)
 	}()
 	stopped := false
 	n.stop = func() {
@@ -65,7 +68,8 @@ func addRowNode(fx *clitest.Fixture, name string) *rowNode {
 		}
 		stopped = true
 		cancel()
-		if err := errors.Join(<-ended, n.rows.Close()); err != nil {
+		n.rows.Close()
+		if err := errors.Join(<-ended, store.Close()); err != nil {
 			fx.T.Error(err)
 		}
 	}
@@ -79,7 +83,7 @@ type idle struct{ deploy.Running }
 func (idle) Done() <-chan struct{} { return nil }
 
 // start registers a running module with the given columns and returns its table.
-func (n *rowNode) start(columns ...string) *sqlite.Table {
+func (n *rowNode) start(columns ...string) *sink.Table {
 	m := &modbundle.Manifest{Name: "exits"}
 	for _, c := range columns {
 		m.Columns = append(m.Columns, modbundle.Column{Name: c, Type: "u64"})
@@ -88,7 +92,7 @@ func (n *rowNode) start(columns ...string) *sqlite.Table {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	return n.rows.Table(m, nil)
+	return n.rows.Table(sink.NewSchema(m, nil))
 }
 
 func numbers(all ...uint64) (row []byte) {
@@ -112,7 +116,7 @@ func TestModuleWatchFollowsAllNodes(t *testing.T) {
 	}
 	// appendUntilSeen repeats a row until it is printed, since the watch misses rows
 	// appended before it connects.
-	appendUntilSeen := func(table *sqlite.Table, row []byte, want string) {
+	appendUntilSeen := func(table *sink.Table, row []byte, want string) {
 		t.Helper()
 		for {
 			table.Append(row)
@@ -163,7 +167,7 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 		if name == "b" {
 			table.Append(make([]byte, 16<<20)) // overflows the queue
 		}
-		wait.Until(t, "rows are written", func() bool { return n.rows.Stats()["exits"].Written > 0 })
+		wait.Until(t, "rows are written", func() bool { return n.rows.Stats(sqlite.Name, "exits").Written > 0 })
 	}
 	fx.Manager.AddNode("closed", false)
 	fx.Manager.Change(func() { fx.Manager.Nodes = append(fx.Manager.Nodes, &operatorv1.Node{Name: "other", Connected: true}) }) // runs no modules

@@ -117,7 +117,7 @@ func fetchCounters(ctx context.Context, a *cli.App, r *rows.Reader, module strin
 		mu.Lock()
 		defer mu.Unlock()
 		instances[slices.Index(r.Nodes, node)].Counts = &moduleCountsView{
-			s.GetProduced(), s.GetUsed(), s.GetFull(), s.GetBroken(), s.GetRows(), s.GetWritten(), s.GetDropped(),
+			s.GetEventsProduced(), s.GetEventsProcessed(), s.GetEventsDropped(), s.GetEventsFailed(), s.GetRows(), s.GetRowsWritten(), s.GetRowsDropped(),
 		}
 		return nil
 	})

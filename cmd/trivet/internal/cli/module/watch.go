@@ -127,14 +127,14 @@ func (w *rowWatch) handleEvent(e rows.Event) error {
 	if e.Joined {
 		note("node %s connected", e.Node)
 	}
-	w.observed = w.observed || e.Response.GetRunning().GetYes()
-	if r := e.Response.GetRunning(); r != nil && r.GetYes() == w.idle[e.Node] {
-		w.idle[e.Node] = !r.GetYes()
+	w.observed = w.observed || e.Response.GetState().GetRunning()
+	if r := e.Response.GetState(); r != nil && r.GetRunning() == w.idle[e.Node] {
+		w.idle[e.Node] = !r.GetRunning()
 		switch {
-		case r.GetYes():
+		case r.GetRunning():
 			note("module %s started on node %s", w.module, e.Node)
-		case r.GetMessage() != "":
-			note("module %s is not running on node %s: %s", w.module, e.Node, r.GetMessage())
+		case r.GetError() != "":
+			note("module %s is not running on node %s: %s", w.module, e.Node, r.GetError())
 		default:
 			note("module %s is not running on node %s", w.module, e.Node)
 		}
@@ -158,10 +158,10 @@ func (w *rowWatch) handleEvent(e rows.Event) error {
 	if n := e.Response.GetMissed(); n > 0 {
 		note("Warning: %d rows dropped on node %s: client too slow", n, e.Node)
 	}
-	if n := e.Response.GetFull(); n > 0 {
+	if n := e.Response.GetEventsDropped(); n > 0 {
 		note("Warning: %d events dropped on node %s: buffer full", n, e.Node)
 	}
-	if n := e.Response.GetBroken(); n > 0 {
+	if n := e.Response.GetEventsFailed(); n > 0 {
 		note("Warning: %d events lost on node %s: the module failed to process them", n, e.Node)
 	}
 	return nil

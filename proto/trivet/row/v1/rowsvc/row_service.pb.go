@@ -4,7 +4,7 @@
 // 	protoc        v3.21.12
 // source: trivet/row/v1/rowsvc/row_service.proto
 
-// The service of trivet.row.v1; its messages are in row.proto.
+// The Rows service. Its messages are defined in row.proto.
 
 package rowsvc
 

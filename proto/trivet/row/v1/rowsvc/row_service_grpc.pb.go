@@ -4,7 +4,7 @@
 // - protoc             v3.21.12
 // source: trivet/row/v1/rowsvc/row_service.proto
 
-// The service of trivet.row.v1; its messages are in row.proto.
+// The Rows service. Its messages are defined in row.proto.
 
 package rowsvc
 
@@ -31,13 +31,20 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Rows is served by nodes that run modules, to people who come through the relays.
+// Rows provides the output of one node's modules. Clients reach it through a
+// server's relay and need the operator or debug role.
 type RowsClient interface {
-	// Watch sends the rows of a module as they are made, whether it runs already or not.
+	// Watch streams a module's rows as they are produced. The module need not be
+	// running yet; the first response is immediate and reports its state. Watch fails
+	// with INVALID_ARGUMENT for a bad filter or column, and with RESOURCE_EXHAUSTED
+	// if 32 watches are active.
 	Watch(ctx context.Context, in *v1.WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchResponse], error)
-	// Query reads the rows that the node has kept.
+	// Query runs a read-only SQL statement over the stored rows. It fails with
+	// INVALID_ARGUMENT for invalid SQL, with DEADLINE_EXCEEDED after 20 seconds, and
+	// with RESOURCE_EXHAUSTED if it exceeds a size limit or 4 queries are active.
 	Query(ctx context.Context, in *v1.QueryRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.QueryResponse], error)
-	// Status counts events and rows of a module.
+	// Status returns a module's state and counters. An unknown module is reported as
+	// not running, with zero counters.
 	Status(ctx context.Context, in *v1.StatusRequest, opts ...grpc.CallOption) (*v1.StatusResponse, error)
 }
 
@@ -101,13 +108,20 @@ func (c *rowsClient) Status(ctx context.Context, in *v1.StatusRequest, opts ...g
 // All implementations must embed UnimplementedRowsServer
 // for forward compatibility.
 //
-// Rows is served by nodes that run modules, to people who come through the relays.
+// Rows provides the output of one node's modules. Clients reach it through a
+// server's relay and need the operator or debug role.
 type RowsServer interface {
-	// Watch sends the rows of a module as they are made, whether it runs already or not.
+	// Watch streams a module's rows as they are produced. The module need not be
+	// running yet; the first response is immediate and reports its state. Watch fails
+	// with INVALID_ARGUMENT for a bad filter or column, and with RESOURCE_EXHAUSTED
+	// if 32 watches are active.
 	Watch(*v1.WatchRequest, grpc.ServerStreamingServer[v1.WatchResponse]) error
-	// Query reads the rows that the node has kept.
+	// Query runs a read-only SQL statement over the stored rows. It fails with
+	// INVALID_ARGUMENT for invalid SQL, with DEADLINE_EXCEEDED after 20 seconds, and
+	// with RESOURCE_EXHAUSTED if it exceeds a size limit or 4 queries are active.
 	Query(*v1.QueryRequest, grpc.ServerStreamingServer[v1.QueryResponse]) error
-	// Status counts events and rows of a module.
+	// Status returns a module's state and counters. An unknown module is reported as
+	// not running, with zero counters.
 	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
 	mustEmbedUnimplementedRowsServer()
 }
