@@ -16,7 +16,6 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"trivet/internal/bpftest"
 	"trivet/internal/modbundle"
 	"trivet/modules"
 	"trivet/node/module/deploy"
@@ -25,6 +24,7 @@ import (
 	"trivet/node/module/sink/sqlite"
 	"trivet/node/module/worker"
 	"trivet/proto/tricorder/deployer"
+	"trivet/test/bpftest"
 	"trivet/test/harness"
 	"trivet/test/wait"
 )

@@ -15,11 +15,11 @@ import (
 	"sync"
 	"testing"
 
-	"trivet/internal/bpftest"
 	"trivet/internal/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/deploytest"
 	"trivet/proto/tricorder/deployer"
+	"trivet/test/bpftest"
 	"trivet/test/wait"
 )
 

@@ -17,12 +17,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"go.uber.org/goleak"
 
-	"trivet/internal/bpftest"
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
 	"trivet/modules"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
+	"trivet/test/bpftest"
 )
 
 // These arguments make the test binary act as a worker. With lowCPUArg, it has one
