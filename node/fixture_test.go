@@ -31,6 +31,8 @@ import (
 	"trivet/node"
 	"trivet/node/internal/cgrouptest"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/nftables"
+	"trivet/node/traffic/steal/sklookup"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/fakemanager"
@@ -212,7 +214,7 @@ func greetingApp(t *testing.T, pod *netnstest.Namespace) {
 // newPodFixtureWith is like newPodFixture with the given backend and application.
 func newPodFixtureWith(t *testing.T, backend string, app func(*testing.T, *netnstest.Namespace)) *fixture {
 	t.Helper()
-	err := map[string]func() error{steal.NameSkLookup: steal.Probe, steal.NameNFTables: steal.ProbeRedirect}[backend]()
+	err := map[string]func() error{steal.NameSkLookup: sklookup.Probe, steal.NameNFTables: nftables.Probe}[backend]()
 	if errors.Is(err, errors.ErrUnsupported) {
 		t.Skip(err)
 	}

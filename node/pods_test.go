@@ -13,6 +13,7 @@ import (
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -62,7 +63,7 @@ func TestReattachAfterNamespaceIsReplaced(t *testing.T) {
 // newContainerFixture returns a fixture whose pod is discovered through containerd.
 func newContainerFixture(t *testing.T) (*fixture, *containerdtest.Container, *netnstest.Namespace) {
 	t.Helper()
-	err := steal.Probe()
+	err := sklookup.Probe()
 	if errors.Is(err, errors.ErrUnsupported) {
 		t.Skip(err)
 	}

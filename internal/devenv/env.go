@@ -22,6 +22,7 @@ import (
 	"trivet/node"
 	"trivet/node/debug"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
 )
 
 const (
@@ -292,7 +293,7 @@ func (e *Env) NodeMetric(ctx context.Context, name string) (float64, error) {
 // startSample writes the workloads file and starts the sample, in its own network
 // namespace if possible.
 func (e *Env) startSample(ctx context.Context) error {
-	if err := steal.Probe(); err != nil {
+	if err := sklookup.Probe(); err != nil {
 		e.StealReason = err.Error()
 	} else if e.net, err = newNetwork(e.Dir); err != nil {
 		return err

@@ -12,6 +12,8 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/nftables"
+	"trivet/node/traffic/steal/sklookup"
 )
 
 // StealAuto selects the best supported steal backend.
@@ -34,8 +36,8 @@ func chooseBackend(mode string) (backend, reason string, err error) {
 		backend, hint string
 		probe         func() error
 	}{
-		{steal.NameSkLookup, "run as root on Linux 5.9 or newer", steal.Probe},
-		{steal.NameNFTables, "run as root on a kernel with nftables redirect support", steal.ProbeRedirect},
+		{steal.NameSkLookup, "run as root on Linux 5.9 or newer", sklookup.Probe},
+		{steal.NameNFTables, "run as root on a kernel with nftables redirect support", nftables.Probe},
 	}
 	var reasons []error
 	for _, p := range probes {
@@ -80,7 +82,7 @@ func tablePrefix(stateDir string) string {
 // removeStaleTables deletes tables left by a crash. They no longer redirect
 // anything, so a failure is not fatal.
 func removeStaleTables(ctx context.Context, tables string, logger *slog.Logger) {
-	switch n, err := steal.SweepRedirects(ctx, tables); {
+	switch n, err := nftables.Sweep(ctx, tables); {
 	case errors.Is(err, errors.ErrUnsupported), errors.Is(err, fs.ErrPermission):
 		// An earlier run could not have created tables either.
 	case err != nil:

@@ -12,12 +12,14 @@ import (
 
 	"trivet/node/ipc"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/nftables"
+	"trivet/node/traffic/steal/sklookup"
 )
 
 // podSet holds the attachments of all pods.
 type podSet struct {
 	// beat is the shared heartbeat map. It is nil unless sk_lookup is in use.
-	beat *steal.Beat
+	beat *sklookup.Beat
 	// tablePrefix is empty unless nftables is in use.
 	tablePrefix string
 
@@ -28,8 +30,8 @@ type podSet struct {
 
 // pod is one pod's attachment. Exactly one field is set.
 type pod struct {
-	skLookup  *steal.Attachment
-	nft       *steal.Redirection
+	skLookup  *sklookup.Attachment
+	nft       *nftables.Attachment
 	listeners map[string]*net.TCPListener
 }
 
@@ -84,7 +86,7 @@ func (p *podSet) attachSkLookup(r ipc.AttachRequest) ([]*os.File, error) {
 				return nil, err
 			}
 		}
-		a, err := steal.Attach(ns, p.beat, steal.Options{AllowHost: r.Net.Host})
+		a, err := sklookup.Attach(ns, p.beat, steal.Options{AllowHost: r.Net.Host})
 		if err != nil {
 			return nil, err
 		}
@@ -111,7 +113,7 @@ func (p *podSet) attachNFTables(r ipc.AttachRequest) (ipc.Attached, []*os.File, 
 		}
 		// Pods can share a namespace, so each gets its own table.
 		table := fmt.Sprintf("%s%08x", p.tablePrefix, crc32.ChecksumIEEE([]byte(r.UID)))
-		a, err := steal.Redirect(ns, table, steal.Options{AllowHost: r.Net.Host})
+		a, err := nftables.Attach(ns, table, steal.Options{AllowHost: r.Net.Host})
 		if err != nil {
 			return ipc.Attached{}, nil, err
 		}

@@ -8,7 +8,8 @@ import (
 	"time"
 
 	"trivet/node/ipc"
-	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/nftables"
+	"trivet/node/traffic/steal/sklookup"
 )
 
 // StateVersion is the format version of State. An in-place upgrade requires the
@@ -192,7 +193,7 @@ func Restore(cfg Config, state State, list []*os.File) (*Supervisor, error) {
 		if err != nil {
 			return nil, err
 		}
-		if s.pods.beat, err = steal.AdoptBeat(f); err != nil {
+		if s.pods.beat, err = sklookup.AdoptBeat(f); err != nil {
 			return nil, err
 		}
 	}
@@ -253,7 +254,7 @@ func (p fileList) takePod(state PodState) (*pod, error) {
 		if err != nil {
 			return nil, err
 		}
-		r, err := steal.ResumeRedirect(list, state.Table)
+		r, err := nftables.Resume(list, state.Table)
 		return &pod{nft: r}, err
 	}
 	if len(state.SkLookup) > 0 {
@@ -261,11 +262,11 @@ func (p fileList) takePod(state PodState) (*pod, error) {
 		if err != nil {
 			return nil, err
 		}
-		set, err := steal.HandoverFrom(list)
+		set, err := sklookup.HandoverFrom(list)
 		if err != nil {
 			return nil, err
 		}
-		a, err := steal.Resume(set)
+		a, err := sklookup.Resume(set)
 		return &pod{skLookup: a}, err
 	}
 	out := &pod{listeners: map[string]*net.TCPListener{}}

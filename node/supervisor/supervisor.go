@@ -14,6 +14,7 @@ import (
 
 	"trivet/node/ipc"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
 )
 
 // queryTimeout bounds a request to one child, so that a hung child does not hide
@@ -56,7 +57,7 @@ type Supervisor struct {
 func New(cfg Config, backend Backend) (*Supervisor, error) {
 	s := newSupervisor(cfg, backend, uuid.NewString())
 	if backend.Name == steal.NameSkLookup {
-		beat, err := steal.NewBeat()
+		beat, err := sklookup.NewBeat()
 		if err != nil {
 			return nil, err
 		}

@@ -26,6 +26,7 @@ import (
 	"trivet/node/ipc"
 	"trivet/node/supervisor"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
 	"trivet/test/wait"
 )
@@ -58,7 +59,7 @@ func runFakeChild(role string) error {
 	}
 	shared := client.Heartbeat
 	if beatFile != nil {
-		m, err := steal.AdoptBeat(beatFile)
+		m, err := sklookup.AdoptBeat(beatFile)
 		if err != nil {
 			return err
 		}
@@ -327,7 +328,7 @@ func TestInvalidAttachRequests(t *testing.T) {
 
 func TestSharedHeartbeatTimeout(t *testing.T) {
 	t.Parallel()
-	err := steal.Probe()
+	err := sklookup.Probe()
 	if errors.Is(err, errors.ErrUnsupported) {
 		t.Skip(err)
 	}
@@ -350,7 +351,7 @@ func TestRetiredProcessKeepsRunning(t *testing.T) {
 	for name, backend := range map[string]string{"heartbeat map": steal.NameSkLookup, "heartbeat messages": steal.NameProxy} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if err := steal.Probe(); backend == steal.NameSkLookup && errors.Is(err, errors.ErrUnsupported) {
+			if err := sklookup.Probe(); backend == steal.NameSkLookup && errors.Is(err, errors.ErrUnsupported) {
 				t.Skip(err)
 			}
 			r := start(t, func(c *options) { c.backend = backend }, "beat")

@@ -11,6 +11,9 @@ import (
 
 	"trivet/node/ipc"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/nftables"
+	"trivet/node/traffic/steal/proxy"
+	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
 )
 
@@ -107,19 +110,19 @@ func proxyPorts(pod *workload.Pod) []workload.Port {
 func (a *podAttacher) openBackend(attached ipc.Attached, pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
 	name := attached.Backend
 	if name == steal.NameNFTables {
-		r, err := steal.AdoptRedirect(files, attached.Table)
+		r, err := nftables.Adopt(files, attached.Table)
 		if err != nil {
 			return nil, err
 		}
 		return a.track(r)
 	}
 	if name == steal.NameSkLookup {
-		set, err := steal.FilesFrom(files)
+		set, err := sklookup.FilesFrom(files)
 		if err != nil {
 			closeFiles(files)
 			return nil, err
 		}
-		w, err := steal.Adopt(set)
+		w, err := sklookup.Adopt(set)
 		if err != nil {
 			return nil, err
 		}
@@ -134,7 +137,7 @@ func (a *podAttacher) openBackend(attached ipc.Attached, pod *workload.Pod, prox
 }
 
 func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
-	cfg := steal.ProxyConfig{DeferAccept: a.successor} // arm ports before accepting
+	cfg := proxy.Config{DeferAccept: a.successor} // arm ports before accepting
 	fail := func(err error) (steal.Backend, error) {
 		for _, r := range cfg.Routes {
 			r.Listener.Close()
@@ -151,11 +154,11 @@ func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, file
 			ln.Close()
 			return fail(errors.New("descriptor is not a TCP listener"))
 		}
-		cfg.Routes = append(cfg.Routes, steal.Route{
+		cfg.Routes = append(cfg.Routes, proxy.Route{
 			Listener: tcp, Original: netip.AddrPortFrom(pod.IP, proxied[i].Number), App: proxied[i].App,
 		})
 	}
-	p, err := steal.NewProxy(cfg)
+	p, err := proxy.New(cfg)
 	if err != nil {
 		return fail(err)
 	}

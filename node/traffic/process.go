@@ -22,7 +22,7 @@ import (
 	"trivet/node/ipc"
 	"trivet/node/relayclient"
 	"trivet/node/traffic/native"
-	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
 	"trivet/node/workload/containerd"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -71,7 +71,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 
 	s := newSupervisorLink(cfg.Supervisor, welcome)
 	if cfg.HeartbeatMap != nil {
-		beat, err := steal.AdoptBeat(cfg.HeartbeatMap)
+		beat, err := sklookup.AdoptBeat(cfg.HeartbeatMap)
 		if err != nil {
 			return err
 		}

@@ -13,7 +13,7 @@ import (
 
 	"trivet/node/ipc"
 	"trivet/node/traffic/native"
-	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
 	"trivet/tunnel/carrier"
 )
 
@@ -24,7 +24,7 @@ const ipcTimeout = 3 * time.Second
 type supervisorLink struct {
 	client *ipc.Client
 	// beatMap is nil without sk_lookup. Only the active process writes it.
-	beatMap *steal.Beat
+	beatMap *sklookup.Beat
 	active  atomic.Bool
 	// activated and retire back the channels of Handover.
 	activated, retire chan struct{}

@@ -22,6 +22,7 @@ import (
 	"trivet/node/ipc"
 	"trivet/node/traffic"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/proxy"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/fakemanager"
@@ -42,7 +43,7 @@ type fixture struct {
 
 	mu       sync.Mutex
 	changed  chan struct{} // closed at any change
-	proxies  map[string]*steal.Proxy
+	proxies  map[string]*proxy.Backend
 	detached []string
 	status   ipc.Status
 	beats    int
@@ -59,7 +60,7 @@ func start(t *testing.T, drain time.Duration, attached ...string) *fixture {
 	t.Helper()
 	r := &fixture{
 		t: t, manager: fakemanager.New(t, 1), dir: t.TempDir(), proxied: map[string]*net.TCPListener{},
-		changed: make(chan struct{}), proxies: map[string]*steal.Proxy{},
+		changed: make(chan struct{}), proxies: map[string]*proxy.Backend{},
 	}
 	r.app = startGreeter(t, "app")
 	for _, uid := range []string{"u0", "u1"} {
@@ -161,7 +162,7 @@ func (r *fixture) attach(_ context.Context, pod *workload.Pod) (steal.Backend, e
 	if err != nil {
 		return nil, err
 	}
-	p, err := steal.NewProxy(steal.ProxyConfig{Routes: []steal.Route{{
+	p, err := proxy.New(proxy.Config{Routes: []proxy.Route{{
 		Listener: ln.(*net.TCPListener), Original: netip.AddrPortFrom(pod.IP, 8080), App: netip.MustParseAddrPort(r.app),
 	}}})
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
 )
 
 // A Tool is an external command and the Debian package that provides it.
@@ -50,7 +51,7 @@ func (tool Tool) Path(t testing.TB) string {
 func Require(t testing.TB, tools ...Tool) {
 	t.Helper()
 	var unsupported *steal.UnsupportedError
-	switch err := steal.Probe(); {
+	switch err := sklookup.Probe(); {
 	case err == nil:
 	case errors.As(err, &unsupported):
 		t.Skipf("SKIP reason: %v", unsupported)

@@ -21,6 +21,7 @@ import (
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/proxy"
 	"trivet/node/workload"
 	"trivet/test/fakemanager"
 	"trivet/test/wait"
@@ -105,9 +106,9 @@ func (r *fixture) proxyAttacher(app string) attachFunc {
 	r.proxyAddr = ln.Addr().String()
 	r.pod.Containers[0].Ports[0].Listen = netip.MustParseAddrPort(r.proxyAddr)
 	return func(context.Context, *workload.Pod) (steal.Backend, error) {
-		p, err := steal.NewProxy(steal.ProxyConfig{
+		p, err := proxy.New(proxy.Config{
 			StaleAfter: time.Hour,
-			Routes: []steal.Route{{
+			Routes: []proxy.Route{{
 				Listener: ln.(*net.TCPListener), Original: netip.AddrPortFrom(r.pod.IP, 8080),
 				App: netip.MustParseAddrPort(app),
 			}},

@@ -17,6 +17,7 @@ import (
 	"trivet/internal/netns/netnstest"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
 	"trivet/test/fakemanager"
@@ -40,7 +41,7 @@ type udpFixture struct {
 func newUDPFixture(t *testing.T, forwarder forward.Config) *udpFixture {
 	t.Helper()
 	var unsupported *steal.UnsupportedError
-	if err := steal.Probe(); errors.As(err, &unsupported) {
+	if err := sklookup.Probe(); errors.As(err, &unsupported) {
 		t.Skip(err)
 	} else if err != nil {
 		t.Fatal(err)
@@ -48,12 +49,12 @@ func newUDPFixture(t *testing.T, forwarder forward.Config) *udpFixture {
 	r := &udpFixture{downstream: netnstest.New(t), ns: netnstest.New(t)}
 	_, end := netnstest.Connect(t, r.downstream, r.ns)
 	r.addr = end.V4
-	beat, err := steal.NewBeat()
+	beat, err := sklookup.NewBeat()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { beat.Close() })
-	att, err := steal.Attach(r.ns.NS, beat, steal.Options{StaleAfter: time.Hour})
+	att, err := sklookup.Attach(r.ns.NS, beat, steal.Options{StaleAfter: time.Hour})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +65,7 @@ func newUDPFixture(t *testing.T, forwarder forward.Config) *udpFixture {
 			if err != nil {
 				return nil, err
 			}
-			w, err := steal.Adopt(files)
+			w, err := sklookup.Adopt(files)
 			if err != nil {
 				return nil, err
 			}

@@ -3,9 +3,6 @@ package steal
 import (
 	"errors"
 	"fmt"
-
-	"github.com/cilium/ebpf"
-	"golang.org/x/sys/unix"
 )
 
 var (
@@ -41,19 +38,3 @@ func (e *UnsupportedError) Unwrap() error { return e.Err }
 
 // Is reports whether target is errors.UnsupportedError.
 func (e *UnsupportedError) Is(target error) bool { return target == errors.ErrUnsupported }
-
-// WrapUnsupported returns a *steal.UnsupportedError if err indicates a missing
-// feature or privilege. Other errors, such as a verifier rejection, are returned
-// unchanged.
-func WrapUnsupported(feature string, err error) error {
-	var typed *UnsupportedError
-	if err == nil || errors.As(err, &typed) {
-		return err
-	}
-	for _, missing := range []error{ebpf.ErrNotSupported, unix.EPERM, unix.ENOSYS, unix.EOPNOTSUPP} {
-		if errors.Is(err, missing) {
-			return &UnsupportedError{Feature: feature, Err: err}
-		}
-	}
-	return err
-}

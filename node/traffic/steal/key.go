@@ -1,7 +1,6 @@
 package steal
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -12,9 +11,6 @@ import (
 // MaxKeys limits the armed keys of a backend. It matches MAX_KEYS in the sk_lookup
 // program.
 const MaxKeys = 256
-
-// keySize is the size of struct key in the BPF program.
-const keySize = 20
 
 // Protocol is an IP protocol number.
 type Protocol uint8
@@ -34,14 +30,6 @@ func (p Protocol) String() string {
 		return "udp"
 	}
 	return fmt.Sprintf("protocol %d", uint8(p))
-}
-
-// slotOf returns the sockmap index of the socket for p.
-func (p Protocol) slot() uint32 {
-	if p == UDP {
-		return datagramSlot
-	}
-	return listenerSlot
 }
 
 // A Key selects traffic to steal by destination.
@@ -101,44 +89,4 @@ func (k Key) Wildcard() Key {
 		k.Addr = netip.IPv4Unspecified()
 	}
 	return k
-}
-
-// encodeKey returns a canonical key in the layout of the program's struct key.
-func (k Key) encode() []byte {
-	b := make([]byte, keySize)
-	family := byte(unix.AF_INET6)
-	if k.Addr.Is4() {
-		family = unix.AF_INET
-	}
-	copy(b, k.Addr.AsSlice())
-	binary.NativeEndian.PutUint16(b[16:], k.Port)
-	b[18], b[19] = family, byte(k.Protocol)
-	return b
-}
-
-// decodeKey is the inverse of encodeKey.
-func decodeKey(b []byte) (Key, error) {
-	if len(b) != keySize {
-		return Key{}, fmt.Errorf("key has %d bytes, want %d", len(b), keySize)
-	}
-	k := Key{Port: binary.NativeEndian.Uint16(b[16:]), Protocol: Protocol(b[19])}
-	switch b[18] {
-	case unix.AF_INET:
-		k.Addr = netip.AddrFrom4([4]byte(b[:4]))
-	case unix.AF_INET6:
-		k.Addr = netip.AddrFrom16([16]byte(b[:16]))
-	default:
-		return Key{}, fmt.Errorf("key has unknown address family %d", b[18])
-	}
-	return k, nil
-}
-
-// DisarmAll disarms every key of b, including those armed by another process.
-func DisarmAll(b Backend) error {
-	keys, err := b.ArmedKeys()
-	errs := []error{err}
-	for _, k := range keys {
-		errs = append(errs, b.Disarm(k))
-	}
-	return errors.Join(errs...)
 }

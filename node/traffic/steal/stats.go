@@ -1,11 +1,5 @@
 package steal
 
-import (
-	"fmt"
-
-	"github.com/cilium/ebpf"
-)
-
 // Stats holds a backend's cumulative counters. The sk_lookup backend counts socket
 // lookups: one per datagram, and usually one per connection.
 type Stats struct {
@@ -34,24 +28,4 @@ type Stats struct {
 	// Refused counts connections that the proxy reset because of its limit or an
 	// unreachable application.
 	Refused uint64
-}
-
-// kernelStats is struct stats of the BPF program.
-type kernelStats struct {
-	Stolen, Self, Stale, NoListener, AssignError, NotArmed uint64
-}
-
-// kernelStatsSize is the size of struct stats in bytes.
-const kernelStatsSize = 6 * 8
-
-func readStats(m *bpfMap) (Stats, error) {
-	var k kernelStats
-	err := m.with(func(m *ebpf.Map) error { return m.Lookup(uint32(0), &k) })
-	if err != nil {
-		return Stats{}, fmt.Errorf("read steal statistics: %w", err)
-	}
-	return Stats{
-		Stolen: k.Stolen, Self: k.Self, Stale: k.Stale,
-		NoListener: k.NoListener, AssignError: k.AssignError, NotArmed: k.NotArmed,
-	}, nil
 }

@@ -1,0 +1,96 @@
+package steal
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"time"
+
+	"trivet/node/traffic/udp"
+)
+
+// Backend names, as used in the configuration and in status output.
+const (
+	NameSkLookup = "sk_lookup"
+	NameNFTables = "nftables"
+	NameProxy    = "proxy"
+)
+
+// DefaultStaleAfter is the heartbeat age at which new connections go to the
+// application. Heartbeats should be at least four times as frequent.
+const DefaultStaleAfter = 500 * time.Millisecond
+
+// Options configures the attachment of a kernel backend.
+type Options struct {
+	// StaleAfter is the heartbeat age at which sk_lookup stops stealing. Zero means
+	// DefaultStaleAfter.
+	StaleAfter time.Duration
+	// AllowHost permits attaching to the host's network namespace, where a wildcard
+	// key affects every process.
+	AllowHost bool
+}
+
+// A Backend steals the traffic of one pod. It is safe for concurrent use.
+type Backend interface {
+	// Listener returns the listener for stolen connections, whose LocalAddr is their
+	// original destination. Every call returns the same listener.
+	Listener() net.Listener
+	// Arm starts stealing new connections that match the key. It is idempotent.
+	Arm(Key) error
+	// Disarm undoes Arm and is idempotent. Connections stolen earlier may still
+	// arrive on Listener.
+	Disarm(Key) error
+	// ArmedKeys returns the armed keys in any order, including those armed by other
+	// processes.
+	ArmedKeys() ([]Key, error)
+	// DialApp connects to the application that serves dst, preserving the source
+	// address if possible. The connection is never stolen.
+	DialApp(ctx context.Context, dst, source netip.AddrPort) (App, error)
+	// CheckSourceIP returns an error if DialApp could not preserve source addresses
+	// for an application listening at dst.
+	CheckSourceIP(dst netip.AddrPort) error
+	// ExistingConns lists the inbound connections that the application itself has on
+	// port.
+	ExistingConns(port uint16) ([]ExistingConn, error)
+	// Datagrams returns the socket for stolen UDP traffic, or nil if UDP is
+	// unsupported. The backend owns it.
+	Datagrams() Datagrams
+
+	// Name returns one of the Name constants.
+	Name() string
+	// Beat records a heartbeat. While the heartbeat is stale, new connections go to
+	// the application.
+	Beat() error
+	// Stats returns the backend's counters.
+	Stats() (Stats, error)
+	// Yield stops accepting in this process without disarming, so that another
+	// process with the same descriptors can take over. Listener returns the
+	// connections already accepted and then net.ErrClosed.
+	Yield() error
+	// Drain waits, after Yield, until the connections that the backend proxies itself
+	// have closed or ctx is done.
+	Drain(context.Context)
+	// Close releases this process's resources.
+	Close() error
+}
+
+// Datagrams receives a pod's stolen datagrams and sends replies. See udp.Socket.
+type Datagrams interface {
+	udp.Transport
+	// SetReadDeadline sets the deadline for Receive.
+	SetReadDeadline(time.Time) error
+	// DialApp returns a socket connected to the application at dst. Its datagrams
+	// have dst's IP address as their source and are never stolen.
+	DialApp(ctx context.Context, dst netip.AddrPort) (net.Conn, error)
+}
+
+// DisarmAll disarms every key of b, including those armed by another process.
+func DisarmAll(b Backend) error {
+	keys, err := b.ArmedKeys()
+	errs := []error{err}
+	for _, k := range keys {
+		errs = append(errs, b.Disarm(k))
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,61 @@
+package steal
+
+import (
+	"net"
+	"net/netip"
+	"time"
+
+	"trivet/node/traffic/sourceip"
+)
+
+// App is a connection to the application.
+type App struct {
+	Conn net.Conn
+	// SourceErr is nil if the application sees the original source address, and
+	// otherwise gives the reason.
+	SourceErr *sourceip.Error
+}
+
+// An ExistingConn is an inbound connection of the application that was not stolen.
+type ExistingConn struct {
+	From netip.AddrPort
+	// Idle is the time since the last response, or 0 if a request is outstanding.
+	Idle time.Duration
+	// Queued is set if the connection is still in an accept queue, which may be that
+	// of the backend.
+	Queued bool
+	// Reset resets the connection at both ends.
+	Reset func() error
+}
+
+// SourceAddr returns the remote address of c, or the zero value if c is not TCP.
+func SourceAddr(c net.Conn) netip.AddrPort { return addrPort(c.RemoteAddr()) }
+
+// OriginalDst returns the address that the peer of a stolen connection dialed, or
+// the zero value if c is not TCP.
+func OriginalDst(c net.Conn) netip.AddrPort { return addrPort(c.LocalAddr()) }
+
+func addrPort(addr net.Addr) netip.AddrPort {
+	a, ok := addr.(*net.TCPAddr)
+	if !ok {
+		return netip.AddrPort{}
+	}
+	ap := a.AddrPort()
+	// A dual-stack listener reports IPv4 addresses in mapped form.
+	return netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())
+}
+
+// WithOriginalDst wraps c so that its LocalAddr is dst.
+func WithOriginalDst(c *net.TCPConn, dst net.Addr) net.Conn {
+	return &stolenConn{TCPConn: c, local: dst}
+}
+
+// stolenConn overrides LocalAddr. Embedding the TCPConn keeps CloseWrite and
+// splice(2) working.
+type stolenConn struct {
+	*net.TCPConn
+	local net.Addr
+}
+
+// LocalAddr returns the original destination.
+func (c *stolenConn) LocalAddr() net.Addr { return c.local }

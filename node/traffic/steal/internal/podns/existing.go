@@ -1,0 +1,62 @@
+package podns
+
+import (
+	"fmt"
+	"os"
+
+	"github.com/prometheus/procfs"
+
+	"trivet/node/traffic/sockdiag"
+	"trivet/node/traffic/steal"
+)
+
+// ExistingConns implements steal.Backend. Stolen connections have the same
+// addresses as the application's, so they are excluded by socket inode.
+func (p *Pod) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
+	open, err := sockdiag.Connections(p.NS, port)
+	if err != nil || len(open) == 0 {
+		return nil, err
+	}
+	ours, err := ownSockets()
+	if err != nil {
+		return nil, fmt.Errorf("list the node's sockets: %w", err)
+	}
+	var out []steal.ExistingConn
+	for _, s := range open {
+		if !ours[s.Inode] {
+			out = append(out, steal.ExistingConn{
+				From: s.Remote, Idle: s.Idle(), Queued: s.Inode == 0,
+				Reset: func() error { return sockdiag.Destroy(p.NS, s) },
+			})
+		}
+	}
+	return out, nil
+}
+
+// ownSockets returns the socket inodes of this process and its siblings, which
+// include the other traffic processes during an upgrade.
+func ownSockets() (map[uint32]bool, error) {
+	procs, err := procfs.AllProcs()
+	if err != nil {
+		return nil, err
+	}
+	inodes := map[uint32]bool{}
+	parent := os.Getppid()
+	for _, proc := range procs {
+		self := proc.PID == os.Getpid()
+		if stat, err := proc.Stat(); !self && (err != nil || stat.PPID != parent) {
+			continue
+		}
+		targets, err := proc.FileDescriptorTargets()
+		if err != nil && self { // a sibling may have exited
+			return nil, err
+		}
+		for _, target := range targets {
+			var inode uint32
+			if _, err := fmt.Sscanf(target, "socket:[%d]", &inode); err == nil {
+				inodes[inode] = true
+			}
+		}
+	}
+	return inodes, nil
+}

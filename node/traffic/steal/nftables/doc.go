@@ -1,0 +1,12 @@
+// Package nftables implements steal.Backend with NAT redirect rules, for kernels
+// without sk_lookup. It supports only TCP, enables connection tracking in the pod,
+// and needs CAP_NET_ADMIN.
+//
+// Rules outlive the process that created them, so each depends on a lease: a set
+// element that the kernel expires unless a heartbeat renews it. After a crash or
+// hang the rules match nothing, and [Sweep] removes them on the next start.
+//
+// Only SYN packets are matched, in the prerouting hook, so established and
+// pod-local connections are unaffected. Redirected connections outlive their rule
+// but not the table.
+package nftables

@@ -1,0 +1,356 @@
+// Package proxy implements steal.Backend with ordinary listeners in front of the
+// application, for environments where the kernel cannot steer traffic.
+//
+// It supports only TCP and does not preserve source addresses. All traffic passes
+// through the traffic process, so a crash also resets connections that are not
+// intercepted.
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"trivet/node/traffic/sockdiag"
+	"trivet/node/traffic/sourceip"
+	"trivet/node/traffic/steal"
+)
+
+const (
+	// appDialTimeout bounds dialing the application for a passed-through connection.
+	appDialTimeout = 5 * time.Second
+	// acceptRetryDelay is the pause after an Accept error, which usually means that
+	// the process is out of file descriptors.
+	acceptRetryDelay = 50 * time.Millisecond
+)
+
+// Backend accepts every connection on its routes. It steals those that match an
+// armed key and passes the others through to the application.
+type Backend struct {
+	cfg      Config
+	listener *proxyListener
+	dialer   net.Dialer
+	counts   proxyCounts
+	started  time.Time
+	// lastBeat is the time of the last heartbeat in nanoseconds since started, or 0.
+	lastBeat atomic.Int64
+
+	// ctx is canceled by Close.
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+	// accepting tracks the accept loops.
+	accepting      sync.WaitGroup
+	startAccepting func()
+
+	mu     sync.Mutex
+	armed  map[steal.Key]bool      // guarded by mu
+	conns  map[*net.TCPConn]uint16 // guarded by mu; original port of passed-through connections
+	closed bool                    // guarded by mu
+	// connClosed is signaled when an entry leaves conns.
+	connClosed chan struct{}
+}
+
+var _ steal.Backend = (*Backend)(nil)
+
+type proxyCounts struct {
+	stolen, stale, notArmed, overflow, refused atomic.Uint64
+}
+
+// New starts a proxy. On success it takes ownership of the listeners in cfg.
+func New(cfg Config) (*Backend, error) {
+	if err := cfg.validate(); err != nil {
+		return nil, fmt.Errorf("start proxy: %w", err)
+	}
+	cfg = cfg.withDefaults()
+	p := &Backend{
+		cfg:        cfg,
+		started:    time.Now(),
+		armed:      map[steal.Key]bool{},
+		conns:      map[*net.TCPConn]uint16{},
+		connClosed: make(chan struct{}, 1),
+	}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	p.listener = &proxyListener{
+		addr:        cfg.Routes[0].Listener.Addr(),
+		queue:       make(chan proxied, cfg.Queue),
+		done:        make(chan struct{}),
+		passThrough: p.passThrough,
+	}
+	p.startAccepting = sync.OnceFunc(func() {
+		for _, r := range cfg.Routes {
+			p.accepting.Go(func() { p.acceptLoop(r) })
+		}
+	})
+	if !cfg.DeferAccept {
+		p.startAccepting()
+	}
+	return p, nil
+}
+
+// Name implements steal.Backend.
+func (p *Backend) Name() string { return steal.NameProxy }
+
+// Listener implements steal.Backend.
+func (p *Backend) Listener() net.Listener {
+	p.startAccepting()
+	return p.listener
+}
+
+// Arm implements steal.Backend.
+func (p *Backend) Arm(k steal.Key) error {
+	k, err := k.Canonical()
+	if err != nil {
+		return fmt.Errorf("arm: %w", err)
+	}
+	if k.Protocol != steal.TCP {
+		return fmt.Errorf("arm %v: %w", k, steal.ErrOnlyTCP)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.armed[k] && len(p.armed) >= steal.MaxKeys {
+		return fmt.Errorf("arm %v: %w", k, steal.ErrTooManyKeys)
+	}
+	p.armed[k] = true
+	return nil
+}
+
+// Disarm implements steal.Backend.
+func (p *Backend) Disarm(k steal.Key) error {
+	k, err := k.Canonical()
+	if err != nil {
+		return fmt.Errorf("disarm: %w", err)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.armed, k)
+	return nil
+}
+
+// ArmedKeys implements steal.Backend.
+func (p *Backend) ArmedKeys() ([]steal.Key, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Collect(maps.Keys(p.armed)), nil
+}
+
+// DialApp implements steal.Backend. It selects the route by address, or else by
+// port.
+func (p *Backend) DialApp(ctx context.Context, dst, _ netip.AddrPort) (steal.App, error) {
+	conn, err := p.dialRoute(ctx, dst)
+	return steal.App{Conn: conn, SourceErr: errOutsidePod}, err
+}
+
+// errOutsidePod explains why this backend never preserves source addresses.
+var errOutsidePod = &sourceip.Error{Reason: sourceip.ReasonNoNamespace, Err: errors.New("the proxy connects from outside the pod")}
+
+// CheckSourceIP implements steal.Backend.
+func (p *Backend) CheckSourceIP(netip.AddrPort) error { return errOutsidePod }
+
+func (p *Backend) dialRoute(ctx context.Context, dst netip.AddrPort) (net.Conn, error) {
+	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
+	byPort := -1
+	for i, r := range p.cfg.Routes {
+		original := r.original(r.Listener.Addr())
+		if original == dst {
+			return p.dial(ctx, r)
+		}
+		if original.Port() == dst.Port() && byPort < 0 {
+			byPort = i
+		}
+	}
+	if byPort < 0 {
+		return nil, fmt.Errorf("dial application at %v: no route for this port", dst)
+	}
+	return p.dial(ctx, p.cfg.Routes[byPort])
+}
+
+func (p *Backend) dial(ctx context.Context, r Route) (net.Conn, error) {
+	conn, err := p.dialer.DialContext(ctx, "tcp", r.App.String())
+	if err != nil {
+		return nil, fmt.Errorf("dial application: %w", err)
+	}
+	return conn, nil
+}
+
+// Datagrams returns nil: this backend does not support UDP.
+func (p *Backend) Datagrams() steal.Datagrams { return nil }
+
+// Beat implements steal.Backend.
+func (p *Backend) Beat() error {
+	p.lastBeat.Store(max(1, int64(time.Since(p.started))))
+	return nil
+}
+
+// Stats implements steal.Backend.
+func (p *Backend) Stats() (steal.Stats, error) {
+	return steal.Stats{
+		Stolen: p.counts.stolen.Load(), Stale: p.counts.stale.Load(),
+		NotArmed: p.counts.notArmed.Load(), Overflow: p.counts.overflow.Load(),
+		Refused: p.counts.refused.Load(),
+	}, nil
+}
+
+// Yield implements steal.Backend.
+func (p *Backend) Yield() error {
+	err := p.closeRoutes()
+	p.accepting.Wait()
+	p.listener.finish()
+	return err
+}
+
+// Drain implements steal.Backend.
+func (p *Backend) Drain(ctx context.Context) {
+	for {
+		p.mu.Lock()
+		left := len(p.conns)
+		p.mu.Unlock()
+		if left == 0 {
+			return
+		}
+		select {
+		case <-p.connClosed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (p *Backend) closeRoutes() error {
+	var errs []error
+	for _, r := range p.cfg.Routes {
+		if err := r.Listener.Close(); !errors.Is(err, net.ErrClosed) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Close closes the listeners, resets queued and passed-through connections, and
+// waits for all goroutines. Connections already returned by Accept stay open.
+func (p *Backend) Close() error {
+	p.mu.Lock()
+	p.closed = true
+	for c := range p.conns {
+		reset(c)
+	}
+	p.mu.Unlock()
+	p.cancel()
+	err := p.closeRoutes()
+	p.accepting.Wait()
+	p.listener.Close()
+	p.wg.Wait()
+	return err
+}
+
+func (p *Backend) acceptLoop(r Route) {
+	for {
+		conn, err := r.Listener.AcceptTCP()
+		switch {
+		case err == nil:
+			p.dispatch(conn, r)
+		case p.ctx.Err() != nil || errors.Is(err, net.ErrClosed):
+			return
+		default:
+			select {
+			case <-time.After(acceptRetryDelay):
+			case <-p.ctx.Done():
+				return
+			}
+		}
+	}
+}
+
+// dispatch steals conn or passes it through.
+func (p *Backend) dispatch(conn *net.TCPConn, r Route) {
+	dst := r.original(conn.LocalAddr())
+	switch {
+	case !p.isArmed(dst):
+		p.counts.notArmed.Add(1)
+	case !p.isBeating():
+		p.counts.stale.Add(1)
+	case p.listener.offer(proxied{conn, r, dst}):
+		p.counts.stolen.Add(1)
+		return
+	default:
+		p.counts.overflow.Add(1)
+	}
+	p.passThrough(conn, r)
+}
+
+func (p *Backend) isArmed(dst netip.AddrPort) bool {
+	k, err := steal.TCPKey(dst).Canonical()
+	if err != nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.armed[k] || p.armed[k.Wildcard()]
+}
+
+func (p *Backend) isBeating() bool {
+	last := time.Duration(p.lastBeat.Load())
+	return last != 0 && time.Since(p.started)-last <= p.cfg.StaleAfter
+}
+
+// passThrough proxies conn to the application in a new goroutine.
+func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.closed {
+		reset(conn)
+		return
+	}
+	if len(p.conns) >= p.cfg.MaxConns {
+		p.counts.refused.Add(1)
+		reset(conn)
+		return
+	}
+	p.conns[conn] = r.original(conn.LocalAddr()).Port()
+	p.wg.Go(func() {
+		defer func() {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			delete(p.conns, conn)
+			select {
+			case p.connClosed <- struct{}{}:
+			default:
+			}
+		}()
+		ctx, cancel := context.WithTimeout(p.ctx, appDialTimeout)
+		app, err := p.dial(ctx, r)
+		cancel()
+		if err != nil {
+			// A direct connection would have been refused too.
+			p.counts.refused.Add(1)
+			reset(conn)
+			return
+		}
+		splice(conn, app.(*net.TCPConn))
+	})
+}
+
+// ExistingConns implements steal.Backend. It lists the passed-through connections.
+func (p *Backend) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var out []steal.ExistingConn
+	for conn, to := range p.conns {
+		if to != port {
+			continue
+		}
+		idle, err := sockdiag.Idle(conn)
+		if err != nil {
+			continue // closed concurrently
+		}
+		out = append(out, steal.ExistingConn{From: steal.SourceAddr(conn), Idle: idle, Reset: func() error { reset(conn); return nil }})
+	}
+	return out, nil
+}

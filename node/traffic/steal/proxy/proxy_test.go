@@ -1,0 +1,386 @@
+package proxy
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/internal/stealtest"
+	"trivet/test/wait"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// originalAddr is the pod address that the test proxy stands in for.
+var originalAddr = netip.MustParseAddrPort("10.0.0.7:8080")
+
+func listenLoopback(t testing.TB) *net.TCPListener {
+	t.Helper()
+	ln, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), 0)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+	return ln
+}
+
+func addrOf(ln net.Listener) netip.AddrPort { return ln.Addr().(*net.TCPAddr).AddrPort() }
+
+// newProxy starts a proxy with a fresh heartbeat in front of a server named "app",
+// and returns its listen address.
+func newProxy(t *testing.T, change func(*Config)) (*Backend, netip.AddrPort) {
+	t.Helper()
+	app, proxyAddr := listenLoopback(t), listenLoopback(t)
+	stealtest.Serve(t, app, "app")
+	cfg := Config{
+		Routes:     []Route{{Listener: proxyAddr, Original: originalAddr, App: addrOf(app)}},
+		StaleAfter: time.Hour,
+	}
+	if change != nil {
+		change(&cfg)
+	}
+	p, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { p.Close() })
+	if err := p.Beat(); err != nil {
+		t.Fatal(err)
+	}
+	return p, addrOf(proxyAddr)
+}
+
+func dialLoopback(t *testing.T, addr netip.AddrPort) *net.TCPConn {
+	t.Helper()
+	conn, err := net.DialTCP("tcp", nil, net.TCPAddrFromAddrPort(addr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+// tryResponderAt returns the name of the server that responds at proxyAddr.
+func tryResponderAt(proxyAddr netip.AddrPort) (string, error) {
+	conn, err := net.DialTimeout("tcp", proxyAddr.String(), stealtest.Timeout)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	return stealtest.TryReadName(conn, stealtest.Timeout)
+}
+
+func TestProxyStealsArmedKeys(t *testing.T) {
+	p, proxyAddr := newProxy(t, nil)
+	stealtest.Serve(t, p.Listener(), "steal")
+	want := func(name string) {
+		t.Helper()
+		if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != name {
+			t.Errorf("responder = %s, want %s", got, name)
+		}
+	}
+	want("app")
+	kept := dialLoopback(t, proxyAddr)
+	if got := stealtest.ReadName(t, kept); got != "app" {
+		t.Fatalf("unexpected responder %s", got)
+	}
+	for _, k := range []steal.Key{steal.TCPKey(originalAddr), steal.AnyAddress(originalAddr.Port())[0]} {
+		if err := p.Arm(k); err != nil {
+			t.Fatal(err)
+		}
+		want("steal")
+		if keys, err := p.ArmedKeys(); err != nil || len(keys) != 1 || keys[0] != k {
+			t.Errorf("ArmedKeys() = %v, %v; want %v", keys, err, k)
+		}
+		if err := p.Disarm(k); err != nil {
+			t.Fatal(err)
+		}
+		want("app")
+	}
+	if err := p.Arm(steal.TCPKey(netip.AddrPortFrom(originalAddr.Addr().Next(), originalAddr.Port()))); err != nil {
+		t.Fatal(err)
+	}
+	want("app")
+	if got := stealtest.ReadName(t, kept); got != "app" {
+		t.Errorf("established connection: responder = %s, want app", got)
+	}
+	s, err := p.Stats()
+	if err != nil || s.Stolen != 2 || s.NotArmed != 5 {
+		t.Errorf("stats %+v (%v), want 2 stolen and 5 not armed", s, err)
+	}
+}
+
+func TestProxyShowsTheOriginalDestination(t *testing.T) {
+	p, proxyAddr := newProxy(t, nil)
+	if err := p.Arm(steal.TCPKey(originalAddr)); err != nil {
+		t.Fatal(err)
+	}
+	downstream := dialLoopback(t, proxyAddr)
+	conn, err := p.Listener().Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if got := steal.OriginalDst(conn); got != originalAddr {
+		t.Errorf("OriginalDst() = %v, want %v", got, originalAddr)
+	}
+	if conn.RemoteAddr().String() != downstream.LocalAddr().String() {
+		t.Errorf("RemoteAddr() = %v, want %v", conn.RemoteAddr(), downstream.LocalAddr())
+	}
+}
+
+func TestOriginalDefaultsToListenAddress(t *testing.T) {
+	p, proxyAddr := newProxy(t, func(c *Config) { c.Routes[0].Original = netip.AddrPort{} })
+	if err := p.Arm(steal.TCPKey(proxyAddr)); err != nil {
+		t.Fatal(err)
+	}
+	dialLoopback(t, proxyAddr)
+	conn, err := p.Listener().Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if got := steal.OriginalDst(conn); got != proxyAddr {
+		t.Errorf("OriginalDst() = %v, want %v", got, proxyAddr)
+	}
+}
+
+func TestProxyDialsTheApp(t *testing.T) {
+	p, proxyAddr := newProxy(t, nil)
+	if err := p.Arm(steal.TCPKey(originalAddr)); err != nil {
+		t.Fatal(err)
+	}
+	stealtest.Serve(t, p.Listener(), "steal")
+	for _, dst := range []netip.AddrPort{originalAddr, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), originalAddr.Port())} {
+		app, err := p.DialApp(t.Context(), dst, stealtest.Source)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer app.Conn.Close()
+		if got := stealtest.ReadName(t, app.Conn); got != "app" {
+			t.Errorf("%v: unexpected responder %s", dst, got)
+		}
+	}
+	if app, err := p.DialApp(t.Context(), proxyAddr, stealtest.Source); err == nil {
+		app.Conn.Close()
+		t.Error("DialApp succeeded for a port without a route")
+	}
+}
+
+func TestProxyWithoutHeartbeatPassesToTheApp(t *testing.T) {
+	p, proxyAddr := newProxy(t, nil)
+	if err := p.Arm(steal.TCPKey(originalAddr)); err != nil {
+		t.Fatal(err)
+	}
+	stealtest.Serve(t, p.Listener(), "steal")
+	p.lastBeat.Store(0)
+	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
+		t.Errorf("before first heartbeat: responder = %s, want app", got)
+	}
+	if err := p.Beat(); err != nil {
+		t.Fatal(err)
+	}
+	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "steal" {
+		t.Errorf("after heartbeat: responder = %s, want steal", got)
+	}
+	if n := stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Stale }); n != 1 {
+		t.Errorf("%d stale, want 1", n)
+	}
+}
+
+func TestProxyHeartbeatExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := &Backend{cfg: Config{StaleAfter: steal.DefaultStaleAfter}, started: time.Now()}
+		if p.isBeating() {
+			t.Error("heartbeat is fresh before the first Beat")
+		}
+		if err := p.Beat(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(steal.DefaultStaleAfter)
+		if !p.isBeating() {
+			t.Errorf("stale after %v", steal.DefaultStaleAfter)
+		}
+		time.Sleep(time.Millisecond)
+		if p.isBeating() {
+			t.Error("heartbeat is still fresh after StaleAfter")
+		}
+	})
+}
+
+func TestProxyQueueIsBounded(t *testing.T) {
+	p, proxyAddr := newProxy(t, func(c *Config) { c.Queue = 1 })
+	if err := p.Arm(steal.TCPKey(originalAddr)); err != nil {
+		t.Fatal(err)
+	}
+	waiting := dialLoopback(t, proxyAddr)
+	wait.Until(t, "a stolen connection", func() bool {
+		return stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Stolen }) == 1
+	})
+	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
+		t.Errorf("queue full: responder = %s, want app", got)
+	}
+	if n := stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Overflow }); n != 1 {
+		t.Errorf("%d overflowed, want 1", n)
+	}
+	// Closing the listener passes the queued connection through.
+	if err := p.Listener().Close(); err != nil {
+		t.Fatal(err)
+	}
+	if got := stealtest.ReadName(t, waiting); got != "app" {
+		t.Errorf("queued connection: responder = %s, want app", got)
+	}
+	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
+		t.Errorf("after Close: responder = %s, want app", got)
+	}
+	if _, err := p.Listener().Accept(); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("accept: %v, want ErrClosed", err)
+	}
+}
+
+func TestProxyConnectionsAreBounded(t *testing.T) {
+	p, proxyAddr := newProxy(t, func(c *Config) { c.MaxConns = 1 })
+	first := dialLoopback(t, proxyAddr)
+	if got := stealtest.ReadName(t, first); got != "app" {
+		t.Fatalf("unexpected responder %s", got)
+	}
+	if name, err := tryResponderAt(proxyAddr); err == nil {
+		t.Errorf("%s responded beyond MaxConns", name)
+	}
+	if n := stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Refused }); n != 1 {
+		t.Errorf("%d refused, want 1", n)
+	}
+	first.Close()
+	wait.Until(t, "capacity to be released", func() bool {
+		name, err := tryResponderAt(proxyAddr)
+		return err == nil && name == "app"
+	})
+}
+
+func TestProxyPassesHalfCloseOn(t *testing.T) {
+	app := listenLoopback(t)
+	_, proxyAddr := newProxy(t, func(c *Config) { c.Routes[0].App = addrOf(app) })
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		conn, err := app.Accept()
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer conn.Close()
+		// Respond only after EOF.
+		all, err := io.ReadAll(conn)
+		if err != nil {
+			t.Error(err)
+		}
+		if _, err := conn.Write(all); err != nil {
+			t.Error(err)
+		}
+	})
+	downstream := dialLoopback(t, proxyAddr)
+	if _, err := io.WriteString(downstream, "a whole request"); err != nil {
+		t.Fatal(err)
+	}
+	if err := downstream.CloseWrite(); err != nil {
+		t.Fatal(err)
+	}
+	if err := downstream.SetReadDeadline(time.Now().Add(stealtest.Timeout)); err != nil {
+		t.Fatal(err)
+	}
+	got, err := io.ReadAll(downstream)
+	if err != nil || string(got) != "a whole request" {
+		t.Errorf("response = %q, %v; want the request", got, err)
+	}
+}
+
+func TestProxyPassesResetsOn(t *testing.T) {
+	app := listenLoopback(t)
+	_, proxyAddr := newProxy(t, func(c *Config) { c.Routes[0].App = addrOf(app) })
+	downstream := dialLoopback(t, proxyAddr)
+	conn, err := app.AcceptTCP()
+	if err != nil {
+		t.Fatal(err)
+	}
+	reset(conn)
+	if err := downstream.SetReadDeadline(time.Now().Add(stealtest.Timeout)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := downstream.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("read: %v, want a reset", err)
+	}
+}
+
+func TestUnreachableAppResetsDownstream(t *testing.T) {
+	gone := listenLoopback(t)
+	gone.Close()
+	p, proxyAddr := newProxy(t, func(c *Config) { c.Routes[0].App = addrOf(gone) })
+	if name, err := tryResponderAt(proxyAddr); err == nil {
+		t.Errorf("unexpected responder %s", name)
+	}
+	if n := stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Refused }); n != 1 {
+		t.Errorf("%d refused, want 1", n)
+	}
+}
+
+func TestProxyCloseEndsEverything(t *testing.T) {
+	p, proxyAddr := newProxy(t, nil)
+	passed := dialLoopback(t, proxyAddr)
+	if got := stealtest.ReadName(t, passed); got != "app" {
+		t.Fatalf("unexpected responder %s", got)
+	}
+	if err := p.Arm(steal.TCPKey(originalAddr)); err != nil {
+		t.Fatal(err)
+	}
+	taken := dialLoopback(t, proxyAddr)
+	conn, err := p.Listener().Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	waiting := dialLoopback(t, proxyAddr)
+	if err := p.Close(); err != nil {
+		t.Fatal(err)
+	}
+	for kind, c := range map[string]net.Conn{"passed": passed, "waiting": waiting} {
+		if name, err := stealtest.TryReadName(c, stealtest.Timeout); err == nil {
+			t.Errorf("%s connection: %s responded after Close", kind, name)
+		}
+	}
+	go stealtest.ServeConn(conn, "steal")
+	if got := stealtest.ReadName(t, taken); got != "steal" {
+		t.Errorf("accepted connection: responder = %s, want steal", got)
+	}
+	if err := p.Close(); err != nil {
+		t.Errorf("close again: %v", err)
+	}
+}
+
+func TestProxyConfigIsChecked(t *testing.T) {
+	ln := listenLoopback(t)
+	for name, cfg := range map[string]Config{
+		"no route":    {},
+		"no listener": {Routes: []Route{{App: originalAddr}}},
+		"no app":      {Routes: []Route{{Listener: ln}}},
+		"negative":    {Routes: []Route{{Listener: ln, App: originalAddr}}, Queue: -1},
+	} {
+		if p, err := New(cfg); err == nil {
+			p.Close()
+			t.Errorf("%s: New() succeeded, want an error", name)
+		}
+	}
+}
+
+func TestFallback(t *testing.T) {
+	p, proxyAddr := newProxy(t, nil)
+	stealtest.CheckFallback(t, p, originalAddr, func() net.Conn { return dialLoopback(t, proxyAddr) })
+}

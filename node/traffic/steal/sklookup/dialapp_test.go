@@ -1,0 +1,119 @@
+package sklookup
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/netns"
+	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/internal/stealtest"
+)
+
+// Stealing a sidecar's connections, or those of DialApp, would create a loop.
+func TestPodsOwnTrafficReachesTheApp(t *testing.T) {
+	r := newFixture(t)
+	r.StartApp(t, "tcp", ":8080", "app")
+	stealtest.Serve(t, r.backend.Listener(), "steal")
+	r.arm(t, 8080)
+	before := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Self })
+	dsts := []netip.AddrPort{
+		r.V4(8080), r.V6(8080),
+		netip.MustParseAddrPort("127.0.0.1:8080"), netip.MustParseAddrPort("127.0.0.2:8080"),
+		netip.MustParseAddrPort("[::1]:8080"),
+	}
+	for _, dst := range dsts {
+		if got := stealtest.ReadName(t, stealtest.DialIn(t, r.Pod.NS, dst)); got != "app" {
+			t.Errorf("%v from the pod: responder = %s, want app", dst, got)
+		}
+	}
+	if n := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Self }) - before; n < uint64(len(dsts)) {
+		t.Errorf("Stats.Self = %d, want at least %d", n, len(dsts))
+	}
+	if got := r.Responder(t, r.V4(8080)); got != "steal" {
+		t.Errorf("from outside: responder = %s, want steal", got)
+	}
+}
+
+func TestDialAppFindsTheApp(t *testing.T) {
+	r := newFixture(t)
+	second := r.End.V4.Next()
+	r.Pod.AddAddress(t, r.End.Iface, netip.PrefixFrom(second, 24))
+	stealtest.Serve(t, r.backend.Listener(), "steal")
+	v4, v6 := r.End.V4.String(), r.End.V6.String()
+	for i, tc := range []struct {
+		name, network, listen string
+		dst                   netip.Addr
+	}{
+		{"any IPv4", "tcp4", "", r.End.V4},
+		{"any IPv6", "tcp6", "", r.End.V6},
+		{"any, by IPv4", "tcp", "", r.End.V4},
+		{"any, by IPv6", "tcp", "", r.End.V6},
+		{"only the pod's IPv4", "tcp", v4, r.End.V4},
+		{"only the pod's IPv6", "tcp", v6, r.End.V6},
+		{"only IPv4 loopback", "tcp", "127.0.0.1", r.End.V4},
+		{"only IPv6 loopback", "tcp", "::1", r.End.V6},
+		{"secondary address", "tcp", second.String(), second},
+		{"mapped address", "tcp", v4, netip.AddrFrom16(r.End.V4.As16())},
+		{"address the pod does not have", "tcp", "127.0.0.1", netip.MustParseAddr("192.0.2.1")},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			port := uint16(8000 + i)
+			address := net.JoinHostPort(tc.listen, stealtest.PortString(port))
+			r.StartApp(t, tc.network, address, "app")
+			r.arm(t, port)
+			app, err := r.backend.DialApp(t.Context(), netip.AddrPortFrom(tc.dst, port), stealtest.Source)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer app.Conn.Close()
+			if got := stealtest.ReadName(t, app.Conn); got != "app" {
+				t.Errorf("unexpected responder %s", got)
+			}
+		})
+	}
+}
+
+func TestDialAppWithoutApp(t *testing.T) {
+	r := newFixture(t)
+	stealtest.Serve(t, r.backend.Listener(), "steal")
+	r.arm(t, 8080)
+	for _, dst := range []netip.AddrPort{r.V4(8080), r.V6(8080)} {
+		app, err := r.backend.DialApp(t.Context(), dst, stealtest.Source)
+		if !errors.Is(err, unix.ECONNREFUSED) {
+			t.Errorf("DialApp(%v) = %v, %v; want ECONNREFUSED", dst, app, err)
+		}
+		if got := r.Responder(t, dst); got != "steal" {
+			t.Errorf("%v from outside: responder = %s, want steal", dst, got)
+		}
+	}
+	for _, dst := range []netip.AddrPort{{}, netip.MustParseAddrPort("0.0.0.0:80"), r.V4(0)} {
+		if app, err := r.backend.DialApp(t.Context(), dst, stealtest.Source); err == nil {
+			app.Conn.Close()
+			t.Errorf("connected to %v", dst)
+		}
+	}
+}
+
+// Opens more connections than there are ephemeral ports, across two destinations.
+func TestDialAppDoesNotUseUpPorts(t *testing.T) {
+	r := newFixture(t)
+	r.Pod.Sysctl(t, "ipv4/ip_local_port_range", "50000 50009")
+	for _, port := range []uint16{8080, 9090} {
+		ln, err := netns.Listen(t.Context(), r.Pod.NS, "tcp", ":"+stealtest.PortString(port))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer ln.Close()
+		for range 8 {
+			app, err := r.backend.DialApp(t.Context(), r.V4(port), stealtest.Source)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer app.Conn.Close()
+		}
+	}
+}

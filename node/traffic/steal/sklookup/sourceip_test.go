@@ -1,0 +1,228 @@
+package sklookup
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/netns"
+	"trivet/node/internal/cgrouptest"
+	"trivet/node/traffic/sourceip"
+	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/internal/podns"
+	"trivet/node/traffic/steal/internal/stealtest"
+)
+
+// appMain runs an application that responds with the peer addresses from accept and
+// getpeername.
+func appMain(spec string) {
+	die := func(err error) {
+		fmt.Fprintln(os.Stderr, "app:", err)
+		os.Exit(1)
+	}
+	f := strings.Split(spec, " ")
+	ns, err := netns.Open(f[0])
+	if err != nil {
+		die(err)
+	}
+	ln, err := netns.Listen(context.Background(), ns, f[1], f[2])
+	if err != nil {
+		die(err)
+	}
+	file, err := ln.File()
+	if err != nil {
+		die(err)
+	}
+	defer file.Close()
+	listener := int(file.Fd()) // Fd makes it blocking
+	fmt.Println("ready")
+	for {
+		fd, accepted, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
+		if err != nil {
+			die(err)
+		}
+		go servePeerAddrs(fd, accepted)
+	}
+}
+
+func servePeerAddrs(fd int, accepted unix.Sockaddr) {
+	f := os.NewFile(uintptr(fd), "conn")
+	defer f.Close()
+	lines := bufio.NewScanner(f)
+	for lines.Scan() {
+		peer, err := unix.Getpeername(fd)
+		if err != nil {
+			return
+		}
+		fmt.Fprintf(f, "%v %v\n", address(accepted), address(peer))
+	}
+}
+
+func address(sa unix.Sockaddr) netip.AddrPort {
+	switch sa := sa.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port))
+	case *unix.SockaddrInet6:
+		return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr), uint16(sa.Port))
+	}
+	return netip.AddrPort{}
+}
+
+// startAppProcess runs appMain in the pod and in cgroup.
+func (r *fixture) startAppProcess(t testing.TB, cgroup *os.File, network, address string) {
+	t.Helper()
+	stealtest.StartSelf(t, "app "+strings.Join([]string{r.Pod.Path, network, address}, " "), nil,
+		&syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(cgroup.Fd())})
+}
+
+// forwardAllToApp proxies every stolen connection to the application and reports
+// each result of DialApp.
+func (r *fixture) forwardAllToApp(t *testing.T) <-chan steal.App {
+	t.Helper()
+	apps := make(chan steal.App, 64)
+	done := make(chan struct{})
+	var wg sync.WaitGroup
+	go func() {
+		defer close(done)
+		for {
+			conn, err := r.backend.Listener().Accept()
+			if err != nil {
+				return
+			}
+			app, err := r.backend.DialApp(t.Context(), steal.OriginalDst(conn), steal.SourceAddr(conn))
+			if err != nil {
+				t.Error(err)
+				conn.Close()
+				continue
+			}
+			apps <- app
+			wg.Go(func() { _, _ = io.Copy(app.Conn, conn); app.Conn.Close() })
+			wg.Go(func() { _, _ = io.Copy(conn, app.Conn); conn.Close() })
+		}
+	}()
+	t.Cleanup(func() { r.backend.Listener().Close(); <-done; wg.Wait() })
+	return apps
+}
+
+func TestSourceAddressIsPreserved(t *testing.T) {
+	r := newFixture(t)
+	cgroup := cgrouptest.New(t)
+	apps := r.forwardAllToApp(t)
+	for i, tc := range []struct {
+		name, network, listen string
+		dst                   []netip.Addr
+	}{
+		{"IPv4", "tcp4", "", []netip.Addr{r.End.V4}},
+		{"IPv6", "tcp6", "", []netip.Addr{r.End.V6}},
+		{"both", "tcp", "", []netip.Addr{r.End.V4, r.End.V6}},
+		{"loopback", "tcp4", "127.0.0.1", []netip.Addr{r.End.V4}},
+	} {
+		port := uint16(8000 + i)
+		r.startAppProcess(t, cgroup, tc.network, net.JoinHostPort(tc.listen, stealtest.PortString(port)))
+		r.arm(t, port)
+		for _, dst := range tc.dst {
+			conn := r.Dial(t, netip.AddrPortFrom(dst, port))
+			me := conn.LocalAddr().(*net.TCPAddr).AddrPort()
+			want := netip.AddrPortFrom(me.Addr().Unmap(), me.Port())
+			got := strings.Fields(stealtest.ReadName(t, conn))
+			if app := <-apps; app.SourceErr != nil {
+				t.Error(app.SourceErr)
+			}
+			for _, text := range got {
+				if a, err := netip.ParseAddrPort(text); err != nil || netip.AddrPortFrom(a.Addr().Unmap(), a.Port()) != want {
+					t.Errorf("%s: application at %v saw source %v as %v", tc.name, dst, want, got)
+					break
+				}
+			}
+			if tc.listen != "" {
+				continue
+			}
+			ownPort := stealtest.DialIn(t, r.Pod.NS, netip.AddrPortFrom(dst, port))
+			if got := stealtest.ReadName(t, ownPort); !strings.Contains(got, dst.String()) {
+				t.Errorf("%s: source of pod-local connection = %s, want the pod's address", tc.name, got)
+			}
+		}
+	}
+}
+
+// The connection succeeds, and the loss of the source address is reported.
+func TestDialAppWithoutCgroup(t *testing.T) {
+	r := newFixture(t)
+	apps := r.forwardAllToApp(t)
+	r.startAppProcess(t, cgrouptest.Root(t), "tcp", ":8080")
+	r.arm(t, 8080)
+	var srcErr *sourceip.Error
+	if err := r.backend.CheckSourceIP(r.V4(8080)); !errors.As(err, &srcErr) || srcErr.Reason != sourceip.ReasonNoCgroup {
+		t.Errorf("CheckSourceIP() = %v, want ReasonNoCgroup", err)
+	}
+	if got := stealtest.ReadName(t, r.Dial(t, r.V4(8080))); !strings.Contains(got, r.End.V4.String()) {
+		t.Errorf("source = %s, want the pod's address", got)
+	}
+	if app := <-apps; app.SourceErr == nil || app.SourceErr.Reason != sourceip.ReasonNoCgroup {
+		t.Errorf("SourceErr = %v, want ReasonNoCgroup", app.SourceErr)
+	}
+}
+
+// Only half of the ephemeral ports are used for preserving source addresses.
+func TestSourcePortExhaustion(t *testing.T) {
+	r := newFixture(t)
+	r.startAppProcess(t, cgrouptest.New(t), "tcp", ":8080")
+	r.Pod.Sysctl(t, "ipv4/ip_local_port_range", "50000 50009")
+	w := r.adopt(t)
+	var apps []steal.App
+	for i := range uint16(8) {
+		app, err := w.DialApp(t.Context(), r.V4(8080), netip.AddrPortFrom(stealtest.Source.Addr(), 1+i))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer app.Conn.Close()
+		apps = append(apps, app)
+	}
+	for i, app := range apps {
+		want := fmt.Sprintf("%v]:%d ", stealtest.Source.Addr(), 1+i) // in its mapped form
+		if i >= 5 {
+			want = r.End.V4.String()
+			if app.SourceErr == nil || app.SourceErr.Reason != sourceip.ReasonLimit {
+				t.Errorf("connection %d: SourceErr = %v, want ReasonLimit", i, app.SourceErr)
+			}
+		}
+		if got := stealtest.ReadName(t, app.Conn); !strings.Contains(got, want) {
+			t.Errorf("connection %d: source = %s, want %s", i, got, want)
+		}
+	}
+}
+
+// BenchmarkDialApp measures the cost of preserving the source address.
+func BenchmarkDialApp(b *testing.B) {
+	r := newFixture(b)
+	r.startAppProcess(b, cgrouptest.New(b), "tcp", ":8080")
+	b.Run("preserved", func(b *testing.B) {
+		for b.Loop() {
+			app, err := r.backend.DialApp(b.Context(), r.V4(8080), stealtest.Source)
+			if err != nil || app.SourceErr != nil {
+				b.Fatalf("DialApp() = %+v, %v", app, err)
+			}
+			app.Conn.Close()
+		}
+	})
+	b.Run("plain", func(b *testing.B) {
+		for b.Loop() {
+			conn, err := podns.DialSelf(b.Context(), r.Pod.NS, "tcp", r.V4(8080))
+			if err != nil {
+				b.Fatal(err)
+			}
+			conn.Close()
+		}
+	})
+}
