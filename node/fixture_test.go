@@ -173,7 +173,7 @@ func newFixture(t *testing.T, backend, pod, port string) *fixture {
 	r.manager.AssignAgents(&nodev1.AgentAssignment{Namespace: "default", Workload: workloadName, PodUid: podUID})
 
 	workloads := fmt.Sprintf("workloads: [{namespace: default, name: %s, pods: [{name: echo-0, uid: %s, %s, "+
-		"containers: [{name: app, env: {COLOUR: blue}, ports: [{name: http, port: %d%s}]}]}]}]\n",
+		"containers: [{name: app, env: {COLOR: blue}, ports: [{name: http, port: %d%s}]}]}]}]\n",
 		workloadName, podUID, pod, appPort, port)
 	if err := os.WriteFile(filepath.Join(r.dir, "workloads.yaml"), []byte(workloads), 0o600); err != nil {
 		t.Fatal(err)

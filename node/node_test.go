@@ -27,7 +27,7 @@ func TestInterceptWithProxyBackend(t *testing.T) {
 	r.awaitGreeting("app")
 	r.intercept()
 	r.expectGreeting(4, "laptop")
-	if env := r.manager.State().Intercepts["client-1:one"].GetEnvironment(); env["COLOUR"] != "blue" {
+	if env := r.manager.State().Intercepts["client-1:one"].GetEnvironment(); env["COLOR"] != "blue" {
 		t.Errorf("intercept environment = %v, want the container's", env)
 	}
 	hello := r.manager.State().Hellos[0]
@@ -78,7 +78,7 @@ func TestAdminEndpoints(t *testing.T) {
 	for _, want := range []string{
 		"trivet_node_traffic_up 1", "trivet_node_manager_connected 1",
 		`trivet_node_connections_total{outcome="reset",reason="dial_rejected"} 0`,
-		`trivet_node_traffic_restarts_total{reason="hang"} 0`, "trivet_node_beats_total",
+		`trivet_node_traffic_restarts_total{reason="hang"} 0`, "trivet_node_heartbeats_total",
 		`trivet_node_actor_live{kind="agent"} 1`, "trivet_node_traffic_go_goroutines",
 	} {
 		if !strings.Contains(metrics, want) {

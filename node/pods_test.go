@@ -72,7 +72,7 @@ func newContainerFixture(t *testing.T) (*fixture, *containerdtest.Container, *ne
 	}
 	d := containerdtest.Start(t)
 	c := d.Run(t, containerdtest.Spec{
-		ID: "echo-0", Env: []string{"GREETING=app", "COLOUR=blue"},
+		ID: "echo-0", Env: []string{"GREETING=app", "COLOR=blue"},
 		Labels: map[string]string{"trivet/workload": workloadName, "trivet/container": "app", "trivet/port.http": strconv.Itoa(appPort)},
 	})
 	downstream := netnstest.New(t)
@@ -94,7 +94,7 @@ func TestContainerIsInterceptedAgainAfterItsRestart(t *testing.T) {
 	r.awaitGreeting("app") // it may not be listening yet
 	r.intercept()
 	r.expectGreeting(4, "laptop")
-	if env := r.manager.State().Intercepts["client-1:one"].GetEnvironment(); env["COLOUR"] != "blue" {
+	if env := r.manager.State().Intercepts["client-1:one"].GetEnvironment(); env["COLOR"] != "blue" {
 		t.Errorf("intercept environment = %v, want the container's", env)
 	}
 	c.Stop(t)

@@ -98,7 +98,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, func() float64 { return float64(load()) }))
 	}
 	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "trivet_node_flows_displaced_total",
+		Name: "trivet_node_flows_evicted_total",
 		Help: "Idle UDP flows evicted to make room for new ones.",
 	}, func() float64 { return float64(m.datagrams.Evicted.Load()) }))
 	reg.MustRegister(m.connections, m.open, m.held, m.retries, m.sourceLost,

@@ -120,7 +120,7 @@ func TestLookup(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	for name, ips := range map[string][]netip.Addr{
-		"db.shop.": {want}, "nobody.shop.": nil, "APP.": {netip.MustParseAddr("10.1.1.1"), netip.MustParseAddr("10.1.1.2")},
+		"db.shop.": {want}, "missing.shop.": nil, "APP.": {netip.MustParseAddr("10.1.1.1"), netip.MustParseAddr("10.1.1.2")},
 		"app.shop.": {netip.MustParseAddr("10.1.1.1")},
 	} {
 		if got, err := n.Lookup(ctx, name); err != nil || !slices.Equal(got, ips) {

@@ -93,7 +93,7 @@ func TestConnectionsAndDestroy(t *testing.T) {
 func TestPendingRequestIsNotIdle(t *testing.T) {
 	p := newPod(t)
 	downstream, app := p.connect(t, p.downstream, p.end.V4)
-	if _, err := downstream.Write([]byte("question")); err != nil {
+	if _, err := downstream.Write([]byte("request")); err != nil {
 		t.Fatal(err)
 	}
 	// The request is still unread.

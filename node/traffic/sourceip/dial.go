@@ -30,12 +30,12 @@ var errPortInUse = errors.New("no free source port")
 //
 // Dial chooses the source port itself, because the mapping must exist before the
 // application can accept.
-func (n *Rewriter) Dial(ctx context.Context, app, original netip.AddrPort) (net.Conn, error) {
+func (r *Rewriter) Dial(ctx context.Context, app, original netip.AddrPort) (net.Conn, error) {
 	if app.Addr().Is4() != original.Addr().Is4() {
 		return nil, newError(ReasonUnsupported, fmt.Errorf("%v and %v have different address families", original, app))
 	}
 	for range maxPortAttempts {
-		conn, err := n.tryDial(ctx, app, original)
+		conn, err := r.tryDial(ctx, app, original)
 		if err == nil || !errors.Is(err, errPortInUse) {
 			return conn, err
 		}
@@ -43,24 +43,24 @@ func (n *Rewriter) Dial(ctx context.Context, app, original netip.AddrPort) (net.
 	return nil, newError(ReasonLimit, errPortInUse)
 }
 
-func (n *Rewriter) tryDial(ctx context.Context, app, original netip.AddrPort) (net.Conn, error) {
-	source := netip.AddrPortFrom(app.Addr(), n.ports.next())
+func (r *Rewriter) tryDial(ctx context.Context, app, original netip.AddrPort) (net.Conn, error) {
+	source := netip.AddrPortFrom(app.Addr(), r.ports.next())
 	key := connectionOf(source, app)
 	mapped := false
-	conn, err := netns.Dial(ctx, n.ns, "tcp", app.String(), func(_, _ string, c syscall.RawConn) error {
+	conn, err := netns.Dial(ctx, r.ns, "tcp", app.String(), func(_, _ string, c syscall.RawConn) error {
 		if mapped {
 			return errPortInUse // net.Dialer retries EADDRNOTAVAIL, which cannot help here
 		}
 		if err := bind(c, source); err != nil {
 			return err
 		}
-		err := n.addMapping(key, original)
+		err := r.addMapping(key, original)
 		mapped = err == nil
 		return err
 	})
 	if err != nil {
 		if mapped {
-			n.removeMapping(key)
+			r.removeMapping(key)
 		}
 		// After a successful bind, this means that the addresses are in TIME_WAIT.
 		if mapped && errors.Is(err, unix.EADDRNOTAVAIL) {
@@ -68,7 +68,7 @@ func (n *Rewriter) tryDial(ctx context.Context, app, original netip.AddrPort) (n
 		}
 		return nil, err
 	}
-	return &mappedConn{TCPConn: conn.(*net.TCPConn), removeMapping: sync.OnceFunc(func() { n.removeMapping(key) })}, nil
+	return &mappedConn{TCPConn: conn.(*net.TCPConn), removeMapping: sync.OnceFunc(func() { r.removeMapping(key) })}, nil
 }
 
 // bind binds the socket to source with SO_REUSEADDR.

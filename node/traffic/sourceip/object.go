@@ -14,9 +14,9 @@ import (
 	"trivet/internal/netns"
 )
 
-// object is bpf/visitor.bpf.c, compiled by bpf/build.sh.
+// object is bpf/sourceip.bpf.c, compiled by bpf/build.sh.
 //
-//go:embed visitor.bpf.o
+//go:embed sourceip.bpf.o
 var object []byte
 
 // cookieVariable restricts the programs to the pod's network namespace.
@@ -26,7 +26,7 @@ const cookieVariable = "netns_cookie"
 type objects struct {
 	Peer4   *ebpf.Program `ebpf:"trivet_peer4"`
 	Peer6   *ebpf.Program `ebpf:"trivet_peer6"`
-	Sources *ebpf.Map     `ebpf:"trivet_visitors"`
+	Sources *ebpf.Map     `ebpf:"trivet_sources"`
 }
 
 func load(ns *netns.Handle) (*objects, error) {

@@ -18,7 +18,7 @@ func TestObjectIsUpToDate(t *testing.T) {
 			t.Skipf("the object is only reproducible with LLVM 14: %v", err)
 		}
 	}
-	out := filepath.Join(t.TempDir(), "visitor.bpf.o")
+	out := filepath.Join(t.TempDir(), "sourceip.bpf.o")
 	if msg, err := exec.Command("bpf/build.sh", out).CombinedOutput(); err != nil {
 		t.Fatalf("build: %v\n%s", err, msg)
 	}
@@ -36,7 +36,7 @@ func TestLayoutsMatchC(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := spec.Maps["trivet_visitors"]
+	m := spec.Maps["trivet_sources"]
 	var c connection
 	checkOffsets(t, m.Key, unsafe.Sizeof(c), map[string]uintptr{
 		"peer": unsafe.Offsetof(c.Peer), "local": unsafe.Offsetof(c.Local), "peer_port": unsafe.Offsetof(c.PeerPort),

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /*
- * The part of the kernel's BPF interface that visitor.bpf.c uses, written out so
- * that the object's bytes depend on the compiler alone.
+ * The subset of the kernel BPF ABI that the program uses. System headers
+ * differ between distributions and end up in the BTF, which would make the
+ * object irreproducible.
  */
-#ifndef TRIVET_VISITOR_ABI_H
-#define TRIVET_VISITOR_ABI_H
+#ifndef TRIVET_SOURCEIP_ABI_H
+#define TRIVET_SOURCEIP_ABI_H
 
 typedef unsigned char __u8;
 typedef unsigned short __u16;
@@ -47,7 +48,7 @@ struct bpf_sock {
 	__u32 rx_queue_mapping;
 };
 
-/* The context of a program that may change an address on its way to a process. */
+/* The context of a cgroup/getpeername program. */
 struct bpf_sock_addr {
 	__u32 user_family;
 	__u32 user_ip4;		/* network byte order */

@@ -1,12 +1,11 @@
 #!/bin/sh
-# Compiles visitor.bpf.c to the object that the Go package embeds.
+# Compiles sourceip.bpf.c to the object that the Go package embeds.
 #
-#	build.sh [OBJECT]	default: ../visitor.bpf.o
+#	build.sh [OBJECT]	default: ../sourceip.bpf.o
 #
-# The object's bytes depend only on the sources here and on clang's major
-# version (CLANG and LLVM_STRIP name other binaries): no system header is
-# read, no path of this machine gets in, and the debug information, which
-# names the exact compiler, is stripped down to BTF.
+# The output depends only on the sources and clang's major version: it uses no
+# system headers or absolute paths, and debug information other than BTF is
+# stripped. CLANG and LLVM_STRIP override the tools.
 set -eu
 out=${1:-}
 case $out in
@@ -18,5 +17,5 @@ cd "$(dirname "$0")"
 "${CLANG:-clang-14}" -O2 -g -target bpfel -mcpu=v2 \
 	-Wall -Wextra -Werror -nostdinc \
 	-ffile-prefix-map="$PWD"=. -fdebug-prefix-map="$PWD"=. -fdebug-compilation-dir=. \
-	-c visitor.bpf.c -o "${out:=../visitor.bpf.o}"
+	-c sourceip.bpf.c -o "${out:=../sourceip.bpf.o}"
 "${LLVM_STRIP:-llvm-strip-14}" -g "$out"

@@ -142,7 +142,7 @@ func TestDatagramsAreStolenAndAnswered(t *testing.T) {
 		t.Helper()
 		for _, dst := range dsts {
 			for range 3 {
-				if got := exchangeUDP(t, r.dialUDP(t, dst), "who?"); got != want+" who?" {
+				if got := exchangeUDP(t, r.dialUDP(t, dst), "ping"); got != want+" ping" {
 					t.Errorf("%v: %q, want %s", dst, got, want)
 				}
 			}

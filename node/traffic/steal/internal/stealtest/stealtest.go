@@ -129,7 +129,7 @@ func TryReadName(conn net.Conn, timeout time.Duration) (string, error) {
 	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return "", err
 	}
-	if _, err := fmt.Fprintln(conn, "who?"); err != nil {
+	if _, err := fmt.Fprintln(conn, "ping"); err != nil {
 		return "", err
 	}
 	line, err := bufio.NewReader(conn).ReadString('\n')

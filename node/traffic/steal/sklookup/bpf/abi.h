@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /*
- * The part of the kernel's BPF interface that steal.bpf.c uses. It is written
- * out here, and not taken from the system's headers, so that the object's
- * bytes depend on the compiler alone: the headers differ between
- * distributions, and their types end up in the object's BTF.
+ * The subset of the kernel BPF ABI that the program uses. System headers
+ * differ between distributions and end up in the BTF, which would make the
+ * object irreproducible.
  */
 #ifndef TRIVET_STEAL_ABI_H
 #define TRIVET_STEAL_ABI_H

@@ -3,10 +3,9 @@
 #
 #	build.sh [OBJECT]	default: ../steal.bpf.o
 #
-# The object's bytes depend only on the sources here and on clang's major
-# version (CLANG and LLVM_STRIP name other binaries): no system header is
-# read, no path of this machine gets in, and the debug information, which
-# names the exact compiler, is stripped down to BTF.
+# The output depends only on the sources and clang's major version: it uses no
+# system headers or absolute paths, and debug information other than BTF is
+# stripped. CLANG and LLVM_STRIP override the tools.
 set -eu
 out=${1:-}
 case $out in

@@ -1,14 +1,12 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /*
- * Steers new inbound TCP connections of a network namespace to a listener of
- * ours in the same namespace, and UDP datagrams to a socket of ours. The kernel
- * runs the program whenever it looks for a listening socket, or for an
- * unconnected one, so an established connection never comes here, and no
- * address is rewritten: what arrives has the address that the visitor meant.
+ * Steers a network namespace's new TCP connections and UDP datagrams to
+ * the node's sockets in that namespace. The kernel runs the program when
+ * it looks up a listening or unconnected socket, so established
+ * connections are unaffected and no address is rewritten.
  *
- * The program never refuses anything. Whatever is missing (an armed key, a
- * live traffic process, a listener), the kernel goes on to the socket it would
- * have found without us.
+ * The program never drops traffic. Without an armed key, a fresh heartbeat
+ * and a socket, the normal lookup proceeds.
  */
 #include "abi.h"
 
@@ -17,7 +15,7 @@
 #define LOOPBACK4_MASK bpf_htonl(0xff000000)
 #define MAPPED_PREFIX bpf_htonl(0x0000ffff)
 
-/* What is stolen. Written out in key.go as well; no padding. */
+/* A destination to steal. Must match encodeKey in keys.go; no padding. */
 struct key {
 	__u32 addr[4];	/* network byte order; IPv4 in addr[0]; zero: any */
 	__u16 port;	/* host byte order */
@@ -25,21 +23,20 @@ struct key {
 	__u8 protocol;
 };
 
-/* What became of the lookups. Written out in stats.go as well. */
+/* Lookup counters. Must match kernelStats in stats.go. */
 struct stats {
-	__u64 stolen;		/* steered to our listener */
+	__u64 stolen;		/* steered to the node's socket */
 	__u64 self;		/* armed, but from the pod itself */
-	__u64 stale;		/* armed, but nobody is there to serve it */
+	__u64 stale;		/* armed, but the heartbeat is stale */
 	__u64 no_listener;	/* armed, but the slot is empty */
 	__u64 assign_error;	/* armed, but the kernel refused the socket */
-	__u64 not_armed;	/* any other lookup of a TCP listener; datagrams
-				 * are not counted, each of them is a lookup */
+	__u64 not_armed;	/* other TCP lookups; UDP is not counted */
 };
 
-/* How old the beat may be, in nanoseconds. The loader may set it. */
+/* Maximum heartbeat age in nanoseconds. Set by the loader. */
 const volatile __u64 stale_after_ns = 500000000;
 
-/* key -> index into trivet_sockets: 0 is the listener, 1 takes datagrams. */
+/* Armed keys. The value indexes trivet_sockets: 0 for TCP, 1 for UDP. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, MAX_KEYS);
@@ -54,8 +51,10 @@ struct {
 	__type(value, __u64);
 } trivet_sockets SEC(".maps");
 
-/* CLOCK_MONOTONIC, in nanoseconds, when the traffic process last said that it
- * serves. The loader replaces the map by one that all namespaces share. */
+/*
+ * CLOCK_MONOTONIC time of the last heartbeat, in nanoseconds. The loader
+ * substitutes a map that all namespaces share.
+ */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
@@ -70,7 +69,7 @@ struct {
 	__type(value, struct stats);
 } trivet_stats SEC(".maps");
 
-/* One connection or datagram, in one form whatever the family. */
+/* The addresses of a lookup, in a family-independent form. */
 struct tuple {
 	__u32 remote[4];
 	struct key local;
@@ -150,9 +149,10 @@ static __always_inline int is_beating(void)
 	then = *(volatile __u64 *)last;
 	if (then == 0)
 		return 0;
-	/* Signed: another processor may have written a beat that is younger than
-	 * our clock. One from far in the future is no beat either: it would never
-	 * grow old. */
+	/*
+	 * Signed, because another CPU's clock may be slightly ahead. A timestamp
+	 * far in the future is invalid: it would never expire.
+	 */
 	age = (__s64)(bpf_ktime_get_ns() - then);
 	return age <= (__s64)stale_after_ns && age >= -(__s64)stale_after_ns;
 }

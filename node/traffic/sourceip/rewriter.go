@@ -44,12 +44,12 @@ type Error struct {
 	Err    error
 }
 
-func (h *Error) Error() string {
-	return "source IP addresses are not preserved: " + h.Err.Error()
+func (e *Error) Error() string {
+	return "source IP addresses are not preserved: " + e.Err.Error()
 }
 
 // Unwrap returns the cause.
-func (h *Error) Unwrap() error { return h.Err }
+func (e *Error) Unwrap() error { return e.Err }
 
 func newError(reason string, err error) *Error { return &Error{Reason: reason, Err: err} }
 
@@ -79,25 +79,25 @@ func New(ns *netns.Handle) (*Rewriter, error) {
 }
 
 // Close detaches the programs. Open connections then show the pod's address.
-func (n *Rewriter) Close() error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.objects == nil {
+func (r *Rewriter) Close() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.objects == nil {
 		return nil
 	}
-	errs := []error{n.objects.close()}
-	for _, h := range n.links {
+	errs := []error{r.objects.close()}
+	for _, h := range r.links {
 		errs = append(errs, h.close())
 	}
-	n.objects, n.links, n.order = nil, nil, nil
+	r.objects, r.links, r.order = nil, nil, nil
 	return errors.Join(errs...)
 }
 
 // Prepare attaches the programs to the cgroup of the listener at app. It returns
 // sockdiag.ErrNoListener if there is none, and an *Error if rewriting is
 // impossible.
-func (n *Rewriter) Prepare(app netip.AddrPort) error {
-	s, err := sockdiag.Listener(n.ns, app)
+func (r *Rewriter) Prepare(app netip.AddrPort) error {
+	s, err := sockdiag.Listener(r.ns, app)
 	switch {
 	case errors.Is(err, sockdiag.ErrNoListener):
 		return err
@@ -106,33 +106,33 @@ func (n *Rewriter) Prepare(app netip.AddrPort) error {
 	case s.Cgroup <= cgroup.RootID:
 		return newError(ReasonNoCgroup, errors.New("the application runs in the root cgroup"))
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.objects == nil {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.objects == nil {
 		return os.ErrClosed
 	}
-	if n.links[s.Cgroup] != nil {
+	if r.links[s.Cgroup] != nil {
 		return nil
 	}
-	h, err := n.objects.attachCgroup(s.Cgroup)
+	h, err := r.objects.attachCgroup(s.Cgroup)
 	if err != nil {
 		return newError(ReasonUnsupported, err)
 	}
-	n.links[s.Cgroup], n.order = h, append(n.order, s.Cgroup)
-	if len(n.order) <= maxCgroups {
+	r.links[s.Cgroup], r.order = h, append(r.order, s.Cgroup)
+	if len(r.order) <= maxCgroups {
 		return nil
 	}
-	oldest := n.order[0]
-	n.order = slices.Delete(n.order, 0, 1)
-	evicted := n.links[oldest]
-	delete(n.links, oldest)
+	oldest := r.order[0]
+	r.order = slices.Delete(r.order, 0, 1)
+	evicted := r.links[oldest]
+	delete(r.links, oldest)
 	return evicted.close()
 }
 
 // addMapping makes c appear to come from original. It returns errPortInUse if c is
 // already mapped.
-func (n *Rewriter) addMapping(c connection, original netip.AddrPort) error {
-	err := n.withMap(func(m *ebpf.Map) error { return m.Update(c, newSourceEntry(original), ebpf.UpdateNoExist) })
+func (r *Rewriter) addMapping(c connection, original netip.AddrPort) error {
+	err := r.withMap(func(m *ebpf.Map) error { return m.Update(c, newSourceEntry(original), ebpf.UpdateNoExist) })
 	if errors.Is(err, ebpf.ErrKeyExist) {
 		return errPortInUse
 	}
@@ -146,15 +146,15 @@ func (n *Rewriter) addMapping(c connection, original netip.AddrPort) error {
 }
 
 // removeMapping undoes addMapping. It can fail only after Close.
-func (n *Rewriter) removeMapping(c connection) {
-	_ = n.withMap(func(m *ebpf.Map) error { return m.Delete(c) })
+func (r *Rewriter) removeMapping(c connection) {
+	_ = r.withMap(func(m *ebpf.Map) error { return m.Delete(c) })
 }
 
-func (n *Rewriter) withMap(fn func(*ebpf.Map) error) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.objects == nil {
+func (r *Rewriter) withMap(fn func(*ebpf.Map) error) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.objects == nil {
 		return os.ErrClosed
 	}
-	return fn(n.objects.Sources)
+	return fn(r.objects.Sources)
 }

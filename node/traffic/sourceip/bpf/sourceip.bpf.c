@@ -1,17 +1,19 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /*
- * Shows an app the address of a visitor whose connection we pass on. The app's
- * socket is connected to one of ours; the kernel runs the programs whenever the
- * address of that peer is given to a process of the app's cgroup, by getpeername
- * as by accept. Connections that the map does not name are left alone.
+ * Restores the original source address of connections that the node
+ * forwards to an application. The kernel runs these programs on accept and
+ * getpeername in the application's cgroup. Connections that are not in the
+ * map are unchanged.
  */
 #include "abi.h"
 
-#define MAX_VISITORS 8192
+#define MAX_SOURCES 8192
 #define MAPPED_PREFIX bpf_htonl(0x0000ffff)
 
-/* A connection as the app's socket has it. Written out in names.go as well; no
- * padding. */
+/*
+ * A connection from the application's point of view. Must match connection
+ * in object.go; no padding.
+ */
 struct connection {
 	__u32 peer[4];		/* network byte order; IPv4 in peer[0] */
 	__u32 local[4];
@@ -20,25 +22,27 @@ struct connection {
 	__u32 family;		/* AF_INET or AF_INET6 */
 };
 
-/* Who it is from. */
-struct visitor {
+/* The original source address. */
+struct source {
 	__u32 addr[4];		/* network byte order; IPv4 in addr[0] */
 	__u32 port;		/* network byte order, in the lower half */
 };
 
-/* The pod's network namespace: others may have the same addresses, and the cgroup
- * may have processes there. 0: not known, any. The loader sets it. */
+/*
+ * Cookie of the pod's network namespace, or 0 to match any. Set by the
+ * loader. The cgroup may span namespaces with overlapping addresses.
+ */
 const volatile __u64 netns_cookie = 0;
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, MAX_VISITORS);
+	__uint(max_entries, MAX_SOURCES);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, struct connection);
-	__type(value, struct visitor);
-} trivet_visitors SEC(".maps");
+	__type(value, struct source);
+} trivet_sources SEC(".maps");
 
-static __always_inline int is_elsewhere(struct bpf_sock_addr *ctx)
+static __always_inline int is_other_netns(struct bpf_sock_addr *ctx)
 {
 	return netns_cookie && bpf_get_netns_cookie(ctx) != netns_cookie;
 }
@@ -47,16 +51,16 @@ SEC("cgroup/getpeername4")
 int trivet_peer4(struct bpf_sock_addr *ctx)
 {
 	struct connection c = {};
-	struct visitor *v;
+	struct source *v;
 
-	if (is_elsewhere(ctx))
+	if (is_other_netns(ctx))
 		return 1;
 	c.family = AF_INET;
 	c.peer[0] = ctx->user_ip4;
 	c.peer_port = ctx->user_port;
 	c.local[0] = ctx->sk->src_ip4;
 	c.local_port = ctx->sk->src_port;
-	v = bpf_map_lookup_elem(&trivet_visitors, &c);
+	v = bpf_map_lookup_elem(&trivet_sources, &c);
 	if (!v)
 		return 1;
 	ctx->user_ip4 = v->addr[0];
@@ -68,10 +72,10 @@ SEC("cgroup/getpeername6")
 int trivet_peer6(struct bpf_sock_addr *ctx)
 {
 	struct connection c = {};
-	struct visitor *v;
+	struct source *v;
 	int mapped;
 
-	if (is_elsewhere(ctx))
+	if (is_other_netns(ctx))
 		return 1;
 	c.peer[0] = ctx->user_ip6[0];
 	c.peer[1] = ctx->user_ip6[1];
@@ -79,7 +83,7 @@ int trivet_peer6(struct bpf_sock_addr *ctx)
 	c.peer[3] = ctx->user_ip6[3];
 	c.peer_port = ctx->user_port;
 	c.local_port = ctx->sk->src_port;
-	/* A listener for both families has IPv4 connections in their mapped form. */
+	/* A dual-stack listener reports IPv4 addresses in mapped form. */
 	mapped = c.peer[0] == 0 && c.peer[1] == 0 && c.peer[2] == MAPPED_PREFIX;
 	if (mapped) {
 		c.family = AF_INET;
@@ -93,7 +97,7 @@ int trivet_peer6(struct bpf_sock_addr *ctx)
 		c.local[2] = ctx->sk->src_ip6[2];
 		c.local[3] = ctx->sk->src_ip6[3];
 	}
-	v = bpf_map_lookup_elem(&trivet_visitors, &c);
+	v = bpf_map_lookup_elem(&trivet_sources, &c);
 	if (!v)
 		return 1;
 	ctx->user_port = v->port;

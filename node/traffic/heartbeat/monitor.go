@@ -34,11 +34,11 @@ func New(logger *slog.Logger, reg prometheus.Registerer) *Monitor {
 		logger: logger,
 		loops:  map[*Loop]struct{}{},
 		beats: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "trivet_node_beats_total",
+			Name: "trivet_node_heartbeats_total",
 			Help: "Heartbeats sent.",
 		}),
 		withheld: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "trivet_node_beats_withheld_total",
+			Name: "trivet_node_heartbeats_withheld_total",
 			Help: "Heartbeats withheld because an accept loop stalled.",
 		}),
 	}
@@ -48,22 +48,22 @@ func New(logger *slog.Logger, reg prometheus.Registerer) *Monitor {
 
 // Run calls beat every Interval while no loop is stalled, until ctx is done. Errors
 // are logged.
-func (h *Monitor) Run(ctx context.Context, beat func() error) {
+func (m *Monitor) Run(ctx context.Context, beat func() error) {
 	tick := time.NewTicker(Interval)
 	defer tick.Stop()
 	stalled := ""
 	for {
-		if name := h.stalledLoop(); name == "" {
+		if name := m.stalledLoop(); name == "" {
 			if err := beat(); err != nil {
-				h.logger.Error("failed to send heartbeat", "err", err)
+				m.logger.Error("failed to send heartbeat", "err", err)
 			} else {
-				h.beats.Inc()
+				m.beats.Inc()
 			}
 			stalled = ""
 		} else {
-			h.withheld.Inc()
+			m.withheld.Inc()
 			if stalled == "" {
-				h.logger.Error("accept loop stalled; withholding heartbeat", "loop", name)
+				m.logger.Error("accept loop stalled; withholding heartbeat", "loop", name)
 			}
 			stalled = name
 		}
@@ -76,10 +76,10 @@ func (h *Monitor) Run(ctx context.Context, beat func() error) {
 }
 
 // stalledLoop returns the name of a stalled loop, or "".
-func (h *Monitor) stalledLoop() string {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for l := range h.loops {
+func (m *Monitor) stalledLoop() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for l := range m.loops {
 		if last := l.last.Load(); last != blocked && time.Since(l.started)-time.Duration(last) > StallTimeout {
 			return l.name
 		}
@@ -99,11 +99,11 @@ type Loop struct {
 }
 
 // Register starts watching a loop. name appears in logs.
-func (h *Monitor) Register(name string) *Loop {
-	l := &Loop{monitor: h, name: name, started: time.Now()}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.loops[l] = struct{}{}
+func (m *Monitor) Register(name string) *Loop {
+	l := &Loop{monitor: m, name: name, started: time.Now()}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.loops[l] = struct{}{}
 	return l
 }
 
