@@ -16,11 +16,10 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// Limits of one step of keeping the session up. A step that takes longer is
-// given up and tried again, on another server if there is one.
+// Timeouts for the RPCs that maintain a session.
 const (
-	resumeTimeout = 10 * time.Second
-	remainTimeout = 15 * time.Second
+	resumeTimeout    = 10 * time.Second
+	heartbeatTimeout = 15 * time.Second
 )
 
 // run keeps the session attached to a server until ctx is done.
@@ -51,41 +50,40 @@ func (s *Session) run(ctx context.Context) {
 	s.pool.servers.RunStreamNotify(ctx, "session", serve, report)
 }
 
-// resume tells the manager that the session goes on. A manager that does not
-// know it gets a new one.
+// resume reconnects the session, or replaces it if the manager no longer has it.
 func (s *Session) resume(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, resumeTimeout)
 	defer cancel()
 	_, err := s.api.ReconnectClient(ctx, &manager.ReconnectClientRequest{
-		Session: s.info(), Client: s.opts.info(), Intercepts: s.known(),
+		Session: s.info(), Client: s.opts.info(), Intercepts: s.interceptInfos(),
 	})
 	if errs.Code(err) != codes.NotFound {
 		return err
 	}
-	if known, err := s.resumeEarlier(ctx); known || err != nil {
+	if known, err := s.resumePrevious(ctx); known || err != nil {
 		return err
 	}
 	if err := s.arrive(ctx); err != nil {
 		return err
 	}
-	for _, it := range s.all() {
-		it.forget()
+	for _, it := range s.listIntercepts() {
+		it.markLost()
 	}
 	s.emit(Event{
 		Kind:    EventRenewed,
-		Message: "the manager no longer knew this session; a new one was opened and its intercepts are being made again",
+		Message: "session expired; opened a new session and recreating its intercepts",
 	})
 	return nil
 }
 
-// resumeEarlier looks whether the manager knows a session that this one was
-// before: then a snapshot was restored in which it is, with its intercepts, and a
-// new session would find those in its way.
-func (s *Session) resumeEarlier(ctx context.Context) (known bool, err error) {
+// resumePrevious tries the session's former IDs and reports whether one worked. A
+// restored snapshot can bring back an old session, whose intercepts would conflict
+// with those of a new one.
+func (s *Session) resumePrevious(ctx context.Context) (known bool, err error) {
 	s.mu.Lock()
-	earlier := slices.Clone(s.earlier)
+	previous := slices.Clone(s.previousIDs)
 	s.mu.Unlock()
-	for _, id := range earlier {
+	for _, id := range previous {
 		session := &manager.SessionInfo{SessionId: id, InstallId: s.info().InstallId}
 		_, err := s.api.ReconnectClient(ctx, &manager.ReconnectClientRequest{Session: session, Client: s.opts.info()})
 		if code := errs.Code(err); code == codes.NotFound || code == codes.PermissionDenied {
@@ -94,13 +92,13 @@ func (s *Session) resumeEarlier(ctx context.Context) (known bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		s.become(id)
+		s.setID(id)
 		s.emit(Event{
 			Kind:    EventRenewed,
-			Message: "the manager knows an earlier session of this client again, which goes on",
+			Message: "resumed a previous session that the manager has restored",
 		})
-		for _, it := range s.all() {
-			if err := it.meetAgain(ctx); err != nil {
+		for _, it := range s.listIntercepts() {
+			if err := it.adoptRestored(ctx); err != nil {
 				return true, err
 			}
 		}
@@ -109,30 +107,30 @@ func (s *Session) resumeEarlier(ctx context.Context) (known bool, err error) {
 	return false, nil
 }
 
-// attach holds the session's streams on one link, until the first of them ends
-// or the link is retired. It returns why.
-func (s *Session) attach(ctx context.Context, link *serverpool.Conn) error {
-	// A server on its way out passes on what it was asked to before it ends the
-	// stream of dial requests; somebody's connection hangs on each.
+// attach serves the session's streams on conn until one of them fails or conn is
+// retired, and returns the cause.
+func (s *Session) attach(ctx context.Context, conn *serverpool.Conn) error {
+	// The dial stream is canceled last: a draining server flushes its queued dial
+	// requests, and an inbound connection is waiting on each.
 	dialCtx, endDial := context.WithCancel(ctx)
 	defer endDial()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var streams sync.WaitGroup
-	for _, part := range []func(context.Context, *serverpool.Conn) error{
-		s.watchIntercepts, s.remain, s.restore,
-		func(_ context.Context, link *serverpool.Conn) error { return s.watchDial(dialCtx, link) },
+	for _, task := range []func(context.Context, *serverpool.Conn) error{
+		s.watchIntercepts, s.sendHeartbeats, s.recreateIntercepts,
+		func(_ context.Context, conn *serverpool.Conn) error { return s.watchDial(dialCtx, conn) },
 	} {
 		streams.Go(func() {
-			if err := part(ctx, link); err != nil {
+			if err := task(ctx, conn); err != nil {
 				cancel(err)
 			}
 		})
 	}
 	select {
 	case <-ctx.Done():
-	case <-link.Retired():
-		cancel(link.Cause())
+	case <-conn.Retired():
+		cancel(conn.Cause())
 	}
 	linger := time.AfterFunc(serverpool.DrainGrace, endDial)
 	streams.Wait()
@@ -140,9 +138,9 @@ func (s *Session) attach(ctx context.Context, link *serverpool.Conn) error {
 	return context.Cause(ctx)
 }
 
-// remain sends the session's sign of life.
-func (s *Session) remain(ctx context.Context, _ *serverpool.Conn) error {
-	tick := time.NewTicker(s.opts.RemainEvery)
+// sendHeartbeats keeps the session from expiring.
+func (s *Session) sendHeartbeats(ctx context.Context, _ *serverpool.Conn) error {
+	tick := time.NewTicker(s.opts.HeartbeatInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -150,65 +148,66 @@ func (s *Session) remain(ctx context.Context, _ *serverpool.Conn) error {
 			return nil
 		case <-tick.C:
 		}
-		callCtx, cancel := context.WithTimeout(ctx, remainTimeout)
+		callCtx, cancel := context.WithTimeout(ctx, heartbeatTimeout)
 		_, err := s.api.Remain(callCtx, &manager.RemainRequest{Session: s.info()})
 		cancel()
 		switch {
 		case ctx.Err() != nil:
 			return nil
 		case errs.Code(err) == codes.NotFound:
-			return err // resume arrives anew
+			return err // resume opens a new session
 		case err != nil:
-			// The session lives for hours without one; streams tell sooner.
-			s.opts.Log.Warn("sign of life not taken", "cause", err)
+			// Sessions survive hours without a heartbeat, and the streams detect real
+			// failures sooner.
+			s.opts.Log.Warn("session heartbeat failed", "err", err)
 		}
 	}
 }
 
-// watchIntercepts follows the state of the session's intercepts. Its first
-// message also proves that the server serves this session.
-func (s *Session) watchIntercepts(ctx context.Context, link *serverpool.Conn) error {
-	stream, err := managersvc.NewManagerClient(link).WatchIntercepts(ctx, s.info())
+// watchIntercepts tracks the session's intercepts. The first snapshot marks the
+// session as connected.
+func (s *Session) watchIntercepts(ctx context.Context, conn *serverpool.Conn) error {
+	stream, err := managersvc.NewManagerClient(conn).WatchIntercepts(ctx, s.info())
 	if err != nil {
 		return err
 	}
 	for first := true; ; first = false {
 		snapshot, err := stream.Recv()
 		if err != nil {
-			return ended(ctx, "intercepts", err)
+			return streamError(ctx, "intercept", err)
 		}
 		if first {
 			s.connected.Store(true)
-			s.emit(Event{Kind: EventConnected, Server: link.Server, Address: link.Address})
+			s.emit(Event{Kind: EventConnected, Server: conn.Server, Address: conn.Address})
 		}
-		s.observe(ctx, snapshot.GetIntercepts())
+		s.applySnapshot(ctx, snapshot.GetIntercepts())
 	}
 }
 
-// watchDial receives the connections that are to be dialled here.
-func (s *Session) watchDial(ctx context.Context, link *serverpool.Conn) error {
-	stream, err := managersvc.NewManagerClient(link).WatchDial(ctx, s.info())
+// watchDial queues the manager's dial requests.
+func (s *Session) watchDial(ctx context.Context, conn *serverpool.Conn) error {
+	stream, err := managersvc.NewManagerClient(conn).WatchDial(ctx, s.info())
 	if err != nil {
 		return err
 	}
 	for {
 		request, err := stream.Recv()
 		if err != nil {
-			return ended(ctx, "dial requests", err)
+			return streamError(ctx, "dial request", err)
 		}
-		if !s.dials.offer(ctx, request, link) {
+		if !s.forwarder.enqueue(ctx, request, conn) {
 			return nil
 		}
 	}
 }
 
-// ended says how a stream ended; nil when that was our doing.
-func ended(ctx context.Context, what string, err error) error {
+// streamError converts a Recv error. It returns nil if ctx was canceled.
+func streamError(ctx context.Context, name string, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		return nil
 	case errors.Is(err, io.EOF):
-		return errs.New(codes.Unavailable, ReasonStreamEnded, "the manager ended the stream of %s", what)
+		return errs.New(codes.Unavailable, ReasonStreamEnded, "server closed the %s stream", name)
 	}
 	return errs.From(err)
 }

@@ -10,44 +10,44 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// Connection is one that a visitor has open with a local process.
+// Connection describes an open inbound connection to a local process.
 type Connection struct {
-	// ID is that of its events.
+	// ID matches [Event.ID].
 	ID        uint64
 	Intercept string
 	Protocol  tunnel.Protocol
 	From, To  netip.AddrPort
-	Began     time.Time
-	// Path is how it comes here: "direct", or "relay" or "server" with an address. Of
-	// these three only the last ends with its server. Empty: it looks for another way.
+	Started   time.Time
+	// Path is "direct", "relay ADDRESS" or "server ADDRESS", or empty while the
+	// connection is resuming. A "server" path is the Telepresence gRPC tunnel, which
+	// does not survive the loss of that server.
 	Path string
-	// BytesIn have come from the visitor, BytesOut have gone to him.
+	// BytesIn and BytesOut count the bytes to and from the local process.
 	BytesIn, BytesOut uint64
-	// Resumes is how often it has gone on over another way, Stalled how long it has
-	// been without one.
+	// Resumes counts the changes of path, and Stalled is the time spent without one.
 	Resumes int
 	Stalled time.Duration
 }
 
-// shown is an open connection. Bytes of one over a published tunnel are in counters,
-// those of a native one in its stream.
-type shown struct {
+// A trackedConn is an open connection. counters is nil if it uses a carrier, which
+// counts the bytes itself.
+type trackedConn struct {
 	Connection
 	id       tunnel.ConnID
 	counters *tunnel.Counters
 }
 
-// Connections lists what is open now, oldest first.
+// Connections returns the open connections, oldest first.
 func (s *Session) Connections() []Connection {
-	native := s.natives.streams()
-	s.dials.mu.Lock()
-	defer s.dials.mu.Unlock()
-	out := make([]Connection, 0, len(s.dials.shown))
-	for _, x := range s.dials.shown {
-		c := x.Connection
-		if x.counters != nil {
-			c.BytesIn, c.BytesOut = x.counters.In.Load(), x.counters.Out.Load()
-		} else if n, ok := native[x.id]; ok {
+	native := s.carriers.streamStats()
+	s.forwarder.mu.Lock()
+	defer s.forwarder.mu.Unlock()
+	out := make([]Connection, 0, len(s.forwarder.conns))
+	for _, tracked := range s.forwarder.conns {
+		c := tracked.Connection
+		if tracked.counters != nil {
+			c.BytesIn, c.BytesOut = tracked.counters.In.Load(), tracked.counters.Out.Load()
+		} else if n, ok := native[tracked.id]; ok {
 			c.Path, c.BytesIn, c.BytesOut, c.Resumes, c.Stalled = n.Way, n.In, n.Out, n.Resumes, n.Stalled
 		}
 		out = append(out, c)
@@ -56,17 +56,17 @@ func (s *Session) Connections() []Connection {
 	return out
 }
 
-// streams are those of all nodes.
-func (n *natives) streams() map[tunnel.ConnID]carrier.StreamStats {
-	n.mu.Lock()
-	all := slices.Clone(n.old)
-	for _, x := range n.nodes {
-		all = append(all, x)
+// streamStats returns the statistics of the streams to all nodes.
+func (c *carrierSet) streamStats() map[tunnel.ConnID]carrier.StreamStats {
+	c.mu.Lock()
+	all := slices.Clone(c.retired)
+	for _, n := range c.nodes {
+		all = append(all, n)
 	}
-	n.mu.Unlock()
+	c.mu.Unlock()
 	out := make(map[tunnel.ConnID]carrier.StreamStats)
-	for _, x := range all {
-		for _, s := range x.carriers.Streams() {
+	for _, n := range all {
+		for _, s := range n.carriers.Streams() {
 			out[s.ID] = s
 		}
 	}

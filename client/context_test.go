@@ -14,7 +14,7 @@ import (
 	"trivet/test/fakemanager"
 )
 
-func env(pairs ...string) func(string) string {
+func fakeEnv(pairs ...string) func(string) string {
 	return func(key string) string {
 		for i := 0; i < len(pairs); i += 2 {
 			if pairs[i] == key {
@@ -25,19 +25,19 @@ func env(pairs ...string) func(string) string {
 	}
 }
 
-func TestContextFileIsFound(t *testing.T) {
+func TestDefaultPath(t *testing.T) {
 	t.Parallel()
 	for want, getenv := range map[string]func(string) string{
-		"/x/context.yaml":               env("TRIVET_CONFIG", "/x/context.yaml", "HOME", "/h"),
-		"/c/trivet/config.yaml":         env("XDG_CONFIG_HOME", "/c", "HOME", "/h"),
-		"/h/.config/trivet/config.yaml": env("XDG_CONFIG_HOME", "relative", "HOME", "/h"),
+		"/x/context.yaml":               fakeEnv("TRIVET_CONFIG", "/x/context.yaml", "HOME", "/h"),
+		"/c/trivet/config.yaml":         fakeEnv("XDG_CONFIG_HOME", "/c", "HOME", "/h"),
+		"/h/.config/trivet/config.yaml": fakeEnv("XDG_CONFIG_HOME", "relative", "HOME", "/h"),
 	} {
 		if got, err := DefaultPath(getenv); err != nil || got != want {
 			t.Errorf("DefaultPath = %q, %v; want %q", got, err, want)
 		}
 	}
-	if _, err := DefaultPath(env()); errs.Reason(err) != ReasonNoContext {
-		t.Errorf("without a home: %v", err)
+	if _, err := DefaultPath(fakeEnv()); errs.Reason(err) != ReasonNoContext {
+		t.Errorf("DefaultPath() without HOME = %v, want NO_CONTEXT", err)
 	}
 }
 
@@ -61,20 +61,20 @@ func TestContextFileRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(f, got, cmpopts.IgnoreUnexported(File{})); d != "" {
-		t.Errorf("read back (-want +got):\n%s", d)
+		t.Errorf("LoadFile() mismatch (-want +got):\n%s", d)
 	}
 	if got.Warning() != "" {
-		t.Errorf("warning = %q", got.Warning())
+		t.Errorf("Warning() = %q, want none", got.Warning())
 	}
 	if err := os.Chmod(path, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if got, err = LoadFile(path); err != nil || !strings.Contains(got.Warning(), "chmod 600") {
-		t.Errorf("a private key that all may read: warning %q, %v", got.Warning(), err)
+		t.Errorf("Warning() for a world-readable key = %q, %v; want a chmod hint", got.Warning(), err)
 	}
 }
 
-func TestRelativeBundleCountsFromTheFile(t *testing.T) {
+func TestRelativeBundlePath(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "context.yaml")
@@ -86,14 +86,14 @@ func TestRelativeBundleCountsFromTheFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The only context needs no choosing.
+	// The only context is selected implicitly.
 	c, err := f.Get("")
 	if want := filepath.Join(dir, "pki/client"); err != nil || c.Bundle != want {
 		t.Errorf("bundle = %q, %v; want %q", c.Bundle, err, want)
 	}
 }
 
-func TestWrongContextsAreExplained(t *testing.T) {
+func TestContextErrors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	load := func(text string) (*File, error) {
@@ -104,14 +104,14 @@ func TestWrongContextsAreExplained(t *testing.T) {
 		return LoadFile(path)
 	}
 	if _, err := LoadFile(filepath.Join(dir, "none")); errs.Code(err) != codes.NotFound || errs.From(err).Hint == "" {
-		t.Errorf("no file: %v", err)
+		t.Errorf("LoadFile(missing) = %v, want NotFound with a hint", err)
 	}
 	if _, err := load("contexts: [{nam: a}]"); err == nil || !strings.Contains(err.Error(), `contexts[0].nam: unknown key; did you mean "name"?`) {
-		t.Errorf("misspelt key: %v", err)
+		t.Errorf("LoadFile() with a misspelled key = %v, want a suggestion", err)
 	}
 	for _, text := range []string{"contexts: [{servers: []}]", "contexts: [{name: a}, {name: a}]"} {
 		if _, err := load(text); errs.Reason(err) != ReasonBadContext {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("%s: error = %v, want a validation error", text, err)
 		}
 	}
 	f, err := load("contexts: [{name: staging}, {name: production}]")
@@ -120,38 +120,38 @@ func TestWrongContextsAreExplained(t *testing.T) {
 	}
 	_, err = f.Get("stagin")
 	if e := errs.From(err); e.Code != codes.NotFound || !strings.Contains(e.Hint, `did you mean "staging"?`) {
-		t.Errorf("misspelt name: %v, hint %q", err, e.Hint)
+		t.Errorf("Get(stagin) = %v with hint %q, want a suggestion", err, e.Hint)
 	}
 	if _, err := f.Get(""); errs.Code(err) != codes.NotFound {
-		t.Errorf("none is current: %v", err)
+		t.Errorf("Get() without a current context = %v, want NotFound", err)
 	}
 	if err := f.Use("x"); errs.Code(err) != codes.NotFound {
-		t.Errorf("use of an unknown one: %v", err)
+		t.Errorf("Use(unknown) = %v, want NotFound", err)
 	}
 	good := Context{Name: "c", Servers: []string{"127.0.0.1:1"}, Bundle: "/b"}
 	if err := good.Validate(); err != nil {
 		t.Error(err)
 	}
 	for name, change := range map[string]func(*Context){
-		"no servers":  func(c *Context) { c.Servers = nil },
-		"no port":     func(c *Context) { c.Servers = []string{"localhost"} },
-		"no host":     func(c *Context) { c.Servers = []string{":7400"} },
-		"no identity": func(c *Context) { c.Bundle = "" },
-		"two":         func(c *Context) { c.CA = "x" },
-		"half inline": func(c *Context) { c.Bundle, c.CA = "", "x" },
+		"no servers":                 func(c *Context) { c.Servers = nil },
+		"no port":                    func(c *Context) { c.Servers = []string{"localhost"} },
+		"no host":                    func(c *Context) { c.Servers = []string{":7400"} },
+		"no credentials":             func(c *Context) { c.Bundle = "" },
+		"two":                        func(c *Context) { c.CA = "x" },
+		"partial inline credentials": func(c *Context) { c.Bundle, c.CA = "", "x" },
 	} {
 		c := good
 		change(&c)
 		if err := c.Validate(); errs.Reason(err) != ReasonBadContext {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: error = %v, want a validation error", name, err)
 		}
 	}
 }
 
-func TestInlineIdentityWorks(t *testing.T) {
+func TestInlineCredentials(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	c := contextOf(f)
+	c := testContext(f)
 	for file, field := range map[string]*string{"ca.crt": &c.CA, "tls.crt": &c.Certificate, "tls.key": &c.Key} {
 		data, err := os.ReadFile(filepath.Join(f.ClientDir, file))
 		if err != nil {
@@ -160,14 +160,14 @@ func TestInlineIdentityWorks(t *testing.T) {
 		*field = string(data)
 	}
 	c.Bundle = ""
-	p, err := Dial(t.Context(), c, fast())
+	p, err := Dial(t.Context(), c, fastOptions())
 	if err != nil {
 		t.Fatal(err)
 	}
 	p.Close()
 }
 
-func TestInstallIDStays(t *testing.T) {
+func TestInstallIDIsStable(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "sub")
 	ids := make(chan string, 8)
@@ -183,7 +183,7 @@ func TestInstallIDStays(t *testing.T) {
 	first := <-ids
 	for range cap(ids) - 1 {
 		if id := <-ids; id != first || id == "" {
-			t.Errorf("ids %q and %q differ", first, id)
+			t.Errorf("concurrent InstallID() = %q and %q, want one non-empty ID", first, id)
 		}
 	}
 	if err := os.WriteFile(filepath.Join(dir, "install-id"), []byte("damaged"), 0o600); err != nil {
@@ -191,9 +191,9 @@ func TestInstallIDStays(t *testing.T) {
 	}
 	id, err := InstallID(dir)
 	if again, _ := InstallID(dir); err != nil || id != again || id == first {
-		t.Errorf("after damage: %q, %q, %v", id, again, err)
+		t.Errorf("InstallID() after corruption = %q, then %q, %v; want one new ID", id, again, err)
 	}
 	if name := UserName(os.Getenv); !strings.Contains(name, "@") {
-		t.Errorf("user name = %q", name)
+		t.Errorf("UserName() = %q, want user@host", name)
 	}
 }

@@ -19,236 +19,236 @@ import (
 )
 
 const (
-	// maxDialTime bounds what a DialRequest can ask for: it comes over the
-	// wire, and each one in progress holds a slot.
+	// maxDialTime caps the timeouts in a dial request, which holds a slot while it is
+	// in progress.
 	maxDialTime = 30 * time.Second
-	// startPoll is the pause between attempts to reach a process that is
-	// being started.
-	startPoll = 20 * time.Millisecond
+	// startPollInterval is the time between dials to a local process that is
+	// starting.
+	startPollInterval = 20 * time.Millisecond
 )
 
-// dials works DialRequests off: open a tunnel, dial the local process, join
-// the two.
-type dials struct {
+// A forwarder connects inbound connections to local processes and tracks them.
+type forwarder struct {
 	s     *Session
-	ctx   context.Context // lives as long as the session
+	ctx   context.Context // canceled when the session closes
 	queue chan dialJob
-	slots chan struct{} // one per request in progress
+	slots chan struct{} // semaphore for the requests in progress
 	wg    sync.WaitGroup
 
-	mu   sync.Mutex
-	busy map[tunnel.ConnID]bool // guarded by mu; requests queued or in progress
-	// shown are the connections that are open, by number.
-	shown map[uint64]*shown // guarded by mu
+	mu      sync.Mutex
+	pending map[tunnel.ConnID]bool // guarded by mu; requests queued or in progress
+	// conns holds the open connections by [Connection.ID].
+	conns map[uint64]*trackedConn // guarded by mu
 
-	open                                                          atomic.Int64
-	opened, refused, foreign, malformed, duplicate, lost, in, out atomic.Uint64
+	open                                                            atomic.Int64
+	opened, refused, unmatched, malformed, duplicate, lost, in, out atomic.Uint64
 }
 
-// dialJob is one valid DialRequest and the link that it came over.
+// A dialJob is a validated dial request and the server that sent it.
 type dialJob struct {
 	id               tunnel.ConnID
 	latency, timeout time.Duration
-	link             *serverpool.Conn
+	server           *serverpool.Conn
 }
 
-func newDials(ctx context.Context, s *Session) *dials {
-	return &dials{
+func newForwarder(ctx context.Context, s *Session) *forwarder {
+	return &forwarder{
 		s: s, ctx: ctx,
-		queue: make(chan dialJob, s.opts.MaxQueued),
-		slots: make(chan struct{}, s.opts.MaxDials),
-		busy:  map[tunnel.ConnID]bool{}, shown: map[uint64]*shown{},
+		queue:   make(chan dialJob, s.opts.MaxQueued),
+		slots:   make(chan struct{}, s.opts.MaxDials),
+		pending: map[tunnel.ConnID]bool{}, conns: map[uint64]*trackedConn{},
 	}
 }
 
-func (d *dials) stats() SessionStats {
+func (f *forwarder) stats() SessionStats {
 	return SessionStats{
-		Open: d.open.Load(), Opened: d.opened.Load(), Refused: d.refused.Load(), Foreign: d.foreign.Load(),
-		Malformed: d.malformed.Load(), Duplicate: d.duplicate.Load(), Lost: d.lost.Load(),
-		BytesIn: d.in.Load(), BytesOut: d.out.Load(),
+		Open: f.open.Load(), Opened: f.opened.Load(), Refused: f.refused.Load(), Unmatched: f.unmatched.Load(),
+		Malformed: f.malformed.Load(), Duplicate: f.duplicate.Load(), Lost: f.lost.Load(),
+		BytesIn: f.in.Load(), BytesOut: f.out.Load(),
 	}
 }
 
-// offer takes a request that came over link. It blocks while the queue is
-// full, and with it the stream; false: ctx ended first.
-func (d *dials) offer(ctx context.Context, r *manager.DialRequest, link *serverpool.Conn) bool {
+// enqueue validates and queues a dial request. It blocks while the queue is full,
+// which applies backpressure to the stream, and returns false if ctx is done first.
+func (f *forwarder) enqueue(ctx context.Context, r *manager.DialRequest, server *serverpool.Conn) bool {
 	id, err := tunnel.ParseConnID(r.GetConnId())
 	if err != nil {
-		// Without an id there is no tunnel to refuse it by.
-		d.malformed.Add(1)
-		d.s.opts.Log.Warn("dial request ignored", "server", link.Server, "cause", err)
+		// A rejection needs a tunnel, and a tunnel needs a valid ID.
+		f.malformed.Add(1)
+		f.s.opts.Log.Warn("ignoring malformed dial request", "server", server.Server, "err", err)
 		return true
 	}
-	if !d.claim(id) {
-		d.duplicate.Add(1)
+	if !f.claim(id) {
+		f.duplicate.Add(1)
 		return true
 	}
-	d.s.natives.doubt()
+	f.s.carriers.probe()
 	job := dialJob{
-		id: id, link: link,
-		latency: clampTime(r.GetRoundtripLatency(), roundtripLatency),
-		timeout: clampTime(r.GetDialTimeout(), dialTimeout),
+		id: id, server: server,
+		latency: clampTimeout(r.GetRoundtripLatency(), roundtripLatency),
+		timeout: clampTimeout(r.GetDialTimeout(), dialTimeout),
 	}
 	select {
-	case d.queue <- job:
+	case f.queue <- job:
 		return true
 	case <-ctx.Done():
-		d.release(id)
+		f.release(id)
 		return false
 	}
 }
 
-// clampTime reads a time off the wire, where nothing said means otherwise.
-func clampTime(ns int64, otherwise time.Duration) time.Duration {
+// clampTimeout converts ns to a duration of at most maxDialTime. It returns
+// fallback if ns is not positive.
+func clampTimeout(ns int64, fallback time.Duration) time.Duration {
 	if ns <= 0 {
-		return otherwise
+		return fallback
 	}
 	return min(time.Duration(ns), maxDialTime)
 }
 
-func (d *dials) claim(id tunnel.ConnID) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.busy[id] {
+func (f *forwarder) claim(id tunnel.ConnID) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.pending[id] {
 		return false
 	}
-	d.busy[id] = true
+	f.pending[id] = true
 	return true
 }
 
-func (d *dials) release(id tunnel.ConnID) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	delete(d.busy, id)
+func (f *forwarder) release(id tunnel.ConnID) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.pending, id)
 }
 
-// run starts queued requests as slots get free, until ctx ends.
-func (d *dials) run(ctx context.Context) {
+// run starts queued jobs as slots become free, until ctx is done.
+func (f *forwarder) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case job := <-d.queue:
+		case job := <-f.queue:
 			select {
 			case <-ctx.Done():
 				return
-			case d.slots <- struct{}{}:
+			case f.slots <- struct{}{}:
 			}
-			d.wg.Go(func() { d.serve(job) })
+			f.wg.Go(func() { f.serve(job) })
 		}
 	}
 }
 
-// wait returns when all connections have ended. run must have returned.
-func (d *dials) wait() { d.wg.Wait() }
+// wait blocks until all connections have closed. Call it after run has returned.
+func (f *forwarder) wait() { f.wg.Wait() }
 
-// serve handles one request from the tunnel's handshake to the end of the
-// connection. It gives its slot back when the dial is over, however it went.
-func (d *dials) serve(job dialJob) {
-	// The stream outlives the session by the moment that a farewell takes.
-	streamCtx, cancel := context.WithCancel(context.WithoutCancel(d.ctx))
+// serve handles a job from the tunnel handshake until the connection closes. It
+// releases the job's slot as soon as the dial has finished.
+func (f *forwarder) serve(job dialJob) {
+	// An established stream outlives the session long enough to send Disconnect.
+	streamCtx, cancel := context.WithCancel(context.WithoutCancel(f.ctx))
 	defer cancel()
-	unhook := context.AfterFunc(d.ctx, cancel)
-	stream, conn, it := d.connect(streamCtx, &job)
+	unhook := context.AfterFunc(f.ctx, cancel)
+	stream, conn, it := f.connect(streamCtx, &job)
 	unhook()
-	d.release(job.id)
-	<-d.slots
+	f.release(job.id)
+	<-f.slots
 	if conn == nil {
 		return
 	}
 	counters := new(tunnel.Counters)
-	ended := d.begin(it, job.id, wayServer+job.link.Address, counters)
-	stats, err := tunnel.Serve(d.ctx, stream, tunnel.Opener, conn, tunnel.Options{
+	ended := f.track(it, job.id, serverPrefix+job.server.Address, counters)
+	stats, err := tunnel.Serve(f.ctx, stream, tunnel.Opener, conn, tunnel.Options{
 		Datagram: job.id.Protocol() == tunnel.UDP, Counters: counters,
 	})
 	if job.id.Protocol() == tunnel.UDP {
-		err = d.endOfFlow(it, job.id, err)
+		err = f.flowError(it, job.id, err)
 	}
 	ended(stats.BytesIn, stats.BytesOut, err)
 }
 
-// endOfFlow returns what is wrong with the end of a visitor's datagrams, which is not
-// that they had one. Only what is sent shows that nobody listens; the user is told then.
-func (d *dials) endOfFlow(it *Intercept, id tunnel.ConnID, err error) error {
+// flowError filters out the errors with which a UDP flow normally ends. A closed
+// local port only shows after a datagram is sent, so it is reported here.
+func (f *forwarder) flowError(it *Intercept, id tunnel.ConnID, err error) error {
 	switch reason := errs.Reason(err); {
 	case reason == tunnel.ReasonIdle, reason == tunnel.ReasonDisconnected:
 		return nil
 	case errors.Is(err, sockerr.ConnRefused):
-		d.refused.Add(1)
-		message, hint := explainLocal(id.Destination(), err)
-		d.s.emit(Event{Kind: EventRefused, Intercept: it.spec.Name, From: id.Source(), Message: message, Hint: hint, Err: err})
+		f.refused.Add(1)
+		message, hint := describeDialError(id.Destination(), err)
+		f.s.emit(Event{Kind: EventRefused, Intercept: it.spec.Name, From: id.Source(), Message: message, Hint: hint, Err: err})
 		return nil
 	}
 	return err
 }
 
-// begin counts and shows a connection that is open now; counters is nil for a native
-// one. What it returns has to be told how that went.
-func (d *dials) begin(it *Intercept, id tunnel.ConnID, path string, counters *tunnel.Counters) (ended func(in, out uint64, err error)) {
-	d.open.Add(1)
-	number, began := d.opened.Add(1), time.Now()
+// track registers an open connection and returns the function to call when it
+// closes. counters is nil for connections on a carrier.
+func (f *forwarder) track(it *Intercept, id tunnel.ConnID, path string, counters *tunnel.Counters) (ended func(in, out uint64, err error)) {
+	f.open.Add(1)
+	number, start := f.opened.Add(1), time.Now()
 	name := it.spec.Name
-	d.mu.Lock()
-	d.shown[number] = &shown{id: id, counters: counters, Connection: Connection{
-		ID: number, Intercept: name, Protocol: id.Protocol(), From: id.Source(), To: id.Destination(), Began: began, Path: path,
+	f.mu.Lock()
+	f.conns[number] = &trackedConn{id: id, counters: counters, Connection: Connection{
+		ID: number, Intercept: name, Protocol: id.Protocol(), From: id.Source(), To: id.Destination(), Started: start, Path: path,
 	}}
-	d.mu.Unlock()
-	d.s.emit(Event{Kind: EventConnection, Intercept: name, From: id.Source(), ID: number})
+	f.mu.Unlock()
+	f.s.emit(Event{Kind: EventConnection, Intercept: name, From: id.Source(), ID: number})
 	return func(in, out uint64, err error) {
-		d.mu.Lock()
-		delete(d.shown, number)
-		d.mu.Unlock()
-		d.open.Add(-1)
-		d.in.Add(in)
-		d.out.Add(out)
+		f.mu.Lock()
+		delete(f.conns, number)
+		f.mu.Unlock()
+		f.open.Add(-1)
+		f.in.Add(in)
+		f.out.Add(out)
 		e := Event{
 			Kind: EventClosed, Intercept: name, From: id.Source(), ID: number,
-			BytesIn: in, BytesOut: out, Duration: time.Since(began),
+			BytesIn: in, BytesOut: out, Duration: time.Since(start),
 		}
 		if err != nil {
 			e.Message, e.Err = errs.From(err).Message, err
 		}
-		d.s.emit(e)
+		f.s.emit(e)
 	}
 }
 
-// connect opens the tunnel and dials the local process. Without a connection
-// it has told the other end so.
-func (d *dials) connect(ctx context.Context, job *dialJob) (*tunnel.ClientStream, net.Conn, *Intercept) {
-	stream, err := d.openTunnel(ctx, job)
+// connect opens the tunnel and dials the local process. If the dial fails, it
+// rejects the tunnel. It returns nils on any failure.
+func (f *forwarder) connect(ctx context.Context, job *dialJob) (*tunnel.ClientStream, net.Conn, *Intercept) {
+	stream, err := f.openTunnel(ctx, job)
 	if err != nil {
-		// The other end has given up, or the link is gone.
-		d.lost.Add(1)
-		d.s.opts.Log.Info("tunnel not opened", "connection", job.id.String(), "cause", err)
+		// The agent has timed out, or no server is reachable.
+		f.lost.Add(1)
+		f.s.opts.Log.Info("failed to open tunnel", "connection", job.id.String(), "err", err)
 		return nil, nil, nil
 	}
-	conn, it, err := d.reach(ctx, *job)
+	conn, it, err := f.dialTarget(ctx, *job)
 	switch {
 	case err == nil:
 		if err = stream.Send(tunnel.NewDialOK()); err == nil {
 			return stream, conn, it
 		}
-		_ = conn.Close() // unused, nothing to lose
-		d.lost.Add(1)
+		_ = conn.Close()
+		f.lost.Add(1)
 	case ctx.Err() == nil:
 		stream.Reject()
 	}
 	return nil, nil, nil
 }
 
-// reach dials the local process that a connection is meant for. If that does not
-// work the user is told why.
-func (d *dials) reach(ctx context.Context, job dialJob) (net.Conn, *Intercept, error) {
-	it := d.s.interceptFor(job.id)
+// dialTarget dials the destination of job if an intercept targets it. It emits
+// EventRefused on failure.
+func (f *forwarder) dialTarget(ctx context.Context, job dialJob) (net.Conn, *Intercept, error) {
+	it := f.s.interceptFor(job.id)
 	if it == nil {
-		d.foreign.Add(1)
-		err := errs.New(codes.NotFound, "NO_INTERCEPT", "no intercept of this session goes to %s", job.id.Destination())
-		d.s.emit(Event{Kind: EventRefused, From: job.id.Source(), Message: err.Message})
+		f.unmatched.Add(1)
+		err := errs.New(codes.NotFound, "NO_INTERCEPT", "no intercept in this session targets %s", job.id.Destination())
+		f.s.emit(Event{Kind: EventRefused, From: job.id.Source(), Message: err.Message})
 		return nil, nil, err
 	}
-	conn, err := d.dialLocal(ctx, it, job)
+	conn, err := f.dialLocal(ctx, it, job)
 	if err == nil {
-		if job.id.Protocol() != tunnel.UDP { // that says nothing about the process
+		if job.id.Protocol() != tunnel.UDP { // a UDP dial succeeds even without a listener
 			it.markUp()
 		}
 		return conn, it, nil
@@ -256,49 +256,47 @@ func (d *dials) reach(ctx context.Context, job dialJob) (net.Conn, *Intercept, e
 	if ctx.Err() != nil {
 		return nil, nil, err
 	}
-	d.refused.Add(1)
-	message, hint := explainLocal(job.id.Destination(), err)
-	d.s.emit(Event{
+	f.refused.Add(1)
+	message, hint := describeDialError(job.id.Destination(), err)
+	f.s.emit(Event{
 		Kind: EventRefused, Intercept: it.spec.Name, From: job.id.Source(), Message: message, Hint: hint, Err: err,
 	})
 	return nil, nil, err
 }
 
-// openTunnel opens the tunnel through the server that asked for it or, when
-// that server is on its way out or gone, through another one: the servers find
-// each other's ends. job.link is the one that it took.
-func (d *dials) openTunnel(ctx context.Context, job *dialJob) (*tunnel.ClientStream, error) {
+// openTunnel opens a gRPC tunnel through the server that requested it or, if that
+// one is unavailable, through another. It updates job.server.
+func (f *forwarder) openTunnel(ctx context.Context, job *dialJob) (*tunnel.ClientStream, error) {
 	openCtx, done := context.WithTimeout(ctx, job.latency+job.timeout)
 	defer done()
 	var backoff retry.Backoff
 	for {
-		stream, err := tunnel.Connect(ctx, openCtx, job.link, tunnel.StreamInfo{
-			RoundtripLatency: job.latency, DialTimeout: job.timeout, ConnID: job.id, SessionID: d.s.ID(),
+		stream, err := tunnel.Connect(ctx, openCtx, job.server, tunnel.StreamInfo{
+			RoundtripLatency: job.latency, DialTimeout: job.timeout, ConnID: job.id, SessionID: f.s.ID(),
 		}, "")
 		if err == nil || errs.Code(err) != codes.Unavailable || backoff.Wait(openCtx) != nil {
 			return stream, err
 		}
-		if job.link, err = d.s.pool.servers.Next(openCtx, job.link); err != nil {
+		if job.server, err = f.s.pool.servers.Next(openCtx, job.server); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// interceptFor returns the intercept that names the connection's destination,
-// nil if there is none.
+// interceptFor returns the intercept that targets the destination of id, or nil.
 func (s *Session) interceptFor(id tunnel.ConnID) *Intercept {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, it := range s.intercepts {
-		if !it.over && it.spec.takes(id.Destination(), id.Protocol().String(), it.protocol()) {
+		if !it.ended && it.spec.allowsDial(id.Destination(), id.Protocol().String(), it.protocol()) {
 			return it
 		}
 	}
 	return nil
 }
 
-// protocol is the intercept's, TCP until the manager has said. s.mu must be
-// held.
+// protocol returns the protocol of the main port, or TCP if it is not yet known.
+// s.mu must be held.
 func (it *Intercept) protocol() string {
 	if p := it.info.GetSpec().GetProtocol(); p != "" {
 		return p

@@ -1,8 +1,44 @@
 package client
 
 import (
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/existing"
+	"trivet/internal/pki"
 	"trivet/internal/serverpool"
 )
+
+// ErrorDetails is the structured form of an error. See [Details].
+type ErrorDetails struct {
+	// Code is the gRPC status code.
+	Code codes.Code
+	// Reason is a stable UPPER_SNAKE_CASE identifier. The Reason constants cover
+	// the common cases, and docs/reasons.md lists all of them.
+	Reason string
+	// Message describes the underlying failure in one line.
+	Message string
+	// Hint suggests a remedy to the user. It may be empty.
+	Hint string
+	// RetryAfter, if positive, is the delay that the server requested before a retry.
+	RetryAfter time.Duration
+}
+
+// Details inspects an error, possibly wrapped, from this package or from any
+// trivet RPC. Other errors get a generic code and reason. It returns the zero
+// value if err is nil.
+func Details(err error) ErrorDetails {
+	e := errs.From(err)
+	if e == nil {
+		return ErrorDetails{}
+	}
+	return ErrorDetails{Code: e.Code, Reason: e.Reason, Message: e.Message, Hint: e.Hint, RetryAfter: e.RetryAfter}
+}
+
+// Reason is shorthand for Details(err).Reason.
+func Reason(err error) string { return Details(err).Reason }
 
 // Reasons for connection errors.
 const (
@@ -22,4 +58,50 @@ const (
 	ReasonWrongNode = "WRONG_NODE"
 	// ReasonClosed means that the pool has been closed.
 	ReasonClosed = serverpool.ReasonClosed
+)
+
+// Reasons for context and credential errors.
+const (
+	// ReasonNoContext means that the context file or the named context does not exist.
+	ReasonNoContext = "NO_CONTEXT"
+	// ReasonBadContext means that a context is incomplete or inconsistent.
+	ReasonBadContext = "BAD_CONTEXT"
+	// ReasonCertExpired means that a certificate has expired and cannot be renewed.
+	ReasonCertExpired = pki.ReasonExpired
+	// ReasonForeignCA means that the client and the server do not trust the same CA.
+	ReasonForeignCA = pki.ReasonForeignCA
+	// ReasonCertRefused means that the server rejected the client's certificate.
+	ReasonCertRefused = pki.ReasonRefused
+	// ReasonRoleNotAllowed means that the certificate's role may not call the RPC.
+	ReasonRoleNotAllowed = "ROLE_NOT_ALLOWED"
+	// ReasonIdentityDenied means that the identity is on the deny list.
+	ReasonIdentityDenied = "IDENTITY_DENIED"
+)
+
+// Reasons for session and intercept errors.
+const (
+	// ReasonSessionClosed means that Session.Close has been called.
+	ReasonSessionClosed = "SESSION_CLOSED"
+	// ReasonSessionNotFound means that the session has expired on the manager.
+	ReasonSessionNotFound = "SESSION_NOT_FOUND"
+	// ReasonBadSpec means that an InterceptSpec is invalid.
+	ReasonBadSpec = "BAD_INTERCEPT"
+	// ReasonBadExisting means that InterceptSpec.Existing is not a known mode.
+	ReasonBadExisting = existing.ReasonBadMode
+	// ReasonWorkloadNotFound means that no node has reported the workload.
+	ReasonWorkloadNotFound = "WORKLOAD_NOT_FOUND"
+	// ReasonNameTaken means that the session already has an intercept with that name.
+	ReasonNameTaken = "INTERCEPT_EXISTS"
+	// ReasonConflict means that another intercept holds the port.
+	ReasonConflict = "INTERCEPT_CONFLICT"
+	// ReasonRefused means that an agent rejected the intercept.
+	ReasonRefused = "INTERCEPT_REFUSED"
+	// ReasonNotActive means that the context of WaitActive ended first.
+	ReasonNotActive = "NOT_ACTIVE"
+	// ReasonRemoved means that the intercept was removed.
+	ReasonRemoved = "INTERCEPT_REMOVED"
+	// ReasonLeaseExpired means that the intercept's lease has ended.
+	ReasonLeaseExpired = "LEASE_EXPIRED"
+	// ReasonNoListener means that no process is listening on the local port.
+	ReasonNoListener = "NO_LISTENER"
 )

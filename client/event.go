@@ -8,82 +8,85 @@ import (
 	"time"
 )
 
-// EventKind names what happened. The names are stable: programs read them.
+// EventKind is the type of an [Event]. The values are stable.
 type EventKind string
 
-// The kinds of events.
+// Event kinds.
 const (
-	// EventConnected: the session is attached to Server.
+	// EventConnected means that the session is connected to Server.
 	EventConnected EventKind = "connected"
-	// EventReconnecting: the connection is lost, Message says why; once per
-	// outage, and once more when no server can be reached.
+	// EventReconnecting means that the session has lost its server. It is sent again
+	// if no other server is reachable.
 	EventReconnecting EventKind = "reconnecting"
-	// EventRenewed: the manager had forgotten the session; there is a new one
-	// and the intercepts are being made again.
+	// EventRenewed means that the session ID has changed because the session expired
+	// or the cluster was restored. Intercepts are recreated as needed.
 	EventRenewed EventKind = "renewed"
-	// EventWaiting: no agent has approved the intercept yet, or again.
+	// EventWaiting means that an intercept awaits an agent's approval.
 	EventWaiting EventKind = "waiting"
-	// EventActive: the intercept's traffic comes here.
+	// EventActive means that an intercept is receiving traffic.
 	EventActive EventKind = "active"
-	// EventNoAgent: no agent can serve the intercept; it waits for one.
+	// EventNoAgent means that an intercept is suspended until an agent connects.
 	EventNoAgent EventKind = "no-agent"
-	// EventFailed: the intercept is over because of Err.
+	// EventFailed means that an intercept has ended with Err.
 	EventFailed EventKind = "failed"
-	// EventRemoved: the intercept is over because it was removed, by this
-	// session or by somebody else.
+	// EventRemoved means that an intercept was removed by any user or that its lease
+	// expired.
 	EventRemoved EventKind = "removed"
-	// EventWarning: something that the user should look at; see Message, Hint.
+	// EventWarning reports a recoverable problem in Message and Hint.
 	EventWarning EventKind = "warning"
-	// EventConnection: a connection from From is open to the local process.
+	// EventConnection means that an inbound connection has reached the local process.
 	EventConnection EventKind = "connection"
-	// EventClosed: that connection has ended; see BytesIn, BytesOut, Duration.
+	// EventClosed means that a connection has closed. It sets BytesIn, BytesOut and
+	// Duration.
 	EventClosed EventKind = "closed"
-	// EventResumed: connections that had lost their way to here go on over another
-	// one; Message says how many, Duration is the longest pause.
+	// EventResumed means that connections have resumed on another path. Duration is
+	// the longest pause.
 	EventResumed EventKind = "resumed"
-	// EventRefused: a connection was refused; Message says why.
+	// EventRefused means that an inbound connection was refused for the reason in
+	// Message.
 	EventRefused EventKind = "refused"
 )
 
-// perConnection kinds come with the traffic, the others with state.
+// perConnection reports whether k concerns a single connection rather than a state
+// change.
 func (k EventKind) perConnection() bool {
 	return k == EventConnection || k == EventClosed || k == EventRefused
 }
 
-// Event is something that a user of a session may want to see. Fields that a
-// kind does not speak of are zero.
+// An Event is a change in a session, an intercept or a connection. Fields that do
+// not apply to its kind are zero.
 type Event struct {
 	Time time.Time
 	Kind EventKind
-	// Intercept is the name of the intercept concerned.
+	// Intercept is the name of the intercept.
 	Intercept string
-	// Server and Address say which server.
+	// Server and Address identify the server.
 	Server, Address string
-	// Message is one line, Hint one of what to do.
+	// Message describes the event and Hint suggests a remedy, each in one line.
 	Message, Hint string
-	// Err is the cause of EventReconnecting and EventFailed.
+	// Err is the error that caused the event, if any.
 	Err error
-	// From is the visitor's address, ID tells its connection from others.
+	// From is the source address of the connection, and ID identifies it within the
+	// session.
 	From netip.AddrPort
 	ID   uint64
-	// BytesIn came from the visitor, BytesOut went to it.
+	// BytesIn and BytesOut count the bytes to and from the local process.
 	BytesIn, BytesOut uint64
 	Duration          time.Duration
-	// Missed counts the events about connections that were dropped right
-	// before this one because nobody took them.
+	// Missed is the number of events dropped since the previous call of Next.
 	Missed uint64
 }
 
-// maxEvents bounds what a reader that does not read can cost.
+// maxEvents is the capacity of a session's event queue.
 const maxEvents = 1024
 
-// eventQueue keeps the newest events. Full, it drops the oldest event about a
-// connection, so that a burst of traffic cannot push state out.
+// An eventQueue is a bounded FIFO. When it is full, it drops per-connection events
+// first, so that a burst of traffic cannot displace state changes.
 type eventQueue struct {
 	mu      sync.Mutex
 	events  []Event       // guarded by mu
-	missed  uint64        // guarded by mu; not yet told to a reader
-	dropped uint64        // guarded by mu; all of them
+	missed  uint64        // guarded by mu; dropped since the last read
+	dropped uint64        // guarded by mu; total
 	closed  bool          // guarded by mu
 	wake    chan struct{} // capacity 1
 }
@@ -135,7 +138,7 @@ func (q *eventQueue) droppedTotal() uint64 {
 	return q.dropped
 }
 
-// next returns the oldest event; io.EOF once the queue is closed and empty.
+// next waits for an event. It returns io.EOF once the queue is closed and empty.
 func (q *eventQueue) next(ctx context.Context) (Event, error) {
 	for {
 		q.mu.Lock()
@@ -145,7 +148,7 @@ func (q *eventQueue) next(ctx context.Context) (Event, error) {
 			e.Missed, q.missed = q.missed, 0
 			more := len(q.events) > 0 || q.closed
 			q.mu.Unlock()
-			if more { // for other readers
+			if more { // wake other readers
 				q.signal()
 			}
 			return e, nil

@@ -1,50 +1,40 @@
 package client
 
 import (
-	"errors"
+	"context"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/user"
 	"path/filepath"
 	"strings"
 
 	"github.com/google/uuid"
+
+	"trivet/internal/fsutil"
 )
 
-// InstallID returns the id of this installation, which the manager shows
-// beside a session. It lives in the file "install-id" in dir, the folder of
-// the context file, and is made on first use. Two processes that make it at
-// the same time agree.
+// InstallID returns the ID that identifies this installation to the manager. It is
+// stored in the file install-id in dir, normally the directory of the context file,
+// and is created on first use. Concurrent processes get the same ID.
 func InstallID(dir string) (string, error) {
 	path := filepath.Join(dir, "install-id")
 	if id, ok := readInstallID(path); ok {
 		return id, nil
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return "", fmt.Errorf("make the folder of the install id: %w", err)
+		return "", fmt.Errorf("create install ID directory: %w", err)
+	}
+	lock, err := fsutil.Lock(context.Background(), path+".lock")
+	if err != nil {
+		return "", fmt.Errorf("create install ID: %w", err)
+	}
+	defer lock.Close()
+	if id, ok := readInstallID(path); ok {
+		return id, nil // another process was first
 	}
 	id := uuid.NewString()
-	tmp, err := os.CreateTemp(dir, ".install-id.*")
-	if err != nil {
-		return "", fmt.Errorf("write install id: %w", err)
-	}
-	defer os.Remove(tmp.Name())
-	_, err = tmp.WriteString(id + "\n")
-	if err := errors.Join(err, tmp.Close()); err != nil {
-		return "", fmt.Errorf("write install id: %w", err)
-	}
-	// Linking fails if the file is there, so the first one wins and everybody
-	// reads a whole file.
-	err = os.Link(tmp.Name(), path)
-	if errors.Is(err, fs.ErrExist) {
-		if won, ok := readInstallID(path); ok {
-			return won, nil
-		}
-		err = os.Rename(tmp.Name(), path) // it was damaged
-	}
-	if err != nil {
-		return "", fmt.Errorf("write install id: %w", err)
+	if err := fsutil.WriteFile(path, []byte(id+"\n"), 0o600); err != nil {
+		return "", fmt.Errorf("create install ID: %w", err)
 	}
 	return id, nil
 }
@@ -58,7 +48,7 @@ func readInstallID(path string) (string, bool) {
 	return id.String(), err == nil
 }
 
-// UserName returns user@host, the name under which a session is shown.
+// UserName returns user@host for the current user. getenv is usually [os.Getenv].
 func UserName(getenv func(string) string) string {
 	name := getenv("USER")
 	if u, err := user.Current(); err == nil && u.Username != "" {

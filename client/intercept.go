@@ -10,71 +10,56 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/existing"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// Reasons of the errors about intercepts.
-const (
-	// ReasonBadSpec: the specification cannot be right for any manager.
-	ReasonBadSpec = "BAD_INTERCEPT"
-	// ReasonNameTaken: the session has an intercept of that name.
-	ReasonNameTaken = "INTERCEPT_EXISTS"
-	// ReasonRefused: an agent refused the intercept.
-	ReasonRefused = "INTERCEPT_REFUSED"
-	// ReasonRemoved: the intercept was removed by somebody else.
-	ReasonRemoved = "INTERCEPT_REMOVED"
-	// ReasonLeaseOver: the time that was asked for is over.
-	ReasonLeaseOver = "LEASE_OVER"
-	// ReasonConflict is the manager's reason for an intercept that another one
-	// stands in the way of.
-	ReasonConflict = "INTERCEPT_CONFLICT"
-)
-
-// What dialers on the way to the local process are told to allow for.
+// Timeouts that an intercept advertises to agents.
 const (
 	roundtripLatency = 2 * time.Second
 	dialTimeout      = 3 * time.Second
 )
 
-// stage says who has to do something about an intercept.
+// A stage tracks whether the manager has an intercept.
 type stage int
 
 const (
-	// creating: Intercept is still asking the manager for it.
-	creating stage = iota
-	// made: the manager has it.
-	made
-	// forgotten: the manager lost it with the session; restore makes it again.
-	forgotten
+	// stageCreating means that Session.Intercept has not returned yet.
+	stageCreating stage = iota
+	// stageCreated means that the manager has the intercept.
+	stageCreated
+	// stageLost means that the intercept expired with its session and must be
+	// recreated.
+	stageLost
 )
 
-// Intercept is one intercept of a session. It is remade by itself if the
-// manager forgets the session.
+// An Intercept redirects a workload's traffic to a local process. It is recreated
+// automatically if its session expires.
 type Intercept struct {
 	s      *Session
 	spec   InterceptSpec
 	target netip.AddrPort
-	done   chan struct{} // closed when the intercept is over
+	done   chan struct{} // closed when the intercept ends
 	upOnce sync.Once
-	up     chan struct{} // closed when the local process has taken a connection
-	prober chan struct{} // capacity 1; held by who waits for that on behalf of all
+	up     chan struct{} // closed once the local process has accepted a connection
+	prober chan struct{} // semaphore held by the one dial that polls a starting process
 
-	// All below guarded by s.mu.
-	info    *manager.InterceptInfo // nil until the manager has it
-	stage   stage
-	since   time.Time // when it became active last
-	until   time.Time // end of the lease; zero: none
-	over    bool
-	closed  bool          // Close was called
-	err     error         // why it is over; nil: closed by its owner
-	changed chan struct{} // closed and replaced at every change
+	// The remaining fields are guarded by s.mu.
+	info        *manager.InterceptInfo // nil until created
+	stage       stage
+	activeSince time.Time
+	leaseEnd    time.Time // zero without a lease
+	ended       bool
+	closed      bool          // Close was called
+	err         error         // why it ended; nil if by Close
+	changed     chan struct{} // closed and replaced at every change
 }
 
-// Intercept makes an intercept. It returns once the manager has taken it,
-// which is before it is active: see WaitActive. The caller closes it; closing
-// the session does so too.
+// Intercept creates an intercept. It returns as soon as the manager has accepted
+// it; use [Intercept.WaitActive] to wait for traffic. The intercept lasts until it
+// or the session is closed.
 func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept, error) {
 	if err := spec.Validate(); err != nil {
 		return nil, err
@@ -83,7 +68,7 @@ func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept
 		spec.Namespace = s.opts.Namespace
 	}
 	it := &Intercept{
-		s: s, spec: spec, target: spec.target(), stage: creating,
+		s: s, spec: spec, target: spec.target(), stage: stageCreating,
 		done: make(chan struct{}), changed: make(chan struct{}),
 		up: make(chan struct{}), prober: make(chan struct{}, 1),
 	}
@@ -91,14 +76,14 @@ func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept
 	_, taken := s.intercepts[spec.Name]
 	closed := s.closed
 	if !taken && !closed {
-		s.intercepts[spec.Name] = it // from now on its target may be dialled
+		s.intercepts[spec.Name] = it // allows its target to be dialed
 	}
 	s.mu.Unlock()
 	switch {
 	case closed:
-		return nil, errs.New(codes.Canceled, ReasonSessionClosed, "create intercept %q: the session is closed", spec.Name)
+		return nil, errs.New(codes.Canceled, ReasonSessionClosed, "create intercept %q: session is closed", spec.Name)
 	case taken:
-		return nil, errs.New(codes.AlreadyExists, ReasonNameTaken, "this session has an intercept %q", spec.Name).
+		return nil, errs.New(codes.AlreadyExists, ReasonNameTaken, "intercept %q already exists in this session", spec.Name).
 			WithHint("choose another name")
 	}
 	for {
@@ -107,15 +92,15 @@ func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept
 		if err == nil {
 			return it, nil
 		}
-		// The manager may have forgotten the session in between.
+		// Retry only if the session was replaced during the attempt.
 		if errs.Code(err) != codes.NotFound || s.ID() == session {
-			s.drop(it)
+			s.removeIntercept(it)
 			return nil, err
 		}
 	}
 }
 
-// establish asks the manager for the intercept.
+// establish creates the intercept on the manager.
 func (it *Intercept) establish(ctx context.Context) error {
 	s, spec := it.s, it.spec
 	failed := func(err error) error { return fmt.Errorf("create intercept %q: %w", spec.Name, err) }
@@ -125,15 +110,16 @@ func (it *Intercept) establish(ctx context.Context) error {
 	}); err != nil {
 		return failed(err)
 	}
-	request := &manager.CreateInterceptRequest{Session: session, InterceptSpec: it.wire()}
+	request := &manager.CreateInterceptRequest{Session: session, InterceptSpec: it.protoSpec()}
 	prepared, err := s.api.PrepareIntercept(ctx, request)
 	if err != nil {
 		return failed(err)
 	}
-	// A refusal here is text alone. Creation refuses the same with a reason
-	// and a hint, unless it was forced, or the obstacle has just gone.
+	// PrepareIntercept reports errors as plain text. Continue regardless:
+	// CreateIntercept returns the same error with a reason and a hint, and may
+	// succeed if forced.
 	if prepared.GetError() == "" {
-		resolve(request.InterceptSpec, prepared)
+		applyPrepared(request.InterceptSpec, prepared)
 	}
 	info, err := it.create(ctx, request)
 	if err != nil {
@@ -142,20 +128,20 @@ func (it *Intercept) establish(ctx context.Context) error {
 	s.mu.Lock()
 	if s.id != session.GetSessionId() {
 		s.mu.Unlock()
-		return failed(errs.New(codes.NotFound, "SESSION_NOT_FOUND", "the manager forgot the session"))
+		return failed(errs.New(codes.NotFound, ReasonSessionNotFound, "session expired"))
 	}
-	it.stage = made
-	if spec.Lease > 0 && it.until.IsZero() {
-		it.until = time.Now().Add(spec.Lease)
+	it.stage = stageCreated
+	if spec.Lease > 0 && it.leaseEnd.IsZero() {
+		it.leaseEnd = time.Now().Add(spec.Lease)
 	}
 	s.mu.Unlock()
 	it.update(info)
 	return nil
 }
 
-// create uses the published call unless more is wanted than it can say.
+// create uses the Telepresence RPC unless Force or Lease requires trivet's own.
 func (it *Intercept) create(ctx context.Context, request *manager.CreateInterceptRequest) (*manager.InterceptInfo, error) {
-	lease := it.leaseLeft()
+	lease := it.remainingLease()
 	if !it.spec.Force && lease == 0 {
 		return it.s.api.CreateIntercept(ctx, request)
 	}
@@ -164,18 +150,18 @@ func (it *Intercept) create(ctx context.Context, request *manager.CreateIntercep
 	})
 }
 
-// leaseLeft is the time to ask for: an intercept that is made again does not
-// get its time again.
-func (it *Intercept) leaseLeft() time.Duration {
+// remainingLease returns the lease to request. Recreating an intercept does not
+// extend it.
+func (it *Intercept) remainingLease() time.Duration {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
-	if it.until.IsZero() {
+	if it.leaseEnd.IsZero() {
 		return it.spec.Lease
 	}
-	return max(time.Until(it.until), time.Second)
+	return max(time.Until(it.leaseEnd), time.Second)
 }
 
-func (it *Intercept) wire() *manager.InterceptSpec {
+func (it *Intercept) protoSpec() *manager.InterceptSpec {
 	return &manager.InterceptSpec{
 		Name:             it.spec.Name,
 		Client:           it.s.opts.Name,
@@ -186,14 +172,15 @@ func (it *Intercept) wire() *manager.InterceptSpec {
 		TargetPort:       int32(it.target.Port()),
 		PortIdentifier:   it.spec.Port,
 		PodPorts:         it.spec.podPorts(),
-		RoundtripLatency: int64(2 * roundtripLatency), // there and back, as peers do
+		RoundtripLatency: int64(2 * roundtripLatency), // doubled, as stock clients do
 		DialTimeout:      int64(dialTimeout),
-		Metadata:         it.spec.Existing.Metadata(),
+		Metadata:         existing.Mode(it.spec.Existing).Metadata(),
 	}
 }
 
-// resolve takes over what the manager found out about the workload.
-func resolve(spec *manager.InterceptSpec, p *manager.PreparedIntercept) {
+// applyPrepared copies the workload details that the manager has resolved into
+// spec.
+func applyPrepared(spec *manager.InterceptSpec, p *manager.PreparedIntercept) {
 	if p.GetNamespace() != "" {
 		spec.Namespace = p.GetNamespace()
 	}
@@ -209,42 +196,43 @@ func resolve(spec *manager.InterceptSpec, p *manager.PreparedIntercept) {
 	spec.PodPorts = p.GetPodPorts()
 }
 
-// Spec returns what the intercept was made from.
+// Spec returns the specification that the intercept was created with.
 func (it *Intercept) Spec() InterceptSpec { return it.spec }
 
-// ID returns the intercept's id.
+// ID returns the ID that the manager assigned to the intercept.
 func (it *Intercept) ID() string { return it.Info().GetId() }
 
-// Info returns the intercept as the manager last described it, its environment
-// included; read only.
+// Info returns the manager's latest description of the intercept, including the
+// workload's environment. It is nil while the intercept is being recreated. The
+// caller must not modify it.
 func (it *Intercept) Info() *manager.InterceptInfo {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
 	return it.info
 }
 
-// Done is closed when the intercept is over.
+// Done returns a channel that is closed when the intercept ends.
 func (it *Intercept) Done() <-chan struct{} { return it.done }
 
-// Err says why the intercept is over: nil when its owner closed it, or it is
-// not over.
+// Err returns the error that ended the intercept. It returns nil if the intercept
+// is still running or was ended by Close.
 func (it *Intercept) Err() error {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
 	return it.err
 }
 
-// WaitActive waits until the intercept's traffic comes here. It returns an
-// error when the intercept is over first, or ctx ends.
+// WaitActive waits until the intercept is active. It returns an error if the
+// intercept ends or ctx is done first.
 func (it *Intercept) WaitActive(ctx context.Context) error {
 	for {
 		it.s.mu.Lock()
-		state, over, err, changed := it.info, it.over, it.err, it.changed
+		state, ended, err, changed := it.info, it.ended, it.err, it.changed
 		it.s.mu.Unlock()
 		switch {
 		case err != nil:
 			return err
-		case over:
+		case ended:
 			return errs.New(codes.Canceled, ReasonRemoved, "intercept %q was removed", it.spec.Name)
 		case state.GetDisposition() == manager.InterceptDispositionType_ACTIVE:
 			return nil
@@ -252,24 +240,24 @@ func (it *Intercept) WaitActive(ctx context.Context) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return it.notActive(ctx, state)
+			return it.notActiveError(ctx, state)
 		}
 	}
 }
 
-func (it *Intercept) notActive(ctx context.Context, state *manager.InterceptInfo) error {
-	e := errs.New(errs.Code(context.Cause(ctx)), "NOT_ACTIVE", "intercept %q is not active: %s",
+func (it *Intercept) notActiveError(ctx context.Context, state *manager.InterceptInfo) error {
+	e := errs.New(errs.Code(context.Cause(ctx)), ReasonNotActive, "intercept %q is not active: %s",
 		it.spec.Name, stateText(state))
-	return e.WithHint("trivet workload list shows whether %s has agents, trivet node list whether their nodes are connected",
+	return e.WithHint("check that %s has agents (trivet workload list) and that their nodes are connected (trivet node list)",
 		it.spec.Workload)
 }
 
-// Close removes the intercept at the manager, also one that has failed. Its
-// open connections go on until they end, or the session does.
+// Close removes the intercept from the manager. Call it even if the intercept has
+// failed. Close does not wait for open connections.
 func (it *Intercept) Close(ctx context.Context) error {
 	it.finish(nil)
-	it.s.drop(it)
-	if !it.close() {
+	it.s.removeIntercept(it)
+	if !it.markClosed() {
 		return nil
 	}
 	_, err := it.s.api.RemoveIntercept(ctx, &manager.RemoveInterceptRequest2{Session: it.s.info(), Name: it.spec.Name})
@@ -280,12 +268,12 @@ func (it *Intercept) Close(ctx context.Context) error {
 	return nil
 }
 
-// close tells whether there is something to remove, the first time it is
-// asked.
-func (it *Intercept) close() bool {
+// markClosed reports whether this is the first Close and the manager still has the
+// intercept.
+func (it *Intercept) markClosed() bool {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
-	gone := errs.Reason(it.err) == ReasonRemoved || errs.Reason(it.err) == ReasonLeaseOver
+	gone := errs.Reason(it.err) == ReasonRemoved || errs.Reason(it.err) == ReasonLeaseExpired
 	first := !it.closed
 	it.closed = true
 	return first && !gone

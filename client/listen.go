@@ -4,62 +4,52 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"strconv"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 )
 
-// ReasonNobodyListens: no process takes connections on a local port.
-const ReasonNobodyListens = "NOBODY_LISTENS"
-
-// probeTimeout bounds one look at a local port.
+// probeTimeout bounds one probe of a local port.
 const probeTimeout = 500 * time.Millisecond
 
-// CheckListener reports whether a process takes connections at the local end
-// of spec. The error has a hint. It connects and hangs up at once, which the
-// process may log.
+// CheckListener returns an error unless a process is listening at the local address
+// of spec. It opens and closes a connection, which the process may log.
 func CheckListener(ctx context.Context, spec InterceptSpec) error {
 	target := spec.target()
-	if accepts(ctx, target) {
+	if isListening(ctx, target) {
 		return nil
 	}
-	e := errs.New(codes.FailedPrecondition, ReasonNobodyListens, "nothing listens on %s", target)
+	e := errs.New(codes.FailedPrecondition, ReasonNoListener, "nothing is listening on %s", target)
 	v6 := netip.AddrPortFrom(netip.IPv6Loopback(), target.Port())
-	if target.Addr() == netip.AddrFrom4([4]byte{127, 0, 0, 1}) && accepts(ctx, v6) {
-		return e.WithHint("a process listens on %s only; let it listen on 127.0.0.1 too", v6)
+	if target.Addr() == netip.AddrFrom4([4]byte{127, 0, 0, 1}) && isListening(ctx, v6) {
+		return e.WithHint("a process is listening only on %s; make it listen on 127.0.0.1 as well", v6)
 	}
-	return e.WithHint("%s", nobodyListensHint(target))
+	return e.WithHint("%s", noListenerHint(target))
 }
 
-// AwaitListener waits until a process takes connections at the local end of
-// spec, or ctx ends: then the error is that of CheckListener.
+// AwaitListener waits until a process is listening at the local address of spec. It
+// fails with [ReasonNoListener] if ctx is done first.
 func AwaitListener(ctx context.Context, spec InterceptSpec) error {
 	target := spec.target()
-	for {
-		if accepts(ctx, target) {
-			return nil
-		}
-		timer := time.NewTimer(startPoll)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return errs.New(codes.FailedPrecondition, ReasonNobodyListens, "nothing listens on %s yet", target).
-				WithHint("check that the command listens on port %s", strconv.Itoa(int(target.Port())))
+	for !isListening(ctx, target) {
+		if retry.Sleep(ctx, startPollInterval) != nil {
+			return errs.New(codes.FailedPrecondition, ReasonNoListener, "nothing is listening on %s yet", target).
+				WithHint("check that the command listens on port %d", target.Port())
 		}
 	}
+	return nil
 }
 
-func accepts(ctx context.Context, target netip.AddrPort) bool {
+func isListening(ctx context.Context, target netip.AddrPort) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", target.String())
 	if err != nil {
 		return false
 	}
-	_ = conn.Close() // it served its purpose
+	_ = conn.Close()
 	return true
 }

@@ -11,26 +11,26 @@ import (
 	"trivet/internal/sockerr"
 )
 
-// errTooMany is the refusal of a connection beyond MaxConns.
-var errTooMany = errors.New("too many connections are open")
+// errTooManyConns rejects connections beyond SessionOptions.MaxConns.
+var errTooManyConns = errors.New("too many open connections")
 
-// dialLocal connects to the process that the intercept names. The address was
-// compared with those of the intercept, which is how it was found.
-func (d *dials) dialLocal(ctx context.Context, it *Intercept, job dialJob) (net.Conn, error) {
-	if d.open.Load() >= int64(d.s.opts.MaxConns) {
-		return nil, errTooMany
+// dialLocal dials the destination of job. The caller has checked that the intercept
+// targets it.
+func (f *forwarder) dialLocal(ctx context.Context, it *Intercept, job dialJob) (net.Conn, error) {
+	if f.open.Load() >= int64(f.s.opts.MaxConns) {
+		return nil, errTooManyConns
 	}
 	ctx, cancel := context.WithTimeout(ctx, job.timeout)
 	defer cancel()
 	dial := func() (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, job.id.Protocol().String(), job.id.Destination().String())
 	}
-	starting := it.starting() // asked first: it may come up right after it refused
+	starting := it.starting() // checked first: the process may come up just after refusing this dial
 	conn, err := dial()
 	if err == nil || !errors.Is(err, sockerr.ConnRefused) || !starting {
 		return conn, err
 	}
-	// One of those who wait for the process looks for all of them.
+	// Only one waiter polls the port.
 	select {
 	case <-it.up:
 		return dial()
@@ -39,7 +39,7 @@ func (d *dials) dialLocal(ctx context.Context, it *Intercept, job dialJob) (net.
 	case it.prober <- struct{}{}:
 		defer func() { <-it.prober }()
 	}
-	tick := time.NewTicker(startPoll)
+	tick := time.NewTicker(startPollInterval)
 	defer tick.Stop()
 	for {
 		if conn, err := dial(); err == nil || !errors.Is(err, sockerr.ConnRefused) {
@@ -53,7 +53,7 @@ func (d *dials) dialLocal(ctx context.Context, it *Intercept, job dialJob) (net.
 	}
 }
 
-// starting tells whether the local process may still be on its way up.
+// starting reports whether the local process is still within its StartGrace.
 func (it *Intercept) starting() bool {
 	select {
 	case <-it.up:
@@ -62,28 +62,28 @@ func (it *Intercept) starting() bool {
 	}
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
-	if it.spec.StartGrace <= 0 || it.over {
+	if it.spec.StartGrace <= 0 || it.ended {
 		return false
 	}
-	return it.since.IsZero() || time.Since(it.since) < it.spec.StartGrace
+	return it.activeSince.IsZero() || time.Since(it.activeSince) < it.spec.StartGrace
 }
 
-// markUp records that the local process takes connections.
+// markUp records that the local process has accepted a connection.
 func (it *Intercept) markUp() { it.upOnce.Do(func() { close(it.up) }) }
 
-// explainLocal says why the local process was not reached.
-func explainLocal(target netip.AddrPort, err error) (message, hint string) {
+// describeDialError returns a message and a hint for a failed local dial.
+func describeDialError(target netip.AddrPort, err error) (message, hint string) {
 	switch {
 	case errors.Is(err, sockerr.ConnRefused):
-		return "nothing listens on " + target.String(), nobodyListensHint(target)
+		return "nothing is listening on " + target.String(), noListenerHint(target)
 	case errors.Is(err, context.DeadlineExceeded):
-		return target.String() + " did not answer in time", ""
-	case errors.Is(err, errTooMany):
+		return target.String() + " did not accept the connection in time", ""
+	case errors.Is(err, errTooManyConns):
 		return err.Error(), ""
 	}
 	return "connect to " + target.String() + ": " + err.Error(), ""
 }
 
-func nobodyListensHint(target netip.AddrPort) string {
-	return "start the process that is to get the traffic, on port " + strconv.Itoa(int(target.Port()))
+func noListenerHint(target netip.AddrPort) string {
+	return "start your local process on port " + strconv.Itoa(int(target.Port()))
 }

@@ -12,36 +12,32 @@ import (
 	"trivet/internal/serverpool"
 )
 
-// Metadata that trivet's own clients and servers exchange. Stock peers send
-// and read none of it.
+// gRPC metadata keys that trivet adds. Stock Telepresence clients do not use them.
 const (
-	// RequestKey numbers a write so that the manager applies it once however
-	// often it is sent: "<writer>/<number>/<lowest>".
+	// RequestKey identifies a write so that the manager applies it only once. The
+	// value is "<writer ID>/<sequence number>/<lowest pending number>".
 	RequestKey = "trivet-request"
-	// RevisionKey carries a revision of the replicated state, decimal. In a
-	// request: answer from this revision or a later one. In response headers:
-	// the revision that was answered from.
+	// RevisionKey holds a decimal state revision: the oldest acceptable one in a
+	// request, and the one that was read in a response header.
 	RevisionKey = serverpool.RevisionKey
-	// ConsistencyKey says how fresh a read has to be, see Consistency.
+	// ConsistencyKey holds the [Consistency] of a read.
 	ConsistencyKey = "trivet-consistency"
 )
 
-// Consistency says how fresh a read has to be.
+// Consistency specifies how fresh a read must be.
 type Consistency string
 
-// The consistencies. The empty one leaves the choice to the server, which
-// means Default.
+// Consistency levels. The zero value is equivalent to Default.
 const (
-	// Stale is what the asked server has, however old. It works without a
-	// leader.
+	// Stale reads the server's local state, however old. It works without a leader.
 	Stale Consistency = "stale"
-	// Default is at least what this client has seen before.
+	// Default reads a state at least as new as any that this pool has seen.
 	Default Consistency = "default"
-	// Linearizable is at least every write acknowledged before the read.
+	// Linearizable observes every write acknowledged before the read.
 	Linearizable Consistency = "linearizable"
 )
 
-// ParseConsistency reads the name of a consistency; "" is allowed.
+// ParseConsistency returns the named consistency level. The empty string is valid.
 func ParseConsistency(name string) (Consistency, error) {
 	names := []string{string(Stale), string(Default), string(Linearizable)}
 	switch c := Consistency(name); c {
@@ -57,13 +53,13 @@ func ParseConsistency(name string) (Consistency, error) {
 
 type consistencyKey struct{}
 
-// WithConsistency makes calls under the returned context ask for c, whatever
-// their Pool asks for by default.
+// WithConsistency returns a context whose RPCs use c instead of
+// [Options.Consistency].
 func WithConsistency(ctx context.Context, c Consistency) context.Context {
 	return context.WithValue(ctx, consistencyKey{}, c)
 }
 
-// outgoing adds what every call of the pool carries.
+// addConsistency adds the requested consistency level to the outgoing metadata.
 func (p *Pool) addConsistency(ctx context.Context) context.Context {
 	consistency := p.opts.Consistency
 	if c, ok := ctx.Value(consistencyKey{}).(Consistency); ok {

@@ -9,7 +9,7 @@ import (
 	"trivet/internal/errs"
 )
 
-func TestWriterTellsTheLowestNumberItWaitsFor(t *testing.T) {
+func TestWriterHeader(t *testing.T) {
 	t.Parallel()
 	w := newWriter()
 	check := func(number uint64, want string) {
@@ -32,7 +32,7 @@ func TestWriterTellsTheLowestNumberItWaitsFor(t *testing.T) {
 	defer end4()
 	check(four, "/4/4")
 	if other := newWriter(); other.id == w.id || strings.Contains(w.id, "/") {
-		t.Errorf("writer ids %q and %q must differ and hold no slash", other.id, w.id)
+		t.Errorf("writer IDs = %q and %q, want distinct IDs without a slash", other.id, w.id)
 	}
 }
 
@@ -45,6 +45,6 @@ func TestParseConsistency(t *testing.T) {
 	}
 	_, err := ParseConsistency("linear")
 	if e := errs.From(err); e.Code != codes.InvalidArgument || e.Hint != "did you mean linearizable?" {
-		t.Errorf("ParseConsistency(linear): %v, hint %q", err, e.Hint)
+		t.Errorf("ParseConsistency(linear) = %v with hint %q, want a suggestion", err, e.Hint)
 	}
 }

@@ -21,365 +21,370 @@ import (
 )
 
 const (
-	// passesAgain is the shortest time between two questions for passes,
-	// passesRetry the wait after one that was not answered.
-	passesAgain, passesRetry = 250 * time.Millisecond, 2 * time.Second
-	// manyPasses is what is asked for when fewer than fewPasses are left of the usual
-	// number.
-	manyPasses, fewPasses = 64, 16
-	// mostPasses is what a server gives per node and relay.
-	mostPasses = 128
-	// collectFor is how long resumptions are collected before the user hears of them.
-	collectFor = 500 * time.Millisecond
-	// windowMemory is what all connections of a session may have for their
-	// windows.
+	// minFetchInterval is the minimum time between ticket requests, and
+	// fetchRetryDelay the delay after a failed one.
+	minFetchInterval, fetchRetryDelay = 250 * time.Millisecond, 2 * time.Second
+	// burstTickets is the number of tickets to request once fewer than lowTickets
+	// remain.
+	burstTickets, lowTickets = 64, 16
+	// maxTickets is the server's limit per node and relay.
+	maxTickets = 128
+	// resumeBatchDelay is how long resumptions are collected into one event.
+	resumeBatchDelay = 500 * time.Millisecond
+	// windowMemory limits the flow control windows of all of a session's connections,
+	// in bytes.
 	windowMemory = 256 << 20
 )
 
-// natives keep carriers to the nodes that serve the session's intercepts, so that
-// connections outlive the server that relays them. Where there are none the
-// published tunnel is used.
-type natives struct {
+// A carrierSet maintains carriers to the nodes that serve the session's intercepts.
+// Connections on a carrier survive the loss of a relay. Without a carrier, a node
+// falls back to the Telepresence gRPC tunnel.
+type carrierSet struct {
 	s      *Session
 	budget flow.Budget
-	// hungry has an entry when something has changed, or passes have run out.
-	hungry chan struct{}
-	// need is how many passes to ask for, if not the usual number.
-	need atomic.Int32
+	// refresh is signaled when the nodes may have changed or tickets are running low.
+	refresh chan struct{}
+	// wantTickets, if not zero, is the ticket count for the next request.
+	wantTickets atomic.Int32
 
 	mu sync.Mutex
-	// nodes are by name, old ones are those that only streams are left of.
-	nodes map[string]*nativeNode // guarded by mu
-	old   []*nativeNode          // guarded by mu
-	// closing are those that nothing was left of.
+	// nodes holds the current nodes by name. retired holds former ones that still
+	// have streams.
+	nodes   map[string]*carrierNode // guarded by mu
+	retired []*carrierNode          // guarded by mu
+	// closing tracks the retired nodes that are being closed.
 	closing sync.WaitGroup
-	// resumes and longest are what the user has yet to hear of.
-	resumes int           // guarded by mu
-	longest time.Duration // guarded by mu
+	// resumes and longestPause accumulate the next EventResumed.
+	resumes      int           // guarded by mu
+	longestPause time.Duration // guarded by mu
 }
 
-// nativeNode is a node that serves intercepts of a session.
-type nativeNode struct {
-	n                       *natives
+// A carrierNode holds the carriers, tickets and session grant for one node.
+type carrierNode struct {
+	set                     *carrierSet
 	name, identity, session string
 	carriers                *carrier.Client
-	direct                  direct
+	direct                  directPath
 
-	mu     sync.Mutex
-	grant  []byte         // guarded by mu
-	relays []relayTickets // guarded by mu
-	more   chan struct{}  // guarded by mu; closed when there are new passes
-	// heir is the same node, when it was missing from a list and is back. It has the
-	// grant and the passes that the old one's streams need to go on.
-	heir atomic.Pointer[nativeNode]
+	mu       sync.Mutex
+	grant    []byte         // guarded by mu
+	relays   []relayTickets // guarded by mu
+	refilled chan struct{}  // guarded by mu; closed and replaced by setTickets
+	// successor is set if the node was retired and then listed again. The remaining
+	// streams resume with its tickets and grant.
+	successor atomic.Pointer[carrierNode]
 }
 
-func newNatives(s *Session) *natives {
-	return &natives{s: s, budget: flow.Budget{Bytes: windowMemory}, hungry: make(chan struct{}, 1), nodes: make(map[string]*nativeNode)}
+func newCarrierSet(s *Session) *carrierSet {
+	return &carrierSet{s: s, budget: flow.Budget{Bytes: windowMemory}, refresh: make(chan struct{}, 1), nodes: make(map[string]*carrierNode)}
 }
 
-// look has it asked for the nodes soon.
-func (n *natives) look() {
+// requestRefresh schedules a ticket request.
+func (c *carrierSet) requestRefresh() {
 	select {
-	case n.hungry <- struct{}{}:
+	case c.refresh <- struct{}{}:
 	default:
 	}
 }
 
-// run keeps the carriers until ctx ends.
-func (n *natives) run(ctx context.Context) {
-	defer n.close()
+// run refreshes the nodes and their tickets until ctx is done.
+func (c *carrierSet) run(ctx context.Context) {
+	defer c.close()
 	for {
-		wait := time.Hour // until there is an intercept
-		if len(n.s.all()) > 0 {
-			got, err := carriersvc.NewCarriersClient(n.s.pool).GetRelayTickets(ctx, &carrierv1.GetRelayTicketsRequest{
-				Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: n.s.ID(), Count: n.passes(),
+		wait := time.Hour // an intercept that becomes active ends the wait
+		if len(c.s.listIntercepts()) > 0 {
+			resp, err := carriersvc.NewCarriersClient(c.s.pool).GetRelayTickets(ctx, &carrierv1.GetRelayTicketsRequest{
+				Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: c.s.ID(), Count: c.ticketCount(),
 			})
 			switch {
 			case ctx.Err() != nil:
 				return
 			case err != nil:
-				n.s.opts.Log.Debug("no passes for relays", "cause", err)
-				wait = passesRetry
+				c.s.opts.Log.Debug("failed to fetch relay tickets; retrying", "err", err)
+				wait = fetchRetryDelay
 			default:
-				n.use(got)
-				wait = max(time.Duration(got.GetValidFor())/3, passesAgain)
+				c.update(resp)
+				wait = max(time.Duration(resp.GetValidFor())/3, minFetchInterval)
 			}
 		}
-		if !sleep(ctx, passesAgain, nil) || !sleep(ctx, wait-passesAgain, n.hungry) {
+		if !sleep(ctx, minFetchInterval, nil) || !sleep(ctx, wait-minFetchInterval, c.refresh) {
 			return
 		}
 	}
 }
 
-// passes is how many to ask for per node and relay; 0: the usual number.
-func (n *natives) passes() int32 {
+// ticketCount returns the number of tickets to request per node and relay, or 0 for
+// the server's default.
+func (c *carrierSet) ticketCount() int32 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	count := c.wantTickets.Swap(0)
+	for _, n := range c.nodes {
+		count = max(count, n.ticketReserve())
+	}
+	return count
+}
+
+// ticketReserve returns the number of tickets needed to resume all of the node's
+// streams at once. set.mu must be held.
+func (n *carrierNode) ticketReserve() int32 {
+	return int32(min(n.carriers.Stats().Streams, maxTickets))
+}
+
+// ensureReserve requests more tickets if too few remain to resume every stream.
+func (n *carrierNode) ensureReserve() {
+	n.set.mu.Lock() // update may still be setting n.carriers
+	want := int(n.ticketReserve())
+	n.set.mu.Unlock()
 	n.mu.Lock()
-	defer n.mu.Unlock()
-	most := n.need.Swap(0)
-	for _, x := range n.nodes {
-		most = max(most, x.reserve())
+	remaining := 0
+	for _, r := range n.relays {
+		remaining += len(r.tickets)
 	}
-	return most
-}
-
-// reserve is how many passes per relay a node's connections need if their servers die:
-// each wants one, all at the same time. n.mu is held.
-func (x *nativeNode) reserve() int32 { return int32(min(x.carriers.Stats().Streams, mostPasses)) }
-
-// provide asks for passes if there are fewer than the node's connections may need.
-func (x *nativeNode) provide() {
-	x.n.mu.Lock() // the node may be new
-	want := int(x.reserve())
-	x.n.mu.Unlock()
-	x.mu.Lock()
-	left := 0
-	for _, r := range x.relays {
-		left += len(r.tickets)
-	}
-	x.mu.Unlock()
-	if left < 2*want {
-		x.n.look()
+	n.mu.Unlock()
+	if remaining < 2*want {
+		n.set.requestRefresh()
 	}
 }
 
-// sleep waits for a time or an event; false: ctx has ended.
-func sleep(ctx context.Context, d time.Duration, event <-chan struct{}) bool {
+// sleep waits for d or until wake is signaled. It returns false if ctx is done
+// first.
+func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	t := time.NewTimer(max(d, 0))
 	defer t.Stop()
 	select {
 	case <-t.C:
-	case <-event:
+	case <-wake:
 	case <-ctx.Done():
 		return false
 	}
 	return true
 }
 
-// use takes new passes and grants.
-func (n *natives) use(got *carrierv1.GetRelayTicketsResponse) {
-	session := n.s.ID()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	there := make(map[string]bool)
-	for _, p := range got.GetNodes() {
-		there[p.GetNode()] = true
-		x := n.nodes[p.GetNode()]
-		if x != nil && (x.session != session || x.identity != p.GetIdentity()) {
-			n.retireLocked(x)
-			x = nil
+// update applies a ticket response, adding and retiring nodes as needed.
+func (c *carrierSet) update(resp *carrierv1.GetRelayTicketsResponse) {
+	session := c.s.ID()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	listed := make(map[string]bool)
+	for _, peer := range resp.GetNodes() {
+		listed[peer.GetNode()] = true
+		n := c.nodes[peer.GetNode()]
+		if n != nil && (n.session != session || n.identity != peer.GetIdentity()) {
+			c.retireLocked(n)
+			n = nil
 		}
-		fresh := x == nil
-		if fresh {
-			x = &nativeNode{n: n, name: p.GetNode(), identity: p.GetIdentity(), session: session, more: make(chan struct{})}
-			n.nodes[x.name] = x
-			for _, o := range n.old {
-				if o.name == x.name && o.session == x.session && o.identity == x.identity {
-					o.heir.Store(x)
+		added := n == nil
+		if added {
+			n = &carrierNode{set: c, name: peer.GetNode(), identity: peer.GetIdentity(), session: session, refilled: make(chan struct{})}
+			c.nodes[n.name] = n
+			for _, old := range c.retired {
+				if old.name == n.name && old.session == n.session && old.identity == n.identity {
+					old.successor.Store(n)
 				}
 			}
 		}
-		x.direct.moved(p.GetAddress())
-		x.renew(p.GetGrant(), got.GetRelays())
-		if fresh {
-			x.carriers = carrier.NewClient(x.config())
+		n.direct.setAddress(peer.GetAddress())
+		n.setTickets(peer.GetGrant(), resp.GetRelays())
+		if added {
+			n.carriers = carrier.NewClient(n.config())
 		}
 	}
-	for name, x := range n.nodes {
-		if !there[name] {
-			n.retireLocked(x)
+	for name, n := range c.nodes {
+		if !listed[name] {
+			c.retireLocked(n)
 		}
 	}
-	n.old = slices.DeleteFunc(n.old, n.isPastLocked)
+	c.retired = slices.DeleteFunc(c.retired, c.closeIfUnusedLocked)
 }
 
-// isPastLocked closes an old node that nothing is left of.
-func (n *natives) isPastLocked(x *nativeNode) bool {
-	if s := x.carriers.Stats(); s.Carriers+s.Streams > 0 {
+// closeIfUnusedLocked closes a retired node that has no carriers or streams, and
+// reports whether it did.
+func (c *carrierSet) closeIfUnusedLocked(n *carrierNode) bool {
+	if s := n.carriers.Stats(); s.Carriers+s.Streams > 0 {
 		return false
 	}
-	n.closing.Go(x.carriers.Close)
+	c.closing.Go(n.carriers.Close)
 	return true
 }
 
-func (n *natives) retireLocked(x *nativeNode) {
-	delete(n.nodes, x.name)
-	n.old = append(n.old, x)
-	x.carriers.Retire()
+func (c *carrierSet) retireLocked(n *carrierNode) {
+	delete(c.nodes, n.name)
+	c.retired = append(c.retired, n)
+	n.carriers.Retire()
 }
 
-// doubt has the carriers looked after: a node has asked for a connection by a server,
-// as if it had none.
-func (n *natives) doubt() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, x := range n.nodes {
-		x.carriers.Doubt()
+// probe checks that the carriers are alive. A dial request through a server
+// suggests that a node has lost them.
+func (c *carrierSet) probe() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range c.nodes {
+		n.carriers.Doubt()
 	}
 }
 
-// close ends all connections.
-func (n *natives) close() {
-	n.mu.Lock()
-	all := n.old
-	for _, x := range n.nodes {
-		all = append(all, x)
+// close closes all carriers and their connections.
+func (c *carrierSet) close() {
+	c.mu.Lock()
+	all := c.retired
+	for _, n := range c.nodes {
+		all = append(all, n)
 	}
-	n.mu.Unlock()
+	c.mu.Unlock()
 	var wg sync.WaitGroup
-	for _, x := range all {
-		wg.Go(x.carriers.Close)
+	for _, n := range all {
+		wg.Go(n.carriers.Close)
 	}
 	wg.Wait()
-	n.closing.Wait()
+	c.closing.Wait()
 }
 
-// resumed collects what goes on after the loss of a way, which mostly is that of many
-// connections, and tells the user once.
-func (n *natives) resumed(took time.Duration) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.longest = max(n.longest, took)
-	if n.resumes++; n.resumes > 1 {
+// reportResume batches resumptions into one event, since a failed relay usually
+// affects many connections.
+func (c *carrierSet) reportResume(pause time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.longestPause = max(c.longestPause, pause)
+	if c.resumes++; c.resumes > 1 {
 		return
 	}
-	time.AfterFunc(collectFor, func() {
-		n.mu.Lock()
-		count, longest := n.resumes, n.longest
-		n.resumes, n.longest = 0, 0
-		n.mu.Unlock()
-		what := "a connection goes on"
+	time.AfterFunc(resumeBatchDelay, func() {
+		c.mu.Lock()
+		count, longest := c.resumes, c.longestPause
+		c.resumes, c.longestPause = 0, 0
+		c.mu.Unlock()
+		subject := "1 connection"
 		if count > 1 {
-			what = fmt.Sprintf("%d connections go on", count)
+			subject = fmt.Sprintf("%d connections", count)
 		}
-		n.s.emit(Event{
+		c.s.emit(Event{
 			Kind: EventResumed, Duration: longest,
-			Message: fmt.Sprintf("%s over another way; nothing was lost, the longest pause was %s", what, longest.Round(time.Millisecond)),
+			Message: fmt.Sprintf("%s resumed on another path without data loss (longest pause %s)", subject, longest.Round(time.Millisecond)),
 		})
 	})
 }
 
-func (x *nativeNode) config() carrier.ClientConfig {
-	s := x.n.s
+func (n *carrierNode) config() carrier.ClientConfig {
+	s := n.set.s
 	return carrier.ClientConfig{
 		TLS: pki.ClientConfig(s.pool.source, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}, Names: func(id pki.ID) error {
-			return verifyNodeIdentity(id, x.name, x.identity)
+			return verifyNodeIdentity(id, n.name, n.identity)
 		}}),
-		Reach: x.reach, Grant: x.shown, Target: x.target, Budget: &x.n.budget, Logger: s.opts.Log,
-		Resumed: x.n.resumed, Reached: x.reached,
+		Reach: n.dial, Grant: n.currentGrant, Target: n.dialTarget, Budget: &n.set.budget, Logger: s.opts.Log,
+		Resumed: n.set.reportResume, Reached: n.recordPath,
 	}
 }
 
-func (x *nativeNode) shown() []byte {
-	if h := x.heir.Load(); h != nil {
-		return h.shown()
+func (n *carrierNode) currentGrant() []byte {
+	if next := n.successor.Load(); next != nil {
+		return next.currentGrant()
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.grant
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.grant
 }
 
-// renew replaces grant and passes: the old ones end sooner.
-func (x *nativeNode) renew(grant []byte, relays []*carrierv1.Relay) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.grant, x.relays = grant, ticketsForNode(relays, x.name)
-	close(x.more)
-	x.more = make(chan struct{})
+// setTickets replaces the grant and the tickets, which would expire sooner.
+func (n *carrierNode) setTickets(grant []byte, relays []*carrierv1.Relay) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.grant, n.relays = grant, ticketsForNode(relays, n.name)
+	close(n.refilled)
+	n.refilled = make(chan struct{})
 }
 
-// errNoRelay: no server is known that relays.
-var errNoRelay = errors.New("no server is known that relays")
+var errNoRelay = errors.New("no relay available")
 
-// pass returns a relay, by the number of the attempt, with a pass that it takes. If
-// there is none left it waits for others.
-func (x *nativeNode) pass(ctx context.Context, attempt int) (address string, pass []byte, err error) {
+// takeTicket picks a relay by attempt number and removes one of its tickets. If no
+// relay has any, it waits for a refill.
+func (n *carrierNode) takeTicket(ctx context.Context, attempt int) (address string, relayTicket []byte, err error) {
 	for {
-		x.mu.Lock()
-		if len(x.relays) == 0 {
-			x.mu.Unlock()
+		n.mu.Lock()
+		if len(n.relays) == 0 {
+			n.mu.Unlock()
 			return "", nil, errNoRelay
 		}
-		// One whose passes are used up is passed over: it has more connections than
-		// the others anyway.
-		r := &x.relays[attempt%len(x.relays)]
-		for i := 1; len(r.tickets) == 0 && i < len(x.relays); i++ {
-			r = &x.relays[(attempt+i)%len(x.relays)]
+		// Skip relays without tickets, which are also the busiest.
+		r := &n.relays[attempt%len(n.relays)]
+		for i := 1; len(r.tickets) == 0 && i < len(n.relays); i++ {
+			r = &n.relays[(attempt+i)%len(n.relays)]
 		}
 		if len(r.tickets) > 0 {
-			address, pass = r.address, r.tickets[0]
+			address, relayTicket = r.address, r.tickets[0]
 			r.tickets = r.tickets[1:]
-			left := 0
-			for _, r := range x.relays {
-				left += len(r.tickets)
+			remaining := 0
+			for _, r := range n.relays {
+				remaining += len(r.tickets)
 			}
-			x.mu.Unlock()
-			if left < fewPasses {
-				x.n.need.Store(manyPasses) // before they are used up: a burst has begun
-				x.n.look()
+			n.mu.Unlock()
+			if remaining < lowTickets {
+				n.set.wantTickets.Store(burstTickets) // a burst has begun
+				n.set.requestRefresh()
 			}
-			return address, pass, nil
+			return address, relayTicket, nil
 		}
-		more := x.more
-		x.mu.Unlock()
-		x.n.need.Store(manyPasses)
-		x.n.look()
+		refilled := n.refilled
+		n.mu.Unlock()
+		n.set.wantTickets.Store(burstTickets)
+		n.set.requestRefresh()
 		select {
-		case <-more:
+		case <-refilled:
 		case <-ctx.Done():
 			return "", nil, ctx.Err()
 		}
 	}
 }
 
-// reach connects to the node, or has a relay join a connection with it.
-func (x *nativeNode) reach(ctx context.Context, attempt int) (net.Conn, string, error) {
-	if h := x.heir.Load(); h != nil {
-		return h.reach(ctx, attempt)
+// dial connects to the node directly or through a relay, and returns the path that
+// it used.
+func (n *carrierNode) dial(ctx context.Context, attempt int) (net.Conn, string, error) {
+	if next := n.successor.Load(); next != nil {
+		return next.dial(ctx, attempt)
 	}
-	path := x.n.s.opts.Path
+	path := n.set.s.opts.Path
 	if path != PathRelay {
-		if address := x.direct.try(path == PathDirect); address != "" {
+		if address := n.direct.beginAttempt(path == PathDirect); address != "" {
 			if attempt == 0 || path == PathDirect {
-				conn, err := x.n.s.pool.opts.Dialer(ctx, address)
-				return conn, wayDirect, err
+				conn, err := n.set.s.pool.opts.Dialer(ctx, address)
+				return conn, directLabel, err
 			}
 			attempt--
 		} else if path == PathDirect {
 			return nil, "", errNoDirect
 		}
 	}
-	address, pass, err := x.pass(ctx, attempt)
+	address, relayTicket, err := n.takeTicket(ctx, attempt)
 	if err != nil {
 		return nil, "", err
 	}
-	conn, err := x.n.s.pool.opts.Dialer(ctx, address)
+	conn, err := n.set.s.pool.opts.Dialer(ctx, address)
 	if err != nil {
 		return nil, "", err
 	}
-	return conn, wayRelay + address, carrier.Join(ctx, conn, ticket.Reach, pass)
+	return conn, relayPrefix + address, carrier.Join(ctx, conn, ticket.Reach, relayTicket)
 }
 
-func (x *nativeNode) reached(way string) {
-	if h := x.heir.Load(); h != nil {
-		h.reached(way)
+func (n *carrierNode) recordPath(path string) {
+	if next := n.successor.Load(); next != nil {
+		next.recordPath(path)
 		return
 	}
-	x.direct.reached(way == wayDirect)
+	n.direct.recordResult(path == directLabel)
 }
 
-// target reaches the local process of a visitor.
-func (x *nativeNode) target(ctx context.Context, a carrier.Asked) (net.Conn, carrier.Ended, error) {
-	d := x.n.s.dials
-	conn, it, err := d.reach(ctx, dialJob{id: a.ID, timeout: clampTime(int64(a.Timeout), dialTimeout)})
+// dialTarget connects an inbound stream to its local process.
+func (n *carrierNode) dialTarget(ctx context.Context, a carrier.Asked) (net.Conn, carrier.Ended, error) {
+	d := n.set.s.forwarder
+	conn, it, err := d.dialTarget(ctx, dialJob{id: a.ID, timeout: clampTimeout(int64(a.Timeout), dialTimeout)})
 	if err != nil {
 		return nil, nil, err
 	}
-	x.provide()
-	ended := d.begin(it, a.ID, "", nil)
+	n.ensureReserve()
+	ended := d.track(it, a.ID, "", nil)
 	if a.ID.Protocol() != tunnel.UDP {
 		return conn, ended, nil
 	}
-	flow := carrier.NewDatagrams(conn, 0) // the node knows when it ends
-	return flow, func(in, out uint64, err error) { ended(in, out, d.endOfFlow(it, a.ID, cmp.Or(flow.Cause(), err))) }, nil
+	flow := carrier.NewDatagrams(conn, 0) // the node enforces the idle timeout
+	return flow, func(in, out uint64, err error) { ended(in, out, d.flowError(it, a.ID, cmp.Or(flow.Cause(), err))) }, nil
 }

@@ -7,29 +7,29 @@ import (
 	"trivet/test/fakemanager"
 )
 
-// TestNodeThatWasMissing from one list: its connections can go on with what the next one
-// brings, and what nothing is left of is not kept.
-func TestNodeThatWasMissing(t *testing.T) {
+// TestRelistedNode checks that the streams of a retired node use the grant of its
+// successor, and that unused nodes are released.
+func TestRelistedNode(t *testing.T) {
 	t.Parallel()
-	n := openSession(t, dialFake(t, fakemanager.New(t, 1), fast())).natives
+	n := openSession(t, dialFake(t, fakemanager.New(t, 1), fastOptions())).carriers
 	list := func(grant string) *carrierv1.GetRelayTicketsResponse {
 		return &carrierv1.GetRelayTicketsResponse{Nodes: []*carrierv1.Peer{{Node: "a", Identity: "id", Grant: []byte(grant)}}}
 	}
-	n.use(list("first"))
+	n.update(list("first"))
 	n.mu.Lock()
 	first := n.nodes["a"]
-	n.old = append(n.old, first) // as if a stream held it
+	n.retired = append(n.retired, first) // retire it as if it still had a stream
 	delete(n.nodes, "a")
 	n.mu.Unlock()
-	n.use(list("second"))
-	if got := string(first.shown()); got != "second" {
-		t.Errorf("connections from before would show %q", got)
+	n.update(list("second"))
+	if got := string(first.currentGrant()); got != "second" {
+		t.Errorf("currentGrant() of the retired node = %q, want second", got)
 	}
-	n.use(new(carrierv1.GetRelayTicketsResponse))
-	n.use(new(carrierv1.GetRelayTicketsResponse))
+	n.update(new(carrierv1.GetRelayTicketsResponse))
+	n.update(new(carrierv1.GetRelayTicketsResponse))
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if len(n.old)+len(n.nodes) != 0 {
-		t.Errorf("%d nodes are kept", len(n.old)+len(n.nodes))
+	if len(n.retired)+len(n.nodes) != 0 {
+		t.Errorf("%d nodes remain, want 0", len(n.retired)+len(n.nodes))
 	}
 }

@@ -6,80 +6,80 @@ import (
 	"time"
 )
 
-// Path says how a session's native tunnels reach nodes.
+// Path selects how a session's carriers reach nodes.
 type Path string
 
-// The paths. PathAuto goes directly where that works, and else through the servers;
-// with it a connection changes from one to the other when it has to. What has no
-// native tunnel goes through the servers in any case.
+// PathAuto connects directly if possible and otherwise through a relay, and moves
+// connections between the two as needed. PathDirect and PathRelay use only one.
+// Connections without a carrier always pass through a server.
 const (
 	PathAuto   Path = "auto"
 	PathDirect Path = "direct"
 	PathRelay  Path = "relay"
 )
 
-// Paths lists them.
+// Paths returns all valid paths.
 func Paths() []Path { return []Path{PathAuto, PathDirect, PathRelay} }
 
-// The ways of connections, as people see them. The relay's address follows.
+// Values of [Connection.Path]. The prefixes are followed by an address.
 const (
-	wayDirect = "direct"
-	wayRelay  = "relay "
-	wayServer = "server "
+	directLabel  = "direct"
+	relayPrefix  = "relay "
+	serverPrefix = "server "
 )
 
-// errNoDirect: the node has no address for clients.
-var errNoDirect = errors.New("the node takes no clients by itself")
+var errNoDirect = errors.New("node does not accept direct connections")
 
 const (
-	// avoidMin and avoidMax are how long a node that was not reached directly is
-	// reached through servers only. Trying costs each new carrier a moment.
+	// avoidMin and avoidMax bound how long the direct path is skipped after it fails.
+	// Trying it delays every new carrier.
 	avoidMin, avoidMax = 15 * time.Second, 10 * time.Minute
 )
 
-// direct is what is known of the way to a node without a server. It may be used
-// from any goroutine.
-type direct struct {
-	mu      sync.Mutex
-	address string        // guarded by mu; empty: there is none
-	tried   time.Time     // guarded by mu; when it was last
-	worked  time.Time     // guarded by mu; when it last did
-	avoid   time.Time     // guarded by mu; until then it is not tried
-	pause   time.Duration // guarded by mu; the last time that it was avoided for
+// A directPath tracks whether a node is reachable without a relay. It is safe for
+// concurrent use.
+type directPath struct {
+	mu          sync.Mutex
+	address     string        // guarded by mu; empty if the node has none
+	lastAttempt time.Time     // guarded by mu
+	lastSuccess time.Time     // guarded by mu
+	avoidUntil  time.Time     // guarded by mu
+	backoff     time.Duration // guarded by mu; doubles with each failure
 }
 
-// moved takes the node's address, which mostly is the same as before.
-func (d *direct) moved(address string) {
+// setAddress records the node's address. A new address clears past failures.
+func (d *directPath) setAddress(address string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.address != address {
-		d.address, d.avoid, d.pause = address, time.Time{}, 0
+		d.address, d.avoidUntil, d.backoff = address, time.Time{}, 0
 	}
 }
 
-// try returns the address if it is worth a try, or must be tried.
-func (d *direct) try(must bool) string {
+// beginAttempt returns the address to dial, or "" if there is none or it has failed
+// recently. force overrides recent failures.
+func (d *directPath) beginAttempt(force bool) string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := time.Now()
-	if !must && now.Before(d.avoid) {
+	if !force && now.Before(d.avoidUntil) {
 		return ""
 	}
-	d.tried = now
+	d.lastAttempt = now
 	return d.address
 }
 
-// reached is told by which way a carrier has come about. Another one than this means
-// that this one is slower, or does not work.
-func (d *direct) reached(directly bool) {
+// recordResult records which path established a carrier. If a relay won, the direct
+// path is slow or broken.
+func (d *directPath) recordResult(directly bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := time.Now()
 	switch {
 	case directly:
-		d.worked, d.avoid, d.pause = now, time.Time{}, 0
-	case d.address != "" && d.tried.After(d.worked) && !now.Before(d.avoid):
-		d.pause = min(max(2*d.pause, avoidMin), avoidMax)
-		d.avoid = now.Add(d.pause)
+		d.lastSuccess, d.avoidUntil, d.backoff = now, time.Time{}, 0
+	case d.address != "" && d.lastAttempt.After(d.lastSuccess) && !now.Before(d.avoidUntil):
+		d.backoff = min(max(2*d.backoff, avoidMin), avoidMax)
+		d.avoidUntil = now.Add(d.backoff)
 	}
 }

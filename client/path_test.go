@@ -6,45 +6,44 @@ import (
 	"time"
 )
 
-// TestDirectWayThatDoesNotWorkIsAvoided, longer each time, and no more when it works.
-func TestDirectWayThatDoesNotWorkIsAvoided(t *testing.T) {
+func TestDirectPathBackoff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var d direct
-		if got := d.try(false); got != "" {
-			t.Errorf("%q is tried, but nothing is known", got)
+		var d directPath
+		if got := d.beginAttempt(false); got != "" {
+			t.Errorf("beginAttempt() without an address = %q, want none", got)
 		}
-		d.reached(false)
-		d.moved("node:7410")
+		d.recordResult(false)
+		d.setAddress("node:7410")
 		for _, pause := range []time.Duration{avoidMin, 2 * avoidMin, 4 * avoidMin} {
-			if d.try(false) == "" {
-				t.Fatalf("it is not tried before it is avoided for %s", pause)
+			if d.beginAttempt(false) == "" {
+				t.Fatalf("direct path skipped before the %s backoff began", pause)
 			}
 			time.Sleep(time.Millisecond)
-			d.reached(false)
-			d.reached(false) // others of the same burst
+			d.recordResult(false)
+			d.recordResult(false) // the same burst must not extend the backoff
 			time.Sleep(pause - time.Millisecond)
-			if d.try(false) != "" {
-				t.Errorf("it is tried within %s", pause)
+			if d.beginAttempt(false) != "" {
+				t.Errorf("direct path tried during the %s backoff", pause)
 			}
-			if d.try(true) == "" {
-				t.Error("it must be tried, and is not")
+			if d.beginAttempt(true) == "" {
+				t.Error("forced attempt was skipped")
 			}
 			time.Sleep(time.Millisecond)
 		}
-		d.try(false)
+		d.beginAttempt(false)
 		time.Sleep(time.Millisecond)
-		d.reached(true)
-		d.reached(false) // by a server, which was faster this time
-		if d.try(false) == "" {
-			t.Error("it has just worked, and is not tried")
+		d.recordResult(true)
+		d.recordResult(false) // a relay happened to be faster
+		if d.beginAttempt(false) == "" {
+			t.Error("direct path skipped after a success")
 		}
-		d.try(false)
+		d.beginAttempt(false)
 		time.Sleep(time.Millisecond)
-		d.reached(false)
-		d.moved("node:7411")
-		if d.try(false) == "" {
-			t.Error("the node has moved, and is not tried")
+		d.recordResult(false)
+		d.setAddress("node:7411")
+		if d.beginAttempt(false) == "" {
+			t.Error("direct path skipped after an address change")
 		}
 	})
 }

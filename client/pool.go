@@ -41,7 +41,7 @@ type Options struct {
 	CallTimeout time.Duration
 	// OutageTimeout is how long after the start of an outage calls still wait
 	// for a server. If negative, they fail once every server has been tried.
-	Patience time.Duration
+	OutageTimeout time.Duration
 	// DialTimeout bounds one connection attempt, including the handshake.
 	DialTimeout time.Duration
 	// PingAfter is how long a connection may be silent before a health check.
@@ -74,7 +74,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
-	source, err := c.Source()
+	source, err := pki.LoadSource(c.Bundle, c.CA, c.Certificate, c.Key)
 	if err != nil {
 		return nil, fmt.Errorf("load credentials of context %q: %w", c.Name, err)
 	}
@@ -100,7 +100,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 		Servers:       addresses,
 		Credentials:   serverpool.MutualTLS(source),
 		CallTimeout:   opts.CallTimeout,
-		OutageTimeout: opts.Patience,
+		OutageTimeout: opts.OutageTimeout,
 		DialTimeout:   opts.DialTimeout,
 		PingAfter:     opts.PingAfter,
 		PingTimeout:   opts.PingTimeout,

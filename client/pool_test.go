@@ -22,8 +22,8 @@ import (
 	"trivet/test/fakemanager"
 )
 
-// status asks which server answers.
-func status(t *testing.T, p *Pool) string {
+// respondingServer returns the name of the server that handles an RPC.
+func respondingServer(t *testing.T, p *Pool) string {
 	t.Helper()
 	r, err := operatorsvc.NewOperatorClient(p).Status(t.Context(), &operatorv1.StatusRequest{})
 	if err != nil {
@@ -32,32 +32,32 @@ func status(t *testing.T, p *Pool) string {
 	return r.GetServer()
 }
 
-func TestPoolBeginsWithTheFirstOrThePreferredServer(t *testing.T) {
+func TestPreferredServer(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 3)
-	if got := status(t, dialFake(t, f, Options{})); got != "s1" {
-		t.Errorf("answered by %s, want s1", got)
+	if got := respondingServer(t, dialFake(t, f, Options{})); got != "s1" {
+		t.Errorf("server = %s, want s1", got)
 	}
 	p := dialFake(t, f, Options{Prefer: f.Servers[2].Address})
-	if got := status(t, p); got != "s3" {
-		t.Errorf("answered by %s, want the preferred s3", got)
+	if got := respondingServer(t, p); got != "s3" {
+		t.Errorf("server = %s, want s3", got)
 	}
 	link, err := p.servers.Current(t.Context())
 	if err != nil || link.Server != "s3" || link.Address != f.Servers[2].Address {
-		t.Errorf("current link = %+v, %v; want s3", link, err)
+		t.Errorf("Current() = %v, %v; want s3", link, err)
 	}
 }
 
-func TestUnavailableIsTriedElsewhereUnderTheSameNumber(t *testing.T) {
+func TestRetriedWriteKeepsRequestID(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 3)
-	p := dialFake(t, f, fast())
+	p := dialFake(t, f, fastOptions())
 	noQuorum := errs.New(codes.Unavailable, "NO_QUORUM", "no leader")
 	f.InjectErrors("PutConfig", noQuorum, noQuorum)
 	api := operatorsvc.NewOperatorClient(p)
 	_, err := api.PutConfig(t.Context(), &operatorv1.PutConfigRequest{Key: "a"})
-	if errs.Code(err) != codes.Unimplemented { // the fake's own answer, at last
-		t.Fatalf("error = %v, want the third server's", err)
+	if errs.Code(err) != codes.Unimplemented { // the fake does not implement PutConfig
+		t.Fatalf("PutConfig() = %v, want Unimplemented from the third server", err)
 	}
 	calls := f.Calls("PutConfig")
 	var servers, numbers []string
@@ -66,37 +66,37 @@ func TestUnavailableIsTriedElsewhereUnderTheSameNumber(t *testing.T) {
 		numbers = append(numbers, strings.Join(c.MD.Get(RequestKey), " "))
 	}
 	if want := []string{"s1", "s2", "s3"}; !slices.Equal(servers, want) {
-		t.Errorf("asked %v, want %v", servers, want)
+		t.Errorf("attempts went to %v, want %v", servers, want)
 	}
 	if len(slices.Compact(numbers)) != 1 || !strings.HasSuffix(numbers[0], "/1/1") {
-		t.Errorf("request ids = %q, want one id that ends in /1/1", numbers)
+		t.Errorf("request IDs = %q, want a single ID ending in /1/1", numbers)
 	}
-	// The current link is not the culprit: streams stay where they are.
-	if got := status(t, p); got != "s1" {
+	// Only the RPC moved, not the pool.
+	if got := respondingServer(t, p); got != "s1" {
 		t.Errorf("current server = %s, want s1", got)
 	}
 }
 
-func TestOtherErrorsAreFinalAndTyped(t *testing.T) {
+func TestPermanentErrorIsNotRetried(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 2)
-	p := dialFake(t, f, fast())
+	p := dialFake(t, f, fastOptions())
 	conflict := errs.New(codes.FailedPrecondition, "INTERCEPT_CONFLICT", "taken").WithHint("use --force")
 	f.InjectErrors("Status", conflict)
 	_, err := operatorsvc.NewOperatorClient(p).Status(t.Context(), &operatorv1.StatusRequest{})
 	e := errs.From(err)
 	if e.Reason != "INTERCEPT_CONFLICT" || e.Hint != "use --force" || strings.Contains(err.Error(), "rpc error") {
-		t.Errorf("error = %v (%s, hint %q)", err, e.Reason, e.Hint)
+		t.Errorf("Status() = %v (reason %s, hint %q), want the injected error", err, e.Reason, e.Hint)
 	}
 	if n := len(f.Calls("Status")); n != 1 {
 		t.Errorf("called %d times, want once", n)
 	}
 }
 
-func TestTheLastWordOfAServerBeatsTimeIsUp(t *testing.T) {
+func TestServerErrorIsPreferredToCancellation(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	p := dialFake(t, f, fast())
+	p := dialFake(t, f, fastOptions())
 	for range 100 {
 		f.InjectErrors("Status", errs.New(codes.Unavailable, "NO_QUORUM", "no leader"))
 	}
@@ -112,17 +112,17 @@ func TestTheLastWordOfAServerBeatsTimeIsUp(t *testing.T) {
 	})
 	_, err := operatorsvc.NewOperatorClient(p).Status(ctx, &operatorv1.StatusRequest{})
 	if errs.Reason(err) != "NO_QUORUM" {
-		t.Errorf("error = %v, want the server's", err)
+		t.Errorf("Status() = %v, want NO_QUORUM", err)
 	}
 }
 
-func TestReadsNeverGoBack(t *testing.T) {
+func TestMonotonicReads(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
 	p := dialFake(t, f, Options{Consistency: Stale})
-	for _, r := range []string{"41", "7", "no number", "42"} {
+	for _, r := range []string{"41", "7", "not a number", "42"} {
 		f.Change(func() { f.Revision = r })
-		status(t, p)
+		respondingServer(t, p)
 	}
 	if _, err := operatorsvc.NewOperatorClient(p).Status(WithConsistency(t.Context(), Linearizable), &operatorv1.StatusRequest{}); err != nil {
 		t.Fatal(err)
@@ -140,42 +140,42 @@ func TestReadsNeverGoBack(t *testing.T) {
 	}
 }
 
-func TestNoServerIsExplainedPerServer(t *testing.T) {
+func TestDialErrorListsEveryServer(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 2)
 	for _, s := range f.Servers {
 		s.Kill()
 	}
-	_, err := Dial(t.Context(), contextOf(f), Options{Patience: -1})
+	_, err := Dial(t.Context(), testContext(f), Options{OutageTimeout: -1})
 	e := errs.From(err)
 	if e.Code != codes.Unavailable || e.Reason != ReasonNoServer || e.Hint == "" {
 		t.Fatalf("error = %v (%s, %s), want Unavailable %s with a hint", err, e.Code, e.Reason, ReasonNoServer)
 	}
 	for _, s := range f.Servers {
 		if !strings.Contains(e.Message, s.Address+": ") || !strings.Contains(e.Message, "refused") {
-			t.Errorf("message %q does not say what is with %s", e.Message, s.Address)
+			t.Errorf("message %q does not give the cause for %s", e.Message, s.Address)
 		}
 	}
 }
 
-func TestHungServerAtTheFirstDialIsExplained(t *testing.T) {
+func TestDialHungServer(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
 	f.Servers[0].Hang()
-	opts := fast()
-	opts.DialTimeout, opts.Patience = 100*time.Millisecond, -1
-	_, err := Dial(t.Context(), contextOf(f), opts)
+	opts := fastOptions()
+	opts.DialTimeout, opts.OutageTimeout = 100*time.Millisecond, -1
+	_, err := Dial(t.Context(), testContext(f), opts)
 	if err == nil || !strings.Contains(err.Error(), "no response within 100ms") {
-		t.Errorf("error = %v, want one that says that no answer came", err)
+		t.Errorf("Dial() = %v, want a dial timeout", err)
 	}
 }
 
-func TestServerThatComesUpWithinPatienceIsUsed(t *testing.T) {
+func TestDialWaitsOutShortOutage(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
 	f.Servers[0].Kill()
-	opts := fast()
-	opts.Patience = 30 * time.Second
+	opts := fastOptions()
+	opts.OutageTimeout = 30 * time.Second
 	tried := make(chan struct{})
 	opts.Dialer = func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
@@ -192,25 +192,25 @@ func TestServerThatComesUpWithinPatienceIsUsed(t *testing.T) {
 		<-tried
 		f.Servers[0].Start()
 	}()
-	if got := status(t, dialFake(t, f, opts)); got != "s1" {
-		t.Errorf("answered by %q", got)
+	if got := respondingServer(t, dialFake(t, f, opts)); got != "s1" {
+		t.Errorf("server = %q, want s1", got)
 	}
 }
 
-func TestCertificatesAreExplained(t *testing.T) {
+func TestDialCertificateErrors(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 2)
 	other := fakemanager.New(t, 0)
-	ctx := contextOf(f)
+	ctx := testContext(f)
 	ctx.Bundle = other.ClientDir
-	_, err := Dial(t.Context(), ctx, Options{Patience: time.Hour})
+	_, err := Dial(t.Context(), ctx, Options{OutageTimeout: time.Hour})
 	if e := errs.From(err); e.Reason != pki.ReasonForeignCA || e.Hint == "" || e.Code != codes.Unauthenticated {
 		t.Errorf("foreign CA: %v (%s %s, hint %q)", err, e.Code, e.Reason, e.Hint)
 	}
 
 	ctx.Bundle = t.TempDir() + "/b"
 	f.Issue(pki.RoleViewer, "v", ctx.Bundle)
-	_, err = Dial(t.Context(), ctx, Options{Patience: time.Hour})
+	_, err = Dial(t.Context(), ctx, Options{OutageTimeout: time.Hour})
 	if e := errs.From(err); e.Reason != pki.ReasonRefused || e.Code != codes.PermissionDenied {
 		t.Errorf("wrong role: %v (%s %s)", err, e.Code, e.Reason)
 	}
@@ -240,10 +240,10 @@ func TestClosedPoolFailsCalls(t *testing.T) {
 	}
 }
 
-func TestEveryUnaryCallIsKnownAsReadOrWrite(t *testing.T) {
+func TestEveryUnaryRPCIsClassified(t *testing.T) {
 	t.Parallel()
-	// A new rpc has to be put into one of the two lists on purpose: a write
-	// that is sent again without a number may happen twice.
+	// Every new RPC must be classified: a write that is retried without a request ID
+	// may be applied twice.
 	reads := map[string]bool{}
 	for _, m := range []string{
 		"Version", "GetAgentImageFQN", "GetAgentConfig", "GetClientConfig", "GetTelepresenceAPI", "Remain", "GetLogs",
@@ -255,15 +255,15 @@ func TestEveryUnaryCallIsKnownAsReadOrWrite(t *testing.T) {
 	for _, m := range []string{
 		"Status", "ListSessions", "ListIntercepts", "GetIntercept", "ListNodes", "ListWorkloads", "GetConfig", "ListConfig", "Digest",
 		"ListPeers", "TransferLeadership", "RaftInfo", "GetActors", "Health", "ListTokens", "ListIdentities", "GetAuthority", "GetLimits", "ListPolicies",
-		// Not numbered: repeated, they do the same again (a token that nobody was
-		// told the secret of is of no use).
+		// These writes are safe to repeat. A duplicate token is harmless because its
+		// secret is never delivered.
 		"AddPeer", "RemovePeer", "CreateToken", "RotateAuthority",
 	} {
 		reads[operatorService+m] = true
 	}
 	seen := 0
 	for service, methods := range map[string][]string{
-		managerService: names(managersvc.Manager_ServiceDesc), operatorService: names(operatorsvc.Operator_ServiceDesc),
+		managerService: methodNames(managersvc.Manager_ServiceDesc), operatorService: methodNames(operatorsvc.Operator_ServiceDesc),
 	} {
 		for _, m := range methods {
 			seen++
@@ -273,11 +273,11 @@ func TestEveryUnaryCallIsKnownAsReadOrWrite(t *testing.T) {
 		}
 	}
 	if want := len(reads) + len(writes); seen != want {
-		t.Errorf("%d calls exist, %d are listed", seen, want)
+		t.Errorf("the services have %d unary RPCs, but %d are classified", seen, want)
 	}
 }
 
-func names(desc grpc.ServiceDesc) []string {
+func methodNames(desc grpc.ServiceDesc) []string {
 	var out []string
 	for _, m := range desc.Methods {
 		out = append(out, m.MethodName)
@@ -291,7 +291,7 @@ func TestRunStreamResumesUntilFinished(t *testing.T) {
 	for _, want := range []error{nil, denied} {
 		f := fakemanager.New(t, 2)
 		attempts, retries := 0, 0
-		got := dialFake(t, f, fast()).RunStream(t.Context(), func(ctx context.Context, _ grpc.ClientConnInterface) error {
+		got := dialFake(t, f, fastOptions()).RunStream(t.Context(), func(ctx context.Context, _ grpc.ClientConnInterface) error {
 			switch attempts++; attempts {
 			case 1:
 				f.Servers[0].Kill()

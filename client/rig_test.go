@@ -12,19 +12,19 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// contextOf is a context for a client of f.
-func contextOf(f *fakemanager.Manager) Context {
+// testContext returns a client context for f.
+func testContext(f *fakemanager.Manager) Context {
 	return Context{Name: "test", Servers: f.Addresses(), Bundle: f.ClientDir, Namespace: "shop"}
 }
 
-// fast are options under which a hung server is noticed soon.
-func fast() Options {
+// fastOptions returns options that detect a hung server quickly.
+func fastOptions() Options {
 	return Options{PingAfter: 50 * time.Millisecond, PingTimeout: time.Second, DialTimeout: 5 * time.Second}
 }
 
 func dialFake(t *testing.T, f *fakemanager.Manager, opts Options) *Pool {
 	t.Helper()
-	p, err := Dial(t.Context(), contextOf(f), opts)
+	p, err := Dial(t.Context(), testContext(f), opts)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,13 +45,13 @@ func openSession(t *testing.T, p *Pool, change ...func(*SessionOptions)) *Sessio
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
-		_ = s.Close(ctx) // the manager may be dead by now
+		_ = s.Close(ctx) // the test may have killed the servers
 	})
 	return s
 }
 
-// await returns the next event of that kind, and fails the test if none comes.
-func await(t *testing.T, s *Session, kind EventKind) Event {
+// awaitEvent discards events until it finds one of the given kind.
+func awaitEvent(t *testing.T, s *Session, kind EventKind) Event {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -59,7 +59,7 @@ func await(t *testing.T, s *Session, kind EventKind) Event {
 	for {
 		e, err := s.Next(ctx)
 		if err != nil {
-			t.Fatalf("no event %q came, only %q: %v", kind, seen, err)
+			t.Fatalf("waiting for event %q: saw %q, then %v", kind, seen, err)
 		}
 		if e.Kind == kind {
 			return e
@@ -68,14 +68,14 @@ func await(t *testing.T, s *Session, kind EventKind) Event {
 	}
 }
 
-// receive takes a value from c, and fails the test when none comes.
-func receive[T any](t *testing.T, what string, c <-chan T) T {
+// receive returns the next value from c, or fails the test after a timeout.
+func receive[T any](t *testing.T, desc string, c <-chan T) T {
 	t.Helper()
 	select {
 	case v := <-c:
 		return v
 	case <-time.After(10 * time.Second):
-		t.Fatalf("waited in vain for %s", what)
-		panic("not reached")
+		t.Fatalf("timed out waiting for %s", desc)
+		panic("unreachable")
 	}
 }

@@ -18,53 +18,47 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// Product is how a session of trivet introduces itself.
+// Product is the product name that sessions report to the manager.
 const Product = "trivet"
 
-// ContractVersion is the version of the published contract that a session
-// speaks. The contract has managers refuse clients below 2.6.0, whatever their
-// product, so this is what a session announces; the program's own version
-// follows as semver build metadata.
+// ContractVersion is the Telepresence version that sessions report. Managers reject
+// any client below 2.6.0, so the program's own version is appended as semver build
+// metadata instead.
 const ContractVersion = "2.31.0"
 
-// Reasons of the errors about sessions.
+// Defaults for [SessionOptions].
 const (
-	// ReasonSessionClosed: the session was closed by its owner.
-	ReasonSessionClosed = "SESSION_CLOSED"
+	DefaultHeartbeatInterval = 10 * time.Second
+	DefaultMaxDials          = 256
+	DefaultMaxQueued         = 1024
+	DefaultMaxConns          = 4096
 )
 
-// Defaults of SessionOptions.
-const (
-	DefaultRemainEvery = 10 * time.Second
-	DefaultMaxDials    = 256
-	DefaultMaxQueued   = 1024
-	DefaultMaxConns    = 4096
-)
-
-// SessionOptions describe a client session.
+// SessionOptions configures a [Session].
 type SessionOptions struct {
-	// Name is who connects, user@host; see UserName.
+	// Name identifies the user, conventionally as user@host. See [UserName].
 	Name string
-	// InstallID is the id of the installation; see the function InstallID.
+	// InstallID identifies the installation. See [InstallID].
 	InstallID string
-	// Version is the program's version, for people to see.
+	// Version is the program's version, for display only.
 	Version string
-	// Namespace is the one that the session is connected to.
+	// Namespace is the default namespace for intercepts.
 	Namespace string
-	// RemainEvery is the period of the session's sign of life.
-	RemainEvery time.Duration
-	// MaxDials bounds the DialRequests that are worked on at the same time,
-	// MaxQueued those that wait for that, MaxConns the open connections.
+	// HeartbeatInterval is the time between session heartbeats.
+	HeartbeatInterval time.Duration
+	// MaxDials, MaxQueued and MaxConns limit the dial requests in progress, the dial
+	// requests waiting, and the open connections.
 	MaxDials, MaxQueued, MaxConns int
-	// Path is how native tunnels reach nodes; empty means PathAuto.
+	// Path selects how carriers reach nodes. The default is PathAuto.
 	Path Path
-	// Log receives what is too fine for events; nil drops it.
+	// Log receives diagnostics that are too detailed for events. The default discards
+	// them.
 	Log *slog.Logger
 }
 
 func (o SessionOptions) withDefaults() SessionOptions {
-	if o.RemainEvery == 0 {
-		o.RemainEvery = DefaultRemainEvery
+	if o.HeartbeatInterval == 0 {
+		o.HeartbeatInterval = DefaultHeartbeatInterval
 	}
 	for _, d := range []struct {
 		field *int
@@ -82,12 +76,12 @@ func (o SessionOptions) withDefaults() SessionOptions {
 
 func (o SessionOptions) info() *manager.ClientInfo {
 	return &manager.ClientInfo{
-		Name: o.Name, InstallId: o.InstallID, Product: Product, Version: announced(o.Version), Namespace: o.Namespace,
+		Name: o.Name, InstallId: o.InstallID, Product: Product, Version: announcedVersion(o.Version), Namespace: o.Namespace,
 	}
 }
 
-// announced joins the contract's version and the program's.
-func announced(version string) string {
+// announcedVersion returns ContractVersion with version as build metadata.
+func announcedVersion(version string) string {
 	build := strings.Map(func(r rune) rune {
 		switch {
 		case r >= '0' && r <= '9', r >= 'A' && r <= 'Z', r >= 'a' && r <= 'z', r == '-':
@@ -99,32 +93,30 @@ func announced(version string) string {
 	return ContractVersion + "+" + strings.Join(append([]string{Product}, parts...), ".")
 }
 
-// Session is a client session with the manager. It reconnects by itself until
-// it is closed.
+// A Session owns intercepts and serves their connections. It reconnects
+// automatically until it is closed.
 type Session struct {
-	pool   *Pool
-	opts   SessionOptions
-	api    managersvc.ManagerClient // through the pool
-	events *eventQueue
-	dials  *dials
-	// natives are the carriers to nodes.
-	natives *natives
-	// connected: EventConnected was the last word on the connection.
+	pool      *Pool
+	opts      SessionOptions
+	api       managersvc.ManagerClient // fails over
+	events    *eventQueue
+	forwarder *forwarder
+	carriers  *carrierSet
+	// connected is true between EventConnected and the next EventReconnecting.
 	connected atomic.Bool
 
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
-	mu         sync.Mutex
-	id         string                // guarded by mu
-	earlier    []string              // ids it had before, the newest first; guarded by mu
-	intercepts map[string]*Intercept // guarded by mu; by name
-	closed     bool                  // guarded by mu
+	mu          sync.Mutex
+	id          string                // guarded by mu
+	previousIDs []string              // guarded by mu; newest first
+	intercepts  map[string]*Intercept // guarded by mu; by name
+	closed      bool                  // guarded by mu
 }
 
-// OpenSession arrives as a client through pool, which must outlive the
-// session. It returns when the manager has granted the session; streams are
-// opened in the background, see EventConnected. The caller closes the session.
+// OpenSession creates a session on the manager. Its streams open in the background;
+// see [EventConnected]. The caller must close the session before closing pool.
 func OpenSession(ctx context.Context, pool *Pool, opts SessionOptions) (*Session, error) {
 	s := &Session{
 		pool:       pool,
@@ -138,59 +130,58 @@ func OpenSession(ctx context.Context, pool *Pool, opts SessionOptions) (*Session
 	}
 	runCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	s.stop = stop
-	s.dials = newDials(runCtx, s)
-	s.natives = newNatives(s)
-	s.wg.Go(func() { s.dials.run(runCtx) })
-	s.wg.Go(func() { s.natives.run(runCtx) })
+	s.forwarder = newForwarder(runCtx, s)
+	s.carriers = newCarrierSet(s)
+	s.wg.Go(func() { s.forwarder.run(runCtx) })
+	s.wg.Go(func() { s.carriers.run(runCtx) })
 	s.wg.Go(func() { s.run(runCtx) })
 	return s, nil
 }
 
-// ID returns the session's id; it changes when the manager forgets the session,
-// and when it knows an earlier one again.
+// ID returns the current session ID, which changes with every [EventRenewed].
 func (s *Session) ID() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.id
 }
 
-// Next returns the next event. It waits for one; after Close it returns the
-// rest and then io.EOF.
+// Next waits for the next event. After Close, it returns the remaining events and
+// then [io.EOF].
 func (s *Session) Next(ctx context.Context) (Event, error) { return s.events.next(ctx) }
 
-// Stats returns what the session has counted so far.
+// Stats returns the session's counters.
 func (s *Session) Stats() SessionStats {
-	st := s.dials.stats()
+	st := s.forwarder.stats()
 	st.EventsDropped = s.events.droppedTotal()
 	return st
 }
 
-// SessionStats counts what a session did. All values but Open only grow.
+// SessionStats holds a session's counters. All except Open are cumulative.
 type SessionStats struct {
-	// Open is the number of connections that are open now, Opened of all.
+	// Open and Opened are the current and total numbers of connections.
 	Open   int64
 	Opened uint64
-	// Refused counts connections that the local process did not take, or that
-	// exceeded MaxConns.
+	// Refused counts connections that the local process refused or that exceeded
+	// MaxConns.
 	Refused uint64
-	// Foreign counts requests to dial what no intercept names.
-	Foreign uint64
-	// Malformed counts requests whose connection id is not valid.
+	// Unmatched counts dial requests for an address that no intercept targets.
+	Unmatched uint64
+	// Malformed counts dial requests with an invalid connection ID.
 	Malformed uint64
-	// Duplicate counts requests for a connection that was being dialled.
+	// Duplicate counts dial requests for a connection that was already being dialed.
 	Duplicate uint64
-	// Lost counts requests whose tunnel could not be opened.
+	// Lost counts dial requests whose tunnel could not be opened.
 	Lost uint64
-	// BytesIn came from visitors, BytesOut went to them, of ended connections.
+	// BytesIn and BytesOut count the bytes to and from local processes, on closed
+	// connections only.
 	BytesIn, BytesOut uint64
-	// EventsDropped counts events that nobody took in time.
+	// EventsDropped counts events dropped because the event queue was full.
 	EventsDropped uint64
 }
 
-// Close removes the session's intercepts, departs, ends the open connections
-// and waits for the session's goroutines. ctx bounds the talk with the
-// manager; if it ends first, the error says what was left undone and the
-// manager will notice by itself.
+// Close removes the session's intercepts, closes its connections, and ends the
+// session on the manager. ctx bounds the RPCs. If they fail, Close returns an error
+// and the manager eventually expires the session.
 func (s *Session) Close(ctx context.Context) error {
 	s.mu.Lock()
 	if s.closed {
@@ -207,13 +198,12 @@ func (s *Session) Close(ctx context.Context) error {
 	for _, it := range all {
 		problems = append(problems, it.Close(ctx))
 	}
-	// Stopped first: the end of a session that departs is no reason to
-	// reconnect.
+	// Stop before Depart, or the ending streams would trigger a reconnect.
 	s.stop()
 	s.wg.Wait()
-	s.dials.wait()
+	s.forwarder.wait()
 	if _, err := s.api.Depart(ctx, s.info()); err != nil {
-		problems = append(problems, fmt.Errorf("depart: %w", err))
+		problems = append(problems, fmt.Errorf("end session: %w", err))
 	}
 	s.events.close()
 	return errors.Join(problems...)
@@ -232,27 +222,26 @@ func (s *Session) emit(e Event) {
 func (s *Session) arrive(ctx context.Context) error {
 	info, err := s.api.ArriveAsClient(ctx, s.opts.info())
 	if err != nil {
-		return fmt.Errorf("open a session: %w", err)
+		return fmt.Errorf("open session: %w", err)
 	}
 	if info.GetSessionId() == "" {
-		return errs.New(codes.Internal, "NO_SESSION_ID", "open a session: the manager gave it no id")
+		return errs.New(codes.Internal, "NO_SESSION_ID", "open session: manager returned an empty session ID")
 	}
-	s.become(info.GetSessionId())
+	s.setID(info.GetSessionId())
 	return nil
 }
 
-// maxEarlier is how many ids a session remembers that it had before.
-const maxEarlier = 4
+// maxPreviousIDs is the number of former IDs that a session remembers.
+const maxPreviousIDs = 4
 
-// become gives the session another id. The old one is remembered: a manager that
-// has forgotten it may know it again when a snapshot is restored.
-func (s *Session) become(id string) {
+// setID changes the session ID and keeps the old one for resumePrevious.
+func (s *Session) setID(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.earlier = slices.DeleteFunc(s.earlier, func(x string) bool { return x == id })
+	s.previousIDs = slices.DeleteFunc(s.previousIDs, func(x string) bool { return x == id })
 	if s.id != "" && s.id != id {
-		s.earlier = slices.Insert(s.earlier, 0, s.id)
+		s.previousIDs = slices.Insert(s.previousIDs, 0, s.id)
 	}
-	s.earlier = s.earlier[:min(len(s.earlier), maxEarlier)]
+	s.previousIDs = s.previousIDs[:min(len(s.previousIDs), maxPreviousIDs)]
 	s.id = id
 }

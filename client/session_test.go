@@ -18,46 +18,46 @@ import (
 func TestSessionResumesOnAnotherServer(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 3)
-	s := openSession(t, dialFake(t, f, fast()))
+	s := openSession(t, dialFake(t, f, fastOptions()))
 	id := s.ID()
-	if e := await(t, s, EventConnected); e.Server != "s1" {
+	if e := awaitEvent(t, s, EventConnected); e.Server != "s1" {
 		t.Errorf("connected to %q, want s1", e.Server)
 	}
-	it := intercept(t, s)
-	await(t, s, EventActive)
+	it := createIntercept(t, s)
+	awaitEvent(t, s, EventActive)
 	for _, step := range []struct{ kill, next string }{{"s1", "s2"}, {"s2", "s3"}} {
 		f.Server(step.kill).Kill()
-		if e := await(t, s, EventReconnecting); e.Server != step.kill || e.Message == "" || e.Err == nil {
+		if e := awaitEvent(t, s, EventReconnecting); e.Server != step.kill || e.Message == "" || e.Err == nil {
 			t.Errorf("reconnecting event = %+v, want one about %s with a cause", e, step.kill)
 		}
-		if e := await(t, s, EventConnected); e.Server != step.next {
+		if e := awaitEvent(t, s, EventConnected); e.Server != step.next {
 			t.Errorf("connected to %q, want %s", e.Server, step.next)
 		}
 	}
 	if s.ID() != id {
-		t.Errorf("session id changed from %s to %s", id, s.ID())
+		t.Errorf("session ID changed from %s to %s", id, s.ID())
 	}
 	if n := len(f.Calls("ReconnectClient")); n < 2 {
 		t.Errorf("ReconnectClient was called %d times, want one per reconnect", n)
 	}
 	if n := len(f.Calls("ArriveAsClient")) + len(f.Calls("CreateIntercept")); n != 2 {
-		t.Errorf("%d arrivals and creations, want 2: nothing was lost", n)
+		t.Errorf("got %d ArriveAsClient and CreateIntercept calls, want 2", n)
 	}
 	if err := it.WaitActive(t.Context()); err != nil {
-		t.Errorf("intercept: %v", err)
+		t.Errorf("WaitActive() = %v", err)
 	}
 }
 
-func TestSessionLeavesAHungServer(t *testing.T) {
+func TestSessionFailsOverFromHungServer(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 2)
-	s := openSession(t, dialFake(t, f, fast()))
-	await(t, s, EventConnected)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	awaitEvent(t, s, EventConnected)
 	f.Server("s1").Hang()
-	if e := await(t, s, EventReconnecting); errs.Reason(e.Err) != ReasonNoAnswer {
+	if e := awaitEvent(t, s, EventReconnecting); errs.Reason(e.Err) != ReasonNoAnswer {
 		t.Errorf("cause = %v (%s), want %s", e.Err, errs.Reason(e.Err), ReasonNoAnswer)
 	}
-	if e := await(t, s, EventConnected); e.Server != "s2" {
+	if e := awaitEvent(t, s, EventConnected); e.Server != "s2" {
 		t.Errorf("connected to %q, want s2", e.Server)
 	}
 }
@@ -65,55 +65,54 @@ func TestSessionLeavesAHungServer(t *testing.T) {
 func TestSessionResumesWhenOnlyItsStreamEnds(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()))
-	await(t, s, EventConnected)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	awaitEvent(t, s, EventConnected)
 	id := s.ID()
-	// The session vanishes for a moment: the watch ends, the link does not.
+	// Deleting the session briefly ends the watch but not the connection.
 	var info *manager.ClientInfo
 	f.Change(func() { info = f.Sessions[id] })
 	f.Change(func() { delete(f.Sessions, id) })
-	e := await(t, s, EventReconnecting)
+	e := awaitEvent(t, s, EventReconnecting)
 	if errs.Reason(e.Err) != ReasonStreamEnded {
 		t.Errorf("cause = %v, want %s", e.Err, ReasonStreamEnded)
 	}
 	f.Change(func() { f.Sessions[id] = info })
-	await(t, s, EventConnected)
+	awaitEvent(t, s, EventConnected)
 }
 
-func TestForgottenSessionArrivesAnewWithItsIntercepts(t *testing.T) {
+func TestExpiredSessionIsRecreated(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 2)
-	s := openSession(t, dialFake(t, f, fast()))
-	await(t, s, EventConnected)
-	it := intercept(t, s)
-	await(t, s, EventActive)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	awaitEvent(t, s, EventConnected)
+	it := createIntercept(t, s)
+	awaitEvent(t, s, EventActive)
 	old := s.ID()
 	f.Reset()
-	await(t, s, EventRenewed)
-	await(t, s, EventActive)
+	awaitEvent(t, s, EventRenewed)
+	awaitEvent(t, s, EventActive)
 	if s.ID() == old {
-		t.Error("the session kept its id although the manager had forgotten it")
+		t.Error("session ID did not change after the session expired")
 	}
 	if want := s.ID() + ":api"; it.ID() != want {
-		t.Errorf("intercept id = %s, want %s", it.ID(), want)
+		t.Errorf("intercept ID = %s, want %s", it.ID(), want)
 	}
 	select {
 	case <-it.Done():
-		t.Errorf("the intercept is over: %v", it.Err())
+		t.Errorf("intercept ended unexpectedly: %v", it.Err())
 	default:
 	}
 }
 
-// TestSessionOfARestoredSnapshotGoesOn: a client that met servers without their
-// state, which then get it from a snapshot, goes on with the session and the
-// intercept that are in it.
-func TestSessionOfARestoredSnapshotGoesOn(t *testing.T) {
+// TestSessionAdoptsRestoredSnapshot connects to an empty cluster and then restores
+// a snapshot. The client must return to its original session and intercept.
+func TestSessionAdoptsRestoredSnapshot(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 2)
-	s := openSession(t, dialFake(t, f, fast()))
-	await(t, s, EventConnected)
-	it := intercept(t, s)
-	await(t, s, EventActive)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	awaitEvent(t, s, EventConnected)
+	it := createIntercept(t, s)
+	awaitEvent(t, s, EventActive)
 	old, oldIntercept := s.ID(), it.ID()
 	var restore func()
 	f.Change(func() {
@@ -121,108 +120,108 @@ func TestSessionOfARestoredSnapshotGoesOn(t *testing.T) {
 		restore = func() { f.Sessions, f.Intercepts = sessions, intercepts }
 	})
 	f.Reset()
-	await(t, s, EventRenewed)
-	await(t, s, EventActive)
+	awaitEvent(t, s, EventRenewed)
+	awaitEvent(t, s, EventActive)
 	if s.ID() == old {
-		t.Fatal("the manager had not forgotten the session")
+		t.Fatal("session ID did not change after the reset")
 	}
 	made := len(f.Calls("CreateIntercept"))
 	f.Change(restore)
-	await(t, s, EventRenewed)
-	await(t, s, EventActive)
+	awaitEvent(t, s, EventRenewed)
+	awaitEvent(t, s, EventActive)
 	if s.ID() != old || it.ID() != oldIntercept {
 		t.Errorf("session %s with intercept %s, want %s and %s", s.ID(), it.ID(), old, oldIntercept)
 	}
 	if n := len(f.Calls("CreateIntercept")) - made; n != 0 {
-		t.Errorf("the intercept was made %d times although the manager has it", n)
+		t.Errorf("restored intercept was recreated %d times, want 0", n)
 	}
 	select {
 	case <-it.Done():
-		t.Errorf("the intercept is over: %v", it.Err())
+		t.Errorf("intercept ended unexpectedly: %v", it.Err())
 	default:
 	}
 }
 
-func TestInterceptThatCannotBeMadeAgainFails(t *testing.T) {
+func TestRecreateFailsOnConflict(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()))
-	await(t, s, EventConnected)
-	it := intercept(t, s)
-	await(t, s, EventActive)
-	f.InjectErrors("CreateIntercept", errs.New(codes.FailedPrecondition, ReasonConflict, "bob has it now"))
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	awaitEvent(t, s, EventConnected)
+	it := createIntercept(t, s)
+	awaitEvent(t, s, EventActive)
+	f.InjectErrors("CreateIntercept", errs.New(codes.FailedPrecondition, ReasonConflict, "port is intercepted by bob"))
 	f.Reset()
-	if e := await(t, s, EventFailed); errs.Reason(e.Err) != ReasonConflict {
+	if e := awaitEvent(t, s, EventFailed); errs.Reason(e.Err) != ReasonConflict {
 		t.Errorf("failed with %v, want %s", e.Err, ReasonConflict)
 	}
-	receive(t, "the end of the intercept", it.Done())
+	receive(t, "the intercept to end", it.Done())
 	if errs.Reason(it.Err()) != ReasonConflict {
 		t.Errorf("Err() = %v", it.Err())
 	}
 }
 
-func TestObstaclesThatPassAreWaitedFor(t *testing.T) {
+func TestRecreateRetriesTransientErrors(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()))
-	await(t, s, EventConnected)
-	intercept(t, s)
-	await(t, s, EventActive)
-	// Its nodes have not reported the workload again yet.
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	awaitEvent(t, s, EventConnected)
+	createIntercept(t, s)
+	awaitEvent(t, s, EventActive)
+	// The nodes have not reported the workload yet.
 	f.InjectErrors("EnsureAgent", errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "workload not found"))
 	f.Reset()
-	await(t, s, EventWarning)
-	await(t, s, EventActive)
+	awaitEvent(t, s, EventWarning)
+	awaitEvent(t, s, EventActive)
 }
 
-func TestOutageIsToldAndEnds(t *testing.T) {
+func TestSessionReportsOutage(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 2)
-	s := openSession(t, dialFake(t, f, fast()))
-	await(t, s, EventConnected)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	awaitEvent(t, s, EventConnected)
 	for _, srv := range f.Servers {
 		srv.Kill()
 	}
-	await(t, s, EventReconnecting)
-	if e := await(t, s, EventReconnecting); errs.Reason(e.Err) != ReasonNoServer {
+	awaitEvent(t, s, EventReconnecting)
+	if e := awaitEvent(t, s, EventReconnecting); errs.Reason(e.Err) != ReasonNoServer {
 		t.Errorf("cause = %v, want %s", e.Err, ReasonNoServer)
 	}
 	f.Servers[1].Start()
-	if e := await(t, s, EventConnected); e.Server != "s2" {
+	if e := awaitEvent(t, s, EventConnected); e.Server != "s2" {
 		t.Errorf("connected to %q, want s2", e.Server)
 	}
 }
 
-func TestSessionShowsSignsOfLife(t *testing.T) {
+func TestSessionHeartbeat(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()), func(o *SessionOptions) { o.RemainEvery = 10 * time.Millisecond })
-	await(t, s, EventConnected)
-	f.InjectErrors("Remain", nil, errs.New(codes.Internal, "X", "an error that is not about the session"), nil)
-	// The third answer says that the session is gone.
+	s := openSession(t, dialFake(t, f, fastOptions()), func(o *SessionOptions) { o.HeartbeatInterval = 10 * time.Millisecond })
+	awaitEvent(t, s, EventConnected)
+	f.InjectErrors("Remain", nil, errs.New(codes.Internal, "X", "unrelated error"), nil)
+	// The fourth heartbeat reports that the session has expired.
 	f.InjectErrors("Remain", errs.New(codes.NotFound, "SESSION_NOT_FOUND", "gone"))
-	if e := await(t, s, EventReconnecting); errs.Code(e.Err) != codes.NotFound {
+	if e := awaitEvent(t, s, EventReconnecting); errs.Code(e.Err) != codes.NotFound {
 		t.Errorf("cause = %v, want NotFound", e.Err)
 	}
-	// ReconnectClient finds it after all.
-	await(t, s, EventConnected)
+	// ReconnectClient still finds it.
+	awaitEvent(t, s, EventConnected)
 	if n := len(f.Calls("ArriveAsClient")); n != 1 {
-		t.Errorf("arrived %d times, want once", n)
+		t.Errorf("got %d ArriveAsClient calls, want 1", n)
 	}
 }
 
-func TestCloseCleansUpAtTheManager(t *testing.T) {
+func TestCloseRemovesSession(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()))
-	intercept(t, s)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	createIntercept(t, s)
 	if err := s.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	var sessions, intercepts int
 	f.Change(func() { sessions, intercepts = len(f.Sessions), len(f.Intercepts) })
 	if sessions+intercepts != 0 || len(f.Calls("RemoveIntercept")) != 1 || len(f.Calls("Depart")) != 1 {
-		t.Errorf("%d sessions and %d intercepts are left", sessions, intercepts)
+		t.Errorf("%d sessions and %d intercepts remain, want each removed once", sessions, intercepts)
 	}
 	for {
 		if _, err := s.Next(t.Context()); err != nil {
@@ -232,7 +231,7 @@ func TestCloseCleansUpAtTheManager(t *testing.T) {
 			break
 		}
 	}
-	if _, err := s.Intercept(t.Context(), spec()); errs.Reason(err) != ReasonSessionClosed {
+	if _, err := s.Intercept(t.Context(), testSpec()); errs.Reason(err) != ReasonSessionClosed {
 		t.Errorf("Intercept after Close: %v", err)
 	}
 	if err := s.Close(t.Context()); err != nil {
@@ -243,33 +242,33 @@ func TestCloseCleansUpAtTheManager(t *testing.T) {
 func TestCloseDoesNotHangWithoutServers(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()))
-	intercept(t, s)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	createIntercept(t, s)
 	f.Server("s1").Kill()
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if err := s.Close(ctx); err == nil {
-		t.Error("Close says that all is well although no server heard of it")
+		t.Error("Close() without a server = nil, want an error")
 	}
 }
 
-func TestArrivalIsRefusedWithTheManagersWords(t *testing.T) {
+func TestOpenSessionError(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
 	f.InjectErrors("ArriveAsClient", errs.New(codes.InvalidArgument, "MISSING_FIELD", "name must not be empty"))
-	_, err := OpenSession(t.Context(), dialFake(t, f, fast()), SessionOptions{})
-	if err == nil || err.Error() != "open a session: name must not be empty" || errs.Code(err) != codes.InvalidArgument {
-		t.Errorf("error = %v", err)
+	_, err := OpenSession(t.Context(), dialFake(t, f, fastOptions()), SessionOptions{})
+	if err == nil || err.Error() != "open session: name must not be empty" || errs.Code(err) != codes.InvalidArgument {
+		t.Errorf("OpenSession() = %v, want the manager's error", err)
 	}
 }
 
-func TestStateOfTheInterceptIsTold(t *testing.T) {
+func TestInterceptStateEvents(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
 	f.Disposition = manager.InterceptDispositionType_WAITING
-	s := openSession(t, dialFake(t, f, fast()))
-	it := intercept(t, s)
-	await(t, s, EventWaiting)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	it := createIntercept(t, s)
+	awaitEvent(t, s, EventWaiting)
 	for _, step := range []struct {
 		disposition manager.InterceptDispositionType
 		kind        EventKind
@@ -281,64 +280,64 @@ func TestStateOfTheInterceptIsTold(t *testing.T) {
 		{manager.InterceptDispositionType_AGENT_ERROR, EventFailed},
 	} {
 		f.SetDisposition(step.disposition, "because")
-		if e := await(t, s, step.kind); e.Intercept != "api" || e.Message == "" {
-			t.Errorf("event = %+v", e)
+		if e := awaitEvent(t, s, step.kind); e.Intercept != "api" || e.Message == "" {
+			t.Errorf("unexpected event %+v", e)
 		}
 	}
 	if err := it.WaitActive(t.Context()); errs.Code(err) != codes.FailedPrecondition {
-		t.Errorf("WaitActive after the failure: %v", err)
+		t.Errorf("WaitActive() after a failure = %v, want FailedPrecondition", err)
 	}
 }
 
-func TestInterceptRemovedBySomebodyElseIsOver(t *testing.T) {
+func TestInterceptRemovedRemotely(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()))
-	it := intercept(t, s)
-	await(t, s, EventActive)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	it := createIntercept(t, s)
+	awaitEvent(t, s, EventActive)
 	f.Change(func() { delete(f.Intercepts, it.ID()) })
-	await(t, s, EventRemoved)
-	receive(t, "the end of the intercept", it.Done())
+	awaitEvent(t, s, EventRemoved)
+	receive(t, "the intercept to end", it.Done())
 	if errs.Reason(it.Err()) != ReasonRemoved {
 		t.Errorf("Err() = %v", it.Err())
 	}
 }
 
-func TestSnapshotThatLagsBehindRemovesNothing(t *testing.T) {
+func TestStaleSnapshotKeepsIntercept(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()))
-	it := intercept(t, s)
-	s.observe(t.Context(), nil) // the manager, asked, still has it
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	it := createIntercept(t, s)
+	s.applySnapshot(t.Context(), nil) // the manager still has the intercept
 	select {
 	case <-it.Done():
-		t.Errorf("the intercept is over: %v", it.Err())
+		t.Errorf("intercept ended unexpectedly: %v", it.Err())
 	default:
 	}
 	calls := f.Calls("GetIntercept")
 	if len(calls) == 0 || calls[0].MD.Get(ConsistencyKey)[0] != string(Linearizable) {
-		t.Error("the manager was not asked for its latest state")
+		t.Error("removal was not checked with a linearizable read")
 	}
 }
 
-func TestLeaseThatEndsIsNotAnAccident(t *testing.T) {
+func TestLeaseExpiry(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fast()))
-	sp := spec()
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	sp := testSpec()
 	sp.Lease = 500 * time.Millisecond
 	it, err := s.Intercept(t.Context(), sp)
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.Change(func() { delete(f.Intercepts, it.ID()) })
-	receive(t, "the end of the intercept", it.Done())
-	if errs.Reason(it.Err()) != ReasonLeaseOver {
-		t.Errorf("Err() = %v, want %s", it.Err(), ReasonLeaseOver)
+	receive(t, "the intercept to end", it.Done())
+	if errs.Reason(it.Err()) != ReasonLeaseExpired {
+		t.Errorf("Err() = %v, want %s", it.Err(), ReasonLeaseExpired)
 	}
 }
 
-func TestAnnouncedVersionIsTheContractsAndSemantic(t *testing.T) {
+func TestAnnouncedVersion(t *testing.T) {
 	t.Parallel()
 	for version, want := range map[string]string{
 		"0.1.0":            "2.31.0+trivet.0.1.0",
@@ -346,61 +345,61 @@ func TestAnnouncedVersionIsTheContractsAndSemantic(t *testing.T) {
 		"(devel)":          "2.31.0+trivet.devel",
 		"":                 "2.31.0+trivet",
 	} {
-		if got := announced(version); got != want {
-			t.Errorf("announced(%q) = %q, want %q", version, got, want)
+		if got := announcedVersion(version); got != want {
+			t.Errorf("announcedVersion(%q) = %q, want %q", version, got, want)
 		}
 	}
 }
 
-func TestBadSpecsAreRefusedHere(t *testing.T) {
+func TestInterceptSpecValidate(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*InterceptSpec){
-		"no name":       func(s *InterceptSpec) { s.Name = "" },
-		"bad name":      func(s *InterceptSpec) { s.Name = "a:b" },
-		"no workload":   func(s *InterceptSpec) { s.Workload = "" },
-		"no port":       func(s *InterceptSpec) { s.LocalPort = 0 },
-		"port too high": func(s *InterceptSpec) { s.LocalPort = 70000 },
-		"host name":     func(s *InterceptSpec) { s.LocalHost = "example.org" },
-		"negative time": func(s *InterceptSpec) { s.Lease = -1 },
+		"no name":        func(s *InterceptSpec) { s.Name = "" },
+		"bad name":       func(s *InterceptSpec) { s.Name = "a:b" },
+		"no workload":    func(s *InterceptSpec) { s.Workload = "" },
+		"no port":        func(s *InterceptSpec) { s.LocalPort = 0 },
+		"port too high":  func(s *InterceptSpec) { s.LocalPort = 70000 },
+		"host name":      func(s *InterceptSpec) { s.LocalHost = "example.org" },
+		"negative lease": func(s *InterceptSpec) { s.Lease = -1 },
 	} {
-		s := spec()
+		s := testSpec()
 		change(&s)
 		if err := s.Validate(); errs.Reason(err) != ReasonBadSpec || errs.Code(err) != codes.InvalidArgument {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: error = %v, want a validation error", name, err)
 		}
 	}
-	if err := spec().Validate(); err != nil {
+	if err := testSpec().Validate(); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestRefusalHasTheReasonOfTheCreation(t *testing.T) {
+func TestInterceptConflict(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)
 	f.Prepared = &manager.PreparedIntercept{Error: "port 80 is taken by bob", ErrorCategory: 1}
 	conflict := errs.New(codes.FailedPrecondition, ReasonConflict, "port 80 is taken by bob").WithHint("use --force")
-	s := openSession(t, dialFake(t, f, fast()))
+	s := openSession(t, dialFake(t, f, fastOptions()))
 	f.InjectErrors("CreateIntercept", conflict)
-	_, err := s.Intercept(t.Context(), spec())
+	_, err := s.Intercept(t.Context(), testSpec())
 	if e := errs.From(err); e.Reason != ReasonConflict || e.Hint != "use --force" ||
 		err.Error() != `create intercept "api": port 80 is taken by bob` {
-		t.Errorf("error = %v (%s)", err, errs.Reason(err))
+		t.Errorf("Intercept() = %v (%s), want the conflict", err, errs.Reason(err))
 	}
-	// The name is free again, and force goes another way.
-	sp := spec()
+	// The failure frees the name. Force uses the operator service.
+	sp := testSpec()
 	sp.Force = true
 	if _, err := s.Intercept(t.Context(), sp); err != nil {
-		t.Errorf("forced: %v", err)
+		t.Errorf("Intercept() with Force = %v", err)
 	}
 	if calls := f.Calls("CreateIntercept"); len(calls) != 2 || !strings.HasPrefix(calls[1].FullMethod, operatorService) {
 		t.Errorf("calls = %+v, want the second one at the operator service", calls)
 	}
 	if _, err := s.Intercept(t.Context(), sp); errs.Reason(err) != ReasonNameTaken {
-		t.Errorf("same name again: %v", err)
+		t.Errorf("Intercept() with a duplicate name = %v, want INTERCEPT_EXISTS", err)
 	}
 }
 
-func TestEventsAboutTrafficGiveWayToState(t *testing.T) {
+func TestEventQueueDropsConnectionEventsFirst(t *testing.T) {
 	t.Parallel()
 	q := newEventQueue()
 	q.put(Event{Kind: EventActive})
@@ -419,20 +418,20 @@ func TestEventsAboutTrafficGiveWayToState(t *testing.T) {
 		kinds, missed = append(kinds, e.Kind), missed+e.Missed
 	}
 	if len(kinds) != maxEvents || kinds[0] != EventActive || kinds[maxEvents-1] != EventReconnecting {
-		t.Errorf("%d events, first %s, last %s", len(kinds), kinds[0], kinds[len(kinds)-1])
+		t.Errorf("got %d events from %s to %s, want a full queue from active to reconnecting", len(kinds), kinds[0], kinds[len(kinds)-1])
 	}
 	if missed != 11 || q.droppedTotal() != 11 {
 		t.Errorf("missed = %d, dropped = %d, want 11", missed, q.droppedTotal())
 	}
 }
 
-func spec() InterceptSpec {
+func testSpec() InterceptSpec {
 	return InterceptSpec{Name: "api", Workload: "web", LocalPort: 8080}
 }
 
-func intercept(t *testing.T, s *Session) *Intercept {
+func createIntercept(t *testing.T, s *Session) *Intercept {
 	t.Helper()
-	it, err := s.Intercept(t.Context(), spec())
+	it, err := s.Intercept(t.Context(), testSpec())
 	if err != nil {
 		t.Fatal(err)
 	}

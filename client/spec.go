@@ -14,99 +14,110 @@ import (
 	"trivet/internal/existing"
 )
 
-// InterceptSpec says what to intercept and where its traffic goes.
+// InterceptSpec selects the traffic to intercept and its local destination.
 type InterceptSpec struct {
-	// Name is unique within the session: letters, digits, '.', '-', '_'.
+	// Name must be unique within the session and may contain letters, digits, '.',
+	// '-' and '_'.
 	Name string
-	// Workload and Namespace say whose traffic; an empty namespace is the
+	// Workload and Namespace identify the workload. Namespace defaults to the
 	// session's.
 	Workload, Namespace string
-	// LocalHost is the IP address that the local process listens on; empty
-	// means 127.0.0.1.
+	// LocalHost is the IP address of the local process. The default is 127.0.0.1.
 	LocalHost string
-	// LocalPort is the port that it listens on.
+	// LocalPort is the port of the local process.
 	LocalPort int
-	// Port is the workload's port, a name or a number; empty means its only
-	// one.
+	// Port is the name or number of the workload's port. It may be empty if the
+	// workload has only one.
 	Port string
-	// Further are more ports of the workload's pods, each with its own port here.
-	Further []FurtherPort
-	// Existing says what becomes of connections that visitors have with the workload
-	// when the intercept begins; empty means existing.Keep.
-	Existing existing.Mode
-	// Force displaces another intercept whose owner is away.
+	// ExtraPorts lists additional pod ports to intercept.
+	ExtraPorts []PortMapping
+	// Existing determines what happens to connections that are already established.
+	// The default is ExistingKeep.
+	Existing ExistingMode
+	// Force replaces a conflicting intercept whose client is disconnected.
 	Force bool
-	// Lease ends the intercept after that time; 0 means with the session.
+	// Lease, if positive, ends the intercept after this duration.
 	Lease time.Duration
-	// StartGrace is for a local process that is only started now: until it has
-	// taken a connection, and for this long after the intercept became active,
-	// connections that it does not take are tried again for as long as their
-	// dialer waits.
+	// StartGrace gives the local process time to start. For this long after the
+	// intercept becomes active, or until the process first accepts a connection,
+	// refused dials are retried until they time out.
 	StartGrace time.Duration
 }
 
-// FurtherPort leads one more port of a pod to a local one.
-type FurtherPort struct {
-	// Local is the port that the local process listens on.
+// ExistingMode is a policy for connections that were established with the
+// application before an intercept began.
+type ExistingMode string
+
+// Policies for established connections.
+const (
+	// ExistingKeep leaves them with the application until they end.
+	ExistingKeep = ExistingMode(existing.Keep)
+	// ExistingDrain closes each one when it is idle, or after 30 seconds.
+	ExistingDrain = ExistingMode(existing.Drain)
+	// ExistingKill closes them immediately.
+	ExistingKill = ExistingMode(existing.Kill)
+)
+
+// A PortMapping forwards a pod port to a local port.
+type PortMapping struct {
+	// Local is the port of the local process.
 	Local int
-	// Remote is the pod's port, a name or a number, with "/UDP" if that is what it
-	// is.
+	// Remote is the name or number of the pod's port, followed by "/UDP" for UDP.
 	Remote string
 }
 
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$`)
 
-// Validate reports what can be known to be wrong without a manager.
-func (i InterceptSpec) Validate() error {
+// Validate checks the specification without contacting the manager.
+func (s InterceptSpec) Validate() error {
 	bad := func(format string, args ...any) *errs.Error {
 		return errs.New(codes.InvalidArgument, ReasonBadSpec, format, args...)
 	}
 	switch {
-	case !namePattern.MatchString(i.Name):
-		return bad("intercept name %q is not valid", i.Name).
+	case !namePattern.MatchString(s.Name):
+		return bad("invalid intercept name %q", s.Name).
 			WithHint("use 1 to 63 letters, digits, '.', '-' and '_'; begin and end with a letter or digit")
-	case i.Workload == "":
-		return bad("intercept %q: no workload", i.Name).
-			WithHint("name one with --workload; trivet workload list shows what there is")
-	case i.LocalPort < 1 || i.LocalPort > 65535:
-		return bad("intercept %q: %d is not a port", i.Name, i.LocalPort).WithHint("ports are 1 to 65535")
-	case i.Lease < 0:
-		return bad("intercept %q: the time %s is negative", i.Name, i.Lease)
+	case s.Workload == "":
+		return bad("intercept %q: no workload specified", s.Name).
+			WithHint("specify one with --workload; run trivet workload list to see the choices")
+	case s.LocalPort < 1 || s.LocalPort > 65535:
+		return bad("intercept %q: invalid port %d", s.Name, s.LocalPort).WithHint("use a port from 1 to 65535")
+	case s.Lease < 0:
+		return bad("intercept %q: negative lease %s", s.Name, s.Lease)
 	}
-	if _, err := existing.Parse(string(i.Existing)); err != nil {
-		return fmt.Errorf("intercept %q: %w", i.Name, err)
+	if _, err := existing.Parse(string(s.Existing)); err != nil {
+		return fmt.Errorf("intercept %q: %w", s.Name, err)
 	}
-	for _, p := range i.Further {
+	for _, p := range s.ExtraPorts {
 		switch {
 		case p.Local < 1 || p.Local > 65535:
-			return bad("intercept %q: %d is not a port", i.Name, p.Local).WithHint("ports are 1 to 65535")
+			return bad("intercept %q: invalid port %d", s.Name, p.Local).WithHint("use a port from 1 to 65535")
 		case p.Remote == "":
-			return bad("intercept %q: a further port needs the name or number of the workload's", i.Name).
+			return bad("intercept %q: an additional port must specify the workload's port name or number", s.Name).
 				WithHint("for example 9001:admin")
 		}
 	}
-	if i.LocalHost != "" {
-		if _, err := netip.ParseAddr(i.LocalHost); err != nil {
-			return bad("intercept %q: local host %q is not an IP address", i.Name, i.LocalHost)
+	if s.LocalHost != "" {
+		if _, err := netip.ParseAddr(s.LocalHost); err != nil {
+			return bad("intercept %q: local host %q is not an IP address", s.Name, s.LocalHost)
 		}
 	}
 	return nil
 }
 
-// target is the one address that the intercept lets others dial.
-func (i InterceptSpec) target() netip.AddrPort {
+// target returns the local address for the main port.
+func (s InterceptSpec) target() netip.AddrPort {
 	host := netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	if addr, err := netip.ParseAddr(i.LocalHost); err == nil {
+	if addr, err := netip.ParseAddr(s.LocalHost); err == nil {
 		host = addr.Unmap().WithZone("")
 	}
-	return netip.AddrPortFrom(host, uint16(i.LocalPort))
+	return netip.AddrPortFrom(host, uint16(s.LocalPort))
 }
 
-// podPorts are the further ports as the contract writes them:
-// PORT:LOCAL[/PROTOCOL].
-func (i InterceptSpec) podPorts() []string {
+// podPorts formats ExtraPorts in Telepresence's syntax, PORT:LOCAL[/PROTOCOL].
+func (s InterceptSpec) podPorts() []string {
 	var out []string
-	for _, p := range i.Further {
+	for _, p := range s.ExtraPorts {
 		port, protocol, named := strings.Cut(p.Remote, "/")
 		text := fmt.Sprintf("%s:%d", port, p.Local)
 		if named {
@@ -117,17 +128,16 @@ func (i InterceptSpec) podPorts() []string {
 	return out
 }
 
-// takes tells whether connections to an address, by a protocol, may be asked of
-// the intercept; main is the protocol of its main port.
-func (i InterceptSpec) takes(to netip.AddrPort, protocol, main string) bool {
-	target := i.target()
+// allowsDial reports whether the intercept targets the given address and protocol.
+func (s InterceptSpec) allowsDial(to netip.AddrPort, protocol, mainProtocol string) bool {
+	target := s.target()
 	if to.Addr() != target.Addr() {
 		return false
 	}
-	if to.Port() == target.Port() && strings.EqualFold(protocol, main) {
+	if to.Port() == target.Port() && strings.EqualFold(protocol, mainProtocol) {
 		return true
 	}
-	return slices.ContainsFunc(i.Further, func(p FurtherPort) bool {
+	return slices.ContainsFunc(s.ExtraPorts, func(p PortMapping) bool {
 		_, want, named := strings.Cut(p.Remote, "/")
 		if !named {
 			want = "TCP"

@@ -11,17 +11,17 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// restoreGrace is how long a workload may be unknown to a manager that has
-// forgotten everything: its nodes have to report first.
-const restoreGrace = 30 * time.Second
+// recreateGrace is how long to wait for nodes to report a workload again after the
+// manager has lost its state.
+const recreateGrace = 30 * time.Second
 
-// restorePause is the time between two attempts to make an intercept again.
-const restorePause = time.Second
+// recreateInterval is the time between attempts to recreate an intercept.
+const recreateInterval = time.Second
 
-// confirmTimeout bounds the question whether an intercept is really gone.
+// confirmTimeout bounds the read that confirms an intercept's removal.
 const confirmTimeout = 5 * time.Second
 
-func (s *Session) all() []*Intercept {
+func (s *Session) listIntercepts() []*Intercept {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := make([]*Intercept, 0, len(s.intercepts))
@@ -31,22 +31,21 @@ func (s *Session) all() []*Intercept {
 	return out
 }
 
-// known is what a reconnect reports: the intercepts as the manager described
-// them.
-func (s *Session) known() []*manager.InterceptInfo {
+// interceptInfos returns the live intercepts to report in ReconnectClient.
+func (s *Session) interceptInfos() []*manager.InterceptInfo {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := make([]*manager.InterceptInfo, 0, len(s.intercepts))
 	for _, it := range s.intercepts {
-		if it.stage == made && it.info != nil && !it.over {
+		if it.stage == stageCreated && it.info != nil && !it.ended {
 			out = append(out, it.info)
 		}
 	}
 	return out
 }
 
-// drop forgets an intercept that is over or never was.
-func (s *Session) drop(it *Intercept) {
+// removeIntercept removes it from the session.
+func (s *Session) removeIntercept(it *Intercept) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.intercepts[it.spec.Name] == it {
@@ -54,10 +53,9 @@ func (s *Session) drop(it *Intercept) {
 	}
 }
 
-// observe takes in what the manager says of the session's intercepts. One that
-// is missing is looked up before it counts as removed: the snapshot of a
-// server that lags behind can be older than the intercept.
-func (s *Session) observe(ctx context.Context, snapshot []*manager.InterceptInfo) {
+// applySnapshot updates the intercepts from a watch snapshot. A missing intercept
+// is confirmed with a linearizable read, because the server may lag.
+func (s *Session) applySnapshot(ctx context.Context, snapshot []*manager.InterceptInfo) {
 	seen := map[string]*manager.InterceptInfo{}
 	session := s.ID()
 	for _, info := range snapshot {
@@ -65,16 +63,16 @@ func (s *Session) observe(ctx context.Context, snapshot []*manager.InterceptInfo
 			seen[info.GetSpec().GetName()] = info
 		}
 	}
-	for _, it := range s.all() {
+	for _, it := range s.listIntercepts() {
 		if info := seen[it.spec.Name]; info != nil {
 			it.update(info)
-		} else if it.in(made) && s.gone(ctx, it) {
-			it.lost()
+		} else if it.inStage(stageCreated) && s.confirmRemoved(ctx, it) {
+			it.handleRemoval()
 		}
 	}
 }
 
-func (s *Session) gone(ctx context.Context, it *Intercept) bool {
+func (s *Session) confirmRemoved(ctx context.Context, it *Intercept) bool {
 	ctx, cancel := context.WithTimeout(WithConsistency(ctx, Linearizable), confirmTimeout)
 	defer cancel()
 	info, err := s.api.GetIntercept(ctx, &manager.GetInterceptRequest{Session: s.info(), Name: it.spec.Name})
@@ -84,26 +82,27 @@ func (s *Session) gone(ctx context.Context, it *Intercept) bool {
 	return errs.Code(err) == codes.NotFound
 }
 
-// restore makes the intercepts again that went with a lost session.
-func (s *Session) restore(ctx context.Context, _ *serverpool.Conn) error {
-	for _, it := range s.all() {
-		if !it.in(forgotten) {
+// recreateIntercepts recreates the intercepts that were lost with an expired
+// session.
+func (s *Session) recreateIntercepts(ctx context.Context, _ *serverpool.Conn) error {
+	for _, it := range s.listIntercepts() {
+		if !it.inStage(stageLost) {
 			continue
 		}
-		if err := it.remake(ctx); err != nil {
+		if err := it.recreate(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// remake tries until it succeeds, the obstacle is one that time does not
-// remove, or ctx ends. An error means that the session is lost again.
-func (it *Intercept) remake(ctx context.Context) error {
-	began := time.Now()
+// recreate retries until the intercept exists, fails permanently, or ctx is done.
+// It returns an error only if the session has expired again.
+func (it *Intercept) recreate(ctx context.Context) error {
+	start := time.Now()
 	session := it.s.ID()
 	for warned := false; ; warned = true {
-		if !it.in(forgotten) { // it was closed
+		if !it.inStage(stageLost) { // closed in the meantime
 			return nil
 		}
 		err := it.establish(ctx)
@@ -114,52 +113,47 @@ func (it *Intercept) remake(ctx context.Context) error {
 			errs.Code(err) == codes.PermissionDenied, errs.Code(err) == codes.InvalidArgument:
 			it.fail(err)
 			return nil
-		case errs.Code(err) == codes.NotFound && !it.s.alive(ctx, session):
+		case errs.Code(err) == codes.NotFound && !it.s.sessionExists(ctx, session):
 			return err
-		case errs.Code(err) == codes.NotFound && time.Since(began) > restoreGrace:
+		case errs.Code(err) == codes.NotFound && time.Since(start) > recreateGrace:
 			it.fail(err)
 			return nil
 		case !warned:
 			e := errs.From(err)
 			it.s.emit(Event{Kind: EventWarning, Intercept: it.spec.Name, Message: err.Error(), Hint: e.Hint, Err: err})
 		}
-		timer := time.NewTimer(restorePause)
-		select {
-		case <-timer.C:
-		case <-it.done:
-		case <-ctx.Done():
-		}
-		timer.Stop()
+		sleep(ctx, recreateInterval, it.done)
 	}
 }
 
-// alive tells whether the manager still knows the session; in doubt it does.
-func (s *Session) alive(ctx context.Context, session string) bool {
+// sessionExists returns false only if the manager confirms that the session is
+// gone.
+func (s *Session) sessionExists(ctx context.Context, session string) bool {
 	_, err := s.api.Remain(ctx, &manager.RemainRequest{Session: &manager.SessionInfo{SessionId: session}})
 	return errs.Code(err) != codes.NotFound
 }
 
-// in tells whether the intercept is at that stage, and not over.
-func (it *Intercept) in(st stage) bool {
+// inStage reports whether the intercept is in stage st and has not ended.
+func (it *Intercept) inStage(st stage) bool {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
-	return it.stage == st && !it.over
+	return it.stage == st && !it.ended
 }
 
-// forget marks an intercept as unknown to the manager.
-func (it *Intercept) forget() {
+// markLost records that the manager no longer has the intercept.
+func (it *Intercept) markLost() {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
-	if it.stage == made {
-		it.stage = forgotten
+	if it.stage == stageCreated {
+		it.stage = stageLost
 	}
 	it.info = nil
 }
 
-// meetAgain takes over what the manager has of the intercept in the session's
-// earlier life; an intercept that it does not have is made again.
-func (it *Intercept) meetAgain(ctx context.Context) error {
-	it.forget()
+// adoptRestored looks the intercept up in a restored session. If it is not there,
+// it stays lost and is recreated.
+func (it *Intercept) adoptRestored(ctx context.Context) error {
+	it.markLost()
 	info, err := it.s.api.GetIntercept(WithConsistency(ctx, Linearizable), &manager.GetInterceptRequest{
 		Session: it.s.info(), Name: it.spec.Name,
 	})
@@ -170,89 +164,88 @@ func (it *Intercept) meetAgain(ctx context.Context) error {
 		return err
 	}
 	it.s.mu.Lock()
-	if it.stage == forgotten {
-		it.stage = made
+	if it.stage == stageLost {
+		it.stage = stageCreated
 	}
 	it.s.mu.Unlock()
 	it.update(info)
 	return nil
 }
 
-// update takes in a description of the intercept unless it is older than what
-// is known, and tells what changed.
+// update applies info unless it is stale, and emits an event if the disposition has
+// changed.
 func (it *Intercept) update(info *manager.InterceptInfo) {
 	it.s.mu.Lock()
 	before := it.info
-	if it.over || before != nil && info.GetModifiedAt().AsTime().Before(before.GetModifiedAt().AsTime()) {
+	if it.ended || before != nil && info.GetModifiedAt().AsTime().Before(before.GetModifiedAt().AsTime()) {
 		it.s.mu.Unlock()
 		return
 	}
 	it.info = info
-	now := info.GetDisposition()
-	same := before != nil && before.GetDisposition() == now
-	if now == manager.InterceptDispositionType_ACTIVE && !same {
-		it.since = time.Now()
+	disposition := info.GetDisposition()
+	same := before != nil && before.GetDisposition() == disposition
+	if disposition == manager.InterceptDispositionType_ACTIVE && !same {
+		it.activeSince = time.Now()
 	}
 	it.broadcast()
 	it.s.mu.Unlock()
 	if same {
 		return
 	}
-	switch e := (Event{Intercept: it.spec.Name, Message: stateText(info)}); now {
+	switch e := (Event{Intercept: it.spec.Name, Message: stateText(info)}); disposition {
 	case manager.InterceptDispositionType_ACTIVE:
 		e.Kind = EventActive
-		it.s.natives.look() // for the nodes that serve it
+		it.s.carriers.requestRefresh() // learn which nodes serve it
 		it.s.emit(e)
 	case manager.InterceptDispositionType_WAITING, manager.InterceptDispositionType_NO_CLIENT:
 		e.Kind = EventWaiting
 		it.s.emit(e)
 	case manager.InterceptDispositionType_NO_AGENT, manager.InterceptDispositionType_NO_MECHANISM:
 		e.Kind = EventNoAgent
-		e.Hint = "it becomes active by itself once an agent of " + it.spec.Workload + " is there"
+		e.Hint = "the intercept becomes active when an agent for " + it.spec.Workload + " connects"
 		it.s.emit(e)
 	case manager.InterceptDispositionType_REMOVED:
-		it.lost()
+		it.handleRemoval()
 	default:
 		it.fail(errs.New(codes.FailedPrecondition, ReasonRefused, "intercept %q: %s", it.spec.Name, stateText(info)).
-			WithHint("trivet intercept list shows what stands in the way"))
+			WithHint("run trivet intercept list to check for conflicting intercepts"))
 	}
 }
 
-// stateText says in words where an intercept stands.
+// stateText describes the state of an intercept for users.
 func stateText(info *manager.InterceptInfo) string {
 	if m := info.GetMessage(); m != "" {
 		return m
 	}
 	switch d := info.GetDisposition(); d {
 	case manager.InterceptDispositionType_ACTIVE:
-		return "traffic comes here"
+		return "receiving traffic"
 	case manager.InterceptDispositionType_WAITING:
-		return "waiting for an agent to approve it"
+		return "waiting for agent approval"
 	case manager.InterceptDispositionType_NO_AGENT:
-		return "no agent serves the workload"
+		return "workload has no agent"
 	default:
-		return "the manager says " + d.String()
+		return "state is " + d.String()
 	}
 }
 
-// lost ends an intercept that the manager does not have any more.
-func (it *Intercept) lost() {
+// handleRemoval ends an intercept that has been removed on the manager.
+func (it *Intercept) handleRemoval() {
 	it.s.mu.Lock()
-	leaseOver := !it.until.IsZero() && time.Until(it.until) < time.Second
+	leaseExpired := !it.leaseEnd.IsZero() && time.Until(it.leaseEnd) < time.Second
 	it.s.mu.Unlock()
-	err := errs.New(codes.NotFound, ReasonRemoved, "intercept %q was removed by somebody else", it.spec.Name).
-		WithHint("an operator, or another client with --force, can do that")
-	if leaseOver {
-		err = errs.New(codes.DeadlineExceeded, ReasonLeaseOver, "the time of intercept %q is over", it.spec.Name)
+	err := errs.New(codes.NotFound, ReasonRemoved, "intercept %q was removed by another user", it.spec.Name).
+		WithHint("an operator deleted it, or another client took it over with --force")
+	if leaseExpired {
+		err = errs.New(codes.DeadlineExceeded, ReasonLeaseExpired, "lease of intercept %q expired", it.spec.Name)
 	}
-	it.s.drop(it)
+	it.s.removeIntercept(it)
 	if it.finish(err) {
 		it.s.emit(Event{Kind: EventRemoved, Intercept: it.spec.Name, Message: err.Message, Hint: err.Hint, Err: err})
 	}
 }
 
-// fail ends an intercept that cannot go on. The manager has it until its owner
-// closes it.
+// fail ends the intercept with err. It remains on the manager until Close.
 func (it *Intercept) fail(err error) {
 	if it.finish(err) {
 		e := errs.From(err)
@@ -260,20 +253,20 @@ func (it *Intercept) fail(err error) {
 	}
 }
 
-// finish makes the intercept over; false if it was already.
+// finish ends the intercept. It returns false if the intercept had already ended.
 func (it *Intercept) finish(err error) bool {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
-	if it.over {
+	if it.ended {
 		return false
 	}
-	it.over, it.err = true, err
+	it.ended, it.err = true, err
 	close(it.done)
 	it.broadcast()
 	return true
 }
 
-// broadcast wakes those who wait for a change. s.mu must be held.
+// broadcast wakes the callers of WaitActive. s.mu must be held.
 func (it *Intercept) broadcast() {
 	close(it.changed)
 	it.changed = make(chan struct{})

@@ -12,9 +12,8 @@ const (
 	operatorService = "/trivet.operator.v1.Operator/"
 )
 
-// writes lists the unary calls that change the replicated state and are
-// numbered. All others may be sent again as they are. A test holds this list
-// and the services together.
+// writes is the set of unary RPCs that need a request ID to be retried safely.
+// TestEveryUnaryRPCIsClassified keeps it complete.
 var writes = map[string]bool{
 	managerService + "ArriveAsClient":  true,
 	managerService + "ArriveAsAgent":   true,
@@ -41,22 +40,22 @@ var writes = map[string]bool{
 	operatorService + "RemoveNode":      true,
 }
 
-// writer numbers the writes of one pool.
+// A writer assigns sequence numbers to the writes of one pool.
 type writer struct {
-	id string // new for every pool: numbers of an earlier life mean nothing
+	id string // random, so that numbers never collide across pools
 
-	mu     sync.Mutex
-	last   uint64              // guarded by mu
-	lowest uint64              // guarded by mu; the lowest number in open, or last+1
-	open   map[uint64]struct{} // guarded by mu; numbers whose answer is waited for
+	mu      sync.Mutex
+	last    uint64              // guarded by mu
+	lowest  uint64              // guarded by mu; the lowest pending number, or last+1
+	pending map[uint64]struct{} // guarded by mu
 }
 
 func newWriter() *writer {
-	return &writer{id: uuid.NewString(), lowest: 1, open: map[uint64]struct{}{}}
+	return &writer{id: uuid.NewString(), lowest: 1, pending: map[uint64]struct{}{}}
 }
 
-// begin takes the next number. The caller calls end when it waits for the
-// answer no longer, however the call went.
+// begin allocates a sequence number. The caller must call end once it stops
+// retrying.
 func (w *writer) begin() (number uint64, end func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -65,20 +64,20 @@ func (w *writer) begin() (number uint64, end func()) {
 	end = func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		delete(w.open, number)
+		delete(w.pending, number)
 		for w.lowest <= w.last {
-			if _, waited := w.open[w.lowest]; waited {
+			if _, waited := w.pending[w.lowest]; waited {
 				break
 			}
 			w.lowest++
 		}
 	}
-	w.open[number] = struct{}{}
+	w.pending[number] = struct{}{}
 	return number, end
 }
 
-// header is the metadata value of a number, made at each sending so that the
-// manager can forget what nobody waits for.
+// header returns the value for [RequestKey]. The lowest pending number lets the
+// manager discard older results.
 func (w *writer) header(number uint64) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -92,3 +92,15 @@ func (s *Source) Set(b *Bundle) error {
 
 // Now is the time by the clock of the source.
 func (s *Source) Now() time.Time { return s.now() }
+
+// LoadSource opens the credentials in dir or, if dir is empty, parses them from PEM.
+func LoadSource(dir, caPEM, certPEM, keyPEM string) (*Source, error) {
+	if dir != "" {
+		return OpenSource(dir)
+	}
+	b, err := ParseBundle([]byte(caPEM), []byte(certPEM), []byte(keyPEM))
+	if err != nil {
+		return nil, err
+	}
+	return NewSource(b), nil
+}

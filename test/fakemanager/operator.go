@@ -130,7 +130,7 @@ func (o *operatorService) GetIntercept(_ context.Context, r *operatorv1.GetInter
 		}
 	}
 	return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "intercept %q not found", r.GetName()).
-		WithHint("trivet intercept list shows what there is")
+		WithHint("run `trivet intercept list` to see the intercepts")
 }
 
 func (o *operatorService) CreateIntercept(ctx context.Context, r *operatorv1.CreateInterceptRequest) (*manager.InterceptInfo, error) {

@@ -80,7 +80,7 @@ func (c *carrierService) GetRelayTickets(_ context.Context, req *carrierv1.GetRe
 	for _, node := range req.GetNodes() {
 		address, ok := c.m.relays[node]
 		if !ok {
-			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", node)
+			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "node %q not found", node)
 		}
 		out.Nodes = append(out.Nodes, &carrierv1.Peer{Node: node, Identity: pki.ID{Cluster: Cluster, Role: pki.RoleNode, Name: node}.String()})
 		out.Relays = append(out.Relays, &carrierv1.Relay{Address: address, Tickets: []*carrierv1.RelayTicket{{Node: node, Ticket: []byte("ticket")}}})

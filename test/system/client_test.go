@@ -30,7 +30,7 @@ func testNoLocalListener(t *testing.T, c *harness.Cluster) {
 	port := harness.FreePort(t)
 	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: port})
 	warning := i.Await(t, waitTimeout, "warning", 0)
-	wantContains(t, "warning", warning.Message, fmt.Sprintf("nothing listens on 127.0.0.1:%d", port))
+	wantContains(t, "warning", warning.Message, fmt.Sprintf("nothing is listening on 127.0.0.1:%d", port))
 	wantContains(t, "hint", warning.Hint, fmt.Sprintf("port %d", port))
 	if created := i.Events("created", 0); len(created) > 0 {
 		t.Errorf("intercept was created before the warning: %+v", created)

@@ -15,6 +15,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
+	"trivet/internal/pki"
 	"trivet/internal/render"
 )
 
@@ -148,7 +149,7 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	if src, err := c.Source(); err == nil && src.Bundle().Warning() != "" {
+	if src, err := Credentials(c); err == nil && src.Bundle().Warning() != "" {
 		a.Printer().Notef("Warning: %s", src.Bundle().Warning())
 	}
 	return client.Dial(ctx, c, client.Options{Consistency: a.Consistency()})
@@ -200,4 +201,9 @@ func Main(commands ...Factory) int {
 // result. Its exit code is 1.
 func PartialFailuref(format string, args ...any) *errs.Error {
 	return errs.New(codes.Unknown, "PARTIAL_FAILURE", format, args...)
+}
+
+// Credentials loads the credentials of a context.
+func Credentials(c client.Context) (*pki.Source, error) {
+	return pki.LoadSource(c.Bundle, c.CA, c.Certificate, c.Key)
 }

@@ -27,7 +27,7 @@ func ForEachServer(ctx context.Context, c client.Context, perServer time.Duratio
 			}
 			one := c
 			one.Servers = []string{addr}
-			pool, err := client.Dial(ctx, one, client.Options{Patience: -1, Consistency: client.Stale})
+			pool, err := client.Dial(ctx, one, client.Options{OutageTimeout: -1, Consistency: client.Stale})
 			if err != nil {
 				fn(ctx, i, nil, err)
 				return

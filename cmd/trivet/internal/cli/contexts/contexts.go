@@ -29,7 +29,7 @@ func viewContext(c client.Context, current bool) contextView {
 	v := contextView{
 		Name: c.Name, Current: current, Servers: append([]string{}, c.Servers...), Namespace: c.Namespace, Bundle: c.Bundle,
 	}
-	if src, err := c.Source(); err == nil {
+	if src, err := cli.Credentials(c); err == nil {
 		v.Identity = src.Bundle().ID.String()
 	}
 	return v

@@ -146,7 +146,7 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 }
 
 func checkCredentials(a *cli.App, c client.Context) []Finding {
-	src, err := c.Source()
+	src, err := cli.Credentials(c)
 	if err != nil {
 		return []Finding{{"context", "certificate", "critical", render.Cause(err), errs.From(err).Hint}}
 	}

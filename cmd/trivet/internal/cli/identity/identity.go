@@ -101,7 +101,7 @@ func identityURI(a *cli.App, text string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	src, err := c.Source()
+	src, err := cli.Credentials(c)
 	if err != nil {
 		return "", err
 	}

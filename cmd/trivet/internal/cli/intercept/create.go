@@ -138,7 +138,7 @@ func (o createOptions) spec(name string, command bool) (client.InterceptSpec, er
 		case remote == "":
 			return spec, cli.Usagef("--port %s: additional ports must be LOCAL:REMOTE", text).WithHint("for example --port %d:admin", port)
 		default:
-			spec.Further = append(spec.Further, client.FurtherPort{Local: port, Remote: remote})
+			spec.ExtraPorts = append(spec.ExtraPorts, client.PortMapping{Local: port, Remote: remote})
 		}
 	}
 	if !slices.Contains(pathNames(), o.path) {
@@ -148,7 +148,7 @@ func (o createOptions) spec(name string, command bool) (client.InterceptSpec, er
 	if err != nil {
 		return spec, cli.Usagef("invalid --existing %s: must be one of %s", o.existing, strings.Join(existing.Names(), ", "))
 	}
-	spec.Existing = mode
+	spec.Existing = client.ExistingMode(mode)
 	for _, pattern := range o.allowEnv {
 		if _, err := path.Match(pattern, ""); err != nil {
 			return spec, cli.Usagef("invalid --allow-env %q: %w", pattern, err)
@@ -222,7 +222,7 @@ func runIntercept(ctx context.Context, a *cli.App, o createOptions, spec client.
 
 // interceptError returns the error that ended i, or nil if its lease expired.
 func interceptError(i *client.Intercept) error {
-	if err := i.Err(); errs.Reason(err) != client.ReasonLeaseOver {
+	if err := i.Err(); errs.Reason(err) != client.ReasonLeaseExpired {
 		return err
 	}
 	return nil

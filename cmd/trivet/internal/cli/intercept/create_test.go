@@ -160,8 +160,8 @@ func TestCreateTextOutput(t *testing.T) {
 		}
 	}
 	// The missing listener is reported at startup and for each connection.
-	line("warning: nothing listens on 127.0.0.1:" + port)
-	line("  start the process that is to get the traffic, on port " + port)
+	line("warning: nothing is listening on 127.0.0.1:" + port)
+	line("  start your local process on port " + port)
 	line("intercept api: web (shop) port 80 -> 127.0.0.1:" + port)
 	seen := map[string]bool{}
 	for range 2 { // in either order
@@ -174,8 +174,8 @@ func TestCreateTextOutput(t *testing.T) {
 	if got := dialIntercept(t, fx.Manager, "s1", port); got != "rejected" {
 		t.Errorf("response = %q, want a rejection", got)
 	}
-	line("refused a connection from 10.0.0.5:40000: nothing listens on 127.0.0.1:" + port)
-	line("  start the process")
+	line("refused a connection from 10.0.0.5:40000: nothing is listening on 127.0.0.1:" + port)
+	line("  start your local process")
 	run.Interrupt()
 	line("intercept api was removed")
 	if code := run.Wait(); code != 130 {
@@ -222,7 +222,7 @@ func TestCreateErrors(t *testing.T) {
 		t.Errorf("unknown workload: exit %d, %q", code, stderr)
 	}
 	fx.Manager.Change(func() { fx.Manager.Disposition = manager.InterceptDispositionType_NO_AGENT })
-	if _, stderr, code = fx.Run(append(args, "--timeout", "1s")...); code != 7 || !strings.Contains(stderr, "no agent serves the workload") {
+	if _, stderr, code = fx.Run(append(args, "--timeout", "1s")...); code != 7 || !strings.Contains(stderr, "workload has no agent") {
 		t.Errorf("no agent: exit %d, %q", code, stderr)
 	}
 	fx.Manager.Change(func() { fx.Manager.Disposition = manager.InterceptDispositionType_AGENT_ERROR })

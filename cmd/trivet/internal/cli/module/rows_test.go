@@ -196,7 +196,7 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 		code            int
 	}{
 		{"SELECT * FROM none", "a", "no such table: none", render.ExitUsage},
-		{"SELECT 1", "none", `there is no node "none"`, render.ExitNotFound},
+		{"SELECT 1", "none", `node "none" not found`, render.ExitNotFound},
 		{"SELECT 1", "closed", "query failed on every node", render.ExitUnavailable},
 	} {
 		if _, stderr, code := query(tt.sql, "--node", tt.node); code != tt.code || !strings.Contains(stderr, tt.text) {

@@ -146,7 +146,7 @@ func probeServer(ctx context.Context, c client.Context, addr string) probe {
 	defer cancel()
 	p := probe{address: addr}
 	c.Servers = []string{addr}
-	pool, err := client.Dial(ctx, c, client.Options{Patience: -1, Consistency: client.Stale})
+	pool, err := client.Dial(ctx, c, client.Options{OutageTimeout: -1, Consistency: client.Stale})
 	if err != nil {
 		p.err = err
 		return p

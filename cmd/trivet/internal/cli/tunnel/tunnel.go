@@ -51,7 +51,7 @@ type tunnelView struct {
 func viewTunnel(c client.Connection) tunnelView {
 	return tunnelView{
 		Intercept: c.Intercept, Pid: os.Getpid(), Connection: c.ID, Protocol: c.Protocol.String(), From: c.From.String(), To: c.To.String(),
-		Path: c.Path, BeganAt: c.Began.UTC(), BytesIn: c.BytesIn, BytesOut: c.BytesOut, Resumes: c.Resumes,
+		Path: c.Path, BeganAt: c.Started.UTC(), BytesIn: c.BytesIn, BytesOut: c.BytesOut, Resumes: c.Resumes,
 		StalledMs: float64(c.Stalled.Microseconds()) / 1000,
 	}
 }
