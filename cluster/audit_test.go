@@ -20,18 +20,18 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// audit is what a ListAudit sent.
-type audit struct {
-	records []*operatorv1.AuditRecord
-	heads   []*operatorv1.AuditHead
-	answers int
+// auditLog accumulates the responses of ListAudit.
+type auditLog struct {
+	records   []*operatorv1.AuditRecord
+	heads     []*operatorv1.AuditHead
+	responses int
 }
 
-func listAudit(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, req *operatorv1.ListAuditRequest) audit {
+func listAudit(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, req *operatorv1.ListAuditRequest) auditLog {
 	t.Helper()
 	stream, err := op.ListAudit(ctx, req)
 	must(t, err)
-	var a audit
+	var a auditLog
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -39,15 +39,15 @@ func listAudit(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient,
 		}
 		must(t, err)
 		if len(a.heads) > 0 {
-			t.Error("heads came before the last answer")
+			t.Error("chain heads arrived before the last response")
 		}
 		a.records, a.heads = append(a.records, r.GetRecords()...), r.GetHeads()
-		a.answers++
+		a.responses++
 	}
 }
 
-// verify checks each class of an audit against its head.
-func (a audit) verify(t *testing.T) {
+// verify checks each chain against its head.
+func (a auditLog) verify(t *testing.T) {
 	t.Helper()
 	byClass := map[operatorv1.AuditClass][]*operatorv1.AuditRecord{}
 	for _, r := range a.records {
@@ -60,7 +60,7 @@ func (a audit) verify(t *testing.T) {
 	}
 }
 
-func (a audit) actions() []string {
+func (a auditLog) actions() []string {
 	var out []string
 	for _, r := range a.records {
 		out = append(out, r.GetAction())
@@ -68,7 +68,7 @@ func (a audit) actions() []string {
 	return out
 }
 
-func TestAuditIsTheSameVerifiedChainOnEveryServer(t *testing.T) {
+func TestAuditChainIsReplicated(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	ops := operators(c)
@@ -78,7 +78,7 @@ func TestAuditIsTheSameVerifiedChainOnEveryServer(t *testing.T) {
 		_, err := ops[i].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: fmt.Sprintf("trivet/x%d", i), Value: []byte("hidden-value")})
 		must(t, err)
 	}
-	var first audit
+	var first auditLog
 	for i, op := range ops {
 		a := listAudit(ctx, t, op, &operatorv1.ListAuditRequest{})
 		a.verify(t)
@@ -87,7 +87,7 @@ func TestAuditIsTheSameVerifiedChainOnEveryServer(t *testing.T) {
 			continue
 		}
 		if d := cmp.Diff(first.records, a.records, protocmp.Transform()); d != "" {
-			t.Errorf("server %d has another audit (-first +other):\n%s", i, d)
+			t.Errorf("audit log of server %d differs (-first +other):\n%s", i, d)
 		}
 	}
 	var policy *operatorv1.AuditRecord
@@ -97,14 +97,14 @@ func TestAuditIsTheSameVerifiedChainOnEveryServer(t *testing.T) {
 		}
 	}
 	if policy.GetRevision() != put.GetRevision() || policy.GetSubject() != "all" || policy.GetIdentity() != "spiffe://test/operator/op" {
-		t.Errorf("the record of the policy is %v", policy)
+		t.Errorf("unexpected policy.put record: %v", policy)
 	}
 
-	human := listAudit(ctx, t, ops[0], &operatorv1.ListAuditRequest{Class: "action"})
-	if got, want := human.actions(), []string{"config.put", "config.put", "config.put"}; !cmp.Equal(got, want) || len(human.heads) != 1 {
-		t.Errorf("class action: %v with %d heads, want %v with one", got, len(human.heads), want)
+	actions := listAudit(ctx, t, ops[0], &operatorv1.ListAuditRequest{Class: "action"})
+	if got, want := actions.actions(), []string{"config.put", "config.put", "config.put"}; !cmp.Equal(got, want) || len(actions.heads) != 1 {
+		t.Errorf("class action: %v with %d heads, want %v with one", got, len(actions.heads), want)
 	}
-	last := human.records[2].GetNumber()
+	last := actions.records[2].GetNumber()
 	after := listAudit(ctx, t, ops[2], &operatorv1.ListAuditRequest{Class: "action", After: last - 1})
 	if len(after.records) != 1 || after.records[0].GetNumber() != last {
 		t.Errorf("after %d: %v", last-1, after.records)
@@ -112,11 +112,11 @@ func TestAuditIsTheSameVerifiedChainOnEveryServer(t *testing.T) {
 	stream, err := ops[0].ListAudit(ctx, &operatorv1.ListAuditRequest{Class: "gossip"})
 	must(t, err)
 	if _, err := stream.Recv(); errs.Code(err) != codes.InvalidArgument || errs.Reason(err) != operatorapi.ReasonUnknownClass {
-		t.Errorf("an unknown class: %v", err)
+		t.Errorf("ListAudit(unknown class) = %v, want UNKNOWN_CLASS", err)
 	}
 }
 
-func TestALongAuditComesInParts(t *testing.T) {
+func TestAuditPagination(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	ctx := testContext(t)
 	op := operators(c)[0]
@@ -129,7 +129,7 @@ func TestALongAuditComesInParts(t *testing.T) {
 				return
 			}
 		}
-		_ = put.CloseSend() // a failure ends Recv below
+		_ = put.CloseSend() // Recv reports any failure
 	}()
 	for range n {
 		_, err := put.Recv()
@@ -137,8 +137,8 @@ func TestALongAuditComesInParts(t *testing.T) {
 	}
 	a := listAudit(ctx, t, op, &operatorv1.ListAuditRequest{Class: "action"})
 	a.verify(t)
-	if len(a.records) != n || a.answers != 2 {
-		t.Errorf("%d records in %d answers, want %d in 2", len(a.records), a.answers, n)
+	if len(a.records) != n || a.responses != 2 {
+		t.Errorf("got %d records in %d responses, want %d in 2", len(a.records), a.responses, n)
 	}
 	// The head of a class that ends on an earlier page is also in the last response.
 	_, err = op.PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{Name: "all"}})
@@ -146,7 +146,7 @@ func TestALongAuditComesInParts(t *testing.T) {
 	listAudit(ctx, t, op, &operatorv1.ListAuditRequest{}).verify(t)
 }
 
-func TestFollowedAuditGoesOnUntilTheServerStops(t *testing.T) {
+func TestAuditFollow(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	ops := operators(c)
@@ -154,7 +154,7 @@ func TestFollowedAuditGoesOnUntilTheServerStops(t *testing.T) {
 	stream, err := operatorsvc.NewOperatorClient(c.Conn(c.Followers()[0], pki.RoleOperator, "op")).
 		ListAudit(ctx, &operatorv1.ListAuditRequest{Class: "action", Follow: true})
 	must(t, err)
-	var all audit
+	var all auditLog
 	recv := func() {
 		t.Helper()
 		r, err := stream.Recv()
@@ -163,9 +163,9 @@ func TestFollowedAuditGoesOnUntilTheServerStops(t *testing.T) {
 	}
 	recv()
 	if len(all.records) != 0 {
-		t.Fatalf("a new cluster has %v", all.actions())
+		t.Fatalf("initial actions = %v, want none", all.actions())
 	}
-	// Through every server, one of them the one that is followed.
+	// Write through every server, including the one being followed.
 	for i, op := range ops {
 		_, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: fmt.Sprintf("trivet/x%d", i)})
 		must(t, err)
@@ -175,11 +175,11 @@ func TestFollowedAuditGoesOnUntilTheServerStops(t *testing.T) {
 	}
 	all.verify(t)
 	if got := all.records[len(all.records)-1].GetSubject(); len(all.records) != 3 || got != "trivet/x2" {
-		t.Errorf("%d records, the last about %q", len(all.records), got)
+		t.Errorf("got %d records ending with %q, want 3 ending with trivet/x2", len(all.records), got)
 	}
 	follower := c.Followers()[0]
 	if follower == leader {
-		t.Fatal("a follower leads")
+		t.Fatal("leadership changed during the test")
 	}
 	c.Stop(follower)
 	for {
@@ -188,6 +188,6 @@ func TestFollowedAuditGoesOnUntilTheServerStops(t *testing.T) {
 		}
 	}
 	if errs.Code(err) != codes.Unavailable {
-		t.Errorf("the server stopped: %v", err)
+		t.Errorf("Recv() after stop = %v, want Unavailable", err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"trivet/internal/pki"
 )
 
-// methods lists every rpc that the server has registered.
+// methods maps the full name of each RPC to whether it streams.
 func methods(services map[string]grpc.ServiceInfo) map[string]bool {
 	out := make(map[string]bool)
 	for name, info := range services {
@@ -31,24 +31,24 @@ func TestEveryRegisteredRPCHasARule(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	registered := methods(c.Servers[0].Server.Ports().Services())
 	if len(registered) < 43 {
-		t.Fatalf("only %d rpcs are registered", len(registered))
+		t.Fatalf("only %d RPCs are registered", len(registered))
 	}
 	for m := range registered {
 		roles, ok := authz.Roles(m)
 		if !ok {
-			t.Errorf("%s has no row in the authorisation table", m)
+			t.Errorf("%s is missing from the authorization table", m)
 		} else if len(roles) == 0 {
-			t.Errorf("%s: its row names no role", m)
+			t.Errorf("%s allows no role", m)
 		}
 	}
 	for _, m := range authz.Methods() {
 		if _, ok := registered[m]; !ok {
-			t.Errorf("the authorisation table has a row for %s, which is not registered", m)
+			t.Errorf("authorization table lists unregistered RPC %s", m)
 		}
 	}
 }
 
-func TestRolesOutsideTheTableAreRefused(t *testing.T) {
+func TestUnlistedRolesAreDenied(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	ctx := testContext(t)
 	registered := methods(c.Servers[0].Server.Ports().Services())
@@ -86,16 +86,16 @@ func callStream(ctx context.Context, conn *grpc.ClientConn, method string) error
 	return s.RecvMsg(&emptypb.Empty{})
 }
 
-func TestCertificatesThatAreNotOurs(t *testing.T) {
+func TestForeignCA(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	foreign := clustertest.Start(t, 1, nil)
 	ctx := testContext(t)
 	conn := c.ConnWith(c.Servers[0], foreign.Source(pki.RoleOperator, "op"))
 	err := conn.Invoke(ctx, "/telepresence.manager.Manager/Version", &emptypb.Empty{}, &emptypb.Empty{})
 	if err == nil {
-		t.Fatal("a certificate of another CA was accepted")
+		t.Fatal("certificate from a foreign CA was accepted")
 	}
 	if !strings.Contains(err.Error(), "does not lead to this cluster's root") {
-		t.Errorf("a certificate of another CA: %v; want an error that says so", err)
+		t.Errorf("error = %v, want it to name the untrusted root", err)
 	}
 }

@@ -26,7 +26,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// The canaries: one for each way in which an environment enters the servers.
+// One canary secret for each path by which an environment reaches the servers.
 const (
 	interceptCanary = "canary-intercept-5f1c8a"
 	agentCanary     = "canary-agent-9be2d7"
@@ -36,25 +36,26 @@ const (
 
 var canaries = []string{interceptCanary, agentCanary, containerCanary, workloadCanary}
 
-// places is where the canaries must not be; each returns what is there.
-type places map[string]func() []byte
+// outputs maps descriptions to functions that return data that must not contain a
+// canary.
+type outputs map[string]func() []byte
 
-func (p places) check(t *testing.T) {
+func (p outputs) check(t *testing.T) {
 	t.Helper()
-	for where, look := range p {
-		content := look()
+	for where, read := range p {
+		content := read()
 		if len(content) == 0 {
-			t.Errorf("%s is empty, so nothing was looked at", where)
+			t.Errorf("%s is empty, so the check is vacuous", where)
 		}
 		for _, canary := range canaries {
 			if bytes.Contains(content, []byte(canary)) {
-				t.Errorf("%s shows %s", where, canary)
+				t.Errorf("%s leaks %s", where, canary)
 			}
 		}
 	}
 }
 
-// syncLog is a log that is written by many and read by one.
+// syncLog is a log buffer that is safe for concurrent use.
 type syncLog struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -72,11 +73,11 @@ func (l *syncLog) content() []byte {
 	return bytes.Clone(l.buf.Bytes())
 }
 
-// TestSecretsOfEnvironmentsStayWithTheOwner plants secrets and looks for them
-// everywhere.
-func TestSecretsOfEnvironmentsStayWithTheOwner(t *testing.T) {
+// Environment variables must reach the intercept's owner, but no other caller and
+// no log, metric or file.
+func TestEnvironmentsDoNotLeak(t *testing.T) {
 	logs := new(syncLog)
-	f := newFleet(t, 3, func(c *cluster.Config) {
+	f := newFixture(t, 3, func(c *cluster.Config) {
 		c.Admin = "127.0.0.1:0"
 		c.Logger = slog.New(slog.NewJSONHandler(logs, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
@@ -91,9 +92,9 @@ func TestSecretsOfEnvironmentsStayWithTheOwner(t *testing.T) {
 	again, err := node.ArriveAsAgent(f.ctx, info)
 	must(t, err)
 	if again.GetSessionId() != agent.GetSessionId() {
-		t.Errorf("another session: %s", again.GetSessionId())
+		t.Errorf("second arrival created a new session %s", again.GetSessionId())
 	}
-	// Sealing is deterministic: the same agent again changes nothing.
+	// Sealing is deterministic, so an identical arrival leaves the row unchanged.
 	if row, ok := f.Servers[1].Server.Root().Session(agent.GetSessionId()); !ok || row.GetModifyRevision() > before {
 		t.Errorf("arriving again changed the row: revision %d, was %d", row.GetModifyRevision(), before)
 	}
@@ -107,10 +108,10 @@ func TestSecretsOfEnvironmentsStayWithTheOwner(t *testing.T) {
 		Session: agent, Id: id, Disposition: manager.InterceptDispositionType_ACTIVE, Environment: map[string]string{"PASSWORD": interceptCanary},
 	})
 	must(t, err)
-	f.ownerHasIt(alice, sess)
+	f.checkOwnerEnvironment(alice, sess)
 
-	p := places{"the log": logs.content}
-	f.lookOverRPC(p, agent, id)
+	p := outputs{"the log": logs.content}
+	f.addRPCOutputs(p, agent, id)
 	for _, m := range f.Servers {
 		p["metrics of "+m.Name] = func() []byte { _, body := get(t, "http://"+m.Server.AdminAddress()+"/metrics"); return []byte(body) }
 	}
@@ -121,14 +122,14 @@ func TestSecretsOfEnvironmentsStayWithTheOwner(t *testing.T) {
 			t.Errorf("snapshot of %s: %v", m.Name, err)
 		}
 	}
-	// Closed, so that all that is to be written is there.
-	disk := places{"the log": logs.content}
+	// Stop the servers to flush their files.
+	disk := outputs{"the log": logs.content}
 	for _, m := range f.Servers {
 		f.Stop(m)
 		disk["the disk of "+m.Name] = func() []byte {
-			content := allFiles(t, m.DataDir)
+			content := readAllFiles(t, m.DataDir)
 			if !bytes.Contains(content, []byte("echo-0")) {
-				t.Errorf("the disk of %s does not even show the pod's name, so a secret would not be found either", m.Name)
+				t.Errorf("data directory of %s lacks the pod name, so the check is vacuous", m.Name)
 			}
 			return content
 		}
@@ -136,34 +137,33 @@ func TestSecretsOfEnvironmentsStayWithTheOwner(t *testing.T) {
 	disk.check(t)
 }
 
-// ownerHasIt: the one for whom it all is gets the environment.
-func (f *fleet) ownerHasIt(alice managersvc.ManagerClient, sess *manager.SessionInfo) {
+func (f *fixture) checkOwnerEnvironment(alice managersvc.ManagerClient, sess *manager.SessionInfo) {
 	f.t.Helper()
 	got, err := alice.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: sess, Name: "one"})
 	must(f.t, err)
 	if got.GetEnvironment()["PASSWORD"] != interceptCanary {
-		f.t.Errorf("GetIntercept shows the owner %v", got.GetEnvironment())
+		f.t.Errorf("owner's GetIntercept() environment = %v, want the canary", got.GetEnvironment())
 	}
 	watch, err := alice.WatchIntercepts(f.ctx, sess)
 	must(f.t, err)
 	snap, err := watch.Recv()
 	must(f.t, err)
 	if len(snap.GetIntercepts()) != 1 || snap.GetIntercepts()[0].GetEnvironment()["PASSWORD"] != interceptCanary {
-		f.t.Errorf("WatchIntercepts shows the owner %v", snap)
+		f.t.Errorf("owner's WatchIntercepts() = %v, want the canary", snap)
 	}
 }
 
-// lookOverRPC adds what others than the owner can ask for.
-func (f *fleet) lookOverRPC(p places, agent *manager.SessionInfo, intercept string) {
+// addRPCOutputs adds the responses available to callers other than the owner.
+func (f *fixture) addRPCOutputs(p outputs, agent *manager.SessionInfo, intercept string) {
 	f.t.Helper()
 	ctx := f.ctx
 	bob := f.manager(2, pki.RoleClient, "bob")
-	bobs := f.arriveClient(bob, "bob")
+	bobSession := f.arriveClient(bob, "bob")
 	viewer, node := f.manager(0, pki.RoleViewer, "vera"), f.manager(1, pki.RoleNode, "node-1")
 	op := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleOperator, "olga"))
-	for name, ask := range map[string]func() (proto.Message, error){
+	for name, call := range map[string]func() (proto.Message, error){
 		"WatchAgents of another client": func() (proto.Message, error) {
-			s, err := bob.WatchAgents(ctx, bobs)
+			s, err := bob.WatchAgents(ctx, bobSession)
 			must(f.t, err)
 			return s.Recv()
 		},
@@ -181,7 +181,7 @@ func (f *fleet) lookOverRPC(p places, agent *manager.SessionInfo, intercept stri
 			return node.GetIntercept(ctx, &manager.GetInterceptRequest{Name: intercept})
 		},
 		"EnsureAgent of another client": func() (proto.Message, error) {
-			return bob.EnsureAgent(ctx, &manager.EnsureAgentRequest{Session: bobs, Name: "echo", Namespace: "default"})
+			return bob.EnsureAgent(ctx, &manager.EnsureAgentRequest{Session: bobSession, Name: "echo", Namespace: "default"})
 		},
 		"ListSessions":   func() (proto.Message, error) { return op.ListSessions(ctx, new(operatorv1.ListSessionsRequest)) },
 		"ListIntercepts": func() (proto.Message, error) { return op.ListIntercepts(ctx, new(operatorv1.ListInterceptsRequest)) },
@@ -195,7 +195,6 @@ func (f *fleet) lookOverRPC(p places, agent *manager.SessionInfo, intercept stri
 			return s.Recv()
 		},
 		"the audit": func() (proto.Message, error) {
-			// Whoever may list it gets these rows.
 			out := new(operatorv1.ListAuditResponse)
 			for class := range commandv1.AuditClass_name {
 				for row := range f.Servers[0].Server.Root().Audit(commandv1.AuditClass(class), 0) {
@@ -206,7 +205,7 @@ func (f *fleet) lookOverRPC(p places, agent *manager.SessionInfo, intercept stri
 		},
 	} {
 		p[name] = func() []byte {
-			m, err := ask()
+			m, err := call()
 			if err != nil {
 				f.t.Errorf("%s: %v", name, err)
 			}
@@ -232,8 +231,8 @@ func (f *fleet) lookOverRPC(p places, agent *manager.SessionInfo, intercept stri
 	}
 }
 
-// plantWorkload reports the workload again, with a secret in a container.
-func (f *fleet) plantWorkload() {
+// plantWorkload reports the workload with a canary in its environment.
+func (f *fixture) plantWorkload() {
 	f.t.Helper()
 	stream, err := nodesvc.NewNodeControlClient(f.Conn(f.Servers[0], pki.RoleNode, "node-1")).Sync(f.ctx)
 	must(f.t, err)
@@ -251,14 +250,14 @@ func (f *fleet) plantWorkload() {
 	must(f.t, err)
 	row, ok := f.Servers[0].Server.Root().Workload("default", "echo")
 	if c := row.GetPods()[0].GetContainers()[0]; !ok || len(c.GetSealedEnvironment()) == 0 || len(c.GetEnvironment()) > 0 {
-		f.t.Errorf("the container's row holds %v", c)
+		f.t.Errorf("stored container = %v, want only a sealed environment", c)
 	}
 }
 
-func (f *fleet) revision(server int) uint64 { return f.Servers[server].Server.Root().Revision() }
+func (f *fixture) revision(server int) uint64 { return f.Servers[server].Server.Root().Revision() }
 
-// allFiles is all that is below dir.
-func allFiles(t *testing.T, dir string) []byte {
+// readAllFiles returns the concatenated contents of the files under dir.
+func readAllFiles(t *testing.T, dir string) []byte {
 	t.Helper()
 	var all []byte
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -275,10 +274,10 @@ func allFiles(t *testing.T, dir string) []byte {
 	return all
 }
 
-// TestEnvironmentThatIsTooLarge keeps no agent from arriving and no intercept
-// from being served; it is left out, which is counted and noted.
-func TestEnvironmentThatIsTooLarge(t *testing.T) {
-	f := newFleet(t, 1, func(c *cluster.Config) { c.Admin = "127.0.0.1:0" })
+// An oversized environment is omitted, counted and reported, but does not block the
+// agent or the intercept.
+func TestOversizedEnvironment(t *testing.T) {
+	f := newFixture(t, 1, func(c *cluster.Config) { c.Admin = "127.0.0.1:0" })
 	node, alice := f.manager(0, pki.RoleNode, "node-1"), f.manager(0, pki.RoleClient, "alice")
 	large := map[string]string{"BIG": strings.Repeat("x", 200<<10)}
 	info := f.agentInfo()
@@ -294,11 +293,11 @@ func TestEnvironmentThatIsTooLarge(t *testing.T) {
 	must(t, err)
 	got, err := alice.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: sess, Name: "one"})
 	must(t, err)
-	if note := got.GetMetadata()["trivet-environment"]; len(got.GetEnvironment()) > 0 || !strings.Contains(note, "left out") {
-		t.Errorf("%d variables, note %q", len(got.GetEnvironment()), note)
+	if note := got.GetMetadata()["trivet-environment"]; len(got.GetEnvironment()) > 0 || !strings.Contains(note, "omitted") {
+		t.Errorf("got %d variables and note %q, want none and an explanation", len(got.GetEnvironment()), note)
 	}
 	_, body := get(t, "http://"+f.Servers[0].Server.AdminAddress()+"/metrics")
 	if !strings.Contains(body, "trivet_environments_dropped_total 2") {
-		t.Error("two that were left out are not counted")
+		t.Error("trivet_environments_dropped_total is not 2")
 	}
 }

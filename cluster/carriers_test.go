@@ -16,13 +16,13 @@ import (
 	"trivet/test/wait"
 )
 
-func (f *fleet) passes(at *clustertest.Member, role pki.Role, name, session string) (*carrierv1.GetRelayTicketsResponse, error) {
+func (f *fixture) tickets(at *clustertest.Member, role pki.Role, name, session string) (*carrierv1.GetRelayTicketsResponse, error) {
 	f.t.Helper()
 	return carriersvc.NewCarriersClient(f.Conn(at, role, name)).GetRelayTickets(f.ctx, &carrierv1.GetRelayTicketsRequest{Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: session})
 }
 
-// intercepting arrives as a client that intercepts the workload of the fleet.
-func (f *fleet) intercepting(name string) *manager.SessionInfo {
+// interceptingClient creates a client session with an intercept on the workload.
+func (f *fixture) interceptingClient(name string) *manager.SessionInfo {
 	f.t.Helper()
 	f.arriveAgent(f.manager(0, pki.RoleNode, "node-1"))
 	client := f.manager(1, pki.RoleClient, name)
@@ -32,23 +32,22 @@ func (f *fleet) intercepting(name string) *manager.SessionInfo {
 	return sess
 }
 
-// TestPassesForAClientAndItsNode: what any server gives a client proves to the
-// node, with what any other server gave that, whose session it is.
-func TestPassesForAClientAndItsNode(t *testing.T) {
-	f := newFleet(t, 3)
-	sess := f.intercepting("alice")
-	node, err := f.passes(f.Servers[2], pki.RoleNode, "node-1", "")
+// A session grant from any server verifies with the node's keys from any other.
+func TestRelayTickets(t *testing.T) {
+	f := newFixture(t, 3)
+	sess := f.interceptingClient("alice")
+	node, err := f.tickets(f.Servers[2], pki.RoleNode, "node-1", "")
 	must(t, err)
-	other, err := f.passes(f.Servers[2], pki.RoleNode, "node-2", "")
+	other, err := f.tickets(f.Servers[2], pki.RoleNode, "node-2", "")
 	must(t, err)
 	if len(node.GetNodes()) != 0 || len(node.GetGrantKeys()) == 0 {
-		t.Errorf("a node got %v", node)
+		t.Errorf("node response = %v, want keys and no nodes", node)
 	}
 	for _, at := range f.Servers {
-		// What was written is known everywhere soon.
+		// Followers may lag behind the write.
 		var client *carrierv1.GetRelayTicketsResponse
-		wait.Until(t, at.Name+" knows who serves the intercept", func() bool {
-			client, err = f.passes(at, pki.RoleClient, "alice", sess.GetSessionId())
+		wait.Until(t, at.Name+" returns the intercept's node", func() bool {
+			client, err = f.tickets(at, pki.RoleClient, "alice", sess.GetSessionId())
 			must(t, err)
 			return len(client.GetNodes()) > 0
 		})
@@ -58,27 +57,27 @@ func TestPassesForAClientAndItsNode(t *testing.T) {
 		grant, err := ticket.VerifyGrant(node.GetGrantKeys(), client.GetNodes()[0].GetGrant(), time.Now())
 		must(t, err)
 		if grant.Session != sess.GetSessionId() || grant.Client != "spiffe://test/client/alice" || grant.Node != "node-1" || grant.Epoch == 0 {
-			t.Errorf("the grant says %+v", grant)
+			t.Errorf("unexpected session grant: %+v", grant)
 		}
 		if _, err := ticket.VerifyGrant(other.GetGrantKeys(), client.GetNodes()[0].GetGrant(), time.Now()); errs.Reason(err) != ticket.ReasonInvalid {
-			t.Errorf("another node takes it: %v", err)
+			t.Errorf("VerifyGrant() with another node's keys = %v, want ReasonInvalid", err)
 		}
 		if client.GetValidFor() != int64(time.Minute) || len(client.GetGrantKeys()) != 0 {
-			t.Errorf("a client got keys, or passes for %s", time.Duration(client.GetValidFor()))
+			t.Errorf("client response has keys or the wrong lifetime (%s)", time.Duration(client.GetValidFor()))
 		}
 		f.checkRelays(at, client.GetRelays(), 8)
 	}
 	f.checkRelays(f.Servers[2], node.GetRelays(), 16)
 }
 
-// checkRelays: every server is there, that which answered first.
-func (f *fleet) checkRelays(asked *clustertest.Member, relays []*carrierv1.Relay, passes int) {
+// checkRelays checks that relays lists every server, starting with the responder.
+func (f *fixture) checkRelays(responder *clustertest.Member, relays []*carrierv1.Relay, tickets int) {
 	f.t.Helper()
 	seen := make(map[string]bool)
 	for _, r := range relays {
 		seen[r.GetServer()+" "+r.GetAddress()] = true
-		if len(r.GetTickets()) != passes || r.GetTickets()[0].GetNode() != "node-1" {
-			f.t.Errorf("%s: %d passes, want %d", r.GetServer(), len(r.GetTickets()), passes)
+		if len(r.GetTickets()) != tickets || r.GetTickets()[0].GetNode() != "node-1" {
+			f.t.Errorf("%s: got %d tickets, want %d", r.GetServer(), len(r.GetTickets()), tickets)
 		}
 	}
 	for _, m := range f.Servers {
@@ -86,48 +85,47 @@ func (f *fleet) checkRelays(asked *clustertest.Member, relays []*carrierv1.Relay
 			f.t.Errorf("%s is missing in %v", m.Name, seen)
 		}
 	}
-	if relays[0].GetServer() != asked.Server.ID() {
-		f.t.Errorf("the first relay is %s, not the one that was asked", relays[0].GetServer())
+	if relays[0].GetServer() != responder.Server.ID() {
+		f.t.Errorf("first relay = %s, want the responding server", relays[0].GetServer())
 	}
 }
 
-func TestPassesAreForTheOwnerOfASession(t *testing.T) {
-	f := newFleet(t, 3)
+func TestRelayTicketsRequireSessionOwner(t *testing.T) {
+	f := newFixture(t, 3)
 	sess := f.arriveClient(f.manager(1, pki.RoleClient, "alice"), "alice").GetSessionId()
 	agent := f.arriveAgent(f.manager(0, pki.RoleNode, "node-1")).GetSessionId()
 	for _, c := range []struct {
-		what, name, session string
+		desc, name, session string
 		code                codes.Code
 		reason              string
 	}{
 		{"no session", "alice", "", codes.InvalidArgument, "MISSING_FIELD"},
-		{"unknown session", "alice", "nobody", codes.NotFound, "SESSION_NOT_FOUND"},
+		{"unknown session", "alice", "unknown", codes.NotFound, "SESSION_NOT_FOUND"},
 		{"an agent's session", "alice", agent, codes.NotFound, "SESSION_NOT_FOUND"},
-		{"another's session", "mallory", sess, codes.PermissionDenied, "SESSION_NOT_YOURS"},
+		{"another user's session", "mallory", sess, codes.PermissionDenied, "SESSION_NOT_YOURS"},
 	} {
-		if _, err := f.passes(f.Servers[2], pki.RoleClient, c.name, c.session); errs.Code(err) != c.code || errs.Reason(err) != c.reason {
-			t.Errorf("%s: %v, want %s %s", c.what, err, c.code, c.reason)
+		if _, err := f.tickets(f.Servers[2], pki.RoleClient, c.name, c.session); errs.Code(err) != c.code || errs.Reason(err) != c.reason {
+			t.Errorf("%s: %v, want %s %s", c.desc, err, c.code, c.reason)
 		}
 	}
-	got, err := f.passes(f.Servers[2], pki.RoleClient, "alice", sess)
+	got, err := f.tickets(f.Servers[2], pki.RoleClient, "alice", sess)
 	must(t, err)
 	if len(got.GetNodes()) != 0 || len(got.GetRelays()) != 3 || len(got.GetRelays()[0].GetTickets()) != 0 {
 		t.Errorf("without an intercept: %v", got)
 	}
 }
 
-// TestPassesWithoutALeader: a server that is alone does not answer from what it
-// knew.
-func TestPassesWithoutALeader(t *testing.T) {
-	f := newFleet(t, 3)
+// A server without a leader must not issue tickets from stale state.
+func TestRelayTicketsRequireLeader(t *testing.T) {
+	f := newFixture(t, 3)
 	left := f.Followers()[0]
 	for _, m := range f.Servers {
 		if m != left {
 			f.Stop(m)
 		}
 	}
-	wait.Until(t, left.Name+" says so", func() bool {
-		_, err := f.passes(left, pki.RoleNode, "node-1", "")
+	wait.Until(t, left.Name+" reports the problem", func() bool {
+		_, err := f.tickets(left, pki.RoleNode, "node-1", "")
 		return errs.Code(err) == codes.Unavailable && errs.Reason(err) == "NO_LEADER" && errs.From(err).Hint != ""
 	})
 }

@@ -22,8 +22,8 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// plaintext connects to a server as published peers do.
-func (f *fleet) plaintext(server int) *grpc.ClientConn {
+// compatConn connects to a server's compat port.
+func (f *fixture) compatConn(server int) *grpc.ClientConn {
 	f.t.Helper()
 	conn, err := grpc.NewClient(f.Servers[server].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	must(f.t, err)
@@ -35,19 +35,18 @@ func withCompat(c *cluster.Config) {
 	c.Compat = cluster.Compat{Listen: "127.0.0.1:0", Clients: true, Agents: true, Namespaces: []string{"default"}}
 }
 
-func wantCode(t *testing.T, what string, err error, code codes.Code, text string) {
+func wantCode(t *testing.T, desc string, err error, code codes.Code, text string) {
 	t.Helper()
 	if status.Code(err) != code || !strings.Contains(status.Convert(err).Message(), text) {
-		t.Errorf("%s: %v, want %v %q", what, err, code, text)
+		t.Errorf("%s: %v, want %v %q", desc, err, code, text)
 	}
 }
 
-// TestCompatPeersWorkEndToEnd: an older agent and a client without certificates,
-// on different servers, up to the bytes of a connection.
+// An unauthenticated agent and client on different servers complete an intercept.
 func TestCompatPeersWorkEndToEnd(t *testing.T) {
-	f := newFleet(t, 3, withCompat)
-	agentSide, clientSide := managersvc.NewManagerClient(f.plaintext(0)), managersvc.NewManagerClient(f.plaintext(1))
-	h, err := healthpb.NewHealthClient(f.plaintext(2)).Check(f.ctx, &healthpb.HealthCheckRequest{})
+	f := newFixture(t, 3, withCompat)
+	agentSide, clientSide := managersvc.NewManagerClient(f.compatConn(0)), managersvc.NewManagerClient(f.compatConn(1))
+	h, err := healthpb.NewHealthClient(f.compatConn(2)).Check(f.ctx, &healthpb.HealthCheckRequest{})
 	if err != nil || h.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 		t.Errorf("health: %v, %v", h, err)
 	}
@@ -60,7 +59,7 @@ func TestCompatPeersWorkEndToEnd(t *testing.T) {
 	agentWatch, err := agentSide.WatchIntercepts(f.ctx, agent)
 	receive(t, agentWatch, err)
 	if _, err := agentSide.Remain(f.ctx, &manager.RemainRequest{Session: agent}); err != nil {
-		t.Errorf("keepalive of the agent: %v", err)
+		t.Errorf("agent Remain(): %v", err)
 	}
 	client := &manager.ClientInfo{Name: "alice@laptop", InstallId: "i", Product: "telepresence", Version: "2.20.2", Namespace: "default"}
 	sess, err := clientSide.ArriveAsClient(f.ctx, client)
@@ -73,10 +72,10 @@ func TestCompatPeersWorkEndToEnd(t *testing.T) {
 		Name: "mine", Client: "alice@laptop", Agent: "legacy", Namespace: "default", Mechanism: "tcp", TargetHost: "127.0.0.1", TargetPort: 8080,
 		PortIdentifier: "8080",
 	}
-	made, err := clientSide.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
+	created, err := clientSide.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
 	must(t, err)
-	if made.GetDisposition() != manager.InterceptDispositionType_WAITING {
-		t.Errorf("made %v", made)
+	if created.GetDisposition() != manager.InterceptDispositionType_WAITING {
+		t.Errorf("CreateIntercept() = %v, want WAITING", created)
 	}
 	for {
 		snap := receive(t, agentWatch, nil)
@@ -85,18 +84,18 @@ func TestCompatPeersWorkEndToEnd(t *testing.T) {
 		}
 	}
 	_, err = agentSide.ReviewIntercept(f.ctx, &manager.ReviewInterceptRequest{
-		Session: agent, Id: made.GetId(), Disposition: manager.InterceptDispositionType_ACTIVE, PodIp: "10.0.0.9",
+		Session: agent, Id: created.GetId(), Disposition: manager.InterceptDispositionType_ACTIVE, PodIp: "10.0.0.9",
 	})
 	must(t, err)
 	got, err := clientSide.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: sess, Name: "mine"})
 	if err != nil || got.GetDisposition() != manager.InterceptDispositionType_ACTIVE {
-		t.Errorf("after the review: %v, %v", got, err)
+		t.Errorf("GetIntercept() after review = %v, %v, want ACTIVE", got, err)
 	}
-	// It is marked, and an operator can tell.
+	// The identity marks the intercept as unauthenticated.
 	op := operatorsvc.NewOperatorClient(f.Conn(f.Servers[2], pki.RoleOperator, "root"))
 	list, err := op.ListIntercepts(f.ctx, &operatorv1.ListInterceptsRequest{})
 	if err != nil || len(list.GetIntercepts()) != 1 || !strings.Contains(list.GetIntercepts()[0].GetIdentity(), "/client/compat:127.0.0.1") {
-		t.Errorf("an operator sees %v, %v", list, err)
+		t.Errorf("ListIntercepts() = %v, %v, want one with a compat identity", list, err)
 	}
 	_, err = clientSide.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: "mine"})
 	must(t, err)
@@ -110,38 +109,37 @@ func TestCompatPeersWorkEndToEnd(t *testing.T) {
 		_, err = agentWatch.Recv()
 	}
 	if err != io.EOF {
-		t.Errorf("the agent's watch ended with %v", err)
+		t.Errorf("agent Recv() = %v, want EOF", err)
 	}
 }
 
-// TestCompatPeersAreConfined: they see and do nothing beyond what was asked for.
 func TestCompatPeersAreConfined(t *testing.T) {
-	f := newFleet(t, 3, withCompat)
-	conn := f.plaintext(0)
+	f := newFixture(t, 3, withCompat)
+	conn := f.compatConn(0)
 	stock := managersvc.NewManagerClient(conn)
 	sess, err := stock.ArriveAsClient(f.ctx, &manager.ClientInfo{Name: "eve@laptop", InstallId: "i", Product: "telepresence", Version: "2.20.2", Namespace: "default"})
 	must(t, err)
 	alice := f.manager(1, pki.RoleClient, "alice")
-	hers := f.arriveClient(alice, "alice")
+	aliceSession := f.arriveClient(alice, "alice")
 
 	_, err = stock.ArriveAsClient(f.ctx, &manager.ClientInfo{Name: "eve", InstallId: "i", Product: "telepresence", Version: "2.20.2", Namespace: "secret"})
-	wantCode(t, "a client of another namespace", err, codes.FailedPrecondition, "namespace secret is not managed")
+	wantCode(t, "client in another namespace", err, codes.FailedPrecondition, "namespace secret is not managed")
 	_, err = stock.ArriveAsClient(f.ctx, &manager.ClientInfo{Name: "eve", InstallId: "i", Product: "telepresence", Version: "2.20.2"})
-	wantCode(t, "a client of all namespaces", err, codes.FailedPrecondition, "is not managed")
+	wantCode(t, "client without a namespace", err, codes.FailedPrecondition, "is not managed")
 	agent := f.agentInfo()
 	_, err = stock.ArriveAsAgent(f.ctx, agent)
-	wantCode(t, "an agent of a workload that a node has reported", err, codes.PermissionDenied, "runs on a node")
+	wantCode(t, "agent for a node-managed workload", err, codes.PermissionDenied, "runs on a node")
 	agent.Namespace, agent.Name = "secret", "x"
 	_, err = stock.ArriveAsAgent(f.ctx, agent)
-	wantCode(t, "an agent of another namespace", err, codes.FailedPrecondition, "is not managed")
+	wantCode(t, "agent in another namespace", err, codes.FailedPrecondition, "is not managed")
 
-	// Sessions of peers with certificates are none to them.
-	_, err = stock.Remain(f.ctx, &manager.RemainRequest{Session: hers})
-	wantCode(t, "somebody's keepalive", err, codes.NotFound, "not found")
-	_, err = stock.Depart(f.ctx, hers)
+	// Authenticated sessions are invisible on the compat port.
+	_, err = stock.Remain(f.ctx, &manager.RemainRequest{Session: aliceSession})
+	wantCode(t, "keepalive for an authenticated session", err, codes.NotFound, "not found")
+	_, err = stock.Depart(f.ctx, aliceSession)
 	must(t, err)
-	if _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: hers}); err != nil {
-		t.Errorf("alice was departed by somebody without a certificate: %v", err)
+	if _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: aliceSession}); err != nil {
+		t.Errorf("compat peer ended an authenticated session: %v", err)
 	}
 	all, err := stock.WatchIntercepts(f.ctx, new(manager.SessionInfo))
 	must(t, err)
@@ -167,7 +165,7 @@ func TestCompatPeersAreConfined(t *testing.T) {
 	_, err = stock.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: replace})
 	wantCode(t, "replacing a container", err, codes.PermissionDenied, "without a certificate")
 
-	// Other services, and what changes the cluster, are not there.
+	// Other services and cluster-wide changes are unavailable.
 	_, err = operatorsvc.NewOperatorClient(conn).Status(f.ctx, new(operatorv1.StatusRequest))
 	wantCode(t, "the operator service", err, codes.Unimplemented, "")
 	for _, version := range []string{"v1", "v1alpha"} {
@@ -179,25 +177,24 @@ func TestCompatPeersAreConfined(t *testing.T) {
 	if _, err := stock.Version(f.ctx, new(emptypb.Empty)); err != nil {
 		t.Errorf("version: %v", err)
 	}
-	// The main port is not for them.
 	main, err := grpc.NewClient(f.Servers[0].Address, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	must(t, err)
 	defer main.Close()
 	ctx, cancel := context.WithCancel(f.ctx)
 	defer cancel()
 	if _, err := managersvc.NewManagerClient(main).Version(ctx, new(emptypb.Empty)); err == nil {
-		t.Error("the main port serves peers without certificates")
+		t.Error("main port accepted a plaintext connection")
 	}
 }
 
-func TestCompatIsOffUnlessAskedFor(t *testing.T) {
+func TestCompatConfig(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	if ln := c.Servers[0].Server.Ports().Compat; ln != nil {
-		t.Errorf("there is a listener at %s", ln.Addr())
+		t.Errorf("compat port is open at %s", ln.Addr())
 	}
 	for name, bad := range map[string]cluster.Compat{
 		"no namespace": {Listen: ":8081", Clients: true},
-		"nobody":       {Listen: ":8081", Namespaces: []string{"*"}},
+		"no peer kind": {Listen: ":8081", Namespaces: []string{"*"}},
 		"no port":      {Listen: "here", Agents: true, Namespaces: []string{"*"}},
 	} {
 		cfg := cluster.Config{Name: "server-1", DataDir: t.TempDir(), Advertise: "127.0.0.1:1", Compat: bad}

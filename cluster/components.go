@@ -97,15 +97,15 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	})
 	voters := integrity.Client{Directory: s.dir, Replica: s.replica}
 	s.monitor = integrity.New(integrity.Config{
-		Self: s.ID(), History: s.machine, Peers: voters, Heal: voters.ReplaceState, Every: cfg.CompareEvery, Logger: s.log,
-		Leads: s.replica.IsLeader, StepDown: func() error { return s.replica.TransferLeadership("", "") },
+		Self: s.ID(), History: s.machine, Peers: voters, Repair: voters.ReplaceState, Interval: cfg.DigestInterval, Logger: s.log,
+		IsLeader: s.replica.IsLeader, StepDown: func() error { return s.replica.TransferLeadership("", "") },
 	})
 	s.engine = engine.New(engine.Config{
 		Replica: integrity.Gate{Replica: s.replica, Monitor: s.monitor}, Machine: s.machine, Peers: s.pool,
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Logger: s.log,
 	})
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
-	s.membership = membership.New(s.replica, membership.NewServers(s.dir, registrar), s.log)
+	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar), s.log)
 	s.leader = leader.New(leader.Config{
 		Server: s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})

@@ -31,38 +31,38 @@ func (fakeUpstream) Lookup(ctx context.Context, name string, qtype uint16) ([]dn
 	return dnstest.Zone{"outside.example.": {"A 192.0.2.1"}}.Lookup(ctx, name, qtype)
 }
 
-// TestLookupDNS asks an older agent that is attached to one server through
-// another one, and the server's resolver when it does not answer.
+// Queries reach an agent attached to another server and fall back to the server's
+// resolver.
 func TestLookupDNS(t *testing.T) {
-	f := newFleet(t, 3, func(c *cluster.Config) { c.DNS = fakeUpstream{} })
+	f := newFixture(t, 3, func(c *cluster.Config) { c.DNS = fakeUpstream{} })
 	alice, node := f.manager(0, pki.RoleClient, "alice"), f.manager(1, pki.RoleNode, "node-1")
 	sess := f.arriveClient(alice, "alice")
-	ask := func(client managersvc.ManagerClient, s *manager.SessionInfo, name string) (*manager.DNSResponse, error) {
+	call := func(client managersvc.ManagerClient, s *manager.SessionInfo, name string) (*manager.DNSResponse, error) {
 		return client.LookupDNS(f.ctx, &manager.DNSRequest{Session: s, Name: name, Type: 1})
 	}
 	// Without an agent the server's resolver answers.
-	if r, err := ask(alice, sess, "outside.example."); err != nil || !strings.HasSuffix(string(r.GetRrs()), "\xc0\x00\x02\x01") {
-		t.Errorf("outside: %v, %v", r, err)
+	if r, err := call(alice, sess, "outside.example."); err != nil || !strings.HasSuffix(string(r.GetRrs()), "\xc0\x00\x02\x01") {
+		t.Errorf("LookupDNS() = %v, %v, want 192.0.2.1", r, err)
 	}
-	if r, err := ask(alice, sess, "nowhere.example."); err != nil || r.GetRCode() != 3 {
-		t.Errorf("nowhere: %v, %v", r, err)
+	if r, err := call(alice, sess, "nowhere.example."); err != nil || r.GetRCode() != 3 {
+		t.Errorf("LookupDNS(unknown) = %v, %v, want NXDOMAIN", r, err)
 	}
-	// Newer clients read why in the answer, older ones in the status.
-	if r, err := ask(alice, sess, "broken."); err != nil || r.GetRCode() != 2 {
-		t.Errorf("broken, for a newer client: %v, %v", r, err)
+	// Telepresence 2.30 gets a failure as a response code, and 2.20 as a gRPC status.
+	if r, err := call(alice, sess, "broken."); err != nil || r.GetRCode() != 2 {
+		t.Errorf("LookupDNS() for 2.30 = %v, %v, want SERVFAIL", r, err)
 	}
 	older, err := alice.ArriveAsClient(f.ctx, &manager.ClientInfo{Name: "old@laptop", InstallId: "i2", Product: "telepresence", Version: "2.20.2", Namespace: "default"})
 	must(t, err)
-	if _, err := ask(alice, older, "broken."); status.Code(err) != codes.Unavailable {
-		t.Errorf("broken, for an older client: %v", err)
+	if _, err := call(alice, older, "broken."); status.Code(err) != codes.Unavailable {
+		t.Errorf("LookupDNS() for 2.20 = %v, want Unavailable", err)
 	}
 	if r, err := alice.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: "outside.example."}); err != nil || len(r.GetIps()) != 1 {
 		t.Errorf("Lookup: %v, %v", r, err)
 	}
 	if r, err := alice.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: "nowhere.example."}); err != nil || len(r.GetIps()) != 0 {
-		t.Errorf("Lookup of nothing: %v, %v", r, err)
+		t.Errorf("Lookup(unknown) = %v, %v, want no addresses", r, err)
 	}
-	// Workloads are found by their names.
+	// Workload names resolve to pod addresses.
 	if r, err := alice.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: "echo.default.svc.cluster.local."}); err != nil || len(r.GetIps()) != 1 {
 		t.Errorf("Lookup of a workload: %v, %v", r, err)
 	}
@@ -70,20 +70,20 @@ func TestLookupDNS(t *testing.T) {
 		t.Errorf("Lookup of a name without a dot: %v", err)
 	}
 
-	// Older agents do not know their pod's uid.
+	// Agents that use WatchLookupDNS report no pod UID.
 	info := f.agentInfo()
 	info.PodUid = ""
 	agent, err := node.ArriveAsAgent(f.ctx, info)
 	must(t, err)
-	questions, err := node.WatchLookupDNS(f.ctx, agent)
+	queries, err := node.WatchLookupDNS(f.ctx, agent)
 	must(t, err)
-	_, err = questions.Header()
+	_, err = queries.Header()
 	must(t, err)
-	var reply atomic.Pointer[manager.DNSResponse] // nil: the agent is silent
+	var reply atomic.Pointer[manager.DNSResponse] // if nil, the agent does not respond
 	ended := make(chan error, 1)
 	go func() {
 		for {
-			q, err := questions.Recv()
+			q, err := queries.Recv()
 			if err != nil {
 				ended <- err
 				return
@@ -96,24 +96,24 @@ func TestLookupDNS(t *testing.T) {
 		}
 	}()
 	reply.Store(&manager.DNSResponse{Rrs: []byte("from the agent")})
-	// Once all servers know where the agent is attached.
+	// The agent's attachment propagates asynchronously.
 	wait.Until(t, "the agent answers", func() bool {
-		r, err := ask(alice, sess, "outside.example.")
+		r, err := call(alice, sess, "outside.example.")
 		must(t, err)
 		return string(r.GetRrs()) == "from the agent"
 	})
 	reply.Store(&manager.DNSResponse{RCode: 3})
-	if r, err := ask(alice, sess, "outside.example."); err != nil || r.GetRCode() != 3 {
-		t.Errorf("the agent says that there is no such name: %v, %v", r, err)
+	if r, err := call(alice, sess, "outside.example."); err != nil || r.GetRCode() != 3 {
+		t.Errorf("LookupDNS() = %v, %v, want the agent's NXDOMAIN", r, err)
 	}
-	// When it does not answer, the server's resolver does after a second.
+	// The server's resolver takes over after a timeout.
 	reply.Store(nil)
-	if r, err := ask(alice, sess, "outside.example."); err != nil || !strings.HasSuffix(string(r.GetRrs()), "\xc0\x00\x02\x01") {
-		t.Errorf("an agent that is silent: %v, %v", r, err)
+	if r, err := call(alice, sess, "outside.example."); err != nil || !strings.HasSuffix(string(r.GetRrs()), "\xc0\x00\x02\x01") {
+		t.Errorf("LookupDNS() with an unresponsive agent = %v, %v, want 192.0.2.1", r, err)
 	}
 	_, err = node.Depart(f.ctx, agent)
 	must(t, err)
 	if err := <-ended; !errors.Is(err, io.EOF) {
-		t.Errorf("the stream of an agent that has departed ended with %v", err)
+		t.Errorf("Recv() after Depart = %v, want EOF", err)
 	}
 }

@@ -24,21 +24,21 @@ import (
 	"trivet/test/wait"
 )
 
-// transfer hands leadership to a random other server and waits until all know.
-func transfer(t *testing.T, c *clustertest.Cluster) {
+// transferLeadership moves leadership to any other server and waits for the result.
+func transferLeadership(t *testing.T, c *clustertest.Cluster) {
 	t.Helper()
 	old := c.Leader()
 	op := operatorsvc.NewOperatorClient(c.Conn(old, pki.RoleOperator, "op"))
-	wait.Until(t, "leadership is handed over", func() bool {
+	wait.Until(t, "leadership transfer succeeds", func() bool {
 		_, err := op.TransferLeadership(testContext(t), new(operatorv1.TransferLeadershipRequest))
 		return err == nil
 	})
-	wait.Until(t, "another leader", func() bool { return c.Leader() != old })
+	wait.Until(t, "leader changes", func() bool { return c.Leader() != old })
 }
 
-// TestExactlyOnceThroughChangesOfTheLeader: half of the writers number their
-// writes and repeat them themselves, the others leave both to their server.
-func TestExactlyOnceThroughChangesOfTheLeader(t *testing.T) {
+// Half of the writers number and retry their own requests. The rest rely on their
+// server to do so.
+func TestExactlyOnceAcrossFailovers(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	ops := operators(c)
@@ -77,8 +77,8 @@ func TestExactlyOnceThroughChangesOfTheLeader(t *testing.T) {
 	}
 	for range 5 {
 		before := count.Load()
-		wait.Until(t, "the writers get on", func() bool { return count.Load() >= before+2*writers })
-		transfer(t, c)
+		wait.Until(t, "writers make progress", func() bool { return count.Load() >= before+2*writers })
+		transferLeadership(t, c)
 	}
 	close(stop)
 	wg.Wait()
@@ -92,9 +92,9 @@ func TestExactlyOnceThroughChangesOfTheLeader(t *testing.T) {
 	for _, w := range acked {
 		got, err := reader.GetConfig(metadata.AppendToOutgoingContext(ctx, engine.MetaConsistency, "stale"), &operatorv1.GetConfigRequest{Key: w.key})
 		if err != nil {
-			t.Fatalf("an acknowledged write is gone: %s: %v", w.key, err)
+			t.Fatalf("acknowledged write %s was lost: %v", w.key, err)
 		}
-		// A second application would have moved it.
+		// Applying the write twice would have changed the revision.
 		if got.GetModifyRevision() != w.revision {
 			t.Errorf("%s was acknowledged at revision %d and is at %d", w.key, w.revision, got.GetModifyRevision())
 		}
@@ -103,11 +103,11 @@ func TestExactlyOnceThroughChangesOfTheLeader(t *testing.T) {
 		}
 		seen[w.revision] = w.key
 	}
-	c.SameDigests()
+	c.CheckDigests()
 }
 
-// writeOnce writes a key exactly once, trying one server after another. Only a
-// write with the writer's own number may be repeated.
+// writeOnce writes key exactly once. Odd writers number their requests, which lets
+// them retry on other servers.
 func writeOnce(ctx context.Context, ops []operatorsvc.OperatorClient, writer, n int, key string) (uint64, error) {
 	req := &operatorv1.PutConfigRequest{Key: key, Value: []byte(key)}
 	if writer%2 == 0 {
@@ -117,7 +117,7 @@ func writeOnce(ctx context.Context, ops []operatorsvc.OperatorClient, writer, n 
 	numbered := metadata.AppendToOutgoingContext(ctx, engine.MetaRequest, fmt.Sprintf("w%d/%d/%d", writer, n, n))
 	var err error
 	for try := range 10 {
-		// A short limit makes repetitions meet attempts that are still under way.
+		// A short timeout makes retries overlap with attempts still in flight.
 		actx, cancel := context.WithTimeout(numbered, 300*time.Millisecond)
 		var put *operatorv1.PutConfigResponse
 		put, err = ops[(writer+n+try)%len(ops)].PutConfig(actx, req)
@@ -129,8 +129,7 @@ func writeOnce(ctx context.Context, ops []operatorsvc.OperatorClient, writer, n 
 	return 0, err
 }
 
-// keepAlive sends Remain for a session twice a second until the returned
-// function is called, which says how that went.
+// keepAlive calls Remain twice a second until stop, which returns the first error.
 func keepAlive(ctx context.Context, m managersvc.ManagerClient, s *manager.SessionInfo) (stop func() error) {
 	ctx, cancel := context.WithCancel(ctx)
 	out := make(chan error, 1)
@@ -153,12 +152,12 @@ func keepAlive(ctx context.Context, m managersvc.ManagerClient, s *manager.Sessi
 	return func() error { cancel(); return <-out }
 }
 
-// TestSessionsSurviveFailovers: an older agent that lives 2 s after each
-// Remain, through five leaders and the stop of one, and then one that is silent.
+// A session with a 2s expiry survives five transfers and a leader shutdown, then
+// expires once its keepalives stop.
 func TestSessionsSurviveFailovers(t *testing.T) {
-	f := newFleet(t, 3, shortLimits)
-	// The node's own stream must not end with the server that is stopped.
-	stays := f.Servers[0]
+	f := newFixture(t, 3, shortLimits)
+	// The node's stream is on this server.
+	survivor := f.Servers[0]
 	node := f.manager(0, pki.RoleNode, "node-1")
 	alice := f.manager(0, pki.RoleClient, "alice")
 	sess := f.arriveClient(alice, "alice")
@@ -167,13 +166,13 @@ func TestSessionsSurviveFailovers(t *testing.T) {
 	first, err := agents.Recv()
 	must(t, err)
 	if len(first.GetAgents()) != 0 {
-		t.Fatalf("agents before any arrived: %v", first)
+		t.Fatalf("initial snapshot = %v, want no agents", first)
 	}
 	info := f.agentInfo()
-	info.PodUid, info.Version = "", "2.10.0" // the older generation knows no uid
+	info.PodUid, info.Version = "", "2.10.0" // this version reports no pod UID
 	agent, err := node.ArriveAsAgent(f.ctx, info)
 	must(t, err)
-	// WatchDial shows the older generation.
+	// Calling WatchDial selects the short expiry period.
 	dials, err := node.WatchDial(f.ctx, agent)
 	must(t, err)
 	_, err = dials.Header()
@@ -192,39 +191,39 @@ func TestSessionsSurviveFailovers(t *testing.T) {
 			snapshots <- len(m.GetAgents())
 		}
 	}()
-	shows := func(want int) {
+	wantAgents := func(want int) {
 		t.Helper()
 		select {
 		case n := <-snapshots:
 			if n != want {
-				t.Fatalf("the watch shows %d agents, want %d", n, want)
+				t.Fatalf("snapshot has %d agents, want %d", n, want)
 			}
 		case err := <-watchEnd:
-			t.Fatalf("the watch ended while %d agents were to come: %v", want, err)
+			t.Fatalf("watch ended while waiting for %d agents: %v", want, err)
 		}
 	}
-	shows(1)
+	wantAgents(1)
 	for range 5 {
-		transfer(t, f.Cluster)
+		transferLeadership(t, f.Cluster)
 	}
-	// Never stop the one that the streams are on.
-	for f.Leader() == stays {
-		transfer(t, f.Cluster)
+	// Do not stop the server that holds the streams.
+	for f.Leader() == survivor {
+		transferLeadership(t, f.Cluster)
 	}
 	stopped := f.Leader()
 	f.Stop(stopped)
 	f.Leader()
-	status, err := operatorsvc.NewOperatorClient(f.Conn(stays, pki.RoleOperator, "op")).Status(f.ctx, new(operatorv1.StatusRequest))
+	status, err := operatorsvc.NewOperatorClient(f.Conn(survivor, pki.RoleOperator, "op")).Status(f.ctx, new(operatorv1.StatusRequest))
 	must(t, err)
 	if term := status.GetTerm(); term < 7 {
-		t.Errorf("the term is %d: the leader did not change as often as this test needs", term)
+		t.Errorf("term = %d, want at least 7", term)
 	}
-	// Longer than the period of the last leader, which began with a full one.
+	// Outlast the full expiry period that the new leader granted.
 	settled := time.NewTimer(3 * time.Second)
 	defer settled.Stop()
 	select {
 	case n := <-snapshots:
-		t.Errorf("the watch shows a change, %d agents", n)
+		t.Errorf("unexpected snapshot with %d agents", n)
 	case err := <-watchEnd:
 		t.Fatalf("the watch ended: %v", err)
 	case <-settled.C:
@@ -233,21 +232,21 @@ func TestSessionsSurviveFailovers(t *testing.T) {
 		t.Errorf("Remain: %v", err)
 	}
 	silent := time.Now()
-	shows(0)
+	wantAgents(0)
 	if took := time.Since(silent); took < time.Second {
-		t.Errorf("it expired %s after its last Remain", took)
+		t.Errorf("session expired only %s after its last keepalive", took)
 	}
 	if _, err := node.Remain(f.ctx, &manager.RemainRequest{Session: agent}); errs.Code(err) != codes.NotFound {
 		t.Errorf("Remain of the expired session: %v, want NotFound", err)
 	}
 	f.Restart(stopped)
-	f.SameDigests()
+	f.CheckDigests()
 }
 
-// TestRemainIsHeldWithoutALeader: an error would make older peers tear
-// themselves down; it is answered once there is a leader again.
+// Some Telepresence versions shut down when Remain fails, so the server holds it
+// until there is a leader.
 func TestRemainIsHeldWithoutALeader(t *testing.T) {
-	f := newFleet(t, 3)
+	f := newFixture(t, 3)
 	survivor := f.Followers()[0]
 	m := managersvc.NewManagerClient(f.Conn(survivor, pki.RoleClient, "alice"))
 	sess := f.arriveClient(m, "alice")
@@ -260,13 +259,13 @@ func TestRemainIsHeldWithoutALeader(t *testing.T) {
 	for _, s := range down {
 		f.Stop(s)
 	}
-	wait.Until(t, "the survivor knows that there is no leader", func() bool { return !survivor.Server.Ready() })
+	wait.Until(t, "survivor becomes unready", func() bool { return !survivor.Server.Ready() })
 	out := make(chan error, 1)
 	go func() {
 		_, err := m.Remain(f.ctx, &manager.RemainRequest{Session: sess})
 		out <- err
 	}()
-	// A write gives up after its hold; the Remain that was sent before does not.
+	// A write times out, but the earlier Remain keeps waiting.
 	op := operatorsvc.NewOperatorClient(f.Conn(survivor, pki.RoleOperator, "op"))
 	_, err := op.PutConfig(f.ctx, &operatorv1.PutConfigRequest{Key: "k"})
 	if errs.Code(err) != codes.Unavailable || errs.Reason(err) != "NO_LEADER" {
@@ -274,10 +273,10 @@ func TestRemainIsHeldWithoutALeader(t *testing.T) {
 	}
 	select {
 	case err := <-out:
-		t.Fatalf("Remain was answered without a leader: %v", err)
+		t.Fatalf("Remain() returned without a leader: %v", err)
 	default:
 	}
-	// What needs no leader is served: it is what one looks at now.
+	// Diagnostics and stale reads still work.
 	if st, err := op.Status(f.ctx, new(operatorv1.StatusRequest)); err != nil || st.GetLeader() != "" || st.GetReady() {
 		t.Errorf("status: %v, %v", st, err)
 	}
@@ -286,16 +285,14 @@ func TestRemainIsHeldWithoutALeader(t *testing.T) {
 	}
 	f.Restart(down[0])
 	if err := <-out; err != nil {
-		t.Errorf("Remain after a leader was back: %v", err)
+		t.Errorf("Remain() after recovery: %v", err)
 	}
 	f.Restart(down[1])
-	f.SameDigests()
+	f.CheckDigests()
 }
 
-// TestWatchesOnOtherServersSurviveTheLeader: streams on followers notice
-// neither the change nor the stop of a leader, and see what others write.
-func TestWatchesOnOtherServersSurviveTheLeader(t *testing.T) {
-	f := newFleet(t, 3)
+func TestFollowerWatchesSurviveFailover(t *testing.T) {
+	f := newFixture(t, 3)
 	at := f.Followers()[0]
 	m := managersvc.NewManagerClient(f.Conn(at, pki.RoleClient, "alice"))
 	sess := f.arriveClient(m, "alice")
@@ -308,7 +305,7 @@ func TestWatchesOnOtherServersSurviveTheLeader(t *testing.T) {
 	elsewhere := func() managersvc.ManagerClient {
 		return managersvc.NewManagerClient(f.Conn(f.Leader(), pki.RoleClient, "alice"))
 	}
-	sees := func(want string) {
+	waitFor := func(want string) {
 		t.Helper()
 		for {
 			got, err := watch.Recv()
@@ -327,14 +324,14 @@ func TestWatchesOnOtherServersSurviveTheLeader(t *testing.T) {
 		t.Helper()
 		_, err := elsewhere().CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec(name)})
 		must(t, err)
-		sees(name)
+		waitFor(name)
 		_, err = elsewhere().RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: name})
 		must(t, err)
-		sees("")
+		waitFor("")
 	}
 	create("through-the-first")
 	for f.Leader() == at || f.Leader() == f.Servers[0] {
-		transfer(t, f.Cluster)
+		transferLeadership(t, f.Cluster)
 		if f.Leader() == at {
 			continue
 		}
@@ -345,15 +342,14 @@ func TestWatchesOnOtherServersSurviveTheLeader(t *testing.T) {
 		f.Stop(leader)
 		defer func() {
 			f.Restart(leader)
-			f.SameDigests()
+			f.CheckDigests()
 		}()
 	}
 	f.Leader()
 	create("after-a-stop")
 }
 
-// TestLeaderThatStopsHandsOver: its successor does not have to be found out.
-func TestLeaderThatStopsHandsOver(t *testing.T) {
+func TestShutdownTransfersLeadership(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	old, others := c.Leader(), c.Followers()
@@ -362,7 +358,7 @@ func TestLeaderThatStopsHandsOver(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A stream on the leader is told why it ends.
+	// Streams on the leader end with a reason.
 	m := managersvc.NewManagerClient(c.Conn(old, pki.RoleOperator, "op"))
 	stream, err := m.WatchIntercepts(ctx, new(manager.SessionInfo))
 	if err != nil {
@@ -396,16 +392,16 @@ func TestLeaderThatStopsHandsOver(t *testing.T) {
 	}
 	for _, s := range others {
 		if n := s.Server.Elections(); n != 0 {
-			t.Errorf("%s started %d elections by its death watch", s.Name, n)
+			t.Errorf("%s started %d death watch elections, want 0", s.Name, n)
 		}
 	}
 	c.Restart(old)
-	c.SameDigests()
+	c.CheckDigests()
 }
 
-// TestActorsThatCannotGoOn: another server takes over if there is one; if not,
-// the actors are started again.
-func TestActorsThatCannotGoOn(t *testing.T) {
+// After the leader's actors fail, another server takes over. A single server
+// restarts them instead.
+func TestLeaderActorFailure(t *testing.T) {
 	t.Run("three servers", func(t *testing.T) {
 		c := clustertest.Start(t, 3, nil)
 		old := c.Leader()
@@ -413,24 +409,23 @@ func TestActorsThatCannotGoOn(t *testing.T) {
 			if c.Leader() != old {
 				return true
 			}
-			// Again: its actors may only just be starting, and what is said of
-			// actors that are not there yet does not count.
-			old.Server.Escalate(errors.New("a test says so"))
+			// Repeat, because a failure is ignored until the actors have started.
+			old.Server.Escalate(errors.New("injected failure"))
 			return false
 		})
-		c.SameDigests()
+		c.CheckDigests()
 	})
 	t.Run("one server", func(t *testing.T) {
-		f := newFleet(t, 1)
+		f := newFixture(t, 1)
 		m := f.manager(0, pki.RoleClient, "alice")
 		sess := f.arriveClient(m, "alice")
 		for range 2 {
-			f.Servers[0].Server.Escalate(errors.New("a test says so"))
+			f.Servers[0].Server.Escalate(errors.New("injected failure"))
 			// The keepalive needs the actors.
 			if _, err := m.Remain(f.ctx, &manager.RemainRequest{Session: sess}); err != nil {
 				t.Error(err)
 			}
 		}
-		f.SameDigests()
+		f.CheckDigests()
 	})
 }

@@ -11,16 +11,15 @@ import (
 	"trivet/test/wait"
 )
 
-// TestRestartRetiresTheProcessBefore: whatever a server's earlier process had
-// under way is refused once the later one has registered, whether followers, the
-// leader or all servers at once were restarted.
-func TestRestartRetiresTheProcessBefore(t *testing.T) {
+// Once a restarted server has registered, in-flight writes from its previous
+// process are rejected.
+func TestRestartFencesPreviousProcess(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
-	registered(t, c)
+	waitRegistered(t, c)
 	all := func() []*clustertest.Member { return c.Servers }
 	for _, step := range []struct {
-		name string
-		who  func() []*clustertest.Member
+		name   string
+		target func() []*clustertest.Member
 	}{
 		{"a follower", func() []*clustertest.Member { return c.Followers()[:1] }},
 		{"the leader", func() []*clustertest.Member { return []*clustertest.Member{c.Leader()} }},
@@ -28,7 +27,7 @@ func TestRestartRetiresTheProcessBefore(t *testing.T) {
 		{"all again", all},
 	} {
 		before := make(map[string]string)
-		members := step.who()
+		members := step.target()
 		for _, m := range members {
 			id := m.Server.ID()
 			row, _ := m.Server.Root().Server(id)
@@ -38,22 +37,22 @@ func TestRestartRetiresTheProcessBefore(t *testing.T) {
 		for _, m := range members {
 			c.Restart(m)
 		}
-		registered(t, c)
+		waitRegistered(t, c)
 		for id, boot := range before {
 			writer := fmt.Sprintf("server/%s/%s", id, boot)
 			for _, m := range c.Servers {
 				if reason := lateWrite(t, m, writer); reason != fsm.ReasonRequestForgotten {
-					t.Errorf("%s restarted: a late write of %s would end on %s with reason %q", step.name, writer, m.Name, reason)
+					t.Errorf("after restarting %s: late write by %s on %s has reason %q, want it rejected as forgotten", step.name, writer, m.Name, reason)
 				}
 			}
 		}
 	}
 }
 
-// registered waits until every server shows the present process of each.
-func registered(t *testing.T, c *clustertest.Cluster) {
+// waitRegistered waits until every server has the current boot ID of every other.
+func waitRegistered(t *testing.T, c *clustertest.Cluster) {
 	t.Helper()
-	wait.Until(t, "every server shows the rows of all", func() bool {
+	wait.Until(t, "all servers are registered", func() bool {
 		for _, m := range c.Servers {
 			for _, o := range c.Servers {
 				row, _ := m.Server.Root().Server(o.Server.ID())
@@ -66,8 +65,8 @@ func registered(t *testing.T, c *clustertest.Cluster) {
 	})
 }
 
-// lateWrite is the reason for which a member's state would refuse a writer's
-// first command if it arrived now; empty: it would be applied.
+// lateWrite applies writer's first command to a copy of m's state and returns the
+// rejection reason, if any.
 func lateWrite(t *testing.T, m *clustertest.Member, writer string) string {
 	t.Helper()
 	var raw bytes.Buffer

@@ -17,11 +17,10 @@ import (
 	"trivet/test/wait"
 )
 
-// TestIsolatedServerSendsPeersAway: a server without a majority tells clients to
-// try again (Aborted), agents nothing, and closes connections so that peers look
-// for another server. No session loses time by that.
-func TestIsolatedServerSendsPeersAway(t *testing.T) {
-	f := newFleet(t, 3)
+// A server without a majority closes its connections so that peers look for another
+// server. Their sessions survive.
+func TestIsolatedServerDisconnectsClients(t *testing.T) {
+	f := newFixture(t, 3)
 	leader := f.Leader()
 	var last *clustertest.Member
 	for _, m := range f.Servers {
@@ -53,20 +52,20 @@ func TestIsolatedServerSendsPeersAway(t *testing.T) {
 	go func() { _, err := node.Remain(actx, &manager.RemainRequest{Session: agent}); agents <- err }()
 	_, err = watch.Recv()
 	if status.Code(err) != codes.Unavailable {
-		t.Errorf("the client's watch ended with %v", err)
+		t.Errorf("Recv() = %v, want Unavailable", err)
 	}
 	if waited := time.Since(began); waited < 5*time.Second {
-		t.Errorf("it was sent away after %s already", waited)
+		t.Errorf("client was disconnected after only %s", waited)
 	}
-	// Of the codes that the client may see only NotFound would make it give up its
-	// session; whichever comes first, the answer or the end of the connection.
+	// The response races with the disconnect. Either code is safe, as only NotFound
+	// makes a client drop its session.
 	if err := <-client; status.Code(err) != codes.Aborted && status.Code(err) != codes.Unavailable {
-		t.Errorf("the client's keepalive: %v", err)
+		t.Errorf("client Remain() = %v, want Aborted or Unavailable", err)
 	}
 	if err := <-agents; status.Code(err) != codes.Unavailable {
-		t.Errorf("the agent's keepalive: %v", err)
+		t.Errorf("agent Remain() = %v, want Unavailable", err)
 	}
-	// Whoever finds no other server is served here again.
+	// A client that finds no other server can reconnect.
 	conn.Connect()
 	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
 		if !conn.WaitForStateChange(f.ctx, state) {
@@ -74,19 +73,19 @@ func TestIsolatedServerSendsPeersAway(t *testing.T) {
 		}
 	}
 	if _, err := alice.Version(f.ctx, new(emptypb.Empty)); err != nil {
-		t.Errorf("after it came back: %v", err)
+		t.Errorf("Version() after reconnecting: %v", err)
 	}
 	again, err := alice.WatchIntercepts(f.ctx, sess)
 	receive(t, again, err)
 
-	// With a majority the sessions are as they were.
+	// The sessions are intact once the majority returns.
 	for _, m := range f.Servers {
 		if m != last {
 			f.Restart(m)
 		}
 	}
 	f.Leader()
-	wait.Until(t, "keepalives are answered", func() bool {
+	wait.Until(t, "Remain succeeds", func() bool {
 		_, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: sess})
 		if status.Code(err) == codes.NotFound {
 			t.Fatal(err)
@@ -94,11 +93,11 @@ func TestIsolatedServerSendsPeersAway(t *testing.T) {
 		return err == nil
 	})
 	if _, err := node.Remain(f.ctx, &manager.RemainRequest{Session: agent}); err != nil {
-		t.Errorf("the agent's session: %v", err)
+		t.Errorf("agent Remain() after recovery: %v", err)
 	}
 	_, err = alice.Depart(f.ctx, sess)
 	must(t, err)
 	if _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: sess}); status.Code(err) != codes.NotFound {
-		t.Errorf("after its departure: %v", err)
+		t.Errorf("Remain() after Depart = %v, want NotFound", err)
 	}
 }

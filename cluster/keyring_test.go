@@ -14,8 +14,8 @@ import (
 	"trivet/test/wait"
 )
 
-// checkOf finds a check of a server.
-func checkOf(m *clustertest.Member, name string) health.Check {
+// healthCheck returns the named check, or the zero value.
+func healthCheck(m *clustertest.Member, name string) health.Check {
 	for _, c := range m.Server.Checks() {
 		if c.Name == name {
 			return c
@@ -24,22 +24,22 @@ func checkOf(m *clustertest.Member, name string) health.Check {
 	return health.Check{}
 }
 
-// TestServersWithOtherSealKeysFindOutWhenTheyMeet: the odd one is not ready, and
-// the others say which it is.
-func TestServersWithOtherSealKeysFindOutWhenTheyMeet(t *testing.T) {
-	odd, err := seal.New()
+// The server with the wrong keyring becomes unready, and the others name it in a
+// warning.
+func TestSealKeyMismatch(t *testing.T) {
+	faulty, err := seal.New()
 	if err != nil {
 		t.Fatal(err)
 	}
 	other := ""
 	c := clustertest.Start(t, 3, func(cfg *cluster.Config) {
 		if cfg.Name == other {
-			cfg.Keyring, cfg.Issuing = odd, nil
+			cfg.Keyring, cfg.Issuing = faulty, nil
 		}
 	})
 	last := c.Followers()[0]
 	for _, m := range c.Servers {
-		wait.Until(t, m.Name+" is well", func() bool { return checkOf(m, "keys").Level == health.OK })
+		wait.Until(t, m.Name+" is healthy", func() bool { return healthCheck(m, "keys").Level == health.OK })
 	}
 	c.Stop(last)
 	if err := os.Remove(filepath.Join(last.DataDir, seal.FileName)); err != nil {
@@ -52,8 +52,8 @@ func TestServersWithOtherSealKeysFindOutWhenTheyMeet(t *testing.T) {
 		if m == last {
 			want = health.Critical
 		}
-		wait.Until(t, m.Name+" says so", func() bool {
-			k := checkOf(m, "keys")
+		wait.Until(t, m.Name+" reports the problem", func() bool {
+			k := healthCheck(m, "keys")
 			return k.Level == want && strings.Contains(k.Message, "no seal key in common") &&
 				(m == last || strings.Contains(k.Message, last.Name))
 		})

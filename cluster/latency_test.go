@@ -8,10 +8,10 @@ import (
 	"trivet/test/wait"
 )
 
-func TestServersMeasureTheRoundTripsToEachOther(t *testing.T) {
+func TestServersMeasureRTT(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	c.Leader()
-	wait.Until(t, "every server has measured", func() bool {
+	wait.Until(t, "every server has RTT samples", func() bool {
 		for _, m := range c.Servers {
 			for _, x := range m.Server.Checks() {
 				if x.Name == "latency" && !strings.Contains(x.Message, "RTT") {

@@ -10,9 +10,7 @@ import (
 	"trivet/cluster/clustertest"
 )
 
-// TestStartRemovesWhatACrashLeft: states on their way, and files that were
-// written to take the place of another, do not pile up.
-func TestStartRemovesWhatACrashLeft(t *testing.T) {
+func TestStartRemovesTempFiles(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	n := c.Servers[0]
 	c.Stop(n)
@@ -27,7 +25,7 @@ func TestStartRemovesWhatACrashLeft(t *testing.T) {
 	c.Restart(n)
 	for _, path := range left {
 		if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s is still there: %v", path, err)
+			t.Errorf("Stat(%s) = %v, want ErrNotExist", path, err)
 		}
 	}
 }

@@ -16,19 +16,19 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-func TestLimitsHoldOnceTheyAreSetAndFallBackToTheDefaults(t *testing.T) {
+func TestSetLimits(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	ops := operators(c)
 	got, err := ops[0].GetLimits(ctx, &operatorv1.GetLimitsRequest{})
 	must(t, err)
 	if d := cmp.Diff(operatorapi.ToLimits(fsm.DefaultLimits()), got.GetLimits(), protocmp.Transform()); d != "" {
-		t.Errorf("a new cluster's limits (-want +got):\n%s", d)
+		t.Errorf("initial limits (-want +got):\n%s", d)
 	}
 	if _, err := ops[0].SetLimits(ctx, &operatorv1.SetLimitsRequest{}); errs.Code(err) != codes.InvalidArgument || errs.Reason(err) != "MISSING_FIELD" {
-		t.Errorf("no limits at all: %v", err)
+		t.Errorf("SetLimits(nil) = %v, want MISSING_FIELD", err)
 	}
-	// As the command line does it: all that were read, one changed.
+	// Read, modify and write back, as the CLI does.
 	changed := got.GetLimits()
 	changed.SessionsPerIdentity = 1
 	_, err = ops[1].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: changed})
@@ -41,7 +41,7 @@ func TestLimitsHoldOnceTheyAreSetAndFallBackToTheDefaults(t *testing.T) {
 	}
 	clearing := &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{}, IfLimits: operatorapi.ToLimits(fsm.DefaultLimits())}
 	if _, err := ops[2].SetLimits(ctx, clearing); errs.Code(err) != codes.Aborted || errs.Reason(err) != fsm.ReasonConflict {
-		t.Errorf("a change of limits that another has changed: %v", err)
+		t.Errorf("SetLimits() with a stale precondition = %v, want Aborted", err)
 	}
 	clearing.IfLimits.SessionsPerIdentity = 1
 	_, err = ops[2].SetLimits(ctx, clearing)
@@ -49,7 +49,7 @@ func TestLimitsHoldOnceTheyAreSetAndFallBackToTheDefaults(t *testing.T) {
 	got, err = ops[2].GetLimits(ctx, &operatorv1.GetLimitsRequest{})
 	must(t, err)
 	if d := cmp.Diff(operatorapi.ToLimits(fsm.DefaultLimits()), got.GetLimits(), protocmp.Transform()); d != "" {
-		t.Errorf("limits that were given up (-want +got):\n%s", d)
+		t.Errorf("limits after reset (-want +got):\n%s", d)
 	}
 	if _, err := alice.ArriveAsClient(ctx, clientInfo("another")); err != nil {
 		t.Errorf("a second session: %v", err)

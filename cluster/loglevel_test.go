@@ -20,14 +20,14 @@ import (
 	"trivet/test/wait"
 )
 
-// TestLogLevel: a level reaches every server, node and agent, and ends on time.
+// A log level override reaches every server, node and agent, and expires.
 func TestLogLevel(t *testing.T) {
 	var levels []*loglevel.Var
-	f := newFleet(t, 3, func(c *cluster.Config) {
+	f := newFixture(t, 3, func(c *cluster.Config) {
 		c.Level = loglevel.New(slog.LevelInfo)
 		levels = append(levels, c.Level)
 	})
-	everywhere := func(want slog.Level) {
+	waitForLevel := func(want slog.Level) {
 		t.Helper()
 		for i, v := range levels {
 			wait.Until(t, f.Servers[i].Name+" logs at "+want.String(), func() bool { return v.Level() == want })
@@ -40,58 +40,58 @@ func TestLogLevel(t *testing.T) {
 
 	_, err = alice.SetLogLevel(f.ctx, &manager.LogLevelRequest{LogLevel: "loud"})
 	if status.Code(err) != codes.InvalidArgument {
-		t.Errorf("an unknown level: %v", err)
+		t.Errorf("SetLogLevel(unknown) = %v, want InvalidArgument", err)
 	}
-	// A client's ends by itself, even if it asks for none.
+	// A client's override always expires.
 	_, err = alice.SetLogLevel(f.ctx, &manager.LogLevelRequest{LogLevel: "TRACE"})
 	must(t, err)
 	if m := next(); m.GetLogLevel() != "trace" || m.GetDuration().AsDuration() <= 59*time.Minute || m.GetDuration().AsDuration() > time.Hour {
-		t.Errorf("told %v", m)
+		t.Errorf("unexpected log level update: %v", m)
 	}
-	everywhere(loglevel.Trace)
-	wait.Until(t, "the node is told", func() bool { return (<-f.orders).GetLogLevel().GetLevel() == "trace" })
+	waitForLevel(loglevel.Trace)
+	wait.Until(t, "node receives the level", func() bool { return (<-f.desired).GetLogLevel().GetLevel() == "trace" })
 
-	// An operator's does not.
+	// An operator's override is permanent by default.
 	root := f.manager(2, pki.RoleOperator, "root")
 	_, err = root.SetLogLevel(f.ctx, &manager.LogLevelRequest{LogLevel: "warning"})
 	must(t, err)
 	if m := next(); m.GetLogLevel() != "warn" || m.GetDuration() != nil {
-		t.Errorf("told %v", m)
+		t.Errorf("unexpected log level update: %v", m)
 	}
-	everywhere(slog.LevelWarn)
+	waitForLevel(slog.LevelWarn)
 
-	// An agent's own comes first; when it ends the one of all holds again.
+	// A per-agent override takes precedence until it expires.
 	value, err := settings.LogLevel{Level: "debug", Until: time.Now().Add(3 * time.Second)}.Encode()
 	must(t, err)
 	op := operatorsvc.NewOperatorClient(f.Conn(f.Servers[2], pki.RoleOperator, "root"))
 	_, err = op.PutConfig(f.ctx, &operatorv1.PutConfigRequest{Key: settings.AgentLogLevel("default", "echo"), Value: value})
 	must(t, err)
 	if m := next(); m.GetLogLevel() != "debug" || m.GetDuration().AsDuration() <= 0 {
-		t.Errorf("told %v", m)
+		t.Errorf("unexpected log level update: %v", m)
 	}
 	if m := next(); m.GetLogLevel() != "warn" {
-		t.Errorf("told %v when its own had ended", m)
+		t.Errorf("update after expiry = %v, want warn", m)
 	}
 
-	// One that is in force is what a new stream begins with.
+	// A new stream starts with the current override.
 	late, err := f.manager(0, pki.RoleAgent, "other/Deployment/x/uid-2").WatchLogLevel(f.ctx, new(emptypb.Empty))
 	if m := receive(t, late, err); m.GetLogLevel() != "warn" {
-		t.Errorf("a late stream is told %v", m)
+		t.Errorf("first update = %v, want warn", m)
 	}
 	_, err = root.SetLogLevel(f.ctx, new(manager.LogLevelRequest))
 	must(t, err)
 	if m := next(); m.GetLogLevel() != "" {
-		t.Errorf("told %v after a reset", m)
+		t.Errorf("update after reset = %v, want no level", m)
 	}
-	everywhere(slog.LevelInfo)
+	waitForLevel(slog.LevelInfo)
 
 	_, err = alice.SetLogLevel(f.ctx, &manager.LogLevelRequest{LogLevel: "debug", Duration: durationpb.New(3 * time.Second)})
 	must(t, err)
 	if m := next(); m.GetLogLevel() != "debug" {
-		t.Errorf("told %v", m)
+		t.Errorf("unexpected log level update: %v", m)
 	}
-	everywhere(slog.LevelInfo)
+	waitForLevel(slog.LevelInfo)
 	if _, err := op.PutConfig(f.ctx, &operatorv1.PutConfigRequest{Key: settings.KeyLogLevel, Value: []byte("level: loud")}); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("an unknown level in the configuration: %v", err)
+		t.Errorf("PutConfig(unknown level) = %v, want InvalidArgument", err)
 	}
 }

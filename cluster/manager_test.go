@@ -27,18 +27,18 @@ import (
 	"trivet/tunnel"
 )
 
-// fleet is a cluster with one node that reported the workload "echo" with one
-// pod, whose agent is played by the test.
-type fleet struct {
+// fixture is a cluster with one node and a single-pod workload named "echo". Tests
+// act as its agent.
+type fixture struct {
 	*clustertest.Cluster
-	t      *testing.T
-	ctx    context.Context
-	orders chan *nodev1.DesiredState
+	t       *testing.T
+	ctx     context.Context
+	desired chan *nodev1.DesiredState
 }
 
 const podUID = "pod-uid-1"
 
-// shortLimits makes the leader's times short enough for tests to see them pass.
+// shortLimits shortens the leader's timeouts so that tests can observe them.
 func shortLimits(c *cluster.Config) {
 	l := actors.DefaultLimits()
 	l.AgentPeriod, l.OlderAgentPeriod, l.EndedAgentPeriod = 60*time.Second, 2*time.Second, 2*time.Second
@@ -46,12 +46,12 @@ func shortLimits(c *cluster.Config) {
 	c.Limits = l
 }
 
-func newFleet(t *testing.T, servers int, tune ...func(*cluster.Config)) *fleet {
-	f := &fleet{Cluster: clustertest.Start(t, servers, func(c *cluster.Config) {
-		for _, f := range tune {
+func newFixture(t *testing.T, servers int, configure ...func(*cluster.Config)) *fixture {
+	f := &fixture{Cluster: clustertest.Start(t, servers, func(c *cluster.Config) {
+		for _, f := range configure {
 			f(c)
 		}
-	}), t: t, ctx: testContext(t), orders: make(chan *nodev1.DesiredState, 64)}
+	}), t: t, ctx: testContext(t), desired: make(chan *nodev1.DesiredState, 64)}
 	stream, err := nodesvc.NewNodeControlClient(f.Conn(f.Servers[0], pki.RoleNode, "node-1")).Sync(f.ctx)
 	if err != nil {
 		t.Fatal(err)
@@ -71,10 +71,10 @@ func newFleet(t *testing.T, servers int, tune ...func(*cluster.Config)) *fleet {
 			if err != nil {
 				return
 			}
-			f.orders <- o
+			f.desired <- o
 		}
 	}()
-	<-f.orders
+	<-f.desired
 	return f
 }
 
@@ -85,18 +85,18 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func (f *fleet) manager(server int, role pki.Role, name string) managersvc.ManagerClient {
+func (f *fixture) manager(server int, role pki.Role, name string) managersvc.ManagerClient {
 	return managersvc.NewManagerClient(f.Conn(f.Servers[server], role, name))
 }
 
-func (f *fleet) agentInfo() *manager.AgentInfo {
+func (f *fixture) agentInfo() *manager.AgentInfo {
 	return &manager.AgentInfo{
 		Name: "echo", Namespace: "default", Kind: "Deployment", PodName: "echo-0", PodIp: "10.0.0.5", PodUid: podUID,
 		Product: "telepresence", Version: "2.30.0", Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: "telepresence", Version: "1"}},
 	}
 }
 
-func (f *fleet) arriveAgent(m managersvc.ManagerClient) *manager.SessionInfo {
+func (f *fixture) arriveAgent(m managersvc.ManagerClient) *manager.SessionInfo {
 	f.t.Helper()
 	s, err := m.ArriveAsAgent(f.ctx, f.agentInfo())
 	must(f.t, err)
@@ -107,7 +107,7 @@ func clientInfo(name string) *manager.ClientInfo {
 	return &manager.ClientInfo{Name: name, InstallId: "install-" + name, Product: "telepresence", Version: "2.30.0", Namespace: "default"}
 }
 
-func (f *fleet) arriveClient(m managersvc.ManagerClient, name string) *manager.SessionInfo {
+func (f *fixture) arriveClient(m managersvc.ManagerClient, name string) *manager.SessionInfo {
 	f.t.Helper()
 	s, err := m.ArriveAsClient(f.ctx, clientInfo(name))
 	must(f.t, err)
@@ -122,7 +122,7 @@ func spec(name string) *manager.InterceptSpec {
 }
 
 func TestArrivalsAndWatches(t *testing.T) {
-	f := newFleet(t, 3)
+	f := newFixture(t, 3)
 	alice := f.manager(1, pki.RoleClient, "alice")
 	sess := f.arriveClient(alice, "alice")
 	if sess.GetInstallId() != "install-alice" {
@@ -141,12 +141,12 @@ func TestArrivalsAndWatches(t *testing.T) {
 	node := f.manager(2, pki.RoleNode, "node-1")
 	agent := f.arriveAgent(node)
 	if agent.GetSessionId() != "agent:"+podUID {
-		t.Errorf("agent session id %q, want it made of the pod's uid", agent.GetSessionId())
+		t.Errorf("agent session ID = %q, want one derived from the pod UID", agent.GetSessionId())
 	}
 	got, err := agents.Recv()
 	must(t, err)
 	if diff := cmp.Diff([]*manager.AgentInfo{f.agentInfo()}, got.GetAgents(), protocmp.Transform()); diff != "" {
-		t.Errorf("WatchAgents shows another agent (-want +got):\n%s", diff)
+		t.Errorf("WatchAgents() mismatch (-want +got):\n%s", diff)
 	}
 	if again := f.arriveAgent(node); again.GetSessionId() != agent.GetSessionId() {
 		t.Errorf("arriving again gave session %q, want %q", again.GetSessionId(), agent.GetSessionId())
@@ -156,17 +156,17 @@ func TestArrivalsAndWatches(t *testing.T) {
 	if _, err := agents.Recv(); err != io.EOF {
 		t.Errorf("WatchAgents of a departed session ended with %v, want OK", err)
 	}
-	f.SameDigests()
+	f.CheckDigests()
 }
 
-func TestInterceptLife(t *testing.T) {
-	f := newFleet(t, 3)
+func TestInterceptLifecycle(t *testing.T) {
+	f := newFixture(t, 3)
 	alice, node := f.manager(0, pki.RoleClient, "alice"), f.manager(1, pki.RoleNode, "node-1")
 	sess := f.arriveClient(alice, "alice")
 	agent := f.arriveAgent(node)
-	own, err := alice.WatchIntercepts(f.ctx, sess)
+	ownerWatch, err := alice.WatchIntercepts(f.ctx, sess)
 	must(t, err)
-	theirs, err := node.WatchIntercepts(f.ctx, agent)
+	agentWatch, err := node.WatchIntercepts(f.ctx, agent)
 	must(t, err)
 	next := func(s managersvc.Manager_WatchInterceptsClient, want ...manager.InterceptDispositionType) *manager.InterceptInfoSnapshot {
 		t.Helper()
@@ -185,9 +185,9 @@ func TestInterceptLife(t *testing.T) {
 			}
 		}
 	}
-	next(own)
-	next(theirs)
-	// The owner's dial stream says that the owner is there.
+	next(ownerWatch)
+	next(agentWatch)
+	// An open dial stream marks the owner as present.
 	dials, err := alice.WatchDial(f.ctx, sess)
 	must(t, err)
 	_, err = dials.Header()
@@ -196,36 +196,36 @@ func TestInterceptLife(t *testing.T) {
 	created, err := alice.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec("one")})
 	must(t, err)
 	if created.GetDisposition() != manager.InterceptDispositionType_WAITING || created.GetId() != sess.GetSessionId()+":one" {
-		t.Errorf("created %s in %s", created.GetId(), created.GetDisposition())
+		t.Errorf("CreateIntercept() = %s, %s, want SESSION:one, WAITING", created.GetId(), created.GetDisposition())
 	}
-	next(own, manager.InterceptDispositionType_WAITING)
-	next(theirs, manager.InterceptDispositionType_WAITING)
+	next(ownerWatch, manager.InterceptDispositionType_WAITING)
+	next(agentWatch, manager.InterceptDispositionType_WAITING)
 	_, err = node.ReviewIntercept(f.ctx, &manager.ReviewInterceptRequest{
 		Session: agent, Id: created.GetId(), Disposition: manager.InterceptDispositionType_ACTIVE, PodIp: "10.0.0.5",
 		Environment: map[string]string{"SECRET": "x"},
 	})
 	must(t, err)
-	if got := next(own, manager.InterceptDispositionType_ACTIVE).GetIntercepts()[0]; got.GetEnvironment()["SECRET"] != "x" || got.GetPodName() != "echo-0" {
-		t.Errorf("the owner does not see environment and pod: %v", got)
+	if got := next(ownerWatch, manager.InterceptDispositionType_ACTIVE).GetIntercepts()[0]; got.GetEnvironment()["SECRET"] != "x" || got.GetPodName() != "echo-0" {
+		t.Errorf("owner's intercept = %v, want environment and pod name", got)
 	}
-	if got := next(theirs, manager.InterceptDispositionType_ACTIVE).GetIntercepts()[0]; len(got.GetEnvironment()) != 0 {
-		t.Errorf("an agent sees the environment: %v", got.GetEnvironment())
+	if got := next(agentWatch, manager.InterceptDispositionType_ACTIVE).GetIntercepts()[0]; len(got.GetEnvironment()) != 0 {
+		t.Errorf("environment leaked to the agent: %v", got.GetEnvironment())
 	}
-	// A second one on the taken port.
+	// A second intercept on the same port conflicts.
 	bob := f.manager(2, pki.RoleClient, "bob")
-	bobs := f.arriveClient(bob, "bob")
+	bobSession := f.arriveClient(bob, "bob")
 	other := spec("two")
 	other.Client = "bob"
-	_, err = bob.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: bobs, InterceptSpec: other})
+	_, err = bob.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: other})
 	if errs.Code(err) != codes.FailedPrecondition || errs.Reason(err) != "INTERCEPT_CONFLICT" {
-		t.Errorf("a second intercept on a taken port: %v (%s)", err, errs.Reason(err))
+		t.Errorf("CreateIntercept() = %v (%s), want INTERCEPT_CONFLICT", err, errs.Reason(err))
 	}
-	prepared, err := bob.PrepareIntercept(f.ctx, &manager.CreateInterceptRequest{Session: bobs, InterceptSpec: other})
+	prepared, err := bob.PrepareIntercept(f.ctx, &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: other})
 	must(t, err)
 	if prepared.GetErrorCategory() != 1 || !strings.Contains(prepared.GetError(), created.GetId()) {
-		t.Errorf("PrepareIntercept of a taken port says %v", prepared)
+		t.Errorf("PrepareIntercept() = %v, want a conflict", prepared)
 	}
-	// Only the owner may touch it.
+	// Only the owner may read or remove the intercept.
 	if _, err := bob.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: "one"}); errs.Code(err) != codes.PermissionDenied {
 		t.Errorf("bob removes alice's intercept: %v, want PermissionDenied", err)
 	}
@@ -234,15 +234,15 @@ func TestInterceptLife(t *testing.T) {
 	}
 	_, err = alice.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: "one"})
 	must(t, err)
-	next(own)
-	next(theirs)
-	f.SameDigests()
+	next(ownerWatch)
+	next(agentWatch)
+	f.CheckDigests()
 }
 
-// TestOwnerGoesAwayAndComesBack: the record stays, the agents stop seeing it,
-// and it is approved again.
-func TestOwnerGoesAwayAndComesBack(t *testing.T) {
-	f := newFleet(t, 1, shortLimits)
+// While the owner is disconnected, the intercept is hidden from agents. It is
+// reviewed again when the owner returns.
+func TestOwnerReconnect(t *testing.T) {
+	f := newFixture(t, 1, shortLimits)
 	alice, node := f.manager(0, pki.RoleClient, "alice"), f.manager(0, pki.RoleNode, "node-1")
 	op := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleOperator, "op"))
 	sess := f.arriveClient(alice, "alice")
@@ -263,7 +263,7 @@ func TestOwnerGoesAwayAndComesBack(t *testing.T) {
 			got, err := op.GetIntercept(f.ctx, &operatorv1.GetInterceptRequest{Name: created.GetId()})
 			must(t, err)
 			if got.GetDisposition() != "ACTIVE" {
-				t.Fatalf("the owner sees %s", got.GetDisposition())
+				t.Fatalf("disposition = %s, want ACTIVE", got.GetDisposition())
 			}
 			return got.GetOwnerState() == want
 		})
@@ -274,7 +274,7 @@ func TestOwnerGoesAwayAndComesBack(t *testing.T) {
 	watch, err := node.WatchIntercepts(f.ctx, agent)
 	must(t, err)
 	if m, err := watch.Recv(); err != nil || len(m.GetIntercepts()) != 0 {
-		t.Fatalf("the agent sees %v, %v while the owner is away", m, err)
+		t.Fatalf("agent snapshot while owner is away = %v, %v, want empty", m, err)
 	}
 	dials, err = alice.WatchDial(f.ctx, sess)
 	must(t, err)
@@ -283,25 +283,25 @@ func TestOwnerGoesAwayAndComesBack(t *testing.T) {
 	m, err := watch.Recv()
 	must(t, err)
 	if len(m.GetIntercepts()) != 1 || m.GetIntercepts()[0].GetDisposition() != manager.InterceptDispositionType_WAITING {
-		t.Fatalf("the agent sees %v when the owner is back", m)
+		t.Fatalf("agent snapshot after owner returned = %v, want WAITING", m)
 	}
 	_, err = node.ReviewIntercept(f.ctx, review)
 	must(t, err)
 	state("PRESENT")
 }
 
-func TestTunnelEndsOnEveryPairOfServers(t *testing.T) {
-	f := newFleet(t, 3)
+func TestTunnelAcrossServers(t *testing.T) {
+	f := newFixture(t, 3)
 	for agentAt := range 3 {
 		for clientAt := range 3 {
-			f.tunnel(agentAt, clientAt)
+			f.checkTunnel(agentAt, clientAt)
 		}
 	}
 }
 
-// tunnel sends bytes both ways through a tunnel whose ends are attached to the
-// given servers, with a half close in each direction.
-func (f *fleet) tunnel(agentAt, clientAt int) {
+// checkTunnel exchanges data and half-closes through a tunnel whose ends are on the
+// given servers.
+func (f *fixture) checkTunnel(agentAt, clientAt int) {
 	t := f.t
 	alice, node := f.manager(clientAt, pki.RoleClient, "alice"), f.manager(agentAt, pki.RoleNode, "node-1")
 	sess, agent := f.arriveClient(alice, "alice"), f.arriveAgent(node)
@@ -331,13 +331,13 @@ func (f *fleet) tunnel(agentAt, clientAt int) {
 	must(t, tunnel.WaitDialOK(f.ctx, up))
 	must(t, up.Send(tunnel.NewNormal([]byte("request"))))
 	must(t, up.CloseSend())
-	f.expect(down, tunnel.CodeNormal, "request")
-	f.expect(down, tunnel.CodeCloseSend, "")
-	// The direction back stays open after the half close.
+	f.expectFrame(down, tunnel.CodeNormal, "request")
+	f.expectFrame(down, tunnel.CodeCloseSend, "")
+	// The reverse direction stays open after a half-close.
 	must(t, down.Send(tunnel.NewNormal([]byte("response"))))
 	must(t, down.CloseSend())
-	f.expect(up, tunnel.CodeNormal, "response")
-	f.expect(up, tunnel.CodeCloseSend, "")
+	f.expectFrame(up, tunnel.CodeNormal, "response")
+	f.expectFrame(up, tunnel.CodeCloseSend, "")
 	for name, s := range map[string]managersvc.Manager_TunnelClient{"agent": up, "client": down} {
 		if m, err := s.Recv(); err != io.EOF {
 			t.Errorf("agent on %d, client on %d: the %s's stream ends with %v, %v; want OK", agentAt, clientAt, name, m, err)
@@ -345,7 +345,7 @@ func (f *fleet) tunnel(agentAt, clientAt int) {
 	}
 }
 
-func (f *fleet) expect(s managersvc.Manager_TunnelClient, code tunnel.Code, body string) {
+func (f *fixture) expectFrame(s managersvc.Manager_TunnelClient, code tunnel.Code, body string) {
 	f.t.Helper()
 	m, err := s.Recv()
 	must(f.t, err)
@@ -357,11 +357,11 @@ func (f *fleet) expect(s managersvc.Manager_TunnelClient, code tunnel.Code, body
 }
 
 func TestBadInput(t *testing.T) {
-	f := newFleet(t, 1)
+	f := newFixture(t, 1)
 	alice, node := f.manager(0, pki.RoleClient, "alice"), f.manager(0, pki.RoleNode, "node-1")
 	sess := f.arriveClient(alice, "alice")
 	agent := f.arriveAgent(node)
-	nobody := &manager.SessionInfo{SessionId: "no-such-session"}
+	unknown := &manager.SessionInfo{SessionId: "no-such-session"}
 	without := func(change func(*manager.InterceptSpec)) *manager.CreateInterceptRequest {
 		s := spec("bad")
 		change(s)
@@ -384,18 +384,18 @@ func TestBadInput(t *testing.T) {
 			return err
 		}, want{codes.PermissionDenied, "NOT_YOUR_POD"}},
 		"remain without session":    {func() error { _, err := alice.Remain(f.ctx, &manager.RemainRequest{}); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
-		"remain of unknown session": {func() error { _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: nobody}); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
-		"remain of another's":       {func() error { _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: agent}); return err }, want{codes.PermissionDenied, "SESSION_NOT_YOURS"}},
+		"remain of unknown session": {func() error { _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: unknown}); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
+		"remain of foreign session": {func() error { _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: agent}); return err }, want{codes.PermissionDenied, "SESSION_NOT_YOURS"}},
 		"reconnect unknown client": {func() error {
-			_, err := alice.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: nobody, Client: clientInfo("alice")})
+			_, err := alice.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: unknown, Client: clientInfo("alice")})
 			return err
 		}, want{codes.NotFound, "SESSION_NOT_FOUND"}},
 		"reconnect unknown agent": {func() error {
-			_, err := node.ReconnectAgent(f.ctx, &manager.ReconnectAgentRequest{Session: nobody, Agent: f.agentInfo()})
+			_, err := node.ReconnectAgent(f.ctx, &manager.ReconnectAgentRequest{Session: unknown, Agent: f.agentInfo()})
 			return err
 		}, want{codes.NotFound, "SESSION_NOT_FOUND"}},
 		"depart without session": {func() error { _, err := alice.Depart(f.ctx, &manager.SessionInfo{}); return err }, want{codes.OK, ""}},
-		"depart unknown":         {func() error { _, err := alice.Depart(f.ctx, nobody); return err }, want{codes.OK, ""}},
+		"depart unknown":         {func() error { _, err := alice.Depart(f.ctx, unknown); return err }, want{codes.OK, ""}},
 		"create without spec": {func() error {
 			_, err := alice.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess})
 			return err
@@ -413,7 +413,7 @@ func TestBadInput(t *testing.T) {
 			return err
 		}, want{codes.NotFound, "WORKLOAD_NOT_FOUND"}},
 		"create in unknown session": {func() error {
-			_, err := alice.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: nobody, InterceptSpec: spec("x")})
+			_, err := alice.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: unknown, InterceptSpec: spec("x")})
 			return err
 		}, want{codes.NotFound, "SESSION_NOT_FOUND"}},
 		"prepare without session": {func() error {
@@ -437,7 +437,7 @@ func TestBadInput(t *testing.T) {
 			return err
 		}, want{codes.OK, ""}},
 		"remove in unknown session": {func() error {
-			_, err := alice.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: nobody, Name: "x"})
+			_, err := alice.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: unknown, Name: "x"})
 			return err
 		}, want{codes.NotFound, "SESSION_NOT_FOUND"}},
 		"remove unknown name": {func() error {
@@ -458,26 +458,28 @@ func TestBadInput(t *testing.T) {
 			return err
 		}, want{codes.NotFound, ""}},
 		"unimplemented rpc":     {func() error { _, err := alice.GetLicense(f.ctx, &emptypb.Empty{}); return err }, want{codes.Unimplemented, ""}},
-		"watch dial of unknown": {func() error { s, err := alice.WatchDial(f.ctx, nobody); must(t, err); _, err = s.Recv(); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
+		"watch dial of unknown": {func() error { s, err := alice.WatchDial(f.ctx, unknown); must(t, err); _, err = s.Recv(); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
 		"watch all as a client": {func() error {
 			s, err := alice.WatchIntercepts(f.ctx, &manager.SessionInfo{})
 			must(t, err)
 			_, err = s.Recv()
 			return err
 		}, want{codes.PermissionDenied, "SESSION_REQUIRED"}},
-		"watch agents of unknown":   {func() error { s, err := alice.WatchAgents(f.ctx, nobody); must(t, err); _, err = s.Recv(); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
+		"watch agents of unknown":   {func() error { s, err := alice.WatchAgents(f.ctx, unknown); must(t, err); _, err = s.Recv(); return err }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
 		"tunnel with empty payload": {func() error { return f.badTunnel(alice, &manager.TunnelMessage{}) }, want{codes.FailedPrecondition, "TUNNEL_HANDSHAKE"}},
 		"tunnel with garbage":       {func() error { return f.badTunnel(alice, &manager.TunnelMessage{Payload: []byte{1, 2, 3}}) }, want{codes.FailedPrecondition, "TUNNEL_HANDSHAKE"}},
 		"tunnel with a short id": {func() error {
 			return f.badTunnel(alice, &manager.TunnelMessage{Payload: []byte("\x01\x02\x00\x00\x03abc\x01x")})
 		}, want{codes.FailedPrecondition, "TUNNEL_HANDSHAKE"}},
-		"tunnel of unknown session":  {func() error { return f.badTunnel(alice, info(t, "nope")) }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
-		"tunnel that nobody awaits":  {func() error { return f.badTunnel(alice, info(t, sess.GetSessionId())) }, want{codes.FailedPrecondition, "TUNNEL_NO_PEER"}},
-		"tunnel of another session":  {func() error { return f.badTunnel(alice, info(t, agent.GetSessionId())) }, want{codes.PermissionDenied, "SESSION_NOT_YOURS"}},
-		"agent tunnel, not Session":  {func() error { return f.badTunnel(node, info(t, agent.GetSessionId()), tunnel.NewNormal([]byte("x"))) }, want{codes.FailedPrecondition, "TUNNEL_HANDSHAKE"}},
-		"agent tunnel, wrong client": {func() error { return f.badTunnel(node, info(t, agent.GetSessionId()), tunnel.NewSession("nope")) }, want{codes.Canceled, "SESSION_NOT_FOUND"}},
+		"tunnel of unknown session": {func() error { return f.badTunnel(alice, streamInfo(t, "nope")) }, want{codes.NotFound, "SESSION_NOT_FOUND"}},
+		"tunnel without peer":       {func() error { return f.badTunnel(alice, streamInfo(t, sess.GetSessionId())) }, want{codes.FailedPrecondition, "TUNNEL_NO_PEER"}},
+		"tunnel of another session": {func() error { return f.badTunnel(alice, streamInfo(t, agent.GetSessionId())) }, want{codes.PermissionDenied, "SESSION_NOT_YOURS"}},
+		"agent tunnel, not Session": {func() error {
+			return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), tunnel.NewNormal([]byte("x")))
+		}, want{codes.FailedPrecondition, "TUNNEL_HANDSHAKE"}},
+		"agent tunnel, wrong client": {func() error { return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), tunnel.NewSession("nope")) }, want{codes.Canceled, "SESSION_NOT_FOUND"}},
 		"agent tunnel, no intercept": {func() error {
-			return f.badTunnel(node, info(t, agent.GetSessionId()), tunnel.NewSession(sess.GetSessionId()))
+			return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), tunnel.NewSession(sess.GetSessionId()))
 		}, want{codes.PermissionDenied, "NO_INTERCEPT"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -487,14 +489,14 @@ func TestBadInput(t *testing.T) {
 			}
 		})
 	}
-	// Nothing of it cost the session anything.
+	// Invalid requests must not affect the session.
 	if _, err := alice.Remain(f.ctx, &manager.RemainRequest{Session: sess}); err != nil {
-		t.Errorf("the session is gone after all that: %v", err)
+		t.Errorf("Remain() after invalid requests: %v", err)
 	}
-	f.SameDigests()
+	f.CheckDigests()
 }
 
-func info(t *testing.T, session string) *manager.TunnelMessage {
+func streamInfo(t *testing.T, session string) *manager.TunnelMessage {
 	id, err := tunnel.NewConnID(tunnel.TCP, addrPort("10.0.0.9:40000"), addrPort("127.0.0.1:9090"))
 	must(t, err)
 	m, err := tunnel.NewStreamInfo(tunnel.StreamInfo{ConnID: id, SessionID: session})
@@ -502,8 +504,8 @@ func info(t *testing.T, session string) *manager.TunnelMessage {
 	return m
 }
 
-// badTunnel sends frames and returns how the stream ends.
-func (f *fleet) badTunnel(m managersvc.ManagerClient, frames ...*manager.TunnelMessage) error {
+// badTunnel sends frames and returns the error that ends the stream.
+func (f *fixture) badTunnel(m managersvc.ManagerClient, frames ...*manager.TunnelMessage) error {
 	s, err := m.Tunnel(f.ctx)
 	must(f.t, err)
 	for _, fr := range frames {

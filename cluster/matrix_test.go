@@ -30,17 +30,16 @@ import (
 	"trivet/internal/portmux"
 )
 
-var rewriteMatrix = flag.Bool("rewrite-matrix", false, "write testdata/matrix.txt anew; look at the difference before committing it")
+var rewriteMatrix = flag.Bool("rewrite-matrix", false, "regenerate testdata/matrix.txt; review the diff before committing")
 
 const matrixFile = "testdata/matrix.txt"
 
-// matrixCall bounds one call of the matrix. What is let in may wait for ever.
-const matrixCall = 300 * time.Millisecond
+// matrixTimeout bounds each RPC, since an authorized one may block forever.
+const matrixTimeout = 300 * time.Millisecond
 
-// TestAuthorisationMatrix calls every rpc of a real server with a certificate
-// of every role. What came out is compared with a file that people have read,
-// not with the table that the server goes by.
-func TestAuthorisationMatrix(t *testing.T) {
+// TestAuthorizationMatrix calls every RPC with every role and compares the results
+// with a reviewed golden file, independently of the server's table.
+func TestAuthorizationMatrix(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	registered := methods(c.Servers[0].Server.Ports().Services())
 	allowed := make(map[string][]string)
@@ -51,7 +50,7 @@ func TestAuthorisationMatrix(t *testing.T) {
 		}
 		conn := c.Conn(c.Servers[0], role, name)
 		for m, streaming := range registered {
-			if ok, err := letIn(conn, m, streaming); ok {
+			if ok, err := isAuthorized(conn, m, streaming); ok {
 				allowed[m] = append(allowed[m], string(role))
 			} else if errs.Code(err) != codes.PermissionDenied || errs.Reason(err) != authz.ReasonRole {
 				t.Errorf("%s calls %s: %v (%s)", role, m, err, errs.Reason(err))
@@ -71,23 +70,22 @@ func TestAuthorisationMatrix(t *testing.T) {
 	want, err := os.ReadFile(matrixFile)
 	must(t, err)
 	if d := cmp.Diff(strings.Split(string(want), "\n"), strings.Split(got, "\n")); d != "" {
-		t.Errorf("another matrix (-want +got):\n%s", d)
+		t.Errorf("authorization matrix mismatch (-want +got):\n%s", d)
 	}
 }
 
-// letIn makes a call and says whether the guard let it through, whatever came
-// of it then.
-func letIn(conn *grpc.ClientConn, method string, streaming bool) (bool, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), clustertest.Wait)
+// isAuthorized calls method and reports whether it passed authorization, regardless
+// of the handler's result.
+func isAuthorized(conn *grpc.ClientConn, method string, streaming bool) (bool, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), clustertest.Timeout)
 	defer cancel()
 	var err error
 	if streaming {
 		err = openStream(ctx, conn, method)
 	} else {
-		ctx, cancel := context.WithTimeout(ctx, matrixCall)
+		ctx, cancel := context.WithTimeout(ctx, matrixTimeout)
 		defer cancel()
-		// Whether it was refused is known before the deadline: the guard comes
-		// first.
+		// The guard runs first, so a denial arrives before the deadline.
 		err = conn.Invoke(ctx, method, &emptypb.Empty{}, &emptypb.Empty{})
 	}
 	switch errs.Reason(err) {
@@ -98,7 +96,7 @@ func letIn(conn *grpc.ClientConn, method string, streaming bool) (bool, error) {
 }
 
 func openStream(ctx context.Context, conn *grpc.ClientConn, method string) error {
-	ctx, cancel := context.WithTimeout(ctx, matrixCall)
+	ctx, cancel := context.WithTimeout(ctx, matrixTimeout)
 	defer cancel()
 	s, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, method)
 	if err != nil {
@@ -110,7 +108,7 @@ func openStream(ctx context.Context, conn *grpc.ClientConn, method string) error
 	return s.RecvMsg(&emptypb.Empty{})
 }
 
-// TestBadCertificates: none of them gets as far as a call.
+// Each of these certificates must fail the TLS handshake.
 func TestBadCertificates(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	foreign := clustertest.Start(t, 1, nil)
@@ -120,17 +118,17 @@ func TestBadCertificates(t *testing.T) {
 		forge forgery
 		alert string
 	}{
-		"expired":             {c.CA, forgery{uris: []string{uri}, ended: time.Minute}, "expired certificate"},
-		"foreign CA":          {foreign.CA, forgery{uris: []string{uri}}, "unknown certificate authority"},
-		"wrong usage":         {c.CA, forgery{uris: []string{uri}, usage: x509.ExtKeyUsageServerAuth}, "bad certificate"},
-		"another cluster":     {c.CA, forgery{uris: []string{"spiffe://prod/operator/mallory"}}, "bad certificate"},
-		"no name":             {c.CA, forgery{}, "bad certificate"},
-		"two names":           {c.CA, forgery{uris: []string{"spiffe://test/client/mallory", uri}}, "bad certificate"},
-		"not a SPIFFE name":   {c.CA, forgery{uris: []string{"https://test/operator/mallory"}}, "bad certificate"},
-		"unknown role":        {c.CA, forgery{uris: []string{"spiffe://test/root/mallory"}}, "bad certificate"},
-		"percent encoding":    {c.CA, forgery{uris: []string{"spiffe://test/operator/mall%6Fry"}}, "bad certificate"},
-		"path that goes back": {c.CA, forgery{uris: []string{"spiffe://test/client/../operator/mallory"}}, "bad certificate"},
-		"name with a query":   {c.CA, forgery{uris: []string{uri + "?x"}}, "bad certificate"},
+		"expired":           {c.CA, forgery{uris: []string{uri}, expiredFor: time.Minute}, "expired certificate"},
+		"foreign CA":        {foreign.CA, forgery{uris: []string{uri}}, "unknown certificate authority"},
+		"wrong usage":       {c.CA, forgery{uris: []string{uri}, usage: x509.ExtKeyUsageServerAuth}, "bad certificate"},
+		"another cluster":   {c.CA, forgery{uris: []string{"spiffe://prod/operator/mallory"}}, "bad certificate"},
+		"no name":           {c.CA, forgery{}, "bad certificate"},
+		"two names":         {c.CA, forgery{uris: []string{"spiffe://test/client/mallory", uri}}, "bad certificate"},
+		"not a SPIFFE name": {c.CA, forgery{uris: []string{"https://test/operator/mallory"}}, "bad certificate"},
+		"unknown role":      {c.CA, forgery{uris: []string{"spiffe://test/root/mallory"}}, "bad certificate"},
+		"percent encoding":  {c.CA, forgery{uris: []string{"spiffe://test/operator/mall%6Fry"}}, "bad certificate"},
+		"path traversal":    {c.CA, forgery{uris: []string{"spiffe://test/client/../operator/mallory"}}, "bad certificate"},
+		"name with a query": {c.CA, forgery{uris: []string{uri + "?x"}}, "bad certificate"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			chain, key := x.forge.sign(t, x.ca)
@@ -143,20 +141,20 @@ func TestBadCertificates(t *testing.T) {
 			defer conn.Close()
 			err = conn.Invoke(testContext(t), "/trivet.operator.v1.Operator/Status", &emptypb.Empty{}, &emptypb.Empty{})
 			if code := errs.Code(err); err == nil || code != codes.Unavailable && code != codes.Unauthenticated && code != codes.PermissionDenied {
-				t.Fatalf("a call came through: %v", err)
+				t.Fatalf("Invoke() = %v, want a handshake failure", err)
 			}
 			if !strings.Contains(err.Error(), x.alert) {
-				t.Errorf("got %v, want it to say %q", err, x.alert)
+				t.Errorf("error = %v, want it to contain %q", err, x.alert)
 			}
 		})
 	}
 }
 
-// forgery is a leaf that a CA of ours would not issue.
+// A forgery describes a certificate that the CA would never issue.
 type forgery struct {
-	uris  []string
-	ended time.Duration
-	usage x509.ExtKeyUsage
+	uris       []string
+	expiredFor time.Duration
+	usage      x509.ExtKeyUsage
 }
 
 func (f forgery) sign(t *testing.T, ca *pki.CA) ([][]byte, *ecdsa.PrivateKey) {
@@ -172,8 +170,8 @@ func (f forgery) sign(t *testing.T, ca *pki.CA) ([][]byte, *ecdsa.PrivateKey) {
 		SerialNumber: big.NewInt(7), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
 		KeyUsage: x509.KeyUsageDigitalSignature, BasicConstraintsValid: true, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
-	if f.ended > 0 {
-		tmpl.NotAfter = time.Now().Add(-f.ended)
+	if f.expiredFor > 0 {
+		tmpl.NotAfter = time.Now().Add(-f.expiredFor)
 	}
 	if f.usage != 0 {
 		tmpl.ExtKeyUsage = []x509.ExtKeyUsage{f.usage}

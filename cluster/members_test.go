@@ -23,8 +23,9 @@ import (
 	"trivet/test/wait"
 )
 
-// writing writes through ops until stop and returns how many were acknowledged.
-func writing(ctx context.Context, t *testing.T, ops []operatorsvc.OperatorClient) (stop func() int64) {
+// startWriters writes continuously until stop, which returns the number of
+// acknowledged writes.
+func startWriters(ctx context.Context, t *testing.T, ops []operatorsvc.OperatorClient) (stop func() int64) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(ctx)
 	t.Cleanup(cancel)
@@ -76,24 +77,24 @@ func voters(t *testing.T, m *clustertest.Member) map[string]bool {
 	return out
 }
 
-func TestServerJoinsAndLeavesWhileWritesGoOn(t *testing.T) {
+func TestJoinAndRemoveUnderLoad(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	old := c.Leader()
-	stop := writing(ctx, t, operatorsOf(c, c.Followers()))
+	stop := startWriters(ctx, t, operatorsOf(c, c.Followers()))
 	joined := c.Join("server-4")
-	wait.Until(t, "the new server has a vote", func() bool { return voters(t, c.Servers[0])[joined.Server.ID()] })
+	wait.Until(t, "new server is a voter", func() bool { return voters(t, c.Servers[0])[joined.Server.ID()] })
 	c.Leader()
-	// The leader itself leaves, asked through the newcomer.
+	// Remove the leader by way of the new server.
 	if now := c.Leader(); now != old {
-		t.Skipf("the busy machine made %s the leader", now.Name)
+		t.Skipf("leadership moved to %s under load", now.Name)
 	}
-	view := joined.Server.Members()
-	peer, err := view.RemovePeer(ctx, old.Name, false)
+	admin := joined.Server.Members()
+	peer, err := admin.RemovePeer(ctx, old.Name, false)
 	if err != nil || peer.GetId() != old.Server.ID() {
 		t.Fatalf("remove the leader: %v, %v", peer, err)
 	}
-	wait.Until(t, "the removed server says so", func() bool {
+	wait.Until(t, "removed server reports its removal", func() bool {
 		for _, x := range old.Server.Checks() {
 			if x.Name == "membership" && x.Level == health.Critical && strings.Contains(x.Message, "removed") {
 				return !old.Server.Ready()
@@ -102,94 +103,92 @@ func TestServerJoinsAndLeavesWhileWritesGoOn(t *testing.T) {
 		return false
 	})
 	if got := voters(t, joined); len(got) != 3 || got[old.Server.ID()] {
-		t.Errorf("voters %v", got)
+		t.Errorf("unexpected voters: %v", got)
 	}
 	if n := stop(); n == 0 {
-		t.Error("nothing was written")
+		t.Error("no write was acknowledged")
 	}
 	c.Stop(old)
 	c.Forget(old)
-	c.SameDigests()
+	c.CheckDigests()
 }
 
-func TestDeadServerIsReplacedWhileWritesGoOn(t *testing.T) {
+func TestReplaceServerUnderLoad(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	dead := c.Followers()[0]
 	id := dead.Server.ID()
-	wait.Until(t, "the servers know its name", func() bool {
+	wait.Until(t, "server is registered", func() bool {
 		_, ok := c.Leader().Server.Root().Server(id)
 		return ok
 	})
 	c.Stop(dead)
 	c.Forget(dead)
-	stop := writing(ctx, t, operators(c))
-	view := c.Leader().Server.Members()
-	// A server of the same name, on an empty disk at another address.
+	stop := startWriters(ctx, t, operators(c))
+	admin := c.Leader().Server.Members()
+	// The replacement has the same name, an empty disk and a new address.
 	fresh := c.Join(dead.Name)
-	if _, err := view.AddPeer(ctx, &operatorv1.AddPeerRequest{Address: fresh.Address}); errs.Reason(err) != "SERVER_EXISTS" {
-		t.Errorf("without saying whom it replaces: %v", err)
+	if _, err := admin.AddPeer(ctx, &operatorv1.AddPeerRequest{Address: fresh.Address}); errs.Reason(err) != "SERVER_EXISTS" {
+		t.Errorf("AddPeer() without Replaces = %v, want SERVER_EXISTS", err)
 	}
-	if _, err := view.AddPeer(ctx, &operatorv1.AddPeerRequest{Address: fresh.Address, Replaces: id}); err != nil {
+	if _, err := admin.AddPeer(ctx, &operatorv1.AddPeerRequest{Address: fresh.Address, Replaces: id}); err != nil {
 		t.Fatal(err)
 	}
 	if got := voters(t, c.Leader()); len(got) != 3 || got[id] || !got[fresh.Server.ID()] {
-		t.Errorf("voters %v", got)
+		t.Errorf("unexpected voters: %v", got)
 	}
-	// Asked again, nothing changes.
-	if _, err := view.AddPeer(ctx, &operatorv1.AddPeerRequest{Address: fresh.Address, Replaces: id}); err != nil {
-		t.Errorf("again: %v", err)
+	// AddPeer is idempotent.
+	if _, err := admin.AddPeer(ctx, &operatorv1.AddPeerRequest{Address: fresh.Address, Replaces: id}); err != nil {
+		t.Errorf("second AddPeer(): %v", err)
 	}
 	if n := stop(); n == 0 {
-		t.Error("nothing was written")
+		t.Error("no write was acknowledged")
 	}
-	c.SameDigests()
+	c.CheckDigests()
 }
 
-func TestChangesThatWouldLoseTheMajorityAreRefused(t *testing.T) {
+func TestRemovePeerProtectsQuorum(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	followers := c.Followers()
-	view := c.Leader().Server.Members()
+	admin := c.Leader().Server.Members()
 	dead := followers[0].Server.ID()
 	c.Stop(followers[0])
-	if _, err := view.RemovePeer(ctx, followers[1].Name, false); errs.Reason(err) != "QUORUM_AT_RISK" {
-		t.Errorf("remove one of the last two: %v", err)
+	if _, err := admin.RemovePeer(ctx, followers[1].Name, false); errs.Reason(err) != "QUORUM_AT_RISK" {
+		t.Errorf("RemovePeer(live follower) = %v, want QUORUM_AT_RISK", err)
 	}
-	if _, err := view.RemovePeer(ctx, dead, false); err != nil {
-		t.Errorf("remove the dead one: %v", err)
+	if _, err := admin.RemovePeer(ctx, dead, false); err != nil {
+		t.Errorf("RemovePeer(dead follower): %v", err)
 	}
-	if _, err := view.RemovePeer(ctx, "nobody", false); errs.Reason(err) != "SERVER_NOT_FOUND" {
-		t.Errorf("remove nobody: %v", err)
+	if _, err := admin.RemovePeer(ctx, "unknown", false); errs.Reason(err) != "SERVER_NOT_FOUND" {
+		t.Errorf("RemovePeer(unknown) = %v, want SERVER_NOT_FOUND", err)
 	}
 }
 
-// TestServerWithoutItsStateIsRefusedUnderItsId: its log is gone while its id
-// says that it had one.
-func TestServerWithoutItsStateIsRefusedUnderItsId(t *testing.T) {
+// The server ID file shows that the missing log once existed.
+func TestStartRejectsMissingLog(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	m := c.Followers()[0]
 	c.Stop(m)
 	if err := os.RemoveAll(filepath.Join(m.DataDir, "raft")); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.TryRestart(m); !errors.Is(err, replica.ErrForeignData) {
-		t.Errorf("started: %v", err)
+	if err := c.RestartError(m); !errors.Is(err, replica.ErrForeignData) {
+		t.Errorf("Start() = %v, want ErrForeignData", err)
 	}
 }
 
-// TestServerThatMembersKnowWithStateIsRefusedWithout: its directory says that it
-// has never had state, the members know better.
-func TestServerThatMembersKnowWithStateIsRefusedWithout(t *testing.T) {
+// The data directory looks new, but the other members know that this ID had state.
+func TestPeersDetectLostState(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	m := c.Followers()[0]
 	id := m.Server.ID()
-	wait.Until(t, "the members have its row", func() bool {
+	wait.Until(t, "server is registered", func() bool {
 		_, ok := c.Leader().Server.Root().Server(id)
 		return ok
 	})
 	c.Stop(m)
-	// As after a restore of the files of its very first moment.
+	// Simulate restoring a backup taken before bootstrap.
 	if err := os.RemoveAll(m.DataDir); err != nil {
 		t.Fatal(err)
 	}
@@ -199,35 +198,35 @@ func TestServerThatMembersKnowWithStateIsRefusedWithout(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Restart(m)
-	ctx, cancel := context.WithTimeout(testContext(t), clustertest.Wait)
+	ctx, cancel := context.WithTimeout(testContext(t), clustertest.Timeout)
 	defer cancel()
 	if err := m.Server.Run(ctx); errs.Reason(err) != "STATE_LOST" {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("Run() = %v, want STATE_LOST", err)
 	}
 	m.Server = nil
 }
 
-func TestDirectoryOfAnotherClusterIsRefused(t *testing.T) {
+func TestStartRejectsForeignDataDir(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	m := c.Servers[0]
 	c.Stop(m)
 	if err := os.WriteFile(filepath.Join(m.DataDir, "cluster-name"), []byte("other\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.TryRestart(m); !errors.Is(err, replica.ErrForeignData) || !strings.Contains(err.Error(), `cluster "other"`) {
-		t.Errorf("started: %v", err)
+	if err := c.RestartError(m); !errors.Is(err, replica.ErrForeignData) || !strings.Contains(err.Error(), `cluster "other"`) {
+		t.Errorf("Start() = %v, want ErrForeignData", err)
 	}
 }
 
-// TestAServerThatIsNoMemberSaysSoAtOnce: who asks it first goes on to the next
-// one, and does not wait for a leader that will not come.
-func TestAServerThatIsNoMemberSaysSoAtOnce(t *testing.T) {
+// A non-member rejects requests immediately, so clients try the next server instead
+// of waiting for a leader.
+func TestNonMemberFailsFast(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	joined := c.Join("server-4")
 	op := operatorsOf(c, []*clustertest.Member{joined})[0]
-	wait.Until(t, "it knows that it is no member", func() bool {
-		// Less than a call is held for.
+	wait.Until(t, "server returns NOT_A_MEMBER", func() bool {
+		// Shorter than the time a write waits for a leader.
 		wctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
 		_, err := op.PutConfig(wctx, &operatorv1.PutConfigRequest{Key: "k"})
@@ -248,7 +247,7 @@ func TestAServerThatIsNoMemberSaysSoAtOnce(t *testing.T) {
 	if _, err := operatorsvc.NewOperatorClient(pool).AddPeer(ctx, &operatorv1.AddPeerRequest{Address: joined.Address}); err != nil {
 		t.Fatal(err)
 	}
-	wait.Until(t, "it serves", func() bool {
+	wait.Until(t, "new server accepts writes", func() bool {
 		_, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k"})
 		return err == nil
 	})

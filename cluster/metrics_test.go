@@ -16,28 +16,27 @@ import (
 	"trivet/test/wait"
 )
 
-// TestEveryMetricIsInTheCatalogue: what dashboards and alerts are made from is
-// written down, and nothing is that does not exist.
-func TestEveryMetricIsInTheCatalogue(t *testing.T) {
-	f := newFleet(t, 3, func(c *cluster.Config) { c.Admin = "127.0.0.1:0" })
-	// Some series come with the first thing that they count.
+// docs/metrics.md must list exactly the metrics that servers export.
+func TestMetricsAreDocumented(t *testing.T) {
+	f := newFixture(t, 3, func(c *cluster.Config) { c.Admin = "127.0.0.1:0" })
+	// Some series appear only after their first event.
 	viewer := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleViewer, "vera"))
 	if _, err := viewer.PutConfig(f.ctx, &operatorv1.PutConfigRequest{Key: "k"}); errs.Code(err) != codes.PermissionDenied {
-		t.Fatalf("a viewer writes: %v", err)
+		t.Fatalf("viewer PutConfig() = %v, want PermissionDenied", err)
 	}
 	_, err := operators(f.Cluster)[1].PutConfig(f.ctx, &operatorv1.PutConfigRequest{Key: "k"})
 	must(t, err)
 	f.arriveClient(f.manager(2, pki.RoleClient, "alice"), "alice")
 	documented, err := metricdoc.Documented("../docs/metrics.md", metricdoc.Servers)
 	must(t, err)
-	// What the servers measure of each other comes with their next hellos.
+	// Peer measurements appear after the next Hello.
 	var differences []string
 	defer func() {
 		for _, d := range differences {
 			t.Error(d)
 		}
 	}()
-	wait.Until(t, "the servers expose what the catalogue lists", func() bool {
+	wait.Until(t, "exported metrics match the documentation", func() bool {
 		var bodies []io.Reader
 		for _, m := range f.Servers {
 			_, body := get(t, "http://"+m.Server.AdminAddress()+"/metrics")

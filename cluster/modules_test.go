@@ -26,12 +26,12 @@ import (
 )
 
 // bundles is the module service of a server, for somebody.
-func (f *fleet) bundles(at *clustertest.Member, role pki.Role, name string) modulesvc.ModulesClient {
+func (f *fixture) bundles(at *clustertest.Member, role pki.Role, name string) modulesvc.ModulesClient {
 	return modulesvc.NewModulesClient(f.Conn(at, role, name))
 }
 
 // push sends a version of a module to a server.
-func (f *fleet) push(at *clustertest.Member, version string) (*modulev1.PushResponse, []byte) {
+func (f *fixture) push(at *clustertest.Member, version string) (*modulev1.PushResponse, []byte) {
 	f.t.Helper()
 	b, err := modules.Bundle("exec-snoop")
 	must(f.t, err)
@@ -48,7 +48,7 @@ func (f *fleet) push(at *clustertest.Member, version string) (*modulev1.PushResp
 }
 
 // deployer opens an agent's stream.
-func (f *fleet) deployer(at *clustertest.Member, node string) deployersvc.ModuleDeployer_DeployModuleClient {
+func (f *fixture) deployer(at *clustertest.Member, node string) deployersvc.ModuleDeployer_DeployModuleClient {
 	f.t.Helper()
 	stream, err := deployersvc.NewModuleDeployerClient(f.Conn(at, pki.RoleNode, node)).DeployModule(f.ctx)
 	must(f.t, err)
@@ -75,7 +75,7 @@ func say(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient, state de
 
 // waitForInstance waits until the only instance has the given node, state and
 // message. The empty string waits until no instance is left.
-func (f *fleet) waitForInstance(want string) {
+func (f *fixture) waitForInstance(want string) {
 	f.t.Helper()
 	f.waitForModule("instance is "+want, func(m *modulev1.Module) bool {
 		got := ""
@@ -86,7 +86,7 @@ func (f *fleet) waitForInstance(want string) {
 	})
 }
 
-func (f *fleet) waitForModule(desc string, cond func(*modulev1.Module) bool) {
+func (f *fixture) waitForModule(desc string, cond func(*modulev1.Module) bool) {
 	f.t.Helper()
 	api := f.bundles(f.Servers[0], pki.RoleViewer, "eve")
 	wait.For(f.t, wait.Timeout, desc, func() error {
@@ -100,7 +100,7 @@ func (f *fleet) waitForModule(desc string, cond func(*modulev1.Module) bool) {
 
 // TestModulesGetToNodes: pushed to one server, deployed by another, run by an agent of a third.
 func TestModulesGetToNodes(t *testing.T) {
-	f := newFleet(t, 3)
+	f := newFixture(t, 3)
 	_, _, err := f.sync(f.Servers[2], "node-1", hello("node-1", nil))
 	must(t, err)
 	first, raw := f.push(f.Servers[0], "1.0.0")
@@ -154,12 +154,12 @@ func TestModulesGetToNodes(t *testing.T) {
 	f.waitForInstance("node-1 STOPPING")
 	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // that it does not
 	f.waitForInstance("")
-	f.SameDigests()
+	f.CheckDigests()
 }
 
 // TestBundlesAreOnAMajority before a push is acknowledged, and found by servers that lack them.
 func TestBundlesAreOnAMajority(t *testing.T) {
-	f := newFleet(t, 3)
+	f := newFixture(t, 3)
 	down := f.Followers()[0]
 	up := f.Leader()
 	f.Stop(down)
@@ -199,7 +199,7 @@ func TestOnlySignedBundlesAreTaken(t *testing.T) {
 	must(t, err)
 	pub, err := modbundle.ParsePublicKey(public)
 	must(t, err)
-	f := newFleet(t, 1, func(c *cluster.Config) { c.Trust = modbundle.Trust{Keys: []ed25519.PublicKey{pub}} })
+	f := newFixture(t, 1, func(c *cluster.Config) { c.Trust = modbundle.Trust{Keys: []ed25519.PublicKey{pub}} })
 	b, err := modules.Bundle("exec-snoop")
 	must(t, err)
 	raw, err := b.Pack()

@@ -22,28 +22,27 @@ import (
 	"trivet/test/wait"
 )
 
-// sync opens a node's stream to a server with a hello and returns the stream
-// and the first orders, or how it ended.
-func (f *fleet) sync(at *clustertest.Member, name string, report *nodev1.NodeReport) (nodesvc.NodeControl_SyncClient, *nodev1.DesiredState, error) {
+// sync opens a node stream, sends report and returns the first response.
+func (f *fixture) sync(at *clustertest.Member, name string, report *nodev1.NodeReport) (nodesvc.NodeControl_SyncClient, *nodev1.DesiredState, error) {
 	f.t.Helper()
 	stream, err := nodesvc.NewNodeControlClient(f.Conn(at, pki.RoleNode, name)).Sync(f.ctx)
 	must(f.t, err)
 	must(f.t, stream.Send(report))
-	orders, err := stream.Recv()
-	return stream, orders, err
+	desired, err := stream.Recv()
+	return stream, desired, err
 }
 
 func hello(name string, highest *nodev1.Fence) *nodev1.NodeReport {
 	return &nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: name, BootId: "boot", Version: "v1", StealBackend: "proxy", Highest: highest, Modules: true, Debug: true}}
 }
 
-func TestOrdersFollowWhatIsWanted(t *testing.T) {
-	f := newFleet(t, 3)
-	// A second stream of the same node, on another server than the first.
+func TestNodeDesiredState(t *testing.T) {
+	f := newFixture(t, 3)
+	// Open a second stream for the same node on another server.
 	stream, first, err := f.sync(f.Servers[1], "node-1", hello("node-1", nil))
 	must(t, err)
 	if len(first.GetAgents()) != 0 {
-		t.Errorf("agents are wanted before anybody asked: %v", first.GetAgents())
+		t.Errorf("initial desired agents = %v, want none", first.GetAgents())
 	}
 	if fence := first.GetFence(); fence.GetClusterId() != "test" || fence.GetTerm() == 0 || fence.GetRevision() == 0 {
 		t.Errorf("fence %v", fence)
@@ -54,7 +53,7 @@ func TestOrdersFollowWhatIsWanted(t *testing.T) {
 	go func() {
 		snap, err := alice.EnsureAgent(f.ctx, &manager.EnsureAgentRequest{Session: sess, Name: "echo", Namespace: "default"})
 		if err == nil && len(snap.GetAgents()) != 1 {
-			t.Errorf("EnsureAgent answered with %v", snap.GetAgents())
+			t.Errorf("EnsureAgent() = %v, want one agent", snap.GetAgents())
 		}
 		ensured <- err
 	}()
@@ -62,42 +61,42 @@ func TestOrdersFollowWhatIsWanted(t *testing.T) {
 	must(t, err)
 	want := []*nodev1.AgentAssignment{{Namespace: "default", Workload: "echo", PodUid: podUID}}
 	if d := cmp.Diff(want, next.GetAgents(), protocmp.Transform()); d != "" {
-		t.Errorf("wanted agents (-want +got):\n%s", d)
+		t.Errorf("desired agents (-want +got):\n%s", d)
 	}
 	if next.GetFence().GetRevision() <= first.GetFence().GetRevision() {
-		t.Errorf("the fence went from %v to %v", first.GetFence(), next.GetFence())
+		t.Errorf("fence did not advance: %v, then %v", first.GetFence(), next.GetFence())
 	}
 	f.arriveAgent(f.manager(0, pki.RoleNode, "node-1"))
 	must(t, <-ensured)
 
-	// A node that has seen that is served by any other server, never with less.
+	// No server sends a state older than the node's fence.
 	for _, at := range f.Servers {
-		s, orders, err := f.sync(at, "node-1", hello("node-1", next.GetFence()))
+		s, desired, err := f.sync(at, "node-1", hello("node-1", next.GetFence()))
 		must(t, err)
-		if orders.GetFence().GetRevision() < next.GetFence().GetRevision() || len(orders.GetAgents()) != 1 {
-			t.Errorf("%s gives older orders: %v", at.Name, orders)
+		if desired.GetFence().GetRevision() < next.GetFence().GetRevision() || len(desired.GetAgents()) != 1 {
+			t.Errorf("%s sent stale desired state: %v", at.Name, desired)
 		}
 		must(t, s.CloseSend())
 	}
-	// So is one that has seen less, after a restart of its own.
+	// A node with an older fence gets the current state.
 	older := proto.CloneOf(first.GetFence())
-	_, orders, err := f.sync(f.Servers[0], "node-1", hello("node-1", older))
+	_, desired, err := f.sync(f.Servers[0], "node-1", hello("node-1", older))
 	must(t, err)
-	if len(orders.GetAgents()) != 1 {
-		t.Errorf("orders %v", orders)
+	if len(desired.GetAgents()) != 1 {
+		t.Errorf("desired state = %v, want one agent", desired)
 	}
-	// A report that drops the workload takes the wish back.
+	// Removing the workload removes its agent.
 	must(t, stream.Send(&nodev1.NodeReport{Workloads: new(nodev1.Workloads)}))
 	next, err = stream.Recv()
 	must(t, err)
 	if len(next.GetAgents()) != 0 {
-		t.Errorf("agents are wanted of a workload that is gone: %v", next.GetAgents())
+		t.Errorf("desired agents after removal = %v, want none", next.GetAgents())
 	}
-	f.SameDigests()
+	f.CheckDigests()
 }
 
-func TestNodesThatAreTurnedAway(t *testing.T) {
-	f := newFleet(t, 1)
+func TestNodeSyncErrors(t *testing.T) {
+	f := newFixture(t, 1)
 	_, first, err := f.sync(f.Servers[0], "node-2", hello("node-2", nil))
 	must(t, err)
 	fence := func(change func(*nodev1.Fence)) *nodev1.Fence {
@@ -115,9 +114,9 @@ func TestNodesThatAreTurnedAway(t *testing.T) {
 		reason string
 	}{
 		"no hello":        {new(nodev1.NodeReport), codes.InvalidArgument, "MISSING_FIELD"},
-		"another's name":  {hello("node-1", nil), codes.PermissionDenied, "NOT_YOUR_NAME"},
+		"wrong name":      {hello("node-1", nil), codes.PermissionDenied, "NOT_YOUR_NAME"},
 		"foreign cluster": {hello("node-2", fence(func(x *nodev1.Fence) { x.ClusterId = "other" })), codes.FailedPrecondition, "FOREIGN_CLUSTER"},
-		"from the future": {hello("node-2", fence(func(x *nodev1.Fence) { x.Revision += 1000 })), codes.FailedPrecondition, "REVISION_AHEAD"},
+		"future revision": {hello("node-2", fence(func(x *nodev1.Fence) { x.Revision += 1000 })), codes.FailedPrecondition, "REVISION_AHEAD"},
 		"too many pods": {&nodev1.NodeReport{
 			Hello:     hello("node-2", nil).GetHello(),
 			Workloads: &nodev1.Workloads{Workloads: []*nodev1.Workload{{Namespace: "n", Name: "w", Pods: many}}},
@@ -125,19 +124,19 @@ func TestNodesThatAreTurnedAway(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			begin := time.Now()
-			_, orders, err := f.sync(f.Servers[0], "node-2", c.report)
+			_, desired, err := f.sync(f.Servers[0], "node-2", c.report)
 			if errs.Code(err) != c.code || errs.Reason(err) != c.reason {
-				t.Errorf("got %v, %v (%s %s), want %s %s", orders, err, errs.Code(err), errs.Reason(err), c.code, c.reason)
+				t.Errorf("got %v, %v (%s %s), want %s %s", desired, err, errs.Code(err), errs.Reason(err), c.code, c.reason)
 			}
 			if took := time.Since(begin); took > 8*time.Second {
-				t.Errorf("it took %s to say so", took)
+				t.Errorf("rejection took %s", took)
 			}
 		})
 	}
 }
 
-func TestNodesAreShownAsConnectedWhileTheyAre(t *testing.T) {
-	f := newFleet(t, 3)
+func TestNodeConnectionStatus(t *testing.T) {
+	f := newFixture(t, 3)
 	op := operatorsvc.NewOperatorClient(f.Conn(f.Servers[2], pki.RoleOperator, "op"))
 	connected := func(name string) bool {
 		list, err := op.ListNodes(f.ctx, new(operatorv1.ListNodesRequest))
@@ -153,20 +152,19 @@ func TestNodesAreShownAsConnectedWhileTheyAre(t *testing.T) {
 	must(t, err)
 	wait.Until(t, "node-2 is connected", func() bool { return connected("node-2") })
 	must(t, stream.CloseSend())
-	wait.Until(t, "node-2 is not connected any more", func() bool { return !connected("node-2") })
+	wait.Until(t, "node-2 is disconnected", func() bool { return !connected("node-2") })
 	if !connected("node-1") {
-		t.Error("node-1 went with it")
+		t.Error("node-1 is reported as disconnected")
 	}
 }
 
-// TestUninstallAgents: the node is told that no agent is wanted any more.
 func TestUninstallAgents(t *testing.T) {
-	f := newFleet(t, 3)
+	f := newFixture(t, 3)
 	alice := f.manager(2, pki.RoleOperator, "root")
 	sess := f.arriveClient(alice, "root")
 	wanted := func(n int) {
 		t.Helper()
-		for o := range f.orders {
+		for o := range f.desired {
 			if len(o.GetAgents()) == n {
 				return
 			}
@@ -184,15 +182,15 @@ func TestUninstallAgents(t *testing.T) {
 	must(t, <-ensured)
 	_, err = alice.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: sess, Agents: []string{"echo", "nope"}})
 	if status.Code(err) != codes.NotFound || !strings.Contains(status.Convert(err).Message(), "Workload nope.default not found") {
-		t.Errorf("with a workload that is not there: %v", err)
+		t.Errorf("UninstallAgents(unknown workload) = %v, want NotFound", err)
 	}
 	_, err = alice.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: sess, Agents: []string{"echo"}})
 	must(t, err)
 	wanted(0)
 	_, err = alice.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: sess})
 	must(t, err)
-	_, err = alice.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: &manager.SessionInfo{SessionId: "nobody"}})
+	_, err = alice.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: &manager.SessionInfo{SessionId: "unknown"}})
 	if status.Code(err) != codes.NotFound {
-		t.Errorf("of an unknown session: %v", err)
+		t.Errorf("UninstallAgents(unknown session) = %v, want NotFound", err)
 	}
 }

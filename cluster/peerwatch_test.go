@@ -19,7 +19,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// receiver is the reading end of a watch.
+// receiver is the client side of a server stream.
 type receiver[M any] interface{ Recv() (*M, error) }
 
 func receive[M any](t *testing.T, w receiver[M], err error) *M {
@@ -30,19 +30,18 @@ func receive[M any](t *testing.T, w receiver[M], err error) *M {
 	return m
 }
 
-// TestDeltaWatches: each starts with all there is, and goes on with what
-// changes, on any server.
+// Each delta watch sends the full state and then only changes, on any server.
 func TestDeltaWatches(t *testing.T) {
-	f := newFleet(t, 3)
+	f := newFixture(t, 3)
 	alice, node := f.manager(1, pki.RoleClient, "alice"), f.manager(2, pki.RoleNode, "node-1")
 	sess := f.arriveClient(alice, "alice")
 	agents, err := alice.WatchAgentsDelta(f.ctx, sess)
 	if d := receive(t, agents, err); len(d.GetUpserts())+len(d.GetRemovals()) != 0 {
-		t.Errorf("agents at first: %v", d)
+		t.Errorf("initial agents = %v, want none", d)
 	}
 	pods, err := alice.WatchAgentPodsDelta(f.ctx, sess)
 	if d := receive(t, pods, err); len(d.GetUpserts())+len(d.GetRemovals()) != 0 {
-		t.Errorf("pods at first: %v", d)
+		t.Errorf("initial pods = %v, want none", d)
 	}
 	elsewhere, err := alice.WatchAgentPodsInNamespacesDelta(f.ctx, &manager.AgentsRequest{Session: sess, Namespaces: []string{"other"}})
 	receive(t, elsewhere, err)
@@ -50,14 +49,14 @@ func TestDeltaWatches(t *testing.T) {
 	receive(t, here, err)
 	mine, err := alice.WatchInterceptsDelta(f.ctx, sess)
 	if d := receive(t, mine, err); len(d.GetUpserts())+len(d.GetRemovals()) != 0 {
-		t.Errorf("intercepts at first: %v", d)
+		t.Errorf("initial intercepts = %v, want none", d)
 	}
 	workloads, err := alice.WatchWorkloads(f.ctx, &manager.WorkloadEventsRequest{SessionInfo: sess})
 	want := []*manager.WorkloadEvent{{Type: manager.WorkloadEvent_ADDED_UNSPECIFIED, Workload: &manager.WorkloadInfo{
 		Kind: manager.WorkloadInfo_DEPLOYMENT, Name: "echo", Namespace: "default", State: manager.WorkloadInfo_AVAILABLE, DesiredReplicas: 1, ReadyReplicas: 1,
 	}}}
 	if diff := cmp.Diff(want, receive(t, workloads, err).GetEvents(), protocmp.Transform()); diff != "" {
-		t.Errorf("workloads at first (-want +got):\n%s", diff)
+		t.Errorf("initial workloads (-want +got):\n%s", diff)
 	}
 	want[0].Type = manager.WorkloadEvent_MODIFIED
 
@@ -81,18 +80,18 @@ func TestDeltaWatches(t *testing.T) {
 	created, err := alice.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec("one")})
 	must(t, err)
 	if got := receive(t, mine, nil).GetUpserts()[created.GetId()]; got.GetDisposition() != manager.InterceptDispositionType_WAITING {
-		t.Errorf("the new intercept is %v", got)
+		t.Errorf("new intercept = %v, want WAITING", got)
 	}
 	if got := receive(t, pods, nil).GetUpserts()[id]; !got.GetIntercepted() {
-		t.Errorf("the pod of an intercepted workload is %v", got)
+		t.Errorf("pod = %v, want intercepted", got)
 	}
 	_, err = node.ReviewIntercept(f.ctx, &manager.ReviewInterceptRequest{
 		Session: agent, Id: created.GetId(), Disposition: manager.InterceptDispositionType_ACTIVE, PodIp: "10.0.0.5",
-		Environment: map[string]string{"COLOUR": "blue"},
+		Environment: map[string]string{"COLOR": "blue"},
 	})
 	must(t, err)
 	if got := receive(t, mine, nil).GetUpserts()[created.GetId()]; got.GetDisposition() != manager.InterceptDispositionType_ACTIVE {
-		t.Errorf("the approved intercept is %v", got)
+		t.Errorf("reviewed intercept = %v, want ACTIVE", got)
 	}
 	want[0].Workload.AgentState = manager.WorkloadInfo_INTERCEPTED
 	want[0].Workload.InterceptClients = []*manager.WorkloadInfo_Intercept{{Client: "alice"}}
@@ -103,7 +102,7 @@ func TestDeltaWatches(t *testing.T) {
 	_, err = alice.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: "one"})
 	must(t, err)
 	if got := receive(t, mine, nil); fmt.Sprint(got.GetRemovals()) != fmt.Sprint([]string{created.GetId()}) || len(got.GetUpserts()) > 0 {
-		t.Errorf("after the removal: %v", got)
+		t.Errorf("delta = %v, want only the removal", got)
 	}
 	if got := receive(t, pods, nil).GetUpserts()[id]; got.GetIntercepted() {
 		t.Error("the pod is still intercepted")
@@ -112,24 +111,23 @@ func TestDeltaWatches(t *testing.T) {
 	_, err = node.Depart(f.ctx, agent)
 	must(t, err)
 	if got := receive(t, agents, nil).GetRemovals(); fmt.Sprint(got) != fmt.Sprint([]string{id}) {
-		t.Errorf("agents that left: %v", got)
+		t.Errorf("removed agents = %v, want the departed one", got)
 	}
 	if got := receive(t, pods, nil).GetRemovals(); fmt.Sprint(got) != fmt.Sprint([]string{id}) {
-		t.Errorf("pods that left: %v", got)
+		t.Errorf("removed pods = %v, want the departed one", got)
 	}
 	_, err = alice.Depart(f.ctx, sess)
 	must(t, err)
-	// A watch of another namespace has had nothing to say.
 	if m, err := elsewhere.Recv(); err == nil {
-		t.Errorf("another namespace: %v", m)
+		t.Errorf("watch of another namespace received %v", m)
 	}
-	f.SameDigests()
+	f.CheckDigests()
 }
 
-// TestWhatOperatorsWriteForPeers: clients are told what the configuration says,
-// and a variable that it excludes leaves no pod.
-func TestWhatOperatorsWriteForPeers(t *testing.T) {
-	f := newFleet(t, 3)
+// Clients receive the operator's settings, and excluded variables are removed from
+// intercept environments.
+func TestPeerSettings(t *testing.T) {
+	f := newFixture(t, 3)
 	op := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleOperator, "olga"))
 	alice, node := f.manager(1, pki.RoleClient, "alice"), f.manager(2, pki.RoleNode, "node-1")
 	sess := f.arriveClient(alice, "alice")
@@ -150,10 +148,10 @@ func TestWhatOperatorsWriteForPeers(t *testing.T) {
 	must(t, err)
 	if len(next.GetServiceCidrs()) != 1 || string(next.GetServiceCidrs()[0]) != string(raw) || next.GetServiceSubnet().GetMask() != 12 ||
 		next.GetClusterDomain() != "corp." || len(next.GetRouting().GetNeverProxySubnets()) != 1 {
-		t.Errorf("after the change: %v", next)
+		t.Errorf("cluster info does not reflect the update: %v", next)
 	}
 	if err := put(settings.KeyClusterInfo, "serviceSubnets: [10.96.0.1/12]"); errs.Code(err) != codes.InvalidArgument {
-		t.Errorf("a description that cannot be read: %v", err)
+		t.Errorf("PutConfig(invalid subnet) = %v, want InvalidArgument", err)
 	}
 	must(t, put(settings.KeyClientConfig, "timeouts: {intercept: 30s}\n"))
 	if c, err := alice.GetClientConfig(f.ctx, new(emptypb.Empty)); err != nil || string(c.GetConfigYaml()) != "timeouts: {intercept: 30s}\n" {
@@ -166,12 +164,12 @@ func TestWhatOperatorsWriteForPeers(t *testing.T) {
 	must(t, err)
 	_, err = node.ReviewIntercept(f.ctx, &manager.ReviewInterceptRequest{
 		Session: agent, Id: created.GetId(), Disposition: manager.InterceptDispositionType_ACTIVE, PodIp: "10.0.0.5",
-		Environment: map[string]string{"COLOUR": "blue", "PASSWORD": "x"},
+		Environment: map[string]string{"COLOR": "blue", "PASSWORD": "x"},
 	})
 	must(t, err)
 	got, err := alice.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: sess, Name: "one"})
 	must(t, err)
-	if diff := cmp.Diff(map[string]string{"COLOUR": "blue"}, got.GetEnvironment()); diff != "" {
+	if diff := cmp.Diff(map[string]string{"COLOR": "blue"}, got.GetEnvironment()); diff != "" {
 		t.Errorf("the environment (-want +got):\n%s", diff)
 	}
 
@@ -183,6 +181,6 @@ func TestWhatOperatorsWriteForPeers(t *testing.T) {
 		}
 	}
 	if _, err := alice.GetAgentConfig(f.ctx, &manager.AgentConfigRequest{Session: sess, Name: "nope"}); errs.Code(err) != codes.NotFound {
-		t.Errorf("of an unknown workload: %v", err)
+		t.Errorf("GetAgentConfig(unknown) = %v, want NotFound", err)
 	}
 }

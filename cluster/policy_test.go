@@ -13,42 +13,42 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-func TestPolicyDecidesAboutInterceptsAndTheirDryRun(t *testing.T) {
-	f := newFleet(t, 3)
+func TestInterceptPolicy(t *testing.T) {
+	f := newFixture(t, 3)
 	ops := operators(f.Cluster)
 	f.arriveAgent(f.manager(0, pki.RoleNode, "node-1"))
 	alice, bob := f.manager(1, pki.RoleClient, "alice"), f.manager(2, pki.RoleClient, "bob")
-	alices, bobs := f.arriveClient(alice, "alice"), f.arriveClient(bob, "bob")
+	aliceSession, bobSession := f.arriveClient(alice, "alice"), f.arriveClient(bob, "bob")
 	put, err := ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
 		Name: "alice-only", Identities: []string{"spiffe://test/client/alice"}, Namespaces: []string{"default"}, AllowSteal: true,
-		// Not the caller's to say.
+		// Output only, so the server must ignore it.
 		ModifyRevision: 1 << 40,
 	}})
 	must(t, err)
 
-	req := &manager.CreateInterceptRequest{Session: bobs, InterceptSpec: spec("bobs")}
+	req := &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: spec("bobs")}
 	if p, err := bob.PrepareIntercept(f.ctx, req); err != nil || !strings.Contains(p.GetError(), "no policy allows intercepts of default/echo") ||
 		!strings.Contains(p.GetError(), "ask an operator") {
-		t.Errorf("the dry run of who matches no policy: %v, %v", p, err)
+		t.Errorf("PrepareIntercept() without a matching policy = %v, %v, want a denial", p, err)
 	}
 	if _, err := bob.CreateIntercept(f.ctx, req); errs.Reason(err) != fsm.ReasonPolicyNoMatch || errs.Code(err) != codes.PermissionDenied {
-		t.Errorf("an intercept of who matches no policy: %v", err)
+		t.Errorf("CreateIntercept() without a matching policy = %v, want a denial", err)
 	}
 	replacing := spec("alices")
 	replacing.Replace = true
-	req = &manager.CreateInterceptRequest{Session: alices, InterceptSpec: replacing}
+	req = &manager.CreateInterceptRequest{Session: aliceSession, InterceptSpec: replacing}
 	if p, err := alice.PrepareIntercept(f.ctx, req); err != nil || !strings.Contains(p.GetError(), `policy "alice-only" does not allow replacing`) {
-		t.Errorf("the dry run of what the policy does not allow: %v, %v", p, err)
+		t.Errorf("PrepareIntercept(replace) = %v, %v, want a denial", p, err)
 	}
 	if _, err := alice.CreateIntercept(f.ctx, req); errs.Reason(err) != fsm.ReasonPolicyDenied {
-		t.Errorf("an intercept that the policy does not allow: %v", err)
+		t.Errorf("CreateIntercept(replace) = %v, want a denial", err)
 	}
 	req.InterceptSpec = spec("alices")
 	if p, err := alice.PrepareIntercept(f.ctx, req); err != nil || p.GetError() != "" {
-		t.Errorf("the dry run of what is allowed: %v, %v", p, err)
+		t.Errorf("PrepareIntercept() = %v, %v, want success", p, err)
 	}
 	if _, err := alice.CreateIntercept(f.ctx, req); err != nil {
-		t.Errorf("an intercept that is allowed: %v", err)
+		t.Errorf("CreateIntercept(): %v", err)
 	}
 
 	list, err := ops[1].ListPolicies(f.ctx, &operatorv1.ListPoliciesRequest{})
@@ -60,30 +60,30 @@ func TestPolicyDecidesAboutInterceptsAndTheirDryRun(t *testing.T) {
 	if _, err := ops[2].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{
 		Policy: &operatorv1.Policy{Name: "alice-only"}, IfModifyRevision: &old,
 	}); errs.Code(err) != codes.FailedPrecondition && errs.Code(err) != codes.Aborted {
-		t.Errorf("a policy that somebody changed meanwhile: %v", err)
+		t.Errorf("PutPolicy() with a stale revision = %v, want a conflict", err)
 	}
 	for name, c := range map[string]struct {
 		err    error
 		code   codes.Code
 		reason string
 	}{
-		"a policy without a name": {second(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{})), codes.InvalidArgument, "MISSING_FIELD"},
-		"a malformed pattern": {second(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
+		"a policy without a name": {errOf(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{})), codes.InvalidArgument, "MISSING_FIELD"},
+		"a malformed pattern": {errOf(ops[0].PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
 			Name: "bad", Workloads: []string{"[a"},
 		}})), codes.InvalidArgument, ""},
-		"deleting without a name":     {second(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{})), codes.InvalidArgument, "MISSING_FIELD"},
-		"deleting one that is not":    {second(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{Name: "x"})), codes.NotFound, fsm.ReasonPolicyNotFound},
-		"deleting the one that there": {second(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{Name: "alice-only"})), codes.OK, ""},
+		"deleting without a name":     {errOf(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{})), codes.InvalidArgument, "MISSING_FIELD"},
+		"deleting an unknown policy":  {errOf(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{Name: "x"})), codes.NotFound, fsm.ReasonPolicyNotFound},
+		"deleting an existing policy": {errOf(ops[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{Name: "alice-only"})), codes.OK, ""},
 	} {
 		if errs.Code(c.err) != c.code || c.reason != "" && errs.Reason(c.err) != c.reason {
 			t.Errorf("%s: %v", name, c.err)
 		}
 	}
-	// Without any policy everything is allowed, up to the conflict with alice's.
-	if p, err := bob.PrepareIntercept(f.ctx, &manager.CreateInterceptRequest{Session: bobs, InterceptSpec: spec("bobs")}); err != nil ||
+	// With no policies, only the conflict with alice's intercept remains.
+	if p, err := bob.PrepareIntercept(f.ctx, &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: spec("bobs")}); err != nil ||
 		!strings.Contains(p.GetError(), "conflict") {
-		t.Errorf("the dry run without policies: %v, %v", p, err)
+		t.Errorf("PrepareIntercept() without policies = %v, %v, want a conflict", p, err)
 	}
 }
 
-func second[R any](_ R, err error) error { return err }
+func errOf[R any](_ R, err error) error { return err }

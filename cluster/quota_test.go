@@ -15,12 +15,12 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-func TestWatchesBeyondTheLimitAreRefusedWithAReason(t *testing.T) {
+func TestPerIdentityQuotas(t *testing.T) {
 	c := clustertest.Start(t, 1, func(cfg *cluster.Config) { cfg.Quotas = limits.Config{Watches: 2, Connections: 3} })
 	ctx, cancel := context.WithCancel(testContext(t))
 	defer cancel()
-	watch := func(who string) error {
-		op := operatorsvc.NewOperatorClient(c.Conn(c.Servers[0], pki.RoleViewer, who))
+	watch := func(target string) error {
+		op := operatorsvc.NewOperatorClient(c.Conn(c.Servers[0], pki.RoleViewer, target))
 		stream, err := op.Watch(ctx, &operatorv1.WatchRequest{})
 		if err != nil {
 			return err
@@ -36,11 +36,11 @@ func TestWatchesBeyondTheLimitAreRefusedWithAReason(t *testing.T) {
 	if err := watch("vera"); errs.Code(err) != codes.ResourceExhausted || errs.From(err).Reason != limits.ReasonWatches {
 		t.Errorf("third watch: %v", err)
 	}
-	// Three connections of vera are open now.
+	// Each call opened a connection, so vera is now at that limit too.
 	if err := watch("vera"); errs.Code(err) != codes.ResourceExhausted {
 		t.Errorf("fourth connection: %v", err)
 	}
 	if err := watch("victor"); err != nil {
-		t.Errorf("somebody else: %v", err)
+		t.Errorf("watch by another identity: %v", err)
 	}
 }

@@ -13,8 +13,8 @@ import (
 	"trivet/test/wait"
 )
 
-// show dials the relay of a server with the n-th pass for it.
-func (f *fleet) show(at *clustertest.Member, use ticket.Use, got *carrierv1.GetRelayTicketsResponse, n int) net.Conn {
+// dialRelay connects to a server's relay and presents the nth ticket for it.
+func (f *fixture) dialRelay(at *clustertest.Member, use ticket.Use, got *carrierv1.GetRelayTicketsResponse, n int) net.Conn {
 	f.t.Helper()
 	for _, r := range got.GetRelays() {
 		if r.GetServer() != at.Server.ID() {
@@ -23,41 +23,42 @@ func (f *fleet) show(at *clustertest.Member, use ticket.Use, got *carrierv1.GetR
 		conn, err := net.Dial("tcp", r.GetAddress())
 		must(f.t, err)
 		f.t.Cleanup(func() { _ = conn.Close() })
-		must(f.t, conn.SetDeadline(time.Now().Add(clustertest.Wait)))
+		must(f.t, conn.SetDeadline(time.Now().Add(clustertest.Timeout)))
 		_, err = conn.Write(ticket.Preamble(use, r.GetTickets()[n].GetTicket()))
 		must(f.t, err)
 		return conn
 	}
-	f.t.Fatalf("no passes for %s", at.Name)
+	f.t.Fatalf("no tickets for %s", at.Name)
 	return nil
 }
 
-// TestClientsReachANodeThroughAnyServer: it waits at the second one. A client of
-// the second is joined with it there, one of the first is forwarded.
+// The node connects to the second server. Clients reach it there directly, and
+// through the first by forwarding.
 func TestClientsReachANodeThroughAnyServer(t *testing.T) {
-	f := newFleet(t, 3)
-	sess := f.intercepting("alice")
-	node, err := f.passes(f.Servers[0], pki.RoleNode, "node-1", "")
+	f := newFixture(t, 3)
+	sess := f.interceptingClient("alice")
+	node, err := f.tickets(f.Servers[0], pki.RoleNode, "node-1", "")
 	must(t, err)
 	var client *carrierv1.GetRelayTicketsResponse
-	wait.Until(t, "the client has passes", func() bool {
-		client, err = f.passes(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())
+	wait.Until(t, "client has relay tickets", func() bool {
+		client, err = f.tickets(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())
 		must(t, err)
 		return len(client.GetNodes()) > 0
 	})
 	used := 0
 	for i, at := range []*clustertest.Member{f.Servers[0], f.Servers[1]} {
-		waits := f.show(f.Servers[1], ticket.Offer, node, i)
+		nodeConn := f.dialRelay(f.Servers[1], ticket.Offer, node, i)
 		answer := make([]byte, 1)
 		var conn net.Conn
-		// That the node waits has to get around first; every try takes a pass.
+		// The node's presence propagates asynchronously, and each attempt consumes a
+		// ticket.
 		wait.Until(t, at.Name+" finds the node", func() bool {
 			if used == len(client.GetRelays()[0].GetTickets()) {
 				used = 0
-				client, err = f.passes(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())
+				client, err = f.tickets(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())
 				must(t, err)
 			}
-			conn = f.show(at, ticket.Reach, client, used)
+			conn = f.dialRelay(at, ticket.Reach, client, used)
 			used++
 			_, err := io.ReadFull(conn, answer)
 			must(t, err)
@@ -66,9 +67,9 @@ func TestClientsReachANodeThroughAnyServer(t *testing.T) {
 		if s := ticket.Status(answer[0]); s != ticket.Joined {
 			t.Fatalf("%s: %s", at.Name, s)
 		}
-		_, err := io.ReadFull(waits, answer)
+		_, err := io.ReadFull(nodeConn, answer)
 		must(t, err)
-		for _, x := range [][2]net.Conn{{conn, waits}, {waits, conn}} {
+		for _, x := range [][2]net.Conn{{conn, nodeConn}, {nodeConn, conn}} {
 			_, err := io.WriteString(x[0], "word")
 			must(t, err)
 			word := make([]byte, 4)
@@ -77,9 +78,9 @@ func TestClientsReachANodeThroughAnyServer(t *testing.T) {
 			}
 		}
 		must(t, conn.Close())
-		if n, err := waits.Read(answer); n != 0 || err != io.EOF {
-			t.Errorf("%s: the end did not come through: %d, %v", at.Name, n, err)
+		if n, err := nodeConn.Read(answer); n != 0 || err != io.EOF {
+			t.Errorf("%s: Read() after close = %d, %v, want EOF", at.Name, n, err)
 		}
-		must(t, waits.Close())
+		must(t, nodeConn.Close())
 	}
 }

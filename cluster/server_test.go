@@ -46,11 +46,11 @@ func TestHealthAndMetrics(t *testing.T) {
 	base := "http://" + c.Servers[0].Server.AdminAddress()
 	for _, path := range []string{"/livez", "/readyz"} {
 		if code, body := get(t, base+path); code != http.StatusOK {
-			t.Errorf("%s answers %d %s", path, code, body)
+			t.Errorf("GET %s = %d %s, want 200", path, code, body)
 		}
 	}
 	if code, _ := get(t, base+"/anything"); code != http.StatusNotFound {
-		t.Errorf("another path answers %d", code)
+		t.Errorf("GET /anything = %d, want 404", code)
 	}
 	_, body := get(t, base+"/metrics")
 	for _, want := range []string{
@@ -63,8 +63,8 @@ func TestHealthAndMetrics(t *testing.T) {
 	}
 }
 
-// TestStartThatDoesNotSucceed leaves nothing behind and says why.
-func TestStartThatDoesNotSucceed(t *testing.T) {
+// A failed Start reports its cause. TestMain checks that it leaks no goroutines.
+func TestStartErrors(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -91,10 +91,10 @@ func TestStartThatDoesNotSucceed(t *testing.T) {
 			x.change(&conf)
 			_, err := cluster.Start(conf)
 			if err == nil || !strings.Contains(err.Error(), x.want) {
-				t.Fatalf("got %v, want an error that says %q", err, x.want)
+				t.Fatalf("error = %v, want it to contain %q", err, x.want)
 			}
 			if strings.Contains(err.Error(), "closed network connection") {
-				t.Errorf("%v also tells of its own clean-up", err)
+				t.Errorf("error %v includes a cleanup failure", err)
 			}
 		})
 	}
@@ -108,7 +108,7 @@ func TestConfigurationErrors(t *testing.T) {
 		Peers: []cluster.Peer{{Name: "server-1", Address: "h:1"}, {Name: "server-2", Address: "h:2"}, {Name: "server-3", Address: "h:3"}},
 	}
 	if err := good.Validate(); err != nil {
-		t.Fatalf("a good configuration: %v", err)
+		t.Fatalf("Validate(valid config): %v", err)
 	}
 	for want, change := range map[string]func(*cluster.Config){
 		"name is not set":           func(c *cluster.Config) { c.Name = "" },
@@ -121,34 +121,33 @@ func TestConfigurationErrors(t *testing.T) {
 		"1, 3 or 5 servers":         func(c *cluster.Config) { c.Peers = c.Peers[:2] },
 		"listed twice":              func(c *cluster.Config) { c.Peers = []cluster.Peer{c.Peers[0], c.Peers[0], c.Peers[1]} },
 		"does not list this server": func(c *cluster.Config) { c.Peers = []cluster.Peer{{Name: "server-2", Address: "h:2"}} },
-		"advertise says h:9":        func(c *cluster.Config) { c.Advertise = "h:9" },
+		"advertise is h:9":          func(c *cluster.Config) { c.Advertise = "h:9" },
 	} {
 		conf := good
 		change(&conf)
 		if err := conf.Validate(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want an error that says %q", err, want)
+			t.Errorf("error = %v, want it to contain %q", err, want)
 		}
 		if _, err := cluster.Start(conf); err == nil {
-			t.Errorf("a server started although %q", want)
+			t.Errorf("Start() succeeded, want error %q", want)
 		}
 	}
 }
 
-// TestServersIntroduceOnlyThemselves: what they say becomes the configuration.
-func TestServersIntroduceOnlyThemselves(t *testing.T) {
+func TestPeerRequestValidation(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	peer := peersvc.NewPeerClient(c.Conn(c.Servers[0], pki.RoleServer, "server-9"))
 	ctx := testContext(t)
 	_, err := peer.Hello(ctx, &peerv1.HelloRequest{Server: &peerv1.ServerInfo{Id: "x", Name: "server-1"}})
 	if errs.Code(err) != codes.PermissionDenied || errs.Reason(err) != "NOT_YOUR_NAME" {
-		t.Errorf("a hello in another's name: %v (%s), want NOT_YOUR_NAME", err, errs.Reason(err))
+		t.Errorf("Hello() with another server's name = %v (%s), want NOT_YOUR_NAME", err, errs.Reason(err))
 	}
 	if _, err := peer.Hello(ctx, new(peerv1.HelloRequest)); errs.Code(err) != codes.InvalidArgument {
 		t.Errorf("an empty hello: %v, want InvalidArgument", err)
 	}
 	got, err := peer.Hello(ctx, &peerv1.HelloRequest{Server: &peerv1.ServerInfo{Id: "x", Name: "server-9"}})
 	if err != nil || got.GetServer().GetName() != "server-1" || !got.GetServer().GetHasState() {
-		t.Errorf("an honest hello: %v, %v", got, err)
+		t.Errorf("Hello() = %v, %v, want server-1 with state", got, err)
 	}
 	for _, n := range []int{0, 257} {
 		if _, err := peer.Propose(ctx, &peerv1.ProposeRequest{Commands: manyCommands(n)}); errs.Reason(err) != "BAD_BATCH" {
@@ -157,7 +156,7 @@ func TestServersIntroduceOnlyThemselves(t *testing.T) {
 	}
 }
 
-func TestWriteStreamAnswersInOrderAndEndsWithARefusal(t *testing.T) {
+func TestPutConfigStream(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	op := operatorsvc.NewOperatorClient(c.Conn(c.Followers()[0], pki.RoleOperator, "op"))
@@ -191,12 +190,12 @@ func TestWriteStreamAnswersInOrderAndEndsWithARefusal(t *testing.T) {
 		t.Error(err)
 	}
 	if len(revisions) != n {
-		t.Fatalf("%d answers, want %d", len(revisions), n)
+		t.Fatalf("got %d responses, want %d", len(revisions), n)
 	}
 	for i, rev := range revisions {
 		got, err := op.GetConfig(ctx, &operatorv1.GetConfigRequest{Key: fmt.Sprintf("k%d", i)})
 		if err != nil || got.GetModifyRevision() != rev {
-			t.Fatalf("answer %d says revision %d, the key has %d, %v", i, rev, got.GetModifyRevision(), err)
+			t.Fatalf("response %d has revision %d, but GetConfig() = %d, %v", i, rev, got.GetModifyRevision(), err)
 		}
 	}
 	bad, err := op.PutConfigStream(ctx)
@@ -207,14 +206,13 @@ func TestWriteStreamAnswersInOrderAndEndsWithARefusal(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := bad.Recv(); errs.Code(err) != codes.InvalidArgument {
-		t.Errorf("a key without a name: %v, %v; want InvalidArgument", m, err)
+		t.Errorf("writing an empty key = %v, %v, want InvalidArgument", m, err)
 	}
-	c.SameDigests()
+	c.CheckDigests()
 }
 
-// TestDrainEndsStreamsThatDoNotEnd: a client that never lets go does not keep a
-// server from stopping.
-func TestDrainEndsStreamsThatDoNotEnd(t *testing.T) {
+// A stream that stays open must not block shutdown.
+func TestDrainTimeout(t *testing.T) {
 	c := clustertest.Start(t, 1, func(c *cluster.Config) { c.DrainTimeout = 300 * time.Millisecond })
 	op := operatorsvc.NewOperatorClient(c.Conn(c.Servers[0], pki.RoleOperator, "op"))
 	stream, err := op.PutConfigStream(testContext(t))

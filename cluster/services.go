@@ -62,7 +62,7 @@ func (s *Server) wireServices() (err error) {
 	}
 	svc.authority, err = identity.New(identity.Config{
 		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
-		Advertise: cfg.Advertise, TTL: cfg.LeafTTL, Leads: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
+		Advertise: cfg.Advertise, TTL: cfg.LeafTTL, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
 	})
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ func (s *Server) wireServices() (err error) {
 		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns),
 	)
 	evictor := identity.Evictor{
-		Core: s.engine, CloseStreams: svc.guard.End, CloseRelayed: s.relay.End, CloseConns: s.ports.Mux.End, Logger: s.log,
+		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.End, CloseConns: s.ports.Mux.End, Logger: s.log,
 	}
 	s.tasks = append(s.tasks, svc.authority.Run, evictor.Run, s.sweepBundles)
 	return nil
@@ -117,7 +117,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	peer := peerapi.New(peerapi.Config{
 		Engine: s.engine, Registry: s.registry, Exchange: svc.exchange, Actors: inspector.LocalActors,
 		Info: s.discovery.Info, Hello: s.discovery.HandleHello, Members: admin,
-		Voting: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Ask,
+		Voter: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Query,
 		States: integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor}, Stopping: s.stopping,
 	})
 	nodes := nodeapi.New(nodeapi.Config{Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log})

@@ -9,10 +9,10 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// TestSnapshotsAreSharedButNotWhatIsOneClientsOwn: clients that watch the same
-// get the same bytes, and who intercepts sees that alone.
-func TestSnapshotsAreSharedButNotWhatIsOneClientsOwn(t *testing.T) {
-	f := newFleet(t, 1, func(c *cluster.Config) { c.Admin = "127.0.0.1:0" })
+// Clients with the same view share encoded snapshots, but only the owner sees a pod
+// as intercepted.
+func TestWatchSnapshotSharing(t *testing.T) {
+	f := newFixture(t, 1, func(c *cluster.Config) { c.Admin = "127.0.0.1:0" })
 	node := f.manager(0, pki.RoleNode, "node-1")
 	f.arriveAgent(node)
 
@@ -24,18 +24,18 @@ func TestSnapshotsAreSharedButNotWhatIsOneClientsOwn(t *testing.T) {
 		sessions[name] = f.arriveClient(client, name)
 		a, err := client.WatchAgents(f.ctx, sessions[name])
 		if got := receive(t, a, err).GetAgents(); len(got) != 1 {
-			t.Errorf("%s sees %d agents at first", name, len(got))
+			t.Errorf("%s: initial snapshot has %d agents, want 1", name, len(got))
 		}
 		p, err := client.WatchAgentPods(f.ctx, sessions[name])
 		if got := receive(t, p, err).GetAgents(); len(got) != 1 || got[0].GetIntercepted() {
-			t.Errorf("%s sees at first the pods %v", name, got)
+			t.Errorf("%s: initial pods = %v, want one, not intercepted", name, got)
 		}
 		agents[name], pods[name] = a, p
 	}
 	_, err := f.manager(0, pki.RoleClient, "alice").CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sessions["alice"], InterceptSpec: spec("one")})
 	must(t, err)
 	if got := receive(t, pods["alice"], nil).GetAgents(); len(got) != 1 || !got[0].GetIntercepted() {
-		t.Errorf("who intercepts sees the pods %v", got)
+		t.Errorf("owner's pods = %v, want one, intercepted", got)
 	}
 
 	info := f.agentInfo()
@@ -45,19 +45,19 @@ func TestSnapshotsAreSharedButNotWhatIsOneClientsOwn(t *testing.T) {
 		must(t, err)
 		for _, name := range names {
 			if got := receive(t, agents[name], nil).GetAgents(); len(got) != 1 || got[0].GetApiPort() != info.GetApiPort() {
-				t.Errorf("%s sees the agents %v, want port %d", name, got, info.GetApiPort())
+				t.Errorf("%s: agents = %v, want port %d", name, got, info.GetApiPort())
 			}
 			got := receive(t, pods[name], nil).GetAgents()
 			if len(got) != 1 || got[0].GetApiPort() != info.GetApiPort() || got[0].GetIntercepted() != (name == "alice") {
-				t.Errorf("%s sees the pods %v, want port %d", name, got, info.GetApiPort())
+				t.Errorf("%s: pods = %v, want port %d", name, got, info.GetApiPort())
 			}
 		}
 	}
-	// Of each change one snapshot of agents was encoded for three readers, and one
-	// of pods for two.
+	// Each of the 5 changes reuses the agent snapshot twice and the pod snapshot
+	// once.
 	_, body := get(t, "http://"+f.Servers[0].Server.AdminAddress()+"/metrics")
 	if !strings.Contains(body, `trivet_watch_snapshots_total{outcome="shared"} 15`) {
-		t.Errorf("snapshots were shared otherwise:\n%s", grep(body, "watch_snapshots"))
+		t.Errorf("want 15 shared snapshots, got:\n%s", grep(body, "watch_snapshots"))
 	}
 }
 

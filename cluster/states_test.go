@@ -24,7 +24,7 @@ import (
 	"trivet/test/wait"
 )
 
-func saved(t *testing.T, m *clustertest.Member) []byte {
+func saveSnapshot(t *testing.T, m *clustertest.Member) []byte {
 	t.Helper()
 	var buf bytes.Buffer
 	if _, err := m.Server.Backup().Save(testContext(t), &buf); err != nil {
@@ -42,10 +42,9 @@ func getConfig(t *testing.T, op operatorsvc.OperatorClient, key string) string {
 	return string(got.GetValue())
 }
 
-// TestRestoredStateIsThatOfTheSnapshot: on the same cluster, asked through a
-// follower, while watches of a stock peer are open.
-func TestRestoredStateIsThatOfTheSnapshot(t *testing.T) {
-	f := newFleet(t, 3)
+// Restore through a follower while Telepresence watches are open.
+func TestRestoreSnapshot(t *testing.T) {
+	f := newFixture(t, 3)
 	c, ctx := f.Cluster, f.ctx
 	ops := operators(c)
 	follower := c.Followers()[0]
@@ -60,7 +59,7 @@ func TestRestoredStateIsThatOfTheSnapshot(t *testing.T) {
 		watches = append(watches, watchIntercepts(ctx, t, managersvc.NewManagerClient(c.Conn(m, pki.RoleOperator, "op"))))
 	}
 	put("k", "before")
-	archived := saved(t, follower)
+	archived := saveSnapshot(t, follower)
 	put("k", "after")
 	put("only-later", "x")
 	revision := c.Leader().Server.Root().Revision()
@@ -69,26 +68,26 @@ func TestRestoredStateIsThatOfTheSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got.GetRestoreEpoch() != 1 || got.GetRevision() <= revision {
-		t.Errorf("restored as revision %d, epoch %d; before it was %d", got.GetRevision(), got.GetRestoreEpoch(), revision)
+		t.Errorf("Restore() = revision %d, epoch %d, want epoch 1 and a revision above %d", got.GetRevision(), got.GetRestoreEpoch(), revision)
 	}
 	for i, op := range ops {
 		if v := getConfig(t, op, "k"); v != "before" {
-			t.Errorf("server %d shows %q", i, v)
+			t.Errorf("server %d: value = %q, want \"before\"", i, v)
 		}
 	}
-	put("k", "goes on")
-	c.SameDigests()
+	put("k", "restored")
+	c.CheckDigests()
 	for _, m := range c.Servers {
 		if _, ok := m.Server.Root().Config("only-later"); ok {
-			t.Errorf("%s still has what was written after the snapshot", m.Name)
+			t.Errorf("%s kept a key written after the snapshot", m.Name)
 		}
-		wait.Until(t, "its row is there again", func() bool {
+		wait.Until(t, "server is registered", func() bool {
 			_, ok := m.Server.Root().Server(m.Server.ID())
 			return ok
 		})
 	}
-	// The streams are the same and still tell the truth.
-	f.intercept()
+	// The original watches keep delivering updates.
+	f.createIntercept()
 	for _, next := range watches {
 		for {
 			if snap := next(); len(snap.GetIntercepts()) == 1 {
@@ -98,8 +97,8 @@ func TestRestoredStateIsThatOfTheSnapshot(t *testing.T) {
 	}
 }
 
-// intercept makes an agent, a client and its intercept.
-func (f *fleet) intercept() {
+// createIntercept creates an agent, a client and an intercept.
+func (f *fixture) createIntercept() {
 	f.t.Helper()
 	f.arriveAgent(f.manager(0, pki.RoleNode, "node-1"))
 	alice := f.manager(0, pki.RoleClient, "alice")
@@ -108,7 +107,8 @@ func (f *fleet) intercept() {
 	must(f.t, err)
 }
 
-// watchIntercepts opens a watch of all intercepts and returns how to read it.
+// watchIntercepts watches all intercepts and returns a function that receives the
+// next snapshot.
 func watchIntercepts(ctx context.Context, t *testing.T, m managersvc.ManagerClient) func() *manager.InterceptInfoSnapshot {
 	t.Helper()
 	stream, err := m.WatchIntercepts(ctx, new(manager.SessionInfo))
@@ -128,10 +128,10 @@ func watchIntercepts(ctx context.Context, t *testing.T, m managersvc.ManagerClie
 }
 
 func TestSnapshotOnFreshServers(t *testing.T) {
-	f := newFleet(t, 3)
+	f := newFixture(t, 3)
 	ctx := f.ctx
-	f.intercept()
-	archived := saved(t, f.Leader())
+	f.createIntercept()
+	archived := saveSnapshot(t, f.Leader())
 	d := clustertest.Start(t, 3, nil)
 	if _, err := d.Followers()[0].Server.Backup().Restore(ctx, "op", bytes.NewReader(archived)); err != nil {
 		t.Fatal(err)
@@ -139,14 +139,14 @@ func TestSnapshotOnFreshServers(t *testing.T) {
 	if _, err := operators(d)[0].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("v")}); err != nil {
 		t.Fatal(err)
 	}
-	d.SameDigests()
+	d.CheckDigests()
 	for _, m := range d.Servers {
 		root := m.Server.Root()
 		if root.Len(fsm.TableIntercepts) != 1 || root.Len(fsm.TableSessions) != 2 {
 			t.Errorf("%s has %d intercepts, %d sessions", m.Name, root.Len(fsm.TableIntercepts), root.Len(fsm.TableSessions))
 		}
 	}
-	wait.Until(t, "the rows of the old servers go", func() bool { return d.Servers[0].Server.Root().Len(fsm.TableServers) == 3 })
+	wait.Until(t, "old server rows are pruned", func() bool { return d.Servers[0].Server.Root().Len(fsm.TableServers) == 3 })
 }
 
 func TestDamagedSnapshotChangesNothing(t *testing.T) {
@@ -156,7 +156,7 @@ func TestDamagedSnapshotChangesNothing(t *testing.T) {
 	if _, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: bytes.Repeat([]byte("v"), 2000)}); err != nil {
 		t.Fatal(err)
 	}
-	archived := saved(t, c.Servers[0])
+	archived := saveSnapshot(t, c.Servers[0])
 	before := c.Servers[0].Server.Root()
 	for i := 0; i < len(archived); i += 97 {
 		bad := bytes.Clone(archived)
@@ -165,64 +165,62 @@ func TestDamagedSnapshotChangesNothing(t *testing.T) {
 			t.Fatalf("byte %d of %d: %v", i, len(archived), err)
 		}
 	}
-	// The server goes on with its own writes meanwhile.
+	// Background writes may advance the revision.
 	after := c.Servers[0].Server.Root()
 	row, _ := after.Config("k")
 	if after.Revision() < before.Revision() || after.Meta().GetRestoreEpoch() != before.Meta().GetRestoreEpoch() || len(row.GetValue()) != 2000 {
-		t.Error("the state is another one")
+		t.Error("failed restore changed the state")
 	}
 }
 
-// TestWatchLivesThroughAnInstalledSnapshot: a follower that was cut off gets a
-// snapshot instead of the entries.
-func TestWatchLivesThroughAnInstalledSnapshot(t *testing.T) {
-	f := newFleet(t, 3, func(cfg *cluster.Config) { cfg.CompareEvery = time.Hour })
+func TestWatchSurvivesSnapshotInstall(t *testing.T) {
+	f := newFixture(t, 3, func(cfg *cluster.Config) { cfg.DigestInterval = time.Hour })
 	follower := f.Followers()[0]
 	next := watchIntercepts(f.ctx, t, managersvc.NewManagerClient(f.Conn(follower, pki.RoleOperator, "op")))
-	// The state is replaced under the watch, as an installed snapshot does.
+	// Replace the state, as installing a Raft snapshot would.
 	if err := follower.Server.Corrupt(); err != nil {
 		t.Fatal(err)
 	}
-	f.intercept()
+	f.createIntercept()
 	for len(next().GetIntercepts()) != 1 {
 	}
 }
 
-func TestServerWhoseStateDivergedHealsItself(t *testing.T) {
-	for _, who := range []string{"leader", "follower"} {
-		t.Run(who, func(t *testing.T) {
-			c := clustertest.Start(t, 3, func(cfg *cluster.Config) { cfg.CompareEvery = 100 * time.Millisecond })
+func TestDivergedStateIsRepaired(t *testing.T) {
+	for _, target := range []string{"leader", "follower"} {
+		t.Run(target, func(t *testing.T) {
+			c := clustertest.Start(t, 3, func(cfg *cluster.Config) { cfg.DigestInterval = 100 * time.Millisecond })
 			ctx := testContext(t)
-			odd := c.Leader()
-			if who == "follower" {
-				odd = c.Followers()[0]
+			faulty := c.Leader()
+			if target == "follower" {
+				faulty = c.Followers()[0]
 			}
 			ops := operators(c)
 			if _, err := ops[0].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("v")}); err != nil {
 				t.Fatal(err)
 			}
-			if err := odd.Server.Corrupt(); err != nil {
+			if err := faulty.Server.Corrupt(); err != nil {
 				t.Fatal(err)
 			}
-			wait.Until(t, "the difference is found and healed", func() bool {
-				_, healed := odd.Server.Integrity().Counts()
-				return healed == 1 && !odd.Server.Integrity().Diverged()
+			wait.Until(t, "divergence is repaired", func() bool {
+				_, healed := faulty.Server.Integrity().Counts()
+				return healed == 1 && !faulty.Server.Integrity().Diverged()
 			})
 			if _, err := ops[0].PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("w")}); err != nil {
 				t.Fatal(err)
 			}
-			c.SameDigests()
+			c.CheckDigests()
 			for _, m := range c.Servers {
-				if m != odd {
+				if m != faulty {
 					if _, healed := m.Server.Integrity().Counts(); healed != 0 {
-						t.Errorf("%s took another state over, and was right", m.Name)
+						t.Errorf("%s replaced its correct state", m.Name)
 					}
 				}
 			}
-			// What it has now survives a restart: the log goes on from there.
-			c.Stop(odd)
-			c.Restart(odd)
-			c.SameDigests()
+			// The repair survives a restart.
+			c.Stop(faulty)
+			c.Restart(faulty)
+			c.CheckDigests()
 		})
 	}
 }
@@ -233,7 +231,7 @@ func TestServerWithAWrongClockDoesNotLead(t *testing.T) {
 	stop := make(chan struct{})
 	done := make(chan struct{})
 	go func() {
-		// Both others say that this one is a minute behind.
+		// Make both peers appear a minute ahead.
 		defer close(done)
 		tick := time.NewTicker(5 * time.Millisecond)
 		defer tick.Stop()
@@ -251,10 +249,9 @@ func TestServerWithAWrongClockDoesNotLead(t *testing.T) {
 		}
 	}()
 	defer func() { close(stop); <-done }()
-	wait.Until(t, "it hands leadership over", func() bool { return !old.Server.IsLeader() && c.Leader() != old })
-	// The servers greet each other meanwhile, and measure their real clocks for a
-	// moment.
-	wait.Until(t, "it says so and may not lead", func() bool {
-		return checkOf(old, "clock").Level == health.Warning && strings.Contains(checkOf(old, "clock").Message, "majority") && !old.Server.MayLead()
+	wait.Until(t, "leadership moves", func() bool { return !old.Server.IsLeader() && c.Leader() != old })
+	// Real Hellos briefly overwrite the fake offsets, so poll.
+	wait.Until(t, "server reports the skew and is unfit to lead", func() bool {
+		return healthCheck(old, "clock").Level == health.Warning && strings.Contains(healthCheck(old, "clock").Message, "majority") && !old.Server.MayLead()
 	})
 }

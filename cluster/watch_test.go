@@ -13,8 +13,8 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// watchUntil reads a watch of the config table from a revision on until the
-// state has reached `until`, and returns the changes by "<revision> <key>".
+// watchUntil returns the config changes in the revision range (after, until] as
+// "REVISION KEY OP".
 func watchUntil(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, after, until uint64) []string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(ctx)
@@ -38,7 +38,7 @@ func watchUntil(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient
 	}
 }
 
-func TestWatchResumesOnAnyServerWithoutGapOrRepetition(t *testing.T) {
+func TestWatchResume(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	ops := operators(c)
@@ -62,20 +62,20 @@ func TestWatchResumesOnAnyServerWithoutGapOrRepetition(t *testing.T) {
 				t.Errorf("server %d after %d: got %v, want %v", i, revs[from], got, want[from+1:])
 			}
 		}
-		// From the beginning: the state, which here is every key once.
+		// Revision 0 yields the full state, with each key once.
 		if got := watchUntil(ctx, t, op, 0, last); len(got) != writes {
 			t.Errorf("server %d from 0: %d changes, want %d", i, len(got), writes)
 		}
 	}
 }
 
-func TestWatchOfAnUnknownTableIsRefused(t *testing.T) {
+func TestWatchUnknownTable(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	stream, err := operators(c)[0].Watch(testContext(t), &operatorv1.WatchRequest{Tables: []string{"secrets"}})
 	if err == nil {
 		_, err = stream.Recv()
 	}
 	if errs.Code(err) != codes.InvalidArgument || errs.From(err).Reason != "UNKNOWN_TABLE" {
-		t.Fatalf("got %v", err)
+		t.Fatalf("unexpected result: %v", err)
 	}
 }

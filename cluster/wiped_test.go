@@ -13,9 +13,9 @@ import (
 	"trivet/test/wait"
 )
 
-// TestServerThatLostItsDataNeitherVotesNorAcknowledges: it comes back under a
-// new id at the old address, and must not pass for the server that it was.
-func TestServerThatLostItsDataNeitherVotesNorAcknowledges(t *testing.T) {
+// A wiped server returns with a new ID at its old address. It must not vote or
+// acknowledge entries under the old ID.
+func TestWipedServerDoesNotCountTowardQuorum(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	leader, followers := c.Leader(), c.Followers()
@@ -30,20 +30,20 @@ func TestServerThatLostItsDataNeitherVotesNorAcknowledges(t *testing.T) {
 	}
 	c.Restart(wiped)
 	if _, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("two of three")}); err != nil {
-		t.Fatalf("a write that the two others have: %v", err)
+		t.Fatalf("write with two of three voters: %v", err)
 	}
 	c.Stop(other)
-	// Only the leader is left of those that the configuration names.
+	// The leader is now the only running voter.
 	wctx, cancel := context.WithTimeout(ctx, 4*time.Second)
 	defer cancel()
 	if _, err := op.PutConfig(wctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("lost")}); err == nil {
-		t.Error("a write was acknowledged with the help of a server that is not in the configuration")
+		t.Error("write was committed with a non-member's acknowledgment")
 	}
 	if wiped.Server.Ready() {
-		t.Error("the server that lost its data is ready")
+		t.Error("wiped server is ready")
 	}
 	c.Restart(other)
-	wait.Until(t, "writes with the two that kept their data", func() bool {
+	wait.Until(t, "writes resume with the two intact servers", func() bool {
 		_, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k", Value: []byte("after")})
 		return err == nil
 	})

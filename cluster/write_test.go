@@ -25,12 +25,12 @@ func operators(c *clustertest.Cluster) []operatorsvc.OperatorClient {
 }
 
 func testContext(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), clustertest.Wait)
+	ctx, cancel := context.WithTimeout(context.Background(), clustertest.Timeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func TestWriteThroughAnyServerIsReadFromEveryServer(t *testing.T) {
+func TestReadAfterWriteOnAnyServer(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	ops := operators(c)
@@ -52,7 +52,7 @@ func TestWriteThroughAnyServerIsReadFromEveryServer(t *testing.T) {
 			}
 		}
 	}
-	c.SameDigests()
+	c.CheckDigests()
 }
 
 func TestRepeatedRequestNumberIsAppliedOnce(t *testing.T) {
@@ -77,7 +77,7 @@ func TestRepeatedRequestNumberIsAppliedOnce(t *testing.T) {
 	}
 }
 
-func TestWritesGoOnAfterTheLeaderStops(t *testing.T) {
+func TestWriteAfterLeaderStops(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	old := c.Leader()
@@ -96,9 +96,9 @@ func TestWritesGoOnAfterTheLeaderStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(got.GetValue()) != "after" {
-		t.Errorf("the restarted server shows %q", got.GetValue())
+		t.Errorf("value on restarted server = %q, want \"after\"", got.GetValue())
 	}
-	c.SameDigests()
+	c.CheckDigests()
 }
 
 func TestLinearizableReadOnAQuietCluster(t *testing.T) {
@@ -136,7 +136,7 @@ func TestTransferLeadershipThroughAFollower(t *testing.T) {
 	if got.GetFrom() != old.Name || got.GetLeader() != followers[1].Name {
 		t.Errorf("leadership went from %s to %s, want from %s to %s", got.GetFrom(), got.GetLeader(), old.Name, followers[1].Name)
 	}
-	if _, err := op.TransferLeadership(ctx, &operatorv1.TransferLeadershipRequest{To: "nobody"}); errs.Code(err) != codes.NotFound {
+	if _, err := op.TransferLeadership(ctx, &operatorv1.TransferLeadershipRequest{To: "unknown"}); errs.Code(err) != codes.NotFound {
 		t.Errorf("transfer to an unknown server: %v, want NotFound", err)
 	}
 }

@@ -14,43 +14,42 @@ import (
 	"trivet/internal/pki"
 )
 
-// Confinement is what peers without a certificate may do, on a listener that an
-// operator has asked for.
+// Confinement restricts the unauthenticated peers on the compat port.
 type Confinement struct {
-	// Clients and Agents say which kinds of peers are served, Modules whether those are
-	// that run modules.
+	// Clients, Agents and Modules admit Telepresence clients, Telepresence agents and
+	// Tricorder agents, respectively.
 	Clients, Agents, Modules bool
-	// Namespaces are those that they may see and use; one "*" means all.
+	// Namespaces lists the accessible namespaces. "*" allows all.
 	Namespaces []string
 }
 
-// Manages says whether a namespace is within the confinement. The empty one,
-// which stands for all, is so only when all are.
-func (c *Confinement) Manages(namespace string) bool {
-	return c.All() || namespace != "" && slices.Contains(c.Namespaces, namespace)
+// Allows reports whether namespace is accessible. The empty namespace stands for
+// all and requires "*".
+func (c *Confinement) Allows(namespace string) bool {
+	return c.AllowsAll() || namespace != "" && slices.Contains(c.Namespaces, namespace)
 }
 
-// All says whether every namespace is within the confinement.
-func (c *Confinement) All() bool { return slices.Contains(c.Namespaces, "*") }
+// AllowsAll reports whether every namespace is accessible.
+func (c *Confinement) AllowsAll() bool { return slices.Contains(c.Namespaces, "*") }
 
 type confinedKey struct{}
 
-// Confined returns the confinement of a call by a peer without a certificate; nil
-// for all others.
+// Confined returns the confinement of an RPC on the compat port, or nil for any
+// other RPC.
 func Confined(ctx context.Context) *Confinement {
 	c, _ := ctx.Value(confinedKey{}).(*Confinement)
 	return c
 }
 
-// compatName starts the names of peers without a certificate; their address
-// follows. No certificate can have such a name.
-const compatName = "compat:"
+// compatPrefix starts the names of compat peers. It is not valid in a certificate,
+// so the names cannot collide.
+const compatPrefix = "compat:"
 
-// CompatNode is the name here of a node whose agent has no certificate, and calls it name. No
-// node with a certificate can have it.
-func CompatNode(name string) string { return compatName + name }
+// CompatNode returns the internal name of a node reported by an unauthenticated
+// agent. It never equals the name of an enrolled node.
+func CompatNode(name string) string { return compatPrefix + name }
 
-// Methods that peers without a certificate may call: what the published ones do.
+// Manager RPCs allowed on the compat port: those that stock peers call.
 var (
 	compatAny = []string{
 		"Version", "GetClientConfig", "GetTelepresenceAPI", "GetKnownWorkloadKinds", "GetAgentImageFQN", "GetLicense",
@@ -69,18 +68,18 @@ var (
 
 const healthService = "/grpc.health.v1.Health/"
 
-// CompatGuard admits peers without a certificate to what their confinement names.
+// A CompatGuard authorizes RPCs on the compat port.
 type CompatGuard struct {
 	Confinement *Confinement
-	// Cluster is the trust domain of the identities that it gives.
+	// Cluster is the trust domain of the identities it assigns.
 	Cluster string
 	Logger  *slog.Logger
 
-	methods  map[string]bool
-	refusals refusals
+	methods map[string]bool
+	denials denialCounter
 }
 
-// NewCompatGuard makes a CompatGuard.
+// NewCompatGuard returns a guard that allows the RPCs enabled by c.
 func NewCompatGuard(c *Confinement, cluster string, logger *slog.Logger) *CompatGuard {
 	g := &CompatGuard{Confinement: c, Cluster: cluster, Logger: logger, methods: make(map[string]bool)}
 	add := func(names []string) {
@@ -107,12 +106,9 @@ func NewCompatGuard(c *Confinement, cluster string, logger *slog.Logger) *Compat
 	return g
 }
 
-// RefusedBy counts the calls that were refused, by reason.
-func (g *CompatGuard) RefusedBy() map[string]uint64 { return g.refusals.all() }
-
-// Unary is the interceptor for unary rpcs.
+// Unary is a grpc.UnaryServerInterceptor.
 func (g *CompatGuard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-	ctx, err := g.admit(ctx, info.FullMethod)
+	ctx, err := g.authorize(ctx, info.FullMethod)
 	if err != nil {
 		return nil, errs.Status(err)
 	}
@@ -120,30 +116,31 @@ func (g *CompatGuard) Unary(ctx context.Context, req any, info *grpc.UnaryServer
 	return resp, errs.Status(err)
 }
 
-// Stream is the interceptor for streaming rpcs.
+// Stream is a grpc.StreamServerInterceptor.
 func (g *CompatGuard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	ctx, err := g.admit(ss.Context(), info.FullMethod)
+	ctx, err := g.authorize(ss.Context(), info.FullMethod)
 	if err != nil {
 		return errs.Status(err)
 	}
 	return errs.Status(next(srv, &callerStream{ss, ctx}))
 }
 
-// admit gives the caller an identity by its address.
-func (g *CompatGuard) admit(ctx context.Context, method string) (context.Context, error) {
+// authorize checks method and returns a context with an identity derived from the
+// caller's IP address.
+func (g *CompatGuard) authorize(ctx context.Context, method string) (context.Context, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
-		return nil, errs.New(codes.Unauthenticated, ReasonNoIdentity, "the call has no peer")
+		return nil, errs.New(codes.Unauthenticated, ReasonNoIdentity, "RPC has no peer information")
 	}
 	host, _, err := net.SplitHostPort(p.Addr.String())
 	if err != nil {
-		return nil, errs.New(codes.Unauthenticated, ReasonNoIdentity, "the peer's address %q: %w", p.Addr, err)
+		return nil, errs.New(codes.Unauthenticated, ReasonNoIdentity, "parse peer address %q: %w", p.Addr, err)
 	}
-	id := pki.ID{Cluster: g.Cluster, Role: pki.RoleClient, Name: compatName + host}
+	id := pki.ID{Cluster: g.Cluster, Role: pki.RoleClient, Name: compatPrefix + host}
 	if !g.methods[method] {
-		// Unknown methods too: newer peers step down to what is there.
-		if g.refusals.add(ReasonCompat) && g.Logger != nil {
-			g.Logger.Warn("a call without a certificate was refused", "identity", id.String(), "rpc", method)
+		// Unimplemented makes stock peers fall back to other RPCs.
+		if g.denials.add(ReasonCompat) && g.Logger != nil {
+			g.Logger.Warn("RPC denied on compat port", "identity", id.String(), "rpc", method)
 		}
 		return nil, errs.New(codes.Unimplemented, ReasonCompat, "%s is not served without a certificate", method).
 			WithHint("use the main port with a certificate")
@@ -151,5 +148,5 @@ func (g *CompatGuard) admit(ctx context.Context, method string) (context.Context
 	return context.WithValue(WithCaller(ctx, id), confinedKey{}, g.Confinement), nil
 }
 
-// ReasonCompat: the rpc is not for peers without a certificate.
+// ReasonCompat means that the RPC is not available on the compat port.
 const ReasonCompat = "COMPAT_NOT_SERVED"

@@ -1,7 +1,6 @@
-// Package authz says which role may call which rpc.
+// Package authz authorizes RPCs by the role in the caller's certificate.
 //
-// The table is the only place where that is written; an rpc without a row is
-// refused (a test walks every registered service and fails on one). The role
-// comes from the caller's certificate. What a role may do with which object,
-// its own session for instance, is for the handlers and the state machine.
+// A single table lists the roles allowed to call each RPC. An RPC without an entry
+// is denied, and a test checks that every registered RPC has one. Object-level
+// checks, such as session ownership, belong to the handlers and the state machine.
 package authz

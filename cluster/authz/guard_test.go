@@ -17,8 +17,9 @@ import (
 	"trivet/internal/pki"
 )
 
-// as is the context of a call by a caller whose certificate bears uris.
-func as(t *testing.T, uris ...string) context.Context {
+// callerContext returns the context of an RPC whose client certificate has the
+// given URIs.
+func callerContext(t *testing.T, uris ...string) context.Context {
 	t.Helper()
 	cert := new(x509.Certificate)
 	for _, s := range uris {
@@ -63,21 +64,21 @@ func TestGuard(t *testing.T) {
 		code   codes.Code
 		reason string
 	}{
-		"a client's own rpc":       {as(t, alice), remain, codes.OK, ""},
-		"an operator's rpc":        {as(t, oscar), putKey, codes.OK, ""},
-		"another role's rpc":       {as(t, alice), putKey, codes.PermissionDenied, "ROLE_NOT_ALLOWED"},
-		"an rpc without a rule":    {as(t, oscar), "/some.Service/Rpc", codes.PermissionDenied, "NO_SUCH_RULE"},
-		"somebody denied":          {as(t, "spiffe://test/operator/gone"), putKey, codes.PermissionDenied, "IDENTITY_DENIED"},
-		"no connection at all":     {context.Background(), remain, codes.Unauthenticated, "CERT_NO_IDENTITY"},
-		"a connection without TLS": {peer.NewContext(context.Background(), new(peer.Peer)), remain, codes.Unauthenticated, "CERT_NO_IDENTITY"},
+		"client RPC":      {callerContext(t, alice), remain, codes.OK, ""},
+		"operator RPC":    {callerContext(t, oscar), putKey, codes.OK, ""},
+		"wrong role":      {callerContext(t, alice), putKey, codes.PermissionDenied, "ROLE_NOT_ALLOWED"},
+		"no rule":         {callerContext(t, oscar), "/some.Service/Rpc", codes.PermissionDenied, "NO_SUCH_RULE"},
+		"denied identity": {callerContext(t, "spiffe://test/operator/gone"), putKey, codes.PermissionDenied, "IDENTITY_DENIED"},
+		"no peer":         {context.Background(), remain, codes.Unauthenticated, "CERT_NO_IDENTITY"},
+		"no TLS":          {peer.NewContext(context.Background(), new(peer.Peer)), remain, codes.Unauthenticated, "CERT_NO_IDENTITY"},
 		"no certificate": {
 			peer.NewContext(context.Background(), &peer.Peer{AuthInfo: credentials.TLSInfo{}}), remain, codes.Unauthenticated, "CERT_NO_IDENTITY",
 		},
-		"a certificate without a name": {as(t), remain, codes.Unauthenticated, "CERT_NO_IDENTITY"},
-		"a role that does not exist":   {as(t, "spiffe://test/king/alice"), remain, codes.Unauthenticated, "CERT_NO_IDENTITY"},
+		"no URI":       {callerContext(t), remain, codes.Unauthenticated, "CERT_NO_IDENTITY"},
+		"unknown role": {callerContext(t, "spiffe://test/king/alice"), remain, codes.Unauthenticated, "CERT_NO_IDENTITY"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			before := g.Refused()
+			before := totalDenials(g)
 			_, err := call(g, c.ctx, c.method)
 			serr := g.Stream(nil, fakeStream{ctx: c.ctx}, &grpc.StreamServerInfo{FullMethod: c.method}, func(any, grpc.ServerStream) error { return nil })
 			for kind, err := range map[string]error{"unary": err, "stream": serr} {
@@ -89,20 +90,20 @@ func TestGuard(t *testing.T) {
 			if c.code != codes.OK {
 				want += 2
 			}
-			if g.Refused() != want {
-				t.Errorf("%d refusals are counted, want %d", g.Refused(), want)
+			if totalDenials(g) != want {
+				t.Errorf("denial count = %d, want %d", totalDenials(g), want)
 			}
 		})
 	}
 }
 
-func TestHandlersKnowTheirCaller(t *testing.T) {
+func TestCaller(t *testing.T) {
 	g := new(Guard)
 	want := pki.ID{Cluster: "test", Role: pki.RoleClient, Name: "alice"}
-	if got, err := call(g, as(t, alice), remain); err != nil || got != want {
+	if got, err := call(g, callerContext(t, alice), remain); err != nil || got != want {
 		t.Errorf("unary: %v, %v; want %v", got, err, want)
 	}
-	err := g.Stream(nil, fakeStream{ctx: as(t, alice)}, &grpc.StreamServerInfo{FullMethod: remain}, func(_ any, s grpc.ServerStream) error {
+	err := g.Stream(nil, fakeStream{ctx: callerContext(t, alice)}, &grpc.StreamServerInfo{FullMethod: remain}, func(_ any, s grpc.ServerStream) error {
 		if got := Caller(s.Context()); got != want {
 			t.Errorf("stream: %v, want %v", got, want)
 		}
@@ -112,23 +113,21 @@ func TestHandlersKnowTheirCaller(t *testing.T) {
 		t.Error(err)
 	}
 	if got := Caller(context.Background()); got != (pki.ID{}) {
-		t.Errorf("outside of a call: %v", got)
+		t.Errorf("Caller() outside an RPC = %v, want zero", got)
 	}
 	if got := Caller(WithCaller(context.Background(), want)); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
 
-// TestErrorsGoOutAsStatuses: what a handler returns reaches the client with
-// code and reason.
-func TestErrorsGoOutAsStatuses(t *testing.T) {
+func TestHandlerErrorsKeepCodeAndReason(t *testing.T) {
 	g := new(Guard)
-	refuse := errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %q not found", "x")
-	_, err := g.Unary(as(t, alice), nil, &grpc.UnaryServerInfo{FullMethod: remain}, func(context.Context, any) (any, error) { return nil, refuse })
-	serr := g.Stream(nil, fakeStream{ctx: as(t, alice)}, &grpc.StreamServerInfo{FullMethod: remain}, func(any, grpc.ServerStream) error { return refuse })
+	handlerErr := errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %q not found", "x")
+	_, err := g.Unary(callerContext(t, alice), nil, &grpc.UnaryServerInfo{FullMethod: remain}, func(context.Context, any) (any, error) { return nil, handlerErr })
+	serr := g.Stream(nil, fakeStream{ctx: callerContext(t, alice)}, &grpc.StreamServerInfo{FullMethod: remain}, func(any, grpc.ServerStream) error { return handlerErr })
 	for _, err := range []error{err, serr} {
 		if errs.Code(err) != codes.NotFound || errs.Reason(err) != "SESSION_NOT_FOUND" {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected result: %v", err)
 		}
 	}
 }
@@ -146,22 +145,22 @@ func TestTable(t *testing.T) {
 		seen := make(map[pki.Role]bool)
 		for _, r := range roles {
 			if !known[r] || seen[r] {
-				t.Errorf("%s: role %q is unknown or there twice", m, r)
+				t.Errorf("%s: role %q is unknown or duplicated", m, r)
 			}
 			seen[r] = true
 		}
-		// What servers ask of each other changes the log; nobody else may.
+		// Peer RPCs write to the log directly, so only servers may call them.
 		if strings.HasPrefix(m, peerSvc) && (len(roles) != 1 || roles[0] != pki.RoleServer) {
-			t.Errorf("%s may be called by %v", m, roles)
+			t.Errorf("roles of %s = %v, want only server", m, roles)
 		}
 	}
 }
 
-// enrolling is the context of a call over a connection that is for asking for
-// certificates; without uris it has no certificate.
-func enrolling(t *testing.T, uris ...string) context.Context {
+// enrollContext is like callerContext for an enrollment connection. With no URIs,
+// the caller has no certificate.
+func enrollContext(t *testing.T, uris ...string) context.Context {
 	t.Helper()
-	p, _ := peer.FromContext(as(t, uris...))
+	p, _ := peer.FromContext(callerContext(t, uris...))
 	state := p.AuthInfo.(credentials.TLSInfo).State
 	state.NegotiatedProtocol = pki.ALPNEnroll
 	if len(uris) == 0 {
@@ -170,26 +169,25 @@ func enrolling(t *testing.T, uris ...string) context.Context {
 	return peer.NewContext(context.Background(), &peer.Peer{AuthInfo: credentials.TLSInfo{State: state}})
 }
 
-// TestEnrolmentConnectionsReachNothingElse walks the whole table.
-func TestEnrolmentConnectionsReachNothingElse(t *testing.T) {
+func TestEnrollmentConnectionIsRestricted(t *testing.T) {
 	g := &Guard{Denied: func(uri string) (string, bool) { return "left", uri == oscar }}
 	for _, m := range append(Methods(), "/x.Y/Z") {
-		enrol, renew := m == enrollSvc+"Enroll", m == enrollSvc+"Renew"
-		if caller, err := call(g, enrolling(t), m); (err == nil) != enrol || caller != (pki.ID{}) {
+		enroll, renew := m == enrollSvc+"Enroll", m == enrollSvc+"Renew"
+		if caller, err := call(g, enrollContext(t), m); (err == nil) != enroll || caller != (pki.ID{}) {
 			t.Errorf("no certificate, %s: %v, %v", m, caller, err)
 		} else if err != nil && errs.Code(err) != codes.Unauthenticated {
 			t.Errorf("no certificate, %s: %v, want Unauthenticated", m, err)
 		}
-		if _, err := call(g, enrolling(t, alice), m); (err == nil) != (enrol || renew) {
-			t.Errorf("a certificate, %s: %v", m, err)
+		if _, err := call(g, enrollContext(t, alice), m); (err == nil) != (enroll || renew) {
+			t.Errorf("valid certificate, %s: %v", m, err)
 		}
-		if _, err := call(g, enrolling(t, oscar), m); err == nil {
-			t.Errorf("denied, %s: let through", m)
+		if _, err := call(g, enrollContext(t, oscar), m); err == nil {
+			t.Errorf("%s allowed a denied identity", m)
 		}
-		if _, err := call(g, enrolling(t, alice, oscar), m); err == nil {
-			t.Errorf("two names, %s: let through", m)
+		if _, err := call(g, enrollContext(t, alice, oscar), m); err == nil {
+			t.Errorf("%s allowed a certificate with two URIs", m)
 		}
-		// The same without the protocol: no certificate, no call.
+		// Other protocols always require a certificate.
 		ctx := peer.NewContext(context.Background(), &peer.Peer{AuthInfo: credentials.TLSInfo{}})
 		if _, err := call(g, ctx, m); errs.Code(err) != codes.Unauthenticated {
 			t.Errorf("h2 without a certificate, %s: %v", m, err)
@@ -199,11 +197,11 @@ func TestEnrolmentConnectionsReachNothingElse(t *testing.T) {
 
 func TestDenialEndsOpenStreams(t *testing.T) {
 	g := new(Guard)
-	begun := make(chan struct{})
+	started := make(chan struct{})
 	result := make(chan error, 2)
 	open := func(uri string) {
-		err := g.Stream(nil, fakeStream{ctx: as(t, uri)}, &grpc.StreamServerInfo{FullMethod: mgrSvc + "WatchIntercepts"}, func(_ any, s grpc.ServerStream) error {
-			begun <- struct{}{}
+		err := g.Stream(nil, fakeStream{ctx: callerContext(t, uri)}, &grpc.StreamServerInfo{FullMethod: mgrSvc + "WatchIntercepts"}, func(_ any, s grpc.ServerStream) error {
+			started <- struct{}{}
 			<-s.Context().Done()
 			return s.Context().Err()
 		})
@@ -211,35 +209,42 @@ func TestDenialEndsOpenStreams(t *testing.T) {
 	}
 	go open(alice)
 	go open(alice)
-	<-begun
-	<-begun
-	if n := g.End(oscar, "left"); n != 0 {
-		t.Errorf("%d streams of somebody else ended", n)
+	<-started
+	<-started
+	if n := g.CloseStreams(oscar, "left"); n != 0 {
+		t.Errorf("CloseStreams(other identity) = %d, want 0", n)
 	}
-	if n := g.End(alice, "left"); n != 2 {
-		t.Errorf("%d streams ended, want 2", n)
+	if n := g.CloseStreams(alice, "left"); n != 2 {
+		t.Errorf("CloseStreams() = %d, want 2", n)
 	}
 	for range 2 {
 		err := <-result
 		if errs.Reason(err) != ReasonDenied || errs.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "left") {
-			t.Errorf("the stream ended with %v", err)
+			t.Errorf("stream error = %v, want IDENTITY_DENIED with the operator's reason", err)
 		}
 	}
-	if n := g.End(alice, "left"); n != 0 {
-		t.Errorf("%d ended streams are still known", n)
+	if n := g.CloseStreams(alice, "left"); n != 0 {
+		t.Errorf("second CloseStreams() = %d, want 0", n)
 	}
 }
 
-// TestDenialBetweenCheckAndStart: whoever is denied while its stream begins is
-// refused too.
+// An identity denied after authorization but before its stream is registered must
+// still be rejected.
 func TestDenialBetweenCheckAndStart(t *testing.T) {
-	asked := 0
-	g := &Guard{Denied: func(string) (string, bool) { asked++; return "left", asked > 1 }}
-	err := g.Stream(nil, fakeStream{ctx: as(t, alice)}, &grpc.StreamServerInfo{FullMethod: mgrSvc + "WatchIntercepts"}, func(any, grpc.ServerStream) error {
-		t.Error("the handler ran")
+	lookups := 0
+	g := &Guard{Denied: func(string) (string, bool) { lookups++; return "left", lookups > 1 }}
+	err := g.Stream(nil, fakeStream{ctx: callerContext(t, alice)}, &grpc.StreamServerInfo{FullMethod: mgrSvc + "WatchIntercepts"}, func(any, grpc.ServerStream) error {
+		t.Error("handler ran for a denied identity")
 		return nil
 	})
 	if errs.Reason(err) != ReasonDenied {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected result: %v", err)
 	}
+}
+
+func totalDenials(g *Guard) (total uint64) {
+	for _, n := range g.Denials() {
+		total += n
+	}
+	return total
 }

@@ -8,14 +8,14 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// streams knows the open streams by identity.
-type streams struct {
+// streamSet tracks open streams by identity.
+type streamSet struct {
 	mu   sync.Mutex
 	open map[string]map[*context.CancelCauseFunc]bool // guarded by mu
 }
 
-// add notes a stream until the returned function is called.
-func (s *streams) add(uri string, cancel context.CancelCauseFunc) (remove func()) {
+// add registers a stream until remove is called.
+func (s *streamSet) add(uri string, cancel context.CancelCauseFunc) (remove func()) {
 	key := &cancel
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -35,8 +35,8 @@ func (s *streams) add(uri string, cancel context.CancelCauseFunc) (remove func()
 	}
 }
 
-// end ends the streams of an identity.
-func (s *streams) end(uri string, cause error) int {
+// cancelAll cancels the streams of an identity and returns their number.
+func (s *streamSet) cancelAll(uri string, cause error) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for cancel := range s.open[uri] {
@@ -45,15 +45,15 @@ func (s *streams) end(uri string, cause error) int {
 	return len(s.open[uri])
 }
 
-// refusals counts by reason and says which to log.
-type refusals struct {
+// denialCounter counts denials by reason and rate-limits their logging.
+type denialCounter struct {
 	mu     sync.Mutex
 	counts map[string]uint64 // guarded by mu
 	log    *rate.Limiter     // guarded by mu
 }
 
-// add counts one; log says that it may be logged.
-func (r *refusals) add(reason string) (log bool) {
+// add counts a denial and reports whether to log it.
+func (r *denialCounter) add(reason string) (log bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.counts == nil {
@@ -64,7 +64,7 @@ func (r *refusals) add(reason string) (log bool) {
 	return r.log.Allow()
 }
 
-func (r *refusals) all() map[string]uint64 {
+func (r *denialCounter) snapshot() map[string]uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return maps.Clone(r.counts)

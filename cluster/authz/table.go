@@ -24,14 +24,14 @@ var (
 	anyone  = roles(pki.RoleServer, pki.RoleNode, pki.RoleAgent, pki.RoleClient, pki.RoleOperator, pki.RoleViewer, pki.RoleDebug)
 	users   = roles(pki.RoleClient, pki.RoleAgent, pki.RoleNode, pki.RoleOperator, pki.RoleViewer)
 	clients = roles(pki.RoleClient, pki.RoleOperator)
-	// A node arrives as the agent of the pods it reported.
+	// A node acts as the agent for its pods.
 	agents  = roles(pki.RoleAgent, pki.RoleNode)
 	owners  = roles(pki.RoleClient, pki.RoleOperator, pki.RoleAgent, pki.RoleNode)
 	readers = roles(pki.RoleClient, pki.RoleOperator, pki.RoleViewer)
 )
 
-// table has one row per rpc. Operators may do what clients may, so that one
-// person needs one certificate.
+// table maps each RPC to the roles that may call it. Operators have all client
+// permissions, so a user needs only one certificate.
 var table = map[string][]pki.Role{
 	mgrSvc + "Version":                         users,
 	mgrSvc + "GetClientConfig":                 users,
@@ -157,7 +157,7 @@ var table = map[string][]pki.Role{
 	peerSvc + "FetchState":       roles(pki.RoleServer),
 	peerSvc + "Restore":          roles(pki.RoleServer),
 
-	// Enroll is for those too who have no certificate, see Guard.
+	// Guard also allows Enroll without a certificate.
 	enrollSvc + "Enroll": anyone,
 	enrollSvc + "Renew":  anyone,
 
@@ -169,14 +169,14 @@ var table = map[string][]pki.Role{
 	"/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": anyone,
 }
 
-// Roles lists who may call an rpc (its full method name); ok is false when the
-// table has no row for it.
+// Roles returns the roles that may call the RPC with the given full method name,
+// and whether the table has an entry for it.
 func Roles(method string) (allowed []pki.Role, ok bool) {
 	r, ok := table[method]
 	return r, ok
 }
 
-// Methods lists every rpc that has a row.
+// Methods returns the full names of all RPCs in the table.
 func Methods() []string {
 	out := make([]string, 0, len(table))
 	for m := range table {

@@ -1,5 +1,5 @@
-// Package clustertest runs whole managers in one process for tests: real
-// servers with real certificates, ports on loopback and logs on disk.
+// Package clustertest runs in-process clusters for tests, with real certificates,
+// loopback ports and on-disk logs.
 package clustertest
 
 import (
@@ -27,44 +27,43 @@ import (
 	"trivet/test/wait"
 )
 
-// Wait bounds every wait for something that has to happen; it is generous
-// because the machine may be busy, and never slept through.
-const Wait = 30 * time.Second
+// Timeout bounds waits for expected events. It is generous, since only a failing
+// test reaches it.
+const Timeout = 30 * time.Second
 
-// Cluster is a running manager. Tests own it through the testing.TB they gave.
+// A Cluster is a set of servers that stop when the test ends.
 type Cluster struct {
 	T  testing.TB
 	CA *pki.CA
-	// Keyring is the seal keys that the servers start with, Issuing the sealed
-	// issuing CA that they bring into the state.
-	Keyring *seal.Keyring
-	Issuing []byte
-	Dir     string
-	Servers []*Member
-	tune    func(*cluster.Config)
+	// Keyring and Issuing are the initial seal keys and sealed issuing CA.
+	Keyring   *seal.Keyring
+	Issuing   []byte
+	Dir       string
+	Servers   []*Member
+	configure func(*cluster.Config)
 }
 
-// Member is one server.
+// A Member is one server of a Cluster.
 type Member struct {
 	Name, Address, DataDir string
 	// Server is nil while the member is down.
 	Server *cluster.Server
 	source *pki.Source
-	// later: it joins the first ones.
-	later bool
+	// joins is set for servers added after bootstrap.
+	joins bool
 }
 
-// Start starts n servers and waits for a leader. tune may change each server's
-// configuration. Everything stops with the test.
-func Start(t testing.TB, n int, tune func(*cluster.Config)) *Cluster {
+// Start starts n servers and waits for a leader. If configure is not nil, it is
+// applied to the configuration at every server start.
+func Start(t testing.TB, n int, configure func(*cluster.Config)) *Cluster {
 	t.Helper()
 	dir := t.TempDir()
-	// Old enough that certificates can have ended.
+	// Backdate the CA so that tests can issue expired certificates.
 	ca, err := pki.InitCA(filepath.Join(dir, "ca"), "test", time.Now().AddDate(0, -1, 0))
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &Cluster{T: t, CA: ca, Dir: dir, tune: tune}
+	c := &Cluster{T: t, CA: ca, Dir: dir, configure: configure}
 	if c.Keyring, err = seal.New(); err != nil {
 		t.Fatal(err)
 	}
@@ -100,31 +99,30 @@ func (c *Cluster) start(m *Member, ln net.Listener) {
 	m.Server = s
 }
 
-// config makes a member's configuration; without a listener it listens at its
-// address.
+// config returns m's configuration. If ln is nil, the server binds m.Address.
 func (c *Cluster) config(m *Member, ln net.Listener) cluster.Config {
 	cfg := cluster.Config{
 		Name: m.Name, DataDir: m.DataDir, Listener: ln, Listen: m.Address, Advertise: m.Address, Source: m.source,
 		Keyring: c.Keyring, Issuing: c.Issuing,
 		Logger: slog.New(slog.NewTextHandler(testWriter{c.T}, &slog.HandlerOptions{Level: slog.LevelWarn})).With("server", m.Name),
-		// The race detector and other packages' tests share two cores.
+		// Longer Raft timeouts tolerate the race detector and parallel tests.
 		Multiplier: 2, DrainTimeout: time.Second, Version: "v0.0.0-test", Trust: modbundle.Trust{Unsigned: true},
 	}
 	for _, p := range c.Servers {
 		switch {
-		case !p.later && !m.later:
+		case !p.joins && !m.joins:
 			cfg.Peers = append(cfg.Peers, cluster.Peer{Name: p.Name, Address: p.Address})
-		case !p.later:
+		case !p.joins:
 			cfg.Join = append(cfg.Join, p.Address)
 		}
 	}
-	if c.tune != nil {
-		c.tune(&cfg)
+	if c.configure != nil {
+		c.configure(&cfg)
 	}
 	return cfg
 }
 
-// Join starts a server that joins the running ones, and returns at once.
+// Join starts an additional server without waiting for it to become a member.
 func (c *Cluster) Join(name string) *Member {
 	c.T.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -132,19 +130,19 @@ func (c *Cluster) Join(name string) *Member {
 		c.T.Fatal(err)
 	}
 	m := &Member{
-		Name: name, Address: ln.Addr().String(), DataDir: c.T.TempDir(), source: c.Source(pki.RoleServer, name), later: true,
+		Name: name, Address: ln.Addr().String(), DataDir: c.T.TempDir(), source: c.Source(pki.RoleServer, name), joins: true,
 	}
 	c.Servers = append(c.Servers, m)
 	c.start(m, ln)
 	return m
 }
 
-// Forget drops a stopped member from the list.
+// Forget removes a stopped member from c.Servers.
 func (c *Cluster) Forget(m *Member) {
 	c.Servers = slices.DeleteFunc(c.Servers, func(x *Member) bool { return x == m })
 }
 
-// Restart starts a member that was stopped, on its old data and address.
+// Restart starts a stopped member with its previous data and address.
 func (c *Cluster) Restart(m *Member) {
 	c.T.Helper()
 	var ln net.Listener
@@ -156,13 +154,13 @@ func (c *Cluster) Restart(m *Member) {
 	c.start(m, ln)
 }
 
-// TryRestart is Restart for a member that must not start: it returns the error,
-// or fails the test and stops the member.
-func (c *Cluster) TryRestart(m *Member) error {
+// RestartError restarts a member that is expected to fail and returns the error. If
+// the member starts, the test fails.
+func (c *Cluster) RestartError(m *Member) error {
 	c.T.Helper()
 	s, err := cluster.Start(c.config(m, nil))
 	if err == nil {
-		c.T.Errorf("%s started", m.Name)
+		c.T.Errorf("%s started, want an error", m.Name)
 		if err := s.Close(); err != nil {
 			c.T.Errorf("stop %s: %v", m.Name, err)
 		}
@@ -170,7 +168,7 @@ func (c *Cluster) TryRestart(m *Member) error {
 	return err
 }
 
-// Stop shuts a member down in order.
+// Stop shuts a member down gracefully.
 func (c *Cluster) Stop(m *Member) {
 	c.T.Helper()
 	if m.Server == nil {
@@ -188,7 +186,7 @@ func (c *Cluster) stop() {
 	}
 }
 
-// Source issues a certificate.
+// Source issues credentials for an identity.
 func (c *Cluster) Source(role pki.Role, name string) *pki.Source {
 	c.T.Helper()
 	b, err := c.CA.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: time.Hour}, time.Now())
@@ -198,17 +196,16 @@ func (c *Cluster) Source(role pki.Role, name string) *pki.Source {
 	return pki.NewSource(b)
 }
 
-// Leader waits until a running member leads and every running member knows it,
-// and returns it.
+// Leader waits until all running members are ready and returns the leader.
 func (c *Cluster) Leader() *Member {
 	c.T.Helper()
 	var leader *Member
 	defer func() {
 		if c.T.Failed() {
-			c.explain()
+			c.logCriticalChecks()
 		}
 	}()
-	wait.Until(c.T, "a leader that all servers know", func() bool {
+	wait.Until(c.T, "all servers are ready and one is the leader", func() bool {
 		leader = nil
 		for _, m := range c.Servers {
 			if m.Server == nil {
@@ -226,8 +223,7 @@ func (c *Cluster) Leader() *Member {
 	return leader
 }
 
-// explain logs what is wrong with the running members.
-func (c *Cluster) explain() {
+func (c *Cluster) logCriticalChecks() {
 	for _, m := range c.Servers {
 		if m.Server == nil {
 			continue
@@ -240,7 +236,7 @@ func (c *Cluster) explain() {
 	}
 }
 
-// Followers lists the running members that do not lead.
+// Followers returns the running members other than the leader.
 func (c *Cluster) Followers() []*Member {
 	leader := c.Leader()
 	var out []*Member
@@ -252,13 +248,14 @@ func (c *Cluster) Followers() []*Member {
 	return out
 }
 
-// Conn dials one member as an identity; it closes with the test.
+// Conn connects to m with a new certificate. The connection closes when the test
+// ends.
 func (c *Cluster) Conn(m *Member, role pki.Role, name string) *grpc.ClientConn {
 	c.T.Helper()
 	return c.ConnWith(m, c.Source(role, name))
 }
 
-// ConnWith dials one member with a certificate of the caller's.
+// ConnWith is like Conn but uses the given credentials.
 func (c *Cluster) ConnWith(m *Member, src *pki.Source) *grpc.ClientConn {
 	c.T.Helper()
 	conf := pki.ClientConfig(src, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
@@ -271,15 +268,15 @@ func (c *Cluster) ConnWith(m *Member, src *pki.Source) *grpc.ClientConn {
 	return cc
 }
 
-// SameDigests waits until all running servers show the same revision and fails
+// CheckDigests waits until all running servers are at the same revision and fails
 // the test if their digests differ.
-func (c *Cluster) SameDigests() {
+func (c *Cluster) CheckDigests() {
 	c.T.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Wait)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
-	var answers []*operatorv1.DigestResponse
-	wait.Until(c.T, "all servers show the same revision", func() bool {
-		answers = answers[:0]
+	var digests []*operatorv1.DigestResponse
+	wait.Until(c.T, "all servers reach the same revision", func() bool {
+		digests = digests[:0]
 		for _, m := range c.Servers {
 			if m.Server == nil {
 				continue
@@ -288,19 +285,19 @@ func (c *Cluster) SameDigests() {
 			if err != nil {
 				return false
 			}
-			answers = append(answers, d)
+			digests = append(digests, d)
 		}
-		for _, a := range answers {
-			if a.GetRevision() != answers[0].GetRevision() {
+		for _, a := range digests {
+			if a.GetRevision() != digests[0].GetRevision() {
 				return false
 			}
 		}
-		return len(answers) > 0
+		return len(digests) > 0
 	})
-	for _, a := range answers {
-		if string(a.GetDigest()) != string(answers[0].GetDigest()) {
+	for _, a := range digests {
+		if string(a.GetDigest()) != string(digests[0].GetDigest()) {
 			c.T.Errorf("digests differ at revision %d: %s has %x, %s has %x",
-				a.GetRevision(), answers[0].GetServer(), answers[0].GetDigest(), a.GetServer(), a.GetDigest())
+				a.GetRevision(), digests[0].GetServer(), digests[0].GetDigest(), a.GetServer(), a.GetDigest())
 		}
 	}
 }

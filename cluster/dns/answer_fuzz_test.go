@@ -11,8 +11,8 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// FuzzAnswer: an agent's answer is taken if it is one to a question that the
-// agent has, and reaches who asked; any other is dropped.
+// FuzzAnswer checks that a response is delivered exactly once if it matches a
+// pending query, and is dropped otherwise.
 func FuzzAnswer(f *testing.F) {
 	add := func(a *manager.DNSAgentResponse) {
 		raw, err := proto.Marshal(a)
@@ -42,28 +42,28 @@ func FuzzAnswer(f *testing.F) {
 		}
 		got := make(chan result, 1)
 		go func() {
-			r, err := b.Ask(ctx, "agent:a", &manager.DNSRequest{Name: "web.", Type: 1})
+			r, err := b.Query(ctx, "agent:a", &manager.DNSRequest{Name: "web.", Type: 1})
 			got <- result{r, err}
 		}()
-		q := <-s.Questions()
-		said, to := answer.GetRequest(), answer.GetRequest().GetSession().GetManagerInstallId()
-		want := answer.GetSession().GetSessionId() == "agent:a" && said.GetName() == "web." && said.GetType() == 1 &&
-			(to == "" || to == q.GetSession().GetManagerInstallId())
+		q := <-s.Queries()
+		echoed, id := answer.GetRequest(), answer.GetRequest().GetSession().GetManagerInstallId()
+		want := answer.GetSession().GetSessionId() == "agent:a" && echoed.GetName() == "web." && echoed.GetType() == 1 &&
+			(id == "" || id == q.GetSession().GetManagerInstallId())
 		if taken := b.Answer(answer); taken != want {
-			t.Fatalf("%v is taken: %t, want %t", answer, taken, want)
+			t.Fatalf("Answer(%v) = %t, want %t", answer, taken, want)
 		}
 		if !want {
 			cancel()
 		}
 		r := <-got
 		if want && (r.err != nil || !proto.Equal(r.resp, answer.GetResponse())) {
-			t.Errorf("who asked got %v, %v; want %v", r.resp, r.err, answer.GetResponse())
+			t.Errorf("Query() = %v, %v, want %v", r.resp, r.err, answer.GetResponse())
 		}
 		if !want && !errors.Is(r.err, context.Canceled) {
-			t.Errorf("who asked got %v, %v, but nobody answered", r.resp, r.err)
+			t.Errorf("Query() = %v, %v, want context.Canceled", r.resp, r.err)
 		}
 		if b.Answer(answer) {
-			t.Error("the same answer was taken twice")
+			t.Error("Answer() accepted a duplicate")
 		}
 	})
 }

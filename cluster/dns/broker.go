@@ -12,39 +12,39 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// maxAsked bounds the questions that wait for one agent: its stream may be dead
-// without this server knowing.
-const maxAsked = 64
+// maxPending limits the outstanding queries per agent, whose stream may have died
+// undetected.
+const maxPending = 64
 
 var (
-	// ErrNotHere: the agent does not wait for questions on this server.
-	ErrNotHere = errors.New("the agent has no stream of questions here")
-	// ErrBusy: the agent does not answer the questions that it has.
-	ErrBusy = errors.New("the agent does not answer")
+	// ErrNoStream means that the agent has no lookup stream on this server.
+	ErrNoStream = errors.New("agent has no DNS lookup stream on this server")
+	// ErrBusy means that the agent has too many outstanding queries.
+	ErrBusy = errors.New("too many pending DNS queries for agent")
 )
 
-// Broker hands questions to agents.
+// A Broker sends queries to the agents connected to this server and matches their
+// responses.
 type Broker struct {
 	mu      sync.Mutex
-	streams map[string][]*Stream        // by session of the agent; guarded by mu
-	waiting map[string]map[string]*wait // by session and correlation; guarded by mu
-	next    uint64                      // guarded by mu
+	streams map[string][]*Stream                // by agent session; guarded by mu
+	pending map[string]map[string]*pendingQuery // by session and correlation ID; guarded by mu
+	next    uint64                              // guarded by mu
 
-	asked, answered, dropped atomic.Uint64
+	sent, answered, dropped atomic.Uint64
 }
 
-// wait is a question that an agent has.
-type wait struct {
-	question *manager.DNSRequest
-	answer   chan *manager.DNSResponse
+type pendingQuery struct {
+	query  *manager.DNSRequest
+	answer chan *manager.DNSResponse
 }
 
-// NewBroker makes a Broker.
+// NewBroker returns an empty Broker.
 func NewBroker() *Broker {
-	return &Broker{streams: make(map[string][]*Stream), waiting: make(map[string]map[string]*wait)}
+	return &Broker{streams: make(map[string][]*Stream), pending: make(map[string]map[string]*pendingQuery)}
 }
 
-// Stream is an agent that waits for questions.
+// A Stream is the query queue of one WatchLookupDNS RPC.
 type Stream struct {
 	b       *Broker
 	session string
@@ -53,18 +53,17 @@ type Stream struct {
 
 // Open registers the stream of an agent's session. The caller must Close it.
 func (b *Broker) Open(session string) *Stream {
-	s := &Stream{b: b, session: session, queue: make(chan *manager.DNSRequest, maxAsked)}
+	s := &Stream{b: b, session: session, queue: make(chan *manager.DNSRequest, maxPending)}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.streams[session] = append(b.streams[session], s)
 	return s
 }
 
-// Questions delivers what the agent is asked.
-func (s *Stream) Questions() <-chan *manager.DNSRequest { return s.queue }
+// Queries returns the channel of queries to send to the agent.
+func (s *Stream) Queries() <-chan *manager.DNSRequest { return s.queue }
 
-// Close removes the stream. What it was asked and has not answered ends with the
-// time of those who asked.
+// Close unregisters the stream. Its pending queries are left to time out.
 func (s *Stream) Close() {
 	s.b.mu.Lock()
 	defer s.b.mu.Unlock()
@@ -82,13 +81,13 @@ func (s *Stream) Close() {
 	s.b.streams[s.session] = list
 }
 
-// Ask asks an agent and waits for its answer until ctx ends.
-func (b *Broker) Ask(ctx context.Context, agent string, q *manager.DNSRequest) (*manager.DNSResponse, error) {
-	w, key, err := b.hand(agent, q)
+// Query sends q to an agent and waits until it responds or ctx is done.
+func (b *Broker) Query(ctx context.Context, agent string, q *manager.DNSRequest) (*manager.DNSResponse, error) {
+	w, key, err := b.enqueue(agent, q)
 	if err != nil {
 		return nil, err
 	}
-	defer b.forget(agent, key)
+	defer b.removePending(agent, key)
 	select {
 	case a := <-w.answer:
 		return a, nil
@@ -97,17 +96,16 @@ func (b *Broker) Ask(ctx context.Context, agent string, q *manager.DNSRequest) (
 	}
 }
 
-// hand queues a question on the agent's newest stream. Its correlation goes in a
-// field that agents send back and do not look at, so that two equal questions
-// have an answer each.
-func (b *Broker) hand(agent string, q *manager.DNSRequest) (*wait, string, error) {
+// enqueue puts q on the agent's newest stream. To tell identical queries apart, it
+// stores a correlation ID in ManagerInstallId, which agents echo unread.
+func (b *Broker) enqueue(agent string, q *manager.DNSRequest) (*pendingQuery, string, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	list := b.streams[agent]
 	if len(list) == 0 {
-		return nil, "", ErrNotHere
+		return nil, "", ErrNoStream
 	}
-	if len(b.waiting[agent]) >= maxAsked {
+	if len(b.pending[agent]) >= maxPending {
 		b.dropped.Add(1)
 		return nil, "", ErrBusy
 	}
@@ -121,64 +119,63 @@ func (b *Broker) hand(agent string, q *manager.DNSRequest) (*wait, string, error
 		b.dropped.Add(1)
 		return nil, "", ErrBusy
 	}
-	if b.waiting[agent] == nil {
-		b.waiting[agent] = make(map[string]*wait)
+	if b.pending[agent] == nil {
+		b.pending[agent] = make(map[string]*pendingQuery)
 	}
-	w := &wait{question: q, answer: make(chan *manager.DNSResponse, 1)}
-	b.waiting[agent][key] = w
-	b.asked.Add(1)
+	w := &pendingQuery{query: q, answer: make(chan *manager.DNSResponse, 1)}
+	b.pending[agent][key] = w
+	b.sent.Add(1)
 	return w, key, nil
 }
 
-func (b *Broker) forget(agent, key string) {
+func (b *Broker) removePending(agent, key string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	delete(b.waiting[agent], key)
-	if len(b.waiting[agent]) == 0 {
-		delete(b.waiting, agent)
+	delete(b.pending[agent], key)
+	if len(b.pending[agent]) == 0 {
+		delete(b.pending, agent)
 	}
 }
 
-// Answer takes an agent's answer. One that nobody waits for is dropped; false
-// says so. An agent that does not send the correlation back answers the oldest
-// question of that name and type.
+// Answer delivers an agent's response and reports whether a query was waiting for
+// it. Without a correlation ID, it matches the oldest query of the same name and
+// type.
 func (b *Broker) Answer(a *manager.DNSAgentResponse) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	agent, q := a.GetSession().GetSessionId(), a.GetRequest()
 	key := q.GetSession().GetManagerInstallId()
-	w := b.waiting[agent][key]
+	w := b.pending[agent][key]
 	if key == "" {
-		w, key = b.oldest(agent, q)
+		w, key = b.oldestMatch(agent, q)
 	}
-	if w == nil || w.question.GetName() != q.GetName() || w.question.GetType() != q.GetType() {
+	if w == nil || w.query.GetName() != q.GetName() || w.query.GetType() != q.GetType() {
 		b.dropped.Add(1)
 		return false
 	}
-	delete(b.waiting[agent], key)
+	delete(b.pending[agent], key)
 	b.answered.Add(1)
-	w.answer <- a.GetResponse() // has room: it is asked once
+	w.answer <- a.GetResponse() // buffered, and written only once
 	return true
 }
 
-// oldest finds the oldest question of an agent that is like another; b.mu is
-// held.
-func (b *Broker) oldest(agent string, q *manager.DNSRequest) (found *wait, key string) {
+// oldestMatch returns the agent's oldest pending query with q's name and type. The
+// caller must hold b.mu.
+func (b *Broker) oldestMatch(agent string, q *manager.DNSRequest) (found *pendingQuery, key string) {
 	least := uint64(0)
-	for k, w := range b.waiting[agent] {
+	for k, w := range b.pending[agent] {
 		n, err := strconv.ParseUint(k, 36, 64)
-		if err == nil && w.question.GetName() == q.GetName() && w.question.GetType() == q.GetType() && (found == nil || n < least) {
+		if err == nil && w.query.GetName() == q.GetName() && w.query.GetType() == q.GetType() && (found == nil || n < least) {
 			found, key, least = w, k, n
 		}
 	}
 	return found, key
 }
 
-// Stats count the questions that were handed to agents, those that were answered,
-// and the questions and answers that were dropped.
-type Stats struct{ Asked, Answered, Dropped uint64 }
+// Stats counts queries sent and answered, and queries or responses dropped.
+type Stats struct{ Sent, Answered, Dropped uint64 }
 
 // Stats returns the counters.
 func (b *Broker) Stats() Stats {
-	return Stats{Asked: b.asked.Load(), Answered: b.answered.Load(), Dropped: b.dropped.Load()}
+	return Stats{Sent: b.sent.Load(), Answered: b.answered.Load(), Dropped: b.dropped.Load()}
 }

@@ -14,9 +14,8 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// TestEqualQuestionsHaveAnAnswerEach: also when they are under way at the same
-// time and are answered in another order.
-func TestEqualQuestionsHaveAnAnswerEach(t *testing.T) {
+// Identical concurrent queries each get their own response, even out of order.
+func TestBrokerCorrelatesResponses(t *testing.T) {
 	b := dns.NewBroker()
 	s := b.Open("agent:a")
 	defer s.Close()
@@ -26,41 +25,41 @@ func TestEqualQuestionsHaveAnAnswerEach(t *testing.T) {
 	got := make(chan string, n)
 	for i := range n {
 		go func() {
-			r, err := b.Ask(ctx, "agent:a", &manager.DNSRequest{Session: &manager.SessionInfo{SessionId: fmt.Sprint("client-", i)}, Name: "web.", Type: 1})
+			r, err := b.Query(ctx, "agent:a", &manager.DNSRequest{Session: &manager.SessionInfo{SessionId: fmt.Sprint("client-", i)}, Name: "web.", Type: 1})
 			got <- fmt.Sprintf("client-%d: %s %v", i, r.GetRrs(), err)
 		}()
 	}
-	var asked []*manager.DNSRequest
+	var sent []*manager.DNSRequest
 	for range n {
-		asked = append(asked, <-s.Questions())
+		sent = append(sent, <-s.Queries())
 	}
-	for _, q := range slices.Backward(asked) {
-		// An answer is sent back with the question as it was handed out.
+	for _, q := range slices.Backward(sent) {
+		// Agents echo the query in their response.
 		if !b.Answer(&manager.DNSAgentResponse{
 			Session: &manager.SessionInfo{SessionId: "agent:a"}, Request: q, Response: &manager.DNSResponse{Rrs: []byte(q.GetSession().GetSessionId())},
 		}) {
-			t.Error("an answer was dropped")
+			t.Error("Answer() = false, want true")
 		}
 	}
 	for range n {
 		text := <-got
-		who, what, _ := strings.Cut(text, ": ")
-		if what != who+" <nil>" {
+		client, answer, _ := strings.Cut(text, ": ")
+		if answer != client+" <nil>" {
 			t.Error(text)
 		}
 	}
-	if b.Answer(&manager.DNSAgentResponse{Session: &manager.SessionInfo{SessionId: "agent:a"}, Request: asked[0]}) {
-		t.Error("a second answer was taken")
+	if b.Answer(&manager.DNSAgentResponse{Session: &manager.SessionInfo{SessionId: "agent:a"}, Request: sent[0]}) {
+		t.Error("Answer() accepted a duplicate")
 	}
-	if st := b.Stats(); st != (dns.Stats{Asked: n, Answered: n, Dropped: 1}) {
+	if st := b.Stats(); st != (dns.Stats{Sent: n, Answered: n, Dropped: 1}) {
 		t.Errorf("%+v", st)
 	}
 }
 
-func TestAgentThatDoesNotAnswerIsBounded(t *testing.T) {
+func TestBrokerLimitsPendingQueries(t *testing.T) {
 	b := dns.NewBroker()
-	if _, err := b.Ask(t.Context(), "agent:a", &manager.DNSRequest{Name: "web."}); !errors.Is(err, dns.ErrNotHere) {
-		t.Errorf("without a stream: %v", err)
+	if _, err := b.Query(t.Context(), "agent:a", &manager.DNSRequest{Name: "web."}); !errors.Is(err, dns.ErrNoStream) {
+		t.Errorf("Query() before Open = %v, want ErrNoStream", err)
 	}
 	s := b.Open("agent:a")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -68,7 +67,7 @@ func TestAgentThatDoesNotAnswerIsBounded(t *testing.T) {
 	busy := make(chan struct{}, 1)
 	for range 100 {
 		wg.Go(func() {
-			_, err := b.Ask(ctx, "agent:a", &manager.DNSRequest{Name: "web."})
+			_, err := b.Query(ctx, "agent:a", &manager.DNSRequest{Name: "web."})
 			if errors.Is(err, dns.ErrBusy) {
 				select {
 				case busy <- struct{}{}:
@@ -81,22 +80,22 @@ func TestAgentThatDoesNotAnswerIsBounded(t *testing.T) {
 	cancel()
 	wg.Wait()
 	s.Close()
-	if _, err := b.Ask(t.Context(), "agent:a", &manager.DNSRequest{Name: "web."}); !errors.Is(err, dns.ErrNotHere) {
-		t.Errorf("after its end: %v", err)
+	if _, err := b.Query(t.Context(), "agent:a", &manager.DNSRequest{Name: "web."}); !errors.Is(err, dns.ErrNoStream) {
+		t.Errorf("Query() after Close = %v, want ErrNoStream", err)
 	}
-	// An older agent that sends no correlation back answers the oldest of its kind.
+	// A response without a correlation ID is matched by name and type.
 	s = b.Open("agent:a")
 	defer s.Close()
 	out := make(chan *manager.DNSResponse, 1)
 	go func() {
-		r, _ := b.Ask(t.Context(), "agent:a", &manager.DNSRequest{Name: "web.", Type: 1})
+		r, _ := b.Query(t.Context(), "agent:a", &manager.DNSRequest{Name: "web.", Type: 1})
 		out <- r
 	}()
-	<-s.Questions()
+	<-s.Queries()
 	if !b.Answer(&manager.DNSAgentResponse{Session: &manager.SessionInfo{SessionId: "agent:a"}, Request: &manager.DNSRequest{Name: "web.", Type: 1}, Response: &manager.DNSResponse{RCode: 3}}) {
-		t.Error("the answer was dropped")
+		t.Error("Answer() = false, want true")
 	}
 	if r := <-out; r.GetRCode() != 3 {
-		t.Errorf("answered %v", r)
+		t.Errorf("Query() = %v, want NXDOMAIN", r)
 	}
 }

@@ -1,8 +1,7 @@
-// Package dns answers clients' questions about names: through the older
-// agents, which look up what their pods would, through the server's own
-// resolver, and from the workloads that nodes have reported.
+// Package dns resolves names on behalf of clients.
 //
-// A [Broker] hands questions to the agents that wait for them on this server
-// and brings their answers back; a [Resolver] answers what no agent does. Both
-// are safe for concurrent use.
+// A [Broker] and a [Router] send queries to Telepresence agents that call
+// WatchLookupDNS, which resolve them inside their pods. A [Resolver] handles the
+// rest, using the server's name servers and the workloads reported by nodes. All
+// types are safe for concurrent use.
 package dns

@@ -100,7 +100,7 @@ func (r *Resolver) lookup(ctx context.Context, scope Scope, name string, qtype u
 		addrs, err := r.lookupAddrs(ctx, name)
 		if err == nil && len(addrs) == 0 {
 			// Outside Kubernetes, no name server knows the workloads.
-			addrs = scope.workload(name)
+			addrs = scope.workloadAddrs(name)
 		}
 		return toRecords(name, addrs), err
 	case dns.TypeCNAME:

@@ -52,8 +52,8 @@ var testZone = dnstest.Zone{
 
 const domain = "cluster.local."
 
-// TestRecordsAreInWireForm: the bytes were computed from RFC 1035, 2782 and 3596.
-func TestRecordsAreInWireForm(t *testing.T) {
+// The expected bytes were derived by hand from RFC 1035, 2782 and 3596.
+func TestQueryWireFormat(t *testing.T) {
 	r := dns.NewResolver(testZone)
 	const local = "096c6f63616c686f737400"
 	for _, c := range []struct {
@@ -63,7 +63,7 @@ func TestRecordsAreInWireForm(t *testing.T) {
 	}{
 		{"localhost.", mdns.TypeA, local + "0001" + "0001" + "00000004" + "0004" + "7f000001"},
 		{"localhost.", mdns.TypeAAAA, local + "001c" + "0001" + "00000004" + "0010" + "00000000000000000000000000000001"},
-		// There, but without a record of that type.
+		// The name exists but has no record of this type.
 		{"six.", mdns.TypeA, ""},
 		{"six.", mdns.TypeCNAME, hexName("six.") + "0005" + "0001" + "00000004" + "0005" + hexName("six.")},
 		{"4.3.2.1.in-addr.arpa.", mdns.TypePTR, "013401330132013107696e2d61646472046172706100" + "000c" + "0001" + "00000004" + "0011" + hexName("host-of-1.2.3.4.")},
@@ -80,7 +80,7 @@ func TestRecordsAreInWireForm(t *testing.T) {
 	}
 }
 
-// hexName is a name in wire form.
+// hexName returns the wire format of name in hex.
 func hexName(name string) string {
 	var b []byte
 	for label := range strings.SplitSeq(strings.TrimSuffix(name, "."), ".") {
@@ -89,13 +89,13 @@ func hexName(name string) string {
 	return hex.EncodeToString(append(b, 0))
 }
 
-func TestNamesAreMeantInTheClientsNamespace(t *testing.T) {
+func TestNamespaceSearch(t *testing.T) {
 	upstream := &fakeUpstream{zone: dnstest.Zone{"web.shop.": {"A 10.0.0.1"}, "web.": {"A 10.9.9.9"}, "api.other.shop.": {"A 10.0.0.2"}, "far.example.": {"A 192.0.2.1"}}}
 	r := dns.NewResolver(upstream)
 	pods := map[string][]netip.Addr{"shop/worker": {netip.MustParseAddr("10.1.0.1")}}
 	scope := dns.Scope{Namespace: "shop", Domain: domain, Workload: func(ns, name string) []netip.Addr { return pods[ns+"/"+name] }}
 	for name, want := range map[string]string{
-		"web.":                            "10.0.0.1", // not the one outside
+		"web.":                            "10.0.0.1", // the namespace takes precedence
 		"api.other.":                      "10.0.0.2",
 		"far.example.":                    "192.0.2.1",
 		"nobody.":                         "",
@@ -118,18 +118,17 @@ func TestNamesAreMeantInTheClientsNamespace(t *testing.T) {
 		case err != nil:
 			t.Errorf("%s: %v", name, err)
 		case want == "" && (resp.GetRCode() != mdns.RcodeNameError || len(resp.GetRrs()) != 0):
-			t.Errorf("%s: code %d, %x; want that there is no such name", name, resp.GetRCode(), resp.GetRrs())
+			t.Errorf("%s: rcode %d, records %x, want NXDOMAIN", name, resp.GetRCode(), resp.GetRrs())
 		case want != "" && !strings.HasPrefix(hex.EncodeToString(resp.GetRrs()), hexName(name)):
-			t.Errorf("%s: the answer is not about the name that was asked for: %x", name, resp.GetRrs())
+			t.Errorf("%s: records %x do not carry the queried name", name, resp.GetRrs())
 		}
 	}
-	// Names below the cluster's domain are complete.
 	if slices.Contains(upstream.queried, "nobody.svc.cluster.local.shop.") {
-		t.Error("the namespace was put behind the cluster's domain")
+		t.Error("namespace was appended to a name in the cluster domain")
 	}
 }
 
-func TestFailuresHaveTheContractsCodes(t *testing.T) {
+func TestFailure(t *testing.T) {
 	temporary := &net.DNSError{Err: "server misbehaving", IsTemporary: true}
 	timeout := &net.DNSError{Err: "i/o timeout", IsTimeout: true, IsTemporary: true}
 	upstream := &fakeUpstream{fails: map[string]error{"tmp.": temporary, "late.": timeout, "odd.": errors.New("odd")}}
@@ -155,10 +154,9 @@ func TestFailuresHaveTheContractsCodes(t *testing.T) {
 			t.Errorf("%s: %d, %v; want %d, %v", c.name, response, errs.Code(status), c.response, c.code)
 		}
 	}
-	// A failure is not taken for a name that is not there, in whatever order they
-	// are looked up.
+	// A failure takes precedence over NXDOMAIN for an earlier candidate.
 	if _, err := r.Query(t.Context(), dns.Scope{Namespace: "shop", Domain: domain}, "tmp.", mdns.TypeA); err == nil {
-		t.Error("a failed lookup was answered")
+		t.Error("Query() succeeded despite a failed lookup")
 	}
 }
 
@@ -180,7 +178,7 @@ func FuzzNames(f *testing.F) {
 			return
 		}
 		if out.GetRCode() == mdns.RcodeNameError && len(out.GetRrs()) > 0 {
-			t.Errorf("no such name, and records %x", out.GetRrs())
+			t.Errorf("NXDOMAIN response has records %x", out.GetRrs())
 		}
 	})
 }

@@ -22,9 +22,9 @@ type Router struct {
 }
 
 // Query sends q to an agent, through another server if necessary.
-func (r Router) Ask(ctx context.Context, agent string, q *manager.DNSRequest) (*manager.DNSResponse, error) {
-	local, lastErr := r.Broker.Ask(ctx, agent, q)
-	if !errors.Is(lastErr, ErrNotHere) {
+func (r Router) Query(ctx context.Context, agent string, q *manager.DNSRequest) (*manager.DNSResponse, error) {
+	local, lastErr := r.Broker.Query(ctx, agent, q)
+	if !errors.Is(lastErr, ErrNoStream) {
 		return local, lastErr
 	}
 	for _, server := range r.Locate(agent) {

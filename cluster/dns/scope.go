@@ -5,36 +5,35 @@ import (
 	"strings"
 )
 
-// Scope is where a question comes from.
+// A Scope is the context in which a client's names are resolved.
 type Scope struct {
-	// Namespace of the client; empty: of no one.
+	// Namespace is the client's namespace, if it has one.
 	Namespace string
-	// Domain of the cluster, with a dot at its end.
+	// Domain is the cluster domain, with a trailing dot.
 	Domain string
 	// Workload returns the addresses of a workload's pods.
 	Workload func(namespace, name string) []netip.Addr
 }
 
-// candidates are the names that are looked up for one that was asked for, as the
-// published manager has them: a single label is meant in the client's namespace,
-// and one of several may be.
+// candidates returns the names to try, in the order of the Telepresence manager.
+// The client's namespace comes first for a single label and last otherwise.
 func (s Scope) candidates(name string) []string {
 	if s.Namespace == "" {
 		return []string{name}
 	}
-	within := name + s.Namespace + "."
+	namespaced := name + s.Namespace + "."
 	switch {
 	case strings.Count(name, ".") == 1:
-		return []string{within, name}
+		return []string{namespaced, name}
 	case strings.HasSuffix(name, "."+s.Domain), strings.HasSuffix(name, "."+s.Namespace+"."), strings.HasSuffix(name, ".arpa."):
 		return []string{name}
 	}
-	return []string{name, within}
+	return []string{name, namespaced}
 }
 
-// workload are the addresses of a workload that is asked for as
-// NAME.NAMESPACE., or with ".svc." and the cluster's domain behind it.
-func (s Scope) workload(name string) []netip.Addr {
+// workloadAddrs returns the pod addresses for a name of the form
+// WORKLOAD.NAMESPACE[.svc][.DOMAIN].
+func (s Scope) workloadAddrs(name string) []netip.Addr {
 	if s.Workload == nil {
 		return nil
 	}

@@ -9,9 +9,9 @@ import (
 	"trivet/internal/dnstest"
 )
 
-// TestSilentNameServersArePassedOver: only the first lookup, of an address of either
-// kind, waits for one.
-func TestSilentNameServersArePassedOver(t *testing.T) {
+// Only the first lookup, one query per address family, goes to the unresponsive
+// server.
+func TestUnresponsiveNameServerIsSkipped(t *testing.T) {
 	t.Parallel()
 	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -27,26 +27,26 @@ func TestSilentNameServersArePassedOver(t *testing.T) {
 	for range 3 {
 		ips, err := r.Addresses(t.Context(), dns.Scope{}, "db.example.")
 		if err != nil || len(ips) != 1 || ips[0].String() != "192.0.2.1" {
-			t.Fatalf("%v, %v", ips, err)
+			t.Fatalf("Addresses() = %v, %v, want 192.0.2.1", ips, err)
 		}
 	}
 	if err := silent.SetReadDeadline(time.Now().Add(10 * time.Millisecond)); err != nil {
 		t.Fatal(err)
 	}
-	asked := 0
-	for buf := make([]byte, 1500); err == nil; asked++ {
+	sent := 0
+	for buf := make([]byte, 1500); err == nil; sent++ {
 		_, _, err = silent.ReadFrom(buf)
 	}
-	if asked--; asked < 1 || asked > 2 {
-		t.Errorf("the silent server was asked %d times", asked)
+	if sent--; sent < 1 || sent > 2 {
+		t.Errorf("unresponsive server got %d queries, want 1 or 2", sent)
 	}
 }
 
-func TestNameServersNeedAnAddress(t *testing.T) {
+func TestNameServersValidation(t *testing.T) {
 	t.Parallel()
 	for _, bad := range [][]string{nil, {""}, {"10.0.0.1"}, {":53"}, {"10.0.0.1:0"}} {
 		if _, err := dns.NameServers(bad); err == nil {
-			t.Errorf("%q is taken", bad)
+			t.Errorf("NameServers(%q) succeeded, want an error", bad)
 		}
 	}
 }

@@ -26,30 +26,31 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Reasons of refusals.
+// Error reasons.
 const (
-	// ReasonNoIssuingKey: the cluster has no issuing CA to sign with.
+	// ReasonNoIssuingKey means that the cluster has no issuing CA.
 	ReasonNoIssuingKey = "NO_ISSUING_KEY"
-	// ReasonTokenInvalid: a token is unknown, or its secret is wrong.
+	// ReasonTokenInvalid means that the token is unknown or its secret is wrong.
 	ReasonTokenInvalid = fsm.ReasonTokenInvalid
-	// ReasonNameRequired: a token allows many names and none was asked for.
+	// ReasonNameRequired means that the token allows several names and none was
+	// given.
 	ReasonNameRequired = "NAME_REQUIRED"
-	// ReasonNotRenewable: certificates of the role are not renewed.
+	// ReasonNotRenewable means that the role's certificates cannot be renewed.
 	ReasonNotRenewable = "NOT_RENEWABLE"
-	// ReasonEnrolRate: too many ask for certificates at once.
-	ReasonEnrolRate = "ENROLL_RATE"
-	// ReasonDenied: the identity is on the deny-list.
+	// ReasonEnrollRate means that the enrollment rate limit was exceeded.
+	ReasonEnrollRate = "ENROLL_RATE"
+	// ReasonDenied means that the identity is on the deny-list.
 	ReasonDenied = fsm.ReasonIdentityDenied
 )
 
-// Questions of callers without a certificate that a server takes per second,
-// and at once. Each costs a signature check and, with a good secret, a write.
+// Rate (per second) and burst of Enroll RPCs on one server. Each costs a signature
+// check and, with a valid token, a write.
 const (
-	enrolRate  = 50
-	enrolBurst = 200
+	enrollRate  = 50
+	enrollBurst = 200
 )
 
-// Core is what is needed of the engine.
+// Core is the part of the engine that this package uses.
 type Core interface {
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
@@ -57,27 +58,27 @@ type Core interface {
 	WatchFrom(root *fsm.Root) *fsm.Cursor
 }
 
-// Config of an Authority.
+// Config configures an Authority.
 type Config struct {
 	Core   Core
 	Sealer *Sealer
-	// Source is the server's own certificate.
+	// Source provides the server's credentials.
 	Source *pki.Source
 	// DataDir receives copies of the keyring and of the issuing CA.
 	DataDir string
-	// Issuing is the content of the provision.IssuingFile that came with the bundle; the
-	// first leader puts it into the state. May be empty.
+	// Issuing is the sealed issuing CA that the first leader imports. It defaults to
+	// provision.IssuingFile in the credentials directory, if that exists.
 	Issuing []byte
 	// Advertise is this server's main address.
 	Advertise string
-	// TTL is how long new leaves of a role live; nil: pki.DefaultTTL.
+	// TTL returns the lifetime of new certificates. It defaults to pki.DefaultTTL.
 	TTL func(pki.Role) time.Duration
-	// Leads tells whether this server leads.
-	Leads  func() bool
-	Logger *slog.Logger
+	// IsLeader reports whether this server is the leader.
+	IsLeader func() bool
+	Logger   *slog.Logger
 }
 
-// Authority gives out certificates.
+// An Authority issues certificates and manages tokens and keys.
 type Authority struct {
 	cfg Config
 	now func() time.Time
@@ -85,13 +86,13 @@ type Authority struct {
 	limiter *rate.Limiter
 
 	mu       sync.Mutex
-	ca       *pki.CA // guarded by mu; made of the following
+	ca       *pki.CA // cached for caRow and caBundle; guarded by mu
 	caRow    *commandv1.KeyRow
 	caBundle *pki.Bundle
-	fallback []byte // guarded by mu; an provision.IssuingFile
+	fallback []byte // copy of the issuing CA on disk; guarded by mu
 }
 
-// New makes an authority.
+// New returns an Authority after saving the keyring in cfg.DataDir.
 func New(cfg Config) (*Authority, error) {
 	if cfg.TTL == nil {
 		cfg.TTL = pki.DefaultTTL
@@ -109,7 +110,7 @@ func New(cfg Config) (*Authority, error) {
 		}
 		cfg.Issuing = data
 	}
-	a := &Authority{cfg: cfg, now: time.Now, limiter: rate.NewLimiter(enrolRate, enrolBurst), fallback: cfg.Issuing}
+	a := &Authority{cfg: cfg, now: time.Now, limiter: rate.NewLimiter(enrollRate, enrollBurst), fallback: cfg.Issuing}
 	switch data, err := os.ReadFile(filepath.Join(cfg.DataDir, provision.IssuingFile)); {
 	case err == nil:
 		a.fallback = data
@@ -119,12 +120,12 @@ func New(cfg Config) (*Authority, error) {
 	return a, nil
 }
 
-// issuing makes the CA that the state says is in use.
-func (a *Authority) issuing(root *fsm.Root) (*pki.CA, error) {
+// activeCA returns the issuing CA that is active in root.
+func (a *Authority) activeCA(root *fsm.Root) (*pki.CA, error) {
 	row := activeKey(root, KindIssuing)
 	if row == nil {
-		return nil, errs.New(codes.Unavailable, ReasonNoIssuingKey, "the cluster has no issuing CA to sign with").
-			WithHint("it comes with the servers' bundles at the first start; otherwise run: trivet ca rotate --dir DIR").
+		return nil, errs.New(codes.Unavailable, ReasonNoIssuingKey, "cluster has no issuing CA").
+			WithHint("it is imported from the server credentials at first start; otherwise run `trivet ca rotate --dir DIR`").
 			WithRetry(time.Second)
 	}
 	a.mu.Lock()
@@ -141,32 +142,30 @@ func (a *Authority) issuing(root *fsm.Root) (*pki.CA, error) {
 	return ca, nil
 }
 
-// sign certifies the key in csr for id.
+// sign issues a certificate for id and the key in csr.
 func (a *Authority) sign(ca *pki.CA, id pki.ID, csr []byte) (pki.Signed, error) {
 	now := a.now()
 	ttl := a.cfg.TTL(id.Role)
-	if left := ca.NotAfter().Sub(now); left > 0 {
-		ttl = min(ttl, left)
+	if remaining := ca.NotAfter().Sub(now); remaining > 0 {
+		ttl = min(ttl, remaining)
 	}
 	chain, err := ca.SignCSR(csr, pki.Template{ID: id, TTL: ttl}, now)
 	return pki.Signed{Chain: chain, Roots: a.cfg.Source.Bundle().RootPEM()}, err
 }
 
-// SignOwn certifies a key of this server's own. It asks nobody: a server that
-// has the keys must come up again also when the certificates of all servers
-// have ended meanwhile.
-func (a *Authority) SignOwn(_ context.Context, csr []byte) (pki.Signed, error) {
+// renewSelf issues this server's next certificate. It uses only local state, so the
+// cluster can restart after every server certificate has expired.
+func (a *Authority) renewSelf(_ context.Context, csr []byte) (pki.Signed, error) {
 	id := a.cfg.Source.Bundle().ID
 	root := a.cfg.Core.Root()
 	if row, ok := root.Identity(id.String()); ok && row.GetDenied() {
 		return pki.Signed{}, errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", id, row.GetReason()).
-			WithHint("an operator may lift that: trivet identity allow server/%s", id.Name)
+			WithHint("an operator can restore access with `trivet identity allow server/%s`", id.Name)
 	}
-	ca, err := a.issuing(root)
+	ca, err := a.activeCA(root)
 	if errs.Reason(err) == ReasonNoIssuingKey {
-		// The log may not be read yet for want of a leader, who may have the
-		// same trouble.
-		ca, err = a.ownIssuing(err)
+		// Without a leader, the log has not been replayed yet.
+		ca, err = a.fallbackCA(err)
 	}
 	if err != nil {
 		return pki.Signed{}, err
@@ -174,13 +173,13 @@ func (a *Authority) SignOwn(_ context.Context, csr []byte) (pki.Signed, error) {
 	return a.sign(ca, id, csr)
 }
 
-// ownIssuing makes the CA of the copy in the data directory.
-func (a *Authority) ownIssuing(none error) (*pki.CA, error) {
+// fallbackCA returns the issuing CA saved on disk, or notFound if there is none.
+func (a *Authority) fallbackCA(notFound error) (*pki.CA, error) {
 	a.mu.Lock()
 	data := a.fallback
 	a.mu.Unlock()
 	if len(data) == 0 {
-		return nil, none
+		return nil, notFound
 	}
 	i, err := provision.DecodeSealedCA(data)
 	if err != nil {
@@ -189,8 +188,8 @@ func (a *Authority) ownIssuing(none error) (*pki.CA, error) {
 	return i.Open(a.cfg.Sealer.Ring(), a.cfg.Source.Bundle().RootPEM())
 }
 
-// servers lists the main addresses of all servers.
-func (a *Authority) servers(root *fsm.Root) []string {
+// serverAddresses returns the sorted addresses of all servers.
+func (a *Authority) serverAddresses(root *fsm.Root) []string {
 	var out []string
 	for row := range root.Servers {
 		if row.GetAddress() != "" {
@@ -204,10 +203,10 @@ func (a *Authority) servers(root *fsm.Root) []string {
 	return slices.Compact(out)
 }
 
-// keep writes what must be at hand at the next start.
-func (a *Authority) keep(root *fsm.Root) error {
+// persistKeys saves the keyring and the issuing CA for the next start.
+func (a *Authority) persistKeys(root *fsm.Root) error {
 	ring := a.cfg.Sealer.Ring()
-	if err := keepFile(filepath.Join(a.cfg.DataDir, seal.FileName), ring.Encode(), func() error { return ring.Save(a.cfg.DataDir) }); err != nil {
+	if err := writeIfChanged(filepath.Join(a.cfg.DataDir, seal.FileName), ring.Encode(), func() error { return ring.Save(a.cfg.DataDir) }); err != nil {
 		return err
 	}
 	row := activeKey(root, KindIssuing)
@@ -216,7 +215,7 @@ func (a *Authority) keep(root *fsm.Root) error {
 	}
 	data := provision.SealedCA{ID: row.GetId(), Certificate: row.GetPublic(), SealedKey: row.GetSealed()}.Encode()
 	path := filepath.Join(a.cfg.DataDir, provision.IssuingFile)
-	if err := keepFile(path, data, func() error { return fsutil.WriteFile(path, data, 0o600) }); err != nil {
+	if err := writeIfChanged(path, data, func() error { return fsutil.WriteFile(path, data, 0o600) }); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -225,8 +224,8 @@ func (a *Authority) keep(root *fsm.Root) error {
 	return nil
 }
 
-// keepFile writes a file unless it has that content.
-func keepFile(path string, data []byte, write func() error) error {
+// writeIfChanged calls write unless the file already contains data.
+func writeIfChanged(path string, data []byte, write func() error) error {
 	if have, err := os.ReadFile(path); err == nil && bytes.Equal(have, data) {
 		return nil
 	}

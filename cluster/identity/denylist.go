@@ -57,7 +57,7 @@ func (e Evictor) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	denied := DenyList{Root: e.Core.Root}
-	FollowDenied(ctx, e.Core, func(uri, reason string) {
+	watchDenials(ctx, e.Core, func(uri, reason string) {
 		streams, relayed := e.CloseStreams(uri, reason), e.CloseRelayed(uri)
 		e.Logger.Info("identity denied; closed its streams", "identity", uri, "streams", streams, "relayed", relayed)
 		wg.Go(func() {

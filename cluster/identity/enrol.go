@@ -18,11 +18,11 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// Enroll gives a certificate for a token. The caller is nobody yet.
+// Enroll exchanges a token for a certificate. The caller may be unauthenticated.
 func (a *Authority) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (*operatorv1.EnrollResponse, error) {
 	if !a.limiter.Allow() {
-		return nil, errs.New(codes.ResourceExhausted, ReasonEnrolRate, "more than %d ask for certificates in a second", enrolRate).
-			WithHint("ask again in a moment").WithRetry(time.Second)
+		return nil, errs.New(codes.ResourceExhausted, ReasonEnrollRate, "enrollment rate limit of %d per second exceeded", enrollRate).
+			WithHint("try again shortly").WithRetry(time.Second)
 	}
 	token, err := enroll.ParseToken(req.GetToken())
 	if err != nil {
@@ -32,16 +32,16 @@ func (a *Authority) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (
 	if err != nil {
 		return nil, err
 	}
-	row, root, err := a.token(ctx, token)
+	row, root, err := a.verifyToken(ctx, token)
 	if err != nil {
 		return nil, err
 	}
-	id, err := a.wanted(row, pki.Role(req.GetRole()), req.GetName())
+	id, err := a.requestedID(row, pki.Role(req.GetRole()), req.GetName())
 	if err != nil {
 		return nil, err
 	}
-	// First, so that no use is lost to a cluster that cannot sign.
-	ca, err := a.issuing(root)
+	// Load the CA first, so a failure does not consume the token.
+	ca, err := a.activeCA(root)
 	if err != nil {
 		return nil, err
 	}
@@ -52,14 +52,14 @@ func (a *Authority) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (
 	}}); err != nil {
 		return nil, err
 	}
-	a.cfg.Logger.Info("certificate given for a token", "identity", id.String(), "token", token.ID)
-	return a.answer(ca, id, req.GetCsr())
+	a.cfg.Logger.Info("enrolled identity", "identity", id.String(), "token", token.ID)
+	return a.issue(ca, id, req.GetCsr())
 }
 
-// token finds a token by its secret. An unknown one may be newer than what this
-// server shows. It answers before anything is written, and alike for an unknown
-// token and a wrong secret.
-func (a *Authority) token(ctx context.Context, token enroll.Token) (*commandv1.TokenRow, *fsm.Root, error) {
+// verifyToken returns the token's row and the state that contains it. An unknown
+// token and a wrong secret yield the same error. On a miss it does a linearizable
+// read, since the local state may be behind.
+func (a *Authority) verifyToken(ctx context.Context, token enroll.Token) (*commandv1.TokenRow, *fsm.Root, error) {
 	root := a.cfg.Core.Root()
 	row, ok := root.Token(token.ID)
 	if !ok || activeKey(root, KindIssuing) == nil {
@@ -76,16 +76,16 @@ func (a *Authority) token(ctx context.Context, token enroll.Token) (*commandv1.T
 	return row, root, nil
 }
 
-// wanted is the identity that a request is for. What it does not say, the token
-// may.
-func (a *Authority) wanted(row *commandv1.TokenRow, role pki.Role, name string) (pki.ID, error) {
+// requestedID returns the identity to certify. The role and name default to those
+// of the token.
+func (a *Authority) requestedID(row *commandv1.TokenRow, role pki.Role, name string) (pki.ID, error) {
 	if role == "" {
 		role = pki.Role(row.GetRole())
 	}
 	if glob := row.GetNameGlob(); name == "" {
 		if strings.ContainsAny(glob, `*?[\`) {
-			return pki.ID{}, errs.New(codes.InvalidArgument, ReasonNameRequired, "the token is for any name like %q, and none was asked for", glob).
-				WithHint("give a name")
+			return pki.ID{}, errs.New(codes.InvalidArgument, ReasonNameRequired, "name is required: the token allows any name matching %q", glob).
+				WithHint("specify a name")
 		}
 		name = glob
 	}
@@ -98,14 +98,14 @@ func (a *Authority) wanted(row *commandv1.TokenRow, role pki.Role, name string) 
 	return id, nil
 }
 
-// Renew gives the next certificate to the holder of one. The caller has proved
-// who it is; it may have ended a while ago.
+// Renew issues a new certificate for caller, who may have authenticated with a
+// recently expired one.
 func (a *Authority) Renew(ctx context.Context, caller pki.ID, csr []byte) (*operatorv1.EnrollResponse, error) {
 	if !pki.Renewable(caller.Role) {
-		return nil, errs.New(codes.PermissionDenied, ReasonNotRenewable, "certificates of role %s are not renewed", caller.Role).
-			WithHint("an operator gives a new one for a token: trivet token create --role %s", caller.Role)
+		return nil, errs.New(codes.PermissionDenied, ReasonNotRenewable, "certificates of role %s cannot be renewed", caller.Role).
+			WithHint("ask an operator for a token: trivet token create --role %s", caller.Role)
 	}
-	// Linearizable: a server that is cut off would not know of a denial.
+	// A partitioned server could miss a denial, so the read must be linearizable.
 	root, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
 		return nil, err
@@ -113,20 +113,20 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, csr []byte) (*oper
 	if row, ok := root.Identity(caller.String()); ok && row.GetDenied() {
 		return nil, errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", caller, row.GetReason())
 	}
-	ca, err := a.issuing(root)
+	ca, err := a.activeCA(root)
 	if err != nil {
 		return nil, err
 	}
-	if person(caller.Role) {
+	if isUserRole(caller.Role) {
 		if err := a.audit(ctx, caller.String(), "identity.renew", caller.String(), ""); err != nil {
 			return nil, err
 		}
 	}
-	return a.answer(ca, caller, csr)
+	return a.issue(ca, caller, csr)
 }
 
-// person tells whether certificates of role are those of people.
-func person(role pki.Role) bool {
+// isUserRole reports whether role is held by users rather than by daemons.
+func isUserRole(role pki.Role) bool {
 	switch role {
 	case pki.RoleClient, pki.RoleOperator, pki.RoleViewer, pki.RoleDebug:
 		return true
@@ -134,7 +134,7 @@ func person(role pki.Role) bool {
 	return false
 }
 
-// audit notes an action of the security class, once all servers know how.
+// audit appends a security record to the audit log.
 func (a *Authority) audit(ctx context.Context, identity, action, subject, detail string) error {
 	cmd := &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: &commandv1.RecordAudit{
 		Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: action, Subject: subject, Detail: detail,
@@ -146,8 +146,8 @@ func (a *Authority) audit(ctx context.Context, identity, action, subject, detail
 	return err
 }
 
-// answer signs and adds what the holder needs to know.
-func (a *Authority) answer(ca *pki.CA, id pki.ID, csr []byte) (*operatorv1.EnrollResponse, error) {
+// issue signs csr and builds the response.
+func (a *Authority) issue(ca *pki.CA, id pki.ID, csr []byte) (*operatorv1.EnrollResponse, error) {
 	signed, err := a.sign(ca, id, csr)
 	if err != nil {
 		return nil, err
@@ -157,7 +157,7 @@ func (a *Authority) answer(ca *pki.CA, id pki.ID, csr []byte) (*operatorv1.Enrol
 		return nil, err
 	}
 	out := &operatorv1.EnrollResponse{
-		Chain: signed.Chain, Roots: signed.Roots, Servers: a.servers(a.cfg.Core.Root()), Identity: id.String(), NotAfter: timestamppb.New(end),
+		Chain: signed.Chain, Roots: signed.Roots, Servers: a.serverAddresses(a.cfg.Core.Root()), Identity: id.String(), NotAfter: timestamppb.New(end),
 	}
 	if id.Role == pki.RoleServer {
 		out.Keyring = a.cfg.Sealer.Ring().Encode()
@@ -165,5 +165,5 @@ func (a *Authority) answer(ca *pki.CA, id pki.ID, csr []byte) (*operatorv1.Enrol
 	return out, nil
 }
 
-// rootHash names the root that the CA in use comes from.
+// rootHash returns the hash that pins ca's root in a token.
 func rootHash(ca *pki.CA) []byte { return pki.RootHash(ca.Root()) }

@@ -15,20 +15,19 @@ import (
 )
 
 const (
-	// maxEnvironment bounds the environments in one command, in bytes: a
-	// command holds 512 KiB, and there has to be room for the rest of it.
+	// maxEnvironment limits the environments in one command, in bytes. It leaves room
+	// for the other fields within the 512 KiB command limit.
 	maxEnvironment = 128 << 10
-	// NoteKey is where an intercept's metadata says that its environment was
-	// left out.
+	// NoteKey is the intercept metadata key that reports a dropped environment.
 	NoteKey = "trivet-environment"
 )
 
-// environments maps container names to environments; an agent's own, and that
-// of an intercept, have the empty name.
+// environments maps container names to variables. The empty name holds the
+// environment of the agent or intercept itself.
 type environments map[string]map[string]string
 
-// Seal implements engine.Secrets: it moves the environments in cmd into sealed
-// bytes. Messages that cmd points to are not changed but replaced.
+// Seal implements engine.Secrets. It replaces the environments in cmd with
+// ciphertext, cloning nested messages rather than modifying them.
 func (s *Sealer) Seal(cmd *commandv1.Command) {
 	switch op := cmd.GetOp().(type) {
 	case *commandv1.Command_ReviewIntercept:
@@ -52,11 +51,11 @@ func (s *Sealer) sealReview(cmd *commandv1.Command, op *commandv1.ReviewIntercep
 	if len(plain) <= maxEnvironment {
 		op.SealedEnvironment = s.Ring().Seal(interceptContext(id), plain)
 	} else {
-		s.drop("intercept", id, len(plain))
+		s.recordDrop("intercept", id, len(plain))
 		if op.Review.Metadata == nil {
 			op.Review.Metadata = make(map[string]string)
 		}
-		op.Review.Metadata[NoteKey] = fmt.Sprintf("left out: it has %d bytes, at most %d are kept", len(plain), maxEnvironment)
+		op.Review.Metadata[NoteKey] = fmt.Sprintf("omitted: %d bytes exceeds the limit of %d", len(plain), maxEnvironment)
 	}
 	cmd.Op = &commandv1.Command_ReviewIntercept{ReviewIntercept: op}
 }
@@ -68,7 +67,7 @@ func (s *Sealer) sealAgent(cmd *commandv1.Command, op *commandv1.ArriveAgent) {
 	}
 	for name, c := range op.GetInfo().GetContainers() {
 		if len(c.GetEnvironment()) > 0 {
-			// No container has an empty name, but a peer may say so.
+			// The prefix avoids a collision if a peer sends an empty container name.
 			envs["/"+name] = c.GetEnvironment()
 		}
 	}
@@ -84,7 +83,7 @@ func (s *Sealer) sealAgent(cmd *commandv1.Command, op *commandv1.ArriveAgent) {
 	if len(plain) <= maxEnvironment {
 		op.SealedEnvironments = s.Ring().Seal(agentContext(op.GetInfo()), plain)
 	} else {
-		s.drop("agent", op.GetInfo().GetNamespace()+"/"+op.GetInfo().GetPodName(), len(plain))
+		s.recordDrop("agent", op.GetInfo().GetNamespace()+"/"+op.GetInfo().GetPodName(), len(plain))
 	}
 	cmd.Op = &commandv1.Command_ArriveAgent{ArriveAgent: op}
 }
@@ -97,7 +96,7 @@ func (s *Sealer) sealReport(cmd *commandv1.Command, op *commandv1.ReportWorkload
 		return
 	}
 	op = proto.CloneOf(op)
-	left := maxEnvironment
+	remaining := maxEnvironment
 	ring := s.Ring()
 	for _, w := range op.GetWorkloads() {
 		for _, p := range w.GetPods() {
@@ -107,8 +106,8 @@ func (s *Sealer) sealReport(cmd *commandv1.Command, op *commandv1.ReportWorkload
 				}
 				plain := encode(environments{"": c.GetEnvironment()})
 				c.Environment = nil
-				if left -= len(plain) + seal.Overhead; left < 0 {
-					s.drop("container", w.GetNamespace()+"/"+p.GetName()+"/"+c.GetName(), len(plain))
+				if remaining -= len(plain) + seal.Overhead; remaining < 0 {
+					s.recordDrop("container", w.GetNamespace()+"/"+p.GetName()+"/"+c.GetName(), len(plain))
 					continue
 				}
 				c.SealedEnvironment = ring.Seal(containerContext(w.GetNamespace(), w.GetName(), p.GetUid(), c.GetName()), plain)
@@ -118,12 +117,13 @@ func (s *Sealer) sealReport(cmd *commandv1.Command, op *commandv1.ReportWorkload
 	cmd.Op = &commandv1.Command_ReportWorkloads{ReportWorkloads: op}
 }
 
-func (s *Sealer) drop(what, whose string, size int) {
+func (s *Sealer) recordDrop(kind, name string, size int) {
 	s.dropped.Add(1)
-	s.log.Warn("an environment is too large to be kept and was left out", "of", what, "name", whose, "bytes", size, "limit", maxEnvironment)
+	s.log.Warn("environment exceeds size limit; omitted", "kind", kind, "name", name, "bytes", size, "limit", maxEnvironment)
 }
 
-// Contexts bind sealed bytes to the row that they are in.
+// The following functions return the associated data that binds a ciphertext to its
+// row.
 func interceptContext(id string) string { return "intercept/" + id }
 
 func agentContext(a *manager.AgentInfo) string {
@@ -134,32 +134,14 @@ func containerContext(namespace, workload, pod, container string) string {
 	return "container/" + namespace + "/" + workload + "/" + pod + "/" + container
 }
 
-// InterceptEnvironment opens the environment of an intercept. It is for the
-// owner alone.
+// InterceptEnvironment decrypts the environment of an intercept. The result must be
+// shown only to its owner.
 func (s *Sealer) InterceptEnvironment(row *commandv1.InterceptRow) (map[string]string, error) {
 	if len(row.GetSealedEnvironment()) == 0 {
-		return row.GetEnvironment(), nil
+		return nil, nil
 	}
 	envs, err := s.open(interceptContext(row.GetId()), row.GetSealedEnvironment())
 	return envs[""], err
-}
-
-// AgentInfo returns what an agent said of itself, its environments opened. It
-// is for the agent alone.
-func (s *Sealer) AgentInfo(row *commandv1.SessionRow) (*manager.AgentInfo, error) {
-	if len(row.GetSealedEnvironments()) == 0 {
-		return row.GetAgent(), nil
-	}
-	envs, err := s.open(agentContext(row.GetAgent()), row.GetSealedEnvironments())
-	if err != nil {
-		return nil, err
-	}
-	out := proto.CloneOf(row.GetAgent())
-	out.Environment = envs[""]
-	for name, c := range out.GetContainers() {
-		c.Environment = envs["/"+name]
-	}
-	return out, nil
 }
 
 func (s *Sealer) open(context string, sealed []byte) (environments, error) {
@@ -170,8 +152,8 @@ func (s *Sealer) open(context string, sealed []byte) (environments, error) {
 	return decode(plain)
 }
 
-// encode writes environments in one order, so that equal ones give equal
-// bytes: counts and strings with their lengths.
+// encode serializes envs deterministically, as counts and length-prefixed strings
+// in sorted order.
 func encode(envs environments) []byte {
 	var out []byte
 	text := func(s string) {
@@ -191,14 +173,14 @@ func encode(envs environments) []byte {
 	return out
 }
 
-var errCut = errors.New("sealed environment ends early")
+var errTruncated = errors.New("sealed environment is truncated")
 
-// decode reads what encode wrote.
+// decode is the inverse of encode.
 func decode(data []byte) (environments, error) {
 	number := func() (uint64, error) {
 		n, size := binary.Uvarint(data)
 		if size <= 0 || n > uint64(len(data)) {
-			return 0, errCut
+			return 0, errTruncated
 		}
 		data = data[size:]
 		return n, nil
@@ -206,7 +188,7 @@ func decode(data []byte) (environments, error) {
 	text := func() (string, error) {
 		n, err := number()
 		if err != nil || n > uint64(len(data)) {
-			return "", errCut
+			return "", errTruncated
 		}
 		s := string(data[:n])
 		data = data[n:]

@@ -8,21 +8,20 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Kinds of key rows, which are also the first part of their ids.
+// Kinds of key rows. A row's ID starts with its kind.
 const (
-	// KindIssuing are issuing CAs; the id goes on with the certificate's serial.
+	// KindIssuing is an issuing CA. Its ID ends with the certificate's serial number.
 	KindIssuing = provision.KindIssuing
-	// KindSeal are seal keys that came after the first; the id goes on with
-	// that of the key.
+	// KindSeal is a seal key other than the first. Its ID ends with the key ID.
 	KindSeal = "seal"
 )
 
 func sealID(key string) string { return KindSeal + "/" + key }
 
-// keyOf is the id of the seal key in a row.
-func keyOf(row *commandv1.KeyRow) string { return strings.TrimPrefix(row.GetId(), KindSeal+"/") }
+// sealKeyID returns the ID of the seal key stored in row.
+func sealKeyID(row *commandv1.KeyRow) string { return strings.TrimPrefix(row.GetId(), KindSeal+"/") }
 
-// keyRows lists the key rows of a kind.
+// keyRows returns the key rows of a kind.
 func keyRows(root *fsm.Root, kind string) []*commandv1.KeyRow {
 	var out []*commandv1.KeyRow
 	for row := range root.Keys {
@@ -33,7 +32,7 @@ func keyRows(root *fsm.Root, kind string) []*commandv1.KeyRow {
 	return out
 }
 
-// activeKey is the row of a kind that is in use, nil if there is none.
+// activeKey returns the active row of a kind, or nil.
 func activeKey(root *fsm.Root, kind string) *commandv1.KeyRow {
 	for _, row := range keyRows(root, kind) {
 		if row.GetActive() {

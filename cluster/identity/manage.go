@@ -22,8 +22,8 @@ const (
 	maxTokenTTL     = 30 * 24 * time.Hour
 )
 
-// CreateToken makes a token and returns its row with the text for its holder,
-// which nobody can get a second time.
+// CreateToken creates a token and returns its row and its secret form, which cannot
+// be retrieved later.
 func (a *Authority) CreateToken(ctx context.Context, caller string, req *operatorv1.CreateTokenRequest) (*commandv1.TokenRow, string, error) {
 	ttl := time.Duration(req.GetTtl())
 	if ttl == 0 {
@@ -34,15 +34,15 @@ func (a *Authority) CreateToken(ctx context.Context, caller string, req *operato
 	}
 	switch {
 	case !pki.Role(req.GetRole()).Valid():
-		return nil, "", invalid("role %q is unknown", req.GetRole()).WithHint("use one of %v", pki.Roles())
+		return nil, "", invalid("unknown role %q", req.GetRole()).WithHint("use one of %v", pki.Roles())
 	case ttl < 0 || ttl > maxTokenTTL:
-		return nil, "", invalid("a token may live for up to %s, not for %s", maxTokenTTL, ttl)
+		return nil, "", invalid("token TTL must be between 0 and %s, got %s", maxTokenTTL, ttl)
 	}
 	root, err := a.cfg.Core.Read(ctx, engine.Default, 0)
 	if err != nil {
 		return nil, "", err
 	}
-	ca, err := a.issuing(root)
+	ca, err := a.activeCA(root)
 	if err != nil {
 		return nil, "", err
 	}
@@ -54,8 +54,8 @@ func (a *Authority) CreateToken(ctx context.Context, caller string, req *operato
 	if glob == "" {
 		glob = "*"
 	}
-	// Not under the caller's number: a repetition is another token, and one
-	// whose text got lost runs out unused.
+	// The request is not deduplicated, because each attempt has a new secret. A token
+	// whose response was lost expires unused.
 	res, err := a.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
 		Id: token.ID, SecretHash: token.SecretHash(), Role: req.GetRole(), NameGlob: glob, Uses: uses, ExpiresAt: a.now().Add(ttl).UnixNano(),
 	}}})
@@ -65,9 +65,9 @@ func (a *Authority) CreateToken(ctx context.Context, caller string, req *operato
 	return res.GetToken(), token.String(), nil
 }
 
-// RotateIssuing makes an issuing CA the one in use. It was signed by a root of
-// this cluster, which this server checks. The one before stays trusted as long
-// as the root does: its leaves bring it along.
+// RotateIssuing verifies that an issuing CA chains to the cluster's root and
+// activates it. Existing certificates stay valid, as their chains include the
+// previous CA.
 func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, keyPEM []byte) (*commandv1.KeyRow, error) {
 	ca, err := pki.ParseCA(a.cfg.Source.Bundle().RootPEM(), certPEM, keyPEM)
 	if err != nil {
@@ -76,11 +76,11 @@ func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, k
 		return nil, e
 	}
 	if own := a.cfg.Source.Bundle().ID.Cluster; ca.Cluster != own {
-		return nil, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "the CA is that of cluster %q, this is %q", ca.Cluster, own)
+		return nil, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "CA belongs to cluster %q, not %q", ca.Cluster, own)
 	}
 	if now := a.now(); now.After(ca.NotAfter()) {
-		return nil, errs.New(codes.InvalidArgument, pki.ReasonExpired, "the issuing CA ended at %s", ca.NotAfter().UTC().Format(time.RFC3339)).
-			WithHint("make a new one: trivet ca rotate")
+		return nil, errs.New(codes.InvalidArgument, pki.ReasonExpired, "issuing CA expired at %s", ca.NotAfter().UTC().Format(time.RFC3339)).
+			WithHint("create a new one with `trivet ca rotate`")
 	}
 	root, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
@@ -92,7 +92,7 @@ func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, k
 	}
 	for _, row := range keyRows(root, KindIssuing) {
 		if row.GetId() == i.ID && row.GetActive() {
-			return row, nil // repeated
+			return row, nil // a retry
 		}
 	}
 	return a.putKey(ctx, caller, &commandv1.KeyRow{
@@ -101,8 +101,8 @@ func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, k
 	}, nil)
 }
 
-// RotateSealKey makes a new seal key the one in use. It travels in the state,
-// sealed with the one before. What the old one sealed stays readable.
+// RotateSealKey activates a new seal key, sealed with the previous one. Existing
+// data stays readable.
 func (a *Authority) RotateSealKey(ctx context.Context, caller string) (*commandv1.KeyRow, error) {
 	if _, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
 		return nil, err
@@ -122,7 +122,8 @@ func (a *Authority) RotateSealKey(ctx context.Context, caller string) (*commandv
 	}, new(uint64))
 }
 
-// putKey stores a key row; ifRevision as in the command.
+// putKey stores row. If ifRevision is not nil, it must equal the current row's
+// modify revision.
 func (a *Authority) putKey(ctx context.Context, caller string, row *commandv1.KeyRow, ifRevision *uint64) (*commandv1.KeyRow, error) {
 	cmd := &commandv1.Command{Op: &commandv1.Command_PutKey{PutKey: &commandv1.PutKey{Key: row, IfModifyRevision: ifRevision}}}
 	res, err := a.cfg.Core.Propose(ctx, caller, nil, cmd)
@@ -132,7 +133,7 @@ func (a *Authority) putKey(ctx context.Context, caller string, row *commandv1.Ke
 	return res.GetKey(), nil
 }
 
-// Describe is the authority as operators see it.
+// Describe returns the CA certificates and seal key IDs.
 func (a *Authority) Describe(ctx context.Context) (*operatorv1.GetAuthorityResponse, error) {
 	root, err := a.cfg.Core.Read(ctx, engine.Default, 0)
 	if err != nil {
@@ -148,18 +149,18 @@ func (a *Authority) Describe(ctx context.Context) (*operatorv1.GetAuthorityRespo
 	return out, nil
 }
 
-// SetDenied puts an identity on the deny-list or takes it off.
+// SetDenied updates the deny-list and returns the revision of the change.
 func (a *Authority) SetDenied(ctx context.Context, caller pki.ID, req *engine.Request, in *operatorv1.SetIdentityRequest) (uint64, error) {
 	id, err := pki.ParseID(in.GetUri())
 	if err != nil {
-		return 0, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "%w", err).WithHint("an identity looks like spiffe://CLUSTER/ROLE/NAME")
+		return 0, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "%w", err).WithHint("use the form spiffe://CLUSTER/ROLE/NAME")
 	}
 	switch own := a.cfg.Source.Bundle().ID.Cluster; {
 	case id.Cluster != own:
-		return 0, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "%s is of another cluster, this is %q", id, own)
+		return 0, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "%s does not belong to cluster %q", id, own)
 	case in.GetDenied() && id == caller:
-		return 0, errs.New(codes.FailedPrecondition, "OWN_IDENTITY", "%s would deny itself and could not take it back", id).
-			WithHint("have another operator do it")
+		return 0, errs.New(codes.FailedPrecondition, "OWN_IDENTITY", "cannot deny your own identity %s", id).
+			WithHint("ask another operator")
 	}
 	res, err := a.cfg.Core.Propose(ctx, caller.String(), req, &commandv1.Command{Op: &commandv1.Command_PutIdentity{
 		PutIdentity: &commandv1.PutIdentity{Uri: in.GetUri(), Denied: in.GetDenied(), Reason: in.GetReason()},
@@ -167,7 +168,7 @@ func (a *Authority) SetDenied(ctx context.Context, caller pki.ID, req *engine.Re
 	return res.GetRevision(), err
 }
 
-// Issuer is a row of an issuing CA as operators see it.
+// Issuer converts a key row to its API form.
 func Issuer(row *commandv1.KeyRow) *operatorv1.Issuer {
 	out := &operatorv1.Issuer{Id: row.GetId(), Certificate: row.GetPublic(), Active: row.GetActive()}
 	if end := row.GetNotAfter(); end != 0 {

@@ -16,69 +16,67 @@ import (
 	"trivet/test/wait"
 )
 
-// TestAllServersWereOffForTooLong: every server's certificate has ended, and
-// still they come up, because each signs its own.
-func TestAllServersWereOffForTooLong(t *testing.T) {
-	var r *rig
+// Servers renew their own certificates, so the cluster starts even if all have
+// expired.
+func TestRestartWithExpiredCertificates(t *testing.T) {
+	var f *fixture
 	sources := make(map[string]*pki.Source)
-	r = newRig(t, 3, func(c *cluster.Config) {
-		if r == nil {
+	f = newFixture(t, 3, func(c *cluster.Config) {
+		if f == nil {
 			return
 		}
 		id := pki.ID{Cluster: "test", Role: pki.RoleServer, Name: c.Name}
-		b, err := r.CA.Issue(pki.Template{ID: id, TTL: time.Hour}, time.Now().AddDate(0, 0, -20))
+		b, err := f.CA.Issue(pki.Template{ID: id, TTL: time.Hour}, time.Now().AddDate(0, 0, -20))
 		if err != nil {
 			t.Fatal(err)
 		}
 		c.Source = pki.NewSource(b)
-		// What came with the bundle is not at hand any more.
+		// Leave only the copies in the data directory.
 		c.Issuing, c.Keyring = nil, nil
 		sources[c.Name] = c.Source
 	})
-	for _, m := range r.Servers {
-		wait.Until(t, m.Name+" keeps the issuing CA", func() bool {
+	for _, m := range f.Servers {
+		wait.Until(t, m.Name+" saves the issuing CA", func() bool {
 			_, err := os.Stat(filepath.Join(m.DataDir, "issuing.sealed"))
 			return err == nil
 		})
 	}
-	for _, m := range r.Servers {
-		r.Stop(m)
+	for _, m := range f.Servers {
+		f.Stop(m)
 	}
-	for _, m := range r.Servers {
-		r.Restart(m)
+	for _, m := range f.Servers {
+		f.Restart(m)
 	}
-	r.Leader()
+	f.Leader()
 	for name, src := range sources {
-		if left := time.Until(src.Bundle().NotAfter); left < 6*24*time.Hour {
-			t.Errorf("%s: %s left", name, left)
+		if remaining := time.Until(src.Bundle().NotAfter); remaining < 6*24*time.Hour {
+			t.Errorf("%s: certificate expires in %s, want at least 6 days", name, remaining)
 		}
 	}
 }
 
-// TestAnotherKeyringIsNoticed: a server that cannot open what the cluster seals
-// says so.
-func TestAnotherKeyringIsNoticed(t *testing.T) {
+func TestWrongKeyringWarns(t *testing.T) {
 	other, err := seal.New()
 	if err != nil {
 		t.Fatal(err)
 	}
-	var r *rig
-	r = newRig(t, 1, func(c *cluster.Config) {
-		if r != nil {
+	var f *fixture
+	f = newFixture(t, 1, func(c *cluster.Config) {
+		if f != nil {
 			c.Keyring = other
 		}
 	})
-	m := r.Servers[0]
+	m := f.Servers[0]
 	if level := keysCheck(m); level != health.OK {
-		t.Errorf("at first: %s", level)
+		t.Errorf("initial level = %s, want ok", level)
 	}
-	r.Stop(m)
+	f.Stop(m)
 	if err := os.Remove(filepath.Join(m.DataDir, seal.FileName)); err != nil {
 		t.Fatal(err)
 	}
-	r.Restart(m)
-	r.Leader()
-	wait.Until(t, "a warning", func() bool { return keysCheck(m) == health.Warning })
+	f.Restart(m)
+	f.Leader()
+	wait.Until(t, "keys check warns", func() bool { return keysCheck(m) == health.Warning })
 	for _, c := range m.Server.Checks() {
 		if c.Name == "keys" && c.Hint == "" {
 			t.Errorf("no hint: %+v", c)
@@ -95,14 +93,13 @@ func keysCheck(m *clustertest.Member) string {
 	return "none"
 }
 
-// TestServerWithoutAKeyringDoesNotStart, and says what to do.
-func TestServerWithoutAKeyringDoesNotStart(t *testing.T) {
+func TestStartRequiresKeyring(t *testing.T) {
 	c := clustertest.Start(t, 1, nil)
 	_, err := cluster.Start(cluster.Config{
 		Name: "server-9", DataDir: t.TempDir(), Listen: "127.0.0.1:0", Advertise: "127.0.0.1:1", Source: c.Source(pki.RoleServer, "server-9"),
 		Peers: []cluster.Peer{{Name: "server-9", Address: "127.0.0.1:1"}},
 	})
 	if errs.Reason(err) != seal.ReasonBadKeyring || errs.From(err).Hint == "" {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected result: %v", err)
 	}
 }

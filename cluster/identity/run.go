@@ -17,47 +17,46 @@ import (
 const reasonUpgrade = "UPGRADE_IN_PROGRESS"
 
 const (
-	// lookEvery is how often the leader looks whether keys have to be put into
-	// the state or sealed anew, beside every change of the state.
-	lookEvery = 5 * time.Second
-	// lookSoon is that pause in a new cluster: nobody can enrol before.
-	lookSoon = 100 * time.Millisecond
-	// leaderTimeout bounds one such look.
-	leaderTimeout = 30 * time.Second
+	// reconcileInterval is how often the leader checks whether keys need importing or
+	// resealing. Key changes also trigger a check.
+	reconcileInterval = 5 * time.Second
+	// importInterval applies until the issuing CA is imported, which enrollment waits
+	// for.
+	importInterval   = 100 * time.Millisecond
+	reconcileTimeout = 30 * time.Second
 )
 
-// Run keeps this server's certificate from running out and does what is to be
-// done with keys: every server writes what it learns to its data directory, the
-// leader brings the issuing CA into a new cluster and seals what an older seal
-// key has sealed anew. It ends with ctx.
+// Run renews this server's certificate and saves key changes to the data directory
+// until ctx is done. On the leader, it also imports the issuing CA into a new
+// cluster and reseals keys after a rotation.
 func (a *Authority) Run(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		enroll.Keep(ctx, a.cfg.Source, a.SignOwn, a.cfg.Logger)
+		enroll.Keep(ctx, a.cfg.Source, a.renewSelf, a.cfg.Logger)
 	}()
 	defer func() { <-done }()
 	root := a.cfg.Core.Root()
 	cur := a.cfg.Core.WatchFrom(root)
-	changed, look := true, true
+	changed, due := true, true
 	for {
 		if changed {
-			if err := a.keep(root); err != nil {
-				a.cfg.Logger.Error("the cluster's keys could not be kept in the data directory", "err", err)
+			if err := a.persistKeys(root); err != nil {
+				a.cfg.Logger.Error("failed to save cluster keys", "err", err)
 			}
 		}
-		if look && a.cfg.Leads() {
-			a.lead(ctx, root)
+		if due && a.cfg.IsLeader() {
+			a.reconcileKeys(ctx, root)
 		}
-		tick := time.NewTimer(a.pause(root))
+		tick := time.NewTimer(a.nextInterval(root))
 		select {
 		case <-cur.Wait():
 			b := cur.Next()
 			root, changed = b.Root, b.Resync || b.Full || keysChanged(b.Events)
-			// Most changes are of other things.
-			look = changed || activeKey(root, KindIssuing) == nil
+			// Skip changes unrelated to keys.
+			due = changed || activeKey(root, KindIssuing) == nil
 		case <-tick.C:
-			root, changed, look = a.cfg.Core.Root(), false, true
+			root, changed, due = a.cfg.Core.Root(), false, true
 		case <-ctx.Done():
 			tick.Stop()
 			return
@@ -66,12 +65,12 @@ func (a *Authority) Run(ctx context.Context) {
 	}
 }
 
-// pause is how long to wait before the next look if nothing changes.
-func (a *Authority) pause(root *fsm.Root) time.Duration {
-	if len(a.cfg.Issuing) > 0 && activeKey(root, KindIssuing) == nil && a.cfg.Leads() {
-		return lookSoon
+// nextInterval returns the time until the next periodic check.
+func (a *Authority) nextInterval(root *fsm.Root) time.Duration {
+	if len(a.cfg.Issuing) > 0 && activeKey(root, KindIssuing) == nil && a.cfg.IsLeader() {
+		return importInterval
 	}
-	return lookEvery
+	return reconcileInterval
 }
 
 func keysChanged(events []fsm.Event) bool {
@@ -83,28 +82,28 @@ func keysChanged(events []fsm.Event) bool {
 	return false
 }
 
-// lead does the leader's part.
-func (a *Authority) lead(ctx context.Context, root *fsm.Root) {
+// reconcileKeys imports or reseals keys as needed. It runs on the leader.
+func (a *Authority) reconcileKeys(ctx context.Context, root *fsm.Root) {
 	if root.Meta().GetClusterId() == "" {
-		return // its first command is on the way
+		return // not initialized yet
 	}
-	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
 	if activeKey(root, KindIssuing) == nil {
-		switch err := a.bring(ctx); {
+		switch err := a.importCA(ctx); {
 		case errs.Reason(err) == reasonUpgrade:
 			// In a new cluster this only says that not all servers are up yet.
 			a.cfg.Logger.Debug("the issuing CA is not in the state yet", "err", err)
 		case err != nil:
-			a.cfg.Logger.Warn("the issuing CA could not be brought into the state", "err", err, "hint", errs.From(err).Hint)
+			a.cfg.Logger.Warn("failed to import issuing CA", "err", err, "hint", errs.From(err).Hint)
 		}
 		return
 	}
 	a.reseal(ctx, root)
 }
 
-// bring puts the issuing CA that came with the bundle into the state.
-func (a *Authority) bring(ctx context.Context) error {
+// importCA stores the issuing CA from the server's credentials in the state.
+func (a *Authority) importCA(ctx context.Context) error {
 	if len(a.cfg.Issuing) == 0 {
 		return nil
 	}
@@ -131,15 +130,15 @@ func (a *Authority) bring(ctx context.Context) error {
 	if _, err := a.putKey(ctx, "", cmd, new(uint64)); err != nil {
 		return err
 	}
-	a.cfg.Logger.Info("the issuing CA is in the state", "id", i.ID, "until", ca.NotAfter().UTC().Format(time.RFC3339))
+	a.cfg.Logger.Info("imported issuing CA", "id", i.ID, "until", ca.NotAfter().UTC().Format(time.RFC3339))
 	return nil
 }
 
-// reseal seals keys anew that an older seal key has sealed. Seal keys
-// themselves stay as they are: each is sealed with the one before it.
+// reseal re-encrypts keys with the active seal key. Seal keys are exempt: each must
+// stay sealed with its predecessor.
 func (a *Authority) reseal(ctx context.Context, root *fsm.Root) {
 	ring := a.cfg.Sealer.Ring()
-	for _, kind := range resealed {
+	for _, kind := range resealedKinds {
 		for _, row := range keyRows(root, kind) {
 			if row.GetSealKeyId() == ring.Active() {
 				continue
@@ -154,18 +153,18 @@ func (a *Authority) reseal(ctx context.Context, root *fsm.Root) {
 				_, err = a.putKey(ctx, "", next, &rev)
 			}
 			if err != nil {
-				a.cfg.Logger.Warn("a key could not be sealed anew", "id", row.GetId(), "err", err)
+				a.cfg.Logger.Warn("failed to reseal key", "id", row.GetId(), "err", err)
 			}
 		}
 	}
 }
 
-// resealed are the kinds of keys whose rows follow the seal key in use.
-var resealed = []string{KindIssuing, "ticket"}
+// resealedKinds lists the kinds of keys that reseal handles.
+var resealedKinds = []string{KindIssuing, "ticket"}
 
-// FollowDenied tells of every identity that is put on the deny-list from now
-// on, until ctx ends. After a restore it tells of all that are on it.
-func FollowDenied(ctx context.Context, core Core, denied func(uri, reason string)) {
+// watchDenials calls denied for each newly denied identity until ctx is done. After
+// a restore or resync, it reports all denied identities.
+func watchDenials(ctx context.Context, core Core, denied func(uri, reason string)) {
 	cur := core.WatchFrom(core.Root())
 	for {
 		select {

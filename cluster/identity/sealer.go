@@ -13,30 +13,30 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Sealer seals and opens with the keyring of the cluster.
+// A Sealer encrypts and decrypts secrets with the cluster's keyring.
 type Sealer struct {
 	root func() *fsm.Root
 	log  *slog.Logger
 
-	ring atomic.Pointer[seal.Keyring]
-	mu   sync.Mutex // serialises changes of ring
-	told string     // guarded by mu; the key whose lack was logged last
+	ring        atomic.Pointer[seal.Keyring]
+	mu          sync.Mutex // serializes updates of ring
+	lastMissing string     // last missing key logged; guarded by mu
 
 	dropped atomic.Uint64
 }
 
-// NewSealer makes a sealer that starts with the keyring of this server and
-// learns newer keys from the state.
+// NewSealer returns a Sealer that starts with ring and picks up newer keys from the
+// state.
 func NewSealer(ring *seal.Keyring, root func() *fsm.Root, log *slog.Logger) *Sealer {
 	s := &Sealer{root: root, log: log}
 	s.ring.Store(ring)
 	return s
 }
 
-// Dropped counts the environments that were too large to be kept.
+// Dropped returns the number of environments omitted for their size.
 func (s *Sealer) Dropped() uint64 { return s.dropped.Load() }
 
-// Ring returns the keyring as the state of this moment has it.
+// Ring returns the keyring, updated from the current state.
 func (s *Sealer) Ring() *seal.Keyring {
 	ring := s.ring.Load()
 	rows := keyRows(s.root(), KindSeal)
@@ -45,42 +45,41 @@ func (s *Sealer) Ring() *seal.Keyring {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	ring = learn(s.ring.Load(), rows)
+	ring = mergeKeys(s.ring.Load(), rows)
 	s.ring.Store(ring)
-	if missing := lacks(ring, rows); missing != s.told {
-		s.told = missing
+	if missing := missingKey(ring, rows); missing != s.lastMissing {
+		s.lastMissing = missing
 		if missing != "" {
-			s.log.Error("a seal key of this cluster cannot be opened here", "key", missing, "hint", errs.From(unknownKey(missing)).Hint)
+			s.log.Error("cannot decrypt cluster seal key", "key", missing, "hint", errs.From(unknownKey(missing)).Hint)
 		}
 	}
 	return ring
 }
 
-// upToDate says that ring has the keys of all rows and that the one in use is
-// its newest.
+// upToDate reports whether ring has every key in rows and the same active key.
 func upToDate(ring *seal.Keyring, rows []*commandv1.KeyRow) bool {
 	for _, row := range rows {
-		if !ring.Has(keyOf(row)) || row.GetActive() && ring.Active() != keyOf(row) {
+		if !ring.Has(sealKeyID(row)) || row.GetActive() && ring.Active() != sealKeyID(row) {
 			return false
 		}
 	}
 	return true
 }
 
-// learn adds the keys of rows, each sealed under one before it, and makes the
-// one in use the newest.
-func learn(ring *seal.Keyring, rows []*commandv1.KeyRow) *seal.Keyring {
+// mergeKeys returns ring extended with the keys in rows that it can decrypt, oldest
+// first, and switched to the active one.
+func mergeKeys(ring *seal.Keyring, rows []*commandv1.KeyRow) *seal.Keyring {
 	rows = slices.Clone(rows)
 	slices.SortFunc(rows, func(a, b *commandv1.KeyRow) int { return cmp.Compare(a.GetCreateRevision(), b.GetCreateRevision()) })
 	for _, row := range rows {
-		if ring.Has(keyOf(row)) {
+		if ring.Has(sealKeyID(row)) {
 			continue
 		}
 		secret, err := ring.Open(row.GetId(), row.GetSealed())
 		if err != nil {
 			continue
 		}
-		if next, err := ring.With(secret); err == nil && next.Active() == keyOf(row) {
+		if next, err := ring.With(secret); err == nil && next.Active() == sealKeyID(row) {
 			ring = next
 		}
 	}
@@ -88,29 +87,28 @@ func learn(ring *seal.Keyring, rows []*commandv1.KeyRow) *seal.Keyring {
 		if !row.GetActive() {
 			continue
 		}
-		if next, err := ring.Use(keyOf(row)); err == nil {
+		if next, err := ring.Use(sealKeyID(row)); err == nil {
 			ring = next
 		}
 	}
 	return ring
 }
 
-// lacks is the id of a key in rows that ring has not, "" if it has all.
-func lacks(ring *seal.Keyring, rows []*commandv1.KeyRow) string {
+// missingKey returns the ID of a key that is in rows but not in ring, or "".
+func missingKey(ring *seal.Keyring, rows []*commandv1.KeyRow) string {
 	for _, row := range rows {
-		if !ring.Has(keyOf(row)) {
-			return keyOf(row)
+		if !ring.Has(sealKeyID(row)) {
+			return sealKeyID(row)
 		}
 	}
 	return ""
 }
 
-// Problem says why this server cannot open what the cluster seals; nil if it
-// can.
-func (s *Sealer) Problem() error {
+// verifyKeys returns an error if this server cannot decrypt the cluster's keys.
+func (s *Sealer) verifyKeys() error {
 	root := s.root()
 	ring := s.Ring()
-	if missing := lacks(ring, keyRows(root, KindSeal)); missing != "" {
+	if missing := missingKey(ring, keyRows(root, KindSeal)); missing != "" {
 		return unknownKey(missing)
 	}
 	if row := activeKey(root, KindIssuing); row != nil {
@@ -120,12 +118,12 @@ func (s *Sealer) Problem() error {
 	return nil
 }
 
-// Digest implements engine.Secrets: a keyed hash, because what it is taken of
-// holds secrets that could be guessed.
+// Digest implements engine.Secrets. The hash is keyed because data may contain
+// guessable secrets.
 func (s *Sealer) Digest(data []byte) []byte { return s.ring.Load().Digest(data) }
 
 func unknownKey(id string) error {
-	// The keyring's own words.
+	// Reuse the keyring's error, with its reason and hint.
 	_, err := new(seal.Keyring).Use(id)
 	return err
 }

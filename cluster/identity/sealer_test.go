@@ -41,7 +41,7 @@ func TestEnvironmentCodec(t *testing.T) {
 	whole := encode(environments{"": {"KEY": "value"}, "/app": {"A": "1"}})
 	for n := range whole {
 		if _, err := decode(whole[:n]); err == nil {
-			t.Errorf("%d of %d bytes were read", n, len(whole))
+			t.Errorf("decode() accepted the first %d of %d bytes", n, len(whole))
 		}
 	}
 }
@@ -61,8 +61,7 @@ func FuzzDecodeEnvironment(f *testing.F) {
 	})
 }
 
-// TestSealingReplacesAndDoesNotChange: the request stays the caller's.
-func TestSealingReplacesAndDoesNotChange(t *testing.T) {
+func TestSeal(t *testing.T) {
 	t.Parallel()
 	s := newSealer(t)
 	env := map[string]string{"PASSWORD": "canary"}
@@ -82,23 +81,23 @@ func TestSealingReplacesAndDoesNotChange(t *testing.T) {
 		s.Seal(cmd)
 		raw, err := proto.Marshal(cmd)
 		if err != nil || bytes.Contains(raw, []byte("canary")) {
-			t.Errorf("%s: the secret shows, %v", name, err)
+			t.Errorf("%s: sealed command contains the secret (err = %v)", name, err)
 		}
 		if d := proto.Equal(before, &commandv1.Command{Op: given}); !d {
-			t.Errorf("%s: what the caller gave was changed", name)
+			t.Errorf("%s: Seal modified the caller's message", name)
 		}
 		sealed := proto.CloneOf(cmd)
 		if s.Seal(cmd); !proto.Equal(sealed, cmd) {
-			t.Errorf("%s: sealed twice", name)
+			t.Errorf("%s: Seal is not idempotent", name)
 		}
 		again := before
 		if s.Seal(again); !proto.Equal(sealed, again) {
-			t.Errorf("%s: the same command was sealed to something else", name)
+			t.Errorf("%s: Seal is not deterministic", name)
 		}
 	}
 }
 
-func TestOpeningForTheOwner(t *testing.T) {
+func TestOpenEnvironment(t *testing.T) {
 	t.Parallel()
 	s := newSealer(t)
 	env := map[string]string{"A": "1"}
@@ -112,14 +111,10 @@ func TestOpeningForTheOwner(t *testing.T) {
 		t.Errorf("%v\n%s", err, d)
 	}
 	if _, err := s.InterceptEnvironment(&commandv1.InterceptRow{Id: "s:two", SealedEnvironment: sealed}); errs.Reason(err) != seal.ReasonDamaged {
-		t.Errorf("moved to another row: %v", err)
+		t.Errorf("decrypting in another row = %v, want ReasonDamaged", err)
 	}
 	if _, err := newSealer(t).InterceptEnvironment(&commandv1.InterceptRow{Id: "s:one", SealedEnvironment: sealed}); errs.Reason(err) != seal.ReasonUnknownKey {
-		t.Errorf("another cluster's: %v", err)
-	}
-	// Of a build that knew no sealing.
-	if got, err := s.InterceptEnvironment(&commandv1.InterceptRow{Environment: env}); err != nil || got["A"] != "1" {
-		t.Errorf("got %v, %v", got, err)
+		t.Errorf("decrypting with another keyring = %v, want ReasonUnknownKey", err)
 	}
 	info := &manager.AgentInfo{
 		Namespace: "default", Name: "echo", PodName: "echo-0", Environment: map[string]string{"A": "2"},
@@ -128,7 +123,7 @@ func TestOpeningForTheOwner(t *testing.T) {
 	cmd = &commandv1.Command{Op: &commandv1.Command_ArriveAgent{ArriveAgent: &commandv1.ArriveAgent{Info: info}}}
 	s.Seal(cmd)
 	op := cmd.GetArriveAgent()
-	agent, err := s.AgentInfo(&commandv1.SessionRow{Agent: op.GetInfo(), SealedEnvironments: op.GetSealedEnvironments()})
+	agent, err := s.openAgentInfo(&commandv1.SessionRow{Agent: op.GetInfo(), SealedEnvironments: op.GetSealedEnvironments()})
 	if err != nil || !proto.Equal(info, agent) {
 		t.Errorf("got %v, %v; want %v", agent, err, info)
 	}
@@ -141,4 +136,21 @@ func TestIssuingFile(t *testing.T) {
 			t.Errorf("%q was read", bad)
 		}
 	}
+}
+
+// openAgentInfo returns the agent in row with its environments decrypted.
+func (s *Sealer) openAgentInfo(row *commandv1.SessionRow) (*manager.AgentInfo, error) {
+	if len(row.GetSealedEnvironments()) == 0 {
+		return row.GetAgent(), nil
+	}
+	envs, err := s.open(agentContext(row.GetAgent()), row.GetSealedEnvironments())
+	if err != nil {
+		return nil, err
+	}
+	out := proto.CloneOf(row.GetAgent())
+	out.Environment = envs[""]
+	for name, c := range out.GetContainers() {
+		c.Environment = envs["/"+name]
+	}
+	return out, nil
 }

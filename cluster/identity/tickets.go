@@ -6,30 +6,29 @@ import (
 	"trivet/internal/ticket"
 )
 
-// When a new seal key comes into use, servers learn it within moments, but
-// nodes with the next grant keys that they fetch, which may take as long as a
-// ticket lives.
+// Servers see a new seal key almost immediately, but a node may take a ticket
+// lifetime to fetch the derived keys. Both durations count from the rotation.
 const (
-	// ticketsFollow is how long after that tickets are still made with the key
-	// before.
-	ticketsFollow = 2 * ticket.TTL
-	// ticketsEnd is when those are refused: all have ended by then.
-	ticketsEnd = ticketsFollow + 2*ticket.TTL
+	// oldKeySigning is how long tickets are still signed with the previous key.
+	oldKeySigning = 2 * ticket.TTL
+	// oldKeyAccepted is how long that key is accepted. Its tickets expire before
+	// then.
+	oldKeyAccepted = oldKeySigning + 2*ticket.TTL
 )
 
-// Tickets returns the keys that tickets are made and checked with at a moment.
-// They follow from the seal keys.
+// Tickets returns the keys for signing and verifying relay tickets at the given
+// time. They are derived from the seal keys.
 func (s *Sealer) Tickets(now time.Time) ticket.Keys {
 	keys := s.Ring().TicketKeys()
 	row := activeKey(s.root(), KindSeal)
 	if row == nil || len(keys) < 2 {
-		// Never changed: older keys are those of a bundle.
+		// No rotation yet. Any older keys came from the credentials directory.
 		return ticket.Derive(keys[0])
 	}
 	switch age := now.Sub(time.Unix(0, row.GetCreatedAt())); {
-	case age < ticketsFollow:
+	case age < oldKeySigning:
 		return ticket.Derive(keys[1], keys[0])
-	case age < ticketsEnd:
+	case age < oldKeyAccepted:
 		return ticket.Derive(keys[0], keys[1])
 	}
 	return ticket.Derive(keys[0])

@@ -11,10 +11,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// TestTicketsOutliveAChangeOfKeys: at no moment does a node, which has the grant
-// keys of up to a ticket's life ago, meet a grant that it cannot check; and in
-// the end nothing is accepted that the old key has made.
-func TestTicketsOutliveAChangeOfKeys(t *testing.T) {
+// A node whose keys are up to one ticket lifetime old can always verify a new
+// session grant, and the old key is eventually rejected.
+func TestTicketKeyRotation(t *testing.T) {
 	t.Parallel()
 	ring, err := seal.New()
 	if err != nil {
@@ -38,19 +37,19 @@ func TestTicketsOutliveAChangeOfKeys(t *testing.T) {
 	grantAt := func(keys ticket.Keys, at time.Time) []byte {
 		return ticket.MintGrant(keys.GrantKeys("n")[0], ticket.Grant{Node: "n", Expires: at.Add(ticket.TTL)})
 	}
-	for after := time.Duration(0); after < 2*ticketsEnd; after += ticket.TTL / 4 {
+	for after := time.Duration(0); after < 2*oldKeyAccepted; after += ticket.TTL / 4 {
 		now := changed.Add(after)
-		had := before
+		nodeKeys := before
 		if fetched := now.Add(-ticket.TTL); !fetched.Before(changed) {
-			had = s.Tickets(fetched)
+			nodeKeys = s.Tickets(fetched)
 		}
-		if _, err := ticket.VerifyGrant(had.GrantKeys("n"), grantAt(s.Tickets(now), now), now); err != nil {
-			t.Errorf("%s after the change: %v", after, err)
+		if _, err := ticket.VerifyGrant(nodeKeys.GrantKeys("n"), grantAt(s.Tickets(now), now), now); err != nil {
+			t.Errorf("VerifyGrant() %s after rotation: %v", after, err)
 		}
 	}
-	late := changed.Add(ticketsEnd)
+	late := changed.Add(oldKeyAccepted)
 	if _, err := ticket.VerifyGrant(s.Tickets(late).GrantKeys("n"), grantAt(before, late), late); err == nil {
-		t.Error("the old key is still good")
+		t.Error("VerifyGrant() still accepts the old key")
 	}
 }
 

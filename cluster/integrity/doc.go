@@ -1,15 +1,10 @@
-// Package integrity finds a server whose state differs from that of the others
-// and heals it.
+// Package integrity detects and repairs a server whose state has diverged.
 //
-// Every state machine remembers the digests of the revisions that it passed. A
-// Monitor compares them with those of its peers at equal revisions and equal
-// schemas every few seconds. The digest that a majority of the voters
-// has is the right one; the server that has another one stops serving, takes a
-// peer's state over and serves again when its digest is that of the majority.
-// Log, term and vote are never touched: the log is what the state has to follow.
+// Every state machine retains the digests of recent revisions. A [Monitor]
+// periodically compares them with those of the other voters, at equal revision and
+// schema, and treats the majority's digest as correct. A server with a different
+// digest stops serving, copies a peer's state and resumes once its digest matches.
+// The repair never modifies the Raft log, term or vote.
 //
-// A difference without a majority is an alarm for the operator and nothing
-// more.
-//
-// A Monitor is run by one goroutine and asked by any.
+// If no digest has a majority, the Monitor only raises a health warning.
 package integrity

@@ -14,127 +14,127 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rig is a monitor "a" whose peers the test plays.
-type rig struct {
+// fixture is the Monitor of server "a", with fake peers.
+type fixture struct {
 	*Monitor
-	own     history
-	voters  []string
-	answers map[string]Answer
-	leads   bool
-	healed  []string
-	healErr map[string]error
-	onHeal  func()
+	local     fakeHistory
+	voters    []string
+	reports   map[string]Report
+	isLeader  bool
+	repairs   []string
+	repairErr map[string]error
+	onRepair  func()
 }
 
-func newRig() *rig {
-	r := &rig{voters: []string{"a", "b", "c"}, answers: make(map[string]Answer), healErr: make(map[string]error)}
-	r.Monitor = New(Config{
-		Self: "a", History: &r.own, Peers: r, Logger: slog.New(slog.DiscardHandler),
-		Leads: func() bool { return r.leads }, StepDown: func() error { r.leads = false; return nil },
-		Heal: func(_ context.Context, from string) error {
-			r.healed = append(r.healed, from)
-			if r.onHeal != nil {
-				r.onHeal()
+func newFixture() *fixture {
+	f := &fixture{voters: []string{"a", "b", "c"}, reports: make(map[string]Report), repairErr: make(map[string]error)}
+	f.Monitor = New(Config{
+		Self: "a", History: &f.local, Peers: f, Logger: slog.New(slog.DiscardHandler),
+		IsLeader: func() bool { return f.isLeader }, StepDown: func() error { f.isLeader = false; return nil },
+		Repair: func(_ context.Context, from string) error {
+			f.repairs = append(f.repairs, from)
+			if f.onRepair != nil {
+				f.onRepair()
 			}
-			return r.healErr[from]
+			return f.repairErr[from]
 		},
 	})
-	return r
+	return f
 }
 
-// history is one digest.
-type history struct{ at fsm.DigestAt }
+// fakeHistory holds a single digest.
+type fakeHistory struct{ at fsm.DigestAt }
 
-func (h *history) Digests(uint64) []fsm.DigestAt { return []fsm.DigestAt{h.at} }
-func (h *history) Root() *fsm.Root               { return fsm.New(fsm.Options{}).Root() }
+func (h *fakeHistory) Digests(uint64) []fsm.DigestAt { return []fsm.DigestAt{h.at} }
+func (h *fakeHistory) Root() *fsm.Root               { return fsm.New(fsm.Options{}).Root() }
 
-func (r *rig) Voters() []string { return r.voters }
-func (r *rig) Digests(_ context.Context, id string, _ uint64) (Answer, error) {
-	a, ok := r.answers[id]
+func (f *fixture) Voters() []string { return f.voters }
+func (f *fixture) Digests(_ context.Context, id string, _ uint64) (Report, error) {
+	report, ok := f.reports[id]
 	if !ok {
-		return a, errors.New("it does not answer")
+		return report, errors.New("unreachable")
 	}
-	return a, nil
+	return report, nil
 }
 
-// say makes a voter answer with a digest.
-func (r *rig) say(id string, revision uint64, digest byte) {
-	r.answers[id] = Answer{ID: id, Schema: fsm.SchemaVersion, Digests: []fsm.DigestAt{{Revision: revision, Digest: [32]byte{digest}}}}
+// setDigest sets the digest that a peer reports.
+func (f *fixture) setDigest(id string, revision uint64, digest byte) {
+	f.reports[id] = Report{ID: id, Schema: fsm.SchemaVersion, Digests: []fsm.DigestAt{{Revision: revision, Digest: [32]byte{digest}}}}
 }
 
-func TestTheMajorityIsRight(t *testing.T) {
+func TestCompare(t *testing.T) {
 	for name, tc := range map[string]struct {
-		b, c               byte // digests; 0: no answer
+		b, c               byte // peer digests; 0 means unreachable
 		diverged, disputed bool
 	}{
-		"all equal":                  {b: 1, c: 1},
-		"one down":                   {b: 1},
-		"another is odd":             {b: 1, c: 2},
-		"this one is odd":            {b: 2, c: 2, diverged: true},
-		"no majority":                {b: 2, c: 3, disputed: true},
-		"one answers, with another":  {b: 2, disputed: true},
-		"nobody answers, no verdict": {},
+		"all equal":                   {b: 1, c: 1},
+		"one down":                    {b: 1},
+		"peer diverged":               {b: 1, c: 2},
+		"local server diverged":       {b: 2, c: 2, diverged: true},
+		"no majority":                 {b: 2, c: 3, disputed: true},
+		"only reachable peer differs": {b: 2, disputed: true},
+		"no peer reachable":           {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig()
-			r.own.at = fsm.DigestAt{Revision: 10, Digest: [32]byte{1}}
+			f := newFixture()
+			f.local.at = fsm.DigestAt{Revision: 10, Digest: [32]byte{1}}
 			if tc.b != 0 {
-				r.say("b", 10, tc.b)
+				f.setDigest("b", 10, tc.b)
 			}
 			if tc.c != 0 {
-				r.say("c", 10, tc.c)
+				f.setDigest("c", 10, tc.c)
 			}
-			r.Compare(t.Context())
-			if s := r.Status(); s.Diverged != tc.diverged || s.Disputed != tc.disputed || r.Diverged() != tc.diverged {
-				t.Errorf("status %+v", s)
+			f.Compare(t.Context())
+			if s := f.Status(); s.Diverged != tc.diverged || s.Disputed != tc.disputed || f.Diverged() != tc.diverged {
+				t.Errorf("unexpected status: %+v", s)
 			}
-			if got := len(r.healed) > 0; got != tc.diverged {
-				t.Errorf("healed from %v", r.healed)
+			if got := len(f.repairs) > 0; got != tc.diverged {
+				t.Errorf("unexpected repair sources: %v", f.repairs)
 			}
 		})
 	}
 }
 
 func TestOnlyEqualRevisionsAndSchemasAreCompared(t *testing.T) {
-	r := newRig()
-	r.own.at = fsm.DigestAt{Revision: 10, Digest: [32]byte{1}}
-	r.say("b", 11, 2)
-	r.say("c", 10, 2)
-	c := r.answers["c"]
+	f := newFixture()
+	f.local.at = fsm.DigestAt{Revision: 10, Digest: [32]byte{1}}
+	f.setDigest("b", 11, 2)
+	f.setDigest("c", 10, 2)
+	c := f.reports["c"]
 	c.Schema++
-	r.answers["c"] = c
-	r.Compare(t.Context())
-	if s := r.Status(); s.Diverged || s.Disputed {
-		t.Errorf("status %+v", s)
+	f.reports["c"] = c
+	f.Compare(t.Context())
+	if s := f.Status(); s.Diverged || s.Disputed {
+		t.Errorf("unexpected status: %+v", s)
 	}
 }
 
-func TestOddServerHealsAndServesAgain(t *testing.T) {
-	r := newRig()
-	r.leads = true
-	r.own.at = fsm.DigestAt{Revision: 10, Digest: [32]byte{1}}
-	r.say("b", 10, 2)
-	r.say("c", 10, 2)
+func TestRepair(t *testing.T) {
+	f := newFixture()
+	f.isLeader = true
+	f.local.at = fsm.DigestAt{Revision: 10, Digest: [32]byte{1}}
+	f.setDigest("b", 10, 2)
+	f.setDigest("c", 10, 2)
 	for _, id := range []string{"b", "c"} {
-		if r.healErr[id] = errors.New("it is busy"); id == "c" {
-			r.healErr[id] = nil
+		if f.repairErr[id] = errors.New("busy"); id == "c" {
+			f.repairErr[id] = nil
 		}
 	}
-	r.onHeal = func() {
-		if r.leads {
-			t.Error("it takes a state over while it leads")
+	f.onRepair = func() {
+		if f.isLeader {
+			t.Error("state was replaced before stepping down")
 		}
-		r.own.at.Digest = [32]byte{2}
+		f.local.at.Digest = [32]byte{2}
 	}
-	r.Compare(t.Context())
-	if !r.Diverged() || !slices.Contains(r.healed, "c") {
-		t.Fatalf("diverged %v, healed from %v", r.Diverged(), r.healed)
+	f.Compare(t.Context())
+	if !f.Diverged() || !slices.Contains(f.repairs, "c") {
+		t.Fatalf("diverged = %v, repair sources = %v, want true and c", f.Diverged(), f.repairs)
 	}
-	r.Compare(t.Context())
-	if r.Diverged() || r.Status().Compared != 10 {
-		t.Errorf("after healing: %+v", r.Status())
+	f.Compare(t.Context())
+	if f.Diverged() || f.Status().Compared != 10 {
+		t.Errorf("Status() after repair = %+v, want a match at revision 10", f.Status())
 	}
-	if mismatches, healed := r.Counts(); mismatches != 1 || healed != 1 {
-		t.Errorf("%d mismatches, %d healed", mismatches, healed)
+	if mismatches, repairs := f.Counts(); mismatches != 1 || repairs != 1 {
+		t.Errorf("Counts() = %d, %d, want 1, 1", mismatches, repairs)
 	}
 }

@@ -12,73 +12,69 @@ import (
 )
 
 const (
-	// every is how often the digests are compared.
-	every = 3 * time.Second
-	// askTimeout bounds the question to one peer.
-	askTimeout = 2 * time.Second
-	// askAgain is the pause before a peer that is behind is asked again.
-	askAgain = 100 * time.Millisecond
-	// healTimeout bounds the taking over of a peer's state; nothing is applied
-	// meanwhile.
-	healTimeout = time.Minute
+	defaultInterval = 3 * time.Second
+	// fetchTimeout bounds one round of digest requests.
+	fetchTimeout = 2 * time.Second
+	// lagDelay is the wait before retrying a peer that is behind.
+	lagDelay = 100 * time.Millisecond
+	// repairTimeout bounds a state transfer, during which no entries are applied.
+	repairTimeout = time.Minute
 )
 
-// History is a state machine's memory of its digests.
+// History provides the local state and its recent digests.
 type History interface {
-	// Digests lists those at or above a revision, in order.
+	// Digests returns the digests at or after a revision, in order.
 	Digests(from uint64) []fsm.DigestAt
-	// Root is the present state.
+	// Root returns the current state.
 	Root() *fsm.Root
 }
 
-// Answer is what a peer says of its digests.
-type Answer struct {
+// A Report holds the digests returned by a peer.
+type Report struct {
 	ID      string
 	Schema  uint32
 	Digests []fsm.DigestAt
 }
 
-// Peers asks the other voters.
+// Peers queries the other voters.
 type Peers interface {
-	// Voters lists the ids of all voters, this server's included.
+	// Voters returns the IDs of all voters, including this server.
 	Voters() []string
-	// Digests asks a voter for its digests at or above a revision.
-	Digests(ctx context.Context, id string, from uint64) (Answer, error)
+	// Digests returns a voter's digests at or after a revision.
+	Digests(ctx context.Context, id string, from uint64) (Report, error)
 }
 
-// Config of a Monitor.
+// Config configures a Monitor.
 type Config struct {
-	// Self is this server's id.
+	// Self is this server's ID.
 	Self    string
 	History History
 	Peers   Peers
-	// Leads says whether this server leads: it hands leadership over before it
-	// takes another state.
-	Leads func() bool
-	// StepDown hands leadership over.
+	// IsLeader reports whether this server must step down before a repair.
+	IsLeader func() bool
+	// StepDown transfers leadership.
 	StepDown func() error
-	// Heal replaces this server's state by that of a peer that has the right
-	// one.
-	Heal   func(ctx context.Context, from string) error
+	// Repair replaces the local state with that of the given server.
+	Repair func(ctx context.Context, from string) error
 	Logger *slog.Logger
-	// Every is how often the digests are compared; 0 means 3 s.
-	Every time.Duration
+	// Interval is the time between comparisons. It defaults to 3s.
+	Interval time.Duration
 }
 
-// Status is what the last comparisons found.
+// Status is the result of the latest comparisons.
 type Status struct {
-	// Diverged: this server's state differs from that of a majority; it must not
-	// serve.
+	// Diverged is set if the local state differs from that of a majority.
 	Diverged bool
-	// Disputed: digests differ and no majority says whose is right.
+	// Disputed is set if digests differ and none has a majority.
 	Disputed bool
-	// Detail says which and where; empty when all is well.
+	// Detail describes the mismatch, if any.
 	Detail string
 	// Compared is the newest revision at which a majority agreed.
 	Compared uint64
 }
 
-// Monitor compares and heals. Make it with New, run it with Run.
+// A Monitor compares digests and repairs the local state. Its accessors are safe to
+// call concurrently with Run.
 type Monitor struct {
 	cfg      Config
 	diverged atomic.Bool
@@ -86,36 +82,36 @@ type Monitor struct {
 	mu     sync.Mutex
 	status Status // guarded by mu
 
-	mismatches, healed atomic.Uint64
+	mismatches, repairs atomic.Uint64
 }
 
-// New returns a monitor that found nothing yet.
+// New returns a Monitor. Call Run to start it.
 func New(cfg Config) *Monitor {
-	if cfg.Every == 0 {
-		cfg.Every = every
+	if cfg.Interval == 0 {
+		cfg.Interval = defaultInterval
 	}
 	return &Monitor{cfg: cfg}
 }
 
-// Diverged says whether this server must not serve. It is cheap.
+// Diverged reports whether the local state differs from that of a majority. It is
+// cheap enough to call for every RPC.
 func (m *Monitor) Diverged() bool { return m.diverged.Load() }
 
-// Status returns what the last comparisons found.
+// Status returns the result of the latest comparisons.
 func (m *Monitor) Status() Status {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.status
 }
 
-// Counts returns how many comparisons found a difference and how often this
-// server took another's state over.
-func (m *Monitor) Counts() (mismatches, healed uint64) {
-	return m.mismatches.Load(), m.healed.Load()
+// Counts returns the number of mismatches found and repairs made.
+func (m *Monitor) Counts() (mismatches, repairs uint64) {
+	return m.mismatches.Load(), m.repairs.Load()
 }
 
-// Run compares until ctx ends.
+// Run calls Compare periodically until ctx is done.
 func (m *Monitor) Run(ctx context.Context) {
-	tick := time.NewTicker(m.cfg.Every)
+	tick := time.NewTicker(m.cfg.Interval)
 	defer tick.Stop()
 	for {
 		select {
@@ -127,32 +123,32 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// Compare makes one comparison, and heals this server if it has to be.
+// Compare runs one comparison and repairs the local state if necessary.
 func (m *Monitor) Compare(ctx context.Context) {
 	digests := m.cfg.History.Digests(m.cfg.History.Root().Revision())
 	if len(digests) == 0 {
 		return
 	}
-	v := m.vote(ctx, digests[0])
-	m.judge(v)
+	v := m.collectVotes(ctx, digests[0])
+	m.updateStatus(v)
 	if m.Diverged() {
-		m.heal(ctx, v)
+		m.repair(ctx, v)
 	}
 }
 
-// votes are the voters by the digest that they have at one revision.
+// votes groups the voters by their digest at one revision.
 type votes struct {
-	at     fsm.DigestAt
-	voters int
-	by     map[[32]byte][]string
+	at       fsm.DigestAt
+	voters   int
+	byDigest map[[32]byte][]string
 }
 
-// vote asks all peers for their digest at the revision of own. Those that are
-// behind, or passed it too long ago, or have another schema, do not vote.
-func (m *Monitor) vote(ctx context.Context, own fsm.DigestAt) votes {
+// collectVotes fetches each peer's digest at the revision of local. A peer abstains
+// if it has no digest for that revision or uses another schema.
+func (m *Monitor) collectVotes(ctx context.Context, local fsm.DigestAt) votes {
 	ids := m.cfg.Peers.Voters()
-	v := votes{at: own, voters: len(ids), by: map[[32]byte][]string{own.Digest: {m.cfg.Self}}}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	v := votes{at: local, voters: len(ids), byDigest: map[[32]byte][]string{local.Digest: {m.cfg.Self}}}
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -161,37 +157,38 @@ func (m *Monitor) vote(ctx context.Context, own fsm.DigestAt) votes {
 			continue
 		}
 		wg.Go(func() {
-			a, err := m.cfg.Peers.Digests(ctx, id, own.Revision)
-			if err == nil && len(a.Digests) == 0 {
-				a, err = m.later(ctx, id, own.Revision)
+			report, err := m.cfg.Peers.Digests(ctx, id, local.Revision)
+			if err == nil && len(report.Digests) == 0 {
+				report, err = m.retryDigests(ctx, id, local.Revision)
 			}
-			if err != nil || a.ID != id || a.Schema != fsm.SchemaVersion || len(a.Digests) == 0 || a.Digests[0].Revision != own.Revision {
+			if err != nil || report.ID != id || report.Schema != fsm.SchemaVersion || len(report.Digests) == 0 || report.Digests[0].Revision != local.Revision {
 				return
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			v.by[a.Digests[0].Digest] = append(v.by[a.Digests[0].Digest], id)
+			v.byDigest[report.Digests[0].Digest] = append(v.byDigest[report.Digests[0].Digest], id)
 		})
 	}
 	wg.Wait()
 	return v
 }
 
-// later asks a peer again that was behind; under load all are, by milliseconds.
-func (m *Monitor) later(ctx context.Context, id string, revision uint64) (Answer, error) {
-	pause := time.NewTimer(askAgain)
+// retryDigests queries a lagging peer again. Under load, every peer lags by a few
+// milliseconds.
+func (m *Monitor) retryDigests(ctx context.Context, id string, revision uint64) (Report, error) {
+	pause := time.NewTimer(lagDelay)
 	defer pause.Stop()
 	select {
 	case <-pause.C:
 		return m.cfg.Peers.Digests(ctx, id, revision)
 	case <-ctx.Done():
-		return Answer{}, ctx.Err()
+		return Report{}, ctx.Err()
 	}
 }
 
-// majority returns the digest that a majority of the voters has.
-func (v votes) majority() (digest [32]byte, who []string, ok bool) {
-	for d, ids := range v.by {
+// majority returns the digest shared by a majority of the voters, and their IDs.
+func (v votes) majority() (digest [32]byte, members []string, ok bool) {
+	for d, ids := range v.byDigest {
 		if len(ids) >= v.voters/2+1 {
 			return d, ids, true
 		}
@@ -199,55 +196,55 @@ func (v votes) majority() (digest [32]byte, who []string, ok bool) {
 	return [32]byte{}, nil, false
 }
 
-func (m *Monitor) judge(v votes) {
-	right, _, known := v.majority()
+func (m *Monitor) updateStatus(v votes) {
+	correct, _, hasMajority := v.majority()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(v.by) > 1 {
+	if len(v.byDigest) > 1 {
 		m.mismatches.Add(1)
-		m.status.Detail = fmt.Sprintf("at revision %d there are %d different digests among %d voters", v.at.Revision, len(v.by), v.voters)
-		m.cfg.Logger.Error("the states of the servers differ", "revision", v.at.Revision, "digests", len(v.by), "majority", known, "own", known && right == v.at.Digest)
+		m.status.Detail = fmt.Sprintf("revision %d has %d different digests among %d voters", v.at.Revision, len(v.byDigest), v.voters)
+		m.cfg.Logger.Error("state digest mismatch", "revision", v.at.Revision, "digests", len(v.byDigest), "majority", hasMajority, "local_matches", hasMajority && correct == v.at.Digest)
 	}
 	switch {
-	case known && right != v.at.Digest:
+	case hasMajority && correct != v.at.Digest:
 		m.diverged.Store(true)
 		m.status.Diverged, m.status.Disputed = true, false
-	case known:
+	case hasMajority:
 		m.diverged.Store(false)
 		m.status = Status{Compared: v.at.Revision}
-		if len(v.by) > 1 {
-			m.status.Detail = "another server's state differs from that of the majority; it heals itself"
+		if len(v.byDigest) > 1 {
+			m.status.Detail = "another server's state diverged from the majority; repair is automatic"
 		}
-	case len(v.by) > 1:
-		// A server that has diverged stays so until a majority says otherwise.
+	case len(v.byDigest) > 1:
+		// Only a majority can clear Diverged.
 		m.status.Disputed = true
 	}
 }
 
-// heal takes the state of a server of the majority over.
-func (m *Monitor) heal(ctx context.Context, v votes) {
-	_, who, ok := v.majority()
+// repair copies the state of a server in the majority.
+func (m *Monitor) repair(ctx context.Context, v votes) {
+	_, members, ok := v.majority()
 	if !ok {
 		return
 	}
-	if m.cfg.Leads() {
+	if m.cfg.IsLeader() {
 		if err := m.cfg.StepDown(); err != nil {
-			m.cfg.Logger.Error("this server's state is wrong and it could not hand leadership over", "err", err)
+			m.cfg.Logger.Error("state diverged; leadership transfer failed", "err", err)
 			return
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, healTimeout)
+	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
 	defer cancel()
-	for _, id := range who {
+	for _, id := range members {
 		if id == m.cfg.Self {
 			continue
 		}
-		if err := m.cfg.Heal(ctx, id); err != nil {
-			m.cfg.Logger.Error("the state of another server could not be taken over", "from", id, "err", err)
+		if err := m.cfg.Repair(ctx, id); err != nil {
+			m.cfg.Logger.Error("state repair failed", "from", id, "err", err)
 			continue
 		}
-		m.healed.Add(1)
-		m.cfg.Logger.Warn("took the state of another server over", "from", id)
+		m.repairs.Add(1)
+		m.cfg.Logger.Warn("repaired state from peer", "from", id)
 		return
 	}
 }

@@ -42,16 +42,16 @@ type Client struct {
 }
 
 // Digests returns a voter's digests at or after revision from.
-func (c Client) Digests(ctx context.Context, id string, from uint64) (Answer, error) {
+func (c Client) Digests(ctx context.Context, id string, from uint64) (Report, error) {
 	client, err := c.ClientOf(id)
 	if err != nil {
-		return Answer{}, err
+		return Report{}, err
 	}
 	resp, err := client.Digests(ctx, &peerv1.DigestsRequest{FromRevision: from})
 	if err != nil {
-		return Answer{}, err
+		return Report{}, err
 	}
-	report := Answer{ID: resp.GetId(), Schema: resp.GetSchema()}
+	report := Report{ID: resp.GetId(), Schema: resp.GetSchema()}
 	for _, d := range resp.GetDigests() {
 		at := fsm.DigestAt{Revision: d.GetRevision()}
 		copy(at.Digest[:], d.GetDigest())

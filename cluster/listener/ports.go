@@ -67,10 +67,10 @@ type Ports struct {
 
 	cfg      Config
 	maxConns int
-	api      []*front // main port first, then the compat port if enabled
+	api      []*restartableServer // main port first, then the compat port if enabled
 	enroll   *grpc.Server
 	admin    *http.Server
-	failed   chan error
+	done     chan error
 	wg       sync.WaitGroup
 }
 
@@ -82,7 +82,7 @@ func Open(cfg Config) (*Ports, error) {
 			return nil, fmt.Errorf("open the main port: %w", err)
 		}
 	}
-	p := &Ports{cfg: cfg, maxConns: cfg.Quotas.MaxConnections, failed: make(chan error, 1)}
+	p := &Ports{cfg: cfg, maxConns: cfg.Quotas.MaxConnections, done: make(chan error, 1)}
 	if p.maxConns < 0 {
 		p.maxConns = math.MaxInt32
 	}
@@ -128,9 +128,9 @@ func (p *Ports) Crowded() bool { return p.Mux.Stats().Open >= p.maxConns/100*cro
 
 // Register creates the gRPC and HTTP servers for h.
 func (p *Ports) Register(h Handlers) {
-	p.api = []*front{newFront(h.newMainServer)}
+	p.api = []*restartableServer{newRestartableServer(h.newMainServer)}
 	if p.Compat != nil {
-		p.api = append(p.api, newFront(h.newCompatServer))
+		p.api = append(p.api, newRestartableServer(h.newCompatServer))
 	}
 	p.enroll = h.newEnrollServer()
 	p.admin = h.newAdminServer()
@@ -153,11 +153,11 @@ func (p *Ports) Serve(ctx context.Context) {
 	if p.Admin != nil {
 		serve("admin", p.Admin, p.admin.Serve)
 	}
-	p.wg.Go(func() { p.failed <- p.Mux.Serve(ctx) })
+	p.wg.Go(func() { p.done <- p.Mux.Serve(ctx) })
 }
 
 // Done returns a channel that receives the result once the main port stops.
-func (p *Ports) Done() <-chan error { return p.failed }
+func (p *Ports) Done() <-chan error { return p.done }
 
 // Services returns the gRPC services of the main port.
 func (p *Ports) Services() map[string]grpc.ServiceInfo { return p.api[0].current().GetServiceInfo() }
@@ -166,16 +166,18 @@ func (p *Ports) Services() map[string]grpc.ServiceInfo { return p.api[0].current
 func (p *Ports) DisconnectAll() {
 	var wg sync.WaitGroup
 	for _, s := range p.api {
-		wg.Go(func() { s.away(disconnectGrace) })
+		wg.Go(func() { s.restart(disconnectGrace) })
 	}
 	wg.Wait()
 }
 
 // Disconnecting reports whether DisconnectAll is in progress.
-func (p *Ports) Disconnecting() bool { return slices.ContainsFunc(p.api, (*front).isSendingAway) }
+func (p *Ports) Disconnecting() bool {
+	return slices.ContainsFunc(p.api, (*restartableServer).isDraining)
+}
 
 // Disconnects returns the number of DisconnectAll calls.
-func (p *Ports) Disconnects() uint64 { return p.api[0].turns.Load() }
+func (p *Ports) Disconnects() uint64 { return p.api[0].restarts.Load() }
 
 // Drain stops the gRPC servers, giving RPCs up to grace to finish. Raft traffic
 // and the admin port are unaffected.

@@ -9,55 +9,53 @@ import (
 	"google.golang.org/grpc"
 )
 
-// front is the gRPC server of the main port. It can send everybody away, which
-// gRPC itself offers only once in a server's life: a server without a majority
-// is of no use to peers that could be on the other side of a partition.
-type front struct {
-	// make makes a gRPC server with all services registered.
-	make func() *grpc.Server
+// A restartableServer is a gRPC server that can disconnect all clients and keep
+// serving. A grpc.Server can be drained only once, so each restart creates a new
+// one on the same listener.
+type restartableServer struct {
+	// newServer returns a gRPC server with all services registered.
+	newServer func() *grpc.Server
 
 	mu      sync.Mutex
-	now     *grpc.Server // guarded by mu
-	in      *connQueue   // what now accepts; guarded by mu
+	active  *grpc.Server // guarded by mu
+	conns   *connQueue   // listener of active; guarded by mu
 	stopped bool         // guarded by mu
 	serving sync.WaitGroup
 
-	// sending is how many old servers are being sent away.
-	sending atomic.Int32
-	// turns counts how often everybody was sent away.
-	turns atomic.Uint64
+	// draining counts the replaced servers that still have open RPCs.
+	draining atomic.Int32
+	restarts atomic.Uint64
 }
 
-func newFront(makeServer func() *grpc.Server) *front {
-	return &front{make: makeServer, now: makeServer()}
+func newRestartableServer(newServer func() *grpc.Server) *restartableServer {
+	return &restartableServer{newServer: newServer, active: newServer()}
 }
 
-// current is the gRPC server that takes new connections.
-func (f *front) current() *grpc.Server {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.now
+// current returns the gRPC server that receives new connections.
+func (s *restartableServer) current() *grpc.Server {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.active
 }
 
-// serve accepts connections until lis is closed. It returns when the accepting
-// has ended; stop ends the rest.
-func (f *front) serve(lis net.Listener) error {
-	f.mu.Lock()
-	if f.stopped {
-		f.mu.Unlock()
+// serve accepts connections until lis is closed. Established connections remain
+// open until stop is called.
+func (s *restartableServer) serve(lis net.Listener) error {
+	s.mu.Lock()
+	if s.stopped {
+		s.mu.Unlock()
 		return net.ErrClosed
 	}
-	f.start(lis.Addr())
-	f.mu.Unlock()
+	s.startLocked(lis.Addr())
+	s.mu.Unlock()
 	for {
 		conn, err := lis.Accept()
 		if err != nil {
 			return err
 		}
-		for !f.queue().put(conn) {
-			// Everybody is being sent away; the next server takes it, unless there is
-			// none.
-			if f.isStopped() {
+		for !s.queue().put(conn) {
+			// The queue was closed by restart or stop. After a restart, try the new one.
+			if s.isStopped() {
 				conn.Close()
 				break
 			}
@@ -65,61 +63,60 @@ func (f *front) serve(lis net.Listener) error {
 	}
 }
 
-// start serves f.now; f.mu is held.
-func (f *front) start(addr net.Addr) {
-	server, in := f.now, newConnQueue(addr)
-	f.in = in
-	f.serving.Go(func() { _ = server.Serve(in) }) // it ends when in is closed
+// startLocked starts the active server. The caller must hold mu.
+func (s *restartableServer) startLocked(addr net.Addr) {
+	server, in := s.active, newConnQueue(addr)
+	s.conns = in
+	s.serving.Go(func() { _ = server.Serve(in) }) // returns when the server stops
 }
 
-func (f *front) queue() *connQueue {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.in
+func (s *restartableServer) queue() *connQueue {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.conns
 }
 
-func (f *front) isStopped() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.stopped
+func (s *restartableServer) isStopped() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.stopped
 }
 
-// away sends everybody away (GOAWAY), ends what is still open after grace, and
-// serves those who come from then on.
-func (f *front) away(grace time.Duration) {
-	f.mu.Lock()
-	if f.stopped || f.in == nil {
-		f.mu.Unlock()
+// restart sends GOAWAY on all connections and closes those that remain after grace.
+// New connections are served throughout.
+func (s *restartableServer) restart(grace time.Duration) {
+	s.mu.Lock()
+	if s.stopped || s.conns == nil {
+		s.mu.Unlock()
 		return
 	}
-	old := f.now
-	f.now = f.make()
-	f.start(f.in.addr)
-	f.mu.Unlock()
-	f.turns.Add(1)
-	f.sending.Add(1)
-	defer f.sending.Add(-1)
+	old := s.active
+	s.active = s.newServer()
+	s.startLocked(s.conns.addr)
+	s.mu.Unlock()
+	s.restarts.Add(1)
+	s.draining.Add(1)
+	defer s.draining.Add(-1)
 	drain(old, grace)
 }
 
-// stop ends everything: gracefully at first, and what is left after grace.
-func (f *front) stop(grace time.Duration) {
-	f.mu.Lock()
-	f.stopped = true
-	server := f.now
-	f.mu.Unlock()
+// stop shuts down permanently, giving RPCs up to grace to finish.
+func (s *restartableServer) stop(grace time.Duration) {
+	s.mu.Lock()
+	s.stopped = true
+	server := s.active
+	s.mu.Unlock()
 	if grace == 0 {
 		server.Stop()
 	} else {
 		drain(server, grace)
 	}
-	f.serving.Wait()
+	s.serving.Wait()
 }
 
-// isSendingAway says whether streams end because this server ends them.
-func (f *front) isSendingAway() bool { return f.sending.Load() > 0 }
+func (s *restartableServer) isDraining() bool { return s.draining.Load() > 0 }
 
-// drain ends a server; it returns when all its handlers have.
+// drain stops server, forcibly after grace, and waits for its handlers.
 func drain(server *grpc.Server, grace time.Duration) {
 	done := make(chan struct{})
 	go func() { server.GracefulStop(); close(done) }()
@@ -133,7 +130,7 @@ func drain(server *grpc.Server, grace time.Duration) {
 	}
 }
 
-// connQueue is a listener whose connections were accepted by another one.
+// A connQueue is a net.Listener fed by another listener's accept loop.
 type connQueue struct {
 	addr  net.Addr
 	conns chan net.Conn
@@ -145,7 +142,7 @@ func newConnQueue(addr net.Addr) *connQueue {
 	return &connQueue{addr: addr, conns: make(chan net.Conn), done: make(chan struct{})}
 }
 
-// put hands a connection over; false: nobody accepts here any more.
+// put blocks until c is accepted. It returns false if q is closed first.
 func (q *connQueue) put(c net.Conn) bool {
 	select {
 	case q.conns <- c:

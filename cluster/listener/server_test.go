@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// newTestFront serves health, whose Watch is a stream that stays open.
-func newTestFront(t *testing.T) (*front, net.Listener, *grpc.ClientConn) {
+// newTestServer serves the health service, whose Watch stream stays open.
+func newTestServer(t *testing.T) (*restartableServer, net.Listener, *grpc.ClientConn) {
 	t.Helper()
-	f := newFront(func() *grpc.Server {
+	srv := newRestartableServer(func() *grpc.Server {
 		g := grpc.NewServer(grpc.WaitForHandlers(true))
 		healthpb.RegisterHealthServer(g, health.NewServer())
 		return g
@@ -31,45 +31,45 @@ func newTestFront(t *testing.T) (*front, net.Listener, *grpc.ClientConn) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	return f, lis, conn
+	return srv, lis, conn
 }
 
-func TestFrontSendsAwayAndServesOn(t *testing.T) {
-	f, lis, conn := newTestFront(t)
+func TestRestartKeepsServing(t *testing.T) {
+	srv, lis, conn := newTestServer(t)
 	served := make(chan error, 1)
-	go func() { served <- f.serve(lis) }()
+	go func() { served <- srv.serve(lis) }()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	for turn := range 5 {
+	for round := range 5 {
 		w, err := healthpb.NewHealthClient(conn).Watch(ctx, &healthpb.HealthCheckRequest{}, grpc.WaitForReady(true))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := w.Recv(); err != nil {
-			t.Fatalf("turn %d: %v", turn, err)
+			t.Fatalf("round %d: %v", round, err)
 		}
-		f.away(0)
+		srv.restart(0)
 		if _, err := w.Recv(); status.Code(err) != codes.Unavailable {
-			t.Errorf("turn %d: the stream ended with %v", turn, err)
+			t.Errorf("round %d: Recv() = %v, want Unavailable", round, err)
 		}
 	}
-	if f.isSendingAway() || f.turns.Load() != 5 {
-		t.Errorf("sending away: %t; %d turns", f.isSendingAway(), f.turns.Load())
+	if srv.isDraining() || srv.restarts.Load() != 5 {
+		t.Errorf("draining = %t, restarts = %d, want false, 5", srv.isDraining(), srv.restarts.Load())
 	}
-	f.stop(0)
+	srv.stop(0)
 	lis.Close()
 	<-served
 	if _, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{}); status.Code(err) != codes.Unavailable {
-		t.Errorf("after its end: %v", err)
+		t.Errorf("Check() after stop = %v, want Unavailable", err)
 	}
-	f.away(0) // does nothing any more
+	srv.restart(0) // must be a no-op
 }
 
-func TestFrontThatEndsBeforeItServes(t *testing.T) {
-	f, lis, _ := newTestFront(t)
+func TestStopBeforeServe(t *testing.T) {
+	srv, lis, _ := newTestServer(t)
 	done := make(chan error, 1)
-	go func() { done <- f.serve(lis) }()
-	f.stop(0)
+	go func() { done <- srv.serve(lis) }()
+	srv.stop(0)
 	lis.Close()
 	<-done
 }

@@ -160,7 +160,7 @@ func (a *Admin) resolve(nameOrID string) (replica.Member, error) {
 	if err != nil {
 		return replica.Member{}, err
 	}
-	if m := find(members, nameOrID); m != nil {
+	if m := findMember(members, nameOrID); m != nil {
 		return *m, nil
 	}
 	members = slices.DeleteFunc(members, func(m replica.Member) bool { return a.Name(m.ID) != nameOrID })

@@ -122,7 +122,7 @@ func (d *Directory) cachedMembers() []replica.Member {
 func (d *Directory) PeerInfos() []*peerv1.ServerInfo {
 	members := d.cachedMembers()
 	return slices.DeleteFunc(d.discovered(), func(info *peerv1.ServerInfo) bool {
-		return info.GetId() == d.raft.ID() || len(members) > 0 && find(members, info.GetId()) == nil
+		return info.GetId() == d.raft.ID() || len(members) > 0 && findMember(members, info.GetId()) == nil
 	})
 }
 
@@ -165,7 +165,7 @@ func (d *Directory) Voters() []string {
 
 // Address returns a member's address, or "" if id is not a member.
 func (d *Directory) Address(id string) string {
-	if m := find(d.cachedMembers(), id); m != nil {
+	if m := findMember(d.cachedMembers(), id); m != nil {
 		return m.Address
 	}
 	return ""

@@ -17,26 +17,24 @@ import (
 )
 
 const (
-	// MaxVoters bounds the voters of a cluster.
+	// MaxVoters is the largest supported number of voters.
 	MaxVoters = 5
-	// catchUpTimeout bounds how long a new server may take to have the state.
+	// catchUpTimeout bounds the time a new server has to replicate the state.
 	catchUpTimeout = 5 * time.Minute
-	// catchUpPoll is how often it is asked.
-	catchUpPoll = 100 * time.Millisecond
-	// closeEnough is how soon a server must have reached the leader's revision to be
-	// one that can follow.
-	closeEnough = time.Second
-	// aliveTimeout bounds the question whether a server runs.
+	catchUpPoll    = 100 * time.Millisecond
+	// maxLag is how far a server may trail the leader and still be promoted.
+	maxLag = time.Second
+	// aliveTimeout bounds a liveness probe.
 	aliveTimeout = time.Second
-	// promoteEvery is how often servers without a vote are looked at: those whose
-	// change was interrupted.
-	promoteEvery = 2 * time.Second
+	// promoteInterval is how often the leader looks for non-voters left by an
+	// interrupted join.
+	promoteInterval = 2 * time.Second
 )
 
-// Raft is what this package needs of the replica.
+// Raft is the part of the replica that changes the configuration.
 type Raft interface {
 	ID() string
-	// LeaderTerm is 0 unless this server leads and is ready to.
+	// LeaderTerm returns 0 unless this server is the established leader.
 	LeaderTerm() uint64
 	Members() ([]replica.Member, uint64, error)
 	AddNonvoter(ctx context.Context, id, address string, after uint64) error
@@ -45,93 +43,94 @@ type Raft interface {
 	TransferLeadership(id, address string) error
 }
 
-// Servers asks other servers.
+// Servers gives a Manager information about the cluster's servers.
 type Servers interface {
-	// Name is a server's name, or its id when it is not known.
+	// Name returns a server's name, or id if the name is unknown.
 	Name(id string) string
-	// Alive fails when the server with that id does not answer at that address.
-	Alive(ctx context.Context, id, address string) error
-	// Reached says whether a server's state is at or past a revision.
+	// Ping returns an error unless the server with that ID responds at address.
+	Ping(ctx context.Context, id, address string) error
+	// Reached reports whether a server has applied revision.
 	Reached(ctx context.Context, id, address string, revision uint64) (bool, error)
-	// Revision is the leader's own.
+	// Revision returns the local revision.
 	Revision() uint64
-	// CommandVersion is that of the newest command in the state.
+	// CommandVersion returns the highest command version applied to the state.
 	CommandVersion() uint32
-	// Removed is told of a server that left.
+	// Removed is called after a server has been removed.
 	Removed(ctx context.Context, id string)
 }
 
-// Server is one that wants to join.
+// Server describes a server that is joining.
 type Server struct {
 	ID, Name, Address string
-	// CommandVersion is the newest that it knows.
+	// CommandVersion is the newest command version it supports.
 	CommandVersion uint32
 }
 
-// Manager makes the changes. Make it with New.
+// A Manager changes the Raft configuration, one change at a time. On a follower,
+// changes fail with replica.ErrNotLeader.
 type Manager struct {
 	raft    Raft
 	servers Servers
 	log     *slog.Logger
-	// busy holds one token while a change is made.
+	// busy is a semaphore held during a change.
 	busy    chan struct{}
 	changes atomic.Uint64
 	wg      sync.WaitGroup
 }
 
-// New returns a manager that makes no change by itself.
-func New(r Raft, s Servers, log *slog.Logger) *Manager {
+// NewManager returns a Manager. Call Run to complete interrupted joins.
+func NewManager(r Raft, s Servers, log *slog.Logger) *Manager {
 	return &Manager{raft: r, servers: s, log: log, busy: make(chan struct{}, 1)}
 }
 
-// Changes is how many changes this server has made to the configuration.
+// Changes returns the number of configuration changes made by this server.
 func (m *Manager) Changes() uint64 { return m.changes.Load() }
 
-// begin waits for the change before; the caller ends its own with done.
-func (m *Manager) begin(ctx context.Context) error {
+// lock waits until no other change is in progress.
+func (m *Manager) lock(ctx context.Context) error {
 	select {
 	case m.busy <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return errs.New(codes.Aborted, "MEMBERSHIP_BUSY", "another change of the membership is under way: %w", ctx.Err()).
-			WithHint("wait until it is done: trivet operator raft list-peers")
+		return errs.New(codes.Aborted, "MEMBERSHIP_BUSY", "another membership change is in progress: %w", ctx.Err()).
+			WithHint("wait for it to finish; see `trivet operator raft list-peers`")
 	}
 }
 
-func (m *Manager) done() { <-m.busy }
+func (m *Manager) unlock() { <-m.busy }
 
-// Join takes a server in and returns when it has a vote. replaces is the id of
-// a member that it takes the place of, empty for none. Repeating it is safe.
+// Join adds s as a non-voter, waits for it to catch up and promotes it. If replaces
+// is not empty, that member is removed before the promotion. Join is idempotent.
 func (m *Manager) Join(ctx context.Context, s Server, replaces string) error {
-	if err := m.begin(ctx); err != nil {
+	if err := m.lock(ctx); err != nil {
 		return err
 	}
-	defer m.done()
-	members, _, err := m.look()
+	defer m.unlock()
+	members, _, err := m.leaderMembers()
 	if err != nil {
 		return err
 	}
-	if err := m.admissible(ctx, members, s, replaces); err != nil {
+	if err := m.validateJoin(ctx, members, s, replaces); err != nil {
 		return err
 	}
-	if old := find(members, replaces); old != nil && old.Address == s.Address {
-		// The configuration has room for one server per address.
+	if old := findMember(members, replaces); old != nil && old.Address == s.Address {
+		// Raft allows only one server per address.
 		if err := m.remove(ctx, replaces, false); err != nil {
 			return err
 		}
 	}
-	if find(members, s.ID) == nil {
-		if err := m.add(ctx, s); err != nil {
+	if findMember(members, s.ID) == nil {
+		if err := m.addNonvoter(ctx, s); err != nil {
 			return err
 		}
 	}
 	if err := m.catchUp(ctx, s.ID, s.Address); err != nil {
 		return err
 	}
-	if members, _, err = m.look(); err != nil {
+	if members, _, err = m.leaderMembers(); err != nil {
 		return err
 	}
-	if find(members, replaces) != nil {
+	if findMember(members, replaces) != nil {
 		if err := m.remove(ctx, replaces, false); err != nil {
 			return err
 		}
@@ -139,15 +138,16 @@ func (m *Manager) Join(ctx context.Context, s Server, replaces string) error {
 	return m.promote(ctx, s.ID)
 }
 
-// look returns the members if this server leads.
-func (m *Manager) look() ([]replica.Member, uint64, error) {
+// leaderMembers returns the configuration and its log index, or an error on a
+// follower.
+func (m *Manager) leaderMembers() ([]replica.Member, uint64, error) {
 	if m.raft.LeaderTerm() == 0 {
 		return nil, 0, replica.ErrNotLeader
 	}
 	return m.raft.Members()
 }
 
-func find(members []replica.Member, id string) *replica.Member {
+func findMember(members []replica.Member, id string) *replica.Member {
 	for i := range members {
 		if id != "" && members[i].ID == id {
 			return &members[i]
@@ -156,48 +156,48 @@ func find(members []replica.Member, id string) *replica.Member {
 	return nil
 }
 
-// admissible refuses what must not join.
-func (m *Manager) admissible(ctx context.Context, members []replica.Member, s Server, replaces string) error {
-	if known := m.servers.CommandVersion(); s.CommandVersion < known {
-		return errs.New(codes.FailedPrecondition, "VERSION_TOO_OLD", "server %s knows commands up to version %d, the state needs %d", s.Name, s.CommandVersion, known).
-			WithHint("install the version of the other servers on it")
+// validateJoin returns an error if s must not join.
+func (m *Manager) validateJoin(ctx context.Context, members []replica.Member, s Server, replaces string) error {
+	if required := m.servers.CommandVersion(); s.CommandVersion < required {
+		return errs.New(codes.FailedPrecondition, "VERSION_TOO_OLD", "server %s supports command version %d, but the cluster requires %d", s.Name, s.CommandVersion, required).
+			WithHint("upgrade it to the version of the other servers")
 	}
 	voters := 0
-	for _, x := range members {
-		if x.Voter && x.ID != replaces && x.ID != s.ID {
+	for _, member := range members {
+		if member.Voter && member.ID != replaces && member.ID != s.ID {
 			voters++
 		}
-		if x.ID == s.ID || x.ID == replaces {
+		if member.ID == s.ID || member.ID == replaces {
 			continue
 		}
-		if x.Address == s.Address || m.servers.Name(x.ID) == s.Name {
-			return errs.New(codes.AlreadyExists, "SERVER_EXISTS", "the cluster has a server %s at %s already, with id %s", m.servers.Name(x.ID), x.Address, x.ID).
-				WithHint("if that server lost its data or is gone for good: trivet operator raft add-peer %s --replaces %s", s.Address, x.ID).
-				WithMeta("id", x.ID)
+		if member.Address == s.Address || m.servers.Name(member.ID) == s.Name {
+			return errs.New(codes.AlreadyExists, "SERVER_EXISTS", "server %s at %s already exists with ID %s", m.servers.Name(member.ID), member.Address, member.ID).
+				WithHint("if it lost its data or is permanently down, run `trivet operator raft add-peer %s --replaces %s`", s.Address, member.ID).
+				WithMeta("id", member.ID)
 		}
 	}
 	if voters >= MaxVoters {
-		return errs.New(codes.FailedPrecondition, "TOO_MANY_SERVERS", "the cluster has %d servers", voters).
-			WithHint("remove one first: trivet operator raft remove-peer")
+		return errs.New(codes.FailedPrecondition, "TOO_MANY_SERVERS", "cluster already has the maximum of %d servers", voters).
+			WithHint("remove one first with `trivet operator raft remove-peer`")
 	}
-	old := find(members, replaces)
+	old := findMember(members, replaces)
 	if old == nil {
 		return nil
 	}
 	if replaces == s.ID {
 		return errs.New(codes.InvalidArgument, "SAME_SERVER", "server %s cannot replace itself", s.Name)
 	}
-	actx, cancel := context.WithTimeout(ctx, aliveTimeout)
+	probeCtx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
-	if err := m.servers.Alive(actx, old.ID, old.Address); err == nil {
-		return errs.New(codes.FailedPrecondition, "SERVER_ALIVE", "server %s, which is to be replaced, is running", m.servers.Name(old.ID)).
+	if err := m.servers.Ping(probeCtx, old.ID, old.Address); err == nil {
+		return errs.New(codes.FailedPrecondition, "SERVER_ALIVE", "cannot replace server %s: it is still running", m.servers.Name(old.ID)).
 			WithHint("stop it first, or add the new server without --replaces and remove the old one afterwards")
 	}
 	return nil
 }
 
-func (m *Manager) add(ctx context.Context, s Server) error {
-	_, index, err := m.look()
+func (m *Manager) addNonvoter(ctx context.Context, s Server) error {
+	_, index, err := m.leaderMembers()
 	if err != nil {
 		return err
 	}
@@ -205,18 +205,18 @@ func (m *Manager) add(ctx context.Context, s Server) error {
 		return err
 	}
 	m.changes.Add(1)
-	m.log.Info("a server joins and catches up", "server", s.Name, "id", s.ID, "address", s.Address)
+	m.log.Info("added server as non-voter", "server", s.Name, "id", s.ID, "address", s.Address)
 	return nil
 }
 
-// catchUp waits until the server follows closely.
+// catchUp waits until the server is within maxLag of the leader.
 func (m *Manager) catchUp(ctx context.Context, id, address string) error {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	tick := time.NewTicker(catchUpPoll)
 	defer tick.Stop()
-	target, asked := m.servers.Revision(), time.Now()
-	var last error
+	target, targetTime := m.servers.Revision(), time.Now()
+	var lastErr error
 	for {
 		if m.raft.LeaderTerm() == 0 {
 			return replica.ErrNotLeader
@@ -224,128 +224,129 @@ func (m *Manager) catchUp(ctx context.Context, id, address string) error {
 		ok, err := m.servers.Reached(ctx, id, address, target)
 		switch {
 		case err != nil:
-			last = err
-		case ok && time.Since(asked) <= closeEnough:
+			lastErr = err
+		case ok && time.Since(targetTime) <= maxLag:
 			return nil
 		case ok:
-			// It has what there was when the question began, a while ago.
-			target, asked = m.servers.Revision(), time.Now()
+			// The target is stale by now, so try again with the current revision.
+			target, targetTime = m.servers.Revision(), time.Now()
 			continue
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return errs.New(codes.DeadlineExceeded, "NOT_CAUGHT_UP", "server %s did not catch up: %w", id, errors.Join(last, ctx.Err())).
-				WithHint("it stays in the cluster without a vote and gets one when it has caught up; look at its log")
+			return errs.New(codes.DeadlineExceeded, "NOT_CAUGHT_UP", "server %s did not catch up: %w", id, errors.Join(lastErr, ctx.Err())).
+				WithHint("it remains a non-voter and is promoted once it catches up; check its log")
 		}
 	}
 }
 
-// promote gives a vote to a member that has none.
+// promote makes a member a voter, if it is not one already.
 func (m *Manager) promote(ctx context.Context, id string) error {
-	members, index, err := m.look()
+	members, index, err := m.leaderMembers()
 	if err != nil {
 		return err
 	}
-	s := find(members, id)
+	s := findMember(members, id)
 	switch {
 	case s == nil:
-		return errs.New(codes.Aborted, "SERVER_REMOVED", "server %s was removed while it joined", id)
+		return errs.New(codes.Aborted, "SERVER_REMOVED", "server %s was removed while joining", id)
 	case s.Voter:
 		return nil
 	}
 	s.Voter = true
-	if err := m.quorum(ctx, members, ""); err != nil {
+	if err := m.checkQuorum(ctx, members, ""); err != nil {
 		return err
 	}
 	if err := m.raft.AddVoter(ctx, id, s.Address, index); err != nil {
 		return err
 	}
 	m.changes.Add(1)
-	m.log.Info("a server has a vote", "server", m.servers.Name(id), "id", id)
+	m.log.Info("promoted server to voter", "server", m.servers.Name(id), "id", id)
 	return nil
 }
 
-// Remove takes a server out. The leader hands leadership over instead of
-// removing itself and answers replica.ErrNotLeader: ask the next one. force
-// removes also when those that remain have no reachable majority.
+// Remove removes a server. Unless force is set, a majority of the remaining voters
+// must be reachable. The leader does not remove itself: it transfers leadership and
+// returns replica.ErrNotLeader, so that the caller retries on the new leader.
 func (m *Manager) Remove(ctx context.Context, id string, force bool) error {
-	if err := m.begin(ctx); err != nil {
+	if err := m.lock(ctx); err != nil {
 		return err
 	}
-	defer m.done()
+	defer m.unlock()
 	return m.remove(ctx, id, force)
 }
 
 func (m *Manager) remove(ctx context.Context, id string, force bool) error {
-	members, index, err := m.look()
+	members, index, err := m.leaderMembers()
 	if err != nil {
 		return err
 	}
-	s := find(members, id)
+	s := findMember(members, id)
 	if s == nil {
 		return errs.New(codes.NotFound, "SERVER_NOT_FOUND", "server %q is not in the configuration", id).
-			WithHint("`trivet operator raft list-peers` shows the servers")
+			WithHint("run `trivet operator raft list-peers` to list servers")
 	}
-	if s.Voter && voters(members) == 1 {
-		return errs.New(codes.FailedPrecondition, "LAST_SERVER", "server %s is the only one", m.servers.Name(id)).
-			WithHint("a cluster needs a server; add another one first")
+	if s.Voter && countVoters(members) == 1 {
+		return errs.New(codes.FailedPrecondition, "LAST_SERVER", "cannot remove %s: it is the only voter", m.servers.Name(id)).
+			WithHint("add another server first")
 	}
 	if !force && s.Voter {
-		if err := m.quorum(ctx, members, id); err != nil {
+		if err := m.checkQuorum(ctx, members, id); err != nil {
 			return err
 		}
 	}
 	if id == m.raft.ID() {
 		if err := m.raft.TransferLeadership("", ""); err != nil {
-			return errs.New(codes.Aborted, "TRANSFER_FAILED", "the leader is to be removed but could not hand leadership over: %w", err).
+			return errs.New(codes.Aborted, "TRANSFER_FAILED", "transfer leadership before removing the leader: %w", err).
 				WithHint("try again")
 		}
-		return fmt.Errorf("leadership was handed over before the removal: %w", replica.ErrNotLeader)
+		return fmt.Errorf("leadership transferred before removal: %w", replica.ErrNotLeader)
 	}
 	if err := m.raft.RemoveMember(ctx, id, index); err != nil {
 		return err
 	}
 	m.changes.Add(1)
-	m.log.Info("a server was removed", "server", m.servers.Name(id), "id", id)
+	m.log.Info("removed server", "server", m.servers.Name(id), "id", id)
 	m.servers.Removed(ctx, id)
 	return nil
 }
 
-func voters(members []replica.Member) int {
+func countVoters(members []replica.Member) int {
 	n := 0
-	for _, x := range members {
-		if x.Voter {
+	for _, member := range members {
+		if member.Voter {
 			n++
 		}
 	}
 	return n
 }
 
-// quorum fails when the voters but for `without` have no majority that answers.
-func (m *Manager) quorum(ctx context.Context, members []replica.Member, without string) error {
+// checkQuorum returns an error unless a majority of the voters, not counting
+// excluded, is reachable.
+func (m *Manager) checkQuorum(ctx context.Context, members []replica.Member, excluded string) error {
 	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
-	type answer struct {
+	type result struct {
 		id  string
 		err error
 	}
-	answers := make(chan answer, len(members))
+	results := make(chan result, len(members))
 	total, alive := 0, 0
-	for _, x := range members {
-		if !x.Voter || x.ID == without {
+	for _, member := range members {
+		if !member.Voter || member.ID == excluded {
 			continue
 		}
 		total++
-		if x.ID == m.raft.ID() {
-			answers <- answer{id: x.ID}
+		if member.ID == m.raft.ID() {
+			results <- result{id: member.ID}
 			continue
 		}
-		m.wg.Go(func() { answers <- answer{x.ID, m.servers.Alive(ctx, x.ID, x.Address)} })
+		m.wg.Go(func() { results <- result{member.ID, m.servers.Ping(ctx, member.ID, member.Address)} })
 	}
 	var dead []string
 	for range total {
-		if a := <-answers; a.err == nil {
+		if a := <-results; a.err == nil {
 			alive++
 		} else {
 			dead = append(dead, m.servers.Name(a.id))
@@ -354,15 +355,15 @@ func (m *Manager) quorum(ctx context.Context, members []replica.Member, without 
 	if alive >= total/2+1 {
 		return nil
 	}
-	return errs.New(codes.FailedPrecondition, "QUORUM_AT_RISK", "of the %d servers that would have a vote only %d answer (%s do not): no write would be possible",
+	return errs.New(codes.FailedPrecondition, "QUORUM_AT_RISK", "change would lose quorum: %d voters, only %d reachable (unreachable: %s)",
 		total, alive, strings.Join(dead, ", ")).
-		WithHint("bring them back, or replace them first: trivet operator raft add-peer ADDRESS --replaces NAME")
+		WithHint("restart the unreachable servers, or replace them with `trivet operator raft add-peer ADDRESS --replaces NAME`")
 }
 
-// Run gives votes to members whose joining was interrupted, while this server
-// leads, until ctx ends.
+// Run promotes members whose join was interrupted, whenever this server is the
+// leader. It returns when ctx is done.
 func (m *Manager) Run(ctx context.Context) {
-	tick := time.NewTicker(promoteEvery)
+	tick := time.NewTicker(promoteInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -374,29 +375,29 @@ func (m *Manager) Run(ctx context.Context) {
 		select {
 		case m.busy <- struct{}{}:
 			m.promoteAll(ctx)
-			m.done()
+			m.unlock()
 		default:
 		}
 	}
 }
 
 func (m *Manager) promoteAll(ctx context.Context) {
-	members, _, err := m.look()
+	members, _, err := m.leaderMembers()
 	if err != nil {
 		return
 	}
-	for _, x := range members {
-		if x.Voter {
+	for _, member := range members {
+		if member.Voter {
 			continue
 		}
-		actx, cancel := context.WithTimeout(ctx, promoteEvery)
-		ok, err := m.servers.Reached(actx, x.ID, x.Address, m.servers.Revision())
+		probeCtx, cancel := context.WithTimeout(ctx, promoteInterval)
+		ok, err := m.servers.Reached(probeCtx, member.ID, member.Address, m.servers.Revision())
 		if err == nil && ok {
-			err = m.promote(actx, x.ID)
+			err = m.promote(probeCtx, member.ID)
 		}
 		cancel()
 		if err != nil {
-			m.log.Debug("a server has no vote yet", "id", x.ID, "err", err)
+			m.log.Debug("cannot promote server yet", "id", member.ID, "err", err)
 		}
 	}
 }

@@ -84,7 +84,7 @@ func (r *Registrar) prune(ctx context.Context) {
 		return
 	}
 	for row := range r.Store.Root().Servers {
-		if find(members, row.GetId()) == nil {
+		if findMember(members, row.GetId()) == nil {
 			r.deregister(ctx, row.GetId())
 		}
 	}

@@ -18,7 +18,7 @@ func (s rpcServers) Revision() uint64                       { return s.root().Re
 func (s rpcServers) CommandVersion() uint32                 { return s.root().CommandVersion() }
 func (s rpcServers) Removed(ctx context.Context, id string) { s.registrar.deregister(ctx, id) }
 
-func (s rpcServers) Alive(ctx context.Context, id, address string) error {
+func (s rpcServers) Ping(ctx context.Context, id, address string) error {
 	_, err := s.pool.ConfirmTerm(ctx, id, address)
 	return err
 }

@@ -94,7 +94,7 @@ func (d *Discovery) isRemoved(members []replica.Member) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	self := d.cfg.Raft.ID()
-	isMember := find(members, self) != nil
+	isMember := findMember(members, self) != nil
 	switch {
 	case isMember && !d.wasMember:
 		d.wasMember = true

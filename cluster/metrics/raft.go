@@ -68,9 +68,9 @@ func State(machine *fsm.Machine, monitor *integrity.Monitor) prometheus.Collecto
 		for _, t := range countedTables {
 			e.labeledGauge("fsm_objects", "Rows by kind.", "kind", t.String(), float64(root.Len(t)))
 		}
-		mismatches, healed := monitor.Counts()
+		mismatches, repairs := monitor.Counts()
 		e.counter("fsm_hash_mismatch_total", "Comparisons that found different digests at one revision.", mismatches)
-		e.counter("fsm_healed_total", "Repairs of the local state from another server.", healed)
+		e.counter("fsm_repairs_total", "Repairs of the local state from another server.", repairs)
 		e.flag("fsm_diverged", "Whether the local state differs from the majority.", monitor.Diverged())
 		e.gauge("fsm_hash_revision", "Last revision at which the local digest matched the majority.", float64(monitor.Status().Compared))
 	})

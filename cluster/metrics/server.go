@@ -48,7 +48,7 @@ func Admission(ports *listener.Ports, guard *authz.Guard, limiter *limits.Limite
 			e.counters("connections_rejected_total", "Connections rejected on the main port.", "reason", counts{string(reason): n})
 		}
 		e.counter("raft_isolated_total", "Times all clients were disconnected for lack of a leader.", ports.Disconnects())
-		e.counters("authz_denied_total", "RPCs denied by authorization.", "reason", guard.RefusedBy())
+		e.counters("authz_denied_total", "RPCs denied by authorization.", "reason", guard.Denials())
 		e.counters("limit_refused_total", "RPCs rejected by a per-identity limit.", "reason", limiter.Refused())
 	})
 }

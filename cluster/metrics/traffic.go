@@ -47,7 +47,7 @@ func Manager(svc *managerapi.Service, broker *dns.Broker) prometheus.Collector {
 	return collector(func(e emitter) {
 		queries := broker.Stats()
 		e.counters("lookups_agents_total", "DNS queries for agents.", "outcome",
-			counts{"sent": queries.Asked, "answered": queries.Answered, "dropped": queries.Dropped})
+			counts{"sent": queries.Sent, "answered": queries.Answered, "dropped": queries.Dropped})
 		e.counter("lookups_refused_total", "DNS queries rejected by the concurrency limit.", svc.LookupsRefused())
 
 		snapshots := svc.Snapshots()

@@ -34,7 +34,7 @@ func put(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, value
 // TestLastServerGoesOnAlone: two of three are lost for good.
 func TestLastServerGoesOnAlone(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), clustertest.Wait)
+	ctx, cancel := context.WithTimeout(t.Context(), clustertest.Timeout)
 	defer cancel()
 	left := c.Leader()
 	id := left.Server.ID()

@@ -31,7 +31,7 @@ import (
 //   - ids that nobody knows, or an agent that does not say who it is, and end the server:
 //     TestUnknownIDs, TestAgentsThatAreWrong
 //   - one server, whose end is that of all: TestAnotherServerGoesOn
-//   - listeners without authentication: TestCompatIsOffUnlessAskedFor and TestAuthorisationMatrix in cluster
+//   - listeners without authentication: TestCompatConfig and TestAuthorizationMatrix in cluster
 //   - probes that stay when another one of the module cannot be attached: TestStartRejectsWrongABI
 //     in node/module/instance
 //   - loops that read events without rest, and go on after the module is gone: the tests of

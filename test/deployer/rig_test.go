@@ -41,7 +41,7 @@ type rig struct {
 }
 
 func newRig(t *testing.T, servers int) *rig {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*clustertest.Wait)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*clustertest.Timeout)
 	t.Cleanup(cancel)
 	return &rig{t: t, ctx: ctx, conns: make(map[*clustertest.Member]*grpc.ClientConn), Cluster: clustertest.Start(t, servers, func(c *cluster.Config) {
 		c.Compat = cluster.Compat{Listen: "127.0.0.1:0", Modules: true, Agents: true, Namespaces: []string{"default"}}

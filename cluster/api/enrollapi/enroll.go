@@ -1,7 +1,6 @@
-// Package enrollapi serves trivet.operator.v1.Enrollment: certificates for
-// tokens, and the next certificate for the holder of one. Who may call it is
-// the guard's to say: Enroll is for everybody, Renew for those who have, or
-// lately had, a certificate.
+// Package enrollapi implements trivet.operator.v1.Enrollment. Package authz admits
+// any caller to Enroll, and callers with a valid or recently expired certificate to
+// Renew.
 package enrollapi
 
 import (
@@ -13,27 +12,27 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// Authority gives out certificates.
+// Authority issues certificates. See identity.Authority.
 type Authority interface {
 	Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (*operatorv1.EnrollResponse, error)
 	Renew(ctx context.Context, caller pki.ID, csr []byte) (*operatorv1.EnrollResponse, error)
 }
 
-// Service is the enrolment service.
+// Service implements operatorsvc.EnrollmentServer.
 type Service struct {
 	operatorsvc.UnimplementedEnrollmentServer
 	authority Authority
 }
 
-// New makes the service.
+// New returns a Service backed by a.
 func New(a Authority) *Service { return &Service{authority: a} }
 
-// Enroll gives a certificate for a token.
+// Enroll exchanges a token for a certificate.
 func (s *Service) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (*operatorv1.EnrollResponse, error) {
 	return s.authority.Enroll(ctx, req)
 }
 
-// Renew gives the caller its next certificate.
+// Renew issues a new certificate for the caller.
 func (s *Service) Renew(ctx context.Context, req *operatorv1.RenewRequest) (*operatorv1.EnrollResponse, error) {
 	return s.authority.Renew(ctx, authz.Caller(ctx), req.GetCsr())
 }

@@ -37,7 +37,7 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	}
 	manages := func(ns string) bool { return ns != "" && ns == client.GetClient().GetNamespace() }
 	if c := s.cfg.Compat; c != nil && c.Clients {
-		manages = c.Manages
+		manages = c.Allows
 	}
 	if ns := agent.GetAgent().GetNamespace(); !manages(ns) {
 		return notManaged(ns)

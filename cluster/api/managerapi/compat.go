@@ -25,7 +25,7 @@ func managed(ctx context.Context, namespaces ...string) error {
 		return nil
 	}
 	for _, ns := range namespaces {
-		if !c.Manages(ns) {
+		if !c.Allows(ns) {
 			return notManaged(ns)
 		}
 	}
@@ -50,7 +50,7 @@ func watchable(ctx context.Context, row *commandv1.SessionRow, names ...string) 
 // confinement.
 func within(ctx context.Context, in namespaces) namespaces {
 	c := authz.Confined(ctx)
-	if c == nil || c.All() {
+	if c == nil || c.AllowsAll() {
 		return in
 	}
 	out := make(namespaces)

@@ -39,8 +39,8 @@ type Agents interface {
 	Open(session string) *dns.Stream
 	// Answer takes an agent's answer.
 	Answer(*manager.DNSAgentResponse) bool
-	// Ask returns an agent's answer, or an error if it gives none before ctx ends.
-	Ask(ctx context.Context, agent string, question *manager.DNSRequest) (*manager.DNSResponse, error)
+	// Query returns an agent's answer, or an error if it gives none before ctx ends.
+	Query(ctx context.Context, agent string, question *manager.DNSRequest) (*manager.DNSResponse, error)
 }
 
 // WatchLookupDNS hands an older agent the questions that its pod's resolver is to
@@ -65,7 +65,7 @@ func (s *Service) WatchLookupDNS(info *manager.SessionInfo, stream grpc.ServerSt
 	}
 	for {
 		select {
-		case q := <-questions.Questions():
+		case q := <-questions.Queries():
 			if err := stream.Send(q); err != nil {
 				return err
 			}
@@ -226,7 +226,7 @@ func (s *Service) askAgents(ctx context.Context, root *fsm.Root, sess *commandv1
 	)
 	for _, agent := range agents {
 		wg.Go(func() {
-			resp, err := s.cfg.Names.Ask(ctx, agent, req)
+			resp, err := s.cfg.Names.Query(ctx, agent, req)
 			if err != nil || resp == nil {
 				return
 			}

@@ -48,7 +48,7 @@ func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip
 	confined := authz.Confined(ctx)
 	return s.pods.Choose(egress.Question{
 		Root: root, Client: row, To: to, Network: s.network(root),
-		Manages: func(ns string) bool { return confined == nil || confined.Manages(ns) },
+		Manages: func(ns string) bool { return confined == nil || confined.Allows(ns) },
 		Dials:   func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 },
 	})
 }

@@ -14,20 +14,19 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// auditPoll is how often a follower looks for new records: the audit makes no
-// events of its own, and whoever reads along is in no hurry.
+// auditPoll is how often a following stream checks for records. Audit records
+// produce no watch events.
 const auditPoll = 250 * time.Millisecond
 
-// Reasons of refusals.
+// Error reasons.
 const (
-	// ReasonUnknownClass: there is no such class of audit records.
+	// ReasonUnknownClass means that the audit class does not exist.
 	ReasonUnknownClass = "UNKNOWN_CLASS"
-	// ReasonAuditReplaced: a snapshot was restored, and the records that were
-	// sent are not those that the cluster has.
+	// ReasonAuditReplaced means that a restore invalidated the records sent so far.
 	ReasonAuditReplaced = "AUDIT_REPLACED"
 )
 
-// auditClasses are the classes in the order in which they are sent.
+// auditClasses lists the classes in output order.
 var auditClasses = []commandv1.AuditClass{
 	commandv1.AuditClass_AUDIT_CLASS_SECURITY, commandv1.AuditClass_AUDIT_CLASS_ACTION, commandv1.AuditClass_AUDIT_CLASS_LIFECYCLE,
 }
@@ -41,15 +40,13 @@ func parseAuditClasses(name string) ([]commandv1.AuditClass, error) {
 			return []commandv1.AuditClass{c}, nil
 		}
 	}
-	return nil, errs.New(codes.InvalidArgument, ReasonUnknownClass, "audit class %q is not known", name).
-		WithHint("classes are security, action and lifecycle")
+	return nil, errs.New(codes.InvalidArgument, ReasonUnknownClass, "unknown audit class %q", name).
+		WithHint("valid classes are security, action and lifecycle")
 }
 
-// ListAudit sends the records class by class, each in the order of its numbers,
-// all from one state; the heads of the chains come with the last answer. A
-// follower gets what comes later in the same way, each time with heads. Records
-// that left the ring before a follower was sent them are missing, which their
-// numbers show.
+// ListAudit streams the records of one revision, ordered by class and number and
+// followed by the chain heads. With follow set, it sends later batches in the same
+// form. Records evicted before they are sent show up as a gap in the numbers.
 func (s *Service) ListAudit(req *operatorv1.ListAuditRequest, stream grpc.ServerStreamingServer[operatorv1.ListAuditResponse]) error {
 	classes, err := parseAuditClasses(req.GetClass())
 	if err != nil {
@@ -76,18 +73,18 @@ func (s *Service) ListAudit(req *operatorv1.ListAuditRequest, stream grpc.Server
 			return stream.Context().Err()
 		case <-s.cfg.Stopping:
 			return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").
-				WithHint("go on with another server, after the last number of each class")
+				WithHint("resume on another server after the last number of each class")
 		}
 		next := s.cfg.Core.Root()
 		if next.Revision() == root.Revision() {
 			continue
 		}
-		if !continues(next, sent) {
-			return errs.New(codes.Aborted, ReasonAuditReplaced, "the state was replaced, and with it the audit").
+		if !extendsChains(next, sent) {
+			return errs.New(codes.Aborted, ReasonAuditReplaced, "audit log was replaced by a snapshot restore").
 				WithHint("read it again from the beginning")
 		}
 		root = next
-		if !auditGrown(root, classes, sent) {
+		if !hasNewRecords(root, classes, sent) {
 			continue
 		}
 		if err := sendAudit(stream, root, classes, after); err != nil {
@@ -96,17 +93,16 @@ func (s *Service) ListAudit(req *operatorv1.ListAuditRequest, stream grpc.Server
 	}
 }
 
-// continues tells whether the chains of a state go on where those end that
-// were sent.
-func continues(root *fsm.Root, sent map[commandv1.AuditClass]*commandv1.AuditHead) bool {
-	for class, was := range sent {
-		is := headOf(root, class)
-		if is.GetNumber() < was.GetNumber() {
+// extendsChains reports whether the chains in root continue from the heads in sent.
+func extendsChains(root *fsm.Root, sent map[commandv1.AuditClass]*commandv1.AuditHead) bool {
+	for class, previous := range sent {
+		current := headOf(root, class)
+		if current.GetNumber() < previous.GetNumber() {
 			return false
 		}
-		for row := range root.Audit(class, was.GetNumber()-1) {
-			// The first may be a later one, when the ring has moved on.
-			if row.GetNumber() == was.GetNumber() && string(row.GetHash()) != string(was.GetHash()) {
+		for row := range root.Audit(class, previous.GetNumber()-1) {
+			// The number differs if the old head has been evicted.
+			if row.GetNumber() == previous.GetNumber() && string(row.GetHash()) != string(previous.GetHash()) {
 				return false
 			}
 			break
@@ -115,7 +111,7 @@ func continues(root *fsm.Root, sent map[commandv1.AuditClass]*commandv1.AuditHea
 	return true
 }
 
-func auditGrown(root *fsm.Root, classes []commandv1.AuditClass, sent map[commandv1.AuditClass]*commandv1.AuditHead) bool {
+func hasNewRecords(root *fsm.Root, classes []commandv1.AuditClass, sent map[commandv1.AuditClass]*commandv1.AuditHead) bool {
 	for _, c := range classes {
 		if headOf(root, c).GetNumber() > sent[c].GetNumber() {
 			return true
@@ -133,8 +129,7 @@ func headOf(root *fsm.Root, class commandv1.AuditClass) *commandv1.AuditHead {
 	return nil
 }
 
-// sendAudit sends the records of some classes after a number each, in answers
-// that stay well below what gRPC takes. The last one has the heads.
+// sendAudit sends one batch, split into pages. Only the last page has the heads.
 func sendAudit(
 	stream grpc.ServerStreamingServer[operatorv1.ListAuditResponse], root *fsm.Root, classes []commandv1.AuditClass,
 	after func(commandv1.AuditClass) uint64,

@@ -15,9 +15,9 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// PutConfig writes one key.
+// PutConfig creates or replaces a configuration entry.
 func (s *Service) PutConfig(ctx context.Context, req *operatorv1.PutConfigRequest) (*operatorv1.PutConfigResponse, error) {
-	cmd, err := putConfig(req)
+	cmd, err := putConfigCommand(req)
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +28,7 @@ func (s *Service) PutConfig(ctx context.Context, req *operatorv1.PutConfigReques
 	return &operatorv1.PutConfigResponse{Revision: res.GetRevision()}, nil
 }
 
-func putConfig(req *operatorv1.PutConfigRequest) (*commandv1.Command, error) {
+func putConfigCommand(req *operatorv1.PutConfigRequest) (*commandv1.Command, error) {
 	if err := settings.Check(req.GetKey(), req.GetValue()); err != nil {
 		return nil, err
 	}
@@ -37,22 +37,22 @@ func putConfig(req *operatorv1.PutConfigRequest) (*commandv1.Command, error) {
 	}}}, nil
 }
 
-// ListConfig lists the keys; their values are asked for one by one.
+// ListConfig lists configuration keys without their values.
 func (s *Service) ListConfig(ctx context.Context, req *operatorv1.ListConfigRequest) (*operatorv1.ListConfigResponse, error) {
 	root, err := s.read(ctx)
 	if err != nil {
 		return nil, err
 	}
 	out := &operatorv1.ListConfigResponse{Revision: root.Revision()}
-	out.Keys, out.NextPageToken, err = page(root.Configs, req.GetPage(), (*commandv1.ConfigRow).GetKey,
+	out.Keys, out.NextPageToken, err = paginate(root.Configs, req.GetPage(), (*commandv1.ConfigRow).GetKey,
 		func(row *commandv1.ConfigRow) (*operatorv1.ConfigKey, bool) {
 			return &operatorv1.ConfigKey{Key: row.GetKey(), ModifyRevision: row.GetModifyRevision(), Bytes: uint64(len(row.GetValue()))}, true
 		})
 	return out, err
 }
 
-// DeleteConfig removes one key. One that is not there is no error, unless the
-// request says which revision it expects.
+// DeleteConfig deletes a key. A missing key is not an error unless the request has
+// a precondition.
 func (s *Service) DeleteConfig(ctx context.Context, req *operatorv1.DeleteConfigRequest) (*operatorv1.DeleteConfigResponse, error) {
 	res, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_DeleteConfig{DeleteConfig: &commandv1.DeleteConfig{
 		Key: req.GetKey(), IfModifyRevision: req.IfModifyRevision,
@@ -63,20 +63,20 @@ func (s *Service) DeleteConfig(ctx context.Context, req *operatorv1.DeleteConfig
 	return &operatorv1.DeleteConfigResponse{Revision: res.GetRevision()}, nil
 }
 
-// streamInFlight bounds the writes of one PutConfigStream that are under way;
-// beyond it the stream is not read.
-const streamInFlight = 128
+// maxInFlight limits the outstanding writes of one PutConfigStream. At the limit,
+// the handler stops reading.
+const maxInFlight = 128
 
-// PutConfigStream writes many keys; answers come in the order of requests. A
-// refused write ends the stream.
+// PutConfigStream pipelines writes and responds in request order. The first failed
+// write ends the stream.
 func (s *Service) PutConfigStream(stream grpc.BidiStreamingServer[operatorv1.PutConfigRequest, operatorv1.PutConfigResponse]) error {
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
-	type answer struct {
+	type result struct {
 		rev uint64
 		err error
 	}
-	pending := make(chan chan answer, streamInFlight)
+	pending := make(chan chan result, maxInFlight)
 	received := make(chan error, 1)
 	identity := authz.Caller(ctx).String()
 	go func() {
@@ -87,7 +87,7 @@ func (s *Service) PutConfigStream(stream grpc.BidiStreamingServer[operatorv1.Put
 				received <- err
 				return
 			}
-			ch := make(chan answer, 1)
+			ch := make(chan result, 1)
 			select {
 			case pending <- ch:
 			case <-ctx.Done():
@@ -96,11 +96,11 @@ func (s *Service) PutConfigStream(stream grpc.BidiStreamingServer[operatorv1.Put
 			}
 			go func() {
 				var res *commandv1.Result
-				cmd, err := putConfig(req)
+				cmd, err := putConfigCommand(req)
 				if err == nil {
 					res, err = s.cfg.Core.Propose(ctx, identity, nil, cmd)
 				}
-				ch <- answer{res.GetRevision(), err}
+				ch <- result{res.GetRevision(), err}
 			}()
 		}
 	}()
@@ -119,7 +119,7 @@ func (s *Service) PutConfigStream(stream grpc.BidiStreamingServer[operatorv1.Put
 	return nil
 }
 
-// GetConfig reads one key.
+// GetConfig returns a configuration entry.
 func (s *Service) GetConfig(ctx context.Context, req *operatorv1.GetConfigRequest) (*operatorv1.GetConfigResponse, error) {
 	root, err := s.read(ctx)
 	if err != nil {
@@ -128,7 +128,7 @@ func (s *Service) GetConfig(ctx context.Context, req *operatorv1.GetConfigReques
 	row, ok := root.Config(req.GetKey())
 	if !ok {
 		return nil, errs.New(codes.NotFound, "CONFIG_NOT_FOUND", "config key %q not found", req.GetKey()).
-			WithHint("`trivet operator config list` shows those that are set")
+			WithHint("run `trivet operator config list` to list keys")
 	}
 	return &operatorv1.GetConfigResponse{Key: row.GetKey(), Value: row.GetValue(), ModifyRevision: row.GetModifyRevision(), Revision: root.Revision()}, nil
 }

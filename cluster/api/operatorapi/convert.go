@@ -79,7 +79,7 @@ func toPolicy(row *commandv1.PolicyRow) *operatorv1.Policy {
 		MaxDuration:         row.GetMaxDuration(),
 		WithheldEnvironment: row.GetWithheldEnvironment(),
 		ModifyRevision:      row.GetModifyRevision(),
-		ChangedAt:           stamp(row.GetChangedAt()),
+		ChangedAt:           toTimestamp(row.GetChangedAt()),
 	}
 }
 

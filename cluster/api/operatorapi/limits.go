@@ -13,7 +13,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// GetLimits returns the limits that hold, defaults filled in.
+// GetLimits returns the effective limits, including defaults.
 func (s *Service) GetLimits(ctx context.Context, _ *operatorv1.GetLimitsRequest) (*operatorv1.GetLimitsResponse, error) {
 	root, err := s.read(ctx)
 	if err != nil {
@@ -22,7 +22,7 @@ func (s *Service) GetLimits(ctx context.Context, _ *operatorv1.GetLimitsRequest)
 	return &operatorv1.GetLimitsResponse{Limits: ToLimits(root.EffectiveLimits()), Revision: root.Revision()}, nil
 }
 
-// SetLimits replaces the limits; a field that is 0 means the default.
+// SetLimits replaces the limits. A zero field selects the default.
 func (s *Service) SetLimits(ctx context.Context, req *operatorv1.SetLimitsRequest) (*operatorv1.SetLimitsResponse, error) {
 	if req.GetLimits() == nil {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "limits must not be empty")
@@ -36,9 +36,9 @@ func (s *Service) SetLimits(ctx context.Context, req *operatorv1.SetLimitsReques
 	return &operatorv1.SetLimitsResponse{Revision: res.GetRevision()}, nil
 }
 
-// withoutDefaults leaves out what is as the default has it. Callers read all
-// limits, change one and send all back; those that they never meant to choose
-// must follow the default when a later version has a better one.
+// withoutDefaults returns a copy of l with default values cleared. Callers read all
+// limits, change one and write all back, which must not pin the others to this
+// version's defaults.
 func withoutDefaults(l *commandv1.Limits) *commandv1.Limits {
 	out := proto.CloneOf(l)
 	m, defaults := out.ProtoReflect(), fsm.DefaultLimits().ProtoReflect()

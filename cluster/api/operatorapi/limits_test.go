@@ -10,7 +10,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-func TestLimitsAsTheDefaultHasThemAreNotStored(t *testing.T) {
+func TestWithoutDefaults(t *testing.T) {
 	l := fsm.DefaultLimits()
 	l.Nodes = 7
 	given := fsm.DefaultLimits()
@@ -19,6 +19,6 @@ func TestLimitsAsTheDefaultHasThemAreNotStored(t *testing.T) {
 		t.Errorf("stored (-want +got):\n%s", d)
 	}
 	if d := cmp.Diff(given, l, protocmp.Transform()); d != "" {
-		t.Errorf("the request was changed:\n%s", d)
+		t.Errorf("withoutDefaults modified its argument:\n%s", d)
 	}
 }

@@ -1,8 +1,8 @@
-// Package operatorapi serves trivet.operator.v1.Operator: what operators and
-// the command line see and change.
+// Package operatorapi implements trivet.operator.v1.Operator, the service behind
+// most CLI commands.
 //
-// Clients see and remove only what is theirs; operators and viewers see
-// everything, without secrets.
+// Clients can see and delete only their own intercepts. Operators and viewers can
+// see all objects, with secrets removed.
 package operatorapi
 
 import (
@@ -29,7 +29,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// Core is what the handlers need of the engine.
+// Core is the part of the engine that the handlers use.
 type Core interface {
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
@@ -70,12 +70,12 @@ type Health interface {
 	Ready() error
 }
 
-// Creator makes intercepts; the manager service does.
+// Creator creates intercepts. See managerapi.Service.
 type Creator interface {
 	Create(ctx context.Context, req *manager.CreateInterceptRequest, force bool, lease time.Duration) (*manager.InterceptInfo, error)
 }
 
-// Config of a Service.
+// Config configures a Service.
 type Config struct {
 	// Name and Version identify this server.
 	Name, Version string
@@ -87,9 +87,8 @@ type Config struct {
 	Health    Health
 	Creator   Creator
 	View      *presence.View
-	// Authority gives out certificates.
 	Authority Authority
-	// Stopping is closed when the server shuts down; watches end then.
+	// Stopping is closed at shutdown to end open streams.
 	Stopping <-chan struct{}
 	// Actors returns the leader's supervision tree.
 	Actors func(context.Context) (*operatorv1.GetActorsResponse, error)
@@ -98,13 +97,13 @@ type Config struct {
 	Logger       *slog.Logger
 }
 
-// Service is the operator service.
+// Service implements operatorsvc.OperatorServer.
 type Service struct {
 	operatorsvc.UnimplementedOperatorServer
 	cfg Config
 }
 
-// New makes the service.
+// New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
 func (s *Service) read(ctx context.Context) (*fsm.Root, error) {
@@ -123,9 +122,10 @@ func (s *Service) propose(ctx context.Context, cmd *commandv1.Command) (*command
 	return s.cfg.Core.Propose(ctx, authz.Caller(ctx).String(), req, cmd)
 }
 
-func all(id pki.ID) bool { return id.Role == pki.RoleOperator || id.Role == pki.RoleViewer }
+func canSeeAll(id pki.ID) bool { return id.Role == pki.RoleOperator || id.Role == pki.RoleViewer }
 
-// Status never needs a leader: it is what one looks at when there is none.
+// Status summarizes the cluster. It reads local state, so it works without a
+// leader.
 func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*operatorv1.StatusResponse, error) {
 	root := s.cfg.Core.Root()
 	servers, err := s.cfg.Members.Servers(ctx)
@@ -157,7 +157,7 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 	return out, nil
 }
 
-func stamp(unixNano int64) *timestamppb.Timestamp {
+func toTimestamp(unixNano int64) *timestamppb.Timestamp {
 	if unixNano == 0 {
 		return nil
 	}

@@ -11,20 +11,19 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// Bounds of one page: an answer stays well below the 4 MiB that gRPC takes,
-// whatever the rows hold.
+// Page limits, chosen to stay well below gRPC's 4 MiB message limit.
 const (
 	maxPageRows  = 1000
 	maxPageBytes = 1 << 20
 )
 
-// page takes one page of rows, which come in the order of their keys. show
-// says how a row is shown and whether the caller gets it at all.
-func page[R any, M proto.Message](rows iter.Seq[R], req *operatorv1.Page, key func(R) string, show func(R) (M, bool)) (items []M, next string, err error) {
+// paginate returns one page of rows, which must be sorted by key. convert returns a
+// row's API form and whether to include it.
+func paginate[R any, M proto.Message](rows iter.Seq[R], req *operatorv1.Page, key func(R) string, convert func(R) (M, bool)) (items []M, next string, err error) {
 	after, err := base64.RawURLEncoding.DecodeString(req.GetToken())
 	if err != nil {
-		return nil, "", errs.New(codes.InvalidArgument, "BAD_PAGE_TOKEN", "page token %q is not one of this list", req.GetToken()).
-			WithHint("send the next_page_token of the page before, or none")
+		return nil, "", errs.New(codes.InvalidArgument, "BAD_PAGE_TOKEN", "invalid page token %q", req.GetToken()).
+			WithHint("use the next_page_token of the previous response, or omit the token")
 	}
 	limit := maxPageRows
 	if n := int(req.GetSize()); n > 0 {
@@ -36,7 +35,7 @@ func page[R any, M proto.Message](rows iter.Seq[R], req *operatorv1.Page, key fu
 		if req.GetToken() != "" && k <= string(after) {
 			continue
 		}
-		m, ok := show(row)
+		m, ok := convert(row)
 		if !ok {
 			continue
 		}

@@ -10,19 +10,19 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// ListPolicies lists the policies by name.
+// ListPolicies lists policies in name order.
 func (s *Service) ListPolicies(ctx context.Context, req *operatorv1.ListPoliciesRequest) (*operatorv1.ListPoliciesResponse, error) {
 	root, err := s.read(ctx)
 	if err != nil {
 		return nil, err
 	}
 	out := &operatorv1.ListPoliciesResponse{Revision: root.Revision()}
-	out.Policies, out.NextPageToken, err = page(root.Policies, req.GetPage(), (*commandv1.PolicyRow).GetName,
+	out.Policies, out.NextPageToken, err = paginate(root.Policies, req.GetPage(), (*commandv1.PolicyRow).GetName,
 		func(row *commandv1.PolicyRow) (*operatorv1.Policy, bool) { return toPolicy(row), true })
 	return out, err
 }
 
-// PutPolicy makes or replaces a policy.
+// PutPolicy creates or replaces a policy.
 func (s *Service) PutPolicy(ctx context.Context, req *operatorv1.PutPolicyRequest) (*operatorv1.PutPolicyResponse, error) {
 	if req.GetPolicy().GetName() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "policy name must not be empty")
@@ -36,8 +36,7 @@ func (s *Service) PutPolicy(ctx context.Context, req *operatorv1.PutPolicyReques
 	return &operatorv1.PutPolicyResponse{Revision: res.GetRevision()}, nil
 }
 
-// DeletePolicy removes a policy. When it was the last one, every intercept is
-// allowed again.
+// DeletePolicy deletes a policy. With no policies left, every intercept is allowed.
 func (s *Service) DeletePolicy(ctx context.Context, req *operatorv1.DeletePolicyRequest) (*operatorv1.DeletePolicyResponse, error) {
 	if req.GetName() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "policy name must not be empty")

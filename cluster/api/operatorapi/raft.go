@@ -14,8 +14,8 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// Digest is the digest of this server's own state, at its own revision. With a
-// revision in the metadata it waits for that one.
+// Digest returns the digest of the local state. If the metadata has a revision, it
+// first waits for that revision.
 func (s *Service) Digest(ctx context.Context, _ *operatorv1.DigestRequest) (*operatorv1.DigestResponse, error) {
 	level, seen, err := engine.ReadOptions(ctx)
 	if err != nil {
@@ -45,7 +45,7 @@ func (s *Service) ListPeers(ctx context.Context, _ *operatorv1.ListPeersRequest)
 	return out, nil
 }
 
-// TransferLeadership hands leadership over.
+// TransferLeadership moves leadership to another server.
 func (s *Service) TransferLeadership(ctx context.Context, req *operatorv1.TransferLeadershipRequest) (*operatorv1.TransferLeadershipResponse, error) {
 	from, leader, err := s.cfg.Members.TransferLeadership(ctx, req.GetTo())
 	if err != nil {
@@ -54,17 +54,17 @@ func (s *Service) TransferLeadership(ctx context.Context, req *operatorv1.Transf
 	return &operatorv1.TransferLeadershipResponse{From: from, Leader: leader}, nil
 }
 
-// AddPeer takes a server into the configuration.
+// AddPeer adds a server to the Raft configuration.
 func (s *Service) AddPeer(ctx context.Context, req *operatorv1.AddPeerRequest) (*operatorv1.AddPeerResponse, error) {
 	p, err := s.cfg.Members.AddPeer(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	s.record(ctx, "server.add", p.GetName(), p.GetId())
+	s.recordAudit(ctx, "server.add", p.GetName(), p.GetId())
 	return &operatorv1.AddPeerResponse{Peer: p}, nil
 }
 
-// RemovePeer takes a server out of the configuration.
+// RemovePeer removes a server from the Raft configuration.
 func (s *Service) RemovePeer(ctx context.Context, req *operatorv1.RemovePeerRequest) (*operatorv1.RemovePeerResponse, error) {
 	if req.GetId() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "id must not be empty")
@@ -73,11 +73,11 @@ func (s *Service) RemovePeer(ctx context.Context, req *operatorv1.RemovePeerRequ
 	if err != nil {
 		return nil, err
 	}
-	s.record(ctx, "server.leave", p.GetName(), p.GetId())
+	s.recordAudit(ctx, "server.leave", p.GetName(), p.GetId())
 	return &operatorv1.RemovePeerResponse{Peer: p}, nil
 }
 
-// RaftInfo is what this server knows of its own Raft.
+// RaftInfo returns the local Raft status.
 func (s *Service) RaftInfo(context.Context, *operatorv1.RaftInfoRequest) (*operatorv1.RaftInfoResponse, error) {
 	raft, root := s.cfg.Raft, s.cfg.Core.Root()
 	info := raft.Info()
@@ -96,9 +96,9 @@ func (s *Service) RaftInfo(context.Context, *operatorv1.RaftInfoRequest) (*opera
 	return out, nil
 }
 
-// record puts something that a person did, and that no command tells of, on
-// record. It is done already, so that an error of the record changes nothing.
-func (s *Service) record(ctx context.Context, action, subject, detail string) {
+// recordAudit audits an action that is not itself a command. The action has already
+// happened, so a failure is logged rather than returned.
+func (s *Service) recordAudit(ctx context.Context, action, subject, detail string) {
 	_, err := s.cfg.Core.Propose(ctx, authz.Caller(ctx).String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{
 		RecordAudit: &commandv1.RecordAudit{
 			Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: action, Subject: subject, Detail: detail,

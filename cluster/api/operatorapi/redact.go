@@ -9,8 +9,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Redacted is a row without what only few may see: environments, the hashes of
-// token secrets, sealed keys. It never changes the row itself.
+// Redacted returns row without environments, token hashes and sealed keys. It does
+// not modify row.
 func Redacted(row proto.Message) proto.Message {
 	switch row := row.(type) {
 	case *commandv1.SessionRow:
@@ -49,13 +49,12 @@ func redactAgent(a *manager.AgentInfo) {
 	}
 }
 
-// rowHash is the SHA-256 of a row without its secrets. Servers of one version
-// agree on it.
+// rowHash returns the SHA-256 hash of the redacted row. It is stable across servers
+// of the same version.
 func rowHash(row proto.Message) []byte {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(Redacted(row))
 	if err != nil {
-		// Rows were unmarshalled from the same schema; they cannot fail to be
-		// written in it.
+		// Unreachable: the row was decoded with the same schema.
 		panic(err)
 	}
 	sum := sha256.Sum256(b)

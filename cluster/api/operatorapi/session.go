@@ -15,9 +15,9 @@ func (s *Service) ListSessions(ctx context.Context, req *operatorv1.ListSessions
 		return nil, err
 	}
 	out := &operatorv1.ListSessionsResponse{Revision: root.Revision()}
-	out.Sessions, out.NextPageToken, err = page(root.Sessions, req.GetPage(), (*commandv1.SessionRow).GetId,
+	out.Sessions, out.NextPageToken, err = paginate(root.Sessions, req.GetPage(), (*commandv1.SessionRow).GetId,
 		func(row *commandv1.SessionRow) (*operatorv1.Session, bool) {
-			x := session(row)
+			x := toSession(row)
 			for _, id := range s.cfg.View.Servers(row.GetId()) {
 				x.Attached = append(x.Attached, s.cfg.Members.Name(id))
 			}
@@ -27,8 +27,8 @@ func (s *Service) ListSessions(ctx context.Context, req *operatorv1.ListSessions
 	return out, err
 }
 
-func session(row *commandv1.SessionRow) *operatorv1.Session {
-	x := &operatorv1.Session{Id: row.GetId(), Kind: "client", Identity: row.GetIdentity(), CreatedAt: stamp(row.GetCreatedAt())}
+func toSession(row *commandv1.SessionRow) *operatorv1.Session {
+	x := &operatorv1.Session{Id: row.GetId(), Kind: "client", Identity: row.GetIdentity(), CreatedAt: toTimestamp(row.GetCreatedAt())}
 	if row.GetKind() == commandv1.SessionKind_SESSION_KIND_AGENT {
 		a := row.GetAgent()
 		x.Kind, x.Name, x.Namespace, x.PodName, x.Version = "agent", a.GetName(), a.GetNamespace(), a.GetPodName(), a.GetVersion()

@@ -11,7 +11,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// SaveSnapshot sends an archive of the whole state.
+// SaveSnapshot streams an archive of the replicated state.
 func (s *Service) SaveSnapshot(_ *operatorv1.SaveSnapshotRequest, stream grpc.ServerStreamingServer[operatorv1.SnapshotChunk]) error {
 	out := bufio.NewWriterSize(chunks.Writer(func(p []byte) error { return stream.Send(&operatorv1.SnapshotChunk{Data: p}) }), chunks.Size)
 	meta, err := s.cfg.Snapshots.Save(stream.Context(), out)
@@ -21,11 +21,11 @@ func (s *Service) SaveSnapshot(_ *operatorv1.SaveSnapshotRequest, stream grpc.Se
 	if err := out.Flush(); err != nil {
 		return err
 	}
-	s.record(stream.Context(), "snapshot.save", s.cfg.Name, fmt.Sprintf("revision %d", meta.Revision))
+	s.recordAudit(stream.Context(), "snapshot.save", s.cfg.Name, fmt.Sprintf("revision %d", meta.Revision))
 	return nil
 }
 
-// RestoreSnapshot replaces the state by that of an archive.
+// RestoreSnapshot replaces the replicated state with an archive.
 func (s *Service) RestoreSnapshot(stream grpc.ClientStreamingServer[operatorv1.SnapshotChunk, operatorv1.RestoreSnapshotResponse]) error {
 	in := chunks.Reader(func() ([]byte, error) {
 		c, err := stream.Recv()
@@ -35,6 +35,6 @@ func (s *Service) RestoreSnapshot(stream grpc.ClientStreamingServer[operatorv1.S
 	if err != nil {
 		return err
 	}
-	s.record(stream.Context(), "snapshot.restore", s.cfg.Name, fmt.Sprintf("revision %d, restore epoch %d", resp.GetRevision(), resp.GetRestoreEpoch()))
+	s.recordAudit(stream.Context(), "snapshot.restore", s.cfg.Name, fmt.Sprintf("revision %d, restore epoch %d", resp.GetRevision(), resp.GetRestoreEpoch()))
 	return stream.SendAndClose(resp)
 }

@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// Profiles that take time.
+	// Durations of CPU profiles and execution traces.
 	defaultProfile = 10 * time.Second
 	maxProfile     = 5 * time.Minute
 )
 
-// Health is this server's view of itself. It never needs a leader.
+// Health runs the local health checks. It works without a leader.
 func (s *Service) Health(context.Context, *operatorv1.HealthRequest) (*operatorv1.HealthResponse, error) {
 	out := &operatorv1.HealthResponse{Server: s.cfg.Name, Time: timestamppb.Now()}
 	for _, c := range s.cfg.Health.Checks() {
@@ -59,7 +59,7 @@ func (s *Service) Collect(req *operatorv1.CollectRequest, stream grpc.ServerStre
 		}
 	}
 	for _, kind := range []string{"heap", "goroutine", "mutex", "block"} {
-		data, err := profile(stream.Context(), kind, 0)
+		data, err := captureProfile(stream.Context(), kind, 0)
 		if err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func (s *Service) Collect(req *operatorv1.CollectRequest, stream grpc.ServerStre
 	if req.GetCpuProfile() <= 0 {
 		return nil
 	}
-	data, err := profile(stream.Context(), "cpu", time.Duration(req.GetCpuProfile()))
+	data, err := captureProfile(stream.Context(), "cpu", time.Duration(req.GetCpuProfile()))
 	if err != nil {
 		return err
 	}
@@ -79,18 +79,17 @@ func (s *Service) Collect(req *operatorv1.CollectRequest, stream grpc.ServerStre
 
 // Profile sends a profile of this server's process.
 func (s *Service) Profile(req *operatorv1.ProfileRequest, stream grpc.ServerStreamingServer[operatorv1.ProfileChunk]) error {
-	data, err := profile(stream.Context(), req.GetKind(), time.Duration(req.GetDuration()))
+	data, err := captureProfile(stream.Context(), req.GetKind(), time.Duration(req.GetDuration()))
 	if err != nil {
 		return err
 	}
 	return chunks.Copy(func(p []byte) error { return stream.Send(&operatorv1.ProfileChunk{Data: p}) }, bytes.NewReader(data))
 }
 
-// timed admits one profile that takes time at once: the runtime has only one
-// of each.
-var timed sync.Mutex
+// profileMu is held during a CPU profile or trace, which are process-wide.
+var profileMu sync.Mutex
 
-func profile(ctx context.Context, kind string, d time.Duration) ([]byte, error) {
+func captureProfile(ctx context.Context, kind string, d time.Duration) ([]byte, error) {
 	switch kind {
 	case "cpu", "trace":
 		return timedProfile(ctx, kind, d)
@@ -101,8 +100,8 @@ func profile(ctx context.Context, kind string, d time.Duration) ([]byte, error) 
 		}
 		return buf.Bytes(), nil
 	}
-	return nil, errs.New(codes.InvalidArgument, "UNKNOWN_PROFILE", "there is no profile %q", kind).
-		WithHint("profiles are cpu, heap, goroutine, mutex, block, allocs and trace")
+	return nil, errs.New(codes.InvalidArgument, "UNKNOWN_PROFILE", "unknown profile %q", kind).
+		WithHint("valid profiles are cpu, heap, goroutine, mutex, block, allocs and trace")
 }
 
 func timedProfile(ctx context.Context, kind string, d time.Duration) ([]byte, error) {
@@ -110,12 +109,12 @@ func timedProfile(ctx context.Context, kind string, d time.Duration) ([]byte, er
 		d = defaultProfile
 	}
 	if d < 0 || d > maxProfile {
-		return nil, errs.New(codes.InvalidArgument, "BAD_DURATION", "a profile of %s is not possible", d).WithHint("take at most %s", maxProfile)
+		return nil, errs.New(codes.InvalidArgument, "BAD_DURATION", "invalid profile duration %s", d).WithHint("the maximum is %s", maxProfile)
 	}
-	if !timed.TryLock() {
-		return nil, errs.New(codes.FailedPrecondition, "PROFILE_BUSY", "another profile of this server is being taken").WithHint("try again when it is done")
+	if !profileMu.TryLock() {
+		return nil, errs.New(codes.FailedPrecondition, "PROFILE_BUSY", "another profile is in progress").WithHint("try again when it is done")
 	}
-	defer timed.Unlock()
+	defer profileMu.Unlock()
 	var buf bytes.Buffer
 	start, stop := pprof.StartCPUProfile, pprof.StopCPUProfile
 	if kind == "trace" {

@@ -17,14 +17,15 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// maxChanges bounds the changes of one response.
+// maxChanges limits the changes in one response.
 const maxChanges = 500
 
-// skippedOneIn events is left out by the deliberate bug of that name.
+// skippedOneIn is the rate at which the planted bug fault.SkippedEvent drops
+// events.
 const skippedOneIn = 50
 
-// watchable lists the tables that can be watched, by the names that requests
-// use. The writers' answers make no events, and the meta row holds keys.
+// watchable maps request names to tables. It omits the deduplication table, which
+// emits no events, and the meta row, which holds a secret key.
 var watchable = map[string]fsm.Table{
 	fsm.TableSessions.String():   fsm.TableSessions,
 	fsm.TableIntercepts.String(): fsm.TableIntercepts,
@@ -36,15 +37,15 @@ var watchable = map[string]fsm.Table{
 	fsm.TableIdentities.String(): fsm.TableIdentities,
 }
 
-// Watch sends the changes after a revision, on whatever server the caller
-// comes to. A caller that resumes on a server that is behind waits for it.
+// Watch streams the changes after a revision. A server that is behind first waits
+// for that revision.
 func (s *Service) Watch(req *operatorv1.WatchRequest, stream grpc.ServerStreamingServer[operatorv1.WatchResponse]) error {
 	tables := make(map[fsm.Table]bool, len(watchable))
 	for _, name := range req.GetTables() {
 		t, ok := watchable[name]
 		if !ok {
 			return errs.New(codes.InvalidArgument, "UNKNOWN_TABLE", "table %q cannot be watched", name).
-				WithHint("tables are sessions, intercepts, nodes, workloads, config, servers, tokens and identities")
+				WithHint("valid tables are sessions, intercepts, nodes, workloads, config, servers, tokens and identities")
 		}
 		tables[t] = true
 	}
@@ -64,7 +65,7 @@ func (s *Service) Watch(req *operatorv1.WatchRequest, stream grpc.ServerStreamin
 	w := watcher{stream: stream, tables: tables}
 	cur := s.cfg.Core.Watch(req.GetAfterRevision())
 	if req.GetAfterRevision() == 0 {
-		// The ring may reach back to the beginning; the caller wants the state.
+		// Send the current state even if the full history is still buffered.
 		cur = s.cfg.Core.WatchFrom(root)
 		if err := w.send(fsm.Batch{Root: root, Events: fsm.Diff(nil, root), Full: true}); err != nil {
 			return err
@@ -77,7 +78,7 @@ func (s *Service) Watch(req *operatorv1.WatchRequest, stream grpc.ServerStreamin
 			return ctx.Err()
 		case <-s.cfg.Stopping:
 			return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").
-				WithHint("go on with another server, after the last revision")
+				WithHint("resume on another server after the last revision")
 		}
 		if err := w.send(cur.Next()); err != nil {
 			return err
@@ -85,15 +86,14 @@ func (s *Service) Watch(req *operatorv1.WatchRequest, stream grpc.ServerStreamin
 	}
 }
 
-// watcher turns batches into responses.
+// A watcher converts event batches to responses.
 type watcher struct {
 	stream grpc.ServerStreamingServer[operatorv1.WatchResponse]
 	tables map[fsm.Table]bool
 }
 
-// send sends a batch in one or more responses; only the last one, which
-// completes it, has a revision. A batch in which nothing was asked for is left
-// out.
+// send sends b in one or more responses, of which only the last has a revision. It
+// skips an incremental batch that touches no watched table.
 func (w *watcher) send(b fsm.Batch) error {
 	out := &operatorv1.WatchResponse{Full: b.Full, Difference: b.Resync && !b.Full}
 	for _, e := range b.Events {
@@ -106,7 +106,7 @@ func (w *watcher) send(b fsm.Batch) error {
 			}
 			out = &operatorv1.WatchResponse{Difference: out.GetDifference()}
 		}
-		out.Changes = append(out.Changes, change(e))
+		out.Changes = append(out.Changes, toChange(e))
 	}
 	if len(out.GetChanges()) == 0 && !b.Full {
 		return nil
@@ -115,7 +115,7 @@ func (w *watcher) send(b fsm.Batch) error {
 	return w.stream.Send(out)
 }
 
-func change(e fsm.Event) *operatorv1.Change {
+func toChange(e fsm.Event) *operatorv1.Change {
 	c := &operatorv1.Change{Revision: e.Revision, Table: e.Table.String(), Key: e.Key, Op: e.Op.String()}
 	if e.Op == fsm.Delete {
 		return c
@@ -125,16 +125,16 @@ func change(e fsm.Event) *operatorv1.Change {
 	return c
 }
 
-// setRow adds what is shown of a row. Tables that only operators read in lists
-// are named by key alone.
+// setRow attaches the API form of row. Tokens and identities are reported by key
+// only.
 func setRow(c *operatorv1.Change, row proto.Message) {
 	switch row := row.(type) {
 	case *commandv1.SessionRow:
-		c.Row = &operatorv1.Change_Session{Session: session(row)}
+		c.Row = &operatorv1.Change_Session{Session: toSession(row)}
 	case *commandv1.InterceptRow:
-		c.Row = &operatorv1.Change_Intercept{Intercept: intercept(row)}
+		c.Row = &operatorv1.Change_Intercept{Intercept: toIntercept(row)}
 	case *commandv1.NodeRow:
-		c.Row = &operatorv1.Change_Node{Node: node(row)}
+		c.Row = &operatorv1.Change_Node{Node: toNode(row)}
 	case *commandv1.ConfigRow:
 		c.Row = &operatorv1.Change_Config{Config: &operatorv1.Config{
 			Key: row.GetKey(), Value: row.GetValue(), ModifyRevision: row.GetModifyRevision(),

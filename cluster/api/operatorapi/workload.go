@@ -17,7 +17,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// ListNodes lists the nodes that have ever reported.
+// ListNodes lists registered nodes, connected or not.
 func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesRequest) (*operatorv1.ListNodesResponse, error) {
 	root, err := s.read(ctx)
 	if err != nil {
@@ -35,9 +35,9 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 		}
 	}
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
-	out.Nodes, out.NextPageToken, err = page(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
+	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
-			n := node(row)
+			n := toNode(row)
 			n.Connected = len(s.cfg.View.Servers(nodeapi.AttachmentID(row.GetName()))) > 0
 			n.Modules = s.hasModules(root, row.GetName())
 			n.Pods, n.Workloads = pods[row.GetName()], workloads[row.GetName()]
@@ -46,8 +46,8 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 	return out, err
 }
 
-// hasModules says whether a node was told of modules, or waits for those who want to see
-// rows of them.
+// hasModules reports whether a node has module instances or serves module rows
+// through the relay.
 func (s *Service) hasModules(root *fsm.Root, node string) bool {
 	for range root.InstancesOn(node) {
 		return true
@@ -55,41 +55,42 @@ func (s *Service) hasModules(root *fsm.Root, node string) bool {
 	return len(s.cfg.View.Servers(relay.OfferID(ticket.RowsEndpoint(node)))) > 0
 }
 
-// RemoveNode forgets a node. One that is connected would be back at once.
+// RemoveNode deregisters a node. It rejects a connected node, which would register
+// again immediately.
 func (s *Service) RemoveNode(ctx context.Context, req *operatorv1.RemoveNodeRequest) (*operatorv1.RemoveNodeResponse, error) {
 	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
 		return nil, err
 	}
 	if _, ok := root.Node(req.GetName()); !ok {
-		return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", req.GetName()).WithHint("`trivet node list` shows the nodes")
+		return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "node %q not found", req.GetName()).WithHint("run `trivet node list` to list nodes")
 	}
 	if len(s.cfg.View.Servers(nodeapi.AttachmentID(req.GetName()))) > 0 {
-		return nil, errs.New(codes.FailedPrecondition, "NODE_CONNECTED", "node %q is connected", req.GetName()).WithHint("stop it first")
+		return nil, errs.New(codes.FailedPrecondition, "NODE_CONNECTED", "node %q is connected", req.GetName()).WithHint("stop the node first")
 	}
 	_, err = s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_RemoveNode{RemoveNode: &commandv1.RemoveNode{Name: req.GetName()}}})
 	return new(operatorv1.RemoveNodeResponse), err
 }
 
-// ListWorkloads lists what the nodes reported.
+// ListWorkloads lists the workloads reported by nodes.
 func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloadsRequest) (*operatorv1.ListWorkloadsResponse, error) {
 	root, err := s.read(ctx)
 	if err != nil {
 		return nil, err
 	}
 	out := &operatorv1.ListWorkloadsResponse{Revision: root.Revision()}
-	out.Workloads, out.NextPageToken, err = page(root.Workloads, req.GetPage(),
+	out.Workloads, out.NextPageToken, err = paginate(root.Workloads, req.GetPage(),
 		func(w *commandv1.WorkloadRow) string { return w.GetNamespace() + "/" + w.GetName() },
 		func(w *commandv1.WorkloadRow) (*operatorv1.Workload, bool) {
 			if ns := req.GetNamespace(); ns != "" && ns != w.GetNamespace() {
 				return nil, false
 			}
-			return workload(root, w), true
+			return toWorkload(root, w), true
 		})
 	return out, err
 }
 
-func workload(root *fsm.Root, w *commandv1.WorkloadRow) *operatorv1.Workload {
+func toWorkload(root *fsm.Root, w *commandv1.WorkloadRow) *operatorv1.Workload {
 	x := &operatorv1.Workload{Namespace: w.GetNamespace(), Name: w.GetName(), Kind: w.GetKind(), Pods: uint32(len(w.GetPods()))}
 	for range root.AgentsOf(w.GetNamespace(), w.GetName()) {
 		x.Agents++
@@ -117,10 +118,10 @@ func workload(root *fsm.Root, w *commandv1.WorkloadRow) *operatorv1.Workload {
 	return x
 }
 
-func node(row *commandv1.NodeRow) *operatorv1.Node {
+func toNode(row *commandv1.NodeRow) *operatorv1.Node {
 	return &operatorv1.Node{
 		Name: row.GetName(), Version: row.GetVersion(), StealBackend: row.GetStealBackend(), StealReason: row.GetStealReason(),
-		Kernel: row.GetKernel(), BootId: row.GetBootId(), ReportedAt: stamp(row.GetReportedAt()),
+		Kernel: row.GetKernel(), BootId: row.GetBootId(), ReportedAt: toTimestamp(row.GetReportedAt()),
 		CarrierAddress: row.GetCarrierAddress(),
 	}
 }

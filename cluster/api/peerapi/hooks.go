@@ -15,35 +15,33 @@ import (
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
-// Voting answers what voters ask of each other.
-type Voting interface {
-	// ID is this server's.
+// Voter is the local replica's election state.
+type Voter interface {
 	ID() string
-	// NewestTerm is the newest term that this server has seen or voted in.
+	// NewestTerm returns the highest term that this server has seen or voted in.
 	NewestTerm() uint64
 }
 
-// Members changes the configuration, if this server leads.
+// Members changes the Raft configuration on the leader. See membership.Admin.
 type Members interface {
 	Join(ctx context.Context, s *peerv1.ServerInfo, replaces string) ([]*peerv1.ServerInfo, error)
 	Remove(ctx context.Context, id string, force bool) error
 	Transfer(id string) error
 }
 
-// States compares, passes on and replaces the state.
-type States interface {
+// StateSource provides the local digests and state. See integrity.Source.
+type StateSource interface {
 	Digests(from uint64) *peerv1.DigestsResponse
-	// State is a snapshot at or above a revision.
 	State(ctx context.Context, minRevision uint64) (*fsm.Snapshot, error)
 }
 
-// ConfirmTerm answers at once and without Raft's loop, so that a busy disk
-// holds up no read.
+// ConfirmTerm returns the local term. It bypasses Raft's main loop, so a slow disk
+// does not delay reads.
 func (s *Service) ConfirmTerm(context.Context, *peerv1.ConfirmTermRequest) (*peerv1.ConfirmTermResponse, error) {
-	return &peerv1.ConfirmTermResponse{Term: s.cfg.Voting.NewestTerm(), Id: s.cfg.Voting.ID()}, nil
+	return &peerv1.ConfirmTermResponse{Term: s.cfg.Voter.NewestTerm(), Id: s.cfg.Voter.ID()}, nil
 }
 
-// Evidence exchanges what two voters saw of the leader's end.
+// Evidence exchanges observations of a leader exit.
 func (s *Service) Evidence(ctx context.Context, e *peerv1.EvidenceRequest) (*peerv1.EvidenceResponse, error) {
 	local := s.cfg.DeathWatch.Hear(ctx, deathwatch.Evidence{
 		From: e.GetId(), Leader: e.GetLeader(), Term: e.GetTerm(), Seen: true, LastTerm: e.GetLastTerm(), LastIndex: e.GetLastIndex(),
@@ -53,10 +51,10 @@ func (s *Service) Evidence(ctx context.Context, e *peerv1.EvidenceRequest) (*pee
 	}, nil
 }
 
-// Join takes a server into the configuration if this server leads.
+// Join adds a server to the configuration. It fails on a follower.
 func (s *Service) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.JoinResponse, error) {
 	if req.GetServer().GetId() == "" || req.GetServer().GetAddress() == "" || req.GetServer().GetName() == "" {
-		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "a server joins with an id, a name and an address")
+		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "server ID, name and address are required")
 	}
 	conf, err := s.cfg.Members.Join(ctx, req.GetServer(), req.GetReplaces())
 	if err != nil {
@@ -65,7 +63,7 @@ func (s *Service) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.Jo
 	return &peerv1.JoinResponse{Configuration: conf}, nil
 }
 
-// Remove takes a server out of the configuration if this server leads.
+// Remove removes a server from the configuration. It fails on a follower.
 func (s *Service) Remove(ctx context.Context, req *peerv1.RemoveRequest) (*peerv1.RemoveResponse, error) {
 	if err := s.cfg.Members.Remove(ctx, req.GetId(), req.GetForce()); err != nil {
 		return nil, err
@@ -73,7 +71,7 @@ func (s *Service) Remove(ctx context.Context, req *peerv1.RemoveRequest) (*peerv
 	return new(peerv1.RemoveResponse), nil
 }
 
-// Digests lists digests at or above a revision.
+// Digests returns the local digests at or after a revision.
 func (s *Service) Digests(_ context.Context, req *peerv1.DigestsRequest) (*peerv1.DigestsResponse, error) {
 	return s.cfg.States.Digests(req.GetFromRevision()), nil
 }
@@ -88,7 +86,7 @@ func (s *Service) FetchState(req *peerv1.FetchStateRequest, stream grpc.ServerSt
 	return err
 }
 
-// Restore takes an archive for the cluster if this server leads.
+// Restore installs a forwarded snapshot archive. It fails on a follower.
 func (s *Service) Restore(stream grpc.ClientStreamingServer[peerv1.RestoreChunk, peerv1.RestoreResponse]) error {
 	first, err := stream.Recv()
 	if err != nil {

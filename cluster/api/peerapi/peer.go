@@ -1,5 +1,5 @@
-// Package peerapi serves trivet.peer.v1.Peer: what servers ask of each other.
-// Nothing here forwards again, so a question makes one hop at most.
+// Package peerapi implements trivet.peer.v1.Peer, the internal service between
+// servers. Its handlers never forward, so a request makes at most one hop.
 package peerapi
 
 import (
@@ -22,14 +22,13 @@ import (
 )
 
 const (
-	// maxCommands bounds one forwarded batch: a log entry holds no more.
+	// maxCommands limits a forwarded batch to the capacity of one log entry.
 	maxCommands = 256
-	// maxAttachments bounds one update, so that no number of sessions makes it
-	// too large for a message.
+	// maxAttachments keeps an update below the gRPC message limit.
 	maxAttachments = 8192
 )
 
-// Config of a Service.
+// Config configures a Service.
 type Config struct {
 	Engine     *engine.Engine
 	Registry   *presence.Registry
@@ -39,45 +38,45 @@ type Config struct {
 	Info func() *peerv1.ServerInfo
 	// Hello records the calling server and builds the response.
 	Hello   func(caller *peerv1.ServerInfo) *peerv1.HelloResponse
-	Voting  Voting
+	Voter   Voter
 	Members Members
-	States  States
+	States  StateSource
 	// Restore installs a snapshot archive on the leader.
 	Restore func(ctx context.Context, caller string, archive io.Reader) (*peerv1.RestoreResponse, error)
-	// QueryAgent asks an agent whose stream of questions this server holds.
-	QueryAgent func(ctx context.Context, agent string, question *manager.DNSRequest) (*manager.DNSResponse, error)
+	// QueryAgent sends a DNS query to a locally attached agent.
+	QueryAgent func(ctx context.Context, agent string, query *manager.DNSRequest) (*manager.DNSResponse, error)
 	// Actors returns the local supervision tree. It fails on a follower.
 	Actors func() (*operatorv1.GetActorsResponse, error)
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
 }
 
-// Service is the peer service.
+// Service implements peersvc.PeerServer.
 type Service struct {
 	peersvc.UnimplementedPeerServer
 	cfg Config
 }
 
-// New makes the service.
+// New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
-// Hello introduces two servers. A server introduces nobody but itself: what it
-// says becomes the first configuration.
+// Hello exchanges server descriptions. The caller's name must match its
+// certificate, because the initial Raft configuration is built from it.
 func (s *Service) Hello(ctx context.Context, req *peerv1.HelloRequest) (*peerv1.HelloResponse, error) {
 	if req.GetServer().GetId() == "" {
-		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "hello without a server id")
+		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "server ID is required")
 	}
-	if me := authz.Caller(ctx).Name; req.GetServer().GetName() != me {
-		return nil, errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "the certificate is for server %q, the hello is from %q", me, req.GetServer().GetName()).
-			WithHint("set the server's name to that in its certificate")
+	if self := authz.Caller(ctx).Name; req.GetServer().GetName() != self {
+		return nil, errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "certificate is for server %q, not %q", self, req.GetServer().GetName()).
+			WithHint("set the server's name to the one in its certificate")
 	}
 	return s.cfg.Hello(req.GetServer()), nil
 }
 
-// Propose applies commands if this server leads.
+// Propose commits forwarded commands. It fails on a follower.
 func (s *Service) Propose(ctx context.Context, req *peerv1.ProposeRequest) (*peerv1.ProposeResponse, error) {
 	if n := len(req.GetCommands()); n == 0 || n > maxCommands {
-		return nil, errs.New(codes.InvalidArgument, "BAD_BATCH", "%d commands in one request, 1 to %d are allowed", n, maxCommands)
+		return nil, errs.New(codes.InvalidArgument, "BAD_BATCH", "batch has %d commands; must be between 1 and %d", n, maxCommands)
 	}
 	res, err := s.cfg.Engine.ProposeHere(ctx, req.GetCommands())
 	if err != nil {
@@ -86,8 +85,8 @@ func (s *Service) Propose(ctx context.Context, req *peerv1.ProposeRequest) (*pee
 	return &peerv1.ProposeResponse{Results: res}, nil
 }
 
-// ReadRevision answers with a revision at which a read is linearizable, if
-// this server leads.
+// ReadRevision returns the revision for a linearizable read. It fails on a
+// follower.
 func (s *Service) ReadRevision(ctx context.Context, _ *peerv1.ReadRevisionRequest) (*peerv1.ReadRevisionResponse, error) {
 	rev, err := s.cfg.Engine.ReadRevisionHere(ctx)
 	if err != nil {
@@ -96,7 +95,7 @@ func (s *Service) ReadRevision(ctx context.Context, _ *peerv1.ReadRevisionReques
 	return &peerv1.ReadRevisionResponse{Revision: rev}, nil
 }
 
-// Touch takes keepalives if this server leads.
+// Touch applies forwarded keepalives. It fails on a follower.
 func (s *Service) Touch(ctx context.Context, req *peerv1.TouchRequest) (*peerv1.TouchResponse, error) {
 	unknown, err := s.cfg.Engine.TouchHere(ctx, req.GetTouches())
 	if err != nil {
@@ -105,7 +104,7 @@ func (s *Service) Touch(ctx context.Context, req *peerv1.TouchRequest) (*peerv1.
 	return &peerv1.TouchResponse{Unknown: unknown}, nil
 }
 
-// QueryAgent passes a question about a name to an agent that waits for them here.
+// QueryAgent sends a DNS query to an agent attached to this server.
 func (s *Service) QueryAgent(ctx context.Context, req *peerv1.QueryAgentRequest) (*peerv1.QueryAgentResponse, error) {
 	resp, err := s.cfg.QueryAgent(ctx, req.GetAgentSessionId(), req.GetQuery())
 	if err != nil || resp == nil {
@@ -114,7 +113,7 @@ func (s *Service) QueryAgent(ctx context.Context, req *peerv1.QueryAgentRequest)
 	return &peerv1.QueryAgentResponse{Answered: true, Response: resp}, nil
 }
 
-// WatchAttachments streams which sessions' streams this server holds.
+// WatchAttachments streams this server's session attachments.
 func (s *Service) WatchAttachments(_ *peerv1.WatchAttachmentsRequest, stream grpc.ServerStreamingServer[peerv1.AttachmentUpdate]) error {
 	sub := s.cfg.Registry.Subscribe()
 	defer sub.Close()
@@ -129,7 +128,7 @@ func (s *Service) WatchAttachments(_ *peerv1.WatchAttachmentsRequest, stream grp
 		}
 	}()
 	defer func() { cancel(); <-ended }()
-	me := s.cfg.Info()
+	self := s.cfg.Info()
 	full := true
 	for {
 		atts, err := sub.Next(ctx)
@@ -138,7 +137,7 @@ func (s *Service) WatchAttachments(_ *peerv1.WatchAttachmentsRequest, stream grp
 		}
 		for first := true; first || len(atts) > 0; first = false {
 			n := min(len(atts), maxAttachments)
-			if err := stream.Send(update(me, full, atts[:n])); err != nil {
+			if err := stream.Send(newUpdate(self, full, atts[:n])); err != nil {
 				return err
 			}
 			atts, full = atts[n:], false
@@ -146,8 +145,8 @@ func (s *Service) WatchAttachments(_ *peerv1.WatchAttachmentsRequest, stream grp
 	}
 }
 
-func update(me *peerv1.ServerInfo, full bool, atts []presence.Attachment) *peerv1.AttachmentUpdate {
-	u := &peerv1.AttachmentUpdate{ServerId: me.GetId(), BootId: me.GetBootId(), Reset_: full}
+func newUpdate(self *peerv1.ServerInfo, full bool, atts []presence.Attachment) *peerv1.AttachmentUpdate {
+	u := &peerv1.AttachmentUpdate{ServerId: self.GetId(), BootId: self.GetBootId(), Reset_: full}
 	for _, a := range atts {
 		u.Attachments = append(u.Attachments, &peerv1.Attachment{
 			SessionId: a.SessionID, DialStreams: int32(a.DialStreams), WatchStreams: int32(a.WatchStreams), EndedByPeer: a.EndedByPeer,
@@ -156,7 +155,7 @@ func update(me *peerv1.ServerInfo, full bool, atts []presence.Attachment) *peerv
 	return u
 }
 
-// Dial passes a dial request to a session that is attached here.
+// Dial delivers a dial request to a session attached to this server.
 func (s *Service) Dial(_ context.Context, offer *peerv1.DialOffer) (*peerv1.DialOfferResponse, error) {
 	ok, err := s.cfg.Exchange.Offered(offer)
 	if err != nil {
@@ -165,7 +164,7 @@ func (s *Service) Dial(_ context.Context, offer *peerv1.DialOffer) (*peerv1.Dial
 	return &peerv1.DialOfferResponse{Delivered: ok}, nil
 }
 
-// Transfer hands leadership over if this server leads.
+// Transfer moves leadership to another server. It fails on a follower.
 func (s *Service) Transfer(_ context.Context, req *peerv1.TransferRequest) (*peerv1.TransferResponse, error) {
 	if err := s.cfg.Members.Transfer(req.GetTo()); err != nil {
 		return nil, err
@@ -173,8 +172,7 @@ func (s *Service) Transfer(_ context.Context, req *peerv1.TransferRequest) (*pee
 	return new(peerv1.TransferResponse), nil
 }
 
-// Relay joins a tunnel end that arrived on another server with the one that
-// waits here.
+// Relay connects a tunnel end on the calling server to the end waiting on this one.
 func (s *Service) Relay(stream grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]) error {
 	return s.cfg.Exchange.ServeRelay(stream)
 }

@@ -68,7 +68,7 @@ func (s *Service) ReportProcess(stream grpc.BidiStreamingServer[deployer.Process
 	}
 	n := newNode(name, func(string) bool { return true })
 	if c := authz.Confined(ctx); c != nil {
-		n = newNode(name, c.Manages)
+		n = newNode(name, c.Allows)
 		name = authz.CompatNode(name)
 	} else if name != me.Name {
 		return errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "the certificate is for node %q, the agent is on %q", me.Name, name).
