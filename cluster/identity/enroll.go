@@ -140,9 +140,6 @@ func (a *Authority) audit(ctx context.Context, identity, action, subject, detail
 		Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: action, Subject: subject, Detail: detail,
 	}}}
 	_, err := a.cfg.Core.Propose(ctx, identity, nil, cmd)
-	if errs.Reason(err) == reasonUpgrade {
-		return nil
-	}
 	return err
 }
 

@@ -13,9 +13,6 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// reasonUpgrade is what the engine says of a command that not all servers know.
-const reasonUpgrade = "UPGRADE_IN_PROGRESS"
-
 const (
 	// reconcileInterval is how often the leader checks whether keys need importing or
 	// resealing. Key changes also trigger a check.
@@ -90,11 +87,7 @@ func (a *Authority) reconcileKeys(ctx context.Context, root *fsm.Root) {
 	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
 	if activeKey(root, KindIssuing) == nil {
-		switch err := a.importCA(ctx); {
-		case errs.Reason(err) == reasonUpgrade:
-			// In a new cluster this only says that not all servers are up yet.
-			a.cfg.Logger.Debug("the issuing CA is not in the state yet", "err", err)
-		case err != nil:
+		if err := a.importCA(ctx); err != nil {
 			a.cfg.Logger.Warn("failed to import issuing CA", "err", err, "hint", errs.From(err).Hint)
 		}
 		return

@@ -167,7 +167,7 @@ func TestDaemonsRejectBadConfig(t *testing.T) {
 	})
 	t.Run("certificate of another server", func(t *testing.T) {
 		server(t, func(f map[string]any) { f["bundle"] = c.CredentialsDir(provision.ServersDir, c.Dev.Servers[0].Name) }).
-			WantFailure(t, render.ExitUsage, "the certificate is for server", "correct these keys")
+			WantFailure(t, render.ExitUsage, "certificate is for server", "correct these keys")
 	})
 	t.Run("server with client certificate", func(t *testing.T) {
 		server(t, func(f map[string]any) {

@@ -90,7 +90,7 @@ func testGracefulLeaderStop(t *testing.T, c *harness.Cluster, local *harness.Ngi
 	if next := c.Leader(t); next == leader {
 		t.Errorf("%s is still the leader", stopped.Name)
 	}
-	wantLogged(t, stopped.LogFile, "leadership handed over")
+	wantLogged(t, stopped.LogFile, "transferred leadership")
 	responses := load.Stop()
 	if err := harness.CheckBackend(responses, harness.Local); err != nil {
 		t.Errorf("during leader shutdown: %v", err)

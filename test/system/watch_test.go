@@ -176,12 +176,12 @@ func TestLogLevelCommand(t *testing.T) {
 		t.Errorf("list: %s", r.Out)
 	}
 	for _, s := range c.Dev.Servers {
-		wait.For(t, waitTimeout, s.Name+" logs at debug", func() error { return checkLogged(s.LogFile, "the log is at another level") })
+		wait.For(t, waitTimeout, s.Name+" logs at debug", func() error { return checkLogged(s.LogFile, "log level changed") })
 	}
 	op("loglevel", "reset")
 	for _, s := range c.Dev.Servers {
 		wait.For(t, waitTimeout, s.Name+" logs as configured", func() error {
-			return checkLogged(s.LogFile, "the log is at its configured level again")
+			return checkLogged(s.LogFile, "log level reset")
 		})
 	}
 	if r := op("loglevel", "list", "-o", "jsonl"); r.Out != "" {
