@@ -53,7 +53,10 @@ func ParseAssignment(code string) (a Assignment, ok bool, err error) {
 	if a.Check = action == actionCheck; err == nil && !a.Check && action != actionRun {
 		err = fmt.Errorf("unknown action %q", action)
 	}
-	if err != nil || a.Size <= 0 || a.Size > MaxSize {
+	if err == nil && (a.Size <= 0 || a.Size > MaxSize) {
+		err = fmt.Errorf("size %d is out of range", a.Size)
+	}
+	if err != nil {
 		return a, true, errs.New(codes.InvalidArgument, ReasonBundle, "malformed assignment %q: %w", line, err)
 	}
 	return a, true, nil
@@ -63,3 +66,8 @@ func ParseAssignment(code string) (a Assignment, ok bool, err error) {
 func (a Assignment) Before(other Assignment) bool {
 	return a.Term < other.Term || a.Term == other.Term && a.Revision < other.Revision
 }
+
+// BusyPrefix starts the description of a FAILED response when the node rejected
+// the request because a mailbox was full. The server resends such a request
+// instead of recording a failure. The Tricorder contract has no status codes.
+const BusyPrefix = "RESOURCE_EXHAUSTED: "

@@ -31,8 +31,3 @@ func Receive(ctx context.Context, from modulesvc.ModulesClient, req *modulev1.Pu
 	}), MaxSize+1))
 	return raw, signature, err
 }
-
-// BusyPrefix starts the description of a FAILED response when the node rejected
-// the request because a mailbox was full. The server resends such a request
-// instead of recording a failure. The Tricorder contract has no status codes.
-const BusyPrefix = "RESOURCE_EXHAUSTED: "

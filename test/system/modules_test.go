@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"trivet/test/harness"
@@ -81,4 +82,44 @@ func TestModulesRunOnNodes(t *testing.T) {
 		return nil
 	})
 	c.WantSameState(t)
+}
+
+// TestModulesSurviveHungServer suspends each server in turn. Its connections stay
+// open, so the modules process must detect the hang itself.
+func TestModulesSurviveHungServer(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("loading BPF programs needs root")
+	}
+	c := harness.StartServers(t)
+	c.Modules = true
+	c.StartAppAndNode(t)
+	run := func(t *testing.T, args ...string) {
+		t.Helper()
+		wait.For(t, waitTimeout, strings.Join(args, " "), func() error {
+			if r := c.Trivet(t, harness.OperatorContext, args...); r.Code != 0 {
+				return errors.New(r.Out + r.Err)
+			}
+			return nil
+		})
+	}
+	wantPrograms := func(t *testing.T, want int) {
+		t.Helper()
+		wait.Until(t, "the node applies the change", func() bool { return countBPFPrograms(t, "on_state") == want })
+	}
+	run(t, "module", "deploy", "tcp-connect")
+	wantPrograms(t, 1)
+	for _, server := range c.Dev.Servers {
+		t.Run(server.Name, func(t *testing.T) {
+			if err := server.Signal(syscall.SIGSTOP); err != nil {
+				t.Fatal(err)
+			}
+			defer func() { _ = server.Signal(syscall.SIGCONT) }()
+			run(t, "module", "undeploy", "tcp-connect")
+			wantPrograms(t, 0)
+			run(t, "module", "deploy", "tcp-connect")
+			wantPrograms(t, 1)
+			run(t, "module", "query", `SELECT count(*) FROM "tcp-connect"`)
+		})
+		c.WantSameState(t)
+	}
 }

@@ -50,65 +50,65 @@ type fixture struct {
 
 func newFixture(t *testing.T, options ...func(*Service)) *fixture {
 	t.Helper()
-	r := &fixture{t: t}
+	f := &fixture{t: t}
 	var err error
-	if r.ca, err = pki.InitCA(t.TempDir(), "test", time.Now()); err != nil {
+	if f.ca, err = pki.InitCA(t.TempDir(), "test", time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	store, err := sqlite.Open(filepath.Join(t.TempDir(), "rows.db"), sqlite.Options{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.rows = sink.NewRouter(map[string]sink.Sink{sqlite.Name: store}, slog.New(slog.DiscardHandler))
+	f.rows = sink.NewRouter(map[string]sink.Sink{sqlite.Name: store}, slog.New(slog.DiscardHandler))
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.address = ln.Addr().String()
+	f.address = ln.Addr().String()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	certs := r.identity(pki.RoleNode, "node-1")
-	service := New(Config{Router: r.rows, Store: store, Runs: &r.runs, Logger: slog.New(slog.DiscardHandler)})
+	certs := f.identity(pki.RoleNode, "node-1")
+	service := New(Config{Router: f.rows, Store: store, Runs: &f.runs, Logger: slog.New(slog.DiscardHandler)})
 	for _, option := range options {
 		option(service)
 	}
 	go func() { done <- service.Serve(ctx, ln, certs) }()
 	t.Cleanup(func() {
 		cancel()
-		r.rows.Close()
+		f.rows.Close()
 		if err := errors.Join(<-done, store.Close()); err != nil {
 			t.Error(err)
 		}
 	})
-	return r
+	return f
 }
 
-func (r *fixture) identity(role pki.Role, name string) *pki.Source {
-	r.t.Helper()
-	dir := filepath.Join(r.t.TempDir(), "bundle")
-	b, err := r.ca.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: time.Hour}, time.Now())
+func (f *fixture) identity(role pki.Role, name string) *pki.Source {
+	f.t.Helper()
+	dir := filepath.Join(f.t.TempDir(), "bundle")
+	b, err := f.ca.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: time.Hour}, time.Now())
 	if err == nil {
 		err = b.Write(dir)
 	}
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	s, err := pki.OpenSource(dir)
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	return s
 }
 
 // client returns a client authenticated with the given role.
-func (r *fixture) client(role pki.Role) rowsvc.RowsClient {
-	r.t.Helper()
-	tls := pki.ClientConfig(r.identity(role, "alice"), pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}})
-	conn, err := grpc.NewClient("passthrough:///"+r.address, grpc.WithTransportCredentials(credentials.NewTLS(tls)))
+func (f *fixture) client(role pki.Role) rowsvc.RowsClient {
+	f.t.Helper()
+	tls := pki.ClientConfig(f.identity(role, "alice"), pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}})
+	conn, err := grpc.NewClient("passthrough:///"+f.address, grpc.WithTransportCredentials(credentials.NewTLS(tls)))
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	r.t.Cleanup(func() { conn.Close() })
+	f.t.Cleanup(func() { conn.Close() })
 	return rowsvc.NewRowsClient(conn)
 }
 
@@ -121,39 +121,39 @@ type fakeModule struct {
 	counters instance.Counters // guarded by mu
 }
 
-func (f *fakeModule) Done() <-chan struct{} { return f.done }
-func (f *fakeModule) Err() error            { return f.err }
-func (f *fakeModule) Stop() error           { close(f.done); return nil }
+func (mod *fakeModule) Done() <-chan struct{} { return mod.done }
+func (mod *fakeModule) Err() error            { return mod.err }
+func (mod *fakeModule) Stop() error           { close(mod.done); return nil }
 
-func (f *fakeModule) Counters() instance.Counters {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.counters
+func (mod *fakeModule) Counters() instance.Counters {
+	mod.mu.Lock()
+	defer mod.mu.Unlock()
+	return mod.counters
 }
 
-func (f *fakeModule) setCounters(counters instance.Counters) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.counters = counters
+func (mod *fakeModule) setCounters(counters instance.Counters) {
+	mod.mu.Lock()
+	defer mod.mu.Unlock()
+	mod.counters = counters
 }
 
 // start starts a version of the module, or records a failed start if fail is set.
-func (r *fixture) start(fail error, columns ...modbundle.Column) (*fakeModule, *sink.Table) {
-	r.t.Helper()
+func (f *fixture) start(fail error, columns ...modbundle.Column) (*fakeModule, *sink.Table) {
+	f.t.Helper()
 	b := &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: module, Columns: columns}}
-	var f *fakeModule
+	var mod *fakeModule
 	var table *sink.Table
-	_, err := r.runs.Track(func(_ context.Context, b *modbundle.Bundle) (deploy.Running, error) {
+	_, err := f.runs.Track(func(_ context.Context, b *modbundle.Bundle) (deploy.Running, error) {
 		if fail != nil {
 			return nil, fail
 		}
-		f, table = &fakeModule{done: make(chan struct{})}, r.rows.Table(sink.NewSchema(b.Manifest, nil))
-		return f, nil
-	})(r.t.Context(), b)
+		mod, table = &fakeModule{done: make(chan struct{})}, f.rows.Table(sink.NewSchema(b.Manifest, nil))
+		return mod, nil
+	})(f.t.Context(), b)
 	if !errors.Is(err, fail) {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	return f, table
+	return mod, table
 }
 
 var number, other = modbundle.Column{Name: "n", Type: "u64"}, modbundle.Column{Name: "other", Type: "u64"}
@@ -171,16 +171,16 @@ type watchStream struct {
 	stream grpc.ServerStreamingClient[rowv1.WatchResponse]
 }
 
-func (r *fixture) watch(req *rowv1.WatchRequest) *watchStream {
-	r.t.Helper()
-	ctx, cancel := context.WithCancel(r.t.Context())
-	r.t.Cleanup(cancel)
+func (f *fixture) watch(req *rowv1.WatchRequest) *watchStream {
+	f.t.Helper()
+	ctx, cancel := context.WithCancel(f.t.Context())
+	f.t.Cleanup(cancel)
 	req.Module = module
-	stream, err := r.client(pki.RoleOperator).Watch(ctx, req)
+	stream, err := f.client(pki.RoleOperator).Watch(ctx, req)
 	if err != nil {
-		r.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	return &watchStream{r.t, stream}
+	return &watchStream{f.t, stream}
 }
 
 // next returns the next response that satisfies match.
@@ -214,8 +214,8 @@ func values(rows []*rowv1.Row) (out [][]any) {
 // failure and an upgrade.
 func TestWatchAcrossLifecycle(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
-	s := r.watch(&rowv1.WatchRequest{Conditions: []string{"n>2"}})
+	f := newFixture(t)
+	s := f.watch(&rowv1.WatchRequest{Conditions: []string{"n>2"}})
 	state := func(running bool, failure string) {
 		t.Helper()
 		s.next(func(m *rowv1.WatchResponse) bool {
@@ -224,20 +224,20 @@ func TestWatchAcrossLifecycle(t *testing.T) {
 		})
 	}
 	state(false, "")
-	r.start(errors.New("verifier rejected the program"), number)
+	f.start(errors.New("verifier rejected the program"), number)
 	state(false, "rejected")
-	f, table := r.start(nil, number)
+	mod, table := f.start(nil, number)
 	state(true, "")
 	table.Append(numbers(1, 4))
 	if diff := cmp.Diff([][]any{{uint64(3)}, {uint64(4)}}, values(s.next(hasRows).GetRows())); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	f.setCounters(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
+	mod.setCounters(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
 	if m := s.next(func(m *rowv1.WatchResponse) bool { return m.GetEventsDropped() > 0 }); m.GetEventsDropped() != 5 || m.GetEventsFailed() != 1 {
 		t.Errorf("response = %v, want 5 dropped events and 1 failed", m)
 	}
-	_ = f.Stop()
-	newer, table := r.start(nil, other, number)
+	_ = mod.Stop()
+	newer, table := f.start(nil, other, number)
 	newer.setCounters(instance.Counters{Produced: 1, Dropped: 1})
 	table.Append(numbers(7, 8))
 	m := s.next(func(m *rowv1.WatchResponse) bool { return len(m.GetColumns()) > 0 })
@@ -250,7 +250,7 @@ func TestWatchAcrossLifecycle(t *testing.T) {
 	if diff := cmp.Diff([][]any{{uint64(7), uint64(8)}}, values(m.GetRows())); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	st, err := r.client(pki.RoleDebug).Status(t.Context(), &rowv1.StatusRequest{Module: module})
+	st, err := f.client(pki.RoleDebug).Status(t.Context(), &rowv1.StatusRequest{Module: module})
 	if err != nil || !st.GetState().GetRunning() || st.GetEventsProduced() != 11 || st.GetEventsDropped() != 6 || st.GetEventsFailed() != 1 || st.GetEventsProcessed() != 4 {
 		t.Errorf("Status() = %v, %v; want the totals of both versions", st, err)
 	}
@@ -258,9 +258,9 @@ func TestWatchAcrossLifecycle(t *testing.T) {
 
 func TestWatchCountsMissedRows(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
-	_, table := r.start(nil, modbundle.Column{Name: "large", Type: "bytes[4096]"})
-	s := r.watch(new(rowv1.WatchRequest))
+	f := newFixture(t)
+	_, table := f.start(nil, modbundle.Column{Name: "large", Type: "bytes[4096]"})
+	s := f.watch(new(rowv1.WatchRequest))
 	s.next(func(*rowv1.WatchResponse) bool { return true })
 	const each = 100
 	var all, got, missed uint64
@@ -279,8 +279,8 @@ func TestWatchCountsMissedRows(t *testing.T) {
 
 func TestWatchRejectsInvalidRequests(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
-	r.start(nil, number)
+	f := newFixture(t)
+	f.start(nil, number)
 	for _, req := range []*rowv1.WatchRequest{
 		{Conditions: []string{"n"}},
 		{Conditions: []string{"none=1"}},
@@ -289,16 +289,16 @@ func TestWatchRejectsInvalidRequests(t *testing.T) {
 		{Columns: slices.Repeat([]string{"n"}, maxWatchColumns+1)},
 		{Conditions: []string{"n~" + strings.Repeat("x", maxWatchRequestBytes)}},
 	} {
-		if _, err := r.watch(req).stream.Recv(); errs.Reason(err) != row.ReasonCondition {
+		if _, err := f.watch(req).stream.Recv(); errs.Reason(err) != row.ReasonCondition {
 			t.Errorf("%v: %v", req, err)
 		}
 	}
 }
 
 // query returns all result rows and the last response.
-func (r *fixture) query(req *rowv1.QueryRequest) (rows [][]any, last *rowv1.QueryResponse, err error) {
-	r.t.Helper()
-	stream, err := r.client(pki.RoleOperator).Query(r.t.Context(), req)
+func (f *fixture) query(req *rowv1.QueryRequest) (rows [][]any, last *rowv1.QueryResponse, err error) {
+	f.t.Helper()
+	stream, err := f.client(pki.RoleOperator).Query(f.t.Context(), req)
 	for err == nil {
 		var m *rowv1.QueryResponse
 		if m, err = stream.Recv(); err == nil {
@@ -313,37 +313,37 @@ func (r *fixture) query(req *rowv1.QueryRequest) (rows [][]any, last *rowv1.Quer
 
 func TestQueries(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
-	_, table := r.start(nil, number)
+	f := newFixture(t)
+	_, table := f.start(nil, number)
 	table.Append(numbers(1, 20_000))
-	r.awaitWritten(20_000)
-	rows, last, err := r.query(&rowv1.QueryRequest{Sql: "SELECT n, 'x' || n AS x, NULL FROM counter ORDER BY n"})
+	f.awaitWritten(20_000)
+	rows, last, err := f.query(&rowv1.QueryRequest{Sql: "SELECT n, 'x' || n AS x, NULL FROM counter ORDER BY n"})
 	if err != nil || len(rows) != 20_000 || last.GetTruncated() || len(last.GetGaps()) != 0 {
 		t.Fatalf("got %d rows, last response %v, error %v; want 20000 rows", len(rows), last, err)
 	}
 	if diff := cmp.Diff([]any{int64(20_000), "x20000", nil}, rows[19_999]); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	if rows, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter", MaxRows: 3}); err != nil || len(rows) != 3 || !last.GetTruncated() {
+	if rows, last, err = f.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter", MaxRows: 3}); err != nil || len(rows) != 3 || !last.GetTruncated() {
 		t.Errorf("got %d rows, last response %v, error %v; want 3 rows, truncated", len(rows), last, err)
 	}
-	if rows, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter WHERE n < 4", MaxRows: 3}); err != nil || len(rows) != 3 || last.GetTruncated() {
+	if rows, last, err = f.query(&rowv1.QueryRequest{Sql: "SELECT n FROM counter WHERE n < 4", MaxRows: 3}); err != nil || len(rows) != 3 || last.GetTruncated() {
 		t.Errorf("got %d rows, last response %v, error %v; want 3 rows, complete", len(rows), last, err)
 	}
 	table.Append(make([]byte, 16<<20)) // larger than the queue
-	if _, last, err = r.query(&rowv1.QueryRequest{Sql: "SELECT count(*) FROM counter"}); err != nil || len(last.GetGaps()) != 1 || last.GetGaps()[0].GetRows() != 2<<20 {
+	if _, last, err = f.query(&rowv1.QueryRequest{Sql: "SELECT count(*) FROM counter"}); err != nil || len(last.GetGaps()) != 1 || last.GetGaps()[0].GetRows() != 2<<20 {
 		t.Errorf("last response = %v, %v; want one gap", last, err)
 	}
-	if _, _, err = r.query(&rowv1.QueryRequest{Sql: "DROP TABLE counter"}); errs.Reason(err) != sqlite.ReasonQuery {
+	if _, _, err = f.query(&rowv1.QueryRequest{Sql: "DROP TABLE counter"}); errs.Reason(err) != sqlite.ReasonQuery {
 		t.Errorf("DROP TABLE: error = %v, want BAD_QUERY", err)
 	}
 }
 
 func TestOtherRolesAreRejected(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
+	f := newFixture(t)
 	for _, role := range []pki.Role{pki.RoleViewer, pki.RoleClient, pki.RoleAgent, pki.RoleNode, pki.RoleServer} {
-		if _, err := r.client(role).Status(t.Context(), &rowv1.StatusRequest{Module: module}); errs.Code(err) != codes.Unavailable {
+		if _, err := f.client(role).Status(t.Context(), &rowv1.StatusRequest{Module: module}); errs.Code(err) != codes.Unavailable {
 			t.Errorf("%s: %v", role, err)
 		}
 	}
@@ -351,20 +351,20 @@ func TestOtherRolesAreRejected(t *testing.T) {
 
 func TestMetrics(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
-	f, table := r.start(nil, number)
-	f.setCounters(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
+	f := newFixture(t)
+	mod, table := f.start(nil, number)
+	mod.setCounters(instance.Counters{Produced: 10, Processed: 4, Dropped: 5, Failed: 1, Rows: 4})
 	table.Append(make([]byte, 16<<20))
 	reg := prometheus.NewRegistry()
-	reg.MustRegister(&r.runs, r.rows)
+	reg.MustRegister(&f.runs, f.rows)
 	families, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
 	got := make(map[string]float64)
-	for _, f := range families {
-		for _, m := range f.GetMetric() {
-			got[f.GetName()+" "+m.GetLabel()[0].GetValue()+" "+m.GetLabel()[1].GetValue()] = m.GetCounter().GetValue()
+	for _, family := range families {
+		for _, m := range family.GetMetric() {
+			got[family.GetName()+" "+m.GetLabel()[0].GetValue()+" "+m.GetLabel()[1].GetValue()] = m.GetCounter().GetValue()
 		}
 	}
 	const events, rows = "trivet_node_modules_events_total ", "trivet_node_modules_rows_total "
@@ -376,22 +376,22 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-func (r *fixture) awaitWritten(rows uint64) {
-	r.t.Helper()
-	wait.Until(r.t, "rows are written", func() bool { return r.rows.Stats(sqlite.Name, module).Written == rows })
+func (f *fixture) awaitWritten(rows uint64) {
+	f.t.Helper()
+	wait.Until(f.t, "rows are written", func() bool { return f.rows.Stats(sqlite.Name, module).Written == rows })
 }
 
 func TestQueryReportsGaps(t *testing.T) {
 	t.Parallel()
 	const oversized = 2 << 20 // rows; more than the queue holds
-	r := newFixture(t)
-	_, table := r.start(nil, number)
+	f := newFixture(t)
+	_, table := f.start(nil, number)
 	table.Append(numbers(1, 1))
-	r.awaitWritten(1)
+	f.awaitWritten(1)
 	firstDrop := time.Now().UnixMilli()
 	wantGap := func(rows uint64) {
 		t.Helper()
-		_, last, err := r.query(&rowv1.QueryRequest{Sql: "SELECT count(*) FROM counter JOIN trivet_ranges"})
+		_, last, err := f.query(&rowv1.QueryRequest{Sql: "SELECT count(*) FROM counter JOIN trivet_ranges"})
 		if err != nil || len(last.GetGaps()) != 1 {
 			t.Fatalf("last response = %v, %v; want one gap", last, err)
 		}
@@ -402,7 +402,7 @@ func TestQueryReportsGaps(t *testing.T) {
 	table.Append(make([]byte, 8*oversized))
 	wantGap(oversized)
 	table.Append(numbers(2, 2)) // records the gap in the store
-	r.awaitWritten(2)
+	f.awaitWritten(2)
 	wantGap(oversized)
 	table.Append(make([]byte, 8*oversized))
 	wantGap(2 * oversized)
@@ -410,10 +410,10 @@ func TestQueryReportsGaps(t *testing.T) {
 
 func TestStalledClientsReleaseQuerySlots(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, func(s *Service) { s.queryTimeout = 2 * time.Second })
+	f := newFixture(t, func(s *Service) { s.queryTimeout = 2 * time.Second })
 	for range maxQueries {
 		const endless = "WITH RECURSIVE x(n) AS (SELECT 1 UNION ALL SELECT n FROM x) SELECT zeroblob(1000000) FROM x"
-		stream, err := r.client(pki.RoleOperator).Query(t.Context(), &rowv1.QueryRequest{Sql: endless})
+		stream, err := f.client(pki.RoleOperator).Query(t.Context(), &rowv1.QueryRequest{Sql: endless})
 		if err == nil {
 			_, err = stream.Header() // waits until the query has a slot
 		}
@@ -422,7 +422,7 @@ func TestStalledClientsReleaseQuerySlots(t *testing.T) {
 		}
 	}
 	wait.For(t, wait.Timeout, "another query succeeds", func() error {
-		_, _, err := r.query(&rowv1.QueryRequest{Sql: "SELECT 1"})
+		_, _, err := f.query(&rowv1.QueryRequest{Sql: "SELECT 1"})
 		if err != nil && errs.Reason(err) != ReasonBusy {
 			t.Errorf("Query() = %v, want success or reason %s", err, ReasonBusy)
 		}

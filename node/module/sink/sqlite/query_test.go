@@ -66,7 +66,7 @@ func TestQueryLimits(t *testing.T) {
 		{"printf", "SELECT printf('%3000000s', 'x') || printf('%3000000s', 'y')", "row size"},
 		{"group_concat", naturals + "SELECT group_concat(printf('%100000d', n)) FROM (SELECT n FROM x LIMIT 100)", "row size"},
 		{"doubling", "WITH RECURSIVE x(s) AS (SELECT 'x' UNION ALL SELECT s || s FROM x) SELECT count(*) FROM x", "row size"},
-		{"wide row", "SELECT 1" + strings.Repeat(", zeroblob(1000000)", 1000), "row size"},
+		{"wide row", "SELECT 1" + strings.Repeat(", zeroblob(1000000)", 10), "row size"},
 		{"many values", naturals + "SELECT 1" + strings.Repeat(", zeroblob(4000000) || n", 30) + " FROM x", "memory"},
 		{"sort", naturals + "SELECT zeroblob(500000 + n) FROM x ORDER BY -n", "temporary storage"},
 	} {
