@@ -91,8 +91,14 @@ func (r *reporter) closeSession(ctx context.Context, s *client.Session) {
 			Hint: "the manager removes the intercept when the session expires",
 		})
 	}
-	if r.opened {
-		r.printEvents(ctx, s)
+	if !r.opened {
+		return
+	}
+	for e, err := s.Next(ctx); err == nil; e, err = s.Next(ctx) {
+		// A stream can still connect while the session is closing.
+		if e.Kind != client.EventConnected {
+			r.event(e)
+		}
 	}
 }
 
