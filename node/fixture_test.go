@@ -43,6 +43,7 @@ import (
 const (
 	trafficArg = "traffic-process"
 	debugArg   = "debug-process"
+	modulesArg = "modules-process"
 	nodeArg    = "node-process"
 	appArg     = "app-process"
 )
@@ -54,6 +55,8 @@ func TestMain(m *testing.M) {
 			os.Exit(asProcess(withSocket(node.RunTraffic)))
 		case debugArg:
 			os.Exit(asProcess(withSocket(node.RunDebug)))
+		case modulesArg:
+			os.Exit(asProcess(withSocket(node.RunModules)))
 		case nodeArg:
 			os.Exit(asProcess(nodeProcess))
 		case appArg:
@@ -301,7 +304,7 @@ func (r *fixture) serveLaptop() {
 
 // start runs the supervisor in the test process until stop is called or the test
 // ends.
-func (r *fixture) start() (stop func() error) {
+func (r *fixture) start(opts ...func(*node.Config)) (stop func() error) {
 	r.t.Helper()
 	cfg, err := node.LoadConfig(r.config)
 	if err != nil {
@@ -310,6 +313,9 @@ func (r *fixture) start() (stop func() error) {
 	cfg.Version = "1.2.3"
 	cfg.Command, cfg.DebugCommand = []string{os.Args[0], trafficArg}, []string{os.Args[0], debugArg}
 	cfg.Logger = slog.New(slog.NewTextHandler(r.t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
+	for _, opt := range opts {
+		opt(cfg)
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- node.Run(ctx, cfg) }()

@@ -3,31 +3,28 @@ package enroll
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strings"
+	"math"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
-	"trivet/internal/portmux"
 	"trivet/internal/seal"
+	"trivet/internal/serverpool"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // ReasonNoServer: none of the servers could be asked.
-const ReasonNoServer = "NO_SERVER"
+const ReasonNoServer = serverpool.ReasonNoServer
 
 const (
 	// attemptTimeout bounds one question to one server, which holds it for up
 	// to 5 s while there is no leader.
 	attemptTimeout = 8 * time.Second
-	pauseMin       = 50 * time.Millisecond
-	pauseMax       = time.Second
+	// rateLimitedDelay is the wait after a server reports that it is overloaded.
+	rateLimitedDelay = time.Second
 )
 
 // Request is for a first certificate.
@@ -65,10 +62,10 @@ func Join(ctx context.Context, dir string, r Request) (*Answer, error) {
 		r.Now = time.Now
 	}
 	conf := pki.EnrollConfig(token.RootHash, r.Now)
-	creds := portmux.ClientCredentialsFor(pki.ALPNEnroll, conf, explainJoin)
+	creds := serverpool.Credentials{TLS: conf, Explain: explainJoin}
 	out := new(Answer)
 	out.Bundle, err = pki.Obtain(ctx, dir, func(ctx context.Context, csr []byte) (pki.Signed, error) {
-		resp, err := ask(ctx, r.Servers, creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
+		resp, err := callServers(ctx, r.Servers, creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Enroll(ctx, &operatorv1.EnrollRequest{Token: r.Token, Role: string(r.Role), Name: r.Name, Csr: csr})
 		})
 		if err != nil {
@@ -102,74 +99,45 @@ func explainJoin(err error) error {
 // Asker asks servers for the next certificate of src, with the present one.
 func Asker(src *pki.Source, servers func() []string) pki.SignFunc {
 	conf := pki.ClientConfig(src, pki.Policy{ALPN: []string{pki.ALPNEnroll}, Roles: []pki.Role{pki.RoleServer}})
-	creds := portmux.ClientCredentialsFor(pki.ALPNEnroll, conf, func(err error) error { return pki.ExplainHandshake(err, src) })
+	creds := serverpool.Credentials{TLS: conf, Explain: func(err error) error { return pki.ExplainHandshake(err, src) }}
 	return func(ctx context.Context, csr []byte) (pki.Signed, error) {
-		resp, err := ask(ctx, servers(), creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
+		resp, err := callServers(ctx, servers(), creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Renew(ctx, &operatorv1.RenewRequest{Csr: csr})
 		})
 		return pki.Signed{Chain: resp.GetChain(), Roots: resp.GetRoots()}, err
 	}
 }
 
-// ask puts a question to the servers in turn until one answers. What a server
-// answered for good ends it, what no connection could bring about does after
-// all servers had their turn; the rest is tried again until ctx ends.
-func ask[T any](ctx context.Context, servers []string, creds credentials.TransportCredentials,
-	question func(context.Context, operatorsvc.EnrollmentClient) (T, error),
-) (T, error) {
-	var zero T
-	if len(servers) == 0 {
-		return zero, errs.New(codes.InvalidArgument, ReasonNoServer, "no server is named").WithHint("give the address of one, host:port")
-	}
-	pause := pauseMin
-	for {
-		var failed []string
-		var first error
-		again := false
-		for _, addr := range servers {
-			out, err := askOne(ctx, addr, creds, question)
-			if err == nil {
-				return out, nil
-			}
-			if answered(err) {
-				return zero, err
-			}
-			again = again || !refused(err)
-			failed = append(failed, fmt.Sprintf("%s: %v", addr, err))
-			if first == nil {
-				first = err
-			}
-		}
-		if !again {
-			return zero, first
-		}
-		select {
-		case <-time.After(pause):
-			pause = min(2*pause, pauseMax)
-		case <-ctx.Done():
-			return zero, errs.New(codes.Unavailable, ReasonNoServer, "no server answered for good: %s", strings.Join(failed, "; ")).
-				WithHint("check that the servers run and that these addresses are right, then repeat the command: it goes on where it was")
-		}
-	}
-}
-
-func askOne[T any](ctx context.Context, addr string, creds credentials.TransportCredentials,
-	question func(context.Context, operatorsvc.EnrollmentClient) (T, error),
-) (T, error) {
-	var zero T
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	defer cancel()
-	cc, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(creds),
-		grpc.WithNoProxy(), grpc.WithDisableRetry(), grpc.WithDisableServiceConfig())
+// callServers makes an enrollment RPC with failover. It retries until ctx is done,
+// a server gives a definitive response, or every server rejects the handshake.
+func callServers(ctx context.Context, servers []string, creds serverpool.Credentials,
+	call func(context.Context, operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error),
+) (*operatorv1.EnrollResponse, error) {
+	// Enrollment has its own ALPN protocol, so it cannot share the caller's pool.
+	pool, err := serverpool.New(serverpool.Config{Servers: servers, Credentials: creds, OutageTimeout: math.MaxInt64})
 	if err != nil {
-		return zero, fmt.Errorf("dial %s: %w", addr, err)
+		return nil, err
 	}
-	defer cc.Close()
-	out, err := question(ctx, operatorsvc.NewEnrollmentClient(cc))
-	if err != nil {
-		return zero, errs.From(err)
+	defer pool.Close()
+	var resp *operatorv1.EnrollResponse
+	err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
+		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		defer cancel()
+		resp, err = call(ctx, operatorsvc.NewEnrollmentClient(conn))
+		if !isRetryable(err) {
+			return err
+		}
+		unavailable := errs.New(codes.Unavailable, ReasonNoServer, "%s: %w", conn.Address, err)
+		if errs.Code(err) == codes.ResourceExhausted {
+			return unavailable.WithRetry(rateLimitedDelay)
+		}
+		return unavailable
+	})
+	if ctx.Err() != nil && isRetryable(err) {
+		return nil, errs.New(codes.Unavailable, ReasonNoServer, "request certificate: %w", err).
+			WithHint("check that the servers are running and that the addresses are correct, then rerun the command to resume")
 	}
-	return out, nil
+	return resp, err
 }
 
 // refused says that the connection did not come about because of who the ends
@@ -183,14 +151,11 @@ func refused(err error) bool {
 	return false
 }
 
-// answered says that a server gave an answer that will be the same next time.
-func answered(err error) bool {
-	if refused(err) {
-		return false
-	}
+// isRetryable reports whether another attempt may have a different result.
+func isRetryable(err error) bool {
 	switch errs.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.ResourceExhausted, codes.Aborted, codes.Unknown:
-		return false
+		return true
 	}
-	return true
+	return false
 }

@@ -8,6 +8,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/internal/serverpool"
 )
 
 const (
@@ -122,4 +123,5 @@ func Refresh(ctx context.Context, src *pki.Source, servers []string) error {
 const endedTimeout = 10 * time.Second
 
 // refreshTimeout bounds the renewal of a certificate that is still valid.
-const refreshTimeout = 2 * time.Second
+// It leaves time to get past one hung server.
+const refreshTimeout = serverpool.DefaultDialTimeout + time.Second

@@ -128,13 +128,19 @@ func New(t testing.TB, servers int) *Manager {
 	}
 	m.Issue(pki.RoleClient, "alice", m.ClientDir)
 	m.Issue(pki.RoleOperator, "olga", m.OperatorDir)
-	for i := range servers {
-		s := &Server{m: m, Name: fmt.Sprintf("s%d", i+1), Address: "127.0.0.1:0"}
-		m.Servers = append(m.Servers, s)
-		s.Start()
-		t.Cleanup(s.Kill)
+	for range servers {
+		m.AddServer()
 	}
 	return m
+}
+
+// AddServer starts another server and appends it to m.Servers.
+func (m *Manager) AddServer() {
+	m.t.Helper()
+	s := &Server{m: m, Name: fmt.Sprintf("s%d", len(m.Servers)+1), Address: "127.0.0.1:0"}
+	m.Servers = append(m.Servers, s)
+	s.Start()
+	m.t.Cleanup(s.Kill)
 }
 
 // Credentials returns new in-memory credentials for an identity.
