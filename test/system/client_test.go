@@ -54,7 +54,7 @@ func testNoLocalListener(t *testing.T, c *harness.Cluster) {
 			t.Errorf("connection refused after %s, want at most 1s", r.Elapsed)
 		}
 		refused := i.Await(t, waitTimeout, "refused", from)
-		wantContains(t, "refusal", refused.Message, "nothing listens on")
+		wantContains(t, "refusal", refused.Message, "nothing is listening on")
 		wantContains(t, "refusal hint", refused.Hint, fmt.Sprintf("port %d", port))
 	}
 
