@@ -21,7 +21,7 @@ import (
 	"trivet/test/wait"
 )
 
-// enableDebug makes the node one that can be debugged, and returns a client.
+// enableDebug enables the debug process and returns a client for it.
 func (r *fixture) enableDebug() debugsvc.NodeDebugServiceClient {
 	r.t.Helper()
 	free, err := net.Listen("tcp", "127.0.0.1:0")
@@ -47,8 +47,7 @@ func (r *fixture) enableDebug() debugsvc.NodeDebugServiceClient {
 	return debugsvc.NewNodeDebugServiceClient(conn)
 }
 
-// awaitLog follows the node's log, from what there is on, until an entry below dn
-// says that.
+// awaitLog waits for a past or future log entry under dn that contains text.
 func (r *fixture) awaitLog(client debugsvc.NodeDebugServiceClient, dn, text string) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), 2*testTimeout)
@@ -73,7 +72,7 @@ func (r *fixture) awaitLog(client debugsvc.NodeDebugServiceClient, dn, text stri
 	}
 }
 
-func TestLogsOfAllProcessesAreInOnePlace(t *testing.T) {
+func TestDebugServiceCollectsAllLogs(t *testing.T) {
 	t.Parallel()
 	r := newProxyFixture(t)
 	client := r.enableDebug()
@@ -87,12 +86,12 @@ func TestLogsOfAllProcessesAreInOnePlace(t *testing.T) {
 	if err := syscall.Kill(pid, syscall.SIGQUIT); err != nil {
 		t.Fatal(err)
 	}
-	r.awaitLog(client, "root.traffic", "SIGQUIT: quit") // the trace of the process that died
+	r.awaitLog(client, "root.traffic", "SIGQUIT: quit") // the crashed process's stack dump
 	r.awaitLog(client, "root.supervisor", "child process failed")
 	r.awaitTraffic(pid)
 }
 
-func TestTrafficDoesNotNoticeTheEndOfTheDebugProcess(t *testing.T) {
+func TestDebugCrashDoesNotAffectTraffic(t *testing.T) {
 	t.Parallel()
 	r := newProxyFixture(t)
 	client := r.enableDebug()
@@ -119,7 +118,7 @@ func TestTrafficDoesNotNoticeTheEndOfTheDebugProcess(t *testing.T) {
 	}
 }
 
-func TestMetricsOfTheDebugProcessAreDocumented(t *testing.T) {
+func TestDebugMetricsAreDocumented(t *testing.T) {
 	t.Parallel()
 	r := newProxyFixture(t)
 	client := r.enableDebug()

@@ -88,7 +88,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		return err
 	}
 	metrics := control.NewMetrics(registry)
-	ledger, err := control.OpenFenceStore(cfg.StateDir, metrics)
+	fences, err := control.OpenFenceStore(cfg.StateDir, metrics)
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 			StealBackend: welcome.Backend, StealReason: welcome.Reason, Kernel: kernelRelease(),
 			CarrierAddress: address, Modules: cfg.ModulesEnabled, Debug: cfg.DebugEnabled, Labels: cfg.Labels,
 		},
-		Source: sources, Pool: pool, Ledger: ledger, AttachedPods: welcome.AttachedPods,
+		Source: sources, Pool: pool, Fences: fences, AttachedPods: welcome.AttachedPods,
 		Attach: attacher.Attach, Detach: attacher.Detach, Replace: sources.replace,
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
 		Status: status.setStatus, AgentPort: cfg.AgentPort,

@@ -40,7 +40,7 @@ type Config struct {
 	// Source reports the local workloads.
 	Source workload.Watcher
 	Pool   *serverpool.Pool
-	Ledger *control.FenceStore
+	Fences *control.FenceStore
 	// Attach and Detach manage pod attachments.
 	Attach func(context.Context, *workload.Pod) (steal.Backend, error)
 	Detach func(ctx context.Context, uid string) error
@@ -158,7 +158,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 				},
 				isProxied: p.isProxied,
 				detach:    p.cfg.Detach, waitActive: p.cfg.Handover.waitActive, attached: p.cfg.AttachedPods, onCount: p.status.setAgents,
-				initial: desiredChanged{p.cfg.Ledger.Last()}, set: set, logger: p.cfg.Logger,
+				initial: desiredChanged{p.cfg.Fences.Last()}, set: set, logger: p.cfg.Logger,
 			}}
 		},
 	})
@@ -214,9 +214,9 @@ func (p *process) watchDesiredState(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.activeCtx, cancel)()
-	p.applyLogLevel(p.cfg.Ledger.Last().GetLogLevel())
+	p.applyLogLevel(p.cfg.Fences.Last().GetLogLevel())
 	control := &control.Stream{
-		Pool: p.cfg.Pool, Fences: p.cfg.Ledger, Source: p.cfg.Source, Hello: p.cfg.Hello,
+		Pool: p.cfg.Pool, Fences: p.cfg.Fences, Source: p.cfg.Source, Hello: p.cfg.Hello,
 		Logger: p.cfg.Logger, Metrics: p.cfg.ControlMetrics, OnConnected: p.status.setConnected,
 		OnDesiredState: func(o *nodev1.DesiredState) {
 			p.applyLogLevel(o.GetLogLevel())

@@ -79,7 +79,7 @@ func start(t *testing.T, drain time.Duration, attached ...string) *fixture {
 		t.Fatal(err)
 	}
 	metrics := control.NewMetrics(registry)
-	ledger, err := control.OpenFenceStore(r.dir, metrics)
+	fences, err := control.OpenFenceStore(r.dir, metrics)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func start(t *testing.T, drain time.Duration, attached ...string) *fixture {
 	go func() {
 		ended <- traffic.Run(ctx, traffic.Config{
 			Hello:  &nodev1.NodeHello{Name: "node-a", Version: "1.0.0"},
-			Source: source, Pool: pool, Ledger: ledger, ControlMetrics: metrics,
+			Source: source, Pool: pool, Fences: fences, ControlMetrics: metrics,
 			Attach: r.attach, Detach: r.detach, AttachedPods: attached, Beat: r.beat,
 			Status:        func(s ipc.Status) error { r.update(func() { r.status = s }); return nil },
 			ShutdownGrace: drain, Logger: logger, Registry: registry,
@@ -284,11 +284,11 @@ func TestDesiredStateIsPersisted(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.awaitAgents() // it departed
-	ledger, err := control.OpenFenceStore(r.dir, control.NewMetrics(prometheus.NewRegistry()))
+	fences, err := control.OpenFenceStore(r.dir, control.NewMetrics(prometheus.NewRegistry()))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := ledger.Last().GetAgents(); len(got) != 1 || got[0].GetPodUid() != "u0" {
+	if got := fences.Last().GetAgents(); len(got) != 1 || got[0].GetPodUid() != "u0" {
 		t.Errorf("persisted agents = %v, want u0", got)
 	}
 	if slices.Contains(r.detached, "u0") {
