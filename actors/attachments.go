@@ -2,37 +2,34 @@ package actors
 
 import "sync"
 
-// Attachment is what one server says about one session. The zero counts mean
-// that it holds no stream of it any more.
+// Attachment counts the streams of one session on one server.
 type Attachment struct {
 	SessionID string
-	// DialStreams are those by which the peer can be asked to dial,
-	// WatchStreams all others.
+	// DialStreams can carry dial requests to the peer. WatchStreams are all others.
 	DialStreams, WatchStreams int
-	// EndedByPeer says that the peer itself ended the last of them, as opposed
-	// to the server, a drain or a lost connection. Meaningful with no streams.
+	// EndedByPeer reports that the peer closed its last stream, as opposed to a
+	// server drain or a lost connection. It applies only if both counts are zero.
 	EndedByPeer bool
 }
 
-// streams is the number of streams of either sort.
+// streams returns the total number of streams.
 func (a Attachment) streams() int { return max(a.DialStreams, 0) + max(a.WatchStreams, 0) }
 
-// attachmentEvents is where the table tells what a report changed. The calls
-// come under the table's lock, in the order of the reports.
+// attachmentEvents holds the callbacks of an attachments table. They are called in
+// order, with the table's lock held.
 type attachmentEvents struct {
-	// Attached: the session has a stream somewhere.
+	// Attached is called when the session has a stream on any server.
 	Attached func(sessionID string)
-	// Ended: its peer ended its last stream anywhere.
+	// Ended is called when the peer closes its last stream in the cluster.
 	Ended func(sessionID string)
-	// Owner: dial streams of the session appeared or are gone.
+	// Owner is called when the session gains its first dial stream or loses its last.
 	Owner func(sessionID string)
-	// Exists says whether the state has the session.
+	// Exists reports whether the session is in the replicated state.
 	Exists func(sessionID string) bool
 }
 
-// attachments adds up which streams of which sessions the servers hold. It is
-// soft state: the servers say it again to every leader. Safe for concurrent
-// use.
+// attachments aggregates the servers' stream reports. It is soft state, which the
+// servers resend to every new leader. It is safe for concurrent use.
 type attachments struct {
 	clock  *clock
 	events attachmentEvents
@@ -42,24 +39,23 @@ type attachments struct {
 	sessions map[string]*presence     // guarded by mu
 }
 
-// serverReport is what one server has said.
+// serverReport holds the streams reported by one server.
 type serverReport struct {
 	boot string
-	// heard is false until a report was taken in, and again once the server
-	// was dropped: what a full first report says to have ended is history, not
-	// news.
-	heard bool
-	held  map[string]heldStreams
+	// synced is false before the first report and after the server is dropped. Stream
+	// closures in the next full report are then of unknown age and are ignored.
+	synced bool
+	held   map[string]heldStreams
 }
 
-// heldStreams is one session at one server. An entry without streams keeps in
-// mind that the end by the peer was already acted upon.
+// heldStreams counts one session's streams on one server. An entry without streams
+// records that the closure by the peer has been handled.
 type heldStreams struct {
 	dial, watch int
 	ended       bool
 }
 
-// presence is one session at all servers together.
+// presence counts one session's streams on all servers.
 type presence struct {
 	dial, watch int
 	since       instant // when dial last became or stopped being zero
@@ -75,8 +71,8 @@ func newAttachments(c *clock, ev attachmentEvents) *attachments {
 	}
 }
 
-// set takes in a report; full says that sessions it does not name have no
-// stream at that server.
+// set applies a server's report. If full is set, sessions that it omits have no
+// streams on that server.
 func (t *attachments) set(server, boot string, full bool, atts []Attachment) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -100,40 +96,40 @@ func (t *attachments) set(server, boot string, full bool, atts []Attachment) {
 			}
 		}
 	}
-	news := r.heard || !full
+	fresh := r.synced || !full
 	for _, a := range atts {
-		t.apply(r, a, news)
+		t.apply(r, a, fresh)
 	}
-	r.heard = true
+	r.synced = true
 }
 
-// drop forgets the streams of a server that cannot be heard. Nobody's time is
-// shortened by it, nor by what the server says to have ended when it is back.
+// drop discards the streams of an unreachable server. It never shortens a session's
+// deadline.
 func (t *attachments) drop(server string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if r := t.servers[server]; r != nil {
 		t.clear(r)
-		r.heard = false
+		r.synced = false
 	}
 }
 
-// clear takes back every stream of a report.
+// clear removes all streams in a report.
 func (t *attachments) clear(r *serverReport) {
 	for id, h := range r.held {
 		t.apply(r, Attachment{SessionID: id, EndedByPeer: h.ended}, false)
 	}
 }
 
-// apply replaces what a server holds of one session. news says whether an end
-// by the peer is new.
-func (t *attachments) apply(r *serverReport, a Attachment, news bool) {
+// apply replaces one session's streams in r. fresh reports whether the server has
+// just observed the change.
+func (t *attachments) apply(r *serverReport, a Attachment, fresh bool) {
 	id := a.SessionID
 	before := r.held[id]
 	after := heldStreams{dial: max(a.DialStreams, 0), watch: max(a.WatchStreams, 0)}
 	after.ended = a.EndedByPeer && a.streams() == 0
 	if after.ended && !t.events.Exists(id) {
-		after.ended, news = false, false // it would never be forgotten
+		after.ended, fresh = false, false // the entry would leak
 	}
 	if after == (heldStreams{}) {
 		delete(r.held, id)
@@ -151,19 +147,19 @@ func (t *attachments) apply(r *serverReport, a Attachment, news bool) {
 	p.watch += after.watch - before.watch
 	has := p.dial > 0
 	if had != has {
-		p.since, p.closed = t.clock.now(), had && news
+		p.since, p.closed = t.clock.now(), had && fresh
 		t.events.Owner(id)
 	}
 	switch {
 	case p.dial+p.watch > 0:
 		t.events.Attached(id)
-	case news && after.ended && !before.ended:
+	case fresh && after.ended && !before.ended:
 		t.events.Ended(id)
 	}
 	t.sweep(id, p)
 }
 
-// forget is told that a session has left the state.
+// forget releases the entries of a deleted session.
 func (t *attachments) forget(id string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -177,15 +173,15 @@ func (t *attachments) forget(id string) {
 	}
 }
 
-// sweep drops what is known about a session that has neither row nor streams.
-// With a row it is kept: it says since when the owner has been away.
+// sweep deletes the entry of a session that has neither a row nor streams. While
+// the row exists, the entry records when its owner disconnected.
 func (t *attachments) sweep(id string, p *presence) {
 	if p.dial == 0 && p.watch == 0 && !t.events.Exists(id) {
 		delete(t.sessions, id)
 	}
 }
 
-// owner says whether the owner with this session can be reached.
+// owner returns the reachability of a session's peer.
 func (t *attachments) owner(sessionID string) owner {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -196,8 +192,7 @@ func (t *attachments) owner(sessionID string) owner {
 	return owner{Present: p.dial > 0, Since: p.since, Closed: p.closed}
 }
 
-// size returns the number of sessions with a stream or a memory of one, and of
-// servers heard.
+// size returns the number of tracked sessions and servers.
 func (t *attachments) size() (sessions, servers int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// attachmentLog records what the table says and knows the given sessions.
+// attachmentLog records the callbacks of an attachments table.
 type attachmentLog struct {
 	lines []string
 	rows  map[string]bool
@@ -19,81 +19,81 @@ func newAttachmentLog(rows ...string) (*attachments, *attachmentLog) {
 	for _, id := range rows {
 		l.rows[id] = true
 	}
-	note := func(what string) func(string) {
-		return func(id string) { l.lines = append(l.lines, what+" "+id) }
+	record := func(event string) func(string) {
+		return func(id string) { l.lines = append(l.lines, event+" "+id) }
 	}
 	return newAttachments(newClock(time.Hour, elapsedSince(time.Now())), attachmentEvents{
-		Attached: note("attached"),
-		Ended:    note("ended"),
-		Owner:    note("owner"),
+		Attached: record("attached"),
+		Ended:    record("ended"),
+		Owner:    record("owner"),
 		Exists:   func(id string) bool { return l.rows[id] },
 	}), l
 }
 
-// take returns what was said since the last call.
-func (l *attachmentLog) take() []string {
+// drain returns the callbacks recorded since the last call.
+func (l *attachmentLog) drain() []string {
 	lines := l.lines
 	l.lines = nil
 	return lines
 }
 
-func TestAttachmentsTellWhatChanged(t *testing.T) {
+func TestAttachmentEvents(t *testing.T) {
 	dial := Attachment{SessionID: "s", DialStreams: 1}
 	watch := Attachment{SessionID: "s", WatchStreams: 1}
 	none := Attachment{SessionID: "s"}
 	ended := Attachment{SessionID: "s", EndedByPeer: true}
-	type say func(*attachments)
-	set := func(server string, atts ...Attachment) say {
+	type action func(*attachments)
+	set := func(server string, atts ...Attachment) action {
 		return func(t *attachments) { t.set(server, "boot-"+server, false, atts) }
 	}
-	full := func(server string, atts ...Attachment) say {
+	full := func(server string, atts ...Attachment) action {
 		return func(t *attachments) { t.set(server, "boot-"+server, true, atts) }
 	}
-	rebooted := func(server string, atts ...Attachment) say {
+	rebooted := func(server string, atts ...Attachment) action {
 		return func(t *attachments) { t.set(server, "second-boot", true, atts) }
 	}
-	drop := func(server string) say {
+	drop := func(server string) action {
 		return func(t *attachments) { t.drop(server) }
 	}
 	for _, tc := range []struct {
 		name   string
-		before []say
-		last   say
+		before []action
+		last   action
 		want   []string
 	}{
 		{"first dial stream", nil, set("a", dial), []string{"owner s", "attached s"}},
-		{"second server adds nothing to the owner", []say{set("a", dial)}, set("b", dial), []string{"attached s"}},
-		{"a watch stream is no owner", nil, set("a", watch), []string{"attached s"}},
-		{"dial stream gone, watch left", []say{set("a", dial), set("b", watch)}, set("a", ended), []string{"owner s", "attached s"}},
-		{"last stream closed by the server", []say{set("a", watch)}, set("a", none), nil},
-		{"last stream ended by the peer", []say{set("a", watch)}, set("a", ended), []string{"ended s"}},
-		{"ended here, open there", []say{set("a", watch), set("b", watch)}, set("a", ended), []string{"attached s"}},
-		{"ended at both", []say{set("a", watch), set("b", watch), set("a", ended)}, set("b", ended), []string{"ended s"}},
-		{"ended at one, then the other closes", []say{set("a", watch), set("b", watch), set("a", ended)}, set("b", none), nil},
-		{"ended at one, then the other dies", []say{set("a", watch), set("b", watch), set("a", ended)}, drop("b"), nil},
-		{"the same end told again", []say{set("a", watch), set("a", ended)}, set("a", ended), nil},
-		{"the same end told again in full", []say{set("a", watch), set("a", ended)}, full("a", ended), nil},
-		{"an end as news in a full report", []say{full("a", watch)}, full("a", ended), []string{"ended s"}},
-		{"an end as history in a first full report", nil, full("a", ended), nil},
-		{"history after the server was dropped", []say{full("a", watch), drop("a")}, full("a", ended), nil},
-		{"history of a new boot", []say{full("a", watch)}, rebooted("a", ended), nil},
-		{"missing in a full report is not ended", []say{full("a", watch)}, full("a"), nil},
-		{"missing in a full report frees the owner", []say{full("a", dial)}, full("a"), []string{"owner s"}},
-		{"a new boot takes the old one's streams with it", []say{full("a", dial)}, rebooted("a"), []string{"owner s"}},
-		{"a server that dies shortens nothing", []say{set("a", dial)}, drop("a"), []string{"owner s"}},
+		{"dial stream on a second server", []action{set("a", dial)}, set("b", dial), []string{"attached s"}},
+		{"watch stream only", nil, set("a", watch), []string{"attached s"}},
+		{"dial stream gone, watch left", []action{set("a", dial), set("b", watch)}, set("a", ended), []string{"owner s", "attached s"}},
+		{"last stream closed by the server", []action{set("a", watch)}, set("a", none), nil},
+		{"last stream ended by the peer", []action{set("a", watch)}, set("a", ended), []string{"ended s"}},
+		{"ended on one server, open on another", []action{set("a", watch), set("b", watch)}, set("a", ended), []string{"attached s"}},
+		{"ended at both", []action{set("a", watch), set("b", watch), set("a", ended)}, set("b", ended), []string{"ended s"}},
+		{"ended at one, then the other closes", []action{set("a", watch), set("b", watch), set("a", ended)}, set("b", none), nil},
+		{"ended at one, then the other dies", []action{set("a", watch), set("b", watch), set("a", ended)}, drop("b"), nil},
+		{"duplicate end", []action{set("a", watch), set("a", ended)}, set("a", ended), nil},
+		{"duplicate end in a full report", []action{set("a", watch), set("a", ended)}, full("a", ended), nil},
+		{"new end in a full report", []action{full("a", watch)}, full("a", ended), []string{"ended s"}},
+		{"old end in the first report", nil, full("a", ended), nil},
+		{"old end after the server was dropped", []action{full("a", watch), drop("a")}, full("a", ended), nil},
+		{"old end after a restart", []action{full("a", watch)}, rebooted("a", ended), nil},
+		{"missing in a full report is not ended", []action{full("a", watch)}, full("a"), nil},
+		{"missing in a full report frees the owner", []action{full("a", dial)}, full("a"), []string{"owner s"}},
+		{"restart drops streams", []action{full("a", dial)}, rebooted("a"), []string{"owner s"}},
+		{"server failure is not an end", []action{set("a", dial)}, drop("a"), []string{"owner s"}},
 		{"unknown server dropped", nil, drop("z"), nil},
-		{"a claim with negative counts", nil, set("a", Attachment{SessionID: "s", DialStreams: -3}), nil},
-		{"an end claimed beside open streams", nil, set("a", Attachment{SessionID: "s", WatchStreams: 1, EndedByPeer: true}), []string{"attached s"}},
-		{"an end of nobody's session", nil, set("a", Attachment{SessionID: "x", EndedByPeer: true}), nil},
+		{"negative count", nil, set("a", Attachment{SessionID: "s", DialStreams: -3}), nil},
+		{"end with open streams", nil, set("a", Attachment{SessionID: "s", WatchStreams: 1, EndedByPeer: true}), []string{"attached s"}},
+		{"end of an unknown session", nil, set("a", Attachment{SessionID: "x", EndedByPeer: true}), nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			table, log := newAttachmentLog("s")
-			for _, say := range tc.before {
-				say(table)
+			for _, action := range tc.before {
+				action(table)
 			}
-			log.take()
+			log.drain()
 			tc.last(table)
-			if diff := cmp.Diff(tc.want, log.take()); diff != "" {
+			if diff := cmp.Diff(tc.want, log.drain()); diff != "" {
 				t.Errorf("events differ (-want +got):\n%s", diff)
 			}
 		})

@@ -11,11 +11,11 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// crowded is a world with so many sessions, half of them agents, and
-// intercepts.
-func crowded(tb testing.TB, sessions, intercepts int) *world {
+// newLargeState returns a replicator with the given number of sessions, half of
+// them agents, and intercepts.
+func newLargeState(tb testing.TB, sessions, intercepts int) *fakeReplicator {
 	tb.Helper()
-	w := newWorld(tb, fsm.Options{})
+	w := newFakeReplicator(tb, fsm.Options{})
 	var cmds []*commandv1.Command
 	flush := func() {
 		w.apply(cmds...)
@@ -43,16 +43,16 @@ func crowded(tb testing.TB, sessions, intercepts int) *world {
 	return w
 }
 
-// heap is the live heap after a collection.
-func heap() int64 {
+// liveHeap returns the heap size after a garbage collection.
+func liveHeap() int64 {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
 }
 
-// BenchmarkStart measures how long a new leader takes until every row has its
-// actor, and what that costs in memory, the state itself not counted.
+// BenchmarkStart measures the time and memory that a new leader needs to become
+// ready.
 func BenchmarkStart(b *testing.B) {
 	for _, bc := range []struct {
 		name                 string
@@ -63,21 +63,21 @@ func BenchmarkStart(b *testing.B) {
 		{"100k sessions, 10k intercepts", 100_000, 10_000},
 	} {
 		b.Run(bc.name, func(b *testing.B) {
-			w := crowded(b, bc.sessions, bc.intercepts)
+			w := newLargeState(b, bc.sessions, bc.intercepts)
 			sys := actor.NewSystem(actor.Options{})
 			defer func() { _ = sys.Shutdown(context.Background()) }()
 			var took time.Duration
-			before := heap()
+			before := liveHeap()
 			var grown int64
 			for b.Loop() {
-				began := time.Now()
+				start := time.Now()
 				l, err := StartLeader(context.Background(), sys, Config{Term: 1, Replicator: w})
 				if err != nil {
 					b.Fatal(err)
 				}
 				<-l.Ready()
-				took += time.Since(began)
-				grown = heap() - before
+				took += time.Since(start)
+				grown = liveHeap() - before
 				if err := l.Stop(context.Background()); err != nil {
 					b.Fatal(err)
 				}
@@ -92,7 +92,7 @@ func BenchmarkStart(b *testing.B) {
 
 // BenchmarkTouch measures one Remain among 100,000 sessions, from all cores.
 func BenchmarkTouch(b *testing.B) {
-	w := crowded(b, 100_000, 0)
+	w := newLargeState(b, 100_000, 0)
 	sys := actor.NewSystem(actor.Options{})
 	defer func() { _ = sys.Shutdown(context.Background()) }()
 	l, err := StartLeader(context.Background(), sys, Config{Term: 1, Replicator: w})
@@ -123,7 +123,7 @@ func BenchmarkTouch(b *testing.B) {
 // BenchmarkAttachments measures a full report of a server that holds the
 // streams of 33,000 sessions.
 func BenchmarkAttachments(b *testing.B) {
-	w := crowded(b, 100_000, 0)
+	w := newLargeState(b, 100_000, 0)
 	sys := actor.NewSystem(actor.Options{})
 	defer func() { _ = sys.Shutdown(context.Background()) }()
 	l, err := StartLeader(context.Background(), sys, Config{Term: 1, Replicator: w})
@@ -143,23 +143,22 @@ func BenchmarkAttachments(b *testing.B) {
 	}
 }
 
-// TestStartStaysSmall bounds what a leader needs for each session.
-func TestStartStaysSmall(t *testing.T) {
+func TestMemoryPerSession(t *testing.T) {
 	const sessions = 20_000
-	w := crowded(t, sessions, 0)
+	w := newLargeState(t, sessions, 0)
 	sys := actor.NewSystem(actor.Options{})
 	defer func() {
 		if err := sys.Shutdown(context.Background()); err != nil {
 			t.Error(err)
 		}
 	}()
-	before := heap()
+	before := liveHeap()
 	l, err := StartLeader(context.Background(), sys, Config{Term: 1, Replicator: w})
 	if err != nil {
 		t.Fatal(err)
 	}
 	<-l.Ready()
-	if each := (heap() - before) / sessions; each > 1024 {
+	if each := (liveHeap() - before) / sessions; each > 1024 {
 		t.Errorf("%d bytes for each session, want at most 1 KiB", each)
 	}
 	if err := l.Stop(context.Background()); err != nil {

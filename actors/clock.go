@@ -5,10 +5,9 @@ import (
 	"time"
 )
 
-// instant is a point of leader time: nanoseconds since the leader started, by
-// the monotonic clock, without the time for which the process was paused.
-// Wall-clock jumps do not touch it, and a pause moves every deadline by its
-// length without visiting one of them.
+// An instant is a point in leader time: monotonic nanoseconds since the leader
+// started, excluding pauses of the process. A pause therefore extends every
+// deadline without any of them being updated.
 type instant int64
 
 // add returns the instant d later.
@@ -17,10 +16,9 @@ func (t instant) add(d time.Duration) instant { return t + instant(d) }
 // sub returns the time from u to t.
 func (t instant) sub(u instant) time.Duration { return time.Duration(t - u) }
 
-// clock makes instants. The janitor's tick drives it: when the tick is more
-// than gap late, the process was paused, and leader time stands at the last
-// tick until the janitor has accounted for the pause. So nobody who wakes
-// before the janitor takes the pause for the silence of a peer.
+// A clock measures leader time. If the janitor's tick is more than gap overdue, the
+// clock stays at the last tick until the janitor has accounted for the pause. An
+// actor that wakes first thus cannot mistake the pause for a missed heartbeat.
 type clock struct {
 	// elapsed is the monotonic clock, base its reading at the start.
 	elapsed func() time.Duration
@@ -37,17 +35,17 @@ func newClock(gap time.Duration, elapsed func() time.Duration) *clock {
 	return &clock{elapsed: elapsed, base: elapsed(), gap: gap}
 }
 
-// running is the time since the start, pauses included.
+// running returns the time since the start, including pauses.
 func (c *clock) running() time.Duration { return c.elapsed() - c.base }
 
 // now returns the present instant.
 func (c *clock) now() instant { return c.at(c.running()) }
 
-// tick tells the clock that the janitor is awake and returns the length of the
-// pause that preceded it, zero in the normal case.
+// tick records a janitor tick and returns the length of the preceding pause, if
+// any.
 func (c *clock) tick() time.Duration { return c.tickAt(c.running()) }
 
-// at is now for an explicit reading of the monotonic clock.
+// at is like now for a given reading of the monotonic clock.
 func (c *clock) at(raw time.Duration) instant {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -57,7 +55,7 @@ func (c *clock) at(raw time.Duration) instant {
 	return instant(raw - c.paused)
 }
 
-// tickAt is tick for an explicit reading of the monotonic clock.
+// tickAt is like tick for a given reading of the monotonic clock.
 func (c *clock) tickAt(raw time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()

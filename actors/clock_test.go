@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestClockLeavesPausesOut(t *testing.T) {
+func TestClockExcludesPauses(t *testing.T) {
 	c := newClock(5*time.Second, elapsedSince(time.Now()))
 	steps := []struct {
 		name    string
@@ -19,10 +19,10 @@ func TestClockLeavesPausesOut(t *testing.T) {
 		{"first tick", time.Second, true, 0, time.Second},
 		{"late tick within the gap", 6 * time.Second, true, 0, 6 * time.Second},
 		{"still running at the gap", 11 * time.Second, false, 0, 11 * time.Second},
-		{"stands beyond it", 11*time.Second + 1, false, 0, 6 * time.Second},
-		{"stands for however long", time.Hour, false, 0, 6 * time.Second},
+		{"stops beyond the gap", 11*time.Second + 1, false, 0, 6 * time.Second},
+		{"stays stopped", time.Hour, false, 0, 6 * time.Second},
 		{"the tick accounts for the pause", time.Hour, true, time.Hour - 6*time.Second, 6 * time.Second},
-		{"runs again from where it stood", time.Hour + 2*time.Second, false, 0, 8 * time.Second},
+		{"resumes", time.Hour + 2*time.Second, false, 0, 8 * time.Second},
 		{"a reading before the last tick", time.Hour - time.Second, true, 0, 5 * time.Second},
 		{"second pause adds up", 2 * time.Hour, true, time.Hour, 6 * time.Second},
 	}
@@ -38,9 +38,7 @@ func TestClockLeavesPausesOut(t *testing.T) {
 	}
 }
 
-// skip lets the monotonic clock go on by d while nobody runs, as it does when
-// the process is stopped: leader time keeps its reading against a clock that
-// is d further on.
+// skip simulates a pause of the process that lasts d.
 func (c *clock) skip(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -48,7 +46,6 @@ func (c *clock) skip(d time.Duration) {
 	c.paused -= d
 }
 
-// elapsedSince is the monotonic clock of a test.
 func elapsedSince(t time.Time) func() time.Duration {
 	return func() time.Duration { return time.Since(t) }
 }

@@ -7,21 +7,19 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// decision is what a decide function wants done. Executing it is all that an
-// actor does.
+// A decision is the output of a pure decide function, for an actor to execute.
 type decision struct {
-	// Commands to propose; whoever proposes them adds the term.
+	// Commands are to be proposed. The proposer adds the term.
 	Commands []*commandv1.Command
-	// Wake asks for another decision after so long even if nothing happens;
-	// zero: only an event can change anything.
+	// Wake, if nonzero, requests another decision after this delay.
 	Wake time.Duration
-	// Effects are for the log and the counters.
+	// Effects are logged and counted.
 	Effects []effect
-	// Done says that the row is gone and the actor with it.
+	// Done stops the actor because its row was deleted.
 	Done bool
 }
 
-// effect is something worth a line in the log and a counter.
+// An effect is an event that is logged and counted.
 type effect int
 
 const (
@@ -32,7 +30,7 @@ const (
 	effectAgentsBack
 )
 
-// String is the text of the log line.
+// String returns the log message.
 func (e effect) String() string {
 	switch e {
 	case effectOwnerAway:
@@ -50,22 +48,21 @@ func (e effect) String() string {
 	}
 }
 
-// outcome is how a proposal ended, as far as its actor can tell.
+// outcome is the result of a proposal.
 type outcome int
 
 const (
-	// outcomeApplied: the state machine took the command.
+	// outcomeApplied means that the commands succeeded.
 	outcomeApplied outcome = iota + 1
-	// outcomeRefused: it saw the command and left the row alone, usually
-	// because the row had changed.
-	outcomeRefused
-	// outcomeUnknown: the command may or may not have taken effect.
+	// outcomeRejected means that a command was rejected, usually because the row had
+	// changed.
+	outcomeRejected
+	// outcomeUnknown means that the commands may or may not have been applied.
 	outcomeUnknown
 )
 
-// backoff is the pause before attempt failures+1, spread by up to a fifth
-// around its centre by the key so that rows which failed together do not come
-// back together. It is a function of its arguments alone.
+// backoff returns the delay after the given number of consecutive failures. Its
+// jitter of up to 20% is derived from key, which keeps simulations deterministic.
 func backoff(lim *Limits, key string, failures int) time.Duration {
 	d := lim.RetryMax
 	if shift := failures - 1; shift < 20 {
@@ -73,11 +70,11 @@ func backoff(lim *Limits, key string, failures int) time.Duration {
 	}
 	h := fnv.New32a()
 	h.Write([]byte(key))
-	spread := time.Duration(h.Sum32()%401) - 200 // -200..200 thousandths
-	return d + d/1000*spread
+	jitter := time.Duration(h.Sum32()%401) - 200 // -200..200 thousandths
+	return d + d/1000*jitter
 }
 
-// soonest is the lesser of two waits where zero means none.
+// soonest returns the shorter of two delays, treating zero as never.
 func soonest(a, b time.Duration) time.Duration {
 	switch {
 	case a <= 0:

@@ -5,8 +5,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// decideAgent decides about an agent's session. row is nil when it is gone.
-func decideAgent(row *commandv1.SessionRow, m sessionMemory, now instant, ev sessionEvent, lim *Limits) (sessionMemory, decision) {
+// decideAgent decides whether to expire an agent session. row is nil if it was
+// deleted.
+func decideAgent(row *commandv1.SessionRow, m sessionState, now instant, ev sessionEvent, lim *Limits) (sessionState, decision) {
 	m = m.observe(row, now, ev, lim)
 	if row == nil {
 		return m, decision{Done: true}
@@ -14,11 +15,10 @@ func decideAgent(row *commandv1.SessionRow, m sessionMemory, now instant, ev ses
 	return m.expire(row, now, agentDeadline(row, m, lim))
 }
 
-// agentDeadline is the last instant at which the agent is safe: one period
-// after its last sign of life. An agent that ended its last stream itself gets
-// the shorter period, unless that would cut into the full period that is owed
-// to everybody after a failover.
-func agentDeadline(row *commandv1.SessionRow, m sessionMemory, lim *Limits) instant {
+// agentDeadline returns the last instant at which an agent session is valid.
+// Closing its last stream shortens the period, except for the full period that
+// every session gets after a failover.
+func agentDeadline(row *commandv1.SessionRow, m sessionState, lim *Limits) instant {
 	period := lim.AgentPeriod
 	if row.Generation == commandv1.Generation_GENERATION_OLDER {
 		period = lim.OlderAgentPeriod
@@ -26,9 +26,9 @@ func agentDeadline(row *commandv1.SessionRow, m sessionMemory, lim *Limits) inst
 	if faults.Planted(faults.EarlyExpiry) {
 		period /= 10
 	}
-	deadline := m.Mark.add(period)
+	deadline := m.LastSeen.add(period)
 	if m.Ended {
-		deadline = min(deadline, max(m.Mark, m.EndedAt).add(lim.EndedAgentPeriod))
+		deadline = min(deadline, max(m.LastSeen, m.EndedAt).add(lim.EndedAgentPeriod))
 	}
 	if m.Inherited {
 		deadline = max(deadline, instant(period))

@@ -2,8 +2,9 @@ package actors
 
 import commandv1 "trivet/proto/trivet/command/v1"
 
-// decideClient decides about a client's session. row is nil when it is gone.
-func decideClient(row *commandv1.SessionRow, m sessionMemory, now instant, ev sessionEvent, lim *Limits) (sessionMemory, decision) {
+// decideClient decides whether to expire a client session. row is nil if it was
+// deleted.
+func decideClient(row *commandv1.SessionRow, m sessionState, now instant, ev sessionEvent, lim *Limits) (sessionState, decision) {
 	m = m.observe(row, now, ev, lim)
 	if row == nil {
 		return m, decision{Done: true}
@@ -11,8 +12,8 @@ func decideClient(row *commandv1.SessionRow, m sessionMemory, now instant, ev se
 	return m.expire(row, now, clientDeadline(m, lim))
 }
 
-// clientDeadline is the last instant at which the client is safe. Streams play
-// no part: a laptop may sleep for a night.
-func clientDeadline(m sessionMemory, lim *Limits) instant {
-	return m.Mark.add(lim.ClientPeriod)
+// clientDeadline returns the last instant at which a client session is valid. It
+// ignores streams, because a laptop may sleep overnight.
+func clientDeadline(m sessionState, lim *Limits) instant {
+	return m.LastSeen.add(lim.ClientPeriod)
 }

@@ -7,87 +7,86 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// leaseLook bounds the sleep of a lease: its end is a wall-clock time, and the
-// wall clock may be set while we wait.
-const leaseLook = time.Minute
+// maxWallClockWait bounds a wait for a wall-clock time, because the clock may be
+// adjusted meanwhile.
+const maxWallClockWait = time.Minute
 
-// interceptMemory is all that the actor of an intercept remembers. The next
-// leader rebuilds it from nothing.
-type interceptMemory struct {
-	// FirstSeen is when this leader first looked at the row; zero for a row
-	// that was there when it started.
+// interceptState is the soft state of an intercept actor. A new leader starts from
+// the zero value.
+type interceptState struct {
+	// FirstSeen is when this leader first saw the row, or zero if the row predates
+	// it.
 	FirstSeen instant
-	// Asked is the revision of the row for which a command is on its way;
-	// zero: none. One at a time keeps commands from contradicting each other.
-	Asked uint64
-	// Failures counts commands in a row that changed nothing, and RetryAt is
-	// when the next may be sent.
+	// InFlight is the row revision of the pending proposal, or zero. Allowing only
+	// one prevents contradictory commands.
+	InFlight uint64
+	// Failures counts consecutive ineffective proposals, and RetryAt is the earliest
+	// time for the next.
 	Failures int
 	RetryAt  instant
-	// Known is false before the first look, after which Disposition is the one
-	// seen last.
+	// Disposition is the last one seen. It is valid if Known is set.
 	Known       bool
 	Disposition manager.InterceptDispositionType
 }
 
-// owner is what the servers' reports say about the owner of an intercept.
+// owner is the reachability of a peer according to the servers' reports.
 type owner struct {
-	// Present: some server holds a dial stream of the owner's session.
+	// Present reports whether any server holds a dial stream of the peer.
 	Present bool
-	// Since is when that last changed; zero if it never did.
+	// Since is when Present last changed, or zero.
 	Since instant
 	// Closed reports whether a live server saw the last dial stream end. It is
 	// false if the stream was lost with its server or this leader never saw it.
 	Closed bool
 }
 
-// interceptEvent is one reason to decide. Owner and Wall are looked up for
-// each: the messages that wake the actor carry no state.
+// interceptEvent holds the inputs of one decision. They are read afresh each time,
+// because hints carry no data.
 type interceptEvent struct {
 	Owner owner
 	// Wall is the wall clock, for leases only.
 	Wall time.Time
-	// Answer is how the command on its way ended; zero: no news of it.
-	Answer outcome
+	// Outcome is that of the pending proposal, or zero if it has not finished.
+	Outcome outcome
 }
 
-// decideIntercept decides about an intercept. row is nil when it is gone.
-func decideIntercept(row *commandv1.InterceptRow, m interceptMemory, now instant, ev interceptEvent, lim *Limits) (interceptMemory, decision) {
+// decideIntercept tracks an intercept's owner and lease. row is nil if it was
+// deleted.
+func decideIntercept(row *commandv1.InterceptRow, m interceptState, now instant, ev interceptEvent, lim *Limits) (interceptState, decision) {
 	if row == nil {
 		return m, decision{Done: true}
 	}
 	m, effects := m.observe(row, now, ev, lim)
-	cmd, note, wake := wantedOf(row, m, now, ev, lim)
+	cmd, eff, wake := desiredChange(row, m, now, ev, lim)
 	d := decision{Effects: effects, Wake: wake}
 	switch {
 	case cmd == nil:
 		m.Failures = 0
-	case m.Asked != 0:
-		d.Wake = 0 // the answer will bring us back
+	case m.InFlight != 0:
+		d.Wake = 0 // the outcome triggers the next decision
 	case m.Failures > 0 && now < m.RetryAt:
 		d.Wake = soonest(d.Wake, m.RetryAt.sub(now))
 	default:
-		m.Asked = row.ModifyRevision
+		m.InFlight = row.ModifyRevision
 		d.Wake = 0
 		d.Commands = []*commandv1.Command{{Op: &commandv1.Command_SetIntercept{SetIntercept: cmd}}}
 		if m.Failures == 0 {
-			d.Effects = append(d.Effects, note)
+			d.Effects = append(d.Effects, eff)
 		}
 	}
 	return m, d
 }
 
-// observe takes in the answer to the last command and what others did to the
-// row.
-func (m interceptMemory) observe(row *commandv1.InterceptRow, now instant, ev interceptEvent, lim *Limits) (interceptMemory, []effect) {
-	if ev.Answer != 0 {
-		if ev.Answer != outcomeUnknown && row.ModifyRevision != m.Asked {
+// observe records the outcome of the last proposal and any change of disposition.
+func (m interceptState) observe(row *commandv1.InterceptRow, now instant, ev interceptEvent, lim *Limits) (interceptState, []effect) {
+	if ev.Outcome != 0 {
+		if ev.Outcome != outcomeUnknown && row.ModifyRevision != m.InFlight {
 			m.Failures = 0
 		} else {
 			m.Failures++
 			m.RetryAt = now.add(backoff(lim, row.Id, m.Failures))
 		}
-		m.Asked = 0
+		m.InFlight = 0
 	}
 	var effects []effect
 	if m.Known && row.Disposition != m.Disposition {
@@ -102,9 +101,9 @@ func (m interceptMemory) observe(row *commandv1.InterceptRow, now instant, ev in
 	return m, effects
 }
 
-// wantedOf is the change that the row needs, with what to note about it, or
-// nil and the time after which it may need one.
-func wantedOf(row *commandv1.InterceptRow, m interceptMemory, now instant, ev interceptEvent, lim *Limits) (*commandv1.SetIntercept, effect, time.Duration) {
+// desiredChange returns the command that the row needs and its effect, or nil and
+// the delay until it may need one.
+func desiredChange(row *commandv1.InterceptRow, m interceptState, now instant, ev interceptEvent, lim *Limits) (*commandv1.SetIntercept, effect, time.Duration) {
 	cmd := &commandv1.SetIntercept{
 		Id:                 row.Id,
 		SeenModifyRevision: row.ModifyRevision,
@@ -119,7 +118,7 @@ func wantedOf(row *commandv1.InterceptRow, m interceptMemory, now instant, ev in
 			cmd.Remove = true
 			return cmd, effectLeaseEnded, 0
 		}
-		wake = min(left, leaseLook)
+		wake = min(left, maxWallClockWait)
 	}
 	active := row.Disposition == manager.InterceptDispositionType_ACTIVE
 	waiting := row.Disposition == manager.InterceptDispositionType_WAITING
@@ -134,9 +133,9 @@ func wantedOf(row *commandv1.InterceptRow, m interceptMemory, now instant, ev in
 		return cmd, effectOwnerBack, 0
 	case !ev.Owner.Present && !away && (active || waiting):
 		lost := max(ev.Owner.Since, m.FirstSeen)
-		judge := max(lost.add(lim.OwnerGrace), instant(lim.FailoverGrace))
-		if now < judge {
-			return nil, 0, soonest(wake, judge.sub(now))
+		deadline := max(lost.add(lim.OwnerGrace), instant(lim.FailoverGrace))
+		if now < deadline {
+			return nil, 0, soonest(wake, deadline.sub(now))
 		}
 		cmd.OwnerState = commandv1.OwnerState_OWNER_STATE_AWAY
 		return cmd, effectOwnerAway, 0

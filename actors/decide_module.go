@@ -52,7 +52,7 @@ func decideModule(root *fsm.Root, name string, wall time.Time, lim *Limits) deci
 	case commandv1.RolloutState_ROLLOUT_STATE_PAUSED:
 		m.assignNodes(0)
 	}
-	return decision{Commands: m.cmds, Wake: min(m.wake, leaseLook)}
+	return decision{Commands: m.cmds, Wake: min(m.wake, maxWallClockWait)}
 }
 
 // elapsed reports whether d has passed since the Unix time from, in nanoseconds.

@@ -2,45 +2,43 @@ package actors
 
 import commandv1 "trivet/proto/trivet/command/v1"
 
-// sessionMemory is all that the leader remembers about a session beside its
-// row. It is rebuilt from nothing by the next leader, at the price of one more
-// period for everybody.
-type sessionMemory struct {
-	// Mark is the last sign of life: a Remain, an arrival, a change of the row,
-	// or the start of this leader.
-	Mark instant
-	// EndedAt is when the peer itself ended its last stream; valid if Ended.
+// sessionState is the leader's soft state for a session. A new leader starts from
+// the zero value, which grants the session another full period.
+type sessionState struct {
+	// LastSeen is the time of the last Remain, arrival or change to the row, or else
+	// the start of this leader.
+	LastSeen instant
+	// EndedAt is when the peer closed its last stream. It is valid if Ended is set.
 	EndedAt instant
-	// Ended holds from then until a stream is open again or the row changes.
+	// Ended is cleared when a stream opens or the row changes.
 	Ended bool
-	// Inherited marks a session that was there when the leader started: it is
-	// owed a full period from then, whatever happens.
+	// Inherited marks a session that predates this leader. It never expires within
+	// the leader's first period.
 	Inherited bool
-	// Asked is the revision of the row whose expiry was asked for and not
-	// answered yet; zero: none.
-	Asked uint64
-	// Failures counts expiries in a row that did not take effect, and RetryAt
-	// is when the next may be asked for.
+	// InFlight is the row revision of the pending expiry, or zero.
+	InFlight uint64
+	// Failures counts consecutive ineffective expiries, and RetryAt is the earliest
+	// time for the next.
 	Failures int
 	RetryAt  instant
 }
 
-// sessionEventKind says what happened to a session.
+// sessionEventKind is the type of a sessionEvent.
 type sessionEventKind int
 
 const (
-	// sessionLooked: time has passed; nothing else is known to have happened.
-	sessionLooked sessionEventKind = iota
-	// sessionTouched: the peer sent Remain; At is its last activity.
+	// sessionTick means only that time has passed.
+	sessionTick sessionEventKind = iota
+	// sessionTouched means that the peer sent Remain. At is its last activity.
 	sessionTouched
-	// sessionChanged: the row differs from the one seen before.
+	// sessionChanged means that the row changed.
 	sessionChanged
-	// sessionAttached: the session has a stream at some server.
+	// sessionAttached means that the session has a stream on some server.
 	sessionAttached
-	// sessionEnded: the peer ended its stream and has none left anywhere.
+	// sessionEnded means that the peer closed its last stream.
 	sessionEnded
-	// sessionAnswered: the expiry asked for ended with Outcome.
-	sessionAnswered
+	// sessionExpiryDone means that the pending expiry finished with Outcome.
+	sessionExpiryDone
 )
 
 // sessionEvent is a value, not an interface: a Remain must not allocate.
@@ -50,25 +48,25 @@ type sessionEvent struct {
 	Outcome outcome
 }
 
-// observe takes in an event; it is the part that agents and clients share.
-func (m sessionMemory) observe(row *commandv1.SessionRow, now instant, ev sessionEvent, lim *Limits) sessionMemory {
+// observe returns the state after an event.
+func (m sessionState) observe(row *commandv1.SessionRow, now instant, ev sessionEvent, lim *Limits) sessionState {
 	switch ev.Kind {
-	case sessionLooked:
+	case sessionTick:
 	case sessionTouched:
-		m.Mark = max(m.Mark, ev.At)
+		m.LastSeen = max(m.LastSeen, ev.At)
 	case sessionChanged:
-		// Only the peer itself makes its row change.
-		m.Mark = max(m.Mark, now)
+		// Only the peer changes its row, so this counts as a heartbeat.
+		m.LastSeen = max(m.LastSeen, now)
 		m.Ended = false
 	case sessionAttached:
 		m.Ended = false
 	case sessionEnded:
 		m.Ended, m.EndedAt = true, now
-	case sessionAnswered:
-		asked := m.Asked
-		m.Asked = 0
+	case sessionExpiryDone:
+		proposed := m.InFlight
+		m.InFlight = 0
 		m.Failures++
-		if row != nil && row.ModifyRevision != asked && ev.Outcome != outcomeUnknown {
+		if row != nil && row.ModifyRevision != proposed && ev.Outcome != outcomeUnknown {
 			m.Failures = 0
 		}
 		if m.Failures > 0 && row != nil {
@@ -78,11 +76,10 @@ func (m sessionMemory) observe(row *commandv1.SessionRow, now instant, ev sessio
 	return m
 }
 
-// expire asks for the row's expiry when deadline lies strictly before now. The
-// deadline itself still belongs to the session.
-func (m sessionMemory) expire(row *commandv1.SessionRow, now, deadline instant) (sessionMemory, decision) {
-	if m.Asked != 0 {
-		return m, decision{} // the answer will bring us back
+// expire proposes the session's expiry if now is after deadline.
+func (m sessionState) expire(row *commandv1.SessionRow, now, deadline instant) (sessionState, decision) {
+	if m.InFlight != 0 {
+		return m, decision{} // the outcome triggers the next decision
 	}
 	if now <= deadline {
 		m.Failures = 0
@@ -91,7 +88,7 @@ func (m sessionMemory) expire(row *commandv1.SessionRow, now, deadline instant) 
 	if now < m.RetryAt {
 		return m, decision{Wake: m.RetryAt.sub(now)}
 	}
-	m.Asked = row.ModifyRevision
+	m.InFlight = row.ModifyRevision
 	item := &commandv1.ExpireSessions_Item{SessionId: row.Id, SeenModifyRevision: row.ModifyRevision}
 	return m, decision{Commands: []*commandv1.Command{{
 		Op: &commandv1.Command_ExpireSessions{
@@ -100,16 +97,16 @@ func (m sessionMemory) expire(row *commandv1.SessionRow, now, deadline instant) 
 	}}}
 }
 
-// decideSession is the decide function of the row's kind.
-func decideSession(row *commandv1.SessionRow, m sessionMemory, now instant, ev sessionEvent, lim *Limits) (sessionMemory, decision) {
+// decideSession dispatches on the kind of session.
+func decideSession(row *commandv1.SessionRow, m sessionState, now instant, ev sessionEvent, lim *Limits) (sessionState, decision) {
 	if row != nil && row.Kind == commandv1.SessionKind_SESSION_KIND_CLIENT {
 		return decideClient(row, m, now, ev, lim)
 	}
 	return decideAgent(row, m, now, ev, lim)
 }
 
-// sessionDeadline is the last instant at which the session is safe.
-func sessionDeadline(row *commandv1.SessionRow, m sessionMemory, lim *Limits) instant {
+// sessionDeadline returns the last instant at which the session is valid.
+func sessionDeadline(row *commandv1.SessionRow, m sessionState, lim *Limits) instant {
 	if row.Kind == commandv1.SessionKind_SESSION_KIND_CLIENT {
 		return clientDeadline(m, lim)
 	}

@@ -17,7 +17,7 @@ const (
 	newer      = commandv1.Generation_GENERATION_NEWER
 )
 
-// at is the instant so many seconds after the leader's start.
+// at returns the instant that many seconds after the leader's start.
 func at(seconds float64) instant { return instant(seconds * float64(time.Second)) }
 
 func TestDecideSession(t *testing.T) {
@@ -25,141 +25,141 @@ func TestDecideSession(t *testing.T) {
 	agent := &commandv1.SessionRow{Id: "agent:1", Kind: agentKind, Generation: newer, ModifyRevision: 7}
 	oldAgent := &commandv1.SessionRow{Id: "agent:2", Kind: agentKind, Generation: older, ModifyRevision: 7}
 	client := &commandv1.SessionRow{Id: "c", Kind: clientKind, ModifyRevision: 7}
-	looked := sessionEvent{Kind: sessionLooked}
+	tick := sessionEvent{Kind: sessionTick}
 
 	for _, tc := range []struct {
-		name string
-		row  *commandv1.SessionRow
-		mem  sessionMemory
-		now  instant
-		ev   sessionEvent
-		want sessionMemory
-		// expire or wake or done, whichever is set
+		name  string
+		row   *commandv1.SessionRow
+		state sessionState
+		now   instant
+		ev    sessionEvent
+		want  sessionState
+		// At most one of the following is set.
 		expire bool
 		wake   time.Duration
 		done   bool
 	}{
 		{
-			name: "young agent waits for its deadline",
-			row:  agent, mem: sessionMemory{Mark: at(10)}, now: at(20), ev: looked,
-			want: sessionMemory{Mark: at(10)}, wake: 60*time.Second + 1,
+			name: "agent before its deadline",
+			row:  agent, state: sessionState{LastSeen: at(10)}, now: at(20), ev: tick,
+			want: sessionState{LastSeen: at(10)}, wake: 60*time.Second + 1,
 		},
 		{
-			name: "exactly at the horizon it lives",
-			row:  agent, mem: sessionMemory{Mark: at(10)}, now: at(80), ev: looked,
-			want: sessionMemory{Mark: at(10)}, wake: 1,
+			name: "agent at its deadline",
+			row:  agent, state: sessionState{LastSeen: at(10)}, now: at(80), ev: tick,
+			want: sessionState{LastSeen: at(10)}, wake: 1,
 		},
 		{
-			name: "just past it, it is expired as seen",
-			row:  agent, mem: sessionMemory{Mark: at(10)}, now: at(80) + 1, ev: looked,
-			want: sessionMemory{Mark: at(10), Asked: 7}, expire: true,
+			name: "agent after its deadline",
+			row:  agent, state: sessionState{LastSeen: at(10)}, now: at(80) + 1, ev: tick,
+			want: sessionState{LastSeen: at(10), InFlight: 7}, expire: true,
 		},
 		{
-			name: "an older agent has 15 s",
-			row:  oldAgent, mem: sessionMemory{Mark: at(10)}, now: at(25), ev: looked,
-			want: sessionMemory{Mark: at(10)}, wake: 1,
+			name: "older agent at its deadline",
+			row:  oldAgent, state: sessionState{LastSeen: at(10)}, now: at(25), ev: tick,
+			want: sessionState{LastSeen: at(10)}, wake: 1,
 		},
 		{
-			name: "and no more",
-			row:  oldAgent, mem: sessionMemory{Mark: at(10)}, now: at(25) + 1, ev: looked,
-			want: sessionMemory{Mark: at(10), Asked: 7}, expire: true,
+			name: "older agent after its deadline",
+			row:  oldAgent, state: sessionState{LastSeen: at(10)}, now: at(25) + 1, ev: tick,
+			want: sessionState{LastSeen: at(10), InFlight: 7}, expire: true,
 		},
 		{
-			name: "a client has a day",
-			row:  client, mem: sessionMemory{Mark: at(10)}, now: at(10 + 86400), ev: looked,
-			want: sessionMemory{Mark: at(10)}, wake: 1,
+			name: "client at its deadline",
+			row:  client, state: sessionState{LastSeen: at(10)}, now: at(10 + 86400), ev: tick,
+			want: sessionState{LastSeen: at(10)}, wake: 1,
 		},
 		{
-			name: "and no more, streams or not",
-			row:  client, mem: sessionMemory{Mark: at(10)}, now: at(10+86400) + 1, ev: looked,
-			want: sessionMemory{Mark: at(10), Asked: 7}, expire: true,
+			name: "client after its deadline",
+			row:  client, state: sessionState{LastSeen: at(10)}, now: at(10+86400) + 1, ev: tick,
+			want: sessionState{LastSeen: at(10), InFlight: 7}, expire: true,
 		},
 		{
-			name: "a client that ended its streams keeps its day",
-			row:  client, mem: sessionMemory{Mark: at(10)}, now: at(20), ev: sessionEvent{Kind: sessionEnded},
-			want: sessionMemory{Mark: at(10), Ended: true, EndedAt: at(20)}, wake: 86390*time.Second + 1,
+			name: "closing streams does not affect a client",
+			row:  client, state: sessionState{LastSeen: at(10)}, now: at(20), ev: sessionEvent{Kind: sessionEnded},
+			want: sessionState{LastSeen: at(10), Ended: true, EndedAt: at(20)}, wake: 86390*time.Second + 1,
 		},
 		{
-			name: "a Remain at the last moment saves",
-			row:  agent, mem: sessionMemory{Mark: at(10)}, now: at(100), ev: sessionEvent{Kind: sessionTouched, At: at(100)},
-			want: sessionMemory{Mark: at(100)}, wake: 70*time.Second + 1,
+			name: "late heartbeat prevents expiry",
+			row:  agent, state: sessionState{LastSeen: at(10)}, now: at(100), ev: sessionEvent{Kind: sessionTouched, At: at(100)},
+			want: sessionState{LastSeen: at(100)}, wake: 70*time.Second + 1,
 		},
 		{
-			name: "activity of long ago does not move the mark back",
-			row:  client, mem: sessionMemory{Mark: at(100)}, now: at(110), ev: sessionEvent{Kind: sessionTouched, At: at(50)},
-			want: sessionMemory{Mark: at(100)}, wake: 86390*time.Second + 1,
+			name: "old activity does not move LastSeen back",
+			row:  client, state: sessionState{LastSeen: at(100)}, now: at(110), ev: sessionEvent{Kind: sessionTouched, At: at(50)},
+			want: sessionState{LastSeen: at(100)}, wake: 86390*time.Second + 1,
 		},
 		{
 			name: "ended by the peer: 15 s are left",
-			row:  agent, mem: sessionMemory{Mark: at(10)}, now: at(20), ev: sessionEvent{Kind: sessionEnded},
-			want: sessionMemory{Mark: at(10), Ended: true, EndedAt: at(20)}, wake: 15*time.Second + 1,
+			row:  agent, state: sessionState{LastSeen: at(10)}, now: at(20), ev: sessionEvent{Kind: sessionEnded},
+			want: sessionState{LastSeen: at(10), Ended: true, EndedAt: at(20)}, wake: 15*time.Second + 1,
 		},
 		{
-			name: "ended by the peer: never more than was left",
-			row:  agent, mem: sessionMemory{Mark: at(10)}, now: at(75), ev: sessionEvent{Kind: sessionEnded},
-			want: sessionMemory{Mark: at(10), Ended: true, EndedAt: at(75)}, wake: 5*time.Second + 1,
+			name: "ended by the peer: deadline is not extended",
+			row:  agent, state: sessionState{LastSeen: at(10)}, now: at(75), ev: sessionEvent{Kind: sessionEnded},
+			want: sessionState{LastSeen: at(10), Ended: true, EndedAt: at(75)}, wake: 5*time.Second + 1,
 		},
 		{
 			name: "ended by the peer: a Remain starts the 15 s again",
-			row:  agent, mem: sessionMemory{Mark: at(10), Ended: true, EndedAt: at(20)}, now: at(30),
+			row:  agent, state: sessionState{LastSeen: at(10), Ended: true, EndedAt: at(20)}, now: at(30),
 			ev:   sessionEvent{Kind: sessionTouched, At: at(30)},
-			want: sessionMemory{Mark: at(30), Ended: true, EndedAt: at(20)}, wake: 15*time.Second + 1,
+			want: sessionState{LastSeen: at(30), Ended: true, EndedAt: at(20)}, wake: 15*time.Second + 1,
 		},
 		{
-			name: "ended by the peer and the time is over",
-			row:  agent, mem: sessionMemory{Mark: at(10), Ended: true, EndedAt: at(20)}, now: at(35) + 1, ev: looked,
-			want: sessionMemory{Mark: at(10), Ended: true, EndedAt: at(20), Asked: 7}, expire: true,
+			name: "ended by the peer: after the deadline",
+			row:  agent, state: sessionState{LastSeen: at(10), Ended: true, EndedAt: at(20)}, now: at(35) + 1, ev: tick,
+			want: sessionState{LastSeen: at(10), Ended: true, EndedAt: at(20), InFlight: 7}, expire: true,
 		},
 		{
-			name: "a stream gives the rest back",
-			row:  agent, mem: sessionMemory{Mark: at(10), Ended: true, EndedAt: at(20)}, now: at(34),
+			name: "new stream restores the deadline",
+			row:  agent, state: sessionState{LastSeen: at(10), Ended: true, EndedAt: at(20)}, now: at(34),
 			ev:   sessionEvent{Kind: sessionAttached},
-			want: sessionMemory{Mark: at(10), EndedAt: at(20)}, wake: 46*time.Second + 1,
+			want: sessionState{LastSeen: at(10), EndedAt: at(20)}, wake: 46*time.Second + 1,
 		},
 		{
-			name: "a changed row is a sign of life",
-			row:  agent, mem: sessionMemory{Mark: at(10), Ended: true, EndedAt: at(20)}, now: at(34),
+			name: "row change counts as a heartbeat",
+			row:  agent, state: sessionState{LastSeen: at(10), Ended: true, EndedAt: at(20)}, now: at(34),
 			ev:   sessionEvent{Kind: sessionChanged},
-			want: sessionMemory{Mark: at(34), EndedAt: at(20)}, wake: 70*time.Second + 1,
+			want: sessionState{LastSeen: at(34), EndedAt: at(20)}, wake: 70*time.Second + 1,
 		},
 		{
-			name: "inherited: an end does not cut into the first period",
-			row:  agent, mem: sessionMemory{Inherited: true}, now: at(5), ev: sessionEvent{Kind: sessionEnded},
-			want: sessionMemory{Inherited: true, Ended: true, EndedAt: at(5)}, wake: 65*time.Second + 1,
+			name: "inherited session keeps its first period",
+			row:  agent, state: sessionState{Inherited: true}, now: at(5), ev: sessionEvent{Kind: sessionEnded},
+			want: sessionState{Inherited: true, Ended: true, EndedAt: at(5)}, wake: 65*time.Second + 1,
 		},
 		{
-			name: "inherited and silent: one period",
-			row:  agent, mem: sessionMemory{Inherited: true}, now: at(70) + 1, ev: looked,
-			want: sessionMemory{Inherited: true, Asked: 7}, expire: true,
+			name: "inherited session expires after one period",
+			row:  agent, state: sessionState{Inherited: true}, now: at(70) + 1, ev: tick,
+			want: sessionState{Inherited: true, InFlight: 7}, expire: true,
 		},
 		{
 			name: "one expiry at a time",
-			row:  agent, mem: sessionMemory{Mark: at(10), Asked: 7}, now: at(100), ev: looked,
-			want: sessionMemory{Mark: at(10), Asked: 7},
+			row:  agent, state: sessionState{LastSeen: at(10), InFlight: 7}, now: at(100), ev: tick,
+			want: sessionState{LastSeen: at(10), InFlight: 7},
 		},
 		{
-			name: "an unknown outcome is tried again later",
-			row:  agent, mem: sessionMemory{Mark: at(10), Asked: 7}, now: at(100),
-			ev:   sessionEvent{Kind: sessionAnswered, Outcome: outcomeUnknown},
-			want: sessionMemory{Mark: at(10), Failures: 1, RetryAt: at(100).add(backoff(&lim, "agent:1", 1))},
+			name: "unknown outcome backs off",
+			row:  agent, state: sessionState{LastSeen: at(10), InFlight: 7}, now: at(100),
+			ev:   sessionEvent{Kind: sessionExpiryDone, Outcome: outcomeUnknown},
+			want: sessionState{LastSeen: at(10), Failures: 1, RetryAt: at(100).add(backoff(&lim, "agent:1", 1))},
 			wake: backoff(&lim, "agent:1", 1),
 		},
 		{
-			name: "later means later",
-			row:  agent, mem: sessionMemory{Mark: at(10), Failures: 1, RetryAt: at(101)}, now: at(101), ev: looked,
-			want: sessionMemory{Mark: at(10), Failures: 1, RetryAt: at(101), Asked: 7}, expire: true,
+			name: "after the backoff",
+			row:  agent, state: sessionState{LastSeen: at(10), Failures: 1, RetryAt: at(101)}, now: at(101), ev: tick,
+			want: sessionState{LastSeen: at(10), Failures: 1, RetryAt: at(101), InFlight: 7}, expire: true,
 		},
 		{
-			name: "gone",
-			mem:  sessionMemory{Mark: at(10), Asked: 7}, now: at(100),
-			ev:   sessionEvent{Kind: sessionAnswered, Outcome: outcomeApplied},
-			want: sessionMemory{Mark: at(10), Failures: 1}, done: true,
+			name:  "gone",
+			state: sessionState{LastSeen: at(10), InFlight: 7}, now: at(100),
+			ev:   sessionEvent{Kind: sessionExpiryDone, Outcome: outcomeApplied},
+			want: sessionState{LastSeen: at(10), Failures: 1}, done: true,
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			got, d := decideSession(tc.row, tc.mem, tc.now, tc.ev, &lim)
+			got, d := decideSession(tc.row, tc.state, tc.now, tc.ev, &lim)
 			if diff := cmp.Diff(tc.want, got); diff != "" {
-				t.Errorf("memory differs (-want +got):\n%s", diff)
+				t.Errorf("state differs (-want +got):\n%s", diff)
 			}
 			want := decision{Wake: tc.wake, Done: tc.done}
 			if tc.expire {
@@ -190,6 +190,6 @@ func TestBackoffGrowsWithinItsBounds(t *testing.T) {
 		last = d
 	}
 	if a, b := backoff(&lim, "a", 3), backoff(&lim, "b", 3); a == b {
-		t.Errorf("rows a and b both come back after %v", a)
+		t.Errorf("backoff = %v for both keys, want jitter", a)
 	}
 }

@@ -1,70 +1,52 @@
-// Package actors is what the leading server does by itself: it expires
-// sessions, takes the steal back from owners that are gone, gives it back when
-// they return, and ends leases.
+// Package actors runs the leader's background work: it expires sessions and leases,
+// suspends intercepts whose owners are away, tracks absent nodes and drives module
+// rollouts.
 //
-// # What it owns
-//
-// One tree of actors per term of leadership, made by StartLeader and stopped
-// as a unit:
+// [StartLeader] starts one supervision tree per term:
 //
 //	leader@T
-//	├─ projector               follows the state; keeps the intercepts' actors
-//	├─ agents/<session>        awake only while an expiry is under way
-//	├─ clients/<session>       likewise
-//	├─ intercepts/<id>         one for each row
-//	└─ janitor                 tick, deadlines, batches of expiries, quarantine
+//	├─ projector          watches the state; starts and hints the row actors
+//	├─ janitor            ticks, batches expiries, ends quarantines
+//	├─ intercepts/<id>    one per intercept
+//	├─ modules/<name>     one per module; drives its rollouts
+//	├─ nodes/presence     marks nodes absent or present
+//	├─ agents/<session>   runs only while an expiry is pending
+//	└─ clients/<session>  likewise
 //
-// The state machine says what is; this package says what must be done about
-// it. It holds nothing that the next leader could not rebuild: when each
-// session was last heard of, which streams the servers say they hold, and what
-// it is about to propose. A new leader starts with nothing of it and gives
-// everybody a full period.
-//
-// It does not own streams, the log, or the time: it proposes commands through
-// Replicator, which the server implements, and has no other effect.
+// The actors hold only soft state, such as heartbeat times and stream counts, and
+// act only by proposing commands through a [Replicator]. A new leader starts empty
+// and grants every peer a full timeout.
 //
 // # Decisions
 //
-// Each decision is a pure function in a file of its own: decideAgent,
-// decideClient and decideIntercept take a row, a memory, the time and an
-// event, and return the new memory and what to do. The actors execute that and
-// nothing else. They are told that something may have changed, never what: a
-// message that gets lost costs time, not correctness.
+// The logic is in pure functions (decideIntercept, decideModule and so on) that map
+// the state and the time to a decision, which the actor executes. Messages only
+// hint that something may have changed, so they can be delayed or merged safely.
 //
 // # Passive sessions
 //
-// Two hundred thousand sessions must not make a failover slow, and nearly all
-// of them only ever wait. So a session's actor is passive until its deadline
-// has passed: an entry of less than 200 bytes in a sharded table, which Remain,
-// attachments and changes of the row update in place by the same decide
-// functions, and a place in its shard's timing wheel. Moving a deadline later
-// touches only the entry. When the wheel finds a deadline that has passed, the
-// janitor wakes the actor, which asks for the expiry, waits for the answer and
-// goes to sleep again or ends with its row. So a row that makes its actor
-// crash is quarantined alone, and an idle cluster has no session actor at all.
+// To keep failover fast with hundreds of thousands of sessions, a session has no
+// running actor until its deadline passes. It is an entry of under 200 bytes in a
+// sharded table with a timing wheel, and heartbeats update it in place. The janitor
+// wakes the actor of an overdue session, which requests the expiry and stops again.
 //
 // # Fencing
 //
-// Every command carries the term under which it was decided and the revision
-// of the row that was seen. A refusal for the term stops the tree; a refusal
-// for the revision, and an outcome that is not known, make the actor read the
-// row again and decide again. No expiry is proposed unless a quorum has just
-// confirmed this leader and the deadline is still passed after that.
+// Commands carry the term and, where it matters, the row revision that they were
+// based on. A stale term stops the tree. After a stale revision or an unknown
+// outcome, the actor reads the row and decides again. An expiry is proposed only if
+// the session is still overdue after a quorum has confirmed the leader.
 //
 // # Time
 //
-// Deadlines run by the monotonic clock without the time for which this process
-// was paused (see clock); only leases compare with the wall clock, because
-// they are given as wall-clock times.
+// Deadlines use the monotonic clock, excluding pauses of the process. Leases and
+// rollouts use the wall clock, because their times are replicated.
 //
 // # Concurrency and failure
 //
-// The methods of Leader may be called from any goroutine and do not block,
-// except Stop. Every queue is bounded: the janitor's mailbox takes as many
-// expiries as there may be awake sessions, intercepts coalesce hints, and what
-// is waiting for the projector is a set of ids. An actor that fails restarts
-// after a backoff; one that keeps failing is quarantined and its row left
-// alone for a minute; too many of those in a group, or a projector or janitor
-// that keeps failing, stop the tree and reach Config.OnEscalate, whereupon the
-// server hands leadership over.
+// The methods of [Leader] are safe for concurrent use, and only Stop blocks. A
+// failed actor restarts with backoff. If it keeps failing, its row is quarantined
+// for a minute. Too many quarantines in a group, or repeated failures of the
+// projector or janitor, stop the tree and call Config.OnEscalate so that the server
+// can transfer leadership.
 package actors

@@ -14,16 +14,16 @@ func (l *Leader) spawnIntercept(row *commandv1.InterceptRow) (actor.Ref[rowMsg],
 		seen = l.clock.now()
 	}
 	return l.spawnRow(l.intercepts, id, "intercept", func() rowSpec {
-		memory := interceptMemory{FirstSeen: seen}
+		state := interceptState{FirstSeen: seen}
 		return rowSpec{
 			key: rowKey{fsm.TableIntercepts, id}, alive: &l.counters.intercepts,
-			look: func(ctx *actor.Ctx[rowMsg], answer outcome) (d decision) {
+			decide: func(ctx *actor.Ctx[rowMsg], result outcome) (d decision) {
 				row, _ := l.cfg.Replicator.Root().Intercept(id)
-				memory, d = decideIntercept(row, memory, l.clock.now(), interceptEvent{
-					Owner: l.attachments.owner(row.GetSessionId()), Wall: l.sys.Now(), Answer: answer,
+				state, d = decideIntercept(row, state, l.clock.now(), interceptEvent{
+					Owner: l.attachments.owner(row.GetSessionId()), Wall: l.sys.Now(), Outcome: result,
 				}, &l.cfg.Limits)
 				for _, e := range d.Effects {
-					l.counters.note(e)
+					l.counters.countEffect(e)
 					ctx.Logger().Info(e.String(), "revision", row.GetModifyRevision(),
 						"disposition", row.GetDisposition().String(), "owner", row.GetOwnerState().String())
 				}

@@ -9,23 +9,23 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// active makes an agent, a client with a dial stream at server a, and an
-// approved intercept of it, under a leader that is old enough to judge.
-func (s *stage) active() (agent, client, icept string) {
+// startWithIntercept starts a leader, creates an active intercept whose owner is
+// attached to server a, and waits out the failover grace period.
+func (s *fixture) startWithIntercept() (agent, client, icept string) {
 	s.t.Helper()
 	s.start()
-	agent, client = s.agent("p", newer), s.client("c")
+	agent, client = s.addAgent("p", newer), s.addClient("c")
 	s.attach("a", client, 1, 1)
-	icept = s.intercept(client, "web", 0)
+	icept = s.addIntercept(client, "web", 0)
 	s.review(agent, icept)
 	s.keepAlive(agent)
-	s.pass(20 * time.Second)
-	s.wantIntercept(icept, dispActive, ownerPresent, "before anything")
+	s.advance(20 * time.Second)
+	s.wantIntercept(icept, dispActive, ownerPresent, "after setup")
 	return agent, client, icept
 }
 
-// keepAlive sends Remain for an agent for as long as the leader is there.
-func (s *stage) keepAlive(agent string) {
+// keepAlive sends an agent's heartbeats until the current leader stops.
+func (s *fixture) keepAlive(agent string) {
 	l := s.leader
 	go func() {
 		for {
@@ -40,116 +40,116 @@ func (s *stage) keepAlive(agent string) {
 }
 
 func TestInterceptFollowsItsOwner(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		agent, client, icept := s.active()
+	withFixture(t, func(t *testing.T, s *fixture) {
+		agent, client, icept := s.startWithIntercept()
 		s.attach("a", client, 0, 1)
-		s.pass(5*time.Second - 1)
+		s.advance(5*time.Second - 1)
 		s.wantIntercept(icept, dispActive, ownerPresent, "within the grace")
-		s.pass(1)
+		s.advance(1)
 		s.wantIntercept(icept, dispActive, ownerAway, "5 s without a dial stream")
-		s.pass(time.Hour)
+		s.advance(time.Hour)
 		s.wantIntercept(icept, dispActive, ownerAway, "an hour later")
 		s.attach("b", client, 1, 0)
 		s.wantIntercept(icept, dispActive, ownerRearming, "owner back at another server")
-		s.pass(time.Hour)
+		s.advance(time.Hour)
 		s.wantIntercept(icept, dispActive, ownerRearming, "no agent has approved")
 		s.review(agent, icept)
 		synctest.Wait()
 		s.wantIntercept(icept, dispActive, ownerPresent, "approved again")
-		s.pass(time.Hour)
-		if n := s.sent(isSet); n != 2 {
+		s.advance(time.Hour)
+		if n := s.countProposed(isSet); n != 2 {
 			t.Errorf("%d commands, want 2", n)
 		}
 	})
 }
 
 func TestOwnerOfAWaitingInterceptComesBackPresent(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		agent, client := s.agent("p", newer), s.client("c")
+		agent, client := s.addAgent("p", newer), s.addClient("c")
 		s.keepAlive(agent)
-		icept := s.intercept(client, "web", 0)
-		s.pass(10*time.Second - 1)
-		s.wantIntercept(icept, dispWaiting, ownerPresent, "young leader")
-		s.pass(time.Second)
+		icept := s.addIntercept(client, "web", 0)
+		s.advance(10*time.Second - 1)
+		s.wantIntercept(icept, dispWaiting, ownerPresent, "within the failover grace period")
+		s.advance(time.Second)
 		s.wantIntercept(icept, dispWaiting, ownerAway, "no dial stream")
 		s.attach("a", client, 1, 0)
 		s.wantIntercept(icept, dispWaiting, ownerPresent, "dial stream")
-		s.pass(time.Hour)
-		s.wantIntercept(icept, dispWaiting, ownerPresent, "agents that do not decide are left alone")
+		s.advance(time.Hour)
+		s.wantIntercept(icept, dispWaiting, ownerPresent, "an hour without a review")
 	})
 }
 
 func TestShortAbsencesChangeNothing(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		_, client, icept := s.active()
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, client, icept := s.startWithIntercept()
 		for range 50 {
 			s.attach("a", client, 0, 0)
-			s.pass(4900 * time.Millisecond)
+			s.advance(4900 * time.Millisecond)
 			s.attach("a", client, 1, 0)
-			s.pass(time.Millisecond)
+			s.advance(time.Millisecond)
 		}
 		s.wantIntercept(icept, dispActive, ownerPresent, "after 50 short absences")
-		if n := s.sent(isSet); n != 0 {
+		if n := s.countProposed(isSet); n != 0 {
 			t.Errorf("%d commands, want none", n)
 		}
 	})
 }
 
 func TestOwnerMovesBetweenServersUnnoticed(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		_, client, icept := s.active()
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, client, icept := s.startWithIntercept()
 		s.attach("b", client, 1, 0)
 		s.leader.DropServer("a")
-		s.pass(time.Minute)
+		s.advance(time.Minute)
 		s.wantIntercept(icept, dispActive, ownerPresent, "the other server holds it")
 		s.leader.DropServer("b")
-		s.pass(2 * time.Second)
+		s.advance(2 * time.Second)
 		s.leader.SetAttachments("b", "b-boot", true, []Attachment{{SessionID: client, DialStreams: 1}})
-		s.pass(time.Minute)
+		s.advance(time.Minute)
 		s.wantIntercept(icept, dispActive, ownerPresent, "its reports were interrupted for 2 s")
 		s.leader.DropServer("b")
-		s.pass(5 * time.Second)
+		s.advance(5 * time.Second)
 		s.wantIntercept(icept, dispActive, ownerAway, "no server is left")
 	})
 }
 
-func TestNewLeaderWaitsForReportsBeforeItJudges(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		_, client, icept := s.active()
+func TestFailoverGracePeriod(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, client, icept := s.startWithIntercept()
 		s.failover()
-		s.pass(9900 * time.Millisecond)
+		s.advance(9900 * time.Millisecond)
 		s.attach("a", client, 1, 1)
-		s.pass(time.Minute)
+		s.advance(time.Minute)
 		s.wantIntercept(icept, dispActive, ownerPresent, "reported in time")
 		s.failover()
-		s.pass(10*time.Second - 1)
+		s.advance(10*time.Second - 1)
 		s.wantIntercept(icept, dispActive, ownerPresent, "not reported yet")
-		s.pass(1)
+		s.advance(1)
 		s.wantIntercept(icept, dispActive, ownerAway, "not reported within 10 s")
 		s.failover()
-		s.pass(time.Second)
+		s.advance(time.Second)
 		s.attach("a", client, 1, 1)
-		s.wantIntercept(icept, dispActive, ownerRearming, "back, and believed at once")
+		s.wantIntercept(icept, dispActive, ownerRearming, "owner reconnected")
 	})
 }
 
-func TestAgentsComeAndGoWhileTheOwnerIsAway(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		agent, client, icept := s.active()
+func TestAgentChangesWhileOwnerIsAway(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		agent, client, icept := s.startWithIntercept()
 		s.attach("a", client, 0, 0)
-		s.pass(6 * time.Second)
+		s.advance(6 * time.Second)
 		s.depart(agent)
-		s.pass(time.Second)
+		s.advance(time.Second)
 		s.wantIntercept(icept, dispNoAgent, ownerAway, "no agent, no owner")
 		s.attach("a", client, 1, 0)
-		s.wantIntercept(icept, dispNoAgent, ownerPresent, "owner back: nothing to arm")
+		s.wantIntercept(icept, dispNoAgent, ownerPresent, "owner back without an agent")
 		s.attach("a", client, 0, 0)
-		s.pass(time.Minute)
-		s.wantIntercept(icept, dispNoAgent, ownerPresent, "without an agent there is nothing to take back")
-		s.agent("q", newer)
-		s.pass(0)
-		s.wantIntercept(icept, dispWaiting, ownerAway, "an agent comes for an owner who left long ago")
+		s.advance(time.Minute)
+		s.wantIntercept(icept, dispNoAgent, ownerPresent, "owner lost without an agent")
+		s.addAgent("q", newer)
+		s.advance(0)
+		s.wantIntercept(icept, dispWaiting, ownerAway, "agent arrived after the owner left")
 		if got := s.leader.Stats(); got.AgentsLost != 1 || got.AgentsBack != 1 {
 			t.Errorf("agents lost %d, back %d; want 1, 1", got.AgentsLost, got.AgentsBack)
 		}
@@ -157,22 +157,22 @@ func TestAgentsComeAndGoWhileTheOwnerIsAway(t *testing.T) {
 }
 
 func TestLeaseEnds(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		agent, client := s.agent("p", newer), s.client("c")
+		agent, client := s.addAgent("p", newer), s.addClient("c")
 		s.keepAlive(agent)
 		s.attach("a", client, 1, 0)
-		leased := s.intercept(client, "leased", 2*time.Hour)
-		forever := s.intercept(client, "forever", 0)
-		s.pass(time.Hour)
-		s.failover() // a new leader knows of leases from the rows
+		leased := s.addIntercept(client, "leased", 2*time.Hour)
+		forever := s.addIntercept(client, "forever", 0)
+		s.advance(time.Hour)
+		s.failover() // the new leader reads the lease from the row
 		s.keepAlive(agent)
 		s.attach("a", client, 1, 0)
-		s.pass(time.Hour - time.Second)
-		s.wantIntercept(leased, dispWaiting, ownerPresent, "before its end")
-		s.pass(time.Second)
+		s.advance(time.Hour - time.Second)
+		s.wantIntercept(leased, dispWaiting, ownerPresent, "before the lease expires")
+		s.advance(time.Second)
 		if _, ok := s.m.Root().Intercept(leased); ok {
-			t.Error("still there at its end")
+			t.Error("intercept exists after its lease expired")
 		}
 		s.wantIntercept(forever, dispWaiting, ownerPresent, "without a lease")
 		if got := s.leader.Stats(); got.Intercepts != 1 || got.LeasesEnded != 1 {
@@ -181,7 +181,7 @@ func TestLeaseEnds(t *testing.T) {
 	})
 }
 
-func TestInterceptWithUnknownOutcomeIsDecidedAgain(t *testing.T) {
+func TestInterceptRetriesUnknownOutcome(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		fault fault
@@ -189,15 +189,15 @@ func TestInterceptWithUnknownOutcomeIsDecidedAgain(t *testing.T) {
 		sent  int
 	}{
 		{"not applied", lost, 1, 2},
-		{"not applied for long", lost, 8, 9},
-		{"applied", lateAnswer, 1, 1},
-		{"no answer", hang, 1, 2},
+		{"repeatedly not applied", lost, 8, 9},
+		{"applied", lostResponse, 1, 1},
+		{"timeout", hang, 1, 2},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			onStage(t, func(t *testing.T, s *stage) {
-				_, client, icept := s.active()
+			withFixture(t, func(t *testing.T, s *fixture) {
+				_, client, icept := s.startWithIntercept()
 				fails := tc.fails
-				s.set(func() {
+				s.withLock(func() {
 					s.onPropose = func(*commandv1.Command) fault {
 						if fails == 0 {
 							return none
@@ -207,9 +207,9 @@ func TestInterceptWithUnknownOutcomeIsDecidedAgain(t *testing.T) {
 					}
 				})
 				s.attach("a", client, 0, 0)
-				s.pass(time.Minute)
-				s.wantIntercept(icept, dispActive, ownerAway, "in the end")
-				if n := s.sent(isSet); n != tc.sent {
+				s.advance(time.Minute)
+				s.wantIntercept(icept, dispActive, ownerAway, "after retries")
+				if n := s.countProposed(isSet); n != tc.sent {
 					t.Errorf("%d commands, want %d", n, tc.sent)
 				}
 			})
@@ -217,34 +217,32 @@ func TestInterceptWithUnknownOutcomeIsDecidedAgain(t *testing.T) {
 	}
 }
 
-// TestChangedRowIsDecidedAnew lets the row change between the decision and its
-// application.
-func TestChangedRowIsDecidedAnew(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		agent, client, icept := s.active()
+func TestRowChangesDuringProposal(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		agent, client, icept := s.startWithIntercept()
 		first := true
-		s.set(func() {
+		s.withLock(func() {
 			s.onPropose = func(c *commandv1.Command) fault {
 				if first {
 					first = false
-					s.applyLocked([]*commandv1.Command{arriveAgent("p", 9999)}) // restarted: it must review anew
+					s.applyLocked([]*commandv1.Command{arriveAgent("p", 9999)}) // an agent restart changes the row
 				}
 				return none
 			}
 		})
 		s.attach("a", client, 0, 0)
-		s.pass(5 * time.Second)
-		s.wantIntercept(icept, dispWaiting, ownerAway, "at once, on the row as it is now")
-		if got := s.leader.Stats(); got.Refused != 1 {
-			t.Errorf("%d proposals refused, want 1", got.Refused)
+		s.advance(5 * time.Second)
+		s.wantIntercept(icept, dispWaiting, ownerAway, "after the immediate retry")
+		if got := s.leader.Stats(); got.Rejected != 1 {
+			t.Errorf("rejected proposals = %d, want 1", got.Rejected)
 		}
 		_ = agent
 	})
 }
 
 func TestRemovedInterceptLeavesNoActor(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		_, client, icept := s.active()
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, client, icept := s.startWithIntercept()
 		s.must(&commandv1.Command{Op: &commandv1.Command_RemoveIntercept{
 			RemoveIntercept: &commandv1.RemoveIntercept{SessionId: client, Name: "web"},
 		}})
@@ -252,11 +250,11 @@ func TestRemovedInterceptLeavesNoActor(t *testing.T) {
 		if got := s.leader.Stats().Intercepts; got != 0 {
 			t.Errorf("%d intercept actors, want none", got)
 		}
-		if again := s.intercept(client, "web", 0); again != icept {
-			t.Fatalf("made %s, want %s again", again, icept)
+		if again := s.addIntercept(client, "web", 0); again != icept {
+			t.Fatalf("intercept ID = %s, want %s", again, icept)
 		}
 		s.attach("a", client, 0, 0)
-		s.pass(5 * time.Second)
+		s.advance(5 * time.Second)
 		s.wantIntercept(icept, dispWaiting, ownerAway, "the actor of the new row")
 		s.depart(client)
 		s.attach("a", client, 0, 0)
@@ -269,9 +267,9 @@ func TestRemovedInterceptLeavesNoActor(t *testing.T) {
 
 func TestManyInterceptsOfOneOwner(t *testing.T) {
 	const n = 300
-	onStage(t, func(t *testing.T, s *stage) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		agent, client := s.agent("p", newer), s.client("c")
+		agent, client := s.addAgent("p", newer), s.addClient("c")
 		s.keepAlive(agent)
 		s.attach("a", client, 1, 0)
 		var cmds []*commandv1.Command
@@ -283,17 +281,17 @@ func TestManyInterceptsOfOneOwner(t *testing.T) {
 		if got := s.leader.Stats().Intercepts; got != n {
 			t.Fatalf("%d actors, want %d", got, n)
 		}
-		s.pass(20 * time.Second)
+		s.advance(20 * time.Second)
 		s.leader.DropServer("a")
-		s.pass(5 * time.Second)
+		s.advance(5 * time.Second)
 		s.wantAll(n, dispWaiting, ownerAway)
 		s.attach("a", client, 1, 0)
 		s.wantAll(n, dispWaiting, ownerPresent)
 	})
 }
 
-// wantAll fails unless there are n intercepts, all in these states.
-func (w *world) wantAll(n int, d manager.InterceptDispositionType, o commandv1.OwnerState) {
+// wantAll checks that exactly n intercepts exist, all in the given state.
+func (w *fakeReplicator) wantAll(n int, d manager.InterceptDispositionType, o commandv1.OwnerState) {
 	w.t.Helper()
 	got := 0
 	for row := range w.m.Root().Intercepts {
@@ -307,21 +305,20 @@ func (w *world) wantAll(n int, d manager.InterceptDispositionType, o commandv1.O
 	}
 }
 
-// TestInterceptReplacedInOneStep lets an intercept go and come back under its
-// id before its actor looks: the new one has a grace of its own.
+// An intercept that is deleted and recreated in one entry gets a new grace period.
 func TestInterceptReplacedInOneStep(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		_, client, icept := s.active()
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, client, icept := s.startWithIntercept()
 		s.attach("a", client, 0, 0)
-		s.pass(time.Minute)
+		s.advance(time.Minute)
 		s.wantIntercept(icept, dispActive, ownerAway, "the first one")
 		s.apply(&commandv1.Command{Op: &commandv1.Command_RemoveIntercept{
 			RemoveIntercept: &commandv1.RemoveIntercept{SessionId: client, Name: "web"},
 		}}, createIntercept(client, "web", 0))
-		s.pass(5*time.Second - 1)
+		s.advance(5*time.Second - 1)
 		s.wantIntercept(icept, dispWaiting, ownerPresent, "the second one, within its grace")
-		s.pass(1)
-		s.wantIntercept(icept, dispWaiting, ownerAway, "after it")
+		s.advance(1)
+		s.wantIntercept(icept, dispWaiting, ownerAway, "after the grace period")
 		if got := s.leader.Stats().Intercepts; got != 1 {
 			t.Errorf("%d intercept actors, want 1", got)
 		}

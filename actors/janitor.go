@@ -10,57 +10,58 @@ import (
 )
 
 const (
-	// maxAwakeSessions bounds the session actors that are awake at once. When
-	// a whole site has gone silent, the rest comes due again a tick later.
+	// maxAwakeSessions bounds the running session actors. Further overdue sessions
+	// wait for the next tick.
 	maxAwakeSessions = 2048
 	// maxExpiries is the number of sessions in one ExpireSessions command.
 	maxExpiries = 256
-	// expiryDelay lets the sessions that a tick has woken come together.
+	// expiryDelay batches the expiries of the sessions woken by one tick.
 	expiryDelay = 10 * time.Millisecond
 )
 
-// janitorMsg is what the janitor receives.
+// janitorMsg is a message to the janitor.
 type janitorMsg interface{ isJanitorMsg() }
 
 type (
 	// ticked comes every Limits.Tick.
 	ticked struct{}
-	// expiry is a session actor's wish.
+	// expiry is a session actor's request to expire its session.
 	expiry struct {
 		item *commandv1.ExpireSessions_Item
 		from actor.Ref[sessionMsg]
 	}
-	// gathered ends the wait for more expiries.
-	gathered struct{}
-	// expired is how a batch has ended.
-	expired struct {
+	// batchReady ends the wait for more expiries.
+	batchReady struct{}
+	// batchDone carries the outcome of a batch.
+	batchDone struct {
 		batch   []expiry
 		outcome outcome
 	}
 )
 
-func (ticked) isJanitorMsg()   {}
-func (expiry) isJanitorMsg()   {}
-func (gathered) isJanitorMsg() {}
-func (expired) isJanitorMsg()  {}
+func (ticked) isJanitorMsg()     {}
+func (expiry) isJanitorMsg()     {}
+func (batchReady) isJanitorMsg() {}
+func (batchDone) isJanitorMsg()  {}
 
 // janitor drives the clock and the wheels, wakes sessions that are due,
 // proposes expiries in batches, one batch at a time, and ends quarantines.
 type janitor struct {
 	l         *Leader
-	wishes    []expiry // at most maxAwakeSessions
-	gathering bool     // a gathered is on its way
-	proposing bool     // a batch is on its way
+	queue     []expiry // at most maxAwakeSessions
+	batching  bool     // a batchReady is pending
+	proposing bool     // a batch is in flight
 }
 
-// askJanitor passes a wish on; false when that is not possible now.
-func (l *Leader) askJanitor(e expiry) bool {
+// requestExpiry sends e to the janitor. It returns false if the janitor is
+// unavailable or its mailbox is full.
+func (l *Leader) requestExpiry(e expiry) bool {
 	ref := l.janitor.Load()
 	return ref != nil && ref.Offer(e) == nil
 }
 
-// Start begins to tick. Wishes that an earlier incarnation held are repeated
-// by the actors that had them.
+// Start starts the tick. Requests lost in a restart time out, and their senders
+// retry.
 func (j *janitor) Start(ctx *actor.Ctx[janitorMsg]) error {
 	self := ctx.Self()
 	j.l.janitor.Store(&self)
@@ -68,21 +69,21 @@ func (j *janitor) Start(ctx *actor.Ctx[janitorMsg]) error {
 	return nil
 }
 
-// Handle serves one message.
+// Handle processes one message.
 func (j *janitor) Handle(ctx *actor.Ctx[janitorMsg], m janitorMsg) error {
 	switch m := m.(type) {
 	case ticked:
 		j.tick(ctx)
 	case expiry:
-		j.wishes = append(j.wishes, m)
-		j.gather(ctx)
-	case gathered:
-		j.gathering = false
-		j.propose(ctx)
-	case expired:
-		j.answer(m)
+		j.queue = append(j.queue, m)
+		j.scheduleBatch(ctx)
+	case batchReady:
+		j.batching = false
+		j.proposeBatch(ctx)
+	case batchDone:
+		j.notifySessions(m)
 		j.proposing = false
-		j.gather(ctx)
+		j.scheduleBatch(ctx)
 	}
 	return nil
 }
@@ -90,71 +91,70 @@ func (j *janitor) Handle(ctx *actor.Ctx[janitorMsg], m janitorMsg) error {
 // Stop has nothing to release.
 func (*janitor) Stop(*actor.Ctx[janitorMsg], actor.Reason) {}
 
-// tick is the pulse of the leader. A pause comes first: until the clock knows
-// of it, silence may be our own.
+// tick wakes overdue sessions and ends quarantines. It accounts for a pause first,
+// so that the pause does not count as missed heartbeats.
 func (j *janitor) tick(ctx *actor.Ctx[janitorMsg]) {
 	ctx.After(j.l.cfg.Limits.Tick, ticked{})
 	if gap := j.l.clock.tick(); gap > 0 {
 		j.l.counters.pauses.Add(1)
 		j.l.counters.paused.Add(int64(gap))
-		ctx.Logger().Warn("this process was paused; all deadlines move", "gap", gap)
+		ctx.Logger().Warn("process was paused; extending all deadlines", "gap", gap)
 	}
 	now := j.l.clock.now()
 	room := maxAwakeSessions - int(j.l.counters.awake.Load())
-	for _, s := range j.l.sessions.due(now, room) {
+	for _, s := range j.l.sessions.activateDue(now, room) {
 		j.l.wakeSession(s)
 	}
 	if keys := j.l.quarantine.release(now); len(keys) > 0 {
 		for _, key := range keys {
-			j.l.looks.add(key)
+			j.l.dirty.add(key)
 		}
 		j.l.kickProjector()
 	}
 }
 
-// gather waits a moment for more wishes, unless there are enough or a batch is
-// on its way.
-func (j *janitor) gather(ctx *actor.Ctx[janitorMsg]) {
+// scheduleBatch proposes a full batch at once and a partial one after expiryDelay.
+func (j *janitor) scheduleBatch(ctx *actor.Ctx[janitorMsg]) {
 	switch {
-	case j.proposing || len(j.wishes) == 0:
-	case len(j.wishes) >= maxExpiries:
-		j.propose(ctx)
-	case !j.gathering:
-		j.gathering = true
-		ctx.After(expiryDelay, gathered{})
+	case j.proposing || len(j.queue) == 0:
+	case len(j.queue) >= maxExpiries:
+		j.proposeBatch(ctx)
+	case !j.batching:
+		j.batching = true
+		ctx.After(expiryDelay, batchReady{})
 	}
 }
 
-// propose sends the next batch on its way.
-func (j *janitor) propose(ctx *actor.Ctx[janitorMsg]) {
-	if j.proposing || len(j.wishes) == 0 {
+// proposeBatch starts the next batch unless one is in flight.
+func (j *janitor) proposeBatch(ctx *actor.Ctx[janitorMsg]) {
+	if j.proposing || len(j.queue) == 0 {
 		return
 	}
-	n := min(len(j.wishes), maxExpiries)
-	batch := append([]expiry(nil), j.wishes[:n]...)
-	rest := copy(j.wishes, j.wishes[n:])
-	clear(j.wishes[rest:])
-	j.wishes = j.wishes[:rest]
+	n := min(len(j.queue), maxExpiries)
+	batch := append([]expiry(nil), j.queue[:n]...)
+	rest := copy(j.queue, j.queue[n:])
+	clear(j.queue[rest:])
+	j.queue = j.queue[:rest]
 	j.proposing = true
 	l := j.l
 	ctx.Go("expire", func(ctx context.Context) janitorMsg {
-		return expired{batch: batch, outcome: l.expire(ctx, batch)}
+		return batchDone{batch: batch, outcome: l.expireSessions(ctx, batch)}
 	})
 }
 
-// answer tells the actors how their batch has ended. Their mailboxes have
-// room: each waits for one answer.
-func (j *janitor) answer(m expired) {
+// notifySessions sends a batch's outcome to its actors. Each awaits one message, so
+// its mailbox has room.
+func (j *janitor) notifySessions(m batchDone) {
 	for _, e := range m.batch {
-		// An actor that has ended meanwhile needs no answer.
+		// Offer fails only if the actor has stopped.
 		_ = e.from.Offer(sessionMsg{m.outcome})
 	}
 }
 
-// expire proposes to expire those of the batch that are still silent once a
-// quorum has confirmed this leader.
-func (l *Leader) expire(ctx context.Context, batch []expiry) outcome {
-	if !l.confirm(ctx) {
+// expireSessions confirms leadership and then expires the sessions in batch that
+// are still overdue.
+func (l *Leader) expireSessions(ctx context.Context, batch []expiry) outcome {
+	if !l.confirmLeadership(ctx) {
 		return outcomeUnknown
 	}
 	items := make([]*commandv1.ExpireSessions_Item, 0, len(batch))
@@ -165,19 +165,19 @@ func (l *Leader) expire(ctx context.Context, batch []expiry) outcome {
 	}
 	l.counters.expiriesDropped.Add(uint64(len(batch) - len(items)))
 	if len(items) == 0 {
-		return outcomeRefused
+		return outcomeRejected
 	}
 	l.counters.expiriesProposed.Add(uint64(len(items)))
 	out := l.propose(ctx, []*commandv1.Command{{Op: &commandv1.Command_ExpireSessions{
 		ExpireSessions: &commandv1.ExpireSessions{Items: items},
 	}}})
 	root := l.cfg.Replicator.Root()
-	l.counters.expired.Add(gone(root, items))
+	l.counters.expired.Add(countDeleted(root, items))
 	return out
 }
 
-// gone counts the sessions that the state no longer has as they were seen.
-func gone(root *fsm.Root, items []*commandv1.ExpireSessions_Item) (n uint64) {
+// countDeleted counts the sessions in items that were deleted or recreated.
+func countDeleted(root *fsm.Root, items []*commandv1.ExpireSessions_Item) (n uint64) {
 	for _, item := range items {
 		row, ok := root.Session(item.SessionId)
 		if !ok || row.CreateRevision > item.SeenModifyRevision {

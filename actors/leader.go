@@ -15,26 +15,23 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Config says for which term, on which state and by which limits a leader
-// acts.
+// Config configures a Leader.
 type Config struct {
-	// Term is the term of leadership. Every command carries it and is refused
-	// in another.
+	// Term is the Raft term. Every command carries it and is rejected in any other.
 	Term uint64
 	// Replicator must have applied everything that was committed before the
 	// term began.
 	Replicator Replicator
-	// Logger gets what the leader does; nil discards it.
+	// Logger may be nil.
 	Logger *slog.Logger
-	// Limits are the durations; the zero value stands for DefaultLimits.
+	// Limits holds the timeouts. The zero value selects DefaultLimits.
 	Limits Limits
-	// OnEscalate is called, once and on a goroutine of its own, when the
-	// leader cannot go on; its tree has stopped by then. It may call Stop. Nil
-	// logs only.
+	// OnEscalate, if not nil, is called once, on its own goroutine, after the actor
+	// tree has failed and stopped. It may call Stop.
 	OnEscalate func(error)
 }
 
-// Leader is the tree of one term.
+// Leader is the actor tree of one leadership term.
 type Leader struct {
 	cfg Config
 	sys *actor.System
@@ -48,12 +45,12 @@ type Leader struct {
 	ready         chan struct{}
 	readyOnce     sync.Once
 
-	// owners are client sessions whose dial streams appeared or went, looks
-	// are rows to be looked at; both wait for the projector.
+	// Work for the projector: owners holds the IDs whose dial streams changed, and
+	// dirty the rows to reconcile.
 	owners     set[string]
-	looks      set[rowKey]
+	dirty      set[rowKey]
 	quarantine quarantine
-	directory  directory // the projector's
+	directory  directory // owned by the projector
 
 	// The groups are set when the root starts, before anything uses them.
 	agents, clients, intercepts, modules, nodes *actor.Group
@@ -61,17 +58,15 @@ type Leader struct {
 	projector atomic.Pointer[actor.Ref[projectorMsg]]
 	janitor   atomic.Pointer[actor.Ref[janitorMsg]]
 
-	over   atomic.Bool   // a newer term was seen
-	fenced chan struct{} // closed once over is set
-	root   actor.Ref[rootMsg]
-	ended  chan struct{} // closed when the tree has stopped
+	deposed atomic.Bool   // a newer term was seen
+	fenced  chan struct{} // closed once deposed is set
+	root    actor.Ref[rootMsg]
+	ended   chan struct{} // closed when the tree has stopped
 }
 
-// StartLeader starts the tree of a term below sys and returns at once; the
-// actors come up in the background, those of intercepts first, then the
-// sessions of agents, then those of clients. ctx bounds the call only. The
-// error says what is wrong with cfg, or wraps rt.ErrStopped if sys is shutting
-// down. Whoever starts a leader stops it.
+// StartLeader starts the actor tree for a term under sys. It does not wait for the
+// actors; see [Leader.Ready]. ctx applies only to the call. The error wraps
+// [actor.ErrStopped] if sys is shutting down. The caller must call Stop.
 func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("start leader of term %d: %w", cfg.Term, err)
@@ -83,7 +78,7 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 		return nil, fmt.Errorf("start leader of term %d: %w", cfg.Term, err)
 	}
 	if cfg.Term == 0 || cfg.Replicator == nil {
-		return nil, errors.New("start leader: a term and a replicator are needed")
+		return nil, errors.New("start leader: Term and Replicator are required")
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -101,8 +96,8 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 	}
 	l.sessions = newSessions(l.clock, &l.cfg.Limits)
 	l.attachments = newAttachments(l.clock, attachmentEvents{
-		Attached: func(id string) { l.sessions.event(id, sessionEvent{Kind: sessionAttached}) },
-		Ended:    func(id string) { l.sessions.event(id, sessionEvent{Kind: sessionEnded}) },
+		Attached: func(id string) { l.sessions.applyEvent(id, sessionEvent{Kind: sessionAttached}) },
+		Ended:    func(id string) { l.sessions.applyEvent(id, sessionEvent{Kind: sessionEnded}) },
 		Owner:    l.owners.add,
 		Exists: func(id string) bool {
 			if node, ok := strings.CutPrefix(id, moduleStreamPrefix); ok {
@@ -127,11 +122,10 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 	return l, nil
 }
 
-// watchEnd stops the tree when its term is over, and tells the end of the tree
-// to whoever waits for it, and to the server if nobody asked for it. It is the
-// last goroutine of the leader.
+// watchEnd stops the tree when the term ends, closes l.ended and escalates a
+// failure. It is the leader's last goroutine.
 func (l *Leader) watchEnd(ctx context.Context) {
-	// ctx never ends: the tree does.
+	// ctx is never canceled, so Await cannot fail.
 	_ = actor.Await(ctx, l.fenced, l.root.Done())
 	l.root.RequestStop()
 	_ = actor.Await(ctx, l.root.Done(), nil)
@@ -140,15 +134,15 @@ func (l *Leader) watchEnd(ctx context.Context) {
 	if !errors.Is(err, actor.ErrFailed) {
 		return
 	}
-	l.log.Error("leader cannot go on", "err", err)
+	l.log.Error("leader actors failed", "err", err)
 	if l.cfg.OnEscalate != nil {
 		l.cfg.OnEscalate(err)
 	}
 }
 
-// Stop stops the tree, proposals on their way included, and waits for it. If
-// ctx ends first, its error is returned and the tree goes on stopping. Stop
-// may be called more than once.
+// Stop stops the tree, cancels its proposals and waits for it. If ctx is done
+// first, Stop returns its error and shutdown continues in the background. Stop may
+// be called more than once.
 func (l *Leader) Stop(ctx context.Context) error {
 	l.root.RequestStop()
 	select {
@@ -164,9 +158,8 @@ func (l *Leader) Stop(ctx context.Context) error {
 	}
 }
 
-// Ready is closed when every row that was there at the start has its actor; a
-// session counts from when its entry is in the table. It stays open if the
-// leader stops before that.
+// Ready returns a channel that is closed once all rows that existed at the start
+// have been loaded. It stays open if the leader stops first.
 func (l *Leader) Ready() <-chan struct{} { return l.ready }
 
 // becomeReady closes ready. The projector calls it.
@@ -181,10 +174,9 @@ func (l *Leader) becomeReady() {
 	})
 }
 
-// Touch takes in a Remain. lastActivity is when the peer was last active by
-// its own account (zero: at this moment); it matters for clients only. False: the state
-// has no such session. Touch takes one lock of a shard and never waits for an
-// actor.
+// Touch records a Remain heartbeat and reports whether the session exists.
+// lastActivity is the time of a client's last activity, or zero for now. Touch
+// never waits for an actor.
 func (l *Leader) Touch(sessionID string, lastActivity time.Time) bool {
 	var activity int64
 	if !lastActivity.IsZero() {
@@ -192,7 +184,7 @@ func (l *Leader) Touch(sessionID string, lastActivity time.Time) bool {
 	}
 	wall := l.sys.Now().UnixNano()
 	ok := l.sessions.touch(sessionID, activity, wall) ||
-		l.adopt(sessionID) && l.sessions.touch(sessionID, activity, wall)
+		l.loadSession(sessionID) && l.sessions.touch(sessionID, activity, wall)
 	if ok {
 		l.counters.touches.Add(1)
 	} else {
@@ -201,16 +193,15 @@ func (l *Leader) Touch(sessionID string, lastActivity time.Time) bool {
 	return ok
 }
 
-// adopt brings a session into the table that the projector has not come to
-// yet, so that its Remain counts.
-func (l *Leader) adopt(id string) bool {
+// loadSession adds a session that the projector has not reached yet, so that its
+// heartbeat counts.
+func (l *Leader) loadSession(id string) bool {
 	row, ok := l.cfg.Replicator.Root().Session(id)
 	if !ok {
 		return false
 	}
 	l.sessions.put(row, row.CreateRevision <= l.startRevision)
-	// If the row was removed meanwhile, the projector may have been here
-	// before us. If it is still there, the projector will come after us.
+	// Check again: the projector may already have processed a concurrent deletion.
 	if _, ok := l.cfg.Replicator.Root().Session(id); !ok {
 		l.sessions.remove(id)
 		return false
@@ -218,35 +209,33 @@ func (l *Leader) adopt(id string) bool {
 	return true
 }
 
-// SetAttachments takes in which streams a server holds, this one's own
-// included. boot is the server's incarnation: what an earlier one said is
-// forgotten. full says that sessions which are not named have no stream there.
-// Counts of a session replace those said before.
+// SetAttachments replaces the stream counts of the given sessions on a server. A
+// new boot ID discards the server's earlier reports. If full is set, omitted
+// sessions have no streams on that server.
 func (l *Leader) SetAttachments(server, boot string, full bool, atts []Attachment) {
 	l.attachments.set(server, boot, full, atts)
 	l.kickProjector()
 }
 
-// DropServer forgets the streams of a server that died or cannot be reached.
-// No session loses time by it; intercepts whose owner was attached there get
-// the grace that any owner gets.
+// DropServer discards the streams of an unreachable server. Session deadlines are
+// unaffected, and intercept owners and nodes get a grace period to reconnect.
 func (l *Leader) DropServer(server string) {
 	l.attachments.drop(server)
 	l.kickProjector()
 }
 
-// kickProjector makes the projector look at owners and looks. If its mailbox
-// is full it is about to do so anyway; if it has not started, it will.
+// kickProjector makes the projector process owners and dirty. It needs no kick if
+// its mailbox is full or it has not started.
 func (l *Leader) kickProjector() {
 	if ref := l.projector.Load(); ref != nil {
 		_ = ref.Offer(kicked{})
 	}
 }
 
-// propose stamps the commands with the term, proposes them and says how that
-// ended. It waits, so it belongs into a worker.
+// propose stamps cmds with the term and proposes them. It blocks, so actors must
+// call it from a worker goroutine.
 func (l *Leader) propose(ctx context.Context, cmds []*commandv1.Command) outcome {
-	if l.over.Load() {
+	if l.deposed.Load() {
 		return outcomeUnknown
 	}
 	for _, c := range cmds {
@@ -258,7 +247,7 @@ func (l *Leader) propose(ctx context.Context, cmds []*commandv1.Command) outcome
 	results, err := l.cfg.Replicator.Propose(ctx, cmds...)
 	if err != nil {
 		l.counters.unknown.Add(1)
-		l.log.Debug("outcome of a proposal is unknown", "commands", len(cmds), "err", err)
+		l.log.Debug("proposal outcome unknown", "commands", len(cmds), "err", err)
 		return outcomeUnknown
 	}
 	for _, r := range results {
@@ -267,18 +256,18 @@ func (l *Leader) propose(ctx context.Context, cmds []*commandv1.Command) outcome
 			l.fence()
 			return outcomeUnknown
 		case r.Code != commandv1.Code_CODE_OK:
-			l.counters.refused.Add(1)
-			l.log.Debug("proposal refused", "reason", r.Reason, "message", r.Message)
-			return outcomeRefused
+			l.counters.rejected.Add(1)
+			l.log.Debug("proposal rejected", "reason", r.Reason, "message", r.Message)
+			return outcomeRejected
 		}
 	}
 	l.counters.applied.Add(1)
 	return outcomeApplied
 }
 
-// confirm asks a quorum whether this server still leads.
-func (l *Leader) confirm(ctx context.Context) bool {
-	if l.over.Load() {
+// confirmLeadership reports whether a quorum still recognizes this leader.
+func (l *Leader) confirmLeadership(ctx context.Context) bool {
+	if l.deposed.Load() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.Limits.ProposeTimeout)
@@ -291,11 +280,11 @@ func (l *Leader) confirm(ctx context.Context) bool {
 	return true
 }
 
-// fence stops the tree because its term is over. The server knows or will know
-// by itself; it still has to call Stop.
+// fence stops the tree because a newer term has begun. The server must still call
+// Stop.
 func (l *Leader) fence() {
-	if l.over.CompareAndSwap(false, true) {
-		l.log.Warn("term is over; leader stops")
+	if l.deposed.CompareAndSwap(false, true) {
+		l.log.Warn("term ended; stopping leader actors")
 		close(l.fenced)
 	}
 }

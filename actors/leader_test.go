@@ -13,14 +13,14 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-func TestStartLeaderRefusesWhatItCannotServe(t *testing.T) {
+func TestStartLeaderErrors(t *testing.T) {
 	sys := actor.NewSystem(actor.Options{})
 	defer func() {
 		if err := sys.Shutdown(context.Background()); err != nil {
 			t.Error(err)
 		}
 	}()
-	w := newWorld(t, fsm.Options{})
+	w := newFakeReplicator(t, fsm.Options{})
 	canceled, cancel := context.WithCancel(context.Background())
 	cancel()
 	bad := DefaultLimits()
@@ -31,9 +31,9 @@ func TestStartLeaderRefusesWhatItCannotServe(t *testing.T) {
 		cfg  Config
 		want string
 	}{
-		{"no term", context.Background(), Config{Replicator: w}, "a term and a replicator are needed"},
-		{"no replicator", context.Background(), Config{Term: 1}, "a term and a replicator are needed"},
-		{"cancelled", canceled, Config{Term: 1, Replicator: w}, "context canceled"},
+		{"no term", context.Background(), Config{Replicator: w}, "Term and Replicator are required"},
+		{"no replicator", context.Background(), Config{Term: 1}, "Term and Replicator are required"},
+		{"canceled", canceled, Config{Term: 1, Replicator: w}, "context canceled"},
 		{"limits", context.Background(), Config{Term: 1, Replicator: w, Limits: bad}, "tick must be positive"},
 		{"all limits", context.Background(), Config{Term: 1, Replicator: w, Limits: bad}, "longest retry"},
 	} {
@@ -47,7 +47,7 @@ func TestStartLeaderRefusesWhatItCannotServe(t *testing.T) {
 }
 
 func TestReadyComesAfterEveryRowHasItsActor(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		var cmds []*commandv1.Command
 		for i := range 5000 {
 			cmds = append(cmds, arriveAgent(sessionName(i), 1))
@@ -57,7 +57,7 @@ func TestReadyComesAfterEveryRowHasItsActor(t *testing.T) {
 			cmds = append(cmds, createIntercept("c", sessionName(i), 0))
 		}
 		s.apply(cmds...)
-		l, err := StartLeader(context.Background(), s.sys, Config{Term: s.term, Replicator: s.world})
+		l, err := StartLeader(context.Background(), s.sys, Config{Term: s.term, Replicator: s.fakeReplicator})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -72,20 +72,20 @@ func TestReadyComesAfterEveryRowHasItsActor(t *testing.T) {
 }
 
 func TestStaleTermStopsTheTree(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		_, client, icept := s.active()
-		s.set(func() { s.term++ }) // another server leads
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, client, icept := s.startWithIntercept()
+		s.withLock(func() { s.term++ }) // another server leads
 		s.attach("a", client, 0, 0)
-		s.pass(5 * time.Second)
+		s.advance(5 * time.Second)
 		select {
 		case <-s.leader.ended:
 		default:
-			t.Error("the tree goes on in a term that is over")
+			t.Error("tree is still running after its term ended")
 		}
-		s.pass(time.Hour)
+		s.advance(time.Hour)
 		s.wantIntercept(icept, dispActive, ownerPresent, "untouched")
-		if n := s.sent(func(*commandv1.Command) bool { return true }); n != 1 {
-			t.Errorf("%d commands, want the one that was refused", n)
+		if n := s.countProposed(func(*commandv1.Command) bool { return true }); n != 1 {
+			t.Errorf("proposed commands = %d, want 1", n)
 		}
 		select {
 		case err := <-s.escalated:
@@ -95,17 +95,17 @@ func TestStaleTermStopsTheTree(t *testing.T) {
 	})
 }
 
-func TestStopDoesNotWaitForAnswers(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		_, client, _ := s.active()
-		idle := s.agent("idle", older)
-		s.set(func() { s.onPropose = func(*commandv1.Command) fault { return hang } })
+func TestStopCancelsProposals(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, client, _ := s.startWithIntercept()
+		idle := s.addAgent("idle", older)
+		s.withLock(func() { s.onPropose = func(*commandv1.Command) fault { return hang } })
 		s.attach("a", client, 0, 0)
-		s.pass(17 * time.Second)
-		s.wantSession(idle, true, "its expiry has no answer")
-		began := time.Now()
+		s.advance(17 * time.Second)
+		s.wantSession(idle, true, "while the expiry hangs")
+		start := time.Now()
 		s.stop()
-		if took := time.Since(began); took > time.Second {
+		if took := time.Since(start); took > time.Second {
 			t.Errorf("stop took %v", took)
 		}
 		stats := s.sys.Stats()
@@ -118,14 +118,14 @@ func TestStopDoesNotWaitForAnswers(t *testing.T) {
 }
 
 func TestStopEndsWithItsContext(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
 		release := make(chan struct{})
-		s.set(func() {
+		s.withLock(func() {
 			s.onConfirm = func() error { <-release; return nil } // ignores its context
 		})
-		s.agent("p", older)
-		s.pass(17 * time.Second)
+		s.addAgent("p", older)
+		s.advance(17 * time.Second)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		if err := s.leader.Stop(ctx); !errors.Is(err, context.DeadlineExceeded) {
@@ -135,14 +135,14 @@ func TestStopEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// TestPoisonedRowIsQuarantinedAlone makes one row crash its actor.
+// A row that crashes its actor must not affect other rows.
 func TestPoisonedRowIsQuarantinedAlone(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		agent, client, icept := s.active()
-		bad := s.intercept(client, "bad", 0)
+	withFixture(t, func(t *testing.T, s *fixture) {
+		agent, client, icept := s.startWithIntercept()
+		bad := s.addIntercept(client, "bad", 0)
 		s.review(agent, bad)
 		poisoned := true
-		s.set(func() {
+		s.withLock(func() {
 			s.onPropose = func(c *commandv1.Command) fault {
 				if poisoned && c.GetSetIntercept().GetId() == bad {
 					defer s.mu.Unlock() // the panic leaves Propose's lock held
@@ -152,19 +152,19 @@ func TestPoisonedRowIsQuarantinedAlone(t *testing.T) {
 			}
 		})
 		s.attach("a", client, 0, 0)
-		s.pass(5 * time.Second)
+		s.advance(5 * time.Second)
 		s.wantIntercept(icept, dispActive, ownerAway, "the healthy row")
-		s.pass(20 * time.Second)
+		s.advance(20 * time.Second)
 		s.wantIntercept(bad, dispActive, ownerPresent, "the poisoned row")
 		if got := s.leader.Stats(); got.Quarantined != 1 || got.Intercepts != 1 {
 			t.Fatalf("quarantined %d, live %d; want 1, 1", got.Quarantined, got.Intercepts)
 		}
-		s.set(func() { poisoned = false })
+		s.withLock(func() { poisoned = false })
 		s.attach("a", client, 1, 0) // hints do not end a quarantine
 		s.attach("a", client, 0, 0)
-		s.pass(10 * time.Second)
+		s.advance(10 * time.Second)
 		s.wantIntercept(bad, dispActive, ownerPresent, "in quarantine")
-		s.pass(60 * time.Second)
+		s.advance(60 * time.Second)
 		s.wantIntercept(bad, dispActive, ownerAway, "after the quarantine")
 		if got := s.leader.Stats(); got.Quarantined != 0 || got.Intercepts != 2 {
 			t.Errorf("quarantined %d, live %d; want 0, 2", got.Quarantined, got.Intercepts)
@@ -173,66 +173,65 @@ func TestPoisonedRowIsQuarantinedAlone(t *testing.T) {
 }
 
 func TestTooManyPoisonedRowsEscalate(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		agent, client := s.agent("p", newer), s.client("c")
+		agent, client := s.addAgent("p", newer), s.addClient("c")
 		s.keepAlive(agent)
 		for i := range 25 {
-			s.intercept(client, sessionName(i), 0)
+			s.addIntercept(client, sessionName(i), 0)
 		}
-		s.set(func() {
+		s.withLock(func() {
 			s.onPropose = func(*commandv1.Command) fault {
 				defer s.mu.Unlock()
 				panic("poisoned row")
 			}
 		})
-		s.pass(time.Minute)
+		s.advance(time.Minute)
 		select {
 		case err := <-s.escalated:
 			if !strings.Contains(err.Error(), "poisoned row") {
 				t.Errorf("escalated %v", err)
 			}
 		default:
-			t.Fatal("nothing escalated")
+			t.Fatal("OnEscalate was not called")
 		}
 		select {
 		case <-s.leader.ended:
 		default:
-			t.Error("the tree goes on")
+			t.Error("tree is still running")
 		}
 	})
 }
 
 func TestJanitorThatKeepsFailingEscalates(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		s.set(func() {
-			s.onConfirm = func() error { panic("no way to ask") }
+		s.withLock(func() {
+			s.onConfirm = func() error { panic("injected failure") }
 		})
 		for i := range 10 {
-			s.agent(sessionName(i), older)
-			s.pass(3 * time.Second)
+			s.addAgent(sessionName(i), older)
+			s.advance(3 * time.Second)
 		}
-		s.pass(30 * time.Second)
+		s.advance(30 * time.Second)
 		select {
 		case err := <-s.escalated:
 			if !strings.Contains(err.Error(), "janitor") {
 				t.Errorf("escalated %v", err)
 			}
 		default:
-			t.Fatal("nothing escalated")
+			t.Fatal("OnEscalate was not called")
 		}
 	})
 }
 
-// TestJanitorThatFailsOnceGoesOn makes an expiry crash the janitor; the
-// session's actor, which gets no answer, asks again.
-func TestJanitorThatFailsOnceGoesOn(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
+// The session actor must retry an expiry that was lost when the janitor crashed.
+func TestJanitorRestart(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		id := s.agent("p", older)
+		id := s.addAgent("p", older)
 		first := true
-		s.set(func() {
+		s.withLock(func() {
 			s.onConfirm = func() error {
 				if first {
 					first = false
@@ -241,29 +240,28 @@ func TestJanitorThatFailsOnceGoesOn(t *testing.T) {
 				return nil
 			}
 		})
-		s.pass(2 * time.Minute)
-		s.wantSession(id, false, "in the end")
+		s.advance(2 * time.Minute)
+		s.wantSession(id, false, "after the retry")
 		if got := s.leader.Stats().AwakeSessions; got != 0 {
 			t.Errorf("%d session actors awake", got)
 		}
 	})
 }
 
-// TestProjectorThatFailsStartsOver makes the projector crash while it reads
-// the state; the intercept actors it had stay the only ones.
-func TestProjectorThatFailsStartsOver(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
-		_, client, icept := s.active()
-		s.set(func() {
-			s.onRoot = func(who string) {
-				if strings.Contains(who, "(*projector).turn") {
+// A restarted projector must not spawn duplicate actors.
+func TestProjectorRestart(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		_, client, icept := s.startWithIntercept()
+		s.withLock(func() {
+			s.onRoot = func(caller string) {
+				if strings.Contains(caller, "(*projector).processQueues") {
 					s.onRoot = nil
 					panic("once")
 				}
 			}
 		})
-		other := s.intercept(client, "other", 0)
-		s.pass(2 * time.Second)
+		other := s.addIntercept(client, "other", 0)
+		s.advance(2 * time.Second)
 		if got := s.sys.Stats().Kinds["projector"].Restarts; got != 1 {
 			t.Fatalf("%d restarts of the projector, want 1", got)
 		}
@@ -271,23 +269,21 @@ func TestProjectorThatFailsStartsOver(t *testing.T) {
 			t.Errorf("%d intercept actors, want 2", got)
 		}
 		s.attach("a", client, 0, 0)
-		s.pass(5 * time.Second)
+		s.advance(5 * time.Second)
 		s.wantIntercept(icept, dispActive, ownerAway, "known before the crash")
-		s.wantIntercept(other, dispWaiting, ownerAway, "made around it")
+		s.wantIntercept(other, dispWaiting, ownerAway, "created during the crash")
 	})
 }
 
-// TestProjectorCatchesUpAfterAnOverrun changes more at once than the ring of
-// events holds.
 func TestProjectorCatchesUpAfterAnOverrun(t *testing.T) {
-	onStageWith(t, fsm.Options{RingSize: 16}, func(t *testing.T, s *stage) {
+	withFixtureOptions(t, fsm.Options{RingSize: 16}, func(t *testing.T, s *fixture) {
 		s.start()
-		client := s.client("c")
-		gone := s.client("gone")
-		agent := s.agent("p", newer)
+		client := s.addClient("c")
+		gone := s.addClient("gone")
+		agent := s.addAgent("p", newer)
 		s.keepAlive(agent)
 		s.attach("a", client, 1, 0)
-		old := s.intercept(client, "old", 0)
+		old := s.addIntercept(client, "old", 0)
 		synctest.Wait()
 		cmds := []*commandv1.Command{
 			{Op: &commandv1.Command_Depart{Depart: &commandv1.Depart{SessionId: gone}}},
@@ -302,41 +298,39 @@ func TestProjectorCatchesUpAfterAnOverrun(t *testing.T) {
 		synctest.Wait()
 		got := s.leader.Stats()
 		if got.Resyncs == 0 {
-			t.Error("the ring was large enough")
+			t.Error("the event ring did not overflow")
 		}
 		if got.Intercepts != 100 || got.Clients != 1 {
 			t.Errorf("%d intercept actors, %d clients; want 100, 1", got.Intercepts, got.Clients)
 		}
 		if _, ok := s.m.Root().Intercept(old); ok {
-			t.Error("old intercept is still there")
+			t.Error("removed intercept still exists")
 		}
-		s.pass(20 * time.Second)
+		s.advance(20 * time.Second)
 		s.leader.DropServer("a")
-		s.pass(5 * time.Second)
+		s.advance(5 * time.Second)
 		s.wantAll(100, dispWaiting, ownerAway)
 	})
 }
 
-// TestSessionWhoseActorKeepsFailingIsLeftAlone makes the actors of sessions
-// crash; the session is tried again after the quarantine.
-func TestSessionWhoseActorKeepsFailingIsLeftAlone(t *testing.T) {
-	onStage(t, func(t *testing.T, s *stage) {
+func TestSessionQuarantine(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		id := s.agent("p", older)
-		s.set(func() {
-			s.onRoot = func(who string) {
-				if strings.Contains(who, "(*sessionActor).look") {
+		id := s.addAgent("p", older)
+		s.withLock(func() {
+			s.onRoot = func(caller string) {
+				if strings.Contains(caller, "(*sessionActor).reconcile") {
 					panic("poisoned row")
 				}
 			}
 		})
-		s.pass(40 * time.Second)
+		s.advance(40 * time.Second)
 		if got := s.sys.Stats().Kinds["agent"]; got.Quarantined != 1 || got.Live != 0 {
 			t.Fatalf("quarantined %d, live %d; want 1, 0", got.Quarantined, got.Live)
 		}
-		s.set(func() { s.onRoot = nil })
+		s.withLock(func() { s.onRoot = nil })
 		s.wantSession(id, true, "in quarantine")
-		s.pass(65 * time.Second)
-		s.wantSession(id, false, "after it")
+		s.advance(65 * time.Second)
+		s.wantSession(id, false, "after the quarantine")
 	})
 }

@@ -6,17 +6,16 @@ import (
 	"time"
 )
 
-// Limits are the durations by which the leader decides. The zero value stands
-// for DefaultLimits; a value that sets some of them must set all.
+// Limits holds the leader's timeouts. The zero value selects DefaultLimits;
+// otherwise every field must be set.
 type Limits struct {
-	// AgentPeriod is how long an agent session lives after its last Remain.
-	// Peers of the newer generation send one a minute.
+	// AgentPeriod is how long an agent session lives after its last Remain. Current
+	// Telepresence agents send one per minute.
 	AgentPeriod time.Duration
-	// OlderAgentPeriod takes the place of AgentPeriod once the agent has shown
-	// itself as one of the older generation, which sends Remain every 5 s.
+	// OlderAgentPeriod replaces AgentPeriod for agents that use the older protocol,
+	// which sends Remain every 5 s.
 	OlderAgentPeriod time.Duration
-	// EndedAgentPeriod takes the place of both, if shorter, after the agent
-	// itself ended its last stream.
+	// EndedAgentPeriod caps the remaining time after an agent closes its last stream.
 	EndedAgentPeriod time.Duration
 	// ClientPeriod is how long a client session lives after its last activity.
 	ClientPeriod time.Duration
@@ -24,28 +23,28 @@ type Limits struct {
 	// OwnerGrace is how long the owner of an intercept may be without a dial
 	// stream before the intercept is set AWAY.
 	OwnerGrace time.Duration
-	// FailoverGrace is the least age of a leader before it judges any owner
-	// absent: the servers' reports need time to arrive.
+	// FailoverGrace is how long a new leader waits for the servers' reports before it
+	// marks any owner away.
 	FailoverGrace time.Duration
 
-	// Tick is the period of the janitor and the grain of session deadlines: a
-	// session is expired at most one tick late, never early.
+	// Tick is the resolution of session deadlines. A session expires at most one tick
+	// late and never early.
 	Tick time.Duration
-	// PauseGap is the time between two ticks above which the process is taken
-	// to have been paused; all deadlines then move by the gap.
+	// PauseGap is the interval between ticks above which the process is assumed to
+	// have been paused. All deadlines then move by that interval.
 	PauseGap time.Duration
-	// QuarantineRetry is how long a row whose actor kept crashing is left
-	// alone.
+	// QuarantineRetry is how long a row stays quarantined after its actor exhausts
+	// its restarts.
 	QuarantineRetry time.Duration
 
 	// RetryMin and RetryMax bound the exponential backoff of a proposal that
 	// did not take effect.
 	RetryMin, RetryMax time.Duration
-	// AssignmentTimeout is how long a node may take to say what became of a module, and
-	// PreflightTimeout how long all nodes may to say whether they could run it.
+	// AssignmentTimeout bounds a node's response to a module assignment, and
+	// PreflightTimeout the pre-flight check of a rollout.
 	AssignmentTimeout, PreflightTimeout time.Duration
-	// ModuleRetry is how long a node that failed waits before it is told again; it
-	// doubles each time.
+	// ModuleRetry is the delay before a failed assignment is retried. It doubles with
+	// each attempt.
 	ModuleRetry time.Duration
 	// NodeGrace is how long a node may take to reopen its module stream before
 	// it is marked absent.
@@ -60,7 +59,7 @@ type Limits struct {
 	ProposeTimeout time.Duration
 }
 
-// DefaultLimits are the limits of a production leader.
+// DefaultLimits returns the production timeouts.
 func DefaultLimits() Limits {
 	return Limits{
 		AgentPeriod:       70 * time.Second,
@@ -83,7 +82,7 @@ func DefaultLimits() Limits {
 	}
 }
 
-// validate reports every limit that makes no sense.
+// validate returns an error that lists all invalid limits.
 func (l Limits) validate() error {
 	var problems []error
 	for _, f := range []struct {
@@ -101,8 +100,8 @@ func (l Limits) validate() error {
 		{"quarantine retry", l.QuarantineRetry},
 		{"shortest retry", l.RetryMin},
 		{"longest retry", l.RetryMax},
-		{"module answer", l.AssignmentTimeout},
-		{"module check", l.PreflightTimeout},
+		{"assignment timeout", l.AssignmentTimeout},
+		{"pre-flight timeout", l.PreflightTimeout},
 		{"module retry", l.ModuleRetry},
 		{"node grace", l.NodeGrace},
 		{"node failover grace", l.NodeFailoverGrace},

@@ -26,8 +26,8 @@ func (l *Leader) spawnNodes() (actor.Ref[rowMsg], error) {
 	return l.spawnRow(l.nodes, "presence", "nodes", func() rowSpec {
 		var state proposalState
 		return rowSpec{
-			key: nodesKey, settle: moduleSettle,
-			look: func(ctx *actor.Ctx[rowMsg], result outcome) (d decision) {
+			key: nodesKey, debounce: moduleDebounce,
+			decide: func(ctx *actor.Ctx[rowMsg], result outcome) (d decision) {
 				now, lim := l.clock.now(), &l.cfg.Limits
 				d = decideNodes(l.cfg.Replicator.Root(), l.attachments.owner, now, l.sys.Now(), lim)
 				state, d = state.throttle(d, "nodes", now, result, lim)

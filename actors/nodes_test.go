@@ -29,24 +29,24 @@ func TestAbsentNodeJoinsLate(t *testing.T) {
 		preflight bool
 		wait      time.Duration
 	}{
-		"dead before the rollout": {func(f *fleet) { f.settle(time.Minute) }, true, 2 * time.Second},
-		"dead before a failover":  {func(f *fleet) { f.settle(time.Minute); f.failover() }, true, 2 * time.Second},
+		"dead before the rollout": {func(f *fleet) { f.runFor(time.Minute) }, true, 2 * time.Second},
+		"dead before a failover":  {func(f *fleet) { f.runFor(time.Minute); f.failover() }, true, 2 * time.Second},
 		"dies during a failover":  {func(f *fleet) { f.failover() }, true, 35 * time.Second},
 		"dies during pre-flight":  {func(*fleet) {}, true, 10 * time.Second},
 		"dies as the canary":      {func(*fleet) {}, false, 10 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onStage(t, func(_ *testing.T, s *stage) {
+			withFixture(t, func(_ *testing.T, s *fixture) {
 				f := newFleet(s, 2)
 				f.kill(canary)
 				tc.before(f)
 				f.rollOut(&commandv1.StartRollout{Waves: []uint32{50, 100}, MaxUnavailable: 1, Preflight: tc.preflight})
-				f.settle(tc.wait)
-				f.want(rolloutDone, 1, "1 of 2 nodes updated")
+				f.runFor(tc.wait)
+				f.wantRollout(rolloutDone, 1, "1 of 2 nodes updated")
 
 				clear(f.down)
-				f.settle(time.Second)
-				f.want(rolloutDone, 1, "") // now checks the canary too
+				f.runFor(time.Second)
+				f.wantRollout(rolloutDone, 1, "") // now checks the canary too
 			})
 		})
 	}
@@ -55,35 +55,35 @@ func TestAbsentNodeJoinsLate(t *testing.T) {
 // An assignment to an absent node must not time out and fail the rollout.
 func TestCanaryReturnsDuringRollout(t *testing.T) {
 	t.Parallel()
-	onStage(t, func(_ *testing.T, s *stage) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		f := newFleet(s, 2)
 		f.kill(nodeName(0))
 		f.rollOut(&commandv1.StartRollout{Waves: []uint32{50, 100}, BakeTime: int64(3 * time.Minute)})
-		f.settle(s.limits.AssignmentTimeout + 5*time.Second)
+		f.runFor(s.limits.AssignmentTimeout + 5*time.Second)
 		clear(f.down)
-		f.settle(7 * time.Minute)
-		f.want(rolloutDone, 1, "2 of 2 nodes updated")
+		f.runFor(7 * time.Minute)
+		f.wantRollout(rolloutDone, 1, "2 of 2 nodes updated")
 	})
 }
 
 // Only the node that is slow to reconnect can reveal that the bundle is broken.
 func TestServerFailureDoesNotMakeNodesAbsent(t *testing.T) {
 	t.Parallel()
-	for name, fail := range map[string]func(*stage){
-		"leader":   (*stage).failover,
-		"follower": func(s *stage) { s.leader.DropServer("a") },
+	for name, fail := range map[string]func(*fixture){
+		"leader":   (*fixture).failover,
+		"follower": func(s *fixture) { s.leader.DropServer("a") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			onStage(t, func(_ *testing.T, s *stage) {
+			withFixture(t, func(_ *testing.T, s *fixture) {
 				f := newFleet(s, 2)
-				f.settle(time.Minute)
-				f.answer, f.down[nodeName(1)] = failing(1), true
+				f.runFor(time.Minute)
+				f.respond, f.down[nodeName(1)] = failing(1), true
 				fail(s)
 				f.rollOut(&commandv1.StartRollout{Preflight: true})
-				f.settle(25 * time.Second)
+				f.runFor(25 * time.Second)
 				clear(f.down)
-				f.settle(time.Second)
-				f.want(rolloutRolledBack, 0, "pre-flight check failed on 1 of 2 nodes")
+				f.runFor(time.Second)
+				f.wantRollout(rolloutRolledBack, 0, "pre-flight check failed on 1 of 2 nodes")
 			})
 		})
 	}
@@ -91,20 +91,20 @@ func TestServerFailureDoesNotMakeNodesAbsent(t *testing.T) {
 
 func TestUnverifiedVersionIsRolledBack(t *testing.T) {
 	t.Parallel()
-	onStage(t, func(_ *testing.T, s *stage) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		f := newFleet(s, 1)
 		f.kill(nodeName(0))
 		f.rollOut(&commandv1.StartRollout{Preflight: true})
-		f.settle(time.Minute)
-		f.want(rolloutRolledBack, 0, "cannot be verified")
+		f.runFor(time.Minute)
+		f.wantRollout(rolloutRolledBack, 0, "cannot be verified")
 	})
 }
 
 func TestBundleThatCrashesNodesIsRolledBack(t *testing.T) {
 	t.Parallel()
-	onStage(t, func(_ *testing.T, s *stage) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		f := newFleet(s, 10)
-		f.answer = func(node, d string) string {
+		f.respond = func(node, d string) string {
 			if d != digest("b") {
 				return ""
 			}
@@ -112,7 +112,7 @@ func TestBundleThatCrashesNodesIsRolledBack(t *testing.T) {
 			return "silence"
 		}
 		f.rollOut(&commandv1.StartRollout{Waves: []uint32{10, 100}})
-		f.settle(time.Minute)
-		f.want(rolloutRolledBack, 0, "2 nodes disconnected")
+		f.runFor(time.Minute)
+		f.wantRollout(rolloutRolledBack, 0, "2 nodes disconnected")
 	})
 }

@@ -2,15 +2,13 @@ package actors
 
 import "sync"
 
-// set is a set of keys that waits for the projector. It is as large as the
-// number of rows it may name, at most, and takes the place of messages that a
-// full mailbox would refuse. Safe for concurrent use.
+// A set collects keys for the projector. Unlike a mailbox it never rejects one, and
+// it is bounded by the number of rows. It is safe for concurrent use.
 type set[K comparable] struct {
 	mu   sync.Mutex
 	keys map[K]struct{} // guarded by mu
 }
 
-// add puts a key into the set.
 func (s *set[K]) add(key K) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -20,8 +18,8 @@ func (s *set[K]) add(key K) {
 	s.keys[key] = struct{}{}
 }
 
-// take empties the set.
-func (s *set[K]) take() map[K]struct{} {
+// drain returns the keys and empties the set.
+func (s *set[K]) drain() map[K]struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	keys := s.keys
@@ -29,14 +27,13 @@ func (s *set[K]) take() map[K]struct{} {
 	return keys
 }
 
-// quarantine remembers the rows whose actors kept failing and when each may be
-// tried again. Safe for concurrent use.
+// quarantine tracks the rows whose actors exhausted their restarts. It is safe for
+// concurrent use.
 type quarantine struct {
 	mu    sync.Mutex
 	until map[rowKey]instant // guarded by mu
 }
 
-// add leaves a row alone until then.
 func (q *quarantine) add(key rowKey, until instant) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -46,7 +43,6 @@ func (q *quarantine) add(key rowKey, until instant) {
 	q.until[key] = until
 }
 
-// has says whether a row is to be left alone.
 func (q *quarantine) has(key rowKey) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -54,14 +50,13 @@ func (q *quarantine) has(key rowKey) bool {
 	return ok
 }
 
-// remove forgets a row that is gone.
 func (q *quarantine) remove(key rowKey) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	delete(q.until, key)
 }
 
-// release takes out the rows whose time has come.
+// release removes and returns the rows whose quarantine has ended.
 func (q *quarantine) release(now instant) []rowKey {
 	q.mu.Lock()
 	defer q.mu.Unlock()

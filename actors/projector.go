@@ -15,45 +15,44 @@ import (
 )
 
 const (
-	// projectorBudget bounds the work of one turn, in rows of sessions; a row with
-	// an actor may need a spawn and counts for actorCost of them.
+	// projectorBudget bounds the work per message, in session rows. A row with an
+	// actor may need a spawn and costs actorCost.
 	projectorBudget = 2048
 	actorCost       = 32
-	// deferredHint is the pause before a hint that found a full mailbox is
-	// offered again.
-	deferredHint = 50 * time.Millisecond
+	// hintRetryDelay is the delay before resending a hint to a full mailbox.
+	hintRetryDelay = 50 * time.Millisecond
 )
 
-// projectorMsg is what the projector receives.
+// projectorMsg is a message to the projector.
 type projectorMsg interface{ isProjectorMsg() }
 
 type (
-	// stateMoved: the cursor has something.
-	stateMoved struct{}
-	// kicked: something is in Leader.owners or Leader.looks.
+	// stateChanged signals that the cursor has events.
+	stateChanged struct{}
+	// kicked signals new entries in Leader.owners or Leader.dirty.
 	kicked struct{}
-	// goOn continues work that was more than one turn's.
-	goOn struct{}
+	// resumeWork continues work that exceeded the budget.
+	resumeWork struct{}
 	// retryHints offers deferred hints again.
 	retryHints struct{}
 )
 
-func (stateMoved) isProjectorMsg() {}
-func (kicked) isProjectorMsg()     {}
-func (goOn) isProjectorMsg()       {}
-func (retryHints) isProjectorMsg() {}
+func (stateChanged) isProjectorMsg() {}
+func (kicked) isProjectorMsg()       {}
+func (resumeWork) isProjectorMsg()   {}
+func (retryHints) isProjectorMsg()   {}
 
-// rowEntry is a live actor and which row it is of.
+// rowEntry is a running actor and the create revision of its row.
 type rowEntry struct {
 	ref     actor.Ref[rowMsg]
 	created uint64
 }
 
-// directory holds the actors of intercepts and modules. It outlives an incarnation
-// of the projector, as the actors do; only the projector touches it.
+// directory holds the row actors. Like them, it survives a restart of the
+// projector, which is its only user.
 type directory map[rowKey]rowEntry
 
-// rowKey names a row to be compared with what is kept for it.
+// rowKey identifies a row.
 type rowKey struct {
 	table fsm.Table
 	id    string
@@ -63,31 +62,28 @@ func compareKeys(a, b rowKey) int {
 	return cmp.Or(cmp.Compare(a.table, b.table), cmp.Compare(a.id, b.id))
 }
 
-// projector follows the state and keeps what the leader has for each row in
-// step with it. It never looks at what an event says, only at which row it
-// names: the row itself is read from the newest state. So a start, a change
-// and a resynchronisation are the same work on more or fewer rows.
+// The projector keeps the actors and the session table in sync with the state. It
+// uses only the key of an event and reads the row from the latest state, so
+// startup, changes and resyncs share one code path.
 type projector struct {
 	l      *Leader
 	cursor *fsm.Cursor
 
-	// changed waits for its turn, oldest first, and may name a row twice. The
-	// cursor is not read before it is empty: the ring of events bounds it, and
-	// what the ring no longer has comes as a difference.
+	// changed queues the rows to process and may hold duplicates. It is bounded
+	// because the cursor is read only when it is empty.
 	changed []rowKey
-	// initial is what was there when this incarnation started, in the order
-	// in which it is brought up.
-	initial []rowKey
-	loading bool // ready is not told yet
-	onward  bool // a goOn is on its way
-	waiting bool // a stateMoved is on its way
+	// initial queues the rows that existed at startup, in priority order.
+	initial  []rowKey
+	loading  bool // readiness has not been signaled
+	resuming bool // a resumeWork is pending
+	waiting  bool // a stateChanged is pending
 
-	// deferred are the rows whose actor's mailbox had no room.
+	// deferred holds the rows whose actor's mailbox was full.
 	deferred map[rowKey]struct{}
-	retrying bool // a retryHints is on its way
+	retrying bool // a retryHints is pending
 }
 
-// Start reads the whole state and begins to follow it.
+// Start loads the state and starts watching it.
 func (p *projector) Start(ctx *actor.Ctx[projectorMsg]) error {
 	self := ctx.Self()
 	p.l.projector.Store(&self)
@@ -95,14 +91,13 @@ func (p *projector) Start(ctx *actor.Ctx[projectorMsg]) error {
 	p.cursor = p.l.cfg.Replicator.Watch(root.Revision())
 	p.deferred = make(map[rowKey]struct{})
 	p.loading = true
-	p.enlist(root)
-	p.turn(ctx)
+	p.enqueueAll(root)
+	p.processQueues(ctx)
 	return nil
 }
 
-// enlist puts every row on the list, intercepts first, and every actor and
-// entry whose row may be gone.
-func (p *projector) enlist(root *fsm.Root) {
+// enqueueAll queues every row, intercepts first and client sessions last.
+func (p *projector) enqueueAll(root *fsm.Root) {
 	var clients []rowKey
 	for row := range root.Intercepts {
 		p.initial = append(p.initial, rowKey{fsm.TableIntercepts, row.Id})
@@ -120,18 +115,17 @@ func (p *projector) enlist(root *fsm.Root) {
 		}
 	}
 	p.initial = append(p.initial, clients...)
-	p.enlistKnown(root)
+	p.enqueueDeleted(root)
 }
 
-// enlistKnown puts those rows on the list that the leader knows and the state
-// does not.
-func (p *projector) enlistKnown(root *fsm.Root) {
+// enqueueDeleted queues the tracked rows that no longer exist.
+func (p *projector) enqueueDeleted(root *fsm.Root) {
 	for _, key := range slices.SortedFunc(maps.Keys(p.l.directory), compareKeys) {
-		if _, ok := created(root, key); !ok {
+		if _, ok := createRevision(root, key); !ok {
 			p.changed = append(p.changed, key)
 		}
 	}
-	for _, id := range p.l.sessions.without(func(id string) bool {
+	for _, id := range p.l.sessions.missingIDs(func(id string) bool {
 		_, ok := root.Session(id)
 		return ok
 	}) {
@@ -139,38 +133,38 @@ func (p *projector) enlistKnown(root *fsm.Root) {
 	}
 }
 
-// Handle serves one message.
+// Handle processes one message.
 func (p *projector) Handle(ctx *actor.Ctx[projectorMsg], m projectorMsg) error {
 	switch m.(type) {
-	case stateMoved:
+	case stateChanged:
 		p.waiting = false
-		p.read()
+		p.enqueueEvents()
 	case kicked:
-	case goOn:
-		p.onward = false
+	case resumeWork:
+		p.resuming = false
 	case retryHints:
 		p.retrying = false
-		p.retry()
+		p.enqueueDeferred()
 	}
-	p.turn(ctx)
+	p.processQueues(ctx)
 	return nil
 }
 
-// Stop has nothing to release: the group stops the actors.
+// Stop does nothing: the groups stop the row actors.
 func (*projector) Stop(*actor.Ctx[projectorMsg], actor.Reason) {}
 
-// follow has the cursor waited for.
-func (p *projector) follow(ctx *actor.Ctx[projectorMsg]) {
+// watchState arranges for a stateChanged message when the cursor has events.
+func (p *projector) watchState(ctx *actor.Ctx[projectorMsg]) {
 	p.waiting = true
 	moved := p.cursor.Wait()
 	ctx.Go("watch", func(ctx context.Context) projectorMsg {
-		_ = actor.Await(ctx, moved, nil) // an error means that nobody listens
-		return stateMoved{}
+		_ = actor.Await(ctx, moved, nil) // fails only if the projector is stopping
+		return stateChanged{}
 	})
 }
 
-// read takes what the cursor has.
-func (p *projector) read() {
+// enqueueEvents queues the rows affected by the cursor's next batch.
+func (p *projector) enqueueEvents() {
 	batch := p.cursor.Next()
 	if batch.Resync {
 		p.l.counters.resyncs.Add(1)
@@ -191,7 +185,7 @@ func (p *projector) read() {
 				p.l.attachments.forget(ModuleStreamID(e.Key))
 			}
 			p.changed = append(p.changed, nodesKey)
-			// A rollout is for the nodes that there are.
+			// A rollout's progress depends on the set of nodes.
 			for row := range batch.Root.Modules {
 				if _, ok := batch.Root.UnfinishedRollout(row.GetName()); ok {
 					p.changed = append(p.changed, rowKey{fsm.TableModules, row.GetName()})
@@ -200,56 +194,56 @@ func (p *projector) read() {
 		}
 	}
 	if batch.Full {
-		p.enlistKnown(batch.Root)
+		p.enqueueDeleted(batch.Root)
 	}
 }
 
-// turn works until the budget is spent and arranges for another turn if
-// something is left. What has changed goes before what is still to be loaded.
-func (p *projector) turn(ctx *actor.Ctx[projectorMsg]) {
+// processQueues works until the budget is spent and schedules any remainder.
+// Changes take priority over the initial load.
+func (p *projector) processQueues(ctx *actor.Ctx[projectorMsg]) {
 	root := p.l.cfg.Replicator.Root()
-	p.lookAtOwners(root)
+	p.enqueuePending(root)
 	budget := projectorBudget
-	p.changed, budget = p.work(root, p.changed, budget)
-	p.initial, _ = p.work(root, p.initial, budget)
+	p.changed, budget = p.syncRows(root, p.changed, budget)
+	p.initial, _ = p.syncRows(root, p.initial, budget)
 	if p.loading && len(p.initial) == 0 {
 		p.loading = false
 		p.l.becomeReady()
 	}
 	if len(p.deferred) > 0 && !p.retrying {
 		p.retrying = true
-		ctx.After(deferredHint, retryHints{})
+		ctx.After(hintRetryDelay, retryHints{})
 	}
 	if len(p.changed) == 0 && !p.waiting {
-		p.follow(ctx)
+		p.watchState(ctx)
 	}
-	if len(p.changed)+len(p.initial) > 0 && !p.onward {
-		p.onward = true
-		// Through the queue, so that what came meanwhile has its turn.
-		ctx.After(0, goOn{})
+	if len(p.changed)+len(p.initial) > 0 && !p.resuming {
+		p.resuming = true
+		// Go through the mailbox so that other messages are not starved.
+		ctx.After(0, resumeWork{})
 	}
 }
 
-// work serves keys while budget lasts and returns the rest of both.
-func (p *projector) work(root *fsm.Root, keys []rowKey, budget int) ([]rowKey, int) {
+// syncRows processes keys within budget and returns the remainder of both.
+func (p *projector) syncRows(root *fsm.Root, keys []rowKey, budget int) ([]rowKey, int) {
 	for i, key := range keys {
 		if budget <= 0 {
 			return keys[i:], budget
 		}
 		switch key.table {
 		case fsm.TableIntercepts, fsm.TableModules, fsm.TableNodes:
-			p.actor(root, key)
+			p.syncActor(root, key)
 			budget -= actorCost
 		default:
-			p.session(root, key.id)
+			p.syncSession(root, key.id)
 			budget--
 		}
 	}
 	return nil, budget
 }
 
-// session brings the table in step with the row.
-func (p *projector) session(root *fsm.Root, id string) {
+// syncSession updates the session table from the state.
+func (p *projector) syncSession(root *fsm.Root, id string) {
 	if row, ok := root.Session(id); ok {
 		p.l.sessions.put(row, row.CreateRevision <= p.l.startRevision)
 		return
@@ -258,11 +252,10 @@ func (p *projector) session(root *fsm.Root, id string) {
 	p.l.attachments.forget(id)
 }
 
-// lookAtOwners passes on which owners came or went, and which intercepts are
-// to be looked at for other reasons.
-func (p *projector) lookAtOwners(root *fsm.Root) {
-	// In the order of the ids, so that equal histories take equal courses.
-	for _, session := range slices.Sorted(maps.Keys(p.l.owners.take())) {
+// enqueuePending queues the rows affected by Leader.owners and Leader.dirty.
+func (p *projector) enqueuePending(root *fsm.Root) {
+	// Sort to keep simulations deterministic.
+	for _, session := range slices.Sorted(maps.Keys(p.l.owners.drain())) {
 		if strings.HasPrefix(session, moduleStreamPrefix) {
 			p.changed = append(p.changed, nodesKey)
 		}
@@ -270,11 +263,12 @@ func (p *projector) lookAtOwners(root *fsm.Root) {
 			p.changed = append(p.changed, rowKey{fsm.TableIntercepts, row.Id})
 		}
 	}
-	p.changed = append(p.changed, slices.SortedFunc(maps.Keys(p.l.looks.take()), compareKeys)...)
+	p.changed = append(p.changed, slices.SortedFunc(maps.Keys(p.l.dirty.drain()), compareKeys)...)
 }
 
-// created returns the revision that made a row with an actor.
-func created(root *fsm.Root, key rowKey) (uint64, bool) {
+// createRevision returns the create revision of an actor's row, and whether the row
+// exists.
+func createRevision(root *fsm.Root, key rowKey) (uint64, bool) {
 	switch key.table {
 	case fsm.TableNodes:
 		return 0, root.Len(fsm.TableNodes) > 0
@@ -286,10 +280,10 @@ func created(root *fsm.Root, key rowKey) (uint64, bool) {
 	return row.GetCreateRevision(), ok
 }
 
-// actor sees to it that a row has one actor and that it looks.
-func (p *projector) actor(root *fsm.Root, key rowKey) {
+// syncActor starts, stops or hints a row's actor.
+func (p *projector) syncActor(root *fsm.Root, key rowKey) {
 	entry, known := p.l.directory[key]
-	revision, ok := created(root, key)
+	revision, ok := createRevision(root, key)
 	if known && (!ok || revision != entry.created) {
 		entry.ref.RequestStop()
 		delete(p.l.directory, key)
@@ -301,12 +295,12 @@ func (p *projector) actor(root *fsm.Root, key rowKey) {
 		return
 	}
 	if known {
-		switch err := entry.ref.Offer(hinted{}); {
+		switch err := entry.ref.Offer(rowHint{}); {
 		case err == nil:
 			p.l.counters.hints.Add(1)
 			return
 		case !errors.Is(err, actor.ErrStopped) || !isDone(entry.ref.Done()):
-			// Full, or ending: only when it has ended is it known why.
+			// The mailbox is full, or the actor is stopping and may yet be quarantined.
 			p.l.counters.hintsDeferred.Add(1)
 			p.deferred[key] = struct{}{}
 			return
@@ -316,8 +310,7 @@ func (p *projector) actor(root *fsm.Root, key rowKey) {
 	p.spawn(root, key, revision)
 }
 
-// spawn starts the actor of a row, unless the row is in quarantine; the
-// janitor brings it back from there.
+// spawn starts a row's actor unless the row is quarantined.
 func (p *projector) spawn(root *fsm.Root, key rowKey, created uint64) {
 	if p.l.quarantine.has(key) {
 		return
@@ -339,7 +332,7 @@ func (p *projector) spawn(root *fsm.Root, key rowKey, created uint64) {
 	p.l.directory[key] = rowEntry{ref: ref, created: created}
 }
 
-// isDone says whether a channel is closed.
+// isDone reports whether c is closed.
 func isDone(c <-chan struct{}) bool {
 	select {
 	case <-c:
@@ -349,8 +342,8 @@ func isDone(c <-chan struct{}) bool {
 	}
 }
 
-// retry puts the deferred hints back on the list.
-func (p *projector) retry() {
+// enqueueDeferred queues the deferred hints again.
+func (p *projector) enqueueDeferred() {
 	p.changed = append(p.changed, slices.SortedFunc(maps.Keys(p.deferred), compareKeys)...)
 	clear(p.deferred)
 }

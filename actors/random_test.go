@@ -13,14 +13,14 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// step is one thing that happens to the cluster. The numbers are drawn ahead
-// of the run and mean what the step makes of them.
+// A step is one action in a random history. The meaning of the numbers depends on
+// the action.
 type step struct {
-	what    string
+	action  string
 	a, b, c int
 }
 
-func (s step) String() string { return fmt.Sprintf("%s(%d,%d,%d)", s.what, s.a, s.b, s.c) }
+func (s step) String() string { return fmt.Sprintf("%s(%d,%d,%d)", s.action, s.a, s.b, s.c) }
 
 var steps = []string{
 	"pass", "pass", "pass", "touch", "touch", "attach", "attach", "end", "drop", "reboot",
@@ -28,18 +28,16 @@ var steps = []string{
 	"fault", "unconfirmed",
 }
 
-// TestRandomHistoriesKeepTheRules runs random histories in virtual time and
-// checks that no session is expired before its time, that no two commands
-// about one row are on their way together (see world), and that once the
-// cluster is calm everything ends up where it belongs.
-func TestRandomHistoriesKeepTheRules(t *testing.T) {
+// TestRandomHistories checks that sessions never expire early, that proposals for
+// one row never overlap, and that the state converges once the faults stop.
+func TestRandomHistories(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		script := rapid.SliceOfN(rapid.Custom(func(r *rapid.T) step {
 			return step{
-				what: rapid.SampledFrom(steps).Draw(r, "what"),
-				a:    rapid.IntRange(0, 5).Draw(r, "a"),
-				b:    rapid.IntRange(0, 2).Draw(r, "b"),
-				c:    rapid.IntRange(0, 40_000).Draw(r, "c"),
+				action: rapid.SampledFrom(steps).Draw(r, "action"),
+				a:      rapid.IntRange(0, 5).Draw(r, "a"),
+				b:      rapid.IntRange(0, 2).Draw(r, "b"),
+				c:      rapid.IntRange(0, 40_000).Draw(r, "c"),
 			}
 		}), 15, 60).Draw(r, "script")
 		var problems []string
@@ -52,42 +50,40 @@ func TestRandomHistoriesKeepTheRules(t *testing.T) {
 	})
 }
 
-// history is a stage with a simple model of what each peer may rely on.
+// history is a fixture with a model of each session's earliest allowed expiry.
 type history struct {
-	*stage
+	*fixture
 
-	model    sync.Mutex // guards what follows; never held while actors are called
+	model    sync.Mutex // guards the fields below; never held while calling the leader
 	problems []string
 
-	began   time.Time            // when the leader started
-	sign    map[string]time.Time // last sign of life that the leader saw
-	ended   map[string]time.Time // when the peer ended its last stream
-	late    map[string]bool      // arrived under this leader
-	streams map[string][3][2]int // by session and server: dial, other
-	faults  int                  // proposals yet to fail
-	kind    fault
-	asks    int // confirmations yet to fail
+	started       time.Time            // when the leader started
+	lastSeen      map[string]time.Time // last heartbeat that the leader received
+	ended         map[string]time.Time // when the peer ended its last stream
+	late          map[string]bool      // arrived under this leader
+	streams       map[string][3][2]int // by session and server: dial, other
+	faults        int                  // proposals yet to fail
+	kind          fault
+	confirmFaults int // confirmations yet to fail
 }
 
-// Helper makes history a reporter; nothing is done with stacks here.
 func (h *history) Helper() {}
 
-// Errorf notes a problem.
 func (h *history) Errorf(format string, args ...any) {
 	h.model.Lock()
 	defer h.model.Unlock()
 	h.problems = append(h.problems, fmt.Sprintf(format, args...))
 }
 
-// Fatalf notes a problem too; a history goes on to its end.
+// Fatalf records a failure but lets the history run to its end.
 func (h *history) Fatalf(format string, args ...any) { h.Errorf(format, args...) }
 
-// runHistory plays a script and returns what went wrong.
+// runHistory runs a script and returns the failures.
 func runHistory(script []step) []string {
 	h := &history{}
-	h.stage = newStage(h, fsm.Options{RingSize: 64})
-	h.forget()
-	h.onPropose = h.judge
+	h.fixture = newFixture(h, fsm.Options{RingSize: 64})
+	h.resetModel()
+	h.onPropose = h.checkProposal
 	h.onConfirm = h.confirm
 	for i := range 6 {
 		h.arrive(step{a: i, b: i, c: 1})
@@ -95,13 +91,13 @@ func runHistory(script []step) []string {
 	for i := range 3 {
 		h.apply(createIntercept(peer(3+i), "i0", 0))
 	}
-	h.forget()
+	h.resetModel()
 	h.start()
 	for _, s := range script {
 		h.play(s)
 		synctest.Wait()
 	}
-	h.calm()
+	h.checkConvergence()
 	h.close()
 	select {
 	case err := <-h.escalated:
@@ -111,18 +107,18 @@ func runHistory(script []step) []string {
 	return h.problems
 }
 
-// forget is what a new leader knows: nothing.
-func (h *history) forget() {
+// resetModel clears the model for a new leader.
+func (h *history) resetModel() {
 	h.model.Lock()
 	defer h.model.Unlock()
-	h.began = time.Now()
-	h.sign = make(map[string]time.Time)
+	h.started = time.Now()
+	h.lastSeen = make(map[string]time.Time)
 	h.ended = make(map[string]time.Time)
 	h.late = make(map[string]bool)
 	h.streams = make(map[string][3][2]int)
 }
 
-// peer is one of six ids: three agents and three clients.
+// peer returns one of six session IDs: three agents, then three clients.
 func peer(i int) string {
 	if i < 3 {
 		return fmt.Sprintf("agent:p%d", i)
@@ -134,12 +130,12 @@ var servers = []string{"x", "y", "z"}
 
 func (h *history) play(s step) {
 	id := peer(s.a)
-	switch s.what {
+	switch s.action {
 	case "pass":
 		time.Sleep(time.Duration(s.c) * time.Millisecond)
 	case "touch":
 		if h.leader.Touch(id, time.Time{}) {
-			h.alive(id)
+			h.recordHeartbeat(id)
 		}
 	case "attach":
 		h.report(s.b, id, s.c%2, s.c/2%2, false)
@@ -147,7 +143,7 @@ func (h *history) play(s step) {
 		h.report(s.b, id, 0, 0, true)
 	case "drop", "reboot":
 		h.forgetServer(s.b)
-		if s.what == "drop" {
+		if s.action == "drop" {
 			h.leader.DropServer(servers[s.b])
 		} else {
 			h.leader.SetAttachments(servers[s.b], fmt.Sprint("boot-", s.c), true, nil)
@@ -167,28 +163,28 @@ func (h *history) play(s step) {
 		h.reviewAll(peer(s.a % 3))
 	case "failover":
 		h.stop()
-		h.set(func() { h.term++ })
-		h.forget()
+		h.withLock(func() { h.term++ })
+		h.resetModel()
 		h.start()
 	case "pause":
-		// Long enough to be noticed: a shorter one is time that has passed.
+		// A pause shorter than PauseGap would count as elapsed time.
 		h.leader.clock.skip(h.limits.PauseGap + time.Duration(s.c)*time.Millisecond)
 	case "fault":
-		h.set(func() { h.faults, h.kind = s.b+1, lost+fault(s.c%3) })
+		h.withLock(func() { h.faults, h.kind = s.b+1, lost+fault(s.c%3) })
 	case "unconfirmed":
-		h.set(func() { h.asks = s.b + 1 })
+		h.withLock(func() { h.confirmFaults = s.b + 1 })
 	}
 }
 
-// arrive brings a session, or an agent that may have other ports than before.
-// An arrival that changes nothing leaves no trace in the state.
+// arrive creates a session or updates an agent's port. An arrival that changes
+// nothing is not a heartbeat.
 func (h *history) arrive(s step) {
 	id := peer(s.a)
 	before, known := h.m.Root().Session(id)
 	if s.a >= 3 {
 		if !known {
 			h.apply(arriveClient(id))
-			h.newcomer(id)
+			h.recordArrival(id)
 		}
 		return
 	}
@@ -201,35 +197,35 @@ func (h *history) arrive(s step) {
 	after, _ := h.m.Root().Session(id)
 	switch {
 	case !known:
-		h.newcomer(id)
+		h.recordArrival(id)
 	case after.GetModifyRevision() != before.GetModifyRevision():
-		h.alive(id)
-		h.resumed(id)
+		h.recordHeartbeat(id)
+		h.clearEnded(id)
 	}
 }
 
-func (h *history) newcomer(id string) {
-	h.alive(id)
-	h.resumed(id)
+func (h *history) recordArrival(id string) {
+	h.recordHeartbeat(id)
+	h.clearEnded(id)
 	h.model.Lock()
 	defer h.model.Unlock()
 	h.late[id] = true
 }
 
-func (h *history) alive(id string) {
+func (h *history) recordHeartbeat(id string) {
 	h.model.Lock()
 	defer h.model.Unlock()
-	h.sign[id] = time.Now()
+	h.lastSeen[id] = time.Now()
 }
 
-// resumed takes back that the peer ended its last stream.
-func (h *history) resumed(id string) {
+// clearEnded forgets that the peer closed its last stream.
+func (h *history) clearEnded(id string) {
 	h.model.Lock()
 	defer h.model.Unlock()
 	delete(h.ended, id)
 }
 
-// reviewAll lets an agent approve whatever it may.
+// reviewAll makes an agent approve every intercept.
 func (h *history) reviewAll(agent string) {
 	if !h.hasSession(agent) {
 		return
@@ -239,16 +235,15 @@ func (h *history) reviewAll(agent string) {
 	}
 }
 
-// report tells the leader and the model about one session at one server.
+// report sends a session's stream counts to the leader and the model.
 func (h *history) report(server int, id string, dial, other int, ended bool) {
-	h.note(server, id, dial, other, ended)
+	h.recordStreams(server, id, dial, other, ended)
 	h.leader.SetAttachments(servers[server], "boot", false, []Attachment{{
 		SessionID: id, DialStreams: dial, WatchStreams: other, EndedByPeer: ended,
 	}})
 }
 
-// note is report for the model.
-func (h *history) note(server int, id string, dial, other int, ended bool) {
+func (h *history) recordStreams(server int, id string, dial, other int, ended bool) {
 	h.model.Lock()
 	defer h.model.Unlock()
 	held := h.streams[id]
@@ -271,7 +266,7 @@ func (h *history) total(id string) (n int) {
 	return n
 }
 
-// reachable says whether some server holds a dial stream.
+// reachable reports whether any server holds a dial stream of the session.
 func (h *history) reachable(id string) bool {
 	for _, held := range h.streams[id] {
 		if held[0] > 0 {
@@ -290,15 +285,15 @@ func (h *history) forgetServer(server int) {
 	}
 }
 
-// judge sees each proposal before it takes effect.
-func (h *history) judge(c *commandv1.Command) fault {
+// checkProposal checks a proposal against the model and injects faults.
+func (h *history) checkProposal(c *commandv1.Command) fault {
 	for _, item := range c.GetExpireSessions().GetItems() {
 		row, ok := h.m.Root().Session(item.SessionId)
 		if !ok || row.ModifyRevision != item.SeenModifyRevision {
-			continue // it will be left alone
+			continue // the state machine ignores it
 		}
-		if early := time.Until(h.least(row)); early >= 0 {
-			h.Errorf("%s would expire %v before its time", row.Id, early)
+		if early := time.Until(h.deadline(row)); early >= 0 {
+			h.Errorf("%s would expire %v early", row.Id, early)
 		}
 	}
 	if h.faults > 0 {
@@ -308,8 +303,8 @@ func (h *history) judge(c *commandv1.Command) fault {
 	return none
 }
 
-// least is the last moment at which a session must not have expired.
-func (h *history) least(row *commandv1.SessionRow) time.Time {
+// deadline returns the last time at which a session must still exist.
+func (h *history) deadline(row *commandv1.SessionRow) time.Time {
 	h.model.Lock()
 	defer h.model.Unlock()
 	period := 24 * time.Hour
@@ -325,48 +320,48 @@ func (h *history) least(row *commandv1.SessionRow) time.Time {
 		}
 		return b
 	}
-	sign := later(h.sign[row.Id], h.began)
-	least := sign.Add(period)
+	lastSeen := later(h.lastSeen[row.Id], h.started)
+	deadline := lastSeen.Add(period)
 	ended, ok := h.ended[row.Id]
 	if !ok || row.Kind != agentKind {
-		return least
+		return deadline
 	}
-	if short := later(ended, sign).Add(15 * time.Second); short.Before(least) {
-		least = short
+	if short := later(ended, lastSeen).Add(15 * time.Second); short.Before(deadline) {
+		deadline = short
 	}
 	if !h.late[row.Id] {
-		least = later(least, h.began.Add(period))
+		deadline = later(deadline, h.started.Add(period))
 	}
-	return least
+	return deadline
 }
 
 func (h *history) confirm() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.asks > 0 {
-		h.asks--
+	if h.confirmFaults > 0 {
+		h.confirmFaults--
 		return errUnknownOutcome
 	}
 	return nil
 }
 
-// calm lets the cluster come to rest and checks where everything is.
-func (h *history) calm() {
-	h.set(func() { h.faults, h.asks = 0, 0 })
+// checkConvergence stops the faults and verifies the final state.
+func (h *history) checkConvergence() {
+	h.withLock(func() { h.faults, h.confirmFaults = 0, 0 })
 	for range 8 {
 		for i := range 6 {
 			if h.leader.Touch(peer(i), time.Time{}) {
-				h.alive(peer(i))
+				h.recordHeartbeat(peer(i))
 			}
 		}
-		h.pass(10 * time.Second)
+		h.advance(10 * time.Second)
 	}
 	now := time.Now().UnixNano()
 	for row := range h.m.Root().Intercepts {
 		away := row.OwnerState == ownerAway
 		present := h.reachable(row.SessionId)
-		judged := row.Disposition == dispActive || row.Disposition == dispWaiting
-		if present && away || !present && !away && judged {
+		tracked := row.Disposition == dispActive || row.Disposition == dispWaiting
+		if present && away || !present && !away && tracked {
 			h.Errorf("intercept %s is %v, owner %v, dial stream %v",
 				row.Id, row.Disposition, row.OwnerState, present)
 		}
@@ -374,12 +369,12 @@ func (h *history) calm() {
 			h.Errorf("intercept %s outlived its lease", row.Id)
 		}
 	}
-	h.pass(3 * time.Minute)
+	h.advance(3 * time.Minute)
 	stats := h.leader.Stats()
 	rows, clients := 0, 0
 	for row := range h.m.Root().Sessions {
 		if row.Kind == agentKind {
-			h.Errorf("agent %s outlived its silence", row.Id)
+			h.Errorf("agent %s did not expire", row.Id)
 		}
 		clients++
 	}

@@ -7,19 +7,17 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Replicator is the replicated state as the leader's actors see it. The server
-// that leads implements it.
+// Replicator gives the actors access to the replicated state on the leader.
 type Replicator interface {
-	// Propose appends the commands to the log of this server, which must be
-	// the leader, and returns their results once its own state machine has
-	// applied them. After an error nothing, or all, of it may have happened.
+	// Propose appends cmds to the leader's log and returns their results once they
+	// are applied locally. After an error, either all or none of them may take
+	// effect.
 	Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*commandv1.Result, error)
-	// Root is the newest state that this server has applied.
+	// Root returns the latest locally applied state.
 	Root() *fsm.Root
 	// Watch returns the changes after the given revision.
 	Watch(after uint64) *fsm.Cursor
-	// ConfirmLeader returns nil once a quorum, asked after the call, still
-	// takes this server for the leader. Without it nothing irreversible is
-	// decided from what this server has not heard.
+	// ConfirmLeader returns nil if a quorum, contacted after the call began, still
+	// recognizes this leader. It keeps a partitioned leader from expiring sessions.
 	ConfirmLeader(ctx context.Context) error
 }

@@ -8,25 +8,25 @@ import (
 
 const (
 	projectorCapacity = 64
-	// janitorCapacity takes a wish of every awake session.
+	// janitorCapacity fits one request from every awake session.
 	janitorCapacity = maxAwakeSessions
 )
 
-// restartOfOne is how the projector and the janitor come back. Without either
-// the leader does nothing, so they come back soon or not at all.
-var restartOfOne = actor.RestartPolicy{
+// singletonRestart is the restart policy of the projector and the janitor. The
+// leader needs both, so they restart quickly or escalate.
+var singletonRestart = actor.RestartPolicy{
 	Min: 50 * time.Millisecond, Max: time.Second,
 	Intensity: 5, Window: time.Minute,
 	OnExceed: actor.Escalate,
 }
 
-// rootMsg has no values: the root supervises and is told nothing.
+// rootMsg is never sent: the root only supervises.
 type rootMsg struct{}
 
-// root is leader@T itself. Any failure that reaches it is the end of the tree.
+// root is the top of the tree. A failure that reaches it stops the leader.
 type root struct{ l *Leader }
 
-// Start brings up the groups and then those who fill them.
+// Start spawns the groups, then the actors that populate them.
 func (r *root) Start(ctx *actor.Ctx[rootMsg]) error {
 	l := r.l
 	for _, g := range []struct {
@@ -46,14 +46,14 @@ func (r *root) Start(ctx *actor.Ctx[rootMsg]) error {
 		*g.to = group
 	}
 	_, err := actor.Spawn(ctx, actor.Spec[projectorMsg]{
-		Name: "projector", Kind: "projector", Capacity: projectorCapacity, Restart: restartOfOne,
+		Name: "projector", Kind: "projector", Capacity: projectorCapacity, Restart: singletonRestart,
 		New: func() actor.Behavior[projectorMsg] { return &projector{l: l} },
 	})
 	if err != nil {
 		return err
 	}
 	_, err = actor.Spawn(ctx, actor.Spec[janitorMsg]{
-		Name: "janitor", Kind: "janitor", Capacity: janitorCapacity, Restart: restartOfOne,
+		Name: "janitor", Kind: "janitor", Capacity: janitorCapacity, Restart: singletonRestart,
 		New: func() actor.Behavior[janitorMsg] { return &janitor{l: l} },
 	})
 	return err

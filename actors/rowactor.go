@@ -8,108 +8,107 @@ import (
 	"trivet/internal/actor"
 )
 
-// rowCapacity bounds the mailbox of a row's actor. Hints say nothing but "look",
-// so two would do; the rest absorbs answers.
+// rowCapacity is the mailbox size of a row actor. Hints carry no data, so a few
+// slots suffice.
 const rowCapacity = 8
 
-// rowMsg is what the actor of a row receives.
+// rowMsg is a message to a row actor.
 type rowMsg interface{ isRowMsg() }
 
 type (
-	// hinted: its row, or what it depends on, may have changed.
-	hinted struct{}
-	// woke: the time it asked to be woken at has come.
-	woke struct{}
-	// answered: the commands on their way have ended.
-	answered struct{ outcome outcome }
+	// rowHint signals that the row or one of its inputs may have changed.
+	rowHint struct{}
+	// rowTimer signals that the requested wakeup time has come.
+	rowTimer struct{}
+	// proposalDone carries the outcome of the proposal in flight.
+	proposalDone struct{ outcome outcome }
 )
 
-func (hinted) isRowMsg()   {}
-func (woke) isRowMsg()     {}
-func (answered) isRowMsg() {}
+func (rowHint) isRowMsg()      {}
+func (rowTimer) isRowMsg()     {}
+func (proposalDone) isRowMsg() {}
 
 // rowSpec describes the actor of a row.
 type rowSpec struct {
 	key rowKey
-	// settle is how long hints gather before it looks.
-	settle time.Duration
-	// alive counts the actors of that kind.
+	// debounce is how long hints accumulate before the next decision.
+	debounce time.Duration
+	// alive, if not nil, counts the running actors of this kind.
 	alive *atomic.Int64
-	// look decides about the row, with what it remembers. The answer is how the
-	// commands on their way ended; zero: no news of them.
-	look func(ctx *actor.Ctx[rowMsg], answer outcome) decision
+	// decide returns the next decision. result is the outcome of the last proposal,
+	// or zero if none has finished since the previous call.
+	decide func(ctx *actor.Ctx[rowMsg], result outcome) decision
 }
 
-// rowActor is the actor of one row: it looks whenever something may have changed,
-// and executes what was decided.
+// A rowActor reconciles one row: on every message it decides again and executes the
+// decision.
 type rowActor struct {
 	rowSpec
-	l        *Leader
-	wake     *actor.Timer
-	settling bool // wake is that of a hint
+	l          *Leader
+	wake       *actor.Timer
+	debouncing bool // wake is the debounce timer
 }
 
-// spawnRow starts the actor of a row. remember makes a spec whose look remembers
-// nothing yet.
-func (l *Leader) spawnRow(group *actor.Group, name, kind string, remember func() rowSpec) (actor.Ref[rowMsg], error) {
+// spawnRow starts a row actor. newSpec is called on every start and restart, and
+// must return a spec with fresh state.
+func (l *Leader) spawnRow(group *actor.Group, name, kind string, newSpec func() rowSpec) (actor.Ref[rowMsg], error) {
 	return actor.Spawn(group, actor.Spec[rowMsg]{
 		Name: name, Kind: kind, Capacity: rowCapacity,
-		New: func() actor.Behavior[rowMsg] { return &rowActor{l: l, rowSpec: remember()} },
+		New: func() actor.Behavior[rowMsg] { return &rowActor{l: l, rowSpec: newSpec()} },
 	})
 }
 
-// Start looks at the row: the first incarnation has not seen it yet, and a
-// later one has lost what the one before it had.
+// Start makes the first decision.
 func (a *rowActor) Start(ctx *actor.Ctx[rowMsg]) error {
 	if a.alive != nil {
 		a.alive.Add(1)
 	}
-	a.execute(ctx, 0)
+	a.reconcile(ctx, 0)
 	return nil
 }
 
-// Handle looks again, whatever the message.
+// Handle decides again, at once or after the debounce delay.
 func (a *rowActor) Handle(ctx *actor.Ctx[rowMsg], m rowMsg) error {
 	switch m := m.(type) {
-	case answered:
-		a.execute(ctx, m.outcome)
-	case woke:
-		a.execute(ctx, 0)
-	case hinted:
+	case proposalDone:
+		a.reconcile(ctx, m.outcome)
+	case rowTimer:
+		a.reconcile(ctx, 0)
+	case rowHint:
 		switch {
-		case a.settle == 0:
-			a.execute(ctx, 0)
-		case !a.settling:
+		case a.debounce == 0:
+			a.reconcile(ctx, 0)
+		case !a.debouncing:
 			a.wake.Stop()
-			a.wake, a.settling = ctx.After(a.settle, woke{}), true
+			a.wake, a.debouncing = ctx.After(a.debounce, rowTimer{}), true
 		}
 	}
 	return nil
 }
 
-// Stop tells the janitor about an actor that was given up.
-func (a *rowActor) Stop(_ *actor.Ctx[rowMsg], why actor.Reason) {
+// Stop quarantines the row if its actor has exhausted its restarts.
+func (a *rowActor) Stop(_ *actor.Ctx[rowMsg], reason actor.Reason) {
 	if a.alive != nil {
 		a.alive.Add(-1)
 	}
-	if why == actor.ReasonFailed {
+	if reason == actor.ReasonFailed {
 		a.l.quarantine.add(a.key, a.l.clock.now().add(a.l.cfg.Limits.QuarantineRetry))
 	}
 }
 
-// execute decides and does it.
-func (a *rowActor) execute(ctx *actor.Ctx[rowMsg], answer outcome) {
-	d := a.look(ctx, answer)
+// reconcile makes a decision and executes it.
+func (a *rowActor) reconcile(ctx *actor.Ctx[rowMsg], result outcome) {
+	d := a.decide(ctx, result)
 	a.wake.Stop()
-	a.settling = false
+	a.debouncing = false
 	if len(d.Commands) > 0 {
 		cmds := d.Commands
 		ctx.Go("propose", func(ctx context.Context) rowMsg {
-			return answered{a.l.propose(ctx, cmds)}
+			return proposalDone{a.l.propose(ctx, cmds)}
 		})
 	}
 	if d.Wake > 0 {
-		a.wake = ctx.After(d.Wake, woke{})
+		a.wake = ctx.After(d.Wake, rowTimer{})
 	}
 	if d.Done {
 		ctx.StopSelf()

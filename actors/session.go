@@ -5,19 +5,16 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// sessionMsg is what an awake session actor receives: how the expiry that it
-// asked for has ended, as far as the janitor can tell. An actor that hears
-// nothing tells itself.
+// sessionMsg carries the outcome of an expiry. The actor sends itself
+// outcomeUnknown on timeout.
 type sessionMsg struct{ outcome outcome }
 
-// sessionActor is the awake actor of one session. It lives from the moment at
-// which the deadline was found passed until the row is gone or the session has
-// given a sign of life. What it remembers is in the table, where the passive
-// session left it and will find it.
+// A sessionActor runs from the moment a session is found overdue until it is
+// deleted or sends a heartbeat. Its state lives in the session table.
 type sessionActor struct {
-	l        *Leader
-	id       string
-	patience *actor.Timer
+	l       *Leader
+	id      string
+	timeout *actor.Timer
 }
 
 // wakeSession starts the actor of a session that the table has marked active.
@@ -39,26 +36,26 @@ func (l *Leader) wakeSession(s dueSession) {
 	}
 }
 
-// Start looks at the session. What an earlier incarnation asked for is taken
-// as unanswered: the state refuses to expire a row twice.
+// Start makes the first decision. It may repeat an expiry requested before a
+// restart, which is harmless.
 func (a *sessionActor) Start(ctx *actor.Ctx[sessionMsg]) error {
 	a.l.counters.awake.Add(1)
-	a.l.sessions.forgetAsked(a.id)
-	a.look(ctx, sessionEvent{Kind: sessionLooked})
+	a.l.sessions.clearInFlight(a.id)
+	a.reconcile(ctx, sessionEvent{Kind: sessionTick})
 	return nil
 }
 
-// Handle takes in the answer and looks again.
+// Handle records the outcome and decides again.
 func (a *sessionActor) Handle(ctx *actor.Ctx[sessionMsg], m sessionMsg) error {
-	a.patience.Stop()
-	a.look(ctx, sessionEvent{Kind: sessionAnswered, Outcome: m.outcome})
+	a.timeout.Stop()
+	a.reconcile(ctx, sessionEvent{Kind: sessionExpiryDone, Outcome: m.outcome})
 	return nil
 }
 
-// Stop gives the session back to the table.
-func (a *sessionActor) Stop(_ *actor.Ctx[sessionMsg], why actor.Reason) {
+// Stop passivates the session.
+func (a *sessionActor) Stop(_ *actor.Ctx[sessionMsg], reason actor.Reason) {
 	a.l.counters.awake.Add(-1)
-	switch why {
+	switch reason {
 	case actor.ReasonRestarting:
 	case actor.ReasonFailed:
 		a.l.sessions.passivate(a.id, a.l.cfg.Limits.QuarantineRetry)
@@ -67,8 +64,8 @@ func (a *sessionActor) Stop(_ *actor.Ctx[sessionMsg], why actor.Reason) {
 	}
 }
 
-// look decides and executes. A session that has to wait does so in the table.
-func (a *sessionActor) look(ctx *actor.Ctx[sessionMsg], ev sessionEvent) {
+// reconcile requests the expiry, or stops the actor if none is due.
+func (a *sessionActor) reconcile(ctx *actor.Ctx[sessionMsg], ev sessionEvent) {
 	l := a.l
 	d := l.sessions.step(a.id, l.cfg.Replicator.Root(), ev)
 	if len(d.Commands) == 0 {
@@ -77,13 +74,12 @@ func (a *sessionActor) look(ctx *actor.Ctx[sessionMsg], ev sessionEvent) {
 	}
 	for _, cmd := range d.Commands {
 		for _, item := range cmd.GetExpireSessions().GetItems() {
-			if !l.askJanitor(expiry{item: item, from: ctx.Self()}) {
-				// No room, or no janitor: as good as an answer that never
-				// came, after a moment.
-				a.patience = ctx.After(l.cfg.Limits.RetryMin, sessionMsg{outcomeUnknown})
+			if !l.requestExpiry(expiry{item: item, from: ctx.Self()}) {
+				// The janitor is unavailable. Retry shortly.
+				a.timeout = ctx.After(l.cfg.Limits.RetryMin, sessionMsg{outcomeUnknown})
 				return
 			}
 		}
 	}
-	a.patience = ctx.After(3*l.cfg.Limits.ProposeTimeout, sessionMsg{outcomeUnknown})
+	a.timeout = ctx.After(3*l.cfg.Limits.ProposeTimeout, sessionMsg{outcomeUnknown})
 }

@@ -11,18 +11,12 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// sessionShards spreads the locks of the session table. A Remain holds one for
-// a map look-up.
+// sessionShards is the number of locks over which heartbeats are spread.
 const sessionShards = 64
 
-// sessions holds, for each session, its row as last seen and the memory of its
-// actor. An actor with nothing pending is passive: it is this entry and
-// nothing else. What reaches it while it is passive (Remain, attachments, a
-// changed row) is decided on the spot, under the lock of its shard, by the
-// same decide functions; only a passed deadline makes it active, see janitor.
-//
-// All methods are safe for concurrent use and never block for longer than
-// another one's work on the same shard.
+// sessions holds the last seen row and the soft state of every session. Events for
+// a passive session are applied in place under its shard's lock; only a missed
+// deadline starts an actor. It is safe for concurrent use.
 type sessions struct {
 	clock  *clock
 	lim    *Limits
@@ -40,19 +34,18 @@ type sessionShard struct {
 
 // session is one entry; guarded by its shard's lock.
 type session struct {
-	row    *commandv1.SessionRow
-	memory sessionMemory
-	tick   int64 // of its next look in the wheel; 0: none
-	active bool  // an actor has been woken for it
-	gone   bool  // it left the table; entries in the wheel may remain
+	row     *commandv1.SessionRow
+	state   sessionState
+	tick    int64 // its scheduled wheel tick, or 0
+	active  bool  // its actor is running
+	deleted bool  // stale wheel entries may still point here
 }
 
-// newSessions makes an empty table.
 func newSessions(c *clock, lim *Limits) *sessions {
 	t := &sessions{clock: c, lim: lim, seed: maphash.MakeSeed()}
 	for i := range t.shards {
 		t.shards[i].rows = make(map[string]*session)
-		t.shards[i].wheel.grain = lim.Tick
+		t.shards[i].wheel.resolution = lim.Tick
 	}
 	return t
 }
@@ -61,8 +54,8 @@ func (t *sessions) shard(id string) *sessionShard {
 	return &t.shards[maphash.String(t.seed, id)%sessionShards]
 }
 
-// put takes in a row. Inherited says that it was there when the leader
-// started. It returns true when the session is new to the table.
+// put adds or updates a session and reports whether it is new. inherited marks a
+// session that predates the leader.
 func (t *sessions) put(row *commandv1.SessionRow, inherited bool) bool {
 	now := t.clock.now()
 	sh := t.shard(row.Id)
@@ -70,27 +63,27 @@ func (t *sessions) put(row *commandv1.SessionRow, inherited bool) bool {
 	defer sh.mu.Unlock()
 	s := sh.rows[row.Id]
 	if s != nil && s.row.CreateRevision != row.CreateRevision {
-		sh.drop(s) // an id may come back: that of an agent is its pod's
+		sh.drop(s) // agent IDs derive from pod UIDs and can be reused
 		s = nil
 	}
 	if s != nil {
 		if row.ModifyRevision > s.row.ModifyRevision {
 			s.row = row
-			t.decide(sh, s, now, sessionEvent{Kind: sessionChanged})
+			t.update(sh, s, now, sessionEvent{Kind: sessionChanged})
 		}
 		return false
 	}
-	s = &session{row: row, memory: sessionMemory{Inherited: inherited}}
+	s = &session{row: row, state: sessionState{Inherited: inherited}}
 	if !inherited {
-		s.memory.Mark = now
+		s.state.LastSeen = now
 	}
 	sh.rows[row.Id] = s
 	sh.count(row, 1)
-	t.decide(sh, s, now, sessionEvent{})
+	t.update(sh, s, now, sessionEvent{})
 	return true
 }
 
-// remove forgets a session. An active actor finds out by its next decision.
+// remove deletes a session. A running actor notices at its next decision.
 func (t *sessions) remove(id string) {
 	sh := t.shard(id)
 	sh.mu.Lock()
@@ -100,8 +93,8 @@ func (t *sessions) remove(id string) {
 	}
 }
 
-// without returns the ids in the table for which has returns false.
-func (t *sessions) without(has func(id string) bool) []string {
+// missingIDs returns the sorted IDs for which has returns false.
+func (t *sessions) missingIDs(has func(id string) bool) []string {
 	var ids []string
 	for i := range t.shards {
 		sh := &t.shards[i]
@@ -117,8 +110,8 @@ func (t *sessions) without(has func(id string) bool) []string {
 	return ids
 }
 
-// event lets something happen to a session; false: unknown here.
-func (t *sessions) event(id string, ev sessionEvent) bool {
+// applyEvent applies ev to a session and reports whether the session is known.
+func (t *sessions) applyEvent(id string, ev sessionEvent) bool {
 	sh := t.shard(id)
 	now := t.clock.now()
 	sh.mu.Lock()
@@ -127,12 +120,12 @@ func (t *sessions) event(id string, ev sessionEvent) bool {
 	if s == nil {
 		return false
 	}
-	t.decide(sh, s, now, ev)
+	t.update(sh, s, now, ev)
 	return true
 }
 
-// touch is event for a Remain. activity is when the peer was last active, by
-// the wall clock in unix nanoseconds, wall is that clock now; 0: now.
+// touch is like applyEvent for a Remain. activity is the peer's last activity, or 0
+// for now, and wall is the current time, both in Unix nanoseconds.
 func (t *sessions) touch(id string, activity, wall int64) bool {
 	now := t.clock.now()
 	sh := t.shard(id)
@@ -143,54 +136,51 @@ func (t *sessions) touch(id string, activity, wall int64) bool {
 		return false
 	}
 	at := now
-	// An agent's Remain says that it lives. A client's may say how long its
-	// user has been idle; a time before the session existed is that of a
-	// clock that is wrong, and then the call itself is the activity.
+	// A client may report how long its user has been idle. Ignore times outside the
+	// session's lifetime, which come from a wrong clock.
 	client := s.row.Kind == commandv1.SessionKind_SESSION_KIND_CLIENT
 	if client && activity != 0 && activity < wall && activity >= s.row.CreatedAt {
 		at = now - instant(wall-activity)
 	}
-	t.decide(sh, s, now, sessionEvent{Kind: sessionTouched, At: at})
+	t.update(sh, s, now, sessionEvent{Kind: sessionTouched, At: at})
 	return true
 }
 
-// decide runs the decide function on the entry's own row for an event that
-// cannot make a session expire, and sees to the next look.
-func (t *sessions) decide(sh *sessionShard, s *session, now instant, ev sessionEvent) {
-	s.memory = s.memory.observe(s.row, now, ev, t.lim)
+// update applies an event that cannot expire the session, and reschedules it.
+func (t *sessions) update(sh *sessionShard, s *session, now instant, ev sessionEvent) {
+	s.state = s.state.observe(s.row, now, ev, t.lim)
 	if !s.active {
-		sh.wheel.schedule(s, sessionDeadline(s.row, s.memory, t.lim))
+		sh.wheel.schedule(s, sessionDeadline(s.row, s.state, t.lim))
 	}
 }
 
-// due advances the wheels to now and returns the ids of up to limit sessions
-// whose deadline has passed, marked active: whoever gets an id must answer
-// with passivate. The others stay due.
-func (t *sessions) due(now instant, limit int) []dueSession {
+// activateDue advances the wheels and marks up to limit overdue sessions active.
+// The caller must eventually passivate each of them.
+func (t *sessions) activateDue(now instant, limit int) []dueSession {
 	var (
-		out   []dueSession
-		looks []*session
+		out        []dueSession
+		candidates []*session
 	)
 	for i := range t.shards {
 		sh := &t.shards[i]
 		sh.mu.Lock()
-		looks = sh.wheel.advance(now, looks[:0])
-		for _, s := range looks {
-			if s.gone || s.active {
+		candidates = sh.wheel.advance(now, candidates[:0])
+		for _, s := range candidates {
+			if s.deleted || s.active {
 				continue
 			}
-			deadline := sessionDeadline(s.row, s.memory, t.lim)
-			if now > deadline && now >= s.memory.RetryAt && len(out) < limit {
+			deadline := sessionDeadline(s.row, s.state, t.lim)
+			if now > deadline && now >= s.state.RetryAt && len(out) < limit {
 				s.active = true
 				out = append(out, dueSession{id: s.row.Id, kind: s.row.Kind})
 				continue
 			}
-			sh.wheel.schedule(s, max(deadline, s.memory.RetryAt))
+			sh.wheel.schedule(s, max(deadline, s.state.RetryAt))
 		}
-		clear(looks)
+		clear(candidates)
 		sh.mu.Unlock()
 	}
-	// The shards have another order in each process.
+	// Shard order differs between processes.
 	slices.SortFunc(out, func(a, b dueSession) int { return strings.Compare(a.id, b.id) })
 	return out
 }
@@ -201,7 +191,7 @@ type dueSession struct {
 	kind commandv1.SessionKind
 }
 
-// step is the decision of an active actor, on the newest state.
+// step returns the decision for an active session, based on root.
 func (t *sessions) step(id string, root *fsm.Root, ev sessionEvent) decision {
 	now := t.clock.now()
 	row, _ := root.Session(id)
@@ -213,7 +203,7 @@ func (t *sessions) step(id string, root *fsm.Root, ev sessionEvent) decision {
 		return decision{Done: true}
 	}
 	if row == nil || row.CreateRevision != s.row.CreateRevision {
-		// Gone, unless the entry is of a later row under the same id.
+		// The session was deleted, unless the entry is newer than root.
 		if s.row.ModifyRevision <= root.Revision() {
 			row = nil
 			sh.drop(s)
@@ -223,25 +213,24 @@ func (t *sessions) step(id string, root *fsm.Root, ev sessionEvent) decision {
 	}
 	if row != nil && row.ModifyRevision > s.row.ModifyRevision {
 		s.row = row
-		s.memory = s.memory.observe(row, now, sessionEvent{Kind: sessionChanged}, t.lim)
+		s.state = s.state.observe(row, now, sessionEvent{Kind: sessionChanged}, t.lim)
 	}
 	var d decision
-	s.memory, d = decideSession(row, s.memory, now, ev, t.lim)
+	s.state, d = decideSession(row, s.state, now, ev, t.lim)
 	return d
 }
 
-// forgetAsked takes an expiry that was asked for as not answered.
-func (t *sessions) forgetAsked(id string) {
+// clearInFlight abandons the session's pending expiry.
+func (t *sessions) clearInFlight(id string) {
 	sh := t.shard(id)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	if s := sh.rows[id]; s != nil {
-		s.memory.Asked = 0
+		s.state.InFlight = 0
 	}
 }
 
-// overdue says whether the session as seen at revision is still beyond its
-// deadline: the last look before its expiry is proposed.
+// overdue reports whether the session is still at revision and past its deadline.
 func (t *sessions) overdue(id string, revision uint64) bool {
 	now := t.clock.now()
 	sh := t.shard(id)
@@ -249,11 +238,11 @@ func (t *sessions) overdue(id string, revision uint64) bool {
 	defer sh.mu.Unlock()
 	s := sh.rows[id]
 	return s != nil && s.row.ModifyRevision == revision &&
-		now > sessionDeadline(s.row, s.memory, t.lim)
+		now > sessionDeadline(s.row, s.state, t.lim)
 }
 
-// passivate takes a session back from its actor, which is not woken for it
-// again before the deadline has passed, nor sooner than after pause.
+// passivate marks a session passive. It is not woken again until both its deadline
+// and pause have passed.
 func (t *sessions) passivate(id string, pause time.Duration) {
 	now := t.clock.now()
 	sh := t.shard(id)
@@ -264,9 +253,9 @@ func (t *sessions) passivate(id string, pause time.Duration) {
 		return
 	}
 	s.active = false
-	s.memory.Asked = 0
-	s.memory.RetryAt = max(s.memory.RetryAt, now.add(pause))
-	sh.wheel.schedule(s, max(sessionDeadline(s.row, s.memory, t.lim), s.memory.RetryAt))
+	s.state.InFlight = 0
+	s.state.RetryAt = max(s.state.RetryAt, now.add(pause))
+	sh.wheel.schedule(s, max(sessionDeadline(s.row, s.state, t.lim), s.state.RetryAt))
 }
 
 // size returns the numbers of agent and client sessions.
@@ -281,18 +270,18 @@ func (t *sessions) size() (agents, clients int) {
 	return agents, clients
 }
 
-// drop takes an entry out of the shard, which must be locked.
+// drop deletes an entry. sh.mu must be held.
 func (sh *sessionShard) drop(s *session) {
-	s.gone = true
+	s.deleted = true
 	delete(sh.rows, s.row.Id)
 	sh.count(s.row, -1)
 }
 
-// count keeps the numbers of the shard, which must be locked.
-func (sh *sessionShard) count(row *commandv1.SessionRow, by int) {
+// count adjusts the session counts. sh.mu must be held.
+func (sh *sessionShard) count(row *commandv1.SessionRow, delta int) {
 	if row.Kind == commandv1.SessionKind_SESSION_KIND_CLIENT {
-		sh.clients += by
+		sh.clients += delta
 	} else {
-		sh.agents += by
+		sh.agents += delta
 	}
 }

@@ -5,51 +5,48 @@ import (
 	"time"
 )
 
-// Stats is a snapshot of a leader's counters. Numbers of things are as of now,
-// counts since the leader started.
+// Stats is a snapshot of a leader's gauges and counters. Counters start at zero in
+// each term.
 type Stats struct {
 	Term uint64
-	// Agents and Clients are sessions; those of them that have an awake actor
-	// are in AwakeSessions.
+	// Agents and Clients count sessions, and AwakeSessions those with a running
+	// actor.
 	Agents, Clients, AwakeSessions int
-	// Intercepts and Modules are the numbers of their live actors.
+	// Intercepts and Modules count running actors.
 	Intercepts, Modules int
-	// AttachedSessions is the number of sessions that some server has said
-	// anything about, AttachmentServers that of the servers.
+	// The number of sessions and servers in the attachments table.
 	AttachedSessions, AttachmentServers int
-	// Quarantined is the number of rows that are left alone for a while because
-	// their actor kept failing.
+	// Quarantined counts the rows whose actors exhausted their restarts.
 	Quarantined int
 
-	// ReadyAfter is how long it took until every row that was present at the
-	// start had its actor; zero before that.
+	// ReadyAfter is the duration of the initial load, or zero while it is in
+	// progress.
 	ReadyAfter time.Duration
-	// Hints counts what the projector passed on to intercept actors,
-	// HintsDeferred those that found a full mailbox and were kept for later.
+	// Hints counts the hints delivered to row actors, and HintsDeferred those
+	// postponed by a full mailbox.
 	Hints, HintsDeferred uint64
-	// Resyncs counts batches that were a difference of two states.
+	// Resyncs counts the event batches that were computed as a diff.
 	Resyncs uint64
 	// Touches counts Remains of known sessions, UnknownTouches the others.
 	Touches, UnknownTouches uint64
 
-	// ExpiriesProposed counts sessions whose expiry was proposed, Expired
-	// those of them that were gone afterwards, ExpiriesDropped those that gave
-	// a sign of life between the decision and the proposal.
+	// ExpiriesProposed counts sessions proposed for expiry, Expired those that were
+	// deleted, and ExpiriesDropped those saved by a late heartbeat.
 	ExpiriesProposed, Expired, ExpiriesDropped uint64
-	// Applied, Refused and Unknown count proposals by their outcome, and
-	// NotConfirmed expiries that had no quorum behind them.
-	Applied, Refused, Unknown, NotConfirmed uint64
+	// Applied, Rejected and Unknown count proposals by outcome. NotConfirmed counts
+	// failed leadership confirmations.
+	Applied, Rejected, Unknown, NotConfirmed uint64
 
-	// What happened to intercepts.
+	// Intercept transitions.
 	OwnersAway, OwnersBack, LeasesEnded, AgentsLost, AgentsBack uint64
 
-	// Pauses counts pauses of this process that the janitor noticed, Paused is
-	// their length in total.
+	// Pauses counts detected pauses of the process, and Paused is their total
+	// duration.
 	Pauses uint64
 	Paused time.Duration
 }
 
-// counters is the live form of what Stats counts.
+// counters backs Stats.
 type counters struct {
 	awake      atomic.Int64
 	intercepts atomic.Int64
@@ -59,14 +56,13 @@ type counters struct {
 	hints, hintsDeferred, resyncs                               atomic.Uint64
 	touches, unknownTouches                                     atomic.Uint64
 	expiriesProposed, expired, expiriesDropped                  atomic.Uint64
-	applied, refused, unknown, notConfirmed                     atomic.Uint64
+	applied, rejected, unknown, notConfirmed                    atomic.Uint64
 	ownersAway, ownersBack, leasesEnded, agentsLost, agentsBack atomic.Uint64
 	pauses                                                      atomic.Uint64
 	paused                                                      atomic.Int64
 }
 
-// note counts an effect.
-func (c *counters) note(e effect) {
+func (c *counters) countEffect(e effect) {
 	switch e {
 	case effectOwnerAway:
 		c.ownersAway.Add(1)
@@ -100,7 +96,7 @@ func (l *Leader) Stats() Stats {
 		Expired:          c.expired.Load(),
 		ExpiriesDropped:  c.expiriesDropped.Load(),
 		Applied:          c.applied.Load(),
-		Refused:          c.refused.Load(),
+		Rejected:         c.rejected.Load(),
 		Unknown:          c.unknown.Load(),
 		NotConfirmed:     c.notConfirmed.Load(),
 		OwnersAway:       c.ownersAway.Load(),

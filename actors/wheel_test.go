@@ -7,8 +7,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestWheelHandsOutAfterTheDeadlineOnly(t *testing.T) {
-	w := &wheel{grain: time.Second}
+func TestWheelFiresAfterDeadline(t *testing.T) {
+	w := &wheel{resolution: time.Second}
 	s := &session{}
 	w.schedule(s, instant(10*time.Second))
 	for _, step := range []struct {
@@ -26,26 +26,25 @@ func TestWheelHandsOutAfterTheDeadlineOnly(t *testing.T) {
 	}
 }
 
-func TestWheelEarlierLookReplacesLater(t *testing.T) {
-	w := &wheel{grain: time.Second}
+func TestWheelKeepsEarliestDeadline(t *testing.T) {
+	w := &wheel{resolution: time.Second}
 	s := &session{}
 	w.schedule(s, instant(60*time.Second))
 	w.schedule(s, instant(5*time.Second))
-	w.schedule(s, instant(90*time.Second)) // later than the look that is due
+	w.schedule(s, instant(90*time.Second)) // no effect
 	if got := len(w.advance(instant(6*time.Second), nil)); got != 1 {
 		t.Fatalf("due after the earlier deadline: %d, want 1", got)
 	}
 	if got := len(w.advance(instant(100*time.Second), nil)); got != 0 {
-		t.Errorf("stale entries handed out: %d", got)
+		t.Errorf("stale entries due = %d, want 0", got)
 	}
 }
 
-// TestWheelNeverLosesASession lets deadlines move and time jump at random; a
-// session that is scheduled again whenever it is handed out is handed out
-// within a tick of its deadline, or within a round when it lies far ahead.
+// With random deadlines and time jumps, a session must come due within one tick of
+// its deadline.
 func TestWheelNeverLosesASession(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &wheel{grain: time.Second}
+		w := &wheel{resolution: time.Second}
 		s := &session{}
 		now := instant(0)
 		deadline := instant(rapid.Int64Range(0, int64(400*time.Second)).Draw(t, "deadline"))
@@ -58,9 +57,9 @@ func TestWheelNeverLosesASession(t *testing.T) {
 			now += instant(rapid.Int64Range(0, int64(200*time.Second)).Draw(t, "pass"))
 			due := w.advance(now, nil)
 			if len(due) > 1 {
-				t.Fatalf("one session handed out %d times", len(due))
+				t.Fatalf("session came due %d times at once", len(due))
 			}
-			if len(due) == 0 && now >= deadline.add(w.grain) {
+			if len(due) == 0 && now >= deadline.add(w.resolution) {
 				t.Fatalf("at %v nothing was due although the deadline was %v", now, deadline)
 			}
 			if len(due) == 1 {

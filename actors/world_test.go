@@ -20,28 +20,28 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fault is what happens to one proposal.
+// A fault is a failure injected into a proposal.
 type fault int
 
 const (
-	none       fault = iota
-	lost             // an error, and it was not applied
-	lateAnswer       // an error, although it was applied
-	hang             // nothing, until the caller gives up
+	none         fault = iota
+	lost               // not applied; returns an error
+	lostResponse       // applied, but returns an error
+	hang               // blocks until canceled
 )
 
-var errUnknownOutcome = errors.New("leadership lost while the command was on its way")
+var errUnknownOutcome = errors.New("leadership lost during the proposal")
 
-// reporter is the part of testing.TB that a world needs.
+// reporter is the subset of testing.TB that the fixtures use.
 type reporter interface {
 	Helper()
 	Errorf(format string, args ...any)
 	Fatalf(format string, args ...any)
 }
 
-// world is a replicated state of one replica, which is also the replicator of
-// its leader. It fails the test when the actors break their rules.
-type world struct {
+// fakeReplicator is a Replicator backed by a single state machine. It fails the
+// test if the actors propose unfenced or overlapping commands.
+type fakeReplicator struct {
 	t reporter
 	m *fsm.Machine
 
@@ -51,26 +51,26 @@ type world struct {
 	// proposed is every command that actors sent, applied or not.
 	proposed []*commandv1.Command
 	inFlight map[string]bool
-	// onPropose and onConfirm decide about the next call; nil: all is well.
+	// onPropose and onConfirm, if not nil, inject failures.
 	onPropose func(*commandv1.Command) fault
 	onConfirm func() error
-	// onRoot sees who reads the state.
+	// onRoot, if not nil, is called with the name of each caller of Root.
 	onRoot func(caller string)
 }
 
-func newWorld(t reporter, o fsm.Options) *world {
-	return &world{t: t, m: fsm.New(o), term: 1, inFlight: make(map[string]bool)}
+func newFakeReplicator(t reporter, o fsm.Options) *fakeReplicator {
+	return &fakeReplicator{t: t, m: fsm.New(o), term: 1, inFlight: make(map[string]bool)}
 }
 
-// apply is what peers and operators do to the state.
-func (w *world) apply(cmds ...*commandv1.Command) []*commandv1.Result {
+// apply applies commands as a peer or operator would.
+func (w *fakeReplicator) apply(cmds ...*commandv1.Command) []*commandv1.Result {
 	w.t.Helper()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.applyLocked(cmds)
 }
 
-func (w *world) applyLocked(cmds []*commandv1.Command) []*commandv1.Result {
+func (w *fakeReplicator) applyLocked(cmds []*commandv1.Command) []*commandv1.Result {
 	w.t.Helper()
 	w.index++
 	for _, c := range cmds {
@@ -85,17 +85,17 @@ func (w *world) applyLocked(cmds []*commandv1.Command) []*commandv1.Result {
 }
 
 // must applies a command that has to succeed.
-func (w *world) must(cmd *commandv1.Command) *commandv1.Result {
+func (w *fakeReplicator) must(cmd *commandv1.Command) *commandv1.Result {
 	w.t.Helper()
 	r := w.apply(cmd)[0]
 	if r.Code != commandv1.Code_CODE_OK {
-		w.t.Fatalf("%T refused: %s %s", cmd.Op, r.Reason, r.Message)
+		w.t.Fatalf("%T rejected: %s %s", cmd.Op, r.Reason, r.Message)
 	}
 	return r
 }
 
-// keys are the rows that a command is about.
-func keys(c *commandv1.Command) []string {
+// affectedIDs returns the IDs of the rows that a command changes.
+func affectedIDs(c *commandv1.Command) []string {
 	var ids []string
 	if s := c.GetSetIntercept(); s != nil {
 		ids = append(ids, s.Id)
@@ -110,7 +110,7 @@ func keys(c *commandv1.Command) []string {
 }
 
 // checkRules fails the test when a command lacks a fence.
-func (w *world) checkRules(c *commandv1.Command) {
+func (w *fakeReplicator) checkRules(c *commandv1.Command) {
 	if c.ExpectedTerm == 0 {
 		w.t.Errorf("%T without a term", c.Op)
 	}
@@ -139,7 +139,7 @@ func (w *world) checkRules(c *commandv1.Command) {
 	}
 }
 
-func (w *world) Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*commandv1.Result, error) {
+func (w *fakeReplicator) Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*commandv1.Result, error) {
 	w.mu.Lock()
 	f := none
 	for _, c := range cmds {
@@ -148,9 +148,9 @@ func (w *world) Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*com
 		if w.onPropose != nil {
 			f = max(f, w.onPropose(c))
 		}
-		for _, id := range keys(c) {
+		for _, id := range affectedIDs(c) {
 			if w.inFlight[id] {
-				w.t.Errorf("two commands about %s on their way", id)
+				w.t.Errorf("two commands for %s are in flight", id)
 			}
 			w.inFlight[id] = true
 		}
@@ -158,7 +158,7 @@ func (w *world) Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*com
 	defer func() {
 		defer w.mu.Unlock()
 		for _, c := range cmds {
-			for _, id := range keys(c) {
+			for _, id := range affectedIDs(c) {
 				delete(w.inFlight, id)
 			}
 		}
@@ -171,7 +171,7 @@ func (w *world) Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*com
 		<-ctx.Done()
 		w.mu.Lock()
 		return nil, ctx.Err()
-	case lateAnswer:
+	case lostResponse:
 		w.applyLocked(cmds)
 		return nil, errUnknownOutcome
 	default:
@@ -179,7 +179,7 @@ func (w *world) Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*com
 	}
 }
 
-func (w *world) Root() *fsm.Root {
+func (w *fakeReplicator) Root() *fsm.Root {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.onRoot != nil {
@@ -189,9 +189,9 @@ func (w *world) Root() *fsm.Root {
 	return w.m.Root()
 }
 
-func (w *world) Watch(after uint64) *fsm.Cursor { return w.m.Watch(after) }
+func (w *fakeReplicator) Watch(after uint64) *fsm.Cursor { return w.m.Watch(after) }
 
-func (w *world) ConfirmLeader(ctx context.Context) error {
+func (w *fakeReplicator) ConfirmLeader(ctx context.Context) error {
 	w.mu.Lock()
 	f := w.onConfirm
 	w.mu.Unlock()
@@ -201,15 +201,15 @@ func (w *world) ConfirmLeader(ctx context.Context) error {
 	return f()
 }
 
-// set changes the hooks while actors run.
-func (w *world) set(f func()) {
+// withLock runs f under the lock, so that hooks can change while actors run.
+func (w *fakeReplicator) withLock(f func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f()
 }
 
-// sent counts the commands of actors for which f holds.
-func (w *world) sent(f func(*commandv1.Command) bool) (n int) {
+// countProposed counts the proposed commands that match f.
+func (w *fakeReplicator) countProposed(f func(*commandv1.Command) bool) (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range w.proposed {
@@ -223,9 +223,8 @@ func (w *world) sent(f func(*commandv1.Command) bool) (n int) {
 func isSet(c *commandv1.Command) bool    { return c.GetSetIntercept() != nil }
 func isExpire(c *commandv1.Command) bool { return c.GetExpireSessions() != nil }
 
-// agent lets an agent of workload default/web arrive; gen OLDER shows itself
-// at once.
-func (w *world) agent(pod string, gen commandv1.Generation) string {
+// addAgent creates an agent session for workload default/web.
+func (w *fakeReplicator) addAgent(pod string, gen commandv1.Generation) string {
 	w.t.Helper()
 	id := w.must(arriveAgent(pod, 8022)).GetSession().GetId()
 	if gen == older {
@@ -246,8 +245,7 @@ func arriveAgent(pod string, port int32) *commandv1.Command {
 	}}}
 }
 
-// client lets a client arrive.
-func (w *world) client(id string) string {
+func (w *fakeReplicator) addClient(id string) string {
 	w.t.Helper()
 	w.must(arriveClient(id))
 	return id
@@ -261,9 +259,9 @@ func arriveClient(id string) *commandv1.Command {
 	}}
 }
 
-// intercept makes an intercept of default/web; every name filters on a header
-// of its own, so that they do not conflict.
-func (w *world) intercept(client, name string, lease time.Duration) string {
+// addIntercept creates an intercept of default/web with a unique header filter, to
+// avoid conflicts.
+func (w *fakeReplicator) addIntercept(client, name string, lease time.Duration) string {
 	w.t.Helper()
 	return w.must(createIntercept(client, name, lease)).GetIntercept().GetId()
 }
@@ -281,8 +279,8 @@ func createIntercept(client, name string, lease time.Duration) *commandv1.Comman
 	}}
 }
 
-// review lets an agent approve an intercept.
-func (w *world) review(agent, id string) {
+// review approves an intercept on behalf of an agent.
+func (w *fakeReplicator) review(agent, id string) {
 	w.t.Helper()
 	w.must(&commandv1.Command{Op: &commandv1.Command_ReviewIntercept{
 		ReviewIntercept: &commandv1.ReviewIntercept{Review: &manager.ReviewInterceptRequest{
@@ -291,26 +289,26 @@ func (w *world) review(agent, id string) {
 	}})
 }
 
-func (w *world) depart(session string) {
+func (w *fakeReplicator) depart(session string) {
 	w.t.Helper()
 	w.must(&commandv1.Command{Op: &commandv1.Command_Depart{Depart: &commandv1.Depart{SessionId: session}}})
 }
 
-func (w *world) hasSession(id string) bool {
+func (w *fakeReplicator) hasSession(id string) bool {
 	_, ok := w.m.Root().Session(id)
 	return ok
 }
 
-// wantSession fails unless the session is there or not, as wanted.
-func (w *world) wantSession(id string, want bool, when string) {
+// wantSession checks whether a session exists.
+func (w *fakeReplicator) wantSession(id string, want bool, when string) {
 	w.t.Helper()
 	if got := w.hasSession(id); got != want {
 		w.t.Fatalf("%s: session %s present = %v, want %v", when, id, got, want)
 	}
 }
 
-// wantIntercept fails unless the row is in these states.
-func (w *world) wantIntercept(id string, d manager.InterceptDispositionType, o commandv1.OwnerState, when string) {
+// wantIntercept checks an intercept's disposition and owner state.
+func (w *fakeReplicator) wantIntercept(id string, d manager.InterceptDispositionType, o commandv1.OwnerState, when string) {
 	w.t.Helper()
 	row, ok := w.m.Root().Intercept(id)
 	if !ok {
@@ -321,42 +319,41 @@ func (w *world) wantIntercept(id string, d manager.InterceptDispositionType, o c
 	}
 }
 
-// stage is a world with a leader in a synctest bubble.
-type stage struct {
-	*world
+// A fixture runs a Leader on a fakeReplicator in a synctest bubble.
+type fixture struct {
+	*fakeReplicator
 	sys    *actor.System
 	leader *Leader
 	limits Limits
-	// escalated gets what the leader escalated.
+	// escalated receives the errors passed to OnEscalate.
 	escalated chan error
 }
 
-// onStage runs f in a bubble and stops everything after it. f starts the
-// leader itself, so that there may be rows before.
-func onStage(t *testing.T, f func(t *testing.T, s *stage)) {
+// withFixture runs f in a synctest bubble. f must call start, which lets it create
+// rows first.
+func withFixture(t *testing.T, f func(t *testing.T, s *fixture)) {
 	t.Helper()
-	onStageWith(t, fsm.Options{}, f)
+	withFixtureOptions(t, fsm.Options{}, f)
 }
 
-func onStageWith(t *testing.T, o fsm.Options, f func(t *testing.T, s *stage)) {
+func withFixtureOptions(t *testing.T, o fsm.Options, f func(t *testing.T, s *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := newStage(t, o)
+		s := newFixture(t, o)
 		t.Cleanup(s.close)
 		f(t, s)
 	})
 }
 
-// newStage makes a stage; it must be closed in the bubble it was made in.
-func newStage(t reporter, o fsm.Options) *stage {
-	return &stage{
-		world: newWorld(t, o), sys: actor.NewSystem(actor.Options{}), limits: DefaultLimits(),
+// newFixture returns a fixture, which must be closed in the same bubble.
+func newFixture(t reporter, o fsm.Options) *fixture {
+	return &fixture{
+		fakeReplicator: newFakeReplicator(t, o), sys: actor.NewSystem(actor.Options{}), limits: DefaultLimits(),
 		escalated: make(chan error, 4),
 	}
 }
 
-// close stops everything.
-func (s *stage) close() {
+func (s *fixture) close() {
 	s.stop()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -365,11 +362,11 @@ func (s *stage) close() {
 	}
 }
 
-// start makes the world's server leader of its term.
-func (s *stage) start() {
+// start starts a leader for the current term.
+func (s *fixture) start() {
 	s.t.Helper()
 	l, err := StartLeader(context.Background(), s.sys, Config{
-		Term: s.term, Replicator: s.world, Limits: s.limits,
+		Term: s.term, Replicator: s.fakeReplicator, Limits: s.limits,
 		OnEscalate: func(err error) { s.escalated <- err },
 	})
 	if err != nil {
@@ -379,8 +376,7 @@ func (s *stage) start() {
 	synctest.Wait()
 }
 
-// stop ends the leader's time in office.
-func (s *stage) stop() {
+func (s *fixture) stop() {
 	s.t.Helper()
 	if s.leader == nil {
 		return
@@ -393,22 +389,22 @@ func (s *stage) stop() {
 	s.leader = nil
 }
 
-// failover is the death of the leader and the start of the next one.
-func (s *stage) failover() {
+// failover replaces the leader with one of the next term.
+func (s *fixture) failover() {
 	s.t.Helper()
 	s.stop()
-	s.set(func() { s.term++ })
+	s.withLock(func() { s.term++ })
 	s.start()
 }
 
-// pass lets virtual time go by until nothing moves any more.
-func (s *stage) pass(d time.Duration) {
+// advance moves virtual time forward and waits for the actors to go idle.
+func (s *fixture) advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
 // attach reports the streams of a session at a server.
-func (s *stage) attach(server, session string, dial, watch int) {
+func (s *fixture) attach(server, session string, dial, watch int) {
 	s.leader.SetAttachments(server, server+"-boot", false, []Attachment{{
 		SessionID: session, DialStreams: dial, WatchStreams: watch,
 	}})
@@ -416,7 +412,7 @@ func (s *stage) attach(server, session string, dial, watch int) {
 }
 
 // endedByPeer reports that the peer ended its last stream at a server.
-func (s *stage) endedByPeer(server, session string) {
+func (s *fixture) endedByPeer(server, session string) {
 	s.leader.SetAttachments(server, server+"-boot", false, []Attachment{{SessionID: session, EndedByPeer: true}})
 	synctest.Wait()
 }

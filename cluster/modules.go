@@ -17,17 +17,17 @@ import (
 	"trivet/proto/trivet/process/v1/processsvc"
 )
 
-// bundlesDir is where the bytes of bundles are, in the data directory.
+// bundlesDir is the subdirectory of the data directory that holds module bundles.
 const bundlesDir = "bundles"
 
 const (
-	// sweepBundles is how often a server looks for bundles that nobody needs any more.
-	sweepBundles = time.Hour
-	// bundleGrace is how old such a one must be: it may be about to become known.
+	// bundleSweepInterval is how often unreferenced bundles are deleted.
+	bundleSweepInterval = time.Hour
+	// bundleGrace protects bundles that are stored but not registered yet.
 	bundleGrace = time.Hour
 )
 
-// moduleAgents are the services for agents that run modules.
+// moduleAgents holds the Tricorder services for agents.
 type moduleAgents struct {
 	deployer  *deployerapi.Service
 	processes *processapi.Service
@@ -38,35 +38,34 @@ func (m *moduleAgents) register(g *grpc.Server) {
 	deployersvc.RegisterProcessCollectorServer(g, m.processes)
 }
 
-// modules makes the services for modules: what they are, and who runs them.
-func (s *Server) modules() (*moduleapi.Service, error) {
+// newModuleServices opens the bundle store, sets s.moduleAgents and returns the
+// public module service.
+func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 	store, err := blobs.Open(filepath.Join(s.cfg.DataDir, bundlesDir))
 	if err != nil {
 		return nil, err
 	}
-	bundles := moduleapi.New(moduleapi.Config{Core: s.engine, Blobs: store, Trust: s.cfg.Trust, Others: s.otherModules})
+	bundles := moduleapi.New(moduleapi.Config{Core: s.engine, Blobs: store, Trust: s.cfg.Trust, Peers: s.moduleClients})
 	s.bundles = store
 	s.moduleAgents = moduleAgents{
 		deployer: deployerapi.New(deployerapi.Config{
-			Core: s.engine, Registry: s.registry, View: s.view, Message: bundles.Message, Stopping: s.stopping, Logger: s.log,
+			Core: s.engine, Registry: s.registry, View: s.view, TricorderModule: bundles.TricorderModule, Stopping: s.stopping, Logger: s.log,
 		}),
-		processes: processapi.New(processapi.Config{Core: s.engine, Others: s.otherProcesses, Stopping: s.stopping}),
+		processes: processapi.New(processapi.Config{Core: s.engine, Others: s.processClients, Stopping: s.stopping}),
 	}
 	return bundles, nil
 }
 
-// otherModules returns the other servers' module services.
-func (s *Server) otherModules() ([]modulesvc.ModulesClient, error) {
-	return others(s, modulesvc.NewModulesClient)
+func (s *Server) moduleClients() ([]modulesvc.ModulesClient, error) {
+	return peerClients(s, modulesvc.NewModulesClient)
 }
 
-// otherProcesses returns what the other servers know of processes.
-func (s *Server) otherProcesses() ([]processsvc.ProcessesClient, error) {
-	return others(s, processsvc.NewProcessesClient)
+func (s *Server) processClients() ([]processsvc.ProcessesClient, error) {
+	return peerClients(s, processsvc.NewProcessesClient)
 }
 
-// others returns a service of each other server.
-func others[C any](s *Server, client func(grpc.ClientConnInterface) C) ([]C, error) {
+// peerClients returns a client for each other server.
+func peerClients[C any](s *Server, client func(grpc.ClientConnInterface) C) ([]C, error) {
 	servers, err := s.replica.Servers()
 	if err != nil {
 		return nil, err
@@ -85,10 +84,9 @@ func others[C any](s *Server, client func(grpc.ClientConnInterface) C) ([]C, err
 	return out, nil
 }
 
-// sweepBundles removes the bytes of bundles that the state does not know, until the server
-// stops.
+// bundleSweepInterval periodically deletes unreferenced bundles until ctx is done.
 func (s *Server) sweepBundles(ctx context.Context) {
-	tick := time.NewTicker(sweepBundles)
+	tick := time.NewTicker(bundleSweepInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -102,7 +100,7 @@ func (s *Server) sweepBundles(ctx context.Context) {
 			return ok
 		}, bundleGrace)
 		if removed > 0 || err != nil {
-			s.log.Info("bundles that nobody needs are removed", "removed", removed, "err", err)
+			s.log.Info("deleted unreferenced module bundles", "removed", removed, "err", err)
 		}
 	}
 }

@@ -25,20 +25,19 @@ import (
 	"trivet/test/wait"
 )
 
-// bundles is the module service of a server, for somebody.
-func (f *fixture) bundles(at *clustertest.Member, role pki.Role, name string) modulesvc.ModulesClient {
-	return modulesvc.NewModulesClient(f.Conn(at, role, name))
+func (f *fixture) modulesClient(server *clustertest.Member, role pki.Role, name string) modulesvc.ModulesClient {
+	return modulesvc.NewModulesClient(f.Conn(server, role, name))
 }
 
-// push sends a version of a module to a server.
-func (f *fixture) push(at *clustertest.Member, version string) (*modulev1.PushResponse, []byte) {
+// pushModule pushes a version of exec-snoop to a server.
+func (f *fixture) pushModule(server *clustertest.Member, version string) (*modulev1.PushResponse, []byte) {
 	f.t.Helper()
 	b, err := modules.Bundle("exec-snoop")
 	must(f.t, err)
 	b.Source = []byte(strings.Replace(string(b.Source), "version: 1.0.0", "version: "+version, 1))
 	raw, err := b.Pack()
 	must(f.t, err)
-	stream, err := f.bundles(at, pki.RoleOperator, "root").Push(f.ctx)
+	stream, err := f.modulesClient(server, pki.RoleOperator, "root").Push(f.ctx)
 	must(f.t, err)
 	_, err = chunks.Writer(func(p []byte) error { return stream.Send(&modulev1.PushRequest{Data: p}) }).Write(raw)
 	must(f.t, err)
@@ -47,28 +46,27 @@ func (f *fixture) push(at *clustertest.Member, version string) (*modulev1.PushRe
 	return res, raw
 }
 
-// deployer opens an agent's stream.
-func (f *fixture) deployer(at *clustertest.Member, node string) deployersvc.ModuleDeployer_DeployModuleClient {
+// openModuleStream connects as a node's module agent.
+func (f *fixture) openModuleStream(server *clustertest.Member, node string) deployersvc.ModuleDeployer_DeployModuleClient {
 	f.t.Helper()
-	stream, err := deployersvc.NewModuleDeployerClient(f.Conn(at, pki.RoleNode, node)).DeployModule(f.ctx)
+	stream, err := deployersvc.NewModuleDeployerClient(f.Conn(server, pki.RoleNode, node)).DeployModule(f.ctx)
 	must(f.t, err)
 	must(f.t, stream.Send(&deployer.DeployModuleResp{Agent: &deployer.Agent{Id: "a", NodeName: node}}))
 	return stream
 }
 
-// told reads the next order.
-func told(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient) (*deployer.DeployModuleReq, modbundle.Assignment) {
+func recvAssignment(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient) (*deployer.DeployModuleReq, modbundle.Assignment) {
 	t.Helper()
 	req, err := s.Recv()
 	must(t, err)
-	order, ok, err := modbundle.ParseAssignment(req.GetModule().GetEbpf().GetCode())
+	assignment, ok, err := modbundle.ParseAssignment(req.GetModule().GetEbpf().GetCode())
 	if err != nil || !ok && req.GetDeploy() == deployer.DeployModuleReq_DEPLOY {
-		t.Fatalf("%v is no order, %v", req, err)
+		t.Fatalf("request %v has no assignment: %v", req, err)
 	}
-	return req, order
+	return req, assignment
 }
 
-func say(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient, state deployer.ModuleInstanceState, desc string) {
+func sendResult(t *testing.T, s deployersvc.ModuleDeployer_DeployModuleClient, state deployer.ModuleInstanceState, desc string) {
 	t.Helper()
 	must(t, s.Send(&deployer.DeployModuleResp{ModuleId: "exec-snoop", State: state, Desc: desc}))
 }
@@ -88,7 +86,7 @@ func (f *fixture) waitForInstance(want string) {
 
 func (f *fixture) waitForModule(desc string, cond func(*modulev1.Module) bool) {
 	f.t.Helper()
-	api := f.bundles(f.Servers[0], pki.RoleViewer, "eve")
+	api := f.modulesClient(f.Servers[0], pki.RoleViewer, "eve")
 	wait.For(f.t, wait.Timeout, desc, func() error {
 		res, err := api.Get(f.ctx, &modulev1.GetRequest{Name: "exec-snoop"})
 		if err == nil && !cond(res.GetModule()) {
@@ -98,101 +96,103 @@ func (f *fixture) waitForModule(desc string, cond func(*modulev1.Module) bool) {
 	})
 }
 
-// TestModulesGetToNodes: pushed to one server, deployed by another, run by an agent of a third.
-func TestModulesGetToNodes(t *testing.T) {
+// TestModuleLifecycle pushes, deploys and runs a module through three different
+// servers.
+func TestModuleLifecycle(t *testing.T) {
 	f := newFixture(t, 3)
 	_, _, err := f.sync(f.Servers[2], "node-1", hello("node-1", nil))
 	must(t, err)
-	first, raw := f.push(f.Servers[0], "1.0.0")
+	first, raw := f.pushModule(f.Servers[0], "1.0.0")
 	if first.GetServers() != 3 || first.GetBundle().GetModule() != "exec-snoop" || first.GetBundle().GetVersion() != "1.0.0" {
-		t.Errorf("pushed: %v", first)
+		t.Errorf("Push() = %v, want exec-snoop 1.0.0 on 3 servers", first)
 	}
-	ops := f.bundles(f.Servers[1], pki.RoleOperator, "root")
+	ops := f.modulesClient(f.Servers[1], pki.RoleOperator, "root")
 	_, err = ops.Deploy(f.ctx, &modulev1.DeployRequest{Name: "exec-snoop", Digest: first.GetBundle().GetDigest()})
 	must(t, err)
 
-	agent := f.deployer(f.Servers[2], "node-1")
-	preflight, _ := told(t, agent)
+	agent := f.openModuleStream(f.Servers[2], "node-1")
+	preflight, _ := recvAssignment(t, agent)
 	must(t, agent.Send(&deployer.DeployModuleResp{ModuleId: preflight.GetModuleId(), State: deployer.ModuleInstanceState_SUCCEEDED}))
-	req, order := told(t, agent)
-	if req.GetModuleId() != "exec-snoop" || order.Digest.String() != first.GetBundle().GetDigest() || order.Size != int64(len(raw)) {
-		t.Errorf("the agent is told %v, %+v", req, order)
+	req, assignment := recvAssignment(t, agent)
+	if req.GetModuleId() != "exec-snoop" || assignment.Digest.String() != first.GetBundle().GetDigest() || assignment.Size != int64(len(raw)) {
+		t.Errorf("request %v with assignment %+v does not match the bundle", req, assignment)
 	}
 	f.waitForInstance("node-1 STARTING")
-	got, _, err := modbundle.Receive(f.ctx, f.bundles(f.Servers[2], pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: order.Digest.String()})
-	if err != nil || modbundle.DigestOf(got) != order.Digest {
-		t.Errorf("%d bytes were pulled, %v", len(got), err)
+	got, _, err := modbundle.Receive(f.ctx, f.modulesClient(f.Servers[2], pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: assignment.Digest.String()})
+	if err != nil || modbundle.DigestOf(got) != assignment.Digest {
+		t.Errorf("Receive() = %d bytes, %v; want the pushed bundle", len(got), err)
 	}
-	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "")
+	sendResult(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "")
 	f.waitForModule("rollout is done", (*modulev1.Module).GetDeployed)
-	say(t, agent, deployer.ModuleInstanceState_FAILED, "worker exited")
+	sendResult(t, agent, deployer.ModuleInstanceState_FAILED, "worker exited")
 	f.waitForInstance("node-1 FAILED worker exited")
 
-	// Another server says the same again, because an agent cannot say what it has.
+	// A new stream receives the full desired state.
 	must(t, agent.CloseSend())
-	agent = f.deployer(f.Servers[0], "node-1")
-	if _, again := told(t, agent); again != order {
-		t.Errorf("it is told %+v, and then %+v", order, again)
+	agent = f.openModuleStream(f.Servers[0], "node-1")
+	if _, again := recvAssignment(t, agent); again != assignment {
+		t.Errorf("assignment changed from %+v to %+v on reconnect", assignment, again)
 	}
-	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "")
+	sendResult(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "")
 	f.waitForInstance("node-1 RUNNING")
 
-	// Two orders one after the other: the answer to the first is not one to the second.
-	second, _ := f.push(f.Servers[2], "2.0.0")
+	// With two requests outstanding, the first response must not count for the
+	// second.
+	second, _ := f.pushModule(f.Servers[2], "2.0.0")
 	_, err = ops.Deploy(f.ctx, &modulev1.DeployRequest{Name: "exec-snoop", Digest: second.GetBundle().GetDigest(), Strategy: &modulev1.Strategy{SkipPreflight: true}})
 	must(t, err)
-	_, newer := told(t, agent)
-	if !order.Before(newer) || newer.Digest == order.Digest {
-		t.Errorf("%+v comes after %+v", newer, order)
+	_, newer := recvAssignment(t, agent)
+	if !assignment.Before(newer) || newer.Digest == assignment.Digest {
+		t.Errorf("assignment %+v does not supersede %+v", newer, assignment)
 	}
 	_, err = ops.Undeploy(f.ctx, &modulev1.UndeployRequest{Name: "exec-snoop"})
 	must(t, err)
-	if req, _ := told(t, agent); req.GetDeploy() != deployer.DeployModuleReq_UNDEPLOY {
-		t.Errorf("it is told %v", req)
+	if req, _ := recvAssignment(t, agent); req.GetDeploy() != deployer.DeployModuleReq_UNDEPLOY {
+		t.Errorf("request = %v, want UNDEPLOY", req)
 	}
-	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // that it runs
+	sendResult(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // for the deploy
 	f.waitForInstance("node-1 STOPPING")
-	say(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // that it does not
+	sendResult(t, agent, deployer.ModuleInstanceState_SUCCEEDED, "") // for the undeploy
 	f.waitForInstance("")
 	f.CheckDigests()
 }
 
-// TestBundlesAreOnAMajority before a push is acknowledged, and found by servers that lack them.
-func TestBundlesAreOnAMajority(t *testing.T) {
+// A push needs only a majority, and the remaining server fetches the bundle on
+// demand.
+func TestBundleReplication(t *testing.T) {
 	f := newFixture(t, 3)
 	down := f.Followers()[0]
 	up := f.Leader()
 	f.Stop(down)
-	pushed, raw := f.push(up, "1.0.0")
+	pushed, raw := f.pushModule(up, "1.0.0")
 	if pushed.GetServers() != 2 {
-		t.Errorf("%d servers have it", pushed.GetServers())
+		t.Errorf("Servers = %d, want 2", pushed.GetServers())
 	}
 	f.Restart(down)
 	digest := pushed.GetBundle().GetDigest()
-	for _, at := range f.Servers {
-		got, _, err := modbundle.Receive(f.ctx, f.bundles(at, pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: digest})
+	for _, server := range f.Servers {
+		got, _, err := modbundle.Receive(f.ctx, f.modulesClient(server, pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: digest})
 		if err != nil || len(got) != len(raw) {
-			t.Errorf("%s sends %d bytes, %v", at.Name, len(got), err)
+			t.Errorf("Receive() from %s = %d bytes, %v; want the pushed bundle", server.Name, len(got), err)
 		}
-		file := filepath.Join(at.DataDir, "bundles", strings.TrimPrefix(digest, "sha256:"))
+		file := filepath.Join(server.DataDir, "bundles", strings.TrimPrefix(digest, "sha256:"))
 		if _, err := os.Stat(file); err != nil {
-			t.Errorf("%s has not kept it: %v", at.Name, err)
+			t.Errorf("%s did not store the bundle: %v", server.Name, err)
 		}
 	}
-	_, _, err := modbundle.Receive(f.ctx, f.bundles(up, pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: modbundle.DigestOf(nil).String()})
+	_, _, err := modbundle.Receive(f.ctx, f.modulesClient(up, pki.RoleNode, "node-1"), &modulev1.PullRequest{Digest: modbundle.DigestOf(nil).String()})
 	if errs.Reason(err) != moduleapi.ReasonMissing {
-		t.Errorf("one that nobody has: %v", err)
+		t.Errorf("Receive(unknown digest) = %v, want BUNDLE_MISSING", err)
 	}
-	stream, err := f.bundles(up, pki.RoleOperator, "root").Push(f.ctx)
+	stream, err := f.modulesClient(up, pki.RoleOperator, "root").Push(f.ctx)
 	must(t, err)
 	must(t, stream.Send(&modulev1.PushRequest{Data: []byte("nonsense")}))
 	if _, err := stream.CloseAndRecv(); errs.Code(err) != codes.InvalidArgument {
-		t.Errorf("nonsense: %v", err)
+		t.Errorf("Push(garbage) = %v, want InvalidArgument", err)
 	}
 }
 
-// TestOnlySignedBundlesAreTaken, unless the servers' configuration says otherwise.
-func TestOnlySignedBundlesAreTaken(t *testing.T) {
+func TestPushRequiresTrustedSignature(t *testing.T) {
 	private, public, err := modbundle.NewKey()
 	must(t, err)
 	key, err := modbundle.ParsePrivateKey(private)
@@ -205,19 +205,19 @@ func TestOnlySignedBundlesAreTaken(t *testing.T) {
 	raw, err := b.Pack()
 	must(t, err)
 	push := func(signature []byte) (*modulev1.PushResponse, error) {
-		stream, err := f.bundles(f.Servers[0], pki.RoleOperator, "root").Push(f.ctx)
+		stream, err := f.modulesClient(f.Servers[0], pki.RoleOperator, "root").Push(f.ctx)
 		must(t, err)
 		must(t, stream.Send(&modulev1.PushRequest{Data: raw, Signature: signature}))
 		return stream.CloseAndRecv()
 	}
 	for _, signature := range [][]byte{nil, modbundle.Sign(key, modbundle.DigestOf(nil))} {
 		if _, err := push(signature); errs.Reason(err) != modbundle.ReasonSignature {
-			t.Errorf("signature %x: %v", signature, err)
+			t.Errorf("Push(signature %x) = %v, want a signature error", signature, err)
 		}
 	}
 	res, err := push(modbundle.Sign(key, modbundle.DigestOf(raw)))
 	must(t, err)
 	if got := res.GetBundle().GetSigner(); got != modbundle.KeyID(pub) {
-		t.Errorf("the signer is %q", got)
+		t.Errorf("Signer = %q, want the trusted key", got)
 	}
 }

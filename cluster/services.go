@@ -67,7 +67,7 @@ func (s *Server) wireServices() (err error) {
 	if err != nil {
 		return err
 	}
-	if svc.modules, err = s.modules(); err != nil {
+	if svc.modules, err = s.newModuleServices(); err != nil {
 		return err
 	}
 	svc.exchange = rendezvous.New(rendezvous.Config{

@@ -11,7 +11,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// agentPrefix starts the id of every agent session.
+// agentPrefix is the prefix of every agent session ID.
 const agentPrefix = "agent:"
 
 func (t *tx) arriveAgent(op *commandv1.ArriveAgent) *commandv1.Result {
@@ -25,49 +25,49 @@ func (t *tx) arriveAgent(op *commandv1.ArriveAgent) *commandv1.Result {
 	}
 	old, live := t.work.sessions.get(id)
 	if live && !t.mayActFor(old.GetIdentity()) {
-		return notYours(id)
+		return sessionNotOwned(id)
 	}
 	if res := t.checkPodReported(info); res != nil {
 		return res
 	}
 	sealed := op.GetSealedEnvironments()
-	if res := t.agentLimits(id, info, sealed, live); res != nil {
+	if res := t.checkAgentLimits(id, info, sealed, live); res != nil {
 		return res
 	}
 	row := old
 	if !live || !proto.Equal(old.GetAgent(), info) || !bytes.Equal(old.GetSealedEnvironments(), sealed) {
 		row = t.putAgent(id, old, op, sealed)
 	}
-	gone := ""
-	if live && restarted(old.GetAgent(), info) {
-		gone = id
+	lostAgent := ""
+	if live && agentRestarted(old.GetAgent(), info) {
+		lostAgent = id
 	}
-	if was := old.GetAgent(); live && (was.GetNamespace() != info.GetNamespace() ||
-		was.GetName() != info.GetName()) {
-		t.recheck(was.GetNamespace(), was.GetName(), id)
+	if prev := old.GetAgent(); live && (prev.GetNamespace() != info.GetNamespace() ||
+		prev.GetName() != info.GetName()) {
+		t.recheckIntercepts(prev.GetNamespace(), prev.GetName(), id)
 	}
-	t.recheck(info.GetNamespace(), info.GetName(), gone)
+	t.recheckIntercepts(info.GetNamespace(), info.GetName(), lostAgent)
 	return withSession(row)
 }
 
-// agentLimits refuses what is too large of an arriving agent, and one agent too
-// many of an identity, which is a node.
-func (t *tx) agentLimits(id string, info *manager.AgentInfo, sealed []byte, live bool) *commandv1.Result {
-	if res := first(
-		environmentTooLarge(info, sealed),
-		t.bounded("agent information", info, maxAgentBytes),
-		tooLong("name", info.GetName(), "namespace", info.GetNamespace(), "product", info.GetProduct(), "version", info.GetVersion(),
+// checkAgentLimits rejects oversized agent information and enforces the limit on
+// agents per node.
+func (t *tx) checkAgentLimits(id string, info *manager.AgentInfo, sealed []byte, live bool) *commandv1.Result {
+	if res := firstRejection(
+		checkEnvironmentSize(info, sealed),
+		t.checkSize("agent information", info, maxAgentBytes),
+		checkLengths("name", info.GetName(), "namespace", info.GetNamespace(), "product", info.GetProduct(), "version", info.GetVersion(),
 			"pod name", info.GetPodName(), "pod UID", info.GetPodUid(), "pod IP", info.GetPodIp(), "session id", strings.TrimPrefix(id, agentPrefix)),
 	); res != nil || live {
 		return res
 	}
-	return t.sessionLimit(commandv1.SessionKind_SESSION_KIND_AGENT, t.work.limits.GetAgentsPerNode(), ReasonLimitAgents, "agentsPerNode")
+	return t.checkSessionLimit(commandv1.SessionKind_SESSION_KIND_AGENT, t.work.limits.GetAgentsPerNode(), ReasonLimitAgents, "agentsPerNode")
 }
 
-// environmentTooLarge refuses an agent for the size of its environments alone:
-// without them it may arrive.
-func environmentTooLarge(info *manager.AgentInfo, sealed []byte) *commandv1.Result {
-	if res := sealedTooLarge(sealed); res != nil {
+// checkEnvironmentSize rejects an agent that is too large only because of its
+// environments, so that it can retry without them.
+func checkEnvironmentSize(info *manager.AgentInfo, sealed []byte) *commandv1.Result {
+	if res := checkSealedSize(sealed); res != nil {
 		return res
 	}
 	size := proto.Size(info)
@@ -77,11 +77,13 @@ func environmentTooLarge(info *manager.AgentInfo, sealed []byte) *commandv1.Resu
 	bare := edit(info)
 	bare.Environment, bare.Containers = nil, nil
 	if rest := proto.Size(bare); rest <= maxAgentBytes {
-		return environmentRefused(size-rest, maxAgentBytes-rest)
+		return environmentSizeError(size-rest, maxAgentBytes-rest)
 	}
 	return nil
 }
 
+// checkAgent validates an agent. The Telepresence contract prescribes the
+// messages and their order.
 func checkAgent(info *manager.AgentInfo) *commandv1.Result {
 	switch {
 	case info.GetName() == "":
@@ -108,8 +110,8 @@ func checkAgent(info *manager.AgentInfo) *commandv1.Result {
 	return nil
 }
 
-// agentID returns the session id of an arriving agent: the one it had, else
-// one that follows from its pod, else a fresh one.
+// agentID returns the session ID of an arriving agent: its previous ID, one derived
+// from its pod UID, or a new one.
 func (t *tx) agentID(op *commandv1.ArriveAgent) (string, *commandv1.Result) {
 	hint, uid := op.GetSessionId(), op.GetInfo().GetPodUid()
 	switch {
@@ -127,7 +129,7 @@ func (t *tx) agentID(op *commandv1.ArriveAgent) (string, *commandv1.Result) {
 	return hint, nil
 }
 
-// checkPodReported lets a node speak only for the pods it has reported.
+// checkPodReported restricts a node to agents for pods that it has reported.
 func (t *tx) checkPodReported(info *manager.AgentInfo) *commandv1.Result {
 	role, node := roleOf(t.cmd.GetIdentity())
 	if role != roleNode {
@@ -143,7 +145,7 @@ func (t *tx) checkPodReported(info *manager.AgentInfo) *commandv1.Result {
 			return nil
 		}
 	}
-	return hinted(refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPodNotReported,
+	return withHint(reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPodNotReported,
 		"node %q has not reported pod %q (uid %q) of workload %s/%s", node, info.GetPodName(),
 		info.GetPodUid(), info.GetNamespace(), info.GetName()),
 		"report the node's workloads before its agents arrive")
@@ -172,16 +174,16 @@ func (t *tx) putAgent(
 	return row
 }
 
-// restarted tells whether the agent behind a session is another process than
-// before: then nothing it agreed to holds any more.
-func restarted(was, is *manager.AgentInfo) bool {
-	return was.GetPodIp() != is.GetPodIp() || was.GetPodName() != is.GetPodName() ||
-		was.GetApiPort() != is.GetApiPort() || was.GetSftpPort() != is.GetSftpPort() ||
-		was.GetFtpPort() != is.GetFtpPort()
+// agentRestarted reports whether a session now belongs to a different agent
+// process, which invalidates its approvals.
+func agentRestarted(prev, cur *manager.AgentInfo) bool {
+	return prev.GetPodIp() != cur.GetPodIp() || prev.GetPodName() != cur.GetPodName() ||
+		prev.GetApiPort() != cur.GetApiPort() || prev.GetSftpPort() != cur.GetSftpPort() ||
+		prev.GetFtpPort() != cur.GetFtpPort()
 }
 
-// verdict says whether the agents of a workload can serve an intercept. The
-// zero disposition means that they can.
+// A verdict explains why a workload's agents cannot serve an intercept. The zero
+// value means that they can.
 type verdict struct {
 	disposition manager.InterceptDispositionType
 	message     string
@@ -189,8 +191,8 @@ type verdict struct {
 
 func (v verdict) ok() bool { return v.disposition == manager.InterceptDispositionType_UNSPECIFIED }
 
-// agentCheck returns the function that judges intercepts of one workload by
-// their mechanism. The agents are looked at once.
+// agentCheck scans a workload's agents and returns a function that gives the
+// verdict for a mechanism. The Telepresence contract prescribes the messages.
 func (r *Root) agentCheck(namespace, workload string) func(mechanism string) verdict {
 	var first *manager.AgentInfo
 	consistent := true
@@ -199,7 +201,7 @@ func (r *Root) agentCheck(namespace, workload string) func(mechanism string) ver
 			first = session.GetAgent()
 			continue
 		}
-		if !alike(first, session.GetAgent()) {
+		if !agentsCompatible(first, session.GetAgent()) {
 			consistent = false
 			break
 		}
@@ -223,13 +225,13 @@ func (r *Root) agentCheck(namespace, workload string) func(mechanism string) ver
 	}
 }
 
-// alike tells whether two agents of a workload are interchangeable.
-func alike(a, b *manager.AgentInfo) bool {
+// agentsCompatible reports whether two agents of a workload are interchangeable.
+func agentsCompatible(a, b *manager.AgentInfo) bool {
 	if a.GetProduct() != b.GetProduct() || a.GetVersion() != b.GetVersion() {
 		return false
 	}
 	if slices.EqualFunc(a.GetMechanisms(), b.GetMechanisms(), sameMechanism) {
-		return true // the common case, without building sets
+		return true // fast path
 	}
 	am, bm := mechanismSet(a), mechanismSet(b)
 	if len(am) != len(bm) {
@@ -256,62 +258,62 @@ func mechanismSet(a *manager.AgentInfo) map[string]*manager.AgentInfo_Mechanism 
 	return set
 }
 
-// recheck judges the intercepts of a workload anew after its agents changed.
-// gone is the agent session whose service has ended, empty if none has.
-func (t *tx) recheck(namespace, workload, gone string) {
+// recheckIntercepts updates a workload's intercepts after its agents have changed.
+// lostAgent, if not empty, is the session of an agent that left or restarted.
+func (t *tx) recheckIntercepts(namespace, workload, lostAgent string) {
 	rows := slices.Collect(t.work.InterceptsFor(namespace, workload))
 	if len(rows) == 0 {
 		return
 	}
 	check := t.work.agentCheck(namespace, workload)
 	for _, row := range rows {
-		t.rejudge(row, check(row.GetSpec().GetMechanism()), gone)
+		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgent)
 	}
 }
 
-// rejudge applies a verdict to one intercept.
-func (t *tx) rejudge(row *commandv1.InterceptRow, v verdict, gone string) {
-	lost := gone != "" && row.GetAgentSessionId() == gone
-	is := verdict{row.GetDisposition(), row.GetMessage()}
-	next := is.after(v, lost)
-	// A row that had lost its claim may not win it back over somebody else's.
-	if !claims(is.disposition) && claims(next.disposition) &&
+// applyVerdict updates the disposition of one intercept.
+func (t *tx) applyVerdict(row *commandv1.InterceptRow, v verdict, lostAgent string) {
+	lost := lostAgent != "" && row.GetAgentSessionId() == lostAgent
+	cur := verdict{row.GetDisposition(), row.GetMessage()}
+	next := cur.next(v, lost)
+	// An intercept cannot regain a claim that another has taken since.
+	if !claimsTraffic(cur.disposition) && claimsTraffic(next.disposition) &&
 		t.work.conflictOf(row) != nil {
-		next = is
+		next = cur
 	}
-	if next == is && !lost {
+	if next == cur && !lost {
 		return
 	}
 	row = edit(row)
 	row.Disposition, row.Message = next.disposition, next.message
 	clearAgent(row)
-	t.touch(row)
+	t.putIntercept(row)
 }
 
-// after returns what becomes of an intercept's present disposition when its
-// agents are judged by v; lost tells that the one that serves it is gone.
-func (is verdict) after(v verdict, lost bool) verdict {
+// next returns the disposition that follows cur given the verdict v. lost reports
+// whether the serving agent is gone.
+func (cur verdict) next(v verdict, lost bool) verdict {
 	waiting := verdict{disposition: manager.InterceptDispositionType_WAITING}
-	switch is.disposition {
+	switch cur.disposition {
 	case manager.InterceptDispositionType_REMOVED, manager.InterceptDispositionType_NO_CLIENT,
 		manager.InterceptDispositionType_NO_PORTS, manager.InterceptDispositionType_BAD_ARGS:
-		return is
+		return cur
 	case manager.InterceptDispositionType_NO_AGENT:
 		if v.ok() {
 			return waiting
 		}
 	default:
-		if v.ok() && lost && claims(is.disposition) {
+		if v.ok() && lost && claimsTraffic(cur.disposition) {
 			return waiting
 		}
 		if v.ok() {
-			return is
+			return cur
 		}
 	}
 	return v
 }
 
-// clearAgent forgets which agent serves an intercept and where.
+// clearAgent clears the serving agent and its address.
 func clearAgent(row *commandv1.InterceptRow) {
 	row.AgentSessionId = ""
 	row.PodIp, row.PodName = "", ""

@@ -7,21 +7,20 @@ import (
 )
 
 const (
-	// bigAnswer is the size above which a server's answers keep only the name of
-	// their row: the row itself is looked up when the command is repeated.
-	bigAnswer = 4 << 10
-	// maxAnswer is more than any answer of a server has, in canonical form: up to
-	// bigAnswer, or the name of a row with message and hint.
-	maxAnswer = 6 << 10
+	// largeResultBytes is the size above which a server's stored result keeps only
+	// the key of its row.
+	largeResultBytes = 4 << 10
+	// maxResultBytes is an upper bound on the encoded size of a server's stored
+	// result, including its message and hint.
+	maxResultBytes = 6 << 10
 )
 
-// memo returns what is kept of a result. A configuration value is left out:
-// its writer has it, and a thousand of them would be half a gigabyte. Of a big
-// row, a server's answer keeps only the name, because all callers of a server
-// share the room for its answers.
-func (t *tx) memo(w *writer, res *commandv1.Result) *commandv1.Result {
-	if w.isServer() && proto.Size(res) > bigAnswer {
-		return onlyName(res)
+// resultToStore returns the part of a result that the dedupe table keeps. It omits
+// configuration values, which the writer already has. For servers, whose callers
+// share one budget, it reduces large rows to their keys.
+func (t *tx) resultToStore(w *writer, res *commandv1.Result) *commandv1.Result {
+	if w.isServer() && proto.Size(res) > largeResultBytes {
+		return stripRow(res)
 	}
 	row := res.GetConfig()
 	if len(row.GetValue()) == 0 {
@@ -34,8 +33,8 @@ func (t *tx) memo(w *writer, res *commandv1.Result) *commandv1.Result {
 	return kept
 }
 
-// onlyName returns a result whose row has nothing but its key.
-func onlyName(res *commandv1.Result) *commandv1.Result {
+// stripRow returns a copy of res whose row holds only its key.
+func stripRow(res *commandv1.Result) *commandv1.Result {
 	kept := edit(res)
 	switch row := res.GetRow().(type) {
 	case *commandv1.Result_Session:
@@ -68,42 +67,42 @@ func onlyName(res *commandv1.Result) *commandv1.Result {
 	return kept
 }
 
-// recall undoes onlyName: it puts the present row in the place of its name. A
-// row that is gone meanwhile stays a name.
-func (t *tx) recall(res *commandv1.Result) *commandv1.Result {
+// expandRow reverses stripRow using the current row. If the row has been deleted,
+// only its key remains.
+func (t *tx) expandRow(res *commandv1.Result) *commandv1.Result {
 	switch row := res.GetRow().(type) {
 	case *commandv1.Result_Session:
-		res.Row = &commandv1.Result_Session{Session: present(&t.work.sessions, row.Session)}
+		res.Row = &commandv1.Result_Session{Session: currentRow(&t.work.sessions, row.Session)}
 	case *commandv1.Result_Intercept:
-		res.Row = &commandv1.Result_Intercept{Intercept: present(&t.work.intercepts, row.Intercept)}
+		res.Row = &commandv1.Result_Intercept{Intercept: currentRow(&t.work.intercepts, row.Intercept)}
 	case *commandv1.Result_Node:
-		res.Row = &commandv1.Result_Node{Node: present(&t.work.nodes, row.Node)}
+		res.Row = &commandv1.Result_Node{Node: currentRow(&t.work.nodes, row.Node)}
 	case *commandv1.Result_Workload:
-		res.Row = &commandv1.Result_Workload{Workload: present(&t.work.workloads, row.Workload)}
+		res.Row = &commandv1.Result_Workload{Workload: currentRow(&t.work.workloads, row.Workload)}
 	case *commandv1.Result_Token:
-		res.Row = &commandv1.Result_Token{Token: present(&t.work.tokens, row.Token)}
+		res.Row = &commandv1.Result_Token{Token: currentRow(&t.work.tokens, row.Token)}
 	case *commandv1.Result_Server:
-		res.Row = &commandv1.Result_Server{Server: present(&t.work.servers, row.Server)}
+		res.Row = &commandv1.Result_Server{Server: currentRow(&t.work.servers, row.Server)}
 	case *commandv1.Result_Key:
-		res.Row = &commandv1.Result_Key{Key: present(&t.work.keys, row.Key)}
+		res.Row = &commandv1.Result_Key{Key: currentRow(&t.work.keys, row.Key)}
 	case *commandv1.Result_Policy:
-		res.Row = &commandv1.Result_Policy{Policy: present(&t.work.policies, row.Policy)}
+		res.Row = &commandv1.Result_Policy{Policy: currentRow(&t.work.policies, row.Policy)}
 	case *commandv1.Result_Bundle:
-		res.Row = &commandv1.Result_Bundle{Bundle: present(&t.work.bundles, row.Bundle)}
+		res.Row = &commandv1.Result_Bundle{Bundle: currentRow(&t.work.bundles, row.Bundle)}
 	case *commandv1.Result_Module:
-		res.Row = &commandv1.Result_Module{Module: present(&t.work.modules, row.Module)}
+		res.Row = &commandv1.Result_Module{Module: currentRow(&t.work.modules, row.Module)}
 	case *commandv1.Result_Rollout:
-		res.Row = &commandv1.Result_Rollout{Rollout: present(&t.work.rollouts, row.Rollout)}
+		res.Row = &commandv1.Result_Rollout{Rollout: currentRow(&t.work.rollouts, row.Rollout)}
 	}
 	return res
 }
 
-// present returns the row that the table has in the place of a name, which is a
-// row without revisions; else the row itself.
-func present[R protoRow](tb *table[R], row R) R {
+// currentRow looks up a stripped row, which it recognizes by the missing revision.
+// Other rows are returned unchanged.
+func currentRow[R protoRow](tb *table[R], row R) R {
 	if row.GetCreateRevision() == 0 {
-		if now, ok := tb.get(tb.kind.key(row)); ok {
-			return now
+		if current, ok := tb.get(tb.kind.key(row)); ok {
+			return current
 		}
 	}
 	return row

@@ -8,21 +8,23 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Sizes of the audit's rings, in records. Security and human actions are kept
-// long enough to be exported at leisure; sessions come and go by the thousand.
+// The number of audit records retained per class. Security events and user actions
+// stay long enough to be exported; lifecycle records are plentiful and less
+// valuable.
 const (
 	auditLong  = 10_000
 	auditShort = 2_000
 )
 
-// maxAuditText bounds each text of a record.
+// maxAuditText bounds each string in a record, in bytes.
 const maxAuditText = 1024
 
 // auditClasses are the classes that have a chain.
 var auditClasses = [...]commandv1.AuditClass{security, action, lifecycle}
 
-// ringOf returns how many records of a class are kept; 0 if it is none.
-func ringOf(class commandv1.AuditClass) uint64 {
+// auditCapacity returns the number of records retained for a class, or 0 for an
+// invalid class.
+func auditCapacity(class commandv1.AuditClass) uint64 {
 	switch class {
 	case security, action:
 		return auditLong
@@ -37,12 +39,12 @@ func auditKey(class commandv1.AuditClass, number uint64) string {
 }
 
 var auditKind = &kind[*commandv1.AuditRow]{
-	id:    TableAudit,
-	tag:   byte(TableAudit),
-	fresh: func() *commandv1.AuditRow { return new(commandv1.AuditRow) },
-	key:   func(row *commandv1.AuditRow) string { return auditKey(row.GetClass(), row.GetNumber()) },
+	id:     TableAudit,
+	tag:    byte(TableAudit),
+	newRow: func() *commandv1.AuditRow { return new(commandv1.AuditRow) },
+	key:    func(row *commandv1.AuditRow) string { return auditKey(row.GetClass(), row.GetNumber()) },
 	encode: func(e *encoder, row *commandv1.AuditRow) {
-		// The hash covers the rest, and is covered by the next record's.
+		// The hash already covers the other fields.
 		e.bytes(row.GetHash())
 	},
 	stamp: func(row *commandv1.AuditRow, create, modify uint64) {
@@ -54,51 +56,51 @@ var auditKind = &kind[*commandv1.AuditRow]{
 	silent: true,
 }
 
-// audit records a command after it was applied, if it is worth it.
+// audit appends an audit record for the applied command, if it needs one.
 func (t *tx) audit(op *applier, res *commandv1.Result) {
 	class := op.class
 	if x := t.cmd.GetRecordAudit(); x != nil {
 		class = x.GetClass()
 	}
-	ring := ringOf(class)
-	if ring == 0 {
+	capacity := auditCapacity(class)
+	if capacity == 0 {
 		return
 	}
-	more := ""
+	suffix := ""
 	switch res.GetCode() {
 	case commandv1.Code_CODE_OK:
-		if !t.worthRecording() {
+		if !t.shouldAudit() {
 			return
 		}
 	case commandv1.Code_CODE_PERMISSION_DENIED:
-		n := t.refusalsOnRecord(class)
-		if n >= maxRefusals || res.GetReason() == ReasonIdentityDenied {
+		n := t.countRecentDenials(class)
+		if n >= maxDenials || res.GetReason() == ReasonIdentityDenied {
 			return
 		}
-		if n == maxRefusals-1 {
-			more = moreRefusals
+		if n == maxDenials-1 {
+			suffix = denialsSuppressed
 		}
 	default:
 		return
 	}
-	what := t.described(res)
-	if what.action == "" {
+	text := t.describeCommand(res)
+	if text.action == "" {
 		return
 	}
 	head, at := auditHead(t.work.meta.GetAudit(), class)
 	row := &commandv1.AuditRow{
 		Class: class, Number: head.GetNumber() + 1, Revision: t.revision(), Time: t.now(), Identity: t.cmd.GetIdentity(),
-		Action: cut(what.action, maxAuditText), Subject: cut(what.subject, maxAuditText), Code: res.GetCode(), Reason: res.GetReason(),
-		Detail: cut(what.detail, maxAuditText) + more, PreviousHash: head.GetHash(),
+		Action: truncate(text.action, maxAuditText), Subject: truncate(text.subject, maxAuditText), Code: res.GetCode(), Reason: res.GetReason(),
+		Detail: truncate(text.detail, maxAuditText) + suffix, PreviousHash: head.GetHash(),
 	}
 	row.Hash = auditchain.Hash(row)
 	put(t, &t.work.audit, row)
 	next := &commandv1.AuditHead{Class: class, Number: row.GetNumber(), Hash: row.GetHash(), Oldest: max(head.GetOldest(), 1)}
-	if next.GetNumber()-next.GetOldest() >= ring {
+	if next.GetNumber()-next.GetOldest() >= capacity {
 		drop(t, &t.work.audit, auditKey(class, next.GetOldest()))
 		next.Oldest++
 	}
-	// Published metas share the slice.
+	// The slice is shared with published roots.
 	heads := slices.Clone(t.work.meta.GetAudit())
 	if at < 0 {
 		heads = append(heads, next)
@@ -117,7 +119,8 @@ func auditHead(heads []*commandv1.AuditHead, class commandv1.AuditClass) (*comma
 	return nil, -1
 }
 
-// Audit yields the records of a class after a number, oldest first.
+// Audit yields the records of a class whose numbers are greater than after, oldest
+// first.
 func (r *Root) Audit(class commandv1.AuditClass, after uint64) func(yield func(*commandv1.AuditRow) bool) {
 	return func(yield func(*commandv1.AuditRow) bool) {
 		r.audit.rows.Ascend(auditKey(class, after+1), func(_ string, s *stored[*commandv1.AuditRow]) bool {
@@ -126,7 +129,7 @@ func (r *Root) Audit(class commandv1.AuditClass, after uint64) func(yield func(*
 	}
 }
 
-// auditProblems checks the chains.
+// auditProblems yields inconsistencies in the audit chains.
 func (r *Root) auditProblems(yield func(string) bool) {
 	total := 0
 	for _, class := range auditClasses {
@@ -137,7 +140,7 @@ func (r *Root) auditProblems(yield func(string) bool) {
 		}
 		total += len(rows)
 		if n := head.GetNumber(); n > 0 && (uint64(len(rows)) != n-head.GetOldest()+1 || rows[0].GetNumber() != head.GetOldest()) {
-			if !yield(fmt.Sprintf("audit class %v has %d records, its head names %d to %d", class, len(rows), head.GetOldest(), n)) {
+			if !yield(fmt.Sprintf("audit class %v has %d records, but its head covers %d to %d", class, len(rows), head.GetOldest(), n)) {
 				return
 			}
 			continue
@@ -150,6 +153,6 @@ func (r *Root) auditProblems(yield func(string) bool) {
 		}
 	}
 	if total != r.audit.rows.Len() {
-		yield("an audit record is of no class")
+		yield("an audit record has an unknown class")
 	}
 }

@@ -8,202 +8,198 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// systemConfig starts the configuration keys that belong to trivet itself.
+// systemConfig is the prefix of trivet's own configuration keys.
 const systemConfig = "trivet/"
 
-// Refused commands are recorded only where somebody was not allowed to, and of
-// one identity no more than maxRefusals in refusalWindow and class: whoever is
-// refused must not be able to push everybody's records out of the ring. To
-// count them, the newest refusalScan records are looked at.
+// Of rejected commands, only permission denials are audited: at most maxDenials per
+// identity and class within denialWindow, so that one caller cannot flush the log.
+// They are counted among the newest denialScanLimit records.
 const (
-	maxRefusals   = 10
-	refusalWindow = 60 * 1e9
-	refusalScan   = 256
-	moreRefusals  = " (more of these within a minute are not recorded)"
+	maxDenials        = 10
+	denialWindow      = 60 * 1e9
+	denialScanLimit   = 256
+	denialsSuppressed = " (further denials within a minute are not recorded)"
 )
 
-// recording says whether a command that succeeded makes an audit record.
-type recording uint8
+// auditMode determines whether a successful command is audited.
+type auditMode uint8
 
 const (
-	// recordChange is the rule: it does if it changed a row.
-	recordChange recording = iota
+	// recordChange, the default, audits a command that changed a row.
+	recordChange auditMode = iota
 	recordAlways
 	recordNever
 )
 
-func (t *tx) worthRecording() bool {
+func (t *tx) shouldAudit() bool {
 	return t.record == recordAlways || t.record == recordChange && len(t.events) > t.start
 }
 
-// refusalsOnRecord counts the caller's latest refusals.
-func (t *tx) refusalsOnRecord(class commandv1.AuditClass) (n int) {
+// countRecentDenials counts the caller's audited denials within denialWindow.
+func (t *tx) countRecentDenials(class commandv1.AuditClass) (n int) {
 	head, _ := auditHead(t.work.meta.GetAudit(), class)
 	scanned := 0
 	t.work.audit.rows.Descend(auditKey(class, head.GetNumber()), func(_ string, s *stored[*commandv1.AuditRow]) bool {
 		row := s.row
-		if row.GetClass() != class || scanned == refusalScan || t.now()-row.GetTime() >= refusalWindow {
+		if row.GetClass() != class || scanned == denialScanLimit || t.now()-row.GetTime() >= denialWindow {
 			return false
 		}
 		scanned++
 		if row.GetCode() != commandv1.Code_CODE_OK && row.GetIdentity() == t.cmd.GetIdentity() {
 			n++
 		}
-		return n < maxRefusals
+		return n < maxDenials
 	})
 	return n
 }
 
-// recorded is the text of an audit record. An empty action means that there is
-// to be none.
-type recorded struct{ action, subject, detail string }
+// auditText is the text of an audit record. An empty action suppresses the record.
+type auditText struct{ action, subject, detail string }
 
-// described says what is recorded of a command that was applied. Nothing secret
-// may be in it: no environment, no value of a configuration key, no secret of a
-// token, no key.
-func (t *tx) described(res *commandv1.Result) recorded {
+// describeCommand returns the audit text for the applied command. It must not
+// include environments, configuration values, token secrets or keys.
+func (t *tx) describeCommand(res *commandv1.Result) auditText {
 	switch op := t.cmd.GetOp().(type) {
 	case *commandv1.Command_InitCluster:
-		return recorded{"cluster.init", op.InitCluster.GetClusterId(), ""}
+		return auditText{"cluster.init", op.InitCluster.GetClusterId(), ""}
 	case *commandv1.Command_PutServer:
-		return recorded{"server.start", cmp.Or(op.PutServer.GetServer().GetName(), op.PutServer.GetServer().GetId()), op.PutServer.GetServer().GetVersion()}
+		return auditText{"server.start", cmp.Or(op.PutServer.GetServer().GetName(), op.PutServer.GetServer().GetId()), op.PutServer.GetServer().GetVersion()}
 	case *commandv1.Command_RemoveServer:
-		return recorded{"server.remove", op.RemoveServer.GetId(), res.GetServer().GetName()}
+		return auditText{"server.remove", op.RemoveServer.GetId(), res.GetServer().GetName()}
 	case *commandv1.Command_SetLimits:
-		return recorded{"limits.set", "", describeLimits(op.SetLimits.GetLimits())}
+		return auditText{"limits.set", "", describeLimits(op.SetLimits.GetLimits())}
 
 	case *commandv1.Command_PutIdentity:
 		verb := "identity.allow"
 		if op.PutIdentity.GetDenied() {
 			verb = "identity.deny"
 		}
-		return recorded{verb, op.PutIdentity.GetUri(), op.PutIdentity.GetReason()}
+		return auditText{verb, op.PutIdentity.GetUri(), op.PutIdentity.GetReason()}
 	case *commandv1.Command_CreateToken:
 		x := op.CreateToken
-		return recorded{"token.create", x.GetId(), fmt.Sprintf("role %s, names %q, uses %d", x.GetRole(), x.GetNameGlob(), x.GetUses())}
+		return auditText{"token.create", x.GetId(), fmt.Sprintf("role %s, names %q, uses %d", x.GetRole(), x.GetNameGlob(), x.GetUses())}
 	case *commandv1.Command_ConsumeToken:
-		return recorded{"token.use", op.ConsumeToken.GetId(), op.ConsumeToken.GetRole() + "/" + op.ConsumeToken.GetName()}
+		return auditText{"token.use", op.ConsumeToken.GetId(), op.ConsumeToken.GetRole() + "/" + op.ConsumeToken.GetName()}
 	case *commandv1.Command_RevokeToken:
-		return recorded{"token.revoke", op.RevokeToken.GetId(), ""}
+		return auditText{"token.revoke", op.RevokeToken.GetId(), ""}
 	case *commandv1.Command_PutKey:
 		detail := op.PutKey.GetKey().GetKind()
 		if op.PutKey.GetKey().GetActive() {
 			detail += ", active"
 		}
-		return recorded{"key.put", op.PutKey.GetKey().GetId(), detail}
+		return auditText{"key.put", op.PutKey.GetKey().GetId(), detail}
 	case *commandv1.Command_DeleteKey:
-		return recorded{"key.delete", op.DeleteKey.GetId(), ""}
+		return auditText{"key.delete", op.DeleteKey.GetId(), ""}
 	case *commandv1.Command_PutPolicy:
-		return recorded{"policy.put", op.PutPolicy.GetPolicy().GetName(), ""}
+		return auditText{"policy.put", op.PutPolicy.GetPolicy().GetName(), ""}
 	case *commandv1.Command_DeletePolicy:
-		return recorded{"policy.delete", op.DeletePolicy.GetName(), ""}
+		return auditText{"policy.delete", op.DeletePolicy.GetName(), ""}
 
 	case *commandv1.Command_RecordAudit:
 		x := op.RecordAudit
-		return recorded{x.GetAction(), x.GetSubject(), x.GetDetail()}
+		return auditText{x.GetAction(), x.GetSubject(), x.GetDetail()}
 	}
-	if r := t.describedModules(res); r.action != "" {
+	if r := t.describeModuleCommand(res); r.action != "" {
 		return r
 	}
-	return t.describedUse(res)
+	return t.describeResourceCommand(res)
 }
 
-// describedModules is the part of described that is about modules.
-func (t *tx) describedModules(res *commandv1.Result) recorded {
+// describeModuleCommand handles bundles, modules and rollouts.
+func (t *tx) describeModuleCommand(res *commandv1.Result) auditText {
 	switch op := t.cmd.GetOp().(type) {
 	case *commandv1.Command_PutBundle:
 		x := op.PutBundle
-		return recorded{"bundle.push", x.GetDigest(), strings.TrimSpace(x.GetModule() + " " + x.GetVersion())}
+		return auditText{"bundle.push", x.GetDigest(), strings.TrimSpace(x.GetModule() + " " + x.GetVersion())}
 	case *commandv1.Command_UndeployModule:
-		return recorded{"module.undeploy", op.UndeployModule.GetName(), ""}
+		return auditText{"module.undeploy", op.UndeployModule.GetName(), ""}
 	case *commandv1.Command_DeleteModule:
-		return recorded{"module.delete", op.DeleteModule.GetName(), ""}
+		return auditText{"module.delete", op.DeleteModule.GetName(), ""}
 	case *commandv1.Command_StartRollout:
-		return recorded{"rollout.start", op.StartRollout.GetModule(), op.StartRollout.GetDigest()}
+		return auditText{"rollout.start", op.StartRollout.GetModule(), op.StartRollout.GetDigest()}
 	case *commandv1.Command_ControlRollout:
 		return describeRollout(res.GetRollout(), op.ControlRollout.GetId())
 	case *commandv1.Command_AdvanceRollout:
 		return describeRollout(res.GetRollout(), op.AdvanceRollout.GetId())
 	}
-	return recorded{}
+	return auditText{}
 }
 
-// describeRollout tells what became of a rollout; row is nil if the command was
-// refused.
-func describeRollout(row *commandv1.RolloutRow, id string) recorded {
+// describeRollout describes a rollout's new state. row is nil if the command was
+// rejected.
+func describeRollout(row *commandv1.RolloutRow, id string) auditText {
 	if row == nil {
-		return recorded{"rollout.change", id, ""}
+		return auditText{"rollout.change", id, ""}
 	}
 	state := strings.TrimPrefix(row.GetState().String(), "ROLLOUT_STATE_")
 	detail := fmt.Sprintf("%s %s, wave %d of %d", row.GetToDigest(), state, row.GetWave()+1, len(row.GetWaves()))
 	if row.GetMessage() != "" {
 		detail += ": " + row.GetMessage()
 	}
-	return recorded{"rollout.change", row.GetModule(), detail}
+	return auditText{"rollout.change", row.GetModule(), detail}
 }
 
-// describedUse is the half of described that is about using the cluster rather
-// than keeping it.
-func (t *tx) describedUse(res *commandv1.Result) recorded {
+// describeResourceCommand handles configuration, sessions, intercepts and nodes.
+func (t *tx) describeResourceCommand(res *commandv1.Result) auditText {
 	switch op := t.cmd.GetOp().(type) {
 	case *commandv1.Command_PutConfig:
-		// Users' keys are data, written by the thousand a second.
+		// User keys are too frequently written to audit.
 		if strings.HasPrefix(op.PutConfig.GetKey(), systemConfig) {
-			return recorded{"config.put", op.PutConfig.GetKey(), ""}
+			return auditText{"config.put", op.PutConfig.GetKey(), ""}
 		}
 	case *commandv1.Command_DeleteConfig:
 		if strings.HasPrefix(op.DeleteConfig.GetKey(), systemConfig) {
-			return recorded{"config.delete", op.DeleteConfig.GetKey(), ""}
+			return auditText{"config.delete", op.DeleteConfig.GetKey(), ""}
 		}
 
 	case *commandv1.Command_ArriveClient:
-		return recorded{"client.arrive", t.cmd.GetStampedId(), op.ArriveClient.GetInfo().GetName()}
+		return auditText{"client.arrive", t.cmd.GetStampedId(), op.ArriveClient.GetInfo().GetName()}
 	case *commandv1.Command_ArriveAgent:
 		info := op.ArriveAgent.GetInfo()
-		return recorded{"agent.arrive", info.GetNamespace() + "/" + info.GetName(), info.GetPodName()}
+		return auditText{"agent.arrive", info.GetNamespace() + "/" + info.GetName(), info.GetPodName()}
 	case *commandv1.Command_Depart:
-		return recorded{"session.depart", op.Depart.GetSessionId(), ""}
+		return auditText{"session.depart", op.Depart.GetSessionId(), ""}
 	case *commandv1.Command_ExpireSessions:
-		return recorded{"session.expire", "", t.describeGone()}
+		return auditText{"session.expire", "", t.describeDeletedSessions()}
 
 	case *commandv1.Command_CreateIntercept:
 		spec := op.CreateIntercept.GetSpec()
-		what := recorded{
+		text := auditText{
 			"intercept.create", interceptID(op.CreateIntercept.GetSessionId(), spec.GetName()),
 			spec.GetNamespace() + "/" + spec.GetAgent(),
 		}
 		if op.CreateIntercept.GetForce() {
-			what.action = "intercept.create.force"
+			text.action = "intercept.create.force"
 		}
-		if told := res.GetMessage(); told != "" {
-			what.detail += ": " + told
+		if msg := res.GetMessage(); msg != "" {
+			text.detail += ": " + msg
 		}
-		return what
+		return text
 	case *commandv1.Command_RemoveIntercept:
 		id := op.RemoveIntercept.GetId()
 		if id == "" {
 			id = interceptID(op.RemoveIntercept.GetSessionId(), op.RemoveIntercept.GetName())
 		}
-		return recorded{"intercept.remove", id, ""}
+		return auditText{"intercept.remove", id, ""}
 	case *commandv1.Command_SetIntercept:
 		if op.SetIntercept.GetRemove() {
-			return recorded{"intercept.end", op.SetIntercept.GetId(), ""}
+			return auditText{"intercept.end", op.SetIntercept.GetId(), ""}
 		}
 
 	case *commandv1.Command_PutNode:
-		return recorded{"node.start", op.PutNode.GetNode().GetName(), op.PutNode.GetNode().GetVersion()}
+		return auditText{"node.start", op.PutNode.GetNode().GetName(), op.PutNode.GetNode().GetVersion()}
 	case *commandv1.Command_RemoveNode:
-		return recorded{"node.remove", op.RemoveNode.GetName(), ""}
+		return auditText{"node.remove", op.RemoveNode.GetName(), ""}
 	case *commandv1.Command_UninstallAgents:
-		return recorded{"agent.uninstall", op.UninstallAgents.GetNamespace(), strings.Join(op.UninstallAgents.GetNames(), " ")}
+		return auditText{"agent.uninstall", op.UninstallAgents.GetNamespace(), strings.Join(op.UninstallAgents.GetNames(), " ")}
 	case *commandv1.Command_EnsureAgent:
-		return recorded{"agent.ensure", op.EnsureAgent.GetNamespace() + "/" + op.EnsureAgent.GetName(), ""}
+		return auditText{"agent.ensure", op.EnsureAgent.GetNamespace() + "/" + op.EnsureAgent.GetName(), ""}
 	}
-	return recorded{}
+	return auditText{}
 }
 
-// describeGone lists the sessions that the command removed.
-func (t *tx) describeGone() string {
+// describeDeletedSessions lists the sessions that the command deleted.
+func (t *tx) describeDeletedSessions() string {
 	var ids []string
 	for _, e := range t.events[t.start:] {
 		if e.Table == TableSessions && e.Op == Delete {
@@ -213,7 +209,7 @@ func (t *tx) describeGone() string {
 	return fmt.Sprintf("%d sessions: %s", len(ids), strings.Join(ids, " "))
 }
 
-// describeLimits lists the limits that are not the default.
+// describeLimits lists the limits that are set explicitly.
 func describeLimits(l *commandv1.Limits) string {
 	var out []string
 	fields := l.ProtoReflect().Descriptor().Fields()
@@ -229,7 +225,7 @@ func describeLimits(l *commandv1.Limits) string {
 }
 
 func (t *tx) recordAudit(op *commandv1.RecordAudit) *commandv1.Result {
-	if ringOf(op.GetClass()) == 0 {
+	if auditCapacity(op.GetClass()) == 0 {
 		return invalid("audit class %v is unknown", op.GetClass())
 	}
 	if op.GetAction() == "" {

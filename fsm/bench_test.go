@@ -9,14 +9,14 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// filled is a machine with a fleet in it: n clients, n agents of n/2 workloads
-// and an intercept per client.
-func filled(b *testing.B, n int) *rig {
+// newLargeFixture returns a machine with n clients, n agents of n/2 workloads and
+// one intercept per client.
+func newLargeFixture(b *testing.B, n int) *fixture {
 	b.Helper()
-	r := newRig(b, Options{})
+	r := newFixture(b, Options{})
 	var batch []*commandv1.Command
 	flush := func() {
-		for _, res := range r.entry(batch...) {
+		for _, res := range r.applyEntry(batch...) {
 			if res.GetCode() != commandv1.Code_CODE_OK {
 				b.Fatal(compact(res))
 			}
@@ -56,7 +56,7 @@ func BenchmarkApply(b *testing.B) {
 		},
 	} {
 		b.Run(name, func(b *testing.B) {
-			r := filled(b, 10_000)
+			r := newLargeFixture(b, 10_000)
 			b.ReportAllocs()
 			b.ResetTimer()
 			entry := make([]*commandv1.Command, 0, batch)
@@ -65,7 +65,7 @@ func BenchmarkApply(b *testing.B) {
 				number := uint64(i + 1)
 				entry = append(entry, r.stamp(withRequest(c, "server/s1/b1", number, number-min(number-1, batch))))
 				if len(entry) == batch {
-					r.entry(entry...)
+					r.applyEntry(entry...)
 					entry = entry[:0]
 				}
 			}
@@ -74,7 +74,7 @@ func BenchmarkApply(b *testing.B) {
 }
 
 func BenchmarkSnapshot(b *testing.B) {
-	r := filled(b, 10_000)
+	r := newLargeFixture(b, 10_000)
 	b.Run("take", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
@@ -105,9 +105,9 @@ func BenchmarkSnapshot(b *testing.B) {
 
 // BenchmarkDiff compares two states of 20,000 rows that differ in one.
 func BenchmarkDiff(b *testing.B) {
-	r := filled(b, 10_000)
+	r := newLargeFixture(b, 10_000)
 	before := r.m.Root()
-	r.entry(r.stamp(cmdDepart("agent:77")))
+	r.applyEntry(r.stamp(cmdDepart("agent:77")))
 	after := r.m.Root()
 	b.ReportAllocs()
 	for b.Loop() {
@@ -118,7 +118,7 @@ func BenchmarkDiff(b *testing.B) {
 }
 
 func BenchmarkDigest(b *testing.B) {
-	root := filled(b, 1000).m.Root()
+	root := newLargeFixture(b, 1000).m.Root()
 	b.ReportAllocs()
 	for b.Loop() {
 		root.Digest()

@@ -6,8 +6,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Bounds of bundles. They are no fields of Limits: servers of command version 2
-// would compare limits without them, and refuse what others accept.
+// Limits and digest format of module bundles.
 const (
 	maxBundles      = 1000
 	maxSignature    = 1024
@@ -15,26 +14,26 @@ const (
 	digestHexDigits = 64
 )
 
-// checkDigest refuses what does not name a bundle. There is one way to write a
-// digest, or one bundle could have two rows.
+// checkDigest accepts only the canonical form of a digest, so that a bundle cannot
+// have two rows.
 func checkDigest(digest string) *commandv1.Result {
 	rest, ok := strings.CutPrefix(digest, digestPrefix)
 	if !ok || len(rest) != digestHexDigits || strings.Trim(rest, "0123456789abcdef") != "" {
-		return invalid("%q is no digest of a bundle: it is sha256: and 64 hexadecimal digits, in lower case", cut(digest, maxText))
+		return invalid("invalid bundle digest %q: must be sha256: followed by 64 lowercase hexadecimal digits", truncate(digest, maxText))
 	}
 	return nil
 }
 
 func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
-	if res := first(t.operatorOnly("bundles"), checkDigest(op.GetDigest()), checkName("module name", op.GetModule()),
-		tooLong("version", op.GetVersion(), "key id", op.GetSigner())); res != nil {
+	if res := firstRejection(t.operatorOnly("bundles"), checkDigest(op.GetDigest()), checkName("module name", op.GetModule()),
+		checkLengths("version", op.GetVersion(), "key id", op.GetSigner())); res != nil {
 		return res
 	}
 	if op.GetSize() == 0 {
-		return invalid("bundle %s has no bytes", op.GetDigest())
+		return invalid("bundle %s is empty", op.GetDigest())
 	}
 	if n := len(op.GetSignature()); n > maxSignature || (n == 0) != (op.GetSigner() == "") {
-		return invalid("a signature has at most %d bytes, and the id of its key", maxSignature)
+		return invalid("a signature must have a key ID and at most %d bytes", maxSignature)
 	}
 	row, exists := t.work.bundles.get(op.GetDigest())
 	switch {
@@ -56,21 +55,21 @@ func (t *tx) putBundle(op *commandv1.PutBundle) *commandv1.Result {
 	return withBundle(row)
 }
 
-// dropOldestBundle makes room. Modules need three bundles each at most, so that there
-// is always one that none needs.
+// dropOldestBundle evicts the oldest unused bundle. One always exists, because a
+// module uses at most three.
 func (t *tx) dropOldestBundle() {
 	var oldest *commandv1.BundleRow
 	for row := range t.work.Bundles {
-		if (oldest == nil || row.GetCreateRevision() < oldest.GetCreateRevision()) && !t.work.refersTo(row) {
+		if (oldest == nil || row.GetCreateRevision() < oldest.GetCreateRevision()) && !t.work.bundleInUse(row) {
 			oldest = row
 		}
 	}
 	drop(t, &t.work.bundles, oldest.GetDigest())
 }
 
-// refersTo tells whether the module of a bundle needs it. The bundle before the
-// wanted one counts, for it must be possible to go back.
-func (r *Root) refersTo(b *commandv1.BundleRow) bool {
+// bundleInUse reports whether b is its module's current, previous or upcoming
+// version.
+func (r *Root) bundleInUse(b *commandv1.BundleRow) bool {
 	m, _ := r.modules.get(b.GetModule())
 	if b.GetDigest() == m.GetDigest() || b.GetDigest() == m.GetPreviousDigest() {
 		return true
@@ -80,17 +79,17 @@ func (r *Root) refersTo(b *commandv1.BundleRow) bool {
 }
 
 func bundleNotFound(digest string) *commandv1.Result {
-	return hinted(refuse(commandv1.Code_CODE_NOT_FOUND, ReasonBundleNotFound, "bundle %q not found", cut(digest, maxText)), "push it first")
+	return withHint(reject(commandv1.Code_CODE_NOT_FOUND, ReasonBundleNotFound, "bundle %q not found", truncate(digest, maxText)), "push it first")
 }
 
-// bundleOf refuses a bundle that is not there, or is of another module.
-func (t *tx) bundleOf(module, digest string) *commandv1.Result {
+// checkBundle rejects a bundle that does not exist or belongs to another module.
+func (t *tx) checkBundle(module, digest string) *commandv1.Result {
 	row, ok := t.work.bundles.get(digest)
 	if !ok {
 		return bundleNotFound(digest)
 	}
 	if row.GetModule() != module {
-		return invalid("bundle %s is of module %q, not %q", digest, row.GetModule(), module)
+		return invalid("bundle %s belongs to module %q, not %q", digest, row.GetModule(), module)
 	}
 	return nil
 }

@@ -6,10 +6,10 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// reportPreflight takes a node's word for whether it could run what a rollout brings.
-// Nothing was changed there for it, so that it can be asked again at any time.
+// reportPreflight records the result of a node's pre-flight check. The check has no
+// side effects, so a node may report it repeatedly.
 func (t *tx) reportPreflight(op *commandv1.ReportPreflight) *commandv1.Result {
-	if res := t.actsAsNode(op.GetNode()); res != nil {
+	if res := t.checkNodeIdentity(op.GetNode()); res != nil {
 		return res
 	}
 	rollout, ok := t.work.rollouts.get(op.GetRollout())
@@ -17,28 +17,28 @@ func (t *tx) reportPreflight(op *commandv1.ReportPreflight) *commandv1.Result {
 		return rolloutNotFound(op.GetRollout())
 	}
 	if _, ok := t.work.nodes.get(op.GetNode()); !ok {
-		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonNodeNotFound, "node %q not found", cut(op.GetNode(), maxText))
+		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonNodeNotFound, "node %q not found", truncate(op.GetNode(), maxText))
 	}
 	if rollout.GetState() != rolloutPreflight {
-		return staleGeneration("rollout %q does not wait for checks any more", rollout.GetId())
+		return staleGeneration("the pre-flight check of rollout %q has ended", rollout.GetId())
 	}
 	row := &commandv1.PreflightRow{
-		Module: rollout.GetModule(), Node: op.GetNode(), Rollout: rollout.GetId(), Problem: cut(op.GetProblem(), maxResultText),
+		Module: rollout.GetModule(), Node: op.GetNode(), Rollout: rollout.GetId(), Problem: truncate(op.GetProblem(), maxResultText),
 	}
-	old, _ := t.work.checks.get(preflightKind.key(row))
+	old, _ := t.work.preflights.get(preflightKind.key(row))
 	if old.GetRollout() != row.GetRollout() || old.GetProblem() != row.GetProblem() {
-		put(t, &t.work.checks, row)
+		put(t, &t.work.preflights, row)
 	}
 	return done()
 }
 
-// preflightsOf yields what nodes have said of a module's rollouts, by node.
+// preflightsOf yields each node's latest pre-flight result for a module.
 func (r *Root) preflightsOf(module string) iter.Seq[*commandv1.PreflightRow] {
-	return under(&r.checks, module)
+	return rowsOfModule(&r.preflights, module)
 }
 
-// PreflightsOf yields what nodes have said of a rollout, by node. Only a module's last
-// rollout has all of them.
+// PreflightsOf yields a rollout's pre-flight results in node order. Later rollouts
+// of the module overwrite them.
 func (r *Root) PreflightsOf(rollout *commandv1.RolloutRow) iter.Seq[*commandv1.PreflightRow] {
 	return func(yield func(*commandv1.PreflightRow) bool) {
 		for row := range r.preflightsOf(rollout.GetModule()) {
@@ -49,14 +49,14 @@ func (r *Root) PreflightsOf(rollout *commandv1.RolloutRow) iter.Seq[*commandv1.P
 	}
 }
 
-// PendingPreflight returns the rollout that a node has to be asked about, if there is one of
-// that module.
+// PendingPreflight returns the module's rollout and true if it is waiting for a
+// pre-flight result from node.
 func (r *Root) PendingPreflight(module, node string) (*commandv1.RolloutRow, bool) {
 	rollout, _ := r.UnfinishedRollout(module)
 	row, _ := r.Node(node)
 	if rollout.GetState() != rolloutPreflight || !selects(rollout.GetSelector(), row) {
 		return nil, false
 	}
-	check, _ := r.checks.get(instanceKey(module, node))
+	check, _ := r.preflights.get(instanceKey(module, node))
 	return rollout, check.GetRollout() != rollout.GetId()
 }

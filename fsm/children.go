@@ -15,27 +15,27 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// An intercept may ask for further ports of the pod (pod_ports). Agents know
-// intercepts of one port only, so that each further port is an intercept of its
-// own, a child: made and removed with its parent, reviewed by agents, and
-// hidden from the owner. The names are those of the published manager.
+// An intercept may request additional ports (pod_ports). Agents handle one port per
+// intercept, so each additional port becomes a child intercept. Children are
+// created and deleted with their parent, reviewed by agents and hidden from the
+// owner. They are named as in the stock Telepresence manager.
 
-// maxFamilyBytes bounds what the specs of one intercept's children take.
+// maxFamilyBytes bounds the total size of the specs of an intercept's children.
 const maxFamilyBytes = 4 * maxSpecBytes
 
-// family names an intercept together with its children: the parent's id.
-func family(row *commandv1.InterceptRow) string { return cmp.Or(row.GetParent(), row.GetId()) }
+// familyID returns the ID of row's parent, or row's own ID if it has none.
+func familyID(row *commandv1.InterceptRow) string { return cmp.Or(row.GetParent(), row.GetId()) }
 
-// familyOf lists an intercept's family, the parent first.
+// familyOf returns the parent of row's family followed by its children.
 func (t *tx) familyOf(row *commandv1.InterceptRow) []*commandv1.InterceptRow {
-	parent, ok := t.work.intercepts.get(family(row))
+	parent, ok := t.work.intercepts.get(familyID(row))
 	if !ok {
 		return []*commandv1.InterceptRow{row}
 	}
 	return append([]*commandv1.InterceptRow{parent}, t.childrenOf(parent)...)
 }
 
-// childrenOf lists an intercept's children by their ids.
+// childrenOf returns an intercept's children in ID order.
 func (t *tx) childrenOf(row *commandv1.InterceptRow) []*commandv1.InterceptRow {
 	if len(row.GetSpec().GetPodPorts()) == 0 {
 		return nil
@@ -59,24 +59,24 @@ func withoutChildren(rows iter.Seq[*commandv1.InterceptRow]) iter.Seq[*commandv1
 	}
 }
 
-// furtherPorts returns the specs of the children that an intercept of session
-// gets, or why it cannot have them.
-func (t *tx) furtherPorts(
+// planChildren validates an intercept's additional ports and returns the specs of
+// its children.
+func (t *tx) planChildren(
 	session *commandv1.SessionRow, workload *commandv1.WorkloadRow, spec *manager.InterceptSpec,
 ) ([]*manager.InterceptSpec, *commandv1.Result) {
 	if n := len(spec.GetPodPorts()); n*proto.Size(spec) > maxFamilyBytes {
-		return nil, refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge,
-			"an intercept with %d further ports, each with the same filters, would take more than %d bytes", n, maxFamilyBytes)
+		return nil, reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge,
+			"the specs of %d additional ports would exceed %d bytes", n, maxFamilyBytes)
 	}
 	out, err := childSpecs(workload, spec)
 	if err != nil {
-		return nil, hinted(refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonPortUnresolved, "%v", err),
-			"name a port of the workload as it declares it, or by number; with /UDP if that is what it is")
+		return nil, withHint(reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonPortUnresolved, "%v", err),
+			"specify a port name or number that the workload declares; append /UDP for a UDP port")
 	}
 	for _, child := range out {
 		if _, taken := t.work.intercepts.get(interceptID(session.GetId(), child.GetName())); taken {
-			return nil, hinted(refuse(commandv1.Code_CODE_ALREADY_EXISTS, ReasonInterceptExists,
-				"Intercept named %q already exists", child.GetName()), "it has the name of a further port of this one: choose another name")
+			return nil, withHint(reject(commandv1.Code_CODE_ALREADY_EXISTS, ReasonInterceptExists,
+				"Intercept named %q already exists", child.GetName()), "an additional port of this intercept needs that name; choose another intercept name")
 		}
 	}
 	return out, nil
@@ -87,21 +87,20 @@ func (t *tx) putChildren(parent *commandv1.InterceptRow, specs []*manager.Interc
 		row := edit(parent)
 		row.Id, row.Parent, row.Spec = interceptID(parent.GetSessionId(), spec.GetName()), parent.GetId(), spec
 		row.CreateRevision, row.ModifyRevision = 0, 0
-		// It ends with its parent.
+		// The parent's lease covers its children.
 		row.LeaseUntil = 0
-		t.touch(row)
+		t.putIntercept(row)
 	}
 }
 
-// AllPorts is the port identifier that asks, together with no_default_port, for
+// AllPorts is the port identifier that, together with no_default_port, selects
 // every port that a workload declares.
 const AllPorts = "all"
 
-// ResolveSpec returns a copy of a spec with its ports as PrepareIntercept answers
-// them: the container's port, and further ones as "<container port>:<port on the
-// workstation>", with "/UDP" behind those that are not TCP, and with the protocol
-// behind each when all ports were asked for. An error, usually a *PortError, says
-// what to pass.
+// ResolveSpec returns a copy of spec with its ports in the form that
+// PrepareIntercept returns. Additional ports become "<container port>:<local
+// port>", followed by the protocol if it is not TCP or if all ports were requested.
+// The error is usually a [*PortError].
 func ResolveSpec(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) (*manager.InterceptSpec, error) {
 	all := spec.GetNoDefaultPort() && spec.GetPortIdentifier() == AllPorts
 	if all {
@@ -133,8 +132,8 @@ func ResolveSpec(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) (
 	return resolved, nil
 }
 
-// withAllPorts asks for the ports of a workload one by one, in the order in which
-// it declares them; each is served by the same port of the workstation.
+// withAllPorts expands AllPorts in declaration order, mapping each port to the same
+// local port.
 func withAllPorts(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) (*manager.InterceptSpec, error) {
 	ports := declaredPorts(workload, spec.GetContainerName())
 	if len(ports) == 0 {
@@ -148,10 +147,10 @@ func withAllPorts(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) 
 	return spec, nil
 }
 
-// childSpecs makes a spec for each pod port.
+// childSpecs returns a spec for each additional port.
 func childSpecs(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) ([]*manager.InterceptSpec, error) {
 	var out []*manager.InterceptSpec
-	// The same port by name and by number is found only here.
+	// Only after resolution can a name and a number be recognized as duplicates.
 	taken := []portID{{number: spec.GetContainerPort(), protocol: cmp.Or(strings.ToUpper(spec.GetProtocol()), protocolTCP)}}
 	for _, text := range spec.GetPodPorts() {
 		p, err := parsePodPort(text)
@@ -175,8 +174,8 @@ func childSpecs(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) ([
 	return out, nil
 }
 
-// childSpec is the spec of one further port, which traffic reaches on target of
-// the workstation.
+// childSpec returns the spec that forwards one additional port to the local port
+// target.
 func childSpec(spec *manager.InterceptSpec, mapping string, port portID, target int32) *manager.InterceptSpec {
 	child := edit(spec)
 	number := strconv.Itoa(int(port.number))
@@ -187,7 +186,7 @@ func childSpec(spec *manager.InterceptSpec, mapping string, port portID, target 
 	child.ServicePortName, child.ServicePort = "", 0
 	child.PodPorts, child.LocalPorts, child.ExtraPorts = nil, nil, nil
 	child.NoDefaultPort = false
-	// One of the family replaces the container.
+	// Only the parent replaces the container.
 	child.Replace = false
 	return child
 }

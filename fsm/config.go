@@ -4,7 +4,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Bounds of a configuration entry.
+// Size limits of a configuration entry, in bytes.
 const (
 	maxConfigKey   = 512
 	maxConfigValue = 512 << 10
@@ -20,9 +20,9 @@ func checkConfigKey(key string) *commandv1.Result {
 	return nil
 }
 
-// compare is the compare half of compare-and-set: want is the revision the
-// caller saw, 0 for a key that does not exist, nil for no condition.
-func (t *tx) compare(key string, want *uint64) *commandv1.Result {
+// checkConfigRevision implements compare-and-set. want is the expected revision,
+// zero if the key must not exist, or nil for no condition.
+func (t *tx) checkConfigRevision(key string, want *uint64) *commandv1.Result {
 	if want == nil {
 		return nil
 	}
@@ -31,16 +31,16 @@ func (t *tx) compare(key string, want *uint64) *commandv1.Result {
 	if have == *want {
 		return nil
 	}
-	what := "was changed"
+	problem := "was changed"
 	switch {
 	case have == 0:
-		what = "does not exist"
+		problem = "does not exist"
 	case *want == 0:
-		what = "exists already"
+		problem = "already exists"
 	}
-	return hinted(refuse(commandv1.Code_CODE_ABORTED, ReasonConflict,
-		"config key %q %s: modify revision is %d, not %d", key, what, have, *want),
-		"read the key again and repeat the change on what it holds now")
+	return withHint(reject(commandv1.Code_CODE_ABORTED, ReasonConflict,
+		"config key %q %s: modify revision is %d, not %d", key, problem, have, *want),
+		"read the key again and retry")
 }
 
 func (t *tx) putConfig(op *commandv1.PutConfig) *commandv1.Result {
@@ -48,24 +48,24 @@ func (t *tx) putConfig(op *commandv1.PutConfig) *commandv1.Result {
 		return res
 	}
 	if n := len(op.GetValue()); n > maxConfigValue {
-		return refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge,
+		return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge,
 			"config value of %d bytes is larger than %d", n, maxConfigValue)
 	}
-	if res := t.compare(op.GetKey(), op.IfModifyRevision); res != nil {
+	if res := t.checkConfigRevision(op.GetKey(), op.IfModifyRevision); res != nil {
 		return res
 	}
 	old, exists := t.work.configs.get(op.GetKey())
-	grows := len(op.GetValue()) - len(old.GetValue())
-	if !exists || grows > 0 {
+	growth := len(op.GetValue()) - len(old.GetValue())
+	if !exists || growth > 0 {
 		l := t.work.limits
 		if !exists && uint32(t.work.configs.rows.Len()) >= l.GetConfigKeys() {
-			return overLimit(ReasonLimitConfigKeys, "configKeys", "there are %d configuration keys, which is all there may be", l.GetConfigKeys())
+			return overLimit(ReasonLimitConfigKeys, "configKeys", "limit of %d configuration keys reached", l.GetConfigKeys())
 		}
-		if uint64(t.work.configBytes+grows) > l.GetConfigBytes() {
-			return overLimit(ReasonLimitConfigBytes, "configBytes", "configuration values take %d bytes, %d are allowed", t.work.configBytes, l.GetConfigBytes())
+		if uint64(t.work.configBytes+growth) > l.GetConfigBytes() {
+			return overLimit(ReasonLimitConfigBytes, "configBytes", "configuration storage is full: %d of %d bytes used", t.work.configBytes, l.GetConfigBytes())
 		}
 	}
-	t.work.configBytes += grows
+	t.work.configBytes += growth
 	row := &commandv1.ConfigRow{Key: op.GetKey(), Value: op.GetValue()}
 	put(t, &t.work.configs, row)
 	return withConfig(row)
@@ -75,7 +75,7 @@ func (t *tx) deleteConfig(op *commandv1.DeleteConfig) *commandv1.Result {
 	if res := checkConfigKey(op.GetKey()); res != nil {
 		return res
 	}
-	if res := t.compare(op.GetKey(), op.IfModifyRevision); res != nil {
+	if res := t.checkConfigRevision(op.GetKey(), op.IfModifyRevision); res != nil {
 		return res
 	}
 	old, _ := t.work.configs.get(op.GetKey())

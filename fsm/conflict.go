@@ -10,67 +10,63 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Conflict says which intercept stands in the way of another one.
+// A Conflict describes an existing intercept that blocks a new one.
 type Conflict struct {
-	// With is the row in the way; shared, not to be modified.
+	// With is the existing intercept. It must not be modified.
 	With *commandv1.InterceptRow
-	// Port is what both ask for, as "<number or name>/<protocol>".
+	// Port is the contested port, as "<number or name>/<protocol>".
 	Port string
-	// Why is one clause.
-	Why string
+	// Cause explains the conflict in one clause.
+	Cause string
 }
 
-// Displaceable tells whether the other owner is away, so that the intercept
-// may be taken over by force.
+// Displaceable reports whether the existing intercept's owner is away, so that
+// force can displace it.
 func (c *Conflict) Displaceable() bool {
 	return c.With.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
 }
 
-// leftBy tells whether what is in the way was left behind by somebody who comes
-// back under another session: a client that was killed makes the intercept of
-// the same name again. The same person's intercept of another name may be that
-// of a second laptop, which is only asleep, and wants force. Clients without a
-// certificate share one identity, which proves nothing.
-func (c *Conflict) leftBy(session *commandv1.SessionRow, spec *manager.InterceptSpec) bool {
+// abandonedBy reports whether the existing intercept is a leftover of the same
+// user's earlier session, as after a client was killed. The names must match,
+// because a different intercept may belong to the user's other, sleeping laptop.
+// Clients without certificates share an identity and never qualify.
+func (c *Conflict) abandonedBy(session *commandv1.SessionRow, spec *manager.InterceptSpec) bool {
 	return c.Displaceable() && c.With.GetSpec().GetName() == spec.GetName() &&
 		session.GetIdentity() != "" && c.With.GetIdentity() == session.GetIdentity() &&
 		!session.GetCompat() && !c.With.GetCompat()
 }
 
-// Message names the other intercept, the port, the other client and the
-// reason, in one line.
+// Message describes the conflict in one line.
 func (c *Conflict) Message() string {
 	return fmt.Sprintf("conflicts with intercept %q of client %q on port %s: %s",
-		c.With.GetId(), c.With.GetSpec().GetClient(), c.Port, c.Why)
+		c.With.GetId(), c.With.GetSpec().GetClient(), c.Port, c.Cause)
 }
 
-// Hint says what to do about it, in one line.
+// Hint suggests how to resolve the conflict.
 func (c *Conflict) Hint() string {
 	if c.Displaceable() {
-		return "its owner is away: repeat with force to displace it"
+		return "its owner is away: retry with force to displace it"
 	}
-	return "add a header or path filter that tells the two apart, or ask " +
+	return "add a header or path filter that distinguishes the two, or ask " +
 		strconv.Quote(c.With.GetSpec().GetClient()) + " to remove it"
 }
 
 func (c *Conflict) result() *commandv1.Result {
-	return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonInterceptConflict,
+	return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonInterceptConflict,
 		"%s", c.Message()), "%s", c.Hint())
 }
 
-// claims tells whether an intercept in this state keeps others from its
-// traffic. No two rows that do conflict with each other.
-func claims(d manager.InterceptDispositionType) bool {
+// claimsTraffic reports whether an intercept with disposition d reserves its
+// traffic. No two such intercepts conflict.
+func claimsTraffic(d manager.InterceptDispositionType) bool {
 	return d == manager.InterceptDispositionType_ACTIVE ||
 		d == manager.InterceptDispositionType_WAITING ||
 		d == manager.InterceptDispositionType_NO_AGENT
 }
 
-// CheckConflict is the dry run of CreateIntercept's conflict rules: it returns
-// the first intercept, by id, that would keep sessionID from making one with
-// this spec without force, or nil. An intercept of the same session and name
-// does not count, because creating it would fail for its name already, nor one
-// that sessionID's owner left behind and may displace.
+// CheckConflict returns the first conflict, in ID order, that would make
+// CreateIntercept fail without force, or nil. It ignores the session's own
+// intercept of the same name and any that the same user abandoned.
 func (r *Root) CheckConflict(spec *manager.InterceptSpec, sessionID string) *Conflict {
 	workload, _ := r.Workload(spec.GetNamespace(), spec.GetAgent())
 	if resolved, err := resolveSpec(workload, spec); err == nil {
@@ -78,38 +74,37 @@ func (r *Root) CheckConflict(spec *manager.InterceptSpec, sessionID string) *Con
 	}
 	session, _ := r.Session(sessionID)
 	for _, c := range r.conflicts(spec, interceptID(sessionID, spec.GetName()), 0) {
-		if !c.leftBy(session, spec) {
+		if !c.abandonedBy(session, spec) {
 			return c
 		}
 	}
 	return nil
 }
 
-// conflictOf returns the first claiming intercept that row conflicts with; its
-// own family does not count.
+// conflictOf returns row's first conflict outside its own family, or nil.
 func (r *Root) conflictOf(row *commandv1.InterceptRow) *Conflict {
-	all := r.conflicts(row.GetSpec(), family(row), 1)
+	all := r.conflicts(row.GetSpec(), familyID(row), 1)
 	if len(all) == 0 {
 		return nil
 	}
 	return all[0]
 }
 
-// conflicts returns up to limit conflicts of a spec of a family, in the order of
-// the ids; limit 0 means all.
+// conflicts returns up to limit conflicts of spec in ID order, ignoring the family
+// self. A limit of 0 returns all of them.
 func (r *Root) conflicts(spec *manager.InterceptSpec, self string, limit int) []*Conflict {
 	if spec.GetWiretap() {
 		return nil
 	}
 	workload, _ := r.Workload(spec.GetNamespace(), spec.GetAgent())
-	asked := newClaim(workload, spec)
+	requested := newClaim(workload, spec)
 	var out []*Conflict
 	for row := range r.InterceptsFor(spec.GetNamespace(), spec.GetAgent()) {
-		if family(row) == self || !claims(row.GetDisposition()) || row.GetSpec().GetWiretap() {
+		if familyID(row) == self || !claimsTraffic(row.GetDisposition()) || row.GetSpec().GetWiretap() {
 			continue
 		}
-		if port, why := asked.against(newClaim(workload, row.GetSpec())); why != "" {
-			out = append(out, &Conflict{With: row, Port: port, Why: why})
+		if port, cause := requested.conflictWith(newClaim(workload, row.GetSpec())); cause != "" {
+			out = append(out, &Conflict{With: row, Port: port, Cause: cause})
 			if len(out) == limit {
 				break
 			}
@@ -118,7 +113,7 @@ func (r *Root) conflicts(spec *manager.InterceptSpec, self string, limit int) []
 	return out
 }
 
-// claim is what an intercept wants for itself.
+// A claim is the traffic that an intercept reserves.
 type claim struct {
 	spec  *manager.InterceptSpec
 	ports []portID
@@ -129,9 +124,8 @@ func newClaim(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) clai
 	return claim{spec: spec, ports: claimedPorts(workload, spec), paths: pathFilters(spec)}
 }
 
-// claimedPorts lists the container ports that a spec asks for. A port that
-// cannot be resolved is known by its identifier; one without any could be
-// whichever the workload has.
+// claimedPorts returns the container ports that spec requests. An unresolved port
+// is represented by its identifier, and an empty identifier matches any port.
 func claimedPorts(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) []portID {
 	var out []portID
 	protocol := cmp.Or(strings.ToUpper(spec.GetProtocol()), protocolTCP)
@@ -166,28 +160,28 @@ func claimedPorts(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) 
 }
 
 func (id portID) String() string {
-	what := "any"
+	port := "any"
 	switch {
 	case id.number != 0:
-		what = strconv.Itoa(int(id.number))
+		port = strconv.Itoa(int(id.number))
 	case id.name != "":
-		what = id.name
+		port = id.name
 	}
-	return what + "/" + id.protocol
+	return port + "/" + id.protocol
 }
 
-// meets tells whether two port claims may be the same port.
-func (id portID) meets(o portID) bool {
+// overlaps reports whether id and o may refer to the same port.
+func (id portID) overlaps(o portID) bool {
 	if id.protocol != o.protocol {
 		return false
 	}
-	any, oany := id.number == 0 && id.name == "", o.number == 0 && o.name == ""
-	return any || oany || id.number == o.number && id.name == o.name
+	wildcard, otherWildcard := id.number == 0 && id.name == "", o.number == 0 && o.name == ""
+	return wildcard || otherWildcard || id.number == o.number && id.name == o.name
 }
 
-// against returns the port two claims meet on and why they exclude each other;
-// why is empty if they do not.
-func (c claim) against(o claim) (port, why string) {
+// conflictWith returns the contested port and the cause of the conflict. cause is
+// empty if the claims are compatible.
+func (c claim) conflictWith(o claim) (port, cause string) {
 	if c.sameContainer(o) {
 		switch {
 		case o.spec.GetReplace():
@@ -198,9 +192,9 @@ func (c claim) against(o claim) (port, why string) {
 	}
 	for _, p := range c.ports {
 		for _, q := range o.ports {
-			if p.meets(q) {
-				if why := c.filtersAgainst(o); why != "" {
-					return cmp.Or(q, p).String(), why
+			if p.overlaps(q) {
+				if cause := c.filterConflict(o); cause != "" {
+					return cmp.Or(q, p).String(), cause
 				}
 				// The filters are the same for all ports.
 				return "", ""
@@ -210,7 +204,7 @@ func (c claim) against(o claim) (port, why string) {
 	return "", ""
 }
 
-// sameContainer tells whether both may concern the same container.
+// sameContainer reports whether c and o may target the same container.
 func (c claim) sameContainer(o claim) bool {
 	a, b := c.spec.GetContainerName(), o.spec.GetContainerName()
 	return a == "" || b == "" || a == b
@@ -223,14 +217,14 @@ func (c claim) portText() string {
 	return c.ports[0].String()
 }
 
-// filtersAgainst applies the rules for two intercepts of the same port.
-func (c claim) filtersAgainst(o claim) string {
+// filterConflict returns why two claims on the same port conflict, or "".
+func (c claim) filterConflict(o claim) string {
 	headers, oheaders := c.spec.GetHeaderFilters(), o.spec.GetHeaderFilters()
 	switch {
 	case len(oheaders) == 0 && len(o.paths) == 0:
 		return "it takes all traffic of the port"
 	case len(headers) == 0 && len(c.paths) == 0:
-		return "it takes part of the traffic, and all of it was asked for"
+		return "it takes part of the traffic, and the new intercept has no filter"
 	case len(headers) > 0 && len(oheaders) > 0:
 		if headersOverlap(headers, oheaders) &&
 			(len(c.paths) == 0 || len(o.paths) == 0 || anyOverlap(c.paths, o.paths)) {
@@ -241,6 +235,6 @@ func (c claim) filtersAgainst(o claim) string {
 			return "a request can match the path filters of both"
 		}
 	}
-	// One has headers and the other only paths: headers rank above paths.
+	// One filters by header and the other only by path. Headers take precedence.
 	return ""
 }

@@ -1,39 +1,35 @@
 package fsm
 
-// Batch is what a cursor has to say: the events that lead from the state of
-// the previous batch to Root.
+// A Batch holds the events that lead from the previous batch's state to Root.
 type Batch struct {
 	Events []Event
-	// Root is the state right after the last event, or a newer one that
-	// differs from it in nothing that makes events.
+	// Root is the state after the last event. It may include later changes that
+	// produce no events.
 	Root *Root
-	// Resync tells that the events were computed as the difference of two
-	// states, because the cursor fell behind or a snapshot was restored.
+	// Resync reports that the events were computed by comparing two states, because
+	// the cursor fell behind or a snapshot was restored.
 	Resync bool
-	// Full tells that nothing was known of the state from which the reader
-	// wanted to go on: the events are the whole state, and whatever the reader
-	// remembers that is not among them is gone.
+	// Full reports that the events describe the entire state. The reader must discard
+	// any row that they do not mention.
 	Full bool
 }
 
-// Cursor reads the events of a machine. It belongs to one goroutine, needs no
-// closing and never holds anybody up; it keeps the last state it returned
-// from being collected.
+// A Cursor reads a machine's events without ever blocking the writer. It is not
+// safe for concurrent use and needs no closing, but it keeps the last returned
+// state in memory.
 type Cursor struct {
 	m *Machine
-	// root is the state that the reader knows once it has seen pending; nil if
-	// it knows none.
+	// root is the reader's state after it has consumed pending, or nil if unknown.
 	root    *Root
 	pending []Event
-	// epoch and seq name the next span of the ring.
+	// epoch and seq identify the next span in the ring.
 	epoch, seq uint64
-	// after hides events at or below it.
+	// Events at or below the revision after are skipped.
 	after uint64
 }
 
-// Watch returns a cursor over the events above a revision. When the ring does
-// not reach back that far, the first batch is the whole state, marked Full. A
-// revision that the machine has not reached yet is allowed.
+// Watch returns a cursor over the events after a revision, which may be in the
+// future. If those events are no longer retained, the first batch is Full.
 func (m *Machine) Watch(after uint64) *Cursor {
 	m.ring.mu.RLock()
 	defer m.ring.mu.RUnlock()
@@ -45,9 +41,8 @@ func (m *Machine) Watch(after uint64) *Cursor {
 	return c
 }
 
-// WatchFrom returns a cursor over what changes after root, which the reader
-// has read. It is exact however old the root is: `snapshot, then changes`
-// without a gap.
+// WatchFrom returns a cursor over the changes after root. It misses nothing,
+// however old root is.
 func (m *Machine) WatchFrom(root *Root) *Cursor {
 	m.ring.mu.RLock()
 	defer m.ring.mu.RUnlock()
@@ -57,8 +52,7 @@ func (m *Machine) WatchFrom(root *Root) *Cursor {
 		c.root = m.root.Load()
 		return c
 	}
-	// A difference is due. Next computes it, outside of the lock, because the
-	// cursor names an epoch that is not the ring's.
+	// A mismatched epoch makes Next compute a diff, outside the lock.
 	c.epoch = m.ring.epoch - 1
 	return c
 }
@@ -69,8 +63,8 @@ var closed = func() chan struct{} {
 	return c
 }()
 
-// Wait returns a channel that is closed when Next has events to return. Ask
-// for it again after each Next.
+// Wait returns a channel that is closed when Next has events. Call it again after
+// each Next.
 func (c *Cursor) Wait() <-chan struct{} {
 	r := &c.m.ring
 	r.mu.RLock()
@@ -81,8 +75,7 @@ func (c *Cursor) Wait() <-chan struct{} {
 	return r.wake
 }
 
-// Next returns what happened since the previous call. It never blocks; a batch
-// without events means that nothing did.
+// Next returns the events since the previous call, if any. It never blocks.
 func (c *Cursor) Next() Batch {
 	r := &c.m.ring
 	r.mu.RLock()
@@ -95,14 +88,13 @@ func (c *Cursor) Next() Batch {
 	c.pending = nil
 	switch {
 	case c.root == nil, !complete && c.root.revision < c.after:
-		// Second case: the reader knows a state that this machine has jumped
-		// over, so there is nothing to compare with: rows that came and went in
-		// between are known to the reader alone.
+		// In the second case the machine skipped over the reader's revision, so a diff
+		// would miss rows that only the reader has seen.
 		b.Events, b.Resync, b.Full = Diff(nil, root), true, true
 		c.after = 0
 	case !complete:
 		b.Events, b.Resync = append(b.Events, Diff(c.root, root)...), true
-		// A restore may lead to revisions below the one waited for.
+		// A restore may move the revision backward.
 		c.after = 0
 	case len(spans) == 1 && b.Events == nil && spans[0][0].Revision > c.after:
 		b.Events = spans[0]

@@ -11,46 +11,44 @@ import (
 )
 
 const (
-	// maxAnswers is the number of answers that one writer may leave unfetched.
-	// Servers keep fewer calls open than that.
-	maxAnswers = 1024
-	// writerIdle is how long a writer is remembered after its last command, by the
-	// steady time.
-	writerIdle = 24 * 60 * 60 * 1e9
-	// idleDropsPerCommand bounds how many idle writers one command forgets, so
-	// that no command pays for a crowd.
+	// maxStoredResults bounds a writer's unacknowledged results. Servers keep fewer
+	// requests than this in flight.
+	maxStoredResults = 1024
+	// writerTTL is how long an idle writer is retained, in nanoseconds of steady
+	// time.
+	writerTTL = 24 * 60 * 60 * 1e9
+	// idleDropsPerCommand bounds the cleanup work done by one command.
 	idleDropsPerCommand = 8
-	// maxWriterName and maxPayloadDigest bound what is remembered of a request.
+	// Size limits of a request ID, in bytes.
 	maxWriterName    = 512
 	maxPayloadDigest = 64
-	// hashSize is the kept part of the keyed hash.
+	// hashSize is the length of the truncated payload hash.
 	hashSize = 16
 )
 
-// writer is one numbering of commands: by one process of one identity, or by
-// one server.
+// A writer is one sequence of numbered commands, from a client process or a server.
 type writer struct {
 	identity, name string // identity is empty for servers
 	lowest         uint64
 	usedAt         int64
 	modifyRevision uint64
 
-	// Derived from the answers, not encoded.
-	answers, bytes int
+	// Derived from the stored results and not encoded.
+	results, bytes int
 }
 
-func (w *writer) key() string { return part(w.identity) + w.name }
+func (w *writer) key() string { return keyPart(w.identity) + w.name }
 
 func (w *writer) isServer() bool {
 	return w.identity == "" && strings.HasPrefix(w.name, serverWriters)
 }
 
-// retiredLowest is the lowest number of a server's writer whose process has
-// ended: it is higher than all that the process has used.
+// retiredLowest is the lowest number of a retired writer. It exceeds every number
+// that the process used.
 const retiredLowest = math.MaxUint64
 
-// retired says that nothing under the writer's numbers is applied any more. Only
-// servers are: a caller's writer may choose that number as any other.
+// retired reports whether w belongs to a server process that was replaced or
+// removed. For other writers, retiredLowest is an ordinary number.
 func (w *writer) retired() bool { return w.lowest == retiredLowest && w.isServer() }
 
 var writerKind = &kind[*writer]{
@@ -72,101 +70,100 @@ var writerKind = &kind[*writer]{
 	silent: true,
 }
 
-// answer is the stored result of one numbered command. It is a row of its own
-// so that one more answer does not cost hashing all the earlier ones.
-type answer struct {
+// A storedResult is the result of one numbered command. Each has its own row so
+// that adding one does not rehash the others.
+type storedResult struct {
 	writer string // key of the writer
 	number uint64
 	hash   []byte
 	result *commandv1.Result
 }
 
-func answerKey(writer string, number uint64) string { return part(writer) + bigEndian(number) }
+func resultKey(writer string, number uint64) string { return keyPart(writer) + bigEndian(number) }
 
-var answerKind = &kind[*answer]{
+var resultKind = &kind[*storedResult]{
 	id:  TableDedupe,
 	tag: byte(TableDedupe) | 0x80,
-	key: func(a *answer) string { return answerKey(a.writer, a.number) },
-	encode: func(e *encoder, a *answer) {
+	key: func(a *storedResult) string { return resultKey(a.writer, a.number) },
+	encode: func(e *encoder, a *storedResult) {
 		e.uvarint(a.number)
 		e.bytes(a.hash)
 		e.message(a.result.ProtoReflect())
 	},
-	stamp: func(*answer, uint64, uint64) {},
-	revisions: func(a *answer) (create, modify uint64) {
+	stamp: func(*storedResult, uint64, uint64) {},
+	revisions: func(a *storedResult) (create, modify uint64) {
 		return a.result.GetRevision(), a.result.GetRevision()
 	},
 	silent: true,
 }
 
-// answersOf yields a writer's answers in the order of their numbers.
-func (r *Root) answersOf(key string, yield func(*answer) bool) {
-	r.answers.rows.Ascend(part(key), func(_ string, s *stored[*answer]) bool {
+// resultsOf yields a writer's stored results in request order.
+func (r *Root) resultsOf(key string, yield func(*storedResult) bool) {
+	r.results.rows.Ascend(keyPart(key), func(_ string, s *stored[*storedResult]) bool {
 		return s.row.writer == key && yield(s.row)
 	})
 }
 
-// slot is the place where the answer to a numbered command will be stored.
+// A slot identifies where a numbered command's result will be stored.
 type slot struct {
-	// writer is the row as it will be stored, not in the table yet.
+	// writer is the updated row, which is not in the table yet.
 	writer *writer
 	number uint64
 	hash   []byte
 }
 
-// serverWriters starts the names of writers that are servers. A server numbers
-// the calls of all its peers in one sequence, so that the peers' identities
-// are not part of the key; no other writer may use such a name.
+// serverWriters is the name prefix reserved for servers. A server numbers the
+// requests of all its callers in one sequence, so its key has no identity.
 const serverWriters = "server/"
 
-// admit looks a numbered command up. It returns either the answer, because the
-// command was applied before or cannot be, or the slot for the answer; neither
-// for a command without a number.
-func (t *tx) admit(req *commandv1.RequestId) (*slot, *commandv1.Result) {
+// admitRequest looks up a numbered command. It returns a result if the command is a
+// retry or must be rejected, and otherwise a slot. For an unnumbered command it
+// returns neither.
+func (t *tx) admitRequest(req *commandv1.RequestId) (*slot, *commandv1.Result) {
 	if req == nil {
 		return nil, nil
 	}
 	if res := checkRequest(req); res != nil {
 		return nil, res
 	}
-	t.forgetIdle()
-	w := &writer{identity: t.cmd.GetIdentity(), name: req.GetWriter(), usedAt: t.steady()}
+	t.dropIdleWriters()
+	w := &writer{identity: t.cmd.GetIdentity(), name: req.GetWriter(), usedAt: t.steadyNow()}
 	if strings.HasPrefix(w.name, serverWriters) {
 		w.identity = ""
 	}
 	if known, ok := t.work.writers.get(w.key()); ok {
-		w.lowest, w.answers, w.bytes = known.lowest, known.answers, known.bytes
+		w.lowest, w.results, w.bytes = known.lowest, known.results, known.bytes
 	}
 	s := &slot{writer: w, number: req.GetNumber(), hash: t.payloadHash(req.GetPayloadDigest())}
 	if w.retired() {
-		return nil, hinted(refuse(commandv1.Code_CODE_ABORTED, ReasonRequestForgotten,
-			"request %d is of %s, a process that was replaced or removed: its outcome is unknown to the manager",
+		return nil, withHint(reject(commandv1.Code_CODE_ABORTED, ReasonRequestForgotten,
+			"outcome of request %d is unknown: %s was replaced or removed",
 			s.number, w.name),
-			"look at the present state before you send it again under a new number")
+			"check the current state before you send it as a new request")
 	}
 	if s.number < w.lowest {
-		return nil, hinted(refuse(commandv1.Code_CODE_ABORTED, ReasonRequestForgotten,
-			"request %d of %s is older than %d: its outcome is unknown to the manager",
+		return nil, withHint(reject(commandv1.Code_CODE_ABORTED, ReasonRequestForgotten,
+			"outcome of request %d of %s is unknown: results below %d were discarded",
 			s.number, w.name, w.lowest),
-			"look at the present state before you send it again under a new number")
+			"check the current state before you send it as a new request")
 	}
-	stored, ok := t.work.answers.get(answerKey(w.key(), s.number))
+	stored, ok := t.work.results.get(resultKey(w.key(), s.number))
 	if ok && !bytes.Equal(stored.hash, s.hash) {
-		return nil, refuse(commandv1.Code_CODE_ABORTED, ReasonRequestReused,
-			"request %d of %s was sent before with another content", s.number, w.name)
+		return nil, reject(commandv1.Code_CODE_ABORTED, ReasonRequestReused,
+			"request %d of %s was already used with a different payload", s.number, w.name)
 	}
-	t.release(w, req.GetLowest())
+	t.releaseResults(w, req.GetLowest())
 	switch {
 	case ok:
-		t.keep(s)
-		res := t.recall(edit(stored.result))
+		t.refreshWriter(s)
+		res := t.expandRow(edit(stored.result))
 		res.Repeated = true
 		return nil, res
-	case w.answers >= maxAnswers || w.bytes >= t.maxBytesOf(w):
-		t.keep(s)
-		return nil, hinted(refuse(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonDedupeFull,
-			"%s has %d unfetched answers of %d bytes", w.name, w.answers, w.bytes),
-			"raise the lowest number that is still waited for")
+	case w.results >= maxStoredResults || w.bytes >= t.maxBytesOf(w):
+		t.refreshWriter(s)
+		return nil, withHint(reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonDedupeFull,
+			"%s has %d unacknowledged results totaling %d bytes", w.name, w.results, w.bytes),
+			"acknowledge results by raising the lowest outstanding request number")
 	}
 	return s, nil
 }
@@ -182,14 +179,14 @@ func checkRequest(req *commandv1.RequestId) *commandv1.Result {
 	case req.GetNumber() == 0:
 		return invalid("request numbers start at 1")
 	case req.GetLowest() > req.GetNumber():
-		return invalid("request %d is lower than the lowest one waited for, %d",
+		return invalid("request %d is below the lowest outstanding request, %d",
 			req.GetNumber(), req.GetLowest())
 	}
 	return nil
 }
 
-// payloadHash keys the digest, so that somebody who reads the table or a
-// snapshot without the key cannot test guesses of what was sent.
+// payloadHash is keyed so that the table alone cannot be used to test guesses of a
+// payload.
 func (t *tx) payloadHash(digest []byte) []byte {
 	mac := hmac.New(sha256.New, t.work.meta.GetDedupeKey())
 	mac.Write(digest)
@@ -198,71 +195,71 @@ func (t *tx) payloadHash(digest []byte) []byte {
 	return mac.Sum(nil)[:hashSize]
 }
 
-// release drops the answers below the lowest number that the writer waits for.
-// It changes w, which is not in the table yet.
-func (t *tx) release(w *writer, lowest uint64) {
+// releaseResults deletes the results below lowest. It modifies w, which must not be
+// in the table yet.
+func (t *tx) releaseResults(w *writer, lowest uint64) {
 	if lowest <= w.lowest {
 		return
 	}
 	w.lowest = lowest
-	var gone []uint64
-	t.work.answersOf(w.key(), func(a *answer) bool {
+	var released []uint64
+	t.work.resultsOf(w.key(), func(a *storedResult) bool {
 		if a.number >= lowest {
 			return false
 		}
-		gone = append(gone, a.number)
+		released = append(released, a.number)
 		return true
 	})
-	for _, number := range gone {
-		w.bytes -= t.dropAnswer(w.key(), number)
-		w.answers--
+	for _, number := range released {
+		w.bytes -= t.dropResult(w.key(), number)
+		w.results--
 	}
 }
 
-// keep stores a known writer's row when there is no answer to store with it.
-func (t *tx) keep(s *slot) {
+// refreshWriter updates an existing writer without storing a result.
+func (t *tx) refreshWriter(s *slot) {
 	if _, ok := t.work.writers.get(s.writer.key()); ok {
 		t.putWriter(s.writer)
 	}
 }
 
-// settle stores the answer to a command.
-func (t *tx) settle(s *slot, res *commandv1.Result) {
+// storeResult saves a command's result for retries.
+func (t *tx) storeResult(s *slot, res *commandv1.Result) {
 	w := s.writer
 	key := w.key()
 	known, ok := t.work.writers.get(key)
 	if ok && known.retired() {
-		return // the command itself has retired it
+		return // the command retired its own writer
 	}
 	if !ok {
-		// It is new, or the command itself has forgotten it.
-		w.answers, w.bytes = 0, 0
+		// The writer is new, or the command deleted it.
+		w.results, w.bytes = 0, 0
 		t.makeRoomFor(w)
 	}
-	put(t, &t.work.answers, &answer{writer: key, number: s.number, hash: s.hash, result: t.memo(w, res)})
-	kept, _ := t.work.answers.rows.Get(answerKey(key, s.number))
-	w.answers++
+	put(t, &t.work.results, &storedResult{writer: key, number: s.number, hash: s.hash, result: t.resultToStore(w, res)})
+	kept, _ := t.work.results.rows.Get(resultKey(key, s.number))
+	w.results++
 	w.bytes += kept.size
 	t.work.dedupeBytes += kept.size
 	t.putWriter(w)
-	t.keepWithin(w)
+	t.enforceByteLimits(w)
 }
 
-func (t *tx) dropAnswer(writer string, number uint64) (size int) {
-	size = drop(t, &t.work.answers, answerKey(writer, number))
+func (t *tx) dropResult(writer string, number uint64) (size int) {
+	size = drop(t, &t.work.results, resultKey(writer, number))
 	t.work.dedupeBytes -= size
 	return size
 }
 
-// forget drops a writer and its answers.
-func (t *tx) forget(key string) {
+// deleteWriter deletes a writer and its results.
+func (t *tx) deleteWriter(key string) {
 	var numbers []uint64
-	t.work.answersOf(key, func(a *answer) bool {
+	t.work.resultsOf(key, func(a *storedResult) bool {
 		numbers = append(numbers, a.number)
 		return true
 	})
 	for _, number := range numbers {
-		t.dropAnswer(key, number)
+		t.dropResult(key, number)
 	}
 	t.dropWriter(key)
 }

@@ -6,10 +6,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Diff returns the events that lead from one state to another: table by table
-// in the order of their numbers, row by row in the order of their keys. A nil
-// root is the empty state. Parts that the two share are skipped; a row that
-// was removed and made again in between is one Put.
+// Diff returns the events that turn one state into another, ordered by table and
+// key. A nil root is the empty state. A row that was deleted and recreated yields a
+// single Put.
 func Diff(from, to *Root) []Event {
 	if from == nil {
 		from = newRoot()
@@ -32,7 +31,7 @@ func Diff(from, to *Root) []Event {
 	diffTable(&d, &from.modules, &to.modules)
 	diffTable(&d, &from.instances, &to.instances)
 	diffTable(&d, &from.rollouts, &to.rollouts)
-	diffTable(&d, &from.checks, &to.checks)
+	diffTable(&d, &from.preflights, &to.preflights)
 	d.meta(from.meta, to.meta)
 	return d.events
 }
@@ -53,7 +52,7 @@ func diffTable[R any](d *differ, from, to *table[R]) {
 		case !moreB || moreA && a.Key() < b.Key():
 			d.events = append(d.events, Event{
 				Revision: d.revision, Table: to.kind.id, Key: a.Key(), Op: Delete,
-				Old: message(a.Value()),
+				Old: rowMessage(a.Value()),
 			})
 			moreA = a.Next()
 		case !moreA || b.Key() < a.Key():
@@ -72,19 +71,19 @@ func diffPut[R any](d *differ, t *table[R], key string, old, s *stored[R]) {
 	_, modified := t.kind.revisions(s.row)
 	d.events = append(d.events, Event{
 		Revision: modified, Table: t.kind.id, Key: key, Op: Put,
-		Old: message(old), New: message(s),
+		Old: rowMessage(old), New: rowMessage(s),
 	})
 }
 
-// meta compares the meta rows but for the time and the heads of the audit,
-// which change all the time.
+// meta compares the meta rows, ignoring the constantly changing times and audit
+// heads.
 func (d *differ) meta(from, to *commandv1.MetaRow) {
-	timeless := func(m *commandv1.MetaRow) *commandv1.MetaRow {
+	stable := func(m *commandv1.MetaRow) *commandv1.MetaRow {
 		m = edit(m)
 		m.Time, m.SteadyTime, m.Audit = 0, 0, nil
 		return m
 	}
-	if a, b := timeless(from), timeless(to); !proto.Equal(a, b) {
+	if a, b := stable(from), stable(to); !proto.Equal(a, b) {
 		e := Event{Revision: d.revision, Table: TableMeta, Key: metaKey, Op: Put, New: to}
 		if from.GetClusterId() != "" {
 			e.Old = from

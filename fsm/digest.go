@@ -8,14 +8,12 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// SchemaVersion is the version of the canonical encoding and of everything the
-// digest covers. It grows with every change to a message that a row can hold,
-// or to the encoding. Digests of different versions say nothing about each
-// other.
+// SchemaVersion identifies the canonical encoding and the row schema. Increase it
+// whenever either changes. Digests of different versions are not comparable.
 const SchemaVersion uint32 = 5
 
-// sum is the sum, modulo 2^256, of the hashes of all rows. It does not depend
-// on the order in which they came, and a row leaves it by subtraction.
+// sum is the sum of row hashes modulo 2^256. It is independent of insertion order,
+// and a row is removed by subtraction.
 type sum [4]uint64
 
 func (s *sum) add(o sum) {
@@ -54,22 +52,21 @@ func (e *encoder) element(tag byte, key string, body func()) element {
 	return element{sum: s, size: len(e.buf) - head}
 }
 
-// Digest returns the digest of the whole state: every table, the meta row and
-// the revision. Replicas of equal SchemaVersion have equal digests at equal
-// revisions; the log position is not part of it. It costs two hashes whatever
-// the size of the state.
-func (r *Root) Digest() [32]byte { return r.digestible().digest() }
+// Digest returns the digest of all tables, the meta row and the revision, in
+// constant time. Replicas with the same SchemaVersion have equal digests at equal
+// revisions.
+func (r *Root) Digest() [32]byte { return r.digestInput().digest() }
 
-// digestible is all of a state that its digest is made of.
-type digestible struct {
+// digestInput holds everything needed to compute a state's digest.
+type digestInput struct {
 	revision uint64
 	meta     *commandv1.MetaRow
 	sum      sum
 }
 
-func (r *Root) digestible() digestible { return digestible{r.revision, r.meta, r.sum} }
+func (r *Root) digestInput() digestInput { return digestInput{r.revision, r.meta, r.sum} }
 
-func (d digestible) digest() [32]byte {
+func (d digestInput) digest() [32]byte {
 	e := newEncoder()
 	e.str("trivet fsm")
 	e.uvarint(uint64(SchemaVersion))

@@ -2,7 +2,7 @@ package fsm
 
 import "sync"
 
-// digestHistory is the number of digests that are kept: one per log entry.
+// digestHistory is the number of log entries whose digests are retained.
 const digestHistory = 512
 
 // DigestAt is the digest of the state at a revision.
@@ -11,53 +11,51 @@ type DigestAt struct {
 	Digest   [32]byte
 }
 
-// digests remembers the states after the last log entries, so that servers,
-// which are hardly ever at the same revision when they are asked, can compare
-// one that both have passed. Digests are computed when they are asked for.
+// digests retains the digest inputs of recent states, so that servers at different
+// revisions can compare a common one.
 type digests struct {
 	mu   sync.Mutex
-	ring [digestHistory]digestible // guarded by mu
-	next int                       // guarded by mu
+	ring [digestHistory]digestInput // guarded by mu
+	next int                        // guarded by mu
 }
 
-// add notes a state. An entry without commands leads to none of its own.
+// add records a state unless its revision is already the latest.
 func (d *digests) add(r *Root) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.next > 0 && d.ring[(d.next-1)%digestHistory].revision == r.revision {
 		return
 	}
-	d.ring[d.next%digestHistory] = r.digestible()
+	d.ring[d.next%digestHistory] = r.digestInput()
 	d.next++
 }
 
-// reset forgets the history before a restore.
+// reset restarts the history at a restored state.
 func (d *digests) reset(r *Root) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	clear(d.ring[:])
-	d.ring[0], d.next = r.digestible(), 1
+	d.ring[0], d.next = r.digestInput(), 1
 }
 
-// Digests returns the digests at the revisions after the last log entries, at
-// or above a revision, in order. It may be called from anywhere and holds the
-// writer up no longer than it takes to copy the list.
+// Digests returns the retained digests at or above revision from, oldest first. It
+// is safe for concurrent use.
 func (m *Machine) Digests(from uint64) []DigestAt {
-	passed := m.digests.since(from)
-	out := make([]DigestAt, len(passed))
-	for i, d := range passed {
+	inputs := m.digests.since(from)
+	out := make([]DigestAt, len(inputs))
+	for i, d := range inputs {
 		out[i] = DigestAt{d.revision, d.digest()}
 	}
 	return out
 }
 
-func (d *digests) since(from uint64) (passed []digestible) {
+func (d *digests) since(from uint64) (inputs []digestInput) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for i := max(0, d.next-digestHistory); i < d.next; i++ {
 		if at := d.ring[i%digestHistory]; at.revision >= from {
-			passed = append(passed, at)
+			inputs = append(inputs, at)
 		}
 	}
-	return passed
+	return inputs
 }

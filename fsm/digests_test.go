@@ -5,13 +5,13 @@ import (
 	"testing"
 )
 
-func TestDigestsOfPassedRevisionsCanBeCompared(t *testing.T) {
+func TestDigestHistory(t *testing.T) {
 	t.Parallel()
-	a, b := newRig(t, Options{}), newRig(t, Options{})
+	a, b := newFixture(t, Options{}), newFixture(t, Options{})
 	for i := range digestHistory + 50 {
-		a.ok(cmdPutConfig("k", fmt.Sprint(i)))
+		a.mustApply(cmdPutConfig("k", fmt.Sprint(i)))
 		if i < digestHistory {
-			b.ok(cmdPutConfig("k", fmt.Sprint(i)))
+			b.mustApply(cmdPutConfig("k", fmt.Sprint(i)))
 		}
 	}
 	ahead := map[uint64][32]byte{}
@@ -19,7 +19,7 @@ func TestDigestsOfPassedRevisionsCanBeCompared(t *testing.T) {
 		ahead[d.Revision] = d.Digest
 	}
 	if len(ahead) != digestHistory {
-		t.Fatalf("%d digests", len(ahead))
+		t.Fatalf("unexpected digest count %d", len(ahead))
 	}
 	shared := 0
 	for _, d := range b.m.Digests(100) {
@@ -30,29 +30,28 @@ func TestDigestsOfPassedRevisionsCanBeCompared(t *testing.T) {
 			}
 		}
 		if d.Revision < 100 {
-			t.Errorf("revision %d was not asked for", d.Revision)
+			t.Errorf("Digests(100) includes revision %d", d.Revision)
 		}
 	}
 	if shared < 100 {
-		t.Errorf("%d revisions in common", shared)
+		t.Errorf("%d revisions in common, want at least 100", shared)
 	}
 	if got := a.m.Digests(0); got[len(got)-1].Digest != a.m.Root().Digest() {
-		t.Error("the newest digest is not that of the state")
+		t.Error("newest digest differs from Root().Digest()")
 	}
-	c := restored(t, snapshotOf(t, a.m))
+	c := restoreFixture(t, snapshotOf(t, a.m))
 	if got := c.m.Digests(0); len(got) != 1 || got[0].Digest != a.m.Root().Digest() {
-		t.Errorf("after a restore: %d digests", len(got))
+		t.Errorf("got %d digests after a restore, want only the restored one", len(got))
 	}
 }
 
-// TestEntryWithoutCommandsHasNoDigestOfItsOwn: one would be there twice.
-func TestEntryWithoutCommandsHasNoDigestOfItsOwn(t *testing.T) {
+func TestEmptyEntryAddsNoDigest(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.ok(cmdPutConfig("k", "v"))
-	r.entry()
-	r.entry()
+	r := newFixture(t, Options{})
+	r.mustApply(cmdPutConfig("k", "v"))
+	r.applyEntry()
+	r.applyEntry()
 	if got := r.m.Digests(0); len(got) != 1 {
-		t.Errorf("%d digests", len(got))
+		t.Errorf("unexpected digest count %d", len(got))
 	}
 }

@@ -31,8 +31,8 @@ import (
 // Numbers, lengths and counts are unsigned varints.
 const unknownFields = 1 << 29
 
-// encoder makes canonical forms and the digests of rows. It belongs to one
-// goroutine.
+// An encoder produces canonical forms and row digests. It is not safe for
+// concurrent use.
 type encoder struct {
 	buf    []byte
 	fields map[protoreflect.MessageDescriptor][]protoreflect.FieldDescriptor
@@ -57,8 +57,8 @@ func (e *encoder) bytes(b []byte) {
 	e.buf = append(e.buf, b...)
 }
 
-// ordered returns the fields of a message in the order of their numbers.
-func (e *encoder) ordered(d protoreflect.MessageDescriptor) []protoreflect.FieldDescriptor {
+// sortedFields returns the fields of a message sorted by number.
+func (e *encoder) sortedFields(d protoreflect.MessageDescriptor) []protoreflect.FieldDescriptor {
 	if fields, ok := e.fields[d]; ok {
 		return fields
 	}
@@ -74,7 +74,7 @@ func (e *encoder) ordered(d protoreflect.MessageDescriptor) []protoreflect.Field
 }
 
 func (e *encoder) message(m protoreflect.Message) {
-	for _, fd := range e.ordered(m.Descriptor()) {
+	for _, fd := range e.sortedFields(m.Descriptor()) {
 		if !m.Has(fd) {
 			continue
 		}
@@ -116,7 +116,7 @@ func (e *encoder) mapping(fd protoreflect.FieldDescriptor, m protoreflect.Map) {
 	}
 }
 
-// compareKeys orders the keys of one map; its keys all have the same type.
+// compareKeys orders two map keys of the same type.
 func compareKeys(a, b protoreflect.MapKey) int {
 	switch x := a.Interface().(type) {
 	case bool:

@@ -28,8 +28,7 @@ func canonical(m proto.Message) string {
 	return hex.EncodeToString(e.buf)
 }
 
-// TestCanonicalForm pins the encoding. If one of these changes, digests of old
-// and new programs no longer agree: SchemaVersion has to grow.
+// TestCanonicalForm pins the encoding. Changing it requires a new SchemaVersion.
 func TestCanonicalForm(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -67,7 +66,7 @@ func TestCanonicalForm(t *testing.T) {
 		{"false", structpb.NewBoolValue(false), "04" + "00" + "00"},
 	} {
 		if got := canonical(c.m); got != c.want {
-			t.Errorf("%s: %s, not %s", c.name, got, c.want)
+			t.Errorf("%s: canonical() = %s, want %s", c.name, got, c.want)
 		}
 	}
 }
@@ -77,7 +76,7 @@ func TestCanonicalFormKeepsUnknownFields(t *testing.T) {
 	row := &commandv1.ConfigRow{}
 	row.ProtoReflect().SetUnknown([]byte{0xF8, 0x07, 0x01})
 	if got, want := canonical(row), "80808080"+"02"+"03"+"f80701"+"00"; got != want {
-		t.Errorf("%s, not %s", got, want)
+		t.Errorf("canonical() = %s, want %s", got, want)
 	}
 }
 
@@ -104,7 +103,7 @@ func TestCanonicalMapKeys(t *testing.T) {
 			forms = append(forms, canonical(m))
 		}
 		if forms[0] != forms[1] {
-			t.Errorf("%v: the order of insertion shows", kind)
+			t.Errorf("%v: encoding depends on insertion order", kind)
 		}
 		at := -1
 		for _, k := range sorted {
@@ -129,7 +128,7 @@ func reversed(list []any) []any {
 	return out
 }
 
-// mapOf makes the descriptor of a map field from keys of a kind to bools.
+// mapOf returns the descriptor of a map<kind, bool> field.
 func mapOf(t *testing.T, kind descriptorpb.FieldDescriptorProto_Type) protoreflect.FieldDescriptor {
 	t.Helper()
 	field := func(name string, number int32, kind descriptorpb.FieldDescriptorProto_Type) *descriptorpb.FieldDescriptorProto {
@@ -161,10 +160,9 @@ func mapOf(t *testing.T, kind descriptorpb.FieldDescriptorProto_Type) protorefle
 	return file.Messages().Get(0).Fields().Get(0)
 }
 
-// TestSchemaVersionFollowsTheSchema fails when a message that a row can hold
-// has changed. Old and new programs then digest the same state differently:
-// increase SchemaVersion, and run with -rewrite.
-func TestSchemaVersionFollowsTheSchema(t *testing.T) {
+// TestSchemaVersion fails when a row's schema changes. Increase SchemaVersion and
+// rerun it with -rewrite.
+func TestSchemaVersion(t *testing.T) {
 	t.Parallel()
 	seen := map[protoreflect.FullName]string{}
 	for _, m := range []proto.Message{
@@ -173,7 +171,7 @@ func TestSchemaVersionFollowsTheSchema(t *testing.T) {
 		&commandv1.MetaRow{}, &commandv1.Result{}, &commandv1.KeyRow{}, &commandv1.PolicyRow{}, &commandv1.AuditRow{},
 		&commandv1.BundleRow{}, &commandv1.ModuleRow{}, &commandv1.InstanceRow{}, &commandv1.RolloutRow{}, &commandv1.PreflightRow{},
 	} {
-		describe(m.ProtoReflect().Descriptor(), seen)
+		describeSchema(m.ProtoReflect().Descriptor(), seen)
 	}
 	names := make([]string, 0, len(seen))
 	for name := range seen {
@@ -196,13 +194,13 @@ func TestSchemaVersionFollowsTheSchema(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got != string(want) {
-		t.Errorf("schema is %s, was %s", got, want)
+		t.Errorf("schema = %s, want %s", got, want)
 	}
 }
 
-// describe writes down everything about a message and those in it that the
-// canonical form depends on.
-func describe(d protoreflect.MessageDescriptor, seen map[protoreflect.FullName]string) {
+// describeSchema records, recursively, the properties of a message that affect its
+// canonical form.
+func describeSchema(d protoreflect.MessageDescriptor, seen map[protoreflect.FullName]string) {
 	if _, ok := seen[d.FullName()]; ok {
 		return
 	}
@@ -213,7 +211,7 @@ func describe(d protoreflect.MessageDescriptor, seen map[protoreflect.FullName]s
 		text := fmt.Sprintf("%06d %v %v presence=%v", fd.Number(), fd.Kind(), fd.Cardinality(), fd.HasPresence())
 		if m := fd.Message(); m != nil {
 			text += " " + string(m.FullName())
-			describe(m, seen)
+			describeSchema(m, seen)
 		}
 		fields = append(fields, text)
 	}

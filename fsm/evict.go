@@ -8,23 +8,21 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// dedupeBounds bound the dedupe table. A writer that keeps within its own is
-// affected by others only if there are more identities than fit, and then those
-// that hold most give way.
+// dedupeBounds limits the dedupe table. When the whole table is full, the
+// identities that use the most are evicted first.
 type dedupeBounds struct {
-	// writerBytes is the size of the unfetched answers of one writer, serverBytes
-	// that of a server, which answers for all its callers: it is enough for
-	// maxAnswers of the largest answers there are.
+	// writerBytes bounds the stored results of one writer. serverBytes is the same
+	// for a server, and fits maxStoredResults results of the maximum size.
 	writerBytes, serverBytes int
-	// identityWriters and identityBytes are what one identity may have. Beyond
-	// them its own least recently used writer goes.
+	// Per-identity limits. Exceeding one evicts the identity's least recently used
+	// writer.
 	identityWriters, identityBytes int
-	// writers and bytes are those of the whole table.
+	// Limits of the whole table.
 	writers, bytes int
 }
 
 var defaultBounds = dedupeBounds{
-	writerBytes: 4 << 20, serverBytes: maxAnswers * maxAnswer,
+	writerBytes: 4 << 20, serverBytes: maxStoredResults * maxResultBytes,
 	identityWriters: 256, identityBytes: 8 << 20,
 	writers: 4096, bytes: 64 << 20,
 }
@@ -36,12 +34,12 @@ func (t *tx) maxBytesOf(w *writer) int {
 	return t.work.bounds.writerBytes
 }
 
-// share is what the writers of one identity take up.
+// A share is one identity's usage of the dedupe table.
 type share struct{ writers, bytes int }
 
-// account keeps the shares in step with the writers. Either of the rows may be
-// nil. Servers have no share: they never give way to callers.
-func (r *Root) account(old, w *writer) {
+// updateShares accounts for replacing old with w. Either may be nil. Servers have
+// no share, so callers never evict them.
+func (r *Root) updateShares(old, w *writer) {
 	add := func(w *writer, sign int) {
 		if w == nil || w.isServer() {
 			return
@@ -61,45 +59,44 @@ func (r *Root) account(old, w *writer) {
 
 func (t *tx) putWriter(w *writer) {
 	old, _ := t.work.writers.get(w.key())
-	t.work.account(old, w)
+	t.work.updateShares(old, w)
 	put(t, &t.work.writers, w)
 }
 
 func (t *tx) dropWriter(key string) {
 	old, _ := t.work.writers.get(key)
-	t.work.account(old, nil)
+	t.work.updateShares(old, nil)
 	drop(t, &t.work.writers, key)
 }
 
-// makeRoomFor forgets a writer if there is no room for a new one.
+// makeRoomFor evicts a writer if adding w would exceed a limit.
 func (t *tx) makeRoomFor(w *writer) {
 	b := t.work.bounds
 	if w.identity != "" && t.work.shares[w.identity].writers >= b.identityWriters {
-		t.evictOf(w.identity, w.key())
+		t.evictFromIdentity(w.identity, w.key())
 	}
 	if t.work.writers.rows.Len() >= b.writers {
-		t.evict(w, func(s share) int { return s.writers })
+		t.evictFromLargest(w, func(s share) int { return s.writers })
 	}
 }
 
-// keepWithin forgets writers until the answers take no more than they may; w is
-// the one that has just been used and stays.
-func (t *tx) keepWithin(w *writer) {
+// enforceByteLimits evicts writers other than w until the stored results fit.
+func (t *tx) enforceByteLimits(w *writer) {
 	b := t.work.bounds
 	for w.identity != "" && t.work.shares[w.identity].bytes > b.identityBytes &&
-		t.evictOf(w.identity, w.key()) {
+		t.evictFromIdentity(w.identity, w.key()) {
 		continue
 	}
-	for t.work.dedupeBytes > b.bytes && t.evict(w, func(s share) int { return s.bytes }) {
+	for t.work.dedupeBytes > b.bytes && t.evictFromLargest(w, func(s share) int { return s.bytes }) {
 		continue
 	}
 }
 
-// evictOf forgets the identity's least recently used writer that is not keep.
-// It reports whether there was one.
-func (t *tx) evictOf(identity, keep string) bool {
+// evictFromIdentity evicts the identity's least recently used writer other than
+// keep, and reports whether it found one.
+func (t *tx) evictFromIdentity(identity, keep string) bool {
 	var victim *writer
-	t.work.writers.rows.Ascend(part(identity), func(_ string, s *stored[*writer]) bool {
+	t.work.writers.rows.Ascend(keyPart(identity), func(_ string, s *stored[*writer]) bool {
 		w := s.row
 		if w.identity != identity {
 			return false
@@ -112,19 +109,19 @@ func (t *tx) evictOf(identity, keep string) bool {
 	if victim == nil {
 		return false
 	}
-	t.forget(victim.key())
+	t.deleteWriter(victim.key())
 	return true
 }
 
-// evict forgets the least recently used writer of those identities that hold
-// most by a measure, but not keep. It reports whether there was one.
-func (t *tx) evict(keep *writer, measure func(share) int) bool {
-	// What keep itself has cannot give way.
+// evictFromLargest evicts the least recently used writer, other than keep, of the
+// identities with the largest share by measure. It reports whether it found one.
+func (t *tx) evictFromLargest(keep *writer, measure func(share) int) bool {
+	// Exclude keep's own usage, which cannot be evicted.
 	own := share{}
 	if known, ok := t.work.writers.get(keep.key()); ok && !keep.isServer() {
 		own = share{1, known.bytes}
 	}
-	held := func(identity string) int {
+	usage := func(identity string) int {
 		s := t.work.shares[identity]
 		if identity == keep.identity {
 			s.writers -= own.writers
@@ -132,16 +129,15 @@ func (t *tx) evict(keep *writer, measure func(share) int) bool {
 		}
 		return measure(s)
 	}
-	most := 0
-	for identity := range t.work.shares { // in any order: it is a maximum
-		most = max(most, held(identity))
+	largest := 0
+	for identity := range t.work.shares { // the maximum does not depend on map order
+		largest = max(largest, usage(identity))
 	}
 	victim := ""
 	t.work.writers.indexes[writersByUse].Scan(func(_, key string) bool {
 		w, _ := t.work.writers.get(key)
-		// Without shares to compare, which is how it was before version 2 and is
-		// when only servers are left, everybody is as good.
-		if key != keep.key() && (most == 0 || !w.isServer() && held(w.identity) == most) {
+		// If only servers are left, fall back to plain LRU.
+		if key != keep.key() && (largest == 0 || !w.isServer() && usage(w.identity) == largest) {
 			victim = key
 		}
 		return victim == ""
@@ -149,37 +145,36 @@ func (t *tx) evict(keep *writer, measure func(share) int) bool {
 	if victim == "" {
 		return false
 	}
-	t.forget(victim)
+	t.deleteWriter(victim)
 	return true
 }
 
-func (t *tx) forgetIdle() {
+func (t *tx) dropIdleWriters() {
 	var idle []string
 	t.work.writers.indexes[writersByUse].Scan(func(_, key string) bool {
 		w, _ := t.work.writers.get(key)
-		if t.steady()-w.usedAt < writerIdle || len(idle) == idleDropsPerCommand {
+		if t.steadyNow()-w.usedAt < writerTTL || len(idle) == idleDropsPerCommand {
 			return false
 		}
 		idle = append(idle, key)
 		return true
 	})
 	for _, key := range idle {
-		t.forget(key)
+		t.deleteWriter(key)
 	}
 }
 
-// maxRetired is how many retired writers of one server are remembered.
+// maxRetired bounds the retired writers retained per server.
 const maxRetired = 16
 
-// retireProcess ends the numbering of the process that a server's row names:
-// nobody is left to ask for the answers, but a write that was sent long ago and
-// is still on its way somewhere must not be applied a second time. Never those of
-// "all others": one of them may be the living one, which has not registered yet.
+// retireProcess retires the writers of the process in a server's row, so that its
+// delayed commands are not applied twice. It leaves other boot IDs alone: one of
+// them may be the live process, which has not registered yet.
 func (t *tx) retireProcess(server *commandv1.ServerRow) {
 	prefix := serverWriters + server.GetId() + "/"
 	var retired []*writer
 	t.work.writers.rows.Ascend((&writer{name: prefix}).key(), func(_ string, s *stored[*writer]) bool {
-		// One process has several numberings if it was retired while it lived.
+		// A process has several writers if it was retired while still running.
 		rest, ok := strings.CutPrefix(s.row.name, prefix)
 		boot, _, _ := strings.Cut(rest, "/")
 		if ok && (s.row.retired() || boot == server.GetBootId()) {
@@ -189,23 +184,23 @@ func (t *tx) retireProcess(server *commandv1.ServerRow) {
 	})
 	for i, w := range retired {
 		if !w.retired() {
-			retired[i] = t.retire(w)
+			retired[i] = t.retireWriter(w)
 		}
 	}
-	// The revision is that of the retirement: a retired writer is not touched again.
+	// Newest first. Retirement is a writer's last modification.
 	slices.SortFunc(retired, func(a, b *writer) int {
 		return cmp.Or(cmp.Compare(b.modifyRevision, a.modifyRevision), strings.Compare(a.name, b.name))
 	})
 	for _, w := range retired[min(len(retired), maxRetired):] {
-		t.forget(w.key())
+		t.deleteWriter(w.key())
 	}
 }
 
-// retire drops a writer's answers and refuses its commands from now on.
-func (t *tx) retire(w *writer) *writer {
+// retireWriter deletes a writer's results and rejects its future commands.
+func (t *tx) retireWriter(w *writer) *writer {
 	next := *w
-	t.release(&next, retiredLowest)
-	next.usedAt = t.steady()
+	t.releaseResults(&next, retiredLowest)
+	next.usedAt = t.steadyNow()
 	t.putWriter(&next)
 	return &next
 }

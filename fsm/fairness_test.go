@@ -12,16 +12,14 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// TestAnIdentityPushesOutOnlyItsOwnAnswers: thousands of writer names of one
-// identity cost nobody else an answer.
-func TestAnIdentityPushesOutOnlyItsOwnAnswers(t *testing.T) {
+func TestIdentityEvictsOnlyItsOwnResults(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	send := func(identity, writer string, n uint64) *commandv1.Result {
 		r.advance(time.Millisecond)
 		c := withRequest(cmdPutConfig("k", "v"), writer, n, 1)
 		c.Identity = identity
-		return r.entry(r.stamp(c))[0]
+		return r.applyEntry(r.stamp(c))[0]
 	}
 	first := send("spiffe://c/client/alice", "client/a", 1)
 	for i := range 4 * defaultBounds.identityWriters {
@@ -29,46 +27,43 @@ func TestAnIdentityPushesOutOnlyItsOwnAnswers(t *testing.T) {
 	}
 	again := send("spiffe://c/client/alice", "client/a", 1)
 	if !again.GetRepeated() || again.GetRevision() != first.GetRevision() {
-		t.Errorf("alice's answer is gone: %v", again)
+		t.Errorf("alice's result was evicted: %v", again)
 	}
 	if n := r.m.Root().Len(TableDedupe); n > defaultBounds.identityWriters+1 {
-		t.Errorf("%d writers are kept", n)
+		t.Errorf("%d writers exceed the per-identity limit", n)
 	}
 	if err := r.m.Root().Verify(); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestBigRowsInAServersAnswersAreLookedUp: a server's callers share the room
-// for its answers, so big rows are kept once.
-func TestBigRowsInAServersAnswersAreLookedUp(t *testing.T) {
+func TestServerResultsOmitLargeRows(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	arrive := func(i uint64) *commandv1.Command {
 		info := agentInfo("web", fmt.Sprint(i))
 		info.Environment = map[string]string{"BIG": strings.Repeat("n", 12<<10)}
 		return withRequest(cmdArriveAgent(info), "server/s1/b1", i, 1)
 	}
 	for i := uint64(1); i <= 400; i++ {
-		if res := r.entry(r.stamp(arrive(i)))[0]; res.GetCode() != commandv1.Code_CODE_OK {
+		if res := r.applyEntry(r.stamp(arrive(i)))[0]; res.GetCode() != commandv1.Code_CODE_OK {
 			t.Fatalf("session %d: %v", i, compact(res))
 		}
 	}
 	if n := r.m.Root().dedupeBytes; n > 128<<10 {
-		t.Errorf("%d bytes of answers", n)
+		t.Errorf("dedupeBytes = %d, want at most 128 KiB", n)
 	}
-	again := r.do(arrive(7))
+	again := r.applyOne(arrive(7))
 	now, _ := r.m.Root().Session("agent:7")
 	if !again.GetRepeated() || !proto.Equal(again.GetSession(), now) || now == nil {
-		t.Errorf("the repeated answer has another row than the state: %v", again.GetRepeated())
+		t.Errorf("retry did not return the current row (repeated = %v)", again.GetRepeated())
 	}
-	sameState(t, r.m.Root(), restored(t, snapshotOf(t, r.m)).m.Root())
+	checkSameState(t, r.m.Root(), restoreFixture(t, snapshotOf(t, r.m)).m.Root())
 }
 
-// TestNamesOfRowsAreLookedUp goes through all kinds of rows.
-func TestNamesOfRowsAreLookedUp(t *testing.T) {
+func TestStripRowRoundTrip(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	root := r.m.Root()
 	session, _ := root.Session("alice")
@@ -92,27 +87,26 @@ func TestNamesOfRowsAreLookedUp(t *testing.T) {
 		withBundle(bundle), withModule(module), withRollout(rollout),
 		gone, done(), invalid("no"),
 	} {
-		if got := tx.recall(onlyName(res)); !proto.Equal(got, res) {
-			t.Errorf("%v became %v", compact(res), compact(got))
+		if got := tx.expandRow(stripRow(res)); !proto.Equal(got, res) {
+			t.Errorf("round trip of %v = %v", compact(res), compact(got))
 		}
 	}
-	// A value is never remembered, the revisions always.
-	if got := tx.recall(onlyName(withConfig(config))).GetConfig(); len(got.GetValue()) != 0 || got.GetModifyRevision() != config.GetModifyRevision() {
-		t.Errorf("a configuration entry became %v", compact(got))
+	// A configuration entry loses its value but keeps its revisions.
+	if got := tx.expandRow(stripRow(withConfig(config))).GetConfig(); len(got.GetValue()) != 0 || got.GetModifyRevision() != config.GetModifyRevision() {
+		t.Errorf("round trip of a configuration entry = %v", compact(got))
 	}
 }
 
-// TestNoCallerHasOthersRefused: what the callers of a server send, however
-// large, leaves room for as many answers as a server ever waits for.
-func TestNoCallerHasOthersRefused(t *testing.T) {
+// A server's callers share its budget, so large requests must not exhaust it.
+func TestServerBudgetFitsLargestResults(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	r.identity = "spiffe://c/operator/olga"
-	r.ok(&commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
 		Id: "t", SecretHash: secretHash("s"), Role: "client", NameGlob: "*", Uses: maxTokenUses, ExpiresAt: r.now + 1e15,
 	}}})
 	long := strings.Repeat("\u00e9", 10<<10)
-	nasty := []func(i uint64) *commandv1.Command{
+	largeCommands := []func(i uint64) *commandv1.Command{
 		func(uint64) *commandv1.Command {
 			return &commandv1.Command{Op: &commandv1.Command_RemoveIntercept{RemoveIntercept: &commandv1.RemoveIntercept{Id: long}}}
 		},
@@ -134,27 +128,25 @@ func TestNoCallerHasOthersRefused(t *testing.T) {
 			}}}}
 		},
 	}
-	for i := range uint64(maxAnswers) {
-		c := withRequest(nasty[i%uint64(len(nasty))](i), "server/s1/"+strings.Repeat("b", 400), i+1, 1)
-		if res := r.entry(r.stamp(c))[0]; res.GetReason() == ReasonDedupeFull {
-			t.Fatalf("refused at %d: %v", i+1, compact(res))
+	for i := range uint64(maxStoredResults) {
+		c := withRequest(largeCommands[i%uint64(len(largeCommands))](i), "server/s1/"+strings.Repeat("b", 400), i+1, 1)
+		if res := r.applyEntry(r.stamp(c))[0]; res.GetReason() == ReasonDedupeFull {
+			t.Fatalf("request %d was rejected: %v", i+1, compact(res))
 		}
 	}
 	if err := r.m.Root().Verify(); err != nil {
 		t.Fatal(err)
 	}
-	r.m.Root().answers.all(func(a *answer) bool {
-		s, _ := r.m.Root().answers.rows.Get(answerKind.key(a))
-		if s.size > maxAnswer {
-			t.Errorf("an answer of %d bytes: %.300s", s.size, compact(a.result))
+	r.m.Root().results.all(func(a *storedResult) bool {
+		s, _ := r.m.Root().results.rows.Get(resultKind.key(a))
+		if s.size > maxResultBytes {
+			t.Errorf("result of %d bytes exceeds maxResultBytes: %.300s", s.size, compact(a.result))
 		}
 		return true
 	})
 }
 
-// TestTheAnswersOfTheQuietStay: whatever a few identities do with writers and
-// sizes, they push out only each other's answers, or their own.
-func TestTheAnswersOfTheQuietStay(t *testing.T) {
+func TestEvictionSparesLightUsers(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
@@ -188,16 +180,15 @@ func TestTheAnswersOfTheQuietStay(t *testing.T) {
 		}
 		checkRoot(t, m.Root())
 		if res := send("spiffe://c/client/alice", "client/a", 1, 10); !res.GetRepeated() || res.GetRevision() != quiet.GetRevision() {
-			t.Fatalf("alice's answer is gone: %v", compact(res))
+			t.Fatalf("alice's result was evicted: %v", compact(res))
 		}
 		if res := send("spiffe://c/client/alice", "server/s1/b1", 1, 10); !res.GetRepeated() || res.GetRevision() != server.GetRevision() {
-			t.Fatalf("the server's answer is gone: %v", compact(res))
+			t.Fatalf("the server's result was evicted: %v", compact(res))
 		}
 	})
 }
 
-// checkShares compares the shares with the writers that are there, and both
-// with the bounds.
+// checkShares verifies that the shares match the writers and are within bounds.
 func checkShares(t *rapid.T, r *Root, b dedupeBounds) {
 	t.Helper()
 	want := map[string]share{}
@@ -208,34 +199,33 @@ func checkShares(t *rapid.T, r *Root, b dedupeBounds) {
 		}
 	}
 	if len(want) != len(r.shares) {
-		t.Fatalf("shares of %d identities, %d have writers", len(r.shares), len(want))
+		t.Fatalf("got %d shares, want %d", len(r.shares), len(want))
 	}
 	for identity, s := range want {
 		if r.shares[identity] != s {
-			t.Fatalf("%s has %+v, its share says %+v", identity, s, r.shares[identity])
+			t.Fatalf("%s uses %+v, but its share is %+v", identity, s, r.shares[identity])
 		}
 		if s.writers > b.identityWriters || s.bytes > b.identityBytes {
-			t.Fatalf("%s has %+v", identity, s)
+			t.Fatalf("%s exceeds its bounds: %+v", identity, s)
 		}
 	}
 	if r.writers.rows.Len() > b.writers || r.dedupeBytes > b.bytes {
-		t.Fatalf("%d writers, %d bytes", r.writers.rows.Len(), r.dedupeBytes)
+		t.Fatalf("table exceeds its bounds: %d writers, %d bytes", r.writers.rows.Len(), r.dedupeBytes)
 	}
 }
 
-// TestRestoredSharesAreThoseBefore: what gives way next must not depend on
-// whether a server has restored a snapshot.
-func TestRestoredSharesAreThoseBefore(t *testing.T) {
+// Eviction must not depend on whether a replica has restored a snapshot.
+func TestRestorePreservesShares(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	for i := range uint64(50) {
 		r.advance(time.Millisecond)
 		c := withRequest(cmdPutConfig("k", "v"), fmt.Sprintf("client/%d", i%5), i+1, 1)
 		c.Identity = fmt.Sprintf("spiffe://c/client/u%d", i%3)
-		r.entry(r.stamp(c))
+		r.applyEntry(r.stamp(c))
 	}
-	again := restored(t, snapshotOf(t, r.m))
+	again := restoreFixture(t, snapshotOf(t, r.m))
 	if len(r.m.work.shares) != 3 || fmt.Sprint(again.m.work.shares) != fmt.Sprint(r.m.work.shares) {
-		t.Errorf("%v before, %v after", r.m.work.shares, again.m.work.shares)
+		t.Errorf("shares = %v before the restore, %v after", r.m.work.shares, again.m.work.shares)
 	}
 }

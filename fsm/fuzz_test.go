@@ -11,11 +11,10 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// FuzzApply applies whatever decodes as a log entry. It must not panic, must
-// leave a sound state that can be written and read back, and may fail only for
-// an operation it does not know.
+// FuzzApply checks that any log entry leaves a valid state that survives a snapshot
+// round trip. Apply may fail only for unknown commands.
 func FuzzApply(f *testing.F) {
-	seeds := newRig(f, Options{})
+	seeds := newFixture(f, Options{})
 	var log [][]byte
 	for _, c := range seedCommands(seeds) {
 		raw, err := proto.Marshal(&commandv1.Entry{Commands: []*commandv1.Command{c}})
@@ -31,7 +30,7 @@ func FuzzApply(f *testing.F) {
 		if err := proto.Unmarshal(raw, entry); err != nil {
 			t.Skip("not an entry")
 		}
-		r := newRig(t, Options{RingSize: 4})
+		r := newFixture(t, Options{RingSize: 4})
 		populate(r)
 		cursor := r.m.WatchFrom(r.m.Root())
 		results, err := r.m.Apply(Position{Index: 100, Term: 1}, entry)
@@ -40,7 +39,7 @@ func FuzzApply(f *testing.F) {
 			t.Fatal(err)
 		}
 		if err == nil && len(results) != len(entry.GetCommands()) {
-			t.Fatalf("%d results of %d commands", len(results), len(entry.GetCommands()))
+			t.Fatalf("got %d results, want %d", len(results), len(entry.GetCommands()))
 		}
 		root := cursor.Next().Root
 		if err := root.Verify(); err != nil {
@@ -60,8 +59,8 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
-// seedCommands is one sensible command of each kind.
-func seedCommands(r *rig) []*commandv1.Command {
+// seedCommands returns plausible commands for the seed corpus.
+func seedCommands(r *fixture) []*commandv1.Command {
 	lines := []string{
 		"init c1", "server s1 b2 req=server/s1/b2:1:1", "put a b", "delete greeting if=7",
 		"identity spiffe://c/client/alice denied", "token t2 role=client", "enroll t1 role=client name=alice key=k",
@@ -70,13 +69,13 @@ func seedCommands(r *rig) []*commandv1.Command {
 		"remove alice one", "remove intercept=alice:one", "review agent:w1 alice:one agent_error",
 		"set alice:one seen=11 owner=away", "put-node n2", "report n1 default/web=web-1@app:http:80",
 		"ensure-agent alice default web", "uninstall alice default web", "remove-node n1",
-		"key k kind=issuing active sealed=x if=0", "delete-key issuing/1", "policy p order=1 who=* steal copy filter max=60 withheld=AWS_*",
+		"key k kind=issuing active sealed=x if=0", "delete-key issuing/1", "policy p order=1 identity=* steal copy filter max=60 withheld=AWS_*",
 		"delete-policy all", "limits sessions=1 bytes=10", "record snapshot.save x class=security detail=y", "remove-server s1",
 		"bundle snoop c signer=k", "presence absent=n1", "undeploy snoop", "delete-module snoop", "assign snoop b n1 gen=20",
 		"result snoop n1 failed message=x gen=21", "reset snoop n1@21", "rollout snoop b wave=50 wave=100 max=1", "control r1 paused",
 		"advance r1 seen=22 back",
 	}
-	in := &interpreter{rig: r}
+	in := &interpreter{fixture: r}
 	makers := map[string]func(arguments) *commandv1.Command{
 		"init": in.initCluster, "server": in.putServer, "put": in.putConfig, "delete": in.deleteConfig,
 		"identity": in.putIdentity, "token": in.createToken, "enroll": in.consumeToken, "revoke": in.revokeToken,
@@ -86,7 +85,7 @@ func seedCommands(r *rig) []*commandv1.Command {
 		"report": in.report, "ensure-agent": in.ensureAgent, "uninstall": in.uninstall, "key": in.putKey, "delete-key": in.deleteKey, "policy": in.putPolicy,
 		"delete-policy": in.deletePolicy, "limits": in.setLimits, "record": in.recordAudit, "remove-server": in.removeServer,
 		"bundle": in.putBundle, "presence": in.setNodePresence, "undeploy": in.undeploy, "delete-module": in.deleteModule,
-		"assign": in.order, "result": in.answer, "reset": in.reset, "rollout": in.startRollout, "control": in.controlRollout, "advance": in.advanceRollout,
+		"assign": in.assign, "result": in.reportInstance, "reset": in.reset, "rollout": in.startRollout, "control": in.controlRollout, "advance": in.advanceRollout,
 	}
 	var out []*commandv1.Command
 	for _, line := range lines {
@@ -99,10 +98,9 @@ func seedCommands(r *rig) []*commandv1.Command {
 	return out
 }
 
-// FuzzRestore reads whatever comes. It must not panic, and either the state is
-// replaced by a sound one or it stays as it was.
+// FuzzRestore checks that any input yields either a valid state or no change.
 func FuzzRestore(f *testing.F) {
-	source := newRig(f, Options{})
+	source := newFixture(f, Options{})
 	f.Add([]byte(snapshotOf(f, source.m)))
 	populate(source)
 	f.Add([]byte(snapshotOf(f, source.m)))
@@ -111,18 +109,17 @@ func FuzzRestore(f *testing.F) {
 		before := m.Root()
 		if err := m.Restore(bytes.NewReader(raw)); err != nil {
 			if m.Root() != before {
-				t.Fatal("a refused snapshot replaced the state")
+				t.Fatal("a rejected snapshot replaced the state")
 			}
 			return
 		}
-		sound(t, m)
+		checkRestored(t, m)
 	})
 }
 
-// FuzzRestoreRecord gets past the checksums: it puts one arbitrary record into
-// a snapshot that is otherwise right.
+// FuzzRestoreRecord puts an arbitrary record into a snapshot with a valid checksum.
 func FuzzRestoreRecord(f *testing.F) {
-	source := newRig(f, Options{})
+	source := newFixture(f, Options{})
 	populate(source)
 	for _, frame := range frames(f, snapshotOf(f, source.m)) {
 		if rec := frame.GetRecord(); rec != nil {
@@ -131,22 +128,22 @@ func FuzzRestoreRecord(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, table uint8, row []byte) {
 		list := frames(t, snapshotOf(t, New(Options{})))
-		list[0].GetHeader().Schema = SchemaVersion + 1 // the digest cannot be right
+		list[0].GetHeader().Schema = SchemaVersion + 1 // skip the digest check
 		list[0].GetHeader().Revision = 1000
 		list = append(list[:1:1], &commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Record{
 			Record: &commandv1.SnapshotRecord{Table: uint32(table), Row: row},
 		}}, list[len(list)-1])
 		m := New(Options{})
-		if err := m.Restore(strings.NewReader(encode(t, list, false))); err != nil {
+		if err := m.Restore(strings.NewReader(encodeFrames(t, list, false))); err != nil {
 			return
 		}
-		sound(t, m)
+		checkRestored(t, m)
 	})
 }
 
-// sound checks a state that came from outside: it is consistent, can be
-// written and read back, and goes on.
-func sound(t *testing.T, m *Machine) {
+// checkRestored verifies that a restored machine is consistent, survives another
+// round trip and accepts commands.
+func checkRestored(t *testing.T, m *Machine) {
 	t.Helper()
 	if err := m.Root().Verify(); err != nil {
 		t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Small pools, so that commands meet each other.
+// The value pools are small so that commands often affect the same rows.
 var (
 	genIdentity = rapid.SampledFrom([]string{
 		"", "", "spiffe://c/client/alice", "spiffe://c/client/bob", "spiffe://c/node/n1", "spiffe://c/operator/olga",
@@ -29,10 +29,10 @@ var (
 	genRevision  = rapid.Uint64Range(0, 40)
 )
 
-// genCommand draws any command, most of them sensible.
+// genCommand draws a random, usually valid command.
 func genCommand(t *rapid.T, now int64) *commandv1.Command {
 	c := &commandv1.Command{
-		// Mostly today's; the rest is from servers that are not upgraded yet.
+		// Occasionally use the previous version, as during a rolling upgrade.
 		Version:   CommandVersion - uint32(max(0, rapid.IntRange(-7, 1).Draw(t, "older"))),
 		Identity:  genIdentity.Draw(t, "identity"),
 		Time:      now + rapid.Int64Range(-2, 20).Draw(t, "seconds")*1e9,
@@ -54,8 +54,7 @@ func genCommand(t *rapid.T, now int64) *commandv1.Command {
 	return c
 }
 
-// generators fill in one operation each. Those of sessions and intercepts come
-// first and more than once: they have the rules.
+// generators each set one operation. Those with the most rules are listed twice.
 var generators = []func(*rapid.T, *commandv1.Command){
 	genArriveClient, genArriveAgent, genCreate, genReview, genSet, genReport, genDepart,
 	genArriveAgent, genCreate, genReview, genSet,

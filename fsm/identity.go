@@ -6,15 +6,15 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Roles that the state machine treats in a way of their own.
+// Roles with special rules in the state machine.
 const (
 	roleOperator = "operator"
 	roleNode     = "node"
 	roleServer   = "server"
 )
 
-// roleOf splits a SPIFFE URI, spiffe://<cluster>/<role>/<name>. Both parts are
-// empty when the URI has another form.
+// roleOf parses spiffe://<cluster>/<role>/<name>. It returns empty strings for any
+// other URI.
 func roleOf(uri string) (role, name string) {
 	rest, ok := strings.CutPrefix(uri, "spiffe://")
 	if !ok {
@@ -28,23 +28,23 @@ func roleOf(uri string) (role, name string) {
 	return role, name
 }
 
-// mayActFor tells whether the command's caller may act for a session of the
-// given identity. Commands without an identity are the leader's own.
+// mayActFor reports whether the caller may use a session of the given identity. The
+// leader, which has no identity, may use any.
 func (t *tx) mayActFor(identity string) bool {
 	caller := t.cmd.GetIdentity()
 	return caller == "" || caller == identity
 }
 
-func notYours(sessionID string) *commandv1.Result {
-	return refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonSessionNotYours,
+func sessionNotOwned(sessionID string) *commandv1.Result {
+	return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonSessionNotYours,
 		"session %q belongs to another identity", sessionID)
 }
 
-// actsAsNode refuses a node's identity that speaks for another node.
-func (t *tx) actsAsNode(name string) *commandv1.Result {
+// checkNodeIdentity rejects a node's command on behalf of another node.
+func (t *tx) checkNodeIdentity(name string) *commandv1.Result {
 	if role, own := roleOf(t.cmd.GetIdentity()); role == roleNode && own != name {
-		return refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonNodeNotYours,
-			"node %q may not speak for node %q", own, name)
+		return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonNodeNotYours,
+			"node %q may not act for node %q", own, name)
 	}
 	return nil
 }
@@ -53,7 +53,7 @@ func (t *tx) putIdentity(op *commandv1.PutIdentity) *commandv1.Result {
 	if op.GetUri() == "" {
 		return invalid("identity must not be empty")
 	}
-	if res := tooLong("identity", op.GetUri(), "reason", op.GetReason()); res != nil {
+	if res := checkLengths("identity", op.GetUri(), "reason", op.GetReason()); res != nil {
 		return res
 	}
 	put(t, &t.work.identities, &commandv1.IdentityRow{

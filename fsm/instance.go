@@ -16,10 +16,10 @@ const (
 	instanceFailed     = deployer.ModuleInstanceState_FAILED
 )
 
-// assignInstances notes an order before it is sent, so that no answer can arrive
-// before the question is on record.
+// assignInstances records assignments before they are sent, so that a result can
+// never arrive ahead of its assignment.
 func (t *tx) assignInstances(op *commandv1.AssignInstances) *commandv1.Result {
-	if res := first(t.leaderOnly("nodes are told"), t.bounded("order", op, maxCommandBytes)); res != nil {
+	if res := firstRejection(t.leaderOnly("assign modules"), t.checkSize("assignment", op, maxCommandBytes)); res != nil {
 		return res
 	}
 	m, ok := t.work.modules.get(op.GetModule())
@@ -27,98 +27,98 @@ func (t *tx) assignInstances(op *commandv1.AssignInstances) *commandv1.Result {
 		return moduleNotFound(op.GetModule())
 	}
 	if m.GetGeneration() != op.GetGeneration() {
-		return staleGeneration("module %q is at generation %d, the order is from %d", m.GetName(), m.GetGeneration(), op.GetGeneration())
+		return staleGeneration("module %q is at generation %d, but the assignment is for %d", m.GetName(), m.GetGeneration(), op.GetGeneration())
 	}
 	for _, node := range op.GetNodes() {
 		if _, ok := t.work.nodes.get(node); !ok {
-			return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonNodeNotFound, "node %q not found", cut(node, maxText))
+			return reject(commandv1.Code_CODE_NOT_FOUND, ReasonNodeNotFound, "node %q not found", truncate(node, maxText))
 		}
 	}
-	if res := t.mayOrder(m, op); res != nil {
+	if res := t.checkAssignment(m, op); res != nil {
 		return res
 	}
 	for _, node := range op.GetNodes() {
-		t.order(m.GetName(), node, op.GetDigest())
+		t.assign(m.GetName(), node, op.GetDigest())
 	}
 	return done()
 }
 
-// mayOrder refuses an order for what nobody wants on these nodes.
-func (t *tx) mayOrder(m *commandv1.ModuleRow, op *commandv1.AssignInstances) *commandv1.Result {
-	rollout, under := t.work.UnfinishedRollout(m.GetName())
+// checkAssignment rejects an assignment that matches neither the module's desired
+// state nor its rollout.
+func (t *tx) checkAssignment(m *commandv1.ModuleRow, op *commandv1.AssignInstances) *commandv1.Result {
+	rollout, rollingOut := t.work.UnfinishedRollout(m.GetName())
 	// When a rollout redeploys the current bundle, nodes that should run it anyway
 	// are exempt from the rollout's limits.
 	changesNode := func(name string) bool {
 		node, _ := t.work.nodes.get(name)
-		return wantedOn(m, node) != op.GetDigest()
+		return desiredDigest(m, node) != op.GetDigest()
 	}
-	if under && op.GetDigest() == rollout.GetToDigest() {
+	if rollingOut && op.GetDigest() == rollout.GetToDigest() {
 		if !slices.ContainsFunc(op.GetNodes(), changesNode) {
 			return nil
 		}
-		return t.mayReach(rollout, op.GetNodes())
+		return t.checkRolloutBounds(rollout, op.GetNodes())
 	}
 	for _, name := range op.GetNodes() {
 		if i, _ := t.work.Instance(m.GetName(), name); reachedBy(rollout, i) {
-			return notWanted("rollout %q has reached node %q, which is not to go back", rollout.GetId(), name)
+			return notWanted("rollout %q has already updated node %q", rollout.GetId(), name)
 		}
-		if node, _ := t.work.nodes.get(name); op.GetDigest() != wantedOn(m, node) {
-			return notWanted("neither module %q nor a rollout of it wants node %q to have %q", m.GetName(), name, cut(op.GetDigest(), maxText))
+		if node, _ := t.work.nodes.get(name); op.GetDigest() != desiredDigest(m, node) {
+			return notWanted("the desired bundle of module %q on node %q is not %q", m.GetName(), name, truncate(op.GetDigest(), maxText))
 		}
 	}
 	return nil
 }
 
 func notWanted(format string, args ...any) *commandv1.Result {
-	return refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonNotWanted, format, args...)
+	return reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonNotWanted, format, args...)
 }
 
-// order notes what one node is told: a digest to run, or none to take away what
-// it has.
-func (t *tx) order(module, node, digest string) {
+// assign records one node's assignment. An empty digest stops the module.
+func (t *tx) assign(module, node, digest string) {
 	old, exists := t.work.instances.get(instanceKey(module, node))
-	wanted := deployed
+	desired := deployed
 	if digest == "" {
 		if !exists {
-			return // it has confirmed meanwhile
+			return // already stopped
 		}
-		wanted, digest = undeployed, old.GetDigest()
+		desired, digest = undeployed, old.GetDigest()
 	}
 	if old.GetGeneration() == t.revision() {
-		return // it is named twice
+		return // the command lists the node twice
 	}
 	row := &commandv1.InstanceRow{Module: module, Node: node, Attempts: 1}
-	if old.GetDigest() == digest && old.GetDesiredState() == wanted {
+	if old.GetDigest() == digest && old.GetDesiredState() == desired {
 		row.Attempts, row.Message = old.GetAttempts()+1, old.GetMessage()
 	}
-	row.Digest, row.DesiredState, row.State = digest, wanted, instanceInProgress
+	row.Digest, row.DesiredState, row.State = digest, desired, instanceInProgress
 	row.Generation, row.AssignedAt = t.revision(), t.now()
 	put(t, &t.work.instances, row)
 }
 
-// reportInstance takes a node's word for what became of its last order. It may
-// change its mind: programs that were loaded can fail later, and come back.
+// reportInstance records the result of a node's latest assignment. A node may
+// report more than once, because a running module can fail and recover.
 func (t *tx) reportInstance(op *commandv1.ReportInstance) *commandv1.Result {
-	if res := t.actsAsNode(op.GetNode()); res != nil {
+	if res := t.checkNodeIdentity(op.GetNode()); res != nil {
 		return res
 	}
 	if s := op.GetState(); s != instanceSucceeded && s != instanceFailed {
-		return invalid("a node reports SUCCEEDED or FAILED, not %d", s)
+		return invalid("invalid instance state %d: must be SUCCEEDED or FAILED", s)
 	}
 	old, ok := t.work.instances.get(instanceKey(op.GetModule(), op.GetNode()))
 	if !ok || old.GetGeneration() != op.GetGeneration() {
-		return staleGeneration("node %q was told %d about module %q, the answer is to %d",
-			cut(op.GetNode(), maxText), old.GetGeneration(), cut(op.GetModule(), maxText), op.GetGeneration())
+		return staleGeneration("node %q is at generation %d of module %q, but the report is for %d",
+			truncate(op.GetNode(), maxText), old.GetGeneration(), truncate(op.GetModule(), maxText), op.GetGeneration())
 	}
 	if old.GetState() == instanceInit {
-		return staleGeneration("node %q is about to be told again about module %q", op.GetNode(), op.GetModule())
+		return staleGeneration("node %q is waiting for a new assignment of module %q", op.GetNode(), op.GetModule())
 	}
 	row := edit(old)
 	if row.State, row.Message = op.GetState(), ""; row.GetState() != old.GetState() {
 		row.ReportedAt = t.now()
 	}
 	if op.GetState() == instanceFailed {
-		row.Message = cut(op.GetMessage(), maxResultText)
+		row.Message = truncate(op.GetMessage(), maxResultText)
 	}
 	switch {
 	case op.GetState() == instanceSucceeded && old.GetDesiredState() == undeployed:
@@ -130,7 +130,7 @@ func (t *tx) reportInstance(op *commandv1.ReportInstance) *commandv1.Result {
 }
 
 func (t *tx) resetInstances(op *commandv1.ResetInstances) *commandv1.Result {
-	if res := first(t.operatorOnly("what nodes have to be told"), t.bounded("reset", op, maxCommandBytes)); res != nil {
+	if res := firstRejection(t.operatorOnly("module instances"), t.checkSize("reset", op, maxCommandBytes)); res != nil {
 		return res
 	}
 	for _, item := range op.GetItems() {
@@ -150,45 +150,45 @@ func (t *tx) resetInstance(row *commandv1.InstanceRow) {
 	}
 }
 
-// nodeRestarted has a node told again: with the process that kept them, all
-// programs in its kernel are gone.
-func (t *tx) nodeRestarted(node string) {
+// resetInstancesOn marks a restarted node's instances for reassignment: its
+// programs were unloaded when the process exited.
+func (t *tx) resetInstancesOn(node string) {
 	for _, row := range slices.Collect(t.work.InstancesOn(node)) {
 		t.resetInstance(row)
 	}
 }
 
-// dropInstancesOn forgets what a node was told that will never answer.
+// dropInstancesOn deletes a node's instances and pre-flight results.
 func (t *tx) dropInstancesOn(node string) {
 	for _, row := range slices.Collect(t.work.InstancesOn(node)) {
 		drop(t, &t.work.instances, instanceKind.key(row))
 	}
 	for m := range t.work.Modules {
 		key := instanceKey(m.GetName(), node)
-		if _, ok := t.work.checks.get(key); ok {
-			drop(t, &t.work.checks, key)
+		if _, ok := t.work.preflights.get(key); ok {
+			drop(t, &t.work.preflights, key)
 		}
 	}
 }
 
-func (t *tx) leaderOnly(what string) *commandv1.Result {
+func (t *tx) leaderOnly(operation string) *commandv1.Result {
 	if t.cmd.GetIdentity() != "" {
-		return refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonLeaderOnly, "%s by the leader alone", what)
+		return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonLeaderOnly, "only the leader may %s", operation)
 	}
 	return nil
 }
 
 func staleGeneration(format string, args ...any) *commandv1.Result {
-	return refuse(commandv1.Code_CODE_ABORTED, ReasonStaleGeneration, format, args...)
+	return reject(commandv1.Code_CODE_ABORTED, ReasonStaleGeneration, format, args...)
 }
 
-// InstancesOf yields what nodes were told of a module, by node.
+// InstancesOf yields the instances of a module in node order.
 func (r *Root) InstancesOf(module string) iter.Seq[*commandv1.InstanceRow] {
-	return under(&r.instances, module)
+	return rowsOfModule(&r.instances, module)
 }
 
-// under yields the rows whose keys begin with a module.
-func under[R any](t *table[R], module string) iter.Seq[R] {
+// rowsOfModule yields a module's rows from a table keyed by instanceKey.
+func rowsOfModule[R any](t *table[R], module string) iter.Seq[R] {
 	return func(yield func(R) bool) {
 		prefix := instanceKey(module, "")
 		t.rows.Ascend(prefix, func(key string, s *stored[R]) bool {
@@ -197,14 +197,14 @@ func under[R any](t *table[R], module string) iter.Seq[R] {
 	}
 }
 
-// InstancesOn yields what a node was told, by module. Those IN_PROGRESS are the
-// orders that have to be sent to it, again if its stream broke.
+// InstancesOn yields the instances on a node in module order.
 func (r *Root) InstancesOn(node string) iter.Seq[*commandv1.InstanceRow] {
-	return r.instances.by(instancesByNode, part(node))
+	return r.instances.byIndex(instancesByNode, keyPart(node))
 }
 
-// isDue tells whether a node has to be told what is wanted there; i may be nil.
-func isDue(i *commandv1.InstanceRow, digest string) bool {
+// needsAssignment reports whether i, which may be nil, needs a new assignment to
+// reach the desired digest.
+func needsAssignment(i *commandv1.InstanceRow, digest string) bool {
 	switch {
 	case i == nil:
 		return digest != ""
@@ -216,9 +216,9 @@ func isDue(i *commandv1.InstanceRow, digest string) bool {
 	return i.GetDesiredState() != deployed || i.GetDigest() != digest
 }
 
-// PendingAssignment returns what a node has to be ordered about a module for it to be as it is wanted
-// there: a digest to run, or none to take it away. due is false if it was told that already,
-// and for nodes that an unfinished rollout has reached: those are its actor's affair.
+// PendingAssignment returns the bundle that a node should run, or "" if it should
+// not run the module. due is false if the node already has that assignment or is
+// managed by an unfinished rollout.
 func (r *Root) PendingAssignment(module, node string) (digest string, due bool) {
 	m, ok := r.Module(module)
 	if !ok {
@@ -229,6 +229,6 @@ func (r *Root) PendingAssignment(module, node string) (digest string, due bool) 
 		return "", false
 	}
 	row, _ := r.Node(node)
-	digest = wantedOn(m, row)
-	return digest, isDue(i, digest)
+	digest = desiredDigest(m, row)
+	return digest, needsAssignment(i, digest)
 }

@@ -12,12 +12,10 @@ import (
 )
 
 const (
-	// sameRequestWindow is how long after its creation an intercept is
-	// returned to a repeated request for the very same one: stock clients
-	// number nothing and repeat a call whose answer was lost.
+	// sameRequestWindow is how long an identical CreateIntercept returns the existing
+	// intercept. Stock clients retry without request numbers.
 	sameRequestWindow = 30 * 1e9
-	// maxFilters bounds each list of filters, because two intercepts are
-	// compared filter by filter.
+	// maxFilters bounds each filter list, because conflict checks are quadratic.
 	maxFilters = 64
 	// maxFilterBytes bounds one filter.
 	maxFilterBytes = 1024
@@ -27,18 +25,18 @@ const (
 
 func interceptID(sessionID, name string) string { return sessionID + ":" + name }
 
-// touch stores a changed intercept row.
-func (t *tx) touch(row *commandv1.InterceptRow) {
+// putIntercept stores an intercept and updates its modification time.
+func (t *tx) putIntercept(row *commandv1.InterceptRow) {
 	row.ModifiedAt = t.now()
 	put(t, &t.work.intercepts, row)
 }
 
-// deleteIntercept removes an intercept with its further ports.
+// deleteIntercept deletes an intercept and its children.
 func (t *tx) deleteIntercept(row *commandv1.InterceptRow) {
 	for _, child := range t.childrenOf(row) {
 		drop(t, &t.work.intercepts, child.GetId())
 	}
-	// A child whose parent went first is gone.
+	// A child may already have been deleted with its parent.
 	if _, ok := t.work.intercepts.get(row.GetId()); ok {
 		drop(t, &t.work.intercepts, row.GetId())
 	}
@@ -57,45 +55,45 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 	if op.GetLease() < 0 {
 		return invalid("lease must not be negative")
 	}
-	if res := first(
-		t.bounded("intercept", spec, maxSpecBytes),
-		tooLong("name", spec.GetName(), "client", spec.GetClient(), "agent", spec.GetAgent(), "namespace", spec.GetNamespace(),
+	if res := firstRejection(
+		t.checkSize("intercept", spec, maxSpecBytes),
+		checkLengths("name", spec.GetName(), "client", spec.GetClient(), "agent", spec.GetAgent(), "namespace", spec.GetNamespace(),
 			"mechanism", spec.GetMechanism(), "port identifier", spec.GetPortIdentifier(), "service name", spec.GetServiceName()),
 	); res != nil {
 		return res
 	}
 	if session.GetCompat() && (spec.GetReplace() || op.GetForce()) {
-		return refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonCompatNotAllowed,
-			"a client without a certificate may neither replace a container nor displace anybody")
+		return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonCompatNotAllowed,
+			"a client without a certificate may not replace a container or displace an intercept")
 	}
 	workload, known := t.work.Workload(spec.GetNamespace(), spec.GetAgent())
-	resolved, unresolved := resolveSpec(workload, spec)
+	resolved, resolveErr := resolveSpec(workload, spec)
 	id := interceptID(session.GetId(), spec.GetName())
 	if old, ok := t.work.intercepts.get(id); ok {
 		if old.GetDisposition() != manager.InterceptDispositionType_REMOVED {
-			return t.createdBefore(old, spec, resolved)
+			return t.handleDuplicateName(old, spec, resolved)
 		}
 		drop(t, &t.work.intercepts, id)
 	}
 	switch {
 	case !known && !t.hasAgents(spec.GetNamespace(), spec.GetAgent()):
 		return workloadNotFound(spec.GetNamespace(), spec.GetAgent())
-	case unresolved != nil:
-		return hinted(refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonPortUnresolved, "%v", unresolved),
-			"name a port of the workload as it declares it, or by number; with /TCP or /UDP where both have it")
+	case resolveErr != nil:
+		return withHint(reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonPortUnresolved, "%v", resolveErr),
+			"specify a port name or number that the workload declares; append /TCP or /UDP if it is ambiguous")
 	}
-	ports, res := t.furtherPorts(session, workload, resolved)
+	ports, res := t.planChildren(session, workload, resolved)
 	if res != nil {
 		return res
 	}
-	if res := t.interceptLimits(session, resolved); res != nil {
+	if res := t.checkInterceptLimits(session, resolved); res != nil {
 		return res
 	}
 	policy, res := t.work.CheckPolicy(session.GetIdentity(), resolved)
 	if res != nil {
 		return res
 	}
-	displaced, res := t.displace(session, resolved, id, op.GetForce())
+	displaced, res := t.displaceConflicts(session, resolved, id, op.GetForce())
 	if res != nil {
 		return res
 	}
@@ -112,19 +110,20 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		OwnerState:  commandv1.OwnerState_OWNER_STATE_PRESENT,
 		Compat:      session.GetCompat(),
 		CreatedAt:   t.now(),
-		LeaseUntil:  t.after(leaseUnder(policy, op.GetLease())),
+		LeaseUntil:  t.deadlineAfter(capLease(policy, op.GetLease())),
 		Policy:      policy.GetName(),
 		Identity:    session.GetIdentity(),
 	}
-	t.touch(row)
+	t.putIntercept(row)
 	t.putChildren(row, ports)
 	created := withIntercept(row)
 	created.Message = displaced
 	return created
 }
 
-// after returns the time that lies a duration ahead; 0 for none.
-func (t *tx) after(d int64) int64 {
+// deadlineAfter returns the time d nanoseconds from now, saturating on overflow, or
+// 0 if d is 0.
+func (t *tx) deadlineAfter(d int64) int64 {
 	switch {
 	case d == 0:
 		return 0
@@ -134,7 +133,8 @@ func (t *tx) after(d int64) int64 {
 	return t.now() + d
 }
 
-// checkSpec asks for what the contract asks for; a name need not be one.
+// checkSpec validates a spec. The Telepresence contract prescribes the "must not be
+// empty" messages and allows an empty name.
 func checkSpec(spec *manager.InterceptSpec) *commandv1.Result {
 	switch {
 	case spec.GetClient() == "":
@@ -168,15 +168,16 @@ func checkSpec(spec *manager.InterceptSpec) *commandv1.Result {
 	return checkPodPorts(spec)
 }
 
-// createdBefore answers a request for an intercept whose name is taken.
-func (t *tx) createdBefore(
+// handleDuplicateName returns the result of creating an intercept whose name is in
+// use.
+func (t *tx) handleDuplicateName(
 	old *commandv1.InterceptRow, spec, resolved *manager.InterceptSpec,
 ) *commandv1.Result {
 	if t.now()-old.GetCreatedAt() < sameRequestWindow &&
 		(proto.Equal(old.GetSpec(), spec) || proto.Equal(old.GetSpec(), resolved)) {
 		return withIntercept(old)
 	}
-	return hinted(refuse(commandv1.Code_CODE_ALREADY_EXISTS, ReasonInterceptExists,
+	return withHint(reject(commandv1.Code_CODE_ALREADY_EXISTS, ReasonInterceptExists,
 		"Intercept named %q already exists", spec.GetName()),
 		"remove it first or choose another name")
 }
@@ -188,8 +189,8 @@ func (t *tx) hasAgents(namespace, workload string) bool {
 	return false
 }
 
-// interceptLimits refuses an intercept too many of an identity or a namespace.
-func (t *tx) interceptLimits(session *commandv1.SessionRow, spec *manager.InterceptSpec) *commandv1.Result {
+// checkInterceptLimits enforces the per-identity and per-namespace limits.
+func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *manager.InterceptSpec) *commandv1.Result {
 	l := t.work.limits
 	if session.GetIdentity() == "" {
 		return nil
@@ -204,68 +205,68 @@ func (t *tx) interceptLimits(session *commandv1.SessionRow, spec *manager.Interc
 		}
 	}
 	rows := t.work.intercepts.rows.Len()
-	return first(
-		within(rows, own, l.GetInterceptsPerIdentity(), ReasonLimitIntercepts, "interceptsPerIdentity",
-			"%s has %d intercepts, which is all it may", session.GetIdentity(), l.GetInterceptsPerIdentity()),
-		within(rows, withoutChildren(t.work.intercepts.by(interceptsByWorkload, part(spec.GetNamespace()))), l.GetInterceptsPerNamespace(),
+	return firstRejection(
+		checkCount(rows, own, l.GetInterceptsPerIdentity(), ReasonLimitIntercepts, "interceptsPerIdentity",
+			"%s has reached its limit of %d intercepts", session.GetIdentity(), l.GetInterceptsPerIdentity()),
+		checkCount(rows, withoutChildren(t.work.intercepts.byIndex(interceptsByWorkload, keyPart(spec.GetNamespace()))), l.GetInterceptsPerNamespace(),
 			ReasonLimitNamespaceIntercepts, "interceptsPerNamespace",
-			"namespace %q has %d intercepts, which is all it may", spec.GetNamespace(), l.GetInterceptsPerNamespace()),
+			"namespace %q has reached its limit of %d intercepts", spec.GetNamespace(), l.GetInterceptsPerNamespace()),
 	)
 }
 
-// displace makes room for an intercept: what is in the way of it and has an
-// absent owner ends, with force, or without when it is what the same owner left
-// behind. It returns what to tell the caller about that.
-func (t *tx) displace(
+// displaceConflicts deactivates all conflicting intercepts or rejects the command.
+// Their owners must be away, and force is required unless the caller abandoned
+// them. notice describes them for the caller.
+func (t *tx) displaceConflicts(
 	session *commandv1.SessionRow, spec *manager.InterceptSpec, id string, force bool,
-) (told string, res *commandv1.Result) {
+) (notice string, res *commandv1.Result) {
 	all := t.work.conflicts(spec, id, 0)
 	for _, c := range all {
-		if !c.Displaceable() || !force && !c.leftBy(session, spec) {
+		if !c.Displaceable() || !force && !c.abandonedBy(session, spec) {
 			return "", c.result()
 		}
 	}
 	for _, c := range all {
 		for _, row := range t.familyOf(c.With) {
-			if !claims(row.GetDisposition()) {
-				continue // it is not in the way, or was displaced with another of its family
+			if !claimsTraffic(row.GetDisposition()) {
+				continue // inactive, or already displaced with its family
 			}
 			row = edit(row)
 			row.Disposition = manager.InterceptDispositionType_AGENT_ERROR
 			row.Message = fmt.Sprintf("Displaced by intercept %q of client %q while its owner was away",
 				id, spec.GetClient())
 			clearAgent(row)
-			t.touch(row)
+			t.putIntercept(row)
 			if row.GetParent() != "" {
 				continue
 			}
-			if told != "" {
-				told += "; "
+			if notice != "" {
+				notice += "; "
 			}
-			told += fmt.Sprintf("displaced intercept %q of client %q, who is away",
+			notice += fmt.Sprintf("displaced intercept %q of client %q, who is away",
 				row.GetId(), row.GetSpec().GetClient())
 		}
 	}
-	return told, nil
+	return notice, nil
 }
 
-// removeIntercept has two forms: an owner names session and intercept, an
-// operator the intercept's id.
+// removeIntercept deletes an intercept by session and name or, for operators, by
+// ID.
 func (t *tx) removeIntercept(op *commandv1.RemoveIntercept) *commandv1.Result {
 	if op.GetId() != "" {
 		return t.removeByID(op.GetId())
 	}
 	session, ok := t.work.sessions.get(op.GetSessionId())
 	if !ok {
-		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonSessionNotFound,
+		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonSessionNotFound,
 			"Client session %q not found", op.GetSessionId())
 	}
 	if !t.mayActFor(session.GetIdentity()) {
-		return notYours(session.GetId())
+		return sessionNotOwned(session.GetId())
 	}
 	row, ok := t.work.intercepts.get(interceptID(session.GetId(), op.GetName()))
 	if !ok || row.GetParent() != "" {
-		// To its owner a further port is no intercept.
+		// Children are invisible to the owner.
 		return done()
 	}
 	t.deleteIntercept(row)
@@ -275,27 +276,27 @@ func (t *tx) removeIntercept(op *commandv1.RemoveIntercept) *commandv1.Result {
 func (t *tx) removeByID(id string) *commandv1.Result {
 	row, ok := t.work.intercepts.get(id)
 	if !ok {
-		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound,
+		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound,
 			"intercept %q not found", id)
 	}
 	if role, _ := roleOf(t.cmd.GetIdentity()); role != roleOperator &&
 		!t.mayActFor(row.GetIdentity()) {
-		return notYours(row.GetSessionId())
+		return sessionNotOwned(row.GetSessionId())
 	}
 	t.deleteIntercept(row)
 	return withIntercept(row)
 }
 
-// setIntercept applies the decision of the intercept's actor, unless the row
-// has changed since the actor looked.
+// setIntercept applies a decision of the intercept's actor, unless the row has
+// changed since the actor read it.
 func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 	old, ok := t.work.intercepts.get(op.GetId())
 	if !ok {
-		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound,
+		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound,
 			"intercept %q not found", op.GetId())
 	}
 	if old.GetModifyRevision() != op.GetSeenModifyRevision() {
-		return refuse(commandv1.Code_CODE_ABORTED, ReasonConflict,
+		return reject(commandv1.Code_CODE_ABORTED, ReasonConflict,
 			"intercept %q was changed: modify revision is %d, not %d",
 			op.GetId(), old.GetModifyRevision(), op.GetSeenModifyRevision())
 	}
@@ -304,19 +305,18 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 		return withIntercept(old)
 	}
 	row := edit(old)
-	// Without a disposition only the rest is decided.
 	if op.GetDisposition() != manager.InterceptDispositionType_UNSPECIFIED {
 		row.Disposition, row.Message = op.GetDisposition(), op.GetMessage()
 	}
-	if claims(row.GetDisposition()) && !claims(old.GetDisposition()) {
+	if claimsTraffic(row.GetDisposition()) && !claimsTraffic(old.GetDisposition()) {
 		if c := t.work.conflictOf(row); c != nil {
 			return c.result()
 		}
 	}
 	switch state := op.GetOwnerState(); {
 	case state == commandv1.OwnerState_OWNER_STATE_UNSPECIFIED:
-	case state == commandv1.OwnerState_OWNER_STATE_REARMING && !claims(row.GetDisposition()):
-		// There is nothing to arm.
+	case state == commandv1.OwnerState_OWNER_STATE_REARMING && !claimsTraffic(row.GetDisposition()):
+		// An inactive intercept needs no new approval.
 		row.OwnerState = commandv1.OwnerState_OWNER_STATE_PRESENT
 	default:
 		row.OwnerState = state
@@ -327,6 +327,6 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 	if proto.Equal(row, old) {
 		return withIntercept(old)
 	}
-	t.touch(row)
+	t.putIntercept(row)
 	return withIntercept(row)
 }

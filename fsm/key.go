@@ -6,36 +6,35 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Bounds of keys. A sealed key has some hundred bytes, a certificate chain a
-// few thousand.
+// Limits on cluster keys. A sealed key takes a few hundred bytes, and a certificate
+// chain a few thousand.
 const (
 	maxKeys     = 1000
 	maxKeyText  = 256
 	maxKeyBytes = 64 << 10
 )
 
-// mayKeepKeys tells whether the caller may change keys: the leader itself,
-// servers and operators.
-func (t *tx) mayKeepKeys() bool {
+// mayChangeKeys reports whether the caller is the leader, a server or an operator.
+func (t *tx) mayChangeKeys() bool {
 	role, _ := roleOf(t.cmd.GetIdentity())
 	return t.cmd.GetIdentity() == "" || role == roleServer || role == roleOperator
 }
 
 func keysDenied() *commandv1.Result {
-	return refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonKeyDenied, "only servers and operators may change keys")
+	return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonKeyDenied, "only servers and operators may change keys")
 }
 
 func keyInUse(row *commandv1.KeyRow) *commandv1.Result {
-	return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonKeyActive, "key %q is in use", row.GetId()),
+	return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonKeyActive, "key %q is in use", row.GetId()),
 		"make another key of kind %q active first", row.GetKind())
 }
 
-// putKey stores a key. At most one of a kind is active: making one so retires
-// the others, which stay for what they have signed or sealed.
+// putKey stores a key. Activating it deactivates the other keys of its kind, which
+// remain for verification and decryption.
 func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 	key := op.GetKey()
 	switch {
-	case !t.mayKeepKeys():
+	case !t.mayChangeKeys():
 		return keysDenied()
 	case key.GetId() == "" || key.GetKind() == "":
 		return invalid("key id and kind must not be empty")
@@ -54,7 +53,7 @@ func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 	case old.GetActive() && !key.GetActive():
 		return keyInUse(old)
 	case !exists && t.work.keys.rows.Len() >= maxKeys:
-		return refuse(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonLimitKeys, "there are %d keys already", maxKeys)
+		return reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonLimitKeys, "limit of %d keys reached", maxKeys)
 	}
 	row := edit(key)
 	row.CreatedAt = t.now()
@@ -75,7 +74,7 @@ func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 }
 
 func (t *tx) deleteKey(op *commandv1.DeleteKey) *commandv1.Result {
-	if !t.mayKeepKeys() {
+	if !t.mayChangeKeys() {
 		return keysDenied()
 	}
 	row, ok := t.work.keys.get(op.GetId())
@@ -92,13 +91,13 @@ func (t *tx) deleteKey(op *commandv1.DeleteKey) *commandv1.Result {
 	return done()
 }
 
-// compareRevision is the compare half of compare-and-set for rows that are not
-// configuration.
-func compareRevision(what, key string, have uint64, want *uint64) *commandv1.Result {
+// compareRevision rejects the command if want is set and differs from the row's
+// revision.
+func compareRevision(noun, key string, have uint64, want *uint64) *commandv1.Result {
 	if want == nil || *want == have {
 		return nil
 	}
-	return hinted(refuse(commandv1.Code_CODE_ABORTED, ReasonConflict,
-		"%s %q was changed: modify revision is %d, not %d", what, key, have, *want),
-		"read it again and repeat the change on what it holds now")
+	return withHint(reject(commandv1.Code_CODE_ABORTED, ReasonConflict,
+		"%s %q was changed: modify revision is %d, not %d", noun, key, have, *want),
+		"read it again and retry")
 }

@@ -8,7 +8,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// DefaultLimits returns what the fields of Limits mean that are 0.
+// DefaultLimits returns the values used for limits that are not set.
 func DefaultLimits() *commandv1.Limits {
 	return &commandv1.Limits{
 		SessionsPerIdentity:    64,
@@ -24,13 +24,13 @@ func DefaultLimits() *commandv1.Limits {
 	}
 }
 
-// EffectiveLimits returns the limits of the cluster, with the defaults filled
-// in. The caller may change the copy it gets.
+// EffectiveLimits returns a copy of the cluster's limits with the defaults filled
+// in.
 func (r *Root) EffectiveLimits() *commandv1.Limits { return proto.CloneOf(r.limits) }
 
 func limitsOf(meta *commandv1.MetaRow) *commandv1.Limits {
 	l := DefaultLimits()
-	proto.Merge(l, meta.GetLimits()) // fields that are 0 are left alone
+	proto.Merge(l, meta.GetLimits()) // Merge skips zero fields
 	return l
 }
 
@@ -39,8 +39,8 @@ func (t *tx) setLimits(op *commandv1.SetLimits) *commandv1.Result {
 		return res
 	}
 	if want := op.GetIfLimits(); want != nil && !proto.Equal(want, t.work.limits) {
-		return hinted(refuse(commandv1.Code_CODE_ABORTED, ReasonConflict, "the limits were changed meanwhile"),
-			"read the limits again and repeat the change on what holds now")
+		return withHint(reject(commandv1.Code_CODE_ABORTED, ReasonConflict, "the limits were changed concurrently"),
+			"read the limits again and retry")
 	}
 	t.work.meta.Limits = op.GetLimits()
 	t.work.limits = limitsOf(t.work.meta)
@@ -50,9 +50,9 @@ func (t *tx) setLimits(op *commandv1.SetLimits) *commandv1.Result {
 	return done()
 }
 
-// sessionLimit refuses a session of a kind too many of the caller's. Commands
-// of the leader itself have no such bound.
-func (t *tx) sessionLimit(kind commandv1.SessionKind, limit uint32, reason, name string) *commandv1.Result {
+// checkSessionLimit enforces the caller's limit on sessions of one kind. The leader
+// is exempt.
+func (t *tx) checkSessionLimit(kind commandv1.SessionKind, limit uint32, reason, name string) *commandv1.Result {
 	caller := t.cmd.GetIdentity()
 	if caller == "" {
 		return nil
@@ -64,13 +64,12 @@ func (t *tx) sessionLimit(kind commandv1.SessionKind, limit uint32, reason, name
 			}
 		}
 	}
-	return within(t.work.sessions.rows.Len(), have, limit, reason, name, "%s has %d sessions, which is all it may", caller, limit)
+	return checkCount(t.work.sessions.rows.Len(), have, limit, reason, name, "%s has reached its limit of %d sessions", caller, limit)
 }
 
-// within refuses what would be one more than a limit allows. It stops counting
-// at the limit, and does not begin when the whole table of so many rows is
-// smaller: an operator may have set a limit that is none.
-func within[R any](rows int, have iter.Seq[R], limit uint32, reason, name, format string, args ...any) *commandv1.Result {
+// checkCount rejects the command if have already yields limit rows. It skips
+// counting if rows, the size of the whole table, is below the limit.
+func checkCount[R any](rows int, have iter.Seq[R], limit uint32, reason, name, format string, args ...any) *commandv1.Result {
 	if uint64(rows) < uint64(limit) {
 		return nil
 	}
@@ -83,14 +82,14 @@ func within[R any](rows int, have iter.Seq[R], limit uint32, reason, name, forma
 	return nil
 }
 
-// overLimit names the limit, as it is called in Limits, and who can raise it.
+// overLimit returns a rejection with a hint on how to raise the named limit.
 func overLimit(reason, name, format string, args ...any) *commandv1.Result {
-	return hinted(refuse(commandv1.Code_CODE_RESOURCE_EXHAUSTED, reason, format, args...),
+	return withHint(reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, reason, format, args...),
 		"remove some, or ask an operator to raise it: trivet operator limits set %s=N", name)
 }
 
-// first returns the first refusal.
-func first(results ...*commandv1.Result) *commandv1.Result {
+// firstRejection returns the first non-nil result.
+func firstRejection(results ...*commandv1.Result) *commandv1.Result {
 	for _, res := range results {
 		if res != nil {
 			return res

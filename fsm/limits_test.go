@@ -10,11 +10,11 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// counted is what the limits are about, by limit and whose it is.
-type counted map[[2]string]uint64
+// usageCounts maps a limit's name and subject to the current usage.
+type usageCounts map[[2]string]uint64
 
-func count(root *Root) counted {
-	out := counted{}
+func countUsage(root *Root) usageCounts {
+	out := usageCounts{}
 	for row := range root.Sessions {
 		switch {
 		case row.GetIdentity() == "":
@@ -40,10 +40,8 @@ func count(root *Root) counted {
 	return out
 }
 
-// TestNothingGrowsAboveItsLimit applies arbitrary commands under small limits
-// that change now and then. A limit may be lower than what is there already,
-// but then it does not grow.
-func TestNothingGrowsAboveItsLimit(t *testing.T) {
+// Usage may exceed a limit that was lowered, but must not grow further.
+func TestLimitsAreEnforced(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
@@ -55,21 +53,20 @@ func TestNothingGrowsAboveItsLimit(t *testing.T) {
 				c.Identity, c.Op = "", &commandv1.Command_SetLimits{SetLimits: &commandv1.SetLimits{Limits: genLimits(t)}}
 			}
 			now = max(now, c.GetTime())
-			before, command := count(m.Root()), compact(c)
+			before, command := countUsage(m.Root()), compact(c)
 			if _, err := m.Apply(Position{Term: 1}, &commandv1.Entry{Commands: []*commandv1.Command{c}}); err != nil {
 				t.Fatal(err)
 			}
 			root := m.Root()
 			limits := root.EffectiveLimits().ProtoReflect()
-			for what, n := range count(root) {
-				limit := limits.Get(limits.Descriptor().Fields().ByName(protoreflect.Name(what[0]))).Uint()
-				// Owners that are nobody's do not count, but share the namespace.
-				if n > limit && n > before[what] {
-					t.Fatalf("%v is %d after %s, the limit is %d", what, n, command, limit)
+			for key, n := range countUsage(root) {
+				limit := limits.Get(limits.Descriptor().Fields().ByName(protoreflect.Name(key[0]))).Uint()
+				if n > limit && n > before[key] {
+					t.Fatalf("%v = %d after %s, want at most %d", key, n, command, limit)
 				}
 			}
 			if restoredLimits := limitsOf(root.Meta()); !proto.Equal(restoredLimits, root.EffectiveLimits()) {
-				t.Fatalf("the limits are not those of the meta row")
+				t.Fatalf("effective limits do not match the meta row")
 			}
 		}
 	})
@@ -91,7 +88,6 @@ func genLimits(t *rapid.T) *commandv1.Limits {
 	return l
 }
 
-// TestEveryLimitHasADefault: 0 would allow nothing.
 func TestEveryLimitHasADefault(t *testing.T) {
 	t.Parallel()
 	l := DefaultLimits().ProtoReflect()
@@ -104,6 +100,6 @@ func TestEveryLimitHasADefault(t *testing.T) {
 	root := New(Options{}).Root()
 	root.EffectiveLimits().Nodes = 1
 	if root.EffectiveLimits().GetNodes() != DefaultLimits().GetNodes() {
-		t.Error("a reader changed the limits")
+		t.Error("EffectiveLimits() did not return a copy")
 	}
 }

@@ -15,10 +15,10 @@ import (
 
 func TestEveryCommandHasARevision(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	results := r.entry(
+	r := newFixture(t, Options{})
+	results := r.applyEntry(
 		r.stamp(cmdPutConfig("a", "1")),
-		r.stamp(cmdPutConfig("", "refused")),
+		r.stamp(cmdPutConfig("", "rejected")),
 		r.stamp(withRequest(cmdPutConfig("b", "2"), "client/w", 1, 1)),
 		r.stamp(withRequest(cmdPutConfig("b", "2"), "client/w", 1, 1)),
 	)
@@ -27,64 +27,63 @@ func TestEveryCommandHasARevision(t *testing.T) {
 		got = append(got, res.GetRevision())
 	}
 	if diff := cmp.Diff([]uint64{1, 2, 3, 3}, got); diff != "" {
-		t.Errorf("revisions of the answers (-want +got):\n%s", diff)
+		t.Errorf("result revisions (-want +got):\n%s", diff)
 	}
 	if root := r.m.Root(); root.Revision() != 4 {
-		t.Errorf("revision is %d after four commands", root.Revision())
+		t.Errorf("Revision() = %d, want 4", root.Revision())
 	}
 	row, _ := r.m.Root().Config("b")
 	if row.GetModifyRevision() != 3 {
-		t.Errorf("the repetition changed the row: %v", compact(row))
+		t.Errorf("retry modified the row: %v", compact(row))
 	}
 }
 
-func TestEntryBecomesVisibleAsAWhole(t *testing.T) {
+func TestEntryIsAtomic(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	before := r.m.Root()
-	r.entry(r.stamp(cmdPutConfig("a", "1")), r.stamp(cmdPutConfig("b", "2")))
+	r.applyEntry(r.stamp(cmdPutConfig("a", "1")), r.stamp(cmdPutConfig("b", "2")))
 	if before.Revision() != 0 || before.Len(TableConfig) != 0 {
 		t.Error("a published root changed")
 	}
 	after := r.m.Root()
 	if after.Revision() != 2 || after.Position() != (Position{Index: 1, Term: 1}) {
-		t.Errorf("revision %d at %v", after.Revision(), after.Position())
+		t.Errorf("revision %d at %v, want 2 at {1 1}", after.Revision(), after.Position())
 	}
 	if after.CommandVersion() != CommandVersion {
-		t.Errorf("command version is %d", after.CommandVersion())
+		t.Errorf("CommandVersion() = %d, want the current version", after.CommandVersion())
 	}
 }
 
 func TestEmptyEntryMovesThePosition(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.entry()
+	r := newFixture(t, Options{})
+	r.applyEntry()
 	if got := r.m.Root().Position().Index; got != 1 {
-		t.Errorf("position is %d", got)
+		t.Errorf("Position().Index = %d, want 1", got)
 	}
 }
 
 func TestTimeNeverRunsBackwards(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	for _, stamp := range []int64{epoch + 5, epoch + 3, -7, epoch + 9} {
 		c := r.stamp(cmdPutConfig("a", "1"))
 		c.Time = stamp
-		r.entry(c)
+		r.applyEntry(c)
 	}
 	if got := r.m.Root().Meta().GetTime(); got != epoch+9 {
-		t.Errorf("time is %d", got-epoch)
+		t.Errorf("time = epoch+%d, want epoch+9", got-epoch)
 	}
 	c := r.stamp(cmdPutConfig("a", "1"))
 	c.Time = epoch
-	r.entry(c)
+	r.applyEntry(c)
 	if got := r.m.Root().Meta().GetTime(); got != epoch+9 {
-		t.Errorf("time went back to %d", got-epoch)
+		t.Errorf("time after an older stamp = epoch+%d, want epoch+9", got-epoch)
 	}
 }
 
-// withUnknownField returns the command as an older program decodes it that
-// does not know field number.
+// withUnknownField returns a copy of c with an unknown field of the given number.
 func withUnknownField(t *testing.T, c *commandv1.Command, number protowire.Number) *commandv1.Command {
 	t.Helper()
 	raw, err := proto.Marshal(c)
@@ -105,36 +104,36 @@ func TestUnknownCommandStopsTheReplica(t *testing.T) {
 	newer := cmdPutConfig("b", "2")
 	newer.Version = CommandVersion + 1
 	for name, c := range map[string]*commandv1.Command{
-		"version":               newer,
-		"operation":             withUnknownField(t, &commandv1.Command{Version: 1}, 999),
-		"operation beside ours": withUnknownField(t, cmdPutConfig("b", "2"), 999),
+		"version":                     newer,
+		"operation":                   withUnknownField(t, &commandv1.Command{Version: 1}, 999),
+		"known and unknown operation": withUnknownField(t, cmdPutConfig("b", "2"), 999),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, Options{})
-			r.ok(cmdPutConfig("a", "1"))
+			r := newFixture(t, Options{})
+			r.mustApply(cmdPutConfig("a", "1"))
 			before := r.m.Root()
 			_, err := r.m.Apply(Position{Index: 7, Term: 3}, &commandv1.Entry{
 				Commands: []*commandv1.Command{r.stamp(cmdPutConfig("c", "3")), c},
 			})
 			var unknown *UnknownCommandError
 			if !errors.As(err, &unknown) || unknown.Command != 1 || unknown.Position.Index != 7 {
-				t.Fatalf("error is %v", err)
+				t.Fatalf("unexpected error: %v", err)
 			}
-			for _, part := range []string{"log entry 7", "term 3", "run a newer program"} {
+			for _, part := range []string{"log entry 7", "term 3", "upgrade this server"} {
 				if !strings.Contains(err.Error(), part) {
-					t.Errorf("%q does not say %q", err, part)
+					t.Errorf("error %q does not contain %q", err, part)
 				}
 			}
 			if r.m.Root() != before {
 				t.Error("part of the entry became visible")
 			}
-			// There is no way back but a snapshot.
+			// The error is sticky until a restore.
 			_, again := r.m.Apply(Position{Index: 8, Term: 3}, &commandv1.Entry{})
 			if !errors.Is(again, err) {
 				t.Errorf("next entry: %v", again)
 			}
-			if err := r.m.Restore(strings.NewReader(snapshotOf(t, newRig(t, Options{}).m))); err != nil {
+			if err := r.m.Restore(strings.NewReader(snapshotOf(t, newFixture(t, Options{}).m))); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := r.m.Apply(Position{Index: 9, Term: 3}, &commandv1.Entry{}); err != nil {
@@ -146,48 +145,48 @@ func TestUnknownCommandStopsTheReplica(t *testing.T) {
 
 func TestUnknownEnvelopeFieldIsIgnored(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	if res := r.do(withUnknownField(t, cmdPutConfig("a", "1"), 15)); res.GetCode() != 0 {
-		t.Errorf("result is %v", compact(res))
+	r := newFixture(t, Options{})
+	if res := r.applyOne(withUnknownField(t, cmdPutConfig("a", "1"), 15)); res.GetCode() != 0 {
+		t.Errorf("unexpected result: %v", compact(res))
 	}
 }
 
-func TestCommandOlderThanItsOperationIsRefused(t *testing.T) {
+func TestOperationRequiresItsVersion(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	c := r.stamp(cmdUpgradeProbe(1))
-	if res := r.entry(c)[0]; res.GetReason() != ReasonInvalid {
-		t.Errorf("result is %v", compact(res))
+	if res := r.applyEntry(c)[0]; res.GetReason() != ReasonInvalid {
+		t.Errorf("unexpected result: %v", compact(res))
 	}
 }
 
-func TestCreatorsNeedAStamp(t *testing.T) {
+func TestMissingStampedID(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	for _, c := range []*commandv1.Command{cmdArriveClient("a"), cmdArriveAgent(agentInfo("a", ""))} {
 		c.Version, c.StampedId = 1, ""
-		if res := r.entry(c)[0]; res.GetReason() != ReasonStampMissing {
-			t.Errorf("result is %v", compact(res))
+		if res := r.applyEntry(c)[0]; res.GetReason() != ReasonStampMissing {
+			t.Errorf("unexpected result: %v", compact(res))
 		}
 	}
 }
 
-func TestHugeCommandIsRefused(t *testing.T) {
+func TestOversizedCommand(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	c := cmdArriveClient("alice")
 	c.GetArriveClient().Info.Namespace = strings.Repeat("x", maxCommandBytes)
-	if res := r.do(c); res.GetReason() != ReasonTooLarge {
-		t.Errorf("result is %v", compact(res))
+	if res := r.applyOne(c); res.GetReason() != ReasonTooLarge {
+		t.Errorf("unexpected result: %v", compact(res))
 	}
 }
 
 func TestWorkloadRowIsBounded(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	var last *commandv1.Result
 	for i := range 8 {
-		last = r.do(&commandv1.Command{Op: &commandv1.Command_ReportWorkloads{
+		last = r.applyOne(&commandv1.Command{Op: &commandv1.Command_ReportWorkloads{
 			ReportWorkloads: &commandv1.ReportWorkloads{
 				Node: "n" + string(rune('0'+i)),
 				Workloads: []*commandv1.WorkloadReport{{
@@ -201,18 +200,18 @@ func TestWorkloadRowIsBounded(t *testing.T) {
 		}})
 	}
 	if last.GetReason() != ReasonTooLarge {
-		t.Errorf("result is %v", last.GetReason())
+		t.Errorf("unexpected result: %v", last.GetReason())
 	}
 }
 
-func TestEntriesComeInOrder(t *testing.T) {
+func TestOutOfOrderEntry(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.ok(cmdPutConfig("a", "1"))
+	r := newFixture(t, Options{})
+	r.mustApply(cmdPutConfig("a", "1"))
 	_, err := r.m.Apply(Position{Index: 1, Term: 1}, &commandv1.Entry{})
 	var broken *InvariantError
 	if !errors.As(err, &broken) || !strings.Contains(err.Error(), "entry 1 comes after entry 1") {
-		t.Errorf("error is %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 }
 
@@ -233,36 +232,35 @@ func TestMinVersionOfEveryOperation(t *testing.T) {
 	}
 }
 
-// TestEmptyOperations applies every operation without any content: refused or
-// not, it must neither panic nor leave a malformed row.
+// An empty operation must neither panic nor create a row.
 func TestEmptyOperations(t *testing.T) {
 	t.Parallel()
 	ops := (&commandv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	for i := range ops.Len() {
 		c := &commandv1.Command{}
 		m := c.ProtoReflect()
 		m.Set(ops.Get(i), m.NewField(ops.Get(i)))
-		r.do(c)
+		r.applyOne(c)
 	}
 	if d := Diff(nil, r.m.Root()); len(d) != 0 {
-		t.Errorf("something came into being: %v", d)
+		t.Errorf("empty operations created rows: %v", d)
 	}
 }
 
 func TestRowsAreNeverChangedInPlace(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.ok(cmdArriveClient("alice"))
-	r.ok(cmdArriveAgent(agentInfo("web", "w1")))
-	r.ok(cmdCreate("alice", interceptSpec("alice", "one", "web", 80)))
+	r := newFixture(t, Options{})
+	r.mustApply(cmdArriveClient("alice"))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
+	r.mustApply(cmdCreate("alice", interceptSpec("alice", "one", "web", 80)))
 	root := r.m.Root()
 	row, _ := root.Intercept("alice:one")
 	copied := proto.Clone(row)
 	digest := root.Digest()
-	r.ok(cmdReview("agent:w1", "alice:one", 1))
-	r.ok(cmdDepart("agent:w1"))
-	r.ok(cmdDepart("alice"))
+	r.mustApply(cmdReview("agent:w1", "alice:one", 1))
+	r.mustApply(cmdDepart("agent:w1"))
+	r.mustApply(cmdDepart("alice"))
 	if diff := cmp.Diff(copied, proto.Message(row), protocmp.Transform()); diff != "" {
 		t.Errorf("the row changed:\n%s", diff)
 	}
@@ -286,7 +284,7 @@ func TestNames(t *testing.T) {
 
 func TestLenOfEveryTable(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	root := r.m.Root()
 	for table := TableSessions; table <= TableAudit; table++ {
@@ -300,18 +298,18 @@ func TestLenOfEveryTable(t *testing.T) {
 }
 
 // populate puts at least one row into every table.
-func populate(r *rig) {
+func populate(r *fixture) {
 	r.tb.Helper()
-	r.ok(&commandv1.Command{Op: &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{
 		ClusterId: "c1", DedupeKey: secretHash("key"),
 	}}})
-	r.ok(&commandv1.Command{Op: &commandv1.Command_PutServer{PutServer: &commandv1.PutServer{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutServer{PutServer: &commandv1.PutServer{
 		Server: &commandv1.ServerRow{Id: "s1", BootId: "b1"},
 	}}})
-	r.ok(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
 		Node: &commandv1.NodeRow{Name: "n1", Modules: true},
 	}}})
-	r.ok(&commandv1.Command{Op: &commandv1.Command_ReportWorkloads{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_ReportWorkloads{
 		ReportWorkloads: &commandv1.ReportWorkloads{Node: "n1", Workloads: []*commandv1.WorkloadReport{{
 			Namespace: "default", Name: "web", Pods: []*commandv1.Pod{{
 				Name: "web-1", Uid: "w1", Containers: []*commandv1.Container{{
@@ -321,30 +319,30 @@ func populate(r *rig) {
 			}},
 		}}},
 	}})
-	r.ok(&commandv1.Command{Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{
 		Uri: "spiffe://c/client/mallory", Denied: true,
 	}}})
-	r.ok(&commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
 		Id: "t1", SecretHash: secretHash("secret"), Role: "client", NameGlob: "*", Uses: 1,
 		ExpiresAt: r.now + 1e9,
 	}}})
-	r.ok(withRequest(cmdPutConfig("greeting", "hello"), "client/w", 1, 1))
-	r.ok(cmdArriveClient("alice"))
-	r.ok(cmdArriveAgent(agentInfo("web", "w1")))
-	r.ok(withRequest(cmdCreate("alice", interceptSpec("alice", "one", "web", 80)), "client/w", 2, 1))
-	r.ok(withRequest(cmdReview("agent:w1", "alice:one", 1), "server/s1/b1", 1, 1))
-	r.ok(&commandv1.Command{Op: &commandv1.Command_PutKey{PutKey: &commandv1.PutKey{
+	r.mustApply(withRequest(cmdPutConfig("greeting", "hello"), "client/w", 1, 1))
+	r.mustApply(cmdArriveClient("alice"))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
+	r.mustApply(withRequest(cmdCreate("alice", interceptSpec("alice", "one", "web", 80)), "client/w", 2, 1))
+	r.mustApply(withRequest(cmdReview("agent:w1", "alice:one", 1), "server/s1/b1", 1, 1))
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutKey{PutKey: &commandv1.PutKey{
 		Key: &commandv1.KeyRow{Id: "issuing/1", Kind: "issuing", Sealed: []byte("sealed"), Active: true},
 	}}})
-	r.ok(&commandv1.Command{Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{
 		Policy: &commandv1.PolicyRow{Name: "all", AllowSteal: true, AllowCopy: true, AllowReplace: true, WithheldEnvironment: []string{"AWS_*"}},
 	}}})
-	r.ok(cmdPutBundle("snoop", "a"))
-	r.ok(cmdPutBundle("snoop", "b"))
-	generation := deploy(r.ok, cmdStartRollout("snoop", "a")).GetRevision()
-	r.ok(cmdOrder("snoop", generation, "a", "n1"))
+	r.mustApply(cmdPutBundle("snoop", "a"))
+	r.mustApply(cmdPutBundle("snoop", "b"))
+	generation := deploy(r.mustApply, cmdStartRollout("snoop", "a")).GetRevision()
+	r.mustApply(cmdAssign("snoop", generation, "a", "n1"))
 	start := cmdStartRollout("snoop", "b", 50, 100)
 	start.StampedId, start.GetStartRollout().Preflight = "r1", true
-	r.ok(start)
-	r.ok(&commandv1.Command{Op: &commandv1.Command_ReportPreflight{ReportPreflight: &commandv1.ReportPreflight{Rollout: "r1", Node: "n1"}}})
+	r.mustApply(start)
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_ReportPreflight{ReportPreflight: &commandv1.ReportPreflight{Rollout: "r1", Node: "n1"}}})
 }

@@ -6,11 +6,10 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// filter is one value or path filter of an intercept.
+// A filter matches a header value or a path.
 type filter struct {
 	kind filterKind
-	// text is the value, the prefix, or the literal that every match of the
-	// regular expression starts with.
+	// text is the value, the prefix, or the literal prefix of the regular expression.
 	text string
 }
 
@@ -35,9 +34,8 @@ func parseFilter(s string) filter {
 	return filter{filterEqual, s}
 }
 
-// overlaps tells whether one text may match both filters. For regular
-// expressions, which are never compiled here, it says yes unless their literal
-// prefixes exclude each other.
+// overlaps reports whether some string may match both filters. Regular expressions
+// are never compiled here; they overlap unless their literal prefixes differ.
 func (f filter) overlaps(o filter) bool {
 	switch fe, oe := f.kind == filterEqual, o.kind == filterEqual; {
 	case fe && oe:
@@ -50,9 +48,8 @@ func (f filter) overlaps(o filter) bool {
 	return strings.HasPrefix(f.text, o.text) || strings.HasPrefix(o.text, f.text)
 }
 
-// literalPrefix returns a text that every match of the expression starts with.
-// It knows only what is certain: an expression that is not anchored, or has an
-// alternative, may start anywhere and gives the empty text.
+// literalPrefix returns a string that every match of regex starts with. It is
+// conservative, and returns "" for unanchored expressions and alternations.
 func literalPrefix(regex string) string {
 	rest, anchored := strings.CutPrefix(regex, "^")
 	if !anchored || strings.Contains(rest, "|") {
@@ -68,8 +65,7 @@ func literalPrefix(regex string) string {
 			i++
 			out = append(out, rest[i])
 		case strings.IndexByte("*+?{", c) >= 0:
-			// The character before it may be absent, and may be the last
-			// byte of a longer one.
+			// The preceding rune may be optional.
 			return trimRune(out)
 		case strings.IndexByte(".()[]}^$", c) >= 0:
 			return string(out)
@@ -84,7 +80,7 @@ func isWord(c byte) bool {
 	return c >= '0' && c <= '9' || c >= 'A' && c <= 'Z' || c >= 'a' && c <= 'z' || c >= 0x80
 }
 
-// trimRune removes the last character.
+// trimRune removes the last UTF-8 sequence from b.
 func trimRune(b []byte) string {
 	for len(b) > 0 {
 		last := b[len(b)-1]
@@ -96,15 +92,14 @@ func trimRune(b []byte) string {
 	return string(b)
 }
 
-// headersOverlap tells whether one of two header filters asks for all that the
-// other asks for, with values that a single request can have. Names compare
-// without case.
+// headersOverlap reports whether one filter set includes all headers of the other,
+// with overlapping values. Names are case-insensitive.
 func headersOverlap(a, b map[string]string) bool {
-	al, bl := lowered(a), lowered(b)
+	al, bl := parseHeaderFilters(a), parseHeaderFilters(b)
 	return covers(al, bl) || covers(bl, al)
 }
 
-func lowered(headers map[string]string) map[string][]filter {
+func parseHeaderFilters(headers map[string]string) map[string][]filter {
 	out := make(map[string][]filter, len(headers))
 	for name, value := range headers {
 		name = strings.ToLower(name)
@@ -113,8 +108,7 @@ func lowered(headers map[string]string) map[string][]filter {
 	return out
 }
 
-// covers tells whether every header of small is in large with a value that
-// overlaps.
+// covers reports whether every header in small has an overlapping value in large.
 func covers(large, small map[string][]filter) bool {
 	for name, filters := range small {
 		others, ok := large[name]

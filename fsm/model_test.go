@@ -12,9 +12,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// model is sessions and intercepts as a reader of the contract would write
-// them down: maps, no revisions, no indexes. All intercepts have the mechanism
-// tcp, which all agents have.
+// model is a naive reference implementation of sessions and intercepts. Every
+// intercept uses the tcp mechanism, which every agent supports.
 type model struct {
 	clients    map[string]bool
 	agents     map[string]modelAgent
@@ -49,7 +48,7 @@ func (i modelIntercept) conflictsWith(o modelIntercept) bool {
 		(i.header == "" || o.header == "" || i.header == o.header)
 }
 
-// blocked tells whether some claiming intercept other than id is in the way.
+// blocked reports whether i conflicts with a claiming intercept other than id.
 func (m *model) blocked(id string, i modelIntercept) bool {
 	for other, o := range m.intercepts {
 		if other != id && o.claims() && i.conflictsWith(o) {
@@ -59,7 +58,7 @@ func (m *model) blocked(id string, i modelIntercept) bool {
 	return false
 }
 
-// usable tells whether a workload has agents, and all of one version.
+// usable reports whether a workload has agents, all of the same version.
 func (m *model) usable(workload string) bool {
 	versions := map[string]bool{}
 	for _, a := range m.agents {
@@ -70,15 +69,14 @@ func (m *model) usable(workload string) bool {
 	return len(versions) == 1
 }
 
-// judge is what happens to the intercepts of a workload when its agents
-// change; gone names the one whose service ended.
-func (m *model) judge(workload, gone string) {
+// recheck updates a workload's intercepts after its agents have changed.
+func (m *model) recheck(workload, lostAgent string) {
 	for _, id := range slices.Sorted(maps.Keys(m.intercepts)) {
 		i := m.intercepts[id]
 		if i.workload != workload {
 			continue
 		}
-		lost := gone != "" && i.servedBy == gone
+		lost := lostAgent != "" && i.servedBy == lostAgent
 		if lost {
 			i.servedBy = ""
 		}
@@ -103,12 +101,12 @@ func (m *model) removeSession(id string) {
 	delete(m.clients, id)
 	if a, ok := m.agents[id]; ok {
 		delete(m.agents, id)
-		m.judge(a.workload, id)
+		m.recheck(a.workload, id)
 	}
 }
 
-// TestSessionsAndInterceptsFollowTheModel drives machine and model by the same
-// random steps.
+// TestSessionsAndInterceptsFollowTheModel applies the same random steps to the
+// machine and the model.
 func TestSessionsAndInterceptsFollowTheModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -153,7 +151,7 @@ func (s *modelRun) apply(t *rapid.T, c *commandv1.Command) *commandv1.Result {
 func expect(t *rapid.T, res *commandv1.Result, code commandv1.Code) {
 	t.Helper()
 	if res.GetCode() != code {
-		t.Fatalf("result is %v, not %v", compact(res), code)
+		t.Fatalf("result = %v, want code %v", compact(res), code)
 	}
 }
 
@@ -175,16 +173,16 @@ func (s *modelRun) agent(t *rapid.T) {
 	expect(t, s.apply(t, cmdArriveAgent(info)), commandv1.Code_CODE_OK)
 
 	id := "agent:" + uid
-	old, was := s.model.agents[id]
+	old, existed := s.model.agents[id]
 	s.model.agents[id] = a
-	gone := ""
-	if was && old.workload != a.workload {
-		s.model.judge(old.workload, id)
+	lostAgent := ""
+	if existed && old.workload != a.workload {
+		s.model.recheck(old.workload, id)
 	}
-	if was && old.apiPort != a.apiPort {
-		gone = id
+	if existed && old.apiPort != a.apiPort {
+		lostAgent = id
 	}
-	s.model.judge(a.workload, gone)
+	s.model.recheck(a.workload, lostAgent)
 }
 
 func (s *modelRun) depart(t *rapid.T) {
@@ -194,12 +192,12 @@ func (s *modelRun) depart(t *rapid.T) {
 	s.model.removeSession(id)
 }
 
-// expire removes sessions as the leader sees them, but one it saw long ago.
+// expire expires random sessions, some with a stale revision.
 func (s *modelRun) expire(t *rapid.T) {
 	op := &commandv1.ExpireSessions{}
 	var ids []string
 	for row := range s.m.Root().Sessions {
-		switch rapid.IntRange(0, 5).Draw(t, "what") {
+		switch rapid.IntRange(0, 5).Draw(t, "action") {
 		case 0:
 			op.Items = append(op.Items, &commandv1.ExpireSessions_Item{
 				SessionId: row.GetId(), SeenModifyRevision: row.GetModifyRevision(),
@@ -233,7 +231,7 @@ func (s *modelRun) create(t *rapid.T) {
 		spec.HeaderFilters = map[string]string{"X-User": i.header}
 	}
 	id := interceptID(i.owner, name)
-	dry := s.m.Root().CheckConflict(spec, i.owner)
+	conflict := s.m.Root().CheckConflict(spec, i.owner)
 	res := s.apply(t, cmdCreate(i.owner, spec))
 
 	hasAgent := slices.ContainsFunc(slices.Collect(maps.Values(s.model.agents)), func(a modelAgent) bool {
@@ -243,8 +241,8 @@ func (s *modelRun) create(t *rapid.T) {
 	same := exists && old.workload == i.workload && old.port == i.port && old.header == i.header &&
 		old.wiretap == i.wiretap
 	blocked := s.model.blocked(id, i)
-	if (dry != nil) != blocked {
-		t.Fatalf("the dry run says %v, the model %v", dry, blocked)
+	if (conflict != nil) != blocked {
+		t.Fatalf("CheckConflict() = %v, want conflict = %v", conflict, blocked)
 	}
 	switch {
 	case !s.model.clients[i.owner]:
@@ -305,7 +303,7 @@ func (s *modelRun) review(t *rapid.T) {
 	}
 }
 
-// compare looks at everything after each step.
+// compare checks the machine against the model after each step.
 func (s *modelRun) compare(t *rapid.T) {
 	root := s.m.Root()
 	checkRoot(t, root)
@@ -338,11 +336,11 @@ func (s *modelRun) compare(t *rapid.T) {
 			}
 		}
 		if row, _ := root.Intercept(a); i.servedBy == "" && (row.GetApiPort() != 0 && i.claims()) {
-			t.Fatalf("%s is served by nobody, on port %d", a, row.GetApiPort())
+			t.Fatalf("%s has no agent but has API port %d", a, row.GetApiPort())
 		}
 	}
 	if rapid.IntRange(0, 3).Draw(t, "follow") == 0 {
-		s.follower.follow()
+		s.follower.catchUp()
 		if diff := cmp.Diff(contents(root), s.follower.rows); diff != "" {
 			t.Fatalf("a follower differs:\n%s", diff)
 		}
@@ -355,7 +353,7 @@ func (s *modelRun) compare(t *rapid.T) {
 			}
 		}
 		if found := len(slices.Collect(root.AgentsOf("default", workload))); found != n {
-			t.Fatalf("%d agents of %s are found, not %d", found, workload, n)
+			t.Fatalf("got %d agents of %s, want %d", found, workload, n)
 		}
 	}
 	if root.Len(TableSessions) != len(got.agents)+len(got.clients) {

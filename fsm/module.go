@@ -8,7 +8,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxModules bounds the modules, and with them the instances on each node.
+// maxModules bounds the number of modules, and so the instances per node.
 const maxModules = 100
 
 const (
@@ -16,35 +16,36 @@ const (
 	undeployed = deployer.ModuleState_UNDEPLOYED
 )
 
-// moduleNamed returns the row of a module, or a new one that is not stored yet.
-func (t *tx) moduleNamed(name string) (*commandv1.ModuleRow, *commandv1.Result) {
+// getOrNewModule returns the module's row, or a new row that is not stored yet.
+func (t *tx) getOrNewModule(name string) (*commandv1.ModuleRow, *commandv1.Result) {
 	if row, ok := t.work.modules.get(name); ok {
 		return row, nil
 	}
 	if t.work.modules.rows.Len() >= maxModules {
-		return nil, hinted(refuse(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonLimitModules,
-			"there are %d modules, which is all there may be", maxModules), "delete some that are not deployed")
+		return nil, withHint(reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonLimitModules,
+			"limit of %d modules reached", maxModules), "delete undeployed modules")
 	}
 	return &commandv1.ModuleRow{Name: name, State: undeployed}, nil
 }
 
-// want stores what is wanted of a module. Wanting the same again changes nothing:
-// orders that are under way stay good.
-func (t *tx) want(row *commandv1.ModuleRow, digest string, state deployer.ModuleState, selector map[string]string) *commandv1.ModuleRow {
+// setDesiredState updates a module. An unchanged module keeps its generation, so
+// assignments in flight stay valid.
+func (t *tx) setDesiredState(row *commandv1.ModuleRow, digest string, state deployer.ModuleState, selector map[string]string) *commandv1.ModuleRow {
 	if row.GetGeneration() != 0 && row.GetDigest() == digest && row.GetState() == state && maps.Equal(row.GetSelector(), selector) {
 		return row
 	}
-	now := edit(row)
+	updated := edit(row)
 	if digest != row.GetDigest() {
-		now.Digest, now.PreviousDigest = digest, row.GetDigest()
+		updated.Digest, updated.PreviousDigest = digest, row.GetDigest()
 	}
-	now.State, now.Selector = state, selector
-	t.regenerate(now)
-	return now
+	updated.State, updated.Selector = state, selector
+	t.bumpGeneration(updated)
+	return updated
 }
 
-// regenerate stores a module whose nodes have to be looked at again.
-func (t *tx) regenerate(row *commandv1.ModuleRow) {
+// bumpGeneration stores a module under a new generation, which invalidates
+// assignments proposed for the old one.
+func (t *tx) bumpGeneration(row *commandv1.ModuleRow) {
 	row.Generation = t.revision()
 	row.ChangedBy, row.ChangedAt = t.cmd.GetIdentity(), t.now()
 	put(t, &t.work.modules, row)
@@ -58,15 +59,15 @@ func (t *tx) undeployModule(op *commandv1.UndeployModule) *commandv1.Result {
 	if !ok {
 		return moduleNotFound(op.GetName())
 	}
-	// Whoever wants a module gone wants it now, whatever is going on with it.
+	// An undeploy takes priority over a rollout in progress.
 	rollout, ok := t.work.UnfinishedRollout(op.GetName())
 	if !ok {
-		return withModule(t.want(row, row.GetDigest(), undeployed, row.GetSelector()))
+		return withModule(t.setDesiredState(row, row.GetDigest(), undeployed, row.GetSelector()))
 	}
 	t.closeRollout(rollout, rolloutAborted, "the module was undeployed")
 	row = edit(row)
 	row.State = undeployed
-	t.regenerate(row)
+	t.bumpGeneration(row)
 	return withModule(row)
 }
 
@@ -79,17 +80,17 @@ func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {
 	if !ok {
 		return moduleNotFound(name)
 	}
-	if res := t.noRollout(name); res != nil {
+	if res := t.checkNoRollout(name); res != nil {
 		return res
 	}
 	if row.GetState() == deployed {
-		return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonModuleDeployed, "module %q is deployed", name), "undeploy it first")
+		return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonModuleDeployed, "module %q is deployed", name), "undeploy it first")
 	}
-	// A row less would be a program in some kernel that nobody knows of.
+	// An instance row is the only record of a program that may still be loaded.
 	for i := range t.work.InstancesOf(name) {
-		return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonModuleDeployed,
-			"node %q has not confirmed yet that module %q is gone", i.GetNode(), name),
-			"wait for it, or remove the node if it will not come back")
+		return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonModuleDeployed,
+			"node %q has not confirmed that module %q is stopped", i.GetNode(), name),
+			"wait for the node, or remove it if it is permanently gone")
 	}
 	for _, rollout := range slices.Collect(t.work.RolloutsOf(name)) {
 		drop(t, &t.work.rollouts, rollout.GetId())
@@ -100,12 +101,12 @@ func (t *tx) deleteModule(op *commandv1.DeleteModule) *commandv1.Result {
 		}
 	}
 	for _, check := range slices.Collect(t.work.preflightsOf(name)) {
-		drop(t, &t.work.checks, preflightKind.key(check))
+		drop(t, &t.work.preflights, preflightKind.key(check))
 	}
 	drop(t, &t.work.modules, name)
 	return done()
 }
 
 func moduleNotFound(name string) *commandv1.Result {
-	return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonModuleNotFound, "module %q not found", cut(name, maxText))
+	return reject(commandv1.Code_CODE_NOT_FOUND, ReasonModuleNotFound, "module %q not found", truncate(name, maxText))
 }

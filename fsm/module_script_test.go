@@ -10,8 +10,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// digestOf makes a digest of a short name, so that stories can be read: the name
-// itself, if it is in hexadecimal digits, and zeros.
+// digestOf expands a short name to a digest. Hexadecimal names are padded with
+// zeros so that they stay recognizable; others are hashed.
 func digestOf(name string) string {
 	if name == "" || strings.HasPrefix(name, digestPrefix) {
 		return name
@@ -58,13 +58,13 @@ func cmdDeleteModule(module string) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_DeleteModule{DeleteModule: &commandv1.DeleteModule{Name: module}}}
 }
 
-func cmdOrder(module string, generation uint64, digest string, nodes ...string) *commandv1.Command {
+func cmdAssign(module string, generation uint64, digest string, nodes ...string) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: &commandv1.AssignInstances{
 		Module: module, Generation: generation, Digest: digestOf(digest), Nodes: nodes,
 	}}}
 }
 
-func cmdAnswer(module, node string, generation uint64, state deployer.ModuleInstanceState) *commandv1.Command {
+func cmdReportInstance(module, node string, generation uint64, state deployer.ModuleInstanceState) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_ReportInstance{ReportInstance: &commandv1.ReportInstance{
 		Module: module, Node: node, Generation: generation, State: state,
 	}}}
@@ -89,7 +89,7 @@ func cmdAdvance(row *commandv1.RolloutRow, back bool) *commandv1.Command {
 	}}}
 }
 
-// Verbs. What they leave out is as the leader sees it.
+// Script verbs. Omitted generations and revisions default to the current ones.
 
 func (in *interpreter) putBundle(a arguments) *commandv1.Command {
 	c := cmdPutBundle(a.pos(0), a.pos(1))
@@ -101,7 +101,7 @@ func (in *interpreter) putBundle(a arguments) *commandv1.Command {
 	return c
 }
 
-// labels are those that are given as name=KEY:VALUE.
+// labels parses the arguments of the form name=KEY:VALUE.
 func labels(a arguments, name string) map[string]string {
 	var out map[string]string
 	for _, arg := range a.named[name] {
@@ -116,11 +116,11 @@ func labels(a arguments, name string) map[string]string {
 
 func (in *interpreter) deploy(a arguments) string {
 	defer func(identity string) { in.identity = identity }(in.identity)
-	return in.tell(deploy(func(c *commandv1.Command) *commandv1.Result {
+	return in.formatResult(deploy(func(c *commandv1.Command) *commandv1.Result {
 		if c.GetAdvanceRollout() != nil {
 			in.identity = "" // the leader
 		}
-		return in.do(c)
+		return in.applyOne(c)
 	}, in.startRollout(a)))
 }
 
@@ -133,19 +133,19 @@ func (in *interpreter) setNodePresence(a arguments) *commandv1.Command {
 func (in *interpreter) undeploy(a arguments) *commandv1.Command     { return cmdUndeploy(a.pos(0)) }
 func (in *interpreter) deleteModule(a arguments) *commandv1.Command { return cmdDeleteModule(a.pos(0)) }
 
-// order names a module, a bundle or "nothing", and nodes.
-func (in *interpreter) order(a arguments) *commandv1.Command {
+// assign takes MODULE BUNDLE NODE..., where the bundle "nothing" stops the module.
+func (in *interpreter) assign(a arguments) *commandv1.Command {
 	m, _ := in.m.Root().Module(a.pos(0))
-	c := cmdOrder(a.pos(0), m.GetGeneration(), strings.TrimPrefix(a.pos(1), "nothing"), a.positional[2:]...)
+	c := cmdAssign(a.pos(0), m.GetGeneration(), strings.TrimPrefix(a.pos(1), "nothing"), a.positional[2:]...)
 	if g := a.get("gen", ""); g != "" {
 		c.GetAssignInstances().Generation = number(g)
 	}
 	return c
 }
 
-func (in *interpreter) answer(a arguments) *commandv1.Command {
+func (in *interpreter) reportInstance(a arguments) *commandv1.Command {
 	i, _ := in.m.Root().Instance(a.pos(0), a.pos(1))
-	c := cmdAnswer(a.pos(0), a.pos(1), i.GetGeneration(), deployer.ModuleInstanceState(enum(deployer.ModuleInstanceState_value, "", a.pos(2))))
+	c := cmdReportInstance(a.pos(0), a.pos(1), i.GetGeneration(), deployer.ModuleInstanceState(enum(deployer.ModuleInstanceState_value, "", a.pos(2))))
 	if g := a.get("gen", ""); g != "" {
 		c.GetReportInstance().Generation = number(g)
 	}
@@ -153,7 +153,7 @@ func (in *interpreter) answer(a arguments) *commandv1.Command {
 	return c
 }
 
-// reset names a module and nodes: name or name@revision.
+// reset takes MODULE NODE[@REVISION]...
 func (in *interpreter) reset(a arguments) *commandv1.Command {
 	op := &commandv1.ResetInstances{Module: a.pos(0)}
 	for _, arg := range a.positional[1:] {
@@ -188,14 +188,14 @@ func (in *interpreter) reportPreflight(a arguments) *commandv1.Command {
 
 func (in *interpreter) controlRollout(a arguments) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_ControlRollout{ControlRollout: &commandv1.ControlRollout{
-		Id: a.pos(0), State: commandv1.RolloutState(enum(commandv1.RolloutState_value, "ROLLOUT_STATE_", a.pos(1))), Message: a.get("why", ""),
+		Id: a.pos(0), State: commandv1.RolloutState(enum(commandv1.RolloutState_value, "ROLLOUT_STATE_", a.pos(1))), Message: a.get("reason", ""),
 	}}}
 }
 
 func (in *interpreter) advanceRollout(a arguments) *commandv1.Command {
 	row, _ := in.m.Root().Rollout(a.pos(0))
 	c := cmdAdvance(row, a.has("back"))
-	c.GetAdvanceRollout().Id, c.GetAdvanceRollout().Message = a.pos(0), a.get("why", "")
+	c.GetAdvanceRollout().Id, c.GetAdvanceRollout().Message = a.pos(0), a.get("reason", "")
 	if s := a.get("seen", ""); s != "" {
 		c.GetAdvanceRollout().SeenModifyRevision = number(s)
 	}

@@ -20,7 +20,7 @@ var (
 
 func genModules(t *rapid.T, c *commandv1.Command) {
 	module, digest := genModule.Draw(t, "module"), genDigest.Draw(t, "digest")
-	c.Identity = rapid.SampledFrom([]string{"spiffe://c/operator/olga", "spiffe://c/operator/olga", "", "spiffe://c/client/bob"}).Draw(t, "who")
+	c.Identity = rapid.SampledFrom([]string{"spiffe://c/operator/olga", "spiffe://c/operator/olga", "", "spiffe://c/client/bob"}).Draw(t, "identity")
 	switch rapid.IntRange(0, 6).Draw(t, "module op") {
 	case 0, 1, 2:
 		c.Op = cmdPutBundle(module, digest).Op
@@ -35,16 +35,16 @@ func genModules(t *rapid.T, c *commandv1.Command) {
 
 func genInstances(t *rapid.T, c *commandv1.Command) {
 	module, generation := genModule.Draw(t, "module"), genRevision.Draw(t, "generation")
-	c.Identity = rapid.SampledFrom([]string{"", "", "", "spiffe://c/node/n1"}).Draw(t, "who")
+	c.Identity = rapid.SampledFrom([]string{"", "", "", "spiffe://c/node/n1"}).Draw(t, "identity")
 	switch rapid.IntRange(0, 3).Draw(t, "instance op") {
 	case 3:
 		c.Op = &commandv1.Command_SetNodePresence{SetNodePresence: &commandv1.SetNodePresence{
 			Absent: genModuleNodes.Draw(t, "absent"), Present: genModuleNodes.Draw(t, "present"),
 		}}
 	case 0:
-		c.Op = cmdOrder(module, generation, genDigest.Draw(t, "digest"), genModuleNodes.Draw(t, "nodes")...).Op
+		c.Op = cmdAssign(module, generation, genDigest.Draw(t, "digest"), genModuleNodes.Draw(t, "nodes")...).Op
 	case 1:
-		c.Op = cmdAnswer(module, "n1", generation, deployer.ModuleInstanceState(rapid.Int32Range(0, 4).Draw(t, "state"))).Op
+		c.Op = cmdReportInstance(module, "n1", generation, deployer.ModuleInstanceState(rapid.Int32Range(0, 4).Draw(t, "state"))).Op
 	case 2:
 		c.Op = cmdReset(&commandv1.InstanceRow{Module: module, Node: "n1", ModifyRevision: generation}).Op
 	}
@@ -67,18 +67,18 @@ func genRollouts(t *rapid.T, c *commandv1.Command) {
 	}
 }
 
-// fleet is nodes that run modules, and a network that loses, repeats and
-// overtakes what is said.
+// A fleet simulates nodes behind a network that drops, duplicates and reorders
+// messages.
 type fleet struct {
 	t   *rapid.T
 	m   *Machine
 	now int64
-	// runs is the digest that each node runs, seen the last order it took.
+	// runs holds each node's running digest, and seen its latest generation.
 	runs map[string]string
 	seen map[string]uint64
-	// Orders and answers that may still arrive.
-	orders  []*commandv1.InstanceRow
-	answers []*commandv1.Command
+	// Messages in flight.
+	assignments []*commandv1.InstanceRow
+	reports     []*commandv1.Command
 }
 
 func (f *fleet) apply(c *commandv1.Command) *commandv1.Result {
@@ -91,38 +91,38 @@ func (f *fleet) apply(c *commandv1.Command) *commandv1.Result {
 	return res[0]
 }
 
-// boot starts a node. With the process before it end its streams, and what it
-// remembered; its answers may still be on their way.
+// boot restarts a node. It loses its state and undelivered assignments, but its
+// reports may still arrive.
 func (f *fleet) boot(node string) {
 	delete(f.runs, node)
 	delete(f.seen, node)
-	f.orders = slices.DeleteFunc(f.orders, func(i *commandv1.InstanceRow) bool { return i.GetNode() == node })
+	f.assignments = slices.DeleteFunc(f.assignments, func(i *commandv1.InstanceRow) bool { return i.GetNode() == node })
 	f.apply(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
 		Node: &commandv1.NodeRow{Name: node, BootId: fmt.Sprint(f.now), Modules: true},
 	}}})
 }
 
-// order tells nodes what they are due, as an actor would.
-func (f *fleet) order() {
+// assign records and sends all pending assignments.
+func (f *fleet) assign() {
 	root := f.m.Root()
 	m, _ := root.Module("snoop")
 	digest := m.GetDigest()
 	if m.GetState() != deployed {
 		digest = ""
 	}
-	f.apply(cmdOrder("snoop", m.GetGeneration(), digest, dueNodes(root, "snoop")...))
+	f.apply(cmdAssign("snoop", m.GetGeneration(), digest, dueNodes(root, "snoop")...))
 	rollout, _ := root.UnfinishedRollout("snoop")
 	for node := range root.PendingNodes(rollout) {
-		f.apply(cmdOrder("snoop", m.GetGeneration(), rollout.GetToDigest(), node))
+		f.apply(cmdAssign("snoop", m.GetGeneration(), rollout.GetToDigest(), node))
 	}
 	for i := range f.m.Root().Instances {
 		if i.GetState() == instanceInProgress {
-			f.orders = append(f.orders, i)
+			f.assignments = append(f.assignments, i)
 		}
 	}
 }
 
-// deliver has a node take an order. It may fail to carry it out.
+// deliver makes a node process an assignment.
 func (f *fleet) deliver(i *commandv1.InstanceRow, fails bool) {
 	node := i.GetNode()
 	if i.GetGeneration() < f.seen[node] {
@@ -137,32 +137,31 @@ func (f *fleet) deliver(i *commandv1.InstanceRow, fails bool) {
 			delete(f.runs, node)
 		}
 	}
-	f.answers = append(f.answers, cmdAnswer("snoop", node, i.GetGeneration(), state))
+	f.reports = append(f.reports, cmdReportInstance("snoop", node, i.GetGeneration(), state))
 }
 
-// check compares what the state says with what is so.
+// check verifies that the state agrees with the nodes.
 func (f *fleet) check() {
 	root := f.m.Root()
 	if err := root.Verify(); err != nil {
 		f.t.Fatal(err)
 	}
 	for node := range root.Nodes {
-		i, told := root.Instance("snoop", node.GetName())
+		i, assigned := root.Instance("snoop", node.GetName())
 		runs := f.runs[node.GetName()]
-		if !told && runs != "" {
-			f.t.Fatalf("node %s runs %s, and nobody knows", node.GetName(), runs)
+		if !assigned && runs != "" {
+			f.t.Fatalf("node %s runs %s but has no instance", node.GetName(), runs)
 		}
-		if i.GetState() == instanceSucceeded && told && runs != i.GetDigest() {
-			f.t.Fatalf("node %s runs %q, not %v", node.GetName(), runs, compact(i))
+		if i.GetState() == instanceSucceeded && assigned && runs != i.GetDigest() {
+			f.t.Fatalf("node %s runs %q, but its instance is %v", node.GetName(), runs, compact(i))
 		}
 	}
 }
 
-// TestNoStaleAnswerWins: orders and answers are lost, repeated and late, nodes
-// restart, people change their minds, delete the module and make it again. What
-// the state says that a node runs it runs, always; and when all has calmed down
-// each runs what is wanted.
-func TestNoStaleAnswerWins(t *testing.T) {
+// TestStaleReportsAreIgnored checks that an instance is SUCCEEDED only if its node
+// runs that bundle, and that the nodes converge, despite an unreliable network,
+// restarts and changes to the module.
+func TestStaleReportsAreIgnored(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		f := &fleet{t: t, m: New(Options{}), now: epoch, runs: map[string]string{}, seen: map[string]uint64{}}
@@ -198,14 +197,14 @@ func TestNoStaleAnswerWins(t *testing.T) {
 					}
 				}
 			case 7, 8:
-				f.order()
+				f.assign()
 			case 9, 10:
-				if len(f.orders) > 0 {
-					f.deliver(f.orders[pick(len(f.orders))], rapid.IntRange(0, 3).Draw(t, "fails") == 0)
+				if len(f.assignments) > 0 {
+					f.deliver(f.assignments[pick(len(f.assignments))], rapid.IntRange(0, 3).Draw(t, "fails") == 0)
 				}
 			case 11, 12:
-				if len(f.answers) > 0 {
-					f.apply(f.answers[pick(len(f.answers))])
+				if len(f.reports) > 0 {
+					f.apply(f.reports[pick(len(f.reports))])
 				}
 			}
 			f.check()
@@ -221,13 +220,13 @@ func TestNoStaleAnswerWins(t *testing.T) {
 		for _, i := range slices.Collect(f.m.Root().Instances) {
 			f.apply(cmdReset(i))
 		}
-		f.orders = nil
-		f.order()
-		for _, i := range f.orders {
+		f.assignments = nil
+		f.assign()
+		for _, i := range f.assignments {
 			f.deliver(i, false)
 		}
-		for _, answer := range f.answers {
-			f.apply(answer)
+		for _, report := range f.reports {
+			f.apply(report)
 		}
 		f.check()
 		want := ""
@@ -236,35 +235,31 @@ func TestNoStaleAnswerWins(t *testing.T) {
 		}
 		for _, node := range nodes {
 			if f.runs[node] != want {
-				t.Fatalf("node %s runs %q, not %q", node, f.runs[node], want)
+				t.Fatalf("node %s runs %q, want %q", node, f.runs[node], want)
 			}
 		}
 	})
 }
 
-// TestRolloutsKeepFewPastOnes: they would be the only thing about modules that
-// grows for ever.
-func TestRolloutsKeepFewPastOnes(t *testing.T) {
+func TestRolloutHistoryIsBounded(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.ok(cmdPutBundle("snoop", "a"))
-	r.ok(cmdPutBundle("snoop", "b"))
+	r := newFixture(t, Options{})
+	r.mustApply(cmdPutBundle("snoop", "a"))
+	r.mustApply(cmdPutBundle("snoop", "b"))
 	var last *commandv1.RolloutRow
-	for i := range 2 * keptRollouts {
-		row := r.ok(cmdStartRollout("snoop", []string{"a", "b"}[i%2])).GetRollout()
-		last = r.ok(cmdAdvance(row, false)).GetRollout()
+	for i := range 2 * maxRolloutHistory {
+		row := r.mustApply(cmdStartRollout("snoop", []string{"a", "b"}[i%2])).GetRollout()
+		last = r.mustApply(cmdAdvance(row, false)).GetRollout()
 	}
 	past := slices.Collect(r.m.Root().RolloutsOf("snoop"))
-	if len(past) != keptRollouts || past[len(past)-1] != last {
-		t.Errorf("%d rollouts are kept, the last is %v", len(past), compact(past[len(past)-1]))
+	if len(past) != maxRolloutHistory || past[len(past)-1] != last {
+		t.Errorf("got %d rollouts ending in %v, want the newest maxRolloutHistory", len(past), compact(past[len(past)-1]))
 	}
 }
 
-// TestModulesAndBundlesAreBounded: neither has a limit that operators set. There is always a
-// bundle that no module needs, whose place the next one takes.
 func TestModulesAndBundlesAreBounded(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	var entry []*commandv1.Command
 	for i := range maxBundles {
 		entry = append(entry, r.stamp(cmdPutBundle(fmt.Sprint("m", i), fmt.Sprint("bundle ", i))))
@@ -272,33 +267,32 @@ func TestModulesAndBundlesAreBounded(t *testing.T) {
 	for i := range maxModules {
 		entry = append(entry, r.stamp(cmdStartRollout(fmt.Sprint("m", i), fmt.Sprint("bundle ", i))))
 	}
-	for i, res := range r.entry(entry...) {
+	for i, res := range r.applyEntry(entry...) {
 		if res.GetCode() != commandv1.Code_CODE_OK {
 			t.Fatalf("command %d: %v", i, compact(res))
 		}
 	}
-	r.ok(cmdPutBundle("m", "another"))
+	r.mustApply(cmdPutBundle("m", "another"))
 	for name, want := range map[string]bool{"another": true, "bundle 0": true, fmt.Sprint("bundle ", maxModules): false, fmt.Sprint("bundle ", maxModules+1): true} {
 		if _, ok := r.m.Root().Bundle(digestOf(name)); ok != want {
-			t.Errorf("%s is there: %v", name, ok)
+			t.Errorf("%s: exists = %v", name, ok)
 		}
 	}
 	c := cmdStartRollout(fmt.Sprint("m", maxModules+1), fmt.Sprint("bundle ", maxModules+1))
-	if res := r.do(c); res.GetReason() != ReasonLimitModules {
-		t.Errorf("one module more: %v", compact(res))
+	if res := r.applyOne(c); res.GetReason() != ReasonLimitModules {
+		t.Errorf("result = %v, want LIMIT_MODULES", compact(res))
 	}
 }
 
-// TestRestoredNodesAreToldAgain: after an operator has brought back an old state,
-// nodes run what they were told in the time that was undone.
-func TestRestoredNodesAreToldAgain(t *testing.T) {
+// After a restore, nodes may be running assignments that the state no longer has.
+func TestRestoreResetsInstances(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	before, _ := r.m.Root().Instance("snoop", "n1")
-	r.ok(cmdAnswer("snoop", "n1", before.GetGeneration(), instanceSucceeded))
+	r.mustApply(cmdReportInstance("snoop", "n1", before.GetGeneration(), instanceSucceeded))
 	saved := r.m.Snapshot()
-	r.ok(cmdUndeploy("snoop"))
+	r.mustApply(cmdUndeploy("snoop"))
 
 	var out strings.Builder
 	if _, err := saved.Restored(r.m.Root()).WriteTo(&out); err != nil {
@@ -312,14 +306,14 @@ func TestRestoredNodesAreToldAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if due := dueNodes(root, "snoop"); !slices.Equal(due, []string{"n1"}) {
-		t.Errorf("due are %v", due)
+		t.Errorf("due nodes = %v, want [n1]", due)
 	}
 	if err := saved.Root().Verify(); err != nil {
 		t.Errorf("the snapshot itself was changed: %v", err)
 	}
 	m, _ := root.Module("snoop")
-	r.ok(cmdOrder("snoop", m.GetGeneration(), "a", "n1"))
+	r.mustApply(cmdAssign("snoop", m.GetGeneration(), "a", "n1"))
 	if now, _ := r.m.Root().Instance("snoop", "n1"); now.GetGeneration() <= before.GetGeneration() {
-		t.Errorf("the order is %d, the one before was %d", now.GetGeneration(), before.GetGeneration())
+		t.Errorf("generation = %d, want more than %d", now.GetGeneration(), before.GetGeneration())
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"fmt"
 )
 
-// moduleProblems finds modules without their bundles, instances without module or
-// node, and rollouts that are in each other's way.
+// moduleProblems yields violations of the invariants between bundles, modules,
+// instances and rollouts.
 func (r *Root) moduleProblems(yield func(string) bool) {
 	has := func(module, digest string) bool {
 		b, ok := r.Bundle(digest)
@@ -24,14 +24,14 @@ func (r *Root) moduleProblems(yield func(string) bool) {
 		_, node := r.Node(i.GetNode())
 		if (!module || !node || i.GetDigest() == "" || i.GetDesiredState() != deployed && i.GetDesiredState() != undeployed ||
 			i.GetGeneration() > i.GetModifyRevision()) &&
-			!yield(fmt.Sprintf("instance %q is malformed or of nothing", instanceKind.key(i))) {
+			!yield(fmt.Sprintf("instance %q is malformed or orphaned", instanceKind.key(i))) {
 			return
 		}
 	}
-	for c := range r.Checks {
+	for c := range r.Preflights {
 		_, module := r.Module(c.GetModule())
 		_, node := r.Node(c.GetNode())
-		if (!module || !node || c.GetRollout() == "") && !yield(fmt.Sprintf("check %q is malformed or of nothing", preflightKind.key(c))) {
+		if (!module || !node || c.GetRollout() == "") && !yield(fmt.Sprintf("pre-flight result %q is malformed or orphaned", preflightKind.key(c))) {
 			return
 		}
 	}
@@ -40,7 +40,7 @@ func (r *Root) moduleProblems(yield func(string) bool) {
 		_, module := r.Module(row.GetModule())
 		if (!module || int(row.GetWave()) >= len(row.GetWaves()) ||
 			unfinished(row) && (open[row.GetModule()] || !has(row.GetModule(), row.GetToDigest()) || row.GetToDigest() == "")) &&
-			!yield(fmt.Sprintf("rollout %q is malformed, of nothing, or one too many", row.GetId())) {
+			!yield(fmt.Sprintf("rollout %q is malformed, orphaned or overlaps another", row.GetId())) {
 			return
 		}
 		open[row.GetModule()] = open[row.GetModule()] || unfinished(row)

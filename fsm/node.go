@@ -6,21 +6,20 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxName is the longest name of a node, namespace, workload or pod; it is
-// that of DNS.
+// maxName is the maximum length of a node, namespace, workload or pod name, as in
+// DNS.
 const maxName = 253
 
-// checkName refuses names that cannot be part of a key or a line of text. It
-// looks at bytes: what counts as a printable character differs between
-// versions of Unicode, and with it between servers.
-func checkName(what, name string) *commandv1.Result {
+// checkName rejects names that are unsafe in keys and log lines. It checks bytes
+// because Unicode tables may differ between servers.
+func checkName(field, name string) *commandv1.Result {
 	switch {
 	case name == "":
-		return invalid("%s must not be empty", what)
+		return invalid("%s must not be empty", field)
 	case len(name) > maxName:
-		return invalid("%s must not be longer than %d bytes", what, maxName)
+		return invalid("%s must not be longer than %d bytes", field, maxName)
 	case !validName(name):
-		return invalid("%s %q must have neither slashes nor spaces nor control characters", what, name)
+		return invalid("%s %q must not contain slashes, spaces or control characters", field, name)
 	}
 	return nil
 }
@@ -36,27 +35,27 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 	if res := checkName("node name", name); res != nil {
 		return res
 	}
-	if res := t.actsAsNode(name); res != nil {
+	if res := t.checkNodeIdentity(name); res != nil {
 		return res
 	}
-	if res := checkLabels("the node", op.GetNode().GetLabels()); res != nil {
+	if res := checkLabels("node", op.GetNode().GetLabels()); res != nil {
 		return res
 	}
 	old, known := t.work.nodes.get(name)
-	if res := t.bounded("node information", op.GetNode(), maxNodeBytes); res != nil {
+	if res := t.checkSize("node information", op.GetNode(), maxNodeBytes); res != nil {
 		return res
 	}
 	if limit := t.work.limits.GetNodes(); !known && uint32(t.work.nodes.rows.Len()) >= limit {
-		return overLimit(ReasonLimitNodes, "nodes", "there are %d nodes, which is all there may be", limit)
+		return overLimit(ReasonLimitNodes, "nodes", "limit of %d nodes reached", limit)
 	}
 	if known && old.GetBootId() == op.GetNode().GetBootId() && old.GetVersion() == op.GetNode().GetVersion() {
-		t.record = recordNever // it has only connected again
+		t.record = recordNever // only a reconnect
 	}
 	switch {
 	case !op.GetNode().GetModules():
-		t.dropInstancesOn(name) // what ran them is not there any more
+		t.dropInstancesOn(name) // modules are disabled
 	case known && old.GetBootId() != op.GetNode().GetBootId():
-		t.nodeRestarted(name)
+		t.resetInstancesOn(name)
 	}
 	row := edit(op.GetNode())
 	if caller := t.cmd.GetIdentity(); caller != "" {
@@ -69,11 +68,10 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 	return withNode(row)
 }
 
-// removeNode forgets a node, the pods it reported, and what it was told of
-// modules.
+// removeNode deletes a node with its pods and module instances.
 func (t *tx) removeNode(op *commandv1.RemoveNode) *commandv1.Result {
 	name := op.GetName()
-	if res := t.actsAsNode(name); res != nil {
+	if res := t.checkNodeIdentity(name); res != nil {
 		return res
 	}
 	for _, row := range slices.Collect(t.work.WorkloadsOn(name)) {
@@ -85,7 +83,7 @@ func (t *tx) removeNode(op *commandv1.RemoveNode) *commandv1.Result {
 }
 
 func (t *tx) setNodePresence(op *commandv1.SetNodePresence) *commandv1.Result {
-	if res := first(t.leaderOnly("set node presence"), t.bounded("node presence", op, maxCommandBytes)); res != nil {
+	if res := firstRejection(t.leaderOnly("set node presence"), t.checkSize("node presence", op, maxCommandBytes)); res != nil {
 		return res
 	}
 	for _, name := range op.GetPresent() {

@@ -14,10 +14,9 @@ const firstOp = 16
 
 // applier applies one operation.
 type applier struct {
-	// minVersion is the command version the operation came with.
+	// minVersion is the command version that introduced the operation.
 	minVersion uint32
-	// class is that of the audit records it makes, if any. Which of its commands
-	// make one is said in audited.go.
+	// class is the class of its audit records, if any. See describeCommand.
 	class commandv1.AuditClass
 	apply func(*tx) *commandv1.Result
 }
@@ -33,8 +32,7 @@ func on[O any](
 	}
 }
 
-// Short names of the audit classes, for the table below. The class of
-// RecordAudit is in the command.
+// Abbreviations for the table below. RecordAudit carries its own class.
 const (
 	unrecorded = commandv1.AuditClass_AUDIT_CLASS_UNSPECIFIED
 	security   = commandv1.AuditClass_AUDIT_CLASS_SECURITY
@@ -42,8 +40,7 @@ const (
 	lifecycle  = commandv1.AuditClass_AUDIT_CLASS_LIFECYCLE
 )
 
-// appliers holds every operation this program knows, by the type of its
-// wrapper.
+// appliers maps each oneof wrapper type to its operation.
 var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_InitCluster]():  on(1, security, (*commandv1.Command).GetInitCluster, (*tx).initCluster),
 	reflect.TypeFor[*commandv1.Command_PutServer]():    on(1, lifecycle, (*commandv1.Command).GetPutServer, (*tx).putServer),
@@ -96,10 +93,9 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_UpgradeProbe](): {minVersion: 2, apply: func(*tx) *commandv1.Result { return done() }},
 }
 
-// MinVersion returns the lowest command version with which c can be applied:
-// that in which its operation came, or what it says if that is later. The
-// leader proposes it only once every server's ServerRow.command_version is at
-// least that. ok is false when this program does not know the operation.
+// MinVersion returns the command version that introduced c's operation. The leader
+// proposes c only if every server supports that version. ok is false for an unknown
+// operation.
 func MinVersion(c *commandv1.Command) (version uint32, ok bool) {
 	op, ok := appliers[reflect.TypeOf(c.GetOp())]
 	if !ok {
@@ -108,36 +104,34 @@ func MinVersion(c *commandv1.Command) (version uint32, ok bool) {
 	return op.minVersion, true
 }
 
-// UnknownCommandError reports a command that a newer program made. Skipping it
-// would let this replica drift away from its peers, so it stops.
+// An UnknownCommandError reports a command from a newer version of trivet. The
+// replica stops, because skipping the command would make it diverge.
 type UnknownCommandError struct {
-	// Position is that of the log entry, Command counts within it from 0.
+	// Position identifies the log entry, and Command is the index within it.
 	Position Position
 	Command  int
-	// Version is the command's; Known is the newest this program can apply.
+	// Version is the command's version, and Known the highest supported one.
 	Version, Known uint32
-	// Field is the field number of the unknown operation, 0 if the version
-	// alone is too new.
+	// Field is the field number of the unknown operation, or 0 if the version is too
+	// new.
 	Field uint32
 }
 
-// Error says what was met and what to do.
 func (e *UnknownCommandError) Error() string {
-	what := fmt.Sprintf("has version %d, newer than %d", e.Version, e.Known)
+	problem := fmt.Sprintf("has version %d, newer than %d", e.Version, e.Known)
 	if e.Field != 0 {
-		what = fmt.Sprintf("asks for operation %d, which version %d does not have", e.Field, e.Known)
+		problem = fmt.Sprintf("uses operation %d, which version %d does not support", e.Field, e.Known)
 	}
-	return fmt.Sprintf("command %d of log entry %d (term %d) %s: run a newer program on this server",
-		e.Command, e.Position.Index, e.Position.Term, what)
+	return fmt.Sprintf("command %d of log entry %d (term %d) %s: upgrade this server",
+		e.Command, e.Position.Index, e.Position.Term, problem)
 }
 
-// applierOf returns the applier of a command; nil if it has no operation. known
-// is the newest command version that may be applied.
-func applierOf(pos Position, i int, c *commandv1.Command, known uint32) (*applier, error) {
+// applierOf returns the applier for a command, or nil if it has no operation.
+func applierOf(pos Position, i int, c *commandv1.Command, maxVersion uint32) (*applier, error) {
 	unknown := &UnknownCommandError{
-		Position: pos, Command: i, Version: c.GetVersion(), Known: known,
+		Position: pos, Command: i, Version: c.GetVersion(), Known: maxVersion,
 	}
-	if c.GetVersion() > known {
+	if c.GetVersion() > maxVersion {
 		return nil, unknown
 	}
 	if unknown.Field = unknownOp(c); unknown.Field != 0 {
@@ -147,7 +141,7 @@ func applierOf(pos Position, i int, c *commandv1.Command, known uint32) (*applie
 		return nil, nil
 	}
 	op, ok := appliers[reflect.TypeOf(c.GetOp())]
-	if !ok || op.minVersion > known {
+	if !ok || op.minVersion > maxVersion {
 		unknown.Field = opNumber(c)
 		return nil, unknown
 	}
@@ -164,8 +158,7 @@ func opNumber(c *commandv1.Command) uint32 {
 	return uint32(fd.Number())
 }
 
-// unknownOp returns the number of the first unknown field that stands where
-// operations do, 0 if there is none.
+// unknownOp returns the first unknown field number in the operation range, or 0.
 func unknownOp(c *commandv1.Command) uint32 {
 	rest := c.ProtoReflect().GetUnknown()
 	for len(rest) > 0 {

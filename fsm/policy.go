@@ -10,7 +10,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Bounds of a policy.
+// Size limits of a policy.
 const (
 	maxPolicyGlobs = 100
 	maxPolicyBytes = 64 << 10
@@ -18,7 +18,7 @@ const (
 
 func (t *tx) putPolicy(op *commandv1.PutPolicy) *commandv1.Result {
 	p := op.GetPolicy()
-	if res := first(t.operatorOnly("policies"), t.checkPolicy(p)); res != nil {
+	if res := firstRejection(t.operatorOnly("policies"), t.checkPolicy(p)); res != nil {
 		return res
 	}
 	old, exists := t.work.policies.get(p.GetName())
@@ -26,7 +26,7 @@ func (t *tx) putPolicy(op *commandv1.PutPolicy) *commandv1.Result {
 		return res
 	}
 	if limit := t.work.limits.GetPolicies(); !exists && uint32(t.work.policies.rows.Len()) >= limit {
-		return overLimit(ReasonLimitPolicies, "policies", "there are %d policies, which is all there may be", limit)
+		return overLimit(ReasonLimitPolicies, "policies", "limit of %d policies reached", limit)
 	}
 	row := edit(p)
 	row.ChangedAt = t.now()
@@ -36,26 +36,26 @@ func (t *tx) putPolicy(op *commandv1.PutPolicy) *commandv1.Result {
 
 func (t *tx) deletePolicy(op *commandv1.DeletePolicy) *commandv1.Result {
 	row, ok := t.work.policies.get(op.GetName())
-	if res := first(t.operatorOnly("policies"),
+	if res := firstRejection(t.operatorOnly("policies"),
 		compareRevision("policy", op.GetName(), row.GetModifyRevision(), op.IfModifyRevision)); res != nil {
 		return res
 	}
 	if !ok {
-		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonPolicyNotFound, "policy %q not found", op.GetName())
+		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonPolicyNotFound, "policy %q not found", op.GetName())
 	}
 	drop(t, &t.work.policies, op.GetName())
 	return done()
 }
 
-func (t *tx) operatorOnly(what string) *commandv1.Result {
+func (t *tx) operatorOnly(resource string) *commandv1.Result {
 	if role, _ := roleOf(t.cmd.GetIdentity()); t.cmd.GetIdentity() != "" && role != roleOperator {
-		return refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonOperatorOnly, "only operators may change %s", what)
+		return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonOperatorOnly, "only operators may change %s", resource)
 	}
 	return nil
 }
 
 func (t *tx) checkPolicy(p *commandv1.PolicyRow) *commandv1.Result {
-	if res := first(checkName("policy name", p.GetName()), t.bounded("policy", p, maxPolicyBytes)); res != nil {
+	if res := firstRejection(checkName("policy name", p.GetName()), t.checkSize("policy", p, maxPolicyBytes)); res != nil {
 		return res
 	}
 	if p.GetMaxDuration() < 0 {
@@ -76,10 +76,9 @@ func (t *tx) checkPolicy(p *commandv1.PolicyRow) *commandv1.Result {
 	return nil
 }
 
-// PolicyFor returns the policy that decides about an intercept: the first that
-// matches, by order and then by name. ok is false when there are policies and
-// none of them matches, which refuses; without any policy everything is
-// allowed, and the policy is nil.
+// PolicyFor returns the first policy, by order and then name, that matches an
+// intercept. It returns nil, true if no policies exist, and nil, false if none of
+// them matches.
 func (r *Root) PolicyFor(identity string, spec *manager.InterceptSpec) (p *commandv1.PolicyRow, ok bool) {
 	if r.policies.rows.Len() == 0 {
 		return nil, true
@@ -87,44 +86,44 @@ func (r *Root) PolicyFor(identity string, spec *manager.InterceptSpec) (p *comma
 	all := slices.Collect(r.Policies)
 	slices.SortStableFunc(all, func(a, b *commandv1.PolicyRow) int { return cmp.Compare(a.GetOrder(), b.GetOrder()) })
 	for _, p := range all {
-		if matches(p.GetIdentities(), identity) && matches(p.GetNamespaces(), spec.GetNamespace()) &&
-			matches(p.GetWorkloads(), spec.GetAgent()) {
+		if matchesAny(p.GetIdentities(), identity) && matchesAny(p.GetNamespaces(), spec.GetNamespace()) &&
+			matchesAny(p.GetWorkloads(), spec.GetAgent()) {
 			return p, true
 		}
 	}
 	return nil, false
 }
 
-// matches tells whether one of the patterns matches, or there are none. In an
-// identity, as everywhere, '*' does not cross a slash.
-func matches(globs []string, text string) bool {
+// matchesAny reports whether globs is empty or one of them matches text. A '*' does
+// not match a slash.
+func matchesAny(globs []string, text string) bool {
 	return len(globs) == 0 || slices.ContainsFunc(globs, func(g string) bool {
 		ok, err := path.Match(g, text)
 		return err == nil && ok
 	})
 }
 
-// CheckPolicy is the dry run of the policies for a new intercept. It returns
-// the policy that decides (nil: there are none), and a refusal or nil.
+// CheckPolicy evaluates the policies for a new intercept. It returns the matching
+// policy, if any, and a rejection if the intercept is not allowed.
 func (r *Root) CheckPolicy(identity string, spec *manager.InterceptSpec) (*commandv1.PolicyRow, *commandv1.Result) {
 	p, ok := r.PolicyFor(identity, spec)
 	switch {
 	case !ok:
-		return nil, hinted(refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPolicyNoMatch,
+		return nil, withHint(reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPolicyNoMatch,
 			"no policy allows intercepts of %s/%s", spec.GetNamespace(), spec.GetAgent()),
-			"ask an operator for a policy that does")
+			"ask an operator to add a policy")
 	case p == nil:
 		return nil, nil
 	}
-	denied := func(what string) *commandv1.Result {
-		return hinted(refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPolicyDenied, "policy %q does not allow %s", p.GetName(), what),
-			"ask an operator, or ask for less")
+	denied := func(feature string) *commandv1.Result {
+		return withHint(reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPolicyDenied, "policy %q does not allow %s", p.GetName(), feature),
+			"change the intercept, or ask an operator to change the policy")
 	}
 	switch {
 	case spec.GetWiretap() && !p.GetAllowCopy():
-		return p, denied("copies of traffic")
+		return p, denied("copying traffic")
 	case !spec.GetWiretap() && !p.GetAllowSteal():
-		return p, denied("taking traffic over")
+		return p, denied("stealing traffic")
 	case spec.GetReplace() && !p.GetAllowReplace():
 		return p, denied("replacing the container")
 	case p.GetRequireFilter() && len(spec.GetHeaderFilters())+len(spec.GetPathFilters()) == 0:
@@ -133,9 +132,9 @@ func (r *Root) CheckPolicy(identity string, spec *manager.InterceptSpec) (*comma
 	return p, nil
 }
 
-// leaseUnder is the lease that a policy leaves of one that was asked for: none
-// becomes the longest there is.
-func leaseUnder(p *commandv1.PolicyRow, lease int64) int64 {
+// capLease limits a lease to the policy's maximum duration. Zero means unlimited
+// for both.
+func capLease(p *commandv1.PolicyRow, lease int64) int64 {
 	longest := p.GetMaxDuration()
 	if longest == 0 || lease != 0 && lease < longest {
 		return lease
@@ -143,8 +142,8 @@ func leaseUnder(p *commandv1.PolicyRow, lease int64) int64 {
 	return longest
 }
 
-// Withheld tells whether a policy keeps an environment variable from the owner
-// of an intercept.
+// Withheld reports whether a policy hides an environment variable from the owner of
+// an intercept.
 func Withheld(p *commandv1.PolicyRow, key string) bool {
-	return len(p.GetWithheldEnvironment()) > 0 && matches(p.GetWithheldEnvironment(), strings.ReplaceAll(key, "/", "_"))
+	return len(p.GetWithheldEnvironment()) > 0 && matchesAny(p.GetWithheldEnvironment(), strings.ReplaceAll(key, "/", "_"))
 }

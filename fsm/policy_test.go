@@ -27,9 +27,9 @@ func genPolicy(t *rapid.T) *commandv1.PolicyRow {
 	}
 }
 
-// allowedBy is what the doc says, written down once more: the reason of the
-// refusal, empty if there is none, and the policy that decides.
-func allowedBy(policies map[string]*commandv1.PolicyRow, identity string, spec *manager.InterceptSpec) (reason, name string) {
+// evaluatePolicies is a reference implementation. It returns the rejection reason,
+// if any, and the name of the matching policy.
+func evaluatePolicies(policies map[string]*commandv1.PolicyRow, identity string, spec *manager.InterceptSpec) (reason, name string) {
 	if len(policies) == 0 {
 		return "", ""
 	}
@@ -62,8 +62,8 @@ func allowedBy(policies map[string]*commandv1.PolicyRow, identity string, spec *
 	return ReasonPolicyNoMatch, ""
 }
 
-// TestPoliciesFollowTheModel: the dry run and the creation decide as the model
-// does, the row names the policy, and no lease is longer than it allows.
+// TestPoliciesFollowTheModel compares CheckPolicy and CreateIntercept with
+// evaluatePolicies.
 func TestPoliciesFollowTheModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -88,7 +88,7 @@ func TestPoliciesFollowTheModel(t *testing.T) {
 			expect(t, apply("spiffe://c/operator/olga", put), commandv1.Code_CODE_OK)
 			policies[p.GetName()] = p
 		}
-		identity := rapid.SampledFrom([]string{"spiffe://c/client/alice", "spiffe://c/client/bob", "spiffe://other/operator/x"}).Draw(t, "who")
+		identity := rapid.SampledFrom([]string{"spiffe://c/client/alice", "spiffe://c/client/bob", "spiffe://other/operator/x"}).Draw(t, "identity")
 		expect(t, apply(identity, cmdArriveClient("session")), commandv1.Code_CODE_OK)
 		spec := interceptSpec("session", "one", "web", 80)
 		if rapid.Bool().Draw(t, "prod") {
@@ -101,32 +101,32 @@ func TestPoliciesFollowTheModel(t *testing.T) {
 		if rapid.Bool().Draw(t, "path") {
 			spec.PathFilters = []string{"/x"}
 		}
-		reason, name := allowedBy(policies, identity, spec)
+		reason, name := evaluatePolicies(policies, identity, spec)
 
-		dry, refused := m.Root().CheckPolicy(identity, spec)
-		if refused.GetReason() != reason || dry.GetName() != name {
-			t.Fatalf("the dry run says %q by %q, the model %q by %q", refused.GetReason(), dry.GetName(), reason, name)
+		matched, rejection := m.Root().CheckPolicy(identity, spec)
+		if rejection.GetReason() != reason || matched.GetName() != name {
+			t.Fatalf("CheckPolicy() = reason %q, policy %q; want %q, %q", rejection.GetReason(), matched.GetName(), reason, name)
 		}
 		c := cmdCreate("session", spec)
 		c.GetCreateIntercept().Lease = rapid.Int64Range(0, 4).Draw(t, "lease") * 1e9
-		asked := c.GetCreateIntercept().GetLease()
+		requested := c.GetCreateIntercept().GetLease()
 		res := apply(identity, c)
 		if res.GetReason() != reason {
-			t.Fatalf("result is %v, the model says %q", compact(res), reason)
+			t.Fatalf("result = %v, want reason %q", compact(res), reason)
 		}
 		if reason != "" {
 			if m.Root().Len(TableIntercepts) != 0 {
-				t.Fatal("it was made all the same")
+				t.Fatal("rejected intercept was created")
 			}
 			return
 		}
 		row := res.GetIntercept()
-		want := asked
+		want := requested
 		if longest := policies[name].GetMaxDuration(); longest > 0 && (want == 0 || want > longest) {
 			want = longest
 		}
 		if until := row.GetLeaseUntil(); row.GetPolicy() != name || (want == 0) != (until == 0) || want != 0 && until != epoch+want {
-			t.Fatalf("policy %q, lease until %d", row.GetPolicy(), until-epoch)
+			t.Fatalf("unexpected policy %q or lease %d", row.GetPolicy(), until-epoch)
 		}
 	})
 }

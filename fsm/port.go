@@ -18,18 +18,18 @@ const (
 	protocolUDP = "UDP"
 )
 
-// PortError says why a port identifier does not name exactly one port of a
-// workload, and what would.
+// A PortError reports a port identifier that does not match exactly one port of a
+// workload.
 type PortError struct {
 	Identifier string
 	// Workload is "<namespace>/<name>".
 	Workload string
-	// Matches are the ports that the identifier names, Ports all of them, as
-	// identifiers that can be passed.
+	// Matches lists the identifiers of the matching ports, and Ports those of all
+	// ports.
 	Matches, Ports []string
 }
 
-// Error names the identifiers that would work.
+// Error describes the problem and lists the valid identifiers.
 func (e *PortError) Error() string {
 	switch {
 	case len(e.Ports) == 0:
@@ -45,12 +45,12 @@ func (e *PortError) Error() string {
 		e.Identifier, e.Workload, strings.Join(e.Matches, ", "))
 }
 
-type portOf struct {
+type containerPort struct {
 	container string
 	port      *commandv1.ContainerPort
 }
 
-func (p portOf) identifier() string {
+func (p containerPort) identifier() string {
 	return cmp.Or(p.port.GetName(), strconv.Itoa(int(p.port.GetPort()))) + "/" + protocolOf(p.port)
 }
 
@@ -59,42 +59,41 @@ func protocolOf(p *commandv1.ContainerPort) string {
 }
 
 // compare orders ports by their containers, then by their numbers.
-func (p portOf) compare(o portOf) int {
+func (p containerPort) compare(o containerPort) int {
 	return cmp.Or(cmp.Compare(p.container, o.container),
 		cmp.Compare(p.port.GetPort(), o.port.GetPort()),
 		cmp.Compare(protocolOf(p.port), protocolOf(o.port)),
 		cmp.Compare(p.port.GetName(), o.port.GetName()))
 }
 
-// podPorts lists the ports of a workload's pods, of one container or of all, as
-// they are declared; those that several pods have are there several times.
-func podPorts(workload *commandv1.WorkloadRow, container string) []portOf {
-	var out []portOf
+// podPorts returns the declared ports of every pod, including duplicates. An empty
+// container selects all containers.
+func podPorts(workload *commandv1.WorkloadRow, container string) []containerPort {
+	var out []containerPort
 	for _, pod := range workload.GetPods() {
 		for _, c := range pod.GetContainers() {
 			if container != "" && c.GetName() != container {
 				continue
 			}
 			for _, p := range c.GetPorts() {
-				out = append(out, portOf{c.GetName(), p})
+				out = append(out, containerPort{c.GetName(), p})
 			}
 		}
 	}
 	return out
 }
 
-// portsOf lists the different ports of a workload's pods, of one container or
-// of all, in order.
-func portsOf(workload *commandv1.WorkloadRow, container string) []portOf {
+// portsOf is like podPorts but sorted and without duplicates.
+func portsOf(workload *commandv1.WorkloadRow, container string) []containerPort {
 	out := podPorts(workload, container)
-	slices.SortStableFunc(out, portOf.compare)
-	return slices.CompactFunc(out, func(a, b portOf) bool { return a.compare(b) == 0 })
+	slices.SortStableFunc(out, containerPort.compare)
+	return slices.CompactFunc(out, func(a, b containerPort) bool { return a.compare(b) == 0 })
 }
 
-// declaredPorts lists the ports of a workload that can be told apart by number and
-// protocol, in the order in which its pods declare them.
-func declaredPorts(workload *commandv1.WorkloadRow, container string) []portOf {
-	var out []portOf
+// declaredPorts is like podPorts but keeps only the first port with each number and
+// protocol.
+func declaredPorts(workload *commandv1.WorkloadRow, container string) []containerPort {
+	var out []containerPort
 	seen := make(map[portID]bool)
 	for _, p := range podPorts(workload, container) {
 		id := portID{number: p.port.GetPort(), protocol: protocolOf(p.port)}
@@ -115,22 +114,22 @@ func resolvePort(
 	workload *commandv1.WorkloadRow, container, identifier string,
 ) (string, *commandv1.ContainerPort, error) {
 	if workload == nil {
-		return "", nil, errors.New("the workload is not known")
+		return "", nil, errors.New("unknown workload")
 	}
 	id, err := parsePortID(identifier)
 	if err != nil {
 		return "", nil, err
 	}
-	fail := &PortError{
+	portErr := &PortError{
 		Identifier: identifier,
 		Workload:   workloadKey(workload.GetNamespace(), workload.GetName()),
 	}
-	var found []portOf
+	var found []containerPort
 	for _, p := range portsOf(workload, container) {
-		fail.Ports = append(fail.Ports, p.identifier())
-		if id.names(p.port) {
+		portErr.Ports = append(portErr.Ports, p.identifier())
+		if id.matches(p.port) {
 			found = append(found, p)
-			fail.Matches = append(fail.Matches, p.identifier())
+			portErr.Matches = append(portErr.Matches, p.identifier())
 		}
 	}
 	switch {
@@ -140,7 +139,7 @@ func resolvePort(
 			Port: id.number, Protocol: cmp.Or(id.protocol, protocolTCP),
 		}, nil
 	default:
-		return "", nil, fail
+		return "", nil, portErr
 	}
 	return found[0].container, found[0].port, nil
 }
@@ -176,7 +175,7 @@ func parsePortID(s string) (portID, error) {
 	return id, nil
 }
 
-func (id portID) names(p *commandv1.ContainerPort) bool {
+func (id portID) matches(p *commandv1.ContainerPort) bool {
 	return (id.protocol == "" || id.protocol == protocolOf(p)) &&
 		(id.number == 0 || id.number == p.GetPort()) &&
 		(id.name == "" || id.name == p.GetName())
@@ -213,7 +212,8 @@ func parsePodPort(s string) (podPort, error) {
 	return p, nil
 }
 
-// checkPodPorts refuses what the contract calls multiple definitions.
+// checkPodPorts rejects duplicate ports, with the messages that the Telepresence
+// contract prescribes.
 func checkPodPorts(spec *manager.InterceptSpec) *commandv1.Result {
 	sources, targets := map[portID]bool{}, map[portID]bool{}
 	for _, text := range spec.GetPodPorts() {
@@ -234,9 +234,8 @@ func checkPodPorts(spec *manager.InterceptSpec) *commandv1.Result {
 	return nil
 }
 
-// resolveSpec returns the spec with the parts of the port that the workload
-// tells and the request leaves open. It never changes the given spec. Without
-// a workload it is returned as it is.
+// resolveSpec returns spec with missing port details filled in from workload, which
+// may be nil. It does not modify spec.
 func resolveSpec(
 	workload *commandv1.WorkloadRow, spec *manager.InterceptSpec,
 ) (*manager.InterceptSpec, error) {
@@ -261,10 +260,10 @@ func resolveSpec(
 	if err != nil {
 		return nil, err
 	}
-	return withPort(spec, portOf{container, port}), nil
+	return withPort(spec, containerPort{container, port}), nil
 }
 
-func withPort(spec *manager.InterceptSpec, p portOf) *manager.InterceptSpec {
+func withPort(spec *manager.InterceptSpec, p containerPort) *manager.InterceptSpec {
 	spec = edit(spec)
 	spec.ContainerPort = p.port.GetPort()
 	spec.ContainerName = cmp.Or(spec.GetContainerName(), p.container)

@@ -9,8 +9,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// FuzzResolveSpec resolves ports as clients ask for them. What is resolved stays
-// so when it is asked for again, and the request is not touched.
+// FuzzResolveSpec checks that ResolveSpec is idempotent and does not modify its
+// argument.
 func FuzzResolveSpec(f *testing.F) {
 	f.Add("http", "admin:9001", "", false)
 	f.Add("8080/TCP", "53/UDP", "9000:1", false)
@@ -30,23 +30,22 @@ func FuzzResolveSpec(f *testing.F) {
 		before := proto.CloneOf(spec)
 		resolved, err := ResolveSpec(workload, spec)
 		if !proto.Equal(spec, before) {
-			t.Fatalf("the request became %v", spec)
+			t.Fatalf("ResolveSpec modified its argument: %v", spec)
 		}
 		if err != nil {
 			return
 		}
 		again, err := ResolveSpec(workload, resolved)
 		if err != nil || !proto.Equal(again, resolved) && port != AllPorts {
-			t.Errorf("%v is resolved to %v and that to %v, %v", spec, resolved, again, err)
+			t.Errorf("ResolveSpec(%v) = %v, which resolves to %v, %v", spec, resolved, again, err)
 		}
 		if res := checkPodPorts(resolved); res != nil {
-			t.Errorf("%v is refused: %v", resolved, res)
+			t.Errorf("checkPodPorts(%v) = %v, want nil", resolved, res)
 		}
 	})
 }
 
-// FuzzFilters compares filters of two intercepts. Which is asked first does not
-// matter, and a filter overlaps with itself.
+// FuzzFilters checks that overlap is symmetric and reflexive.
 func FuzzFilters(f *testing.F) {
 	f.Add("/api", ":path-prefix:/a")
 	f.Add(":path-regex:^/x.*$", ":path-equal:/xy")
@@ -54,7 +53,7 @@ func FuzzFilters(f *testing.F) {
 	f.Fuzz(func(t *testing.T, a, b string) {
 		x, y := parseFilter(a), parseFilter(b)
 		if anyOverlap([]filter{x}, []filter{y}) != anyOverlap([]filter{y}, []filter{x}) {
-			t.Errorf("%q and %q: it depends on the order", a, b)
+			t.Errorf("overlap of %q and %q is not symmetric", a, b)
 		}
 		if !anyOverlap([]filter{x}, []filter{x}) {
 			t.Errorf("%q does not overlap with itself", a)

@@ -13,11 +13,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// TestAnyCommands applies arbitrary commands. Whatever they are, the state
-// stays sound, equal commands give equal states however they are cut into
-// entries, a snapshot in the middle makes no difference, and watchers end up
-// with the state.
-func TestAnyCommands(t *testing.T) {
+// TestRandomCommands checks that the state stays valid, does not depend on batching
+// or snapshots, and can be reconstructed from events.
+func TestRandomCommands(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{RingSize: 16})
@@ -43,7 +41,7 @@ func TestAnyCommands(t *testing.T) {
 			}
 			results = append(results, res...)
 			checkRoot(t, m.Root())
-			f.follow()
+			f.catchUp()
 			if i == cut {
 				if _, err := m.Snapshot().WriteTo(&snapshot); err != nil {
 					t.Fatal(err)
@@ -51,8 +49,8 @@ func TestAnyCommands(t *testing.T) {
 			}
 		}
 		want := contents(m.Root())
-		f.follow()
-		lazy.follow()
+		f.catchUp()
+		lazy.catchUp()
 		if diff := cmp.Diff(want, f.rows); diff != "" {
 			t.Fatalf("a follower differs:\n%s", diff)
 		}
@@ -62,18 +60,17 @@ func TestAnyCommands(t *testing.T) {
 
 		batched := New(Options{})
 		replay(t, batched, log, results)
-		agree(t, m, batched)
+		checkMachinesEqual(t, m, batched)
 
 		resumed := New(Options{})
 		if err := resumed.Restore(&snapshot); err != nil {
 			t.Fatal(err)
 		}
 		replay(t, resumed, log[cut+1:], results[cut+1:])
-		agree(t, m, resumed)
+		checkMachinesEqual(t, m, resumed)
 	})
 }
 
-// checkRoot looks for what must never be.
 func checkRoot(t *rapid.T, root *Root) {
 	t.Helper()
 	if err := root.Verify(); err != nil {
@@ -81,7 +78,7 @@ func checkRoot(t *rapid.T, root *Root) {
 	}
 }
 
-// replay applies a log in entries of random size and compares the answers.
+// replay applies a log in entries of random size and compares the results.
 func replay(t *rapid.T, m *Machine, log []*commandv1.Command, want []*commandv1.Result) {
 	t.Helper()
 	var got []*commandv1.Result
@@ -99,40 +96,39 @@ func replay(t *rapid.T, m *Machine, log []*commandv1.Command, want []*commandv1.
 		rest = rest[n:]
 	}
 	if diff := cmp.Diff(want, got, protocmp.Transform(), cmpopts.EquateEmpty()); diff != "" {
-		t.Fatalf("answers differ:\n%s", diff)
+		t.Fatalf("results differ:\n%s", diff)
 	}
 }
 
-func agree(t *rapid.T, a, b *Machine) {
+func checkMachinesEqual(t *rapid.T, a, b *Machine) {
 	t.Helper()
 	if d := Diff(a.Root(), b.Root()); len(d) != 0 {
-		t.Fatalf("states differ: %v", short(d))
+		t.Fatalf("states differ: %v", formatEvents(d))
 	}
 	if a.Root().Digest() != b.Root().Digest() {
 		t.Fatal("digests differ")
 	}
 }
 
-// TestDigestSeesEverything changes one thing at a time.
-func TestDigestSeesEverything(t *testing.T) {
+func TestDigestCoversAllState(t *testing.T) {
 	t.Parallel()
 	digests := map[[32]byte]string{}
-	note := func(name string, root *Root) {
+	checkUnique := func(name string, root *Root) {
 		t.Helper()
 		if other, ok := digests[root.Digest()]; ok {
 			t.Errorf("%s has the digest of %s", name, other)
 		}
 		digests[root.Digest()] = name
 	}
-	note("nothing", New(Options{}).Root())
-	r := newRig(t, Options{})
-	r.do(cmdPutConfig("", "refused"))
-	note("a refused command", r.m.Root())
+	checkUnique("nothing", New(Options{}).Root())
+	r := newFixture(t, Options{})
+	r.applyOne(cmdPutConfig("", "rejected"))
+	checkUnique("a rejected command", r.m.Root())
 	for name, c := range map[string]*commandv1.Command{
 		"a row":           cmdPutConfig("a", "1"),
 		"another value":   cmdPutConfig("a", "2"),
 		"another key":     cmdPutConfig("b", "1"),
-		"an answer":       withRequest(cmdPutConfig("a", "1"), "client/w", 1, 1),
+		"a stored result": withRequest(cmdPutConfig("a", "1"), "client/w", 1, 1),
 		"another number":  withRequest(cmdPutConfig("a", "1"), "client/w", 2, 1),
 		"another writer":  withRequest(cmdPutConfig("a", "1"), "client/v", 1, 1),
 		"another lowest":  withRequest(cmdPutConfig("a", "1"), "client/w", 2, 2),
@@ -140,8 +136,8 @@ func TestDigestSeesEverything(t *testing.T) {
 		"another table":   cmdArriveClient("a"),
 		"another cluster": {Op: &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{ClusterId: "c", DedupeKey: secretHash("k")}}},
 	} {
-		r := newRig(t, Options{})
-		r.ok(c)
-		note(name, r.m.Root())
+		r := newFixture(t, Options{})
+		r.mustApply(c)
+		checkUnique(name, r.m.Root())
 	}
 }

@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// forbidden are the packages through which the outside world could get in,
-// and what would make the state machine depend on its surroundings.
+// forbidden maps each banned import to the nondeterminism that it would introduce.
 var forbidden = map[string]string{
 	"os":                          "I/O",
 	"os/exec":                     "I/O",
@@ -24,8 +23,8 @@ var forbidden = map[string]string{
 	"math/rand":                   "randomness",
 	"math/rand/v2":                "randomness",
 	"crypto/rand":                 "randomness",
-	"hash/maphash":                "a seed of the process",
-	"regexp":                      "a matcher whose behaviour may differ between programs",
+	"hash/maphash":                "a per-process seed",
+	"regexp":                      "behavior that may differ between Go versions",
 	"context":                     "cancellation",
 	"unsafe":                      "memory",
 	"github.com/hashicorp/raft":   "the log",
@@ -35,15 +34,14 @@ var forbidden = map[string]string{
 	"trivet/proto/trivet/peer/v1": "the network",
 }
 
-// allowed are the packages outside of the standard library.
+// allowed lists the permitted import prefixes outside the standard library.
 var allowed = []string{
 	"google.golang.org/protobuf/", "github.com/tidwall/btree", "github.com/blang/semver/v4",
 	"trivet/proto/trivet/command/v1", "trivet/proto/telepresence/manager",
 	"trivet/proto/tricorder/deployer", "trivet/internal/auditchain",
 }
 
-// TestPurity enforces the law of the package: no clock, no randomness, no I/O,
-// no goroutine.
+// TestPurity checks that the package uses no clock, randomness, I/O or goroutine.
 func TestPurity(t *testing.T) {
 	t.Parallel()
 	set := token.NewFileSet()
@@ -73,20 +71,20 @@ func TestPurity(t *testing.T) {
 			case *ast.GoStmt:
 				t.Errorf("%s starts a goroutine", set.Position(n.Pos()))
 			case *ast.SelectStmt:
-				t.Errorf("%s selects", set.Position(n.Pos()))
+				t.Errorf("%s has a select statement", set.Position(n.Pos()))
 			}
 			return true
 		})
 	}
 	if files < 20 {
-		t.Errorf("only %d files were looked at", files)
+		t.Errorf("checked %d files, want at least 20", files)
 	}
 }
 
 func checkImport(t *testing.T, file, path string) {
 	t.Helper()
-	if why, bad := forbidden[path]; bad {
-		t.Errorf("%s imports %s: %s", file, path, why)
+	if reason, bad := forbidden[path]; bad {
+		t.Errorf("%s imports %s: %s", file, path, reason)
 		return
 	}
 	if first, _, _ := strings.Cut(path, "/"); !strings.Contains(first, ".") && first != "trivet" {

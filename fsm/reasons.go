@@ -1,11 +1,11 @@
 package fsm
 
-// Reasons of refused commands. They are stable: programs branch on them.
+// Reasons for rejecting a command. They are stable, so clients may depend on them.
 const (
 	ReasonInvalid  = "INVALID_ARGUMENT"
 	ReasonTooLarge = "TOO_LARGE"
-	// ReasonEnvironmentTooLarge: the same request without its environments is
-	// taken.
+	// ReasonEnvironmentTooLarge means that the request would succeed without its
+	// environments.
 	ReasonEnvironmentTooLarge = "ENVIRONMENT_TOO_LARGE"
 	ReasonStaleTerm           = "STALE_TERM"
 	ReasonConflict            = "CONFLICT"

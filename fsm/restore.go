@@ -15,16 +15,14 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// restoreBuffer is the size of the reads.
+// restoreBuffer is the size of the read buffer.
 const restoreBuffer = 64 << 10
 
-// Restore replaces the state by that of a snapshot. Everything is read and
-// checked before the first reader sees any of it: the number of records, the
-// hash of the bytes, the digest recomputed from the rows, and the rules that
-// tie rows together. On an error the state is as it was. Watchers see the
-// difference.
+// Restore replaces the state with a snapshot. It verifies the record count,
+// checksum, digest and invariants first, and leaves the state unchanged on error.
+// Watchers receive the difference.
 func (m *Machine) Restore(r io.Reader) error {
-	root, err := readSnapshot(r, m.known)
+	root, err := readSnapshot(r, m.maxVersion)
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
@@ -36,7 +34,7 @@ func (m *Machine) Restore(r io.Reader) error {
 	return nil
 }
 
-func readSnapshot(r io.Reader, known uint32) (*Root, error) {
+func readSnapshot(r io.Reader, maxVersion uint32) (*Root, error) {
 	f := &frameReader{in: bufio.NewReaderSize(r, restoreBuffer), hash: sha256.New()}
 	frame, err := f.next()
 	if err != nil {
@@ -46,7 +44,7 @@ func readSnapshot(r io.Reader, known uint32) (*Root, error) {
 	if header == nil {
 		return nil, errors.New("no header at the start")
 	}
-	l, err := newLoader(header, known)
+	l, err := newLoader(header, maxVersion)
 	if err != nil {
 		return nil, err
 	}
@@ -56,14 +54,14 @@ func readSnapshot(r io.Reader, known uint32) (*Root, error) {
 		}
 		switch {
 		case frame.GetRecord() != nil:
-			if err := l.record(frame.GetRecord()); err != nil {
+			if err := l.loadRecord(frame.GetRecord()); err != nil {
 				return nil, err
 			}
 		case frame.GetTrailer() != nil:
 			if err := l.finish(frame.GetTrailer(), f.hash.Sum(nil)); err != nil {
 				return nil, err
 			}
-			if _, err := f.in.ReadByte(); err != io.EOF {
+			if _, err := f.in.ReadByte(); !errors.Is(err, io.EOF) {
 				return nil, errors.New("bytes after the trailer")
 			}
 			return l.root, nil
@@ -88,7 +86,7 @@ func (f *frameReader) next() (*commandv1.SnapshotFrame, error) {
 	if size > maxFrame {
 		return nil, fmt.Errorf("frame of %d bytes is larger than %d", size, maxFrame)
 	}
-	// The buffer grows with what arrives, not with what was announced.
+	// Grow the buffer as data arrives instead of trusting the declared size.
 	f.buf.Reset()
 	if _, err := io.CopyN(&f.buf, f.in, int64(size)); err != nil {
 		return nil, fmt.Errorf("read a frame of %d bytes: %w", size, noEOF(err))
@@ -104,10 +102,9 @@ func (f *frameReader) next() (*commandv1.SnapshotFrame, error) {
 	return frame, nil
 }
 
-// noEOF makes the end of the input in the middle of a snapshot an error that
-// says so.
+// noEOF converts io.EOF to io.ErrUnexpectedEOF.
 func noEOF(err error) error {
-	if err == io.EOF {
+	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}
 	return err
@@ -121,15 +118,15 @@ type loader struct {
 	records uint64
 }
 
-func newLoader(h *commandv1.SnapshotHeader, known uint32) (*loader, error) {
+func newLoader(h *commandv1.SnapshotHeader, maxVersion uint32) (*loader, error) {
 	switch {
 	case h.GetFormat() != snapshotFormat:
 		return nil, fmt.Errorf("format is %d, not %d", h.GetFormat(), snapshotFormat)
-	case h.GetCommandVersion() > known:
+	case h.GetCommandVersion() > maxVersion:
 		return nil, &UnknownCommandError{
 			Position: Position{Index: h.GetIndex(), Term: h.GetTerm()},
 			Version:  h.GetCommandVersion(),
-			Known:    known,
+			Known:    maxVersion,
 		}
 	case h.GetMeta() == nil:
 		return nil, errors.New("the header has no meta row")
@@ -145,44 +142,44 @@ func newLoader(h *commandv1.SnapshotHeader, known uint32) (*loader, error) {
 	return &loader{root: root, enc: newEncoder(), schema: h.GetSchema()}, nil
 }
 
-func (l *loader) record(rec *commandv1.SnapshotRecord) error {
+func (l *loader) loadRecord(rec *commandv1.SnapshotRecord) error {
 	l.records++
 	var err error
 	switch Table(rec.GetTable()) {
 	case TableSessions:
-		err = load(l, &l.root.sessions, rec)
+		err = loadRow(l, &l.root.sessions, rec)
 	case TableIntercepts:
-		err = load(l, &l.root.intercepts, rec)
+		err = loadRow(l, &l.root.intercepts, rec)
 	case TableNodes:
-		err = load(l, &l.root.nodes, rec)
+		err = loadRow(l, &l.root.nodes, rec)
 	case TableWorkloads:
-		err = load(l, &l.root.workloads, rec)
+		err = loadRow(l, &l.root.workloads, rec)
 	case TableIdentities:
-		err = load(l, &l.root.identities, rec)
+		err = loadRow(l, &l.root.identities, rec)
 	case TableTokens:
-		err = load(l, &l.root.tokens, rec)
+		err = loadRow(l, &l.root.tokens, rec)
 	case TableConfig:
-		err = load(l, &l.root.configs, rec)
+		err = loadRow(l, &l.root.configs, rec)
 	case TableServers:
-		err = load(l, &l.root.servers, rec)
+		err = loadRow(l, &l.root.servers, rec)
 	case TableKeys:
-		err = load(l, &l.root.keys, rec)
+		err = loadRow(l, &l.root.keys, rec)
 	case TablePolicies:
-		err = load(l, &l.root.policies, rec)
+		err = loadRow(l, &l.root.policies, rec)
 	case TableAudit:
-		err = load(l, &l.root.audit, rec)
+		err = loadRow(l, &l.root.audit, rec)
 	case TableBundles:
-		err = load(l, &l.root.bundles, rec)
+		err = loadRow(l, &l.root.bundles, rec)
 	case TableModules:
-		err = load(l, &l.root.modules, rec)
+		err = loadRow(l, &l.root.modules, rec)
 	case TableInstances:
-		err = load(l, &l.root.instances, rec)
+		err = loadRow(l, &l.root.instances, rec)
 	case TableRollouts:
-		err = load(l, &l.root.rollouts, rec)
+		err = loadRow(l, &l.root.rollouts, rec)
 	case TablePreflights:
-		err = load(l, &l.root.checks, rec)
+		err = loadRow(l, &l.root.preflights, rec)
 	case TableDedupe:
-		err = l.dedupe(rec)
+		err = l.loadWriter(rec)
 	default:
 		if !rec.GetOptional() {
 			return fmt.Errorf("table %d is unknown to this program", rec.GetTable())
@@ -194,14 +191,14 @@ func (l *loader) record(rec *commandv1.SnapshotRecord) error {
 	return nil
 }
 
-func load[R protoRow](l *loader, t *table[R], rec *commandv1.SnapshotRecord) error {
-	row := t.kind.fresh()
+func loadRow[R protoRow](l *loader, t *table[R], rec *commandv1.SnapshotRecord) error {
+	row := t.kind.newRow()
 	if err := proto.Unmarshal(rec.GetRow(), row); err != nil {
 		return fmt.Errorf("decode row: %w", err)
 	}
 	key := t.kind.key(row)
 	if _, ok := t.get(key); ok {
-		return fmt.Errorf("row %q is there twice", key)
+		return fmt.Errorf("row %q is duplicated", key)
 	}
 	if create, modify := t.kind.revisions(row); create > modify || modify > l.root.revision {
 		return fmt.Errorf("row %q has revisions %d and %d at revision %d",
@@ -211,8 +208,8 @@ func load[R protoRow](l *loader, t *table[R], rec *commandv1.SnapshotRecord) err
 	return nil
 }
 
-// dedupe loads a writer or continues the one it has.
-func (l *loader) dedupe(rec *commandv1.SnapshotRecord) error {
+// loadWriter loads one record of a writer, which may span several.
+func (l *loader) loadWriter(rec *commandv1.SnapshotRecord) error {
 	row := &commandv1.DedupeRow{}
 	if err := proto.Unmarshal(rec.GetRow(), row); err != nil {
 		return fmt.Errorf("decode row: %w", err)
@@ -233,30 +230,30 @@ func (l *loader) dedupe(rec *commandv1.SnapshotRecord) error {
 			known.modifyRevision != w.modifyRevision {
 			return fmt.Errorf("writer %q differs between its records", w.name)
 		}
-		w.answers, w.bytes = known.answers, known.bytes
+		w.results, w.bytes = known.results, known.bytes
 	}
 	for _, stored := range row.GetResults() {
-		a := &answer{
+		a := &storedResult{
 			writer: w.key(), number: stored.GetNumber(), hash: stored.GetHash(),
 			result: &commandv1.Result{},
 		}
 		if err := proto.Unmarshal(stored.GetResult(), a.result); err != nil {
-			return fmt.Errorf("decode answer %d: %w", a.number, err)
+			return fmt.Errorf("decode result %d: %w", a.number, err)
 		}
 		if a.result.GetRevision() > l.root.revision {
-			return fmt.Errorf("answer %d of writer %q is from revision %d",
+			return fmt.Errorf("result %d of writer %q is from revision %d",
 				a.number, w.name, a.result.GetRevision())
 		}
-		key := answerKind.key(a)
-		if _, ok := l.root.answers.get(key); ok {
-			return fmt.Errorf("answer %d of writer %q is there twice", a.number, w.name)
+		key := resultKind.key(a)
+		if _, ok := l.root.results.get(key); ok {
+			return fmt.Errorf("result %d of writer %q is duplicated", a.number, w.name)
 		}
-		s, _ := l.root.answers.set(l.enc, &l.root.sum, key, a)
-		w.answers++
+		s, _ := l.root.results.set(l.enc, &l.root.sum, key, a)
+		w.results++
 		w.bytes += s.size
 		l.root.dedupeBytes += s.size
 	}
-	l.root.account(known, w)
+	l.root.updateShares(known, w)
 	l.root.writers.set(l.enc, &l.root.sum, w.key(), w)
 	return nil
 }
@@ -271,10 +268,10 @@ func (l *loader) finish(t *commandv1.SnapshotTrailer, hash []byte) error {
 	for row := range l.root.Configs {
 		l.root.configBytes += len(row.GetValue())
 	}
-	if err := l.root.check(); err != nil {
+	if err := l.root.checkInvariants(); err != nil {
 		return err
 	}
-	// Another schema digests other things; the hash has to do then.
+	// Digests are not comparable across schemas; the checksum has to suffice.
 	if digest := l.root.Digest(); l.schema == SchemaVersion && !bytes.Equal(t.GetDigest(), digest[:]) {
 		return errors.New("the digest in the trailer does not match the rows")
 	}

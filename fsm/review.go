@@ -5,9 +5,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// reviewIntercept records an agent's verdict on an intercept that waits for
-// one. The first verdict counts; later ones, and those of agents that have no
-// say, are answered OK and change nothing.
+// reviewIntercept records an agent's verdict on a waiting intercept. The first
+// verdict wins. Later ones, and those of unrelated agents, succeed without effect.
 func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 	review := op.GetReview()
 	session, ok := t.work.sessions.get(review.GetSession().GetSessionId())
@@ -15,11 +14,11 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 		return done()
 	}
 	if !t.mayActFor(session.GetIdentity()) {
-		return notYours(session.GetId())
+		return sessionNotOwned(session.GetId())
 	}
 	row, ok := t.work.intercepts.get(review.GetId())
 	if !ok {
-		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound,
+		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound,
 			"Intercept with ID %q not found for this session", review.GetId())
 	}
 	agent := session.GetAgent()
@@ -28,20 +27,20 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 		return withIntercept(row)
 	}
 	if !isVerdict(review.GetDisposition()) {
-		return invalid("%v is not a verdict on an intercept", review.GetDisposition())
+		return invalid("%v is not a valid review disposition", review.GetDisposition())
 	}
-	row = reviewed(row, session, review)
-	if res := first(sealedTooLarge(op.GetSealedEnvironment()), t.bounded("review", review, maxReviewBytes)); res != nil {
+	row = applyReview(row, session, review)
+	if res := firstRejection(checkSealedSize(op.GetSealedEnvironment()), t.checkSize("review", review, maxReviewBytes)); res != nil {
 		return res
 	}
-	row.Message = cut(row.GetMessage(), maxLine)
+	row.Message = truncate(row.GetMessage(), maxLine)
 	row.SealedEnvironment = op.GetSealedEnvironment()
-	t.touch(row)
+	t.putIntercept(row)
 	return withIntercept(row)
 }
 
-// reviewable tells whether the intercept waits for an agent. One that rearms
-// does although its disposition is ACTIVE all along.
+// reviewable reports whether an intercept awaits a review. A rearming intercept
+// does, even though it stays ACTIVE.
 func reviewable(row *commandv1.InterceptRow) bool {
 	switch row.GetDisposition() {
 	case manager.InterceptDispositionType_WAITING, manager.InterceptDispositionType_NO_AGENT:
@@ -52,10 +51,10 @@ func reviewable(row *commandv1.InterceptRow) bool {
 
 func rearming(row *commandv1.InterceptRow) bool {
 	return row.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_REARMING &&
-		claims(row.GetDisposition())
+		claimsTraffic(row.GetDisposition())
 }
 
-// isVerdict tells whether an agent may give an intercept this disposition.
+// isVerdict reports whether an agent may set disposition d.
 func isVerdict(d manager.InterceptDispositionType) bool {
 	switch d {
 	case manager.InterceptDispositionType_ACTIVE,
@@ -70,7 +69,7 @@ func isVerdict(d manager.InterceptDispositionType) bool {
 	return false
 }
 
-func reviewed(
+func applyReview(
 	row *commandv1.InterceptRow, session *commandv1.SessionRow,
 	review *manager.ReviewInterceptRequest,
 ) *commandv1.InterceptRow {

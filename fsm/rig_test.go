@@ -18,9 +18,8 @@ import (
 // epoch is the time at which tests begin.
 const epoch = int64(1_700_000_000_000_000_000)
 
-// rig drives a machine the way a leader does: it stamps commands and puts each
-// of them into an entry of its own.
-type rig struct {
+// A fixture stamps and applies commands as a leader would.
+type fixture struct {
 	tb       testing.TB
 	m        *Machine
 	index    uint64
@@ -30,12 +29,12 @@ type rig struct {
 	identity string
 }
 
-func newRig(tb testing.TB, o Options) *rig {
-	return &rig{tb: tb, m: New(o), term: 1, now: epoch}
+func newFixture(tb testing.TB, o Options) *fixture {
+	return &fixture{tb: tb, m: New(o), term: 1, now: epoch}
 }
 
-// stamp fills in what the leader adds.
-func (r *rig) stamp(c *commandv1.Command) *commandv1.Command {
+// stamp sets the fields that the leader would set, unless they have a value.
+func (r *fixture) stamp(c *commandv1.Command) *commandv1.Command {
 	if c.Version == 0 {
 		c.Version = CommandVersion
 	}
@@ -52,8 +51,8 @@ func (r *rig) stamp(c *commandv1.Command) *commandv1.Command {
 	return c
 }
 
-// entry applies stamped commands as one log entry.
-func (r *rig) entry(commands ...*commandv1.Command) []*commandv1.Result {
+// applyEntry applies stamped commands as one log entry.
+func (r *fixture) applyEntry(commands ...*commandv1.Command) []*commandv1.Result {
 	r.tb.Helper()
 	r.index++
 	results, err := r.m.Apply(Position{Index: r.index, Term: r.term}, &commandv1.Entry{Commands: commands})
@@ -63,27 +62,27 @@ func (r *rig) entry(commands ...*commandv1.Command) []*commandv1.Result {
 	return results
 }
 
-// do applies one command in an entry of its own and checks the whole state.
-func (r *rig) do(c *commandv1.Command) *commandv1.Result {
+// applyOne stamps and applies one command, then verifies the whole state.
+func (r *fixture) applyOne(c *commandv1.Command) *commandv1.Result {
 	r.tb.Helper()
-	res := r.entry(r.stamp(c))[0]
+	res := r.applyEntry(r.stamp(c))[0]
 	if err := r.m.Root().Verify(); err != nil {
 		r.tb.Fatalf("after %v: %v", compact(c), err)
 	}
 	return res
 }
 
-// ok is do for commands that must succeed.
-func (r *rig) ok(c *commandv1.Command) *commandv1.Result {
+// mustApply is like applyOne but fails the test if the command is rejected.
+func (r *fixture) mustApply(c *commandv1.Command) *commandv1.Result {
 	r.tb.Helper()
-	res := r.do(c)
+	res := r.applyOne(c)
 	if res.GetCode() != commandv1.Code_CODE_OK {
 		r.tb.Fatalf("%v: %v", compact(c), compact(res))
 	}
 	return res
 }
 
-func (r *rig) advance(d time.Duration) { r.now += int64(d) }
+func (r *fixture) advance(d time.Duration) { r.now += int64(d) }
 
 // Constructors of commands.
 
@@ -154,8 +153,7 @@ func withRequest(c *commandv1.Command, writer string, number, lowest uint64) *co
 	return c
 }
 
-// compact renders a message on one line, fields by number, times relative to
-// the epoch of the tests.
+// compact formats a message on one line, with times relative to epoch.
 func compact(m proto.Message) string {
 	if m == nil {
 		return "-"

@@ -7,10 +7,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Op says what an event did to its row.
+// Op is the kind of change in an Event.
 type Op uint8
 
-// The two things that can happen to a row.
+// The kinds of change.
 const (
 	Put Op = iota + 1
 	Delete
@@ -30,38 +30,37 @@ func (o Op) String() string {
 // Event is one change of one row, the same on every replica. The rows are
 // shared and must not be modified.
 type Event struct {
-	// Revision of the command that made the change. In a difference of two
-	// roots it is the modify revision of the new row, or, for a deletion, the
-	// revision of the newer root.
+	// Revision is that of the command that made the change. In a [Diff] it is the new
+	// row's modify revision or, for a deletion, the newer root's revision.
 	Revision uint64
 	Table    Table
 	// Key is the row's id, name, URI or key; "<namespace>/<name>" for
 	// workloads, "meta" for the meta row.
 	Key string
 	Op  Op
-	// Old is nil when the row is new, New when it is deleted.
+	// Old is nil for a created row, and New for a deleted one.
 	Old, New proto.Message
 }
 
-// ring keeps the newest events, those of one entry together. Nothing in it
-// waits for a reader: the oldest events go when the bound is reached, and a
-// reader that needed them compares roots instead.
+// A ring retains the newest events, grouped by log entry. It never waits for
+// readers: when full it drops the oldest events, and a reader that missed them
+// falls back to Diff.
 type ring struct {
 	size int
 
 	mu sync.RWMutex
-	// spans holds the events of the last entries that had any; guarded by mu,
-	// the slices themselves are immutable.
+	// spans holds an immutable slice per entry with events. mu guards this and the
+	// following fields.
 	spans [][]Event
-	// first is the sequence number of spans[0]; guarded by mu.
+	// first is the sequence number of spans[0].
 	first uint64
-	// held is the number of events in spans; guarded by mu.
-	held int
-	// floor is the revision up to which events are missing; guarded by mu.
+	// count is the number of events in spans.
+	count int
+	// floor is the highest revision whose events were dropped.
 	floor uint64
-	// epoch grows with each restore; guarded by mu.
+	// epoch increases with each restore.
 	epoch uint64
-	// wake is closed when something is added; guarded by mu.
+	// wake is closed and replaced on each change.
 	wake chan struct{}
 }
 
@@ -70,8 +69,7 @@ func (r *ring) init(size int) {
 	r.wake = make(chan struct{})
 }
 
-// publish makes a root and its events visible at once. store is called with
-// the lock held.
+// publish makes a root and its events visible atomically.
 func (r *ring) publish(root *Root, events []Event, store func(*Root)) {
 	if len(events) == 0 {
 		store(root)
@@ -81,42 +79,40 @@ func (r *ring) publish(root *Root, events []Event, store func(*Root)) {
 	defer r.mu.Unlock()
 	store(root)
 	r.spans = append(r.spans, slices.Clip(events)) // readers may append
-	r.held += len(events)
-	for r.held > r.size {
-		gone := r.spans[0]
+	r.count += len(events)
+	for r.count > r.size {
+		oldest := r.spans[0]
 		r.spans[0] = nil
 		r.spans = r.spans[1:]
 		r.first++
-		r.held -= len(gone)
-		r.floor = gone[len(gone)-1].Revision
+		r.count -= len(oldest)
+		r.floor = oldest[len(oldest)-1].Revision
 	}
 	r.signal()
 }
 
-// reset makes a restored root visible. No event leads to it.
+// reset publishes a restored root and discards all events.
 func (r *ring) reset(root *Root, store func(*Root)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	store(root)
 	r.first += uint64(len(r.spans))
-	r.spans, r.held = nil, 0
+	r.spans, r.count = nil, 0
 	r.floor = root.revision
 	r.epoch = root.epoch
 	r.signal()
 }
 
-// signal wakes everybody; the caller holds mu.
+// signal wakes all waiting cursors. r.mu must be held.
 func (r *ring) signal() {
 	close(r.wake)
 	r.wake = make(chan struct{})
 }
 
-// next returns the sequence number the next span will get; the caller holds
-// mu.
+// next returns the sequence number of the next span. r.mu must be held.
 func (r *ring) next() uint64 { return r.first + uint64(len(r.spans)) }
 
-// since returns the spans from seq on, and whether none of them is missing;
-// the caller holds mu.
+// since returns the spans from seq onward, if all are retained. r.mu must be held.
 func (r *ring) since(epoch, seq uint64) (spans [][]Event, complete bool) {
 	if epoch != r.epoch || seq < r.first {
 		return nil, false
@@ -124,8 +120,8 @@ func (r *ring) since(epoch, seq uint64) (spans [][]Event, complete bool) {
 	return slices.Clone(r.spans[seq-r.first:]), true
 }
 
-// after returns the events above a revision, and whether none of them is
-// missing; the caller holds mu.
+// after returns the events after a revision, if all are retained. r.mu must be
+// held.
 func (r *ring) after(revision uint64) (events []Event, complete bool) {
 	if revision < r.floor {
 		return nil, false

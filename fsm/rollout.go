@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// maxWaves bounds the waves of a rollout, keptRollouts the ended ones that a
-	// module keeps.
-	maxWaves     = 20
-	keptRollouts = 10
-	everyNode    = 100 // per cent
+	// maxWaves bounds the waves of a rollout, and maxRolloutHistory the rollouts
+	// retained per module.
+	maxWaves          = 20
+	maxRolloutHistory = 10
+	maxPercent        = 100 // percent
 )
 
 const (
@@ -29,16 +29,16 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	if t.cmd.GetStampedId() == "" {
 		return stampMissing()
 	}
-	if res := first(t.operatorOnly("rollouts"), checkName("module name", op.GetModule()), checkRollout(op),
-		checkLabels("the selector", op.GetSelector()),
-		t.bundleOf(op.GetModule(), op.GetDigest())); res != nil {
+	if res := firstRejection(t.operatorOnly("rollouts"), checkName("module name", op.GetModule()), checkRollout(op),
+		checkLabels("selector", op.GetSelector()),
+		t.checkBundle(op.GetModule(), op.GetDigest())); res != nil {
 		return res
 	}
 	waves := op.GetWaves()
 	if len(waves) == 0 {
-		waves = []uint32{everyNode}
+		waves = []uint32{maxPercent}
 	}
-	m, res := t.moduleNamed(op.GetModule())
+	m, res := t.getOrNewModule(op.GetModule())
 	if res != nil {
 		return res
 	}
@@ -56,7 +56,7 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 	if current, ok := t.work.UnfinishedRollout(m.GetName()); ok && samePlan(current, row) {
 		return withRollout(current) // a retry, or a user reattaching to the rollout
 	}
-	if res := t.noRollout(m.GetName()); res != nil {
+	if res := t.checkNoRollout(m.GetName()); res != nil {
 		return res
 	}
 	if _, ok := t.work.rollouts.get(row.GetId()); ok {
@@ -69,12 +69,12 @@ func (t *tx) startRollout(op *commandv1.StartRollout) *commandv1.Result {
 		}
 	}
 	if m.GetGeneration() == 0 {
-		t.regenerate(m)
+		t.bumpGeneration(m)
 	}
-	past := slices.Collect(t.work.RolloutsOf(m.GetName()))
-	for len(past) >= keptRollouts {
-		drop(t, &t.work.rollouts, past[0].GetId())
-		past = past[1:]
+	history := slices.Collect(t.work.RolloutsOf(m.GetName()))
+	for len(history) >= maxRolloutHistory {
+		drop(t, &t.work.rollouts, history[0].GetId())
+		history = history[1:]
 	}
 	put(t, &t.work.rollouts, row)
 	return withRollout(row)
@@ -93,20 +93,20 @@ func samePlan(a, b *commandv1.RolloutRow) bool {
 func checkRollout(op *commandv1.StartRollout) *commandv1.Result {
 	last := uint32(0)
 	for _, percent := range op.GetWaves() {
-		if percent <= last || percent > everyNode {
-			return invalid("waves are percentages of the nodes, each larger than the one before: %d is not", percent)
+		if percent <= last || percent > maxPercent {
+			return invalid("invalid wave %d: waves must be increasing percentages up to 100", percent)
 		}
 		last = percent
 	}
 	switch {
 	case len(op.GetWaves()) > maxWaves:
-		return invalid("there are %d waves, more than %d", len(op.GetWaves()), maxWaves)
-	case last != everyNode && last != 0:
-		return invalid("the last wave reaches %d %% of the nodes, not 100", last)
+		return invalid("%d waves exceed the limit of %d", len(op.GetWaves()), maxWaves)
+	case last != maxPercent && last != 0:
+		return invalid("the last wave must be 100%%, not %d%%", last)
 	case op.GetBakeTime() < 0:
 		return invalid("bake time must not be negative")
-	case op.GetFailureThreshold() > everyNode:
-		return invalid("a failure threshold of %d %% is above 100", op.GetFailureThreshold())
+	case op.GetFailureThreshold() > maxPercent:
+		return invalid("failure threshold %d%% is above 100%%", op.GetFailureThreshold())
 	}
 	return nil
 }
@@ -120,7 +120,7 @@ func (t *tx) controlRollout(op *commandv1.ControlRollout) *commandv1.Result {
 		return rolloutNotFound(op.GetId())
 	}
 	if op.GetState() == row.GetState() {
-		return withRollout(row) // it was asked for twice
+		return withRollout(row) // a retry
 	}
 	if !unfinished(row) {
 		return rolloutEnded(row)
@@ -130,19 +130,19 @@ func (t *tx) controlRollout(op *commandv1.ControlRollout) *commandv1.Result {
 		return withRollout(t.endRollout(row, rolloutAborted, op.GetMessage()))
 	case rolloutPaused, rolloutRunning:
 		if row.GetState() == rolloutPreflight {
-			return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutChecking,
-				"rollout %q has yet to begin: nodes say whether they could run it", row.GetId()), "wait a moment, or abort it")
+			return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutChecking,
+				"rollout %q is still in its pre-flight check", row.GetId()), "wait for the check to finish, or abort the rollout")
 		}
 		row = edit(row)
-		row.State, row.Message = op.GetState(), cut(op.GetMessage(), maxResultText)
+		row.State, row.Message = op.GetState(), truncate(op.GetMessage(), maxResultText)
 		put(t, &t.work.rollouts, row)
 		return withRollout(row)
 	}
-	return invalid("a rollout can be paused, resumed and aborted, not made %d", op.GetState())
+	return invalid("invalid rollout state %d: must be PAUSED, RUNNING or ABORTED", op.GetState())
 }
 
 func (t *tx) advanceRollout(op *commandv1.AdvanceRollout) *commandv1.Result {
-	if res := t.leaderOnly("rollouts are advanced"); res != nil {
+	if res := t.leaderOnly("advance rollouts"); res != nil {
 		return res
 	}
 	row, ok := t.work.rollouts.get(op.GetId())
@@ -157,64 +157,64 @@ func (t *tx) advanceRollout(op *commandv1.AdvanceRollout) *commandv1.Result {
 		return rolloutEnded(row)
 	}
 	if row.GetState() == rolloutPaused {
-		return refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutPaused, "rollout %q is paused", row.GetId())
+		return reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutPaused, "rollout %q is paused", row.GetId())
 	}
 	switch {
 	case op.GetRollBack():
 		row = t.endRollout(row, rolloutRolledBack, op.GetMessage())
 	case row.GetState() == rolloutPreflight:
 		row = edit(row)
-		row.State, row.WaveStartedAt, row.Message = rolloutRunning, t.now(), cut(op.GetMessage(), maxResultText)
+		row.State, row.WaveStartedAt, row.Message = rolloutRunning, t.now(), truncate(op.GetMessage(), maxResultText)
 		put(t, &t.work.rollouts, row)
 	case int(row.GetWave())+1 >= len(row.GetWaves()):
 		row = t.endRollout(row, rolloutDone, op.GetMessage())
 	default:
 		row = edit(row)
-		row.Wave, row.WaveStartedAt, row.Message = row.GetWave()+1, t.now(), cut(op.GetMessage(), maxResultText)
+		row.Wave, row.WaveStartedAt, row.Message = row.GetWave()+1, t.now(), truncate(op.GetMessage(), maxResultText)
 		put(t, &t.work.rollouts, row)
 	}
 	return withRollout(row)
 }
 
-// endRollout ends one. Only when it is done the module changes; else the nodes
-// that it has reached are the module's again, and have to go back.
-func (t *tx) endRollout(row *commandv1.RolloutRow, state commandv1.RolloutState, why string) *commandv1.RolloutRow {
-	row = t.closeRollout(row, state, why)
+// endRollout ends a rollout. Only a completed rollout changes the module's desired
+// state; otherwise the updated nodes revert to it.
+func (t *tx) endRollout(row *commandv1.RolloutRow, state commandv1.RolloutState, reason string) *commandv1.RolloutRow {
+	row = t.closeRollout(row, state, reason)
 	m, _ := t.work.modules.get(row.GetModule())
 	if state == rolloutDone {
-		t.want(m, row.GetToDigest(), deployed, row.GetSelector())
+		t.setDesiredState(m, row.GetToDigest(), deployed, row.GetSelector())
 	} else {
-		t.regenerate(edit(m))
+		t.bumpGeneration(edit(m))
 	}
 	return row
 }
 
-func (t *tx) closeRollout(row *commandv1.RolloutRow, state commandv1.RolloutState, why string) *commandv1.RolloutRow {
+func (t *tx) closeRollout(row *commandv1.RolloutRow, state commandv1.RolloutState, reason string) *commandv1.RolloutRow {
 	row = edit(row)
-	row.State, row.Message, row.EndedAt = state, cut(why, maxResultText), t.now()
+	row.State, row.Message, row.EndedAt = state, truncate(reason, maxResultText), t.now()
 	put(t, &t.work.rollouts, row)
 	return row
 }
 
-// noRollout refuses what an unfinished rollout of the module is in the way of.
-func (t *tx) noRollout(module string) *commandv1.Result {
+// checkNoRollout rejects the command if the module has an unfinished rollout.
+func (t *tx) checkNoRollout(module string) *commandv1.Result {
 	row, ok := t.work.UnfinishedRollout(module)
 	if !ok {
 		return nil
 	}
-	return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutUnfinished,
-		"rollout %q of module %q has not ended", row.GetId(), module), "wait for its end, or abort it")
+	return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutUnfinished,
+		"rollout %q of module %q is still in progress", row.GetId(), module), "wait for it to finish, or cancel it with: trivet module abort")
 }
 
 func rolloutNotFound(id string) *commandv1.Result {
-	return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonRolloutNotFound, "rollout %q not found", cut(id, maxText))
+	return reject(commandv1.Code_CODE_NOT_FOUND, ReasonRolloutNotFound, "rollout %q not found", truncate(id, maxText))
 }
 
 func rolloutEnded(row *commandv1.RolloutRow) *commandv1.Result {
-	return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutEnded, "rollout %q has ended", row.GetId()), "start another")
+	return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonRolloutEnded, "rollout %q has ended", row.GetId()), "start a new rollout")
 }
 
-// unfinished tells whether a rollout is checking, running or paused.
+// unfinished reports whether a rollout is in pre-flight, running or paused.
 func unfinished(row *commandv1.RolloutRow) bool {
 	switch row.GetState() {
 	case rolloutPreflight, rolloutRunning, rolloutPaused:
@@ -223,40 +223,41 @@ func unfinished(row *commandv1.RolloutRow) bool {
 	return false
 }
 
-// reachedBy tells whether a node has been told to run what an unfinished rollout
-// brings; the rollout may be nil.
+// reachedBy reports whether i is assigned the bundle of an unfinished rollout.
+// Either argument may be nil.
 func reachedBy(row *commandv1.RolloutRow, i *commandv1.InstanceRow) bool {
 	return unfinished(row) && i.GetDesiredState() == deployed && i.GetDigest() == row.GetToDigest()
 }
 
-// mayReach holds a rollout to its bounds, whatever its actor decides. Nodes that it
-// has reached already may always be told again.
-func (t *tx) mayReach(row *commandv1.RolloutRow, nodes []string) *commandv1.Result {
+// checkRolloutBounds rejects assignments that exceed the wave size or the
+// max-unavailable limit, as a guard against bugs in the actor. Reassignments are
+// always allowed.
+func (t *tx) checkRolloutBounds(row *commandv1.RolloutRow, nodes []string) *commandv1.Result {
 	p := t.work.Progress(row)
-	more := map[string]bool{}
+	added := map[string]bool{}
 	for _, name := range nodes {
 		if i, _ := t.work.Instance(row.GetModule(), name); reachedBy(row, i) {
 			continue
 		}
 		if node, _ := t.work.nodes.get(name); !Participates(row, node) {
-			return notWanted("rollout %q is not for node %q", row.GetId(), name)
+			return notWanted("rollout %q does not include node %q", row.GetId(), name)
 		}
-		more[name] = true
+		added[name] = true
 	}
-	over := func(reason, format string, args ...any) *commandv1.Result {
-		return refuse(commandv1.Code_CODE_FAILED_PRECONDITION, reason, format, args...)
+	fail := func(reason, format string, args ...any) *commandv1.Result {
+		return reject(commandv1.Code_CODE_FAILED_PRECONDITION, reason, format, args...)
 	}
-	switch most := row.GetMaxUnavailable(); {
-	case len(more) == 0:
+	switch limit := row.GetMaxUnavailable(); {
+	case len(added) == 0:
 	case row.GetState() == rolloutPaused:
-		return over(ReasonRolloutPaused, "rollout %q is paused", row.GetId())
+		return fail(ReasonRolloutPaused, "rollout %q is paused", row.GetId())
 	case row.GetState() == rolloutPreflight:
-		return over(ReasonRolloutChecking, "rollout %q has yet to begin", row.GetId())
-	case p.Assigned+len(more) > p.Wave:
-		return over(ReasonRolloutBounds, "wave %d of rollout %q has %d nodes, not %d", row.GetWave(), row.GetId(), p.Wave, p.Assigned+len(more))
-	case most > 0 && uint64(p.Assigned-p.Succeeded+len(more)) > uint64(most):
-		return over(ReasonRolloutBounds, "rollout %q may leave %d nodes without the module at a time, not %d",
-			row.GetId(), most, p.Assigned-p.Succeeded+len(more))
+		return fail(ReasonRolloutChecking, "rollout %q is still in its pre-flight check", row.GetId())
+	case p.Assigned+len(added) > p.Wave:
+		return fail(ReasonRolloutBounds, "wave %d of rollout %q allows %d nodes, got %d", row.GetWave()+1, row.GetId(), p.Wave, p.Assigned+len(added))
+	case limit > 0 && uint64(p.Assigned-p.Succeeded+len(added)) > uint64(limit):
+		return fail(ReasonRolloutBounds, "rollout %q allows %d unavailable nodes, got %d",
+			row.GetId(), limit, p.Assigned-p.Succeeded+len(added))
 	}
 	return nil
 }
@@ -294,7 +295,7 @@ func (r *Root) Progress(row *commandv1.RolloutRow) Progress {
 			continue
 		}
 		p.Nodes++
-		if check, _ := r.checks.get(instanceKey(row.GetModule(), node.GetName())); check.GetRollout() == row.GetId() {
+		if check, _ := r.preflights.get(instanceKey(row.GetModule(), node.GetName())); check.GetRollout() == row.GetId() {
 			p.Checked++
 			if check.GetProblem() != "" {
 				p.CheckFailed++
@@ -312,7 +313,7 @@ func (r *Root) Progress(row *commandv1.RolloutRow) Progress {
 	}
 	if waves := row.GetWaves(); int(row.GetWave()) < len(waves) {
 		// Round up so that the first wave is never empty.
-		p.Wave = (p.Nodes*int(waves[row.GetWave()]) + everyNode - 1) / everyNode
+		p.Wave = (p.Nodes*int(waves[row.GetWave()]) + maxPercent - 1) / maxPercent
 	}
 	return p
 }
@@ -322,9 +323,9 @@ func Participates(rollout *commandv1.RolloutRow, node *commandv1.NodeRow) bool {
 	return selects(rollout.GetSelector(), node) && !node.GetModulesAbsent()
 }
 
-// PendingNodes yields the nodes that an unfinished rollout still has to tell, by name:
-// those that it has not reached, and those that it has and that must be told again
-// (reached is true then; a pause does not hold these up).
+// PendingNodes yields, in name order, the present nodes that need an assignment
+// from a running or paused rollout. The second value is true for a node that the
+// rollout has already reached and whose assignment was reset.
 func (r *Root) PendingNodes(row *commandv1.RolloutRow) iter.Seq2[string, bool] {
 	return func(yield func(node string, reached bool) bool) {
 		if !unfinished(row) || row.GetState() == rolloutPreflight {
@@ -341,13 +342,13 @@ func (r *Root) PendingNodes(row *commandv1.RolloutRow) iter.Seq2[string, bool] {
 	}
 }
 
-// RolloutsOf yields the rollouts of a module, the oldest first.
+// RolloutsOf yields the rollouts of a module, oldest first.
 func (r *Root) RolloutsOf(module string) iter.Seq[*commandv1.RolloutRow] {
-	return r.rollouts.by(rolloutsByModule, part(module))
+	return r.rollouts.byIndex(rolloutsByModule, keyPart(module))
 }
 
-// UnfinishedRollout returns the rollout of a module that has not ended.
-// There is one at most.
+// UnfinishedRollout returns the module's unfinished rollout. A module has at most
+// one.
 func (r *Root) UnfinishedRollout(module string) (*commandv1.RolloutRow, bool) {
 	for row := range r.RolloutsOf(module) {
 		if unfinished(row) {

@@ -6,30 +6,29 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Position is the place of a log entry, as Raft numbers it.
+// Position identifies a Raft log entry.
 type Position struct{ Index, Term uint64 }
 
-// Root is the state right after one log entry. A published root never changes:
-// any number of goroutines may read it without a lock, for as long as they
-// like. The rows it hands out are shared and must not be modified.
+// Root is the immutable state after one log entry. It is safe for concurrent use.
+// The rows that it returns are shared and must not be modified.
 //
-// Methods that take a yield function are iterators: `for row := range
-// root.Sessions`. They yield in the order of the table's key.
+// Methods that take a yield function are iterators in key order:
+//
+//	for row := range root.Sessions { ... }
 type Root struct {
 	revision uint64
 	position Position
-	// commandVersion is that of the newest command applied.
+	// commandVersion is the highest command version applied.
 	commandVersion uint32
 	meta           *commandv1.MetaRow
 	sum            sum
-	// epoch counts the restores of the machine that made the root.
+	// epoch counts the machine's restores.
 	epoch uint64
-	// dedupeBytes is the size of all stored answers, configBytes that of all
-	// configuration values.
+	// The total sizes of stored results and configuration values.
 	dedupeBytes, configBytes int
-	// limits are the effective ones.
+	// limits includes the defaults.
 	limits *commandv1.Limits
-	// bounds and shares are for the one who applies; published states have none.
+	// bounds and shares are set only in the working root.
 	bounds dedupeBounds
 	shares map[string]share
 
@@ -64,21 +63,21 @@ func (r *Root) publish(prev *Root) *Root {
 	}
 }
 
-// Revision returns the revision of the last command in the state; every
-// command has one of its own, refused and repeated ones too.
+// Revision returns the number of commands applied, including rejected and repeated
+// ones.
 func (r *Root) Revision() uint64 { return r.revision }
 
-// Epoch counts the restores of the machine that made the root. Two roots of one
-// machine with the same epoch and the same revision are the same state.
+// Epoch returns how many snapshots the machine had restored. Within one machine,
+// the epoch and revision identify a state.
 func (r *Root) Epoch() uint64 { return r.epoch }
 
-// Position returns the place of the last log entry in the state.
+// Position returns the position of the last applied log entry.
 func (r *Root) Position() Position { return r.position }
 
-// CommandVersion returns the version of the newest command applied.
+// CommandVersion returns the highest command version applied.
 func (r *Root) CommandVersion() uint32 { return r.commandVersion }
 
-// Meta returns the state machine's own bookkeeping. Its dedupe key is a secret.
+// Meta returns the cluster's metadata. Its dedupe key is secret.
 func (r *Root) Meta() *commandv1.MetaRow { return r.meta }
 
 // Session returns a session by id.
@@ -98,16 +97,16 @@ func (r *Root) Workload(namespace, name string) (*commandv1.WorkloadRow, bool) {
 // Config returns a configuration entry.
 func (r *Root) Config(key string) (*commandv1.ConfigRow, bool) { return r.configs.get(key) }
 
-// Identity returns what is known against an identity. Most have no row.
+// Identity returns the denial status of an identity. Most identities have no row.
 func (r *Root) Identity(uri string) (*commandv1.IdentityRow, bool) { return r.identities.get(uri) }
 
-// Token returns an enrolment token by the public half.
+// Token returns an enrollment token by its public ID.
 func (r *Root) Token(id string) (*commandv1.TokenRow, bool) { return r.tokens.get(id) }
 
 // Server returns a server by its Raft id.
 func (r *Root) Server(id string) (*commandv1.ServerRow, bool) { return r.servers.get(id) }
 
-// Key returns a key of the cluster by id; what is secret in it is sealed.
+// Key returns a cluster key by ID. Its private part is sealed.
 func (r *Root) Key(id string) (*commandv1.KeyRow, bool) { return r.keys.get(id) }
 
 // Policy returns a policy by name.
@@ -119,7 +118,7 @@ func (r *Root) Bundle(digest string) (*commandv1.BundleRow, bool) { return r.bun
 // Module returns a module by name.
 func (r *Root) Module(name string) (*commandv1.ModuleRow, bool) { return r.modules.get(name) }
 
-// Instance returns what a node was told of a module.
+// Instance returns the instance of a module on a node.
 func (r *Root) Instance(module, node string) (*commandv1.InstanceRow, bool) {
 	return r.instances.get(instanceKey(module, node))
 }
@@ -133,11 +132,11 @@ func (r *Root) Bundles(yield func(*commandv1.BundleRow) bool) { r.bundles.all(yi
 // Modules yields all modules, by name.
 func (r *Root) Modules(yield func(*commandv1.ModuleRow) bool) { r.modules.all(yield) }
 
-// Instances yields what all nodes were told, by module and node.
+// Instances yields all module instances, by module and node.
 func (r *Root) Instances(yield func(*commandv1.InstanceRow) bool) { r.instances.all(yield) }
 
-// Checks yields what nodes have said of rollouts that were yet to begin, by module and node.
-func (r *Root) Checks(yield func(*commandv1.PreflightRow) bool) { r.checks.all(yield) }
+// Preflights yields all pre-flight results, by module and node.
+func (r *Root) Preflights(yield func(*commandv1.PreflightRow) bool) { r.preflights.all(yield) }
 
 // Rollouts yields all rollouts, by id.
 func (r *Root) Rollouts(yield func(*commandv1.RolloutRow) bool) { r.rollouts.all(yield) }
@@ -166,14 +165,13 @@ func (r *Root) Configs(yield func(*commandv1.ConfigRow) bool) { r.configs.all(yi
 // Identities yields the identities that have a row.
 func (r *Root) Identities(yield func(*commandv1.IdentityRow) bool) { r.identities.all(yield) }
 
-// Tokens yields all enrolment tokens.
+// Tokens yields all enrollment tokens.
 func (r *Root) Tokens(yield func(*commandv1.TokenRow) bool) { r.tokens.all(yield) }
 
-// Servers yields all servers that ever announced themselves.
+// Servers yields all registered servers.
 func (r *Root) Servers(yield func(*commandv1.ServerRow) bool) { r.servers.all(yield) }
 
-// Len returns the number of rows of a table; of TableDedupe, the number of
-// writers.
+// Len returns the number of rows in a table. For TableDedupe it counts writers.
 func (r *Root) Len(t Table) int {
 	switch t {
 	case TableSessions:
@@ -211,37 +209,37 @@ func (r *Root) Len(t Table) int {
 	case TableRollouts:
 		return r.rollouts.rows.Len()
 	case TablePreflights:
-		return r.checks.rows.Len()
+		return r.preflights.rows.Len()
 	}
 	return 0
 }
 
 // AgentsOf yields the agent sessions of a workload, by session id.
 func (r *Root) AgentsOf(namespace, workload string) iter.Seq[*commandv1.SessionRow] {
-	return r.sessions.by(agentsByWorkload, part(namespace)+part(workload))
+	return r.sessions.byIndex(agentsByWorkload, keyPart(namespace)+keyPart(workload))
 }
 
 // AgentsIn yields the agent sessions of a namespace.
 func (r *Root) AgentsIn(namespace string) iter.Seq[*commandv1.SessionRow] {
-	return r.sessions.by(agentsByWorkload, part(namespace))
+	return r.sessions.byIndex(agentsByWorkload, keyPart(namespace))
 }
 
 // SessionsOf yields the sessions that an identity holds, by session id.
 func (r *Root) SessionsOf(identity string) iter.Seq[*commandv1.SessionRow] {
-	return r.sessions.by(sessionsByIdentity, part(identity))
+	return r.sessions.byIndex(sessionsByIdentity, keyPart(identity))
 }
 
 // InterceptsOf yields the intercepts that a client session owns, by id.
 func (r *Root) InterceptsOf(sessionID string) iter.Seq[*commandv1.InterceptRow] {
-	return r.intercepts.by(interceptsBySession, part(sessionID))
+	return r.intercepts.byIndex(interceptsBySession, keyPart(sessionID))
 }
 
 // InterceptsFor yields the intercepts of a workload, by id.
 func (r *Root) InterceptsFor(namespace, workload string) iter.Seq[*commandv1.InterceptRow] {
-	return r.intercepts.by(interceptsByWorkload, part(namespace)+part(workload))
+	return r.intercepts.byIndex(interceptsByWorkload, keyPart(namespace)+keyPart(workload))
 }
 
 // WorkloadsOn yields the workloads that have a pod on a node.
 func (r *Root) WorkloadsOn(node string) iter.Seq[*commandv1.WorkloadRow] {
-	return r.workloads.by(workloadsByNode, part(node))
+	return r.workloads.byIndex(workloadsByNode, keyPart(node))
 }

@@ -57,7 +57,7 @@ func TestMalformedVersions(t *testing.T) {
 		"vv1.2.3":                     "Invalid character(s) found in major number",
 	} {
 		if _, err := parseVersion(text); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("parseVersion(%q): unexpected error %v", text, err)
 		}
 	}
 }
@@ -86,10 +86,10 @@ func TestFilterOverlap(t *testing.T) {
 		{":path-regex:^/a|/b", "/c", true},                    // alternative
 	} {
 		if got := parseFilter(c.a).overlaps(parseFilter(c.b)); got != c.want {
-			t.Errorf("%q and %q: %v", c.a, c.b, got)
+			t.Errorf("overlaps(%q, %q) = %v", c.a, c.b, got)
 		}
 		if got := parseFilter(c.b).overlaps(parseFilter(c.a)); got != c.want {
-			t.Errorf("%q and %q: %v", c.b, c.a, got)
+			t.Errorf("overlaps(%q, %q) = %v", c.b, c.a, got)
 		}
 	}
 }
@@ -122,14 +122,12 @@ func TestLiteralPrefix(t *testing.T) {
 		"^?/a":          "",
 	} {
 		if got := literalPrefix(regex); got != want {
-			t.Errorf("%q: %q, not %q", regex, got, want)
+			t.Errorf("literalPrefix(%q) = %q, want %q", regex, got, want)
 		}
 	}
 }
 
-// TestLiteralPrefixIsTrue checks the claim against a real matcher: whatever
-// matches starts with the prefix.
-func TestLiteralPrefixIsTrue(t *testing.T) {
+func TestLiteralPrefixAgreesWithRegexp(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		expr := rapid.StringMatching(`\^?[/ab.*+?|()\[\]{}0-2,\\$^ß]{0,10}`).Draw(t, "regex")
@@ -144,7 +142,7 @@ func TestLiteralPrefixIsTrue(t *testing.T) {
 	})
 }
 
-// TestConflictTable walks the rules of two intercepts of one port.
+// TestConflictTable checks every pair of intercept kinds.
 func TestConflictTable(t *testing.T) {
 	t.Parallel()
 	kinds := map[string]func(*manager.InterceptSpec){
@@ -203,22 +201,22 @@ func TestConflictTable(t *testing.T) {
 		}
 	}
 	for name := range kinds {
-		// Replacing a container tolerates nobody else in it.
+		// Replacing a container conflicts with everything except wiretaps.
 		conflict["replace "+name] = name != "wiretap"
 		conflict["no port, replace "+name] = name != "wiretap"
 	}
 	for a, setA := range kinds {
 		for b, setB := range kinds {
-			r := newRig(t, Options{})
-			r.ok(cmdArriveClient("alice"))
-			r.ok(cmdArriveClient("bob"))
-			r.ok(cmdArriveAgent(agentInfo("web", "w1")))
+			r := newFixture(t, Options{})
+			r.mustApply(cmdArriveClient("alice"))
+			r.mustApply(cmdArriveClient("bob"))
+			r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 			first, second := interceptSpec("alice", "one", "web", 80), interceptSpec("bob", "one", "web", 80)
 			setA(first)
 			setB(second)
-			if res := r.do(cmdCreate("alice", first)); res.GetCode() != 0 {
+			if res := r.applyOne(cmdCreate("alice", first)); res.GetCode() != 0 {
 				if a == "pod port" || a == "malformed" {
-					continue // cannot be made
+					continue // invalid as the first intercept
 				}
 				t.Fatalf("%s: %v", a, compact(res))
 			}
@@ -227,40 +225,40 @@ func TestConflictTable(t *testing.T) {
 			if (c != nil) != want {
 				t.Errorf("%s, then %s: %v", a, b, c)
 			}
-			if c != nil && (!strings.Contains(c.Message(), `"alice:one"`) || c.Port == "" || c.Why == "") {
+			if c != nil && (!strings.Contains(c.Message(), `"alice:one"`) || c.Port == "" || c.Cause == "") {
 				t.Errorf("%s, then %s: %s", a, b, c.Message())
 			}
 		}
 	}
 }
 
-func TestContainersKeepReplacesApart(t *testing.T) {
+func TestReplaceAffectsOnlyItsContainer(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.ok(cmdArriveClient("alice"))
-	r.ok(cmdArriveAgent(agentInfo("web", "w1")))
+	r := newFixture(t, Options{})
+	r.mustApply(cmdArriveClient("alice"))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 	first, second := interceptSpec("alice", "one", "web", 80), interceptSpec("alice", "two", "web", 81)
 	first.Replace, first.ContainerName = true, "app"
 	second.ContainerName = "proxy"
-	r.ok(cmdCreate("alice", first))
-	r.ok(cmdCreate("alice", second))
+	r.mustApply(cmdCreate("alice", first))
+	r.mustApply(cmdCreate("alice", second))
 }
 
 func TestForceDisplacesAllOrNothing(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	for _, name := range []string{"alice", "bob", "carol"} {
-		r.ok(cmdArriveClient(name))
+		r.mustApply(cmdArriveClient(name))
 	}
-	r.ok(cmdArriveAgent(agentInfo("web", "w1")))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 	for name, value := range map[string]string{"alice": "a", "bob": "b"} {
 		s := interceptSpec(name, "one", "web", 80)
 		s.HeaderFilters = map[string]string{"X": value}
-		r.ok(cmdCreate(name, s))
+		r.mustApply(cmdCreate(name, s))
 	}
 	away := func(id string) {
 		row, _ := r.m.Root().Intercept(id)
-		r.ok(&commandv1.Command{Op: &commandv1.Command_SetIntercept{SetIntercept: &commandv1.SetIntercept{
+		r.mustApply(&commandv1.Command{Op: &commandv1.Command_SetIntercept{SetIntercept: &commandv1.SetIntercept{
 			Id: id, SeenModifyRevision: row.GetModifyRevision(),
 			OwnerState: commandv1.OwnerState_OWNER_STATE_AWAY,
 		}}})
@@ -268,25 +266,25 @@ func TestForceDisplacesAllOrNothing(t *testing.T) {
 	force := cmdCreate("carol", interceptSpec("carol", "all", "web", 80))
 	force.GetCreateIntercept().Force = true
 	away("alice:one")
-	if res := r.do(proto.Clone(force).(*commandv1.Command)); res.GetReason() != ReasonInterceptConflict ||
+	if res := r.applyOne(proto.Clone(force).(*commandv1.Command)); res.GetReason() != ReasonInterceptConflict ||
 		!strings.Contains(res.GetMessage(), `"bob:one"`) {
-		t.Errorf("result is %v", compact(res))
+		t.Errorf("unexpected result: %v", compact(res))
 	}
-	if row, _ := r.m.Root().Intercept("alice:one"); !claims(row.GetDisposition()) {
-		t.Errorf("a refused command displaced %v", compact(row))
+	if row, _ := r.m.Root().Intercept("alice:one"); !claimsTraffic(row.GetDisposition()) {
+		t.Errorf("a rejected command displaced %v", compact(row))
 	}
 	away("bob:one")
-	if res := r.ok(force); !strings.Contains(res.GetMessage(), `"alice:one"`) ||
+	if res := r.mustApply(force); !strings.Contains(res.GetMessage(), `"alice:one"`) ||
 		!strings.Contains(res.GetMessage(), `"bob:one"`) {
-		t.Errorf("message is %q", res.GetMessage())
+		t.Errorf("message = %q, want both displaced intercepts", res.GetMessage())
 	}
 }
 
 func TestFiltersAreBounded(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.ok(cmdArriveClient("alice"))
-	r.ok(cmdArriveAgent(agentInfo("web", "w1")))
+	r := newFixture(t, Options{})
+	r.mustApply(cmdArriveClient("alice"))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 	long := strings.Repeat("x", maxFilterBytes+1)
 	for name, set := range map[string]func(*manager.InterceptSpec){
 		"paths":  func(s *manager.InterceptSpec) { s.PathFilters = make([]string, maxFilters+1) },
@@ -295,7 +293,7 @@ func TestFiltersAreBounded(t *testing.T) {
 	} {
 		s := interceptSpec("alice", "one", "web", 80)
 		set(s)
-		if res := r.do(cmdCreate("alice", s)); res.GetReason() != ReasonInvalid {
+		if res := r.applyOne(cmdCreate("alice", s)); res.GetReason() != ReasonInvalid {
 			t.Errorf("%s: %v", name, compact(res))
 		}
 	}
@@ -303,18 +301,18 @@ func TestFiltersAreBounded(t *testing.T) {
 
 func TestLeaseDoesNotOverflow(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.ok(cmdArriveClient("alice"))
-	r.ok(cmdArriveAgent(agentInfo("web", "w1")))
+	r := newFixture(t, Options{})
+	r.mustApply(cmdArriveClient("alice"))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 	c := cmdCreate("alice", interceptSpec("alice", "one", "web", 80))
 	c.GetCreateIntercept().Lease = math.MaxInt64
-	if got := r.ok(c).GetIntercept().GetLeaseUntil(); got != math.MaxInt64 {
-		t.Errorf("lease until %d", got)
+	if got := r.mustApply(c).GetIntercept().GetLeaseUntil(); got != math.MaxInt64 {
+		t.Errorf("unexpected LeaseUntil %d", got)
 	}
 	c = cmdCreate("alice", interceptSpec("alice", "two", "web", 81))
 	c.GetCreateIntercept().Lease = int64(time.Hour)
-	if got := r.ok(c).GetIntercept().GetLeaseUntil(); got != r.now+int64(time.Hour) {
-		t.Errorf("lease until %d", got)
+	if got := r.mustApply(c).GetIntercept().GetLeaseUntil(); got != r.now+int64(time.Hour) {
+		t.Errorf("unexpected LeaseUntil %d", got)
 	}
 }
 
@@ -338,7 +336,7 @@ func TestRoleOf(t *testing.T) {
 	} {
 		role, name := roleOf(uri)
 		if role != want[0] || name != want[1] {
-			t.Errorf("%q: %q, %q", uri, role, name)
+			t.Errorf("roleOf(%q) = %q, %q", uri, role, name)
 		}
 	}
 }
@@ -377,10 +375,10 @@ func TestAgentViewOfEveryState(t *testing.T) {
 	} {
 		row := &commandv1.InterceptRow{Disposition: c.d, OwnerState: c.owner}
 		if d, visible := AgentView(row); d != c.want || visible != c.visible {
-			t.Errorf("%v %v: %v, %v", c.d, c.owner, d, visible)
+			t.Errorf("AgentView(%v, %v) = %v, %v", c.d, c.owner, d, visible)
 		}
 		if OwnerView(row) != c.d {
-			t.Errorf("the owner sees %v", OwnerView(row))
+			t.Errorf("OwnerView() = %v, want the stored disposition", OwnerView(row))
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// tables is the whole state but for the meta row.
+// tables holds the entire state except the meta row.
 type tables struct {
 	sessions   table[*commandv1.SessionRow]
 	intercepts table[*commandv1.InterceptRow]
@@ -17,7 +17,7 @@ type tables struct {
 	configs    table[*commandv1.ConfigRow]
 	servers    table[*commandv1.ServerRow]
 	writers    table[*writer]
-	answers    table[*answer]
+	results    table[*storedResult]
 	keys       table[*commandv1.KeyRow]
 	policies   table[*commandv1.PolicyRow]
 	audit      table[*commandv1.AuditRow]
@@ -25,7 +25,7 @@ type tables struct {
 	modules    table[*commandv1.ModuleRow]
 	instances  table[*commandv1.InstanceRow]
 	rollouts   table[*commandv1.RolloutRow]
-	checks     table[*commandv1.PreflightRow]
+	preflights table[*commandv1.PreflightRow]
 }
 
 func newTables() tables {
@@ -39,7 +39,7 @@ func newTables() tables {
 		configs:    newTable(configKind),
 		servers:    newTable(serverKind),
 		writers:    newTable(writerKind),
-		answers:    newTable(answerKind),
+		results:    newTable(resultKind),
 		keys:       newTable(keyKind),
 		policies:   newTable(policyKind),
 		audit:      newTable(auditKind),
@@ -47,7 +47,7 @@ func newTables() tables {
 		modules:    newTable(moduleKind),
 		instances:  newTable(instanceKind),
 		rollouts:   newTable(rolloutKind),
-		checks:     newTable(preflightKind),
+		preflights: newTable(preflightKind),
 	}
 }
 
@@ -62,7 +62,7 @@ func (t *tables) publish(prev *tables) tables {
 		configs:    t.configs.publish(&prev.configs),
 		servers:    t.servers.publish(&prev.servers),
 		writers:    t.writers.publish(&prev.writers),
-		answers:    t.answers.publish(&prev.answers),
+		results:    t.results.publish(&prev.results),
 		keys:       t.keys.publish(&prev.keys),
 		policies:   t.policies.publish(&prev.policies),
 		audit:      t.audit.publish(&prev.audit),
@@ -70,11 +70,11 @@ func (t *tables) publish(prev *tables) tables {
 		modules:    t.modules.publish(&prev.modules),
 		instances:  t.instances.publish(&prev.instances),
 		rollouts:   t.rollouts.publish(&prev.rollouts),
-		checks:     t.checks.publish(&prev.checks),
+		preflights: t.preflights.publish(&prev.preflights),
 	}
 }
 
-// protoRow is what all rows that are messages have in common.
+// protoRow is a row stored as a protobuf message.
 type protoRow interface {
 	proto.Message
 	GetCreateRevision() uint64
@@ -83,13 +83,13 @@ type protoRow interface {
 
 // rowKind describes a table whose rows are messages.
 func rowKind[R protoRow](
-	id Table, fresh func() R, key func(R) string, stamp func(row R, create, modify uint64),
+	id Table, newRow func() R, key func(R) string, stamp func(row R, create, modify uint64),
 	index ...func(R, func(string)),
 ) *kind[R] {
 	return &kind[R]{
 		id:     id,
 		tag:    byte(id),
-		fresh:  fresh,
+		newRow: newRow,
 		key:    key,
 		encode: encodeMessage[R],
 		stamp:  stamp,
@@ -125,11 +125,11 @@ var sessionKind = rowKind(
 		row.CreateRevision, row.ModifyRevision = create, modify
 	},
 	func(row *commandv1.SessionRow, emit func(string)) { // sessionsByIdentity
-		emit(part(row.GetIdentity()))
+		emit(keyPart(row.GetIdentity()))
 	},
 	func(row *commandv1.SessionRow, emit func(string)) { // agentsByWorkload
 		if a := row.GetAgent(); a != nil {
-			emit(part(a.GetNamespace()) + part(a.GetName()))
+			emit(keyPart(a.GetNamespace()) + keyPart(a.GetName()))
 		}
 	},
 )
@@ -142,10 +142,10 @@ var interceptKind = rowKind(
 		row.CreateRevision, row.ModifyRevision = create, modify
 	},
 	func(row *commandv1.InterceptRow, emit func(string)) { // interceptsBySession
-		emit(part(row.GetSessionId()))
+		emit(keyPart(row.GetSessionId()))
 	},
 	func(row *commandv1.InterceptRow, emit func(string)) { // interceptsByWorkload
-		emit(part(row.GetSpec().GetNamespace()) + part(row.GetSpec().GetAgent()))
+		emit(keyPart(row.GetSpec().GetNamespace()) + keyPart(row.GetSpec().GetAgent()))
 	},
 )
 
@@ -158,7 +158,7 @@ var nodeKind = rowKind(
 	},
 )
 
-// workloadKey is unambiguous because names with a slash are refused.
+// workloadKey is unambiguous because names cannot contain slashes.
 func workloadKey(namespace, name string) string { return namespace + "/" + name }
 
 var workloadKind = rowKind(
@@ -175,7 +175,7 @@ var workloadKind = rowKind(
 		last := ""
 		for _, pod := range row.GetPods() {
 			if node := pod.GetNode(); node != last {
-				emit(part(node))
+				emit(keyPart(node))
 				last = node
 			}
 		}
@@ -254,8 +254,8 @@ var moduleKind = rowKind(
 	},
 )
 
-// instanceKey is unambiguous because names with a slash are refused. Without a
-// node it is what the keys of a module begin with.
+// instanceKey returns the key of an instance or, with an empty node, the key prefix
+// of a module. Names cannot contain slashes.
 func instanceKey(module, node string) string { return module + "/" + node }
 
 var instanceKind = rowKind(
@@ -266,7 +266,7 @@ var instanceKind = rowKind(
 		row.CreateRevision, row.ModifyRevision = create, modify
 	},
 	func(row *commandv1.InstanceRow, emit func(string)) { // instancesByNode
-		emit(part(row.GetNode()))
+		emit(keyPart(row.GetNode()))
 	},
 )
 
@@ -277,8 +277,8 @@ var rolloutKind = rowKind(
 	func(row *commandv1.RolloutRow, create, modify uint64) {
 		row.CreateRevision, row.ModifyRevision = create, modify
 	},
-	func(row *commandv1.RolloutRow, emit func(string)) { // rolloutsByModule, in the order of their beginnings
-		emit(part(row.GetModule()) + bigEndian(row.GetCreateRevision()))
+	func(row *commandv1.RolloutRow, emit func(string)) { // rolloutsByModule, oldest first
+		emit(keyPart(row.GetModule()) + bigEndian(row.GetCreateRevision()))
 	},
 )
 

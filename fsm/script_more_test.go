@@ -30,7 +30,7 @@ func (in *interpreter) deleteKey(a arguments) *commandv1.Command {
 func (in *interpreter) putPolicy(a arguments) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{
 		Policy: &commandv1.PolicyRow{
-			Name: a.pos(0), Order: uint32(number(a.get("order", "0"))), Identities: a.named["who"], Namespaces: a.named["namespace"],
+			Name: a.pos(0), Order: uint32(number(a.get("order", "0"))), Identities: a.named["identity"], Namespaces: a.named["namespace"],
 			Workloads: a.named["workload"], AllowSteal: a.has("steal"), AllowCopy: a.has("copy"), AllowReplace: a.has("replace"),
 			RequireFilter: a.has("filter"), MaxDuration: int64(number(a.get("max", "0")) * 1e9), WithheldEnvironment: a.named["withheld"],
 		},
@@ -77,7 +77,7 @@ func (in *interpreter) audit(a arguments) string {
 	return strings.Join(lines, "\n")
 }
 
-func containers(text string) []*commandv1.Container {
+func parseContainers(text string) []*commandv1.Container {
 	var out []*commandv1.Container
 	for part := range strings.SplitSeq(text, "+") {
 		name, ports, _ := strings.Cut(part, ":")
@@ -102,7 +102,7 @@ func (in *interpreter) ensureAgent(a arguments) *commandv1.Command {
 	}}}
 }
 
-// uninstall names a session, a namespace and workloads.
+// uninstall takes SESSION NAMESPACE [WORKLOAD...].
 func (in *interpreter) uninstall(a arguments) *commandv1.Command {
 	op := &commandv1.UninstallAgents{SessionId: a.pos(0), Namespace: a.pos(1)}
 	for n := 2; a.pos(n) != ""; n++ {

@@ -12,19 +12,19 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// rewrite regenerates the expectations of the scripts. Read the diff before
-// you commit it: the scripts say what the state machine promises.
+// rewrite regenerates the expected output. Review the diff: the scripts specify the
+// state machine's behavior.
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected outputs in testdata/*.txt")
 
-// TestScripts runs the stories in testdata. A script is a sequence of steps,
+// TestScripts runs testdata/*.txt. A script consists of blocks separated by blank
+// lines:
 //
-//	# why
+//	# comment
 //	verb argument key=value flag
 //	----
-//	output
+//	expected output
 //
-// separated by empty lines. There is one function per verb, in
-// script_verbs_test.go.
+// newInterpreter lists the verbs.
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("testdata/*.txt")
@@ -46,7 +46,7 @@ func TestScripts(t *testing.T) {
 				return
 			}
 			if diff := cmp.Diff(string(raw), got); diff != "" {
-				t.Errorf("output differs (-script +now):\n%s", diff)
+				t.Errorf("output differs (-want +got):\n%s", diff)
 			}
 		})
 	}
@@ -86,7 +86,7 @@ func runScript(t *testing.T, text string) string {
 	return out.String() + "\n"
 }
 
-// arguments are those of one step.
+// arguments is a parsed script line.
 type arguments struct {
 	verb       string
 	positional []string
@@ -145,5 +145,5 @@ func (a arguments) get(key, def string) string {
 	return def
 }
 
-// has tells whether a flag was given.
+// has reports whether a flag was given.
 func (a arguments) has(flag string) bool { return slices.Contains(a.positional, flag) }

@@ -17,16 +17,16 @@ import (
 
 // interpreter runs the steps of one script.
 type interpreter struct {
-	*rig
+	*fixture
 	cursor *Cursor
 	verbs  map[string]func(arguments) string
 }
 
 func newInterpreter(t *testing.T) *interpreter {
-	in := &interpreter{rig: newRig(t, Options{RingSize: 64})}
+	in := &interpreter{fixture: newFixture(t, Options{RingSize: 64})}
 	in.cursor = in.m.WatchFrom(in.m.Root())
-	command := func(make func(arguments) *commandv1.Command) func(arguments) string {
-		return func(a arguments) string { return in.apply(a, make(a)) }
+	command := func(build func(arguments) *commandv1.Command) func(arguments) string {
+		return func(a arguments) string { return in.apply(a, build(a)) }
 	}
 	in.verbs = map[string]func(arguments) string{
 		"as":      in.as,
@@ -75,8 +75,8 @@ func newInterpreter(t *testing.T) *interpreter {
 		"upgrade-probe":  command(func(arguments) *commandv1.Command { return cmdUpgradeProbe(CommandVersion) }),
 		"undeploy":       command(in.undeploy),
 		"delete-module":  command(in.deleteModule),
-		"assign":         command(in.order),
-		"result":         command(in.answer),
+		"assign":         command(in.assign),
+		"result":         command(in.reportInstance),
 		"reset":          command(in.reset),
 		"rollout":        command(in.startRollout),
 		"control":        command(in.controlRollout),
@@ -101,7 +101,7 @@ func (in *interpreter) run(line string) string {
 	return verb(a)
 }
 
-// apply applies a command and tells its result and events. Any command takes
+// apply applies a command and formats its result and events. Every command accepts
 // req=writer:number:lowest[:digest], term=N and id=ID.
 func (in *interpreter) apply(a arguments, c *commandv1.Command) string {
 	if req := a.get("req", ""); req != "" {
@@ -117,10 +117,10 @@ func (in *interpreter) apply(a arguments, c *commandv1.Command) string {
 	if id := a.get("id", ""); id != "" {
 		c.StampedId = id
 	}
-	return in.tell(in.do(c))
+	return in.formatResult(in.applyOne(c))
 }
 
-func (in *interpreter) tell(res *commandv1.Result) string {
+func (in *interpreter) formatResult(res *commandv1.Result) string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "%d %s", res.GetRevision(), strings.TrimPrefix(res.GetCode().String(), "CODE_"))
 	for _, text := range []string{res.GetReason(), res.GetMessage()} {
@@ -138,28 +138,28 @@ func (in *interpreter) tell(res *commandv1.Result) string {
 	for _, e := range batch.Events {
 		fmt.Fprintf(&out, "\n  %d %v %v %s", e.Revision, e.Op, e.Table, e.Key)
 		if e.New != nil {
-			fmt.Fprintf(&out, " %s", changed(e))
+			fmt.Fprintf(&out, " %s", formatChange(e))
 		}
 	}
 	return out.String()
 }
 
-// changed renders a new row, or what an old one has become.
-func changed(e Event) string {
+// formatChange formats a new row, or the changed fields of an existing one.
+func formatChange(e Event) string {
 	if e.Old == nil {
 		return compact(e.New)
 	}
 	var parts []string
-	was, is := e.Old.ProtoReflect(), e.New.ProtoReflect()
-	fields := is.Descriptor().Fields()
+	before, after := e.Old.ProtoReflect(), e.New.ProtoReflect()
+	fields := after.Descriptor().Fields()
 	for i := range fields.Len() {
 		fd := fields.Get(i)
-		if was.Has(fd) == is.Has(fd) && was.Get(fd).Equal(is.Get(fd)) {
+		if before.Has(fd) == after.Has(fd) && before.Get(fd).Equal(after.Get(fd)) {
 			continue
 		}
-		one := is.New()
-		if is.Has(fd) {
-			one.Set(fd, is.Get(fd))
+		one := after.New()
+		if after.Has(fd) {
+			one.Set(fd, after.Get(fd))
 		}
 		if text := compactMessage(one); text != "" {
 			parts = append(parts, text)
@@ -214,7 +214,7 @@ func enum(values map[string]int32, prefix, name string) int32 {
 	return n
 }
 
-// Steps that change the surroundings.
+// Verbs that set the caller, time and term.
 
 func (in *interpreter) as(a arguments) string {
 	in.identity = a.pos(0)
@@ -234,7 +234,7 @@ func (in *interpreter) newTerm(a arguments) string {
 	return ""
 }
 
-// Steps that look.
+// Verbs that read the state.
 
 func (in *interpreter) rows(a arguments) string {
 	root := in.m.Root()
@@ -268,7 +268,7 @@ func (in *interpreter) rows(a arguments) string {
 	case "rollouts":
 		return list(root.Rollouts)
 	case "preflights":
-		return list(root.Checks)
+		return list(root.Preflights)
 	case "meta":
 		return compact(root.Meta())
 	}
@@ -345,7 +345,7 @@ func (in *interpreter) writers(arguments) string {
 	root := in.m.Root()
 	for w := range root.writers.all {
 		var numbers []string
-		root.answersOf(w.key(), func(a *answer) bool {
+		root.resultsOf(w.key(), func(a *storedResult) bool {
 			numbers = append(numbers, fmt.Sprintf("%d:%s", a.number,
 				strings.TrimPrefix(a.result.GetCode().String(), "CODE_")))
 			return true
@@ -356,7 +356,7 @@ func (in *interpreter) writers(arguments) string {
 	return strings.Join(out, "\n")
 }
 
-// Steps that make commands.
+// Verbs that build commands.
 
 func (in *interpreter) initCluster(a arguments) *commandv1.Command {
 	key := sha256.Sum256([]byte(a.get("key", "key")))
@@ -471,7 +471,7 @@ func (in *interpreter) arriveAgent(a arguments) *commandv1.Command {
 
 func (in *interpreter) depart(a arguments) *commandv1.Command { return cmdDepart(a.pos(0)) }
 
-// expire names sessions as the leader saw them: id or id@revision.
+// expire takes sessions as ID or ID@REVISION.
 func (in *interpreter) expire(a arguments) *commandv1.Command {
 	op := &commandv1.ExpireSessions{}
 	for _, arg := range a.positional {
@@ -494,7 +494,7 @@ func (in *interpreter) setGeneration(a arguments) *commandv1.Command {
 	}}}
 }
 
-// spec makes an intercept spec of the arguments after the first, the session.
+// spec builds an intercept spec from SESSION NAME and options.
 func spec(a arguments) *manager.InterceptSpec {
 	return &manager.InterceptSpec{
 		Name: a.pos(1), Client: a.get("client", a.pos(0)), Agent: a.get("agent", "hello"),
@@ -575,7 +575,7 @@ func (in *interpreter) report(a arguments) *commandv1.Command {
 		for _, pod := range strings.FieldsFunc(podNames, func(c rune) bool { return c == ',' }) {
 			p := &commandv1.Pod{Name: pod, Uid: "uid-" + pod}
 			if ports != "" {
-				p.Containers = containers(ports)
+				p.Containers = parseContainers(ports)
 			}
 			w.Pods = append(w.Pods, p)
 		}
@@ -584,7 +584,6 @@ func (in *interpreter) report(a arguments) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_ReportWorkloads{ReportWorkloads: op}}
 }
 
-// TestEveryOperationHasAVerb keeps the scripts able to tell any story.
 func TestEveryOperationHasAVerb(t *testing.T) {
 	t.Parallel()
 	in := newInterpreter(t)

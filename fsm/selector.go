@@ -4,23 +4,23 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxLabels bounds the labels of a node, and of a selector.
+// maxLabels bounds the labels of a node or selector.
 const maxLabels = 32
 
-func checkLabels(what string, labels map[string]string) *commandv1.Result {
+func checkLabels(owner string, labels map[string]string) *commandv1.Result {
 	if len(labels) > maxLabels {
-		return invalid("%s has %d labels, more than %d", what, len(labels), maxLabels)
+		return invalid("%s has %d labels, more than %d", owner, len(labels), maxLabels)
 	}
 	for key, value := range labels {
 		if !validName(key) || value != "" && !validName(value) {
-			// Which of several is said would differ between servers.
-			return invalid("a label of %s is not KEY=VALUE, without slashes, spaces and control characters", what)
+			// Naming the label would make the result depend on map order.
+			return invalid("%s labels must be KEY=VALUE without slashes, spaces or control characters", owner)
 		}
 	}
 	return nil
 }
 
-// selects tells whether a node runs modules and has all labels.
+// selects reports whether node has modules enabled and matches selector.
 func selects(selector map[string]string, node *commandv1.NodeRow) bool {
 	for key, value := range selector {
 		if got, ok := node.GetLabels()[key]; !ok || got != value {
@@ -30,9 +30,9 @@ func selects(selector map[string]string, node *commandv1.NodeRow) bool {
 	return node.GetModules()
 }
 
-// wantedOn returns the digest that a module is to have on a node, whatever a
-// rollout is about to change; empty: none.
-func wantedOn(m *commandv1.ModuleRow, node *commandv1.NodeRow) string {
+// desiredDigest returns the bundle that node should run, ignoring any unfinished
+// rollout, or "" for none.
+func desiredDigest(m *commandv1.ModuleRow, node *commandv1.NodeRow) string {
 	if m.GetState() != deployed || !selects(m.GetSelector(), node) {
 		return ""
 	}

@@ -7,7 +7,7 @@ import (
 // metaKey is the key of the meta row in events.
 const metaKey = "meta"
 
-// dedupeKeySize is the size of the key of the payload hashes.
+// dedupeKeySize is the size of the HMAC key for payload hashes.
 const dedupeKeySize = 32
 
 func (t *tx) initCluster(op *commandv1.InitCluster) *commandv1.Result {
@@ -19,7 +19,7 @@ func (t *tx) initCluster(op *commandv1.InitCluster) *commandv1.Result {
 	case id == op.GetClusterId():
 		return done()
 	case id != "":
-		return refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonOtherCluster,
+		return reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonOtherCluster,
 			"this is cluster %s, not %s", id, op.GetClusterId())
 	}
 	t.work.meta.ClusterId = op.GetClusterId()
@@ -38,17 +38,17 @@ func (t *tx) putServer(op *commandv1.PutServer) *commandv1.Result {
 	case row.GetBootId() == "":
 		return invalid("server boot id must not be empty")
 	}
-	if res := first(t.bounded("server", row, maxServerBytes), tooLong("id", row.GetId(), "name", row.GetName(), "boot id", row.GetBootId())); res != nil {
+	if res := firstRejection(t.checkSize("server", row, maxServerBytes), checkLengths("id", row.GetId(), "name", row.GetName(), "boot id", row.GetBootId())); res != nil {
 		return res
 	}
 	old, ok := t.work.servers.get(row.GetId())
 	if want := op.IfModifyRevision; want != nil && *want != old.GetModifyRevision() {
-		return hinted(refuse(commandv1.Code_CODE_ABORTED, ReasonConflict,
+		return withHint(reject(commandv1.Code_CODE_ABORTED, ReasonConflict,
 			"server %q was changed: modify revision is %d, not %d", row.GetId(), old.GetModifyRevision(), *want),
-			"read the row again and repeat the registration on what it holds now")
+			"read the row again and retry the registration")
 	}
 	if ok && old.GetBootId() == row.GetBootId() && old.GetVersion() == row.GetVersion() {
-		t.record = recordNever // it has started before
+		t.record = recordNever // the same process is registering again
 	}
 	if ok && old.GetBootId() != row.GetBootId() {
 		t.retireProcess(old)
@@ -58,10 +58,10 @@ func (t *tx) putServer(op *commandv1.PutServer) *commandv1.Result {
 	return withServer(row)
 }
 
-// removeServer forgets a server that has left the Raft configuration.
+// removeServer deletes a server that has left the Raft configuration.
 func (t *tx) removeServer(op *commandv1.RemoveServer) *commandv1.Result {
 	if role, _ := roleOf(t.cmd.GetIdentity()); role != roleServer {
-		if res := t.operatorOnly("the servers of the cluster"); res != nil {
+		if res := t.operatorOnly("cluster membership"); res != nil {
 			return res
 		}
 	}

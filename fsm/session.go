@@ -21,18 +21,18 @@ func (t *tx) arriveClient(op *commandv1.ArriveClient) *commandv1.Result {
 		return invalid("client session id %q must not start with %q", id, agentPrefix)
 	}
 	if row, ok := t.work.sessions.get(id); ok {
-		// Only a client that comes back under the id it had gets here.
+		// The client is reconnecting under its previous ID.
 		if row.GetKind() != commandv1.SessionKind_SESSION_KIND_CLIENT ||
 			!t.mayActFor(row.GetIdentity()) {
-			return notYours(id)
+			return sessionNotOwned(id)
 		}
 		return withSession(row)
 	}
-	if res := first(
-		t.bounded("client information", info, maxClientBytes),
-		tooLong("name", info.GetName(), "install ID", info.GetInstallId(), "product", info.GetProduct(), "version", info.GetVersion(),
+	if res := firstRejection(
+		t.checkSize("client information", info, maxClientBytes),
+		checkLengths("name", info.GetName(), "install ID", info.GetInstallId(), "product", info.GetProduct(), "version", info.GetVersion(),
 			"namespace", info.GetNamespace()),
-		t.sessionLimit(commandv1.SessionKind_SESSION_KIND_CLIENT, t.work.limits.GetSessionsPerIdentity(), ReasonLimitSessions, "sessionsPerIdentity"),
+		t.checkSessionLimit(commandv1.SessionKind_SESSION_KIND_CLIENT, t.work.limits.GetSessionsPerIdentity(), ReasonLimitSessions, "sessionsPerIdentity"),
 	); res != nil {
 		return res
 	}
@@ -49,10 +49,12 @@ func (t *tx) arriveClient(op *commandv1.ArriveClient) *commandv1.Result {
 }
 
 func stampMissing() *commandv1.Result {
-	return refuse(commandv1.Code_CODE_INTERNAL, ReasonStampMissing,
-		"command carries no id for what it creates")
+	return reject(commandv1.Code_CODE_INTERNAL, ReasonStampMissing,
+		"command has no stamped ID")
 }
 
+// checkClient validates a client. The Telepresence contract prescribes the
+// messages and their order.
 func checkClient(info *manager.ClientInfo) *commandv1.Result {
 	switch {
 	case info.GetName() == "":
@@ -74,15 +76,14 @@ func checkClient(info *manager.ClientInfo) *commandv1.Result {
 	return nil
 }
 
-// depart answers OK for a session that is not there: that is what its caller
-// wants.
+// depart deletes a session. It succeeds if the session does not exist.
 func (t *tx) depart(op *commandv1.Depart) *commandv1.Result {
 	row, ok := t.work.sessions.get(op.GetSessionId())
 	if !ok {
 		return done()
 	}
 	if !t.mayActFor(row.GetIdentity()) {
-		return notYours(row.GetId())
+		return sessionNotOwned(row.GetId())
 	}
 	t.removeSession(row)
 	return done()
@@ -98,24 +99,24 @@ func (t *tx) expireSessions(op *commandv1.ExpireSessions) *commandv1.Result {
 	return done()
 }
 
-// removeSession removes a session and what cannot be without it.
+// removeSession deletes a session and the intercepts that it owns, and updates
+// those that it served.
 func (t *tx) removeSession(row *commandv1.SessionRow) {
 	for _, intercept := range slices.Collect(t.work.InterceptsOf(row.GetId())) {
 		t.deleteIntercept(intercept)
 	}
 	drop(t, &t.work.sessions, row.GetId())
 	if agent := row.GetAgent(); agent != nil {
-		t.recheck(agent.GetNamespace(), agent.GetName(), row.GetId())
+		t.recheckIntercepts(agent.GetNamespace(), agent.GetName(), row.GetId())
 	}
 }
 
-// setGeneration records that a peer has shown itself as one of the older
-// generation. The opposite is never concluded: a peer that keeps silent proves
-// nothing.
+// setGeneration records that a peer uses the older Telepresence protocol. It never
+// records the opposite, because not calling an RPC proves nothing.
 func (t *tx) setGeneration(op *commandv1.SetGeneration) *commandv1.Result {
 	row, ok := t.work.sessions.get(op.GetSessionId())
 	if !ok {
-		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonSessionNotFound,
+		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonSessionNotFound,
 			"Session %q not found", op.GetSessionId())
 	}
 	older := commandv1.Generation_GENERATION_OLDER
@@ -131,11 +132,11 @@ func (t *tx) setGeneration(op *commandv1.SetGeneration) *commandv1.Result {
 func (t *tx) clientSession(id string) (*commandv1.SessionRow, *commandv1.Result) {
 	row, ok := t.work.sessions.get(id)
 	if !ok || row.GetKind() != commandv1.SessionKind_SESSION_KIND_CLIENT {
-		return nil, refuse(commandv1.Code_CODE_NOT_FOUND, ReasonSessionNotFound,
+		return nil, reject(commandv1.Code_CODE_NOT_FOUND, ReasonSessionNotFound,
 			"session %q not found", id)
 	}
 	if !t.mayActFor(row.GetIdentity()) {
-		return nil, notYours(id)
+		return nil, sessionNotOwned(id)
 	}
 	return row, nil
 }

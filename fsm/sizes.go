@@ -10,16 +10,15 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Sizes of what comes from outside, in bytes.
+// Size limits on untrusted input, in bytes unless noted.
 const (
-	// maxText bounds names and versions, maxLine every other text but a variable
-	// of an environment: those are bounded together.
+	// maxText bounds names and versions, and maxLine all other strings. Environments
+	// are bounded only in total.
 	maxText = 512
 	maxLine = 4096
-	// maxEntries bounds each list and map but environments.
+	// maxEntries bounds the number of elements in a list or map.
 	maxEntries = 1024
-	// maxResultText bounds the message and the hint of an answer, which may
-	// quote what was asked.
+	// maxResultText bounds a result's message and hint, which may quote the request.
 	maxResultText = 1024
 
 	maxClientBytes = 16 << 10
@@ -31,28 +30,26 @@ const (
 	maxSealedBytes = 384 << 10
 )
 
-// boundElsewhere are fields with rules of their own: variables of environments
-// are bounded by the size of the whole, and messages are cut.
-var boundElsewhere = map[protoreflect.Name]bool{"environment": true, "message": true}
+// exemptFields are not checked individually: environments are bounded in total, and
+// messages are truncated.
+var exemptFields = map[protoreflect.Name]bool{"environment": true, "message": true}
 
-// bounded refuses a message that came from outside and is larger than any
-// sensible one, as a whole or in one of its parts.
-func (t *tx) bounded(what string, m proto.Message, limit int) *commandv1.Result {
+// checkSize rejects a message that exceeds limit or has an oversized field.
+func (t *tx) checkSize(noun string, m proto.Message, limit int) *commandv1.Result {
 	if size := proto.Size(m); size > limit {
-		return refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge, "%s of %d bytes is larger than %d", what, size, limit)
+		return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge, "%s of %d bytes is larger than %d", noun, size, limit)
 	}
 	if problem := t.enc.oversized(m.ProtoReflect()); problem != "" {
-		return refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge, "%s: %s", what, problem)
+		return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge, "%s: %s", noun, problem)
 	}
 	return nil
 }
 
-// oversized names the first field, in the order of their numbers, that is too
-// long or has too many entries. All replicas name the same: where maps are
-// looked through in any order, nothing depends on it.
+// oversized describes the lowest-numbered field that is too large, or returns "".
+// The result is the same on every replica.
 func (e *encoder) oversized(m protoreflect.Message) string {
-	for _, fd := range e.ordered(m.Descriptor()) {
-		if boundElsewhere[fd.Name()] || !m.Has(fd) {
+	for _, fd := range e.sortedFields(m.Descriptor()) {
+		if exemptFields[fd.Name()] || !m.Has(fd) {
 			continue
 		}
 		var problem string
@@ -98,50 +95,50 @@ func (e *encoder) oversizedList(fd protoreflect.FieldDescriptor, l protoreflect.
 	return ""
 }
 
-// oversizedMap returns the problem that sorts first, for the order in which the
-// entries come is not the same everywhere.
+// oversizedMap returns the problem that sorts first, so that the result does not
+// depend on map order.
 func (e *encoder) oversizedMap(fd protoreflect.FieldDescriptor, m protoreflect.Map) (problem string) {
 	if m.Len() > maxEntries {
 		return fmt.Sprintf("has %d entries, more than %d", m.Len(), maxEntries)
 	}
-	note := func(p string) {
+	keepFirst := func(p string) {
 		if p != "" && (problem == "" || p < problem) {
 			problem = p
 		}
 	}
 	m.Range(func(k protoreflect.MapKey, v protoreflect.Value) bool {
-		note(e.oversizedValue(fd.MapKey(), k.Value()))
-		note(e.oversizedValue(fd.MapValue(), v))
+		keepFirst(e.oversizedValue(fd.MapKey(), k.Value()))
+		keepFirst(e.oversizedValue(fd.MapValue(), v))
 		return true
 	})
 	return problem
 }
 
-func sealedTooLarge(b []byte) *commandv1.Result {
+func checkSealedSize(b []byte) *commandv1.Result {
 	if len(b) > maxSealedBytes {
-		return environmentRefused(len(b), maxSealedBytes)
+		return environmentSizeError(len(b), maxSealedBytes)
 	}
 	return nil
 }
 
-func environmentRefused(size, limit int) *commandv1.Result {
-	return hinted(refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonEnvironmentTooLarge,
-		"an environment of %d bytes is larger than %d", size, limit), "leave it out")
+func environmentSizeError(size, limit int) *commandv1.Result {
+	return withHint(reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonEnvironmentTooLarge,
+		"an environment of %d bytes is larger than %d", size, limit), "retry without the environment")
 }
 
-// tooLong refuses names that are longer than any sensible one. It is given
-// pairs of what is named and the name.
-func tooLong(pairs ...string) *commandv1.Result {
+// checkLengths rejects values longer than maxText. Its arguments alternate between
+// field names and values.
+func checkLengths(pairs ...string) *commandv1.Result {
 	for i := 0; i+1 < len(pairs); i += 2 {
 		if len(pairs[i+1]) > maxText {
-			return refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge, "%s of %d bytes is longer than %d", pairs[i], len(pairs[i+1]), maxText)
+			return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge, "%s of %d bytes is longer than %d", pairs[i], len(pairs[i+1]), maxText)
 		}
 	}
 	return nil
 }
 
-// cut bounds a text, which may come from anybody.
-func cut(s string, limit int) string {
+// truncate shortens s to at most limit bytes without splitting a rune.
+func truncate(s string, limit int) string {
 	if len(s) > limit {
 		return strings.ToValidUTF8(s[:limit], "")
 	}

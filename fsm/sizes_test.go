@@ -9,8 +9,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// TestWhatComesFromOutsideIsBounded breaks one bound at a time.
-func TestWhatComesFromOutsideIsBounded(t *testing.T) {
+// TestInputSizeLimits exceeds one limit at a time.
+func TestInputSizeLimits(t *testing.T) {
 	t.Parallel()
 	name, line := strings.Repeat("x", maxText+1), strings.Repeat("x", maxLine+1)
 	many := make([]string, maxEntries+1)
@@ -46,7 +46,7 @@ func TestWhatComesFromOutsideIsBounded(t *testing.T) {
 		change(c.GetReviewIntercept().GetReview())
 		return c
 	}
-	for what, c := range map[string]*commandv1.Command{
+	for want, c := range map[string]*commandv1.Command{
 		"name of 513 bytes":              client(func(i *manager.ClientInfo) { i.Name = name }),
 		"client information: api_key is": client(func(i *manager.ClientInfo) { i.ApiKey = line }),
 		"pod UID of 513 bytes":           agent(func(i *manager.AgentInfo) { i.PodUid = name }),
@@ -77,24 +77,22 @@ func TestWhatComesFromOutsideIsBounded(t *testing.T) {
 			i.Containers = map[string]*manager.AgentInfo_ContainerInfo{"a": {MountPoint: line}}
 		}),
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(want, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, Options{})
+			r := newFixture(t, Options{})
 			populate(r)
-			r.ok(cmdArriveClient("bob"))
-			r.ok(&commandv1.Command{Op: &commandv1.Command_Depart{Depart: &commandv1.Depart{SessionId: "agent:w1"}}})
-			r.ok(cmdArriveAgent(agentInfo("web", "w1")))
-			res := r.do(c)
-			if res.GetReason() != ReasonTooLarge || res.GetCode() != commandv1.Code_CODE_INVALID_ARGUMENT || !strings.Contains(res.GetMessage(), what) {
-				t.Errorf("result is %v", compact(res))
+			r.mustApply(cmdArriveClient("bob"))
+			r.mustApply(&commandv1.Command{Op: &commandv1.Command_Depart{Depart: &commandv1.Depart{SessionId: "agent:w1"}}})
+			r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
+			res := r.applyOne(c)
+			if res.GetReason() != ReasonTooLarge || res.GetCode() != commandv1.Code_CODE_INVALID_ARGUMENT || !strings.Contains(res.GetMessage(), want) {
+				t.Errorf("unexpected result: %v", compact(res))
 			}
 		})
 	}
 }
 
-// TestTheSameProblemIsNamedEverywhere: two entries of a map are wrong, and maps
-// have no order.
-func TestTheSameProblemIsNamedEverywhere(t *testing.T) {
+func TestOversizedIgnoresMapOrder(t *testing.T) {
 	t.Parallel()
 	line := strings.Repeat("x", maxLine+1)
 	seen := map[string]bool{}
@@ -104,18 +102,16 @@ func TestTheSameProblemIsNamedEverywhere(t *testing.T) {
 		}}).ProtoReflect())] = true
 	}
 	if len(seen) != 1 || seen[""] {
-		t.Errorf("problems are %v", seen)
+		t.Errorf("oversized() returned %v, want one nonempty value", seen)
 	}
 }
 
-// TestTooLargeAnEnvironmentHasAReasonOfItsOwn: whoever sent it can send the
-// rest.
-func TestTooLargeAnEnvironmentHasAReasonOfItsOwn(t *testing.T) {
+func TestEnvironmentTooLarge(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
-	r.ok(cmdDepart("agent:w1"))
-	r.ok(cmdArriveAgent(agentInfo("web", "w1")))
+	r.mustApply(cmdDepart("agent:w1"))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 	big := strings.Repeat("x", maxAgentBytes+1)
 	sealed := make([]byte, maxSealedBytes+1)
 	own, contained, closed := agentInfo("web", "w2"), agentInfo("web", "w2"), cmdArriveAgent(agentInfo("web", "w2"))
@@ -125,55 +121,53 @@ func TestTooLargeAnEnvironmentHasAReasonOfItsOwn(t *testing.T) {
 	review := cmdReview("agent:w1", "alice:one", 1)
 	review.GetReviewIntercept().SealedEnvironment = sealed
 	for name, c := range map[string]*commandv1.Command{
-		"the agent's": cmdArriveAgent(own), "a container's": cmdArriveAgent(contained), "a sealed one": closed, "an intercept's": review,
+		"agent": cmdArriveAgent(own), "container": cmdArriveAgent(contained), "sealed": closed, "intercept": review,
 	} {
-		if res := r.do(c); res.GetReason() != ReasonEnvironmentTooLarge || res.GetCode() != commandv1.Code_CODE_INVALID_ARGUMENT {
+		if res := r.applyOne(c); res.GetReason() != ReasonEnvironmentTooLarge || res.GetCode() != commandv1.Code_CODE_INVALID_ARGUMENT {
 			t.Errorf("%s: %v", name, compact(res))
 		}
 	}
-	r.ok(cmdArriveAgent(agentInfo("web", "w2")))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w2")))
 }
 
-// TestSealedBytesAreKeptAsTheyAre: nothing here looks into them.
-func TestSealedBytesAreKeptAsTheyAre(t *testing.T) {
+func TestSealedEnvironmentsAreOpaque(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	again := cmdArriveAgent(agentInfo("web", "w1"))
 	again.GetArriveAgent().SealedEnvironments = []byte("one")
-	r.ok(again)
-	r.ok(cmdDepart("agent:w1"))
+	r.mustApply(again)
+	r.mustApply(cmdDepart("agent:w1"))
 	again = cmdArriveAgent(agentInfo("web", "w1"))
 	again.GetArriveAgent().SealedEnvironments = []byte("two")
-	if got := string(r.ok(again).GetSession().GetSealedEnvironments()); got != "two" {
-		t.Errorf("the agent has %q", got)
+	if got := string(r.mustApply(again).GetSession().GetSealedEnvironments()); got != "two" {
+		t.Errorf("sealed environments = %q, want \"two\"", got)
 	}
 	review := cmdReview("agent:w1", "alice:one", 1)
 	review.GetReviewIntercept().Review.Environment = nil
 	review.GetReviewIntercept().SealedEnvironment = []byte("three")
-	r.ok(review)
+	r.mustApply(review)
 	row, _ := r.m.Root().Intercept("alice:one")
 	if string(row.GetSealedEnvironment()) != "three" || len(row.GetEnvironment()) != 0 {
-		t.Errorf("the intercept has %v", compact(row))
+		t.Errorf("intercept = %v, want only a sealed environment", compact(row))
 	}
 	for _, audience := range []Audience{AudienceReader, AudienceAgent, AudienceOwner} {
 		if s := InterceptInfo(row, audience).String(); strings.Contains(s, "three") {
 			t.Errorf("audience %d sees %s", audience, s)
 		}
 	}
-	sameState(t, r.m.Root(), restored(t, snapshotOf(t, r.m)).m.Root())
+	checkSameState(t, r.m.Root(), restoreFixture(t, snapshotOf(t, r.m)).m.Root())
 }
 
-// TestMessageOfAReviewIsCut: it must not keep an intercept from being decided.
-func TestMessageOfAReviewIsCut(t *testing.T) {
+func TestReviewMessageIsTruncated(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
-	r.ok(cmdDepart("agent:w1"))
-	r.ok(cmdArriveAgent(agentInfo("web", "w1")))
+	r.mustApply(cmdDepart("agent:w1"))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 	c := cmdReview("agent:w1", "alice:one", manager.InterceptDispositionType_AGENT_ERROR)
 	c.GetReviewIntercept().GetReview().Message = strings.Repeat("\u00e9", maxLine)
-	if got := r.ok(c).GetIntercept(); len(got.GetMessage()) != maxLine || got.GetDisposition() != manager.InterceptDispositionType_AGENT_ERROR {
-		t.Errorf("%d bytes of message, %v", len(got.GetMessage()), got.GetDisposition())
+	if got := r.mustApply(c).GetIntercept(); len(got.GetMessage()) != maxLine || got.GetDisposition() != manager.InterceptDispositionType_AGENT_ERROR {
+		t.Errorf("got a %d-byte message and %v, want maxLine bytes and AGENT_ERROR", len(got.GetMessage()), got.GetDisposition())
 	}
 }

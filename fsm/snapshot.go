@@ -14,31 +14,27 @@ import (
 )
 
 const (
-	// snapshotFormat is the version of the frames and their order.
+	// snapshotFormat is the version of the snapshot framing.
 	snapshotFormat = 1
-	// maxFrame bounds a frame; every row is far smaller by the bounds of the
-	// commands that make it.
+	// maxFrame bounds a frame. The limits on commands keep every row far smaller.
 	maxFrame = 16 << 20
-	// dedupeChunk is the size of the answers after which a writer's record is
-	// continued in another one.
+	// dedupeChunk is the size at which a writer's results continue in a new record.
 	dedupeChunk = 256 << 10
-	// snapshotBuffer is the size of the writes.
+	// snapshotBuffer is the size of the write buffer.
 	snapshotBuffer = 256 << 10
 )
 
-// Snapshot is the state at one moment, ready to be written. It is immutable
-// and keeps that state from being collected.
+// A Snapshot is an immutable state that can be serialized.
 type Snapshot struct{ root *Root }
 
-// Snapshot takes the present state. It costs nothing, whatever the size.
+// Snapshot captures the current state in constant time.
 func (m *Machine) Snapshot() *Snapshot { return &Snapshot{root: m.Root()} }
 
 // Root returns the state in the snapshot.
 func (s *Snapshot) Root() *Root { return s.root }
 
-// WriteTo writes the snapshot: a header, a record per row and a trailer with
-// their number, the SHA-256 of everything before it, and the digest of the
-// state. Memory use does not depend on the size of the state.
+// WriteTo streams the snapshot to w: a header, one record per row, and a trailer
+// with the record count, a SHA-256 checksum and the state digest.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	f := &frameWriter{out: bufio.NewWriterSize(w, snapshotBuffer), hash: sha256.New()}
 	if err := s.write(f); err != nil {
@@ -49,7 +45,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 
 func (s *Snapshot) write(f *frameWriter) error {
 	r := s.root
-	f.frame(&commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Header{
+	f.writeFrame(&commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Header{
 		Header: &commandv1.SnapshotHeader{
 			Format:         snapshotFormat,
 			Revision:       r.revision,
@@ -75,11 +71,11 @@ func (s *Snapshot) write(f *frameWriter) error {
 	writeTable(f, &r.modules)
 	writeTable(f, &r.instances)
 	writeTable(f, &r.rollouts)
-	writeTable(f, &r.checks)
-	r.writers.all(func(w *writer) bool { return f.writer(r, w) })
+	writeTable(f, &r.preflights)
+	r.writers.all(func(w *writer) bool { return f.writeDedupe(r, w) })
 
 	digest := r.Digest()
-	f.frame(&commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Trailer{
+	f.writeFrame(&commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Trailer{
 		Trailer: &commandv1.SnapshotTrailer{
 			Records: f.records, Sha256: f.hash.Sum(nil), Digest: digest[:],
 		},
@@ -90,8 +86,7 @@ func (s *Snapshot) write(f *frameWriter) error {
 	return f.out.Flush()
 }
 
-// frameWriter writes length-delimited frames. After an error it writes
-// nothing more.
+// frameWriter writes length-delimited frames. Errors are sticky.
 type frameWriter struct {
 	out     *bufio.Writer
 	hash    hash.Hash
@@ -102,11 +97,10 @@ type frameWriter struct {
 	buf     []byte
 }
 
-// wire has a fixed order of map entries so that equal states give equal
-// snapshots of one program.
+// wire sorts map entries so that one build writes equal snapshots for equal states.
 var wire = proto.MarshalOptions{Deterministic: true}
 
-func (f *frameWriter) frame(frame *commandv1.SnapshotFrame) bool {
+func (f *frameWriter) writeFrame(frame *commandv1.SnapshotFrame) bool {
 	if f.err != nil {
 		return false
 	}
@@ -126,7 +120,7 @@ func (f *frameWriter) frame(frame *commandv1.SnapshotFrame) bool {
 	return f.err == nil
 }
 
-func (f *frameWriter) record(t Table, row proto.Message) bool {
+func (f *frameWriter) writeRecord(t Table, row proto.Message) bool {
 	if f.err != nil {
 		return false
 	}
@@ -134,18 +128,18 @@ func (f *frameWriter) record(t Table, row proto.Message) bool {
 		return false
 	}
 	f.records++
-	return f.frame(&commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Record{
+	return f.writeFrame(&commandv1.SnapshotFrame{Frame: &commandv1.SnapshotFrame_Record{
 		Record: &commandv1.SnapshotRecord{Table: uint32(t), Row: f.row},
 	}})
 }
 
 func writeTable[R proto.Message](f *frameWriter, t *table[R]) {
-	t.all(func(row R) bool { return f.record(t.kind.id, row) })
+	t.all(func(row R) bool { return f.writeRecord(t.kind.id, row) })
 }
 
-// writer writes one writer and its answers, in as many records as it takes.
-// Each of them repeats the writer.
-func (f *frameWriter) writer(r *Root, w *writer) bool {
+// writeDedupe writes a writer's results in one or more records, each of which
+// repeats the writer.
+func (f *frameWriter) writeDedupe(r *Root, w *writer) bool {
 	row := &commandv1.DedupeRow{
 		Identity:       w.identity,
 		Writer:         w.name,
@@ -154,7 +148,7 @@ func (f *frameWriter) writer(r *Root, w *writer) bool {
 		ModifyRevision: w.modifyRevision,
 	}
 	size := 0
-	r.answersOf(w.key(), func(a *answer) bool {
+	r.resultsOf(w.key(), func(a *storedResult) bool {
 		var result []byte
 		if result, f.err = wire.Marshal(a.result); f.err != nil {
 			return false
@@ -163,10 +157,10 @@ func (f *frameWriter) writer(r *Root, w *writer) bool {
 			Number: a.number, Hash: a.hash, Result: result,
 		})
 		if size += len(result); size > dedupeChunk {
-			f.record(TableDedupe, row)
+			f.writeRecord(TableDedupe, row)
 			row.Results, size = nil, 0
 		}
 		return f.err == nil
 	})
-	return f.record(TableDedupe, row)
+	return f.writeRecord(TableDedupe, row)
 }

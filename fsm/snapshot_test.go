@@ -29,9 +29,9 @@ func snapshotOf(tb testing.TB, m *Machine) string {
 	return out.String()
 }
 
-func restored(tb testing.TB, snapshot string) *rig {
+func restoreFixture(tb testing.TB, snapshot string) *fixture {
 	tb.Helper()
-	r := newRig(tb, Options{})
+	r := newFixture(tb, Options{})
 	if err := r.m.Restore(strings.NewReader(snapshot)); err != nil {
 		tb.Fatal(err)
 	}
@@ -41,11 +41,11 @@ func restored(tb testing.TB, snapshot string) *rig {
 
 func TestSnapshotRoundTrip(t *testing.T) {
 	t.Parallel()
-	a := newRig(t, Options{})
+	a := newFixture(t, Options{})
 	populate(a)
 	snapshot := snapshotOf(t, a.m)
-	b := restored(t, snapshot)
-	sameState(t, a.m.Root(), b.m.Root())
+	b := restoreFixture(t, snapshot)
+	checkSameState(t, a.m.Root(), b.m.Root())
 	if snapshotOf(t, b.m) != snapshot {
 		t.Error("the snapshot of the restored state differs")
 	}
@@ -53,7 +53,7 @@ func TestSnapshotRoundTrip(t *testing.T) {
 		t.Error(err)
 	}
 
-	// Both go on alike, repeated requests and idle writers included.
+	// Both machines must handle further commands, including retries, identically.
 	b.now, b.stamps = a.now, a.stamps
 	steps := []func() *commandv1.Command{
 		func() *commandv1.Command { return withRequest(cmdPutConfig("greeting", "hello"), "client/w", 1, 1) },
@@ -64,15 +64,15 @@ func TestSnapshotRoundTrip(t *testing.T) {
 		func() *commandv1.Command { return cmdDepart("alice") },
 	}
 	for _, step := range steps {
-		ra, rb := a.do(step()), b.do(step())
+		ra, rb := a.applyOne(step()), b.applyOne(step())
 		if diff := cmp.Diff(ra, rb, protocmp.Transform()); diff != "" {
 			t.Errorf("results differ:\n%s", diff)
 		}
-		sameState(t, a.m.Root(), b.m.Root())
+		checkSameState(t, a.m.Root(), b.m.Root())
 	}
 }
 
-func sameState(t *testing.T, a, b *Root) {
+func checkSameState(t *testing.T, a, b *Root) {
 	t.Helper()
 	for _, e := range Diff(a, b) {
 		t.Errorf("%v %v %s differs", e.Op, e.Table, e.Key)
@@ -87,13 +87,13 @@ func sameState(t *testing.T, a, b *Root) {
 	}
 }
 
-func TestSnapshotOfManyAnswersIsCutIntoRecords(t *testing.T) {
+func TestSnapshotSplitsLargeWriters(t *testing.T) {
 	t.Parallel()
-	a := newRig(t, Options{})
+	a := newFixture(t, Options{})
 	for i := range uint64(120) {
 		c := cmdArriveClient(fmt.Sprintf("client-%d", i))
 		c.GetArriveClient().Info.ApiKey = strings.Repeat("n", 3<<10)
-		a.ok(withRequest(c, "server/s1/b1", i+1, 1))
+		a.mustApply(withRequest(c, "server/s1/b1", i+1, 1))
 	}
 	snapshot := snapshotOf(t, a.m)
 	records := 0
@@ -103,58 +103,58 @@ func TestSnapshotOfManyAnswersIsCutIntoRecords(t *testing.T) {
 		}
 	}
 	if records < 2 {
-		t.Errorf("%d records", records)
+		t.Errorf("unexpected record count %d", records)
 	}
-	sameState(t, a.m.Root(), restored(t, snapshot).m.Root())
+	checkSameState(t, a.m.Root(), restoreFixture(t, snapshot).m.Root())
 }
 
-func TestSnapshotIsOfOneMoment(t *testing.T) {
+func TestSnapshotIsImmutable(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	s := r.m.Snapshot()
 	digest := s.Root().Digest()
-	r.ok(cmdDepart("alice"))
+	r.mustApply(cmdDepart("alice"))
 	var out bytes.Buffer
 	if _, err := s.WriteTo(&out); err != nil {
 		t.Fatal(err)
 	}
-	if got := restored(t, out.String()).m.Root().Digest(); got != digest {
-		t.Error("the snapshot moved on")
+	if got := restoreFixture(t, out.String()).m.Root().Digest(); got != digest {
+		t.Error("snapshot includes a later change")
 	}
 }
 
 func TestRestoreEpoch(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	var out bytes.Buffer
 	if _, err := r.m.Snapshot().Restored(r.m.Root()).WriteTo(&out); err != nil {
 		t.Fatal(err)
 	}
 	if got := r.m.Root().Meta().GetRestoreEpoch(); got != 0 {
-		t.Errorf("the machine's own epoch became %d", got)
+		t.Errorf("source restore epoch = %d, want 0", got)
 	}
-	if got := restored(t, out.String()).m.Root().Meta().GetRestoreEpoch(); got != 1 {
-		t.Errorf("epoch is %d", got)
+	if got := restoreFixture(t, out.String()).m.Root().Meta().GetRestoreEpoch(); got != 1 {
+		t.Errorf("restore epoch = %d, want 1", got)
 	}
 }
 
 func TestSnapshotWriteErrorIsReported(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	full := errors.New("disk full")
 	if _, err := r.m.Snapshot().WriteTo(failingWriter{full}); !errors.Is(err, full) {
-		t.Errorf("error is %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 	for range 3 {
 		c := cmdPutConfig("big", strings.Repeat("x", maxConfigValue))
 		c.GetPutConfig().Key += strings.Repeat("x", r.stamps)
-		r.ok(c)
+		r.mustApply(c)
 	}
 	if _, err := r.m.Snapshot().WriteTo(failingWriter{full}); !errors.Is(err, full) {
-		t.Errorf("error is %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 }
 
@@ -179,9 +179,9 @@ func frames(tb testing.TB, snapshot string) []*commandv1.SnapshotFrame {
 	return out
 }
 
-// encode writes frames as a snapshot, with the count and the hash of the
-// trailer made right unless keep is set.
-func encode(tb testing.TB, list []*commandv1.SnapshotFrame, keep bool) string {
+// encodeFrames serializes a snapshot. Unless keep is set, it recomputes the
+// trailer's count and checksum.
+func encodeFrames(tb testing.TB, list []*commandv1.SnapshotFrame, keep bool) string {
 	tb.Helper()
 	var out []byte
 	records := uint64(0)
@@ -214,26 +214,26 @@ func record(tb testing.TB, table Table, row proto.Message) *commandv1.SnapshotFr
 	}}
 }
 
-// refused checks that a snapshot is refused and that the state stays what it
-// was.
-func refused(t *testing.T, snapshot, want string) {
+// checkRestoreFails verifies that a snapshot is rejected and the state is
+// unchanged.
+func checkRestoreFails(t *testing.T, snapshot, want string) {
 	t.Helper()
-	r := newRig(t, Options{})
-	r.ok(cmdPutConfig("mine", "stays"))
+	r := newFixture(t, Options{})
+	r.mustApply(cmdPutConfig("mine", "stays"))
 	before := r.m.Root()
 	err := r.m.Restore(strings.NewReader(snapshot))
 	if err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("error is %v, want %q", err, want)
+		t.Errorf("Restore() = %v, want an error containing %q", err, want)
 	}
 	if r.m.Root() != before {
 		t.Error("the state was replaced")
 	}
-	r.ok(cmdPutConfig("mine", "goes on"))
+	r.mustApply(cmdPutConfig("mine", "still writable"))
 }
 
-func TestDamagedSnapshotIsRefused(t *testing.T) {
+func TestRestoreRejectsCorruption(t *testing.T) {
 	t.Parallel()
-	source := newRig(t, Options{})
+	source := newFixture(t, Options{})
 	populate(source)
 	good := snapshotOf(t, source.m)
 
@@ -270,7 +270,7 @@ func TestDamagedSnapshotIsRefused(t *testing.T) {
 				f[0].GetHeader().CommandVersion = 9
 				return f
 			},
-			want: "run a newer program",
+			want: "upgrade this server",
 		},
 		"no meta row": {
 			change: func(f []*commandv1.SnapshotFrame) []*commandv1.SnapshotFrame {
@@ -319,7 +319,7 @@ func TestDamagedSnapshotIsRefused(t *testing.T) {
 			change: func(f []*commandv1.SnapshotFrame) []*commandv1.SnapshotFrame {
 				return append(f[:2:2], f[1:]...)
 			},
-			want: "is there twice",
+			want: "is duplicated",
 		},
 		"unknown table": {
 			change: func(f []*commandv1.SnapshotFrame) []*commandv1.SnapshotFrame {
@@ -334,7 +334,7 @@ func TestDamagedSnapshotIsRefused(t *testing.T) {
 			},
 			want: "bytes after the trailer",
 		},
-		"row that is none": {
+		"undecodable row": {
 			change: func(f []*commandv1.SnapshotFrame) []*commandv1.SnapshotFrame {
 				f[1].GetRecord().Row = []byte{0xFF}
 				return f
@@ -350,7 +350,7 @@ func TestDamagedSnapshotIsRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			refused(t, encode(t, c.change(frames(t, good)), c.keep), c.want)
+			checkRestoreFails(t, encodeFrames(t, c.change(frames(t, good)), c.keep), c.want)
 		})
 	}
 }
@@ -365,7 +365,7 @@ func withoutTable(list []*commandv1.SnapshotFrame, table Table) []*commandv1.Sna
 	return out
 }
 
-func TestMalformedRowsAreRefused(t *testing.T) {
+func TestRestoreRejectsMalformedRows(t *testing.T) {
 	t.Parallel()
 	result, err := proto.Marshal(&commandv1.Result{})
 	if err != nil {
@@ -410,7 +410,7 @@ func TestMalformedRowsAreRefused(t *testing.T) {
 			},
 			"id that is not its own",
 		},
-		"intercept served by nobody": {
+		"intercept with a missing agent": {
 			[]*commandv1.SnapshotFrame{
 				record(t, TableSessions, &commandv1.SessionRow{
 					Id: "a", Kind: commandv1.SessionKind_SESSION_KIND_CLIENT,
@@ -428,11 +428,11 @@ func TestMalformedRowsAreRefused(t *testing.T) {
 			})},
 			"module \"snoop\" is malformed",
 		},
-		"instance of nothing": {
+		"orphaned instance": {
 			[]*commandv1.SnapshotFrame{record(t, TableInstances, &commandv1.InstanceRow{
 				Module: "snoop", Node: "n1", Digest: digestOf("a"), DesiredState: deployed,
 			})},
-			"malformed or of nothing",
+			"malformed or orphaned",
 		},
 		"two rollouts at a time": {
 			[]*commandv1.SnapshotFrame{
@@ -441,31 +441,31 @@ func TestMalformedRowsAreRefused(t *testing.T) {
 				record(t, TableRollouts, &commandv1.RolloutRow{Id: "1", Module: "snoop", ToDigest: digestOf("a"), Waves: []uint32{100}, State: rolloutRunning}),
 				record(t, TableRollouts, &commandv1.RolloutRow{Id: "2", Module: "snoop", ToDigest: digestOf("a"), Waves: []uint32{100}, State: rolloutPaused}),
 			},
-			"rollout \"2\" is malformed, of nothing, or one too many",
+			"rollout \"2\" is malformed, orphaned or overlaps another",
 		},
-		"writer from before time": {
+		"writer with a negative time": {
 			[]*commandv1.SnapshotFrame{record(t, TableDedupe, &commandv1.DedupeRow{Writer: "w", UsedAt: -1})},
 			"malformed",
 		},
-		"writer that differs": {
+		"inconsistent writer": {
 			[]*commandv1.SnapshotFrame{
 				record(t, TableDedupe, &commandv1.DedupeRow{Writer: "w", Lowest: 1}),
 				record(t, TableDedupe, &commandv1.DedupeRow{Writer: "w", Lowest: 2}),
 			},
 			"differs between its records",
 		},
-		"answer twice": {
+		"duplicate result": {
 			[]*commandv1.SnapshotFrame{
 				record(t, TableDedupe, &commandv1.DedupeRow{Writer: "w", Results: answers}),
 				record(t, TableDedupe, &commandv1.DedupeRow{Writer: "w", Results: answers}),
 			},
-			"is there twice",
+			"is duplicated",
 		},
-		"answer that is none": {
+		"undecodable result": {
 			[]*commandv1.SnapshotFrame{record(t, TableDedupe, &commandv1.DedupeRow{
 				Writer: "w", Results: []*commandv1.DedupeResult{{Number: 1, Result: []byte{0xFF}}},
 			})},
-			"decode answer 1",
+			"decode result 1",
 		},
 		"row from the future": {
 			[]*commandv1.SnapshotFrame{record(t, TableConfig, &commandv1.ConfigRow{
@@ -479,13 +479,13 @@ func TestMalformedRowsAreRefused(t *testing.T) {
 			})},
 			"is from revision 1",
 		},
-		"answer from the future": {
+		"result from the future": {
 			[]*commandv1.SnapshotFrame{record(t, TableDedupe, &commandv1.DedupeRow{
 				Writer: "w", Results: []*commandv1.DedupeResult{{Number: 1, Result: []byte{8, 1}}},
 			})},
 			"is from revision 1",
 		},
-		"writer that is none": {
+		"undecodable writer": {
 			[]*commandv1.SnapshotFrame{{Frame: &commandv1.SnapshotFrame_Record{
 				Record: &commandv1.SnapshotRecord{Table: uint32(TableDedupe), Row: []byte{0xFF}},
 			}}},
@@ -496,38 +496,38 @@ func TestMalformedRowsAreRefused(t *testing.T) {
 			t.Parallel()
 			list := frames(t, snapshotOf(t, New(Options{})))
 			list = append(list[:1:1], append(c.rows, list[1:]...)...)
-			refused(t, encode(t, list, false), c.want)
+			checkRestoreFails(t, encodeFrames(t, list, false), c.want)
 		})
 	}
 }
 
 func TestOptionalTableIsSkipped(t *testing.T) {
 	t.Parallel()
-	source := newRig(t, Options{})
+	source := newFixture(t, Options{})
 	populate(source)
 	list := frames(t, snapshotOf(t, source.m))
 	extra := record(t, 77, &commandv1.ConfigRow{Key: "x"})
 	extra.GetRecord().Optional = true
 	list = append(list[:1:1], append([]*commandv1.SnapshotFrame{extra}, list[1:]...)...)
-	sameState(t, source.m.Root(), restored(t, encode(t, list, false)).m.Root())
+	checkSameState(t, source.m.Root(), restoreFixture(t, encodeFrames(t, list, false)).m.Root())
 }
 
 func TestDigestOfAnotherSchemaIsNotCompared(t *testing.T) {
 	t.Parallel()
-	source := newRig(t, Options{})
+	source := newFixture(t, Options{})
 	populate(source)
 	list := frames(t, snapshotOf(t, source.m))
 	list[0].GetHeader().Schema = SchemaVersion + 1
-	list[len(list)-1].GetTrailer().Digest = []byte("whatever that schema says")
-	sameState(t, source.m.Root(), restored(t, encode(t, list, false)).m.Root())
+	list[len(list)-1].GetTrailer().Digest = []byte("digest of another schema")
+	checkSameState(t, source.m.Root(), restoreFixture(t, encodeFrames(t, list, false)).m.Root())
 }
 
-func TestTruncatedSnapshotIsRefused(t *testing.T) {
+func TestRestoreRejectsTruncation(t *testing.T) {
 	t.Parallel()
-	source := newRig(t, Options{})
+	source := newFixture(t, Options{})
 	populate(source)
 	good := snapshotOf(t, source.m)
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	before := r.m.Root()
 	for n := range len(good) {
 		err := r.m.Restore(strings.NewReader(good[:n]))
@@ -540,12 +540,12 @@ func TestTruncatedSnapshotIsRefused(t *testing.T) {
 	}
 }
 
-func TestFlippedSnapshotIsRefused(t *testing.T) {
+func TestRestoreRejectsBitFlips(t *testing.T) {
 	t.Parallel()
-	source := newRig(t, Options{})
+	source := newFixture(t, Options{})
 	populate(source)
 	good := snapshotOf(t, source.m)
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	before := r.m.Root()
 	for n := range len(good) {
 		bad := []byte(good)
@@ -559,32 +559,32 @@ func TestFlippedSnapshotIsRefused(t *testing.T) {
 	}
 }
 
-func TestAnnouncedSizeIsNotAllocated(t *testing.T) {
+func TestDeclaredSizeIsNotAllocated(t *testing.T) {
 	t.Parallel()
-	// 15 MiB announced, a few bytes sent.
+	// The frame declares 15 MiB but holds a few bytes.
 	short := append(binary.AppendUvarint(nil, 15<<20), "short"...)
 	f := &frameReader{in: bufio.NewReader(bytes.NewReader(short)), hash: sha256.New()}
 	if _, err := f.next(); !errors.Is(err, io.ErrUnexpectedEOF) {
-		t.Errorf("error is %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 	if size := f.buf.Cap(); size > 1<<20 {
 		t.Errorf("%d bytes allocated", size)
 	}
-	refused(t, string(binary.AppendUvarint(nil, maxFrame+1)), "larger than")
+	checkRestoreFails(t, string(binary.AppendUvarint(nil, maxFrame+1)), "larger than")
 }
 
 func TestRestoreReadsInPieces(t *testing.T) {
 	t.Parallel()
-	source := newRig(t, Options{})
+	source := newFixture(t, Options{})
 	populate(source)
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	err := r.m.Restore(iotest.OneByteReader(strings.NewReader(snapshotOf(t, source.m))))
 	if err != nil {
 		t.Fatal(err)
 	}
-	sameState(t, source.m.Root(), r.m.Root())
-	broken := errors.New("cable cut")
+	checkSameState(t, source.m.Root(), r.m.Root())
+	broken := errors.New("read failed")
 	if err := r.m.Restore(iotest.ErrReader(broken)); !errors.Is(err, broken) {
-		t.Errorf("error is %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 }

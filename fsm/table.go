@@ -11,11 +11,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Table numbers a table of the state. The numbers stand in snapshots and in
-// digests: they are never reused and never change.
+// Table identifies a table. The values appear in snapshots and digests and must
+// never change or be reused.
 type Table uint8
 
-// The tables. TableDedupe and TableAudit make no events; TableMeta has one row.
+// The tables. TableDedupe and TableAudit produce no events, and TableMeta has one
+// row.
 const (
 	TableSessions Table = iota + 1
 	TableIntercepts
@@ -59,38 +60,36 @@ type kind[R any] struct {
 	id Table
 	// tag separates the digests of tables that share an id.
 	tag byte
-	// fresh makes an empty row to decode into; nil where rows are not messages.
-	fresh func() R
-	key   func(R) string
+	// newRow returns an empty row to decode into. It is nil if rows are not messages.
+	newRow func() R
+	key    func(R) string
 	// encode appends the row's canonical form.
 	encode func(*encoder, R)
-	// stamp sets the revisions of a row that is not published yet, revisions
-	// returns them.
+	// stamp sets the revisions of an unpublished row, and revisions reads them.
 	stamp     func(row R, create, modify uint64)
 	revisions func(R) (create, modify uint64)
-	// index holds, for each secondary index, the function that emits the
-	// prefixes under which a row is found.
+	// index has one function per secondary index, which emits a row's key prefixes.
 	index []func(row R, emit func(prefix string))
-	// silent tables make no events.
+	// silent suppresses events.
 	silent bool
 }
 
-// stored is a row with its share of the digest, so that replacing or removing
-// it does not encode it again.
+// stored caches a row's hash so that replacing or deleting the row need not encode
+// it again.
 type stored[R any] struct {
 	row  R
 	sum  sum
 	size int // bytes of the canonical form
 }
 
-// table holds rows in key order, with their secondary indexes. The working
-// copy belongs to the writer; publish makes copies that nobody writes.
+// A table holds rows in key order, with their secondary indexes. Only the working
+// copy is mutable.
 type table[R any] struct {
 	kind    *kind[R]
 	rows    *btree.Map[string, *stored[R]]
 	indexes [maxIndexes]*btree.Map[string, string]
 
-	// dirty and dirtyIndex tell what changed since the last publish.
+	// dirty and dirtyIndex track changes since the last publish.
 	dirty      bool
 	dirtyIndex [maxIndexes]bool
 }
@@ -112,8 +111,8 @@ func (t *table[R]) get(key string) (R, bool) {
 	return s.row, true
 }
 
-// set stores row under key and keeps digest and indexes in step. It returns
-// the new and the replaced element; the latter is nil if there was none.
+// set stores row under key and updates the digest and indexes. It returns the new
+// element and the replaced one, if any.
 func (t *table[R]) set(e *encoder, total *sum, key string, row R) (s, old *stored[R]) {
 	el := e.element(t.kind.tag, key, func() { t.kind.encode(e, row) })
 	s = &stored[R]{row: row, sum: el.sum, size: el.size}
@@ -140,29 +139,29 @@ func (t *table[R]) remove(total *sum, key string) *stored[R] {
 }
 
 func (t *table[R]) reindex(key string, old, s *stored[R]) {
-	for i, of := range t.kind.index {
-		var was, is []string
+	for i, prefixes := range t.kind.index {
+		var before, after []string
 		if old != nil {
-			of(old.row, func(prefix string) { was = append(was, prefix) })
+			prefixes(old.row, func(prefix string) { before = append(before, prefix) })
 		}
 		if s != nil {
-			of(s.row, func(prefix string) { is = append(is, prefix) })
+			prefixes(s.row, func(prefix string) { after = append(after, prefix) })
 		}
-		if slices.Equal(was, is) {
+		if slices.Equal(before, after) {
 			continue
 		}
 		t.dirtyIndex[i] = true
-		for _, prefix := range was {
+		for _, prefix := range before {
 			t.indexes[i].Delete(prefix + key)
 		}
-		for _, prefix := range is {
+		for _, prefix := range after {
 			t.indexes[i].Set(prefix+key, key)
 		}
 	}
 }
 
-// publish returns an immutable view of the table. Parts that did not change
-// are those of prev, so that equal tables can be told by their pointers.
+// publish returns an immutable view of the table. It shares unchanged trees with
+// prev, so that Diff can skip them by comparing pointers.
 func (t *table[R]) publish(prev *table[R]) table[R] {
 	pub := table[R]{kind: t.kind, rows: prev.rows, indexes: prev.indexes}
 	if t.dirty {
@@ -183,8 +182,8 @@ func (t *table[R]) all(yield func(R) bool) {
 	t.rows.Scan(func(_ string, s *stored[R]) bool { return yield(s.row) })
 }
 
-// by yields the rows that index i holds under prefix, in key order.
-func (t *table[R]) by(i int, prefix string) iter.Seq[R] {
+// byIndex yields the rows under prefix in index i, in key order.
+func (t *table[R]) byIndex(i int, prefix string) iter.Seq[R] {
 	return func(yield func(R) bool) {
 		t.indexes[i].Ascend(prefix, func(at, key string) bool {
 			if !strings.HasPrefix(at, prefix) {
@@ -196,21 +195,20 @@ func (t *table[R]) by(i int, prefix string) iter.Seq[R] {
 	}
 }
 
-// part makes a piece of an index prefix that no other value can imitate,
-// whatever bytes it holds.
-func part(s string) string {
+// keyPart prefixes s with its length so that composite keys are unambiguous.
+func keyPart(s string) string {
 	return strconv.Itoa(len(s)) + ":" + s
 }
 
-// bigEndian makes a piece of an index prefix that sorts like the number.
+// bigEndian encodes n as a key part that sorts numerically.
 func bigEndian(n uint64) string {
 	var b [8]byte
 	binary.BigEndian.PutUint64(b[:], n)
 	return string(b[:])
 }
 
-// message returns a row as an event carries it; nil for no row.
-func message[R any](s *stored[R]) proto.Message {
+// rowMessage returns the row as a message, or nil if s is nil.
+func rowMessage[R any](s *stored[R]) proto.Message {
 	if s == nil {
 		return nil
 	}

@@ -9,7 +9,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Bounds of an enrolment token. Its row keeps a digest per use.
+// Limits on an enrollment token. Its row grows by one digest per use.
 const (
 	maxTokenUses  = 10_000
 	maxTokenText  = 256
@@ -22,12 +22,12 @@ func (t *tx) createToken(op *commandv1.CreateToken) *commandv1.Result {
 		return res
 	}
 	if _, ok := t.work.tokens.get(op.GetId()); ok {
-		return refuse(commandv1.Code_CODE_ALREADY_EXISTS, ReasonTokenExists,
+		return reject(commandv1.Code_CODE_ALREADY_EXISTS, ReasonTokenExists,
 			"token %q already exists", op.GetId())
 	}
 	t.dropExpiredTokens()
 	if limit := t.work.limits.GetTokens(); uint32(t.work.tokens.rows.Len()) >= limit {
-		return overLimit(ReasonLimitTokens, "tokens", "there are %d tokens, which is all there may be", limit)
+		return overLimit(ReasonLimitTokens, "tokens", "limit of %d tokens reached", limit)
 	}
 	row := &commandv1.TokenRow{
 		Id:         op.GetId(),
@@ -43,23 +43,23 @@ func (t *tx) createToken(op *commandv1.CreateToken) *commandv1.Result {
 	return withToken(row)
 }
 
-// tokenGrace is how long a token is remembered after its end: whoever used it
-// may ask for the same certificate again.
+// tokenGrace is how long an expired token is retained, so that a completed
+// enrollment can be retried.
 const tokenGrace = 24 * 60 * 60 * 1e9
 
-// dropExpiredTokens forgets some of the tokens that nobody can ask about any
-// more.
+// dropExpiredTokens deletes a bounded number of tokens that are past their grace
+// period.
 func (t *tx) dropExpiredTokens() {
-	var gone []string
+	var expired []string
 	for row := range t.work.Tokens {
 		if row.GetExpiresAt()+tokenGrace < t.now() {
-			gone = append(gone, row.GetId())
+			expired = append(expired, row.GetId())
 		}
-		if len(gone) == idleDropsPerCommand {
+		if len(expired) == idleDropsPerCommand {
 			break
 		}
 	}
-	for _, id := range gone {
+	for _, id := range expired {
 		drop(t, &t.work.tokens, id)
 	}
 }
@@ -76,11 +76,11 @@ func (t *tx) checkToken(op *commandv1.CreateToken) *commandv1.Result {
 	case op.GetRole() == "":
 		return invalid("token role must not be empty")
 	case op.GetNameGlob() == "":
-		return hinted(invalid("token name glob must not be empty"), `"*" allows every name`)
+		return withHint(invalid("token name glob must not be empty"), `"*" allows every name`)
 	case op.GetUses() == 0 || op.GetUses() > maxTokenUses:
 		return invalid("token uses must be between 1 and %d", maxTokenUses)
 	case op.GetExpiresAt() <= t.now():
-		return invalid("token would have expired already")
+		return invalid("token expiry must be in the future")
 	}
 	if _, err := path.Match(op.GetNameGlob(), ""); err != nil {
 		return invalid("token name glob %q is malformed", op.GetNameGlob())
@@ -88,17 +88,15 @@ func (t *tx) checkToken(op *commandv1.CreateToken) *commandv1.Result {
 	return nil
 }
 
-// consumeToken takes one use of a token for one key and one name. The same key
-// and name get the same answer again, so that a lost answer costs no use; also
-// for a while after the token's end, for a winner that asks late.
+// consumeToken spends one use of a token on a key and name. A retry with the same
+// key and name costs no use, and succeeds even within tokenGrace after expiry.
 func (t *tx) consumeToken(op *commandv1.ConsumeToken) *commandv1.Result {
 	denied := func(reason, format string, args ...any) *commandv1.Result {
-		return hinted(refuse(commandv1.Code_CODE_PERMISSION_DENIED, reason, format, args...),
+		return withHint(reject(commandv1.Code_CODE_PERMISSION_DENIED, reason, format, args...),
 			"ask an operator for a new token")
 	}
 	row, ok := t.work.tokens.get(op.GetId())
-	// The same answer for an unknown token and a wrong secret: a guess learns
-	// nothing.
+	// Do not reveal whether the ID or the secret was wrong.
 	if !ok || subtle.ConstantTimeCompare(row.GetSecretHash(), op.GetSecretHash()) != 1 {
 		return denied(ReasonTokenInvalid, "token is not valid")
 	}
@@ -120,7 +118,7 @@ func (t *tx) consumeToken(op *commandv1.ConsumeToken) *commandv1.Result {
 	if slices.ContainsFunc(row.GetKeyDigests(), func(d []byte) bool {
 		return slices.Equal(d, use)
 	}) {
-		t.record = recordAlways // another certificate will be made
+		t.record = recordAlways // another certificate will be issued
 		return withToken(row)
 	}
 	if expired {
@@ -136,8 +134,7 @@ func (t *tx) consumeToken(op *commandv1.ConsumeToken) *commandv1.Result {
 	return withToken(row)
 }
 
-// useDigest binds the key to the name it was enrolled for: the same key under
-// another name is another use.
+// useDigest identifies one use of a token: a key together with a name.
 func useDigest(key []byte, name string) []byte {
 	h := sha256.New()
 	h.Write([]byte{byte(len(key))})
@@ -149,7 +146,7 @@ func useDigest(key []byte, name string) []byte {
 func (t *tx) revokeToken(op *commandv1.RevokeToken) *commandv1.Result {
 	row, ok := t.work.tokens.get(op.GetId())
 	if !ok {
-		return refuse(commandv1.Code_CODE_NOT_FOUND, ReasonTokenNotFound,
+		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonTokenNotFound,
 			"token %q not found", op.GetId())
 	}
 	if row.GetRevoked() {

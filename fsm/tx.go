@@ -9,49 +9,46 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxCommandBytes bounds a command, and with it every row that is made of one.
-// The proposer refuses large commands earlier and with a better message; this
-// bound keeps a snapshot readable whatever the proposer lets through.
+// maxCommandBytes bounds a command, and so the rows made from it. Proposers reject
+// large commands earlier; this backstop keeps snapshots readable.
 const maxCommandBytes = 1 << 20
 
-// tx is the application of one command. Appliers check first and write last:
-// a refused command leaves no trace but its revision, its time and its answer.
+// A tx applies one command. It cannot roll back, so operations must validate before
+// they write.
 type tx struct {
 	work   *Root
 	enc    *encoder
 	cmd    *commandv1.Command
 	events []Event
-	// start is the number of events when the command began: the entry's earlier
-	// commands made those.
+	// start is the index of this command's first event.
 	start  int
-	record recording
+	record auditMode
 }
 
 func (t *tx) now() int64 { return t.work.meta.GetTime() }
 
-// maxTick is how far one command moves the steady time. A leader whose clock
-// jumps by days leads for less than a second more: what is measured by the steady
-// time hardly notices.
+// maxTick bounds how far one command advances the steady time, so that a jump of
+// the leader's clock does not expire writers.
 const maxTick = 10 * 60 * 1e9
 
-// tick moves the steady time on as time has moved since was, but not by a jump.
-func (t *tx) tick(was int64) {
+// advanceSteadyTime adds the time since prev to the steady time, up to maxTick.
+func (t *tx) advanceSteadyTime(prev int64) {
 	meta := t.work.meta
 	if meta.SteadyTime == 0 {
 		meta.SteadyTime = meta.GetTime()
 		return
 	}
-	meta.SteadyTime += min(meta.GetTime()-was, maxTick)
+	meta.SteadyTime += min(meta.GetTime()-prev, maxTick)
 }
 
 // steadyNow returns the time by which idle writers expire.
-func (t *tx) steady() int64 { return t.work.meta.GetSteadyTime() }
+func (t *tx) steadyNow() int64 { return t.work.meta.GetSteadyTime() }
 
 func (t *tx) revision() uint64 { return t.work.revision }
 
-// execute runs the applier behind everything that is common to all commands.
+// execute validates, applies and audits the command.
 func (t *tx) execute(op *applier) *commandv1.Result {
-	res := t.guarded(op)
+	res := t.checkAndApply(op)
 	if !res.GetRepeated() {
 		res.Revision = t.revision()
 		if op != nil {
@@ -61,45 +58,44 @@ func (t *tx) execute(op *applier) *commandv1.Result {
 	return res
 }
 
-func (t *tx) guarded(op *applier) *commandv1.Result {
+func (t *tx) checkAndApply(op *applier) *commandv1.Result {
 	if op == nil {
-		return refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonInvalid, "command has no operation")
+		return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonInvalid, "command has no operation")
 	}
 	if v := t.cmd.GetVersion(); v < op.minVersion {
-		return refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonInvalid,
-			"command version %d is older than the operation, which came with version %d",
+		return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonInvalid,
+			"command has version %d, but its operation requires version %d",
 			v, op.minVersion)
 	}
 	if size := proto.Size(t.cmd); size > maxCommandBytes {
-		return refuse(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonTooLarge,
+		return reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonTooLarge,
 			"command of %d bytes is larger than %d", size, maxCommandBytes)
 	}
 	if row, ok := t.work.identities.get(t.cmd.GetIdentity()); ok && row.GetDenied() {
-		return refuse(commandv1.Code_CODE_PERMISSION_DENIED, ReasonIdentityDenied,
+		return reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonIdentityDenied,
 			"identity %s is denied: %s", row.GetUri(), row.GetReason())
 	}
-	slot, answer := t.admit(t.cmd.GetRequestId())
-	if answer != nil {
-		return answer
+	slot, early := t.admitRequest(t.cmd.GetRequestId())
+	if early != nil {
+		return early
 	}
 	if want := t.cmd.GetExpectedTerm(); want != 0 && want != t.work.position.Term {
 		if slot != nil {
-			t.keep(slot)
+			t.refreshWriter(slot)
 		}
-		return refuse(commandv1.Code_CODE_ABORTED, ReasonStaleTerm,
+		return reject(commandv1.Code_CODE_ABORTED, ReasonStaleTerm,
 			"decided in term %d, applied in term %d", want, t.work.position.Term)
 	}
 	res := op.apply(t)
 	res.Revision = t.revision()
-	res.Message, res.Hint = cut(res.GetMessage(), maxResultText), cut(res.GetHint(), maxResultText)
+	res.Message, res.Hint = truncate(res.GetMessage(), maxResultText), truncate(res.GetHint(), maxResultText)
 	if slot != nil {
-		t.settle(slot, res)
+		t.storeResult(slot, res)
 	}
 	return res
 }
 
-// put stores a row that nobody else has seen yet, stamps its revisions and
-// records the event.
+// put stamps the revisions of an unpublished row, stores it and records an event.
 func put[R any](t *tx, tb *table[R], row R) {
 	key := tb.kind.key(row)
 	create := t.revision()
@@ -111,13 +107,13 @@ func put[R any](t *tx, tb *table[R], row R) {
 	if !tb.kind.silent {
 		t.events = append(t.events, Event{
 			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Put,
-			Old: message(old), New: message(s),
+			Old: rowMessage(old), New: rowMessage(s),
 		})
 	}
 }
 
-// drop removes a row and records the event. It returns the row's size, 0 if
-// there was none.
+// drop deletes a row and records an event. It returns the row's size, or 0 if it
+// did not exist.
 func drop[R any](t *tx, tb *table[R], key string) int {
 	old := tb.remove(&t.work.sum, key)
 	if old == nil {
@@ -125,15 +121,14 @@ func drop[R any](t *tx, tb *table[R], key string) int {
 	}
 	if !tb.kind.silent {
 		t.events = append(t.events, Event{
-			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Delete, Old: message(old),
+			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Delete, Old: rowMessage(old),
 		})
 	}
 	return old.size
 }
 
-// edit returns a copy of a published row whose fields may be set. The values
-// of the fields are shared with the original: replace them, never change them
-// in place.
+// edit returns a shallow copy of a published row. Assign new values to its fields,
+// but do not modify their contents.
 func edit[M proto.Message](row M) M {
 	from := row.ProtoReflect()
 	to := from.New()
@@ -145,24 +140,24 @@ func edit[M proto.Message](row M) M {
 	return to.Interface().(M)
 }
 
-// refuse makes the result of a command that changes nothing.
-func refuse(
+// reject returns the result of a rejected command.
+func reject(
 	code commandv1.Code, reason, format string, args ...any,
 ) *commandv1.Result {
 	return &commandv1.Result{Code: code, Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 
-// invalid is refuse for the commonest case.
+// invalid returns an INVALID_ARGUMENT rejection.
 func invalid(format string, args ...any) *commandv1.Result {
-	return refuse(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonInvalid, format, args...)
+	return reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonInvalid, format, args...)
 }
 
-func hinted(res *commandv1.Result, format string, args ...any) *commandv1.Result {
+func withHint(res *commandv1.Result, format string, args ...any) *commandv1.Result {
 	res.Hint = fmt.Sprintf(format, args...)
 	return res
 }
 
-// Results of success, one per kind of row.
+// Constructors of successful results.
 
 func done() *commandv1.Result { return &commandv1.Result{} }
 

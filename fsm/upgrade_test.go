@@ -29,8 +29,8 @@ func TestOldServerStopsAtNewCommands(t *testing.T) {
 			t.Errorf("%s: Apply() = %v, want an UnknownCommandError", name, err)
 		}
 	}
-	newer := newRig(t, Options{})
-	newer.ok(config)
+	newer := newFixture(t, Options{})
+	newer.mustApply(config)
 	m := New(Options{MaxCommandVersion: 1})
 	var unknown *UnknownCommandError
 	if err := m.Restore(strings.NewReader(snapshotOf(t, newer.m))); !errors.As(err, &unknown) || unknown.Version != 2 {

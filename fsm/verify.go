@@ -9,9 +9,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Verify recomputes from the rows alone everything that is kept incrementally,
-// digest and indexes, and checks the rules that tie rows together. It returns
-// an *InvariantError if anything differs. It reads the whole state.
+// Verify recomputes the digest and indexes from the rows and checks the invariants
+// between tables. It scans the whole state and returns an [*InvariantError] on any
+// mismatch.
 func (r *Root) Verify() error {
 	v := &verifier{enc: newEncoder(), revision: r.revision}
 	verifyTable(v, &r.sessions)
@@ -23,7 +23,7 @@ func (r *Root) Verify() error {
 	verifyTable(v, &r.configs)
 	verifyTable(v, &r.servers)
 	verifyTable(v, &r.writers)
-	verifyTable(v, &r.answers)
+	verifyTable(v, &r.results)
 	verifyTable(v, &r.keys)
 	verifyTable(v, &r.policies)
 	verifyTable(v, &r.audit)
@@ -31,14 +31,14 @@ func (r *Root) Verify() error {
 	verifyTable(v, &r.modules)
 	verifyTable(v, &r.instances)
 	verifyTable(v, &r.rollouts)
-	verifyTable(v, &r.checks)
+	verifyTable(v, &r.preflights)
 	if v.total != r.sum {
-		v.fail("the digest kept is not that of the rows")
+		v.fail("the stored digest does not match the rows")
 	}
 	if v.err != nil {
 		return v.err
 	}
-	return r.check()
+	return r.checkInvariants()
 }
 
 type verifier struct {
@@ -72,8 +72,8 @@ func verifyTable[R any](v *verifier, t *table[R]) {
 			v.fail("%v: row %q has revisions %d and %d at revision %d",
 				t.kind.id, key, create, modify, v.revision)
 		}
-		for i, of := range t.kind.index {
-			of(s.row, func(prefix string) { want[i][prefix+key] = key })
+		for i, prefixes := range t.kind.index {
+			prefixes(s.row, func(prefix string) { want[i][prefix+key] = key })
 		}
 		return true
 	})
@@ -82,7 +82,7 @@ func verifyTable[R any](v *verifier, t *table[R]) {
 		t.indexes[i].Scan(func(at, key string) bool {
 			n++
 			if k, ok := want[i][at]; !ok || k != key {
-				v.fail("%v: index %d has %q for nothing", t.kind.id, i, at)
+				v.fail("%v: index %d has a dangling entry %q", t.kind.id, i, at)
 			}
 			return true
 		})
@@ -92,8 +92,8 @@ func verifyTable[R any](v *verifier, t *table[R]) {
 	}
 }
 
-// check looks at the rules that tie rows together.
-func (r *Root) check() error {
+// checkInvariants returns the first violated invariant between rows.
+func (r *Root) checkInvariants() error {
 	for _, problems := range []iter.Seq[string]{
 		r.sessionProblems, r.interceptProblems, r.workloadProblems, r.dedupeProblems, r.keyProblems, r.auditProblems, r.moduleProblems,
 	} {
@@ -106,14 +106,14 @@ func (r *Root) check() error {
 
 func (r *Root) sessionProblems(yield func(string) bool) {
 	for row := range r.Sessions {
-		var fits bool
+		var valid bool
 		switch row.GetKind() {
 		case commandv1.SessionKind_SESSION_KIND_CLIENT:
-			fits = row.GetClient() != nil && row.GetAgent() == nil
+			valid = row.GetClient() != nil && row.GetAgent() == nil
 		case commandv1.SessionKind_SESSION_KIND_AGENT:
-			fits = row.GetAgent() != nil && row.GetClient() == nil
+			valid = row.GetAgent() != nil && row.GetClient() == nil
 		}
-		if !fits && !yield(fmt.Sprintf("session %q is neither a client nor an agent", row.GetId())) {
+		if !valid && !yield(fmt.Sprintf("session %q is neither a client nor an agent", row.GetId())) {
 			return
 		}
 		isAgent := row.GetKind() == commandv1.SessionKind_SESSION_KIND_AGENT
@@ -158,31 +158,31 @@ func (r *Root) workloadProblems(yield func(string) bool) {
 func (r *Root) dedupeProblems(yield func(string) bool) {
 	total := 0
 	for w := range r.writers.all {
-		answers, size := 0, 0
-		r.answersOf(w.key(), func(a *answer) bool {
-			s, _ := r.answers.rows.Get(answerKind.key(a))
-			answers++
+		results, size := 0, 0
+		r.resultsOf(w.key(), func(a *storedResult) bool {
+			s, _ := r.results.rows.Get(resultKind.key(a))
+			results++
 			size += s.size
 			return true
 		})
-		if (answers != w.answers || size != w.bytes || w.usedAt < 0) &&
+		if (results != w.results || size != w.bytes || w.usedAt < 0) &&
 			!yield(fmt.Sprintf("writer %q is malformed", w.name)) {
 			return
 		}
-		total += answers
+		total += results
 	}
-	if total != r.answers.rows.Len() {
-		yield("an answer belongs to no writer")
+	if total != r.results.rows.Len() {
+		yield("a stored result belongs to no writer")
 	}
 }
 
-// keyProblems finds rows without a key. Nothing can make one, and nothing
-// could name it.
+// keyProblems yields rows with empty keys, and kinds of cluster key with more than
+// one active key.
 func (r *Root) keyProblems(yield func(string) bool) {
 	for _, empty := range []bool{
-		has(&r.sessions), has(&r.intercepts), has(&r.nodes), has(&r.identities),
-		has(&r.tokens), has(&r.configs), has(&r.servers), has(&r.keys), has(&r.policies),
-		has(&r.bundles), has(&r.modules), has(&r.rollouts),
+		hasEmptyKey(&r.sessions), hasEmptyKey(&r.intercepts), hasEmptyKey(&r.nodes), hasEmptyKey(&r.identities),
+		hasEmptyKey(&r.tokens), hasEmptyKey(&r.configs), hasEmptyKey(&r.servers), hasEmptyKey(&r.keys), hasEmptyKey(&r.policies),
+		hasEmptyKey(&r.bundles), hasEmptyKey(&r.modules), hasEmptyKey(&r.rollouts),
 	} {
 		if empty && !yield("a row has no key") {
 			return
@@ -197,7 +197,7 @@ func (r *Root) keyProblems(yield func(string) bool) {
 	}
 }
 
-func has[R any](t *table[R]) bool {
+func hasEmptyKey[R any](t *table[R]) bool {
 	_, ok := t.rows.Get("")
 	return ok
 }

@@ -11,8 +11,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// TestVerifyFindsDamage damages a state behind the machine's back.
-func TestVerifyFindsDamage(t *testing.T) {
+func TestVerifyDetectsCorruption(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		damage func(*Root)
@@ -34,11 +33,11 @@ func TestVerifyFindsDamage(t *testing.T) {
 		},
 		"row lost": {
 			func(r *Root) { r.configs.rows.Delete("greeting") },
-			"the digest kept is not that of the rows",
+			"the stored digest does not match the rows",
 		},
-		"digest off": {
+		"wrong digest": {
 			func(r *Root) { r.sum[0]++ },
-			"the digest kept is not that of the rows",
+			"the stored digest does not match the rows",
 		},
 		"row from the future": {
 			func(r *Root) { r.revision = 3 },
@@ -51,11 +50,11 @@ func TestVerifyFindsDamage(t *testing.T) {
 			},
 			"has 0 entries, not 1",
 		},
-		"index entry for nothing": {
+		"dangling index entry": {
 			func(r *Root) { r.intercepts.indexes[interceptsBySession].Set("x", "y") },
-			"for nothing",
+			"dangling entry",
 		},
-		"client without its introduction": {
+		"session without client info": {
 			func(r *Root) { store(r, &r.sessions, &commandv1.SessionRow{Id: "dave"}) },
 			"neither a client nor an agent",
 		},
@@ -73,7 +72,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 		},
 		"audit record lost": {
 			func(r *Root) { r.audit.remove(&r.sum, auditKey(security, 1)) },
-			"its head names",
+			"its head covers",
 		},
 		"audit record rewritten": {
 			func(r *Root) {
@@ -84,16 +83,16 @@ func TestVerifyFindsDamage(t *testing.T) {
 			},
 			"was modified",
 		},
-		"answer without a writer": {
+		"result without a writer": {
 			func(r *Root) {
-				store(r, &r.answers, &answer{writer: "nobody", number: 1, result: &commandv1.Result{}})
+				store(r, &r.results, &storedResult{writer: "nobody", number: 1, result: &commandv1.Result{}})
 			},
 			"belongs to no writer",
 		},
-		"writer that counts wrong": {
+		"wrong result count": {
 			func(r *Root) {
 				for w := range r.writers.all {
-					w.answers++
+					w.results++
 				}
 			},
 			"is malformed",
@@ -101,25 +100,24 @@ func TestVerifyFindsDamage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, Options{})
+			r := newFixture(t, Options{})
 			populate(r)
 			c.damage(r.m.work)
 			err := r.m.work.Verify()
 			var broken *InvariantError
 			if !errors.As(err, &broken) || !strings.Contains(err.Error(), c.want) {
-				t.Errorf("error is %v", err)
+				t.Errorf("unexpected error: %v", err)
 			}
 		})
 	}
 }
 
-// store puts a row where no command would.
+// store inserts a row, bypassing validation.
 func store[R any](r *Root, t *table[R], row R) {
 	t.set(newEncoder(), &r.sum, t.kind.key(row), row)
 }
 
-// TestSnapshotOfUnreadableRowsIsNotWritten: a reader would refuse them.
-func TestSnapshotOfUnreadableRowsIsNotWritten(t *testing.T) {
+func TestWriteToRejectsUnrestorableRows(t *testing.T) {
 	t.Parallel()
 	bad := "\xff"
 	for name, c := range map[string]struct {
@@ -131,9 +129,9 @@ func TestSnapshotOfUnreadableRowsIsNotWritten(t *testing.T) {
 		},
 		"answer": {
 			func(r *Root) {
-				w := &writer{name: "w", answers: 1}
+				w := &writer{name: "w", results: 1}
 				store(r, &r.writers, w)
-				store(r, &r.answers, &answer{
+				store(r, &r.results, &storedResult{
 					writer: w.key(), number: 1, result: &commandv1.Result{Message: bad},
 				})
 			},
@@ -155,7 +153,7 @@ func TestSnapshotOfUnreadableRowsIsNotWritten(t *testing.T) {
 			c.damage(m.work)
 			s := &Snapshot{root: m.work}
 			if _, err := s.WriteTo(&strings.Builder{}); err == nil || !strings.Contains(err.Error(), c.want) {
-				t.Errorf("error is %v", err)
+				t.Errorf("unexpected error: %v", err)
 			}
 		})
 	}
@@ -163,7 +161,7 @@ func TestSnapshotOfUnreadableRowsIsNotWritten(t *testing.T) {
 
 func TestLookups(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	root := r.m.Root()
 	for name, get := range map[string]func(string) (proto.Message, bool){
@@ -179,7 +177,7 @@ func TestLookups(t *testing.T) {
 			t.Errorf("%s is not found", name)
 		}
 		if _, ok := get("ghost"); ok {
-			t.Errorf("a ghost of %s is found", name)
+			t.Errorf("lookup for %s found a nonexistent key", name)
 		}
 	}
 	if _, ok := root.Workload("default", "web"); !ok {
@@ -197,7 +195,7 @@ func lookup[R proto.Message](get func(string) (R, bool)) func(string) (proto.Mes
 func TestTextsAreBounded(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 600)
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	for name, c := range map[string]*commandv1.Command{
 		"config key": cmdPutConfig(long, "v"),
 		"node":       {Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: long}}}},
@@ -205,7 +203,7 @@ func TestTextsAreBounded(t *testing.T) {
 			Id: long, SecretHash: secretHash("s"), Role: "client", NameGlob: "*", Uses: 1, ExpiresAt: r.now + 1,
 		}}},
 	} {
-		if res := r.do(c); res.GetReason() != ReasonInvalid || !strings.Contains(res.GetMessage(), "longer than") {
+		if res := r.applyOne(c); res.GetReason() != ReasonInvalid || !strings.Contains(res.GetMessage(), "longer than") {
 			t.Errorf("%s: %v", name, compact(res))
 		}
 	}

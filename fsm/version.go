@@ -2,5 +2,6 @@
 
 package fsm
 
-// CommandVersion is the newest command format this program knows.
+// CommandVersion is the highest command version that this build supports. Version 2
+// adds only the test-only UpgradeProbe operation.
 const CommandVersion uint32 = 2

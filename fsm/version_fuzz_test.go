@@ -2,8 +2,8 @@ package fsm
 
 import "testing"
 
-// FuzzVersion: the versions that peers send have one order, and what is no
-// version is older than all.
+// FuzzVersion checks that versions are totally ordered and that AtLeast rejects
+// invalid ones.
 func FuzzVersion(f *testing.F) {
 	f.Add("v2.21.0", "2.22.0-rc.1", "2.22.0")
 	f.Add("1.0.0-alpha.9", "1.0.0-alpha.10", "1.0.0-alpha.beta")
@@ -15,15 +15,15 @@ func FuzzVersion(f *testing.F) {
 		vc, ec := parseVersion(c)
 		if got := AtLeast(a, b); ea != nil || eb != nil {
 			if got {
-				t.Errorf("%q is at least %q, and one is no version", a, b)
+				t.Errorf("AtLeast(%q, %q) = true for an invalid version", a, b)
 			}
 			return
 		}
 		if !AtLeast(a, a) || !AtLeast(a, b) && !AtLeast(b, a) || va.LT(vb) && vb.LT(va) {
-			t.Errorf("%q and %q have no order", a, b)
+			t.Errorf("%q and %q are ordered inconsistently", a, b)
 		}
 		if ec == nil && va.LT(vb) && vb.LT(vc) && !va.LT(vc) {
-			t.Errorf("%q < %q < %q, but not the first and the last", a, b, c)
+			t.Errorf("%q < %q < %q is not transitive", a, b, c)
 		}
 	})
 }

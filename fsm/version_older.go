@@ -2,8 +2,8 @@
 
 package fsm
 
-// CommandVersion is that of a program from before the newest operations: with
-// it, tests upgrade a cluster server by server.
+// CommandVersion is lowered by the "older" build tag, which produces the binary
+// that the rolling upgrade test starts from.
 const CommandVersion uint32 = 1
 
 func init() {

@@ -7,23 +7,22 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Audience is who looks at an intercept.
+// Audience selects a view of an intercept.
 type Audience uint8
 
-// The audiences. The zero value is the one that sees least.
+// The audiences. The zero value is the least privileged.
 const (
 	// AudienceReader sees the owner's disposition and no environment.
 	AudienceReader Audience = iota
-	// AudienceAgent sees what AgentView says and no environment.
+	// AudienceAgent sees the disposition from AgentView and no environment.
 	AudienceAgent
 	// AudienceOwner sees everything.
 	AudienceOwner
 )
 
-// AgentView returns an intercept's disposition as the agents of its workload
-// see it, and whether they see it at all. While its owner is away they do not,
-// so that traffic goes to the app; when the owner is back they are asked
-// again.
+// AgentView returns an intercept's disposition as agents see it, and whether it is
+// visible to them. It is hidden while the owner is away, so that traffic reaches
+// the application, and needs a new review when the owner returns.
 func AgentView(row *commandv1.InterceptRow) (manager.InterceptDispositionType, bool) {
 	d := row.GetDisposition()
 	switch {
@@ -47,9 +46,8 @@ func OwnerView(row *commandv1.InterceptRow) manager.InterceptDispositionType {
 	return row.GetDisposition()
 }
 
-// InterceptInfo returns an intercept as the contract describes it, for one
-// audience. It shares the spec and the maps with the row: it may be sent, not
-// modified.
+// InterceptInfo converts a row to the Telepresence message for an audience. The
+// result shares memory with the row and must not be modified.
 func InterceptInfo(row *commandv1.InterceptRow, audience Audience) *manager.InterceptInfo {
 	info := &manager.InterceptInfo{
 		Spec:              row.GetSpec(),

@@ -13,8 +13,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// short renders events for comparison.
-func short(events []Event) []string {
+// formatEvents formats events for comparison.
+func formatEvents(events []Event) []string {
 	out := []string{}
 	for _, e := range events {
 		out = append(out, fmt.Sprintf("%d %v %v/%s", e.Revision, e.Op, e.Table, e.Key))
@@ -22,7 +22,7 @@ func short(events []Event) []string {
 	return out
 }
 
-func woken(c *Cursor) bool {
+func isReady(c *Cursor) bool {
 	select {
 	case <-c.Wait():
 		return true
@@ -33,31 +33,31 @@ func woken(c *Cursor) bool {
 
 func TestWatchFromNow(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
-	r.ok(cmdPutConfig("a", "1"))
+	r := newFixture(t, Options{})
+	r.mustApply(cmdPutConfig("a", "1"))
 	c := r.m.WatchFrom(r.m.Root())
-	if woken(c) {
-		t.Error("woken for nothing")
+	if isReady(c) {
+		t.Error("cursor is ready without events")
 	}
 	if b := c.Next(); len(b.Events) != 0 || b.Root != r.m.Root() || b.Resync || b.Full {
-		t.Errorf("first batch is %+v", b)
+		t.Errorf("first batch = %+v, want an empty one", b)
 	}
 	wait := c.Wait()
-	r.do(cmdPutConfig("", "refused makes no event"))
+	r.applyOne(cmdPutConfig("", "rejected"))
 	select {
 	case <-wait:
-		t.Error("woken by a refusal")
+		t.Error("a rejected command woke the cursor")
 	default:
 	}
-	r.entry(r.stamp(cmdPutConfig("b", "2")), r.stamp(cmdPutConfig("c", "3")))
-	r.ok(cmdPutConfig("a", "4"))
+	r.applyEntry(r.stamp(cmdPutConfig("b", "2")), r.stamp(cmdPutConfig("c", "3")))
+	r.mustApply(cmdPutConfig("a", "4"))
 	<-wait
-	if !woken(c) {
-		t.Error("not woken")
+	if !isReady(c) {
+		t.Error("cursor is not ready")
 	}
 	b := c.Next()
 	want := []string{"3 put config/b", "4 put config/c", "5 put config/a"}
-	if diff := cmp.Diff(want, short(b.Events)); diff != "" {
+	if diff := cmp.Diff(want, formatEvents(b.Events)); diff != "" {
 		t.Error(diff)
 	}
 	if b.Root.Revision() != 5 || b.Resync {
@@ -70,9 +70,9 @@ func TestWatchFromNow(t *testing.T) {
 
 func TestWatchResumesAnywhereInTheRing(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	for i := range 5 {
-		r.entry(r.stamp(cmdPutConfig(fmt.Sprint(i), "x")), r.stamp(cmdPutConfig(fmt.Sprint(i), "y")))
+		r.applyEntry(r.stamp(cmdPutConfig(fmt.Sprint(i), "x")), r.stamp(cmdPutConfig(fmt.Sprint(i), "y")))
 	}
 	all := []string{}
 	for i := range 5 {
@@ -80,203 +80,202 @@ func TestWatchResumesAnywhereInTheRing(t *testing.T) {
 	}
 	for after := range uint64(11) {
 		c := r.m.Watch(after)
-		if woken(c) != (after < 10) {
-			t.Errorf("after %d: woken is %v", after, woken(c))
+		if isReady(c) != (after < 10) {
+			t.Errorf("Watch(%d): ready = %v", after, isReady(c))
 		}
 		b := c.Next()
-		if diff := cmp.Diff(all[after:], short(b.Events)); diff != "" || b.Resync || b.Full {
+		if diff := cmp.Diff(all[after:], formatEvents(b.Events)); diff != "" || b.Resync || b.Full {
 			t.Errorf("after %d (resync %v, full %v):\n%s", after, b.Resync, b.Full, diff)
 		}
 	}
 }
 
-func TestWatchOfARevisionToCome(t *testing.T) {
+func TestWatchFutureRevision(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	c := r.m.Watch(2)
 	for i := range 3 {
-		r.ok(cmdPutConfig(fmt.Sprint(i), "x"))
+		r.mustApply(cmdPutConfig(fmt.Sprint(i), "x"))
 	}
-	if diff := cmp.Diff([]string{"3 put config/2"}, short(c.Next().Events)); diff != "" {
+	if diff := cmp.Diff([]string{"3 put config/2"}, formatEvents(c.Next().Events)); diff != "" {
 		t.Error(diff)
 	}
-	// One entry on its own is not copied, and is filtered all the same.
+	// The single-entry fast path must filter too.
 	c = r.m.Watch(4)
-	r.ok(cmdPutConfig("4", "x"))
-	if got := short(c.Next().Events); len(got) != 0 {
-		t.Errorf("events are %v", got)
+	r.mustApply(cmdPutConfig("4", "x"))
+	if got := formatEvents(c.Next().Events); len(got) != 0 {
+		t.Errorf("events = %v, want none", got)
 	}
 }
 
 func TestSlowWatcherGetsTheDifference(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{RingSize: 4})
-	r.ok(cmdPutConfig("gone", "x"))
-	r.ok(cmdPutConfig("stays", "x"))
+	r := newFixture(t, Options{RingSize: 4})
+	r.mustApply(cmdPutConfig("gone", "x"))
+	r.mustApply(cmdPutConfig("stays", "x"))
 	slow, slower := r.m.WatchFrom(r.m.Root()), r.m.Watch(1)
-	r.ok(&commandv1.Command{Op: &commandv1.Command_DeleteConfig{
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_DeleteConfig{
 		DeleteConfig: &commandv1.DeleteConfig{Key: "gone"},
 	}})
 	for i := range 9 {
-		r.ok(cmdPutConfig("busy", fmt.Sprint(i)))
+		r.mustApply(cmdPutConfig("busy", fmt.Sprint(i)))
 	}
 	b := slow.Next()
 	want := []string{"12 put config/busy", "12 delete config/gone"}
-	if diff := cmp.Diff(want, short(b.Events)); diff != "" || !b.Resync || b.Full {
+	if diff := cmp.Diff(want, formatEvents(b.Events)); diff != "" || !b.Resync || b.Full {
 		t.Errorf("resync %v, full %v:\n%s", b.Resync, b.Full, diff)
 	}
-	// What had been in the ring when the watch began comes before it.
+	// Events captured when the watch started precede the diff.
 	b = slower.Next()
 	want = append([]string{"2 put config/stays"}, want...)
-	if diff := cmp.Diff(want, short(b.Events)); diff != "" || !b.Resync || b.Full {
+	if diff := cmp.Diff(want, formatEvents(b.Events)); diff != "" || !b.Resync || b.Full {
 		t.Errorf("resync %v, full %v:\n%s", b.Resync, b.Full, diff)
 	}
-	r.ok(cmdPutConfig("busy", "again"))
+	r.mustApply(cmdPutConfig("busy", "again"))
 	if b = slow.Next(); b.Resync || len(b.Events) != 1 {
 		t.Errorf("after the resync: %+v", b)
 	}
 }
 
-func TestWatchOfAForgottenRevisionIsFull(t *testing.T) {
+func TestWatchDroppedRevisionIsFull(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{RingSize: 2})
+	r := newFixture(t, Options{RingSize: 2})
 	old := r.m.Root()
 	for i := range 4 {
-		r.ok(cmdPutConfig(fmt.Sprint(i), "x"))
+		r.mustApply(cmdPutConfig(fmt.Sprint(i), "x"))
 	}
 	c := r.m.Watch(1)
-	if !woken(c) {
-		t.Error("not woken")
+	if !isReady(c) {
+		t.Error("cursor is not ready")
 	}
 	b := c.Next()
 	want := []string{"1 put config/0", "2 put config/1", "3 put config/2", "4 put config/3"}
-	if diff := cmp.Diff(want, short(b.Events)); diff != "" || !b.Resync || !b.Full {
+	if diff := cmp.Diff(want, formatEvents(b.Events)); diff != "" || !b.Resync || !b.Full {
 		t.Errorf("resync %v, full %v:\n%s", b.Resync, b.Full, diff)
 	}
-	// Somebody who has the root itself loses nothing.
+	// A reader that holds the old root gets a diff instead.
 	c = r.m.WatchFrom(old)
-	if !woken(c) {
-		t.Error("not woken")
+	if !isReady(c) {
+		t.Error("cursor is not ready")
 	}
 	if b = c.Next(); len(b.Events) != 4 || !b.Resync || b.Full {
-		t.Errorf("resync %v, full %v: %v", b.Resync, b.Full, short(b.Events))
+		t.Errorf("resync %v, full %v: %v", b.Resync, b.Full, formatEvents(b.Events))
 	}
 }
 
 func TestEntryLargerThanTheRing(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{RingSize: 2})
+	r := newFixture(t, Options{RingSize: 2})
 	c := r.m.WatchFrom(r.m.Root())
-	r.entry(r.stamp(cmdPutConfig("a", "1")), r.stamp(cmdPutConfig("b", "1")), r.stamp(cmdPutConfig("c", "1")))
+	r.applyEntry(r.stamp(cmdPutConfig("a", "1")), r.stamp(cmdPutConfig("b", "1")), r.stamp(cmdPutConfig("c", "1")))
 	if b := c.Next(); len(b.Events) != 3 || !b.Resync {
-		t.Errorf("resync %v: %v", b.Resync, short(b.Events))
+		t.Errorf("resync %v: %v", b.Resync, formatEvents(b.Events))
 	}
 }
 
 func TestRestoreGivesTheDifference(t *testing.T) {
 	t.Parallel()
-	source := newRig(t, Options{})
-	source.ok(cmdPutConfig("same", "x"))
+	source := newFixture(t, Options{})
+	source.mustApply(cmdPutConfig("same", "x"))
 	common := snapshotOf(t, source.m)
-	source.ok(cmdPutConfig("theirs", "x"))
-	source.ok(&commandv1.Command{Op: &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{
+	source.mustApply(cmdPutConfig("theirs", "x"))
+	source.mustApply(&commandv1.Command{Op: &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{
 		ClusterId: "c1", DedupeKey: secretHash("key"),
 	}}})
 	later := snapshotOf(t, source.m)
 
-	r := restored(t, common)
-	r.ok(cmdPutConfig("ours", "x"))
+	r := restoreFixture(t, common)
+	r.mustApply(cmdPutConfig("ours", "x"))
 	root := r.m.Root()
 	c, behind, ahead := r.m.WatchFrom(root), r.m.Watch(0), r.m.Watch(99)
 	if err := r.m.Restore(strings.NewReader(later)); err != nil {
 		t.Fatal(err)
 	}
-	if !woken(c) {
-		t.Error("not woken")
+	if !isReady(c) {
+		t.Error("cursor is not ready")
 	}
 	b := c.Next()
 	want := []string{"3 delete config/ours", "2 put config/theirs", "3 put meta/meta"}
-	if diff := cmp.Diff(want, short(b.Events)); diff != "" || !b.Resync || b.Full {
+	if diff := cmp.Diff(want, formatEvents(b.Events)); diff != "" || !b.Resync || b.Full {
 		t.Errorf("resync %v, full %v:\n%s", b.Resync, b.Full, diff)
 	}
 	if b.Root != r.m.Root() {
-		t.Error("the batch has another root")
+		t.Error("batch root is not the current root")
 	}
 	if b = behind.Next(); !b.Full || len(b.Events) != 3 {
-		t.Errorf("behind: full %v %v", b.Full, short(b.Events))
+		t.Errorf("behind: full %v %v", b.Full, formatEvents(b.Events))
 	}
-	// A cursor that held a state from before, whatever its revision.
+	// A cursor created from a root that predates the restore.
 	b = r.m.WatchFrom(root).Next()
-	if diff := cmp.Diff(want, short(b.Events)); diff != "" {
+	if diff := cmp.Diff(want, formatEvents(b.Events)); diff != "" {
 		t.Error(diff)
 	}
-	// One that waited for a future which is not to come.
+	// A cursor that was waiting for a future revision.
 	if b = ahead.Next(); !b.Full || len(b.Events) != 3 {
-		t.Errorf("ahead: full %v %v", b.Full, short(b.Events))
+		t.Errorf("ahead: full %v %v", b.Full, formatEvents(b.Events))
 	}
 	r.index = r.m.Root().Position().Index
-	r.ok(cmdPutConfig("next", "x"))
+	r.mustApply(cmdPutConfig("next", "x"))
 	for _, c := range []*Cursor{c, behind, ahead} {
-		if diff := cmp.Diff([]string{"4 put config/next"}, short(c.Next().Events)); diff != "" {
+		if diff := cmp.Diff([]string{"4 put config/next"}, formatEvents(c.Next().Events)); diff != "" {
 			t.Error(diff)
 		}
 	}
 }
 
-// TestRestoreOverTheRevisionWaitedFor: a reader that goes on at a machine which
-// is behind knows rows that the machine has never seen. When the machine jumps
-// over the reader's revision, no difference of its own states tells that they
-// are gone.
-func TestRestoreOverTheRevisionWaitedFor(t *testing.T) {
+// A reader that resumes on a lagging replica knows rows that the replica never had.
+// If a restore then skips the reader's revision, only a full batch conveys their
+// deletion.
+func TestRestoreSkipsWatchedRevision(t *testing.T) {
 	t.Parallel()
-	source := newRig(t, Options{})
-	source.ok(cmdPutConfig("stays", "x"))
+	source := newFixture(t, Options{})
+	source.mustApply(cmdPutConfig("stays", "x"))
 	behind := snapshotOf(t, source.m)
-	source.ok(cmdPutConfig("goes", "x"))
+	source.mustApply(cmdPutConfig("goes", "x"))
 	known := source.m.Root().Revision()
-	source.ok(&commandv1.Command{Op: &commandv1.Command_DeleteConfig{DeleteConfig: &commandv1.DeleteConfig{Key: "goes"}}})
+	source.mustApply(&commandv1.Command{Op: &commandv1.Command_DeleteConfig{DeleteConfig: &commandv1.DeleteConfig{Key: "goes"}}})
 	later := snapshotOf(t, source.m)
 
-	r := restored(t, behind)
+	r := restoreFixture(t, behind)
 	c := r.m.Watch(known)
 	if err := r.m.Restore(strings.NewReader(later)); err != nil {
 		t.Fatal(err)
 	}
 	b := c.Next()
-	if diff := cmp.Diff([]string{"1 put config/stays"}, short(b.Events)); diff != "" || !b.Full {
+	if diff := cmp.Diff([]string{"1 put config/stays"}, formatEvents(b.Events)); diff != "" || !b.Full {
 		t.Errorf("full %v:\n%s", b.Full, diff)
 	}
 }
 
-func TestDiffOfNothing(t *testing.T) {
+func TestDiffWithEmptyState(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
 	if d := Diff(nil, nil); len(d) != 0 {
-		t.Errorf("nothing differs from nothing: %v", short(d))
+		t.Errorf("Diff(nil, nil) = %v, want no events", formatEvents(d))
 	}
 	if d := Diff(r.m.Root(), r.m.Root()); len(d) != 0 {
-		t.Errorf("a state differs from itself: %v", short(d))
+		t.Errorf("a state differs from itself: %v", formatEvents(d))
 	}
-	there, back := Diff(nil, r.m.Root()), Diff(r.m.Root(), nil)
-	if len(there) == 0 || len(there) != len(back) {
-		t.Errorf("%d events there, %d back", len(there), len(back))
+	forward, back := Diff(nil, r.m.Root()), Diff(r.m.Root(), nil)
+	if len(forward) == 0 || len(forward) != len(back) {
+		t.Errorf("%d events forward, %d backward", len(forward), len(back))
 	}
 	for i, e := range back {
-		if e.Table != TableMeta && (e.Op != Delete || e.Old != there[i].New || e.New != nil) {
+		if e.Table != TableMeta && (e.Op != Delete || e.Old != forward[i].New || e.New != nil) {
 			t.Errorf("%v %v %s", e.Op, e.Table, e.Key)
 		}
 	}
 }
 
-// follower keeps a copy of the state by events alone, but for the meta row,
-// whose time changes without events.
+// A follower reconstructs the state from events. It ignores the meta row, which
+// changes without events.
 type follower struct {
 	cursor *Cursor
 	rows   map[string]string
 }
 
-func (f *follower) follow() *Root {
+func (f *follower) catchUp() *Root {
 	b := f.cursor.Next()
 	if b.Full {
 		clear(f.rows)
@@ -294,7 +293,7 @@ func (f *follower) follow() *Root {
 	return b.Root
 }
 
-// contents is what a follower of a state should have.
+// contents returns the rows that a follower of root should have.
 func contents(root *Root) map[string]string {
 	out := map[string]string{}
 	for _, e := range Diff(nil, root) {
@@ -305,11 +304,11 @@ func contents(root *Root) map[string]string {
 	return out
 }
 
-// TestFollowersSeeEveryState lets readers of all speeds follow a busy machine
-// concurrently; each must have exactly the state whenever it has caught up.
-func TestFollowersSeeEveryState(t *testing.T) {
+// TestConcurrentFollowers checks that readers of different speeds always match the
+// root of their latest batch.
+func TestConcurrentFollowers(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{RingSize: 8})
+	r := newFixture(t, Options{RingSize: 8})
 	const entries = 400
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
@@ -323,7 +322,7 @@ func TestFollowersSeeEveryState(t *testing.T) {
 				select {
 				case <-f.cursor.Wait():
 				case <-stop:
-					root := f.follow()
+					root := f.catchUp()
 					if diff := cmp.Diff(contents(root), f.rows); diff != "" {
 						t.Errorf("follower differs at the end:\n%s", diff)
 					}
@@ -332,7 +331,7 @@ func TestFollowersSeeEveryState(t *testing.T) {
 				if n%(pace+1) != 0 {
 					continue
 				}
-				root := f.follow()
+				root := f.catchUp()
 				if root.Revision() < last {
 					t.Errorf("revision %d after %d", root.Revision(), last)
 				}
@@ -353,18 +352,18 @@ func TestFollowersSeeEveryState(t *testing.T) {
 		} else {
 			c = cmdPutConfig(key, fmt.Sprint(i))
 		}
-		r.entry(r.stamp(c), r.stamp(cmdPutConfig("n", fmt.Sprint(i))))
+		r.applyEntry(r.stamp(c), r.stamp(cmdPutConfig("n", fmt.Sprint(i))))
 	}
 	close(stop)
 	wg.Wait()
 }
 
-func TestIteratorsStopWhenTold(t *testing.T) {
+func TestIteratorsStopEarly(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	populate(r)
-	r.ok(cmdArriveClient("bob"))
-	r.ok(cmdArriveAgent(agentInfo("web", "w2")))
+	r.mustApply(cmdArriveClient("bob"))
+	r.mustApply(cmdArriveAgent(agentInfo("web", "w2")))
 	root := r.m.Root()
 	for row := range root.Sessions {
 		if row.GetId() != "agent:w1" {
@@ -380,20 +379,20 @@ func TestIteratorsStopWhenTold(t *testing.T) {
 	}
 	ids := slices.Collect(maps.Keys(contents(root)))
 	if len(ids) < 10 {
-		t.Errorf("only %v", ids)
+		t.Errorf("rows = %v, want at least 10", ids)
 	}
 }
 
-// TestIndexKeysCannotBeImitated puts the separators of index keys into names.
-func TestIndexKeysCannotBeImitated(t *testing.T) {
+// The names in this test contain the separators used in index keys.
+func TestIndexKeysAreUnambiguous(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Options{})
+	r := newFixture(t, Options{})
 	for i, names := range [][2]string{{"a", "b"}, {"a1:b", ""}, {"", "a1:b"}, {"1:a", "1:b"}, {"a\x00", "b"}} {
 		info := agentInfo(names[1]+"x", fmt.Sprint(i))
 		info.Namespace = names[0] + "x"
-		r.ok(cmdArriveAgent(info))
+		r.mustApply(cmdArriveAgent(info))
 	}
 	if n := len(slices.Collect(r.m.Root().AgentsOf("ax", "bx"))); n != 1 {
-		t.Errorf("%d agents", n)
+		t.Errorf("got %d agents, want 1", n)
 	}
 }

@@ -15,12 +15,12 @@ import (
 const maxWorkloadBytes = 4 << 20
 
 func workloadNotFound(namespace, name string) *commandv1.Result {
-	return hinted(refuse(commandv1.Code_CODE_NOT_FOUND, ReasonWorkloadNotFound,
+	return withHint(reject(commandv1.Code_CODE_NOT_FOUND, ReasonWorkloadNotFound,
 		"workload %s/%s not found", namespace, name),
 		"no node has reported it and it has no agent: check the name and the namespace")
 }
 
-// reportWorkloads replaces what one node said about workloads.
+// reportWorkloads replaces the pods reported by one node.
 func (t *tx) reportWorkloads(op *commandv1.ReportWorkloads) *commandv1.Result {
 	node := op.GetNode()
 	reports, res := t.checkReport(op)
@@ -28,7 +28,7 @@ func (t *tx) reportWorkloads(op *commandv1.ReportWorkloads) *commandv1.Result {
 		return res
 	}
 	if limit := t.work.limits.GetWorkloadsPerNode(); uint32(len(reports)) > limit {
-		return overLimit(ReasonLimitWorkloads, "workloadsPerNode", "node %q reports %d workloads, it may report %d", node, len(reports), limit)
+		return overLimit(ReasonLimitWorkloads, "workloadsPerNode", "node %q reported %d workloads, more than the limit of %d", node, len(reports), limit)
 	}
 	keys := slices.Collect(maps.Keys(reports))
 	for row := range t.work.WorkloadsOn(node) {
@@ -43,7 +43,7 @@ func (t *tx) reportWorkloads(op *commandv1.ReportWorkloads) *commandv1.Result {
 		old, _ := t.work.workloads.get(key)
 		rows[i] = withReport(old, node, reports[key])
 		if size := proto.Size(rows[i]); size > maxWorkloadBytes {
-			return refuse(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonTooLarge,
+			return reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonTooLarge,
 				"workload %s would take %d bytes, more than %d", key, size, maxWorkloadBytes)
 		}
 	}
@@ -59,7 +59,7 @@ func (t *tx) checkReport(
 	if res := checkName("node name", op.GetNode()); res != nil {
 		return nil, res
 	}
-	if res := t.actsAsNode(op.GetNode()); res != nil {
+	if res := t.checkNodeIdentity(op.GetNode()); res != nil {
 		return nil, res
 	}
 	reports := make(map[string]*commandv1.WorkloadReport, len(op.GetWorkloads()))
@@ -75,7 +75,7 @@ func (t *tx) checkReport(
 				return nil, res
 			}
 		}
-		if res := t.bounded("report", w, maxCommandBytes); res != nil {
+		if res := t.checkSize("report", w, maxCommandBytes); res != nil {
 			return nil, res
 		}
 		key := workloadKey(w.GetNamespace(), w.GetName())
@@ -87,8 +87,8 @@ func (t *tx) checkReport(
 	return reports, nil
 }
 
-// withReport returns a workload's row with one node's pods replaced. Either of
-// the row and the report may be nil.
+// withReport returns a workload's row with one node's pods replaced. Either old or
+// report may be nil.
 func withReport(
 	old *commandv1.WorkloadRow, node string, report *commandv1.WorkloadReport,
 ) *commandv1.WorkloadRow {
@@ -127,8 +127,8 @@ func (t *tx) replacePods(row *commandv1.WorkloadRow, pods []*commandv1.Pod) {
 	t.storeWorkload(row)
 }
 
-// storeWorkload stores a new row of a workload. One that has neither pods nor
-// intercepts is removed, one that says nothing new is left as it is.
+// storeWorkload stores a workload if it has changed, or deletes it if it has
+// neither pods nor intercepts.
 func (t *tx) storeWorkload(row *commandv1.WorkloadRow) {
 	old, ok := t.work.Workload(row.GetNamespace(), row.GetName())
 	if len(row.GetPods()) == 0 && !t.isIntercepted(row) {
@@ -148,7 +148,7 @@ func (t *tx) isIntercepted(row *commandv1.WorkloadRow) bool {
 	return false
 }
 
-// dropIdleWorkload removes a workload that an intercept alone has kept.
+// dropIdleWorkload deletes a workload without pods once its last intercept is gone.
 func (t *tx) dropIdleWorkload(namespace, name string) {
 	row, ok := t.work.Workload(namespace, name)
 	if ok && len(row.GetPods()) == 0 && !t.isIntercepted(row) {
@@ -156,8 +156,8 @@ func (t *tx) dropIdleWorkload(namespace, name string) {
 	}
 }
 
-// ensureAgent asks the nodes for agents in a workload's pods. A workload that
-// brings its own agents needs none and has no row.
+// ensureAgent requests agents for a workload's pods. A workload with sidecar agents
+// needs none and may have no row.
 func (t *tx) ensureAgent(op *commandv1.EnsureAgent) *commandv1.Result {
 	if _, res := t.clientSession(op.GetSessionId()); res != nil {
 		return res
@@ -177,9 +177,9 @@ func (t *tx) ensureAgent(op *commandv1.EnsureAgent) *commandv1.Result {
 	return withWorkload(row)
 }
 
-// uninstallAgents takes the wish for agents back: of the workloads that are
-// named, or of all in a namespace. Their intercepts stay and have no agent, so
-// that only operators may take agents from the intercepts of others.
+// uninstallAgents reverses ensureAgent for the named workloads or a whole
+// namespace. Existing intercepts lose their agents, so only operators may do this
+// while other users have any.
 func (t *tx) uninstallAgents(op *commandv1.UninstallAgents) *commandv1.Result {
 	session, res := t.clientSession(op.GetSessionId())
 	if res != nil {
@@ -188,19 +188,19 @@ func (t *tx) uninstallAgents(op *commandv1.UninstallAgents) *commandv1.Result {
 	if op.GetNamespace() == "" {
 		return invalid("namespace must not be empty")
 	}
-	rows, res := t.uninstallable(op)
+	rows, res := t.workloadsToUninstall(op)
 	if res != nil {
 		return res
 	}
 	if role, _ := roleOf(t.cmd.GetIdentity()); role != "" && role != roleOperator {
 		for _, row := range rows {
-			if res := t.inUseByOthers(session, row); res != nil {
+			if res := t.checkAgentsUnused(session, row); res != nil {
 				return res
 			}
 		}
 	}
 	for _, row := range rows {
-		// The same name may be there twice.
+		// Reread the row in case the request lists it twice.
 		if row, _ = t.work.Workload(row.GetNamespace(), row.GetName()); !row.GetAgentWanted() {
 			continue
 		}
@@ -211,17 +211,17 @@ func (t *tx) uninstallAgents(op *commandv1.UninstallAgents) *commandv1.Result {
 	return done()
 }
 
-// uninstallable lists the workloads that a request means.
-func (t *tx) uninstallable(op *commandv1.UninstallAgents) (rows []*commandv1.WorkloadRow, res *commandv1.Result) {
+// workloadsToUninstall returns the workloads that op selects.
+func (t *tx) workloadsToUninstall(op *commandv1.UninstallAgents) (rows []*commandv1.WorkloadRow, res *commandv1.Result) {
 	for _, name := range op.GetNames() {
 		row, ok := t.work.Workload(op.GetNamespace(), name)
 		switch {
 		case !ok && t.hasAgents(op.GetNamespace(), name):
-			return nil, hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonAgentElsewhere,
+			return nil, withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonAgentElsewhere,
 				"the agents of workload %s.%s are not run by a node", name, op.GetNamespace()),
-				"nothing was changed: take them out of the pods that they came with")
+				"nothing was changed: remove the sidecar agents from their pods")
 		case !ok:
-			return nil, hinted(refuse(commandv1.Code_CODE_NOT_FOUND, ReasonWorkloadNotFound,
+			return nil, withHint(reject(commandv1.Code_CODE_NOT_FOUND, ReasonWorkloadNotFound,
 				"Workload %s.%s not found", name, op.GetNamespace()), "nothing was changed: check the name and the namespace")
 		}
 		rows = append(rows, row)
@@ -236,16 +236,16 @@ func (t *tx) uninstallable(op *commandv1.UninstallAgents) (rows []*commandv1.Wor
 	return rows, nil
 }
 
-// inUseByOthers refuses to take agents that somebody else's intercept needs. The
-// sessions of one person count as one, but for clients without a certificate: of
-// them nobody knows who they are.
-func (t *tx) inUseByOthers(session *commandv1.SessionRow, row *commandv1.WorkloadRow) *commandv1.Result {
+// checkAgentsUnused rejects the command if another user's intercept needs the
+// workload's agents. Clients without certificates share an identity, so each of
+// their sessions counts as a separate user.
+func (t *tx) checkAgentsUnused(session *commandv1.SessionRow, row *commandv1.WorkloadRow) *commandv1.Result {
 	for i := range t.work.InterceptsFor(row.GetNamespace(), row.GetName()) {
 		own := i.GetSessionId() == session.GetId() || !session.GetCompat() && i.GetIdentity() == session.GetIdentity()
-		if own || !claims(i.GetDisposition()) || !row.GetAgentWanted() {
+		if own || !claimsTraffic(i.GetDisposition()) || !row.GetAgentWanted() {
 			continue
 		}
-		return hinted(refuse(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonAgentInUse,
+		return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonAgentInUse,
 			"the agents of workload %s.%s serve an intercept of client %q", row.GetName(), row.GetNamespace(), i.GetSpec().GetClient()),
 			"nothing was changed: name other workloads, or ask an operator")
 	}

@@ -11,7 +11,7 @@ import (
 	"trivet/internal/modbundle"
 )
 
-func TestBundlesAreKept(t *testing.T) {
+func TestStore(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "bundles")
 	s, err := Open(dir)
@@ -25,35 +25,35 @@ func TestBundlesAreKept(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(dir, partial+"1"), raw, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, tempPrefix+"1"), raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if s, err = Open(dir); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := s.Get(d); err != nil || string(got) != string(raw) {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("Get() = %q, %v; want the stored bundle", got, err)
 	}
-	nobody := func(modbundle.Digest) bool { return false }
-	if n, err := s.Sweep(nobody, time.Hour); n != 0 || err != nil {
-		t.Errorf("%d fresh ones were removed, %v", n, err)
+	unused := func(modbundle.Digest) bool { return false }
+	if n, err := s.Sweep(unused, time.Hour); n != 0 || err != nil {
+		t.Errorf("Sweep(recent bundle) = %d, %v; want 0, nil", n, err)
 	}
 	if n, err := s.Sweep(func(x modbundle.Digest) bool { return x == d }, 0); n != 0 || err != nil {
-		t.Errorf("%d that are wanted were removed, %v", n, err)
+		t.Errorf("Sweep(used bundle) = %d, %v; want 0, nil", n, err)
 	}
 	if err := os.WriteFile(s.path(d), []byte("rotten"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Get(d); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a damaged one gives %v", err)
+		t.Errorf("Get(corrupt bundle) = %v, want fs.ErrNotExist", err)
 	}
 	if err := s.Put(d, raw); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := s.Sweep(nobody, 0); n != 1 || err != nil {
-		t.Errorf("%d were removed, %v", n, err)
+	if n, err := s.Sweep(unused, 0); n != 1 || err != nil {
+		t.Errorf("Sweep(unused bundle) = %d, %v; want 1, nil", n, err)
 	}
-	if left, _ := os.ReadDir(dir); len(left) > 0 {
-		t.Errorf("%v are left", left)
+	if leftovers, _ := os.ReadDir(dir); len(leftovers) > 0 {
+		t.Errorf("directory contains %v, want nothing", leftovers)
 	}
 }

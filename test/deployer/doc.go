@@ -1,4 +1,3 @@
-// Package deployer holds the servers to the published contract tricorder.deployer.servicepb, with
-// agents that package peersim plays from that contract alone, and shows that they have none of the
-// defects that its published server is known for.
+// Package deployer tests the servers against the Tricorder deployer contract, using
+// the independent agents of package peersim.
 package deployer

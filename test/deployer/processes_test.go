@@ -21,23 +21,24 @@ import (
 	"trivet/test/wait"
 )
 
-// collector plays the agent's half of ProcessCollector: one process for each container, but none for
-// those that are gone and nothing at all about the silent one.
+// A collector simulates the agent side of ProcessCollector. It reports one process
+// per container, none for a container named "gone", and does not respond for one
+// named "silent".
 type collector struct {
-	asked chan *deployer.ContainerInfo
-	leave func()
+	requests   chan *deployer.ContainerInfo
+	disconnect func()
 }
 
-func (r *rig) collect(conn grpc.ClientConnInterface, node string) collector {
+func (r *fixture) startCollector(conn grpc.ClientConnInterface, node string) collector {
 	r.t.Helper()
 	ctx, cancel := context.WithCancel(r.ctx)
 	stream, err := deployersvc.NewProcessCollectorClient(conn).ReportProcess(ctx)
 	must(r.t, err)
 	must(r.t, stream.Send(&deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_NodeName{NodeName: node}}))
-	c := collector{asked: make(chan *deployer.ContainerInfo, 1000)}
+	c := collector{requests: make(chan *deployer.ContainerInfo, 1000)}
 	done := make(chan struct{})
-	c.leave = func() { cancel(); <-done }
-	r.t.Cleanup(c.leave)
+	c.disconnect = func() { cancel(); <-done }
+	r.t.Cleanup(c.disconnect)
 	go func() {
 		defer close(done)
 		for {
@@ -45,23 +46,23 @@ func (r *rig) collect(conn grpc.ClientConnInterface, node string) collector {
 			if err != nil {
 				return
 			}
-			c.asked <- info
-			answer := &deployer.ProcessInfo{Container: info}
+			c.requests <- info
+			response := &deployer.ProcessInfo{Container: info}
 			switch info.GetName() {
 			case "silent":
 				continue
 			case "gone":
 			default:
-				answer.ProcList = []*deployer.Process{{Id: 42, CreateTime: 1_700_000_000_123}}
+				response.ProcList = []*deployer.Process{{Id: 42, CreateTime: 1_700_000_000_123}}
 			}
-			_ = stream.Send(&deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_Process{Process: answer}})
+			_ = stream.Send(&deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_Process{Process: response}})
 		}
 	}()
 	return c
 }
 
-// processes lists what a server says of a node, with what is missing.
-func (r *rig) processes(server int, node string) (lines []string, err error) {
+// listProcesses returns a sorted line for each process and reported problem.
+func (r *fixture) listProcesses(server int, node string) (lines []string, err error) {
 	stream, err := processsvc.NewProcessesClient(r.Conn(r.Servers[server], pki.RoleViewer, "eve")).List(r.ctx, &processv1.ListRequest{Node: node})
 	must(r.t, err)
 	for {
@@ -79,7 +80,7 @@ func (r *rig) processes(server int, node string) (lines []string, err error) {
 		for _, c := range m.GetContainers() {
 			for _, p := range c.GetProcList() {
 				if p.GetId() != 42 || p.GetCreateTime() != 1_700_000_000_123 {
-					r.t.Errorf("process %v", p)
+					r.t.Errorf("unexpected process %v", p)
 				}
 				lines = append(lines, strings.Join([]string{m.GetNode(), c.GetContainer().GetPodName(), c.GetContainer().GetName()}, " "))
 			}
@@ -100,88 +101,87 @@ func workloads(namespaces ...string) *nodev1.Workloads {
 	return w
 }
 
-// TestProcessesOfContainers: agents are asked about the containers of their nodes, when they come and
-// when somebody wants to know, through any server.
+// TestProcessesOfContainers checks that agents are queried on connect and on
+// demand, through any server.
 func TestProcessesOfContainers(t *testing.T) {
-	r := newRig(t, 3)
-	r.node(0, "n1", "boot", workloads("default"))
-	r.node(0, "n2", "boot", workloads("default", "secret"))
+	r := newFixture(t, 3)
+	r.registerNode(0, "n1", "boot", workloads("default"))
+	r.registerNode(0, "n2", "boot", workloads("default", "secret"))
 	conns := []*grpc.ClientConn{r.Conn(r.Servers[1], pki.RoleNode, "n1"), r.Conn(r.Servers[2], pki.RoleNode, "n2")}
-	first, second := r.collect(conns[0], "n1"), r.collect(conns[1], "n2")
+	first, second := r.startCollector(conns[0], "n1"), r.startCollector(conns[1], "n2")
 	want := &deployer.ContainerInfo{Id: "containerd://defaultapp", Name: "app", PodUid: "default-uid", PodName: "default-0"}
-	if got := <-first.asked; got.String() != want.String() {
-		t.Errorf("the agent is asked about %v, want %v", got, want)
+	if got := <-first.requests; got.String() != want.String() {
+		t.Errorf("request = %v, want %v", got, want)
 	}
 	lines := func(server int, node string, want ...string) {
 		t.Helper()
-		if got, err := r.processes(server, node); err != nil || !slices.Equal(got, want) {
+		if got, err := r.listProcesses(server, node); err != nil || !slices.Equal(got, want) {
 			t.Errorf("node %q by server %d: %q, %v; want %q", node, server+1, got, err, want)
 		}
 	}
 	lines(0, "", "n1 default-0 app", "n2 default-0 app", "n2 secret-0 app")
 	lines(1, "n2", "n2 default-0 app", "n2 secret-0 app")
 
-	// Agents without certificates hear of the namespaces that are theirs, and are nobody else.
-	stock := r.collect(r.plain(0), "n2")
-	wait.Until(t, "the published agent has answered", func() bool {
-		got, err := r.processes(1, "")
+	// Stock agents see only the allowed namespaces and get separate node names.
+	stock := r.startCollector(r.dialCompat(0), "n2")
+	wait.Until(t, "stock agent has responded", func() bool {
+		got, err := r.listProcesses(1, "")
 		return err == nil && slices.Contains(got, "compat:n2 default-0 app")
 	})
 	seen := make(map[string]bool)
-	for len(stock.asked) > 0 {
-		seen[(<-stock.asked).GetPodName()] = true
+	for len(stock.requests) > 0 {
+		seen[(<-stock.requests).GetPodName()] = true
 	}
 	if !maps.Equal(seen, map[string]bool{"default-0": true}) {
-		t.Errorf("it was asked about %v", seen)
+		t.Errorf("stock agent was queried about %v, want only default-0", seen)
 	}
 
-	// One that leaves, twice, takes nobody along.
+	// An agent that disconnects does not affect the others.
 	for range 2 {
-		first.leave()
-		wait.Until(t, "the node tells nobody", func() bool {
-			_, err := r.processes(2, "n1")
+		first.disconnect()
+		wait.Until(t, "node is reported as silent", func() bool {
+			_, err := r.listProcesses(2, "n1")
 			return errs.Reason(err) == "NODE_SILENT"
 		})
-		first = r.collect(conns[0], "n1")
-		<-first.asked
+		first = r.startCollector(conns[0], "n1")
+		<-first.requests
 	}
 	lines(2, "n2", "n2 default-0 app", "n2 secret-0 app")
-	for len(second.asked) > 0 {
-		<-second.asked
+	for len(second.requests) > 0 {
+		<-second.requests
 	}
-	if _, err := r.processes(0, "n3"); errs.Reason(err) != "NODE_NOT_FOUND" {
-		t.Errorf("a node that there is not: %v", err)
+	if _, err := r.listProcesses(0, "n3"); errs.Reason(err) != "NODE_NOT_FOUND" {
+		t.Errorf("List(unknown node) = %v, want NODE_NOT_FOUND", err)
 	}
 
-	// A container that is not answered about costs its line, and is named.
+	// A missing response is reported as a problem.
 	silent := workloads("default")
 	silent.Workloads[0].Pods[0].Containers = append(silent.Workloads[0].Pods[0].Containers, &nodev1.Container{Name: "silent", Id: "containerd://s"})
-	r.node(0, "n1", "boot", silent)
-	for (<-first.asked).GetName() != "silent" {
+	r.registerNode(0, "n1", "boot", silent)
+	for (<-first.requests).GetName() != "silent" {
 	}
 	lines(0, "n1", "n1 default-0 app", "node n1 has not answered about 1 of its containers")
 }
 
-// TestCollectorsThatAreWrong are told so.
-func TestCollectorsThatAreWrong(t *testing.T) {
-	r := newRig(t, 1)
-	r.node(0, "n1", "boot", nil)
+func TestCollectorProtocolErrors(t *testing.T) {
+	r := newFixture(t, 1)
+	r.registerNode(0, "n1", "boot", nil)
 	name := func(n string) *deployer.ProcessWrapper {
 		return &deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_NodeName{NodeName: n}}
 	}
 	conn := r.Conn(r.Servers[0], pki.RoleNode, "n1")
 	for _, c := range []struct {
 		name, reason string
-		says         []*deployer.ProcessWrapper
+		messages     []*deployer.ProcessWrapper
 	}{
 		{"nothing", "MISSING_FIELD", []*deployer.ProcessWrapper{{}}},
 		{"processes first", "MISSING_FIELD", []*deployer.ProcessWrapper{{Msg: &deployer.ProcessWrapper_Process{}}}},
 		{"another node", "NOT_YOUR_NAME", []*deployer.ProcessWrapper{name("n2")}},
-		{"its name twice", "MISSING_FIELD", []*deployer.ProcessWrapper{name("n1"), name("n1")}},
+		{"node name twice", "MISSING_FIELD", []*deployer.ProcessWrapper{name("n1"), name("n1")}},
 	} {
 		stream, err := deployersvc.NewProcessCollectorClient(conn).ReportProcess(r.ctx)
 		must(t, err)
-		for _, m := range c.says {
+		for _, m := range c.messages {
 			must(t, stream.Send(m))
 		}
 		if _, err := stream.Recv(); errs.Reason(err) != c.reason {

@@ -31,19 +31,19 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rig is a cluster that serves published agents.
-type rig struct {
+// A fixture is a cluster with the compatibility listener enabled.
+type fixture struct {
 	*clustertest.Cluster
 	t   *testing.T
 	ctx context.Context
-	// conns are those of an operator, by server.
+	// conns caches operator connections.
 	conns map[*clustertest.Member]*grpc.ClientConn
 }
 
-func newRig(t *testing.T, servers int) *rig {
+func newFixture(t *testing.T, servers int) *fixture {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*clustertest.Timeout)
 	t.Cleanup(cancel)
-	return &rig{t: t, ctx: ctx, conns: make(map[*clustertest.Member]*grpc.ClientConn), Cluster: clustertest.Start(t, servers, func(c *cluster.Config) {
+	return &fixture{t: t, ctx: ctx, conns: make(map[*clustertest.Member]*grpc.ClientConn), Cluster: clustertest.Start(t, servers, func(c *cluster.Config) {
 		c.Compat = cluster.Compat{Listen: "127.0.0.1:0", Modules: true, Agents: true, Namespaces: []string{"default"}}
 	})}
 }
@@ -55,8 +55,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// plain connects to a server as published agents do.
-func (r *rig) plain(server int) *grpc.ClientConn {
+// dialCompat connects without TLS, as stock agents do.
+func (r *fixture) dialCompat(server int) *grpc.ClientConn {
 	r.t.Helper()
 	conn, err := grpc.NewClient(r.Servers[server].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	must(r.t, err)
@@ -64,8 +64,9 @@ func (r *rig) plain(server int) *grpc.ClientConn {
 	return conn
 }
 
-// run starts an agent's process. kill ends it, as does the test; died has what Run returns.
-func (r *rig) run(a *peersim.ModuleAgent, conn grpc.ClientConnInterface) (kill func(), died <-chan error) {
+// runAgent runs an agent until kill is called or the test ends. died receives the
+// result of Run.
+func (r *fixture) runAgent(a *peersim.ModuleAgent, conn grpc.ClientConnInterface) (kill func(), died <-chan error) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	ended := make(chan error, 1)
 	var wg sync.WaitGroup
@@ -75,8 +76,8 @@ func (r *rig) run(a *peersim.ModuleAgent, conn grpc.ClientConnInterface) (kill f
 	return kill, ended
 }
 
-// node makes a node with a certificate known, as its own daemon would.
-func (r *rig) node(server int, name, boot string, w *nodev1.Workloads) (leave func()) {
+// registerNode registers a trivet node through the control stream.
+func (r *fixture) registerNode(server int, name, boot string, w *nodev1.Workloads) (disconnect func()) {
 	r.t.Helper()
 	ctx, cancel := context.WithCancel(r.ctx)
 	r.t.Cleanup(cancel)
@@ -88,33 +89,35 @@ func (r *rig) node(server int, name, boot string, w *nodev1.Workloads) (leave fu
 	return cancel
 }
 
-// up is the first server that runs.
-func (r *rig) up() *clustertest.Member {
+// liveServer returns the first running server.
+func (r *fixture) liveServer() *clustertest.Member {
 	for _, m := range r.Servers {
 		if m.Server != nil {
 			return m
 		}
 	}
-	r.t.Fatal("no server runs")
+	r.t.Fatal("no server is running")
 	return nil
 }
 
-func (r *rig) operators() *grpc.ClientConn {
-	at := r.up()
-	if r.conns[at] == nil {
-		r.conns[at] = r.Conn(at, pki.RoleOperator, "root")
+func (r *fixture) operatorConn() *grpc.ClientConn {
+	server := r.liveServer()
+	if r.conns[server] == nil {
+		r.conns[server] = r.Conn(server, pki.RoleOperator, "root")
 	}
-	return r.conns[at]
+	return r.conns[server]
 }
 
-func (r *rig) modules() modulesvc.ModulesClient { return modulesvc.NewModulesClient(r.operators()) }
+func (r *fixture) modules() modulesvc.ModulesClient {
+	return modulesvc.NewModulesClient(r.operatorConn())
+}
 
-func (r *rig) operator() operatorsvc.OperatorClient {
-	return operatorsvc.NewOperatorClient(r.operators())
+func (r *fixture) operator() operatorsvc.OperatorClient {
+	return operatorsvc.NewOperatorClient(r.operatorConn())
 }
 
 // startRollout pushes a bundle and starts its rollout. The strategy may be nil.
-func (r *rig) startRollout(b *modbundle.Bundle, strategy *modulev1.Strategy) (name string) {
+func (r *fixture) startRollout(b *modbundle.Bundle, strategy *modulev1.Strategy) (name string) {
 	r.t.Helper()
 	pushed := r.push(b)
 	_, err := r.modules().Deploy(r.ctx, &modulev1.DeployRequest{Name: pushed.GetModule(), Digest: pushed.GetDigest(), Strategy: strategy})
@@ -123,14 +126,14 @@ func (r *rig) startRollout(b *modbundle.Bundle, strategy *modulev1.Strategy) (na
 }
 
 // deploy rolls out a bundle and waits for the rollout to complete.
-func (r *rig) deploy(b *modbundle.Bundle) (name string) {
+func (r *fixture) deploy(b *modbundle.Bundle) (name string) {
 	r.t.Helper()
 	name = r.startRollout(b, nil)
 	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_DONE)
 	return name
 }
 
-func (r *rig) waitForRollout(name string, want modulev1.RolloutState) {
+func (r *fixture) waitForRollout(name string, want modulev1.RolloutState) {
 	r.t.Helper()
 	wait.For(r.t, wait.Timeout, "rollout is "+want.String(), func() error {
 		res, err := r.modules().Get(r.ctx, &modulev1.GetRequest{Name: name})
@@ -141,7 +144,7 @@ func (r *rig) waitForRollout(name string, want modulev1.RolloutState) {
 	})
 }
 
-func (r *rig) push(b *modbundle.Bundle) *modulev1.Bundle {
+func (r *fixture) push(b *modbundle.Bundle) *modulev1.Bundle {
 	r.t.Helper()
 	raw, err := b.Pack()
 	must(r.t, err)
@@ -154,14 +157,14 @@ func (r *rig) push(b *modbundle.Bundle) *modulev1.Bundle {
 	return pushed.GetBundle()
 }
 
-func (r *rig) undeploy(name string) {
+func (r *fixture) undeploy(name string) {
 	r.t.Helper()
 	_, err := r.modules().Undeploy(r.ctx, &modulev1.UndeployRequest{Name: name})
 	must(r.t, err)
 }
 
-// published is a module as the published command line takes it, with this C text.
-func published(t testing.TB, text string) *modbundle.Bundle {
+// tricorderBundle returns a bundle of a Tricorder module with the given C source.
+func tricorderBundle(t testing.TB, text string) *modbundle.Bundle {
 	t.Helper()
 	b, err := modbundle.FromTricorder(fstest.MapFS{
 		modbundle.TricorderSource: {Data: []byte(`{"name": "count_packets", "wasm": {"fn_name": "rows"}, "ebpf": {"probes": [{"target": "ip_rcv", "entry": "count", "type": 0}]}}`)},
@@ -171,15 +174,15 @@ func published(t testing.TB, text string) *modbundle.Bundle {
 	return b
 }
 
-// ours is a module that published agents cannot run.
-func ours(t testing.TB) *modbundle.Bundle {
+// trivetBundle returns a bundle that stock agents cannot run.
+func trivetBundle(t testing.TB) *modbundle.Bundle {
 	t.Helper()
 	b, err := modules.Bundle("exec-snoop")
 	must(t, err)
 	return b
 }
 
-// compile is the behaviour of an agent that compiles what it gets, as far as it matters here.
+// compile simulates a stock agent's compiler, which fails on #error.
 func compile(req *deployer.DeployModuleReq) peersim.Answer {
 	if line, _, _ := strings.Cut(req.GetModule().GetEbpf().GetCode(), "\n"); strings.HasPrefix(line, "#error") {
 		return peersim.Answer{Failure: line}
@@ -187,8 +190,8 @@ func compile(req *deployer.DeployModuleReq) peersim.Answer {
 	return peersim.Answer{}
 }
 
-// instances is what the manager knows of a module, by node.
-func (r *rig) instances(module string) map[string]string {
+// instances returns the state and message of a module's instances, by node.
+func (r *fixture) instances(module string) map[string]string {
 	r.t.Helper()
 	res, err := r.modules().List(r.ctx, new(modulev1.ListRequest))
 	must(r.t, err)
@@ -207,8 +210,13 @@ func (r *rig) instances(module string) map[string]string {
 	return out
 }
 
-// await waits until the manager knows this of a module.
-func (r *rig) await(module string, want map[string]string) {
+// waitForInstances waits until instances returns want.
+func (r *fixture) waitForInstances(module string, want map[string]string) {
 	r.t.Helper()
-	wait.Until(r.t, fmt.Sprintf("module %s is %v", module, want), func() bool { return maps.Equal(r.instances(module), want) })
+	wait.For(r.t, wait.Timeout, "instances of "+module, func() error {
+		if got := r.instances(module); !maps.Equal(got, want) {
+			return fmt.Errorf("got %q, want %q", got, want)
+		}
+		return nil
+	})
 }

@@ -12,30 +12,30 @@ import (
 )
 
 // runNode registers a trivet node and starts its module agent.
-func (r *rig) runNode(name string, behavior func(*deployer.DeployModuleReq) peersim.Answer) (agent *peersim.ModuleAgent, kill func()) {
-	r.node(0, name, "boot", nil)
+func (r *fixture) runNode(name string, behavior func(*deployer.DeployModuleReq) peersim.Answer) (agent *peersim.ModuleAgent, kill func()) {
+	r.registerNode(0, name, "boot", nil)
 	agent = &peersim.ModuleAgent{Node: name, Replaces: true, Behaviour: behavior}
-	kill, _ = r.run(agent, r.Conn(r.Servers[0], pki.RoleNode, name))
+	kill, _ = r.runAgent(agent, r.Conn(r.Servers[0], pki.RoleNode, name))
 	return agent, kill
 }
 
 func TestDeadCanaryJoinsLate(t *testing.T) {
-	r := newRig(t, 3)
+	r := newFixture(t, 3)
 	_, kill := r.runNode("a", nil)
 	r.runNode("b", nil)
-	name := r.deploy(published(t, "int first;"))
+	name := r.deploy(tricorderBundle(t, "int first;"))
 	kill()
 
-	r.startRollout(published(t, "int second;"), &modulev1.Strategy{Waves: []uint32{50, 100}, SkipPreflight: true})
+	r.startRollout(tricorderBundle(t, "int second;"), &modulev1.Strategy{Waves: []uint32{50, 100}, SkipPreflight: true})
 	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_DONE)
-	r.await(name, map[string]string{"a": "absent", "b": "RUNNING"})
+	r.waitForInstances(name, map[string]string{"a": "absent", "b": "RUNNING"})
 
 	r.runNode("a", nil)
-	r.await(name, map[string]string{"a": "RUNNING", "b": "RUNNING"})
+	r.waitForInstances(name, map[string]string{"a": "RUNNING", "b": "RUNNING"})
 }
 
 func TestFailedPreflightKeepsRunningVersion(t *testing.T) {
-	r := newRig(t, 1)
+	r := newFixture(t, 1)
 	var broken atomic.Bool
 	agent, _ := r.runNode("n", func(*deployer.DeployModuleReq) peersim.Answer {
 		if broken.Load() {
@@ -43,20 +43,20 @@ func TestFailedPreflightKeepsRunningVersion(t *testing.T) {
 		}
 		return peersim.Answer{}
 	})
-	name := r.deploy(published(t, "int first;"))
+	name := r.deploy(tricorderBundle(t, "int first;"))
 	want := agent.Running()[name]
 
 	broken.Store(true)
-	r.startRollout(published(t, "int second;"), nil)
+	r.startRollout(tricorderBundle(t, "int second;"), nil)
 	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK)
-	r.await(name, map[string]string{"n": "RUNNING"})
+	r.waitForInstances(name, map[string]string{"n": "RUNNING"})
 	if got := agent.Running()[name]; got != want {
 		t.Errorf("running module = %v, want %v", got, want)
 	}
 }
 
 func TestBusyNodeIsRetried(t *testing.T) {
-	r := newRig(t, 1)
+	r := newFixture(t, 1)
 	var requests atomic.Int32
 	r.runNode("n", func(*deployer.DeployModuleReq) peersim.Answer {
 		if requests.Add(1)%2 == 1 {
@@ -64,7 +64,7 @@ func TestBusyNodeIsRetried(t *testing.T) {
 		}
 		return peersim.Answer{}
 	})
-	r.deploy(ours(t))
+	r.deploy(trivetBundle(t))
 	if got := requests.Load(); got != 4 {
 		t.Errorf("node received %d requests, want 4: the check and the assignment twice each", got)
 	}

@@ -72,9 +72,9 @@ func TestBadInput(t *testing.T) {
 		},
 		{
 			"unknown port", "", create("--port", port+":htpt"), render.ExitUsage,
-			`has no port "htpt": pass one of dns/UDP, http/TCP, admin/TCP`, "as it declares it",
+			`has no port "htpt": pass one of dns/UDP, http/TCP, admin/TCP`, "that the workload declares",
 		},
-		{"ambiguous port", "", create(), render.ExitUsage, "has several ports", "as it declares it"},
+		{"ambiguous port", "", create(), render.ExitUsage, "has several ports", "that the workload declares"},
 		{"port out of range", "", create("--port", "99999"), render.ExitUsage, `"99999" is not a port`, "LOCAL or LOCAL:REMOTE"},
 		{"unknown context", "nowhere", create(), render.ExitNotFound, `"nowhere"`, harness.ClientContext},
 	} {

@@ -19,56 +19,58 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Published agents differ from those of trivet's nodes: they have no certificate and no other
-// stream that makes their node known; they know modules by their ids alone, and keep what they have
-// when they are told another version; and to take away what they do not have is a failure to them.
+// Stock Tricorder agents differ from trivet nodes in four ways:
+//   - They have no certificate and no control stream that registers their node.
+//   - They ignore a new version of a module that they already run.
+//   - They report an error when asked to undeploy an unknown module.
+//   - They cannot check a module without running it.
 
-// shareOfNodes is the part of all nodes that may be without a certificate, so that nobody keeps those
-// out that have one.
-const shareOfNodes = 2
+// compatNodeDivisor limits unauthenticated nodes to half of the node limit, so that
+// they cannot crowd out the others.
+const compatNodeDivisor = 2
 
-// noRecord is what a published agent says when it is to take away what it does not have.
+// noRecord is the stock agent's error for undeploying an unknown module.
 const noRecord = "could not find deployment record"
 
-// published is what a stream knows of such an agent.
-type published struct {
-	// boot is the id of its process.
+// compatState is the per-stream state of a stock agent.
+type compatState struct {
+	// boot identifies the agent process.
 	boot string
-	// fresh ones have nothing but what they were told on this stream.
+	// fresh is set for a new process, which runs only modules sent on this stream.
 	fresh bool
-	// told are the modules that they were told to run on it.
-	told map[string]bool
+	// deployed holds the modules that this stream has deployed.
+	deployed map[string]bool
 }
 
-// arrive makes the agent's node known, or known to have another agent now. The caller calls leave
-// when its stream has ended.
-func (a *agent) arrive(ctx context.Context, who *deployer.Agent) (leave func(bool), err error) {
-	if who.GetId() == "" || who.GetNodeName() == "" {
-		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "the agent says neither which process it is nor on which node, or only one of them")
+// registerCompatNode registers the agent's node, replacing any previous agent. The
+// caller must call unregister when the stream ends.
+func (a *agent) registerCompatNode(ctx context.Context, info *deployer.Agent) (unregister func(bool), err error) {
+	if info.GetId() == "" || info.GetNodeName() == "" {
+		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "agent ID and node name are required")
 	}
 	root, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
 		return nil, err
 	}
 	old, known := root.Node(a.node)
-	if known && old.GetIdentity() != a.who && len(a.cfg.View.Servers(nodeapi.AttachmentID(a.node))) > 0 {
-		return nil, errs.New(codes.AlreadyExists, "NODE_TAKEN", "an agent at another address is connected for node %q", who.GetNodeName()).
-			WithHint("give each node a name of its own")
+	if known && old.GetIdentity() != a.identity && len(a.cfg.View.Servers(nodeapi.AttachmentID(a.node))) > 0 {
+		return nil, errs.New(codes.AlreadyExists, "NODE_TAKEN", "node %q already has an agent connected from another address", info.GetNodeName()).
+			WithHint("give each node a unique name")
 	}
-	if most := root.EffectiveLimits().GetNodes() / shareOfNodes; !known && withoutCertificate(root) >= most {
-		return nil, errs.New(codes.ResourceExhausted, fsm.ReasonLimitNodes, "there are %d nodes without certificates, which is all there may be", most).
-			WithHint("remove those that will not come back: trivet node remove")
+	if limit := root.EffectiveLimits().GetNodes() / compatNodeDivisor; !known && countCompatNodes(root) >= limit {
+		return nil, errs.New(codes.ResourceExhausted, fsm.ReasonLimitNodes, "limit of %d nodes without certificates reached", limit).
+			WithHint("remove unused nodes with: trivet node remove")
 	}
-	a.published = &published{boot: who.GetId(), fresh: old.GetBootId() != who.GetId(), told: make(map[string]bool)}
-	if _, err := a.cfg.Core.Propose(ctx, a.who, nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
-		Node: &commandv1.NodeRow{Name: a.node, BootId: who.GetId(), Identity: a.who, Modules: true},
+	a.compat = &compatState{boot: info.GetId(), fresh: old.GetBootId() != info.GetId(), deployed: make(map[string]bool)}
+	if _, err := a.cfg.Core.Propose(ctx, a.identity, nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
+		Node: &commandv1.NodeRow{Name: a.node, BootId: info.GetId(), Identity: a.identity, Modules: true},
 	}}}); err != nil {
 		return nil, err
 	}
 	return a.cfg.Registry.OpenWatch(nodeapi.AttachmentID(a.node)), nil
 }
 
-func withoutCertificate(root *fsm.Root) (n uint32) {
+func countCompatNodes(root *fsm.Root) (n uint32) {
 	for row := range root.Nodes {
 		if strings.HasPrefix(row.GetName(), authz.CompatNode("")) {
 			n++
@@ -77,61 +79,65 @@ func withoutCertificate(root *fsm.Root) (n uint32) {
 	return n
 }
 
-// isReplaced says whether the node has another agent by now. This one is told nothing more; if its
-// stream ended, it would come back at once and replace the other one.
+// isReplaced reports whether a newer agent has taken over the node. The old stream
+// is left idle, because closing it would make its agent reconnect and take the node
+// back.
 func (a *agent) isReplaced(root *fsm.Root) bool {
 	row, _ := root.Node(a.node)
-	return a.published != nil && row.GetBootId() != a.published.boot
+	return a.compat != nil && row.GetBootId() != a.compat.boot
 }
 
-// adapt makes an order one that a published agent does.
-func (a *agent) adapt(i *commandv1.InstanceRow, req *deployer.DeployModuleReq) error {
-	p, id := a.published, req.GetModuleId()
-	had := p.told[id] || !p.fresh
-	p.told[id] = req.GetDeploy() == deployer.DeployModuleReq_DEPLOY
-	if !p.told[id] {
+// adaptRequest rewrites req for a stock agent, and first sends an undeploy if the
+// agent may be running another version.
+func (a *agent) adaptRequest(i *commandv1.InstanceRow, req *deployer.DeployModuleReq) error {
+	p, id := a.compat, req.GetModuleId()
+	mayBeRunning := p.deployed[id] || !p.fresh
+	p.deployed[id] = req.GetDeploy() == deployer.DeployModuleReq_DEPLOY
+	if !p.deployed[id] {
 		return nil
 	}
-	switch m, err := a.cfg.Message(a.stream.Context(), i.GetDigest()); {
+	switch m, err := a.cfg.TricorderModule(a.stream.Context(), i.GetDigest()); {
 	case err != nil:
-		// What does not compile comes back as the reason why the module does not run.
+		// The agent reports the compiler error as the reason for the failure.
 		req.Module = &module.Module{Name: id, Ebpf: &moduleebpf.Program{Code: fmt.Sprintf("#error %q\n", err)}}
 	case m != nil:
 		req.Module = m
 	}
-	if !had || i.GetState() == deployer.ModuleInstanceState_SUCCEEDED {
+	if !mayBeRunning || i.GetState() == deployer.ModuleInstanceState_SUCCEEDED {
 		return nil
 	}
-	a.expectFirst(id)
+	a.ignoreNextResponse(id)
 	return a.stream.Send(&deployer.DeployModuleReq{ModuleId: id, Deploy: deployer.DeployModuleReq_UNDEPLOY})
 }
 
-// foresee says whether the agent could run what a rollout brings, as far as that can be known: it
-// cannot try without running it.
-func (a *agent) foresee(rollout *commandv1.RolloutRow) error {
+// skipPreflight records a result without contacting the stock agent. The check
+// passes if the bundle has a Tricorder module.
+func (a *agent) skipPreflight(rollout *commandv1.RolloutRow) error {
 	ctx := a.stream.Context()
 	verdict := &deployer.DeployModuleResp{ModuleId: rollout.GetId(), State: deployer.ModuleInstanceState_SUCCEEDED}
-	switch m, err := a.cfg.Message(ctx, rollout.GetToDigest()); {
+	switch m, err := a.cfg.TricorderModule(ctx, rollout.GetToDigest()); {
 	case err != nil:
 		verdict.State, verdict.Desc = deployer.ModuleInstanceState_FAILED, err.Error()
 	case m == nil:
-		verdict.State, verdict.Desc = deployer.ModuleInstanceState_FAILED, "the bundle has no published module for this agent"
+		verdict.State, verdict.Desc = deployer.ModuleInstanceState_FAILED, "the bundle has no Tricorder module, which this stock agent requires"
 	}
-	_, err := a.cfg.Core.Propose(ctx, a.who, nil, checked(a.node, verdict))
-	return unlessOvertaken(err)
+	_, err := a.cfg.Core.Propose(ctx, a.identity, nil, preflightCommand(a.node, verdict))
+	return ignoreStale(err)
 }
 
-// expectFirst notes that an answer which nobody needs comes before that to the last order.
-func (a *agent) expectFirst(module string) {
+// ignoreNextResponse discards the response to the undeploy that precedes the latest
+// assignment.
+func (a *agent) ignoreNextResponse(module string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	o := a.of(module)
-	o.open = slices.Insert(o.open, max(len(o.open)-1, 0), 0)
+	log := a.logFor(module)
+	log.pending = slices.Insert(log.pending, max(len(log.pending)-1, 0), 0)
 }
 
-// stateOf is what an agent's answer means.
+// stateOf returns the state in r, treating the undeploy of an unknown module as a
+// success.
 func (a *agent) stateOf(r *deployer.DeployModuleResp) deployer.ModuleInstanceState {
-	if a.published != nil && strings.Contains(r.GetDesc(), noRecord) {
+	if a.compat != nil && strings.Contains(r.GetDesc(), noRecord) {
 		return deployer.ModuleInstanceState_SUCCEEDED
 	}
 	return r.GetState()

@@ -1,11 +1,13 @@
-// Package deployerapi serves the published tricorder.deployer.servicepb.ModuleDeployer: the
-// stream on which an agent hears which modules it is to run.
+// Package deployerapi serves Tricorder's ModuleDeployer service, the stream on
+// which agents receive their module assignments.
 //
-// Any server takes the stream. It says first everything that is wanted of the agent, because an
-// agent cannot say what it has; agents take the same a second time without doing anything. An
-// order is on record before it is sent, so that no answer can come before the question, and an
-// answer counts only for the order that was sent last. Published agents, which have no
-// certificates, are served on a listener of their own, see published.go.
+// Any server can hold the stream. The contract gives an agent no way to report its
+// modules, so every new stream starts with the full desired state, and agents treat
+// repeated assignments as no-ops. An assignment is committed before it is sent, and
+// a result counts only for the latest one.
+//
+// Stock Tricorder agents connect without certificates on the compatibility
+// listener; see compat.go.
 package deployerapi
 
 import (
@@ -39,7 +41,7 @@ import (
 // busyRetryDelay is the pause before resending requests that a busy node rejected.
 const busyRetryDelay = time.Second
 
-// Core is what the handler needs of the engine.
+// Core is the part of the engine that the service uses.
 type Core interface {
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
@@ -47,89 +49,90 @@ type Core interface {
 	WatchFrom(root *fsm.Root) *fsm.Cursor
 }
 
-// Config of a Service.
+// Config configures a Service.
 type Config struct {
 	Core Core
-	// Registry and View know which nodes are connected.
+	// Registry tracks this server's streams, and View those of all servers.
 	Registry *presence.Registry
 	View     *presence.View
-	// Message returns the published module in a bundle; nil: there is none.
-	Message func(ctx context.Context, digest string) (*module.Module, error)
+	// TricorderModule returns the Tricorder module in a bundle, or nil if it has
+	// none.
+	TricorderModule func(ctx context.Context, digest string) (*module.Module, error)
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
 	Logger   *slog.Logger
 }
 
-// Service is the deployer.
+// Service implements the ModuleDeployer service.
 type Service struct {
 	deployersvc.UnimplementedModuleDeployerServer
 	cfg Config
 }
 
-// New makes the service.
+// New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
-// agent is one with its stream.
+// agent is the state of one stream.
 type agent struct {
 	*Service
-	stream grpc.BidiStreamingServer[deployer.DeployModuleResp, deployer.DeployModuleReq]
-	// node is its name, who its identity.
-	node, who string
-	// published is nil for agents of trivet's nodes.
-	published *published
+	stream         grpc.BidiStreamingServer[deployer.DeployModuleResp, deployer.DeployModuleReq]
+	node, identity string
+	// compat is nil unless the peer is a stock Tricorder agent.
+	compat *compatState
 	// busy is signaled when the node rejects a request for lack of mailbox space.
 	busy chan struct{}
 
-	mu     sync.Mutex
-	orders map[string]*orders // guarded by mu; by module
-	asked  map[string]bool    // guarded by mu; rollouts that it was asked about
+	mu         sync.Mutex
+	requests   map[string]*requestLog // guarded by mu; by module
+	preflights map[string]bool        // guarded by mu; by rollout ID, true once answered
 }
 
-// orders are the generations that were sent on a stream about one module. An agent answers them
-// one after the other, and may have something to say of the last one later.
-type orders struct {
+// requestLog matches one module's responses to assignment generations, which the
+// contract does not carry. Agents respond in order, and any extra response is an
+// update on the last assignment.
+type requestLog struct {
 	sent, answered uint64
-	open           []uint64
+	pending        []uint64
 }
 
-// of is called with mu held.
-func (a *agent) of(module string) *orders {
-	o := a.orders[module]
-	if o == nil {
-		o = new(orders)
-		a.orders[module] = o
+// logFor returns the module's log, creating it if necessary. a.mu must be held.
+func (a *agent) logFor(module string) *requestLog {
+	log := a.requests[module]
+	if log == nil {
+		log = new(requestLog)
+		a.requests[module] = log
 	}
-	return o
+	return log
 }
 
-// answered returns the generation that a word about a module is about; 0: one that nobody waits
-// for. ok is false if the agent was told nothing about it.
-func (a *agent) answered(module string) (generation uint64, ok bool) {
+// matchResponse returns the generation that the module's next response refers to,
+// or 0 if it should be ignored. ok is false if no request was ever sent.
+func (a *agent) matchResponse(module string) (generation uint64, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	o := a.orders[module]
-	if o == nil {
+	log := a.requests[module]
+	if log == nil {
 		return 0, false
 	}
-	if len(o.open) > 0 {
-		o.answered, o.open = o.open[0], o.open[1:]
+	if len(log.pending) > 0 {
+		log.answered, log.pending = log.pending[0], log.pending[1:]
 	}
-	return o.answered, true
+	return log.answered, true
 }
 
-// unsent says whether a generation has to be sent, and notes that it is.
-func (a *agent) unsent(i *commandv1.InstanceRow) bool {
+// markSent records i as sent. It returns false if i needs no sending.
+func (a *agent) markSent(i *commandv1.InstanceRow) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	o := a.of(i.GetModule())
-	if i.GetState() == deployer.ModuleInstanceState_INIT || o.sent == i.GetGeneration() {
+	log := a.logFor(i.GetModule())
+	if i.GetState() == deployer.ModuleInstanceState_INIT || log.sent == i.GetGeneration() {
 		return false
 	}
-	o.sent, o.open = i.GetGeneration(), append(o.open, i.GetGeneration())
+	log.sent, log.pending = i.GetGeneration(), append(log.pending, i.GetGeneration())
 	return true
 }
 
-// DeployModule implements the contract.
+// DeployModule serves one agent until its stream ends.
 func (s *Service) DeployModule(stream grpc.BidiStreamingServer[deployer.DeployModuleResp, deployer.DeployModuleReq]) error {
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
@@ -137,50 +140,50 @@ func (s *Service) DeployModule(stream grpc.BidiStreamingServer[deployer.DeployMo
 	if err != nil {
 		return err
 	}
-	me := authz.Caller(ctx)
+	caller := authz.Caller(ctx)
 	if first.GetAgent() == nil {
-		return errs.New(codes.InvalidArgument, "MISSING_FIELD", "the first message does not say which agent it is")
+		return errs.New(codes.InvalidArgument, "MISSING_FIELD", "the first message must identify the agent")
 	}
 	a := &agent{
-		Service: s, stream: stream, node: me.Name, who: me.String(),
-		orders: make(map[string]*orders), asked: make(map[string]bool), busy: make(chan struct{}, 1),
+		Service: s, stream: stream, node: caller.Name, identity: caller.String(),
+		requests: make(map[string]*requestLog), preflights: make(map[string]bool), busy: make(chan struct{}, 1),
 	}
 	if name := first.GetAgent().GetNodeName(); authz.Confined(ctx) != nil {
 		a.node = authz.CompatNode(name)
-		leave, err := a.arrive(ctx, first.GetAgent())
+		unregister, err := a.registerCompatNode(ctx, first.GetAgent())
 		if err != nil {
 			return err
 		}
-		defer leave(false)
-	} else if name != me.Name {
-		return errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "the certificate is for node %q, the agent is on %q", me.Name, name).
-			WithHint("set the node's name to that in its certificate")
+		defer unregister(false)
+	} else if name != caller.Name {
+		return errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "the certificate is for node %q, but the agent claims node %q", caller.Name, name).
+			WithHint("set the node's name to the one in its certificate")
 	}
 	closeStream := s.cfg.Registry.OpenOwner(actors.ModuleStreamID(a.node))
 	defer closeStream(false)
-	answers := make(chan error, 1)
-	go func() { answers <- a.hear(ctx) }()
-	return a.tell(ctx, answers)
+	recvErr := make(chan error, 1)
+	go func() { recvErr <- a.recvResults(ctx) }()
+	return a.sendLoop(ctx, recvErr)
 }
 
-// tell says what is wanted whenever that changes, until the answers end.
-func (a *agent) tell(ctx context.Context, answers <-chan error) error {
+// sendLoop keeps the agent up to date until the stream ends or the server stops.
+func (a *agent) sendLoop(ctx context.Context, recvErr <-chan error) error {
 	root := a.cfg.Core.Root()
 	cur := a.cfg.Core.WatchFrom(root)
 	var resend <-chan time.Time
 	for {
-		if err := a.order(ctx, root); err != nil {
+		if err := a.proposeAssignments(ctx, root); err != nil {
 			return err
 		}
-		if err := a.say(root); err != nil {
+		if err := a.sendAssignments(root); err != nil {
 			return err
 		}
-		if err := a.ask(root); err != nil {
+		if err := a.sendPreflights(root); err != nil {
 			return err
 		}
-		for again := false; !again; {
+		for changed := false; !changed; {
 			select {
-			case err := <-answers:
+			case err := <-recvErr:
 				return err
 			case <-cur.Wait():
 			case <-a.busy:
@@ -188,7 +191,7 @@ func (a *agent) tell(ctx context.Context, answers <-chan error) error {
 					resend = time.After(busyRetryDelay)
 				}
 			case <-resend:
-				resend, again = nil, true
+				resend, changed = nil, true
 			case <-ctx.Done():
 				return ctx.Err()
 			case <-a.cfg.Stopping:
@@ -196,20 +199,21 @@ func (a *agent) tell(ctx context.Context, answers <-chan error) error {
 			}
 			batch := cur.Next()
 			root = batch.Root
-			again = again || batch.Resync || slices.ContainsFunc(batch.Events, concernsModules)
+			changed = changed || batch.Resync || slices.ContainsFunc(batch.Events, affectsModules)
 		}
 	}
 }
 
-func concernsModules(e fsm.Event) bool {
+func affectsModules(e fsm.Event) bool {
 	return e.Table == fsm.TableModules || e.Table == fsm.TableInstances || e.Table == fsm.TableRollouts || e.Table == fsm.TableNodes
 }
 
-// order puts on record what the agent is about to be told. What comes of it is in the next
-// state.
-func (a *agent) order(ctx context.Context, root *fsm.Root) error {
+// proposeAssignments reconciles the node with each module's desired state. This
+// covers late joiners, retries, undeploys and reverts; a new version is assigned by
+// the rollout's actor.
+func (a *agent) proposeAssignments(ctx context.Context, root *fsm.Root) error {
 	if _, ok := root.Node(a.node); !ok {
-		return nil // its other stream is about to say what it is
+		return nil // the node has not registered yet
 	}
 	for m := range root.Modules {
 		digest, due := root.PendingAssignment(m.GetName(), a.node)
@@ -222,8 +226,8 @@ func (a *agent) order(ctx context.Context, root *fsm.Root) error {
 		switch errs.Code(err) {
 		case codes.OK:
 		case codes.Aborted, codes.FailedPrecondition, codes.NotFound:
-			// Something else is wanted by now, which the next state says.
-			a.cfg.Logger.Debug("an order for a module has been overtaken", "node", a.node, "module", m.GetName(), "err", err)
+			// The desired state has changed, which triggers another pass.
+			a.cfg.Logger.Debug("module assignment superseded", "node", a.node, "module", m.GetName(), "err", err)
 		default:
 			return err
 		}
@@ -231,18 +235,18 @@ func (a *agent) order(ctx context.Context, root *fsm.Root) error {
 	return nil
 }
 
-// say sends the orders on record that this stream has not seen.
-func (a *agent) say(root *fsm.Root) error {
+// sendAssignments sends the committed assignments that are new to this stream.
+func (a *agent) sendAssignments(root *fsm.Root) error {
 	if a.isReplaced(root) {
 		return nil
 	}
 	for i := range root.InstancesOn(a.node) {
-		if !a.unsent(i) {
+		if !a.markSent(i) {
 			continue
 		}
-		req, err := request(root, i)
-		if err == nil && a.published != nil {
-			err = a.adapt(i, req)
+		req, err := assignmentRequest(root, i)
+		if err == nil && a.compat != nil {
+			err = a.adaptRequest(i, req)
 		}
 		if err != nil {
 			return err
@@ -254,32 +258,32 @@ func (a *agent) say(root *fsm.Root) error {
 	return nil
 }
 
-// request is an order as the contract has it.
-func request(root *fsm.Root, i *commandv1.InstanceRow) (*deployer.DeployModuleReq, error) {
+// assignmentRequest converts an instance to a Tricorder request.
+func assignmentRequest(root *fsm.Root, i *commandv1.InstanceRow) (*deployer.DeployModuleReq, error) {
 	if i.GetDesiredState() != deployer.ModuleState_DEPLOYED {
 		return &deployer.DeployModuleReq{ModuleId: i.GetModule(), Deploy: deployer.DeployModuleReq_UNDEPLOY}, nil
 	}
-	return deploy(root, i.GetModule(), i.GetModule(), i.GetDigest(), modbundle.Assignment{Generation: i.GetGeneration()})
+	return bundleRequest(root, i.GetModule(), i.GetModule(), i.GetDigest(), modbundle.Assignment{Generation: i.GetGeneration()})
 }
 
-// deploy is an order for a bundle. The answer comes under the id.
-func deploy(root *fsm.Root, id, name, digest string, order modbundle.Assignment) (*deployer.DeployModuleReq, error) {
+// bundleRequest returns a request that refers to a bundle. The response carries id.
+func bundleRequest(root *fsm.Root, id, name, digest string, assignment modbundle.Assignment) (*deployer.DeployModuleReq, error) {
 	var err error
-	if order.Digest, err = modbundle.ParseDigest(digest); err != nil {
+	if assignment.Digest, err = modbundle.ParseDigest(digest); err != nil {
 		return nil, err
 	}
 	b, _ := root.Bundle(digest)
-	order.Size = int64(b.GetSize())
-	// Revisions begin anew only when a state is restored.
-	order.Term, order.Revision = root.Meta().GetRestoreEpoch(), order.Generation
+	assignment.Size = int64(b.GetSize())
+	// Revisions are comparable only within a restore epoch.
+	assignment.Term, assignment.Revision = root.Meta().GetRestoreEpoch(), assignment.Generation
 	return &deployer.DeployModuleReq{
 		ModuleId: id, Deploy: deployer.DeployModuleReq_DEPLOY,
-		Module: &module.Module{Name: name, Ebpf: &moduleebpf.Program{Fmt: moduletype.Format_BINARY, Code: order.String()}},
+		Module: &module.Module{Name: name, Ebpf: &moduleebpf.Program{Fmt: moduletype.Format_BINARY, Code: assignment.String()}},
 	}, nil
 }
 
-// hear takes the agent's answers until there are no more.
-func (a *agent) hear(ctx context.Context) error {
+// recvResults commits the agent's responses until the stream ends.
+func (a *agent) recvResults(ctx context.Context) error {
 	for {
 		r, err := a.stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -289,24 +293,24 @@ func (a *agent) hear(ctx context.Context) error {
 			return err
 		}
 		if state := r.GetState(); state != deployer.ModuleInstanceState_SUCCEEDED && state != deployer.ModuleInstanceState_FAILED {
-			continue // it is about to
+			continue // not a final state
 		}
-		cmd, err := a.report(r)
+		cmd, err := a.handleResponse(r)
 		if err != nil {
 			return err
 		}
 		if cmd == nil {
 			continue
 		}
-		_, err = a.cfg.Core.Propose(ctx, a.who, nil, cmd)
-		if err := unlessOvertaken(err); err != nil {
+		_, err = a.cfg.Core.Propose(ctx, a.identity, nil, cmd)
+		if err := ignoreStale(err); err != nil {
 			return err
 		}
 	}
 }
 
-// unlessOvertaken passes an error on, unless it only says that an answer came too late.
-func unlessOvertaken(err error) error {
+// ignoreStale returns nil if err only means that a result arrived too late.
+func ignoreStale(err error) error {
 	switch errs.Code(err) {
 	case codes.Aborted, codes.NotFound, codes.InvalidArgument:
 		return nil
@@ -314,19 +318,19 @@ func unlessOvertaken(err error) error {
 	return err
 }
 
-// report is what an agent's answer means; nil: nobody waits for it.
-func (a *agent) report(r *deployer.DeployModuleResp) (*commandv1.Command, error) {
-	busy := a.published == nil && strings.HasPrefix(r.GetDesc(), modbundle.BusyPrefix)
+// handleResponse returns the command that records r, or nil if there is none.
+func (a *agent) handleResponse(r *deployer.DeployModuleResp) (*commandv1.Command, error) {
+	busy := a.compat == nil && strings.HasPrefix(r.GetDesc(), modbundle.BusyPrefix)
 	if a.finishPreflight(r.GetModuleId()) {
 		if busy {
 			a.scheduleResend(r.GetModuleId(), 0)
 			return nil, nil
 		}
-		return checked(a.node, r), nil
+		return preflightCommand(a.node, r), nil
 	}
-	generation, ok := a.answered(r.GetModuleId())
+	generation, ok := a.matchResponse(r.GetModuleId())
 	if !ok {
-		return nil, errs.New(codes.InvalidArgument, "NOT_ASKED", "the agent answers about module %q, which it was told nothing about", r.GetModuleId())
+		return nil, errs.New(codes.InvalidArgument, "NOT_ASKED", "unexpected response for module %q: no request was sent", r.GetModuleId())
 	}
 	if busy {
 		a.scheduleResend(r.GetModuleId(), generation)
@@ -346,9 +350,9 @@ func (a *agent) scheduleResend(id string, generation uint64) {
 	a.cfg.Logger.Debug("node is busy; resending module request", "node", a.node, "id", id)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	delete(a.asked, id)
-	if o := a.orders[id]; o != nil && o.sent == generation {
-		o.sent = 0
+	delete(a.preflights, id)
+	if log := a.requests[id]; log != nil && log.sent == generation {
+		log.sent = 0
 	}
 	select {
 	case a.busy <- struct{}{}:

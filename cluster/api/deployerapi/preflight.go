@@ -10,16 +10,16 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// ask has the agent say whether it could run what rollouts are about to bring. Its answers
-// come under the ids of the rollouts, so that they are not taken for those to orders.
-func (a *agent) ask(root *fsm.Root) error {
+// sendPreflights requests the pending pre-flight checks. They use the rollout ID as
+// the module ID, to distinguish their responses from those to assignments.
+func (a *agent) sendPreflights(root *fsm.Root) error {
 	for m := range root.Modules {
 		rollout, due := root.PendingPreflight(m.GetName(), a.node)
 		if !due {
 			continue
 		}
-		if a.published != nil {
-			if err := a.foresee(rollout); err != nil {
+		if a.compat != nil {
+			if err := a.skipPreflight(rollout); err != nil {
 				return err
 			}
 			continue
@@ -27,7 +27,7 @@ func (a *agent) ask(root *fsm.Root) error {
 		if !a.startPreflight(root, rollout.GetId()) {
 			continue
 		}
-		req, err := deploy(root, rollout.GetId(), m.GetName(), rollout.GetToDigest(), modbundle.Assignment{Check: true})
+		req, err := bundleRequest(root, rollout.GetId(), m.GetName(), rollout.GetToDigest(), modbundle.Assignment{Check: true})
 		if err != nil {
 			return err
 		}
@@ -42,14 +42,14 @@ func (a *agent) ask(root *fsm.Root) error {
 func (a *agent) startPreflight(root *fsm.Root, rollout string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if _, sent := a.asked[rollout]; sent {
+	if _, sent := a.preflights[rollout]; sent {
 		return false
 	}
-	maps.DeleteFunc(a.asked, func(id string, finished bool) bool {
+	maps.DeleteFunc(a.preflights, func(id string, finished bool) bool {
 		_, exists := root.Rollout(id)
 		return finished && !exists
 	})
-	a.asked[rollout] = false
+	a.preflights[rollout] = false
 	return true
 }
 
@@ -58,18 +58,18 @@ func (a *agent) startPreflight(root *fsm.Root, rollout string) bool {
 func (a *agent) finishPreflight(id string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	_, sent := a.asked[id]
+	_, sent := a.preflights[id]
 	if sent {
-		a.asked[id] = true
+		a.preflights[id] = true
 	}
 	return sent
 }
 
-// checked is the answer to ask.
-func checked(node string, r *deployer.DeployModuleResp) *commandv1.Command {
+// preflightCommand converts the response to a pre-flight check.
+func preflightCommand(node string, r *deployer.DeployModuleResp) *commandv1.Command {
 	problem := ""
 	if r.GetState() == deployer.ModuleInstanceState_FAILED {
-		problem = cmp.Or(r.GetDesc(), "it does not say why")
+		problem = cmp.Or(r.GetDesc(), "no reason given")
 	}
 	return &commandv1.Command{Op: &commandv1.Command_ReportPreflight{ReportPreflight: &commandv1.ReportPreflight{
 		Rollout: r.GetModuleId(), Node: node, Problem: problem,

@@ -18,7 +18,7 @@ import (
 // Deploy starts a rollout, which the module's actor on the leader then drives.
 func (s *Service) Deploy(ctx context.Context, req *modulev1.DeployRequest) (*modulev1.DeployResponse, error) {
 	strategy := req.GetStrategy()
-	m, err := s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{
+	m, err := s.proposeChange(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{
 		Module:           req.GetName(),
 		Digest:           req.GetDigest(),
 		Selector:         req.GetSelector(),
@@ -31,52 +31,52 @@ func (s *Service) Deploy(ctx context.Context, req *modulev1.DeployRequest) (*mod
 	return &modulev1.DeployResponse{Module: m}, err
 }
 
-// Undeploy implements the service.
+// Undeploy stops a module on all nodes.
 func (s *Service) Undeploy(ctx context.Context, req *modulev1.UndeployRequest) (*modulev1.UndeployResponse, error) {
-	m, err := s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_UndeployModule{
+	m, err := s.proposeChange(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_UndeployModule{
 		UndeployModule: &commandv1.UndeployModule{Name: req.GetName()},
 	}})
 	return &modulev1.UndeployResponse{Module: m}, err
 }
 
-// Control implements the service.
+// Control pauses, resumes or aborts a module's rollout.
 func (s *Service) Control(ctx context.Context, req *modulev1.ControlRequest) (*modulev1.ControlResponse, error) {
-	root, _, err := s.module(ctx, req.GetName())
+	root, _, err := s.readModule(ctx, req.GetName())
 	if err != nil {
 		return nil, err
 	}
 	rollout, ok := root.UnfinishedRollout(req.GetName())
 	if !ok {
-		return nil, errs.New(codes.FailedPrecondition, fsm.ReasonRolloutEnded, "there is no rollout of module %q under way", req.GetName()).
-			WithHint("trivet module list shows what became of the last one")
+		return nil, errs.New(codes.FailedPrecondition, fsm.ReasonRolloutEnded, "module %q has no rollout in progress", req.GetName()).
+			WithHint("see the result of the last rollout with: trivet module list")
 	}
-	m, err := s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ControlRollout{
+	m, err := s.proposeChange(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ControlRollout{
 		ControlRollout: &commandv1.ControlRollout{Id: rollout.GetId(), State: rolloutStateFromAPI(req.GetState()), Message: req.GetMessage()},
 	}})
 	return &modulev1.ControlResponse{Module: m}, err
 }
 
-// Retry implements the service.
+// Retry resets the selected instances so that they are assigned again.
 func (s *Service) Retry(ctx context.Context, req *modulev1.RetryRequest) (*modulev1.RetryResponse, error) {
-	root, _, err := s.module(ctx, req.GetName())
+	root, _, err := s.readModule(ctx, req.GetName())
 	if err != nil {
 		return nil, err
 	}
 	reset := &commandv1.ResetInstances{Module: req.GetName()}
 	for i := range root.InstancesOf(req.GetName()) {
-		meant := slices.Contains(req.GetNodes(), i.GetNode())
-		if len(req.GetNodes()) == 0 && i.GetState() == deployer.ModuleInstanceState_FAILED || meant {
+		named := slices.Contains(req.GetNodes(), i.GetNode())
+		if len(req.GetNodes()) == 0 && i.GetState() == deployer.ModuleInstanceState_FAILED || named {
 			reset.Items = append(reset.Items, &commandv1.ResetInstances_Item{Node: i.GetNode(), SeenModifyRevision: i.GetModifyRevision()})
 		}
 	}
 	if len(reset.GetItems()) < len(req.GetNodes()) {
-		return nil, errs.New(codes.NotFound, fsm.ReasonNodeNotFound, "some of the nodes %q have nothing of module %q", req.GetNodes(), req.GetName())
+		return nil, errs.New(codes.NotFound, fsm.ReasonNodeNotFound, "not all of the nodes %q have an instance of module %q", req.GetNodes(), req.GetName())
 	}
-	m, err := s.change(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ResetInstances{ResetInstances: reset}})
+	m, err := s.proposeChange(ctx, req.GetName(), &commandv1.Command{Op: &commandv1.Command_ResetInstances{ResetInstances: reset}})
 	return &modulev1.RetryResponse{Module: m}, err
 }
 
-// Delete implements the service.
+// Delete deletes an undeployed module.
 func (s *Service) Delete(ctx context.Context, req *modulev1.DeleteRequest) (*modulev1.DeleteResponse, error) {
 	_, err := s.cfg.Core.Propose(ctx, authz.Caller(ctx).String(), nil, &commandv1.Command{Op: &commandv1.Command_DeleteModule{
 		DeleteModule: &commandv1.DeleteModule{Name: req.GetName()},
@@ -84,19 +84,19 @@ func (s *Service) Delete(ctx context.Context, req *modulev1.DeleteRequest) (*mod
 	return new(modulev1.DeleteResponse), err
 }
 
-// change makes a change and returns the module after it.
-func (s *Service) change(ctx context.Context, name string, cmd *commandv1.Command) (*modulev1.Module, error) {
+// proposeChange commits cmd on behalf of the caller and returns the updated module.
+func (s *Service) proposeChange(ctx context.Context, name string, cmd *commandv1.Command) (*modulev1.Module, error) {
 	if _, err := s.cfg.Core.Propose(ctx, authz.Caller(ctx).String(), nil, cmd); err != nil {
 		return nil, err
 	}
-	root, row, err := s.module(ctx, name)
+	root, row, err := s.readModule(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	return moduleToAPI(root, row), nil
 }
 
-func (s *Service) module(ctx context.Context, name string) (*fsm.Root, *commandv1.ModuleRow, error) {
+func (s *Service) readModule(ctx context.Context, name string) (*fsm.Root, *commandv1.ModuleRow, error) {
 	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
 		return nil, nil, err
@@ -110,14 +110,14 @@ func (s *Service) module(ctx context.Context, name string) (*fsm.Root, *commandv
 
 // Get returns one module.
 func (s *Service) Get(ctx context.Context, req *modulev1.GetRequest) (*modulev1.GetResponse, error) {
-	root, row, err := s.module(ctx, req.GetName())
+	root, row, err := s.readModule(ctx, req.GetName())
 	if err != nil {
 		return nil, err
 	}
 	return &modulev1.GetResponse{Module: moduleToAPI(root, row)}, nil
 }
 
-// List implements the service.
+// List returns all modules and bundles.
 func (s *Service) List(ctx context.Context, _ *modulev1.ListRequest) (*modulev1.ListResponse, error) {
 	root, err := s.cfg.Core.Read(ctx, engine.Default, 0)
 	if err != nil {

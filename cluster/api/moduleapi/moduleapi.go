@@ -1,5 +1,5 @@
-// Package moduleapi serves trivet.module.v1.Modules: operators push bundles and say what is to
-// run, nodes and other servers get the bytes.
+// Package moduleapi serves trivet.module.v1.Modules, through which operators push
+// and deploy module bundles and nodes download them.
 package moduleapi
 
 import (
@@ -26,36 +26,36 @@ import (
 	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
-// storeTimeout bounds what the other servers may take to store a bundle.
+// storeTimeout bounds the replication of a bundle.
 const storeTimeout = 30 * time.Second
 
-// ReasonMissing: no server that can be reached has the bytes of a bundle.
+// ReasonMissing means that no reachable server has a bundle's content.
 const ReasonMissing = "BUNDLE_MISSING"
 
-// Core is what the handlers need of the engine.
+// Core is the part of the engine that the service uses.
 type Core interface {
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
 	Root() *fsm.Root
 }
 
-// Config of a Service.
+// Config configures a Service.
 type Config struct {
 	Core  Core
 	Blobs *blobs.Store
-	// Trust says whose bundles are taken.
+	// Trust determines which signatures Push accepts.
 	Trust modbundle.Trust
-	// Others returns the other servers.
-	Others func() ([]modulesvc.ModulesClient, error)
+	// Peers returns a client for each other server.
+	Peers func() ([]modulesvc.ModulesClient, error)
 }
 
-// Service is the modules service.
+// Service implements the Modules service.
 type Service struct {
 	modulesvc.UnimplementedModulesServer
 	cfg Config
 }
 
-// New makes the service.
+// New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
 // receiveBundle reads a bundle chunk by chunk, validates it and stores it locally.
@@ -71,7 +71,7 @@ func (s *Service) receiveBundle(next func() ([]byte, error)) (*modbundle.Bundle,
 	return b, raw, s.cfg.Blobs.Put(modbundle.DigestOf(raw), raw)
 }
 
-// Push implements the service.
+// Push stores a bundle on a majority of the servers and then registers it.
 func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modulev1.PushResponse]) error {
 	var signature []byte
 	b, raw, err := s.receiveBundle(func() ([]byte, error) {
@@ -89,13 +89,13 @@ func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modul
 		return err
 	}
 	ctx := in.Context()
-	stored, all, err := s.spread(ctx, raw)
+	stored, total, err := s.replicateBundle(ctx, raw)
 	if err != nil {
 		return err
 	}
-	if stored <= all/2 {
-		return errs.New(codes.Unavailable, "BUNDLE_NOT_STORED", "%d of %d servers have stored the bundle, which is no majority", stored, all).
-			WithHint("push it again when more servers are there")
+	if stored <= total/2 {
+		return errs.New(codes.Unavailable, "BUNDLE_NOT_STORED", "bundle was stored on only %d of %d servers; a majority is required", stored, total).
+			WithHint("retry when more servers are available")
 	}
 	res, err := s.cfg.Core.Propose(ctx, authz.Caller(ctx).String(), nil, &commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: &commandv1.PutBundle{
 		Digest: modbundle.DigestOf(raw).String(), Size: uint64(len(raw)), Module: b.Manifest.Name, Version: b.Manifest.Version, Signature: signature, Signer: signer,
@@ -106,19 +106,19 @@ func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modul
 	return in.SendAndClose(&modulev1.PushResponse{Bundle: bundleToAPI(res.GetBundle()), Servers: uint32(stored)})
 }
 
-// spread has the other servers store a bundle. It returns how many have it, this one
-// included, and how many there are.
-func (s *Service) spread(ctx context.Context, raw []byte) (stored, all int, err error) {
-	others, err := s.cfg.Others()
+// replicateBundle sends a bundle to the other servers. Both counts include this
+// server.
+func (s *Service) replicateBundle(ctx context.Context, raw []byte) (stored, total int, err error) {
+	peers, err := s.cfg.Peers()
 	if err != nil {
 		return 0, 0, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	done := make(chan error, len(others))
+	done := make(chan error, len(peers))
 	var wg sync.WaitGroup
-	for _, x := range others {
-		wg.Go(func() { done <- send(ctx, x, raw) })
+	for _, peer := range peers {
+		wg.Go(func() { done <- sendBundle(ctx, peer, raw) })
 	}
 	wg.Wait()
 	close(done)
@@ -128,16 +128,16 @@ func (s *Service) spread(ctx context.Context, raw []byte) (stored, all int, err 
 			stored++
 		}
 	}
-	return stored, 1 + len(others), nil
+	return stored, 1 + len(peers), nil
 }
 
-func send(ctx context.Context, to modulesvc.ModulesClient, raw []byte) error {
+func sendBundle(ctx context.Context, to modulesvc.ModulesClient, raw []byte) error {
 	stream, err := to.Store(ctx)
 	if err != nil {
 		return err
 	}
 	_, err = chunks.Writer(func(p []byte) error { return stream.Send(&modulev1.StoreRequest{Data: p}) }).Write(raw)
-	if err != nil && !errors.Is(err, io.EOF) { // whose reason comes with the answer
+	if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, CloseAndRecv returns the status
 		return err
 	}
 	_, err = stream.CloseAndRecv()
@@ -156,9 +156,9 @@ func (s *Service) Store(in grpc.ClientStreamingServer[modulev1.StoreRequest, mod
 	return in.SendAndClose(new(modulev1.StoreResponse))
 }
 
-// Pull implements the service. What this server lacks it gets from another one first.
+// Pull streams a bundle, fetching it from another server if necessary.
 func (s *Service) Pull(req *modulev1.PullRequest, out grpc.ServerStreamingServer[modulev1.PullResponse]) error {
-	raw, err := s.bytes(out.Context(), req.GetDigest(), req.GetLocalOnly())
+	raw, err := s.readBundle(out.Context(), req.GetDigest(), req.GetLocalOnly())
 	if err != nil {
 		return err
 	}
@@ -170,15 +170,16 @@ func (s *Service) Pull(req *modulev1.PullRequest, out grpc.ServerStreamingServer
 	return err
 }
 
-// bytes returns those of a bundle; here: only if this server has them.
-func (s *Service) bytes(ctx context.Context, digest string, here bool) ([]byte, error) {
+// readBundle returns a bundle's content. Unless localOnly is set, it falls back to
+// the other servers.
+func (s *Service) readBundle(ctx context.Context, digest string, localOnly bool) ([]byte, error) {
 	d, err := modbundle.ParseDigest(digest)
 	if err != nil {
 		return nil, err
 	}
 	raw, err := s.cfg.Blobs.Get(d)
-	if errors.Is(err, fs.ErrNotExist) && !here {
-		raw, err = s.fetch(ctx, d)
+	if errors.Is(err, fs.ErrNotExist) && !localOnly {
+		raw, err = s.fetchFromPeers(ctx, d)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		err = errs.New(codes.NotFound, ReasonMissing, "%w", err).WithHint("push it again")
@@ -186,10 +187,10 @@ func (s *Service) bytes(ctx context.Context, digest string, here bool) ([]byte, 
 	return raw, err
 }
 
-// Message returns what published agents are told of a bundle; nil: there is nothing for them
-// in it.
-func (s *Service) Message(ctx context.Context, digest string) (*module.Module, error) {
-	raw, err := s.bytes(ctx, digest, false)
+// TricorderModule returns the module that stock agents receive for a bundle, or nil
+// if it has none.
+func (s *Service) TricorderModule(ctx context.Context, digest string) (*module.Module, error) {
+	raw, err := s.readBundle(ctx, digest, false)
 	if err != nil {
 		return nil, err
 	}
@@ -200,17 +201,17 @@ func (s *Service) Message(ctx context.Context, digest string) (*module.Module, e
 	return b.TricorderModule(), nil
 }
 
-// fetch gets a bundle from another server, and keeps it.
-func (s *Service) fetch(ctx context.Context, d modbundle.Digest) ([]byte, error) {
-	others, err := s.cfg.Others()
+// fetchFromPeers downloads a bundle from another server and stores it locally.
+func (s *Service) fetchFromPeers(ctx context.Context, d modbundle.Digest) ([]byte, error) {
+	peers, err := s.cfg.Peers()
 	if err != nil {
 		return nil, err
 	}
-	for _, x := range others {
-		raw, _, err := modbundle.Receive(ctx, x, &modulev1.PullRequest{Digest: d.String(), LocalOnly: true})
+	for _, peer := range peers {
+		raw, _, err := modbundle.Receive(ctx, peer, &modulev1.PullRequest{Digest: d.String(), LocalOnly: true})
 		if err == nil && modbundle.DigestOf(raw) == d {
 			return raw, s.cfg.Blobs.Put(d, raw)
 		}
 	}
-	return nil, errs.New(codes.NotFound, ReasonMissing, "no server that can be reached has bundle %s", d).WithHint("push it again")
+	return nil, errs.New(codes.NotFound, ReasonMissing, "no reachable server has bundle %s", d).WithHint("push it again")
 }

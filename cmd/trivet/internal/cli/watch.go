@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
@@ -16,12 +15,6 @@ import (
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-)
-
-// Bounds of the wait before a stream is opened again.
-const (
-	ReopenMin = 100 * time.Millisecond
-	ReopenMax = 3 * time.Second
 )
 
 // changeView is the output form of a watch event.
