@@ -99,12 +99,12 @@ func (t *trivetStore) configure(o trivetOptions) error {
 		name := launch.ServerName(i)
 		t.addresses = append(t.addresses, a[0])
 		cfgs = append(cfgs, launch.ServerConfig{
-			Name:      name,
-			DataDir:   filepath.Join(o.dir, name),
-			Bundle:    filepath.Join(t.pkiDir, provision.ServersDir, name),
-			Listen:    a[0],
-			Advertise: a[0],
-			Admin:     net.JoinHostPort("127.0.0.1", adminPort),
+			Name:        name,
+			DataDir:     filepath.Join(o.dir, name),
+			Credentials: filepath.Join(t.pkiDir, provision.ServersDir, name),
+			Listen:      a[0],
+			Advertise:   a[0],
+			Admin:       net.JoinHostPort("127.0.0.1", adminPort),
 			// One identity simulates many clients, so disable the per-identity limits.
 			Limits: launch.LimitsConfig{Connections: -1, Calls: -1, Watches: -1},
 		})

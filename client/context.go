@@ -23,11 +23,11 @@ type Context struct {
 	Name string `json:"name"`
 	// Servers lists the host:port addresses of the servers in order of preference.
 	Servers []string `json:"servers"`
-	// Bundle is the credentials directory, which contains ca.crt, tls.crt and
+	// Credentials is the directory that contains ca.crt, tls.crt and
 	// tls.key. A relative path is resolved against the directory of the context file.
-	Bundle string `json:"bundle,omitempty"`
+	Credentials string `json:"credentials,omitempty"`
 	// CA, Certificate and Key hold the credentials as inline PEM. Set either all
-	// three or Bundle.
+	// three or Credentials.
 	CA          string `json:"ca,omitempty"`
 	Certificate string `json:"certificate,omitempty"`
 	Key         string `json:"key,omitempty"`
@@ -50,12 +50,12 @@ func (c Context) Validate() error {
 	}
 	inline := []string{c.CA, c.Certificate, c.Key}
 	switch given := 3 - len(slices.DeleteFunc(slices.Clone(inline), func(s string) bool { return s != "" })); {
-	case c.Bundle != "" && given > 0:
-		return bad(`"bundle" and inline credentials are mutually exclusive`).WithHint("remove one of them")
-	case c.Bundle == "" && given == 0:
+	case c.Credentials != "" && given > 0:
+		return bad(`"credentials" and inline credentials are mutually exclusive`).WithHint("remove one of them")
+	case c.Credentials == "" && given == 0:
 		return bad("no credentials").
-			WithHint(`run "trivet login", or set "bundle" to your credentials directory`)
-	case c.Bundle == "" && given < 3:
+			WithHint(`run "trivet login", or set "credentials" to your credentials directory`)
+	case c.Credentials == "" && given < 3:
 		return bad(`"ca", "certificate" and "key" must be set together`)
 	}
 	return nil
@@ -121,8 +121,8 @@ func LoadFile(path string) (*File, error) {
 				"%s: contexts[%d] has an empty or duplicate name %q", path, i, c.Name)
 		}
 		seen[c.Name] = true
-		if c.Bundle != "" && !filepath.IsAbs(c.Bundle) {
-			c.Bundle = filepath.Join(filepath.Dir(path), c.Bundle)
+		if c.Credentials != "" && !filepath.IsAbs(c.Credentials) {
+			c.Credentials = filepath.Join(filepath.Dir(path), c.Credentials)
 		}
 		if info, err := os.Stat(path); err == nil && c.Key != "" && !fsutil.IsPrivate(info) {
 			f.warning = path + " contains a private key and is readable by other users; run: chmod 600 " + path
@@ -141,7 +141,7 @@ func (f *File) Path() string { return f.path }
 // otherwise.
 func (f *File) Warning() string { return f.warning }
 
-// Save atomically writes the file with mode 0600. Bundle paths are written as
+// Save atomically writes the file with mode 0600. Credentials paths are written as
 // LoadFile resolved them.
 func (f *File) Save() error { return config.Save(f.path, f, 0o600) }
 

@@ -45,7 +45,7 @@ func TestContextFileRoundTrip(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "sub", "config.yaml")
 	f := NewFile(path)
-	f.Put(Context{Name: "a", Servers: []string{"127.0.0.1:1"}, Bundle: "/b"})
+	f.Put(Context{Name: "a", Servers: []string{"127.0.0.1:1"}, Credentials: "/b"})
 	f.Put(Context{Name: "b", Servers: []string{"127.0.0.1:2", "[::1]:3"}, CA: "ca", Certificate: "c", Key: "k", Namespace: "n"})
 	if err := f.Use("b"); err != nil {
 		t.Fatal(err)
@@ -74,11 +74,11 @@ func TestContextFileRoundTrip(t *testing.T) {
 	}
 }
 
-func TestRelativeBundlePath(t *testing.T) {
+func TestRelativeCredentialsPath(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "context.yaml")
-	text := "contexts: [{name: a, servers: ['127.0.0.1:1'], bundle: pki/client}]\n"
+	text := "contexts: [{name: a, servers: ['127.0.0.1:1'], credentials: pki/client}]\n"
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -88,8 +88,8 @@ func TestRelativeBundlePath(t *testing.T) {
 	}
 	// The only context is selected implicitly.
 	c, err := f.Get("")
-	if want := filepath.Join(dir, "pki/client"); err != nil || c.Bundle != want {
-		t.Errorf("bundle = %q, %v; want %q", c.Bundle, err, want)
+	if want := filepath.Join(dir, "pki/client"); err != nil || c.Credentials != want {
+		t.Errorf("Credentials = %q, %v; want %q", c.Credentials, err, want)
 	}
 }
 
@@ -128,7 +128,7 @@ func TestContextErrors(t *testing.T) {
 	if err := f.Use("x"); errs.Code(err) != codes.NotFound {
 		t.Errorf("Use(unknown) = %v, want NotFound", err)
 	}
-	good := Context{Name: "c", Servers: []string{"127.0.0.1:1"}, Bundle: "/b"}
+	good := Context{Name: "c", Servers: []string{"127.0.0.1:1"}, Credentials: "/b"}
 	if err := good.Validate(); err != nil {
 		t.Error(err)
 	}
@@ -136,9 +136,9 @@ func TestContextErrors(t *testing.T) {
 		"no servers":                 func(c *Context) { c.Servers = nil },
 		"no port":                    func(c *Context) { c.Servers = []string{"localhost"} },
 		"no host":                    func(c *Context) { c.Servers = []string{":7400"} },
-		"no credentials":             func(c *Context) { c.Bundle = "" },
+		"no credentials":             func(c *Context) { c.Credentials = "" },
 		"two":                        func(c *Context) { c.CA = "x" },
-		"partial inline credentials": func(c *Context) { c.Bundle, c.CA = "", "x" },
+		"partial inline credentials": func(c *Context) { c.Credentials, c.CA = "", "x" },
 	} {
 		c := good
 		change(&c)
@@ -159,7 +159,7 @@ func TestInlineCredentials(t *testing.T) {
 		}
 		*field = string(data)
 	}
-	c.Bundle = ""
+	c.Credentials = ""
 	p, err := Dial(t.Context(), c, fastOptions())
 	if err != nil {
 		t.Fatal(err)

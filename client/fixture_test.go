@@ -14,7 +14,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // testContext returns a client context for f.
 func testContext(f *fakemanager.Manager) Context {
-	return Context{Name: "test", Servers: f.Addresses(), Bundle: f.ClientDir, Namespace: "shop"}
+	return Context{Name: "test", Servers: f.Addresses(), Credentials: f.ClientDir, Namespace: "shop"}
 }
 
 // fastOptions returns options that detect a hung server quickly.

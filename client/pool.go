@@ -74,7 +74,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
-	source, err := pki.LoadSource(c.Bundle, c.CA, c.Certificate, c.Key)
+	source, err := pki.LoadSource(c.Credentials, c.CA, c.Certificate, c.Key)
 	if err != nil {
 		return nil, fmt.Errorf("load credentials of context %q: %w", c.Name, err)
 	}

@@ -202,23 +202,23 @@ func TestDialCertificateErrors(t *testing.T) {
 	f := fakemanager.New(t, 2)
 	other := fakemanager.New(t, 0)
 	ctx := testContext(f)
-	ctx.Bundle = other.ClientDir
+	ctx.Credentials = other.ClientDir
 	_, err := Dial(t.Context(), ctx, Options{OutageTimeout: time.Hour})
 	if e := errs.From(err); e.Reason != pki.ReasonForeignCA || e.Hint == "" || e.Code != codes.Unauthenticated {
 		t.Errorf("foreign CA: %v (%s %s, hint %q)", err, e.Code, e.Reason, e.Hint)
 	}
 
-	ctx.Bundle = t.TempDir() + "/b"
-	f.Issue(pki.RoleViewer, "v", ctx.Bundle)
+	ctx.Credentials = t.TempDir() + "/b"
+	f.Issue(pki.RoleViewer, "v", ctx.Credentials)
 	_, err = Dial(t.Context(), ctx, Options{OutageTimeout: time.Hour})
 	if e := errs.From(err); e.Reason != pki.ReasonRefused || e.Code != codes.PermissionDenied {
 		t.Errorf("wrong role: %v (%s %s)", err, e.Code, e.Reason)
 	}
 
-	ctx.Bundle = t.TempDir() + "/b"
+	ctx.Credentials = t.TempDir() + "/b"
 	b, err := f.CA.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: pki.RoleClient, Name: "old"}, TTL: time.Minute}, time.Now().Add(-time.Hour))
 	if err == nil {
-		err = b.Write(ctx.Bundle)
+		err = b.Write(ctx.Credentials)
 	}
 	if err != nil {
 		t.Fatal(err)

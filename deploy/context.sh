@@ -28,7 +28,7 @@ servers="[\"127.0.0.1:${TRIVET_PORT_1:-7421}\", \"127.0.0.1:${TRIVET_PORT_2:-742
 cat >"$dir/context.yaml" <<EOF
 currentContext: developer
 contexts:
-  - {name: developer, servers: $servers, bundle: developer, namespace: default}
-  - {name: operator, servers: $servers, bundle: operator}
+  - {name: developer, servers: $servers, credentials: developer, namespace: default}
+  - {name: operator, servers: $servers, credentials: operator}
 EOF
 printf 'export TRIVET_CONFIG=%s\n' "$(cd "$dir" && pwd)/context.yaml"

@@ -40,8 +40,8 @@ type Config struct {
 	Labels map[string]string `json:"labels,omitempty"`
 	// Servers lists the manager's servers as HOST:PORT.
 	Servers []string `json:"servers"`
-	// Bundle is the directory that holds the node's credentials.
-	Bundle string `json:"bundle"`
+	// Credentials is the directory that holds the node's credentials.
+	Credentials string `json:"credentials"`
 	// Token enrolls the node if it has no credentials yet. @FILE reads it from a
 	// file.
 	Token string `json:"token,omitempty"`
@@ -122,7 +122,7 @@ func LoadConfig(path string) (*Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("resolve directory of %s: %w", path, err)
 	}
-	for _, p := range append(append(c.Debug.Paths(), c.Modules.paths()...), &c.Bundle, &c.StateDir, &c.WorkloadsFile) {
+	for _, p := range append(append(c.Debug.Paths(), c.Modules.paths()...), &c.Credentials, &c.StateDir, &c.WorkloadsFile) {
 		if *p != "" && !filepath.IsAbs(*p) {
 			*p = filepath.Join(dir, *p)
 		}
@@ -140,7 +140,7 @@ func (c *Config) Validate() error {
 		problems = append(problems, key+": "+fmt.Sprintf(format, args...))
 	}
 	for key, value := range map[string]string{
-		"name": c.Name, "bundle": c.Bundle, "stateDir": c.StateDir,
+		"name": c.Name, "credentials": c.Credentials, "stateDir": c.StateDir,
 	} {
 		if value == "" {
 			report(key, "missing")

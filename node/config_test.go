@@ -21,7 +21,7 @@ func loadConfig(t *testing.T, doc string) (*node.Config, error) {
 	return node.LoadConfig(path)
 }
 
-const minimal = "name: a\nservers: ['h:7400']\nbundle: b\nstateDir: /s\nworkloadsFile: w.yaml\n"
+const minimal = "name: a\nservers: ['h:7400']\ncredentials: b\nstateDir: /s\nworkloadsFile: w.yaml\n"
 
 func TestConfigDefaultsAndRelativePaths(t *testing.T) {
 	t.Parallel()
@@ -32,15 +32,15 @@ func TestConfigDefaultsAndRelativePaths(t *testing.T) {
 	if c.Admin != node.DefaultAdmin || c.Steal != supervisor.StealAuto || c.Log.Level != "info" || c.Log.Format != "text" {
 		t.Errorf("unexpected defaults %+v", c)
 	}
-	if !filepath.IsAbs(c.Bundle) || filepath.Base(c.Bundle) != "b" || c.StateDir != "/s" || !filepath.IsAbs(c.WorkloadsFile) {
-		t.Errorf("unexpected paths %q, %q and %q", c.Bundle, c.StateDir, c.WorkloadsFile)
+	if !filepath.IsAbs(c.Credentials) || filepath.Base(c.Credentials) != "b" || c.StateDir != "/s" || !filepath.IsAbs(c.WorkloadsFile) {
+		t.Errorf("unexpected paths %q, %q and %q", c.Credentials, c.StateDir, c.WorkloadsFile)
 	}
 }
 
 func TestInvalidConfig(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ doc, want string }{
-		"empty":            {"", "bundle: missing; name: missing; servers: at least one address is required; stateDir: missing; workloadsFile: required unless containerd is set"},
+		"empty":            {"", "credentials: missing; name: missing; servers: at least one address is required; stateDir: missing; workloadsFile: required unless containerd is set"},
 		"unknown key":      {minimal + "stateDirr: x", `stateDirr: unknown key; did you mean "stateDir"?`},
 		"server":           {strings.Replace(minimal, "h:7400", "h", 1), `servers[0]: "h" is not HOST:PORT`},
 		"server port":      {strings.Replace(minimal, "h:7400", "h:0", 1), `servers[0]: "0" is not a port`},

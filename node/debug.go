@@ -55,7 +55,7 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 		if c := in.cfg.Containerd; c != nil {
 			p.Containerd = &image.Loader{Address: c.Address}
 		}
-		pool, certs, err := control.Connect(ctx, in.wg, in.cfg.Servers, in.cfg.Bundle, logger)
+		pool, certs, err := control.Connect(ctx, in.wg, in.cfg.Servers, in.cfg.Credentials, logger)
 		if err != nil {
 			return err
 		}

@@ -171,7 +171,7 @@ type fixture struct {
 func newFixture(t *testing.T, backend, pod, port string) *fixture {
 	t.Helper()
 	r := &fixture{t: t, manager: fakemanager.New(t, 1), dir: t.TempDir()}
-	r.manager.Issue(pki.RoleNode, "node-a", filepath.Join(r.dir, "bundle"))
+	r.manager.Issue(pki.RoleNode, "node-a", filepath.Join(r.dir, "credentials"))
 	r.server = r.manager.Servers[0]
 	r.manager.AssignAgents(&nodev1.AgentAssignment{Namespace: "default", Workload: workloadName, PodUid: podUID})
 
@@ -190,7 +190,7 @@ func newFixture(t *testing.T, backend, pod, port string) *fixture {
 func (r *fixture) configure(backend, key string, source any) {
 	r.t.Helper()
 	if err := config.Save(r.config, map[string]any{
-		"name": "node-a", "servers": r.manager.Addresses(), "bundle": "bundle", "stateDir": "state", "admin": "127.0.0.1:0",
+		"name": "node-a", "servers": r.manager.Addresses(), "credentials": "credentials", "stateDir": "state", "admin": "127.0.0.1:0",
 		key: source, "steal": backend, "compat": map[string]any{"agentPort": agentPort}, "log": map[string]any{"level": "debug"},
 	}, 0o600); err != nil {
 		r.t.Fatal(err)

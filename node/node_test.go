@@ -331,7 +331,7 @@ func TestBadSetupIsRefusedBeforeAnythingStarts(t *testing.T) {
 		reason string
 	}{
 		"another node's certificate": {func(c *node.Config) { c.Name = "node-b" }, "WRONG_CERTIFICATE"},
-		"no certificate":             {func(c *node.Config) { c.Bundle = t.TempDir() }, "BUNDLE_MISSING"},
+		"no certificate":             {func(c *node.Config) { c.Credentials = t.TempDir() }, "BUNDLE_MISSING"},
 		"no workloads":               {func(c *node.Config) { c.WorkloadsFile += "x" }, "CONFIG_MISSING"},
 		"no servers":                 {func(c *node.Config) { c.Servers = nil }, "CONFIG_INVALID"},
 	}

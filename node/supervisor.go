@@ -87,7 +87,7 @@ const renewTimeout = 30 * time.Second
 // preflight detects errors that would make the traffic process crash in a loop. It
 // also renews a certificate that expired while the machine was off.
 func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
-	certs, err := pki.OpenSource(cfg.Bundle)
+	certs, err := pki.OpenSource(cfg.Credentials)
 	if err != nil {
 		return err
 	}
@@ -105,8 +105,8 @@ func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 	}
 	if bundle.ID.Role != pki.RoleNode || bundle.ID.Name != cfg.Name {
 		return errs.New(codes.FailedPrecondition, "WRONG_CERTIFICATE",
-			"certificate in %s identifies %s, not node %q", cfg.Bundle, bundle.ID, cfg.Name).
-			WithHint("set name to match the certificate, or set bundle to this node's credentials directory")
+			"certificate in %s identifies %s, not node %q", cfg.Credentials, bundle.ID, cfg.Name).
+			WithHint("set name to match the certificate, or set credentials to this node's credentials directory")
 	}
 	if cfg.WorkloadsFile != "" {
 		_, err = workload.Open(cfg.WorkloadsFile, cfg.Name, logger)

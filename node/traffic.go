@@ -25,7 +25,7 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 		Version:        cfg.Version,
 		Labels:         cfg.Labels,
 		Servers:        cfg.Servers,
-		Bundle:         cfg.Bundle,
+		Bundle:         cfg.Credentials,
 		StateDir:       cfg.StateDir,
 		WorkloadsFile:  cfg.WorkloadsFile,
 		Containerd:     cfg.Containerd,

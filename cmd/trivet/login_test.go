@@ -32,7 +32,7 @@ func newClusterFixture(t *testing.T) *clusterFixture {
 	fx := &clusterFixture{Cluster: clustertest.Start(t, 1, nil), t: t, home: t.TempDir()}
 	fx.writeCredentials(pki.RoleOperator, "olga", "operator", time.Hour, 0)
 	file := client.NewFile(fx.config())
-	file.Put(client.Context{Name: "op", Servers: []string{fx.Servers[0].Address}, Bundle: filepath.Join(fx.home, "operator")})
+	file.Put(client.Context{Name: "op", Servers: []string{fx.Servers[0].Address}, Credentials: filepath.Join(fx.home, "operator")})
 	if err := file.Save(); err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestLogin(t *testing.T) {
 	if err != nil || c.Name != "test" || len(c.Servers) != 1 {
 		t.Fatalf("got %+v, %v", c, err)
 	}
-	for _, path := range []string{fx.config(), filepath.Join(c.Bundle, pki.KeyFile), filepath.Join(c.Bundle, pki.ChainFile)} {
+	for _, path := range []string{fx.config(), filepath.Join(c.Credentials, pki.KeyFile), filepath.Join(c.Credentials, pki.ChainFile)} {
 		if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
 			t.Errorf("%s: %v, %v", path, info.Mode(), err)
 		}
@@ -118,7 +118,7 @@ func TestLogin(t *testing.T) {
 	// A second login replaces the context and deletes the old credentials.
 	token = strings.TrimSpace(fx.mustRun("token", "create", "--role", "client", "--name", "alice", "--context", "op"))
 	fx.mustRun("login", "--token", token)
-	if _, err := os.Stat(c.Bundle); !os.IsNotExist(err) {
+	if _, err := os.Stat(c.Credentials); !os.IsNotExist(err) {
 		t.Errorf("old credentials were not removed: %v", err)
 	}
 	fx.mustRun("identity", "deny", "client/alice", "--reason", "left", "--context", "op")
@@ -143,7 +143,7 @@ func TestExpiredCertificateIsRenewed(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"slept", "gone"} {
-		f.Put(client.Context{Name: name, Servers: []string{fx.Servers[0].Address}, Bundle: filepath.Join(fx.home, name)})
+		f.Put(client.Context{Name: name, Servers: []string{fx.Servers[0].Address}, Credentials: filepath.Join(fx.home, name)})
 	}
 	if err := f.Save(); err != nil {
 		t.Fatal(err)

@@ -3,8 +3,8 @@ currentContext: operator
 contexts:
   - name: operator
     servers: ["server-1:7400", "server-2:7400", "server-3:7400"]
-    bundle: /pki/operators/operator
+    credentials: /pki/operators/operator
   - name: developer
     servers: ["server-1:7400", "server-2:7400", "server-3:7400"]
-    bundle: /pki/clients/developer
+    credentials: /pki/clients/developer
     namespace: default

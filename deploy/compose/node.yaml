@@ -1,6 +1,6 @@
 name: node-1
 servers: ["server-1:7400", "server-2:7400", "server-3:7400"]
-bundle: /identity
+credentials: /identity
 stateDir: /data
 workloadsFile: /etc/trivet/workloads.yaml
 # Reachable only from inside the container, for the health check.

@@ -1,7 +1,7 @@
 # Shared by all three servers. The name and advertised address come from the
 # environment (TRIVET_SERVER_NAME, TRIVET_SERVER_ADVERTISE).
 dataDir: /data
-bundle: /identity
+credentials: /identity
 listen: ":7400"
 # Reachable only from inside the container, for the health check.
 admin: 127.0.0.1:7401

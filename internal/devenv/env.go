@@ -201,7 +201,7 @@ const nodeName = "node-1"
 type nodeConfig struct {
 	Name          string   `json:"name"`
 	Servers       []string `json:"servers"`
-	Bundle        string   `json:"bundle"`
+	Credentials   string   `json:"credentials"`
 	StateDir      string   `json:"stateDir"`
 	WorkloadsFile string   `json:"workloadsFile"`
 	Listen        string   `json:"listen"`
@@ -241,13 +241,13 @@ func (e *Env) configureServers(n int, compatNamespaces []string) error {
 
 func (e *Env) serverConfig(name, listen, admin string) launch.ServerConfig {
 	return launch.ServerConfig{
-		Name:      name,
-		DataDir:   e.DataDir(name),
-		Bundle:    filepath.Join(e.Dir, provision.ServersDir, name),
-		Listen:    listen,
-		Advertise: listen,
-		Admin:     admin,
-		Modules:   launch.ModulesConfig{AllowUnsigned: true},
+		Name:        name,
+		DataDir:     e.DataDir(name),
+		Credentials: filepath.Join(e.Dir, provision.ServersDir, name),
+		Listen:      listen,
+		Advertise:   listen,
+		Admin:       admin,
+		Modules:     launch.ModulesConfig{AllowUnsigned: true},
 	}
 }
 
@@ -259,7 +259,7 @@ func (e *Env) writeContext(operator bool) error {
 	}
 	for _, c := range []struct{ name, dir string }{{"dev", user}, {"dev-operator", provision.OperatorDir}} {
 		file.Put(client.Context{
-			Name: c.name, Servers: e.Addresses, Bundle: filepath.Join(e.Dir, c.dir, UserName()), Namespace: SampleNamespace,
+			Name: c.name, Servers: e.Addresses, Credentials: filepath.Join(e.Dir, c.dir, UserName()), Namespace: SampleNamespace,
 		})
 	}
 	return file.Save()
@@ -359,7 +359,7 @@ func (e *Env) startNode(ctx context.Context, modules bool) error {
 	state := filepath.Join(e.Dir, nodeName)
 	path := filepath.Join(e.Dir, nodeName+".yaml")
 	if err := config.Save(path, &nodeConfig{
-		Name: nodeName, Servers: e.Addresses, Bundle: filepath.Join(e.Dir, provision.NodesDir, nodeName), StateDir: state,
+		Name: nodeName, Servers: e.Addresses, Credentials: filepath.Join(e.Dir, provision.NodesDir, nodeName), StateDir: state,
 		WorkloadsFile: filepath.Join(e.Dir, "workloads.yaml"), Admin: addrs[0], Steal: e.StealBackend,
 		Debug:  debug.Settings{Enabled: true, AllowOperators: true},
 		Listen: "127.0.0.1:0", Modules: node.ModulesConfig{Enabled: modules, AllowUnsigned: modules},

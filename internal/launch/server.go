@@ -16,15 +16,15 @@ import (
 // ServerConfig is the subset of the server configuration file that callers set.
 // Zero fields are omitted from the file, so the server's defaults apply.
 type ServerConfig struct {
-	Name      string   `json:"name"`
-	DataDir   string   `json:"dataDir"`
-	Bundle    string   `json:"bundle"`
-	Listen    string   `json:"listen"`
-	Advertise string   `json:"advertise"`
-	Admin     string   `json:"admin"`
-	Peers     []Peer   `json:"peers,omitempty"`
-	Join      []string `json:"join,omitempty"`
-	Token     string   `json:"token,omitempty"`
+	Name        string   `json:"name"`
+	DataDir     string   `json:"dataDir"`
+	Credentials string   `json:"credentials"`
+	Listen      string   `json:"listen"`
+	Advertise   string   `json:"advertise"`
+	Admin       string   `json:"admin"`
+	Peers       []Peer   `json:"peers,omitempty"`
+	Join        []string `json:"join,omitempty"`
+	Token       string   `json:"token,omitempty"`
 
 	Compat   CompatConfig   `json:"compat,omitzero"`
 	Modules  ModulesConfig  `json:"modules,omitzero"`

@@ -72,13 +72,13 @@ func (c *Cluster) prepare(o Options) error {
 		}
 		hosts, ids.Servers = append(hosts, host), append(ids.Servers, name)
 		cfgs = append(cfgs, launch.ServerConfig{
-			Name:      name,
-			DataDir:   filepath.Join(c.Dir, name, dataSubdir),
-			Bundle:    filepath.Join(ids.Dir, provision.ServersDir, name),
-			Listen:    mainPort,
-			Advertise: host.Addr.String() + mainPort,
-			Admin:     "127.0.0.1:7401",
-			Snapshot:  launch.SnapshotConfig{Threshold: snapshotThreshold, Interval: config.Duration(snapshotInterval), TrailingLogs: trailingLogs},
+			Name:        name,
+			DataDir:     filepath.Join(c.Dir, name, dataSubdir),
+			Credentials: filepath.Join(ids.Dir, provision.ServersDir, name),
+			Listen:      mainPort,
+			Advertise:   host.Addr.String() + mainPort,
+			Admin:       "127.0.0.1:7401",
+			Snapshot:    launch.SnapshotConfig{Threshold: snapshotThreshold, Interval: config.Duration(snapshotInterval), TrailingLogs: trailingLogs},
 		})
 	}
 	procs, err := launch.NewCluster(o.Exe, c.Dir, cfgs)

@@ -142,7 +142,7 @@ func (c *stack) connect() {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	operator.Bundle = filepath.Join(c.dir, "operator")
+	operator.Credentials = filepath.Join(c.dir, "operator")
 	dial := func(addresses ...string) operatorsvc.OperatorClient {
 		x := operator
 		x.Servers = addresses

@@ -210,7 +210,7 @@ func (c *Cluster) AddContext(t testing.TB, name, credsDir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	file.Put(client.Context{Name: name, Servers: c.Dev.Addresses, Bundle: credsDir, Namespace: Namespace})
+	file.Put(client.Context{Name: name, Servers: c.Dev.Addresses, Credentials: credsDir, Namespace: Namespace})
 	if err := file.Save(); err != nil {
 		t.Fatal(err)
 	}
@@ -260,7 +260,7 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 	}
 	servers := append(slices.Clone(c.Dev.Addresses[first:]), c.Dev.Addresses[:first]...)
 	conf := map[string]any{
-		"name": NodeName, "servers": servers, "bundle": c.CredentialsDir(provision.NodesDir, NodeName),
+		"name": NodeName, "servers": servers, "credentials": c.CredentialsDir(provision.NodesDir, NodeName),
 		"stateDir": filepath.Join(c.Dir, NodeName), "workloadsFile": filepath.Join(c.Dir, "workloads.yaml"),
 		"admin": "127.0.0.1:" + strconv.Itoa(FreePort(t)), "steal": steal.NameSkLookup,
 		"listen": c.DirectAddr,

@@ -166,12 +166,12 @@ func TestDaemonsRejectBadConfig(t *testing.T) {
 			WantFailure(t, render.ExitUsage, `advertize: unknown key; did you mean "advertise"?`, "keys allowed")
 	})
 	t.Run("certificate of another server", func(t *testing.T) {
-		server(t, func(f map[string]any) { f["bundle"] = c.CredentialsDir(provision.ServersDir, c.Dev.Servers[0].Name) }).
+		server(t, func(f map[string]any) { f["credentials"] = c.CredentialsDir(provision.ServersDir, c.Dev.Servers[0].Name) }).
 			WantFailure(t, render.ExitUsage, "certificate is for server", "correct these keys")
 	})
 	t.Run("server with client certificate", func(t *testing.T) {
 		server(t, func(f map[string]any) {
-			f["bundle"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
+			f["credentials"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
 		}).
 			WantFailure(t, render.ExitUsage, "not for a server", "correct these keys")
 	})
@@ -185,11 +185,11 @@ func TestDaemonsRejectBadConfig(t *testing.T) {
 	})
 	t.Run("node with client certificate", func(t *testing.T) {
 		f := c.NodeConfig(t, 0)
-		f["bundle"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
+		f["credentials"] = c.CredentialsDir(provision.ClientsDir, harness.OtherClientContext)
 		path := filepath.Join(harness.Dir(t), "node.yaml")
 		saveConfig(t, path, f)
 		harness.Trivet(t, nil, "node", "run", "--config", path).
-			WantFailure(t, render.ExitConflict, "not node", "bundle to this node's credentials directory")
+			WantFailure(t, render.ExitConflict, "not node", "credentials to this node's credentials directory")
 	})
 	t.Run("wiped Raft state", func(t *testing.T) {
 		// Work on a copy so that the real server can restart.

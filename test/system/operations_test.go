@@ -146,7 +146,7 @@ func wantHealthy(t *testing.T, c *harness.Cluster) {
 		r := c.Trivet(t, harness.OperatorContext, "doctor", "-o", "jsonl")
 		seen := map[string]int{}
 		for line := range strings.Lines(r.Out) {
-			var f struct{ Where, Check, Level, Message string }
+			var f struct{ Target, Check, Level, Message string }
 			if err := json.Unmarshal([]byte(line), &f); err != nil {
 				t.Fatalf("doctor printed %q: %v", line, err)
 			}
@@ -370,7 +370,7 @@ func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 		t.Fatal(err)
 	}
 	for _, out := range [][]byte{operator("audit", "verify", saved), operator("audit", "verify")} {
-		if !strings.Contains(string(out), "security") || !strings.Contains(string(out), "whole") {
+		if !strings.Contains(string(out), "security") || !strings.Contains(string(out), "intact") {
 			t.Errorf("unexpected audit verify output: %s", out)
 		}
 	}

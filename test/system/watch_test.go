@@ -172,7 +172,7 @@ func TestLogLevelCommand(t *testing.T) {
 	}
 	c.Trivet(t, harness.OperatorContext, "loglevel", "set", "loud").WantFailure(t, 2, `log level "loud" is not known`, "use error, warn, info, debug, trace")
 	op("loglevel", "set", "debug", "--for", "1h")
-	if r := op("loglevel", "list"); !strings.Contains(r.Out, "everything") || !strings.Contains(r.Out, "debug") {
+	if r := op("loglevel", "list"); !strings.Contains(r.Out, "cluster") || !strings.Contains(r.Out, "debug") {
 		t.Errorf("list: %s", r.Out)
 	}
 	for _, s := range c.Dev.Servers {

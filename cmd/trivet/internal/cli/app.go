@@ -205,5 +205,5 @@ func PartialFailuref(format string, args ...any) *errs.Error {
 
 // Credentials loads the credentials of a context.
 func Credentials(c client.Context) (*pki.Source, error) {
-	return pki.LoadSource(c.Bundle, c.CA, c.Certificate, c.Key)
+	return pki.LoadSource(c.Credentials, c.CA, c.Certificate, c.Key)
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 )
@@ -19,9 +20,17 @@ var helpSections = []struct {
 	{"Cluster Management Commands:", []string{"config", "node", "operator", "server"}},
 }
 
+func init() {
+	// pflag prints a suffix after every Boolean flag. Blank it out, keeping the
+	// columns aligned.
+	const suffix = "[=true|false]"
+	cobra.AddTemplateFunc("plainBools", strings.NewReplacer(suffix, strings.Repeat(" ", len(suffix))).Replace)
+}
+
 // configureHelp adds the help and completion commands and groups the others.
 func configureHelp(root *cobra.Command) {
 	root.PersistentFlags().BoolP("help", "h", false, "Show help for the command")
+	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", ".FlagUsages | plainBools"))
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	for _, section := range helpSections {

@@ -44,7 +44,7 @@ MODULE is a bundle, a source directory, or one of the built-in modules:
 		Example: `  trivet module run exec-snoop
   trivet module run ./my-module --for 10s -o jsonl
   trivet module run cpu-profile --for 10s --svg busy.svg`,
-		Args: cli.OneArg("a module"),
+		Args: cli.OneArg("a MODULE"),
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			if err := a.RequireStreamingFormat(cmd); err != nil {
 				return err

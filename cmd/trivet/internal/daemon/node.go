@@ -33,7 +33,7 @@ func newNodeCmd(app *cli.App) *cobra.Command {
 			if token != "" {
 				cfg.Token = token
 			}
-			if err := enrollIfNeeded(cmd.Context(), app, cfg.Bundle, enroll.Request{
+			if err := enrollIfNeeded(cmd.Context(), app, cfg.Credentials, enroll.Request{
 				Token: cfg.Token, Role: pki.RoleNode, Name: cfg.Name, Servers: cfg.Servers,
 			}); err != nil {
 				return err

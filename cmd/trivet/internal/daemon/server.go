@@ -44,7 +44,7 @@ servers and exits.`,
 			if token != "" {
 				f.Token = token
 			}
-			if err := enrollIfNeeded(cmd.Context(), app, f.Bundle, f.enrollRequest()); err != nil {
+			if err := enrollIfNeeded(cmd.Context(), app, f.Credentials, f.enrollRequest()); err != nil {
 				return err
 			}
 			cfg, err := f.config(path)

@@ -27,7 +27,7 @@ const serverEnv = "TRIVET_SERVER_"
 type serverFile struct {
 	Name           string          `json:"name" doc:"Server name. It must match the certificate."`
 	DataDir        string          `json:"dataDir" doc:"Directory for persistent state."`
-	Bundle         string          `json:"bundle" doc:"Credentials directory, containing ca.crt, tls.crt and tls.key."`
+	Credentials    string          `json:"credentials" doc:"Credentials directory, containing ca.crt, tls.crt and tls.key."`
 	Listen         string          `json:"listen" doc:"Listen address for clients, nodes and other servers."`
 	Advertise      string          `json:"advertise" doc:"Address (host:port) at which other servers reach this one."`
 	Admin          string          `json:"admin" doc:"Listen address for health checks and metrics. Empty disables them."`
@@ -95,7 +95,7 @@ func loadServerFile(path string) (*serverFile, error) {
 
 // config converts f to a validated cluster.Config. The path appears in errors.
 func (f *serverFile) config(path string) (cluster.Config, error) {
-	src, err := pki.OpenSource(f.Bundle)
+	src, err := pki.OpenSource(f.Credentials)
 	if err != nil {
 		return cluster.Config{}, err
 	}

@@ -58,8 +58,8 @@ func New(t *testing.T, servers int, commands ...cli.Factory) *Fixture {
 	t.Helper()
 	fx := &Fixture{T: t, Commands: commands, Manager: fakemanager.New(t, servers), Config: filepath.Join(t.TempDir(), "context.yaml"), Now: Epoch}
 	file := client.NewFile(fx.Config)
-	file.Put(client.Context{Name: "shop", Servers: fx.Manager.Addresses(), Bundle: fx.Manager.ClientDir, Namespace: "shop"})
-	file.Put(client.Context{Name: "shop-operator", Servers: fx.Manager.Addresses(), Bundle: fx.Manager.OperatorDir, Namespace: "shop"})
+	file.Put(client.Context{Name: "shop", Servers: fx.Manager.Addresses(), Credentials: fx.Manager.ClientDir, Namespace: "shop"})
+	file.Put(client.Context{Name: "shop-operator", Servers: fx.Manager.Addresses(), Credentials: fx.Manager.OperatorDir, Namespace: "shop"})
 	if err := file.Save(); err != nil {
 		t.Fatal(err)
 	}

@@ -16,18 +16,18 @@ import (
 
 // contextView is the output form of a context. It omits private keys.
 type contextView struct {
-	Name      string   `json:"name"`
-	Current   bool     `json:"current"`
-	Servers   []string `json:"servers"`
-	Namespace string   `json:"namespace,omitempty"`
-	Bundle    string   `json:"bundle,omitempty"`
+	Name        string   `json:"name"`
+	Current     bool     `json:"current"`
+	Servers     []string `json:"servers"`
+	Namespace   string   `json:"namespace,omitempty"`
+	Credentials string   `json:"credentials,omitempty"`
 	// Identity is empty if the credentials cannot be read.
 	Identity string `json:"identity,omitempty"`
 }
 
 func viewContext(c client.Context, current bool) contextView {
 	v := contextView{
-		Name: c.Name, Current: current, Servers: append([]string{}, c.Servers...), Namespace: c.Namespace, Bundle: c.Bundle,
+		Name: c.Name, Current: current, Servers: append([]string{}, c.Servers...), Namespace: c.Namespace, Credentials: c.Credentials,
 	}
 	if src, err := cli.Credentials(c); err == nil {
 		v.Identity = src.Bundle().ID.String()

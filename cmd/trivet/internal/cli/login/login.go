@@ -24,7 +24,7 @@ const reasonNameRequired = "NAME_REQUIRED"
 
 // credentialsDir is the directory, next to the context file, in which login stores
 // credentials.
-const credentialsDir = "bundles"
+const credentialsDir = "credentials"
 
 // NewCommand returns the "trivet login" command.
 func NewCommand(a *cli.App) *cobra.Command {
@@ -83,7 +83,7 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 		return err
 	}
 	id := resp.Bundle.ID
-	c := client.Context{Name: a.Flags.Context, Servers: chooseServers(ctx, servers, resp.Servers), Bundle: dir, Namespace: a.Flags.Namespace}
+	c := client.Context{Name: a.Flags.Context, Servers: chooseServers(ctx, servers, resp.Servers), Credentials: dir, Namespace: a.Flags.Namespace}
 	if c.Name == "" {
 		c.Name = id.Cluster
 	}
@@ -92,7 +92,7 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 	if err := errors.Join(file.Use(c.Name), file.Save()); err != nil {
 		return err
 	}
-	removeUnusedCredentials(a, file, old.Bundle)
+	removeUnusedCredentials(a, file, old.Credentials)
 	a.Printer().Notef("logged in as %s until %s; switched to context %s", id, resp.Bundle.NotAfter.Local().Format("2006-01-02 15:04"), c.Name)
 	return nil
 }
@@ -174,7 +174,7 @@ func removeUnusedCredentials(a *cli.App, file *client.File, dir string) {
 		return
 	}
 	for _, c := range file.Contexts {
-		if c.Bundle == dir {
+		if c.Credentials == dir {
 			return
 		}
 	}

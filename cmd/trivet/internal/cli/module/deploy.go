@@ -71,7 +71,7 @@ Requires the operator role.`,
 
   # Deploy to 5%, 25% and then all of the nodes in zone a
   trivet module deploy ./exits --waves 5,25 --bake 10m --on zone=a`,
-		Args: cli.OneArg("a module"),
+		Args: cli.OneArg("a MODULE"),
 	}
 	flags := addStrategyFlags(cmd)
 	selector := cmd.Flags().StringToString("on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")

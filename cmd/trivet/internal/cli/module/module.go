@@ -214,7 +214,7 @@ func newVerifyCmd(a *cli.App, check CheckFunc) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify MODULE",
 		Short: "Verify a module's signature or kernel compatibility",
-		Args:  cli.OneArg("a module"),
+		Args:  cli.OneArg("a MODULE"),
 		Example: `  trivet module verify exits.trivet --key release.pub
   sudo trivet module verify ./exits --load`,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -48,7 +48,7 @@ MODULE is a bundle file, a source directory, the name of a built-in module, or
 a Tricorder module.json. The signature is read from MODULE` + signatureSuffix + ` if it exists.
 
 Requires the operator role.`,
-		Args: cli.OneArg("a module"),
+		Args: cli.OneArg("a MODULE"),
 		RunE: withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
 			b, digest, err := push(ctx, api, args[0])
 			if err != nil {

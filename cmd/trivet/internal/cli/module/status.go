@@ -77,7 +77,7 @@ could not keep up, and FAILED if the module could not process it. Each resulting
 row is either written to the node's disk or dropped.
 
 Requires the operator role. Viewers see the states without counters.`,
-		Args: cli.OneArg("the name of a module"),
+		Args: cli.OneArg("a module NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
 			defer cancel()

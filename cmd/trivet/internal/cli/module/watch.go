@@ -60,7 +60,7 @@ Requires the operator or debug role.`,
 		Example: `  trivet module watch exec-snoop
   trivet module watch exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module watch tcp-connect --node node-1 --for 10s -o jsonl`,
-		Args: cli.OneArg("the name of a module"),
+		Args: cli.OneArg("a module NAME"),
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			return a.RequireStreamingFormat(cmd)
 		},
