@@ -65,6 +65,11 @@ func (w *waiter) waitForRollout(ctx context.Context) error {
 		return err
 	}
 	w.warnAboutNodes()
+	return w.rolloutResult()
+}
+
+// rolloutResult returns the outcome of a rollout that has ended.
+func (w *waiter) rolloutResult() error {
 	r, v := w.module.GetRollout(), w.view()
 	if r.GetState() == modulev1.RolloutState_ROLLOUT_STATE_DONE {
 		return w.checkRunning()
@@ -91,8 +96,16 @@ func (w *waiter) waitForNodes(ctx context.Context) error {
 
 // waitForRetry is like waitForNodes, but a deployed module must also be running.
 func (w *waiter) waitForRetry(ctx context.Context) error {
-	if err := w.waitForNodes(ctx); err != nil || !w.module.GetDeployed() {
+	rollingOut := inProgress(w.module.GetRollout())
+	if err := w.waitForNodes(ctx); err != nil {
 		return err
+	}
+	switch {
+	case rollingOut && !inProgress(w.module.GetRollout()):
+		// After a rollback, the nodes are healthy but run the wrong version.
+		return w.rolloutResult()
+	case !rollingOut && !w.module.GetDeployed():
+		return nil // an undeploy was retried
 	}
 	return w.checkRunning()
 }

@@ -59,6 +59,7 @@ func TestWaiterOutcome(t *testing.T) {
 		{"undeploy skips absent node", undeploy, module(done, absent), "", "node c is absent"},
 		{"undeploy failed", undeploy, module(done, failed), "MODULE_NODES_FAILED", "b: no BTF"},
 		{"retry failed", retry, module(done, running, failed), "MODULE_NODES_FAILED", "b: no BTF"},
+		{"retry causes a rollback", retry, module(rolledBack, running), "ROLLED_BACK", "a: verifier error"},
 		{"retry of absent node", retry, module(done, absent), "MODULE_NO_NODES", "node c is absent"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
