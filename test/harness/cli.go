@@ -43,6 +43,16 @@ func (c *Cluster) Trivet(t testing.TB, context string, args ...string) Result {
 	return Trivet(t, c.Env(context), args...)
 }
 
+// MustRun runs a CLI command once as an operator and fails the test unless it succeeds.
+func (c *Cluster) MustRun(t testing.TB, args ...string) Result {
+	t.Helper()
+	r := c.Trivet(t, OperatorContext, args...)
+	if r.Code != 0 {
+		t.Fatalf("trivet %s: exit %d\n%s%s", strings.Join(args, " "), r.Code, r.Out, r.Err)
+	}
+	return r
+}
+
 // Env returns the environment variables that select one of the cluster's contexts.
 func (c *Cluster) Env(context string) []string {
 	env := []string{"TRIVET_CONFIG=" + c.Dev.ContextFile}

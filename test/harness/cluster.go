@@ -216,6 +216,26 @@ func (c *Cluster) AddContext(t testing.TB, name, credsDir string) {
 	}
 }
 
+// ServerAddrs returns the servers' addresses, rotated to begin at index first.
+func (c *Cluster) ServerAddrs(first int) []string {
+	return slices.Concat(c.Dev.Addresses[first:], c.Dev.Addresses[:first])
+}
+
+// PreferServer makes all CLI contexts try the given server before the others.
+func (c *Cluster) PreferServer(t testing.TB, server int) {
+	t.Helper()
+	file, err := client.LoadFile(c.Dev.ContextFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range file.Contexts {
+		file.Contexts[i].Servers = c.ServerAddrs(server)
+	}
+	if err := file.Save(); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // startApp creates the network namespaces, starts nginx and writes the workloads
 // file.
 func (c *Cluster) startApp(t testing.TB) {
@@ -258,9 +278,8 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 	if c.DirectAddr == "" {
 		c.DirectAddr = "127.0.0.1:" + strconv.Itoa(FreePort(t))
 	}
-	servers := append(slices.Clone(c.Dev.Addresses[first:]), c.Dev.Addresses[:first]...)
 	conf := map[string]any{
-		"name": NodeName, "servers": servers, "credentials": c.CredentialsDir(provision.NodesDir, NodeName),
+		"name": NodeName, "servers": c.ServerAddrs(first), "credentials": c.CredentialsDir(provision.NodesDir, NodeName),
 		"stateDir": filepath.Join(c.Dir, NodeName), "workloadsFile": filepath.Join(c.Dir, "workloads.yaml"),
 		"admin": "127.0.0.1:" + strconv.Itoa(FreePort(t)), "steal": steal.NameSkLookup,
 		"listen": c.DirectAddr,

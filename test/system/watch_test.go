@@ -28,6 +28,12 @@ func (w *watchOutput) Write(p []byte) (int, error) {
 	return w.buf.Write(p)
 }
 
+func (w *watchOutput) String() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.buf.String()
+}
+
 // A change is one line of watch output.
 type change struct {
 	Op       string `json:"op"`
