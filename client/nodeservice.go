@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -15,6 +16,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/internal/retry"
 	"trivet/internal/ticket"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -29,6 +31,9 @@ const (
 	serviceKeepalive = 10 * time.Second
 	// relayTimeout bounds an attempt at one relay, which may forward to another.
 	relayTimeout = 5 * time.Second
+	// These delays spread the eight tickets of a relay over about 3.5 s.
+	relayRetryMin = 50 * time.Millisecond
+	relayRetryMax = time.Second
 )
 
 // DialDebug connects to the debug service of a node. See [Pool.DialNodes].
@@ -103,9 +108,10 @@ func ticketsForNode(relays []*carrierv1.Relay, node string) []relayTickets {
 
 // A relayDialer opens relayed connections to one service of one node.
 type relayDialer struct {
-	pool  *Pool
-	fetch func(ctx context.Context, nodes ...string) (*carrierv1.GetRelayTicketsResponse, error)
-	node  string
+	pool   *Pool
+	fetch  func(ctx context.Context, nodes ...string) (*carrierv1.GetRelayTicketsResponse, error)
+	node   string
+	dialed atomic.Bool
 
 	mu       sync.Mutex
 	identity string // the node's expected SPIFFE ID
@@ -160,8 +166,11 @@ func verifyNodeIdentity(got pki.ID, node, want string) error {
 	return nil
 }
 
-// dial tries each relay in turn. With fresh tickets it starts at the server that
-// issued them, which is known to be responsive.
+// dial connects to the node through a relay.
+//
+// Relays reject connections while the node's service is starting or has no idle
+// relay connection, so the first dial retries for as long as its tickets last.
+// Redials do not: gRPC repeats them, and every ticket request is audited.
 func (d *relayDialer) dial(ctx context.Context) (net.Conn, error) {
 	relays := d.takeTickets()
 	if len(relays) == 0 {
@@ -172,6 +181,22 @@ func (d *relayDialer) dial(ctx context.Context) (net.Conn, error) {
 		d.storeTickets(resp)
 		relays = d.takeTickets()
 	}
+	isRedial := d.dialed.Swap(true)
+	backoff := retry.Backoff{Min: relayRetryMin, Max: relayRetryMax}
+	for {
+		conn, err := d.dialAnyRelay(ctx, relays)
+		if err == nil || isRedial || errs.Reason(err) != carrier.ReasonRelay {
+			return conn, err
+		}
+		if relays = d.takeTickets(); len(relays) == 0 || backoff.Wait(ctx) != nil {
+			return nil, err
+		}
+	}
+}
+
+// dialAnyRelay tries each relay in turn. With fresh tickets it starts at the server
+// that issued them, which is known to be responsive.
+func (d *relayDialer) dialAnyRelay(ctx context.Context, relays []relayTickets) (net.Conn, error) {
 	failures := []error{fmt.Errorf("cannot reach node %s through the servers", d.node)}
 	for _, r := range relays {
 		conn, err := d.dialRelay(ctx, r.address, r.tickets[0])
