@@ -11,6 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/ticket"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -27,8 +30,6 @@ const (
 	// burstTickets is the number of tickets to request once fewer than lowTickets
 	// remain.
 	burstTickets, lowTickets = 64, 16
-	// maxTickets is the server's limit per node and relay.
-	maxTickets = 128
 	// resumeBatchDelay is how long resumptions are collected into one event.
 	resumeBatchDelay = 500 * time.Millisecond
 	// windowMemory limits the flow control windows of all of a session's connections,
@@ -94,7 +95,7 @@ func (c *carrierSet) run(ctx context.Context) {
 		wait := time.Hour // an intercept that becomes active ends the wait
 		if len(c.s.listIntercepts()) > 0 {
 			resp, err := carriersvc.NewCarriersClient(c.s.pool).GetRelayTickets(ctx, &carrierv1.GetRelayTicketsRequest{
-				Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: c.s.ID(), Count: c.ticketCount(),
+				Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: c.s.ID(), Count: c.wantTickets.Swap(0),
 			})
 			switch {
 			case ctx.Err() != nil:
@@ -110,40 +111,6 @@ func (c *carrierSet) run(ctx context.Context) {
 		if !sleep(ctx, minFetchInterval, nil) || !sleep(ctx, wait-minFetchInterval, c.refresh) {
 			return
 		}
-	}
-}
-
-// ticketCount returns the number of tickets to request per node and relay, or 0 for
-// the server's default.
-func (c *carrierSet) ticketCount() int32 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	count := c.wantTickets.Swap(0)
-	for _, n := range c.nodes {
-		count = max(count, n.ticketReserve())
-	}
-	return count
-}
-
-// ticketReserve returns the number of tickets needed to resume all of the node's
-// streams at once. set.mu must be held.
-func (n *carrierNode) ticketReserve() int32 {
-	return int32(min(n.carriers.Stats().Streams, maxTickets))
-}
-
-// ensureReserve requests more tickets if too few remain to resume every stream.
-func (n *carrierNode) ensureReserve() {
-	n.set.mu.Lock() // update may still be setting n.carriers
-	want := int(n.ticketReserve())
-	n.set.mu.Unlock()
-	n.mu.Lock()
-	remaining := 0
-	for _, r := range n.relays {
-		remaining += len(r.tickets)
-	}
-	n.mu.Unlock()
-	if remaining < 2*want {
-		n.set.requestRefresh()
 	}
 }
 
@@ -198,10 +165,10 @@ func (c *carrierSet) update(resp *carrierv1.GetRelayTicketsResponse) {
 	c.retired = slices.DeleteFunc(c.retired, c.closeIfUnusedLocked)
 }
 
-// closeIfUnusedLocked closes a retired node that has no carriers or streams, and
+// closeIfUnusedLocked closes a retired node that has no streams, and
 // reports whether it did.
 func (c *carrierSet) closeIfUnusedLocked(n *carrierNode) bool {
-	if s := n.carriers.Stats(); s.Carriers+s.Streams > 0 {
+	if n.carriers.Stats().Streams > 0 {
 		return false
 	}
 	c.closing.Go(n.carriers.Close)
@@ -211,17 +178,6 @@ func (c *carrierSet) closeIfUnusedLocked(n *carrierNode) bool {
 func (c *carrierSet) retireLocked(n *carrierNode) {
 	delete(c.nodes, n.name)
 	c.retired = append(c.retired, n)
-	n.carriers.Retire()
-}
-
-// probe checks that the carriers are alive. A dial request through a server
-// suggests that a node has lost them.
-func (c *carrierSet) probe() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, n := range c.nodes {
-		n.carriers.Doubt()
-	}
 }
 
 // close closes all carriers and their connections.
@@ -268,11 +224,19 @@ func (c *carrierSet) reportResume(pause time.Duration) {
 func (n *carrierNode) config() carrier.ClientConfig {
 	s := n.set.s
 	return carrier.ClientConfig{
-		TLS: pki.ClientConfig(s.pool.source, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}, Names: func(id pki.ID) error {
-			return verifyNodeIdentity(id, n.name, n.identity)
-		}}),
-		Reach: n.dial, Grant: n.currentGrant, Target: n.dialTarget, Budget: &n.set.budget, Logger: s.opts.Log,
-		Resumed: n.set.reportResume, Reached: n.recordPath,
+		Config: carrier.Config{
+			TLS: pki.ClientConfig(s.pool.source, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}, Names: func(id pki.ID) error {
+				return verifyNodeIdentity(id, n.name, n.identity)
+			}}),
+			Handle: n.serveStream, Budget: &n.set.budget, Logger: s.opts.Log,
+		},
+		Dial: n.dial, Grant: n.currentGrant,
+		OnConnect: func(path string, stalled time.Duration) {
+			n.recordPath(path)
+			if stalled > 0 {
+				n.set.reportResume(stalled)
+			}
+		},
 	}
 }
 
@@ -373,18 +337,27 @@ func (n *carrierNode) recordPath(path string) {
 	n.direct.recordResult(path == directLabel)
 }
 
-// dialTarget connects an inbound stream to its local process.
-func (n *carrierNode) dialTarget(ctx context.Context, a carrier.Asked) (net.Conn, carrier.Ended, error) {
-	d := n.set.s.forwarder
-	conn, it, err := d.dialTarget(ctx, dialJob{id: a.ID, timeout: clampTimeout(int64(a.Timeout), dialTimeout)})
+// serveStream connects an inbound stream to its local process.
+func (n *carrierNode) serveStream(ctx context.Context, st *carrier.Stream) {
+	d, req := n.set.s.forwarder, st.Request().GetInbound()
+	id, err := tunnel.ParseConnID(req.GetConnId())
 	if err != nil {
-		return nil, nil, err
+		st.Reset(err)
+		return
 	}
-	n.ensureReserve()
-	ended := d.track(it, a.ID, "", nil)
-	if a.ID.Protocol() != tunnel.UDP {
-		return conn, ended, nil
+	conn, it, err := d.dialTarget(ctx, dialJob{id: id, timeout: clampTimeout(req.GetDialTimeout(), dialTimeout)})
+	if err != nil {
+		st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))
+		return
 	}
-	flow := carrier.NewDatagrams(conn, 0) // the node enforces the idle timeout
-	return flow, func(in, out uint64, err error) { ended(in, out, d.flowError(it, a.ID, cmp.Or(flow.Cause(), err))) }, nil
+	ended := d.track(it, id, "", nil)
+	if id.Protocol() == tunnel.UDP {
+		flow := carrier.NewDatagrams(conn, 0) // the node enforces the idle timeout
+		err = carrier.Splice(ctx, st, flow)
+		err = d.flowError(it, id, cmp.Or(flow.Cause(), err))
+	} else {
+		err = carrier.Splice(ctx, st, conn)
+	}
+	stats := st.Stats()
+	ended(stats.In, stats.Out, err)
 }

@@ -48,7 +48,7 @@ func (s *Session) Connections() []Connection {
 		if tracked.counters != nil {
 			c.BytesIn, c.BytesOut = tracked.counters.In.Load(), tracked.counters.Out.Load()
 		} else if n, ok := native[tracked.id]; ok {
-			c.Path, c.BytesIn, c.BytesOut, c.Resumes, c.Stalled = n.Way, n.In, n.Out, n.Resumes, n.Stalled
+			c.Path, c.BytesIn, c.BytesOut, c.Resumes, c.Stalled = n.Path, n.In, n.Out, n.Resumes, n.Stalled
 		}
 		out = append(out, c)
 	}
@@ -67,7 +67,7 @@ func (c *carrierSet) streamStats() map[tunnel.ConnID]carrier.StreamStats {
 	out := make(map[tunnel.ConnID]carrier.StreamStats)
 	for _, n := range all {
 		for _, s := range n.carriers.Streams() {
-			out[s.ID] = s
+			out[tunnel.ConnID(s.Request.GetInbound().GetConnId())] = s
 		}
 	}
 	return out

@@ -82,7 +82,6 @@ func (f *forwarder) enqueue(ctx context.Context, r *manager.DialRequest, server 
 		f.duplicate.Add(1)
 		return true
 	}
-	f.s.carriers.probe()
 	job := dialJob{
 		id: id, server: server,
 		latency: clampTimeout(r.GetRoundtripLatency(), roundtripLatency),

@@ -17,6 +17,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/ticket"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
@@ -73,9 +74,11 @@ func (h Hop) runNativeNode(ctx context.Context) error {
 		return err
 	}
 	n := carrier.NewNode(carrier.NodeConfig{
-		TLS:    pki.ServerConfig(src, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleClient}}),
-		Budget: &flow.Budget{Bytes: windowBudget},
-		Grant: func(grant []byte, client pki.ID) (string, error) {
+		Config: carrier.Config{
+			TLS:    pki.ServerConfig(src, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleClient}}),
+			Budget: &flow.Budget{Bytes: windowBudget}, Logger: slog.New(slog.DiscardHandler),
+		},
+		Authorize: func(grant []byte, client pki.ID) (string, error) {
 			g, err := ticket.VerifyGrant(h.keys().GrantKeys(NodeName), grant, time.Now())
 			if err == nil && g.Client != client.String() {
 				err = errs.New(codes.PermissionDenied, carrier.ReasonGrant, "session grant was issued to %s", g.Client)
@@ -92,18 +95,19 @@ func (h Hop) runNativeNode(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	if h.Direct != "" {
 		group.Go(func() error {
-			return listenAndServe(ctx, h.Direct, func(conn *net.TCPConn) { _ = n.Accept(conn, func() {}) }) // the client redials on error
+			return listenAndServe(ctx, h.Direct, func(conn *net.TCPConn) { _ = n.Serve(conn, nil) }) // the client redials on error
 		})
 	}
 	var numConns atomic.Uint64
 	group.Go(func() error {
 		return listenAndServe(ctx, h.Listen, func(conn *net.TCPConn) {
-			v, err := openStream(ctx, n, connID(numConns.Add(1)), conn)
+			st, err := openStream(ctx, n, connID(numConns.Add(1)))
 			if err != nil {
 				tunnel.Reset(conn)
 				return
 			}
-			_ = v.Serve(ctx) // the peer observes any error
+			defer conn.Close()
+			_ = carrier.Splice(ctx, st, conn) // the peer observes any error
 		})
 	})
 	return group.Wait()
@@ -117,21 +121,24 @@ func (h Hop) maintainIdleConn(ctx context.Context, n *carrier.Node, address stri
 			time.Sleep(redialDelay)
 			continue
 		}
-		go func() { _ = n.Accept(conn, func() {}) }() // the client redials on error
+		go func() { _ = n.Serve(conn, nil) }() // the client redials on error
 	}
 }
 
-// openStream retries until the client has a carrier. A real node would fall back to
-// the gRPC tunnel instead.
-func openStream(ctx context.Context, n *carrier.Node, id tunnel.ConnID, conn net.Conn) (*carrier.Visit, error) {
+// openStream waits for the client and opens a stream to it.
+func openStream(ctx context.Context, n *carrier.Node, id tunnel.ConnID) (*carrier.Stream, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	for {
-		v, err := n.Open(ctx, session, id, dialTimeout, conn)
-		if errs.Reason(err) != carrier.ReasonNoCarrier || ctx.Err() != nil {
-			return v, err
+		present, changed := n.Present(session)
+		if present {
+			return n.Open(ctx, session, &carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: &carrierv1.Inbound{ConnId: id.Bytes()}}})
 		}
-		time.Sleep(time.Millisecond)
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
 	}
 }
 
@@ -154,8 +161,19 @@ func (h Hop) runNativeClient(ctx context.Context) error {
 	}
 	clientID := pki.ID{Cluster: Cluster, Role: pki.RoleClient, Name: ClientName}.String()
 	c := carrier.NewClient(carrier.ClientConfig{
-		TLS: pki.ClientConfig(src, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}}),
-		Reach: func(ctx context.Context, attempt int) (net.Conn, string, error) {
+		Config: carrier.Config{
+			TLS:    pki.ClientConfig(src, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}}),
+			Budget: &flow.Budget{Bytes: windowBudget}, Logger: slog.New(slog.DiscardHandler),
+			Handle: func(ctx context.Context, st *carrier.Stream) {
+				conn, err := new(net.Dialer).DialContext(ctx, "tcp", h.To)
+				if err != nil {
+					st.Reset(err)
+					return
+				}
+				_ = carrier.Splice(ctx, st, conn) // the peer observes any error
+			},
+		},
+		Dial: func(ctx context.Context, attempt int) (net.Conn, string, error) {
 			if h.Direct != "" {
 				conn, err := new(net.Dialer).DialContext(ctx, "tcp", h.Direct)
 				return conn, "direct", err
@@ -168,11 +186,6 @@ func (h Hop) runNativeClient(ctx context.Context) error {
 				Node: NodeName, Client: clientID, Session: session, Epoch: 1, Expires: time.Now().Add(time.Minute),
 			})
 		},
-		Target: func(ctx context.Context, _ carrier.Asked) (net.Conn, carrier.Ended, error) {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", h.To)
-			return conn, nil, err
-		},
-		Budget: &flow.Budget{Bytes: windowBudget}, Logger: slog.New(slog.DiscardHandler),
 	})
 	defer c.Close()
 	<-ctx.Done()

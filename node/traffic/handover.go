@@ -100,11 +100,7 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 	if err != nil {
 		p.cfg.Logger.Error("failed to yield pods", "err", err)
 	}
-	var sessions []string
-	if p.cfg.Native != nil {
-		sessions = p.cfg.Native.Sessions()
-	}
-	p.cfg.Handover.Retired(sessions)
+	p.cfg.Handover.Retired(nil)
 	p.cancelActive()
 	if p.cfg.Native != nil {
 		p.cfg.Native.Retire()
@@ -123,8 +119,8 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 	}
 }
 
-// drain waits until all connections have closed and clients can no longer try to
-// resume them.
+// drain waits until all connections have closed and clients have acknowledged
+// their data.
 func (p *process) drain(ctx context.Context) error {
 	if err := p.forwarder.Drain(ctx); err != nil {
 		if ctx.Err() != nil {
@@ -135,11 +131,6 @@ func (p *process) drain(ctx context.Context) error {
 	if p.cfg.Native == nil {
 		return nil
 	}
-	settled := time.NewTimer(time.Until(p.cfg.Native.Settled()))
-	defer settled.Stop()
-	select {
-	case <-settled.C:
-	case <-ctx.Done():
-	}
+	_ = p.cfg.Native.Flush(ctx) // fails only at the drain timeout
 	return nil
 }

@@ -48,7 +48,6 @@ func (s *supervisorLink) handleEvents(n *native.Native, logger *slog.Logger) {
 	})
 	s.client.On = ipc.Events{
 		Activate: func(sessions []string) {
-			n.Expect(sessions)
 			s.active.Store(true)
 			activate()
 		},
@@ -60,7 +59,7 @@ func (s *supervisorLink) handleEvents(n *native.Native, logger *slog.Logger) {
 				logger.Warn("failed to adopt passed client connection", "err", err)
 				return
 			}
-			n.ServeConn(&carrier.Begun{Conn: conn, First: first})
+			n.ServeConn(&carrier.Handoff{Conn: conn, Prefix: first})
 		},
 	}
 }
@@ -74,7 +73,7 @@ func (s *supervisorLink) sendHeartbeat() error {
 }
 
 // passConn passes a client connection to another traffic process.
-func (s *supervisorLink) passConn(process string, client *carrier.Begun) error {
+func (s *supervisorLink) passConn(process string, client *carrier.Handoff) error {
 	file, ok := client.Conn.(interface{ File() (*os.File, error) })
 	if !ok {
 		return fmt.Errorf("cannot pass connection of type %T", client.Conn)
@@ -86,7 +85,7 @@ func (s *supervisorLink) passConn(process string, client *carrier.Begun) error {
 	defer f.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), ipcTimeout)
 	defer cancel()
-	return s.client.PassConn(ctx, process, f, client.First)
+	return s.client.PassConn(ctx, process, f, client.Prefix)
 }
 
 // handover returns a Handover that is driven by the supervisor.

@@ -1,512 +1,272 @@
 package carrier
 
 import (
+	"cmp"
 	"context"
-	"crypto/tls"
+	"crypto/rand"
 	"errors"
-	"log/slog"
+	"fmt"
 	"net"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	"trivet/tunnel"
-	"trivet/tunnel/flow"
 )
 
+// Bounds of the delay between attempts to connect.
 const (
-	// minSpare and maxSpare are how many carriers wait for a stream, so that none
-	// waits for a handshake.
-	minSpare, maxSpare = 4, 64
-	// mostSpare is how many that were used are kept, until keepSpare thins them out: who
-	// drops them sooner makes them anew with the next visitors.
-	mostSpare = 2 * maxSpare
-	// keepSpare is how long a spare carrier that is not needed is kept.
-	keepSpare = time.Minute
-	// redialMin and redialMax are the wait between attempts.
-	redialMin, redialMax = 20 * time.Millisecond, 2 * time.Second
+	redialMin = 20 * time.Millisecond
+	redialMax = time.Second
 )
 
-// Asked is a connection that a node wants the client to make for a visitor.
-type Asked struct {
-	ID tunnel.ConnID
-	// Timeout is how long that may take; 0: the node does not say.
-	Timeout time.Duration
-}
-
-// Ended is told how many bytes came from a visitor and went to him, and why it
-// ended; nil: in order.
-type Ended func(in, out uint64, err error)
-
-// ClientConfig describes a client's end of the carriers to one node.
+// ClientConfig configures a Client.
 type ClientConfig struct {
-	// TLS demands the node's certificate.
-	TLS *tls.Config
-	// Reach makes a connection to the node by some way, which it names for people;
-	// attempts that follow each other, or are under way together, should take
-	// different ones.
-	Reach func(ctx context.Context, attempt int) (conn net.Conn, way string, err error)
-	// Reached, if set, is told the way by which a carrier has come about.
-	Reached func(way string)
-	// Grant proves whose session the client has.
+	Config
+	// Dial connects to the node and returns a name for the path. attempt counts from 0
+	// to MaxPaths-1, and each value should select a different path, best first. Attempts
+	// overlap when one is slow. Dial returns ErrNoPath to skip an attempt.
+	Dial func(ctx context.Context, attempt int) (conn net.Conn, path string, err error)
+	// Grant, if not nil, returns the current session grant.
 	Grant func() []byte
-	// Target reaches what a visitor is meant for. ended, if it is not nil, is told
-	// how the connection went.
-	Target func(ctx context.Context, asked Asked) (conn net.Conn, ended Ended, err error)
-	// Budget is the memory that streams share.
-	Budget *flow.Budget
-	Logger *slog.Logger
-	// Resumed, if set, is told how long a stream was without a carrier.
-	Resumed func(time.Duration)
-	// ResumeWithin takes the place of the constant if it is not zero.
-	ResumeWithin time.Duration
+	// OnConnect, if not nil, is called for each new carrier. stalled is how long open
+	// streams waited for it, or 0 if there were none.
+	OnConnect func(path string, stalled time.Duration)
+	// OnError, if not nil, is called when a carrier or a round of attempts fails.
+	OnError func(error)
 }
 
-// Client keeps carriers to a node, and answers what the node asks on them.
+// A Client maintains a carrier to one node.
 type Client struct {
-	cfg    ClientConfig
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	endpoint
+	config ClientConfig
 
-	mu sync.Mutex
-	// spare counts the carriers that wait for a stream, or are being made to.
-	spare int // guarded by mu
-	want  int // guarded by mu
-	// retired: no more streams are taken; retire ends idle then.
-	retired bool // guarded by mu
-	idle    context.Context
-	retire  context.CancelFunc
-	count   ClientStats
-	streams map[*stream]*StreamStats // guarded by mu
-	links   map[*link]struct{}       // guarded by mu; all that run
-	doubts  doubts                   // guarded by mu
-	// takes is how long it has taken lately to reach the node.
-	takes time.Duration // guarded by mu
-	// good is the attempt that succeeded last, at goodAt.
-	good   int       // guarded by mu
-	goodAt time.Time // guarded by mu
+	// endpoint.mu guards the remaining fields.
+	current *session // takes new streams; nil until the node has accepted it
+	lastErr error
 }
 
-// ClientStats are totals since the start; Carriers, Streams, and Suspended, which
-// are streams that look for another carrier, is what there is now.
-type ClientStats struct {
-	Carriers, Streams        int
-	Suspended                int
-	Opened, Refused, Resumed uint64
-	// Stalled is how long streams were without a carrier, all together, Longest
-	// the longest of these times.
-	Stalled, Longest time.Duration
-}
-
-// NewClient begins to keep carriers, until Close.
+// NewClient starts connecting in the background. The caller must close the Client.
 func NewClient(cfg ClientConfig) *Client {
-	if cfg.ResumeWithin == 0 {
-		cfg.ResumeWithin = ResumeWithin
-	}
-	cfg.TLS = inBatches(cfg.TLS)
-	cfg.TLS.ClientSessionCache = new(sessions)
-	c := &Client{cfg: cfg, want: minSpare, streams: make(map[*stream]*StreamStats), links: make(map[*link]struct{})}
-	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.idle, c.retire = context.WithCancel(c.ctx)
-	c.fill()
+	c := &Client{config: cfg}
+	c.init(cfg.Config)
+	c.wg.Go(c.run)
 	return c
 }
 
-// Close resets all streams, ends all carriers, and waits for that.
-func (c *Client) Close() {
-	c.cancel()
-	c.wg.Wait()
+// Ready reports whether the client has a carrier for new streams. The channel is
+// closed when the result may have changed.
+func (c *Client) Ready() (bool, <-chan struct{}) {
+	s, changed := c.connectedSession()
+	return s != nil, changed
 }
 
-// Retire ends the carriers that wait for a stream and makes no others. Streams that
-// are open go on, until Close.
-func (c *Client) Retire() {
-	c.mu.Lock()
-	c.want, c.retired = 0, true
-	c.mu.Unlock()
-	c.retire()
-}
-
-// Stats returns the counters.
-func (c *Client) Stats() ClientStats {
+// Err returns the most recent connection error, or nil after a success.
+func (c *Client) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.count
+	return c.lastErr
 }
 
-func (c *Client) tally(f func(*ClientStats)) {
+func (c *Client) connectedSession() (*session, <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f(&c.count)
+	if c.current == nil || c.current.state != stateConnected {
+		return nil, c.changed.wait()
+	}
+	return c.current, c.changed.wait()
 }
 
-// fill makes carriers until there are as many spare ones as are wanted.
-func (c *Client) fill() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for c.ctx.Err() == nil && c.spare < c.want {
-		c.spare++
-		c.wg.Go(c.keep)
-	}
-}
-
-// taken notes that a spare carrier has got a stream, while so many others wait for
-// one. If it was the last one, or too few are on their way, more are wanted from now on.
-func (c *Client) taken(waiting int) {
-	c.mu.Lock()
-	if c.spare--; c.spare == 0 {
-		waiting = max(waiting, 2*c.want)
-	}
-	if !c.retired {
-		c.want = min(max(waiting, c.want), maxSpare)
-	}
-	c.mu.Unlock()
-	c.fill()
-}
-
-// back notes that a carrier is spare again; false: it is not wanted.
-func (c *Client) back() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.spare >= mostSpare || c.retired {
-		return false
-	}
-	c.spare++
-	return true
-}
-
-// excess says whether a carrier that has waited in vain should go.
-func (c *Client) excess() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.retired {
-		return true
-	}
-	c.want = max(c.want/2, minSpare)
-	if c.spare <= c.want {
-		return false
-	}
-	c.spare--
-	return true
-}
-
-// keep makes a carrier and serves on it, until it is not needed any more. A spare
-// carrier that dies is replaced.
-func (c *Client) keep() {
-	wait := redialMin
+// Open starts a stream to the node. It waits for a carrier and for room under the
+// node's stream limit, but not for a response.
+func (c *Client) Open(ctx context.Context, req *carrierv1.Open) (*Stream, error) {
 	for {
-		k, err := c.connect()
-		if err == nil {
-			began := time.Now()
-			if !c.serve(k) {
-				return
+		s, changed := c.connectedSession()
+		if s != nil {
+			if st, err := s.open(ctx, req); errs.Reason(err) != ReasonNoCarrier {
+				return st, err
 			}
-			if time.Since(began) >= redialMax {
-				wait = redialMin
-				continue
-			}
-			err = errShortLived
 		}
-		if c.idle.Err() != nil || !pause(c.idle, wait) {
+		select {
+		case <-changed:
+		case <-c.ctx.Done():
+			return nil, errClosed
+		case <-ctx.Done():
+			return nil, errs.New(codes.Unavailable, ReasonNoCarrier, "connect to node: %w", cmp.Or(c.Err(), context.Cause(ctx)))
+		}
+	}
+}
+
+// Reconnect replaces the carrier, for example when a better path has become
+// available. Streams continue.
+func (c *Client) Reconnect() {
+	if s, _ := c.connectedSession(); s != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.link != nil {
+			s.link.fail(errReplaced)
+		}
+	}
+}
+
+// run starts a session whenever the previous one ends or its node process retires.
+func (c *Client) run() {
+	backoff := retry.Backoff{Min: redialMin, Max: redialMax}
+	for {
+		d := &redialer{client: c, started: make(chan *session, 1)}
+		_, _ = rand.Read(d.id[:]) // never fails
+		c.wg.Go(d.run)
+		s := <-d.started
+		if s == nil {
 			return
 		}
-		c.cfg.Logger.Debug("no carrier to the node", "err", err)
-		wait = min(2*wait, redialMax)
+		c.setCurrent(s)
+		select {
+		case <-s.goingAway:
+		case <-s.done:
+		}
+		c.setCurrent(nil)
+		if time.Since(s.created) > redialMax {
+			backoff.Reset()
+		}
+		if backoff.Wait(c.ctx) != nil {
+			return
+		}
 	}
 }
 
-// errShortLived: what ends again and again as soon as it is there is no carrier.
-var errShortLived = errors.New("the carrier ended at once")
+func (c *Client) setCurrent(s *session) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.current = s
+	c.changed.notify()
+}
 
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
+func (c *Client) setErr(err error) {
+	c.mu.Lock()
+	c.lastErr = err
+	c.changed.notify()
+	c.mu.Unlock()
+	if err != nil && c.config.OnError != nil {
+		c.config.OnError(err)
+	}
+}
+
+// A redialer supplies one session with carriers.
+type redialer struct {
+	client *Client
+	id     sessionID
+	// started receives the session once the node has accepted it.
+	started chan *session
+
+	session    *session
+	process    string
+	generation uint64
+}
+
+// run dials carriers until the session ends or the client is closed.
+func (d *redialer) run() {
+	defer close(d.started)
+	c := d.client
+	backoff := retry.Backoff{Min: redialMin, Max: redialMax}
+	for {
+		l, err := d.connect()
+		stable := false
+		if err == nil {
+			start := time.Now()
+			err = d.session.serve(l)
+			stable = time.Since(start) > redialMax
+		}
+		if c.ctx.Err() != nil {
+			return
+		}
+		c.cfg.Logger.Debug("carrier disconnected", "err", err)
+		if d.session == nil || !isClosed(d.session.goingAway) {
+			c.setErr(err)
+		}
+		switch {
+		case d.session != nil && isClosed(d.session.done):
+			return
+		case stable:
+			backoff.Reset()
+		case backoff.Wait(c.ctx) != nil:
+			return
+		}
+	}
+}
+
+func isClosed(ch <-chan struct{}) bool {
 	select {
-	case <-t.C:
+	case <-ch:
 		return true
-	case <-ctx.Done():
+	default:
 		return false
 	}
 }
 
-// link is a carrier as a client has it.
-type link struct {
-	*carrier
-	// ctx ends with the carrier.
-	ctx context.Context
-	// way is how it reaches the node.
-	way  string
-	open chan *carrierv1.Open
-	free chan struct{}
-	// position is what the node has of the stream that is resumed.
-	position *flow.Position
-	// process is the one of the node that has the streams of this carrier.
-	process string
-}
-
-// heard takes what a node says.
-func (k *link) heard(r control) error {
-	switch r.kind {
-	case kindOpen:
-		m := new(carrierv1.Open)
-		if err := proto.Unmarshal(r.body, m); err != nil {
-			return err
-		}
-		select {
-		case k.open <- m:
-			return nil
-		default:
-		}
-	case kindFree:
-		select {
-		case k.free <- struct{}{}:
-			return nil
-		default:
-		}
-	}
-	return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "a node says %#x out of turn", byte(r.kind))
-}
-
-// run runs a carrier, until the client is closed at the latest. Why it ended is known
-// by what it was needed for.
-func (c *Client) run(k *link) {
-	ctx, ended := context.WithCancel(c.ctx)
-	k.ctx = ctx
-	k.isLate = c.Doubt
-	c.mu.Lock()
-	c.links[k] = struct{}{}
-	c.mu.Unlock()
-	c.wg.Go(func() {
-		defer ended()
-		defer func() {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			delete(c.links, k)
-		}()
-		defer context.AfterFunc(c.ctx, func() {
-			if s := k.carried(); s != nil {
-				s.stop(flow.Aborted)
-			}
-			k.dismiss(errClosed)
-		})()
-		_ = k.run()
-	})
-}
-
-// Doubt asks the carriers that have no stream for a sign of life: the node may have
-// given them up already.
-func (c *Client) Doubt() {
-	c.mu.Lock()
-	var idle []*link
-	if c.doubts.again() {
-		for k := range c.links {
-			idle = append(idle, k)
-		}
-	}
-	c.mu.Unlock()
-	for _, k := range idle {
-		if k.carried() == nil {
-			k.doubt()
-		}
-	}
-}
-
-// serve answers on a carrier until that ends; false: it is not to be replaced.
-func (c *Client) serve(k *link) (again bool) {
-	c.run(k)
-	c.tally(func(s *ClientStats) { s.Carriers++ })
-	defer c.tally(func(s *ClientStats) { s.Carriers-- })
-	idle := time.NewTimer(keepSpare)
-	defer idle.Stop()
-	for {
-		select {
-		case m := <-k.open:
-			c.taken(int(m.GetWaiting()))
-			if k = c.stream(k, m); k == nil {
-				return false
-			}
-			if !c.back() {
-				k.fail(nil)
-				<-k.done
-				return false
-			}
-		case <-k.done:
-			return c.idle.Err() == nil
-		case <-c.idle.Done():
-			k.fail(nil)
-			<-k.done
-			return false
-		case <-idle.C:
-			if c.excess() {
-				k.fail(nil)
-				<-k.done
-				return false
-			}
-		}
-		idle.Reset(keepSpare)
-	}
-}
-
-// stream serves a stream, over as many carriers as it takes. It returns the one
-// that is free then; nil if there is none.
-func (c *Client) stream(k *link, m *carrierv1.Open) *link {
-	id, err := tunnel.ParseConnID(m.GetConnId())
-	if err != nil || len(m.GetStreamId()) != len(streamID{}) {
-		k.fail(errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "the node asks for no connection: %v", err))
-		<-k.done
-		return nil
-	}
-	// Without the carrier the node asks again, over another one.
-	conn, ended, err := c.cfg.Target(k.ctx, Asked{ID: id, Timeout: time.Duration(max(m.GetDialTimeout(), 0))})
-	if err != nil {
-		c.tally(func(s *ClientStats) { s.Refused++ })
-		k.say(refusal(err))
-		return k
-	}
-	s := newStream(streamID(m.GetStreamId()), conn, c.cfg.Budget, c.cfg.ResumeWithin)
-	if err := s.attach(k.carrier, 1, nil); err != nil {
-		return nil // it is the first one
-	}
-	k.say(control{kind: kindOpened})
-	k.hurry()
-	c.opened(s, id, k.way)
-	process := k.process
-	left := make(chan struct{})
-	defer close(left)
-	c.wg.Go(func() {
-		defer context.AfterFunc(c.ctx, func() { s.stop(flow.Aborted) })()
-		err := s.pump()
-		if ended != nil {
-			ended(s.in.Load(), s.out.Load(), err)
-		}
-		<-left
-		s.release()
-		c.ended(s)
-	})
-	var resumed time.Time
-	for {
-		select {
-		case <-k.free:
-			if !s.isDone() {
-				k.fail(errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "the node has done with a stream that goes on"))
-				continue
-			}
-			// The application may have something left to take; that needs no carrier.
-			s.leave()
-			return k
-		case <-k.done:
-			if time.Since(resumed) < redialMax {
-				pause(c.ctx, redialMax/20) // one that ends at once is not followed at once
-			}
-			if k = c.resume(s, process); k != nil {
-				resumed = time.Now()
-				continue
-			}
-			s.abort(flow.Lost)
-			s.leave()
-			return nil
-		}
-	}
-}
-
-// resume finds another carrier for a stream that a process of the node has; nil: there
-// is none, or the stream has ended.
-func (c *Client) resume(s *stream, process string) *link {
-	began := time.Now()
-	c.suspended(s)
-	defer c.tally(func(s *ClientStats) { s.Suspended-- })
-	ctx, cancel := context.WithTimeout(c.ctx, c.cfg.ResumeWithin)
-	defer cancel()
-	for wait := redialMin; ; wait = min(2*wait, redialMax/4) {
-		if s.isOver() {
-			return nil
-		}
-		k, err := c.resumeOn(ctx, s, process)
-		if err == nil {
-			took := time.Since(began)
-			c.resumed(s, k.way, took)
-			c.cfg.Logger.Debug("a connection goes on over another way", "after", took.Round(time.Millisecond))
-			if c.cfg.Resumed != nil {
-				c.cfg.Resumed(took)
-			}
-			return k
-		}
-		c.cfg.Logger.Debug("stream is not resumed", "err", err)
-		if isFinal(err) || !pause(ctx, wait) {
-			return nil
-		}
-	}
-}
-
-// isFinal: the node has answered, and would not answer otherwise.
-func isFinal(err error) bool { return errs.Reason(err) == ReasonLost }
-
-// resumeOn makes one attempt.
-func (c *Client) resumeOn(ctx context.Context, s *stream, process string) (*link, error) {
-	r, err := c.secure(ctx, process)
+// connect returns a new carrier that is attached to the session.
+func (d *redialer) connect() (*link, error) {
+	c := d.client
+	l, err := c.dialFastest(d.process)
 	if err != nil {
 		return nil, err
 	}
-	generation := s.nextGeneration()
-	mine, err := s.position(generation)
-	if err != nil {
-		r.t.NetConn().Close()
-		return nil, err
-	}
-	k, err := c.greet(r, &carrierv1.Resume{StreamId: s.id[:], Generation: generation, Position: positionOf(mine)})
-	if err != nil {
-		return nil, err
-	}
-	if err := s.attach(k.carrier, generation, k.position); err != nil {
-		r.t.NetConn().Close()
-		return nil, err
-	}
-	c.run(k)
-	return k, nil
-}
-
-// connect makes a carrier.
-func (c *Client) connect() (*link, error) {
-	r, err := c.secure(c.ctx, "")
-	if err != nil {
-		return nil, err
-	}
-	return c.greet(r, nil)
-}
-
-// greet introduces the client. After an error the connection is closed.
-func (c *Client) greet(r reached, resume *carrierv1.Resume) (*link, error) {
-	t, out := r.t, r.out
-	k := &link{carrier: newCarrier(t, out), way: r.way, open: make(chan *carrierv1.Open, 1), free: make(chan struct{}, 1)}
-	k.handle = k.heard
-	defer context.AfterFunc(c.ctx, func() { out.Conn.Close() })()
-	hello, err := message(kindHello, &carrierv1.Hello{Grant: c.cfg.Grant(), Resume: resume})
+	defer context.AfterFunc(c.ctx, func() { l.conn.Close() })()
+	var stalled time.Duration
+	offset, err := d.exchangeHello(l)
 	if err == nil {
-		err = k.tell(hello)
-	}
-	var w carrierv1.Welcome
-	if err == nil {
-		err = expect(t, kindWelcome, &w)
-	}
-	if err == nil {
-		err = out.SetDeadline(time.Time{})
+		stalled, err = d.session.attach(l, d.generation, offset)
 	}
 	if err != nil {
-		out.Conn.Close()
+		l.conn.Close()
 		return nil, err
 	}
-	k.process = w.GetProcess()
-	if w.GetPosition() != nil {
-		p := positionFrom(w.GetPosition())
-		k.position = &p
+	c.setErr(nil)
+	if c.config.OnConnect != nil {
+		c.config.OnConnect(l.path, stalled)
 	}
-	if c.cfg.Reached != nil {
-		c.cfg.Reached(k.way)
+	return l, nil
+}
+
+// exchangeHello creates or resumes the session and returns the node's receive offset.
+func (d *redialer) exchangeHello(l *link) (offset uint64, err error) {
+	c, s := d.client, d.session
+	d.generation++
+	hello := &carrierv1.Hello{SessionId: d.id[:], Generation: d.generation, Resume: s != nil, MaxStreams: uint32(c.cfg.MaxStreams)}
+	if c.config.Grant != nil {
+		hello.Grant = c.config.Grant()
 	}
-	return k, nil
+	if s != nil {
+		if hello.Received, err = s.beginResume(d.generation); err != nil {
+			return 0, err
+		}
+	}
+	// The other paths are no longer racing, so do not wait long for this one.
+	if err := errors.Join(l.conn.SetDeadline(time.Now().Add(2*minPingTimeout+4*l.handshakeRTT)), l.writeMessage(hello)); err != nil {
+		return 0, err
+	}
+	var welcome carrierv1.Welcome
+	if err := l.readMessage(&welcome); err != nil {
+		return 0, fmt.Errorf("read welcome: %w", err)
+	}
+	if m := welcome.GetError(); m != nil {
+		if s != nil && m.GetReason() == ReasonLost {
+			s.mu.Lock()
+			s.endLocked(decodeError(m))
+			s.mu.Unlock()
+		}
+		return 0, decodeError(m)
+	}
+	if s == nil {
+		c.mu.Lock()
+		d.session, d.process = c.addSessionLocked(d.id, l, "", true, welcome.GetMaxStreams()), welcome.GetProcess()
+		c.mu.Unlock()
+		d.started <- d.session
+		if _, err := d.session.beginResume(d.generation); err != nil {
+			return 0, err
+		}
+	}
+	return welcome.GetReceived(), l.conn.SetDeadline(time.Time{})
 }

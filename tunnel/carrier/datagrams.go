@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"os"
 	"sync"
 	"time"
 
@@ -91,10 +92,20 @@ func (d *Datagrams) CloseWrite() error { return d.Close() }
 
 // Await waits until there is a datagram or the end, which Read tells.
 func (d *Datagrams) Await() error {
-	if len(d.rest) == 0 {
-		if err := readable(d.Conn); err != nil {
-			d.failed(err)
-		}
+	if len(d.rest) > 0 {
+		return nil
+	}
+	var err error
+	if w, ok := d.Conn.(interface{ Await() error }); ok {
+		err = w.Await()
+	} else {
+		err = waitReadable(d.Conn)
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
+	}
+	if err != nil {
+		d.failed(err)
 	}
 	return nil
 }
@@ -106,6 +117,9 @@ func (d *Datagrams) Read(b []byte) (int, error) {
 		n, err := d.Conn.Read(buf[2:])
 		if err != nil {
 			datagramBuffers.Put(buf)
+			if errors.Is(err, os.ErrDeadlineExceeded) {
+				return 0, err
+			}
 			d.failed(err)
 			return 0, io.EOF
 		}

@@ -1,50 +1,44 @@
-// Package carrier moves native streams between a client and a node, over
-// connections that may die at any time.
+// Package carrier connects a client and a node with streams that survive the loss
+// of the network path between them.
 //
-// # Carriers
+// A carrier is an end-to-end TLS 1.3 connection that the client dials, directly or
+// through a relay that cannot read it. It transports one session (package flow),
+// which multiplexes any number of streams. A [Stream] is a [net.Conn] that either
+// side can open without a round trip; [Splice] connects one to a local socket.
 //
-// A carrier is a TLS 1.3 connection, end to end between the two, through a relay
-// that sees nothing of it or direct. The client dials it and waits; the node opens
-// a stream on it when a visitor comes, so that this costs no handshake. One stream
-// has one carrier; when it has ended, the carrier waits for the next one.
+// # Handshake
 //
-//	client                                   node
-//	Hello{grant}                      ──►
-//	                                  ◄──    Welcome
-//	                                  ◄──    Open{stream, connection}
-//	Opened                            ──►
-//	          records of package flow, both ways
-//	                                  ◄──    Free
+//	client                                          node
+//	Hello{grant, session ID, received offset}  ──►
+//	                                           ◄──  Welcome{process, received offset}
+//	                 frames of package flow, in both directions
 //
-// # When a carrier dies
+// TLS authenticates both sides, and the grant proves which manager session the
+// client owns. Only the same identity and owner can resume a session.
 //
-// The stream goes on: its ends keep what is not acknowledged (package flow), and
-// the client dials another carrier, by whatever way there is, with Hello{resume}.
-// The node waits for that as long as ResumeWithin; then, or when the client cannot
-// get through for as long, the applications at both ends see a reset. Of two
-// carriers for one stream the one with the higher generation counts. A node
-// remembers for a while how streams ended, for a client that has missed the end.
+// # Failures
 //
-// A node may have several processes, of which one takes new carriers. Welcome names the
-// process that has the streams of a carrier; to resume one, the client shows that name as
-// the server name of TLS, and whoever it reaches gives its connection to that process.
+// A carrier fails when its connection breaks or the peer stops answering pings. The
+// client then dials again, racing all paths, and every stream continues. After
+// [DefaultResumeTimeout] without a carrier the streams are reset. A protocol
+// violation ends the session at once and affects no other session.
 //
-// A reset is the last word on its carrier: who says it reads on until the peer, who
-// then has nothing to add, has closed the connection. If there is no carrier the client
-// makes one to say it.
+// The node considers a client absent after a few seconds without a carrier. It then
+// withdraws the streams that the client never acknowledged, so that their
+// connections can go to the application instead; see [UndeliveredError].
 //
-// A carrier counts as dead when its connection breaks, or when its peer gives no
-// sign of life: see watch.
+// # Node upgrades
 //
-// # Who is who
+// A retiring node process asks clients to start a session with its successor, while
+// existing streams finish on the old session. To resume that session, the client
+// sends the old process's name as the TLS server name, and the successor hands the
+// connection over.
 //
-// Both certificates are checked in the TLS handshake. The grant proves to the node
-// whose session the client has; a stream is resumed only by the identity and the
-// session that it was opened for.
+// # Memory
 //
-// # Concurrency
+// A process has at most [Config.MaxStreams] streams, each entitled to
+// [flow.MinWindow]. Larger buffers come from a [flow.Budget]. An idle stream holds
+// no buffer.
 //
-// Client and Node are safe for concurrent use, and everything they start ends with
-// Close. A carrier has a reader and a writer; the reader never waits for an
-// application, so that a stalled one costs nobody anything else.
+// All exported types are safe for concurrent use.
 package carrier

@@ -3,71 +3,108 @@
 package carrier
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"net"
+	"os"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 )
 
-// waitSocket blocks until c has data, EOF or an error. It returns immediately if
-// c is not a socket.
-func waitSocket(c net.Conn) error {
-	s, ok := c.(syscall.Conn)
-	if !ok {
-		return nil
-	}
-	raw, err := s.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var (
-		buf     [1]byte
-		peekErr error
-	)
-	err = raw.Read(func(fd uintptr) bool {
-		for peekErr = unix.EINTR; errors.Is(peekErr, unix.EINTR); {
-			_, _, peekErr = unix.Recvfrom(int(fd), buf[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
+// rawConn returns the descriptor of conn, or nil. Wrappers are not unwrapped, because
+// they may buffer or transform data.
+func rawConn(conn net.Conn) syscall.RawConn {
+	switch conn.(type) {
+	case *net.TCPConn, *net.UDPConn:
+		if raw, err := conn.(syscall.Conn).SyscallConn(); err == nil {
+			return raw
 		}
-		return !errors.Is(peekErr, unix.EAGAIN)
-	})
-	return errors.Join(err, peekErr)
+	}
+	return nil
 }
 
-// fetch waits for bytes and takes as many as there are. Memory is taken only when
-// the kernel has some.
-func (b *batch) fetch() error {
-	var (
-		n      int
-		failed error
-	)
-	err := b.raw.Read(func(fd uintptr) bool {
-		if b.in == nil {
-			b.in = batches.Get().(*[]byte)
+func ignoringEINTR(call func() (int, error)) (int, error) {
+	for {
+		if n, err := call(); !errors.Is(err, unix.EINTR) {
+			return max(n, 0), err
 		}
-		for {
-			n, failed = unix.Read(int(fd), (*b.in)[:batchSize])
-			if !errors.Is(failed, unix.EINTR) {
-				break
-			}
+	}
+}
+
+func (s *socket) readRaw(get func() *[]byte, put func(*[]byte)) (buf *[]byte, n int, err error) {
+	waitErr := s.raw.Read(func(fd uintptr) bool {
+		buf = get()
+		if n, err = ignoringEINTR(func() (int, error) { return unix.Read(int(fd), *buf) }); n == 0 {
+			put(buf)
 		}
-		if errors.Is(failed, unix.EAGAIN) {
-			b.drained()
-			return false
-		}
-		return true
+		return !errors.Is(err, unix.EAGAIN)
 	})
-	switch {
-	case err != nil:
-	case failed != nil:
-		err = &net.OpError{Op: "read", Net: "tcp", Source: b.LocalAddr(), Addr: b.RemoteAddr(), Err: failed}
-	case n == 0:
-		err = io.EOF
-	default:
-		b.unread = (*b.in)[:n]
+	if n == 0 {
+		return nil, 0, cmp.Or(waitErr, os.NewSyscallError("read", err), io.EOF)
+	}
+	return buf, n, nil
+}
+
+// writeOnce makes one non-blocking write. It returns 0, nil if the socket is full.
+func (s *socket) writeOnce(write func() (int, error)) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.writeErr != nil {
+		return 0, s.writeErr
+	}
+	n, err := ignoringEINTR(write)
+	if !errors.Is(err, unix.EAGAIN) {
+		s.writeErr = os.NewSyscallError("write", err)
+	}
+	return n, s.writeErr
+}
+
+func (s *socket) writeRaw(blocks [][]byte) (n int, err error) {
+	waitErr := s.raw.Write(func(fd uintptr) bool {
+		n, err = s.writeOnce(func() (int, error) { return unix.Writev(int(fd), blocks) })
+		return n > 0 || err != nil
+	})
+	return n, cmp.Or(waitErr, err)
+}
+
+// tryWrite writes as much of p as fits without blocking. The next write reports any error.
+func (s *socket) tryWrite(p []byte) (n int) {
+	if s.raw != nil {
+		_ = s.raw.Control(func(fd uintptr) {
+			n, _ = s.writeOnce(func() (int, error) { return unix.Write(int(fd), p) })
+		})
+	}
+	return n
+}
+
+// unsent returns the number of bytes in the kernel's send queue, or 0 if that is
+// unknown or the connection is broken.
+func (s *socket) unsent() (n int) {
+	if s.raw != nil {
+		_ = s.raw.Control(func(fd uintptr) {
+			if _, err := unix.Getpeername(int(fd)); err == nil {
+				n, _ = sendQueueLen(int(fd))
+			}
+		})
+	}
+	return n
+}
+
+// waitReadable blocks until conn has data or an error. It may return early.
+func waitReadable(conn net.Conn) error {
+	raw := rawConn(conn)
+	if raw == nil {
 		return nil
 	}
-	b.drained()
-	return err
+	var err error
+	waitErr := raw.Read(func(fd uintptr) bool {
+		_, err = ignoringEINTR(func() (int, error) {
+			n, _, err := unix.Recvfrom(int(fd), make([]byte, 1), unix.MSG_PEEK)
+			return n, err
+		})
+		return !errors.Is(err, unix.EAGAIN)
+	})
+	return cmp.Or(waitErr, err)
 }

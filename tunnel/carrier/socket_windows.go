@@ -1,21 +1,20 @@
 package carrier
 
-import "net"
+import (
+	"errors"
+	"net"
+	"syscall"
+)
 
-// waitSocket returns immediately. Windows I/O is based on completion rather than
-// readiness, so an idle connection waits in Read and holds its buffer.
-func waitSocket(net.Conn) error { return nil }
+// Windows I/O is based on completion rather than readiness, so sockets always use
+// the net.Conn methods, and an idle connection holds its read buffer.
 
-// fetch blocks until data arrives and reads up to one batch.
-func (b *batch) fetch() error {
-	if b.in == nil {
-		b.in = batches.Get().(*[]byte)
-	}
-	n, err := b.Conn.Read((*b.in)[:batchSize])
-	if n == 0 {
-		b.drained()
-		return err
-	}
-	b.unread = (*b.in)[:n]
-	return nil
+func rawConn(net.Conn) syscall.RawConn { return nil }
+func waitReadable(net.Conn) error      { return nil }
+
+func (*socket) readRaw(func() *[]byte, func(*[]byte)) (*[]byte, int, error) {
+	return nil, 0, errors.ErrUnsupported
 }
+func (*socket) writeRaw([][]byte) (int, error) { return 0, errors.ErrUnsupported }
+func (*socket) tryWrite([]byte) int            { return 0 }
+func (*socket) unsent() int                    { return 0 }

@@ -1,36 +1,27 @@
-// Package flow is the state of one end of a native stream: numbered bytes in both
-// directions, windows, acknowledgements, and what is needed to go on over another
-// carrier when one has died. It does no I/O, reads no clock and starts nothing;
-// whoever owns an End moves its records and tells it the time.
-//
-// # A stream
-//
-// Each direction is a sequence of bytes, numbered from 0, and then perhaps its
-// end (FIN). The receiver acknowledges what it has and says up to which byte it
-// would take more; the sender never goes beyond that, and keeps every byte until
-// it is acknowledged. A reader that stalls therefore costs the two ends their
-// buffers and the carrier nothing: its records always find a place.
-//
-//	        Space, Commit, Finish            Next ─► records ─► carrier
-//	local ───────────────────────►  End
-//	        Chunk, Take, Ended               Handle, Accept ◄── carrier
+// Package flow implements the protocol that multiplexes streams between a client
+// and a node. It does no I/O, reads no clock and is not safe for concurrent use;
+// package carrier drives it.
 //
 // # Resumption
 //
-// A carrier delivers records whole and in order until it dies, and what was under
-// way is lost then. Suspend tells an End so; Position is what the two ends tell
-// each other over the next carrier, and Resume makes both repeat what the other
-// has not got. Bytes are never lost, repeated or swapped: an End that is told
-// something that cannot be refuses it.
+// Each side of a [Session] appends frames to a log and keeps them until the peer
+// acknowledges them. A carrier transmits the log in order. When the carrier fails,
+// the two sides exchange the offset of the last complete frame that they received
+// and continue from there. Every frame is therefore processed exactly once, and all
+// streams resume together without any per-stream negotiation.
 //
-// # Memory
+// # Streams
 //
-// Buffers come from a Budget, which processes share among their streams: a stream
-// begins with [MinWindow] for each direction and gets up to [MaxWindow] when its
-// rate and round trip need that (see Tuner), as long as the budget has room.
-// Empty buffers are given back, so an idle stream has none.
+// Either side opens a [Stream] and may send data immediately. Each direction ends
+// with a FIN. A reset ends both, but is ordered after the data that preceded it.
 //
-// An End belongs to one goroutine at a time. Only Space and Chunk return memory
-// that may be used while others call: bytes that are being filled, and bytes that
-// are being read, stay where they are until Commit and Take.
+// # Flow control
+//
+// A sender needs credit from the receiver for every byte of a stream, so a received
+// frame always fits in memory and a slow reader stalls only its own stream. Credit
+// beyond [MinWindow] is reserved from a [Budget].
+//
+// A session also limits its total unacknowledged bytes, to keep queues in the
+// network short. While that limit is reached, streams take turns, and small writes
+// on otherwise idle streams go first.
 package flow

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"trivet/internal/serverpool"
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/steal"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 )
@@ -120,7 +122,7 @@ func (c *connection) streamTunnel(s tunnel.Stream, side tunnel.Side, end func(er
 }
 
 // carrierTunnel serves a carrier stream until it closes or interceptCtx is done.
-func (c *connection) carrierTunnel(v *carrier.Visit, interceptCtx context.Context) tunnelFunc {
+func (c *connection) carrierTunnel(st *carrier.Stream, conn net.Conn, interceptCtx context.Context) tunnelFunc {
 	return func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
@@ -128,10 +130,11 @@ func (c *connection) carrierTunnel(v *carrier.Visit, interceptCtx context.Contex
 		if c.protocol == steal.UDP {
 			defer c.closeWithRoute()()
 		}
-		err := v.Serve(ctx)
-		from, to := v.Bytes()
-		c.forwarder.metrics.bytes.In.Add(from)
-		c.forwarder.metrics.bytes.Out.Add(to)
+		defer conn.Close()
+		err := carrier.Splice(ctx, st, conn)
+		stats := st.Stats()
+		c.forwarder.metrics.bytes.In.Add(stats.In)
+		c.forwarder.metrics.bytes.Out.Add(stats.Out)
 		return err
 	}
 }
@@ -247,10 +250,11 @@ func (c *connection) tryTunnel(ctx, hold context.Context, to *Route, first bool)
 		if c.protocol == steal.UDP {
 			conn = carrier.NewDatagrams(conn, c.idleTimeout)
 		}
-		v, err := n.Open(held, to.Client, id, to.DialTimeout, conn)
+		inbound := &carrierv1.Inbound{ConnId: id.Bytes(), DialTimeout: int64(to.DialTimeout)}
+		st, err := n.Open(held, to.Client, &carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: inbound}})
 		switch {
 		case err == nil:
-			return c.carrierTunnel(v, to.interceptCtx), nil
+			return c.carrierTunnel(st, conn, to.interceptCtx), nil
 		case errs.Reason(err) != carrier.ReasonNoCarrier:
 			return nil, err
 		}

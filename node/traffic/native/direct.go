@@ -88,7 +88,7 @@ func (n *Native) ServeConn(conn net.Conn) {
 	}
 	n.carriers.Go(func() {
 		start := time.Now()
-		err := n.Accept(conn, func() { <-n.handshakes })
+		err := n.Serve(conn, func() { <-n.handshakes })
 		n.cfg.Logger.Debug("direct carrier closed", "client", conn.RemoteAddr(), "after", time.Since(start), "err", err)
 	})
 }

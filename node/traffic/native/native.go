@@ -47,7 +47,7 @@ type Config struct {
 	// Process and Pass route resumed streams between traffic processes; see
 	// carrier.NodeConfig.
 	Process string
-	Pass    func(process string, client *carrier.Begun) error
+	Pass    func(process string, client *carrier.Handoff) error
 }
 
 // Native accepts and owns the carriers of a traffic process.
@@ -76,9 +76,8 @@ func New(cfg Config) *Native {
 	n := &Native{cfg: cfg, handshakes: make(chan struct{}, maxHandshakes)}
 	n.acceptCtx, n.stopAccepting = context.WithCancel(context.Background())
 	n.Node = carrier.NewNode(carrier.NodeConfig{
-		TLS:    n.tlsConfig(),
-		Grant:  n.verifyGrant,
-		Budget: &flow.Budget{Bytes: windowBudget}, Process: cfg.Process, Pass: cfg.Pass,
+		Config:    carrier.Config{TLS: n.tlsConfig(), Budget: &flow.Budget{Bytes: windowBudget}, Logger: cfg.Logger},
+		Authorize: n.verifyGrant, Process: cfg.Process, Handoff: cfg.Pass,
 	})
 	return n
 }
@@ -142,11 +141,8 @@ const retireGrace = time.Second
 // Retire directs clients to the next traffic process. Open streams continue and can
 // still be resumed.
 func (n *Native) Retire() {
-	n.Node.Retire()
-	for end := time.Now().Add(retireGrace); n.Waiting() && time.Now().Before(end); {
-		time.Sleep(retireGrace / 50)
-	}
 	n.stopAccepting()
+	n.Node.Retire()
 }
 
 // Close resets all streams and waits for the carriers to close. Run must have
@@ -170,7 +166,7 @@ func (n *Native) setGrantKeys(keys [][]byte) {
 // serveRelayed serves a connection from a relay in the background.
 func (n *Native) serveRelayed(conn net.Conn, relay string) {
 	n.carriers.Go(func() {
-		if err := n.Accept(conn, func() {}); err != nil {
+		if err := n.Serve(conn, nil); err != nil {
 			n.cfg.Logger.Debug("relayed carrier closed", "relay", relay, "err", err)
 		}
 	})

@@ -437,13 +437,21 @@ func (x *Peer) GetGrant() []byte {
 	return nil
 }
 
-// Hello is the client's first record on a carrier, after the TLS handshake.
+// Hello is the client's first message on a carrier, after the TLS handshake.
 type Hello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The session grant, which proves that the client owns its session.
+	// The session grant, which proves that the client owns its manager session.
 	Grant []byte `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`
-	// Set to resume a stream that has lost its carrier.
-	Resume        *Resume `protobuf:"bytes,2,opt,name=resume,proto3" json:"resume,omitempty"`
+	// 16 random bytes that identify the multiplexed session.
+	SessionId []byte `protobuf:"bytes,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// Increases with every attempt, from 1. The carrier with the highest value wins.
+	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
+	// Whether the session must already exist.
+	Resume bool `protobuf:"varint,4,opt,name=resume,proto3" json:"resume,omitempty"`
+	// The number of bytes of the node's frames that the client has processed.
+	Received uint64 `protobuf:"varint,5,opt,name=received,proto3" json:"received,omitempty"`
+	// The number of concurrent streams that the node may open.
+	MaxStreams    uint32 `protobuf:"varint,6,opt,name=max_streams,json=maxStreams,proto3" json:"max_streams,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,21 +493,53 @@ func (x *Hello) GetGrant() []byte {
 	return nil
 }
 
-func (x *Hello) GetResume() *Resume {
+func (x *Hello) GetSessionId() []byte {
+	if x != nil {
+		return x.SessionId
+	}
+	return nil
+}
+
+func (x *Hello) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *Hello) GetResume() bool {
 	if x != nil {
 		return x.Resume
 	}
-	return nil
+	return false
+}
+
+func (x *Hello) GetReceived() uint64 {
+	if x != nil {
+		return x.Received
+	}
+	return 0
+}
+
+func (x *Hello) GetMaxStreams() uint32 {
+	if x != nil {
+		return x.MaxStreams
+	}
+	return 0
 }
 
 // Welcome is the node's response to Hello.
 type Welcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node's receive position, if a stream is being resumed.
-	Position *Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
-	// Identifies the node process that owns this carrier's streams. To resume one
-	// of them, the client sends this value as the TLS server name.
-	Process       string `protobuf:"bytes,2,opt,name=process,proto3" json:"process,omitempty"`
+	// Set, and nothing else, if the node rejects the carrier.
+	Error *Error `protobuf:"bytes,1,opt,name=error,proto3" json:"error,omitempty"`
+	// Identifies the node process that holds the session. To resume, the client
+	// sends this value as the TLS server name.
+	Process string `protobuf:"bytes,2,opt,name=process,proto3" json:"process,omitempty"`
+	// The number of bytes of the client's frames that the node has processed.
+	Received uint64 `protobuf:"varint,3,opt,name=received,proto3" json:"received,omitempty"`
+	// The number of concurrent streams that the client may open.
+	MaxStreams    uint32 `protobuf:"varint,4,opt,name=max_streams,json=maxStreams,proto3" json:"max_streams,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -534,9 +574,9 @@ func (*Welcome) Descriptor() ([]byte, []int) {
 	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Welcome) GetPosition() *Position {
+func (x *Welcome) GetError() *Error {
 	if x != nil {
-		return x.Position
+		return x.Error
 	}
 	return nil
 }
@@ -548,17 +588,27 @@ func (x *Welcome) GetProcess() string {
 	return ""
 }
 
-// Open asks the client to dial its local process for an inbound connection.
+func (x *Welcome) GetReceived() uint64 {
+	if x != nil {
+		return x.Received
+	}
+	return 0
+}
+
+func (x *Welcome) GetMaxStreams() uint32 {
+	if x != nil {
+		return x.MaxStreams
+	}
+	return 0
+}
+
+// Open states the purpose of a new stream.
 type Open struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 16 random bytes that identify the stream.
-	StreamId []byte `protobuf:"bytes,1,opt,name=stream_id,json=streamId,proto3" json:"stream_id,omitempty"`
-	// The source, destination and protocol, as a Telepresence connection ID.
-	ConnId []byte `protobuf:"bytes,2,opt,name=conn_id,json=connId,proto3" json:"conn_id,omitempty"`
-	// The timeout for the local dial, in nanoseconds.
-	DialTimeout int64 `protobuf:"varint,3,opt,name=dial_timeout,json=dialTimeout,proto3" json:"dial_timeout,omitempty"`
-	// The number of other inbound connections waiting for a carrier.
-	Waiting       int32 `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// Types that are valid to be assigned to Target:
+	//
+	//	*Open_Inbound
+	Target        isOpen_Target `protobuf_oneof:"target"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -593,252 +643,150 @@ func (*Open) Descriptor() ([]byte, []int) {
 	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *Open) GetStreamId() []byte {
+func (x *Open) GetTarget() isOpen_Target {
 	if x != nil {
-		return x.StreamId
+		return x.Target
 	}
 	return nil
 }
 
-func (x *Open) GetConnId() []byte {
+func (x *Open) GetInbound() *Inbound {
+	if x != nil {
+		if x, ok := x.Target.(*Open_Inbound); ok {
+			return x.Inbound
+		}
+	}
+	return nil
+}
+
+type isOpen_Target interface {
+	isOpen_Target()
+}
+
+type Open_Inbound struct {
+	// An intercepted connection. Only nodes send it.
+	Inbound *Inbound `protobuf:"bytes,1,opt,name=inbound,proto3,oneof"`
+}
+
+func (*Open_Inbound) isOpen_Target() {}
+
+// Inbound asks the client to dial its local process.
+type Inbound struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The source, destination and protocol, as a Telepresence connection ID.
+	ConnId []byte `protobuf:"bytes,1,opt,name=conn_id,json=connId,proto3" json:"conn_id,omitempty"`
+	// The timeout for the local dial, in nanoseconds.
+	DialTimeout   int64 `protobuf:"varint,2,opt,name=dial_timeout,json=dialTimeout,proto3" json:"dial_timeout,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Inbound) Reset() {
+	*x = Inbound{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Inbound) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Inbound) ProtoMessage() {}
+
+func (x *Inbound) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Inbound.ProtoReflect.Descriptor instead.
+func (*Inbound) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Inbound) GetConnId() []byte {
 	if x != nil {
 		return x.ConnId
 	}
 	return nil
 }
 
-func (x *Open) GetDialTimeout() int64 {
+func (x *Inbound) GetDialTimeout() int64 {
 	if x != nil {
 		return x.DialTimeout
 	}
 	return 0
 }
 
-func (x *Open) GetWaiting() int32 {
+// Error is the cause of a rejected carrier or a reset stream.
+type Error struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A gRPC status code.
+	Code uint32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
+	// A stable UPPER_SNAKE_CASE error reason.
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// A description for users.
+	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Error) Reset() {
+	*x = Error{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Error) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Error) ProtoMessage() {}
+
+func (x *Error) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	if x != nil {
-		return x.Waiting
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Error.ProtoReflect.Descriptor instead.
+func (*Error) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Error) GetCode() uint32 {
+	if x != nil {
+		return x.Code
 	}
 	return 0
 }
 
-// Opened is the response to Open if the local dial succeeded.
-type Opened struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Opened) Reset() {
-	*x = Opened{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Opened) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Opened) ProtoMessage() {}
-
-func (x *Opened) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Opened.ProtoReflect.Descriptor instead.
-func (*Opened) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
-}
-
-// Refused rejects a Hello, which closes the carrier, or an Open, which does not.
-type Refused struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// A stable UPPER_SNAKE_CASE error reason.
-	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
-	// A description for users.
-	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Refused) Reset() {
-	*x = Refused{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Refused) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Refused) ProtoMessage() {}
-
-func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Refused.ProtoReflect.Descriptor instead.
-func (*Refused) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *Refused) GetReason() string {
+func (x *Error) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *Refused) GetMessage() string {
+func (x *Error) GetMessage() string {
 	if x != nil {
 		return x.Message
 	}
 	return ""
-}
-
-// Resume identifies a stream to continue on a new carrier.
-type Resume struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID from the stream's Open record.
-	StreamId []byte `protobuf:"bytes,1,opt,name=stream_id,json=streamId,proto3" json:"stream_id,omitempty"`
-	// Increases with every attempt. The carrier with the highest value wins.
-	Generation uint64 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The client's receive position.
-	Position      *Position `protobuf:"bytes,3,opt,name=position,proto3" json:"position,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Resume) Reset() {
-	*x = Resume{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Resume) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Resume) ProtoMessage() {}
-
-func (x *Resume) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Resume.ProtoReflect.Descriptor instead.
-func (*Resume) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *Resume) GetStreamId() []byte {
-	if x != nil {
-		return x.StreamId
-	}
-	return nil
-}
-
-func (x *Resume) GetGeneration() uint64 {
-	if x != nil {
-		return x.Generation
-	}
-	return 0
-}
-
-func (x *Resume) GetPosition() *Position {
-	if x != nil {
-		return x.Position
-	}
-	return nil
-}
-
-// Position is the receiver's state for one direction of a stream.
-type Position struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of bytes received.
-	Received uint64 `protobuf:"varint,1,opt,name=received,proto3" json:"received,omitempty"`
-	// The flow control limit: the offset up to which the peer may send.
-	Limit uint64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
-	// Whether the end of the stream has been received.
-	Ended         bool `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Position) Reset() {
-	*x = Position{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Position) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Position) ProtoMessage() {}
-
-func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Position.ProtoReflect.Descriptor instead.
-func (*Position) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *Position) GetReceived() uint64 {
-	if x != nil {
-		return x.Received
-	}
-	return 0
-}
-
-func (x *Position) GetLimit() uint64 {
-	if x != nil {
-		return x.Limit
-	}
-	return 0
-}
-
-func (x *Position) GetEnded() bool {
-	if x != nil {
-		return x.Ended
-	}
-	return false
 }
 
 var File_trivet_carrier_v1_carrier_proto protoreflect.FileDescriptor
@@ -870,32 +818,34 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\tR\bidentity\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x14\n" +
-	"\x05grant\x18\x04 \x01(\fR\x05grant\"P\n" +
+	"\x05grant\x18\x04 \x01(\fR\x05grant\"\xb1\x01\n" +
 	"\x05Hello\x12\x14\n" +
-	"\x05grant\x18\x01 \x01(\fR\x05grant\x121\n" +
-	"\x06resume\x18\x02 \x01(\v2\x19.trivet.carrier.v1.ResumeR\x06resume\"\\\n" +
-	"\aWelcome\x127\n" +
-	"\bposition\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.PositionR\bposition\x12\x18\n" +
-	"\aprocess\x18\x02 \x01(\tR\aprocess\"y\n" +
-	"\x04Open\x12\x1b\n" +
-	"\tstream_id\x18\x01 \x01(\fR\bstreamId\x12\x17\n" +
-	"\aconn_id\x18\x02 \x01(\fR\x06connId\x12!\n" +
-	"\fdial_timeout\x18\x03 \x01(\x03R\vdialTimeout\x12\x18\n" +
-	"\awaiting\x18\x04 \x01(\x05R\awaiting\"\b\n" +
-	"\x06Opened\";\n" +
-	"\aRefused\x12\x16\n" +
-	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"~\n" +
-	"\x06Resume\x12\x1b\n" +
-	"\tstream_id\x18\x01 \x01(\fR\bstreamId\x12\x1e\n" +
+	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x1d\n" +
 	"\n" +
-	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\x127\n" +
-	"\bposition\x18\x03 \x01(\v2\x1b.trivet.carrier.v1.PositionR\bposition\"R\n" +
-	"\bPosition\x12\x1a\n" +
-	"\breceived\x18\x01 \x01(\x04R\breceived\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\x04R\x05limit\x12\x14\n" +
-	"\x05ended\x18\x03 \x01(\bR\x05ended*p\n" +
+	"session_id\x18\x02 \x01(\fR\tsessionId\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\x12\x16\n" +
+	"\x06resume\x18\x04 \x01(\bR\x06resume\x12\x1a\n" +
+	"\breceived\x18\x05 \x01(\x04R\breceived\x12\x1f\n" +
+	"\vmax_streams\x18\x06 \x01(\rR\n" +
+	"maxStreams\"\x90\x01\n" +
+	"\aWelcome\x12.\n" +
+	"\x05error\x18\x01 \x01(\v2\x18.trivet.carrier.v1.ErrorR\x05error\x12\x18\n" +
+	"\aprocess\x18\x02 \x01(\tR\aprocess\x12\x1a\n" +
+	"\breceived\x18\x03 \x01(\x04R\breceived\x12\x1f\n" +
+	"\vmax_streams\x18\x04 \x01(\rR\n" +
+	"maxStreams\"H\n" +
+	"\x04Open\x126\n" +
+	"\ainbound\x18\x01 \x01(\v2\x1a.trivet.carrier.v1.InboundH\x00R\ainboundB\b\n" +
+	"\x06target\"E\n" +
+	"\aInbound\x12\x17\n" +
+	"\aconn_id\x18\x01 \x01(\fR\x06connId\x12!\n" +
+	"\fdial_timeout\x18\x02 \x01(\x03R\vdialTimeout\"M\n" +
+	"\x05Error\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage*p\n" +
 	"\aService\x12\x17\n" +
 	"\x13SERVICE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSERVICE_TUNNEL\x10\x01\x12\x11\n" +
@@ -916,7 +866,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
@@ -927,24 +877,21 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*Hello)(nil),                   // 6: trivet.carrier.v1.Hello
 	(*Welcome)(nil),                 // 7: trivet.carrier.v1.Welcome
 	(*Open)(nil),                    // 8: trivet.carrier.v1.Open
-	(*Opened)(nil),                  // 9: trivet.carrier.v1.Opened
-	(*Refused)(nil),                 // 10: trivet.carrier.v1.Refused
-	(*Resume)(nil),                  // 11: trivet.carrier.v1.Resume
-	(*Position)(nil),                // 12: trivet.carrier.v1.Position
+	(*Inbound)(nil),                 // 9: trivet.carrier.v1.Inbound
+	(*Error)(nil),                   // 10: trivet.carrier.v1.Error
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
 	3,  // 1: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
 	5,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
 	4,  // 3: trivet.carrier.v1.Relay.tickets:type_name -> trivet.carrier.v1.RelayTicket
-	11, // 4: trivet.carrier.v1.Hello.resume:type_name -> trivet.carrier.v1.Resume
-	12, // 5: trivet.carrier.v1.Welcome.position:type_name -> trivet.carrier.v1.Position
-	12, // 6: trivet.carrier.v1.Resume.position:type_name -> trivet.carrier.v1.Position
-	7,  // [7:7] is the sub-list for method output_type
-	7,  // [7:7] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	10, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	9,  // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	6,  // [6:6] is the sub-list for method output_type
+	6,  // [6:6] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -952,13 +899,16 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 	if File_trivet_carrier_v1_carrier_proto != nil {
 		return
 	}
+	file_trivet_carrier_v1_carrier_proto_msgTypes[7].OneofWrappers = []any{
+		(*Open_Inbound)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   12,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

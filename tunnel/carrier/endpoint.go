@@ -1,0 +1,177 @@
+package carrier
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/tunnel/flow"
+)
+
+// Defaults for the fields of [Config].
+const (
+	DefaultResumeTimeout = 30 * time.Second
+	DefaultMaxStreams    = 16384
+)
+
+// Config holds the settings that clients and nodes share.
+type Config struct {
+	// TLS must authenticate the peer with a trivet certificate.
+	TLS *tls.Config
+	// Handle is called in a new goroutine for each stream that the peer opens, and
+	// takes ownership of it. ctx is canceled by Close, which waits for Handle to
+	// return. If Handle is nil, such streams are rejected.
+	Handle func(ctx context.Context, st *Stream)
+	// Budget is normally shared by the whole process.
+	Budget *flow.Budget
+	Logger *slog.Logger
+	// MaxStreams limits the streams that peers have open. A peer that reaches it
+	// alone waits; if several reach it together, further streams are rejected.
+	MaxStreams int
+	// ResumeTimeout is how long streams survive without a carrier.
+	ResumeTimeout time.Duration
+}
+
+// Stats describes a Client or a Node.
+type Stats struct {
+	// Carriers and Streams are current counts. Suspended is the number of streams
+	// that are waiting for a carrier.
+	Carriers, Streams, Suspended int
+	// Opened, Rejected, Withdrawn and Resumed count streams since the start.
+	Opened, Rejected, Withdrawn, Resumed uint64
+	// Violations counts sessions ended by a protocol violation.
+	Violations uint64
+	// In and Out count payload bytes from and to peers.
+	In, Out uint64
+	// LongestStall is the longest time that a stream waited for a new carrier.
+	LongestStall time.Duration
+}
+
+// An endpoint holds the sessions of a Client or a Node. Its mutex is acquired after
+// a session's.
+type endpoint struct {
+	cfg    Config
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+
+	peerStreams                                   atomic.Int64
+	opened, rejected, withdrawn, resumed, in, out atomic.Uint64
+	violations                                    atomic.Uint64
+
+	mu           sync.Mutex
+	sessions     map[sessionID]*session
+	changed      event // a session was added, removed, connected or disconnected
+	longestStall time.Duration
+}
+
+func (e *endpoint) init(cfg Config) {
+	cfg.MaxStreams = cmp.Or(cfg.MaxStreams, DefaultMaxStreams)
+	cfg.ResumeTimeout = cmp.Or(cfg.ResumeTimeout, DefaultResumeTimeout)
+	cfg.TLS = cfg.TLS.Clone()
+	cfg.TLS.DynamicRecordSizingDisabled = true // the pacer sizes writes
+	e.cfg, e.sessions = cfg, map[sessionID]*session{}
+	e.ctx, e.cancel = context.WithCancel(context.Background())
+}
+
+// Close resets all streams, notifies the peers, and waits for all goroutines.
+func (e *endpoint) Close() {
+	e.mu.Lock()
+	e.cancel() // under the lock, so that wg cannot grow from zero after this
+	e.mu.Unlock()
+	e.wg.Wait()
+}
+
+func (e *endpoint) listSessions() []*session {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return slices.Collect(maps.Values(e.sessions))
+}
+
+// Flush waits until peers have acknowledged everything written so far, or their
+// sessions have ended. Call it before Close so that finished streams lose no data.
+func (e *endpoint) Flush(ctx context.Context) error {
+	for _, s := range e.listSessions() {
+		s.mu.Lock()
+		err := s.waitLocked(ctx, func() bool { return s.err != nil || s.flow.Flushed() })
+		s.mu.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Stats returns the current counters.
+func (e *endpoint) Stats() Stats {
+	stats := Stats{
+		Opened: e.opened.Load(), Rejected: e.rejected.Load(), Withdrawn: e.withdrawn.Load(), Resumed: e.resumed.Load(),
+		Violations: e.violations.Load(), In: e.in.Load(), Out: e.out.Load(),
+	}
+	for _, s := range e.listSessions() {
+		s.mu.Lock()
+		stats.Streams += s.flow.NumStreams()
+		if s.link != nil {
+			stats.Carriers++
+		} else {
+			stats.Suspended += s.flow.NumStreams()
+		}
+		s.mu.Unlock()
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	stats.LongestStall = e.longestStall
+	return stats
+}
+
+// StreamStats describes an open stream.
+type StreamStats struct {
+	Request *carrierv1.Open
+	Began   time.Time
+	// Path names the route of a client's carrier. It is empty while there is none.
+	Path string
+	// In and Out count payload bytes from and to the peer.
+	In, Out uint64
+	// Resumes counts changes of carrier, and Stalled is the total time without one.
+	Resumes int
+	Stalled time.Duration
+}
+
+// Streams lists the open streams, oldest first.
+func (e *endpoint) Streams() []StreamStats {
+	var list []StreamStats
+	for _, s := range e.listSessions() {
+		s.mu.Lock()
+		for st := range s.streams {
+			list = append(list, st.statsLocked())
+		}
+		s.mu.Unlock()
+	}
+	slices.SortFunc(list, func(a, b StreamStats) int { return a.Began.Compare(b.Began) })
+	return list
+}
+
+// An event wakes any number of waiters. Its owner's mutex guards it.
+type event struct{ ch chan struct{} }
+
+// wait returns a channel that the next notify closes.
+func (e *event) wait() <-chan struct{} {
+	if e.ch == nil {
+		e.ch = make(chan struct{})
+	}
+	return e.ch
+}
+
+func (e *event) notify() {
+	if e.ch != nil {
+		close(e.ch)
+		e.ch = nil
+	}
+}

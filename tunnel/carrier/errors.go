@@ -1,0 +1,67 @@
+package carrier
+
+import (
+	"cmp"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/sockerr"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/tunnel"
+	"trivet/tunnel/flow"
+)
+
+// Reasons for this package's errors.
+const (
+	// ReasonNoCarrier means that the client is not connected to the node.
+	ReasonNoCarrier = "CARRIER_NONE"
+	// ReasonGrant means that the client's session grant is invalid.
+	ReasonGrant = "CARRIER_GRANT"
+	// ReasonLost means that a session could not be resumed.
+	ReasonLost = "CARRIER_STREAM_LOST"
+	// ReasonDead means that the peer stopped answering pings.
+	ReasonDead = "CARRIER_DEAD"
+	// ReasonClosed means that the client or the node shut down.
+	ReasonClosed = "CARRIER_CLOSED"
+	// ReasonFull means that a limit on sessions or streams was reached.
+	ReasonFull = "CARRIER_FULL"
+	// ReasonCanceled means that a stream was revoked, such as by removing its intercept.
+	ReasonCanceled = "CARRIER_STREAM_CANCELED"
+)
+
+var (
+	errAbsent   = errs.New(codes.Unavailable, ReasonNoCarrier, "client is not connected to this node")
+	errClosed   = errs.New(codes.Unavailable, ReasonClosed, "tunnel closed")
+	errReplaced = errs.New(codes.Aborted, ReasonClosed, "carrier replaced by a newer one")
+	errCanceled = errs.New(codes.Aborted, ReasonCanceled, "stream canceled")
+	errReset    = errs.New(codes.Aborted, tunnel.ReasonDisconnected, "%w", sockerr.ConnReset)
+)
+
+// An UndeliveredError is returned by [Splice] on a node if the client went away
+// before acknowledging the stream. The local connection is still open, and nothing
+// has been written to it.
+//
+// The client will not act on the stream later. It may already have done so if the
+// path failed between the delivery and its acknowledgment.
+type UndeliveredError struct {
+	// Data holds everything that was read from the local connection.
+	Data []byte
+}
+
+func (e *UndeliveredError) Error() string { return errAbsent.Error() }
+
+// Unwrap returns an error with [ReasonNoCarrier].
+func (e *UndeliveredError) Unwrap() error { return errAbsent }
+
+// encodeError converts err for the peer. The result fits in flow.MaxMetadata.
+func encodeError(err error) *carrierv1.Error {
+	clip := func(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "") }
+	e := errs.From(err)
+	return &carrierv1.Error{Code: uint32(e.Code), Reason: clip(e.Reason, 64), Message: clip(e.Message, flow.MaxMetadata/2)}
+}
+
+func decodeError(m *carrierv1.Error) error {
+	return errs.New(cmp.Or(codes.Code(m.GetCode()), codes.Unknown), m.GetReason(), "%s", m.GetMessage())
+}

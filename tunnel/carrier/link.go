@@ -1,0 +1,188 @@
+package carrier
+
+import (
+	"crypto/tls"
+	"errors"
+	"io"
+	"runtime"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/pki"
+	"trivet/tunnel/flow"
+)
+
+const (
+	// A silent peer is pinged after busyPingAfter if streams are open, and otherwise
+	// after idlePingAfter.
+	busyPingAfter = 300 * time.Millisecond
+	idlePingAfter = time.Second
+	// The peer then has minPingTimeout plus four round trips to send anything.
+	minPingTimeout = time.Second
+	maxPingTimeout = 10 * time.Second
+)
+
+// maxWriteBlocks is the number of log blocks that fit in one batch.
+const maxWriteBlocks = batchSize/(16<<10) - 1
+
+var errPaused = errs.New(codes.Unavailable, ReasonDead, "process was paused")
+
+// A link is one carrier: a TLS connection that has completed its handshake.
+type link struct {
+	conn         *batchConn
+	tls          *tls.Conn
+	peer         pki.ID
+	path         string
+	handshakeRTT time.Duration
+
+	// The session's mutex guards the remaining fields.
+	err      error
+	lastTick time.Time
+	// Silence is counted in ticks, so that a pause of this process is not blamed on
+	// the peer.
+	silent, sincePing time.Duration
+	pinged            bool
+}
+
+// fail interrupts the link's reader and writer. The first cause is kept.
+func (l *link) fail(cause error) {
+	if l.err == nil {
+		l.err = cause
+		_ = l.conn.Close() // closing TLS could block on a write
+	}
+}
+
+// paused reports whether this process was stopped, or its machine asleep, for so long
+// that the node may have withdrawn streams whose frames are still in the socket.
+func (l *link) paused() bool {
+	// The monotonic clock does not advance during system sleep.
+	return time.Now().Round(0).Sub(l.lastTick) > absentAfter
+}
+
+// checkPeerLocked pings a silent peer and fails the link if the silence continues.
+// Any received byte counts, so a slow path is not mistaken for a dead one.
+func (s *session) checkPeerLocked(l *link) {
+	if s.client && l.paused() {
+		l.fail(errPaused)
+	}
+	l.lastTick = time.Now()
+	if l.conn.received.Swap(false) {
+		l.silent, l.sincePing, l.pinged = 0, 0, false
+		return
+	}
+	l.silent += tickInterval
+	switch {
+	case l.pinged:
+		if l.sincePing += tickInterval; l.sincePing > min(minPingTimeout+4*s.flow.RTT(), maxPingTimeout) {
+			l.fail(errs.New(codes.Unavailable, ReasonDead, "no response from peer for %s", l.silent))
+		}
+	case l.silent >= idlePingAfter, l.silent >= busyPingAfter && s.flow.NumStreams() > 0:
+		l.pinged = true
+		s.flow.Ping()
+	}
+}
+
+// serve transfers frames over an attached link until it fails, and returns the cause.
+func (s *session) serve(l *link) error {
+	var writer sync.WaitGroup
+	writer.Go(func() { s.writeLoop(l) })
+	err := s.readLoop(l)
+
+	s.mu.Lock()
+	l.fail(err)
+	s.output.Signal()
+	s.mu.Unlock()
+	writer.Wait()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.link, s.suspendedAt = nil, time.Now()
+	switch {
+	case errors.Is(err, flow.ErrProtocol):
+		s.endOnViolationLocked(err)
+	case errors.Is(err, flow.ErrClosed):
+		s.endLocked(errClosed)
+	default:
+		s.setStateLocked(stateSuspended)
+	}
+	return l.err
+}
+
+func (s *session) readLoop(l *link) error {
+	var header [flow.HeaderSize]byte
+	var body []byte
+	for {
+		if _, err := io.ReadFull(l.tls, header[:]); err != nil {
+			return err
+		}
+		h, err := flow.ParseHeader(&header)
+		if err != nil {
+			return err
+		}
+		body = slices.Grow(body[:0], h.Size)[:h.Size]
+		if _, err := io.ReadFull(l.tls, body); err != nil {
+			return err
+		}
+		if err := s.receive(l, h, body); err != nil {
+			return err
+		}
+	}
+}
+
+func (s *session) receive(l *link, h flow.Header, body []byte) error {
+	s.mu.Lock()
+	defer s.unlock()
+	if s.client && l.paused() {
+		l.fail(errPaused)
+	}
+	if l.err != nil {
+		return l.err
+	}
+	wasGoingAway := s.flow.GoingAway()
+	err := s.flow.Receive(h, body)
+	if s.flow.GoingAway() && !wasGoingAway {
+		close(s.goingAway)
+	}
+	if h.IsAck() {
+		s.progress.notify()
+	}
+	return err
+}
+
+func (s *session) writeLoop(l *link) {
+	blocks := make([][]byte, 0, maxWriteBlocks)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for l.err == nil {
+		if blocks = s.flow.Output(blocks); len(blocks) == 0 {
+			s.output.Wait()
+			if s.flow.NumStreams() > 1 {
+				// Let other runnable streams add their frames to this write.
+				s.mu.Unlock()
+				runtime.Gosched()
+				s.mu.Lock()
+			}
+			continue
+		}
+		s.mu.Unlock()
+		err := l.write(blocks...)
+		s.mu.Lock()
+		if err != nil {
+			l.fail(err)
+		}
+	}
+}
+
+// write encrypts blocks and sends them with one system call.
+func (l *link) write(blocks ...[]byte) error {
+	for _, b := range blocks {
+		if _, err := l.tls.Write(b); err != nil {
+			return err
+		}
+	}
+	return l.conn.flush()
+}

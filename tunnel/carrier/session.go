@@ -1,0 +1,333 @@
+package carrier
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/internal/errs"
+	"trivet/internal/pki"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/tunnel"
+	"trivet/tunnel/flow"
+)
+
+const (
+	// tickInterval is the resolution of a session's timers.
+	tickInterval = 100 * time.Millisecond
+	// absentAfter, plus the round trips of a reconnect, is how long a node waits for
+	// a new carrier before it considers the client absent.
+	absentAfter    = 2500 * time.Millisecond
+	reconnectTrips = 8
+	// closeTimeout limits the wait for the peer to confirm the end of a session.
+	closeTimeout = 3 * time.Second
+)
+
+// sessionID is chosen at random by the client.
+type sessionID [16]byte
+
+// A Peer identifies the other side of a stream.
+type Peer struct {
+	ID  pki.ID
+	TLS tls.ConnectionState
+	// Owner is the manager session that a client's grant proved. It is empty if the
+	// peer is a node.
+	Owner string
+}
+
+// sessionState is the connectivity of a session.
+type sessionState int
+
+const (
+	stateSuspended sessionState = iota // waiting for a carrier
+	stateConnected
+	stateAbsent // suspended for too long to take new streams, or ended
+)
+
+// A session drives a flow.Session over successive carriers.
+type session struct {
+	endpoint *endpoint
+	id       sessionID
+	peer     Peer
+	client   bool
+	created  time.Time
+	// goingAway is closed when the node retires; done when the session has ended.
+	goingAway, done chan struct{}
+
+	// state is written under both mu and endpoint.mu; either suffices to read it.
+	state sessionState
+
+	// mu guards the remaining fields and all streams. Release it with unlock after
+	// any call that may produce output.
+	mu            sync.Mutex
+	flow          *flow.Session
+	link          *link // nil while suspended
+	generation    uint64
+	suspendedAt   time.Time
+	local, remote net.Addr
+	err           error     // why the session ended
+	output        sync.Cond // wakes the link's writer
+	progress      event     // a frame arrived or the state changed
+}
+
+// addSessionLocked starts a session that has no carrier yet.
+func (e *endpoint) addSessionLocked(id sessionID, l *link, owner string, client bool, peerMaxStreams uint32) *session {
+	now := time.Now()
+	s := &session{
+		endpoint: e, id: id, client: client, created: now, suspendedAt: now,
+		peer:  Peer{ID: l.peer, TLS: l.tls.ConnectionState(), Owner: owner},
+		local: l.conn.LocalAddr(), remote: l.conn.RemoteAddr(),
+		goingAway: make(chan struct{}), done: make(chan struct{}),
+	}
+	s.output.L = &s.mu
+	s.flow = flow.NewSession(flow.Config{
+		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(peerMaxStreams), Budget: e.cfg.Budget,
+		Now: func() time.Duration { return time.Since(now) }, OnOpen: s.handleOpen,
+	})
+	e.sessions[id] = s
+	e.changed.notify()
+	e.wg.Go(s.run)
+	return s
+}
+
+// unlock releases s.mu and wakes the writer if there is output.
+func (s *session) unlock() {
+	s.wakeWriterLocked()
+	s.mu.Unlock()
+}
+
+func (s *session) wakeWriterLocked() {
+	if s.flow.HasOutput() {
+		s.output.Signal()
+	}
+}
+
+// waitLocked releases s.mu until cond holds or ctx is done.
+func (s *session) waitLocked(ctx context.Context, cond func() bool) error {
+	for !cond() {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		progress := s.progress.wait()
+		s.unlock()
+		select {
+		case <-progress:
+		case <-ctx.Done():
+		}
+		s.mu.Lock()
+	}
+	return nil
+}
+
+// streams iterates over the open streams. s.mu must be held.
+func (s *session) streams(yield func(*Stream) bool) {
+	for st := range s.flow.Streams() {
+		if !yield((*Stream)(st.Handler.(*streamEvents))) {
+			return
+		}
+	}
+}
+
+func (s *session) setStateLocked(state sessionState) {
+	e := s.endpoint
+	e.mu.Lock()
+	s.state = state
+	if s.err != nil {
+		delete(e.sessions, s.id)
+	}
+	e.changed.notify()
+	e.mu.Unlock()
+	s.progress.notify()
+}
+
+// run drives the session's timers until it ends.
+func (s *session) run() {
+	ticker := time.NewTicker(tickInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			s.tick()
+		case <-s.endpoint.ctx.Done():
+			s.shutdown()
+			return
+		case <-s.done:
+			return
+		}
+	}
+}
+
+func (s *session) tick() {
+	s.mu.Lock()
+	defer s.unlock()
+	timeout := s.endpoint.cfg.ResumeTimeout
+	switch suspended := time.Since(s.suspendedAt); {
+	case s.link != nil:
+		s.flow.Tick()
+		s.checkPeerLocked(s.link)
+	case suspended >= timeout:
+		s.endLocked(errs.New(codes.Unavailable, ReasonLost, "no carrier for %s", timeout))
+	case !s.client && s.state == stateSuspended && suspended >= absentAfter+reconnectTrips*s.flow.RTT():
+		s.setStateLocked(stateAbsent)
+		s.withdrawLocked()
+	}
+}
+
+// withdrawLocked fails the streams that the client has not acknowledged.
+func (s *session) withdrawLocked() {
+	for st := range s.streams {
+		if st.err == nil && !st.flow.Delivered() {
+			st.flow.Withdraw(marshalError(errCanceled))
+			st.withdrawn = true
+			st.failLocked(errAbsent, true)
+			s.endpoint.withdrawn.Add(1)
+		}
+	}
+}
+
+// shutdown ends the session and gives the peer a moment to learn of it.
+func (s *session) shutdown() {
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	defer cancel()
+	s.mu.Lock()
+	defer s.unlock()
+	for st := range s.streams {
+		st.failLocked(errClosed, true)
+	}
+	s.flow.SendClose()
+	_ = s.waitLocked(ctx, func() bool { return s.link == nil })
+	s.detachLocked(errClosed)
+	s.endLocked(errClosed)
+}
+
+// endLocked ends a session that has no carrier.
+func (s *session) endLocked(err error) {
+	if s.err != nil {
+		return
+	}
+	s.err = err
+	s.setStateLocked(stateAbsent)
+	if !s.client {
+		s.withdrawLocked()
+	}
+	for st := range s.streams {
+		st.failLocked(err, false)
+	}
+	s.flow.Release()
+	close(s.done)
+}
+
+// detachLocked closes the carrier, if any, and waits until it is out of use.
+func (s *session) detachLocked(cause error) {
+	for s.link != nil {
+		l := s.link
+		l.fail(cause)
+		_ = s.waitLocked(context.Background(), func() bool { return s.link != l })
+	}
+}
+
+// beginResume prepares for a carrier of the given generation and returns the offset
+// from which the peer must continue.
+func (s *session) beginResume(generation uint64) (uint64, error) {
+	s.mu.Lock()
+	defer s.unlock()
+	if generation <= s.generation {
+		return 0, errReplaced
+	}
+	s.generation = generation
+	if l := s.link; l != nil {
+		l.fail(errReplaced)
+		_ = s.waitLocked(context.Background(), func() bool { return s.link != l })
+	}
+	return s.flow.Received(), s.err
+}
+
+// attach makes l the session's carrier. On success the caller must call serve. attach
+// returns how long open streams were stalled.
+func (s *session) attach(l *link, generation, offset uint64) (time.Duration, error) {
+	s.mu.Lock()
+	defer s.unlock()
+	switch {
+	case s.err != nil:
+		return 0, s.err
+	case generation != s.generation:
+		return 0, errReplaced
+	}
+	if err := s.flow.Resume(offset, l.handshakeRTT); err != nil {
+		s.endOnViolationLocked(err)
+		return 0, err
+	}
+	var longest time.Duration
+	for st := range s.streams {
+		if generation > 1 && st.err == nil {
+			stall := st.currentStallLocked()
+			longest = max(longest, stall)
+			st.stats.Stalled += stall
+			st.stats.Resumes++
+			s.endpoint.resumed.Add(1)
+		}
+	}
+	s.endpoint.mu.Lock()
+	s.endpoint.longestStall = max(s.endpoint.longestStall, longest)
+	s.endpoint.mu.Unlock()
+
+	l.lastTick = time.Now()
+	s.link, s.local, s.remote = l, l.conn.LocalAddr(), l.conn.RemoteAddr()
+	s.setStateLocked(stateConnected)
+	return longest, nil
+}
+
+func (s *session) endOnViolationLocked(err error) {
+	s.endpoint.violations.Add(1)
+	s.endpoint.cfg.Logger.Warn("closing carrier", "peer", s.peer.ID.String(), "err", err)
+	s.endLocked(errs.New(codes.Internal, tunnel.ReasonMalformed, "%w", err))
+}
+
+// open starts a stream, waiting while the peer's stream limit is reached.
+func (s *session) open(ctx context.Context, req *carrierv1.Open) (*Stream, error) {
+	metadata, err := proto.Marshal(req)
+	if err != nil {
+		return nil, fmt.Errorf("encode stream request: %w", err)
+	}
+	if len(metadata) > flow.MaxMetadata {
+		return nil, fmt.Errorf("stream request has %d bytes; the limit is %d", len(metadata), flow.MaxMetadata)
+	}
+	s.mu.Lock()
+	defer s.unlock()
+	if err := s.waitLocked(ctx, func() bool { return s.state == stateAbsent || s.flow.CanOpen() }); err != nil {
+		return nil, err
+	}
+	if s.state == stateAbsent {
+		return nil, errAbsent
+	}
+	st := s.newStream(req)
+	st.flow = s.flow.Open(metadata, (*streamEvents)(st))
+	return st, nil
+}
+
+// handleOpen starts the handler for a stream that the peer opened. s.mu is held.
+func (s *session) handleOpen(fs *flow.Stream, metadata []byte) {
+	e := s.endpoint
+	st := s.newStream(new(carrierv1.Open))
+	st.flow, fs.Handler, st.fromPeer = fs, (*streamEvents)(st), true
+	var err error
+	switch {
+	case e.peerStreams.Add(1) > int64(e.cfg.MaxStreams):
+		err = errs.New(codes.ResourceExhausted, ReasonFull, "stream limit of %d reached", e.cfg.MaxStreams)
+	case proto.Unmarshal(metadata, st.stats.Request) != nil:
+		err = errs.New(codes.InvalidArgument, tunnel.ReasonMalformed, "malformed stream request")
+	case e.cfg.Handle == nil:
+		err = errs.New(codes.Unimplemented, tunnel.ReasonRejected, "peer does not accept streams")
+	default:
+		e.wg.Go(func() { e.cfg.Handle(e.ctx, st) })
+		return
+	}
+	st.resetLocked(err)
+	st.closeLocked()
+}

@@ -1,0 +1,83 @@
+package carrier
+
+import (
+	"io"
+	"net"
+	"sync"
+	"syscall"
+)
+
+// A bufferPool recycles buffers of one size.
+type bufferPool struct {
+	size int
+	pool sync.Pool
+}
+
+var (
+	smallBuffers = &bufferPool{size: 8 << 10}
+	largeBuffers = &bufferPool{size: 128 << 10}
+	batchBuffers = &bufferPool{size: batchSize}
+)
+
+func (p *bufferPool) get() *[]byte {
+	if b, ok := p.pool.Get().(*[]byte); ok {
+		return b
+	}
+	b := make([]byte, p.size)
+	return &b
+}
+
+func (p *bufferPool) put(b *[]byte) { p.pool.Put(b) }
+
+// A socket adds non-blocking I/O to a connection where the platform allows it, and
+// falls back to the net.Conn methods otherwise.
+type socket struct {
+	net.Conn
+	raw syscall.RawConn // nil if unavailable
+
+	// mu is held during raw writes, so that writeErr is set before a concurrent read
+	// can act on the effect of the error.
+	mu       sync.Mutex
+	writeErr error
+}
+
+func newSocket(conn net.Conn) *socket { return &socket{Conn: conn, raw: rawConn(conn)} }
+
+// read waits for data and returns it in a buffer from get, which the caller must
+// put. Where possible it holds no buffer while waiting. On error there is no data.
+func (s *socket) read(get func() *[]byte, put func(*[]byte)) (*[]byte, int, error) {
+	if s.raw != nil {
+		return s.readRaw(get, put)
+	}
+	if w, ok := s.Conn.(interface{ Await() error }); ok {
+		if err := w.Await(); err != nil {
+			return nil, 0, err
+		}
+	}
+	buf := get()
+	n, err := io.ReadAtLeast(s.Conn, *buf, 1)
+	if err != nil {
+		put(buf)
+		return nil, 0, err
+	}
+	return buf, n, nil
+}
+
+// write waits until it has written a prefix of blocks.
+func (s *socket) write(blocks [][]byte) (int, error) {
+	if s.raw != nil {
+		return s.writeRaw(blocks)
+	}
+	n, err := s.Write(blocks[0])
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.writeErr = err
+	return n, err
+}
+
+// writeError returns the error of a failed write, if any.
+func (s *socket) writeError() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.writeErr
+}

@@ -1,0 +1,5 @@
+package carrier
+
+import "golang.org/x/sys/unix"
+
+func sendQueueLen(fd int) (int, error) { return unix.IoctlGetInt(fd, unix.SIOCOUTQ) }

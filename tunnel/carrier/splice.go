@@ -1,0 +1,208 @@
+package carrier
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"trivet/internal/retry"
+	"trivet/internal/sockerr"
+	"trivet/tunnel"
+)
+
+// drainTimeout is how long a local peer may stall on the data that preceded a reset.
+const drainTimeout = 30 * time.Second
+
+// Splice copies between st and conn until both directions have ended, and closes
+// both. It passes on half closes and resets, each after the data that preceded it.
+// If ctx is done, both sides are reset at once.
+//
+// The result is nil if both directions ended normally. If it is an
+// [*UndeliveredError], conn stays open and belongs to the caller again.
+func Splice(ctx context.Context, st *Stream, conn net.Conn) error {
+	// If this process dies, the local peer must not mistake the truncation for EOF.
+	tunnel.ResetOnClose(conn, true)
+	s := st.session
+	sp := &splicer{stream: st, socket: newSocket(conn)}
+	defer st.Close()
+	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
+
+	var uploader sync.WaitGroup
+	s.mu.Lock()
+	st.flow.Accept()
+	st.splice = sp
+	uploader.Go(sp.upload)
+	err := sp.downloadLocked()
+	st.splice = nil
+	withdrawn, aborted := st.withdrawn, st.aborted
+	s.unlock()
+
+	switch {
+	case withdrawn:
+		_ = conn.SetReadDeadline(time.Now())
+		uploader.Wait()
+		_ = conn.SetDeadline(time.Time{})
+		return &UndeliveredError{Data: sp.early}
+	case err == nil, !aborted && sp.drain(ctx) && sp.finDelivered:
+		tunnel.ResetOnClose(conn, false)
+		_ = conn.Close()
+	default:
+		tunnel.Reset(conn)
+	}
+	uploader.Wait()
+	return err
+}
+
+// A splicer holds the state of one Splice call.
+type splicer struct {
+	stream *Stream
+	socket *socket
+	// early holds the data read before the peer acknowledged the stream. Flow control
+	// bounds it. upload owns it.
+	early []byte
+
+	// The session's mutex guards the remaining fields.
+	uploadDone, finDelivered bool
+}
+
+// upload copies from the socket to the stream.
+func (sp *splicer) upload() {
+	st := sp.stream
+	err := sp.copyToStream()
+	// The kernel reports a reset only once. If a write got it, reads see EOF.
+	eof := errors.Is(err, io.EOF) && !errors.Is(sp.socket.writeError(), sockerr.ConnReset)
+
+	st.session.mu.Lock()
+	defer st.session.unlock()
+	if eof {
+		st.closeWriteLocked()
+	} else {
+		st.resetLocked(nil)
+	}
+	sp.uploadDone = true
+	st.read.ready.Broadcast()
+}
+
+// copyToStream returns the error that ends reading. If the stream fails, it keeps
+// reading, so that a local peer that is blocked in a write gets to read its response.
+func (sp *splicer) copyToStream() error {
+	st, budget := sp.stream, sp.stream.session.endpoint.cfg.Budget
+	retain := !st.fromPeer && !st.session.client
+	bulk := false
+	for {
+		buf, n, err := sp.socket.read(func() *[]byte {
+			if bulk && budget.Reserve(largeBuffers.size) {
+				return largeBuffers.get()
+			}
+			return smallBuffers.get()
+		}, sp.releaseBuffer)
+		if err != nil {
+			return err
+		}
+		p := (*buf)[:n]
+		bulk = n >= smallBuffers.size
+		if retain {
+			retain = sp.retainEarly(p)
+		}
+		_, err = st.Write(p)
+		sp.releaseBuffer(buf)
+		if err != nil && retain && sp.retainEarly(nil) {
+			return err // undelivered: leave the rest in the socket
+		}
+	}
+}
+
+func (sp *splicer) releaseBuffer(buf *[]byte) {
+	if len(*buf) == smallBuffers.size {
+		smallBuffers.put(buf)
+		return
+	}
+	largeBuffers.put(buf)
+	sp.stream.session.endpoint.cfg.Budget.Release(largeBuffers.size)
+}
+
+// retainEarly keeps a copy of p if the stream is undelivered, and reports whether it is.
+func (sp *splicer) retainEarly(p []byte) bool {
+	st := sp.stream
+	st.session.mu.Lock()
+	defer st.session.mu.Unlock()
+	if st.flow.Delivered() && !st.withdrawn {
+		sp.early = nil
+		return false
+	}
+	sp.early = append(sp.early, p...)
+	return true
+}
+
+// downloadLocked copies from the stream to the socket until both directions have
+// ended or the stream has failed.
+func (sp *splicer) downloadLocked() error {
+	st, s := sp.stream, sp.stream.session
+	var writeErr error
+	for {
+		switch {
+		case st.aborted:
+			return st.err
+		case writeErr != nil && (sp.uploadDone || st.err != nil):
+			st.resetLocked(nil)
+		case st.flow.Buffered() > 0 && writeErr != nil:
+			// The socket may still hold a response. Reset only after upload has read it.
+			st.flow.Consume(st.flow.Buffered())
+		case st.flow.Buffered() > 0:
+			blocks := st.flow.Peek(make([][]byte, 0, 16))
+			sp.limitWriteLocked()
+			s.unlock()
+			var n int
+			n, writeErr = sp.socket.write(blocks)
+			s.mu.Lock()
+			st.countIn(n)
+			st.flow.Consume(n)
+		case st.flow.FinReceived() && !sp.finDelivered && writeErr == nil:
+			sp.finDelivered = true
+			if w, ok := sp.socket.Conn.(interface{ CloseWrite() error }); ok {
+				s.unlock()
+				_ = w.CloseWrite() // upload detects a broken connection
+				s.mu.Lock()
+			}
+		case st.writeClosed && sp.finDelivered:
+			return nil
+		case st.err != nil:
+			return st.err
+		default:
+			s.wakeWriterLocked()
+			st.read.ready.Wait()
+		}
+	}
+}
+
+// limitWriteLocked keeps a socket write from outliving a failed stream.
+func (sp *splicer) limitWriteLocked() {
+	switch {
+	case sp.stream.aborted:
+		_ = sp.socket.SetWriteDeadline(time.Now())
+	case sp.stream.err != nil:
+		_ = sp.socket.SetWriteDeadline(time.Now().Add(drainTimeout))
+	}
+}
+
+// drain waits until the kernel has sent everything written to the socket, because a
+// reset discards the rest. It reports whether that happened.
+func (sp *splicer) drain(ctx context.Context) bool {
+	backoff := retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	var deadline time.Time
+	for last := 0; ; {
+		n := sp.socket.unsent()
+		if n == 0 {
+			return true
+		}
+		if n != last {
+			last, deadline = n, time.Now().Add(drainTimeout)
+		}
+		if time.Now().After(deadline) || backoff.Wait(ctx) != nil {
+			return false
+		}
+	}
+}

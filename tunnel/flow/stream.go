@@ -1,0 +1,302 @@
+package flow
+
+import (
+	"encoding/binary"
+	"time"
+)
+
+// Sizes of a stream's receive window, in bytes.
+const (
+	// MinWindow is the credit that both directions have from the start.
+	MinWindow = 32 << 10
+	// initialWindow is granted to new streams while the budget is plentiful.
+	initialWindow = 256 << 10
+	// MaxWindow limits growth.
+	MaxWindow = 16 << 20
+)
+
+const (
+	// smallWrite is the largest write that may bypass the round-robin queue.
+	smallWrite = 4 << 10
+	// smallWriteAllowance is how far such writes may exceed the pacer's limit.
+	smallWriteAllowance = 256 << 10
+)
+
+// A Handler is notified of changes to a stream. Its methods must not block.
+type Handler interface {
+	// Deliver offers data that arrived while nothing was buffered. It returns the
+	// number of bytes consumed; the stream buffers the rest.
+	Deliver(p []byte) int
+	// Readable is called when data is buffered or the peer's FIN arrives.
+	Readable()
+	// Sent is called when the last byte of a Write has entered the log.
+	Sent()
+	// Accepted is called when the peer accepts the stream.
+	Accepted()
+	// Reset is called when the peer resets the stream. Buffered data stays readable.
+	// Reset must not retain metadata.
+	Reset(metadata []byte)
+}
+
+// A Stream is one bidirectional byte stream of a Session.
+type Stream struct {
+	Handler Handler
+
+	session    *Session
+	id         uint64
+	openOffset uint64 // position of the open frame in the log, if this side sent it
+	// confirmed is set once the peer has sent any frame for the stream.
+	confirmed, accepted, reset, closed bool
+
+	pending []byte // the unsent part of the current Write
+	credit  int
+	dataEnd uint64 // log offset after the last data frame
+	// active is set if data was sent since the last sweep.
+	queued, active, finSent bool
+
+	buf buffer
+	// window is the sum of granted, buffered, and consumed but not yet credited bytes.
+	// The part above MinWindow is reserved from the budget.
+	window, granted int
+	lastCredit      time.Duration
+	finReceived     bool
+}
+
+// Accept tells the peer that the stream it opened has reached its target.
+func (st *Stream) Accept() {
+	if st.accepted || st.reset || st.closed || st.session.isLocal(st.id) {
+		return
+	}
+	st.accepted = true
+	st.session.appendFrame(kindAccept, st.id, nil)
+	st.grantInitialWindow()
+}
+
+// Accepted reports whether the stream has been accepted.
+func (st *Stream) Accepted() bool { return st.accepted }
+
+// Delivered reports whether both sides are certain to know of the stream.
+func (st *Stream) Delivered() bool {
+	return st.confirmed || !st.session.isLocal(st.id) || st.session.acked > st.openOffset
+}
+
+// Withdraw resets an undelivered stream so that a peer which has not yet received
+// it never will. The session must have no carrier.
+func (st *Stream) Withdraw(metadata []byte) {
+	st.session.log.at(st.openOffset)[0] = byte(kindWithdrawn)
+	st.Reset(metadata)
+}
+
+// Write starts sending p, which the stream retains until Unsent returns 0 or
+// CancelWrite is called. Only one Write may be in progress.
+func (st *Stream) Write(p []byte) {
+	s := st.session
+	st.pending = p
+	interactive := len(p) <= smallWrite && st.dataEnd <= s.acked && s.InFlight() < s.pacer.limit+smallWriteAllowance
+	if interactive || len(s.queue) == 0 && s.InFlight()+len(p) <= s.pacer.limit {
+		st.sendPending(max(smallWrite, s.pacer.quantum()))
+	}
+	st.enqueue()
+	s.schedule()
+}
+
+// Unsent returns the number of bytes left of the current Write.
+func (st *Stream) Unsent() int { return len(st.pending) }
+
+// CancelWrite abandons the rest of the current Write.
+func (st *Stream) CancelWrite() { st.pending = nil }
+
+// sendable returns the number of pending bytes that flow control allows.
+func (st *Stream) sendable() int {
+	if st.finSent || st.reset {
+		return 0
+	}
+	return min(len(st.pending), st.credit)
+}
+
+func (st *Stream) enqueue() {
+	if !st.queued && st.sendable() > 0 {
+		st.queued = true
+		st.session.queue = append(st.session.queue, st)
+	}
+}
+
+func (st *Stream) sendPending(limit int) {
+	n := min(st.sendable(), limit)
+	if n == 0 {
+		return
+	}
+	st.session.appendFrame(kindData, st.id, st.pending[:n])
+	st.pending, st.credit = st.pending[n:], st.credit-n
+	st.dataEnd, st.active = st.session.needed, true
+	if len(st.pending) == 0 {
+		st.pending = nil
+		st.Handler.Sent()
+	}
+}
+
+// refundIfIdle gives up excess credit, which pins the peer's budget.
+func (st *Stream) refundIfIdle() {
+	if !st.active && st.credit > initialWindow && !st.finSent && !st.reset {
+		st.session.appendCount(kindRefund, st.id, st.credit-initialWindow)
+		st.credit = initialWindow
+	}
+	st.active = false
+}
+
+// CloseWrite sends a FIN after the data sent so far.
+func (st *Stream) CloseWrite() {
+	if !st.finSent && !st.reset {
+		st.finSent = true
+		st.session.appendFrame(kindFin, st.id, nil)
+	}
+}
+
+// Reset aborts both directions after the data sent so far. It does nothing if both
+// have already ended. metadata must not exceed MaxMetadata.
+func (st *Stream) Reset(metadata []byte) {
+	if !st.reset && (!st.finSent || !st.finReceived) {
+		st.reset = true
+		st.session.appendFrame(kindReset, st.id, metadata)
+	}
+}
+
+// Close resets the stream unless it has ended, and frees its resources.
+func (st *Stream) Close() {
+	if st.closed {
+		return
+	}
+	st.closed = true
+	st.Reset(nil)
+	st.buf = buffer{} // not pooled: the caller may still hold slices from Peek
+	st.shrinkWindow(MinWindow)
+	st.session.removeStream(st)
+}
+
+// Peek fills dst, up to its capacity, with buffered data. The bytes stay valid until
+// they are consumed.
+func (st *Stream) Peek(dst [][]byte) [][]byte {
+	dst, _ = st.buf.slices(dst, st.buf.start)
+	return dst
+}
+
+// Buffered returns the number of received bytes that have not been consumed.
+func (st *Stream) Buffered() int { return st.buf.len() }
+
+// FinReceived reports whether the peer has finished sending.
+func (st *Stream) FinReceived() bool { return st.finReceived }
+
+// Consume discards the first n buffered bytes and lets the peer send more.
+func (st *Stream) Consume(n int) {
+	if !st.closed {
+		st.buf.discard(st.buf.start + uint64(n))
+		st.updateWindow()
+	}
+}
+
+func (st *Stream) grantInitialWindow() {
+	if st.window < initialWindow && st.session.cfg.Budget.plentiful() && st.growWindow(initialWindow) {
+		st.sendCredit()
+	}
+}
+
+// updateWindow sends credit once half of the window has been consumed. If that took
+// less than two round trips, the window limits the rate and is doubled.
+func (st *Stream) updateWindow() {
+	if st.finReceived || st.reset {
+		st.shrinkWindow(st.buf.len())
+		return
+	}
+	if st.granted+st.buf.len() > st.window/2 {
+		return
+	}
+	s := st.session
+	switch elapsed, fast := s.cfg.Now()-st.lastCredit, 2*s.pacer.minRTT+2*time.Millisecond; {
+	case elapsed < fast:
+		st.growWindow(min(2*st.window, MaxWindow))
+	case elapsed > 16*fast:
+		st.shrinkWindow(max(st.window*3/4, initialWindow))
+	}
+	st.sendCredit()
+}
+
+func (st *Stream) growWindow(size int) bool {
+	ok := st.session.cfg.Budget.Reserve(size - st.window)
+	if ok {
+		st.window = size
+	}
+	return ok
+}
+
+func (st *Stream) shrinkWindow(size int) {
+	if size = max(size, MinWindow); size < st.window {
+		st.session.cfg.Budget.Release(st.window - size)
+		st.window = size
+	}
+}
+
+func (st *Stream) sendCredit() {
+	n := st.window - st.granted - st.buf.len()
+	st.granted += n
+	st.lastCredit = st.session.cfg.Now()
+	st.session.appendCount(kindCredit, st.id, n)
+}
+
+func (st *Stream) receive(k kind, body []byte) error {
+	st.confirmed = true
+	if st.reset {
+		return nil // sent before the peer saw the reset
+	}
+	if st.finReceived && (k == kindData || k == kindFin || k == kindRefund) {
+		return violation("stream %d: frame of kind %d after FIN", st.id, k)
+	}
+	switch k {
+	case kindAccept:
+		if st.accepted || !st.session.isLocal(st.id) {
+			return violation("stream %d: unexpected accept", st.id)
+		}
+		st.accepted = true
+		st.Handler.Accepted()
+	case kindData:
+		return st.receiveData(body)
+	case kindCredit:
+		n := binary.BigEndian.Uint32(body)
+		if n > uint32(MaxWindow-st.credit) {
+			return violation("stream %d: credit exceeds %d bytes", st.id, MaxWindow)
+		}
+		st.credit += int(n)
+		st.enqueue()
+		st.session.schedule()
+	case kindRefund:
+		n := binary.BigEndian.Uint32(body)
+		if n > uint32(st.granted) {
+			return violation("stream %d: refund of %d bytes exceeds credit of %d", st.id, n, st.granted)
+		}
+		st.granted -= int(n)
+		st.shrinkWindow(st.granted + st.buf.len())
+	case kindFin:
+		st.finReceived, st.granted = true, 0
+		st.updateWindow()
+		st.Handler.Readable()
+	case kindReset:
+		st.reset = true
+		st.Handler.Reset(body)
+	}
+	return nil
+}
+
+func (st *Stream) receiveData(p []byte) error {
+	if len(p) > st.granted {
+		return violation("stream %d: %d bytes exceed the window of %d", st.id, len(p), st.granted)
+	}
+	st.granted -= len(p)
+	if st.buf.len() == 0 {
+		p = p[st.Handler.Deliver(p):]
+	}
+	if len(p) > 0 {
+		st.buf.append(p)
+		st.Handler.Readable()
+	}
+	st.updateWindow()
+	return nil
+}
