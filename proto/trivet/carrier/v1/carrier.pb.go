@@ -608,6 +608,7 @@ type Open struct {
 	// Types that are valid to be assigned to Target:
 	//
 	//	*Open_Inbound
+	//	*Open_Missed
 	Target        isOpen_Target `protobuf_oneof:"target"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -659,6 +660,15 @@ func (x *Open) GetInbound() *Inbound {
 	return nil
 }
 
+func (x *Open) GetMissed() *Missed {
+	if x != nil {
+		if x, ok := x.Target.(*Open_Missed); ok {
+			return x.Missed
+		}
+	}
+	return nil
+}
+
 type isOpen_Target interface {
 	isOpen_Target()
 }
@@ -668,7 +678,87 @@ type Open_Inbound struct {
 	Inbound *Inbound `protobuf:"bytes,1,opt,name=inbound,proto3,oneof"`
 }
 
+type Open_Missed struct {
+	// A report with no payload, which the client accepts to confirm. Only nodes send it.
+	Missed *Missed `protobuf:"bytes,2,opt,name=missed,proto3,oneof"`
+}
+
 func (*Open_Inbound) isOpen_Target() {}
+
+func (*Open_Missed) isOpen_Target() {}
+
+// Missed reports intercepted traffic that did not reach the client.
+type Missed struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the intercept.
+	Intercept string `protobuf:"bytes,1,opt,name=intercept,proto3" json:"intercept,omitempty"`
+	// The number of connections or UDP flows since the previous report.
+	Count uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// The reason label of trivet_node_connections_total, such as "owner_away".
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Whether the connections were reset instead of going to the application.
+	Dropped       bool `protobuf:"varint,4,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Missed) Reset() {
+	*x = Missed{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Missed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Missed) ProtoMessage() {}
+
+func (x *Missed) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Missed.ProtoReflect.Descriptor instead.
+func (*Missed) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Missed) GetIntercept() string {
+	if x != nil {
+		return x.Intercept
+	}
+	return ""
+}
+
+func (x *Missed) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Missed) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Missed) GetDropped() bool {
+	if x != nil {
+		return x.Dropped
+	}
+	return false
+}
 
 // Inbound asks the client to dial its local process.
 type Inbound struct {
@@ -683,7 +773,7 @@ type Inbound struct {
 
 func (x *Inbound) Reset() {
 	*x = Inbound{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +785,7 @@ func (x *Inbound) String() string {
 func (*Inbound) ProtoMessage() {}
 
 func (x *Inbound) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +798,7 @@ func (x *Inbound) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inbound.ProtoReflect.Descriptor instead.
 func (*Inbound) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Inbound) GetConnId() []byte {
@@ -740,7 +830,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -752,7 +842,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -765,7 +855,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Error) GetCode() uint32 {
@@ -835,10 +925,16 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\aprocess\x18\x02 \x01(\tR\aprocess\x12\x1a\n" +
 	"\breceived\x18\x03 \x01(\x04R\breceived\x12\x1f\n" +
 	"\vmax_streams\x18\x04 \x01(\rR\n" +
-	"maxStreams\"H\n" +
+	"maxStreams\"}\n" +
 	"\x04Open\x126\n" +
-	"\ainbound\x18\x01 \x01(\v2\x1a.trivet.carrier.v1.InboundH\x00R\ainboundB\b\n" +
-	"\x06target\"E\n" +
+	"\ainbound\x18\x01 \x01(\v2\x1a.trivet.carrier.v1.InboundH\x00R\ainbound\x123\n" +
+	"\x06missed\x18\x02 \x01(\v2\x19.trivet.carrier.v1.MissedH\x00R\x06missedB\b\n" +
+	"\x06target\"n\n" +
+	"\x06Missed\x12\x1c\n" +
+	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
+	"\adropped\x18\x04 \x01(\bR\adropped\"E\n" +
 	"\aInbound\x12\x17\n" +
 	"\aconn_id\x18\x01 \x01(\fR\x06connId\x12!\n" +
 	"\fdial_timeout\x18\x02 \x01(\x03R\vdialTimeout\"M\n" +
@@ -866,7 +962,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
@@ -877,21 +973,23 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*Hello)(nil),                   // 6: trivet.carrier.v1.Hello
 	(*Welcome)(nil),                 // 7: trivet.carrier.v1.Welcome
 	(*Open)(nil),                    // 8: trivet.carrier.v1.Open
-	(*Inbound)(nil),                 // 9: trivet.carrier.v1.Inbound
-	(*Error)(nil),                   // 10: trivet.carrier.v1.Error
+	(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
+	(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
+	(*Error)(nil),                   // 11: trivet.carrier.v1.Error
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
 	3,  // 1: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
 	5,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
 	4,  // 3: trivet.carrier.v1.Relay.tickets:type_name -> trivet.carrier.v1.RelayTicket
-	10, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
-	9,  // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
-	6,  // [6:6] is the sub-list for method output_type
-	6,  // [6:6] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	11, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	10, // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	9,  // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
+	7,  // [7:7] is the sub-list for method output_type
+	7,  // [7:7] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -901,6 +999,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 	}
 	file_trivet_carrier_v1_carrier_proto_msgTypes[7].OneofWrappers = []any{
 		(*Open_Inbound)(nil),
+		(*Open_Missed)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -908,7 +1007,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
