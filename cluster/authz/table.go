@@ -123,6 +123,8 @@ var table = map[string][]pki.Role{
 
 	// Narrowed per service by serviceRoles.
 	carrierSvc + "GetRelayTickets": roles(pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode),
+	carrierSvc + "WatchPodGrants":  roles(pki.RoleClient, pki.RoleOperator),
+	carrierSvc + "CheckPodAccess":  roles(pki.RoleNode),
 
 	moduleSvc + "Push":     roles(pki.RoleOperator),
 	moduleSvc + "Store":    roles(pki.RoleServer),

@@ -31,7 +31,7 @@ type Service int32
 const (
 	// Not a valid service.
 	Service_SERVICE_UNSPECIFIED Service = 0
-	// Carriers for intercepted connections. Requires the client or operator role.
+	// Intercepted and forwarded connections. Requires the client or operator role.
 	Service_SERVICE_TUNNEL Service = 1
 	// Logs, tracing and image loading. Requires the debug or operator role.
 	Service_SERVICE_DEBUG Service = 2
@@ -101,7 +101,10 @@ type GetRelayTicketsRequest struct {
 	// for SERVICE_ROWS.
 	Nodes []string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// For other services, a note for the audit log of at most 200 bytes.
-	Purpose       string `protobuf:"bytes,5,opt,name=purpose,proto3" json:"purpose,omitempty"`
+	Purpose string `protobuf:"bytes,5,opt,name=purpose,proto3" json:"purpose,omitempty"`
+	// For SERVICE_TUNNEL, replaces session_id when forwarding ports. nodes must then
+	// name one node that runs a pod of this workload.
+	Workload      *Workload `protobuf:"bytes,6,opt,name=workload,proto3" json:"workload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -169,6 +172,13 @@ func (x *GetRelayTicketsRequest) GetPurpose() string {
 		return x.Purpose
 	}
 	return ""
+}
+
+func (x *GetRelayTicketsRequest) GetWorkload() *Workload {
+	if x != nil {
+		return x.Workload
+	}
+	return nil
 }
 
 // GetRelayTicketsResponse holds tickets for every relay.
@@ -609,6 +619,8 @@ type Open struct {
 	//
 	//	*Open_Inbound
 	//	*Open_Missed
+	//	*Open_PodPort
+	//	*Open_Grpc
 	Target        isOpen_Target `protobuf_oneof:"target"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -669,6 +681,24 @@ func (x *Open) GetMissed() *Missed {
 	return nil
 }
 
+func (x *Open) GetPodPort() *PodPort {
+	if x != nil {
+		if x, ok := x.Target.(*Open_PodPort); ok {
+			return x.PodPort
+		}
+	}
+	return nil
+}
+
+func (x *Open) GetGrpc() *Grpc {
+	if x != nil {
+		if x, ok := x.Target.(*Open_Grpc); ok {
+			return x.Grpc
+		}
+	}
+	return nil
+}
+
 type isOpen_Target interface {
 	isOpen_Target()
 }
@@ -683,9 +713,23 @@ type Open_Missed struct {
 	Missed *Missed `protobuf:"bytes,2,opt,name=missed,proto3,oneof"`
 }
 
+type Open_PodPort struct {
+	// A connection to a port of a pod. Only clients send it.
+	PodPort *PodPort `protobuf:"bytes,3,opt,name=pod_port,json=podPort,proto3,oneof"`
+}
+
+type Open_Grpc struct {
+	// A gRPC connection to a node service. Only clients send it.
+	Grpc *Grpc `protobuf:"bytes,4,opt,name=grpc,proto3,oneof"`
+}
+
 func (*Open_Inbound) isOpen_Target() {}
 
 func (*Open_Missed) isOpen_Target() {}
+
+func (*Open_PodPort) isOpen_Target() {}
+
+func (*Open_Grpc) isOpen_Target() {}
 
 // Missed reports intercepted traffic that did not reach the client.
 type Missed struct {
@@ -879,18 +923,496 @@ func (x *Error) GetMessage() string {
 	return ""
 }
 
+// Grpc opens an HTTP/2 connection to the service that the carrier leads to.
+type Grpc struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Grpc) Reset() {
+	*x = Grpc{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Grpc) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Grpc) ProtoMessage() {}
+
+func (x *Grpc) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Grpc.ProtoReflect.Descriptor instead.
+func (*Grpc) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
+}
+
+// PodPort asks the node to dial a TCP port from inside a pod.
+type PodPort struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pod grant, which selects the pod.
+	Grant []byte `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`
+	// A port number, or the name of a container port.
+	Port string `protobuf:"bytes,2,opt,name=port,proto3" json:"port,omitempty"`
+	// If set, the node accepts or rejects the stream without dialing.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodPort) Reset() {
+	*x = PodPort{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodPort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodPort) ProtoMessage() {}
+
+func (x *PodPort) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodPort.ProtoReflect.Descriptor instead.
+func (*PodPort) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *PodPort) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
+}
+
+func (x *PodPort) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
+}
+
+func (x *PodPort) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// Workload identifies a workload.
+type Workload struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The workload's namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The workload's name.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Workload) Reset() {
+	*x = Workload{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Workload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Workload) ProtoMessage() {}
+
+func (x *Workload) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Workload.ProtoReflect.Descriptor instead.
+func (*Workload) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Workload) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Workload) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// WatchPodGrantsRequest is the request of WatchPodGrants.
+type WatchPodGrantsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The workload to connect to. Required.
+	Workload *Workload `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The ports to grant, as numbers or names. Between 1 and 32 are required.
+	Ports         []string `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchPodGrantsRequest) Reset() {
+	*x = WatchPodGrantsRequest{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchPodGrantsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchPodGrantsRequest) ProtoMessage() {}
+
+func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchPodGrantsRequest.ProtoReflect.Descriptor instead.
+func (*WatchPodGrantsRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *WatchPodGrantsRequest) GetWorkload() *Workload {
+	if x != nil {
+		return x.Workload
+	}
+	return nil
+}
+
+func (x *WatchPodGrantsRequest) GetPorts() []string {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+// WatchPodGrantsResponse replaces all earlier responses.
+type WatchPodGrantsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Up to 64 of the workload's pods. Empty while it has none.
+	Pods          []*GrantedPod `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchPodGrantsResponse) Reset() {
+	*x = WatchPodGrantsResponse{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchPodGrantsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchPodGrantsResponse) ProtoMessage() {}
+
+func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchPodGrantsResponse.ProtoReflect.Descriptor instead.
+func (*WatchPodGrantsResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
+	if x != nil {
+		return x.Pods
+	}
+	return nil
+}
+
+// GrantedPod is a pod that the caller may connect to.
+type GrantedPod struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pod's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The pod's unique ID.
+	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The name of the pod's node.
+	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	// The pod grant to send in PodPort.
+	Grant         []byte `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GrantedPod) Reset() {
+	*x = GrantedPod{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GrantedPod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GrantedPod) ProtoMessage() {}
+
+func (x *GrantedPod) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
+func (*GrantedPod) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *GrantedPod) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GrantedPod) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *GrantedPod) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *GrantedPod) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
+}
+
+// CheckPodAccessRequest is the request of CheckPodAccess.
+type CheckPodAccessRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The accesses to check.
+	Accesses      []*PodAccess `protobuf:"bytes,1,rep,name=accesses,proto3" json:"accesses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckPodAccessRequest) Reset() {
+	*x = CheckPodAccessRequest{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckPodAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckPodAccessRequest) ProtoMessage() {}
+
+func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckPodAccessRequest.ProtoReflect.Descriptor instead.
+func (*CheckPodAccessRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *CheckPodAccessRequest) GetAccesses() []*PodAccess {
+	if x != nil {
+		return x.Accesses
+	}
+	return nil
+}
+
+// PodAccess is a user's use of a pod grant.
+type PodAccess struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's SPIFFE ID.
+	Client string `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	// The pod's workload.
+	Workload      *Workload `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodAccess) Reset() {
+	*x = PodAccess{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodAccess) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodAccess) ProtoMessage() {}
+
+func (x *PodAccess) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodAccess.ProtoReflect.Descriptor instead.
+func (*PodAccess) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *PodAccess) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *PodAccess) GetWorkload() *Workload {
+	if x != nil {
+		return x.Workload
+	}
+	return nil
+}
+
+// CheckPodAccessResponse is the response of CheckPodAccess.
+type CheckPodAccessResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For each access, in order, whether it is still allowed.
+	Allowed       []bool `protobuf:"varint,1,rep,packed,name=allowed,proto3" json:"allowed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckPodAccessResponse) Reset() {
+	*x = CheckPodAccessResponse{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckPodAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckPodAccessResponse) ProtoMessage() {}
+
+func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckPodAccessResponse.ProtoReflect.Descriptor instead.
+func (*CheckPodAccessResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *CheckPodAccessResponse) GetAllowed() []bool {
+	if x != nil {
+		return x.Allowed
+	}
+	return nil
+}
+
 var File_trivet_carrier_v1_carrier_proto protoreflect.FileDescriptor
 
 const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/carrier/v1/carrier.proto\x12\x11trivet.carrier.v1\"\xb3\x01\n" +
+	"\x1ftrivet/carrier/v1/carrier.proto\x12\x11trivet.carrier.v1\"\xec\x01\n" +
 	"\x16GetRelayTicketsRequest\x124\n" +
 	"\aservice\x18\x01 \x01(\x0e2\x1a.trivet.carrier.v1.ServiceR\aservice\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x02 \x01(\tR\tsessionId\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x05R\x05count\x12\x14\n" +
 	"\x05nodes\x18\x04 \x03(\tR\x05nodes\x12\x18\n" +
-	"\apurpose\x18\x05 \x01(\tR\apurpose\"\xb6\x01\n" +
+	"\apurpose\x18\x05 \x01(\tR\apurpose\x127\n" +
+	"\bworkload\x18\x06 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\"\xb6\x01\n" +
 	"\x17GetRelayTicketsResponse\x120\n" +
 	"\x06relays\x18\x01 \x03(\v2\x18.trivet.carrier.v1.RelayR\x06relays\x12-\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x17.trivet.carrier.v1.PeerR\x05nodes\x12\x1d\n" +
@@ -925,10 +1447,12 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\aprocess\x18\x02 \x01(\tR\aprocess\x12\x1a\n" +
 	"\breceived\x18\x03 \x01(\x04R\breceived\x12\x1f\n" +
 	"\vmax_streams\x18\x04 \x01(\rR\n" +
-	"maxStreams\"}\n" +
+	"maxStreams\"\xe5\x01\n" +
 	"\x04Open\x126\n" +
 	"\ainbound\x18\x01 \x01(\v2\x1a.trivet.carrier.v1.InboundH\x00R\ainbound\x123\n" +
-	"\x06missed\x18\x02 \x01(\v2\x19.trivet.carrier.v1.MissedH\x00R\x06missedB\b\n" +
+	"\x06missed\x18\x02 \x01(\v2\x19.trivet.carrier.v1.MissedH\x00R\x06missed\x127\n" +
+	"\bpod_port\x18\x03 \x01(\v2\x1a.trivet.carrier.v1.PodPortH\x00R\apodPort\x12-\n" +
+	"\x04grpc\x18\x04 \x01(\v2\x17.trivet.carrier.v1.GrpcH\x00R\x04grpcB\b\n" +
 	"\x06target\"n\n" +
 	"\x06Missed\x12\x1c\n" +
 	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x14\n" +
@@ -941,7 +1465,33 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x05Error\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage*p\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"\x06\n" +
+	"\x04Grpc\"L\n" +
+	"\aPodPort\x12\x14\n" +
+	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\tR\x04port\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"<\n" +
+	"\bWorkload\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"f\n" +
+	"\x15WatchPodGrantsRequest\x127\n" +
+	"\bworkload\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x14\n" +
+	"\x05ports\x18\x02 \x03(\tR\x05ports\"K\n" +
+	"\x16WatchPodGrantsResponse\x121\n" +
+	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\"\\\n" +
+	"\n" +
+	"GrantedPod\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\x14\n" +
+	"\x05grant\x18\x04 \x01(\fR\x05grant\"Q\n" +
+	"\x15CheckPodAccessRequest\x128\n" +
+	"\baccesses\x18\x01 \x03(\v2\x1c.trivet.carrier.v1.PodAccessR\baccesses\"\\\n" +
+	"\tPodAccess\x12\x16\n" +
+	"\x06client\x18\x01 \x01(\tR\x06client\x127\n" +
+	"\bworkload\x18\x02 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\"2\n" +
+	"\x16CheckPodAccessResponse\x12\x18\n" +
+	"\aallowed\x18\x01 \x03(\bR\aallowed*p\n" +
 	"\aService\x12\x17\n" +
 	"\x13SERVICE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSERVICE_TUNNEL\x10\x01\x12\x11\n" +
@@ -962,7 +1512,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
@@ -976,20 +1526,36 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
 	(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
 	(*Error)(nil),                   // 11: trivet.carrier.v1.Error
+	(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
+	(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
+	(*Workload)(nil),                // 14: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 15: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 16: trivet.carrier.v1.WatchPodGrantsResponse
+	(*GrantedPod)(nil),              // 17: trivet.carrier.v1.GrantedPod
+	(*CheckPodAccessRequest)(nil),   // 18: trivet.carrier.v1.CheckPodAccessRequest
+	(*PodAccess)(nil),               // 19: trivet.carrier.v1.PodAccess
+	(*CheckPodAccessResponse)(nil),  // 20: trivet.carrier.v1.CheckPodAccessResponse
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
-	3,  // 1: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
-	5,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
-	4,  // 3: trivet.carrier.v1.Relay.tickets:type_name -> trivet.carrier.v1.RelayTicket
-	11, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
-	10, // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
-	9,  // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
-	7,  // [7:7] is the sub-list for method output_type
-	7,  // [7:7] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	14, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	3,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
+	5,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
+	4,  // 4: trivet.carrier.v1.Relay.tickets:type_name -> trivet.carrier.v1.RelayTicket
+	11, // 5: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	10, // 6: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	9,  // 7: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
+	13, // 8: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
+	12, // 9: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
+	14, // 10: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	17, // 11: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	19, // 12: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
+	14, // 13: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -1000,6 +1566,8 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 	file_trivet_carrier_v1_carrier_proto_msgTypes[7].OneofWrappers = []any{
 		(*Open_Inbound)(nil),
 		(*Open_Missed)(nil),
+		(*Open_PodPort)(nil),
+		(*Open_Grpc)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1007,7 +1575,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   11,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -21,6 +21,8 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Carriers_GetRelayTickets_FullMethodName = "/trivet.carrier.v1.Carriers/GetRelayTickets"
+	Carriers_WatchPodGrants_FullMethodName  = "/trivet.carrier.v1.Carriers/WatchPodGrants"
+	Carriers_CheckPodAccess_FullMethodName  = "/trivet.carrier.v1.Carriers/CheckPodAccess"
 )
 
 // CarriersClient is the client API for Carriers service.
@@ -37,6 +39,14 @@ type CarriersClient interface {
 	// with NOT_FOUND for an unknown session or node, and with UNAVAILABLE if the
 	// server has lost contact with the leader.
 	GetRelayTickets(ctx context.Context, in *v1.GetRelayTicketsRequest, opts ...grpc.CallOption) (*v1.GetRelayTicketsResponse, error)
+	// WatchPodGrants streams grants for connections to the pods of a workload. It
+	// responds when the pods change, and before the grants expire. The call is
+	// recorded in the audit log.
+	//
+	// It fails with PERMISSION_DENIED as soon as no policy allows the access.
+	WatchPodGrants(ctx context.Context, in *v1.WatchPodGrantsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchPodGrantsResponse], error)
+	// CheckPodAccess tells a node whether users may keep their connections to pods.
+	CheckPodAccess(ctx context.Context, in *v1.CheckPodAccessRequest, opts ...grpc.CallOption) (*v1.CheckPodAccessResponse, error)
 }
 
 type carriersClient struct {
@@ -57,6 +67,35 @@ func (c *carriersClient) GetRelayTickets(ctx context.Context, in *v1.GetRelayTic
 	return out, nil
 }
 
+func (c *carriersClient) WatchPodGrants(ctx context.Context, in *v1.WatchPodGrantsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchPodGrantsResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[0], Carriers_WatchPodGrants_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[v1.WatchPodGrantsRequest, v1.WatchPodGrantsResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Carriers_WatchPodGrantsClient = grpc.ServerStreamingClient[v1.WatchPodGrantsResponse]
+
+func (c *carriersClient) CheckPodAccess(ctx context.Context, in *v1.CheckPodAccessRequest, opts ...grpc.CallOption) (*v1.CheckPodAccessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.CheckPodAccessResponse)
+	err := c.cc.Invoke(ctx, Carriers_CheckPodAccess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // CarriersServer is the server API for Carriers service.
 // All implementations must embed UnimplementedCarriersServer
 // for forward compatibility.
@@ -71,6 +110,14 @@ type CarriersServer interface {
 	// with NOT_FOUND for an unknown session or node, and with UNAVAILABLE if the
 	// server has lost contact with the leader.
 	GetRelayTickets(context.Context, *v1.GetRelayTicketsRequest) (*v1.GetRelayTicketsResponse, error)
+	// WatchPodGrants streams grants for connections to the pods of a workload. It
+	// responds when the pods change, and before the grants expire. The call is
+	// recorded in the audit log.
+	//
+	// It fails with PERMISSION_DENIED as soon as no policy allows the access.
+	WatchPodGrants(*v1.WatchPodGrantsRequest, grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]) error
+	// CheckPodAccess tells a node whether users may keep their connections to pods.
+	CheckPodAccess(context.Context, *v1.CheckPodAccessRequest) (*v1.CheckPodAccessResponse, error)
 	mustEmbedUnimplementedCarriersServer()
 }
 
@@ -83,6 +130,12 @@ type UnimplementedCarriersServer struct{}
 
 func (UnimplementedCarriersServer) GetRelayTickets(context.Context, *v1.GetRelayTicketsRequest) (*v1.GetRelayTicketsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRelayTickets not implemented")
+}
+func (UnimplementedCarriersServer) WatchPodGrants(*v1.WatchPodGrantsRequest, grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]) error {
+	return status.Error(codes.Unimplemented, "method WatchPodGrants not implemented")
+}
+func (UnimplementedCarriersServer) CheckPodAccess(context.Context, *v1.CheckPodAccessRequest) (*v1.CheckPodAccessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckPodAccess not implemented")
 }
 func (UnimplementedCarriersServer) mustEmbedUnimplementedCarriersServer() {}
 func (UnimplementedCarriersServer) testEmbeddedByValue()                  {}
@@ -123,6 +176,35 @@ func _Carriers_GetRelayTickets_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Carriers_WatchPodGrants_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(v1.WatchPodGrantsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(CarriersServer).WatchPodGrants(m, &grpc.GenericServerStream[v1.WatchPodGrantsRequest, v1.WatchPodGrantsResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Carriers_WatchPodGrantsServer = grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]
+
+func _Carriers_CheckPodAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.CheckPodAccessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CarriersServer).CheckPodAccess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Carriers_CheckPodAccess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CarriersServer).CheckPodAccess(ctx, req.(*v1.CheckPodAccessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Carriers_ServiceDesc is the grpc.ServiceDesc for Carriers service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -134,7 +216,17 @@ var Carriers_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "GetRelayTickets",
 			Handler:    _Carriers_GetRelayTickets_Handler,
 		},
+		{
+			MethodName: "CheckPodAccess",
+			Handler:    _Carriers_CheckPodAccess_Handler,
+		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "WatchPodGrants",
+			Handler:       _Carriers_WatchPodGrants_Handler,
+			ServerStreams: true,
+		},
+	},
 	Metadata: "trivet/carrier/v1/carriersvc/carrier_service.proto",
 }
