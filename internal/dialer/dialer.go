@@ -1,0 +1,30 @@
+// Package dialer opens connections to the servers and nodes of a cluster, directly
+// or through a proxy.
+package dialer
+
+import (
+	"context"
+	"net"
+)
+
+// A Dialer opens the connections for RPCs, carriers, enrollment and health checks.
+// It must be safe for concurrent use.
+type Dialer interface {
+	// Dial connects to a host:port address. ctx does not affect the connection once
+	// Dial has returned.
+	Dial(ctx context.Context, address string) (net.Conn, error)
+}
+
+// Func adapts a function to the [Dialer] interface.
+type Func func(ctx context.Context, address string) (net.Conn, error)
+
+// Dial calls f.
+func (f Func) Dial(ctx context.Context, address string) (net.Conn, error) { return f(ctx, address) }
+
+// TCP is a [Dialer] that connects without a proxy.
+type TCP struct{}
+
+// Dial opens a TCP connection.
+func (TCP) Dial(ctx context.Context, address string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", address)
+}
