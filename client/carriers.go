@@ -3,33 +3,21 @@ package client
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/pki"
-	"trivet/internal/ticket"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
 )
 
 const (
-	// minFetchInterval is the minimum time between ticket requests, and
-	// fetchRetryDelay the delay after a failed one.
-	minFetchInterval, fetchRetryDelay = 250 * time.Millisecond, 2 * time.Second
-	// burstTickets is the number of tickets to request once fewer than lowTickets
-	// remain.
-	burstTickets, lowTickets = 64, 16
 	// resumeBatchDelay is how long resumptions are collected into one event.
 	resumeBatchDelay = 500 * time.Millisecond
 	// windowMemory limits the flow control windows of all of a session's connections,
@@ -43,10 +31,7 @@ const (
 type carrierSet struct {
 	s      *Session
 	budget flow.Budget
-	// refresh is signaled when the nodes may have changed or tickets are running low.
-	refresh chan struct{}
-	// wantTickets, if not zero, is the ticket count for the next request.
-	wantTickets atomic.Int32
+	router *router
 
 	mu sync.Mutex
 	// nodes holds the current nodes by name. retired holds former ones that still
@@ -60,58 +45,34 @@ type carrierSet struct {
 	longestPause time.Duration // guarded by mu
 }
 
-// A carrierNode holds the carriers, tickets and session grant for one node.
+// A carrierNode holds the carrier to one node.
 type carrierNode struct {
 	set                     *carrierSet
 	name, identity, session string
-	carriers                *carrier.Client
-	direct                  directPath
-
-	mu       sync.Mutex
-	grant    []byte         // guarded by mu
-	relays   []relayTickets // guarded by mu
-	refilled chan struct{}  // guarded by mu; closed and replaced by setTickets
-	// successor is set if the node was retired and then listed again. The remaining
-	// streams resume with its tickets and grant.
-	successor atomic.Pointer[carrierNode]
+	carriers                *nodeCarrier
 }
 
 func newCarrierSet(s *Session) *carrierSet {
-	return &carrierSet{s: s, budget: flow.Budget{Bytes: windowMemory}, refresh: make(chan struct{}, 1), nodes: make(map[string]*carrierNode)}
+	c := &carrierSet{s: s, budget: flow.Budget{Bytes: windowMemory}, nodes: make(map[string]*carrierNode)}
+	c.router = s.pool.newRouter(routerConfig{path: s.opts.Path, request: c.ticketRequest, onUpdate: c.update})
+	return c
 }
 
-// requestRefresh schedules a ticket request.
-func (c *carrierSet) requestRefresh() {
-	select {
-	case c.refresh <- struct{}{}:
-	default:
+func (c *carrierSet) ticketRequest() *carrierv1.GetRelayTicketsRequest {
+	if len(c.s.listIntercepts()) == 0 {
+		return nil
 	}
+	return &carrierv1.GetRelayTicketsRequest{Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: c.s.ID()}
 }
 
-// run refreshes the nodes and their tickets until ctx is done.
+// requestRefresh schedules an update of the nodes.
+func (c *carrierSet) requestRefresh() { c.router.requestRefresh() }
+
+// run closes the set when ctx is done.
 func (c *carrierSet) run(ctx context.Context) {
-	defer c.close()
-	for {
-		wait := time.Hour // an intercept that becomes active ends the wait
-		if len(c.s.listIntercepts()) > 0 {
-			resp, err := carriersvc.NewCarriersClient(c.s.pool).GetRelayTickets(ctx, &carrierv1.GetRelayTicketsRequest{
-				Service: carrierv1.Service_SERVICE_TUNNEL, SessionId: c.s.ID(), Count: c.wantTickets.Swap(0),
-			})
-			switch {
-			case ctx.Err() != nil:
-				return
-			case err != nil:
-				c.s.opts.Log.Debug("failed to fetch relay tickets; retrying", "err", err)
-				wait = fetchRetryDelay
-			default:
-				c.update(resp)
-				wait = max(time.Duration(resp.GetValidFor())/3, minFetchInterval)
-			}
-		}
-		if !sleep(ctx, minFetchInterval, nil) || !sleep(ctx, wait-minFetchInterval, c.refresh) {
-			return
-		}
-	}
+	<-ctx.Done()
+	c.router.close()
+	c.close()
 }
 
 // sleep waits for d or until wake is signaled. It returns false if ctx is done
@@ -141,20 +102,10 @@ func (c *carrierSet) update(resp *carrierv1.GetRelayTicketsResponse) {
 			c.retireLocked(n)
 			n = nil
 		}
-		added := n == nil
-		if added {
-			n = &carrierNode{set: c, name: peer.GetNode(), identity: peer.GetIdentity(), session: session, refilled: make(chan struct{})}
+		if n == nil {
+			n = &carrierNode{set: c, name: peer.GetNode(), identity: peer.GetIdentity(), session: session}
+			n.carriers = c.router.connect(peer, n.config())
 			c.nodes[n.name] = n
-			for _, old := range c.retired {
-				if old.name == n.name && old.session == n.session && old.identity == n.identity {
-					old.successor.Store(n)
-				}
-			}
-		}
-		n.direct.setAddress(peer.GetAddress())
-		n.setTickets(peer.GetGrant(), resp.GetRelays())
-		if added {
-			n.carriers = carrier.NewClient(n.config())
 		}
 	}
 	for name, n := range c.nodes {
@@ -222,119 +173,14 @@ func (c *carrierSet) reportResume(pause time.Duration) {
 }
 
 func (n *carrierNode) config() carrier.ClientConfig {
-	s := n.set.s
 	return carrier.ClientConfig{
-		Config: carrier.Config{
-			TLS: pki.ClientConfig(s.pool.source, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}, Names: func(id pki.ID) error {
-				return verifyNodeIdentity(id, n.name, n.identity)
-			}}),
-			Handle: n.serveStream, Budget: &n.set.budget, Logger: s.opts.Log,
-		},
-		Dial: n.dial, Grant: n.currentGrant,
-		OnConnect: func(path string, stalled time.Duration) {
-			n.recordPath(path)
+		Config: carrier.Config{Handle: n.serveStream, Budget: &n.set.budget},
+		OnConnect: func(_ string, stalled time.Duration) {
 			if stalled > 0 {
 				n.set.reportResume(stalled)
 			}
 		},
 	}
-}
-
-func (n *carrierNode) currentGrant() []byte {
-	if next := n.successor.Load(); next != nil {
-		return next.currentGrant()
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.grant
-}
-
-// setTickets replaces the grant and the tickets, which would expire sooner.
-func (n *carrierNode) setTickets(grant []byte, relays []*carrierv1.Relay) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.grant, n.relays = grant, ticketsForNode(relays, n.name)
-	close(n.refilled)
-	n.refilled = make(chan struct{})
-}
-
-var errNoRelay = errors.New("no relay available")
-
-// takeTicket picks a relay by attempt number and removes one of its tickets. If no
-// relay has any, it waits for a refill.
-func (n *carrierNode) takeTicket(ctx context.Context, attempt int) (address string, relayTicket []byte, err error) {
-	for {
-		n.mu.Lock()
-		if len(n.relays) == 0 {
-			n.mu.Unlock()
-			return "", nil, errNoRelay
-		}
-		// Skip relays without tickets, which are also the busiest.
-		r := &n.relays[attempt%len(n.relays)]
-		for i := 1; len(r.tickets) == 0 && i < len(n.relays); i++ {
-			r = &n.relays[(attempt+i)%len(n.relays)]
-		}
-		if len(r.tickets) > 0 {
-			address, relayTicket = r.address, r.tickets[0]
-			r.tickets = r.tickets[1:]
-			remaining := 0
-			for _, r := range n.relays {
-				remaining += len(r.tickets)
-			}
-			n.mu.Unlock()
-			if remaining < lowTickets {
-				n.set.wantTickets.Store(burstTickets) // a burst has begun
-				n.set.requestRefresh()
-			}
-			return address, relayTicket, nil
-		}
-		refilled := n.refilled
-		n.mu.Unlock()
-		n.set.wantTickets.Store(burstTickets)
-		n.set.requestRefresh()
-		select {
-		case <-refilled:
-		case <-ctx.Done():
-			return "", nil, ctx.Err()
-		}
-	}
-}
-
-// dial connects to the node directly or through a relay, and returns the path that
-// it used.
-func (n *carrierNode) dial(ctx context.Context, attempt int) (net.Conn, string, error) {
-	if next := n.successor.Load(); next != nil {
-		return next.dial(ctx, attempt)
-	}
-	path := n.set.s.opts.Path
-	if path != PathRelay {
-		if address := n.direct.beginAttempt(path == PathDirect); address != "" {
-			if attempt == 0 || path == PathDirect {
-				conn, err := n.set.s.pool.opts.Dialer(ctx, address)
-				return conn, directLabel, err
-			}
-			attempt--
-		} else if path == PathDirect {
-			return nil, "", errNoDirect
-		}
-	}
-	address, relayTicket, err := n.takeTicket(ctx, attempt)
-	if err != nil {
-		return nil, "", err
-	}
-	conn, err := n.set.s.pool.opts.Dialer(ctx, address)
-	if err != nil {
-		return nil, "", err
-	}
-	return conn, relayPrefix + address, carrier.Join(ctx, conn, ticket.Reach, relayTicket)
-}
-
-func (n *carrierNode) recordPath(path string) {
-	if next := n.successor.Load(); next != nil {
-		next.recordPath(path)
-		return
-	}
-	n.direct.recordResult(path == directLabel)
 }
 
 // serveStream connects an inbound stream to its local process.

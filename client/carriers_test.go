@@ -15,18 +15,18 @@ func TestRelistedNode(t *testing.T) {
 	list := func(grant string) *carrierv1.GetRelayTicketsResponse {
 		return &carrierv1.GetRelayTicketsResponse{Nodes: []*carrierv1.Peer{{Node: "a", Identity: "id", Grant: []byte(grant)}}}
 	}
-	n.update(list("first"))
+	n.router.update(list("first"))
 	n.mu.Lock()
 	first := n.nodes["a"]
 	n.retired = append(n.retired, first) // retire it as if it still had a stream
 	delete(n.nodes, "a")
 	n.mu.Unlock()
-	n.update(list("second"))
-	if got := string(first.currentGrant()); got != "second" {
-		t.Errorf("currentGrant() of the retired node = %q, want second", got)
+	n.router.update(list("second"))
+	if got := string(first.carriers.route.peer.Load().GetGrant()); got != "second" {
+		t.Errorf("grant of the retired node = %q, want second", got)
 	}
-	n.update(new(carrierv1.GetRelayTicketsResponse))
-	n.update(new(carrierv1.GetRelayTicketsResponse))
+	n.router.update(new(carrierv1.GetRelayTicketsResponse))
+	n.router.update(new(carrierv1.GetRelayTicketsResponse))
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(n.retired)+len(n.nodes) != 0 {

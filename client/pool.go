@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"trivet/internal/dialer"
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -29,6 +30,12 @@ const (
 	DefaultPingAfter     = serverpool.DefaultPingAfter     // 1 s
 	DefaultPingTimeout   = serverpool.DefaultPingTimeout   // 2 s
 )
+
+// A Dialer opens connections to host:port addresses.
+type Dialer = dialer.Dialer
+
+// DialerFunc adapts a function to the [Dialer] interface.
+type DialerFunc = dialer.Func
 
 // Options configures a [Pool]. Zero fields select the defaults.
 type Options struct {
@@ -48,8 +55,9 @@ type Options struct {
 	PingAfter time.Duration
 	// PingTimeout bounds a health check.
 	PingTimeout time.Duration
-	// Dialer opens all TCP connections to servers, relays and nodes.
-	Dialer func(ctx context.Context, addr string) (net.Conn, error)
+	// Dialer opens all connections to servers, relays and nodes. The default honors
+	// HTTPS_PROXY, ALL_PROXY and NO_PROXY.
+	Dialer Dialer
 	// Log receives connection events. The default discards them.
 	Log *slog.Logger
 }
@@ -63,8 +71,9 @@ type Pool struct {
 	source  *pki.Source
 	writer  *writer
 
-	stopRenewal context.CancelFunc
-	renewal     sync.WaitGroup
+	ctx     context.Context // canceled by Close
+	cancel  context.CancelFunc
+	renewal sync.WaitGroup
 }
 
 // Dial connects to the cluster described by c. If no server is reachable, the
@@ -88,7 +97,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	opts.PingTimeout = cmp.Or(opts.PingTimeout, DefaultPingTimeout)
 	if opts.Dialer == nil {
-		opts.Dialer = serverpool.DialTCP
+		opts.Dialer = dialer.FromEnvironment(os.Getenv)
 	}
 	addresses := slices.Clone(c.Servers)
 	if opts.Prefer != "" {
@@ -111,10 +120,9 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	renewCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	p.stopRenewal = stop
+	p.ctx, p.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	p.renewal.Go(func() {
-		enroll.Keep(renewCtx, source, enroll.Asker(source, func() []string { return c.Servers }), opts.Log)
+		enroll.Keep(p.ctx, source, enroll.Asker(source, func() []string { return c.Servers }), opts.Log)
 	})
 	if _, err := p.servers.Current(ctx); err != nil {
 		p.Close()
@@ -126,7 +134,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 // Close closes all connections, which fails the RPCs in flight, and waits for
 // the pool's goroutines.
 func (p *Pool) Close() {
-	p.stopRenewal()
+	p.cancel()
 	p.servers.Close()
 	p.renewal.Wait()
 }

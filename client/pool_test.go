@@ -177,7 +177,7 @@ func TestDialWaitsOutShortOutage(t *testing.T) {
 	opts := fastOptions()
 	opts.OutageTimeout = 30 * time.Second
 	tried := make(chan struct{})
-	opts.Dialer = func(ctx context.Context, addr string) (net.Conn, error) {
+	opts.Dialer = DialerFunc(func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 		if err != nil {
 			select {
@@ -186,7 +186,7 @@ func TestDialWaitsOutShortOutage(t *testing.T) {
 			}
 		}
 		return conn, err
-	}
+	})
 	go func() {
 		<-tried
 		<-tried

@@ -65,20 +65,17 @@ func TestRelayTickets(t *testing.T) {
 		if client.GetValidFor() != int64(time.Minute) || len(client.GetGrantKeys()) != 0 {
 			t.Errorf("client response has keys or the wrong lifetime (%s)", time.Duration(client.GetValidFor()))
 		}
-		f.checkRelays(at, client.GetRelays(), 8)
+		f.checkRelays(at, client.GetRelays())
 	}
-	f.checkRelays(f.Servers[2], node.GetRelays(), 16)
+	f.checkRelays(f.Servers[2], node.GetRelays())
 }
 
 // checkRelays checks that relays lists every server, starting with the responder.
-func (f *fixture) checkRelays(responder *clustertest.Member, relays []*carrierv1.Relay, tickets int) {
+func (f *fixture) checkRelays(responder *clustertest.Member, relays []*carrierv1.Relay) {
 	f.t.Helper()
 	seen := make(map[string]bool)
 	for _, r := range relays {
 		seen[r.GetServer()+" "+r.GetAddress()] = true
-		if len(r.GetTickets()) != tickets || r.GetTickets()[0].GetNode() != "node-1" {
-			f.t.Errorf("%s: got %d tickets, want %d", r.GetServer(), len(r.GetTickets()), tickets)
-		}
 	}
 	for _, m := range f.Servers {
 		if !seen[m.Server.ID()+" "+m.Address] {
@@ -110,7 +107,7 @@ func TestRelayTicketsRequireSessionOwner(t *testing.T) {
 	}
 	got, err := f.tickets(f.Servers[2], pki.RoleClient, "alice", sess)
 	must(t, err)
-	if len(got.GetNodes()) != 0 || len(got.GetRelays()) != 3 || len(got.GetRelays()[0].GetTickets()) != 0 {
+	if len(got.GetNodes()) != 0 || len(got.GetRelays()) != 3 || len(got.GetTicket()) != 0 {
 		t.Errorf("without an intercept: %v", got)
 	}
 }

@@ -13,23 +13,18 @@ import (
 	"trivet/test/wait"
 )
 
-// dialRelay connects to a server's relay and presents the nth ticket for it.
-func (f *fixture) dialRelay(at *clustertest.Member, use ticket.Use, got *carrierv1.GetRelayTicketsResponse, n int) net.Conn {
+// dialRelay connects to a server's relay and presents relayTicket.
+func (f *fixture) dialRelay(at *clustertest.Member, relayTicket []byte) net.Conn {
 	f.t.Helper()
-	for _, r := range got.GetRelays() {
-		if r.GetServer() != at.Server.ID() {
-			continue
-		}
-		conn, err := net.Dial("tcp", r.GetAddress())
-		must(f.t, err)
-		f.t.Cleanup(func() { _ = conn.Close() })
-		must(f.t, conn.SetDeadline(time.Now().Add(clustertest.Timeout)))
-		_, err = conn.Write(ticket.Preamble(use, r.GetTickets()[n].GetTicket()))
-		must(f.t, err)
-		return conn
-	}
-	f.t.Fatalf("no tickets for %s", at.Name)
-	return nil
+	conn, err := net.Dial("tcp", at.Address)
+	must(f.t, err)
+	f.t.Cleanup(func() { _ = conn.Close() })
+	must(f.t, conn.SetDeadline(time.Now().Add(clustertest.Timeout)))
+	challenge, err := ticket.Greet(f.ctx, conn)
+	must(f.t, err)
+	_, err = conn.Write(challenge.Answer(relayTicket))
+	must(f.t, err)
+	return conn
 }
 
 // The node connects to the second server. Clients reach it there directly, and
@@ -45,21 +40,13 @@ func TestClientsReachANodeThroughAnyServer(t *testing.T) {
 		must(t, err)
 		return len(client.GetNodes()) > 0
 	})
-	used := 0
-	for i, at := range []*clustertest.Member{f.Servers[0], f.Servers[1]} {
-		nodeConn := f.dialRelay(f.Servers[1], ticket.Offer, node, i)
+	for _, at := range []*clustertest.Member{f.Servers[0], f.Servers[1]} {
+		nodeConn := f.dialRelay(f.Servers[1], node.GetTicket())
 		answer := make([]byte, 1)
 		var conn net.Conn
-		// The node's presence propagates asynchronously, and each attempt consumes a
-		// ticket.
+		// The node's presence propagates asynchronously.
 		wait.Until(t, at.Name+" finds the node", func() bool {
-			if used == len(client.GetRelays()[0].GetTickets()) {
-				used = 0
-				client, err = f.tickets(f.Servers[2], pki.RoleClient, "alice", sess.GetSessionId())
-				must(t, err)
-			}
-			conn = f.dialRelay(at, ticket.Reach, client, used)
-			used++
+			conn = f.dialRelay(at, client.GetNodes()[0].GetTicket())
 			_, err := io.ReadFull(conn, answer)
 			must(t, err)
 			return ticket.Status(answer[0]) != ticket.NotListening

@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"bytes"
 	"slices"
 	"testing"
 
@@ -51,10 +52,8 @@ func TestRelayTicketAuthorization(t *testing.T) {
 			if service != carrierv1.Service_SERVICE_TUNNEL && len(resp.GetGrantKeys()) > 0 {
 				t.Errorf("GetRelayTickets(%s) as %s returned grant keys", service, role)
 			}
-			for _, relay := range resp.GetRelays() {
-				if got := relay.GetTickets()[0].GetNode(); got != name {
-					t.Errorf("GetRelayTickets(%s) returned a ticket for node %q, want the caller", service, got)
-				}
+			if err == nil && bytes.Count(resp.GetTicket(), []byte(name)) < 2 { // as subject and as node
+				t.Errorf("GetRelayTickets(%s) returned ticket %q, want one for the caller", service, resp.GetTicket())
 			}
 		}
 	}

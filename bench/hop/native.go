@@ -61,10 +61,11 @@ func (h Hop) dialRelay(ctx context.Context, address string, use ticket.Use, role
 		return nil, err
 	}
 	relayTicket := h.keys().MintTicket(ticket.RelayTicket{
-		Use: use, Subject: pki.ID{Cluster: Cluster, Role: role, Name: name}.String(), Node: NodeName, Server: address,
+		Use: use, Subject: pki.ID{Cluster: Cluster, Role: role, Name: name}.String(), Node: NodeName,
 		Expires: time.Now().Add(time.Minute),
 	})
-	return conn, carrier.Join(ctx, conn, use, relayTicket)
+	_, err = ticket.Join(ctx, conn, relayTicket)
+	return conn, err
 }
 
 // runNativeNode accepts connections and carries them to the client.

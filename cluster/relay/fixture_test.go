@@ -88,7 +88,7 @@ func (fx *fixture) validTicket(use ticket.Use, node string) ticket.RelayTicket {
 	if use == ticket.Offer {
 		subject = "spiffe://test/node/" + node
 	}
-	return ticket.RelayTicket{Use: use, Subject: subject, Node: node, Server: fx.id, Expires: time.Now().Add(time.Minute)}
+	return ticket.RelayTicket{Use: use, Subject: subject, Node: node, Expires: time.Now().Add(time.Minute)}
 }
 
 // dial connects to address and writes preamble.
@@ -110,7 +110,21 @@ func dial(t testing.TB, address string, preamble []byte) *net.TCPConn {
 
 func (fx *fixture) dialWithTicket(p ticket.RelayTicket) *net.TCPConn {
 	fx.t.Helper()
-	return dial(fx.t, fx.address, ticket.Preamble(p.Use, clusterKeys.MintTicket(p)))
+	return fx.dialWithAnswer(func(c ticket.Challenge) []byte { return c.Answer(clusterKeys.MintTicket(p)) })
+}
+
+// dialWithAnswer connects to the relay and responds to its challenge.
+func (fx *fixture) dialWithAnswer(answer func(ticket.Challenge) []byte) *net.TCPConn {
+	fx.t.Helper()
+	conn := dial(fx.t, fx.address, nil)
+	challenge, err := ticket.Greet(fx.t.Context(), conn)
+	if err == nil {
+		_, err = conn.Write(answer(challenge))
+	}
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	return conn
 }
 
 // addIdle opens n idle connections for node and waits until they are registered.

@@ -10,13 +10,12 @@ import (
 	"time"
 
 	"trivet/cluster/presence"
-	"trivet/internal/errs"
 	"trivet/internal/ticket"
 )
 
 const (
 	// preambleTimeout is how long a peer may take to present its ticket.
-	preambleTimeout = 5 * time.Second
+	preambleTimeout = 15 * time.Second
 	// hopTimeout bounds dialing another server and reading its status.
 	hopTimeout = 3 * time.Second
 	// lingerTime and lingerBytes bound the draining of a rejected connection.
@@ -29,7 +28,7 @@ type Server struct{ ID, Address string }
 
 // Config configures a Relay.
 type Config struct {
-	// Self is this server's ID. Tickets must be issued for it.
+	// Self is this server's ID.
 	Self string
 	// Keys returns the ticket keys that are valid at now.
 	Keys func(now time.Time) ticket.Keys
@@ -51,11 +50,10 @@ type Config struct {
 type Relay struct {
 	cfg Config
 	// ctx cancels dials to other servers.
-	ctx     context.Context
-	cancel  context.CancelFunc
-	replays *ticket.ReplayGuard
-	chunks  chunkPool
-	count   counters
+	ctx    context.Context
+	cancel context.CancelFunc
+	chunks chunkPool
+	count  counters
 
 	mu       sync.Mutex
 	draining bool                  // guarded by mu
@@ -70,7 +68,7 @@ type Relay struct {
 func New(cfg Config) *Relay {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Relay{
-		cfg: cfg, ctx: ctx, cancel: cancel, replays: ticket.NewReplayGuard(0), nodes: make(map[string]*idleQueue),
+		cfg: cfg, ctx: ctx, cancel: cancel, nodes: make(map[string]*idleQueue),
 		streams: make(map[*stream]struct{}), clients: make(map[string]int), drained: make(chan struct{}),
 	}
 }
@@ -105,14 +103,17 @@ func (r *Relay) Serve(conn net.Conn) {
 // accepted.
 func (r *Relay) admit(e *endpoint) (ticket.RelayTicket, ticket.Status, refusal) {
 	_ = e.conn.SetReadDeadline(time.Now().Add(preambleTimeout)) // the read would fail too
-	use, raw, err := ticket.ReadPreamble(e.conn)
-	if err != nil {
+	proof, err := ticket.Accept(e.conn, r.cfg.Self)
+	switch {
+	case errors.Is(err, io.EOF):
+		return ticket.RelayTicket{}, ticket.Refused, refusedAbandoned
+	case err != nil:
 		return ticket.RelayTicket{}, ticket.Refused, refusedPreamble
 	}
 	_ = e.conn.SetReadDeadline(time.Time{})
 	now := time.Now()
-	claims, err := r.cfg.Keys(now).VerifyTicket(raw, r.cfg.Self, now)
-	if err != nil || claims.Use != use || r.cfg.Denied(claims.Subject) {
+	claims, err := r.cfg.Keys(now).VerifyTicket(proof, now)
+	if err != nil || r.cfg.Denied(claims.Subject) {
 		r.cfg.Logger.Debug("relay ticket rejected", "remote", e.conn.RemoteAddr(), "subject", claims.Subject, "node", claims.Node, "err", err)
 		return claims, ticket.Refused, refusedTicket
 	}
@@ -122,14 +123,7 @@ func (r *Relay) admit(e *endpoint) (ticket.RelayTicket, ticket.Status, refusal) 
 	if r.cfg.Overloaded != nil && r.cfg.Overloaded() || e.nearDescriptorLimit() {
 		return claims, ticket.Overloaded, refusedOverloaded
 	}
-	// Redeem last, so that a rejected connection does not consume its ticket.
-	switch err := r.replays.Redeem(claims, now); errs.Reason(err) {
-	case "":
-		return claims, ticket.Joined, 0
-	case ticket.ReasonBusy:
-		return claims, ticket.Overloaded, refusedOverloaded
-	}
-	return claims, ticket.Refused, refusedReplay
+	return claims, ticket.Joined, 0
 }
 
 // reject counts the rejection, sends status and closes the connection.
@@ -172,59 +166,39 @@ func (r *Relay) forward(claims ticket.RelayTicket) (*endpoint, ticket.Status) {
 		if s.ID == r.cfg.Self {
 			continue
 		}
-		e, reply, err := r.dialHop(s, claims)
+		e, err := r.dialHop(s, claims)
 		switch {
 		case e != nil:
 			return e, ticket.Joined
 		case r.ctx.Err() != nil:
 			return nil, ticket.Draining
-		case err != nil:
+		case errors.Is(err, ticket.Overloaded):
+			status = ticket.Overloaded
+		default:
 			r.cfg.Logger.Debug("failed to forward relay client", "server", s.ID, "node", claims.Node, "err", err)
-		case reply == ticket.Overloaded:
-			status = reply
 		}
 	}
 	return nil, status
 }
 
-// dialHop connects to the node through s. It returns an endpoint only if s joined
-// the connection.
-func (r *Relay) dialHop(s Server, claims ticket.RelayTicket) (*endpoint, ticket.Status, error) {
+// dialHop connects to the node through s on the client's behalf.
+func (r *Relay) dialHop(s Server, claims ticket.RelayTicket) (*endpoint, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, hopTimeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Address)
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // interrupts the read
-	reply, err := r.requestHop(conn, s, claims)
-	if !stop() {
-		return nil, 0, errors.Join(ctx.Err(), err)
-	}
-	if err == nil && reply == ticket.Joined {
-		var e *endpoint
-		if e, err = newEndpoint(conn); err == nil {
-			return e, reply, nil
-		}
-	}
-	_ = conn.Close()
-	return nil, reply, err
-}
-
-// requestHop presents a hop ticket on the client's behalf and returns the status.
-func (r *Relay) requestHop(conn net.Conn, s Server, claims ticket.RelayTicket) (ticket.Status, error) {
 	now := time.Now()
-	hopTicket := r.cfg.Keys(now).MintTicket(ticket.RelayTicket{
-		Use: ticket.Hop, Subject: claims.Subject, Node: claims.Node, Server: s.ID, Expires: now.Add(hopTimeout + ticket.ClockSkew),
-	})
-	if _, err := conn.Write(ticket.Preamble(ticket.Hop, hopTicket)); err != nil {
-		return ticket.Refused, err
+	claims.Use, claims.Expires = ticket.Hop, now.Add(hopTimeout+ticket.ClockSkew)
+	if _, err := ticket.Join(ctx, conn, r.cfg.Keys(now).MintTicket(claims)); err != nil {
+		return nil, err
 	}
-	reply := make([]byte, 1)
-	if _, err := io.ReadFull(conn, reply); err != nil {
-		return ticket.Refused, err
+	e, err := newEndpoint(conn)
+	if err != nil {
+		_ = conn.Close()
 	}
-	return ticket.Status(reply[0]), nil
+	return e, err
 }
 
 // atStreamLimit reports whether client has reached MaxStreams.

@@ -20,51 +20,57 @@ func TestInvalidTickets(t *testing.T) {
 	client, node := fx.openStream("n1")
 	fx.addIdle("n1", 1)
 
-	change := func(use ticket.Use, f func(*ticket.RelayTicket)) []byte {
-		p := fx.validTicket(use, "n1")
-		f(&p)
-		return clusterKeys.MintTicket(p)
-	}
-	good := change(ticket.Reach, func(*ticket.RelayTicket) {})
-	foreign := ticket.Derive(bytes.Repeat([]byte{8}, 32))
+	claims := fx.validTicket(ticket.Reach, "n1")
+	good := clusterKeys.MintTicket(claims)
 	flipped := bytes.Clone(good)
 	flipped[20] ^= 1
-	for name, first := range map[string][]byte{
-		"expired":               ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Expires = time.Now() })),
-		"wrong relay":           ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Server = "s2" })),
-		"wrong cluster":         ticket.Preamble(ticket.Reach, foreign.MintTicket(fx.validTicket(ticket.Reach, "n1"))),
-		"changed":               ticket.Preamble(ticket.Reach, flipped),
-		"empty":                 ticket.Preamble(ticket.Reach, nil),
-		"node ticket as client": ticket.Preamble(ticket.Reach, change(ticket.Offer, func(*ticket.RelayTicket) {})),
-		"client ticket as node": ticket.Preamble(ticket.Offer, good),
-		"client ticket as hop":  ticket.Preamble(ticket.Hop, good),
-		"unknown use":           ticket.Preamble(9, good),
-		"too long":              ticket.Preamble(ticket.Reach, make([]byte, ticket.MaxLen+1)),
-		"malformed preamble":    []byte("TRVT but something else"),
-		"trailing data":         append(ticket.Preamble(ticket.Reach, flipped), make([]byte, 4096)...),
+	asNode := bytes.Clone(good)
+	asNode[2] = byte(ticket.Offer)
+	expired := claims
+	expired.Expires = time.Now()
+	for name, bad := range map[string][]byte{
+		"expired":               clusterKeys.MintTicket(expired),
+		"wrong cluster":         ticket.Derive(bytes.Repeat([]byte{8}, 32)).MintTicket(claims),
+		"changed":               flipped,
+		"empty":                 nil,
+		"client ticket as node": asNode,
+		"too long":              make([]byte, ticket.MaxLen+1),
 	} {
-		wantRejected(t, name, dial(t, fx.address, first), ticket.Refused)
+		for _, trailing := range []int{0, 4096} {
+			conn := fx.dialWithAnswer(func(c ticket.Challenge) []byte { return append(c.Answer(bad), make([]byte, trailing)...) })
+			wantRejected(t, name, conn, ticket.Refused)
+		}
 	}
-	// Truncated preambles.
-	whole := ticket.Preamble(ticket.Reach, good)
-	for _, n := range []int{4, 6, 8, len(whole) - 1} {
-		cut := dial(t, fx.address, whole[:n])
+	wantRejected(t, "malformed greeting", dial(t, fx.address, []byte("TRVT but something else")), ticket.Refused)
+	for _, n := range []int{0, 4, 6, 8, len(good)} {
+		cut := fx.dialWithAnswer(func(c ticket.Challenge) []byte { return c.Answer(good)[:n] })
 		if err := cut.CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
 		wantRejected(t, "truncated", cut, ticket.Refused)
 	}
 	echo(t, client, node)
+}
 
-	// The valid ticket still works, exactly once.
-	if s := readStatus(t, dial(t, fx.address, whole)); s != ticket.Joined {
-		t.Errorf("valid ticket: status = %s, want joined", s)
+// A ticket works repeatedly and at every relay, but a recorded handshake at none.
+func TestTicketReuseAndReplay(t *testing.T) {
+	t.Parallel()
+	first, second := newFixture(t, "s1"), newFixture(t, "s2")
+	good := clusterKeys.MintTicket(first.validTicket(ticket.Reach, "n1"))
+	for _, fx := range []*fixture{first, first, second} {
+		fx.addIdle("n1", 1)
+		var recorded []byte
+		conn := fx.dialWithAnswer(func(c ticket.Challenge) []byte {
+			recorded = c.Answer(good)
+			return recorded
+		})
+		if s := readStatus(t, conn); s != ticket.Joined {
+			t.Fatalf("status at %s = %s, want joined", fx.id, s)
+		}
+		for _, target := range []*fixture{first, second} {
+			wantRejected(t, "replay", target.dialWithAnswer(func(ticket.Challenge) []byte { return recorded }), ticket.Refused)
+		}
 	}
-	wantRejected(t, "replayed", dial(t, fx.address, whole), ticket.Refused)
-	if n := fx.Stats().Refused["replay"]; n != 1 {
-		t.Errorf("replay count = %d, want 1", n)
-	}
-	echo(t, client, node)
 }
 
 func TestNodeNotListening(t *testing.T) {

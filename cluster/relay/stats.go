@@ -8,7 +8,7 @@ type refusal int
 const (
 	refusedPreamble refusal = iota
 	refusedTicket
-	refusedReplay
+	refusedAbandoned // the peer found another path or wanted another server
 	refusedNoNode
 	refusedIdleLimit
 	refusedStreamLimit
@@ -19,7 +19,7 @@ const (
 
 // refusalNames holds the values of the metric's reason label.
 var refusalNames = [numRefusals]string{
-	refusedPreamble: "preamble", refusedTicket: "ticket", refusedReplay: "replay", refusedNoNode: "no_node",
+	refusedPreamble: "preamble", refusedTicket: "ticket", refusedAbandoned: "abandoned", refusedNoNode: "no_node",
 	refusedIdleLimit: "idle_limit", refusedStreamLimit: "stream_limit", refusedOverloaded: "overloaded", refusedDraining: "draining",
 }
 

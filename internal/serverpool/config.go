@@ -5,9 +5,9 @@ import (
 	"context"
 	"crypto/tls"
 	"log/slog"
-	"net"
 	"time"
 
+	"trivet/internal/dialer"
 	"trivet/internal/pki"
 )
 
@@ -57,8 +57,8 @@ type Config struct {
 	PingAfter time.Duration
 	// PingTimeout bounds a health check.
 	PingTimeout time.Duration
-	// Dialer opens TCP connections. The default is [DialTCP].
-	Dialer func(ctx context.Context, addr string) (net.Conn, error)
+	// Dialer opens the connections. The default is [dialer.TCP].
+	Dialer dialer.Dialer
 	// AddMetadata, if set, is applied to the context of every RPC.
 	AddMetadata func(context.Context) context.Context
 	// Logger receives connection and stream events. The default discards them.
@@ -73,12 +73,7 @@ func (c Config) withDefaults() Config {
 	c.PingTimeout = cmp.Or(c.PingTimeout, DefaultPingTimeout)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Dialer == nil {
-		c.Dialer = DialTCP
+		c.Dialer = dialer.TCP{}
 	}
 	return c
-}
-
-// DialTCP opens a TCP connection to addr.
-func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, "tcp", addr)
 }

@@ -83,6 +83,18 @@ func (p *Pool) Failovers() uint64 { return p.failovers.Load() }
 // Hangs returns the number of connections closed because a server stopped responding.
 func (p *Pool) Hangs() uint64 { return p.hangs.Load() }
 
+// Addresses returns the configured addresses, starting with the one that was most
+// recently current.
+func (p *Pool) Addresses() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	first := 0
+	if p.current != nil {
+		first = slices.Index(p.cfg.Servers, p.current.Address)
+	}
+	return slices.Concat(p.cfg.Servers[first:], p.cfg.Servers[:first])
+}
+
 // Current returns the connection to the current server. If there is none, it
 // waits until ctx is done or the outage has lasted for Config.OutageTimeout.
 // It does not wait if every server rejects the credentials.

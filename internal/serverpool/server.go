@@ -126,7 +126,7 @@ func (s *server) dial(ctx context.Context) (*Conn, error) {
 // into strings.
 func (s *server) dialTLS(ctx context.Context) (*tls.Conn, error) {
 	cfg := &s.pool.cfg
-	raw, err := cfg.Dialer(ctx, s.addr)
+	raw, err := cfg.Dialer.Dial(ctx, s.addr)
 	if err != nil {
 		return nil, err
 	}

@@ -1,9 +1,15 @@
 // Package ticket creates and verifies the short-lived tokens that connect clients
 // to nodes.
 //
-// A [RelayTicket] admits one connection to one relay. It is sent in a [Preamble],
-// and the relay responds with a [Status]. The relay records the ticket's nonce in a
-// [ReplayGuard] to prevent reuse.
+// A [RelayTicket] admits its holder to any relay, so it works behind a load balancer.
+// Relay connections are not encrypted, so the ticket's MAC is never sent. The holder
+// uses it as a key to sign the relay's random [Challenge], which makes a recorded
+// handshake useless at every server without any of them keeping state:
+//
+//	holder: an empty message
+//	relay:  nonce, server ID
+//	holder: claims, HMAC(the ticket's MAC, nonce and server ID)
+//	relay:  Status
 //
 // A [Grant] proves to a node that a client owns a session. It can be reused until
 // it expires, but only with that client's certificate.

@@ -4,6 +4,7 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/binary"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -18,18 +19,16 @@ const (
 	ReasonInvalid = "TICKET_INVALID"
 	// ReasonExpired means that a ticket has expired.
 	ReasonExpired = "TICKET_EXPIRED"
-	// ReasonWrongServer means that a relay ticket is for another server.
-	ReasonWrongServer = "TICKET_FOREIGN"
-	// ReasonUsed means that a relay ticket has already been used.
-	ReasonUsed = "TICKET_USED"
-	// ReasonBusy means that the replay guard is full.
-	ReasonBusy = "TICKET_BUSY"
 )
 
-// TTL is the lifetime advertised to a ticket's recipient. Tickets are valid for
-// ClockSkew longer, to tolerate differences between clocks.
 const (
-	TTL       = time.Minute
+	// TTL is the lifetime of a grant.
+	TTL = time.Minute
+	// RelayTTL is the lifetime of a relay ticket, and thus how long carriers can resume
+	// while the manager has no leader. A ticket leads only to a node's TLS handshake,
+	// and relays check the deny list on every use.
+	RelayTTL = time.Hour
+	// ClockSkew is added to both, to tolerate differences between clocks.
 	ClockSkew = 5 * time.Second
 )
 
@@ -97,15 +96,21 @@ type decoder struct {
 // authenticate checks the ticket's header and MAC and returns a decoder for its
 // claims.
 func authenticate(keys [][]byte, kind byte, ticket []byte) (*decoder, error) {
+	return authenticateFunc(keys, kind, ticket, func(signed []byte) []byte { return signed })
+}
+
+// authenticateFunc is like authenticate for a ticket that its holder has passed
+// through present.
+func authenticateFunc(keys [][]byte, kind byte, ticket []byte, present func(signed []byte) []byte) (*decoder, error) {
 	if len(ticket) < headerLen+sha256.Size || len(ticket) > MaxLen {
 		return nil, invalidError("bad length %d", len(ticket))
 	}
-	text, sum := ticket[:len(ticket)-sha256.Size], ticket[len(ticket)-sha256.Size:]
+	text := ticket[:len(ticket)-sha256.Size]
 	if text[0] != version || text[1] != kind {
 		return nil, invalidError("version %d and kind %d, expected %d and %d", text[0], text[1], version, kind)
 	}
 	for _, key := range keys {
-		if hmac.Equal(mac(key, text).Sum(nil), sum) {
+		if hmac.Equal(present(mac(key, text).Sum(slices.Clone(text))), ticket) {
 			return &decoder{rest: text[headerLen:]}, nil
 		}
 	}

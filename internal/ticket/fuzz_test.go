@@ -18,15 +18,14 @@ func FuzzClaims(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		now := time.Unix(0, -1<<62)
 		// Try the raw input first, then the input with a valid MAC.
-		_, _ = k.VerifyTicket(raw, testTicket().Server, now)
+		_, _ = k.VerifyTicket(present(raw), now)
 		_, _ = VerifyGrant(grants, raw, now)
 		if len(raw) > MaxLen {
 			return
 		}
 		text := raw[:max(0, len(raw)-32)]
-		if p, err := k.VerifyTicket(mac(k.relay[0], text).Sum(bytes.Clone(text)), testTicket().Server, now); err == nil {
-			again, err := k.VerifyTicket(k.MintTicket(p), p.Server, now)
-			p.Nonce = again.Nonce
+		if p, err := k.VerifyTicket(present(mac(k.relay[0], text).Sum(bytes.Clone(text))), now); err == nil {
+			again, err := k.VerifyTicket(present(k.MintTicket(p)), now)
 			if err != nil || again != p {
 				t.Errorf("round trip of ticket %+v = %+v, %v", p, again, err)
 			}
@@ -39,20 +38,20 @@ func FuzzClaims(f *testing.F) {
 	})
 }
 
-// FuzzPreamble checks that a valid preamble survives a round trip and that no
+// FuzzMessage checks that a valid handshake message survives a round trip and that no
 // further bytes are consumed.
-func FuzzPreamble(f *testing.F) {
-	f.Add(Preamble(Reach, Derive(oldKey).MintTicket(testTicket())))
-	f.Add(append(Preamble(Offer, nil), "more"...))
+func FuzzMessage(f *testing.F) {
+	f.Add(encodeMessage(Derive(oldKey).MintTicket(testTicket())))
+	f.Add(append(encodeMessage(nil), "more"...))
 	f.Add([]byte(Magic))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		r := bytes.NewReader(raw)
-		use, ticket, err := ReadPreamble(r)
+		payload, err := readMessage(r)
 		if err != nil {
 			return
 		}
 		rest, err := io.ReadAll(r)
-		if again := append(Preamble(use, ticket), rest...); err != nil || !bytes.Equal(again, raw) {
+		if again := append(encodeMessage(payload), rest...); err != nil || !bytes.Equal(again, raw) {
 			t.Errorf("round trip of %x = %x, %v", raw, again, err)
 		}
 	})

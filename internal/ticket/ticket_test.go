@@ -5,8 +5,6 @@ import (
 	"crypto/hkdf"
 	"crypto/sha256"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,7 +22,7 @@ var (
 func testTicket() RelayTicket {
 	return RelayTicket{
 		Use: Reach, Subject: "spiffe://prod/client/ann", Node: "worker-7",
-		Server: "0f9d4d0e-8a47-4a6c-9d0e-1f2f3a4b5c6d", Expires: start.Add(time.Minute),
+		Expires: start.Add(time.Minute),
 	}
 }
 
@@ -46,22 +44,15 @@ func TestRelayTicketRoundTrip(t *testing.T) {
 	t.Parallel()
 	k, want := Derive(oldKey), testTicket()
 	encoded := k.MintTicket(want)
-	got, err := k.VerifyTicket(encoded, want.Server, start)
+	got, err := k.VerifyTicket(present(encoded), start)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.Nonce == want.Nonce {
-		t.Error("MintTicket() did not set a nonce")
-	}
-	want.Nonce = got.Nonce
 	if d := cmp.Diff(want, got); d != "" {
 		t.Error(d)
 	}
 	if len(encoded) > 250 {
 		t.Errorf("encoded length = %d, want at most 250", len(encoded))
-	}
-	if bytes.Equal(encoded, k.MintTicket(want)) {
-		t.Error("MintTicket() returned the same ticket twice")
 	}
 }
 
@@ -85,15 +76,13 @@ func TestVerifyRejects(t *testing.T) {
 	t.Parallel()
 	k, ticket, grant := Derive(oldKey), testTicket(), testGrant()
 	encoded := k.MintTicket(ticket)
-	_, err := Derive(newKey).VerifyTicket(encoded, ticket.Server, start)
+	_, err := Derive(newKey).VerifyTicket(present(encoded), start)
 	wantReason(t, "ticket from another cluster", err, ReasonInvalid)
-	_, err = k.VerifyTicket(encoded, "another", start)
-	wantReason(t, "ticket for another relay", err, ReasonWrongServer)
-	_, err = k.VerifyTicket(encoded, ticket.Server, ticket.Expires.Add(-1))
+	_, err = k.VerifyTicket(present(encoded), ticket.Expires.Add(-1))
 	wantReason(t, "ticket just before expiry", err, "")
-	_, err = k.VerifyTicket(encoded, ticket.Server, ticket.Expires)
+	_, err = k.VerifyTicket(present(encoded), ticket.Expires)
 	wantReason(t, "ticket at expiry", err, ReasonExpired)
-	_, err = Keys{}.VerifyTicket(encoded, ticket.Server, start)
+	_, err = Keys{}.VerifyTicket(present(encoded), start)
 	wantReason(t, "ticket without keys", err, ReasonInvalid)
 
 	keys := k.GrantKeys("worker-7")
@@ -108,7 +97,7 @@ func TestVerifyRejects(t *testing.T) {
 	// The two kinds are not interchangeable, even under the same key.
 	_, err = VerifyGrant([][]byte{k.relay[0]}, encoded, start)
 	wantReason(t, "ticket used as grant", err, ReasonInvalid)
-	_, err = Keys{relay: keys}.VerifyTicket(granted, ticket.Server, start)
+	_, err = Keys{relay: keys}.VerifyTicket(present(granted), start)
 	wantReason(t, "grant used as ticket", err, ReasonInvalid)
 }
 
@@ -118,7 +107,7 @@ func TestCorruptionIsDetected(t *testing.T) {
 	keys := k.GrantKeys("worker-7")
 	for name, encoded := range map[string][]byte{"ticket": k.MintTicket(ticket), "grant": MintGrant(keys[0], testGrant())} {
 		refused := func(bad []byte) bool {
-			_, errTicket := k.VerifyTicket(bad, ticket.Server, start)
+			_, errTicket := k.VerifyTicket(present(bad), start)
 			_, errGrant := VerifyGrant(keys, bad, start)
 			return errs.Reason(errTicket) == ReasonInvalid && errs.Reason(errGrant) == ReasonInvalid
 		}
@@ -154,7 +143,7 @@ func TestKeyRotation(t *testing.T) {
 		{"minted before, verified after rotation", before, after, ReasonInvalid},
 		{"minted during, verified before rotation", during, before, ReasonInvalid},
 	} {
-		_, err := tc.verify.VerifyTicket(tc.mint.MintTicket(ticket), ticket.Server, start)
+		_, err := tc.verify.VerifyTicket(present(tc.mint.MintTicket(ticket)), start)
 		wantReason(t, "ticket, "+tc.name, err, tc.reason)
 		_, err = VerifyGrant(tc.verify.GrantKeys("n"), MintGrant(tc.mint.GrantKeys("n")[0], testGrant()), start)
 		wantReason(t, "grant, "+tc.name, err, tc.reason)
@@ -176,7 +165,7 @@ func TestClaimLengthLimit(t *testing.T) {
 	t.Parallel()
 	k, ticket, grant := Derive(oldKey), testTicket(), testGrant()
 	ticket.Subject = strings.Repeat("h", MaxString)
-	if _, err := k.VerifyTicket(k.MintTicket(ticket), ticket.Server, start); err != nil {
+	if _, err := k.VerifyTicket(present(k.MintTicket(ticket)), start); err != nil {
 		t.Errorf("VerifyTicket() with the longest subject = %v", err)
 	}
 	ticket.Subject += "h"
@@ -186,49 +175,24 @@ func TestClaimLengthLimit(t *testing.T) {
 	}
 }
 
-func TestRedeemSucceedsOnce(t *testing.T) {
+func TestProofIsBoundToChallenge(t *testing.T) {
 	t.Parallel()
-	k, o := Derive(oldKey), NewReplayGuard(0)
-	ticket, err := k.VerifyTicket(k.MintTicket(testTicket()), testTicket().Server, start)
-	if err != nil {
-		t.Fatal(err)
+	k := Derive(oldKey)
+	encoded := k.MintTicket(testTicket())
+	recorded := present(encoded)
+	for name, p := range map[string]Proof{
+		"another nonce":            {Challenge{Server: "s1", nonce: [nonceLen]byte{1}}, recorded.answer},
+		"another server":           {Challenge{Server: "s2"}, recorded.answer},
+		"answer used as a ticket":  present(recorded.answer),
+		"ticket used as an answer": {recorded.challenge, encoded},
+	} {
+		_, err := k.VerifyTicket(p, start)
+		wantReason(t, name, err, ReasonInvalid)
 	}
-	var taken atomic.Int64
-	var wg sync.WaitGroup
-	for range 8 {
-		wg.Go(func() {
-			switch err := o.Redeem(ticket, start); errs.Reason(err) {
-			case "":
-				taken.Add(1)
-			case ReasonUsed:
-			default:
-				t.Error(err)
-			}
-		})
-	}
-	wg.Wait()
-	if taken.Load() != 1 {
-		t.Errorf("Redeem() succeeded %d times, want 1", taken.Load())
-	}
-	wantReason(t, "reuse just before expiry", o.Redeem(ticket, ticket.Expires.Add(-1)), ReasonUsed)
 }
 
-func TestReplayGuardEviction(t *testing.T) {
-	t.Parallel()
-	o := NewReplayGuard(3)
-	take := func(n byte, now time.Time) error {
-		return o.Redeem(RelayTicket{Nonce: [NonceLen]byte{n}, Expires: now.Add(time.Minute)}, now)
-	}
-	for n := range byte(3) {
-		if err := take(n, start); err != nil {
-			t.Fatal(err)
-		}
-	}
-	wantReason(t, "new ticket while full", take(3, start), ReasonBusy)
-	wantReason(t, "used ticket while full", take(0, start), ReasonUsed)
-	later := start.Add(time.Minute + bucketWidth)
-	wantReason(t, "new ticket after eviction", take(3, later), "")
-	if o.count != 1 {
-		t.Errorf("%d nonces stored, want 1", o.count)
-	}
+// present answers a fixed challenge with ticket.
+func present(ticket []byte) Proof {
+	c := Challenge{Server: "s1"}
+	return Proof{c, c.prove(ticket)}
 }

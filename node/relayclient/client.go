@@ -1,37 +1,37 @@
 // Package relayclient makes a node service reachable through the servers' relays.
 //
 // The node keeps a few idle connections open to every relay, and the relay
-// splices each one to the next client that connects. Every connection uses up a
-// relay ticket, so tickets are fetched well before they expire or run out. Idle
-// connections stay usable while the manager cannot issue tickets.
+// splices each one to the next client that connects. It dials both the servers'
+// advertised addresses and its configured ones. The latter may lead to any server,
+// as with a load balancer, so connections are counted by the server that responds.
 package relayclient
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
-	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
+	"trivet/internal/dialer"
 	"trivet/internal/retry"
 	"trivet/internal/serverpool"
 	"trivet/internal/ticket"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
-	"trivet/tunnel/carrier"
 )
 
 const (
-	// minFetchInterval is the minimum time between ticket requests.
-	minFetchInterval = 250 * time.Millisecond
-	// attemptTimeout bounds a ticket request or a dial.
-	attemptTimeout = 10 * time.Second
+	// fetchTimeout bounds a ticket request.
+	fetchTimeout = 10 * time.Second
+	// dialTimeout bounds the two round trips until a relay's challenge arrives.
+	dialTimeout = 5 * time.Second
 	// retryMin and retryMax bound the backoff after a failure.
 	retryMin, retryMax = 100 * time.Millisecond, 5 * time.Second
-	// normalBatch and burstBatch are the tickets requested per idle connection,
-	// normally and after a relay has run low.
-	normalBatch, burstBatch = 3, 8
+	// minConnLifetime paces the replacement of connections that a relay rejects.
+	minConnLifetime = 500 * time.Millisecond
 )
 
 // Config configures [Run].
@@ -46,32 +46,37 @@ type Config struct {
 	// OnGrantKeys, if set, receives the keys that verify session grants.
 	OnGrantKeys func(keys [][]byte)
 	// Dial connects to a relay. The default dials TCP.
-	Dial   func(ctx context.Context, address string) (net.Conn, error)
+	Dial   dialer.Func
 	Logger *slog.Logger
 }
 
 type client struct {
 	Config
-	refill chan struct{}     // signaled when a relay is low on tickets
-	relays map[string]*relay // by address; used only by run
-	wg     sync.WaitGroup
+	dialers map[string]context.CancelFunc // by address; used only by run
+	wg      sync.WaitGroup
+
+	mu      sync.Mutex
+	latest  *carrierv1.GetRelayTicketsResponse // guarded by mu
+	idle    map[string]int                     // guarded by mu; connections by server ID
+	changed chan struct{}                      // guarded by mu; closed when more may be needed
 }
 
 // Run offers the service at every relay until ctx is done.
 func Run(ctx context.Context, cfg Config) {
 	if cfg.Dial == nil {
-		cfg.Dial = serverpool.DialTCP
+		cfg.Dial = dialer.TCP{}.Dial
 	}
-	c := &client{Config: cfg, refill: make(chan struct{}, 1), relays: make(map[string]*relay)}
+	c := &client{Config: cfg, dialers: make(map[string]context.CancelFunc), idle: make(map[string]int), changed: make(chan struct{})}
 	defer c.wg.Wait()
 	c.run(ctx)
 }
 
+// run refreshes the ticket and the list of relays until ctx is done.
 func (c *client) run(ctx context.Context) {
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
-	batch, failing := normalBatch, false
+	failing := false
 	for {
-		resp, err := c.fetchTickets(ctx, batch)
+		resp, err := c.fetchTicket(ctx)
 		if err != nil {
 			if !failing && ctx.Err() == nil {
 				c.Logger.Warn("failed to fetch relay tickets; retrying", "service", c.Service.String(), "err", err)
@@ -87,90 +92,130 @@ func (c *client) run(ctx context.Context) {
 		if c.OnGrantKeys != nil {
 			c.OnGrantKeys(resp.GetGrantKeys())
 		}
-		c.updateRelays(ctx, resp.GetRelays())
-		renew := time.After(time.Duration(resp.GetValidFor()) / 3)
-		if retry.Sleep(ctx, minFetchInterval) != nil {
+		c.update(func() { c.latest = resp })
+		c.updateDialers(ctx, resp.GetRelays())
+		if retry.Sleep(ctx, max(time.Duration(resp.GetValidFor())/3, retryMin)) != nil {
 			return
+		}
+	}
+}
+
+func (c *client) fetchTicket(ctx context.Context) (*carrierv1.GetRelayTicketsResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	return carriersvc.NewCarriersClient(c.Pool).GetRelayTickets(ctx, &carrierv1.GetRelayTicketsRequest{Service: c.Service})
+}
+
+// update calls change with c.mu held and wakes the dial loops.
+func (c *client) update(change func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	change()
+	close(c.changed)
+	c.changed = make(chan struct{})
+}
+
+// updateDialers runs one dial loop for each configured or advertised address.
+func (c *client) updateDialers(ctx context.Context, relays []*carrierv1.Relay) {
+	addresses := c.Pool.Addresses()
+	for _, r := range relays {
+		addresses = append(addresses, r.GetAddress())
+	}
+	for _, address := range addresses {
+		if c.dialers[address] == nil {
+			loopCtx, cancel := context.WithCancel(ctx)
+			c.dialers[address] = cancel
+			c.wg.Go(func() { c.dialLoop(loopCtx, address) })
+		}
+	}
+	for address, cancel := range c.dialers {
+		if !slices.Contains(addresses, address) {
+			cancel()
+			delete(c.dialers, address)
+		}
+	}
+}
+
+// dialLoop dials address whenever a server that it may lead to lacks idle connections.
+func (c *client) dialLoop(ctx context.Context, address string) {
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
+	for ctx.Err() == nil {
+		var redial <-chan time.Time
+		needed, changed := c.needsConn(address)
+		if needed {
+			err := c.addConn(ctx, address)
+			if err == nil {
+				backoff.Reset()
+				continue
+			}
+			c.Logger.Debug("relay connection failed; retrying", "relay", address, "err", err)
+			redial = time.After(backoff.Next())
 		}
 		select {
-		case <-renew:
-			batch = normalBatch
-		case <-c.refill:
-			batch = burstBatch
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-func (c *client) fetchTickets(ctx context.Context, batch int) (*carrierv1.GetRelayTicketsResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	defer cancel()
-	req := &carrierv1.GetRelayTicketsRequest{Service: c.Service, Count: int32(batch * c.IdleConns)}
-	return carriersvc.NewCarriersClient(c.Pool).GetRelayTickets(ctx, req)
-}
-
-func (c *client) requestRefill() {
-	select {
-	case c.refill <- struct{}{}:
-	default:
-	}
-}
-
-// updateRelays stores new tickets, connects to new relays and drops removed ones.
-func (c *client) updateRelays(ctx context.Context, relays []*carrierv1.Relay) {
-	removed := maps.Clone(c.relays)
-	for _, listed := range relays {
-		address := listed.GetAddress()
-		delete(removed, address)
-		if r := c.relays[address]; r != nil {
-			r.setTickets(listed.GetTickets())
-			continue
-		}
-		relayCtx, cancel := context.WithCancel(ctx)
-		r := &relay{address: address, cancel: cancel, tickets: listed.GetTickets(), refilled: make(chan struct{})}
-		c.relays[address] = r
-		for range c.IdleConns {
-			c.wg.Go(func() { c.acceptLoop(relayCtx, r) })
-		}
-	}
-	for address, r := range removed {
-		r.cancel()
-		delete(c.relays, address)
-	}
-}
-
-// acceptLoop keeps one idle connection open at r until ctx is done.
-func (c *client) acceptLoop(ctx context.Context, r *relay) {
-	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
-	for {
-		conn, err := c.accept(ctx, r)
-		if err == nil {
+		case <-redial:
+		case <-changed:
 			backoff.Reset()
-			c.Serve(conn, r.address)
-			continue
-		}
-		if ctx.Err() != nil {
-			return
-		}
-		c.Logger.Debug("relay connection failed; retrying", "relay", r.address, "err", err)
-		if backoff.Wait(ctx) != nil {
-			return
+		case <-ctx.Done():
 		}
 	}
 }
 
-// accept connects to r and waits until it splices the connection to a client.
-func (c *client) accept(ctx context.Context, r *relay) (net.Conn, error) {
-	relayTicket, err := r.takeTicket(ctx, c.IdleConns, c.requestRefill)
-	if err != nil {
-		return nil, err
+// needsConn reports whether to dial address. The channel is closed when the result
+// may have changed.
+func (c *client) needsConn(address string) (bool, <-chan struct{}) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	anyLacking := false
+	for _, r := range c.latest.GetRelays() {
+		lacking := c.idle[r.GetServer()] < c.IdleConns
+		if r.GetAddress() == address {
+			return lacking, c.changed
+		}
+		anyLacking = anyLacking || lacking
 	}
-	dialCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	conn, err := c.Dial(dialCtx, r.address)
-	cancel()
-	if err != nil {
-		return nil, err
+	return anyLacking, c.changed
+}
+
+// reserve counts a new connection to server and returns the ticket for it.
+func (c *client) reserve(server string) ([]byte, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !slices.ContainsFunc(c.latest.GetRelays(), func(r *carrierv1.Relay) bool { return r.GetServer() == server }) {
+		return nil, fmt.Errorf("reached unknown server %q", server)
 	}
-	return conn, carrier.Join(ctx, conn, ticket.Offer, relayTicket)
+	if c.idle[server] >= c.IdleConns {
+		return nil, fmt.Errorf("reached server %s, which has enough connections", server)
+	}
+	c.idle[server]++
+	return c.latest.GetTicket(), nil
+}
+
+// addConn opens a connection that waits for a client in the background.
+func (c *client) addConn(ctx context.Context, address string) error {
+	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := c.Dial(dialCtx, address)
+	if err != nil {
+		return err
+	}
+	challenge, err := ticket.Greet(dialCtx, conn)
+	if err != nil {
+		return err
+	}
+	relayTicket, err := c.reserve(challenge.Server)
+	if err != nil {
+		_ = conn.Close()
+		return err
+	}
+	c.wg.Go(func() {
+		defer c.update(func() { c.idle[challenge.Server]-- })
+		start := time.Now()
+		if err := challenge.Join(ctx, conn, relayTicket); err != nil {
+			c.Logger.Debug("idle relay connection closed", "relay", address, "err", err)
+			_ = retry.Sleep(ctx, minConnLifetime-time.Since(start))
+			return
+		}
+		c.Serve(conn, address)
+	})
+	return nil
 }

@@ -148,7 +148,7 @@ func (c *stack) connect() {
 		x.Servers = addresses
 		var pool *client.Pool
 		wait.For(c.t, waitTimeout, "connect to "+strings.Join(addresses, ", "), func() (err error) {
-			pool, err = client.Dial(harness.Deadline(c.t, rpcTimeout), x, client.Options{Dialer: c.dial})
+			pool, err = client.Dial(harness.Deadline(c.t, rpcTimeout), x, client.Options{Dialer: client.DialerFunc(c.dial)})
 			return err
 		})
 		c.t.Cleanup(pool.Close)

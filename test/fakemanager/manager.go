@@ -66,7 +66,7 @@ type Manager struct {
 	nextID   int
 	calls    []Call
 	dialed   map[string]bool   // connection IDs passed to Dial
-	relays   map[string]string // relay address by node name
+	relays   map[string]string // listen address by node name; empty if not listening
 	desired  *nodev1.DesiredState
 	onTunnel TunnelFunc
 	onAdmit  func(*nodev1.AdmitClientRequest) error

@@ -1,10 +1,14 @@
 package fakemanager
 
 import (
+	"bufio"
 	"context"
+	"io"
 	"net"
+	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -19,52 +23,85 @@ import (
 // and the relay responds that the node is not listening.
 func (m *Manager) AddNode(name string, listening bool) net.Listener {
 	m.t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		m.t.Fatal(err)
+	var ln net.Listener
+	var address string
+	if listening {
+		var err error
+		if ln, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
+			m.t.Fatal(err)
+		}
+		address = ln.Addr().String()
 	}
 	m.Change(func() {
 		m.Nodes = append(m.Nodes, &operatorv1.Node{Name: name, Connected: true, Modules: true})
-		m.relays[name] = ln.Addr().String()
+		m.relays[name] = address
 	})
-	if listening {
-		return relayListener{ln, ticket.Joined}
+	return ln
+}
+
+var ticketKeys = ticket.Derive([]byte("fake"))
+
+// relayCredentials diverts relay connections from a gRPC server's port.
+type relayCredentials struct {
+	credentials.TransportCredentials
+	server *Server
+	killed <-chan struct{}
+}
+
+func (c relayCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn := bufferedConn{raw, bufio.NewReader(raw)}
+	if first, err := conn.r.Peek(1); err != nil || first[0] != ticket.Magic[0] {
+		return c.TransportCredentials.ServerHandshake(conn)
 	}
+	_ = conn.SetDeadline(time.Time{})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for {
-			conn, err := relayListener{ln, ticket.NotListening}.Accept()
-			if err != nil {
-				return
-			}
-			conn.Close()
+		c.server.relay(conn)
+	}()
+	go func() {
+		defer conn.Close()
+		select {
+		case <-done:
+		case <-c.killed:
 		}
 	}()
-	m.t.Cleanup(func() { ln.Close(); <-done })
-	return nil
+	return nil, nil, credentials.ErrConnDispatched
 }
 
-// relayListener reads each connection's preamble and responds with a fixed status.
-type relayListener struct {
-	net.Listener
-	status ticket.Status
+type bufferedConn struct {
+	net.Conn
+	r *bufio.Reader
 }
 
-func (l relayListener) Accept() (net.Conn, error) {
-	for {
-		conn, err := l.Listener.Accept()
-		if err != nil {
-			return nil, err
-		}
-		if _, _, err = ticket.ReadPreamble(conn); err == nil {
-			_, err = conn.Write([]byte{byte(l.status)})
-		}
-		if err == nil {
-			return conn, nil
-		}
-		conn.Close()
+func (c bufferedConn) Read(b []byte) (int, error) { return c.r.Read(b) }
+
+// relay joins conn to the node in its ticket until either side closes.
+func (s *Server) relay(conn net.Conn) {
+	respond := func(status ticket.Status) { _, _ = conn.Write([]byte{byte(status)}) }
+	proof, err := ticket.Accept(conn, s.Name)
+	if err != nil {
+		return
 	}
+	claims, err := ticketKeys.VerifyTicket(proof, time.Now())
+	if err != nil {
+		respond(ticket.Refused)
+		return
+	}
+	s.m.mu.Lock()
+	address := s.m.relays[claims.Node]
+	s.m.mu.Unlock()
+	node, err := net.Dial("tcp", address)
+	if err != nil {
+		respond(ticket.NotListening)
+		return
+	}
+	respond(ticket.Joined)
+	go func() {
+		defer node.Close()
+		_, _ = io.Copy(node, conn)
+	}()
+	_, _ = io.Copy(conn, node)
 }
 
 // carrierService issues relay tickets for the nodes added with AddNode.
@@ -78,12 +115,16 @@ func (c *carrierService) GetRelayTickets(_ context.Context, req *carrierv1.GetRe
 	defer c.m.mu.Unlock()
 	out := &carrierv1.GetRelayTicketsResponse{ValidFor: int64(ticket.TTL)}
 	for _, node := range req.GetNodes() {
-		address, ok := c.m.relays[node]
-		if !ok {
+		if _, ok := c.m.relays[node]; !ok {
 			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "node %q not found", node)
 		}
-		out.Nodes = append(out.Nodes, &carrierv1.Peer{Node: node, Identity: pki.ID{Cluster: Cluster, Role: pki.RoleNode, Name: node}.String()})
-		out.Relays = append(out.Relays, &carrierv1.Relay{Address: address, Tickets: []*carrierv1.RelayTicket{{Node: node, Ticket: []byte("ticket")}}})
+		out.Nodes = append(out.Nodes, &carrierv1.Peer{
+			Node: node, Identity: pki.ID{Cluster: Cluster, Role: pki.RoleNode, Name: node}.String(),
+			Ticket: ticketKeys.MintTicket(ticket.RelayTicket{Use: ticket.Reach, Node: node, Expires: time.Now().Add(ticket.RelayTTL)}),
+		})
+	}
+	for _, s := range c.m.Servers {
+		out.Relays = append(out.Relays, &carrierv1.Relay{Server: s.Name, Address: s.Address})
 	}
 	return out, nil
 }

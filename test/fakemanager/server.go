@@ -57,7 +57,8 @@ func (s *Server) Start() {
 	}
 	tlsConfig := pki.ServerConfig(s.m.Credentials(pki.RoleServer, s.Name),
 		pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleClient, pki.RoleOperator, pki.RoleNode}})
-	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(tlsConfig)), grpc.ForceServerCodecV2(tunnel.Codec{}),
+	killed := make(chan struct{})
+	g := grpc.NewServer(grpc.Creds(relayCredentials{credentials.NewTLS(tlsConfig), s, killed}), grpc.ForceServerCodecV2(tunnel.Codec{}),
 		grpc.UnaryInterceptor(s.interceptUnary), grpc.StreamInterceptor(s.interceptStream), grpc.WaitForHandlers(true))
 	s.Health = health.NewServer()
 	healthpb.RegisterHealthServer(g, s.Health)
@@ -69,7 +70,7 @@ func (s *Server) Start() {
 	deployersvc.RegisterModuleDeployerServer(g, tricorderService{})
 	deployersvc.RegisterProcessCollectorServer(g, tricorderService{})
 
-	p := &process{grpc: g, killed: make(chan struct{})}
+	p := &process{grpc: g, killed: killed}
 	served := make(chan struct{})
 	p.kill = sync.OnceFunc(func() {
 		close(p.killed)

@@ -183,7 +183,7 @@ func (d *redialer) run() {
 			return
 		}
 		c.cfg.Logger.Debug("carrier disconnected", "err", err)
-		if d.session == nil || !isClosed(d.session.goingAway) {
+		if d.session == nil || !isClosed(d.session.goingAway) && !errors.Is(err, errReplaced) {
 			c.setErr(err)
 		}
 		switch {

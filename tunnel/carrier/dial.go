@@ -6,6 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"trivet/internal/errs"
+	"trivet/internal/ticket"
 )
 
 // MaxPaths is the number of attempts in one round of dialing.
@@ -16,6 +19,34 @@ const dialStagger = 250 * time.Millisecond
 
 // ErrNoPath is returned by [ClientConfig.Dial] if it has no path for an attempt.
 var ErrNoPath = errors.New("no path to the node")
+
+// Optional marks an error of [ClientConfig.Dial] as that of a path that is often
+// unavailable. It is reported only if there is no other.
+func Optional(err error) error { return optionalError{err} }
+
+type optionalError struct{ error }
+
+func (e optionalError) Unwrap() error { return e.error }
+
+// Ranks order the errors of a round by how well they explain its failure.
+const (
+	rankNoPath = iota
+	rankOptional
+	rankFailed
+	rankRejected // by a relay
+)
+
+func errorRank(err error) int {
+	switch {
+	case errors.Is(err, ErrNoPath):
+		return rankNoPath
+	case errors.As(err, new(optionalError)):
+		return rankOptional
+	case errs.Reason(err) != ticket.ReasonRelay:
+		return rankFailed
+	}
+	return rankRejected
+}
 
 // dialFastest races the paths to the node and returns the first that completes a TLS
 // handshake. process selects a node process, or the active one if it is empty.
@@ -33,43 +64,65 @@ func (c *Client) dialFastest(process string) (*link, error) {
 		err     error
 	}
 	results := make(chan result)
-	running := map[int]bool{}
-	lastErr := ErrNoPath
-	for n := 0; n < MaxPaths || len(running) > 0; n++ {
-		// After the first round, failed paths are retried for as long as another hangs.
-		if attempt := n % MaxPaths; !running[attempt] {
-			running[attempt] = true
-			c.wg.Go(func() {
-				l, err := c.dialPath(ctx, attempt, cfg)
-				select {
-				case results <- result{attempt, l, err}:
-				case <-ctx.Done():
-					if err == nil {
-						l.conn.Close()
-					}
-				}
-			})
-		}
-		for next := time.After(dialStagger); next != nil; {
+	var (
+		untried, running int
+		failed           []int // retried in turn for as long as another attempt hangs
+		bestErr          = ErrNoPath
+	)
+	start := func(attempt int) {
+		running++
+		c.wg.Go(func() {
+			l, err := c.dialPath(ctx, attempt, cfg)
 			select {
-			case r := <-results:
-				if r.err == nil {
-					return r.link, nil
-				}
-				if !errors.Is(r.err, ErrNoPath) {
-					lastErr = r.err
-				}
-				if delete(running, r.attempt); n < MaxPaths-1 || len(running) == 0 {
-					next = nil
-				}
-			case <-next:
-				next = nil
+			case results <- result{attempt, l, err}:
 			case <-ctx.Done():
-				return nil, fmt.Errorf("%w (%w)", lastErr, ctx.Err())
+				if err == nil {
+					l.conn.Close()
+				}
 			}
+		})
+	}
+	stagger := time.NewTicker(dialStagger)
+	defer stagger.Stop()
+	for untried < MaxPaths || running > 0 {
+		if untried < MaxPaths {
+			start(untried)
+			untried++
+			stagger.Reset(dialStagger)
+		}
+		select {
+		case r := <-results:
+			if r.err == nil {
+				return r.link, nil
+			}
+			running--
+			if errorRank(r.err) >= errorRank(bestErr) {
+				bestErr = r.err
+			}
+			if !errors.Is(r.err, ErrNoPath) {
+				failed = append(failed, r.attempt)
+			}
+		case <-stagger.C:
+			if len(failed) > 0 {
+				start(failed[0])
+				failed = failed[1:]
+			}
+			if process == "" && errorRank(bestErr) > rankOptional {
+				c.noteErr(bestErr)
+			}
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w (%w)", bestErr, ctx.Err())
 		}
 	}
-	return nil, lastErr
+	return nil, bestErr
+}
+
+// noteErr makes err available to Err before the round has ended, which takes long if
+// a path hangs.
+func (c *Client) noteErr(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.lastErr = err
 }
 
 func (c *Client) dialPath(ctx context.Context, attempt int, cfg *tls.Config) (*link, error) {

@@ -96,10 +96,11 @@ func (n *Node) handshake(conn net.Conn) (*session, *link, error) {
 	return s, l, err
 }
 
-// findSession returns the session that hello resumes or creates.
+// findSession returns the session that hello resumes or creates. Resuming needs no
+// grant, because the manager cannot renew grants while it has no leader.
 func (n *Node) findSession(l *link, hello *carrierv1.Hello) (*session, error) {
 	var owner string
-	if n.authorize != nil {
+	if n.authorize != nil && !hello.GetResume() {
 		var err error
 		if owner, err = n.authorize(hello.GetGrant(), l.peer); err != nil {
 			return nil, err
@@ -115,7 +116,7 @@ func (n *Node) findSession(l *link, hello *carrierv1.Hello) (*session, error) {
 	switch s := n.sessions[id]; {
 	case n.ctx.Err() != nil:
 		return nil, errClosed
-	case s != nil && s.peer.ID == l.peer && s.peer.Owner == owner:
+	case s != nil && s.peer.ID == l.peer && (hello.GetResume() || s.peer.Owner == owner):
 		return s, nil
 	case s != nil || hello.GetResume():
 		return nil, errs.New(codes.NotFound, ReasonLost, "node has restarted or the tunnel has expired")

@@ -19,16 +19,7 @@ import (
 )
 
 const (
-	// minClientTickets and minNodeTickets are the default ticket counts per node and
-	// relay.
-	minClientTickets = 8
-	minNodeTickets   = 16
-	// maxTicketsPerRelay caps the tickets for all nodes together.
-	maxTicketsPerRelay = 2048
-	// maxTicketsPerNode caps the tickets per node and relay.
-	maxTicketsPerNode = 128
-	// maxNodes limits a response to about 2 MiB with five servers. Intercepts on
-	// further nodes use the Telepresence gRPC tunnel.
+	// maxNodes bounds the response size and the carriers of one session.
 	maxNodes = 256
 	// maxRelays bounds the response size in an unusually large cluster.
 	maxRelays = 9
@@ -86,7 +77,7 @@ func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTi
 // serve its intercepts.
 func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	if m.caller.Role == pki.RoleNode {
-		resp := m.mintTickets(ticket.Offer, []string{m.caller.Name}, ticketCount(req, minNodeTickets, 1))
+		resp := m.newOffer()
 		resp.GrantKeys = m.keys.GrantKeys(m.caller.Name)
 		return resp, nil
 	}
@@ -95,11 +86,12 @@ func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.Ge
 		return nil, err
 	}
 	nodes := interceptedNodes(root, session.GetId())
-	resp := m.mintTickets(ticket.Reach, nodes, ticketCount(req, minClientTickets, len(nodes)))
+	resp := m.newResponse()
 	for _, node := range nodes {
 		row, _ := root.Node(node)
 		resp.Nodes = append(resp.Nodes, &carrierv1.Peer{
-			Node: node, Identity: row.GetIdentity(), Address: row.GetCarrierAddress(), Grant: m.mintGrant(node, session),
+			Node: node, Identity: row.GetIdentity(), Address: row.GetCarrierAddress(),
+			Grant: m.mintGrant(node, session), Ticket: m.mintTicket(ticket.Reach, node),
 		})
 	}
 	return resp, nil
@@ -113,12 +105,6 @@ func (s *Service) listRelays() ([]Relay, error) {
 	}
 	relays, err := s.cfg.Relays()
 	return relays[:min(len(relays), maxRelays)], err
-}
-
-// ticketCount clamps the requested number of tickets per node and relay.
-func ticketCount(req *carrierv1.GetRelayTicketsRequest, minimum, nodes int) int {
-	n := min(max(int(req.GetCount()), minimum), maxTicketsPerNode)
-	return max(min(n, maxTicketsPerRelay/max(nodes, 1)), min(minimum, minClientTickets))
 }
 
 // lookupSession returns the caller's session and the state that contains it. It

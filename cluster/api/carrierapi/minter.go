@@ -27,20 +27,26 @@ func (s *Service) newMinter(caller pki.ID, relays []Relay) minter {
 	}
 }
 
-// mintTickets returns a response with count tickets per node and relay.
-func (m minter) mintTickets(use ticket.Use, nodes []string, count int) *carrierv1.GetRelayTicketsResponse {
+// newResponse returns a response that lists the relays.
+func (m minter) newResponse() *carrierv1.GetRelayTicketsResponse {
 	resp := &carrierv1.GetRelayTicketsResponse{ValidFor: int64(ticket.TTL)}
 	for _, r := range m.relays {
-		relay := &carrierv1.Relay{Server: r.ID, Address: r.Address}
-		for _, node := range nodes {
-			claims := ticket.RelayTicket{Use: use, Subject: m.caller.String(), Node: m.endpoint(node), Server: r.ID, Expires: m.expires}
-			for range count {
-				relay.Tickets = append(relay.Tickets, &carrierv1.RelayTicket{Node: node, Ticket: m.keys.MintTicket(claims)})
-			}
-		}
-		resp.Relays = append(resp.Relays, relay)
+		resp.Relays = append(resp.Relays, &carrierv1.Relay{Server: r.ID, Address: r.Address})
 	}
 	return resp
+}
+
+// newOffer returns the response for a caller that is a node.
+func (m minter) newOffer() *carrierv1.GetRelayTicketsResponse {
+	resp := m.newResponse()
+	resp.Ticket = m.mintTicket(ticket.Offer, m.caller.Name)
+	return resp
+}
+
+func (m minter) mintTicket(use ticket.Use, node string) []byte {
+	return m.keys.MintTicket(ticket.RelayTicket{
+		Use: use, Subject: m.caller.String(), Node: m.endpoint(node), Expires: time.Now().Add(ticket.RelayTTL + ticket.ClockSkew),
+	})
 }
 
 // mintGrant returns a grant that proves to node that the caller owns session.

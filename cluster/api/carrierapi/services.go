@@ -14,12 +14,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-const (
-	// serviceTickets is the number of tickets per node and relay for an audited service.
-	serviceTickets = 8
-	// maxPurpose is the maximum length of a purpose in bytes.
-	maxPurpose = 200
-)
+// maxPurpose is the maximum length of a purpose in bytes.
+const maxPurpose = 200
 
 // An auditedService is a node service for users. The manager records each access;
 // the node authorizes the individual RPCs.
@@ -43,7 +39,7 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 	}
 	m.endpoint = service.endpoint
 	if m.caller.Role == pki.RoleNode {
-		return m.mintTickets(ticket.Offer, []string{m.caller.Name}, serviceTickets), nil
+		return m.newOffer(), nil
 	}
 	nodes, purpose := req.GetNodes(), req.GetPurpose()
 	if len(purpose) > maxPurpose {
@@ -67,7 +63,7 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 			return nil, errs.New(codes.FailedPrecondition, "DEBUG_DISABLED", "debugging is disabled on node %q", name).
 				WithHint("set debug.enabled to true in the node's configuration and restart the node")
 		}
-		peers[i] = &carrierv1.Peer{Node: name, Identity: row.GetIdentity()}
+		peers[i] = &carrierv1.Peer{Node: name, Identity: row.GetIdentity(), Ticket: m.mintTicket(ticket.Reach, name)}
 	}
 	_, err = s.cfg.Core.Propose(ctx, m.caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{
 		RecordAudit: &commandv1.RecordAudit{
@@ -77,7 +73,7 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 	if err != nil {
 		return nil, err
 	}
-	resp := m.mintTickets(ticket.Reach, nodes, serviceTickets)
-	resp.Nodes = peers
+	resp := m.newResponse()
+	resp.Nodes, resp.ValidFor = peers, int64(ticket.RelayTTL)
 	return resp, nil
 }

@@ -25,9 +25,9 @@ import (
 )
 
 const (
-	// idleConnsPerRelay is the number of idle connections kept at each relay to
-	// absorb bursts.
-	idleConnsPerRelay = 16
+	// idleConnsPerRelay is the number of clients that can connect through one relay
+	// at the same instant.
+	idleConnsPerRelay = 4
 	// retryMin and retryMax bound the backoff after an Accept error.
 	retryMin, retryMax = 100 * time.Millisecond, 5 * time.Second
 	// windowBudget limits the flow-control windows of all streams, in bytes.

@@ -87,16 +87,13 @@ func (Service) EnumDescriptor() ([]byte, []int) {
 }
 
 // GetRelayTicketsRequest selects a service. A node always gets tickets to accept
-// connections for itself, so it sets only service and count.
+// connections for itself, so it sets only service.
 type GetRelayTicketsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The service to reach or offer. Required.
 	Service Service `protobuf:"varint,1,opt,name=service,proto3,enum=trivet.carrier.v1.Service" json:"service,omitempty"`
 	// For SERVICE_TUNNEL, the caller's session. Its intercepts determine the nodes.
 	SessionId string `protobuf:"bytes,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// For SERVICE_TUNNEL, the desired number of tickets per node and relay. The
-	// server clamps it, so 0 selects the minimum.
-	Count int32 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	// For other services, the nodes to reach: one for SERVICE_DEBUG, and up to 100
 	// for SERVICE_ROWS.
 	Nodes []string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
@@ -153,13 +150,6 @@ func (x *GetRelayTicketsRequest) GetSessionId() string {
 	return ""
 }
 
-func (x *GetRelayTicketsRequest) GetCount() int32 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
 func (x *GetRelayTicketsRequest) GetNodes() []string {
 	if x != nil {
 		return x.Nodes
@@ -181,7 +171,7 @@ func (x *GetRelayTicketsRequest) GetWorkload() *Workload {
 	return nil
 }
 
-// GetRelayTicketsResponse holds tickets for every relay.
+// GetRelayTicketsResponse holds tickets that every relay accepts.
 type GetRelayTicketsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All relays, starting with the responding server.
@@ -191,8 +181,10 @@ type GetRelayTicketsResponse struct {
 	// The keys that verify session grants, newest first. Set only for a node that
 	// requests SERVICE_TUNNEL.
 	GrantKeys [][]byte `protobuf:"bytes,3,rep,name=grant_keys,json=grantKeys,proto3" json:"grant_keys,omitempty"`
-	// How long the tickets and grants remain valid, in nanoseconds.
-	ValidFor      int64 `protobuf:"varint,4,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
+	// The shortest lifetime of the tickets, grants and keys, in nanoseconds.
+	ValidFor int64 `protobuf:"varint,4,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
+	// If the caller is a node, the secret ticket with which it offers the service.
+	Ticket        []byte `protobuf:"bytes,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -255,15 +247,20 @@ func (x *GetRelayTicketsResponse) GetValidFor() int64 {
 	return 0
 }
 
-// Relay is a server and the tickets that it accepts from the caller.
+func (x *GetRelayTicketsResponse) GetTicket() []byte {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
+// Relay is a server that relays carriers.
 type Relay struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The server's ID.
 	Server string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	// The host:port of the server's main listener.
-	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	// The tickets for all requested nodes.
-	Tickets       []*RelayTicket `protobuf:"bytes,3,rep,name=tickets,proto3" json:"tickets,omitempty"`
+	// The server's advertised host:port, which the caller may be unable to reach.
+	Address       string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -312,68 +309,6 @@ func (x *Relay) GetAddress() string {
 	return ""
 }
 
-func (x *Relay) GetTickets() []*RelayTicket {
-	if x != nil {
-		return x.Tickets
-	}
-	return nil
-}
-
-// RelayTicket admits one connection to one relay.
-type RelayTicket struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the node that the connection leads to or comes from.
-	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// The opaque ticket to send in the relay preamble.
-	Ticket        []byte `protobuf:"bytes,2,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RelayTicket) Reset() {
-	*x = RelayTicket{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RelayTicket) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RelayTicket) ProtoMessage() {}
-
-func (x *RelayTicket) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RelayTicket.ProtoReflect.Descriptor instead.
-func (*RelayTicket) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *RelayTicket) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *RelayTicket) GetTicket() []byte {
-	if x != nil {
-		return x.Ticket
-	}
-	return nil
-}
-
 // Peer describes a node to a client.
 type Peer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -384,14 +319,16 @@ type Peer struct {
 	// For SERVICE_TUNNEL, the host:port for direct carriers, if the node has one.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// For SERVICE_TUNNEL, the session grant to send in Hello.
-	Grant         []byte `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
+	Grant []byte `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
+	// The secret ticket with which the caller reaches the node at any relay.
+	Ticket        []byte `protobuf:"bytes,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -403,7 +340,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -416,7 +353,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{4}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Peer) GetNode() string {
@@ -447,6 +384,13 @@ func (x *Peer) GetGrant() []byte {
 	return nil
 }
 
+func (x *Peer) GetTicket() []byte {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
 // Hello is the client's first message on a carrier, after the TLS handshake.
 type Hello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -468,7 +412,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -480,7 +424,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -493,7 +437,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{5}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Hello) GetGrant() []byte {
@@ -556,7 +500,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -568,7 +512,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -581,7 +525,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{6}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Welcome) GetError() *Error {
@@ -628,7 +572,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -640,7 +584,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -653,7 +597,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Open) GetTarget() isOpen_Target {
@@ -748,7 +692,7 @@ type Missed struct {
 
 func (x *Missed) Reset() {
 	*x = Missed{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -760,7 +704,7 @@ func (x *Missed) String() string {
 func (*Missed) ProtoMessage() {}
 
 func (x *Missed) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -773,7 +717,7 @@ func (x *Missed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missed.ProtoReflect.Descriptor instead.
 func (*Missed) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Missed) GetIntercept() string {
@@ -817,7 +761,7 @@ type Inbound struct {
 
 func (x *Inbound) Reset() {
 	*x = Inbound{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +773,7 @@ func (x *Inbound) String() string {
 func (*Inbound) ProtoMessage() {}
 
 func (x *Inbound) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +786,7 @@ func (x *Inbound) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inbound.ProtoReflect.Descriptor instead.
 func (*Inbound) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Inbound) GetConnId() []byte {
@@ -874,7 +818,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +830,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +843,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Error) GetCode() uint32 {
@@ -932,7 +876,7 @@ type Grpc struct {
 
 func (x *Grpc) Reset() {
 	*x = Grpc{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +888,7 @@ func (x *Grpc) String() string {
 func (*Grpc) ProtoMessage() {}
 
 func (x *Grpc) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +901,7 @@ func (x *Grpc) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grpc.ProtoReflect.Descriptor instead.
 func (*Grpc) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
 }
 
 // PodPort asks the node to dial a TCP port from inside a pod.
@@ -975,7 +919,7 @@ type PodPort struct {
 
 func (x *PodPort) Reset() {
 	*x = PodPort{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -987,7 +931,7 @@ func (x *PodPort) String() string {
 func (*PodPort) ProtoMessage() {}
 
 func (x *PodPort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1000,7 +944,7 @@ func (x *PodPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodPort.ProtoReflect.Descriptor instead.
 func (*PodPort) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PodPort) GetGrant() []byte {
@@ -1037,7 +981,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +993,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1006,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Workload) GetNamespace() string {
@@ -1092,7 +1036,7 @@ type WatchPodGrantsRequest struct {
 
 func (x *WatchPodGrantsRequest) Reset() {
 	*x = WatchPodGrantsRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1104,7 +1048,7 @@ func (x *WatchPodGrantsRequest) String() string {
 func (*WatchPodGrantsRequest) ProtoMessage() {}
 
 func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1117,7 +1061,7 @@ func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WatchPodGrantsRequest) GetWorkload() *Workload {
@@ -1145,7 +1089,7 @@ type WatchPodGrantsResponse struct {
 
 func (x *WatchPodGrantsResponse) Reset() {
 	*x = WatchPodGrantsResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1101,7 @@ func (x *WatchPodGrantsResponse) String() string {
 func (*WatchPodGrantsResponse) ProtoMessage() {}
 
 func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1114,7 @@ func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
@@ -1197,7 +1141,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1209,7 +1153,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1222,7 +1166,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -1264,7 +1208,7 @@ type CheckPodAccessRequest struct {
 
 func (x *CheckPodAccessRequest) Reset() {
 	*x = CheckPodAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1276,7 +1220,7 @@ func (x *CheckPodAccessRequest) String() string {
 func (*CheckPodAccessRequest) ProtoMessage() {}
 
 func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1289,7 +1233,7 @@ func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPodAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckPodAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CheckPodAccessRequest) GetAccesses() []*PodAccess {
@@ -1312,7 +1256,7 @@ type PodAccess struct {
 
 func (x *PodAccess) Reset() {
 	*x = PodAccess{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1324,7 +1268,7 @@ func (x *PodAccess) String() string {
 func (*PodAccess) ProtoMessage() {}
 
 func (x *PodAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1337,7 +1281,7 @@ func (x *PodAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodAccess.ProtoReflect.Descriptor instead.
 func (*PodAccess) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PodAccess) GetClient() string {
@@ -1365,7 +1309,7 @@ type CheckPodAccessResponse struct {
 
 func (x *CheckPodAccessResponse) Reset() {
 	*x = CheckPodAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1321,7 @@ func (x *CheckPodAccessResponse) String() string {
 func (*CheckPodAccessResponse) ProtoMessage() {}
 
 func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1334,7 @@ func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPodAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckPodAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CheckPodAccessResponse) GetAllowed() []bool {
@@ -1404,33 +1348,30 @@ var File_trivet_carrier_v1_carrier_proto protoreflect.FileDescriptor
 
 const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/carrier/v1/carrier.proto\x12\x11trivet.carrier.v1\"\xec\x01\n" +
+	"\x1ftrivet/carrier/v1/carrier.proto\x12\x11trivet.carrier.v1\"\xd6\x01\n" +
 	"\x16GetRelayTicketsRequest\x124\n" +
 	"\aservice\x18\x01 \x01(\x0e2\x1a.trivet.carrier.v1.ServiceR\aservice\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x02 \x01(\tR\tsessionId\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x05R\x05count\x12\x14\n" +
 	"\x05nodes\x18\x04 \x03(\tR\x05nodes\x12\x18\n" +
 	"\apurpose\x18\x05 \x01(\tR\apurpose\x127\n" +
-	"\bworkload\x18\x06 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\"\xb6\x01\n" +
+	"\bworkload\x18\x06 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\"\xce\x01\n" +
 	"\x17GetRelayTicketsResponse\x120\n" +
 	"\x06relays\x18\x01 \x03(\v2\x18.trivet.carrier.v1.RelayR\x06relays\x12-\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x17.trivet.carrier.v1.PeerR\x05nodes\x12\x1d\n" +
 	"\n" +
 	"grant_keys\x18\x03 \x03(\fR\tgrantKeys\x12\x1b\n" +
-	"\tvalid_for\x18\x04 \x01(\x03R\bvalidFor\"s\n" +
+	"\tvalid_for\x18\x04 \x01(\x03R\bvalidFor\x12\x16\n" +
+	"\x06ticket\x18\x05 \x01(\fR\x06ticket\"9\n" +
 	"\x05Relay\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\x128\n" +
-	"\atickets\x18\x03 \x03(\v2\x1e.trivet.carrier.v1.RelayTicketR\atickets\"9\n" +
-	"\vRelayTicket\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06ticket\x18\x02 \x01(\fR\x06ticket\"f\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"~\n" +
 	"\x04Peer\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\tR\bidentity\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x14\n" +
-	"\x05grant\x18\x04 \x01(\fR\x05grant\"\xb1\x01\n" +
+	"\x05grant\x18\x04 \x01(\fR\x05grant\x12\x16\n" +
+	"\x06ticket\x18\x05 \x01(\fR\x06ticket\"\xb1\x01\n" +
 	"\x05Hello\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x1d\n" +
 	"\n" +
@@ -1512,50 +1453,48 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
 	(*GetRelayTicketsResponse)(nil), // 2: trivet.carrier.v1.GetRelayTicketsResponse
 	(*Relay)(nil),                   // 3: trivet.carrier.v1.Relay
-	(*RelayTicket)(nil),             // 4: trivet.carrier.v1.RelayTicket
-	(*Peer)(nil),                    // 5: trivet.carrier.v1.Peer
-	(*Hello)(nil),                   // 6: trivet.carrier.v1.Hello
-	(*Welcome)(nil),                 // 7: trivet.carrier.v1.Welcome
-	(*Open)(nil),                    // 8: trivet.carrier.v1.Open
-	(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
-	(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
-	(*Error)(nil),                   // 11: trivet.carrier.v1.Error
-	(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
-	(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
-	(*Workload)(nil),                // 14: trivet.carrier.v1.Workload
-	(*WatchPodGrantsRequest)(nil),   // 15: trivet.carrier.v1.WatchPodGrantsRequest
-	(*WatchPodGrantsResponse)(nil),  // 16: trivet.carrier.v1.WatchPodGrantsResponse
-	(*GrantedPod)(nil),              // 17: trivet.carrier.v1.GrantedPod
-	(*CheckPodAccessRequest)(nil),   // 18: trivet.carrier.v1.CheckPodAccessRequest
-	(*PodAccess)(nil),               // 19: trivet.carrier.v1.PodAccess
-	(*CheckPodAccessResponse)(nil),  // 20: trivet.carrier.v1.CheckPodAccessResponse
+	(*Peer)(nil),                    // 4: trivet.carrier.v1.Peer
+	(*Hello)(nil),                   // 5: trivet.carrier.v1.Hello
+	(*Welcome)(nil),                 // 6: trivet.carrier.v1.Welcome
+	(*Open)(nil),                    // 7: trivet.carrier.v1.Open
+	(*Missed)(nil),                  // 8: trivet.carrier.v1.Missed
+	(*Inbound)(nil),                 // 9: trivet.carrier.v1.Inbound
+	(*Error)(nil),                   // 10: trivet.carrier.v1.Error
+	(*Grpc)(nil),                    // 11: trivet.carrier.v1.Grpc
+	(*PodPort)(nil),                 // 12: trivet.carrier.v1.PodPort
+	(*Workload)(nil),                // 13: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 14: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 15: trivet.carrier.v1.WatchPodGrantsResponse
+	(*GrantedPod)(nil),              // 16: trivet.carrier.v1.GrantedPod
+	(*CheckPodAccessRequest)(nil),   // 17: trivet.carrier.v1.CheckPodAccessRequest
+	(*PodAccess)(nil),               // 18: trivet.carrier.v1.PodAccess
+	(*CheckPodAccessResponse)(nil),  // 19: trivet.carrier.v1.CheckPodAccessResponse
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
-	14, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	13, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
 	3,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
-	5,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
-	4,  // 4: trivet.carrier.v1.Relay.tickets:type_name -> trivet.carrier.v1.RelayTicket
-	11, // 5: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
-	10, // 6: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
-	9,  // 7: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
-	13, // 8: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
-	12, // 9: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
-	14, // 10: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	17, // 11: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	19, // 12: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
-	14, // 13: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	4,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
+	10, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	9,  // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	8,  // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
+	12, // 7: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
+	11, // 8: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
+	13, // 9: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	16, // 10: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	18, // 11: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
+	13, // 12: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -1563,7 +1502,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 	if File_trivet_carrier_v1_carrier_proto != nil {
 		return
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[7].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[6].OneofWrappers = []any{
 		(*Open_Inbound)(nil),
 		(*Open_Missed)(nil),
 		(*Open_PodPort)(nil),
@@ -1575,7 +1514,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   20,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
