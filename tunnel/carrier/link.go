@@ -40,8 +40,9 @@ type link struct {
 	handshakeRTT time.Duration
 
 	// The session's mutex guards the remaining fields.
-	err      error
-	lastTick time.Time
+	err          error
+	lastTick     time.Time
+	lastReceived uint64 // the session's receive offset when bytes last arrived
 	// Silence is counted in ticks, so that a pause of this process is not blamed on
 	// the peer.
 	silent, sincePing time.Duration
@@ -72,6 +73,11 @@ func (s *session) checkPeerLocked(l *link) {
 	l.lastTick = time.Now()
 	if l.conn.received.Swap(false) {
 		l.silent, l.sincePing, l.pinged = 0, 0, false
+		if s.flow.Received() == l.lastReceived {
+			// A frame is arriving slowly, and the peer's pings are stuck behind it.
+			s.flow.Ping()
+		}
+		l.lastReceived = s.flow.Received()
 		return
 	}
 	l.silent += tickInterval

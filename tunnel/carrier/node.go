@@ -120,6 +120,9 @@ func (n *Node) findSession(l *link, hello *carrierv1.Hello) (*session, error) {
 		return s, nil
 	case s != nil || hello.GetResume():
 		return nil, errs.New(codes.NotFound, ReasonLost, "node has restarted or the tunnel has expired")
+	case n.retired.Load() && n.sessionOfLocked(owner) != nil:
+		// The client is looking for the successor and would add a session per attempt.
+		return nil, errs.New(codes.Unavailable, ReasonClosed, "node process is retiring")
 	}
 	owned := 0
 	for _, s := range n.sessions {

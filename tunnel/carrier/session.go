@@ -320,6 +320,8 @@ func (s *session) handleOpen(fs *flow.Stream, metadata []byte) {
 	switch {
 	case e.peerStreams.Add(1) > int64(e.cfg.MaxStreams):
 		err = errs.New(codes.ResourceExhausted, ReasonFull, "stream limit of %d reached", e.cfg.MaxStreams)
+	case e.ctx.Err() != nil:
+		err = errClosed // a node may already have withdrawn the stream
 	case proto.Unmarshal(metadata, st.stats.Request) != nil:
 		err = errs.New(codes.InvalidArgument, tunnel.ReasonMalformed, "malformed stream request")
 	case e.cfg.Handle == nil:

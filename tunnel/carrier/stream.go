@@ -44,6 +44,9 @@ func (d *direction) setDeadline(t time.Time) {
 	if d.timer != nil {
 		d.timer.Stop()
 	}
+	if now := time.Now(); t.After(now) {
+		t = now.Add(t.Sub(now)) // use the monotonic clock, as the timer does
+	}
 	d.deadline = t
 	d.ready.Broadcast()
 	if !t.IsZero() && !d.expired() {
