@@ -12,24 +12,22 @@ import (
 	"trivet/internal/sockerr"
 )
 
-// datagramBuffer has room for a length and the longest that it can tell.
+// A datagramBuffer holds a length prefix and the largest datagram.
 type datagramBuffer [2 + 1<<16 - 1]byte
 
 var datagramBuffers = sync.Pool{New: func() any { return new(datagramBuffer) }}
 
-// Datagrams makes the connection of a stream of one whose Reads and Writes are a
-// datagram each: both ends of the stream have to be such. On the way each is
-// preceded by its length, in two bytes.
+// Datagrams presents a datagram connection as a byte stream for [Splice], prefixing
+// each datagram with its length in two bytes. Both ends of the stream must use it.
 //
-// Datagrams have no end. So that the carrier is free for the next visitor, the
-// stream ends in order when its connection fails or is closed, when the peer's has
-// ended, or when nothing has moved for a time.
+// Read returns EOF once the connection fails, is closed or times out, or the peer's
+// flow has ended.
 type Datagrams struct {
 	net.Conn
-	// rest is what Read has yet to return of buf. They belong to the reader.
+	// The reader owns these. rest is the unread part of buf.
 	rest []byte
 	buf  *datagramBuffer
-	// part is the beginning of a datagram. It belongs to the writer.
+	// part holds an incomplete datagram. The writer owns it.
 	part []byte
 
 	idle time.Duration
@@ -39,21 +37,21 @@ type Datagrams struct {
 	cause error       // guarded by mu
 }
 
-// NewDatagrams makes one that may be silent for idle after each datagram; zero or
-// less means for ever. It uses the connection only when it is used itself.
+// NewDatagrams wraps conn. If idle is positive, conn is closed when that much time
+// has passed since the last datagram.
 func NewDatagrams(conn net.Conn, idle time.Duration) *Datagrams {
 	return &Datagrams{Conn: conn, idle: idle}
 }
 
-// Cause returns what the connection has failed with, nil if it was closed or is good.
+// Cause returns the error that ended the flow, or nil if it is open or ended normally.
 func (d *Datagrams) Cause() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.cause
 }
 
-// failed notes what a connection ends with, and ends it.
-func (d *Datagrams) failed(err error) {
+// fail records the first error and closes the connection.
+func (d *Datagrams) fail(err error) {
 	d.mu.Lock()
 	if d.cause == nil && !errors.Is(err, net.ErrClosed) {
 		d.cause = err
@@ -62,8 +60,8 @@ func (d *Datagrams) failed(err error) {
 	_ = d.Close()
 }
 
-// moved is told of each datagram.
-func (d *Datagrams) moved() {
+// resetIdleTimer postpones the idle timeout.
+func (d *Datagrams) resetIdleTimer() {
 	if d.idle <= 0 {
 		return
 	}
@@ -71,8 +69,8 @@ func (d *Datagrams) moved() {
 	defer d.mu.Unlock()
 	switch {
 	case d.timer == nil:
-		d.timer = time.AfterFunc(d.idle, func() { _ = d.Conn.Close() }) // which Read finds out
-	case d.timer.Stop(): // else the connection has ended
+		d.timer = time.AfterFunc(d.idle, func() { _ = d.Conn.Close() })
+	case d.timer.Stop(): // false once the connection is closed
 		d.timer.Reset(d.idle)
 	}
 }
@@ -87,10 +85,11 @@ func (d *Datagrams) Close() error {
 	return d.Conn.Close()
 }
 
-// CloseWrite says that the peer's connection has ended; so does this one.
+// CloseWrite closes the connection, because a flow has no half close.
 func (d *Datagrams) CloseWrite() error { return d.Close() }
 
-// Await waits until there is a datagram or the end, which Read tells.
+// Await waits until Read would not block, without holding a buffer. It may return
+// early, and fails only if the read deadline passes.
 func (d *Datagrams) Await() error {
 	if len(d.rest) > 0 {
 		return nil
@@ -105,12 +104,12 @@ func (d *Datagrams) Await() error {
 		return err
 	}
 	if err != nil {
-		d.failed(err)
+		d.fail(err)
 	}
 	return nil
 }
 
-// Read returns the next bytes of what the peer is to get.
+// Read returns length-prefixed datagrams from the connection.
 func (d *Datagrams) Read(b []byte) (int, error) {
 	if len(d.rest) == 0 {
 		buf := datagramBuffers.Get().(*datagramBuffer)
@@ -120,10 +119,10 @@ func (d *Datagrams) Read(b []byte) (int, error) {
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				return 0, err
 			}
-			d.failed(err)
+			d.fail(err)
 			return 0, io.EOF
 		}
-		d.moved()
+		d.resetIdleTimer()
 		binary.BigEndian.PutUint16(buf[:], uint16(n))
 		d.buf, d.rest = buf, buf[:2+n]
 	}
@@ -135,14 +134,14 @@ func (d *Datagrams) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// Write takes bytes of what the peer has read. It never fails: what does not reach
-// the application is lost, as any datagram may be, and Read tells of the end.
+// Write sends the length-prefixed datagrams in b, which may be split anywhere. It
+// never fails: a send error ends the flow and is reported by [Datagrams.Cause].
 func (d *Datagrams) Write(b []byte) (int, error) {
-	taken := len(b)
+	total := len(b)
 	for len(b) > 0 {
 		if len(d.part) == 0 {
-			if whole, rest := cutDatagram(b); whole != nil {
-				d.send(whole)
+			if datagram, rest := cutDatagram(b); datagram != nil {
+				d.send(datagram)
 				b = rest
 				continue
 			}
@@ -153,16 +152,16 @@ func (d *Datagrams) Write(b []byte) (int, error) {
 		}
 		n := min(missing, len(b))
 		d.part, b = append(d.part, b[:n]...), b[n:]
-		if whole, _ := cutDatagram(d.part); whole != nil {
-			d.send(whole)
+		if datagram, _ := cutDatagram(d.part); datagram != nil {
+			d.send(datagram)
 			d.part = nil
 		}
 	}
-	return taken, nil
+	return total, nil
 }
 
-// cutDatagram returns the first datagram of b, if it is whole, and what follows.
-func cutDatagram(b []byte) (whole, rest []byte) {
+// cutDatagram splits off the first datagram, or returns nil, b if it is incomplete.
+func cutDatagram(b []byte) (datagram, rest []byte) {
 	if len(b) < 2 {
 		return nil, b
 	}
@@ -174,9 +173,9 @@ func cutDatagram(b []byte) (whole, rest []byte) {
 }
 
 func (d *Datagrams) send(b []byte) {
-	d.moved()
-	// One that is too large for the way is lost.
+	d.resetIdleTimer()
+	// An oversized datagram is dropped without ending the flow.
 	if _, err := d.Conn.Write(b); err != nil && !errors.Is(err, sockerr.MessageTooLong) {
-		d.failed(err)
+		d.fail(err)
 	}
 }
