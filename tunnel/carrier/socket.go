@@ -5,6 +5,8 @@ import (
 	"net"
 	"sync"
 	"syscall"
+
+	"trivet/tunnel"
 )
 
 // A bufferPool recycles buffers of one size.
@@ -33,12 +35,8 @@ func (p *bufferPool) put(b *[]byte) { p.pool.Put(b) }
 // falls back to the net.Conn methods otherwise.
 type socket struct {
 	net.Conn
-	raw syscall.RawConn // nil if unavailable
-
-	// mu is held during raw writes, so that writeErr is set before a concurrent read
-	// can act on the effect of the error.
-	mu       sync.Mutex
-	writeErr error
+	raw   syscall.RawConn // nil if unavailable
+	guard tunnel.ResetGuard
 }
 
 func newSocket(conn net.Conn) *socket { return &socket{Conn: conn, raw: rawConn(conn)} }
@@ -68,16 +66,5 @@ func (s *socket) write(blocks [][]byte) (int, error) {
 	if s.raw != nil {
 		return s.writeRaw(blocks)
 	}
-	n, err := s.Write(blocks[0])
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.writeErr = err
-	return n, err
-}
-
-// writeError returns the error of a failed write, if any.
-func (s *socket) writeError() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.writeErr
+	return s.guard.Write(func() (int, error) { return s.Write(blocks[0]) })
 }

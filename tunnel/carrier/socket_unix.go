@@ -49,16 +49,13 @@ func (s *socket) readRaw(get func() *[]byte, put func(*[]byte)) (buf *[]byte, n 
 
 // writeOnce makes one non-blocking write. It returns 0, nil if the socket is full.
 func (s *socket) writeOnce(write func() (int, error)) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.writeErr != nil {
-		return 0, s.writeErr
-	}
-	n, err := ignoringEINTR(write)
-	if !errors.Is(err, unix.EAGAIN) {
-		s.writeErr = os.NewSyscallError("write", err)
-	}
-	return n, s.writeErr
+	return s.guard.Write(func() (int, error) {
+		n, err := ignoringEINTR(write)
+		if errors.Is(err, unix.EAGAIN) {
+			return 0, nil
+		}
+		return n, os.NewSyscallError("write", err)
+	})
 }
 
 func (s *socket) writeRaw(blocks [][]byte) (n int, err error) {
@@ -74,19 +71,6 @@ func (s *socket) tryWrite(p []byte) (n int) {
 	if s.raw != nil {
 		_ = s.raw.Control(func(fd uintptr) {
 			n, _ = s.writeOnce(func() (int, error) { return unix.Write(int(fd), p) })
-		})
-	}
-	return n
-}
-
-// unsent returns the number of bytes in the kernel's send queue, or 0 if that is
-// unknown or the connection is broken.
-func (s *socket) unsent() (n int) {
-	if s.raw != nil {
-		_ = s.raw.Control(func(fd uintptr) {
-			if _, err := unix.Getpeername(int(fd)); err == nil {
-				n, _ = sendQueueLen(int(fd))
-			}
 		})
 	}
 	return n

@@ -17,4 +17,3 @@ func (*socket) readRaw(func() *[]byte, func(*[]byte)) (*[]byte, int, error) {
 }
 func (*socket) writeRaw([][]byte) (int, error) { return 0, errors.ErrUnsupported }
 func (*socket) tryWrite([]byte) int            { return 0 }
-func (*socket) unsent() int                    { return 0 }

@@ -8,13 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/retry"
-	"trivet/internal/sockerr"
 	"trivet/tunnel"
 )
-
-// drainTimeout is how long a local peer may stall on the data that preceded a reset.
-const drainTimeout = 30 * time.Second
 
 // Splice copies between st and conn until both directions have ended, and closes
 // both. It passes on half closes and resets, each after the data that preceded it.
@@ -46,7 +41,7 @@ func Splice(ctx context.Context, st *Stream, conn net.Conn) error {
 		uploader.Wait()
 		_ = conn.SetDeadline(time.Time{})
 		return &UndeliveredError{Data: sp.early}
-	case err == nil, !aborted && sp.drain(ctx) && sp.finDelivered:
+	case err == nil, !aborted && tunnel.Drain(ctx, conn) && sp.finDelivered:
 		tunnel.ResetOnClose(conn, false)
 		_ = conn.Close()
 	default:
@@ -71,9 +66,7 @@ type splicer struct {
 // upload copies from the socket to the stream.
 func (sp *splicer) upload() {
 	st := sp.stream
-	err := sp.copyToStream()
-	// The kernel reports a reset only once. If a write got it, reads see EOF.
-	eof := errors.Is(err, io.EOF) && !errors.Is(sp.socket.writeError(), sockerr.ConnReset)
+	eof := errors.Is(sp.socket.guard.ReadError(sp.socket.Conn, sp.copyToStream()), io.EOF)
 
 	st.session.mu.Lock()
 	defer st.session.unlock()
@@ -184,25 +177,6 @@ func (sp *splicer) limitWriteLocked() {
 	case sp.stream.aborted:
 		_ = sp.socket.SetWriteDeadline(time.Now())
 	case sp.stream.err != nil:
-		_ = sp.socket.SetWriteDeadline(time.Now().Add(drainTimeout))
-	}
-}
-
-// drain waits until the kernel has sent everything written to the socket, because a
-// reset discards the rest. It reports whether that happened.
-func (sp *splicer) drain(ctx context.Context) bool {
-	backoff := retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
-	var deadline time.Time
-	for last := 0; ; {
-		n := sp.socket.unsent()
-		if n == 0 {
-			return true
-		}
-		if n != last {
-			last, deadline = n, time.Now().Add(drainTimeout)
-		}
-		if time.Now().After(deadline) || backoff.Wait(ctx) != nil {
-			return false
-		}
+		_ = sp.socket.SetWriteDeadline(time.Now().Add(tunnel.DrainTimeout))
 	}
 }

@@ -51,7 +51,7 @@ func WithOriginalDst(c *net.TCPConn, dst net.Addr) net.Conn {
 }
 
 // stolenConn overrides LocalAddr. Embedding the TCPConn keeps CloseWrite and
-// splice(2) working.
+// SyscallConn available.
 type stolenConn struct {
 	*net.TCPConn
 	local net.Addr

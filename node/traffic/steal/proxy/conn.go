@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"io"
 	"net"
 	"net/netip"
 	"sync"
@@ -99,45 +98,4 @@ func (l *proxyListener) Close() error {
 			return nil
 		}
 	}
-}
-
-// splice copies between a and b until both directions reach EOF, then closes both.
-// It propagates half-closes and resets. If this process dies, both are reset.
-func splice(a, b *net.TCPConn) {
-	setLinger(a, b, lingerReset)
-	var wg sync.WaitGroup
-	wg.Go(func() { copyStream(b, a) })
-	copyStream(a, b)
-	wg.Wait()
-	setLinger(a, b, lingerNone)
-	a.Close()
-	b.Close()
-}
-
-// Arguments to SetLinger. They also apply when the process dies.
-const (
-	lingerReset = 0  // close sends RST
-	lingerNone  = -1 // close flushes and sends FIN
-)
-
-// setLinger ignores errors, which only occur on closed connections.
-func setLinger(a, b *net.TCPConn, sec int) {
-	_ = a.SetLinger(sec)
-	_ = b.SetLinger(sec)
-}
-
-func copyStream(dst, src *net.TCPConn) {
-	if _, err := io.Copy(dst, src); err != nil {
-		reset(src)
-		reset(dst)
-		return
-	}
-	// An error means that the other direction has reset dst.
-	_ = dst.CloseWrite()
-}
-
-// reset closes c with a TCP reset.
-func reset(c *net.TCPConn) {
-	_ = c.SetLinger(lingerReset)
-	c.Close()
 }

@@ -21,6 +21,7 @@ import (
 	"trivet/node/traffic/sockdiag"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
+	"trivet/tunnel"
 )
 
 const (
@@ -239,7 +240,7 @@ func (p *Backend) Close() error {
 	p.mu.Lock()
 	p.closed = true
 	for c := range p.conns {
-		reset(c)
+		tunnel.Reset(c)
 	}
 	p.mu.Unlock()
 	p.cancel()
@@ -305,12 +306,12 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		reset(conn)
+		tunnel.Reset(conn)
 		return
 	}
 	if len(p.conns) >= p.cfg.MaxConns {
 		p.counts.refused.Add(1)
-		reset(conn)
+		tunnel.Reset(conn)
 		return
 	}
 	p.conns[conn] = r.original(conn.LocalAddr()).Port()
@@ -330,10 +331,10 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 		if err != nil {
 			// A direct connection would have been refused too.
 			p.counts.refused.Add(1)
-			reset(conn)
+			tunnel.Reset(conn)
 			return
 		}
-		splice(conn, app.(*net.TCPConn))
+		tunnel.Splice(p.ctx, conn, app)
 	})
 }
 
@@ -350,7 +351,7 @@ func (p *Backend) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 		if err != nil {
 			continue // closed concurrently
 		}
-		out = append(out, steal.ExistingConn{From: steal.SourceAddr(conn), Idle: idle, Reset: func() error { reset(conn); return nil }})
+		out = append(out, steal.ExistingConn{From: steal.SourceAddr(conn), Idle: idle, Reset: func() error { tunnel.Reset(conn); return nil }})
 	}
 	return out, nil
 }

@@ -16,6 +16,7 @@ import (
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/internal/stealtest"
 	"trivet/test/wait"
+	"trivet/tunnel"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -311,7 +312,7 @@ func TestProxyPassesResetsOn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	reset(conn)
+	tunnel.Reset(conn)
 	if err := downstream.SetReadDeadline(time.Now().Add(stealtest.Timeout)); err != nil {
 		t.Fatal(err)
 	}

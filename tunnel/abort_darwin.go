@@ -1,4 +1,4 @@
-package carrier
+package tunnel
 
 import "golang.org/x/sys/unix"
 
