@@ -25,6 +25,8 @@ const (
 	// a new carrier before it considers the client absent.
 	absentAfter    = 2500 * time.Millisecond
 	reconnectTrips = 8
+	// maxInitialRTT caps the estimate from a handshake, which a relay may have held up.
+	maxInitialRTT = time.Second
 	// closeTimeout limits the wait for the peer to confirm the end of a session.
 	closeTimeout = 3 * time.Second
 )
@@ -259,7 +261,7 @@ func (s *session) attach(l *link, generation, offset uint64) (time.Duration, err
 	case generation != s.generation:
 		return 0, errReplaced
 	}
-	if err := s.flow.Resume(offset, l.handshakeRTT); err != nil {
+	if err := s.flow.Resume(offset, min(l.handshakeRTT, maxInitialRTT)); err != nil {
 		s.endOnViolationLocked(err)
 		return 0, err
 	}

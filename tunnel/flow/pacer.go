@@ -75,7 +75,7 @@ func (p *pacer) target(shared bool) time.Duration {
 func (p *pacer) sample(pr probe, arrived, now time.Duration, shared bool) {
 	rtt, delay := max(now-pr.sent, time.Microsecond), arrived-pr.sent
 	if !p.measured {
-		p.minRTT, p.baseDelay, p.measured = rtt, delay, true
+		p.minRTT, p.smoothedRTT, p.baseDelay, p.measured = rtt, rtt, delay, true
 	}
 	p.minRTT = min(p.minRTT, rtt)
 	p.smoothedRTT += (rtt - p.smoothedRTT) / 8
