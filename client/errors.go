@@ -78,6 +78,14 @@ const (
 	ReasonIdentityDenied = "IDENTITY_DENIED"
 )
 
+// Reasons for port forwarding errors.
+const (
+	// ReasonPortNotForwardable means that the pod has no such port or uses the host network.
+	ReasonPortNotForwardable = "PORT_NOT_FORWARDABLE"
+	// ReasonPortUnreachable means that the pod does not accept connections on the port.
+	ReasonPortUnreachable = "POD_PORT_UNREACHABLE"
+)
+
 // Reasons for session and intercept errors.
 const (
 	// ReasonSessionClosed means that Session.Close has been called.

@@ -123,6 +123,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	nodes := nodeapi.New(nodeapi.Config{Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log})
 	carriers := carrierapi.New(carrierapi.Config{
 		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
+		Stopping: s.stopping,
 	})
 	registerUpstream := func(g *grpc.Server) {
 		managersvc.RegisterManagerServer(g, svc.manager)

@@ -19,6 +19,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/node"
 	"trivet/cmd/trivet/internal/cli/operator"
 	"trivet/cmd/trivet/internal/cli/policy"
+	"trivet/cmd/trivet/internal/cli/portforward"
 	"trivet/cmd/trivet/internal/cli/process"
 	"trivet/cmd/trivet/internal/cli/session"
 	"trivet/cmd/trivet/internal/cli/status"
@@ -44,6 +45,7 @@ var commands = append([]cli.Factory{
 	node.NewCommand,
 	operator.NewCommand,
 	policy.NewCommand,
+	portforward.NewCommand,
 	process.NewCommand,
 	session.NewCommand,
 	status.NewCommand,

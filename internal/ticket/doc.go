@@ -12,7 +12,8 @@
 //	relay:  Status
 //
 // A [Grant] proves to a node that a client owns a session. It can be reused until
-// it expires, but only with that client's certificate.
+// it expires, but only with that client's certificate. A [PodGrant] works the same
+// way and allows connections to ports of one pod.
 //
 // All keys are derived from the cluster's keys by [Derive], so any server can
 // verify the tickets of any other without shared storage. Grant keys are derived

@@ -36,8 +36,9 @@ const (
 	// version is the first byte of every ticket.
 	version = 1
 
-	kindRelay = 1
-	kindGrant = 2
+	kindRelay    = 1
+	kindGrant    = 2
+	kindPodGrant = 3
 
 	// MaxString is the maximum length of a string claim in bytes, enough for a SPIFFE
 	// ID.

@@ -122,6 +122,10 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 // drain waits until all connections have closed and clients have acknowledged
 // their data.
 func (p *process) drain(ctx context.Context) error {
+	if p.cfg.Native != nil {
+		// Clients keep opening streams until they have acknowledged the retirement.
+		_ = p.cfg.Native.Flush(ctx)
+	}
 	if err := p.forwarder.Drain(ctx); err != nil {
 		if ctx.Err() != nil {
 			return nil // stop resets the remainder

@@ -18,9 +18,11 @@ import (
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/native"
+	"trivet/node/traffic/portforward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/node/workload/processes"
+	"trivet/proto/trivet/carrier/v1/carriersvc"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/tunnel/carrier"
 )
@@ -185,7 +187,16 @@ func (p *process) spawnNative() error {
 		return nil
 	}
 	p.cfg.Registry.MustRegister(p.cfg.Native)
-	return spawnLoops(p.system, "native", func(ctx context.Context) {
+	ports := portforward.New(portforward.Config{
+		Node: p.cfg.Hello.GetName(), GrantKeys: p.cfg.Native.GrantKeys, Manager: carriersvc.NewCarriersClient(p.cfg.Pool),
+		Registry: p.cfg.Registry, Logger: p.cfg.Logger,
+		Workloads: func() *workload.Set {
+			set, _ := p.cfg.Source.Get()
+			return set
+		},
+	})
+	p.cfg.Native.SetHandler(func(ctx context.Context, st *carrier.Stream) { p.forwarder.ServeStream(ctx, st, ports.Serve) })
+	return spawnLoops(p.system, "native", ports.Run, func(ctx context.Context) {
 		if p.cfg.Handover.waitActive(ctx) {
 			p.cfg.Native.Run(ctx)
 		}

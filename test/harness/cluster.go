@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -49,7 +51,7 @@ const (
 	agentPort = 9900
 )
 
-// NodeName is the name of the cluster's only node.
+// NodeName is the name of the cluster's first node.
 const NodeName = "node-1"
 
 const (
@@ -312,6 +314,26 @@ func (c *Cluster) StartNode(t testing.TB, first int) {
 	})
 	c.Node.AdminAddr = conf["admin"].(string)
 	if err := c.Node.WaitReady(Deadline(t, startTimeout)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// AddNode starts another node with the given workloads file and waits until it is ready.
+func (c *Cluster) AddNode(t testing.TB, name string, workloads []byte) {
+	t.Helper()
+	file := filepath.Join(c.Dir, name+"-workloads.yaml")
+	_, err := provision.Init(provision.Options{Dir: c.Dir, Cluster: devenv.ClusterName, Nodes: []string{name}, TTL: leafTTL}, time.Now())
+	if err := cmp.Or(err, os.WriteFile(file, workloads, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	conf := c.NodeConfig(t, 0)
+	maps.Copy(conf, map[string]any{
+		"name": name, "credentials": c.CredentialsDir(provision.NodesDir, name), "stateDir": filepath.Join(c.Dir, name),
+		"workloadsFile": file, "listen": "127.0.0.1:" + strconv.Itoa(FreePort(t)),
+	})
+	node := Launch(t, Command{Name: name, Path: Binary(t), Args: []string{"node", "run", "--config", c.writeConfig(t, name+".yaml", conf)}})
+	node.AdminAddr = conf["admin"].(string)
+	if err := node.WaitReady(Deadline(t, startTimeout)); err != nil {
 		t.Fatal(err)
 	}
 }

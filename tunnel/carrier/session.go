@@ -302,10 +302,11 @@ func (s *session) open(ctx context.Context, req *carrierv1.Open) (*Stream, error
 	}
 	s.mu.Lock()
 	defer s.unlock()
-	if err := s.waitLocked(ctx, func() bool { return s.state == stateAbsent || s.flow.CanOpen() }); err != nil {
+	unusable := func() bool { return s.state == stateAbsent || s.client && s.flow.GoingAway() }
+	if err := s.waitLocked(ctx, func() bool { return unusable() || s.flow.CanOpen() }); err != nil {
 		return nil, err
 	}
-	if s.state == stateAbsent {
+	if unusable() {
 		return nil, errAbsent
 	}
 	st := s.newStream(req)

@@ -31,6 +31,7 @@ const (
 type Core interface {
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
 	Root() *fsm.Root
+	WatchFrom(root *fsm.Root) *fsm.Cursor
 	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
 }
 
@@ -49,6 +50,8 @@ type Config struct {
 	Relays func() ([]Relay, error)
 	// HasLeader reports whether this server has had recent contact with a leader.
 	HasLeader func() bool
+	// Stopping is closed when the server begins to shut down.
+	Stopping <-chan struct{}
 }
 
 // Service implements trivet.carrier.v1.Carriers.
@@ -74,18 +77,25 @@ func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTi
 }
 
 // tunnelTickets issues tickets for carriers. A client reaches only the nodes that
-// serve its intercepts.
+// serve its intercepts or a workload that it may connect to.
 func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	if m.caller.Role == pki.RoleNode {
 		resp := m.newOffer()
 		resp.GrantKeys = m.keys.GrantKeys(m.caller.Name)
 		return resp, nil
 	}
+	if req.GetWorkload() != nil {
+		return s.workloadTickets(m, req)
+	}
 	root, session, err := s.lookupSession(ctx, req.GetSessionId())
 	if err != nil {
 		return nil, err
 	}
-	nodes := interceptedNodes(root, session.GetId())
+	return m.mintTunnelTickets(root, interceptedNodes(root, session.GetId()), session), nil
+}
+
+// mintTunnelTickets returns a client's tickets and grants for nodes. session may be nil.
+func (m minter) mintTunnelTickets(root *fsm.Root, nodes []string, session *commandv1.SessionRow) *carrierv1.GetRelayTicketsResponse {
 	resp := m.newResponse()
 	for _, node := range nodes {
 		row, _ := root.Node(node)
@@ -94,14 +104,22 @@ func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.Ge
 			Grant: m.mintGrant(node, session), Ticket: m.mintTicket(ticket.Reach, node),
 		})
 	}
-	return resp, nil
+	return resp
+}
+
+// checkLeader returns an error if this server's state may predate a partition.
+func (s *Service) checkLeader() error {
+	if !s.cfg.HasLeader() {
+		return errs.New(codes.Unavailable, "NO_LEADER", "server has lost contact with the leader; its state may be stale").
+			WithHint("retry on another server").WithRetry(noLeaderRetry)
+	}
+	return nil
 }
 
 // listRelays returns the relays to issue tickets for. It fails without a leader.
 func (s *Service) listRelays() ([]Relay, error) {
-	if !s.cfg.HasLeader() {
-		return nil, errs.New(codes.Unavailable, "NO_LEADER", "server has lost contact with the leader; its state may be stale").
-			WithHint("retry on another server").WithRetry(noLeaderRetry)
+	if err := s.checkLeader(); err != nil {
+		return nil, err
 	}
 	relays, err := s.cfg.Relays()
 	return relays[:min(len(relays), maxRelays)], err

@@ -1,5 +1,5 @@
 // Package carrierapi implements trivet.carrier.v1.Carriers, which issues relay
-// tickets and session grants.
+// tickets, session grants and pod grants.
 //
 // Tickets are derived from the cluster's keys and are not stored, so any server
 // can issue tunnel tickets, even during an election. A server that has lost

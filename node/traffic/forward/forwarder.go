@@ -115,6 +115,8 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 			switch m := m.(type) {
 			case newConn:
 				f.drop(m.inbound, reasonStopping)
+			case newStream:
+				f.dropStream(m.stream, errShuttingDown)
 			case DialRequest:
 				f.metrics.dialsDropped.Inc()
 			case drainService:
@@ -193,7 +195,9 @@ type forwarderActor struct {
 	forwarder *Forwarder
 	open      int
 	// dials counts outbound connections and draining services and backends.
-	dials   int
+	dials int
+	// streams counts the streams that clients opened.
+	streams int
 	waiting []actor.Reply[struct{}]
 }
 
@@ -239,12 +243,16 @@ func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 		})
 	case connEnded:
 		a.open--
+	case newStream:
+		a.startStream(ctx, m)
+	case streamEnded:
+		a.streams--
 	case dialEnded:
 		a.dials--
 	case drainRequest:
 		a.waiting = append(a.waiting, m.reply)
 	}
-	if a.open+a.dials == 0 {
+	if a.open+a.dials+a.streams == 0 {
 		for _, r := range a.waiting {
 			r.Send(struct{}{})
 		}

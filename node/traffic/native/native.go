@@ -65,6 +65,8 @@ type Native struct {
 	stopAccepting context.CancelFunc
 	// direct is nil if direct connections are disabled.
 	direct *Direct
+	// handler serves the streams that clients open.
+	handler atomic.Pointer[func(context.Context, *carrier.Stream)]
 
 	mu     sync.Mutex
 	keys   [][]byte // guarded by mu; verify session grants
@@ -76,7 +78,7 @@ func New(cfg Config) *Native {
 	n := &Native{cfg: cfg, handshakes: make(chan struct{}, maxHandshakes)}
 	n.acceptCtx, n.stopAccepting = context.WithCancel(context.Background())
 	n.Node = carrier.NewNode(carrier.NodeConfig{
-		Config:    carrier.Config{TLS: n.tlsConfig(), Budget: &flow.Budget{Bytes: windowBudget}, Logger: cfg.Logger},
+		Config:    carrier.Config{TLS: n.tlsConfig(), Budget: &flow.Budget{Bytes: windowBudget}, Logger: cfg.Logger, Handle: n.handleStream},
 		Authorize: n.verifyGrant, Process: cfg.Process, Handoff: cfg.Pass,
 	})
 	return n
@@ -88,10 +90,7 @@ func (n *Native) tlsConfig() *tls.Config {
 
 // verifyGrant returns the session that token grants to client on this node.
 func (n *Native) verifyGrant(token []byte, client pki.ID) (string, error) {
-	n.mu.Lock()
-	keys := n.keys
-	n.mu.Unlock()
-	g, err := ticket.VerifyGrant(keys, token, time.Now())
+	g, err := ticket.VerifyGrant(n.GrantKeys(), token, time.Now())
 	switch {
 	case err != nil:
 		return "", errs.New(codes.PermissionDenied, carrier.ReasonGrant, "invalid session grant: %w", err)
@@ -154,6 +153,26 @@ func (n *Native) Close() {
 	n.mu.Unlock()
 	n.Node.Close()
 	n.carriers.Wait()
+}
+
+// SetHandler sets the function that takes ownership of the streams that clients open.
+func (n *Native) SetHandler(handler func(context.Context, *carrier.Stream)) {
+	n.handler.Store(&handler)
+}
+
+func (n *Native) handleStream(ctx context.Context, st *carrier.Stream) {
+	if handler := n.handler.Load(); handler != nil {
+		(*handler)(ctx, st)
+		return
+	}
+	st.Reset(errs.New(codes.Unavailable, carrier.ReasonClosed, "node is starting"))
+}
+
+// GrantKeys returns the keys that verify this node's grants.
+func (n *Native) GrantKeys() [][]byte {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.keys
 }
 
 // setGrantKeys replaces the keys that verify session grants.

@@ -1,0 +1,206 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/tunnel/carrier"
+	"trivet/tunnel/flow"
+)
+
+const (
+	// podProbeInterval is the delay between checks of the selected pod.
+	podProbeInterval = time.Second
+	// podProbeTimeout leaves time for a carrier to move to another relay.
+	podProbeTimeout = 5 * time.Second
+	// maxAlternatives is the number of other pods to try in each round.
+	maxAlternatives = 2
+	// flushTimeout limits the wait for the last bytes of finished connections.
+	flushTimeout = 2 * time.Second
+)
+
+// A podSelector keeps a PortForward routed to a working pod, and owns its carriers. It
+// is used by one goroutine.
+type podSelector struct {
+	forward  *PortForward
+	budget   flow.Budget
+	carriers map[string]*nodeCarrier // by node name
+	reported map[string]PortStatus   // by port
+	// selected is the UID of the last pod that was reached, or "" before the first.
+	selected string
+	// next rotates through the alternatives.
+	next int
+}
+
+// A probeResult describes a pod. Its route has an error if the pod is unusable.
+type probeResult struct {
+	podRoute
+	// portErrs has an entry for each port of a usable pod, which is nil if it listens.
+	portErrs []error
+}
+
+func (r probeResult) listening() bool { return slices.Contains(r.portErrs, nil) }
+
+func newPodSelector(f *PortForward) *podSelector {
+	return &podSelector{forward: f, budget: flow.Budget{Bytes: windowMemory}, carriers: map[string]*nodeCarrier{}, reported: map[string]PortStatus{}}
+}
+
+// run updates the route until the PortForward ends.
+func (s *podSelector) run() {
+	f := s.forward
+	defer s.closeCarriers(func(string) bool { return true })
+	var tick <-chan time.Time // nil until the pods are known
+	for ; ; tick = time.After(podProbeInterval) {
+		select {
+		case <-f.podsChanged:
+		case <-tick:
+		case <-f.Done():
+			return
+		}
+		r := s.selectPod()
+		// Errors in the request are final only at the start. Later, a rollout may fix them.
+		if s.selected == "" && (errs.Reason(r.err) == ReasonWorkloadNotFound || errs.Reason(r.err) == ReasonPortNotForwardable) {
+			f.stop(r.err)
+		}
+		if f.Err() != nil {
+			return
+		}
+		s.selected = cmp.Or(r.pod.GetUid(), s.selected)
+		f.setRoute(r.podRoute)
+		s.report(r)
+		if r.listening() {
+			s.closeCarriers(func(node string) bool { return node != r.pod.GetNode() && s.carriers[node].Stats().Streams == 0 })
+		}
+	}
+}
+
+// selectPod returns the first candidate that listens on any of the ports, or else the
+// first that is reachable.
+func (s *podSelector) selectPod() probeResult {
+	var best probeResult
+	best.err = errs.New(codes.NotFound, ReasonWorkloadNotFound, "workload %s/%s has no pods", s.forward.opts.Namespace, s.forward.opts.Workload).
+		WithHint("run `trivet workload list` to see the workloads")
+	for _, pod := range s.listCandidates() {
+		r := s.probePod(pod)
+		if r.listening() {
+			return r
+		}
+		if best.err != nil {
+			best = r
+		}
+	}
+	return best
+}
+
+// listCandidates returns the selected pod, if it still exists, and some alternatives.
+func (s *podSelector) listCandidates() []*carrierv1.GrantedPod {
+	s.forward.mu.Lock()
+	defer s.forward.mu.Unlock()
+	var list, others []*carrierv1.GrantedPod
+	for _, pod := range s.forward.pods {
+		if pod.GetUid() == s.selected {
+			list = append(list, pod)
+		} else {
+			others = append(others, pod)
+		}
+	}
+	for range min(len(others), maxAlternatives) {
+		list = append(list, others[s.next%len(others)])
+		s.next++
+	}
+	return list
+}
+
+// probePod asks the pod's node about every port. The application sees no connection.
+func (s *podSelector) probePod(pod *carrierv1.GrantedPod) probeResult {
+	ctx, cancel := context.WithTimeout(s.forward.ctx, podProbeTimeout)
+	defer cancel()
+	c, err := s.connect(ctx, pod.GetNode())
+	if err != nil {
+		return probeResult{podRoute: podRoute{err: err}}
+	}
+	ports := s.forward.opts.Ports
+	portErrs := make([]error, len(ports))
+	var wg sync.WaitGroup
+	for i, port := range ports {
+		wg.Go(func() { portErrs[i] = probePort(ctx, c, pod, port) })
+	}
+	wg.Wait()
+	for _, err := range portErrs {
+		if err != nil && errs.Reason(err) != ReasonPortUnreachable {
+			return probeResult{podRoute: podRoute{err: err}}
+		}
+	}
+	return probeResult{podRoute{pod: pod, carrier: c}, portErrs}
+}
+
+func probePort(ctx context.Context, c *nodeCarrier, pod *carrierv1.GrantedPod, port string) error {
+	st, err := c.Open(ctx, podPortRequest(pod, port, true))
+	if err == nil {
+		defer st.Close()
+		err = st.WaitAccepted(ctx)
+	}
+	if err != nil && ctx.Err() != nil {
+		return errs.New(codes.Unavailable, carrier.ReasonNoCarrier, "cannot reach node %s: %w", pod.GetNode(), cmp.Or(c.Err(), ctx.Err())).
+			WithHint("run `trivet node list` to check that the node is connected")
+	}
+	return err
+}
+
+// report calls OnStatus for the ports whose status has changed.
+func (s *podSelector) report(r probeResult) {
+	opts := &s.forward.opts
+	for i, port := range opts.Ports {
+		status := PortStatus{Port: port, Pod: r.pod.GetName(), Node: r.pod.GetNode(), Err: r.err}
+		if r.err == nil {
+			status.Err = r.portErrs[i]
+		}
+		last := s.reported[port]
+		s.reported[port] = status
+		if opts.OnStatus != nil && (status.Pod != last.Pod || status.Node != last.Node || errs.Reason(status.Err) != errs.Reason(last.Err)) {
+			opts.OnStatus(status)
+		}
+	}
+}
+
+// connect returns the carrier to node, starting it if necessary.
+func (s *podSelector) connect(ctx context.Context, node string) (*nodeCarrier, error) {
+	if c := s.carriers[node]; c != nil {
+		return c, nil
+	}
+	f := s.forward
+	r := f.pool.newRouter(routerConfig{path: f.opts.Path, request: func() *carrierv1.GetRelayTicketsRequest {
+		return &carrierv1.GetRelayTicketsRequest{Service: carrierv1.Service_SERVICE_TUNNEL, Workload: f.workload(), Nodes: []string{node}}
+	}})
+	resp, err := r.fetch(ctx)
+	if err != nil {
+		r.close()
+		return nil, err
+	}
+	s.carriers[node] = r.connect(resp.GetNodes()[0], carrier.ClientConfig{Config: carrier.Config{Budget: &s.budget}})
+	return s.carriers[node], nil
+}
+
+// closeCarriers closes the carriers to the matching nodes in the background.
+func (s *podSelector) closeCarriers(match func(node string) bool) {
+	for node, c := range s.carriers {
+		if !match(node) {
+			continue
+		}
+		delete(s.carriers, node)
+		s.forward.wg.Go(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
+			defer cancel()
+			_ = c.Flush(ctx) // on failure, the pod sees a reset
+			c.Close()
+			c.route.router.close()
+		})
+	}
+}

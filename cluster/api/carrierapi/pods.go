@@ -1,0 +1,171 @@
+package carrierapi
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+
+	"trivet/cluster/authz"
+	"trivet/cluster/engine"
+	"trivet/fsm"
+	"trivet/internal/errs"
+	"trivet/internal/ticket"
+	"trivet/proto/telepresence/manager"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+const (
+	// maxGrantedPods bounds a response. A client needs one pod and a few alternatives.
+	maxGrantedPods = 64
+	// maxGrantedPorts keeps a pod grant within the size limit of a ticket.
+	maxGrantedPorts = 32
+)
+
+// portPattern matches a port number or name.
+var portPattern = regexp.MustCompile(`^[\w.-]{1,63}$`)
+
+// WatchPodGrants streams pod grants for as long as the caller may connect to the workload.
+func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream grpc.ServerStreamingServer[carrierv1.WatchPodGrantsResponse]) error {
+	ctx, w := stream.Context(), req.GetWorkload()
+	caller := authz.Caller(ctx).String()
+	root, err := s.admitWatch(ctx, caller, req)
+	if err != nil {
+		return err
+	}
+	cursor := s.cfg.Core.WatchFrom(root)
+	renew := time.NewTicker(ticket.TTL / 6)
+	defer renew.Stop()
+	var sent *commandv1.WorkloadRow
+	for due := true; ; {
+		if row, _ := root.Workload(w.GetNamespace(), w.GetName()); due || row != sent {
+			resp, err := s.mintPodGrants(caller, row, req.GetPorts())
+			if err != nil {
+				return err
+			}
+			if err := stream.Send(resp); err != nil {
+				return err
+			}
+			sent, due = row, false
+		}
+		select {
+		case <-cursor.Wait():
+		case <-renew.C:
+			due = true
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-s.cfg.Stopping:
+			return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
+		}
+		batch := cursor.Next()
+		root = batch.Root
+		if batch.Resync || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return e.Table == fsm.TablePolicies }) {
+			if err := checkPolicy(root, caller, w); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// admitWatch validates, authorizes and audits req, and returns the state that allowed it.
+func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.WatchPodGrantsRequest) (*fsm.Root, error) {
+	w, ports := req.GetWorkload(), req.GetPorts()
+	subject := w.GetNamespace() + "/" + w.GetName()
+	if w.GetNamespace() == "" || w.GetName() == "" || len(subject) > ticket.MaxString {
+		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid workload %.100q", subject)
+	}
+	if n := len(ports); n == 0 || n > maxGrantedPorts {
+		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "%d ports requested; must be 1 to %d", n, maxGrantedPorts)
+	}
+	for _, port := range ports {
+		if !portPattern.MatchString(port) {
+			return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid port %.100q", port)
+		}
+	}
+	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
+	if err != nil {
+		return nil, err
+	}
+	record := &commandv1.RecordAudit{
+		Class: commandv1.AuditClass_AUDIT_CLASS_ACTION, Action: "workload.port-forward", Subject: subject, Detail: "ports " + strings.Join(ports, " "),
+	}
+	denial := checkPolicy(root, caller, w)
+	if denial != nil {
+		record.Action = "workload.port-forward.denied"
+	}
+	if _, err := s.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}}); err != nil {
+		return nil, err
+	}
+	return root, denial
+}
+
+// mintPodGrants returns grants for the pods of w, which may be nil.
+func (s *Service) mintPodGrants(caller string, w *commandv1.WorkloadRow, ports []string) (*carrierv1.WatchPodGrantsResponse, error) {
+	if err := s.checkLeader(); err != nil {
+		return nil, err
+	}
+	now, pods := time.Now(), w.GetPods()
+	keys := s.cfg.Keys(now)
+	resp := new(carrierv1.WatchPodGrantsResponse)
+	for _, pod := range pods[:min(len(pods), maxGrantedPods)] {
+		grant := ticket.MintPodGrant(keys.GrantKeys(pod.GetNode())[0], ticket.PodGrant{
+			Node: pod.GetNode(), Client: caller, Namespace: w.GetNamespace(), Workload: w.GetName(), PodUID: pod.GetUid(),
+			Ports: ports, Expires: now.Add(ticket.TTL + ticket.ClockSkew),
+		})
+		if grant == nil {
+			return nil, errs.New(codes.InvalidArgument, "TOO_LARGE", "grant for pod %s is too large", pod.GetName()).WithHint("forward fewer ports")
+		}
+		resp.Pods = append(resp.Pods, &carrierv1.GrantedPod{Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Grant: grant})
+	}
+	return resp, nil
+}
+
+// CheckPodAccess reports which users may still connect to their workloads.
+func (s *Service) CheckPodAccess(_ context.Context, req *carrierv1.CheckPodAccessRequest) (*carrierv1.CheckPodAccessResponse, error) {
+	if err := s.checkLeader(); err != nil {
+		return nil, err
+	}
+	root := s.cfg.Core.Root()
+	resp := new(carrierv1.CheckPodAccessResponse)
+	for _, a := range req.GetAccesses() {
+		identity, _ := root.Identity(a.GetClient())
+		resp.Allowed = append(resp.Allowed, !identity.GetDenied() && checkPolicy(root, a.GetClient(), a.GetWorkload()) == nil)
+	}
+	return resp, nil
+}
+
+// workloadTickets issues tickets for a carrier to one node of a workload. Their grant
+// names no session, so the carrier is of no use without a pod grant.
+func (s *Service) workloadTickets(m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
+	root, w, nodes := s.cfg.Core.Root(), req.GetWorkload(), req.GetNodes()
+	if len(nodes) != 1 {
+		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "tickets requested for %d nodes; must be 1", len(nodes))
+	}
+	if err := checkPolicy(root, m.caller.String(), w); err != nil {
+		return nil, err
+	}
+	row, _ := root.Workload(w.GetNamespace(), w.GetName())
+	if !slices.ContainsFunc(row.GetPods(), func(p *commandv1.Pod) bool { return p.GetNode() == nodes[0] }) {
+		return nil, errs.New(codes.NotFound, "POD_NOT_FOUND", "workload %s/%s has no pod on node %s", w.GetNamespace(), w.GetName(), nodes[0])
+	}
+	return m.mintTunnelTickets(root, nodes, nil), nil
+}
+
+// checkPolicy returns an error unless identity may connect to the pods of w. Like
+// stealing, a connection can affect the application, so it needs the same permission.
+func checkPolicy(root *fsm.Root, identity string, w *carrierv1.Workload) error {
+	switch p, ok := root.PolicyFor(identity, &manager.InterceptSpec{Namespace: w.GetNamespace(), Agent: w.GetName()}); {
+	case !ok:
+		return errs.New(codes.PermissionDenied, fsm.ReasonPolicyNoMatch, "no policy allows connections to %s/%s", w.GetNamespace(), w.GetName()).
+			WithHint("ask an operator to add a policy")
+	case p != nil && !p.GetAllowSteal():
+		return errs.New(codes.PermissionDenied, fsm.ReasonPolicyDenied, "policy %q does not allow connections to %s/%s", p.GetName(), w.GetNamespace(), w.GetName()).
+			WithHint("ask an operator for a policy that allows stealing traffic")
+	}
+	return nil
+}

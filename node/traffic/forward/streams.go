@@ -1,0 +1,68 @@
+package forward
+
+import (
+	"context"
+	"runtime/debug"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/actor"
+	"trivet/internal/errs"
+	"trivet/tunnel/carrier"
+)
+
+// maxClientStreams limits the streams that all clients together have opened.
+const maxClientStreams = 8192
+
+var (
+	errTooManyStreams = errs.New(codes.ResourceExhausted, carrier.ReasonFull, "node has reached its limit of %d forwarded connections", maxClientStreams)
+	errShuttingDown   = errs.New(codes.Unavailable, carrier.ReasonClosed, "node is shutting down")
+)
+
+// newStream starts serving a stream that a client opened.
+type newStream struct {
+	stream *carrier.Stream
+	serve  func(context.Context, *carrier.Stream)
+}
+
+// streamEnded reports that the worker of a newStream has finished.
+type streamEnded struct{}
+
+func (newStream) isMessage()   {}
+func (streamEnded) isMessage() {}
+
+// ServeStream takes ownership of st and passes it to serve in a worker, which Drain
+// waits for and Stop cancels. It blocks while the mailbox is full.
+func (f *Forwarder) ServeStream(ctx context.Context, st *carrier.Stream, serve func(context.Context, *carrier.Stream)) {
+	if f.ref.Push(ctx, newStream{st, serve}) != nil {
+		f.dropStream(st, errShuttingDown)
+	}
+}
+
+func (f *Forwarder) dropStream(st *carrier.Stream, cause error) {
+	f.metrics.dialsDropped.Inc()
+	st.Reset(cause)
+}
+
+func (a *forwarderActor) startStream(ctx *actor.Ctx[message], m newStream) {
+	if a.streams >= maxClientStreams {
+		a.forwarder.dropStream(m.stream, errTooManyStreams)
+		return
+	}
+	a.streams++
+	ctx.Go("stream", func(ctx context.Context) message {
+		a.forwarder.runStream(ctx, m)
+		return streamEnded{}
+	})
+}
+
+// runStream serves one stream. A panic affects only that stream.
+func (f *Forwarder) runStream(ctx context.Context, m newStream) {
+	defer func() {
+		if v := recover(); v != nil {
+			f.cfg.Logger.Error("stream handler panicked", "panic", v, "stack", string(debug.Stack()))
+			m.stream.Reset(nil)
+		}
+	}()
+	m.serve(ctx, m.stream)
+}

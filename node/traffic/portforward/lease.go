@@ -1,0 +1,140 @@
+package portforward
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+	"trivet/internal/ticket"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/tunnel/carrier"
+)
+
+const (
+	// renewInterval bounds the delay before a denial or a policy change takes effect.
+	renewInterval = time.Second
+	// leaseDuration is how long connections stay open while the manager is unreachable.
+	leaseDuration = 10 * time.Minute
+	// idleRetention keeps a revoked lease until all grants that predate it have expired.
+	idleRetention = 2 * ticket.TTL
+	// maxLeaseStreams leaves room for other users under the node's limit.
+	maxLeaseStreams = 4096
+)
+
+var (
+	errRevoked = errs.New(codes.PermissionDenied, reasonRevoked, "access to the workload was revoked")
+	errExpired = errs.New(codes.Unavailable, reasonRevoked, "node could not confirm access to the workload for %s", leaseDuration)
+	errTooMany = errs.New(codes.ResourceExhausted, carrier.ReasonFull, "limit of %d connections per user and workload reached", maxLeaseStreams)
+)
+
+// An access is one user's use of one workload.
+type access struct{ client, namespace, workload string }
+
+// A resetter is the part of a stream that a lease needs.
+type resetter interface{ Reset(cause error) }
+
+// A lease holds the open streams of an access.
+type lease struct {
+	streams           map[resetter]bool
+	revoked           bool
+	renewed, lastUsed time.Time
+}
+
+func (l *lease) resetStreams(cause error) {
+	for st := range l.streams {
+		st.Reset(cause)
+	}
+}
+
+// A leaseTable tracks recent accesses. The zero value is empty.
+type leaseTable struct {
+	mu     sync.Mutex
+	leases map[access]*lease
+}
+
+// acquire adds st, whose grant is valid, to the lease of a until release is called.
+func (t *leaseTable) acquire(a access, st resetter, now time.Time) (release func(), err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.leases == nil {
+		t.leases = map[access]*lease{}
+	}
+	l := t.leases[a]
+	switch {
+	case l == nil:
+		l = &lease{streams: map[resetter]bool{}}
+		t.leases[a] = l
+	case l.revoked:
+		return nil, errRevoked
+	case len(l.streams) >= maxLeaseStreams:
+		return nil, errTooMany
+	}
+	l.streams[st], l.renewed, l.lastUsed = true, now, now
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(l.streams, st)
+	}, nil
+}
+
+// sweep resets the streams of expired leases, removes idle leases and lists the rest.
+func (t *leaseTable) sweep(now time.Time) []access {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var list []access
+	for a, l := range t.leases {
+		if len(l.streams) > 0 {
+			l.lastUsed = now
+		} else if now.Sub(l.lastUsed) > idleRetention {
+			delete(t.leases, a)
+			continue
+		}
+		if now.Sub(l.renewed) > leaseDuration {
+			l.resetStreams(errExpired)
+		}
+		list = append(list, a)
+	}
+	return list
+}
+
+// update applies the manager's decision on an access that the last sweep listed.
+func (t *leaseTable) update(a access, allowed bool, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	l := t.leases[a]
+	if !allowed && !l.revoked {
+		l.lastUsed = now
+		l.resetStreams(errRevoked)
+	}
+	l.renewed, l.revoked = now, !allowed
+}
+
+// Run resets the connections of users who lose their access, until ctx is done.
+func (s *Server) Run(ctx context.Context) {
+	for retry.Sleep(ctx, renewInterval) == nil {
+		if accesses := s.leases.sweep(time.Now()); len(accesses) > 0 {
+			s.renewLeases(ctx, accesses)
+		}
+	}
+}
+
+func (s *Server) renewLeases(ctx context.Context, accesses []access) {
+	req := new(carrierv1.CheckPodAccessRequest)
+	for _, a := range accesses {
+		req.Accesses = append(req.Accesses, &carrierv1.PodAccess{
+			Client: a.client, Workload: &carrierv1.Workload{Namespace: a.namespace, Name: a.workload},
+		})
+	}
+	resp, err := s.cfg.Manager.CheckPodAccess(ctx, req)
+	if err != nil || len(resp.GetAllowed()) != len(accesses) {
+		s.cfg.Logger.Debug("failed to renew port-forward leases; retrying", "err", err)
+		return
+	}
+	for i, allowed := range resp.GetAllowed() {
+		s.leases.update(accesses[i], allowed, time.Now())
+	}
+}
