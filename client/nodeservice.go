@@ -2,30 +2,20 @@ package client
 
 import (
 	"context"
-	"net"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/connectivity"
 
-	"trivet/internal/pki"
-	"trivet/internal/retry"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/tunnel/carrier"
+	"trivet/tunnel/flow"
+	"trivet/tunnel/streamrpc"
 )
 
 // MaxRowNodes is the maximum number of nodes in one call of [Pool.DialRows].
 const MaxRowNodes = 100
-
-const (
-	// serviceKeepalive detects a lost node or relay under an idle trace or watch.
-	serviceKeepalive = 10 * time.Second
-	// relayTimeout bounds an attempt at one relay, which may forward to another.
-	relayTimeout = 5 * time.Second
-	// These delays spread the eight tickets of a relay over about 3.5 s.
-	relayRetryMin = 50 * time.Millisecond
-	relayRetryMax = time.Second
-)
 
 // DialDebug connects to the debug service of a node. See [Pool.DialNodes].
 func (p *Pool) DialDebug(ctx context.Context, node, purpose string) (*grpc.ClientConn, error) {
@@ -42,11 +32,10 @@ func (p *Pool) DialRows(ctx context.Context, nodes []string, purpose string) ([]
 }
 
 // DialNodes returns one connection per node to a gRPC service on that node. The
-// connections pass through the servers' relays with end-to-end TLS. The manager
-// records purpose in its audit log.
+// connections pass through the servers' relays with end-to-end TLS, and calls survive
+// the loss of a relay. The manager records purpose in its audit log.
 //
-// The caller must close the connections. They survive [Pool.Close], but cannot
-// get new relay tickets to reconnect afterward.
+// The caller must close the connections before the pool.
 func (p *Pool) DialNodes(ctx context.Context, service carrierv1.Service, nodes []string, purpose string) ([]*grpc.ClientConn, error) {
 	r := p.newRouter(routerConfig{request: func() *carrierv1.GetRelayTicketsRequest {
 		return &carrierv1.GetRelayTicketsRequest{Service: service, Nodes: nodes, Purpose: purpose}
@@ -55,36 +44,39 @@ func (p *Pool) DialNodes(ctx context.Context, service carrierv1.Service, nodes [
 	// PermissionDenied into Unavailable.
 	resp, err := r.fetch(ctx)
 	if err != nil {
+		r.close()
 		return nil, err
 	}
+	budget := &flow.Budget{Bytes: windowMemory}
 	conns := make([]*grpc.ClientConn, len(nodes))
-	for i, node := range nodes {
-		rt := r.addRoute(resp.GetNodes()[i])
-		tlsConfig := pki.ClientConfig(p.source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}, Names: rt.verifyNode})
-		conns[i], err = grpc.NewClient("passthrough:///"+node,
-			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return rt.dialService(ctx) }),
-			grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)),
-			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: serviceKeepalive, Timeout: p.opts.PingTimeout}))
+	for i, peer := range resp.GetNodes() {
+		rt := r.addRoute(peer)
+		conns[i], err = streamrpc.NewClient(peer.GetNode(), carrier.ClientConfig{
+			Config:    carrier.Config{TLS: rt.tlsConfig(), Budget: budget, Logger: p.opts.Log},
+			Dial:      rt.dial,
+			OnConnect: func(path string, _ time.Duration) { rt.recordPath(path) },
+		})
 		if err != nil {
 			for _, conn := range conns[:i] {
 				_ = conn.Close()
 			}
+			r.close()
 			return nil, err
 		}
 	}
-	return conns, nil
+	p.renewal.Go(func() {
+		defer r.close()
+		for _, conn := range conns {
+			waitClosed(p.ctx, conn)
+		}
+	})
+	return slices.Clone(conns), nil
 }
 
-// dialService tries the relays in turn, for a few rounds.
-func (rt *route) dialService(ctx context.Context) (conn net.Conn, err error) {
-	backoff := retry.Backoff{Min: relayRetryMin, Max: relayRetryMax}
-	for i := range 8 * contextAttempts {
-		attemptCtx, cancel := context.WithTimeout(ctx, relayTimeout)
-		conn, _, err = rt.dialRelay(attemptCtx, i%contextAttempts)
-		cancel()
-		if err == nil || i%contextAttempts == 0 && backoff.Wait(ctx) != nil {
-			break
-		}
+// waitClosed returns when conn is closed or ctx is done.
+func waitClosed(ctx context.Context, conn *grpc.ClientConn) {
+	state := conn.GetState()
+	for state != connectivity.Shutdown && conn.WaitForStateChange(ctx, state) {
+		state = conn.GetState()
 	}
-	return conn, err
 }

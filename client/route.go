@@ -200,6 +200,9 @@ func (rt *route) dialRelay(ctx context.Context, n int) (net.Conn, string, error)
 	}
 	if errors.Is(err, ticket.Refused) {
 		rt.router.requestRefresh()
+		if denial := rt.router.denial.Load(); denial != nil {
+			err = denial // relays give no reason
+		}
 	}
 	return nil, "", err
 }

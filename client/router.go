@@ -6,6 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 	"trivet/internal/retry"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -33,8 +36,10 @@ type router struct {
 	renewal *time.Timer
 	refresh chan struct{}
 	latest  atomic.Pointer[carrierv1.GetRelayTicketsResponse]
-	cancel  context.CancelFunc
-	wg      sync.WaitGroup
+	// denial is set while the manager denies the user tickets.
+	denial atomic.Pointer[errs.Error]
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 
 	mu     sync.Mutex
 	routes map[*route]bool // guarded by mu
@@ -96,9 +101,13 @@ func (r *router) fetch(ctx context.Context) (*carrierv1.GetRelayTicketsResponse,
 		return nil, nil
 	}
 	resp, err := carriersvc.NewCarriersClient(r.pool).GetRelayTickets(ctx, req)
+	if errs.Code(err) == codes.PermissionDenied {
+		r.denial.Store(errs.From(err))
+	}
 	if err != nil {
 		return nil, err
 	}
+	r.denial.Store(nil)
 	r.renewal.Reset(time.Duration(resp.GetValidFor()) / 3)
 	r.update(resp)
 	return resp, nil

@@ -2,9 +2,6 @@ package debug
 
 import (
 	"context"
-	"crypto/tls"
-	"errors"
-	"fmt"
 	"net"
 	"slices"
 
@@ -16,41 +13,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 )
-
-// listenerTLS is the gRPC transport credentials for a listener that returns TLS
-// connections. It exposes the peer certificate to handlers.
-type listenerTLS struct{}
-
-// tlsConn is a *tls.Conn or a wrapper around one.
-type tlsConn interface {
-	net.Conn
-	HandshakeContext(context.Context) error
-	ConnectionState() tls.ConnectionState
-}
-
-func (listenerTLS) ServerHandshake(nc net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	tc, ok := nc.(tlsConn)
-	if !ok {
-		return nil, nil, fmt.Errorf("serve %s: %T is not a TLS connection", nc.RemoteAddr(), nc)
-	}
-	// gRPC sets the deadline and closes the connection on error.
-	if err := tc.HandshakeContext(context.Background()); err != nil {
-		return nil, nil, err
-	}
-	return nc, credentials.TLSInfo{
-		State: tc.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
-	}, nil
-}
-
-func (listenerTLS) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("server credentials cannot be used to dial")
-}
-
-func (listenerTLS) Info() credentials.ProtocolInfo {
-	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
-}
-func (c listenerTLS) Clone() credentials.TransportCredentials { return c }
-func (listenerTLS) OverrideServerName(string) error           { return nil }
 
 // authorize accepts a TLS caller with one of roles, or a local plaintext caller. It
 // returns the caller's identity or address even on error, for the audit log.

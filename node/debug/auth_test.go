@@ -2,9 +2,9 @@ package debug_test
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"path/filepath"
 	"strings"
@@ -19,12 +19,14 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
-	"trivet/internal/portmux"
 	"trivet/node/debug"
 	"trivet/node/debug/audit"
 	"trivet/node/debug/kubeconfig"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
+	"trivet/tunnel/carrier"
+	"trivet/tunnel/flow"
+	"trivet/tunnel/streamrpc"
 )
 
 // readLogs requests the backlog and returns the call's status.
@@ -89,7 +91,7 @@ func TestAuthorizationByRole(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.serve(tls.NewListener(ln, pki.ServerConfig(source(pki.RoleNode, "node-1"), pki.Policy{ALPN: []string{"h2"}, Roles: pki.Roles()})), f.service.Serve)
+	f.serve(streamrpc.NewListener(ln, source(pki.RoleNode, "node-1"), pki.Roles(), slog.New(slog.DiscardHandler)), f.service.Serve)
 
 	calls := 0
 	for _, tt := range []struct {
@@ -102,8 +104,16 @@ func TestAuthorizationByRole(t *testing.T) {
 		{pki.RoleClient, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied},
 		{pki.RoleNode, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied, codes.PermissionDenied},
 	} {
-		conf := pki.ClientConfig(source(tt.role, "dora"), pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}})
-		conn, err := grpc.NewClient("passthrough:///"+ln.Addr().String(), grpc.WithTransportCredentials(portmux.ClientCredentials(conf, nil)))
+		conn, err := streamrpc.NewClient("node-1", carrier.ClientConfig{
+			Config: carrier.Config{
+				TLS:    pki.ClientConfig(source(tt.role, "dora"), pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}}),
+				Budget: &flow.Budget{Bytes: 1 << 20}, Logger: slog.New(slog.DiscardHandler),
+			},
+			Dial: func(ctx context.Context, _ int) (net.Conn, string, error) {
+				conn, err := new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String())
+				return conn, "direct", err
+			},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -204,8 +214,8 @@ func TestDeniedCallIsAudited(t *testing.T) {
 	}
 }
 
-// Serve must not fall back to trusting loopback if a listener wrapper hides the TLS
-// connection.
+// Serve must not fall back to trusting loopback if a listener wrapper hides the
+// carrier stream.
 func TestServeRejectsPlaintext(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)

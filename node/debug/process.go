@@ -2,7 +2,6 @@ package debug
 
 import (
 	"context"
-	"crypto/tls"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -20,6 +19,7 @@ import (
 	"trivet/node/debug/logtree"
 	"trivet/node/debug/nodelog"
 	"trivet/node/debug/podlogs"
+	"trivet/tunnel/streamrpc"
 )
 
 const (
@@ -46,7 +46,7 @@ type Process struct {
 	Registry prometheus.Registerer
 }
 
-// Run serves the debug service until ctx is done: over mutual TLS on relayed,
+// Run serves the debug service until ctx is done: over carriers on relayed,
 // and in plaintext on the loopback address in p.Settings, if any.
 func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Source) error {
 	auditLog := audit.New(filepath.Join(p.StateDir, auditFile), audit.DefaultBytes)
@@ -85,8 +85,7 @@ func (p *Process) Run(ctx context.Context, relayed net.Listener, certs *pki.Sour
 	if p.Settings.Listen != "" {
 		wg.Go(func() { p.serveLocal(ctx, service) })
 	}
-	policy := pki.Policy{ALPN: []string{"h2"}, Roles: serviceRoles}
-	return service.Serve(ctx, tls.NewListener(relayed, pki.ServerConfig(certs, policy)))
+	return service.Serve(ctx, streamrpc.NewListener(relayed, certs, serviceRoles, p.Logger))
 }
 
 // serveLocal serves the loopback listener until ctx is done. A failure is retried

@@ -21,6 +21,7 @@ import (
 	"trivet/node/debug/kubeconfig"
 	"trivet/node/debug/logtree"
 	"trivet/proto/metropolis/debugsvc"
+	"trivet/tunnel/streamrpc"
 )
 
 const (
@@ -80,10 +81,10 @@ func New(cfg Config) (*Service, error) {
 	return &Service{cfg: cfg, calls: make(chan struct{}, maxCalls), traces: traces, imageLoads: imageLoads}, nil
 }
 
-// Serve serves ln, which must return TLS connections. When ctx is done, it closes
-// ln, cancels running calls and waits for them.
+// Serve serves ln, which must come from [streamrpc.NewListener]. When ctx is done, it
+// closes ln, cancels running calls and waits for them.
 func (s *Service) Serve(ctx context.Context, ln net.Listener) error {
-	return s.serve(ctx, ln, listenerTLS{})
+	return s.serve(ctx, ln, streamrpc.Credentials())
 }
 
 // ServeLocal is like Serve but accepts plaintext connections from this machine, and

@@ -10,11 +10,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/status"
 
@@ -24,6 +24,7 @@ import (
 	"trivet/node/ipc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/tunnel/streamrpc"
 )
 
 // maxStreams limits the concurrent calls per connection.
@@ -36,10 +37,10 @@ func Publish(supervisor *ipc.Client, system *actor.System) {
 
 // Serve serves the NodeInspector API on ln until ctx is done. Callers must
 // present a certificate with the operator or debug role.
-func Serve(ctx context.Context, ln net.Listener, certs *pki.Source, supervisor *ipc.Client) error {
-	policy := pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleOperator, pki.RoleDebug}}
+func Serve(ctx context.Context, ln net.Listener, certs *pki.Source, supervisor *ipc.Client, logger *slog.Logger) error {
+	ln = streamrpc.NewListener(ln, certs, []pki.Role{pki.RoleOperator, pki.RoleDebug}, logger)
 	server := grpc.NewServer(
-		grpc.Creds(credentials.NewTLS(pki.ServerConfig(certs, policy))),
+		grpc.Creds(streamrpc.Credentials()),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.WaitForHandlers(true),
 	)

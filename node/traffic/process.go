@@ -117,7 +117,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	})
 	wg.Go(func() {
 		ln := relayclient.Listen(background, &wg, pool, logger, carrierv1.Service_SERVICE_INSPECT)
-		if err := inspect.Serve(background, ln, certs, cfg.Supervisor); err != nil {
+		if err := inspect.Serve(background, ln, certs, cfg.Supervisor, logger); err != nil {
 			logger.Error("node inspector failed", "err", err)
 		}
 	})

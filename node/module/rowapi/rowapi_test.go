@@ -19,7 +19,6 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 
 	"trivet/internal/errs"
 	"trivet/internal/modbundle"
@@ -33,6 +32,9 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/test/wait"
+	"trivet/tunnel/carrier"
+	"trivet/tunnel/flow"
+	"trivet/tunnel/streamrpc"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -103,8 +105,16 @@ func (f *fixture) identity(role pki.Role, name string) *pki.Source {
 // client returns a client authenticated with the given role.
 func (f *fixture) client(role pki.Role) rowsvc.RowsClient {
 	f.t.Helper()
-	tls := pki.ClientConfig(f.identity(role, "alice"), pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleNode}})
-	conn, err := grpc.NewClient("passthrough:///"+f.address, grpc.WithTransportCredentials(credentials.NewTLS(tls)))
+	conn, err := streamrpc.NewClient("node-1", carrier.ClientConfig{
+		Config: carrier.Config{
+			TLS:    pki.ClientConfig(f.identity(role, "alice"), pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}}),
+			Budget: &flow.Budget{Bytes: 1 << 20}, Logger: slog.New(slog.DiscardHandler),
+		},
+		Dial: func(ctx context.Context, _ int) (net.Conn, string, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", f.address)
+			return conn, "direct", err
+		},
+	})
 	if err != nil {
 		f.t.Fatal(err)
 	}

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/reflection"
 
@@ -22,14 +21,12 @@ import (
 	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
+	"trivet/tunnel/streamrpc"
 )
 
 const (
 	// Limits on concurrent calls.
 	maxWatches, maxQueries = 32, 4
-	// pingIdle and pingTimeout detect dead clients. minPing is the shortest keepalive
-	// interval allowed to clients.
-	pingIdle, pingTimeout, minPing = 20 * time.Second, 10 * time.Second, 5 * time.Second
 	// messageBytes is the size at which a response is sent and a new one started.
 	messageBytes = 256 << 10
 	// maxLogged limits the logged part of a request, in bytes.
@@ -67,15 +64,11 @@ func New(cfg Config) *Service {
 	return &Service{cfg: cfg, watches: make(chan struct{}, maxWatches), queries: make(chan struct{}, maxQueries), queryTimeout: queryTimeout}
 }
 
-// Serve accepts connections on ln until ctx is done. It then closes ln and cancels
+// Serve accepts carriers on ln until ctx is done. It then closes ln and cancels
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
-	server := grpc.NewServer(
-		grpc.Creds(credentials.NewTLS(pki.ServerConfig(certs, pki.Policy{ALPN: []string{"h2"}, Roles: Readers}))),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
-		grpc.WaitForHandlers(true),
-	)
+	ln = streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger)
+	server := grpc.NewServer(grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))
 	rowsvc.RegisterRowsServer(server, s)
 	reflection.Register(server)
 	defer s.activeQueries.Wait()

@@ -5,7 +5,7 @@ package debug
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,6 +18,7 @@ import (
 	"trivet/internal/pki"
 	"trivet/internal/render"
 	"trivet/node/debug"
+	"trivet/tunnel/streamrpc"
 )
 
 // imageFile writes data to a temporary file and returns its path.
@@ -39,8 +40,7 @@ func addDebugNode(fx *clitest.Fixture, name string, d *fakeNode, images debug.Im
 	if err != nil {
 		fx.T.Fatal(err)
 	}
-	policy := pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleDebug, pki.RoleOperator}}
-	ln := tls.NewListener(fx.Manager.AddNode(name, true), pki.ServerConfig(certs, policy))
+	ln := streamrpc.NewListener(fx.Manager.AddNode(name, true), certs, []pki.Role{pki.RoleDebug, pki.RoleOperator}, slog.New(slog.DiscardHandler))
 	startService(fx.T, d, images, func(ctx context.Context, s *debug.Service) error { return s.Serve(ctx, ln) })
 }
 

@@ -1,0 +1,129 @@
+// Package streamrpc runs gRPC over carrier streams, so that calls to a node service
+// survive the loss of their relay. The carrier's TLS session authenticates and
+// encrypts the calls; there is no second handshake.
+package streamrpc
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+
+	"trivet/internal/errs"
+	"trivet/internal/pki"
+	"trivet/tunnel"
+	"trivet/tunnel/carrier"
+	"trivet/tunnel/flow"
+)
+
+const (
+	// resumeTimeout is how long calls survive without a carrier. It covers a leader
+	// election, but is short because the trace of a killed client runs until then.
+	resumeTimeout = 8 * time.Second
+	// maxConns limits the gRPC connections of one listener.
+	maxConns = 1024
+	// windowBudget limits the flow control windows of one listener, in bytes.
+	windowBudget = 32 << 20
+)
+
+type listener struct {
+	net.Listener
+	node    *carrier.Node
+	streams chan *carrier.Stream
+	wg      sync.WaitGroup
+
+	done chan struct{} // closed once err is set
+	err  error
+}
+
+// NewListener serves carriers on inner, from users with one of roles, and returns a
+// listener for their streams. Closing it closes inner and resets all streams. The
+// gRPC server must use [Credentials].
+func NewListener(inner net.Listener, certs *pki.Source, roles []pki.Role, logger *slog.Logger) net.Listener {
+	l := &listener{Listener: inner, streams: make(chan *carrier.Stream), done: make(chan struct{})}
+	l.node = carrier.NewNode(carrier.NodeConfig{Config: carrier.Config{
+		TLS:    pki.ServerConfig(certs, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: roles}),
+		Handle: l.handleStream, Budget: &flow.Budget{Bytes: windowBudget}, Logger: logger,
+		MaxStreams: maxConns, ResumeTimeout: resumeTimeout,
+	}})
+	l.wg.Go(func() {
+		defer close(l.done)
+		l.err = l.acceptCarriers(logger)
+	})
+	return l
+}
+
+func (l *listener) acceptCarriers(logger *slog.Logger) error {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil {
+			return fmt.Errorf("accept carrier: %w", err)
+		}
+		l.wg.Go(func() {
+			err := l.node.Serve(conn, nil)
+			logger.Debug("service carrier closed", "err", err)
+		})
+	}
+}
+
+func (l *listener) handleStream(ctx context.Context, st *carrier.Stream) {
+	if st.Request().GetGrpc() == nil {
+		st.Reset(errs.New(codes.Unimplemented, tunnel.ReasonRejected, "this service accepts only gRPC streams"))
+		return
+	}
+	select {
+	case l.streams <- st:
+	case <-ctx.Done():
+		st.Reset(nil)
+	}
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	select {
+	case st := <-l.streams:
+		st.Accept()
+		return st, nil
+	case <-l.done:
+		return nil, l.err
+	}
+}
+
+func (l *listener) Close() error {
+	err := l.Listener.Close()
+	l.node.Close()
+	l.wg.Wait()
+	return err
+}
+
+// Credentials returns transport credentials that accept only carrier streams, and
+// expose the carrier's TLS state as [credentials.TLSInfo].
+func Credentials() credentials.TransportCredentials { return streamCredentials{} }
+
+type streamCredentials struct{}
+
+func (streamCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	st, ok := conn.(interface{ Peer() carrier.Peer })
+	if !ok {
+		return nil, nil, fmt.Errorf("%T is not a carrier stream", conn)
+	}
+	return conn, credentials.TLSInfo{
+		State: st.Peer().TLS, CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
+	}, nil
+}
+
+func (c streamCredentials) ClientHandshake(_ context.Context, _ string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return c.ServerHandshake(conn)
+}
+
+func (streamCredentials) Info() credentials.ProtocolInfo {
+	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
+}
+
+func (c streamCredentials) Clone() credentials.TransportCredentials { return c }
+
+func (streamCredentials) OverrideServerName(string) error { return nil }
