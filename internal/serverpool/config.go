@@ -18,9 +18,12 @@ const (
 	DefaultCallTimeout = 15 * time.Second
 	// DefaultOutageTimeout covers the restart of a single-server cluster.
 	DefaultOutageTimeout = 2 * time.Second
-	// DefaultDialTimeout is enough for an intercontinental TLS handshake.
-	DefaultDialTimeout = 2 * time.Second
-	// DefaultPingAfter and DefaultPingTimeout detect a hung server in about 3 s.
+	// DefaultDialTimeout allows for the six round trips of a connection through a
+	// SOCKS proxy on a congested satellite link. Slow dials overlap, so it does not
+	// delay a failover.
+	DefaultDialTimeout = 10 * time.Second
+	// DefaultPingAfter and DefaultPingTimeout detect a hung server in about 3 s
+	// on a fast network.
 	DefaultPingAfter   = time.Second
 	DefaultPingTimeout = 2 * time.Second
 )
@@ -55,7 +58,7 @@ type Config struct {
 	DialTimeout time.Duration
 	// PingAfter is how long a connection may be silent before a health check.
 	PingAfter time.Duration
-	// PingTimeout bounds a health check.
+	// PingTimeout bounds a health check, in addition to the network's delay.
 	PingTimeout time.Duration
 	// Dialer opens the connections. The default is [dialer.TCP].
 	Dialer dialer.Dialer

@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -36,6 +37,10 @@ type Conn struct {
 	cc      *grpc.ClientConn
 	socket  *socket
 	serving atomic.Bool // result of the last health check
+
+	// These belong to the goroutine that dials and supervises the connection.
+	rtt       time.Duration // decaying maximum of the health checks' round trips
+	delivered int64         // bytes written before the last successful health check
 
 	active context.Context // canceled by retire
 	retire context.CancelCauseFunc

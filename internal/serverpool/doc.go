@@ -13,6 +13,9 @@
 // when it has lost its quorum. Only the affected RPC then moves to another
 // server; working streams stay where they are.
 //
+// A single address may be a load balancer, so the pool dials it again where it would
+// otherwise try another address, and tells servers apart by their certificates.
+//
 // A hung server closes no connections, so the pool sends a health check whenever
 // a connection has been silent for a second. gRPC keepalives are too slow for
 // this: their minimum interval is ten seconds.

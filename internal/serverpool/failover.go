@@ -16,6 +16,9 @@ import (
 // stableAfter is how long a connection or stream must last to reset its backoff.
 const stableAfter = time.Second
 
+// dialStagger is the head start of each dial over the next.
+const dialStagger = time.Second
+
 // An outage is a period in which no server is reachable.
 type outage struct {
 	since    time.Time
@@ -46,24 +49,67 @@ func (p *Pool) run() {
 	}
 }
 
-// connectAny tries each server once, starting after last. It settles for an
-// unhealthy server only if no healthy one is reachable. If it returns nil, it
-// also returns one error per server.
+// connectAny dials the servers in turn, starting after last, and moves on when a dial
+// fails or is slow. It settles for an unhealthy server only if no healthy one
+// responds. If it returns nil, it also returns one error per address.
 func (p *Pool) connectAny(last *server) (*Conn, []error) {
-	var fallback *Conn
-	var failures []error
-	for _, s := range p.rotation(last) {
-		conn, err := s.connect(p.ctx)
-		switch {
-		case err != nil:
-			failures = append(failures, fmt.Errorf("%s: %w", s.addr, err))
-		case conn.serving.Load():
-			return conn, nil
-		case fallback == nil:
-			fallback = conn
+	type result struct {
+		server *server
+		*dialAttempt
+	}
+	var (
+		untried  = p.rotation(last)
+		results  = make(chan result, len(untried))
+		failures = make(map[string]error)
+		failed   []*server
+		fallback *Conn
+	)
+	start := func(s *server) {
+		a := s.startDial()
+		p.wg.Go(func() {
+			<-a.done
+			results <- result{s, a}
+		})
+	}
+	stagger := time.NewTicker(dialStagger)
+	defer stagger.Stop()
+	// Redials do not extend the round beyond the first dial of every server.
+	for answered := make(map[*server]bool); len(answered) < len(p.servers); {
+		if len(untried) > 0 {
+			start(untried[0])
+			untried = untried[1:]
+			stagger.Reset(dialStagger)
+		}
+		select {
+		case r := <-results:
+			answered[r.server] = true
+			switch {
+			case r.err != nil:
+				failed = append(failed, r.server)
+				if !isHandshakeRejection(failures[r.server.addr]) {
+					failures[r.server.addr] = fmt.Errorf("%s: %w", r.server.addr, r.err)
+				}
+			case r.conn.serving.Load():
+				return r.conn, nil
+			default:
+				fallback = cmp.Or(fallback, r.conn)
+			}
+		case <-stagger.C:
+			if fallback != nil && len(untried) == 0 {
+				return fallback, nil
+			}
+			// While one dial hangs, another address may recover.
+			for _, s := range failed {
+				start(s)
+			}
+			failed = nil
 		}
 	}
-	return fallback, failures
+	var ordered []error
+	for _, addr := range p.cfg.Servers {
+		ordered = append(ordered, failures[addr])
+	}
+	return fallback, ordered
 }
 
 // useAsCurrent makes conn the current connection and returns when it is retired.
@@ -133,6 +179,6 @@ func newOutage(failures []error) *outage {
 // isHandshakeRejection reports whether one side rejected the other's
 // certificate or protocol.
 func isHandshakeRejection(err error) bool {
-	e := errs.From(err)
-	return e.Code == codes.Unauthenticated || e.Code == codes.PermissionDenied || e.Reason == pki.ReasonProtocol
+	code := errs.Code(err)
+	return code == codes.Unauthenticated || code == codes.PermissionDenied || errs.Reason(err) == pki.ReasonProtocol
 }

@@ -18,6 +18,13 @@ import (
 // remaining streams. Servers drain for 25 s.
 const drainTimeout = 30 * time.Second
 
+const (
+	// minUploadRate is the slowest supported link in bytes per second.
+	minUploadRate = 16 << 10
+	// maxNetworkDelay caps the time that is added to Config.PingTimeout.
+	maxNetworkDelay = time.Minute
+)
+
 // supervise monitors c until it fails or ctx is done, then retires and closes it.
 func (c *Conn) supervise(ctx context.Context) {
 	var wg sync.WaitGroup
@@ -27,8 +34,8 @@ func (c *Conn) supervise(ctx context.Context) {
 	wg.Go(func() { c.retire(c.waitDisconnect()) })
 	if c.detectHang() {
 		c.pool.hangs.Add(1)
-		c.server.setDown(true)
-		c.retire(errs.New(codes.Unavailable, ReasonNoAnswer, "server %s has not responded for %s", c, c.pool.cfg.PingTimeout))
+		c.server.markDown()
+		c.retire(errs.New(codes.Unavailable, ReasonNoAnswer, "server %s has not responded for %s", c, c.socket.idleTime().Round(time.Second)))
 		c.server.closeData()
 		return
 	}
@@ -67,16 +74,17 @@ func (c *Conn) detectHang() bool {
 		case <-ticker.C:
 		}
 		// The response to the previous ping must not count as recent traffic.
-		if c.serving.Load() && c.socket.idleTime() < cfg.PingAfter/2 {
+		if c.serving.Load() && c.socket.idleTime() < cfg.PingAfter/2 && c.uploadDelay() < cfg.PingAfter {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(c.active, cfg.PingTimeout)
+		timeout := cfg.PingTimeout + min(4*c.rtt+c.uploadDelay(), maxNetworkDelay)
+		ctx, cancel := context.WithTimeout(c.active, timeout)
 		err := c.ping(ctx)
 		cancel()
 		switch {
 		case errs.Code(err) == codes.DeadlineExceeded:
 			// If other data is arriving, the response is only queued behind it.
-			if c.socket.idleTime() >= cfg.PingTimeout {
+			if c.socket.idleTime() >= timeout {
 				return true
 			}
 		case err != nil:
@@ -85,14 +93,22 @@ func (c *Conn) detectHang() bool {
 	}
 }
 
+// uploadDelay returns how long a slow link may take to deliver the data that precedes
+// the next ping. A server sends nothing while it receives an upload.
+func (c *Conn) uploadDelay() time.Duration {
+	return time.Duration(c.socket.written.Load()-c.delivered) * (time.Second / minUploadRate)
+}
+
 // ping sends a health check and updates c.serving. A server that rejects the
 // check or does not implement it counts as healthy.
 func (c *Conn) ping(ctx context.Context) error {
+	start, written := time.Now(), c.socket.written.Load()
 	resp, err := healthpb.NewHealthClient(c.cc).Check(ctx, new(healthpb.HealthCheckRequest))
 	switch errs.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
 		return c.translateError(ctx, err)
 	}
+	c.rtt, c.delivered = max(time.Since(start), c.rtt/2), written
 	c.serving.Store(resp.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING)
 	return nil
 }

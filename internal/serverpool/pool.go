@@ -31,6 +31,9 @@ const (
 	ReasonClosed = "POOL_CLOSED"
 )
 
+// balancerConns is the number of servers that a pool with one address can use at once.
+const balancerConns = 3
+
 // ErrClosed is returned by operations on a closed pool.
 var ErrClosed = errs.New(codes.Canceled, ReasonClosed, "connection pool is closed")
 
@@ -60,7 +63,11 @@ func New(cfg Config) (*Pool, error) {
 	}
 	p := &Pool{cfg: cfg.withDefaults(), changed: make(chan struct{})}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
-	for _, addr := range cfg.Servers {
+	addresses := cfg.Servers
+	if len(addresses) == 1 {
+		addresses = slices.Repeat(addresses, balancerConns)
+	}
+	for _, addr := range addresses {
 		p.servers = append(p.servers, &server{pool: p, addr: addr})
 	}
 	p.wg.Go(p.run)
@@ -139,10 +146,7 @@ func (p *Pool) Next(ctx context.Context, prev *Conn) (*Conn, error) {
 		return p.Current(ctx)
 	}
 	for _, s := range p.rotation(prev.server) {
-		if s.isDown() {
-			// The dial may hang again. Leave its result to a later retry.
-			s.startDial()
-		} else if conn, err := s.connect(ctx); err == nil {
+		if conn := s.tryConnect(ctx); conn != nil {
 			return conn, nil
 		}
 	}

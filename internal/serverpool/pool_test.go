@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,7 +14,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 
+	"trivet/internal/dialer"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/serverpool"
@@ -216,5 +220,37 @@ func TestHungServerFailsOpenStreams(t *testing.T) {
 	}
 	if got := pool.Hangs(); got != 1 {
 		t.Errorf("Hangs() = %d, want 1", got)
+	}
+}
+
+// slowWriter limits a connection's upload to about 50 KiB/s.
+type slowWriter struct{ net.Conn }
+
+func (c slowWriter) Write(b []byte) (int, error) {
+	time.Sleep(time.Duration(len(b)) * 20 * time.Microsecond)
+	return c.Conn.Write(b)
+}
+
+func TestSlowUploadIsNotAHang(t *testing.T) {
+	t.Parallel()
+	m := fakemanager.New(t, 1)
+	pool, err := serverpool.New(serverpool.Config{
+		Servers:     m.Addresses(),
+		Credentials: serverpool.MutualTLS(m.Credentials(pki.RoleClient, "alice")),
+		PingAfter:   50 * time.Millisecond,
+		PingTimeout: time.Second,
+		Dialer: dialer.Func(func(ctx context.Context, address string) (net.Conn, error) {
+			conn, err := dialer.TCP{}.Dial(ctx, address)
+			return slowWriter{conn}, err
+		}),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pool.Close()
+	// Headers are not flow controlled, so the server is silent while they arrive.
+	ctx := metadata.AppendToOutgoingContext(t.Context(), "padding", strings.Repeat("~", 128<<10))
+	if _, err := operatorsvc.NewOperatorClient(pool).Status(ctx, new(operatorv1.StatusRequest)); err != nil || pool.Hangs() != 0 {
+		t.Errorf("Status() = %v with %d hangs, want success and none", err, pool.Hangs())
 	}
 }

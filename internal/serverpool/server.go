@@ -7,13 +7,17 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"trivet/internal/dialer"
 	"trivet/internal/errs"
+	"trivet/internal/pki"
 	"trivet/internal/retry"
 )
 
@@ -21,43 +25,69 @@ import (
 // the environment of every intercept and can exceed gRPC's default of 4 MiB.
 const maxMessageSize = 16 << 20
 
-// A server holds the connections to one address.
+const (
+	// retryDialWait is how long a retry waits for a new connection to another server.
+	retryDialWait = 2 * time.Second
+	// maxDataDials limits the search for one server behind a load balancer.
+	maxDataDials = 10
+)
+
+// A server holds the connections to the server at one address. Several of them share
+// the address of a load balancer.
 type server struct {
 	pool *Pool
 	addr string
 
 	// Guarded by pool.mu.
-	attempt *dialAttempt     // the latest one; nil before the first
-	down    bool             // the last dial failed, or its connection hung
-	data    *grpc.ClientConn // nil until used
+	attempt     *dialAttempt     // the latest one; nil before the first
+	down        bool             // the last dial failed, or its connection hung
+	data        *grpc.ClientConn // nil until used
+	duplicateAt time.Time        // when a dial last reached a server that was already connected
 }
 
 // A dialAttempt is shared by all callers that need the same server.
 type dialAttempt struct {
-	done chan struct{} // closed once conn or err is set
-	conn *Conn
-	err  error
+	done    chan struct{} // closed once conn or err is set
+	started time.Time
+	conn    *Conn
+	err     error
+}
+
+func (a *dialAttempt) finished() bool {
+	select {
+	case <-a.done:
+		return true
+	default:
+		return false
+	}
 }
 
 // usable reports whether the dial is in progress or its connection still works.
-func (a *dialAttempt) usable() bool {
-	select {
-	case <-a.done:
-		return a.err == nil && !a.conn.broken()
-	default:
-		return true
-	}
-}
+func (a *dialAttempt) usable() bool { return !a.finished() || a.err == nil && !a.conn.broken() }
 
-// connect returns the server's connection, dialing if necessary.
-func (s *server) connect(ctx context.Context) (*Conn, error) {
-	a := s.startDial()
-	select {
-	case <-a.done:
-		return a.conn, a.err
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
+// tryConnect returns the server's connection if it has one or can get one quickly.
+// Otherwise it returns nil and leaves the result of the dial to a later call.
+func (s *server) tryConnect(ctx context.Context) *Conn {
+	s.pool.mu.Lock()
+	down, duplicateAt := s.down, s.duplicateAt
+	s.pool.mu.Unlock()
+	if time.Since(duplicateAt) < dialStagger {
+		return nil // the address probably leads to only one server
 	}
+	a := s.startDial()
+	if down {
+		return nil
+	}
+	if !a.finished() {
+		select {
+		case <-a.done:
+		case <-time.After(retryDialWait - time.Since(a.started)):
+			return nil
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	return a.conn
 }
 
 // startDial starts a dial unless the latest attempt is still usable.
@@ -68,7 +98,7 @@ func (s *server) startDial() *dialAttempt {
 	if s.attempt != nil && s.attempt.usable() {
 		return s.attempt
 	}
-	a := &dialAttempt{done: make(chan struct{})}
+	a := &dialAttempt{done: make(chan struct{}), started: time.Now()}
 	s.attempt = a
 	if p.ctx.Err() != nil {
 		a.err = ErrClosed
@@ -76,29 +106,46 @@ func (s *server) startDial() *dialAttempt {
 		return a
 	}
 	p.wg.Go(func() {
-		a.conn, a.err = s.dial(p.ctx)
-		s.setDown(a.err != nil)
-		close(a.done)
-		if a.err == nil {
-			a.conn.supervise(p.ctx)
+		conn, err := s.dial(p.ctx)
+		if s.finishDial(a, conn, err); a.err == nil {
+			conn.supervise(p.ctx)
+		} else if conn != nil {
+			conn.close()
 		}
 	})
 	return a
 }
 
-func (s *server) isDown() bool {
+// finishDial publishes the result of a. It rejects a second connection to the same
+// server through the same address, so that the next dial can reach another.
+func (s *server) finishDial(a *dialAttempt, conn *Conn, err error) {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	return s.down
+	if err == nil && slices.ContainsFunc(s.pool.servers, func(other *server) bool {
+		return other.addr == s.addr && other.connectedToLocked(conn.Server)
+	}) {
+		conn, err, s.duplicateAt = nil, fmt.Errorf("already connected to %s", conn.Server), time.Now()
+	}
+	a.conn, a.err, s.down = conn, err, err != nil
+	if err == nil {
+		s.duplicateAt = time.Time{}
+		if s.data != nil {
+			s.data.ResetConnectBackoff()
+		}
+	}
+	close(a.done)
 }
 
-func (s *server) setDown(down bool) {
+// connectedToLocked reports whether s has a working connection to the named server.
+func (s *server) connectedToLocked(name string) bool {
+	a := s.attempt
+	return a != nil && a.finished() && a.usable() && a.conn.Server == name
+}
+
+func (s *server) markDown() {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	s.down = down
-	if !down && s.data != nil {
-		s.data.ResetConnectBackoff()
-	}
+	s.down = true
 }
 
 // dial opens a connection and checks that the server responds on it.
@@ -108,6 +155,9 @@ func (s *server) dial(ctx context.Context) (*Conn, error) {
 		errs.New(codes.Unavailable, ReasonNoAnswer, "no response within %s", timeout))
 	defer cancel()
 	tlsConn, err := s.dialTLS(ctx)
+	if errs.Reason(err) == dialer.ReasonProxy {
+		return nil, err // names the proxy even after a timeout
+	}
 	if err != nil {
 		return nil, cmp.Or(context.Cause(ctx), err)
 	}
@@ -162,7 +212,7 @@ func (s *server) dataClient() (grpc.ClientConnInterface, error) {
 		return s.data, nil
 	}
 	data, err := s.newClient(
-		func(ctx context.Context) (net.Conn, error) { return s.dialTLS(ctx) },
+		s.dialData,
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{
 			BaseDelay: retry.DefaultMin, MaxDelay: retry.DefaultMax, Multiplier: 2, Jitter: 0.25,
 		}, MinConnectTimeout: p.cfg.DialTimeout}),
@@ -176,6 +226,26 @@ func (s *server) dataClient() (grpc.ClientConnInterface, error) {
 	}
 	s.data = data
 	return data, nil
+}
+
+// dialData connects to the same server as the control connection, whose health checks
+// then cover both. If a load balancer keeps choosing others, it settles for one of them.
+func (s *server) dialData(ctx context.Context) (net.Conn, error) {
+	for range maxDataDials - 1 {
+		conn, err := s.dialTLS(ctx)
+		if err != nil {
+			return nil, err
+		}
+		id, err := pki.PeerID(conn.ConnectionState())
+		s.pool.mu.Lock()
+		same := err == nil && s.connectedToLocked(id.Name)
+		s.pool.mu.Unlock()
+		if same {
+			return conn, nil
+		}
+		_ = conn.Close()
+	}
+	return s.dialTLS(ctx)
 }
 
 // closeData closes the data connection, which fails the streams on it.

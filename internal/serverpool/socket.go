@@ -16,6 +16,7 @@ type socket struct {
 	closeOnce func() error
 	created   time.Time
 	lastRead  atomic.Int64 // nanoseconds since created, on the monotonic clock
+	written   atomic.Int64 // bytes
 	readErr   atomic.Pointer[error]
 }
 
@@ -38,6 +39,11 @@ func (s *socket) Read(b []byte) (int, error) {
 		s.readErr.CompareAndSwap(nil, &first)
 	}
 	return n, err
+}
+
+func (s *socket) Write(b []byte) (int, error) {
+	s.written.Add(int64(len(b)))
+	return s.Conn.Write(b)
 }
 
 func (s *socket) Close() error { return s.closeOnce() }
