@@ -26,7 +26,7 @@ import (
 const (
 	DefaultCallTimeout   = serverpool.DefaultCallTimeout   // 15 s
 	DefaultOutageTimeout = serverpool.DefaultOutageTimeout // 2 s
-	DefaultDialTimeout   = serverpool.DefaultDialTimeout   // 2 s
+	DefaultDialTimeout   = serverpool.DefaultDialTimeout   // 10 s
 	DefaultPingAfter     = serverpool.DefaultPingAfter     // 1 s
 	DefaultPingTimeout   = serverpool.DefaultPingTimeout   // 2 s
 )
@@ -53,7 +53,7 @@ type Options struct {
 	DialTimeout time.Duration
 	// PingAfter is how long a connection may be silent before a health check.
 	PingAfter time.Duration
-	// PingTimeout bounds a health check.
+	// PingTimeout bounds a health check, in addition to the network's delay.
 	PingTimeout time.Duration
 	// Dialer opens all connections to servers, relays and nodes. The default honors
 	// HTTPS_PROXY, ALL_PROXY and NO_PROXY.
@@ -87,8 +87,11 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load credentials of context %q: %w", c.Name, err)
 	}
+	if opts.Dialer == nil {
+		opts.Dialer = dialer.FromEnvironment(os.Getenv)
+	}
 	// The certificate may have expired since the last use.
-	if err := enroll.Refresh(ctx, source, c.Servers); err != nil {
+	if err := enroll.Refresh(ctx, source, opts.Dialer, c.Servers); err != nil {
 		return nil, err
 	}
 	if err := source.Bundle().ValidAt(time.Now()); err != nil {
@@ -96,9 +99,6 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	}
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	opts.PingTimeout = cmp.Or(opts.PingTimeout, DefaultPingTimeout)
-	if opts.Dialer == nil {
-		opts.Dialer = dialer.FromEnvironment(os.Getenv)
-	}
 	addresses := slices.Clone(c.Servers)
 	if opts.Prefer != "" {
 		others := slices.DeleteFunc(addresses, func(addr string) bool { return addr == opts.Prefer })
@@ -122,7 +122,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	}
 	p.ctx, p.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	p.renewal.Go(func() {
-		enroll.Keep(p.ctx, source, enroll.Asker(source, func() []string { return c.Servers }), opts.Log)
+		enroll.Keep(p.ctx, source, enroll.Asker(source, opts.Dialer, func() []string { return c.Servers }), opts.Log)
 	})
 	if _, err := p.servers.Current(ctx); err != nil {
 		p.Close()

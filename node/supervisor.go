@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/dialer"
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -96,7 +97,7 @@ func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 	}
 	rctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
-	if err := enroll.Refresh(rctx, certs, cfg.Servers); err != nil {
+	if err := enroll.Refresh(rctx, certs, dialer.TCP{}, cfg.Servers); err != nil {
 		return err
 	}
 	bundle := certs.Bundle()

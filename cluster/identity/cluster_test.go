@@ -17,6 +17,7 @@ import (
 
 	"trivet/cluster"
 	"trivet/cluster/clustertest"
+	"trivet/internal/dialer"
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -284,7 +285,7 @@ func TestRenewal(t *testing.T) {
 		return pki.NewSource(b)
 	}
 	renew := func(src *pki.Source) error {
-		return src.Renew(f.ctx, enroll.Asker(src, f.addresses))
+		return src.Renew(f.ctx, enroll.Asker(src, dialer.TCP{}, f.addresses))
 	}
 	for name, c := range map[string]struct {
 		src    *pki.Source

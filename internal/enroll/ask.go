@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/dialer"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/seal"
@@ -37,6 +38,8 @@ type Request struct {
 	Name string
 	// Servers are addresses, host:port; one is enough.
 	Servers []string
+	// Dialer connects to the servers. The default is [dialer.TCP].
+	Dialer dialer.Dialer
 	// Now is the clock; nil: time.Now.
 	Now func() time.Time
 }
@@ -65,7 +68,7 @@ func Join(ctx context.Context, dir string, r Request) (*Answer, error) {
 	creds := serverpool.Credentials{TLS: conf, Explain: explainJoin}
 	out := new(Answer)
 	out.Bundle, err = pki.Obtain(ctx, dir, func(ctx context.Context, csr []byte) (pki.Signed, error) {
-		resp, err := callServers(ctx, r.Servers, creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
+		resp, err := callServers(ctx, r.Dialer, r.Servers, creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Enroll(ctx, &operatorv1.EnrollRequest{Token: r.Token, Role: string(r.Role), Name: r.Name, Csr: csr})
 		})
 		if err != nil {
@@ -97,11 +100,11 @@ func explainJoin(err error) error {
 }
 
 // Asker asks servers for the next certificate of src, with the present one.
-func Asker(src *pki.Source, servers func() []string) pki.SignFunc {
+func Asker(src *pki.Source, d dialer.Dialer, servers func() []string) pki.SignFunc {
 	conf := pki.ClientConfig(src, pki.Policy{ALPN: []string{pki.ALPNEnroll}, Roles: []pki.Role{pki.RoleServer}})
 	creds := serverpool.Credentials{TLS: conf, Explain: func(err error) error { return pki.ExplainHandshake(err, src) }}
 	return func(ctx context.Context, csr []byte) (pki.Signed, error) {
-		resp, err := callServers(ctx, servers(), creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
+		resp, err := callServers(ctx, d, servers(), creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Renew(ctx, &operatorv1.RenewRequest{Csr: csr})
 		})
 		return pki.Signed{Chain: resp.GetChain(), Roots: resp.GetRoots()}, err
@@ -110,11 +113,11 @@ func Asker(src *pki.Source, servers func() []string) pki.SignFunc {
 
 // callServers makes an enrollment RPC with failover. It retries until ctx is done,
 // a server gives a definitive response, or every server rejects the handshake.
-func callServers(ctx context.Context, servers []string, creds serverpool.Credentials,
+func callServers(ctx context.Context, d dialer.Dialer, servers []string, creds serverpool.Credentials,
 	call func(context.Context, operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error),
 ) (*operatorv1.EnrollResponse, error) {
 	// Enrollment has its own ALPN protocol, so it cannot share the caller's pool.
-	pool, err := serverpool.New(serverpool.Config{Servers: servers, Credentials: creds, OutageTimeout: math.MaxInt64})
+	pool, err := serverpool.New(serverpool.Config{Servers: servers, Dialer: d, Credentials: creds, OutageTimeout: math.MaxInt64})
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"trivet/internal/dialer"
 	"trivet/internal/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -33,7 +34,7 @@ func TestRenewalFailsOver(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
 	defer cancel()
-	sign := Asker(m.Credentials(pki.RoleNode, "node-a"), func() []string { return append(m.Addresses(), ln.Addr().String()) })
+	sign := Asker(m.Credentials(pki.RoleNode, "node-a"), dialer.TCP{}, func() []string { return append(m.Addresses(), ln.Addr().String()) })
 	if got, err := sign(ctx, []byte("csr")); err != nil || string(got.Chain) != "csr" {
 		t.Errorf("sign() = %q, %v; want the third server's response", got.Chain, err)
 	}

@@ -6,9 +6,9 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"trivet/internal/dialer"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
-	"trivet/internal/serverpool"
 )
 
 const (
@@ -91,7 +91,7 @@ func renewNow(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog
 // Refresh renews the certificate of src once if it is due. It fails only if the
 // certificate cannot be used as it is: one that still is valid does for now,
 // and one that cannot be renewed any more says so when it is used.
-func Refresh(ctx context.Context, src *pki.Source, servers []string) error {
+func Refresh(ctx context.Context, src *pki.Source, d dialer.Dialer, servers []string) error {
 	b := src.Bundle()
 	now := src.Now()
 	ended := now.After(b.NotAfter)
@@ -108,7 +108,7 @@ func Refresh(ctx context.Context, src *pki.Source, servers []string) error {
 	}
 	rctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	err := src.Renew(rctx, Asker(src, func() []string { return servers }))
+	err := src.Renew(rctx, Asker(src, d, func() []string { return servers }))
 	switch {
 	case src.Bundle() != b, !ended:
 		return nil
@@ -123,5 +123,5 @@ func Refresh(ctx context.Context, src *pki.Source, servers []string) error {
 const endedTimeout = 10 * time.Second
 
 // refreshTimeout bounds the renewal of a certificate that is still valid.
-// It leaves time to get past one hung server.
-const refreshTimeout = serverpool.DefaultDialTimeout + time.Second
+// It leaves time to get past one hung server on a slow network.
+const refreshTimeout = 6 * time.Second

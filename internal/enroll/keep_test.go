@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"trivet/internal/dialer"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 )
@@ -123,19 +124,19 @@ func TestRefreshDoesNothingEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKeeper(t, pki.RoleClient, 12*time.Hour)
 		// Nobody is there to be asked.
-		if err := Refresh(t.Context(), k.src, nil); err != nil {
+		if err := Refresh(t.Context(), k.src, dialer.TCP{}, nil); err != nil {
 			t.Error(err)
 		}
 		time.Sleep(11 * time.Hour)
-		if err := Refresh(t.Context(), k.src, nil); err != nil {
+		if err := Refresh(t.Context(), k.src, dialer.TCP{}, nil); err != nil {
 			t.Errorf("still valid: %v", err)
 		}
 		time.Sleep(2 * time.Hour)
-		if err := Refresh(t.Context(), k.src, nil); errs.Reason(err) != ReasonNoServer {
+		if err := Refresh(t.Context(), k.src, dialer.TCP{}, nil); errs.Reason(err) != ReasonNoServer {
 			t.Errorf("ended: %v", err)
 		}
 		time.Sleep(96 * time.Hour)
-		if err := Refresh(t.Context(), k.src, nil); errs.Reason(err) != pki.ReasonExpired {
+		if err := Refresh(t.Context(), k.src, dialer.TCP{}, nil); errs.Reason(err) != pki.ReasonExpired {
 			t.Errorf("ended for good: %v", err)
 		}
 	})

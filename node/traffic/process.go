@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/actor"
+	"trivet/internal/dialer"
 	"trivet/internal/enroll"
 	"trivet/internal/loglevel"
 	"trivet/internal/pki"
@@ -102,7 +103,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	defer stop()
 	wg.Go(func() { reloadLoop(background, sources, certs, logger) })
 	wg.Go(func() {
-		enroll.Keep(background, certs, enroll.Asker(certs, func() []string { return cfg.Servers }), logger)
+		enroll.Keep(background, certs, enroll.Asker(certs, dialer.TCP{}, func() []string { return cfg.Servers }), logger)
 	})
 
 	clients := native.New(native.Config{
