@@ -1,45 +1,202 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+
 	"trivet/client"
+	"trivet/internal/errs"
+	"trivet/internal/serverpool"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// ForEachServer connects to each server in c without failover and calls fn
-// concurrently, passing either a client or the connection error. If perServer is
-// positive, it limits the time spent on each server.
-func ForEachServer(ctx context.Context, c client.Context, perServer time.Duration, fn func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error)) error {
-	if err := c.Validate(); err != nil {
-		return err
-	}
-	var wg sync.WaitGroup
-	for i, addr := range c.Servers {
-		wg.Go(func() {
-			ctx := ctx
-			if perServer > 0 {
-				var cancel context.CancelFunc
-				ctx, cancel = context.WithTimeout(ctx, perServer)
-				defer cancel()
-			}
-			one := c
-			one.Servers = []string{addr}
-			pool, err := client.Dial(ctx, one, client.Options{OutageTimeout: -1, Consistency: client.Stale})
-			if err != nil {
-				fn(ctx, i, nil, err)
-				return
-			}
-			defer pool.Close()
-			fn(ctx, i, operatorsvc.NewOperatorClient(pool), nil)
-		})
-	}
-	wg.Wait()
-	return nil
+const (
+	// AllServersTimeout is the default timeout of commands that query every server.
+	AllServersTimeout = 30 * time.Second
+	// StragglerTimeout is how long a server may take, beyond the delay of the network,
+	// before it counts as hung.
+	StragglerTimeout = 3 * time.Second
+	// dialsPerMember scales the number of connections that look for servers behind a
+	// load balancer. Round robin needs one if no other client connects meanwhile.
+	dialsPerMember = 4
+)
+
+// A Server is a connection to one server, without failover.
+type Server struct {
+	// Name is empty for an address of the context that did not respond.
+	Name, Address string
+	// API and Status are set unless Err is.
+	API    operatorsvc.OperatorClient
+	Status *operatorv1.StatusResponse
+	Err    error
+	// Hidden reports that the server is up according to its peers, but that no address
+	// leads to it from here.
+	Hidden bool
 }
 
-// ProbeTimeout limits a request to a single server, so that a hung server does not
-// block a command.
-const ProbeTimeout = 3 * time.Second
+// Servers holds connections to individual servers.
+type Servers struct {
+	List []Server
+
+	cluster client.Context
+	pools   []*client.Pool
+	// latency is the time that the first server took to connect and respond.
+	latency time.Duration
+}
+
+// DialListedServers connects to each address of c. The caller must close the result.
+func DialListedServers(ctx context.Context, c client.Context) (*Servers, error) {
+	if err := c.Validate(); err != nil {
+		return nil, err
+	}
+	s := &Servers{cluster: c}
+	// Of two addresses for one server, keep the later: login lists a load balancer first.
+	for _, server := range slices.Backward(s.dialAll(ctx, c.Servers, nil)) {
+		if server.Err != nil || !s.has(server.Name) {
+			s.List = slices.Insert(s.List, 0, server)
+		}
+	}
+	return s, nil
+}
+
+// DialAllServers is like [DialListedServers], but also includes the members of the
+// cluster that c omits. It looks for them at their advertised addresses, and by
+// redialing the addresses that may be load balancers.
+func DialAllServers(ctx context.Context, c client.Context) (*Servers, error) {
+	s, err := DialListedServers(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	members := s.members()
+	missing := slices.DeleteFunc(slices.Clone(members), func(m *operatorv1.Server) bool {
+		return s.has(m.GetName()) || slices.ContainsFunc(s.List, func(x Server) bool { return x.Err != nil && x.Address == m.GetAddress() })
+	})
+	if len(missing) == 0 {
+		return s, nil
+	}
+	var addresses, names []string
+	for _, m := range missing {
+		addresses, names = append(addresses, m.GetAddress()), append(names, m.GetName())
+	}
+	for _, server := range s.List {
+		if server.Err == nil && !slices.ContainsFunc(members, func(m *operatorv1.Server) bool { return m.GetAddress() == server.Address }) {
+			addresses = append(addresses, slices.Repeat([]string{server.Address}, dialsPerMember*len(members))...)
+		}
+	}
+	found := s.dialAll(ctx, addresses, names)
+	for _, m := range missing {
+		if i := slices.IndexFunc(found, func(x Server) bool { return x.Name == m.GetName() }); i >= 0 {
+			s.List = append(s.List, found[i])
+			continue
+		}
+		s.List = append(s.List, Server{
+			Name: m.GetName(), Address: m.GetAddress(), Hidden: m.GetReachable(),
+			Err: errs.New(codes.Unavailable, client.ReasonNoServer, "not reachable at %s or through the context's addresses", m.GetAddress()),
+		})
+	}
+	return s, nil
+}
+
+// Close closes the connections.
+func (s *Servers) Close() {
+	for _, p := range s.pools {
+		p.Close()
+	}
+}
+
+// ProbeTimeout returns a limit for a few quick requests to one server, so that a hung
+// server does not block a command.
+func (s *Servers) ProbeTimeout() time.Duration { return StragglerTimeout + 2*s.latency }
+
+// ForEach calls fn concurrently for each element of s.List, including failed ones,
+// with a context that expires after timeout.
+func (s *Servers) ForEach(ctx context.Context, timeout time.Duration, fn func(ctx context.Context, i int, server Server)) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for i, server := range s.List {
+		wg.Go(func() { fn(ctx, i, server) })
+	}
+	wg.Wait()
+}
+
+func (s *Servers) has(name string) bool {
+	return slices.ContainsFunc(s.List, func(x Server) bool { return x.Name == name })
+}
+
+// members returns the membership according to the server with the newest state.
+func (s *Servers) members() []*operatorv1.Server {
+	var newest *operatorv1.StatusResponse
+	for _, server := range s.List {
+		if newest == nil || server.Status.GetRevision() > newest.GetRevision() {
+			newest = server.Status
+		}
+	}
+	return newest.GetServers()
+}
+
+// dialAll dials addresses concurrently and returns a result for each. If wanted is
+// not empty, it stops once it has found the servers with those names.
+func (s *Servers) dialAll(ctx context.Context, addresses, wanted []string) []Server {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	start, done := time.Now(), make(chan int)
+	results, pools := make([]Server, len(addresses)), make([]*client.Pool, len(addresses))
+	for i, address := range addresses {
+		go func() {
+			results[i], pools[i] = dialServer(ctx, s.cluster, address)
+			done <- i
+		}()
+	}
+	var expired <-chan time.Time
+	for pending := len(addresses); pending > 0; {
+		if expired == nil && s.latency > 0 {
+			expired = time.After(s.ProbeTimeout())
+		}
+		select {
+		case <-expired:
+			cancel(errs.New(codes.Unavailable, serverpool.ReasonNoAnswer, "no response within %s", time.Since(start).Round(time.Second)))
+		case i := <-done:
+			if pending--; results[i].Err != nil {
+				continue
+			}
+			s.pools = append(s.pools, pools[i])
+			s.latency = cmp.Or(s.latency, time.Since(start))
+			if n := slices.Index(wanted, results[i].Name); n >= 0 {
+				if wanted = slices.Delete(wanted, n, n+1); len(wanted) == 0 {
+					cancel(nil)
+				}
+			}
+		}
+	}
+	return results
+}
+
+// dialServer connects to whichever server responds at address. On success, the caller
+// must close the pool.
+func dialServer(ctx context.Context, c client.Context, address string) (Server, *client.Pool) {
+	c.Servers = []string{address}
+	pool, err := client.Dial(ctx, c, client.Options{OutageTimeout: -1, Consistency: client.Stale})
+	if err != nil {
+		return Server{Address: address, Err: err}, nil
+	}
+	s := Server{Address: address}
+	err = pool.Do(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+		s.API = operatorsvc.NewOperatorClient(conn)
+		s.Status, err = s.API.Status(ctx, &operatorv1.StatusRequest{})
+		return err
+	})
+	if err != nil {
+		pool.Close()
+		return Server{Address: address, Err: err}, nil
+	}
+	s.Name = s.Status.GetServer()
+	return s, pool
+}

@@ -12,13 +12,11 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/retry"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // digestView is the digest of one server's state.
@@ -56,13 +54,18 @@ Compares state digests. Exits with code 1 if they differ, and 6 if the servers
 cannot be compared.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := a.Timeout(cmd.Context())
+			ctx, cancel := a.TimeoutOr(cmd.Context(), cli.AllServersTimeout)
 			defer cancel()
 			c, err := a.Context()
 			if err != nil {
 				return err
 			}
-			v, err := Collect(ctx, c)
+			servers, err := cli.DialAllServers(ctx, c)
+			if err != nil {
+				return err
+			}
+			defer servers.Close()
+			v, err := Collect(ctx, servers)
 			if err != nil {
 				return err
 			}
@@ -99,24 +102,25 @@ func printDigests(a *cli.App, v Comparison) error {
 
 // Collect fetches every server's digest, retrying briefly until their revisions
 // match.
-func Collect(ctx context.Context, c client.Context) (Comparison, error) {
-	v := Comparison{Items: make([]digestView, len(c.Servers))}
+func Collect(ctx context.Context, servers *cli.Servers) (Comparison, error) {
+	v := Comparison{Items: make([]digestView, len(servers.List))}
 	for round := 0; ; round++ {
-		denied := make([]error, len(c.Servers))
+		denied := make([]error, len(servers.List))
 		var unreachable atomic.Bool
-		err := cli.ForEachServer(ctx, c, 0, func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error) {
+		servers.ForEach(ctx, cli.AllServersTimeout, func(ctx context.Context, i int, s cli.Server) {
 			var r *operatorv1.DigestResponse
+			err := s.Err
 			if err != nil {
 				unreachable.Store(true)
 			} else {
-				r, err = api.Digest(ctx, &operatorv1.DigestRequest{})
+				r, err = s.API.Digest(ctx, &operatorv1.DigestRequest{})
 			}
 			if errs.Code(err) == codes.PermissionDenied {
 				denied[i] = err
 			}
-			v.Items[i] = viewDigest(c.Servers[i], r, err)
+			v.Items[i] = viewDigest(s, r, err)
 		})
-		if err := cmp.Or(err, cmp.Or(denied...)); err != nil {
+		if err := cmp.Or(denied...); err != nil {
 			return v, err
 		}
 		// Retrying does not help if a server is unreachable.
@@ -126,12 +130,12 @@ func Collect(ctx context.Context, c client.Context) (Comparison, error) {
 	}
 }
 
-func viewDigest(addr string, r *operatorv1.DigestResponse, err error) digestView {
+func viewDigest(s cli.Server, r *operatorv1.DigestResponse, err error) digestView {
 	if err != nil {
-		return digestView{Server: addr, Address: addr, Error: render.Cause(err)}
+		return digestView{Server: cmp.Or(s.Name, s.Address), Address: s.Address, Error: render.Cause(err)}
 	}
 	return digestView{
-		Server: r.GetServer(), Address: addr, Revision: r.GetRevision(), Schema: r.GetSchema(),
+		Server: r.GetServer(), Address: s.Address, Revision: r.GetRevision(), Schema: r.GetSchema(),
 		Digest: hex.EncodeToString(r.GetDigest()),
 	}
 }

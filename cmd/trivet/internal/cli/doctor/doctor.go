@@ -2,6 +2,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -18,7 +19,6 @@ import (
 	"trivet/internal/pki"
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // levels lists the finding levels in order of increasing severity.
@@ -49,7 +49,7 @@ and whether the servers agree on the leader and the state. Exits with code 1 if
 any finding is critical.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, cancel := a.Timeout(cmd.Context())
+			ctx, cancel := a.TimeoutOr(cmd.Context(), cli.AllServersTimeout)
 			defer cancel()
 			c, err := a.Context()
 			if err != nil {
@@ -97,26 +97,29 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 		defer mu.Unlock()
 		findings = append(findings, f...)
 	}
-	err := cli.ForEachServer(ctx, c, cli.ProbeTimeout, func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error) {
-		addr := c.Servers[i]
+	servers, err := cli.DialAllServers(ctx, c)
+	if err != nil {
+		return append(findings, Finding{"context", "servers", "critical", render.Cause(err), errs.From(err).Hint})
+	}
+	defer servers.Close()
+	servers.ForEach(ctx, servers.ProbeTimeout(), func(ctx context.Context, _ int, s cli.Server) {
 		unreachable := func(err error) {
-			add(Finding{addr, "reachable", "critical", render.Cause(err), "check that the server is running and that 'trivet context show' has its address"})
+			add(Finding{cmp.Or(s.Name, s.Address), "reachable", "critical", render.Cause(err), "check that the server is running and that 'trivet context show' has its address"})
 		}
-		if err != nil {
-			unreachable(err)
+		switch {
+		case s.Hidden:
+			add(Finding{s.Name, "reachable", "warning", "not checked: up according to its peers, but " + render.Cause(s.Err), "pass an address for each server with --server"})
+			return
+		case s.Err != nil:
+			unreachable(s.Err)
 			return
 		}
-		sentAt := a.Now()
-		st, err := api.Status(ctx, &operatorv1.StatusRequest{})
-		if err != nil {
-			unreachable(err)
-			return
-		}
-		add(Finding{st.GetServer(), "reachable", "ok", "responding at " + addr, ""})
+		st, sentAt := s.Status, a.Now()
+		add(Finding{st.GetServer(), "reachable", "ok", "responding at " + s.Address, ""})
 		mu.Lock()
 		serversByLeader[st.GetLeader()] = append(serversByLeader[st.GetLeader()], st.GetServer())
 		mu.Unlock()
-		h, err := api.Health(ctx, &operatorv1.HealthRequest{})
+		h, err := s.API.Health(ctx, &operatorv1.HealthRequest{})
 		if errs.Code(err) == codes.PermissionDenied {
 			add(Finding{st.GetServer(), "health", "skipped", "requires the operator or viewer role", ""})
 			return
@@ -134,13 +137,9 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 		offsets = append(offsets, h.GetTime().AsTime().Sub(mid))
 		mu.Unlock()
 	})
-	if err != nil {
-		add(Finding{"context", "servers", "critical", render.Cause(err), errs.From(err).Hint})
-		return findings
-	}
 	findings = append(findings, checkLeader(serversByLeader)...)
 	findings = append(findings, checkClocks(offsets)...)
-	findings = append(findings, checkState(ctx, c))
+	findings = append(findings, checkState(ctx, servers))
 	slices.SortStableFunc(findings, func(x, y Finding) int { return slices.Index(levels, y.Level) - slices.Index(levels, x.Level) })
 	return findings
 }
@@ -200,9 +199,9 @@ func checkClocks(offsets []time.Duration) []Finding {
 }
 
 // checkState compares the servers' state digests.
-func checkState(ctx context.Context, c client.Context) Finding {
+func checkState(ctx context.Context, servers *cli.Servers) Finding {
 	f := Finding{Target: "manager", Check: "state", Level: "ok", Message: "all servers have the same state"}
-	switch v, err := digest.Collect(ctx, c); {
+	switch v, err := digest.Collect(ctx, servers); {
 	case err != nil:
 		f.Level, f.Message = "skipped", render.Cause(err)
 	case !v.Comparable:

@@ -58,3 +58,37 @@ func TestDoctorUnreachableServer(t *testing.T) {
 		t.Errorf("exit %d:\n%s", code, out)
 	}
 }
+
+func TestDoctorThroughOneAddress(t *testing.T) {
+	const compared, skipped = `"check":"state","level":"ok"`, `"check":"state","level":"skipped"`
+	for name, c := range map[string]struct {
+		backends     []int
+		killed       bool
+		code         int
+		level, state string
+	}{
+		"load balancer": {[]int{0, 1, 2}, false, 0, "ok", compared},
+		"server down":   {[]int{2, 0, 1}, true, 1, "critical", skipped},
+		"port forward":  {[]int{0}, false, 0, "warning", skipped},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fx := clitest.New(t, 3, NewCommand)
+			clitest.Populate(fx)
+			clitest.ReportHealthy(fx)
+			fx.Manager.Change(func() {
+				for _, s := range fx.Manager.Status.Servers {
+					s.Address = "127.0.0.1:1"
+				}
+				fx.Manager.Status.Servers[2].Reachable = !c.killed
+			})
+			if c.killed {
+				fx.Manager.Servers[2].Kill()
+			}
+			out, stderr, code := fx.Run("doctor", "-o", "jsonl", "--context", "shop-operator", "--server", fx.Manager.StartBalancer(c.backends...))
+			want := `"target":"s3","check":"reachable","level":"` + c.level
+			if code != c.code || !strings.Contains(out, want) || !strings.Contains(out, c.state) {
+				t.Errorf("exit %d, want %d, %s and %s in:\n%s%s", code, c.code, want, c.state, out, stderr)
+			}
+		})
+	}
+}

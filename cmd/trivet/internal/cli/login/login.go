@@ -6,15 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/dialer"
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
 )
@@ -73,7 +76,8 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 	}
 	// Name the directory after the token so that a retry reuses the private key.
 	dir := filepath.Join(filepath.Dir(file.Path()), credentialsDir, parsed.ID)
-	req := enroll.Request{Token: token, Name: name, Servers: servers, Now: a.Now}
+	req := enroll.Request{Token: token, Name: name, Servers: servers, Dialer: dialer.FromEnvironment(a.Getenv), Now: a.Now}
+	start := time.Now()
 	resp, err := enroll.Join(ctx, dir, req)
 	if errs.Reason(err) == reasonNameRequired && name == "" && a.UserName() != "" {
 		req.Name = a.UserName()
@@ -83,10 +87,12 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 		return err
 	}
 	id := resp.Bundle.ID
-	c := client.Context{Name: a.Flags.Context, Servers: chooseServers(ctx, servers, resp.Servers), Credentials: dir, Namespace: a.Flags.Namespace}
+	c := client.Context{Name: a.Flags.Context, Servers: servers, Credentials: dir, Namespace: a.Flags.Namespace}
 	if c.Name == "" {
 		c.Name = id.Cluster
 	}
+	// Enrollment took more round trips than a probe needs.
+	c.Servers = chooseServers(ctx, c, resp.Servers, min(minProbeTimeout+time.Since(start), maxProbeTimeout))
 	old, _ := file.Get(c.Name) // zero if the context is new
 	file.Put(c)
 	if err := errors.Join(file.Use(c.Name), file.Save()); err != nil {
@@ -97,32 +103,32 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 	return nil
 }
 
-const dialTimeout = 2 * time.Second
+// minProbeTimeout and maxProbeTimeout bound the wait for advertised addresses.
+const minProbeTimeout, maxProbeTimeout = 500 * time.Millisecond, 5 * time.Second
 
-// chooseServers returns the server addresses for a new context. It prefers the
-// cluster's advertised list, but falls back to the addresses that the user gave if
-// none of those is reachable, as happens behind a port forward.
-func chooseServers(ctx context.Context, given, advertised []string) []string {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+// chooseServers returns the addresses of c, followed by the other advertised ones if
+// any of those leads to the cluster within timeout.
+func chooseServers(ctx context.Context, c client.Context, advertised []string, timeout time.Duration) []string {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	reached := make(chan bool, len(advertised))
-	for _, address := range advertised {
-		go func() {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
-			if err == nil {
-				conn.Close()
+	others := slices.DeleteFunc(slices.Clone(advertised), func(address string) bool { return slices.Contains(c.Servers, address) })
+	var wg sync.WaitGroup
+	var reached atomic.Bool
+	for _, address := range others {
+		wg.Go(func() {
+			one := c
+			one.Servers = []string{address}
+			if pool, err := client.Dial(ctx, one, client.Options{OutageTimeout: -1}); err == nil {
+				pool.Close()
+				reached.Store(true)
+				cancel()
 			}
-			reached <- err == nil
-		}()
+		})
 	}
-	selected := given
-	for range advertised {
-		if <-reached {
-			selected = advertised
-			cancel()
-		}
+	if wg.Wait(); !reached.Load() {
+		return c.Servers
 	}
-	return selected
+	return slices.Concat(c.Servers, others)
 }
 
 // contextFileOrNew loads the context file, or returns an empty one if it does not

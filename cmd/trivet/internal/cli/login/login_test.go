@@ -1,31 +1,31 @@
 package login
 
 import (
-	"net"
 	"slices"
 	"testing"
+	"time"
+
+	"trivet/client"
+	"trivet/test/fakemanager"
 )
 
-// Advertised addresses may be unreachable from the client.
 func TestChooseServers(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed.Close()
-	open, gone, given := ln.Addr().String(), closed.Addr().String(), []string{"forwarded:7400"}
-	for _, tc := range []struct{ advertised, want []string }{
-		{nil, given},
-		{[]string{gone, "server.invalid:7400"}, given},
-		{[]string{gone, open}, []string{gone, open}},
+	m := fakemanager.New(t, 2)
+	up, down, foreign := m.Servers[0].Address, m.Servers[1].Address, fakemanager.New(t, 1).Servers[0].Address
+	m.Servers[1].Kill()
+	const balancer = "balancer.invalid:7400"
+	for _, tc := range []struct {
+		given            string
+		advertised, want []string
+	}{
+		{balancer, nil, []string{balancer}},
+		{balancer, []string{down, foreign}, []string{balancer}},
+		{balancer, []string{down, up}, []string{balancer, down, up}},
+		{up, []string{down, up}, []string{up}},
 	} {
-		if got := chooseServers(t.Context(), given, tc.advertised); !slices.Equal(got, tc.want) {
-			t.Errorf("chooseServers(%v) = %v, want %v", tc.advertised, got, tc.want)
+		c := client.Context{Name: "test", Servers: []string{tc.given}, Credentials: m.ClientDir}
+		if got := chooseServers(t.Context(), c, tc.advertised, time.Minute); !slices.Equal(got, tc.want) {
+			t.Errorf("chooseServers(%s, %v) = %v, want %v", tc.given, tc.advertised, got, tc.want)
 		}
 	}
 }

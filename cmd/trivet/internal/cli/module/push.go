@@ -23,11 +23,19 @@ import (
 // maxPushAttempts bounds the uploads of one bundle when servers fail mid-stream.
 const maxPushAttempts = 6
 
+// uploadTimeout is the default timeout of commands that upload a bundle. It allows
+// for the largest one at 512 kbit/s.
+const uploadTimeout = 5 * time.Minute
+
 // withModules returns a RunE function that calls run with a client of the module
 // service, within the command's timeout.
 func withModules(a *cli.App, run func(context.Context, modulesvc.ModulesClient, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		ctx, cancel := a.Timeout(cmd.Context())
+		timeout := cli.DefaultTimeout
+		if name := cmd.Name(); name == "push" || name == "deploy" {
+			timeout = uploadTimeout
+		}
+		ctx, cancel := a.TimeoutOr(cmd.Context(), timeout)
 		defer cancel()
 		pool, err := a.Dial(ctx)
 		if err != nil {

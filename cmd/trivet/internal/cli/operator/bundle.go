@@ -3,6 +3,7 @@ package operator
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"encoding/json"
@@ -30,7 +31,7 @@ import (
 )
 
 // collectTimeout limits collection from one server, excluding its CPU profile.
-const collectTimeout = 30 * time.Second
+const collectTimeout = 2 * time.Minute
 
 // maxBundleFile limits the size of each file received from a server.
 const maxBundleFile = 64 << 20
@@ -98,10 +99,15 @@ func collectBundle(ctx context.Context, a *cli.App, file string, cpu time.Durati
 		failed error // most recent server error
 		v      = bundleView{File: file, Missing: map[string]string{}}
 	)
-	err = cli.ForEachServer(ctx, c, cpu+collectTimeout, func(ctx context.Context, i int, api operatorsvc.OperatorClient, err error) {
-		name, got := c.Servers[i], map[string][]byte(nil)
+	servers, err := cli.DialAllServers(ctx, c)
+	if err != nil {
+		return v, err
+	}
+	defer servers.Close()
+	servers.ForEach(ctx, cmp.Or(a.Flags.Timeout, cpu+collectTimeout), func(ctx context.Context, _ int, s cli.Server) {
+		name, got, err := cmp.Or(s.Name, s.Address), map[string][]byte(nil), s.Err
 		if err == nil {
-			name, got, err = collectFrom(ctx, api, name, cpu)
+			name, got, err = collectFrom(ctx, s.API, name, cpu)
 		}
 		mu.Lock()
 		defer mu.Unlock()
@@ -116,9 +122,6 @@ func collectBundle(ctx context.Context, a *cli.App, file string, cpu time.Durati
 			files[path.Join(name, f)] = data
 		}
 	})
-	if err != nil {
-		return v, err
-	}
 	if len(v.Servers) == 0 && errs.Code(failed) == codes.PermissionDenied {
 		return v, failed
 	}

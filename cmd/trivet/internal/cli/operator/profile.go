@@ -2,13 +2,16 @@ package operator
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 
+	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -37,20 +40,15 @@ select a server. Open the result with "go tool pprof" or "go tool trace".`,
 				return err
 			}
 			defer pool.Close()
-			stream, err := operatorsvc.NewOperatorClient(pool).Profile(ctx, &operatorv1.ProfileRequest{Kind: args[0], Duration: int64(d)})
+			var buf bytes.Buffer
+			var server string
+			err = pool.Do(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+				buf.Reset()
+				server, err = captureProfile(ctx, operatorsvc.NewOperatorClient(conn), &operatorv1.ProfileRequest{Kind: args[0], Duration: int64(d)}, &buf)
+				return err
+			})
 			if err != nil {
 				return err
-			}
-			var buf bytes.Buffer
-			for {
-				part, err := stream.Recv()
-				if errors.Is(err, io.EOF) {
-					break
-				}
-				if err != nil {
-					return err
-				}
-				buf.Write(part.GetData())
 			}
 			if file == "" {
 				file = args[0] + ".pprof"
@@ -59,9 +57,9 @@ select a server. Open the result with "go tool pprof" or "go tool trace".`,
 			if err := cli.WriteNewFile(file, &buf); err != nil {
 				return err
 			}
-			v := map[string]any{"file": file, "bytes": size}
+			v := map[string]any{"file": file, "bytes": size, "server": server}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "saved %s (%s)\n", file, render.Bytes(uint64(size)))
+				_, err := fmt.Fprintf(w, "saved %s (%s) from %s\n", file, render.Bytes(uint64(size)), render.Clean(server))
 				return err
 			})
 		},
@@ -69,4 +67,27 @@ select a server. Open the result with "go tool pprof" or "go tool trace".`,
 	cmd.Flags().StringVar(&file, "file", "", "Write the profile to this new `file` (default KIND.pprof)")
 	cmd.Flags().DurationVar(&d, "for", 10*time.Second, "Sampling time for cpu and trace profiles")
 	return cmd
+}
+
+// captureProfile appends a profile to buf and returns the name of the server, which a
+// load balancer may have chosen.
+func captureProfile(ctx context.Context, api operatorsvc.OperatorClient, req *operatorv1.ProfileRequest, buf *bytes.Buffer) (server string, err error) {
+	status, err := api.Status(client.WithConsistency(ctx, client.Stale), &operatorv1.StatusRequest{})
+	if err != nil {
+		return "", err
+	}
+	stream, err := api.Profile(ctx, req)
+	if err != nil {
+		return "", err
+	}
+	for {
+		part, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return status.GetServer(), nil
+		}
+		if err != nil {
+			return "", err
+		}
+		buf.Write(part.GetData())
+	}
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -17,7 +16,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
-	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // statusView is the output of the status command.
@@ -94,15 +92,18 @@ type probe struct {
 
 // collectStatus queries all servers concurrently and merges their responses.
 func collectStatus(ctx context.Context, c client.Context) (statusView, error) {
-	if err := c.Validate(); err != nil {
+	servers, err := cli.DialListedServers(ctx, c)
+	if err != nil {
 		return statusView{}, err
 	}
-	probes := make([]probe, len(c.Servers))
-	var wg sync.WaitGroup
-	for i, addr := range c.Servers {
-		wg.Go(func() { probes[i] = probeServer(ctx, c, addr) })
-	}
-	wg.Wait()
+	defer servers.Close()
+	probes := make([]probe, len(servers.List))
+	servers.ForEach(ctx, servers.ProbeTimeout(), func(ctx context.Context, i int, s cli.Server) {
+		probes[i] = probe{address: s.Address, status: s.Status, err: s.Err}
+		if s.Err == nil {
+			probes[i].nodes, _, probes[i].nodesErr = cli.ListNodes(ctx, s.API)
+		}
+	})
 	best := slices.MaxFunc(probes, func(a, b probe) int {
 		return cmp.Or(
 			cmp.Compare(rank(a), rank(b)),
@@ -139,25 +140,6 @@ func rank(p probe) int {
 		return 1
 	}
 	return 2
-}
-
-func probeServer(ctx context.Context, c client.Context, addr string) probe {
-	ctx, cancel := context.WithTimeout(ctx, cli.ProbeTimeout)
-	defer cancel()
-	p := probe{address: addr}
-	c.Servers = []string{addr}
-	pool, err := client.Dial(ctx, c, client.Options{OutageTimeout: -1, Consistency: client.Stale})
-	if err != nil {
-		p.err = err
-		return p
-	}
-	defer pool.Close()
-	api := operatorsvc.NewOperatorClient(pool)
-	if p.status, p.err = api.Status(ctx, &operatorv1.StatusRequest{}); p.err != nil {
-		return p
-	}
-	p.nodes, _, p.nodesErr = cli.ListNodes(ctx, api)
-	return p
 }
 
 // allFailed combines the probes' errors, returning a single one if they have the

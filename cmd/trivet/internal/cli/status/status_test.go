@@ -32,7 +32,7 @@ func TestStatus(t *testing.T) {
 	// A hung server does not block the command.
 	fx.Manager.Server("s3").Hang()
 	start := time.Now()
-	if _, _, code = fx.Run("status"); code != 0 || time.Since(start) > cli.ProbeTimeout+5*time.Second {
+	if _, _, code = fx.Run("status"); code != 0 || time.Since(start) > cli.StragglerTimeout+5*time.Second {
 		t.Errorf("with a hung server: exit %d after %s", code, time.Since(start))
 	}
 	// The command fails only if all servers are down.
