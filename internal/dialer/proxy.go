@@ -50,8 +50,13 @@ type proxyDialer struct {
 	match            func(*url.URL) (*url.URL, error) // returns nil to bypass the proxy
 }
 
+func (p *proxyDialer) bypasses(address string) bool {
+	matched, err := p.match(&url.URL{Scheme: "https", Host: address})
+	return err == nil && matched == nil
+}
+
 func (p *proxyDialer) Dial(ctx context.Context, address string) (net.Conn, error) {
-	if matched, err := p.match(&url.URL{Scheme: "https", Host: address}); err == nil && matched == nil {
+	if p.bypasses(address) {
 		return TCP{}.Dial(ctx, address)
 	}
 	u, err := parseProxyURL(p.rawURL)

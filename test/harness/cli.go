@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"trivet/internal/netns/netnstest"
 )
 
 // commandTimeout bounds a non-streaming CLI command.
@@ -24,11 +26,17 @@ type Result struct {
 // Trivet runs a CLI command to completion, with env added to its environment.
 func Trivet(t testing.TB, env []string, args ...string) Result {
 	t.Helper()
+	return TrivetIn(t, nil, env, args...)
+}
+
+// TrivetIn is like [Trivet] but runs in ns, unless that is nil.
+func TrivetIn(t testing.TB, ns *netnstest.Namespace, env []string, args ...string) Result {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), commandTimeout)
 	defer cancel()
 	var out bytes.Buffer
 	start := time.Now()
-	p := Launch(t, Command{Name: "trivet", Path: Binary(t), Args: args, Env: env, Stdout: &out})
+	p := Launch(t, Command{Name: "trivet", Path: Binary(t), Args: args, Env: env, Net: ns, Stdout: &out})
 	code, err := p.Wait(ctx)
 	if err != nil {
 		t.Fatalf("trivet %s: %v", strings.Join(args, " "), err)
@@ -40,7 +48,7 @@ func Trivet(t testing.TB, env []string, args ...string) Result {
 // current one.
 func (c *Cluster) Trivet(t testing.TB, context string, args ...string) Result {
 	t.Helper()
-	return Trivet(t, c.Env(context), args...)
+	return TrivetIn(t, c.CLINet, c.Env(context), args...)
 }
 
 // MustRun runs a CLI command once as an operator and fails the test unless it succeeds.
@@ -59,7 +67,10 @@ func (c *Cluster) Env(context string) []string {
 	if context != "" {
 		env = append(env, "TRIVET_CONTEXT="+context)
 	}
-	return env
+	for _, name := range []string{"HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"} {
+		env = append(env, name+"=", strings.ToLower(name)+"=") // ignore the machine's proxy
+	}
+	return append(env, c.CLIEnv...)
 }
 
 // WantFailure checks that the command exited with code and printed exactly one

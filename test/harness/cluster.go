@@ -73,6 +73,12 @@ type Cluster struct {
 	// Dev holds the server processes, and Ops an operator connection to each.
 	Dev *devenv.Env
 	Ops *devenv.Operators
+	// CLINet, if set, is the network namespace of CLI commands. CLIEnv is added to
+	// their environment.
+	CLINet *netnstest.Namespace
+	CLIEnv []string
+	// NodeServers, if set, replaces the server addresses at the next StartNode.
+	NodeServers []string
 	// DirectAddr is the address at which the node accepts direct client connections.
 	DirectAddr string
 	// Node is the most recently started node supervisor. NodeBinary is its
@@ -285,6 +291,9 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 		"stateDir": filepath.Join(c.Dir, NodeName), "workloadsFile": filepath.Join(c.Dir, "workloads.yaml"),
 		"admin": "127.0.0.1:" + strconv.Itoa(FreePort(t)), "steal": steal.NameSkLookup,
 		"listen": c.DirectAddr,
+	}
+	if c.NodeServers != nil {
+		conf["servers"] = c.NodeServers
 	}
 	if c.Modules {
 		conf["modules"] = map[string]any{"enabled": true, "allowUnsigned": true}

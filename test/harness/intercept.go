@@ -92,10 +92,11 @@ func (o InterceptOptions) args(c *Cluster) []string {
 	if port == "" {
 		port = PortName
 	}
-	return append([]string{
-		"intercept", "create", o.Name, "--workload", Workload, "--port", strconv.Itoa(o.LocalPort) + ":" + port,
-		"--attach", c.Dev.Addresses[o.Attach], "-o", "jsonl",
-	}, o.Args...)
+	args := []string{"intercept", "create", o.Name, "--workload", Workload, "--port", strconv.Itoa(o.LocalPort) + ":" + port, "-o", "jsonl"}
+	if c.CLINet == nil {
+		args = append(args, "--attach", c.Dev.Addresses[o.Attach])
+	}
+	return append(args, o.Args...)
 }
 
 // StartIntercept starts an intercept without waiting for it to become active. The
@@ -107,7 +108,7 @@ func (c *Cluster) StartIntercept(t testing.TB, o InterceptOptions) *Intercept {
 		o.Context = ClientContext
 	}
 	i.Process = Launch(t, Command{
-		Name: "intercept-" + o.Name, Path: Binary(t), Args: o.args(c), Env: c.Env(o.Context), Stdout: &i.events,
+		Name: "intercept-" + o.Name, Path: Binary(t), Args: o.args(c), Env: c.Env(o.Context), Net: c.CLINet, Stdout: &i.events,
 	})
 	return i
 }

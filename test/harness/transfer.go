@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"trivet/internal/launch"
+	"trivet/internal/netns/netnstest"
 	"trivet/test/wait"
 )
 
@@ -20,7 +22,13 @@ import (
 // stops when the test ends.
 func StartEcho(t testing.TB) int {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	return StartEchoIn(t, new(netnstest.Namespace))
+}
+
+// StartEchoIn is like [StartEcho] but listens on the loopback address of ns.
+func StartEchoIn(t testing.TB, ns *netnstest.Namespace) int {
+	t.Helper()
+	ln, err := launch.Listen(ns.NS, "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,6 +63,8 @@ type Transfers struct {
 	count    int
 	// gate, if not nil, blocks readers after their first read until it is closed.
 	gate <-chan struct{}
+	// hold, if not nil, blocks writers halfway until it is closed.
+	hold <-chan struct{}
 }
 
 type transferResult struct {
@@ -64,17 +74,23 @@ type transferResult struct {
 
 // StartTransfers starts count transfers of size bytes each.
 func StartTransfers(ctx context.Context, count, size int, downstreams ...*Downstream) *Transfers {
-	return startTransfers(ctx, nil, count, size, downstreams)
+	return new(Transfers).start(ctx, count, size, downstreams)
 }
 
 // StartStalledTransfers is like [StartTransfers], but each reader blocks after its
 // first read until gate is closed.
 func StartStalledTransfers(ctx context.Context, gate <-chan struct{}, count, size int, downstreams ...*Downstream) *Transfers {
-	return startTransfers(ctx, gate, count, size, downstreams)
+	return (&Transfers{gate: gate}).start(ctx, count, size, downstreams)
 }
 
-func startTransfers(ctx context.Context, gate <-chan struct{}, count, size int, downstreams []*Downstream) *Transfers {
-	x := &Transfers{results: make(chan transferResult, count), count: count, gate: gate}
+// StartHeldTransfers is like [StartTransfers], but sends the second half of each
+// transfer only once hold is closed, so that none can finish before a fault.
+func StartHeldTransfers(ctx context.Context, hold <-chan struct{}, count, size int, downstreams ...*Downstream) *Transfers {
+	return (&Transfers{hold: hold}).start(ctx, count, size, downstreams)
+}
+
+func (x *Transfers) start(ctx context.Context, count, size int, downstreams []*Downstream) *Transfers {
+	x.results, x.count = make(chan transferResult, count), count
 	for i := range count {
 		go func() {
 			r := transferResult{}
@@ -128,7 +144,17 @@ func (x *Transfers) transfer(ctx context.Context, d *Downstream, size int, seed 
 	writeErr := make(chan error, 1)
 	go func() {
 		src := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), 1})
-		_, err := io.CopyN(io.MultiWriter(conn, sent), src, int64(size))
+		dst := io.MultiWriter(conn, sent)
+		n, err := io.CopyN(dst, src, int64(size/2))
+		if x.hold != nil {
+			select {
+			case <-x.hold:
+			case <-ctx.Done():
+			}
+		}
+		if err == nil {
+			_, err = io.CopyN(dst, src, int64(size)-n)
+		}
 		writeErr <- errors.Join(err, conn.Conn.(*net.TCPConn).CloseWrite())
 	}()
 	buf, total, last := make([]byte, 64<<10), 0, time.Now()

@@ -25,7 +25,7 @@ func countPaths(t *testing.T, c *harness.Cluster) map[string]int {
 }
 
 // TestConnectionsSurviveDirectPathLoss checks that open connections move to a
-// relay.
+// relay and back.
 func TestConnectionsSurviveDirectPathLoss(t *testing.T) {
 	c := harness.Start(t)
 	const streams = 8
@@ -62,6 +62,17 @@ func TestConnectionsSurviveDirectPathLoss(t *testing.T) {
 	// New connections must not wait for the blocked path.
 	conns = append(conns, openConn(t, c.V6))
 	echoOnAll("once more")
+
+	harness.UnblockPort(t, c.DirectAddr)
+	c.AwaitDirect(t)
+	echoOnAll("directly again")
+
+	// The last server has no quorum, but it can still relay.
+	if err := errors.Join(c.Dev.Servers[0].Kill(), c.Dev.Servers[1].Kill()); err != nil {
+		t.Fatal(err)
+	}
+	harness.BlockPort(t, c.DirectAddr)
+	echoOnAll("without a leader")
 }
 
 // TestConnectionsSurviveClientSuspend pauses the client until the node drops its

@@ -112,7 +112,7 @@ func (m *testModule) startWatch(t *testing.T, c *harness.Cluster) *rowWatch {
 	t.Helper()
 	w := new(rowWatch)
 	w.process = harness.Launch(t, harness.Command{
-		Name: "watch-" + m.name, Path: harness.Binary(t), Env: c.Env(harness.OperatorContext), Stdout: &w.output,
+		Name: "watch-" + m.name, Path: harness.Binary(t), Env: c.Env(harness.OperatorContext), Net: c.CLINet, Stdout: &w.output,
 		Args: []string{"module", "watch", m.name, "--filter", "arguments~^/bin/true marker-", "-o", "jsonl"},
 	})
 	return w

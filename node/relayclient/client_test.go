@@ -1,0 +1,73 @@
+package relayclient
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"trivet/internal/pki"
+	"trivet/internal/serverpool"
+	"trivet/internal/ticket"
+	"trivet/test/fakemanager"
+	"trivet/test/wait"
+)
+
+// A node must wait at every server even if its only working address favors one of
+// them, and at none that an advertised address wrongly leads to.
+func TestIdleConnsSpreadBehindBalancer(t *testing.T) {
+	const idleConns = 2
+	m := fakemanager.New(t, 3)
+	balancer := m.StartBalancer(0)
+	pool, err := serverpool.New(serverpool.Config{Servers: []string{balancer}, Credentials: serverpool.MutualTLS(m.Credentials(pki.RoleNode, "n1"))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(pool.Close)
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+
+	order := []string{"s1", "s1", "s1", "s2", "s3"}
+	idle := map[string]chan net.Conn{"foreign": nil}
+	for _, server := range order {
+		idle[server] = make(chan net.Conn, idleConns)
+	}
+	var dials, served atomic.Int64
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
+		server := "foreign"
+		if address == balancer {
+			server = order[int(dials.Add(1))%len(order)]
+		} else if address != m.Servers[0].Address {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		conn, relay := net.Pipe()
+		wg.Go(func() {
+			if _, err := ticket.Accept(relay, server); err != nil {
+				return
+			}
+			select {
+			case idle[server] <- relay:
+			default:
+				t.Errorf("too many idle connections at %s", server)
+			}
+		})
+		return conn, nil
+	}
+	wg.Go(func() {
+		Run(t.Context(), Config{
+			IdleConns: idleConns, Pool: pool, Dial: dial, Logger: slog.New(slog.DiscardHandler),
+			Serve: func(net.Conn, string) { served.Add(1) },
+		})
+	})
+	complete := func() bool { return len(idle["s1"])+len(idle["s2"])+len(idle["s3"]) == 3*idleConns }
+	wait.Until(t, "idle connections at every server", complete)
+
+	(<-idle["s2"]).Close()
+	if _, err := (<-idle["s3"]).Write([]byte{byte(ticket.Joined)}); err != nil {
+		t.Fatal(err)
+	}
+	wait.Until(t, "both connections to be replaced", func() bool { return complete() && served.Load() == 1 })
+}
