@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"text/tabwriter"
 
 	"golang.org/x/sys/unix"
 
@@ -152,13 +153,19 @@ func (r *Result) Table(w io.Writer) {
 		line := fmt.Sprintf("%-*s  %-24s %4d %10.2f %10.2f %10.2f  %-6s %s", width, x.Case, x.Metric, x.N, x.Min, x.Median, x.Max, x.Unit, x.ratios())
 		fmt.Fprintln(w, strings.TrimRight(line, " "))
 	}
+	if len(r.Targets) == 0 {
+		return
+	}
+	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(tw, "\nTARGET\tWANT\tGOT\tRESULT")
 	for _, t := range r.Targets {
 		verdict := "missed"
 		if t.Met {
 			verdict = "met"
 		}
-		fmt.Fprintf(w, "target %s: want %s, got %.2f: %s\n", t.Name, t.Want, t.Got, verdict)
+		fmt.Fprintf(tw, "%s\t%s\t%.2f\t%s\n", t.Name, t.Want, t.Got, verdict)
 	}
+	_ = tw.Flush()
 }
 
 func (x Row) ratios() string {

@@ -13,6 +13,9 @@ import (
 
 // TunnelOptions configures [Tunnel].
 type TunnelOptions struct {
+	// Exe is the trivet binary for the end-to-end cases. Compare, if set, is a second
+	// one to measure in the same rounds.
+	Exe, Compare string
 	// Dir, if set, holds the logs and is kept after the run.
 	Dir string
 	// Rounds is the number of measurements per case.
@@ -22,7 +25,7 @@ type TunnelOptions struct {
 	Designs, Cases []string
 	// Short trades accuracy for a shorter run.
 	Short bool
-	// Profiles, if set, is a directory for CPU profiles of trivet's processes, taken
+	// Profiles, if set, is a directory for CPU profiles of the built-in designs, taken
 	// in an extra round.
 	Profiles string
 	// Progress receives progress messages.
@@ -47,20 +50,20 @@ func tunnelCases() []tunnelCase {
 	latencyMetrics := []tunnelMetric{{metricP50, "us"}, {metricRate, "/s"}}
 	const long, quick = 1200 * time.Millisecond, 400 * time.Millisecond
 	return []tunnelCase{
-		{"bulk in, 1 stream", bulkLoad{1, true}, long, bulkMetrics},
-		{"bulk out, 1 stream", bulkLoad{1, false}, long, bulkMetrics},
-		{"bulk in, 64 streams", bulkLoad{64, true}, long, bulkMetrics},
-		{"bulk out, 64 streams", bulkLoad{64, false}, long, bulkMetrics},
-		{"64 B round trip, 1 connection", roundTripLoad{1, 64}, quick, latencyMetrics},
-		{"64 B round trip, 64 connections", roundTripLoad{64, 64}, quick, latencyMetrics},
-		{"4 KiB round trip, 1 connection", roundTripLoad{1, 4 << 10}, quick, latencyMetrics},
-		{"4 KiB round trip, 64 connections", roundTripLoad{64, 4 << 10}, quick, latencyMetrics},
+		{"bulk in, 1 stream", bulkLoad{streams: 1, inbound: true}, long, bulkMetrics},
+		{"bulk out, 1 stream", bulkLoad{streams: 1}, long, bulkMetrics},
+		{"bulk in, 64 streams", bulkLoad{streams: 64, inbound: true}, long, bulkMetrics},
+		{"bulk out, 64 streams", bulkLoad{streams: 64}, long, bulkMetrics},
+		{"64 B round trip, 1 connection", roundTripLoad{conns: 1, size: 64}, quick, latencyMetrics},
+		{"64 B round trip, 64 connections", roundTripLoad{conns: 64, size: 64}, quick, latencyMetrics},
+		{"4 KiB round trip, 1 connection", roundTripLoad{conns: 1, size: 4 << 10}, quick, latencyMetrics},
+		{"4 KiB round trip, 64 connections", roundTripLoad{conns: 64, size: 4 << 10}, quick, latencyMetrics},
 		{"connections, 16 at a time", connectLoad{16}, long, []tunnelMetric{{metricRate, "/s"}, {metricCPUPerConn, "us"}}},
 	}
 }
 
 func allDesigns() []string {
-	return []string{native, direct, splicing, overHAProxy, overNginx, overSocat, grpcTuned, grpcDefault, overSSH, overStunnel}
+	return []string{native, direct, splicing, grpcTuned, grpcDefault, overSSH, overStunnel}
 }
 
 // includesCase reports whether the named case is selected.
@@ -68,10 +71,14 @@ func (o TunnelOptions) includesCase(name string) bool {
 	return len(o.Cases) == 0 || slices.ContainsFunc(o.Cases, func(w string) bool { return strings.Contains(name, w) })
 }
 
-// Tunnel compares native tunnels with alternative designs. The load connects to the
-// node end, and the application is behind the client end. All designs except
-// native-direct use a relay.
+// Tunnel measures intercepts end to end through the trivet binary, and then compares
+// the tunnel alone with alternative designs. The load connects to the node end, and
+// the application is behind the client end. All designs except native-direct use a
+// relay.
 func Tunnel(ctx context.Context, o TunnelOptions) (res *Result, err error) {
+	if o.Rounds < 1 {
+		return nil, fmt.Errorf("invalid number of rounds %d", o.Rounds)
+	}
 	res = NewResult("tunnel")
 	if o.Dir == "" {
 		if o.Dir, err = os.MkdirTemp("", "trivet-bench-"); err != nil {
@@ -103,6 +110,9 @@ func Tunnel(ctx context.Context, o TunnelOptions) (res *Result, err error) {
 			b.tally.cases = append(b.tally.cases, c)
 		}
 	}
+	if err := b.runEndToEnd(ctx); err != nil {
+		return nil, err
+	}
 	if err := b.start(); err != nil {
 		return nil, err
 	}
@@ -117,6 +127,9 @@ func Tunnel(ctx context.Context, o TunnelOptions) (res *Result, err error) {
 		res.Note("interrupted after %d rounds", b.completedRounds)
 	} else if err := b.runScenarios(ctx); err != nil {
 		return nil, err
+	}
+	if len(res.Rows) == 0 && len(res.Notes) == 0 {
+		return nil, fmt.Errorf("no case matches %q", o.Cases)
 	}
 	b.tally.addTargets(res)
 	return res, nil
@@ -144,7 +157,7 @@ func (b *tunnelBench) start() error {
 	if len(b.Designs) == 0 {
 		b.Designs = allDesigns()
 		if b.Short {
-			b.Designs = slices.DeleteFunc(b.Designs, func(d string) bool { return slices.Contains(proxies, d) })
+			b.Designs = []string{native, splicing}
 		}
 	}
 	b.raw = &design{name: rawTCP, entry: b.app.address()}
@@ -227,7 +240,7 @@ func (b *tunnelBench) measure(ctx context.Context, c tunnelCase, d *design) (mea
 	}
 	window := c.window
 	if b.Short {
-		window /= 2
+		window /= 3
 	}
 	if d == b.raw {
 		window /= 2

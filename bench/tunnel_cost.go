@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/prometheus/procfs"
-
 	"trivet/bench/hop"
 )
 
@@ -97,23 +95,6 @@ func (d *design) relayMemory() (int64, error) {
 			return 0, err
 		}
 		sum += n
-	}
-	return sum, nil
-}
-
-// relayFDs returns the number of open file descriptors of the relay and its children.
-func (d *design) relayFDs() (int, error) {
-	tree, err := processTree(d.relay.PID())
-	if err != nil {
-		return 0, err
-	}
-	var sum int
-	for _, s := range tree {
-		// Errors mean that the process has exited and holds no descriptors.
-		if p, err := procfs.NewProc(s.PID); err == nil {
-			n, _ := p.FileDescriptorsLen()
-			sum += n
-		}
 	}
 	return sum, nil
 }

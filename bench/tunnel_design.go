@@ -27,9 +27,6 @@ const (
 	grpcDefault = "grpc-default"
 	overSSH     = "ssh"
 	overStunnel = "stunnel"
-	overHAProxy = "haproxy"
-	overNginx   = "nginx"
-	overSocat   = "socat"
 )
 
 // tunnelStartTimeout bounds the time until a new tunnel carries a connection.
@@ -157,8 +154,6 @@ func (b *designBuilder) build(name string, spare bool) (d *design, err error) {
 		err = b.addSSH(d, addrs)
 	case overStunnel:
 		err = b.addStunnel(d, addrs)
-	case overHAProxy, overNginx, overSocat:
-		err = b.addProxy(d, addrs)
 	default:
 		err = b.addBuiltin(d, addrs, spare)
 	}
@@ -173,7 +168,16 @@ func (b *designBuilder) build(name string, spare bool) (d *design, err error) {
 	if name != direct {
 		d.relay = d.procs[0]
 	}
-	return d, d.start(addrs.relay)
+	if err := d.start(addrs.relay); err != nil || !spare {
+		return d, err
+	}
+	// Start the spare last, so that the carrier is known to run through d.relay.
+	p, err := b.newHop(name+" spare", hop.Hop{Kind: hop.NativeRelay, Listen: addrs.spareRelay})
+	if err != nil {
+		return d, err
+	}
+	d.procs = append(d.procs, p)
+	return d, b.cluster.startServer(context.Background(), p.Process, addrs.spareRelay)
 }
 
 // addBuiltin adds the processes of a design that needs no third-party programs.
@@ -197,9 +201,6 @@ func (b *designBuilder) addBuiltin(d *design, addrs addresses, spare bool) error
 			{"relay", hop.Hop{Kind: hop.NativeRelay, Listen: addrs.relay}},
 			{"client", hop.Hop{Kind: hop.NativeClient, Relays: relays, To: b.app, Certs: client}},
 			{"node", hop.Hop{Kind: hop.NativeNode, Listen: addrs.entry, Relays: relays, Certs: node}},
-		}
-		if spare {
-			hops = append(hops, namedHop{"spare", hop.Hop{Kind: hop.NativeRelay, Listen: addrs.spareRelay}})
 		}
 	case direct:
 		hops = []namedHop{
@@ -242,21 +243,11 @@ func (b *designBuilder) addHops(d *design, hops ...namedHop) error {
 func (d *design) start(first string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), tunnelStartTimeout)
 	defer cancel()
-	for i, p := range d.procs {
+	if err := d.cluster.startServer(ctx, d.procs[0].Process, first); err != nil {
+		return err
+	}
+	for _, p := range d.procs[1:] {
 		if err := p.Start(); err != nil {
-			return err
-		}
-		if i > 0 {
-			continue
-		}
-		err := p.WaitUntil(ctx, func() error {
-			conn, err := d.cluster.dial(first)
-			if err != nil {
-				return err
-			}
-			return conn.Close()
-		})
-		if err != nil {
 			return err
 		}
 	}

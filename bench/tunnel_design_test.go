@@ -32,8 +32,6 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func zeroCost() (cost, error) { return cost{}, nil }
-
 func startApp(t *testing.T, host netHost) *application {
 	t.Helper()
 	a, err := newApp(host)
@@ -105,7 +103,7 @@ func TestShortTransferFails(t *testing.T) {
 }
 
 func TestOnSlowPath(t *testing.T) {
-	for name, want := range map[string][2]bool{native: {true, true}, direct: {true, true}, splicing: {false, true}, overHAProxy: {false, false}} {
+	for name, want := range map[string][2]bool{native: {true, true}, direct: {true, true}, splicing: {false, true}} {
 		for i, chosen := range []bool{false, true} {
 			if got := (&tunnelBench{explicitDesigns: chosen}).onSlowPath(name); got != want[i] {
 				t.Errorf("onSlowPath(%q) with explicitDesigns=%t is %t, want the opposite", name, chosen, got)
@@ -116,7 +114,7 @@ func TestOnSlowPath(t *testing.T) {
 
 func TestSlowPathDelaysPackets(t *testing.T) {
 	netnstest.Require(t)
-	path, err := newSlowPath()
+	path, err := newSlowPath(netsim.Options{}, lossyLink)
 	if err != nil {
 		t.Fatal(err)
 	}

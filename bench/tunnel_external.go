@@ -16,17 +16,15 @@ import (
 // missingDependency returns a program that design needs and that is not installed,
 // or "" if there is none.
 func missingDependency(design string) string {
-	need := map[string][]string{
-		overSSH: {"sshd", "ssh", "ssh-keygen"}, overStunnel: {"stunnel4"},
-		overHAProxy: {"haproxy"}, overNginx: {"nginx"}, overSocat: {"socat"},
-	}
-	for _, cmd := range need[design] {
-		path, err := lookPath(cmd)
-		if err != nil {
-			return cmd
-		}
-		if _, err := os.Stat(nginxStreamModule(path)); design == overNginx && err != nil {
-			return "the nginx stream module"
+	need := map[string][]string{overSSH: {"sshd", "ssh", "ssh-keygen"}, overStunnel: {"stunnel4"}}
+	return missingProgram(need[design]...)
+}
+
+// missingProgram returns the first of programs that is not installed, or "".
+func missingProgram(programs ...string) string {
+	for _, name := range programs {
+		if _, err := lookPath(name); err != nil {
+			return name
 		}
 	}
 	return ""

@@ -2,7 +2,12 @@ package bench
 
 import (
 	"context"
+	"fmt"
 	"net"
+	"os"
+	"os/exec"
+	"sync"
+	"syscall"
 
 	"trivet/internal/launch"
 	"trivet/internal/netns"
@@ -32,9 +37,70 @@ func (p netHost) freeAddrs(n int) ([]string, error) {
 func (p netHost) dial(address string) (*net.TCPConn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), connTimeout)
 	defer cancel()
-	conn, err := launch.Dial(ctx, p.ns, address)
+	return p.dialContext(ctx, address)
+}
+
+// socketSlots limits how many goroutines create a socket in another namespace. Each
+// occupies a thread, and a burst would otherwise start thousands.
+var socketSlots = make(chan struct{}, 4)
+
+func (p netHost) dialContext(ctx context.Context, address string) (_ *net.TCPConn, err error) {
+	var conn net.Conn
+	if p.ns == nil {
+		conn, err = new(net.Dialer).DialContext(ctx, "tcp", address)
+	} else {
+		socketSlots <- struct{}{}
+		release := sync.OnceFunc(func() { <-socketSlots })
+		defer release()
+		conn, err = netns.Dial(ctx, p.ns, "tcp", address, func(_, _ string, _ syscall.RawConn) error {
+			release()
+			return nil
+		})
+	}
 	if err != nil {
 		return nil, err
 	}
 	return conn.(*net.TCPConn), nil
+}
+
+// startServer starts server on the host and waits until it listens on address.
+func (p netHost) startServer(ctx context.Context, server *launch.Process, address string) error {
+	ctx, cancel := context.WithTimeout(ctx, tunnelStartTimeout)
+	defer cancel()
+	server.NetNS = p.ns
+	if err := server.Start(); err != nil {
+		return err
+	}
+	return server.WaitUntil(ctx, func() error {
+		conn, err := p.dial(address)
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
+}
+
+// loopback returns the loopback address in the host's namespace.
+func (p netHost) loopback() netHost { return netHost{ip: localhost.ip, ns: p.ns} }
+
+// sysctl sets a parameter under /proc/sys/net. The host must have its own namespace.
+func (p netHost) sysctl(name, value string) error {
+	return p.ns.Do(func() error { return os.WriteFile("/proc/sys/net/"+name, []byte(value), 0) })
+}
+
+// run runs a program and returns its output. The host must have its own namespace.
+func (p netHost) run(ctx context.Context, program string, args ...string) (string, error) {
+	path, err := lookPath(program)
+	if err != nil {
+		return "", err
+	}
+	var out []byte
+	err = p.ns.Do(func() (err error) {
+		out, err = exec.CommandContext(ctx, path, args...).CombinedOutput()
+		return err
+	})
+	if err != nil {
+		return "", fmt.Errorf("%s: %w: %s", program, err, out)
+	}
+	return string(out), nil
 }

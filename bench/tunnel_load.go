@@ -30,6 +30,7 @@ func (f measurement) String() string {
 const (
 	metricRate       = "rate"
 	metricP50        = "p50"
+	metricP99        = "p99"
 	metricCPUPerGiB  = "CPU"
 	metricGiBPerCPU  = "bytes per CPU"
 	metricFairness   = "min/max stream"
@@ -42,6 +43,8 @@ const (
 // A costMeter returns a tunnel's cumulative resource usage.
 type costMeter func() (cost, error)
 
+func zeroCost() (cost, error) { return cost{}, nil }
+
 // A tunnelLoad generates the traffic of a case.
 type tunnelLoad interface {
 	// run loads the tunnel at address and measures it for about window.
@@ -50,6 +53,7 @@ type tunnelLoad interface {
 
 // bulkLoad saturates streams in one direction.
 type bulkLoad struct {
+	from    netHost
 	streams int
 	// inbound sends data toward the application.
 	inbound bool
@@ -81,7 +85,7 @@ func (b bulkLoad) run(address string, a *application, used costMeter, window tim
 	}()
 	for i := range b.streams {
 		// Open all streams before transferring, or the later ones would starve.
-		conn, err := openStream(address, mode, i)
+		conn, err := b.from.openStream(address, mode, i)
 		if err != nil {
 			return nil, err
 		}
@@ -152,19 +156,27 @@ func bulkMeasurement(before, after []uint64, elapsed time.Duration, used cost) m
 }
 
 // roundTripLoad sends fixed-size echo requests back to back on each connection.
-type roundTripLoad struct{ conns, size int }
+type roundTripLoad struct {
+	from        netHost
+	conns, size int
+	// onOpen, if not nil, is called once all connections are open.
+	onOpen func()
+}
 
 func (q roundTripLoad) run(address string, _ *application, _ costMeter, window time.Duration) (measurement, error) {
 	elapsed := make([][]float64, q.conns)
 	errc := make(chan error, q.conns)
 	var conns []*net.TCPConn
 	for range q.conns {
-		conn, err := openStream(address, modeEcho, 0)
+		conn, err := q.from.openStream(address, modeEcho, 0)
 		if err != nil {
 			return nil, err
 		}
 		defer conn.Close()
 		conns = append(conns, conn)
+	}
+	if q.onOpen != nil {
+		q.onOpen()
 	}
 	counted := time.Now().Add(window / 4)
 	end := counted.Add(window)
@@ -185,8 +197,8 @@ func (q roundTripLoad) run(address string, _ *application, _ costMeter, window t
 					errc <- err
 					return
 				}
-				if start.After(counted) {
-					elapsed[i] = append(elapsed[i], float64(time.Since(start))/float64(time.Microsecond))
+				if now := time.Now(); now.After(counted) {
+					elapsed[i] = append(elapsed[i], float64(now.Sub(start))/float64(time.Microsecond))
 				}
 			}
 		}()
@@ -196,7 +208,7 @@ func (q roundTripLoad) run(address string, _ *application, _ costMeter, window t
 		err = errors.Join(err, <-errc)
 	}
 	all := slices.Concat(elapsed...)
-	return measurement{metricRate: float64(len(all)) / window.Seconds(), metricP50: percentile(all, 50)}, err
+	return measurement{metricRate: float64(len(all)) / window.Seconds(), metricP50: percentile(all, 50), metricP99: percentile(all, 99)}, err
 }
 
 // connectLoad repeatedly opens a connection, completes the handshake and closes it.
@@ -225,7 +237,7 @@ func (r connectLoad) run(address string, _ *application, used costMeter, window 
 			}
 		}()
 	}
-	time.Sleep(window) // let the tunnel warm up its connection pools
+	time.Sleep(window / 4) // warm up
 	before, start := n.Load(), time.Now()
 	usedBefore, err := used()
 	time.Sleep(window)

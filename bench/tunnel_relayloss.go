@@ -15,8 +15,9 @@ import (
 const (
 	// relayLossRounds is the number of relay failures per case.
 	relayLossRounds = 3
-	// relayLossWindow is how long streams are observed after a failure.
-	relayLossWindow = 10 * time.Second
+	// relayLossMargin is how long streams are observed after the target pause has
+	// passed. Longer pauses are truncated.
+	relayLossMargin, relayLossShortMargin = 5 * time.Second, time.Second
 )
 
 // streamStats describes one stream during a relay failure.
@@ -36,9 +37,11 @@ func (b *tunnelBench) measureRelayLoss(_ context.Context, name, kind string, sig
 	}
 	var pauses []float64
 	corrupt, broken, times := 0.0, 0.0, relayLossRounds
+	margin := relayLossMargin
 	if b.Short {
-		times = 1
+		times, margin = 1, relayLossShortMargin
 	}
+	window := time.Duration(targetSeconds*float64(time.Second)) + margin
 	for range times {
 		err := b.withDesign(kind, true, func(d *design) error {
 			conns, err := openStreams(d.entry, modeDrip, maxStreams, openTimeout)
@@ -46,7 +49,7 @@ func (b *tunnelBench) measureRelayLoss(_ context.Context, name, kind string, sig
 			if err != nil {
 				return err
 			}
-			seen, err := observeStreams(conns, func() error { return d.relay.Signal(sig) })
+			seen, err := observeStreams(conns, window, func() error { return d.relay.Signal(sig) })
 			for _, s := range seen {
 				pauses = append(pauses, s.pause.Seconds())
 				if s.corrupt {
@@ -71,10 +74,11 @@ func (b *tunnelBench) measureRelayLoss(_ context.Context, name, kind string, sig
 	return nil
 }
 
-// observeStreams verifies conns and calls failRelay after one second.
-func observeStreams(conns []*net.TCPConn, failRelay func() error) ([]streamStats, error) {
+// observeStreams verifies conns for one second before it calls failRelay and for
+// window after.
+func observeStreams(conns []*net.TCPConn, window time.Duration, failRelay func() error) ([]streamStats, error) {
 	out := make([]streamStats, len(conns))
-	end := time.Now().Add(time.Second + relayLossWindow)
+	end := time.Now().Add(time.Second + window)
 	var wg sync.WaitGroup
 	for i, c := range conns {
 		wg.Go(func() { out[i] = verifyStream(c, end) })

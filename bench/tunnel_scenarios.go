@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"sync"
 	"time"
 
@@ -16,9 +15,6 @@ import (
 const (
 	// openStreams uses openWorkers goroutines and gives up after openTimeout.
 	openWorkers, openTimeout = 32, 60 * time.Second
-	// baselineIdleStreams suffices to estimate the per-stream cost of designs that
-	// have no target.
-	baselineIdleStreams = 1000
 	// stalledReaders is the number of connections that request data and never read
 	// it.
 	stalledReaders = 32
@@ -42,15 +38,16 @@ func (b *tunnelBench) runScenarios(ctx context.Context) error {
 		{"relay stopped", func(ctx context.Context, name, kind string) error {
 			return b.measureRelayLoss(ctx, name, kind, unix.SIGSTOP, 3)
 		}},
-		{"idle streams", b.measureIdle},
 	} {
 		if !b.includesCase(c.name) {
 			continue
 		}
 		for _, d := range b.Designs {
-			// The third-party proxies are only baselines for relay throughput, and the
-			// direct design has no relay to fail or fill.
-			if missingDependency(d) != "" || slices.Contains(proxies, d) || d == direct && c.name != fairnessCase {
+			// The direct design has no relay to fail or fill.
+			if missingDependency(d) != "" || d == direct && c.name != fairnessCase {
+				continue
+			}
+			if b.Short && !b.explicitDesigns && d != native {
 				continue
 			}
 			b.logf("%s: %s", c.name, d)
@@ -79,7 +76,7 @@ func (b *tunnelBench) measureFairness(_ context.Context, name, kind string) erro
 		window /= 5
 	}
 	return b.withDesign(kind, false, func(d *design) error {
-		f, err := bulkLoad{64, true}.run(d.entry, b.app, d.cost, window)
+		f, err := bulkLoad{streams: 64, inbound: true}.run(d.entry, b.app, d.cost, window)
 		if err != nil {
 			return err
 		}
@@ -100,8 +97,8 @@ func (b *tunnelBench) measureStalled(_ context.Context, name, kind string) error
 	}
 	return b.withDesign(kind, false, func(d *design) error {
 		var alone, contended, memory []float64
-		for range 3 {
-			f, err := bulkLoad{1, false}.run(d.entry, b.app, d.cost, window)
+		for range min(b.Rounds, 3) {
+			f, err := bulkLoad{streams: 1}.run(d.entry, b.app, d.cost, window)
 			if err != nil {
 				return err
 			}
@@ -118,7 +115,7 @@ func (b *tunnelBench) measureStalled(_ context.Context, name, kind string) error
 			err = errors.Join(err, err2)
 			var g measurement
 			if err == nil {
-				g, err = bulkLoad{1, false}.run(d.entry, b.app, d.cost, window)
+				g, err = bulkLoad{streams: 1}.run(d.entry, b.app, d.cost, window)
 			}
 			resetAll(conns)
 			if err != nil {
@@ -135,56 +132,6 @@ func (b *tunnelBench) measureStalled(_ context.Context, name, kind string) error
 				b.tally.atLeast(name+": concurrent stream vs. alone", 0.9, got)
 			}
 			b.tally.atMost(name+": relay KiB per reader", 256, row.Median)
-		}
-		return nil
-	})
-}
-
-// measureIdle measures the relay's memory and descriptors per idle stream.
-func (b *tunnelBench) measureIdle(_ context.Context, name, kind string) error {
-	var limit unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
-		return err
-	}
-	n := min(9000, (int(limit.Cur)-500)/2) // this process holds both ends of each stream
-	if b.Short {
-		n = min(n, baselineIdleStreams/4)
-	} else if kind != native {
-		n = min(n, baselineIdleStreams)
-	}
-	return b.withDesign(kind, false, func(d *design) error {
-		before, err := d.relayMemory()
-		if err != nil {
-			return err
-		}
-		fdsBefore, err := d.relayFDs()
-		if err != nil {
-			return err
-		}
-		conns, err := openStreams(d.entry, modeEcho, n, openTimeout)
-		defer resetAll(conns)
-		if len(conns) == 0 {
-			return err
-		}
-		if err != nil {
-			b.res.Note("%s over %s: opened only %d of %d streams: %v", name, kind, len(conns), n, err)
-		}
-		time.Sleep(time.Second)
-		after, err := d.relayMemory()
-		if err != nil {
-			return err
-		}
-		fdsAfter, err := d.relayFDs()
-		if err != nil {
-			return err
-		}
-		kibPerStream := round(float64(after-before) / float64(len(conns)) / 1024)
-		fdsPerStream := round(float64(fdsAfter-fdsBefore) / float64(len(conns)))
-		b.res.Add(fmt.Sprintf("%s, %d: %s", name, len(conns), kind), "relay memory", "KiB", []float64{kibPerStream})
-		b.res.Add(fmt.Sprintf("%s, %d: %s", name, len(conns), kind), "descriptors", "", []float64{fdsPerStream})
-		if kind == native {
-			b.tally.atMost(fmt.Sprintf("%s, %d: relay KiB per stream", name, len(conns)), 18, kibPerStream)
-			b.tally.atMost(fmt.Sprintf("%s, %d: relay descriptors per stream", name, len(conns)), 2.05, fdsPerStream)
 		}
 		return nil
 	})

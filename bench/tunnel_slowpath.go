@@ -27,7 +27,9 @@ const (
 	slowTimeout = 30 * time.Second
 )
 
-// A slowPath is two hosts joined by a slow, lossy link.
+var lossyLink = netsim.Rule{Delay: slowDelay, Loss: slowLoss}
+
+// A slowPath is two hosts joined by a simulated link.
 type slowPath struct {
 	net             *netsim.Network
 	cluster, laptop netHost
@@ -35,8 +37,8 @@ type slowPath struct {
 
 // newSlowPath requires root and TUN devices. The caller must close its net after
 // stopping all processes on it.
-func newSlowPath() (*slowPath, error) {
-	p := &slowPath{net: netsim.New(netsim.Options{})}
+func newSlowPath(o netsim.Options, link netsim.Rule) (*slowPath, error) {
+	p := &slowPath{net: netsim.New(o)}
 	for _, at := range []struct {
 		name string
 		*netHost
@@ -47,7 +49,7 @@ func newSlowPath() (*slowPath, error) {
 		}
 		*at.netHost = netHost{ip: h.Addr.String(), ns: h.NS}
 	}
-	if err := p.net.SetBoth("cluster", "laptop", netsim.Rule{Delay: slowDelay, Loss: slowLoss}); err != nil {
+	if err := p.net.SetBoth("cluster", "laptop", link); err != nil {
 		return nil, errors.Join(err, p.net.Close())
 	}
 	return p, nil
@@ -115,10 +117,9 @@ func slowCases(from netHost, short bool) (out []tunnelCase) {
 }
 
 // onSlowPath reports whether to measure a design on the slow path. Transfers there
-// take long, so the default is native tunnels only. The proxy baselines are never
-// included.
+// take long, so the default is native tunnels only.
 func (b *tunnelBench) onSlowPath(name string) bool {
-	return missingDependency(name) == "" && !slices.Contains(proxies, name) && (b.explicitDesigns || name == native || name == direct)
+	return missingDependency(name) == "" && (b.explicitDesigns || name == native || name == direct)
 }
 
 // runSlowPath measures the slow path in separate rounds.
@@ -128,7 +129,7 @@ func (b *tunnelBench) runSlowPath(ctx context.Context) (err error) {
 	if len(designs) == 0 || len(slices.DeleteFunc(slowCases(localhost, b.Short), unwanted)) == 0 {
 		return nil
 	}
-	path, err := newSlowPath()
+	path, err := newSlowPath(netsim.Options{}, lossyLink)
 	if err != nil {
 		b.res.Note("skipped the slow path: %v", err)
 		return nil

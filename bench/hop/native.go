@@ -28,9 +28,9 @@ const (
 	NodeName, ClientName = "node-1", "bench"
 	// session is the client's session ID.
 	session = "session"
-	// idleRelayConns is the number of idle connections per relay. It matches a real
-	// node's total over three servers.
-	idleRelayConns = 12
+	// idleRelayConns is the number of idle connections per relay. A client needs only
+	// one for its carrier.
+	idleRelayConns = 2
 	// redialDelay is the pause after failing to reach a relay.
 	redialDelay = 20 * time.Millisecond
 	// dialTimeout bounds connecting to the application through the tunnel.
@@ -175,11 +175,14 @@ func (h Hop) runNativeClient(ctx context.Context) error {
 			},
 		},
 		Dial: func(ctx context.Context, attempt int) (net.Conn, string, error) {
+			if attempt >= max(1, len(h.Relays)) {
+				return nil, "", carrier.ErrNoPath
+			}
 			if h.Direct != "" {
 				conn, err := new(net.Dialer).DialContext(ctx, "tcp", h.Direct)
 				return conn, "direct", err
 			}
-			conn, err := h.dialRelay(ctx, h.Relays[attempt%len(h.Relays)], ticket.Reach, pki.RoleClient, ClientName)
+			conn, err := h.dialRelay(ctx, h.Relays[attempt], ticket.Reach, pki.RoleClient, ClientName)
 			return conn, "relay", err
 		},
 		Grant: func() []byte {

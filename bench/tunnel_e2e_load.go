@@ -1,0 +1,304 @@
+package bench
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"trivet/internal/devenv"
+	"trivet/internal/retry"
+)
+
+// Metrics of the end-to-end cases.
+const (
+	metricIntercepted   = "answered by client"
+	metricFallback      = "answered by application"
+	metricFailed        = "failed"
+	metricDuration      = "duration"
+	metricMemory        = "memory"
+	metricFDs           = "descriptors"
+	metricCPUPerRequest = "CPU per request"
+	metricBulkRate      = "bulk rate"
+)
+
+// answerTimeout is how long a set of connections may take to be answered.
+const answerTimeout = 20 * time.Second
+
+// wrk runs for wrkDuration. The rate is taken at nginx, after wrk has opened its
+// connections, so that their setup does not count against keep-alive requests.
+const wrkDuration, wrkWarmUp, wrkWindow = 2 * time.Second, 600 * time.Millisecond, 1200 * time.Millisecond
+
+// runWrk runs wrk with args. Requests that did not reach nginx count as failed.
+func runWrk(args ...string) e2eLoad {
+	return func(ctx context.Context, t *testbed) (measurement, error) {
+		before, err := t.nginxRequests(ctx)
+		if err != nil {
+			return nil, err
+		}
+		var (
+			g errgroup.Group
+			m measurement
+		)
+		g.Go(func() (err error) {
+			m, err = t.sampleRequests(ctx)
+			return err
+		})
+		out, err := t.cluster.run(ctx, "wrk", slices.Concat(args, []string{"-t1", "-d", wrkDuration.String(), "http://" + t.entry + "/"})...)
+		if err := errors.Join(err, g.Wait()); err != nil {
+			return nil, err
+		}
+		report, err := parseWrk(out)
+		if err != nil {
+			return nil, err
+		}
+		after, err := t.nginxRequests(ctx)
+		m[metricFailed] = report.errors + max(0, report.requests-(after-before))
+		return m, err
+	}
+}
+
+// sampleRequests measures nginx's request rate and each role's CPU time per request.
+func (t *testbed) sampleRequests(ctx context.Context) (measurement, error) {
+	var readings [2]struct {
+		requests float64
+		at       time.Time
+		usage    map[role]roleUsage
+	}
+	start := time.Now()
+	for i, offset := range []time.Duration{wrkWarmUp, wrkWarmUp + wrkWindow} {
+		r := &readings[i]
+		err := retry.Sleep(ctx, offset-time.Since(start))
+		if err != nil {
+			return nil, err
+		}
+		if r.requests, err = t.nginxRequests(ctx); err != nil {
+			return nil, err
+		}
+		r.at = time.Now()
+		if r.usage, err = t.usage(); err != nil {
+			return nil, err
+		}
+	}
+	before, after := readings[0], readings[1]
+	served := after.requests - before.requests
+	m := measurement{metricRate: served / after.at.Sub(before.at).Seconds()}
+	if served > 0 {
+		for _, r := range roles {
+			m[r.metric(metricCPUPerRequest)] = float64((after.usage[r].cpu - before.usage[r].cpu).Microseconds()) / served
+		}
+	}
+	return m, nil
+}
+
+type wrkReport struct{ requests, errors float64 }
+
+var (
+	wrkTotals = regexp.MustCompile(`(\d+) requests in `)
+	wrkErrors = regexp.MustCompile(`(?:connect|read|write|timeout|3xx responses:) (\d+)`)
+)
+
+func parseWrk(out string) (r wrkReport, err error) {
+	totals := wrkTotals.FindStringSubmatch(out)
+	if totals == nil {
+		return r, fmt.Errorf("unexpected wrk output %q", out)
+	}
+	number := func(s string) float64 {
+		n, parseErr := strconv.ParseFloat(s, 64)
+		err = errors.Join(err, parseErr)
+		return n
+	}
+	r.requests = number(totals[1])
+	for _, match := range wrkErrors.FindAllStringSubmatch(out, -1) {
+		r.errors += number(match[1])
+	}
+	return r, err
+}
+
+// nginxRequests returns the number of requests that nginx has received from callers.
+func (t *testbed) nginxRequests(ctx context.Context) (float64, error) {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	conn, body, err := t.laptop.get(ctx, t.local, "/status")
+	if err != nil {
+		return 0, fmt.Errorf("get nginx status: %w", err)
+	}
+	defer conn.Close()
+	_, counters, _ := strings.Cut(body, "accepts handled requests")
+	var accepts, handled, requests float64
+	if _, err := fmt.Sscan(counters, &accepts, &handled, &requests); err != nil {
+		return 0, fmt.Errorf("parse nginx status %q: %w", body, err)
+	}
+	t.statusRequests++
+	return requests - t.statusRequests, nil
+}
+
+// get sends a GET request on a new connection. It returns the connection, still
+// open, and the response body.
+func (p netHost) get(ctx context.Context, address, path string) (_ *net.TCPConn, _ string, err error) {
+	conn, err := p.dialContext(ctx, address)
+	if err != nil {
+		return nil, "", err
+	}
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer func() {
+		if stop() && err != nil {
+			conn.Close()
+		}
+	}()
+	if _, err := fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: bench\r\n\r\n", path); err != nil {
+		return nil, "", err
+	}
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return nil, "", err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return nil, "", err
+	}
+	return conn, string(body), nil
+}
+
+// openConns opens n connections, parallel at a time, sends a request on each and
+// counts the responses by origin. The caller must close the connections.
+func (t *testbed) openConns(ctx context.Context, n, parallel int) ([]*net.TCPConn, measurement) {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	var (
+		mu    sync.Mutex
+		conns []*net.TCPConn
+		wg    sync.WaitGroup
+	)
+	m := measurement{metricIntercepted: 0, metricFallback: 0, metricFailed: 0}
+	slots := make(chan struct{}, parallel)
+	start := time.Now()
+	for range n {
+		slots <- struct{}{}
+		wg.Go(func() {
+			conn, body, err := t.cluster.get(ctx, t.entry, "/")
+			<-slots
+			mu.Lock()
+			defer mu.Unlock()
+			if err == nil {
+				conns = append(conns, conn)
+			}
+			switch {
+			case body == nginxAnswer:
+				m[metricIntercepted]++
+			case strings.HasPrefix(body, devenv.SampleAnswer):
+				m[metricFallback]++
+			default:
+				if m[metricFailed]++; m[metricFailed] == 1 {
+					t.logf("%s: first failed connection: response %q, error %v", t.subject, body, cmp.Or(ctx.Err(), err))
+				}
+			}
+		})
+	}
+	wg.Wait()
+	m[metricDuration] = time.Since(start).Seconds()
+	return conns, m
+}
+
+// openBurst opens n connections at once and holds them until all are answered.
+func openBurst(n int) e2eLoad {
+	return func(ctx context.Context, t *testbed) (measurement, error) {
+		conns, m := t.openConns(ctx, n, n)
+		resetAll(conns)
+		return m, retry.Sleep(ctx, settleTime)
+	}
+}
+
+// holdIdle measures each role's growth per stream with n streams that are idle after
+// one request.
+func holdIdle(n int) e2eLoad {
+	return func(ctx context.Context, t *testbed) (measurement, error) {
+		before, err := t.usage()
+		if err != nil {
+			return nil, err
+		}
+		conns, m := t.openConns(ctx, n, openWorkers)
+		defer resetAll(conns)
+		if err := retry.Sleep(ctx, settleTime); err != nil {
+			return nil, err
+		}
+		streams := m[metricIntercepted]
+		if streams == 0 {
+			return nil, fmt.Errorf("no connection reached the client: %s", m)
+		}
+		after, err := t.usage()
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range roles {
+			m[r.metric(metricMemory)] = float64(after[r].memory-before[r].memory) / 1024 / streams
+			m[r.metric(metricFDs)] = float64(after[r].fds-before[r].fds) / streams
+		}
+		return m, nil
+	}
+}
+
+// sendBulk saturates one stream.
+func sendBulk(inbound bool, window time.Duration) e2eLoad {
+	return func(_ context.Context, t *testbed) (measurement, error) {
+		return bulkLoad{from: t.cluster, streams: 1, inbound: inbound}.run(t.entry, t.app, t.cost, window)
+	}
+}
+
+// pingBesideBulk measures 64 B round trips while another stream saturates the link.
+func pingBesideBulk(inbound bool, window time.Duration) e2eLoad {
+	// One connection would yield too few samples for a p99.
+	const conns = 8
+	return func(ctx context.Context, t *testbed) (measurement, error) {
+		if err := t.awaitQuietLink(ctx); err != nil {
+			return nil, err
+		}
+		var (
+			g    errgroup.Group
+			bulk measurement
+		)
+		ping, err := roundTripLoad{from: t.cluster, conns: conns, size: 64, onOpen: func() {
+			g.Go(func() (err error) {
+				bulk, err = bulkLoad{from: t.cluster, streams: 1, inbound: inbound}.run(t.entry, t.app, zeroCost, window)
+				return err
+			})
+		}}.run(t.entry, t.app, zeroCost, window)
+		if err := errors.Join(err, g.Wait()); err != nil {
+			return nil, err
+		}
+		return measurement{metricP99: ping[metricP99] / 1000, metricP50: ping[metricP50] / 1000, metricBulkRate: bulk[metricRate] * 1000}, nil
+	}
+}
+
+// awaitQuietLink waits until data buffered by an earlier round has crossed the link.
+func (t *testbed) awaitQuietLink(ctx context.Context) error {
+	const interval = 5 * linkRTT
+	ctx, cancel := context.WithTimeout(ctx, slowTimeout)
+	defer cancel()
+	for last := uint64(0); ; {
+		var total uint64
+		for _, c := range t.net.Counters() {
+			total += c.Bytes
+		}
+		if float64(total-last) < linkRate*interval.Seconds()/10 {
+			return nil
+		}
+		last = total
+		if err := retry.Sleep(ctx, interval); err != nil {
+			return fmt.Errorf("wait for the link to drain: %w", err)
+		}
+	}
+}

@@ -1,0 +1,83 @@
+package bench
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"trivet/internal/devenv"
+)
+
+func TestParseWrk(t *testing.T) {
+	const out = `Running 1s test @ http://10.88.0.2:8080/
+  1 threads and 64 connections
+  Thread Stats   Avg      Stdev     Max   +/- Stdev
+    Latency     2.71ms    1.02ms  11.30ms   78.12%
+    Req/Sec    23.41k     1.20k   25.02k    70.00%
+  23301 requests in 1.01s, 3.56MB read
+  Socket errors: connect 1, read 2, write 4, timeout 8
+  Non-2xx or 3xx responses: 16
+Requests/sec:  23070.25
+Transfer/sec:      3.52MB
+`
+	want := wrkReport{requests: 23301, errors: 31}
+	if got, err := parseWrk(out); err != nil || got != want {
+		t.Errorf("parseWrk() = %+v, %v; want %+v", got, err, want)
+	}
+	if _, err := parseWrk("unable to connect"); err == nil {
+		t.Error("parseWrk() without totals succeeded, want an error")
+	}
+}
+
+func TestOpenConnsCountsByOrigin(t *testing.T) {
+	var requests atomic.Int32
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		switch n := requests.Add(1); {
+		case n <= 3:
+			_, _ = io.WriteString(w, nginxAnswer)
+		case n <= 5:
+			_, _ = io.WriteString(w, devenv.SampleAnswer+", process 1")
+		default:
+			panic(http.ErrAbortHandler)
+		}
+	}))
+	defer srv.Close()
+	bed := &testbed{logf: t.Logf, slowPath: &slowPath{cluster: localhost}, entry: srv.Listener.Addr().String()}
+	conns, got := bed.openConns(t.Context(), 6, 2)
+	defer resetAll(conns)
+	delete(got, metricDuration)
+	if diff := cmp.Diff(measurement{metricIntercepted: 3, metricFallback: 2, metricFailed: 1}, got); diff != "" {
+		t.Errorf("openConns() mismatch (-want +got):\n%s", diff)
+	}
+	for _, conn := range conns {
+		if _, err := io.WriteString(conn, "GET"); err != nil {
+			t.Errorf("connection was not held open: %v", err)
+		}
+	}
+}
+
+func TestCheckE2ETargets(t *testing.T) {
+	b := &tunnelBench{res: NewResult("tunnel"), tally: newTunnelTally()}
+	b.checkE2ETargets(e2eCase{name: "case", targets: []e2eTarget{
+		atLeast(metricRate, 0.9).times(subjectHAProxy),
+		atLeast(metricRate, 2).times(subjectCompare),
+		atMost(metricFailed, 0),
+	}}, map[string][]measurement{
+		subjectTrivet:  {{metricRate: 95, metricFailed: 0}, {metricRate: 10, metricFailed: 3}, {metricRate: 200, metricFailed: 0}},
+		subjectHAProxy: {{metricRate: 100}, {metricRate: 100}, {metricRate: 200}},
+	})
+	want := []Target{
+		{Name: "case: rate vs. haproxy", Want: ">= 0.9", Got: 0.95, Met: true},
+		{Name: "case: failed", Want: "<= 0", Got: 3},
+	}
+	if diff := cmp.Diff(want, b.tally.verdicts); diff != "" {
+		t.Errorf("targets (-want +got):\n%s", diff)
+	}
+	if len(b.res.Notes) != 1 {
+		t.Errorf("notes = %q, want one for the target without a baseline", b.res.Notes)
+	}
+}

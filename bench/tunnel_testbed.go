@@ -1,0 +1,382 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/prometheus/procfs"
+
+	"trivet/internal/devenv"
+	"trivet/internal/launch"
+	"trivet/internal/retry"
+	"trivet/test/netsim"
+)
+
+// The link of a remote testbed.
+const (
+	linkRate = 20e6 / 8 // bytes per second
+	linkRTT  = 40 * time.Millisecond
+	// linkQueue holds the 20 ms of data in flight and a 100 ms router buffer.
+	linkQueue = linkRate * 0.120
+)
+
+const (
+	testbedStartTimeout = 90 * time.Second
+	// settleTime lets a cluster finish its background work before a measurement.
+	settleTime = 500 * time.Millisecond
+	// nginxPort is free because each testbed has its own namespaces. The haproxy
+	// hops use the following ports.
+	nginxPort = 80
+)
+
+// A role is one of the three hops between a caller and the local process.
+type role string
+
+const (
+	roleNode   role = "node"
+	roleRelay  role = "relay"
+	roleClient role = "client"
+)
+
+var roles = []role{roleNode, roleRelay, roleClient}
+
+// metric returns the name under which a metric is reported for the role.
+func (r role) metric(name string) string { return string(r) + " " + name }
+
+func perRole(name, unit string) (metrics []tunnelMetric) {
+	for _, r := range roles {
+		metrics = append(metrics, tunnelMetric{r.metric(name), unit})
+	}
+	return metrics
+}
+
+// A testbed connects callers to a local process through one subject, in network
+// namespaces of its own. It uses only the command line of a trivet binary, so that
+// it works with other builds.
+type testbed struct {
+	subject string
+	exe     string // empty for a baseline
+	logf    func(format string, args ...any)
+
+	dir string
+	// Callers run on cluster, and the client and the local process on laptop. They are
+	// the same host unless the suite is remote.
+	*slowPath
+	// entry is the address that callers dial, and local that of the local process.
+	entry, local string
+	app          *application      // nil if the local process is nginx
+	procs        []*launch.Process // in start order
+	pids         map[role][]int
+	// statusRequests counts the calls to nginxRequests.
+	statusRequests float64
+}
+
+// start brings the testbed up. The caller must call Stop even if it fails.
+func (t *testbed) start(ctx context.Context, dir string, s e2eSuite) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, testbedStartTimeout)
+	defer cancel()
+	t.pids = make(map[role][]int)
+	if t.dir, err = filepath.Abs(dir); err != nil {
+		return err
+	}
+	if err := os.Mkdir(t.dir, 0o755); err != nil {
+		return err
+	}
+	if err := t.createNetwork(s.remote); err != nil {
+		return err
+	}
+	if s.nginx {
+		err = t.startNginx(ctx)
+	} else {
+		err = t.startApp()
+	}
+	if err != nil {
+		return err
+	}
+	switch t.subject {
+	case rawTCP:
+		t.entry = t.local
+		return nil
+	case subjectHAProxy:
+		return t.startHAProxies(ctx)
+	}
+	if s.remote {
+		if err := t.forwardLoopback(ctx); err != nil {
+			return err
+		}
+	}
+	config, err := t.startCluster(ctx)
+	if err != nil {
+		return err
+	}
+	return t.startIntercept(ctx, config)
+}
+
+// Stop stops all processes and removes the network.
+func (t *testbed) Stop() error {
+	var err error
+	for _, p := range slices.Backward(t.procs) {
+		err = errors.Join(err, p.Stop())
+	}
+	if t.app != nil {
+		err = errors.Join(err, t.app.close())
+	}
+	if t.slowPath != nil {
+		err = errors.Join(err, t.net.Close())
+	}
+	return err
+}
+
+func (t *testbed) createNetwork(remote bool) (err error) {
+	t.slowPath, err = newSlowPath(netsim.Options{Queue: linkQueue}, netsim.Rule{Rate: linkRate, Delay: linkRTT / 2})
+	if err != nil {
+		return err
+	}
+	if !remote {
+		t.laptop = t.cluster
+	}
+	// Neither source ports nor nginx's backlog should limit new connections.
+	return errors.Join(
+		t.cluster.sysctl("ipv4/ip_local_port_range", "10000 65535"),
+		t.cluster.sysctl("ipv4/tcp_tw_reuse", "1"),
+		t.cluster.sysctl("core/somaxconn", "16384"),
+	)
+}
+
+const (
+	laptopNAT = `table ip bench {
+  chain output { type nat hook output priority -100; ip daddr 127.0.0.1 tcp dport != %d dnat to %s; }
+  chain postrouting { type nat hook postrouting priority 100; oifname != "lo" snat to %s; }
+}`
+	clusterNAT = `table ip bench {
+  chain prerouting { type nat hook prerouting priority -100; ip saddr %s dnat to 127.0.0.1; }
+}`
+)
+
+// forwardLoopback lets the laptop reach the servers, which listen on the cluster's
+// loopback address. It uses NAT because a proxy would add buffers to the path.
+func (t *testbed) forwardLoopback(ctx context.Context) error {
+	for host, rules := range map[netHost]string{
+		t.laptop:  fmt.Sprintf(laptopNAT, netip.MustParseAddrPort(t.local).Port(), t.cluster.ip, t.laptop.ip),
+		t.cluster: fmt.Sprintf(clusterNAT, t.laptop.ip),
+	} {
+		if err := host.sysctl("ipv4/conf/all/route_localnet", "1"); err != nil {
+			return err
+		}
+		if _, err := host.run(ctx, "nft", rules); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addProcess returns an unstarted process that Stop will stop.
+func (t *testbed) addProcess(host netHost, name, path string, args ...string) *launch.Process {
+	p := &launch.Process{Name: name, Path: path, Args: args, NetNS: host.ns, LogFile: filepath.Join(t.dir, name+".log")}
+	t.procs = append(t.procs, p)
+	return p
+}
+
+func (t *testbed) startApp() (err error) {
+	host := t.laptop.loopback()
+	if t.subject == rawTCP {
+		host = t.laptop
+	}
+	if t.app, err = newApp(host); err != nil {
+		return err
+	}
+	t.local = t.app.address()
+	return nil
+}
+
+const nginxAnswer = "local process"
+
+const nginxConfig = `daemon off;
+user root;
+pid nginx.pid;
+worker_rlimit_nofile 16384;
+events { worker_connections 16384; }
+http {
+  access_log off;
+  keepalive_requests 100000000;
+  server {
+    listen %s backlog=16384;
+    location / { return 200 %q; }
+    location /status { stub_status; }
+  }
+}
+`
+
+func (t *testbed) startNginx(ctx context.Context) error {
+	exe, err := lookPath("nginx")
+	if err != nil {
+		return err
+	}
+	t.local = fmt.Sprintf("127.0.0.1:%d", nginxPort)
+	config := filepath.Join(t.dir, "nginx.conf")
+	if err := os.WriteFile(config, fmt.Appendf(nil, nginxConfig, t.local, nginxAnswer), 0o600); err != nil {
+		return err
+	}
+	return t.laptop.startServer(ctx, t.addProcess(t.laptop, "nginx", exe, "-p", t.dir, "-e", "stderr", "-c", config), t.local)
+}
+
+const haproxyConfig = `global
+  maxconn 4000
+listen hop
+  mode tcp
+  option splice-auto
+  timeout connect 10s
+  timeout client 1h
+  timeout server 1h
+  bind %s
+  server next %s
+`
+
+// startHAProxies starts a chain with one haproxy process per role.
+func (t *testbed) startHAProxies(ctx context.Context) error {
+	exe, err := lookPath("haproxy")
+	if err != nil {
+		return err
+	}
+	t.entry = t.local
+	for i, r := range slices.Backward(roles) {
+		listen, config := fmt.Sprintf("127.0.0.1:%d", nginxPort+1+i), filepath.Join(t.dir, string(r)+".cfg")
+		if err := os.WriteFile(config, fmt.Appendf(nil, haproxyConfig, listen, t.entry), 0o600); err != nil {
+			return err
+		}
+		p := t.addProcess(t.cluster, string(r), exe, "-db", "-f", config)
+		if err := t.cluster.startServer(ctx, p, listen); err != nil {
+			return err
+		}
+		t.entry, t.pids[r] = listen, []int{p.PID()}
+	}
+	return nil
+}
+
+var (
+	// devReady matches the commands that "trivet dev" suggests once it is up.
+	devReady        = regexp.MustCompile(`(?s)export (TRIVET_CONFIG=[^\n]+).*curl http://(\S+)/`)
+	interceptActive = regexp.MustCompile(`"event": ?"active"`)
+)
+
+// startCluster runs "trivet dev" and returns the environment entry that selects it.
+func (t *testbed) startCluster(ctx context.Context) (config string, err error) {
+	dev := t.addProcess(t.cluster, "dev", t.exe, "dev", "--dir", t.dir)
+	match, err := startAndMatch(ctx, dev, devReady)
+	if err != nil {
+		return "", err
+	}
+	config, t.entry = match[1], match[2]
+	if addr, err := netip.ParseAddrPort(t.entry); err != nil || addr.Addr().IsLoopback() {
+		return "", fmt.Errorf("node is not using sk_lookup:\n%s", dev.LogTail())
+	}
+	for r, command := range map[role]string{roleRelay: "server", roleNode: "node"} {
+		if t.pids[r], err = findChildren(dev.PID(), command); err != nil {
+			return "", err
+		}
+	}
+	return config, nil
+}
+
+func (t *testbed) startIntercept(ctx context.Context, config string) error {
+	port := fmt.Sprintf("%d:%s", netip.MustParseAddrPort(t.local).Port(), devenv.SamplePort)
+	p := t.addProcess(t.laptop, "intercept", t.exe,
+		"intercept", "create", benchName, "--workload", devenv.SampleName, "--port", port, "--path", "relay", "-o", "jsonl")
+	p.Env = []string{config}
+	if _, err := startAndMatch(ctx, p, interceptActive); err != nil {
+		return err
+	}
+	t.pids[roleClient] = []int{p.PID()}
+	return retry.Sleep(ctx, 2*settleTime)
+}
+
+// startAndMatch starts p, waits until its output matches re and returns the submatches.
+func startAndMatch(ctx context.Context, p *launch.Process, re *regexp.Regexp) (match []string, err error) {
+	if err := p.Start(); err != nil {
+		return nil, err
+	}
+	err = p.WaitUntil(ctx, func() error {
+		out, err := p.LogSince(0)
+		if match = re.FindStringSubmatch(out); err == nil && match == nil {
+			return fmt.Errorf("output does not match %s", re)
+		}
+		return err
+	})
+	return match, err
+}
+
+// findChildren returns the children of a process that run the given subcommand.
+func findChildren(parent int, command string) ([]int, error) {
+	tree, err := processTree(parent)
+	if err != nil {
+		return nil, err
+	}
+	var pids []int
+	for _, s := range tree {
+		p, err := procfs.NewProc(s.PID)
+		if err != nil || s.PPID != parent {
+			continue
+		}
+		if args, err := p.CmdLine(); err == nil && len(args) > 1 && args[1] == command {
+			pids = append(pids, s.PID)
+		}
+	}
+	if len(pids) == 0 {
+		return nil, fmt.Errorf("process %d has no %q child", parent, command)
+	}
+	return pids, nil
+}
+
+// roleUsage is the resource usage of a role's processes and their descendants.
+type roleUsage struct {
+	cpu time.Duration
+	// memory is the anonymous resident memory in bytes, which excludes the executable.
+	memory int64
+	fds    int
+}
+
+func (t *testbed) usage() (map[role]roleUsage, error) {
+	out := make(map[role]roleUsage)
+	for r, pids := range t.pids {
+		tree, err := processTree(pids...)
+		if err != nil {
+			return nil, err
+		}
+		if len(tree) < len(pids) {
+			return nil, fmt.Errorf("a %s process has exited", r)
+		}
+		var u roleUsage
+		for _, s := range tree {
+			p, err := procfs.NewProc(s.PID)
+			if err != nil {
+				return nil, err
+			}
+			status, statusErr := p.NewStatus()
+			fds, fdsErr := p.FileDescriptorsLen()
+			if err := errors.Join(statusErr, fdsErr); err != nil {
+				return nil, err
+			}
+			u.cpu += cpuTime(s)
+			u.memory += int64(status.RssAnon)
+			u.fds += fds
+		}
+		out[r] = u
+	}
+	return out, nil
+}
+
+// cost implements [costMeter].
+func (t *testbed) cost() (c cost, err error) {
+	usage, err := t.usage()
+	for _, u := range usage {
+		c.cpu += u.cpu
+	}
+	return c, err
+}
