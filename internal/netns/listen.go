@@ -15,7 +15,7 @@ import (
 // Backlog is how many established connections a listener's accept queue
 // holds; the namespace's net.core.somaxconn may lower it. When it is full the
 // kernel ignores further handshakes, which their clients repeat.
-const Backlog = 1024
+const Backlog = 65535
 
 // Listen makes a TCP listener in the namespace. network is "tcp4", "tcp6"
 // (IPv6 only) or "tcp"; address is a literal address with a port, or only a

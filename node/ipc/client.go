@@ -42,9 +42,8 @@ type response struct {
 // Events are callbacks for the handover between two traffic processes. Run calls
 // them one at a time, and they must not block.
 type Events struct {
-	// Activate makes this process the active one. The listed sessions had carriers to
-	// the previous process and are about to reconnect.
-	Activate func(sessions []string)
+	// Activate makes this process the active one.
+	Activate func()
 	// Retire reports that the next process is ready. Respond with Client.Retired.
 	Retire func()
 	// Conn delivers a client connection that another process accepted, with the bytes
@@ -127,7 +126,7 @@ func (c *Client) Run() error {
 func (c *Client) dispatchEvent(m *message, files []*os.File) {
 	switch {
 	case m.Kind == kindActivate && c.On.Activate != nil:
-		c.On.Activate(m.Sessions)
+		c.On.Activate()
 	case m.Kind == kindRetire && c.On.Retire != nil:
 		c.On.Retire()
 	case m.Kind == kindConn && c.On.Conn != nil && len(files) == 1:
@@ -234,17 +233,8 @@ func (c *Client) Status(s Status) error {
 // Ready reports that this process can replace the active one.
 func (c *Client) Ready() error { return c.conn.write(&message{Kind: kindReady}, nil) }
 
-// Retired reports that this process has stopped accepting, and lists the sessions
-// with carriers to it. The list is truncated to fit a message; connections for
-// omitted sessions may use the gRPC tunnel until their client reconnects.
-func (c *Client) Retired(sessions []string) error {
-	m := &message{Kind: kindRetired}
-	for room := maxPacket / 2; len(sessions) > 0 && len(sessions[0]) < room; sessions = sessions[1:] {
-		m.Sessions = append(m.Sessions, sessions[0])
-		room -= 2 * len(sessions[0])
-	}
-	return c.conn.write(m, nil)
-}
+// Retired reports that this process has stopped accepting.
+func (c *Client) Retired() error { return c.conn.write(&message{Kind: kindRetired}, nil) }
 
 // PassConn sends a client connection and the bytes already read from it to the
 // named traffic process. The caller must still close conn.

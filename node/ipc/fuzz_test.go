@@ -29,7 +29,7 @@ func (nopHandler) Detach(string) error { return nil }
 func (nopHandler) Heartbeat()          {}
 func (nopHandler) Status(Status)       {}
 func (nopHandler) Ready()              {}
-func (nopHandler) Retired([]string)    {}
+func (nopHandler) Retired()            {}
 func (nopHandler) PassConn(process string, _ *os.File, _ []byte) error {
 	return errors.New("no process " + process)
 }
@@ -41,7 +41,7 @@ func (nopHandler) Listen() (*os.File, error)           { return nil, nil }
 func FuzzPacket(f *testing.F) {
 	for _, s := range []string{
 		`{"kind":"hello","hello":{"version":1,"pid":7}}`, `{"kind":"hello"}`, `{"kind":"attach","id":3,"attach":{"uid":"u","net":{}}}`,
-		`{"kind":"attach"}`, `{"kind":"pass","id":5,"process":"p","first":"AA=="}`, `{"kind":"listen","id":6}`, `{"kind":"retired","sessions":["a"]}`,
+		`{"kind":"attach"}`, `{"kind":"pass","id":5,"process":"p","first":"AA=="}`, `{"kind":"listen","id":6}`, `{"kind":"retired"}`,
 		`{"kind":"detach","id":4,"detach":"u"}`, `{"kind":"heartbeat"}`, `{"kind":"status","status":{"agents":2}}`,
 		`{"kind":"welcome","welcome":{"settings":{"a":1}}}`, `{`, `null`, `[]`,
 	} {

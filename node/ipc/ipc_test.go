@@ -36,7 +36,7 @@ type fakeSupervisor struct {
 	detached []string
 	beats    int
 	statuses []ipc.Status
-	retired  []string
+	retired  bool
 	notified chan struct{} // receives once per one-way message
 }
 
@@ -78,10 +78,10 @@ func (h *fakeSupervisor) Status(s ipc.Status) {
 
 func (h *fakeSupervisor) Ready() { h.Heartbeat() }
 
-func (h *fakeSupervisor) Retired(sessions []string) {
+func (h *fakeSupervisor) Retired() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.retired = sessions
+	h.retired = true
 	h.notified <- struct{}{}
 }
 
@@ -337,7 +337,7 @@ func TestHandoverMessages(t *testing.T) {
 	}
 	events := make(chan string, 4)
 	client.On = ipc.Events{
-		Activate: func(sessions []string) { events <- "begin " + strings.Join(sessions, ",") },
+		Activate: func() { events <- "begin" },
 		Retire:   func() { events <- "retire" },
 		Conn: func(conn *os.File, first []byte) {
 			defer conn.Close()
@@ -370,10 +370,10 @@ func TestHandoverMessages(t *testing.T) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(server.Retire(), server.Activate([]string{"a", "b"}), client.PassConn(t.Context(), "other", f, []byte("first "))); err != nil {
+	if err := errors.Join(server.Retire(), server.Activate(), client.PassConn(t.Context(), "other", f, []byte("first "))); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"retire", "begin a,b", "client first rest <nil>"} {
+	for _, want := range []string{"retire", "begin", "client first rest <nil>"} {
 		if got := <-events; got != want {
 			t.Errorf("event = %q, want %q", got, want)
 		}
@@ -386,19 +386,15 @@ func TestHandoverMessages(t *testing.T) {
 		t.Fatalf("Listen() = %v, %v; want a file", ln, err)
 	}
 	ln.Close()
-	many := make([]string, 10_000)
-	for i := range many {
-		many[i] = fmt.Sprintf("session-%032d", i)
-	}
-	if err := errors.Join(client.Ready(), client.Retired(many)); err != nil {
+	if err := errors.Join(client.Ready(), client.Retired()); err != nil {
 		t.Fatal(err)
 	}
 	<-h.notified
 	<-h.notified
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if n := len(h.retired); n < 100 || !slices.Equal(h.retired, many[:n]) {
-		t.Errorf("got %d sessions, want a prefix of at least 100", n)
+	if !h.retired {
+		t.Error("Retired was not called")
 	}
 }
 

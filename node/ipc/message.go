@@ -50,8 +50,6 @@ type message struct {
 	Attached *Attached      `json:"attached,omitempty"`
 	Detach   string         `json:"detach,omitempty"`
 	Status   *Status        `json:"status,omitempty"`
-	// Sessions had carriers to the retired process.
-	Sessions []string `json:"sessions,omitempty"`
 	// Process is the recipient of a passed connection. First holds the bytes already
 	// read from it.
 	Process string `json:"process,omitempty"`

@@ -35,7 +35,7 @@ type TrafficHandler interface {
 	PassConn(process string, conn *os.File, first []byte) error
 	Status(Status)
 	Ready()
-	Retired(sessions []string)
+	Retired()
 }
 
 // Server is the supervisor's end of the connection to one child.
@@ -137,7 +137,7 @@ func (s *Server) handleTraffic(ctx context.Context, h TrafficHandler, m *message
 	case kindReady:
 		h.Ready()
 	case kindRetired:
-		h.Retired(m.Sessions)
+		h.Retired()
 	case kindPass:
 		reply := &message{Kind: kindPassed, ID: m.ID}
 		if len(files) != 1 {
@@ -169,8 +169,8 @@ func (s *Server) handleListen(h TrafficHandler, m *message) error {
 }
 
 // Activate triggers Events.Activate in the child.
-func (s *Server) Activate(sessions []string) error {
-	return s.conn.write(&message{Kind: kindActivate, Sessions: sessions}, nil)
+func (s *Server) Activate() error {
+	return s.conn.write(&message{Kind: kindActivate}, nil)
 }
 
 // Retire triggers Events.Retire in the child.

@@ -42,10 +42,9 @@ type childState struct {
 	err    error
 
 	// Only traffic processes set these fields.
-	status   ipc.Status
-	ready    bool     // able to replace the active process
-	retired  bool     // no longer accepting
-	sessions []string // sessions that had carriers when it retired
+	status  ipc.Status
+	ready   bool // able to replace the active process
+	retired bool // no longer accepting
 }
 
 func (sl *slot) startChild() (*child, error) {

@@ -9,7 +9,7 @@ import (
 const MaxRetired = 8
 
 var errTooManyRetired = fmt.Errorf("%d replaced traffic processes are still draining; "+
-	"wait for one to exit (30s after its last connection) or restart the node", MaxRetired)
+	"wait for one to exit or restart the node", MaxRetired)
 
 // Replace starts a handover to a new traffic process, without waiting for it. The
 // old process keeps its established connections.
@@ -26,11 +26,9 @@ func (s *Supervisor) Replace() error {
 // advanceHandover takes the next step of a handover, if one is in progress: the
 // successor reports ready, the active process retires, the successor is activated.
 func (sl *slot) advanceHandover() {
-	var sessions []string
 	if sl.active != nil {
-		if state := sl.active.snapshot(); state.retired {
+		if sl.active.snapshot().retired {
 			sl.logger.Info("child process retired; draining connections", "pid", sl.active.proc.Pid)
-			sessions = state.sessions
 			sl.setRoles(nil, sl.successor)
 		}
 	}
@@ -44,9 +42,9 @@ func (sl *slot) advanceHandover() {
 		if err := sl.sup.pods.disarm(); err != nil {
 			sl.logger.Error("failed to disarm pods", "err", err)
 		}
-		sl.promoteSuccessor(sessions)
+		sl.promoteSuccessor()
 	case sl.active == nil:
-		sl.promoteSuccessor(sessions)
+		sl.promoteSuccessor()
 	case next.ready && sl.retireTimer == nil:
 		if err := sl.active.server.Retire(); err != nil {
 			sl.logger.Error("failed to send retire request", "err", err)
@@ -55,7 +53,7 @@ func (sl *slot) advanceHandover() {
 	}
 }
 
-func (sl *slot) promoteSuccessor(sessions []string) {
+func (sl *slot) promoteSuccessor() {
 	c := sl.successor
 	// Pausing orders the promotion strictly before or after the child's handshake.
 	c.server.Pause()
@@ -72,7 +70,7 @@ func (sl *slot) promoteSuccessor(sessions []string) {
 		}
 	}
 	sl.activate(c)
-	if err := c.server.Activate(sessions); err != nil {
+	if err := c.server.Activate(); err != nil {
 		sl.logger.Error("failed to activate successor; killing it", "err", err)
 		c.kill()
 	}

@@ -74,10 +74,10 @@ func runFakeChild(role string) error {
 		return client.Heartbeat()
 	}
 	client.On = ipc.Events{
-		Activate: func([]string) { serves.Store(true) },
+		Activate: func() { serves.Store(true) },
 		Retire: func() {
 			if role != "never-retire" {
-				_ = client.Retired([]string{"a session"}) // fails only if the supervisor has exited
+				_ = client.Retired() // fails only if the supervisor has exited
 				serves.Store(false)
 			}
 		},

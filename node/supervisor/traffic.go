@@ -112,7 +112,7 @@ func (c trafficChild) Status(status ipc.Status) { c.update(func(s *childState) {
 
 func (c trafficChild) Ready() { c.update(func(s *childState) { s.ready = true }) }
 
-func (c trafficChild) Retired(sessions []string) {
+func (c trafficChild) Retired() {
 	c.Heartbeat() // the shared map no longer covers this process
-	c.update(func(s *childState) { s.retired, s.sessions = true, sessions })
+	c.update(func(s *childState) { s.retired = true })
 }

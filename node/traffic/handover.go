@@ -26,9 +26,9 @@ type Handover struct {
 	Activated <-chan struct{}
 	Ready     func()
 	// Retire is closed when a successor is ready. Retired is called once this process
-	// has stopped accepting, with the sessions that have carriers to it.
+	// has stopped accepting.
 	Retire  <-chan struct{}
-	Retired func(sessions []string)
+	Retired func()
 	// DrainTimeout is how long connections may stay open after that.
 	DrainTimeout time.Duration
 }
@@ -100,7 +100,7 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 	if err != nil {
 		p.cfg.Logger.Error("failed to yield pods", "err", err)
 	}
-	p.cfg.Handover.Retired(nil)
+	p.cfg.Handover.Retired()
 	p.cancelActive()
 	if p.cfg.Native != nil {
 		p.cfg.Native.Retire()

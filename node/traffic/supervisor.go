@@ -47,7 +47,7 @@ func (s *supervisorLink) handleEvents(n *native.Native, logger *slog.Logger) {
 		}
 	})
 	s.client.On = ipc.Events{
-		Activate: func(sessions []string) {
+		Activate: func() {
 			s.active.Store(true)
 			activate()
 		},
@@ -97,8 +97,8 @@ func (s *supervisorLink) handover(drainTimeout time.Duration, logger *slog.Logge
 	}
 	return Handover{
 		Activated: s.activated, Ready: func() { logError(s.client.Ready()) }, Retire: s.retire, DrainTimeout: drainTimeout,
-		Retired: func(sessions []string) {
-			logError(s.client.Retired(sessions))
+		Retired: func() {
+			logError(s.client.Retired())
 			s.active.Store(false)
 		},
 	}

@@ -287,12 +287,7 @@ func (p *process) stop(ctx context.Context) error {
 		return err
 	})
 	if p.forwarder != nil {
-		step(p.cfg.ShutdownGrace, "drain connections", func(ctx context.Context) error {
-			if err := p.forwarder.Drain(ctx); err != nil && ctx.Err() == nil {
-				return err
-			}
-			return nil // the next step resets the remainder
-		})
+		step(p.cfg.ShutdownGrace, "drain connections", p.drain)
 		step(stopTimeout, "reset connections", p.forwarder.Stop)
 	}
 	step(stopTimeout, "stop actors", p.system.Shutdown)

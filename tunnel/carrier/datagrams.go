@@ -179,3 +179,17 @@ func (d *Datagrams) send(b []byte) {
 		d.fail(err)
 	}
 }
+
+// Detach ends the use of d without closing its connection. It returns the datagrams in
+// data, which must be the Data of an [UndeliveredError].
+func (d *Datagrams) Detach(data []byte) (datagrams [][]byte) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.timer != nil {
+		d.timer.Stop()
+	}
+	for p, rest := cutDatagram(append(data, d.rest...)); p != nil; p, rest = cutDatagram(rest) {
+		datagrams = append(datagrams, p)
+	}
+	return datagrams
+}

@@ -26,6 +26,8 @@ const (
 	// rearmInterval is the delay between attempts to arm the port of an active
 	// intercept.
 	rearmInterval = 2 * time.Second
+	// tickInterval is the time between checks of leases and backend counters.
+	tickInterval = 250 * time.Millisecond
 	// mailboxCapacity bounds the actor's mailbox. The session loop blocks when it is
 	// full.
 	mailboxCapacity = 32
@@ -141,11 +143,17 @@ type agentActor struct {
 	existingNotes map[forward.Port]string // review text about existing connections
 	polling       map[string]bool         // intercepts whose existence is being checked
 	replaced      replacement
+	native        map[forward.Port]*nativePort
+	leases        map[string]time.Time // end by intercept ID
+	graceEnd      time.Time            // no client counts as away before this
+	starting      bool                 // the pod has been without an agent until now
+	ticking       bool                 // a tick is scheduled
 }
 
 // Start implements actor.Behavior.
 func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 	a.backoff = retry.Backoff{Min: attachMin, Max: attachMax}
+	a.native, a.leases = map[forward.Port]*nativePort{}, map[string]time.Time{}
 	a.existingNotes = map[forward.Port]string{}
 	a.serving, a.armed, a.reviews, a.polling = map[forward.Port]string{}, map[forward.Port]bool{}, map[string]*reviewState{}, map[string]bool{}
 	a.activeCtx, a.cancelActive = context.WithCancel(context.Background())
@@ -172,11 +180,13 @@ func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 		push: func(ctx context.Context, m Msg) error { return self.Push(ctx, m) },
 	}
 	ctx.Go("session", a.untilYield(sessions.run))
+	ctx.Go("presence", a.untilYield(func(ctx context.Context) { a.watchPresence(ctx, self) }))
 	return nil
 }
 
 // Handle implements actor.Behavior.
 func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
+	defer a.scheduleTick(ctx)
 	if a.yielded.Load() {
 		a.handleYielded(ctx, m)
 		return nil
@@ -193,7 +203,17 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 	case snapshot:
 		a.intercepts, a.hasSnapshot, a.snapshotCurrent = m.intercepts, true, true
 		a.markSynced()
+		a.recordLeases()
+		a.expireLeases()
 		a.reconcile(ctx)
+	case presenceChanged:
+		a.reconcile(ctx)
+	case tick:
+		a.ticking = false
+		a.recordPassed()
+		if a.expireLeases() {
+			a.reconcile(ctx)
+		}
 	case reviewed:
 		a.onReviewed(ctx, m)
 	case recheck:
@@ -204,6 +224,9 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 		a.onReplaced(ctx, m)
 	case pollResult:
 		a.onPollResult(ctx, m)
+		if m.gone {
+			a.reconcile(ctx)
+		}
 	case pollAgain:
 		delete(a.polling, m.intercept)
 		a.pollMissingIntercepts(ctx)
@@ -212,6 +235,14 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 	case workerDone:
 	}
 	return nil
+}
+
+// scheduleTick keeps ticks coming while there is anything to check.
+func (a *agentActor) scheduleTick(ctx *actor.Ctx[Msg]) {
+	if !a.ticking && len(a.leases)+len(a.native) > 0 {
+		a.ticking = true
+		ctx.After(tickInterval, tick{})
+	}
 }
 
 // Stop implements actor.Behavior. The accept loop has already disarmed the pod.
@@ -271,6 +302,15 @@ func (a *agentActor) onAttached(ctx *actor.Ctx[Msg], m attachResult) {
 	a.attachErr = nil
 	a.backoff.Reset()
 	a.pod = a.cfg.Forwarder.NewPod(a.cfg.Pod.Namespace+"/"+a.cfg.Pod.Name, backend, a.session, a.service)
+	if a.starting = !a.inherited; a.inherited {
+		a.graceEnd = time.Now().Add(handoverGrace)
+		ctx.After(handoverGrace, presenceChanged{})
+	}
+	pod := a.pod
+	ctx.Go("report", func(ctx context.Context) Msg {
+		a.cfg.Forwarder.ReportMissed(ctx, pod)
+		return workerDone{}
+	})
 	// Set the routes before accepting: connections may already be queued.
 	a.reconcile(ctx)
 	loop := a.cfg.Forwarder.AcceptLoop(a.pod, a.cfg.Heartbeat)
@@ -287,6 +327,7 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 		return // needs a snapshot and an attach result
 	}
 	p := decide(a.cfg.Pod, a.serving, a.intercepts)
+	a.markAway(p)
 	a.pollMissingIntercepts(ctx)
 	failed := map[forward.Port]error{}
 	if a.pod != nil {
@@ -305,6 +346,10 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 			err = a.replaced.err
 		}
 		switch {
+		case s.Away:
+			if before[port] == s.Intercept {
+				a.serving[port] = s.Intercept
+			}
 		case err == nil:
 			a.serving[port] = s.Intercept
 			if before[port] != s.Intercept {
@@ -353,14 +398,17 @@ func (a *agentActor) armPorts(p plan) map[forward.Port]error {
 		a.inherited = false
 		a.disarmInherited(p)
 	}
+	a.trackNativePorts(p)
+	a.bypassAwayPorts(p)
 	failed := map[forward.Port]error{}
-	for port := range p.Ports {
-		if a.armed[port] {
+	for port, s := range p.Ports {
+		if a.armed[port] || s.Away {
 			continue
 		}
 		if err := arm(a.cfg.Pod, a.pod.Backend, port); err != nil {
 			failed[port] = err
 			delete(targets, port)
+			delete(a.native, port)
 			a.cfg.Metrics.armFailures.Inc()
 			a.cfg.Logger.Error("failed to arm port", "port", port, "err", err)
 			_ = disarm(a.cfg.Pod, a.pod.Backend, port) // undo a partial arm
@@ -368,7 +416,7 @@ func (a *agentActor) armPorts(p plan) map[forward.Port]error {
 		}
 		a.armed[port] = true
 		a.cfg.Metrics.armed.Inc()
-		a.cfg.Logger.Info("port armed", "port", port, "intercept", p.Ports[port].Intercept)
+		a.cfg.Logger.Info("port armed", "port", port, "intercept", s.Intercept)
 	}
 	for port := range a.armed {
 		if _, wanted := p.Ports[port]; wanted {
@@ -379,9 +427,7 @@ func (a *agentActor) armPorts(p plan) map[forward.Port]error {
 			a.cfg.Logger.Error("failed to disarm port", "port", port, "err", err)
 			continue
 		}
-		delete(a.armed, port)
-		a.cfg.Metrics.armed.Dec()
-		a.cfg.Logger.Info("port disarmed", "port", port)
+		a.markDisarmed(port)
 	}
 	if len(failed) > 0 {
 		a.pod.Routes.Set(targets)

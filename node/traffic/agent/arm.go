@@ -46,6 +46,34 @@ func disarm(pod *workload.Pod, b steal.Backend, port forward.Port) error {
 	return errors.Join(errs...)
 }
 
+func bypass(pod *workload.Pod, b steal.Backend, port forward.Port) error {
+	var errs []error
+	for _, k := range keysOf(pod, b.Name(), port) {
+		errs = append(errs, b.Bypass(k))
+	}
+	return errors.Join(errs...)
+}
+
+// countPassed sums steal.Backend.Passed over the keys of port.
+func countPassed(pod *workload.Pod, b steal.Backend, port forward.Port) (total uint32, err error) {
+	for _, k := range keysOf(pod, b.Name(), port) {
+		n, err := b.Passed(k)
+		if err != nil {
+			return 0, err
+		}
+		total += n
+	}
+	return total, nil
+}
+
+func (a *agentActor) markDisarmed(port forward.Port) {
+	if a.armed[port] {
+		delete(a.armed, port)
+		a.cfg.Metrics.armed.Dec()
+		a.cfg.Logger.Info("port disarmed", "port", port)
+	}
+}
+
 // disarmInherited disarms the ports armed by the previous process that are not in
 // p.
 func (a *agentActor) disarmInherited(p plan) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/internal/existing"
+	"trivet/internal/interceptmd"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -34,6 +35,8 @@ type served struct {
 	forward.Target
 	// Waiting is set if the intercept still needs a review.
 	Waiting bool
+	// Away is set if the owner is a native client without a carrier to this node.
+	Away bool
 }
 
 // A rejection explains why the pod cannot serve a waiting intercept.
@@ -154,8 +157,8 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Targ
 	}
 	return forward.Target{
 		Intercept: info.GetId(), Client: owner, Container: container, Addr: addr, Replace: spec.GetReplace(),
-		Existing: mode,
-		Latency:  time.Duration(max(spec.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(spec.GetDialTimeout(), 0)),
+		Existing: mode, Native: interceptmd.IsNative(spec),
+		Latency: time.Duration(max(spec.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(spec.GetDialTimeout(), 0)),
 	}, port, nil
 }
 

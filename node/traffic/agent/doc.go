@@ -7,6 +7,10 @@
 // and rejects the others with a reason. While no server is reachable, the last
 // snapshot stays in effect. Package forward carries the traffic.
 //
+// An agent needs no manager to end a lease, or to stop stealing while trivet's own
+// client has no carrier to the node. It approves that client's intercepts only once
+// there is a carrier.
+//
 // Connections established before an intercept stay with the application unless the
 // intercept asks to drain or kill them. The review reports their number.
 //

@@ -27,6 +27,12 @@ type reviewed struct {
 // recheck triggers another reconciliation.
 type recheck struct{}
 
+// presenceChanged reports that a native client may have come or gone.
+type presenceChanged struct{}
+
+// tick triggers the periodic check of leases and backend counters.
+type tick struct{}
+
 // pollResult reports whether an intercept still exists.
 type pollResult struct {
 	intercept string
@@ -51,14 +57,16 @@ type replaced struct {
 // workerDone is returned by workers that have no result.
 type workerDone struct{}
 
-func (attachResult) isMsg() {}
-func (arrived) isMsg()      {}
-func (snapshot) isMsg()     {}
-func (reviewed) isMsg()     {}
-func (recheck) isMsg()      {}
-func (pollResult) isMsg()   {}
-func (pollAgain) isMsg()    {}
-func (reattach) isMsg()     {}
-func (yield) isMsg()        {}
-func (replaced) isMsg()     {}
-func (workerDone) isMsg()   {}
+func (attachResult) isMsg()    {}
+func (arrived) isMsg()         {}
+func (snapshot) isMsg()        {}
+func (reviewed) isMsg()        {}
+func (recheck) isMsg()         {}
+func (presenceChanged) isMsg() {}
+func (tick) isMsg()            {}
+func (pollResult) isMsg()      {}
+func (pollAgain) isMsg()       {}
+func (reattach) isMsg()        {}
+func (yield) isMsg()           {}
+func (replaced) isMsg()        {}
+func (workerDone) isMsg()      {}

@@ -27,7 +27,7 @@ func (a *agentActor) pauseReplaced(ctx *actor.Ctx[Msg], p plan, failed map[forwa
 	}
 	var containers []string
 	for port, s := range p.Ports {
-		if s.Replace && a.pod != nil && failed[port] == nil && !slices.Contains(containers, s.Container) {
+		if s.Replace && !s.Away && a.pod != nil && failed[port] == nil && !slices.Contains(containers, s.Container) {
 			containers = append(containers, s.Container)
 		}
 	}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"io"
@@ -163,6 +164,31 @@ func TestUnreachableClientFallsBackToApp(t *testing.T) {
 	}
 }
 
+func TestUnreachableClientIsRemembered(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, fixtureOptions{forwarder: forward.Config{HoldTimeout: 500 * time.Millisecond}})
+	var requested sync.Map // by source address
+	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
+		requested.Store(info.ConnID.Source().String(), true)
+		return fakemanager.Silent(s, info, c, stream)
+	})
+	r.activate()
+	expectGreeting(t, r.dial(), "app")
+	second := r.dial()
+	expectGreeting(t, second, "app")
+	if _, ok := requested.Load(second.LocalAddr().String()); ok {
+		t.Error("second connection waited for a client that was known to be away")
+	}
+
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
+	wait.Until(t, "a connection to reach the client", func() bool {
+		c := r.dial()
+		defer c.Close()
+		line, _ := bufio.NewReader(c).ReadString('\n')
+		return line == "laptop\n"
+	})
+}
+
 func TestReplaceDisablesFallback(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{forwarder: forward.Config{HoldTimeout: 300 * time.Millisecond}})
@@ -242,14 +268,18 @@ func TestHeldLimitFallsBackToApp(t *testing.T) {
 	r.awaitCount("app", "held_limit", 1)
 }
 
-func TestOpenLimitResetsConnection(t *testing.T) {
+func TestOpenLimitDelaysConnection(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{forwarder: forward.Config{MaxOpen: 1}})
 	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.activate()
-	expectGreeting(t, r.dial(), "laptop")
-	r.expectDialReset()
-	r.awaitCount("reset", "open_limit", 1)
+	first, second := r.dial(), r.dial()
+	expectGreeting(t, first, "laptop")
+	if got := r.metric("trivet_node_connections_open"); got != 1 {
+		t.Errorf("open connections = %v, want 1", got)
+	}
+	expectEcho(t, first, "done")
+	expectGreeting(t, second, "laptop")
 }
 
 func TestUnreachableAppResetsConnection(t *testing.T) {

@@ -59,6 +59,8 @@ func (a *agentActor) untilYield(run func(context.Context)) func(context.Context)
 func (a *agentActor) yield(ctx *actor.Ctx[Msg], m yield) {
 	a.yielded.Store(true)
 	a.cancelActive()
+	a.recordPassed()
+	clear(a.native)
 	a.resumeReplaced() // the next process pauses them again
 	pod := a.pod
 	if pod == nil {
@@ -91,6 +93,9 @@ func (a *agentActor) handleYielded(ctx *actor.Ctx[Msg], m Msg) {
 			a.pod.Routes.RemoveIntercept(m.intercept)
 		}
 		a.onPollResult(ctx, m)
+	case tick:
+		a.ticking = false
+		a.expireLeases()
 	case pollAgain:
 		delete(a.polling, m.intercept)
 		a.pollMissingIntercepts(ctx)

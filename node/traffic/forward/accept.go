@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"runtime"
 	"time"
 
 	"trivet/node/traffic/heartbeat"
@@ -18,6 +19,9 @@ const (
 	// queueDrainTimeout is how long an accept queue must stay empty to count as
 	// drained.
 	queueDrainTimeout = 20 * time.Millisecond
+	// acceptBatch is the number of connections after which the loop lets their workers
+	// run. Otherwise a burst could queue enough goroutines to delay the heartbeat.
+	acceptBatch = 32
 )
 
 // deadliner is a listener whose Accept can time out.
@@ -28,6 +32,7 @@ type acceptor struct {
 	pod       *Pod
 	forwarder *Forwarder
 	heartbeat *heartbeat.Monitor
+	accepted  int
 }
 
 // AcceptLoop returns a function that serves pod's stolen TCP connections until its
@@ -61,7 +66,7 @@ func (a *acceptor) run(ctx context.Context) {
 		loop.Alive()
 		switch {
 		case err == nil:
-			a.dispatch(conn)
+			a.dispatch(ctx, conn, loop)
 		case errors.Is(err, net.ErrClosed):
 			return
 		case isTimeout(err):
@@ -80,12 +85,12 @@ func (a *acceptor) run(ctx context.Context) {
 		a.pod.logger.Error("failed to disarm pod", "pod", a.pod.name, "err", err)
 	}
 	if canWake {
-		a.drain(ln, waker, loop)
+		a.drain(ctx, ln, waker, loop)
 	}
 }
 
 // drain accepts connections until the queue is empty.
-func (a *acceptor) drain(ln net.Listener, waker deadliner, loop *heartbeat.Loop) {
+func (a *acceptor) drain(ctx context.Context, ln net.Listener, waker deadliner, loop *heartbeat.Loop) {
 	for {
 		loop.Alive()
 		_ = waker.SetDeadline(time.Now().Add(queueDrainTimeout))
@@ -93,17 +98,45 @@ func (a *acceptor) drain(ln net.Listener, waker deadliner, loop *heartbeat.Loop)
 		if err != nil {
 			return
 		}
-		a.dispatch(conn)
+		a.dispatch(ctx, conn, loop)
 	}
 }
 
-// dispatch passes conn to the forwarder without blocking.
-func (a *acceptor) dispatch(conn net.Conn) {
+// dispatch passes conn to the forwarder.
+func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.Loop) {
 	if !a.pod.Acquire() {
 		tunnel.Reset(conn) // unreachable: the agent holds a reference while this loop runs
 		return
 	}
-	a.forwarder.enqueue(inbound{conn: conn, protocol: steal.TCP, dst: steal.OriginalDst(conn), accepted: time.Now(), pod: a.pod})
+	ok := a.acquireSlot(ctx, loop)
+	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), accepted: time.Now(), pod: a.pod}
+	if !ok {
+		a.forwarder.drop(s, reasonOpenLimit)
+		return
+	}
+	a.forwarder.enqueue(s)
+	if a.accepted++; a.accepted%acceptBatch == 0 {
+		runtime.Gosched()
+	}
+}
+
+// acquireSlot waits until the process is below its connection limit, which leaves
+// further callers in the listen backlog. It returns false if the loop must stop first.
+func (a *acceptor) acquireSlot(ctx context.Context, loop *heartbeat.Loop) bool {
+	select {
+	case a.forwarder.slots <- struct{}{}:
+		return true
+	default:
+	}
+	for ctx.Err() == nil && !a.pod.yielded.Load() {
+		select {
+		case a.forwarder.slots <- struct{}{}:
+			return true
+		case <-time.After(heartbeat.PollInterval):
+			loop.Alive()
+		}
+	}
+	return false
 }
 
 func isTimeout(err error) bool {

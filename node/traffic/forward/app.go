@@ -2,6 +2,7 @@ package forward
 
 import (
 	"context"
+	"net"
 
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -29,6 +30,23 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 	if dialed.SourceErr != nil {
 		c.forwarder.metrics.sourceLost.WithLabelValues(dialed.SourceErr.Reason).Inc()
 	}
+	if err := c.writeReplay(ctx, app); err != nil {
+		tunnel.Reset(app)
+		tunnel.Reset(c.conn)
+		return outcomeReset, reasonAppUnreachable
+	}
 	tunnel.Splice(ctx, c.conn, app)
 	return outcomeApp, cause
+}
+
+// writeReplay sends app the data that was read for the client.
+func (c *connection) writeReplay(ctx context.Context, app net.Conn) error {
+	defer context.AfterFunc(ctx, func() { tunnel.Reset(app) })()
+	for _, p := range c.replay {
+		if _, err := app.Write(p); err != nil {
+			return err
+		}
+	}
+	c.replay = nil
+	return nil
 }

@@ -4,13 +4,19 @@
 //
 // # TCP
 //
-// A [Forwarder] reads nothing from a connection until the client has connected to
-// its target, so a failed attempt can be retried on another server. After
-// [DefaultHoldTimeout] the connection goes to the application, or is reset if the
-// intercept replaces the application. It is also reset if the client's dial fails
-// or the tunnel breaks: a truncated stream never ends cleanly.
+// For trivet's own client, a [Forwarder] opens a carrier stream and starts copying
+// without waiting for a response. If the client goes away before acknowledging the
+// stream, the data read so far is replayed to the application. The client gets a
+// report of such connections when it returns.
 //
-// Waiting connections are limited per pod and open ones per process. Every outcome
+// For a stock Telepresence client, nothing is read until the client has connected to
+// its target, so a failed attempt can be retried on another server. After
+// [DefaultHoldTimeout] the connection goes to the application, and later ones follow
+// without waiting until the client responds again.
+//
+// A connection is reset if it would fall back to a replaced application, the client's
+// dial fails or the tunnel breaks: a truncated stream never ends cleanly. At the client's
+// stream limit or the process's connection limit, new connections wait. Every outcome
 // is counted with its reason.
 //
 // # UDP

@@ -2,12 +2,12 @@ package forward
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"runtime/debug"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/actor"
 	"trivet/internal/serverpool"
@@ -18,11 +18,11 @@ import (
 
 // Limits that protect the node from connection floods and unresponsive clients.
 const (
-	// DefaultMaxOpen limits the stolen connections of a process. Excess connections
-	// are reset.
-	DefaultMaxOpen = 8192
-	// DefaultMaxHeld limits the connections per pod that wait for a tunnel. Excess
-	// connections go to the application.
+	// DefaultMaxOpen limits the stolen connections of a process, unless its descriptor
+	// limit is lower. Further TCP connections wait, and further UDP flows are dropped.
+	DefaultMaxOpen = 32768
+	// DefaultMaxHeld limits the connections per pod that wait for a stock client.
+	// Excess connections go to the application.
 	DefaultMaxHeld = 1024
 	// DefaultHoldTimeout is how long after accept a connection may wait for a tunnel.
 	DefaultHoldTimeout = 5 * time.Second
@@ -45,7 +45,7 @@ type Config struct {
 	Logger   *slog.Logger
 	// Carriers reaches trivet's own clients. It may be nil.
 	Carriers *carrier.Node
-	// DefaultMaxOpen, DefaultMaxHeld and HoldTimeout override the defaults if nonzero.
+	// MaxOpen, MaxHeld and HoldTimeout override the defaults if nonzero.
 	MaxOpen     int
 	MaxHeld     int
 	HoldTimeout time.Duration
@@ -59,6 +59,8 @@ type Forwarder struct {
 	cfg     Config
 	metrics *metrics
 	ref     actor.Ref[message]
+	// slots is a semaphore for the open stolen connections.
+	slots chan struct{}
 	// dialer makes the outbound connections of all pods.
 	dialer *tunnel.Dialer
 }
@@ -76,6 +78,12 @@ type drainService struct{ service *agentapi.Service }
 // pod reference.
 type drainBackend struct{ pod *Pod }
 
+// probeClient starts probing a stock client that is away.
+type probeClient struct{ dialer *compatDialer }
+
+// probeEnded reports that a probe has finished.
+type probeEnded struct{}
+
 // connEnded reports that a stolen connection has closed.
 type connEnded struct{}
 
@@ -89,6 +97,8 @@ func (newConn) isMessage()      {}
 func (DialRequest) isMessage()  {}
 func (drainService) isMessage() {}
 func (drainBackend) isMessage() {}
+func (probeClient) isMessage()  {}
+func (probeEnded) isMessage()   {}
 func (dialEnded) isMessage()    {}
 func (connEnded) isMessage()    {}
 func (drainRequest) isMessage() {}
@@ -96,7 +106,7 @@ func (drainRequest) isMessage() {}
 // Spawn starts a Forwarder and registers its metrics.
 func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	if cfg.MaxOpen == 0 {
-		cfg.MaxOpen = DefaultMaxOpen
+		cfg.MaxOpen = defaultMaxOpen()
 	}
 	if cfg.MaxHeld == 0 {
 		cfg.MaxHeld = DefaultMaxHeld
@@ -107,13 +117,14 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	if cfg.FlowIdleTimeout == 0 {
 		cfg.FlowIdleTimeout = tunnel.IdleUDP
 	}
-	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), dialer: new(tunnel.Dialer)}
+	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), slots: make(chan struct{}, cfg.MaxOpen), dialer: new(tunnel.Dialer)}
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
 		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,
 		Lost: func(m message) {
 			switch m := m.(type) {
 			case newConn:
+				<-f.slots
 				f.drop(m.inbound, reasonStopping)
 			case newStream:
 				f.dropStream(m.stream, errShuttingDown)
@@ -131,16 +142,23 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	return f, err
 }
 
+// defaultMaxOpen leaves a quarter of the process's descriptors for other uses.
+func defaultMaxOpen() int {
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
+		return DefaultMaxOpen
+	}
+	return int(min(limit.Cur/4*3, DefaultMaxOpen))
+}
+
 // Dialer returns the dialer shared by all outbound connections from pods.
 func (f *Forwarder) Dialer() *tunnel.Dialer { return f.dialer }
 
-// enqueue takes ownership of s without blocking.
+// enqueue takes ownership of s and of the slot that the caller acquired for it. The
+// actor never blocks, so any wait for its mailbox is short.
 func (f *Forwarder) enqueue(s inbound) {
-	switch err := f.ref.Offer(newConn{s}); {
-	case err == nil:
-	case errors.Is(err, actor.ErrFull):
-		f.drop(s, reasonOpenLimit)
-	default:
+	if f.ref.Push(context.Background(), newConn{s}) != nil {
+		<-f.slots
 		f.drop(s, reasonStopping)
 	}
 }
@@ -177,6 +195,9 @@ func abortService(s *agentapi.Service) {
 // drop resets a connection that has no worker.
 func (f *Forwarder) drop(s inbound, cause reason) {
 	tunnel.Reset(s.conn)
+	if to, _, _ := s.pod.Routes.Lookup(s.port()); to != nil {
+		s.pod.missed.add(to.Target, cause, true, 1)
+	}
 	s.pod.Release()
 	f.metrics.recordOutcome(outcomeReset, cause)
 }
@@ -206,10 +227,6 @@ func (a *forwarderActor) Start(*actor.Ctx[message]) error { return nil }
 func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 	switch m := m.(type) {
 	case newConn:
-		if a.open >= a.forwarder.cfg.MaxOpen {
-			a.forwarder.drop(m.inbound, reasonOpenLimit)
-			break
-		}
 		a.open++
 		a.forwarder.metrics.open.Inc()
 		ctx.Go("connection", func(ctx context.Context) message {
@@ -241,6 +258,11 @@ func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 			m.pod.Release()
 			return dialEnded{}
 		})
+	case probeClient:
+		ctx.Go("probe", func(ctx context.Context) message {
+			m.dialer.probe(ctx)
+			return probeEnded{}
+		})
 	case connEnded:
 		a.open--
 	case newStream:
@@ -271,6 +293,7 @@ func (a *forwarderActor) Stop(*actor.Ctx[message], actor.Reason) {
 func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer f.metrics.open.Dec()
 	defer func() {
+		<-f.slots
 		if v := recover(); v != nil {
 			f.cfg.Logger.Error("connection handler panicked", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
 			tunnel.Reset(s.conn)

@@ -40,8 +40,9 @@ type Pod struct {
 	// service is nil if the agent service is disabled.
 	service *agentapi.Service
 	// held and heldFlows count the TCP connections and UDP flows waiting for a
-	// tunnel. They are separate so that a UDP flood cannot crowd out TCP.
+	// stock client. They are separate so that a UDP flood cannot crowd out TCP.
 	held, heldFlows atomic.Int64
+	missed          missedCounts
 	// yielded is set once the next process owns the armed ports.
 	yielded atomic.Bool
 	// loops tracks the accept and receive loops.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"trivet/internal/existing"
@@ -33,6 +34,8 @@ type Target struct {
 	Container string
 	// Addr is the address that the client dials.
 	Addr netip.AddrPort
+	// Native is set if the owner is trivet's own client, which uses only carriers.
+	Native bool
 	// Replace disables the fallback to the application.
 	Replace bool
 	// Existing is the policy for connections established before the intercept.
@@ -50,6 +53,10 @@ type Route struct {
 	// interceptCtx is canceled when the intercept is removed, which closes its
 	// carrier streams.
 	interceptCtx context.Context
+	// away is set while the client is known to be unreachable.
+	away atomic.Bool
+	// responses counts the dial requests that a stock client has answered.
+	responses atomic.Uint64
 }
 
 // Done returns a channel that is closed when the route is removed or replaced.
@@ -111,6 +118,18 @@ func (r *Routes) Set(targets map[Port]Target) {
 	r.known = true
 }
 
+// SetAway sets whether the connections of a route fall back without waiting for the
+// client, and reports whether that is a change.
+func (r *Routes) SetAway(to *Route, away bool) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	changed := to.away.Swap(away) != away
+	if changed {
+		r.notifyLocked()
+	}
+	return changed
+}
+
 // Intercepts returns the IDs of the intercepts that may have open connections.
 func (r *Routes) Intercepts() []string {
 	r.mu.Lock()
@@ -134,8 +153,7 @@ func (r *Routes) EndIntercept(intercept string) {
 	}
 }
 
-// RemoveIntercept deletes an intercept's routes and then ends it. It is for yielded
-// pods, whose routes are no longer updated by Set.
+// RemoveIntercept deletes an intercept's routes and then ends it.
 func (r *Routes) RemoveIntercept(intercept string) {
 	r.mu.Lock()
 	for port, to := range r.byPort {
@@ -144,6 +162,7 @@ func (r *Routes) RemoveIntercept(intercept string) {
 			delete(r.byPort, port)
 		}
 	}
+	r.notifyLocked()
 	r.mu.Unlock()
 	r.EndIntercept(intercept)
 }
@@ -164,6 +183,10 @@ func (r *Routes) replaceLocked(next map[Port]*Route) {
 		old.cancel()
 	}
 	r.byPort = next
+	r.notifyLocked()
+}
+
+func (r *Routes) notifyLocked() {
 	close(r.changed)
 	r.changed = make(chan struct{})
 }

@@ -84,7 +84,7 @@ func (r *receiver) run(ctx context.Context) {
 	}
 }
 
-// dispatch passes flow to the forwarder without blocking.
+// dispatch passes flow to the forwarder, or drops it at the connection limit.
 func (r *receiver) dispatch(flow *udp.Flow) {
 	if !r.pod.Acquire() {
 		flow.Close() // unreachable: the agent holds a reference while this loop runs
@@ -97,7 +97,12 @@ func (r *receiver) dispatch(flow *udp.Flow) {
 	if r.dnsPorts[s.dst.Port()] {
 		s.idleTimeout = dnsTimeout
 	}
-	r.forwarder.enqueue(s)
+	select {
+	case r.forwarder.slots <- struct{}{}:
+		r.forwarder.enqueue(s)
+	default:
+		r.forwarder.drop(s, reasonOpenLimit)
+	}
 }
 
 // closeWithRoute closes the flow when its route changes. UDP has no close of its
@@ -117,14 +122,15 @@ func isNormalFlowEnd(err error) bool {
 	return errors.Is(err, net.ErrClosed)
 }
 
-// forwardFlowToApp proxies a UDP flow to the application until it is idle or the
-// port's route changes.
+// forwardFlowToApp proxies a UDP flow to the application until it is idle, the
+// port's route changes or the client returns.
 func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcome, reason) {
 	app, err := c.pod.Backend.Datagrams().DialApp(ctx, c.dst)
 	if err != nil {
 		c.conn.Close()
 		return outcomeReset, reasonAppUnreachable
 	}
+	_ = c.writeReplay(ctx, app) // any datagram may be lost
 	idle := time.NewTimer(c.idleTimeout)
 	defer idle.Stop()
 	ended := make(chan error, 2)
@@ -135,11 +141,13 @@ func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcom
 	for _, pair := range [][2]net.Conn{{app, c.conn}, {c.conn, app}} {
 		wg.Go(func() { ended <- copyDatagrams(pair[0], pair[1], func() { idle.Reset(c.idleTimeout) }) })
 	}
-	for {
+	for wasAway := false; ; {
 		to, _, changed := c.pod.Routes.Lookup(c.port())
-		if to != c.to {
+		away := to != nil && to.away.Load()
+		if to != c.to || wasAway && !away {
 			return outcomeApp, cause
 		}
+		wasAway = away
 		select {
 		case <-changed:
 		case <-idle.C:

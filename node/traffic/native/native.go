@@ -53,7 +53,8 @@ type Config struct {
 // Native accepts and owns the carriers of a traffic process.
 type Native struct {
 	*carrier.Node
-	cfg Config
+	cfg    Config
+	budget flow.Budget
 	// acceptLoops and carriers track the goroutines that Run and Close wait for.
 	acceptLoops, carriers sync.WaitGroup
 	// handshakes is a semaphore of size maxHandshakes. rejected counts the
@@ -75,10 +76,10 @@ type Native struct {
 
 // New returns a Native. Call Run to accept carriers.
 func New(cfg Config) *Native {
-	n := &Native{cfg: cfg, handshakes: make(chan struct{}, maxHandshakes)}
+	n := &Native{cfg: cfg, budget: flow.Budget{Bytes: windowBudget}, handshakes: make(chan struct{}, maxHandshakes)}
 	n.acceptCtx, n.stopAccepting = context.WithCancel(context.Background())
 	n.Node = carrier.NewNode(carrier.NodeConfig{
-		Config:    carrier.Config{TLS: n.tlsConfig(), Budget: &flow.Budget{Bytes: windowBudget}, Logger: cfg.Logger, Handle: n.handleStream},
+		Config:    carrier.Config{TLS: n.tlsConfig(), Budget: &n.budget, Logger: cfg.Logger, Handle: n.handleStream},
 		Authorize: n.verifyGrant, Process: cfg.Process, Handoff: cfg.Pass,
 	})
 	return n
@@ -132,10 +133,6 @@ func (n *Native) runRelayClient(ctx context.Context, idleConns int) {
 		OnGrantKeys: n.setGrantKeys, Serve: n.serveRelayed, Logger: n.cfg.Logger, Dial: n.cfg.Dial,
 	})
 }
-
-// retireGrace is how long Retire keeps accepting for connections that still wait
-// for a carrier.
-const retireGrace = time.Second
 
 // Retire directs clients to the next traffic process. Open streams continue and can
 // still be resumed.

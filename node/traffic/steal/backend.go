@@ -41,11 +41,19 @@ type Backend interface {
 	// Disarm undoes Arm and is idempotent. Connections stolen earlier may still
 	// arrive on Listener.
 	Disarm(Key) error
-	// ArmedKeys returns the armed keys in any order, including those armed by other
-	// processes.
+	// Bypass leaves the key's connections to the application but counts them, until
+	// Arm or Disarm is called.
+	Bypass(Key) error
+	// Passed returns a wrapping count of the connections, or datagrams, that matched
+	// an armed or bypassed key but were not stolen. Disarm resets it. A backend that
+	// cannot count them returns errors.ErrUnsupported.
+	Passed(Key) (uint32, error)
+	// ArmedKeys returns the armed and bypassed keys in any order, including those of
+	// other processes.
 	ArmedKeys() ([]Key, error)
 	// DialApp connects to the application that serves dst, preserving the source
-	// address if possible. The connection is never stolen.
+	// address if possible. The connection is never stolen, and never reaches a
+	// listener that source could not have reached itself.
 	DialApp(ctx context.Context, dst, source netip.AddrPort) (App, error)
 	// CheckSourceIP returns an error if DialApp could not preserve source addresses
 	// for an application listening at dst.

@@ -50,6 +50,14 @@ func WithOriginalDst(c *net.TCPConn, dst net.Addr) net.Conn {
 	return &stolenConn{TCPConn: c, local: dst}
 }
 
+// Unwrap undoes WithOriginalDst.
+func Unwrap(c net.Conn) net.Conn {
+	if s, ok := c.(*stolenConn); ok {
+		return s.TCPConn
+	}
+	return c
+}
+
 // stolenConn overrides LocalAddr. Embedding the TCPConn keeps CloseWrite and
 // SyscallConn available.
 type stolenConn struct {

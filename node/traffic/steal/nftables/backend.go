@@ -114,6 +114,13 @@ func (b *Backend) Disarm(k steal.Key) error {
 	return nil
 }
 
+// Bypass is equivalent to Disarm, because this backend cannot count connections that it
+// does not steal.
+func (b *Backend) Bypass(k steal.Key) error { return b.Disarm(k) }
+
+// Passed returns errors.ErrUnsupported.
+func (b *Backend) Passed(steal.Key) (uint32, error) { return 0, errors.ErrUnsupported }
+
 // ArmedKeys implements steal.Backend.
 func (b *Backend) ArmedKeys() ([]steal.Key, error) {
 	rules, err := b.table.destinations()

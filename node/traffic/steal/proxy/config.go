@@ -15,7 +15,7 @@ const (
 	// each.
 	DefaultMaxConns = 4096
 	// DefaultQueue limits the stolen connections waiting for Accept.
-	DefaultQueue = 128
+	DefaultQueue = 4096
 )
 
 // A Route is one proxied port of an application.

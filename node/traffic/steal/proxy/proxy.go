@@ -7,6 +7,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,7 +53,7 @@ type Backend struct {
 	startAccepting func()
 
 	mu     sync.Mutex
-	armed  map[steal.Key]bool      // guarded by mu
+	armed  map[steal.Key]*keyState // guarded by mu
 	conns  map[*net.TCPConn]uint16 // guarded by mu; original port of passed-through connections
 	closed bool                    // guarded by mu
 	// connClosed is signaled when an entry leaves conns.
@@ -74,7 +75,7 @@ func New(cfg Config) (*Backend, error) {
 	p := &Backend{
 		cfg:        cfg,
 		started:    time.Now(),
-		armed:      map[steal.Key]bool{},
+		armed:      map[steal.Key]*keyState{},
 		conns:      map[*net.TCPConn]uint16{},
 		connClosed: make(chan struct{}, 1),
 	}
@@ -114,12 +115,25 @@ func (p *Backend) Arm(k steal.Key) error {
 	if k.Protocol != steal.TCP {
 		return fmt.Errorf("arm %v: %w", k, steal.ErrOnlyTCP)
 	}
+	return p.setKey(k, false)
+}
+
+// keyState is the state of an armed or bypassed key.
+type keyState struct {
+	bypassed atomic.Bool
+	passed   atomic.Uint32
+}
+
+func (p *Backend) setKey(k steal.Key, bypassed bool) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.armed[k] && len(p.armed) >= steal.MaxKeys {
-		return fmt.Errorf("arm %v: %w", k, steal.ErrTooManyKeys)
+	if p.armed[k] == nil {
+		if len(p.armed) >= steal.MaxKeys {
+			return fmt.Errorf("arm %v: %w", k, steal.ErrTooManyKeys)
+		}
+		p.armed[k] = new(keyState)
 	}
-	p.armed[k] = true
+	p.armed[k].bypassed.Store(bypassed)
 	return nil
 }
 
@@ -133,6 +147,29 @@ func (p *Backend) Disarm(k steal.Key) error {
 	defer p.mu.Unlock()
 	delete(p.armed, k)
 	return nil
+}
+
+// Bypass implements steal.Backend.
+func (p *Backend) Bypass(k steal.Key) error {
+	k, err := k.Canonical()
+	if err != nil {
+		return fmt.Errorf("bypass: %w", err)
+	}
+	return p.setKey(k, true)
+}
+
+// Passed implements steal.Backend.
+func (p *Backend) Passed(k steal.Key) (uint32, error) {
+	k, err := k.Canonical()
+	if err != nil {
+		return 0, fmt.Errorf("count passed connections: %w", err)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if key := p.armed[k]; key != nil {
+		return key.passed.Load(), nil
+	}
+	return 0, nil
 }
 
 // ArmedKeys implements steal.Backend.
@@ -272,8 +309,9 @@ func (p *Backend) acceptLoop(r Route) {
 // dispatch steals conn or passes it through.
 func (p *Backend) dispatch(conn *net.TCPConn, r Route) {
 	dst := r.original(conn.LocalAddr())
+	key := p.matchKey(dst)
 	switch {
-	case !p.isArmed(dst):
+	case key == nil, key.bypassed.Load():
 		p.counts.notArmed.Add(1)
 	case !p.isBeating():
 		p.counts.stale.Add(1)
@@ -283,17 +321,21 @@ func (p *Backend) dispatch(conn *net.TCPConn, r Route) {
 	default:
 		p.counts.overflow.Add(1)
 	}
+	if key != nil {
+		key.passed.Add(1)
+	}
 	p.passThrough(conn, r)
 }
 
-func (p *Backend) isArmed(dst netip.AddrPort) bool {
+// matchKey returns the state of the key that matches dst, or nil.
+func (p *Backend) matchKey(dst netip.AddrPort) *keyState {
 	k, err := steal.TCPKey(dst).Canonical()
 	if err != nil {
-		return false
+		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.armed[k] || p.armed[k.Wildcard()]
+	return cmp.Or(p.armed[k], p.armed[k.Wildcard()])
 }
 
 func (p *Backend) isBeating() bool {

@@ -94,7 +94,7 @@ func (b *Backend) Arm(k steal.Key) error {
 			return fmt.Errorf("arm %v: %w", k, err)
 		}
 	}
-	return b.ports.arm(k)
+	return b.ports.put(k, slotOf(k.Protocol))
 }
 
 // Disarm implements steal.Backend.
@@ -104,6 +104,25 @@ func (b *Backend) Disarm(k steal.Key) error {
 		return fmt.Errorf("disarm: %w", err)
 	}
 	return b.ports.disarm(k)
+}
+
+// Bypass implements steal.Backend.
+func (b *Backend) Bypass(k steal.Key) error {
+	k, err := k.Canonical()
+	if err != nil {
+		return fmt.Errorf("bypass: %w", err)
+	}
+	return b.ports.put(k, bypassSlot)
+}
+
+// Passed implements steal.Backend.
+func (b *Backend) Passed(k steal.Key) (uint32, error) {
+	k, err := k.Canonical()
+	if err != nil {
+		return 0, fmt.Errorf("count passed connections: %w", err)
+	}
+	state, err := b.ports.get(k)
+	return state.Passed, err
 }
 
 // ArmedKeys implements steal.Backend.
@@ -203,7 +222,7 @@ func isV4Only(ln *net.TCPListener) (bool, error) {
 	return domain == unix.AF_INET, optErr
 }
 
-func adoptPorts(f *os.File) (*bpfMap, error) { return adoptMap(f, ebpf.Hash, keySize, 4) }
+func adoptPorts(f *os.File) (*bpfMap, error) { return adoptMap(f, ebpf.Hash, keySize, keyStateSize) }
 
 func adoptStats(f *os.File) (*bpfMap, error) {
 	return adoptMap(f, ebpf.Array, 4, kernelStatsSize)

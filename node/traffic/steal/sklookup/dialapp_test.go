@@ -54,11 +54,8 @@ func TestDialAppFindsTheApp(t *testing.T) {
 		{"any, by IPv6", "tcp", "", r.End.V6},
 		{"only the pod's IPv4", "tcp", v4, r.End.V4},
 		{"only the pod's IPv6", "tcp", v6, r.End.V6},
-		{"only IPv4 loopback", "tcp", "127.0.0.1", r.End.V4},
-		{"only IPv6 loopback", "tcp", "::1", r.End.V6},
 		{"secondary address", "tcp", second.String(), second},
 		{"mapped address", "tcp", v4, netip.AddrFrom16(r.End.V4.As16())},
-		{"address the pod does not have", "tcp", "127.0.0.1", netip.MustParseAddr("192.0.2.1")},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			port := uint16(8000 + i)
@@ -74,6 +71,20 @@ func TestDialAppFindsTheApp(t *testing.T) {
 				t.Errorf("unexpected responder %s", got)
 			}
 		})
+	}
+}
+
+func TestDialAppDoesNotExposeLoopback(t *testing.T) {
+	r := newFixture(t)
+	r.StartApp(t, "tcp", "127.0.0.1:8080", "app")
+	r.StartApp(t, "tcp", "[::1]:8080", "app")
+	for _, dst := range []netip.AddrPort{
+		r.V4(8080), r.V6(8080), netip.MustParseAddrPort("192.0.2.1:8080"), netip.MustParseAddrPort("127.0.0.1:8080"),
+	} {
+		if app, err := r.backend.DialApp(t.Context(), dst, stealtest.Source); err == nil {
+			app.Conn.Close()
+			t.Errorf("DialApp(%v) reached a loopback listener", dst)
+		}
 	}
 }
 

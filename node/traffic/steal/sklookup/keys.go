@@ -19,9 +19,31 @@ type keyTable struct {
 	m *bpfMap
 }
 
-// arm adds a canonical key.
-func (t keyTable) arm(k steal.Key) error {
-	err := t.m.with(func(m *ebpf.Map) error { return m.Put(encodeKey(k), slotOf(k.Protocol)) })
+// keyState is struct key_state of the BPF program.
+type keyState struct{ Slot, Passed uint32 }
+
+const (
+	keyStateSize = 8
+	bypassSlot   = 0xffffffff
+)
+
+// get returns the state of a canonical key, or the zero value if it is absent.
+func (t keyTable) get(k steal.Key) (state keyState, err error) {
+	err = t.m.with(func(m *ebpf.Map) error { return m.Lookup(encodeKey(k), &state) })
+	if err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+		return state, fmt.Errorf("look up %v: %w", k, err)
+	}
+	return state, nil
+}
+
+// put directs a canonical key to slot and carries its counter over.
+func (t keyTable) put(k steal.Key, slot uint32) error {
+	state, err := t.get(k)
+	if err != nil {
+		return err
+	}
+	state.Slot = slot
+	err = t.m.with(func(m *ebpf.Map) error { return m.Put(encodeKey(k), state) })
 	switch {
 	case err == nil:
 		return nil
@@ -42,11 +64,11 @@ func (t keyTable) disarm(k steal.Key) error {
 
 // has reports whether the canonical key k or its wildcard is armed.
 func (t keyTable) has(k steal.Key) bool {
-	var slot uint32
+	var state keyState
 	return t.m.with(func(m *ebpf.Map) error {
-		err := m.Lookup(encodeKey(k), &slot)
+		err := m.Lookup(encodeKey(k), &state)
 		if errors.Is(err, ebpf.ErrKeyNotExist) {
-			err = m.Lookup(encodeKey(k.Wildcard()), &slot)
+			err = m.Lookup(encodeKey(k.Wildcard()), &state)
 		}
 		return err
 	}) == nil
@@ -58,9 +80,9 @@ func (t keyTable) keys() ([]steal.Key, error) {
 	seen := map[steal.Key]bool{}
 	err := t.m.with(func(m *ebpf.Map) error {
 		var raw []byte
-		var slot uint32
+		var state keyState
 		it := m.Iterate()
-		for it.Next(&raw, &slot) {
+		for it.Next(&raw, &state) {
 			k, err := decodeKey(raw)
 			if err != nil {
 				return err

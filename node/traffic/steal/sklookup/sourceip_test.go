@@ -126,7 +126,7 @@ func TestSourceAddressIsPreserved(t *testing.T) {
 		{"IPv4", "tcp4", "", []netip.Addr{r.End.V4}},
 		{"IPv6", "tcp6", "", []netip.Addr{r.End.V6}},
 		{"both", "tcp", "", []netip.Addr{r.End.V4, r.End.V6}},
-		{"loopback", "tcp4", "127.0.0.1", []netip.Addr{r.End.V4}},
+		{"pod address", "tcp4", r.End.V4.String(), []netip.Addr{r.End.V4}},
 	} {
 		port := uint16(8000 + i)
 		r.startAppProcess(t, cgroup, tc.network, net.JoinHostPort(tc.listen, stealtest.PortString(port)))

@@ -2,7 +2,6 @@ package podns
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -11,59 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/netns"
-	"trivet/node/traffic/steal"
 )
-
-var (
-	loopback4 = netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	loopback6 = netip.IPv6Loopback()
-)
-
-// dialFunc connects to one address of a pod.
-type dialFunc func(context.Context, netip.AddrPort) (steal.App, error)
-
-// dialApp connects to dst and, if that is unreachable, to the same port on
-// loopback, where an application behind a sidecar may listen. Such connections are
-// pod-local and never stolen.
-func dialApp(ctx context.Context, dst netip.AddrPort, dial dialFunc) (steal.App, error) {
-	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
-	if !dst.IsValid() || dst.Port() == 0 || dst.Addr().IsUnspecified() {
-		return steal.App{}, fmt.Errorf("dial application at %v: invalid address", dst)
-	}
-	app, err := dial(ctx, dst)
-	if err == nil || ctx.Err() != nil {
-		return app, err
-	}
-	loopback := loopbackOf(dst.Addr())
-	if dst.Addr() == loopback || !isUnreachable(err) {
-		return steal.App{}, err
-	}
-	app, loopbackErr := dial(ctx, netip.AddrPortFrom(loopback, dst.Port()))
-	if loopbackErr != nil {
-		return steal.App{}, errors.Join(err, loopbackErr)
-	}
-	return app, nil
-}
-
-func loopbackOf(addr netip.Addr) netip.Addr {
-	if addr.Is4() {
-		return loopback4
-	}
-	return loopback6
-}
-
-// isUnreachable reports whether err means that the address has no listener or does
-// not exist in the namespace.
-func isUnreachable(err error) bool {
-	for _, e := range []error{
-		unix.ECONNREFUSED, unix.EADDRNOTAVAIL, unix.ENETUNREACH, unix.EHOSTUNREACH,
-	} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return false
-}
 
 // DialSelf connects to addr in ns, using the same IP address as the source.
 func DialSelf(ctx context.Context, ns *netns.Handle, network string, addr netip.AddrPort) (net.Conn, error) {

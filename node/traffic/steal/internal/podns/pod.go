@@ -5,6 +5,7 @@ package podns
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"os"
 
@@ -53,12 +54,17 @@ func (p *Pod) CloseNamespace() error {
 	return errors.Join(errs...)
 }
 
-// DialApp implements steal.Backend. It also finds applications that listen only on
-// loopback.
+// DialApp implements steal.Backend.
 func (p *Pod) DialApp(ctx context.Context, dst, from netip.AddrPort) (steal.App, error) {
-	return dialApp(ctx, dst, func(ctx context.Context, addr netip.AddrPort) (steal.App, error) {
-		return p.dialAs(ctx, addr, from)
-	})
+	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
+	switch {
+	case !dst.IsValid() || dst.Port() == 0 || dst.Addr().IsUnspecified():
+		return steal.App{}, fmt.Errorf("dial application at %v: invalid address", dst)
+	case dst.Addr().IsLoopback() && !from.Addr().IsLoopback():
+		// A NAT rule can redirect such a packet before routing would have dropped it.
+		return steal.App{}, fmt.Errorf("dial application at %v: not reachable from %v", dst, from)
+	}
+	return p.dialAs(ctx, dst, from)
 }
 
 // dialAs connects to addr with from as the apparent source or, failing that, with
@@ -77,11 +83,8 @@ func (p *Pod) dialAs(ctx context.Context, addr, from netip.AddrPort) (steal.App,
 
 // CheckSourceIP implements steal.Backend.
 func (p *Pod) CheckSourceIP(dst netip.AddrPort) error {
-	ip := dst.Addr().Unmap()
-	for _, addr := range []netip.Addr{ip, loopbackOf(ip)} {
-		if srcErr := p.prepareRewrite(netip.AddrPortFrom(addr, dst.Port())); srcErr != nil {
-			return srcErr
-		}
+	if srcErr := p.prepareRewrite(netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())); srcErr != nil {
+		return srcErr
 	}
 	return nil
 }

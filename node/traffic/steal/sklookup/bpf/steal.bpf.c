@@ -11,6 +11,7 @@
 #include "abi.h"
 
 #define MAX_KEYS 256
+#define BYPASS_SLOT 0xffffffff
 #define LOOPBACK4 bpf_htonl(0x7f000000)
 #define LOOPBACK4_MASK bpf_htonl(0xff000000)
 #define MAPPED_PREFIX bpf_htonl(0x0000ffff)
@@ -21,6 +22,12 @@ struct key {
 	__u16 port;	/* host byte order */
 	__u8 family;	/* AF_INET or AF_INET6 */
 	__u8 protocol;
+};
+
+/* The state of a key. Must match keyState in keys.go. */
+struct key_state {
+	__u32 slot;	/* index in trivet_sockets (0: TCP, 1: UDP), or BYPASS_SLOT */
+	__u32 passed;	/* lookups from outside the pod that were not stolen */
 };
 
 /* Lookup counters. Must match kernelStats in stats.go. */
@@ -36,12 +43,12 @@ struct stats {
 /* Maximum heartbeat age in nanoseconds. Set by the loader. */
 const volatile __u64 stale_after_ns = 500000000;
 
-/* Armed keys. The value indexes trivet_sockets: 0 for TCP, 1 for UDP. */
+/* Armed and bypassed keys. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, MAX_KEYS);
 	__type(key, struct key);
-	__type(value, __u32);
+	__type(value, struct key_state);
 } trivet_ports SEC(".maps");
 
 struct {
@@ -126,13 +133,13 @@ static __always_inline int is_self(const struct tuple *t)
 }
 
 /* Exact address first, then any address. */
-static __always_inline __u32 *find_slot(const struct tuple *t)
+static __always_inline struct key_state *find_key(const struct tuple *t)
 {
 	struct key any = t->local;
-	__u32 *slot = bpf_map_lookup_elem(&trivet_ports, &t->local);
+	struct key_state *state = bpf_map_lookup_elem(&trivet_ports, &t->local);
 
-	if (slot)
-		return slot;
+	if (state)
+		return state;
 	to_v4(any.addr, 0);
 	return bpf_map_lookup_elem(&trivet_ports, &any);
 }
@@ -157,13 +164,40 @@ static __always_inline int is_beating(void)
 	return age <= (__s64)stale_after_ns && age >= -(__s64)stale_after_ns;
 }
 
+/* Steers the lookup to the socket in slot. Returns whether it did. */
+static __always_inline int steer(struct bpf_sk_lookup *ctx, __u32 slot, struct stats *st)
+{
+	struct bpf_sock *sk;
+	long err;
+
+	if (slot == BYPASS_SLOT)
+		return 0;
+	if (!is_beating()) {
+		__sync_fetch_and_add(&st->stale, 1);
+		return 0;
+	}
+	sk = bpf_map_lookup_elem(&trivet_sockets, &slot);
+	if (!sk) {
+		__sync_fetch_and_add(&st->no_listener, 1);
+		return 0;
+	}
+	err = bpf_sk_assign(ctx, sk, 0);
+	bpf_sk_release(sk);
+	if (err) {
+		__sync_fetch_and_add(&st->assign_error, 1);
+		return 0;
+	}
+	__sync_fetch_and_add(&st->stolen, 1);
+	return 1;
+}
+
 SEC("sk_lookup")
 int trivet_steal(struct bpf_sk_lookup *ctx)
 {
 	struct tuple t = {};
-	struct bpf_sock *sk;
+	struct key_state *state;
 	struct stats *st;
-	__u32 zero = 0, *slot;
+	__u32 zero = 0;
 
 	if (ctx->protocol != IPPROTO_TCP && ctx->protocol != IPPROTO_UDP)
 		return SK_PASS;
@@ -172,8 +206,8 @@ int trivet_steal(struct bpf_sk_lookup *ctx)
 		return SK_PASS;
 	read_tuple(ctx, &t);
 
-	slot = find_slot(&t);
-	if (!slot) {
+	state = find_key(&t);
+	if (!state) {
 		if (ctx->protocol == IPPROTO_TCP)
 			__sync_fetch_and_add(&st->not_armed, 1);
 		return SK_PASS;
@@ -182,20 +216,8 @@ int trivet_steal(struct bpf_sk_lookup *ctx)
 		__sync_fetch_and_add(&st->self, 1);
 		return SK_PASS;
 	}
-	if (!is_beating()) {
-		__sync_fetch_and_add(&st->stale, 1);
-		return SK_PASS;
-	}
-	sk = bpf_map_lookup_elem(&trivet_sockets, slot);
-	if (!sk) {
-		__sync_fetch_and_add(&st->no_listener, 1);
-		return SK_PASS;
-	}
-	if (bpf_sk_assign(ctx, sk, 0))
-		__sync_fetch_and_add(&st->assign_error, 1);
-	else
-		__sync_fetch_and_add(&st->stolen, 1);
-	bpf_sk_release(sk);
+	if (!steer(ctx, state->slot, st))
+		__sync_fetch_and_add(&state->passed, 1);
 	return SK_PASS;
 }
 

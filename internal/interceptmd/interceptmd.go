@@ -1,0 +1,44 @@
+// Package interceptmd encodes properties of an intercept for which the Telepresence
+// contract has no field. They travel in its free-form metadata, which stock peers
+// do not interpret.
+package interceptmd
+
+import (
+	"maps"
+	"time"
+
+	"trivet/proto/telepresence/manager"
+)
+
+const (
+	nativeKey   = "trivet-native"
+	leaseEndKey = "trivet-lease-end"
+)
+
+// SetNative marks spec as belonging to trivet's own client, which accepts connections
+// only on carriers.
+func SetNative(spec *manager.InterceptSpec) {
+	spec.Metadata = withEntry(spec.GetMetadata(), nativeKey, "true")
+}
+
+// IsNative reports whether spec was marked by [SetNative].
+func IsNative(spec *manager.InterceptSpec) bool { return spec.GetMetadata()[nativeKey] == "true" }
+
+// SetLeaseEnd records when agents must stop serving the intercept.
+func SetLeaseEnd(info *manager.InterceptInfo, end time.Time) {
+	info.Metadata = withEntry(info.GetMetadata(), leaseEndKey, end.UTC().Format(time.RFC3339Nano))
+}
+
+// LeaseEnd returns the time recorded by [SetLeaseEnd], if any.
+func LeaseEnd(info *manager.InterceptInfo) (end time.Time, ok bool) {
+	end, err := time.Parse(time.RFC3339Nano, info.GetMetadata()[leaseEndKey])
+	return end, err == nil
+}
+
+// withEntry copies m, which may be shared, and sets one entry.
+func withEntry(m map[string]string, key, value string) map[string]string {
+	out := make(map[string]string, len(m)+1)
+	maps.Copy(out, m)
+	out[key] = value
+	return out
+}

@@ -1,0 +1,192 @@
+package forward
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+	"trivet/internal/serverpool"
+	"trivet/node/traffic/agent/agentapi"
+	"trivet/node/traffic/steal"
+	"trivet/tunnel"
+)
+
+const (
+	// openTimeout bounds the handshake with a server, so that a hung server is
+	// skipped.
+	openTimeout = time.Second
+	// firstAttemptTimeout bounds the first wait for the client; later attempts use
+	// the remaining hold time. A dial request is lost if its server dies, and by this
+	// time the client has reconnected elsewhere.
+	firstAttemptTimeout = 1500 * time.Millisecond
+	// retryMin and retryMax bound the backoff while the client is unreachable.
+	retryMin = 20 * time.Millisecond
+	retryMax = 400 * time.Millisecond
+)
+
+// errStopped is reported to a client whose connection the node abandoned.
+var errStopped = errs.New(codes.Unavailable, agentapi.ReasonStopping, "agent aborted the connection")
+
+// A compatTunnel is an established Telepresence gRPC tunnel.
+type compatTunnel struct {
+	stream tunnel.Stream
+	side   tunnel.Side
+	// close must be called exactly once, with the result of serving the tunnel.
+	close func(error)
+}
+
+// serveCompat tunnels the connection to a stock Telepresence client.
+func (c *connection) serveCompat(ctx context.Context, id tunnel.ConnID) (outcome, reason) {
+	t, out, cause := c.openCompat(ctx, id)
+	if t == nil {
+		return out, cause
+	}
+	c.releasePod()
+	defer c.resetWhenDone(ctx)()
+	var err error = errStopped // reported if Serve panics
+	defer func() { t.close(err) }()
+	if c.protocol == steal.UDP {
+		defer c.closeWithRoute()()
+	}
+	_, err = tunnel.Serve(ctx, t.stream, t.side, c.conn, tunnel.Options{
+		Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: c.forwarder.metrics.bytes,
+	})
+	return c.classifyEnd(err)
+}
+
+// openCompat returns a tunnel, or nil and the outcome to apply. It reads nothing from
+// the connection, so a fallback loses no data.
+func (c *connection) openCompat(ctx context.Context, id tunnel.ConnID) (*compatTunnel, outcome, reason) {
+	f, held := c.forwarder, &c.pod.held
+	if c.protocol == steal.UDP {
+		held = &c.pod.heldFlows
+	}
+	defer held.Add(-1)
+	if held.Add(1) > int64(f.cfg.MaxHeld) {
+		return nil, outcomeApp, reasonHeldLimit
+	}
+	f.metrics.held.Inc()
+	defer f.metrics.held.Dec()
+
+	responses := c.to.responses.Load()
+	d := &compatDialer{forwarder: f, pod: c.pod, to: c.to, id: id}
+	t, err := d.dial(ctx, c.holdDeadline())
+	switch {
+	case err == nil:
+		return t, outcomeTunnel, ""
+	case errs.Reason(err) == tunnel.ReasonRejected:
+		return nil, outcomeReset, reasonRejected
+	case ctx.Err() != nil, c.to.ctx.Err() != nil:
+		return nil, outcomeRetry, ""
+	case isPermanent(err):
+		return nil, outcomeApp, reasonRefused
+	}
+	// A client that answered other requests in the meantime is busy, not away.
+	if c.to.responses.Load() == responses && c.pod.Routes.SetAway(c.to, true) {
+		if f.ref.Push(ctx, probeClient{d}) != nil {
+			c.pod.Routes.SetAway(c.to, false)
+		}
+	}
+	return nil, outcomeApp, reasonOwnerAway
+}
+
+// A compatDialer asks a stock client to connect to its target.
+type compatDialer struct {
+	forwarder *Forwarder
+	pod       *Pod
+	to        *Route
+	id        tunnel.ConnID
+	// server carried the last attempt, if any.
+	server *serverpool.Conn
+}
+
+// probe dials a client that is away until it responds, so that callers need not wait
+// to find out. The protocol has no ping, so the target sees one empty connection.
+func (d *compatDialer) probe(ctx context.Context) {
+	defer d.pod.Routes.SetAway(d.to, false)
+	for ctx.Err() == nil && d.to.ctx.Err() == nil && !d.pod.yielded.Load() {
+		t, err := d.dial(ctx, time.Now().Add(d.forwarder.cfg.HoldTimeout))
+		if err == nil {
+			t.close(errStopped)
+		}
+		if isResponse(err) || isPermanent(err) {
+			return
+		}
+	}
+}
+
+// dial retries until the client responds, the deadline passes or the route changes.
+// The tunnel lasts until ctx is done.
+func (d *compatDialer) dial(ctx context.Context, deadline time.Time) (*compatTunnel, error) {
+	hold, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	defer context.AfterFunc(d.to.ctx, cancel)()
+	first, cancelFirst := context.WithTimeout(hold, firstAttemptTimeout)
+	defer cancelFirst()
+
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
+	t, err := d.dialOnce(ctx, first)
+	for !isResponse(err) {
+		d.forwarder.cfg.Logger.Debug("failed to open tunnel", "pod", d.pod.name, "source", d.id.Source(),
+			"intercept", d.to.Intercept, "server", d.server, "err", err)
+		if isPermanent(err) || backoff.Wait(hold) != nil {
+			return nil, err
+		}
+		d.forwarder.metrics.retries.Inc()
+		t, err = d.dialOnce(ctx, hold)
+	}
+	d.to.responses.Add(1)
+	return t, err
+}
+
+// dialOnce uses the client's connection to the agent service or, if there is none, the
+// next server. It gives up when attempt is done.
+func (d *compatDialer) dialOnce(ctx, attempt context.Context) (*compatTunnel, error) {
+	to := d.to
+	info := tunnel.StreamInfo{RoundtripLatency: to.Latency, DialTimeout: to.DialTimeout, ConnID: d.id, SessionID: to.Client}
+	answer, err := d.pod.requestDial(attempt, to.Client, info)
+	switch {
+	case err == nil:
+		return &compatTunnel{answer.Stream, tunnel.Server, answer.Close}, nil
+	case !errors.Is(err, agentapi.ErrNoDialStream):
+		return nil, err
+	}
+	if info.SessionID = d.pod.sessionID(); info.SessionID == "" {
+		return nil, errs.New(codes.Unavailable, "NO_SESSION", "agent has no session yet")
+	}
+	openCtx, cancelOpen := context.WithTimeout(attempt, openTimeout)
+	defer cancelOpen()
+	if d.server, err = d.forwarder.cfg.Pool.Next(openCtx, d.server); err != nil {
+		return nil, err
+	}
+	conn, err := d.server.Data()
+	if err != nil {
+		return nil, err
+	}
+	stream, err := tunnel.Connect(ctx, openCtx, conn, info, to.Client)
+	if err != nil {
+		return nil, err
+	}
+	if err := tunnel.WaitDialOK(attempt, stream); err != nil {
+		stream.Abort()
+		return nil, err
+	}
+	return &compatTunnel{stream, tunnel.Opener, func(error) { stream.Abort() }}, nil
+}
+
+// isResponse reports whether the result of a dial came from the client.
+func isResponse(err error) bool { return err == nil || errs.Reason(err) == tunnel.ReasonRejected }
+
+// isPermanent reports whether every server would fail with err. Session and
+// permission errors are not permanent, because a server's state may lag.
+func isPermanent(err error) bool {
+	switch errs.Code(err) {
+	case codes.InvalidArgument, codes.Unimplemented, codes.Unauthenticated:
+		return true
+	}
+	return false
+}

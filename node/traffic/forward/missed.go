@@ -1,0 +1,104 @@
+package forward
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+)
+
+// reportInterval is the time for which missed connections are collected into one report.
+const reportInterval = 500 * time.Millisecond
+
+// A BypassCause explains why intercepted traffic reached the application without
+// passing through the forwarder.
+type BypassCause string
+
+// Causes for [Pod.RecordBypassed].
+const (
+	BypassOwnerAway                 = BypassCause(reasonOwnerAway)
+	BypassNodeStalled   BypassCause = "node_stalled"
+	BypassAgentStarting BypassCause = "agent_starting"
+)
+
+// RecordBypassed schedules a report to the client of t. A count of 0 means that the
+// number of connections is unknown.
+func (p *Pod) RecordBypassed(t Target, cause BypassCause, count uint64) {
+	p.missed.add(t, reason(cause), false, count)
+}
+
+type missedKey struct {
+	intercept, client  string
+	cause              reason
+	dropped, uncounted bool
+}
+
+// missedCounts holds the connections that a pod has yet to report to its clients. It
+// has a few entries per intercept at most.
+type missedCounts struct {
+	mu     sync.Mutex
+	counts map[missedKey]uint64 // guarded by mu
+}
+
+func (m *missedCounts) add(t Target, cause reason, dropped bool, count uint64) {
+	if !t.Native {
+		return // the Telepresence protocol has no such report
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.counts == nil {
+		m.counts = map[missedKey]uint64{}
+	}
+	m.counts[missedKey{t.Intercept, t.Client, cause, dropped, count == 0}] += count
+}
+
+func (m *missedCounts) snapshot() map[missedKey]uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return maps.Clone(m.counts)
+}
+
+func (m *missedCounts) subtract(key missedKey, count uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.counts[key] -= count; m.counts[key] == 0 {
+		delete(m.counts, key)
+	}
+}
+
+// ReportMissed tells clients about the connections to pod that did not reach them,
+// until ctx is done. Counts are kept until the client confirms them or the intercept
+// is removed.
+func (f *Forwarder) ReportMissed(ctx context.Context, pod *Pod) {
+	ticker := time.NewTicker(reportInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		for key, count := range pod.missed.snapshot() {
+			if !slices.Contains(pod.Routes.Intercepts(), key.intercept) || f.sendReport(ctx, key, count) {
+				pod.missed.subtract(key, count)
+			}
+		}
+	}
+}
+
+// sendReport reports whether the client has confirmed the count.
+func (f *Forwarder) sendReport(ctx context.Context, key missedKey, count uint64) bool {
+	if present, _ := f.Present(key.client); !present {
+		return false
+	}
+	missed := &carrierv1.Missed{Intercept: key.intercept, Count: count, Reason: string(key.cause), Dropped: key.dropped}
+	st, err := f.cfg.Carriers.Open(ctx, key.client, &carrierv1.Open{Target: &carrierv1.Open_Missed{Missed: missed}})
+	if err != nil {
+		return false
+	}
+	defer st.Close()
+	return st.WaitAccepted(ctx) == nil
+}

@@ -1,0 +1,78 @@
+package forward
+
+import (
+	"context"
+	"errors"
+
+	"trivet/internal/errs"
+	"trivet/node/traffic/steal"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/tunnel"
+	"trivet/tunnel/carrier"
+)
+
+// Present reports whether the client with the given session ID is reachable on a
+// carrier. The channel is closed when that may have changed for any client.
+func (f *Forwarder) Present(client string) (bool, <-chan struct{}) {
+	if f.cfg.Carriers == nil {
+		return false, nil
+	}
+	return f.cfg.Carriers.Present(client)
+}
+
+// serveNative tunnels the connection on the client's carrier. If the client is at its
+// stream limit, it waits for as long as the client is present.
+func (c *connection) serveNative(ctx context.Context, id tunnel.ConnID, routesChanged <-chan struct{}) (outcome, reason) {
+	f, to := c.forwarder, c.to
+	if present, changed := f.Present(to.Client); !present {
+		// The client is still connecting, or the agent is about to mark it away.
+		return c.hold(ctx, routesChanged, changed, reasonOwnerAway)
+	}
+	inbound := &carrierv1.Inbound{ConnId: id.Bytes(), DialTimeout: int64(to.DialTimeout)}
+	f.metrics.held.Inc()
+	st, err := f.cfg.Carriers.Open(to.ctx, to.Client, &carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: inbound}})
+	f.metrics.held.Dec()
+	switch {
+	case err == nil:
+	case to.ctx.Err() != nil:
+		return outcomeRetry, ""
+	default:
+		return outcomeApp, reasonOwnerAway
+	}
+
+	c.releasePod()
+	switch err := c.spliceStream(ctx, st); {
+	case c.replay != nil:
+		return outcomeApp, reasonOwnerAway
+	case errs.Reason(err) == tunnel.ReasonRejected:
+		return outcomeReset, reasonRejected
+	default:
+		stats := st.Stats()
+		f.metrics.bytes.In.Add(stats.In)
+		f.metrics.bytes.Out.Add(stats.Out)
+		return c.classifyEnd(err)
+	}
+}
+
+// spliceStream copies between the connection and st until they close or the intercept
+// is removed. If st never reached the client, it sets c.replay and leaves the
+// connection open.
+func (c *connection) spliceStream(ctx context.Context, st *carrier.Stream) error {
+	defer context.AfterFunc(ctx, func() {
+		st.Reset(errStopped)
+		tunnel.Reset(c.conn)
+	})()
+	conn := c.conn
+	if c.protocol == steal.UDP {
+		defer c.closeWithRoute()()
+		conn = carrier.NewDatagrams(conn, c.idleTimeout)
+	}
+	err := carrier.Splice(c.to.interceptCtx, st, conn)
+	if undelivered, ok := errors.AsType[*carrier.UndeliveredError](err); ok {
+		c.replay = [][]byte{undelivered.Data}
+		if flow, ok := conn.(*carrier.Datagrams); ok {
+			c.replay = append(c.replay[:0], flow.Detach(undelivered.Data)...)
+		}
+	}
+	return err
+}
