@@ -1,18 +1,13 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
-	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
 )
@@ -26,8 +21,7 @@ const (
 )
 
 // A carrierSet maintains carriers to the nodes that serve the session's intercepts.
-// Connections on a carrier survive the loss of a relay. Without a carrier, a node
-// falls back to the Telepresence gRPC tunnel.
+// Connections on a carrier survive the loss of a relay.
 type carrierSet struct {
 	s      *Session
 	budget flow.Budget
@@ -114,6 +108,7 @@ func (c *carrierSet) update(resp *carrierv1.GetRelayTicketsResponse) {
 		}
 	}
 	c.retired = slices.DeleteFunc(c.retired, c.closeIfUnusedLocked)
+	c.s.checkReadiness()
 }
 
 // closeIfUnusedLocked closes a retired node that has no streams, and
@@ -174,36 +169,11 @@ func (c *carrierSet) reportResume(pause time.Duration) {
 
 func (n *carrierNode) config() carrier.ClientConfig {
 	return carrier.ClientConfig{
-		Config: carrier.Config{Handle: n.serveStream, Budget: &n.set.budget},
+		Config: carrier.Config{Handle: n.set.s.forwarder.serveStream, MaxStreams: n.set.s.opts.MaxConns, Budget: &n.set.budget},
 		OnConnect: func(_ string, stalled time.Duration) {
 			if stalled > 0 {
 				n.set.reportResume(stalled)
 			}
 		},
 	}
-}
-
-// serveStream connects an inbound stream to its local process.
-func (n *carrierNode) serveStream(ctx context.Context, st *carrier.Stream) {
-	d, req := n.set.s.forwarder, st.Request().GetInbound()
-	id, err := tunnel.ParseConnID(req.GetConnId())
-	if err != nil {
-		st.Reset(err)
-		return
-	}
-	conn, it, err := d.dialTarget(ctx, dialJob{id: id, timeout: clampTimeout(req.GetDialTimeout(), dialTimeout)})
-	if err != nil {
-		st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))
-		return
-	}
-	ended := d.track(it, id, "", nil)
-	if id.Protocol() == tunnel.UDP {
-		flow := carrier.NewDatagrams(conn, 0) // the node enforces the idle timeout
-		err = carrier.Splice(ctx, st, flow)
-		err = d.flowError(it, id, cmp.Or(flow.Cause(), err))
-	} else {
-		err = carrier.Splice(ctx, st, conn)
-	}
-	stats := st.Stats()
-	ended(stats.In, stats.Out, err)
 }

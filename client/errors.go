@@ -106,6 +106,12 @@ const (
 	ReasonRefused = "INTERCEPT_REFUSED"
 	// ReasonNotActive means that the context of WaitActive ended first.
 	ReasonNotActive = "NOT_ACTIVE"
+	// ReasonNodeUnreachable means that the session has no tunnel to a node.
+	ReasonNodeUnreachable = "NODE_UNREACHABLE"
+	// ReasonFallback means that intercepted connections did not reach the client.
+	ReasonFallback = "TRAFFIC_MISSED"
+	// ReasonStockAgent means that the workload's agent is not a trivet node.
+	ReasonStockAgent = "STOCK_AGENT"
 	// ReasonRemoved means that the intercept was removed.
 	ReasonRemoved = "INTERCEPT_REMOVED"
 	// ReasonLeaseExpired means that the intercept's lease has ended.

@@ -21,7 +21,8 @@ const (
 	// EventRenewed means that the session ID has changed because the session expired
 	// or the cluster was restored. Intercepts are recreated as needed.
 	EventRenewed EventKind = "renewed"
-	// EventWaiting means that an intercept awaits an agent's approval.
+	// EventWaiting means that an intercept awaits an agent's approval or a tunnel
+	// to a node.
 	EventWaiting EventKind = "waiting"
 	// EventActive means that an intercept is receiving traffic.
 	EventActive EventKind = "active"
@@ -39,12 +40,15 @@ const (
 	// EventClosed means that a connection has closed. It sets BytesIn, BytesOut and
 	// Duration.
 	EventClosed EventKind = "closed"
-	// EventResumed means that connections have resumed on another path. Duration is
-	// the longest pause.
+	// EventResumed means that connections have resumed on another path, or that a node
+	// is reachable again. Duration is the longest pause.
 	EventResumed EventKind = "resumed"
 	// EventRefused means that an inbound connection was refused for the reason in
 	// Message.
 	EventRefused EventKind = "refused"
+	// EventFallback means that Count intercepted connections went to the application,
+	// or were dropped, for the reason in Message.
+	EventFallback EventKind = "fallback"
 )
 
 // perConnection reports whether k concerns a single connection rather than a state
@@ -73,6 +77,8 @@ type Event struct {
 	// BytesIn and BytesOut count the bytes to and from the local process.
 	BytesIn, BytesOut uint64
 	Duration          time.Duration
+	// Count is the number of connections, or 0 if the node could not count them.
+	Count uint64
 	// Missed is the number of events dropped since the previous call of Next.
 	Missed uint64
 }
@@ -115,7 +121,8 @@ func (q *eventQueue) drop() {
 	}
 	q.missed++
 	q.dropped++
-	q.events = append(q.events[:at], q.events[at+1:]...)
+	copy(q.events[1:], q.events[:at]) // at is usually 0
+	q.events = q.events[1:]
 }
 
 func (q *eventQueue) signal() {

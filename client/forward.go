@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -11,16 +12,14 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/retry"
-	"trivet/internal/serverpool"
 	"trivet/internal/sockerr"
-	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
+	"trivet/tunnel/carrier"
 )
 
 const (
-	// maxDialTime caps the timeouts in a dial request, which holds a slot while it is
-	// in progress.
+	// maxDialTime limits a local dial. It allows for several SYN retransmissions
+	// to a process whose listen backlog is full.
 	maxDialTime = 30 * time.Second
 	// startPollInterval is the time between dials to a local process that is
 	// starting.
@@ -29,71 +28,57 @@ const (
 
 // A forwarder connects inbound connections to local processes and tracks them.
 type forwarder struct {
-	s     *Session
-	ctx   context.Context // canceled when the session closes
-	queue chan dialJob
-	slots chan struct{} // semaphore for the requests in progress
-	wg    sync.WaitGroup
+	s *Session
 
-	mu      sync.Mutex
-	pending map[tunnel.ConnID]bool // guarded by mu; requests queued or in progress
+	mu sync.Mutex
 	// conns holds the open connections by [Connection.ID].
-	conns map[uint64]*trackedConn // guarded by mu
+	conns map[uint64]trackedConn // guarded by mu
 
-	open                                                            atomic.Int64
-	opened, refused, unmatched, malformed, duplicate, lost, in, out atomic.Uint64
+	open                                                      atomic.Int64
+	opened, refused, unmatched, malformed, fallbacks, in, out atomic.Uint64
 }
 
-// A dialJob is a validated dial request and the server that sent it.
-type dialJob struct {
-	id               tunnel.ConnID
-	latency, timeout time.Duration
-	server           *serverpool.Conn
-}
-
-func newForwarder(ctx context.Context, s *Session) *forwarder {
-	return &forwarder{
-		s: s, ctx: ctx,
-		queue:   make(chan dialJob, s.opts.MaxQueued),
-		slots:   make(chan struct{}, s.opts.MaxDials),
-		pending: map[tunnel.ConnID]bool{}, conns: map[uint64]*trackedConn{},
-	}
+func newForwarder(s *Session) *forwarder {
+	return &forwarder{s: s, conns: map[uint64]trackedConn{}}
 }
 
 func (f *forwarder) stats() SessionStats {
 	return SessionStats{
 		Open: f.open.Load(), Opened: f.opened.Load(), Refused: f.refused.Load(), Unmatched: f.unmatched.Load(),
-		Malformed: f.malformed.Load(), Duplicate: f.duplicate.Load(), Lost: f.lost.Load(),
-		BytesIn: f.in.Load(), BytesOut: f.out.Load(),
+		Malformed: f.malformed.Load(), Fallbacks: f.fallbacks.Load(), BytesIn: f.in.Load(), BytesOut: f.out.Load(),
 	}
 }
 
-// enqueue validates and queues a dial request. It blocks while the queue is full,
-// which applies backpressure to the stream, and returns false if ctx is done first.
-func (f *forwarder) enqueue(ctx context.Context, r *manager.DialRequest, server *serverpool.Conn) bool {
-	id, err := tunnel.ParseConnID(r.GetConnId())
+// serveStream serves a stream that a node has opened.
+func (f *forwarder) serveStream(ctx context.Context, st *carrier.Stream) {
+	if missed := st.Request().GetMissed(); missed != nil {
+		f.reportMissed(st.Peer().ID.Name, missed)
+		st.Accept()
+		_ = st.Close()
+		return
+	}
+	req := st.Request().GetInbound()
+	id, err := tunnel.ParseConnID(req.GetConnId())
 	if err != nil {
-		// A rejection needs a tunnel, and a tunnel needs a valid ID.
 		f.malformed.Add(1)
-		f.s.opts.Log.Warn("ignoring malformed dial request", "server", server.Server, "err", err)
-		return true
+		st.Reset(errs.New(codes.InvalidArgument, tunnel.ReasonRejected, "%v", err))
+		return
 	}
-	if !f.claim(id) {
-		f.duplicate.Add(1)
-		return true
+	conn, it, err := f.dialTarget(ctx, id, clampTimeout(req.GetDialTimeout(), dialTimeout))
+	if err != nil {
+		st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))
+		return
 	}
-	job := dialJob{
-		id: id, server: server,
-		latency: clampTimeout(r.GetRoundtripLatency(), roundtripLatency),
-		timeout: clampTimeout(r.GetDialTimeout(), dialTimeout),
+	c := trackedConn{intercept: it.spec.Name, id: id, stream: st}
+	number := f.track(c)
+	if id.Protocol() == tunnel.UDP {
+		flow := carrier.NewDatagrams(conn, 0) // the node enforces the idle timeout
+		err = carrier.Splice(ctx, st, flow)
+		err = f.flowError(it, id, cmp.Or(flow.Cause(), err))
+	} else {
+		err = carrier.Splice(ctx, st, conn)
 	}
-	select {
-	case f.queue <- job:
-		return true
-	case <-ctx.Done():
-		f.release(id)
-		return false
-	}
+	f.untrack(number, c, err)
 }
 
 // clampTimeout converts ns to a duration of at most maxDialTime. It returns
@@ -103,67 +88,6 @@ func clampTimeout(ns int64, fallback time.Duration) time.Duration {
 		return fallback
 	}
 	return min(time.Duration(ns), maxDialTime)
-}
-
-func (f *forwarder) claim(id tunnel.ConnID) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.pending[id] {
-		return false
-	}
-	f.pending[id] = true
-	return true
-}
-
-func (f *forwarder) release(id tunnel.ConnID) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	delete(f.pending, id)
-}
-
-// run starts queued jobs as slots become free, until ctx is done.
-func (f *forwarder) run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case job := <-f.queue:
-			select {
-			case <-ctx.Done():
-				return
-			case f.slots <- struct{}{}:
-			}
-			f.wg.Go(func() { f.serve(job) })
-		}
-	}
-}
-
-// wait blocks until all connections have closed. Call it after run has returned.
-func (f *forwarder) wait() { f.wg.Wait() }
-
-// serve handles a job from the tunnel handshake until the connection closes. It
-// releases the job's slot as soon as the dial has finished.
-func (f *forwarder) serve(job dialJob) {
-	// An established stream outlives the session long enough to send Disconnect.
-	streamCtx, cancel := context.WithCancel(context.WithoutCancel(f.ctx))
-	defer cancel()
-	unhook := context.AfterFunc(f.ctx, cancel)
-	stream, conn, it := f.connect(streamCtx, &job)
-	unhook()
-	f.release(job.id)
-	<-f.slots
-	if conn == nil {
-		return
-	}
-	counters := new(tunnel.Counters)
-	ended := f.track(it, job.id, serverPrefix+job.server.Address, counters)
-	stats, err := tunnel.Serve(f.ctx, stream, tunnel.Opener, conn, tunnel.Options{
-		Datagram: job.id.Protocol() == tunnel.UDP, Counters: counters,
-	})
-	if job.id.Protocol() == tunnel.UDP {
-		err = f.flowError(it, job.id, err)
-	}
-	ended(stats.BytesIn, stats.BytesOut, err)
 }
 
 // flowError filters out the errors with which a UDP flow normally ends. A closed
@@ -181,73 +105,49 @@ func (f *forwarder) flowError(it *Intercept, id tunnel.ConnID, err error) error 
 	return err
 }
 
-// track registers an open connection and returns the function to call when it
-// closes. counters is nil for connections on a carrier.
-func (f *forwarder) track(it *Intercept, id tunnel.ConnID, path string, counters *tunnel.Counters) (ended func(in, out uint64, err error)) {
+// track registers an open connection and returns its [Connection.ID].
+func (f *forwarder) track(c trackedConn) uint64 {
 	f.open.Add(1)
-	number, start := f.opened.Add(1), time.Now()
-	name := it.spec.Name
+	number := f.opened.Add(1)
 	f.mu.Lock()
-	f.conns[number] = &trackedConn{id: id, counters: counters, Connection: Connection{
-		ID: number, Intercept: name, Protocol: id.Protocol(), From: id.Source(), To: id.Destination(), Started: start, Path: path,
-	}}
+	f.conns[number] = c
 	f.mu.Unlock()
-	f.s.emit(Event{Kind: EventConnection, Intercept: name, From: id.Source(), ID: number})
-	return func(in, out uint64, err error) {
-		f.mu.Lock()
-		delete(f.conns, number)
-		f.mu.Unlock()
-		f.open.Add(-1)
-		f.in.Add(in)
-		f.out.Add(out)
-		e := Event{
-			Kind: EventClosed, Intercept: name, From: id.Source(), ID: number,
-			BytesIn: in, BytesOut: out, Duration: time.Since(start),
-		}
-		if err != nil {
-			e.Message, e.Err = errs.From(err).Message, err
-		}
-		f.s.emit(e)
-	}
+	f.s.emit(Event{Kind: EventConnection, Intercept: c.intercept, From: c.id.Source(), ID: number})
+	return number
 }
 
-// connect opens the tunnel and dials the local process. If the dial fails, it
-// rejects the tunnel. It returns nils on any failure.
-func (f *forwarder) connect(ctx context.Context, job *dialJob) (*tunnel.ClientStream, net.Conn, *Intercept) {
-	stream, err := f.openTunnel(ctx, job)
+// untrack records that a connection has ended with err.
+func (f *forwarder) untrack(number uint64, c trackedConn, err error) {
+	f.mu.Lock()
+	delete(f.conns, number)
+	f.mu.Unlock()
+	stats := c.stream.Stats()
+	f.open.Add(-1)
+	f.in.Add(stats.In)
+	f.out.Add(stats.Out)
+	e := Event{
+		Kind: EventClosed, Intercept: c.intercept, From: c.id.Source(), ID: number,
+		BytesIn: stats.In, BytesOut: stats.Out, Duration: time.Since(stats.Began),
+	}
 	if err != nil {
-		// The agent has timed out, or no server is reachable.
-		f.lost.Add(1)
-		f.s.opts.Log.Info("failed to open tunnel", "connection", job.id.String(), "err", err)
-		return nil, nil, nil
+		e.Message, e.Err = errs.From(err).Message, err
 	}
-	conn, it, err := f.dialTarget(ctx, *job)
-	switch {
-	case err == nil:
-		if err = stream.Send(tunnel.NewDialOK()); err == nil {
-			return stream, conn, it
-		}
-		_ = conn.Close()
-		f.lost.Add(1)
-	case ctx.Err() == nil:
-		stream.Reject()
-	}
-	return nil, nil, nil
+	f.s.emit(e)
 }
 
-// dialTarget dials the destination of job if an intercept targets it. It emits
+// dialTarget dials the destination of id if an intercept targets it. It emits
 // EventRefused on failure.
-func (f *forwarder) dialTarget(ctx context.Context, job dialJob) (net.Conn, *Intercept, error) {
-	it := f.s.interceptFor(job.id)
+func (f *forwarder) dialTarget(ctx context.Context, id tunnel.ConnID, startTimeout time.Duration) (net.Conn, *Intercept, error) {
+	it := f.s.interceptFor(id)
 	if it == nil {
 		f.unmatched.Add(1)
-		err := errs.New(codes.NotFound, "NO_INTERCEPT", "no intercept in this session targets %s", job.id.Destination())
-		f.s.emit(Event{Kind: EventRefused, From: job.id.Source(), Message: err.Message})
+		err := errs.New(codes.NotFound, "NO_INTERCEPT", "no intercept in this session targets %s", id.Destination())
+		f.s.emit(Event{Kind: EventRefused, From: id.Source(), Message: err.Message})
 		return nil, nil, err
 	}
-	conn, err := f.dialLocal(ctx, it, job)
+	conn, err := f.dialLocal(ctx, it, id, startTimeout)
 	if err == nil {
-		if job.id.Protocol() != tunnel.UDP { // a UDP dial succeeds even without a listener
+		if id.Protocol() != tunnel.UDP { // a UDP dial succeeds even without a listener
 			it.markUp()
 		}
 		return conn, it, nil
@@ -256,30 +156,11 @@ func (f *forwarder) dialTarget(ctx context.Context, job dialJob) (net.Conn, *Int
 		return nil, nil, err
 	}
 	f.refused.Add(1)
-	message, hint := describeDialError(job.id.Destination(), err)
+	message, hint := describeDialError(id.Destination(), err)
 	f.s.emit(Event{
-		Kind: EventRefused, Intercept: it.spec.Name, From: job.id.Source(), Message: message, Hint: hint, Err: err,
+		Kind: EventRefused, Intercept: it.spec.Name, From: id.Source(), Message: message, Hint: hint, Err: err,
 	})
 	return nil, nil, err
-}
-
-// openTunnel opens a gRPC tunnel through the server that requested it or, if that
-// one is unavailable, through another. It updates job.server.
-func (f *forwarder) openTunnel(ctx context.Context, job *dialJob) (*tunnel.ClientStream, error) {
-	openCtx, done := context.WithTimeout(ctx, job.latency+job.timeout)
-	defer done()
-	var backoff retry.Backoff
-	for {
-		stream, err := tunnel.Connect(ctx, openCtx, job.server, tunnel.StreamInfo{
-			RoundtripLatency: job.latency, DialTimeout: job.timeout, ConnID: job.id, SessionID: f.s.ID(),
-		}, "")
-		if err == nil || errs.Code(err) != codes.Unavailable || backoff.Wait(openCtx) != nil {
-			return stream, err
-		}
-		if job.server, err = f.s.pool.servers.Next(openCtx, job.server); err != nil {
-			return nil, err
-		}
-	}
 }
 
 // interceptFor returns the intercept that targets the destination of id, or nil.

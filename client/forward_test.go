@@ -8,14 +8,15 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"trivet/internal/errs"
 	"trivet/test/fakemanager"
+	"trivet/test/wait"
 	"trivet/tunnel"
+	"trivet/tunnel/carrier"
 )
 
 // connID returns the ID of a TCP connection from sourcePort to target.
@@ -74,36 +75,32 @@ func interceptTo(t *testing.T, s *Session, port int, change ...func(*InterceptSp
 	return it
 }
 
-// recvCode returns the code of the client's next frame.
-func recvCode(t *testing.T, tun *fakemanager.Tunnel) tunnel.Code {
+func startSession(t *testing.T, change ...func(*SessionOptions)) (*fakemanager.Manager, *Session) {
 	t.Helper()
-	m, err := tun.Stream.Recv()
-	if err != nil {
-		t.Fatalf("tunnel ended: %v", err)
+	f := fakemanager.New(t, 1)
+	return f, openSession(t, dialFake(t, f, fastOptions()), change...)
+}
+
+func wantAccepted(t *testing.T, st *carrier.Stream) {
+	t.Helper()
+	if err := st.WaitAccepted(t.Context()); err != nil {
+		t.Fatalf("WaitAccepted() = %v", err)
 	}
-	f, err := tunnel.ParseFrame(m.GetPayload())
-	if err != nil {
-		t.Fatal(err)
+}
+
+func wantRejected(t *testing.T, st *carrier.Stream) {
+	t.Helper()
+	if err := st.WaitAccepted(t.Context()); errs.Reason(err) != tunnel.ReasonRejected {
+		t.Errorf("WaitAccepted() = %v, want %s", err, tunnel.ReasonRejected)
 	}
-	return f.Code
 }
 
 func TestConnectionReachesTheLocalProcess(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 2)
-	s := openSession(t, dialFake(t, f, fastOptions()))
-	awaitEvent(t, s, EventConnected)
+	f, s := startSession(t)
 	l := listenLocal(t, "127.0.0.1:0")
 	interceptTo(t, s, l.port())
-	id := connID(t, 40000, l.addr())
-	f.Dial("s1", id)
-	tun := receive(t, "a tunnel", f.Tunnels)
-	if !bytes.Equal(tun.Info.ConnID.Bytes(), id) || tun.Info.SessionID != s.ID() || tun.Info.DialTimeout != 5*time.Second {
-		t.Errorf("StreamInfo = %+v", tun.Info)
-	}
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
-		t.Fatalf("first frame = %s, want DialOK", c)
-	}
+	stream := f.TunnelNode.OpenInbound(connID(t, 40000, l.addr()))
 	conn := receive(t, "a local connection", l.conns)
 	e := awaitEvent(t, s, EventConnection)
 	if e.From.String() != "10.0.0.5:40000" || e.Intercept != "api" {
@@ -114,12 +111,8 @@ func TestConnectionReachesTheLocalProcess(t *testing.T) {
 	data := make([]byte, 1<<20)
 	_, _ = rand.Read(data)
 	go func() {
-		for part := data; len(part) > 0; part = part[min(len(part), 10_000):] {
-			if tun.Stream.Send(tunnel.NewNormal(part[:min(len(part), 10_000)])) != nil {
-				return
-			}
-		}
-		_ = tun.Stream.Send(tunnel.NewCloseSend())
+		_, _ = stream.Write(data)
+		_ = stream.CloseWrite()
 	}()
 	got, err := io.ReadAll(conn)
 	if err != nil || !bytes.Equal(got, data) {
@@ -129,21 +122,9 @@ func TestConnectionReachesTheLocalProcess(t *testing.T) {
 		_, _ = conn.Write(data)
 		_ = conn.(*net.TCPConn).CloseWrite()
 	}()
-	var back []byte
-	for {
-		m, err := tun.Stream.Recv()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		back = append(back, m.GetPayload()[1:]...)
+	if back, err := io.ReadAll(stream); err != nil || !bytes.Equal(back, data) {
+		t.Errorf("downstream read %d bytes, %v", len(back), err)
 	}
-	if !bytes.Equal(back, data) {
-		t.Errorf("downstream received %d bytes that differ from those sent", len(back))
-	}
-	tun.End <- nil
 	e = awaitEvent(t, s, EventClosed)
 	if e.BytesIn != 1<<20 || e.BytesOut != 1<<20 || e.Err != nil || e.ID != 1 {
 		t.Errorf("unexpected event %+v", e)
@@ -156,21 +137,11 @@ func TestConnectionReachesTheLocalProcess(t *testing.T) {
 
 func TestNoTCPListener(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()))
-	awaitEvent(t, s, EventConnected)
+	f, s := startSession(t)
 	l := listenLocal(t, "127.0.0.1:0")
 	_ = l.lis.Close()
 	interceptTo(t, s, l.port())
-	f.Dial("s1", connID(t, 1, l.addr()))
-	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialReject {
-		t.Errorf("frame = %s, want DialReject", c)
-	}
-	if _, err := tun.Stream.Recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("after DialReject: %v, want a half close", err)
-	}
-	tun.End <- nil
+	wantRejected(t, f.TunnelNode.OpenInbound(connID(t, 1, l.addr())))
 	e := awaitEvent(t, s, EventRefused)
 	if e.Message != "nothing is listening on "+l.addr() || e.Hint == "" {
 		t.Errorf("unexpected event %+v", e)
@@ -184,8 +155,7 @@ func TestNoTCPListener(t *testing.T) {
 // sent.
 func TestNoUDPListener(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()))
+	f, s := startSession(t)
 	free, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -199,18 +169,14 @@ func TestNoUDPListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.Dial("s1", id.Bytes())
-	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
-		t.Fatalf("first frame = %s, want DialOK", c)
-	}
-	if err := tun.Stream.Send(tunnel.NewNormal([]byte("who?"))); err != nil {
+	stream := f.TunnelNode.OpenInbound(id.Bytes())
+	if _, err := stream.Write([]byte("\x00\x04ping")); err != nil {
 		t.Fatal(err)
 	}
-	if c := recvCode(t, tun); c != tunnel.CodeDisconnect {
-		t.Errorf("next frame = %s, want Disconnect", c)
+	if got, err := io.ReadAll(stream); err != nil || len(got) > 0 {
+		t.Errorf("ReadAll() = %q, %v; want EOF", got, err)
 	}
-	tun.End <- nil
+	_ = stream.Close()
 	e := awaitEvent(t, s, EventRefused)
 	if e.Message != "nothing is listening on "+target.String() || e.Hint == "" || e.From != id.Source() {
 		t.Errorf("unexpected event %+v", e)
@@ -222,19 +188,12 @@ func TestNoUDPListener(t *testing.T) {
 
 func TestOnlyInterceptTargetsAreDialed(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()))
-	awaitEvent(t, s, EventConnected)
+	f, s := startSession(t)
 	mine, other := listenLocal(t, "127.0.0.1:0"), listenLocal(t, "127.0.0.1:0")
 	it := interceptTo(t, s, mine.port())
 	refuse := func(id []byte) {
 		t.Helper()
-		f.Dial("s1", id)
-		tun := receive(t, "a tunnel", f.Tunnels)
-		if c := recvCode(t, tun); c != tunnel.CodeDialReject {
-			t.Errorf("frame = %s, want DialReject", c)
-		}
-		tun.End <- nil
+		wantRejected(t, f.TunnelNode.OpenInbound(id))
 		awaitEvent(t, s, EventRefused)
 	}
 	refuse(connID(t, 1, other.addr()))
@@ -260,126 +219,65 @@ func TestOnlyInterceptTargetsAreDialed(t *testing.T) {
 	}
 }
 
-func TestMalformedConnectionIDsAreIgnoredAndCounted(t *testing.T) {
+func TestMalformedConnectionIDsAreRejectedAndCounted(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()))
-	awaitEvent(t, s, EventConnected)
+	f, s := startSession(t)
 	l := listenLocal(t, "127.0.0.1:0")
 	interceptTo(t, s, l.port())
 	good := connID(t, 7, l.addr())
 	badProtocol := bytes.Clone(good)
 	badProtocol[12] = 1
-	for _, id := range [][]byte{nil, {}, good[:12], append(bytes.Clone(good), 6), make([]byte, 4096), badProtocol} {
-		f.Dial("s1", id)
+	for _, id := range [][]byte{nil, {}, good[:12], append(bytes.Clone(good), 6), make([]byte, 512), badProtocol} {
+		wantRejected(t, f.TunnelNode.OpenInbound(id))
 	}
-	f.Dial("s1", good) // the stream must still work
-	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
-		t.Errorf("frame = %s, want DialOK", c)
-	}
+	wantAccepted(t, f.TunnelNode.OpenInbound(good))
 	if st := s.Stats(); st.Malformed != 6 {
 		t.Errorf("malformed = %d, want 6", st.Malformed)
 	}
-	tun.End <- nil
 }
 
-func TestDialsInProgressAreBounded(t *testing.T) {
+func TestDialsBeyondTheLimitWait(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()), func(o *SessionOptions) { o.MaxQueued = 4 })
-	awaitEvent(t, s, EventConnected)
+	f, s := startSession(t)
 	l := listenLocal(t, "127.0.0.1:0")
 	_ = l.lis.Close()
 	// With no listener and a long StartGrace, every dial stays in progress.
-	interceptTo(t, s, l.port(), func(sp *InterceptSpec) { sp.StartGrace = time.Hour })
-	const total = DefaultMaxDials + 100
-	for i := range total {
-		f.Dial("s1", connID(t, i+1, l.addr()))
+	it := interceptTo(t, s, l.port(), func(sp *InterceptSpec) { sp.StartGrace = time.Hour })
+	var streams []*carrier.Stream
+	for i := range DefaultMaxDials + 100 {
+		streams = append(streams, f.TunnelNode.OpenInbound(connID(t, i+1, l.addr())))
 	}
-	var tunnels []*fakemanager.Tunnel
-	for range DefaultMaxDials {
-		tunnels = append(tunnels, receive(t, "a tunnel", f.Tunnels))
-	}
-	select {
-	case <-f.Tunnels:
-		t.Fatalf("more than %d dials are in progress", DefaultMaxDials)
-	case <-time.After(50 * time.Millisecond): // there is no event for a dial that does not start
-	}
-	if n := len(s.forwarder.slots); n != DefaultMaxDials {
-		t.Errorf("%d slots are taken, want %d", n, DefaultMaxDials)
-	}
-	// Once the process listens, both the active and the queued dials succeed.
-	l2 := listenLocal(t, l.addr())
-	for len(tunnels) < total {
-		tunnels = append(tunnels, receive(t, "a tunnel", f.Tunnels))
-	}
-	for _, tun := range tunnels {
-		if c := recvCode(t, tun); c != tunnel.CodeDialOK {
-			t.Fatalf("frame = %s, want DialOK", c)
-		}
-		_ = receive(t, "a local connection", l2.conns).Close()
-		tun.End <- nil
+	wait.Until(t, "all dial slots to be taken", func() bool { return len(it.dials) == DefaultMaxDials })
+	l = listenLocal(t, l.addr())
+	for _, stream := range streams {
+		wantAccepted(t, stream)
+		_ = receive(t, "a local connection", l.conns).Close()
 	}
 }
 
-func TestOpenConnectionsAreBounded(t *testing.T) {
+func TestConnectionsBeyondTheLimitWait(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()), func(o *SessionOptions) { o.MaxConns = 2 })
-	awaitEvent(t, s, EventConnected)
+	f, s := startSession(t, func(o *SessionOptions) { o.MaxConns = 1 })
 	l := listenLocal(t, "127.0.0.1:0")
 	interceptTo(t, s, l.port())
-	for i, want := range []tunnel.Code{tunnel.CodeDialOK, tunnel.CodeDialOK, tunnel.CodeDialReject} {
-		f.Dial("s1", connID(t, i+1, l.addr()))
-		tun := receive(t, "a tunnel", f.Tunnels)
-		if c := recvCode(t, tun); c != want {
-			t.Errorf("connection %d: %s, want %s", i+1, c, want)
-		}
-		if want == tunnel.CodeDialOK {
-			awaitEvent(t, s, EventConnection)
-		}
-		defer func() { tun.End <- nil }()
+	first := f.TunnelNode.OpenInbound(connID(t, 1, l.addr()))
+	wantAccepted(t, first)
+	done, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := f.TunnelNode.Open(done, "", first.Request()); !errors.Is(err, context.Canceled) {
+		t.Fatalf("Open() at the limit = %v, want it to wait", err)
 	}
-}
-
-func TestDuplicateDialRequest(t *testing.T) {
-	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()))
-	awaitEvent(t, s, EventConnected)
-	l := listenLocal(t, "127.0.0.1:0")
-	_ = l.lis.Close()
-	interceptTo(t, s, l.port(), func(sp *InterceptSpec) { sp.StartGrace = time.Hour })
-	id := connID(t, 1, l.addr())
-	f.Dial("s1", id)
-	first := receive(t, "a tunnel", f.Tunnels)
-	f.Dial("s1", id) // while the first is in progress
-	f.Dial("s1", connID(t, 2, l.addr()))
-	second := receive(t, "a tunnel", f.Tunnels)
-	if second.Info.ConnID == first.Info.ConnID {
-		t.Error("duplicate request opened a second tunnel")
-	}
-	if st := s.Stats(); st.Duplicate != 1 {
-		t.Errorf("duplicates = %d, want 1", st.Duplicate)
-	}
-	first.End <- nil
-	second.End <- nil
+	first.Reset(nil)
+	wantAccepted(t, f.TunnelNode.OpenInbound(connID(t, 2, l.addr())))
 }
 
 func TestBrokenTunnelResetsConnection(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()))
-	awaitEvent(t, s, EventConnected)
+	f, s := startSession(t)
 	l := listenLocal(t, "127.0.0.1:0")
 	interceptTo(t, s, l.port())
-	f.Dial("s1", connID(t, 1, l.addr()))
-	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
-		t.Fatalf("frame = %s, want DialOK", c)
-	}
-	tun.End <- errs.New(codes.DeadlineExceeded, "TOO_LATE", "timeout while establishing bidipipe")
+	wantAccepted(t, f.TunnelNode.OpenInbound(connID(t, 1, l.addr())))
+	f.TunnelNode.Close()
 	e := awaitEvent(t, s, EventClosed)
 	if e.Err == nil {
 		t.Errorf("event = %+v, want one with the cause", e)
@@ -392,24 +290,16 @@ func TestBrokenTunnelResetsConnection(t *testing.T) {
 
 func TestClosingTheSessionEndsItsConnections(t *testing.T) {
 	t.Parallel()
-	f := fakemanager.New(t, 1)
-	s := openSession(t, dialFake(t, f, fastOptions()))
-	awaitEvent(t, s, EventConnected)
+	f, s := startSession(t)
 	l := listenLocal(t, "127.0.0.1:0")
 	interceptTo(t, s, l.port())
-	f.Dial("s1", connID(t, 1, l.addr()))
-	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
-		t.Fatalf("frame = %s, want DialOK", c)
-	}
-	closed := make(chan error, 1)
-	go func() { closed <- s.Close(t.Context()) }()
-	if c := recvCode(t, tun); c != tunnel.CodeDisconnect {
-		t.Errorf("frame = %s, want Disconnect", c)
-	}
-	tun.End <- nil
-	if err := receive(t, "Close", closed); err != nil {
+	stream := f.TunnelNode.OpenInbound(connID(t, 1, l.addr()))
+	wantAccepted(t, stream)
+	if err := s.Close(t.Context()); err != nil {
 		t.Error(err)
+	}
+	if _, err := io.ReadAll(stream); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("downstream ReadAll() = %v, want a reset", err)
 	}
 	conn := receive(t, "a local connection", l.conns)
 	if _, err := conn.Read(make([]byte, 1)); err == nil {

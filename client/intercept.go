@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/existing"
+	"trivet/internal/interceptmd"
 	"trivet/proto/telepresence/manager"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -21,6 +23,9 @@ const (
 	roundtripLatency = 2 * time.Second
 	dialTimeout      = 3 * time.Second
 )
+
+var errStockAgent = errs.New(codes.FailedPrecondition, ReasonStockAgent, "workload has a stock Telepresence agent, which cannot tunnel to this client").
+	WithHint("run trivet node on the workload's host, or use the Telepresence client")
 
 // A stage tracks whether the manager has an intercept.
 type stage int
@@ -45,10 +50,13 @@ type Intercept struct {
 	upOnce sync.Once
 	up     chan struct{} // closed once the local process has accepted a connection
 	prober chan struct{} // semaphore held by the one dial that polls a starting process
+	dials  chan struct{} // semaphore for the local dials in progress
 
 	// The remaining fields are guarded by s.mu.
 	info        *manager.InterceptInfo // nil until created
 	stage       stage
+	active      bool        // approved, and a node is connected
+	nodeErr     *errs.Error // why a node is not connected, if any
 	activeSince time.Time
 	leaseEnd    time.Time // zero without a lease
 	ended       bool
@@ -70,7 +78,7 @@ func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept
 	it := &Intercept{
 		s: s, spec: spec, target: spec.target(), stage: stageCreating,
 		done: make(chan struct{}), changed: make(chan struct{}),
-		up: make(chan struct{}), prober: make(chan struct{}, 1),
+		up: make(chan struct{}), prober: make(chan struct{}, 1), dials: make(chan struct{}, s.opts.MaxDials),
 	}
 	s.mu.Lock()
 	_, taken := s.intercepts[spec.Name]
@@ -105,12 +113,15 @@ func (it *Intercept) establish(ctx context.Context) error {
 	s, spec := it.s, it.spec
 	failed := func(err error) error { return fmt.Errorf("create intercept %q: %w", spec.Name, err) }
 	session := s.info()
-	if _, err := s.api.EnsureAgent(ctx, &manager.EnsureAgentRequest{
-		Session: session, Name: spec.Workload, Namespace: spec.Namespace,
-	}); err != nil {
+	agents, err := s.api.EnsureAgent(ctx, &manager.EnsureAgentRequest{Session: session, Name: spec.Workload, Namespace: spec.Namespace})
+	if err != nil {
 		return failed(err)
 	}
+	if slices.ContainsFunc(agents.GetAgents(), func(a *manager.AgentInfo) bool { return a.GetProduct() != Product }) {
+		return failed(errStockAgent)
+	}
 	request := &manager.CreateInterceptRequest{Session: session, InterceptSpec: it.protoSpec()}
+	interceptmd.SetNative(request.InterceptSpec)
 	prepared, err := s.api.PrepareIntercept(ctx, request)
 	if err != nil {
 		return failed(err)
@@ -222,34 +233,42 @@ func (it *Intercept) Err() error {
 	return it.err
 }
 
-// WaitActive waits until the intercept is active. It returns an error if the
-// intercept ends or ctx is done first.
+// WaitActive waits until the intercept is approved and its nodes are connected.
+// If only some are reachable, it succeeds after an [EventWarning] for each of the
+// others. It returns an error if the intercept ends or ctx is done first.
 func (it *Intercept) WaitActive(ctx context.Context) error {
 	for {
 		it.s.mu.Lock()
-		state, ended, err, changed := it.info, it.ended, it.err, it.changed
+		active, ended, err, changed := it.active, it.ended, it.err, it.changed
 		it.s.mu.Unlock()
 		switch {
 		case err != nil:
 			return err
 		case ended:
 			return errs.New(codes.Canceled, ReasonRemoved, "intercept %q was removed", it.spec.Name)
-		case state.GetDisposition() == manager.InterceptDispositionType_ACTIVE:
+		case active:
 			return nil
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return it.notActiveError(ctx, state)
+			return it.notActiveError(ctx)
 		}
 	}
 }
 
-func (it *Intercept) notActiveError(ctx context.Context, state *manager.InterceptInfo) error {
-	e := errs.New(errs.Code(context.Cause(ctx)), ReasonNotActive, "intercept %q is not active: %s",
-		it.spec.Name, stateText(state))
-	return e.WithHint("check that %s has agents (trivet workload list) and that their nodes are connected (trivet node list)",
-		it.spec.Workload)
+func (it *Intercept) notActiveError(ctx context.Context) error {
+	it.s.mu.Lock()
+	defer it.s.mu.Unlock()
+	cause := stateText(it.info)
+	hint := "check that " + it.spec.Workload + " has agents (trivet workload list) and that their nodes are connected (trivet node list)"
+	switch disposition := it.info.GetDisposition(); {
+	case it.nodeErr != nil && disposition != manager.InterceptDispositionType_NO_AGENT:
+		cause, hint = it.nodeErr.Message, it.nodeErr.Hint
+	case disposition == manager.InterceptDispositionType_ACTIVE:
+		cause = waitingForTunnel
+	}
+	return errs.New(errs.Code(context.Cause(ctx)), ReasonNotActive, "intercept %q is not active: %s", it.spec.Name, cause).WithHint("%s", hint)
 }
 
 // Close removes the intercept from the manager. Call it even if the intercept has

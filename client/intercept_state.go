@@ -109,7 +109,7 @@ func (it *Intercept) recreate(ctx context.Context) error {
 		switch {
 		case err == nil || ctx.Err() != nil:
 			return nil
-		case errs.Reason(err) == ReasonConflict, errs.Reason(err) == ReasonRefused,
+		case errs.Reason(err) == ReasonConflict, errs.Reason(err) == ReasonRefused, errs.Reason(err) == ReasonStockAgent,
 			errs.Code(err) == codes.PermissionDenied, errs.Code(err) == codes.InvalidArgument:
 			it.fail(err)
 			return nil
@@ -147,7 +147,7 @@ func (it *Intercept) markLost() {
 	if it.stage == stageCreated {
 		it.stage = stageLost
 	}
-	it.info = nil
+	it.info, it.active = nil, false
 }
 
 // adoptRestored looks the intercept up in a restored session. If it is not there,
@@ -184,19 +184,16 @@ func (it *Intercept) update(info *manager.InterceptInfo) {
 	it.info = info
 	disposition := info.GetDisposition()
 	same := before != nil && before.GetDisposition() == disposition
-	if disposition == manager.InterceptDispositionType_ACTIVE && !same {
-		it.activeSince = time.Now()
-	}
+	it.active = it.active && same
 	it.broadcast()
 	it.s.mu.Unlock()
 	if same {
 		return
 	}
+	it.s.carriers.requestRefresh() // nodes approve only after the client has connected
 	switch e := (Event{Intercept: it.spec.Name, Message: stateText(info)}); disposition {
 	case manager.InterceptDispositionType_ACTIVE:
-		e.Kind = EventActive
-		it.s.carriers.requestRefresh() // learn which nodes serve it
-		it.s.emit(e)
+		it.s.checkReadiness()
 	case manager.InterceptDispositionType_WAITING, manager.InterceptDispositionType_NO_CLIENT:
 		e.Kind = EventWaiting
 		it.s.emit(e)

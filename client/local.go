@@ -9,32 +9,35 @@ import (
 	"time"
 
 	"trivet/internal/sockerr"
+	"trivet/tunnel"
 )
 
-// errTooManyConns rejects connections beyond SessionOptions.MaxConns.
-var errTooManyConns = errors.New("too many open connections")
-
-// dialLocal dials the destination of job. The caller has checked that the intercept
-// targets it.
-func (f *forwarder) dialLocal(ctx context.Context, it *Intercept, job dialJob) (net.Conn, error) {
-	if f.open.Load() >= int64(f.s.opts.MaxConns) {
-		return nil, errTooManyConns
+// dialLocal dials the destination of id, which the intercept must target. It waits up to
+// startTimeout for a process that is starting.
+func (f *forwarder) dialLocal(ctx context.Context, it *Intercept, id tunnel.ConnID, startTimeout time.Duration) (net.Conn, error) {
+	// A burst queues here, where it has no timeout, and not in the listen backlog.
+	select {
+	case it.dials <- struct{}{}:
+		defer func() { <-it.dials }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
 	}
-	ctx, cancel := context.WithTimeout(ctx, job.timeout)
-	defer cancel()
 	dial := func() (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, job.id.Protocol().String(), job.id.Destination().String())
+		d := net.Dialer{Timeout: maxDialTime, KeepAlive: -1}
+		return d.DialContext(ctx, id.Protocol().String(), id.Destination().String())
 	}
 	starting := it.starting() // checked first: the process may come up just after refusing this dial
 	conn, err := dial()
 	if err == nil || !errors.Is(err, sockerr.ConnRefused) || !starting {
 		return conn, err
 	}
+	wait, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
 	// Only one waiter polls the port.
 	select {
 	case <-it.up:
 		return dial()
-	case <-ctx.Done():
+	case <-wait.Done():
 		return nil, err
 	case it.prober <- struct{}{}:
 		defer func() { <-it.prober }()
@@ -47,7 +50,7 @@ func (f *forwarder) dialLocal(ctx context.Context, it *Intercept, job dialJob) (
 		}
 		select {
 		case <-tick.C:
-		case <-ctx.Done():
+		case <-wait.Done():
 			return nil, err
 		}
 	}
@@ -78,8 +81,6 @@ func describeDialError(target netip.AddrPort, err error) (message, hint string) 
 		return "nothing is listening on " + target.String(), noListenerHint(target)
 	case errors.Is(err, context.DeadlineExceeded):
 		return target.String() + " did not accept the connection in time", ""
-	case errors.Is(err, errTooManyConns):
-		return err.Error(), ""
 	}
 	return "connect to " + target.String() + ": " + err.Error(), ""
 }

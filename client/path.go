@@ -5,7 +5,6 @@ type Path string
 
 // PathAuto connects directly if possible and otherwise through a relay, and moves
 // connections between the two as needed. PathDirect and PathRelay use only one.
-// Connections without a carrier always pass through a server.
 const (
 	PathAuto   Path = "auto"
 	PathDirect Path = "direct"
@@ -17,7 +16,6 @@ func Paths() []Path { return []Path{PathAuto, PathDirect, PathRelay} }
 
 // Values of [Connection.Path]. The prefixes are followed by an address.
 const (
-	directLabel  = "direct"
-	relayPrefix  = "relay "
-	serverPrefix = "server "
+	directLabel = "direct"
+	relayPrefix = "relay "
 )

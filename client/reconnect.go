@@ -110,16 +110,11 @@ func (s *Session) resumePrevious(ctx context.Context) (known bool, err error) {
 // attach serves the session's streams on conn until one of them fails or conn is
 // retired, and returns the cause.
 func (s *Session) attach(ctx context.Context, conn *serverpool.Conn) error {
-	// The dial stream is canceled last: a draining server flushes its queued dial
-	// requests, and an inbound connection is waiting on each.
-	dialCtx, endDial := context.WithCancel(ctx)
-	defer endDial()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var streams sync.WaitGroup
 	for _, task := range []func(context.Context, *serverpool.Conn) error{
-		s.watchIntercepts, s.sendHeartbeats, s.recreateIntercepts,
-		func(_ context.Context, conn *serverpool.Conn) error { return s.watchDial(dialCtx, conn) },
+		s.watchIntercepts, s.sendHeartbeats, s.recreateIntercepts, s.announcePresence,
 	} {
 		streams.Go(func() {
 			if err := task(ctx, conn); err != nil {
@@ -132,9 +127,7 @@ func (s *Session) attach(ctx context.Context, conn *serverpool.Conn) error {
 	case <-conn.Retired():
 		cancel(conn.Cause())
 	}
-	linger := time.AfterFunc(serverpool.DrainGrace, endDial)
 	streams.Wait()
-	linger.Stop()
 	return context.Cause(ctx)
 }
 
@@ -181,23 +174,6 @@ func (s *Session) watchIntercepts(ctx context.Context, conn *serverpool.Conn) er
 			s.emit(Event{Kind: EventConnected, Server: conn.Server, Address: conn.Address})
 		}
 		s.applySnapshot(ctx, snapshot.GetIntercepts())
-	}
-}
-
-// watchDial queues the manager's dial requests.
-func (s *Session) watchDial(ctx context.Context, conn *serverpool.Conn) error {
-	stream, err := managersvc.NewManagerClient(conn).WatchDial(ctx, s.info())
-	if err != nil {
-		return err
-	}
-	for {
-		request, err := stream.Recv()
-		if err != nil {
-			return streamError(ctx, "dial request", err)
-		}
-		if !s.forwarder.enqueue(ctx, request, conn) {
-			return nil
-		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/tunnel/carrier"
 )
 
 // Product is the product name that sessions report to the manager.
@@ -29,9 +31,8 @@ const ContractVersion = "2.31.0"
 // Defaults for [SessionOptions].
 const (
 	DefaultHeartbeatInterval = 10 * time.Second
-	DefaultMaxDials          = 256
-	DefaultMaxQueued         = 1024
-	DefaultMaxConns          = 4096
+	DefaultMaxDials          = 64
+	DefaultMaxConns          = carrier.DefaultMaxStreams
 )
 
 // SessionOptions configures a [Session].
@@ -46,9 +47,9 @@ type SessionOptions struct {
 	Namespace string
 	// HeartbeatInterval is the time between session heartbeats.
 	HeartbeatInterval time.Duration
-	// MaxDials, MaxQueued and MaxConns limit the dial requests in progress, the dial
-	// requests waiting, and the open connections.
-	MaxDials, MaxQueued, MaxConns int
+	// MaxDials limits the local dials in progress per intercept, and MaxConns the open
+	// connections per node. Further connections wait.
+	MaxDials, MaxConns int
 	// Path selects how carriers reach nodes. The default is PathAuto.
 	Path Path
 	// Log receives diagnostics that are too detailed for events. The default discards
@@ -60,14 +61,8 @@ func (o SessionOptions) withDefaults() SessionOptions {
 	if o.HeartbeatInterval == 0 {
 		o.HeartbeatInterval = DefaultHeartbeatInterval
 	}
-	for _, d := range []struct {
-		field *int
-		value int
-	}{{&o.MaxDials, DefaultMaxDials}, {&o.MaxQueued, DefaultMaxQueued}, {&o.MaxConns, DefaultMaxConns}} {
-		if *d.field == 0 {
-			*d.field = d.value
-		}
-	}
+	o.MaxDials = cmp.Or(o.MaxDials, DefaultMaxDials)
+	o.MaxConns = cmp.Or(o.MaxConns, DefaultMaxConns)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
@@ -102,6 +97,8 @@ type Session struct {
 	events    *eventQueue
 	forwarder *forwarder
 	carriers  *carrierSet
+	presence  presence
+	recheck   chan struct{} // wakes monitorReadiness
 	// connected is true between EventConnected and the next EventReconnecting.
 	connected atomic.Bool
 
@@ -123,6 +120,7 @@ func OpenSession(ctx context.Context, pool *Pool, opts SessionOptions) (*Session
 		opts:       opts.withDefaults(),
 		api:        managersvc.NewManagerClient(pool),
 		events:     newEventQueue(),
+		recheck:    make(chan struct{}, 1),
 		intercepts: map[string]*Intercept{},
 	}
 	if err := s.arrive(ctx); err != nil {
@@ -130,9 +128,9 @@ func OpenSession(ctx context.Context, pool *Pool, opts SessionOptions) (*Session
 	}
 	runCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	s.stop = stop
-	s.forwarder = newForwarder(runCtx, s)
+	s.forwarder = newForwarder(s)
 	s.carriers = newCarrierSet(s)
-	s.wg.Go(func() { s.forwarder.run(runCtx) })
+	s.wg.Go(func() { s.monitorReadiness(runCtx) })
 	s.wg.Go(func() { s.carriers.run(runCtx) })
 	s.wg.Go(func() { s.run(runCtx) })
 	return s, nil
@@ -161,17 +159,14 @@ type SessionStats struct {
 	// Open and Opened are the current and total numbers of connections.
 	Open   int64
 	Opened uint64
-	// Refused counts connections that the local process refused or that exceeded
-	// MaxConns.
+	// Refused counts connections that the local process refused.
 	Refused uint64
-	// Unmatched counts dial requests for an address that no intercept targets.
+	// Unmatched counts connections for an address that no intercept targets.
 	Unmatched uint64
-	// Malformed counts dial requests with an invalid connection ID.
+	// Malformed counts connections with an invalid connection ID.
 	Malformed uint64
-	// Duplicate counts dial requests for a connection that was already being dialed.
-	Duplicate uint64
-	// Lost counts dial requests whose tunnel could not be opened.
-	Lost uint64
+	// Fallbacks is the sum of the counts in [EventFallback].
+	Fallbacks uint64
 	// BytesIn and BytesOut count the bytes to and from local processes, on closed
 	// connections only.
 	BytesIn, BytesOut uint64
@@ -201,7 +196,6 @@ func (s *Session) Close(ctx context.Context) error {
 	// Stop before Depart, or the ending streams would trigger a reconnect.
 	s.stop()
 	s.wg.Wait()
-	s.forwarder.wait()
 	if _, err := s.api.Depart(ctx, s.info()); err != nil {
 		problems = append(problems, fmt.Errorf("end session: %w", err))
 	}

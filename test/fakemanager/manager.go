@@ -19,6 +19,7 @@ import (
 	"trivet/internal/pki"
 	"trivet/internal/serverpool"
 	"trivet/proto/telepresence/manager"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/wait"
 )
@@ -40,7 +41,9 @@ type Manager struct {
 	ClientDir, OperatorDir string
 	// Servers are named s1, s2, and so on.
 	Servers []*Server
-	// Tunnels receives the tunnels that clients open.
+	// TunnelNode, named node-a, serves the intercepts of clients.
+	TunnelNode *TunnelNode
+	// Tunnels receives the tunnels that agents open on request.
 	Tunnels chan *Tunnel
 
 	// Sessions and Intercepts hold the client sessions and intercepts by ID.
@@ -69,7 +72,9 @@ type Manager struct {
 	relays   map[string]string // listen address by node name; empty if not listening
 	desired  *nodev1.DesiredState
 	onTunnel TunnelFunc
-	onAdmit  func(*nodev1.AdmitClientRequest) error
+
+	tunnelPeers []*carrierv1.Peer
+	onAdmit     func(*nodev1.AdmitClientRequest) error
 }
 
 // State is a snapshot of what a manager has observed.
@@ -128,6 +133,7 @@ func New(t testing.TB, servers int) *Manager {
 	}
 	m.Issue(pki.RoleClient, "alice", m.ClientDir)
 	m.Issue(pki.RoleOperator, "olga", m.OperatorDir)
+	m.TunnelNode = m.AddTunnelNode("node-a")
 	for range servers {
 		m.AddServer()
 	}

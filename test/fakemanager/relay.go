@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"net"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -114,6 +115,9 @@ func (c *carrierService) GetRelayTickets(_ context.Context, req *carrierv1.GetRe
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
 	out := &carrierv1.GetRelayTicketsResponse{ValidFor: int64(ticket.TTL)}
+	if req.GetSessionId() != "" {
+		out.Nodes = slices.Clone(c.m.tunnelPeers)
+	}
 	for _, node := range req.GetNodes() {
 		if _, ok := c.m.relays[node]; !ok {
 			return nil, errs.New(codes.NotFound, "NODE_NOT_FOUND", "node %q not found", node)

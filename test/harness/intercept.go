@@ -32,6 +32,7 @@ type Event struct {
 	BytesIn    uint64    `json:"bytesIn"`
 	BytesOut   uint64    `json:"bytesOut"`
 	Missed     uint64    `json:"missed"`
+	Count      uint64    `json:"count"`
 }
 
 // An Intercept is a running "trivet intercept create" command.

@@ -26,9 +26,10 @@ type Nginx struct {
 const nginxConf = `daemon off;
 user root;
 worker_processes 1;
+worker_rlimit_nofile 16384;
 pid %[1]s/nginx.pid;
 error_log stderr warn;
-events { worker_connections 1024; }
+events { worker_connections 16384; }
 http {
   access_log off;
   sendfile on;

@@ -166,7 +166,9 @@ func TestDaemonsRejectBadConfig(t *testing.T) {
 			WantFailure(t, render.ExitUsage, `advertize: unknown key; did you mean "advertise"?`, "keys allowed")
 	})
 	t.Run("certificate of another server", func(t *testing.T) {
-		server(t, func(f map[string]any) { f["credentials"] = c.CredentialsDir(provision.ServersDir, c.Dev.Servers[0].Name) }).
+		server(t, func(f map[string]any) {
+			f["credentials"] = c.CredentialsDir(provision.ServersDir, c.Dev.Servers[0].Name)
+		}).
 			WantFailure(t, render.ExitUsage, "certificate is for server", "correct these keys")
 	})
 	t.Run("server with client certificate", func(t *testing.T) {

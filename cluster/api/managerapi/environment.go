@@ -19,6 +19,9 @@ const environmentNote = "trivet-environment"
 func (s *Service) interceptInfo(row *commandv1.InterceptRow, audience fsm.Audience) *manager.InterceptInfo {
 	info := fsm.InterceptInfo(row, audience)
 	info.Message = s.discreet(info.GetMessage())
+	if audience == fsm.AudienceAgent {
+		addLease(s.cfg.Core.Root(), row, info)
+	}
 	if audience != fsm.AudienceOwner {
 		return info
 	}

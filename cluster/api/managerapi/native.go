@@ -19,7 +19,7 @@ func addLease(root *fsm.Root, row *commandv1.InterceptRow, info *manager.Interce
 	}
 }
 
-// An agentSet summarizes agent sessions. It changes when one arrives or departs.
+// An agentSet summarizes agents and their pods. It changes when one comes or goes.
 type agentSet struct {
 	count          int
 	newestRevision uint64
@@ -33,6 +33,8 @@ func nativeAgents(root *fsm.Root, session *commandv1.SessionRow) (set agentSet) 
 	}
 	for row := range root.InterceptsOf(session.GetId()) {
 		if spec := row.GetSpec(); interceptmd.IsNative(spec) && row.GetParent() == "" {
+			workload, _ := root.Workload(spec.GetNamespace(), spec.GetAgent())
+			set.count += len(workload.GetPods())
 			for agent := range root.AgentsOf(spec.GetNamespace(), spec.GetAgent()) {
 				set = agentSet{set.count + 1, max(set.newestRevision, agent.GetCreateRevision())}
 			}

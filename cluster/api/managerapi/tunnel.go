@@ -43,7 +43,15 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 		return nil
 	}
 	cur := s.cfg.Core.WatchFrom(s.cfg.Core.Root())
+	var announced agentSet
 	for {
+		// An empty request tells trivet's own client to look up its nodes again.
+		if agents := nativeAgents(s.cfg.Core.Root(), row); agents != announced {
+			announced = agents
+			if err := stream.Send(new(manager.DialRequest)); err != nil {
+				return err
+			}
+		}
 		select {
 		case <-d.Ready():
 			if err := pass(); err != nil {

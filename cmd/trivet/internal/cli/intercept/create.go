@@ -57,8 +57,8 @@ PATH, LD_PRELOAD and NODE_OPTIONS, are withheld and listed in a warning. Use
 --allow-env to pass them.
 
 With -o jsonl, each line is one event: created, connected, reconnecting,
-renewed, waiting, active, no-agent, connection, closed, refused, warning,
-failed, removed, started or exited.`,
+renewed, waiting, active, no-agent, connection, closed, refused, resumed,
+fallback, warning, failed, removed, started or exited.`,
 		Example: `  # Forward the traffic of workload api to local port 8080
   trivet intercept create api --workload api --port 8080
 

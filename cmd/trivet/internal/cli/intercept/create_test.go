@@ -55,44 +55,24 @@ func localServer(t *testing.T) (port string) {
 	return strconv.Itoa(lis.Addr().(*net.TCPAddr).Port)
 }
 
-// dialIntercept opens a connection through the fake manager and returns the
+// dialIntercept opens a connection from the fake node and returns the
 // response.
-func dialIntercept(t *testing.T, f *fakemanager.Manager, server, port string) string {
+func dialIntercept(t *testing.T, f *fakemanager.Manager, port string) string {
 	t.Helper()
 	id, err := tunnel.NewConnID(tunnel.TCP, netip.MustParseAddrPort("10.0.0.5:40000"), netip.MustParseAddrPort("127.0.0.1:"+port))
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.Dial(server, id.Bytes())
-	var tun *fakemanager.Tunnel
-	select {
-	case tun = <-f.Tunnels:
-	case <-time.After(10 * time.Second):
-		t.Fatal("no tunnel was opened")
+	stream := f.TunnelNode.OpenInbound(id.Bytes())
+	defer stream.Close()
+	got, err := io.ReadAll(stream)
+	if errs.Reason(err) == tunnel.ReasonRejected {
+		return "rejected"
 	}
-	var got bytes.Buffer
-	for {
-		m, err := tun.Stream.Recv()
-		if err == io.EOF {
-			break
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		frame, err := tunnel.ParseFrame(m.GetPayload())
-		if err != nil {
-			t.Fatal(err)
-		}
-		switch frame.Code {
-		case tunnel.CodeNormal:
-			got.Write(frame.Body)
-		case tunnel.CodeDialReject:
-			tun.End <- nil
-			return "rejected"
-		}
+	if err != nil {
+		t.Fatal(err)
 	}
-	tun.End <- nil
-	return got.String()
+	return string(got)
 }
 
 func TestCreateFollowsAndCleansUp(t *testing.T) {
@@ -108,7 +88,7 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 	if calls := fx.Manager.Calls("CreateIntercept"); len(calls) != 1 || calls[0].Server != "s2" {
 		t.Errorf("calls = %+v", calls)
 	}
-	if got := dialIntercept(t, fx.Manager, "s2", port); got != "hello" {
+	if got := dialIntercept(t, fx.Manager, port); got != "hello" {
 		t.Errorf("response = %q, want hello", got)
 	}
 	if e := run.AwaitEvent("connection"); e["from"] != "10.0.0.5:40000" || e["connection"] != 1.0 {
@@ -123,7 +103,7 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 	if e := run.AwaitEvent("connected"); e["server"] != "s1" {
 		t.Errorf("connected = %v", e)
 	}
-	if got := dialIntercept(t, fx.Manager, "s1", port); got != "hello" {
+	if got := dialIntercept(t, fx.Manager, port); got != "hello" {
 		t.Errorf("response after failover = %q, want hello", got)
 	}
 
@@ -171,7 +151,7 @@ func TestCreateTextOutput(t *testing.T) {
 	if !seen["connected"] || !seen["intercept"] {
 		t.Errorf("lines = %v, want one about the connection and one about the state", seen)
 	}
-	if got := dialIntercept(t, fx.Manager, "s1", port); got != "rejected" {
+	if got := dialIntercept(t, fx.Manager, port); got != "rejected" {
 		t.Errorf("response = %q, want a rejection", got)
 	}
 	line("refused a connection from 10.0.0.5:40000: nothing is listening on 127.0.0.1:" + port)
@@ -341,7 +321,7 @@ func TestDetach(t *testing.T) {
 	if err := json.Unmarshal(out, &v); err != nil || v.ID != "session-1:api" || v.Pid == 0 {
 		t.Fatalf("%v: %s", err, out)
 	}
-	if got := dialIntercept(t, fx.Manager, "s1", port); got != "hello" {
+	if got := dialIntercept(t, fx.Manager, port); got != "hello" {
 		t.Errorf("response = %q, want hello", got)
 	}
 	if _, stderr, code := fx.Run("intercept", "delete", "api"); code != 0 {

@@ -1,6 +1,7 @@
 package intercept
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -24,6 +25,13 @@ const (
 // cleanupTimeout limits the time spent closing the session on exit.
 const cleanupTimeout = 5 * time.Second
 
+// Events about connections are written in batches of up to maxBatch, at most once per
+// batchInterval, so that printing does not slow down a busy intercept.
+const (
+	maxBatch      = 1024
+	batchInterval = 10 * time.Millisecond
+)
+
 // eventView is the JSON form of an event. Scripts depend on its field names.
 type eventView struct {
 	Event      client.EventKind `json:"event"`
@@ -43,6 +51,7 @@ type eventView struct {
 	DurationMs *float64         `json:"durationMs,omitempty"`
 	Pid        int              `json:"pid,omitempty"`
 	ExitCode   *int             `json:"exitCode,omitempty"`
+	Count      uint64           `json:"count,omitempty"`
 	Missed     uint64           `json:"missed,omitempty"`
 	Withheld   []string         `json:"withheld,omitempty"`
 }
@@ -71,12 +80,30 @@ func (r *reporter) start(ctx context.Context, s *client.Session) (stop func()) {
 
 // printEvents prints events until the session is closed or ctx is done.
 func (r *reporter) printEvents(ctx context.Context, s *client.Session) {
-	for {
-		e, err := s.Next(ctx)
+	noWait, cancel := context.WithCancel(ctx)
+	cancel()
+	var buf bytes.Buffer
+	batch := &reporter{out: &buf, jsonl: r.jsonl, now: r.now}
+	for ctx.Err() == nil {
+		first, err := s.Next(ctx)
 		if err != nil {
 			return
 		}
-		r.event(e)
+		if first.From.IsValid() {
+			time.Sleep(batchInterval)
+		}
+		batch.event(first)
+		for range maxBatch - 1 {
+			e, err := s.Next(noWait)
+			if err != nil {
+				break
+			}
+			batch.event(e)
+		}
+		r.mu.Lock()
+		_, _ = r.out.Write(buf.Bytes()) // see show
+		r.mu.Unlock()
+		buf.Reset()
 	}
 }
 
@@ -108,7 +135,7 @@ func (r *reporter) event(e client.Event) {
 	}
 	v := eventView{
 		Event: e.Kind, Time: e.Time.UTC(), Intercept: e.Intercept, Server: e.Server, Address: e.Address,
-		Message: render.Clean(e.Message), Hint: e.Hint, Reason: errs.Reason(e.Err), Connection: e.ID, Missed: e.Missed,
+		Message: render.Clean(e.Message), Hint: e.Hint, Reason: errs.Reason(e.Err), Connection: e.ID, Count: e.Count, Missed: e.Missed,
 	}
 	if e.From.IsValid() {
 		v.From = e.From.String()
@@ -198,7 +225,7 @@ func eventText(e client.Event) string {
 		return text
 	case client.EventRefused:
 		return text + fmt.Sprintf("refused a connection from %s: %s", e.From, e.Message)
-	case client.EventWarning:
+	case client.EventWarning, client.EventFallback:
 		return text + "warning: " + e.Message
 	}
 	return text + e.Message

@@ -42,11 +42,20 @@ func viewIntercept(i *operatorv1.Intercept) interceptView {
 	return interceptView{
 		ID: i.GetId(), Name: i.GetName(), Workload: i.GetWorkload(), Namespace: i.GetNamespace(),
 		Client: i.GetClient(), ClientSessionID: i.GetClientSessionId(), Identity: i.GetIdentity(),
-		Disposition: i.GetDisposition(), OwnerState: i.GetOwnerState(), Message: i.GetMessage(),
+		Disposition: effectiveDisposition(i), OwnerState: i.GetOwnerState(), Message: i.GetMessage(),
 		PodName: i.GetPodName(), PodIP: i.GetPodIp(), ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(),
 		TargetHost: i.GetTargetHost(), TargetPort: i.GetTargetPort(), CreatedAt: cli.OptionalTime(i.GetCreatedAt()),
 		ModifiedAt: cli.OptionalTime(i.GetModifiedAt()), LeaseUntil: cli.OptionalTime(i.GetLeaseUntil()), ModifyRevision: i.GetModifyRevision(),
 	}
+}
+
+// effectiveDisposition returns NO_CLIENT for an approved intercept that gets no traffic
+// because its owner is away.
+func effectiveDisposition(i *operatorv1.Intercept) string {
+	if i.GetDisposition() == "ACTIVE" && i.GetOwnerState() == "AWAY" {
+		return "NO_CLIENT"
+	}
+	return i.GetDisposition()
 }
 
 func (i interceptView) port() string {

@@ -1,0 +1,55 @@
+package client
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+)
+
+// missedCauses explains the reasons in a node's report.
+var missedCauses = map[string]string{
+	"owner_away":     "this client was unreachable",
+	"node_stalled":   "the node was not responding",
+	"agent_starting": "the agent was starting",
+	"open_limit":     "the node was at its connection limit",
+}
+
+// reportMissed emits EventFallback for a node's report.
+func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
+	it := f.s.interceptByID(m.GetIntercept())
+	if it == nil {
+		return
+	}
+	f.fallbacks.Add(m.GetCount())
+	subject := fmt.Sprintf("%d connections", m.GetCount())
+	switch m.GetCount() {
+	case 0:
+		subject = "any new connections"
+	case 1:
+		subject = "1 connection"
+	}
+	action := "sent " + subject + " to the application"
+	if m.GetDropped() {
+		action = "dropped " + subject
+	}
+	err := errs.New(codes.Unavailable, ReasonFallback, "node %s %s while %s", node, action, cmp.Or(missedCauses[m.GetReason()], m.GetReason()))
+	f.s.emit(Event{Kind: EventFallback, Intercept: it.spec.Name, Count: m.GetCount(), Message: err.Message, Err: err})
+}
+
+// interceptByID returns the intercept with the given ID or, for the ID of an additional
+// port, its parent. It returns nil if the intercept has been removed.
+func (s *Session) interceptByID(id string) *Intercept {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	name := strings.TrimPrefix(id, s.id+":")
+	return cmp.Or(s.intercepts[name], s.intercepts[extraPortSuffix.ReplaceAllString(name, "")])
+}
+
+// extraPortSuffix is what the manager appends to name the intercept of an additional port.
+var extraPortSuffix = regexp.MustCompile(`-\d+-(tcp|udp)$`)

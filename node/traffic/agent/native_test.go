@@ -1,0 +1,169 @@
+package agent
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/interceptmd"
+	"trivet/internal/pki"
+	"trivet/node/traffic/forward"
+	"trivet/proto/telepresence/manager"
+	"trivet/test/fakemanager"
+	"trivet/test/wait"
+	"trivet/tunnel"
+	"trivet/tunnel/carrier"
+	"trivet/tunnel/flow"
+)
+
+func native(i *manager.InterceptInfo) { interceptmd.SetNative(i.Spec) }
+
+// A nativeClient is the session client-1, connected to node by a pipe.
+type nativeClient struct {
+	node *carrier.Node
+	// missed sums the counts that the node has reported.
+	missed atomic.Uint64
+
+	mu      sync.Mutex
+	conn    net.Conn // guarded by mu
+	offline bool     // guarded by mu
+}
+
+// startNativeClient starts a client that connects every stream to the TCP address target.
+func startNativeClient(t *testing.T, target string) *nativeClient {
+	ca, c := fakemanager.New(t, 0), new(nativeClient)
+	policy := pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleClient, pki.RoleNode}}
+	cfg := carrier.Config{Budget: new(flow.Budget), Logger: slog.New(slog.DiscardHandler)}
+	cfg.TLS = pki.ServerConfig(ca.Credentials(pki.RoleNode, "node-a"), policy)
+	c.node = carrier.NewNode(carrier.NodeConfig{Config: cfg, Authorize: func([]byte, pki.ID) (string, error) { return "client-1", nil }})
+
+	cfg.TLS = pki.ClientConfig(ca.Credentials(pki.RoleClient, "alice"), policy)
+	cfg.Handle = func(ctx context.Context, st *carrier.Stream) {
+		defer st.Close()
+		if m := st.Request().GetMissed(); m != nil {
+			c.missed.Add(m.GetCount())
+			st.Accept()
+		} else if conn, err := net.Dial("tcp", target); err != nil {
+			st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))
+		} else {
+			_ = carrier.Splice(ctx, st, conn)
+		}
+	}
+	var serving sync.WaitGroup
+	client := carrier.NewClient(carrier.ClientConfig{Config: cfg, Dial: func(_ context.Context, attempt int) (net.Conn, string, error) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.offline || attempt > 0 {
+			return nil, "", carrier.ErrNoPath
+		}
+		near, far := net.Pipe()
+		c.conn = near
+		serving.Go(func() { _ = c.node.Serve(far, nil) })
+		return near, "pipe", nil
+	}})
+	t.Cleanup(func() {
+		client.Close()
+		c.node.Close()
+		serving.Wait()
+	})
+	return c
+}
+
+func (c *nativeClient) setOffline(offline bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.offline = offline
+	c.conn.Close()
+}
+
+func newNativeFixture(t *testing.T, target string) (*fixture, *nativeClient) {
+	c := startNativeClient(t, target)
+	return newFixture(t, fixtureOptions{forwarder: forward.Config{Carriers: c.node}}), c
+}
+
+func (r *fixture) awaitArmed(want float64) {
+	r.t.Helper()
+	wait.Until(r.t, "the armed ports to change", func() bool { return metricValue(r.t, r.metrics.armed) == want })
+}
+
+func TestAbsentNativeClient(t *testing.T) {
+	t.Parallel()
+	r, client := newNativeFixture(t, startGreeter(t, "laptop"))
+	r.activate(native)
+	established := r.dial()
+	expectGreeting(t, established, "laptop")
+	client.setOffline(true)
+
+	// The request exceeds the stream's window, so only part of it is read and replayed.
+	request := bytes.Repeat([]byte("0123456"), flow.MinWindow)
+	undelivered := r.dial()
+	go func() { _, _ = undelivered.Write(request) }()
+	expectGreeting(t, undelivered, "app")
+	if got, err := io.ReadAll(io.LimitReader(undelivered, int64(len(request)))); err != nil || !bytes.Equal(got, request) {
+		t.Errorf("application echoed %d bytes, %v; want the request", len(got), err)
+	}
+	r.awaitArmed(0)
+	expectGreeting(t, r.dial(), "app")
+
+	client.setOffline(false)
+	r.awaitArmed(1)
+	expectGreeting(t, r.dial(), "laptop")
+	expectEcho(t, established, "still here")
+	wait.Until(t, "a report of both connections", func() bool { return client.missed.Load() == 2 })
+	if calls := r.manager.Calls("Tunnel"); len(calls) > 0 {
+		t.Errorf("node opened compat tunnels: %v", calls)
+	}
+}
+
+func TestUndeliveredFlowFallsBackToApp(t *testing.T) {
+	t.Parallel()
+	client := startNativeClient(t, "")
+	r := newUDPFixture(t, forward.Config{Carriers: client.node})
+	startUDPEcho(t, r.ns, ":514", "app")
+	r.activate(native, withUDPPort(otherPort))
+	client.setOffline(true)
+	if got := exchange(t, r.dialUDP(otherPort), "x", wait.Timeout); got != "app x" {
+		t.Errorf("reply = %q, want %q", got, "app x")
+	}
+}
+
+func TestUndeliveredConnectionToReplacedAppIsReset(t *testing.T) {
+	t.Parallel()
+	r, client := newNativeFixture(t, "")
+	r.activate(native, func(i *manager.InterceptInfo) { i.Spec.Replace = true })
+	client.setOffline(true)
+	r.expectDialReset()
+	r.awaitCount("reset", "replaced_app", 1)
+}
+
+func TestRejectedStreamResetsDownstream(t *testing.T) {
+	t.Parallel()
+	r, _ := newNativeFixture(t, "")
+	r.activate(native)
+	r.expectDialReset()
+	r.awaitCount("reset", "dial_rejected", 1)
+}
+
+func TestExpiredLeaseEndsIntercept(t *testing.T) {
+	t.Parallel()
+	r, _ := newNativeFixture(t, startGreeter(t, "laptop"))
+	r.activate(native)
+	established := r.dial()
+	expectGreeting(t, established, "laptop")
+	r.activate(native, func(i *manager.InterceptInfo) {
+		i.Disposition = active
+		interceptmd.SetLeaseEnd(i, time.Now().Add(tickInterval))
+	})
+	awaitReset(t, established)
+	r.awaitArmed(0)
+	expectGreeting(t, r.dial(), "app")
+}
