@@ -87,10 +87,13 @@ func (r *Reader) dial(ctx context.Context, nodes []string) ([]*grpc.ClientConn, 
 	return out, nil
 }
 
+// closeAll closes conns concurrently, because each takes a round trip to its node.
 func closeAll(conns []*grpc.ClientConn) {
+	var wg sync.WaitGroup
 	for _, c := range conns {
-		c.Close()
+		wg.Go(func() { c.Close() })
 	}
+	wg.Wait()
 }
 
 // Each calls fn concurrently for each node and returns the failures, sorted by node
