@@ -11,7 +11,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	modulev1 "trivet/proto/trivet/module/v1"
-	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
 // strategyFlags are the flags that configure a rollout.
@@ -75,7 +74,7 @@ Requires the operator role.`,
 	}
 	flags := addStrategyFlags(cmd)
 	selector := cmd.Flags().StringToString("on", nil, "Deploy only to nodes with these `labels` (KEY=VALUE,...)")
-	return withWait(a, cmd, (*waiter).waitForRollout, func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+	return withWait(a, cmd, (*waiter).waitForRollout, func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
 		b, digest, err := push(ctx, api, args[0])
 		if err != nil {
 			return nil, err
@@ -101,7 +100,7 @@ Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
 	}
 	flags := addStrategyFlags(cmd)
-	return withWait(a, cmd, (*waiter).waitForRollout, func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+	return withWait(a, cmd, (*waiter).waitForRollout, func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
 		current, err := api.Get(ctx, &modulev1.GetRequest{Name: args[0]})
 		if err != nil {
 			return nil, err
@@ -143,7 +142,7 @@ reconnect.
 Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
 	}
-	return withWait(a, cmd, (*waiter).waitForNodes, func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+	return withWait(a, cmd, (*waiter).waitForNodes, func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
 		res, err := api.Undeploy(ctx, &modulev1.UndeployRequest{Name: args[0]})
 		return res.GetModule(), err
 	})
@@ -153,7 +152,7 @@ Requires the operator role.`,
 // a module's rollout into the given state.
 func setRolloutState(cmd *cobra.Command, state modulev1.RolloutState) changeFunc {
 	reason := cmd.Flags().String("reason", "", "Explanatory `text` to show in the rollout's status")
-	return func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+	return func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
 		res, err := api.Control(ctx, &modulev1.ControlRequest{Name: args[0], State: state, Message: *reason})
 		return res.GetModule(), err
 	}
@@ -169,7 +168,7 @@ Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
 	}
 	pause := setRolloutState(cmd, modulev1.RolloutState_ROLLOUT_STATE_PAUSED)
-	cmd.RunE = withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
+	cmd.RunE = withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
 		m, err := pause(ctx, api, args)
 		if err != nil {
 			return err
@@ -213,7 +212,7 @@ fails if any of them fails again.
 Requires the operator role.`,
 		Args: cobra.MinimumNArgs(1),
 	}
-	return withWait(a, cmd, (*waiter).waitForRetry, func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error) {
+	return withWait(a, cmd, (*waiter).waitForRetry, func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error) {
 		res, err := api.Retry(ctx, &modulev1.RetryRequest{Name: args[0], Nodes: args[1:]})
 		return res.GetModule(), err
 	})
@@ -229,7 +228,7 @@ confirmed that the module is stopped.
 Requires the operator role.`,
 		Args: cli.OneArg("a module name"),
 	}
-	cmd.RunE = withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
+	cmd.RunE = withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
 		_, err := api.Delete(ctx, &modulev1.DeleteRequest{Name: args[0]})
 		return err
 	})

@@ -13,7 +13,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
 	modulev1 "trivet/proto/trivet/module/v1"
-	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
 // deployedView is the printed form of a module in the cluster.
@@ -144,7 +143,7 @@ Absent nodes are disconnected; they catch up when they reconnect.
 
 Requires the operator or viewer role.`,
 		Args: cli.NoArgs,
-		RunE: withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, _ []string) error {
+		RunE: withModules(a, func(ctx context.Context, api modulesAPI, _ []string) error {
 			res, err := api.List(ctx, new(modulev1.ListRequest))
 			if err != nil {
 				return err

@@ -6,26 +6,27 @@ import (
 	"errors"
 	"io"
 	"os"
-	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc"
 
+	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/chunks"
-	"trivet/internal/errs"
 	"trivet/internal/modbundle"
-	"trivet/internal/retry"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
-// maxPushAttempts bounds the uploads of one bundle when servers fail mid-stream.
-const maxPushAttempts = 6
+// modulesAPI is a Modules client with its pool, for streams that need failover.
+type modulesAPI struct {
+	modulesvc.ModulesClient
+	pool *client.Pool
+}
 
 // withModules returns a RunE function that calls run with a client of the module
 // service, within the command's timeout.
-func withModules(a *cli.App, run func(context.Context, modulesvc.ModulesClient, []string) error) func(*cobra.Command, []string) error {
+func withModules(a *cli.App, run func(context.Context, modulesAPI, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := a.Timeout(cmd.Context())
 		defer cancel()
@@ -34,7 +35,7 @@ func withModules(a *cli.App, run func(context.Context, modulesvc.ModulesClient, 
 			return err
 		}
 		defer pool.Close()
-		return run(ctx, modulesvc.NewModulesClient(pool), args)
+		return run(ctx, modulesAPI{modulesvc.NewModulesClient(pool), pool}, args)
 	}
 }
 
@@ -49,7 +50,7 @@ a Tricorder module.json. The signature is read from MODULE` + signatureSuffix + 
 
 Requires the operator role.`,
 		Args: cli.OneArg("a MODULE"),
-		RunE: withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
+		RunE: withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
 			b, digest, err := push(ctx, api, args[0])
 			if err != nil {
 				return err
@@ -59,7 +60,7 @@ Requires the operator role.`,
 	}
 }
 
-func push(ctx context.Context, api modulesvc.ModulesClient, name string) (*modbundle.Bundle, modbundle.Digest, error) {
+func push(ctx context.Context, api modulesAPI, name string) (*modbundle.Bundle, modbundle.Digest, error) {
 	b, digest, err := Load(ctx, name)
 	if err != nil {
 		return nil, digest, err
@@ -72,13 +73,10 @@ func push(ctx context.Context, api modulesvc.ModulesClient, name string) (*modbu
 	if err != nil {
 		return nil, digest, err
 	}
-	backoff := retry.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
-	for attempt := 1; ; attempt++ {
-		err := pushOnce(ctx, api, raw, signature)
-		if errs.Code(err) != codes.Unavailable || attempt == maxPushAttempts || backoff.Wait(ctx) != nil {
-			return b, digest, err
-		}
-	}
+	err = api.pool.Do(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		return pushOnce(ctx, modulesvc.NewModulesClient(conn), raw, signature)
+	})
+	return b, digest, err
 }
 
 func pushOnce(ctx context.Context, api modulesvc.ModulesClient, raw, signature []byte) error {

@@ -21,13 +21,13 @@ import (
 const maxNodeWarnings = 10
 
 // A changeFunc changes a module's desired state and returns the module.
-type changeFunc func(ctx context.Context, api modulesvc.ModulesClient, args []string) (*modulev1.Module, error)
+type changeFunc func(ctx context.Context, api modulesAPI, args []string) (*modulev1.Module, error)
 
 // withWait adds the --wait flag to cmd and makes it run change, followed by
 // confirm. Only an explicit --timeout limits confirm: a rollout can take hours.
 func withWait(a *cli.App, cmd *cobra.Command, confirm func(*waiter, context.Context) error, change changeFunc) *cobra.Command {
 	wait := cmd.Flags().Bool("wait", true, "Wait for the nodes to confirm the change")
-	cmd.RunE = withModules(a, func(ctx context.Context, api modulesvc.ModulesClient, args []string) error {
+	cmd.RunE = withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
 		m, err := change(ctx, api, args)
 		if err != nil {
 			return err
