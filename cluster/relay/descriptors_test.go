@@ -124,9 +124,9 @@ func process(t *testing.T, descriptors int) (g *rig, pid int, toggle func()) {
 // pair joins a client with a node at a relay that cannot be looked into.
 func (g *rig) pair(node string) (client, server *net.TCPConn, answer ticket.Status) {
 	g.t.Helper()
-	server = g.show(g.pass(ticket.Offer, node))
+	server = g.show(g.validTicket(ticket.Offer, node))
 	for {
-		client = g.show(g.pass(ticket.Reach, node))
+		client = g.show(g.validTicket(ticket.Reach, node))
 		if answer = status(g.t, client); answer != ticket.NotListening {
 			return client, server, answer
 		}
@@ -141,7 +141,7 @@ func TestDescriptorsRunOut(t *testing.T) {
 	g, _, toggle := process(t, 100)
 	var pairs [][2]*net.TCPConn
 	for {
-		conn := g.show(g.pass(ticket.Offer, "full"))
+		conn := g.show(g.validTicket(ticket.Offer, "full"))
 		// Whoever waits hears nothing; who is refused does at once.
 		client, server, answer := g.pair(fmt.Sprint("n", len(pairs)))
 		if answer == ticket.Overloaded {

@@ -5,7 +5,7 @@
 // A node makes connections to relays and waits on them; a client makes one and
 // names the node that it wants. The relay joins the two and passes bytes on,
 // which are encrypted from end to end: it knows who speaks with whom and how
-// much, nothing else. Every connection shows a pass (internal/ticket) and is
+// much, nothing else. Every connection shows a ticket (internal/ticket) and is
 // joined once. When the node waits at another server only, the client is
 // forwarded there, one hop at most; which servers nodes wait at is soft state
 // in cluster/presence, under [OfferID].

@@ -29,14 +29,14 @@ type offer struct {
 // offer lets a node wait until it is joined or closes the connection. That it
 // does is noticed at once, because a client that is joined with nobody would
 // wait in vain.
-func (r *Relay) offer(e *end, pass ticket.RelayTicket) {
-	o := &offer{end: e, holder: pass.Subject, released: make(chan struct{})}
-	if status, why := r.enter(pass.Node, o); status != ticket.Joined {
+func (r *Relay) offer(e *end, claims ticket.RelayTicket) {
+	o := &offer{end: e, holder: claims.Subject, released: make(chan struct{})}
+	if status, why := r.enter(claims.Node, o); status != ticket.Joined {
 		r.refuse(e, status, why)
 		return
 	}
 	o.gone = e.watch()
-	if r.remove(pass.Node, o) {
+	if r.remove(claims.Node, o) {
 		// Nobody has taken it: the node has gone, or the server goes.
 		if o.gone {
 			e.close()

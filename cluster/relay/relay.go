@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// preambleTimeout is how long a peer may take to show its pass.
+	// preambleTimeout is how long a peer may take to show its ticket.
 	preambleTimeout = 5 * time.Second
 	// hopTimeout bounds the way to another server and its answer.
 	hopTimeout = 3 * time.Second
@@ -30,7 +30,7 @@ type Server struct{ ID, Address string }
 
 // Config of a Relay.
 type Config struct {
-	// Self is this server's id, which passes name.
+	// Self is this server's id, which tickets name.
 	Self string
 	// Keys are those that tickets are made with at a moment.
 	Keys func(now time.Time) ticket.Keys
@@ -88,19 +88,19 @@ func (r *Relay) Serve(conn net.Conn) {
 		_ = conn.Close() // nobody is told anything by its error
 		return
 	}
-	pass, status, why := r.admit(e)
+	claims, status, why := r.admit(e)
 	if status != ticket.Joined {
 		r.refuse(e, status, why)
 		return
 	}
-	if pass.Use == ticket.Offer {
-		r.offer(e, pass)
+	if claims.Use == ticket.Offer {
+		r.offer(e, claims)
 		return
 	}
-	r.reach(e, pass)
+	r.reach(e, claims)
 }
 
-// admit reads and checks the pass. It returns Joined when the holder may be.
+// admit reads and checks the ticket. It returns Joined when the holder may be.
 func (r *Relay) admit(e *end) (ticket.RelayTicket, ticket.Status, refusal) {
 	_ = e.conn.SetReadDeadline(time.Now().Add(preambleTimeout)) // fails only where reading does
 	use, raw, err := ticket.ReadPreamble(e.conn)
@@ -109,25 +109,25 @@ func (r *Relay) admit(e *end) (ticket.RelayTicket, ticket.Status, refusal) {
 	}
 	_ = e.conn.SetReadDeadline(time.Time{}) // as above
 	now := time.Now()
-	pass, err := r.cfg.Keys(now).VerifyTicket(raw, r.cfg.Self, now)
-	if err != nil || pass.Use != use || r.cfg.Denied(pass.Subject) {
-		r.cfg.Logger.Debug("a pass was refused", "remote", e.conn.RemoteAddr(), "holder", pass.Subject, "node", pass.Node, "err", err)
-		return pass, ticket.Refused, refusedPass
+	claims, err := r.cfg.Keys(now).VerifyTicket(raw, r.cfg.Self, now)
+	if err != nil || claims.Use != use || r.cfg.Denied(claims.Subject) {
+		r.cfg.Logger.Debug("a ticket was refused", "remote", e.conn.RemoteAddr(), "holder", claims.Subject, "node", claims.Node, "err", err)
+		return claims, ticket.Refused, refusedTicket
 	}
 	if r.isLeaving() {
-		return pass, ticket.Draining, refusedLeaving
+		return claims, ticket.Draining, refusedLeaving
 	}
 	if r.cfg.Crowded != nil && r.cfg.Crowded() || e.crowded() {
-		return pass, ticket.Overloaded, refusedCrowded
+		return claims, ticket.Overloaded, refusedCrowded
 	}
-	// Last, so that a pass that was not used remains good.
-	switch err := r.once.Redeem(pass, now); errs.Reason(err) {
+	// Last, so that a ticket that was not used remains good.
+	switch err := r.once.Redeem(claims, now); errs.Reason(err) {
 	case "":
-		return pass, ticket.Joined, 0
+		return claims, ticket.Joined, 0
 	case ticket.ReasonBusy:
-		return pass, ticket.Overloaded, refusedCrowded
+		return claims, ticket.Overloaded, refusedCrowded
 	}
-	return pass, ticket.Refused, refusedReplay
+	return claims, ticket.Refused, refusedReplay
 }
 
 // refuse says why and closes.
@@ -138,46 +138,46 @@ func (r *Relay) refuse(e *end, status ticket.Status, why refusal) {
 
 // reach joins a client with the node that it wants, and returns when that is
 // over.
-func (r *Relay) reach(e *end, pass ticket.RelayTicket) {
-	if r.hasEnough(pass.Subject) {
+func (r *Relay) reach(e *end, claims ticket.RelayTicket) {
+	if r.hasEnough(claims.Subject) {
 		r.refuse(e, ticket.Overloaded, refusedIdentity)
 		return
 	}
-	for o := r.take(pass.Node); o != nil; o = r.take(pass.Node) {
+	for o := r.take(claims.Node); o != nil; o = r.take(claims.Node) {
 		if o.end.say(ticket.Joined) != nil {
 			o.end.reset() // it had gone; the next one
 			continue
 		}
-		r.join(e, o.end, pass.Subject, o.holder)
+		r.join(e, o.end, claims.Subject, o.holder)
 		return
 	}
-	if pass.Use == ticket.Hop {
+	if claims.Use == ticket.Hop {
 		r.refuse(e, ticket.NotListening, refusedNobody)
 		return
 	}
-	other, status := r.forward(pass)
+	other, status := r.forward(claims)
 	if status != ticket.Joined {
 		r.refuse(e, status, refusedNobody)
 		return
 	}
-	r.join(e, other, pass.Subject, "")
+	r.join(e, other, claims.Subject, "")
 }
 
 // forward finds another server that joins the holder with the node.
-func (r *Relay) forward(pass ticket.RelayTicket) (*end, ticket.Status) {
+func (r *Relay) forward(claims ticket.RelayTicket) (*end, ticket.Status) {
 	status := ticket.NotListening
-	for _, s := range r.cfg.Elsewhere(pass.Node) {
+	for _, s := range r.cfg.Elsewhere(claims.Node) {
 		if s.ID == r.cfg.Self {
 			continue
 		}
-		e, answer, err := r.hop(s, pass)
+		e, answer, err := r.hop(s, claims)
 		switch {
 		case e != nil:
 			return e, ticket.Joined
 		case r.ctx.Err() != nil:
 			return nil, ticket.Draining
 		case err != nil:
-			r.cfg.Logger.Debug("a client could not be forwarded", "server", s.ID, "node", pass.Node, "err", err)
+			r.cfg.Logger.Debug("a client could not be forwarded", "server", s.ID, "node", claims.Node, "err", err)
 		case answer == ticket.Overloaded:
 			status = answer
 		}
@@ -186,7 +186,7 @@ func (r *Relay) forward(pass ticket.RelayTicket) (*end, ticket.Status) {
 }
 
 // hop asks another server. Its answer is Joined if and only if there is an end.
-func (r *Relay) hop(s Server, pass ticket.RelayTicket) (*end, ticket.Status, error) {
+func (r *Relay) hop(s Server, claims ticket.RelayTicket) (*end, ticket.Status, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, hopTimeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Address)
@@ -194,7 +194,7 @@ func (r *Relay) hop(s Server, pass ticket.RelayTicket) (*end, ticket.Status, err
 		return nil, 0, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // ends the reading
-	answer, err := r.ask(conn, s, pass)
+	answer, err := r.ask(conn, s, claims)
 	if !stop() {
 		return nil, 0, errors.Join(ctx.Err(), err)
 	}
@@ -208,11 +208,11 @@ func (r *Relay) hop(s Server, pass ticket.RelayTicket) (*end, ticket.Status, err
 	return nil, answer, err
 }
 
-// ask shows a pass for the holder of another one, and returns the answer.
-func (r *Relay) ask(conn net.Conn, s Server, pass ticket.RelayTicket) (ticket.Status, error) {
+// ask shows a ticket for the holder of another one, and returns the answer.
+func (r *Relay) ask(conn net.Conn, s Server, claims ticket.RelayTicket) (ticket.Status, error) {
 	now := time.Now()
 	mine := r.cfg.Keys(now).MintTicket(ticket.RelayTicket{
-		Use: ticket.Hop, Subject: pass.Subject, Node: pass.Node, Server: s.ID, Expires: now.Add(hopTimeout + ticket.ClockSkew),
+		Use: ticket.Hop, Subject: claims.Subject, Node: claims.Node, Server: s.ID, Expires: now.Add(hopTimeout + ticket.ClockSkew),
 	})
 	if _, err := conn.Write(ticket.Preamble(ticket.Hop, mine)); err != nil {
 		return ticket.Refused, err

@@ -14,14 +14,14 @@ import (
 	"trivet/test/wait"
 )
 
-func TestBadPassesAreRefusedAndDisturbNobody(t *testing.T) {
+func TestBadTicketsAreRefusedAndDisturbNobody(t *testing.T) {
 	t.Parallel()
 	g := newRig(t, "s1")
 	client, node := g.joined("n1")
 	g.wait("n1", 1)
 
 	change := func(use ticket.Use, f func(*ticket.RelayTicket)) []byte {
-		p := g.pass(use, "n1")
+		p := g.validTicket(use, "n1")
 		f(&p)
 		return clusterKeys.MintTicket(p)
 	}
@@ -32,7 +32,7 @@ func TestBadPassesAreRefusedAndDisturbNobody(t *testing.T) {
 	for what, first := range map[string][]byte{
 		"expired":                ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Expires = time.Now() })),
 		"for another relay":      ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Server = "s2" })),
-		"of another cluster":     ticket.Preamble(ticket.Reach, foreign.MintTicket(g.pass(ticket.Reach, "n1"))),
+		"of another cluster":     ticket.Preamble(ticket.Reach, foreign.MintTicket(g.validTicket(ticket.Reach, "n1"))),
 		"changed":                ticket.Preamble(ticket.Reach, flipped),
 		"empty":                  ticket.Preamble(ticket.Reach, nil),
 		"a node's, to reach it":  ticket.Preamble(ticket.Reach, change(ticket.Offer, func(*ticket.RelayTicket) {})),
@@ -58,7 +58,7 @@ func TestBadPassesAreRefusedAndDisturbNobody(t *testing.T) {
 
 	// The good one is still good, once.
 	if s := status(t, dial(t, g.address, whole)); s != ticket.Joined {
-		t.Errorf("the good pass: %s", s)
+		t.Errorf("the good ticket: %s", s)
 	}
 	refused(t, "used again", dial(t, g.address, whole), ticket.Refused)
 	if n := g.Stats().Refused["replay"]; n != 1 {
@@ -71,7 +71,7 @@ func TestNobodyWaits(t *testing.T) {
 	t.Parallel()
 	g := newRig(t, "s1")
 	g.wait("n2", 1)
-	refused(t, "another node waits", g.show(g.pass(ticket.Reach, "n1")), ticket.NotListening)
+	refused(t, "another node waits", g.show(g.validTicket(ticket.Reach, "n1")), ticket.NotListening)
 }
 
 // TestDeadOffersAreSkipped: a client is joined with a connection that lives,
@@ -90,7 +90,7 @@ func TestDeadOffersAreSkipped(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	client := g.show(g.pass(ticket.Reach, "n1"))
+	client := g.show(g.validTicket(ticket.Reach, "n1"))
 	if s := status(t, client); s != ticket.Joined {
 		t.Fatalf("not joined but %s", s)
 	}
@@ -124,9 +124,9 @@ func TestOffersAreBounded(t *testing.T) {
 		offers = append(offers, g.wait("n1", 1)...)
 	}
 	g.wait("n1", maxOffers-len(offers))
-	refused(t, "one too many", g.show(g.pass(ticket.Offer, "n1")), ticket.Overloaded)
+	refused(t, "one too many", g.show(g.validTicket(ticket.Offer, "n1")), ticket.Overloaded)
 	for i, o := range offers {
-		client := g.show(g.pass(ticket.Reach, "n1"))
+		client := g.show(g.validTicket(ticket.Reach, "n1"))
 		if s := status(t, client); s != ticket.Joined {
 			t.Fatalf("client %d: %s", i, s)
 		}
@@ -146,9 +146,9 @@ func TestForwardedOnce(t *testing.T) {
 	a.others.Store(&[]Server{{"a", a.address}, {"gone", "127.0.0.1:1"}, {"b", b.address}})
 	b.others.Store(&[]Server{{"c", c.address}})
 	c.wait("n1", 1)
-	refused(t, "two hops", a.show(a.pass(ticket.Reach, "n1")), ticket.NotListening)
+	refused(t, "two hops", a.show(a.validTicket(ticket.Reach, "n1")), ticket.NotListening)
 	node := b.wait("n1", 1)[0]
-	client := a.show(a.pass(ticket.Reach, "n1"))
+	client := a.show(a.validTicket(ticket.Reach, "n1"))
 	for what, conn := range map[string]io.Reader{"client": client, "node": node} {
 		answer := make([]byte, 1)
 		if _, err := io.ReadFull(conn, answer); err != nil || answer[0] != 0 {
@@ -178,7 +178,7 @@ func TestDeniedIdentities(t *testing.T) {
 			t.Errorf("%s: read %d, %v; want a reset", what, n, err)
 		}
 	}
-	refused(t, "denied", g.show(g.pass(ticket.Offer, "n1")), ticket.Refused)
+	refused(t, "denied", g.show(g.validTicket(ticket.Offer, "n1")), ticket.Refused)
 	echo(t, client2, node2)
 }
 
@@ -198,8 +198,8 @@ func TestStop(t *testing.T) {
 				g.Stop(grace)
 			}()
 			refused(t, "an offer that waits", waits, ticket.Draining)
-			refused(t, "a new client", g.show(g.pass(ticket.Reach, "n1")), ticket.Draining)
-			refused(t, "a new offer", g.show(g.pass(ticket.Offer, "n1")), ticket.Draining)
+			refused(t, "a new client", g.show(g.validTicket(ticket.Reach, "n1")), ticket.Draining)
+			refused(t, "a new offer", g.show(g.validTicket(ticket.Offer, "n1")), ticket.Draining)
 			if grace < patience {
 				if _, err := client.Read(make([]byte, 1)); err == nil || err == io.EOF {
 					t.Errorf("%v, want a reset", err)
@@ -222,8 +222,8 @@ func TestStreamsOfAClientAreBounded(t *testing.T) {
 	first, _ := g.joined("n1")
 	g.joined("n1")
 	node := g.wait("n1", 1)[0]
-	refused(t, "a third stream", g.show(g.pass(ticket.Reach, "n1")), ticket.Overloaded)
-	bob := g.pass(ticket.Reach, "n1")
+	refused(t, "a third stream", g.show(g.validTicket(ticket.Reach, "n1")), ticket.Overloaded)
+	bob := g.validTicket(ticket.Reach, "n1")
 	bob.Subject = "spiffe://test/client/bob"
 	client := g.show(bob)
 	if s := status(t, client); s != ticket.Joined {

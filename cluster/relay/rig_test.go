@@ -82,8 +82,8 @@ func serve(ln net.Listener, r *Relay, wg *sync.WaitGroup) {
 	}
 }
 
-// pass is one that is good.
-func (g *rig) pass(use ticket.Use, node string) ticket.RelayTicket {
+// validTicket returns claims that the relay accepts.
+func (g *rig) validTicket(use ticket.Use, node string) ticket.RelayTicket {
 	holder := "spiffe://test/client/ann"
 	if use == ticket.Offer {
 		holder = "spiffe://test/node/" + node
@@ -119,7 +119,7 @@ func (g *rig) wait(node string, n int) []*net.TCPConn {
 	before := g.Stats().Offers
 	out := make([]*net.TCPConn, n)
 	for i := range out {
-		out[i] = g.show(g.pass(ticket.Offer, node))
+		out[i] = g.show(g.validTicket(ticket.Offer, node))
 	}
 	wait.Until(g.t, "the node waits", func() bool { return g.Stats().Offers == before+uint64(n) })
 	return out
@@ -151,7 +151,7 @@ func refused(t testing.TB, what string, conn net.Conn, want ticket.Status) {
 func (g *rig) joined(node string) (client, server *net.TCPConn) {
 	g.t.Helper()
 	server = g.wait(node, 1)[0]
-	client = g.show(g.pass(ticket.Reach, node))
+	client = g.show(g.validTicket(ticket.Reach, node))
 	for _, c := range []net.Conn{client, server} {
 		if s := status(g.t, c); s != ticket.Joined {
 			g.t.Fatalf("not joined but %s", s)

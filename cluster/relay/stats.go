@@ -7,7 +7,7 @@ type refusal int
 
 const (
 	refusedPreamble refusal = iota
-	refusedPass
+	refusedTicket
 	refusedReplay
 	refusedNobody
 	refusedOffers
@@ -19,7 +19,7 @@ const (
 
 // refusalNames are the values of the metric's label.
 var refusalNames = [refusals]string{
-	refusedPreamble: "preamble", refusedPass: "pass", refusedReplay: "replay", refusedNobody: "nobody",
+	refusedPreamble: "preamble", refusedTicket: "ticket", refusedReplay: "replay", refusedNobody: "nobody",
 	refusedOffers: "offers", refusedIdentity: "identity", refusedCrowded: "crowded", refusedLeaving: "leaving",
 }
 

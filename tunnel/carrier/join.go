@@ -16,9 +16,9 @@ const ReasonRelay = "RELAY_REFUSED"
 
 // Join has a relay join a fresh connection to it with the other side, and waits for
 // that as long as ctx lasts. After an error the connection is closed.
-func Join(ctx context.Context, conn net.Conn, use ticket.Use, pass []byte) error {
+func Join(ctx context.Context, conn net.Conn, use ticket.Use, relayTicket []byte) error {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	err := join(conn, use, pass)
+	err := join(conn, use, relayTicket)
 	if !stop() && err == nil {
 		err = context.Cause(ctx)
 	}
@@ -28,8 +28,8 @@ func Join(ctx context.Context, conn net.Conn, use ticket.Use, pass []byte) error
 	return err
 }
 
-func join(conn net.Conn, use ticket.Use, pass []byte) error {
-	if _, err := conn.Write(ticket.Preamble(use, pass)); err != nil {
+func join(conn net.Conn, use ticket.Use, relayTicket []byte) error {
+	if _, err := conn.Write(ticket.Preamble(use, relayTicket)); err != nil {
 		return err
 	}
 	var answer [1]byte
