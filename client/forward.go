@@ -16,6 +16,7 @@ import (
 	"trivet/internal/sockerr"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 const (
@@ -158,7 +159,7 @@ func (f *forwarder) serve(job dialJob) {
 	}
 	counters := new(tunnel.Counters)
 	ended := f.track(it, job.id, serverPrefix+job.server.Address, counters)
-	stats, err := tunnel.Serve(f.ctx, stream, tunnel.Opener, conn, tunnel.Options{
+	stats, err := compat.Serve(f.ctx, stream, compat.Opener, conn, compat.Options{
 		Datagram: job.id.Protocol() == tunnel.UDP, Counters: counters,
 	})
 	if job.id.Protocol() == tunnel.UDP {
@@ -214,7 +215,7 @@ func (f *forwarder) track(it *Intercept, id tunnel.ConnID, path string, counters
 
 // connect opens the tunnel and dials the local process. If the dial fails, it
 // rejects the tunnel. It returns nils on any failure.
-func (f *forwarder) connect(ctx context.Context, job *dialJob) (*tunnel.ClientStream, net.Conn, *Intercept) {
+func (f *forwarder) connect(ctx context.Context, job *dialJob) (*compat.ClientStream, net.Conn, *Intercept) {
 	stream, err := f.openTunnel(ctx, job)
 	if err != nil {
 		// The agent has timed out, or no server is reachable.
@@ -225,7 +226,7 @@ func (f *forwarder) connect(ctx context.Context, job *dialJob) (*tunnel.ClientSt
 	conn, it, err := f.dialTarget(ctx, *job)
 	switch {
 	case err == nil:
-		if err = stream.Send(tunnel.NewDialOK()); err == nil {
+		if err = stream.Send(compat.NewDialOK()); err == nil {
 			return stream, conn, it
 		}
 		_ = conn.Close()
@@ -266,12 +267,12 @@ func (f *forwarder) dialTarget(ctx context.Context, job dialJob) (net.Conn, *Int
 
 // openTunnel opens a gRPC tunnel through the server that requested it or, if that
 // one is unavailable, through another. It updates job.server.
-func (f *forwarder) openTunnel(ctx context.Context, job *dialJob) (*tunnel.ClientStream, error) {
+func (f *forwarder) openTunnel(ctx context.Context, job *dialJob) (*compat.ClientStream, error) {
 	openCtx, done := context.WithTimeout(ctx, job.latency+job.timeout)
 	defer done()
 	var backoff retry.Backoff
 	for {
-		stream, err := tunnel.Connect(ctx, openCtx, job.server, tunnel.StreamInfo{
+		stream, err := compat.Connect(ctx, openCtx, job.server, compat.StreamInfo{
 			RoundtripLatency: job.latency, DialTimeout: job.timeout, ConnID: job.id, SessionID: f.s.ID(),
 		}, "")
 		if err == nil || errs.Code(err) != codes.Unavailable || backoff.Wait(openCtx) != nil {

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/test/fakemanager"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // connID returns the ID of a TCP connection from sourcePort to target.
@@ -75,13 +76,13 @@ func interceptTo(t *testing.T, s *Session, port int, change ...func(*InterceptSp
 }
 
 // recvCode returns the code of the client's next frame.
-func recvCode(t *testing.T, tun *fakemanager.Tunnel) tunnel.Code {
+func recvCode(t *testing.T, tun *fakemanager.Tunnel) compat.Code {
 	t.Helper()
 	m, err := tun.Stream.Recv()
 	if err != nil {
 		t.Fatalf("tunnel ended: %v", err)
 	}
-	f, err := tunnel.ParseFrame(m.GetPayload())
+	f, err := compat.ParseFrame(m.GetPayload())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +102,7 @@ func TestConnectionReachesTheLocalProcess(t *testing.T) {
 	if !bytes.Equal(tun.Info.ConnID.Bytes(), id) || tun.Info.SessionID != s.ID() || tun.Info.DialTimeout != 5*time.Second {
 		t.Errorf("StreamInfo = %+v", tun.Info)
 	}
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
+	if c := recvCode(t, tun); c != compat.CodeDialOK {
 		t.Fatalf("first frame = %s, want DialOK", c)
 	}
 	conn := receive(t, "a local connection", l.conns)
@@ -115,11 +116,11 @@ func TestConnectionReachesTheLocalProcess(t *testing.T) {
 	_, _ = rand.Read(data)
 	go func() {
 		for part := data; len(part) > 0; part = part[min(len(part), 10_000):] {
-			if tun.Stream.Send(tunnel.NewNormal(part[:min(len(part), 10_000)])) != nil {
+			if tun.Stream.Send(compat.NewNormal(part[:min(len(part), 10_000)])) != nil {
 				return
 			}
 		}
-		_ = tun.Stream.Send(tunnel.NewCloseSend())
+		_ = tun.Stream.Send(compat.NewCloseSend())
 	}()
 	got, err := io.ReadAll(conn)
 	if err != nil || !bytes.Equal(got, data) {
@@ -164,7 +165,7 @@ func TestNoTCPListener(t *testing.T) {
 	interceptTo(t, s, l.port())
 	f.Dial("s1", connID(t, 1, l.addr()))
 	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialReject {
+	if c := recvCode(t, tun); c != compat.CodeDialReject {
 		t.Errorf("frame = %s, want DialReject", c)
 	}
 	if _, err := tun.Stream.Recv(); !errors.Is(err, io.EOF) {
@@ -201,13 +202,13 @@ func TestNoUDPListener(t *testing.T) {
 	}
 	f.Dial("s1", id.Bytes())
 	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
+	if c := recvCode(t, tun); c != compat.CodeDialOK {
 		t.Fatalf("first frame = %s, want DialOK", c)
 	}
-	if err := tun.Stream.Send(tunnel.NewNormal([]byte("who?"))); err != nil {
+	if err := tun.Stream.Send(compat.NewNormal([]byte("who?"))); err != nil {
 		t.Fatal(err)
 	}
-	if c := recvCode(t, tun); c != tunnel.CodeDisconnect {
+	if c := recvCode(t, tun); c != compat.CodeDisconnect {
 		t.Errorf("next frame = %s, want Disconnect", c)
 	}
 	tun.End <- nil
@@ -231,7 +232,7 @@ func TestOnlyInterceptTargetsAreDialed(t *testing.T) {
 		t.Helper()
 		f.Dial("s1", id)
 		tun := receive(t, "a tunnel", f.Tunnels)
-		if c := recvCode(t, tun); c != tunnel.CodeDialReject {
+		if c := recvCode(t, tun); c != compat.CodeDialReject {
 			t.Errorf("frame = %s, want DialReject", c)
 		}
 		tun.End <- nil
@@ -275,7 +276,7 @@ func TestMalformedConnectionIDsAreIgnoredAndCounted(t *testing.T) {
 	}
 	f.Dial("s1", good) // the stream must still work
 	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
+	if c := recvCode(t, tun); c != compat.CodeDialOK {
 		t.Errorf("frame = %s, want DialOK", c)
 	}
 	if st := s.Stats(); st.Malformed != 6 {
@@ -315,7 +316,7 @@ func TestDialsInProgressAreBounded(t *testing.T) {
 		tunnels = append(tunnels, receive(t, "a tunnel", f.Tunnels))
 	}
 	for _, tun := range tunnels {
-		if c := recvCode(t, tun); c != tunnel.CodeDialOK {
+		if c := recvCode(t, tun); c != compat.CodeDialOK {
 			t.Fatalf("frame = %s, want DialOK", c)
 		}
 		_ = receive(t, "a local connection", l2.conns).Close()
@@ -330,13 +331,13 @@ func TestOpenConnectionsAreBounded(t *testing.T) {
 	awaitEvent(t, s, EventConnected)
 	l := listenLocal(t, "127.0.0.1:0")
 	interceptTo(t, s, l.port())
-	for i, want := range []tunnel.Code{tunnel.CodeDialOK, tunnel.CodeDialOK, tunnel.CodeDialReject} {
+	for i, want := range []compat.Code{compat.CodeDialOK, compat.CodeDialOK, compat.CodeDialReject} {
 		f.Dial("s1", connID(t, i+1, l.addr()))
 		tun := receive(t, "a tunnel", f.Tunnels)
 		if c := recvCode(t, tun); c != want {
 			t.Errorf("connection %d: %s, want %s", i+1, c, want)
 		}
-		if want == tunnel.CodeDialOK {
+		if want == compat.CodeDialOK {
 			awaitEvent(t, s, EventConnection)
 		}
 		defer func() { tun.End <- nil }()
@@ -376,7 +377,7 @@ func TestBrokenTunnelResetsConnection(t *testing.T) {
 	interceptTo(t, s, l.port())
 	f.Dial("s1", connID(t, 1, l.addr()))
 	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
+	if c := recvCode(t, tun); c != compat.CodeDialOK {
 		t.Fatalf("frame = %s, want DialOK", c)
 	}
 	tun.End <- errs.New(codes.DeadlineExceeded, "TOO_LATE", "timeout while establishing bidipipe")
@@ -399,12 +400,12 @@ func TestClosingTheSessionEndsItsConnections(t *testing.T) {
 	interceptTo(t, s, l.port())
 	f.Dial("s1", connID(t, 1, l.addr()))
 	tun := receive(t, "a tunnel", f.Tunnels)
-	if c := recvCode(t, tun); c != tunnel.CodeDialOK {
+	if c := recvCode(t, tun); c != compat.CodeDialOK {
 		t.Fatalf("frame = %s, want DialOK", c)
 	}
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close(t.Context()) }()
-	if c := recvCode(t, tun); c != tunnel.CodeDisconnect {
+	if c := recvCode(t, tun); c != compat.CodeDisconnect {
 		t.Errorf("frame = %s, want Disconnect", c)
 	}
 	tun.End <- nil

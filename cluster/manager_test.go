@@ -25,6 +25,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/wait"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // fixture is a cluster with one node and a single-pod workload named "echo". Tests
@@ -315,7 +316,7 @@ func (f *fixture) checkTunnel(agentAt, clientAt int) {
 	must(t, err)
 	up, err := node.Tunnel(f.ctx)
 	must(t, err)
-	_, err = tunnel.Open(f.ctx, up, tunnel.StreamInfo{ConnID: id, SessionID: agent.GetSessionId(), DialTimeout: 5 * time.Second}, sess.GetSessionId())
+	_, err = compat.Open(f.ctx, up, compat.StreamInfo{ConnID: id, SessionID: agent.GetSessionId(), DialTimeout: 5 * time.Second}, sess.GetSessionId())
 	must(t, err)
 	t.Logf("agent on %d, client on %d", agentAt, clientAt)
 	req, err := dials.Recv()
@@ -325,19 +326,19 @@ func (f *fixture) checkTunnel(agentAt, clientAt int) {
 	}
 	down, err := alice.Tunnel(f.ctx)
 	must(t, err)
-	_, err = tunnel.Open(f.ctx, down, tunnel.StreamInfo{ConnID: id, SessionID: sess.GetSessionId()}, "")
+	_, err = compat.Open(f.ctx, down, compat.StreamInfo{ConnID: id, SessionID: sess.GetSessionId()}, "")
 	must(t, err)
-	must(t, down.Send(tunnel.NewDialOK()))
-	must(t, tunnel.WaitDialOK(f.ctx, up))
-	must(t, up.Send(tunnel.NewNormal([]byte("request"))))
+	must(t, down.Send(compat.NewDialOK()))
+	must(t, compat.WaitDialOK(f.ctx, up))
+	must(t, up.Send(compat.NewNormal([]byte("request"))))
 	must(t, up.CloseSend())
-	f.expectFrame(down, tunnel.CodeNormal, "request")
-	f.expectFrame(down, tunnel.CodeCloseSend, "")
+	f.expectFrame(down, compat.CodeNormal, "request")
+	f.expectFrame(down, compat.CodeCloseSend, "")
 	// The reverse direction stays open after a half-close.
-	must(t, down.Send(tunnel.NewNormal([]byte("response"))))
+	must(t, down.Send(compat.NewNormal([]byte("response"))))
 	must(t, down.CloseSend())
-	f.expectFrame(up, tunnel.CodeNormal, "response")
-	f.expectFrame(up, tunnel.CodeCloseSend, "")
+	f.expectFrame(up, compat.CodeNormal, "response")
+	f.expectFrame(up, compat.CodeCloseSend, "")
 	for name, s := range map[string]managersvc.Manager_TunnelClient{"agent": up, "client": down} {
 		if m, err := s.Recv(); err != io.EOF {
 			t.Errorf("agent on %d, client on %d: the %s's stream ends with %v, %v; want OK", agentAt, clientAt, name, m, err)
@@ -345,11 +346,11 @@ func (f *fixture) checkTunnel(agentAt, clientAt int) {
 	}
 }
 
-func (f *fixture) expectFrame(s managersvc.Manager_TunnelClient, code tunnel.Code, body string) {
+func (f *fixture) expectFrame(s managersvc.Manager_TunnelClient, code compat.Code, body string) {
 	f.t.Helper()
 	m, err := s.Recv()
 	must(f.t, err)
-	fr, err := tunnel.ParseFrame(m.GetPayload())
+	fr, err := compat.ParseFrame(m.GetPayload())
 	must(f.t, err)
 	if fr.Code != code || string(fr.Body) != body {
 		f.t.Fatalf("got frame %s %q, want %s %q", fr.Code, fr.Body, code, body)
@@ -475,11 +476,11 @@ func TestBadInput(t *testing.T) {
 		"tunnel without peer":       {func() error { return f.badTunnel(alice, streamInfo(t, sess.GetSessionId())) }, want{codes.FailedPrecondition, "TUNNEL_NO_PEER"}},
 		"tunnel of another session": {func() error { return f.badTunnel(alice, streamInfo(t, agent.GetSessionId())) }, want{codes.PermissionDenied, "SESSION_NOT_YOURS"}},
 		"agent tunnel, not Session": {func() error {
-			return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), tunnel.NewNormal([]byte("x")))
+			return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), compat.NewNormal([]byte("x")))
 		}, want{codes.FailedPrecondition, "TUNNEL_HANDSHAKE"}},
-		"agent tunnel, wrong client": {func() error { return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), tunnel.NewSession("nope")) }, want{codes.Canceled, "SESSION_NOT_FOUND"}},
+		"agent tunnel, wrong client": {func() error { return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), compat.NewSession("nope")) }, want{codes.Canceled, "SESSION_NOT_FOUND"}},
 		"agent tunnel, no intercept": {func() error {
-			return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), tunnel.NewSession(sess.GetSessionId()))
+			return f.badTunnel(node, streamInfo(t, agent.GetSessionId()), compat.NewSession(sess.GetSessionId()))
 		}, want{codes.PermissionDenied, "NO_INTERCEPT"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -499,7 +500,7 @@ func TestBadInput(t *testing.T) {
 func streamInfo(t *testing.T, session string) *manager.TunnelMessage {
 	id, err := tunnel.NewConnID(tunnel.TCP, addrPort("10.0.0.9:40000"), addrPort("127.0.0.1:9090"))
 	must(t, err)
-	m, err := tunnel.NewStreamInfo(tunnel.StreamInfo{ConnID: id, SessionID: session})
+	m, err := compat.NewStreamInfo(compat.StreamInfo{ConnID: id, SessionID: session})
 	must(t, err)
 	return m
 }

@@ -33,7 +33,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/proto/trivet/process/v1/processsvc"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // services holds the request-serving components while they are wired together.
@@ -42,7 +42,7 @@ type services struct {
 	guard     *authz.Guard
 	limiter   *limits.Limiter
 	exchange  *rendezvous.Exchange
-	outbound  *tunnel.Dialer
+	outbound  *compat.Dialer
 	dns       *dns.Broker
 	manager   *managerapi.Service
 	modules   *moduleapi.Service
@@ -56,7 +56,7 @@ func (s *Server) wireServices() (err error) {
 	svc := &services{
 		guard:    &authz.Guard{Denied: s.denyList.Lookup, Logger: s.log},
 		limiter:  limits.New(cfg.Quotas),
-		outbound: &tunnel.Dialer{Idle: cfg.TunnelIdle},
+		outbound: &compat.Dialer{Idle: cfg.TunnelIdle},
 		dns:      dns.NewBroker(),
 		metrics:  prometheus.NewRegistry(),
 	}

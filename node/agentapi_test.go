@@ -12,6 +12,7 @@ import (
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Recent Telepresence clients open their dial stream on the agent, not the manager.
@@ -66,13 +67,13 @@ func TestStockClientUsesAgentService(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	info := tunnel.StreamInfo{ConnID: id, SessionID: "client-1"}
-	for name, open := range map[string]func() (tunnel.Stream, func()){
-		"via agent":   func() (tunnel.Stream, func()) { return openTunnel(t, ctx, agent, info) },
-		"via manager": func() (tunnel.Stream, func()) { return r.manager.DialAndWait(info.ConnID) },
+	info := compat.StreamInfo{ConnID: id, SessionID: "client-1"}
+	for name, open := range map[string]func() (compat.Stream, func()){
+		"via agent":   func() (compat.Stream, func()) { return openTunnel(t, ctx, agent, info) },
+		"via manager": func() (compat.Stream, func()) { return r.manager.DialAndWait(info.ConnID) },
 	} {
 		s, end := open()
-		if err := tunnel.WaitDialOK(ctx, s); err != nil {
+		if err := compat.WaitDialOK(ctx, s); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
 		if m, err := s.Recv(); err != nil || string(m.GetPayload()[1:]) != "app\n" {
@@ -82,15 +83,15 @@ func TestStockClientUsesAgentService(t *testing.T) {
 	}
 }
 
-func openTunnel(t *testing.T, ctx context.Context, agent agentsvc.AgentClient, info tunnel.StreamInfo) (*tunnel.ClientStream, func()) {
+func openTunnel(t *testing.T, ctx context.Context, agent agentsvc.AgentClient, info compat.StreamInfo) (*compat.ClientStream, func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(ctx)
 	raw, err := agent.Tunnel(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := tunnel.NewClientStream(raw, cancel)
-	if _, err := tunnel.Open(ctx, s, info, ""); err != nil {
+	s := compat.NewClientStream(raw, cancel)
+	if _, err := compat.Open(ctx, s, info, ""); err != nil {
 		t.Fatal(err)
 	}
 	return s, cancel
@@ -108,17 +109,17 @@ func serveDialRequest(ctx context.Context, agent agentsvc.AgentClient, requests 
 	if err != nil {
 		return err
 	}
-	s := tunnel.NewClientStream(raw, cancel)
-	if _, err := tunnel.Open(ctx, s, tunnel.StreamInfo{ConnID: tunnel.ConnID(req.GetConnId()), SessionID: "client-1"}, ""); err != nil {
+	s := compat.NewClientStream(raw, cancel)
+	if _, err := compat.Open(ctx, s, compat.StreamInfo{ConnID: tunnel.ConnID(req.GetConnId()), SessionID: "client-1"}, ""); err != nil {
 		return err
 	}
 	conn, err := net.Dial("tcp", local)
 	if err != nil {
 		return err
 	}
-	if err := s.Send(tunnel.NewDialOK()); err != nil {
+	if err := s.Send(compat.NewDialOK()); err != nil {
 		return err
 	}
-	_, err = tunnel.Serve(ctx, s, tunnel.Opener, conn, tunnel.Options{})
+	_, err = compat.Serve(ctx, s, compat.Opener, conn, compat.Options{})
 	return err
 }

@@ -32,6 +32,9 @@ const (
 	connIDLen6 = 16 + 2 + 16 + 2 + 1
 )
 
+// MaxConnIDLen is the length in bytes of the longest ConnID.
+const MaxConnIDLen = connIDLen6
+
 // ConnID names a connection: source, destination and protocol, in the bytes of
 // the contract (13 for IPv4; 37 if either side is IPv6, the other one mapped).
 // It is comparable, so it can be a map key. The accessors return zero values

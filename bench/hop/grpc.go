@@ -15,6 +15,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Tuned gRPC settings. The connection window is larger than the stream window, so
@@ -37,7 +38,7 @@ type tunnelManager struct {
 
 // A pendingStream is a node's stream that is waiting for the client's.
 type pendingStream struct {
-	stream tunnel.Stream
+	stream compat.Stream
 	ended  chan error
 }
 
@@ -55,7 +56,7 @@ func (m *tunnelManager) WatchDial(_ *manager.SessionInfo, s grpc.ServerStreaming
 }
 
 func (m *tunnelManager) Tunnel(s managersvc.Manager_TunnelServer) error {
-	si, err := tunnel.Accept(s)
+	si, err := compat.Accept(s)
 	if err != nil {
 		return err
 	}
@@ -64,7 +65,7 @@ func (m *tunnelManager) Tunnel(s managersvc.Manager_TunnelServer) error {
 	if pending != nil {
 		delete(m.waiting, si.ConnID)
 		m.mu.Unlock()
-		st := tunnel.Relay(s.Context(), pending.stream, s, tunnel.Options{})
+		st := compat.Relay(s.Context(), pending.stream, s, compat.Options{})
 		pending.ended <- st.ErrA
 		return st.ErrB
 	}
@@ -92,7 +93,7 @@ func (h Hop) runGRPCRelay(ctx context.Context) error {
 	cfg := pki.ServerConfig(src, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleClient, pki.RoleNode}})
 	opts := []grpc.ServerOption{grpc.Creds(credentials.NewTLS(cfg))}
 	if !h.DefaultGRPC {
-		opts = append(opts, grpc.ForceServerCodecV2(tunnel.Codec{}), grpc.StaticStreamWindowSize(streamWindow),
+		opts = append(opts, grpc.ForceServerCodecV2(compat.Codec{}), grpc.StaticStreamWindowSize(streamWindow),
 			grpc.StaticConnWindowSize(connWindow), grpc.ReadBufferSize(ioBuffer), grpc.WriteBufferSize(ioBuffer))
 	}
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", h.Listen)
@@ -123,21 +124,21 @@ func (h Hop) connect() (*grpc.ClientConn, error) {
 }
 
 // withTunnel opens a tunnel stream for id and passes it to serve.
-func (h Hop) withTunnel(ctx context.Context, cc *grpc.ClientConn, id tunnel.ConnID, serve func(*tunnel.ClientStream) error) error {
+func (h Hop) withTunnel(ctx context.Context, cc *grpc.ClientConn, id tunnel.ConnID, serve func(*compat.ClientStream) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var opts []grpc.CallOption
 	if !h.DefaultGRPC {
-		opts = append(opts, grpc.ForceCodecV2(tunnel.Codec{}))
+		opts = append(opts, grpc.ForceCodecV2(compat.Codec{}))
 	}
 	stream, err := managersvc.NewManagerClient(cc).Tunnel(ctx, opts...)
 	if err != nil {
 		return err
 	}
-	s := tunnel.NewClientStream(stream, cancel)
+	s := compat.NewClientStream(stream, cancel)
 	dialCtx, done := context.WithTimeout(ctx, dialTimeout)
 	defer done()
-	if _, err := tunnel.Open(dialCtx, s, tunnel.StreamInfo{ConnID: id, SessionID: session, DialTimeout: dialTimeout}, ""); err != nil {
+	if _, err := compat.Open(dialCtx, s, compat.StreamInfo{ConnID: id, SessionID: session, DialTimeout: dialTimeout}, ""); err != nil {
 		return err
 	}
 	return serve(s)
@@ -151,13 +152,13 @@ func (h Hop) runGRPCNode(ctx context.Context) error {
 	defer cc.Close()
 	var numConns atomic.Uint64
 	return listenAndServe(ctx, h.Listen, func(conn *net.TCPConn) {
-		err := h.withTunnel(ctx, cc, connID(numConns.Add(1)), func(s *tunnel.ClientStream) error {
+		err := h.withTunnel(ctx, cc, connID(numConns.Add(1)), func(s *compat.ClientStream) error {
 			dialCtx, done := context.WithTimeout(ctx, dialTimeout)
 			defer done()
-			if err := tunnel.WaitDialOK(dialCtx, s); err != nil {
+			if err := compat.WaitDialOK(dialCtx, s); err != nil {
 				return err
 			}
-			_, err := tunnel.Serve(ctx, s, tunnel.Opener, conn, tunnel.Options{})
+			_, err := compat.Serve(ctx, s, compat.Opener, conn, compat.Options{})
 			return err
 		})
 		if err != nil {
@@ -176,7 +177,7 @@ func (h Hop) runGRPCClient(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d := &tunnel.Dialer{MaxOpen: 1 << 20}
+	d := &compat.Dialer{MaxOpen: 1 << 20}
 	to := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", h.To)
 	}
@@ -193,8 +194,8 @@ func (h Hop) runGRPCClient(ctx context.Context) error {
 			return err
 		}
 		go func() {
-			_ = h.withTunnel(ctx, cc, id, func(s *tunnel.ClientStream) error { // the application observes any error
-				return d.Serve(ctx, s, tunnel.Opener, tunnel.StreamInfo{ConnID: id, DialTimeout: time.Duration(req.GetDialTimeout())}, to)
+			_ = h.withTunnel(ctx, cc, id, func(s *compat.ClientStream) error { // the application observes any error
+				return d.Serve(ctx, s, compat.Opener, compat.StreamInfo{ConnID: id, DialTimeout: time.Duration(req.GetDialTimeout())}, to)
 			})
 		}()
 	}

@@ -8,9 +8,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -24,7 +23,7 @@ import (
 	"trivet/cluster/engine"
 	"trivet/internal/pki"
 	"trivet/internal/portmux"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Limits of the main and compat ports.
@@ -98,7 +97,7 @@ func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Int
 		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, h.Gate.Unary, h.Limiter.Unary),
 		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, h.Gate.Stream, h.Limiter.Stream),
 		// Tunnel frames and shared watch snapshots bypass protobuf encoding.
-		grpc.ForceServerCodecV2(encoded.Codec{CodecV2: tunnel.Codec{}}),
+		grpc.ForceServerCodecV2(encoded.Codec{CodecV2: compat.Codec{}}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),

@@ -8,7 +8,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/cluster/relay"
 	"trivet/cluster/rendezvous"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Relay returns a collector for relayed carrier connections.
@@ -25,7 +25,7 @@ func Relay(r *relay.Relay) prometheus.Collector {
 }
 
 // Tunnels returns a collector for Telepresence gRPC tunnels.
-func Tunnels(exchange *rendezvous.Exchange, dialer *tunnel.Dialer, registry *presence.Registry) prometheus.Collector {
+func Tunnels(exchange *rendezvous.Exchange, dialer *compat.Dialer, registry *presence.Registry) prometheus.Collector {
 	return collector(func(e emitter) {
 		in := exchange.Stats()
 		e.gauge("tunnels", "Open gRPC tunnels.", float64(in.Open))

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"trivet/proto/trivet/peer/v1/peersvc"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Redials are quick because a restarted server should be found at once, and
@@ -62,7 +62,7 @@ func (p *Pool) Conn(address string) (*grpc.ClientConn, error) {
 	}
 	c, err := grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(credentials.NewTLS(p.tls.Clone())),
-		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(tunnel.Codec{})),
+		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(compat.Codec{})),
 		grpc.WithConnectParams(connectParams),
 		grpc.WithKeepaliveParams(keepaliveParams))
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 const (
@@ -39,7 +40,7 @@ type Peers interface {
 	Offer(ctx context.Context, server string, offer *peerv1.DialOffer) (delivered bool, err error)
 	// Relay joins the end that waits on a server; ErrNobodyWaits if none does.
 	// The stream's life ends with ctx or its abort.
-	Relay(ctx context.Context, server, session string, id tunnel.ConnID) (tunnel.Stream, error)
+	Relay(ctx context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error)
 }
 
 // ErrNobodyWaits: no end of that connection waits on that server.
@@ -81,8 +82,8 @@ type key struct {
 
 func (k key) datagram() bool { return k.id.Protocol() == tunnel.UDP }
 
-func (x *Exchange) options(k key) tunnel.Options {
-	return tunnel.Options{Datagram: k.datagram(), Idle: x.cfg.Idle.Of(k.id.Protocol())}
+func (x *Exchange) options(k key) compat.Options {
+	return compat.Options{Datagram: k.datagram(), Idle: x.cfg.Idle.Of(k.id.Protocol())}
 }
 
 // waiter is an end that waits; its handler takes one arrival.
@@ -90,7 +91,7 @@ type waiter struct{ arrivals chan *arrival }
 
 // arrival is the second end. Its handler waits for done and then returns err.
 type arrival struct {
-	stream tunnel.Stream
+	stream compat.Stream
 	done   chan struct{}
 	err    error
 }
@@ -131,7 +132,7 @@ const (
 
 // Await makes the end that arrived first wait for one of session, which is
 // asked to dial, and then relays between the two until the tunnel ends.
-func (x *Exchange) Await(ctx context.Context, first tunnel.Stream, info tunnel.StreamInfo, session string, by By) error {
+func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.StreamInfo, session string, by By) error {
 	k := key{session, info.ConnID}
 	w, err := x.register(k)
 	if err != nil {
@@ -150,12 +151,12 @@ func (x *Exchange) Await(ctx context.Context, first tunnel.Stream, info tunnel.S
 	opts.Counters = &x.counters
 	if by == ByClient {
 		// The counters count from the agent's point of view.
-		st := tunnel.Relay(ctx, second.stream, first, opts)
+		st := compat.Relay(ctx, second.stream, first, opts)
 		second.err = st.ErrA
 		close(second.done)
 		return st.ErrB
 	}
-	st := tunnel.Relay(ctx, first, second.stream, opts)
+	st := compat.Relay(ctx, first, second.stream, opts)
 	second.err = st.ErrB
 	close(second.done)
 	return st.ErrA
@@ -163,7 +164,7 @@ func (x *Exchange) Await(ctx context.Context, first tunnel.Stream, info tunnel.S
 
 // DialLimit is how long an end may take to answer: what its peer asks for, within
 // bounds. Either part may be as large as a Duration can be.
-func DialLimit(info tunnel.StreamInfo) time.Duration {
+func DialLimit(info compat.StreamInfo) time.Duration {
 	return min(max(min(info.DialTimeout, maxDial)+min(info.RoundtripLatency, maxDial), minDial), maxDial)
 }
 
@@ -200,7 +201,7 @@ func (x *Exchange) unregister(k key, w *waiter) {
 // dial passes the request to a server that holds the session's dial stream, to
 // the next one (or the same again, when the session has a new stream there) if
 // that fails, and waits for the other end.
-func (x *Exchange) dial(ctx context.Context, k key, w *waiter, info tunnel.StreamInfo, limit time.Duration) (*arrival, error) {
+func (x *Exchange) dial(ctx context.Context, k key, w *waiter, info compat.StreamInfo, limit time.Duration) (*arrival, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	req := &manager.DialRequest{
@@ -313,7 +314,7 @@ func (x *Exchange) remember(k key, origin string) {
 
 // Answer brings the end that arrived second to the one that waits and returns
 // when the tunnel has ended; false at once if no end waits on any server.
-func (x *Exchange) Answer(ctx context.Context, second tunnel.Stream, info tunnel.StreamInfo) (joined bool, err error) {
+func (x *Exchange) Answer(ctx context.Context, second compat.Stream, info compat.StreamInfo) (joined bool, err error) {
 	k := key{info.SessionID, info.ConnID}
 	if err := x.JoinHere(ctx, second, k.session, k.id); !errors.Is(err, ErrNobodyWaits) {
 		return true, err
@@ -328,7 +329,7 @@ func (x *Exchange) Answer(ctx context.Context, second tunnel.Stream, info tunnel
 			}
 			continue
 		}
-		st := tunnel.Relay(ctx, second, far, x.options(k))
+		st := compat.Relay(ctx, second, far, x.options(k))
 		cancel()
 		return true, st.ErrA
 	}
@@ -359,7 +360,7 @@ func (x *Exchange) MayAnswer(session string, id tunnel.ConnID) bool {
 }
 
 // Nobody is the error of an answer that nobody waits for.
-func (x *Exchange) Nobody(info tunnel.StreamInfo) error {
+func (x *Exchange) Nobody(info compat.StreamInfo) error {
 	x.failed.Add(1)
 	return nobody(key{info.SessionID, info.ConnID})
 }
@@ -373,7 +374,7 @@ func (x *Exchange) Waits(session string, id tunnel.ConnID) bool {
 
 // JoinHere is Answer without asking other servers: ErrNobodyWaits if the end
 // does not wait here.
-func (x *Exchange) JoinHere(ctx context.Context, second tunnel.Stream, session string, id tunnel.ConnID) error {
+func (x *Exchange) JoinHere(ctx context.Context, second compat.Stream, session string, id tunnel.ConnID) error {
 	k := key{session, id}
 	x.mu.Lock()
 	w := x.waiting[k]

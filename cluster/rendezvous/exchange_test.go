@@ -18,6 +18,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 func wantError(t *testing.T, err error, code codes.Code, reason string) {
@@ -82,11 +83,11 @@ func TestNobodyAnswersInTime(t *testing.T) {
 }
 
 func TestLatencyAddsToTheTime(t *testing.T) {
-	info := tunnel.StreamInfo{DialTimeout: 3 * time.Second, RoundtripLatency: 2 * time.Second}
+	info := compat.StreamInfo{DialTimeout: 3 * time.Second, RoundtripLatency: 2 * time.Second}
 	if got := DialLimit(info); got != 5*time.Second {
 		t.Errorf("got %s, want 5s", got)
 	}
-	info = tunnel.StreamInfo{DialTimeout: math.MaxInt64, RoundtripLatency: math.MaxInt64}
+	info = compat.StreamInfo{DialTimeout: math.MaxInt64, RoundtripLatency: math.MaxInt64}
 	if got := DialLimit(info); got != maxDial {
 		t.Errorf("got %s, want %s", got, maxDial)
 	}
@@ -199,8 +200,8 @@ func TestAnswerNeedsTheRightSession(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		r.attachHere()
 		first := r.await(connID(t, 1), 2*time.Second)
-		thief := handle(t, func(ctx context.Context, s tunnel.Stream) error {
-			return answered(ctx, r.Exchange, s, tunnel.StreamInfo{ConnID: connID(t, 1), SessionID: "another"})
+		thief := handle(t, func(ctx context.Context, s compat.Stream) error {
+			return answered(ctx, r.Exchange, s, compat.StreamInfo{ConnID: connID(t, 1), SessionID: "another"})
 		})
 		wantError(t, <-thief.result, codes.FailedPrecondition, "TUNNEL_NO_PEER")
 		first.waits()
@@ -233,7 +234,7 @@ func TestEndThatBreaksTakesTheOtherWithIt(t *testing.T) {
 					broken, left = second, first
 				}
 				broken.cancel()
-				left.expect(tunnel.CodeDisconnect, "")
+				left.expect(compat.CodeDisconnect, "")
 				<-broken.result
 				<-left.result
 				if s := r.Stats(); s.Open != 0 {
@@ -253,7 +254,7 @@ func TestArrivalThatLosesTheRace(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		late := handle(t, func(ctx context.Context, s tunnel.Stream) error { return r.JoinHere(ctx, s, k.session, k.id) })
+		late := handle(t, func(ctx context.Context, s compat.Stream) error { return r.JoinHere(ctx, s, k.session, k.id) })
 		late.waits()
 		r.unregister(k, w)
 		wantError(t, <-late.result, codes.FailedPrecondition, "TUNNEL_NO_PEER")
@@ -291,7 +292,7 @@ func TestOfferedByAnotherServer(t *testing.T) {
 		// Who made the offer is asked first for the other end, whoever fails.
 		var asked []string
 		r.peers.others = []string{"s1", "s2", "s3"}
-		r.peers.relay = func(_ context.Context, server, session string, id tunnel.ConnID) (tunnel.Stream, error) {
+		r.peers.relay = func(_ context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error) {
 			asked = append(asked, server)
 			if session != client || id != connID(t, 1) {
 				t.Errorf("asked for %s of %s", id, session)
@@ -338,8 +339,8 @@ func TestDatagramTunnelsEndWhenIdle(t *testing.T) {
 		first := r.await(id, 5*time.Second)
 		second := r.answer(id)
 		begin := time.Now()
-		first.expect(tunnel.CodeDisconnect, "")
-		second.expect(tunnel.CodeDisconnect, "")
+		first.expect(compat.CodeDisconnect, "")
+		second.expect(compat.CodeDisconnect, "")
 		<-first.result
 		<-second.result
 		if took := time.Since(begin); took != tunnel.IdleUDP {

@@ -16,6 +16,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -35,7 +36,7 @@ func connID(t testing.TB, port uint16) tunnel.ConnID {
 type scriptedPeers struct {
 	others []string
 	offer  func(ctx context.Context, server string, offer *peerv1.DialOffer) (bool, error)
-	relay  func(ctx context.Context, server, session string, id tunnel.ConnID) (tunnel.Stream, error)
+	relay  func(ctx context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error)
 }
 
 func (p *scriptedPeers) Others() []string { return p.others }
@@ -47,7 +48,7 @@ func (p *scriptedPeers) Offer(ctx context.Context, server string, offer *peerv1.
 	return p.offer(ctx, server, offer)
 }
 
-func (p *scriptedPeers) Relay(ctx context.Context, server, session string, id tunnel.ConnID) (tunnel.Stream, error) {
+func (p *scriptedPeers) Relay(ctx context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error) {
 	if p.relay == nil {
 		return nil, ErrNobodyWaits
 	}
@@ -111,7 +112,7 @@ type end struct {
 }
 
 // handle runs a handler on the server's end of a new stream.
-func handle(t *testing.T, f func(ctx context.Context, s tunnel.Stream) error) *end {
+func handle(t *testing.T, f func(ctx context.Context, s compat.Stream) error) *end {
 	t.Helper()
 	e := &end{t: t, up: make(chan *manager.TunnelMessage), down: make(chan *manager.TunnelMessage), result: make(chan error, 1)}
 	e.ctx, e.cancel = context.WithCancel(t.Context())
@@ -135,11 +136,11 @@ func (e *end) send(m *manager.TunnelMessage) {
 
 func (e *end) closeSend() { close(e.up) }
 
-func (e *end) expect(code tunnel.Code, body string) {
+func (e *end) expect(code compat.Code, body string) {
 	e.t.Helper()
 	select {
 	case m := <-e.down:
-		f, err := tunnel.ParseFrame(m.GetPayload())
+		f, err := compat.ParseFrame(m.GetPayload())
 		if err != nil || f.Code != code || string(f.Body) != body {
 			e.t.Fatalf("got frame %s %q (%v), want %s %q", f.Code, f.Body, err, code, body)
 		}
@@ -187,15 +188,15 @@ func (s *serverEnd) Recv() (*manager.TunnelMessage, error) {
 
 // await starts an end that waits for the client.
 func (r *rig) await(id tunnel.ConnID, timeout time.Duration) *end {
-	return handle(r.t, func(ctx context.Context, s tunnel.Stream) error {
-		return r.Await(ctx, s, tunnel.StreamInfo{ConnID: id, SessionID: "agent", DialTimeout: timeout}, client, ByAgent)
+	return handle(r.t, func(ctx context.Context, s compat.Stream) error {
+		return r.Await(ctx, s, compat.StreamInfo{ConnID: id, SessionID: "agent", DialTimeout: timeout}, client, ByAgent)
 	})
 }
 
 // answer starts the client's end.
 func (r *rig) answer(id tunnel.ConnID) *end {
-	return handle(r.t, func(ctx context.Context, s tunnel.Stream) error {
-		return answered(ctx, r.Exchange, s, tunnel.StreamInfo{ConnID: id, SessionID: client})
+	return handle(r.t, func(ctx context.Context, s compat.Stream) error {
+		return answered(ctx, r.Exchange, s, compat.StreamInfo{ConnID: id, SessionID: client})
 	})
 }
 
@@ -203,16 +204,16 @@ func (r *rig) answer(id tunnel.ConnID) *end {
 // both ends are over.
 func talk(t *testing.T, first, second *end) {
 	t.Helper()
-	second.send(tunnel.NewDialOK())
-	first.expect(tunnel.CodeDialOK, "")
-	first.send(tunnel.NewNormal([]byte("request")))
-	second.expect(tunnel.CodeNormal, "request")
+	second.send(compat.NewDialOK())
+	first.expect(compat.CodeDialOK, "")
+	first.send(compat.NewNormal([]byte("request")))
+	second.expect(compat.CodeNormal, "request")
 	first.closeSend()
-	second.expect(tunnel.CodeCloseSend, "")
-	second.send(tunnel.NewNormal([]byte("response")))
-	first.expect(tunnel.CodeNormal, "response")
+	second.expect(compat.CodeCloseSend, "")
+	second.send(compat.NewNormal([]byte("response")))
+	first.expect(compat.CodeNormal, "response")
 	second.closeSend()
-	first.expect(tunnel.CodeCloseSend, "")
+	first.expect(compat.CodeCloseSend, "")
 	for name, e := range map[string]*end{"first": first, "second": second} {
 		if err := <-e.result; err != nil {
 			t.Errorf("the %s end is over with %v, want nil", name, err)
@@ -221,7 +222,7 @@ func talk(t *testing.T, first, second *end) {
 }
 
 // answered is an answer, or the error of one that nobody waits for.
-func answered(ctx context.Context, x *Exchange, s tunnel.Stream, info tunnel.StreamInfo) error {
+func answered(ctx context.Context, x *Exchange, s compat.Stream, info compat.StreamInfo) error {
 	if joined, err := x.Answer(ctx, s, info); joined {
 		return err
 	}

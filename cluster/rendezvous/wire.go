@@ -13,6 +13,7 @@ import (
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Metadata of Peer.Relay.
@@ -50,7 +51,7 @@ func (w WirePeers) Offer(ctx context.Context, server string, offer *peerv1.DialO
 
 // Relay calls Peer.Relay and waits until the other server has found the
 // waiting end.
-func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.ConnID) (tunnel.Stream, error) {
+func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error) {
 	c, err := w.ClientOf(server)
 	if err != nil {
 		return nil, err
@@ -80,7 +81,7 @@ func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.
 		}
 		return nil, fmt.Errorf("join the tunnel on server %s: %w", server, err)
 	}
-	return tunnel.NewClientStream(stream, cancel), nil
+	return compat.NewClientStream(stream, cancel), nil
 }
 
 // ServeRelay is the handler of Peer.Relay.

@@ -21,6 +21,7 @@ import (
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // site is a server with an exchange behind real gRPC.
@@ -57,14 +58,14 @@ func (s *site) Relay(stream peersvc.Peer_RelayServer) error { return errs.Status
 
 // Tunnel is the manager's, without sessions: an agent sends a second message.
 func (s *site) Tunnel(stream managersvc.Manager_TunnelServer) error {
-	info, err := tunnel.Accept(stream)
+	info, err := compat.Accept(stream)
 	if err != nil {
 		return errs.Status(err)
 	}
 	if info.SessionID == client {
 		return errs.Status(answered(stream.Context(), s.Exchange, stream, info))
 	}
-	to, err := tunnel.ReadSession(stream)
+	to, err := compat.ReadSession(stream)
 	if err != nil {
 		return errs.Status(err)
 	}
@@ -90,7 +91,7 @@ func newSites(t *testing.T, ids ...string) map[string]*site {
 		}
 		all[id] = s
 		lis := bufconn.Listen(1 << 16)
-		srv := grpc.NewServer(grpc.ForceServerCodecV2(tunnel.Codec{}))
+		srv := grpc.NewServer(grpc.ForceServerCodecV2(compat.Codec{}))
 		managersvc.RegisterManagerServer(srv, s)
 		peersvc.RegisterPeerServer(srv, s)
 		stopped := make(chan error, 1)
@@ -98,7 +99,7 @@ func newSites(t *testing.T, ids ...string) map[string]*site {
 		var err error
 		s.conn, err = grpc.NewClient("passthrough:///"+id,
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return lis.DialContext(ctx) }),
-			grpc.WithDefaultCallOptions(grpc.ForceCodecV2(tunnel.Codec{})),
+			grpc.WithDefaultCallOptions(grpc.ForceCodecV2(compat.Codec{})),
 			grpc.WithTransportCredentials(insecure.NewCredentials()))
 		if err != nil {
 			t.Fatal(err)
@@ -114,13 +115,13 @@ func newSites(t *testing.T, ids ...string) map[string]*site {
 	return all
 }
 
-func recv(t *testing.T, s managersvc.Manager_TunnelClient, code tunnel.Code, body string) {
+func recv(t *testing.T, s managersvc.Manager_TunnelClient, code compat.Code, body string) {
 	t.Helper()
 	m, err := s.Recv()
 	if err != nil {
 		t.Fatalf("instead of frame %s %q: %v", code, body, err)
 	}
-	f, err := tunnel.ParseFrame(m.GetPayload())
+	f, err := compat.ParseFrame(m.GetPayload())
 	if err != nil || f.Code != code || string(f.Body) != body {
 		t.Fatalf("got frame %s %q (%v), want %s %q", f.Code, f.Body, err, code, body)
 	}
@@ -136,7 +137,7 @@ func join(t *testing.T, ctx context.Context, agentAt, clientAt *site, port uint1
 		s.attached(clientAt.id)
 	}
 	agent = agentAt.dial(ctx)
-	if _, err := tunnel.Open(ctx, agent, tunnel.StreamInfo{ConnID: connID(t, port), SessionID: "agent", DialTimeout: 10 * time.Second}, client); err != nil {
+	if _, err := compat.Open(ctx, agent, compat.StreamInfo{ConnID: connID(t, port), SessionID: "agent", DialTimeout: 10 * time.Second}, client); err != nil {
 		t.Fatal(err)
 	}
 	req := take(t, d)
@@ -145,13 +146,13 @@ func join(t *testing.T, ctx context.Context, agentAt, clientAt *site, port uint1
 		t.Fatal(err)
 	}
 	owner = clientAt.dial(ctx)
-	if _, err := tunnel.Open(ctx, owner, tunnel.StreamInfo{ConnID: id, SessionID: client}, ""); err != nil {
+	if _, err := compat.Open(ctx, owner, compat.StreamInfo{ConnID: id, SessionID: client}, ""); err != nil {
 		t.Fatal(err)
 	}
-	if err := owner.Send(tunnel.NewDialOK()); err != nil {
+	if err := owner.Send(compat.NewDialOK()); err != nil {
 		t.Fatal(err)
 	}
-	recv(t, agent, tunnel.CodeDialOK, "")
+	recv(t, agent, compat.CodeDialOK, "")
 	return agent, owner
 }
 
@@ -166,14 +167,14 @@ func TestTunnelBetweenServers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	must(agent.Send(tunnel.NewNormal([]byte("request"))))
+	must(agent.Send(compat.NewNormal([]byte("request"))))
 	must(agent.CloseSend())
-	recv(t, owner, tunnel.CodeNormal, "request")
-	recv(t, owner, tunnel.CodeCloseSend, "")
-	must(owner.Send(tunnel.NewNormal([]byte("response"))))
+	recv(t, owner, compat.CodeNormal, "request")
+	recv(t, owner, compat.CodeCloseSend, "")
+	must(owner.Send(compat.NewNormal([]byte("response"))))
 	must(owner.CloseSend())
-	recv(t, agent, tunnel.CodeNormal, "response")
-	recv(t, agent, tunnel.CodeCloseSend, "")
+	recv(t, agent, compat.CodeNormal, "response")
+	recv(t, agent, compat.CodeCloseSend, "")
 	for _, s := range []managersvc.Manager_TunnelClient{agent, owner} {
 		if m, err := s.Recv(); err != io.EOF {
 			t.Errorf("a stream ends with %v, %v; want OK", m, err)
@@ -198,13 +199,13 @@ func TestBrokenEndBetweenServers(t *testing.T) {
 			left := owner
 			if which == "owner" {
 				left = agent
-				if err := owner.Send(tunnel.NewDisconnect()); err != nil {
+				if err := owner.Send(compat.NewDisconnect()); err != nil {
 					t.Fatal(err)
 				}
-			} else if err := agent.Send(tunnel.NewDisconnect()); err != nil {
+			} else if err := agent.Send(compat.NewDisconnect()); err != nil {
 				t.Fatal(err)
 			}
-			recv(t, left, tunnel.CodeDisconnect, "")
+			recv(t, left, compat.CodeDisconnect, "")
 			if _, err := left.Recv(); err == nil {
 				t.Error("a frame after the end")
 			}
@@ -220,7 +221,7 @@ func TestNobodyWaitsOnAnyServer(t *testing.T) {
 	defer cancel()
 	sites := newSites(t, "s1", "s2", "s3")
 	owner := sites["s1"].dial(ctx)
-	if _, err := tunnel.Open(ctx, owner, tunnel.StreamInfo{ConnID: connID(t, 1), SessionID: client}, ""); err != nil {
+	if _, err := compat.Open(ctx, owner, compat.StreamInfo{ConnID: connID(t, 1), SessionID: client}, ""); err != nil {
 		t.Fatal(err)
 	}
 	_, err := owner.Recv()

@@ -20,7 +20,7 @@ import (
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/proto/trivet/process/v1/processsvc"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // A Server is one server of a [Manager].
@@ -57,7 +57,7 @@ func (s *Server) Start() {
 	}
 	tlsConfig := pki.ServerConfig(s.m.Credentials(pki.RoleServer, s.Name),
 		pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleClient, pki.RoleOperator, pki.RoleNode}})
-	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(tlsConfig)), grpc.ForceServerCodecV2(tunnel.Codec{}),
+	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(tlsConfig)), grpc.ForceServerCodecV2(compat.Codec{}),
 		grpc.UnaryInterceptor(s.interceptUnary), grpc.StreamInterceptor(s.interceptStream), grpc.WaitForHandlers(true))
 	s.Health = health.NewServer()
 	healthpb.RegisterHealthServer(g, s.Health)

@@ -14,11 +14,12 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	"trivet/test/wait"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // A Tunnel is a stream that a client or agent has opened in response to [Manager.Dial].
 type Tunnel struct {
-	Info   tunnel.StreamInfo
+	Info   compat.StreamInfo
 	Stream managersvc.Manager_TunnelServer
 	// End takes the status with which to end the stream. Send to it at most once.
 	End chan error
@@ -26,7 +27,7 @@ type Tunnel struct {
 
 // A TunnelFunc plays the client's end of a tunnel that an agent has opened. It
 // is called after the handshake, with the client's session ID.
-type TunnelFunc func(s *Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error
+type TunnelFunc func(s *Server, info compat.StreamInfo, client string, stream compat.Stream) error
 
 // Dial sends a dial request to the client or agent attached to the named
 // server. Its tunnel arrives on m.Tunnels.
@@ -41,7 +42,7 @@ func (m *Manager) Dial(server string, connID []byte) {
 
 // DialAndWait sends a dial request through the first server and waits for the
 // tunnel. It returns the stream and a function that ends it.
-func (m *Manager) DialAndWait(id tunnel.ConnID) (tunnel.Stream, func()) {
+func (m *Manager) DialAndWait(id tunnel.ConnID) (compat.Stream, func()) {
 	m.t.Helper()
 	m.Dial(m.Servers[0].Name, id.Bytes())
 	select {
@@ -73,7 +74,7 @@ func (s *managerService) WatchDial(session *manager.SessionInfo, stream managers
 }
 
 func (s *managerService) Tunnel(stream managersvc.Manager_TunnelServer) error {
-	info, err := tunnel.Accept(stream)
+	info, err := compat.Accept(stream)
 	if err != nil {
 		return err
 	}
@@ -93,7 +94,7 @@ func (s *managerService) Tunnel(stream managersvc.Manager_TunnelServer) error {
 			return nil
 		}
 	}
-	client, err := tunnel.ReadSession(stream)
+	client, err := compat.ReadSession(stream)
 	if err != nil {
 		return err
 	}
@@ -105,27 +106,27 @@ func (s *managerService) Tunnel(stream managersvc.Manager_TunnelServer) error {
 
 // ForwardTo returns a TunnelFunc that connects each tunnel to addr.
 func ForwardTo(addr string) TunnelFunc {
-	return func(_ *Server, info tunnel.StreamInfo, _ string, stream tunnel.Stream) error {
+	return func(_ *Server, info compat.StreamInfo, _ string, stream compat.Stream) error {
 		ctx, protocol := stream.(grpc.ServerStream).Context(), info.ConnID.Protocol()
 		conn, err := new(net.Dialer).DialContext(ctx, protocol.String(), addr)
 		if err != nil {
-			return stream.Send(tunnel.NewDialReject())
+			return stream.Send(compat.NewDialReject())
 		}
-		if err := stream.Send(tunnel.NewDialOK()); err != nil {
+		if err := stream.Send(compat.NewDialOK()); err != nil {
 			return errors.Join(err, conn.Close())
 		}
-		_, err = tunnel.Serve(ctx, stream, tunnel.Server, conn, tunnel.Options{Datagram: protocol == tunnel.UDP})
+		_, err = compat.Serve(ctx, stream, compat.Server, conn, compat.Options{Datagram: protocol == tunnel.UDP})
 		return err
 	}
 }
 
 // Reject is a TunnelFunc for a client that cannot reach its local process.
-func Reject(_ *Server, _ tunnel.StreamInfo, _ string, stream tunnel.Stream) error {
-	return stream.Send(tunnel.NewDialReject())
+func Reject(_ *Server, _ compat.StreamInfo, _ string, stream compat.Stream) error {
+	return stream.Send(compat.NewDialReject())
 }
 
 // Silent is a TunnelFunc for a client that never responds.
-func Silent(_ *Server, _ tunnel.StreamInfo, _ string, stream tunnel.Stream) error {
+func Silent(_ *Server, _ compat.StreamInfo, _ string, stream compat.Stream) error {
 	<-stream.(grpc.ServerStream).Context().Done()
 	return status.Error(codes.DeadlineExceeded, "timeout while establishing bidipipe")
 }

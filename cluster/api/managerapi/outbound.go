@@ -13,11 +13,12 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // clientTunnel is a client's end of a tunnel: the answer to a request to dial, or
 // a connection that the client makes into the cluster.
-func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info tunnel.StreamInfo, row *commandv1.SessionRow) error {
+func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow) error {
 	// A client never routes its own loopback address here, so that one is an
 	// answer, wherever it was asked for.
 	local := info.ConnID.Destination().Addr().IsLoopback()
@@ -35,7 +36,7 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	case way.Agent != "":
 		return s.cfg.Exchange.Await(ctx, stream, info, way.Agent, rendezvous.ByClient)
 	}
-	return s.cfg.Outbound.Serve(ctx, stream, tunnel.Server, info, tunnel.SystemDial)
+	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, tunnel.SystemDial)
 }
 
 func notAllowed(to netip.AddrPort) error {
@@ -55,20 +56,20 @@ func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip
 
 // agentTunnel is an agent's end: the answer to a request to dial, or a visitor's
 // connection for the client that its second message names.
-func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info tunnel.StreamInfo, row *commandv1.SessionRow) error {
+func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow) error {
 	if s.cfg.Exchange.WasAsked(row.GetId(), info.ConnID) {
 		if joined, err := s.cfg.Exchange.Answer(ctx, stream, info); joined {
 			return err
 		}
 		return s.cfg.Exchange.Nobody(info)
 	}
-	client, other, err := tunnel.ReadSecond(stream)
+	client, other, err := compat.ReadSecond(stream)
 	if err != nil {
 		if other == nil {
 			return err
 		}
 		// It was asked through another server than the one that it answers on.
-		if joined, err := s.cfg.Exchange.Answer(ctx, tunnel.Unread(stream, other), info); joined {
+		if joined, err := s.cfg.Exchange.Answer(ctx, compat.Unread(stream, other), info); joined {
 			return err
 		}
 		return s.cfg.Exchange.Nobody(info)

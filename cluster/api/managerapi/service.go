@@ -21,7 +21,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // contractVersion is the version that Version answers. Published peers compare
@@ -46,7 +46,7 @@ type Config struct {
 	// View says where agents can be asked to dial, Outbound dials what no agent
 	// does.
 	View     *presence.View
-	Outbound *tunnel.Dialer
+	Outbound *compat.Dialer
 	// Environment opens the environment of an intercept, for its owner.
 	Environment func(*commandv1.InterceptRow) (map[string]string, error)
 	// Digest is a keyed hash whose key all servers have, at least 6 bytes long.

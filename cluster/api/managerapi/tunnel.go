@@ -13,7 +13,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // WatchDial passes on the requests to dial that are meant for a session. An
@@ -72,7 +72,7 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 // dial; a client's that answers none is a connection into the cluster.
 func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]) error {
 	ctx := stream.Context()
-	info, err := tunnel.Accept(stream)
+	info, err := compat.Accept(stream)
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 }
 
 // visit has an agent's end wait for the client that is to answer its visitor.
-func (s *Service) visit(ctx context.Context, stream managersvc.Manager_TunnelServer, info tunnel.StreamInfo, row *commandv1.SessionRow, client string) error {
+func (s *Service) visit(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow, client string) error {
 	target, err := s.lookup(ctx, client)
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	"trivet/test/fakemanager"
 	"trivet/test/wait"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 func isReset(err error) bool { return errors.Is(err, syscall.ECONNRESET) }
@@ -49,10 +49,10 @@ func (r *fixture) expectDialReset() {
 func TestTunnelCopiesBothDirections(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
-	seen := make(chan tunnel.StreamInfo, 1)
+	seen := make(chan compat.StreamInfo, 1)
 	owner := fakemanager.ForwardTo(startGreeter(t, "laptop"))
 	var client atomic.Value
-	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info compat.StreamInfo, c string, stream compat.Stream) error {
 		client.Store(c)
 		seen <- info
 		return owner(s, info, c, stream)
@@ -95,7 +95,7 @@ func TestHeldConnectionIsRetriedOnTheOtherServer(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{servers: 2})
 	owner := fakemanager.ForwardTo(startGreeter(t, "laptop"))
-	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info compat.StreamInfo, c string, stream compat.Stream) error {
 		if s == r.servers[0] {
 			return status.Error(codes.Unavailable, "client has no dial stream on this server")
 		}
@@ -124,7 +124,7 @@ func TestLostDialRequestIsRetried(t *testing.T) {
 	r := newFixture(t, fixtureOptions{servers: 2})
 	owner := fakemanager.ForwardTo(startGreeter(t, "laptop"))
 	var requests atomic.Int32
-	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, c string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info compat.StreamInfo, c string, stream compat.Stream) error {
 		if requests.Add(1) == 1 {
 			return fakemanager.Silent(s, info, c, stream)
 		}
@@ -201,8 +201,8 @@ func TestBrokenTunnelResetsDownstream(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
 	broken := make(chan struct{})
-	r.manager.OnTunnel(func(_ *fakemanager.Server, _ tunnel.StreamInfo, _ string, stream tunnel.Stream) error {
-		err := errors.Join(stream.Send(tunnel.NewDialOK()), stream.Send(tunnel.NewNormal([]byte("half a bo"))))
+	r.manager.OnTunnel(func(_ *fakemanager.Server, _ compat.StreamInfo, _ string, stream compat.Stream) error {
+		err := errors.Join(stream.Send(compat.NewDialOK()), stream.Send(compat.NewNormal([]byte("half a bo"))))
 		<-broken
 		return errors.Join(err, status.Error(codes.Unavailable, "the other server died"))
 	})

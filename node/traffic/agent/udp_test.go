@@ -22,7 +22,7 @@ import (
 	"trivet/proto/telepresence/manager"
 	"trivet/test/fakemanager"
 	"trivet/test/wait"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // UDP ports of the test pod.
@@ -148,7 +148,7 @@ func TestFlowFollowsRouteChanges(t *testing.T) {
 	r := newUDPFixture(t, forward.Config{})
 	startUDPEcho(t, r.ns, ":514", "app")
 	one, two := udpClient(t, "one"), udpClient(t, "two")
-	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info compat.StreamInfo, client string, stream compat.Stream) error {
 		if client == "client-2" {
 			return two(s, info, client, stream)
 		}
@@ -208,7 +208,7 @@ func TestFallbackFlowMovesToNewIntercept(t *testing.T) {
 	r := newUDPFixture(t, forward.Config{})
 	startUDPEcho(t, r.ns, ":514", "app")
 	two := udpClient(t, "two")
-	r.manager.OnTunnel(func(s *fakemanager.Server, info tunnel.StreamInfo, client string, stream tunnel.Stream) error {
+	r.manager.OnTunnel(func(s *fakemanager.Server, info compat.StreamInfo, client string, stream compat.Stream) error {
 		if client == "client-2" {
 			return two(s, info, client, stream)
 		}

@@ -17,6 +17,7 @@ import (
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
+	"trivet/tunnel/compat"
 )
 
 const (
@@ -105,14 +106,14 @@ func (c *connection) runTunnel(ctx context.Context, serve tunnelFunc) (outcome, 
 type tunnelFunc func(ctx context.Context) error
 
 // streamTunnel serves a Telepresence gRPC tunnel and passes the result to end.
-func (c *connection) streamTunnel(s tunnel.Stream, side tunnel.Side, end func(error)) tunnelFunc {
+func (c *connection) streamTunnel(s compat.Stream, side compat.Side, end func(error)) tunnelFunc {
 	return func(ctx context.Context) error {
 		var err error = errStopped // reported if Serve panics
 		defer func() { end(err) }()
 		if c.protocol == steal.UDP {
 			defer c.closeWithRoute()()
 		}
-		_, err = tunnel.Serve(ctx, s, side, c.conn, tunnel.Options{
+		_, err = compat.Serve(ctx, s, side, c.conn, compat.Options{
 			Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: c.forwarder.metrics.bytes,
 		})
 		return err
@@ -234,11 +235,11 @@ func (c *connection) tryTunnel(ctx, hold context.Context, to *Route, first bool)
 	defer context.AfterFunc(to.ctx, release)()
 	attemptCtx, cancel := context.WithDeadline(held, deadline)
 	defer cancel()
-	info := tunnel.StreamInfo{RoundtripLatency: to.Latency, DialTimeout: to.DialTimeout, ConnID: id, SessionID: to.Client}
+	info := compat.StreamInfo{RoundtripLatency: to.Latency, DialTimeout: to.DialTimeout, ConnID: id, SessionID: to.Client}
 	answer, err := c.pod.requestDial(attemptCtx, to.Client, info)
 	switch {
 	case err == nil:
-		return c.streamTunnel(answer.Stream, tunnel.Server, answer.Close), nil
+		return c.streamTunnel(answer.Stream, compat.Server, answer.Close), nil
 	case !errors.Is(err, agentapi.ErrNoDialStream):
 		return nil, err
 	}
@@ -267,15 +268,15 @@ func (c *connection) tryTunnel(ctx, hold context.Context, to *Route, first bool)
 	if err != nil {
 		return nil, err
 	}
-	stream, err := tunnel.Connect(ctx, openCtx, conn, info, to.Client)
+	stream, err := compat.Connect(ctx, openCtx, conn, info, to.Client)
 	if err != nil {
 		return nil, err
 	}
-	if err := tunnel.WaitDialOK(attemptCtx, stream); err != nil {
+	if err := compat.WaitDialOK(attemptCtx, stream); err != nil {
 		stream.Abort()
 		return nil, err
 	}
-	return c.streamTunnel(stream, tunnel.Opener, func(error) { stream.Abort() }), nil
+	return c.streamTunnel(stream, compat.Opener, func(error) { stream.Abort() }), nil
 }
 
 // isPermanent reports whether every server would fail with err. Session and

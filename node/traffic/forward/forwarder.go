@@ -14,6 +14,7 @@ import (
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
+	"trivet/tunnel/compat"
 )
 
 // Limits that protect the node from connection floods and unresponsive clients.
@@ -60,7 +61,7 @@ type Forwarder struct {
 	metrics *metrics
 	ref     actor.Ref[message]
 	// dialer makes the outbound connections of all pods.
-	dialer *tunnel.Dialer
+	dialer *compat.Dialer
 }
 
 // message is a message to the forwarder actor.
@@ -107,7 +108,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	if cfg.FlowIdleTimeout == 0 {
 		cfg.FlowIdleTimeout = tunnel.IdleUDP
 	}
-	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), dialer: new(tunnel.Dialer)}
+	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), dialer: new(compat.Dialer)}
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
 		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,
@@ -130,7 +131,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 }
 
 // Dialer returns the dialer shared by all outbound connections from pods.
-func (f *Forwarder) Dialer() *tunnel.Dialer { return f.dialer }
+func (f *Forwarder) Dialer() *compat.Dialer { return f.dialer }
 
 // enqueue takes ownership of s without blocking.
 func (f *Forwarder) enqueue(s inbound) {

@@ -6,6 +6,7 @@ import (
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/udp"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // outcome is the metric label for where a stolen connection ended up.
@@ -115,24 +116,24 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 }
 
 // registerDialer exports the statistics of outbound connections.
-func (m *metrics) registerDialer(d *tunnel.Dialer) {
-	gauge := func(name, help string, load func(tunnel.DialerStats) float64) {
+func (m *metrics) registerDialer(d *compat.Dialer) {
+	gauge := func(name, help string, load func(compat.DialerStats) float64) {
 		m.reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return load(d.Stats()) }))
 	}
-	count := func(name, help, label, value string, load func(tunnel.DialerStats) uint64) {
+	count := func(name, help, label, value string, load func(compat.DialerStats) uint64) {
 		m.reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: name, Help: help, ConstLabels: prometheus.Labels{label: value},
 		}, func() float64 { return float64(load(d.Stats())) }))
 	}
 	gauge("trivet_node_outbound_connections", "Outbound connections from pods currently open.",
-		func(s tunnel.DialerStats) float64 { return float64(s.Open) })
+		func(s compat.DialerStats) float64 { return float64(s.Open) })
 	const dials, bytes = "trivet_node_outbound_dials_total", "trivet_node_outbound_bytes_total"
 	const dialsHelp, bytesHelp = "Outbound dials from pods, by outcome.", "Bytes on outbound connections from pods, by direction."
-	count(dials, dialsHelp, "outcome", "reached", func(s tunnel.DialerStats) uint64 { return s.Reached })
-	count(dials, dialsHelp, "outcome", "failed", func(s tunnel.DialerStats) uint64 { return s.Failed })
-	count(dials, dialsHelp, "outcome", "refused", func(s tunnel.DialerStats) uint64 { return s.Refused })
-	count(bytes, bytesHelp, "direction", "to_client", func(s tunnel.DialerStats) uint64 { return s.ToPeers })
-	count(bytes, bytesHelp, "direction", "from_client", func(s tunnel.DialerStats) uint64 { return s.FromPeers })
+	count(dials, dialsHelp, "outcome", "reached", func(s compat.DialerStats) uint64 { return s.Reached })
+	count(dials, dialsHelp, "outcome", "failed", func(s compat.DialerStats) uint64 { return s.Failed })
+	count(dials, dialsHelp, "outcome", "refused", func(s compat.DialerStats) uint64 { return s.Refused })
+	count(bytes, bytesHelp, "direction", "to_client", func(s compat.DialerStats) uint64 { return s.ToPeers })
+	count(bytes, bytesHelp, "direction", "from_client", func(s compat.DialerStats) uint64 { return s.FromPeers })
 }
 
 func (m *metrics) recordOutcome(out outcome, cause reason) {

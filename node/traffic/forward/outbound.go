@@ -8,6 +8,7 @@ import (
 	"trivet/node/traffic/podnet"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // A DialRequest asks for an outbound connection from a pod on behalf of a client
@@ -35,16 +36,16 @@ func (f *Forwarder) serveDial(ctx context.Context, d DialRequest) error {
 	if err != nil {
 		return err
 	}
-	info := tunnel.StreamInfo{
+	info := compat.StreamInfo{
 		RoundtripLatency: time.Duration(max(d.Request.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(d.Request.GetDialTimeout(), 0)),
 		ConnID: id, SessionID: d.Session,
 	}
 	openCtx, cancelOpen := context.WithTimeout(ctx, max(openTimeout, min(info.RoundtripLatency+info.DialTimeout, maxOpenTimeout)))
 	defer cancelOpen()
-	stream, err := tunnel.Connect(ctx, openCtx, conn, info, "")
+	stream, err := compat.Connect(ctx, openCtx, conn, info, "")
 	if err != nil {
 		return err
 	}
 	defer stream.Abort()
-	return f.dialer.Serve(ctx, stream, tunnel.Opener, info, d.Network.DialContext)
+	return f.dialer.Serve(ctx, stream, compat.Opener, info, d.Network.DialContext)
 }

@@ -11,7 +11,7 @@ import (
 
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/steal"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // inbound is a stolen TCP connection or UDP flow.
@@ -104,7 +104,7 @@ func (p *Pod) sessionID() string {
 }
 
 // requestDial sends a dial request to a client connected to the agent service.
-func (p *Pod) requestDial(ctx context.Context, client string, info tunnel.StreamInfo) (*agentapi.ClientTunnel, error) {
+func (p *Pod) requestDial(ctx context.Context, client string, info compat.StreamInfo) (*agentapi.ClientTunnel, error) {
 	if p.service == nil {
 		return nil, agentapi.ErrNoDialStream
 	}

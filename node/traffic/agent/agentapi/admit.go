@@ -12,7 +12,7 @@ import (
 	"trivet/internal/serverpool"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 const (
@@ -49,7 +49,7 @@ func NewAdmitter(pool *serverpool.Pool, pod string) *Admitter {
 // Admit returns an error unless session may use the agent and, if destination
 // (IP:PORT) is not empty, connect to it from the pod.
 func (a *Admitter) Admit(ctx context.Context, session, destination string) error {
-	if session == "" || len(session) > tunnel.MaxSessionID {
+	if session == "" || len(session) > compat.MaxSessionID {
 		return errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %.64q not found", session).WithHint("send the session that ArriveAsClient returned")
 	}
 	if !a.isAdmitted(session) && !a.unknownLimiter.Allow() {

@@ -26,6 +26,7 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/fakemanager"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -40,7 +41,7 @@ type fixture struct {
 	ctx           context.Context
 	manager       *fakemanager.Manager
 	service       *Service
-	dialer        *tunnel.Dialer
+	dialer        *compat.Dialer
 	agent         agentsvc.AgentClient
 	stopListening func()
 }
@@ -53,7 +54,7 @@ func dialInsecure(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout)
-	r := &fixture{t: t, ctx: ctx, manager: fakemanager.New(t, 1), dialer: new(tunnel.Dialer)}
+	r := &fixture{t: t, ctx: ctx, manager: fakemanager.New(t, 1), dialer: new(compat.Dialer)}
 	r.manager.OnAdmit(func(req *nodev1.AdmitClientRequest) error {
 		if req.GetSessionId() != client || req.GetPodUid() != "uid-0" {
 			return status.Error(codes.NotFound, "session not found")
@@ -105,7 +106,7 @@ func (r *fixture) watchDial() agentsvc.Agent_WatchDialClient {
 }
 
 // openTunnel opens a tunnel like a stock Telepresence client.
-func (r *fixture) openTunnel(id tunnel.ConnID) *tunnel.ClientStream {
+func (r *fixture) openTunnel(id tunnel.ConnID) *compat.ClientStream {
 	r.t.Helper()
 	ctx, cancel := context.WithCancel(r.ctx)
 	r.t.Cleanup(cancel)
@@ -113,8 +114,8 @@ func (r *fixture) openTunnel(id tunnel.ConnID) *tunnel.ClientStream {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	s := tunnel.NewClientStream(raw, cancel)
-	if _, err := tunnel.Open(ctx, s, tunnel.StreamInfo{ConnID: id, SessionID: client, DialTimeout: time.Second}, ""); err != nil {
+	s := compat.NewClientStream(raw, cancel)
+	if _, err := compat.Open(ctx, s, compat.StreamInfo{ConnID: id, SessionID: client, DialTimeout: time.Second}, ""); err != nil {
 		r.t.Fatal(err)
 	}
 	return s
@@ -129,14 +130,14 @@ func connID(t *testing.T, to string) tunnel.ConnID {
 	return id
 }
 
-func streamInfo(t *testing.T) tunnel.StreamInfo {
-	return tunnel.StreamInfo{ConnID: connID(t, "127.0.0.1:3000"), SessionID: client, RoundtripLatency: time.Second, DialTimeout: testTimeout}
+func streamInfo(t *testing.T) compat.StreamInfo {
+	return compat.StreamInfo{ConnID: connID(t, "127.0.0.1:3000"), SessionID: client, RoundtripLatency: time.Second, DialTimeout: testTimeout}
 }
 
 // exchange sends text, half-closes s and returns the response.
-func exchange(t *testing.T, s *tunnel.ClientStream, text string) string {
+func exchange(t *testing.T, s *compat.ClientStream, text string) string {
 	t.Helper()
-	if err := errors.Join(s.Send(tunnel.NewNormal([]byte(text))), s.CloseSend()); err != nil {
+	if err := errors.Join(s.Send(compat.NewNormal([]byte(text))), s.CloseSend()); err != nil {
 		t.Fatal(err)
 	}
 	var got []byte
@@ -148,7 +149,7 @@ func exchange(t *testing.T, s *tunnel.ClientStream, text string) string {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if f, err := tunnel.ParseFrame(m.GetPayload()); err == nil && f.Code == tunnel.CodeNormal {
+		if f, err := compat.ParseFrame(m.GetPayload()); err == nil && f.Code == compat.CodeNormal {
 			got = append(got, f.Body...)
 		}
 	}
@@ -202,7 +203,7 @@ func TestRequestDial(t *testing.T) {
 		t.Fatalf("unexpected result %v, %v", req, err)
 	}
 	s := r.openTunnel(info.ConnID)
-	if err := s.Send(tunnel.NewDialOK()); err != nil {
+	if err := s.Send(compat.NewDialOK()); err != nil {
 		t.Fatal(err)
 	}
 	got := <-done
@@ -222,7 +223,7 @@ func TestRequestDial(t *testing.T) {
 	if _, err := stream.Recv(); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.openTunnel(info.ConnID).Send(tunnel.NewDialReject()); err != nil {
+	if err := r.openTunnel(info.ConnID).Send(compat.NewDialReject()); err != nil {
 		t.Fatal(err)
 	}
 	if got := <-done; errs.Reason(got.err) != tunnel.ReasonRejected {
@@ -252,7 +253,7 @@ func TestLateTunnelIsNotDialedOutbound(t *testing.T) {
 	if m, err := r.openTunnel(info.ConnID).Recv(); status.Code(err) != codes.DeadlineExceeded {
 		t.Errorf("Recv() on late tunnel = %v, %v; want DeadlineExceeded", m, err)
 	}
-	if s := r.dialer.Stats(); s != (tunnel.DialerStats{}) {
+	if s := r.dialer.Stats(); s != (compat.DialerStats{}) {
 		t.Errorf("dialer stats = %+v, want zero", s)
 	}
 }
@@ -289,7 +290,7 @@ func TestOutboundConnections(t *testing.T) {
 	r := newFixture(t)
 	to := startEcho(t)
 	s := r.openTunnel(connID(t, to))
-	if err := tunnel.WaitDialOK(r.ctx, s); err != nil {
+	if err := compat.WaitDialOK(r.ctx, s); err != nil {
 		t.Fatal(err)
 	}
 	if got := exchange(t, s, "hello"); got != "hello" {
@@ -301,7 +302,7 @@ func TestOutboundConnections(t *testing.T) {
 		}
 		return status.Error(codes.PermissionDenied, "not for clients")
 	})
-	if err := tunnel.WaitDialOK(r.ctx, r.openTunnel(connID(t, to))); errs.Reason(err) != tunnel.ReasonRejected {
+	if err := compat.WaitDialOK(r.ctx, r.openTunnel(connID(t, to))); errs.Reason(err) != tunnel.ReasonRejected {
 		t.Errorf("dial to denied destination = %v, want a rejection", err)
 	}
 	if s := r.dialer.Stats(); s.Reached != 1 || s.Refused != 1 {
@@ -357,7 +358,7 @@ func TestOpenTunnelsOutliveTheListener(t *testing.T) {
 	r := newFixture(t)
 	stream := r.watchDial()
 	s := r.openTunnel(connID(t, startEcho(t)))
-	if err := tunnel.WaitDialOK(r.ctx, s); err != nil {
+	if err := compat.WaitDialOK(r.ctx, s); err != nil {
 		t.Fatal(err)
 	}
 	r.stopListening()

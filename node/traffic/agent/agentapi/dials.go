@@ -11,6 +11,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 const (
@@ -36,11 +37,11 @@ var ErrNoDialStream = errors.New("client has no dial stream on this agent")
 // A ClientTunnel is a tunnel to a client that has connected to its target. It must
 // be closed.
 type ClientTunnel struct {
-	tunnel.Stream
+	compat.Stream
 	done chan<- error
 }
 
-// Close finishes the Tunnel RPC with err, normally the result of tunnel.Serve.
+// Close finishes the Tunnel RPC with err, normally the result of compat.Serve.
 func (a *ClientTunnel) Close(err error) { a.done <- err }
 
 // dialStream is an open WatchDial stream.
@@ -64,7 +65,7 @@ type pendingDial struct {
 }
 
 type dialResult struct {
-	stream tunnel.Stream
+	stream compat.Stream
 	done   chan error
 }
 
@@ -172,7 +173,7 @@ func (o *dialTable) stopWaiting(key dialKey) (late *dialResult) {
 
 // deliverTunnel passes s to the waiting requester. requested reports whether key
 // matches a request; done is nil if the tunnel is late or a duplicate.
-func (o *dialTable) deliverTunnel(key dialKey, s tunnel.Stream) (done <-chan error, requested bool) {
+func (o *dialTable) deliverTunnel(key dialKey, s compat.Stream) (done <-chan error, requested bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	a, requested := o.pending[key]
@@ -191,7 +192,7 @@ func (o *dialTable) deliverTunnel(key dialKey, s tunnel.Stream) (done <-chan err
 // RequestDial asks client to connect to its intercept target and waits for the
 // tunnel. It returns ErrNoDialStream if the client must be reached by another path,
 // and an error with tunnel.ReasonRejected if the client's dial failed.
-func (s *Service) RequestDial(ctx context.Context, client string, info tunnel.StreamInfo) (*ClientTunnel, error) {
+func (s *Service) RequestDial(ctx context.Context, client string, info compat.StreamInfo) (*ClientTunnel, error) {
 	key := dialKey{client, info.ConnID}
 	stream, results, err := s.dials.sendRequest(key, &manager.DialRequest{
 		ConnId: []byte(info.ConnID), RoundtripLatency: int64(info.RoundtripLatency), DialTimeout: int64(info.DialTimeout),
@@ -203,7 +204,7 @@ func (s *Service) RequestDial(ctx context.Context, client string, info tunnel.St
 	if err != nil {
 		return nil, err
 	}
-	if err := tunnel.WaitDialOK(ctx, got.stream); err != nil {
+	if err := compat.WaitDialOK(ctx, got.stream); err != nil {
 		got.done <- err
 		return nil, err
 	}

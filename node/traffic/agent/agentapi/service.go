@@ -20,6 +20,7 @@ import (
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Error reasons.
@@ -58,7 +59,7 @@ type Config struct {
 	// Clients authorizes callers.
 	Clients *Admitter
 	// Dialer makes outbound connections. It may be shared between pods.
-	Dialer *tunnel.Dialer
+	Dialer *compat.Dialer
 	Logger *slog.Logger
 }
 
@@ -77,7 +78,7 @@ type Service struct {
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, stopping: make(chan struct{})}
 	s.grpc = grpc.NewServer(
-		grpc.ForceServerCodecV2(tunnel.Codec{}),
+		grpc.ForceServerCodecV2(compat.Codec{}),
 		grpc.MaxRecvMsgSize(maxMessage),
 		grpc.MaxConcurrentStreams(maxCalls),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
@@ -171,7 +172,7 @@ func errStopping() error {
 // Tunnel serves the response to a dial request or, if none matches, an outbound
 // connection from the pod.
 func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]) error {
-	info, err := tunnel.Accept(stream)
+	info, err := compat.Accept(stream)
 	if err != nil {
 		return err
 	}
@@ -186,7 +187,7 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 	if err := s.cfg.Clients.Admit(ctx, info.SessionID, info.ConnID.Destination().String()); err != nil {
 		return s.cfg.Dialer.Refuse(stream, err)
 	}
-	return s.cfg.Dialer.Serve(ctx, stream, tunnel.Server, info, s.cfg.Network.DialContext)
+	return s.cfg.Dialer.Serve(ctx, stream, compat.Server, info, s.cfg.Network.DialContext)
 }
 
 // Lookup resolves a name as the pod would. An unknown name yields no addresses.

@@ -27,6 +27,7 @@ import (
 	"trivet/test/fakemanager"
 	"trivet/test/wait"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 func TestMain(m *testing.M) { clitest.Main(m, NewCommand) }
@@ -79,14 +80,14 @@ func dialIntercept(t *testing.T, f *fakemanager.Manager, server, port string) st
 		if err != nil {
 			t.Fatal(err)
 		}
-		frame, err := tunnel.ParseFrame(m.GetPayload())
+		frame, err := compat.ParseFrame(m.GetPayload())
 		if err != nil {
 			t.Fatal(err)
 		}
 		switch frame.Code {
-		case tunnel.CodeNormal:
+		case compat.CodeNormal:
 			got.Write(frame.Body)
-		case tunnel.CodeDialReject:
+		case compat.CodeDialReject:
 			tun.End <- nil
 			return "rejected"
 		}

@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/tunnel"
 )
 
 func netipAddrPort(a netip.AddrPort, port uint16) netip.AddrPort {
@@ -145,7 +146,7 @@ func TestOpenRefuses(t *testing.T) {
 				}
 				return s.Send(&manager.TunnelMessage{Payload: unhex(t, reply)})
 			})
-			if _, err := Open(limited(t), dial(t, cc), contractInfo, ""); errs.Reason(err) != ReasonHandshake {
+			if _, err := Open(limited(t), dial(t, cc), contractInfo, ""); errs.Reason(err) != tunnel.ReasonHandshake {
 				t.Errorf("got %v", err)
 			}
 		})
@@ -198,12 +199,12 @@ func TestWaitDialOK(t *testing.T) {
 	}{
 		"ok":                {[]*manager.TunnelMessage{NewDialOK()}, ""},
 		"ok after others":   {[]*manager.TunnelMessage{NewKeepAlive(), {Payload: []byte{99}}, NewDialOK()}, ""},
-		"rejected":          {[]*manager.TunnelMessage{NewDialReject()}, ReasonRejected},
-		"disconnected":      {[]*manager.TunnelMessage{NewDisconnect()}, ReasonDisconnected},
-		"ended":             {nil, ReasonDisconnected},
-		"data first":        {[]*manager.TunnelMessage{NewNormal([]byte("x"))}, ReasonMalformed},
-		"half closed first": {[]*manager.TunnelMessage{NewCloseSend()}, ReasonMalformed},
-		"zero length":       {[]*manager.TunnelMessage{{}}, ReasonMalformed},
+		"rejected":          {[]*manager.TunnelMessage{NewDialReject()}, tunnel.ReasonRejected},
+		"disconnected":      {[]*manager.TunnelMessage{NewDisconnect()}, tunnel.ReasonDisconnected},
+		"ended":             {nil, tunnel.ReasonDisconnected},
+		"data first":        {[]*manager.TunnelMessage{NewNormal([]byte("x"))}, tunnel.ReasonMalformed},
+		"half closed first": {[]*manager.TunnelMessage{NewCloseSend()}, tunnel.ReasonMalformed},
+		"zero length":       {[]*manager.TunnelMessage{{}}, tunnel.ReasonMalformed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -254,7 +255,7 @@ func TestRejectedDialLosesNothing(t *testing.T) {
 		}
 		return s.Send(NewDialReject())
 	})
-	if err := WaitDialOK(limited(t), open(t, reject, contractInfo)); errs.Reason(err) != ReasonRejected {
+	if err := WaitDialOK(limited(t), open(t, reject, contractInfo)); errs.Reason(err) != tunnel.ReasonRejected {
 		t.Fatalf("got %v", err)
 	}
 	got := make(chan string, 1)

@@ -1,20 +1,17 @@
-package tunnel
+package compat
 
 import (
 	"context"
-	"net"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/tunnel"
 )
 
 const (
-	// MaxDialled bounds the connections that a Dialer has open. Each has a
-	// descriptor and two goroutines.
-	MaxDialled = 8192
 	// dialTimeout is for clients that name none; published ones ask for as much.
 	dialTimeout = 3 * time.Second
 	// maxDial bounds what they may ask for.
@@ -23,19 +20,6 @@ const (
 	rejectTime = time.Second
 )
 
-// ReasonDialsFull: a Dialer has as many connections open as it may.
-const ReasonDialsFull = "OUTBOUND_FULL"
-
-// DialFunc connects; network is "tcp" or "udp", address a literal one.
-type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
-
-// SystemDial is the DialFunc of the host's own network.
-func SystemDial(ctx context.Context, network, address string) (net.Conn, error) {
-	d := new(net.Dialer)
-	d.SetMultipathTCP(false)
-	return d.DialContext(ctx, network, address)
-}
-
 // Dialer reaches targets for those at the other ends of tunnels, a bounded
 // number at a time. Who may get where is decided before it is asked. Its methods
 // may be called from any goroutine.
@@ -43,9 +27,9 @@ type Dialer struct {
 	// MaxOpen is the bound; zero means MaxDialled.
 	MaxOpen int64
 	// Idle ends connections on which nothing moves.
-	Idle IdleLimits
+	Idle tunnel.IdleLimits
 
-	counters                 Counters
+	counters                 tunnel.Counters
 	open                     atomic.Int64
 	reached, failed, refused atomic.Uint64
 }
@@ -76,14 +60,14 @@ func (d *Dialer) Refuse(s Stream, why error) error {
 // Serve dials what the tunnel names, after the handshake, and carries bytes until
 // the connection has ended. Its error is for the handler to return, if the
 // stream has one.
-func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo, dial DialFunc) error {
+func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo, dial tunnel.DialFunc) error {
 	limit := d.MaxOpen
 	if limit == 0 {
-		limit = MaxDialled
+		limit = tunnel.MaxDialled
 	}
 	defer d.open.Add(-1)
 	if d.open.Add(1) > limit {
-		return d.Refuse(s, errs.New(codes.ResourceExhausted, ReasonDialsFull, "%d connections for clients are open here", limit).
+		return d.Refuse(s, errs.New(codes.ResourceExhausted, tunnel.ReasonDialsFull, "%d connections for clients are open here", limit).
 			WithHint("use another server or agent").WithRetry(time.Second))
 	}
 	timeout := info.DialTimeout
@@ -95,7 +79,7 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 	cancel()
 	if err != nil {
 		d.failed.Add(1)
-		return reject(s, errs.New(codes.Unavailable, ReasonRejected, "%s was not reached: %w", info.ConnID.Destination(), err))
+		return reject(s, errs.New(codes.Unavailable, tunnel.ReasonRejected, "%s was not reached: %w", info.ConnID.Destination(), err))
 	}
 	d.reached.Add(1)
 	if err := s.Send(NewDialOK()); err != nil {
@@ -103,7 +87,7 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 		return err
 	}
 	p := info.ConnID.Protocol()
-	_, err = Serve(ctx, s, side, conn, Options{Datagram: p == UDP, Idle: d.Idle.Of(p), Counters: &d.counters})
+	_, err = Serve(ctx, s, side, conn, Options{Datagram: p == tunnel.UDP, Idle: d.Idle.Of(p), Counters: &d.counters})
 	return err
 }
 

@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/tunnel"
 )
 
 const (
@@ -271,7 +272,7 @@ func TestResetPassesThrough(t *testing.T) {
 			if _, err := io.ReadFull(y, make([]byte, 4)); err != nil {
 				t.Fatal(err)
 			}
-			Reset(x)
+			tunnel.Reset(x)
 			wantReset(t, y)
 			if st, err := far.wait(t); st.End != EndDisconnected || err == nil {
 				t.Errorf("far end ended %s with %v", st.End, err)
@@ -291,7 +292,7 @@ func TestResetAfterHalfClosePassesThrough(t *testing.T) {
 		if b, err := io.ReadAll(r.appB); err != nil || len(b) > 0 {
 			t.Fatalf("read %q, %v", b, err)
 		}
-		Reset(r.appA)
+		tunnel.Reset(r.appA)
 		wantBroken(t, r.appB)
 		if st, err := r.b.wait(t); st.End == EndClean || err == nil {
 			t.Errorf("far end ended %s", st.End)
@@ -309,7 +310,7 @@ func TestDialRejectPassesThrough(t *testing.T) {
 			t.Fatal(err)
 		}
 		wantReset(t, app)
-		if st, err := r.wait(t); st.End != EndRejected || errs.Reason(err) != ReasonRejected {
+		if st, err := r.wait(t); st.End != EndRejected || errs.Reason(err) != tunnel.ReasonRejected {
 			t.Errorf("ended %s with %v", st.End, err)
 		}
 	})
@@ -491,7 +492,7 @@ func TestCancelEndsAStalledRelay(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	board := newSwitchboard(ctx)
-	var counters Counters
+	var counters tunnel.Counters
 	board.opts.Counters = &counters
 	cc := codecs{server: true}.serve(t, board.handle)
 	a, b := pair(t, cc, cc, 1)
@@ -518,7 +519,7 @@ func TestRelayIdleLimit(t *testing.T) {
 			a.in <- NewKeepAlive()
 		}()
 		st := Relay(t.Context(), a, b, Options{})
-		if st.End != EndIdle || errs.Reason(st.ErrA) != ReasonIdle || errs.Reason(st.ErrB) != ReasonIdle {
+		if st.End != EndIdle || errs.Reason(st.ErrA) != tunnel.ReasonIdle || errs.Reason(st.ErrB) != tunnel.ReasonIdle {
 			t.Errorf("%+v", st)
 		}
 		if d, want := time.Since(start), 3*time.Hour+abortGrace; d != want {
@@ -541,7 +542,7 @@ func TestStalledReaderStallsNobodyElse(t *testing.T) {
 	eachCodec(t, func(t *testing.T, c codecs) {
 		board := newSwitchboard(t.Context())
 		cc := c.serve(t, board.handle)
-		counters := make([]Counters, stalled)
+		counters := make([]tunnel.Counters, stalled)
 		for i := range stalled {
 			a, _ := pair(t, cc, cc, uint16(10+i))
 			app, local := tcpPair(t)

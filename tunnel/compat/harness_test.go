@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -19,6 +19,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/tunnel"
 )
 
 // testLimit bounds every wait for something that must happen.
@@ -131,7 +132,7 @@ type switchboard struct {
 	stats chan RelayStats // of each relay that ended
 
 	mu      sync.Mutex
-	waiting map[ConnID]*half
+	waiting map[tunnel.ConnID]*half
 }
 
 type half struct {
@@ -140,7 +141,7 @@ type half struct {
 }
 
 func newSwitchboard(ctx context.Context) *switchboard {
-	return &switchboard{ctx: ctx, waiting: map[ConnID]*half{}, stats: make(chan RelayStats, 1000)}
+	return &switchboard{ctx: ctx, waiting: map[tunnel.ConnID]*half{}, stats: make(chan RelayStats, 1000)}
 }
 
 func (b *switchboard) handle(s managersvc.Manager_TunnelServer) error {
@@ -185,7 +186,7 @@ func pair(t testing.TB, ccA, ccB grpc.ClientConnInterface, port uint16) (a, b *C
 func infoFor(port uint16) StreamInfo {
 	si := contractInfo
 	dst := si.ConnID.Destination()
-	id, err := NewConnID(TCP, si.ConnID.Source(), netipAddrPort(dst, port))
+	id, err := tunnel.NewConnID(tunnel.TCP, si.ConnID.Source(), netipAddrPort(dst, port))
 	if err != nil {
 		panic(err)
 	}

@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"errors"
@@ -183,3 +183,6 @@ func (e *endpoint) closeWrite() outcome {
 	}
 	return clean
 }
+
+// closeWriter is a connection that can half close.
+type closeWriter interface{ CloseWrite() error }

@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"crypto/ecdsa"

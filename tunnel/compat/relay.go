@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/tunnel"
 )
 
 // Relay joins two streams, after their handshakes, and returns when both
@@ -155,7 +156,7 @@ func (r *relay) abort(e directionEnd) RelayStats {
 		case s == e.fault:
 			return e.asError()
 		}
-		return errs.New(codes.Aborted, ReasonDisconnected, "tunnel: the other end is gone")
+		return errs.New(codes.Aborted, tunnel.ReasonDisconnected, "tunnel: the other end is gone")
 	}
 	st.ErrA, st.ErrB = errOf(sideA), errOf(sideB)
 	return st

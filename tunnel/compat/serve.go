@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"net"
 	"sync/atomic"
 	"time"
+
+	"trivet/tunnel"
 )
 
 // lingerLimit is how long a local connection stays half open after the stream
@@ -90,7 +92,7 @@ func (e *endpoint) run(ctx context.Context) outcome {
 	}
 	// Until both directions have ended in order, whatever ends the connection
 	// is to be seen as a reset, the death of this process included.
-	ResetOnClose(e.conn, true)
+	tunnel.ResetOnClose(e.conn, true)
 	go func() { e.ended <- endpointEnd{e.streamToConn(), true} }()
 	go func() { e.ended <- endpointEnd{e.connToStream(), false} }()
 
@@ -132,7 +134,7 @@ func (e *endpoint) run(ctx context.Context) outcome {
 		}
 	}
 	// Both directions ended in order, so an error could not mean a loss.
-	ResetOnClose(e.conn, false)
+	tunnel.ResetOnClose(e.conn, false)
 	_ = e.conn.Close()
 	return clean
 }
@@ -147,7 +149,7 @@ func (e *endpoint) linger() {
 
 // abort ends everything at once. It returns o.
 func (e *endpoint) abort(o outcome, running int) outcome {
-	Reset(e.conn)
+	tunnel.Reset(e.conn)
 	told := true
 	switch o.end {
 	case EndLocal, EndMalformed, EndIdle, EndCanceled:

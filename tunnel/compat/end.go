@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/tunnel"
 )
 
 // outcome is how one direction, or a whole stream, ended.
@@ -31,15 +32,15 @@ func (o outcome) asError() error {
 	case EndClean:
 		return nil
 	case EndDisconnected:
-		return errs.New(codes.Aborted, ReasonDisconnected, "tunnel: the peer closed the connection")
+		return errs.New(codes.Aborted, tunnel.ReasonDisconnected, "tunnel: the peer closed the connection")
 	case EndRejected:
-		return errs.New(codes.Unavailable, ReasonRejected, "tunnel: the peer did not reach the target")
+		return errs.New(codes.Unavailable, tunnel.ReasonRejected, "tunnel: the peer did not reach the target")
 	case EndLocal:
-		return errs.New(codes.Aborted, ReasonLocal, "tunnel: local connection: %w", o.err)
+		return errs.New(codes.Aborted, tunnel.ReasonLocal, "tunnel: local connection: %w", o.err)
 	case EndMalformed:
-		return errs.New(codes.FailedPrecondition, ReasonMalformed, "tunnel: %w", o.err)
+		return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "tunnel: %w", o.err)
 	case EndIdle:
-		return errs.New(codes.DeadlineExceeded, ReasonIdle, "tunnel: nothing moved for the idle limit")
+		return errs.New(codes.DeadlineExceeded, tunnel.ReasonIdle, "tunnel: nothing moved for the idle limit")
 	case EndCanceled:
 		// Who ended the context may have said why in terms for the user.
 		var why *errs.Error
@@ -50,11 +51,11 @@ func (o outcome) asError() error {
 		if errors.Is(o.err, context.DeadlineExceeded) {
 			code = codes.DeadlineExceeded
 		}
-		return errs.New(code, ReasonCanceled, "tunnel: %w", o.err)
+		return errs.New(code, tunnel.ReasonCanceled, "tunnel: %w", o.err)
 	}
 	code := errs.Code(o.err)
 	if code == codes.Unknown || errors.Is(o.err, io.EOF) {
 		code = codes.Unavailable
 	}
-	return errs.New(code, ReasonStream, "tunnel: stream: %w", o.err)
+	return errs.New(code, tunnel.ReasonStream, "tunnel: stream: %w", o.err)
 }

@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"encoding/binary"
@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"trivet/proto/telepresence/manager"
+	"trivet/tunnel"
 )
 
 // MaxSessionID is the longest session id that StreamInfo and Session may
@@ -26,7 +27,7 @@ type StreamInfo struct {
 	RoundtripLatency time.Duration
 	DialTimeout      time.Duration
 	// ConnID names the connection.
-	ConnID ConnID
+	ConnID tunnel.ConnID
 	// SessionID is the session of the opener, an agent's or a client's.
 	SessionID string
 }
@@ -73,13 +74,13 @@ func ParseStreamInfo(body []byte) (StreamInfo, error) {
 		RoundtripLatency: d.duration("roundtrip latency"),
 		DialTimeout:      d.duration("dial timeout"),
 	}
-	id := d.bytes("connection id", connIDLen6)
+	id := d.bytes("connection id", tunnel.MaxConnIDLen)
 	session := d.bytes("session id", MaxSessionID)
 	if d.err != nil {
 		return StreamInfo{}, d.err
 	}
 	var err error
-	if si.ConnID, err = ParseConnID(id); err != nil {
+	if si.ConnID, err = tunnel.ParseConnID(id); err != nil {
 		return StreamInfo{}, err
 	}
 	si.SessionID = string(session)

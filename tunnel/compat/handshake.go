@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -12,35 +12,16 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
+	"trivet/tunnel"
 )
 
 // handshakeLimit is how long an opener may take for each of its first
 // messages. They need no round trip, so it only has to cover a slow network.
 const handshakeLimit = 10 * time.Second
 
-// Reasons of this package's errors.
-const (
-	// ReasonHandshake: the first messages of a stream were not as they must be.
-	ReasonHandshake = "TUNNEL_HANDSHAKE"
-	// ReasonRejected: the dialling end did not reach its target.
-	ReasonRejected = "TUNNEL_DIAL_REJECTED"
-	// ReasonDisconnected: the peer closed the connection hard.
-	ReasonDisconnected = "TUNNEL_DISCONNECTED"
-	// ReasonMalformed: a frame violates the contract.
-	ReasonMalformed = "TUNNEL_MALFORMED"
-	// ReasonStream: a stream broke.
-	ReasonStream = "TUNNEL_STREAM"
-	// ReasonLocal: the local connection broke.
-	ReasonLocal = "TUNNEL_LOCAL"
-	// ReasonIdle: nothing moved for the idle limit.
-	ReasonIdle = "TUNNEL_IDLE"
-	// ReasonCanceled: the call's context ended.
-	ReasonCanceled = "TUNNEL_CANCELED"
-)
-
 // connectError is FailedPrecondition with a text that published peers know.
 func connectError(format string, args ...any) *errs.Error {
-	return errs.New(codes.FailedPrecondition, ReasonHandshake,
+	return errs.New(codes.FailedPrecondition, tunnel.ReasonHandshake,
 		"failed to connect stream: %w", fmt.Errorf(format, args...))
 }
 
@@ -64,22 +45,22 @@ func Open(ctx context.Context, s Stream, si StreamInfo, clientSession string) (u
 	m, err := recvContext(ctx, s)
 	switch {
 	case errors.Is(err, io.EOF):
-		return 0, errs.New(codes.FailedPrecondition, ReasonHandshake,
+		return 0, errs.New(codes.FailedPrecondition, tunnel.ReasonHandshake,
 			"open tunnel: server ended the stream before StreamOK")
 	case err != nil:
 		return 0, fmt.Errorf("open tunnel: wait for StreamOK: %w", err)
 	}
 	f, err := ParseFrame(m.GetPayload())
 	if err != nil {
-		return 0, errs.New(codes.FailedPrecondition, ReasonHandshake, "open tunnel: %w", err)
+		return 0, errs.New(codes.FailedPrecondition, tunnel.ReasonHandshake, "open tunnel: %w", err)
 	}
 	if f.Code != CodeStreamOK {
-		return 0, errs.New(codes.FailedPrecondition, ReasonHandshake,
+		return 0, errs.New(codes.FailedPrecondition, tunnel.ReasonHandshake,
 			"open tunnel: first reply was %s, not StreamOK", f.Code)
 	}
 	version, err := ParseStreamOK(f.Body)
 	if err != nil {
-		return 0, errs.New(codes.FailedPrecondition, ReasonHandshake, "open tunnel: StreamOK: %w", err)
+		return 0, errs.New(codes.FailedPrecondition, tunnel.ReasonHandshake, "open tunnel: StreamOK: %w", err)
 	}
 	if clientSession == "" {
 		return version, nil
@@ -180,23 +161,23 @@ func WaitDialOK(ctx context.Context, s Stream) error {
 		m, err := recvContext(ctx, s)
 		switch {
 		case errors.Is(err, io.EOF):
-			return errs.New(codes.Unavailable, ReasonDisconnected, "wait for the dial: stream ended")
+			return errs.New(codes.Unavailable, tunnel.ReasonDisconnected, "wait for the dial: stream ended")
 		case err != nil:
 			return fmt.Errorf("wait for the dial: %w", err)
 		}
 		f, err := ParseFrame(m.GetPayload())
 		if err != nil {
-			return errs.New(codes.FailedPrecondition, ReasonMalformed, "wait for the dial: %w", err)
+			return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "wait for the dial: %w", err)
 		}
 		switch f.Code {
 		case CodeDialOK:
 			return nil
 		case CodeDialReject:
-			return errs.New(codes.Unavailable, ReasonRejected, "wait for the dial: the target was not reached")
+			return errs.New(codes.Unavailable, tunnel.ReasonRejected, "wait for the dial: the target was not reached")
 		case CodeDisconnect:
-			return errs.New(codes.Unavailable, ReasonDisconnected, "wait for the dial: disconnected")
+			return errs.New(codes.Unavailable, tunnel.ReasonDisconnected, "wait for the dial: disconnected")
 		case CodeNormal, CodeCloseSend:
-			return errs.New(codes.FailedPrecondition, ReasonMalformed, "wait for the dial: %s before DialOK", f.Code)
+			return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "wait for the dial: %s before DialOK", f.Code)
 		}
 	}
 }
@@ -204,7 +185,7 @@ func WaitDialOK(ctx context.Context, s Stream) error {
 // recvWithin is Recv with a limit.
 func recvWithin(s Stream, limit time.Duration) (*manager.TunnelMessage, error) {
 	ctx, cancel := context.WithTimeoutCause(context.Background(), limit,
-		errs.New(codes.DeadlineExceeded, ReasonHandshake, "no message within %s", limit))
+		errs.New(codes.DeadlineExceeded, tunnel.ReasonHandshake, "no message within %s", limit))
 	defer cancel()
 	return recvContext(ctx, s)
 }

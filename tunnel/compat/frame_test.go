@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"bytes"
@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/proto/telepresence/manager"
+	"trivet/tunnel"
 )
 
 // contractInfo is the example of the contract.
@@ -20,14 +21,14 @@ var contractInfo = StreamInfo{
 	Version:          Version,
 	RoundtripLatency: 2 * time.Second,
 	DialTimeout:      3 * time.Second,
-	ConnID:           mustConnID(TCP, "10.0.0.5:40000", "127.0.0.1:8080"),
+	ConnID:           mustConnID(tunnel.TCP, "10.0.0.5:40000", "127.0.0.1:8080"),
 	SessionID:        "agent:1111",
 }
 
 const contractInfoHex = "01 02 80a8d6b907 80bcc1960b 0d 0a000005 9c40 7f000001 1f90 06 0a 6167656e743a31313131"
 
-func mustConnID(p Protocol, src, dst string) ConnID {
-	id, err := NewConnID(p, netip.MustParseAddrPort(src), netip.MustParseAddrPort(dst))
+func mustConnID(p tunnel.Protocol, src, dst string) tunnel.ConnID {
+	id, err := tunnel.NewConnID(p, netip.MustParseAddrPort(src), netip.MustParseAddrPort(dst))
 	if err != nil {
 		panic(err)
 	}
@@ -97,7 +98,7 @@ func TestStreamInfoParses(t *testing.T) {
 func TestStreamInfoWithIPv6StartsAsInTheContract(t *testing.T) {
 	t.Parallel()
 	si := contractInfo
-	si.ConnID = mustConnID(TCP, "10.0.0.5:40000", "[fd00::1]:80")
+	si.ConnID = mustConnID(tunnel.TCP, "10.0.0.5:40000", "[fd00::1]:80")
 	m, err := NewStreamInfo(si)
 	if err != nil {
 		t.Fatal(err)
@@ -129,7 +130,7 @@ func TestStreamInfoLimits(t *testing.T) {
 		t.Errorf("largest numbers: %+v, %v", si, err)
 	}
 	if si, err = ParseStreamInfo(unhex(t, "02 00 00 0d 0a000005 9c40 7f000001 1f90 11 00")); err != nil ||
-		si.SessionID != "" || si.ConnID.Protocol() != UDP {
+		si.SessionID != "" || si.ConnID.Protocol() != tunnel.UDP {
 		t.Errorf("empty session id: %+v, %v", si, err)
 	}
 	for name, in := range map[string]string{
@@ -169,56 +170,6 @@ func TestFrameWithoutCode(t *testing.T) {
 	f, err := ParseFrame([]byte{9, 1})
 	if err != nil || f.Code.Known() || f.Code.String() != "code(9)" {
 		t.Errorf("unknown code: %v %s, %v", f.Code.Known(), f.Code, err)
-	}
-}
-
-func TestConnID(t *testing.T) {
-	t.Parallel()
-	for _, c := range []struct {
-		p        Protocol
-		src, dst string
-		size     int
-		want     string
-	}{
-		{TCP, "10.0.0.5:40000", "127.0.0.1:8080", 13, "tcp 10.0.0.5:40000 -> 127.0.0.1:8080"},
-		{UDP, "10.0.0.5:1", "10.0.0.6:65535", 13, "udp 10.0.0.5:1 -> 10.0.0.6:65535"},
-		{TCP, "[fd00::5]:1", "[fd00::6]:2", 37, "tcp [fd00::5]:1 -> [fd00::6]:2"},
-		{TCP, "10.0.0.5:1", "[fd00::6]:2", 37, "tcp 10.0.0.5:1 -> [fd00::6]:2"},
-		{TCP, "[fd00::6]:2", "10.0.0.5:1", 37, "tcp [fd00::6]:2 -> 10.0.0.5:1"},
-		{TCP, "[::ffff:10.0.0.5]:1", "10.0.0.6:2", 13, "tcp 10.0.0.5:1 -> 10.0.0.6:2"},
-		{TCP, "[fe80::1%eth0]:1", "[fe80::2]:2", 37, "tcp [fe80::1]:1 -> [fe80::2]:2"},
-	} {
-		id := mustConnID(c.p, c.src, c.dst)
-		if len(id) != c.size || id.String() != c.want || id.Protocol() != c.p || id.Validate() != nil {
-			t.Errorf("%d bytes, %q, want %d, %q", len(id), id, c.size, c.want)
-		}
-		if back, err := ParseConnID(id.Bytes()); err != nil || back != id {
-			t.Errorf("%q comes back as %q, %v", id, back, err)
-		}
-	}
-	if got := mustConnID(TCP, "10.0.0.5:1", "[fd00::6]:2").Bytes(); !bytes.Equal(got,
-		unhex(t, "00000000000000000000ffff0a000005 0001 fd000000000000000000000000000006 0002 06")) {
-		t.Errorf("mixed families: % x", got)
-	}
-	for _, bad := range []ConnID{"", "x", ConnID(make([]byte, 12)), ConnID(make([]byte, 13)), ConnID(make([]byte, 38))} {
-		if bad.Validate() == nil {
-			t.Errorf("%x validates", string(bad))
-		}
-		if s := bad.String(); !strings.HasPrefix(s, "invalid") {
-			t.Errorf("%x is %q", string(bad), s)
-		}
-		if len(bad) != 13 && (bad.Source().IsValid() || bad.Destination().IsValid()) {
-			t.Errorf("%x has addresses", string(bad))
-		}
-		if _, err := ParseConnID([]byte(bad)); err == nil {
-			t.Errorf("%x parses", string(bad))
-		}
-	}
-	if _, err := NewConnID(TCP, netip.AddrPort{}, netip.MustParseAddrPort("1.1.1.1:1")); err == nil {
-		t.Error("an id without a source")
-	}
-	if _, err := NewConnID(1, netip.MustParseAddrPort("1.1.1.1:1"), netip.MustParseAddrPort("1.1.1.1:1")); err == nil {
-		t.Error("an id for ICMP")
 	}
 }
 

@@ -1,13 +1,13 @@
-package tunnel
+package compat
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"trivet/proto/telepresence/manager"
+	"trivet/tunnel"
 )
 
 // Stream is one end of a tunnel stream. The generated client and server
@@ -105,24 +105,6 @@ func (e End) String() string {
 	return "unknown"
 }
 
-// Idle limits of the contract. Any message and any byte starts them anew.
-const (
-	IdleTCP = 2 * time.Hour
-	IdleUDP = 60 * time.Second
-)
-
-// IdleLimits end tunnels on which nothing moves, by protocol; zero means the
-// contract's limit.
-type IdleLimits struct{ TCP, UDP time.Duration }
-
-// Of is the limit for Options.
-func (l IdleLimits) Of(p Protocol) time.Duration {
-	if p == UDP {
-		return l.UDP
-	}
-	return l.TCP
-}
-
 // Options tune Serve and Relay. The zero value is a TCP connection.
 type Options struct {
 	// Datagram says that every Normal frame is one datagram and that the local
@@ -133,7 +115,7 @@ type Options struct {
 	Idle time.Duration
 	// Counters, if set, are kept up to date while bytes move. The owner may
 	// share them among streams.
-	Counters *Counters
+	Counters *tunnel.Counters
 }
 
 func (o Options) idle() time.Duration {
@@ -141,18 +123,9 @@ func (o Options) idle() time.Duration {
 	case o.Idle != 0:
 		return max(o.Idle, 0)
 	case o.Datagram:
-		return IdleUDP
+		return tunnel.IdleUDP
 	}
-	return IdleTCP
-}
-
-// Counters count payload bytes of Normal frames, as seen from the stream (of
-// Serve) or from the first stream (of Relay).
-type Counters struct {
-	// In counts bytes that came from the stream.
-	In atomic.Uint64
-	// Out counts bytes that were sent to it.
-	Out atomic.Uint64
+	return tunnel.IdleTCP
 }
 
 // Stats is what Serve moved and how it ended.

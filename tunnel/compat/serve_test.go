@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/tunnel"
 )
 
 // scripted starts a server whose handler accepts and then runs script.
@@ -118,30 +119,30 @@ func TestServeResetsTheApplication(t *testing.T) {
 	}{
 		"on Disconnect": {func(s managersvc.Manager_TunnelServer) error {
 			return errors.Join(s.Send(normal), s.Send(NewDisconnect()))
-		}, EndDisconnected, ReasonDisconnected, false},
+		}, EndDisconnected, tunnel.ReasonDisconnected, false},
 		"on Disconnect after closeSend": {func(s managersvc.Manager_TunnelServer) error {
 			return errors.Join(s.Send(NewCloseSend()), s.Send(NewDisconnect()))
-		}, EndDisconnected, ReasonDisconnected, true},
+		}, EndDisconnected, tunnel.ReasonDisconnected, true},
 		"on DialReject": {func(s managersvc.Manager_TunnelServer) error {
 			return s.Send(NewDialReject())
-		}, EndRejected, ReasonRejected, false},
+		}, EndRejected, tunnel.ReasonRejected, false},
 		"on a broken stream": {func(s managersvc.Manager_TunnelServer) error {
 			return errors.Join(s.Send(normal), status.Error(codes.Unavailable, "server stops"))
-		}, EndStream, ReasonStream, false},
+		}, EndStream, tunnel.ReasonStream, false},
 		"on a message without payload": {func(s managersvc.Manager_TunnelServer) error {
 			if err := s.Send(&manager.TunnelMessage{}); err != nil {
 				return err
 			}
 			wantHardEnd(t, s)
 			return nil
-		}, EndMalformed, ReasonMalformed, false},
+		}, EndMalformed, tunnel.ReasonMalformed, false},
 		"on data after closeSend": {func(s managersvc.Manager_TunnelServer) error {
 			if err := errors.Join(s.Send(NewCloseSend()), s.Send(normal)); err != nil {
 				return err
 			}
 			wantHardEnd(t, s)
 			return nil
-		}, EndMalformed, ReasonMalformed, true},
+		}, EndMalformed, tunnel.ReasonMalformed, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -209,9 +210,9 @@ func TestApplicationsResetDisconnects(t *testing.T) {
 	t.Parallel()
 	app, local := tcpPair(t)
 	s, stats := serveHandler(t, codecs{}, local, Options{})
-	Reset(app)
+	tunnel.Reset(app)
 	wantFrame(t, s, CodeDisconnect)
-	if _, err := s.Recv(); errs.Reason(err) != ReasonLocal {
+	if _, err := s.Recv(); errs.Reason(err) != tunnel.ReasonLocal {
 		t.Errorf("stream ended with %v", err)
 	}
 	if st := receive(t, stats); st.End != EndLocal {
@@ -331,7 +332,7 @@ func TestCancelEndsServe(t *testing.T) {
 			r := startServe(t, s, Opener, local, Options{})
 			r.cancel(why)
 			st, err := r.wait(t)
-			want := ReasonCanceled
+			want := tunnel.ReasonCanceled
 			if why != nil {
 				want = errs.Reason(why)
 			}
@@ -352,7 +353,7 @@ func TestCancelEndsServe(t *testing.T) {
 		})
 		cancel()
 		wantFrame(t, s, CodeDisconnect)
-		if _, err := s.Recv(); errs.Reason(err) != ReasonCanceled {
+		if _, err := s.Recv(); errs.Reason(err) != tunnel.ReasonCanceled {
 			t.Errorf("stream ended with %v", err)
 		}
 		wantReset(t, app)
@@ -363,7 +364,7 @@ func TestCancelEndsServe(t *testing.T) {
 		release := make(chan struct{})
 		defer close(release)
 		s := scripted(t, codecs{}, func(managersvc.Manager_TunnelServer) error { <-release; return nil })
-		var counters Counters
+		var counters tunnel.Counters
 		r := startServe(t, s, Opener, local, Options{Counters: &counters})
 		go io.Copy(app, zeros{}) // ends with the reset
 		// More than the peer's window was taken: the next send has to wait.
@@ -435,7 +436,7 @@ func TestIdleLimits(t *testing.T) {
 					_, _ = app.Read(make([]byte, 1))
 				}()
 				st, err := Serve(t.Context(), f, Server, pipeConn{local}, c.opts)
-				if st.End != EndIdle || errs.Reason(err) != ReasonIdle {
+				if st.End != EndIdle || errs.Reason(err) != tunnel.ReasonIdle {
 					t.Errorf("ended %s with %v", st.End, err)
 				}
 				// The fake does not answer Disconnect, which costs the grace.

@@ -1,4 +1,4 @@
-package tunnel
+package compat
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/tunnel"
 )
 
 func (f *fake) firstIs(t *testing.T, code Code) {
@@ -36,7 +37,7 @@ func TestTimeOfADial(t *testing.T) {
 		}
 		s := newFake()
 		err := new(Dialer).Serve(t.Context(), s, Server, infoWithin(c.asked), dial)
-		if errs.Code(err) != codes.Unavailable || errs.Reason(err) != ReasonRejected {
+		if errs.Code(err) != codes.Unavailable || errs.Reason(err) != tunnel.ReasonRejected {
 			t.Errorf("%v", err)
 		}
 		s.firstIs(t, CodeDialReject)
@@ -55,7 +56,7 @@ func TestDialledConnectionsAreBounded(t *testing.T) {
 	var dialled atomic.Int64
 	dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
 		dialled.Add(1)
-		return SystemDial(ctx, network, ln.Addr().String())
+		return tunnel.SystemDial(ctx, network, ln.Addr().String())
 	}
 	d := &Dialer{MaxOpen: 2}
 	open := make([]*fake, 2)
