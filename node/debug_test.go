@@ -103,18 +103,18 @@ func TestDebugCrashDoesNotAffectTraffic(t *testing.T) {
 	traffic, debug := r.trafficPID(), r.pid("debug")
 	kill(t, debug)
 	r.expectGreeting(4, "laptop")
-	wait.Until(r.t, "another debug process", func() bool { pid := r.pid("debug"); return pid != 0 && pid != debug })
+	wait.Until(r.t, "debug process restarted", func() bool { pid := r.pid("debug"); return pid != 0 && pid != debug })
 	r.awaitLog(client, "root.debug", "open to every user")
 	r.expectGreeting(4, "laptop")
 	if got := r.trafficPID(); got != traffic {
-		t.Errorf("the traffic process was replaced: %d, then %d", traffic, got)
+		t.Errorf("traffic PID changed from %d to %d", traffic, got)
 	}
 	debug = r.pid("debug")
 	if err := stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
 	if !hasExited(debug) {
-		t.Error("the debug process has outlived the node")
+		t.Error("debug process is still running after the node stopped")
 	}
 }
 
@@ -125,7 +125,7 @@ func TestDebugMetricsAreDocumented(t *testing.T) {
 	r.start()
 	r.awaitLog(client, "root.debug", "open to every user")
 	var body string
-	wait.Until(r.t, "metrics of a call", func() bool {
+	wait.Until(r.t, "debug call metrics", func() bool {
 		var code int
 		code, body = r.admin("/metrics")
 		return code == http.StatusOK && strings.Contains(body, "trivet_node_debug_calls_total{")

@@ -137,8 +137,6 @@ func (b *recordingMailbox) types() []any {
 			out = append(out, "Suspend")
 		case *actor.ResumeMailbox:
 			out = append(out, "Resume")
-		case *actor.PoisonPill:
-			out = append(out, "Poison")
 		case *actor.Failure:
 			out = append(out, "Failure")
 		case *actor.Terminated:
@@ -191,10 +189,8 @@ func TestLibraryPosts(t *testing.T) {
 		child.invoker.InvokeSystemMessage(&actor.Restart{})
 		check("restarted", child, "Resume")
 
-		as.Root.Poison(pid)
-		check("poison", child, "Poison")
-		child.invoker.InvokeUserMessage(&actor.PoisonPill{})
-		check("poisoned", child, "Stop")
+		as.Root.Stop(pid)
+		check("stop", child, "Stop")
 		child.invoker.InvokeSystemMessage(&actor.Stop{})
 		check("stopped", parent, "Terminated")
 		want := []string{"child restarting", "child started", "child stopping", "child stopped"}

@@ -58,8 +58,6 @@ func (m *mailbox) runBatch() (idle bool) {
 			if !m.holdForWorkers(msg) {
 				m.invoker.InvokeSystemMessage(msg)
 			}
-		case stepPoison:
-			m.invoker.InvokeUserMessage(msg)
 		}
 		clock = m.kind.now()
 	}
@@ -73,7 +71,6 @@ const (
 	stepIdle step = iota
 	stepSystem
 	stepStop
-	stepPoison
 	stepDeliver // the item is in m.current
 )
 
@@ -103,15 +100,8 @@ func (m *mailbox) next() (step, any) {
 			return stepSystem, msg
 		}
 	}
-	if m.canDeliver() {
-		if m.takeInternal() || m.takeUser() {
-			return stepDeliver, nil
-		}
-		if m.poison != nil {
-			msg := m.poison
-			m.poison = nil
-			return stepPoison, msg
-		}
+	if m.canDeliver() && (m.takeInternal() || m.takeUser()) {
+		return stepDeliver, nil
 	}
 	m.running = false
 	m.user.shrink()
@@ -159,7 +149,6 @@ func (m *mailbox) takeUser() bool {
 func (m *mailbox) drain() {
 	m.mu.Lock()
 	user, inner := m.user.take(), m.clearInternal()
-	m.poison = nil
 	m.mu.Unlock()
 	for _, msg := range user {
 		m.owner.lost(msg)

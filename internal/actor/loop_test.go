@@ -39,11 +39,8 @@ func (f *fakeActor) InvokeSystemMessage(m any) {
 }
 
 func (f *fakeActor) InvokeUserMessage(m any) {
-	switch m.(type) {
-	case deliverySignal:
+	if _, ok := m.(deliverySignal); ok {
 		f.log = append(f.log, f.mb.current.msg.(string))
-	case *actor.PoisonPill:
-		f.log = append(f.log, "poison")
 	}
 }
 
@@ -88,15 +85,6 @@ func TestMailboxSuspension(t *testing.T) {
 	f.want(t, "started", "a")
 }
 
-func TestMailboxPoisonWaitsForTheQueue(t *testing.T) {
-	f, connect := newFake(1)
-	f.mb.PostUserMessage("a")
-	f.mb.PostUserMessage(&actor.PoisonPill{}) // uses a reserved slot
-	f.mb.PostUserMessage("b")
-	connect()
-	f.want(t, "lost b", "a", "poison")
-}
-
 func TestMailboxStop(t *testing.T) {
 	f, connect := newFake(4)
 	for _, m := range []string{"a", "b"} {
@@ -104,7 +92,6 @@ func TestMailboxStop(t *testing.T) {
 	}
 	f.mb.PostSystemMessage(&actor.Stop{})
 	wantEqual(t, "halted", f.halted, 1)
-	f.mb.PostUserMessage(&actor.PoisonPill{})
 	f.mb.PostSystemMessage(&actor.Restart{}) // must not revive it
 	connect()
 	f.want(t, "lost a", "lost b", "stop")

@@ -58,7 +58,6 @@ type mailbox struct {
 	internal     ring[item]           // guarded by mu
 	system       ring[any]            // guarded by mu
 	waiters      []*waiter            // guarded by mu; blocked Push calls, only while user is full
-	poison       any                  // guarded by mu; reserved slot, usable even when user is full
 	held         any                  // guarded by mu; Restart or Stop that waits for the workers
 	workers      int                  // guarded by mu; goroutines that have not returned
 	closed       bool                 // guarded by mu; new messages are rejected
@@ -152,23 +151,11 @@ func (m *mailbox) post(it item) error {
 	return nil
 }
 
-// PostUserMessage implements actor.Mailbox. The library calls it only for Poison.
+// PostUserMessage implements actor.Mailbox. Refs bypass it and call offer.
 func (m *mailbox) PostUserMessage(msg any) {
-	if _, ok := msg.(*actor.PoisonPill); !ok {
-		if err := m.offer(msg); err != nil {
-			m.owner.lost(msg)
-		}
-		return
+	if err := m.offer(msg); err != nil {
+		m.owner.lost(msg)
 	}
-	m.mu.Lock()
-	if m.stopping {
-		m.mu.Unlock()
-		return
-	}
-	m.poison = msg
-	refused := m.close()
-	m.scheduleAndUnlock()
-	rejectWaiters(refused)
 }
 
 // PostSystemMessage implements actor.Mailbox. A Stop affects senders, timers and
@@ -232,7 +219,7 @@ func (m *mailbox) canDeliver() bool { return !m.suspended && !m.stopping }
 // first, because a dispatcher may run the loop synchronously.
 func (m *mailbox) scheduleAndUnlock() {
 	start := !m.running && m.invoker != nil && (m.system.len() > 0 ||
-		m.canDeliver() && (m.user.len() > 0 || m.internal.len() > 0 || m.poison != nil))
+		m.canDeliver() && (m.user.len() > 0 || m.internal.len() > 0))
 	if start {
 		m.running = true
 	}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"trivet/test/wait"
 )
 
 // spawnGated spawns an actor that handles one message per value sent on gate.
@@ -76,46 +78,6 @@ func TestStopDiscardsQueuedMessages(t *testing.T) {
 		}
 		wantEqual(t, "Lost", s.Stats().Kinds["gated"].Lost, 5)
 		wantEqual(t, "second stop", ref.Stop(testContext(t)), nil)
-	})
-}
-
-func TestDrainHandlesQueuedMessages(t *testing.T) {
-	bubble(t, Options{}, func(t *testing.T, s *System) {
-		ref, gate, handled, lost := spawnGated(t, s, 4)
-		mustOffer(t, ref, 0)
-		synctest.Wait()
-		mustOffer(t, ref, 1, 2, 3, 4) // Drain must work with a full mailbox
-		drained := make(chan error, 1)
-		go func() { drained <- ref.Drain(testContext(t)) }()
-		synctest.Wait()
-		wantErr(t, "offer while it drains", ref.Offer(5), ErrStopped)
-		close(gate)
-		wantEqual(t, "drain", <-drained, nil)
-		if diff := cmp.Diff([]int{0, 1, 2, 3, 4}, handled.all()); diff != "" {
-			t.Errorf("handled (-want +got):\n%s", diff)
-		}
-		wantEqual(t, "lost", len(lost.all()), 0)
-	})
-}
-
-func TestDrainContinuesAfterRestart(t *testing.T) {
-	bubble(t, Options{}, func(t *testing.T, s *System) {
-		var handled journal[int]
-		release := make(chan struct{})
-		ref := mustSpawn(t, s, script[int]{handle: func(_ *Ctx[int], m int) error {
-			<-release
-			handled.add(m)
-			if m == 1 {
-				return errBoom
-			}
-			return nil
-		}}.spec("a"))
-		mustOffer(t, ref, 1, 2, 3)
-		go close(release)
-		wantEqual(t, "drain", ref.Drain(testContext(t)), nil)
-		if diff := cmp.Diff([]int{1, 2, 3}, handled.all()); diff != "" {
-			t.Errorf("handled (-want +got):\n%s", diff)
-		}
 	})
 }
 
@@ -219,7 +181,10 @@ func TestAllMessagesAreAccountedFor(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			if err := ref.Drain(testContext(t)); err != nil {
+			if end == "drain" {
+				wait.Until(t, "mailbox drained", func() bool { return handled.Load() == accepted.Load() })
+			}
+			if err := ref.Stop(testContext(t)); err != nil {
 				t.Fatal(err)
 			}
 			wantEqual(t, "accepted+refused", accepted.Load()+refused.Load(), producers*each)
@@ -239,7 +204,6 @@ func TestZeroRefIsStopped(t *testing.T) {
 	wantErr(t, "push", ref.Push(testContext(t), 1), ErrStopped)
 	wantErr(t, "err", ref.Err(), ErrStopped)
 	wantEqual(t, "stop", ref.Stop(testContext(t)), nil)
-	wantEqual(t, "drain", ref.Drain(testContext(t)), nil)
 	wantEqual(t, "name", ref.Name(), "none")
 	ref.RequestStop()
 	<-ref.Done()

@@ -50,17 +50,6 @@ func (r Ref[M]) RequestStop() {
 	}
 }
 
-// Drain is like Stop but lets the actor handle its queued messages first. The
-// restart policy still applies; if the actor exceeds it, the remaining messages go
-// to Spec.Lost.
-func (r Ref[M]) Drain(ctx context.Context) error {
-	if r.cell == nil {
-		return nil
-	}
-	r.cell.requestDrain()
-	return r.cell.wait(ctx)
-}
-
 // Done returns a channel that is closed when the actor has stopped permanently.
 func (r Ref[M]) Done() <-chan struct{} {
 	if r.cell == nil {

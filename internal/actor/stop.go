@@ -27,17 +27,6 @@ func (c *core) isStopping() bool {
 	return c.mb.stopping
 }
 
-// requestDrain asks the library to stop c once its mailbox is empty.
-func (c *core) requestDrain() {
-	c.mb.mu.Lock()
-	redundant := c.stopRequested || c.mb.closed
-	pid := c.pid()
-	c.mb.mu.Unlock()
-	if !redundant && pid != nil {
-		c.system.library.Root.Poison(pid)
-	}
-}
-
 // pid returns c's library address, or nil before RegisterHandlers. The caller must
 // hold mb.mu.
 func (c *core) pid() *actor.PID {

@@ -4,9 +4,6 @@ package fault
 
 import "time"
 
-// Enabled reports whether this binary supports fault injection.
-const Enabled = false
-
 // Store is called before each Raft log write. If it returns an error, the write
 // must fail with it.
 func Store() error { return nil }

@@ -11,9 +11,6 @@ import (
 	"time"
 )
 
-// Enabled reports whether this binary supports fault injection.
-const Enabled = true
-
 // pollInterval is the minimum time between reads of the fault file.
 const pollInterval = 5 * time.Millisecond
 
