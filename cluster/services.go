@@ -81,8 +81,8 @@ func (s *Server) wireServices() (err error) {
 		Resolver: dns.NewResolver(cfg.DNS), SendingAway: s.ports.Disconnecting, Stopping: s.stopping, Logger: s.log,
 	})
 	s.relay = relay.New(relay.Config{
-		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, Elsewhere: s.relaysOfNode, Denied: s.denyList.Contains,
-		MaxStreams: cfg.Quotas.Tunnels, Crowded: s.ports.Crowded, Logger: s.log.With("component", "relay"),
+		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, LocateNode: s.relaysOfNode, Denied: s.denyList.Contains,
+		MaxStreams: cfg.Quotas.Tunnels, Overloaded: s.ports.Crowded, Logger: s.log.With("component", "relay"),
 	})
 	s.ports.Mux.Raw(portmux.RelayPreamble, s.relay.Serve)
 	s.ports.Register(s.handlers(svc))
@@ -95,7 +95,7 @@ func (s *Server) wireServices() (err error) {
 		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns),
 	)
 	evictor := identity.Evictor{
-		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.End, CloseConns: s.ports.Mux.End, Logger: s.log,
+		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, CloseConns: s.ports.Mux.End, Logger: s.log,
 	}
 	s.tasks = append(s.tasks, svc.authority.Run, evictor.Run, s.sweepBundles)
 	return nil
@@ -177,7 +177,7 @@ func (s *Server) allRelays() ([]carrierapi.Relay, error) {
 // relaysOfNode lists the servers that hold idle relay connections from node.
 func (s *Server) relaysOfNode(node string) []relay.Server {
 	var servers []relay.Server
-	for _, id := range s.view.Servers(relay.OfferID(node)) {
+	for _, id := range s.view.Servers(relay.PresenceID(node)) {
 		if address := s.dir.Address(id); address != "" {
 			servers = append(servers, relay.Server{ID: id, Address: address})
 		}

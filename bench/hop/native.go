@@ -45,7 +45,7 @@ func (h Hop) runNativeRelay(ctx context.Context) error {
 	keys := h.keys()
 	r := relay.New(relay.Config{
 		Self: h.Listen, Keys: func(time.Time) ticket.Keys { return keys }, Registry: presence.NewRegistry(),
-		Elsewhere: func(string) []relay.Server { return nil }, Denied: func(string) bool { return false },
+		LocateNode: func(string) []relay.Server { return nil }, Denied: func(string) bool { return false },
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	defer r.Stop(0)

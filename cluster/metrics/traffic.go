@@ -19,7 +19,7 @@ func Relay(r *relay.Relay) prometheus.Collector {
 		e.counters("relay_streams_total", "Relayed streams, by whether they were forwarded to another server.", "route",
 			counts{"local": s.Total - s.Hops, "forwarded": s.Hops})
 		e.counters("relay_bytes_total", "Bytes relayed.", "direction", directions(s.ToClient, s.ToNode))
-		e.gauge("relay_idle_connections", "Idle relay connections from nodes.", float64(s.Offers))
+		e.gauge("relay_idle_connections", "Idle relay connections from nodes.", float64(s.IdleConns))
 		e.counters("relay_refused_total", "Connections rejected by the relay.", "reason", s.Refused)
 	})
 }

@@ -5,10 +5,10 @@ import (
 	"testing"
 )
 
-// BenchmarkThroughput moves one direction of one stream.
+// BenchmarkThroughput measures one direction of one stream.
 func BenchmarkThroughput(b *testing.B) {
-	g := newRig(b, "s1")
-	client, node := g.joined("n1")
+	fx := newFixture(b, "s1")
+	client, node := fx.openStream("n1")
 	buf := make([]byte, 64<<10)
 	b.SetBytes(int64(len(buf)))
 	done := make(chan error, 1)
@@ -32,10 +32,10 @@ func BenchmarkThroughput(b *testing.B) {
 	}
 }
 
-// BenchmarkRoundTrip sends 64 bytes both ways.
+// BenchmarkRoundTrip measures the round trip of a 64-byte message.
 func BenchmarkRoundTrip(b *testing.B) {
-	g := newRig(b, "s1")
-	client, node := g.joined("n1")
+	fx := newFixture(b, "s1")
+	client, node := fx.openStream("n1")
 	buf := make([]byte, 64)
 	go func() { _, _ = io.Copy(node, node) }()
 	for b.Loop() {

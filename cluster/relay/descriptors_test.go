@@ -22,13 +22,13 @@ import (
 	"trivet/test/wait"
 )
 
-// childEnv holds the limit of descriptors of a process that is a relay.
+// childEnv makes the test binary run a relay. Its value is the descriptor limit.
 const childEnv = "TRIVET_TEST_RELAY_DESCRIPTORS"
 
-// child is a relay in a process of its own: what it needs can be measured and
-// limited there. It says its address, then on every line that it reads opens
-// descriptors until there are none, or closes them again.
-func child() int {
+// runChild runs a relay in a separate process so that its resources can be measured
+// and limited. It prints its address. Each line on stdin then alternately exhausts
+// or frees its file descriptors.
+func runChild() int {
 	err := func() error {
 		n, err := strconv.ParseUint(os.Getenv(childEnv), 10, 64)
 		if err != nil {
@@ -48,7 +48,7 @@ func child() int {
 		}
 		r := New(Config{
 			Self: "s1", Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: presence.NewRegistry(),
-			Elsewhere: func(string) []Server { return nil }, Denied: func(string) bool { return false },
+			LocateNode: func(string) []Server { return nil }, Denied: func(string) bool { return false },
 			Logger: slog.New(slog.DiscardHandler),
 		})
 		var wg sync.WaitGroup
@@ -82,8 +82,9 @@ func child() int {
 	return 0
 }
 
-// process starts a child. toggle takes all its descriptors, or gives them back.
-func process(t *testing.T, descriptors int) (g *rig, pid int, toggle func()) {
+// startChild starts a relay process. toggle alternately exhausts and frees its file
+// descriptors.
+func startChild(t *testing.T, descriptors int) (fx *fixture, pid int, toggle func()) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), childEnv+"="+strconv.Itoa(descriptors))
@@ -103,17 +104,17 @@ func process(t *testing.T, descriptors int) (g *rig, pid int, toggle func()) {
 	line := func() string {
 		text, err := lines.ReadString('\n')
 		if err != nil {
-			t.Fatalf("the relay has ended: %v", err)
+			t.Fatalf("read from relay process: %v", err)
 		}
 		return strings.TrimSpace(text)
 	}
 	t.Cleanup(func() {
 		if err := errors.Join(in.Close(), cmd.Wait()); err != nil {
-			t.Errorf("the relay: %v", err)
+			t.Errorf("relay process: %v", err)
 		}
 	})
-	g = &rig{t: t, id: "s1", address: line()}
-	return g, cmd.Process.Pid, func() {
+	fx = &fixture{t: t, id: "s1", address: line()}
+	return fx, cmd.Process.Pid, func() {
 		if _, err := io.WriteString(in, "\n"); err != nil {
 			t.Fatal(err)
 		}
@@ -121,38 +122,37 @@ func process(t *testing.T, descriptors int) (g *rig, pid int, toggle func()) {
 	}
 }
 
-// pair joins a client with a node at a relay that cannot be looked into.
-func (g *rig) pair(node string) (client, server *net.TCPConn, answer ticket.Status) {
-	g.t.Helper()
-	server = g.show(g.validTicket(ticket.Offer, node))
+// pair joins a client and a node without access to the relay's Stats.
+func (fx *fixture) pair(node string) (client, server *net.TCPConn, reply ticket.Status) {
+	fx.t.Helper()
+	server = fx.dialWithTicket(fx.validTicket(ticket.Offer, node))
 	for {
-		client = g.show(g.validTicket(ticket.Reach, node))
-		if answer = status(g.t, client); answer != ticket.NotListening {
-			return client, server, answer
+		client = fx.dialWithTicket(fx.validTicket(ticket.Reach, node))
+		if reply = readStatus(fx.t, client); reply != ticket.NotListening {
+			return client, server, reply
 		}
-		_ = client.Close() // the offer is on its way
+		_ = client.Close() // the node's connection is not registered yet
 	}
 }
 
-// TestDescriptorsRunOut: newcomers are refused in time, and when nothing is left
-// at all, open streams go on.
-func TestDescriptorsRunOut(t *testing.T) {
+// New connections are rejected before descriptors run out, and open streams keep
+// working even when none are left.
+func TestDescriptorExhaustion(t *testing.T) {
 	t.Parallel()
-	g, _, toggle := process(t, 100)
+	fx, _, toggle := startChild(t, 100)
 	var pairs [][2]*net.TCPConn
 	for {
-		conn := g.show(g.validTicket(ticket.Offer, "full"))
-		// Whoever waits hears nothing; who is refused does at once.
-		client, server, answer := g.pair(fmt.Sprint("n", len(pairs)))
-		if answer == ticket.Overloaded {
+		conn := fx.dialWithTicket(fx.validTicket(ticket.Offer, "full"))
+		client, server, reply := fx.pair(fmt.Sprint("n", len(pairs)))
+		if reply == ticket.Overloaded {
 			_ = conn.Close()
 			break
 		}
-		if answer != ticket.Joined || status(t, server) != ticket.Joined {
-			t.Fatalf("pair %d: %s", len(pairs), answer)
+		if reply != ticket.Joined || readStatus(t, server) != ticket.Joined {
+			t.Fatalf("pair %d: %s", len(pairs), reply)
 		}
 		if pairs = append(pairs, [2]*net.TCPConn{client, server}); len(pairs) > 50 {
-			t.Fatal("nobody is refused")
+			t.Fatal("no connection was rejected")
 		}
 	}
 	if len(pairs) < 10 {
@@ -163,27 +163,27 @@ func TestDescriptorsRunOut(t *testing.T) {
 		sums := make(chan []byte, 1)
 		go func() { sums <- send(t, p[0], 3, 1<<18) }()
 		if string(receive(t, p[1])) != string(<-sums) {
-			t.Error("other bytes arrived")
+			t.Error("checksum mismatch")
 		}
 		_ = p[0].Close()
 		_ = p[1].Close()
 	}
 	toggle()
-	client, server, answer := g.pair("later")
-	if answer != ticket.Joined || status(t, server) != ticket.Joined {
-		t.Fatalf("afterwards: %s", answer)
+	client, server, reply := fx.pair("later")
+	if reply != ticket.Joined || readStatus(t, server) != ticket.Joined {
+		t.Fatalf("status after freeing descriptors = %s, want joined", reply)
 	}
 	echo(t, client, server)
 }
 
-// TestWhatAnIdleStreamCosts: two descriptors, and memory that is reported.
-// IDLE_STREAMS sets how many there are.
-func TestWhatAnIdleStreamCosts(t *testing.T) {
+// An idle stream uses two descriptors; its memory use is only logged. IDLE_STREAMS
+// sets the number of streams.
+func TestIdleStreamCost(t *testing.T) {
 	streams := 500
 	if n, err := strconv.Atoi(os.Getenv("IDLE_STREAMS")); err == nil {
 		streams = n
 	}
-	g, pid, _ := process(t, 1<<20)
+	fx, pid, _ := startChild(t, 1<<20)
 	used := func() (memory, descriptors int) {
 		fields, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 		if err != nil {
@@ -201,20 +201,20 @@ func TestWhatAnIdleStreamCosts(t *testing.T) {
 	}
 	var memory, descriptors int
 	for i := range streams + 1 {
-		client, server, answer := g.pair(fmt.Sprint("n", i))
-		if answer != ticket.Joined || status(t, server) != ticket.Joined {
-			t.Fatalf("stream %d: %s", i, answer)
+		client, server, reply := fx.pair(fmt.Sprint("n", i))
+		if reply != ticket.Joined || readStatus(t, server) != ticket.Joined {
+			t.Fatalf("stream %d: %s", i, reply)
 		}
 		echo(t, client, server)
 		if i == 0 {
-			// With what the first one needs for all.
+			// The baseline includes one-time allocations.
 			memory, descriptors = used()
 		}
 	}
 	var after int
-	wait.Until(t, "every stream has two descriptors, and a few pipes are kept", func() bool {
+	wait.Until(t, "two descriptors per stream plus idle pipes", func() bool {
 		_, after = used()
-		return after-descriptors <= 2*streams+2*keptPipes
+		return after-descriptors <= 2*streams+2*maxIdlePipes
 	})
 	now, _ := used()
 	t.Logf("%d idle streams: %d bytes each, %d descriptors", streams, (now-memory)/streams, after-descriptors)

@@ -1,34 +1,21 @@
-// Package relay joins clients with nodes that cannot be reached otherwise.
+// Package relay connects clients to nodes that they cannot dial directly.
 //
-// # What it does
+// A node keeps idle connections open to relays. A client dials a relay and names a
+// node, and the relay joins the two connections. Traffic is encrypted end to end,
+// so the relay sees only identities and byte counts. Every connection presents a
+// single-use ticket (see internal/ticket) and receives a one-byte status. If the
+// node is connected only to another server, the client is forwarded there, by at
+// most one hop. Servers advertise their nodes in cluster/presence under
+// [PresenceID].
 //
-// A node makes connections to relays and waits on them; a client makes one and
-// names the node that it wants. The relay joins the two and passes bytes on,
-// which are encrypted from end to end: it knows who speaks with whom and how
-// much, nothing else. Every connection shows a ticket (internal/ticket) and is
-// joined once. When the node waits at another server only, the client is
-// forwarded there, one hop at most; which servers nodes wait at is soft state
-// in cluster/presence, under [OfferID].
+// # Streams
 //
-// # What a stream costs
+// An idle stream uses two file descriptors, two goroutines and no buffer. Data is
+// spliced through a pooled kernel pipe. There is no queue: a slow reader blocks
+// only its own sender. A half-close is propagated, and an error resets both sides.
 //
-// Two descriptors, two goroutines and no buffer while nothing moves. Bytes go
-// through a pipe of the kernel's, which is borrowed for as long as they take.
-// There is no queue: who does not read stops who sends to him, and nobody else.
+// # Limits
 //
-// # How streams end
-//
-// The end of one direction is passed on, a broken one resets both sides. What
-// relays refuse they say with one byte.
-//
-// # Bounds
-//
-// Offers per node, pipes, and descriptors: at 80 % of what the process may have
-// open, connections are refused, so that Raft and the API go on.
-//
-// # Ownership and concurrency
-//
-// Serve owns the connection that it is given and returns when a client's is
-// over, or a node's joined or gone. All methods may be called from any
-// goroutine.
+// Idle connections per node and pipes are bounded. The relay rejects connections at
+// 80% of the file descriptor limit, which leaves room for Raft and the API.
 package relay

@@ -13,112 +13,114 @@ import (
 )
 
 const (
-	// maxWindow bounds what the kernel takes in per direction for who does not read,
-	// unsentBytes what it keeps beyond what is under way. Buffers of a fixed size would
-	// bound the rate of long ways too: 512 KiB are 84 Mbit/s at 50 ms. Ends that keep to
-	// their contract leave nothing here: each reads what it has let the other one send.
+	// maxWindow caps the kernel's receive window per direction, and unsentBytes the
+	// data queued beyond what is in flight. Fixed-size buffers would also cap
+	// throughput on long paths: 512 KiB allows 84 Mbit/s at 50 ms. Peers that honor
+	// flow control leave nothing queued here.
 	maxWindow   = 4 << 20
 	unsentBytes = 256 << 10
-	// maxDescriptors is the share of the descriptors, in percent, at which
-	// connections are refused.
-	maxDescriptors = 80
+	// maxDescriptorPercent is the share of RLIMIT_NOFILE at which connections are
+	// rejected.
+	maxDescriptorPercent = 80
 )
 
-// keepAlive finds dead peers: those of idle streams, and nodes that wait.
+// keepAlive detects dead peers on idle connections and streams.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
-// end is one side of a stream.
-type end struct {
-	// conn is what was accepted; only its Close ends the accounting.
+// An endpoint is one side of a stream.
+type endpoint struct {
+	// conn is the accepted connection. Close it, not tcp, to release its slot in the
+	// listener.
 	conn net.Conn
 	tcp  *net.TCPConn
 	raw  syscall.RawConn
 }
 
-func newEnd(conn net.Conn) (*end, error) {
+func newEndpoint(conn net.Conn) (*endpoint, error) {
 	inner := conn
 	if outer, ok := conn.(interface{ NetConn() net.Conn }); ok {
 		inner = outer.NetConn()
 	}
 	tcp, ok := inner.(*net.TCPConn)
 	if !ok {
-		return nil, fmt.Errorf("a %T is no TCP connection", inner)
+		return nil, fmt.Errorf("%T is not a TCP connection", inner)
 	}
 	raw, err := tcp.SyscallConn()
 	if err != nil {
 		return nil, err
 	}
-	// These fail only where everything else will.
+	// These fail only on a broken socket, which later I/O reports.
 	_ = tcp.SetNoDelay(true)
 	_ = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, maxWindow)
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytes)
 	})
 	_ = tcp.SetKeepAliveConfig(keepAlive)
-	return &end{conn: conn, tcp: tcp, raw: raw}, nil
+	return &endpoint{conn: conn, tcp: tcp, raw: raw}, nil
 }
 
-// crowded says whether the process has most of the descriptors open that it
-// may. A new one gets the lowest number that is free, so its number tells.
-func (e *end) crowded() bool {
+// nearDescriptorLimit reports whether the process is running out of file
+// descriptors. The kernel assigns the lowest free number, so a new socket's number
+// approximates the count in use.
+func (e *endpoint) nearDescriptorLimit() bool {
 	var limit unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
 		return false
 	}
 	var number uint64
 	err := e.raw.Control(func(fd uintptr) { number = uint64(fd) })
-	return err == nil && number >= limit.Cur/100*maxDescriptors+limit.Cur%100*maxDescriptors/100
+	return err == nil && number >= limit.Cur/100*maxDescriptorPercent+limit.Cur%100*maxDescriptorPercent/100
 }
 
-// watch waits until the peer has closed the connection, and returns true, or
-// until wake. It reads nothing.
-func (e *end) watch() (gone bool) {
-	look := func(fd uintptr) bool {
+// waitClosed blocks until the peer closes the connection or wake is called, and
+// reports whether the peer closed it. It consumes no data.
+func (e *endpoint) waitClosed() (closed bool) {
+	poll := func(fd uintptr) bool {
 		p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
-		_, err := again(func() (int, error) { return unix.Poll(p, 0) })
-		gone = err != nil || p[0].Revents != 0
-		return gone
+		_, err := ignoringEINTR(func() (int, error) { return unix.Poll(p, 0) })
+		closed = err != nil || p[0].Revents != 0
+		return closed
 	}
-	if err := e.raw.Read(look); err != nil {
-		// Woken, perhaps because of what it waits for.
-		return e.raw.Control(func(fd uintptr) { look(fd) }) != nil || gone
+	if err := e.raw.Read(poll); err != nil {
+		// The wake-up may have raced with a close.
+		return e.raw.Control(func(fd uintptr) { poll(fd) }) != nil || closed
 	}
 	return true
 }
 
-// wake ends watch. The read deadline has to be taken back after that.
-func (e *end) wake() { _ = e.tcp.SetReadDeadline(time.Unix(1, 0)) }
+// wake interrupts waitClosed. The caller must clear the read deadline before
+// reading.
+func (e *endpoint) wake() { _ = e.tcp.SetReadDeadline(time.Unix(1, 0)) }
 
-// say answers with one byte.
-func (e *end) say(s ticket.Status) error {
+func (e *endpoint) writeStatus(s ticket.Status) error {
 	_, err := e.conn.Write([]byte{byte(s)})
 	return err
 }
 
-// dismiss answers and closes.
-func (e *end) dismiss(s ticket.Status) {
-	if e.say(s) != nil {
+// closeWithStatus sends s and closes the connection.
+func (e *endpoint) closeWithStatus(s ticket.Status) {
+	if e.writeStatus(s) != nil {
 		e.close()
 		return
 	}
 	e.linger()
 }
 
-// linger closes a connection whose peer has an answer coming. What it has sent
-// meanwhile is read, or the answer might be lost to a reset.
-func (e *end) linger() {
-	_ = e.tcp.SetDeadline(time.Now().Add(lingerTime)) // fails only where the next does
+// linger drains and closes the connection. Closing with unread data would send a
+// reset, which could discard the status before the peer reads it.
+func (e *endpoint) linger() {
+	_ = e.tcp.SetDeadline(time.Now().Add(lingerTime)) // CloseWrite would fail too
 	if e.tcp.CloseWrite() == nil {
-		_, _ = io.CopyN(io.Discard, e.tcp, lingerBytes) // only that it ends matters
+		_, _ = io.CopyN(io.Discard, e.tcp, lingerBytes)
 	}
 	e.close()
 }
 
-// close ends a connection in order. Errors say that it had ended already.
-func (e *end) close() { _ = e.conn.Close() }
+// close closes the connection gracefully. It may be called more than once.
+func (e *endpoint) close() { _ = e.conn.Close() }
 
-// reset ends a connection so that the peer sees an error, not an end.
-func (e *end) reset() {
+// reset aborts the connection so that the peer sees an error instead of EOF.
+func (e *endpoint) reset() {
 	_ = e.tcp.SetLinger(0)
 	e.close()
 }

@@ -1,75 +1,76 @@
 package relay
 
 import (
+	"slices"
 	"time"
 
 	"trivet/internal/ticket"
 )
 
-// maxOffers bounds the connections on which one node waits here.
-const maxOffers = 32
+// maxIdleConns is the limit of idle connections per node.
+const maxIdleConns = 32
 
-// waiting is the offers of one node.
-type waiting struct {
-	offers []*offer // oldest first, at least one
-	// detach tells the other servers that none is left.
+// An idleQueue holds the idle connections of one node.
+type idleQueue struct {
+	conns []*idleConn // oldest first; never empty
+	// detach stops advertising the node to other servers.
 	detach func(endedByPeer bool)
 }
 
-// offer is a connection on which a node waits.
-type offer struct {
-	end    *end
-	holder string
-	// released is closed when nobody watches the connection any more.
+// An idleConn is a node's connection that is waiting for a client.
+type idleConn struct {
+	endpoint *endpoint
+	subject  string
+	// released is closed when serveNode stops watching the connection.
 	released chan struct{}
-	// gone: the node has closed it. Valid after released.
-	gone bool
+	// closed reports that the node closed the connection. It is valid once released
+	// is closed.
+	closed bool
 }
 
-// offer lets a node wait until it is joined or closes the connection. That it
-// does is noticed at once, because a client that is joined with nobody would
-// wait in vain.
-func (r *Relay) offer(e *end, claims ticket.RelayTicket) {
-	o := &offer{end: e, holder: claims.Subject, released: make(chan struct{})}
-	if status, why := r.enter(claims.Node, o); status != ticket.Joined {
-		r.refuse(e, status, why)
+// serveNode holds a node's connection until it is joined or closed. It watches for
+// a close so that no client is joined to a dead connection.
+func (r *Relay) serveNode(e *endpoint, claims ticket.RelayTicket) {
+	c := &idleConn{endpoint: e, subject: claims.Subject, released: make(chan struct{})}
+	if status, reason := r.pushIdle(claims.Node, c); status != ticket.Joined {
+		r.reject(e, status, reason)
 		return
 	}
-	o.gone = e.watch()
-	if r.remove(claims.Node, o) {
-		// Nobody has taken it: the node has gone, or the server goes.
-		if o.gone {
+	c.closed = e.waitClosed()
+	if r.removeIdle(claims.Node, c) {
+		// No client claimed it: the node disconnected or the relay is stopping.
+		if c.closed {
 			e.close()
 		} else {
 			e.linger()
 		}
 	}
-	close(o.released)
+	close(c.released)
 }
 
-// enter puts an offer behind those that wait already; none of them gives way.
-func (r *Relay) enter(node string, o *offer) (ticket.Status, refusal) {
+// pushIdle appends c to the node's queue. A full queue rejects c.
+func (r *Relay) pushIdle(node string, c *idleConn) (ticket.Status, refusal) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.leaving {
-		return ticket.Draining, refusedLeaving
+	if r.draining {
+		return ticket.Draining, refusedDraining
 	}
 	w := r.nodes[node]
 	if w == nil {
-		w = &waiting{detach: r.cfg.Registry.OpenWatch(OfferID(node))}
+		w = &idleQueue{detach: r.cfg.Registry.OpenWatch(PresenceID(node))}
 		r.nodes[node] = w
 	}
-	if len(w.offers) >= maxOffers {
-		return ticket.Overloaded, refusedOffers
+	if len(w.conns) >= maxIdleConns {
+		return ticket.Overloaded, refusedIdleLimit
 	}
-	w.offers = append(w.offers, o)
-	r.count.offers.Add(1)
+	w.conns = append(w.conns, c)
+	r.count.idleConns.Add(1)
 	return ticket.Joined, 0
 }
 
-// take removes the oldest offer of a node that is still there, and ends its
-// watch; nil: there is none.
-func (r *Relay) take(node string) *offer {
+// popIdle removes and returns the node's oldest live idle connection, or nil if
+// there is none.
+func (r *Relay) popIdle(node string) *idleConn {
 	for {
 		r.mu.Lock()
 		w := r.nodes[node]
@@ -77,41 +78,40 @@ func (r *Relay) take(node string) *offer {
 			r.mu.Unlock()
 			return nil
 		}
-		o := w.offers[0]
-		r.removeLocked(node, 0)
+		c := w.conns[0]
+		r.removeIdleLocked(node, 0)
 		r.mu.Unlock()
-		o.end.wake()
-		<-o.released
-		if !o.gone && o.end.conn.SetReadDeadline(time.Time{}) == nil {
-			return o
+		c.endpoint.wake()
+		<-c.released
+		if !c.closed && c.endpoint.conn.SetReadDeadline(time.Time{}) == nil {
+			return c
 		}
-		o.end.close()
+		c.endpoint.close()
 	}
 }
 
-// remove says whether the offer still waited.
-func (r *Relay) remove(node string, o *offer) bool {
+// removeIdle removes c and reports whether it was still queued.
+func (r *Relay) removeIdle(node string, c *idleConn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	w := r.nodes[node]
 	if w == nil {
 		return false
 	}
-	for i, x := range w.offers {
-		if x == o {
-			r.removeLocked(node, i)
+	for i, x := range w.conns {
+		if x == c {
+			r.removeIdleLocked(node, i)
 			return true
 		}
 	}
 	return false
 }
 
-func (r *Relay) removeLocked(node string, i int) {
+func (r *Relay) removeIdleLocked(node string, i int) {
 	w := r.nodes[node]
-	r.count.offers.Add(-1)
-	// The array is small and must not keep what was taken.
-	w.offers = append(append(make([]*offer, 0, len(w.offers)), w.offers[:i]...), w.offers[i+1:]...)
-	if len(w.offers) == 0 {
+	r.count.idleConns.Add(-1)
+	w.conns = slices.Delete(w.conns, i, i+1)
+	if len(w.conns) == 0 {
 		delete(r.nodes, node)
 		w.detach(false)
 	}

@@ -15,224 +15,227 @@ import (
 )
 
 const (
-	// preambleTimeout is how long a peer may take to show its ticket.
+	// preambleTimeout is how long a peer may take to present its ticket.
 	preambleTimeout = 5 * time.Second
-	// hopTimeout bounds the way to another server and its answer.
+	// hopTimeout bounds dialing another server and reading its status.
 	hopTimeout = 3 * time.Second
-	// A refused peer gets this much time, and may send this much, so that the
-	// reason is not lost to a reset.
+	// lingerTime and lingerBytes bound the draining of a rejected connection.
 	lingerTime  = time.Second
 	lingerBytes = 64 << 10
 )
 
-// Server is another server, by id and main address.
+// Server identifies another server by ID and main address.
 type Server struct{ ID, Address string }
 
-// Config of a Relay.
+// Config configures a Relay.
 type Config struct {
-	// Self is this server's id, which tickets name.
+	// Self is this server's ID. Tickets must be issued for it.
 	Self string
-	// Keys are those that tickets are made with at a moment.
+	// Keys returns the ticket keys that are valid at now.
 	Keys func(now time.Time) ticket.Keys
-	// Registry tells the other servers which nodes wait here.
+	// Registry advertises the nodes that have idle connections to this server.
 	Registry *presence.Registry
-	// Elsewhere lists the other servers at which a node waits.
-	Elsewhere func(node string) []Server
-	// Denied says whether an identity is on the deny-list.
+	// LocateNode returns the other servers to which node has idle connections.
+	LocateNode func(node string) []Server
+	// Denied reports whether identity is on the deny list.
 	Denied func(identity string) bool
-	// MaxStreams bounds the streams of one client; 0: they are not bounded.
+	// MaxStreams limits the streams per client. Zero means no limit.
 	MaxStreams int
-	// Crowded says whether the server has too many connections to take more
-	// here; nil: never.
-	Crowded func() bool
-	Logger  *slog.Logger
+	// Overloaded, if set, reports whether the server has too many connections to
+	// accept more.
+	Overloaded func() bool
+	Logger     *slog.Logger
 }
 
-// Relay joins connections. Make it with New.
+// A Relay joins client and node connections. It is safe for concurrent use.
 type Relay struct {
 	cfg Config
-	// ctx ends the ways to other servers.
-	ctx    context.Context
-	cancel context.CancelFunc
-	once   *ticket.ReplayGuard
-	chunks chunks
-	count  counters
+	// ctx cancels dials to other servers.
+	ctx     context.Context
+	cancel  context.CancelFunc
+	replays *ticket.ReplayGuard
+	chunks  chunkPool
+	count   counters
 
-	mu      sync.Mutex
-	leaving bool                 // guarded by mu
-	nodes   map[string]*waiting  // guarded by mu; nodes with offers
-	streams map[*stream]struct{} // guarded by mu
-	clients map[string]int       // guarded by mu; streams by the client's identity
-	// idle is closed when leaving is set and no stream is left.
-	idle chan struct{}
+	mu       sync.Mutex
+	draining bool                  // guarded by mu
+	nodes    map[string]*idleQueue // guarded by mu; by node name
+	streams  map[*stream]struct{}  // guarded by mu
+	clients  map[string]int        // guarded by mu; stream count by client identity
+	// drained is closed when draining is set and no stream is left.
+	drained chan struct{}
 }
 
-// New makes a relay.
+// New returns a Relay. Call Stop to release it.
 func New(cfg Config) *Relay {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Relay{
-		cfg: cfg, ctx: ctx, cancel: cancel, once: ticket.NewReplayGuard(0), nodes: make(map[string]*waiting),
-		streams: make(map[*stream]struct{}), clients: make(map[string]int), idle: make(chan struct{}),
+		cfg: cfg, ctx: ctx, cancel: cancel, replays: ticket.NewReplayGuard(0), nodes: make(map[string]*idleQueue),
+		streams: make(map[*stream]struct{}), clients: make(map[string]int), drained: make(chan struct{}),
 	}
 }
 
-// OfferID is the name under which a server's offers of a node are registered.
-func OfferID(node string) string { return "offer:" + node }
+// PresenceID returns the presence key under which a server advertises that it has
+// idle connections from node.
+func PresenceID(node string) string { return "relay:" + node }
 
-// Serve takes a connection from its first byte on. It must come from a portmux
-// or be a *net.TCPConn.
+// Serve takes ownership of conn, which must be an unread portmux connection or
+// *net.TCPConn. For a client it returns when the stream ends; for a node, when the
+// connection is joined or closed.
 func (r *Relay) Serve(conn net.Conn) {
-	e, err := newEnd(conn)
+	e, err := newEndpoint(conn)
 	if err != nil {
-		r.cfg.Logger.Error("a connection cannot be relayed", "err", err)
-		_ = conn.Close() // nobody is told anything by its error
+		r.cfg.Logger.Error("cannot relay connection", "err", err)
+		_ = conn.Close()
 		return
 	}
-	claims, status, why := r.admit(e)
+	claims, status, reason := r.admit(e)
 	if status != ticket.Joined {
-		r.refuse(e, status, why)
+		r.reject(e, status, reason)
 		return
 	}
 	if claims.Use == ticket.Offer {
-		r.offer(e, claims)
+		r.serveNode(e, claims)
 		return
 	}
-	r.reach(e, claims)
+	r.serveClient(e, claims)
 }
 
-// admit reads and checks the ticket. It returns Joined when the holder may be.
-func (r *Relay) admit(e *end) (ticket.RelayTicket, ticket.Status, refusal) {
-	_ = e.conn.SetReadDeadline(time.Now().Add(preambleTimeout)) // fails only where reading does
+// admit reads and verifies the ticket. It returns Joined if the connection is
+// accepted.
+func (r *Relay) admit(e *endpoint) (ticket.RelayTicket, ticket.Status, refusal) {
+	_ = e.conn.SetReadDeadline(time.Now().Add(preambleTimeout)) // the read would fail too
 	use, raw, err := ticket.ReadPreamble(e.conn)
 	if err != nil {
 		return ticket.RelayTicket{}, ticket.Refused, refusedPreamble
 	}
-	_ = e.conn.SetReadDeadline(time.Time{}) // as above
+	_ = e.conn.SetReadDeadline(time.Time{})
 	now := time.Now()
 	claims, err := r.cfg.Keys(now).VerifyTicket(raw, r.cfg.Self, now)
 	if err != nil || claims.Use != use || r.cfg.Denied(claims.Subject) {
-		r.cfg.Logger.Debug("a ticket was refused", "remote", e.conn.RemoteAddr(), "holder", claims.Subject, "node", claims.Node, "err", err)
+		r.cfg.Logger.Debug("relay ticket rejected", "remote", e.conn.RemoteAddr(), "subject", claims.Subject, "node", claims.Node, "err", err)
 		return claims, ticket.Refused, refusedTicket
 	}
-	if r.isLeaving() {
-		return claims, ticket.Draining, refusedLeaving
+	if r.isDraining() {
+		return claims, ticket.Draining, refusedDraining
 	}
-	if r.cfg.Crowded != nil && r.cfg.Crowded() || e.crowded() {
-		return claims, ticket.Overloaded, refusedCrowded
+	if r.cfg.Overloaded != nil && r.cfg.Overloaded() || e.nearDescriptorLimit() {
+		return claims, ticket.Overloaded, refusedOverloaded
 	}
-	// Last, so that a ticket that was not used remains good.
-	switch err := r.once.Redeem(claims, now); errs.Reason(err) {
+	// Redeem last, so that a rejected connection does not consume its ticket.
+	switch err := r.replays.Redeem(claims, now); errs.Reason(err) {
 	case "":
 		return claims, ticket.Joined, 0
 	case ticket.ReasonBusy:
-		return claims, ticket.Overloaded, refusedCrowded
+		return claims, ticket.Overloaded, refusedOverloaded
 	}
 	return claims, ticket.Refused, refusedReplay
 }
 
-// refuse says why and closes.
-func (r *Relay) refuse(e *end, status ticket.Status, why refusal) {
-	r.count.refused[why].Add(1)
-	e.dismiss(status)
+// reject counts the rejection, sends status and closes the connection.
+func (r *Relay) reject(e *endpoint, status ticket.Status, reason refusal) {
+	r.count.refused[reason].Add(1)
+	e.closeWithStatus(status)
 }
 
-// reach joins a client with the node that it wants, and returns when that is
-// over.
-func (r *Relay) reach(e *end, claims ticket.RelayTicket) {
-	if r.hasEnough(claims.Subject) {
-		r.refuse(e, ticket.Overloaded, refusedIdentity)
+// serveClient joins a client to the requested node and returns when the stream
+// ends.
+func (r *Relay) serveClient(e *endpoint, claims ticket.RelayTicket) {
+	if r.atStreamLimit(claims.Subject) {
+		r.reject(e, ticket.Overloaded, refusedStreamLimit)
 		return
 	}
-	for o := r.take(claims.Node); o != nil; o = r.take(claims.Node) {
-		if o.end.say(ticket.Joined) != nil {
-			o.end.reset() // it had gone; the next one
+	for c := r.popIdle(claims.Node); c != nil; c = r.popIdle(claims.Node) {
+		if c.endpoint.writeStatus(ticket.Joined) != nil {
+			c.endpoint.reset()
 			continue
 		}
-		r.join(e, o.end, claims.Subject, o.holder)
+		r.join(e, c.endpoint, claims.Subject, c.subject)
 		return
 	}
 	if claims.Use == ticket.Hop {
-		r.refuse(e, ticket.NotListening, refusedNobody)
+		r.reject(e, ticket.NotListening, refusedNoNode)
 		return
 	}
 	other, status := r.forward(claims)
 	if status != ticket.Joined {
-		r.refuse(e, status, refusedNobody)
+		r.reject(e, status, refusedNoNode)
 		return
 	}
 	r.join(e, other, claims.Subject, "")
 }
 
-// forward finds another server that joins the holder with the node.
-func (r *Relay) forward(claims ticket.RelayTicket) (*end, ticket.Status) {
+// forward connects to the node through another server.
+func (r *Relay) forward(claims ticket.RelayTicket) (*endpoint, ticket.Status) {
 	status := ticket.NotListening
-	for _, s := range r.cfg.Elsewhere(claims.Node) {
+	for _, s := range r.cfg.LocateNode(claims.Node) {
 		if s.ID == r.cfg.Self {
 			continue
 		}
-		e, answer, err := r.hop(s, claims)
+		e, reply, err := r.dialHop(s, claims)
 		switch {
 		case e != nil:
 			return e, ticket.Joined
 		case r.ctx.Err() != nil:
 			return nil, ticket.Draining
 		case err != nil:
-			r.cfg.Logger.Debug("a client could not be forwarded", "server", s.ID, "node", claims.Node, "err", err)
-		case answer == ticket.Overloaded:
-			status = answer
+			r.cfg.Logger.Debug("failed to forward relay client", "server", s.ID, "node", claims.Node, "err", err)
+		case reply == ticket.Overloaded:
+			status = reply
 		}
 	}
 	return nil, status
 }
 
-// hop asks another server. Its answer is Joined if and only if there is an end.
-func (r *Relay) hop(s Server, claims ticket.RelayTicket) (*end, ticket.Status, error) {
+// dialHop connects to the node through s. It returns an endpoint only if s joined
+// the connection.
+func (r *Relay) dialHop(s Server, claims ticket.RelayTicket) (*endpoint, ticket.Status, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, hopTimeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Address)
 	if err != nil {
 		return nil, 0, err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // ends the reading
-	answer, err := r.ask(conn, s, claims)
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // interrupts the read
+	reply, err := r.requestHop(conn, s, claims)
 	if !stop() {
 		return nil, 0, errors.Join(ctx.Err(), err)
 	}
-	if err == nil && answer == ticket.Joined {
-		var e *end
-		if e, err = newEnd(conn); err == nil {
-			return e, answer, nil
+	if err == nil && reply == ticket.Joined {
+		var e *endpoint
+		if e, err = newEndpoint(conn); err == nil {
+			return e, reply, nil
 		}
 	}
-	_ = conn.Close() // nothing is owed to it
-	return nil, answer, err
+	_ = conn.Close()
+	return nil, reply, err
 }
 
-// ask shows a ticket for the holder of another one, and returns the answer.
-func (r *Relay) ask(conn net.Conn, s Server, claims ticket.RelayTicket) (ticket.Status, error) {
+// requestHop presents a hop ticket on the client's behalf and returns the status.
+func (r *Relay) requestHop(conn net.Conn, s Server, claims ticket.RelayTicket) (ticket.Status, error) {
 	now := time.Now()
-	mine := r.cfg.Keys(now).MintTicket(ticket.RelayTicket{
+	hopTicket := r.cfg.Keys(now).MintTicket(ticket.RelayTicket{
 		Use: ticket.Hop, Subject: claims.Subject, Node: claims.Node, Server: s.ID, Expires: now.Add(hopTimeout + ticket.ClockSkew),
 	})
-	if _, err := conn.Write(ticket.Preamble(ticket.Hop, mine)); err != nil {
+	if _, err := conn.Write(ticket.Preamble(ticket.Hop, hopTicket)); err != nil {
 		return ticket.Refused, err
 	}
-	answer := make([]byte, 1)
-	if _, err := io.ReadFull(conn, answer); err != nil {
+	reply := make([]byte, 1)
+	if _, err := io.ReadFull(conn, reply); err != nil {
 		return ticket.Refused, err
 	}
-	return ticket.Status(answer[0]), nil
+	return ticket.Status(reply[0]), nil
 }
 
-// hasEnough says whether a client may have no further stream.
-func (r *Relay) hasEnough(client string) bool {
+// atStreamLimit reports whether client has reached MaxStreams.
+func (r *Relay) atStreamLimit(client string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.cfg.MaxStreams > 0 && r.clients[client] >= r.cfg.MaxStreams
 }
 
-func (r *Relay) isLeaving() bool {
+func (r *Relay) isDraining() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.leaving
+	return r.draining
 }

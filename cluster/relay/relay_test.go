@@ -14,14 +14,14 @@ import (
 	"trivet/test/wait"
 )
 
-func TestBadTicketsAreRefusedAndDisturbNobody(t *testing.T) {
+func TestInvalidTickets(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1")
-	client, node := g.joined("n1")
-	g.wait("n1", 1)
+	fx := newFixture(t, "s1")
+	client, node := fx.openStream("n1")
+	fx.addIdle("n1", 1)
 
 	change := func(use ticket.Use, f func(*ticket.RelayTicket)) []byte {
-		p := g.validTicket(use, "n1")
+		p := fx.validTicket(use, "n1")
 		f(&p)
 		return clusterKeys.MintTicket(p)
 	}
@@ -29,77 +29,77 @@ func TestBadTicketsAreRefusedAndDisturbNobody(t *testing.T) {
 	foreign := ticket.Derive(bytes.Repeat([]byte{8}, 32))
 	flipped := bytes.Clone(good)
 	flipped[20] ^= 1
-	for what, first := range map[string][]byte{
-		"expired":                ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Expires = time.Now() })),
-		"for another relay":      ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Server = "s2" })),
-		"of another cluster":     ticket.Preamble(ticket.Reach, foreign.MintTicket(g.validTicket(ticket.Reach, "n1"))),
-		"changed":                ticket.Preamble(ticket.Reach, flipped),
-		"empty":                  ticket.Preamble(ticket.Reach, nil),
-		"a node's, to reach it":  ticket.Preamble(ticket.Reach, change(ticket.Offer, func(*ticket.RelayTicket) {})),
-		"a client's, as a node":  ticket.Preamble(ticket.Offer, good),
-		"a client's, as a hop":   ticket.Preamble(ticket.Hop, good),
-		"of an unknown use":      ticket.Preamble(9, good),
-		"too long":               ticket.Preamble(ticket.Reach, make([]byte, ticket.MaxLen+1)),
-		"not a preamble at all":  []byte("TRVT but something else"),
-		"with more bytes behind": append(ticket.Preamble(ticket.Reach, flipped), make([]byte, 4096)...),
+	for name, first := range map[string][]byte{
+		"expired":               ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Expires = time.Now() })),
+		"wrong relay":           ticket.Preamble(ticket.Reach, change(ticket.Reach, func(p *ticket.RelayTicket) { p.Server = "s2" })),
+		"wrong cluster":         ticket.Preamble(ticket.Reach, foreign.MintTicket(fx.validTicket(ticket.Reach, "n1"))),
+		"changed":               ticket.Preamble(ticket.Reach, flipped),
+		"empty":                 ticket.Preamble(ticket.Reach, nil),
+		"node ticket as client": ticket.Preamble(ticket.Reach, change(ticket.Offer, func(*ticket.RelayTicket) {})),
+		"client ticket as node": ticket.Preamble(ticket.Offer, good),
+		"client ticket as hop":  ticket.Preamble(ticket.Hop, good),
+		"unknown use":           ticket.Preamble(9, good),
+		"too long":              ticket.Preamble(ticket.Reach, make([]byte, ticket.MaxLen+1)),
+		"malformed preamble":    []byte("TRVT but something else"),
+		"trailing data":         append(ticket.Preamble(ticket.Reach, flipped), make([]byte, 4096)...),
 	} {
-		refused(t, what, dial(t, g.address, first), ticket.Refused)
+		wantRejected(t, name, dial(t, fx.address, first), ticket.Refused)
 	}
-	// Cut anywhere, by a peer that then goes.
+	// Truncated preambles.
 	whole := ticket.Preamble(ticket.Reach, good)
 	for _, n := range []int{4, 6, 8, len(whole) - 1} {
-		cut := dial(t, g.address, whole[:n])
+		cut := dial(t, fx.address, whole[:n])
 		if err := cut.CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
-		refused(t, "cut", cut, ticket.Refused)
+		wantRejected(t, "truncated", cut, ticket.Refused)
 	}
 	echo(t, client, node)
 
-	// The good one is still good, once.
-	if s := status(t, dial(t, g.address, whole)); s != ticket.Joined {
-		t.Errorf("the good ticket: %s", s)
+	// The valid ticket still works, exactly once.
+	if s := readStatus(t, dial(t, fx.address, whole)); s != ticket.Joined {
+		t.Errorf("valid ticket: status = %s, want joined", s)
 	}
-	refused(t, "used again", dial(t, g.address, whole), ticket.Refused)
-	if n := g.Stats().Refused["replay"]; n != 1 {
-		t.Errorf("%d replays were counted", n)
+	wantRejected(t, "replayed", dial(t, fx.address, whole), ticket.Refused)
+	if n := fx.Stats().Refused["replay"]; n != 1 {
+		t.Errorf("replay count = %d, want 1", n)
 	}
 	echo(t, client, node)
 }
 
-func TestNobodyWaits(t *testing.T) {
+func TestNodeNotListening(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1")
-	g.wait("n2", 1)
-	refused(t, "another node waits", g.show(g.validTicket(ticket.Reach, "n1")), ticket.NotListening)
+	fx := newFixture(t, "s1")
+	fx.addIdle("n2", 1)
+	wantRejected(t, "unconnected node", fx.dialWithTicket(fx.validTicket(ticket.Reach, "n1")), ticket.NotListening)
 }
 
-// TestDeadOffersAreSkipped: a client is joined with a connection that lives,
-// and the other servers learn when there is none.
-func TestDeadOffersAreSkipped(t *testing.T) {
+// A client is joined to a live connection, and the node stops being advertised when
+// none is left.
+func TestClosedIdleConnsAreSkipped(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1")
-	sub := g.reg.Subscribe()
+	fx := newFixture(t, "s1")
+	sub := fx.reg.Subscribe()
 	defer sub.Close()
-	offers := g.wait("n1", 4)
-	for i, c := range offers[:3] {
+	idle := fx.addIdle("n1", 4)
+	for i, c := range idle[:3] {
 		if i == 1 {
-			_ = c.SetLinger(0) // a reset instead of an end
+			_ = c.SetLinger(0) // reset instead of EOF
 		}
 		if err := c.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	client := g.show(g.validTicket(ticket.Reach, "n1"))
-	if s := status(t, client); s != ticket.Joined {
-		t.Fatalf("not joined but %s", s)
+	client := fx.dialWithTicket(fx.validTicket(ticket.Reach, "n1"))
+	if s := readStatus(t, client); s != ticket.Joined {
+		t.Fatalf("status = %s, want joined", s)
 	}
-	if s := status(t, offers[3]); s != ticket.Joined {
-		t.Fatalf("not joined but %s", s)
+	if s := readStatus(t, idle[3]); s != ticket.Joined {
+		t.Fatalf("status = %s, want joined", s)
 	}
-	echo(t, client, offers[3])
+	echo(t, client, idle[3])
 
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	for last := (presence.Attachment{WatchStreams: 1}); last.WatchStreams > 0; {
 		changes, err := sub.Next(ctx)
@@ -107,56 +107,55 @@ func TestDeadOffersAreSkipped(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, a := range changes {
-			if a.SessionID == OfferID("n1") {
+			if a.SessionID == PresenceID("n1") {
 				last = a
 			}
 		}
 	}
 }
 
-// TestOffersAreBounded: what is too much is refused and takes nobody's place,
-// and the oldest is joined first.
-func TestOffersAreBounded(t *testing.T) {
+// Excess connections are rejected without evicting others, and the oldest is joined
+// first.
+func TestIdleConnLimit(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1")
-	var offers []*net.TCPConn
+	fx := newFixture(t, "s1")
+	var idle []*net.TCPConn
 	for range 3 {
-		offers = append(offers, g.wait("n1", 1)...)
+		idle = append(idle, fx.addIdle("n1", 1)...)
 	}
-	g.wait("n1", maxOffers-len(offers))
-	refused(t, "one too many", g.show(g.validTicket(ticket.Offer, "n1")), ticket.Overloaded)
-	for i, o := range offers {
-		client := g.show(g.validTicket(ticket.Reach, "n1"))
-		if s := status(t, client); s != ticket.Joined {
+	fx.addIdle("n1", maxIdleConns-len(idle))
+	wantRejected(t, "one too many", fx.dialWithTicket(fx.validTicket(ticket.Offer, "n1")), ticket.Overloaded)
+	for i, c := range idle {
+		client := fx.dialWithTicket(fx.validTicket(ticket.Reach, "n1"))
+		if s := readStatus(t, client); s != ticket.Joined {
 			t.Fatalf("client %d: %s", i, s)
 		}
-		if s := status(t, o); s != ticket.Joined {
-			t.Fatalf("offer %d: %s", i, s)
+		if s := readStatus(t, c); s != ticket.Joined {
+			t.Fatalf("idle connection %d: %s", i, s)
 		}
-		echo(t, client, o)
+		echo(t, client, c)
 	}
-	g.wait("n1", 3)
+	fx.addIdle("n1", 3)
 }
 
-// TestForwardedOnce: a client is joined with a node that waits at another
-// server, but never goes further than that.
+// A client is forwarded to the node's server, but never by more than one hop.
 func TestForwardedOnce(t *testing.T) {
 	t.Parallel()
-	a, b, c := newRig(t, "a"), newRig(t, "b"), newRig(t, "c")
+	a, b, c := newFixture(t, "a"), newFixture(t, "b"), newFixture(t, "c")
 	a.others.Store(&[]Server{{"a", a.address}, {"gone", "127.0.0.1:1"}, {"b", b.address}})
 	b.others.Store(&[]Server{{"c", c.address}})
-	c.wait("n1", 1)
-	refused(t, "two hops", a.show(a.validTicket(ticket.Reach, "n1")), ticket.NotListening)
-	node := b.wait("n1", 1)[0]
-	client := a.show(a.validTicket(ticket.Reach, "n1"))
-	for what, conn := range map[string]io.Reader{"client": client, "node": node} {
-		answer := make([]byte, 1)
-		if _, err := io.ReadFull(conn, answer); err != nil || answer[0] != 0 {
-			t.Fatalf("%s: %d, %v", what, answer[0], err)
+	c.addIdle("n1", 1)
+	wantRejected(t, "two hops", a.dialWithTicket(a.validTicket(ticket.Reach, "n1")), ticket.NotListening)
+	node := b.addIdle("n1", 1)[0]
+	client := a.dialWithTicket(a.validTicket(ticket.Reach, "n1"))
+	for name, conn := range map[string]io.Reader{"client": client, "node": node} {
+		reply := make([]byte, 1)
+		if _, err := io.ReadFull(conn, reply); err != nil || reply[0] != 0 {
+			t.Fatalf("%s: %d, %v", name, reply[0], err)
 		}
 	}
 	echo(t, client, node)
-	// Bytes are counted when they have gone on.
+	// Bytes are counted after they are written.
 	wait.Until(t, "one hop, four bytes each way", func() bool {
 		s := a.Stats()
 		return s.Hops == 1 && s.ToNode == 4 && s.ToClient == 4
@@ -165,42 +164,42 @@ func TestForwardedOnce(t *testing.T) {
 
 func TestDeniedIdentities(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1")
-	client, node := g.joined("n1")
-	waits := g.wait("n1", 1)[0]
-	client2, node2 := g.joined("n2")
-	g.denied.Store("spiffe://test/node/n1", true)
-	if n := g.End("spiffe://test/node/n1"); n != 2 {
-		t.Errorf("%d connections were ended, want 2", n)
+	fx := newFixture(t, "s1")
+	client, node := fx.openStream("n1")
+	idle := fx.addIdle("n1", 1)[0]
+	client2, node2 := fx.openStream("n2")
+	fx.denied.Store("spiffe://test/node/n1", true)
+	if n := fx.Disconnect("spiffe://test/node/n1"); n != 2 {
+		t.Errorf("Disconnect() = %d, want 2", n)
 	}
-	for what, conn := range map[string]io.Reader{"client": client, "node": node, "offer": waits} {
+	for name, conn := range map[string]io.Reader{"client": client, "node": node, "idle": idle} {
 		if n, err := conn.Read(make([]byte, 1)); n != 0 || err == nil || err == io.EOF {
-			t.Errorf("%s: read %d, %v; want a reset", what, n, err)
+			t.Errorf("%s: read %d, %v; want a reset", name, n, err)
 		}
 	}
-	refused(t, "denied", g.show(g.validTicket(ticket.Offer, "n1")), ticket.Refused)
+	wantRejected(t, "denied", fx.dialWithTicket(fx.validTicket(ticket.Offer, "n1")), ticket.Refused)
 	echo(t, client2, node2)
 }
 
-// TestStop: nodes that wait are told, open streams may end by themselves, and
-// what is left after the grace is reset.
+// Stop notifies idle nodes, lets open streams finish and resets those that outlast
+// the grace period.
 func TestStop(t *testing.T) {
 	t.Parallel()
-	for _, grace := range []time.Duration{patience, 10 * time.Millisecond} {
+	for _, grace := range []time.Duration{testTimeout, 10 * time.Millisecond} {
 		t.Run(fmt.Sprint(grace), func(t *testing.T) {
 			t.Parallel()
-			g := newRig(t, "s1")
-			client, node := g.joined("n1")
-			waits := g.wait("n1", 1)[0]
+			fx := newFixture(t, "s1")
+			client, node := fx.openStream("n1")
+			idle := fx.addIdle("n1", 1)[0]
 			stopped := make(chan struct{})
 			go func() {
 				defer close(stopped)
-				g.Stop(grace)
+				fx.Stop(grace)
 			}()
-			refused(t, "an offer that waits", waits, ticket.Draining)
-			refused(t, "a new client", g.show(g.validTicket(ticket.Reach, "n1")), ticket.Draining)
-			refused(t, "a new offer", g.show(g.validTicket(ticket.Offer, "n1")), ticket.Draining)
-			if grace < patience {
+			wantRejected(t, "idle connection", idle, ticket.Draining)
+			wantRejected(t, "new client", fx.dialWithTicket(fx.validTicket(ticket.Reach, "n1")), ticket.Draining)
+			wantRejected(t, "new node connection", fx.dialWithTicket(fx.validTicket(ticket.Offer, "n1")), ticket.Draining)
+			if grace < testTimeout {
 				if _, err := client.Read(make([]byte, 1)); err == nil || err == io.EOF {
 					t.Errorf("%v, want a reset", err)
 				}
@@ -215,26 +214,25 @@ func TestStop(t *testing.T) {
 	}
 }
 
-// TestStreamsOfAClientAreBounded: those of others are not concerned.
-func TestStreamsOfAClientAreBounded(t *testing.T) {
+func TestPerClientStreamLimit(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1", func(c *Config) { c.MaxStreams = 2 })
-	first, _ := g.joined("n1")
-	g.joined("n1")
-	node := g.wait("n1", 1)[0]
-	refused(t, "a third stream", g.show(g.validTicket(ticket.Reach, "n1")), ticket.Overloaded)
-	bob := g.validTicket(ticket.Reach, "n1")
+	fx := newFixture(t, "s1", func(c *Config) { c.MaxStreams = 2 })
+	first, _ := fx.openStream("n1")
+	fx.openStream("n1")
+	node := fx.addIdle("n1", 1)[0]
+	wantRejected(t, "a third stream", fx.dialWithTicket(fx.validTicket(ticket.Reach, "n1")), ticket.Overloaded)
+	bob := fx.validTicket(ticket.Reach, "n1")
 	bob.Subject = "spiffe://test/client/bob"
-	client := g.show(bob)
-	if s := status(t, client); s != ticket.Joined {
-		t.Errorf("another client: %s", s)
+	client := fx.dialWithTicket(bob)
+	if s := readStatus(t, client); s != ticket.Joined {
+		t.Errorf("second client: status = %s, want joined", s)
 	}
-	if s := status(t, node); s != ticket.Joined {
-		t.Errorf("its node: %s", s)
+	if s := readStatus(t, node); s != ticket.Joined {
+		t.Errorf("node: status = %s, want joined", s)
 	}
 	echo(t, client, node)
 	_ = first.SetLinger(0)
 	_ = first.Close()
-	wait.Until(t, "the first stream is over", func() bool { return g.Stats().Open == 2 })
-	g.joined("n1")
+	wait.Until(t, "first stream closed", func() bool { return fx.Stats().Open == 2 })
+	fx.openStream("n1")
 }

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"errors"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -9,37 +10,36 @@ import (
 )
 
 const (
-	// pipeBytes is what one pipe takes at a time.
+	// pipeBytes is the requested pipe capacity.
 	pipeBytes = 256 << 10
-	// maxPipes bounds the pipes of a relay, with two descriptors each. Directions
-	// that get none copy.
+	// maxPipes limits a relay's pipes, which use two descriptors each. Beyond it,
+	// data is copied through buffers.
 	maxPipes = 1024
-	// keptPipes is how many of them are kept when nothing moves.
-	keptPipes = 32
-	// copyBytes is the buffer of a direction that copies.
+	// maxIdlePipes is the number of unused pipes kept for reuse.
+	maxIdlePipes = 32
+	// copyBytes is the size of a fallback buffer.
 	copyBytes = 16 << 10
 )
 
-// chunk carries bytes from one connection to another: in a pipe of the
-// kernel's, or in a buffer if there is none to be had.
+// A chunk holds data in transit, in a kernel pipe or, if none is available, a
+// buffer.
 type chunk struct {
-	r, w int    // the pipe; not used if there is buf
-	buf  []byte // copyBytes, or nil
-	next int    // in buf
-	left int    // bytes that are in it
+	r, w int    // pipe descriptors; unused if buf is set
+	buf  []byte // fallback buffer, or nil
+	next int    // read offset in buf
+	left int    // bytes not yet written
 }
 
-// chunks lends chunks to directions in which bytes move. The zero value is
-// ready.
-type chunks struct {
+// A chunkPool lends chunks to active streams. The zero value is ready to use.
+type chunkPool struct {
 	mu      sync.Mutex
 	free    []*chunk // guarded by mu; empty pipes
-	pipes   int      // guarded by mu; lent or free
+	pipes   int      // guarded by mu; in use or free
 	buffers sync.Pool
 }
 
-func (p *chunks) borrow() *chunk {
-	if c := p.pipe(); c != nil {
+func (p *chunkPool) borrow() *chunk {
+	if c := p.borrowPipe(); c != nil {
 		return c
 	}
 	if c, ok := p.buffers.Get().(*chunk); ok {
@@ -48,8 +48,9 @@ func (p *chunks) borrow() *chunk {
 	return &chunk{buf: make([]byte, copyBytes)}
 }
 
-// pipe returns nil when enough are lent, or no descriptors are left.
-func (p *chunks) pipe() *chunk {
+// borrowPipe returns an empty pipe, or nil if the pipe or descriptor limit is
+// reached.
+func (p *chunkPool) borrowPipe() *chunk {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if n := len(p.free); n > 0 {
@@ -64,14 +65,15 @@ func (p *chunks) pipe() *chunk {
 	if unix.Pipe2(fds[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
 		return nil
 	}
-	// Unprivileged processes may have used their share up; a smaller one does.
+	// This fails once an unprivileged user's pipe quota is used up. The default size
+	// still works.
 	_, _ = unix.FcntlInt(uintptr(fds[1]), unix.F_SETPIPE_SZ, pipeBytes)
 	p.pipes++
 	return &chunk{r: fds[0], w: fds[1]}
 }
 
-// release takes a chunk back. What is still in it is lost.
-func (p *chunks) release(c *chunk) {
+// release returns c to the pool and discards its content.
+func (p *chunkPool) release(c *chunk) {
 	empty := c.left == 0
 	if c.buf != nil {
 		c.left = 0
@@ -80,45 +82,44 @@ func (p *chunks) release(c *chunk) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if empty && len(p.free) < keptPipes {
+	if empty && len(p.free) < maxIdlePipes {
 		p.free = append(p.free, c)
 		return
 	}
-	p.shut(c)
+	p.closePipeLocked(c)
 }
 
-// shut closes a pipe; p.mu is held.
-func (p *chunks) shut(c *chunk) {
+func (p *chunkPool) closePipeLocked(c *chunk) {
 	p.pipes--
 	_ = unix.Close(c.r) // cannot fail for a pipe
-	_ = unix.Close(c.w) // as above
+	_ = unix.Close(c.w)
 }
 
-// close closes the pipes that are kept.
-func (p *chunks) close() {
+// close closes the idle pipes.
+func (p *chunkPool) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, c := range p.free {
-		p.shut(c)
+		p.closePipeLocked(c)
 	}
 	p.free = nil
 }
 
-// move passes bytes on until from ends, which is no error, or one side breaks.
-// Who does not read stops it; who does not send costs no chunk.
-func (p *chunks) move(to, from syscall.RawConn, moved *atomic.Uint64) error {
+// copy forwards data until EOF, for which it returns nil, or an error. It holds no
+// chunk while it waits for input.
+func (p *chunkPool) copy(to, from syscall.RawConn, written *atomic.Uint64) error {
 	var c *chunk
 	defer func() {
 		if c != nil {
 			p.release(c)
 		}
 	}()
-	var failed error
+	var opErr error
 	read := func(fd uintptr) bool {
 		if c == nil {
 			c = p.borrow()
 		}
-		if failed = c.fill(int(fd)); failed == unix.EAGAIN {
+		if opErr = c.fill(int(fd)); errors.Is(opErr, unix.EAGAIN) {
 			p.release(c)
 			c = nil
 			return false
@@ -126,36 +127,36 @@ func (p *chunks) move(to, from syscall.RawConn, moved *atomic.Uint64) error {
 		return true
 	}
 	write := func(fd uintptr) bool {
-		for failed = nil; c.left > 0 && failed == nil; {
+		for opErr = nil; c.left > 0 && opErr == nil; {
 			var n int
-			n, failed = c.drain(int(fd))
-			moved.Add(uint64(n))
+			n, opErr = c.drain(int(fd))
+			written.Add(uint64(n))
 		}
-		return failed != unix.EAGAIN
+		return !errors.Is(opErr, unix.EAGAIN)
 	}
 	for {
 		if err := from.Read(read); err != nil {
 			return err
 		}
 		switch {
-		case failed != nil:
-			return failed
+		case opErr != nil:
+			return opErr
 		case c.left == 0:
 			return nil
 		}
 		if err := to.Write(write); err != nil {
 			return err
 		}
-		if failed != nil {
-			return failed
+		if opErr != nil {
+			return opErr
 		}
 	}
 }
 
-// fill takes what a connection has; nothing without an error is its end. The
-// chunk must be empty.
+// fill reads from fd into c, which must be empty. At EOF it leaves c empty and
+// returns nil.
 func (c *chunk) fill(fd int) error {
-	n, err := again(func() (int, error) {
+	n, err := ignoringEINTR(func() (int, error) {
 		if c.buf != nil {
 			return unix.Read(fd, c.buf)
 		}
@@ -166,9 +167,9 @@ func (c *chunk) fill(fd int) error {
 	return err
 }
 
-// drain sends some of what is in it.
+// drain writes as much of c as fd accepts.
 func (c *chunk) drain(fd int) (int, error) {
-	n, err := again(func() (int, error) {
+	n, err := ignoringEINTR(func() (int, error) {
 		if c.buf != nil {
 			return unix.Write(fd, c.buf[c.next:c.next+c.left])
 		}
@@ -180,12 +181,12 @@ func (c *chunk) drain(fd int) (int, error) {
 	return n, err
 }
 
-// again repeats a system call that a signal has interrupted. What failed has
-// moved nothing.
-func again(call func() (int, error)) (int, error) {
+// ignoringEINTR retries call while it fails with EINTR. The count is never
+// negative.
+func ignoringEINTR(call func() (int, error)) (int, error) {
 	for {
 		n, err := call()
-		if err != unix.EINTR {
+		if !errors.Is(err, unix.EINTR) {
 			return max(n, 0), err
 		}
 	}

@@ -2,44 +2,44 @@ package relay
 
 import "sync/atomic"
 
-// refusal is why somebody was refused, for the count.
+// A refusal is the reason a connection was rejected.
 type refusal int
 
 const (
 	refusedPreamble refusal = iota
 	refusedTicket
 	refusedReplay
-	refusedNobody
-	refusedOffers
-	refusedIdentity
-	refusedCrowded
-	refusedLeaving
-	refusals
+	refusedNoNode
+	refusedIdleLimit
+	refusedStreamLimit
+	refusedOverloaded
+	refusedDraining
+	numRefusals
 )
 
-// refusalNames are the values of the metric's label.
-var refusalNames = [refusals]string{
-	refusedPreamble: "preamble", refusedTicket: "ticket", refusedReplay: "replay", refusedNobody: "nobody",
-	refusedOffers: "offers", refusedIdentity: "identity", refusedCrowded: "crowded", refusedLeaving: "leaving",
+// refusalNames holds the values of the metric's reason label.
+var refusalNames = [numRefusals]string{
+	refusedPreamble: "preamble", refusedTicket: "ticket", refusedReplay: "replay", refusedNoNode: "no_node",
+	refusedIdleLimit: "idle_limit", refusedStreamLimit: "stream_limit", refusedOverloaded: "overloaded", refusedDraining: "draining",
 }
 
 type counters struct {
-	here, hops       atomic.Uint64
+	local, hops      atomic.Uint64
 	toClient, toNode atomic.Uint64
-	offers           atomic.Int64
-	refused          [refusals]atomic.Uint64
+	idleConns        atomic.Int64
+	refused          [numRefusals]atomic.Uint64
 }
 
-// Stats is what a relay has done.
+// Stats is a snapshot of a relay's counters.
 type Stats struct {
-	// Open streams now, and all that were joined; Hops of them went to another
-	// server for their node.
+	// Open is the current number of streams and Total the cumulative number, of which
+	// Hops were forwarded to another server.
 	Open, Total, Hops uint64
-	// Offers is how many connections of nodes wait.
-	Offers uint64
-	// ToClient and ToNode are bytes.
+	// IdleConns is the number of node connections waiting for a client.
+	IdleConns uint64
+	// ToClient and ToNode count relayed bytes.
 	ToClient, ToNode uint64
-	// Refused by reason; all reasons are there.
+	// Refused counts rejected connections by reason, including zero counts.
 	Refused map[string]uint64
 }
 
@@ -50,8 +50,8 @@ func (r *Relay) Stats() Stats {
 	r.mu.Unlock()
 	hops := r.count.hops.Load()
 	out := Stats{
-		Open: uint64(open), Total: r.count.here.Load() + hops, Hops: hops, Offers: uint64(r.count.offers.Load()),
-		ToClient: r.count.toClient.Load(), ToNode: r.count.toNode.Load(), Refused: make(map[string]uint64, refusals),
+		Open: uint64(open), Total: r.count.local.Load() + hops, Hops: hops, IdleConns: uint64(r.count.idleConns.Load()),
+		ToClient: r.count.toClient.Load(), ToNode: r.count.toNode.Load(), Refused: make(map[string]uint64, numRefusals),
 	}
 	for i, name := range refusalNames {
 		out.Refused[name] = r.count.refused[i].Load()

@@ -8,44 +8,45 @@ import (
 	"trivet/internal/ticket"
 )
 
-// stream is two connections that are joined.
+// A stream is a pair of joined connections.
 type stream struct {
-	client, node *end
-	// clientID and nodeID are the identities at its ends; a node that waits at
-	// another server has none here.
+	client, node *endpoint
+	// clientID and nodeID are the peers' identities. nodeID is empty for a forwarded
+	// stream.
 	clientID, nodeID string
 }
 
-// join tells the client, passes bytes on until both directions have ended, and
-// closes both connections.
-func (r *Relay) join(client, node *end, clientID, nodeID string) {
+// join notifies the client, copies data until both directions end, and closes both
+// connections.
+func (r *Relay) join(client, node *endpoint, clientID, nodeID string) {
 	s := &stream{client: client, node: node, clientID: clientID, nodeID: nodeID}
-	if !r.begin(s) {
+	if !r.addStream(s) {
 		node.reset()
-		r.refuse(client, ticket.Draining, refusedLeaving)
+		r.reject(client, ticket.Draining, refusedDraining)
 		return
 	}
-	defer r.end(s)
-	if client.say(ticket.Joined) != nil {
+	defer r.removeStream(s)
+	if client.writeStatus(ticket.Joined) != nil {
 		s.reset()
 		return
 	}
 	if nodeID == "" {
 		r.count.hops.Add(1)
 	} else {
-		r.count.here.Add(1)
+		r.count.local.Add(1)
 	}
-	var back sync.WaitGroup
-	back.Go(func() { r.pass(s, client, node, &r.count.toClient) })
-	r.pass(s, node, client, &r.count.toNode)
-	back.Wait()
+	var wg sync.WaitGroup
+	wg.Go(func() { r.copyDirection(s, client, node, &r.count.toClient) })
+	r.copyDirection(s, node, client, &r.count.toNode)
+	wg.Wait()
 	client.close()
 	node.close()
 }
 
-// pass moves one direction. An end is passed on, anything else ends both.
-func (r *Relay) pass(s *stream, to, from *end, moved *atomic.Uint64) {
-	err := r.chunks.move(to.raw, from.raw, moved)
+// copyDirection copies one direction of s. It propagates EOF and resets both sides
+// on error.
+func (r *Relay) copyDirection(s *stream, to, from *endpoint, written *atomic.Uint64) {
+	err := r.chunks.copy(to.raw, from.raw, written)
 	if err == nil {
 		err = to.tcp.CloseWrite()
 	}
@@ -59,10 +60,10 @@ func (s *stream) reset() {
 	s.node.reset()
 }
 
-func (r *Relay) begin(s *stream) bool {
+func (r *Relay) addStream(s *stream) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.leaving {
+	if r.draining {
 		return false
 	}
 	r.streams[s] = struct{}{}
@@ -70,21 +71,21 @@ func (r *Relay) begin(s *stream) bool {
 	return true
 }
 
-func (r *Relay) end(s *stream) {
+func (r *Relay) removeStream(s *stream) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.streams, s)
 	if r.clients[s.clientID]--; r.clients[s.clientID] == 0 {
 		delete(r.clients, s.clientID)
 	}
-	if r.leaving && len(r.streams) == 0 {
-		close(r.idle)
+	if r.draining && len(r.streams) == 0 {
+		close(r.drained)
 	}
 }
 
-// End resets the streams of an identity, and those of connections on which it
-// waits, and returns how many there were.
-func (r *Relay) End(identity string) int {
+// Disconnect resets the streams and idle connections of identity and returns their
+// number.
+func (r *Relay) Disconnect(identity string) int {
 	n := 0
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,9 +96,9 @@ func (r *Relay) End(identity string) int {
 		}
 	}
 	for _, w := range r.nodes {
-		for _, o := range w.offers {
-			if o.holder == identity {
-				o.end.reset()
+		for _, c := range w.conns {
+			if c.subject == identity {
+				c.endpoint.reset()
 				n++
 			}
 		}
@@ -105,36 +106,36 @@ func (r *Relay) End(identity string) int {
 	return n
 }
 
-// Stop takes nobody any more, sends the nodes that wait away, and gives open
-// streams that much time to end before it resets them. Further calls only wait.
+// Stop rejects new connections, closes idle ones, and waits up to grace for open
+// streams before resetting them. It may be called more than once.
 func (r *Relay) Stop(grace time.Duration) {
 	r.mu.Lock()
-	if !r.leaving {
-		r.leaving = true
+	if !r.draining {
+		r.draining = true
 		r.cancel()
 		for _, w := range r.nodes {
-			for _, o := range w.offers {
-				_ = o.end.say(ticket.Draining) // who has gone needs no answer
-				o.end.wake()
+			for _, c := range w.conns {
+				_ = c.endpoint.writeStatus(ticket.Draining) // the node may have disconnected
+				c.endpoint.wake()
 			}
 		}
 		if len(r.streams) == 0 {
-			close(r.idle)
+			close(r.drained)
 		}
 	}
 	r.mu.Unlock()
 	defer r.chunks.close()
-	wait := time.NewTimer(grace)
-	defer wait.Stop()
+	timer := time.NewTimer(grace)
+	defer timer.Stop()
 	select {
-	case <-r.idle:
+	case <-r.drained:
 		return
-	case <-wait.C:
+	case <-timer.C:
 	}
 	r.mu.Lock()
 	for s := range r.streams {
 		s.reset()
 	}
 	r.mu.Unlock()
-	<-r.idle
+	<-r.drained
 }

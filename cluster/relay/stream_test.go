@@ -3,7 +3,6 @@ package relay
 import (
 	"crypto/sha256"
 	"errors"
-	"hash"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -14,17 +13,17 @@ import (
 	"trivet/test/wait"
 )
 
-// send writes n random bytes in random pieces, ends the direction and returns
+// send writes n random bytes in random-sized pieces, half-closes conn and returns
 // their hash.
 func send(t *testing.T, conn *net.TCPConn, seed uint64, n int) []byte {
-	chance := rand.New(rand.NewPCG(seed, 1))
+	rng := rand.New(rand.NewPCG(seed, 1))
 	sum := sha256.New()
 	buf := make([]byte, 200<<10)
 	for n > 0 {
-		// Mostly small, sometimes more than a pipe takes.
-		piece := buf[:min(n, 1+chance.IntN(1<<chance.IntN(18)))]
+		// Mostly small writes, with occasional large ones.
+		piece := buf[:min(n, 1+rng.IntN(1<<rng.IntN(18)))]
 		for i := range piece {
-			piece[i] = byte(chance.Uint32())
+			piece[i] = byte(rng.Uint32())
 		}
 		sum.Write(piece)
 		if _, err := conn.Write(piece); err != nil {
@@ -34,58 +33,56 @@ func send(t *testing.T, conn *net.TCPConn, seed uint64, n int) []byte {
 		n -= len(piece)
 	}
 	if err := conn.CloseWrite(); err != nil {
-		t.Errorf("end a direction: %v", err)
+		t.Errorf("CloseWrite: %v", err)
 	}
 	return sum.Sum(nil)
 }
 
 func receive(t *testing.T, conn net.Conn) []byte {
-	var sum hash.Hash = sha256.New()
+	sum := sha256.New()
 	if _, err := io.Copy(sum, conn); err != nil {
 		t.Errorf("read: %v", err)
 	}
 	return sum.Sum(nil)
 }
 
-// TestManyStreamsBothWays: every byte arrives, in order, in its own stream, and
-// one direction goes on after the other has ended.
-func TestManyStreamsBothWays(t *testing.T) {
+// Concurrent streams deliver their data intact, including after a half-close.
+func TestConcurrentStreams(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1")
+	fx := newFixture(t, "s1")
 	const streams = 64
 	var wg sync.WaitGroup
 	for i := range uint64(streams) {
-		client, node := g.joined("n1")
+		client, node := fx.openStream("n1")
 		if i%2 == 1 {
 			client, node = node, client
 		}
 		wg.Go(func() {
-			// The second half only begins when the first has ended.
+			// The response starts only after the request's EOF.
 			sums := make(chan []byte, 1)
 			go func() { sums <- send(t, client, i, 1<<20+int(i)) }()
 			if string(receive(t, node)) != string(<-sums) {
-				t.Errorf("stream %d: other bytes arrived", i)
+				t.Errorf("stream %d: request checksum mismatch", i)
 			}
 			go func() { sums <- send(t, node, i+streams, 1<<18+int(i)) }()
 			if string(receive(t, client)) != string(<-sums) {
-				t.Errorf("stream %d: other bytes came back", i)
+				t.Errorf("stream %d: response checksum mismatch", i)
 			}
 		})
 	}
 	wg.Wait()
-	wait.Until(t, "all streams are over", func() bool { return g.Stats().Open == 0 })
-	s := g.Stats()
+	wait.Until(t, "all streams closed", func() bool { return fx.Stats().Open == 0 })
+	s := fx.Stats()
 	if want := uint64(streams*(1<<20+1<<18) + streams*(streams-1)); s.ToClient+s.ToNode != want || s.Total != streams {
-		t.Errorf("%d bytes in %d streams were counted, want %d", s.ToClient+s.ToNode, s.Total, want)
+		t.Errorf("counted %d bytes in %d streams, want %d bytes", s.ToClient+s.ToNode, s.Total, want)
 	}
 }
 
-// TestResetsArePassedOn: the other side learns that it was no end.
-func TestResetsArePassedOn(t *testing.T) {
+func TestResetPropagation(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1")
+	fx := newFixture(t, "s1")
 	for _, fromClient := range []bool{true, false} {
-		a, b := g.joined("n1")
+		a, b := fx.openStream("n1")
 		if !fromClient {
 			a, b = b, a
 		}
@@ -94,46 +91,43 @@ func TestResetsArePassedOn(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := b.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("from the client %v: %v, want a reset", fromClient, err)
+			t.Errorf("fromClient=%v: Read() = %v, want ECONNRESET", fromClient, err)
 		}
 	}
-	wait.Until(t, "both are over", func() bool { return g.Stats().Open == 0 })
+	wait.Until(t, "both streams closed", func() bool { return fx.Stats().Open == 0 })
 }
 
-// TestAStalledReaderStopsNobodyElse: and costs a bounded amount, because who
-// sends to it is stopped.
-func TestAStalledReaderStopsNobodyElse(t *testing.T) {
+func TestStalledReaderIsIsolated(t *testing.T) {
 	t.Parallel()
-	g := newRig(t, "s1")
+	fx := newFixture(t, "s1")
 	var wg sync.WaitGroup
 	const stalled = 8
-	before := g.Stats().ToNode
+	before := fx.Stats().ToNode
 	for range stalled {
-		client, node := g.joined("stalled")
+		client, node := fx.openStream("stalled")
 		wg.Go(func() {
-			// Until the test closes it: nobody reads at the other end.
-			_, _ = io.Copy(client, endless{})
+			// Blocks until the stream is reset, because the node never reads.
+			_, _ = io.Copy(client, infiniteReader{})
 		})
 		defer node.Close()
 		defer client.Close()
 	}
-	wait.Until(t, "the stalled ones have got bytes", func() bool { return g.Stats().ToNode > before })
-	client, node := g.joined("n1")
+	wait.Until(t, "data on the stalled streams", func() bool { return fx.Stats().ToNode > before })
+	client, node := fx.openStream("n1")
 	sums := make(chan []byte, 1)
 	go func() { sums <- send(t, client, 1, 4<<20) }()
 	if string(receive(t, node)) != string(<-sums) {
-		t.Error("other bytes arrived")
+		t.Error("checksum mismatch")
 	}
-	for _, s := range g.snapshot() {
+	for _, s := range fx.snapshot() {
 		s.reset()
 	}
 	wg.Wait()
 }
 
-// endless are bytes without end.
-type endless struct{}
+type infiniteReader struct{}
 
-func (endless) Read(p []byte) (int, error) { return len(p), nil }
+func (infiniteReader) Read(p []byte) (int, error) { return len(p), nil }
 
 func (r *Relay) snapshot() []*stream {
 	r.mu.Lock()

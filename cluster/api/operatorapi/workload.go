@@ -52,7 +52,7 @@ func (s *Service) hasModules(root *fsm.Root, node string) bool {
 	for range root.InstancesOn(node) {
 		return true
 	}
-	return len(s.cfg.View.Servers(relay.OfferID(ticket.RowsEndpoint(node)))) > 0
+	return len(s.cfg.View.Servers(relay.PresenceID(ticket.RowsEndpoint(node)))) > 0
 }
 
 // RemoveNode deregisters a node. It rejects a connected node, which would register
