@@ -90,6 +90,9 @@ func TestDependencyDirection(t *testing.T) {
 		}
 		for _, imp := range p.Imports {
 			to := area(imp)
+			if to == "test" && strings.HasSuffix(path, "test") {
+				continue // a test helper, such as clustertest
+			}
 			if to == "" || to == from || slices.Contains(targets, to) || from == "fsm" && imp == "trivet/internal/auditchain" {
 				continue
 			}
