@@ -28,15 +28,15 @@ import (
 // TestStockAgents checks that stock agents receive Tricorder modules unchanged,
 // report an error for other bundles and register under separate node names.
 func TestStockAgents(t *testing.T) {
-	r := newFixture(t, 3)
+	f := newFixture(t, 3)
 	first := tricorderBundle(t, "int count(void *ctx) { return 1; }")
-	name := r.deploy(first)
-	r.registerNode(1, "worker", "boot", nil)
+	name := f.deploy(first)
+	f.registerNode(1, "worker", "boot", nil)
 	native := &peersim.ModuleAgent{Node: "worker", Replaces: true}
-	r.runAgent(native, r.Conn(r.Servers[1], pki.RoleNode, "worker"))
+	f.runAgent(native, f.Conn(f.Servers[1], pki.RoleNode, "worker"))
 	stock := &peersim.ModuleAgent{Node: "worker", Behaviour: compile}
-	kill, _ := r.runAgent(stock, r.dialCompat(0))
-	r.waitForInstances(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
+	kill, _ := f.runAgent(stock, f.dialCompat(0))
+	f.waitForInstances(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
 	runs := func(text string) {
 		t.Helper()
 		got, err := proto.Marshal(stock.Running()[name])
@@ -52,52 +52,52 @@ func TestStockAgents(t *testing.T) {
 	}
 
 	// A stock agent needs an undeploy before it accepts a new version.
-	r.deploy(tricorderBundle(t, "int count(void *ctx) { return 2; }"))
+	f.deploy(tricorderBundle(t, "int count(void *ctx) { return 2; }"))
 	wait.Until(t, "agent runs the second version", func() bool {
 		return strings.Contains(stock.Running()[name].GetEbpf().GetCode(), "return 2")
 	})
-	r.waitForInstances(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
+	f.waitForInstances(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
 
 	// A new agent process replaces the first, through another server.
 	kill()
-	r.runAgent(stock, r.dialCompat(2))
+	f.runAgent(stock, f.dialCompat(2))
 	wait.Until(t, "new agent runs the module", func() bool { return len(stock.Running()) == 1 })
 	runs("return 2")
-	r.waitForInstances(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
+	f.waitForInstances(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
 
 	// A trivet bundle fails on the stock agent but can still be undeployed.
-	other := r.startRollout(trivetBundle(t), &modulev1.Strategy{FailureThreshold: 50})
-	r.waitForInstances(other, map[string]string{"compat:worker": `FAILED #error "this module is a trivet bundle, which this agent cannot run"`, "worker": "RUNNING"})
-	r.undeploy(other)
-	r.waitForInstances(other, map[string]string{})
+	other := f.startRollout(trivetBundle(t), &modulev1.Strategy{FailureThreshold: 50})
+	f.waitForInstances(other, map[string]string{"compat:worker": `FAILED #error "this module is a trivet bundle, which this agent cannot run"`, "worker": "RUNNING"})
+	f.undeploy(other)
+	f.waitForInstances(other, map[string]string{})
 	runs("return 2")
 }
 
 func TestNodesAreNotTakenOver(t *testing.T) {
-	r := newFixture(t, 1)
-	name := r.deploy(tricorderBundle(t, "int x;"))
-	kill, _ := r.runAgent(&peersim.ModuleAgent{Node: "n"}, r.dialCompat(0))
-	r.waitForInstances(name, map[string]string{"compat:n": "RUNNING"})
+	f := newFixture(t, 1)
+	name := f.deploy(tricorderBundle(t, "int x;"))
+	kill, _ := f.runAgent(&peersim.ModuleAgent{Node: "n"}, f.dialCompat(0))
+	f.waitForInstances(name, map[string]string{"compat:n": "RUNNING"})
 	elsewhere := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
-	conn, err := grpc.NewClient("passthrough:///"+r.Servers[0].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+	conn, err := grpc.NewClient("passthrough:///"+f.Servers[0].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) { return elsewhere.DialContext(ctx, "tcp", to) }))
 	must(t, err)
 	t.Cleanup(func() { conn.Close() })
 	other := &peersim.ModuleAgent{Node: "n"}
-	r.runAgent(other, conn)
+	f.runAgent(other, conn)
 	wait.Until(t, "second agent is rejected", func() bool { return errs.Reason(other.Broken()) == "NODE_TAKEN" })
 	kill()
 	wait.Until(t, "second agent takes over", func() bool { return len(other.Running()) == 1 })
 }
 
 func TestRemoveStockNode(t *testing.T) {
-	r := newFixture(t, 1)
-	name := r.deploy(tricorderBundle(t, "int x;"))
+	f := newFixture(t, 1)
+	name := f.deploy(tricorderBundle(t, "int x;"))
 	agent := &peersim.ModuleAgent{Node: "n"}
-	kill, _ := r.runAgent(agent, r.dialCompat(0))
-	r.waitForInstances(name, map[string]string{"compat:n": "RUNNING"})
+	kill, _ := f.runAgent(agent, f.dialCompat(0))
+	f.waitForInstances(name, map[string]string{"compat:n": "RUNNING"})
 	remove := func(node string) string {
-		_, err := r.operator().RemoveNode(r.ctx, &operatorv1.RemoveNodeRequest{Name: node})
+		_, err := f.operator().RemoveNode(f.ctx, &operatorv1.RemoveNodeRequest{Name: node})
 		return errs.Reason(err)
 	}
 	if got := remove("compat:n"); got != "NODE_CONNECTED" {
@@ -108,7 +108,7 @@ func TestRemoveStockNode(t *testing.T) {
 	}
 	kill()
 	wait.Until(t, "node is removed", func() bool { return remove("compat:n") == "" })
-	r.waitForInstances(name, map[string]string{})
+	f.waitForInstances(name, map[string]string{})
 }
 
 // rawCodec sends bytes without encoding them.
@@ -124,13 +124,13 @@ var _ encoding.CodecV2 = rawCodec{}
 
 // A protocol violation must end only the offending stream.
 func TestAgentProtocolErrors(t *testing.T) {
-	r := newFixture(t, 1)
-	name := r.deploy(tricorderBundle(t, "int x;"))
+	f := newFixture(t, 1)
+	name := f.deploy(tricorderBundle(t, "int x;"))
 	good := &peersim.ModuleAgent{Node: "good"}
-	r.runAgent(good, r.dialCompat(0))
-	r.waitForInstances(name, map[string]string{"compat:good": "RUNNING"})
+	f.runAgent(good, f.dialCompat(0))
+	f.waitForInstances(name, map[string]string{"compat:good": "RUNNING"})
 
-	conn := r.dialCompat(0)
+	conn := f.dialCompat(0)
 	agent := &deployer.Agent{Id: "a", PodId: "p", NodeName: "wrong"}
 	response := &deployer.DeployModuleResp{ModuleId: "nobody-asked", State: deployer.ModuleInstanceState_SUCCEEDED}
 	for _, c := range []struct {
@@ -144,7 +144,7 @@ func TestAgentProtocolErrors(t *testing.T) {
 		{"invalid node name", "INVALID_ARGUMENT", []*deployer.DeployModuleResp{{Agent: &deployer.Agent{Id: "a", NodeName: "a/b c"}}}},
 		{"unsolicited response", "NOT_ASKED", []*deployer.DeployModuleResp{{Agent: agent}, response}},
 	} {
-		stream, err := deployersvc.NewModuleDeployerClient(conn).DeployModule(r.ctx)
+		stream, err := deployersvc.NewModuleDeployerClient(conn).DeployModule(f.ctx)
 		must(t, err)
 		for _, m := range c.messages {
 			must(t, stream.Send(m))
@@ -156,7 +156,7 @@ func TestAgentProtocolErrors(t *testing.T) {
 			t.Errorf("%s: %v, want %s", c.name, err, c.reason)
 		}
 	}
-	ctx, cancel := context.WithCancel(r.ctx)
+	ctx, cancel := context.WithCancel(f.ctx)
 	defer cancel()
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true},
 		deployersvc.ModuleDeployer_DeployModule_FullMethodName, grpc.ForceCodecV2(rawCodec{}))
@@ -169,28 +169,28 @@ func TestAgentProtocolErrors(t *testing.T) {
 	if err := good.Broken(); err != nil {
 		t.Errorf("well-behaved agent lost its stream: %v", err)
 	}
-	r.undeploy(name)
+	f.undeploy(name)
 	wait.Until(t, "well-behaved agent undeploys the module", func() bool { return len(good.Running()) == 0 })
 }
 
 // Stock agents receive no pre-flight request, but a bundle without a Tricorder
 // module is still rolled back before the first wave.
 func TestStockAgentsSkipPreflight(t *testing.T) {
-	r := newFixture(t, 1)
+	f := newFixture(t, 1)
 	agent := &peersim.ModuleAgent{Node: "n", Behaviour: compile}
-	r.runAgent(agent, r.dialCompat(0))
+	f.runAgent(agent, f.dialCompat(0))
 	wait.Until(t, "node is registered", func() bool {
-		nodes, err := r.operator().ListNodes(r.ctx, new(operatorv1.ListNodesRequest))
+		nodes, err := f.operator().ListNodes(f.ctx, new(operatorv1.ListNodesRequest))
 		must(t, err)
 		return len(nodes.GetNodes()) == 1
 	})
-	name := r.deploy(tricorderBundle(t, "int x;"))
-	r.waitForInstances(name, map[string]string{"compat:n": "RUNNING"})
+	name := f.deploy(tricorderBundle(t, "int x;"))
+	f.waitForInstances(name, map[string]string{"compat:n": "RUNNING"})
 	// A stock agent would have run a pre-flight request as a second module.
 	if got := agent.Running(); len(got) != 1 {
 		t.Errorf("agent runs %v, want only %s", got, name)
 	}
-	name = r.startRollout(trivetBundle(t), nil)
-	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK)
-	r.waitForInstances(name, map[string]string{})
+	name = f.startRollout(trivetBundle(t), nil)
+	f.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK)
+	f.waitForInstances(name, map[string]string{})
 }

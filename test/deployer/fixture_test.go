@@ -56,87 +56,87 @@ func must(t testing.TB, err error) {
 }
 
 // dialCompat connects without TLS, as stock agents do.
-func (r *fixture) dialCompat(server int) *grpc.ClientConn {
-	r.t.Helper()
-	conn, err := grpc.NewClient(r.Servers[server].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	must(r.t, err)
-	r.t.Cleanup(func() { conn.Close() })
+func (f *fixture) dialCompat(server int) *grpc.ClientConn {
+	f.t.Helper()
+	conn, err := grpc.NewClient(f.Servers[server].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	must(f.t, err)
+	f.t.Cleanup(func() { conn.Close() })
 	return conn
 }
 
 // runAgent runs an agent until kill is called or the test ends. died receives the
 // result of Run.
-func (r *fixture) runAgent(a *peersim.ModuleAgent, conn grpc.ClientConnInterface) (kill func(), died <-chan error) {
-	ctx, cancel := context.WithCancel(r.ctx)
+func (f *fixture) runAgent(a *peersim.ModuleAgent, conn grpc.ClientConnInterface) (kill func(), died <-chan error) {
+	ctx, cancel := context.WithCancel(f.ctx)
 	ended := make(chan error, 1)
 	var wg sync.WaitGroup
 	wg.Go(func() { ended <- a.Run(ctx, conn) })
 	kill = func() { cancel(); wg.Wait() }
-	r.t.Cleanup(kill)
+	f.t.Cleanup(kill)
 	return kill, ended
 }
 
 // registerNode registers a trivet node through the control stream.
-func (r *fixture) registerNode(server int, name, boot string, w *nodev1.Workloads) (disconnect func()) {
-	r.t.Helper()
-	ctx, cancel := context.WithCancel(r.ctx)
-	r.t.Cleanup(cancel)
-	stream, err := nodesvc.NewNodeControlClient(r.Conn(r.Servers[server], pki.RoleNode, name)).Sync(ctx)
-	must(r.t, err)
-	must(r.t, stream.Send(&nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: name, BootId: boot, Version: "v1", StealBackend: "proxy", Modules: true}, Workloads: w}))
+func (f *fixture) registerNode(server int, name, boot string, w *nodev1.Workloads) (disconnect func()) {
+	f.t.Helper()
+	ctx, cancel := context.WithCancel(f.ctx)
+	f.t.Cleanup(cancel)
+	stream, err := nodesvc.NewNodeControlClient(f.Conn(f.Servers[server], pki.RoleNode, name)).Sync(ctx)
+	must(f.t, err)
+	must(f.t, stream.Send(&nodev1.NodeReport{Hello: &nodev1.NodeHello{Name: name, BootId: boot, Version: "v1", StealBackend: "proxy", Modules: true}, Workloads: w}))
 	_, err = stream.Recv()
-	must(r.t, err)
+	must(f.t, err)
 	return cancel
 }
 
 // liveServer returns the first running server.
-func (r *fixture) liveServer() *clustertest.Member {
-	for _, m := range r.Servers {
+func (f *fixture) liveServer() *clustertest.Member {
+	for _, m := range f.Servers {
 		if m.Server != nil {
 			return m
 		}
 	}
-	r.t.Fatal("no server is running")
+	f.t.Fatal("no server is running")
 	return nil
 }
 
-func (r *fixture) operatorConn() *grpc.ClientConn {
-	server := r.liveServer()
-	if r.conns[server] == nil {
-		r.conns[server] = r.Conn(server, pki.RoleOperator, "root")
+func (f *fixture) operatorConn() *grpc.ClientConn {
+	server := f.liveServer()
+	if f.conns[server] == nil {
+		f.conns[server] = f.Conn(server, pki.RoleOperator, "root")
 	}
-	return r.conns[server]
+	return f.conns[server]
 }
 
-func (r *fixture) modules() modulesvc.ModulesClient {
-	return modulesvc.NewModulesClient(r.operatorConn())
+func (f *fixture) modules() modulesvc.ModulesClient {
+	return modulesvc.NewModulesClient(f.operatorConn())
 }
 
-func (r *fixture) operator() operatorsvc.OperatorClient {
-	return operatorsvc.NewOperatorClient(r.operatorConn())
+func (f *fixture) operator() operatorsvc.OperatorClient {
+	return operatorsvc.NewOperatorClient(f.operatorConn())
 }
 
 // startRollout pushes a bundle and starts its rollout. The strategy may be nil.
-func (r *fixture) startRollout(b *modbundle.Bundle, strategy *modulev1.Strategy) (name string) {
-	r.t.Helper()
-	pushed := r.push(b)
-	_, err := r.modules().Deploy(r.ctx, &modulev1.DeployRequest{Name: pushed.GetModule(), Digest: pushed.GetDigest(), Strategy: strategy})
-	must(r.t, err)
+func (f *fixture) startRollout(b *modbundle.Bundle, strategy *modulev1.Strategy) (name string) {
+	f.t.Helper()
+	pushed := f.push(b)
+	_, err := f.modules().Deploy(f.ctx, &modulev1.DeployRequest{Name: pushed.GetModule(), Digest: pushed.GetDigest(), Strategy: strategy})
+	must(f.t, err)
 	return pushed.GetModule()
 }
 
 // deploy rolls out a bundle and waits for the rollout to complete.
-func (r *fixture) deploy(b *modbundle.Bundle) (name string) {
-	r.t.Helper()
-	name = r.startRollout(b, nil)
-	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_DONE)
+func (f *fixture) deploy(b *modbundle.Bundle) (name string) {
+	f.t.Helper()
+	name = f.startRollout(b, nil)
+	f.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_DONE)
 	return name
 }
 
-func (r *fixture) waitForRollout(name string, want modulev1.RolloutState) {
-	r.t.Helper()
-	wait.For(r.t, wait.Timeout, "rollout is "+want.String(), func() error {
-		res, err := r.modules().Get(r.ctx, &modulev1.GetRequest{Name: name})
+func (f *fixture) waitForRollout(name string, want modulev1.RolloutState) {
+	f.t.Helper()
+	wait.For(f.t, wait.Timeout, "rollout is "+want.String(), func() error {
+		res, err := f.modules().Get(f.ctx, &modulev1.GetRequest{Name: name})
 		if err == nil && res.GetModule().GetRollout().GetState() != want {
 			err = fmt.Errorf("module = %v", res.GetModule())
 		}
@@ -144,23 +144,23 @@ func (r *fixture) waitForRollout(name string, want modulev1.RolloutState) {
 	})
 }
 
-func (r *fixture) push(b *modbundle.Bundle) *modulev1.Bundle {
-	r.t.Helper()
+func (f *fixture) push(b *modbundle.Bundle) *modulev1.Bundle {
+	f.t.Helper()
 	raw, err := b.Pack()
-	must(r.t, err)
-	stream, err := r.modules().Push(r.ctx)
-	must(r.t, err)
+	must(f.t, err)
+	stream, err := f.modules().Push(f.ctx)
+	must(f.t, err)
 	_, err = chunks.Writer(func(p []byte) error { return stream.Send(&modulev1.PushRequest{Data: p}) }).Write(raw)
-	must(r.t, err)
+	must(f.t, err)
 	pushed, err := stream.CloseAndRecv()
-	must(r.t, err)
+	must(f.t, err)
 	return pushed.GetBundle()
 }
 
-func (r *fixture) undeploy(name string) {
-	r.t.Helper()
-	_, err := r.modules().Undeploy(r.ctx, &modulev1.UndeployRequest{Name: name})
-	must(r.t, err)
+func (f *fixture) undeploy(name string) {
+	f.t.Helper()
+	_, err := f.modules().Undeploy(f.ctx, &modulev1.UndeployRequest{Name: name})
+	must(f.t, err)
 }
 
 // tricorderBundle returns a bundle of a Tricorder module with the given C source.
@@ -191,10 +191,10 @@ func compile(req *deployer.DeployModuleReq) peersim.Answer {
 }
 
 // instances returns the state and message of a module's instances, by node.
-func (r *fixture) instances(module string) map[string]string {
-	r.t.Helper()
-	res, err := r.modules().List(r.ctx, new(modulev1.ListRequest))
-	must(r.t, err)
+func (f *fixture) instances(module string) map[string]string {
+	f.t.Helper()
+	res, err := f.modules().List(f.ctx, new(modulev1.ListRequest))
+	must(f.t, err)
 	out := make(map[string]string)
 	for _, m := range res.GetModules() {
 		for _, i := range m.GetInstances() {
@@ -211,10 +211,10 @@ func (r *fixture) instances(module string) map[string]string {
 }
 
 // waitForInstances waits until instances returns want.
-func (r *fixture) waitForInstances(module string, want map[string]string) {
-	r.t.Helper()
-	wait.For(r.t, wait.Timeout, "instances of "+module, func() error {
-		if got := r.instances(module); !maps.Equal(got, want) {
+func (f *fixture) waitForInstances(module string, want map[string]string) {
+	f.t.Helper()
+	wait.For(f.t, wait.Timeout, "instances of "+module, func() error {
+		if got := f.instances(module); !maps.Equal(got, want) {
 			return fmt.Errorf("got %q, want %q", got, want)
 		}
 		return nil

@@ -29,16 +29,16 @@ type collector struct {
 	disconnect func()
 }
 
-func (r *fixture) startCollector(conn grpc.ClientConnInterface, node string) collector {
-	r.t.Helper()
-	ctx, cancel := context.WithCancel(r.ctx)
+func (f *fixture) startCollector(conn grpc.ClientConnInterface, node string) collector {
+	f.t.Helper()
+	ctx, cancel := context.WithCancel(f.ctx)
 	stream, err := deployersvc.NewProcessCollectorClient(conn).ReportProcess(ctx)
-	must(r.t, err)
-	must(r.t, stream.Send(&deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_NodeName{NodeName: node}}))
+	must(f.t, err)
+	must(f.t, stream.Send(&deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_NodeName{NodeName: node}}))
 	c := collector{requests: make(chan *deployer.ContainerInfo, 1000)}
 	done := make(chan struct{})
 	c.disconnect = func() { cancel(); <-done }
-	r.t.Cleanup(c.disconnect)
+	f.t.Cleanup(c.disconnect)
 	go func() {
 		defer close(done)
 		for {
@@ -62,9 +62,9 @@ func (r *fixture) startCollector(conn grpc.ClientConnInterface, node string) col
 }
 
 // listProcesses returns a sorted line for each process and reported problem.
-func (r *fixture) listProcesses(server int, node string) (lines []string, err error) {
-	stream, err := processsvc.NewProcessesClient(r.Conn(r.Servers[server], pki.RoleViewer, "eve")).List(r.ctx, &processv1.ListRequest{Node: node})
-	must(r.t, err)
+func (f *fixture) listProcesses(server int, node string) (lines []string, err error) {
+	stream, err := processsvc.NewProcessesClient(f.Conn(f.Servers[server], pki.RoleViewer, "eve")).List(f.ctx, &processv1.ListRequest{Node: node})
+	must(f.t, err)
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -80,7 +80,7 @@ func (r *fixture) listProcesses(server int, node string) (lines []string, err er
 		for _, c := range m.GetContainers() {
 			for _, p := range c.GetProcList() {
 				if p.GetId() != 42 || p.GetCreateTime() != 1_700_000_000_123 {
-					r.t.Errorf("unexpected process %v", p)
+					f.t.Errorf("unexpected process %v", p)
 				}
 				lines = append(lines, strings.Join([]string{m.GetNode(), c.GetContainer().GetPodName(), c.GetContainer().GetName()}, " "))
 			}
@@ -104,18 +104,18 @@ func workloads(namespaces ...string) *nodev1.Workloads {
 // TestProcessesOfContainers checks that agents are queried on connect and on
 // demand, through any server.
 func TestProcessesOfContainers(t *testing.T) {
-	r := newFixture(t, 3)
-	r.registerNode(0, "n1", "boot", workloads("default"))
-	r.registerNode(0, "n2", "boot", workloads("default", "secret"))
-	conns := []*grpc.ClientConn{r.Conn(r.Servers[1], pki.RoleNode, "n1"), r.Conn(r.Servers[2], pki.RoleNode, "n2")}
-	first, second := r.startCollector(conns[0], "n1"), r.startCollector(conns[1], "n2")
+	f := newFixture(t, 3)
+	f.registerNode(0, "n1", "boot", workloads("default"))
+	f.registerNode(0, "n2", "boot", workloads("default", "secret"))
+	conns := []*grpc.ClientConn{f.Conn(f.Servers[1], pki.RoleNode, "n1"), f.Conn(f.Servers[2], pki.RoleNode, "n2")}
+	first, second := f.startCollector(conns[0], "n1"), f.startCollector(conns[1], "n2")
 	want := &deployer.ContainerInfo{Id: "containerd://defaultapp", Name: "app", PodUid: "default-uid", PodName: "default-0"}
 	if got := <-first.requests; got.String() != want.String() {
 		t.Errorf("request = %v, want %v", got, want)
 	}
 	lines := func(server int, node string, want ...string) {
 		t.Helper()
-		if got, err := r.listProcesses(server, node); err != nil || !slices.Equal(got, want) {
+		if got, err := f.listProcesses(server, node); err != nil || !slices.Equal(got, want) {
 			t.Errorf("node %q by server %d: %q, %v; want %q", node, server+1, got, err, want)
 		}
 	}
@@ -123,9 +123,9 @@ func TestProcessesOfContainers(t *testing.T) {
 	lines(1, "n2", "n2 default-0 app", "n2 secret-0 app")
 
 	// Stock agents see only the allowed namespaces and get separate node names.
-	stock := r.startCollector(r.dialCompat(0), "n2")
+	stock := f.startCollector(f.dialCompat(0), "n2")
 	wait.Until(t, "stock agent has responded", func() bool {
-		got, err := r.listProcesses(1, "")
+		got, err := f.listProcesses(1, "")
 		return err == nil && slices.Contains(got, "compat:n2 default-0 app")
 	})
 	seen := make(map[string]bool)
@@ -140,36 +140,36 @@ func TestProcessesOfContainers(t *testing.T) {
 	for range 2 {
 		first.disconnect()
 		wait.Until(t, "node is reported as silent", func() bool {
-			_, err := r.listProcesses(2, "n1")
+			_, err := f.listProcesses(2, "n1")
 			return errs.Reason(err) == "NODE_SILENT"
 		})
-		first = r.startCollector(conns[0], "n1")
+		first = f.startCollector(conns[0], "n1")
 		<-first.requests
 	}
 	lines(2, "n2", "n2 default-0 app", "n2 secret-0 app")
 	for len(second.requests) > 0 {
 		<-second.requests
 	}
-	if _, err := r.listProcesses(0, "n3"); errs.Reason(err) != "NODE_NOT_FOUND" {
+	if _, err := f.listProcesses(0, "n3"); errs.Reason(err) != "NODE_NOT_FOUND" {
 		t.Errorf("List(unknown node) = %v, want NODE_NOT_FOUND", err)
 	}
 
 	// A missing response is reported as a problem.
 	silent := workloads("default")
 	silent.Workloads[0].Pods[0].Containers = append(silent.Workloads[0].Pods[0].Containers, &nodev1.Container{Name: "silent", Id: "containerd://s"})
-	r.registerNode(0, "n1", "boot", silent)
+	f.registerNode(0, "n1", "boot", silent)
 	for (<-first.requests).GetName() != "silent" {
 	}
 	lines(0, "n1", "n1 default-0 app", "node n1 has not answered about 1 of its containers")
 }
 
 func TestCollectorProtocolErrors(t *testing.T) {
-	r := newFixture(t, 1)
-	r.registerNode(0, "n1", "boot", nil)
+	f := newFixture(t, 1)
+	f.registerNode(0, "n1", "boot", nil)
 	name := func(n string) *deployer.ProcessWrapper {
 		return &deployer.ProcessWrapper{Msg: &deployer.ProcessWrapper_NodeName{NodeName: n}}
 	}
-	conn := r.Conn(r.Servers[0], pki.RoleNode, "n1")
+	conn := f.Conn(f.Servers[0], pki.RoleNode, "n1")
 	for _, c := range []struct {
 		name, reason string
 		messages     []*deployer.ProcessWrapper
@@ -179,7 +179,7 @@ func TestCollectorProtocolErrors(t *testing.T) {
 		{"another node", "NOT_YOUR_NAME", []*deployer.ProcessWrapper{name("n2")}},
 		{"node name twice", "MISSING_FIELD", []*deployer.ProcessWrapper{name("n1"), name("n1")}},
 	} {
-		stream, err := deployersvc.NewProcessCollectorClient(conn).ReportProcess(r.ctx)
+		stream, err := deployersvc.NewProcessCollectorClient(conn).ReportProcess(f.ctx)
 		must(t, err)
 		for _, m := range c.messages {
 			must(t, stream.Send(m))

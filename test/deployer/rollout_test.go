@@ -12,59 +12,59 @@ import (
 )
 
 // runNode registers a trivet node and starts its module agent.
-func (r *fixture) runNode(name string, behavior func(*deployer.DeployModuleReq) peersim.Answer) (agent *peersim.ModuleAgent, kill func()) {
-	r.registerNode(0, name, "boot", nil)
+func (f *fixture) runNode(name string, behavior func(*deployer.DeployModuleReq) peersim.Answer) (agent *peersim.ModuleAgent, kill func()) {
+	f.registerNode(0, name, "boot", nil)
 	agent = &peersim.ModuleAgent{Node: name, Replaces: true, Behaviour: behavior}
-	kill, _ = r.runAgent(agent, r.Conn(r.Servers[0], pki.RoleNode, name))
+	kill, _ = f.runAgent(agent, f.Conn(f.Servers[0], pki.RoleNode, name))
 	return agent, kill
 }
 
 func TestDeadCanaryJoinsLate(t *testing.T) {
-	r := newFixture(t, 3)
-	_, kill := r.runNode("a", nil)
-	r.runNode("b", nil)
-	name := r.deploy(tricorderBundle(t, "int first;"))
+	f := newFixture(t, 3)
+	_, kill := f.runNode("a", nil)
+	f.runNode("b", nil)
+	name := f.deploy(tricorderBundle(t, "int first;"))
 	kill()
 
-	r.startRollout(tricorderBundle(t, "int second;"), &modulev1.Strategy{Waves: []uint32{50, 100}, SkipPreflight: true})
-	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_DONE)
-	r.waitForInstances(name, map[string]string{"a": "absent", "b": "RUNNING"})
+	f.startRollout(tricorderBundle(t, "int second;"), &modulev1.Strategy{Waves: []uint32{50, 100}, SkipPreflight: true})
+	f.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_DONE)
+	f.waitForInstances(name, map[string]string{"a": "absent", "b": "RUNNING"})
 
-	r.runNode("a", nil)
-	r.waitForInstances(name, map[string]string{"a": "RUNNING", "b": "RUNNING"})
+	f.runNode("a", nil)
+	f.waitForInstances(name, map[string]string{"a": "RUNNING", "b": "RUNNING"})
 }
 
 func TestFailedPreflightKeepsRunningVersion(t *testing.T) {
-	r := newFixture(t, 1)
+	f := newFixture(t, 1)
 	var broken atomic.Bool
-	agent, _ := r.runNode("n", func(*deployer.DeployModuleReq) peersim.Answer {
+	agent, _ := f.runNode("n", func(*deployer.DeployModuleReq) peersim.Answer {
 		if broken.Load() {
 			return peersim.Answer{Failure: "verifier error"}
 		}
 		return peersim.Answer{}
 	})
-	name := r.deploy(tricorderBundle(t, "int first;"))
+	name := f.deploy(tricorderBundle(t, "int first;"))
 	want := agent.Running()[name]
 
 	broken.Store(true)
-	r.startRollout(tricorderBundle(t, "int second;"), nil)
-	r.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK)
-	r.waitForInstances(name, map[string]string{"n": "RUNNING"})
+	f.startRollout(tricorderBundle(t, "int second;"), nil)
+	f.waitForRollout(name, modulev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK)
+	f.waitForInstances(name, map[string]string{"n": "RUNNING"})
 	if got := agent.Running()[name]; got != want {
 		t.Errorf("running module = %v, want %v", got, want)
 	}
 }
 
 func TestBusyNodeIsRetried(t *testing.T) {
-	r := newFixture(t, 1)
+	f := newFixture(t, 1)
 	var requests atomic.Int32
-	r.runNode("n", func(*deployer.DeployModuleReq) peersim.Answer {
+	f.runNode("n", func(*deployer.DeployModuleReq) peersim.Answer {
 		if requests.Add(1)%2 == 1 {
 			return peersim.Answer{Failure: modbundle.BusyPrefix + "mailbox full"}
 		}
 		return peersim.Answer{}
 	})
-	r.deploy(trivetBundle(t))
+	f.deploy(trivetBundle(t))
 	if got := requests.Load(); got != 4 {
 		t.Errorf("node received %d requests, want 4: the check and the assignment twice each", got)
 	}

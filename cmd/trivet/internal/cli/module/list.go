@@ -17,14 +17,14 @@ import (
 
 // deployedView is the printed form of a module in the cluster.
 type deployedView struct {
-	Name    string       `json:"name"`
-	State   string       `json:"state"`
-	Digest  string       `json:"digest"`
-	Rollout string       `json:"rollout,omitempty"`
-	Nodes   []onNodeView `json:"nodes"`
+	Name    string         `json:"name"`
+	State   string         `json:"state"`
+	Digest  string         `json:"digest"`
+	Rollout string         `json:"rollout,omitempty"`
+	Nodes   []instanceView `json:"nodes"`
 }
 
-type onNodeView struct {
+type instanceView struct {
 	Node    string `json:"node"`
 	State   string `json:"state"`
 	Message string `json:"message,omitempty"`
@@ -41,7 +41,7 @@ const (
 )
 
 func viewDeployed(m *modulev1.Module) deployedView {
-	v := deployedView{Name: m.GetName(), Digest: m.GetDigest(), State: "undeployed", Rollout: describeRollout(m.GetRollout()), Nodes: []onNodeView{}}
+	v := deployedView{Name: m.GetName(), Digest: m.GetDigest(), State: "undeployed", Rollout: describeRollout(m.GetRollout()), Nodes: []instanceView{}}
 	switch {
 	case inProgress(m.GetRollout()):
 		v.State = "deploying"
@@ -53,14 +53,14 @@ func viewDeployed(m *modulev1.Module) deployedView {
 		if i.GetAbsent() {
 			state = stateAbsent
 		}
-		v.Nodes = append(v.Nodes, onNodeView{i.GetNode(), state, i.GetMessage()})
+		v.Nodes = append(v.Nodes, instanceView{i.GetNode(), state, i.GetMessage()})
 	}
 	return v
 }
 
 // nodesIn returns the nodes that are in one of the given states.
-func (v deployedView) nodesIn(states ...string) []onNodeView {
-	return slices.DeleteFunc(slices.Clone(v.Nodes), func(n onNodeView) bool { return !slices.Contains(states, n.State) })
+func (v deployedView) nodesIn(states ...string) []instanceView {
+	return slices.DeleteFunc(slices.Clone(v.Nodes), func(n instanceView) bool { return !slices.Contains(states, n.State) })
 }
 
 func inProgress(r *modulev1.Rollout) bool { return r != nil && r.GetEndTime() == nil }

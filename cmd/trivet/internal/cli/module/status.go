@@ -23,7 +23,7 @@ import (
 
 // moduleStatusView is the status of a module on one node.
 type moduleStatusView struct {
-	onNodeView
+	instanceView
 	// Counts is nil if the node's counters are unavailable.
 	Counts *moduleCountsView `json:"counts,omitempty"`
 }
@@ -94,7 +94,7 @@ Requires the operator role. Viewers see the states without counters.`,
 			if i < 0 {
 				return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", args[0]).WithHint("run 'trivet module list' to see the available modules")
 			}
-			all := cli.Map(viewDeployed(res.GetModules()[i]).Nodes, func(v onNodeView) moduleStatusView { return moduleStatusView{onNodeView: v} })
+			all := cli.Map(viewDeployed(res.GetModules()[i]).Nodes, func(v instanceView) moduleStatusView { return moduleStatusView{instanceView: v} })
 			err = fetchCounters(ctx, a, r, args[0], all)
 			return cmp.Or(render.List(a.Printer(), all, res.GetRevision(), "module instances", moduleStatusColumns), err)
 		},

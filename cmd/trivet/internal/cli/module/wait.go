@@ -138,7 +138,7 @@ func unconfirmedError(module string, cause error) error {
 func (w *waiter) view() deployedView {
 	v := viewDeployed(w.module)
 	if len(w.nodes) > 0 {
-		v.Nodes = slices.DeleteFunc(v.Nodes, func(n onNodeView) bool { return !slices.Contains(w.nodes, n.Node) })
+		v.Nodes = slices.DeleteFunc(v.Nodes, func(n instanceView) bool { return !slices.Contains(w.nodes, n.Node) })
 	}
 	return v
 }
