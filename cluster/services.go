@@ -78,7 +78,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
 		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Address: cfg.Advertise, Compat: cfg.Compat.confinement(),
 		Names:    dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
-		Resolver: dns.NewResolver(cfg.DNS), SendingAway: s.ports.Disconnecting, Stopping: s.stopping, Logger: s.log,
+		Resolver: dns.NewResolver(cfg.DNS), Shedding: s.ports.Disconnecting, Stopping: s.stopping, Logger: s.log,
 	})
 	s.relay = relay.New(relay.Config{
 		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, LocateNode: s.relaysOfNode, Denied: s.denyList.Contains,

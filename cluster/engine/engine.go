@@ -17,15 +17,14 @@ import (
 	"trivet/proto/trivet/peer/v1/peersvc"
 )
 
-// holdWithoutLeader is how long a call waits for a leader before it is told
-// that there is none.
-const holdWithoutLeader = 5 * time.Second
+// leaderTimeout is how long a call waits for a leader.
+const leaderTimeout = 5 * time.Second
 
-// retryPause is the shortest wait between two attempts while nothing has
-// changed; a change of leader ends it at once.
-const retryPause = 10 * time.Millisecond
+// retryInterval separates attempts. It is constant to keep failover fast, and a
+// leader change cuts it short.
+const retryInterval = 10 * time.Millisecond
 
-// Replica is what the engine needs of the replica.
+// Replica is the subset of the Raft replica that the engine uses.
 type Replica interface {
 	ID() string
 	IsLeader() bool
@@ -36,49 +35,46 @@ type Replica interface {
 	WaitRevision(ctx context.Context, revision uint64) error
 }
 
-// Peers gives clients of the other servers.
+// Peers provides clients for the other servers.
 type Peers interface {
 	Client(address string) (peersvc.PeerClient, error)
 }
 
-// Toucher takes keepalives on the leader.
+// A Toucher records keepalives on the leader.
 type Toucher interface {
-	// Touch extends a session's life. It never blocks; false: unknown session.
+	// Touch extends a session and reports whether it exists. It must not block.
 	Touch(sessionID string, lastActivity time.Time) bool
 }
 
-// Config of an Engine.
+// Config configures an Engine.
 type Config struct {
 	Replica Replica
 	Peers   Peers
 	Machine *fsm.Machine
 	// BootID distinguishes this process from its predecessors.
 	BootID string
-	// Secrets hides what must not be replicated in clear; nil: nothing is.
+	// Secrets, if set, encrypts sensitive fields before replication.
 	Secrets Secrets
-	// Members lists the ids in the Raft configuration with the command versions
-	// that they said to know, 0 for those that were not heard; nil: the servers
-	// that have a row are all there are.
+	// Members maps each Raft member's ID to its reported command version, or 0 if
+	// unknown. If nil, the server rows define the membership.
 	Members func() map[string]uint32
 	Logger  *slog.Logger
 }
 
-// Secrets knows what in a command is secret.
+// Secrets protects the sensitive fields of commands.
 type Secrets interface {
-	// Digest is a hash of a whole command that does not help to guess what is
-	// in it; equal on all servers. At least 16 bytes.
+	// Digest returns a hash of at least 16 bytes, keyed identically on all servers.
 	Digest(data []byte) []byte
-	// Seal replaces what is secret in cmd. Messages that cmd points to may be
-	// shared: they are replaced, not changed.
+	// Seal encrypts the secrets in cmd. Nested messages may be shared and must be
+	// replaced rather than modified.
 	Seal(cmd *commandv1.Command)
 }
 
-// Engine writes and reads on behalf of handlers. Make it with New, end it with
-// Close.
+// An Engine reads and writes the replicated state. It is safe for concurrent use.
 type Engine struct {
 	cfg    Config
 	writer atomic.Pointer[writer]
-	// caughtUp: this process has had a state that was the newest.
+	// caughtUp is set once this process has reached the leader's revision.
 	caughtUp atomic.Bool
 	reads    *readRounds
 	touch    *touchBatcher
@@ -87,13 +83,13 @@ type Engine struct {
 	cancel context.CancelFunc
 
 	mu sync.Mutex
-	// epoch ends with the leader of the moment; guarded by mu.
+	// epoch is canceled when the leader changes. Guarded by mu.
 	epoch    context.Context
 	endEpoch context.CancelFunc
 	toucher  Toucher
 }
 
-// New starts the engine.
+// New starts an Engine. The caller must close it.
 func New(cfg Config) *Engine {
 	e := &Engine{cfg: cfg}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
@@ -104,16 +100,15 @@ func New(cfg Config) *Engine {
 	return e
 }
 
-// Close ends what runs in the background; calls that wait for it end with an
-// error.
+// Close stops the background goroutines and fails the calls that wait for them.
 func (e *Engine) Close() {
 	e.cancel()
 	e.touch.close()
 	e.reads.close()
 }
 
-// LeaderChanged wakes whatever waits for a leader. The server calls it on
-// every change.
+// LeaderChanged wakes calls that wait for a leader. It must be called on every
+// change.
 func (e *Engine) LeaderChanged() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -121,15 +116,15 @@ func (e *Engine) LeaderChanged() {
 	e.epoch, e.endEpoch = context.WithCancel(context.Background())
 }
 
-// leaderEpoch ends with the next change of leader.
+// leaderEpoch returns a context that the next leader change cancels.
 func (e *Engine) leaderEpoch() context.Context {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.epoch
 }
 
-// SetToucher sets where keepalives go while this server leads; nil when it
-// does not.
+// SetToucher sets the keepalive receiver on gaining leadership. Pass nil on losing
+// it.
 func (e *Engine) SetToucher(t Toucher) {
 	e.mu.Lock()
 	e.toucher = t
@@ -143,29 +138,28 @@ func (e *Engine) currentToucher() Toucher {
 	return e.toucher
 }
 
-// Root is the local state, however old.
+// Root returns the local state, which may be stale.
 func (e *Engine) Root() *fsm.Root { return e.cfg.Machine.Root() }
 
-// Watch follows the local state after a revision.
+// Watch returns a cursor over the changes after a revision.
 func (e *Engine) Watch(after uint64) *fsm.Cursor { return e.cfg.Machine.Watch(after) }
 
-// WatchFrom follows the local state from one that the caller has read on.
+// WatchFrom returns a cursor over the changes after root.
 func (e *Engine) WatchFrom(root *fsm.Root) *fsm.Cursor { return e.cfg.Machine.WatchFrom(root) }
 
-// Nothing was sent to anybody:
+// These errors guarantee that no request was sent.
 var (
-	errNoneKnown   = errors.New("no server is known to lead")
-	errUnreachable = errors.New("there is no way to the leader")
+	errLeaderUnknown = errors.New("no known leader")
+	errUnreachable   = errors.New("leader is unreachable")
 )
 
-// errStopping is for calls that this server's shutdown ends.
 func errStopping() error {
 	return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
 }
 
-// noLeader is the answer when holding did not help.
+// noLeader returns the error for a call that exceeded leaderTimeout.
 func (e *Engine) noLeader(cause error) error {
-	err := errs.New(codes.Unavailable, reasonNoLeader, "no leader could be reached within %s: %w", holdWithoutLeader, cause).
+	err := errs.New(codes.Unavailable, reasonNoLeader, "no leader could be reached within %s: %w", leaderTimeout, cause).
 		WithHint("a majority of the servers must be up and connected; see `trivet status`").
 		WithRetry(time.Second)
 	if id, addr := e.cfg.Replica.Leader(); id != "" {
@@ -174,17 +168,13 @@ func (e *Engine) noLeader(cause error) error {
 	return err
 }
 
-// atLeader runs local on the leader itself or remote against it, again after
-// every change of leader, until one succeeds, fails for good or the hold is
-// over. retriable is told of every error and says which are worth another
-// attempt.
-func atLeader[T any](ctx context.Context, e *Engine, local func(context.Context) (T, error),
+// callLeader calls local if this server leads and remote otherwise, retrying until
+// success, a permanent error or leaderTimeout. retriable sees every error.
+func callLeader[T any](ctx context.Context, e *Engine, local func(context.Context) (T, error),
 	remote func(context.Context, peersvc.PeerClient) (T, error), retriable func(error) bool,
 ) (T, error) {
 	var zero T
-	// The first attempt mostly succeeds, so what the others need is made after
-	// it.
-	held := time.Now()
+	waitStart := time.Now()
 	for {
 		epoch := e.leaderEpoch()
 		began := time.Now()
@@ -192,23 +182,22 @@ func atLeader[T any](ctx context.Context, e *Engine, local func(context.Context)
 		if err == nil {
 			return out, nil
 		}
-		again := retriable(err)
+		retry := retriable(err)
 		if ctx.Err() != nil {
 			return zero, ctx.Err()
 		}
-		if !again {
+		if !retry {
 			return zero, err
 		}
-		if time.Since(began) >= holdWithoutLeader {
-			// That long only a leader that worked on it can have taken, so the
-			// time without one begins now.
-			held = time.Now()
+		if time.Since(began) >= leaderTimeout {
+			// Only a working leader takes this long, so restart the timeout.
+			waitStart = time.Now()
 		}
-		left := holdWithoutLeader - time.Since(held)
+		left := leaderTimeout - time.Since(waitStart)
 		if left <= 0 {
 			return zero, e.noLeader(err)
 		}
-		pause := time.NewTimer(min(retryPause, left))
+		pause := time.NewTimer(min(retryInterval, left))
 		select {
 		case <-epoch.Done():
 		case <-pause.C:
@@ -220,8 +209,8 @@ func atLeader[T any](ctx context.Context, e *Engine, local func(context.Context)
 	}
 }
 
-// attempt asks the leader of this moment once. It ends with the epoch: a leader
-// that hangs would never answer, while another one may be elected.
+// attempt calls the current leader once. A leader change cancels the call, because
+// a hung leader would never respond.
 func attempt[T any](ctx context.Context, e *Engine, epoch context.Context, local func(context.Context) (T, error),
 	remote func(context.Context, peersvc.PeerClient) (T, error),
 ) (T, error) {
@@ -234,7 +223,7 @@ func attempt[T any](ctx context.Context, e *Engine, epoch context.Context, local
 	case e.cfg.Replica.IsLeader():
 		return local(ctx)
 	case id == "" || id == e.cfg.Replica.ID():
-		return zero, errNoneKnown
+		return zero, errLeaderUnknown
 	}
 	client, err := e.cfg.Peers.Client(addr)
 	if err != nil {

@@ -15,18 +15,18 @@ import (
 const (
 	// MetaRequest numbers a write: "<writer>/<number>/<lowest>".
 	MetaRequest = "trivet-request"
-	// MetaRevision is decimal: in a request the revision that the caller has
-	// seen, in a response header the one that the answer shows.
+	// MetaRevision is a decimal revision: the caller's latest in a request, and that
+	// of the result in a response header.
 	MetaRevision = "trivet-revision"
-	// MetaConsistency is a read's level.
+	// MetaConsistency selects a read's [Level].
 	MetaConsistency = "trivet-consistency"
 )
 
 // maxWriter bounds the length of a writer's name.
 const maxWriter = 128
 
-// RequestFromContext reads the caller's numbering from the call's metadata;
-// nil when there is none.
+// RequestFromContext parses MetaRequest from the incoming metadata. It returns nil
+// if the key is absent.
 func RequestFromContext(ctx context.Context) (*Request, error) {
 	raw := incoming(ctx, MetaRequest)
 	if raw == "" {
@@ -48,7 +48,7 @@ func RequestFromContext(ctx context.Context) (*Request, error) {
 	if err1 != nil || err2 != nil || number == 0 || lowest > number {
 		return nil, bad()
 	}
-	// "server/" belongs to the servers' own numbering.
+	// The prefix keeps clients out of the "server/" namespace.
 	return &Request{Writer: "client/" + writer, Number: number, Lowest: lowest}, nil
 }
 
@@ -60,7 +60,8 @@ func cutLast(s string) (before, after string, ok bool) {
 	return s[:i], s[i+1:], true
 }
 
-// ReadOptions reads level and seen revision from the call's metadata.
+// ReadOptions returns the consistency level and last seen revision from the
+// incoming metadata.
 func ReadOptions(ctx context.Context) (Level, uint64, error) {
 	level, err := ParseLevel(incoming(ctx, MetaConsistency))
 	if err != nil {
@@ -83,5 +84,5 @@ func incoming(ctx context.Context, key string) string {
 	return ""
 }
 
-// FormatRevision is the value of MetaRevision.
+// FormatRevision formats rev for MetaRevision.
 func FormatRevision(rev uint64) string { return strconv.FormatUint(rev, 10) }

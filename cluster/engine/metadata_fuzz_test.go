@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// FuzzMetadata reads what clients say of their calls.
 func FuzzMetadata(f *testing.F) {
 	f.Add("w/1/1", "7", "stale")
 	f.Add("a/b/2/1", "", "linearizable")

@@ -12,7 +12,7 @@ import (
 	"trivet/internal/errs"
 )
 
-func with(key, value string) context.Context {
+func withMetadata(key, value string) context.Context {
 	return metadata.NewIncomingContext(context.Background(), metadata.Pairs(key, value))
 }
 
@@ -23,13 +23,13 @@ func TestRequestFromContext(t *testing.T) {
 		"w/1/0":      {Writer: "client/w", Number: 1},
 		"server/1/1": {Writer: "client/server", Number: 1, Lowest: 1},
 	} {
-		got, err := RequestFromContext(with(MetaRequest, raw))
+		got, err := RequestFromContext(withMetadata(MetaRequest, raw))
 		if d := cmp.Diff(want, got); d != "" || err != nil {
 			t.Errorf("%q: %v (-want +got):\n%s", raw, err, d)
 		}
 	}
 	for _, raw := range []string{"w", "w/1", "/1/1", "w/0/0", "w/1/2", "w/x/1", "w/1/x", "w/-1/0", strings.Repeat("w", maxWriter+1) + "/1/1"} {
-		_, err := RequestFromContext(with(MetaRequest, raw))
+		_, err := RequestFromContext(withMetadata(MetaRequest, raw))
 		if errs.Code(err) != codes.InvalidArgument || errs.Reason(err) != "BAD_REQUEST_NUMBER" {
 			t.Errorf("%.20q: %v, want BAD_REQUEST_NUMBER", raw, err)
 		}
@@ -47,10 +47,10 @@ func TestReadOptions(t *testing.T) {
 	if level, seen, err := ReadOptions(context.Background()); level != Default || seen != 0 || err != nil {
 		t.Errorf("without metadata: %d, %d, %v", level, seen, err)
 	}
-	if _, _, err := ReadOptions(with(MetaRevision, "x")); errs.Reason(err) != "BAD_REVISION" {
+	if _, _, err := ReadOptions(withMetadata(MetaRevision, "x")); errs.Reason(err) != "BAD_REVISION" {
 		t.Errorf("a bad revision: %v", err)
 	}
-	if _, _, err := ReadOptions(with(MetaConsistency, "fresh")); errs.Reason(err) != "BAD_CONSISTENCY" || errs.From(err).Hint == "" {
+	if _, _, err := ReadOptions(withMetadata(MetaConsistency, "fresh")); errs.Reason(err) != "BAD_CONSISTENCY" || errs.From(err).Hint == "" {
 		t.Errorf("a bad level: %v", err)
 	}
 	for s, want := range map[string]Level{"": Default, "default": Default, "stale": Stale, "linearizable": Linearizable} {

@@ -21,26 +21,26 @@ import (
 
 const (
 	digestBytes = 16
-	// showWrite is how long an applied write may take to show in the local
-	// state before its caller is told so.
-	showWrite = 5 * time.Second
+	// localApplyTimeout bounds the wait for a committed write to reach the local
+	// state.
+	localApplyTimeout = 5 * time.Second
 )
 
-// Request numbers a command that its own sender keeps repeating.
+// A Request identifies a command across the caller's retries. Lowest is the
+// writer's lowest outstanding number.
 type Request struct {
 	Writer         string
 	Number, Lowest uint64
 }
 
-// Propose makes one command of op (a value of the commandv1.Command oneof,
-// set in cmd), has it applied exactly once and returns its result. identity is
-// the authenticated caller; req numbers the command when the caller does.
+// Propose applies cmd exactly once as the authenticated identity and returns its
+// result. If req is nil, the engine assigns a request number.
 //
-// Errors: *errs.Error for a refusal, for a missing leader (reason NO_LEADER: the
-// command has not taken effect and will not), and (reason UNKNOWN_OUTCOME) when
-// it had to give up after an attempt that may have taken effect.
+// An error with reason NO_LEADER means that the command will never take effect;
+// UNKNOWN_OUTCOME means that it may have. Rejections carry the state machine's
+// reason.
 func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd *commandv1.Command) (*commandv1.Result, error) {
-	e.settle(ctx, cmd)
+	e.awaitVersions(ctx, cmd)
 	if err := e.stampVersion(cmd); err != nil {
 		return nil, err
 	}
@@ -50,8 +50,8 @@ func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd
 		return nil, err
 	}
 	if e.cfg.Secrets != nil {
-		// After the digest: a command that is sent again is the same although
-		// another key may seal it by then.
+		// Seal after hashing, so that a retry has the same digest even after a key
+		// rotation.
 		e.cfg.Secrets.Seal(cmd)
 	}
 	var w *writer
@@ -59,7 +59,7 @@ func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd
 		w = e.writer.Load()
 		number, lowest, err := w.begin(ctx)
 		if err != nil {
-			return nil, fmt.Errorf("wait for a place among this server's writes: %w", err)
+			return nil, fmt.Errorf("wait for write window: %w", err)
 		}
 		defer w.end(number)
 		req = &Request{Writer: w.name, Number: number, Lowest: lowest}
@@ -70,36 +70,35 @@ func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd
 		return nil, err
 	}
 	if w != nil && res[0].GetReason() == fsm.ReasonRequestForgotten {
-		e.renumber(w)
+		e.replaceWriter(w)
 	}
 	return res[0], resultError(res[0])
 }
 
-// renumber gives this server another numbering in the place of one that the
-// state has retired although this process lives: its row was removed, rightly or
-// by a removal that came late. What is under way in the old one stays refused.
-func (e *Engine) renumber(old *writer) {
+// replaceWriter replaces a writer that the state machine retired because this
+// server's row was removed. The old writer's outstanding commands remain rejected.
+func (e *Engine) replaceWriter(old *writer) {
 	e.writer.CompareAndSwap(old, old.successor())
 }
 
-// apply sends commands to the leader until they are applied and then waits
-// until the local state shows them.
+// apply commits cmds through the leader and waits until the local state reflects
+// them.
 func (e *Engine) apply(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
-	// Whatever the last attempt says, an earlier one may have taken effect.
+	// An earlier attempt may have taken effect even if the last one did not.
 	unknown := false
-	results, err := atLeader(ctx, e,
+	results, err := callLeader(ctx, e,
 		func(ctx context.Context) ([]*commandv1.Result, error) {
 			return e.cfg.Replica.Propose(ctx, cmds)
 		},
 		func(ctx context.Context, c peersvc.PeerClient) ([]*commandv1.Result, error) {
 			resp, err := c.Propose(ctx, &peerv1.ProposeRequest{Commands: cmds})
 			if err == nil && len(resp.GetResults()) != len(cmds) {
-				err = fmt.Errorf("%w: the leader answered %d of %d commands", replica.ErrUnknownOutcome, len(resp.GetResults()), len(cmds))
+				err = fmt.Errorf("%w: leader returned %d results for %d commands", replica.ErrUnknownOutcome, len(resp.GetResults()), len(cmds))
 			}
 			return resp.GetResults(), err
 		},
 		func(err error) bool {
-			unknown = unknown || !certain(err)
+			unknown = unknown || !hadNoEffect(err)
 			return retriableWrite(err)
 		})
 	switch {
@@ -107,38 +106,37 @@ func (e *Engine) apply(ctx context.Context, cmds []*commandv1.Command) ([]*comma
 		return nil, unknownOutcome(err)
 	case err != nil && ctx.Err() != nil:
 		return nil, errs.New(errs.Code(err), reasonNoLeader, "the write was not sent because no leader was known: %w", err).
-			WithHint("send it again")
+			WithHint("retry the request")
 	case err != nil:
 		return nil, transportError(err)
 	}
 	last := results[len(results)-1].GetRevision()
 	if e.Root().Revision() >= last {
-		return results, nil // the leader's own state always shows it already
+		return results, nil // always the case on the leader
 	}
-	wctx, cancel := context.WithTimeout(ctx, showWrite)
+	wctx, cancel := context.WithTimeout(ctx, localApplyTimeout)
 	defer cancel()
 	if err := e.cfg.Replica.WaitRevision(wctx, last); err != nil {
-		return nil, errs.New(codes.Unavailable, "BEHIND", "the write was applied as revision %d but this server did not get to it: %w", last, err).
+		return nil, errs.New(codes.Unavailable, "BEHIND", "write committed at revision %d, but this server has not applied it: %w", last, err).
 			WithHint("read from another server")
 	}
 	return results, nil
 }
 
-// ProposeHere applies commands if this server leads and does not forward. It
-// serves the other servers' forwarded writes.
-func (e *Engine) ProposeHere(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
-	e.settle(ctx, cmds...)
-	if err := e.cap(cmds); err != nil {
+// ProposeLocal applies commands forwarded by another server. It fails unless this
+// server is the leader.
+func (e *Engine) ProposeLocal(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
+	e.awaitVersions(ctx, cmds...)
+	if err := e.capVersions(cmds); err != nil {
 		return nil, err
 	}
 	res, err := e.cfg.Replica.Propose(ctx, cmds)
 	return res, transportError(err)
 }
 
-// payloadDigest covers the operation as it was sent, before any stamp.
+// payloadDigest hashes the operation, excluding fields that servers assign.
 func (e *Engine) payloadDigest(cmd *commandv1.Command) ([]byte, error) {
-	// The version is that of the moment and may be another when the command is
-	// sent again; older programs put 1 here.
+	// Use a fixed version, because the cluster's may change between retries.
 	bare := &commandv1.Command{Version: firstVersion, Op: cmd.GetOp()}
 	raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(bare)
 	if err != nil {
@@ -151,8 +149,7 @@ func (e *Engine) payloadDigest(cmd *commandv1.Command) ([]byte, error) {
 	return sum[:digestBytes], nil
 }
 
-// Reasons that servers tell each other; a client sees them only when the hold
-// is over.
+// Error reasons exchanged between servers. Clients see them only once retries end.
 const (
 	reasonNoLeader  = "NO_LEADER"
 	reasonNotLeader = "NOT_LEADER"
@@ -161,35 +158,34 @@ const (
 	reasonTooLarge  = "TOO_LARGE"
 )
 
-// transportError gives the replica's errors the form in which they cross the
-// wire.
+// transportError converts replica errors to their gRPC form.
 func transportError(err error) error {
-	var told *errs.Error
+	var apiErr *errs.Error
 	switch {
 	case err == nil:
 		return nil
-	case errors.As(err, &told):
+	case errors.As(err, &apiErr):
 		return err
 	case errors.Is(err, replica.ErrUnknownOutcome):
-		// First: it may wrap another of these as its cause.
+		// Checked first because it may wrap the errors below.
 		return errs.New(codes.Unavailable, reasonUnknown, "%w", err)
 	case errors.Is(err, replica.ErrNotLeader), errors.Is(err, replica.ErrClosed):
 		return errs.New(codes.Unavailable, reasonNotLeader, "%w", err)
 	case errors.Is(err, replica.ErrBusy):
-		return errs.New(codes.ResourceExhausted, reasonBusy, "%w", err).WithHint("write more slowly")
+		return errs.New(codes.ResourceExhausted, reasonBusy, "%w", err).WithHint("reduce the write rate")
 	case errors.Is(err, replica.ErrTooLarge):
 		return errs.New(codes.InvalidArgument, reasonTooLarge, "%w", err)
 	}
 	return err
 }
 
-// certain says of an attempt's error that the attempt has not taken effect and
-// never will.
-func certain(err error) bool {
+// hadNoEffect reports whether err guarantees that the attempt will never take
+// effect.
+func hadNoEffect(err error) bool {
 	if errors.Is(err, replica.ErrUnknownOutcome) {
 		return false
 	}
-	for _, e := range []error{replica.ErrNotLeader, replica.ErrClosed, replica.ErrBusy, replica.ErrTooLarge, errNoneKnown, errUnreachable} {
+	for _, e := range []error{replica.ErrNotLeader, replica.ErrClosed, replica.ErrBusy, replica.ErrTooLarge, errLeaderUnknown, errUnreachable} {
 		if errors.Is(err, e) {
 			return true
 		}
@@ -201,14 +197,14 @@ func certain(err error) bool {
 	return false
 }
 
-// retriableWrite: with a number on the command every repetition is safe, so
-// only answers that will not change are final.
+// retriableWrite reports whether a retry could succeed. Request numbers make every
+// retry safe.
 func retriableWrite(err error) bool {
 	switch {
 	case errors.Is(err, replica.ErrBusy), errors.Is(err, replica.ErrTooLarge):
 		return false
 	case errors.Is(err, replica.ErrNotLeader), errors.Is(err, replica.ErrUnknownOutcome), errors.Is(err, replica.ErrClosed),
-		errors.Is(err, errNoneKnown), errors.Is(err, errUnreachable):
+		errors.Is(err, errLeaderUnknown), errors.Is(err, errUnreachable):
 		return true
 	}
 	switch errs.Code(err) {
@@ -218,18 +214,17 @@ func retriableWrite(err error) bool {
 	return false
 }
 
-// unknownOutcome is the answer when the repetitions had to end after an attempt
-// that may have taken effect.
+// unknownOutcome returns the error for a write that may have taken effect.
 func unknownOutcome(err error) error {
 	code := codes.Unavailable
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		code = errs.Code(err)
 	}
 	return errs.New(code, reasonUnknown, "the write was sent but its outcome is unknown: %w", err).
-		WithHint("send it again; the same request number makes that safe").WithRetry(time.Second)
+		WithHint("it is safe to retry with the same request number").WithRetry(time.Second)
 }
 
-// resultError turns a refusal into an error.
+// resultError returns the error for a rejected command, or nil.
 func resultError(r *commandv1.Result) error {
 	if r.GetCode() == commandv1.Code_CODE_OK {
 		return nil

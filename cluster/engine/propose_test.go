@@ -19,29 +19,29 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// onWire turns an error into what a client of gRPC sees.
+// onWire returns err as a gRPC client would see it.
 func onWire(err error) error { return errs.Status(transportError(err)) }
 
-// sameNumber fails unless every attempt carried the same command under the
-// same number.
-func (r *rig) sameNumber() {
+// checkIdenticalAttempts checks that every attempt had the same command and request
+// number.
+func (r *fixture) checkIdenticalAttempts() {
 	r.t.Helper()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, c := range r.asked {
-		if d := cmp.Diff(r.asked[0], c, protocmp.Transform()); d != "" {
+	for _, c := range r.proposed {
+		if d := cmp.Diff(r.proposed[0], c, protocmp.Transform()); d != "" {
 			r.t.Errorf("attempts differ (-first +other):\n%s", d)
 		}
 		if c.GetRequestId().GetNumber() == 0 {
-			r.t.Errorf("a command went out without a number: %v", c)
+			r.t.Errorf("command has no request number: %v", c)
 		}
 	}
 }
 
 func TestWriteOnTheLeader(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("self")
-		r.propose = accepts(7)
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("self")
+		r.propose = acceptFrom(7)
 		out := make(chan error, 1)
 		go func() {
 			res, err := r.Propose(t.Context(), "me", nil, put("k"))
@@ -53,14 +53,14 @@ func TestWriteOnTheLeader(t *testing.T) {
 		synctest.Wait()
 		select {
 		case err := <-out:
-			t.Fatalf("answered before the local state shows it: %v", err)
+			t.Fatalf("Propose returned before the write was applied locally: %v", err)
 		default:
 		}
 		r.apply(7)
 		if err := <-out; err != nil {
 			t.Fatal(err)
 		}
-		c := r.asked[0]
+		c := r.proposed[0]
 		want := &commandv1.RequestId{Writer: "server/self/" + bootID, Number: 1, Lowest: 1, PayloadDigest: c.GetRequestId().GetPayloadDigest()}
 		if d := cmp.Diff(want, c.GetRequestId(), protocmp.Transform()); d != "" {
 			t.Errorf("request id (-want +got):\n%s", d)
@@ -71,16 +71,16 @@ func TestWriteOnTheLeader(t *testing.T) {
 	})
 }
 
-func TestUnknownOutcomeIsRepeatedUnderTheSameNumber(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("self")
+func TestRetryKeepsRequestNumber(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("self")
 		r.apply(100)
 		n := 0
 		r.propose = func(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
 			if n++; n < 4 {
 				return nil, fmt.Errorf("%w: leadership lost", replica.ErrUnknownOutcome)
 			}
-			return accepts(5)(ctx, cmds)
+			return acceptFrom(5)(ctx, cmds)
 		}
 		if _, err := r.Propose(t.Context(), "me", nil, put("k")); err != nil {
 			t.Fatal(err)
@@ -88,112 +88,110 @@ func TestUnknownOutcomeIsRepeatedUnderTheSameNumber(t *testing.T) {
 		if len(r.attempts()) != 4 {
 			t.Errorf("%d attempts, want 4", len(r.attempts()))
 		}
-		r.sameNumber()
+		r.checkIdenticalAttempts()
 	})
 }
 
 func TestCallersOwnNumberIsKept(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("b")
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("b")
 		r.apply(100)
-		r.addPeer("b").propose = accepts(5)
+		r.addPeer("b").propose = acceptFrom(5)
 		req := &Request{Writer: "client/x", Number: 9, Lowest: 4}
 		if _, err := r.Propose(t.Context(), "me", req, put("k")); err != nil {
 			t.Fatal(err)
 		}
-		got := r.asked[0].GetRequestId()
+		got := r.proposed[0].GetRequestId()
 		if got.GetWriter() != "client/x" || got.GetNumber() != 9 || got.GetLowest() != 4 {
 			t.Errorf("request id %v", got)
 		}
-		// It took none of this server's.
+		// The server's own sequence is unaffected.
 		if _, err := r.Propose(t.Context(), "me", nil, put("k")); err != nil {
 			t.Fatal(err)
 		}
-		if got := r.asked[1].GetRequestId(); got.GetNumber() != 1 {
+		if got := r.proposed[1].GetRequestId(); got.GetNumber() != 1 {
 			t.Errorf("this server's first number is %d", got.GetNumber())
 		}
 	})
 }
 
-// TestFollowsTheLeader: a server that says it does not lead is asked again at
-// once where the next leader is.
+// A write is retried at the new leader without delay.
 func TestFollowsTheLeader(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		r.apply(100)
 		old, next := r.addPeer("b"), r.addPeer("c")
-		next.propose = accepts(5)
+		next.propose = acceptFrom(5)
 		old.propose = func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) {
-			r.lead("c")
+			r.setLeader("c")
 			return nil, replica.ErrNotLeader
 		}
-		r.lead("b")
-		took := after(func() {
+		r.setLeader("b")
+		elapsed := measure(func() {
 			if _, err := r.Propose(t.Context(), "me", nil, put("k")); err != nil {
 				t.Fatal(err)
 			}
 		})
-		if took != 0 {
-			t.Errorf("took %s, want no pause: the change of leader was known", took)
+		if elapsed != 0 {
+			t.Errorf("took %s, want no pause: the change of leader was known", elapsed)
 		}
 		if d := cmp.Diff([]string{"b", "c"}, r.attempts()); d != "" {
 			t.Errorf("attempts (-want +got):\n%s", d)
 		}
-		r.sameNumber()
+		r.checkIdenticalAttempts()
 	})
 }
 
-func TestHeldWhileThereIsNoLeader(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestProposeWaitsForLeader(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		r.apply(100)
-		r.addPeer("b").propose = accepts(5)
+		r.addPeer("b").propose = acceptFrom(5)
 		out := make(chan error, 1)
 		go func() {
 			_, err := r.Propose(t.Context(), "me", nil, put("k"))
 			out <- err
 		}()
 		time.Sleep(4900 * time.Millisecond)
-		took := after(func() {
-			r.lead("b")
+		elapsed := measure(func() {
+			r.setLeader("b")
 			if err := <-out; err != nil {
 				t.Error(err)
 			}
 		})
-		if took != 0 {
-			t.Errorf("took another %s after a leader was known", took)
+		if elapsed != 0 {
+			t.Errorf("took another %s after a leader was known", elapsed)
 		}
 	})
 }
 
 func TestGivesUpWithoutALeader(t *testing.T) {
-	for name, lead := range map[string]string{"none is known": "", "it cannot be reached": "gone", "it says it does not lead": "b"} {
+	for name, lead := range map[string]string{"unknown": "", "unreachable": "gone", "deposed": "b"} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
+			withFixture(t, func(t *testing.T, r *fixture) {
 				r.addPeer("b")
-				r.lead(lead)
+				r.setLeader(lead)
 				var err error
-				took := after(func() { _, err = r.Propose(t.Context(), "me", nil, put("k")) })
+				elapsed := measure(func() { _, err = r.Propose(t.Context(), "me", nil, put("k")) })
 				e := errs.From(err)
 				if e == nil || e.Code != codes.Unavailable || e.Reason != "NO_LEADER" || e.RetryAfter == 0 || e.Hint == "" {
 					t.Errorf("got %+v, want Unavailable, NO_LEADER with a hint and a time to retry", e)
 				}
-				if took < holdWithoutLeader || took > holdWithoutLeader+100*time.Millisecond {
-					t.Errorf("gave up after %s, want %s", took, holdWithoutLeader)
+				if elapsed < leaderTimeout || elapsed > leaderTimeout+100*time.Millisecond {
+					t.Errorf("gave up after %s, want %s", elapsed, leaderTimeout)
 				}
 			})
 		})
 	}
 }
 
-// TestUnknownOutcomeIsNeverHidden: once an attempt may have taken effect, no
-// later error may sound as if nothing had happened.
+// Once an attempt may have taken effect, later errors must not imply otherwise.
 func TestUnknownOutcomeIsNeverHidden(t *testing.T) {
 	for name, then := range map[string]error{
-		"no leader any more": replica.ErrNotLeader,
-		"then a full queue":  replica.ErrBusy,
-		"then closing":       replica.ErrClosed,
+		"not leader": replica.ErrNotLeader,
+		"busy":       replica.ErrBusy,
+		"closed":     replica.ErrClosed,
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
+			withFixture(t, func(t *testing.T, r *fixture) {
 				n := 0
 				p := r.addPeer("b")
 				p.propose = func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) {
@@ -202,7 +200,7 @@ func TestUnknownOutcomeIsNeverHidden(t *testing.T) {
 					}
 					return nil, then
 				}
-				r.lead("b")
+				r.setLeader("b")
 				_, err := r.Propose(t.Context(), "me", nil, put("k"))
 				e := errs.From(err)
 				if e == nil || e.Code != codes.Unavailable || e.Reason != "UNKNOWN_OUTCOME" || e.Hint == "" {
@@ -214,7 +212,7 @@ func TestUnknownOutcomeIsNeverHidden(t *testing.T) {
 }
 
 func TestBrokenConnectionIsAnUnknownOutcome(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		r.apply(100)
 		n := 0
 		p := r.addPeer("b")
@@ -222,13 +220,13 @@ func TestBrokenConnectionIsAnUnknownOutcome(t *testing.T) {
 			if n++; n == 1 {
 				return nil, status.Error(codes.Unavailable, "error reading from server: EOF")
 			}
-			return accepts(3)(ctx, cmds)
+			return acceptFrom(3)(ctx, cmds)
 		}
-		r.lead("b")
+		r.setLeader("b")
 		if _, err := r.Propose(t.Context(), "me", nil, put("k")); err != nil {
 			t.Fatal(err)
 		}
-		r.sameNumber()
+		r.checkIdenticalAttempts()
 		n = -1000
 		p.propose = func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) {
 			return nil, status.Error(codes.Unavailable, "error reading from server: EOF")
@@ -249,13 +247,13 @@ func TestBackpressureAndSizeAreFinal(t *testing.T) {
 		{replica.ErrTooLarge, codes.InvalidArgument, "TOO_LARGE"},
 	} {
 		for _, lead := range []string{"self", "b"} {
-			inBubble(t, func(t *testing.T, r *rig) {
+			withFixture(t, func(t *testing.T, r *fixture) {
 				refuse := func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) { return nil, c.err }
 				r.propose, r.addPeer("b").propose = refuse, refuse
-				r.lead(lead)
+				r.setLeader(lead)
 				var err error
-				if took := after(func() { _, err = r.Propose(t.Context(), "me", nil, put("k")) }); took != 0 {
-					t.Errorf("%v: took %s", c.err, took)
+				if elapsed := measure(func() { _, err = r.Propose(t.Context(), "me", nil, put("k")) }); elapsed != 0 {
+					t.Errorf("%v: took %s", c.err, elapsed)
 				}
 				if errs.Code(err) != c.code || errs.Reason(err) != c.reason {
 					t.Errorf("%v at %s became %s %s, want %s %s", c.err, lead, errs.Code(err), errs.Reason(err), c.code, c.reason)
@@ -265,70 +263,68 @@ func TestBackpressureAndSizeAreFinal(t *testing.T) {
 	}
 }
 
-// TestHungLeaderIsAbandonedWhenAnotherIsElected: its process may be stopped,
-// so that no answer and no error will ever come.
+// A paused leader returns neither a response nor an error.
 func TestHungLeaderIsAbandonedWhenAnotherIsElected(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		r.apply(100)
-		r.addPeer("b").propose = hangs
-		r.addPeer("c").propose = accepts(5)
-		r.lead("b")
+		r.addPeer("b").propose = hang
+		r.addPeer("c").propose = acceptFrom(5)
+		r.setLeader("b")
 		out := make(chan error, 1)
 		go func() {
 			_, err := r.Propose(t.Context(), "me", nil, put("k"))
 			out <- err
 		}()
 		time.Sleep(time.Second)
-		took := after(func() {
-			r.lead("c")
+		elapsed := measure(func() {
+			r.setLeader("c")
 			if err := <-out; err != nil {
 				t.Error(err)
 			}
 		})
-		if took > retryPause {
-			t.Errorf("took %s after the election", took)
+		if elapsed > retryInterval {
+			t.Errorf("took %s after the election", elapsed)
 		}
 		if d := cmp.Diff([]string{"b", "c"}, r.attempts()); d != "" {
 			t.Errorf("attempts (-want +got):\n%s", d)
 		}
-		r.sameNumber()
+		r.checkIdenticalAttempts()
 	})
 }
 
-// TestSlowLeaderDoesNotUseUpTheHold: a disk that stalls for longer than the
-// hold is not the absence of a leader.
-func TestSlowLeaderDoesNotUseUpTheHold(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+// A long disk stall does not count as time without a leader.
+func TestSlowLeaderRestartsTimeout(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		r.apply(100)
 		r.addPeer("b").propose = func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) {
 			time.Sleep(8 * time.Second)
-			r.lead("")
+			r.setLeader("")
 			return nil, replica.ErrUnknownOutcome
 		}
-		r.addPeer("c").propose = accepts(5)
-		r.lead("b")
+		r.addPeer("c").propose = acceptFrom(5)
+		r.setLeader("b")
 		out := make(chan error, 1)
 		go func() {
 			_, err := r.Propose(t.Context(), "me", nil, put("k"))
 			out <- err
 		}()
 		time.Sleep(11 * time.Second)
-		r.lead("c")
+		r.setLeader("c")
 		if err := <-out; err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestContextThatEndsTellsWhatIsKnown(t *testing.T) {
+func TestProposeDeadlineReason(t *testing.T) {
 	for name, c := range map[string]struct{ lead, reason string }{
-		"while the leader works": {"b", "UNKNOWN_OUTCOME"},
-		"while there is none":    {"", "NO_LEADER"},
+		"write in progress": {"b", "UNKNOWN_OUTCOME"},
+		"no leader":         {"", "NO_LEADER"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
-				r.addPeer("b").propose = hangs
-				r.lead(c.lead)
+			withFixture(t, func(t *testing.T, r *fixture) {
+				r.addPeer("b").propose = hang
+				r.setLeader(c.lead)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
 				_, err := r.Propose(ctx, "me", nil, put("k"))
@@ -340,27 +336,27 @@ func TestContextThatEndsTellsWhatIsKnown(t *testing.T) {
 	}
 }
 
-func TestMissingResultsAreAskedForAgain(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestMissingResultsAreRetried(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		r.apply(100)
 		n := 0
 		r.addPeer("b").propose = func(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
 			if n++; n == 1 {
 				return nil, nil
 			}
-			return accepts(5)(ctx, cmds)
+			return acceptFrom(5)(ctx, cmds)
 		}
-		r.lead("b")
+		r.setLeader("b")
 		if _, err := r.Propose(t.Context(), "me", nil, put("k")); err != nil {
 			t.Error(err)
 		}
-		r.sameNumber()
+		r.checkIdenticalAttempts()
 	})
 }
 
-func TestRefusalIsAnErrorWithItsReason(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("self")
+func TestRejectedCommand(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("self")
 		r.apply(100)
 		r.propose = func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) {
 			return []*commandv1.Result{{
@@ -376,15 +372,15 @@ func TestRefusalIsAnErrorWithItsReason(t *testing.T) {
 			t.Errorf("the result is %v", res)
 		}
 		if len(r.attempts()) != 1 {
-			t.Errorf("%d attempts: a refusal is final", len(r.attempts()))
+			t.Errorf("%d attempts, want 1", len(r.attempts()))
 		}
 	})
 }
 
-func TestServerThatLagsSaysSo(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("b")
-		r.addPeer("b").propose = accepts(50)
+func TestProposeOnLaggingServer(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("b")
+		r.addPeer("b").propose = acceptFrom(50)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := r.Propose(ctx, "me", nil, put("k"))
@@ -395,18 +391,18 @@ func TestServerThatLagsSaysSo(t *testing.T) {
 }
 
 func TestForwardedWritesAreNotForwardedAgain(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.addPeer("b").propose = accepts(5)
-		r.lead("b")
-		_, err := r.ProposeHere(t.Context(), []*commandv1.Command{put("k")})
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.addPeer("b").propose = acceptFrom(5)
+		r.setLeader("b")
+		_, err := r.ProposeLocal(t.Context(), []*commandv1.Command{put("k")})
 		if errs.Code(err) != codes.Unavailable || errs.Reason(err) != "NOT_LEADER" {
 			t.Errorf("got %v (%s), want NOT_LEADER", err, errs.Reason(err))
 		}
 		r.propose = func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) {
 			return nil, fmt.Errorf("%w: %w", replica.ErrUnknownOutcome, replica.ErrClosed)
 		}
-		// Closing, but the command is on its way: that must not read as "no".
-		if _, err = r.ProposeHere(t.Context(), []*commandv1.Command{put("k")}); errs.Reason(err) != "UNKNOWN_OUTCOME" {
+		// The replica is closing, but the command may still commit.
+		if _, err = r.ProposeLocal(t.Context(), []*commandv1.Command{put("k")}); errs.Reason(err) != "UNKNOWN_OUTCOME" {
 			t.Errorf("got %v (%s), want UNKNOWN_OUTCOME", err, errs.Reason(err))
 		}
 		if d := cmp.Diff([]string{"self", "self"}, r.attempts()); d != "" {
@@ -415,18 +411,18 @@ func TestForwardedWritesAreNotForwardedAgain(t *testing.T) {
 	})
 }
 
-func TestWindowBoundsWhatIsOutstandingAndLowestAdvances(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestWriteWindow(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		r.apply(1 << 40)
 		answer := make(map[uint64]chan struct{})
-		r.lead("self")
+		r.setLeader("self")
 		r.propose = func(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
 			r.mu.Lock()
 			ch := make(chan struct{})
 			answer[cmds[0].GetRequestId().GetNumber()] = ch
 			r.mu.Unlock()
 			<-ch
-			return accepts(1)(ctx, cmds)
+			return acceptFrom(1)(ctx, cmds)
 		}
 		done := make(chan error, window+10)
 		write := func() {
@@ -442,20 +438,20 @@ func TestWindowBoundsWhatIsOutstandingAndLowestAdvances(t *testing.T) {
 		if n := len(answer); n != window {
 			t.Fatalf("%d are outstanding, want %d", n, window)
 		}
-		// The second ends first: the lowest is still the first.
+		// Finishing request 2 does not move the window past request 1.
 		close(answer[2])
 		synctest.Wait()
 		if n := len(answer); n != window {
-			t.Fatalf("%d went out, want %d: the first one is still waited for", n, window)
+			t.Fatalf("%d requests sent, want %d", n, window)
 		}
 		close(answer[1])
 		synctest.Wait()
 		if answer[window+1] == nil {
-			t.Fatal("the next one did not go out")
+			t.Fatal("the blocked request was not sent")
 		}
-		last := r.asked[len(r.asked)-1].GetRequestId()
+		last := r.proposed[len(r.proposed)-1].GetRequestId()
 		if last.GetNumber() != window+1 || last.GetLowest() != 3 {
-			t.Errorf("request %d says that the lowest one is %d, want %d and 3", last.GetNumber(), last.GetLowest(), window+1)
+			t.Errorf("number, lowest = %d, %d; want %d, 3", last.GetNumber(), last.GetLowest(), window+1)
 		}
 		for n := uint64(3); n <= window+1; n++ {
 			close(answer[n])
@@ -469,9 +465,9 @@ func TestWindowBoundsWhatIsOutstandingAndLowestAdvances(t *testing.T) {
 }
 
 func TestFullWindowEndsWithTheContext(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.addPeer("b").propose = hangs
-		r.lead("b")
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.addPeer("b").propose = hang
+		r.setLeader("b")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		done := make(chan error, window+1)
@@ -509,7 +505,7 @@ func TestDigestIsOfTheOperationOnly(t *testing.T) {
 	}
 }
 
-func TestTransportErrorKeepsWhatItDoesNotKnow(t *testing.T) {
+func TestTransportErrorPassthrough(t *testing.T) {
 	other := errors.New("other")
 	if got := transportError(other); got != other {
 		t.Errorf("got %v", got)

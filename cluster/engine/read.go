@@ -15,20 +15,20 @@ import (
 	"trivet/proto/trivet/peer/v1/peersvc"
 )
 
-// Level is how fresh a read has to be.
+// A Level is the consistency level of a read.
 type Level int
 
-// Levels of a read. Default is the zero value.
+// Consistency levels.
 const (
-	// Default never shows a caller less than it has seen before.
+	// Default returns a state at least as new as the caller last saw.
 	Default Level = iota
-	// Stale answers from the local state, with its revision.
+	// Stale returns the local state immediately.
 	Stale
 	// Linearizable shows every write acknowledged before the read began.
 	Linearizable
 )
 
-// ParseLevel reads the value of the metadata "trivet-consistency".
+// ParseLevel parses a MetaConsistency value.
 func ParseLevel(s string) (Level, error) {
 	switch s {
 	case "", "default":
@@ -38,30 +38,28 @@ func ParseLevel(s string) (Level, error) {
 	case "linearizable":
 		return Linearizable, nil
 	}
-	return 0, errs.New(codes.InvalidArgument, "BAD_CONSISTENCY", "consistency %s is not known", strconv.Quote(s)).
+	return 0, errs.New(codes.InvalidArgument, "BAD_CONSISTENCY", "unknown consistency level %s", strconv.Quote(s)).
 		WithHint("use stale, default or linearizable")
 }
 
 const (
-	// catchUp bounds how long a default read waits for the local state before it
-	// asks the leader.
-	catchUp = 2 * time.Second
-	// catchUpLeader bounds how long a read waits for the local state once the
-	// leader has said how far it has to be.
-	catchUpLeader = 5 * time.Second
-	// readAttempt bounds one question to the leader. Many readers wait for it, so
-	// a leader that does not answer is asked again soon.
-	readAttempt = 2 * time.Second
+	// seenRevisionTimeout bounds a default read's wait before it consults the leader.
+	seenRevisionTimeout = 2 * time.Second
+	// catchUpTimeout bounds the wait to reach the leader's revision.
+	catchUpTimeout = 5 * time.Second
+	// readAttemptTimeout bounds one query to the leader. It is short because many
+	// reads share the query.
+	readAttemptTimeout = 2 * time.Second
 )
 
-// Read returns a state fresh enough for level. seen is the revision that the
-// caller has seen already, 0 when it did not say.
+// Read returns a state that satisfies level. seen is the caller's latest revision,
+// or 0 if unknown.
 func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root, error) {
 	switch {
 	case level == Stale, fault.Planted(fault.StaleRead):
 		return e.Root(), nil
 	case level == Default && seen > 0:
-		wctx, cancel := context.WithTimeout(ctx, catchUp)
+		wctx, cancel := context.WithTimeout(ctx, seenRevisionTimeout)
 		err := e.cfg.Replica.WaitRevision(wctx, seen)
 		cancel()
 		if err == nil {
@@ -76,44 +74,43 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 		return nil, err
 	}
 	if seen > rev {
-		// Everything that any server ever showed is at or below the leader's
-		// revision.
+		// No server can have served a revision beyond the leader's.
 		return nil, errs.New(codes.FailedPrecondition, "REVISION_AHEAD", "the caller has seen revision %d, the manager is at %d", seen, rev).
-			WithHint("the state was restored from a backup, or the revision is another manager's: read without one")
+			WithHint("the revision predates a restore or belongs to another cluster; retry without it")
 	}
-	wctx, cancel := context.WithTimeout(ctx, catchUpLeader)
+	wctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	if err := e.cfg.Replica.WaitRevision(wctx, rev); err != nil {
-		return nil, errs.New(codes.Unavailable, "BEHIND", "this server did not get to revision %d: %w", rev, err).
+		return nil, errs.New(codes.Unavailable, "BEHIND", "this server has not reached revision %d: %w", rev, err).
 			WithHint("read from another server, or with --consistency stale")
 	}
 	e.caughtUp.Store(true)
 	return e.Root(), nil
 }
 
-// ReadRevisionHere answers another server's question if this one leads.
-func (e *Engine) ReadRevisionHere(ctx context.Context) (uint64, error) {
+// ReadRevisionLocal returns the linearizable revision. It fails unless this server
+// is the leader.
+func (e *Engine) ReadRevisionLocal(ctx context.Context) (uint64, error) {
 	rev, err := e.cfg.Replica.ReadRevision(ctx)
 	return rev, transportError(err)
 }
 
 func (e *Engine) readRevision(ctx context.Context) (uint64, error) {
-	return atLeader(ctx, e,
+	return callLeader(ctx, e,
 		func(ctx context.Context) (uint64, error) {
-			ctx, cancel := context.WithTimeout(ctx, readAttempt)
+			ctx, cancel := context.WithTimeout(ctx, readAttemptTimeout)
 			defer cancel()
 			return e.cfg.Replica.ReadRevision(ctx)
 		},
 		func(ctx context.Context, c peersvc.PeerClient) (uint64, error) {
-			ctx, cancel := context.WithTimeout(ctx, readAttempt)
+			ctx, cancel := context.WithTimeout(ctx, readAttemptTimeout)
 			defer cancel()
 			resp, err := c.ReadRevision(ctx, &peerv1.ReadRevisionRequest{})
 			return resp.GetRevision(), err
 		}, retriableWrite)
 }
 
-// readRounds shares one question to the leader among all readers that arrived
-// before it was asked.
+// readRounds shares each leader query among all reads that began before it.
 type readRounds struct {
 	e  *Engine
 	wg sync.WaitGroup
@@ -132,7 +129,7 @@ type readRound struct {
 
 func newReadRounds(e *Engine) *readRounds { return &readRounds{e: e} }
 
-// close waits for the round that is under way; the engine's context ends it.
+// close waits for the current round. The engine's context must already be canceled.
 func (r *readRounds) close() {
 	r.mu.Lock()
 	r.closed = true
@@ -149,18 +146,17 @@ func (r *readRounds) get(ctx context.Context) (uint64, error) {
 	if r.next == nil {
 		r.next = &readRound{done: make(chan struct{})}
 	}
-	mine := r.next
+	round := r.next
 	if !r.running {
 		r.running = true
-		// The round outlives the reader that started it, because others share
-		// it; the engine waits for it.
+		// The round is shared, so it must not use this caller's context.
 		r.wg.Add(1)
 		go r.run(r.e.ctx)
 	}
 	r.mu.Unlock()
 	select {
-	case <-mine.done:
-		return mine.rev, mine.err
+	case <-round.done:
+		return round.rev, round.err
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}

@@ -12,7 +12,7 @@ import (
 	"trivet/internal/errs"
 )
 
-func at(rev uint64) func(context.Context) (uint64, error) {
+func fixedRevision(rev uint64) func(context.Context) (uint64, error) {
 	return func(context.Context) (uint64, error) { return rev, nil }
 }
 
@@ -22,24 +22,24 @@ func TestReadLevels(t *testing.T) {
 		seen  uint64
 		asks  int
 	}{
-		"stale":                            {Stale, 0, 0},
-		"stale does not look at seen":      {Stale, 1000, 0},
-		"default that was seen here":       {Default, 9, 0},
-		"default of somebody unknown":      {Default, 0, 1},
-		"linearizable":                     {Linearizable, 0, 1},
-		"linearizable, whatever was seen":  {Linearizable, 9, 1},
-		"default that is seen by everyone": {Default, 10, 0},
+		"stale":                         {Stale, 0, 0},
+		"stale ignores seen":            {Stale, 1000, 0},
+		"default with earlier revision": {Default, 9, 0},
+		"default without revision":      {Default, 0, 1},
+		"linearizable":                  {Linearizable, 0, 1},
+		"linearizable ignores seen":     {Linearizable, 9, 1},
+		"default with current revision": {Default, 10, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
-				r.lead("b")
+			withFixture(t, func(t *testing.T, r *fixture) {
+				r.setLeader("b")
 				r.apply(10)
-				r.addPeer("b").read = at(10)
+				r.addPeer("b").read = fixedRevision(10)
 				root, err := r.Read(t.Context(), c.level, c.seen)
 				if err != nil || root == nil {
 					t.Fatalf("got %v, %v", root, err)
 				}
-				if n := len(r.questions()); n != c.asks {
+				if n := len(r.queries()); n != c.asks {
 					t.Errorf("the leader was asked %d times, want %d", n, c.asks)
 				}
 			})
@@ -47,25 +47,25 @@ func TestReadLevels(t *testing.T) {
 	}
 }
 
-func TestReadOnTheLeaderAsksItself(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("self")
+func TestReadOnLeader(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("self")
 		r.apply(3)
-		r.read = at(3)
+		r.read = fixedRevision(3)
 		if _, err := r.Read(t.Context(), Linearizable, 0); err != nil {
 			t.Fatal(err)
 		}
-		if d := cmp.Diff([]string{"self"}, r.questions()); d != "" {
-			t.Errorf("questions (-want +got):\n%s", d)
+		if d := cmp.Diff([]string{"self"}, r.queries()); d != "" {
+			t.Errorf("queries (-want +got):\n%s", d)
 		}
-		if rev, err := r.ReadRevisionHere(t.Context()); rev != 3 || err != nil {
-			t.Errorf("another server is told %d, %v", rev, err)
+		if rev, err := r.ReadRevisionLocal(t.Context()); rev != 3 || err != nil {
+			t.Errorf("ReadRevisionLocal() = %d, %v; want 3, nil", rev, err)
 		}
 	})
 }
 
-func TestDefaultReadWaitsForWhatItsCallerHasSeen(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestDefaultReadWaitsForSeenRevision(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		r.apply(3)
 		out := make(chan error, 1)
 		go func() {
@@ -77,32 +77,32 @@ func TestDefaultReadWaitsForWhatItsCallerHasSeen(t *testing.T) {
 		if err := <-out; err != nil {
 			t.Error(err)
 		}
-		if n := len(r.questions()); n != 0 {
+		if n := len(r.queries()); n != 0 {
 			t.Errorf("the leader was asked %d times", n)
 		}
 	})
 }
 
-func TestReadThatLagsAsksTheLeaderAndThenSaysSo(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("b")
-		r.addPeer("b").read = at(50)
+func TestReadOnLaggingServer(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("b")
+		r.addPeer("b").read = fixedRevision(50)
 		r.apply(3)
 		var err error
-		took := after(func() { _, err = r.Read(t.Context(), Default, 5) })
+		elapsed := measure(func() { _, err = r.Read(t.Context(), Default, 5) })
 		if errs.Code(err) != codes.Unavailable || errs.Reason(err) != "BEHIND" {
 			t.Errorf("got %v (%s), want BEHIND", err, errs.Reason(err))
 		}
-		if took != catchUp+catchUpLeader {
-			t.Errorf("took %s, want %s", took, catchUp+catchUpLeader)
+		if elapsed != seenRevisionTimeout+catchUpTimeout {
+			t.Errorf("took %s, want %s", elapsed, seenRevisionTimeout+catchUpTimeout)
 		}
 	})
 }
 
 func TestRevisionFromAnotherHistoryIsRefused(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("b")
-		r.addPeer("b").read = at(10)
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("b")
+		r.addPeer("b").read = fixedRevision(10)
 		r.apply(10)
 		_, err := r.Read(t.Context(), Default, 11)
 		if errs.Code(err) != codes.FailedPrecondition || errs.Reason(err) != "REVISION_AHEAD" {
@@ -111,9 +111,9 @@ func TestRevisionFromAnotherHistoryIsRefused(t *testing.T) {
 	})
 }
 
-func TestReadersShareTheQuestionThatIsAskedAfterThem(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("b")
+func TestReadsShareLeaderQuery(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("b")
 		r.apply(100)
 		var gates []chan struct{}
 		r.addPeer("b").read = func(context.Context) (uint64, error) {
@@ -135,25 +135,25 @@ func TestReadersShareTheQuestionThatIsAskedAfterThem(t *testing.T) {
 		}
 		first := read(t.Context())
 		ctx, cancel := context.WithCancel(t.Context())
-		impatient := read(ctx)
+		canceled := read(ctx)
 		var later []<-chan error
 		for range 100 {
 			later = append(later, read(t.Context()))
 		}
 		cancel()
-		if err := <-impatient; errs.Code(err) != codes.Canceled {
+		if err := <-canceled; errs.Code(err) != codes.Canceled {
 			t.Errorf("a canceled reader gets %v", err)
 		}
-		if n := len(r.questions()); n != 1 {
-			t.Fatalf("%d questions, want 1", n)
+		if n := len(r.queries()); n != 1 {
+			t.Fatalf("%d queries, want 1", n)
 		}
 		close(gates[0])
 		if err := <-first; err != nil {
 			t.Error(err)
 		}
 		synctest.Wait()
-		if n := len(r.questions()); n != 2 {
-			t.Fatalf("%d questions, want one more for all that came during the first", n)
+		if n := len(r.queries()); n != 2 {
+			t.Fatalf("%d queries, want 2", n)
 		}
 		close(gates[1])
 		for _, out := range later {
@@ -164,24 +164,23 @@ func TestReadersShareTheQuestionThatIsAskedAfterThem(t *testing.T) {
 	})
 }
 
-func TestReadIsHeldWhileThereIsNoLeader(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestReadWaitsForLeader(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		var err error
-		took := after(func() { _, err = r.Read(t.Context(), Linearizable, 0) })
+		elapsed := measure(func() { _, err = r.Read(t.Context(), Linearizable, 0) })
 		if errs.Code(err) != codes.Unavailable || errs.Reason(err) != "NO_LEADER" {
 			t.Errorf("got %v (%s), want NO_LEADER", err, errs.Reason(err))
 		}
-		if took < holdWithoutLeader || took > holdWithoutLeader+100*time.Millisecond {
-			t.Errorf("gave up after %s", took)
+		if elapsed < leaderTimeout || elapsed > leaderTimeout+100*time.Millisecond {
+			t.Errorf("gave up after %s", elapsed)
 		}
 	})
 }
 
-// TestLeaderThatDoesNotAnswerReadsIsAskedAgain: without that, one lost answer
-// would stop all reads of this server.
-func TestLeaderThatDoesNotAnswerReadsIsAskedAgain(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("b")
+// One lost response must not block all reads on the server.
+func TestReadRetriesHungLeader(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("b")
 		r.apply(100)
 		n := 0
 		r.addPeer("b").read = func(ctx context.Context) (uint64, error) {
@@ -191,20 +190,20 @@ func TestLeaderThatDoesNotAnswerReadsIsAskedAgain(t *testing.T) {
 			}
 			return 7, nil
 		}
-		took := after(func() {
+		elapsed := measure(func() {
 			if _, err := r.Read(t.Context(), Linearizable, 0); err != nil {
 				t.Error(err)
 			}
 		})
-		if took < readAttempt || took > readAttempt+100*time.Millisecond {
-			t.Errorf("took %s, want %s", took, readAttempt)
+		if elapsed < readAttemptTimeout || elapsed > readAttemptTimeout+100*time.Millisecond {
+			t.Errorf("took %s, want %s", elapsed, readAttemptTimeout)
 		}
 	})
 }
 
 func TestCloseEndsReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, peers: make(map[string]*peer), moved: make(chan struct{})}
+		r := &fixture{t: t, peers: make(map[string]*peer), advanced: make(chan struct{})}
 		r.Engine = New(Config{Replica: (*fakeReplica)(r), Peers: (*fakePeers)(r)})
 		out := make(chan error, 1)
 		go func() {

@@ -9,11 +9,10 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// TestRetiredNumberingIsReplaced: a server whose row was removed although it
-// lives can write again, under numbers that are known to be of its process.
-func TestRetiredNumberingIsReplaced(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("self")
+// A live server whose row was removed resumes writing under a new writer name.
+func TestRetiredWriterIsReplaced(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("self")
 		r.apply(100)
 		retired := map[string]bool{"server/self/" + bootID: true}
 		r.propose = func(_ context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
@@ -28,7 +27,7 @@ func TestRetiredNumberingIsReplaced(t *testing.T) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}
-		// A caller's own numbering says nothing about the server's.
+		// A client's retired writer does not affect the server's.
 		retired["client/x"] = true
 		if _, err := r.Propose(t.Context(), "me", &Request{Writer: "client/x", Number: 1, Lowest: 1}, put("k")); errs.Reason(err) != fsm.ReasonRequestForgotten {
 			t.Error(err)
@@ -38,7 +37,7 @@ func TestRetiredNumberingIsReplaced(t *testing.T) {
 		retired["server/self/"+bootID+"/1"] = true
 		write(fsm.ReasonRequestForgotten)
 		write("")
-		last := r.asked[len(r.asked)-1].GetRequestId()
+		last := r.proposed[len(r.proposed)-1].GetRequestId()
 		if last.GetWriter() != "server/self/"+bootID+"/2" || last.GetNumber() != 1 {
 			t.Errorf("the last write was %v", last)
 		}

@@ -20,49 +20,48 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rig is an engine between a replica and peers that the test plays.
-type rig struct {
+// A fixture is an engine with a fake replica and fake peers.
+type fixture struct {
 	*Engine
 	t testing.TB
 
-	mu      sync.Mutex
-	leader  string // "" none, "self", or a peer's address
-	peers   map[string]*peer
-	propose func(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error)
-	read    func(ctx context.Context) (uint64, error)
-	applied uint64
-	moved   chan struct{}
-	asked   []*commandv1.Command // every command of every attempt
-	at      []string             // where each attempt went
-	asks    []string             // where each question went
+	mu           sync.Mutex
+	leader       string // "" none, "self", or a peer's address
+	peers        map[string]*peer
+	propose      func(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error)
+	read         func(ctx context.Context) (uint64, error)
+	applied      uint64
+	advanced     chan struct{}
+	proposed     []*commandv1.Command // every command of every attempt
+	writeTargets []string             // target of each write attempt
+	readTargets  []string             // target of each read query
 }
 
-// peer is another server. A nil function answers that it does not lead.
+// A peer is a fake server. Nil handlers return ErrNotLeader.
 type peer struct {
 	peersvc.PeerClient
-	r       *rig
+	r       *fixture
 	address string
 	propose func(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error)
 	read    func(ctx context.Context) (uint64, error)
 	touch   func(ctx context.Context, touches []*peerv1.Touch) error
-	// unknown are the sessions that touch does not have.
+	// unknown lists the sessions that Touch reports as unknown.
 	unknown []string
 }
 
 const bootID = "boot"
 
-// inBubble runs f with an engine on a virtual clock.
-func inBubble(t *testing.T, f func(t *testing.T, r *rig)) {
+// withFixture runs f in a synctest bubble.
+func withFixture(t *testing.T, f func(t *testing.T, r *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, peers: make(map[string]*peer), moved: make(chan struct{})}
+		r := &fixture{t: t, peers: make(map[string]*peer), advanced: make(chan struct{})}
 		r.Engine = New(Config{Replica: (*fakeReplica)(r), Peers: (*fakePeers)(r), Machine: fsm.New(fsm.Options{}), BootID: bootID})
 		defer r.Close()
 		f(t, r)
 	})
 }
 
-// addPeer adds a server that leads once lead names it.
-func (r *rig) addPeer(address string) *peer {
+func (r *fixture) addPeer(address string) *peer {
 	p := &peer{r: r, address: address}
 	r.mu.Lock()
 	r.peers[address] = p
@@ -70,44 +69,43 @@ func (r *rig) addPeer(address string) *peer {
 	return p
 }
 
-// lead changes the leader and tells the engine.
-func (r *rig) lead(who string) {
+func (r *fixture) setLeader(id string) {
 	r.mu.Lock()
-	r.leader = who
+	r.leader = id
 	r.mu.Unlock()
 	r.LeaderChanged()
 }
 
-// apply moves the local state.
-func (r *rig) apply(revision uint64) {
+// apply sets the locally applied revision.
+func (r *fixture) apply(revision uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.applied = revision
-	close(r.moved)
-	r.moved = make(chan struct{})
+	close(r.advanced)
+	r.advanced = make(chan struct{})
 }
 
-func (r *rig) attempts() []string {
+func (r *fixture) attempts() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]string(nil), r.at...)
+	return append([]string(nil), r.writeTargets...)
 }
 
-func (r *rig) questions() []string {
+func (r *fixture) queries() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]string(nil), r.asks...)
+	return append([]string(nil), r.readTargets...)
 }
 
-func (r *rig) note(where string, cmds []*commandv1.Command) {
+func (r *fixture) recordAttempt(where string, cmds []*commandv1.Command) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.at = append(r.at, where)
-	r.asked = append(r.asked, cmds...)
+	r.writeTargets = append(r.writeTargets, where)
+	r.proposed = append(r.proposed, cmds...)
 }
 
-// fakeReplica is the rig as the local replica.
-type fakeReplica rig
+// fakeReplica implements Replica.
+type fakeReplica fixture
 
 func (f *fakeReplica) ID() string { return "self" }
 
@@ -126,7 +124,7 @@ func (f *fakeReplica) Leader() (id, address string) {
 func (f *fakeReplica) Term() uint64 { return 1 }
 
 func (f *fakeReplica) Propose(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
-	(*rig)(f).note("self", cmds)
+	(*fixture)(f).recordAttempt("self", cmds)
 	if f.propose == nil {
 		return nil, replica.ErrNotLeader
 	}
@@ -135,7 +133,7 @@ func (f *fakeReplica) Propose(ctx context.Context, cmds []*commandv1.Command) ([
 
 func (f *fakeReplica) ReadRevision(ctx context.Context) (uint64, error) {
 	f.mu.Lock()
-	f.asks = append(f.asks, "self")
+	f.readTargets = append(f.readTargets, "self")
 	f.mu.Unlock()
 	if f.read == nil {
 		return 0, replica.ErrNotLeader
@@ -146,7 +144,7 @@ func (f *fakeReplica) ReadRevision(ctx context.Context) (uint64, error) {
 func (f *fakeReplica) WaitRevision(ctx context.Context, revision uint64) error {
 	for {
 		f.mu.Lock()
-		have, moved := f.applied, f.moved
+		have, moved := f.applied, f.advanced
 		f.mu.Unlock()
 		if have >= revision {
 			return nil
@@ -159,8 +157,8 @@ func (f *fakeReplica) WaitRevision(ctx context.Context, revision uint64) error {
 	}
 }
 
-// fakePeers is the rig as the pool of connections.
-type fakePeers rig
+// fakePeers implements Peers.
+type fakePeers fixture
 
 func (f *fakePeers) Client(address string) (peersvc.PeerClient, error) {
 	f.mu.Lock()
@@ -172,7 +170,7 @@ func (f *fakePeers) Client(address string) (peersvc.PeerClient, error) {
 }
 
 func (p *peer) Propose(ctx context.Context, req *peerv1.ProposeRequest, _ ...grpc.CallOption) (*peerv1.ProposeResponse, error) {
-	p.r.note(p.address, req.GetCommands())
+	p.r.recordAttempt(p.address, req.GetCommands())
 	if p.propose == nil {
 		return nil, onWire(replica.ErrNotLeader)
 	}
@@ -185,7 +183,7 @@ func (p *peer) Propose(ctx context.Context, req *peerv1.ProposeRequest, _ ...grp
 
 func (p *peer) ReadRevision(ctx context.Context, _ *peerv1.ReadRevisionRequest, _ ...grpc.CallOption) (*peerv1.ReadRevisionResponse, error) {
 	p.r.mu.Lock()
-	p.r.asks = append(p.r.asks, p.address)
+	p.r.readTargets = append(p.r.readTargets, p.address)
 	p.r.mu.Unlock()
 	if p.read == nil {
 		return nil, onWire(replica.ErrNotLeader)
@@ -201,14 +199,15 @@ func (p *peer) Touch(ctx context.Context, req *peerv1.TouchRequest, _ ...grpc.Ca
 	return &peerv1.TouchResponse{Unknown: p.unknown}, onWire(p.touch(ctx, req.GetTouches()))
 }
 
-// hangs answers nothing until its caller gives up.
-func hangs(ctx context.Context, _ []*commandv1.Command) ([]*commandv1.Result, error) {
+// hang blocks until ctx is done.
+func hang(ctx context.Context, _ []*commandv1.Command) ([]*commandv1.Result, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
 }
 
-// accepts answers one result per command, from revision first on.
-func accepts(first uint64) func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) {
+// acceptFrom returns a handler that assigns consecutive revisions starting at
+// first.
+func acceptFrom(first uint64) func(context.Context, []*commandv1.Command) ([]*commandv1.Result, error) {
 	return func(_ context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
 		out := make([]*commandv1.Result, len(cmds))
 		for i := range out {
@@ -222,8 +221,8 @@ func put(key string) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_PutConfig{PutConfig: &commandv1.PutConfig{Key: key}}}
 }
 
-// after says how much virtual time f takes.
-func after(f func()) time.Duration {
+// measure returns the virtual time that f takes.
+func measure(f func()) time.Duration {
 	begin := time.Now()
 	f()
 	return time.Since(begin)

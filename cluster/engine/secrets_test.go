@@ -9,25 +9,25 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// hiding seals a configuration's value; each time under another key.
-type hiding struct{ key byte }
+// fakeSecrets seals a configuration value with a new key each time.
+type fakeSecrets struct{ key byte }
 
-func (h *hiding) Digest(data []byte) []byte {
+func (h *fakeSecrets) Digest(data []byte) []byte {
 	sum := sha256.Sum256(append([]byte("keyed"), data...))
 	return sum[:]
 }
 
-func (h *hiding) Seal(cmd *commandv1.Command) {
+func (h *fakeSecrets) Seal(cmd *commandv1.Command) {
 	h.key++
 	cmd.Op = &commandv1.Command_PutConfig{PutConfig: &commandv1.PutConfig{Key: cmd.GetPutConfig().GetKey(), Value: []byte{h.key}}}
 }
 
-// TestSecretsAreSealedAfterTheDigest: the log sees no secret, and a command
-// that is sent again is the same one although it is sealed differently.
+// Secrets never reach the log, and a retry has the same digest despite a different
+// key.
 func TestSecretsAreSealedAfterTheDigest(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.cfg.Secrets = new(hiding)
-		r.lead("self")
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.cfg.Secrets = new(fakeSecrets)
+		r.setLeader("self")
 		r.propose = func(_ context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
 			return []*commandv1.Result{{}}, nil
 		}
@@ -37,10 +37,10 @@ func TestSecretsAreSealedAfterTheDigest(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if len(r.asked) != 2 {
-			t.Fatalf("%d commands were proposed", len(r.asked))
+		if len(r.proposed) != 2 {
+			t.Fatalf("%d commands were proposed", len(r.proposed))
 		}
-		a, b := r.asked[0], r.asked[1]
+		a, b := r.proposed[0], r.proposed[1]
 		if string(a.GetPutConfig().GetValue()) == "secret" || bytes.Equal(a.GetPutConfig().GetValue(), b.GetPutConfig().GetValue()) {
 			t.Errorf("proposed %q and %q", a.GetPutConfig().GetValue(), b.GetPutConfig().GetValue())
 		}
@@ -51,7 +51,7 @@ func TestSecretsAreSealedAfterTheDigest(t *testing.T) {
 			Version: a.GetVersion(), Op: &commandv1.Command_PutConfig{PutConfig: &commandv1.PutConfig{Key: "k", Value: []byte("secret")}},
 		})
 		if err != nil || bytes.Equal(plain, a.GetRequestId().GetPayloadDigest()) {
-			t.Errorf("the digest could be made by whoever guesses the secret, %v", err)
+			t.Errorf("digest is not keyed (err = %v)", err)
 		}
 	})
 }

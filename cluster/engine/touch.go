@@ -12,17 +12,16 @@ import (
 )
 
 const (
-	touchEvery = 50 * time.Millisecond
-	// touchBatch bounds one message; more go with the next.
+	touchInterval = 50 * time.Millisecond
+	// touchBatch limits the keepalives per RPC.
 	touchBatch = 4096
-	// touchAttempt bounds one sending, so that a leader that hangs is asked
-	// again soon after another one is elected.
-	touchAttempt = 2 * time.Second
+	// touchTimeout bounds one attempt to deliver a batch.
+	touchTimeout = 2 * time.Second
 )
 
-// touchBatcher collects keepalives and passes them on every 50 ms. A caller is
-// answered once the leader has its keepalive; without a leader it is held,
-// because an error would make older peers tear themselves down.
+// A touchBatcher forwards keepalives to the leader every touchInterval. Callers
+// block while there is no leader, because early Telepresence versions shut down on
+// an error.
 type touchBatcher struct {
 	e      *Engine
 	cancel context.CancelFunc
@@ -61,13 +60,13 @@ func (b *touchBatcher) close() {
 	}
 }
 
-// ErrUnknownSession is the answer to a keepalive of a session that the leader
-// does not have: it has departed or expired, or the leader does not show it yet.
+// ErrUnknownSession means that a session has ended or that the leader does not
+// track it yet.
 var ErrUnknownSession = errors.New("the leader does not know the session")
 
-// Touch passes a session's keepalive to the leader and returns when it has it.
-// A zero lastActivity is this moment. An error is ErrUnknownSession, or says why no
-// leader has it.
+// Touch delivers a keepalive and waits for the leader's acknowledgment. A zero
+// lastActivity means now. It returns [ErrUnknownSession] if the leader does not
+// know the session.
 func (e *Engine) Touch(ctx context.Context, session string, lastActivity time.Time) error {
 	var at int64
 	if !lastActivity.IsZero() {
@@ -100,7 +99,7 @@ func (e *Engine) Touch(ctx context.Context, session string, lastActivity time.Ti
 
 func (b *touchBatcher) run(ctx context.Context) {
 	defer b.wg.Done()
-	tick := time.NewTimer(touchEvery)
+	tick := time.NewTimer(touchInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -108,7 +107,7 @@ func (b *touchBatcher) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		tick.Reset(touchEvery)
+		tick.Reset(touchInterval)
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -120,23 +119,23 @@ func (b *touchBatcher) run(ctx context.Context) {
 
 func (b *touchBatcher) flush(ctx context.Context) {
 	b.mu.Lock()
-	taken := make(map[string]*touchWait, min(len(b.pending), touchBatch))
+	batch := make(map[string]*touchWait, min(len(b.pending), touchBatch))
 	for id, w := range b.pending {
-		if len(taken) == touchBatch {
+		if len(batch) == touchBatch {
 			break
 		}
-		taken[id] = w
+		batch[id] = w
 		delete(b.pending, id)
 	}
 	more := len(b.pending) > 0
 	b.mu.Unlock()
-	if len(taken) == 0 {
+	if len(batch) == 0 {
 		return
 	}
 	var unknown []string
 	var err error
 	for {
-		if unknown, err = b.send(ctx, taken); err == nil {
+		if unknown, err = b.send(ctx, batch); err == nil {
 			break
 		}
 		if ctx.Err() != nil {
@@ -145,11 +144,11 @@ func (b *touchBatcher) flush(ctx context.Context) {
 		}
 	}
 	for _, id := range unknown {
-		if w := taken[id]; w != nil {
+		if w := batch[id]; w != nil {
 			w.err = ErrUnknownSession
 		}
 	}
-	for _, w := range taken {
+	for _, w := range batch {
 		if err != nil {
 			w.err = err
 		}
@@ -165,12 +164,11 @@ func (b *touchBatcher) flush(ctx context.Context) {
 
 var errNoToucher = errors.New("the leader is not ready for keepalives")
 
-// send passes a batch to the leader; unknown are the sessions that it does not
-// have.
+// send delivers batch to the leader and returns the unknown sessions.
 func (b *touchBatcher) send(ctx context.Context, batch map[string]*touchWait) (unknown []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, touchAttempt)
+	ctx, cancel := context.WithTimeout(ctx, touchTimeout)
 	defer cancel()
-	return atLeader(ctx, b.e,
+	return callLeader(ctx, b.e,
 		func(ctx context.Context) (unknown []string, err error) {
 			t := b.e.currentToucher()
 			if t == nil {
@@ -181,7 +179,7 @@ func (b *touchBatcher) send(ctx context.Context, batch map[string]*touchWait) (u
 					unknown = append(unknown, id)
 				}
 			}
-			return unknown, b.e.stillLeads(ctx)
+			return unknown, b.e.verifyLeader(ctx)
 		},
 		func(ctx context.Context, c peersvc.PeerClient) ([]string, error) {
 			req := &peerv1.TouchRequest{Touches: make([]*peerv1.Touch, 0, len(batch))}
@@ -201,18 +199,17 @@ func activityTime(unixNano int64) time.Time {
 	return time.Unix(0, unixNano)
 }
 
-// stillLeads confirms, by a quorum asked after the call, that this server leads.
-// A keepalive is answered only then: one that was deposed without knowing, as
-// after a pause, would take it and forget it, and its peer would rely on it. A
-// leader that comes later gives everybody a full period.
-func (e *Engine) stillLeads(ctx context.Context) error {
+// verifyLeader confirms leadership with a quorum. Without it, a deposed leader
+// could acknowledge a keepalive and lose it. Leaders elected later give every
+// session a full timeout.
+func (e *Engine) verifyLeader(ctx context.Context) error {
 	_, err := e.cfg.Replica.ReadRevision(ctx)
 	return err
 }
 
-// TouchHere takes other servers' keepalives if this one leads, and returns the
-// sessions that it does not have.
-func (e *Engine) TouchHere(ctx context.Context, touches []*peerv1.Touch) (unknown []string, err error) {
+// TouchLocal records forwarded keepalives and returns the unknown sessions. It
+// fails unless this server is the leader.
+func (e *Engine) TouchLocal(ctx context.Context, touches []*peerv1.Touch) (unknown []string, err error) {
 	t := e.currentToucher()
 	if t == nil {
 		return nil, transportError(replica.ErrNotLeader)
@@ -222,5 +219,5 @@ func (e *Engine) TouchHere(ctx context.Context, touches []*peerv1.Touch) (unknow
 			unknown = append(unknown, x.GetSessionId())
 		}
 	}
-	return unknown, transportError(e.stillLeads(ctx))
+	return unknown, transportError(e.verifyLeader(ctx))
 }

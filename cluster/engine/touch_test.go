@@ -17,14 +17,14 @@ import (
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
-// touches collects messages: session to activity.
-type touches struct {
+// touchRecorder records batches as maps from session to activity time.
+type touchRecorder struct {
 	mu       sync.Mutex
 	messages []map[string]int64
 	when     []time.Time
 }
 
-func (c *touches) take(_ context.Context, ts []*peerv1.Touch) error {
+func (c *touchRecorder) record(_ context.Context, ts []*peerv1.Touch) error {
 	m := make(map[string]int64)
 	for _, t := range ts {
 		m[t.GetSessionId()] = t.GetLastActivity()
@@ -36,26 +36,25 @@ func (c *touches) take(_ context.Context, ts []*peerv1.Touch) error {
 	return nil
 }
 
-// toucher is the leader's side on this server.
-type toucher struct {
+type fakeToucher struct {
 	mu   sync.Mutex
 	seen map[string]time.Time
-	// gone is a session that it does not have.
+	// gone is reported as unknown.
 	gone string
 }
 
-func (c *toucher) Touch(id string, at time.Time) bool {
+func (c *fakeToucher) Touch(id string, at time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.seen[id] = at
 	return id != c.gone
 }
 
-func TestTouchesTravelTogether(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		var got touches
-		r.addPeer("b").touch = got.take
-		r.lead("b")
+func TestTouchBatching(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		var got touchRecorder
+		r.addPeer("b").touch = got.record
+		r.setLeader("b")
 		var wg sync.WaitGroup
 		begin := time.Now()
 		touch := func(session string, at int64) {
@@ -74,10 +73,10 @@ func TestTouchesTravelTogether(t *testing.T) {
 		touch("b", 30)
 		touch("b", 10)
 		wg.Wait()
-		if took := time.Since(begin); took != touchEvery {
-			t.Errorf("answered after %s, want %s", took, touchEvery)
+		if elapsed := time.Since(begin); elapsed != touchInterval {
+			t.Errorf("answered after %s, want %s", elapsed, touchInterval)
 		}
-		// While one message is on its way the next is collected.
+		// Later keepalives form a second batch.
 		for i := range 100 {
 			touch(fmt.Sprintf("s%d", i), 0)
 		}
@@ -91,17 +90,17 @@ func TestTouchesTravelTogether(t *testing.T) {
 		if len(got.messages[1]) != 100 {
 			t.Errorf("the second message has %d touches, want 100", len(got.messages[1]))
 		}
-		if gap := got.when[1].Sub(got.when[0]); gap < touchEvery {
-			t.Errorf("messages are %s apart, want %s", gap, touchEvery)
+		if gap := got.when[1].Sub(got.when[0]); gap < touchInterval {
+			t.Errorf("messages are %s apart, want %s", gap, touchInterval)
 		}
 	})
 }
 
 func TestTouchesOfManySessionsAreSplit(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		var got touches
-		r.addPeer("b").touch = got.take
-		r.lead("b")
+	withFixture(t, func(t *testing.T, r *fixture) {
+		var got touchRecorder
+		r.addPeer("b").touch = got.record
+		r.setLeader("b")
 		var wg sync.WaitGroup
 		for i := range touchBatch + 10 {
 			wg.Go(func() {
@@ -126,21 +125,20 @@ func TestTouchesOfManySessionsAreSplit(t *testing.T) {
 	})
 }
 
-// TestTouchIsHeldWithoutALeader: an error would make older peers tear
-// themselves down, so there is none however long it takes.
-func TestTouchIsHeldWithoutALeader(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		var got touches
-		r.addPeer("b").touch = got.take
+// Early Telepresence versions shut down if a keepalive fails.
+func TestTouchWaitsForLeader(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		var got touchRecorder
+		r.addPeer("b").touch = got.record
 		out := make(chan error, 1)
 		go func() { out <- r.Touch(t.Context(), "a", time.Time{}) }()
 		time.Sleep(time.Minute)
 		select {
 		case err := <-out:
-			t.Fatalf("it was answered without a leader: %v", err)
+			t.Fatalf("Touch returned without a leader: %v", err)
 		default:
 		}
-		r.lead("b")
+		r.setLeader("b")
 		if err := <-out; err != nil {
 			t.Error(err)
 		}
@@ -151,42 +149,42 @@ func TestTouchIsHeldWithoutALeader(t *testing.T) {
 }
 
 func TestTouchLeavesAHungLeader(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		var got touches
+	withFixture(t, func(t *testing.T, r *fixture) {
+		var got touchRecorder
 		r.addPeer("b").touch = func(ctx context.Context, _ []*peerv1.Touch) error { <-ctx.Done(); return ctx.Err() }
-		r.addPeer("c").touch = got.take
-		r.lead("b")
+		r.addPeer("c").touch = got.record
+		r.setLeader("b")
 		out := make(chan error, 1)
 		go func() { out <- r.Touch(t.Context(), "a", time.Time{}) }()
 		time.Sleep(10 * time.Second)
-		r.lead("c")
-		took := after(func() {
+		r.setLeader("c")
+		elapsed := measure(func() {
 			if err := <-out; err != nil {
 				t.Error(err)
 			}
 		})
-		if took > retryPause {
-			t.Errorf("took %s after the election", took)
+		if elapsed > retryInterval {
+			t.Errorf("took %s after the election", elapsed)
 		}
 	})
 }
 
 func TestTouchOnTheLeaderWaitsForItsActors(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("self")
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("self")
 		r.read = func(context.Context) (uint64, error) { return 1, nil }
 		out := make(chan error, 1)
 		go func() { out <- r.Touch(t.Context(), "a", time.Unix(0, 42)) }()
 		time.Sleep(3 * time.Second)
-		if _, err := r.TouchHere(t.Context(), nil); errs.Reason(err) != "NOT_LEADER" {
+		if _, err := r.TouchLocal(t.Context(), nil); errs.Reason(err) != "NOT_LEADER" {
 			t.Errorf("another server's touches: %v, want NOT_LEADER", err)
 		}
-		c := &toucher{seen: make(map[string]time.Time)}
+		c := &fakeToucher{seen: make(map[string]time.Time)}
 		r.SetToucher(c)
 		if err := <-out; err != nil {
 			t.Error(err)
 		}
-		if _, err := r.TouchHere(t.Context(), []*peerv1.Touch{{SessionId: "x", LastActivity: 7}, {SessionId: "y"}}); err != nil {
+		if _, err := r.TouchLocal(t.Context(), []*peerv1.Touch{{SessionId: "x", LastActivity: 7}, {SessionId: "y"}}); err != nil {
 			t.Error(err)
 		}
 		want := map[string]time.Time{"a": time.Unix(0, 42), "x": time.Unix(0, 7), "y": {}}
@@ -194,34 +192,33 @@ func TestTouchOnTheLeaderWaitsForItsActors(t *testing.T) {
 			t.Errorf("the actors got (-want +got):\n%s", d)
 		}
 		r.SetToucher(nil)
-		if _, err := r.TouchHere(t.Context(), nil); errs.Reason(err) != "NOT_LEADER" {
+		if _, err := r.TouchLocal(t.Context(), nil); errs.Reason(err) != "NOT_LEADER" {
 			t.Errorf("after it stopped leading: %v", err)
 		}
 	})
 }
 
-// TestTouchIsNotAnsweredByALeaderThatWasDeposed: what such a one has been told
-// is lost, so its peer must not rely on it.
-func TestTouchIsNotAnsweredByALeaderThatWasDeposed(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.lead("self")
+// A deposed leader would lose the keepalive.
+func TestTouchOnDeposedLeader(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setLeader("self")
 		r.read = func(context.Context) (uint64, error) { return 0, replica.ErrNotLeader }
-		c := &toucher{seen: make(map[string]time.Time)}
+		c := &fakeToucher{seen: make(map[string]time.Time)}
 		r.SetToucher(c)
-		if _, err := r.TouchHere(t.Context(), []*peerv1.Touch{{SessionId: "x"}}); errs.Reason(err) != "NOT_LEADER" {
+		if _, err := r.TouchLocal(t.Context(), []*peerv1.Touch{{SessionId: "x"}}); errs.Reason(err) != "NOT_LEADER" {
 			t.Errorf("another server's touch: %v, want NOT_LEADER", err)
 		}
-		var got touches
-		r.addPeer("b").touch = got.take
+		var got touchRecorder
+		r.addPeer("b").touch = got.record
 		out := make(chan error, 1)
 		go func() { out <- r.Touch(t.Context(), "a", time.Time{}) }()
 		time.Sleep(time.Second)
 		select {
 		case err := <-out:
-			t.Fatalf("answered without a leader: %v", err)
+			t.Fatalf("Touch returned without a leader: %v", err)
 		default:
 		}
-		r.lead("b")
+		r.setLeader("b")
 		if err := <-out; err != nil {
 			t.Error(err)
 		}
@@ -233,42 +230,41 @@ func TestTouchIsNotAnsweredByALeaderThatWasDeposed(t *testing.T) {
 	})
 }
 
-// TestTouchNamesWhatTheLeaderDoesNotHave: the keepalive of a session that has
-// departed is not acknowledged, and those that travel with it are.
-func TestTouchNamesWhatTheLeaderDoesNotHave(t *testing.T) {
-	both := func(t *testing.T, r *rig) {
+// An unknown session does not fail the rest of its batch.
+func TestTouchUnknownSession(t *testing.T) {
+	both := func(t *testing.T, r *fixture) {
 		t.Helper()
-		gone, there := make(chan error, 1), make(chan error, 1)
+		gone, live := make(chan error, 1), make(chan error, 1)
 		go func() { gone <- r.Touch(t.Context(), "gone", time.Time{}) }()
-		go func() { there <- r.Touch(t.Context(), "there", time.Time{}) }()
+		go func() { live <- r.Touch(t.Context(), "there", time.Time{}) }()
 		if err := <-gone; !errors.Is(err, ErrUnknownSession) {
-			t.Errorf("the session that has departed: %v", err)
+			t.Errorf("Touch(departed) = %v, want ErrUnknownSession", err)
 		}
-		if err := <-there; err != nil {
-			t.Errorf("the other one: %v", err)
+		if err := <-live; err != nil {
+			t.Errorf("Touch(live) = %v", err)
 		}
 	}
 	t.Run("on the leader", func(t *testing.T) {
-		inBubble(t, func(t *testing.T, r *rig) {
-			r.lead("self")
+		withFixture(t, func(t *testing.T, r *fixture) {
+			r.setLeader("self")
 			r.read = func(context.Context) (uint64, error) { return 1, nil }
-			r.SetToucher(&toucher{seen: make(map[string]time.Time), gone: "gone"})
+			r.SetToucher(&fakeToucher{seen: make(map[string]time.Time), gone: "gone"})
 			both(t, r)
 		})
 	})
 	t.Run("on another server", func(t *testing.T) {
-		inBubble(t, func(t *testing.T, r *rig) {
+		withFixture(t, func(t *testing.T, r *fixture) {
 			p := r.addPeer("b")
 			p.touch = func(context.Context, []*peerv1.Touch) error { return nil }
 			p.unknown = []string{"gone", "never asked about"}
-			r.lead("b")
+			r.setLeader("b")
 			both(t, r)
 		})
 	})
 }
 
 func TestTouchEndsWithItsContextOnly(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		ctx, cancel := context.WithCancel(t.Context())
 		out := make(chan error, 1)
 		go func() { out <- r.Touch(ctx, "a", time.Time{}) }()
@@ -282,11 +278,11 @@ func TestTouchEndsWithItsContextOnly(t *testing.T) {
 
 func TestCloseReleasesTouches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, peers: make(map[string]*peer), moved: make(chan struct{})}
+		r := &fixture{t: t, peers: make(map[string]*peer), advanced: make(chan struct{})}
 		r.Engine = New(Config{Replica: (*fakeReplica)(r), Peers: (*fakePeers)(r)})
 		out := make(chan error, 2)
 		go func() { out <- r.Touch(t.Context(), "sent", time.Time{}) }()
-		time.Sleep(time.Second) // it is being sent now
+		time.Sleep(time.Second) // the first batch is now in flight
 		go func() { out <- r.Touch(t.Context(), "collected", time.Time{}) }()
 		synctest.Wait()
 		r.Close()

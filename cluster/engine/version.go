@@ -11,22 +11,19 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// firstVersion is the command version that every program knows.
+// firstVersion is the command version that every build supports.
 const firstVersion = 1
 
-// Version is the newest command version that all servers can apply: while one
-// of them runs an older program, nobody makes commands that it does not know,
-// nor any that it would apply by other rules. A member whose row is not there
-// yet counts by what it said of itself; one that said nothing may be of any
-// age.
+// Version returns the highest command version that all servers can apply. A member
+// without a row counts with its reported version, or the first version if it has
+// reported none.
 func (e *Engine) Version() uint32 {
-	version, _ := e.oldest()
+	version, _ := e.commonVersion()
 	return version
 }
 
-// oldest returns the shared command version and the name of a server that
-// keeps it from being newer.
-func (e *Engine) oldest() (version uint32, server string) {
+// commonVersion returns the result of Version and the server that limits it.
+func (e *Engine) commonVersion() (version uint32, server string) {
 	root := e.Root()
 	version = fsm.CommandVersion
 	lower := func(v uint32, name string) {
@@ -39,34 +36,32 @@ func (e *Engine) oldest() (version uint32, server string) {
 		members = e.cfg.Members()
 	}
 	for row := range root.Servers {
-		// Rows of servers that have left are swept later than they leave.
+		// Rows of removed servers linger until they are swept.
 		if _, ok := members[row.GetId()]; ok || e.cfg.Members == nil {
 			lower(row.GetCommandVersion(), row.GetName())
 		}
 	}
 	if e.cfg.Members != nil {
-		// Until its own row is there or the leader was asked, this server may not
-		// have caught up, and not know of rows that are older.
+		// Until it has caught up, this server may be missing rows with lower versions.
 		row, _ := root.Server(e.cfg.Replica.ID())
 		if row.GetBootId() != e.cfg.BootID && root.Len(fsm.TableServers) > 0 && !e.caughtUp.Load() {
-			lower(firstVersion, "that answers, which is still catching up,")
+			lower(firstVersion, "(local, catching up)")
 		}
 		if len(members) == 0 {
-			lower(firstVersion, "that answers, which has just started,")
+			lower(firstVersion, "(local, starting)")
 		}
-		for id, said := range members {
+		for id, reported := range members {
 			if _, ok := root.Server(id); !ok {
-				lower(said, id)
+				lower(reported, id)
 			}
 		}
 	}
 	return version, server
 }
 
-// cap lowers the version of commands that another server stamped to what all
-// servers can apply, which the leader knows best, and refuses what this program
-// does not know: in the log it would stop every server like this one.
-func (e *Engine) cap(cmds []*commandv1.Command) error {
+// capVersions lowers forwarded commands to the common version and rejects unknown
+// operations, which would halt every server of this build if they reached the log.
+func (e *Engine) capVersions(cmds []*commandv1.Command) error {
 	version := e.Version()
 	for _, c := range cmds {
 		if _, known := fsm.MinVersion(c); c.GetVersion() > version || !known && c.GetOp() != nil {
@@ -78,38 +73,37 @@ func (e *Engine) cap(cmds []*commandv1.Command) error {
 	return nil
 }
 
-// settleTime is how long a command that needs the newest version waits for a
-// cluster that has just started: its servers announce themselves within a
-// second.
+// announceTimeout bounds the wait for the servers of a new cluster to announce
+// their versions, which normally takes under a second.
 const (
-	settleTime = 5 * time.Second
-	settlePoll = 10 * time.Millisecond
+	announceTimeout      = 5 * time.Second
+	announcePollInterval = 10 * time.Millisecond
 )
 
-// settle waits until every server has announced itself, if the commands need to
-// know.
-func (e *Engine) settle(ctx context.Context, cmds ...*commandv1.Command) {
+// awaitVersions waits for all servers to announce their versions if cmds need more
+// than the first.
+func (e *Engine) awaitVersions(ctx context.Context, cmds ...*commandv1.Command) {
 	need := uint32(0)
 	for _, c := range cmds {
 		v, _ := fsm.MinVersion(c)
 		need = max(need, v)
 	}
 	if need > firstVersion {
-		// Whoever stamps the version says what is missing.
+		// On timeout, stampVersion reports the limiting server.
 		_ = e.poll(ctx, e.announced)
 	}
 }
 
-// poll waits until it is so, for settleTime at most.
-func (e *Engine) poll(ctx context.Context, so func() bool) error {
-	if so() {
+// poll waits up to announceTimeout for cond.
+func (e *Engine) poll(ctx context.Context, cond func() bool) error {
+	if cond() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, settleTime)
+	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
-	tick := time.NewTicker(settlePoll)
+	tick := time.NewTicker(announcePollInterval)
 	defer tick.Stop()
-	for !so() {
+	for !cond() {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -119,8 +113,8 @@ func (e *Engine) poll(ctx context.Context, so func() bool) error {
 	return nil
 }
 
-// announced tells whether the state has a row of each member, and of this
-// server's own incarnation.
+// announced reports whether every member has a row and this server's has the
+// current boot ID.
 func (e *Engine) announced() bool {
 	if e.cfg.Members == nil {
 		return true
@@ -135,17 +129,17 @@ func (e *Engine) announced() bool {
 	return len(members) > 0 && row.GetBootId() == e.cfg.BootID
 }
 
-// stampVersion gives a command the version that all servers can apply, and
-// refuses one that asks for more.
+// stampVersion sets cmd to the common version, or fails if cmd requires a higher
+// one.
 func (e *Engine) stampVersion(cmd *commandv1.Command) error {
-	version, server := e.oldest()
+	version, server := e.commonVersion()
 	need, known := fsm.MinVersion(cmd)
 	if !known && cmd.GetOp() != nil {
-		need, server = fsm.CommandVersion+1, "that answers"
+		need, server = fsm.CommandVersion+1, "(local)"
 	}
 	if need > version {
 		return errs.New(codes.FailedPrecondition, "UPGRADE_IN_PROGRESS",
-			"this needs command version %d, and server %s knows only version %d", need, server, version).
+			"operation requires command version %d, but server %s supports only version %d", need, server, version).
 			WithHint("upgrade all servers first: trivet status shows their versions")
 	}
 	cmd.Version = version

@@ -10,7 +10,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-func TestCommandsStayWithinWhatTheOldestServerKnows(t *testing.T) {
+func TestCommonCommandVersion(t *testing.T) {
 	m := fsm.New(fsm.Options{})
 	server := func(index uint64, id string, version uint32) {
 		t.Helper()
@@ -39,18 +39,18 @@ func TestCommandsStayWithinWhatTheOldestServerKnows(t *testing.T) {
 			t.Errorf("%s: a new operation: %v", when, err)
 		}
 	}
-	check("one was not heard", 1, true)
+	check("unreported member", 1, true)
 	members["s2"] = fsm.CommandVersion
-	check("nobody has a row, all were heard", fsm.CommandVersion, false)
+	check("no rows, all reported", fsm.CommandVersion, false)
 	members["s2"] = 0
 	server(1, "s1", fsm.CommandVersion)
-	check("a member has none", 1, true)
+	check("member without a row", 1, true)
 	server(2, "s2", 1)
 	check("a member is older", 1, true)
 	server(3, "s2", fsm.CommandVersion)
-	check("all are of today", fsm.CommandVersion, false)
+	check("all upgraded", fsm.CommandVersion, false)
 	server(4, "gone", 1)
-	check("one that has left was older", fsm.CommandVersion, false)
+	check("removed older server", fsm.CommandVersion, false)
 }
 
 type idOnly struct{ Replica }

@@ -7,22 +7,22 @@ import (
 	"sync"
 )
 
-// window bounds how far a writer's newest number may be ahead of its oldest
-// unanswered one: the state machine keeps that many results per writer.
+// window limits the span of a writer's outstanding request numbers. The state
+// machine retains that many results per writer.
 const window = 1000
 
-// writer numbers commands and knows the lowest number still waited for.
+// A writer assigns request numbers and tracks the lowest outstanding one.
 type writer struct {
-	// base is the name of the process's first numbering, turn counts the later
-	// ones. The state machine knows them as those of one process by the names.
+	// name is base, followed by the generation if nonzero. The state machine groups a
+	// process's writers by base.
 	base, name string
-	turn       int
+	generation int
 
 	mu     sync.Mutex
 	next   uint64
 	lowest uint64
 	done   map[uint64]bool
-	// waiting are those that wait for a place, in the order of their coming.
+	// waiting is a FIFO of the callers blocked on a full window.
 	waiting list.List
 }
 
@@ -30,11 +30,11 @@ func newWriter(name string) *writer {
 	return &writer{base: name, name: name, next: 1, lowest: 1, done: make(map[uint64]bool)}
 }
 
-// successor numbers from 1 on under a name that was not used before.
+// successor returns a new writer of the next generation.
 func (w *writer) successor() *writer {
 	next := newWriter(w.base)
-	next.turn = w.turn + 1
-	next.name = fmt.Sprintf("%s/%d", w.base, next.turn)
+	next.generation = w.generation + 1
+	next.name = fmt.Sprintf("%s/%d", w.base, next.generation)
 	return next
 }
 
@@ -42,21 +42,21 @@ func (w *writer) successor() *writer {
 func (w *writer) begin(ctx context.Context) (number, lowest uint64, err error) {
 	w.mu.Lock()
 	for w.next >= w.lowest+window {
-		turn := make(chan struct{})
-		place := w.waiting.PushBack(turn)
+		ready := make(chan struct{})
+		slot := w.waiting.PushBack(ready)
 		w.mu.Unlock()
 		select {
-		case <-turn:
+		case <-ready:
 			w.mu.Lock()
 		case <-ctx.Done():
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			select {
-			case <-turn:
-				// It is the next one's now.
+			case <-ready:
+				// Hand the slot to the next waiter.
 				w.wake(1)
 			default:
-				w.waiting.Remove(place)
+				w.waiting.Remove(slot)
 			}
 			return 0, 0, ctx.Err()
 		}
@@ -67,14 +67,14 @@ func (w *writer) begin(ctx context.Context) (number, lowest uint64, err error) {
 	return number, w.lowest, nil
 }
 
-// wake lets the first n go on; w.mu is held.
+// wake unblocks up to n waiters. w.mu must be held.
 func (w *writer) wake(n int) {
 	for ; n > 0 && w.waiting.Len() > 0; n-- {
 		close(w.waiting.Remove(w.waiting.Front()).(chan struct{}))
 	}
 }
 
-// end says that nobody will ask for number again.
+// end marks number as finished. It must not be retried afterward.
 func (w *writer) end(number uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

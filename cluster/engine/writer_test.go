@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 )
 
-func TestPlaceOfOneThatGaveUpGoesToTheNext(t *testing.T) {
+func TestCanceledWaiterReleasesSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter("w")
 		for range window {
@@ -15,22 +15,22 @@ func TestPlaceOfOneThatGaveUpGoesToTheNext(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		type place struct {
+		type slot struct {
 			number uint64
 			err    error
 		}
-		wait := func(ctx context.Context) <-chan place {
-			got := make(chan place, 1)
+		wait := func(ctx context.Context) <-chan slot {
+			got := make(chan slot, 1)
 			go func() {
 				n, _, err := w.begin(ctx)
-				got <- place{n, err}
+				got <- slot{n, err}
 			}()
 			synctest.Wait()
 			return got
 		}
-		impatient, cancel := context.WithCancel(t.Context())
-		first, second, third := wait(impatient), wait(t.Context()), wait(t.Context())
-		// Both at once: whichever the first one sees, its place must not be lost.
+		canceled, cancel := context.WithCancel(t.Context())
+		first, second, third := wait(canceled), wait(t.Context()), wait(t.Context())
+		// The slot must not be lost, whichever event the first waiter observes.
 		cancel()
 		w.end(1)
 		next := uint64(window) + 1

@@ -13,27 +13,27 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// AdmitClient decides, for the node that asks, on a published client that came to
-// the agent service of a pod in plain text. All that such a client shows is its
-// session: one that was made with a certificate is of no use there, and any other
-// gets no further than over the manager's own listener for its kind.
+// AdmitClient authorizes, on behalf of a node, a stock Telepresence client that
+// reached a pod's agent service in plaintext. Such a client presents only its
+// session ID, so sessions created with a certificate are rejected and others get
+// the same access as on the compat listener.
 func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientRequest) error {
-	client, err := s.lookup(ctx, req.GetSessionId())
+	client, err := s.lookupSession(ctx, req.GetSessionId())
 	switch {
 	case err != nil:
 		return err
 	case client.GetClient() == nil:
 		return unknownSession(req.GetSessionId())
 	case !client.GetCompat():
-		return errs.New(codes.PermissionDenied, "CERTIFICATE_NEEDED", "session %q was made with a certificate", client.GetId()).
-			WithHint("it is served over connections with that certificate, through the manager")
+		return errs.New(codes.PermissionDenied, "CERTIFICATE_NEEDED", "session %q requires a client certificate", client.GetId()).
+			WithHint("connect through the manager with the session's certificate")
 	}
-	agent, err := s.lookup(ctx, agentSession+req.GetPodUid())
+	agent, err := s.lookupSession(ctx, agentSessionPrefix+req.GetPodUid())
 	switch {
 	case err != nil:
 		return err
 	case agent.GetIdentity() != authz.Caller(ctx).String():
-		return errs.New(codes.PermissionDenied, "NOT_YOUR_POD", "%s has no agent beside pod %q", authz.Caller(ctx), req.GetPodUid())
+		return errs.New(codes.PermissionDenied, "NOT_YOUR_POD", "%s has no agent for pod %q", authz.Caller(ctx), req.GetPodUid())
 	}
 	manages := func(ns string) bool { return ns != "" && ns == client.GetClient().GetNamespace() }
 	if c := s.cfg.Compat; c != nil && c.Clients {
@@ -49,19 +49,19 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	if err != nil {
 		return errs.New(codes.InvalidArgument, "BAD_CONNECTION", "destination: %w", err)
 	}
-	question := egress.Question{
+	query := egress.Question{
 		Root: s.cfg.Core.Root(), Client: client, To: to, Manages: manages,
 		Dials: func(session string) bool { return session == agent.GetId() },
 	}
-	question.Network = s.network(question.Root)
-	if s.pods.Choose(question).Allowed {
+	query.Network = s.network(query.Root)
+	if s.pods.Choose(query).Allowed {
 		return nil
 	}
-	// What allows it may be newer than what this server shows.
-	if question.Root, err = s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
+	// The local state may be stale; confirm before denying.
+	if query.Root, err = s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
 		return err
 	}
-	if s.pods.Choose(question).Allowed {
+	if s.pods.Choose(query).Allowed {
 		return nil
 	}
 	return notAllowed(to)

@@ -6,32 +6,30 @@ import (
 	"github.com/google/uuid"
 )
 
-// A client's session id is a random UUID that shows whose it is: what is behind
-// its first bytes is a keyed digest of them and of the owner. A session that the
-// state has lost can therefore begin again under its id for who had it, and for
-// nobody else, without a memory of all ids that ever were.
+// A client session ID is a random UUID whose last bytes are a keyed digest of the
+// first bytes and the owner. Only the owner can therefore restore a lost session
+// under its old ID, and the manager need not remember past IDs.
 
-// drawnBytes of an id are random, less the six bits by which it is a UUID of
-// version 4.
-const drawnBytes = 10
+// randomIDBytes is the length of an ID's random prefix, including the six fixed
+// UUID bits.
+const randomIDBytes = 10
 
-// newClientID makes an id for a client session. owner is the identity that it is
-// bound to, install the client's install id, which tells apart those that share an
-// identity because they have no certificate.
+// newClientID returns a session ID bound to owner. The install ID distinguishes
+// clients without certificates, which may share an identity.
 func (s *Service) newClientID(owner, install string) string {
 	id := uuid.New()
-	copy(id[drawnBytes:], s.ownerMark(id, owner, install))
+	copy(id[randomIDBytes:], s.ownerMAC(id, owner, install))
 	return id.String()
 }
 
-// isClientIDOf says whether an id was made for this owner.
+// isClientIDOf reports whether text was issued to owner and install.
 func (s *Service) isClientIDOf(text, owner, install string) bool {
 	id, err := uuid.Parse(text)
-	// There are several ways to write a UUID, and one session has one id.
-	return err == nil && id.String() == text && hmac.Equal(id[drawnBytes:], s.ownerMark(id, owner, install)[:len(id)-drawnBytes])
+	// Accept only the canonical form, so that a session has one ID.
+	return err == nil && id.String() == text && hmac.Equal(id[randomIDBytes:], s.ownerMAC(id, owner, install)[:len(id)-randomIDBytes])
 }
 
-func (s *Service) ownerMark(id uuid.UUID, owner, install string) []byte {
-	text := append([]byte("client session\x00"), id[:drawnBytes]...)
+func (s *Service) ownerMAC(id uuid.UUID, owner, install string) []byte {
+	text := append([]byte("client session\x00"), id[:randomIDBytes]...)
 	return s.cfg.Digest(append(text, owner+"\x00"+install...))
 }

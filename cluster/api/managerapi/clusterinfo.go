@@ -16,8 +16,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// WatchClusterInfo follows what clients need to know of the network. Newer
-// clients send their session, older ones need none.
+// WatchClusterInfo streams the cluster's network configuration. The session is
+// optional because early Telepresence clients omit it.
 func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.ClusterInfo]) error {
 	if info.GetSessionId() != "" {
 		if _, err := s.session(stream.Context(), info, 0); err != nil {
@@ -25,7 +25,7 @@ func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.Server
 		}
 	}
 	const only = ""
-	it := items[*manager.ClusterInfo]{
+	it := watchSource[*manager.ClusterInfo]{
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
 			if e.Table == fsm.TableWorkloads || e.Table == fsm.TableConfig && e.Key == settings.KeyClusterInfo {
 				key(only)
@@ -34,24 +34,23 @@ func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.Server
 		item: func(root *fsm.Root, _ string) (*manager.ClusterInfo, bool) { return s.clusterInfo(root), true },
 		all:  func(root *fsm.Root, yield func(string, *manager.ClusterInfo)) { yield(only, s.clusterInfo(root)) },
 	}
-	return followItems(s, stream, info.GetSessionId(), gatherWorkloads, it, func(_ delta[*manager.ClusterInfo], all sent[*manager.ClusterInfo], _ encoded.State) error {
+	return streamItems(s, stream, info.GetSessionId(), workloadCoalesceDelay, it, func(_ delta[*manager.ClusterInfo], all sentItems[*manager.ClusterInfo], _ encoded.State) error {
 		return stream.Send(all[only])
 	})
 }
 
-// network is what a state says of it; what cannot be read is as if it was not
-// there.
+// network returns the network configuration. An invalid one is logged and ignored.
 func (s *Service) network(root *fsm.Root) settings.Network {
 	row, _ := root.Config(settings.KeyClusterInfo)
 	n, err := settings.ParseNetwork(row.GetValue())
 	if err != nil {
-		s.cfg.Logger.Warn("the description of the network is not used", "key", settings.KeyClusterInfo, "err", err)
+		s.cfg.Logger.Warn("ignoring invalid network configuration", "key", settings.KeyClusterInfo, "err", err)
 	}
 	return n
 }
 
-// clusterInfo fills the fields of both generations: field 1 is read by newer
-// clients, and the service subnet and the domain beside dns by older ones.
+// clusterInfo fills in the fields for all supported Telepresence versions: recent
+// clients read ServiceCidrs, earlier ones ServiceSubnet and ClusterDomain.
 func (s *Service) clusterInfo(root *fsm.Root) *manager.ClusterInfo {
 	n := s.network(root)
 	if len(n.PodSubnets) == 0 {
@@ -98,14 +97,13 @@ func ipNets(list []netip.Prefix) []*manager.IPNet {
 	return out
 }
 
-// The subnets that are taken for those of pods, of which only addresses are
-// known.
+// Prefix lengths assumed when pod subnets are inferred from pod addresses.
 const (
 	podBits4 = 24
 	podBits6 = 64
 )
 
-// podSubnets covers the pods of all workloads.
+// podSubnets returns subnets that cover all known pods.
 func podSubnets(root *fsm.Root) []netip.Prefix {
 	found := make(map[netip.Prefix]struct{})
 	add := func(pod *commandv1.Pod) {

@@ -12,14 +12,14 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// notManaged has the text of the published manager.
+// notManaged returns an error whose text Telepresence prescribes.
 func notManaged(namespace string) error {
 	return errs.New(codes.FailedPrecondition, "NAMESPACE_NOT_MANAGED", "namespace %s is not managed", namespace).
-		WithHint("the listener for peers without certificates is confined to other namespaces")
+		WithHint("the compat listener is restricted to other namespaces")
 }
 
-// managed refuses a namespace that is not within the caller's confinement.
-func managed(ctx context.Context, namespaces ...string) error {
+// checkManaged rejects namespaces outside the caller's confinement.
+func checkManaged(ctx context.Context, namespaces ...string) error {
 	c := authz.Confined(ctx)
 	if c == nil {
 		return nil
@@ -32,23 +32,22 @@ func managed(ctx context.Context, namespaces ...string) error {
 	return nil
 }
 
-// watchable are the namespaces of a watch: those that the request lists, an empty
-// name being that of the session, within the caller's confinement.
-func watchable(ctx context.Context, row *commandv1.SessionRow, names ...string) (namespaces, error) {
+// watchNamespaces resolves and authorizes the namespaces of a watch. An empty name
+// means the session's namespace.
+func watchNamespaces(ctx context.Context, row *commandv1.SessionRow, names ...string) (namespaces, error) {
 	for _, ns := range names {
 		if ns == "" {
 			continue
 		}
-		if err := managed(ctx, ns); err != nil {
+		if err := checkManaged(ctx, ns); err != nil {
 			return nil, err
 		}
 	}
-	return within(ctx, listed(row, names)), nil
+	return confineNamespaces(ctx, resolveNamespaces(row, names)), nil
 }
 
-// within cuts the namespaces that a watch shows down to those of the caller's
-// confinement.
-func within(ctx context.Context, in namespaces) namespaces {
+// confineNamespaces intersects in with the caller's confinement.
+func confineNamespaces(ctx context.Context, in namespaces) namespaces {
 	c := authz.Confined(ctx)
 	if c == nil || c.AllowsAll() {
 		return in
@@ -62,28 +61,28 @@ func within(ctx context.Context, in namespaces) namespaces {
 	return out
 }
 
-// actor is the identity under which a call acts for a session that is its own.
-// It is the caller's; a client without a certificate may come from another
-// address than it arrived from, and goes on as who it was.
-func actor(ctx context.Context, row *commandv1.SessionRow) string {
+// actingIdentity returns the identity under which the caller acts on its session. A
+// compat client keeps the session's identity even if its source address has
+// changed.
+func actingIdentity(ctx context.Context, row *commandv1.SessionRow) string {
 	if row.GetCompat() && authz.Confined(ctx) != nil {
 		return row.GetIdentity()
 	}
 	return authz.Caller(ctx).String()
 }
 
-// ownsConfined decides for peers without a certificate: knowing a client's
-// session, which nobody can guess, proves as much as its address would. An
-// agent's session follows from its pod, so that its address has to.
+// ownsConfined reports whether a caller without a certificate owns the session.
+// Client session IDs are unguessable, so knowing one is sufficient. Agent session
+// IDs derive from the pod, so the source address must match too.
 func ownsConfined(ctx context.Context, row *commandv1.SessionRow) bool {
 	return row.GetCompat() && (row.GetKind() == commandv1.SessionKind_SESSION_KIND_CLIENT || row.GetIdentity() == authz.Caller(ctx).String())
 }
 
-// mayBeConfinedAgent lets an agent without a certificate arrive for workloads
-// that no node has reported: those have agents that can be trusted, and one more
-// that differs would stop them all.
-func (s *Service) mayBeConfinedAgent(ctx context.Context, info *manager.AgentInfo) error {
-	if err := managed(ctx, info.GetNamespace()); err != nil {
+// authorizeCompatAgent admits an agent without a certificate only for workloads
+// that no node reports. Those have trusted agents, and one mismatched agent would
+// disable them all.
+func (s *Service) authorizeCompatAgent(ctx context.Context, info *manager.AgentInfo) error {
+	if err := checkManaged(ctx, info.GetNamespace()); err != nil {
 		return err
 	}
 	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
@@ -91,7 +90,7 @@ func (s *Service) mayBeConfinedAgent(ctx context.Context, info *manager.AgentInf
 		return err
 	}
 	if row, ok := root.Workload(info.GetNamespace(), info.GetName()); ok && len(row.GetPods()) > 0 {
-		return errs.New(codes.PermissionDenied, "NOT_YOUR_WORKLOAD", "workload %s.%s runs on a node, whose agents serve it",
+		return errs.New(codes.PermissionDenied, "NOT_YOUR_WORKLOAD", "workload %s.%s is served by a node's agents",
 			info.GetName(), info.GetNamespace()).WithHint("agents without a certificate are for workloads that no node reports")
 	}
 	return nil

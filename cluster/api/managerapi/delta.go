@@ -16,23 +16,22 @@ import (
 	"trivet/internal/errs"
 )
 
-// gather is how long a watch of many items waits after a change for others that
-// come with it: a burst of arrivals is one delta then, not one per arrival. It
-// is that of the published manager.
-const gather = 5 * time.Millisecond
+// coalesceDelay is how long a watch waits after a change so that a burst yields one
+// delta. It matches the Telepresence manager.
+const coalesceDelay = 5 * time.Millisecond
 
-// items is what a watch shows: messages by key. Its functions look at a state
-// only, so that a watch may compare what it sent with any newer one.
-type items[V proto.Message] struct {
-	// touched names the items that an event may have changed.
+// A watchSource derives the keyed messages of a watch. Its functions depend only on
+// the given state, so a watch may skip revisions.
+type watchSource[V proto.Message] struct {
+	// touched yields the keys that e may have changed.
 	touched func(root *fsm.Root, e fsm.Event, key func(string))
-	// item is the one under a key; false: none, or none that the watch shows.
+	// item returns the item for key, or false if it is absent or filtered out.
 	item func(root *fsm.Root, key string) (V, bool)
 	// all lists every item.
 	all func(root *fsm.Root, yield func(key string, v V))
 }
 
-// delta is what changed of some items.
+// A delta is a set of changes to a watch's items.
 type delta[V proto.Message] struct {
 	upserts map[string]V
 	// removals are sorted.
@@ -41,11 +40,11 @@ type delta[V proto.Message] struct {
 
 func (d delta[V]) empty() bool { return len(d.upserts) == 0 && len(d.removals) == 0 }
 
-// sent is what the reader of a watch knows.
-type sent[V proto.Message] map[string]V
+// sentItems mirrors the items that the receiver of a watch holds.
+type sentItems[V proto.Message] map[string]V
 
-// replace makes next what the reader knows, and returns the difference.
-func (s sent[V]) replace(next map[string]V) delta[V] {
+// replace sets s to next and returns the difference.
+func (s sentItems[V]) replace(next map[string]V) delta[V] {
 	d := delta[V]{upserts: make(map[string]V)}
 	for key := range s {
 		if _, ok := next[key]; !ok {
@@ -62,9 +61,8 @@ func (s sent[V]) replace(next map[string]V) delta[V] {
 	return d
 }
 
-// update brings the items under some keys up to date, and returns the
-// difference.
-func (s sent[V]) update(root *fsm.Root, keys map[string]struct{}, item func(*fsm.Root, string) (V, bool)) delta[V] {
+// update refreshes keys from root and returns the difference.
+func (s sentItems[V]) update(root *fsm.Root, keys map[string]struct{}, item func(*fsm.Root, string) (V, bool)) delta[V] {
 	d := delta[V]{upserts: make(map[string]V)}
 	for key := range keys {
 		old, known := s[key]
@@ -80,7 +78,7 @@ func (s sent[V]) update(root *fsm.Root, keys map[string]struct{}, item func(*fsm
 	return d
 }
 
-func (it items[V]) everything(root *fsm.Root) map[string]V {
+func (it watchSource[V]) collect(root *fsm.Root) map[string]V {
 	out := make(map[string]V)
 	it.all(root, func(key string, v V) { out[key] = v })
 	return out
@@ -92,13 +90,13 @@ type watch struct {
 	stream  grpc.ServerStream
 	session string
 	cur     *fsm.Cursor
-	// pause is how long changes are gathered.
+	// pause is how long changes are coalesced.
 	pause time.Duration
 }
 
-// watch starts a stream of a session ("": of nobody's) on the newest state. end
-// must be called.
-func (s *Service) watch(stream grpc.ServerStream, session string, pause time.Duration) (w *watch, root *fsm.Root, end func(), err error) {
+// startWatch starts a watch at the latest local state. session may be empty. The
+// caller must call end, even on error.
+func (s *Service) startWatch(stream grpc.ServerStream, session string, pause time.Duration) (w *watch, root *fsm.Root, end func(), err error) {
 	end = func() {}
 	if session != "" {
 		detach := s.openWatch(session)
@@ -113,26 +111,26 @@ func (s *Service) watch(stream grpc.ServerStream, session string, pause time.Dur
 }
 
 const (
-	// ownProduct is how the project's own clients introduce themselves: they have
-	// a dial stream whatever version of the contract they speak.
-	ownProduct = "trivet"
-	// firstWithoutDial is the first version of published clients that agents reach
-	// over streams which the clients open to them, not over the manager's.
+	// nativeProduct is the product name of trivet clients, which always have a dial
+	// stream.
+	nativeProduct = "trivet"
+	// firstWithoutDial is the first Telepresence version whose clients receive dial
+	// requests from agents rather than from the manager.
 	firstWithoutDial = "2.22.0"
 )
 
-// openWatch registers a stream of a session. A client that agents reach without
-// the manager is taken to be there while it has any.
+// openWatch records a session's stream in the presence registry. A client that uses
+// no dial stream counts as attached while it has any watch.
 func (s *Service) openWatch(session string) (closeWatch func(endedByPeer bool)) {
 	row, _ := s.cfg.Core.Root().Session(session)
-	if c := row.GetClient(); c != nil && c.GetProduct() != ownProduct && fsm.AtLeast(c.GetVersion(), firstWithoutDial) {
+	if c := row.GetClient(); c != nil && c.GetProduct() != nativeProduct && fsm.AtLeast(c.GetVersion(), firstWithoutDial) {
 		return s.cfg.Registry.OpenOwner(session)
 	}
 	return s.cfg.Registry.OpenWatch(session)
 }
 
-// next waits for a change of the state. more is false when the stream is over:
-// with nil, because its session is.
+// next waits for a state change. more is false when the stream should end; a nil
+// error then means that the session ended.
 func (w *watch) next() (b fsm.Batch, more bool, err error) {
 	ctx := w.stream.Context()
 	if err := w.wait(ctx, w.cur.Wait()); err != nil {
@@ -173,20 +171,20 @@ func errStopping() error {
 	return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
 }
 
-// followItems sends all items at once, even if there are none, and then what
-// changes, until the session ends (nil), the peer goes or the server stops. What
-// changes while the reader is busy is folded into its next delta. show sends
-// one; snapshots get all items with it, and a state that has exactly these.
-func followItems[V proto.Message](s *Service, stream grpc.ServerStream, session string, pause time.Duration, it items[V],
-	show func(d delta[V], all sent[V], at encoded.State) error,
+// streamItems sends the initial items, even if there are none, and then each
+// change. Changes are coalesced while the receiver is busy. send gets the delta,
+// the full set and a state that has exactly that set. streamItems returns nil when
+// the session ends.
+func streamItems[V proto.Message](s *Service, stream grpc.ServerStream, session string, pause time.Duration, it watchSource[V],
+	send func(d delta[V], all sentItems[V], at encoded.State) error,
 ) error {
-	w, root, end, err := s.watch(stream, session, pause)
+	w, root, end, err := s.startWatch(stream, session, pause)
 	defer end()
 	if err != nil {
 		return err
 	}
-	known := make(sent[V])
-	if err := show(known.replace(it.everything(root)), known, stateOf(root)); err != nil {
+	known := make(sentItems[V])
+	if err := send(known.replace(it.collect(root)), known, stateOf(root)); err != nil {
 		return err
 	}
 	for {
@@ -197,14 +195,14 @@ func followItems[V proto.Message](s *Service, stream grpc.ServerStream, session 
 		var d delta[V]
 		at := stateOf(b.Root)
 		if b.Resync {
-			d = known.replace(it.everything(b.Root))
+			d = known.replace(it.collect(b.Root))
 		} else {
 			keys := make(map[string]struct{})
 			for _, e := range b.Events {
 				it.touched(b.Root, e, func(key string) {
 					keys[key] = struct{}{}
-					// Nothing after it concerns this watch: readers that woke up at
-					// different states agree on this one.
+					// Use the last relevant revision, so that watches that woke at different
+					// states share a cached snapshot.
 					at.Revision = e.Revision
 				})
 			}
@@ -213,7 +211,7 @@ func followItems[V proto.Message](s *Service, stream grpc.ServerStream, session 
 		if d.empty() {
 			continue
 		}
-		if err := show(d, known, at); err != nil {
+		if err := send(d, known, at); err != nil {
 			return err
 		}
 	}

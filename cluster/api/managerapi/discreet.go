@@ -7,14 +7,12 @@ import (
 	"trivet/internal/errs"
 )
 
-// sessionPrefix is how the id of an intercept begins: with that of its owner's
-// session.
+// sessionPrefix matches the session ID at the start of an intercept ID.
 var sessionPrefix = regexp.MustCompile(`[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}:`)
 
-// discreet takes out of a text, such as one about a conflict, what would let its
-// reader pass for somebody else. The sessions of peers without certificates belong
-// to whoever knows their ids; the name of an intercept says as much to a person.
-func (s *Service) discreet(text string) string {
+// redact removes compat session IDs from the intercept IDs in text. They act as
+// bearer tokens and would let the reader impersonate their owner.
+func (s *Service) redact(text string) string {
 	return sessionPrefix.ReplaceAllStringFunc(text, func(prefix string) string {
 		row, ok := s.cfg.Core.Root().Session(prefix[:len(prefix)-1])
 		if ok && row.GetCompat() {
@@ -24,13 +22,13 @@ func (s *Service) discreet(text string) string {
 	})
 }
 
-// discreetly is discreet for an error.
-func (s *Service) discreetly(err error) error {
+// redactError applies redact to the message of err.
+func (s *Service) redactError(err error) error {
 	var e *errs.Error
 	if !errors.As(err, &e) {
 		return err
 	}
-	text := s.discreet(e.Message)
+	text := s.redact(e.Message)
 	if text == e.Message {
 		return err
 	}

@@ -21,43 +21,42 @@ import (
 )
 
 const (
-	// agentTime is how long agents may take to answer a question about a name, and
-	// maxAgentsAsked how many are asked; both are those of the published manager.
-	agentTime      = time.Second
-	maxAgentsAsked = 2
-	// maxLookups bounds the questions under way on this server. Each holds a call
-	// and may hold a socket of the resolver.
+	// agentLookupTimeout and maxAgentsQueried match the Telepresence manager.
+	agentLookupTimeout = time.Second
+	maxAgentsQueried   = 2
+	// maxLookups limits concurrent DNS queries. Each holds an RPC and possibly a
+	// socket.
 	maxLookups = 512
-	// firstWithCodes is the first version of clients that read why a name was not
-	// found in the answer; earlier ones read it in the call's status.
+	// firstWithCodes is the first Telepresence version whose clients expect lookup
+	// failures as an RCode rather than a gRPC status.
 	firstWithCodes = "2.22.0"
 )
 
-// Agents asks agents about names, on whatever server they wait.
+// Agents sends DNS queries to agents connected to any server.
 type Agents interface {
 	// Open registers the stream of an agent's session on this server.
 	Open(session string) *dns.Stream
-	// Answer takes an agent's answer.
+	// Answer delivers an agent's response.
 	Answer(*manager.DNSAgentResponse) bool
-	// Query returns an agent's answer, or an error if it gives none before ctx ends.
-	Query(ctx context.Context, agent string, question *manager.DNSRequest) (*manager.DNSResponse, error)
+	// Query returns an agent's response, or an error if ctx is done first.
+	Query(ctx context.Context, agent string, query *manager.DNSRequest) (*manager.DNSResponse, error)
 }
 
-// WatchLookupDNS hands an older agent the questions that its pod's resolver is to
-// answer. It returns nil when the session ends.
+// WatchLookupDNS streams DNS queries to a legacy Telepresence agent. It returns nil
+// when the session ends.
 func (s *Service) WatchLookupDNS(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.DNSRequest]) error {
 	ctx := stream.Context()
 	row, err := s.session(ctx, info, commandv1.SessionKind_SESSION_KIND_AGENT)
 	if err != nil {
 		return err
 	}
-	if err := s.showsItsAge(ctx, row); err != nil {
+	if err := s.markLegacyAgent(ctx, row); err != nil {
 		return err
 	}
 	detach := s.cfg.Registry.OpenWatch(row.GetId())
 	defer func() { detach(s.endedByPeer()) }()
-	questions := s.cfg.Names.Open(row.GetId())
-	defer questions.Close()
+	queries := s.cfg.Names.Open(row.GetId())
+	defer queries.Close()
 	root := s.cfg.Core.Root()
 	cur := s.cfg.Core.WatchFrom(root)
 	if err := stream.SendHeader(metadata.Pairs(engine.MetaRevision, revision(root))); err != nil {
@@ -65,7 +64,7 @@ func (s *Service) WatchLookupDNS(info *manager.SessionInfo, stream grpc.ServerSt
 	}
 	for {
 		select {
-		case q := <-questions.Queries():
+		case q := <-queries.Queries():
 			if err := stream.Send(q); err != nil {
 				return err
 			}
@@ -81,8 +80,9 @@ func (s *Service) WatchLookupDNS(info *manager.SessionInfo, stream grpc.ServerSt
 	}
 }
 
-// showsItsAge records that an agent uses what only older ones do.
-func (s *Service) showsItsAge(ctx context.Context, row *commandv1.SessionRow) error {
+// markLegacyAgent records that an agent called an RPC that only legacy Telepresence
+// agents use.
+func (s *Service) markLegacyAgent(ctx context.Context, row *commandv1.SessionRow) error {
 	if row.GetKind() != commandv1.SessionKind_SESSION_KIND_AGENT || row.GetGeneration() != commandv1.Generation_GENERATION_UNSPECIFIED {
 		return nil
 	}
@@ -92,7 +92,7 @@ func (s *Service) showsItsAge(ctx context.Context, row *commandv1.SessionRow) er
 	return err
 }
 
-// AgentLookupDNSResponse takes an agent's answer. One that comes too late is
+// AgentLookupDNSResponse accepts an agent's DNS response. Late responses are
 // ignored.
 func (s *Service) AgentLookupDNSResponse(ctx context.Context, resp *manager.DNSAgentResponse) (*emptypb.Empty, error) {
 	if _, err := s.session(ctx, resp.GetSession(), commandv1.SessionKind_SESSION_KIND_AGENT); err != nil {
@@ -102,8 +102,7 @@ func (s *Service) AgentLookupDNSResponse(ctx context.Context, resp *manager.DNSA
 	return new(emptypb.Empty), nil
 }
 
-// LookupDNS answers a client's question: by the older agents that it intercepts,
-// or else those of its namespace, and when there is none or none answers by this
+// LookupDNS resolves a client's query through legacy agents, falling back to this
 // server's resolver.
 func (s *Service) LookupDNS(ctx context.Context, req *manager.DNSRequest) (*manager.DNSResponse, error) {
 	sess, err := s.session(ctx, req.GetSession(), commandv1.SessionKind_SESSION_KIND_CLIENT)
@@ -111,16 +110,16 @@ func (s *Service) LookupDNS(ctx context.Context, req *manager.DNSRequest) (*mana
 		return nil, err
 	}
 	if !dns.ValidName(req.GetName()) || req.GetType() > 1<<16-1 {
-		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "%q, type %d, is no question about a name", req.GetName(), req.GetType()).
-			WithHint("names are fully qualified: they end with a dot")
+		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "invalid DNS query: name %q, type %d", req.GetName(), req.GetType()).
+			WithHint("use a fully qualified name that ends with a dot")
 	}
-	done, err := s.lookupSlot(ctx)
+	done, err := s.acquireLookup(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
 	root := s.cfg.Core.Root()
-	if out := s.askAgents(ctx, root, sess, req); out != nil {
+	if out := s.queryAgents(ctx, root, sess, req); out != nil {
 		return out, nil
 	}
 	out, err := s.cfg.Resolver.Query(ctx, s.scope(ctx, root, sess), req.GetName(), uint16(req.GetType()))
@@ -134,8 +133,8 @@ func (s *Service) LookupDNS(ctx context.Context, req *manager.DNSRequest) (*mana
 	return nil, failure
 }
 
-// Lookup answers with the addresses of a name; none when it is not there. Agents
-// are not asked: newer clients ask those themselves.
+// Lookup returns the addresses of a name, or none if it does not exist. It does not
+// query agents; clients that use this RPC do that themselves.
 func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*manager.LookupResponse, error) {
 	sess, err := s.session(ctx, req.GetSession(), commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
@@ -143,11 +142,11 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 	}
 	switch name := req.GetName(); {
 	case len(name) < 2 || name[len(name)-1] != '.':
-		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "empty name").WithHint("names are fully qualified: they end with a dot")
+		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "empty name").WithHint("use a fully qualified name that ends with a dot")
 	case !dns.ValidName(name):
-		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "%q is no name", name)
+		return nil, errs.New(codes.InvalidArgument, "BAD_NAME", "invalid DNS name %q", name)
 	}
-	done, err := s.lookupSlot(ctx)
+	done, err := s.acquireLookup(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -168,8 +167,8 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 	return out, nil
 }
 
-// lookupSlot takes one of the places for questions under way.
-func (s *Service) lookupSlot(ctx context.Context) (done func(), err error) {
+// acquireLookup reserves one of maxLookups slots until done is called.
+func (s *Service) acquireLookup(ctx context.Context) (done func(), err error) {
 	select {
 	case s.lookups <- struct{}{}:
 		return func() { <-s.lookups }, nil
@@ -178,23 +177,23 @@ func (s *Service) lookupSlot(ctx context.Context) (done func(), err error) {
 	select {
 	case s.lookups <- struct{}{}:
 		return func() { <-s.lookups }, nil
-	case <-time.After(agentTime):
+	case <-time.After(agentLookupTimeout):
 		s.lookupsRefused.Add(1)
-		return nil, errs.New(codes.Unavailable, "LOOKUPS_FULL", "%d lookups are under way on this server", maxLookups).
-			WithHint("ask again, or another server; does its resolver answer?")
+		return nil, errs.New(codes.Unavailable, "LOOKUPS_FULL", "too many concurrent DNS lookups (limit %d)", maxLookups).
+			WithHint("retry, and check the server's DNS resolver")
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// LookupsRefused counts questions that found too many under way.
+// LookupsRefused returns the number of queries rejected by the concurrency limit.
 func (s *Service) LookupsRefused() uint64 { return s.lookupsRefused.Load() }
 
 func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow) dns.Scope {
 	return dns.Scope{
 		Namespace: sess.GetClient().GetNamespace(), Domain: s.network(root).Domain(),
 		Workload: func(namespace, name string) (ips []netip.Addr) {
-			if managed(ctx, namespace) != nil {
+			if checkManaged(ctx, namespace) != nil {
 				return nil
 			}
 			row, _ := root.Workload(namespace, name)
@@ -208,16 +207,16 @@ func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.Ses
 	}
 }
 
-// askAgents returns the best answer of the agents that come into question; nil
-// when there is none, or none answers in time.
-func (s *Service) askAgents(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow, req *manager.DNSRequest) *manager.DNSResponse {
+// queryAgents returns the response with the lowest RCode, or nil if no agent
+// responds in time.
+func (s *Service) queryAgents(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow, req *manager.DNSRequest) *manager.DNSResponse {
 	agents := agentsFor(root, sess)
 	if len(agents) == 0 {
 		return nil
 	}
 	rand.Shuffle(len(agents), func(i, j int) { agents[i], agents[j] = agents[j], agents[i] })
-	agents = agents[:min(len(agents), maxAgentsAsked)]
-	ctx, cancel := context.WithTimeout(ctx, agentTime)
+	agents = agents[:min(len(agents), maxAgentsQueried)]
+	ctx, cancel := context.WithTimeout(ctx, agentLookupTimeout)
 	defer cancel()
 	var (
 		mu   sync.Mutex
@@ -241,8 +240,8 @@ func (s *Service) askAgents(ctx context.Context, root *fsm.Root, sess *commandv1
 	return best
 }
 
-// agentsFor are the older agents that may answer a client: those of what it
-// intercepts, or else those of its namespace.
+// agentsFor returns the legacy agents of the workloads that a client intercepts or,
+// if there are none, of its namespace.
 func agentsFor(root *fsm.Root, sess *commandv1.SessionRow) []string {
 	seen := make(map[string]bool)
 	var out []string

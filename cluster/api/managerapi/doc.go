@@ -1,9 +1,6 @@
-// Package managerapi serves telepresence.manager.Manager.
+// Package managerapi implements the telepresence.manager.Manager service.
 //
-// Handlers read the request, check that the named session belongs to the
-// caller, propose a command or read the state, and map the outcome. They hold
-// no state of their own; what a stream needs lives as long as the stream.
-//
-// The rpcs that are not written here answer Unimplemented, on which published
-// peers step down to older ones.
+// Handlers check that the caller owns the session, then propose a command or read
+// the replicated state. RPCs that are not defined here return Unimplemented, which
+// makes Telepresence fall back to earlier ones.
 package managerapi

@@ -22,18 +22,18 @@ func TestPolicyWithholdsVariables(t *testing.T) {
 		{[]string{"*PASSWORD"}, map[string]string{"COLOUR": "blue"}},
 		{[]string{"*"}, map[string]string{}},
 	} {
-		got := allowedOf(&commandv1.PolicyRow{WithheldEnvironment: c.globs}, env)
+		got := withoutWithheld(&commandv1.PolicyRow{WithheldEnvironment: c.globs}, env)
 		if d := cmp.Diff(c.want, got); d != "" {
 			t.Errorf("%v (-want +got):\n%s", c.globs, d)
 		}
 	}
 	if len(env) != 2 {
-		t.Error("the row's own map was changed")
+		t.Error("the row's map was modified")
 	}
 }
 
-// TestEnvironmentThatDoesNotOpen: the owner is told, and gets the rest.
-func TestEnvironmentThatDoesNotOpen(t *testing.T) {
+// The owner still gets the intercept, with a note in its metadata.
+func TestEnvironmentDecryptionFailure(t *testing.T) {
 	t.Parallel()
 	opened := 0
 	s := New(Config{Logger: slog.New(slog.DiscardHandler), Environment: func(*commandv1.InterceptRow) (map[string]string, error) {
@@ -46,7 +46,7 @@ func TestEnvironmentThatDoesNotOpen(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	if len(row.GetMetadata()) != 1 {
-		t.Error("the row's own map was changed")
+		t.Error("the row's map was modified")
 	}
 	for _, audience := range []fsm.Audience{fsm.AudienceReader, fsm.AudienceAgent} {
 		if got := s.interceptInfo(row, audience); len(got.GetEnvironment()) > 0 || opened > 1 {

@@ -17,11 +17,11 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Categories of PreparedIntercept.error_category, from the published contract.
+// categoryUser is the Telepresence error category for user errors.
 const categoryUser = 1
 
-// PrepareIntercept says how an intercept would come out, without making it.
-// What the user has to correct comes back as text, not as a status.
+// PrepareIntercept validates and resolves an intercept without creating it. User
+// errors are returned in the response rather than as a status.
 func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInterceptRequest) (*manager.PreparedIntercept, error) {
 	sess, err := s.session(ctx, req.GetSession(), commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
@@ -33,18 +33,18 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 		return nil, err
 	}
 	refuse := func(format string, args ...any) (*manager.PreparedIntercept, error) {
-		return &manager.PreparedIntercept{Error: s.discreet(errs.New(codes.Unknown, "", format, args...).Error()), ErrorCategory: categoryUser}, nil
+		return &manager.PreparedIntercept{Error: s.redact(errs.New(codes.Unknown, "", format, args...).Error()), ErrorCategory: categoryUser}, nil
 	}
 	ns := spec.GetNamespace()
 	if ns == "" {
 		ns = sess.GetClient().GetNamespace()
 	}
-	if err := managed(ctx, ns); err != nil {
+	if err := checkManaged(ctx, ns); err != nil {
 		return nil, err
 	}
 	workload, ok := workloadOf(root, ns, spec.GetAgent())
 	if !ok {
-		return refuse("workload %q not found in namespace %q; `trivet workload list` shows what is there", spec.GetAgent(), ns)
+		return refuse("workload %q not found in namespace %q; run `trivet workload list` to list workloads", spec.GetAgent(), ns)
 	}
 	resolved, err := fsm.ResolveSpec(workload, spec)
 	if err != nil {
@@ -65,9 +65,8 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 	}, nil
 }
 
-// workloadOf is a workload as nodes report it, or else as its own agents show that
-// it is there. Those do not say which ports it has, so that a client that names
-// one by number is taken at its word.
+// workloadOf returns the workload that nodes report or else one inferred from its
+// agents. An inferred workload has no ports, so numeric ports go unchecked.
 func workloadOf(root *fsm.Root, ns, name string) (*commandv1.WorkloadRow, bool) {
 	if row, ok := root.Workload(ns, name); ok {
 		return row, true
@@ -78,8 +77,8 @@ func workloadOf(root *fsm.Root, ns, name string) (*commandv1.WorkloadRow, bool) 
 	return nil, false
 }
 
-// specOf is what a request asks for; without a spec that is nothing, and the
-// refusal names the first thing that is missing.
+// specOf returns the request's spec, or an empty one so that validation names the
+// first missing field.
 func specOf(req *manager.CreateInterceptRequest) *manager.InterceptSpec {
 	if spec := req.GetInterceptSpec(); spec != nil {
 		return spec
@@ -87,23 +86,23 @@ func specOf(req *manager.CreateInterceptRequest) *manager.InterceptSpec {
 	return new(manager.InterceptSpec)
 }
 
-// CreateIntercept makes an intercept after seeing that its workload has agents.
+// CreateIntercept ensures that the workload has agents and creates an intercept.
 func (s *Service) CreateIntercept(ctx context.Context, req *manager.CreateInterceptRequest) (*manager.InterceptInfo, error) {
 	return s.Create(ctx, req, false, 0)
 }
 
-// Create is CreateIntercept with what the published request has no field for.
+// Create is CreateIntercept with options that the Telepresence request lacks.
 func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptRequest, force bool, lease time.Duration) (*manager.InterceptInfo, error) {
 	sess, err := s.session(ctx, req.GetSession(), commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
 		return nil, err
 	}
 	spec := specOf(req)
-	// What else is missing the command says, in the order of the contract.
+	// The state machine validates the other fields in the order of the contract.
 	if spec.GetNamespace() == "" && sess.GetClient().GetNamespace() != "" {
 		spec.Namespace = sess.GetClient().GetNamespace()
 	}
-	if err := managed(ctx, spec.GetNamespace()); err != nil {
+	if err := checkManaged(ctx, spec.GetNamespace()); err != nil {
 		return nil, err
 	}
 	switch mode, err := existing.FromMetadata(spec.GetMetadata()); {
@@ -111,10 +110,10 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 		return nil, err
 	case mode != existing.Keep && sess.GetCompat():
 		return nil, errs.New(codes.PermissionDenied, fsm.ReasonCompatNotAllowed,
-			"a client without a certificate may not end connections that others have").
-			WithHint("leave the metadata that asks for it out")
+			"a client without a certificate may not close existing connections").
+			WithHint("remove that option from the intercept's metadata")
 	}
-	if err := s.bringAgents(ctx, sess, spec.GetNamespace(), spec.GetAgent()); err != nil {
+	if err := s.startAgents(ctx, sess, spec.GetNamespace(), spec.GetAgent()); err != nil {
 		return nil, err
 	}
 	res, err := s.proposeFor(ctx, sess, &commandv1.Command{Op: &commandv1.Command_CreateIntercept{
@@ -126,11 +125,11 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 	return s.interceptInfo(res.GetIntercept(), fsm.AudienceOwner), nil
 }
 
-// bringAgents asks for agents and waits for the first one. A workload that
-// nobody knows is left to the command to refuse; agents that do not come leave
-// the intercept in NO_AGENT, which the contract allows.
-func (s *Service) bringAgents(ctx context.Context, sess *commandv1.SessionRow, ns, name string) error {
-	if wanted, err := s.wantAgents(ctx, sess, ns, name); !wanted || err != nil {
+// startAgents requests agents and waits for the first. Neither an unknown workload
+// nor a timeout is an error: the state machine rejects the former, and the latter
+// leaves the intercept in NO_AGENT.
+func (s *Service) startAgents(ctx context.Context, sess *commandv1.SessionRow, ns, name string) error {
+	if wanted, err := s.requestAgents(ctx, sess, ns, name); !wanted || err != nil {
 		return err
 	}
 	wctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
@@ -141,19 +140,20 @@ func (s *Service) bringAgents(ctx context.Context, sess *commandv1.SessionRow, n
 	return nil
 }
 
-// wantAgents asks for agents if there are none and nodes can bring them.
-func (s *Service) wantAgents(ctx context.Context, sess *commandv1.SessionRow, ns, name string) (wanted bool, err error) {
+// requestAgents requests agents for a known workload that has none, and reports
+// whether it did.
+func (s *Service) requestAgents(ctx context.Context, sess *commandv1.SessionRow, ns, name string) (wanted bool, err error) {
 	root := s.cfg.Core.Root()
-	if _, ok := root.Workload(ns, name); !ok || haveAgents(root, ns, name) > 0 {
+	if _, ok := root.Workload(ns, name); !ok || countAgents(root, ns, name) > 0 {
 		return false, nil
 	}
-	_, err = s.cfg.Core.Propose(ctx, actor(ctx, sess), nil, &commandv1.Command{Op: &commandv1.Command_EnsureAgent{
+	_, err = s.cfg.Core.Propose(ctx, actingIdentity(ctx, sess), nil, &commandv1.Command{Op: &commandv1.Command_EnsureAgent{
 		EnsureAgent: &commandv1.EnsureAgent{SessionId: sess.GetId(), Namespace: ns, Name: name},
 	}})
 	return true, err
 }
 
-func haveAgents(root *fsm.Root, ns, name string) int {
+func countAgents(root *fsm.Root, ns, name string) int {
 	n := 0
 	for range root.AgentsOf(ns, name) {
 		n++
@@ -161,13 +161,13 @@ func haveAgents(root *fsm.Root, ns, name string) int {
 	return n
 }
 
-// waitAgents waits until enough says so of the number of agents and of pods.
+// waitAgents waits until the workload's agent and pod counts satisfy enough.
 func (s *Service) waitAgents(ctx context.Context, ns, name string, enough func(have, pods int) bool) (*fsm.Root, error) {
 	cur := s.cfg.Core.WatchFrom(s.cfg.Core.Root())
 	for {
 		root := s.cfg.Core.Root()
 		w, _ := root.Workload(ns, name)
-		if enough(haveAgents(root, ns, name), len(w.GetPods())) {
+		if enough(countAgents(root, ns, name), len(w.GetPods())) {
 			return root, nil
 		}
 		select {
@@ -179,7 +179,7 @@ func (s *Service) waitAgents(ctx context.Context, ns, name string, enough func(h
 	}
 }
 
-// EnsureAgent brings an agent to every pod of a workload and waits for them.
+// EnsureAgent requests an agent for every pod of a workload and waits for them.
 func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentRequest) (*manager.AgentInfoSnapshot, error) {
 	sess, err := s.session(ctx, req.GetSession(), commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
@@ -189,7 +189,7 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 	if ns == "" {
 		ns = sess.GetClient().GetNamespace()
 	}
-	if err := managed(ctx, ns); err != nil {
+	if err := checkManaged(ctx, ns); err != nil {
 		return nil, err
 	}
 	if _, err := s.proposeFor(ctx, sess, &commandv1.Command{Op: &commandv1.Command_EnsureAgent{
@@ -206,14 +206,14 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 	out := agentsOf(root, ns, req.GetName())
 	if err != nil && len(out.GetAgents()) == 0 {
 		return nil, errs.New(codes.Internal, "AGENT_NOT_READY", "failed to ensure agent for workload %s: no agents became active", req.GetName()).
-			WithHint("is the node with its pods connected? see `trivet node list`")
+			WithHint("check that the workload's node is connected with `trivet node list`")
 	}
 	return out, nil
 }
 
-// UninstallAgents takes agents away: from the workloads that are named, or from
-// all of the client's namespace. Their intercepts stay and find no agent until
-// one is asked for again; those of others keep a client from it.
+// UninstallAgents removes the agents of the named workloads, or of all workloads in
+// the client's namespace. The caller's intercepts remain, without agents. Other
+// clients' intercepts prevent the removal.
 func (s *Service) UninstallAgents(ctx context.Context, req *manager.UninstallAgentsRequest) (*emptypb.Empty, error) {
 	sess, err := s.session(ctx, req.GetSessionInfo(), commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
@@ -228,18 +228,17 @@ func (s *Service) UninstallAgents(ctx context.Context, req *manager.UninstallAge
 	return new(emptypb.Empty), nil
 }
 
-// RemoveIntercept removes one of the caller's intercepts; an unknown name has
-// been removed already.
+// RemoveIntercept removes one of the caller's intercepts. It is idempotent.
 func (s *Service) RemoveIntercept(ctx context.Context, req *manager.RemoveInterceptRequest2) (*emptypb.Empty, error) {
 	id := req.GetSession().GetSessionId()
-	row, err := s.lookup(ctx, id)
+	row, err := s.lookupSession(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	if row.GetKind() != commandv1.SessionKind_SESSION_KIND_CLIENT {
 		return nil, errs.New(codes.NotFound, "SESSION_NOT_FOUND", "Client session %q not found", id)
 	}
-	if err := owns(ctx, row); err != nil {
+	if err := checkOwner(ctx, row); err != nil {
 		return nil, err
 	}
 	_, err = s.proposeFor(ctx, row, &commandv1.Command{Op: &commandv1.Command_RemoveIntercept{
@@ -248,7 +247,7 @@ func (s *Service) RemoveIntercept(ctx context.Context, req *manager.RemoveInterc
 	return new(emptypb.Empty), err
 }
 
-// GetIntercept reads one intercept by name and session, or by its full id.
+// GetIntercept returns an intercept by session and name, or by full ID.
 func (s *Service) GetIntercept(ctx context.Context, req *manager.GetInterceptRequest) (*manager.InterceptInfo, error) {
 	id := req.GetName()
 	if req.GetSession().GetSessionId() != "" {
@@ -265,7 +264,7 @@ func (s *Service) GetIntercept(ctx context.Context, req *manager.GetInterceptReq
 	row, ok := root.Intercept(id)
 	if !ok || row.GetParent() != "" && authz.Caller(ctx).Role == pki.RoleClient {
 		return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "Intercept named %q not found", req.GetName()).
-			WithHint("`trivet intercept list` shows what is there")
+			WithHint("run `trivet intercept list` to list intercepts")
 	}
 	audience, err := interceptAudience(ctx, root, row)
 	if err != nil {
@@ -274,38 +273,38 @@ func (s *Service) GetIntercept(ctx context.Context, req *manager.GetInterceptReq
 	return s.interceptInfo(row, audience), nil
 }
 
-// interceptAudience says what the caller may see of an intercept: the owner
-// everything, agents of its workload and operators all but the environment.
+// interceptAudience returns the caller's level of access. Only the owner sees the
+// environment.
 func interceptAudience(ctx context.Context, root *fsm.Root, row *commandv1.InterceptRow) (fsm.Audience, error) {
-	me := authz.Caller(ctx)
+	caller := authz.Caller(ctx)
 	if owner, ok := root.Session(row.GetSessionId()); ok && authz.Confined(ctx) != nil && ownsConfined(ctx, owner) {
 		return fsm.AudienceOwner, nil
 	}
 	switch {
-	case row.GetIdentity() == me.String():
+	case row.GetIdentity() == caller.String():
 		return fsm.AudienceOwner, nil
-	case isReader(me):
+	case isReader(caller):
 		return fsm.AudienceReader, nil
 	}
 	for a := range root.AgentsOf(row.GetSpec().GetNamespace(), row.GetSpec().GetAgent()) {
-		if a.GetIdentity() == me.String() {
+		if a.GetIdentity() == caller.String() {
 			return fsm.AudienceAgent, nil
 		}
 	}
 	return 0, errs.New(codes.PermissionDenied, "INTERCEPT_NOT_YOURS", "intercept %q belongs to %s", row.GetId(), row.GetSpec().GetClient())
 }
 
-// ReviewIntercept takes an agent's verdict.
+// ReviewIntercept records an agent's review of an intercept.
 func (s *Service) ReviewIntercept(ctx context.Context, req *manager.ReviewInterceptRequest) (*emptypb.Empty, error) {
-	row, err := s.lookup(ctx, req.GetSession().GetSessionId())
+	row, err := s.lookupSession(ctx, req.GetSession().GetSessionId())
 	switch {
 	case err != nil:
 		return nil, err
 	case row == nil:
-		// The contract: a review by an agent that is gone is ignored.
+		// The contract ignores reviews from departed agents.
 		return new(emptypb.Empty), nil
 	}
-	if err := owns(ctx, row); err != nil {
+	if err := checkOwner(ctx, row); err != nil {
 		return nil, err
 	}
 	req.Environment = s.withoutExcluded(req.GetEnvironment())

@@ -19,13 +19,12 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// longestClientLevel is how long a level lasts at most that a client has set:
-// the contract lets every client change how much all servers log, and clients
-// do not come back to undo it. Operators may set one without an end.
-const longestClientLevel = time.Hour
+// maxClientLevelDuration caps a log level set by a client. The contract lets any
+// client set it for all servers, and clients never undo it. Operators are exempt.
+const maxClientLevelDuration = time.Hour
 
-// SetLogLevel replaces the level of all servers, nodes and agents, for some time
-// if the request says so. An empty level ends what was set.
+// SetLogLevel overrides the log level of all servers, nodes and agents, optionally
+// for a limited time. An empty level clears the override.
 func (s *Service) SetLogLevel(ctx context.Context, req *manager.LogLevelRequest) (*emptypb.Empty, error) {
 	if req.GetLogLevel() == "" {
 		_, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_DeleteConfig{
@@ -37,13 +36,13 @@ func (s *Service) SetLogLevel(ctx context.Context, req *manager.LogLevelRequest)
 	if err != nil {
 		return nil, err
 	}
-	during := max(req.GetDuration().AsDuration(), 0)
-	if authz.Caller(ctx).Role != pki.RoleOperator && (during == 0 || during > longestClientLevel) {
-		during = longestClientLevel
+	duration := max(req.GetDuration().AsDuration(), 0)
+	if authz.Caller(ctx).Role != pki.RoleOperator && (duration == 0 || duration > maxClientLevelDuration) {
+		duration = maxClientLevelDuration
 	}
 	level := settings.LogLevel{Level: name}
-	if during > 0 {
-		level.Until = time.Now().Add(during).UTC()
+	if duration > 0 {
+		level.Until = time.Now().Add(duration).UTC()
 	}
 	raw, err := level.Encode()
 	if err != nil {
@@ -55,7 +54,8 @@ func (s *Service) SetLogLevel(ctx context.Context, req *manager.LogLevelRequest)
 	return new(emptypb.Empty), err
 }
 
-// logLevelKeys are the keys that decide for an agent, its own first.
+// logLevelKeys returns the configuration keys that apply to id, most specific
+// first.
 func logLevelKeys(id pki.ID) []string {
 	var keys []string
 	switch id.Role {
@@ -70,24 +70,22 @@ func logLevelKeys(id pki.ID) []string {
 	return append(keys, settings.KeyLogLevel)
 }
 
-// WatchLogLevel tells an agent the level that is in force, with the time that is
-// left of it, and every later one. When one ends by itself and nothing takes its
-// place nothing is said: an agent measures the time on its own, so that it ends
-// without a manager too.
+// WatchLogLevel streams the log level and its remaining duration. Expiry is not
+// sent: agents time it themselves so that it works without a manager.
 func (s *Service) WatchLogLevel(_ *emptypb.Empty, stream grpc.ServerStreamingServer[manager.LogLevelRequest]) error {
 	keys := logLevelKeys(authz.Caller(stream.Context()))
-	w, root, end, err := s.watch(stream, "", 0)
+	w, root, end, err := s.startWatch(stream, "", 0)
 	defer end()
 	if err != nil {
 		return err
 	}
-	ends := time.NewTimer(0)
-	defer ends.Stop()
-	var told settings.LogLevel
+	expiry := time.NewTimer(0)
+	defer expiry.Stop()
+	var sent settings.LogLevel
 	for {
 		now := time.Now()
 		level := settings.LogLevelOf(root, now, keys...)
-		if level != told && (level.Level != "" || told.In(now)) {
+		if level != sent && (level.Level != "" || sent.In(now)) {
 			msg := &manager.LogLevelRequest{LogLevel: level.Level}
 			if !level.Until.IsZero() {
 				msg.Duration = durationpb.New(level.Remaining(now))
@@ -96,20 +94,19 @@ func (s *Service) WatchLogLevel(_ *emptypb.Empty, stream grpc.ServerStreamingSer
 				return err
 			}
 		}
-		told = level
-		ends.Stop()
-		if left := told.Remaining(now); left > 0 {
-			ends.Reset(left)
+		sent = level
+		expiry.Stop()
+		if left := sent.Remaining(now); left > 0 {
+			expiry.Reset(left)
 		}
-		if root, err = w.nextConfig(ends.C, settings.IsLogLevel); err != nil {
+		if root, err = w.nextConfig(expiry.C, settings.IsLogLevel); err != nil {
 			return err
 		}
 	}
 }
 
-// nextConfig waits for a change of a key of the configuration that concerns the
-// watch, or for a time.
-func (w *watch) nextConfig(at <-chan time.Time, concerns func(key string) bool) (*fsm.Root, error) {
+// nextConfig waits until a matching configuration key changes or at fires.
+func (w *watch) nextConfig(at <-chan time.Time, matches func(key string) bool) (*fsm.Root, error) {
 	for {
 		select {
 		case <-at:
@@ -121,7 +118,7 @@ func (w *watch) nextConfig(at <-chan time.Time, concerns func(key string) bool) 
 			return nil, errStopping()
 		}
 		b := w.cur.Next()
-		if b.Resync || slices.ContainsFunc(b.Events, func(e fsm.Event) bool { return e.Table == fsm.TableConfig && concerns(e.Key) }) {
+		if b.Resync || slices.ContainsFunc(b.Events, func(e fsm.Event) bool { return e.Table == fsm.TableConfig && matches(e.Key) }) {
 			return b.Root, nil
 		}
 	}

@@ -7,15 +7,15 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// zeroTime asks Touch for "now".
+// zeroTime makes Touch use the current time.
 var zeroTime time.Time
 
-// agentSession starts the id of an agent's session; the pod's uid follows.
-const agentSession = "agent:"
+// agentSessionPrefix precedes the pod UID in an agent's session ID.
+const agentSessionPrefix = "agent:"
 
-// agentName says whether an agent's certificate name,
-// <namespace>/<kind>/<workload>/<pod uid>, is that of the agent.
-func agentName(name string, info *manager.AgentInfo) bool {
+// matchesAgent reports whether a certificate name,
+// <namespace>/<kind>/<workload>/<pod uid>, identifies the agent.
+func matchesAgent(name string, info *manager.AgentInfo) bool {
 	p := strings.Split(name, "/")
 	return len(p) == 4 && p[0] == info.GetNamespace() && p[2] == info.GetName() &&
 		strings.EqualFold(p[1], info.GetKind()) && p[3] == info.GetPodUid()

@@ -16,32 +16,32 @@ import (
 	"trivet/tunnel/compat"
 )
 
-// clientTunnel is a client's end of a tunnel: the answer to a request to dial, or
-// a connection that the client makes into the cluster.
+// clientTunnel serves a client's tunnel, which either answers a dial request or
+// opens an outbound connection.
 func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow) error {
-	// A client never routes its own loopback address here, so that one is an
-	// answer, wherever it was asked for.
+	// Clients never route loopback addresses here, so such a tunnel answers a dial
+	// request, possibly one from another server.
 	local := info.ConnID.Destination().Addr().IsLoopback()
 	if local || s.cfg.Exchange.MayAnswer(row.GetId(), info.ConnID) {
 		if joined, err := s.cfg.Exchange.Answer(ctx, stream, info); joined {
 			return err
 		}
 	}
-	way := s.route(ctx, row, info.ConnID.Destination())
+	route := s.route(ctx, row, info.ConnID.Destination())
 	switch {
-	case s.cfg.Exchange.WasAsked(row.GetId(), info.ConnID), local && !way.Allowed:
+	case s.cfg.Exchange.WasAsked(row.GetId(), info.ConnID), local && !route.Allowed:
 		return s.cfg.Exchange.Nobody(info)
-	case !way.Allowed:
+	case !route.Allowed:
 		return s.cfg.Outbound.Refuse(stream, notAllowed(info.ConnID.Destination()))
-	case way.Agent != "":
-		return s.cfg.Exchange.Await(ctx, stream, info, way.Agent, rendezvous.ByClient)
+	case route.Agent != "":
+		return s.cfg.Exchange.Await(ctx, stream, info, route.Agent, rendezvous.ByClient)
 	}
 	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, tunnel.SystemDial)
 }
 
 func notAllowed(to netip.AddrPort) error {
-	return errs.New(codes.PermissionDenied, "OUTBOUND_NOT_ALLOWED", "%s is not for clients to connect to", to).
-		WithHint("clients reach pods and the subnets of the cluster's description; see docs/peers.md")
+	return errs.New(codes.PermissionDenied, "OUTBOUND_NOT_ALLOWED", "outbound connections to %s are not allowed", to).
+		WithHint("clients may connect only to pods and configured cluster subnets; see docs/peers.md")
 }
 
 func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip.AddrPort) egress.Route {
@@ -54,8 +54,8 @@ func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip
 	})
 }
 
-// agentTunnel is an agent's end: the answer to a request to dial, or a visitor's
-// connection for the client that its second message names.
+// agentTunnel serves an agent's tunnel, which either answers a dial request or
+// carries an inbound connection to the client named in its second message.
 func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow) error {
 	if s.cfg.Exchange.WasAsked(row.GetId(), info.ConnID) {
 		if joined, err := s.cfg.Exchange.Answer(ctx, stream, info); joined {
@@ -68,11 +68,11 @@ func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_Tun
 		if other == nil {
 			return err
 		}
-		// It was asked through another server than the one that it answers on.
+		// The dial request went through another server.
 		if joined, err := s.cfg.Exchange.Answer(ctx, compat.Unread(stream, other), info); joined {
 			return err
 		}
 		return s.cfg.Exchange.Nobody(info)
 	}
-	return s.visit(ctx, stream, info, row, client)
+	return s.serveInbound(ctx, stream, info, row, client)
 }

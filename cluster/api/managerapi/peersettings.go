@@ -18,7 +18,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// GetClientConfig answers what the operators have written for clients; it needs
+// GetClientConfig returns the operator-provided client configuration. It requires
 // no session.
 func (s *Service) GetClientConfig(ctx context.Context, _ *emptypb.Empty) (*manager.CLIConfig, error) {
 	root, err := s.read(ctx)
@@ -29,34 +29,34 @@ func (s *Service) GetClientConfig(ctx context.Context, _ *emptypb.Empty) (*manag
 	return &manager.CLIConfig{ConfigYaml: row.GetValue()}, nil
 }
 
-// GetTelepresenceAPI answers that agents serve no REST API.
+// GetTelepresenceAPI reports that agents serve no REST API.
 func (s *Service) GetTelepresenceAPI(context.Context, *emptypb.Empty) (*manager.TelepresenceAPIInfo, error) {
 	return new(manager.TelepresenceAPIInfo), nil
 }
 
-// GetAgentImageFQN answers as a manager without an injector does: agents are no
-// images here, a node runs them.
+// GetAgentImageFQN fails like a Telepresence manager without an injector. Nodes run
+// the agents, so there is no image.
 func (s *Service) GetAgentImageFQN(context.Context, *emptypb.Empty) (*manager.AgentImageFQN, error) {
 	return nil, status.Error(codes.Unavailable, "")
 }
 
-// GetKnownWorkloadKinds answers without looking at the session, as the
-// published manager does.
+// GetKnownWorkloadKinds returns the supported kinds. Like Telepresence, it ignores
+// the session.
 func (s *Service) GetKnownWorkloadKinds(context.Context, *manager.SessionInfo) (*manager.KnownWorkloadKinds, error) {
 	return &manager.KnownWorkloadKinds{Kinds: []manager.WorkloadInfo_Kind{
 		manager.WorkloadInfo_DEPLOYMENT, manager.WorkloadInfo_REPLICASET, manager.WorkloadInfo_STATEFULSET, manager.WorkloadInfo_ROLLOUT,
 	}}, nil
 }
 
-// GetLogs is deprecated in the contract and answers so.
+// GetLogs reports that the RPC is deprecated.
 func (s *Service) GetLogs(context.Context, *manager.GetLogsRequest) (*manager.LogsResponse, error) {
 	return &manager.LogsResponse{
 		PodLogs: map[string]string{}, PodYaml: map[string]string{},
-		ErrMsg: "GetLogs is deprecated: take a support bundle with `trivet bundle`, or the logs from where the agents run",
+		ErrMsg: "GetLogs is deprecated: collect a support bundle with `trivet bundle`, or read the logs on the agents' hosts",
 	}, nil
 }
 
-// The rest of the older contract asked a company's cloud, which is not here.
+// The following RPCs depend on Ambassador Cloud.
 
 // GetLicense is not implemented.
 func (s *Service) GetLicense(context.Context, *emptypb.Empty) (*manager.License, error) {
@@ -73,12 +73,12 @@ func (s *Service) GetCloudConfig(context.Context, *emptypb.Empty) (*manager.Amba
 	return nil, status.Error(codes.Unimplemented, "")
 }
 
-// UpdateIntercept is not implemented: it changed previews of that cloud.
+// UpdateIntercept is not implemented.
 func (s *Service) UpdateIntercept(context.Context, *manager.UpdateInterceptRequest) (*manager.InterceptInfo, error) {
 	return nil, status.Error(codes.Unimplemented, "")
 }
 
-// sidecar is the configuration of an agent as the published agents read it.
+// sidecar is the configuration format of stock Telepresence agents.
 type sidecar struct {
 	AgentName    string             `json:"agentName"`
 	Namespace    string             `json:"namespace"`
@@ -106,14 +106,13 @@ type sidecarIntercept struct {
 	AgentPort         int    `json:"agentPort"`
 }
 
-// Names and numbers of a published agent's configuration.
+// Telepresence agent defaults.
 const (
 	firstAgentPort  = 9900
 	agentMountPoint = "/tel_app_mounts"
 )
 
-// GetAgentConfig makes the configuration with which a published agent would
-// serve a workload.
+// GetAgentConfig returns a stock Telepresence agent's configuration for a workload.
 func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRequest) (*manager.AgentConfigResponse, error) {
 	sess, err := s.session(ctx, req.GetSession(), commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
@@ -124,7 +123,7 @@ func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRe
 		return nil, err
 	}
 	ns := cmp.Or(req.GetNamespace(), sess.GetClient().GetNamespace())
-	if err := managed(ctx, ns); err != nil {
+	if err := checkManaged(ctx, ns); err != nil {
 		return nil, err
 	}
 	row, ok := root.Workload(ns, req.GetName())
@@ -133,26 +132,26 @@ func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRe
 	}
 	raw, err := yaml.Marshal(s.sidecar(row))
 	if err != nil {
-		return nil, fmt.Errorf("write the agent's configuration: %w", err)
+		return nil, fmt.Errorf("encode agent configuration: %w", err)
 	}
 	return &manager.AgentConfigResponse{Data: raw}, nil
 }
 
 func workloadNotFound(ns, name string) error {
 	return errs.New(codes.NotFound, "WORKLOAD_NOT_FOUND", "Workload %s.%s not found", name, ns).
-		WithHint("`trivet workload list` shows what is there")
+		WithHint("run `trivet workload list` to list workloads")
 }
 
 func (s *Service) sidecar(row *commandv1.WorkloadRow) sidecar {
 	out := sidecar{AgentName: row.GetName(), Namespace: row.GetNamespace(), WorkloadName: row.GetName(), WorkloadKind: row.GetKind()}
 	if host, port, err := net.SplitHostPort(s.cfg.Address); err == nil {
 		out.ManagerHost = host
-		out.ManagerPort, _ = strconv.Atoi(port) // an address has a number there
+		out.ManagerPort, _ = strconv.Atoi(port) // the port is always numeric
 	}
 	if len(row.GetPods()) == 0 {
 		return out
 	}
-	// The pods of a workload are alike.
+	// All pods of a workload have the same containers.
 	agentPort := firstAgentPort
 	for i, c := range row.GetPods()[0].GetContainers() {
 		sc := sidecarContainer{Name: c.GetName(), EnvPrefix: envPrefix(i), MountPoint: agentMountPoint + "/" + c.GetName()}

@@ -12,38 +12,39 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// WatchAgentPods follows the pods that have agents, in the namespace that the
-// client is connected to. Each message has all of them, by session id.
+// WatchAgentPods streams snapshots of the pods with agents in the client's
+// namespace, sorted by session ID.
 func (s *Service) WatchAgentPods(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.AgentPodInfoSnapshot]) error {
 	row, err := s.session(stream.Context(), info, commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
 		return err
 	}
-	in, err := watchable(stream.Context(), row, "")
+	in, err := watchNamespaces(stream.Context(), row, "")
 	if err != nil {
 		return err
 	}
-	about := "pods " + in.String()
-	return followItems(s, stream, row.GetId(), gather, podItems(row.GetId(), in),
-		func(_ delta[*manager.AgentPodInfo], all sent[*manager.AgentPodInfo], at encoded.State) error {
+	cacheKey := "pods " + in.String()
+	return streamItems(s, stream, row.GetId(), coalesceDelay, podItems(row.GetId(), in),
+		func(_ delta[*manager.AgentPodInfo], all sentItems[*manager.AgentPodInfo], at encoded.State) error {
 			snapshot := func() proto.Message { return &manager.AgentPodInfoSnapshot{Agents: byKey(all)} }
 			for _, p := range all {
 				if p.GetIntercepted() {
-					// By this client: nobody else sees the pods like that.
+					// This snapshot is specific to the client and cannot be shared.
 					return stream.SendMsg(snapshot())
 				}
 			}
-			return s.sendShared(stream, about, at, snapshot)
+			return s.sendShared(stream, cacheKey, at, snapshot)
 		})
 }
 
-// WatchAgentPodsDelta is WatchAgentPods in changes, by session id.
+// WatchAgentPodsDelta is like WatchAgentPods but streams deltas keyed by session
+// ID.
 func (s *Service) WatchAgentPodsDelta(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.AgentPodInfoDelta]) error {
 	row, err := s.session(stream.Context(), info, commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
 		return err
 	}
-	in, err := watchable(stream.Context(), row, "")
+	in, err := watchNamespaces(stream.Context(), row, "")
 	if err != nil {
 		return err
 	}
@@ -57,7 +58,7 @@ func (s *Service) WatchAgentPodsInNamespacesDelta(req *manager.AgentsRequest, st
 	if err != nil {
 		return err
 	}
-	in, err := watchable(stream.Context(), row, req.GetNamespaces()...)
+	in, err := watchNamespaces(stream.Context(), row, req.GetNamespaces()...)
 	if err != nil {
 		return err
 	}
@@ -65,17 +66,16 @@ func (s *Service) WatchAgentPodsInNamespacesDelta(req *manager.AgentsRequest, st
 }
 
 func (s *Service) podDeltas(row *commandv1.SessionRow, in namespaces, stream grpc.ServerStreamingServer[manager.AgentPodInfoDelta]) error {
-	return followItems(s, stream, row.GetId(), gather, podItems(row.GetId(), in),
-		func(d delta[*manager.AgentPodInfo], _ sent[*manager.AgentPodInfo], _ encoded.State) error {
+	return streamItems(s, stream, row.GetId(), coalesceDelay, podItems(row.GetId(), in),
+		func(d delta[*manager.AgentPodInfo], _ sentItems[*manager.AgentPodInfo], _ encoded.State) error {
 			return stream.Send(&manager.AgentPodInfoDelta{Upserts: d.upserts, Removals: d.removals})
 		})
 }
 
-// podItems shows the pods of agents to a client. All pods of a workload count
-// as intercepted when the client intercepts it: every agent of a workload serves
-// its intercepts, not only the one that approved them.
-func podItems(client string, in namespaces) items[*manager.AgentPodInfo] {
-	show := func(root *fsm.Root, row *commandv1.SessionRow) *manager.AgentPodInfo {
+// podItems returns a client's view of agent pods. Every pod of a workload that the
+// client intercepts is marked, because all of its agents serve the intercept.
+func podItems(client string, in namespaces) watchSource[*manager.AgentPodInfo] {
+	podInfo := func(root *fsm.Root, row *commandv1.SessionRow) *manager.AgentPodInfo {
 		a := row.GetAgent()
 		p := &manager.AgentPodInfo{
 			PodName: a.GetPodName(), Namespace: a.GetNamespace(), ApiPort: a.GetApiPort(), WorkloadName: a.GetName(), PodId: a.GetPodUid(),
@@ -91,12 +91,12 @@ func podItems(client string, in namespaces) items[*manager.AgentPodInfo] {
 		}
 		return p
 	}
-	shown := func(row *commandv1.SessionRow) bool { return isAgentIn(row, in) }
-	return items[*manager.AgentPodInfo]{
+	visible := func(row *commandv1.SessionRow) bool { return isAgentIn(row, in) }
+	return watchSource[*manager.AgentPodInfo]{
 		touched: func(root *fsm.Root, e fsm.Event, key func(string)) {
 			switch e.Table {
 			case fsm.TableSessions:
-				if eitherRow(e, shown) {
+				if eitherRow(e, visible) {
 					key(e.Key)
 				}
 			case fsm.TableIntercepts:
@@ -106,21 +106,21 @@ func podItems(client string, in namespaces) items[*manager.AgentPodInfo] {
 							key(a.GetId())
 						}
 					}
-					return false // look at both
+					return false // visit both rows
 				})
 			}
 		},
 		item: func(root *fsm.Root, id string) (*manager.AgentPodInfo, bool) {
 			row, ok := root.Session(id)
-			if !ok || !shown(row) {
+			if !ok || !visible(row) {
 				return nil, false
 			}
-			return show(root, row), true
+			return podInfo(root, row), true
 		},
 		all: func(root *fsm.Root, yield func(string, *manager.AgentPodInfo)) {
 			for row := range root.Sessions {
-				if shown(row) {
-					yield(row.GetId(), show(root, row))
+				if visible(row) {
+					yield(row.GetId(), podInfo(root, row))
 				}
 			}
 		},

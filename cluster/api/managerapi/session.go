@@ -17,17 +17,17 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Version answers without a session.
+// Version returns the implemented Telepresence version. It requires no session.
 func (s *Service) Version(context.Context, *emptypb.Empty) (*manager.VersionInfo2, error) {
 	return &manager.VersionInfo2{Name: "trivet", Version: contractVersion}, nil
 }
 
 // ArriveAsClient starts a client session.
 func (s *Service) ArriveAsClient(ctx context.Context, info *manager.ClientInfo) (*manager.SessionInfo, error) {
-	if err := managed(ctx, info.GetNamespace()); err != nil {
+	if err := checkManaged(ctx, info.GetNamespace()); err != nil {
 		return nil, err
 	}
-	res, err := s.propose(ctx, arrival(ctx, info, s.newClientID(authz.Caller(ctx).String(), info.GetInstallId())))
+	res, err := s.propose(ctx, arriveClientCommand(ctx, info, s.newClientID(authz.Caller(ctx).String(), info.GetInstallId())))
 	if err != nil {
 		return nil, err
 	}
@@ -38,22 +38,20 @@ func (s *Service) ArriveAsClient(ctx context.Context, info *manager.ClientInfo) 
 	return out, nil
 }
 
-// arrival begins a client's session under an id.
-func arrival(ctx context.Context, info *manager.ClientInfo, id string) *commandv1.Command {
+func arriveClientCommand(ctx context.Context, info *manager.ClientInfo, id string) *commandv1.Command {
 	return &commandv1.Command{StampedId: id, Op: &commandv1.Command_ArriveClient{
 		ArriveClient: &commandv1.ArriveClient{Info: info, Compat: authz.Confined(ctx) != nil},
 	}}
 }
 
-// ArriveAsAgent starts an agent session, or returns the one that this pod has.
+// ArriveAsAgent starts an agent session or returns the pod's existing one.
 func (s *Service) ArriveAsAgent(ctx context.Context, info *manager.AgentInfo) (*manager.SessionInfo, error) {
 	return s.arriveAgent(ctx, info, "")
 }
 
-// arriveAgent is ArriveAsAgent, under a session id that the agent had if there
-// is one.
+// arriveAgent implements ArriveAsAgent. A non-empty id is reused as the session ID.
 func (s *Service) arriveAgent(ctx context.Context, info *manager.AgentInfo, id string) (*manager.SessionInfo, error) {
-	if err := s.mayBeAgent(ctx, info); err != nil {
+	if err := s.authorizeAgent(ctx, info); err != nil {
 		return nil, err
 	}
 	info.Environment = s.withoutExcluded(info.GetEnvironment())
@@ -67,7 +65,7 @@ func (s *Service) arriveAgent(ctx context.Context, info *manager.AgentInfo, id s
 		return nil, err
 	}
 	if row := res.GetSession(); row.GetModifyRevision() != res.GetRevision() {
-		// Nothing changed, so the leader has seen no sign of life yet.
+		// The command was a no-op, so it did not count as a heartbeat.
 		if _, err := s.touch(ctx, row.GetId(), zeroTime); err != nil {
 			return nil, err
 		}
@@ -79,47 +77,47 @@ func (s *Service) sessionInfo(id string) *manager.SessionInfo {
 	return &manager.SessionInfo{SessionId: id, ManagerInstallId: s.cfg.Core.Root().Meta().GetClusterId()}
 }
 
-// mayBeAgent: a node speaks only for pods that it reported, an agent only for
-// the workload in its certificate.
-func (s *Service) mayBeAgent(ctx context.Context, info *manager.AgentInfo) error {
-	me := authz.Caller(ctx)
-	// Missing fields get the state machine's answer, whose texts peers know.
+// authorizeAgent checks that the caller may register the agent: a node for pods
+// that it reported, an agent for the workload in its certificate.
+func (s *Service) authorizeAgent(ctx context.Context, info *manager.AgentInfo) error {
+	caller := authz.Caller(ctx)
+	// The state machine rejects missing fields with the prescribed texts.
 	if info.GetName() == "" || info.GetNamespace() == "" {
 		return nil
 	}
 	if authz.Confined(ctx) != nil {
-		return s.mayBeConfinedAgent(ctx, info)
+		return s.authorizeCompatAgent(ctx, info)
 	}
-	switch me.Role {
+	switch caller.Role {
 	case pki.RoleNode:
-		if s.reported(s.cfg.Core.Root().Workload, me.Name, info) {
+		if s.nodeReportedPod(s.cfg.Core.Root().Workload, caller.Name, info) {
 			return nil
 		}
 		root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 		if err != nil {
 			return err
 		}
-		if s.reported(root.Workload, me.Name, info) {
+		if s.nodeReportedPod(root.Workload, caller.Name, info) {
 			return nil
 		}
 		return errs.New(codes.PermissionDenied, "NOT_YOUR_POD", "node %s did not report pod %q of workload %s.%s",
-			me.Name, info.GetPodUid(), info.GetName(), info.GetNamespace()).
-			WithHint("a node may arrive as agent only for the pods in its workloads file")
+			caller.Name, info.GetPodUid(), info.GetName(), info.GetNamespace()).
+			WithHint("a node may register agents only for pods that it reports")
 	case pki.RoleAgent:
-		if agentName(me.Name, info) {
+		if matchesAgent(caller.Name, info) {
 			return nil
 		}
 	}
-	return errs.New(codes.PermissionDenied, "NOT_YOUR_WORKLOAD", "%s may not arrive as agent of %s.%s", me, info.GetName(), info.GetNamespace())
+	return errs.New(codes.PermissionDenied, "NOT_YOUR_WORKLOAD", "%s may not register as an agent of %s.%s", caller, info.GetName(), info.GetNamespace())
 }
 
-func (s *Service) reported(workload func(ns, name string) (*commandv1.WorkloadRow, bool), node string, info *manager.AgentInfo) bool {
+func (s *Service) nodeReportedPod(workload func(ns, name string) (*commandv1.WorkloadRow, bool), node string, info *manager.AgentInfo) bool {
 	row, ok := workload(info.GetNamespace(), info.GetName())
 	return ok && slices.ContainsFunc(row.GetPods(), func(p *commandv1.Pod) bool {
 		if p.GetNode() != node {
 			return false
 		}
-		// Older agents do not know their pod's uid.
+		// Legacy agents do not send a pod UID.
 		if info.GetPodUid() == "" {
 			return p.GetName() == info.GetPodName()
 		}
@@ -127,17 +125,16 @@ func (s *Service) reported(workload func(ns, name string) (*commandv1.WorkloadRo
 	})
 }
 
-// ReconnectAgent resumes a session. One that has ended begins again under its
-// id, as the contract has it: newer agents do not arrive a second time. The id
-// must be the one that follows from the pod, for which the caller has to be
-// allowed to speak; without a pod's uid the session stays unknown.
+// ReconnectAgent resumes a session. An ended session is recreated, because agents
+// that use this RPC never call ArriveAsAgent twice. That requires an ID derived
+// from the UID of a pod for which the caller is authorized.
 func (s *Service) ReconnectAgent(ctx context.Context, req *manager.ReconnectAgentRequest) (*emptypb.Empty, error) {
 	if err := s.catchUp(ctx, req.GetSession()); err != nil {
 		return nil, err
 	}
 	row, err := s.session(ctx, req.GetSession(), commandv1.SessionKind_SESSION_KIND_AGENT)
 	id, uid := req.GetSession().GetSessionId(), req.GetAgent().GetPodUid()
-	if errs.Code(err) == codes.NotFound && uid != "" && id == agentSession+uid {
+	if errs.Code(err) == codes.NotFound && uid != "" && id == agentSessionPrefix+uid {
 		_, err := s.arriveAgent(ctx, req.GetAgent(), id)
 		return new(emptypb.Empty), err
 	}
@@ -147,8 +144,8 @@ func (s *Service) ReconnectAgent(ctx context.Context, req *manager.ReconnectAgen
 	return s.touch(ctx, row.GetId(), zeroTime)
 }
 
-// Remain keeps a session alive. It is held while there is no leader: an error
-// would make older peers tear themselves down.
+// Remain keeps a session alive. It blocks while there is no leader, because early
+// Telepresence versions shut down on an error.
 func (s *Service) Remain(ctx context.Context, req *manager.RemainRequest) (*emptypb.Empty, error) {
 	row, err := s.session(ctx, req.GetSession(), 0)
 	if id := req.GetSession().GetSessionId(); errs.Code(err) == codes.NotFound || id == "" {
@@ -156,7 +153,7 @@ func (s *Service) Remain(ctx context.Context, req *manager.RemainRequest) (*empt
 	}
 	if errs.Code(err) == codes.Unavailable {
 		// Only a leader can tell an unknown session from a new one.
-		return nil, held(req.GetSession().GetSessionId(), err)
+		return nil, keepaliveAborted(req.GetSession().GetSessionId(), err)
 	}
 	if err != nil {
 		return nil, err
@@ -168,24 +165,24 @@ func (s *Service) Remain(ctx context.Context, req *manager.RemainRequest) (*empt
 	if req.GetLastActivity().IsValid() {
 		at = req.GetLastActivity().AsTime()
 	}
-	ctx, cancel := context.WithTimeout(ctx, clientHold)
+	ctx, cancel := context.WithTimeout(ctx, clientRemainTimeout)
 	defer cancel()
 	return s.touch(ctx, row.GetId(), at)
 }
 
-// clientHold is how long a client's keepalive is held. Published clients wait 15 s
-// for an answer and end their session when there is none; agents wait for as
-// long as it takes, and end theirs on any error.
-const clientHold = 8 * time.Second
+// clientRemainTimeout bounds a client's Remain call. Telepresence clients end their
+// session after 15 s without a response. Agents wait indefinitely but end theirs on
+// any error.
+const clientRemainTimeout = 8 * time.Second
 
 func (s *Service) touch(ctx context.Context, id string, lastActivity time.Time) (*emptypb.Empty, error) {
 	err := s.cfg.Core.Touch(ctx, id, lastActivity)
 	if errors.Is(err, engine.ErrUnknownSession) {
-		// This server shows a state from before the session's end, or the leader's
-		// table does not have it yet: a look that the leader confirms decides.
+		// Either the local state is stale or the leader does not track the session yet.
+		// A linearizable read decides.
 		root, readErr := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 		if readErr != nil {
-			return nil, held(id, readErr)
+			return nil, keepaliveAborted(id, readErr)
 		}
 		if _, ok := root.Session(id); !ok {
 			return nil, unknownKeepalive(id)
@@ -193,39 +190,38 @@ func (s *Service) touch(ctx context.Context, id string, lastActivity time.Time) 
 		err = s.cfg.Core.Touch(ctx, id, lastActivity)
 	}
 	if err != nil {
-		return nil, held(id, err)
+		return nil, keepaliveAborted(id, err)
 	}
 	return new(emptypb.Empty), nil
 }
 
-// unknownKeepalive has the text of the published manager.
+// unknownKeepalive returns an error whose text Telepresence prescribes.
 func unknownKeepalive(id string) error {
 	return errs.New(codes.NotFound, "SESSION_NOT_FOUND", "Session %q not found", id).
-		WithHint("the session has expired or departed; arrive again")
+		WithHint("the session has expired or ended; start a new one")
 }
 
-// held is the answer to a keepalive that had to be given up: of all codes,
-// Aborted is the one after which published peers try again.
-func held(id string, err error) error {
+// keepaliveAborted wraps err as Aborted, the code that Telepresence retries.
+func keepaliveAborted(id string, err error) error {
 	return errs.New(codes.Aborted, "KEEPALIVE_HELD", "the keepalive of session %q did not reach a leader: %w", id, err).
-		WithHint("send it again")
+		WithHint("retry the request")
 }
 
-// Depart ends a session; an unknown one has ended already.
+// Depart ends a session. It is idempotent.
 func (s *Service) Depart(ctx context.Context, info *manager.SessionInfo) (*emptypb.Empty, error) {
 	if info.GetSessionId() == "" {
 		return new(emptypb.Empty), nil
 	}
 	identity := authz.Caller(ctx).String()
 	if authz.Confined(ctx) != nil {
-		row, err := s.lookup(ctx, info.GetSessionId())
+		row, err := s.lookupSession(ctx, info.GetSessionId())
 		switch {
 		case err != nil:
 			return nil, err
-		case row == nil || owns(ctx, row) != nil:
+		case row == nil || checkOwner(ctx, row) != nil:
 			return new(emptypb.Empty), nil
 		}
-		identity = actor(ctx, row)
+		identity = actingIdentity(ctx, row)
 	}
 	_, err := s.proposeAs(ctx, identity, &commandv1.Command{Op: &commandv1.Command_Depart{
 		Depart: &commandv1.Depart{SessionId: info.GetSessionId()},
@@ -233,8 +229,8 @@ func (s *Service) Depart(ctx context.Context, info *manager.SessionInfo) (*empty
 	return new(emptypb.Empty), err
 }
 
-// ReportMetrics takes the byte counts of a stream that an agent has finished.
-// Reports for sessions that nobody knows are not counted.
+// ReportMetrics records the byte counts of a finished stream. Unknown sessions are
+// ignored.
 func (s *Service) ReportMetrics(_ context.Context, m *manager.TunnelMetrics) (*emptypb.Empty, error) {
 	if _, ok := s.cfg.Core.Root().Session(m.GetClientSessionId()); ok {
 		s.reportedIn.Add(m.GetIngressBytes())
@@ -243,8 +239,7 @@ func (s *Service) ReportMetrics(_ context.Context, m *manager.TunnelMetrics) (*e
 	return new(emptypb.Empty), nil
 }
 
-// Reported returns the bytes that agents reported: visitor to workstation, and
-// back.
+// Reported returns the bytes that agents reported to and from workstations.
 func (s *Service) Reported() (ingress, egress uint64) {
 	return s.reportedIn.Load(), s.reportedOut.Load()
 }

@@ -16,25 +16,24 @@ import (
 	"trivet/tunnel/compat"
 )
 
-// WatchDial passes on the requests to dial that are meant for a session. An
-// agent that calls it without a pod uid has shown itself as one of the older
-// generation, whose sessions are shorter.
+// WatchDial streams a session's dial requests. An agent without a pod UID that
+// calls it is marked as legacy and gets a shorter session timeout.
 func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.DialRequest]) error {
 	ctx := stream.Context()
 	row, err := s.session(ctx, info, 0)
 	if err != nil {
 		return err
 	}
-	if err := s.showsItsAge(ctx, row); err != nil {
+	if err := s.markLegacyAgent(ctx, row); err != nil {
 		return err
 	}
 	d := s.cfg.Registry.OpenDial(row.GetId())
 	defer func() { d.Close(s.endedByPeer()) }()
-	// The header tells the peer that from now on it can be asked.
+	// The header signals that the stream is registered.
 	if err := stream.SendHeader(nil); err != nil {
 		return err
 	}
-	pass := func() error {
+	flush := func() error {
 		for _, req := range d.Take() {
 			if err := stream.Send(req); err != nil {
 				return err
@@ -46,7 +45,7 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 	for {
 		select {
 		case <-d.Ready():
-			if err := pass(); err != nil {
+			if err := flush(); err != nil {
 				return err
 			}
 		case <-cur.Wait():
@@ -56,10 +55,9 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-s.cfg.Stopping:
-			// Who asks from now on is told to ask elsewhere; what was taken in
-			// before that is passed on.
+			// Stop accepting requests, then flush those already queued.
 			d.Close(false)
-			if err := pass(); err != nil {
+			if err := flush(); err != nil {
 				return err
 			}
 			return errStopping()
@@ -67,9 +65,8 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 	}
 }
 
-// Tunnel joins the two ends of a connection. An agent's end waits for the
-// client that its second message names. An end of either answers a request to
-// dial; a client's that answers none is a connection into the cluster.
+// Tunnel serves one end of a tunneled connection between a client and an agent or a
+// cluster address.
 func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]) error {
 	ctx := stream.Context()
 	info, err := compat.Accept(stream)
@@ -86,9 +83,9 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 	return s.agentTunnel(ctx, stream, info, row)
 }
 
-// visit has an agent's end wait for the client that is to answer its visitor.
-func (s *Service) visit(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow, client string) error {
-	target, err := s.lookup(ctx, client)
+// serveInbound joins an agent's inbound connection to the intercepting client.
+func (s *Service) serveInbound(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow, client string) error {
+	target, err := s.lookupSession(ctx, client)
 	if err != nil {
 		return err
 	}
@@ -105,9 +102,8 @@ func (s *Service) visit(ctx context.Context, stream managersvc.Manager_TunnelSer
 	return s.cfg.Exchange.Await(ctx, stream, info, client, rendezvous.ByAgent)
 }
 
-// mayReach: an agent reaches only clients that intercept its workload. The
-// intercept may be newer than what this server shows, so "no" needs a
-// linearizable look.
+// mayReach reports whether client intercepts the agent's workload. It confirms a
+// negative result with a linearizable read.
 func (s *Service) mayReach(ctx context.Context, agent, client *commandv1.SessionRow) (bool, error) {
 	if intercepts(s.cfg.Core.Root(), client, agent.GetAgent()) {
 		return true, nil

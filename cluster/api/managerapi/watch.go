@@ -20,26 +20,26 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// WatchIntercepts follows the intercepts that concern a session: a client's
-// own, or those of an agent's workload; all of them, without a session, for
-// operators and viewers. Each message has all of them, by id.
+// WatchIntercepts streams snapshots, sorted by ID, of a client's intercepts or of
+// those on an agent's workload. Operators and viewers may omit the session to see
+// all.
 func (s *Service) WatchIntercepts(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.InterceptInfoSnapshot]) error {
 	view, err := s.interceptView(stream.Context(), info)
 	if err != nil {
 		return err
 	}
-	return followItems(s, stream, info.GetSessionId(), 0, view.items(), func(_ delta[*manager.InterceptInfo], all sent[*manager.InterceptInfo], _ encoded.State) error {
+	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), func(_ delta[*manager.InterceptInfo], all sentItems[*manager.InterceptInfo], _ encoded.State) error {
 		return stream.Send(&manager.InterceptInfoSnapshot{Intercepts: byKey(all)})
 	})
 }
 
-// WatchInterceptsDelta is WatchIntercepts in changes; the first has them all.
+// WatchInterceptsDelta is like WatchIntercepts but streams deltas.
 func (s *Service) WatchInterceptsDelta(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.InterceptInfoDelta]) error {
 	view, err := s.interceptView(stream.Context(), info)
 	if err != nil {
 		return err
 	}
-	return followItems(s, stream, info.GetSessionId(), 0, view.items(), func(d delta[*manager.InterceptInfo], _ sent[*manager.InterceptInfo], _ encoded.State) error {
+	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), func(d delta[*manager.InterceptInfo], _ sentItems[*manager.InterceptInfo], _ encoded.State) error {
 		return stream.Send(&manager.InterceptInfoDelta{Upserts: d.upserts, Removals: d.removals})
 	})
 }
@@ -52,12 +52,11 @@ func byKey[V any](all map[string]V) []V {
 	return out
 }
 
-// interceptView is what a session sees of the intercepts.
+// An interceptView selects the intercepts visible to a session.
 type interceptView struct {
 	session  *commandv1.SessionRow
 	audience fsm.Audience
-	// info describes a row to an audience.
-	info func(*commandv1.InterceptRow, fsm.Audience) *manager.InterceptInfo
+	info     func(*commandv1.InterceptRow, fsm.Audience) *manager.InterceptInfo
 }
 
 func (s *Service) interceptView(ctx context.Context, info *manager.SessionInfo) (interceptView, error) {
@@ -65,7 +64,7 @@ func (s *Service) interceptView(ctx context.Context, info *manager.SessionInfo) 
 	if info.GetSessionId() == "" {
 		if !isReader(authz.Caller(ctx)) {
 			return view, errs.New(codes.PermissionDenied, "SESSION_REQUIRED", "only operators and viewers may watch all intercepts").
-				WithHint("send your session")
+				WithHint("include a session in the request")
 		}
 		return view, nil
 	}
@@ -80,16 +79,16 @@ func (s *Service) interceptView(ctx context.Context, info *manager.SessionInfo) 
 	return view, nil
 }
 
-func (v interceptView) items() items[*manager.InterceptInfo] {
-	return items[*manager.InterceptInfo]{
+func (v interceptView) items() watchSource[*manager.InterceptInfo] {
+	return watchSource[*manager.InterceptInfo]{
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
-			if e.Table == fsm.TableIntercepts && eitherRow(e, v.concerns) {
+			if e.Table == fsm.TableIntercepts && eitherRow(e, v.matches) {
 				key(e.Key)
 			}
 		},
 		item: func(root *fsm.Root, id string) (*manager.InterceptInfo, bool) {
 			row, ok := root.Intercept(id)
-			if !ok || !v.concerns(row) || !v.visible(row) {
+			if !ok || !v.matches(row) || !v.visible(row) {
 				return nil, false
 			}
 			return v.info(row, v.audience), true
@@ -113,17 +112,17 @@ func (v interceptView) items() items[*manager.InterceptInfo] {
 	}
 }
 
-// eitherRow says whether is holds for an event's row, as it was or as it is.
-func eitherRow[R proto.Message](e fsm.Event, is func(R) bool) bool {
+// eitherRow reports whether the event's old or new row matches.
+func eitherRow[R proto.Message](e fsm.Event, match func(R) bool) bool {
 	for _, m := range []proto.Message{e.Old, e.New} {
-		if row, ok := m.(R); ok && row.ProtoReflect().IsValid() && is(row) {
+		if row, ok := m.(R); ok && row.ProtoReflect().IsValid() && match(row) {
 			return true
 		}
 	}
 	return false
 }
 
-func (v interceptView) concerns(row *commandv1.InterceptRow) bool {
+func (v interceptView) matches(row *commandv1.InterceptRow) bool {
 	switch {
 	case v.session == nil:
 		return true
@@ -145,19 +144,18 @@ func (v interceptView) visible(row *commandv1.InterceptRow) bool {
 			return false
 		}
 	}
-	// Only agents know an intercept's further ports as intercepts.
+	// Child intercepts for additional ports are visible only to agents.
 	return row.GetParent() == ""
 }
 
-// WatchAgents follows the agents of the session's namespace, or all when it is
-// connected to none. Each message has all of them, by session id. As the contract
-// has it agents may watch too, those of their own namespace.
+// WatchAgents streams snapshots, sorted by session ID, of the agents in the
+// session's namespace, or of all agents if it has none. Agents may call it too.
 func (s *Service) WatchAgents(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.AgentInfoSnapshot]) error {
 	row, err := s.session(stream.Context(), info, 0)
 	if err != nil {
 		return err
 	}
-	in, err := watchable(stream.Context(), row, "")
+	in, err := watchNamespaces(stream.Context(), row, "")
 	if err != nil {
 		return err
 	}
@@ -170,7 +168,7 @@ func (s *Service) WatchAgentsNS(req *manager.AgentsRequest, stream grpc.ServerSt
 	if err != nil {
 		return err
 	}
-	in, err := watchable(stream.Context(), row, req.GetNamespaces()...)
+	in, err := watchNamespaces(stream.Context(), row, req.GetNamespaces()...)
 	if err != nil {
 		return err
 	}
@@ -181,28 +179,28 @@ func (s *Service) WatchAgentsNS(req *manager.AgentsRequest, stream grpc.ServerSt
 }
 
 func (s *Service) agentSnapshots(row *commandv1.SessionRow, in namespaces, stream grpc.ServerStreamingServer[manager.AgentInfoSnapshot]) error {
-	about := "agents " + in.String()
-	return followItems(s, stream, row.GetId(), gather, agentItems(in), func(_ delta[*manager.AgentInfo], all sent[*manager.AgentInfo], at encoded.State) error {
-		return s.sendShared(stream, about, at, func() proto.Message { return &manager.AgentInfoSnapshot{Agents: byKey(all)} })
+	cacheKey := "agents " + in.String()
+	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in), func(_ delta[*manager.AgentInfo], all sentItems[*manager.AgentInfo], at encoded.State) error {
+		return s.sendShared(stream, cacheKey, at, func() proto.Message { return &manager.AgentInfoSnapshot{Agents: byKey(all)} })
 	})
 }
 
-// WatchAgentsDelta is WatchAgents in changes, by session id.
+// WatchAgentsDelta is like WatchAgents but streams deltas keyed by session ID.
 func (s *Service) WatchAgentsDelta(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.AgentInfoDelta]) error {
 	row, err := s.session(stream.Context(), info, commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
 		return err
 	}
-	in, err := watchable(stream.Context(), row, "")
+	in, err := watchNamespaces(stream.Context(), row, "")
 	if err != nil {
 		return err
 	}
-	return followItems(s, stream, row.GetId(), gather, agentItems(in), func(d delta[*manager.AgentInfo], _ sent[*manager.AgentInfo], _ encoded.State) error {
+	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in), func(d delta[*manager.AgentInfo], _ sentItems[*manager.AgentInfo], _ encoded.State) error {
 		return stream.Send(&manager.AgentInfoDelta{Upserts: d.upserts, Removals: d.removals})
 	})
 }
 
-// namespaces are those that a watch shows; nil: all.
+// namespaces is a set of namespaces. Nil contains all.
 type namespaces map[string]struct{}
 
 func (n namespaces) has(ns string) bool {
@@ -210,7 +208,7 @@ func (n namespaces) has(ns string) bool {
 	return ok || n == nil
 }
 
-// String is equal for equal namespaces only: no name has a space.
+// String returns a canonical form for use in cache keys.
 func (n namespaces) String() string {
 	if n == nil {
 		return "all"
@@ -218,9 +216,9 @@ func (n namespaces) String() string {
 	return "of " + strings.Join(slices.Sorted(maps.Keys(n)), " ")
 }
 
-// listed are the namespaces of a request, an empty name being that of the
-// session.
-func listed(row *commandv1.SessionRow, names []string) namespaces {
+// resolveNamespaces returns names as a set. An empty name means the session's
+// namespace.
+func resolveNamespaces(row *commandv1.SessionRow, names []string) namespaces {
 	own := cmp.Or(row.GetClient().GetNamespace(), row.GetAgent().GetNamespace())
 	out := make(namespaces, len(names))
 	for _, name := range names {
@@ -232,24 +230,24 @@ func listed(row *commandv1.SessionRow, names []string) namespaces {
 	return out
 }
 
-func agentItems(in namespaces) items[*manager.AgentInfo] {
-	shown := func(row *commandv1.SessionRow) bool { return isAgentIn(row, in) }
-	return items[*manager.AgentInfo]{
+func agentItems(in namespaces) watchSource[*manager.AgentInfo] {
+	visible := func(row *commandv1.SessionRow) bool { return isAgentIn(row, in) }
+	return watchSource[*manager.AgentInfo]{
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
-			if e.Table == fsm.TableSessions && eitherRow(e, shown) {
+			if e.Table == fsm.TableSessions && eitherRow(e, visible) {
 				key(e.Key)
 			}
 		},
 		item: func(root *fsm.Root, id string) (*manager.AgentInfo, bool) {
 			row, ok := root.Session(id)
-			if !ok || !shown(row) {
+			if !ok || !visible(row) {
 				return nil, false
 			}
 			return withoutEnvironment(row.GetAgent()), true
 		},
 		all: func(root *fsm.Root, yield func(string, *manager.AgentInfo)) {
 			for row := range root.Sessions {
-				if shown(row) {
+				if visible(row) {
 					yield(row.GetId(), withoutEnvironment(row.GetAgent()))
 				}
 			}
@@ -261,7 +259,7 @@ func isAgentIn(row *commandv1.SessionRow, in namespaces) bool {
 	return row.GetKind() == commandv1.SessionKind_SESSION_KIND_AGENT && in.has(row.GetAgent().GetNamespace())
 }
 
-// agentsOf lists the agents of a workload by the names of their pods.
+// agentsOf returns a workload's agents, sorted by pod name.
 func agentsOf(root *fsm.Root, ns, name string) *manager.AgentInfoSnapshot {
 	out := new(manager.AgentInfoSnapshot)
 	for row := range root.AgentsOf(ns, name) {
@@ -271,8 +269,8 @@ func agentsOf(root *fsm.Root, ns, name string) *manager.AgentInfoSnapshot {
 	return out
 }
 
-// withoutEnvironment is an agent without what is for the owner of an intercept
-// only.
+// withoutEnvironment strips the environments, which only an intercept's owner may
+// see.
 func withoutEnvironment(a *manager.AgentInfo) *manager.AgentInfo {
 	secret := len(a.GetEnvironment()) > 0
 	for _, c := range a.GetContainers() {

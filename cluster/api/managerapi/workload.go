@@ -17,12 +17,12 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// gatherWorkloads is gather for workloads, whose pods come and go in bursts.
-const gatherWorkloads = 50 * time.Millisecond
+// workloadCoalesceDelay exceeds coalesceDelay because pods change in bursts.
+const workloadCoalesceDelay = 50 * time.Millisecond
 
-// WatchWorkloads follows the workloads of a namespace: the one that the request
-// names or the client is connected to, else all. The first message adds all that
-// are there, whatever the request's since says: the state keeps no past.
+// WatchWorkloads streams workload events for the requested namespace, the client's,
+// or else all. No history is kept, so the first message adds every workload
+// regardless of Since.
 func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc.ServerStreamingServer[manager.WorkloadEventsDelta]) error {
 	if req.GetSessionInfo() == nil {
 		return errs.New(codes.InvalidArgument, "MISSING_FIELD", "SessionInfo is required")
@@ -31,24 +31,24 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 	if err != nil {
 		return err
 	}
-	in, err := watchable(stream.Context(), row, req.GetNamespace())
+	in, err := watchNamespaces(stream.Context(), row, req.GetNamespace())
 	if err != nil {
 		return err
 	}
 	since := req.GetSince()
-	told := make(map[string]*manager.WorkloadInfo)
-	return followItems(s, stream, row.GetId(), gatherWorkloads, workloadItems(in), func(d delta[*manager.WorkloadInfo], _ sent[*manager.WorkloadInfo], _ encoded.State) error {
+	sent := make(map[string]*manager.WorkloadInfo)
+	return streamItems(s, stream, row.GetId(), workloadCoalesceDelay, workloadItems(in), func(d delta[*manager.WorkloadInfo], _ sentItems[*manager.WorkloadInfo], _ encoded.State) error {
 		out := &manager.WorkloadEventsDelta{Since: since}
 		for _, key := range d.removals {
-			out.Events = append(out.Events, &manager.WorkloadEvent{Type: manager.WorkloadEvent_DELETED, Workload: told[key]})
-			delete(told, key)
+			out.Events = append(out.Events, &manager.WorkloadEvent{Type: manager.WorkloadEvent_DELETED, Workload: sent[key]})
+			delete(sent, key)
 		}
 		for _, key := range slices.Sorted(maps.Keys(d.upserts)) {
 			e := &manager.WorkloadEvent{Type: manager.WorkloadEvent_MODIFIED, Workload: d.upserts[key]}
-			if _, known := told[key]; !known {
+			if _, known := sent[key]; !known {
 				e.Type = manager.WorkloadEvent_ADDED_UNSPECIFIED
 			}
-			told[key] = e.Workload
+			sent[key] = e.Workload
 			out.Events = append(out.Events, e)
 		}
 		since = timestamppb.Now()
@@ -56,17 +56,17 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 	})
 }
 
-// workloadKey orders as the rows are.
+// workloadKey returns a key that sorts by namespace and then name.
 func workloadKey(ns, name string) string { return ns + "\x00" + name }
 
-func workloadItems(in namespaces) items[*manager.WorkloadInfo] {
-	return items[*manager.WorkloadInfo]{
+func workloadItems(in namespaces) watchSource[*manager.WorkloadInfo] {
+	return watchSource[*manager.WorkloadInfo]{
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
 			add := func(ns, name string) bool {
 				if in.has(ns) {
 					key(workloadKey(ns, name))
 				}
-				return false // look at both rows
+				return false // visit both rows
 			}
 			switch e.Table {
 			case fsm.TableWorkloads:
@@ -97,7 +97,6 @@ func workloadItems(in namespaces) items[*manager.WorkloadInfo] {
 	}
 }
 
-// workloadKinds are the kinds of the contract by their names.
 var workloadKinds = map[string]manager.WorkloadInfo_Kind{
 	"Deployment":  manager.WorkloadInfo_DEPLOYMENT,
 	"ReplicaSet":  manager.WorkloadInfo_REPLICASET,
@@ -125,7 +124,7 @@ func workloadInfo(root *fsm.Root, row *commandv1.WorkloadRow) *manager.WorkloadI
 	switch {
 	case len(w.InterceptClients) > 0:
 		w.AgentState = manager.WorkloadInfo_INTERCEPTED
-	case haveAgents(root, row.GetNamespace(), row.GetName()) > 0:
+	case countAgents(root, row.GetNamespace(), row.GetName()) > 0:
 		w.AgentState = manager.WorkloadInfo_INSTALLED
 	}
 	return w

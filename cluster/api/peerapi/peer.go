@@ -78,7 +78,7 @@ func (s *Service) Propose(ctx context.Context, req *peerv1.ProposeRequest) (*pee
 	if n := len(req.GetCommands()); n == 0 || n > maxCommands {
 		return nil, errs.New(codes.InvalidArgument, "BAD_BATCH", "batch has %d commands; must be between 1 and %d", n, maxCommands)
 	}
-	res, err := s.cfg.Engine.ProposeHere(ctx, req.GetCommands())
+	res, err := s.cfg.Engine.ProposeLocal(ctx, req.GetCommands())
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +88,7 @@ func (s *Service) Propose(ctx context.Context, req *peerv1.ProposeRequest) (*pee
 // ReadRevision returns the revision for a linearizable read. It fails on a
 // follower.
 func (s *Service) ReadRevision(ctx context.Context, _ *peerv1.ReadRevisionRequest) (*peerv1.ReadRevisionResponse, error) {
-	rev, err := s.cfg.Engine.ReadRevisionHere(ctx)
+	rev, err := s.cfg.Engine.ReadRevisionLocal(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +97,7 @@ func (s *Service) ReadRevision(ctx context.Context, _ *peerv1.ReadRevisionReques
 
 // Touch applies forwarded keepalives. It fails on a follower.
 func (s *Service) Touch(ctx context.Context, req *peerv1.TouchRequest) (*peerv1.TouchResponse, error) {
-	unknown, err := s.cfg.Engine.TouchHere(ctx, req.GetTouches())
+	unknown, err := s.cfg.Engine.TouchLocal(ctx, req.GetTouches())
 	if err != nil {
 		return nil, err
 	}

@@ -23,10 +23,11 @@ import (
 )
 
 const (
-	// answerWithin is how long agents may take. Other servers get a little more.
-	answerWithin  = 3 * time.Second
-	relayedWithin = answerWithin + 2*time.Second
-	// maxBytes of containers are in one message.
+	// agentTimeout bounds the wait for agents, and forwardTimeout that for other
+	// servers.
+	agentTimeout   = 3 * time.Second
+	forwardTimeout = agentTimeout + 2*time.Second
+	// maxBytes is the target size of a response message.
 	maxBytes = 1 << 20
 )
 
@@ -35,12 +36,12 @@ func byPod(a, b *deployer.ProcessInfo) int {
 	return cmp.Or(cmp.Compare(x.GetPodName(), y.GetPodName()), cmp.Compare(x.GetName(), y.GetName()), cmp.Compare(x.GetId(), y.GetId()))
 }
 
-// List implements the service.
+// List streams the processes of one node or of all nodes.
 func (s *Service) List(req *processv1.ListRequest, out grpc.ServerStreamingServer[processv1.ListResponse]) error {
 	if req.GetLocalOnly() {
-		return s.here(out.Context(), req.GetNode(), out.Send)
+		return s.listLocal(out.Context(), req.GetNode(), out.Send)
 	}
-	ctx, cancel := context.WithTimeout(out.Context(), relayedWithin)
+	ctx, cancel := context.WithTimeout(out.Context(), forwardTimeout)
 	defer cancel()
 	if req.GetNode() != "" {
 		root, err := s.cfg.Core.Read(ctx, engine.Default, 0)
@@ -48,7 +49,7 @@ func (s *Service) List(req *processv1.ListRequest, out grpc.ServerStreamingServe
 			return err
 		}
 		if _, ok := root.Node(req.GetNode()); !ok {
-			return errs.New(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", req.GetNode()).WithHint("`trivet node list` shows the nodes")
+			return errs.New(codes.NotFound, "NODE_NOT_FOUND", "node %q not found", req.GetNode()).WithHint("run `trivet node list` to list nodes")
 		}
 	}
 	others, err := s.cfg.Others()
@@ -66,23 +67,23 @@ func (s *Service) List(req *processv1.ListRequest, out grpc.ServerStreamingServe
 	}
 	for _, x := range others {
 		wg.Go(func() {
-			if err := relay(ctx, x, req.GetNode(), send); err != nil {
-				// Whoever asked may be gone, which the end of the call says.
-				_ = send(&processv1.ListResponse{Problem: fmt.Sprintf("the nodes of another server are missing: %s", errs.From(err))})
+			if err := listRemote(ctx, x, req.GetNode(), send); err != nil {
+				// If this fails, the RPC itself has ended.
+				_ = send(&processv1.ListResponse{Problem: fmt.Sprintf("cannot list the nodes of another server: %s", errs.From(err))})
 			}
 		})
 	}
-	err = s.here(ctx, req.GetNode(), send)
+	err = s.listLocal(ctx, req.GetNode(), send)
 	wg.Wait()
 	if err == nil && !found && req.GetNode() != "" {
-		err = errs.New(codes.Unavailable, "NODE_SILENT", "node %q tells no server what runs in its containers", req.GetNode()).
-			WithHint("see whether the node is connected: trivet node list")
+		err = errs.New(codes.Unavailable, "NODE_SILENT", "node %q is not reporting processes to any server", req.GetNode()).
+			WithHint("check that the node is connected with `trivet node list`")
 	}
 	return err
 }
 
-// relay passes on what the nodes of another server say.
-func relay(ctx context.Context, from processsvc.ProcessesClient, node string, send func(*processv1.ListResponse) error) error {
+// listRemote forwards the responses of another server.
+func listRemote(ctx context.Context, from processsvc.ProcessesClient, node string, send func(*processv1.ListResponse) error) error {
 	stream, err := from.List(ctx, &processv1.ListRequest{Node: node, LocalOnly: true})
 	for err == nil {
 		var r *processv1.ListResponse
@@ -96,9 +97,9 @@ func relay(ctx context.Context, from processsvc.ProcessesClient, node string, se
 	return err
 }
 
-// here sends what the nodes say that are connected to this server; node: only that one.
-func (s *Service) here(ctx context.Context, node string, send func(*processv1.ListResponse) error) error {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+// listLocal queries the nodes connected to this server, or only the named one.
+func (s *Service) listLocal(ctx context.Context, node string, send func(*processv1.ListResponse) error) error {
+	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 	type result struct {
 		answered []*deployer.ProcessInfo
@@ -120,13 +121,13 @@ func (s *Service) here(ctx context.Context, node string, send func(*processv1.Li
 	s.mu.Unlock()
 	var err error
 	for _, name := range slices.Sorted(maps.Keys(results)) {
-		r := <-results[name] // none is left behind
+		r := <-results[name] // wait for every goroutine, even after an error
 		problem := ""
 		if r.missing > 0 {
-			problem = fmt.Sprintf("node %s has not answered about %d of its containers", name, r.missing)
+			problem = fmt.Sprintf("node %s did not report %d of its containers", name, r.missing)
 		}
 		for first := true; err == nil && (first || len(r.answered) > 0); first = false {
-			n := piece(r.answered)
+			n := batchLen(r.answered)
 			err = send(&processv1.ListResponse{Node: name, Containers: r.answered[:n], Problem: problem})
 			r.answered, problem = r.answered[n:], ""
 		}
@@ -134,8 +135,9 @@ func (s *Service) here(ctx context.Context, node string, send func(*processv1.Li
 	return err
 }
 
-// piece is how many containers, one at least, go into a message.
-func piece(list []*deployer.ProcessInfo) (n int) {
+// batchLen returns how many containers fit in one message, at least one unless list
+// is empty.
+func batchLen(list []*deployer.ProcessInfo) (n int) {
 	for size := 0; n < len(list); n++ {
 		if size += proto.Size(list[n]); n > 0 && size > maxBytes {
 			break

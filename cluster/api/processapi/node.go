@@ -9,43 +9,43 @@ import (
 	"trivet/proto/tricorder/deployer"
 )
 
-// maxProcesses bounds what is held of one container.
+// maxProcesses limits the processes kept per container.
 const maxProcesses = 10_000
 
-// node is one whose agent is connected here.
+// A node is the state of one connected agent.
 type node struct {
 	name string
-	// manages says whether the agent may know of what is in a namespace.
+	// manages reports whether the agent may see a namespace.
 	manages func(namespace string) bool
-	// wanted has all containers asked about again.
-	wanted chan struct{}
+	// refresh triggers a query of all containers.
+	refresh chan struct{}
 
 	mu sync.Mutex
-	// round counts how often somebody wanted to know; guarded by mu.
+	// round is incremented by each list call. Guarded by mu.
 	round uint64
-	// containers are guarded by mu; by id.
+	// containers is keyed by ID. Guarded by mu.
 	containers map[string]*container
-	// changed is guarded by mu; closed when the containers are others or one is answered about.
+	// changed is closed and replaced when containers is updated. Guarded by mu.
 	changed chan struct{}
 }
 
-// container is one that the agent was asked about.
 type container struct {
 	info *deployer.ContainerInfo
-	// asked and answered are rounds.
-	asked, answered uint64
-	processes       []*deployer.Process
+	// queried and answered are the rounds of the last query and response.
+	queried, answered uint64
+	processes         []*deployer.Process
 }
 
 func newNode(name string, manages func(string) bool) *node {
 	return &node{
-		name: name, manages: manages, wanted: make(chan struct{}, 1),
+		name: name, manages: manages, refresh: make(chan struct{}, 1),
 		round: 1, containers: make(map[string]*container), changed: make(chan struct{}),
 	}
 }
 
-// due returns the containers that the agent has to be asked about.
-func (n *node) due(root *fsm.Root) (out []*deployer.ContainerInfo) {
+// pendingQueries syncs the containers with root and returns those not yet queried
+// in this round.
+func (n *node) pendingQueries(root *fsm.Root) (out []*deployer.ContainerInfo) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	before := n.containers
@@ -62,30 +62,29 @@ func (n *node) due(root *fsm.Root) (out []*deployer.ContainerInfo) {
 				if c.GetId() == "" {
 					continue
 				}
-				now := before[c.GetId()]
-				if now == nil {
-					now = &container{info: &deployer.ContainerInfo{Id: c.GetId(), Name: c.GetName(), PodUid: p.GetUid(), PodName: p.GetName()}}
+				entry := before[c.GetId()]
+				if entry == nil {
+					entry = &container{info: &deployer.ContainerInfo{Id: c.GetId(), Name: c.GetName(), PodUid: p.GetUid(), PodName: p.GetName()}}
 				}
-				n.containers[c.GetId()] = now
-				if now.asked < n.round {
-					now.asked = n.round
-					out = append(out, now.info)
+				n.containers[c.GetId()] = entry
+				if entry.queried < n.round {
+					entry.queried = n.round
+					out = append(out, entry.info)
 				}
 			}
 		}
 	}
-	n.wake()
+	n.notifyLocked()
 	return out
 }
 
-// wake is called with mu held.
-func (n *node) wake() {
+func (n *node) notifyLocked() {
 	close(n.changed)
 	n.changed = make(chan struct{})
 }
 
-// answer notes what an agent says of a container. One that is gone meanwhile does not matter.
-func (n *node) answer(p *deployer.ProcessInfo) {
+// recordResponse stores a container's processes. Unknown containers are ignored.
+func (n *node) recordResponse(p *deployer.ProcessInfo) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c := n.containers[p.GetContainer().GetId()]
@@ -93,20 +92,20 @@ func (n *node) answer(p *deployer.ProcessInfo) {
 		return
 	}
 	list := p.GetProcList()
-	c.answered, c.processes = c.asked, list[:min(len(list), maxProcesses)]
-	n.wake()
+	c.answered, c.processes = c.queried, list[:min(len(list), maxProcesses)]
+	n.notifyLocked()
 }
 
-// list has the agent asked about everything, and waits for its answers until ctx ends. It returns
-// them, and how many are missing.
+// list queries all containers and waits until they are reported or ctx is done. It
+// returns the responses and the number missing.
 func (n *node) list(ctx context.Context) (answered []*deployer.ProcessInfo, missing int) {
 	n.mu.Lock()
 	n.round++
 	round := n.round
 	n.mu.Unlock()
 	select {
-	case n.wanted <- struct{}{}:
-	default: // they are about to be asked
+	case n.refresh <- struct{}{}:
+	default: // a refresh is already pending
 	}
 	for {
 		answered, missing = nil, 0

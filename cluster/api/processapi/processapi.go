@@ -1,10 +1,10 @@
-// Package processapi serves the published tricorder.deployer.servicepb.ProcessCollector, and shows
-// people what came of it (trivet.process.v1.Processes).
+// Package processapi implements Tricorder's ProcessCollector service and
+// trivet.process.v1.Processes, which exposes its results to users.
 //
-// An agent hears of the containers on its node, as the state has them, and tells their processes.
-// Those come and go too fast to be kept: whoever wants to see them has the agents asked anew, by the
-// servers that they are connected to. Nothing but the last answer is held, for as long as the
-// stream.
+// A server sends each agent the containers on its node, and the agent replies with
+// their processes. Processes change too quickly to replicate, so every List call
+// queries the agents again. Only the latest response is kept, for the lifetime of
+// the stream.
 package processapi
 
 import (
@@ -26,14 +26,14 @@ import (
 	"trivet/proto/trivet/process/v1/processsvc"
 )
 
-// Core is what the handlers need of the engine.
+// Core is the subset of [engine.Engine] that the handlers use.
 type Core interface {
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
 	Root() *fsm.Root
 	WatchFrom(root *fsm.Root) *fsm.Cursor
 }
 
-// Config of a Service.
+// Config configures a Service.
 type Config struct {
 	Core Core
 	// Others returns the other servers.
@@ -42,46 +42,46 @@ type Config struct {
 	Stopping <-chan struct{}
 }
 
-// Service is both services.
+// Service implements ProcessCollector and Processes.
 type Service struct {
 	deployersvc.UnimplementedProcessCollectorServer
 	processsvc.UnimplementedProcessesServer
 	cfg Config
 
 	mu    sync.Mutex
-	nodes map[string]*node // guarded by mu; by name, those with a stream here
+	nodes map[string]*node // guarded by mu; connected nodes by name
 }
 
-// New makes the service.
+// New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg, nodes: make(map[string]*node)} }
 
-// ReportProcess implements the contract.
+// ReportProcess sends containers to an agent and receives their processes.
 func (s *Service) ReportProcess(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo]) error {
 	ctx := stream.Context()
 	first, err := stream.Recv()
 	if err != nil {
 		return err
 	}
-	name, me := first.GetNodeName(), authz.Caller(ctx)
+	name, caller := first.GetNodeName(), authz.Caller(ctx)
 	if name == "" {
-		return errs.New(codes.InvalidArgument, "MISSING_FIELD", "the first message does not say on which node the agent is")
+		return errs.New(codes.InvalidArgument, "MISSING_FIELD", "first message must contain the node name")
 	}
 	n := newNode(name, func(string) bool { return true })
 	if c := authz.Confined(ctx); c != nil {
 		n = newNode(name, c.Allows)
 		name = authz.CompatNode(name)
-	} else if name != me.Name {
-		return errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "the certificate is for node %q, the agent is on %q", me.Name, name).
-			WithHint("set the node's name to that in its certificate")
+	} else if name != caller.Name {
+		return errs.New(codes.PermissionDenied, "NOT_YOUR_NAME", "the certificate is for node %q, the agent is on %q", caller.Name, name).
+			WithHint("set the node name to match the certificate")
 	}
-	defer s.enter(name, n)()
-	answers := make(chan error, 1)
-	go func() { answers <- hear(stream, n) }()
-	return s.ask(stream, n, answers)
+	defer s.register(name, n)()
+	recvErr := make(chan error, 1)
+	go func() { recvErr <- recvResponses(stream, n) }()
+	return s.sendQueries(stream, n, recvErr)
 }
 
-// enter has a node found under its name; the newest stream counts.
-func (s *Service) enter(name string, n *node) (leave func()) {
+// register adds n, replacing any earlier stream of the same node.
+func (s *Service) register(name string, n *node) (unregister func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.nodes[name] = n
@@ -94,27 +94,27 @@ func (s *Service) enter(name string, n *node) (leave func()) {
 	}
 }
 
-// ask names containers to an agent, when they come and when somebody wants to know, until its
-// answers end.
-func (s *Service) ask(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node, answers <-chan error) error {
+// sendQueries sends new containers to the agent, and all containers on refresh,
+// until the stream ends.
+func (s *Service) sendQueries(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node, recvErr <-chan error) error {
 	root := s.cfg.Core.Root()
 	cur := s.cfg.Core.WatchFrom(root)
 	for {
-		for _, c := range n.due(root) {
+		for _, c := range n.pendingQueries(root) {
 			if err := stream.Send(c); err != nil {
 				return err
 			}
 		}
-		for again := false; !again; {
+		for dirty := false; !dirty; {
 			select {
-			case err := <-answers:
+			case err := <-recvErr:
 				return err
-			case <-n.wanted:
-				again = true
+			case <-n.refresh:
+				dirty = true
 			case <-cur.Wait():
 				batch := cur.Next()
 				root = batch.Root
-				again = batch.Resync || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return e.Table == fsm.TableWorkloads })
+				dirty = batch.Resync || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return e.Table == fsm.TableWorkloads })
 			case <-stream.Context().Done():
 				return stream.Context().Err()
 			case <-s.cfg.Stopping:
@@ -124,7 +124,7 @@ func (s *Service) ask(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, d
 	}
 }
 
-func hear(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node) error {
+func recvResponses(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node) error {
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -134,8 +134,8 @@ func hear(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.Cont
 			return err
 		}
 		if m.GetProcess() == nil {
-			return errs.New(codes.InvalidArgument, "MISSING_FIELD", "a message after the first one has no processes")
+			return errs.New(codes.InvalidArgument, "MISSING_FIELD", "message contains no process information")
 		}
-		n.answer(m.GetProcess())
+		n.recordResponse(m.GetProcess())
 	}
 }
