@@ -22,15 +22,15 @@ var helpSections = []struct {
 
 func init() {
 	// pflag prints a suffix after every Boolean flag. Blank it out, keeping the
-	// columns aligned.
+	// columns aligned, and omit empty defaults.
 	const suffix = "[=true|false]"
-	cobra.AddTemplateFunc("plainBools", strings.NewReplacer(suffix, strings.Repeat(" ", len(suffix))).Replace)
+	cobra.AddTemplateFunc("tidyFlags", strings.NewReplacer(suffix, strings.Repeat(" ", len(suffix)), " (default [])", "").Replace)
 }
 
 // configureHelp adds the help and completion commands and groups the others.
 func configureHelp(root *cobra.Command) {
 	root.PersistentFlags().BoolP("help", "h", false, "Show help for the command")
-	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", ".FlagUsages | plainBools"))
+	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", ".FlagUsages | tidyFlags"))
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	for _, section := range helpSections {
