@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 
 	"github.com/hashicorp/raft"
+
+	"trivet/internal/fsutil"
 )
 
 // backend stores durably, without any of the cares of this package.
@@ -47,16 +49,5 @@ func place(path string, fill func(path string) error) error {
 	if err := fill(next); err != nil {
 		return err
 	}
-	if err := os.Rename(next, path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
-
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return fsutil.Rename(next, path)
 }

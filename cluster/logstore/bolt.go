@@ -24,20 +24,15 @@ type boltStore struct {
 }
 
 // openBolt opens the log in dir. fresh: there is none, make one with that set.
-func openBolt(dir string, noSync, fresh bool, set map[string][]byte) (backend, error) {
+func openBolt(dir string, noSync, fresh bool) (backend, error) {
 	path := filepath.Join(dir, boltFile)
 	if fresh {
 		err := place(path, func(path string) error {
 			b, err := newBolt(path, noSync)
-			for k, v := range set {
-				if err == nil {
-					err = b.Set([]byte(k), v)
-				}
+			if err != nil {
+				return err
 			}
-			if b != nil {
-				err = errors.Join(err, b.Close())
-			}
-			return err
+			return b.Close()
 		})
 		if err != nil {
 			return nil, fmt.Errorf("make the log %s: %w", path, err)

@@ -2,12 +2,15 @@ package logstore
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/fnv"
 	"os"
 	"slices"
+
+	"trivet/internal/fsutil"
 )
 
 // The file format of bbolt, as far as it is needed to see that a file is whole.
@@ -33,17 +36,24 @@ const (
 // What raft-boltdb keeps in a file: nothing else may be in it. A bucket or a
 // stable value under a damaged name would not be missed by anybody: the server
 // would have forgotten its log, its term or its vote.
-var (
-	boltBuckets = []string{"conf", boltLogs}
-	boltConf    = append([]string{keySealed}, stableKeys...)
-)
+var boltBuckets = []string{"conf", boltLogs}
 
 const boltLogs = "logs"
 
 // checkBolt reads every page that is reachable in a bbolt file and says what is
 // wrong with the first that is damaged. It holds the file's lock meanwhile.
 func checkBolt(path string) error {
-	f, err := lockFile(path)
+	ctx, cancel := context.WithTimeout(context.Background(), lockTimeout)
+	defer cancel()
+	lock, err := fsutil.Lock(ctx, path) // the same exclusive lock that bbolt takes
+	if errors.Is(err, fsutil.ErrLocked) {
+		return inUse(path, fsutil.ErrLocked)
+	}
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
@@ -283,7 +293,7 @@ func (c *boltChecker) bucket(name, v []byte, depth int) error {
 	}
 	x := span{page: binary.NativeEndian.Uint64(v)}
 	if string(name) != boltLogs {
-		x.keys = boltConf
+		x.keys = stableKeys
 	}
 	if x.page != 0 {
 		return c.tree(x, depth+1)

@@ -54,14 +54,11 @@ func seal(l *raft.Log) raft.Log {
 // unseal verifies an entry that was read under index and makes it what Raft
 // stored. Unless sealed is true it may also be one of an older build, which
 // stored neither checksums nor extensions.
-func unseal(l *raft.Log, index uint64, sealed bool) error {
+func unseal(l *raft.Log, index uint64) error {
 	if l.Index != index {
 		return fmt.Errorf("it says that it is entry %d", l.Index)
 	}
 	ext := l.Extensions
-	if len(ext) == 0 && !sealed {
-		return nil
-	}
 	if len(ext) < sealBytes || !bytes.Equal(ext[:4], entryMark[:]) {
 		return errUnsealed
 	}

@@ -30,12 +30,12 @@ func TestEveryFieldIsCoveredByTheChecksum(t *testing.T) {
 		l := seal(base())
 		l.Data, l.Extensions = bytes.Clone(l.Data), bytes.Clone(l.Extensions)
 		change(&l)
-		if err := unseal(&l, 5, true); err == nil {
+		if err := unseal(&l, 5); err == nil {
 			t.Errorf("a change of the %s was not noticed", name)
 		}
 	}
 	l := seal(base())
-	if err := unseal(&l, 5, true); err != nil || differs(&l, base()) != "" {
+	if err := unseal(&l, 5); err != nil || differs(&l, base()) != "" {
 		t.Errorf("unchanged: %v, %s", err, differs(&l, base()))
 	}
 }
@@ -43,18 +43,15 @@ func TestEveryFieldIsCoveredByTheChecksum(t *testing.T) {
 // FuzzUnseal: whatever is on the disk, what passes was sealed.
 func FuzzUnseal(f *testing.F) {
 	s := seal(entry(5))
-	f.Add(s.Index, s.Term, byte(s.Type), s.Data, s.Extensions, s.AppendedAt.UnixNano(), true)
-	f.Add(uint64(5), uint64(1), byte(0), []byte("old"), []byte(nil), int64(0), false)
-	f.Fuzz(func(t *testing.T, index, term uint64, kind byte, data, ext []byte, at int64, sealed bool) {
+	f.Add(s.Index, s.Term, byte(s.Type), s.Data, s.Extensions, s.AppendedAt.UnixNano())
+	f.Add(uint64(5), uint64(1), byte(0), []byte("old"), []byte(nil), int64(0))
+	f.Fuzz(func(t *testing.T, index, term uint64, kind byte, data, ext []byte, at int64) {
 		l := raft.Log{Index: index, Term: term, Type: raft.LogType(kind), Data: data, Extensions: bytes.Clone(ext), AppendedAt: time.Unix(0, at)}
-		if err := unseal(&l, index, sealed); err != nil {
+		if err := unseal(&l, index); err != nil {
 			return
 		}
 		if len(ext) == 0 {
-			if sealed {
-				t.Fatal("an entry without a checksum passed")
-			}
-			return
+			t.Fatal("unseal accepted an entry without a checksum")
 		}
 		again := seal(&l)
 		if !bytes.Equal(again.Extensions, ext) {

@@ -1,6 +1,7 @@
 package logstore
 
 import (
+	"errors"
 	"runtime"
 	"runtime/debug"
 	"sync"
@@ -160,10 +161,11 @@ func (s *Store) Serve(onFatal func(error), start func() error) error {
 	failure := s.failure
 	s.mode = serving
 	s.mu.Unlock()
-	switch p, isPanic := err.(panicked); {
+	var p panicked
+	switch {
 	case !returned:
 		return failure
-	case isPanic && failure == nil:
+	case errors.As(err, &p) && failure == nil:
 		return corrupt(s.backend.file(), "the log", p)
 	case err == nil && failure != nil:
 		// Raft's own goroutines met it, and ended.

@@ -110,7 +110,7 @@ func serve(t *testing.T, s *Store) <-chan error {
 }
 
 // onItsOwn runs f as a goroutine of Raft's and says whether it came to its end.
-func onItsOwn(f func() error) (err error, ended bool) {
+func onItsOwn(f func() error) (ended bool, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -118,7 +118,7 @@ func onItsOwn(f func() error) (err error, ended bool) {
 		ended = true
 	}()
 	<-done
-	return err, ended
+	return ended, err
 }
 
 func TestWriteThatHangsIsFatalInTime(t *testing.T) {
@@ -217,7 +217,7 @@ func TestFullDiskIsNotFatal(t *testing.T) {
 	s, b := sickStore(t)
 	fatal := serve(t, s)
 	b.set(nil, &errFile{syscall.ENOSPC})
-	err, ended := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) })
+	ended, err := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) })
 	if !ended || !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("ended %v, %v", ended, err)
 	}
@@ -229,7 +229,7 @@ func TestFullDiskIsNotFatal(t *testing.T) {
 		t.Errorf("an entry that was not stored: %v", err)
 	}
 	b.set(nil, nil)
-	if err, _ := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) }); err != nil {
+	if _, err := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) }); err != nil {
 		t.Fatal(err)
 	}
 	if ok, why := s.Healthy(); !ok {
@@ -275,7 +275,7 @@ func TestWritesThatRaftMustNotSurvive(t *testing.T) {
 				}
 			}
 			b.set(nil, x.err)
-			if err, ended := onItsOwn(func() error { return x.do(s) }); ended {
+			if ended, err := onItsOwn(func() error { return x.do(s) }); ended {
 				t.Fatalf("Raft got %v", err)
 			}
 			e := errs.From(<-fatal)
@@ -283,7 +283,7 @@ func TestWritesThatRaftMustNotSurvive(t *testing.T) {
 				t.Errorf("%v, hint %q", e, e.Hint)
 			}
 			b.set(nil, nil)
-			if _, ended := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) }); ended {
+			if ended, _ := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) }); ended {
 				t.Error("something was written after that")
 			}
 		})
@@ -294,7 +294,7 @@ func TestVoteThatFindsNoRoomIsNotGiven(t *testing.T) {
 	s, b := sickStore(t)
 	fatal := serve(t, s)
 	b.set(nil, &errFile{syscall.ENOSPC})
-	if err, ended := onItsOwn(func() error { return s.Set([]byte("LastVoteCand"), []byte("x")) }); !ended || err == nil || len(fatal) > 0 {
+	if ended, err := onItsOwn(func() error { return s.Set([]byte("LastVoteCand"), []byte("x")) }); !ended || err == nil || len(fatal) > 0 {
 		t.Errorf("ended %v, %v", ended, err)
 	}
 }
@@ -308,7 +308,7 @@ func TestLibraryThatPanicsIsDamage(t *testing.T) {
 			s, b := sickStore(t)
 			fatal := serve(t, s)
 			b.panics = true
-			if err, ended := onItsOwn(func() error { return do(s) }); ended {
+			if ended, err := onItsOwn(func() error { return do(s) }); ended {
 				t.Fatalf("Raft got %v", err)
 			}
 			if err := <-fatal; !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "page 7") {

@@ -3,70 +3,9 @@ package logstore
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"slices"
-
-	"github.com/hashicorp/raft"
 )
-
-// keySealed is the stable value that says from which entry on all have
-// checksums. Directories of builds that had none get it when they are opened.
-const keySealed = "trivet.sealed-from"
-
-var errMarkGone = errors.New("the note that its entries have checksums is gone")
-
-// adopt reads the note, or makes it in the directory of an older build: first
-// the stable values get their checksums, then the note says that they have
-// them, so that it can be done again after a power cut.
-func (s *Store) adopt() error {
-	raw, err := s.stored(keySealed)
-	if err != nil {
-		return err
-	}
-	if raw != nil {
-		v, err := unsealStable([]byte(keySealed), raw)
-		if err != nil || len(v) != 8 {
-			return corrupt(s.backend.file(), "the stable value "+keySealed, errors.Join(err, errLength(v, err)))
-		}
-		s.sealedFrom = binary.BigEndian.Uint64(v)
-		return nil
-	}
-	var last uint64
-	if err := guarded(func() (err error) { last, err = s.backend.LastIndex(); return err }); err != nil {
-		return corrupt(s.backend.file(), "the index of the log", err)
-	}
-	s.sealedFrom = last + 1
-	if last > 0 {
-		var l raft.Log
-		if err := guarded(func() error { return s.backend.GetLog(last, &l) }); err != nil {
-			return corrupt(s.backend.file(), fmt.Sprintf("log entry %d", last), err)
-		}
-		if len(l.Extensions) > 0 {
-			return corrupt(s.backend.file(), "the stable value "+keySealed, errMarkGone)
-		}
-	}
-	for _, key := range stableKeys {
-		raw, err := s.stored(key)
-		if err != nil {
-			return err
-		}
-		if _, err := unsealStable([]byte(key), raw); raw == nil || err == nil {
-			continue
-		}
-		if err := s.setStored(key, raw); err != nil {
-			return err
-		}
-	}
-	return s.setStored(keySealed, binary.BigEndian.AppendUint64(nil, s.sealedFrom))
-}
-
-func errLength(v []byte, err error) error {
-	if err != nil {
-		return nil
-	}
-	return fmt.Errorf("it has %d bytes", len(v))
-}
 
 // stored reads a stable value as it is stored.
 func (s *Store) stored(key string) (raw []byte, err error) {
@@ -75,13 +14,6 @@ func (s *Store) stored(key string) (raw []byte, err error) {
 		return nil, corrupt(s.backend.file(), "the stable value "+key, err)
 	}
 	return raw, nil
-}
-
-func (s *Store) setStored(key string, val []byte) error {
-	if err := guarded(func() error { return s.backend.Set([]byte(key), sealStable([]byte(key), val)) }); err != nil {
-		return writeFailed(s.cfg.Dir, key, err)
-	}
-	return nil
 }
 
 // Get implements raft.StableStore: nil without an error for what is not there.

@@ -1,7 +1,6 @@
 package logstore
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -15,15 +14,13 @@ import (
 
 // Store is a Raft log and stable store. Make it with Open, end it with Close.
 type Store struct {
-	cfg     Config
-	backend backend
-	// sealedFrom: entries from here on must have a checksum.
-	sealedFrom uint64
-	cache      *cache
-	measures   *measures
-	space      *space
-	closeOnce  sync.Once
-	closeErr   error
+	cfg       Config
+	backend   backend
+	cache     *cache
+	measures  *measures
+	space     *space
+	closeOnce sync.Once
+	closeErr  error
 
 	mu       sync.Mutex
 	mode     mode                  // guarded by mu
@@ -60,9 +57,7 @@ func Open(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := openBolt(cfg.Dir, cfg.NoSync, !exists, map[string][]byte{
-		keySealed: sealStable([]byte(keySealed), binary.BigEndian.AppendUint64(nil, 1)),
-	})
+	b, err := openBolt(cfg.Dir, cfg.NoSync, !exists)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +70,7 @@ func adopted(cfg Config, b backend) (*Store, error) {
 		cfg: cfg, backend: b, cache: newCache(cfg.CacheEntries, cfg.CacheBytes), measures: newMeasures(),
 		underWay: make(map[*pending]struct{}),
 	}
-	if err := errors.Join(s.adopt(), s.verify()); err != nil {
+	if err := s.verify(); err != nil {
 		return nil, errors.Join(err, s.backend.Close())
 	}
 	s.space = watchSpace(s.askDisk)
@@ -165,7 +160,7 @@ func (s *Store) read(index uint64, l *raft.Log) error {
 	*l = raft.Log{}
 	err := guarded(func() error { return s.backend.GetLog(index, l) })
 	if err == nil {
-		err = unseal(l, index, index >= s.sealedFrom)
+		err = unseal(l, index)
 	}
 	return err
 }

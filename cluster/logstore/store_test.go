@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/errs"
@@ -75,97 +74,13 @@ func TestDirectoryThatIsInUseIsRefused(t *testing.T) {
 	}
 }
 
-// legacy writes a directory as builds without checksums did.
-func legacy(t *testing.T, dir string, last uint64) {
-	t.Helper()
-	b, err := newBolt(filepath.Join(dir, boltFile), false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	logs := entries(1, last)
-	for _, l := range logs {
-		l.Extensions = nil
-	}
-	err = errors.Join(b.StoreLogs(logs), b.SetUint64([]byte("CurrentTerm"), 300), b.Set([]byte("LastVoteCand"), []byte("other")), b.Close())
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-func TestDirectoryOfAnOlderBuildIsTakenOver(t *testing.T) {
-	dir := t.TempDir()
-	legacy(t, dir, 30)
-	for range 2 {
-		s := open(t, dir, nil)
-		for i := uint64(1); i <= 30; i++ {
-			want := entry(i)
-			want.Extensions = nil
-			var got raft.Log
-			if err := s.GetLog(i, &got); err != nil {
-				t.Fatal(err)
-			}
-			if d := differs(&got, want); d != "" {
-				t.Fatal(d)
-			}
-		}
-		term, err := s.GetUint64([]byte("CurrentTerm"))
-		vote, err2 := s.Get([]byte("LastVoteCand"))
-		if term != 300 || string(vote) != "other" || err != nil || err2 != nil {
-			t.Errorf("term %d, vote %q, %v, %v", term, vote, err, err2)
-		}
-		if s.sealedFrom != 31 {
-			t.Errorf("checksums are wanted from entry %d on", s.sealedFrom)
-		}
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	s := open(t, dir, nil)
-	store(t, s, 31, 40)
-	if err := errors.Join(s.DeleteRange(25, 40), s.StoreLogs(entries(25, 35)), s.Close()); err != nil {
-		t.Fatal(err)
-	}
-	s = open(t, dir, nil)
-	for i := uint64(25); i <= 35; i++ {
-		var got raft.Log
-		if err := s.GetLog(i, &got); err != nil {
-			t.Fatal(err)
-		}
-		if d := differs(&got, entry(i)); d != "" {
-			t.Fatal(d)
-		}
-	}
-}
-
-// TestOlderBuildReadsWhatThisOneWrote: a rolling upgrade can be rolled back.
-func TestOlderBuildReadsWhatThisOneWrote(t *testing.T) {
-	dir := t.TempDir()
-	s := open(t, dir, nil)
-	store(t, s, 1, 3)
-	if err := errors.Join(s.SetUint64([]byte("CurrentTerm"), 12), s.Close()); err != nil {
-		t.Fatal(err)
-	}
-	b, err := raftboltdb.NewBoltStore(filepath.Join(dir, boltFile))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer b.Close()
-	var l raft.Log
-	if err := b.GetLog(2, &l); err != nil || !bytes.Equal(l.Data, entry(2).Data) {
-		t.Errorf("read %+v, %v", l, err)
-	}
-	if term, err := b.GetUint64([]byte("CurrentTerm")); err != nil || term != 12 {
-		t.Errorf("term %d, %v", term, err)
-	}
-}
-
 // TestLostNoteIsNotTakenForAnOlderBuild: without the note that entries have
 // checksums, those that lost theirs would pass.
 func TestLostNoteIsNotTakenForAnOlderBuild(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, dir, nil)
 	store(t, s, 1, 3)
-	if err := s.Close(); err != nil {
+	if err := errors.Join(s.SetUint64([]byte(keyTerm), 3), s.Close()); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, boltFile)
@@ -173,7 +88,7 @@ func TestLostNoteIsNotTakenForAnOlderBuild(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	raw = bytes.ReplaceAll(raw, []byte(keySealed), []byte("trivet.sealed-frop"))
+	raw = bytes.ReplaceAll(raw, []byte(keyTerm), []byte("CurrentTerx"))
 	if err := os.WriteFile(path, raw, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
+
+	"trivet/internal/fsutil"
 )
 
 const (
@@ -56,9 +58,9 @@ func saveID(dir string, i identity) error {
 	if i.unborn {
 		line += " " + unborn
 	}
-	err := replaceFile(filepath.Join(dir, idFile), line+"\n")
+	err := fsutil.SyncDir(filepath.Join(dir, raftDir))
 	if err == nil {
-		err = errors.Join(syncDir(filepath.Join(dir, raftDir)), syncDir(dir))
+		err = fsutil.WriteFile(filepath.Join(dir, idFile), []byte(line+"\n"), 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("write server id: %w", err)
@@ -76,7 +78,7 @@ func checkCluster(dir, name string) error {
 	raw, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		if err := errors.Join(replaceFile(path, name+"\n"), syncDir(dir)); err != nil {
+		if err := fsutil.WriteFile(path, []byte(name+"\n"), 0o600); err != nil {
 			return fmt.Errorf("write the cluster's name: %w", err)
 		}
 		return nil
@@ -87,13 +89,6 @@ func checkCluster(dir, name string) error {
 		return fmt.Errorf("%w: %s holds data of cluster %q, the certificate is of cluster %q", ErrForeignData, dir, got, name)
 	}
 	return nil
-}
-
-func replaceFile(path, content string) error {
-	if err := writeSynced(path+".tmp", content); err != nil {
-		return err
-	}
-	return os.Rename(path+".tmp", path)
 }
 
 // birth is Raft's stable store, noting in the data directory that there is
@@ -125,24 +120,4 @@ func (b *birth) Set(key, v []byte) error {
 func (b *birth) born() (err error) {
 	b.once.Do(func() { err = b.note() })
 	return err
-}
-
-func writeSynced(path, content string) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString(content)
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
-}
-
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
