@@ -61,7 +61,7 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 		DataDir: cfg.DataDir, Advertise: cfg.Advertise, Cluster: s.local.Identity.Cluster, Machine: s.machine, Stream: gate,
 		Multiplier: cfg.Multiplier, SnapshotThreshold: cfg.SnapshotThreshold, SnapshotInterval: cfg.SnapshotInterval,
 		TrailingLogs: cfg.TrailingLogs, NoSync: cfg.NoSync, Logger: s.log,
-		AskTerm: func(ctx context.Context, v replica.Voter) (uint64, error) {
+		QueryTerm: func(ctx context.Context, v replica.Voter) (uint64, error) {
 			return s.pool.ConfirmTerm(ctx, v.ID, v.Address)
 		},
 	})

@@ -22,7 +22,7 @@ const (
 type Candidate interface {
 	Leader() (id, address string)
 	LeaderTerm() uint64
-	SetReluctant(on bool) error
+	DeferElections(on bool) error
 	TransferLeadership(id, address string) error
 }
 
@@ -54,7 +54,7 @@ func (f *Fitness) Run(ctx context.Context) {
 		reason := f.unfitReason(offsets, members)
 		unfit, leading := reason != "", f.Raft.LeaderTerm() != 0
 		leader, _ := f.Raft.Leader()
-		if err := f.Raft.SetReluctant(unfit && !leading && leader == ""); err != nil {
+		if err := f.Raft.DeferElections(unfit && !leading && leader == ""); err != nil {
 			f.Logger.Error("failed to adjust election timeout", "err", err)
 		}
 		f.unfit.Store(unfit)

@@ -11,40 +11,39 @@ import (
 	"trivet/internal/fsutil"
 )
 
-// backend stores durably, without any of the cares of this package.
+// A backend is raw durable storage, without checksums or deadlines.
 type backend interface {
 	raft.LogStore
 	// Get returns a stable value, nil when there is none.
 	Get(key []byte) ([]byte, error)
 	Set(key, val []byte) error
 	Close() error
-	// file is what to name in an error.
+	// file returns the path to use in errors.
 	file() string
-	// size is how many bytes the log takes on disk.
+	// size returns the log's size on disk in bytes.
 	size() (int64, error)
 }
 
-// boltFile is the log in the directory of a replica's Raft state.
+// boltFile is the name of the log file.
 const boltFile = "log.db"
 
-// Exists says whether dir holds a log.
+// Exists reports whether dir contains a log.
 func Exists(dir string) (bool, error) {
 	_, err := os.Stat(filepath.Join(dir, boltFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return false, fmt.Errorf("look for a log in %s: %w", dir, err)
+		return false, fmt.Errorf("check for a log in %s: %w", dir, err)
 	}
 	return err == nil, nil
 }
 
-// making is the suffix of what is not whole yet.
-const making = ".new"
+// tempSuffix marks a file that is still being created.
+const tempSuffix = ".new"
 
-// place makes something under another name and renames it, so that a power cut
-// leaves either nothing of it or all.
-func place(path string, fill func(path string) error) error {
-	next := path + making
+// createAtomically calls fill with a temporary path and renames the result to path.
+func createAtomically(path string, fill func(path string) error) error {
+	next := path + tempSuffix
 	if err := os.RemoveAll(next); err != nil {
-		return fmt.Errorf("remove a leftover: %w", err)
+		return fmt.Errorf("remove stale temporary file: %w", err)
 	}
 	if err := fill(next); err != nil {
 		return err

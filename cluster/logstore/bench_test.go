@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// BenchmarkAppend measures appends as Raft makes them: one writer at a time,
-// which takes what has queued up meanwhile, here from 1 and from 64 clients.
+// BenchmarkAppend measures Raft's append pattern: one writer batching for 1 or 64
+// clients.
 func BenchmarkAppend(b *testing.B) {
 	for _, x := range []struct {
 		name string
@@ -44,7 +44,7 @@ func BenchmarkAppend(b *testing.B) {
 	}
 }
 
-// appendAll appends b.N entries of 256 bytes, asked for by so many clients.
+// appendAll appends b.N 256-byte entries on behalf of concurrent clients.
 func appendAll(b *testing.B, s raft.LogStore, clients int) {
 	queue := make(chan chan struct{}, clients)
 	todo := make(chan struct{}, b.N)

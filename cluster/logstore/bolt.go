@@ -15,7 +15,7 @@ import (
 	"trivet/internal/errs"
 )
 
-// lockTimeout bounds the wait for a process that is just ending.
+// lockTimeout gives an exiting process time to release the log.
 const lockTimeout = 2 * time.Second
 
 type boltStore struct {
@@ -23,11 +23,11 @@ type boltStore struct {
 	path string
 }
 
-// openBolt opens the log in dir. fresh: there is none, make one with that set.
+// openBolt opens the log in dir, creating it if fresh is set.
 func openBolt(dir string, noSync, fresh bool) (backend, error) {
 	path := filepath.Join(dir, boltFile)
 	if fresh {
-		err := place(path, func(path string) error {
+		err := createAtomically(path, func(path string) error {
 			b, err := newBolt(path, noSync)
 			if err != nil {
 				return err
@@ -35,17 +35,17 @@ func openBolt(dir string, noSync, fresh bool) (backend, error) {
 			return b.Close()
 		})
 		if err != nil {
-			return nil, fmt.Errorf("make the log %s: %w", path, err)
+			return nil, fmt.Errorf("create log %s: %w", path, err)
 		}
 	} else if err := checkBolt(path); err != nil {
 		return nil, err
 	}
 	var b *raftboltdb.BoltStore
-	err := guarded(func() (err error) {
+	err := catchPanic(func() (err error) {
 		b, err = newBolt(path, noSync)
 		return err
 	})
-	var p panicked
+	var p panicError
 	switch {
 	case errors.Is(err, bbolterrors.ErrTimeout):
 		return nil, inUse(path, err)
@@ -60,8 +60,8 @@ func openBolt(dir string, noSync, fresh bool) (backend, error) {
 func newBolt(path string, noSync bool) (*raftboltdb.BoltStore, error) {
 	opts := *bbolt.DefaultOptions
 	opts.Timeout = lockTimeout
-	// The freelist is kept in memory only: written with every commit it grows
-	// with what was compacted. Opening pays for that with a walk of the file.
+	// Keep the freelist in memory only. It grows with compaction and would be written
+	// on every commit. The cost is a file scan at open.
 	opts.FreelistType = bbolt.FreelistMapType
 	opts.NoFreelistSync = true
 	opts.NoGrowSync = noSync

@@ -13,10 +13,9 @@ import (
 	"trivet/internal/fsutil"
 )
 
-// The file format of bbolt, as far as it is needed to see that a file is whole.
-// bbolt itself panics on one that is not, partly on goroutines where nobody can
-// recover, and follows wrong offsets out of its mapping. So a file is read here
-// first, with bounds.
+// The parts of the bbolt file format needed for validation. On a corrupt file,
+// bbolt follows bad offsets and panics, sometimes on its own goroutines, so files
+// are first read here with bounds checks.
 const (
 	boltMagic      = 0xED0CDAED
 	boltVersion    = 2
@@ -33,15 +32,13 @@ const (
 	flagIsBucket = 0x01
 )
 
-// What raft-boltdb keeps in a file: nothing else may be in it. A bucket or a
-// stable value under a damaged name would not be missed by anybody: the server
-// would have forgotten its log, its term or its vote.
+// boltBuckets lists raft-boltdb's buckets. Unknown buckets and stable keys count as
+// corruption, because a damaged name would silently lose the log, term or vote.
 var boltBuckets = []string{"conf", boltLogs}
 
 const boltLogs = "logs"
 
-// checkBolt reads every page that is reachable in a bbolt file and says what is
-// wrong with the first that is damaged. It holds the file's lock meanwhile.
+// checkBolt locks a bbolt file and validates every reachable page.
 func checkBolt(path string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), lockTimeout)
 	defer cancel()
@@ -88,7 +85,7 @@ func readMeta(body []byte) (m boltMeta, err error) {
 	_, _ = sum.Write(body[:boltMetaSum])
 	switch {
 	case n.Uint32(body) != boltMagic || n.Uint32(body[4:]) != boltVersion:
-		return m, errors.New("it does not begin like one")
+		return m, errors.New("bad magic number or version")
 	case n.Uint64(body[boltMetaSum:]) != sum.Sum64():
 		return m, errChecksum
 	}
@@ -98,9 +95,9 @@ func readMeta(body []byte) (m boltMeta, err error) {
 	}, nil
 }
 
-// check walks the file from the newer of its two meta pages. Both must be
-// right: bbolt would go on with the other, that is, without the newest write.
-// A power cut does not leave a half-written one, they are smaller than a sector.
+// check walks the file from the newer meta page. Both must be valid, or bbolt would
+// fall back to the other and lose the last write. They are smaller than a sector,
+// so power loss cannot tear them.
 func (c *boltChecker) check() error {
 	var head [boltPageHeader + boltMetaSum + 8]byte
 	if _, err := c.file.ReadAt(head[:], 0); err != nil {
@@ -111,7 +108,7 @@ func (c *boltChecker) check() error {
 		return fmt.Errorf("meta page 0: %w", err)
 	}
 	if a.pageSize < 512 || a.pageSize > 1<<20 {
-		return fmt.Errorf("meta page 0: pages of %d bytes", a.pageSize)
+		return fmt.Errorf("meta page 0: invalid page size %d", a.pageSize)
 	}
 	if _, err := c.file.ReadAt(head[:], int64(a.pageSize)); err != nil {
 		return fmt.Errorf("read meta page 1: %w", err)
@@ -129,18 +126,18 @@ func (c *boltChecker) check() error {
 	}
 	c.pageSize, c.pages = uint64(a.pageSize), a.high
 	if have := uint64(st.Size()) / c.pageSize; c.pages > have {
-		return fmt.Errorf("it was cut off: %d of %d pages are there", have, c.pages)
+		return fmt.Errorf("file truncated to %d of %d pages", have, c.pages)
 	}
 	if a.freelist != noFreelist {
-		if err := c.freelist(a.freelist); err != nil {
+		if err := c.checkFreelist(a.freelist); err != nil {
 			return err
 		}
 	}
-	return c.tree(span{page: a.root, keys: boltBuckets, buckets: true}, 0)
+	return c.checkTree(span{page: a.root, keys: boltBuckets, buckets: true}, 0)
 }
 
-// page reads a page with its overflow and checks its header.
-func (c *boltChecker) page(id uint64) ([]byte, error) {
+// readPage reads a page with its overflow and checks its header.
+func (c *boltChecker) readPage(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
 		return nil, fmt.Errorf("page %d is outside of the file", id)
 	}
@@ -151,7 +148,7 @@ func (c *boltChecker) page(id uint64) ([]byte, error) {
 	n := binary.NativeEndian
 	overflow := uint64(n.Uint32(head[12:]))
 	if got := n.Uint64(head[:]); got != id {
-		return nil, fmt.Errorf("page %d says that it is page %d", id, got)
+		return nil, fmt.Errorf("page %d has ID %d in its header", id, got)
 	}
 	if id+overflow >= c.pages {
 		return nil, fmt.Errorf("page %d is longer than the file", id)
@@ -169,15 +166,15 @@ func (c *boltChecker) page(id uint64) ([]byte, error) {
 	return body, nil
 }
 
-func (c *boltChecker) freelist(id uint64) error {
-	p, err := c.page(id)
+func (c *boltChecker) checkFreelist(id uint64) error {
+	p, err := c.readPage(id)
 	if err != nil {
 		return err
 	}
 	n := binary.NativeEndian
 	count, at := uint64(n.Uint16(p[10:])), uint64(boltPageHeader)
 	if n.Uint16(p[8:]) != flagFreelist {
-		return fmt.Errorf("page %d is not the list of free pages", id)
+		return fmt.Errorf("page %d is not a freelist", id)
 	}
 	if count == 0xFFFF {
 		count, at = n.Uint64(p[at:]), at+8
@@ -195,14 +192,14 @@ func (c *boltChecker) freelist(id uint64) error {
 	return nil
 }
 
-// span is a part of a bucket: the pages below one, and what their keys may be.
+// A span is a subtree of a bucket and the constraints on its keys.
 type span struct {
 	page uint64
 	// low <= key < high; nil means no bound.
 	low, high []byte
-	// keys are all that may be there; nil: indexes of eight bytes.
+	// keys lists the valid keys. Nil allows any 8-byte log index.
 	keys []string
-	// buckets: its values are buckets.
+	// buckets reports that the values are buckets.
 	buckets bool
 }
 
@@ -216,36 +213,36 @@ func (x span) allows(key []byte) bool {
 	return slices.Contains(x.keys, string(key))
 }
 
-// tree walks the pages of a span.
-func (c *boltChecker) tree(x span, depth int) error {
+// checkTree walks the pages of a span.
+func (c *boltChecker) checkTree(x span, depth int) error {
 	if depth > maxBoltDepth {
 		return fmt.Errorf("page %d is too deep", x.page)
 	}
-	p, err := c.page(x.page)
+	p, err := c.readPage(x.page)
 	if err != nil {
 		return err
 	}
-	if err := c.elements(p, x, depth); err != nil {
+	if err := c.checkElements(p, x, depth); err != nil {
 		return fmt.Errorf("page %d: %w", x.page, err)
 	}
 	return nil
 }
 
-// elements walks what is in a branch or leaf page.
-func (c *boltChecker) elements(p []byte, x span, depth int) error {
+// checkElements validates a branch or leaf page.
+func (c *boltChecker) checkElements(p []byte, x span, depth int) error {
 	n := binary.NativeEndian
 	flags, count := n.Uint16(p[8:]), uint64(n.Uint16(p[10:]))
 	if flags != flagBranch && flags != flagLeaf {
 		return fmt.Errorf("unknown flags %#x", flags)
 	}
 	if flags == flagBranch && count == 0 || boltPageHeader+count*boltElement > uint64(len(p)) {
-		return fmt.Errorf("%d elements", count)
+		return fmt.Errorf("invalid element count %d", count)
 	}
-	// Keys and values follow on the elements and on each other. A number of
-	// elements that is too small would make the last ones vanish.
+	// Keys and values must directly follow the element headers. This detects a count
+	// that is too small, which would hide entries.
 	end := boltPageHeader + count*boltElement
 	if count == 0 && slices.ContainsFunc(p[boltPageHeader:], func(b byte) bool { return b != 0 }) {
-		return errors.New("it has no elements, but their data")
+		return errors.New("empty page contains data")
 	}
 	var prev []byte
 	for i := range count {
@@ -254,31 +251,31 @@ func (c *boltChecker) elements(p []byte, x span, depth int) error {
 			return fmt.Errorf("element %d: %w", i, err)
 		}
 		if e.from != end {
-			return fmt.Errorf("element %d: it is at %d instead of %d", i, e.from, end)
+			return fmt.Errorf("element %d: offset is %d, want %d", i, e.from, end)
 		}
 		end += uint64(len(e.key) + len(e.value))
 		if prev != nil && bytes.Compare(prev, e.key) >= 0 || !x.allows(e.key) {
-			return fmt.Errorf("element %d: its key %x does not belong there", i, e.key)
+			return fmt.Errorf("element %d: unexpected key %x", i, e.key)
 		}
 		prev = e.key
 		switch {
 		case flags == flagBranch:
 			next := x.high
 			if i+1 < count {
-				// Looked at as an element of its own in the next round.
+				// The next iteration validates this element.
 				after, err := readElement(p, boltPageHeader+(i+1)*boltElement, flags)
 				if err != nil {
 					return fmt.Errorf("element %d: %w", i+1, err)
 				}
 				next = after.key
 			}
-			if err := c.tree(span{e.page, e.key, next, x.keys, x.buckets}, depth+1); err != nil {
+			if err := c.checkTree(span{e.page, e.key, next, x.keys, x.buckets}, depth+1); err != nil {
 				return err
 			}
 		case (e.flags == flagIsBucket) != x.buckets || e.flags&^flagIsBucket != 0:
-			return fmt.Errorf("element %d: flags %#x do not belong there", i, e.flags)
+			return fmt.Errorf("element %d: unexpected flags %#x", i, e.flags)
 		case x.buckets:
-			if err := c.bucket(e.key, e.value, depth); err != nil {
+			if err := c.checkBucket(e.key, e.value, depth); err != nil {
 				return fmt.Errorf("bucket %q: %w", e.key, err)
 			}
 		}
@@ -286,23 +283,23 @@ func (c *boltChecker) elements(p []byte, x span, depth int) error {
 	return nil
 }
 
-// bucket walks a bucket: a small one is a leaf page in the value itself.
-func (c *boltChecker) bucket(name, v []byte, depth int) error {
+// checkBucket validates a bucket. Small buckets are stored inline in v.
+func (c *boltChecker) checkBucket(name, v []byte, depth int) error {
 	if len(v) < boltBucket {
-		return errors.New("it is too short")
+		return errors.New("truncated header")
 	}
 	x := span{page: binary.NativeEndian.Uint64(v)}
 	if string(name) != boltLogs {
 		x.keys = stableKeys
 	}
 	if x.page != 0 {
-		return c.tree(x, depth+1)
+		return c.checkTree(x, depth+1)
 	}
 	inline := v[boltBucket:]
 	if len(inline) < boltPageHeader || binary.NativeEndian.Uint16(inline[8:]) != flagLeaf {
-		return errors.New("it holds no page")
+		return errors.New("invalid inline page")
 	}
-	return c.elements(inline, x, depth+1)
+	return c.checkElements(inline, x, depth+1)
 }
 
 type boltElem struct {
@@ -324,7 +321,7 @@ func readElement(p []byte, at uint64, flags uint16) (e boltElem, err error) {
 	from := at + pos
 	e.from = from
 	if from+ksize+vsize > uint64(len(p)) || pos < boltElement {
-		return e, errors.New("it is outside of its page")
+		return e, errors.New("offset out of range")
 	}
 	e.key, e.value = p[from:from+ksize], p[from+ksize:from+ksize+vsize]
 	return e, nil

@@ -6,11 +6,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// entryOverhead is about what an entry takes beside its data.
+// entryOverhead approximates an entry's size in bytes, excluding its data.
 const entryOverhead = 128
 
-// cache holds the newest entries, without a gap, up to a number and a size.
-// Followers that keep up and the state machine read nearly only these.
+// A cache holds a contiguous suffix of the log, bounded by count and size. It
+// serves nearly all reads of the state machine and up-to-date followers.
 type cache struct {
 	mu       sync.RWMutex
 	ring     []raft.Log // entry i is in slot i % len(ring); guarded by mu
@@ -23,7 +23,7 @@ func newCache(entries, bytes int) *cache {
 	return &cache{ring: make([]raft.Log, entries), maxBytes: bytes}
 }
 
-func weight(l *raft.Log) int { return len(l.Data) + len(l.Extensions) + entryOverhead }
+func entrySize(l *raft.Log) int { return len(l.Data) + len(l.Extensions) + entryOverhead }
 
 func (c *cache) slot(i uint64) *raft.Log { return &c.ring[i%uint64(len(c.ring))] }
 
@@ -38,8 +38,7 @@ func (c *cache) get(index uint64, l *raft.Log) bool {
 	return true
 }
 
-// add takes entries that were stored. What does not follow on the newest one
-// replaces everything.
+// add appends stored entries. A non-contiguous entry clears the cache first.
 func (c *cache) add(logs []*raft.Log) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -48,21 +47,21 @@ func (c *cache) add(logs []*raft.Log) {
 			c.clear()
 			c.lo, c.next = l.Index, l.Index
 		}
-		for c.lo < c.next && (c.bytes+weight(l) > c.maxBytes || c.next-c.lo == uint64(len(c.ring))) {
+		for c.lo < c.next && (c.bytes+entrySize(l) > c.maxBytes || c.next-c.lo == uint64(len(c.ring))) {
 			c.dropOldest()
 		}
-		if weight(l) > c.maxBytes {
+		if entrySize(l) > c.maxBytes {
 			c.lo, c.next = 0, 0
 			continue
 		}
 		*c.slot(l.Index) = *l
 		c.next++
-		c.bytes += weight(l)
+		c.bytes += entrySize(l)
 	}
 }
 
-// remove forgets the entries from first to last, and all that would be cut off
-// from the newest by that.
+// remove evicts first through last, and any older entries that would be left behind
+// a gap.
 func (c *cache) remove(first, last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -80,7 +79,6 @@ func (c *cache) remove(first, last uint64) {
 	}
 }
 
-// dropOldest forgets the oldest entry; the caller holds mu.
 func (c *cache) dropOldest() {
 	c.drop(c.lo)
 	c.lo++
@@ -88,7 +86,7 @@ func (c *cache) dropOldest() {
 
 func (c *cache) drop(index uint64) {
 	s := c.slot(index)
-	c.bytes -= weight(s)
+	c.bytes -= entrySize(s)
 	*s = raft.Log{}
 }
 

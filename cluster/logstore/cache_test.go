@@ -9,8 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestCacheAgainstModel compares the cache with the log itself: it may know
-// less, never something else, and it knows the newest entries.
+// The cache may miss entries but never returns wrong ones, and it holds the latest.
 func TestCacheAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const slots, maxBytes = 5, 5 * (entryOverhead + 8)
@@ -60,7 +59,7 @@ func TestCacheAgainstModel(t *testing.T) {
 					if !c.get(i, &l) {
 						continue
 					}
-					sum += weight(&l)
+					sum += entrySize(&l)
 					if want, ok := model[i]; !ok || want != string(l.Data) || l.Index != i {
 						t.Fatalf("entry %d is %q (%d), the log has %q (%v)", i, l.Data, l.Index, want, ok)
 					}
@@ -74,13 +73,13 @@ func TestCacheAgainstModel(t *testing.T) {
 			add(last+1, 1)
 			var l raft.Log
 			if fits := len(model[last])+entryOverhead <= maxBytes; c.get(last, &l) != fits {
-				t.Fatal("the newest entry is not there")
+				t.Fatal("wrong cache presence for the latest entry")
 			}
 		}
 	})
 }
 
-func TestCacheIsReadWhileItChanges(t *testing.T) {
+func TestCacheConcurrentAccess(t *testing.T) {
 	c := newCache(16, 1<<20)
 	var wg sync.WaitGroup
 	stop := make(chan struct{})

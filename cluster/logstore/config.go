@@ -5,15 +5,13 @@ import (
 	"time"
 )
 
-// Kind is how the log is stored. There is one; see the benchmark of this
-// package for the other that was looked at.
+// Kind names a storage backend.
 type Kind string
 
-// Bolt is a B+tree in one file: every write is a copy of the pages it touches
-// and two syncs.
+// Bolt is a single-file, copy-on-write B+tree. Each write syncs twice.
 const Bolt Kind = "bolt"
 
-// Defaults of a Config.
+// Default values for Config.
 const (
 	DefaultDeadline     = 5 * time.Second
 	DefaultSlow         = 100 * time.Millisecond
@@ -21,21 +19,20 @@ const (
 	DefaultCacheBytes   = 8 << 20
 )
 
-// Config of a Store.
+// Config configures a Store.
 type Config struct {
-	// Dir holds the log. It is made with mode 0700.
+	// Dir holds the log. It is created with mode 0700.
 	Dir string
-	// Deadline is how long a write may take before the process has to end; 0
-	// means DefaultDeadline. Time in which this process did not run at all is
-	// not counted.
+	// Deadline is the duration after which a write is fatal, excluding process
+	// pauses; 0 means DefaultDeadline.
 	Deadline time.Duration
-	// Slow is the mean time of a write above which the disk is called slow; 0
+	// Slow is the mean write latency above which the disk is reported as slow; 0
 	// means DefaultSlow.
 	Slow time.Duration
 	// CacheEntries and CacheBytes bound the newest entries kept in memory; 0
 	// means the defaults.
 	CacheEntries, CacheBytes int
-	// NoSync skips fsync; for benches only.
+	// NoSync skips fsync. It is for benchmarks only.
 	NoSync bool
 }
 
@@ -55,14 +52,14 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports everything that is wrong with the configuration.
+// Validate returns all errors in the configuration.
 func (c Config) Validate() error {
 	var problems []error
 	if c.Dir == "" {
 		problems = append(problems, errors.New("directory is not set"))
 	}
 	if c.Deadline < 0 || c.Slow < 0 || c.CacheEntries < 0 || c.CacheBytes < 0 {
-		problems = append(problems, errors.New("a bound is negative"))
+		problems = append(problems, errors.New("limits must not be negative"))
 	}
 	return errors.Join(problems...)
 }

@@ -14,8 +14,8 @@ import (
 	"trivet/internal/errs"
 )
 
-// written writes a log and returns the bytes of its file.
-func written(t testing.TB, n uint64) []byte {
+// buildLogFile returns the content of a log file with n entries.
+func buildLogFile(t testing.TB, n uint64) []byte {
 	t.Helper()
 	dir := t.TempDir()
 	s := open(t, dir, nil)
@@ -32,11 +32,11 @@ func written(t testing.TB, n uint64) []byte {
 	return raw
 }
 
-// refusedOrSame opens a damaged file. It must be refused as damaged, or hold
-// exactly what was written. It says which.
-func refusedOrSame(t *testing.T, dir string, raw []byte, n uint64, what string) (refused bool) {
+// checkRejectedOrIntact checks that raw is either rejected as corrupt or holds
+// exactly the original data, and reports whether it was rejected.
+func checkRejectedOrIntact(t *testing.T, dir string, raw []byte, n uint64, item string) (refused bool) {
 	t.Helper()
-	// A file that is written over would be synced by some file systems.
+	// Some file systems sync a file that is overwritten.
 	path := filepath.Join(dir, boltFile)
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		t.Fatal(err)
@@ -48,54 +48,54 @@ func refusedOrSame(t *testing.T, dir string, raw []byte, n uint64, what string) 
 	if err != nil {
 		if e := errs.From(err); !errors.Is(err, ErrCorrupt) || e.Reason != ReasonCorrupt || !strings.Contains(e.Hint, "as a new one") ||
 			!strings.Contains(e.Message, boltFile) {
-			t.Fatalf("%s: refused with %q, hint %q", what, e.Message, e.Hint)
+			t.Fatalf("%s: refused with %q, hint %q", item, e.Message, e.Hint)
 		}
 		return true
 	}
 	defer s.Close()
-	holds(t, s, 1, n)
+	checkEntries(t, s, 1, n)
 	term, err := s.GetUint64([]byte("CurrentTerm"))
 	vote, err2 := s.Get([]byte("LastVoteCand"))
 	if term != 77 || string(vote) != "candidate" || err != nil || err2 != nil {
-		t.Fatalf("%s: term %d, vote %q, %v, %v", what, term, vote, err, err2)
+		t.Fatalf("%s: term %d, vote %q, %v, %v", item, term, vote, err, err2)
 	}
 	return false
 }
 
-func TestEveryFlippedBitIsNoticed(t *testing.T) {
+func TestBitFlips(t *testing.T) {
 	const n = 60
-	whole := written(t, n)
+	intact := buildLogFile(t, n)
 	dir := t.TempDir()
-	if refusedOrSame(t, dir, whole, n, "nothing") {
-		t.Fatal("the whole file is refused")
+	if checkRejectedOrIntact(t, dir, intact, n, "nothing") {
+		t.Fatal("intact file was rejected")
 	}
 	rnd := rand.New(rand.NewPCG(1, 2))
 	const flips = 400
 	refused := 0
 	for range flips {
-		at, bit := rnd.IntN(len(whole)), rnd.IntN(8)
-		broken := bytes.Clone(whole)
+		at, bit := rnd.IntN(len(intact)), rnd.IntN(8)
+		broken := bytes.Clone(intact)
 		broken[at] ^= 1 << bit
-		if refusedOrSame(t, dir, broken, n, "a bit") {
+		if checkRejectedOrIntact(t, dir, broken, n, "a bit") {
 			refused++
 		}
 	}
 	t.Logf("%d of %d flipped bits were refused; the others are in free pages and gaps", refused, flips)
 	if refused < flips/20 {
-		t.Errorf("only %d were", refused)
+		t.Errorf("only %d bit flips were detected", refused)
 	}
-	// Every byte of an entry, wherever it is stored.
+	// Corrupt each stored copy of one entry.
 	refused = 0
 	needle := entry(33).Data
 	for from := 0; ; {
-		i := bytes.Index(whole[from:], needle)
+		i := bytes.Index(intact[from:], needle)
 		if i < 0 {
 			break
 		}
 		from += i
-		broken := bytes.Clone(whole)
+		broken := bytes.Clone(intact)
 		broken[from+3] ^= 4
-		if refusedOrSame(t, dir, broken, n, "entry 33") {
+		if checkRejectedOrIntact(t, dir, broken, n, "entry 33") {
 			refused++
 		}
 		from++
@@ -107,43 +107,41 @@ func TestEveryFlippedBitIsNoticed(t *testing.T) {
 
 func TestDamagedPagesAreRefusedWithoutACrash(t *testing.T) {
 	const n = 400
-	whole := written(t, n)
+	intact := buildLogFile(t, n)
 	dir := t.TempDir()
 	rnd := rand.New(rand.NewPCG(3, 4))
 	const page = 4096
 	for range 60 {
-		broken := bytes.Clone(whole)
+		broken := bytes.Clone(intact)
 		for range 1 + rnd.IntN(4) {
-			at := page * rnd.IntN(len(whole)/page)
+			at := page * rnd.IntN(len(intact)/page)
 			for i := at; i < at+page; i++ {
 				broken[i] = byte(rnd.Uint32())
 			}
 		}
-		refusedOrSame(t, dir, broken, n, "pages of noise")
+		checkRejectedOrIntact(t, dir, broken, n, "pages of noise")
 	}
 	// Pages that were swapped, or hold an older state.
 	for range 60 {
-		broken := bytes.Clone(whole)
-		a, b := page*rnd.IntN(len(whole)/page), page*rnd.IntN(len(whole)/page)
-		copy(broken[a:a+page], whole[b:b+page])
-		refusedOrSame(t, dir, broken, n, "a page in the wrong place")
+		broken := bytes.Clone(intact)
+		a, b := page*rnd.IntN(len(intact)/page), page*rnd.IntN(len(intact)/page)
+		copy(broken[a:a+page], intact[b:b+page])
+		checkRejectedOrIntact(t, dir, broken, n, "a page in the wrong place")
 	}
 	for range 60 {
-		refusedOrSame(t, dir, whole[:rnd.IntN(len(whole))], n, "a file that was cut off")
+		checkRejectedOrIntact(t, dir, intact[:rnd.IntN(len(intact))], n, "truncated file")
 	}
-	if !refusedOrSame(t, dir, nil, n, "an empty file") {
+	if !checkRejectedOrIntact(t, dir, nil, n, "an empty file") {
 		t.Error("an empty file was opened")
 	}
 }
 
-// TestDamageMetWhileOpen: what was whole when it was opened and is not any
-// more.
-func TestDamageMetWhileOpen(t *testing.T) {
-	for name, harm := range map[string]func(path string, raw []byte) error{
+func TestCorruptionAfterOpen(t *testing.T) {
+	for name, damage := range map[string]func(path string, raw []byte) error{
 		"entry": func(path string, raw []byte) error {
 			return os.WriteFile(path, bytes.ReplaceAll(raw, entry(3).Data, []byte("the data of entry X")), 0o600)
 		},
-		"cut off": func(path string, _ []byte) error { return os.Truncate(path, 4096) },
+		"truncated": func(path string, _ []byte) error { return os.Truncate(path, 4096) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -152,7 +150,7 @@ func TestDamageMetWhileOpen(t *testing.T) {
 			path := filepath.Join(dir, boltFile)
 			raw, err := os.ReadFile(path)
 			if err == nil {
-				err = harm(path, raw)
+				err = damage(path, raw)
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -164,8 +162,8 @@ func TestDamageMetWhileOpen(t *testing.T) {
 			if err := s.StoreLogs(entries(21, 21)); !errors.Is(err, ErrCorrupt) {
 				t.Errorf("a write after that: %v", err)
 			}
-			if ok, why := s.Healthy(); ok || !strings.Contains(why, "entry 3") {
-				t.Errorf("healthy %v, %q", ok, why)
+			if ok, message := s.Healthy(); ok || !strings.Contains(message, "entry 3") {
+				t.Errorf("Healthy() = %v, %q", ok, message)
 			}
 		})
 	}

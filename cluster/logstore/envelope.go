@@ -10,10 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A stored entry has eight bytes before its extensions, a stored stable value
-// eight bytes behind it: the mark and a CRC-32C of everything that is stored.
-// Peers never see them. In that order older builds can still read both: they
-// ignore the extensions, and of a term they read the first eight bytes.
+// A seal is a four-byte mark and a CRC-32C. It precedes an entry's extensions and
+// follows a stable value. Seals exist only on disk.
 var (
 	entryMark  = [4]byte{'t', 'v', 'e', 1}
 	stableMark = [4]byte{'t', 'v', 's', 1}
@@ -24,8 +22,8 @@ const sealBytes = 8
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var (
-	errUnsealed = errors.New("it has no checksum")
-	errChecksum = errors.New("its checksum does not match")
+	errUnsealed = errors.New("missing checksum")
+	errChecksum = errors.New("checksum mismatch")
 )
 
 func entrySum(l *raft.Log, extensions []byte) uint32 {
@@ -33,7 +31,7 @@ func entrySum(l *raft.Log, extensions []byte) uint32 {
 	binary.LittleEndian.PutUint64(head[0:], l.Index)
 	binary.LittleEndian.PutUint64(head[8:], l.Term)
 	binary.LittleEndian.PutUint64(head[16:], uint64(l.AppendedAt.UnixNano()))
-	// The length keeps data and extensions apart.
+	// The length fixes the boundary between data and extensions.
 	binary.LittleEndian.PutUint64(head[24:], uint64(len(l.Data)))
 	head[32] = byte(l.Type)
 	sum := crc32.Update(0, castagnoli, head[:])
@@ -51,12 +49,10 @@ func seal(l *raft.Log) raft.Log {
 	return stored
 }
 
-// unseal verifies an entry that was read under index and makes it what Raft
-// stored. Unless sealed is true it may also be one of an older build, which
-// stored neither checksums nor extensions.
+// unseal verifies the entry read at index and strips its seal.
 func unseal(l *raft.Log, index uint64) error {
 	if l.Index != index {
-		return fmt.Errorf("it says that it is entry %d", l.Index)
+		return fmt.Errorf("entry has index %d", l.Index)
 	}
 	ext := l.Extensions
 	if len(ext) < sealBytes || !bytes.Equal(ext[:4], entryMark[:]) {
@@ -89,7 +85,7 @@ func sealStable(key, val []byte) []byte {
 	return binary.LittleEndian.AppendUint32(out, stableSum(key, val))
 }
 
-// unsealStable verifies a stored stable value and returns what was set.
+// unsealStable verifies a stable value and strips its seal.
 func unsealStable(key, stored []byte) ([]byte, error) {
 	n := len(stored) - sealBytes
 	if n < 0 || !bytes.Equal(stored[n:n+4], stableMark[:]) {

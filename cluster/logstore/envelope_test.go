@@ -35,12 +35,12 @@ func TestEveryFieldIsCoveredByTheChecksum(t *testing.T) {
 		}
 	}
 	l := seal(base())
-	if err := unseal(&l, 5); err != nil || differs(&l, base()) != "" {
-		t.Errorf("unchanged: %v, %s", err, differs(&l, base()))
+	if err := unseal(&l, 5); err != nil || diffLog(&l, base()) != "" {
+		t.Errorf("unchanged: %v, %s", err, diffLog(&l, base()))
 	}
 }
 
-// FuzzUnseal: whatever is on the disk, what passes was sealed.
+// FuzzUnseal checks that unseal accepts only the output of seal.
 func FuzzUnseal(f *testing.F) {
 	s := seal(entry(5))
 	f.Add(s.Index, s.Term, byte(s.Type), s.Data, s.Extensions, s.AppendedAt.UnixNano())

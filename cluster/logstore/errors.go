@@ -10,65 +10,63 @@ import (
 	"trivet/internal/errs"
 )
 
-// Reasons of the errors of this package.
+// Error reasons.
 const (
-	// ReasonDiskHung: a write did not end in time.
+	// ReasonDiskHung means that a write missed its deadline.
 	ReasonDiskHung = "DISK_HUNG"
-	// ReasonCorrupt: what is on disk is not what was written.
+	// ReasonCorrupt means that the log is corrupt.
 	ReasonCorrupt = "LOG_CORRUPT"
-	// ReasonWriteFailed: a write failed and Raft cannot go on without it.
+	// ReasonWriteFailed means that a write that Raft depends on failed.
 	ReasonWriteFailed = "LOG_WRITE_FAILED"
-	// ReasonInUse: another process has the log open.
+	// ReasonInUse means that another process has the log open.
 	ReasonInUse = "LOG_IN_USE"
-	// ReasonSnapshotCorrupt: the newest snapshot cannot be read.
+	// ReasonSnapshotCorrupt means that the latest snapshot is unreadable.
 	ReasonSnapshotCorrupt = "SNAPSHOT_CORRUPT"
 )
 
-// ErrCorrupt is in the chain of every error about damaged files.
+// ErrCorrupt is wrapped by every error about corrupt files.
 var ErrCorrupt = errors.New("damaged")
 
-// errClosed: the store was closed.
 var errClosed = errors.New("the log store is closed")
 
-// rejoin is what to do with a directory that cannot be trusted any more. Its
-// server must not come back under its id: it may have forgotten votes.
-const rejoin = "move the data directory aside, have an operator remove this server, and let it join again as a new one"
+// rejoinHint is the remedy for a corrupt directory. The server may have lost votes
+// and must not reuse its ID.
+const rejoinHint = "move the data directory aside, remove this server from the cluster, and rejoin it as a new one"
 
-// corrupt says what in which file is damaged.
-func corrupt(file, what string, cause error) error {
-	return errs.New(codes.DataLoss, ReasonCorrupt, "%s in %s is damaged: %w", what, file, corruption{cause}).WithHint("%s", rejoin)
+// corrupt returns the error for a corrupt item in file.
+func corrupt(file, item string, cause error) error {
+	return errs.New(codes.DataLoss, ReasonCorrupt, "%s in %s is damaged: %w", item, file, corruptionError{cause}).WithHint("%s", rejoinHint)
 }
 
-// corruption makes its cause an ErrCorrupt.
-type corruption struct{ cause error }
+// corruptionError wraps both its cause and ErrCorrupt.
+type corruptionError struct{ cause error }
 
-func (c corruption) Error() string   { return c.cause.Error() }
-func (c corruption) Unwrap() []error { return []error{ErrCorrupt, c.cause} }
+func (c corruptionError) Error() string   { return c.cause.Error() }
+func (c corruptionError) Unwrap() []error { return []error{ErrCorrupt, c.cause} }
 
-// panicked is what a library panicked with.
-type panicked struct{ value any }
+// panicError holds a recovered panic value.
+type panicError struct{ value any }
 
-func (p panicked) Error() string {
-	return fmt.Sprintf("the library that reads it gave up: %v", p.value)
+func (p panicError) Error() string {
+	return fmt.Sprintf("storage library panicked: %v", p.value)
 }
 
-// isFull says whether a write failed for want of room: it can be tried again
-// when there is some.
+// isFull reports whether a write failed for lack of space, which is retriable.
 func isFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// isDisk says whether the disk itself failed. After that nobody knows which of
-// the bytes handed to the kernel are on it, and a second fsync says nothing.
-func isDisk(err error) bool {
+// isIOError reports whether the disk itself failed. Its content is then unknown,
+// and a second fsync proves nothing.
+func isIOError(err error) bool {
 	var errno syscall.Errno
 	return errors.As(err, &errno) && !isFull(err)
 }
 
-func writeFailed(dir, what string, err error) error {
-	e := errs.New(codes.Unavailable, ReasonWriteFailed, "write %s in %s: %w", what, dir, err)
+func writeFailed(dir, item string, err error) error {
+	e := errs.New(codes.Unavailable, ReasonWriteFailed, "write %s in %s: %w", item, dir, err)
 	if isFull(err) {
-		return e.WithHint("make room on the file system of %s, then start this server again", dir)
+		return e.WithHint("free up space on the file system of %s, then restart this server", dir)
 	}
-	return e.WithHint("look for errors of the disk under %s in the kernel's log; this server ended because nobody knows what was written", dir)
+	return e.WithHint("check the kernel log for errors of the disk under %s; the server exited because the outcome of the write is unknown", dir)
 }

@@ -12,38 +12,38 @@ import (
 	"trivet/internal/errs"
 )
 
-// guarded calls do and makes an error of a panic, and of a memory fault: a
-// mapped file that lost its end, or a disk that cannot read a page.
-func guarded(do func() error) (err error) {
+// catchPanic calls do and converts panics to errors, including memory faults from a
+// truncated or unreadable mapped file.
+func catchPanic(do func() error) (err error) {
 	old := debug.SetPanicOnFault(true)
 	defer debug.SetPanicOnFault(old)
 	defer func() {
 		if p := recover(); p != nil {
-			err = panicked{p}
+			err = panicError{p}
 		}
 	}()
 	return do()
 }
 
-// deadlineParts is how many parts a deadline is counted in. A part that took longer
-// than it should because this process was stopped counts as one.
-const deadlineParts = 10
+// deadlineTicks is the number of timer ticks per deadline. A process pause of any
+// length consumes only one.
+const deadlineTicks = 10
 
-// pending is a write that is under way.
-type pending struct {
+// A pendingWrite is a write in progress.
+type pendingWrite struct {
 	start time.Time
 
 	mu    sync.Mutex
-	left  int         // parts of the deadline; guarded by mu
+	left  int         // remaining ticks; guarded by mu
 	done  bool        // guarded by mu
 	timer *time.Timer // guarded by mu
 }
 
-// begin notes that a write begins. If it does not end before the deadline the
-// store fails.
-func (s *Store) begin() *pending {
-	p := &pending{start: time.Now(), left: deadlineParts}
-	slice := s.cfg.Deadline / deadlineParts
+// beginWrite starts a write's deadline. The store fails unless endWrite is called
+// in time.
+func (s *Store) beginWrite() *pendingWrite {
+	p := &pendingWrite{start: time.Now(), left: deadlineTicks}
+	slice := s.cfg.Deadline / deadlineTicks
 	p.mu.Lock()
 	p.timer = time.AfterFunc(slice, func() {
 		p.mu.Lock()
@@ -56,35 +56,35 @@ func (s *Store) begin() *pending {
 			return
 		}
 		s.fail(errs.New(codes.Unavailable, ReasonDiskHung,
-			"a write to the log in %s has not ended within %s", s.cfg.Dir, s.cfg.Deadline).
-			WithHint("the disk under %s does not answer: look for its errors in the kernel's log; this server ended because the write may still land",
+			"write to the log in %s timed out after %s", s.cfg.Dir, s.cfg.Deadline).
+			WithHint("the disk under %s is not responding: check the kernel log; the server exited because the write may still complete",
 				s.cfg.Dir))
 	})
 	p.mu.Unlock()
 	s.mu.Lock()
-	s.underWay[p] = struct{}{}
+	s.inFlight[p] = struct{}{}
 	s.mu.Unlock()
 	return p
 }
 
-// end notes that a write has ended and says how long it took.
-func (s *Store) end(p *pending) time.Duration {
+// endWrite stops the deadline and returns the write's duration.
+func (s *Store) endWrite(p *pendingWrite) time.Duration {
 	p.mu.Lock()
 	p.done = true
 	p.timer.Stop()
 	p.mu.Unlock()
 	s.mu.Lock()
-	delete(s.underWay, p)
+	delete(s.inFlight, p)
 	s.mu.Unlock()
 	return time.Since(p.start)
 }
 
-// oldest is since when the oldest write is under way; the zero time: none is.
-func (s *Store) oldest() time.Time {
+// oldestWrite returns the start of the oldest write in progress, or the zero time.
+func (s *Store) oldestWrite() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var t time.Time
-	for p := range s.underWay {
+	for p := range s.inFlight {
 		if t.IsZero() || p.start.Before(t) {
 			t = p.start
 		}
@@ -92,68 +92,66 @@ func (s *Store) oldest() time.Time {
 	return t
 }
 
-// fail makes err the reason for which nothing is written or read any more; the
-// first one counts.
+// fail disables the store. Only the first error is kept.
 func (s *Store) fail(err error) {
 	s.mu.Lock()
 	first := s.failure == nil
 	if first {
 		s.failure = err
 	}
-	tell := s.onFatal
+	notify := s.onFatal
 	if s.mode != serving {
-		tell = nil
+		notify = nil
 	}
 	s.mu.Unlock()
-	if first && tell != nil {
-		tell(err)
+	if first && notify != nil {
+		notify(err)
 	}
 }
 
-// failed is the error of fail, if there was one.
+// failed returns the error that disabled the store, if any.
 func (s *Store) failed() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.failure
 }
 
-// leave ends an operation that Raft must not survive. Raft answers most errors
-// of its stores with a panic, or with going on; so while it is served its
-// goroutine ends here, and what it deferred runs. Otherwise err is returned.
-func (s *Store) leave(err error) error {
+// abort ends an operation whose error Raft would ignore or panic on. Once Serve has
+// been called it exits the goroutine, running deferred calls. Before that it
+// returns err.
+func (s *Store) abort(err error) error {
 	s.mu.Lock()
 	mode := s.mode
 	s.mu.Unlock()
-	if mode != alone {
+	if mode != standalone {
 		runtime.Goexit()
 	}
 	return err
 }
 
-// Modes of a store.
+// A mode determines how fatal errors are delivered.
 type mode int
 
 const (
-	alone    mode = iota // errors are returned
-	starting             // Raft is being made
-	serving              // Raft runs
+	standalone mode = iota // errors are returned
+	starting               // Raft is starting
+	serving                // Raft is running
 )
 
-// Serve calls start, which gives the store to Raft. From then on an error that
-// Raft must not see ends Raft's goroutine instead and is told to onFatal, once,
-// which must not wait. When such an error comes up in start itself, or when
-// Raft panics there, Serve returns it. Serve is called once, start runs on a
-// goroutine of its own.
+// Serve runs start, which passes the store to Raft, on a new goroutine and waits
+// for it. A fatal error or panic during start is returned. Afterward, a fatal error
+// exits the calling goroutine and is passed once to onFatal, which must not block.
+// Serve must be called at most once.
 func (s *Store) Serve(onFatal func(error), start func() error) error {
 	s.mu.Lock()
 	s.mode, s.onFatal = starting, onFatal
 	s.mu.Unlock()
-	// What is read here stays if start does not come to its end.
+	// returned stays false if start exits through abort.
 	var err error
 	returned := false
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		err = guarded(start)
+		err = catchPanic(start)
 		returned = true
 	})
 	wg.Wait()
@@ -161,14 +159,14 @@ func (s *Store) Serve(onFatal func(error), start func() error) error {
 	failure := s.failure
 	s.mode = serving
 	s.mu.Unlock()
-	var p panicked
+	var p panicError
 	switch {
 	case !returned:
 		return failure
 	case errors.As(err, &p) && failure == nil:
 		return corrupt(s.backend.file(), "the log", p)
 	case err == nil && failure != nil:
-		// Raft's own goroutines met it, and ended.
+		// One of Raft's background goroutines hit the failure.
 		onFatal(failure)
 	}
 	return err

@@ -16,17 +16,16 @@ import (
 	"trivet/internal/errs"
 )
 
-// sick is a backend in memory whose writes can hang or fail.
-type sick struct {
+// faultyBackend is an in-memory backend that can hang, fail or panic.
+type faultyBackend struct {
 	*raft.InmemStore
-	mu   sync.Mutex
-	hang chan struct{}
-	err  error
-	// panics: the next call does.
+	mu     sync.Mutex
+	hang   chan struct{}
+	err    error
 	panics bool
 }
 
-func (b *sick) disturb() error {
+func (b *faultyBackend) injectFault() error {
 	b.mu.Lock()
 	hang, err, panics := b.hang, b.err, b.panics
 	b.mu.Unlock()
@@ -39,34 +38,34 @@ func (b *sick) disturb() error {
 	return err
 }
 
-func (b *sick) set(hang chan struct{}, err error) {
+func (b *faultyBackend) set(hang chan struct{}, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.hang, b.err = hang, err
 }
 
-func (b *sick) StoreLogs(logs []*raft.Log) error {
-	if err := b.disturb(); err != nil {
+func (b *faultyBackend) StoreLogs(logs []*raft.Log) error {
+	if err := b.injectFault(); err != nil {
 		return err
 	}
 	return b.InmemStore.StoreLogs(logs)
 }
 
-func (b *sick) DeleteRange(first, last uint64) error {
-	if err := b.disturb(); err != nil {
+func (b *faultyBackend) DeleteRange(first, last uint64) error {
+	if err := b.injectFault(); err != nil {
 		return err
 	}
 	return b.InmemStore.DeleteRange(first, last)
 }
 
-func (b *sick) Set(k, v []byte) error {
-	if err := b.disturb(); err != nil {
+func (b *faultyBackend) Set(k, v []byte) error {
+	if err := b.injectFault(); err != nil {
 		return err
 	}
 	return b.InmemStore.Set(k, v)
 }
 
-func (b *sick) Get(k []byte) ([]byte, error) {
+func (b *faultyBackend) Get(k []byte) ([]byte, error) {
 	v, err := b.InmemStore.Get(k)
 	if err != nil {
 		return nil, nil // not found
@@ -74,7 +73,7 @@ func (b *sick) Get(k []byte) ([]byte, error) {
 	return v, nil
 }
 
-func (b *sick) GetLog(i uint64, l *raft.Log) error {
+func (b *faultyBackend) GetLog(i uint64, l *raft.Log) error {
 	b.mu.Lock()
 	panics := b.panics
 	b.mu.Unlock()
@@ -84,14 +83,14 @@ func (b *sick) GetLog(i uint64, l *raft.Log) error {
 	return b.InmemStore.GetLog(i, l)
 }
 
-func (b *sick) Close() error         { return nil }
-func (b *sick) file() string         { return "/data/raft/log.db" }
-func (b *sick) size() (int64, error) { return 0, nil }
+func (b *faultyBackend) Close() error         { return nil }
+func (b *faultyBackend) file() string         { return "/data/raft/log.db" }
+func (b *faultyBackend) size() (int64, error) { return 0, nil }
 
-func sickStore(t *testing.T) (*Store, *sick) {
+func newFaultyStore(t *testing.T) (*Store, *faultyBackend) {
 	t.Helper()
-	b := &sick{InmemStore: raft.NewInmemStore()}
-	s, err := adopted(Config{Dir: t.TempDir()}.withDefaults(), b)
+	b := &faultyBackend{InmemStore: raft.NewInmemStore()}
+	s, err := newStore(Config{Dir: t.TempDir()}.withDefaults(), b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,19 +108,19 @@ func serve(t *testing.T, s *Store) <-chan error {
 	return fatal
 }
 
-// onItsOwn runs f as a goroutine of Raft's and says whether it came to its end.
-func onItsOwn(f func() error) (ended bool, err error) {
+// runGoroutine runs f on a new goroutine and reports whether it returned normally.
+func runGoroutine(f func() error) (returned bool, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		err = f()
-		ended = true
+		returned = true
 	}()
 	<-done
-	return ended, err
+	return returned, err
 }
 
-func TestWriteThatHangsIsFatalInTime(t *testing.T) {
+func TestHungWriteIsFatal(t *testing.T) {
 	for name, write := range map[string]func(*Store) error{
 		"entries": func(s *Store) error { return s.StoreLogs(entries(1, 2)) },
 		"term":    func(s *Store) error { return s.SetUint64([]byte(keyTerm), 3) },
@@ -130,7 +129,7 @@ func TestWriteThatHangsIsFatalInTime(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s, b := sickStore(t)
+				s, b := newFaultyStore(t)
 				fatal := serve(t, s)
 				hang := make(chan struct{})
 				b.set(hang, nil)
@@ -143,30 +142,30 @@ func TestWriteThatHangsIsFatalInTime(t *testing.T) {
 				}()
 				err := <-fatal
 				if took := time.Since(begin); took != DefaultDeadline {
-					t.Errorf("told after %s", took)
+					t.Errorf("failure reported after %s, want DefaultDeadline", took)
 				}
-				if e := errs.From(err); e.Reason != ReasonDiskHung || !strings.Contains(e.Hint, "the disk under "+s.cfg.Dir+" does not answer") {
-					t.Errorf("told %v, hint %q", err, e.Hint)
+				if e := errs.From(err); e.Reason != ReasonDiskHung || !strings.Contains(e.Hint, "the disk under "+s.cfg.Dir+" is not responding") {
+					t.Errorf("fatal error = %v, hint %q", err, e.Hint)
 				}
-				if ok, why := s.Healthy(); ok || !strings.Contains(why, "has not ended") {
-					t.Errorf("healthy %v, %q", ok, why)
+				if ok, message := s.Healthy(); ok || !strings.Contains(message, "timed out") {
+					t.Errorf("Healthy() = %v, %q", ok, message)
 				}
-				// The late write lands. Raft must not hear of it.
+				// The late write completes but must not return to Raft.
 				close(hang)
 				if <-returned {
 					t.Error("the late write returned to Raft")
 				}
 				if len(fatal) > 0 {
-					t.Error("told twice")
+					t.Error("fatal error reported twice")
 				}
 			})
 		})
 	}
 }
 
-func TestSlowWriteIsNoDeadline(t *testing.T) {
+func TestSlowWriteIsNotFatal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, b := sickStore(t)
+		s, b := newFaultyStore(t)
 		fatal := serve(t, s)
 		for i := range uint64(20) {
 			hang := make(chan struct{})
@@ -181,23 +180,21 @@ func TestSlowWriteIsNoDeadline(t *testing.T) {
 		}
 		p := s.Problems()
 		if len(p) != 1 || p[0].Reason != ReasonDiskSlow || p[0].Hint == "" {
-			t.Errorf("problems %+v", p)
+			t.Errorf("Problems() = %+v", p)
 		}
-		// A disk that is not written to any more is not called slow for ever.
-		time.Sleep(staleMean)
+		// The problem expires once the disk is idle.
+		time.Sleep(meanTTL)
 		if p := s.Problems(); len(p) != 0 {
-			t.Errorf("problems %+v", p)
+			t.Errorf("Problems() = %+v", p)
 		}
 	})
 }
 
-// TestPauseOfTheProcessIsNoDeadline: a process that was stopped finds all its
-// timers late at once.
-func TestPauseOfTheProcessIsNoDeadline(t *testing.T) {
+func TestDeadlineExcludesProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, _ := sickStore(t)
-		p := s.begin()
-		// As if nothing ran for an hour: one late tick instead of ten.
+		s, _ := newFaultyStore(t)
+		p := s.beginWrite()
+		// Simulate a one-hour pause: one late tick instead of ten.
 		p.mu.Lock()
 		p.timer.Reset(time.Hour)
 		p.mu.Unlock()
@@ -205,7 +202,7 @@ func TestPauseOfTheProcessIsNoDeadline(t *testing.T) {
 		if err := s.failed(); err != nil {
 			t.Errorf("the pause was counted: %v", err)
 		}
-		s.end(p)
+		s.endWrite(p)
 		time.Sleep(time.Hour)
 		if err := s.failed(); err != nil {
 			t.Errorf("a write that ended was counted: %v", err)
@@ -214,39 +211,39 @@ func TestPauseOfTheProcessIsNoDeadline(t *testing.T) {
 }
 
 func TestFullDiskIsNotFatal(t *testing.T) {
-	s, b := sickStore(t)
+	s, b := newFaultyStore(t)
 	fatal := serve(t, s)
-	b.set(nil, &errFile{syscall.ENOSPC})
-	ended, err := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) })
-	if !ended || !errors.Is(err, syscall.ENOSPC) {
-		t.Fatalf("ended %v, %v", ended, err)
+	b.set(nil, &fileError{syscall.ENOSPC})
+	returned, err := runGoroutine(func() error { return s.StoreLogs(entries(1, 1)) })
+	if !returned || !errors.Is(err, syscall.ENOSPC) {
+		t.Fatalf("ended %v, %v", returned, err)
 	}
-	if p := s.Problems(); len(p) == 0 || p[0].Reason != ReasonDiskFull || !strings.Contains(p[0].Hint, "make room") {
-		t.Errorf("problems %+v", p)
+	if p := s.Problems(); len(p) == 0 || p[0].Reason != ReasonDiskFull || !strings.Contains(p[0].Hint, "free up space") {
+		t.Errorf("Problems() = %+v", p)
 	}
 	var l raft.Log
 	if err := s.GetLog(1, &l); !errors.Is(err, raft.ErrLogNotFound) {
 		t.Errorf("an entry that was not stored: %v", err)
 	}
 	b.set(nil, nil)
-	if _, err := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) }); err != nil {
+	if _, err := runGoroutine(func() error { return s.StoreLogs(entries(1, 1)) }); err != nil {
 		t.Fatal(err)
 	}
-	if ok, why := s.Healthy(); !ok {
-		t.Errorf("after a write that succeeded: %s", why)
+	if ok, message := s.Healthy(); !ok {
+		t.Errorf("after a write that succeeded: %s", message)
 	}
 	if len(fatal) > 0 {
 		t.Error(<-fatal)
 	}
 }
 
-// errFile is an error as package os makes them.
-type errFile struct{ errno syscall.Errno }
+// fileError mimics the errors of package os.
+type fileError struct{ errno syscall.Errno }
 
-func (e *errFile) Error() string { return "write log.db: " + e.errno.Error() }
-func (e *errFile) Unwrap() error { return e.errno }
+func (e *fileError) Error() string { return "write log.db: " + e.errno.Error() }
+func (e *fileError) Unwrap() error { return e.errno }
 
-func TestWritesThatRaftMustNotSurvive(t *testing.T) {
+func TestFatalWriteErrors(t *testing.T) {
 	for name, x := range map[string]struct {
 		err     error
 		prepare func(*Store) error
@@ -254,20 +251,20 @@ func TestWritesThatRaftMustNotSurvive(t *testing.T) {
 		hint    string
 	}{
 		"the disk fails": {
-			err: &errFile{syscall.EIO}, do: func(s *Store) error { return s.StoreLogs(entries(1, 1)) }, hint: "kernel's log",
+			err: &fileError{syscall.EIO}, do: func(s *Store) error { return s.StoreLogs(entries(1, 1)) }, hint: "kernel log",
 		},
-		"no room for the term": {
-			err: &errFile{syscall.ENOSPC}, do: func(s *Store) error { return s.SetUint64([]byte(keyTerm), 3) }, hint: "make room",
+		"disk full on term write": {
+			err: &fileError{syscall.ENOSPC}, do: func(s *Store) error { return s.SetUint64([]byte(keyTerm), 3) }, hint: "free up space",
 		},
-		// Raft would go on believing in the end of the log that is gone.
-		"no room after the end was removed": {
-			err:     &errFile{syscall.ENOSPC},
+		// Raft's cached last index would refer to a deleted entry.
+		"disk full after truncation": {
+			err:     &fileError{syscall.ENOSPC},
 			prepare: func(s *Store) error { return errors.Join(s.StoreLogs(entries(1, 5)), s.DeleteRange(4, 5)) },
-			do:      func(s *Store) error { return s.StoreLogs(entries(4, 4)) }, hint: "make room",
+			do:      func(s *Store) error { return s.StoreLogs(entries(4, 4)) }, hint: "free up space",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, b := sickStore(t)
+			s, b := newFaultyStore(t)
 			fatal := serve(t, s)
 			if x.prepare != nil {
 				if err := x.prepare(s); err != nil {
@@ -275,7 +272,7 @@ func TestWritesThatRaftMustNotSurvive(t *testing.T) {
 				}
 			}
 			b.set(nil, x.err)
-			if ended, err := onItsOwn(func() error { return x.do(s) }); ended {
+			if returned, err := runGoroutine(func() error { return x.do(s) }); returned {
 				t.Fatalf("Raft got %v", err)
 			}
 			e := errs.From(<-fatal)
@@ -283,32 +280,32 @@ func TestWritesThatRaftMustNotSurvive(t *testing.T) {
 				t.Errorf("%v, hint %q", e, e.Hint)
 			}
 			b.set(nil, nil)
-			if ended, _ := onItsOwn(func() error { return s.StoreLogs(entries(1, 1)) }); ended {
-				t.Error("something was written after that")
+			if returned, _ := runGoroutine(func() error { return s.StoreLogs(entries(1, 1)) }); returned {
+				t.Error("write returned after a fatal error")
 			}
 		})
 	}
 }
 
-func TestVoteThatFindsNoRoomIsNotGiven(t *testing.T) {
-	s, b := sickStore(t)
+func TestVoteOnFullDisk(t *testing.T) {
+	s, b := newFaultyStore(t)
 	fatal := serve(t, s)
-	b.set(nil, &errFile{syscall.ENOSPC})
-	if ended, err := onItsOwn(func() error { return s.Set([]byte("LastVoteCand"), []byte("x")) }); !ended || err == nil || len(fatal) > 0 {
-		t.Errorf("ended %v, %v", ended, err)
+	b.set(nil, &fileError{syscall.ENOSPC})
+	if returned, err := runGoroutine(func() error { return s.Set([]byte("LastVoteCand"), []byte("x")) }); !returned || err == nil || len(fatal) > 0 {
+		t.Errorf("ended %v, %v", returned, err)
 	}
 }
 
-func TestLibraryThatPanicsIsDamage(t *testing.T) {
+func TestBackendPanic(t *testing.T) {
 	for name, do := range map[string]func(*Store) error{
 		"write": func(s *Store) error { return s.StoreLogs(entries(1, 1)) },
 		"read":  func(s *Store) error { return s.GetLog(1, new(raft.Log)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, b := sickStore(t)
+			s, b := newFaultyStore(t)
 			fatal := serve(t, s)
 			b.panics = true
-			if ended, err := onItsOwn(func() error { return do(s) }); ended {
+			if returned, err := runGoroutine(func() error { return do(s) }); returned {
 				t.Fatalf("Raft got %v", err)
 			}
 			if err := <-fatal; !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "page 7") {
@@ -318,30 +315,29 @@ func TestLibraryThatPanicsIsDamage(t *testing.T) {
 	}
 }
 
-func TestServeReturnsWhatComesUpInTheStart(t *testing.T) {
-	s, b := sickStore(t)
+func TestServeReturnsStartupError(t *testing.T) {
+	s, b := newFaultyStore(t)
 	b.panics = true
-	err := s.Serve(func(err error) { t.Errorf("told %v", err) }, func() error { return s.GetLog(1, new(raft.Log)) })
+	err := s.Serve(func(err error) { t.Errorf("unexpected onFatal(%v)", err) }, func() error { return s.GetLog(1, new(raft.Log)) })
 	if !errors.Is(err, ErrCorrupt) {
 		t.Errorf("serve: %v", err)
 	}
-	s, _ = sickStore(t)
-	err = s.Serve(func(err error) { t.Errorf("told %v", err) }, func() error { panic(raft.ErrLogNotFound) })
+	s, _ = newFaultyStore(t)
+	err = s.Serve(func(err error) { t.Errorf("unexpected onFatal(%v)", err) }, func() error { panic(raft.ErrLogNotFound) })
 	if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "log not found") {
 		t.Errorf("serve: %v", err)
 	}
 }
 
-// TestRaftEndsWithItsDisk runs Raft itself over a store that fails.
-func TestRaftEndsWithItsDisk(t *testing.T) {
-	for name, break_ := range map[string]func(*sick){
-		"hangs":  func(b *sick) { b.set(make(chan struct{}), nil) },
-		"fails":  func(b *sick) { b.set(nil, &errFile{syscall.EIO}) },
-		"panics": func(b *sick) { b.mu.Lock(); b.panics = true; b.mu.Unlock() },
+func TestRaftStopsOnDiskFailure(t *testing.T) {
+	for name, inject := range map[string]func(*faultyBackend){
+		"hangs":  func(b *faultyBackend) { b.set(make(chan struct{}), nil) },
+		"fails":  func(b *faultyBackend) { b.set(nil, &fileError{syscall.EIO}) },
+		"panics": func(b *faultyBackend) { b.mu.Lock(); b.panics = true; b.mu.Unlock() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := &sick{InmemStore: raft.NewInmemStore()}
-			s, err := adopted(Config{Dir: t.TempDir(), Deadline: 200 * time.Millisecond}.withDefaults(), b)
+			b := &faultyBackend{InmemStore: raft.NewInmemStore()}
+			s, err := newStore(Config{Dir: t.TempDir(), Deadline: 200 * time.Millisecond}.withDefaults(), b)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -353,7 +349,7 @@ func TestRaftEndsWithItsDisk(t *testing.T) {
 			conf.LocalID, conf.LogOutput = "one", t.Output()
 			conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 			err = s.Serve(func(err error) { fatal <- err }, func() (err error) {
-				r, err = raft.NewRaft(conf, nothing{}, s, s, raft.NewInmemSnapshotStore(), trans)
+				r, err = raft.NewRaft(conf, nopFSM{}, s, s, raft.NewInmemSnapshotStore(), trans)
 				return err
 			})
 			if err != nil {
@@ -366,14 +362,14 @@ func TestRaftEndsWithItsDisk(t *testing.T) {
 			if err := r.Apply([]byte("x"), time.Second).Error(); err != nil {
 				t.Fatal(err)
 			}
-			break_(b)
+			inject(b)
 			applied := r.Apply([]byte("y"), time.Second)
 			ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 			defer cancel()
 			select {
 			case <-fatal:
 			case <-ctx.Done():
-				t.Fatal("nobody was told")
+				t.Fatal("no fatal error was reported")
 			}
 			// The disk comes back, too late.
 			b.mu.Lock()
@@ -391,9 +387,8 @@ func TestRaftEndsWithItsDisk(t *testing.T) {
 	}
 }
 
-// nothing is a state machine.
-type nothing struct{}
+type nopFSM struct{}
 
-func (nothing) Apply(*raft.Log) any                 { return nil }
-func (nothing) Snapshot() (raft.FSMSnapshot, error) { return nil, errors.New("no snapshots") }
-func (nothing) Restore(r io.ReadCloser) error       { return r.Close() }
+func (nopFSM) Apply(*raft.Log) any                 { return nil }
+func (nopFSM) Snapshot() (raft.FSMSnapshot, error) { return nil, errors.New("no snapshots") }
+func (nopFSM) Restore(r io.ReadCloser) error       { return r.Close() }

@@ -7,39 +7,37 @@ import (
 	"time"
 )
 
-// Problem is something that is wrong with the disk of the log. A server with
-// one should not lead while another can.
+// A Problem is a disk condition for which a server should yield leadership.
 type Problem struct {
 	// Reason is UPPER_SNAKE and stable.
 	Reason string
-	// Message says what is seen, Hint what to do; one line each.
+	// Message and Hint are one-line descriptions of the symptom and the remedy.
 	Message, Hint string
 }
 
-// Reasons of a Problem, beside those of errors.
+// Problem reasons, in addition to the error reasons.
 const (
-	// ReasonDiskFull: the file system is nearly full, or a write found no room.
+	// ReasonDiskFull means that the file system is full or nearly full.
 	ReasonDiskFull = "DISK_FULL"
-	// ReasonDiskSlow: writes take too long. Look at other servers' too: when all
-	// are slow, a change of the leader helps nobody.
+	// ReasonDiskSlow means that write latency is high. Changing leaders helps only if
+	// another server is faster.
 	ReasonDiskSlow = "DISK_SLOW"
 )
 
 const (
-	// Below these the disk is nearly full: Raft needs room for a snapshot and the
-	// entries that come meanwhile.
+	// The disk is nearly full below either limit. Raft needs space for a snapshot and
+	// the entries written meanwhile.
 	minFreeBytes   = 64 << 20
 	minFreePercent = 5
-	// staleMean is how long the mean time of a write says something about now.
-	staleMean = 30 * time.Second
-	// lookEvery is how often the file system is asked, and lookLate when it
-	// should have answered.
-	lookEvery = 2 * time.Second
-	lookLate  = 10 * time.Second
+	// meanTTL is how long the mean latency stays valid after the last write.
+	meanTTL = 30 * time.Second
+	// The file system is sampled every sampleInterval and considered hung after
+	// sampleTimeout.
+	sampleInterval = 2 * time.Second
+	sampleTimeout  = 10 * time.Second
 )
 
-// Problems says what is wrong right now, the worst first. It does not touch
-// the disk, so it never hangs.
+// Problems returns the current problems, most severe first. It performs no I/O.
 func (s *Store) Problems() []Problem {
 	var out []Problem
 	add := func(reason, hint, format string, args ...any) {
@@ -47,47 +45,47 @@ func (s *Store) Problems() []Problem {
 	}
 	dir := s.cfg.Dir
 	if err := s.failed(); err != nil {
-		add(ReasonWriteFailed, "this server is about to end", "%v", err)
+		add(ReasonWriteFailed, "this server is about to exit", "%v", err)
 	}
 	now := time.Now()
-	s.measures.mu.Lock()
-	mean, last, broken := s.measures.mean, s.measures.last, s.measures.broken
-	s.measures.mu.Unlock()
-	room := fmt.Sprintf("make room on the file system of %s", dir)
+	s.metrics.mu.Lock()
+	mean, last, lastErr := s.metrics.mean, s.metrics.last, s.metrics.lastErr
+	s.metrics.mu.Unlock()
+	fullHint := fmt.Sprintf("free up space on the file system of %s", dir)
 	switch {
-	case isFull(broken):
-		add(ReasonDiskFull, room, "the newest write to the log failed: %v", broken)
-	case broken != nil:
-		add(ReasonWriteFailed, fmt.Sprintf("look for errors of the disk under %s in the kernel's log", dir), "the newest write to the log failed: %v", broken)
+	case isFull(lastErr):
+		add(ReasonDiskFull, fullHint, "last log write failed: %v", lastErr)
+	case lastErr != nil:
+		add(ReasonWriteFailed, fmt.Sprintf("check the kernel log for errors of the disk under %s", dir), "last log write failed: %v", lastErr)
 	}
 	sample := s.space.sample()
 	switch late := now.Sub(sample.at); {
-	case late > lookLate:
-		add(ReasonDiskHung, fmt.Sprintf("the disk under %s does not answer", dir), "the file system of %s has not answered for %s", dir, late.Round(time.Second))
+	case late > sampleTimeout:
+		add(ReasonDiskHung, fmt.Sprintf("the disk under %s is not responding", dir), "the file system of %s has not responded for %s", dir, late.Round(time.Second))
 	case sample.err != nil:
-		add(ReasonWriteFailed, fmt.Sprintf("the file system of %s must be mounted and readable", dir), "ask the file system of %s: %v", dir, sample.err)
+		add(ReasonWriteFailed, fmt.Sprintf("the file system of %s must be mounted and readable", dir), "statfs %s: %v", dir, sample.err)
 	case sample.nearlyFull():
-		add(ReasonDiskFull, room, "%d MiB of %d MiB are free on the file system of %s", sample.free>>20, sample.total>>20, dir)
+		add(ReasonDiskFull, fullHint, "%d MiB of %d MiB are free on the file system of %s", sample.free>>20, sample.total>>20, dir)
 	}
-	slow := "look for what else uses that disk; the log wants one that syncs within a few milliseconds"
-	if t := s.oldest(); !t.IsZero() && now.Sub(t) > s.cfg.Slow && now.Sub(t) > mean {
+	slow := "check for other load on the disk; the log needs syncs within a few milliseconds"
+	if t := s.oldestWrite(); !t.IsZero() && now.Sub(t) > s.cfg.Slow && now.Sub(t) > mean {
 		mean, last = now.Sub(t), now
 	}
-	if mean > s.cfg.Slow && now.Sub(last) < staleMean {
+	if mean > s.cfg.Slow && now.Sub(last) < meanTTL {
 		add(ReasonDiskSlow, slow, "writes to the log in %s take %s", dir, mean.Round(time.Millisecond))
 	}
 	return out
 }
 
-// Healthy says whether there is no problem, and the first one's message.
-func (s *Store) Healthy() (ok bool, why string) {
+// Healthy reports whether there are no problems, and otherwise the first message.
+func (s *Store) Healthy() (ok bool, message string) {
 	if p := s.Problems(); len(p) > 0 {
 		return false, p[0].Message
 	}
 	return true, ""
 }
 
-// sample is one answer of the file system.
+// A sample is one measurement of disk usage.
 type sample struct {
 	at          time.Time
 	free, total uint64
@@ -99,28 +97,27 @@ func (x sample) nearlyFull() bool {
 	return x.free < minFreeBytes || x.free*100 < x.total*minFreePercent
 }
 
-// space asks the file system from a goroutine of its own, because a hung one
-// does not answer that either.
-type space struct {
-	ask  func() sample
-	stop chan struct{}
-	done chan struct{}
+// A spaceMonitor samples disk usage in the background, because statfs can hang.
+type spaceMonitor struct {
+	query func() sample
+	stop  chan struct{}
+	done  chan struct{}
 
-	mu  sync.Mutex
-	now sample // guarded by mu
+	mu     sync.Mutex
+	latest sample // guarded by mu
 }
 
-func watchSpace(ask func() sample) *space {
-	s := &space{ask: ask, now: sample{at: time.Now()}, stop: make(chan struct{}), done: make(chan struct{})}
-	s.look()
+func watchSpace(query func() sample) *spaceMonitor {
+	s := &spaceMonitor{query: query, latest: sample{at: time.Now()}, stop: make(chan struct{}), done: make(chan struct{})}
+	s.refresh()
 	go func() {
 		defer close(s.done)
-		tick := time.NewTicker(lookEvery)
+		tick := time.NewTicker(sampleInterval)
 		defer tick.Stop()
 		for {
 			select {
 			case <-tick.C:
-				s.look()
+				s.refresh()
 			case <-s.stop:
 				return
 			}
@@ -129,22 +126,22 @@ func watchSpace(ask func() sample) *space {
 	return s
 }
 
-func (s *space) look() {
-	x := s.ask()
+func (s *spaceMonitor) refresh() {
+	x := s.query()
 	x.at = time.Now()
 	s.mu.Lock()
-	s.now = x
+	s.latest = x
 	s.mu.Unlock()
 }
 
-func (s *space) sample() sample {
+func (s *spaceMonitor) sample() sample {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.now
+	return s.latest
 }
 
-// close ends the goroutine. One that hangs is left behind: the process ends.
-func (s *space) close() {
+// close stops the goroutine, or abandons it if it is hung.
+func (s *spaceMonitor) close() {
 	close(s.stop)
 	select {
 	case <-s.done:
@@ -152,14 +149,14 @@ func (s *space) close() {
 	}
 }
 
-// askDisk asks the file system and the size of the log.
-func (s *Store) askDisk() sample {
+// sampleDisk measures the file system and the log.
+func (s *Store) sampleDisk() sample {
 	var fs syscall.Statfs_t
 	if err := syscall.Statfs(s.cfg.Dir, &fs); err != nil {
 		return sample{err: err}
 	}
 	x := sample{free: fs.Bavail * uint64(fs.Bsize), total: fs.Blocks * uint64(fs.Bsize)}
-	// The size is only shown; a write will tell when the log is not there.
+	// The size is informational, so errors are ignored.
 	x.log, _ = s.backend.size()
 	return x
 }

@@ -14,8 +14,8 @@ func TestMain(m *testing.M) {
 	if dir := os.Getenv(childEnv); dir != "" {
 		childMain(dir)
 	}
-	// bbolt keeps a lock when it loses its file under way, so that closing hangs;
-	// a process that meets that ends.
+	// bbolt leaks a lock when its file is truncated, so Close hangs. A real server
+	// exits in that case.
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("trivet/cluster/logstore.(*Store).close.func1"))
 }
 
@@ -37,7 +37,7 @@ func tryOpen(dir string, change func(*Config)) (*Store, error) {
 	return Open(cfg)
 }
 
-// entry makes an entry that differs from all others.
+// entry returns a distinct entry for index.
 func entry(index uint64) *raft.Log {
 	l := &raft.Log{
 		Index: index, Term: 1 + index/10, Type: raft.LogCommand, Data: fmt.Appendf(nil, "the data of entry %d", index),
@@ -67,8 +67,8 @@ func store(t testing.TB, s *Store, first, last uint64) {
 	}
 }
 
-// differs says how a log that was read differs from the one that was stored.
-func differs(got, want *raft.Log) string {
+// diffLog describes how got differs from want, or returns "".
+func diffLog(got, want *raft.Log) string {
 	g, w := fmt.Sprint(got.Index, got.Term, got.Type, string(got.Data), string(got.Extensions), got.AppendedAt.UnixNano()),
 		fmt.Sprint(want.Index, want.Term, want.Type, string(want.Data), string(want.Extensions), want.AppendedAt.UnixNano())
 	if g != w {
@@ -77,8 +77,8 @@ func differs(got, want *raft.Log) string {
 	return ""
 }
 
-// holds wants exactly the entries from first to last in s.
-func holds(t testing.TB, s *Store, first, last uint64) {
+// checkEntries checks that s contains exactly first through last.
+func checkEntries(t testing.TB, s *Store, first, last uint64) {
 	t.Helper()
 	f, err := s.FirstIndex()
 	l, err2 := s.LastIndex()
@@ -90,7 +90,7 @@ func holds(t testing.TB, s *Store, first, last uint64) {
 		if err := s.GetLog(i, &got); err != nil {
 			t.Fatal(err)
 		}
-		if d := differs(&got, entry(i)); d != "" {
+		if d := diffLog(&got, entry(i)); d != "" {
 			t.Fatal(d)
 		}
 	}

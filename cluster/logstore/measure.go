@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Operations that write, as in the metrics.
+// Metric label values.
 const (
 	opAppend = "append"
 	opDelete = "delete"
@@ -17,8 +17,7 @@ const (
 	causeOther = "other"
 )
 
-// measures counts what the store does.
-type measures struct {
+type metrics struct {
 	seconds      *prometheus.HistogramVec
 	size         prometheus.Histogram
 	entries      prometheus.Counter
@@ -27,29 +26,28 @@ type measures struct {
 	unreadable   prometheus.Counter
 
 	mu sync.Mutex
-	// mean is an exponentially weighted mean of the time of appends and stable
-	// writes, last when it was updated; guarded by mu.
+	// mean is the moving average latency of appends and stable writes, updated at
+	// last. Guarded by mu.
 	mean time.Duration
 	last time.Time
-	// broken is the error of the newest write; guarded by mu.
-	broken error
+	// lastErr is the result of the last write. Guarded by mu.
+	lastErr error
 }
 
-// weightOfLast is what part of the mean one write is. Twenty slow writes move
-// it nearly all the way; one hiccup does not.
-const weightOfLast = 0.15
+// ewmaWeight lets twenty slow writes dominate the mean, but not a single one.
+const ewmaWeight = 0.15
 
-func newMeasures() *measures {
+func newMetrics() *metrics {
 	counter := func(name, help string) prometheus.Counter {
 		return prometheus.NewCounter(prometheus.CounterOpts{Name: "trivet_raft_log_" + name, Help: help})
 	}
-	m := &measures{
+	m := &metrics{
 		seconds: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "trivet_raft_log_write_seconds", Help: "Time of writes to the Raft log, sync included, by operation.",
+			Name: "trivet_raft_log_write_seconds", Help: "Latency of Raft log writes, including sync, by operation.",
 			Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
 		}, []string{"op"}),
 		size: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "trivet_raft_log_write_bytes", Help: "Bytes of the entries of one write to the Raft log.",
+			Name: "trivet_raft_log_write_bytes", Help: "Entry bytes per Raft log write.",
 			Buckets: prometheus.ExponentialBuckets(256, 4, 9),
 		}),
 		entries: counter("entries_written_total", "Entries written to the Raft log."),
@@ -68,8 +66,7 @@ func newMeasures() *measures {
 	return m
 }
 
-// wrote notes the end of a write.
-func (m *measures) wrote(op string, took time.Duration, err error) {
+func (m *metrics) observeWrite(op string, took time.Duration, err error) {
 	m.seconds.WithLabelValues(op).Observe(took.Seconds())
 	if err != nil {
 		cause := causeOther
@@ -81,40 +78,39 @@ func (m *measures) wrote(op string, took time.Duration, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if op == opDelete {
-		// How long that takes depends on how much is removed; and it may have room
-		// where an append has none.
+		// Deletes are unrepresentative: their latency depends on the range, and they
+		// can succeed on a full disk.
 		return
 	}
-	m.broken = err
+	m.lastErr = err
 	m.last = time.Now()
 	if m.mean == 0 {
 		m.mean = took
 		return
 	}
-	m.mean += time.Duration(weightOfLast * float64(took-m.mean))
+	m.mean += time.Duration(ewmaWeight * float64(took-m.mean))
 }
 
-// Stats are what the store knows of its writes.
+// Stats describes a store's latency and space usage.
 type Stats struct {
 	Kind Kind
-	// MeanWrite is the weighted mean of the time of the newest writes, LastWrite
-	// when the newest of them ended (zero: none yet).
+	// MeanWrite is the moving average write latency. LastWrite is when the last write
+	// finished, or zero.
 	MeanWrite time.Duration
 	LastWrite time.Time
 	// CachedEntries and CachedBytes are held in memory.
 	CachedEntries, CachedBytes int
 	// LogBytes is the size of the log on disk, 0 when it is not known.
 	LogBytes int64
-	// FreeBytes of TotalBytes are free on the file system of the log; both 0
-	// when it does not answer.
+	// FreeBytes and TotalBytes describe the file system. Both are 0 if unknown.
 	FreeBytes, TotalBytes uint64
 }
 
-// Stats returns the figures of this moment.
+// Stats returns the current statistics.
 func (s *Store) Stats() Stats {
-	s.measures.mu.Lock()
-	out := Stats{Kind: s.Kind(), MeanWrite: s.measures.mean, LastWrite: s.measures.last}
-	s.measures.mu.Unlock()
+	s.metrics.mu.Lock()
+	out := Stats{Kind: s.Kind(), MeanWrite: s.metrics.mean, LastWrite: s.metrics.last}
+	s.metrics.mu.Unlock()
 	out.CachedEntries, out.CachedBytes = s.cache.size()
 	sample := s.space.sample()
 	out.FreeBytes, out.TotalBytes, out.LogBytes = sample.free, sample.total, sample.log
@@ -127,16 +123,16 @@ var (
 	descLogBytes      = prometheus.NewDesc("trivet_raft_log_bytes", "Size of the Raft log on disk.", []string{"kind"}, nil)
 	descFreeBytes     = prometheus.NewDesc("trivet_raft_disk_free_bytes", "Bytes free on the file system of the Raft log.", nil, nil)
 	descDiskBytes     = prometheus.NewDesc("trivet_raft_disk_bytes", "Size of the file system of the Raft log.", nil, nil)
-	descMeanWrite     = prometheus.NewDesc("trivet_raft_log_write_mean_seconds", "Weighted mean of the time of the newest writes.", nil, nil)
+	descMeanWrite     = prometheus.NewDesc("trivet_raft_log_write_mean_seconds", "Moving average of Raft log write latency.", nil, nil)
 )
 
-func (m *measures) collectors() []prometheus.Collector {
+func (m *metrics) collectors() []prometheus.Collector {
 	return []prometheus.Collector{m.seconds, m.size, m.entries, m.errors, m.hits, m.misses, m.unreadable}
 }
 
 // Describe implements prometheus.Collector.
 func (s *Store) Describe(ch chan<- *prometheus.Desc) {
-	for _, c := range s.measures.collectors() {
+	for _, c := range s.metrics.collectors() {
 		c.Describe(ch)
 	}
 	for _, d := range []*prometheus.Desc{descCachedEntries, descCachedBytes, descLogBytes, descFreeBytes, descDiskBytes, descMeanWrite} {
@@ -146,7 +142,7 @@ func (s *Store) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector. It does not touch the disk.
 func (s *Store) Collect(ch chan<- prometheus.Metric) {
-	for _, c := range s.measures.collectors() {
+	for _, c := range s.metrics.collectors() {
 		c.Collect(ch)
 	}
 	st := s.Stats()

@@ -27,17 +27,15 @@ const (
 	snapshotTemp  = ".tmp"
 )
 
-// Snapshots is a raft.FileSnapshotStore that cleans up after itself and knows
-// whether its newest snapshot can be read. Make it with OpenSnapshots, end it
-// with Close.
+// Snapshots wraps a raft.FileSnapshotStore to remove incomplete snapshots and
+// verify the latest.
 type Snapshots struct {
 	store *raft.FileSnapshotStore
 	dir   string
 	log   hclog.Logger
 
-	// writing holds the ids of snapshots that are being written: one that Raft
-	// takes and one that the leader sends can meet. filesMu guards it and is held
-	// while directories come and go.
+	// writing holds the IDs of snapshots in progress; a local one may overlap one
+	// from the leader. filesMu guards it and the creation and cleanup of directories.
 	filesMu sync.Mutex
 	writing map[string]bool
 
@@ -50,20 +48,19 @@ type Snapshots struct {
 
 var _ raft.SnapshotStore = (*Snapshots)(nil)
 
-// OpenSnapshots opens the snapshots below dir, of which the newest keep are
-// kept. What a process that was killed left behind is removed. When the newest
-// snapshot is damaged the directory is refused: the one before it may be older
-// than the oldest entry of the log.
+// OpenSnapshots opens the snapshot store in dir, which retains keep snapshots, and
+// removes incomplete ones. It fails if the latest is corrupt, because the log may
+// not reach back to the previous one. The caller must close the result.
 func OpenSnapshots(dir string, keep int, logger hclog.Logger) (*Snapshots, error) {
 	if logger == nil {
 		logger = hclog.NewNullLogger()
 	}
 	s := &Snapshots{dir: filepath.Join(dir, snapshotDir), log: logger, writing: make(map[string]bool)}
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the directory of snapshots: %w", err)
+		return nil, fmt.Errorf("create snapshot directory: %w", err)
 	}
-	if err := s.tidy(); err != nil {
-		return nil, fmt.Errorf("tidy the snapshots in %s: %w", s.dir, err)
+	if err := s.removeIncomplete(); err != nil {
+		return nil, fmt.Errorf("clean up snapshots in %s: %w", s.dir, err)
 	}
 	var err error
 	if s.store, err = raft.NewFileSnapshotStoreWithLogger(dir, keep, logger); err != nil {
@@ -81,7 +78,7 @@ func OpenSnapshots(dir string, keep int, logger hclog.Logger) (*Snapshots, error
 	return s, nil
 }
 
-// snapshotOrder reads term, index and time out of a snapshot's id.
+// snapshotOrder parses the term, index and time in a snapshot ID.
 func snapshotOrder(id string) (order [3]uint64, ok bool) {
 	parts := strings.Split(id, "-")
 	if len(parts) != len(order) {
@@ -97,7 +94,7 @@ func snapshotOrder(id string) (order [3]uint64, ok bool) {
 	return order, true
 }
 
-// ids are the snapshots that have their final name, the newest first.
+// ids returns the IDs of finished snapshots, newest first.
 func (s *Snapshots) ids() ([]string, error) {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
@@ -117,10 +114,9 @@ func (s *Snapshots) ids() ([]string, error) {
 	return out, nil
 }
 
-// tidy removes snapshots that were not finished, and old ones that were not
-// removed whole. Raft would keep both for ever. The caller holds filesMu, or is
-// alone.
-func (s *Snapshots) tidy() error {
+// removeIncomplete deletes partially written and partially deleted snapshots, which
+// Raft would keep forever. filesMu must be held once s is shared.
+func (s *Snapshots) removeIncomplete() error {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
 		return err
@@ -130,8 +126,8 @@ func (s *Snapshots) tidy() error {
 			if _, ok := snapshotOrder(id); ok && !s.writing[id] {
 				s.log.Info("removing an unfinished snapshot", "name", e.Name())
 				path := filepath.Join(s.dir, e.Name())
-				// Raft's sink that failed leaves the file open, so that removing it alone
-				// would give no room back.
+				// A failed Raft sink leaves its file open, so unlinking alone frees no
+				// space.
 				_ = os.Truncate(filepath.Join(path, snapshotState), 0)
 				if err := os.RemoveAll(path); err != nil {
 					return err
@@ -148,7 +144,7 @@ func (s *Snapshots) tidy() error {
 		_, errMeta := os.Stat(filepath.Join(path, snapshotMeta))
 		_, errState := os.Stat(filepath.Join(path, snapshotState))
 		if errors.Is(cmp.Or(errMeta, errState), os.ErrNotExist) {
-			s.log.Info("removing what is left of an old snapshot", "name", id)
+			s.log.Info("removing partially deleted snapshot", "name", id)
 			if err := os.RemoveAll(path); err != nil {
 				return err
 			}
@@ -162,7 +158,7 @@ func (s *Snapshots) check(id string) error {
 	_, r, err := s.store.Open(id)
 	if err != nil {
 		return errs.New(codes.DataLoss, ReasonSnapshotCorrupt, "the newest snapshot %s is damaged: %w",
-			filepath.Join(s.dir, id), corruption{err}).WithHint("%s", rejoin)
+			filepath.Join(s.dir, id), corruptionError{err}).WithHint("%s", rejoinHint)
 	}
 	return r.Close()
 }
@@ -173,9 +169,9 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	defer s.filesMu.Unlock()
 	sink, err := s.store.Create(version, index, term, c, configIndex, t)
 	if err != nil {
-		// What it began to write takes room that is wanted now.
-		err = errors.Join(fmt.Errorf("begin a snapshot in %s: %w", s.dir, err), s.tidy())
-		s.note(err)
+		// Free the space of the partial snapshot.
+		err = errors.Join(fmt.Errorf("create snapshot in %s: %w", s.dir, err), s.removeIncomplete())
+		s.recordResult(err)
 		return nil, err
 	}
 	s.writing[sink.ID()] = true
@@ -191,21 +187,21 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if err != nil {
 		err = fmt.Errorf("open snapshot %s in %s: %w", id, s.dir, err)
 		if ids, errList := s.ids(); errList != nil || len(ids) == 0 || ids[0] == id {
-			s.note(corruption{err})
+			s.recordResult(corruptionError{err})
 		}
 	}
 	return meta, r, err
 }
 
-func (s *Snapshots) note(err error) {
+func (s *Snapshots) recordResult(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.latest = err
 }
 
-// look reads a snapshot that was just written, beside everything else: on a
-// follower Raft's loop waits for the end of Close.
-func (s *Snapshots) look(id string) {
+// verifyAsync checks a new snapshot in the background, because a follower's Raft
+// loop blocks on the sink's Close.
+func (s *Snapshots) verifyAsync(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -213,16 +209,16 @@ func (s *Snapshots) look(id string) {
 	}
 	s.wg.Go(func() {
 		err := s.check(id)
-		// A newer one may have pushed it out meanwhile.
+		// A newer snapshot may have replaced it.
 		if errors.Is(err, os.ErrNotExist) {
 			return
 		}
-		s.note(err)
+		s.recordResult(err)
 	})
 }
 
-// Problems says whether the newest snapshot could not be written or read. A
-// leader with one cannot help a follower that needs it.
+// Problems reports a failure to write or read the latest snapshot, which prevents a
+// leader from catching up followers.
 func (s *Snapshots) Problems() []Problem {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -230,15 +226,15 @@ func (s *Snapshots) Problems() []Problem {
 	case err == nil:
 		return nil
 	case errors.Is(err, ErrCorrupt):
-		return []Problem{{Reason: ReasonSnapshotCorrupt, Message: err.Error(), Hint: "look for errors of the disk in the kernel's log; the next snapshot replaces this one, if it is newer and can be read"}}
+		return []Problem{{Reason: ReasonSnapshotCorrupt, Message: err.Error(), Hint: "check the kernel log for disk errors; the next successful snapshot replaces this one"}}
 	case isFull(err):
-		return []Problem{{Reason: ReasonDiskFull, Message: err.Error(), Hint: "make room on the file system of " + s.dir}}
+		return []Problem{{Reason: ReasonDiskFull, Message: err.Error(), Hint: "free up space on the file system of " + s.dir}}
 	default:
-		return []Problem{{Reason: ReasonWriteFailed, Message: err.Error(), Hint: "look for errors of the disk in the kernel's log"}}
+		return []Problem{{Reason: ReasonWriteFailed, Message: err.Error(), Hint: "check the kernel log for disk errors"}}
 	}
 }
 
-// Close waits until no snapshot is being looked at. Snapshots stay readable.
+// Close waits for background verification. Snapshots remain readable.
 func (s *Snapshots) Close() error {
 	s.mu.Lock()
 	s.closed = true
@@ -247,7 +243,7 @@ func (s *Snapshots) Close() error {
 	return nil
 }
 
-// snapshotSink cleans up after a snapshot that came to nothing.
+// snapshotSink removes its files if the snapshot fails.
 type snapshotSink struct {
 	raft.SnapshotSink
 	s *Snapshots
@@ -262,33 +258,33 @@ func (k *snapshotSink) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close ends a snapshot that is whole.
+// Close commits the snapshot.
 func (k *snapshotSink) Close() error {
 	err := k.SnapshotSink.Close()
-	tidied := k.s.written(k.ID())
+	cleanupErr := k.s.finishWrite(k.ID())
 	if err != nil {
-		err = errors.Join(fmt.Errorf("finish snapshot %s in %s: %w", k.ID(), k.s.dir, err), tidied)
-		k.s.note(err)
+		err = errors.Join(fmt.Errorf("finish snapshot %s in %s: %w", k.ID(), k.s.dir, err), cleanupErr)
+		k.s.recordResult(err)
 		return err
 	}
-	k.s.look(k.ID())
+	k.s.verifyAsync(k.ID())
 	return nil
 }
 
-// Cancel ends a snapshot that is not whole.
+// Cancel discards the snapshot.
 func (k *snapshotSink) Cancel() error {
 	if k.err != nil {
-		k.s.note(fmt.Errorf("write snapshot %s in %s: %w", k.ID(), k.s.dir, k.err))
+		k.s.recordResult(fmt.Errorf("write snapshot %s in %s: %w", k.ID(), k.s.dir, k.err))
 	}
-	// Raft's own does not remove what it cannot finish, which is removed here.
+	// If this fails, finishWrite removes the files.
 	_ = k.SnapshotSink.Cancel()
-	return k.s.written(k.ID())
+	return k.s.finishWrite(k.ID())
 }
 
-// written notes that a snapshot is not being written any more, and tidies.
-func (s *Snapshots) written(id string) error {
+// finishWrite marks a snapshot as no longer in progress and cleans up.
+func (s *Snapshots) finishWrite(id string) error {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
 	delete(s.writing, id)
-	return s.tidy()
+	return s.removeIncomplete()
 }

@@ -14,7 +14,7 @@ import (
 // is killed.
 const childEnv = "TRIVET_LOGSTORE_CHILD"
 
-// childMain takes snapshots and stores entries for ever.
+// childMain writes entries and snapshots until it is killed.
 func childMain(dir string) {
 	err := func() error {
 		snaps, err := OpenSnapshots(dir, 2, nil)
@@ -52,9 +52,8 @@ func childMain(dir string) {
 	os.Exit(1)
 }
 
-// TestKilledAtAnyStepADirectoryOpens kills a process that writes all the time,
-// at steps that chance chooses.
-func TestKilledAtAnyStepADirectoryOpens(t *testing.T) {
+// The directory must open after a writer is killed at an arbitrary point.
+func TestCrashRecovery(t *testing.T) {
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -76,14 +75,14 @@ func TestKilledAtAnyStepADirectoryOpens(t *testing.T) {
 		if n, err := out.Read(make([]byte, 8)); n == 0 {
 			t.Fatalf("the process did not open the directory: %v, %s", err, stderr.String())
 		}
-		// Which step this meets is for chance to choose.
+		// Vary the crash point.
 		timer := time.NewTimer(time.Duration(7+13*round%40) * time.Millisecond)
 		<-timer.C
 		if err := cmd.Process.Signal(syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 		if err := cmd.Wait(); err == nil {
-			t.Fatal("it was not killed")
+			t.Fatal("child exited normally, want SIGKILL")
 		}
 		if stderr.Len() > 0 {
 			t.Fatal(stderr.String())

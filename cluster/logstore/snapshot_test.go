@@ -16,7 +16,6 @@ import (
 	"trivet/internal/errs"
 )
 
-// snapshotOf makes the content of the snapshot at index.
 func snapshotOf(index uint64) []byte {
 	return bytes.Repeat(fmt.Appendf(nil, "state at %d. ", index), 2000)
 }
@@ -49,7 +48,7 @@ func newest(t *testing.T, s *Snapshots) uint64 {
 	defer r.Close()
 	got, err := io.ReadAll(r)
 	if err != nil || !bytes.Equal(got, snapshotOf(list[0].Index)) {
-		t.Fatalf("the snapshot at %d has %d bytes of something else (%v)", list[0].Index, len(got), err)
+		t.Fatalf("snapshot at %d has wrong content (%d bytes, %v)", list[0].Index, len(got), err)
 	}
 	return list[0].Index
 }
@@ -89,18 +88,18 @@ func TestSnapshotsAreKeptAndChecked(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p := s.Problems(); len(p) > 0 {
-		t.Errorf("problems %+v", p)
+		t.Errorf("Problems() = %+v", p)
 	}
 	if n := names(t, dir); len(n) != 2 {
-		t.Errorf("there are %v", n)
+		t.Errorf("snapshots = %v, want 2", n)
 	}
 	if i := newest(t, openSnapshots(t, dir)); i != 4 {
-		t.Errorf("the newest is at %d", i)
+		t.Errorf("unexpected latest snapshot index %d", i)
 	}
 }
 
-// TestEveryStepOfASnapshotOpens makes by hand what a killed process can leave.
-func TestEveryStepOfASnapshotOpens(t *testing.T) {
+// Each case recreates files that a crash can leave behind.
+func TestIncompleteSnapshotCleanup(t *testing.T) {
 	write := func(path string, n int) error {
 		return errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, make([]byte, n), 0o600))
 	}
@@ -126,7 +125,7 @@ func TestEveryStepOfASnapshotOpens(t *testing.T) {
 			}
 			s = openSnapshots(t, dir)
 			if i := newest(t, s); i != 5 {
-				t.Errorf("the newest is at %d", i)
+				t.Errorf("unexpected latest snapshot index %d", i)
 			}
 			if n := names(t, dir); len(n) != 1 {
 				t.Errorf("left: %v", n)
@@ -139,7 +138,7 @@ func TestEveryStepOfASnapshotOpens(t *testing.T) {
 }
 
 func TestDamagedNewestSnapshotIsRefused(t *testing.T) {
-	for name, harm := range map[string]func(dir string) error{
+	for name, damage := range map[string]func(dir string) error{
 		"state flipped": func(d string) error {
 			path := filepath.Join(d, snapshotState)
 			raw, err := os.ReadFile(path)
@@ -169,25 +168,25 @@ func TestDamagedNewestSnapshotIsRefused(t *testing.T) {
 			if err != nil || len(ids) != 2 {
 				t.Fatal(ids, err)
 			}
-			if err := harm(filepath.Join(dir, snapshotDir, ids[0])); err != nil {
+			if err := damage(filepath.Join(dir, snapshotDir, ids[0])); err != nil {
 				t.Fatal(err)
 			}
 			_, err = OpenSnapshots(dir, 2, nil)
 			if e := errs.From(err); !errors.Is(err, ErrCorrupt) || e.Reason != ReasonSnapshotCorrupt || !strings.Contains(e.Message, ids[0]) || e.Hint == "" {
-				t.Errorf("opened: %v", err)
+				t.Errorf("open error = %v, want ErrCorrupt", err)
 			}
-			// A leader that needs it is told, and one that was written since helps.
+			// A running store reports the corruption as a problem.
 			if _, _, err := s.Open(ids[0]); err == nil {
-				t.Error("it was opened")
+				t.Error("Open succeeded on a corrupt snapshot")
 			}
 			if p := s.Problems(); len(p) != 1 || p[0].Reason != ReasonSnapshotCorrupt {
-				t.Errorf("problems %+v", p)
+				t.Errorf("Problems() = %+v", p)
 			}
 		})
 	}
 }
 
-func TestTwoSnapshotsAtOnceLeaveEachOtherAlone(t *testing.T) {
+func TestConcurrentSnapshots(t *testing.T) {
 	dir := t.TempDir()
 	s := openSnapshots(t, dir)
 	a, err := s.Create(1, 7, 1, raft.Configuration{}, 1, nil)
@@ -223,7 +222,7 @@ func tinyDisk(t *testing.T, size string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		// Raft's sink that failed leaves a file open.
+		// A failed Raft sink leaves a file open.
 		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
 			t.Error(err)
 		}
@@ -244,7 +243,7 @@ func TestSnapshotOnAFullDiskLeavesNothing(t *testing.T) {
 		}
 	}
 	if p := s.Problems(); len(p) != 1 || p[0].Reason != ReasonDiskFull {
-		t.Errorf("problems %+v", p)
+		t.Errorf("Problems() = %+v", p)
 	}
 	if n := names(t, dir); len(n) != 1 {
 		t.Errorf("left: %v", n)
@@ -256,7 +255,7 @@ func TestSnapshotOnAFullDiskLeavesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p := s.Problems(); len(p) > 0 {
-		t.Errorf("problems %+v after one that was whole", p)
+		t.Errorf("Problems() = %+v after a successful snapshot", p)
 	}
 }
 
@@ -284,8 +283,8 @@ func TestLogOnAFullDiskRecovers(t *testing.T) {
 			t.Fatalf("entry %d: %v", last+1, err)
 		}
 	}
-	if ok, why := s.Healthy(); ok || !strings.Contains(why, "no space left") {
-		t.Errorf("healthy %v, %q", ok, why)
+	if ok, message := s.Healthy(); ok || !strings.Contains(message, "no space left") {
+		t.Errorf("Healthy() = %v, %q", ok, message)
 	}
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size=4m"); err != nil {
 		t.Fatal(err)

@@ -7,22 +7,22 @@ import (
 	"slices"
 )
 
-// stored reads a stable value as it is stored.
-func (s *Store) stored(key string) (raw []byte, err error) {
-	err = guarded(func() (err error) { raw, err = s.backend.Get([]byte(key)); return err })
+// getRaw returns a stable value with its seal.
+func (s *Store) getRaw(key string) (raw []byte, err error) {
+	err = catchPanic(func() (err error) { raw, err = s.backend.Get([]byte(key)); return err })
 	if err != nil {
 		return nil, corrupt(s.backend.file(), "the stable value "+key, err)
 	}
 	return raw, nil
 }
 
-// Get implements raft.StableStore: nil without an error for what is not there.
-// Unlike reads of the log it returns its errors also to others than Raft.
+// Get implements raft.StableStore. It returns nil for a missing key. Unlike log
+// reads, it never exits the calling goroutine.
 func (s *Store) Get(key []byte) ([]byte, error) {
 	if err := s.failed(); err != nil {
 		return nil, err
 	}
-	raw, err := s.stored(string(key))
+	raw, err := s.getRaw(string(key))
 	if err == nil && raw != nil {
 		var v []byte
 		if v, err = unsealStable(key, raw); err == nil {
@@ -36,17 +36,17 @@ func (s *Store) Get(key []byte) ([]byte, error) {
 	return nil, err
 }
 
-// Set implements raft.StableStore. What is there already is not written again.
+// Set implements raft.StableStore. It skips the write if the value is unchanged.
 func (s *Store) Set(key, val []byte) error {
 	if err := s.failed(); err != nil {
-		return s.leave(err)
+		return s.abort(err)
 	}
 	if !slices.Contains(stableKeys, string(key)) {
-		return fmt.Errorf("%q is not a stable value of Raft", key)
+		return fmt.Errorf("unknown stable key %q", key)
 	}
 	old, err := s.Get(key)
 	if err != nil {
-		return s.leave(err)
+		return s.abort(err)
 	}
 	if old != nil && bytes.Equal(old, val) {
 		return nil
@@ -66,8 +66,7 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 	return s.Set(key, binary.BigEndian.AppendUint64(nil, val))
 }
 
-// GetUint64 implements raft.StableStore: 0 without an error for what is not
-// there.
+// GetUint64 implements raft.StableStore. It returns 0 for a missing key.
 func (s *Store) GetUint64(key []byte) (uint64, error) {
 	v, err := s.Get(key)
 	switch {

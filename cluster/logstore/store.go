@@ -12,24 +12,24 @@ import (
 	"trivet/internal/fault"
 )
 
-// Store is a Raft log and stable store. Make it with Open, end it with Close.
+// A Store is a Raft log and stable store.
 type Store struct {
 	cfg       Config
 	backend   backend
 	cache     *cache
-	measures  *measures
-	space     *space
+	metrics   *metrics
+	space     *spaceMonitor
 	closeOnce sync.Once
 	closeErr  error
 
 	mu       sync.Mutex
-	mode     mode                  // guarded by mu
-	failure  error                 // guarded by mu
-	onFatal  func(error)           // guarded by mu
-	underWay map[*pending]struct{} // guarded by mu
-	// cut: the end of the log was removed and nothing was stored since; guarded
-	// by mu.
-	cut bool
+	mode     mode                       // guarded by mu
+	failure  error                      // guarded by mu
+	onFatal  func(error)                // guarded by mu
+	inFlight map[*pendingWrite]struct{} // guarded by mu
+	// truncated is set from the removal of the log's tail until the next append.
+	// Guarded by mu.
+	truncated bool
 }
 
 var (
@@ -37,21 +37,21 @@ var (
 	_ raft.StableStore = (*Store)(nil)
 )
 
-// keyTerm is where Raft keeps its term. It panics when it cannot write that.
+// keyTerm is the key of Raft's term. Raft panics if it cannot be written.
 const keyTerm = "CurrentTerm"
 
-// stableKeys are all that Raft sets.
+// stableKeys lists every key that Raft sets.
 var stableKeys = []string{keyTerm, "LastVoteTerm", "LastVoteCand"}
 
-// Open opens the log in cfg.Dir, making it if there is none, and reads all of
-// it once. An error about damage has ErrCorrupt in its chain.
+// Open opens or creates the log in cfg.Dir and verifies all of it. Errors about
+// corruption wrap [ErrCorrupt]. The caller must close the Store.
 func Open(cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("log store: %w", err)
 	}
 	cfg = cfg.withDefaults()
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the directory of the log: %w", err)
+		return nil, fmt.Errorf("create log directory: %w", err)
 	}
 	exists, err := Exists(cfg.Dir)
 	if err != nil {
@@ -61,27 +61,27 @@ func Open(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return adopted(cfg, b)
+	return newStore(cfg, b)
 }
 
-// adopted makes a Store of a backend that was opened.
-func adopted(cfg Config, b backend) (*Store, error) {
+// newStore verifies b and takes ownership of it.
+func newStore(cfg Config, b backend) (*Store, error) {
 	s := &Store{
-		cfg: cfg, backend: b, cache: newCache(cfg.CacheEntries, cfg.CacheBytes), measures: newMeasures(),
-		underWay: make(map[*pending]struct{}),
+		cfg: cfg, backend: b, cache: newCache(cfg.CacheEntries, cfg.CacheBytes), metrics: newMetrics(),
+		inFlight: make(map[*pendingWrite]struct{}),
 	}
 	if err := s.verify(); err != nil {
 		return nil, errors.Join(err, s.backend.Close())
 	}
-	s.space = watchSpace(s.askDisk)
+	s.space = watchSpace(s.sampleDisk)
 	return s, nil
 }
 
-// Kind is the kind of the store.
+// Kind returns the storage backend.
 func (s *Store) Kind() Kind { return Bolt }
 
-// Close releases the files. It waits for writes that are under way, but not for
-// ever: a hung one does not end. It may be called again.
+// Close releases the files, waiting a bounded time for writes in progress. It is
+// idempotent.
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() { s.closeErr = s.close() })
 	return s.closeErr
@@ -98,18 +98,18 @@ func (s *Store) close() error {
 	}
 	s.mu.Unlock()
 	done := make(chan error, 1)
-	go func() { done <- guarded(s.backend.Close) }()
+	go func() { done <- catchPanic(s.backend.Close) }()
 	timer := time.NewTimer(grace)
 	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
 	case <-timer.C:
-		return fmt.Errorf("close the log in %s: a write to it does not end", s.cfg.Dir)
+		return fmt.Errorf("close log in %s: timed out waiting for a write", s.cfg.Dir)
 	}
 }
 
-// closeGrace bounds the wait for the files of a store that failed.
+// closeGrace bounds closing a failed store.
 const closeGrace = time.Second
 
 // FirstIndex implements raft.LogStore.
@@ -118,39 +118,38 @@ func (s *Store) FirstIndex() (uint64, error) { return s.index(s.backend.FirstInd
 // LastIndex implements raft.LogStore.
 func (s *Store) LastIndex() (uint64, error) { return s.index(s.backend.LastIndex) }
 
-func (s *Store) index(ask func() (uint64, error)) (i uint64, err error) {
+func (s *Store) index(query func() (uint64, error)) (i uint64, err error) {
 	if err := s.failed(); err != nil {
-		return 0, s.leave(err)
+		return 0, s.abort(err)
 	}
-	err = guarded(func() (err error) { i, err = ask(); return err })
+	err = catchPanic(func() (err error) { i, err = query(); return err })
 	return i, s.readResult("the index of the log", err)
 }
 
-// readResult decides about an error of a read. What cannot be read ends the
-// process; only what is not there is an answer.
-func (s *Store) readResult(what string, err error) error {
+// readResult treats every read error except raft.ErrLogNotFound as fatal.
+func (s *Store) readResult(item string, err error) error {
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}
 	if failure := s.failed(); failure != nil {
-		return s.leave(failure)
+		return s.abort(failure)
 	}
-	err = corrupt(s.backend.file(), what, err)
-	s.measures.unreadable.Inc()
+	err = corrupt(s.backend.file(), item, err)
+	s.metrics.unreadable.Inc()
 	s.fail(err)
-	return s.leave(err)
+	return s.abort(err)
 }
 
 // GetLog implements raft.LogStore. The data of the entry is shared: it must
 // not be modified.
 func (s *Store) GetLog(index uint64, l *raft.Log) error {
 	if s.cache.get(index, l) {
-		s.measures.hits.Inc()
+		s.metrics.hits.Inc()
 		return nil
 	}
-	s.measures.misses.Inc()
+	s.metrics.misses.Inc()
 	if err := s.failed(); err != nil {
-		return s.leave(err)
+		return s.abort(err)
 	}
 	return s.readResult(fmt.Sprintf("log entry %d", index), s.read(index, l))
 }
@@ -158,7 +157,7 @@ func (s *Store) GetLog(index uint64, l *raft.Log) error {
 // read reads and verifies an entry.
 func (s *Store) read(index uint64, l *raft.Log) error {
 	*l = raft.Log{}
-	err := guarded(func() error { return s.backend.GetLog(index, l) })
+	err := catchPanic(func() error { return s.backend.GetLog(index, l) })
 	if err == nil {
 		err = unseal(l, index)
 	}
@@ -179,26 +178,26 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	}
 	err := s.write(opAppend, func() error {
 		if err := fault.Store(); err != nil {
-			return injected{err}
+			return injectedError{err}
 		}
 		return s.backend.StoreLogs(stored)
 	})
 	if err != nil {
 		s.mu.Lock()
-		cut := s.cut
+		truncated := s.truncated
 		s.mu.Unlock()
-		if cut {
-			// Raft believes that the log still ends where it did before the cut and
-			// would never get out of that.
-			return s.fatalWrite("entries after the end of the log was removed", err)
+		if truncated {
+			// Raft still caches the last index from before the truncation and would never
+			// recover.
+			return s.fatalWrite("entries after truncation", err)
 		}
 		return fmt.Errorf("store %d log entries in %s: %w", len(logs), s.backend.file(), err)
 	}
 	s.mu.Lock()
-	s.cut = false
+	s.truncated = false
 	s.mu.Unlock()
-	s.measures.size.Observe(float64(bytes))
-	s.measures.entries.Add(float64(len(logs)))
+	s.metrics.size.Observe(float64(bytes))
+	s.metrics.entries.Add(float64(len(logs)))
 	s.cache.add(logs)
 	return nil
 }
@@ -216,44 +215,44 @@ func (s *Store) DeleteRange(first, last uint64) error {
 	}
 	if last >= end {
 		s.mu.Lock()
-		s.cut = true
+		s.truncated = true
 		s.mu.Unlock()
 	}
 	return nil
 }
 
-// injected is an error of a chaos build: nothing was written.
-type injected struct{ error }
+// injectedError is a fault injected by a chaos build. Nothing was written.
+type injectedError struct{ error }
 
-// write makes one write under the deadline and decides about its error.
+// write runs do under the deadline and classifies its error.
 func (s *Store) write(op string, do func() error) error {
 	if err := s.failed(); err != nil {
-		return s.leave(err)
+		return s.abort(err)
 	}
-	p := s.begin()
-	err := guarded(do)
-	s.measures.wrote(op, s.end(p), err)
+	p := s.beginWrite()
+	err := catchPanic(do)
+	s.metrics.observeWrite(op, s.endWrite(p), err)
 	if failure := s.failed(); failure != nil {
-		return s.leave(failure)
+		return s.abort(failure)
 	}
-	var in injected
-	var pan panicked
+	var in injectedError
+	var pan panicError
 	switch {
 	case err == nil || errors.As(err, &in):
 		return err
 	case errors.As(err, &pan):
 		err = corrupt(s.backend.file(), "the log", err)
 		s.fail(err)
-		return s.leave(err)
-	case isDisk(err):
+		return s.abort(err)
+	case isIOError(err):
 		return s.fatalWrite(op, err)
 	}
 	return err
 }
 
-// fatalWrite ends the process for a write without which Raft cannot go on.
-func (s *Store) fatalWrite(what string, err error) error {
-	err = writeFailed(s.cfg.Dir, what, err)
+// fatalWrite fails the store after a write error that Raft cannot recover from.
+func (s *Store) fatalWrite(item string, err error) error {
+	err = writeFailed(s.cfg.Dir, item, err)
 	s.fail(err)
-	return s.leave(err)
+	return s.abort(err)
 }

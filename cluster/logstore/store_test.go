@@ -15,10 +15,10 @@ import (
 	"trivet/internal/errs"
 )
 
-func TestWhatIsStoredIsReadAfterReopening(t *testing.T) {
+func TestReopen(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, dir, nil)
-	holds(t, s, 0, 0)
+	checkEntries(t, s, 0, 0)
 	if v, err := s.GetUint64([]byte("CurrentTerm")); v != 0 || err != nil {
 		t.Errorf("a term that was not set is %d, %v", v, err)
 	}
@@ -29,10 +29,10 @@ func TestWhatIsStoredIsReadAfterReopening(t *testing.T) {
 	if err := errors.Join(s.DeleteRange(1, 9), s.DeleteRange(31, 40)); err != nil {
 		t.Fatal(err)
 	}
-	holds(t, s, 10, 30)
+	checkEntries(t, s, 10, 30)
 	store(t, s, 31, 33)
 	for range 2 {
-		holds(t, s, 10, 33)
+		checkEntries(t, s, 10, 33)
 		term, err := s.GetUint64([]byte("CurrentTerm"))
 		vote, err2 := s.Get([]byte("LastVoteCand"))
 		if term != 7 || string(vote) != "me" || err != nil || err2 != nil {
@@ -74,9 +74,8 @@ func TestDirectoryThatIsInUseIsRefused(t *testing.T) {
 	}
 }
 
-// TestLostNoteIsNotTakenForAnOlderBuild: without the note that entries have
-// checksums, those that lost theirs would pass.
-func TestLostNoteIsNotTakenForAnOlderBuild(t *testing.T) {
+// A corrupt key must not read as an unset term.
+func TestCorruptStableKey(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, dir, nil)
 	store(t, s, 1, 3)
@@ -93,7 +92,7 @@ func TestLostNoteIsNotTakenForAnOlderBuild(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := tryOpen(dir, nil); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("opened: %v", err)
+		t.Errorf("open error = %v, want ErrCorrupt", err)
 	}
 }
 
@@ -108,14 +107,14 @@ func TestSameStableValueIsNotWrittenAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if after := s.Stats().LastWrite; !after.Equal(before) {
-		t.Error("it was written")
+		t.Error("unchanged value was rewritten")
 	}
 	if err := s.Set(key, binary.BigEndian.AppendUint64(nil, 6)); err != nil || s.Stats().LastWrite.Equal(before) {
 		t.Errorf("a new value was not written: %v", err)
 	}
 }
 
-func TestMetricsAreThere(t *testing.T) {
+func TestMetrics(t *testing.T) {
 	s := open(t, t.TempDir(), nil)
 	store(t, s, 1, 10)
 	reg := prometheus.NewPedanticRegistry()
@@ -138,6 +137,6 @@ func TestMetricsAreThere(t *testing.T) {
 	}
 	st := s.Stats()
 	if st.CachedEntries != 10 || st.LogBytes == 0 || st.FreeBytes == 0 || st.MeanWrite <= 0 || time.Since(st.LastWrite) > time.Minute {
-		t.Errorf("figures %+v", st)
+		t.Errorf("Stats() = %+v", st)
 	}
 }

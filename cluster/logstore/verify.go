@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// verify reads every entry and stable value once. A gap is not damage: after a
-// snapshot from a leader the log may go on far behind its old end. Raft itself
-// wants every entry behind the newest snapshot.
+// verify reads every entry and stable value. Gaps are allowed, because installing a
+// snapshot can skip indexes. Raft itself checks that all entries after the latest
+// snapshot exist.
 func (s *Store) verify() error {
 	for _, key := range stableKeys {
 		if _, err := s.Get([]byte(key)); err != nil {
@@ -39,7 +39,7 @@ func (s *Store) verify() error {
 			}
 			continue
 		case err == nil && l.Term > term:
-			err = fmt.Errorf("its term %d is above the %d of the one after it", l.Term, term)
+			err = fmt.Errorf("term %d exceeds the next entry's term %d", l.Term, term)
 		}
 		if err != nil {
 			return corrupt(s.backend.file(), fmt.Sprintf("log entry %d", i), err)
@@ -49,6 +49,6 @@ func (s *Store) verify() error {
 	return nil
 }
 
-// maxGap is how many missing entries are looked at one by one; what is before
-// such a gap is in a snapshot.
+// maxGap is the number of missing entries after which verify stops. A snapshot
+// covers everything earlier.
 const maxGap = 1 << 20

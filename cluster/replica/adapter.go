@@ -13,30 +13,28 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// adapter is what Raft sees of the state machine.
+// adapter implements raft.FSM on top of the state machine.
 type adapter struct {
 	machine *fsm.Machine
 	applied *waitList
-	// fatal ends the process: a replica that cannot apply what its peers
-	// applied must not go on serving.
+	// fatal terminates the server. A replica that cannot apply a committed entry must
+	// stop serving.
 	fatal func(error)
-	// tracked knows which commands a restored snapshot has overtaken; nil in
-	// tools that only read.
+	// tracked identifies the commands that a restored snapshot supersedes. It is nil
+	// in offline tools.
 	tracked *trackedLog
 
-	// mu is held while the state changes: by the goroutine on which Raft calls
-	// the methods below, and by swap.
+	// mu serializes Raft's calls with swap.
 	mu sync.Mutex
-	// failed: nothing is applied and no snapshot is taken after a failure,
-	// because an entry is missing from the state. Guarded by mu.
+	// failed blocks further entries and snapshots, because the state is missing an
+	// entry. Guarded by mu.
 	failed bool
 }
 
 var errFailed = errors.New("this replica could not apply an earlier entry")
 
-// Apply decodes an entry and applies it. Raft calls it from one goroutine. What
-// the state contains already, because it came from ahead of the log, is left
-// out.
+// Apply implements raft.FSM. It skips entries that a swapped-in state already
+// contains.
 func (a *adapter) Apply(l *raft.Log) any {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -51,12 +49,12 @@ func (a *adapter) Apply(l *raft.Log) any {
 	if err != nil {
 		return a.fail(fmt.Errorf("apply log entry %d of term %d: %w", l.Index, l.Term, err))
 	}
-	a.reached(l.Index)
+	a.publish(l.Index)
 	return results
 }
 
-// reached publishes a new state; the caller holds mu.
-func (a *adapter) reached(index uint64) {
+// publish wakes the waiters for the new state. a.mu must be held.
+func (a *adapter) publish(index uint64) {
 	a.applied.advance(a.machine.Root().Revision(), index)
 }
 
@@ -66,7 +64,7 @@ func (a *adapter) fail(err error) any {
 	return nil
 }
 
-// Snapshot takes the current root; it costs nothing.
+// Snapshot captures the immutable root in constant time.
 func (a *adapter) Snapshot() (raft.FSMSnapshot, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -86,18 +84,17 @@ func (a *adapter) Restore(r io.ReadCloser) error {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
 	a.failed = false
-	a.reached(a.machine.Root().Position().Index)
+	a.publish(a.machine.Root().Position().Index)
 	if a.tracked != nil {
-		// Raft stores nothing while it waits for this. Commands stored so far are
-		// in the snapshot or were undone by it; a reader must not wait for them.
-		a.applied.pass(a.tracked.forget())
+		// Raft stores nothing during a restore. Commands stored earlier are either in
+		// the snapshot or discarded, so readers must not wait for them.
+		a.applied.skipTo(a.tracked.reset())
 	}
 	return nil
 }
 
-// swap replaces the state by another server's while nothing is applied. fetch
-// gets the state as it is; the snapshot that it returns must be at or above
-// that.
+// swap pauses applying and replaces the state with another server's. fetch must
+// return a snapshot at least as new as the state it is given.
 func (a *adapter) swap(fetch func(have *fsm.Root) (io.ReadCloser, error)) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -107,13 +104,14 @@ func (a *adapter) swap(fetch func(have *fsm.Root) (io.ReadCloser, error)) error 
 		return err
 	}
 	defer r.Close()
-	// Decoded apart first: what is behind must not replace what is ahead.
+	// Decode into a scratch machine first, so that an older state cannot replace a
+	// newer one.
 	fresh := fsm.New(fsm.Options{RingSize: 1})
 	if err := fresh.Restore(r); err != nil {
-		return fmt.Errorf("decode the state of another server: %w", err)
+		return fmt.Errorf("decode remote state: %w", err)
 	}
 	if got := fresh.Root().Position(); got.Index < have.Position().Index {
-		return fmt.Errorf("the other server's state is at entry %d, this one's at %d", got.Index, have.Position().Index)
+		return fmt.Errorf("remote state at index %d is behind local index %d", got.Index, have.Position().Index)
 	}
 	pr, pw := io.Pipe()
 	written := make(chan error, 1)
@@ -128,10 +126,10 @@ func (a *adapter) swap(fetch func(have *fsm.Root) (io.ReadCloser, error)) error 
 		err = werr
 	}
 	if err != nil {
-		return fmt.Errorf("take the state of another server over: %w", err)
+		return fmt.Errorf("install remote state: %w", err)
 	}
 	a.failed = false
-	a.reached(a.machine.Root().Position().Index)
+	a.publish(a.machine.Root().Position().Index)
 	return nil
 }
 
@@ -140,12 +138,12 @@ type snapshot struct{ s *fsm.Snapshot }
 // Persist streams the snapshot into the sink.
 func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	if _, err := s.s.WriteTo(sink); err != nil {
-		// The sink is broken already; its own error adds nothing.
+		// The write error is the one worth reporting.
 		_ = sink.Cancel()
 		return fmt.Errorf("write snapshot %s: %w", sink.ID(), err)
 	}
 	return sink.Close()
 }
 
-// Release is a no-op: the root is garbage once nobody points to it.
+// Release implements raft.FSMSnapshot.
 func (s *snapshot) Release() {}

@@ -19,8 +19,7 @@ func entry(t *testing.T, cmds ...*commandv1.Command) []byte {
 	return data
 }
 
-// TestNothingIsAppliedAfterAFailure: the state would miss an entry, and a
-// snapshot of it would spread that.
+// After a failure the state is missing an entry, which a snapshot would propagate.
 func TestNothingIsAppliedAfterAFailure(t *testing.T) {
 	unknown := put("k", nil)
 	unknown.Version = fsm.CommandVersion + 1
@@ -32,16 +31,16 @@ func TestNothingIsAppliedAfterAFailure(t *testing.T) {
 			var failures []error
 			a := &adapter{machine: fsm.New(fsm.Options{}), applied: new(waitList), fatal: func(err error) { failures = append(failures, err) }}
 			if got, ok := a.Apply(&raft.Log{Index: 1, Term: 1, Data: entry(t, put("a", nil))}).([]*commandv1.Result); !ok || len(got) != 1 {
-				t.Fatalf("a good entry gave %v", got)
+				t.Fatalf("Apply(valid) = %v, want one result", got)
 			}
 			if got := a.Apply(&raft.Log{Index: 2, Term: 1, Data: bad}); got != nil {
-				t.Errorf("the bad entry gave %v", got)
+				t.Errorf("Apply(invalid) = %v, want nil", got)
 			}
 			if len(failures) != 1 {
 				t.Fatalf("failures: %v, want one", failures)
 			}
 			if got := a.Apply(&raft.Log{Index: 3, Term: 1, Data: entry(t, put("b", nil))}); got != nil {
-				t.Errorf("the entry after it gave %v", got)
+				t.Errorf("Apply after failure = %v, want nil", got)
 			}
 			if rev := a.machine.Root().Revision(); rev != 1 || a.applied.index != 1 {
 				t.Errorf("the state is at revision %d, index %d; want 1 and 1", rev, a.applied.index)

@@ -13,27 +13,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// idLen is the length of a server id, a UUID as text.
+// idLen is the length of a server ID, a textual UUID.
 const idLen = 36
 
-// preambleTimeout bounds the wait for the id at the start of a connection.
+// preambleTimeout bounds the wait for the ID at the start of a connection.
 const preambleTimeout = 5 * time.Second
 
-// addressed makes sure that Raft talks to the server that it means. Whoever
-// dials first says the id of the server that it wants to reach, and a server
-// with another id ends the connection. Without that, a server that lost its
-// data and came back under a new id at the old address would vote and
-// acknowledge in the name of the one that it was.
-type addressed struct {
+// idCheckLayer ensures that Raft reaches the intended server. The dialer first
+// sends the target's ID, and any other server closes the connection. Otherwise a
+// wiped server that returned at the same address would vote and acknowledge entries
+// as its former self.
+type idCheckLayer struct {
 	raft.StreamLayer
 	self raft.ServerID
 }
 
-// Dial takes what addressBook made: "<id>@<host:port>".
-func (a addressed) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+// Dial connects to an address from addressBook, "<id>@<host:port>".
+func (a idCheckLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	id, target, ok := strings.Cut(string(address), "@")
 	if !ok || len(id) != idLen {
-		return nil, fmt.Errorf("dial server at %s: it is not in this server's configuration", address)
+		return nil, fmt.Errorf("dial %s: server is not in the Raft configuration", address)
 	}
 	conn, err := a.StreamLayer.Dial(raft.ServerAddress(target), timeout)
 	if err != nil {
@@ -41,7 +40,7 @@ func (a addressed) Dial(address raft.ServerAddress, timeout time.Duration) (net.
 	}
 	err = errors.Join(conn.SetWriteDeadline(time.Now().Add(timeout)), writeAll(conn, id), conn.SetWriteDeadline(time.Time{}))
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("greet server %s at %s: %w", id, target, err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("send preamble to server %s at %s: %w", id, target, err), conn.Close())
 	}
 	return conn, nil
 }
@@ -51,25 +50,25 @@ func writeAll(w io.Writer, s string) error {
 	return err
 }
 
-// Accept returns connections whose first Read checks the id, so that a peer
-// that is slow to say it holds up nobody else.
-func (a addressed) Accept() (net.Conn, error) {
+// Accept defers the ID check to the first Read so that a slow peer cannot block the
+// accept loop.
+func (a idCheckLayer) Accept() (net.Conn, error) {
 	conn, err := a.StreamLayer.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return &meantConn{Conn: conn, self: a.self}, nil
+	return &idCheckConn{Conn: conn, self: a.self}, nil
 }
 
-type meantConn struct {
+type idCheckConn struct {
 	net.Conn
 	self raft.ServerID
 	once sync.Once
 	err  error
 }
 
-// Read reads what follows the id.
-func (c *meantConn) Read(p []byte) (int, error) {
+// Read returns the data that follows the ID.
+func (c *idCheckConn) Read(p []byte) (int, error) {
 	c.once.Do(func() { c.err = c.check() })
 	if c.err != nil {
 		return 0, c.err
@@ -77,7 +76,7 @@ func (c *meantConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-func (c *meantConn) check() error {
+func (c *idCheckConn) check() error {
 	var id [idLen]byte
 	if err := c.SetReadDeadline(time.Now().Add(preambleTimeout)); err != nil {
 		return err
@@ -86,21 +85,20 @@ func (c *meantConn) check() error {
 		return err
 	}
 	if string(id[:]) != string(c.self) {
-		return errors.Join(fmt.Errorf("%s wants server %q, this is %s", c.RemoteAddr(), id[:], c.self), c.Close())
+		return errors.Join(fmt.Errorf("connection from %s is for server %q, not %s", c.RemoteAddr(), id[:], c.self), c.Close())
 	}
 	return c.SetReadDeadline(time.Time{})
 }
 
-// addressBook gives Raft's transport the address of a server together with its
-// id.
+// addressBook resolves a server ID to "<id>@<host:port>".
 type addressBook struct {
 	raft atomic.Pointer[raft.Raft]
-	// silent: Raft calls nobody any more.
+	// silent disables all outgoing Raft RPCs.
 	silent atomic.Bool
 }
 
-// Silence ends Raft's calls to other servers: this one was removed and must not
-// disturb them with elections.
+// Silence stops outgoing Raft RPCs so that a removed server cannot disrupt the
+// cluster with elections.
 func (r *Replica) Silence() { r.book.silent.Store(true) }
 
 // ServerAddr implements raft.ServerAddressProvider.
@@ -124,8 +122,7 @@ func (b *addressBook) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return "", fmt.Errorf("server %s is not in the configuration", id)
 }
 
-// EncodePeer implements raft.Transport: what peers are told as a server's
-// address is the address alone.
+// EncodePeer implements raft.Transport. It omits the ID prefix.
 func (t transport) EncodePeer(_ raft.ServerID, address raft.ServerAddress) []byte {
 	return []byte(address)
 }

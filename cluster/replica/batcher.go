@@ -9,14 +9,12 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Batcher packs proposals into log entries: it takes what is queued and never
-// waits for more, so a single writer pays nothing and a thousand share the cost
-// of a disk write. It has no goroutine, clock or randomness of its own and
-// moves only when it is called; the proposer drives it, and so do simulations.
-// Safe for concurrent use.
+// A Batcher groups queued proposals into log entries. It never waits for more, so a
+// lone writer sees no delay while concurrent writers share a disk write. It has no
+// goroutine, clock or randomness of its own, which lets simulations drive it. It is
+// safe for concurrent use.
 type Batcher struct {
-	// now and newID make the stamps: unix nanoseconds and ids never given
-	// before.
+	// now returns Unix nanoseconds and newID a unique ID.
 	now   func() int64
 	newID func() string
 
@@ -28,7 +26,7 @@ type Batcher struct {
 	closed   bool        // guarded by mu
 }
 
-// Proposal is the commands of one call and how they ended.
+// A Proposal holds the commands of one call and their outcome.
 type Proposal struct {
 	cmds []*commandv1.Command
 	size int
@@ -41,11 +39,11 @@ type Proposal struct {
 // Done is closed when the outcome is known.
 func (p *Proposal) Done() <-chan struct{} { return p.done }
 
-// Outcome is that of a proposal that is done: one result for each command, or
-// an error that says whether they may have taken effect.
+// Outcome returns one result per command, or an error. It is valid once Done is
+// closed.
 func (p *Proposal) Outcome() ([]*commandv1.Result, error) { return p.results, p.err }
 
-// Batch is one log entry on its way.
+// A Batch is a log entry in flight.
 type Batch struct {
 	// Data is the encoded commandv1.Entry, Commands the number of its commands.
 	Data     []byte
@@ -54,19 +52,18 @@ type Batch struct {
 	proposals []*Proposal
 }
 
-// NewBatcher makes a batcher that stamps commands by now and newID.
+// NewBatcher returns a Batcher that stamps commands using now and newID.
 func NewBatcher(now func() int64, newID func() string) *Batcher {
 	return &Batcher{now: now, newID: newID}
 }
 
-// Add queues the commands of one call, at least one; they stay together and in
-// order. The caller keeps cmds and may add them again even while an earlier
-// attempt is under way: what is stamped is a copy. The error is ErrTooLarge,
-// ErrBusy or ErrClosed.
+// Add queues one or more commands, which stay together and in order. It stamps
+// copies, so cmds may be added again while still in flight. The error is
+// [ErrTooLarge], [ErrBusy] or [ErrClosed].
 func (b *Batcher) Add(cmds []*commandv1.Command) (*Proposal, error) {
 	pr := &Proposal{cmds: make([]*commandv1.Command, len(cmds)), done: make(chan struct{})}
 	for i, c := range cmds {
-		pr.cmds[i] = stampable(c)
+		pr.cmds[i] = copyEnvelope(c)
 		n := proto.Size(c)
 		if n > maxCommandBytes {
 			return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrTooLarge, n, maxCommandBytes)
@@ -87,12 +84,11 @@ func (b *Batcher) Add(cmds []*commandv1.Command) (*Proposal, error) {
 	return pr, nil
 }
 
-// Next takes the next entry off the queue; nil if nothing is queued or as many
-// are in flight as may be. The entries must reach the log in the order in which
-// Next gives them, and each must be given back by Finish.
+// Next returns the next batch, or nil if the queue is empty or too many are in
+// flight. The caller must append batches in order and call Finish for each.
 func (b *Batcher) Next() *Batch {
 	for {
-		batch := b.take()
+		batch := b.dequeue()
 		if batch == nil {
 			return nil
 		}
@@ -104,7 +100,7 @@ func (b *Batcher) Next() *Batch {
 	}
 }
 
-func (b *Batcher) take() *Batch {
+func (b *Batcher) dequeue() *Batch {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.queue) == 0 || b.inFlight == entriesInFlight {
@@ -147,18 +143,18 @@ func (b *Batcher) encode(batch *Batch) error {
 	return err
 }
 
-// Finish ends a batch: with one result for each of its commands, or with err.
+// Finish completes a batch with one result per command, or with err.
 func (b *Batcher) Finish(batch *Batch, results []*commandv1.Result, err error) {
 	if err == nil && len(results) != batch.Commands {
-		err = fmt.Errorf("%w: the state machine gave no results", ErrUnknownOutcome)
+		err = fmt.Errorf("%w: state machine returned no results", ErrUnknownOutcome)
 	}
 	b.mu.Lock()
 	b.inFlight--
 	b.mu.Unlock()
-	b.end(batch.proposals, results, err)
+	b.complete(batch.proposals, results, err)
 }
 
-func (b *Batcher) end(proposals []*Proposal, results []*commandv1.Result, err error) {
+func (b *Batcher) complete(proposals []*Proposal, results []*commandv1.Result, err error) {
 	for _, pr := range proposals {
 		if err == nil {
 			pr.results, results = results[:len(pr.cmds):len(pr.cmds)], results[len(pr.cmds):]
@@ -171,27 +167,26 @@ func (b *Batcher) end(proposals []*Proposal, results []*commandv1.Result, err er
 	}
 }
 
-// Close refuses what is queued and everything that comes. What is in flight is
-// still to be finished.
+// Close rejects queued and future proposals. Batches in flight must still be
+// finished.
 func (b *Batcher) Close() {
 	b.mu.Lock()
 	b.closed = true
 	queue := b.queue
 	b.queue, b.commands = nil, 0
 	b.mu.Unlock()
-	b.end(queue, nil, ErrClosed)
+	b.complete(queue, nil, ErrClosed)
 }
 
-// Queued is the number of commands that wait, of at most queueCommands.
+// Queued returns the number of queued commands.
 func (b *Batcher) Queued() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.commands
 }
 
-// stampable copies what is around the operation; the operation itself is only
-// read.
-func stampable(c *commandv1.Command) *commandv1.Command {
+// copyEnvelope returns a copy of c that shares its operation.
+func copyEnvelope(c *commandv1.Command) *commandv1.Command {
 	return &commandv1.Command{
 		Version: c.GetVersion(), RequestId: c.GetRequestId(), Identity: c.GetIdentity(),
 		ExpectedTerm: c.GetExpectedTerm(), StampedId: c.GetStampedId(), Op: c.GetOp(),

@@ -7,10 +7,9 @@ import (
 	"trivet/internal/fault"
 )
 
-// stampClock gives the leader's time: it starts at the wall clock (or at the
-// last stamp applied, whichever is later) when leadership begins and from then
-// on advances with the monotonic clock, so a step of the wall clock moves no
-// deadline.
+// stampClock timestamps commands. Each term it starts at the later of the wall
+// clock and the last applied timestamp. It then advances monotonically, so wall
+// clock steps do not move deadlines.
 type stampClock struct {
 	mu   sync.Mutex
 	base int64
@@ -29,8 +28,8 @@ func (c *stampClock) start(lastApplied int64) {
 	c.base = max(wall, lastApplied)
 }
 
-// raise makes the clock go on from t if it has not come that far.
-func (c *stampClock) raise(t int64) {
+// advanceTo moves the clock forward to t if it is earlier.
+func (c *stampClock) advanceTo(t int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.nowLocked() < t {

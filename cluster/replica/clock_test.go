@@ -16,23 +16,23 @@ func TestStampClock(t *testing.T) {
 		// The last leader's clock was an hour ahead.
 		c.start(begin + int64(time.Hour))
 		if got, want := c.now(), begin+int64(time.Hour); got != want {
-			t.Errorf("after a start behind the last stamp: %d, want to go on from it, %d", got, want)
+			t.Errorf("after start: now() = %d, want %d", got, want)
 		}
 		time.Sleep(time.Second)
 		if got, want := c.now(), begin+int64(time.Hour+time.Second); got != want {
 			t.Errorf("a second later: %d, want %d", got, want)
 		}
-		// The next term does not take it back, although its state is older.
+		// A new term with an older state does not rewind the clock.
 		c.start(begin)
 		if got, want := c.now(), begin+int64(time.Hour+time.Second); got != want {
 			t.Errorf("at the start of the next term: %d, want %d", got, want)
 		}
-		// Entries of earlier terms turn out to be later still.
-		c.raise(begin)
+		// Entries from earlier terms may carry later timestamps.
+		c.advanceTo(begin)
 		if got, want := c.now(), begin+int64(time.Hour+time.Second); got != want {
 			t.Errorf("raised to a time that is past: %d, want %d", got, want)
 		}
-		c.raise(begin + int64(2*time.Hour))
+		c.advanceTo(begin + int64(2*time.Hour))
 		time.Sleep(time.Minute)
 		if got, want := c.now(), begin+int64(2*time.Hour+time.Minute); got != want {
 			t.Errorf("a minute after it was raised: %d, want %d", got, want)

@@ -12,20 +12,19 @@ import (
 	"trivet/fsm"
 )
 
-// Timeouts at multiplier 1. Heartbeat and election are equal and the lease is
-// half of them: measured on a busy two-core machine, shorter ones flap and
-// longer ones only lengthen the failovers that the death watch does not see.
+// Timeouts at multiplier 1. The election timeout equals the heartbeat timeout. On a
+// busy two-core machine, shorter values cause spurious elections, and longer ones
+// only slow the failovers that deathwatch misses.
 const (
 	baseHeartbeat = 500 * time.Millisecond
 	baseLease     = 250 * time.Millisecond
-	// commitTimeout is how soon followers are told that an entry is committed
-	// when no other entry follows. A write through a follower and every watch on
-	// one wait for that: measured on three servers, 10 ms per write instead of
-	// 100 with 50 ms here, for 2 % of a core more when idle.
+	// commitTimeout is how soon followers learn of a commit when no entry follows.
+	// Their writes and watches wait for it. Compared with 50 ms, it cuts a write from
+	// 100 ms to 10 ms and costs 2% of a core when idle.
 	commitTimeout = 5 * time.Millisecond
 )
 
-// Bounds of the proposer.
+// Proposer limits.
 const (
 	queueCommands   = 4096
 	queueBytes      = 4 << 20
@@ -36,7 +35,7 @@ const (
 	maxCommandBytes = 512 << 10
 )
 
-// Config of a Replica.
+// Config configures a Replica.
 type Config struct {
 	// DataDir holds the server id, the log and the snapshots. Created with mode
 	// 0700.
@@ -49,11 +48,10 @@ type Config struct {
 	Machine *fsm.Machine
 	// Stream carries Raft's connections.
 	Stream raft.StreamLayer
-	// AskTerm asks another server for the newest term it knows; required for
-	// linearizable reads with more than one voter.
-	AskTerm AskTerm
-	// Cluster is the name of the cluster, recorded in the data directory; a
-	// directory of another one is refused. Empty: not looked at.
+	// QueryTerm is required for linearizable reads with more than one voter.
+	QueryTerm QueryTerm
+	// Cluster, if set, is recorded in the data directory. Another cluster's directory
+	// is rejected.
 	Cluster string
 	// Logger receives this package's and Raft's records.
 	Logger *slog.Logger
@@ -61,15 +59,15 @@ type Config struct {
 	// SnapshotThreshold is the number of log entries after which a snapshot is
 	// taken; 0 means 8192.
 	SnapshotThreshold uint64
-	// SnapshotInterval is how often the threshold is looked at; 0 means 30 s.
+	// SnapshotInterval is how often the threshold is checked; 0 means 30 s.
 	SnapshotInterval time.Duration
 	// TrailingLogs is the number of entries kept behind a snapshot for slow
 	// followers; 0 means 10240.
 	TrailingLogs uint64
-	// WriteDeadline is how long a write to the log may take at multiplier 1
-	// before the process has to end; 0 means logstore.DefaultDeadline.
+	// WriteDeadline, scaled by Multiplier, is the duration after which a log write is
+	// fatal; 0 means logstore.DefaultDeadline.
 	WriteDeadline time.Duration
-	// NoSync skips fsync. For benches only: an acknowledged write can be lost.
+	// NoSync skips fsync and may lose acknowledged writes. It is for benchmarks only.
 	NoSync bool
 }
 
@@ -86,8 +84,8 @@ func (c Config) withDefaults() Config {
 	if c.TrailingLogs == 0 {
 		c.TrailingLogs = 10240
 	}
-	if c.AskTerm == nil {
-		c.AskTerm = func(context.Context, Voter) (uint64, error) { return 0, errors.New("there is no way to ask") }
+	if c.QueryTerm == nil {
+		c.QueryTerm = func(context.Context, Voter) (uint64, error) { return 0, errors.New("term queries are not configured") }
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -95,7 +93,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports everything that is wrong with the configuration.
+// Validate returns all errors in the configuration.
 func (c Config) Validate() error {
 	var errs []error
 	if c.DataDir == "" {

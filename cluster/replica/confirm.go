@@ -9,66 +9,62 @@ import (
 	"time"
 )
 
-// confirmTimeout bounds one round at multiplier 1. It is longer than an
-// election, so a round that hangs is one of a leader that was deposed.
+// confirmTimeout bounds one round at multiplier 1. It exceeds an election, so a
+// leader that reaches it has probably been deposed.
 const confirmTimeout = 2 * baseHeartbeat
 
 // Voter is a server that takes part in elections.
 type Voter struct{ ID, Address string }
 
-// AskTerm asks another server for the newest term that it has seen or voted
-// in. It must make sure that the server with that id answers, and none that
-// took its address over.
-type AskTerm func(ctx context.Context, v Voter) (term uint64, err error)
+// A QueryTerm function returns the highest term that v has seen. It must verify the
+// responder's ID, since addresses can be reused.
+type QueryTerm func(ctx context.Context, v Voter) (term uint64, err error)
 
-// NewestTerm is the newest term that this replica has seen. A voter adopts a
-// term before its vote in it leaves the process, so a vote that a later leader
-// could count on is in the answer, or was given after it.
+// NewestTerm returns the highest term this replica has seen. Raft adopts a term
+// before voting in it, so the result covers every vote cast so far.
 func (r *Replica) NewestTerm() uint64 { return r.raft.CurrentTerm() }
 
-// ConfirmStats count the rounds of confirmation.
+// ConfirmStats counts leadership confirmation rounds.
 type ConfirmStats struct {
-	// Rounds were asked, Failed of them had no quorum, Redone of them were asked
-	// again because this process had been paused.
+	// Of all Rounds, Failed found no quorum and Redone were repeated after a process
+	// pause.
 	Rounds, Failed, Redone uint64
 }
 
-// confirmer asks a quorum of the voters whether a term is still the newest.
+// A confirmer checks with a quorum that a term is still current.
 //
-// Raft's own VerifyLeader can count the answer to a heartbeat that was sent
-// before the question. Here the question is sent after the round began, and an
-// answer with the leader's own term shows that at its time no quorum had voted
-// for a later one: whatever was acknowledged before the round began was so by
-// this leader or an earlier one.
+// Raft's VerifyLeader may count the response to a heartbeat sent before the call.
+// Here each query is sent after the round begins, so a quorum at the leader's term
+// proves that no later leader had acknowledged a write by then.
 type confirmer struct {
 	self    string
 	voters  func() ([]Voter, error)
 	term    func() uint64
-	ask     AskTerm
+	query   QueryTerm
 	timeout time.Duration
 	pauses  *pauseDetector
 
 	rounds, failed, redone atomic.Uint64
 }
 
-var errDeposed = errors.New("a voter knows a later term")
+var errDeposed = errors.New("a voter has a higher term")
 
-// maxRedone bounds the rounds of one confirmation on a machine that starves.
-const maxRedone = 5
+// maxRounds limits the rounds of one confirmation on an overloaded machine.
+const maxRounds = 5
 
-var errPaused = errors.New("this process keeps being paused")
+var errPaused = errors.New("process paused repeatedly")
 
-// confirm runs rounds until one was not disturbed by a pause of this process.
+// confirm repeats rounds until one completes without a process pause.
 func (c *confirmer) confirm(ctx context.Context, term uint64) error {
-	for range maxRedone {
-		before := c.pauses.seen()
+	for range maxRounds {
+		before := c.pauses.total()
 		c.rounds.Add(1)
 		err := c.round(ctx, term)
 		if err != nil {
 			c.failed.Add(1)
 			return err
 		}
-		if c.pauses.seen() == before {
+		if c.pauses.total() == before {
 			return nil
 		}
 		c.redone.Add(1)
@@ -76,8 +72,8 @@ func (c *confirmer) confirm(ctx context.Context, term uint64) error {
 	return errPaused
 }
 
-// round asks all voters at once and returns when a quorum, this server
-// included, has answered with term.
+// round queries all voters in parallel until a quorum, including this server,
+// reports term.
 func (c *confirmer) round(ctx context.Context, term uint64) error {
 	voters, err := c.voters()
 	if err != nil {
@@ -85,31 +81,30 @@ func (c *confirmer) round(ctx context.Context, term uint64) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	need, asked, votes := len(voters)/2+1, 0, 0
-	// Buffered: whoever answers late finds nobody waiting and ends.
-	answers := make(chan answer, len(voters))
+	need, pending, votes := len(voters)/2+1, 0, 0
+	responses := make(chan termResponse, len(voters))
 	for _, v := range voters {
 		if v.ID == c.self {
 			votes++
 			continue
 		}
-		asked++
+		pending++
 		go func() {
-			t, err := c.ask(ctx, v)
-			answers <- answer{t, err}
+			t, err := c.query(ctx, v)
+			responses <- termResponse{t, err}
 		}()
 	}
 	var last error
-	// All askers are waited for: they end with ctx, soon after a quorum.
+	// Cancel and wait for the remaining queries.
 	defer func() {
 		cancel()
-		for ; asked > 0; asked-- {
-			<-answers
+		for ; pending > 0; pending-- {
+			<-responses
 		}
 	}()
-	for votes < need && asked > 0 {
-		a := <-answers
-		asked--
+	for votes < need && pending > 0 {
+		a := <-responses
+		pending--
 		switch {
 		case a.err != nil:
 			last = a.err
@@ -118,12 +113,12 @@ func (c *confirmer) round(ctx context.Context, term uint64) error {
 		case a.term == term:
 			votes++
 		default:
-			// It has not heard of this term yet and can still vote in it.
+			// The voter has not seen this term and could still vote in it.
 			last = fmt.Errorf("a voter is at term %d", a.term)
 		}
 	}
 	if votes < need {
-		return fmt.Errorf("%d of %d voters confirmed term %d: %w", votes, len(voters), term, orNone(last))
+		return fmt.Errorf("%d of %d voters confirmed term %d: %w", votes, len(voters), term, orNotVoter(last))
 	}
 	if now := c.term(); now != term {
 		return fmt.Errorf("%w: %d, not %d", errDeposed, now, term)
@@ -131,24 +126,23 @@ func (c *confirmer) round(ctx context.Context, term uint64) error {
 	return nil
 }
 
-type answer struct {
+type termResponse struct {
 	term uint64
 	err  error
 }
 
-func orNone(err error) error {
+func orNotVoter(err error) error {
 	if err == nil {
-		return errors.New("this server has no vote")
+		return errors.New("this server is not a voter")
 	}
 	return err
 }
 
-// pauseDetector counts the times at which this process did not run for longer
-// than limit: stopped by a signal, by the hypervisor, or starved.
+// A pauseDetector counts the times the process did not run for longer than limit,
+// whether due to a signal, the hypervisor or CPU starvation.
 type pauseDetector struct {
 	limit time.Duration
-	// last is when the process was last seen running, monotonic nanoseconds
-	// since began.
+	// last is the latest observation, in monotonic nanoseconds since began.
 	began time.Time
 	last  atomic.Int64
 	count atomic.Uint64
@@ -169,25 +163,25 @@ func (p *pauseDetector) run() {
 	for {
 		select {
 		case <-tick.C:
-			p.look()
+			p.observe()
 		case <-p.stop:
 			return
 		}
 	}
 }
 
-// look notes that the process runs and counts a gap before now.
-func (p *pauseDetector) look() {
+// observe records that the process is running and counts any preceding pause.
+func (p *pauseDetector) observe() {
 	now := int64(time.Since(p.began))
 	if last := p.last.Swap(now); now-last > int64(p.limit) {
 		p.count.Add(1)
 	}
 }
 
-// seen is the number of pauses up to now, one that ended just now included.
-func (p *pauseDetector) seen() uint64 {
+// total returns the number of pauses, including one that just ended.
+func (p *pauseDetector) total() uint64 {
 	if int64(time.Since(p.began))-p.last.Load() > int64(p.limit) {
-		p.look()
+		p.observe()
 	}
 	return p.count.Load()
 }

@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// council is a confirmer whose voters the test plays; "a" leads in term 5.
-type council struct {
+// confirmFixture is a confirmer with fake voters. Server "a" leads term 5.
+type confirmFixture struct {
 	*confirmer
-	terms map[string]uint64 // answers; none: no answer
-	own   uint64
-	onAsk func()
+	terms   map[string]uint64 // responses by voter; absent voters hang
+	own     uint64
+	onQuery func()
 }
 
-func newCouncil(t *testing.T, voters ...string) *council {
-	c := &council{terms: make(map[string]uint64), own: 5}
+func newConfirmFixture(t *testing.T, voters ...string) *confirmFixture {
+	c := &confirmFixture{terms: make(map[string]uint64), own: 5}
 	c.confirmer = &confirmer{
 		self: "a", term: func() uint64 { return c.own }, timeout: time.Second, pauses: newPauseDetector(time.Second),
 		voters: func() ([]Voter, error) {
@@ -27,9 +27,9 @@ func newCouncil(t *testing.T, voters ...string) *council {
 			}
 			return out, nil
 		},
-		ask: func(ctx context.Context, v Voter) (uint64, error) {
-			if c.onAsk != nil {
-				c.onAsk()
+		query: func(ctx context.Context, v Voter) (uint64, error) {
+			if c.onQuery != nil {
+				c.onQuery()
 			}
 			term, ok := c.terms[v.ID]
 			if !ok {
@@ -45,31 +45,31 @@ func newCouncil(t *testing.T, voters ...string) *council {
 
 func TestConfirmNeedsAQuorumOfTheVoters(t *testing.T) {
 	for name, tc := range map[string]struct {
-		voters []string
-		terms  map[string]uint64
-		own    uint64
-		ok     bool
-		why    error
+		voters  []string
+		terms   map[string]uint64
+		own     uint64
+		ok      bool
+		wantErr error
 	}{
-		"alone":                          {voters: []string{"a"}, ok: true},
-		"one of two others":              {voters: []string{"a", "b", "c"}, terms: map[string]uint64{"b": 5}, ok: true},
-		"nobody answers":                 {voters: []string{"a", "b", "c"}, why: context.DeadlineExceeded},
-		"one of four others":             {voters: []string{"a", "b", "c", "d", "e"}, terms: map[string]uint64{"b": 5}, why: context.DeadlineExceeded},
-		"a later term":                   {voters: []string{"a", "b", "c"}, terms: map[string]uint64{"b": 6}, why: errDeposed},
-		"voters that are behind":         {voters: []string{"a", "b", "c"}, terms: map[string]uint64{"b": 4, "c": 4}},
-		"two others, this one no voter":  {voters: []string{"b", "c"}, terms: map[string]uint64{"b": 5, "c": 5}, ok: true},
-		"one other, this one no voter":   {voters: []string{"b", "c"}, terms: map[string]uint64{"b": 5}, why: context.DeadlineExceeded},
-		"this one has voted in the next": {voters: []string{"a", "b", "c"}, terms: map[string]uint64{"b": 5}, own: 6, why: errDeposed},
+		"alone":                   {voters: []string{"a"}, ok: true},
+		"one of two others":       {voters: []string{"a", "b", "c"}, terms: map[string]uint64{"b": 5}, ok: true},
+		"no responses":            {voters: []string{"a", "b", "c"}, wantErr: context.DeadlineExceeded},
+		"one of four others":      {voters: []string{"a", "b", "c", "d", "e"}, terms: map[string]uint64{"b": 5}, wantErr: context.DeadlineExceeded},
+		"a later term":            {voters: []string{"a", "b", "c"}, terms: map[string]uint64{"b": 6}, wantErr: errDeposed},
+		"voters that are behind":  {voters: []string{"a", "b", "c"}, terms: map[string]uint64{"b": 4, "c": 4}},
+		"nonvoter with quorum":    {voters: []string{"b", "c"}, terms: map[string]uint64{"b": 5, "c": 5}, ok: true},
+		"nonvoter without quorum": {voters: []string{"b", "c"}, terms: map[string]uint64{"b": 5}, wantErr: context.DeadlineExceeded},
+		"own term advanced":       {voters: []string{"a", "b", "c"}, terms: map[string]uint64{"b": 5}, own: 6, wantErr: errDeposed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newCouncil(t, tc.voters...)
+				c := newConfirmFixture(t, tc.voters...)
 				c.terms = tc.terms
 				if tc.own != 0 {
 					c.own = tc.own
 				}
 				err := c.confirm(t.Context(), 5)
-				if (err == nil) != tc.ok || tc.why != nil && !errors.Is(err, tc.why) {
+				if (err == nil) != tc.ok || tc.wantErr != nil && !errors.Is(err, tc.wantErr) {
 					t.Errorf("got %v", err)
 				}
 			})
@@ -77,14 +77,13 @@ func TestConfirmNeedsAQuorumOfTheVoters(t *testing.T) {
 	}
 }
 
-// TestRoundThatAPauseDisturbedIsAskedAgain: nobody can say how old its answers
-// are.
-func TestRoundThatAPauseDisturbedIsAskedAgain(t *testing.T) {
+// Responses received across a pause may be arbitrarily old.
+func TestConfirmRetriesAfterPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCouncil(t, "a", "b")
+		c := newConfirmFixture(t, "a", "b")
 		c.terms["b"] = 5
 		pauses := 2
-		c.onAsk = func() {
+		c.onQuery = func() {
 			if pauses > 0 {
 				pauses--
 				c.pauses.count.Add(1)
@@ -98,17 +97,17 @@ func TestRoundThatAPauseDisturbedIsAskedAgain(t *testing.T) {
 		}
 		pauses = 100
 		if err := c.confirm(t.Context(), 5); !errors.Is(err, errPaused) {
-			t.Errorf("on a machine that starves: %v", err)
+			t.Errorf("confirm() = %v, want errPaused", err)
 		}
 	})
 }
 
 func TestPauseIsCountedOnce(t *testing.T) {
 	p := &pauseDetector{limit: time.Minute, began: time.Now().Add(-time.Hour), stop: make(chan struct{})}
-	if n := p.seen(); n != 1 {
+	if n := p.total(); n != 1 {
 		t.Errorf("after an hour: %d, want 1", n)
 	}
-	if n := p.seen(); n != 1 {
-		t.Errorf("at once again: %d, want 1", n)
+	if n := p.total(); n != 1 {
+		t.Errorf("second call: %d, want 1", n)
 	}
 }

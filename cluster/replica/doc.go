@@ -1,15 +1,9 @@
-// Package replica runs one voter: Raft, its stores, the adapter between Raft
-// and the state machine, and the proposer that turns single commands into
-// group-committed log entries.
+// Package replica runs one Raft member and owns its data directory. It connects
+// Raft to the state machine and group-commits commands into log entries.
 //
-// It owns the data directory. It promises that a result it returns comes from
-// an entry that a quorum stored and that this process's own state machine has
-// applied, and it says of every error whether the command may still take
-// effect (ErrUnknownOutcome) or certainly will not (ErrNotLeader, ErrBusy).
+// A result is returned only after a quorum has stored the entry and the local state
+// machine has applied it. Errors distinguish commands that may still take effect
+// ([ErrUnknownOutcome]) from those that cannot ([ErrNotLeader], [ErrBusy]).
 //
-// It does not decide who may propose what, does not forward to other servers
-// and knows nothing of sessions: that is cluster/engine's and the handlers'
-// work.
-//
-// All methods may be called from any goroutine.
+// Forwarding belongs to cluster/engine and authorization to the RPC handlers.
 package replica

@@ -8,29 +8,30 @@ import (
 )
 
 var (
-	// ErrNotLeader: this replica is not the leader; the command was not
-	// applied and will not be.
+	// ErrNotLeader means that the command was not and will not be applied, because
+	// this replica is not the leader.
 	ErrNotLeader = errors.New("this server is not the leader")
-	// ErrUnknownOutcome: the command may have been applied or may still be.
-	// Send it again under the same number to find out.
+	// ErrUnknownOutcome means that the command may take effect. Retry with the same
+	// request number to find out.
 	ErrUnknownOutcome = errors.New("the outcome is unknown")
-	// ErrBusy: the proposer's queue is full; the command was not applied.
+	// ErrBusy means that the queue is full and the command was not applied.
 	ErrBusy = errors.New("too many writes are waiting")
-	// ErrTooLarge: the command exceeds what one log entry may hold.
+	// ErrTooLarge means that the command exceeds the size limit.
 	ErrTooLarge = errors.New("the command is too large")
-	// ErrClosed: the replica is shutting down.
+	// ErrClosed means that the replica is shutting down.
 	ErrClosed = errors.New("this server is shutting down")
-	// ErrForeignData: the data directory belongs to something else.
+	// ErrForeignData means that the data directory is inconsistent or belongs to
+	// another server or cluster.
 	ErrForeignData = errors.New("the data directory does not belong to this server")
 )
 
-// classify maps Raft's errors to what a caller must know: did it happen?
+// classify wraps a Raft error according to whether the entry may still commit.
 func classify(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress), errors.Is(err, raft.ErrEnqueueTimeout):
 		return fmt.Errorf("%w: %w", ErrNotLeader, err)
 	case errors.Is(err, raft.ErrRaftShutdown):
-		// Shutdown can hit an entry that is already on its way.
+		// The entry may already have been replicated.
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 	default:
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)

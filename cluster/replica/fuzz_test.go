@@ -16,26 +16,26 @@ import (
 
 const fuzzID = "aaaaaaaa-0000-4000-8000-000000000000"
 
-// caller is a connection whose other side has said all that it will.
-type caller struct {
+// fakeConn is a connection with fixed input.
+type fakeConn struct {
 	*bytes.Reader
 	once   sync.Once
 	closed chan struct{}
 }
 
-func newCaller(data []byte) *caller {
-	return &caller{Reader: bytes.NewReader(data), closed: make(chan struct{})}
+func newFakeConn(data []byte) *fakeConn {
+	return &fakeConn{Reader: bytes.NewReader(data), closed: make(chan struct{})}
 }
 
-func (c *caller) Read(p []byte) (int, error)     { return c.Reader.Read(p) }
-func (*caller) Write(p []byte) (int, error)      { return len(p), nil }
-func (c *caller) Close() error                   { c.once.Do(func() { close(c.closed) }); return nil }
-func (*caller) LocalAddr() net.Addr              { return new(net.TCPAddr) }
-func (*caller) RemoteAddr() net.Addr             { return new(net.TCPAddr) }
-func (*caller) SetDeadline(time.Time) error      { return nil }
-func (*caller) SetReadDeadline(time.Time) error  { return nil }
-func (*caller) SetWriteDeadline(time.Time) error { return nil }
-func (c *caller) wasClosed() (closed bool) {
+func (c *fakeConn) Read(p []byte) (int, error)     { return c.Reader.Read(p) }
+func (*fakeConn) Write(p []byte) (int, error)      { return len(p), nil }
+func (c *fakeConn) Close() error                   { c.once.Do(func() { close(c.closed) }); return nil }
+func (*fakeConn) LocalAddr() net.Addr              { return new(net.TCPAddr) }
+func (*fakeConn) RemoteAddr() net.Addr             { return new(net.TCPAddr) }
+func (*fakeConn) SetDeadline(time.Time) error      { return nil }
+func (*fakeConn) SetReadDeadline(time.Time) error  { return nil }
+func (*fakeConn) SetWriteDeadline(time.Time) error { return nil }
+func (c *fakeConn) wasClosed() (closed bool) {
 	select {
 	case <-c.closed:
 		closed = true
@@ -44,36 +44,35 @@ func (c *caller) wasClosed() (closed bool) {
 	return closed
 }
 
-// FuzzPreamble: what follows this server's id is read as it came, and after
-// anything else nothing is.
+// FuzzPreamble checks that data is delivered only after the correct server ID.
 func FuzzPreamble(f *testing.F) {
 	f.Add([]byte(fuzzID + "rest"))
 	f.Add([]byte(fuzzID))
 	f.Add([]byte(strings.Replace(fuzzID, "a", "b", 1) + "rest"))
 	f.Add([]byte("short"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		c := newCaller(data)
-		got, err := io.ReadAll(&meantConn{Conn: c, self: fuzzID})
-		rest, meant := bytes.CutPrefix(data, []byte(fuzzID))
+		c := newFakeConn(data)
+		got, err := io.ReadAll(&idCheckConn{Conn: c, self: fuzzID})
+		rest, matches := bytes.CutPrefix(data, []byte(fuzzID))
 		switch {
-		case meant && (err != nil || !bytes.Equal(got, rest)):
+		case matches && (err != nil || !bytes.Equal(got, rest)):
 			t.Errorf("read %q, %v; want %q", got, err, rest)
-		case !meant && len(got) > 0:
-			t.Errorf("read %q of a peer that means another server", got)
-		case !meant && len(data) >= idLen && (err == nil || !c.wasClosed()):
-			t.Errorf("a peer that means another server is held: %v", err)
+		case !matches && len(got) > 0:
+			t.Errorf("read %q despite a wrong server ID", got)
+		case !matches && len(data) >= idLen && (err == nil || !c.wasClosed()):
+			t.Errorf("connection with a wrong server ID was not closed: %v", err)
 		}
 	})
 }
 
-// callers is a raft.StreamLayer whose connections the test makes.
-type callers struct {
+// fakeLayer is a raft.StreamLayer that accepts injected connections.
+type fakeLayer struct {
 	conns chan net.Conn
 	once  sync.Once
 	ended chan struct{}
 }
 
-func (c *callers) Accept() (net.Conn, error) {
+func (c *fakeLayer) Accept() (net.Conn, error) {
 	select {
 	case conn := <-c.conns:
 		return conn, nil
@@ -81,14 +80,14 @@ func (c *callers) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 }
-func (c *callers) Close() error { c.once.Do(func() { close(c.ended) }); return nil }
-func (*callers) Addr() net.Addr { return new(net.TCPAddr) }
-func (*callers) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
-	return nil, errors.New("nobody is there")
+func (c *fakeLayer) Close() error { c.once.Do(func() { close(c.ended) }); return nil }
+func (*fakeLayer) Addr() net.Addr { return new(net.TCPAddr) }
+func (*fakeLayer) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
+	return nil, errors.New("dial is not supported")
 }
 
-// FuzzRaftCalls: whatever another server sends, this one's Raft hears of whole
-// calls only, and the connection ends.
+// FuzzRaftCalls checks that any input yields only complete RPCs and that the
+// connection closes.
 func FuzzRaftCalls(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte{0, 0x80})
@@ -96,9 +95,9 @@ func FuzzRaftCalls(f *testing.F) {
 	f.Add([]byte{2, 0x81, 0xa4, 'S', 'i', 'z', 'e', 0xff})
 	f.Add([]byte{3, 0x80, 4, 0x80})
 	f.Add([]byte{9})
-	layer := &callers{conns: make(chan net.Conn), ended: make(chan struct{})}
+	layer := &fakeLayer{conns: make(chan net.Conn), ended: make(chan struct{})}
 	trans := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: addressed{layer, fuzzID}, MaxPool: transportPool, MaxRPCsInFlight: 1, Timeout: transportTimeout,
+		Stream: idCheckLayer{layer, fuzzID}, MaxPool: transportPool, MaxRPCsInFlight: 1, Timeout: transportTimeout,
 		MsgpackUseNewTimeFormat: true, Logger: hclog.NewNullLogger(),
 	})
 	done := make(chan struct{})
@@ -122,11 +121,11 @@ func FuzzRaftCalls(f *testing.F) {
 		}
 	}()
 	f.Fuzz(func(t *testing.T, data []byte) {
-		c := newCaller(append([]byte(fuzzID), data...))
+		c := newFakeConn(append([]byte(fuzzID), data...))
 		layer.conns <- c
 		select {
 		case <-c.closed:
-		case <-time.After(testLimit):
+		case <-time.After(testTimeout):
 			t.Errorf("after %x the connection is still open", data)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// hcLog passes what Raft logs to slog. hclog has no such bridge of its own.
+// hcLog adapts slog to the hclog.Logger that Raft requires.
 type hcLog struct {
 	log     *slog.Logger
 	name    string
@@ -73,7 +73,7 @@ func (h *hcLog) With(args ...any) hclog.Logger {
 	return &hcLog{log: h.log.With(args...), name: h.name, implied: append(h.implied[:len(h.implied):len(h.implied)], args...)}
 }
 
-// Named returns a logger with a further part in its name.
+// Named returns a logger with name appended to its name.
 func (h *hcLog) Named(name string) hclog.Logger {
 	if h.name != "" {
 		name = h.name + "." + name
@@ -86,10 +86,10 @@ func (h *hcLog) ResetNamed(name string) hclog.Logger {
 	return &hcLog{log: h.log.With("logger", name), name: name, implied: h.implied}
 }
 
-// SetLevel does nothing: the handler behind slog decides.
+// SetLevel does nothing; the slog handler controls the level.
 func (h *hcLog) SetLevel(hclog.Level) {}
 
-// GetLevel says what the handler behind slog lets through.
+// GetLevel returns the lowest level that the slog handler enables.
 func (h *hcLog) GetLevel() hclog.Level {
 	for _, l := range []hclog.Level{hclog.Trace, hclog.Debug, hclog.Info, hclog.Warn} {
 		if h.enabled(l) {

@@ -15,48 +15,49 @@ import (
 )
 
 const (
-	// idFile holds the server's UUID, in the data directory. As long as the
-	// server has never had Raft state the word unborn follows it.
-	idFile = "server-id"
-	unborn = "new"
+	// idFile holds the server's UUID, followed by pristineMarker until the server
+	// first has Raft state.
+	idFile         = "server-id"
+	pristineMarker = "new"
 	// clusterFile holds the name of the cluster that the directory belongs to.
 	clusterFile = "cluster-name"
 )
 
-// identity is what the data directory says of its server.
+// identity is the content of idFile.
 type identity struct {
 	id string
-	// made: it was made now and is not written yet.
-	made bool
-	// unborn: it has never had Raft state, so it can have forgotten nothing.
-	unborn bool
+	// generated reports that the ID is new and not yet saved.
+	generated bool
+	// pristine reports that the server has never had Raft state, so it cannot have
+	// lost any.
+	pristine bool
 }
 
-// loadID reads the server's id or makes one.
+// loadID reads the server's ID or generates one.
 func loadID(dir string) (identity, error) {
 	raw, err := os.ReadFile(filepath.Join(dir, idFile))
 	if errors.Is(err, os.ErrNotExist) {
-		return identity{id: uuid.NewString(), made: true, unborn: true}, nil
+		return identity{id: uuid.NewString(), generated: true, pristine: true}, nil
 	}
 	if err != nil {
 		return identity{}, fmt.Errorf("read server id: %w", err)
 	}
-	words := strings.Fields(string(raw))
-	if len(words) == 0 || len(words) > 2 || len(words) == 2 && words[1] != unborn {
+	fields := strings.Fields(string(raw))
+	if len(fields) == 0 || len(fields) > 2 || len(fields) == 2 && fields[1] != pristineMarker {
 		return identity{}, fmt.Errorf("%w: %s is damaged", ErrForeignData, filepath.Join(dir, idFile))
 	}
-	if _, err := uuid.Parse(words[0]); err != nil {
+	if _, err := uuid.Parse(fields[0]); err != nil {
 		return identity{}, fmt.Errorf("%w: %s is not a UUID: %w", ErrForeignData, filepath.Join(dir, idFile), err)
 	}
-	return identity{id: words[0], unborn: len(words) == 2}, nil
+	return identity{id: fields[0], pristine: len(fields) == 2}, nil
 }
 
-// saveID writes the id so that a power cut leaves either nothing or all of it,
-// and the files of Raft beside it.
+// saveID atomically writes the ID. It syncs the Raft directory first, so that the
+// ID is never durable without the log.
 func saveID(dir string, i identity) error {
 	line := i.id
-	if i.unborn {
-		line += " " + unborn
+	if i.pristine {
+		line += " " + pristineMarker
 	}
 	err := fsutil.SyncDir(filepath.Join(dir, raftDir))
 	if err == nil {
@@ -68,8 +69,8 @@ func saveID(dir string, i identity) error {
 	return nil
 }
 
-// checkCluster compares the name in the data directory with the one that the
-// certificate names, and writes it when there is none.
+// checkCluster verifies that dir belongs to the named cluster, recording the name
+// on first use.
 func checkCluster(dir, name string) error {
 	if name == "" {
 		return nil
@@ -86,38 +87,37 @@ func checkCluster(dir, name string) error {
 		return fmt.Errorf("read the cluster's name: %w", err)
 	}
 	if got := strings.TrimSpace(string(raw)); got != name {
-		return fmt.Errorf("%w: %s holds data of cluster %q, the certificate is of cluster %q", ErrForeignData, dir, got, name)
+		return fmt.Errorf("%w: %s belongs to cluster %q, but the certificate is for cluster %q", ErrForeignData, dir, got, name)
 	}
 	return nil
 }
 
-// birth is Raft's stable store, noting in the data directory that there is
-// state before Raft can act on it: its current term is the first thing that it
-// stores. A directory whose id says that it has state while it has none was
-// wiped in part, and its server has forgotten votes.
-type birth struct {
+// markingStore calls mark on Raft's first real write, before Raft can act on it.
+// The mark lets Open detect a partially wiped directory, whose server has lost its
+// votes.
+type markingStore struct {
 	raft.StableStore
 	once sync.Once
-	note func() error
+	mark func() error
 }
 
 // SetUint64 implements raft.StableStore.
-func (b *birth) SetUint64(key []byte, v uint64) error {
+func (b *markingStore) SetUint64(key []byte, v uint64) error {
 	if err := b.StableStore.SetUint64(key, v); err != nil || v == 0 {
-		return err // Raft begins by storing that its term is 0
+		return err // Raft stores term 0 at startup
 	}
-	return b.born()
+	return b.markOnce()
 }
 
 // Set implements raft.StableStore.
-func (b *birth) Set(key, v []byte) error {
+func (b *markingStore) Set(key, v []byte) error {
 	if err := b.StableStore.Set(key, v); err != nil {
 		return err
 	}
-	return b.born()
+	return b.markOnce()
 }
 
-func (b *birth) born() (err error) {
-	b.once.Do(func() { err = b.note() })
+func (b *markingStore) markOnce() (err error) {
+	b.once.Do(func() { err = b.mark() })
 	return err
 }

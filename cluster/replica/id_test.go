@@ -9,7 +9,7 @@ import (
 	"trivet/fsm"
 )
 
-func TestDirectoryRemembersWhetherItEverHadState(t *testing.T) {
+func TestPristineMarker(t *testing.T) {
 	m := open(t, t.TempDir(), "127.0.0.1:0", nil)
 	read := func() identity {
 		t.Helper()
@@ -19,7 +19,7 @@ func TestDirectoryRemembersWhetherItEverHadState(t *testing.T) {
 		}
 		return id
 	}
-	if id := read(); id.id != m.ID() || !id.unborn || !m.Fresh() {
+	if id := read(); id.id != m.ID() || !id.pristine || !m.Fresh() {
 		t.Errorf("before the bootstrap: %+v, fresh %v", id, m.Fresh())
 	}
 	m.stop(t)
@@ -28,11 +28,11 @@ func TestDirectoryRemembersWhetherItEverHadState(t *testing.T) {
 		t.Errorf("after a restart without state: fresh %v, state %v", m.Fresh(), m.HasState())
 	}
 	bootstrap(t, m)
-	m.lead(t)
-	if id := read(); id.id != m.ID() || id.unborn {
+	m.waitLeader(t)
+	if id := read(); id.id != m.ID() || id.pristine {
 		t.Errorf("after the bootstrap: %+v", id)
 	}
-	// An empty log under the id of one that had state.
+	// Pair an empty log with the ID of a server that had state.
 	m.stop(t)
 	other := open(t, t.TempDir(), "127.0.0.1:0", nil)
 	other.stop(t)

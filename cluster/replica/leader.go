@@ -8,21 +8,19 @@ import (
 
 const barrierTimeout = 30 * time.Second
 
-// Leadership delivers the beginnings and ends of this replica's leadership in
-// order, leaving out leaderships that ended before the receiver could be told of
-// them. It is closed by Close.
+// Leadership returns an ordered channel of leadership gains and losses. A term that
+// ends before its gain is received is omitted. Close closes the channel.
 func (r *Replica) Leadership() <-chan Leadership { return r.leadership }
 
-// monitor turns Raft's notifications into Leadership events. Raft blocks when
-// its channel is full, so this goroutine never waits for anything slow: the
-// barrier has a goroutine of its own per term.
+// monitor converts Raft's notifications to Leadership events. Raft blocks when its
+// channel is full, so barriers run on separate goroutines.
 func (r *Replica) monitor() {
 	defer r.wg.Done()
 	defer close(r.leadership)
 	var (
-		barrier chan uint64
-		led     uint64
-		queue   []Leadership // at most an end and the next beginning
+		barrier    chan uint64
+		leaderTerm uint64
+		queue      []Leadership // at most one loss followed by one gain
 	)
 	for {
 		var out chan<- Leadership
@@ -36,12 +34,11 @@ func (r *Replica) monitor() {
 		case out <- head:
 			queue = queue[1:]
 		case leads := <-r.notify:
-			// Whatever the notification says, an earlier leadership is over, and
-			// the answer of its barrier, even a good one, is not for this term.
+			// Any notification ends the previous leadership and invalidates its barrier.
 			barrier = nil
-			if led != 0 {
-				queue = end(queue, led)
-				led = 0
+			if leaderTerm != 0 {
+				queue = queueLoss(queue, leaderTerm)
+				leaderTerm = 0
 				r.term.Store(0)
 			}
 			if !leads {
@@ -54,10 +51,10 @@ func (r *Replica) monitor() {
 		case term := <-barrier:
 			barrier = nil
 			if term != 0 {
-				// Entries of earlier terms are applied by now, and one of them may
-				// bear a later time than this server's.
-				r.clock.raise(r.cfg.Machine.Root().Meta().GetTime())
-				led = term
+				// Entries of earlier terms are now applied and may be ahead of this
+				// server's clock.
+				r.clock.advanceTo(r.cfg.Machine.Root().Meta().GetTime())
+				leaderTerm = term
 				r.term.Store(term)
 				queue = append(queue, Leadership{Established: true, Term: term})
 			}
@@ -65,27 +62,26 @@ func (r *Replica) monitor() {
 	}
 }
 
-// end queues the end of a term of leadership. If nobody was told of its
-// beginning yet, there is nothing to take back.
-func end(queue []Leadership, term uint64) []Leadership {
+// queueLoss queues the loss of term, or cancels its gain if that is still
+// undelivered.
+func queueLoss(queue []Leadership, term uint64) []Leadership {
 	if n := len(queue); n > 0 && queue[n-1].Established {
 		return queue[:n-1]
 	}
 	return append(queue, Leadership{Term: term})
 }
 
-// establish waits for the barrier of term and answers with the term, or with 0
-// if leadership was lost meanwhile.
-func (r *Replica) establish(term uint64, answer chan<- uint64) {
+// establish waits for a barrier and sends term, or 0 if leadership was lost.
+func (r *Replica) establish(term uint64, result chan<- uint64) {
 	defer r.barriers.Done()
 	err := r.raft.Barrier(barrierTimeout).Error()
 	switch {
 	case err != nil:
 		r.cfg.Logger.Warn("leadership was lost before it was established", "term", term, "err", err)
-		answer <- 0
+		result <- 0
 	case r.raft.CurrentTerm() != term || r.raft.State() != raft.Leader:
-		answer <- 0
+		result <- 0
 	default:
-		answer <- term
+		result <- term
 	}
 }

@@ -21,23 +21,23 @@ func openLog(cfg Config, dir string) (*logstore.Store, error) {
 	})
 }
 
-// LogStore is the kind of the log store.
+// LogStore returns the kind of log store.
 func (r *Replica) LogStore() string { return string(r.log.Kind()) }
 
-// DiskStats are the figures of the log and its file system.
+// DiskStats returns statistics of the log and its file system.
 func (r *Replica) DiskStats() logstore.Stats { return r.log.Stats() }
 
-// DiskProblems says what is wrong with the disk of the log or the newest
-// snapshot on it. A replica with a problem should not lead while another can.
+// DiskProblems returns the problems of the log and the latest snapshot. A replica
+// with problems should yield leadership.
 func (r *Replica) DiskProblems() []logstore.Problem {
 	return append(r.log.Problems(), r.snapshots.Problems()...)
 }
 
-// Collector measures the log store.
+// Collector returns the log store's metrics.
 func (r *Replica) Collector() prometheus.Collector { return r.log }
 
-// shutdownRaft stops Raft. It does not wait for ever: Raft does not end while
-// it hangs in a write to the disk.
+// shutdownRaft stops Raft. It gives up after closeGrace, because a hung disk write
+// blocks shutdown.
 func (r *Replica) shutdownRaft() error {
 	f := r.raft.Shutdown()
 	done := make(chan error, 1)
@@ -48,14 +48,13 @@ func (r *Replica) shutdownRaft() error {
 	case err := <-done:
 		return err
 	case <-timer.C:
-		return errors.New("close replica: Raft hangs in a write to the disk")
+		return errors.New("close replica: Raft is blocked on a disk write")
 	}
 }
 
-// trackedLog remembers the newest command that was stored in each term. Raft
-// keeps some entries to itself (no-ops, barriers, configurations): the state
-// machine never sees their indexes, so a reader that waited for the commit
-// index would wait for ever on a quiet cluster.
+// trackedLog records the last stored command. No-ops, barriers and configurations
+// never reach the state machine, so on an idle cluster a reader cannot simply wait
+// for the commit index.
 type trackedLog struct {
 	*logstore.Store
 	last atomic.Pointer[logPosition]
@@ -66,8 +65,8 @@ type logPosition struct{ term, index uint64 }
 // StoreLog stores one entry.
 func (t *trackedLog) StoreLog(l *raft.Log) error { return t.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs notes the newest command before storing, so that no reader can see
-// a commit index whose command is not noted.
+// StoreLogs records the last command before storing it, so that no reader sees a
+// commit index whose command is unrecorded.
 func (t *trackedLog) StoreLogs(logs []*raft.Log) error {
 	for i := len(logs) - 1; i >= 0; i-- {
 		if logs[i].Type == raft.LogCommand {
@@ -78,16 +77,16 @@ func (t *trackedLog) StoreLogs(logs []*raft.Log) error {
 	return t.Store.StoreLogs(logs)
 }
 
-// forget drops what was noted and returns its index.
-func (t *trackedLog) forget() uint64 {
+// reset clears the recorded position and returns its index.
+func (t *trackedLog) reset() uint64 {
 	if p := t.last.Swap(nil); p != nil {
 		return p.index
 	}
 	return 0
 }
 
-// lastCommand is the index of the newest command stored in term, or 0. A
-// leader never truncates entries of its own term, so for it the answer holds.
+// lastCommand returns the index of the last command stored in term, or 0. It is
+// reliable on the leader, which never truncates its own term.
 func (t *trackedLog) lastCommand(term uint64) uint64 {
 	if p := t.last.Load(); p != nil && p.term == term {
 		return p.index

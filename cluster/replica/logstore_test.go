@@ -13,7 +13,7 @@ import (
 )
 
 func TestDamagedLogIsRefusedWithAHint(t *testing.T) {
-	m := single(t, nil)
+	m := startSingle(t, nil)
 	m.write(t, "some-key", 20)
 	m.stop(t)
 	path := filepath.Join(m.cfg.DataDir, raftDir, "log.db")
@@ -22,9 +22,9 @@ func TestDamagedLogIsRefusedWithAHint(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, broken := range map[string][]byte{
-		"changed": bytes.ReplaceAll(whole, []byte("some-key"), []byte("some-kex")),
-		"cut off": whole[:len(whole)/2],
-		"empty":   {},
+		"changed":   bytes.ReplaceAll(whole, []byte("some-key"), []byte("some-kex")),
+		"truncated": whole[:len(whole)/2],
+		"empty":     {},
 	} {
 		if err := os.WriteFile(path, broken, 0o600); err != nil {
 			t.Fatal(err)

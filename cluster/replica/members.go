@@ -10,12 +10,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// changeTimeout bounds how long a change of the membership waits for a place
-// in Raft's queue; the change itself takes as long as a quorum does.
+// changeTimeout bounds enqueuing a membership change, not committing it.
 const changeTimeout = 5 * time.Second
 
-// ErrMembershipChanged: another change came first. Look at the members again.
-var ErrMembershipChanged = errors.New("the membership changed in between")
+// ErrMembershipChanged means that a concurrent change won. Reload the members and
+// retry.
+var ErrMembershipChanged = errors.New("membership changed concurrently")
 
 // Member is a server in the Raft configuration.
 type Member struct {
@@ -24,8 +24,7 @@ type Member struct {
 	Voter bool
 }
 
-// Members returns the latest configuration and the index of the entry that
-// made it.
+// Members returns the latest configuration and its log index.
 func (r *Replica) Members() ([]Member, uint64, error) {
 	f := r.raft.GetConfiguration()
 	if err := f.Error(); err != nil {
@@ -39,7 +38,7 @@ func (r *Replica) Members() ([]Member, uint64, error) {
 	return out, f.Index(), nil
 }
 
-// IsMember says whether this server is in the configuration that it knows.
+// IsMember reports whether this server is in its own latest configuration.
 func (r *Replica) IsMember() bool {
 	members, _, err := r.Members()
 	if err != nil {
@@ -67,25 +66,25 @@ func (r *Replica) voters() ([]Voter, error) {
 	return out, nil
 }
 
-// AddNonvoter takes a server in that receives the log and has no vote. after is
-// the index of the configuration that the caller looked at.
+// AddNonvoter adds a server that only replicates the log. after is the index of the
+// configuration on which the change is based.
 func (r *Replica) AddNonvoter(ctx context.Context, id, address string, after uint64) error {
-	return r.change(ctx, "add server "+id, r.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(address), after, changeTimeout))
+	return r.awaitChange(ctx, "add server "+id, r.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(address), after, changeTimeout))
 }
 
-// AddVoter gives a server a vote, or a voter another address.
+// AddVoter promotes a server to voter or updates a voter's address.
 func (r *Replica) AddVoter(ctx context.Context, id, address string, after uint64) error {
-	return r.change(ctx, "give a vote to server "+id, r.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(address), after, changeTimeout))
+	return r.awaitChange(ctx, "add voter "+id, r.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(address), after, changeTimeout))
 }
 
-// RemoveMember takes a server out. A leader that removes itself steps down.
+// RemoveMember removes a server. A leader that removes itself steps down.
 func (r *Replica) RemoveMember(ctx context.Context, id string, after uint64) error {
-	return r.change(ctx, "remove server "+id, r.raft.RemoveServer(raft.ServerID(id), after, changeTimeout))
+	return r.awaitChange(ctx, "remove server "+id, r.raft.RemoveServer(raft.ServerID(id), after, changeTimeout))
 }
 
-// change waits for a change to be committed. When ctx ends first the change may
-// still be made; the members tell.
-func (r *Replica) change(ctx context.Context, what string, f raft.IndexFuture) error {
+// awaitChange waits for a membership change to commit. It may still commit after
+// ctx is done.
+func (r *Replica) awaitChange(ctx context.Context, op string, f raft.IndexFuture) error {
 	done := make(chan error, 1)
 	r.wg.Go(func() { done <- f.Error() })
 	select {
@@ -95,32 +94,32 @@ func (r *Replica) change(ctx context.Context, what string, f raft.IndexFuture) e
 			return nil
 		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipLost), errors.Is(err, raft.ErrLeadershipTransferInProgress),
 			errors.Is(err, raft.ErrEnqueueTimeout), errors.Is(err, raft.ErrRaftShutdown):
-			return fmt.Errorf("%s: %w: %w", what, ErrNotLeader, err)
+			return fmt.Errorf("%s: %w: %w", op, ErrNotLeader, err)
 		}
 		if _, index, cerr := r.Members(); cerr == nil && index > 0 && r.IsLeader() {
-			return fmt.Errorf("%s: %w: %w", what, ErrMembershipChanged, err)
+			return fmt.Errorf("%s: %w: %w", op, ErrMembershipChanged, err)
 		}
-		return fmt.Errorf("%s: %w", what, err)
+		return fmt.Errorf("%s: %w", op, err)
 	case <-ctx.Done():
-		return fmt.Errorf("%s: %w: %w", what, ErrUnknownOutcome, ctx.Err())
+		return fmt.Errorf("%s: %w: %w", op, ErrUnknownOutcome, ctx.Err())
 	}
 }
 
-// Position is a place in the log.
+// A Position identifies a log entry.
 type Position struct{ Term, Index uint64 }
 
-// LastEntry is where this replica's log ends. It decides who can win an
-// election.
+// LastEntry returns the position of the last log entry or snapshot, which elections
+// compare.
 func (r *Replica) LastEntry() (term, index uint64) {
 	s := r.raft.Stats()
-	term, index = number(s["last_log_term"]), number(s["last_log_index"])
-	if snap := number(s["last_snapshot_index"]); index < snap {
-		return number(s["last_snapshot_term"]), snap
+	term, index = parseUint(s["last_log_term"]), parseUint(s["last_log_index"])
+	if snap := parseUint(s["last_snapshot_index"]); index < snap {
+		return parseUint(s["last_snapshot_term"]), snap
 	}
 	return term, index
 }
 
-// Info is what this replica knows of its own Raft.
+// Info describes a replica's Raft state.
 type Info struct {
 	State       string
 	Term        uint64
@@ -134,7 +133,7 @@ type Info struct {
 	Configuration uint64
 }
 
-// Info reads the counters of Raft.
+// Info returns the current Raft state.
 func (r *Replica) Info() Info {
 	s := r.raft.Stats()
 	first, err := r.tracked.FirstIndex()
@@ -142,14 +141,14 @@ func (r *Replica) Info() Info {
 		first = 0
 	}
 	return Info{
-		State: lower(r.raft.State()), Term: r.raft.CurrentTerm(), FirstIndex: first, LastIndex: r.raft.LastIndex(),
+		State: stateName(r.raft.State()), Term: r.raft.CurrentTerm(), FirstIndex: first, LastIndex: r.raft.LastIndex(),
 		CommitIndex: r.raft.CommitIndex(), AppliedIndex: r.cfg.Machine.Root().Position().Index,
-		Snapshot:      Position{number(s["last_snapshot_term"]), number(s["last_snapshot_index"])},
-		Configuration: number(s["latest_configuration_index"]),
+		Snapshot:      Position{parseUint(s["last_snapshot_term"]), parseUint(s["last_snapshot_index"])},
+		Configuration: parseUint(s["latest_configuration_index"]),
 	}
 }
 
-func lower(s raft.RaftState) string {
+func stateName(s raft.RaftState) string {
 	switch s {
 	case raft.Leader:
 		return "leader"
@@ -162,7 +161,7 @@ func lower(s raft.RaftState) string {
 	}
 }
 
-func number(s string) uint64 {
+func parseUint(s string) uint64 {
 	n, err := strconv.ParseUint(s, 10, 64)
 	if err != nil {
 		return 0

@@ -15,17 +15,17 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// ErrNoState: the data directory holds no state of a server.
+// ErrNoState means that the data directory contains no server state.
 var ErrNoState = errors.New("the data directory holds no state")
 
-// offline is the data of a server that does not run.
+// offline is the data directory of a stopped server.
 type offline struct {
 	id    identity
 	store *logstore.Store
 	snaps *logstore.Snapshots
 }
 
-// openOffline opens a data directory, which it refuses while a server uses it.
+// openOffline opens a data directory. It fails if a server is using it.
 func openOffline(dataDir string) (*offline, error) {
 	dir := filepath.Join(dataDir, raftDir)
 	id, err := loadID(dataDir)
@@ -36,7 +36,7 @@ func openOffline(dataDir string) (*offline, error) {
 	if err != nil {
 		return nil, err
 	}
-	if id.made || !exists {
+	if id.generated || !exists {
 		return nil, fmt.Errorf("%w: %s", ErrNoState, dataDir)
 	}
 	cfg := Config{Logger: slog.New(slog.DiscardHandler), Multiplier: 1}
@@ -59,12 +59,11 @@ func openOffline(dataDir string) (*offline, error) {
 
 func (o *offline) close() error { return errors.Join(o.snaps.Close(), o.store.Close()) }
 
-// Recover gives a stopped server a configuration of exactly these members,
-// whatever it was, and makes a snapshot of all that is in its log: it is for a
-// cluster that has lost its majority for good. What only the lost servers had
-// is lost. The server itself must be among the members, as a voter.
+// Recover forces a stopped server's configuration to members, which must include it
+// as a voter, and snapshots its whole log. It is for a cluster that has permanently
+// lost quorum; entries held only by the lost servers are lost.
 //
-// A crash leaves either the old configuration or the new one.
+// A crash leaves either the old or the new configuration.
 func Recover(dataDir string, members []Member) (err error) {
 	o, err := openOffline(dataDir)
 	if err != nil {
@@ -95,17 +94,16 @@ func Recover(dataDir string, members []Member) (err error) {
 	return nil
 }
 
-// At chooses a point in the past of a server; the zero value is its end.
+// At selects a point in a server's history. The zero value is the latest.
 type At struct {
-	// Index is a log entry, Revision one of the state machine's, Time the
-	// leader's clock. At most one of them is set.
+	// Set at most one of the log index, state revision and leader time.
 	Index    uint64
 	Revision uint64
 	Time     time.Time
 }
 
-// past says whether a state with that position is past the point.
-func (at At) past(index, revision uint64, stamp int64) bool {
+// exceededBy reports whether the given position is after at.
+func (at At) exceededBy(index, revision uint64, stamp int64) bool {
 	switch {
 	case at.Index > 0:
 		return index > at.Index
@@ -117,19 +115,18 @@ func (at At) past(index, revision uint64, stamp int64) bool {
 	return false
 }
 
-// ErrCompacted: the log does not reach back that far.
-var ErrCompacted = errors.New("the log does not reach back to that point")
+// ErrCompacted means that the requested point has been compacted out of the log.
+var ErrCompacted = errors.New("the requested point has been compacted from the log")
 
-// Replay returns the last state of a stopped server that is not past a point.
-// Entries at the end of its log may never have been committed. Opening the
-// directory can change files in it: give it a copy.
+// Replay returns a stopped server's latest state at or before at. The tail of its
+// log may be uncommitted. Replay may modify dataDir, so pass a copy.
 func Replay(dataDir string, at At) (root *fsm.Root, err error) {
 	o, err := openOffline(dataDir)
 	if err != nil {
 		return nil, fmt.Errorf("replay: %w", err)
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
-	machine, next, err := o.before(at)
+	machine, next, err := o.restoreBefore(at)
 	if err != nil {
 		return nil, fmt.Errorf("replay: %w", err)
 	}
@@ -153,10 +150,9 @@ func Replay(dataDir string, at At) (root *fsm.Root, err error) {
 			return nil, fmt.Errorf("replay entry %d: %w", next, err)
 		}
 		n := len(entry.GetCommands())
-		past := n > 0 && at.past(l.Index, machine.Root().Revision()+uint64(n), entry.GetCommands()[n-1].GetTime())
+		past := n > 0 && at.exceededBy(l.Index, machine.Root().Revision()+uint64(n), entry.GetCommands()[n-1].GetTime())
 		if past {
-			// A revision may be in the middle of an entry: that has what was written
-			// at about the same time.
+			// The revision may fall inside a batched entry.
 			if at.Revision <= machine.Root().Revision() {
 				break
 			}
@@ -172,9 +168,9 @@ func Replay(dataDir string, at At) (root *fsm.Root, err error) {
 	return machine.Root(), nil
 }
 
-// before returns a machine with the newest snapshot that is not past the point,
-// or the empty one, and the entry that follows.
-func (o *offline) before(at At) (*fsm.Machine, uint64, error) {
+// restoreBefore returns a machine restored from the latest snapshot not after at,
+// or an empty one, and the next log index.
+func (o *offline) restoreBefore(at At) (*fsm.Machine, uint64, error) {
 	snaps, err := o.snaps.List()
 	if err != nil {
 		return nil, 0, fmt.Errorf("list snapshots: %w", err)
@@ -189,7 +185,7 @@ func (o *offline) before(at At) (*fsm.Machine, uint64, error) {
 		if err != nil {
 			return nil, 0, fmt.Errorf("read snapshot %s: %w", s.ID, err)
 		}
-		if root := machine.Root(); !at.past(s.Index, root.Revision(), root.Meta().GetTime()) {
+		if root := machine.Root(); !at.exceededBy(s.Index, root.Revision(), root.Meta().GetTime()) {
 			return machine, s.Index + 1, nil
 		}
 	}

@@ -5,8 +5,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// ackedEarly is the deliberate bug of builds that test the tests: it answers
-// before anybody else has the entry. In all others it does nothing.
+// ackedEarly injects a bug that the chaos checkers must detect: it acknowledges a
+// batch before commit. It does nothing in normal builds.
 func (p *proposer) ackedEarly(batch *Batch) bool {
 	if !fault.Planted(fault.AckBeforeCommit) {
 		return false

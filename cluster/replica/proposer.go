@@ -14,14 +14,12 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// proposer hands to Raft what its batcher packs, one entry after the other, and
-// gives the answers to those who wait.
+// A proposer submits batches to Raft in order and delivers their results.
 type proposer struct {
 	raft    applier
 	batcher *Batcher
 
-	// wake has a token when the batcher may have something: something was added
-	// or an entry has ended.
+	// wake is signaled when a proposal is added or a batch finishes.
 	wake chan struct{}
 	stop chan struct{}
 	wg   sync.WaitGroup
@@ -31,7 +29,7 @@ type proposer struct {
 	refused  atomic.Uint64
 }
 
-// applier is what the proposer needs of Raft.
+// applier is the subset of raft.Raft that the proposer uses.
 type applier interface {
 	Apply(entry []byte, enqueue time.Duration) raft.ApplyFuture
 }
@@ -48,15 +46,14 @@ func newProposer(r applier, clock *stampClock) *proposer {
 	return p
 }
 
-// close refuses what is queued and waits for what is in flight.
+// close rejects queued proposals and waits for those in flight.
 func (p *proposer) close() {
 	p.batcher.Close()
 	close(p.stop)
 	p.wg.Wait()
 }
 
-// propose hands commands over and waits. The commands of one call stay
-// together and in order. The caller keeps cmds, see Batcher.Add.
+// propose queues cmds and waits for their results. See [Batcher.Add].
 func (p *proposer) propose(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
 	if len(cmds) == 0 {
 		return nil, nil
@@ -105,8 +102,8 @@ func (p *proposer) run() {
 	}
 }
 
-// submit starts one entry. It runs on the proposer's goroutine so that entries
-// reach Raft in queue order; only the waiting is elsewhere.
+// submit passes a batch to Raft synchronously, to preserve order, and awaits it in
+// the background.
 func (p *proposer) submit(batch *Batch) {
 	p.entries.Add(1)
 	p.commands.Add(uint64(batch.Commands))
@@ -121,7 +118,7 @@ func (p *proposer) submit(batch *Batch) {
 			p.finish(batch, nil, classify(err))
 			return
 		}
-		// What is of another type gives nil, which Finish recognises.
+		// Finish treats missing results as an unknown outcome.
 		results, _ := future.Response().([]*commandv1.Result)
 		p.finish(batch, results, nil)
 	}()

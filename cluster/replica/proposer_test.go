@@ -19,8 +19,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// scriptedRaft takes entries and answers them when the test says so. A result's
-// revision is the command's place in the log.
+// scriptedRaft completes entries on demand. Revisions follow log order.
 type scriptedRaft struct {
 	mu       sync.Mutex
 	entries  []*commandv1.Entry
@@ -61,8 +60,8 @@ func (r *scriptedRaft) Apply(data []byte, _ time.Duration) raft.ApplyFuture {
 	return f
 }
 
-// answer ends the oldest entry that is under way and says whether there was one.
-func (r *scriptedRaft) answer(err error) bool {
+// complete finishes the oldest pending entry and reports whether there was one.
+func (r *scriptedRaft) complete(err error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.futures) == 0 {
@@ -75,9 +74,9 @@ func (r *scriptedRaft) answer(err error) bool {
 	return true
 }
 
-// answerAll ends entries until none comes any more.
-func (r *scriptedRaft) answerAll() {
-	for r.answer(nil) {
+// completeAll finishes entries until the proposer is idle.
+func (r *scriptedRaft) completeAll() {
+	for r.complete(nil) {
 		synctest.Wait()
 	}
 }
@@ -90,7 +89,6 @@ func keys(e *commandv1.Entry) []string {
 	return out
 }
 
-// outcome is what a call of propose returned.
 type outcome struct {
 	results []*commandv1.Result
 	err     error
@@ -117,11 +115,11 @@ func TestQueuedCommandsShareEntriesInOrder(t *testing.T) {
 		for i := range n {
 			outs = append(outs, submit(t.Context(), p, put(fmt.Sprintf("key-%04d", i), nil)))
 		}
-		// Two entries of one command each are under way, the rest waits.
+		// Two single-command entries are in flight; the rest are queued.
 		if got := len(r.entries); got != entriesInFlight {
-			t.Fatalf("%d entries are under way, want %d", got, entriesInFlight)
+			t.Fatalf("%d entries in flight, want %d", got, entriesInFlight)
 		}
-		r.answerAll()
+		r.completeAll()
 		var got []string
 		for i, e := range r.entries {
 			k := keys(e)
@@ -149,7 +147,7 @@ func TestQueuedCommandsShareEntriesInOrder(t *testing.T) {
 	})
 }
 
-func TestEntriesAreBoundedInBytesAndProposalsStayWhole(t *testing.T) {
+func TestEntrySizeLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
 		p := newProposer(r, new(stampClock))
@@ -158,16 +156,15 @@ func TestEntriesAreBoundedInBytesAndProposalsStayWhole(t *testing.T) {
 			submit(t.Context(), p, put("first", nil))
 		}
 		big := bytes.Repeat([]byte("x"), 100<<10)
-		// Two of three fit into an entry, the third starts the next; a pair is
-		// never torn apart, and its results are those of its own commands.
+		// Two large commands fit in an entry. A proposal is never split.
 		submit(t.Context(), p, put("a", big))
 		submit(t.Context(), p, put("b", big))
 		pair := submit(t.Context(), p, put("c", big), put("d", nil))
 		submit(t.Context(), p, put("e", nil))
-		// Alone, a command may be larger than the aim for entries.
+		// A single command may exceed entryBytes.
 		submit(t.Context(), p, put("f", bytes.Repeat([]byte("x"), 300<<10)))
 		submit(t.Context(), p, put("g", nil))
-		r.answerAll()
+		r.completeAll()
 		var got [][]string
 		for _, e := range r.entries {
 			got = append(got, keys(e))
@@ -206,17 +203,17 @@ func TestFullQueueIsBusyAndRecovers(t *testing.T) {
 				if got := p.refused.Load(); got != 1 {
 					t.Errorf("%d refusals were counted, want 1", got)
 				}
-				r.answerAll()
+				r.completeAll()
 				for i, out := range outs {
 					if o := <-out; o.err != nil {
-						t.Fatalf("proposal %d that was taken: %v", i, o.err)
+						t.Fatalf("accepted proposal %d: %v", i, o.err)
 					}
 				}
 				if got := p.batcher.bytes; got != 0 {
 					t.Errorf("%d bytes are still counted as queued", got)
 				}
 				late := submit(t.Context(), p, put("k", c.value))
-				r.answerAll()
+				r.completeAll()
 				if o := <-late; o.err != nil {
 					t.Errorf("after the queue drained: %v", o.err)
 				}
@@ -246,7 +243,7 @@ func TestNothingIsProposedForNoCommands(t *testing.T) {
 	}
 }
 
-func TestAbandonedCommandMayBeProposedAgainWhileItIsUnderWay(t *testing.T) {
+func TestReproposeWhileInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
 		p := newProposer(r, new(stampClock))
@@ -262,7 +259,7 @@ func TestAbandonedCommandMayBeProposedAgainWhileItIsUnderWay(t *testing.T) {
 			t.Fatalf("an abandoned proposal ends with %v, want ErrUnknownOutcome and the cause", o.err)
 		}
 		second := submit(t.Context(), p, cmd)
-		r.answerAll()
+		r.completeAll()
 		if o := <-second; o.err != nil {
 			t.Fatal(o.err)
 		}
@@ -270,7 +267,7 @@ func TestAbandonedCommandMayBeProposedAgainWhileItIsUnderWay(t *testing.T) {
 			t.Errorf("the caller's command was changed (-want +got):\n%s", d)
 		}
 		if len(r.entries) != 2 {
-			t.Fatalf("%d entries, want 2: the abandoned one too was under way", len(r.entries))
+			t.Fatalf("%d entries, want 2 including the abandoned one", len(r.entries))
 		}
 		for _, e := range r.entries {
 			got := e.GetCommands()[0]
@@ -285,13 +282,13 @@ func TestAbandonedCommandMayBeProposedAgainWhileItIsUnderWay(t *testing.T) {
 	})
 }
 
-func TestCommandsGetFreshIDsAndTheSameTimeWithinAnEntry(t *testing.T) {
+func TestCommandStamps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
 		p := newProposer(r, new(stampClock))
 		defer p.close()
 		submit(t.Context(), p, put("a", nil), put("b", nil))
-		r.answerAll()
+		r.completeAll()
 		c := r.entries[0].GetCommands()
 		if c[0].GetStampedId() == "" || c[0].GetStampedId() == c[1].GetStampedId() {
 			t.Errorf("ids %q and %q are not fresh", c[0].GetStampedId(), c[1].GetStampedId())
@@ -315,31 +312,30 @@ func TestCloseWhileProposing(t *testing.T) {
 		synctest.Wait()
 		select {
 		case <-closed:
-			t.Error("close did not wait for what is under way")
+			t.Error("close did not wait for entries in flight")
 		default:
 		}
 		for i, out := range outs {
-			// Those in flight can only be unknown; of the others, both is true.
+			// Proposals in flight must be unknown; queued ones may get either error.
 			o := <-out
 			unknown, refused := errors.Is(o.err, ErrUnknownOutcome), errors.Is(o.err, ErrClosed)
 			if i < entriesInFlight && !unknown || !unknown && !refused {
 				t.Errorf("proposal %d ends with %v", i, o.err)
 			}
 		}
-		r.answerAll()
+		r.completeAll()
 		<-closed
 		if _, err := p.propose(t.Context(), []*commandv1.Command{put("k", nil)}); !errors.Is(err, ErrClosed) || errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("after close: %v, want ErrClosed", err)
 		}
 		if len(r.entries) != entriesInFlight {
-			t.Errorf("%d entries were written, want those of before the close, %d", len(r.entries), entriesInFlight)
+			t.Errorf("%d entries written, want %d", len(r.entries), entriesInFlight)
 		}
 	})
 }
 
-// TestErrorsSayWhetherItHappened: the difference decides whether a command may
-// be given another number.
-func TestErrorsSayWhetherItHappened(t *testing.T) {
+// The classification decides whether a command may get a new request number.
+func TestErrorClassification(t *testing.T) {
 	for _, c := range []struct {
 		raft error
 		want error
@@ -368,7 +364,7 @@ func TestMissingResultsAreAnUnknownOutcome(t *testing.T) {
 		defer p.close()
 		out := submit(t.Context(), p, put("k", nil))
 		r.futures[0].results = nil
-		r.answerAll()
+		r.completeAll()
 		if o := <-out; !errors.Is(o.err, ErrUnknownOutcome) {
 			t.Errorf("got %v, want ErrUnknownOutcome", o.err)
 		}

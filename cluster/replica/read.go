@@ -20,22 +20,21 @@ func (r *Replica) ReadRevision(ctx context.Context) (uint64, error) {
 	if err := r.verifier.verify(ctx, term); err != nil {
 		return 0, err
 	}
-	// Raft's own term too, because the notification of a change takes a moment:
-	// if it is the same after the round, this replica has led from the barrier
-	// until then, and index and last were those of a leader.
+	// Check Raft's term too, because notifications lag. If it is unchanged, this
+	// replica has led since the barrier, so index and last are valid.
 	if r.term.Load() != term || r.raft.CurrentTerm() != term {
 		return 0, ErrNotLeader
 	}
-	// Everything of earlier terms was applied before the barrier passed; of this
-	// term, commands are what the state machine will get to see.
+	// The barrier covered earlier terms. In this term, only commands reach the state
+	// machine.
 	if err := r.adapter.applied.waitIndex(ctx, min(index, last)); err != nil {
 		return 0, err
 	}
 	return r.cfg.Machine.Root().Revision(), nil
 }
 
-// verifier coalesces quorum rounds: callers that arrive while one is under way
-// share the next one, which starts after they arrived.
+// A verifier coalesces quorum rounds. Callers that arrive during a round share the
+// next one.
 type verifier struct {
 	confirm func(ctx context.Context, term uint64) error
 
@@ -44,12 +43,12 @@ type verifier struct {
 	next    *round
 	wg      sync.WaitGroup
 	closed  bool
-	ctx     context.Context // of the rounds; ended by close
+	ctx     context.Context // canceled by close
 	cancel  context.CancelFunc
 }
 
-// round is about the newest term that its callers lead in: a caller of an
-// earlier one has lost leadership in between and finds out afterwards.
+// A round confirms its callers' highest term. Callers with a lower one detect the
+// change themselves afterward.
 type round struct {
 	term uint64
 	done chan struct{}
@@ -79,8 +78,8 @@ func (v *verifier) verify(ctx context.Context, term uint64) error {
 	if v.next == nil {
 		v.next = &round{done: make(chan struct{})}
 	}
-	mine := v.next
-	mine.term = max(mine.term, term)
+	next := v.next
+	next.term = max(next.term, term)
 	if !v.running {
 		v.running = true
 		v.wg.Add(1)
@@ -88,8 +87,8 @@ func (v *verifier) verify(ctx context.Context, term uint64) error {
 	}
 	v.mu.Unlock()
 	select {
-	case <-mine.done:
-		return mine.err
+	case <-next.done:
+		return next.err
 	case <-ctx.Done():
 		return ctx.Err()
 	}

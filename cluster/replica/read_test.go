@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// scriptedRounds answers rounds when the test says so.
+// scriptedRounds completes rounds on demand.
 type scriptedRounds struct {
 	mu     sync.Mutex
 	rounds []chan error
@@ -24,28 +24,28 @@ func (v *scriptedRounds) confirm(context.Context, uint64) error {
 	return <-ch
 }
 
-func (v *scriptedRounds) answer(i int, err error) { v.rounds[i] <- err }
+func (v *scriptedRounds) complete(i int, err error) { v.rounds[i] <- err }
 
-func TestReadersShareTheRoundThatStartsAfterThem(t *testing.T) {
+func TestVerifierCoalescesRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(scriptedRounds)
 		v := newVerifier(s.confirm)
 		defer v.close()
-		ask := func() <-chan error {
+		query := func() <-chan error {
 			out := make(chan error, 1)
 			go func() { out <- v.verify(t.Context(), 1) }()
 			synctest.Wait()
 			return out
 		}
-		first := ask()
+		first := query()
 		var later []<-chan error
 		for range 50 {
-			later = append(later, ask())
+			later = append(later, query())
 		}
 		if len(s.rounds) != 1 {
-			t.Fatalf("%d rounds are under way, want 1", len(s.rounds))
+			t.Fatalf("%d rounds in progress, want 1", len(s.rounds))
 		}
-		s.answer(0, nil)
+		s.complete(0, nil)
 		synctest.Wait()
 		if err := <-first; err != nil {
 			t.Error(err)
@@ -56,21 +56,21 @@ func TestReadersShareTheRoundThatStartsAfterThem(t *testing.T) {
 		default:
 		}
 		if len(s.rounds) != 2 {
-			t.Fatalf("%d rounds, want a second one for all that came during the first", len(s.rounds))
+			t.Fatalf("%d rounds, want 2", len(s.rounds))
 		}
-		s.answer(1, raft.ErrLeadershipLost)
+		s.complete(1, raft.ErrLeadershipLost)
 		for _, out := range later {
 			if err := <-out; !errors.Is(err, ErrNotLeader) {
 				t.Errorf("got %v, want ErrNotLeader", err)
 			}
 		}
 		if len(s.rounds) != 2 {
-			t.Errorf("%d rounds, want none more", len(s.rounds))
+			t.Errorf("%d rounds, want 2", len(s.rounds))
 		}
 	})
 }
 
-func TestVerifyEndsWithItsContextAndCloseWaitsForTheRound(t *testing.T) {
+func TestVerifierCancelAndClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(scriptedRounds)
 		v := newVerifier(s.confirm)
@@ -87,13 +87,13 @@ func TestVerifyEndsWithItsContextAndCloseWaitsForTheRound(t *testing.T) {
 		synctest.Wait()
 		select {
 		case <-closed:
-			t.Error("close left the round behind")
+			t.Error("close did not wait for the round")
 		default:
 		}
 		if err := v.verify(t.Context(), 1); !errors.Is(err, ErrClosed) {
 			t.Errorf("after close: %v, want ErrClosed", err)
 		}
-		s.answer(0, nil)
+		s.complete(0, nil)
 		<-closed
 	})
 }

@@ -27,11 +27,11 @@ const (
 	transportTimeout = 10 * time.Second
 	transportPool    = 3
 	leaderSlots      = 8
-	// closeGrace bounds the wait for Raft's answers while closing.
+	// closeGrace bounds each wait for Raft during Close.
 	closeGrace = 5 * time.Second
 )
 
-// Replica is one voter. Make it with Open, end it with Close.
+// A Replica is one Raft member. It is safe for concurrent use.
 type Replica struct {
 	cfg       Config
 	id        raft.ServerID
@@ -60,17 +60,16 @@ type Replica struct {
 	barriers   sync.WaitGroup
 }
 
-// Leadership tells that this replica began or ended to lead. Established is
-// true only after the barrier: the state machine then holds every entry of
-// earlier terms.
+// Leadership reports a gain or loss of leadership. A gain is Established only after
+// a barrier, when all entries of earlier terms are applied.
 type Leadership struct {
 	Established bool
 	Term        uint64
 }
 
-// Open opens the data directory, making it on first use, and starts Raft. A
-// directory whose id exists while its Raft state is gone is refused: a voter
-// that forgot its votes could elect a second leader.
+// Open opens or creates the data directory and starts Raft. It rejects a directory
+// with an ID but no Raft state, because a voter that lost its votes could elect a
+// second leader. The caller must close the Replica.
 func Open(cfg Config) (*Replica, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("open replica: %w", err)
@@ -83,11 +82,11 @@ func Open(cfg Config) (*Replica, error) {
 	}
 	if exists, err := logstore.Exists(dir); err != nil {
 		return nil, err
-	} else if !exists && !id.made {
+	} else if !exists && !id.generated {
 		return nil, fmt.Errorf("%w: %s names server %s but its Raft state is missing", ErrForeignData, cfg.DataDir, id.id)
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make data directory: %w", err)
+		return nil, fmt.Errorf("create data directory: %w", err)
 	}
 	if err := checkCluster(cfg.DataDir, cfg.Cluster); err != nil {
 		return nil, err
@@ -114,20 +113,20 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		return nil, fmt.Errorf("read Raft state in %s: %w", dir, err)
 	}
 	switch {
-	case hasState && self.made:
-		return nil, fmt.Errorf("%w: %s holds the Raft state of a server, but the file %s that named it is missing",
+	case hasState && self.generated:
+		return nil, fmt.Errorf("%w: %s contains Raft state, but the %s file is missing",
 			ErrForeignData, dir, idFile)
-	case !hasState && !self.unborn:
-		return nil, fmt.Errorf("%w: %s names server %s, which has had Raft state, but there is none", ErrForeignData, cfg.DataDir, id)
-	case self.made:
-		// Written when the log is there: an id without one is the sign of a wiped
+	case !hasState && !self.pristine:
+		return nil, fmt.Errorf("%w: %s names server %s but its Raft state is empty", ErrForeignData, cfg.DataDir, id)
+	case self.generated:
+		// Save the ID only once the log exists: an ID without a log indicates a wiped
 		// disk.
 		if err := saveID(cfg.DataDir, self); err != nil {
 			return nil, err
 		}
 	}
 	r := &Replica{
-		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.made,
+		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated,
 		clock:      new(stampClock),
 		notify:     make(chan bool, leaderSlots),
 		leadership: make(chan Leadership),
@@ -136,11 +135,11 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	}
 	r.tracked = &trackedLog{Store: store}
 	r.adapter = &adapter{machine: cfg.Machine, applied: new(waitList), fatal: r.fail, tracked: r.tracked}
-	stable := &birth{StableStore: store, note: func() error {
+	stable := &markingStore{StableStore: store, mark: func() error {
 		err := saveID(cfg.DataDir, identity{id: self.id})
 		if err != nil {
-			r.report(err)
-			// Raft would panic on the error; the process ends anyway.
+			r.reportFatal(err)
+			// Raft would panic on the error, and the process is about to exit.
 			runtime.Goexit()
 		}
 		return nil
@@ -148,10 +147,10 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	book := new(addressBook)
 	r.book = book
 	r.transport = transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: addressed{cfg.Stream, id}, ServerAddressProvider: book, MaxPool: transportPool, MaxRPCsInFlight: 1, Timeout: transportTimeout,
+		Stream: idCheckLayer{cfg.Stream, id}, ServerAddressProvider: book, MaxPool: transportPool, MaxRPCsInFlight: 1, Timeout: transportTimeout,
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
-	err = store.Serve(r.report, func() (err error) {
+	err = store.Serve(r.reportFatal, func() (err error) {
 		r.raft, err = raft.NewRaft(cfg.raftConfig(id, r.notify), r.adapter, r.tracked, stable, snaps, r.transport)
 		return err
 	})
@@ -162,7 +161,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	r.proposer = newProposer(r.raft, r.clock)
 	r.pauses = newPauseDetector(baseHeartbeat * time.Duration(cfg.Multiplier) / 2)
 	r.confirmer = &confirmer{
-		self: self.id, voters: r.voters, term: r.raft.CurrentTerm, ask: cfg.AskTerm,
+		self: self.id, voters: r.voters, term: r.raft.CurrentTerm, query: cfg.QueryTerm,
 		timeout: confirmTimeout * time.Duration(cfg.Multiplier), pauses: r.pauses,
 	}
 	r.verifier = newVerifier(r.confirmer.confirm)
@@ -175,9 +174,8 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 // with ErrUnknownOutcome. It is called once.
 func (r *Replica) Close() error {
 	close(r.stop)
-	// Raft never answers some of the futures that are under way when it shuts
-	// down, so whatever waits for one ends before that. Alive, it answers all of
-	// them soon, unless its disk hangs.
+	// Raft abandons some pending futures at shutdown, so drain their waiters first.
+	// That is quick unless the disk hangs.
 	idle := make(chan struct{})
 	go func() {
 		defer close(idle)
@@ -186,19 +184,19 @@ func (r *Replica) Close() error {
 		r.proposer.close()
 		r.verifier.close()
 	}()
-	within(idle, closeGrace)
+	waitClosed(idle, closeGrace)
 	r.pauses.close()
 	err := r.shutdownRaft()
-	if !within(idle, closeGrace) {
-		err = errors.Join(err, errors.New("close replica: Raft did not answer all that it was asked"))
+	if !waitClosed(idle, closeGrace) {
+		err = errors.Join(err, errors.New("close replica: timed out waiting for pending Raft operations"))
 	}
 	// Closing the transport leaves its idle connections open.
 	r.transport.CloseStreams()
 	return errors.Join(err, r.transport.Close(), r.snapshots.Close(), r.log.Close())
 }
 
-// within says whether ch was closed within d.
-func within(ch <-chan struct{}, d time.Duration) bool {
+// waitClosed reports whether ch is closed within d.
+func waitClosed(ch <-chan struct{}, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
@@ -209,35 +207,36 @@ func within(ch <-chan struct{}, d time.Duration) bool {
 	}
 }
 
-// report passes on the first error after which the process has to end.
-func (r *Replica) report(err error) {
+// reportFatal publishes the first fatal error.
+func (r *Replica) reportFatal(err error) {
 	r.fatalOnce.Do(func() {
-		r.cfg.Logger.Error("this replica cannot go on", "err", err)
+		r.cfg.Logger.Error("fatal replica error", "err", err)
 		r.fatal <- err
 	})
 }
 
 func (r *Replica) fail(err error) {
-	r.report(err)
+	r.reportFatal(err)
 	// Raft must not apply anything after this entry.
 	<-r.stop
 }
 
-// Fatal delivers the error after which the process has to end; at most one.
+// Fatal returns a channel that receives at most one error, after which the process
+// must exit.
 func (r *Replica) Fatal() <-chan error { return r.fatal }
 
-// ID is the server's UUID, kept in the data directory.
+// ID returns the server's persistent UUID.
 func (r *Replica) ID() string { return string(r.id) }
 
-// HasState says whether the data directory held Raft state when it was opened.
+// HasState reports whether the data directory held Raft state at Open.
 func (r *Replica) HasState() bool { return r.hasState }
 
-// Fresh says whether the server's id was made when it was opened: nobody can
+// Fresh reports whether Open generated the server's ID, so that no other server can
 // know it.
 func (r *Replica) Fresh() bool { return r.fresh }
 
-// Bootstrap writes the first configuration. All first servers write the same
-// list, sorted by id; writing it where state exists is not an error.
+// Bootstrap writes the initial configuration. All initial servers must pass the
+// same list, sorted by ID. It does nothing if state exists.
 func (r *Replica) Bootstrap(members []Member) error {
 	servers := make([]raft.Server, len(members))
 	for i, m := range members {
@@ -253,9 +252,8 @@ func (r *Replica) Bootstrap(members []Member) error {
 	return nil
 }
 
-// Propose gives commands to the log as the leader and waits until this
-// replica's state machine has applied them. The commands stay the caller's,
-// their operations must not be modified any more.
+// Propose commits cmds and waits until they are applied locally. It fails unless
+// this replica leads. The commands' operations must not be modified afterward.
 func (r *Replica) Propose(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
 	if r.raft.State() != raft.Leader {
 		return nil, ErrNotLeader
@@ -268,36 +266,33 @@ func (r *Replica) WaitRevision(ctx context.Context, revision uint64) error {
 	return r.adapter.applied.waitRevision(ctx, revision)
 }
 
-// Leader returns id and address of the leader as this replica knows it; both
-// empty when it knows none.
+// Leader returns the leader's ID and address, or empty strings if unknown.
 func (r *Replica) Leader() (id, address string) {
 	a, i := r.raft.LeaderWithID()
 	return string(i), string(a)
 }
 
-// IsLeader says whether this replica leads right now, barrier or not.
+// IsLeader reports whether this replica leads, even if its barrier is pending.
 func (r *Replica) IsLeader() bool { return r.raft.State() == raft.Leader }
 
-// LeaderTerm is the term in which this replica leads with its barrier passed;
-// 0 when it does not.
+// LeaderTerm returns the term of this replica's established leadership, or 0.
 func (r *Replica) LeaderTerm() uint64 { return r.term.Load() }
 
-// Lease is how long a leader may go without hearing from a majority.
+// Lease returns how long a leader may remain without contact with a quorum.
 func (r *Replica) Lease() time.Duration { return baseLease * time.Duration(r.cfg.Multiplier) }
 
-// reluctance is how many times longer than the others a reluctant replica waits
-// before it stands for election.
-const reluctance = 4
+// deferralFactor scales the election timeout of a replica that defers elections.
+const deferralFactor = 4
 
-// SetReluctant has this replica leave the next election to the others; it still
-// votes, and stands when nobody else does. It is for one that knows no leader:
-// while it leads it would send fewer heartbeats, and while it follows it would
-// believe in a leader that is gone for longer, and refuse its vote to the others.
-func (r *Replica) SetReluctant(on bool) error {
+// DeferElections lengthens or restores the election timeout so that other replicas
+// campaign first. This replica still votes, and campaigns if no other does. Enable
+// it only while no leader is known: a leader would send fewer heartbeats, and a
+// follower would withhold its vote longer after its leader died.
+func (r *Replica) DeferElections(on bool) error {
 	rc := r.raft.ReloadableConfig()
 	timeout := baseHeartbeat * time.Duration(r.cfg.Multiplier)
 	if on {
-		timeout *= reluctance
+		timeout *= deferralFactor
 	}
 	if rc.HeartbeatTimeout == timeout {
 		return nil
@@ -309,10 +304,11 @@ func (r *Replica) SetReluctant(on bool) error {
 	return nil
 }
 
-// Term is the current term.
+// Term returns the current term.
 func (r *Replica) Term() uint64 { return r.raft.CurrentTerm() }
 
-// LastContact is when the leader was last heard of (now, on the leader).
+// LastContact returns the time of the last contact with the leader, or now on the
+// leader.
 func (r *Replica) LastContact() time.Time {
 	if r.IsLeader() {
 		return time.Now()
@@ -329,9 +325,8 @@ func (r *Replica) Servers() ([]raft.Server, error) {
 	return f.Configuration().Servers, nil
 }
 
-// ElectNow makes this replica a candidate at once, without the pre-vote and
-// without waiting for a timeout. Only the death watch may do that, with
-// evidence that the leader is gone.
+// ElectNow starts an election immediately, skipping the pre-vote. The caller must
+// have evidence that the leader is dead.
 func (r *Replica) ElectNow() error {
 	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
 		ProtocolVersion: raft.ProtocolVersionMax,
@@ -345,10 +340,9 @@ func (r *Replica) ElectNow() error {
 	return nil
 }
 
-// SwapState replaces the state by another server's while nothing is applied,
-// and takes a snapshot of it. fetch is called with the state as it is and
-// returns a snapshot of the state machine at or above it. Log, term and vote
-// are not touched.
+// SwapState replaces the state with another server's and snapshots it. fetch must
+// return a snapshot at least as new as the state it is given. The log, term and
+// vote are unchanged.
 func (r *Replica) SwapState(fetch func(have *fsm.Root) (io.ReadCloser, error)) error {
 	if err := r.adapter.swap(fetch); err != nil {
 		return fmt.Errorf("swap the state: %w", err)
@@ -356,7 +350,7 @@ func (r *Replica) SwapState(fetch func(have *fsm.Root) (io.ReadCloser, error)) e
 	return r.Snapshot()
 }
 
-// ConfirmStats returns the counters of the rounds of confirmation.
+// ConfirmStats returns the leadership confirmation counters.
 func (r *Replica) ConfirmStats() ConfirmStats {
 	c := r.confirmer
 	return ConfirmStats{Rounds: c.rounds.Load(), Failed: c.failed.Load(), Redone: c.redone.Load()}
@@ -388,8 +382,8 @@ func (r *Replica) Stats() Stats {
 	}
 }
 
-// WatchLeader calls f whenever the leader that this replica knows changes. f
-// must not block. The returned function ends that.
+// WatchLeader calls f on every leader change until stop is called. f must not
+// block.
 func (r *Replica) WatchLeader(f func()) (stop func()) {
 	ch := make(chan raft.Observation, leaderSlots)
 	o := raft.NewObserver(ch, false, func(o *raft.Observation) bool {
@@ -397,9 +391,9 @@ func (r *Replica) WatchLeader(f func()) (stop func()) {
 		return ok
 	})
 	r.raft.RegisterObserver(o)
-	done, gone := make(chan struct{}), make(chan struct{})
+	done, exited := make(chan struct{}), make(chan struct{})
 	go func() {
-		defer close(gone)
+		defer close(exited)
 		for {
 			select {
 			case <-ch:
@@ -412,6 +406,6 @@ func (r *Replica) WatchLeader(f func()) (stop func()) {
 	return sync.OnceFunc(func() {
 		r.raft.DeregisterObserver(o)
 		close(done)
-		<-gone
+		<-exited
 	})
 }

@@ -16,9 +16,9 @@ import (
 )
 
 func TestOneVoterWritesReadsAndRestarts(t *testing.T) {
-	m := single(t, nil)
+	m := startSingle(t, nil)
 	if m.HasState() {
-		t.Error("a new data directory is said to have state")
+		t.Error("HasState() = true for a new directory")
 	}
 	ctx := testContext(t)
 	m.write(t, "k", 20)
@@ -29,10 +29,10 @@ func TestOneVoterWritesReadsAndRestarts(t *testing.T) {
 	id, digest := m.ID(), m.machine.Root().Digest()
 	events := m.stop(t)
 	if len(events) == 0 || !events[0].Established || events[0].Term == 0 {
-		t.Errorf("leadership events %v, want one that says it was established", events)
+		t.Errorf("leadership events = %v, want an established term", events)
 	}
 	m.restart(t)
-	m.lead(t)
+	m.waitLeader(t)
 	if !m.HasState() || m.ID() != id {
 		t.Errorf("after a restart: has state %v, id %s; want the same server, %s", m.HasState(), m.ID(), id)
 	}
@@ -44,11 +44,10 @@ func TestOneVoterWritesReadsAndRestarts(t *testing.T) {
 	}
 }
 
-// TestReadsOnAQuietLeaderWriteNothing: a read that wrote would cost a disk
-// write per read, and one that waited for the commit index would hang, because
-// the newest entry is Raft's own.
+// A read must neither write to the log nor wait for the commit index, which may
+// refer to an entry that the state machine never sees.
 func TestReadsOnAQuietLeaderWriteNothing(t *testing.T) {
-	c := newTrio(t, nil)
+	c := newTestCluster(t, nil)
 	leader := c.leader(t)
 	ctx := testContext(t)
 	before := leader.raft.LastIndex()
@@ -70,8 +69,8 @@ func TestReadsOnAQuietLeaderWriteNothing(t *testing.T) {
 	}
 }
 
-func TestFollowersSayThatTheyDoNotLead(t *testing.T) {
-	c := newTrio(t, nil)
+func TestFollowerReturnsErrNotLeader(t *testing.T) {
+	c := newTestCluster(t, nil)
 	f := c.follower(t)
 	ctx := testContext(t)
 	if _, err := f.Propose(ctx, []*commandv1.Command{put("k", nil)}); !errors.Is(err, ErrNotLeader) {
@@ -81,12 +80,12 @@ func TestFollowersSayThatTheyDoNotLead(t *testing.T) {
 		t.Errorf("read: %v, want ErrNotLeader", err)
 	}
 	if f.LeaderTerm() != 0 || f.IsLeader() {
-		t.Error("a follower says that it leads")
+		t.Error("follower reports leadership")
 	}
 }
 
 func TestConcurrentWritersShareEntries(t *testing.T) {
-	m := single(t, func(c *Config) { c.NoSync = false })
+	m := startSingle(t, func(c *Config) { c.NoSync = false })
 	ctx := testContext(t)
 	const writers, each = 64, 20
 	var wg sync.WaitGroup
@@ -106,7 +105,7 @@ func TestConcurrentWritersShareEntries(t *testing.T) {
 		t.Errorf("stats %+v, want %d commands, none refused, none queued", st, writers*each)
 	}
 	if st.Entries > st.Commands/2 {
-		t.Errorf("%d commands took %d entries: they hardly share any", st.Commands, st.Entries)
+		t.Errorf("%d commands took %d entries, want at most half as many", st.Commands, st.Entries)
 	}
 	if rev := m.machine.Root().Revision(); rev != writers*each {
 		t.Errorf("the state is at revision %d, want %d", rev, writers*each)
@@ -114,7 +113,7 @@ func TestConcurrentWritersShareEntries(t *testing.T) {
 }
 
 func TestSnapshotAndRestart(t *testing.T) {
-	m := single(t, func(c *Config) { c.TrailingLogs, c.SnapshotThreshold = 4, 16 })
+	m := startSingle(t, func(c *Config) { c.TrailingLogs, c.SnapshotThreshold = 4, 16 })
 	m.write(t, "k", 50)
 	if err := m.Snapshot(); err != nil {
 		t.Fatal(err)
@@ -129,7 +128,7 @@ func TestSnapshotAndRestart(t *testing.T) {
 		t.Fatal("there is no snapshot")
 	}
 	m.restart(t)
-	m.lead(t)
+	m.waitLeader(t)
 	if err := m.WaitRevision(testContext(t), 53); err != nil {
 		t.Fatal(err)
 	}
@@ -143,7 +142,7 @@ func TestSnapshotAndRestart(t *testing.T) {
 }
 
 func TestFollowerThatWasDownGetsASnapshot(t *testing.T) {
-	c := newTrio(t, func(c *Config) { c.TrailingLogs, c.SnapshotThreshold = 8, 16 })
+	c := newTestCluster(t, func(c *Config) { c.TrailingLogs, c.SnapshotThreshold = 8, 16 })
 	f := c.follower(t)
 	f.stop(t)
 	leader := c.leader(t)
@@ -155,22 +154,22 @@ func TestFollowerThatWasDownGetsASnapshot(t *testing.T) {
 		t.Fatalf("the follower has %d snapshots before it is back", n)
 	}
 	f.restart(t)
-	c.sameState(t)
+	c.checkConverged(t)
 	if f.snapshots(t) == 0 {
 		t.Error("the follower caught up without a snapshot: the test proves nothing")
 	}
-	// It takes part like any other.
+	// The restored follower can become leader.
 	leader = c.leader(t)
 	if err := leader.TransferLeadership(f.ID(), f.cfg.Advertise); err != nil {
 		t.Fatal(err)
 	}
 	wait.Until(t, "the restored follower leads", func() bool { return c.leader(t) == f })
 	f.write(t, "new", 5)
-	c.sameState(t)
+	c.checkConverged(t)
 }
 
 func TestLeadershipEventsAlternateThroughTransfers(t *testing.T) {
-	c := newTrio(t, nil)
+	c := newTestCluster(t, nil)
 	for range 6 {
 		leader := c.leader(t)
 		if err := leader.TransferLeadership("", ""); err != nil {
@@ -178,7 +177,7 @@ func TestLeadershipEventsAlternateThroughTransfers(t *testing.T) {
 		}
 		wait.Until(t, "another leader", func() bool { return c.leader(t) != leader })
 	}
-	c.sameState(t)
+	c.checkConverged(t)
 	seen := make(map[uint64]int)
 	for i, m := range c {
 		events := m.stop(t)
@@ -206,25 +205,23 @@ func TestLeadershipEventsAlternateThroughTransfers(t *testing.T) {
 	}
 }
 
-func TestEndOfALeadershipThatNobodyHeardOf(t *testing.T) {
+func TestQueueLoss(t *testing.T) {
 	var q []Leadership
 	q = append(q, Leadership{Established: true, Term: 3})
-	if q = end(q, 3); len(q) != 0 {
+	if q = queueLoss(q, 3); len(q) != 0 {
 		t.Errorf("queue %v, want nothing left of term 3", q)
 	}
-	if q = end(q, 5); len(q) != 1 || q[0] != (Leadership{Term: 5}) {
+	if q = queueLoss(q, 5); len(q) != 1 || q[0] != (Leadership{Term: 5}) {
 		t.Errorf("queue %v, want the end of term 5", q)
 	}
 	q = append(q, Leadership{Established: true, Term: 7})
-	if q = end(q, 7); len(q) != 1 || q[0].Term != 5 {
+	if q = queueLoss(q, 7); len(q) != 1 || q[0].Term != 5 {
 		t.Errorf("queue %v, want the end of term 5 only", q)
 	}
 }
 
-// TestLeaderWithoutQuorumDoesNotAnswer: neither a write nor a read may succeed,
-// and the write may still come true.
 func TestLeaderWithoutQuorumDoesNotAnswer(t *testing.T) {
-	c := newTrio(t, nil)
+	c := newTestCluster(t, nil)
 	leader := c.leader(t)
 	leader.write(t, "k", 1)
 	for _, m := range c {
@@ -240,20 +237,20 @@ func TestLeaderWithoutQuorumDoesNotAnswer(t *testing.T) {
 	if _, err := leader.ReadRevision(ctx); !errors.Is(err, ErrNotLeader) {
 		t.Errorf("read: %v, want ErrNotLeader", err)
 	}
-	wait.Until(t, "it says that it does not lead", func() bool { return leader.LeaderTerm() == 0 })
-	if since := time.Since(leader.LastContact()); since < 0 || since > testLimit {
+	wait.Until(t, "leader steps down", func() bool { return leader.LeaderTerm() == 0 })
+	if since := time.Since(leader.LastContact()); since < 0 || since > testTimeout {
 		t.Errorf("last contact was %s ago", since)
 	}
 }
 
 func TestElectNowAfterTheLeaderIsGone(t *testing.T) {
-	c := newTrio(t, func(c *Config) { c.Multiplier = 4 })
+	c := newTestCluster(t, func(c *Config) { c.Multiplier = 4 })
 	old := c.leader(t)
 	old.write(t, "k", 5)
 	changed := make(chan struct{}, 64)
 	next := c.follower(t)
-	// One that misses the last write is not elected by the other.
-	c.sameState(t)
+	// A candidate that lacks the last write cannot win.
+	c.checkConverged(t)
 	defer next.WatchLeader(func() {
 		select {
 		case changed <- struct{}{}:
@@ -265,10 +262,10 @@ func TestElectNowAfterTheLeaderIsGone(t *testing.T) {
 	if err := next.ElectNow(); err != nil {
 		t.Fatal(err)
 	}
-	next.lead(t)
+	next.waitLeader(t)
 	// The timeout is 2 s at least.
 	if took := time.Since(begin); took > 1500*time.Millisecond {
-		t.Errorf("the election took %s: it was the timeout's", took)
+		t.Errorf("election took %s, want less than the election timeout", took)
 	}
 	select {
 	case <-changed:
@@ -276,18 +273,16 @@ func TestElectNowAfterTheLeaderIsGone(t *testing.T) {
 		t.Error("the change of leader was not observed")
 	}
 	next.write(t, "after", 1)
-	c.sameState(t)
+	c.checkConverged(t)
 }
 
-// TestReluctantReplicaDoesNotWinItsLeadBack: nor does anybody lack a leader for
-// that.
-func TestReluctantReplicaDoesNotWinItsLeadBack(t *testing.T) {
-	// Long timeouts, because a busy machine stops any of them now and then.
-	c := newTrio(t, func(c *Config) { c.Multiplier = 2 })
+func TestDeferElections(t *testing.T) {
+	// Long timeouts tolerate pauses on a busy machine.
+	c := newTestCluster(t, func(c *Config) { c.Multiplier = 2 })
 	for round := range 3 {
 		old := c.leader(t)
 		old.write(t, "k", 2)
-		c.sameState(t)
+		c.checkConverged(t)
 		var others []*member
 		for _, m := range c {
 			if m != old {
@@ -295,27 +290,27 @@ func TestReluctantReplicaDoesNotWinItsLeadBack(t *testing.T) {
 				m.stop(t)
 			}
 		}
-		wait.Until(t, "it knows that it does not lead any more", func() bool {
+		wait.Until(t, "leader steps down", func() bool {
 			id, _ := old.Leader()
 			return id == "" && !old.IsLeader()
 		})
-		if err := old.SetReluctant(true); err != nil {
+		if err := old.DeferElections(true); err != nil {
 			t.Fatal(err)
 		}
 		for _, m := range others {
 			m.restart(t)
 		}
 		if next := c.leader(t); next == old {
-			t.Errorf("round %d: the reluctant one won", round)
+			t.Errorf("round %d: the deferring replica won", round)
 		}
-		if err := old.SetReluctant(false); err != nil {
+		if err := old.DeferElections(false); err != nil {
 			t.Fatal(err)
 		}
-		c.sameState(t)
+		c.checkConverged(t)
 	}
-	// When all are, somebody has to.
+	// A leader is still elected if all replicas defer.
 	for _, m := range c {
-		if err := m.SetReluctant(true); err != nil {
+		if err := m.DeferElections(true); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -323,8 +318,8 @@ func TestReluctantReplicaDoesNotWinItsLeadBack(t *testing.T) {
 	c.leader(t).write(t, "k", 1)
 }
 
-func TestCloseEndsWhatIsUnderWay(t *testing.T) {
-	c := newTrio(t, nil)
+func TestCloseUnblocksCalls(t *testing.T) {
+	c := newTestCluster(t, nil)
 	leader := c.leader(t)
 	ctx := testContext(t)
 	var wg sync.WaitGroup
@@ -365,22 +360,22 @@ func TestCloseEndsWhatIsUnderWay(t *testing.T) {
 	leader.stop(t)
 	wg.Wait()
 	if ctx.Err() != nil {
-		t.Error("something ended only with the test's own limit")
+		t.Error("a call blocked until the test timeout")
 	}
-	c.sameState(t)
+	c.checkConverged(t)
 }
 
 func TestUndecodableEntryIsFatal(t *testing.T) {
-	m := single(t, nil)
+	m := startSingle(t, nil)
 	m.write(t, "k", 1)
 	m.raft.Apply([]byte{0xff, 0xff}, time.Second)
 	select {
 	case err := <-m.Fatal():
 		if !strings.Contains(err.Error(), "decode log entry") {
-			t.Errorf("fatal error %v does not say what happened", err)
+			t.Errorf("Fatal() = %v, want a decode error", err)
 		}
 	case <-testContext(t).Done():
-		t.Fatal("nobody was told")
+		t.Fatal("no fatal error was reported")
 	}
 	ctx, cancel := context.WithCancel(testContext(t))
 	out := make(chan error, 1)
@@ -394,7 +389,7 @@ func TestUndecodableEntryIsFatal(t *testing.T) {
 	}
 	cancel()
 	if rev := m.machine.Root().Revision(); rev != 1 {
-		t.Errorf("the state went on to revision %d", rev)
+		t.Errorf("revision = %d, want 1", rev)
 	}
 }
 
@@ -403,11 +398,11 @@ func TestWipedDataDirectoryIsRefused(t *testing.T) {
 		wipe string
 		want string
 	}{
-		"the Raft state is gone": {raftDir, "Raft state is missing"},
-		"the id is gone":         {idFile, "server-id"},
+		"missing Raft state": {raftDir, "Raft state is missing"},
+		"missing ID":         {idFile, "server-id"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := single(t, nil)
+			m := startSingle(t, nil)
 			m.write(t, "k", 1)
 			m.stop(t)
 			if err := os.RemoveAll(filepath.Join(m.cfg.DataDir, c.wipe)); err != nil {
@@ -415,9 +410,9 @@ func TestWipedDataDirectoryIsRefused(t *testing.T) {
 			}
 			_, err := Open(m.cfg)
 			if !errors.Is(err, ErrForeignData) || !strings.Contains(err.Error(), c.want) {
-				t.Errorf("got %v, want ErrForeignData that says %q", err, c.want)
+				t.Errorf("Open() = %v, want ErrForeignData containing %q", err, c.want)
 			}
-			// Nothing was made up for it either.
+			// The failed Open must not have recreated anything.
 			if _, err := Open(m.cfg); !errors.Is(err, ErrForeignData) {
 				t.Errorf("the second time: %v, want ErrForeignData", err)
 			}
@@ -437,18 +432,18 @@ func TestForeignIDIsRefused(t *testing.T) {
 }
 
 func TestSecondProcessOnTheSameDirectoryIsRefused(t *testing.T) {
-	m := single(t, nil)
+	m := startSingle(t, nil)
 	cfg := m.cfg
 	cfg.Machine = fsm.New(fsm.Options{})
 	_, err := Open(cfg)
 	if err == nil || !strings.Contains(err.Error(), "another process has it open") {
-		t.Fatalf("got %v, want an error that says who has it", err)
+		t.Fatalf("Open() = %v, want an in-use error", err)
 	}
 	m.write(t, "k", 1)
 }
 
-func TestBootstrapTwiceIsNoError(t *testing.T) {
-	m := single(t, nil)
+func TestBootstrapIsIdempotent(t *testing.T) {
+	m := startSingle(t, nil)
 	before, err := m.Servers()
 	if err != nil {
 		t.Fatal(err)
@@ -465,7 +460,7 @@ func TestBootstrapTwiceIsNoError(t *testing.T) {
 	}
 }
 
-func TestConfigurationErrorsAreToldAtOnce(t *testing.T) {
+func TestValidateReportsAllErrors(t *testing.T) {
 	_, err := Open(Config{Multiplier: 11})
 	for _, want := range []string{"data directory", "advertise", "multiplier 11", "state machine", "stream layer"} {
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -9,17 +9,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrNoSuccessor says that no server to hand leadership to has answered.
-var ErrNoSuccessor = errors.New("no other voter answers")
+// ErrNoSuccessor means that no leadership transfer target responded.
+var ErrNoSuccessor = errors.New("no other voter is reachable")
 
-// TransferLeadership hands leadership to the server with that id and address,
-// or to the voter that answers first when id is empty.
+// TransferLeadership transfers leadership to the given server or, if id is empty,
+// to the first voter that responds.
 //
-// Raft takes no writes while it hands over, which with a target that does not
-// answer lasts as long as its transport waits. So the target is asked before.
+// The target is probed first, because Raft rejects writes during a transfer and an
+// unresponsive target would prolong that until the transport times out.
 func (r *Replica) TransferLeadership(id, address string) error {
 	if r.LeaderTerm() != 0 {
-		v, err := r.successor(id)
+		v, err := r.probeSuccessor(id)
 		if err != nil {
 			return fmt.Errorf("transfer leadership: %w", err)
 		}
@@ -39,40 +39,40 @@ func (r *Replica) TransferLeadership(id, address string) error {
 	return nil
 }
 
-// successor is the first of the other voters that answers; only counts the one
-// with that id, if it is not empty.
-func (r *Replica) successor(only string) (Voter, error) {
+// probeSuccessor returns the first other voter to respond. A non-empty only
+// restricts it to that ID.
+func (r *Replica) probeSuccessor(only string) (Voter, error) {
 	voters, err := r.voters()
 	if err != nil {
 		return Voter{}, err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), confirmTimeout*time.Duration(r.cfg.Multiplier))
-	type heard struct {
+	type response struct {
 		from Voter
 		err  error
 	}
-	answers, asked := make(chan heard, len(voters)), 0
+	responses, pending := make(chan response, len(voters)), 0
 	for _, v := range voters {
 		if v.ID == r.ID() || only != "" && v.ID != only {
 			continue
 		}
-		asked++
+		pending++
 		go func() {
-			_, err := r.cfg.AskTerm(ctx, v)
-			answers <- heard{v, err}
+			_, err := r.cfg.QueryTerm(ctx, v)
+			responses <- response{v, err}
 		}()
 	}
-	// All askers are waited for: they end with ctx.
+	// Cancel and wait for the remaining queries.
 	defer func() {
 		cancel()
-		for ; asked > 0; asked-- {
-			<-answers
+		for ; pending > 0; pending-- {
+			<-responses
 		}
 	}()
 	var last error
-	for asked > 0 {
-		a := <-answers
-		asked--
+	for pending > 0 {
+		a := <-responses
+		pending--
 		if a.err == nil {
 			return a.from, nil
 		}

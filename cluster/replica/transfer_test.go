@@ -8,10 +8,10 @@ import (
 	"trivet/test/wait"
 )
 
-// A transfer to a server that does not answer would stop the writes for as long
-// as Raft's transport waits for it.
-func TestTransferAsksTheTargetBefore(t *testing.T) {
-	c := newTrio(t, nil)
+// A transfer to an unresponsive server would block writes until the transport times
+// out.
+func TestTransferProbesTarget(t *testing.T) {
+	c := newTestCluster(t, nil)
 	leader := c.leader(t)
 	voters, err := leader.voters()
 	if err != nil {
@@ -23,10 +23,10 @@ func TestTransferAsksTheTargetBefore(t *testing.T) {
 			silent, other = other, v
 		}
 	}
-	answering := leader.Replica.cfg.AskTerm
-	leader.Replica.cfg.AskTerm = func(ctx context.Context, v Voter) (uint64, error) {
+	answering := leader.Replica.cfg.QueryTerm
+	leader.Replica.cfg.QueryTerm = func(ctx context.Context, v Voter) (uint64, error) {
 		if v.ID == silent.ID {
-			return 0, errors.New("it is cut off")
+			return 0, errors.New("unreachable")
 		}
 		return answering(ctx, v)
 	}
@@ -35,11 +35,11 @@ func TestTransferAsksTheTargetBefore(t *testing.T) {
 		t.Errorf("transfer to a silent server: %v, want ErrNoSuccessor", err)
 	}
 	if now := leader.LeaderTerm(); now != term {
-		t.Fatalf("it leads term %d instead of %d after a transfer that was refused", now, term)
+		t.Fatalf("LeaderTerm() = %d after a rejected transfer, want %d", now, term)
 	}
 	leader.write(t, "k", 3)
 	if err := leader.TransferLeadership("", ""); err != nil {
 		t.Fatal(err)
 	}
-	wait.Until(t, "the one that answers leads", func() bool { return c.leader(t).ID() == other.ID })
+	wait.Until(t, "responsive voter leads", func() bool { return c.leader(t).ID() == other.ID })
 }

@@ -8,12 +8,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// transport is Raft's, with another attempt for what decides an election.
+// transport adds retries to Raft's election RPCs.
 //
-// Raft keeps connections to a peer and notices only when it uses one that the
-// peer's process has died since. It repeats what it replicates, but asks for a
-// vote once: after the restart of one server the vote for the next leader would
-// be lost, and the election with it.
+// Raft notices that a pooled connection is dead only on use. It retries replication
+// but requests each vote once, so a peer's restart could otherwise cost an
+// election.
 type transport struct {
 	*raft.NetworkTransport
 }
@@ -22,7 +21,7 @@ type transport struct {
 func (t transport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
-	return again(resp, func(resp *raft.RequestVoteResponse) error {
+	return retryStale(resp, func(resp *raft.RequestVoteResponse) error {
 		return t.NetworkTransport.RequestVote(id, target, args, resp)
 	})
 }
@@ -31,7 +30,7 @@ func (t transport) RequestVote(
 func (t transport) RequestPreVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
-	return again(resp, func(resp *raft.RequestPreVoteResponse) error {
+	return retryStale(resp, func(resp *raft.RequestPreVoteResponse) error {
 		return t.NetworkTransport.RequestPreVote(id, target, args, resp)
 	})
 }
@@ -40,22 +39,19 @@ func (t transport) RequestPreVote(
 func (t transport) TimeoutNow(
 	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
 ) error {
-	return again(resp, func(resp *raft.TimeoutNowResponse) error {
+	return retryStale(resp, func(resp *raft.TimeoutNowResponse) error {
 		return t.NetworkTransport.TimeoutNow(id, target, args, resp)
 	})
 }
 
-// againWithin is how soon a call has to have failed to be made again: a dead
-// connection says so at once. Whoever is slow has had the chance of an election.
-const againWithin = 500 * time.Millisecond
+// staleConnWindow is how quickly a call must fail to be retried. Dead connections
+// fail immediately.
+const staleConnWindow = 500 * time.Millisecond
 
-// again calls until the connection that was taken is one of a living peer:
-// those kept may all be dead, the one after them is new. All of what is called
-// so may arrive twice: the same candidate gets the same answer in a term.
-//
-// What ended the call cannot be told from its error, whose cause Raft's decoder
-// hides; only that nobody listens can.
-func again[R any](resp *R, call func(*R) error) error {
+// retryStale retries call, without delay, often enough to exhaust the pool and dial
+// a new connection. The RPC must be idempotent. Raft's decoder hides the cause of
+// most errors, so only a refused connection counts as final.
+func retryStale[R any](resp *R, call func(*R) error) error {
 	began := time.Now()
 	var err error
 	for range transportPool + 1 {
@@ -64,7 +60,7 @@ func again[R any](resp *R, call func(*R) error) error {
 			*resp = r
 			return nil
 		}
-		if errors.Is(err, syscall.ECONNREFUSED) || time.Since(began) > againWithin {
+		if errors.Is(err, syscall.ECONNREFUSED) || time.Since(began) > staleConnWindow {
 			break
 		}
 	}

@@ -18,7 +18,7 @@ func (tcp) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, er
 	return net.DialTimeout("tcp", string(address), timeout)
 }
 
-// peer is a server's end of Raft's conversation, which grants every vote.
+// A peer is a fake Raft server that grants every vote.
 type peer struct {
 	transport *raft.NetworkTransport
 	done      chan struct{}
@@ -61,8 +61,8 @@ func newPeer(ln net.Listener) *peer {
 	return p
 }
 
-// die ends all connections, as the end of the process does.
-func (p *peer) die(t *testing.T) {
+// kill closes all connections, like a process exit.
+func (p *peer) kill(t *testing.T) {
 	t.Helper()
 	close(p.done)
 	p.transport.CloseStreams()
@@ -76,7 +76,7 @@ func TestVotesReachAPeerThatWasRestarted(t *testing.T) {
 	address := raft.ServerAddress(ln.Addr().String())
 	first := newPeer(ln)
 	self := newPeer(listen(t, "127.0.0.1:0"))
-	defer self.die(t)
+	defer self.kill(t)
 	tr := transport{self.transport}
 
 	calls := map[string]func() error{
@@ -104,20 +104,20 @@ func TestVotesReachAPeerThatWasRestarted(t *testing.T) {
 		if err := call(); err != nil { // leaves a connection in the pool
 			t.Fatalf("%s: %v", name, err)
 		}
-		first.die(t)
+		first.kill(t)
 		if err := call(); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("%s to a dead peer: %v, want a refused connection", name, err)
 		}
-		// What is in the pool is of the process that died: fill it again.
+		// Refill the pool, then restart the peer to make it stale.
 		first = newPeer(listen(t, string(address)))
 		if err := call(); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		first.die(t)
+		first.kill(t)
 		first = newPeer(listen(t, string(address)))
 		if err := call(); err != nil {
 			t.Errorf("%s to a peer that was restarted: %v", name, err)
 		}
 	}
-	first.die(t)
+	first.kill(t)
 }

@@ -27,31 +27,30 @@ func (stream) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn,
 	return net.DialTimeout("tcp", string(address), timeout)
 }
 
-// member is a replica with what is needed to start it again.
+// A member is a restartable replica.
 type member struct {
 	*Replica
 	machine *fsm.Machine
 	cfg     Config
 	down    bool
-	// events collects what Leadership delivers until the replica is closed.
+	// events receives all Leadership events once the replica closes.
 	events chan []Leadership
 }
 
-// running finds the replicas of all tests by their ids.
+// running maps IDs to the live replicas of all tests.
 var running sync.Map
 
-// askTerm asks a running replica as another server would.
-func askTerm(_ context.Context, v Voter) (uint64, error) {
+// queryTerm is an in-process QueryTerm.
+func queryTerm(_ context.Context, v Voter) (uint64, error) {
 	r, ok := running.Load(v.ID)
 	if !ok {
-		return 0, errors.New("it does not run")
+		return 0, errors.New("replica is not running")
 	}
 	return r.(*Replica).NewestTerm(), nil
 }
 
-// open starts a replica at address (":0" style for a new one); it is closed
-// with the test.
-func open(t testing.TB, dir, address string, tune func(*Config)) *member {
+// open starts a replica that is closed when the test ends.
+func open(t testing.TB, dir, address string, configure func(*Config)) *member {
 	t.Helper()
 	var ln net.Listener
 	var err error
@@ -61,11 +60,11 @@ func open(t testing.TB, dir, address string, tune func(*Config)) *member {
 	})
 	m := &member{machine: fsm.New(fsm.Options{})}
 	m.cfg = Config{
-		DataDir: dir, Advertise: ln.Addr().String(), Machine: m.machine, Stream: stream{ln}, NoSync: true, AskTerm: askTerm,
+		DataDir: dir, Advertise: ln.Addr().String(), Machine: m.machine, Stream: stream{ln}, NoSync: true, QueryTerm: queryTerm,
 		Logger: slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelError})),
 	}
-	if tune != nil {
-		tune(&m.cfg)
+	if configure != nil {
+		configure(&m.cfg)
 	}
 	m.Replica, err = Open(m.cfg)
 	if err != nil {
@@ -90,7 +89,7 @@ func (m *member) collect() {
 	}()
 }
 
-// stop closes the replica and returns what it told of its leadership.
+// stop closes the replica and returns its leadership events.
 func (m *member) stop(t testing.TB) []Leadership {
 	t.Helper()
 	if m.down {
@@ -111,7 +110,7 @@ func (m *member) restart(t testing.TB) {
 		c.SnapshotThreshold, c.SnapshotInterval, c.TrailingLogs = m.cfg.SnapshotThreshold, m.cfg.SnapshotInterval, m.cfg.TrailingLogs
 	})
 	*m = *next
-	// The cleanup of next stops the shared replica; this one's is a no-op then.
+	// m now owns the replica, so disable the cleanup of next.
 	next.down = true
 	t.Cleanup(func() { m.stop(t) })
 }
@@ -123,12 +122,12 @@ func (w testWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// single starts one voter and waits until it leads.
-func single(t testing.TB, tune func(*Config)) *member {
+// startSingle starts one voter and waits until it leads.
+func startSingle(t testing.TB, configure func(*Config)) *member {
 	t.Helper()
-	m := open(t, t.TempDir(), "127.0.0.1:0", tune)
+	m := open(t, t.TempDir(), "127.0.0.1:0", configure)
 	bootstrap(t, m)
-	m.lead(t)
+	m.waitLeader(t)
 	return m
 }
 
@@ -145,29 +144,29 @@ func bootstrap(t testing.TB, members ...*member) {
 	}
 }
 
-func (m *member) lead(t testing.TB) {
+func (m *member) waitLeader(t testing.TB) {
 	t.Helper()
 	wait.Until(t, "the replica leads", func() bool { return m.LeaderTerm() != 0 })
 }
 
-type trio []*member
+type testCluster []*member
 
-func newTrio(t testing.TB, tune func(*Config)) trio {
+func newTestCluster(t testing.TB, configure func(*Config)) testCluster {
 	t.Helper()
-	var c trio
+	var c testCluster
 	for range 3 {
-		c = append(c, open(t, t.TempDir(), "127.0.0.1:0", tune))
+		c = append(c, open(t, t.TempDir(), "127.0.0.1:0", configure))
 	}
 	bootstrap(t, c...)
 	c.leader(t)
 	return c
 }
 
-// leader waits for one that has passed its barrier and that all others know.
-func (c trio) leader(t testing.TB) *member {
+// leader waits for an established leader that all live replicas recognize.
+func (c testCluster) leader(t testing.TB) *member {
 	t.Helper()
 	var leader *member
-	wait.Until(t, "a leader that all know", func() bool {
+	wait.Until(t, "agreed leader", func() bool {
 		leader = nil
 		for _, m := range c {
 			if !m.down && m.LeaderTerm() != 0 && m.IsLeader() {
@@ -187,7 +186,7 @@ func (c trio) leader(t testing.TB) *member {
 	return leader
 }
 
-func (c trio) follower(t testing.TB) *member {
+func (c testCluster) follower(t testing.TB) *member {
 	leader := c.leader(t)
 	for _, m := range c {
 		if m != leader && !m.down {
@@ -198,9 +197,9 @@ func (c trio) follower(t testing.TB) *member {
 	return nil
 }
 
-// sameState waits until all that run are at the leader's revision and compares
-// their digests.
-func (c trio) sameState(t testing.TB) {
+// checkConverged waits for all live replicas to reach the leader's revision and
+// compares digests.
+func (c testCluster) checkConverged(t testing.TB) {
 	t.Helper()
 	ctx := testContext(t)
 	leader := c.leader(t)
@@ -214,7 +213,7 @@ func (c trio) sameState(t testing.TB) {
 			continue
 		}
 		if err := m.WaitRevision(ctx, rev); err != nil {
-			t.Fatalf("a replica does not get to revision %d: %v", rev, err)
+			t.Fatalf("WaitRevision(%d) = %v", rev, err)
 		}
 		if got := m.machine.Root(); got.Revision() != want.Revision() || got.Digest() != want.Digest() {
 			t.Errorf("a replica is at revision %d with digest %x, the leader at %d with %x", got.Revision(), got.Digest(), want.Revision(), want.Digest())

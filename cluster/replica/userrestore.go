@@ -10,16 +10,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// restoreTimeout bounds how long a restore waits for Raft to take it.
+// restoreTimeout bounds enqueuing a restore.
 const restoreTimeout = 30 * time.Second
 
-// RestoreState replaces the state of the whole cluster by a snapshot of the
-// state machine, on the leader. size is its length in bytes, position the log
-// position in it. The caller has decoded it once already: Raft ends the process
-// when it cannot be restored.
+// RestoreState replaces the whole cluster's state with a snapshot of size bytes,
+// taken at position. It must run on the leader. The caller must validate the
+// snapshot first, because Raft panics if it cannot be restored.
 //
-// It returns when a quorum has taken the snapshot. ErrUnknownOutcome: it may
-// have been restored.
+// RestoreState returns once a quorum has the snapshot. After [ErrUnknownOutcome] it
+// may have been restored.
 func (r *Replica) RestoreState(ctx context.Context, position Position, size int64, state io.Reader) error {
 	if r.LeaderTerm() == 0 {
 		return ErrNotLeader
@@ -31,7 +30,7 @@ func (r *Replica) RestoreState(ctx context.Context, position Position, size int6
 	case err := <-done:
 		switch {
 		case err == nil:
-			r.clock.raise(r.cfg.Machine.Root().Meta().GetTime())
+			r.clock.advanceTo(r.cfg.Machine.Root().Meta().GetTime())
 			return nil
 		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 			return fmt.Errorf("restore: %w: %w", ErrNotLeader, err)

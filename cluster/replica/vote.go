@@ -4,15 +4,15 @@ package replica
 // as its log.
 var lastVoteTerm = []byte("LastVoteTerm")
 
-// VoteTerm is the term in which this replica last gave its vote, to itself or
-// to another; 0 if it never did. A vote that is being given is waited for.
+// VoteTerm returns the term of this replica's last vote, or 0. It waits for a vote
+// in progress.
 func (r *Replica) VoteTerm() uint64 {
-	// Raft's loop syncs a vote to disk before it does anything else. This
-	// question passes through the loop; its answer is of no interest.
+	// Raft's main loop persists a vote before handling anything else, so any request
+	// through the loop acts as a barrier.
 	_ = r.raft.VerifyLeader().Error()
 	term, err := r.log.GetUint64(lastVoteTerm)
 	if err != nil {
-		return 0 // there is none yet
+		return 0
 	}
 	return term
 }

@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// waitList wakes callers once the state machine has passed a point. Raft's own
-// applied index runs ahead of the state machine, so it cannot serve for that.
+// A waitList wakes callers when the state machine reaches a revision or index.
+// Raft's applied index is unsuitable because it runs ahead of the state machine.
 type waitList struct {
 	mu       sync.Mutex
 	revision uint64
@@ -34,9 +34,8 @@ func (w *waitList) advance(revision, index uint64) {
 	}
 }
 
-// pass wakes those who wait for an index up to this one, which the state
-// machine will not get to see.
-func (w *waitList) pass(index uint64) {
+// skipTo wakes the waiters up to index, whose entries will never be applied.
+func (w *waitList) skipTo(index uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for len(w.byIndex) > 0 && w.byIndex[0].at <= index {
@@ -75,7 +74,7 @@ func (w *waitList) wait(ctx context.Context, h *waitHeap, have *uint64, want uin
 	}
 }
 
-// waitHeap orders waiters by what they wait for; pos is -1 once removed.
+// waitHeap is a min-heap of waiters. A removed waiter's pos is -1.
 type waitHeap []*waiter
 
 func (h waitHeap) Len() int           { return len(h) }

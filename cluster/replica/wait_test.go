@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 )
 
-func TestWaitersWakeWhenTheirPointIsPassed(t *testing.T) {
+func TestWaitRevision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var w waitList
 		const n = 200
@@ -37,7 +37,7 @@ func TestWaitersWakeWhenTheirPointIsPassed(t *testing.T) {
 		w.advance(n, 0)
 		synctest.Wait()
 		if err := w.waitRevision(t.Context(), n); err != nil {
-			t.Errorf("a point that is passed already: %v", err)
+			t.Errorf("waitRevision(reached) = %v", err)
 		}
 		if len(w.byRev) != 0 {
 			t.Errorf("%d waiters are left", len(w.byRev))
@@ -45,7 +45,7 @@ func TestWaitersWakeWhenTheirPointIsPassed(t *testing.T) {
 	})
 }
 
-func TestWaitersForRevisionAndIndexAreApart(t *testing.T) {
+func TestRevisionAndIndexWaitersAreIndependent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var w waitList
 		var rev, index atomic.Bool
@@ -60,7 +60,7 @@ func TestWaitersForRevisionAndIndexAreApart(t *testing.T) {
 		w.advance(11, 20)
 		synctest.Wait()
 		if !index.Load() {
-			t.Error("at index 20 its waiter sleeps")
+			t.Error("waiter for index 20 was not woken")
 		}
 	})
 }
@@ -87,17 +87,17 @@ func TestCanceledWaitersLeaveTheHeap(t *testing.T) {
 		}
 		w.advance(50, 0)
 		if err := <-stay; err != nil {
-			t.Errorf("the one that stayed: %v", err)
+			t.Errorf("remaining waiter: %v", err)
 		}
 	})
 }
 
-func TestAWaitThatIsOverWinsOverItsContext(t *testing.T) {
+func TestSatisfiedWaitIgnoresContext(t *testing.T) {
 	var w waitList
 	w.advance(3, 3)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := w.waitRevision(ctx, 3); err != nil {
-		t.Errorf("got %v, want nil: there is nothing to wait for", err)
+		t.Errorf("waitRevision() = %v, want nil", err)
 	}
 }
