@@ -114,7 +114,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	renewCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	p.stopRenewal = stop
 	p.renewal.Go(func() {
-		enroll.Keep(renewCtx, source, enroll.Asker(source, func() []string { return c.Servers }), opts.Log)
+		enroll.AutoRenew(renewCtx, source, enroll.RemoteSigner(source, func() []string { return c.Servers }), opts.Log)
 	})
 	if _, err := p.servers.Current(ctx); err != nil {
 		p.Close()

@@ -95,7 +95,7 @@ func TestForeignCA(t *testing.T) {
 	if err == nil {
 		t.Fatal("certificate from a foreign CA was accepted")
 	}
-	if !strings.Contains(err.Error(), "does not lead to this cluster's root") {
+	if !strings.Contains(err.Error(), "does not chain to this cluster's root") {
 		t.Errorf("error = %v, want it to name the untrusted root", err)
 	}
 }

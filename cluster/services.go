@@ -95,7 +95,7 @@ func (s *Server) wireServices() (err error) {
 		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns),
 	)
 	evictor := identity.Evictor{
-		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, CloseConns: s.ports.Mux.End, Logger: s.log,
+		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, CloseConns: s.ports.Mux.Disconnect, Logger: s.log,
 	}
 	s.tasks = append(s.tasks, svc.authority.Run, evictor.Run, s.sweepBundles)
 	return nil

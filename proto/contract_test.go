@@ -1,7 +1,6 @@
-// Package proto_test holds the generated code of the published contracts
-// against a listing of each. The listings in testdata were made from the
-// published field tables and not from the .proto files; they are therefore never
-// rewritten from them, and a difference is a mistake on this side.
+// Package proto_test compares the generated descriptors with listings of the
+// upstream contracts. The listings in testdata come from the upstream field tables.
+// Never regenerate them from the .proto files: a difference is a bug in trivet.
 package proto_test
 
 import (
@@ -34,10 +33,9 @@ import (
 	"trivet/proto/tricorder/modulewasm"
 )
 
-// contract is a published one.
+// contract is an upstream API.
 type contract struct {
-	// name is that of its folder, of its listing in testdata and of the proto
-	// package that all of its packages are in.
+	// name is the directory, the testdata listing and the proto package prefix.
 	name string
 	// files are the descriptors under test. Naming them also links their
 	// packages into the test.
@@ -71,8 +69,8 @@ func tricorder() contract {
 	}}
 }
 
-// each runs the test for every contract.
-func each(t *testing.T, test func(*testing.T, contract)) {
+// forEachContract runs test as a subtest for every contract.
+func forEachContract(t *testing.T, test func(*testing.T, contract)) {
 	t.Parallel()
 	for _, c := range []contract{telepresence(), metropolis(), tricorder()} {
 		t.Run(c.name, func(t *testing.T) {
@@ -82,18 +80,18 @@ func each(t *testing.T, test func(*testing.T, contract)) {
 	}
 }
 
-func TestDescriptorsMatchPublishedContract(t *testing.T) {
-	each(t, func(t *testing.T, c contract) {
-		for _, d := range differences(readContract(t, c), listing(c.files)) {
+func TestDescriptorsMatchUpstream(t *testing.T) {
+	forEachContract(t, func(t *testing.T, c contract) {
+		for _, d := range diffListings(readContract(t, c), listDescriptors(c.files)) {
 			t.Error(d)
 		}
 	})
 }
 
-// TestContractCoversEveryProtoFile fails when a .proto joins the folder of a
-// contract without becoming a part of the comparison.
+// TestContractCoversEveryProtoFile fails if a .proto file is missing from the
+// comparison.
 func TestContractCoversEveryProtoFile(t *testing.T) {
-	each(t, func(t *testing.T, c contract) {
+	forEachContract(t, func(t *testing.T, c contract) {
 		var want []string
 		err := filepath.WalkDir(c.name, func(path string, d fs.DirEntry, err error) error {
 			if err == nil && !d.IsDir() && filepath.Ext(path) == ".proto" {
@@ -124,9 +122,9 @@ func TestContractCoversEveryProtoFile(t *testing.T) {
 	})
 }
 
-// TestComparisonNoticesEveryChange edits the descriptors in the ways a .proto
-// can go wrong and expects each edit to be reported.
-func TestComparisonNoticesEveryChange(t *testing.T) {
+// TestComparisonDetectsChanges mutates the descriptors and expects each mutation to
+// be reported.
+func TestComparisonDetectsChanges(t *testing.T) {
 	t.Parallel()
 	type file = descriptorpb.FileDescriptorProto
 	message := func(f *file, name string) *descriptorpb.DescriptorProto {
@@ -193,7 +191,7 @@ func TestComparisonNoticesEveryChange(t *testing.T) {
 			m.MessageType = slices.Delete(m.MessageType, i, i+1)
 		}, "missing: message telepresence.manager.PortMapping"},
 	}
-	published := readContract(t, telepresence())
+	upstream := readContract(t, telepresence())
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -202,7 +200,7 @@ func TestComparisonNoticesEveryChange(t *testing.T) {
 			service := protodesc.ToFileDescriptorProto(original[1])
 			c.edit(messages, service)
 			edited := rebuild(t, messages, service)
-			got := differences(published, listing(append(edited, original[2])))
+			got := diffListings(upstream, listDescriptors(append(edited, original[2])))
 			if !strings.Contains(strings.Join(got, "\n"), c.want) {
 				t.Errorf("reported %q, want a line with %q", got, c.want)
 			}
@@ -210,7 +208,7 @@ func TestComparisonNoticesEveryChange(t *testing.T) {
 	}
 }
 
-// rebuild turns edited files back into descriptors, in an own registry.
+// rebuild converts edited files to descriptors in a separate registry.
 func rebuild(
 	t *testing.T, files ...*descriptorpb.FileDescriptorProto,
 ) []protoreflect.FileDescriptor {
@@ -265,9 +263,9 @@ func readContract(t *testing.T, c contract) []string {
 	return lines
 }
 
-// differences compares two listings. A line that says something else about the
-// same descriptor is reported once, with both forms.
-func differences(want, got []string) []string {
+// diffListings compares two listings. A changed descriptor is reported once, with
+// both forms.
+func diffListings(want, got []string) []string {
 	subject := func(line string) string {
 		if i := strings.IndexAny(line, "=:"); i >= 0 {
 			return strings.TrimSpace(line[:i])
@@ -300,17 +298,17 @@ func differences(want, got []string) []string {
 	return out
 }
 
-// listing prints every descriptor of the files, one a line, sorted. The entry
-// messages behind maps are left out; the map fields stand for them.
-func listing(files []protoreflect.FileDescriptor) []string {
+// listDescriptors returns one line per descriptor, sorted. It omits synthetic map
+// entry messages.
+func listDescriptors(files []protoreflect.FileDescriptor) []string {
 	var out []string
 	for _, f := range files {
 		for d := range all(f.Services()) {
 			out = append(out, fmt.Sprintf("service %s", d.FullName()))
 			for m := range all(d.Methods()) {
 				out = append(out, fmt.Sprintf("method %s: %s -> %s", m.FullName(),
-					stream(m.IsStreamingClient(), m.Input()),
-					stream(m.IsStreamingServer(), m.Output())))
+					formatRPCType(m.IsStreamingClient(), m.Input()),
+					formatRPCType(m.IsStreamingServer(), m.Output())))
 			}
 		}
 		out = appendScope(out, f)
@@ -319,7 +317,7 @@ func listing(files []protoreflect.FileDescriptor) []string {
 	return out
 }
 
-// scope is what a file and a message have in common.
+// scope is a file or message descriptor.
 type scope interface {
 	Enums() protoreflect.EnumDescriptors
 	Messages() protoreflect.MessageDescriptors
@@ -344,7 +342,7 @@ func appendScope(out []string, s scope) []string {
 		}
 		out = append(out, fmt.Sprintf("message %s", m.FullName()))
 		for f := range all(m.Fields()) {
-			out = append(out, field(f))
+			out = append(out, formatField(f))
 		}
 		for o := range all(m.Oneofs()) {
 			out = append(out, fmt.Sprintf("oneof %s", o.FullName()))
@@ -355,21 +353,21 @@ func appendScope(out []string, s scope) []string {
 	return out
 }
 
-// appendReserved lists what is reserved. Ranges of messages exclude their end
-// and ranges of enums include it; beyond is 1 and 0 respectively.
+// appendReserved lists reserved names and numbers. endOffset is 1 for messages,
+// whose ranges are half-open, and 0 for enums.
 func appendReserved[N ~int32](
 	out []string, owner protoreflect.FullName, names protoreflect.Names,
 	ranges interface {
 		Len() int
 		Get(int) [2]N
 	},
-	beyond N,
+	endOffset N,
 ) []string {
 	for name := range all(names) {
 		out = append(out, fmt.Sprintf("reserved %s %q", owner, name))
 	}
 	for r := range all(ranges) {
-		first, last := r[0], r[1]-beyond
+		first, last := r[0], r[1]-endOffset
 		if first == last {
 			out = append(out, fmt.Sprintf("reserved %s %d", owner, first))
 		} else {
@@ -379,7 +377,7 @@ func appendReserved[N ~int32](
 	return out
 }
 
-func field(f protoreflect.FieldDescriptor) string {
+func formatField(f protoreflect.FieldDescriptor) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "field %s = %d: ", f.FullName(), f.Number())
 	if f.IsMap() {
@@ -416,14 +414,14 @@ func fieldType(f protoreflect.FieldDescriptor) string {
 	}
 }
 
-func stream(streams bool, m protoreflect.MessageDescriptor) string {
+func formatRPCType(streams bool, m protoreflect.MessageDescriptor) string {
 	if streams {
 		return "stream " + string(m.FullName())
 	}
 	return string(m.FullName())
 }
 
-// all ranges over one of the list types of protoreflect.
+// all iterates over a protoreflect list.
 func all[T any](list interface {
 	Len() int
 	Get(int) T

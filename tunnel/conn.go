@@ -4,34 +4,32 @@ import (
 	"net"
 )
 
-// Reset closes c so that its peer cannot take what it has received for all
-// there is: with a reset where the connection knows one, and below TLS, whose
-// own close would say that the data is complete.
+// Reset aborts c so that its peer cannot mistake truncated data for a complete
+// stream. It sends a TCP reset where possible and bypasses TLS, whose close_notify
+// alert would signal a clean close.
 func Reset(c net.Conn) {
 	ResetOnClose(c, true)
 	inner := innermost(c)
-	// Errors are of no interest: the connection is gone either way.
 	_ = inner.Close()
 	if inner != c {
 		_ = c.Close()
 	}
 }
 
-// ResetOnClose says whether the kernel resets the connection when it is closed,
-// by us or because this process has died, or sends what is left and ends it in
-// order, where the connection knows the difference.
+// ResetOnClose controls whether the kernel resets c, instead of flushing it, when c
+// is closed or the process exits. It does nothing if c does not support SO_LINGER.
 func ResetOnClose(c net.Conn, reset bool) {
 	sec := -1
 	if reset {
 		sec = 0
 	}
 	if l, ok := innermost(c).(interface{ SetLinger(sec int) error }); ok {
-		// It fails for a connection that is closed already.
+		// Fails only if c is already closed.
 		_ = l.SetLinger(sec)
 	}
 }
 
-// innermost is the connection below TLS.
+// innermost unwraps TLS and similar layers from c.
 func innermost(c net.Conn) net.Conn {
 	for {
 		w, ok := c.(interface{ NetConn() net.Conn })

@@ -15,8 +15,8 @@ const (
 	UDP Protocol = 17
 )
 
-// String returns "tcp" or "udp" (what net.Dial takes as network), else the
-// number.
+// String returns the network name for net.Dial, or the protocol number if p is
+// neither TCP nor UDP.
 func (p Protocol) String() string {
 	switch p {
 	case TCP:
@@ -35,14 +35,13 @@ const (
 // MaxConnIDLen is the length in bytes of the longest ConnID.
 const MaxConnIDLen = connIDLen6
 
-// ConnID names a connection: source, destination and protocol, in the bytes of
-// the contract (13 for IPv4; 37 if either side is IPv6, the other one mapped).
-// It is comparable, so it can be a map key. The accessors return zero values
-// for an id of any other length.
+// A ConnID identifies a connection by source, destination and protocol. It uses the
+// Telepresence encoding: 13 bytes for IPv4, or 37 if either address is IPv6. Source
+// and Destination return zero values for any other length.
 type ConnID string
 
-// NewConnID makes the id of a connection from src to dst. IPv4-mapped addresses
-// count as IPv4 and zones are dropped.
+// NewConnID returns the ID of a connection from src to dst. It unmaps IPv4-mapped
+// addresses and drops zones.
 func NewConnID(p Protocol, src, dst netip.AddrPort) (ConnID, error) {
 	if !src.IsValid() || !dst.IsValid() {
 		return "", fmt.Errorf("connection id of %s -> %s: invalid address", src, dst)
@@ -68,7 +67,7 @@ func NewConnID(p Protocol, src, dst netip.AddrPort) (ConnID, error) {
 	return ConnID(append(b, byte(p))), nil
 }
 
-// ParseConnID copies and validates an id that came over the wire.
+// ParseConnID copies and validates an encoded ID.
 func ParseConnID(b []byte) (ConnID, error) {
 	if len(b) != connIDLen4 && len(b) != connIDLen6 {
 		return "", fmt.Errorf("connection id has %d bytes, want %d or %d", len(b), connIDLen4, connIDLen6)
@@ -77,7 +76,7 @@ func ParseConnID(b []byte) (ConnID, error) {
 	return id, id.Validate()
 }
 
-// Validate reports what is wrong with the id: its length or its protocol.
+// Validate checks the length and protocol of c.
 func (c ConnID) Validate() error {
 	if len(c) != connIDLen4 && len(c) != connIDLen6 {
 		return fmt.Errorf("connection id has %d bytes, want %d or %d", len(c), connIDLen4, connIDLen6)
@@ -88,7 +87,7 @@ func (c ConnID) Validate() error {
 	return nil
 }
 
-// Bytes returns a copy of the id as it travels.
+// Bytes returns a copy of the wire encoding of c.
 func (c ConnID) Bytes() []byte { return []byte(c) }
 
 // Protocol returns TCP or UDP.
@@ -99,10 +98,10 @@ func (c ConnID) Protocol() Protocol {
 	return Protocol(c[len(c)-1])
 }
 
-// Source returns where the connection comes from, IPv4-mapped addresses as IPv4.
+// Source returns the unmapped source address.
 func (c ConnID) Source() netip.AddrPort { return c.addrPort(0) }
 
-// Destination returns where it goes to, IPv4-mapped addresses as IPv4.
+// Destination returns the unmapped destination address.
 func (c ConnID) Destination() netip.AddrPort {
 	switch len(c) {
 	case connIDLen4:
@@ -113,7 +112,7 @@ func (c ConnID) Destination() netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// String returns for example "tcp 10.0.0.5:40000 -> 127.0.0.1:8080".
+// String formats c as in "tcp 10.0.0.5:40000 -> 127.0.0.1:8080".
 func (c ConnID) String() string {
 	if err := c.Validate(); err != nil {
 		return fmt.Sprintf("invalid connection id %x", string(c))
@@ -121,7 +120,7 @@ func (c ConnID) String() string {
 	return fmt.Sprintf("%s %s -> %s", c.Protocol(), c.Source(), c.Destination())
 }
 
-func (c ConnID) addrPort(at int) netip.AddrPort {
+func (c ConnID) addrPort(offset int) netip.AddrPort {
 	n := 4
 	switch len(c) {
 	case connIDLen4:
@@ -130,8 +129,8 @@ func (c ConnID) addrPort(at int) netip.AddrPort {
 	default:
 		return netip.AddrPort{}
 	}
-	// Both lengths are ones that AddrFromSlice takes.
-	addr, _ := netip.AddrFromSlice([]byte(c[at : at+n]))
-	port := binary.BigEndian.Uint16([]byte(c[at+n : at+n+2]))
+	// Cannot fail: n is 4 or 16.
+	addr, _ := netip.AddrFromSlice([]byte(c[offset : offset+n]))
+	port := binary.BigEndian.Uint16([]byte(c[offset+n : offset+n+2]))
 	return netip.AddrPortFrom(addr.Unmap(), port)
 }

@@ -35,8 +35,8 @@ func TestConnID(t *testing.T) {
 		if len(id) != c.size || id.String() != c.want || id.Protocol() != c.p || id.Validate() != nil {
 			t.Errorf("%d bytes, %q, want %d, %q", len(id), id, c.size, c.want)
 		}
-		if back, err := ParseConnID(id.Bytes()); err != nil || back != id {
-			t.Errorf("%q comes back as %q, %v", id, back, err)
+		if parsed, err := ParseConnID(id.Bytes()); err != nil || parsed != id {
+			t.Errorf("ParseConnID(%q) = %q, %v", id, parsed, err)
 		}
 	}
 	if got := mustConnID(TCP, "10.0.0.5:1", "[fd00::6]:2").Bytes(); hex.EncodeToString(got) !=
@@ -45,7 +45,7 @@ func TestConnID(t *testing.T) {
 	}
 	for _, bad := range []ConnID{"", "x", ConnID(make([]byte, 12)), ConnID(make([]byte, 13)), ConnID(make([]byte, 38))} {
 		if bad.Validate() == nil {
-			t.Errorf("%x validates", string(bad))
+			t.Errorf("Validate() accepted %x", string(bad))
 		}
 		if s := bad.String(); !strings.HasPrefix(s, "invalid") {
 			t.Errorf("%x is %q", string(bad), s)
@@ -54,13 +54,13 @@ func TestConnID(t *testing.T) {
 			t.Errorf("%x has addresses", string(bad))
 		}
 		if _, err := ParseConnID([]byte(bad)); err == nil {
-			t.Errorf("%x parses", string(bad))
+			t.Errorf("ParseConnID() accepted %x", string(bad))
 		}
 	}
 	if _, err := NewConnID(TCP, netip.AddrPort{}, netip.MustParseAddrPort("1.1.1.1:1")); err == nil {
-		t.Error("an id without a source")
+		t.Error("NewConnID() accepted an empty source")
 	}
 	if _, err := NewConnID(1, netip.MustParseAddrPort("1.1.1.1:1"), netip.MustParseAddrPort("1.1.1.1:1")); err == nil {
-		t.Error("an id for ICMP")
+		t.Error("NewConnID() accepted ICMP")
 	}
 }

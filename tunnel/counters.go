@@ -4,11 +4,11 @@ import (
 	"sync/atomic"
 )
 
-// Counters count payload bytes of Normal frames, as seen from the stream (of
-// Serve) or from the first stream (of Relay).
+// Counters counts the payload bytes on a tunnel stream. For a relay, directions are
+// relative to the first stream.
 type Counters struct {
-	// In counts bytes that came from the stream.
+	// In counts bytes received from the stream.
 	In atomic.Uint64
-	// Out counts bytes that were sent to it.
+	// Out counts bytes sent to the stream.
 	Out atomic.Uint64
 }

@@ -5,14 +5,14 @@ import (
 	"net"
 )
 
-// MaxDialled bounds the connections that a Dialer has open. Each has a
+// MaxDialled is the default limit on open outbound connections. Each uses a file
 // descriptor and two goroutines.
 const MaxDialled = 8192
 
-// DialFunc connects; network is "tcp" or "udp", address a literal one.
+// A DialFunc connects to a literal IP address and port over "tcp" or "udp".
 type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// SystemDial is the DialFunc of the host's own network.
+// SystemDial is a DialFunc that uses the host network, with MPTCP disabled.
 func SystemDial(ctx context.Context, network, address string) (net.Conn, error) {
 	d := new(net.Dialer)
 	d.SetMultipathTCP(false)

@@ -4,17 +4,16 @@ import (
 	"time"
 )
 
-// Idle limits of the contract. Any message and any byte starts them anew.
+// Default idle timeouts, as in Telepresence. Any traffic resets them.
 const (
 	IdleTCP = 2 * time.Hour
 	IdleUDP = 60 * time.Second
 )
 
-// IdleLimits end tunnels on which nothing moves, by protocol; zero means the
-// contract's limit.
+// IdleLimits holds an idle timeout per protocol. Zero selects the default.
 type IdleLimits struct{ TCP, UDP time.Duration }
 
-// Of is the limit for Options.
+// Of returns the timeout for p.
 func (l IdleLimits) Of(p Protocol) time.Duration {
 	if p == UDP {
 		return l.UDP

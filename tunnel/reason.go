@@ -1,23 +1,23 @@
 package tunnel
 
-// Reasons of this package's errors.
+// Error reasons shared by the tunnel transports.
 const (
-	// ReasonHandshake: the first messages of a stream were not as they must be.
+	// ReasonHandshake means the stream handshake was invalid or timed out.
 	ReasonHandshake = "TUNNEL_HANDSHAKE"
-	// ReasonRejected: the dialling end did not reach its target.
+	// ReasonRejected means the peer could not connect to the target.
 	ReasonRejected = "TUNNEL_DIAL_REJECTED"
-	// ReasonDisconnected: the peer closed the connection hard.
+	// ReasonDisconnected means the peer aborted the connection.
 	ReasonDisconnected = "TUNNEL_DISCONNECTED"
-	// ReasonMalformed: a frame violates the contract.
+	// ReasonMalformed means a frame violated the protocol.
 	ReasonMalformed = "TUNNEL_MALFORMED"
-	// ReasonStream: a stream broke.
+	// ReasonStream means the underlying stream failed.
 	ReasonStream = "TUNNEL_STREAM"
-	// ReasonLocal: the local connection broke.
+	// ReasonLocal means the local connection failed.
 	ReasonLocal = "TUNNEL_LOCAL"
-	// ReasonIdle: nothing moved for the idle limit.
+	// ReasonIdle means the idle timeout expired.
 	ReasonIdle = "TUNNEL_IDLE"
-	// ReasonCanceled: the call's context ended.
+	// ReasonCanceled means the caller's context is done.
 	ReasonCanceled = "TUNNEL_CANCELED"
-	// ReasonDialsFull: a Dialer has as many connections open as it may.
+	// ReasonDialsFull means the outbound connection limit was reached.
 	ReasonDialsFull = "OUTBOUND_FULL"
 )

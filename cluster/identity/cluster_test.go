@@ -78,7 +78,7 @@ func (f *fixture) createToken(req *operatorv1.CreateTokenRequest) string {
 	return resp.GetSecret()
 }
 
-func (f *fixture) join(dir, token string, role pki.Role, name string, servers ...string) (*enroll.Answer, error) {
+func (f *fixture) join(dir, token string, role pki.Role, name string, servers ...string) (*enroll.Result, error) {
 	f.t.Helper()
 	if len(servers) == 0 {
 		servers = f.addresses()
@@ -284,7 +284,7 @@ func TestRenewal(t *testing.T) {
 		return pki.NewSource(b)
 	}
 	renew := func(src *pki.Source) error {
-		return src.Renew(f.ctx, enroll.Asker(src, f.addresses))
+		return src.Renew(f.ctx, enroll.RemoteSigner(src, f.addresses))
 	}
 	for name, c := range map[string]struct {
 		src    *pki.Source

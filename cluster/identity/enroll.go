@@ -149,7 +149,7 @@ func (a *Authority) issue(ca *pki.CA, id pki.ID, csr []byte) (*operatorv1.Enroll
 	if err != nil {
 		return nil, err
 	}
-	end, err := pki.ChainEnd(signed.Chain)
+	end, err := pki.LeafExpiry(signed.Chain)
 	if err != nil {
 		return nil, err
 	}

@@ -29,7 +29,7 @@ func LoadKeyring(dataDir string, extra *seal.Keyring, credentialsDir string) (*s
 		if ring == nil {
 			ring = other
 		} else if other != nil {
-			if ring, err = ring.Including(other); err != nil {
+			if ring, err = ring.Merge(other); err != nil {
 				return nil, err
 			}
 		}

@@ -30,7 +30,7 @@ func (a *Authority) Run(ctx context.Context) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		enroll.Keep(ctx, a.cfg.Source, a.renewSelf, a.cfg.Logger)
+		enroll.AutoRenew(ctx, a.cfg.Source, a.renewSelf, a.cfg.Logger)
 	}()
 	defer func() { <-done }()
 	root := a.cfg.Core.Root()

@@ -1,9 +1,8 @@
-// Package cgroup finds and makes cgroups of the unified hierarchy (version 2), wherever
-// it is mounted and whatever of it this process may see: every call makes a mount of its
-// own, which nobody else sees. No controller is needed, so that it works as well where
-// those are of version 1.
+// Package cgroup opens and creates cgroup v2 groups and lists container processes.
+// Each call uses a private mount, so it does not depend on /sys/fs/cgroup. It needs
+// no controllers and therefore also works on hybrid hosts.
 //
-// The functions need CAP_SYS_ADMIN and keep nothing open but what they return.
+// The package requires CAP_SYS_ADMIN.
 package cgroup
 
 import (
@@ -16,12 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// RootID is the id of the root of the hierarchy, to which everything belongs that nobody
-// has put elsewhere.
+// RootID is the ID of the root cgroup.
 const RootID = 1
 
-// kernfsHandle is the type of file handles that are made of a cgroup's id
-// (FILEID_KERNFS in linux/exportfs.h).
+// kernfsHandle is FILEID_KERNFS from linux/exportfs.h, the type of file handle that
+// holds a cgroup ID.
 const kernfsHandle = 0xfe
 
 // Root opens the root of the hierarchy. The caller closes it.
@@ -29,7 +27,7 @@ func Root() (*os.File, error) { return mount("cgroup2", func(int) error { return
 
 // mount opens the root of a hierarchy.
 func mount(kind string, configure func(fs int) error) (*os.File, error) {
-	fail := func(err error) (*os.File, error) { return nil, fmt.Errorf("mount the cgroups: %w", err) }
+	fail := func(err error) (*os.File, error) { return nil, fmt.Errorf("mount cgroup filesystem: %w", err) }
 	fs, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
 	if err != nil {
 		return fail(err)
@@ -46,7 +44,7 @@ func mount(kind string, configure func(fs int) error) (*os.File, error) {
 		return fail(err)
 	}
 	defer unix.Close(mount)
-	// That one only names a place, which is too little for OpenByHandleAt.
+	// Fsmount returns an O_PATH descriptor, which OpenByHandleAt rejects.
 	root, err := unix.Openat(mount, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fail(err)
@@ -69,8 +67,8 @@ func Open(id uint64) (*os.File, error) {
 	return os.NewFile(uintptr(fd), fmt.Sprintf("cgroup %d", id)), nil
 }
 
-// Make makes a cgroup below the root, or finds the one of that name, and opens it. The
-// caller closes it, and removes it when no process is left in it.
+// Make opens the named child of the root cgroup, creating it if necessary. The
+// caller must close it, and Remove it once it is empty.
 func Make(name string) (*os.File, error) {
 	root, err := Root()
 	if err != nil {
@@ -78,7 +76,7 @@ func Make(name string) (*os.File, error) {
 	}
 	defer root.Close()
 	if err := unix.Mkdirat(int(root.Fd()), name, 0o755); err != nil && !errors.Is(err, unix.EEXIST) {
-		return nil, fmt.Errorf("make cgroup %s: %w", name, err)
+		return nil, fmt.Errorf("create cgroup %s: %w", name, err)
 	}
 	fd, err := unix.Openat(int(root.Fd()), name, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -87,7 +85,7 @@ func Make(name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// Remove removes what Make has made, if it is there.
+// Remove deletes the named cgroup if it exists.
 func Remove(name string) error {
 	root, err := Root()
 	if err != nil {
@@ -100,7 +98,7 @@ func Remove(name string) error {
 	return nil
 }
 
-// Join puts this process into a cgroup. Sockets that it has already stay where they were.
+// Join moves this process into a cgroup. Existing sockets stay in the old one.
 func Join(dir *os.File) error {
 	fd, err := unix.Openat(int(dir.Fd()), "cgroup.procs", unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {

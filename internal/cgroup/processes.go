@@ -3,6 +3,7 @@ package cgroup
 import (
 	"bufio"
 	"bytes"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -11,60 +12,63 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
-// Processes returns the processes of a container, of which pid is one and whose cgroup has id in its
-// name, as all engines name them. It reads that cgroup and those in it, in the unified hierarchy or
-// in one of version 1, whichever the container has. If it has none, pid is the only one; if pid is
-// gone there are none.
+// Processes returns the PIDs in container id, given one of them. It walks the v1 or
+// v2 cgroup named after the container. It returns only pid if there is no such
+// cgroup, and nil if pid has exited.
 func Processes(pid int, id string) ([]int, error) {
-	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+	groups, err := readCgroups(pid)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) {
+		return nil, nil
+	}
 	if err != nil {
-		if isGone(err) {
-			err = nil
-		}
 		return nil, err
 	}
-	for line := range strings.Lines(string(raw)) {
-		// HIERARCHY:CONTROLLERS:PATH; the unified one has no controllers there.
-		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
-		controllers, place, _ := strings.Cut(rest, ":")
-		if place = containerIn(place, id); place == "" {
+	for _, group := range groups {
+		cgroupPath := containerPath(group.Path, id)
+		if cgroupPath == "" {
 			continue
 		}
-		root, err := rootOf(controllers)
+		root, err := openHierarchy(strings.Join(group.Controllers, ","))
 		if err != nil {
 			return nil, err
 		}
 		defer root.Close()
-		return below(root, place)
+		return listPIDs(root, cgroupPath)
 	}
 	return []int{pid}, nil
 }
 
-func isGone(err error) bool {
-	return os.IsNotExist(err) || strings.Contains(err.Error(), unix.ESRCH.Error())
+func readCgroups(pid int) ([]procfs.Cgroup, error) {
+	proc, err := procfs.NewProc(pid)
+	if err != nil {
+		return nil, err
+	}
+	return proc.Cgroups()
 }
 
-// containerIn cuts a path behind the part that is the container's: ID, or ENGINE-ID.scope of
-// systemd. It returns "" if there is none.
-func containerIn(place, id string) string {
+// containerPath truncates a cgroup path after the component that names the
+// container, such as ID or ENGINE-ID.scope. It returns "" if there is none.
+func containerPath(cgroupPath, id string) string {
 	if id == "" {
 		return ""
 	}
-	parts := strings.Split(strings.Trim(place, "/"), "/")
+	parts := strings.Split(strings.Trim(cgroupPath, "/"), "/")
 	i := slices.IndexFunc(parts, func(part string) bool {
 		return part == id || strings.HasSuffix(part, "-"+id+".scope") || strings.HasSuffix(part, ":"+id)
 	})
-	if i < 0 || slices.Contains(parts, "..") { // elsewhere than this process can see
+	if i < 0 || slices.Contains(parts, "..") { // ".." is outside this cgroup namespace
 		return ""
 	}
 	return path.Join(parts[:i+1]...)
 }
 
-// rootOf opens a hierarchy by its controllers; none: the unified one.
-func rootOf(controllers string) (*os.File, error) {
+// openHierarchy opens the v1 hierarchy with the given comma-separated controllers,
+// or the unified hierarchy if there are none.
+func openHierarchy(controllers string) (*os.File, error) {
 	if controllers == "" {
 		return Root()
 	}
@@ -88,22 +92,23 @@ func rootOf(controllers string) (*os.File, error) {
 	})
 }
 
-// below returns the processes of a cgroup and those in it. What ends meanwhile is left out.
-func below(root *os.File, place string) ([]int, error) {
+// listPIDs returns the sorted PIDs in a cgroup and its descendants, skipping
+// cgroups that disappear during the walk.
+func listPIDs(root *os.File, cgroupPath string) ([]int, error) {
 	dir, err := os.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", root.Fd()))
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
 	var out []int
-	err = fs.WalkDir(dir.FS(), place, func(at string, d fs.DirEntry, err error) error {
+	err = fs.WalkDir(dir.FS(), cgroupPath, func(name string, d fs.DirEntry, err error) error {
 		if err != nil || !d.IsDir() {
 			return nil
 		}
-		// Threads that are on their own are listed with their process.
-		list, _ := dir.ReadFile(path.Join(at, "cgroup.procs"))
+		// The read fails for a threaded cgroup, whose processes an ancestor lists.
+		list, _ := dir.ReadFile(path.Join(name, "cgroup.procs"))
 		for s := bufio.NewScanner(bytes.NewReader(list)); s.Scan(); {
-			// Those that this process cannot see are 0.
+			// Processes outside this PID namespace appear as 0.
 			if pid, err := strconv.Atoi(s.Text()); err == nil && pid > 0 {
 				out = append(out, pid)
 			}

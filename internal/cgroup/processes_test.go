@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestNamesOfContainers(t *testing.T) {
+func TestContainerPath(t *testing.T) {
 	t.Parallel()
 	const id = "0123456789abcdef"
-	for place, want := range map[string]string{
+	for cgroupPath, want := range map[string]string{
 		"/kubepods/besteffort/pod1/" + id:                                                     "kubepods/besteffort/pod1/" + id,
 		"/kubepods.slice/kubepods-pod1.slice/cri-containerd-" + id + ".scope/init":            "kubepods.slice/kubepods-pod1.slice/cri-containerd-" + id + ".scope",
 		"/system.slice/containerd.service/kubepods-burstable-pod1.slice:cri-containerd:" + id: "system.slice/containerd.service/kubepods-burstable-pod1.slice:cri-containerd:" + id,
@@ -24,17 +24,17 @@ func TestNamesOfContainers(t *testing.T) {
 		"/user.slice":                                                                         "",
 		"/":                                                                                   "",
 	} {
-		if got := containerIn(place, id); got != want {
-			t.Errorf("%s: the container is %q, want %q", place, got, want)
+		if got := containerPath(cgroupPath, id); got != want {
+			t.Errorf("containerPath(%q) = %q, want %q", cgroupPath, got, want)
 		}
 	}
-	if got := containerIn("/a/b", ""); got != "" {
-		t.Errorf("no container is %q", got)
+	if got := containerPath("/a/b", ""); got != "" {
+		t.Errorf("containerPath() with an empty ID = %q, want none", got)
 	}
 }
 
-// sleeper starts a process in a cgroup.
-func sleeper(t *testing.T, dir string) int {
+// startSleep starts a process in the cgroup dir, if set, and returns its PID.
+func startSleep(t *testing.T, dir string) int {
 	t.Helper()
 	cmd := exec.Command("sleep", "1000")
 	if err := cmd.Start(); err != nil {
@@ -52,12 +52,11 @@ func sleeper(t *testing.T, dir string) int {
 	return cmd.Process.Pid
 }
 
-// TestProcessesOfBothVersions: all in the container's cgroup and those below it, and no others.
-func TestProcessesOfBothVersions(t *testing.T) {
+func TestProcesses(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root to make cgroups")
 	}
-	mine, err := os.ReadFile("/proc/self/cgroup")
+	cgroups, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,12 +64,12 @@ func TestProcessesOfBothVersions(t *testing.T) {
 		"unified": regexp.MustCompile(`(?m)^0:():`), "version 1": regexp.MustCompile(`(?m)^[1-9]\d*:(name=[^:]+):`),
 	} {
 		t.Run(name, func(t *testing.T) {
-			found := hierarchy.FindSubmatch(mine)
+			found := hierarchy.FindSubmatch(cgroups)
 			if found == nil {
-				t.Skip("this machine has no such cgroups")
+				t.Skip("cgroup hierarchy not available")
 			}
 			controllers := string(found[1])
-			root, err := rootOf(controllers)
+			root, err := openHierarchy(controllers)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -87,12 +86,12 @@ func TestProcessesOfBothVersions(t *testing.T) {
 					}
 				})
 			}
-			first, second := sleeper(t, top), sleeper(t, filepath.Join(top, "inner"))
+			first, second := startSleep(t, top), startSleep(t, filepath.Join(top, "inner"))
 			want := []int{first, second}
 			slices.Sort(want)
 			for _, pid := range want {
 				if got, err := Processes(pid, id); err != nil || !slices.Equal(got, want) {
-					t.Errorf("by %d it has %v, %v; want %v", pid, got, err, want)
+					t.Errorf("Processes(%d) = %v, %v; want %v", pid, got, err, want)
 				}
 			}
 		})
@@ -100,11 +99,11 @@ func TestProcessesOfBothVersions(t *testing.T) {
 }
 
 func TestProcessesWithoutACgroup(t *testing.T) {
-	pid := sleeper(t, "")
+	pid := startSleep(t, "")
 	if got, err := Processes(pid, "nobody"); err != nil || !slices.Equal(got, []int{pid}) {
-		t.Errorf("it has %v, %v", got, err)
+		t.Errorf("Processes() = %v, %v; want only the given PID", got, err)
 	}
 	if got, err := Processes(1<<22+1, "nobody"); err != nil || got != nil {
-		t.Errorf("a process that is gone has %v, %v", got, err)
+		t.Errorf("Processes(missing PID) = %v, %v; want nil, nil", got, err)
 	}
 }

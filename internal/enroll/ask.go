@@ -16,44 +16,42 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// ReasonNoServer: none of the servers could be asked.
+// ReasonNoServer means no server was reachable.
 const ReasonNoServer = serverpool.ReasonNoServer
 
 const (
-	// attemptTimeout bounds one question to one server, which holds it for up
-	// to 5 s while there is no leader.
+	// attemptTimeout bounds one RPC. A server may wait up to 5s for a leader.
 	attemptTimeout = 8 * time.Second
 	// rateLimitedDelay is the wait after a server reports that it is overloaded.
 	rateLimitedDelay = time.Second
 )
 
-// Request is for a first certificate.
+// Request holds the parameters of Join.
 type Request struct {
-	// Token as its holder got it.
+	// Token is the enrollment token.
 	Token string
-	// Role and Name are who to be; either may be empty, and then the token's
-	// own is taken if it has just one.
+	// Role and Name are the requested identity. Each may be empty if the token allows
+	// only one value.
 	Role pki.Role
 	Name string
-	// Servers are addresses, host:port; one is enough.
+	// Servers lists at least one host:port address.
 	Servers []string
-	// Now is the clock; nil: time.Now.
+	// Now defaults to time.Now.
 	Now func() time.Time
 }
 
-// Answer is what came with a first certificate.
-type Answer struct {
+// Result is the outcome of Join.
+type Result struct {
 	Bundle *pki.Bundle
 	// Servers are the main addresses of all servers.
 	Servers []string
-	// Keyring is the seal keys, for a server; else nil. They are beside the
-	// bundle already.
+	// Keyring is set only for servers. Join saves it with the credentials.
 	Keyring *seal.Keyring
 }
 
-// Join gets the first certificate and writes it to dir. It asks again until
-// ctx ends as long as no server gave an answer that will not change.
-func Join(ctx context.Context, dir string, r Request) (*Answer, error) {
+// Join exchanges a token for credentials and saves them in dir. It retries
+// transient errors until ctx is done.
+func Join(ctx context.Context, dir string, r Request) (*Result, error) {
 	token, err := ParseToken(r.Token)
 	if err != nil {
 		return nil, err
@@ -63,7 +61,7 @@ func Join(ctx context.Context, dir string, r Request) (*Answer, error) {
 	}
 	conf := pki.EnrollConfig(token.RootHash, r.Now)
 	creds := serverpool.Credentials{TLS: conf, Explain: explainJoin}
-	out := new(Answer)
+	out := new(Result)
 	out.Bundle, err = pki.Obtain(ctx, dir, func(ctx context.Context, csr []byte) (pki.Signed, error) {
 		resp, err := callServers(ctx, r.Servers, creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Enroll(ctx, &operatorv1.EnrollRequest{Token: r.Token, Role: string(r.Role), Name: r.Name, Csr: csr})
@@ -73,7 +71,7 @@ func Join(ctx context.Context, dir string, r Request) (*Answer, error) {
 		}
 		out.Servers = resp.GetServers()
 		if raw := resp.GetKeyring(); len(raw) > 0 {
-			// Before the certificate, with which the bundle counts as complete.
+			// Save the keyring first: the certificate marks the directory as complete.
 			if out.Keyring, err = seal.Decode(raw); err == nil {
 				err = out.Keyring.Save(dir)
 			}
@@ -86,8 +84,7 @@ func Join(ctx context.Context, dir string, r Request) (*Answer, error) {
 	return out, nil
 }
 
-// explainJoin makes an error of a handshake without a certificate of our own
-// one that ends a waiting call.
+// explainJoin unwraps a verification error so that it fails pending RPCs.
 func explainJoin(err error) error {
 	var typed *errs.Error
 	if errors.As(err, &typed) {
@@ -96,8 +93,9 @@ func explainJoin(err error) error {
 	return err
 }
 
-// Asker asks servers for the next certificate of src, with the present one.
-func Asker(src *pki.Source, servers func() []string) pki.SignFunc {
+// RemoteSigner returns a SignFunc that calls the Renew RPC, authenticating with
+// src.
+func RemoteSigner(src *pki.Source, servers func() []string) pki.SignFunc {
 	conf := pki.ClientConfig(src, pki.Policy{ALPN: []string{pki.ALPNEnroll}, Roles: []pki.Role{pki.RoleServer}})
 	creds := serverpool.Credentials{TLS: conf, Explain: func(err error) error { return pki.ExplainHandshake(err, src) }}
 	return func(ctx context.Context, csr []byte) (pki.Signed, error) {
@@ -140,9 +138,8 @@ func callServers(ctx context.Context, servers []string, creds serverpool.Credent
 	return resp, err
 }
 
-// refused says that the connection did not come about because of who the ends
-// are.
-func refused(err error) bool {
+// isHandshakeRejection reports whether either side rejected the TLS handshake.
+func isHandshakeRejection(err error) bool {
 	switch errs.Reason(err) {
 	case pki.ReasonExpired, pki.ReasonNotYetValid, pki.ReasonForeignCA, pki.ReasonWrongCluster, pki.ReasonWrongRole,
 		pki.ReasonNoIdentity, pki.ReasonWrongUsage, pki.ReasonRefused, pki.ReasonProtocol:

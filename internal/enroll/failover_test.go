@@ -33,7 +33,7 @@ func TestRenewalFailsOver(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
 	defer cancel()
-	sign := Asker(m.Credentials(pki.RoleNode, "node-a"), func() []string { return append(m.Addresses(), ln.Addr().String()) })
+	sign := RemoteSigner(m.Credentials(pki.RoleNode, "node-a"), func() []string { return append(m.Addresses(), ln.Addr().String()) })
 	if got, err := sign(ctx, []byte("csr")); err != nil || string(got.Chain) != "csr" {
 		t.Errorf("sign() = %q, %v; want the third server's response", got.Chain, err)
 	}

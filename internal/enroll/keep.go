@@ -8,64 +8,59 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/internal/retry"
 	"trivet/internal/serverpool"
 )
 
 const (
-	// lookEvery bounds the wait between two looks at the clock: a machine that
-	// sleeps stops timers but not certificates.
-	lookEvery = 30 * time.Second
+	// checkInterval caps each sleep, because timers stop while the machine is
+	// suspended.
+	checkInterval = 30 * time.Second
 	// renewTimeout bounds one attempt to renew.
 	renewTimeout = 30 * time.Second
 	retryMin     = time.Second
 	retryMax     = 5 * time.Minute
-	// spread is the part of the time that is left at RenewAt over which holders
-	// spread their questions, so that a fleet that started at once does not ask
-	// at once.
-	spread = 10
+	// Renewal is delayed at random by up to 1/jitterDivisor of the remaining
+	// lifetime, so that a fleet started together does not renew together.
+	jitterDivisor = 10
 )
 
-// Keep renews the certificate of src in time, until ctx ends. A certificate of
-// a role that is not renewed is left alone.
-func Keep(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog.Logger) {
-	retry := retryMin
-	share := rand.Float64() / spread
-	var notBefore time.Time // of the next attempt, after one that failed
+// AutoRenew renews src's certificate whenever it is due, until ctx is done. It
+// never renews a role that is not [pki.Renewable].
+func AutoRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog.Logger) {
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
+	jitter := rand.Float64() / jitterDivisor
+	var notBefore time.Time // earliest retry after a failure
 	for {
-		wait := max(untilDue(src, share), notBefore.Sub(src.Now()))
+		wait := max(untilDue(src, jitter), notBefore.Sub(src.Now()))
 		if wait <= 0 {
-			pause := renewNow(ctx, src, sign, log, retry)
-			if pause == 0 {
-				retry = retryMin
+			if tryRenew(ctx, src, sign, log) {
+				backoff.Reset()
 				continue
 			}
-			retry = min(2*retry, retryMax)
-			notBefore = src.Now().Add(pause)
-			wait = pause
+			wait = backoff.Next()
+			notBefore = src.Now().Add(wait)
 		}
-		timer := time.NewTimer(min(wait, lookEvery))
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if retry.Sleep(ctx, min(wait, checkInterval)) != nil {
 			return
 		}
 	}
 }
 
-// untilDue is how long the certificate still does; at most 0 when it is due.
-func untilDue(src *pki.Source, share float64) time.Duration {
+// untilDue returns the time until renewal, delayed by the fraction jitter of the
+// remaining lifetime.
+func untilDue(src *pki.Source, jitter float64) time.Duration {
 	b := src.Bundle()
 	if !pki.Renewable(b.ID.Role) {
-		return lookEvery
+		return checkInterval
 	}
 	at := b.RenewAt()
-	at = at.Add(time.Duration(share * float64(b.NotAfter.Sub(at))))
+	at = at.Add(time.Duration(jitter * float64(b.NotAfter.Sub(at))))
 	return at.Sub(src.Now())
 }
 
-// renewNow renews and returns 0, or the wait before the next attempt.
-func renewNow(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog.Logger, retry time.Duration) time.Duration {
+// tryRenew attempts a renewal and reports whether the certificate is no longer due.
+func tryRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog.Logger) bool {
 	rctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	before := src.Bundle()
@@ -73,54 +68,49 @@ func renewNow(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog
 	if src.Bundle() != before {
 		log.Info("certificate renewed", "identity", before.ID.String(), "until", src.Bundle().NotAfter.UTC().Format(time.RFC3339))
 		if err != nil {
-			log.Warn("the renewed certificate could not be stored", "err", err, "hint", errs.From(err).Hint)
+			log.Warn("failed to save renewed certificate", "err", err, "hint", errs.From(err).Hint)
 		}
-		if untilDue(src, 0) > 0 {
-			return 0
-		}
-		// So short-lived that it is due again at once.
-		return retry
+		// A very short-lived certificate may be due again immediately.
+		return untilDue(src, 0) > 0
 	}
 	if ctx.Err() == nil {
-		log.Warn("the certificate could not be renewed", "identity", before.ID.String(),
+		log.Warn("certificate renewal failed; retrying", "identity", before.ID.String(),
 			"until", before.NotAfter.UTC().Format(time.RFC3339), "err", err, "hint", errs.From(err).Hint)
 	}
-	return retry
+	return false
 }
 
-// Refresh renews the certificate of src once if it is due. It fails only if the
-// certificate cannot be used as it is: one that still is valid does for now,
-// and one that cannot be renewed any more says so when it is used.
+// Refresh renews src's certificate if it is due. It returns an error only if the
+// certificate has expired and could not be renewed.
 func Refresh(ctx context.Context, src *pki.Source, servers []string) error {
 	b := src.Bundle()
 	now := src.Now()
-	ended := now.After(b.NotAfter)
+	expired := now.After(b.NotAfter)
 	switch {
 	case !pki.Renewable(b.ID.Role), now.Before(b.RenewAt()):
 		return nil
-	case ended && now.Sub(b.NotAfter) > pki.RefreshWindow(b.ID.Role):
+	case expired && now.Sub(b.NotAfter) > pki.RefreshWindow(b.ID.Role):
 		return b.ValidAt(now)
 	}
-	// Nobody waits long for what is not needed yet.
-	patience := refreshTimeout
-	if ended {
-		patience = endedTimeout
+	timeout := refreshTimeout
+	if expired {
+		timeout = expiredTimeout
 	}
-	rctx, cancel := context.WithTimeout(ctx, patience)
+	rctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err := src.Renew(rctx, Asker(src, func() []string { return servers }))
+	err := src.Renew(rctx, RemoteSigner(src, func() []string { return servers }))
 	switch {
-	case src.Bundle() != b, !ended:
+	case src.Bundle() != b, !expired:
 		return nil
-	case refused(err):
-		// A server that gives no certificates, or none to this one.
+	case isHandshakeRejection(err):
+		// The expiry is more useful to the user than the rejection.
 		return b.ValidAt(now)
 	}
 	return err
 }
 
-// endedTimeout bounds the renewal of a certificate that is needed now.
-const endedTimeout = 10 * time.Second
+// expiredTimeout bounds the renewal of an expired certificate.
+const expiredTimeout = 10 * time.Second
 
 // refreshTimeout bounds the renewal of a certificate that is still valid.
 // It leaves time to get past one hung server.

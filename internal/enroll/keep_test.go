@@ -15,16 +15,16 @@ import (
 	"trivet/internal/pki"
 )
 
-// keeper is a source without files whose CA is at hand. It is made inside a
-// bubble, whose clock it follows.
-type keeper struct {
-	ca    *pki.CA
-	src   *pki.Source
-	fail  atomic.Bool
-	asked atomic.Int64
+// fixture holds in-memory credentials and their CA. Create it inside a synctest
+// bubble.
+type fixture struct {
+	ca       *pki.CA
+	src      *pki.Source
+	fail     atomic.Bool
+	requests atomic.Int64
 }
 
-func newKeeper(t *testing.T, role pki.Role, ttl time.Duration) *keeper {
+func newFixture(t *testing.T, role pki.Role, ttl time.Duration) *fixture {
 	t.Helper()
 	ca, err := pki.InitCA(filepath.Join(t.TempDir(), "ca"), "test", time.Now())
 	if err != nil {
@@ -34,109 +34,108 @@ func newKeeper(t *testing.T, role pki.Role, ttl time.Duration) *keeper {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &keeper{ca: ca, src: pki.NewSource(b)}
+	return &fixture{ca: ca, src: pki.NewSource(b)}
 }
 
-func (k *keeper) sign(_ context.Context, csr []byte) (pki.Signed, error) {
-	k.asked.Add(1)
-	if k.fail.Load() {
+func (f *fixture) sign(_ context.Context, csr []byte) (pki.Signed, error) {
+	f.requests.Add(1)
+	if f.fail.Load() {
 		return pki.Signed{}, errors.New("no server")
 	}
-	chain, err := k.ca.SignCSR(csr, pki.Template{ID: k.src.Bundle().ID}, time.Now())
-	return pki.Signed{Chain: chain, Roots: k.ca.RootPEM()}, err
+	chain, err := f.ca.SignCSR(csr, pki.Template{ID: f.src.Bundle().ID}, time.Now())
+	return pki.Signed{Chain: chain, Roots: f.ca.RootPEM()}, err
 }
 
-func (k *keeper) keep(t *testing.T) {
+func (f *fixture) startAutoRenew(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		Keep(ctx, k.src, k.sign, slog.New(slog.NewTextHandler(io.Discard, nil)))
+		AutoRenew(ctx, f.src, f.sign, slog.New(slog.NewTextHandler(io.Discard, nil)))
 	}()
 	t.Cleanup(func() { cancel(); <-done })
 }
 
-func TestKeepRenewsForever(t *testing.T) {
+func TestAutoRenew(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		k := newKeeper(t, pki.RoleNode, 24*time.Hour)
-		k.keep(t)
+		f := newFixture(t, pki.RoleNode, 24*time.Hour)
+		f.startAutoRenew(t)
 		for hour := range 30 * 24 {
 			time.Sleep(time.Hour)
-			if left := time.Until(k.src.Bundle().NotAfter); left < 6*time.Hour {
+			if left := time.Until(f.src.Bundle().NotAfter); left < 6*time.Hour {
 				t.Fatalf("%s left after %d hours", left, hour)
 			}
 		}
-		if n := k.asked.Load(); n < 30 || n > 50 {
-			t.Errorf("%d renewals in 30 days, want one in 16 hours", n)
+		if n := f.requests.Load(); n < 30 || n > 50 {
+			t.Errorf("%d renewals in 30 days, want one every 16 hours", n)
 		}
 	})
 }
 
-func TestKeepTriesAgain(t *testing.T) {
+func TestAutoRenewRetries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		k := newKeeper(t, pki.RoleClient, 12*time.Hour)
-		k.fail.Store(true)
-		k.keep(t)
+		f := newFixture(t, pki.RoleClient, 12*time.Hour)
+		f.fail.Store(true)
+		f.startAutoRenew(t)
 		time.Sleep(11 * time.Hour)
-		if n := k.asked.Load(); n < 10 || n > 200 {
+		if n := f.requests.Load(); n < 10 || n > 200 {
 			t.Errorf("%d attempts in 3 hours", n)
 		}
-		k.fail.Store(false)
-		time.Sleep(retryMax + lookEvery)
-		if left := time.Until(k.src.Bundle().NotAfter); left < 11*time.Hour {
-			t.Errorf("%s left although servers are back", left)
+		f.fail.Store(false)
+		time.Sleep(retryMax*5/4 + checkInterval) // the backoff has 25% jitter
+		if left := time.Until(f.src.Bundle().NotAfter); left < 11*time.Hour {
+			t.Errorf("%s left after servers recovered, want at least 11h", left)
 		}
 	})
 }
 
-// TestKeepAfterSleep: a machine that slept finds its certificate ended and
-// renews it at once.
-func TestKeepAfterSleep(t *testing.T) {
+// A certificate that expired during suspend is renewed immediately.
+func TestAutoRenewAfterSuspend(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		k := newKeeper(t, pki.RoleClient, 12*time.Hour)
+		f := newFixture(t, pki.RoleClient, 12*time.Hour)
 		time.Sleep(20 * time.Hour)
-		k.keep(t)
+		f.startAutoRenew(t)
 		synctest.Wait()
-		if left := time.Until(k.src.Bundle().NotAfter); left < 11*time.Hour {
+		if left := time.Until(f.src.Bundle().NotAfter); left < 11*time.Hour {
 			t.Errorf("%s left", left)
 		}
 	})
 }
 
-func TestKeepLeavesDebugAlone(t *testing.T) {
+func TestAutoRenewSkipsDebugRole(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		k := newKeeper(t, pki.RoleDebug, time.Hour)
-		k.keep(t)
+		f := newFixture(t, pki.RoleDebug, time.Hour)
+		f.startAutoRenew(t)
 		time.Sleep(2 * time.Hour)
-		if n := k.asked.Load(); n != 0 {
-			t.Errorf("%d attempts to renew what is not renewed", n)
+		if n := f.requests.Load(); n != 0 {
+			t.Errorf("%d renewal attempts, want 0", n)
 		}
 	})
 }
 
-func TestRefreshDoesNothingEarly(t *testing.T) {
+func TestRefreshWithoutServers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		k := newKeeper(t, pki.RoleClient, 12*time.Hour)
-		// Nobody is there to be asked.
-		if err := Refresh(t.Context(), k.src, nil); err != nil {
+		f := newFixture(t, pki.RoleClient, 12*time.Hour)
+		// With no servers, any renewal attempt fails.
+		if err := Refresh(t.Context(), f.src, nil); err != nil {
 			t.Error(err)
 		}
 		time.Sleep(11 * time.Hour)
-		if err := Refresh(t.Context(), k.src, nil); err != nil {
+		if err := Refresh(t.Context(), f.src, nil); err != nil {
 			t.Errorf("still valid: %v", err)
 		}
 		time.Sleep(2 * time.Hour)
-		if err := Refresh(t.Context(), k.src, nil); errs.Reason(err) != ReasonNoServer {
-			t.Errorf("ended: %v", err)
+		if err := Refresh(t.Context(), f.src, nil); errs.Reason(err) != ReasonNoServer {
+			t.Errorf("Refresh() after expiry = %v, want ReasonNoServer", err)
 		}
 		time.Sleep(96 * time.Hour)
-		if err := Refresh(t.Context(), k.src, nil); errs.Reason(err) != pki.ReasonExpired {
-			t.Errorf("ended for good: %v", err)
+		if err := Refresh(t.Context(), f.src, nil); errs.Reason(err) != pki.ReasonExpired {
+			t.Errorf("Refresh() after the refresh window = %v, want ReasonExpired", err)
 		}
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"trivet/internal/pki"
 )
 
-func TestTokenSurvivesItsText(t *testing.T) {
+func TestTokenRoundTrip(t *testing.T) {
 	t.Parallel()
 	hash := bytes.Repeat([]byte{0xa5}, pki.RootHashLen)
 	token, err := NewToken(hash)
@@ -29,7 +29,7 @@ func TestTokenSurvivesItsText(t *testing.T) {
 	}
 }
 
-func TestDamagedTokensAreNotRepeated(t *testing.T) {
+func TestParseTokenErrorsOmitSecret(t *testing.T) {
 	t.Parallel()
 	token, err := NewToken(make([]byte, pki.RootHashLen))
 	if err != nil {

@@ -8,22 +8,19 @@ import (
 	"syscall"
 )
 
-// dialAttempts bounds how often a dial starts over because the kernel
-// connected the socket to itself or picked a source address in use.
+// dialAttempts limits retries after a self-connect or a source address collision.
 const dialAttempts = 3
 
-// errAgain ends an attempt that wanted a second socket after the thread had
-// left the namespace.
+// errAgain aborts an attempt that creates a second socket after leaving the
+// namespace.
 var errAgain = fmt.Errorf("no free source port: %w", syscall.EADDRNOTAVAIL)
 
-// Control is called between the making of a socket and its connect, as
-// net.Dialer.Control is; it may bind. It runs in the process's own namespace:
-// only c belongs to the other one.
+// Control is like net.Dialer.Control and may bind the socket. It runs in the
+// process's own namespace; only c belongs to the target.
 type Control func(network, address string, c syscall.RawConn) error
 
-// Dial connects from the namespace to a literal address ("tcp", "tcp4", "tcp6",
-// or the same with "udp"). control may be nil. Only the making of the socket occupies a
-// thread; a connect that waits does not.
+// Dial connects from h to a literal IP address and port over TCP or UDP. control
+// may be nil. It holds an OS thread only while creating the socket.
 func Dial(ctx context.Context, h *Handle, network, address string, control Control) (net.Conn, error) {
 	fail := func(err error) (net.Conn, error) {
 		return nil, fmt.Errorf("dial in network namespace %v: %w", h, err)
@@ -52,9 +49,8 @@ func Dial(ctx context.Context, h *Handle, network, address string, control Contr
 	return fail(err)
 }
 
-// dial makes one attempt on the calling goroutine, whose thread is locked. The
-// dialer makes the socket and calls its control function on this goroutine;
-// there the thread goes home and is unlocked, and the connect may wait on any.
+// dial makes one attempt. The calling thread must be locked. It leaves the
+// namespace and is unlocked as soon as the socket exists.
 func (h *Handle) dial(ctx context.Context, network, address string, control Control) (net.Conn, error) {
 	leave, err := h.enter()
 	if err != nil {
@@ -63,8 +59,7 @@ func (h *Handle) dial(ctx context.Context, network, address string, control Cont
 	left := false
 	d := net.Dialer{ControlContext: func(_ context.Context, network, address string, c syscall.RawConn) error {
 		if left {
-			// A second socket, by the dialer's own retry, would be one of the
-			// wrong namespace.
+			// net.Dialer retried, and the new socket is in the wrong namespace.
 			return errAgain
 		}
 		left = true
@@ -81,12 +76,12 @@ func (h *Handle) dial(ctx context.Context, network, address string, control Cont
 	if left {
 		return conn, err
 	}
-	// The dialer gave up before it made a socket.
-	if back := leave(); back != nil {
+	// The dial failed before creating a socket.
+	if leaveErr := leave(); leaveErr != nil {
 		if conn != nil {
 			conn.Close()
 		}
-		return nil, errors.Join(err, back)
+		return nil, errors.Join(err, leaveErr)
 	}
 	return conn, err
 }

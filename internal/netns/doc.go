@@ -1,29 +1,20 @@
-// Package netns runs code in another network namespace and makes sockets
-// there.
+// Package netns runs code and creates sockets in other network namespaces.
 //
-// A socket belongs for life to the namespace its thread was in when it was
-// made. So the package visits a namespace only for as long as it takes to make
-// a socket: on a locked OS thread of its own goroutine, with no call in between
-// that could move to another thread (no resolver, no happy eyeballs: addresses
-// are literals). Everything after that (accepting, reading, writing, even the
-// wait for a connection to be established) runs on ordinary goroutines.
+// A socket stays in the namespace in which it was created. This package therefore
+// enters a namespace only briefly, on a dedicated locked thread, and leaves all I/O
+// to ordinary goroutines. Addresses must be literal because name resolution could
+// run on another thread.
 //
-// What it promises:
-//   - the caller's goroutine and its thread never change their namespace;
-//   - a thread that could not go back to its own namespace is discarded, never
-//     handed back to the scheduler;
-//   - the process's first thread, which cannot be discarded and whose namespace
-//     /proc/PID/ns/net shows to others, is never used for a visit;
-//   - listeners are plain TCP: Go's default of MPTCP would make them useless
-//     for a sockmap.
+// It guarantees that:
+//   - the caller's thread never changes namespace;
+//   - a thread that cannot restore its namespace is discarded;
+//   - the main thread, which cannot be discarded and backs /proc/PID/ns/net, is
+//     never used;
+//   - listeners use plain TCP, because a sockmap cannot hold MPTCP sockets.
 //
-// A Handle holds a descriptor, so the namespace lives at least as long as the
-// Handle, whatever happens to the path or process it was opened by. All
-// functions are safe for concurrent use; closing a Handle while one of its
-// functions runs makes that call fail and nothing else.
-//
-// Everything here needs CAP_SYS_ADMIN (setns); without it the calls fail with
-// an error that wraps EPERM.
+// All functions are safe for concurrent use; closing a [Handle] at worst fails
+// calls in progress. Entering a namespace requires CAP_SYS_ADMIN, without which
+// errors wrap EPERM.
 //
 //	ns, err := netns.Open("/run/netns/pod-a")
 //	if err != nil {

@@ -8,31 +8,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Each calls fn with every network namespace that a process of this machine is in
-// or that has a name, each once, and joins the errors. Those that this process may not
-// open are left out. The Handle is open for the time of the call.
+// Each calls fn once for every accessible network namespace that has a process or a
+// name, and joins the errors. The Handle is valid only during the call.
 func Each(fn func(*Handle) error) error {
-	var problems []error
+	var errs []error
 	seen := map[ID]bool{}
 	for _, pattern := range []string{"/proc/[0-9]*/ns/net", filepath.Join(NamesDir, "*")} {
 		paths, err := filepath.Glob(pattern)
 		if err != nil {
-			return err // the pattern is wrong
+			return err
 		}
 		for _, path := range paths {
 			if err := visitOnce(path, seen, fn); err != nil {
-				problems = append(problems, err)
+				errs = append(errs, err)
 			}
 		}
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
 func visitOnce(path string, seen map[ID]bool, fn func(*Handle) error) error {
 	h, err := Open(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ESRCH), errors.Is(err, unix.ENOTTY):
-		return nil // the process has ended, or what has the name is no namespace
+		return nil // the process exited, or path is not a namespace
 	case errors.Is(err, fs.ErrPermission):
 		return nil
 	case err != nil:

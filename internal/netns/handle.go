@@ -8,8 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ID names a network namespace for as long as it exists: two handles are of
-// the same namespace exactly when their IDs are equal.
+// An ID uniquely identifies a network namespace for as long as it exists.
 type ID struct {
 	Dev uint64 `json:"dev"`
 	Ino uint64 `json:"ino"`
@@ -18,32 +17,29 @@ type ID struct {
 // String returns the form the kernel shows in /proc/PID/ns, net:[INODE].
 func (id ID) String() string { return fmt.Sprintf("net:[%d]", id.Ino) }
 
-// Identify returns the ID of the namespace that path names, without opening it. It
-// does not find out whether that is a network namespace.
+// Identify returns the ID of the namespace at path without opening it or checking
+// its type.
 func Identify(path string) (ID, error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
-		return ID{}, fmt.Errorf("look at network namespace %s: %w", path, err)
+		return ID{}, fmt.Errorf("stat network namespace %s: %w", path, err)
 	}
 	return ID{Dev: st.Dev, Ino: st.Ino}, nil
 }
 
-// Handle is an open network namespace. It keeps the namespace alive until
-// Close. The zero value is not usable; make one with Open, FromFile, Current
-// or New.
+// A Handle keeps a network namespace alive until it is closed. Create one with
+// Open, FromFile, Current or New.
 type Handle struct {
 	file *os.File
 	id   ID
 }
 
-// Open opens the namespace at path: a bind mount (/run/netns/NAME) or a
-// process's own (/proc/PID/ns/net). It fails for a file that is no network
-// namespace.
+// Open opens the network namespace at path, such as /run/netns/NAME or
+// /proc/PID/ns/net. It fails for any other kind of file.
 func Open(path string) (*Handle, error) { return open(path, path) }
 
 func open(path, name string) (*Handle, error) {
-	// O_NONBLOCK keeps a path that names a pipe or a device from blocking
-	// here; it means nothing to a namespace.
+	// O_NONBLOCK avoids hanging if path is a FIFO or a device.
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open network namespace %s: %w", path, err)
@@ -51,9 +47,8 @@ func open(path, name string) (*Handle, error) {
 	return FromFile(os.NewFile(uintptr(fd), name))
 }
 
-// FromFile makes a Handle from a descriptor that another process handed over
-// or that the caller opened itself. It owns the file from then on and closes
-// it also when it fails.
+// FromFile returns a Handle for an open namespace file. It takes ownership of f,
+// even on error.
 func FromFile(f *os.File) (*Handle, error) {
 	h, err := fromFile(f)
 	if err != nil {
@@ -71,7 +66,7 @@ func fromFile(f *os.File) (*Handle, error) {
 			return fmt.Errorf("not a namespace: %w", err)
 		}
 		if kind != unix.CLONE_NEWNET {
-			return fmt.Errorf("a namespace of another kind (%#x)", kind)
+			return fmt.Errorf("wrong namespace type %#x", kind)
 		}
 		var st unix.Stat_t
 		if err := unix.Fstat(fd, &st); err != nil {
@@ -86,56 +81,56 @@ func fromFile(f *os.File) (*Handle, error) {
 	return h, nil
 }
 
-// Current opens the namespace that ordinary goroutines of this process are in.
+// Current opens the calling thread's network namespace.
 func Current() (*Handle, error) {
-	// Not /proc/self: that is the first thread's view, which need not be ours.
+	// /proc/self would refer to the main thread.
 	return open(threadPath, "current")
 }
 
-// New makes an empty namespace, reachable only through the Handle: it is gone
-// once the Handle and every socket in it are closed.
+// New creates an unnamed namespace that lasts until the Handle and all sockets in
+// it are closed.
 func New() (*Handle, error) {
-	var made *Handle
+	var h *Handle
 	err := onThread(func() (err error) {
-		made, err = unshare()
+		h, err = unshare()
 		return err
 	})
-	if err != nil && made != nil {
-		made.Close()
-		made = nil
+	if err != nil && h != nil {
+		h.Close()
+		h = nil
 	}
-	return made, err
+	return h, err
 }
 
-// unshare makes a namespace on the calling thread, which must be locked, and
-// goes back; the thread is unlocked unless there was no way back.
-func unshare() (made *Handle, err error) {
-	home, err := Current()
+// unshare creates a namespace on the calling thread, which must be locked. It
+// unlocks the thread unless the original namespace cannot be restored.
+func unshare() (h *Handle, err error) {
+	orig, err := Current()
 	if err != nil {
 		runtime.UnlockOSThread()
 		return nil, err
 	}
-	defer home.Close()
+	defer orig.Close()
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		runtime.UnlockOSThread()
-		return nil, fmt.Errorf("make a network namespace: %w", err)
+		return nil, fmt.Errorf("create network namespace: %w", err)
 	}
-	made, err = open(threadPath, "unnamed")
-	if back := home.set(); back != nil {
-		return made, fmt.Errorf("return from a new network namespace: %w", back)
+	h, err = open(threadPath, "unnamed")
+	if leaveErr := orig.setns(); leaveErr != nil {
+		return h, fmt.Errorf("leave new network namespace: %w", leaveErr)
 	}
 	runtime.UnlockOSThread()
-	return made, err
+	return h, err
 }
 
-// ID returns what tells the namespace from every other.
+// ID returns the namespace's ID.
 func (h *Handle) ID() ID { return h.id }
 
-// String returns the path the handle was opened by and the ID.
+// String returns the handle's path and ID.
 func (h *Handle) String() string { return fmt.Sprintf("%s (%v)", h.file.Name(), h.id) }
 
-// WithFD calls fn with the namespace's descriptor, which stays open for the
-// time of the call. fn must not close or keep it.
+// WithFD calls fn with the namespace's file descriptor. fn must not close or retain
+// it.
 func (h *Handle) WithFD(fn func(fd int) error) error {
 	if err := h.withFD(fn); err != nil {
 		return fmt.Errorf("network namespace %s: %w", h.file.Name(), err)
@@ -143,8 +138,7 @@ func (h *Handle) WithFD(fn func(fd int) error) error {
 	return nil
 }
 
-// File returns a second descriptor of the namespace, for another process. The
-// caller closes it.
+// File returns a duplicate of the file descriptor, which the caller must close.
 func (h *Handle) File() (*os.File, error) {
 	var dup *os.File
 	err := h.WithFD(func(fd int) error {
@@ -158,7 +152,7 @@ func (h *Handle) File() (*os.File, error) {
 	return dup, err
 }
 
-// Close lets go of the namespace. Sockets made in it stay usable.
+// Close releases the namespace. Its sockets remain usable.
 func (h *Handle) Close() error { return h.file.Close() }
 
 func (h *Handle) withFD(fn func(fd int) error) error {
@@ -168,7 +162,7 @@ func (h *Handle) withFD(fn func(fd int) error) error {
 	}
 	var fnErr error
 	if err := rc.Control(func(fd uintptr) { fnErr = fn(int(fd)) }); err != nil {
-		// The one reason there is, said by an error that callers can test for.
+		// Control fails only on a closed file, but with an unexported error.
 		return os.ErrClosed
 	}
 	return fnErr

@@ -12,27 +12,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Backlog is how many established connections a listener's accept queue
-// holds; the namespace's net.core.somaxconn may lower it. When it is full the
-// kernel ignores further handshakes, which their clients repeat.
+// Backlog is the length of a listener's accept queue, subject to
+// net.core.somaxconn.
 const Backlog = 1024
 
-// Listen makes a TCP listener in the namespace. network is "tcp4", "tcp6"
-// (IPv6 only) or "tcp"; address is a literal address with a port, or only a
-// port (":8080", ":0"). "tcp" with only a port (or "[::]") gives one
-// socket for both families and fails with EAFNOSUPPORT where the kernel has no
-// IPv6.
+// Listen creates a TCP listener in h. network is "tcp", "tcp4" or "tcp6", and the
+// host in address must be a literal IP or empty. With "tcp", an empty host or
+// "[::]" creates a dual-stack socket, which fails with EAFNOSUPPORT if the kernel
+// lacks IPv6.
 //
-// It does not go through net.ListenConfig: that decides by a probe, made once
-// per process in whatever namespace came first, whether a socket for both
-// families exists, and reads the backlog likewise.
+// Listen avoids net.ListenConfig, which probes dual-stack support and the backlog
+// once per process, in whichever namespace comes first.
 func Listen(ctx context.Context, h *Handle, network, address string) (*net.TCPListener, error) {
 	return listen(ctx, h, network, address, false)
 }
 
-// ListenShared is Listen for an address that several processes of this user
-// listen on at the same time, each by this function; the kernel spreads new
-// connections among them.
+// ListenShared is like Listen but sets SO_REUSEPORT, so that processes of the same
+// user can share the address.
 func ListenShared(ctx context.Context, h *Handle, network, address string) (*net.TCPListener, error) {
 	return listen(ctx, h, network, address, true)
 }
@@ -66,11 +62,11 @@ func listen(ctx context.Context, h *Handle, network, address string, shared bool
 	return ln.(*net.TCPListener), nil
 }
 
-// listenSpec is what Listen asks of the kernel.
+// listenSpec describes a listening socket.
 type listenSpec struct {
 	addr netip.AddrPort
-	// both says that an IPv6 wildcard socket also takes IPv4.
-	both bool
+	// dualStack clears IPV6_V6ONLY.
+	dualStack bool
 	// shared sets SO_REUSEPORT.
 	shared bool
 }
@@ -87,16 +83,16 @@ func parseListen(network, address string) (listenSpec, error) {
 		return listenSpec{}, net.UnknownNetworkError(network)
 	}
 	addr, err := parseLiteral(network, address)
-	return listenSpec{addr: addr, both: network == "tcp" && addr.Addr().IsUnspecified()}, err
+	return listenSpec{addr: addr, dualStack: network == "tcp" && addr.Addr().IsUnspecified()}, err
 }
 
-// socket makes the socket in the calling thread's namespace.
+// socket creates the socket in the calling thread's namespace.
 func (s listenSpec) socket() (int, error) {
 	family := unix.AF_INET6
 	if s.addr.Addr().Is4() {
 		family = unix.AF_INET
 	}
-	// IPPROTO_TCP by name: never MPTCP.
+	// An explicit IPPROTO_TCP rules out MPTCP.
 	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
 	if err != nil {
 		return -1, fmt.Errorf("socket: %w", err)
@@ -111,7 +107,7 @@ func (s listenSpec) socket() (int, error) {
 func (s listenSpec) prepare(fd, family int) error {
 	if family == unix.AF_INET6 {
 		only := 1
-		if s.both {
+		if s.dualStack {
 			only = 0
 		}
 		if err := unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, only); err != nil {
@@ -139,9 +135,8 @@ func (s listenSpec) prepare(fd, family int) error {
 	return nil
 }
 
-// Sockaddr returns addr as the kernel takes it; a v4-mapped address becomes an
-// IPv4 one. Zones are refused: they name interfaces of a namespace that the
-// caller may not be in.
+// Sockaddr converts addr to a socket address, unmapping IPv4-mapped addresses. It
+// rejects zones because interface names are specific to a namespace.
 func Sockaddr(addr netip.AddrPort) (unix.Sockaddr, error) {
 	ip := addr.Addr().Unmap()
 	switch {
@@ -155,7 +150,7 @@ func Sockaddr(addr netip.AddrPort) (unix.Sockaddr, error) {
 	return &unix.SockaddrInet6{Addr: ip.As16(), Port: int(addr.Port())}, nil
 }
 
-// parseLiteral reads a literal address of the network.
+// parseLiteral parses a literal address and checks that it matches network.
 func parseLiteral(network, address string) (netip.AddrPort, error) {
 	addr, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -168,7 +163,7 @@ func parseLiteral(network, address string) (netip.AddrPort, error) {
 	case network == "tcp4" && is4, network == "tcp6" && !is4, network == "udp4" && is4, network == "udp6" && !is4:
 		return addr, nil
 	case network == "tcp4", network == "tcp6", network == "udp4", network == "udp6":
-		return netip.AddrPort{}, fmt.Errorf("address %v is not of network %s", addr.Addr(), network)
+		return netip.AddrPort{}, fmt.Errorf("address %v does not match network %s", addr.Addr(), network)
 	}
 	return netip.AddrPort{}, net.UnknownNetworkError(network)
 }

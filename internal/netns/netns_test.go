@@ -32,10 +32,10 @@ func threadNS(t *testing.T) uint64 {
 	return st.Ino
 }
 
-func TestDoVisitsAndReturns(t *testing.T) {
+func TestDo(t *testing.T) {
 	netnstest.Require(t)
 	ns := netnstest.New(t)
-	home := threadNS(t)
+	orig := threadNS(t)
 	var inside uint64
 	var first bool
 	if err := ns.NS.Do(func() error {
@@ -49,19 +49,18 @@ func TestDoVisitsAndReturns(t *testing.T) {
 		t.Errorf("inside: namespace %d, want %d", inside, ns.NS.ID().Ino)
 	}
 	if first {
-		t.Error("the visit ran on the process's first thread")
+		t.Error("Do() ran on the main thread")
 	}
-	if now := threadNS(t); now != home {
-		t.Errorf("after: namespace %d, want %d", now, home)
+	if now := threadNS(t); now != orig {
+		t.Errorf("after: namespace %d, want %d", now, orig)
 	}
 }
 
-// TestThreadsComeBackClean makes many visits and then looks at every thread
-// of the process.
-func TestThreadsComeBackClean(t *testing.T) {
+// No thread may remain in the namespace after concurrent use.
+func TestThreadsRestored(t *testing.T) {
 	netnstest.Require(t)
 	ns := netnstest.New(t)
-	home := threadNS(t)
+	orig := threadNS(t)
 	var wg sync.WaitGroup
 	for range 64 {
 		wg.Go(func() {
@@ -82,18 +81,18 @@ func TestThreadsComeBackClean(t *testing.T) {
 		var st unix.Stat_t
 		err := unix.Stat("/proc/self/task/"+task.Name()+"/ns/net", &st)
 		if errors.Is(err, unix.ENOENT) {
-			continue // it ended meanwhile
+			continue // the thread exited
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		if st.Ino != home {
-			t.Errorf("thread %s is in namespace %d, want %d", task.Name(), st.Ino, home)
+		if st.Ino != orig {
+			t.Errorf("thread %s is in namespace %d, want %d", task.Name(), st.Ino, orig)
 		}
 	}
 }
 
-func TestDoReturnsTheFunctionsError(t *testing.T) {
+func TestDoError(t *testing.T) {
 	netnstest.Require(t)
 	ns := netnstest.New(t)
 	want := errors.New("inner")
@@ -101,7 +100,7 @@ func TestDoReturnsTheFunctionsError(t *testing.T) {
 		t.Errorf("got %v, want %v", err, want)
 	}
 	if err := ns.NS.Do(func() error { runtime.Goexit(); return nil }); err == nil {
-		t.Error("no error although the function never returned")
+		t.Error("Do() = nil after runtime.Goexit, want an error")
 	}
 }
 
@@ -121,34 +120,34 @@ func TestClosedHandleFails(t *testing.T) {
 	}
 }
 
-func TestOpenRefusesWhatIsNoNetworkNamespace(t *testing.T) {
+func TestOpenRejectsOtherFiles(t *testing.T) {
 	for _, path := range []string{"/dev/null", "/proc/self/ns/uts", "/no/such/file"} {
 		if h, err := netns.Open(path); err == nil {
 			h.Close()
-			t.Errorf("%s was taken for a network namespace", path)
+			t.Errorf("Open(%q) succeeded, want an error", path)
 		}
 	}
 }
 
-func TestIDsTellNamespacesApart(t *testing.T) {
+func TestID(t *testing.T) {
 	netnstest.Require(t)
 	a, b := netnstest.New(t), netnstest.New(t)
-	again, err := netns.Open(a.Path)
+	byPath, err := netns.Open(a.Path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer again.Close()
+	defer byPath.Close()
 	f, err := a.NS.File()
 	if err != nil {
 		t.Fatal(err)
 	}
-	handed, err := netns.FromFile(f)
+	byFile, err := netns.FromFile(f)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer handed.Close()
-	if again.ID() != a.NS.ID() || handed.ID() != a.NS.ID() || a.NS.ID() == b.NS.ID() {
-		t.Errorf("ids: a %v, by path %v, by file %v, b %v", a.NS.ID(), again.ID(), handed.ID(), b.NS.ID())
+	defer byFile.Close()
+	if byPath.ID() != a.NS.ID() || byFile.ID() != a.NS.ID() || a.NS.ID() == b.NS.ID() {
+		t.Errorf("ids: a %v, by path %v, by file %v, b %v", a.NS.ID(), byPath.ID(), byFile.ID(), b.NS.ID())
 	}
 }
 
@@ -182,14 +181,14 @@ func TestListenFamilies(t *testing.T) {
 					t.Errorf("dial %s: reachable %v, want %v (%v)", host, got, want, err)
 				}
 			}
-			if err := notMPTCP(ln); err != nil {
+			if err := checkPlainTCP(ln); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 }
 
-func notMPTCP(ln *net.TCPListener) error {
+func checkPlainTCP(ln *net.TCPListener) error {
 	rc, err := ln.SyscallConn()
 	if err != nil {
 		return err
@@ -221,33 +220,33 @@ func TestAddressesMustBeLiteral(t *testing.T) {
 	} {
 		if conn, err := netns.Dial(t.Context(), ns.NS, tc.network, tc.address, nil); err == nil {
 			conn.Close()
-			t.Errorf("dial %s %s worked", tc.network, tc.address)
+			t.Errorf("Dial(%q, %q) succeeded, want an error", tc.network, tc.address)
 		} else if errors.Is(err, unix.ECONNREFUSED) {
-			t.Errorf("dial %s %s was tried", tc.network, tc.address)
+			t.Errorf("Dial(%q, %q) attempted to connect", tc.network, tc.address)
 		}
 		if ln, err := netns.Listen(t.Context(), ns.NS, tc.network, tc.address); err == nil {
 			ln.Close()
-			t.Errorf("listen %s %s worked", tc.network, tc.address)
+			t.Errorf("Listen(%q, %q) succeeded, want an error", tc.network, tc.address)
 		}
 	}
 }
 
 func TestControlCanBindTheSource(t *testing.T) {
 	netnstest.Require(t)
-	visitor, pod := netnstest.New(t), netnstest.New(t)
-	from, to := netnstest.Connect(t, visitor, pod)
+	client, pod := netnstest.New(t), netnstest.New(t)
+	from, to := netnstest.Connect(t, client, pod)
 	second := netip.MustParseAddr(from.V4.String() + "0") // 10.77.X.10
-	visitor.AddAddress(t, from.Iface, netip.PrefixFrom(second, 24))
+	client.AddAddress(t, from.Iface, netip.PrefixFrom(second, 24))
 	ln, err := netns.Listen(t.Context(), pod.NS, "tcp", ":80")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	home := threadNS(t)
-	conn, err := netns.Dial(t.Context(), visitor.NS, "tcp4", netip.AddrPortFrom(to.V4, 80).String(),
+	orig := threadNS(t)
+	conn, err := netns.Dial(t.Context(), client.NS, "tcp4", netip.AddrPortFrom(to.V4, 80).String(),
 		func(_, _ string, c syscall.RawConn) error {
-			if now := threadNS(t); now != home {
-				t.Errorf("control runs in namespace %d, want %d", now, home)
+			if now := threadNS(t); now != orig {
+				t.Errorf("control runs in namespace %d, want %d", now, orig)
 			}
 			sa, err := netns.Sockaddr(netip.AddrPortFrom(second, 0))
 			if err != nil {
@@ -279,13 +278,11 @@ func TestControlErrorEndsTheDial(t *testing.T) {
 	}
 }
 
-// TestWaitingDialHoldsNoThread starts more dials that hang than there would be
-// threads for.
 func TestWaitingDialHoldsNoThread(t *testing.T) {
 	netnstest.Require(t)
-	visitor, pod := netnstest.New(t), netnstest.New(t)
-	_, to := netnstest.Connect(t, visitor, pod)
-	// A cut cable: the handshake gets no answer and no refusal.
+	client, pod := netnstest.New(t), netnstest.New(t)
+	_, to := netnstest.Connect(t, client, pod)
+	// With the link down, dials hang.
 	pod.SetUp(t, to.Iface, false)
 
 	const dials = 200
@@ -295,11 +292,11 @@ func TestWaitingDialHoldsNoThread(t *testing.T) {
 	var wg sync.WaitGroup
 	for range dials {
 		wg.Go(func() {
-			conn, err := netns.Dial(ctx, visitor.NS, "tcp", netip.AddrPortFrom(to.V4, 80).String(),
+			conn, err := netns.Dial(ctx, client.NS, "tcp", netip.AddrPortFrom(to.V4, 80).String(),
 				func(string, string, syscall.RawConn) error { started <- struct{}{}; return nil })
 			if err == nil {
 				conn.Close()
-				t.Error("dial over a cut cable worked")
+				t.Error("Dial() succeeded with the link down")
 			}
 		})
 	}
@@ -307,7 +304,7 @@ func TestWaitingDialHoldsNoThread(t *testing.T) {
 		select {
 		case <-started:
 		case <-time.After(20 * time.Second):
-			t.Fatal("dials wait for each other")
+			t.Fatal("dials did not run concurrently")
 		}
 	}
 	tasks, err := os.ReadDir("/proc/self/task")
@@ -321,9 +318,8 @@ func TestWaitingDialHoldsNoThread(t *testing.T) {
 	wg.Wait()
 }
 
-// TestDialDoesNotConnectToItself leaves the kernel one source port, the very
-// one that is dialled: the socket connects to itself, and the dialer's own
-// retry would make the next one in the wrong namespace.
+// With the destination as the only ephemeral port, the socket connects to itself.
+// net.Dialer's retry must not escape the namespace.
 func TestDialDoesNotConnectToItself(t *testing.T) {
 	netnstest.Require(t)
 	ns := netnstest.New(t)
@@ -344,12 +340,12 @@ func TestNewNamespaceIsEmpty(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer h.Close()
-	here, err := netns.Current()
+	current, err := netns.Current()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer here.Close()
-	if h.ID() == here.ID() {
+	defer current.Close()
+	if h.ID() == current.ID() {
 		t.Fatal("the new namespace is the current one")
 	}
 	var names []string

@@ -11,37 +11,31 @@ import (
 // threadPath is the namespace of the calling thread.
 const threadPath = "/proc/thread-self/ns/net"
 
-// errExited is what a caller gets when its function ended its goroutine.
-var errExited = errors.New("the function ended its goroutine instead of returning")
+var errExited = errors.New("function called runtime.Goexit")
 
-// Do calls fn with the thread's namespace set to h and returns its error. fn
-// runs on another goroutine than the caller's and must make all its socket
-// calls on that goroutine: one it starts itself runs in the process's own
-// namespace. The thread is occupied until fn returns, so fn should make its
-// sockets and leave the waiting to others.
+// Do calls fn on a dedicated thread in h and returns its error. Goroutines that fn
+// starts run in the process's own namespace. fn holds an OS thread, so it should
+// not block.
 func (h *Handle) Do(fn func() error) error {
-	return onThread(func() error { return h.visit(fn) })
+	return onThread(func() error { return h.runInside(fn) })
 }
 
-func (h *Handle) visit(fn func() error) (err error) {
+func (h *Handle) runInside(fn func() error) (err error) {
 	leave, err := h.enter()
 	if err != nil {
 		return err
 	}
-	// Deferred, because fn of a test may end its goroutine: the thread has to
-	// get home then too.
+	// Restore the namespace even if fn calls runtime.Goexit, as t.Fatal does.
 	defer func() {
-		if back := leave(); back != nil {
-			err = errors.Join(err, back)
+		if leaveErr := leave(); leaveErr != nil {
+			err = errors.Join(err, leaveErr)
 		}
 	}()
 	return fn()
 }
 
-// onThread runs fn on a goroutine of its own, locked to an OS thread that is
-// not the process's first, and waits for it. fn calls UnlockOSThread when the
-// thread is fit to be used again; when it does not, the runtime ends the
-// thread together with the goroutine.
+// onThread runs fn on a locked thread other than the main one and waits for it.
+// Unless fn calls UnlockOSThread, the runtime discards the thread.
 func onThread(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
@@ -49,9 +43,8 @@ func onThread(fn func() error) error {
 		defer func() { done <- err }()
 		runtime.LockOSThread()
 		if unix.Gettid() == unix.Getpid() {
-			// The first thread outlives its goroutine, so it cannot be
-			// discarded. It stays locked to this goroutine, which only waits;
-			// the next one has to get another thread.
+			// The main thread cannot be discarded. Keep it occupied so that the nested
+			// call gets another.
 			err = onThread(fn)
 			runtime.UnlockOSThread()
 			return
@@ -61,31 +54,31 @@ func onThread(fn func() error) error {
 	return <-done
 }
 
-// enter moves the calling thread, which must be locked, into the namespace.
-// The returned function takes it back and unlocks it, or leaves it locked when
-// there is no way back. When enter itself fails, the thread never left.
+// enter moves the calling thread, which must be locked, into h. leave restores and
+// unlocks it, or leaves it locked on failure. If enter fails, the thread is
+// unchanged and unlocked.
 func (h *Handle) enter() (leave func() error, err error) {
-	home, err := Current()
+	orig, err := Current()
 	if err != nil {
 		runtime.UnlockOSThread()
 		return nil, err
 	}
-	if err := h.set(); err != nil {
-		home.Close()
+	if err := h.setns(); err != nil {
+		orig.Close()
 		runtime.UnlockOSThread()
 		return nil, fmt.Errorf("enter network namespace %v: %w", h, err)
 	}
 	return func() error {
-		defer home.Close()
-		if err := home.set(); err != nil {
-			return fmt.Errorf("return from network namespace %v: %w", h, err)
+		defer orig.Close()
+		if err := orig.setns(); err != nil {
+			return fmt.Errorf("leave network namespace %v: %w", h, err)
 		}
 		runtime.UnlockOSThread()
 		return nil
 	}, nil
 }
 
-// set puts the calling thread into the namespace.
-func (h *Handle) set() error {
+// setns moves the calling thread into h.
+func (h *Handle) setns() error {
 	return h.withFD(func(fd int) error { return unix.Setns(fd, unix.CLONE_NEWNET) })
 }

@@ -15,9 +15,9 @@ import (
 	"trivet/internal/fsutil"
 )
 
-// Names of the files in a bundle directory.
+// File names in a credentials directory.
 const (
-	// RootFile holds the root certificate; two while roots change.
+	// RootFile holds the root certificate, or two during root rotation.
 	RootFile = "ca.crt"
 	// ChainFile holds the leaf and the issuing CA, in this order.
 	ChainFile = "tls.crt"
@@ -26,20 +26,19 @@ const (
 )
 
 const (
-	bundleExistsHint = "choose another directory, or remove the old bundle first if nothing uses it"
-	bundleHint       = "the bundle is incomplete or damaged: put the files of a newly issued one there"
+	bundleExistsHint = "choose another directory, or remove the existing credentials if they are unused"
+	bundleHint       = "the credentials are incomplete or corrupt; replace them with newly issued ones"
 )
 
-// Bundle is all that a process needs to prove who it is and to check others:
-// leaf, chain, key and the cluster's root. It never changes.
+// A Bundle holds a process's credentials: its certificate chain, its private key
+// and the cluster's roots. It is immutable.
 type Bundle struct {
 	// ID is the identity of the leaf.
 	ID ID
-	// NotBefore and NotAfter limit the time in which the whole chain that is
-	// sent to peers is valid.
+	// NotBefore and NotAfter bound the period in which the entire chain is valid.
 	NotBefore, NotAfter time.Time
 
-	dir     string // empty: not on disk
+	dir     string // empty for in-memory credentials
 	warning string
 	rootPEM []byte
 	keyPEM  []byte
@@ -48,9 +47,9 @@ type Bundle struct {
 	roots   *x509.CertPool
 }
 
-// ParseBundle makes a bundle of PEM data and checks that the parts belong
-// together: the key matches, the chain leads to the root, the leaf has an
-// identity. It does not compare dates with a clock; see ValidAt.
+// ParseBundle parses PEM credentials. It verifies that the key matches the leaf,
+// that the leaf has an identity and that it chains to a root. Use ValidAt to check
+// expiry.
 func ParseBundle(rootPEM, chainPEM, keyPEM []byte) (*Bundle, error) {
 	return parseBundle(rootPEM, chainPEM, keyPEM, "")
 }
@@ -71,10 +70,10 @@ func parseBundle(rootPEM, chainPEM, keyPEM []byte, dir string) (*Bundle, error) 
 	if err != nil {
 		return nil, withHint(err, bundleHint)
 	}
-	if !keyFits(chain[0], key) {
+	if !keyMatches(chain[0], key) {
 		return nil, errs.New(codes.FailedPrecondition, ReasonKeyMismatch,
-			"%s does not belong to the first certificate in %s", keyName, chainName).
-			WithHint("the two files come from different bundles: put key and certificate of one bundle there")
+			"%s does not match the first certificate in %s", keyName, chainName).
+			WithHint("use a key and certificate that were issued together")
 	}
 	b := &Bundle{
 		dir: dir, rootPEM: rootPEM, keyPEM: keyPEM, chain: chain, roots: x509.NewCertPool(),
@@ -94,8 +93,7 @@ func parseBundle(rootPEM, chainPEM, keyPEM []byte, dir string) (*Bundle, error) 
 			b.NotBefore = c.NotBefore
 		}
 	}
-	// At its last moment, so that an expired bundle still loads: the one who
-	// renews it needs it.
+	// Verify as of NotAfter so that expired credentials can be loaded for renewal.
 	if err := verifyChain(chain, b.roots, x509.ExtKeyUsageClientAuth, b.NotAfter); err != nil {
 		return nil, err
 	}
@@ -111,12 +109,12 @@ func tlsCertificate(chain []*x509.Certificate, key *ecdsa.PrivateKey) tls.Certif
 	return c
 }
 
-// LoadBundle reads the bundle in dir and checks it as ParseBundle does. A
-// replacement that a crash cut short is completed.
+// LoadBundle reads the credentials in dir and verifies them like ParseBundle. It
+// completes a renewal that was interrupted by a crash.
 func LoadBundle(dir string) (*Bundle, error) {
 	data := map[string][]byte{}
 	for _, name := range []string{RootFile, ChainFile, KeyFile} {
-		b, err := readFile(dir, name, "no complete bundle is there: give the directory of one, or issue one")
+		b, err := readFile(dir, name, "specify a directory with complete credentials, or issue new ones")
 		if err != nil {
 			return nil, err
 		}
@@ -133,64 +131,59 @@ func LoadBundle(dir string) (*Bundle, error) {
 	return b, nil
 }
 
-// keyWarning says that others than the owner may read a private key.
+// keyWarning returns a warning if other users can access the key at path.
 func keyWarning(path string) string {
 	info, err := os.Stat(path)
 	if err != nil || fsutil.IsPrivate(info) {
 		return ""
 	}
-	return fmt.Sprintf("%s has mode %04o: others may read the private key in it; run: chmod 600 %s", path, info.Mode().Perm(), path)
+	return fmt.Sprintf("%s has mode %04o and exposes the private key to other users; run: chmod 600 %s", path, info.Mode().Perm(), path)
 }
 
-// Write writes the bundle to dir, which it makes if need be. It refuses to
-// replace any file of another bundle.
+// Write saves b in dir, creating dir if necessary. It fails if any of the files
+// exists.
 func (b *Bundle) Write(dir string) error {
 	return writeNew(dir, bundleExistsHint, []file{
 		{RootFile, b.rootPEM},
 		{KeyFile, b.keyPEM},
-		{ChainFile, encodeCerts(b.chain...)}, // last: with it the bundle is complete
+		{ChainFile, encodeCerts(b.chain...)}, // written last to mark completion
 	})
 }
 
-// ValidAt returns an error with ReasonExpired or ReasonNotYetValid, and a hint
-// for the holder of the bundle, when peers would not take it at now.
+// ValidAt returns an error with ReasonExpired or ReasonNotYetValid if the chain is
+// not valid at now.
 func (b *Bundle) ValidAt(now time.Time) error {
 	hint := renewHint(b.ID, b.dir)
-	if err := checkDates(b.Leaf(), now, "your certificate ("+b.ID.String()+")", hint); err != nil {
+	if err := checkValidity(b.Leaf(), now, "your certificate ("+b.ID.String()+")", hint); err != nil {
 		return err
 	}
 	for _, c := range b.chain[1:] {
-		if err := checkDates(c, now, "the issuing CA of your certificate ("+b.ID.String()+")", hint); err != nil {
+		if err := checkValidity(c, now, "the issuing CA of your certificate ("+b.ID.String()+")", hint); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// RenewAt is when the holder should ask for the next certificate: a third of
-// the lifetime is left then, or of that of the certificate which it would get,
-// if that is shorter: one that was issued for a year is not given up early for
-// one of a day.
+// RenewAt returns the time at which a third of the lifetime remains. The lifetime
+// is capped at the role's default, so that a long-lived certificate is not replaced
+// early by a short-lived one.
 func (b *Bundle) RenewAt() time.Time {
 	lifetime := min(b.NotAfter.Sub(b.NotBefore), DefaultTTL(b.ID.Role)+Skew)
 	return b.NotAfter.Add(-lifetime / 3)
 }
 
-// Warning is a remark about the files of the bundle that whoever runs the
-// process should see, or "".
+// Warning returns a user-facing warning about file permissions, or "".
 func (b *Bundle) Warning() string { return b.warning }
 
-// Leaf returns the leaf certificate; read only.
+// Leaf returns the leaf certificate. The caller must not modify it.
 func (b *Bundle) Leaf() *x509.Certificate { return b.chain[0] }
 
-// Certificate returns chain and key for crypto/tls; read only.
-func (b *Bundle) Certificate() *tls.Certificate { return &b.cert }
-
-// Roots returns the pool of trusted roots; read only.
+// Roots returns the trusted roots. The caller must not modify them.
 func (b *Bundle) Roots() *x509.CertPool { return b.roots }
 
-// RootPEM returns what RootFile holds; read only.
+// RootPEM returns the contents of RootFile. The caller must not modify them.
 func (b *Bundle) RootPEM() []byte { return b.rootPEM }
 
-// ChainPEM returns what ChainFile holds.
+// ChainPEM returns the contents of ChainFile.
 func (b *Bundle) ChainPEM() []byte { return encodeCerts(b.chain...) }

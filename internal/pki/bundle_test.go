@@ -14,7 +14,7 @@ import (
 	"trivet/internal/errs"
 )
 
-func TestBundleSurvivesDisk(t *testing.T) {
+func TestBundleRoundTrip(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	b := issue(t, ca, RoleNode, "n1", 24*time.Hour)
@@ -44,7 +44,7 @@ func TestBundleSurvivesDisk(t *testing.T) {
 	}
 	names, err := filepath.Glob(filepath.Join(dir, ".*"))
 	if err != nil || len(names) > 0 {
-		t.Errorf("left behind: %v, %v", names, err)
+		t.Errorf("leftover files: %v, %v", names, err)
 	}
 }
 
@@ -70,26 +70,26 @@ func TestWriteRefusesToReplace(t *testing.T) {
 	}
 }
 
-func TestWriteLeavesNothingWhenItFails(t *testing.T) {
+func TestWriteCleansUpOnError(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	// A name with a directory that does not exist cannot be written.
+	// The second write fails because its directory is missing.
 	err := writeNew(dir, "", []file{{"a", []byte("1")}, {"missing/b", []byte("2")}})
 	if err == nil {
-		t.Fatal("writing into a missing directory worked")
+		t.Fatal("writeNew() succeeded with a missing directory")
 	}
 	entries, readErr := os.ReadDir(dir)
 	if readErr != nil || len(entries) > 0 {
-		t.Errorf("left behind: %v, %v", entries, readErr)
+		t.Errorf("leftover files: %v, %v", entries, readErr)
 	}
 }
 
-func TestLoadBundleSaysWhatIsWrong(t *testing.T) {
+func TestLoadBundleErrors(t *testing.T) {
 	t.Parallel()
 	ca, foreign := newTestCA(t, "prod"), newTestCA(t, "prod")
 	good := issue(t, ca, RoleClient, "alice", 0)
 	other := issue(t, ca, RoleClient, "bob", 0)
-	ofForeign := issue(t, foreign, RoleClient, "alice", 0)
+	foreignBundle := issue(t, foreign, RoleClient, "alice", 0)
 	set := func(name string, data []byte) func(map[string][]byte) {
 		return func(files map[string][]byte) { files[name] = data }
 	}
@@ -100,14 +100,14 @@ func TestLoadBundleSaysWhatIsWrong(t *testing.T) {
 	}{
 		{"key missing", func(f map[string][]byte) { delete(f, KeyFile) }, ReasonFilesMissing},
 		{"root missing", func(f map[string][]byte) { delete(f, RootFile) }, ReasonFilesMissing},
-		{"key of another", set(KeyFile, other.keyPEM), ReasonKeyMismatch},
+		{"mismatched key", set(KeyFile, other.keyPEM), ReasonKeyMismatch},
 		{"key is garbage", set(KeyFile, []byte("x")), ReasonInvalid},
 		{"key is a certificate", set(KeyFile, good.rootPEM), ReasonInvalid},
 		{"chain is a key", set(ChainFile, good.keyPEM), ReasonInvalid},
 		{"chain is empty", set(ChainFile, nil), ReasonInvalid},
-		{"chain is huge", set(ChainFile, make([]byte, maxFile+1)), ReasonInvalid},
+		{"chain is huge", set(ChainFile, make([]byte, maxFileSize+1)), ReasonInvalid},
 		{"chain without issuing CA", set(ChainFile, encodeCerts(good.Leaf())), ReasonForeignCA},
-		{"root of another CA", set(RootFile, ofForeign.rootPEM), ReasonForeignCA},
+		{"root of another CA", set(RootFile, foreignBundle.rootPEM), ReasonForeignCA},
 		{"no identity", func(f map[string][]byte) {
 			b := forge(t, ca, ca, forged{})
 			f[ChainFile], f[KeyFile] = b.ChainPEM(), b.keyPEM
@@ -128,13 +128,13 @@ func TestLoadBundleSaysWhatIsWrong(t *testing.T) {
 				t.Fatalf("LoadBundle: %v (%s), want %s", err, errs.Reason(err), tc.want)
 			}
 			if errs.From(err).Hint == "" {
-				t.Errorf("no hint with %v", err)
+				t.Errorf("error has no hint: %v", err)
 			}
 		})
 	}
 }
 
-func TestExpiredBundleLoadsAndTells(t *testing.T) {
+func TestLoadExpiredBundle(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	dir := t.TempDir()
@@ -164,7 +164,7 @@ func TestExpiredBundleLoadsAndTells(t *testing.T) {
 	}
 }
 
-func TestBundleEndsWithItsIssuingCA(t *testing.T) {
+func TestBundleExpiresWithIssuer(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	b := forge(t, ca, ca, forged{uris: []string{"spiffe://prod/node/n"}, notAfter: testNow.Add(2 * IssuingTTL)})

@@ -15,16 +15,15 @@ import (
 	"trivet/internal/errs"
 )
 
-// Lifetimes of the certificates of a CA.
+// CA certificate lifetimes.
 const (
 	// RootTTL is the lifetime of a root.
 	RootTTL = 10 * 365 * 24 * time.Hour
-	// IssuingTTL is the lifetime of an issuing CA, which bounds that of every
-	// leaf.
+	// IssuingTTL is the lifetime of an issuing CA. No leaf outlives its issuer.
 	IssuingTTL = 365 * 24 * time.Hour
-	// issuingRenewal is how long before its end the issuing CA wants to be
-	// renewed: no leaf that renews by itself lives longer than a week, so a
-	// quarter leaves an operator time.
+	// issuingRenewal is how long before expiry the issuing CA is due for rotation.
+	// Automatically renewed leaves last at most a week, so this leaves operators
+	// ample time.
 	issuingRenewal = 90 * 24 * time.Hour
 )
 
@@ -37,13 +36,13 @@ const (
 )
 
 const (
-	caExistsHint = "a second CA would lock out every bundle of the first: choose another directory, " +
-		"or remove the old CA first if nothing uses it"
-	caMissingHint = "give the directory that trivet ca init made"
+	caExistsHint = "a new CA would invalidate existing credentials; choose another directory, " +
+		"or remove the existing CA if it is unused"
+	caMissingHint = "specify the directory created by trivet ca init"
 )
 
-// CA issues the certificates of one cluster: a root that signs only issuing
-// CAs, and the issuing CA that signs leaves. It never changes.
+// A CA issues a cluster's certificates. Its root signs only issuing CAs, which sign
+// leaves. A CA is immutable.
 type CA struct {
 	// Cluster is the trust domain of everything the CA issues.
 	Cluster string
@@ -53,8 +52,8 @@ type CA struct {
 	issuingKey *ecdsa.PrivateKey
 }
 
-// InitCA makes a CA for cluster and writes it to dir, which must not hold one.
-// The caller should tell the user to take root.key off line.
+// InitCA creates a CA for cluster in dir, which must not already contain one. The
+// caller should advise the user to move root.key offline.
 func InitCA(dir, cluster string, now time.Time) (*CA, error) {
 	if err := ValidateCluster(cluster); err != nil {
 		return nil, err
@@ -97,14 +96,13 @@ func InitCA(dir, cluster string, now time.Time) (*CA, error) {
 	return &CA{Cluster: cluster, root: root, issuing: issuing, issuingKey: issuingKey}, nil
 }
 
-// newIssuing makes the certificate of an issuing CA. It never outlives its
-// root.
+// newIssuing creates an issuing CA certificate that expires no later than root.
 func newIssuing(
 	cluster string, root *x509.Certificate, rootKey *ecdsa.PrivateKey, pub *ecdsa.PublicKey, now time.Time,
 ) (*x509.Certificate, error) {
 	tmpl := caTemplate(cluster, "trivet issuing CA", now, IssuingTTL)
 	tmpl.MaxPathLenZero = true
-	if err := checkDates(root, now, "the root", "make a new cluster's CA: trivet ca init"); err != nil {
+	if err := checkValidity(root, now, "root CA", "create a CA for a new cluster: trivet ca init"); err != nil {
 		return nil, err
 	}
 	if tmpl.NotAfter.After(root.NotAfter) {
@@ -113,11 +111,10 @@ func newIssuing(
 	return sign(tmpl, root, pub, rootKey)
 }
 
-// LoadCA reads the CA in dir. It does not need the root key. Dates are checked
-// when the CA issues.
+// LoadCA reads the CA in dir. It does not need the root key or check expiry.
 func LoadCA(dir string) (*CA, error) {
 	read := func(name string) ([]byte, error) { return readFile(dir, name, caMissingHint) }
-	one := func(name string) (*x509.Certificate, error) {
+	readCert := func(name string) (*x509.Certificate, error) {
 		data, err := read(name)
 		if err != nil {
 			return nil, err
@@ -128,11 +125,11 @@ func LoadCA(dir string) (*CA, error) {
 		}
 		return certs[0], nil
 	}
-	root, err := one(caRootCert)
+	root, err := readCert(caRootCert)
 	if err != nil {
 		return nil, err
 	}
-	issuing, err := one(caIssuingCert)
+	issuing, err := readCert(caIssuingCert)
 	if err != nil {
 		return nil, err
 	}
@@ -144,24 +141,24 @@ func LoadCA(dir string) (*CA, error) {
 	if err != nil {
 		return nil, withHint(err, caMissingHint)
 	}
-	if !keyFits(issuing, key) {
-		// CommitIssuing was cut short: the key is the next one's already.
-		if next, err := one(caNextCert); err == nil && keyFits(next, key) {
+	if !keyMatches(issuing, key) {
+		// CommitIssuing may have been interrupted after replacing the key.
+		if next, err := readCert(caNextCert); err == nil && keyMatches(next, key) {
 			if err := CommitIssuing(dir); err != nil {
 				return nil, err
 			}
 			issuing = next
 		}
 	}
-	if !keyFits(issuing, key) {
+	if !keyMatches(issuing, key) {
 		return nil, errs.New(codes.FailedPrecondition, ReasonKeyMismatch,
-			"%s does not belong to %s in %s", caIssuingKey, caIssuingCert, dir).
-			WithHint("the files come from different CAs: restore them from one copy")
+			"%s does not match %s in %s", caIssuingKey, caIssuingCert, dir).
+			WithHint("the files belong to different CAs; restore them from the same backup")
 	}
 	if err := issuing.CheckSignatureFrom(root); err != nil {
 		return nil, errs.New(codes.FailedPrecondition, ReasonForeignCA,
 			"%s in %s was not signed by %s: %w", caIssuingCert, dir, caRootCert, err).
-			WithHint("the files come from different CAs: restore them from one copy")
+			WithHint("the files belong to different CAs; restore them from the same backup")
 	}
 	cluster, err := caCluster(root)
 	if err != nil {
@@ -170,17 +167,17 @@ func LoadCA(dir string) (*CA, error) {
 	return &CA{Cluster: cluster, root: root, issuing: issuing, issuingKey: key}, nil
 }
 
-// RootPEM returns the root certificate, for the bundles of others.
+// RootPEM returns the PEM-encoded root certificate.
 func (ca *CA) RootPEM() []byte { return encodeCerts(ca.root) }
 
-// NotAfter is when the issuing CA, and with it everything it issued, ends.
+// NotAfter returns the expiry of the issuing CA.
 func (ca *CA) NotAfter() time.Time { return ca.issuing.NotAfter }
 
-// RenewAt is when the issuing CA should be renewed: 90 days before its end.
+// RenewAt returns the time at which the issuing CA is due for rotation.
 func (ca *CA) RenewAt() time.Time { return ca.issuing.NotAfter.Add(-issuingRenewal) }
 
-// caTemplate describes a CA certificate. The cluster is in it as a SPIFFE
-// trust domain, a URI without path, which no leaf can have.
+// caTemplate returns a CA certificate template. It records the cluster as a SPIFFE
+// URI without a path, which is never a valid leaf identity.
 func caTemplate(cluster, name string, now time.Time, ttl time.Duration) *x509.Certificate {
 	return &x509.Certificate{
 		Subject:               pkix.Name{Organization: []string{cluster}, CommonName: name},
@@ -195,7 +192,7 @@ func caTemplate(cluster, name string, now time.Time, ttl time.Duration) *x509.Ce
 
 func caCluster(root *x509.Certificate) (string, error) {
 	if !root.IsCA || len(root.URIs) != 1 || root.URIs[0].Scheme != "spiffe" || root.URIs[0].Path != "" {
-		return "", unusable("root certificate names no cluster").WithHint("%s", caMissingHint)
+		return "", invalidError("root certificate has no cluster name").WithHint("%s", caMissingHint)
 	}
 	cluster := root.URIs[0].Host
 	if err := ValidateCluster(cluster); err != nil {
@@ -207,20 +204,20 @@ func caCluster(root *x509.Certificate) (string, error) {
 func newKey() (*ecdsa.PrivateKey, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, unusable("generate key: %w", err)
+		return nil, invalidError("generate key: %w", err)
 	}
 	return key, nil
 }
 
 func sign(tmpl, parent *x509.Certificate, pub *ecdsa.PublicKey, key *ecdsa.PrivateKey) (*x509.Certificate, error) {
-	// A nil serial number makes crypto/x509 draw one of 159 random bits.
+	// crypto/x509 generates a random serial number if the template has none.
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, parent, pub, key)
 	if err != nil {
-		return nil, unusable("sign certificate: %w", err)
+		return nil, invalidError("sign certificate: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, unusable("parse new certificate: %w", err)
+		return nil, invalidError("parse new certificate: %w", err)
 	}
 	return cert, nil
 }

@@ -41,10 +41,10 @@ func TestInitCA(t *testing.T) {
 		t.Errorf("path lengths: root %d, issuing %d", ca.root.MaxPathLen, ca.issuing.MaxPathLen)
 	}
 	if want := testNow.Add(RootTTL); !ca.root.NotAfter.Equal(want) {
-		t.Errorf("root ends %v, want %v", ca.root.NotAfter, want)
+		t.Errorf("root NotAfter = %v, want %v", ca.root.NotAfter, want)
 	}
 	if want := testNow.Add(IssuingTTL); !ca.NotAfter().Equal(want) || !ca.RenewAt().Equal(want.AddDate(0, 0, -90)) {
-		t.Errorf("issuing CA ends %v, renew at %v", ca.NotAfter(), ca.RenewAt())
+		t.Errorf("NotAfter() = %v, RenewAt() = %v", ca.NotAfter(), ca.RenewAt())
 	}
 }
 
@@ -97,7 +97,7 @@ func TestLoadCARefusesMixedFiles(t *testing.T) {
 	}
 }
 
-func TestLeafFollowsItsRole(t *testing.T) {
+func TestIssueRoleDefaults(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	client := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
@@ -137,7 +137,7 @@ func TestIssueBoundsLifetime(t *testing.T) {
 		{"moments later", Template{ID: id, TTL: IssuingTTL}, testNow.Add(time.Second), ""},
 		{"longer than the CA", Template{ID: id, TTL: IssuingTTL + time.Hour}, testNow, ReasonLifetime},
 		{"negative", Template{ID: id, TTL: -1}, testNow, ReasonLifetime},
-		{"CA is over", Template{ID: id}, testNow.Add(IssuingTTL + time.Hour), ReasonExpired},
+		{"expired CA", Template{ID: id}, testNow.Add(IssuingTTL + time.Hour), ReasonExpired},
 		{"other cluster", Template{ID: ID{"dev", RoleServer, "s1"}}, testNow, ReasonWrongCluster},
 		{"bad name", Template{ID: ID{"prod", RoleServer, "a/b"}}, testNow, ReasonNoIdentity},
 		{"bad role", Template{ID: ID{"prod", "root", "a"}}, testNow, ReasonNoIdentity},
@@ -147,7 +147,7 @@ func TestIssueBoundsLifetime(t *testing.T) {
 			t.Errorf("%s: %v (%s), want %q", tc.name, err, errs.Reason(err), tc.want)
 		}
 		if err != nil && errs.From(err).Hint == "" {
-			t.Errorf("%s: no hint with %v", tc.name, err)
+			t.Errorf("%s: error has no hint: %v", tc.name, err)
 		}
 		if err == nil && b.NotAfter.After(ca.NotAfter()) {
 			t.Errorf("%s: outlives its CA: %v", tc.name, b.NotAfter)
@@ -185,7 +185,7 @@ func TestSignCSRIgnoresNamesInTheRequest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	csr := request(t, key, &x509.CertificateRequest{
+	csr := encodeCSR(t, key, &x509.CertificateRequest{
 		DNSNames: []string{"evil.example.com"},
 		URIs:     []*url.URL{ID{"prod", RoleOperator, "root"}.URI()},
 	})
@@ -202,7 +202,7 @@ func TestSignCSRIgnoresNamesInTheRequest(t *testing.T) {
 	}
 }
 
-func TestSignCSRRefuses(t *testing.T) {
+func TestSignCSRErrors(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	key384, err := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
@@ -220,7 +220,7 @@ func TestSignCSRRefuses(t *testing.T) {
 		"garbage":         []byte("x"),
 		"huge":            make([]byte, maxCSR+1),
 		"certificate":     ca.RootPEM(),
-		"other curve":     request(t, key384, &x509.CertificateRequest{}),
+		"other curve":     encodeCSR(t, key384, &x509.CertificateRequest{}),
 		"wrong signature": pem.EncodeToMemory(block),
 	} {
 		_, err := ca.SignCSR(csr, Template{ID: ID{"prod", RoleViewer, "v"}}, testNow)
@@ -230,7 +230,7 @@ func TestSignCSRRefuses(t *testing.T) {
 	}
 }
 
-func request(t *testing.T, key *ecdsa.PrivateKey, r *x509.CertificateRequest) []byte {
+func encodeCSR(t *testing.T, key *ecdsa.PrivateKey, r *x509.CertificateRequest) []byte {
 	t.Helper()
 	der, err := x509.CreateCertificateRequest(rand.Reader, r, key)
 	if err != nil {

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzCSR reads certificate requests as strangers send them. What is taken is a
-// key on the curve that certificates are made for.
+// FuzzCSR checks that parseCSR accepts only P-256 keys.
 func FuzzCSR(f *testing.F) {
 	csr, _, err := NewCSR()
 	if err != nil {
@@ -18,7 +17,7 @@ func FuzzCSR(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		key, err := parseCSR(raw)
 		if err == nil && key.Curve != elliptic.P256() {
-			t.Errorf("took a key on %v", key.Curve)
+			t.Errorf("parseCSR() accepted curve %v", key.Curve)
 		}
 	})
 }

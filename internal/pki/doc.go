@@ -1,44 +1,32 @@
-// Package pki owns the identities of a trivet cluster: the certificate
-// authority, the bundles that processes carry, and the TLS configurations that
-// check a peer.
+// Package pki implements a trivet cluster's certificate authority, credentials and
+// mutual TLS configuration.
 //
-// # What it promises
+// # Verification
 //
-// An identity is one SPIFFE URI in a leaf certificate,
-// spiffe://<cluster>/<role>/<name>. Every handshake of a configuration made
-// here, a resumed one too, verifies the peer's full chain against the
-// cluster's root with dates and extended key usage, then the cluster name and
-// the role. Only TLS 1.3 is spoken. A refusal is an [errs.Error] with one of
-// the Reason constants and a hint, and [ExplainHandshake] gives the refused
-// side the same kind of error.
+// An identity is a single SPIFFE URI in a leaf certificate:
+// spiffe://<cluster>/<role>/<name>. Every handshake, including a resumed one, uses
+// TLS 1.3 and verifies the peer's chain, validity period, extended key usage,
+// cluster and role. A rejection is an [errs.Error] with a reason and a hint;
+// [ExplainHandshake] produces one for the rejected side.
 //
-// # What it does not do
-//
-// It does not decide who gets a certificate (tokens and approval belong to
-// the servers), holds no deny-list (see Policy.Names), watches no files (call
-// Source.Reload), dials nobody (Source.Renew is given the way to ask) and seals
-// no keys.
+// Callers are responsible for issuance policy, revocation (see Policy.Names),
+// watching files (see [Source.Reload]) and the renewal transport (see [SignFunc]).
 //
 // # Files
 //
-// A CA directory has root.crt, root.key, issuing.crt and issuing.key. The root
-// key may be, and should be, taken off line: nothing but the renewal of the
-// issuing CA needs it. A bundle directory has ca.crt (one root, or two while
-// roots change), tls.crt (leaf, then issuing CA) and tls.key. Files are 0600
+// A CA directory contains root.crt, root.key, issuing.crt and issuing.key. The root
+// key is needed only to rotate the issuing CA and should be kept offline. A
+// credentials directory contains ca.crt, tls.crt and tls.key. Files have mode 0600
 // and directories 0700.
 //
 // # Concurrency
 //
-// All types are safe for use by several goroutines. CA and Bundle never change
-// once made; a Source swaps its bundle as a whole, and a handshake sees either
-// the old one or the new one.
+// All types are safe for concurrent use. [CA] and [Bundle] are immutable, and a
+// [Source] replaces its Bundle atomically.
 //
-// # Clock
+// # Example
 //
-// Functions that need the time take it as an argument; configurations ask the
-// clock of their Source.
-//
-//	src, err := pki.OpenSource("/etc/trivet/bundle")
+//	src, err := pki.OpenSource("/etc/trivet/credentials")
 //	if err != nil {
 //		return err
 //	}

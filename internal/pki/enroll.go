@@ -15,18 +15,16 @@ import (
 	"trivet/internal/errs"
 )
 
-// ALPNEnroll is the protocol of connections over which certificates are asked
-// for. A server lets peers in that have no certificate, or one that ended not
-// long ago; nothing else is served there.
+// ALPNEnroll is the ALPN protocol used only for enrollment and renewal. It admits
+// peers with no certificate or a recently expired one.
 const ALPNEnroll = "trivet-enroll/1"
 
-// RootHashLen is the length of a root's hash in a token, in bytes.
+// RootHashLen is the length in bytes of a RootHash.
 const RootHashLen = 16
 
-// RefreshWindow is for how long after its end a certificate of role still gets
-// the next one: machines that were switched off over a holiday come back by
-// themselves, laptops that slept over a weekend too. Operators may do most and
-// get least. A debug certificate is never renewed.
+// RefreshWindow returns how long after expiry a certificate can still be renewed,
+// so that machines recover after being powered off. Operators are the most
+// privileged and get the shortest window. Debug certificates get none.
 func RefreshWindow(role Role) time.Duration {
 	switch role {
 	case RoleServer, RoleNode, RoleAgent:
@@ -40,19 +38,18 @@ func RefreshWindow(role Role) time.Duration {
 	}
 }
 
-// Renewable tells whether certificates of role are renewed at all.
+// Renewable reports whether certificates for role can be renewed.
 func Renewable(role Role) bool { return role != RoleDebug }
 
-// RootHash names a root by its key: the first bytes of the SHA-256 of its
-// public key info. A new certificate for the same key keeps it.
+// RootHash returns the truncated SHA-256 hash of root's public key info. Reissuing
+// the root with the same key preserves it.
 func RootHash(root *x509.Certificate) []byte {
 	sum := sha256.Sum256(root.RawSubjectPublicKeyInfo)
 	return sum[:RootHashLen]
 }
 
-// enrollConfig is the configuration of ALPNEnroll at a server. The chain ends
-// with the roots, because a peer that joins knows but the hash of one. Sessions
-// are not resumed: there is nothing to come back for.
+// enrollConfig returns the server configuration for ALPNEnroll. The chain includes
+// the roots because a joining peer has only a root hash.
 func enrollConfig(src *Source, b *Bundle) (*tls.Config, error) {
 	roots, err := parseCerts(b.rootPEM, RootFile)
 	if err != nil {
@@ -79,8 +76,8 @@ func enrollConfig(src *Source, b *Bundle) (*tls.Config, error) {
 	}, nil
 }
 
-// divertEnroll makes choose give hellos for ALPNEnroll a configuration of their
-// own.
+// divertEnroll wraps a GetConfigForClient callback to use enrollConfig for clients
+// that offer ALPNEnroll.
 func divertEnroll(src *Source, choose func(*tls.ClientHelloInfo) (*tls.Config, error)) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	type perBundle struct {
 		bundle *Bundle
@@ -105,8 +102,8 @@ func divertEnroll(src *Source, choose func(*tls.ClientHelloInfo) (*tls.Config, e
 	}
 }
 
-// verifyRenewing is verifyPeer for a peer that wants its next certificate: the
-// old one may have ended within its role's window.
+// verifyRenewing is like verifyPeer but accepts any role, and certificates that
+// expired within the RefreshWindow.
 func verifyRenewing(certs []*x509.Certificate, b *Bundle, now time.Time) error {
 	leaf := certs[0]
 	id, err := CertID(leaf)
@@ -115,32 +112,30 @@ func verifyRenewing(certs []*x509.Certificate, b *Bundle, now time.Time) error {
 	}
 	at := now
 	if now.After(leaf.NotAfter) && now.Sub(leaf.NotAfter) <= RefreshWindow(id.Role) {
-		// Its issuing CA ends no earlier, so this is a moment at which all was
-		// well.
+		// A leaf never outlives its issuer, so the whole chain was valid then.
 		at = leaf.NotAfter
 	}
 	if err := verifyChain(certs, b.roots, x509.ExtKeyUsageClientAuth, at); err != nil {
 		return err
 	}
 	if leaf.IsCA {
-		return errs.New(codes.Unauthenticated, ReasonInvalid, "%s is a CA", owner(leaf)).
+		return errs.New(codes.Unauthenticated, ReasonInvalid, "%s is a CA", describeCert(leaf)).
 			WithHint("use a leaf certificate")
 	}
 	if id.Cluster != b.ID.Cluster {
 		return errs.New(codes.Unauthenticated, ReasonWrongCluster,
-			"%s belongs to cluster %q, this is %q", owner(leaf), id.Cluster, b.ID.Cluster).
-			WithHint("use a bundle of cluster %s", b.ID.Cluster)
+			"%s belongs to cluster %q, expected %q", describeCert(leaf), id.Cluster, b.ID.Cluster).
+			WithHint("use credentials for cluster %s", b.ID.Cluster)
 	}
 	return nil
 }
 
-// EnrollConfig returns a configuration to dial a server with when nothing is
-// known of its cluster but the hash of its root. The server sends the root
-// along; only a chain that leads to a root with that hash, with dates, usage
-// and role, is accepted.
+// EnrollConfig returns a client configuration that authenticates a server by root
+// hash alone. The server must present a valid chain that includes the matching
+// root.
 //
-// InsecureSkipVerify turns off only what crypto/tls would do with host names
-// and system roots; VerifyConnection does the verifying.
+// InsecureSkipVerify disables only the default host name and system root checks;
+// VerifyConnection replaces them.
 func EnrollConfig(rootHash []byte, now func() time.Time) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -157,16 +152,16 @@ func verifyByRootHash(certs []*x509.Certificate, rootHash []byte, now time.Time)
 	if len(certs) == 0 {
 		return noCertificate()
 	}
-	at := slices.IndexFunc(certs, func(c *x509.Certificate) bool {
+	rootIndex := slices.IndexFunc(certs, func(c *x509.Certificate) bool {
 		return c.IsCA && subtle.ConstantTimeCompare(RootHash(c), rootHash) == 1
 	})
-	if at < 0 {
+	if rootIndex < 0 {
 		return errs.New(codes.Unauthenticated, ReasonForeignCA,
-			"the server is not of the cluster that the token is for (root %s)", hex.EncodeToString(rootHash)).
-			WithHint("check the address; a token is good for the cluster that made it only")
+			"server does not belong to the cluster that issued the token (root %s)", hex.EncodeToString(rootHash)).
+			WithHint("check the server address; a token is valid only for the cluster that issued it")
 	}
 	roots := x509.NewCertPool()
-	roots.AddCert(certs[at])
+	roots.AddCert(certs[rootIndex])
 	if err := verifyChain(certs, roots, x509.ExtKeyUsageServerAuth, now); err != nil {
 		return err
 	}
@@ -174,13 +169,13 @@ func verifyByRootHash(certs []*x509.Certificate, rootHash []byte, now time.Time)
 	if err != nil {
 		return err
 	}
-	cluster, err := caCluster(certs[at])
+	cluster, err := caCluster(certs[rootIndex])
 	if err != nil {
 		return err
 	}
 	if id.Cluster != cluster || id.Role != RoleServer {
-		return errs.New(codes.PermissionDenied, ReasonWrongRole, "%s is not that of a server of %q", owner(certs[0]), cluster).
-			WithHint("check the address: something other than a server answers there")
+		return errs.New(codes.PermissionDenied, ReasonWrongRole, "%s is not a server certificate for cluster %q", describeCert(certs[0]), cluster).
+			WithHint("check that the address belongs to a trivet server")
 	}
 	return nil
 }

@@ -18,59 +18,59 @@ func TestEnrollmentNeedsNoCertificate(t *testing.T) {
 	ca, foreign := newTestCA(t, "prod"), newTestCA(t, "prod")
 	server := ServerConfig(enrollServer(t, ca, testNow), Policy{ALPN: []string{"h2", ALPNEnroll}, Roles: Roles()})
 	clock := func() time.Time { return testNow }
-	got := shake(t, server, EnrollConfig(RootHash(ca.Root()), clock))
-	if got.serverErr != nil || got.clientError != nil || got.server.NegotiatedProtocol != ALPNEnroll {
+	got := handshake(t, server, EnrollConfig(RootHash(ca.Root()), clock))
+	if got.serverErr != nil || got.clientErr != nil || got.server.NegotiatedProtocol != ALPNEnroll {
 		t.Fatalf("got %+v", got)
 	}
 	if _, err := PeerID(got.server); errs.Reason(err) != ReasonNoIdentity {
-		t.Errorf("a peer without a certificate is %v", err)
+		t.Errorf("PeerID() = %v, want ReasonNoIdentity", err)
 	}
-	got = shake(t, server, EnrollConfig(RootHash(foreign.Root()), clock))
-	if errs.Reason(got.clientError) != ReasonForeignCA {
-		t.Errorf("another cluster's token: %v, want %s", got.clientError, ReasonForeignCA)
+	got = handshake(t, server, EnrollConfig(RootHash(foreign.Root()), clock))
+	if errs.Reason(got.clientErr) != ReasonForeignCA {
+		t.Errorf("another cluster's token: %v, want %s", got.clientErr, ReasonForeignCA)
 	}
 	late := func() time.Time { return testNow.AddDate(0, 2, 0) }
-	if got = shake(t, server, EnrollConfig(RootHash(ca.Root()), late)); errs.Reason(got.clientError) != ReasonExpired {
-		t.Errorf("a server whose certificate ended: %v, want %s", got.clientError, ReasonExpired)
+	if got = handshake(t, server, EnrollConfig(RootHash(ca.Root()), late)); errs.Reason(got.clientErr) != ReasonExpired {
+		t.Errorf("expired server certificate: %v, want %s", got.clientErr, ReasonExpired)
 	}
-	// The way in is for this protocol only, and the policy has to open it.
+	// Anonymous access requires ALPNEnroll, and the policy must list it.
 	conf := EnrollConfig(RootHash(ca.Root()), clock)
 	conf.NextProtos = []string{"h2"}
-	if got = shake(t, server, conf); got.serverErr == nil {
-		t.Error("a peer without a certificate came in by h2")
+	if got = handshake(t, server, conf); got.serverErr == nil {
+		t.Error("server accepted an anonymous peer over h2")
 	}
-	shut := ServerConfig(enrollServer(t, ca, testNow), Policy{ALPN: []string{"h2"}, Roles: Roles()})
-	if got = shake(t, shut, EnrollConfig(RootHash(ca.Root()), clock)); got.serverErr == nil {
-		t.Error("a server that does not enrol let a peer without a certificate in")
+	noEnroll := ServerConfig(enrollServer(t, ca, testNow), Policy{ALPN: []string{"h2"}, Roles: Roles()})
+	if got = handshake(t, noEnroll, EnrollConfig(RootHash(ca.Root()), clock)); got.serverErr == nil {
+		t.Error("server without ALPNEnroll accepted an anonymous peer")
 	}
 }
 
-func TestEnrollmentIsRefusedToOthersThanServers(t *testing.T) {
+func TestEnrollmentRequiresServerRole(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	node := NewSource(issue(t, ca, RoleNode, "n1", time.Hour), clockAt(testNow))
 	server := ServerConfig(node, Policy{ALPN: []string{ALPNEnroll}, Roles: Roles()})
-	got := shake(t, server, EnrollConfig(RootHash(ca.Root()), func() time.Time { return testNow }))
-	if errs.Reason(got.clientError) != ReasonWrongRole {
-		t.Errorf("a node that plays a server: %v, want %s", got.clientError, ReasonWrongRole)
+	got := handshake(t, server, EnrollConfig(RootHash(ca.Root()), func() time.Time { return testNow }))
+	if errs.Reason(got.clientErr) != ReasonWrongRole {
+		t.Errorf("node impersonating a server: %v, want %s", got.clientErr, ReasonWrongRole)
 	}
 }
 
-// TestWhoMayRenew: certificates that ended in their role's window are good for
-// the enrolment protocol and for nothing else.
-func TestWhoMayRenew(t *testing.T) {
+// A certificate that expired within its refresh window is accepted only for
+// enrollment.
+func TestRenewalAuthentication(t *testing.T) {
 	t.Parallel()
 	ca, foreign := newTestCA(t, "prod"), newTestCA(t, "prod")
 	now := testNow.Add(10 * 24 * time.Hour)
-	leaf := func(role Role, ended time.Duration) *Bundle {
-		return issue(t, ca, role, "x", now.Sub(testNow)-ended)
+	leaf := func(role Role, expiredFor time.Duration) *Bundle {
+		return issue(t, ca, role, "x", now.Sub(testNow)-expiredFor)
 	}
 	uri := "spiffe://prod/client/x"
 	cases := []struct {
-		name  string
-		b     *Bundle
-		enrol string // reason; empty: let in
-		h2    bool
+		name         string
+		b            *Bundle
+		enrollReason string // empty if accepted
+		h2           bool
 	}{
 		{"valid", leaf(RoleClient, -time.Hour), "", true},
 		{"client, 71 h", leaf(RoleClient, 71*time.Hour), "", false},
@@ -84,7 +84,7 @@ func TestWhoMayRenew(t *testing.T) {
 		{"server, 6 d", leaf(RoleServer, 6*24*time.Hour), "", false},
 		{"not yet valid", forge(t, ca, ca, forged{uris: []string{uri}, notBefore: now.Add(time.Hour), notAfter: now.Add(2 * time.Hour)}), ReasonNotYetValid, false},
 		{"foreign CA", forge(t, foreign, ca, forged{uris: []string{uri}, notAfter: now.Add(time.Hour)}), ReasonForeignCA, false},
-		{"foreign CA, ended", forge(t, foreign, ca, forged{uris: []string{uri}, notAfter: now.Add(-time.Hour)}), ReasonForeignCA, false},
+		{"foreign CA, expired", forge(t, foreign, ca, forged{uris: []string{uri}, notAfter: now.Add(-time.Hour)}), ReasonForeignCA, false},
 		{"self-signed", forge(t, ca, ca, forged{uris: []string{uri}, notAfter: now.Add(time.Hour), selfSigned: true}), ReasonForeignCA, false},
 		{"no name", forge(t, ca, ca, forged{notAfter: now.Add(time.Hour)}), ReasonNoIdentity, false},
 		{"two names", forge(t, ca, ca, forged{uris: []string{uri, "spiffe://prod/operator/x"}, notAfter: now.Add(time.Hour)}), ReasonNoIdentity, false},
@@ -98,14 +98,14 @@ func TestWhoMayRenew(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			src := NewSource(c.b, clockAt(now))
-			got := shake(t, server, ClientConfig(src, Policy{ALPN: []string{ALPNEnroll}}))
-			if errs.Reason(ExplainHandshake(got.serverErr, src)) != c.enrol {
-				t.Errorf("renew: %v, want %q", got.serverErr, c.enrol)
+			got := handshake(t, server, ClientConfig(src, Policy{ALPN: []string{ALPNEnroll}}))
+			if errs.Reason(ExplainHandshake(got.serverErr, src)) != c.enrollReason {
+				t.Errorf("renew: %v, want %q", got.serverErr, c.enrollReason)
 			}
-			if c.enrol == "" && !got.server.PeerCertificates[0].Equal(c.b.Leaf()) {
-				t.Error("the server does not know who it is")
+			if c.enrollReason == "" && !got.server.PeerCertificates[0].Equal(c.b.Leaf()) {
+				t.Error("server saw the wrong peer certificate")
 			}
-			got = shake(t, server, ClientConfig(src, Policy{ALPN: []string{"h2"}}))
+			got = handshake(t, server, ClientConfig(src, Policy{ALPN: []string{"h2"}}))
 			if (got.serverErr == nil) != c.h2 {
 				t.Errorf("h2: %v", got.serverErr)
 			}

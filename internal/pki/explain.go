@@ -14,8 +14,7 @@ import (
 	"trivet/internal/sockerr"
 )
 
-// TLS alerts (RFC 8446, section 6) that say something about certificates or
-// protocols.
+// TLS alerts about certificates and protocol negotiation (RFC 8446, section 6).
 const (
 	alertHandshakeFailure   tls.AlertError = 40
 	alertBadCertificate     tls.AlertError = 42
@@ -36,15 +35,12 @@ var knownAlerts = []tls.AlertError{
 	alertCertificateNeeded, alertNoALPN,
 }
 
-// ExplainHandshake turns what went wrong in a handshake into an [errs.Error]
-// with a reason and a hint. local is the source that this end dialled or
-// listened with.
+// ExplainHandshake converts a TLS handshake error to an [errs.Error] with a reason
+// and a hint, given the local credentials. Other errors, and nil, are returned
+// unchanged.
 //
-// Under TLS 1.3 a client has finished its handshake before the server looks at
-// its certificate: a refusal arrives as an alert from the first Read. So a
-// client passes errors of the handshake and of the first Read.
-//
-// Errors that have nothing to do with TLS come back as they are; nil too.
+// In TLS 1.3 the client finishes its handshake before the server verifies its
+// certificate, so clients should also pass the error from their first Read.
 func ExplainHandshake(err error, local *Source) error {
 	if err == nil {
 		return nil
@@ -59,24 +55,23 @@ func ExplainHandshake(err error, local *Source) error {
 	}
 	var notTLS tls.RecordHeaderError
 	if errors.As(err, &notTLS) {
-		return errs.New(codes.Unavailable, ReasonProtocol, "the peer does not speak TLS: %w", err).
-			WithHint("check address and port; a server's main port is 7400 unless configured otherwise")
+		return errs.New(codes.Unavailable, ReasonProtocol, "peer is not using TLS: %w", err).
+			WithHint("check the address and port; the default server port is 7400")
 	}
 	if alert, ok := remoteAlert(err); ok {
 		return explainAlert(alert, err, local)
 	}
-	if connectionEnded(err) {
-		// An alert can get lost when a connection is reset.
-		if own := local.Bundle().ValidAt(local.now()); own != nil {
-			return own
+	if isClosedByPeer(err) {
+		// A connection reset can discard the alert.
+		if localErr := local.Bundle().ValidAt(local.now()); localErr != nil {
+			return localErr
 		}
 	}
 	return err
 }
 
-// remoteAlert finds the alert that the peer sent. crypto/tls has no exported
-// type for it outside QUIC, and gRPC passes on nothing but text; the text is
-// that of the standard library's table, made by the same function here.
+// remoteAlert extracts the peer's TLS alert from err. It matches text because
+// crypto/tls exposes typed alerts only for QUIC and gRPC flattens errors.
 func remoteAlert(err error) (tls.AlertError, bool) {
 	text := err.Error()
 	var op *net.OpError
@@ -86,8 +81,8 @@ func remoteAlert(err error) (tls.AlertError, bool) {
 	var found tls.AlertError
 	longest := 0
 	for _, a := range knownAlerts {
-		// The longest wins: "unknown certificate" starts "unknown certificate
-		// authority" too.
+		// Prefer the longest match: "unknown certificate" is a prefix of "unknown
+		// certificate authority".
 		if s := "remote error: " + a.Error(); len(s) > longest && strings.Contains(text, s) {
 			found, longest = a, len(s)
 		}
@@ -99,40 +94,40 @@ func explainAlert(alert tls.AlertError, err error, local *Source) error {
 	b := local.Bundle()
 	switch alert {
 	case alertNoALPN:
-		return errs.New(codes.Unavailable, ReasonProtocol, "the peer offers none of the protocols asked for: %w", err).
-			WithHint("check address and port, and that both ends run versions of trivet that fit")
+		return errs.New(codes.Unavailable, ReasonProtocol, "peer supports none of the requested protocols: %w", err).
+			WithHint("check the address and port, and that both sides run compatible trivet versions")
 	case alertProtocolVersion, alertHandshakeFailure:
 		return errs.New(codes.Unavailable, ReasonProtocol, "no common TLS parameters: %w", err).
-			WithHint("trivet speaks TLS 1.3 only; check address and port, and what is between the two ends")
+			WithHint("trivet requires TLS 1.3; check the address, port and any proxies")
 	}
-	// Everything else is about our certificate, and our own dates are the one
-	// thing that can be checked here.
-	if own := b.ValidAt(local.now()); own != nil {
-		return own
+	// The remaining alerts concern the local certificate, so check its validity
+	// first.
+	if localErr := b.ValidAt(local.now()); localErr != nil {
+		return localErr
 	}
 	switch alert {
 	case alertExpired:
 		return errs.New(codes.Unauthenticated, ReasonExpired,
-			"the peer says that your certificate (%s) is out of date, but it is valid from %s to %s: %w",
-			b.ID, stamp(b.NotBefore), stamp(b.NotAfter), err).
-			WithHint("compare the clocks of the two machines: here it is %s", stamp(local.now()))
+			"peer rejected your certificate (%s) as expired, but it is valid from %s to %s: %w",
+			b.ID, formatTime(b.NotBefore), formatTime(b.NotAfter), err).
+			WithHint("check the clocks on both machines; the local time is %s", formatTime(local.now()))
 	case alertUnknownCA:
 		return errs.New(codes.Unauthenticated, ReasonForeignCA,
-			"the peer does not know the CA of your certificate (%s): %w", b.ID, err).WithHint("%s", foreignHint)
+			"peer does not trust the CA of your certificate (%s): %w", b.ID, err).WithHint("%s", foreignHint)
 	case alertCertificateNeeded:
 		return errs.New(codes.Unauthenticated, ReasonNoIdentity,
-			"the peer wants a certificate and got none: %w", err).
-			WithHint("dial with a bundle of this cluster")
+			"peer requires a client certificate: %w", err).
+			WithHint("connect with credentials for this cluster")
 	default:
 		return errs.New(codes.PermissionDenied, ReasonRefused,
-			"the peer refused your certificate (%s): %w", b.ID, err).
-			WithHint("its dates are right, so role %s, cluster %s or this very name is not accepted there; "+
-				"the peer's log says which", b.ID.Role, b.ID.Cluster)
+			"peer rejected your certificate (%s): %w", b.ID, err).
+			WithHint("the certificate has not expired, so the peer does not accept role %s, cluster %s or this identity; "+
+				"see the peer's log for details", b.ID.Role, b.ID.Cluster)
 	}
 }
 
-// connectionEnded tells whether the peer ended the connection.
-func connectionEnded(err error) bool {
+// isClosedByPeer reports whether err means that the peer closed the connection.
+func isClosedByPeer(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
 		errors.Is(err, sockerr.ConnReset) || errors.Is(err, syscall.EPIPE)
 }

@@ -48,7 +48,7 @@ func TestExplainHandshake(t *testing.T) {
 		{"no common protocol", viaGRPC("no application protocol"), good, ReasonProtocol},
 		{"no common version", viaGRPC("protocol version not supported"), expired, ReasonProtocol},
 		{"alert lost in a reset", &net.OpError{Op: "read", Err: syscall.ECONNRESET}, expired, ReasonExpired},
-		{"end instead of alert", io.EOF, expired, ReasonExpired},
+		{"EOF instead of alert", io.EOF, expired, ReasonExpired},
 		{"typed already", fmt.Errorf("dial: %w", typed), expired, ReasonWrongCluster},
 	} {
 		got := ExplainHandshake(tc.err, tc.src)
@@ -56,26 +56,26 @@ func TestExplainHandshake(t *testing.T) {
 			t.Errorf("%s: %v (%s), want %s", tc.name, got, errs.Reason(got), tc.want)
 		}
 		if !errors.Is(got, typed) && errs.From(got).Hint == "" {
-			t.Errorf("%s: no hint with %v", tc.name, got)
+			t.Errorf("%s: error has no hint: %v", tc.name, got)
 		}
 	}
 	for _, err := range []error{nil, io.EOF, context.Canceled, errors.New("no route to host")} {
 		if got := ExplainHandshake(err, good); got != err {
-			t.Errorf("%v became %v", err, got)
+			t.Errorf("ExplainHandshake(%v) = %v, want it unchanged", err, got)
 		}
 	}
 }
 
-func TestExplainNamesTheEndAndTheWayOut(t *testing.T) {
+func TestExplainExpiredCertificate(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	server := NewSource(issue(t, ca, RoleServer, "s1", 24*time.Hour), clockAt(testNow.Add(2*time.Hour)))
 	client := NewSource(issue(t, ca, RoleClient, "alice", time.Hour), clockAt(testNow.Add(2*time.Hour)))
-	out := shake(t, ServerConfig(server, Policy{Roles: Roles()}), ClientConfig(client, Policy{}))
-	err := errs.From(ExplainHandshake(out.clientError, client))
+	out := handshake(t, ServerConfig(server, Policy{Roles: Roles()}), ClientConfig(client, Policy{}))
+	err := errs.From(ExplainHandshake(out.clientErr, client))
 	for _, want := range []string{"your certificate", "spiffe://prod/client/alice", "expired at 2026-03-01T13:00:00Z"} {
 		if !strings.Contains(err.Message, want) {
-			t.Errorf("message %q does not have %q", err.Message, want)
+			t.Errorf("message %q does not contain %q", err.Message, want)
 		}
 	}
 	if !strings.Contains(err.Hint, "trivet login") {
@@ -87,22 +87,22 @@ func TestExplainNamesTheEndAndTheWayOut(t *testing.T) {
 	}
 }
 
-// plain is a connection whose peer speaks HTTP.
-type plain struct {
+// plaintextConn returns a canned response and discards writes.
+type plaintextConn struct {
 	net.Conn
 	io.Reader
 }
 
-func (p plain) Read(b []byte) (int, error)       { return p.Reader.Read(b) }
-func (plain) Write(b []byte) (int, error)        { return len(b), nil }
-func (plain) Close() error                       { return nil }
-func (plain) SetWriteDeadline(_ time.Time) error { return nil }
+func (p plaintextConn) Read(b []byte) (int, error)       { return p.Reader.Read(b) }
+func (plaintextConn) Write(b []byte) (int, error)        { return len(b), nil }
+func (plaintextConn) Close() error                       { return nil }
+func (plaintextConn) SetWriteDeadline(_ time.Time) error { return nil }
 
 func TestExplainPeerWithoutTLS(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	src := NewSource(issue(t, ca, RoleClient, "alice", 0), clockAt(testNow))
-	nc := plain{Reader: bytes.NewBufferString("HTTP/1.1 400 Bad Request\r\n\r\n")}
+	nc := plaintextConn{Reader: bytes.NewBufferString("HTTP/1.1 400 Bad Request\r\n\r\n")}
 	err := tls.Client(nc, ClientConfig(src, Policy{})).Handshake()
 	if got := ExplainHandshake(err, src); errs.Reason(got) != ReasonProtocol {
 		t.Errorf("%v, want %s", got, ReasonProtocol)

@@ -14,32 +14,30 @@ import (
 	"trivet/internal/fsutil"
 )
 
-// maxFile bounds what is read of a certificate or key file; a chain of three
-// P-256 certificates has about 3 KiB.
-const maxFile = 64 << 10
+// maxFileSize limits certificate and key files. A chain of three P-256 certificates
+// is about 3 KiB.
+const maxFileSize = 64 << 10
 
 type file struct {
 	name string
 	data []byte
 }
 
-// writeNew writes files (0600) into dir (made 0700 when it does not exist), and
-// leaves nothing behind on an error. Existing files are never replaced: a lost
-// key cannot be made again. Each file appears whole or not at all; the last
-// one marks the set as complete.
+// writeNew atomically creates each file in dir, in order, and removes them again on
+// error. It fails if any exists, because an overwritten key cannot be recovered.
 func writeNew(dir, hint string, files []file) (err error) {
 	for _, f := range files {
 		path := filepath.Join(dir, f.name)
 		_, statErr := os.Lstat(path)
 		if statErr == nil {
-			return errs.New(codes.AlreadyExists, ReasonFilesExist, "%s exists already", path).WithHint("%s", hint)
+			return errs.New(codes.AlreadyExists, ReasonFilesExist, "%s already exists", path).WithHint("%s", hint)
 		}
 		if !errors.Is(statErr, fs.ErrNotExist) {
-			return fmt.Errorf("look for %s: %w", path, statErr)
+			return fmt.Errorf("check %s: %w", path, statErr)
 		}
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make directory: %w", err)
+		return fmt.Errorf("create directory: %w", err)
 	}
 	var written []string
 	defer func() {
@@ -64,7 +62,8 @@ func writeFile(path string, data []byte) error {
 	return fsutil.WriteFile(path, data, 0o600)
 }
 
-// readFile reads a small file; hint says what to do when it is not there.
+// readFile reads a file of up to maxFileSize bytes. If it is missing, the error
+// carries hint.
 func readFile(dir, name, hint string) ([]byte, error) {
 	path := filepath.Join(dir, name)
 	f, err := os.Open(path)
@@ -75,13 +74,13 @@ func readFile(dir, name, hint string) ([]byte, error) {
 		return nil, fmt.Errorf("read: %w", err)
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxFile+1))
+	data, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
 	if err != nil {
 		return nil, fmt.Errorf("read: %w", err)
 	}
-	if len(data) > maxFile {
+	if len(data) > maxFileSize {
 		return nil, errs.New(codes.FailedPrecondition, ReasonInvalid,
-			"%s is larger than %d bytes", path, maxFile).WithHint("this is no PEM file of trivet's")
+			"%s is larger than %d bytes", path, maxFileSize).WithHint("expected a PEM certificate or key file")
 	}
 	return data, nil
 }

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// testNow is what clocks in these tests show unless they are told otherwise.
+// testNow is the default time in these tests.
 var testNow = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 func clockAt(now time.Time) SourceOption { return WithClock(func() time.Time { return now }) }
@@ -37,7 +37,7 @@ func issue(t *testing.T, ca *CA, role Role, name string, ttl time.Duration) *Bun
 	return b
 }
 
-// forged describes a leaf that a CA of ours would never issue.
+// forged describes an arbitrary, possibly invalid, leaf certificate.
 type forged struct {
 	uris                []string
 	notBefore, notAfter time.Time
@@ -47,7 +47,7 @@ type forged struct {
 	leafOnly            bool // leave the issuing CA out of the chain
 }
 
-// forge makes a bundle with f's leaf, bypassing all checks.
+// forge returns credentials for f without validating them.
 func forge(t *testing.T, ca *CA, trust *CA, f forged) *Bundle {
 	t.Helper()
 	key, err := newKey()
@@ -111,16 +111,16 @@ func signCert(t *testing.T, tmpl, parent *x509.Certificate, pub *ecdsa.PublicKey
 	return c
 }
 
-// outcome is what the two ends of a handshake saw.
-type outcome struct {
-	server, client         tls.ConnectionState
-	serverErr, clientError error // clientError: of the handshake or of the first read
+// handshakeResult holds the results from both sides of a handshake.
+type handshakeResult struct {
+	server, client       tls.ConnectionState
+	serverErr, clientErr error // clientErr includes the first read
 }
 
-// shake connects two configurations; the server says one byte. It goes through
-// TCP because a pipe has no buffer: a server that refuses a certificate and a
-// client that is not done writing would block each other.
-func shake(t *testing.T, server, client *tls.Config) outcome {
+// handshake connects client to server and transfers one byte. It uses TCP because
+// an unbuffered pipe deadlocks if the server sends an alert while the client is
+// writing.
+func handshake(t *testing.T, server, client *tls.Config) handshakeResult {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -142,7 +142,7 @@ func shake(t *testing.T, server, client *tls.Config) outcome {
 		t.Fatal(err)
 	}
 
-	var out outcome
+	var out handshakeResult
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -154,11 +154,11 @@ func shake(t *testing.T, server, client *tls.Config) outcome {
 		_, out.serverErr = tc.Write([]byte{1})
 	}()
 	tc := tls.Client(cc, client)
-	if out.clientError = tc.Handshake(); out.clientError == nil {
-		_, out.clientError = tc.Read(make([]byte, 1))
+	if out.clientErr = tc.Handshake(); out.clientErr == nil {
+		_, out.clientErr = tc.Read(make([]byte, 1))
 		out.client = tc.ConnectionState()
 	} else {
-		_ = cc.Close() // so that the server does not wait for more
+		_ = cc.Close() // unblock the server
 	}
 	<-done
 	return out

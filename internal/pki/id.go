@@ -12,24 +12,23 @@ import (
 	"trivet/internal/errs"
 )
 
-// Role says what kind of party holds a certificate. It comes from the
-// certificate alone; policy can only narrow what a role may do.
+// Role is the kind of principal that a certificate identifies. Policy can restrict
+// a role's permissions but not extend them.
 type Role string
 
 // The roles of a cluster.
 const (
-	// RoleServer is a server of the manager.
+	// RoleServer is a manager server.
 	RoleServer Role = "server"
 	// RoleNode is a node daemon.
 	RoleNode Role = "node"
-	// RoleAgent is a traffic agent beside a workload; its name is
-	// <namespace>/<kind>/<workload>/<pod uid>.
+	// RoleAgent is a traffic agent, named <namespace>/<kind>/<workload>/<pod uid>.
 	RoleAgent Role = "agent"
-	// RoleClient is a developer who intercepts.
+	// RoleClient is a user that can create intercepts.
 	RoleClient Role = "client"
-	// RoleOperator is a person or a program that administers the cluster.
+	// RoleOperator is a cluster administrator.
 	RoleOperator Role = "operator"
-	// RoleViewer may look but not touch.
+	// RoleViewer has read-only access.
 	RoleViewer Role = "viewer"
 	// RoleDebug may use the debug service of nodes.
 	RoleDebug Role = "debug"
@@ -40,28 +39,25 @@ func Roles() []Role {
 	return []Role{RoleServer, RoleNode, RoleAgent, RoleClient, RoleOperator, RoleViewer, RoleDebug}
 }
 
-// Valid tells whether r is one of the roles.
+// Valid reports whether r is a known role.
 func (r Role) Valid() bool { return slices.Contains(Roles(), r) }
 
-// serves tells whether holders of r also accept connections, and so need a
-// certificate for server authentication.
-func (r Role) serves() bool { return r == RoleServer || r == RoleNode }
+// needsServerAuth reports whether the role accepts TLS connections.
+func (r Role) needsServerAuth() bool { return r == RoleServer || r == RoleNode }
 
-// Bounds of an identity. Together with scheme, role and slashes they stay far
-// below the 2,048 bytes that SPIFFE allows.
+// Identity size limits, well below SPIFFE's 2,048 bytes in total.
 const (
 	// MaxClusterLen is the longest cluster name, in bytes.
 	MaxClusterLen = 63
-	// MaxNameLen is the longest name, in bytes; an agent's holds a namespace
-	// (63), a kind, a workload (253) and a UID (36).
+	// MaxNameLen is the longest name, in bytes. It fits an agent's namespace (63),
+	// kind, workload (253) and UID (36).
 	MaxNameLen = 512
 
 	maxNameSegments = 8
 	spiffePrefix    = "spiffe://"
 )
 
-// ID is a verified or wished-for identity. The zero value is invalid. IDs are
-// comparable.
+// An ID is an identity in a cluster. IDs are comparable. The zero value is invalid.
 type ID struct {
 	// Cluster is the trust domain: lower-case DNS labels joined by dots.
 	Cluster string
@@ -81,24 +77,24 @@ func (id ID) URI() *url.URL {
 	return &url.URL{Scheme: "spiffe", Host: id.Cluster, Path: "/" + string(id.Role) + "/" + id.Name}
 }
 
-// Validate tells what is wrong with id, or nil when id.String() can be parsed
-// back into id.
+// Validate returns an error unless id survives a round trip through String and
+// ParseID.
 func (id ID) Validate() error {
 	if err := ValidateCluster(id.Cluster); err != nil {
 		return err
 	}
 	if !id.Role.Valid() {
-		return badIdentity("role %q is unknown", string(id.Role)).
+		return badIdentity("unknown role %q", string(id.Role)).
 			WithHint("use one of: %s", joinRoles(Roles()))
 	}
 	return validateName(id.Role, id.Name)
 }
 
-// ValidateCluster tells what is wrong with a cluster name.
+// ValidateCluster checks that cluster is a valid cluster name.
 func ValidateCluster(cluster string) error {
 	hint := "use 1 to 63 lower-case letters, digits, '-' and '.', such as prod or eu.example.com"
 	if cluster == "" || len(cluster) > MaxClusterLen {
-		return badIdentity("cluster name is %d bytes long", len(cluster)).WithHint("%s", hint)
+		return badIdentity("invalid cluster name length %d", len(cluster)).WithHint("%s", hint)
 	}
 	for label := range strings.SplitSeq(cluster, ".") {
 		if label == "" || label[0] == '-' || label[len(label)-1] == '-' {
@@ -106,7 +102,7 @@ func ValidateCluster(cluster string) error {
 		}
 		for i := range len(label) {
 			if c := label[i]; !isLower(c) && !isDigit(c) && c != '-' {
-				return badIdentity("cluster name %q has the character %q", cluster, c).WithHint("%s", hint)
+				return badIdentity("cluster name %q contains invalid character %q", cluster, c).WithHint("%s", hint)
 			}
 		}
 	}
@@ -116,7 +112,7 @@ func ValidateCluster(cluster string) error {
 func validateName(role Role, name string) error {
 	hint := "use letters, digits, '.', '-' and '_', at most 512 bytes"
 	if name == "" || len(name) > MaxNameLen {
-		return badIdentity("name is %d bytes long", len(name)).WithHint("%s", hint)
+		return badIdentity("invalid name length %d", len(name)).WithHint("%s", hint)
 	}
 	segments := strings.Split(name, "/")
 	if len(segments) > 1 && role != RoleAgent {
@@ -127,25 +123,24 @@ func validateName(role Role, name string) error {
 	}
 	for _, s := range segments {
 		if s == "" || s == "." || s == ".." {
-			return badIdentity("name %q has the path segment %q", name, s).WithHint("%s", hint)
+			return badIdentity("name %q contains invalid path segment %q", name, s).WithHint("%s", hint)
 		}
 		for i := range len(s) {
 			c := s[i]
 			if !isLower(c) && !isUpper(c) && !isDigit(c) && c != '.' && c != '-' && c != '_' {
-				return badIdentity("name %q has the character %q", name, c).WithHint("%s", hint)
+				return badIdentity("name %q contains invalid character %q", name, c).WithHint("%s", hint)
 			}
 		}
 	}
 	return nil
 }
 
-// ParseID parses a SPIFFE URI. It is strict: no port, user, query, fragment or
-// percent encoding, and for every uri it accepts, String of the result equals
-// uri.
+// ParseID parses a SPIFFE URI in canonical form. It rejects ports, user info,
+// queries, fragments and percent encoding.
 func ParseID(uri string) (ID, error) {
-	// Checked before anything is split, so that a hostile value costs nothing.
+	// Check the length first to bound the work done on untrusted input.
 	if len(uri) > len(spiffePrefix)+MaxClusterLen+MaxNameLen+32 {
-		return ID{}, badIdentity("identity is %d bytes long", len(uri))
+		return ID{}, badIdentity("identity is too long (%d bytes)", len(uri))
 	}
 	rest, ok := strings.CutPrefix(uri, spiffePrefix)
 	if !ok {
@@ -160,19 +155,17 @@ func ParseID(uri string) (ID, error) {
 	return id, nil
 }
 
-// CertID returns the identity in cert: its one URI name. It does not verify
-// cert.
+// CertID returns the identity in cert's only URI SAN. It does not verify cert.
 func CertID(cert *x509.Certificate) (ID, error) {
 	if len(cert.URIs) != 1 {
 		return ID{}, badIdentity("certificate has %d URI names, want exactly one", len(cert.URIs))
 	}
-	// URL.String gives back percent encoding, ports and queries as they were,
-	// so that ParseID sees and refuses them.
+	// URL.String preserves escapes, ports and queries, so ParseID rejects them.
 	return ParseID(cert.URIs[0].String())
 }
 
-// PeerID returns the identity of the other end of a connection whose handshake
-// a configuration of this package has verified.
+// PeerID returns the peer's identity. The connection must have been verified by a
+// configuration from this package.
 func PeerID(cs tls.ConnectionState) (ID, error) {
 	if !cs.HandshakeComplete || len(cs.PeerCertificates) == 0 {
 		return ID{}, noCertificate()
@@ -187,7 +180,7 @@ func badIdentity(format string, args ...any) *errs.Error {
 
 func noCertificate() *errs.Error {
 	return badIdentity("peer presented no certificate").
-		WithHint("dial with a bundle of this cluster")
+		WithHint("connect with credentials for this cluster")
 }
 
 func joinRoles(roles []Role) string {

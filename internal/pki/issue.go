@@ -17,16 +17,14 @@ import (
 	"trivet/internal/errs"
 )
 
-// maxCSR bounds a signing request; one for a P-256 key has about 500 bytes.
+// maxCSR is the maximum CSR size in bytes. A P-256 CSR is about 500.
 const maxCSR = 8 << 10
 
 // ServerDNSName is in the certificate of every server and of no other role, so
 // that TLS clients without SPIFFE support can verify a server.
 const ServerDNSName = "server.trivet"
 
-// DefaultTTL is how long a leaf of role lives when its holder can renew it
-// without a restart: 7 days for servers, a day for nodes and agents, 12 hours
-// for people, an hour for debug.
+// DefaultTTL returns the lifetime of an automatically renewed certificate for role.
 func DefaultTTL(role Role) time.Duration {
 	switch role {
 	case RoleServer:
@@ -44,15 +42,14 @@ func DefaultTTL(role Role) time.Duration {
 type Template struct {
 	// ID is the identity; its cluster must be the CA's.
 	ID ID
-	// TTL is the lifetime from now on; 0 means DefaultTTL of the role.
+	// TTL is the lifetime. Zero means the role's DefaultTTL.
 	TTL time.Duration
-	// DNS and IPs are host names for people and for browsers. trivet itself
-	// never looks at them.
+	// DNS and IPs are extra SANs for browsers and other tools. trivet ignores them.
 	DNS []string
 	IPs []net.IP
 }
 
-// Issue makes a key and a certificate for it.
+// Issue generates a key and issues a certificate for it.
 func (ca *CA) Issue(t Template, now time.Time) (*Bundle, error) {
 	key, err := newKey()
 	if err != nil {
@@ -69,9 +66,8 @@ func (ca *CA) Issue(t Template, now time.Time) (*Bundle, error) {
 	return ParseBundle(ca.RootPEM(), chainPEM, keyPEM)
 }
 
-// SignCSR makes a certificate for the key that signed a PEM request, and
-// returns leaf and issuing CA as PEM. The request proves possession of the key
-// and nothing more: names in it are ignored, t alone says who it is for.
+// SignCSR issues a certificate for the key in a PEM CSR and returns the PEM chain.
+// The identity comes from t; names in the CSR are ignored.
 func (ca *CA) SignCSR(csrPEM []byte, t Template, now time.Time) ([]byte, error) {
 	pub, err := parseCSR(csrPEM)
 	if err != nil {
@@ -80,8 +76,7 @@ func (ca *CA) SignCSR(csrPEM []byte, t Template, now time.Time) ([]byte, error) 
 	return ca.sign(t, pub, now)
 }
 
-// CSRKeyDigest checks a PEM request as SignCSR does and returns the SHA-256 of
-// the public key in it, by which two requests of one key are known.
+// CSRKeyDigest verifies a PEM CSR and returns the SHA-256 hash of its public key.
 func CSRKeyDigest(csrPEM []byte) ([]byte, error) {
 	pub, err := parseCSR(csrPEM)
 	if err != nil {
@@ -89,24 +84,24 @@ func CSRKeyDigest(csrPEM []byte) ([]byte, error) {
 	}
 	der, err := x509.MarshalPKIXPublicKey(pub)
 	if err != nil {
-		return nil, unusable("encode public key: %w", err)
+		return nil, invalidError("encode public key: %w", err)
 	}
 	sum := sha256.Sum256(der)
 	return sum[:], nil
 }
 
-// parseCSR returns the key that a request is for and proves to have.
+// parseCSR verifies a PEM CSR and returns its public key.
 func parseCSR(csrPEM []byte) (*ecdsa.PublicKey, error) {
 	badCSR := func(format string, args ...any) error {
 		return errs.New(codes.InvalidArgument, ReasonInvalid, format, args...).
 			WithHint("send a PEM certificate request for an ECDSA P-256 key")
 	}
 	if len(csrPEM) > maxCSR {
-		return nil, badCSR("certificate request is %d bytes long, at most %d are taken", len(csrPEM), maxCSR)
+		return nil, badCSR("certificate request is %d bytes, limit is %d", len(csrPEM), maxCSR)
 	}
 	block, _ := pem.Decode(csrPEM)
 	if block == nil || block.Type != pemCSR {
-		return nil, badCSR("certificate request holds no PEM block %q", pemCSR)
+		return nil, badCSR("certificate request contains no %q PEM block", pemCSR)
 	}
 	csr, err := x509.ParseCertificateRequest(block.Bytes)
 	if err != nil {
@@ -122,8 +117,8 @@ func parseCSR(csrPEM []byte) (*ecdsa.PublicKey, error) {
 	return pub, nil
 }
 
-// NewCSR makes a key and a request for it, both PEM. Keep the key; with it and
-// what SignCSR answers, ParseBundle makes a bundle.
+// NewCSR generates a key and a CSR for it. Pass the key and the signed chain to
+// ParseBundle.
 func NewCSR() (csrPEM, keyPEM []byte, err error) {
 	key, err := newKey()
 	if err != nil {
@@ -132,15 +127,15 @@ func NewCSR() (csrPEM, keyPEM []byte, err error) {
 	if keyPEM, err = encodeKey(key); err != nil {
 		return nil, nil, err
 	}
-	csrPEM, err = requestFor(key)
+	csrPEM, err = createCSR(key)
 	return csrPEM, keyPEM, err
 }
 
-// requestFor makes a PEM request for a key.
-func requestFor(key *ecdsa.PrivateKey) ([]byte, error) {
+// createCSR returns a PEM CSR for key.
+func createCSR(key *ecdsa.PrivateKey) ([]byte, error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, unusable("make certificate request: %w", err)
+		return nil, invalidError("create certificate request: %w", err)
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: pemCSR, Bytes: der}), nil
 }
@@ -151,10 +146,10 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	}
 	if t.ID.Cluster != ca.Cluster {
 		return nil, errs.New(codes.InvalidArgument, ReasonWrongCluster,
-			"issue certificate for %s: this is the CA of cluster %q", t.ID, ca.Cluster).
-			WithHint("ask for spiffe://%s/%s/%s", ca.Cluster, t.ID.Role, t.ID.Name)
+			"issue certificate for %s: CA belongs to cluster %q", t.ID, ca.Cluster).
+			WithHint("request spiffe://%s/%s/%s", ca.Cluster, t.ID.Role, t.ID.Name)
 	}
-	end, err := ca.leafEnd(t, now)
+	end, err := ca.leafExpiry(t, now)
 	if err != nil {
 		return nil, err
 	}
@@ -172,7 +167,7 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	if t.ID.Role == RoleServer {
 		tmpl.DNSNames = append([]string{ServerDNSName}, t.DNS...)
 	}
-	if t.ID.Role.serves() {
+	if t.ID.Role.needsServerAuth() {
 		tmpl.ExtKeyUsage = append(tmpl.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
 	leaf, err := sign(tmpl, ca.issuing, pub, ca.issuingKey)
@@ -182,9 +177,9 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	return encodeCerts(leaf, ca.issuing), nil
 }
 
-// leafEnd is when the leaf that t asks for ends. A leaf never outlives its CA.
-func (ca *CA) leafEnd(t Template, now time.Time) (time.Time, error) {
-	if err := checkDates(ca.issuing, now, "the issuing CA", "renew it: trivet ca rotate"); err != nil {
+// leafExpiry returns the expiry for t, which is never after that of the issuing CA.
+func (ca *CA) leafExpiry(t Template, now time.Time) (time.Time, error) {
+	if err := checkValidity(ca.issuing, now, "issuing CA", "renew it: trivet ca rotate"); err != nil {
 		return time.Time{}, err
 	}
 	ttl := t.TTL
@@ -194,17 +189,16 @@ func (ca *CA) leafEnd(t Template, now time.Time) (time.Time, error) {
 	left := ca.issuing.NotAfter.Sub(now)
 	if ttl < 0 || ttl > left+Skew {
 		return time.Time{}, errs.New(codes.InvalidArgument, ReasonLifetime,
-			"issue certificate for %s: a lifetime of %s is not within that of the issuing CA, which ends at %s",
-			t.ID, ttl, stamp(ca.issuing.NotAfter)).
-			WithHint("ask for at most %s, or renew the issuing CA: trivet ca rotate", left.Truncate(time.Minute))
+			"issue certificate for %s: lifetime %s is out of range; the issuing CA expires at %s",
+			t.ID, ttl, formatTime(ca.issuing.NotAfter)).
+			WithHint("request at most %s, or renew the issuing CA: trivet ca rotate", left.Truncate(time.Minute))
 	}
-	// A bundle made for as long as the CA, moments after the CA, loses these
-	// moments and nobody cares.
+	// Trim up to Skew so that IssuingTTL can be requested from a new CA.
 	return now.Add(min(ttl, left)), nil
 }
 
-// commonName is what people see in tools that show only that; the identity is
-// the URI. X.509 allows 64 bytes.
+// commonName returns a display name within X.509's 64-byte limit. It is not used
+// for authentication.
 func commonName(id ID) string {
 	if s := string(id.Role) + "/" + id.Name; len(s) <= 64 {
 		return s

@@ -19,7 +19,7 @@ const (
 	pemCSR  = "CERTIFICATE REQUEST"
 )
 
-func unusable(format string, args ...any) *errs.Error {
+func invalidError(format string, args ...any) *errs.Error {
 	return errs.New(codes.FailedPrecondition, ReasonInvalid, format, args...)
 }
 
@@ -31,8 +31,8 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 	return buf.Bytes()
 }
 
-// parseCerts reads PEM certificates, at least one; what names them in errors.
-func parseCerts(data []byte, what string) ([]*x509.Certificate, error) {
+// parseCerts parses one or more PEM certificates. name identifies data in errors.
+func parseCerts(data []byte, name string) ([]*x509.Certificate, error) {
 	var certs []*x509.Certificate
 	for {
 		var block *pem.Block
@@ -40,16 +40,16 @@ func parseCerts(data []byte, what string) ([]*x509.Certificate, error) {
 			break
 		}
 		if block.Type != pemCert {
-			return nil, unusable("%s holds a %q, want certificates only", what, block.Type)
+			return nil, invalidError("%s contains a %q block, expected only certificates", name, block.Type)
 		}
 		c, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			return nil, unusable("parse %s: %w", what, err)
+			return nil, invalidError("parse %s: %w", name, err)
 		}
 		certs = append(certs, c)
 	}
 	if len(certs) == 0 {
-		return nil, unusable("%s holds no certificate", what)
+		return nil, invalidError("%s contains no certificate", name)
 	}
 	return certs, nil
 }
@@ -57,36 +57,36 @@ func parseCerts(data []byte, what string) ([]*x509.Certificate, error) {
 func encodeKey(key *ecdsa.PrivateKey) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nil, unusable("encode key: %w", err)
+		return nil, invalidError("encode key: %w", err)
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: pemKey, Bytes: der}), nil
 }
 
-func parseKey(data []byte, what string) (*ecdsa.PrivateKey, error) {
+func parseKey(data []byte, name string) (*ecdsa.PrivateKey, error) {
 	block, _ := pem.Decode(data)
 	if block == nil || block.Type != pemKey {
-		return nil, unusable("%s holds no PEM block %q", what, pemKey)
+		return nil, invalidError("%s contains no %q PEM block", name, pemKey)
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
-		return nil, unusable("parse %s: %w", what, err)
+		return nil, invalidError("parse %s: %w", name, err)
 	}
 	ec, ok := key.(*ecdsa.PrivateKey)
 	if !ok || ec.Curve != elliptic.P256() {
-		return nil, unusable("%s is not an ECDSA P-256 key", what)
+		return nil, invalidError("%s is not an ECDSA P-256 key", name)
 	}
 	return ec, nil
 }
 
-// keyFits tells whether key belongs to cert.
-func keyFits(cert *x509.Certificate, key *ecdsa.PrivateKey) bool {
+// keyMatches reports whether key is the private key of cert.
+func keyMatches(cert *x509.Certificate, key *ecdsa.PrivateKey) bool {
 	pub, ok := cert.PublicKey.(*ecdsa.PublicKey)
 	return ok && pub.Equal(&key.PublicKey)
 }
 
-// ChainEnd is when the first certificate of a PEM chain ends.
-func ChainEnd(chainPEM []byte) (time.Time, error) {
-	certs, err := parseCerts(chainPEM, "the chain")
+// LeafExpiry returns the expiry of the first certificate in a PEM chain.
+func LeafExpiry(chainPEM []byte) (time.Time, error) {
+	certs, err := parseCerts(chainPEM, "certificate chain")
 	if err != nil {
 		return time.Time{}, err
 	}

@@ -10,56 +10,52 @@ import (
 	"trivet/internal/errs"
 )
 
-// Reasons of the errors that this package makes. They are stable: programs may
-// branch on them.
+// Error reasons. They are stable, so programs may depend on them.
 const (
-	// ReasonExpired: a certificate of the chain is past its end.
+	// ReasonExpired means a certificate in the chain has expired.
 	ReasonExpired = "CERT_EXPIRED"
-	// ReasonNotYetValid: a certificate of the chain starts in the future,
-	// which mostly means that a clock is wrong.
+	// ReasonNotYetValid means a certificate is not valid yet, usually due to clock
+	// skew.
 	ReasonNotYetValid = "CERT_NOT_YET_VALID"
-	// ReasonForeignCA: no chain leads to the cluster's root.
+	// ReasonForeignCA means the certificate does not chain to the cluster's root.
 	ReasonForeignCA = "CERT_FOREIGN_CA"
-	// ReasonWrongCluster: the identity names another cluster.
+	// ReasonWrongCluster means the identity belongs to another cluster.
 	ReasonWrongCluster = "CERT_WRONG_CLUSTER"
-	// ReasonWrongRole: the identity's role may not be here.
+	// ReasonWrongRole means the role is not allowed on this connection.
 	ReasonWrongRole = "CERT_WRONG_ROLE"
-	// ReasonNoIdentity: no certificate, or none with exactly one valid
-	// SPIFFE name.
+	// ReasonNoIdentity means the certificate is missing or lacks a single valid
+	// SPIFFE URI.
 	ReasonNoIdentity = "CERT_NO_IDENTITY"
-	// ReasonWrongUsage: the certificate may not be used on this end of a
-	// connection.
+	// ReasonWrongUsage means the certificate lacks the required extended key usage.
 	ReasonWrongUsage = "CERT_WRONG_USAGE"
-	// ReasonRefused: the peer refused the certificate and the alert does not
-	// say why.
+	// ReasonRefused means the certificate was rejected for an unspecified reason.
 	ReasonRefused = "CERT_REFUSED"
-	// ReasonInvalid: a certificate, key or request cannot be used at all.
+	// ReasonInvalid means a certificate, key or CSR is unusable.
 	ReasonInvalid = "CERT_INVALID"
-	// ReasonKeyMismatch: a key does not belong to its certificate.
+	// ReasonKeyMismatch means a key does not match its certificate.
 	ReasonKeyMismatch = "CERT_KEY_MISMATCH"
-	// ReasonLifetime: a certificate was asked for that would outlive its CA.
+	// ReasonLifetime means the requested certificate would outlive its CA.
 	ReasonLifetime = "CERT_LIFETIME"
-	// ReasonFilesExist: a write would replace existing files.
+	// ReasonFilesExist means a write would replace existing files.
 	ReasonFilesExist = "CERT_FILES_EXIST"
-	// ReasonFilesMissing: a file of a bundle or a CA is not there.
+	// ReasonFilesMissing means a credentials or CA file does not exist.
 	ReasonFilesMissing = "CERT_FILES_MISSING"
-	// ReasonNotStored: a certificate was renewed but could not be written.
+	// ReasonNotStored means a certificate was renewed but could not be saved.
 	ReasonNotStored = "CERT_NOT_STORED"
-	// ReasonProtocol: the ends share no protocol, or the peer speaks no TLS.
+	// ReasonProtocol means TLS or ALPN negotiation failed.
 	ReasonProtocol = "TLS_PROTOCOL_MISMATCH"
 )
 
-// Skew is how far back the start of a new certificate is set, so that a peer
-// whose clock is behind takes it at once.
+// Skew is how far new certificates are backdated to tolerate clock skew.
 const Skew = 5 * time.Minute
 
-const foreignHint = "the two ends belong to different clusters, or to the same name initialised twice: " +
-	"use a bundle that this cluster's CA issued, with the whole tls.crt"
+const foreignHint = "the peers belong to different clusters, or the CA was reinitialized; " +
+	"use credentials issued by this cluster's CA, with the full chain in tls.crt"
 
-func stamp(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// owner names a certificate in an error: its identity where it has one.
-func owner(cert *x509.Certificate) string {
+// describeCert names cert for an error message, by identity if it has one.
+func describeCert(cert *x509.Certificate) string {
 	if id, err := CertID(cert); err == nil {
 		return "certificate of " + id.String()
 	}
@@ -69,23 +65,22 @@ func owner(cert *x509.Certificate) string {
 	return "certificate with serial " + cert.SerialNumber.String()
 }
 
-// checkDates returns an error when now is outside the validity of cert, which
-// subject names ("your certificate").
-func checkDates(cert *x509.Certificate, now time.Time, subject, hint string) error {
+// checkValidity returns an error if cert is not valid at now. subject names the
+// certificate in the message.
+func checkValidity(cert *x509.Certificate, now time.Time, subject, hint string) error {
 	switch {
 	case now.After(cert.NotAfter):
 		return errs.New(codes.Unauthenticated, ReasonExpired,
-			"%s expired at %s", subject, stamp(cert.NotAfter)).WithHint("%s", hint)
+			"%s expired at %s", subject, formatTime(cert.NotAfter)).WithHint("%s", hint)
 	case now.Before(cert.NotBefore):
 		return errs.New(codes.Unauthenticated, ReasonNotYetValid,
-			"%s is not valid before %s, and the time here is %s", subject, stamp(cert.NotBefore), stamp(now)).
-			WithHint("compare the clocks of this machine and of the one that issued the certificate")
+			"%s is not valid before %s (current time %s)", subject, formatTime(cert.NotBefore), formatTime(now)).
+			WithHint("check the clocks on this machine and on the issuer")
 	}
 	return nil
 }
 
-// renewHint says how the holder of id gets a new certificate; dir may be
-// empty.
+// renewHint explains how to get a new certificate for id. dir may be empty.
 func renewHint(id ID, dir string) string {
 	where := ""
 	if dir != "" {
@@ -93,9 +88,9 @@ func renewHint(id ID, dir string) string {
 	}
 	switch id.Role {
 	case RoleClient, RoleOperator, RoleViewer, RoleDebug:
-		return "run: trivet login --token TOKEN (an operator makes one with: trivet token create), " +
-			"or replace the bundle" + where
+		return "run: trivet login --token TOKEN (an operator can create one with: trivet token create), " +
+			"or replace the credentials" + where
 	default:
-		return "issue a new bundle for " + id.String() + " and replace the one" + where
+		return "issue new credentials for " + id.String() + " and replace the old ones" + where
 	}
 }

@@ -15,30 +15,28 @@ import (
 	"trivet/internal/fsutil"
 )
 
-// nextKeyFile holds the key of the next leaf: from before it is asked for until
-// it is in place. Whoever asks again after a crash asks for the same key and so
-// gets the same certificate.
+// nextKeyFile holds the new key while a certificate request is pending, so that a
+// retry after a crash uses the same key and gets the same certificate.
 const nextKeyFile = "tls.key.next"
 
-// lockFile keeps processes that share a bundle from renewing it at once.
+// lockFile serializes renewal among processes that share credentials.
 const lockFile = ".lock"
 
-// Signed is what a CA answers to a request.
+// Signed is a CA's response to a CSR.
 type Signed struct {
-	// Chain is leaf and issuing CA, Roots the trusted roots, both PEM.
+	// Chain holds the leaf and issuing CA, and Roots the trusted roots, in PEM.
 	Chain, Roots []byte
 }
 
-// SignFunc asks for a certificate.
+// A SignFunc submits a CSR to a CA.
 type SignFunc func(ctx context.Context, csrPEM []byte) (Signed, error)
 
-// Obtain makes the first bundle in dir, which it makes if need be: a key is
-// drawn, sign is asked for its certificate, and all is written. The key is kept
-// from before the question, so that a repetition after a crash or a lost answer
-// asks for the same one.
+// Obtain requests initial credentials through sign and saves them in dir, creating
+// it if necessary. The key is saved first, so that a retry after a crash or a lost
+// response reuses it.
 func Obtain(ctx context.Context, dir string, sign SignFunc) (*Bundle, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make directory: %w", err)
+		return nil, fmt.Errorf("create directory: %w", err)
 	}
 	unlock, err := lock(ctx, dir)
 	if err != nil {
@@ -49,7 +47,7 @@ func Obtain(ctx context.Context, dir string, sign SignFunc) (*Bundle, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := ask(ctx, sign, csrPEM, keyPEM, dir)
+	b, err := requestBundle(ctx, sign, csrPEM, keyPEM, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -59,17 +57,16 @@ func Obtain(ctx context.Context, dir string, sign SignFunc) (*Bundle, error) {
 	return b, nil
 }
 
-// Renew gets the next certificate, with a new key, and puts it in use. When
-// another process that shares the files has done so meanwhile, theirs is taken.
-// A bundle that cannot be written is used all the same, and the error says so
-// with ReasonNotStored.
+// Renew switches s to a new key and certificate. If another process has already
+// renewed the files, it loads those instead. If the new credentials cannot be
+// saved, s still uses them and the error has ReasonNotStored.
 func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 	if s.dir == "" {
 		csrPEM, keyPEM, err := NewCSR()
 		if err != nil {
 			return err
 		}
-		b, err := ask(ctx, sign, csrPEM, keyPEM, "")
+		b, err := requestBundle(ctx, sign, csrPEM, keyPEM, "")
 		if err != nil {
 			return err
 		}
@@ -77,7 +74,7 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 	}
 	unlock, err := lock(ctx, s.dir)
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
-		return s.renewUnstored(ctx, sign, err)
+		return s.renewInMemory(ctx, sign, err)
 	}
 	if err != nil {
 		return err
@@ -88,72 +85,72 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 	}
 	keyPEM, csrPEM, err := nextKey(s.dir)
 	if err != nil {
-		return s.renewUnstored(ctx, sign, err)
+		return s.renewInMemory(ctx, sign, err)
 	}
-	b, err := ask(ctx, sign, csrPEM, keyPEM, s.dir)
+	b, err := requestBundle(ctx, sign, csrPEM, keyPEM, s.dir)
 	if err != nil {
 		return err
 	}
 	if b.ID != s.Bundle().ID {
-		return s.Set(b) // says what is wrong
+		return s.Set(b) // reports the identity mismatch
 	}
-	notStored := b.replace(s.dir, nil)
+	saveErr := b.replace(s.dir, nil)
 	if err := s.Set(b); err != nil {
 		return err
 	}
-	if notStored != nil {
-		return notStoredError(s.dir, notStored)
+	if saveErr != nil {
+		return notStoredError(s.dir, saveErr)
 	}
 	return nil
 }
 
-// renewUnstored renews for this process alone.
-func (s *Source) renewUnstored(ctx context.Context, sign SignFunc, why error) error {
+// renewInMemory renews without saving the credentials, and reports cause with
+// ReasonNotStored.
+func (s *Source) renewInMemory(ctx context.Context, sign SignFunc, cause error) error {
 	csrPEM, keyPEM, err := NewCSR()
 	if err != nil {
 		return err
 	}
-	b, err := ask(ctx, sign, csrPEM, keyPEM, s.dir)
+	b, err := requestBundle(ctx, sign, csrPEM, keyPEM, s.dir)
 	if err != nil {
 		return err
 	}
 	if err := s.Set(b); err != nil {
 		return err
 	}
-	return notStoredError(s.dir, why)
+	return notStoredError(s.dir, cause)
 }
 
 func notStoredError(dir string, cause error) error {
 	return errs.New(codes.FailedPrecondition, ReasonNotStored,
-		"the certificate was renewed for this process, but not written to %s: %w", dir, cause).
-		WithHint("make the directory writable, or a restart falls back to the certificate in it")
+		"certificate renewed but not saved to %s: %w", dir, cause).
+		WithHint("make the directory writable; otherwise a restart reverts to the old certificate")
 }
 
-// ask asks for a certificate and makes a bundle of the answer.
-func ask(ctx context.Context, sign SignFunc, csrPEM, keyPEM []byte, dir string) (*Bundle, error) {
+// requestBundle submits a CSR and verifies the resulting credentials.
+func requestBundle(ctx context.Context, sign SignFunc, csrPEM, keyPEM []byte, dir string) (*Bundle, error) {
 	signed, err := sign(ctx, csrPEM)
 	if err != nil {
 		return nil, err
 	}
 	b, err := parseBundle(signed.Roots, signed.Chain, keyPEM, dir)
 	if err != nil {
-		return nil, fmt.Errorf("use the certificate that was issued: %w", err)
+		return nil, fmt.Errorf("verify issued certificate: %w", err)
 	}
 	return b, nil
 }
 
-// nextKey returns the key that the next certificate in dir is for, and makes
-// it first if there is none, with a request for it.
+// nextKey loads or creates the pending key in dir and returns it with a CSR.
 func nextKey(dir string) (keyPEM, csrPEM []byte, err error) {
 	path := filepath.Join(dir, nextKeyFile)
 	if keyPEM, err = os.ReadFile(path); err == nil {
-		// A broken one is nobody's: it was never answered for.
+		// An unparsable key is useless, so it is safe to replace.
 		if key, err := parseKey(keyPEM, path); err == nil {
-			csrPEM, err := requestFor(key)
+			csrPEM, err := createCSR(key)
 			return keyPEM, csrPEM, err
 		}
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, fmt.Errorf("read the next key: %w", err)
+		return nil, nil, fmt.Errorf("read pending key: %w", err)
 	}
 	if csrPEM, keyPEM, err = NewCSR(); err != nil {
 		return nil, nil, err
@@ -164,10 +161,10 @@ func nextKey(dir string) (keyPEM, csrPEM []byte, err error) {
 	return keyPEM, csrPEM, nil
 }
 
-// replace puts b in the place of what is in dir. Its key must be in
-// nextKeyFile. A crash after any step leaves a bundle that LoadBundle can read:
-// until the chain is there the old one, then the new one. step, if set, is told
-// what was done and may end it.
+// replace overwrites the credentials in dir with b, whose key must be in
+// nextKeyFile. After a crash, LoadBundle returns the new credentials if the chain
+// was written and the old ones otherwise. Tests use step, which runs after each
+// step, to simulate a crash.
 func (b *Bundle) replace(dir string, step func(string) error) error {
 	if step == nil {
 		step = func(string) error { return nil }
@@ -177,7 +174,7 @@ func (b *Bundle) replace(dir string, step func(string) error) error {
 		name string
 		do   func() error
 	}{
-		// For a bundle that was not there yet: a key without its chain.
+		// LoadBundle requires KeyFile, which is missing on first enrollment.
 		{"key", func() error {
 			if _, err := os.Lstat(key); !errors.Is(err, fs.ErrNotExist) {
 				return err
@@ -190,7 +187,7 @@ func (b *Bundle) replace(dir string, step func(string) error) error {
 		{"next", func() error { return os.Rename(next, key) }},
 	} {
 		if err := s.do(); err != nil {
-			return fmt.Errorf("replace bundle in %s: %w", dir, err)
+			return fmt.Errorf("replace credentials in %s: %w", dir, err)
 		}
 		if err := step(s.name); err != nil {
 			return err
@@ -199,8 +196,8 @@ func (b *Bundle) replace(dir string, step func(string) error) error {
 	return fsutil.SyncDir(dir)
 }
 
-// completeReplace reads a bundle whose chain is newer than its key: the key is
-// in nextKeyFile then. mismatch is what to say if it is not.
+// completeReplace finishes a replace that was interrupted after writing the chain.
+// It returns mismatch if nextKeyFile does not hold the matching key.
 func completeReplace(dir string, rootPEM, chainPEM []byte, mismatch error) (*Bundle, error) {
 	next := filepath.Join(dir, nextKeyFile)
 	keyPEM, err := os.ReadFile(next)
@@ -211,7 +208,7 @@ func completeReplace(dir string, rootPEM, chainPEM []byte, mismatch error) (*Bun
 	if err != nil {
 		return nil, mismatch
 	}
-	// Whoever may only read leaves the rest to the owner.
+	// The rename is optional: this process may have read-only access.
 	if err := os.Rename(next, filepath.Join(dir, KeyFile)); err == nil {
 		return b, fsutil.SyncDir(dir)
 	}

@@ -13,7 +13,7 @@ import (
 	"trivet/internal/errs"
 )
 
-// signer answers requests as a server does, and counts the keys asked for.
+// signer signs CSRs and records their distinct keys.
 type signer struct {
 	t    *testing.T
 	ca   *CA
@@ -46,11 +46,11 @@ func newSigner(t *testing.T) *signer {
 	return &signer{t: t, ca: ca, id: ID{"prod", RoleNode, "n1"}, now: testNow}
 }
 
-func TestObtainAsksForTheSameKeyAgain(t *testing.T) {
+func TestObtainReusesKey(t *testing.T) {
 	t.Parallel()
 	s := newSigner(t)
 	dir := filepath.Join(t.TempDir(), "bundle")
-	s.err = errors.New("the answer is lost")
+	s.err = errors.New("response lost")
 	for range 2 {
 		if _, err := Obtain(t.Context(), dir, s.sign); !errors.Is(err, s.err) {
 			t.Fatal(err)
@@ -62,7 +62,7 @@ func TestObtainAsksForTheSameKeyAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(s.keys) != 1 {
-		t.Errorf("%d keys were asked for, want one", len(s.keys))
+		t.Errorf("requests used %d keys, want 1", len(s.keys))
 	}
 	got, err := LoadBundle(dir)
 	if err != nil || !got.Leaf().Equal(b.Leaf()) || got.ID != s.id {
@@ -96,19 +96,18 @@ func TestRenewChangesKeyAndFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := src.Bundle(); !got.NotAfter.After(old.NotAfter) || len(s.keys) != 2 {
-		t.Errorf("ends %v, was %v; %d keys", got.NotAfter, old.NotAfter, len(s.keys))
+		t.Errorf("NotAfter = %v (was %v) with %d keys, want a later expiry and 2 keys", got.NotAfter, old.NotAfter, len(s.keys))
 	}
-	// Another process with the same files takes what is there.
+	// A second process picks up the renewed files.
 	if err := sharing.Renew(t.Context(), s.sign); err != nil {
 		t.Fatal(err)
 	}
 	if !sharing.Bundle().Leaf().Equal(src.Bundle().Leaf()) || len(s.keys) != 2 {
-		t.Errorf("the other process asked too: %d keys", len(s.keys))
+		t.Errorf("second process did not reuse the renewal: %d keys, want 2", len(s.keys))
 	}
 }
 
-// TestReplaceSurvivesACrashAtEachStep: whatever was the last step, there is a
-// bundle, and it can be replaced again.
+// After a crash at any step, the credentials can be loaded and replaced again.
 func TestReplaceSurvivesACrashAtEachStep(t *testing.T) {
 	t.Parallel()
 	crash := errors.New("crash")
@@ -124,7 +123,7 @@ func TestReplaceSurvivesACrashAtEachStep(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.now = s.now.Add(time.Hour)
-		second, err := ask(t.Context(), s.sign, csr, keyPEM, dir)
+		second, err := requestBundle(t.Context(), s.sign, csr, keyPEM, dir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -147,7 +146,7 @@ func TestReplaceSurvivesACrashAtEachStep(t *testing.T) {
 			want = first
 		}
 		if !got.Leaf().Equal(want.Leaf()) {
-			t.Errorf("after %s: the wrong bundle is there", at)
+			t.Errorf("after %s: loaded the wrong certificate", at)
 		}
 		if again, err := LoadBundle(dir); err != nil || !again.Leaf().Equal(want.Leaf()) {
 			t.Errorf("after %s, read again: %v", at, err)
@@ -166,15 +165,15 @@ func TestRenewWithoutFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !src.Bundle().NotAfter.Equal(testNow.Add(24 * time.Hour)) {
-		t.Errorf("ends %v", src.Bundle().NotAfter)
+		t.Errorf("NotAfter = %v, want 24h after testNow", src.Bundle().NotAfter)
 	}
 	s.id.Name = "n2"
 	if err := src.Renew(t.Context(), s.sign); errs.Reason(err) != ReasonInvalid {
-		t.Errorf("another's certificate: %v", err)
+		t.Errorf("Renew() with another identity = %v, want ReasonInvalid", err)
 	}
 }
 
-func TestRenewWithoutAPlaceToWrite(t *testing.T) {
+func TestRenewWriteFailure(t *testing.T) {
 	t.Parallel()
 	s := newSigner(t)
 	dir := t.TempDir()
@@ -187,7 +186,7 @@ func TestRenewWithoutAPlaceToWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	err = src.Renew(t.Context(), func(ctx context.Context, csr []byte) (Signed, error) {
-		// Nothing can be renamed over a folder.
+		// A directory in place of the file makes the write fail.
 		chain := filepath.Join(dir, ChainFile)
 		if err := errors.Join(os.Remove(chain), os.MkdirAll(filepath.Join(chain, "x"), 0o700)); err != nil {
 			return Signed{}, err
@@ -198,7 +197,7 @@ func TestRenewWithoutAPlaceToWrite(t *testing.T) {
 		t.Errorf("got %v, want %s", err, ReasonNotStored)
 	}
 	if !src.Bundle().NotAfter.Equal(s.now.Add(24 * time.Hour)) {
-		t.Errorf("the process goes on with the old one, until %v", src.Bundle().NotAfter)
+		t.Errorf("NotAfter = %v, want the renewed expiry", src.Bundle().NotAfter)
 	}
 }
 
@@ -220,7 +219,7 @@ func TestRenewWaitsForAnotherProcess(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Millisecond)
 	defer cancel()
 	if err := src.Renew(ctx, s.sign); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected error value: %v", err)
 	}
 	unlock()
 	if err := src.Renew(t.Context(), s.sign); err != nil {
@@ -228,28 +227,28 @@ func TestRenewWaitsForAnotherProcess(t *testing.T) {
 	}
 }
 
-func TestWhenToRenew(t *testing.T) {
+func TestRenewAt(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	day := 24 * time.Hour
 	for _, c := range []struct {
-		role      Role
-		ttl, left time.Duration
+		role           Role
+		ttl, remaining time.Duration
 	}{
 		{RoleNode, day, (day + Skew) / 3},
 		{RoleClient, time.Hour, (time.Hour + Skew) / 3},
-		// A bundle of `trivet ca init` is not given up for a shorter one.
+		// Long-lived credentials from `trivet ca init` are not renewed early.
 		{RoleClient, 90 * day, (12*time.Hour + Skew) / 3},
 		{RoleServer, 90 * day, (7*day + Skew) / 3},
 	} {
 		b := issue(t, ca, c.role, "x", c.ttl)
-		if left := b.NotAfter.Sub(b.RenewAt()); left != c.left {
-			t.Errorf("%s for %s: %s left, want %s", c.role, c.ttl, left, c.left)
+		if left := b.NotAfter.Sub(b.RenewAt()); left != c.remaining {
+			t.Errorf("%s for %s: %s left, want %s", c.role, c.ttl, left, c.remaining)
 		}
 	}
 }
 
-func TestOpenKeyFilesAreRemarkedOn(t *testing.T) {
+func TestKeyPermissionWarning(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := issue(t, newTestCA(t, "prod"), RoleNode, "n1", time.Hour).Write(filepath.Join(dir, "b")); err != nil {
@@ -257,15 +256,15 @@ func TestOpenKeyFilesAreRemarkedOn(t *testing.T) {
 	}
 	b, err := LoadBundle(filepath.Join(dir, "b"))
 	if err != nil || b.Warning() != "" {
-		t.Errorf("%q, %v", b.Warning(), err)
+		t.Errorf("Warning() = %q, error = %v", b.Warning(), err)
 	}
 	path := filepath.Join(dir, "b", KeyFile)
 	if err := os.Chmod(path, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	b, err = LoadBundle(filepath.Join(dir, "b"))
-	want := path + " has mode 0644: others may read the private key in it; run: chmod 600 " + path
+	want := path + " has mode 0644 and exposes the private key to other users; run: chmod 600 " + path
 	if err != nil || b.Warning() != want {
-		t.Errorf("%q, %v", b.Warning(), err)
+		t.Errorf("Warning() = %q, error = %v", b.Warning(), err)
 	}
 }

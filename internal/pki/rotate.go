@@ -15,30 +15,30 @@ import (
 	"trivet/internal/fsutil"
 )
 
-// Files of an issuing CA that was made and is not in use yet.
+// Files of a prepared but uncommitted issuing CA.
 const (
 	caNextCert = "issuing.next.crt"
 	caNextKey  = "issuing.next.key"
 )
 
-// ParseCA makes a CA of PEM data: trusted roots, of which one has signed the
-// issuing CA, the issuing CA and its key. Dates are checked when it issues.
+// ParseCA parses a CA from PEM. One of the roots must have signed the issuing
+// certificate. It does not check expiry.
 func ParseCA(rootsPEM, issuingPEM, keyPEM []byte) (*CA, error) {
-	roots, err := parseCerts(rootsPEM, "the roots")
+	roots, err := parseCerts(rootsPEM, "root bundle")
 	if err != nil {
 		return nil, err
 	}
-	issuing, err := parseCerts(issuingPEM, "the issuing CA")
+	issuing, err := parseCerts(issuingPEM, "issuing CA")
 	if err != nil {
 		return nil, err
 	}
-	key, err := parseKey(keyPEM, "the issuing CA's key")
+	key, err := parseKey(keyPEM, "issuing CA key")
 	if err != nil {
 		return nil, err
 	}
-	if !keyFits(issuing[0], key) {
-		return nil, errs.New(codes.InvalidArgument, ReasonKeyMismatch, "the key does not belong to the issuing CA").
-			WithHint("give key and certificate of one CA")
+	if !keyMatches(issuing[0], key) {
+		return nil, errs.New(codes.InvalidArgument, ReasonKeyMismatch, "key does not match the issuing CA certificate").
+			WithHint("use the key and certificate of the same CA")
 	}
 	for _, root := range roots {
 		if issuing[0].CheckSignatureFrom(root) != nil {
@@ -49,12 +49,12 @@ func ParseCA(rootsPEM, issuingPEM, keyPEM []byte) (*CA, error) {
 			return nil, err
 		}
 		if !issuing[0].IsCA || !issuing[0].MaxPathLenZero {
-			return nil, unusable("the issuing CA may not be one: it needs a path length of 0").
-				WithHint("make it with: trivet ca rotate")
+			return nil, invalidError("issuing certificate must be a CA with a path length of 0").
+				WithHint("create it with: trivet ca rotate")
 		}
 		return &CA{Cluster: cluster, root: root, issuing: issuing[0], issuingKey: key}, nil
 	}
-	return nil, errs.New(codes.FailedPrecondition, ReasonForeignCA, "no trusted root has signed the issuing CA").
+	return nil, errs.New(codes.FailedPrecondition, ReasonForeignCA, "issuing CA is not signed by a trusted root").
 		WithHint("%s", foreignHint)
 }
 
@@ -64,20 +64,19 @@ func (ca *CA) IssuingPEM() (cert, key []byte, err error) {
 	return encodeCerts(ca.issuing), key, err
 }
 
-// Issuing returns the issuing CA's certificate; read only.
+// Issuing returns the issuing certificate. The caller must not modify it.
 func (ca *CA) Issuing() *x509.Certificate { return ca.issuing }
 
-// Root returns the root that signed the issuing CA; read only.
+// Root returns the root that signed the issuing CA. The caller must not modify it.
 func (ca *CA) Root() *x509.Certificate { return ca.root }
 
-// Serial names a certificate among those of its issuer, in hexadecimal.
+// Serial returns cert's serial number in hexadecimal.
 func Serial(cert *x509.Certificate) string { return cert.SerialNumber.Text(16) }
 
-// PrepareIssuing makes the next issuing CA in dir, with the root's key, and
-// leaves the present one in use. One that was prepared before and not put in
-// use is returned again.
+// PrepareIssuing creates the next issuing CA in dir without activating it, or
+// returns the one already prepared. Creating it requires the root key.
 func PrepareIssuing(dir string, now time.Time) (*CA, error) {
-	ca, err := LoadCA(dir) // completes what a crash cut short
+	ca, err := LoadCA(dir) // completes an interrupted commit
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +86,7 @@ func PrepareIssuing(dir string, now time.Time) (*CA, error) {
 		return nil, err
 	}
 	data, err := readFile(dir, caRootKey,
-		"the root's key signs issuing CAs: bring "+caRootKey+" back from where it is kept, for as long as this takes")
+		"rotation needs the root key; temporarily restore "+caRootKey+" from offline storage")
 	if err != nil {
 		return nil, err
 	}
@@ -95,9 +94,9 @@ func PrepareIssuing(dir string, now time.Time) (*CA, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !keyFits(ca.root, rootKey) {
-		return nil, errs.New(codes.FailedPrecondition, ReasonKeyMismatch, "%s does not belong to %s in %s", caRootKey, caRootCert, dir).
-			WithHint("bring back the key of this very root")
+	if !keyMatches(ca.root, rootKey) {
+		return nil, errs.New(codes.FailedPrecondition, ReasonKeyMismatch, "%s does not match %s in %s", caRootKey, caRootCert, dir).
+			WithHint("restore the key that matches this root certificate")
 	}
 	key, err := newKey()
 	if err != nil {
@@ -111,9 +110,9 @@ func PrepareIssuing(dir string, now time.Time) (*CA, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A key without a certificate is of an attempt that a crash ended.
+	// An interrupted attempt may have left a key without a certificate.
 	if err := os.Remove(filepath.Join(dir, caNextKey)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("remove a leftover: %w", err)
+		return nil, fmt.Errorf("remove stale key: %w", err)
 	}
 	if err := writeNew(dir, "", []file{{caNextKey, keyPEM}, {caNextCert, encodeCerts(issuing)}}); err != nil {
 		return nil, err
@@ -121,24 +120,24 @@ func PrepareIssuing(dir string, now time.Time) (*CA, error) {
 	return &CA{Cluster: ca.Cluster, root: ca.root, issuing: issuing, issuingKey: key}, nil
 }
 
-// CommitIssuing puts the issuing CA that PrepareIssuing made in use in dir. If
-// there is none it does nothing: a crash may have come after the last step.
+// CommitIssuing activates the issuing CA created by PrepareIssuing. It is
+// idempotent.
 func CommitIssuing(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, caNextCert)); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	err := os.Rename(filepath.Join(dir, caNextKey), filepath.Join(dir, caIssuingKey))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("put the issuing CA in use: %w", err)
+		return fmt.Errorf("activate issuing CA: %w", err)
 	}
-	// From here LoadCA finds the new key with the old certificate and goes on.
+	// After a crash here, LoadCA detects the key mismatch and finishes the commit.
 	if err := os.Rename(filepath.Join(dir, caNextCert), filepath.Join(dir, caIssuingCert)); err != nil {
-		return fmt.Errorf("put the issuing CA in use: %w", err)
+		return fmt.Errorf("activate issuing CA: %w", err)
 	}
 	return fsutil.SyncDir(dir)
 }
 
-// loadNext reads the issuing CA that is not in use yet.
+// loadNext reads the prepared issuing CA.
 func loadNext(dir string, ca *CA) (*CA, error) {
 	certPEM, err := os.ReadFile(filepath.Join(dir, caNextCert))
 	if err != nil {

@@ -23,29 +23,28 @@ func TestRotateIssuing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, err := PrepareIssuing(dir, testNow); err != nil || !again.Issuing().Equal(next.Issuing()) {
-		t.Errorf("prepared twice: %v", err)
+		t.Errorf("second PrepareIssuing() did not return the same CA: %v", err)
 	}
 	if ca, err := LoadCA(dir); err != nil || !ca.Issuing().Equal(old.Issuing()) {
-		t.Errorf("in use before it was committed: %v", err)
+		t.Errorf("LoadCA() before commit did not return the old CA: %v", err)
 	}
 	for range 2 {
 		if err := CommitIssuing(dir); err != nil {
 			t.Fatal(err)
 		}
 		if ca, err := LoadCA(dir); err != nil || !ca.Issuing().Equal(next.Issuing()) || ca.Cluster != "prod" {
-			t.Errorf("not in use: %v", err)
+			t.Errorf("LoadCA() after commit did not return the new CA: %v", err)
 		}
 	}
 	// Old and new leaves trust each other.
 	server := ServerConfig(NewSource(before, clockAt(testNow)), Policy{ALPN: []string{"h2"}, Roles: Roles()})
 	client := NewSource(issue(t, next, RoleClient, "alice", time.Hour), clockAt(testNow))
-	if got := shake(t, server, ClientConfig(client, Policy{ALPN: []string{"h2"}})); got.serverErr != nil || got.clientError != nil {
-		t.Errorf("got %v, %v", got.serverErr, got.clientError)
+	if got := handshake(t, server, ClientConfig(client, Policy{ALPN: []string{"h2"}})); got.serverErr != nil || got.clientErr != nil {
+		t.Errorf("got %v, %v", got.serverErr, got.clientErr)
 	}
 }
 
-// TestRotateSurvivesACrashAtEachStep: each set of files that a crash can leave
-// is one CA or the other, and the rotation can be done again.
+// After a crash at any step, the CA can be loaded and rotated again.
 func TestRotateSurvivesACrashAtEachStep(t *testing.T) {
 	t.Parallel()
 	mv := func(dir, from, to string) error { return os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)) }
@@ -82,7 +81,7 @@ func TestRotateSurvivesACrashAtEachStep(t *testing.T) {
 	}
 }
 
-func TestRotateNeedsTheRootsKey(t *testing.T) {
+func TestRotateRequiresRootKey(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "ca")
 	if _, err := InitCA(dir, "prod", testNow); err != nil {
@@ -92,7 +91,7 @@ func TestRotateNeedsTheRootsKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := PrepareIssuing(dir, testNow); errs.Reason(err) != ReasonFilesMissing || errs.From(err).Hint == "" {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected error value: %v", err)
 	}
 }
 

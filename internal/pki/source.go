@@ -11,28 +11,26 @@ import (
 	"trivet/internal/errs"
 )
 
-// Source is where TLS configurations get the bundle of the moment from. Its
-// identity never changes; certificate, key and root may.
+// A Source supplies the current credentials to TLS configurations. The certificate,
+// key and roots may change, but the identity does not.
 type Source struct {
-	dir string // empty: not on disk
+	dir string // empty for in-memory credentials
 	now func() time.Time
 
-	mu  sync.Mutex // serialises swaps; readers use cur alone
+	mu  sync.Mutex // serializes writes to cur
 	cur atomic.Pointer[Bundle]
 }
 
-// SourceOption changes a Source.
+// A SourceOption configures a Source.
 type SourceOption func(*Source)
 
-// WithClock makes a Source, and all configurations made from it, ask now
-// instead of time.Now.
+// WithClock sets the clock used by a Source and its TLS configurations.
 func WithClock(now func() time.Time) SourceOption {
 	return func(s *Source) { s.now = now }
 }
 
-// OpenSource loads the bundle in dir. The dates are not checked: whoever
-// starts a listener asks Bundle().ValidAt first, whoever renews must be able
-// to open an expired bundle.
+// OpenSource loads the credentials in dir. It accepts expired credentials so that
+// they can be renewed; check Bundle().ValidAt before serving.
 func OpenSource(dir string, opts ...SourceOption) (*Source, error) {
 	b, err := LoadBundle(dir)
 	if err != nil {
@@ -43,7 +41,7 @@ func OpenSource(dir string, opts ...SourceOption) (*Source, error) {
 	return s, nil
 }
 
-// NewSource returns a source of b that has no files; change it with Set.
+// NewSource returns an in-memory Source that holds b.
 func NewSource(b *Bundle, opts ...SourceOption) *Source {
 	s := &Source{now: time.Now}
 	for _, o := range opts {
@@ -53,44 +51,43 @@ func NewSource(b *Bundle, opts ...SourceOption) *Source {
 	return s
 }
 
-// Bundle returns the bundle of the moment. Hold it for one handshake, not for
-// longer.
+// Bundle returns the current credentials. Do not cache them across handshakes.
 func (s *Source) Bundle() *Bundle { return s.cur.Load() }
 
-// Dir returns the directory of the bundle, or "" when it has none.
+// Dir returns the credentials directory, or "" for an in-memory Source.
 func (s *Source) Dir() string { return s.dir }
 
-// Reload reads the bundle from disk again. On any error the old one stays:
-// files that do not verify, another identity, or dates that do not hold now.
+// Reload rereads the credentials from disk and applies them with Set. On error the
+// current credentials remain in use.
 func (s *Source) Reload() error {
 	if s.dir == "" {
-		return fmt.Errorf("reload bundle of %s: it was not loaded from a directory", s.Bundle().ID)
+		return fmt.Errorf("reload credentials for %s: not loaded from a directory", s.Bundle().ID)
 	}
 	b, err := LoadBundle(s.dir)
 	if err != nil {
-		return fmt.Errorf("reload bundle: %w", err)
+		return fmt.Errorf("reload credentials: %w", err)
 	}
 	return s.Set(b)
 }
 
-// Set swaps the bundle under the conditions of Reload. It does not write
-// files.
+// Set replaces the credentials in memory. b must be currently valid and have the
+// same identity.
 func (s *Source) Set(b *Bundle) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if old := s.Bundle().ID; b.ID != old {
 		return errs.New(codes.FailedPrecondition, ReasonInvalid,
-			"replace bundle: the new one is for %s, this process runs as %s", b.ID, old).
-			WithHint("an identity changes only with a restart")
+			"replace credentials: new identity %s does not match %s", b.ID, old).
+			WithHint("restart the process to change its identity")
 	}
 	if err := b.ValidAt(s.now()); err != nil {
-		return fmt.Errorf("replace bundle: %w", err)
+		return fmt.Errorf("replace credentials: %w", err)
 	}
 	s.cur.Store(b)
 	return nil
 }
 
-// Now is the time by the clock of the source.
+// Now returns the current time according to the Source's clock.
 func (s *Source) Now() time.Time { return s.now() }
 
 // LoadSource opens the credentials in dir or, if dir is empty, parses them from PEM.

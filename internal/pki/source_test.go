@@ -9,8 +9,8 @@ import (
 	"trivet/internal/errs"
 )
 
-// put replaces the bundle in dir.
-func put(t *testing.T, dir string, b *Bundle) {
+// overwriteBundle replaces the credentials in dir.
+func overwriteBundle(t *testing.T, dir string, b *Bundle) {
 	t.Helper()
 	for name, data := range map[string][]byte{RootFile: b.rootPEM, ChainFile: b.ChainPEM(), KeyFile: b.keyPEM} {
 		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
@@ -23,7 +23,7 @@ func TestReloadReachesRunningConfigurations(t *testing.T) {
 	t.Parallel()
 	ca, next := newTestCA(t, "prod"), newTestCA(t, "prod")
 	dir := t.TempDir()
-	put(t, dir, issue(t, ca, RoleServer, "s1", time.Hour))
+	overwriteBundle(t, dir, issue(t, ca, RoleServer, "s1", time.Hour))
 	server, err := OpenSource(dir, clockAt(testNow))
 	if err != nil {
 		t.Fatal(err)
@@ -32,31 +32,31 @@ func TestReloadReachesRunningConfigurations(t *testing.T) {
 	oldClient := ClientConfig(NewSource(issue(t, ca, RoleClient, "a", 0), clockAt(testNow)), Policy{})
 	newClient := ClientConfig(NewSource(issue(t, next, RoleClient, "a", 0), clockAt(testNow)), Policy{})
 
-	if out := shake(t, conf, oldClient); out.serverErr != nil {
+	if out := handshake(t, conf, oldClient); out.serverErr != nil {
 		t.Fatalf("before reload: %v", out.serverErr)
 	}
 	renewed := issue(t, ca, RoleServer, "s1", 2*time.Hour)
-	put(t, dir, renewed)
+	overwriteBundle(t, dir, renewed)
 	if err := server.Reload(); err != nil {
 		t.Fatal(err)
 	}
-	out := shake(t, conf, oldClient)
-	if out.clientError != nil || !out.client.PeerCertificates[0].Equal(renewed.Leaf()) {
-		t.Fatalf("after renewal: %v, or still the old certificate", out.clientError)
+	out := handshake(t, conf, oldClient)
+	if out.clientErr != nil || !out.client.PeerCertificates[0].Equal(renewed.Leaf()) {
+		t.Fatalf("after renewal: %v, or still the old certificate", out.clientErr)
 	}
 
-	// Both roots are trusted while roots change.
+	// Both roots are trusted during rotation.
 	both := issue(t, next, RoleServer, "s1", time.Hour)
 	both.rootPEM = append(ca.RootPEM(), next.RootPEM()...)
-	put(t, dir, both)
+	overwriteBundle(t, dir, both)
 	if err := server.Reload(); err != nil {
 		t.Fatal(err)
 	}
-	if out := shake(t, conf, newClient); out.serverErr != nil || out.clientError != nil {
-		t.Errorf("new root: server %v, client %v", out.serverErr, out.clientError)
+	if out := handshake(t, conf, newClient); out.serverErr != nil || out.clientErr != nil {
+		t.Errorf("new root: server %v, client %v", out.serverErr, out.clientErr)
 	}
-	oldClient.VerifyConnection = nil // it does not know the new root yet
-	if out := shake(t, conf, oldClient); out.serverErr != nil {
+	oldClient.VerifyConnection = nil // it does not trust the new root yet
+	if out := handshake(t, conf, oldClient); out.serverErr != nil {
 		t.Errorf("old root: %v", out.serverErr)
 	}
 }
@@ -80,22 +80,22 @@ func TestFailedReloadKeepsTheOldBundle(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			put(t, dir, first)
+			overwriteBundle(t, dir, first)
 			src, err := OpenSource(dir, clockAt(testNow))
 			if err != nil {
 				t.Fatal(err)
 			}
 			before := src.Bundle()
-			put(t, dir, tc.next)
+			overwriteBundle(t, dir, tc.next)
 			if err := src.Reload(); errs.Reason(err) != tc.want {
 				t.Errorf("Reload: %v (%s), want %s", err, errs.Reason(err), tc.want)
 			}
 			if src.Bundle() != before {
-				t.Error("the bundle changed")
+				t.Error("failed Reload() replaced the credentials")
 			}
 		})
 	}
 	if err := NewSource(first).Reload(); err == nil {
-		t.Error("a source without directory reloaded")
+		t.Error("Reload() of an in-memory Source succeeded")
 	}
 }

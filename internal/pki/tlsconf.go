@@ -7,22 +7,20 @@ import (
 	"sync/atomic"
 )
 
-// Policy says which verified peers a configuration admits.
+// A Policy selects the verified peers that a TLS configuration accepts.
 type Policy struct {
-	// ALPN lists the application protocols, best first. A server takes one of
-	// them; a client offers all.
+	// ALPN lists the application protocols in order of preference.
 	ALPN []string
-	// Roles are the roles that a peer may have. Empty: a server admits nobody,
-	// a client accepts servers.
+	// Roles lists the accepted peer roles. If empty, a server rejects all peers and a
+	// client accepts RoleServer.
 	Roles []Role
-	// RolesFor replaces Roles when the protocol that is its key was
-	// negotiated, so that one port can keep a protocol to servers.
+	// RolesFor overrides Roles per negotiated protocol.
 	RolesFor map[string][]Role
-	// Names, if set, has the last word on an identity that passed all other
-	// checks: a deny-list, or "the node I meant to dial". An [errs.Error] is
-	// passed on as it is. It runs inside the handshake and must not block.
+	// Names, if set, is a final check on the verified identity, such as a deny list.
+	// It runs during the handshake and must not block. An [errs.Error] is returned
+	// unchanged.
 	Names func(ID) error
-	// NamesFor replaces Names when the protocol that is its key was negotiated.
+	// NamesFor overrides Names per negotiated protocol.
 	NamesFor map[string]func(ID) error
 }
 
@@ -40,17 +38,13 @@ func (p Policy) rolesFor(alpn string) []Role {
 	return p.Roles
 }
 
-// ServerConfig returns a configuration that demands and verifies a client
-// certificate. It follows src: a reload changes the certificate shown and the
-// root trusted from the next handshake on, without a restart.
+// ServerConfig returns a configuration that requires and verifies client
+// certificates, except as described at [ALPNEnroll]. Changes to src apply from the
+// next handshake.
 //
-// crypto/tls verifies the chain first, because only then does the client get
-// an alert that tells expired from unknown CA; VerifyConnection then repeats
-// the chain with the rest of the checks, because crypto/tls alone would let a
-// resumed session live on after its certificate or root is gone.
-//
-// With ALPNEnroll among the protocols, peers that ask for it are let in without
-// a certificate, or with one that ended lately: see [ALPNEnroll].
+// The chain is verified twice: by crypto/tls, so that the client gets a specific
+// alert, and by VerifyConnection, so that a resumed session cannot outlive its
+// certificate or root.
 func ServerConfig(src *Source, p Policy) *tls.Config {
 	build := func(b *Bundle) *tls.Config {
 		return &tls.Config{
@@ -74,8 +68,8 @@ func ServerConfig(src *Source, p Policy) *tls.Config {
 	var cache atomic.Pointer[perBundle]
 	first := src.Bundle()
 	conf := build(first)
-	// ClientCAs has no callback of its own: this is how a new root gets in.
-	// Session ticket keys stay those of the outer configuration.
+	// ClientCAs has no callback, so new roots need a new configuration. Session
+	// ticket keys are inherited from the outer one.
 	conf.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		b := src.Bundle()
 		if b == first {
@@ -94,15 +88,12 @@ func ServerConfig(src *Source, p Policy) *tls.Config {
 	return conf
 }
 
-// ClientConfig returns a configuration to dial with. Who may answer is decided
-// by identity, not by host name: addresses of servers change, and a name in
-// DNS proves nothing that the role in a certificate does not prove better.
+// ClientConfig returns a configuration that authenticates the peer by identity
+// rather than host name, since server addresses change.
 //
-// InsecureSkipVerify turns off only the host-name based check of crypto/tls.
-// It is not insecure here: VerifyConnection, which crypto/tls calls in every
-// handshake before any application data, verifies the whole chain against the
-// cluster's root with dates and usage, then cluster and role. An attacker
-// would need a server certificate of this very cluster.
+// InsecureSkipVerify disables only the default verification. VerifyConnection runs
+// on every handshake and checks the chain, validity period, key usage, cluster and
+// role.
 func ClientConfig(src *Source, p Policy) *tls.Config {
 	if len(p.Roles) == 0 {
 		p.Roles = []Role{RoleServer}

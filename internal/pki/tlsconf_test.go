@@ -13,8 +13,8 @@ import (
 	"trivet/internal/errs"
 )
 
-// TestServerVerifiesClient tells, for each kind of client certificate, what
-// the server's log says and what the client's user sees.
+// TestServerVerifiesClient checks the error on both sides for each kind of client
+// certificate.
 func TestServerVerifiesClient(t *testing.T) {
 	t.Parallel()
 	ca, foreign := newTestCA(t, "prod"), newTestCA(t, "prod")
@@ -58,53 +58,53 @@ func TestServerVerifiesClient(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			client := NewSource(tc.client, clockAt(testNow))
-			out := shake(t, ServerConfig(server, policy), ClientConfig(client, Policy{ALPN: []string{"h2"}}))
-			if out.clientError != nil {
-				// All of these are refusals by the server.
+			out := handshake(t, ServerConfig(server, policy), ClientConfig(client, Policy{ALPN: []string{"h2"}}))
+			if out.clientErr != nil {
+				// The rejection must come from the server.
 				var op interface{ Timeout() bool }
-				if !errors.As(out.clientError, &op) {
-					t.Errorf("the client's own check failed: %v", out.clientError)
+				if !errors.As(out.clientErr, &op) {
+					t.Errorf("the client's own check failed: %v", out.clientErr)
 				}
 			}
 			got := ExplainHandshake(out.serverErr, server)
 			if errs.Reason(got) != tc.server {
 				t.Errorf("server: %v (%s), want %q", got, errs.Reason(got), tc.server)
 			}
-			seen := ExplainHandshake(out.clientError, client)
+			seen := ExplainHandshake(out.clientErr, client)
 			if errs.Reason(seen) != tc.user {
 				t.Errorf("client: %v (%s), want %q", seen, errs.Reason(seen), tc.user)
 			}
 			for _, err := range []error{got, seen} {
 				if err != nil && errs.From(err).Hint == "" {
-					t.Errorf("no hint with %v", err)
+					t.Errorf("error has no hint: %v", err)
 				}
 			}
 		})
 	}
 }
 
-func TestServerDemandsCertificate(t *testing.T) {
+func TestServerRequiresCertificate(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	src := NewSource(issue(t, ca, RoleServer, "s1", 0), clockAt(testNow))
 	conf := ClientConfig(src, Policy{ALPN: []string{"h2"}})
 	conf.GetClientCertificate = nil
-	out := shake(t, ServerConfig(src, Policy{ALPN: []string{"h2"}, Roles: Roles()}), conf)
+	out := handshake(t, ServerConfig(src, Policy{ALPN: []string{"h2"}, Roles: Roles()}), conf)
 	if out.serverErr == nil {
-		t.Fatal("the server took a client without certificate")
+		t.Fatal("server accepted a client without a certificate")
 	}
-	if got := ExplainHandshake(out.clientError, src); errs.Reason(got) != ReasonNoIdentity {
+	if got := ExplainHandshake(out.clientErr, src); errs.Reason(got) != ReasonNoIdentity {
 		t.Errorf("client: %v, want %s", got, ReasonNoIdentity)
 	}
 }
 
-func TestServerWithoutRolesAdmitsNobody(t *testing.T) {
+func TestServerWithoutRolesRejectsAll(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	for _, role := range Roles() {
 		server := NewSource(issue(t, ca, RoleServer, "s1", 0), clockAt(testNow))
 		client := NewSource(issue(t, ca, role, "x", 0), clockAt(testNow))
-		out := shake(t, ServerConfig(server, Policy{}), ClientConfig(client, Policy{}))
+		out := handshake(t, ServerConfig(server, Policy{}), ClientConfig(client, Policy{}))
 		if errs.Reason(out.serverErr) != ReasonWrongRole {
 			t.Errorf("role %s: %v, want %s", role, out.serverErr, ReasonWrongRole)
 		}
@@ -125,7 +125,7 @@ func TestClientVerifiesServer(t *testing.T) {
 		{"valid", issue(t, ca, RoleServer, "s1", 0), Policy{}, ""},
 		{"node where a node is wanted", issue(t, ca, RoleNode, "n1", 0), Policy{Roles: []Role{RoleNode}}, ""},
 		{"node where a server is wanted", issue(t, ca, RoleNode, "n1", 0), Policy{}, ReasonWrongRole},
-		{"client plays server", issue(t, ca, RoleClient, "mallory", 0), Policy{}, ReasonWrongUsage},
+		{"client impersonates server", issue(t, ca, RoleClient, "mallory", 0), Policy{}, ReasonWrongUsage},
 		{"expired", forge(t, ca, ca, forged{uris: s1, notAfter: testNow.Add(-time.Second)}), Policy{}, ReasonExpired},
 		{"not yet valid", forge(t, ca, ca, forged{uris: s1, notBefore: testNow.Add(time.Hour / 2)}), Policy{}, ReasonNotYetValid},
 		{"foreign CA", forge(t, foreign, ca, forged{uris: s1}), Policy{}, ReasonForeignCA},
@@ -135,7 +135,7 @@ func TestClientVerifiesServer(t *testing.T) {
 		{"no SAN", forge(t, ca, ca, forged{}), Policy{}, ReasonNoIdentity},
 		{"two SANs", forge(t, ca, ca, forged{uris: []string{s1[0], "spiffe://prod/server/s2"}}), Policy{}, ReasonNoIdentity},
 		{
-			"not the one dialled", issue(t, ca, RoleServer, "s1", 0),
+			"unexpected name", issue(t, ca, RoleServer, "s1", 0),
 			Policy{Names: func(id ID) error { return errors.New("want s2, got " + id.Name) }},
 			ReasonRefused,
 		},
@@ -148,13 +148,13 @@ func TestClientVerifiesServer(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			server := NewSource(tc.server, clockAt(testNow))
-			out := shake(t, ServerConfig(server, Policy{Roles: Roles()}), ClientConfig(client, tc.policy))
-			got := ExplainHandshake(out.clientError, client)
+			out := handshake(t, ServerConfig(server, Policy{Roles: Roles()}), ClientConfig(client, tc.policy))
+			got := ExplainHandshake(out.clientErr, client)
 			if errs.Reason(got) != tc.want {
 				t.Errorf("client: %v (%s), want %q", got, errs.Reason(got), tc.want)
 			}
 			if (out.serverErr == nil) != (tc.want == "") {
-				t.Errorf("server: %v, client: %v", out.serverErr, out.clientError)
+				t.Errorf("server: %v, client: %v", out.serverErr, out.clientErr)
 			}
 		})
 	}
@@ -165,9 +165,9 @@ func TestPeerIDOnBothEnds(t *testing.T) {
 	ca := newTestCA(t, "prod")
 	server := NewSource(issue(t, ca, RoleServer, "s1", 0), clockAt(testNow))
 	agent := NewSource(issue(t, ca, RoleAgent, "ns/Deployment/web/uid-1", 0), clockAt(testNow))
-	out := shake(t, ServerConfig(server, Policy{Roles: Roles()}), ClientConfig(agent, Policy{}))
-	if out.serverErr != nil || out.clientError != nil {
-		t.Fatalf("server %v, client %v", out.serverErr, out.clientError)
+	out := handshake(t, ServerConfig(server, Policy{Roles: Roles()}), ClientConfig(agent, Policy{}))
+	if out.serverErr != nil || out.clientErr != nil {
+		t.Fatalf("server %v, client %v", out.serverErr, out.clientErr)
 	}
 	if out.server.Version != tls.VersionTLS13 {
 		t.Errorf("version %x, want TLS 1.3", out.server.Version)
@@ -205,7 +205,7 @@ func TestRolesForNarrowsOneProtocol(t *testing.T) {
 		{RoleOperator, "trivet-raft/1", ReasonWrongRole},
 	} {
 		client := NewSource(issue(t, ca, tc.role, "x", 0), clockAt(testNow))
-		out := shake(t, conf, ClientConfig(client, Policy{ALPN: []string{tc.alpn}}))
+		out := handshake(t, conf, ClientConfig(client, Policy{ALPN: []string{tc.alpn}}))
 		if errs.Reason(out.serverErr) != tc.want {
 			t.Errorf("%s with %s: %v, want %q", tc.role, tc.alpn, out.serverErr, tc.want)
 		}
@@ -218,23 +218,23 @@ func TestOldTLSIsRefused(t *testing.T) {
 	src := NewSource(issue(t, ca, RoleServer, "s1", 0), clockAt(testNow))
 	old := ClientConfig(src, Policy{})
 	old.MinVersion, old.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
-	out := shake(t, ServerConfig(src, Policy{Roles: Roles()}), old)
+	out := handshake(t, ServerConfig(src, Policy{Roles: Roles()}), old)
 	if out.serverErr == nil {
-		t.Fatal("TLS 1.2 was spoken")
+		t.Fatal("server accepted TLS 1.2")
 	}
-	if got := ExplainHandshake(out.clientError, src); errs.Reason(got) != ReasonProtocol {
+	if got := ExplainHandshake(out.clientErr, src); errs.Reason(got) != ReasonProtocol {
 		t.Errorf("client: %v, want %s", got, ReasonProtocol)
 	}
 }
 
-// resumable returns a client configuration that has one session stored.
-func resumable(t *testing.T, server *tls.Config, client *Source, p Policy) *tls.Config {
+// resumableConfig returns a client configuration with a cached session.
+func resumableConfig(t *testing.T, server *tls.Config, client *Source, p Policy) *tls.Config {
 	t.Helper()
 	conf := ClientConfig(client, p)
 	conf.ClientSessionCache = tls.NewLRUClientSessionCache(1)
-	conf.ServerName = "key-of-the-cache" // else it is the address, a new one each time
-	if out := shake(t, server, conf); out.serverErr != nil || out.clientError != nil {
-		t.Fatalf("first handshake: server %v, client %v", out.serverErr, out.clientError)
+	conf.ServerName = "key-of-the-cache" // the default key, the address, changes on every handshake
+	if out := handshake(t, server, conf); out.serverErr != nil || out.clientErr != nil {
+		t.Fatalf("first handshake: server %v, client %v", out.serverErr, out.clientErr)
 	}
 	return conf
 }
@@ -248,34 +248,34 @@ func TestResumedSessionIsVerifiedByServer(t *testing.T) {
 	var denied error
 	conf := ServerConfig(server, Policy{Roles: Roles(), Names: func(ID) error { return denied }})
 
-	again := resumable(t, conf, client, Policy{})
-	out := shake(t, conf, again)
+	again := resumableConfig(t, conf, client, Policy{})
+	out := handshake(t, conf, again)
 	if out.serverErr != nil || !out.server.DidResume {
 		t.Fatalf("control: err %v, resumed %v, want a resumed session", out.serverErr, out.server.DidResume)
 	}
 	denied = errors.New("on the deny-list")
-	if out := shake(t, conf, again); errs.Reason(out.serverErr) != ReasonRefused || out.clientError == nil {
-		t.Errorf("denied identity resumed: server %v, client %v", out.serverErr, out.clientError)
+	if out := handshake(t, conf, again); errs.Reason(out.serverErr) != ReasonRefused || out.clientErr == nil {
+		t.Errorf("denied identity resumed: server %v, client %v", out.serverErr, out.clientErr)
 	}
 	denied = nil
 
-	again = resumable(t, conf, client, Policy{})
+	again = resumableConfig(t, conf, client, Policy{})
 	now = now.Add(2 * time.Hour)
-	out = shake(t, conf, again)
+	out = handshake(t, conf, again)
 	if got := ExplainHandshake(out.serverErr, server); errs.Reason(got) != ReasonExpired {
 		t.Errorf("expired client resumed: %v, want %s", got, ReasonExpired)
 	}
-	if got := ExplainHandshake(out.clientError, client); errs.Reason(got) != ReasonExpired {
+	if got := ExplainHandshake(out.clientErr, client); errs.Reason(got) != ReasonExpired {
 		t.Errorf("expired client resumed: client sees %v, want %s", got, ReasonExpired)
 	}
 	now = testNow
 
-	again = resumable(t, conf, client, Policy{})
+	again = resumableConfig(t, conf, client, Policy{})
 	if err := server.Set(issue(t, other, RoleServer, "s1", 0)); err != nil {
 		t.Fatal(err)
 	}
-	again.VerifyConnection = nil // so that it is the server that has to notice
-	if out := shake(t, conf, again); out.serverErr == nil {
+	again.VerifyConnection = nil // leave the rejection to the server
+	if out := handshake(t, conf, again); out.serverErr == nil {
 		t.Error("a session outlived the root that it was verified with")
 	}
 }
@@ -287,12 +287,12 @@ func TestResumedSessionIsVerifiedByClient(t *testing.T) {
 	client := NewSource(issue(t, ca, RoleClient, "alice", 0), clockAt(testNow))
 	var denied error
 	conf := ServerConfig(server, Policy{Roles: Roles()})
-	again := resumable(t, conf, client, Policy{Names: func(ID) error { return denied }})
-	if out := shake(t, conf, again); out.clientError != nil || !out.client.DidResume {
-		t.Fatalf("control: err %v, resumed %v, want a resumed session", out.clientError, out.client.DidResume)
+	again := resumableConfig(t, conf, client, Policy{Names: func(ID) error { return denied }})
+	if out := handshake(t, conf, again); out.clientErr != nil || !out.client.DidResume {
+		t.Fatalf("control: err %v, resumed %v, want a resumed session", out.clientErr, out.client.DidResume)
 	}
-	denied = errors.New("not the one I meant")
-	if out := shake(t, conf, again); errs.Reason(out.clientError) != ReasonRefused {
-		t.Errorf("client: %v, want %s", out.clientError, ReasonRefused)
+	denied = errors.New("unexpected peer")
+	if out := handshake(t, conf, again); errs.Reason(out.clientErr) != ReasonRefused {
+		t.Errorf("client: %v, want %s", out.clientErr, ReasonRefused)
 	}
 }

@@ -12,8 +12,7 @@ import (
 	"trivet/internal/errs"
 )
 
-// verifyChain checks certs[0] with the rest as intermediates: dates, chain to
-// one of roots, usage. The error has a reason.
+// verifyChain verifies certs[0] against roots, using the rest as intermediates.
 func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.ExtKeyUsage, now time.Time) error {
 	intermediates := x509.NewCertPool()
 	for _, c := range certs[1:] {
@@ -31,40 +30,40 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.Ext
 	return nil
 }
 
-// chainError gives an error of crypto/x509 about certs its reason.
+// chainError adds a reason and a hint to a crypto/x509 verification error.
 func chainError(err error, certs []*x509.Certificate, now time.Time) error {
-	// An expired issuing CA reaches us as "unknown authority", the cause being
-	// unexported; so the dates of all that the peer sent are looked at first.
+	// crypto/x509 reports an expired issuer as "unknown authority", so check validity
+	// periods first.
 	for _, c := range certs {
-		hint := "its holder needs a new certificate; if it has one, compare the clocks of the two machines"
+		hint := "renew the certificate, or check the clocks on both machines"
 		if c.IsCA {
-			hint = "renew the issuing CA (trivet ca rotate) and issue new bundles"
+			hint = "renew the issuing CA (trivet ca rotate) and issue new credentials"
 		}
-		if err := checkDates(c, now, owner(c), hint); err != nil {
+		if err := checkValidity(c, now, describeCert(c), hint); err != nil {
 			return err
 		}
 	}
 	name := "certificate"
 	if len(certs) > 0 {
-		name = owner(certs[0])
+		name = describeCert(certs[0])
 	}
 	var invalid x509.CertificateInvalidError
 	var unknown x509.UnknownAuthorityError
 	switch {
 	case errors.As(err, &unknown):
 		return errs.New(codes.Unauthenticated, ReasonForeignCA,
-			"%s does not lead to this cluster's root: %w", name, err).WithHint("%s", foreignHint)
+			"%s does not chain to this cluster's root: %w", name, err).WithHint("%s", foreignHint)
 	case errors.As(err, &invalid) && invalid.Reason == x509.IncompatibleUsage:
 		return errs.New(codes.Unauthenticated, ReasonWrongUsage,
-			"%s is not for this end of a connection: %w", name, err).
-			WithHint("only servers and nodes have certificates to listen with")
+			"%s has the wrong extended key usage: %w", name, err).
+			WithHint("only server and node certificates can accept connections")
 	default:
 		return errs.New(codes.Unauthenticated, ReasonInvalid, "verify %s: %w", name, err).
 			WithHint("use a certificate that the trivet CA issued")
 	}
 }
 
-// verifyPeer is the one check of a peer, for both ends and for full and
+// verifyPeer checks a peer against p. Clients and servers call it for both full and
 // resumed handshakes.
 func verifyPeer(cs tls.ConnectionState, b *Bundle, p Policy, usage x509.ExtKeyUsage, now time.Time) error {
 	if len(cs.PeerCertificates) == 0 {
@@ -79,18 +78,18 @@ func verifyPeer(cs tls.ConnectionState, b *Bundle, p Policy, usage x509.ExtKeyUs
 		return err
 	}
 	if leaf.IsCA {
-		return errs.New(codes.Unauthenticated, ReasonInvalid, "%s is a CA", owner(leaf)).
+		return errs.New(codes.Unauthenticated, ReasonInvalid, "%s is a CA", describeCert(leaf)).
 			WithHint("use a leaf certificate")
 	}
 	if id.Cluster != b.ID.Cluster {
 		return errs.New(codes.Unauthenticated, ReasonWrongCluster,
-			"%s belongs to cluster %q, this is %q", owner(leaf), id.Cluster, b.ID.Cluster).
-			WithHint("use a bundle of cluster %s", b.ID.Cluster)
+			"%s belongs to cluster %q, expected %q", describeCert(leaf), id.Cluster, b.ID.Cluster).
+			WithHint("use credentials for cluster %s", b.ID.Cluster)
 	}
 	if roles := p.rolesFor(cs.NegotiatedProtocol); !slices.Contains(roles, id.Role) {
 		return errs.New(codes.PermissionDenied, ReasonWrongRole,
-			"%s has role %s, which may not be here", owner(leaf), id.Role).
-			WithHint("accepted here: %s", joinRoles(roles))
+			"%s has role %s, which is not allowed", describeCert(leaf), id.Role).
+			WithHint("allowed roles: %s", joinRoles(roles))
 	}
 	names := p.namesFor(cs.NegotiatedProtocol)
 	if names == nil {
@@ -101,7 +100,7 @@ func verifyPeer(cs tls.ConnectionState, b *Bundle, p Policy, usage x509.ExtKeyUs
 		if errors.As(err, &typed) {
 			return err
 		}
-		return errs.New(codes.PermissionDenied, ReasonRefused, "%s is refused: %w", owner(leaf), err)
+		return errs.New(codes.PermissionDenied, ReasonRefused, "%s rejected: %w", describeCert(leaf), err)
 	}
 	return nil
 }

@@ -7,19 +7,17 @@ import (
 	"sync/atomic"
 )
 
-// conn is an accepted connection. It gives back the bytes that were read to
-// recognise the protocol, and is counted as open until Close.
+// conn is an accepted connection. It replays the bytes consumed by protocol
+// detection and counts as open until Close.
 type conn struct {
 	net.Conn
 	open   *atomic.Int64
 	closed sync.Once
-	// onClose, if set, runs at the first Close; set before the connection is
-	// handed over.
+	// onClose, if set before delivery, runs on the first Close.
 	onClose func()
-	prefix  []byte // read but not yet given back; used by the reader alone
+	prefix  []byte // bytes left to replay; accessed only by the reader
 
-	// noALPN is set during the handshake when the hello names no protocol that
-	// is served.
+	// noALPN is set if the ClientHello offers no supported protocol.
 	noALPN bool
 }
 
@@ -35,7 +33,7 @@ func (c *conn) Read(p []byte) (int, error) {
 
 // Close implements net.Conn.
 func (c *conn) Close() error {
-	// First, so that whoever sees the connection end sees the count too.
+	// Update the counts before the close becomes observable.
 	c.closed.Do(func() {
 		c.open.Add(-1)
 		if c.onClose != nil {
@@ -45,7 +43,7 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// CloseWrite ends the sending direction.
+// CloseWrite half-closes the connection.
 func (c *conn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
@@ -53,7 +51,6 @@ func (c *conn) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// NetConn returns the connection underneath, for splicing. Bytes that are
-// still to be given back are not in it, and only Close of the outer connection
-// ends the accounting.
+// NetConn returns the underlying connection for splicing. It bypasses bytes that
+// have not been replayed yet, and c must still be closed.
 func (c *conn) NetConn() net.Conn { return c.Conn }

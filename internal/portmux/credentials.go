@@ -12,18 +12,17 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// alpnH2 is the ALPN name of HTTP/2, which gRPC demands.
+// alpnH2 is the ALPN name of HTTP/2.
 const alpnH2 = "h2"
 
-var info = credentials.ProtocolInfo{SecurityProtocol: "tls"}
+var protocolInfo = credentials.ProtocolInfo{SecurityProtocol: "tls"}
 
-// Credentials returns the credentials of a gRPC server that serves
-// Mux.ALPN("h2"). The handshake is done there already; this tells gRPC its
-// outcome: handlers find credentials.TLSInfo in the peer of a call. A
-// connection that came another way is refused. It cannot dial.
+// Credentials returns gRPC server credentials for Mux.ALPN("h2"). They expose the
+// Mux's completed handshake as credentials.TLSInfo and reject connections without
+// one.
 func Credentials() credentials.TransportCredentials { return CredentialsFor(alpnH2) }
 
-// CredentialsFor is Credentials for gRPC under another ALPN name.
+// CredentialsFor is like Credentials for another ALPN protocol.
 func CredentialsFor(alpn string) credentials.TransportCredentials { return serverCreds{alpn} }
 
 type serverCreds struct{ alpn string }
@@ -31,35 +30,34 @@ type serverCreds struct{ alpn string }
 func (s serverCreds) ServerHandshake(nc net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	tc, ok := nc.(*tls.Conn)
 	if !ok {
-		return nil, nil, fmt.Errorf("take over connection from %s: a %T has not been through the mux", nc.RemoteAddr(), nc)
+		return nil, nil, fmt.Errorf("accept connection from %s: got %T, want *tls.Conn", nc.RemoteAddr(), nc)
 	}
 	state := tc.ConnectionState()
 	if !state.HandshakeComplete || state.NegotiatedProtocol != s.alpn {
-		return nil, nil, fmt.Errorf("take over connection from %s: no finished handshake for %s", nc.RemoteAddr(), s.alpn)
+		return nil, nil, fmt.Errorf("accept connection from %s: no completed handshake for %s", nc.RemoteAddr(), s.alpn)
 	}
 	return tc, tlsInfo(state), nil
 }
 
 func (serverCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("dial: these are credentials of a server; use ClientCredentials")
+	return nil, nil, errors.New("cannot dial with server credentials; use ClientCredentials")
 }
 
-func (serverCreds) Info() credentials.ProtocolInfo            { return info }
+func (serverCreds) Info() credentials.ProtocolInfo            { return protocolInfo }
 func (c serverCreds) Clone() credentials.TransportCredentials { return c }
 func (serverCreds) OverrideServerName(string) error           { return nil }
 
-// ClientCredentials returns the credentials of a gRPC client for conf, which
-// is copied. No host name is sent or checked: conf decides who may answer.
+// ClientCredentials returns gRPC client credentials that use a copy of conf. No
+// host name is sent or verified, so conf must authenticate the server.
 //
-// explain, if set, turns an error of the handshake, or of the first read after
-// it, into what the user should see. Under TLS 1.3 that first read is where a
-// client learns that the server refused its certificate. An error with a
-// GRPCStatus method ends waiting calls with that status.
+// If set, explain translates errors from the handshake and from the first read,
+// where TLS 1.3 reports a rejected client certificate. If its result has a
+// GRPCStatus method, pending RPCs fail with that status.
 func ClientCredentials(conf *tls.Config, explain func(error) error) credentials.TransportCredentials {
 	return ClientCredentialsFor(alpnH2, conf, explain)
 }
 
-// ClientCredentialsFor is ClientCredentials for gRPC under another ALPN name.
+// ClientCredentialsFor is like ClientCredentials for another ALPN protocol.
 func ClientCredentialsFor(alpn string, conf *tls.Config, explain func(error) error) credentials.TransportCredentials {
 	conf = conf.Clone()
 	conf.NextProtos = []string{alpn}
@@ -80,38 +78,38 @@ func (c *clientCreds) ClientHandshake(
 ) (net.Conn, credentials.AuthInfo, error) {
 	tc := tls.Client(nc, c.conf)
 	if err := tc.HandshakeContext(ctx); err != nil {
-		_ = nc.Close() // why it is closed is what matters
+		_ = nc.Close()
 		return nil, nil, c.explain(err)
 	}
 	state := tc.ConnectionState()
 	if state.NegotiatedProtocol != c.alpn {
-		_ = nc.Close() // why it is closed is what matters
-		return nil, nil, fmt.Errorf("dial %s: the peer does not speak %s", nc.RemoteAddr(), c.alpn)
+		_ = nc.Close()
+		return nil, nil, fmt.Errorf("dial %s: peer does not support %s", nc.RemoteAddr(), c.alpn)
 	}
 	return &explainedConn{Conn: tc, explain: c.explain}, tlsInfo(state), nil
 }
 
 func (c *clientCreds) ServerHandshake(net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("accept: these are credentials of a client; use Credentials")
+	return nil, nil, errors.New("cannot accept with client credentials; use Credentials")
 }
 
-func (c *clientCreds) Info() credentials.ProtocolInfo          { return info }
+func (c *clientCreds) Info() credentials.ProtocolInfo          { return protocolInfo }
 func (c *clientCreds) Clone() credentials.TransportCredentials { return c }
 func (c *clientCreds) OverrideServerName(string) error         { return nil }
 
-// explainedConn passes errors through explain until something was read.
+// explainedConn translates read errors until the first byte is received.
 type explainedConn struct {
 	*tls.Conn
-	explain func(error) error
-	spoken  atomic.Bool
+	explain  func(error) error
+	received atomic.Bool
 }
 
 func (c *explainedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 {
-		c.spoken.Store(true)
+		c.received.Store(true)
 	}
-	if err != nil && !c.spoken.Load() {
+	if err != nil && !c.received.Load() {
 		err = c.explain(err)
 	}
 	return n, err
@@ -125,7 +123,7 @@ func tlsInfo(state tls.ConnectionState) credentials.TLSInfo {
 	}
 }
 
-// spiffeID returns the peer's one SPIFFE name, or nil.
+// spiffeID returns the peer's only SPIFFE URI, or nil.
 func spiffeID(state tls.ConnectionState) *url.URL {
 	if len(state.PeerCertificates) == 0 {
 		return nil

@@ -9,9 +9,8 @@ import (
 	"trivet/test/wait"
 )
 
-// TestEndOfAnIdentity: its connections end, those of others stay, and it may
-// come again.
-func TestEndOfAnIdentity(t *testing.T) {
+// Disconnect affects only the given identity, which may then reconnect.
+func TestDisconnect(t *testing.T) {
 	t.Parallel()
 	c, m := start(t, Options{Identify: func(s tls.ConnectionState) (string, int) {
 		id, err := pki.PeerID(s)
@@ -21,26 +20,26 @@ func TestEndOfAnIdentity(t *testing.T) {
 		return string(id.Role), 0
 	}})
 	l := m.ALPN(alpnH2)
-	var ended []*tls.Conn
+	var conns []*tls.Conn
 	for range 3 {
 		tc := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 		echo(t, tc, accept(t, l))
-		ended = append(ended, tc)
+		conns = append(conns, tc)
 	}
 	other := dialTLS(t, m, c.client(pki.RoleOperator, alpnH2))
 	otherServer := accept(t, l)
-	if n := m.End("client"); n != 3 {
-		t.Errorf("%d connections were ended, want 3", n)
+	if n := m.Disconnect("client"); n != 3 {
+		t.Errorf("Disconnect() = %d, want 3", n)
 	}
-	for _, tc := range ended {
-		// Whether it sees an end or a reset is the network's choice.
+	for _, tc := range conns {
+		// Either EOF or a reset is fine.
 		if got, _ := io.ReadAll(tc); len(got) > 0 {
-			t.Errorf("got %q after the end", got)
+			t.Errorf("read %q after Disconnect", got)
 		}
 	}
 	echo(t, other, otherServer)
-	if n := m.End("client"); n != 0 {
-		t.Errorf("%d connections are still known", n)
+	if n := m.Disconnect("client"); n != 0 {
+		t.Errorf("second Disconnect() = %d, want 0", n)
 	}
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
 	wait.Until(t, "two connections are open", func() bool { return m.Stats().Open == 2 })

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Of HTTP/2 (RFC 9113) and HPACK (RFC 7541).
+// Constants from HTTP/2 (RFC 9113) and HPACK (RFC 7541).
 const (
 	clientPreface    = 24 // bytes
 	frameHeaderBytes = 9
@@ -22,27 +22,25 @@ const (
 	hpackStatus200   = 0x88 // index 8 of the static table
 )
 
-// farewell rejects a connection whose handshake is done. A peer that speaks
-// gRPC gets an answer to its first call that says why; one that makes no call
-// within lingerTime gets nothing.
-func (m *Mux) farewell(c *conn, tc *tls.Conn, reason Reason, code codes.Code, why string) {
+// rejectWithStatus rejects a connection after its handshake. If a gRPC peer starts
+// an RPC within lingerTime, the RPC fails with code and msg.
+func (m *Mux) rejectWithStatus(c *conn, tc *tls.Conn, reason Reason, code codes.Code, msg string) {
 	defer m.reject(c, reason, nil)
 	if tc.ConnectionState().NegotiatedProtocol != alpnH2 || c.SetDeadline(time.Now().Add(lingerTime)) != nil {
 		return
 	}
-	// Who leaves before the answer needs none.
-	if stream, err := firstCall(tc); err == nil {
-		if _, err := tc.Write(refusal(stream, code, why)); err == nil && tc.CloseWrite() == nil {
-			// As in refuse: the answer must not be lost to a reset.
+	if stream, err := readFirstRequest(tc); err == nil {
+		if _, err := tc.Write(statusFrames(stream, code, msg)); err == nil && tc.CloseWrite() == nil {
+			// Drain so that a reset does not discard the response; see rejectAndDrain.
 			_, _ = io.CopyN(io.Discard, c.Conn, lingerBytes)
 		}
 	}
 }
 
-// firstCall opens HTTP/2 and reads up to the peer's first request, whose
-// stream it returns.
-func firstCall(peer io.ReadWriter) (stream uint32, err error) {
-	if _, err := peer.Write(frame(nil, frameSettings, 0, 0, nil)); err != nil {
+// readFirstRequest sends the HTTP/2 server preface and returns the stream ID of the
+// peer's first request.
+func readFirstRequest(peer io.ReadWriter) (stream uint32, err error) {
+	if _, err := peer.Write(appendFrame(nil, frameSettings, 0, 0, nil)); err != nil {
 		return 0, err
 	}
 	in := io.LimitReader(peer, lingerBytes)
@@ -64,25 +62,25 @@ func firstCall(peer io.ReadWriter) (stream uint32, err error) {
 	}
 }
 
-// refusal answers a gRPC call with a status and ends the connection.
-func refusal(stream uint32, code codes.Code, why string) []byte {
+// statusFrames encodes a trailers-only gRPC response followed by GOAWAY.
+func statusFrames(stream uint32, code codes.Code, msg string) []byte {
 	fields := []byte{hpackStatus200}
 	for _, f := range [][2]string{
-		{"content-type", "application/grpc"}, {"grpc-status", strconv.Itoa(int(code))}, {"grpc-message", why},
+		{"content-type", "application/grpc"}, {"grpc-status", strconv.Itoa(int(code))}, {"grpc-message", msg},
 	} {
-		// Literals without indexing, not compressed; none is longer than 126 bytes.
+		// Uncompressed literals without indexing. Each must be at most 126 bytes.
 		fields = append(fields, 0, byte(len(f[0])))
 		fields = append(fields, f[0]...)
 		fields = append(fields, byte(len(f[1])))
 		fields = append(fields, f[1]...)
 	}
-	b := frame(nil, frameHeaders, flagEndStream|flagEndHeaders, stream, fields)
-	// GOAWAY: the last stream that was looked at, and no error.
+	b := appendFrame(nil, frameHeaders, flagEndStream|flagEndHeaders, stream, fields)
+	// The GOAWAY payload is the last stream ID and NO_ERROR.
 	end := binary.BigEndian.AppendUint32(nil, stream)
-	return frame(b, frameGoAway, 0, 0, binary.BigEndian.AppendUint32(end, 0))
+	return appendFrame(b, frameGoAway, 0, 0, binary.BigEndian.AppendUint32(end, 0))
 }
 
-func frame(b []byte, kind, flags byte, stream uint32, payload []byte) []byte {
+func appendFrame(b []byte, kind, flags byte, stream uint32, payload []byte) []byte {
 	n := len(payload)
 	b = append(b, byte(n>>16), byte(n>>8), byte(n), kind, flags)
 	return append(binary.BigEndian.AppendUint32(b, stream), payload...)

@@ -2,6 +2,7 @@ package portmux
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"strings"
 	"testing"
@@ -10,44 +11,44 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// talker has said all that it will, and hears what is answered.
-type talker struct {
+// fakePeer supplies fixed input and records writes.
+type fakePeer struct {
 	*bytes.Reader
-	heard bytes.Buffer
+	written bytes.Buffer
 }
 
-func (t *talker) Write(p []byte) (int, error) { return t.heard.Write(p) }
+func (t *fakePeer) Write(p []byte) (int, error) { return t.written.Write(p) }
 
-// FuzzFirstCall: of a peer that is sent away, no more than a bound is read, and
-// what it hears is HTTP/2 that ends the call which it made.
+// FuzzFirstCall checks that reads from a rejected peer are bounded and that the
+// response is valid HTTP/2.
 func FuzzFirstCall(f *testing.F) {
 	preface := []byte(http2.ClientPreface)
-	f.Add(frame(frame(bytes.Clone(preface), frameSettings, 0, 0, nil), frameHeaders, flagEndHeaders, 1, []byte{0x82}))
-	f.Add(frame(bytes.Clone(preface), frameHeaders, 0, 1<<31|7, nil))
+	f.Add(appendFrame(appendFrame(bytes.Clone(preface), frameSettings, 0, 0, nil), frameHeaders, flagEndHeaders, 1, []byte{0x82}))
+	f.Add(appendFrame(bytes.Clone(preface), frameHeaders, 0, 1<<31|7, nil))
 	f.Add(append(bytes.Clone(preface), 0xff, 0xff, 0xff, 0, 0))
 	f.Add(preface[:5])
 	f.Fuzz(func(t *testing.T, data []byte) {
-		peer := &talker{Reader: bytes.NewReader(data)}
-		stream, err := firstCall(peer)
+		peer := &fakePeer{Reader: bytes.NewReader(data)}
+		stream, err := readFirstRequest(peer)
 		if read := len(data) - peer.Len(); read > lingerBytes {
-			t.Errorf("%d bytes were read, at most %d are", read, lingerBytes)
+			t.Errorf("read %d bytes, want at most %d", read, lingerBytes)
 		}
 		if err != nil {
 			return
 		}
-		if _, err := peer.Write(refusal(stream, codes.ResourceExhausted, strings.Repeat("x", 100))); err != nil {
+		if _, err := peer.Write(statusFrames(stream, codes.ResourceExhausted, strings.Repeat("x", 100))); err != nil {
 			t.Fatal(err)
 		}
-		in := http2.NewFramer(io.Discard, &peer.heard)
+		in := http2.NewFramer(io.Discard, &peer.written)
 		var last http2.Frame
 		for {
 			next, err := in.ReadFrame()
-			if err == io.EOF {
+			if errors.Is(err, io.EOF) {
 				break
 			}
-			// A request on no stream is the peer's own fault, and so is its answer.
+			// A request on stream 0 is invalid, and so is the response to it.
 			if err != nil && stream != 0 {
-				t.Fatalf("call on stream %d: the answer is no HTTP/2: %v", stream, err)
+				t.Fatalf("stream %d: invalid HTTP/2 response: %v", stream, err)
 			}
 			if err != nil {
 				return
@@ -55,7 +56,7 @@ func FuzzFirstCall(f *testing.F) {
 			last = next
 		}
 		if end, ok := last.(*http2.GoAwayFrame); !ok || end.LastStreamID != stream {
-			t.Errorf("the answer to a call on stream %d ends with %v", stream, last)
+			t.Errorf("stream %d: last frame = %v, want GOAWAY", stream, last)
 		}
 	})
 }

@@ -17,8 +17,8 @@ import (
 
 const (
 	alpnRaft = "trivet-raft/1"
-	// patience bounds every wait of these tests; none takes that long.
-	patience = 20 * time.Second
+	// testTimeout bounds waits for expected events.
+	testTimeout = 20 * time.Second
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -38,7 +38,7 @@ func newCluster(t *testing.T) cluster {
 	return cluster{t, ca}
 }
 
-// source issues a certificate for an hour from start on.
+// source returns credentials valid for an hour from start.
 func (c cluster) source(role pki.Role, name string, start time.Time) *pki.Source {
 	c.t.Helper()
 	id := pki.ID{Cluster: "prod", Role: role, Name: name}
@@ -49,7 +49,7 @@ func (c cluster) source(role pki.Role, name string, start time.Time) *pki.Source
 	return pki.NewSource(b)
 }
 
-// client returns the configuration of a peer that asks for alpn.
+// client returns a client configuration that offers alpn.
 func (c cluster) client(role pki.Role, alpn ...string) *tls.Config {
 	c.t.Helper()
 	return pki.ClientConfig(c.source(role, "peer", time.Now()), pki.Policy{ALPN: alpn})
@@ -74,7 +74,7 @@ func listen(t *testing.T) net.Listener {
 	return ln
 }
 
-// serve runs m until the test ends, and checks that it ends well.
+// serve runs m until the test ends and checks that it shuts down cleanly.
 func serve(t *testing.T, m *Mux) {
 	t.Helper()
 	done := make(chan error, 1)
@@ -89,7 +89,7 @@ func serve(t *testing.T, m *Mux) {
 	})
 }
 
-// start serves the ports of a fresh cluster.
+// start runs a Mux with a new CA.
 func start(t *testing.T, opts Options) (cluster, *Mux) {
 	t.Helper()
 	c := newCluster(t)
@@ -106,7 +106,7 @@ func dial(t *testing.T, m *Mux) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = nc.Close() })
-	if err := nc.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := nc.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return nc
@@ -122,7 +122,7 @@ func dialTLS(t *testing.T, m *Mux, conf *tls.Config) *tls.Conn {
 	return tc
 }
 
-// accept takes one connection of l.
+// accept returns the next connection from l.
 func accept(t *testing.T, l net.Listener) *tls.Conn {
 	t.Helper()
 	type result struct {
@@ -141,14 +141,14 @@ func accept(t *testing.T, l net.Listener) *tls.Conn {
 		}
 		t.Cleanup(func() { _ = r.nc.Close() })
 		return r.nc.(*tls.Conn)
-	case <-time.After(patience):
-		t.Fatal("nothing to accept")
+	case <-time.After(testTimeout):
+		t.Fatal("Accept() timed out")
 		return nil
 	}
 }
 
-// closed waits until the peer closed nc.
-func closed(t *testing.T, nc net.Conn) {
+// waitClosed waits for the peer to close nc.
+func waitClosed(t *testing.T, nc net.Conn) {
 	t.Helper()
 	_, err := io.Copy(io.Discard, nc)
 	var timeout net.Error
@@ -157,8 +157,7 @@ func closed(t *testing.T, nc net.Conn) {
 	}
 }
 
-
-// rejected returns the counters that are not zero.
+// rejected returns the non-zero rejection counters.
 func rejected(m *Mux) map[Reason]uint64 {
 	got := map[Reason]uint64{}
 	for r, n := range m.Stats().Rejected {
@@ -169,7 +168,7 @@ func rejected(m *Mux) map[Reason]uint64 {
 	return got
 }
 
-// echo sends one word both ways.
+// echo checks that data flows in both directions.
 func echo(t *testing.T, a, b net.Conn) {
 	t.Helper()
 	for _, end := range [][2]net.Conn{{a, b}, {b, a}} {

@@ -23,7 +23,7 @@ import (
 	"trivet/internal/pki"
 )
 
-// serveGRPC serves the health service on m and passes on who called.
+// serveGRPC serves the health service on m and reports the peer of each RPC.
 func serveGRPC(t *testing.T, m *Mux) <-chan peer.Peer {
 	t.Helper()
 	callers := make(chan peer.Peer, 64)
@@ -64,7 +64,7 @@ func explain(src *pki.Source) func(error) error {
 }
 
 func check(c healthpb.HealthClient, opts ...grpc.CallOption) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	_, err := c.Check(ctx, &healthpb.HealthCheckRequest{}, opts...)
 	return err
@@ -109,13 +109,13 @@ func TestGRPCAndRaftShareThePort(t *testing.T) {
 		t.Errorf("addresses %v, %v", caller.Addr, caller.LocalAddr)
 	}
 	if s := m.Stats(); s.Delivered[alpnRaft] != n || s.Delivered[alpnH2] != 1 || len(rejected(m)) > 0 {
-		t.Errorf("stats %+v", s)
+		t.Errorf("unexpected Stats(): %+v", s)
 	}
 }
 
-// TestRefusedGRPCClientLearnsWhy: the reason and the hint come through grpc-go
-// as an error of the call, even of a call that waits for a connection.
-func TestRefusedGRPCClientLearnsWhy(t *testing.T) {
+// The reason and hint of a handshake error reach the RPC's caller, even with
+// WaitForReady.
+func TestGRPCHandshakeErrors(t *testing.T) {
 	t.Parallel()
 	c, foreign := newCluster(t), newCluster(t)
 	m := New(listen(t), pki.ServerConfig(c.source(pki.RoleServer, "s1", time.Now()), pki.Policy{
@@ -134,7 +134,7 @@ func TestRefusedGRPCClientLearnsWhy(t *testing.T) {
 		{"foreign CA", foreign.source(pki.RoleClient, "a", time.Now()), pki.Policy{}, pki.ReasonForeignCA},
 		{"wrong role", c.source(pki.RoleViewer, "a", time.Now()), pki.Policy{}, pki.ReasonRefused},
 		{
-			"server is not what was wanted", c.source(pki.RoleClient, "a", time.Now()),
+			"unexpected server role", c.source(pki.RoleClient, "a", time.Now()),
 			pki.Policy{Roles: []pki.Role{pki.RoleNode}},
 			pki.ReasonWrongRole,
 		},
@@ -149,8 +149,9 @@ func TestRefusedGRPCClientLearnsWhy(t *testing.T) {
 	}
 }
 
-// refusedCall makes a call that has to be refused with a code and a reason.
-func refusedCall(t *testing.T, c cluster, m *Mux, code codes.Code, reason string) {
+// wantRPCError checks that an RPC on a new connection fails with code and a message
+// containing reason.
+func wantRPCError(t *testing.T, c cluster, m *Mux, code codes.Code, reason string) {
 	t.Helper()
 	conn, err := grpc.NewClient(m.Addr().String(), grpc.WithTransportCredentials(ClientCredentials(c.client(pki.RoleClient, alpnH2), nil)))
 	if err != nil {
@@ -159,11 +160,11 @@ func refusedCall(t *testing.T, c cluster, m *Mux, code codes.Code, reason string
 	defer conn.Close()
 	_, err = healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{})
 	if status.Code(err) != code || !strings.Contains(err.Error(), reason) {
-		t.Fatalf("got %v, want %s that says %q", err, code, reason)
+		t.Fatalf("Check() = %v, want %s containing %q", err, code, reason)
 	}
 }
 
-func TestExplainIsLeftOutAfterTheFirstRead(t *testing.T) {
+func TestExplainOnlyBeforeFirstRead(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	m := New(listen(t), c.server(), Options{})
@@ -172,8 +173,8 @@ func TestExplainIsLeftOutAfterTheFirstRead(t *testing.T) {
 	creds := ClientCredentials(c.client(pki.RoleClient, alpnH2), func(error) error {
 		return errs.New(codes.Unauthenticated, "EXPLAINED", "x")
 	})
-	for _, speak := range []bool{true, false} {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+	for _, sendData := range []bool{true, false} {
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		nc, info, err := creds.ClientHandshake(ctx, "ignored", dial(t, m))
 		if err != nil {
@@ -183,15 +184,15 @@ func TestExplainIsLeftOutAfterTheFirstRead(t *testing.T) {
 			t.Errorf("auth type %q", info.AuthType())
 		}
 		server := accept(t, l)
-		if speak {
+		if sendData {
 			echo(t, nc, server)
 		}
 		if err := server.Close(); err != nil {
 			t.Fatal(err)
 		}
 		_, err = nc.Read(make([]byte, 1))
-		if explained := errs.Reason(err) == "EXPLAINED"; explained == speak {
-			t.Errorf("server spoke: %v, error %v", speak, err)
+		if explained := errs.Reason(err) == "EXPLAINED"; explained == sendData {
+			t.Errorf("sendData=%v: Read() = %v", sendData, err)
 		}
 	}
 }
@@ -202,20 +203,20 @@ func TestCredentialsRefuseForeignConnections(t *testing.T) {
 	defer a.Close()
 	defer b.Close()
 	if _, _, err := Credentials().ServerHandshake(a); err == nil {
-		t.Error("took a plain connection")
+		t.Error("ServerHandshake() accepted a plaintext connection")
 	}
 	if _, _, err := Credentials().ServerHandshake(tls.Server(a, &tls.Config{})); err == nil {
-		t.Error("took a connection without handshake")
+		t.Error("ServerHandshake() accepted an incomplete handshake")
 	}
 	if _, _, err := Credentials().ClientHandshake(context.Background(), "", a); err == nil {
-		t.Error("dialled with a server's credentials")
+		t.Error("ClientHandshake() succeeded with server credentials")
 	}
 	if _, _, err := ClientCredentials(&tls.Config{}, nil).ServerHandshake(a); err == nil {
-		t.Error("accepted with a client's credentials")
+		t.Error("ServerHandshake() succeeded with client credentials")
 	}
 }
 
-func TestPlaintextGRPCIsTurnedAway(t *testing.T) {
+func TestPlaintextGRPCRejected(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	m := New(listen(t), c.server(), Options{})

@@ -6,13 +6,13 @@ import (
 	"sync"
 )
 
-// listener hands out the connections of one ALPN name.
+// listener queues the connections for one ALPN protocol.
 type listener struct {
 	addr  net.Addr
 	queue chan *tls.Conn
 	done  chan struct{}
 
-	mu     sync.Mutex // orders deliver and Close
+	mu     sync.Mutex // serializes deliver and Close
 	closed bool       // guarded by mu
 }
 
@@ -20,8 +20,8 @@ func newListener(addr net.Addr, backlog int) *listener {
 	return &listener{addr: addr, queue: make(chan *tls.Conn, backlog), done: make(chan struct{})}
 }
 
-// deliver puts c into the queue. It returns a reason when it did not, and c is
-// the caller's still.
+// deliver enqueues c. On failure it returns the reason, and the caller still owns
+// c.
 func (l *listener) deliver(c *tls.Conn) (Reason, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -68,7 +68,7 @@ func (l *listener) Close() error {
 	for {
 		select {
 		case c := <-l.queue:
-			// Not through TLS: its close notification could block.
+			// Bypass TLS, whose close_notify could block.
 			_ = c.NetConn().Close()
 		default:
 			return nil

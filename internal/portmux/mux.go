@@ -11,9 +11,11 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"trivet/internal/retry"
 )
 
-// Waits of the accept loop when the system is out of something.
+// Backoff bounds for temporary accept errors.
 const (
 	acceptBackoffMin = 5 * time.Millisecond
 	acceptBackoffMax = time.Second
@@ -25,57 +27,55 @@ type Mux struct {
 	conf  *tls.Config
 	opts  Options
 	count *counters
-	slots chan struct{} // one element per connection that has sent something and is being routed
+	slots chan struct{} // semaphore for MaxHandshakes
 	done  chan struct{} // closed by shutdown
 
 	// wg counts the accept loop and the goroutines of connections. Add is
 	// called under mu while closed is false, so never after Wait.
 	wg sync.WaitGroup
 
-	mu        sync.Mutex
-	serving   bool                      // guarded by mu
-	closed    bool                      // guarded by mu
-	listeners map[string]*listener      // guarded by mu
-	handlers  map[string]func(net.Conn) // guarded by mu
-	prefixes  []string                  // guarded by mu; longest first
-	owned     map[*conn]struct{}        // guarded by mu; to be closed by shutdown
-	pending   int                       // guarded by mu; connections being routed
-	addresses map[string]int            // guarded by mu; of these, by remote address
-	holders   map[string]map[*conn]bool // guarded by mu; open connections by identity
-	delivered map[string]uint64         // guarded by mu
-	rawCount  map[string]uint64         // guarded by mu
+	mu         sync.Mutex
+	serving    bool                      // guarded by mu
+	closed     bool                      // guarded by mu
+	listeners  map[string]*listener      // guarded by mu
+	handlers   map[string]func(net.Conn) // guarded by mu
+	prefixes   []string                  // guarded by mu; longest first
+	owned      map[*conn]struct{}        // guarded by mu; to be closed by shutdown
+	pending    int                       // guarded by mu; connections being routed
+	addresses  map[string]int            // guarded by mu; pending by remote host
+	byIdentity map[string]map[*conn]bool // guarded by mu; open connections by identity
+	delivered  map[string]uint64         // guarded by mu
+	rawCount   map[string]uint64         // guarded by mu
 }
 
-// New makes a Mux for ln, which it owns from then on. tlsConf decides who may
-// connect and lists, in NextProtos, the ALPN names that can be negotiated; it
-// is copied. Nothing is accepted before Serve.
+// New returns a Mux that takes ownership of ln. It uses a copy of tlsConf, whose
+// NextProtos must list every ALPN protocol. Call Serve to start accepting.
 func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 	opts = opts.withDefaults()
 	return &Mux{
-		ln:        ln,
-		conf:      watchHello(tlsConf),
-		opts:      opts,
-		count:     newCounters(),
-		slots:     make(chan struct{}, opts.MaxHandshakes),
-		done:      make(chan struct{}),
-		listeners: make(map[string]*listener),
-		handlers:  make(map[string]func(net.Conn)),
-		prefixes:  []string{RelayPreamble},
-		owned:     make(map[*conn]struct{}),
-		addresses: make(map[string]int),
-		holders:   make(map[string]map[*conn]bool),
-		delivered: make(map[string]uint64),
-		rawCount:  make(map[string]uint64),
+		ln:         ln,
+		conf:       withALPNCheck(tlsConf),
+		opts:       opts,
+		count:      newCounters(),
+		slots:      make(chan struct{}, opts.MaxHandshakes),
+		done:       make(chan struct{}),
+		listeners:  make(map[string]*listener),
+		handlers:   make(map[string]func(net.Conn)),
+		prefixes:   []string{RelayPreamble},
+		owned:      make(map[*conn]struct{}),
+		addresses:  make(map[string]int),
+		byIdentity: make(map[string]map[*conn]bool),
+		delivered:  make(map[string]uint64),
+		rawCount:   make(map[string]uint64),
 	}
 }
 
-// Addr returns the address of the port.
+// Addr returns the listening address.
 func (m *Mux) Addr() net.Addr { return m.ln.Addr() }
 
-// ALPN returns the listener of an ALPN name; as long as it is open, every call
-// with that name returns the same one. Its connections are *tls.Conn with the
-// handshake done and no deadline set. Closing it leaves the port and the other
-// names alone; peers that ask for its name are turned away then.
+// ALPN returns the listener for a protocol, creating one if none is open. It yields
+// *tls.Conn values with a completed handshake and no deadline. Closing it rejects
+// new connections for that protocol only.
 func (m *Mux) ALPN(name string) net.Listener {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -90,17 +90,16 @@ func (m *Mux) ALPN(name string) net.Listener {
 	return l
 }
 
-// Raw registers the handler of connections that start with prefix, or removes
-// it when handle is nil. The handler runs in a goroutine of its own, sees the
-// stream from its first byte, prefix included, with no deadline set, and must
-// close the connection. Close of the Mux ends connections whose handler still
-// runs and waits for it; a handler that returns early has taken the connection
-// away. The connection has NetConn and CloseWrite.
+// Raw registers the handler for connections that start with prefix, or removes it
+// if handle is nil. It panics if prefix is empty or could start a TLS handshake.
 //
-// Raw panics when prefix is empty or looks like TLS.
+// Each handler call runs in its own goroutine and is responsible for closing the
+// connection, which replays the prefix, has no deadline, and implements NetConn and
+// CloseWrite. Mux.Close closes the connections of running handlers and waits for
+// them. A handler that returns keeps its connection.
 func (m *Mux) Raw(prefix string, handle func(net.Conn)) {
 	if prefix == "" || prefix[0] == tlsHandshake {
-		panic(fmt.Sprintf("portmux: raw prefix %q cannot be told from TLS", prefix))
+		panic(fmt.Sprintf("portmux: raw prefix %q conflicts with TLS", prefix))
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -110,17 +109,17 @@ func (m *Mux) Raw(prefix string, handle func(net.Conn)) {
 	}
 	m.handlers[prefix] = handle
 	if !slices.Contains(m.prefixes, prefix) {
-		// A new slice: goroutines that sniff hold the old one.
+		// Copy: peek reads the old slice without the lock.
 		m.prefixes = append(slices.Clone(m.prefixes), prefix)
 		slices.SortFunc(m.prefixes, func(a, b string) int { return len(b) - len(a) })
 	}
 }
 
-// Serve accepts connections until ctx ends or Close is called, and then
-// returns nil, or until the port breaks; a Close that came first makes no
-// difference. When it returns, the Mux is closed and all its goroutines are
-// gone. It refuses, leaving the Mux as it is, when the Mux is served already,
-// or when a listener's ALPN name is not in the TLS configuration.
+// Serve accepts connections until ctx is done, the Mux is closed or the listener
+// fails, and returns an error in the last case. It closes the Mux before returning.
+//
+// Serve fails without side effects if it is already running or if a listener's
+// protocol is missing from the TLS configuration.
 func (m *Mux) Serve(ctx context.Context) error {
 	if ok, err := m.start(); !ok {
 		return err
@@ -138,8 +137,7 @@ func (m *Mux) Serve(ctx context.Context) error {
 	return errors.Join(err, m.Close())
 }
 
-// start marks the Mux as serving and counts the accept loop, unless there is
-// nothing to serve.
+// start registers the accept loop and reports whether it should run.
 func (m *Mux) start() (bool, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -147,12 +145,12 @@ func (m *Mux) start() (bool, error) {
 		return false, nil
 	}
 	if m.serving {
-		return false, fmt.Errorf("serve %s: already served", m.ln.Addr())
+		return false, fmt.Errorf("serve %s: already serving", m.ln.Addr())
 	}
 	for name := range m.listeners {
 		if !slices.Contains(m.conf.NextProtos, name) {
 			return false, fmt.Errorf("serve %s: the TLS configuration does not offer protocol %q, "+
-				"so its listener would wait forever", m.ln.Addr(), name)
+				"which has a listener", m.ln.Addr(), name)
 		}
 	}
 	m.serving = true
@@ -160,16 +158,16 @@ func (m *Mux) start() (bool, error) {
 	return true, nil
 }
 
-// Close closes the port, all listeners and every connection that the Mux still
-// owns, and waits for its goroutines. Connections that were handed over stay
-// open. It may be called again.
+// Close closes the port, the listeners and all connections that the Mux still owns,
+// and waits for its goroutines. Accepted connections stay open. Close is
+// idempotent.
 func (m *Mux) Close() error {
 	m.shutdown()
 	m.wg.Wait()
 	return nil
 }
 
-// shutdown starts what Close waits for.
+// shutdown is like Close but does not wait.
 func (m *Mux) shutdown() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -178,23 +176,22 @@ func (m *Mux) shutdown() {
 	}
 	m.closed = true
 	close(m.done)
-	// An error here means that the port is closed already, which is what is
-	// wanted.
+	// Fails only if the listener is already closed.
 	_ = m.ln.Close()
 	for _, l := range m.listeners {
 		_ = l.Close() // never fails
 	}
 	for c := range m.owned {
-		_ = c.Close() // its goroutine is going to notice
+		_ = c.Close() // unblocks its goroutine
 	}
 }
 
 func (m *Mux) acceptLoop() error {
-	var backoff time.Duration
+	backoff := retry.Backoff{Min: acceptBackoffMin, Max: acceptBackoffMax}
 	for {
 		nc, err := m.ln.Accept()
 		if err == nil {
-			backoff = 0
+			backoff.Reset()
 			m.admit(nc)
 			continue
 		}
@@ -203,12 +200,11 @@ func (m *Mux) acceptLoop() error {
 			return nil
 		default:
 		}
-		if !passing(err) {
+		if !isTemporary(err) {
 			return fmt.Errorf("accept on %s: %w", m.ln.Addr(), err)
 		}
 		m.count.acceptErrors.Add(1)
-		backoff = min(max(2*backoff, acceptBackoffMin), acceptBackoffMax)
-		wait := time.NewTimer(backoff)
+		wait := time.NewTimer(backoff.Next())
 		select {
 		case <-wait.C:
 		case <-m.done:
@@ -218,11 +214,10 @@ func (m *Mux) acceptLoop() error {
 	}
 }
 
-// passing tells whether accept may work again later. Lack of descriptors,
-// buffers or memory passes, and on Linux accept also reports network errors of
-// the connection that it would have returned. Only errors that say that there
-// is no listening socket do not pass.
-func passing(err error) bool {
+// isTemporary reports whether Accept should be retried after err. Linux also
+// reports resource exhaustion and per-connection network errors from accept, so
+// only an invalid listening socket is fatal.
+func isTemporary(err error) bool {
 	var errno syscall.Errno
 	if !errors.As(err, &errno) {
 		return false
@@ -234,30 +229,28 @@ func passing(err error) bool {
 	return true
 }
 
-// admit starts the routing of a new connection, or closes it.
+// admit starts routing nc, or rejects it.
 func (m *Mux) admit(nc net.Conn) {
 	m.count.accepted.Add(1)
 	c := &conn{Conn: nc, open: &m.count.open}
-	// Somewhat more than MaxConns may come as far as the handshake, so that those
-	// that are too many can be told why.
+	// Let some connections over MaxConns finish the handshake, so that they can
+	// receive an error status.
 	if m.count.open.Add(1) > int64(m.opts.MaxConns+m.opts.MaxHandshakes) {
 		m.reject(c, ReasonConnLimit, nil)
 		return
 	}
-	if reason := m.enter(c); reason != "" {
+	if reason := m.addPending(c); reason != "" {
 		m.reject(c, reason, nil)
 		return
 	}
 	go m.handle(c)
 }
 
-// enter takes c among the connections being routed, or says why not. A peer
-// that sends nothing takes no handshake slot, and one address does not take
-// all places.
-func (m *Mux) enter(c *conn) Reason {
+// addPending registers c as pending, or returns the reason to reject it.
+func (m *Mux) addPending(c *conn) Reason {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	host := hostOf(c)
+	host := remoteHost(c)
 	switch {
 	case m.closed:
 		return ReasonShutdown
@@ -273,17 +266,17 @@ func (m *Mux) enter(c *conn) Reason {
 	return ""
 }
 
-// routed ends what enter began.
-func (m *Mux) routed(c *conn) {
+// removePending removes c from the pending counts.
+func (m *Mux) removePending(c *conn) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.pending--
-	lower(m.addresses, hostOf(c))
+	decrement(m.addresses, remoteHost(c))
 }
 
-// hold counts c as one of its identity's connections until it is closed, or
-// says that there are enough of them.
-func (m *Mux) hold(c *conn, state tls.ConnectionState) bool {
+// trackIdentity counts c against its identity until it is closed. It reports false
+// if the identity is at its limit.
+func (m *Mux) trackIdentity(c *conn, state tls.ConnectionState) bool {
 	if m.opts.Identify == nil {
 		return true
 	}
@@ -293,44 +286,44 @@ func (m *Mux) hold(c *conn, state tls.ConnectionState) bool {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if limit > 0 && len(m.holders[name]) >= limit {
+	if limit > 0 && len(m.byIdentity[name]) >= limit {
 		return false
 	}
-	if m.holders[name] == nil {
-		m.holders[name] = make(map[*conn]bool)
+	if m.byIdentity[name] == nil {
+		m.byIdentity[name] = make(map[*conn]bool)
 	}
-	m.holders[name][c] = true
+	m.byIdentity[name][c] = true
 	c.onClose = func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if delete(m.holders[name], c); len(m.holders[name]) == 0 {
-			delete(m.holders, name)
+		if delete(m.byIdentity[name], c); len(m.byIdentity[name]) == 0 {
+			delete(m.byIdentity, name)
 		}
 	}
 	return true
 }
 
-// End closes the open connections of an identity, as Options.Identify names it,
-// and returns how many there were.
-func (m *Mux) End(name string) int {
+// Disconnect closes all connections for which Options.Identify returned name, and
+// returns their number.
+func (m *Mux) Disconnect(name string) int {
 	m.mu.Lock()
-	conns := slices.Collect(maps.Keys(m.holders[name]))
+	conns := slices.Collect(maps.Keys(m.byIdentity[name]))
 	m.mu.Unlock()
 	for _, c := range conns {
-		_ = c.Close() // its reader is going to notice
+		_ = c.Close()
 	}
 	return len(conns)
 }
 
-// lower takes one off a count and forgets it at 0.
-func lower(counts map[string]int, key string) {
+// decrement decrements counts[key] and deletes it at zero.
+func decrement(counts map[string]int, key string) {
 	if counts[key]--; counts[key] <= 0 {
 		delete(counts, key)
 	}
 }
 
-// hostOf is the remote address without its port.
-func hostOf(c *conn) string {
+// remoteHost returns c's remote address without the port.
+func remoteHost(c *conn) string {
 	host, _, err := net.SplitHostPort(c.RemoteAddr().String())
 	if err != nil {
 		return c.RemoteAddr().String()
@@ -349,7 +342,7 @@ func (m *Mux) disown(c *conn) {
 func (m *Mux) reject(c *conn, reason Reason, err error) {
 	select {
 	case <-m.done:
-		// Whatever the connection ended with, this is why.
+		// Shutdown is the real cause of any error by now.
 		reason = ReasonShutdown
 	default:
 	}
@@ -357,5 +350,5 @@ func (m *Mux) reject(c *conn, reason Reason, err error) {
 	if m.opts.OnReject != nil {
 		m.opts.OnReject(Rejection{Remote: c.RemoteAddr(), Reason: reason, Err: err})
 	}
-	_ = c.Close() // nothing is owed to this peer
+	_ = c.Close()
 }

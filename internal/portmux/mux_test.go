@@ -35,7 +35,7 @@ func TestRawHandlerSeesEveryByte(t *testing.T) {
 	})
 	const sent = "TRVT\x01 and what follows"
 	nc := dial(t, m)
-	for i := range len(sent) { // as unkind as a network can be
+	for i := range len(sent) { // one byte at a time
 		if _, err := nc.Write([]byte{sent[i]}); err != nil {
 			t.Fatal(err)
 		}
@@ -46,24 +46,24 @@ func TestRawHandlerSeesEveryByte(t *testing.T) {
 	if s := <-got; s != sent {
 		t.Errorf("handler saw %q, want %q", s, sent)
 	}
-	closed(t, nc)
-	wait.Until(t, "nothing open", func() bool { return m.Stats().Open == 0 })
+	waitClosed(t, nc)
+	wait.Until(t, "all connections to close", func() bool { return m.Stats().Open == 0 })
 	if s := m.Stats(); s.Raw[RelayPreamble] != 1 || len(rejected(m)) > 0 {
-		t.Errorf("stats %+v", s)
+		t.Errorf("unexpected Stats(): %+v", s)
 	}
 }
 
-func TestRawHandlersComeAndGo(t *testing.T) {
+func TestRawHandlerRegistration(t *testing.T) {
 	t.Parallel()
 	_, m := start(t, Options{})
-	answer := func(s string) func(net.Conn) {
+	replyWith := func(s string) func(net.Conn) {
 		return func(nc net.Conn) {
 			defer nc.Close()
 			_, _ = io.CopyN(io.Discard, nc, 6)
 			_, _ = io.WriteString(nc, s)
 		}
 	}
-	ask := func(s string) string {
+	roundTrip := func(s string) string {
 		nc := dial(t, m)
 		if _, err := io.WriteString(nc, s); err != nil {
 			t.Fatal(err)
@@ -74,19 +74,19 @@ func TestRawHandlersComeAndGo(t *testing.T) {
 		}
 		return string(b)
 	}
-	m.Raw(RelayPreamble, answer("short"))
-	m.Raw("TRVT2", answer("long"))
+	m.Raw(RelayPreamble, replyWith("short"))
+	m.Raw("TRVT2", replyWith("long"))
 	var got []string
 	for _, s := range []string{"TRVT1.", "TRVT2."} {
-		got = append(got, ask(s))
+		got = append(got, roundTrip(s))
 	}
 	m.Raw(RelayPreamble, nil)
-	got = append(got, ask("TRVT1."))
+	got = append(got, roundTrip("TRVT1."))
 	if diff := cmp.Diff([]string{"short", "long", ""}, got); diff != "" {
 		t.Errorf("answers (-want +got):\n%s", diff)
 	}
 	if diff := cmp.Diff(map[Reason]uint64{ReasonNoHandler: 1}, rejected(m)); diff != "" {
-		t.Errorf("counted (-want +got):\n%s", diff)
+		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	for _, bad := range []string{"", "\x16ab"} {
 		func() {
@@ -95,12 +95,12 @@ func TestRawHandlersComeAndGo(t *testing.T) {
 					t.Errorf("Raw(%q) did not panic", bad)
 				}
 			}()
-			m.Raw(bad, answer(""))
+			m.Raw(bad, replyWith(""))
 		}()
 	}
 }
 
-func TestCloseEndsWhatIsBeingRouted(t *testing.T) {
+func TestCloseDropsPendingConnections(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	m := New(listen(t), c.server(), Options{HandshakeTimeout: time.Hour})
@@ -119,7 +119,7 @@ func TestCloseEndsWhatIsBeingRouted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	handed := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
+	accepted := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	queued := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	wait.Until(t, "queued", func() bool { return m.Stats().Queued[alpnH2] == 1 })
@@ -129,14 +129,14 @@ func TestCloseEndsWhatIsBeingRouted(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, nc := range []net.Conn{silent, half, raw, queued.NetConn()} {
-		closed(t, nc)
+		waitClosed(t, nc)
 	}
-	echo(t, handed, server) // is ours, not the mux's
+	echo(t, accepted, server) // accepted connections survive Close
 	if diff := cmp.Diff(map[Reason]uint64{ReasonShutdown: 2}, rejected(m)); diff != "" {
-		t.Errorf("counted (-want +got):\n%s", diff)
+		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	if s := m.Stats(); s.Open != 1 || s.Pending != 0 {
-		t.Errorf("stats %+v", s)
+		t.Errorf("unexpected Stats(): %+v", s)
 	}
 	if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("Accept after Close: %v", err)
@@ -174,22 +174,22 @@ func TestServeEndsWithItsContext(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- m.Serve(ctx) }()
 	nc := dial(t, m)
-	wait.Until(t, "being routed", func() bool { return m.Stats().Pending == 1 })
+	wait.Until(t, "a pending connection", func() bool { return m.Stats().Pending == 1 })
 	cancel()
 	if err := <-done; err != nil {
 		t.Errorf("Serve: %v", err)
 	}
-	closed(t, nc)
+	waitClosed(t, nc)
 }
 
-func TestServeRefuses(t *testing.T) {
+func TestServeErrors(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 
 	m := New(listen(t), c.server(), Options{})
 	m.ALPN("trivet-watch/1")
 	if err := m.Serve(context.Background()); err == nil || !strings.Contains(err.Error(), "trivet-watch/1") {
-		t.Errorf("a listener that nobody can reach: %v", err)
+		t.Errorf("Serve() = %v, want an error naming the missing protocol", err)
 	}
 	if err := m.Close(); err != nil {
 		t.Fatal(err)
@@ -203,40 +203,40 @@ func TestServeRefuses(t *testing.T) {
 	dial(t, m)
 	wait.Until(t, "served", func() bool { return m.Stats().Accepted == 1 })
 	if err := m.Serve(context.Background()); err == nil {
-		t.Error("served twice")
+		t.Error("second Serve() succeeded")
 	}
 }
 
-func TestListenerClosesAlone(t *testing.T) {
+func TestListenerClose(t *testing.T) {
 	t.Parallel()
 	c, m := start(t, Options{})
 	h2, raft := m.ALPN(alpnH2), m.ALPN(alpnRaft)
 	if m.ALPN(alpnH2) != h2 {
-		t.Error("a second listener for the same name")
+		t.Error("ALPN() returned a second listener for the same protocol")
 	}
 	if err := errors.Join(h2.Close(), h2.Close()); err != nil {
 		t.Fatal(err)
 	}
-	closed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
+	waitClosed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
 	if diff := cmp.Diff(map[Reason]uint64{ReasonALPN: 1}, rejected(m)); diff != "" {
-		t.Errorf("counted (-want +got):\n%s", diff)
+		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	echo(t, dialTLS(t, m, c.client(pki.RoleServer, alpnRaft)), accept(t, raft))
 
-	again := m.ALPN(alpnH2)
-	if again.Addr() != m.Addr() {
-		t.Errorf("address %v, want %v", again.Addr(), m.Addr())
+	reopened := m.ALPN(alpnH2)
+	if reopened.Addr() != m.Addr() {
+		t.Errorf("address %v, want %v", reopened.Addr(), m.Addr())
 	}
-	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, again))
+	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, reopened))
 }
 
-// flaky fails to accept with the given errors first.
-type flaky struct {
+// flakyListener returns queued errors before accepting.
+type flakyListener struct {
 	net.Listener
 	errs chan error
 }
 
-func (f *flaky) Accept() (net.Conn, error) {
+func (f *flakyListener) Accept() (net.Conn, error) {
 	select {
 	case err := <-f.errs:
 		return nil, &net.OpError{Op: "accept", Net: "tcp", Err: os.NewSyscallError("accept4", err)}
@@ -245,27 +245,27 @@ func (f *flaky) Accept() (net.Conn, error) {
 	}
 }
 
-func TestAcceptOutlivesLackOfResources(t *testing.T) {
+func TestAcceptRetriesTemporaryErrors(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	ln := &flaky{listen(t), make(chan error, 8)}
-	passing := []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM, syscall.ECONNABORTED}
-	for _, err := range passing {
+	ln := &flakyListener{listen(t), make(chan error, 8)}
+	temporary := []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM, syscall.ECONNABORTED}
+	for _, err := range temporary {
 		ln.errs <- err
 	}
 	m := New(ln, c.server(), Options{})
 	l := m.ALPN(alpnH2)
 	serve(t, m)
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
-	if n := m.Stats().AcceptErrors; n != uint64(len(passing)) {
-		t.Errorf("%d accept errors counted, want %d", n, len(passing))
+	if n := m.Stats().AcceptErrors; n != uint64(len(temporary)) {
+		t.Errorf("%d accept errors counted, want %d", n, len(temporary))
 	}
 }
 
 func TestCloseInterruptsBackoff(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	ln := &flaky{listen(t), make(chan error)}
+	ln := &flakyListener{listen(t), make(chan error)}
 	m := New(ln, c.server(), Options{})
 	stop := make(chan struct{})
 	fed := make(chan struct{})
@@ -280,8 +280,8 @@ func TestCloseInterruptsBackoff(t *testing.T) {
 		}
 	}()
 	serve(t, m)
-	// The loop blocks in a real accept as soon as it comes before the next
-	// error; a connection brings it back.
+	// The loop blocks in a real Accept whenever no error is ready; dialing unblocks
+	// it.
 	dial(t, m)
 	wait.Until(t, "an error", func() bool { dial(t, m); return m.Stats().AcceptErrors >= 3 })
 	if err := m.Close(); err != nil {
@@ -295,7 +295,7 @@ func TestBrokenPortEndsServe(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	for _, broken := range []error{syscall.EBADF, syscall.EINVAL, errors.New("no errno")} {
-		ln := &flaky{listen(t), make(chan error, 1)}
+		ln := &flakyListener{listen(t), make(chan error, 1)}
 		ln.errs <- broken
 		m := New(ln, c.server(), Options{})
 		l := m.ALPN(alpnH2)
@@ -303,13 +303,13 @@ func TestBrokenPortEndsServe(t *testing.T) {
 			t.Errorf("Serve: %v, want %v", err, broken)
 		}
 		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("Accept after that: %v", err)
+			t.Errorf("Accept() = %v, want net.ErrClosed", err)
 		}
 	}
 }
 
-// deadlines records what is set on the connections of a listener.
-type deadlines struct {
+// deadlineListener records the last deadline set on its connections.
+type deadlineListener struct {
 	net.Listener
 	last *atomic.Value // time.Time
 }
@@ -319,7 +319,7 @@ type deadlineConn struct {
 	last *atomic.Value
 }
 
-func (d deadlines) Accept() (net.Conn, error) {
+func (d deadlineListener) Accept() (net.Conn, error) {
 	nc, err := d.Listener.Accept()
 	if err != nil {
 		return nil, err
@@ -332,11 +332,11 @@ func (d deadlineConn) SetDeadline(t time.Time) error {
 	return d.Conn.SetDeadline(t)
 }
 
-func TestNoDeadlineIsLeftOnHandedOverConnections(t *testing.T) {
+func TestDeadlineCleared(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	var last atomic.Value
-	m := New(deadlines{listen(t), &last}, c.server(), Options{})
+	m := New(deadlineListener{listen(t), &last}, c.server(), Options{})
 	l := m.ALPN(alpnH2)
 	checked := make(chan struct{})
 	check := func() {
@@ -363,7 +363,7 @@ func TestNoDeadlineIsLeftOnHandedOverConnections(t *testing.T) {
 	<-checked
 }
 
-func TestEarlyDataOfTheClientIsKept(t *testing.T) {
+func TestDataBeforeAccept(t *testing.T) {
 	t.Parallel()
 	c, m := start(t, Options{})
 	l := m.ALPN(alpnH2)

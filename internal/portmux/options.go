@@ -6,66 +6,57 @@ import (
 	"time"
 )
 
-// Defaults of Options.
+// Defaults for Options.
 const (
-	// DefaultHandshakeTimeout is long enough for three round trips over a
-	// satellite and short enough to make holding a slot expensive.
+	// DefaultHandshakeTimeout allows three round trips over a satellite link.
 	DefaultHandshakeTimeout = 5 * time.Second
 	// DefaultMaxHandshakes lets a fleet of thousands reconnect within seconds:
 	// a handshake costs about a millisecond of CPU time.
 	DefaultMaxHandshakes = 256
-	// DefaultMaxPending bounds the connections whose first byte has not come.
-	// Such a one costs a goroutine and nothing else.
+	// DefaultMaxPending can be high because a silent connection costs only a
+	// goroutine.
 	DefaultMaxPending = 2048
-	// DefaultMaxPerAddress keeps one address from holding all handshakes. Many
-	// peers may share an address behind a translator, but a handshake takes
-	// milliseconds, and who was turned away comes again.
+	// DefaultMaxPerAddress keeps one host from using every handshake slot. It
+	// suffices behind NAT because handshakes are short and rejected peers retry.
 	DefaultMaxPerAddress = 64
 	// DefaultMaxConns is the number of connections that a server is sized for.
 	DefaultMaxConns = 15_000
-	// DefaultBacklog is the length of a listener's queue. Receivers start a
-	// goroutine per connection, so a full queue means that one hangs.
+	// DefaultBacklog fills up only if the goroutine calling Accept is stuck.
 	DefaultBacklog = 128
 )
 
-// Options tunes a Mux. In every field zero means the default.
+// Options configures a Mux. Zero values select the defaults.
 type Options struct {
-	// HandshakeTimeout is the time from accept to the end of the handshake (or
-	// to the recognition of a raw protocol).
+	// HandshakeTimeout limits the time from accepting a connection to routing it.
 	HandshakeTimeout time.Duration
-	// MaxHandshakes bounds the connections that have sent something and are not
-	// routed yet. Each costs a goroutine and some 20 KiB.
+	// MaxHandshakes limits concurrent handshakes. Each uses a goroutine and about 20
+	// KiB.
 	MaxHandshakes int
-	// MaxPending bounds the connections that are not routed yet, those that have
-	// sent nothing included.
+	// MaxPending limits unrouted connections, including those that have sent no data.
 	MaxPending int
-	// MaxPerAddress bounds the connections of one remote address that are not
-	// routed yet.
+	// MaxPerAddress limits unrouted connections per remote host.
 	MaxPerAddress int
-	// Identify, if set, names who is at the other end after the handshake, and
-	// how many open connections with that name there may be; 0: any number. One
-	// without a name is neither bounded nor found by End.
+	// Identify, if set, returns the peer's identity and its connection limit, or 0
+	// for no limit. Connections with an empty name are not tracked.
 	Identify func(tls.ConnectionState) (name string, limit int)
-	// MaxConns bounds the connections that are handed over and not closed. What
-	// comes beyond it is refused after the handshake, with a reason where the
-	// protocol has room for one.
+	// MaxConns limits open connections. Excess connections are rejected after the
+	// handshake, with a gRPC status where possible.
 	MaxConns int
-	// Backlog bounds the connections that wait in one listener for Accept.
+	// Backlog limits the connections queued per listener.
 	Backlog int
-	// OnReject, if set, is told of each connection that was turned away, after
-	// it was counted. It may be called from several goroutines, must not block
-	// and must not call Close. Peers can cause any number of calls: limit what
-	// is logged.
+	// OnReject, if set, is called for each rejected connection. It may run
+	// concurrently and must not block or call Close. Unauthenticated peers can
+	// trigger it, so rate-limit any logging.
 	OnReject func(Rejection)
 }
 
-// Rejection tells of one connection that was turned away.
+// A Rejection describes a rejected connection.
 type Rejection struct {
 	// Remote is the address of the peer.
 	Remote net.Addr
-	// Reason is what was counted.
+	// Reason classifies the rejection.
 	Reason Reason
-	// Err says more where there is more to say; may be nil.
+	// Err is the underlying error, if any.
 	Err error
 }
 

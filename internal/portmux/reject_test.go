@@ -15,23 +15,22 @@ import (
 	"trivet/test/wait"
 )
 
-// TestTurnedAway: every peer that does not belong here is closed, counted once
-// and reported once, and nothing of it is left.
-func TestTurnedAway(t *testing.T) {
+// Each rejected connection is closed, counted once and reported once.
+func TestReject(t *testing.T) {
 	t.Parallel()
 	c, foreign := newCluster(t), newCluster(t)
-	say := func(s string) func(*testing.T, net.Conn) {
+	send := func(s string) func(*testing.T, net.Conn) {
 		return func(t *testing.T, nc net.Conn) {
 			if _, err := io.WriteString(nc, s); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	shake := func(conf *tls.Config) func(*testing.T, net.Conn) {
+	handshake := func(conf *tls.Config) func(*testing.T, net.Conn) {
 		return func(t *testing.T, nc net.Conn) {
 			tc := tls.Client(nc, conf)
 			if err := tc.Handshake(); err == nil {
-				// TLS 1.3: the refusal comes with the first read.
+				// TLS 1.3 reports the rejection on the first read.
 				if n, err := tc.Read(make([]byte, 1)); err == nil {
 					t.Errorf("read %d bytes", n)
 				}
@@ -41,8 +40,8 @@ func TestTurnedAway(t *testing.T) {
 	}
 	old := c.client(pki.RoleClient, alpnH2)
 	old.MinVersion, old.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
-	credulous := foreign.client(pki.RoleClient, alpnH2)
-	credulous.VerifyConnection = nil // so that it is the server that refuses
+	unverified := foreign.client(pki.RoleClient, alpnH2)
+	unverified.VerifyConnection = nil // leave the rejection to the server
 	anonymous := c.client(pki.RoleClient, alpnH2)
 	anonymous.GetClientCertificate = nil
 
@@ -52,25 +51,25 @@ func TestTurnedAway(t *testing.T) {
 		reason Reason
 		cause  string // reason of the error that OnReject gets
 	}{
-		{"garbage", say("\x00\x01\x02\x03\x04\x05\x06\x07"), ReasonUnknown, ""},
-		{"ssh", say("SSH-2.0-x\r\n"), ReasonUnknown, ""},
-		{"HTTP", say("GET / HTTP/1.1\r\nHost: x\r\n\r\n"), ReasonHTTP, ""},
-		{"HTTP/2 without TLS", say("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), ReasonHTTP, ""},
-		{"relay without handler", say("TRVT\x01rest"), ReasonNoHandler, ""},
-		{"TLS record with garbage", say("\x16\x03\x01\x00\x04abcd"), ReasonHandshake, ""},
+		{"garbage", send("\x00\x01\x02\x03\x04\x05\x06\x07"), ReasonUnknown, ""},
+		{"ssh", send("SSH-2.0-x\r\n"), ReasonUnknown, ""},
+		{"HTTP", send("GET / HTTP/1.1\r\nHost: x\r\n\r\n"), ReasonHTTP, ""},
+		{"HTTP/2 without TLS", send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), ReasonHTTP, ""},
+		{"relay without handler", send("TRVT\x01rest"), ReasonNoHandler, ""},
+		{"TLS record with garbage", send("\x16\x03\x01\x00\x04abcd"), ReasonHandshake, ""},
 		{"health check of a load balancer", func(_ *testing.T, nc net.Conn) { _ = nc.Close() }, ReasonPeerClosed, ""},
-		{"silence", say(""), ReasonTimeout, ""},
-		{"half a preamble", say("TRV"), ReasonTimeout, ""},
-		{"half a hello", say("\x16\x03\x01\x01\x00\x01"), ReasonTimeout, ""},
-		{"foreign CA", shake(credulous), ReasonCertificate, pki.ReasonForeignCA},
-		{"peer that does not trust us", shake(foreign.client(pki.RoleClient, alpnH2)), ReasonHandshake, pki.ReasonRefused},
-		{"wrong role for the protocol", shake(c.client(pki.RoleClient, alpnRaft)), ReasonCertificate, pki.ReasonWrongRole},
-		{"other protocol", shake(c.client(pki.RoleClient, "smtp")), ReasonALPN, ""},
-		{"HTTP/1.1 over TLS", shake(c.client(pki.RoleClient, "http/1.1")), ReasonALPN, ""},
-		{"no protocol", shake(c.client(pki.RoleClient)), ReasonALPN, ""},
-		{"protocol without listener", shake(c.client(pki.RoleServer, alpnRaft)), ReasonALPN, ""},
-		{"TLS 1.2", shake(old), ReasonHandshake, ""},
-		{"no certificate", shake(anonymous), ReasonHandshake, ""},
+		{"silence", send(""), ReasonTimeout, ""},
+		{"half a preamble", send("TRV"), ReasonTimeout, ""},
+		{"half a hello", send("\x16\x03\x01\x01\x00\x01"), ReasonTimeout, ""},
+		{"foreign CA", handshake(unverified), ReasonCertificate, pki.ReasonForeignCA},
+		{"peer that does not trust us", handshake(foreign.client(pki.RoleClient, alpnH2)), ReasonHandshake, pki.ReasonRefused},
+		{"wrong role for the protocol", handshake(c.client(pki.RoleClient, alpnRaft)), ReasonCertificate, pki.ReasonWrongRole},
+		{"other protocol", handshake(c.client(pki.RoleClient, "smtp")), ReasonALPN, ""},
+		{"HTTP/1.1 over TLS", handshake(c.client(pki.RoleClient, "http/1.1")), ReasonALPN, ""},
+		{"no protocol", handshake(c.client(pki.RoleClient)), ReasonALPN, ""},
+		{"protocol without listener", handshake(c.client(pki.RoleServer, alpnRaft)), ReasonALPN, ""},
+		{"TLS 1.2", handshake(old), ReasonHandshake, ""},
+		{"no certificate", handshake(anonymous), ReasonHandshake, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
@@ -98,15 +97,15 @@ func TestTurnedAway(t *testing.T) {
 					t.Errorf("cause %v (%s), want %s", got, errs.Reason(got), tc.cause)
 				}
 			}
-			if nc.SetDeadline(time.Now().Add(patience)) == nil { // not closed by the peer function
-				closed(t, nc)
+			if nc.SetDeadline(time.Now().Add(testTimeout)) == nil { // not closed by the peer function
+				waitClosed(t, nc)
 			}
 			if diff := cmp.Diff(map[Reason]uint64{tc.reason: 1}, rejected(m)); diff != "" {
-				t.Errorf("counted (-want +got):\n%s", diff)
+				t.Errorf("rejections (-want +got):\n%s", diff)
 			}
-			wait.Until(t, "nothing open", func() bool { s := m.Stats(); return s.Open == 0 && s.Handshaking == 0 })
+			wait.Until(t, "all connections to close", func() bool { s := m.Stats(); return s.Open == 0 && s.Handshaking == 0 })
 			if s := m.Stats(); s.Accepted != 1 || len(s.Delivered) > 0 {
-				t.Errorf("stats %+v", s)
+				t.Errorf("unexpected Stats(): %+v", s)
 			}
 			if len(reports) > 0 {
 				t.Errorf("reported again: %+v", <-reports)
@@ -115,9 +114,8 @@ func TestTurnedAway(t *testing.T) {
 	}
 }
 
-// TestAlertReachesAClientThatTalks: a refused client that has sent data
-// already gets the alert, not a reset.
-func TestAlertReachesAClientThatTalks(t *testing.T) {
+// A rejected client that has already sent data gets the alert, not a reset.
+func TestAlertWithUnreadData(t *testing.T) {
 	t.Parallel()
 	c, m := start(t, Options{})
 	expired := c.source(pki.RoleClient, "a", time.Now().Add(-2*time.Hour))
@@ -136,7 +134,7 @@ func TestAlertReachesAClientThatTalks(t *testing.T) {
 
 func TestHandshakesAreBounded(t *testing.T) {
 	t.Parallel()
-	_, m := start(t, Options{MaxHandshakes: 2, HandshakeTimeout: patience})
+	_, m := start(t, Options{MaxHandshakes: 2, HandshakeTimeout: testTimeout})
 	begin := func() net.Conn {
 		nc := dial(t, m)
 		if _, err := nc.Write([]byte{tlsHandshake}); err != nil {
@@ -147,18 +145,18 @@ func TestHandshakesAreBounded(t *testing.T) {
 	begin()
 	begin()
 	wait.Until(t, "two handshakes", func() bool { return m.Stats().Handshaking == 2 })
-	closed(t, begin())
+	waitClosed(t, begin())
 	if diff := cmp.Diff(map[Reason]uint64{ReasonHandshakeLimit: 1}, rejected(m)); diff != "" {
-		t.Errorf("counted (-want +got):\n%s", diff)
+		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	if s := m.Stats(); s.Handshaking != 2 || s.Open != 2 {
-		t.Errorf("stats %+v", s)
+		t.Errorf("unexpected Stats(): %+v", s)
 	}
 }
 
 func TestSilentPeersTakeNoHandshakeSlot(t *testing.T) {
 	t.Parallel()
-	c, m := start(t, Options{MaxHandshakes: 1, HandshakeTimeout: patience})
+	c, m := start(t, Options{MaxHandshakes: 1, HandshakeTimeout: testTimeout})
 	l := m.ALPN(alpnH2)
 	for range 10 {
 		dial(t, m)
@@ -167,16 +165,16 @@ func TestSilentPeersTakeNoHandshakeSlot(t *testing.T) {
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
 }
 
-func TestOneAddressDoesNotTakeAllPlaces(t *testing.T) {
+func TestMaxPerAddress(t *testing.T) {
 	t.Parallel()
-	c, m := start(t, Options{MaxPerAddress: 3, HandshakeTimeout: patience})
+	c, m := start(t, Options{MaxPerAddress: 3, HandshakeTimeout: testTimeout})
 	l := m.ALPN(alpnH2)
 	for range 3 {
 		dial(t, m)
 	}
-	closed(t, dial(t, m))
+	waitClosed(t, dial(t, m))
 	if diff := cmp.Diff(map[Reason]uint64{ReasonAddressLimit: 1}, rejected(m)); diff != "" {
-		t.Errorf("counted (-want +got):\n%s", diff)
+		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	// Another address of this machine.
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
@@ -187,12 +185,12 @@ func TestOneAddressDoesNotTakeAllPlaces(t *testing.T) {
 	defer nc.Close()
 	tc := tls.Client(nc, c.client(pki.RoleClient, alpnH2))
 	if err := tc.Handshake(); err != nil {
-		t.Fatalf("another address was turned away too: %v", err)
+		t.Fatalf("handshake from another address: %v", err)
 	}
 	accept(t, l)
 }
 
-func TestConnectionsOfAnIdentityAreBounded(t *testing.T) {
+func TestIdentityLimit(t *testing.T) {
 	t.Parallel()
 	c, m := start(t, Options{Identify: func(s tls.ConnectionState) (string, int) {
 		return s.PeerCertificates[0].URIs[0].String(), 1
@@ -200,10 +198,10 @@ func TestConnectionsOfAnIdentityAreBounded(t *testing.T) {
 	l := m.ALPN(alpnH2)
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
-	refusedCall(t, c, m, codes.ResourceExhausted, "close some")
+	wantRPCError(t, c, m, codes.ResourceExhausted, "close some")
 	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonIdentityLimit] > 0 })
 	if diff := cmp.Diff(map[Reason]uint64{ReasonIdentityLimit: 1}, rejected(m)); diff != "" {
-		t.Errorf("counted (-want +got):\n%s", diff)
+		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	echo(t, dialTLS(t, m, c.client(pki.RoleOperator, alpnH2)), accept(t, l))
 	echo(t, first, server)
@@ -211,8 +209,7 @@ func TestConnectionsOfAnIdentityAreBounded(t *testing.T) {
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
 }
 
-// TestHandshakeSlotIsFreedByHandOver: connections in use hold no slot.
-func TestHandshakeSlotIsFreedByHandOver(t *testing.T) {
+func TestDeliveryReleasesHandshakeSlot(t *testing.T) {
 	t.Parallel()
 	c, m := start(t, Options{MaxHandshakes: 1})
 	l := m.ALPN(alpnH2)
@@ -222,7 +219,7 @@ func TestHandshakeSlotIsFreedByHandOver(t *testing.T) {
 	})
 	for range 3 {
 		nc := dial(t, m)
-		echo2 := func(s string) {
+		echoRaw := func(s string) {
 			if _, err := io.WriteString(nc, s); err != nil {
 				t.Fatal(err)
 			}
@@ -231,11 +228,11 @@ func TestHandshakeSlotIsFreedByHandOver(t *testing.T) {
 				t.Fatalf("read %q: %v", buf, err)
 			}
 		}
-		echo2("TRVT hello")
+		echoRaw("TRVT hello")
 		tc := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 		accept(t, l)
 		wait.Until(t, "slot free", func() bool { return m.Stats().Handshaking == 0 })
-		echo2("still here")
+		echoRaw("still here")
 		_ = tc.Close()
 	}
 }
@@ -246,29 +243,29 @@ func TestOpenConnectionsAreBounded(t *testing.T) {
 	l := m.ALPN(alpnH2)
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
-	refusedCall(t, c, m, codes.Unavailable, "try another one")
+	wantRPCError(t, c, m, codes.Unavailable, "try another one")
 	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonConnLimit] > 0 })
 	if diff := cmp.Diff(map[Reason]uint64{ReasonConnLimit: 1}, rejected(m)); diff != "" {
-		t.Errorf("counted (-want +got):\n%s", diff)
+		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	echo(t, first, server)
 	if err := server.Close(); err != nil {
 		t.Fatal(err)
 	}
 	_ = server.Close() // counts once
-	wait.Until(t, "nothing open", func() bool { return m.Stats().Open == 0 })
+	wait.Until(t, "all connections to close", func() bool { return m.Stats().Open == 0 })
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
 }
 
-func TestFullQueueTurnsAway(t *testing.T) {
+func TestBacklogFull(t *testing.T) {
 	t.Parallel()
 	c, m := start(t, Options{Backlog: 1})
 	l := m.ALPN(alpnH2)
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	wait.Until(t, "queued", func() bool { return m.Stats().Queued[alpnH2] == 1 })
-	closed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
+	waitClosed(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)))
 	if diff := cmp.Diff(map[Reason]uint64{ReasonBacklog: 1}, rejected(m)); diff != "" {
-		t.Errorf("counted (-want +got):\n%s", diff)
+		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	echo(t, first, accept(t, l))
 }

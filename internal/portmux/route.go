@@ -15,18 +15,16 @@ import (
 	"trivet/internal/errs"
 )
 
-// A refused peer gets this much time, and may send this much, before its
-// connection is closed: see linger.
+// Limits on draining a rejected connection; see rejectAndDrain.
 const (
 	lingerTime  = time.Second
 	lingerBytes = 64 << 10
 )
 
-// watchHello returns a copy of conf that notes in the connection when the
-// hello and the configuration have no application protocol in common.
-// crypto/tls reports that as text only, and lets two cases pass: a hello
-// without ALPN, and one with http/1.1 when h2 is served.
-func watchHello(conf *tls.Config) *tls.Config {
+// withALPNCheck returns a copy of conf that sets conn.noALPN if there is no common
+// protocol. crypto/tls has no typed error for that, and tolerates clients that
+// offer no ALPN, or only http/1.1 to an h2 server.
+func withALPNCheck(conf *tls.Config) *tls.Config {
 	conf = conf.Clone()
 	conf.MinVersion = max(conf.MinVersion, tls.VersionTLS13)
 	choose := conf.GetConfigForClient
@@ -57,14 +55,14 @@ func (m *Mux) handle(c *conn) {
 	defer m.wg.Done()
 	defer m.disown(c)
 	handler := m.route(c)
-	m.routed(c)
+	m.removePending(c)
 	if handler != nil {
 		handler(c)
 	}
 }
 
-// route recognises the protocol of c and hands c over, or closes it. For a raw
-// protocol it returns the handler instead.
+// route detects the protocol of c and delivers or rejects it. For a raw protocol it
+// returns the handler to run.
 func (m *Mux) route(c *conn) func(net.Conn) {
 	if err := c.SetDeadline(time.Now().Add(m.opts.HandshakeTimeout)); err != nil {
 		m.reject(c, ReasonPeerClosed, err)
@@ -136,19 +134,19 @@ func (m *Mux) rawHandler(c *conn, prefix string) func(net.Conn) {
 func (m *Mux) handshake(c *conn) {
 	tc := tls.Server(c, m.conf)
 	if err := tc.Handshake(); err != nil {
-		m.refuse(c, handshakeReason(c, err), err)
+		m.rejectAndDrain(c, handshakeReason(c, err), err)
 		return
 	}
 	state := tc.ConnectionState()
-	if state.Version < tls.VersionTLS13 { // a GetConfigForClient that allows more
-		m.refuse(c, ReasonHandshake, nil)
+	if state.Version < tls.VersionTLS13 { // GetConfigForClient may have lowered MinVersion
+		m.rejectAndDrain(c, ReasonHandshake, nil)
 		return
 	}
 	m.mu.Lock()
 	l := m.listeners[state.NegotiatedProtocol]
 	m.mu.Unlock()
 	if l == nil || state.NegotiatedProtocol == "" {
-		m.refuse(c, ReasonALPN, nil)
+		m.rejectAndDrain(c, ReasonALPN, nil)
 		return
 	}
 	if err := c.SetDeadline(time.Time{}); err != nil {
@@ -156,11 +154,11 @@ func (m *Mux) handshake(c *conn) {
 		return
 	}
 	if m.count.open.Load() > int64(m.opts.MaxConns) {
-		m.farewell(c, tc, ReasonConnLimit, codes.Unavailable, "this server has as many connections as it takes; try another one")
+		m.rejectWithStatus(c, tc, ReasonConnLimit, codes.Unavailable, "server has reached its connection limit; try another one")
 		return
 	}
-	if !m.hold(c, state) {
-		m.farewell(c, tc, ReasonIdentityLimit, codes.ResourceExhausted, "too many connections of this identity are open; close some")
+	if !m.trackIdentity(c, state) {
+		m.rejectWithStatus(c, tc, ReasonIdentityLimit, codes.ResourceExhausted, "too many open connections for this identity; close some")
 		return
 	}
 	if reason, ok := m.deliver(c, l, tc); !ok {
@@ -168,9 +166,8 @@ func (m *Mux) handshake(c *conn) {
 	}
 }
 
-// deliver gives c away in one step, so that at every moment either the Mux or
-// the listener is there to close it, and Stats never shows less than what was
-// accepted.
+// deliver transfers ownership of c to l and counts it atomically, so that neither
+// shutdown nor Stats can miss it.
 func (m *Mux) deliver(c *conn, l *listener, tc *tls.Conn) (Reason, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -182,24 +179,21 @@ func (m *Mux) deliver(c *conn, l *listener, tc *tls.Conn) (Reason, bool) {
 	return reason, ok
 }
 
-// refuse rejects a connection whose peer was, or is being, told why by a TLS
-// alert. A peer that sent data meanwhile, as a client with its handshake done
-// does, would get a reset instead of the alert if the connection were just
-// closed; so the sending side is closed, and what comes in is thrown away for
-// a moment.
-func (m *Mux) refuse(c *conn, reason Reason, err error) {
+// rejectAndDrain rejects a connection after a TLS alert. Closing a socket with
+// unread data sends a reset that can discard the alert, so it half-closes and
+// drains briefly first.
+func (m *Mux) rejectAndDrain(c *conn, reason Reason, err error) {
 	if reason == ReasonTimeout || reason == ReasonPeerClosed || c.CloseWrite() != nil {
 		m.reject(c, reason, err)
 		return
 	}
 	defer m.reject(c, reason, err)
 	if c.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
-		// The only outcome of interest is that it ends.
 		_, _ = io.CopyN(io.Discard, c.Conn, lingerBytes)
 	}
 }
 
-// handshakeReason sorts an error of the handshake.
+// handshakeReason classifies a handshake error.
 func handshakeReason(c *conn, err error) Reason {
 	var chain *tls.CertificateVerificationError
 	var identity *errs.Error
@@ -212,8 +206,8 @@ func handshakeReason(c *conn, err error) Reason {
 	return ioReason(err, ReasonHandshake)
 }
 
-// ioReason sorts an error of reading or writing; other is for the rest.
-func ioReason(err error, other Reason) Reason {
+// ioReason classifies an I/O error, defaulting to fallback.
+func ioReason(err error, fallback Reason) Reason {
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return ReasonTimeout
@@ -221,5 +215,5 @@ func ioReason(err error, other Reason) Reason {
 		errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
 		return ReasonPeerClosed
 	}
-	return other
+	return fallback
 }

@@ -4,8 +4,8 @@ import (
 	"strings"
 )
 
-// RelayPreamble is what the relay's raw protocol starts with. Connections that
-// start so are recognised, and counted apart, without a handler too.
+// RelayPreamble is the prefix of the relay protocol. It is recognized even if no
+// handler is registered.
 const RelayPreamble = "TRVT"
 
 // tlsHandshake is the content type of a TLS record that starts a handshake
@@ -16,7 +16,7 @@ const tlsHandshake = 0x16
 // without TLS.
 var httpStarts = []string{"GET ", "HEAD", "POST", "PUT ", "DELE", "CONN", "OPTI", "TRAC", "PATC", "PRI "}
 
-// verdict is what the first bytes of a connection say.
+// verdict is the result of protocol detection. Exactly one field is set.
 type verdict struct {
 	more   bool   // too few bytes
 	tls    bool   // a handshake
@@ -24,7 +24,7 @@ type verdict struct {
 	reason Reason // none of these
 }
 
-// sniff judges the first bytes of a connection, at least one.
+// sniff detects the protocol from a connection's first bytes. b must not be empty.
 func sniff(b []byte, rawPrefixes []string) verdict {
 	if b[0] == tlsHandshake {
 		return verdict{tls: true}

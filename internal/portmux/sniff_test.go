@@ -32,8 +32,8 @@ func TestSniff(t *testing.T) {
 	}
 }
 
-// FuzzSniff: there is always exactly one verdict, and with as many bytes as
-// the longest prefix it is final.
+// FuzzSniff checks that sniff sets exactly one field and never needs more bytes
+// than the longest prefix.
 func FuzzSniff(f *testing.F) {
 	for _, s := range []string{"\x16\x03\x01", "TRVT", "TRV", "GET /", "PRI * HTTP/2.0", "x"} {
 		f.Add([]byte(s))
@@ -44,8 +44,8 @@ func FuzzSniff(f *testing.F) {
 		}
 		v := sniff(b, []string{RelayPreamble})
 		n := 0
-		for _, said := range []bool{v.more, v.tls, v.raw != "", v.reason != ""} {
-			if said {
+		for _, set := range []bool{v.more, v.tls, v.raw != "", v.reason != ""} {
+			if set {
 				n++
 			}
 		}

@@ -5,44 +5,39 @@ import (
 	"sync/atomic"
 )
 
-// Reason says why a connection was turned away. Reasons are stable: they are
-// label values of metrics.
+// Reason is the cause of a rejection. The values are stable metric labels.
 type Reason string
 
-// The reasons.
+// Rejection reasons.
 const (
-	// ReasonConnLimit: MaxConns connections were open.
+	// ReasonConnLimit means MaxConns was reached.
 	ReasonConnLimit Reason = "conn_limit"
-	// ReasonHandshakeLimit: MaxHandshakes or MaxPending connections were being
-	// routed.
+	// ReasonHandshakeLimit means MaxHandshakes or MaxPending was reached.
 	ReasonHandshakeLimit Reason = "handshake_limit"
-	// ReasonAddressLimit: MaxPerAddress connections of the peer's address were
-	// being routed.
+	// ReasonAddressLimit means MaxPerAddress was reached.
 	ReasonAddressLimit Reason = "address_limit"
-	// ReasonIdentityLimit: the identity had as many open connections as it may.
+	// ReasonIdentityLimit means the limit returned by Identify was reached.
 	ReasonIdentityLimit Reason = "identity_limit"
-	// ReasonTimeout: the peer was silent or too slow.
+	// ReasonTimeout means HandshakeTimeout expired.
 	ReasonTimeout Reason = "timeout"
-	// ReasonPeerClosed: the peer left before it could be routed, as health
-	// checks of load balancers do.
+	// ReasonPeerClosed means the peer disconnected early, as TCP health checks do.
 	ReasonPeerClosed Reason = "peer_closed"
-	// ReasonHTTP: the peer spoke plain HTTP.
+	// ReasonHTTP means the peer sent plaintext HTTP.
 	ReasonHTTP Reason = "http"
-	// ReasonUnknown: the first bytes are those of no known protocol.
+	// ReasonUnknown means the protocol was not recognized.
 	ReasonUnknown Reason = "unknown_protocol"
-	// ReasonNoHandler: a raw protocol that nobody serves here.
+	// ReasonNoHandler means the raw protocol has no handler.
 	ReasonNoHandler Reason = "no_handler"
-	// ReasonALPN: the peer asked for no application protocol that is served
-	// here.
+	// ReasonALPN means none of the peer's protocols has a listener.
 	ReasonALPN Reason = "alpn"
-	// ReasonCertificate: the peer's certificate was refused.
+	// ReasonCertificate means the peer's certificate was rejected.
 	ReasonCertificate Reason = "certificate"
-	// ReasonHandshake: the TLS handshake did not work for another reason, such
-	// as an old version or no certificate.
+	// ReasonHandshake covers other TLS failures, such as an old version or a missing
+	// certificate.
 	ReasonHandshake Reason = "handshake"
-	// ReasonBacklog: the listener's queue was full.
+	// ReasonBacklog means the listener's queue was full.
 	ReasonBacklog Reason = "backlog"
-	// ReasonShutdown: the Mux was closed meanwhile.
+	// ReasonShutdown means the Mux was closed.
 	ReasonShutdown Reason = "shutdown"
 )
 
@@ -57,14 +52,14 @@ func Reasons() []Reason {
 // Stats is a snapshot of a Mux's counters. At rest, Accepted equals the sum of
 // Delivered, Raw and Rejected.
 type Stats struct {
-	// Accepted counts the connections taken from the port.
+	// Accepted counts accepted TCP connections.
 	Accepted uint64
-	// AcceptErrors counts errors of accept that the loop outlived.
+	// AcceptErrors counts temporary accept errors.
 	AcceptErrors uint64
-	// Open is the number of connections open now, those handed over included.
+	// Open is the number of open connections, including delivered ones.
 	Open int
-	// Pending is the number of connections that are not routed yet, Handshaking
-	// that of those among them that have sent something.
+	// Pending is the number of unrouted connections, and Handshaking the subset that
+	// has sent data.
 	Pending, Handshaking int
 	// Delivered counts the connections put into a listener's queue, by ALPN
 	// name.
@@ -74,7 +69,7 @@ type Stats struct {
 	Queued map[string]int
 	// Raw counts the connections given to a raw handler, by prefix.
 	Raw map[string]uint64
-	// Rejected counts the connections turned away; it has every reason as key.
+	// Rejected counts rejected connections. It has an entry for every Reason.
 	Rejected map[Reason]uint64
 }
 

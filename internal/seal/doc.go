@@ -1,31 +1,19 @@
-// Package seal encrypts what must not stand in clear in a cluster's replicated
-// state: environments, the issuing CA's key, ticket keys.
+// Package seal encrypts secrets in the replicated state, such as container
+// environments and the issuing CA's key. Key distribution and access control are in
+// cluster/identity.
 //
-// # What it promises
+// # Properties
 //
-// Sealing is deterministic: the same plaintext in the same context under the
-// same key gives the same bytes, so that a command which is sent again, or an
-// agent that arrives again, changes nothing. That is also all that sealed bytes
-// give away: whether two of one context are equal, and how long they are. A
-// context names what is sealed and whose it is; bytes that are moved to another
-// place do not open there. Sealed bytes name their key, so that old ones open
-// after a new key came into use.
+// Sealing is deterministic, which keeps retried commands idempotent. A ciphertext
+// reveals only its length and whether it equals another in the same context. It can
+// be opened only in that context, and it records its key ID so that it stays
+// readable after rotation.
 //
-// # How
+// # Construction
 //
-// A key has 32 random bytes. HKDF-SHA256 makes four of it: one for the nonce
-// (HMAC-SHA256 over context and plaintext), one for XChaCha20-Poly1305, one for
-// Digest, one for tickets. Nonces have 192 bits, so that two different plaintexts do not share
-// one by chance.
-//
-// # What it does not do
-//
-// It does not decide which key is in use in a cluster, who may open what, or
-// how keys travel; cluster/identity does.
-//
-// # Concurrency
-//
-// A Keyring never changes once made and is safe for use by several goroutines.
+// HKDF-SHA256 derives four subkeys from each 32-byte secret: for
+// XChaCha20-Poly1305, nonces, digests and tickets. The 192-bit nonce is an
+// HMAC-SHA256 of the context and plaintext.
 //
 //	ring, err := seal.New()
 //	sealed := ring.Seal("intercept/7", plaintext)

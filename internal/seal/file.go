@@ -13,15 +13,13 @@ import (
 	"trivet/internal/fsutil"
 )
 
-// FileName is what the keyring's file is called, in a bundle, in a CA's
-// directory and in a server's data directory alike.
+// FileName is the keyring's file name in credentials, CA and data directories.
 const FileName = "keyring"
 
-// maxFile bounds what is read of a keyring's file.
-const maxFile = 64 << 10
+// maxFileSize limits the keyring file, in bytes.
+const maxFileSize = 64 << 10
 
-// Load reads the keyring in dir. One that is not there is an error with
-// fs.ErrNotExist.
+// Load reads the keyring in dir. If there is none, the error wraps fs.ErrNotExist.
 func Load(dir string) (*Keyring, error) {
 	path := filepath.Join(dir, FileName)
 	info, err := os.Stat(path)
@@ -30,14 +28,14 @@ func Load(dir string) (*Keyring, error) {
 			WithHint("copy the keyring file that trivet ca init wrote to the server's credentials directory")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("look for the keyring: %w", err)
+		return nil, fmt.Errorf("load keyring: %w", err)
 	}
-	if info.Size() > maxFile {
-		return nil, badKeyring("%s has %d bytes", path, info.Size())
+	if info.Size() > maxFileSize {
+		return nil, badKeyring("%s is too large (%d bytes)", path, info.Size())
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the keyring: %w", err)
+		return nil, fmt.Errorf("load keyring: %w", err)
 	}
 	r, err := Decode(data)
 	if err != nil {

@@ -18,36 +18,36 @@ const SecretLen = 32
 
 const idLen = 8
 
-// NewSecret draws the secret of a new key.
+// NewSecret generates a secret for a new key.
 func NewSecret() ([]byte, error) {
 	secret := make([]byte, SecretLen)
 	if _, err := rand.Read(secret); err != nil {
-		return nil, fmt.Errorf("draw a seal key: %w", err)
+		return nil, fmt.Errorf("generate seal key: %w", err)
 	}
 	return secret, nil
 }
 
-// key is one seal key with what is derived from it.
+// key is a secret and its derived subkeys.
 type key struct {
 	secret []byte
 	rawID  [idLen]byte
-	nonces []byte // key of the HMAC that makes nonces
-	digest []byte // key of the HMAC behind Digest
-	ticket []byte // what the keys of tickets follow from
+	nonces []byte // HMAC key for nonces
+	digest []byte // HMAC key for Digest
+	ticket []byte // root key for tickets
 	aead   cipher.AEAD
 }
 
 func newKey(secret []byte) (*key, error) {
 	if len(secret) != SecretLen {
-		return nil, fmt.Errorf("a seal key has %d bytes, not %d", SecretLen, len(secret))
+		return nil, fmt.Errorf("seal key must be %d bytes, got %d", SecretLen, len(secret))
 	}
 	k := &key{secret: secret}
-	derive := func(what string, n int) ([]byte, error) {
-		return hkdf.Key(sha256.New, secret, nil, "trivet seal "+what, n)
+	derive := func(label string, n int) ([]byte, error) {
+		return hkdf.Key(sha256.New, secret, nil, "trivet seal "+label, n)
 	}
 	id, err := derive("id", idLen)
 	if err != nil {
-		return nil, fmt.Errorf("derive the id of a seal key: %w", err)
+		return nil, fmt.Errorf("derive key ID: %w", err)
 	}
 	copy(k.rawID[:], id)
 	if k.nonces, err = derive("nonce", sha256.Size); err != nil {
@@ -64,15 +64,15 @@ func newKey(secret []byte) (*key, error) {
 		return nil, fmt.Errorf("derive a cipher key: %w", err)
 	}
 	if k.aead, err = chacha20poly1305.NewX(box); err != nil {
-		return nil, fmt.Errorf("make the cipher: %w", err)
+		return nil, fmt.Errorf("create cipher: %w", err)
 	}
 	return k, nil
 }
 
-// id follows from the secret, so that no two keys can be confused by name.
+// id returns the key ID, which is derived from the secret.
 func (k *key) id() string { return hex.EncodeToString(k.rawID[:]) }
 
-// nonce depends on everything that is sealed: equal nonces mean equal input.
+// nonce derives a nonce that repeats only for identical input.
 func (k *key) nonce(context string, plaintext []byte) []byte {
 	h := hmac.New(sha256.New, k.nonces)
 	var n [8]byte

@@ -16,35 +16,34 @@ import (
 	"trivet/internal/errs"
 )
 
-// Reasons of the errors that this package makes.
+// Error reasons.
 const (
-	// ReasonUnknownKey: the keyring lacks the key that something was sealed
-	// with.
+	// ReasonUnknownKey means the keyring lacks the required key.
 	ReasonUnknownKey = "SEAL_KEY_UNKNOWN"
-	// ReasonDamaged: sealed bytes were changed, or moved to another place.
+	// ReasonDamaged means a ciphertext is corrupt or belongs to another context.
 	ReasonDamaged = "SEAL_DAMAGED"
-	// ReasonBadKeyring: a keyring cannot be read.
+	// ReasonBadKeyring means a keyring is missing or invalid.
 	ReasonBadKeyring = "SEAL_KEYRING_INVALID"
 )
 
-// format is the first byte of everything that is sealed.
+// format is the version byte that starts every ciphertext.
 const format = 1
 
 const (
 	headerLen = 1 + idLen + chacha20poly1305.NonceSizeX
-	// Overhead is how much longer sealed bytes are than the plaintext.
+	// Overhead is the number of bytes that Seal adds.
 	Overhead = headerLen + chacha20poly1305.Overhead
-	// maxKeys bounds a keyring; years of monthly rotation fit.
+	// maxKeys allows over 20 years of monthly rotation.
 	maxKeys = 256
 )
 
-// Keyring is the seal keys that one server knows, the newest last. The newest
-// seals.
+// A Keyring is an ordered set of keys, of which the last is active. It is immutable
+// and safe for concurrent use.
 type Keyring struct {
 	keys []*key
 }
 
-// New makes a keyring with one new key.
+// New returns a keyring with one random key.
 func New() (*Keyring, error) {
 	secret, err := NewSecret()
 	if err != nil {
@@ -53,7 +52,7 @@ func New() (*Keyring, error) {
 	return new(Keyring).With(secret)
 }
 
-// With returns a keyring in which the key of secret is the newest.
+// With returns a copy of r with secret as the active key.
 func (r *Keyring) With(secret []byte) (*Keyring, error) {
 	k, err := newKey(slices.Clone(secret))
 	if err != nil {
@@ -61,13 +60,12 @@ func (r *Keyring) With(secret []byte) (*Keyring, error) {
 	}
 	keys := slices.DeleteFunc(slices.Clone(r.keys), func(o *key) bool { return o.rawID == k.rawID })
 	if len(keys) >= maxKeys {
-		return nil, badKeyring("a keyring holds at most %d keys", maxKeys)
+		return nil, badKeyring("limit of %d keys exceeded", maxKeys)
 	}
 	return &Keyring{keys: append(keys, k)}, nil
 }
 
-// Use returns a keyring in which the key of that id, which must be there, is
-// the newest.
+// Use returns a copy of r in which the existing key id is active.
 func (r *Keyring) Use(id string) (*Keyring, error) {
 	k := r.find(id)
 	if k == nil {
@@ -76,8 +74,8 @@ func (r *Keyring) Use(id string) (*Keyring, error) {
 	return r.With(k.secret)
 }
 
-// Including returns a keyring that has the keys of other too, before its own.
-func (r *Keyring) Including(other *Keyring) (*Keyring, error) {
+// Merge returns a copy of r with any missing keys from other prepended.
+func (r *Keyring) Merge(other *Keyring) (*Keyring, error) {
 	var missing []*key
 	for _, k := range other.keys {
 		if r.find(k.id()) == nil {
@@ -85,15 +83,15 @@ func (r *Keyring) Including(other *Keyring) (*Keyring, error) {
 		}
 	}
 	if len(missing)+len(r.keys) > maxKeys {
-		return nil, badKeyring("a keyring holds at most %d keys", maxKeys)
+		return nil, badKeyring("limit of %d keys exceeded", maxKeys)
 	}
 	return &Keyring{keys: append(missing, r.keys...)}, nil
 }
 
-// Active returns the id of the key that seals.
+// Active returns the ID of the key that Seal uses.
 func (r *Keyring) Active() string { return r.newest().id() }
 
-// IDs lists the ids of all keys, the newest last.
+// IDs returns all key IDs, oldest first.
 func (r *Keyring) IDs() []string {
 	ids := make([]string, len(r.keys))
 	for i, k := range r.keys {
@@ -102,7 +100,7 @@ func (r *Keyring) IDs() []string {
 	return ids
 }
 
-// Has tells whether the key of that id is there.
+// Has reports whether r contains the key id.
 func (r *Keyring) Has(id string) bool { return r.find(id) != nil }
 
 func (r *Keyring) newest() *key { return r.keys[len(r.keys)-1] }
@@ -116,7 +114,7 @@ func (r *Keyring) find(id string) *key {
 	return nil
 }
 
-// Seal encrypts plaintext under the newest key.
+// Seal encrypts plaintext with the active key and binds it to context.
 func (r *Keyring) Seal(context string, plaintext []byte) []byte {
 	k := r.newest()
 	out := make([]byte, 0, len(plaintext)+Overhead)
@@ -124,12 +122,11 @@ func (r *Keyring) Seal(context string, plaintext []byte) []byte {
 	out = append(out, k.rawID[:]...)
 	nonce := k.nonce(context, plaintext)
 	out = append(out, nonce...)
-	return k.aead.Seal(out, nonce, plaintext, associated(out[:1+idLen], context))
+	return k.aead.Seal(out, nonce, plaintext, associatedData(out[:1+idLen], context))
 }
 
-// Open decrypts what Seal made in the same context. The error is an
-// [errs.Error] with ReasonUnknownKey or ReasonDamaged; it never shows any of
-// the content.
+// Open decrypts data sealed with the same context. Errors have ReasonUnknownKey or
+// ReasonDamaged and never include the data.
 func (r *Keyring) Open(context string, sealed []byte) ([]byte, error) {
 	id, err := KeyID(sealed)
 	if err != nil {
@@ -140,36 +137,33 @@ func (r *Keyring) Open(context string, sealed []byte) ([]byte, error) {
 		return nil, unknownKey(id)
 	}
 	nonce := sealed[1+idLen : headerLen]
-	plaintext, err := k.aead.Open(nil, nonce, sealed[headerLen:], associated(sealed[:1+idLen], context))
+	plaintext, err := k.aead.Open(nil, nonce, sealed[headerLen:], associatedData(sealed[:1+idLen], context))
 	if err != nil {
-		return nil, damaged("what is sealed for %q does not open with key %s", context, id)
+		return nil, corruptError("authentication failed for %q with key %s", context, id)
 	}
 	return plaintext, nil
 }
 
-// KeyID returns the id of the key that something was sealed with.
+// KeyID returns the ID of the key that produced sealed.
 func KeyID(sealed []byte) (string, error) {
 	if len(sealed) < Overhead || sealed[0] != format {
-		return "", damaged("%d bytes are not of this form", len(sealed))
+		return "", corruptError("invalid format (%d bytes)", len(sealed))
 	}
 	var k key
 	copy(k.rawID[:], sealed[1:])
 	return k.id(), nil
 }
 
-// Digest is a keyed hash, 32 bytes, for what is stored beside sealed data and
-// must not serve to guess it. Its key is the oldest of the keyring, so that it
-// stays the same when a newer key comes into use.
+// Digest returns a 32-byte keyed hash that is safe to store next to sealed data. It
+// uses the oldest key, so adding a key does not change it.
 func (r *Keyring) Digest(data []byte) []byte {
 	h := hmac.New(sha256.New, r.keys[0].digest)
 	h.Write(data)
 	return h.Sum(nil)
 }
 
-// TicketKeys returns a key of 32 bytes for each key of the keyring, the newest
-// first. Everything that proves something to another server, or to a node, is
-// made with what follows from them; none of them says anything of what it
-// follows from.
+// TicketKeys returns a 32-byte ticket root key for each key in r, newest first.
+// They reveal nothing about the sealing keys.
 func (r *Keyring) TicketKeys() [][]byte {
 	out := make([][]byte, 0, len(r.keys))
 	for _, k := range slices.Backward(r.keys) {
@@ -178,25 +172,25 @@ func (r *Keyring) TicketKeys() [][]byte {
 	return out
 }
 
-// associated is what is authenticated along: the header and the context.
-func associated(header []byte, context string) []byte {
+// associatedData returns the AEAD additional data.
+func associatedData(header []byte, context string) []byte {
 	return append(slices.Clip(slices.Clone(header)), context...)
 }
 
-const fileHead = "# Seal keys of a trivet cluster, the newest last. Whoever has them and a copy of the\n" +
-	"# cluster's state can read the secrets in it.\n"
+const fileHeader = "# trivet seal keys, newest last. Keep this file private: it decrypts the\n" +
+	"# secrets in the cluster state.\n"
 
-// Encode returns the keyring in the form of its file.
+// Encode returns r in the keyring file format.
 func (r *Keyring) Encode() []byte {
 	var b bytes.Buffer
-	b.WriteString(fileHead)
+	b.WriteString(fileHeader)
 	for _, k := range r.keys {
 		fmt.Fprintf(&b, "%s %s\n", k.id(), base64.StdEncoding.EncodeToString(k.secret))
 	}
 	return b.Bytes()
 }
 
-// Decode reads what Encode wrote.
+// Decode parses the output of Encode.
 func Decode(data []byte) (*Keyring, error) {
 	r := new(Keyring)
 	lines := bufio.NewScanner(bytes.NewReader(data))
@@ -208,14 +202,14 @@ func Decode(data []byte) (*Keyring, error) {
 		id, encoded, _ := strings.Cut(text, " ")
 		secret, err := base64.StdEncoding.DecodeString(strings.TrimSpace(encoded))
 		if err != nil {
-			return nil, badKeyring("line %d is not a key", number)
+			return nil, badKeyring("line %d: invalid base64", number)
 		}
 		next, err := r.With(secret)
 		if err != nil {
 			return nil, badKeyring("line %d: %w", number, err)
 		}
 		if next.Active() != id {
-			return nil, badKeyring("line %d: the key is not the one that its id %q names", number, id)
+			return nil, badKeyring("line %d: key does not match ID %q", number, id)
 		}
 		r = next
 	}
@@ -223,22 +217,22 @@ func Decode(data []byte) (*Keyring, error) {
 		return nil, badKeyring("%w", err)
 	}
 	if len(r.keys) == 0 {
-		return nil, badKeyring("it holds no key")
+		return nil, badKeyring("no keys")
 	}
 	return r, nil
 }
 
 func unknownKey(id string) *errs.Error {
 	return errs.New(codes.FailedPrecondition, ReasonUnknownKey, "this server has no seal key %s", id).
-		WithHint("all servers of a cluster need the same keyring: copy the file keyring from the data directory of one that has the key")
+		WithHint("all servers need the same keyring; copy the keyring file from the data directory of a server that has the key")
 }
 
-func damaged(format string, args ...any) *errs.Error {
+func corruptError(format string, args ...any) *errs.Error {
 	return errs.New(codes.DataLoss, ReasonDamaged, "open sealed data: "+format, args...).
-		WithHint("it was changed, or belongs somewhere else; restore the state from a snapshot")
+		WithHint("the data is corrupt or belongs to another record; restore the state from a snapshot")
 }
 
 func badKeyring(format string, args ...any) *errs.Error {
-	return errs.New(codes.FailedPrecondition, ReasonBadKeyring, "read the keyring: "+format, args...).
-		WithHint("copy the file keyring of another server's bundle or data directory")
+	return errs.New(codes.FailedPrecondition, ReasonBadKeyring, "invalid keyring: "+format, args...).
+		WithHint("copy the keyring file from another server's credentials or data directory")
 }

@@ -7,7 +7,7 @@ import (
 	"trivet/internal/seal"
 )
 
-// FuzzKeyring reads keyrings. One that is taken comes back as it was.
+// FuzzKeyring checks that every decodable keyring survives a round trip.
 func FuzzKeyring(f *testing.F) {
 	ring, err := seal.New()
 	if err != nil {
@@ -20,9 +20,9 @@ func FuzzKeyring(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := seal.Decode(ring.Encode())
-		if err != nil || !bytes.Equal(again.Encode(), ring.Encode()) {
-			t.Errorf("it does not come back: %v", err)
+		decoded, err := seal.Decode(ring.Encode())
+		if err != nil || !bytes.Equal(decoded.Encode(), ring.Encode()) {
+			t.Errorf("round trip failed: %v", err)
 		}
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"trivet/internal/errs"
 )
 
-func ring(t *testing.T) *Keyring {
+func newKeyring(t *testing.T) *Keyring {
 	t.Helper()
 	r, err := New()
 	if err != nil {
@@ -21,39 +21,39 @@ func ring(t *testing.T) *Keyring {
 	return r
 }
 
-func TestSealedBytesOpenWhereTheyBelong(t *testing.T) {
+func TestSealOpen(t *testing.T) {
 	t.Parallel()
-	r := ring(t)
+	r := newKeyring(t)
 	for _, text := range []string{"", "x", strings.Repeat("secret ", 1000)} {
 		sealed := r.Seal("intercept/1", []byte(text))
 		if len(sealed) != len(text)+Overhead {
 			t.Errorf("%d bytes became %d, want %d more", len(text), len(sealed), Overhead)
 		}
 		if len(text) > 3 && bytes.Contains(sealed, []byte(text[:6])) {
-			t.Error("the plaintext shows")
+			t.Error("ciphertext contains the plaintext")
 		}
 		got, err := r.Open("intercept/1", sealed)
 		if err != nil || string(got) != text {
 			t.Errorf("got %q, %v", got, err)
 		}
 		if _, err := r.Open("intercept/2", sealed); errs.Reason(err) != ReasonDamaged {
-			t.Errorf("in another place: %v, want %s", err, ReasonDamaged)
+			t.Errorf("Open() with another context = %v, want %s", err, ReasonDamaged)
 		}
 	}
 }
 
 func TestSealingIsDeterministic(t *testing.T) {
 	t.Parallel()
-	r := ring(t)
-	again, err := Decode(r.Encode())
+	r := newKeyring(t)
+	decoded, err := Decode(r.Encode())
 	if err != nil {
 		t.Fatal(err)
 	}
-	a, b := r.Seal("c", []byte("text")), again.Seal("c", []byte("text"))
+	a, b := r.Seal("c", []byte("text")), decoded.Seal("c", []byte("text"))
 	if !bytes.Equal(a, b) {
 		t.Error("equal input gave different bytes")
 	}
-	// Length and boundary of the context count.
+	// The boundary between context and plaintext must affect the nonce.
 	seen := map[string]string{}
 	for _, in := range [][2]string{{"c", "text"}, {"ct", "ext"}, {"", "ctext"}, {"d", "text"}, {"c", "texu"}} {
 		out := string(r.Seal(in[0], []byte(in[1]))[:headerLen])
@@ -64,29 +64,29 @@ func TestSealingIsDeterministic(t *testing.T) {
 	}
 }
 
-func TestEveryFlippedBitIsNoticed(t *testing.T) {
+func TestOpenDetectsTampering(t *testing.T) {
 	t.Parallel()
-	r := ring(t)
+	r := newKeyring(t)
 	sealed := r.Seal("c", []byte("text"))
 	for i := range sealed {
 		for bit := range 8 {
 			bad := bytes.Clone(sealed)
 			bad[i] ^= 1 << bit
 			if _, err := r.Open("c", bad); err == nil {
-				t.Fatalf("byte %d bit %d", i, bit)
+				t.Fatalf("Open() succeeded with byte %d bit %d flipped", i, bit)
 			}
 		}
 	}
 	for n := range sealed {
 		if _, err := r.Open("c", sealed[:n]); err == nil {
-			t.Fatalf("cut to %d bytes", n)
+			t.Fatalf("Open() succeeded after truncation to %d bytes", n)
 		}
 	}
 }
 
 func TestRotation(t *testing.T) {
 	t.Parallel()
-	old := ring(t)
+	old := newKeyring(t)
 	before := old.Seal("c", []byte("text"))
 	secret, err := NewSecret()
 	if err != nil {
@@ -97,7 +97,7 @@ func TestRotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := next.Open("c", before); err != nil || string(got) != "text" {
-		t.Errorf("the old key is gone: %q, %v", got, err)
+		t.Errorf("Open() after rotation = %q, %v", got, err)
 	}
 	after := next.Seal("c", []byte("text"))
 	if id, err := KeyID(after); err != nil || id != next.Active() || id == old.Active() {
@@ -109,12 +109,12 @@ func TestRotation(t *testing.T) {
 	if !bytes.Equal(old.Digest([]byte("x")), next.Digest([]byte("x"))) {
 		t.Error("the digest changed with the key")
 	}
-	back, err := next.Use(old.Active())
-	if err != nil || back.Active() != old.Active() || len(back.IDs()) != 2 {
-		t.Errorf("%v, %v", back, err)
+	reverted, err := next.Use(old.Active())
+	if err != nil || reverted.Active() != old.Active() || len(reverted.IDs()) != 2 {
+		t.Errorf("Use() = %v, %v; want the old key active", reverted, err)
 	}
 	if _, err := next.Use("0123456789abcdef"); errs.Reason(err) != ReasonUnknownKey {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected error value: %v", err)
 	}
 }
 
@@ -122,10 +122,10 @@ func TestFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if _, err := Load(dir); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected error value: %v", err)
 	}
-	r := ring(t)
-	for range 2 { // the second time over the first
+	r := newKeyring(t)
+	for range 2 { // the second Save overwrites
 		if err := r.Save(dir); err != nil {
 			t.Fatal(err)
 		}
@@ -143,10 +143,10 @@ func TestFile(t *testing.T) {
 	}
 }
 
-func TestDamagedKeyrings(t *testing.T) {
+func TestDecodeErrors(t *testing.T) {
 	t.Parallel()
-	good := ring(t)
-	other := ring(t)
+	good := newKeyring(t)
+	other := newKeyring(t)
 	for name, text := range map[string]string{
 		"empty":     "",
 		"comments":  "# nothing\n\n",
@@ -170,7 +170,7 @@ func FuzzOpen(f *testing.F) {
 	f.Add("", []byte{})
 	f.Fuzz(func(t *testing.T, context string, data []byte) {
 		if _, err := r.Open(context, data); err == nil {
-			t.Error("bytes that nobody sealed were opened")
+			t.Error("Open() accepted forged data")
 		}
 		got, err := r.Open(context, r.Seal(context, data))
 		if err != nil || !bytes.Equal(got, data) {

@@ -2,8 +2,7 @@ package settings
 
 import "testing"
 
-// FuzzCheck takes values for every key that means something. What is taken can be
-// read.
+// FuzzCheck verifies that every value accepted by Check can be parsed.
 func FuzzCheck(f *testing.F) {
 	f.Add(KeyClusterInfo, []byte("serviceSubnets: [10.96.0.0/12]\n"))
 	f.Add(KeyLogLevel, []byte("level: debug\nuntil: 2026-01-01T00:00:00Z\n"))
@@ -25,15 +24,15 @@ func FuzzCheck(f *testing.F) {
 			}
 			raw, err := l.Encode()
 			if err != nil {
-				return // a time that YAML cannot say
+				return // the time is not representable in YAML
 			}
 			if again, err := ParseLogLevel(raw); err != nil || again.Level != l.Level || !again.Until.Equal(l.Until) {
-				t.Errorf("%+v comes back as %+v, %v", l, again, err)
+				t.Errorf("round trip of %+v = %+v, %v", l, again, err)
 			}
 		case key == KeyExcludedEnvironment:
 			for _, name := range Excluded(value) {
 				if name == "" {
-					t.Error("an empty name")
+					t.Error("Excluded() returned an empty name")
 				}
 			}
 		}

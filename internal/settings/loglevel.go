@@ -13,39 +13,37 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// KeyLogLevel is how much all servers, nodes and agents log. A node or the
-// agents of a workload may have their own, under [NodeLogLevel] and
-// [AgentLogLevel].
+// KeyLogLevel holds the cluster-wide log level. The [NodeLogLevel] and
+// [AgentLogLevel] keys override it.
 const KeyLogLevel = "log-level"
 
-// NodeLogLevel is the key of one node's.
+// NodeLogLevel returns the log level key for a node.
 func NodeLogLevel(node string) string { return KeyLogLevel + "/node/" + node }
 
-// AgentLogLevel is the key of the agents of one workload.
+// AgentLogLevel returns the log level key for a workload's agents.
 func AgentLogLevel(namespace, workload string) string {
 	return KeyLogLevel + "/agent/" + namespace + "/" + workload
 }
 
-// IsLogLevel says whether a key is one of those.
+// IsLogLevel reports whether key holds a log level.
 func IsLogLevel(key string) bool {
 	return key == KeyLogLevel || strings.HasPrefix(key, KeyLogLevel+"/")
 }
 
-// LogLevel is the value of those keys. The zero value is none.
+// LogLevel is a log level override. The zero value means no override.
 type LogLevel struct {
-	// Level is one of loglevel.Names; it replaces the one that a process was
-	// configured with.
+	// Level is one of loglevel.Names.
 	Level string `json:"level"`
-	// Until is when it ends by itself; zero: it does not.
+	// Until is the expiry time, or zero for none.
 	Until time.Time `json:"until,omitzero"`
 }
 
-// ParseLogLevel reads the value of a key.
+// ParseLogLevel parses the value of a log level key.
 func ParseLogLevel(text []byte) (LogLevel, error) {
 	var l LogLevel
 	if err := yaml.UnmarshalStrict(text, &l); err != nil {
 		return LogLevel{}, errs.New(codes.InvalidArgument, "BAD_CONFIG", "%s: %w", KeyLogLevel, err).
-			WithHint("the value is YAML with level and, if it is to end by itself, until; `trivet loglevel set` writes it")
+			WithHint("expected YAML with level and an optional until; use `trivet loglevel set`")
 	}
 	name, _, err := loglevel.Parse(l.Level)
 	if err != nil {
@@ -58,12 +56,12 @@ func ParseLogLevel(text []byte) (LogLevel, error) {
 // Encode is the inverse of ParseLogLevel.
 func (l LogLevel) Encode() ([]byte, error) { return yaml.Marshal(l) }
 
-// In says whether it is in force at a time.
-func (l LogLevel) In(now time.Time) bool {
+// ActiveAt reports whether l is in effect at now.
+func (l LogLevel) ActiveAt(now time.Time) bool {
 	return l.Level != "" && (l.Until.IsZero() || now.Before(l.Until))
 }
 
-// Remaining is how long it is still in force, 0 when it does not end by itself.
+// Remaining returns the time until l expires, or 0 if it never does.
 func (l LogLevel) Remaining(now time.Time) time.Duration {
 	if l.Until.IsZero() {
 		return 0
@@ -71,26 +69,26 @@ func (l LogLevel) Remaining(now time.Time) time.Duration {
 	return l.Until.Sub(now)
 }
 
-// Slog is the level as slog counts.
+// Slog returns the equivalent slog level.
 func (l LogLevel) Slog() slog.Level {
-	_, level, _ := loglevel.Parse(l.Level) // a LogLevel was parsed
+	_, level, _ := loglevel.Parse(l.Level) // validated by ParseLogLevel
 	return level
 }
 
-// Configs is what a state has under keys of the configuration.
+// Configs provides access to the cluster configuration.
 type Configs interface {
 	Config(key string) (*commandv1.ConfigRow, bool)
 }
 
-// LogLevelOf is the first of some keys whose level is in force. Values that
-// cannot be read count as none: they were checked when they were written.
+// LogLevelOf returns the first active override among keys. It skips invalid values,
+// which Check rejects on write.
 func LogLevelOf(state Configs, now time.Time, keys ...string) LogLevel {
 	for _, key := range keys {
 		row, ok := state.Config(key)
 		if !ok {
 			continue
 		}
-		if l, err := ParseLogLevel(row.GetValue()); err == nil && l.In(now) {
+		if l, err := ParseLogLevel(row.GetValue()); err == nil && l.ActiveAt(now) {
 			return l
 		}
 	}

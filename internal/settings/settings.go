@@ -1,6 +1,5 @@
-// Package settings reads the keys of the cluster's configuration that mean
-// something to trivet itself. An operator sets them like any other key; every
-// server follows them.
+// Package settings defines and parses the cluster configuration keys that trivet
+// itself interprets.
 package settings
 
 import (
@@ -13,10 +12,9 @@ import (
 	"trivet/internal/errs"
 )
 
-// Keys that decide what peers of the published contract are told.
+// Keys that configure the Telepresence API.
 const (
-	// KeyClientConfig is the text that GetClientConfig answers: YAML for the
-	// published client, which trivet does not read.
+	// KeyClientConfig holds the YAML that GetClientConfig returns verbatim.
 	KeyClientConfig = "telepresence/client.yaml"
 	// KeyClusterInfo describes the network to clients; see [Network].
 	KeyClusterInfo = "telepresence/cluster.yaml"
@@ -27,31 +25,31 @@ const (
 
 // Network is the value of KeyClusterInfo.
 type Network struct {
-	// ServiceSubnets and PodSubnets are what clients route to the cluster. Without
-	// PodSubnets they are taken from the addresses of the pods.
+	// ServiceSubnets and PodSubnets are routed to the cluster by clients. If
+	// PodSubnets is empty, it is derived from pod addresses.
 	ServiceSubnets []netip.Prefix `json:"serviceSubnets,omitempty"`
 	PodSubnets     []netip.Prefix `json:"podSubnets,omitempty"`
-	// AlsoProxy are further subnets to route to the cluster, NeverProxy those to
-	// leave alone; AllowConflicting may overlap with the client's own.
+	// AlsoProxy adds routed subnets and NeverProxy excludes them. Subnets in
+	// AllowConflicting may overlap the client's local networks.
 	AlsoProxy        []netip.Prefix `json:"alsoProxy,omitempty"`
 	NeverProxy       []netip.Prefix `json:"neverProxy,omitempty"`
 	AllowConflicting []netip.Prefix `json:"allowConflicting,omitempty"`
-	// NoOutbound refuses all connections that clients make into the cluster.
+	// NoOutbound rejects all connections from clients into the cluster.
 	NoOutbound bool `json:"noOutbound,omitempty"`
 	// ClusterDomain is the DNS domain of the cluster, "cluster.local" by default.
 	ClusterDomain string `json:"clusterDomain,omitempty"`
-	// IncludeSuffixes and ExcludeSuffixes say which other names clients resolve in
-	// the cluster.
+	// IncludeSuffixes and ExcludeSuffixes select other names for clients to resolve
+	// in the cluster.
 	IncludeSuffixes []string `json:"includeSuffixes,omitempty"`
 	ExcludeSuffixes []string `json:"excludeSuffixes,omitempty"`
-	// DNSAddress is that of the cluster's DNS server; the oldest clients ask for
-	// it.
+	// DNSAddress is the cluster's DNS server, used by Telepresence clients before
+	// 2.8.
 	DNSAddress netip.Addr `json:"dnsAddress,omitzero"`
 }
 
 const defaultDomain = "cluster.local"
 
-// ParseNetwork reads the value of KeyClusterInfo.
+// ParseNetwork parses the value of KeyClusterInfo.
 func ParseNetwork(text []byte) (Network, error) {
 	var n Network
 	if err := yaml.UnmarshalStrict(text, &n); err != nil {
@@ -61,7 +59,7 @@ func ParseNetwork(text []byte) (Network, error) {
 	for _, list := range [][]netip.Prefix{n.ServiceSubnets, n.PodSubnets, n.AlsoProxy, n.NeverProxy, n.AllowConflicting} {
 		for _, p := range list {
 			if !p.IsValid() || p != p.Masked() {
-				return Network{}, errs.New(codes.InvalidArgument, "BAD_CONFIG", "%s: %s is no subnet: it has bits behind its length", KeyClusterInfo, p).
+				return Network{}, errs.New(codes.InvalidArgument, "BAD_CONFIG", "%s: invalid subnet %s: host bits are set", KeyClusterInfo, p).
 					WithHint("did you mean %s?", p.Masked())
 			}
 		}
@@ -69,7 +67,7 @@ func ParseNetwork(text []byte) (Network, error) {
 	return n, nil
 }
 
-// Domain is the cluster's with a dot at its end.
+// Domain returns the cluster domain with a trailing dot.
 func (n Network) Domain() string {
 	d := strings.Trim(n.ClusterDomain, ".")
 	if d == "" {
@@ -78,8 +76,7 @@ func (n Network) Domain() string {
 	return d + "."
 }
 
-// Check refuses a value that a key of this package cannot have. Other keys may
-// have any.
+// Check validates the value for key. Unknown keys accept any value.
 func Check(key string, value []byte) error {
 	switch {
 	case key == KeyClusterInfo:
@@ -92,7 +89,7 @@ func Check(key string, value []byte) error {
 	return nil
 }
 
-// Excluded are the environment variables of KeyExcludedEnvironment's value.
+// Excluded parses the value of KeyExcludedEnvironment into variable names.
 func Excluded(value []byte) []string {
 	var out []string
 	for line := range strings.Lines(string(value)) {

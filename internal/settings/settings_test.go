@@ -20,10 +20,10 @@ func TestParseNetwork(t *testing.T) {
 		t.Errorf("got %+v", n)
 	}
 	if n, err := ParseNetwork(nil); err != nil || n.Domain() != "cluster.local." {
-		t.Errorf("nothing: %+v, %v", n, err)
+		t.Errorf("ParseNetwork(nil) = %+v, %v", n, err)
 	}
 	for text, want := range map[string]string{
-		"podSubnets: [10.1.2.3/24]": "10.1.2.3/24 is no subnet",
+		"podSubnets: [10.1.2.3/24]": "invalid subnet 10.1.2.3/24",
 		"podSubnet: [10.1.2.0/24]":  "podSubnet",
 		"podSubnets: 7":             "podSubnets",
 		"neverProxy: [10.0.0.0]":    "10.0.0.0",

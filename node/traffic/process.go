@@ -102,7 +102,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	defer stop()
 	wg.Go(func() { reloadLoop(background, sources, certs, logger) })
 	wg.Go(func() {
-		enroll.Keep(background, certs, enroll.Asker(certs, func() []string { return cfg.Servers }), logger)
+		enroll.AutoRenew(background, certs, enroll.RemoteSigner(certs, func() []string { return cfg.Servers }), logger)
 	})
 
 	clients := native.New(native.Config{

@@ -48,7 +48,7 @@ func TestBadInput(t *testing.T) {
 	}{
 		{
 			"certificate of another CA", "foreign", create(), render.ExitDenied,
-			"does not lead to this cluster's root", "use a bundle that this cluster's CA issued",
+			"does not chain to this cluster's root", "use credentials issued by this cluster's CA",
 		},
 		{"expired certificate", "expired", create(), render.ExitDenied, "expired at", "trivet login"},
 		{

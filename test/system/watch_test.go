@@ -198,7 +198,7 @@ func TestLogLevelCommand(t *testing.T) {
 		t.Errorf("get: %q", r.Out)
 	}
 	c.Trivet(t, harness.OperatorContext, "operator", "config", "set", "telepresence/cluster.yaml", "podSubnets: [10.0.0.1/8]").
-		WantFailure(t, 2, "is no subnet", "did you mean 10.0.0.0/8?")
+		WantFailure(t, 2, "invalid subnet", "did you mean 10.0.0.0/8?")
 	op("operator", "config", "delete", "telepresence/excluded-environment")
 	c.Trivet(t, harness.OperatorContext, "operator", "config", "get", "telepresence/excluded-environment").WantFailure(t, 3, "not found", "trivet operator config list")
 }

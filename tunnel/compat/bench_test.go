@@ -16,7 +16,7 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// serveTCP is serve over loopback TCP, with the buffers of a real server.
+// serveTCP is like serve but uses loopback TCP and production buffer sizes.
 func (c codecs) serveTCP(b *testing.B, handle func(managersvc.Manager_TunnelServer) error) *grpc.ClientConn {
 	b.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
@@ -31,7 +31,7 @@ func (c codecs) serveTCP(b *testing.B, handle func(managersvc.Manager_TunnelServ
 		opts = append(opts, grpc.ForceServerCodecV2(Codec{}))
 	}
 	srv := grpc.NewServer(opts...)
-	managersvc.RegisterManagerServer(srv, service{handle: handle})
+	managersvc.RegisterManagerServer(srv, tunnelService{handle: handle})
 	stopped := make(chan error, 1)
 	go func() { stopped <- srv.Serve(lis) }()
 	var call []grpc.CallOption
@@ -53,7 +53,7 @@ func (c codecs) serveTCP(b *testing.B, handle func(managersvc.Manager_TunnelServ
 	return cc
 }
 
-// cpuSeconds is what the process has used so far.
+// cpuSeconds returns the CPU time used by the process.
 func cpuSeconds(b *testing.B) float64 {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -62,22 +62,21 @@ func cpuSeconds(b *testing.B) float64 {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano()).Seconds()
 }
 
-// BenchmarkRelay moves bytes from one application to another: connection,
-// endpoint, gRPC, relay, gRPC, endpoint, connection, all over loopback TCP in
-// one process. Its op is 64 KiB; B/op is for all three parts.
+// BenchmarkRelay measures throughput across two endpoints and a relay over loopback
+// TCP. One op is 64 KiB; allocations include all three components.
 func BenchmarkRelay(b *testing.B) {
 	for _, c := range []struct {
 		name string
 		codecs
 	}{
-		{"own codec", codecs{true, true}},
-		{"own codec at the relay", codecs{true, false}},
+		{"zero-copy codec", codecs{true, true}},
+		{"zero-copy codec on relay", codecs{true, false}},
 		{"default codec", codecs{}},
 	} {
 		b.Run(c.name, func(b *testing.B) {
-			board := newSwitchboard(context.Background())
-			cc := c.serveTCP(b, board.handle)
-			sA, sB := pair(b, cc, cc, 1)
+			relaySrv := newRelayServer(context.Background())
+			cc := c.serveTCP(b, relaySrv.handle)
+			sA, sB := openPair(b, cc, cc, 1)
 			appA, localA := tcpPair(b)
 			appB, localB := tcpPair(b)
 			a, z := startServe(b, sA, Opener, localA, Options{}), startServe(b, sB, Opener, localB, Options{})
@@ -112,11 +111,11 @@ func BenchmarkRelay(b *testing.B) {
 	}
 }
 
-// BenchmarkRoundTrip sends 64 bytes there and back over the same path.
+// BenchmarkRoundTrip measures a 64-byte round trip through a relay.
 func BenchmarkRoundTrip(b *testing.B) {
-	board := newSwitchboard(context.Background())
-	cc := codecs{true, true}.serveTCP(b, board.handle)
-	sA, sB := pair(b, cc, cc, 1)
+	relaySrv := newRelayServer(context.Background())
+	cc := codecs{true, true}.serveTCP(b, relaySrv.handle)
+	sA, sB := openPair(b, cc, cc, 1)
 	appA, localA := tcpPair(b)
 	appB, localB := tcpPair(b)
 	startServe(b, sA, Opener, localA, Options{})

@@ -6,16 +6,14 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Sizes of the buffers that an endpoint reads its local connection into. A
-// stream that is idle or chatty holds a small one. Larger messages gain nothing:
-// the cost of a byte is flat from 64 KiB on.
+// Read buffer sizes. Idle and interactive streams use the small one. The cost per
+// byte stops falling at 64 KiB.
 const (
 	smallRead = 4 << 10
 	largeRead = 64 << 10
 )
 
-// bufferPool hands out buffers of one size, with room for a frame's code in
-// front.
+// bufferPool pools fixed-size buffers with a leading byte for the frame code.
 type bufferPool struct {
 	size int
 	pool sync.Pool
@@ -28,7 +26,7 @@ var (
 	largeBuffers = &bufferPool{size: 1 + largeRead}
 )
 
-// Get returns a buffer of the pool's size, which is all that its users ask for.
+// Get returns a buffer of the pool's size, ignoring the requested length.
 func (p *bufferPool) Get(int) *[]byte {
 	if b, ok := p.pool.Get().(*[]byte); ok {
 		*b = (*b)[:p.size]
@@ -38,5 +36,5 @@ func (p *bufferPool) Get(int) *[]byte {
 	return &b
 }
 
-// Put takes a buffer back.
+// Put returns b to the pool.
 func (p *bufferPool) Put(b *[]byte) { p.pool.Put(b) }

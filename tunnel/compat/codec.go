@@ -6,19 +6,17 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Codec is gRPC's proto codec, except that the messages of Serve and Relay stay
-// in the transport's buffers: a relay copies no payload and an endpoint writes
-// from, and reads into, what gRPC sends and received. The bytes on the wire are
-// the same. Install it with grpc.ForceServerCodecV2 and grpc.ForceCodecV2 (a
-// call option); Serve and Relay find out by themselves and work without it, at
-// a few copies and allocations per message.
+// Codec is a wire-compatible replacement for gRPC's proto codec that lets Serve and
+// Relay use the transport's buffers without copying payloads. Install it with
+// grpc.ForceServerCodecV2 or grpc.ForceCodecV2. It is optional: without it, each
+// message costs a few extra copies and allocations.
 //
-// The zero value is ready; it is safe for concurrent use.
+// The zero value is ready to use and safe for concurrent use.
 type Codec struct{}
 
 var _ encoding.CodecV2 = Codec{}
 
-// protoName is the name that the content type of every gRPC call carries.
+// protoName is gRPC's default content subtype.
 const protoName = "proto"
 
 // Name returns the name of the proto codec.
@@ -30,7 +28,7 @@ func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return encoding.GetCodecV2(protoName).Marshal(v)
 	}
-	m.passed = true
+	m.usedCodec = true
 	if m.data == nil {
 		return encoding.GetCodecV2(protoName).Marshal(m.TunnelMessage)
 	}
@@ -44,19 +42,18 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return encoding.GetCodecV2(protoName).Unmarshal(data, v)
 	}
-	m.passed = true
+	m.usedCodec = true
 	if skip, ok := payloadOffset(data); ok {
 		data.Ref()
 		m.data, m.skip = data, skip
 		return nil
 	}
-	// Not the one field that every encoder writes: an empty message, or one
-	// with fields that this version does not know.
+	// Slow path: the message is empty or has unknown fields.
 	return encoding.GetCodecV2(protoName).Unmarshal(data, m.TunnelMessage)
 }
 
-// payloadOffset finds the payload in an encoded message that consists of
-// nothing else and is not empty.
+// payloadOffset returns the offset of the payload in an encoded message. It reports
+// false unless a non-empty payload is the only field.
 func payloadOffset(data mem.BufferSlice) (int, bool) {
 	const tag = byte(1<<3 | protowire.BytesType)
 	var (

@@ -13,8 +13,8 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// cut makes a BufferSlice of b in pieces of at most n bytes.
-func cut(b []byte, n int) mem.BufferSlice {
+// splitBuffer splits b into buffers of at most n bytes.
+func splitBuffer(b []byte, n int) mem.BufferSlice {
 	var s mem.BufferSlice
 	for len(b) > 0 {
 		k := min(n, len(b))
@@ -26,7 +26,7 @@ func cut(b []byte, n int) mem.BufferSlice {
 
 func body(m *message) []byte { return bytes.Join(m.appendBody(nil), nil) }
 
-func TestCodecWritesTheBytesOfTheProtoCodec(t *testing.T) {
+func TestCodecMatchesProtoEncoding(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{0, 1, 126, 127, 128, 16382, 16383, 16384, largeRead} {
 		payload := append([]byte{byte(CodeNormal)}, bytes.Repeat([]byte{'x'}, n)...)
@@ -40,8 +40,8 @@ func TestCodecWritesTheBytesOfTheProtoCodec(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !bytes.Equal(got.Materialize(), want) || !m.passed {
-			t.Errorf("%d bytes differ", n)
+		if !bytes.Equal(got.Materialize(), want) || !m.usedCodec {
+			t.Errorf("%d-byte payload: encoding differs from proto.Marshal", n)
 		}
 		if m.payloadLen() != len(payload) || m.code() != CodeNormal || !bytes.Equal(body(&m), payload[1:]) {
 			t.Errorf("%d bytes: message of %d bytes", n, m.payloadLen())
@@ -54,7 +54,7 @@ func TestCodecWritesTheBytesOfTheProtoCodec(t *testing.T) {
 	}
 }
 
-func TestCodecReadsAnyCut(t *testing.T) {
+func TestCodecSplitBuffers(t *testing.T) {
 	t.Parallel()
 	payload := append([]byte{byte(CodeSession)}, bytes.Repeat([]byte("abc"), 100)...)
 	wire, err := proto.Marshal(&manager.TunnelMessage{Payload: payload})
@@ -63,7 +63,7 @@ func TestCodecReadsAnyCut(t *testing.T) {
 	}
 	for n := 1; n <= len(wire); n++ {
 		m := message{TunnelMessage: new(manager.TunnelMessage)}
-		if err := (Codec{}).Unmarshal(cut(wire, n), &m); err != nil {
+		if err := (Codec{}).Unmarshal(splitBuffer(wire, n), &m); err != nil {
 			t.Fatal(err)
 		}
 		if m.data == nil || m.code() != CodeSession || !bytes.Equal(body(&m), payload[1:]) {
@@ -77,14 +77,14 @@ func TestCodecReadsAnyCut(t *testing.T) {
 	}
 }
 
-func TestCodecKeepsWhatItDoesNotKnow(t *testing.T) {
+func TestCodecPreservesUnknownFields(t *testing.T) {
 	t.Parallel()
 	for name, wire := range map[string][]byte{
 		"unknown field after":  unhex(t, "0a 02 0061 12 01 62"),
 		"unknown field before": unhex(t, "12 01 62 0a 02 0061"),
 	} {
 		m := message{TunnelMessage: new(manager.TunnelMessage)}
-		if err := (Codec{}).Unmarshal(cut(wire, 2), &m); err != nil {
+		if err := (Codec{}).Unmarshal(splitBuffer(wire, 2), &m); err != nil {
 			t.Fatal(err)
 		}
 		if m.code() != CodeNormal || string(body(&m)) != "a" {
@@ -107,7 +107,7 @@ func TestCodecKeepsWhatItDoesNotKnow(t *testing.T) {
 	}
 }
 
-func TestCodecLeavesOtherMessagesAlone(t *testing.T) {
+func TestCodecOtherMessages(t *testing.T) {
 	t.Parallel()
 	in := &manager.TunnelMetrics{ClientSessionId: "c", IngressBytes: 7}
 	data, err := Codec{}.Marshal(in)
@@ -122,7 +122,7 @@ func TestCodecLeavesOtherMessagesAlone(t *testing.T) {
 		t.Error(d)
 	}
 	if (Codec{}).Name() != "proto" {
-		t.Error("the name is part of the content type")
+		t.Error("Name() is not \"proto\", which changes the content type")
 	}
 }
 
@@ -136,9 +136,9 @@ func FuzzCodec(f *testing.F) {
 		var want manager.TunnelMessage
 		werr := proto.Unmarshal(wire, &want)
 		m := message{TunnelMessage: new(manager.TunnelMessage)}
-		err := Codec{}.Unmarshal(cut(wire, max(n, 1)), &m)
+		err := Codec{}.Unmarshal(splitBuffer(wire, max(n, 1)), &m)
 		if (err == nil) != (werr == nil) {
-			t.Fatalf("%v, but proto says %v", err, werr)
+			t.Fatalf("Unmarshal() = %v, proto.Unmarshal() = %v", err, werr)
 		}
 		if err != nil {
 			return

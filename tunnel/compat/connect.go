@@ -9,31 +9,31 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// Connect opens a tunnel at a server of the manager: the stream, which lives
-// until Abort or the end of ctx, and the opener's handshake (see Open), which
-// limit bounds. After an error nothing is left.
-func Connect(ctx, limit context.Context, server grpc.ClientConnInterface, si StreamInfo, clientSession string) (*ClientStream, error) {
+// Connect starts a Manager.Tunnel stream and performs the [Open] handshake, bounded
+// by handshakeCtx. The stream lasts until it is aborted or ctx is done. On error
+// the stream is already released.
+func Connect(ctx, handshakeCtx context.Context, server grpc.ClientConnInterface, si StreamInfo, clientSession string) (*ClientStream, error) {
 	ctx, abort := context.WithCancel(ctx)
-	stop := context.AfterFunc(limit, abort)
+	stop := context.AfterFunc(handshakeCtx, abort)
 	stream, err := managersvc.NewManagerClient(server).Tunnel(ctx, grpc.ForceCodecV2(Codec{}))
 	if err != nil {
 		abort()
-		return nil, fmt.Errorf("open tunnel: %w", because(limit, err))
+		return nil, fmt.Errorf("open tunnel: %w", causeOr(handshakeCtx, err))
 	}
 	s := NewClientStream(stream, abort)
-	_, err = Open(limit, s, si, clientSession)
+	_, err = Open(handshakeCtx, s, si, clientSession)
 	if !stop() && err == nil {
-		err = context.Cause(limit) // it came in between
+		err = context.Cause(handshakeCtx) // canceled just after the handshake
 	}
 	if err != nil {
 		abort()
-		return nil, because(limit, err)
+		return nil, causeOr(handshakeCtx, err)
 	}
 	return s, nil
 }
 
-// because prefers what ended a context to the error that followed from it.
-func because(ctx context.Context, err error) error {
+// causeOr returns the cause of ctx if it is done, and err otherwise.
+func causeOr(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}

@@ -12,21 +12,21 @@ import (
 )
 
 const (
-	// dialTimeout is for clients that name none; published ones ask for as much.
+	// dialTimeout applies if the client requests none. It is the Telepresence
+	// default.
 	dialTimeout = 3 * time.Second
-	// maxDial bounds what they may ask for.
-	maxDial = 30 * time.Second
-	// rejectTime is how long a rejection may take to get through.
-	rejectTime = time.Second
+	// maxDialTimeout caps the requested timeout.
+	maxDialTimeout = 30 * time.Second
+	// rejectTimeout bounds the delivery of a DialReject frame.
+	rejectTimeout = time.Second
 )
 
-// Dialer reaches targets for those at the other ends of tunnels, a bounded
-// number at a time. Who may get where is decided before it is asked. Its methods
-// may be called from any goroutine.
+// A Dialer connects tunnel streams to their targets. The caller is responsible for
+// authorization. A Dialer is safe for concurrent use.
 type Dialer struct {
-	// MaxOpen is the bound; zero means MaxDialled.
+	// MaxOpen limits concurrent connections. Zero means [tunnel.MaxDialled].
 	MaxOpen int64
-	// Idle ends connections on which nothing moves.
+	// Idle holds the idle timeouts.
 	Idle tunnel.IdleLimits
 
 	counters                 tunnel.Counters
@@ -34,7 +34,7 @@ type Dialer struct {
 	reached, failed, refused atomic.Uint64
 }
 
-// DialerStats are totals since the start; Open is the number of connections now.
+// DialerStats holds a Dialer's statistics. All but Open are cumulative.
 type DialerStats struct {
 	Open                     int64
 	Reached, Failed, Refused uint64
@@ -50,16 +50,15 @@ func (d *Dialer) Stats() DialerStats {
 	}
 }
 
-// Refuse rejects a dial that is not to be made, and returns why, for the handler
-// of the stream to return.
-func (d *Dialer) Refuse(s Stream, why error) error {
+// Refuse sends DialReject without dialing. It returns cause, or the send error, for
+// the stream handler to return.
+func (d *Dialer) Refuse(s Stream, cause error) error {
 	d.refused.Add(1)
-	return reject(s, why)
+	return reject(s, cause)
 }
 
-// Serve dials what the tunnel names, after the handshake, and carries bytes until
-// the connection has ended. Its error is for the handler to return, if the
-// stream has one.
+// Serve dials the target in info and forwards data until the connection closes. The
+// handshake on s must be complete. A stream handler should return the error.
 func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo, dial tunnel.DialFunc) error {
 	limit := d.MaxOpen
 	if limit == 0 {
@@ -67,23 +66,23 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 	}
 	defer d.open.Add(-1)
 	if d.open.Add(1) > limit {
-		return d.Refuse(s, errs.New(codes.ResourceExhausted, tunnel.ReasonDialsFull, "%d connections for clients are open here", limit).
+		return d.Refuse(s, errs.New(codes.ResourceExhausted, tunnel.ReasonDialsFull, "outbound connection limit of %d reached", limit).
 			WithHint("use another server or agent").WithRetry(time.Second))
 	}
 	timeout := info.DialTimeout
 	if timeout <= 0 {
 		timeout = dialTimeout
 	}
-	dctx, cancel := context.WithTimeout(ctx, min(timeout, maxDial))
+	dctx, cancel := context.WithTimeout(ctx, min(timeout, maxDialTimeout))
 	conn, err := dial(dctx, info.ConnID.Protocol().String(), info.ConnID.Destination().String())
 	cancel()
 	if err != nil {
 		d.failed.Add(1)
-		return reject(s, errs.New(codes.Unavailable, tunnel.ReasonRejected, "%s was not reached: %w", info.ConnID.Destination(), err))
+		return reject(s, errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s: %w", info.ConnID.Destination(), err))
 	}
 	d.reached.Add(1)
 	if err := s.Send(NewDialOK()); err != nil {
-		_ = conn.Close() // unused, nothing to lose
+		_ = conn.Close()
 		return err
 	}
 	p := info.ConnID.Protocol()
@@ -91,27 +90,26 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 	return err
 }
 
-// reject says DialReject and returns why. The end of a handler lets it through;
-// an opener has to see to that.
-func reject(s Stream, why error) error {
+// reject sends DialReject and returns cause. A server stream is flushed when its
+// handler returns; a client stream has to wait for delivery.
+func reject(s Stream, cause error) error {
 	if c, ok := s.(*ClientStream); ok {
 		c.Reject()
-		return why
+		return cause
 	}
 	if err := s.Send(NewDialReject()); err != nil {
 		return err
 	}
-	return why
+	return cause
 }
 
-// Reject says DialReject and waits, for a moment, until it has got through:
-// ending the stream at once would throw it away. After that the stream is of no
-// use.
+// Reject sends DialReject and waits briefly for the server to end the stream, since
+// canceling could discard the frame. The stream is unusable afterward.
 func (s *ClientStream) Reject() {
 	if s.Send(NewDialReject()) != nil || s.CloseSend() != nil {
 		return
 	}
-	abort := time.AfterFunc(rejectTime, s.Abort)
+	abort := time.AfterFunc(rejectTimeout, s.Abort)
 	defer abort.Stop()
 	for {
 		if _, err := s.Recv(); err != nil {

@@ -14,70 +14,70 @@ import (
 	"trivet/tunnel"
 )
 
-func (f *fake) firstIs(t *testing.T, code Code) {
+func (f *fakeStream) wantNext(t *testing.T, code Code) {
 	t.Helper()
 	if f, err := ParseFrame((<-f.out).GetPayload()); err != nil || f.Code != code {
-		t.Errorf("%v, %v; want %v", f, err, code)
+		t.Errorf("next frame = %v, %v; want %v", f, err, code)
 	}
 }
 
-func infoWithin(timeout time.Duration) StreamInfo {
+func infoWithTimeout(timeout time.Duration) StreamInfo {
 	si := infoFor(1)
 	si.DialTimeout = timeout
 	return si
 }
 
-func TestTimeOfADial(t *testing.T) {
-	for _, c := range []struct{ asked, want time.Duration }{{0, dialTimeout}, {-1, dialTimeout}, {time.Second, time.Second}, {time.Hour, maxDial}} {
+func TestDialerTimeout(t *testing.T) {
+	for _, c := range []struct{ requested, want time.Duration }{{0, dialTimeout}, {-1, dialTimeout}, {time.Second, time.Second}, {time.Hour, maxDialTimeout}} {
 		var left time.Duration
 		dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 			end, _ := ctx.Deadline()
 			left = time.Until(end)
 			return nil, errors.New("no")
 		}
-		s := newFake()
-		err := new(Dialer).Serve(t.Context(), s, Server, infoWithin(c.asked), dial)
+		s := newFakeStream()
+		err := new(Dialer).Serve(t.Context(), s, Server, infoWithTimeout(c.requested), dial)
 		if errs.Code(err) != codes.Unavailable || errs.Reason(err) != tunnel.ReasonRejected {
 			t.Errorf("%v", err)
 		}
-		s.firstIs(t, CodeDialReject)
+		s.wantNext(t, CodeDialReject)
 		if left > c.want || left < c.want/2 {
-			t.Errorf("asked for %s: %s, want about %s", c.asked, left, c.want)
+			t.Errorf("requested timeout %s: got %s, want about %s", c.requested, left, c.want)
 		}
 	}
 }
 
-func TestDialledConnectionsAreBounded(t *testing.T) {
+func TestDialerMaxOpen(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	var dialled atomic.Int64
+	var dials atomic.Int64
 	dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
-		dialled.Add(1)
+		dials.Add(1)
 		return tunnel.SystemDial(ctx, network, ln.Addr().String())
 	}
 	d := &Dialer{MaxOpen: 2}
-	open := make([]*fake, 2)
+	open := make([]*fakeStream, 2)
 	results := make(chan error, len(open))
 	for i := range open {
-		open[i] = newFake()
-		go func() { results <- d.Serve(t.Context(), open[i], Server, infoWithin(time.Second), dial) }()
-		open[i].firstIs(t, CodeDialOK)
+		open[i] = newFakeStream()
+		go func() { results <- d.Serve(t.Context(), open[i], Server, infoWithTimeout(time.Second), dial) }()
+		open[i].wantNext(t, CodeDialOK)
 	}
-	third := newFake()
-	if err := d.Serve(t.Context(), third, Server, infoWithin(time.Second), dial); errs.Code(err) != codes.ResourceExhausted {
-		t.Errorf("the third connection: %v", err)
+	third := newFakeStream()
+	if err := d.Serve(t.Context(), third, Server, infoWithTimeout(time.Second), dial); errs.Code(err) != codes.ResourceExhausted {
+		t.Errorf("third Serve() = %v, want ResourceExhausted", err)
 	}
-	third.firstIs(t, CodeDialReject)
+	third.wantNext(t, CodeDialReject)
 	for _, s := range open {
-		s.Abort() // the client is gone
+		s.Abort()
 	}
 	for range open {
 		<-results
 	}
-	if s := d.Stats(); s.Open != 0 || s.Reached != 2 || s.Refused != 1 || dialled.Load() != 2 {
-		t.Errorf("%+v, dialled %d", s, dialled.Load())
+	if s := d.Stats(); s.Open != 0 || s.Reached != 2 || s.Refused != 1 || dials.Load() != 2 {
+		t.Errorf("Stats() = %+v after %d dials, want 0 open, 2 reached, 1 refused", s, dials.Load())
 	}
 }

@@ -14,38 +14,37 @@ import (
 // outcome is how one direction, or a whole stream, ended.
 type outcome struct {
 	end End
-	// err is the cause, nil if there is none beyond end itself.
+	// err is the underlying error, if any.
 	err error
 }
 
-// Causes that have no error of their own.
 var (
-	errCutOff = errors.New("the server ended the stream before it took all bytes")
-	errGone   = errors.New("the opener is gone")
+	errTruncated  = errors.New("server closed the stream before receiving all data")
+	errClientGone = errors.New("client disconnected")
 )
 
 var clean = outcome{end: EndClean}
 
-// asError returns what a caller gets to see of o: nil for a clean end.
+// asError converts o to an *errs.Error, or nil for a clean close.
 func (o outcome) asError() error {
 	switch o.end {
 	case EndClean:
 		return nil
 	case EndDisconnected:
-		return errs.New(codes.Aborted, tunnel.ReasonDisconnected, "tunnel: the peer closed the connection")
+		return errs.New(codes.Aborted, tunnel.ReasonDisconnected, "tunnel: connection closed by peer")
 	case EndRejected:
-		return errs.New(codes.Unavailable, tunnel.ReasonRejected, "tunnel: the peer did not reach the target")
+		return errs.New(codes.Unavailable, tunnel.ReasonRejected, "tunnel: peer could not connect to the target")
 	case EndLocal:
 		return errs.New(codes.Aborted, tunnel.ReasonLocal, "tunnel: local connection: %w", o.err)
 	case EndMalformed:
 		return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "tunnel: %w", o.err)
 	case EndIdle:
-		return errs.New(codes.DeadlineExceeded, tunnel.ReasonIdle, "tunnel: nothing moved for the idle limit")
+		return errs.New(codes.DeadlineExceeded, tunnel.ReasonIdle, "tunnel: idle timeout")
 	case EndCanceled:
-		// Who ended the context may have said why in terms for the user.
-		var why *errs.Error
-		if errors.As(o.err, &why) {
-			return why
+		// Prefer a user-facing cancellation cause.
+		var cause *errs.Error
+		if errors.As(o.err, &cause) {
+			return cause
 		}
 		code := codes.Canceled
 		if errors.Is(o.err, context.DeadlineExceeded) {

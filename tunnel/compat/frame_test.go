@@ -16,7 +16,7 @@ import (
 	"trivet/tunnel"
 )
 
-// contractInfo is the example of the contract.
+// contractInfo is the example from the protocol specification.
 var contractInfo = StreamInfo{
 	Version:          Version,
 	RoundtripLatency: 2 * time.Second,
@@ -44,7 +44,7 @@ func unhex(t testing.TB, s string) []byte {
 	return b
 }
 
-func TestFramesHaveTheBytesOfTheContract(t *testing.T) {
+func TestFrameEncoding(t *testing.T) {
 	t.Parallel()
 	info, err := NewStreamInfo(contractInfo)
 	if err != nil {
@@ -63,7 +63,7 @@ func TestFramesHaveTheBytesOfTheContract(t *testing.T) {
 		{"DialOK", NewDialOK(), "04"},
 		{"DialReject", NewDialReject(), "05"},
 		{"Disconnect", NewDisconnect(), "06"},
-		{"KeepAlive", NewKeepAlive(), "07"},
+		{"KeepAlive", newKeepAlive(), "07"},
 		{"Session", NewSession("cli-1"), "08 636c692d31"},
 	} {
 		if want := unhex(t, c.want); !bytes.Equal(c.msg.GetPayload(), want) {
@@ -95,7 +95,7 @@ func TestStreamInfoParses(t *testing.T) {
 	}
 }
 
-func TestStreamInfoWithIPv6StartsAsInTheContract(t *testing.T) {
+func TestStreamInfoIPv6(t *testing.T) {
 	t.Parallel()
 	si := contractInfo
 	si.ConnID = mustConnID(tunnel.TCP, "10.0.0.5:40000", "[fd00::1]:80")
@@ -111,7 +111,7 @@ func TestStreamInfoWithIPv6StartsAsInTheContract(t *testing.T) {
 	}
 }
 
-func TestStreamInfoRefusesEveryTruncation(t *testing.T) {
+func TestStreamInfoTruncated(t *testing.T) {
 	t.Parallel()
 	body := unhex(t, contractInfoHex)[1:]
 	for n := range body {
@@ -124,7 +124,7 @@ func TestStreamInfoRefusesEveryTruncation(t *testing.T) {
 func TestStreamInfoLimits(t *testing.T) {
 	t.Parallel()
 	const rest = "0d 0a000005 9c40 7f000001 1f90 06 01 61"
-	// Ten bytes of varint are fine; what no Duration holds is the longest.
+	// Ten-byte varints are valid and saturate at the maximum Duration.
 	si, err := ParseStreamInfo(unhex(t, "02 ffffffffffffffffff01 80808080808080808001"+rest))
 	if err != nil || si.RoundtripLatency != math.MaxInt64 || si.DialTimeout != math.MaxInt64 {
 		t.Errorf("largest numbers: %+v, %v", si, err)
@@ -165,7 +165,7 @@ func TestStreamInfoLimits(t *testing.T) {
 func TestFrameWithoutCode(t *testing.T) {
 	t.Parallel()
 	if _, err := ParseFrame(nil); !errors.Is(err, ErrEmptyPayload) {
-		t.Errorf("got %v", err)
+		t.Errorf("unexpected error value: %v", err)
 	}
 	f, err := ParseFrame([]byte{9, 1})
 	if err != nil || f.Code.Known() || f.Code.String() != "code(9)" {
@@ -200,8 +200,8 @@ func FuzzParseFrame(f *testing.F) {
 				t.Fatalf("parsed but does not encode: %v", err)
 			}
 			si.Version = Version
-			if back, err := ParseStreamInfo(m.GetPayload()[1:]); err != nil || back != si {
-				t.Fatalf("%+v comes back as %+v, %v", si, back, err)
+			if parsed, err := ParseStreamInfo(m.GetPayload()[1:]); err != nil || parsed != si {
+				t.Fatalf("round trip of %+v = %+v, %v", si, parsed, err)
 			}
 		case CodeStreamOK:
 			_, _ = ParseStreamOK(fr.Body)

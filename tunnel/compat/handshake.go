@@ -15,20 +15,19 @@ import (
 	"trivet/tunnel"
 )
 
-// handshakeLimit is how long an opener may take for each of its first
-// messages. They need no round trip, so it only has to cover a slow network.
-const handshakeLimit = 10 * time.Second
+// handshakeTimeout bounds the wait for each handshake message from the opener.
+const handshakeTimeout = 10 * time.Second
 
-// connectError is FailedPrecondition with a text that published peers know.
+// connectError returns a FailedPrecondition error. Its text is prescribed by
+// Telepresence and must not change.
 func connectError(format string, args ...any) *errs.Error {
 	return errs.New(codes.FailedPrecondition, tunnel.ReasonHandshake,
 		"failed to connect stream: %w", fmt.Errorf(format, args...))
 }
 
-// Open does the opener's handshake: StreamInfo, StreamOK and then, if
-// clientSession is not empty, Session (what an agent sends to a manager). It
-// returns the server's tunnel version. After an error the stream is of no use
-// and the caller must cancel it.
+// Open performs the opener's handshake and returns the server's protocol version.
+// It sends StreamInfo, waits for StreamOK and, if clientSession is set, sends
+// Session. On error the caller must cancel the stream.
 func Open(ctx context.Context, s Stream, si StreamInfo, clientSession string) (uint64, error) {
 	info, err := NewStreamInfo(si)
 	if err != nil {
@@ -37,8 +36,7 @@ func Open(ctx context.Context, s Stream, si StreamInfo, clientSession string) (u
 	if err := validateSession(clientSession); err != nil {
 		return 0, fmt.Errorf("open tunnel: client: %w", err)
 	}
-	// A client stream answers io.EOF to Send when the server has ended the
-	// stream; Recv then knows why.
+	// Send returns io.EOF if the server ended the stream; Recv returns the status.
 	if err := s.Send(info); err != nil && !errors.Is(err, io.EOF) {
 		return 0, fmt.Errorf("open tunnel: send StreamInfo: %w", err)
 	}
@@ -71,10 +69,10 @@ func Open(ctx context.Context, s Stream, si StreamInfo, clientSession string) (u
 	return version, nil
 }
 
-// Accept does the server's handshake: StreamInfo, StreamOK. Its errors are what
-// the handler should return.
+// Accept performs the server's handshake: it reads StreamInfo and sends StreamOK.
+// The stream handler should return any error unchanged.
 func Accept(s Stream) (StreamInfo, error) {
-	m, err := recvWithin(s, handshakeLimit)
+	m, err := recvWithin(s, handshakeTimeout)
 	switch {
 	case errors.Is(err, io.EOF):
 		return StreamInfo{}, connectError("initial message was not StreamInfo")
@@ -96,18 +94,17 @@ func Accept(s Stream) (StreamInfo, error) {
 }
 
 // ReadSession reads the Session message that follows an agent's StreamInfo and
-// returns the client's session id. Its errors are what the handler should
-// return.
+// returns the client session ID. The stream handler should return any error
+// unchanged.
 func ReadSession(s Stream) (string, error) {
 	id, _, err := ReadSecond(s)
 	return id, err
 }
 
-// ReadSecond is ReadSession for an agent whose stream may also be the answer to
-// a request to dial: other is the message then, with the error that it means for
-// a stream that must name a session.
-func ReadSecond(s Stream) (session string, other *manager.TunnelMessage, err error) {
-	m, err := recvWithin(s, handshakeLimit)
+// ReadSecond is like ReadSession for a stream that may be answering a dial request.
+// If the message is DialOK or DialReject, it is returned along with the error.
+func ReadSecond(s Stream) (session string, dialResult *manager.TunnelMessage, err error) {
+	m, err := recvWithin(s, handshakeTimeout)
 	switch {
 	case errors.Is(err, io.EOF):
 		return "", nil, connectError("second message was not Session")
@@ -132,17 +129,17 @@ func ReadSecond(s Stream) (session string, other *manager.TunnelMessage, err err
 	return id, nil, nil
 }
 
-// Unread returns the server side of a stream as it was before m was received.
+// Unread wraps s so that the next Recv returns m.
 func Unread(s grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage], m *manager.TunnelMessage) Stream {
-	return &unread{s, m}
+	return &unreadStream{s, m}
 }
 
-type unread struct {
+type unreadStream struct {
 	grpc.BidiStreamingServer[manager.TunnelMessage, manager.TunnelMessage]
-	first *manager.TunnelMessage // of the goroutine that calls Recv
+	first *manager.TunnelMessage // accessed only by Recv
 }
 
-func (u *unread) Recv() (*manager.TunnelMessage, error) {
+func (u *unreadStream) Recv() (*manager.TunnelMessage, error) {
 	if m := u.first; m != nil {
 		u.first = nil
 		return m, nil
@@ -150,48 +147,48 @@ func (u *unread) Recv() (*manager.TunnelMessage, error) {
 	return u.BidiStreamingServer.Recv()
 }
 
-// WaitDialOK waits until the dialling end says that it reached its target. An
-// endpoint that calls it before it reads the local connection can still use
-// another stream after an error: nothing was consumed. The error then has
-// ReasonRejected (DialReject), ReasonDisconnected (Disconnect, or the stream
-// ended), ReasonMalformed, or is that of ctx or of the stream. After an error
-// the stream is of no use and the caller must cancel it.
+// WaitDialOK waits for the peer to connect to its target. Calling it before reading
+// from the local connection allows a retry on another stream without data loss.
+//
+// The error has tunnel.ReasonRejected, tunnel.ReasonDisconnected or
+// tunnel.ReasonMalformed, or wraps a context or stream error. On error the caller
+// must cancel the stream.
 func WaitDialOK(ctx context.Context, s Stream) error {
 	for {
 		m, err := recvContext(ctx, s)
 		switch {
 		case errors.Is(err, io.EOF):
-			return errs.New(codes.Unavailable, tunnel.ReasonDisconnected, "wait for the dial: stream ended")
+			return errs.New(codes.Unavailable, tunnel.ReasonDisconnected, "wait for DialOK: stream ended")
 		case err != nil:
-			return fmt.Errorf("wait for the dial: %w", err)
+			return fmt.Errorf("wait for DialOK: %w", err)
 		}
 		f, err := ParseFrame(m.GetPayload())
 		if err != nil {
-			return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "wait for the dial: %w", err)
+			return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "wait for DialOK: %w", err)
 		}
 		switch f.Code {
 		case CodeDialOK:
 			return nil
 		case CodeDialReject:
-			return errs.New(codes.Unavailable, tunnel.ReasonRejected, "wait for the dial: the target was not reached")
+			return errs.New(codes.Unavailable, tunnel.ReasonRejected, "wait for DialOK: peer could not connect to the target")
 		case CodeDisconnect:
-			return errs.New(codes.Unavailable, tunnel.ReasonDisconnected, "wait for the dial: disconnected")
+			return errs.New(codes.Unavailable, tunnel.ReasonDisconnected, "wait for DialOK: disconnected")
 		case CodeNormal, CodeCloseSend:
-			return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "wait for the dial: %s before DialOK", f.Code)
+			return errs.New(codes.FailedPrecondition, tunnel.ReasonMalformed, "wait for DialOK: unexpected %s frame", f.Code)
 		}
 	}
 }
 
-// recvWithin is Recv with a limit.
-func recvWithin(s Stream, limit time.Duration) (*manager.TunnelMessage, error) {
-	ctx, cancel := context.WithTimeoutCause(context.Background(), limit,
-		errs.New(codes.DeadlineExceeded, tunnel.ReasonHandshake, "no message within %s", limit))
+// recvWithin calls Recv with a timeout.
+func recvWithin(s Stream, timeout time.Duration) (*manager.TunnelMessage, error) {
+	ctx, cancel := context.WithTimeoutCause(context.Background(), timeout,
+		errs.New(codes.DeadlineExceeded, tunnel.ReasonHandshake, "no message within %s", timeout))
 	defer cancel()
 	return recvContext(ctx, s)
 }
 
-// recvContext is Recv that gives up with ctx. Recv cannot be interrupted, so
-// its goroutine then stays until the caller ends the stream, which it must.
+// recvContext calls Recv but returns early if ctx is done. The caller must then end
+// the stream to release the goroutine blocked in Recv.
 func recvContext(ctx context.Context, s Stream) (*manager.TunnelMessage, error) {
 	type result struct {
 		m   *manager.TunnelMessage
@@ -206,7 +203,7 @@ func recvContext(ctx context.Context, s Stream) (*manager.TunnelMessage, error) 
 	case r := <-got:
 		return r.m, r.err
 	case <-ctx.Done():
-		// A message that arrived in the same instant is not lost.
+		// Prefer a message that has already arrived.
 		select {
 		case r := <-got:
 			return r.m, r.err

@@ -19,7 +19,7 @@ import (
 	"trivet/tunnel"
 )
 
-func netipAddrPort(a netip.AddrPort, port uint16) netip.AddrPort {
+func withPort(a netip.AddrPort, port uint16) netip.AddrPort {
 	return netip.AddrPortFrom(a.Addr(), port)
 }
 
@@ -39,7 +39,7 @@ func TestStreamConnect(t *testing.T) {
 			return err
 		})
 		s := dial(t, cc)
-		version, err := Open(limited(t), s, contractInfo, "cli-1")
+		version, err := Open(timeoutContext(t), s, contractInfo, "cli-1")
 		if err != nil || version != 2 {
 			t.Fatalf("server has version %d, %v", version, err)
 		}
@@ -55,7 +55,7 @@ func TestStreamConnect(t *testing.T) {
 	})
 }
 
-func TestAcceptRefuses(t *testing.T) {
+func TestAcceptErrors(t *testing.T) {
 	t.Parallel()
 	const (
 		notInfo   = "failed to connect stream: initial message was not StreamInfo"
@@ -96,14 +96,14 @@ func TestAcceptRefuses(t *testing.T) {
 	}
 }
 
-func TestReadSessionRefuses(t *testing.T) {
+func TestReadSessionErrors(t *testing.T) {
 	t.Parallel()
 	for name, second := range map[string]string{
 		"zero length": "", "Normal": "00 61", "not UTF-8": "08 ff", "too long": "08" + strings.Repeat("61", 1025), "end": "-",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newFake()
+			f := newFakeStream()
 			defer f.Abort()
 			go func() {
 				if second == "-" {
@@ -119,21 +119,21 @@ func TestReadSessionRefuses(t *testing.T) {
 	}
 }
 
-func TestAcceptDoesNotWaitForever(t *testing.T) {
+func TestAcceptTimeout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake()
+		f := newFakeStream()
 		if _, err := Accept(f); errs.Code(err) != codes.DeadlineExceeded {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error value: %v", err)
 		}
 		if _, err := ReadSession(f); errs.Code(err) != codes.DeadlineExceeded {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error value: %v", err)
 		}
 		f.Abort()
 	})
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpenErrors(t *testing.T) {
 	t.Parallel()
 	for name, reply := range map[string]string{
 		"zero length": "", "Normal": "00 61", "DialOK": "04", "no version": "02", "overlong version": "02 ffffffffffffffffffff7f",
@@ -146,8 +146,8 @@ func TestOpenRefuses(t *testing.T) {
 				}
 				return s.Send(&manager.TunnelMessage{Payload: unhex(t, reply)})
 			})
-			if _, err := Open(limited(t), dial(t, cc), contractInfo, ""); errs.Reason(err) != tunnel.ReasonHandshake {
-				t.Errorf("got %v", err)
+			if _, err := Open(timeoutContext(t), dial(t, cc), contractInfo, ""); errs.Reason(err) != tunnel.ReasonHandshake {
+				t.Errorf("unexpected error value: %v", err)
 			}
 		})
 	}
@@ -156,15 +156,15 @@ func TestOpenRefuses(t *testing.T) {
 		cc := codecs{}.serve(t, func(managersvc.Manager_TunnelServer) error {
 			return status.Error(codes.NotFound, "session not found")
 		})
-		if _, err := Open(limited(t), dial(t, cc), contractInfo, ""); errs.Code(err) != codes.NotFound {
-			t.Errorf("got %v", err)
+		if _, err := Open(timeoutContext(t), dial(t, cc), contractInfo, ""); errs.Code(err) != codes.NotFound {
+			t.Errorf("unexpected error value: %v", err)
 		}
 	})
 	t.Run("server ends", func(t *testing.T) {
 		t.Parallel()
 		cc := codecs{}.serve(t, func(managersvc.Manager_TunnelServer) error { return nil })
-		if _, err := Open(limited(t), dial(t, cc), contractInfo, ""); errs.Code(err) != codes.FailedPrecondition {
-			t.Errorf("got %v", err)
+		if _, err := Open(timeoutContext(t), dial(t, cc), contractInfo, ""); errs.Code(err) != codes.FailedPrecondition {
+			t.Errorf("unexpected error value: %v", err)
 		}
 	})
 	t.Run("server is silent", func(t *testing.T) {
@@ -172,21 +172,21 @@ func TestOpenRefuses(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			f := newFake()
+			f := newFakeStream()
 			if _, err := Open(ctx, f, contractInfo, ""); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("got %v", err)
+				t.Errorf("unexpected error value: %v", err)
 			}
 			f.Abort()
 		})
 	})
 	t.Run("invalid info", func(t *testing.T) {
 		t.Parallel()
-		f := newFake()
+		f := newFakeStream()
 		if _, err := Open(t.Context(), f, StreamInfo{}, ""); err == nil || len(f.out) != 0 {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error value: %v", err)
 		}
 		if _, err := Open(t.Context(), f, contractInfo, "\xff"); err == nil || len(f.out) != 0 {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error value: %v", err)
 		}
 	})
 }
@@ -198,7 +198,7 @@ func TestWaitDialOK(t *testing.T) {
 		reason string
 	}{
 		"ok":                {[]*manager.TunnelMessage{NewDialOK()}, ""},
-		"ok after others":   {[]*manager.TunnelMessage{NewKeepAlive(), {Payload: []byte{99}}, NewDialOK()}, ""},
+		"ok after others":   {[]*manager.TunnelMessage{newKeepAlive(), {Payload: []byte{99}}, NewDialOK()}, ""},
 		"rejected":          {[]*manager.TunnelMessage{NewDialReject()}, tunnel.ReasonRejected},
 		"disconnected":      {[]*manager.TunnelMessage{NewDisconnect()}, tunnel.ReasonDisconnected},
 		"ended":             {nil, tunnel.ReasonDisconnected},
@@ -208,7 +208,7 @@ func TestWaitDialOK(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newFake()
+			f := newFakeStream()
 			defer f.Abort()
 			go func() {
 				for _, m := range c.frames {
@@ -216,16 +216,16 @@ func TestWaitDialOK(t *testing.T) {
 				}
 				close(f.in)
 			}()
-			if err := WaitDialOK(limited(t), f); errs.Reason(err) != c.reason {
-				t.Errorf("got %v", err)
+			if err := WaitDialOK(timeoutContext(t), f); errs.Reason(err) != c.reason {
+				t.Errorf("unexpected error value: %v", err)
 			}
 		})
 	}
 	t.Run("stream breaks", func(t *testing.T) {
 		t.Parallel()
-		f := newFake()
+		f := newFakeStream()
 		f.Abort()
-		if err := WaitDialOK(limited(t), f); err == nil {
+		if err := WaitDialOK(timeoutContext(t), f); err == nil {
 			t.Error("no error")
 		}
 	})
@@ -233,17 +233,17 @@ func TestWaitDialOK(t *testing.T) {
 		t.Parallel()
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		f := newFake()
+		f := newFakeStream()
 		defer f.Abort()
 		if err := WaitDialOK(ctx, f); !errors.Is(err, context.Canceled) {
-			t.Errorf("got %v", err)
+			t.Errorf("unexpected error value: %v", err)
 		}
 	})
 }
 
-// A node can take a visitor's connection to another server as long as nobody
-// has accepted it: no byte of it was consumed.
-func TestRejectedDialLosesNothing(t *testing.T) {
+// A rejected dial consumes no data, so a node can retry the inbound connection on
+// another server.
+func TestRetryAfterDialReject(t *testing.T) {
 	t.Parallel()
 	app, local := tcpPair(t)
 	if _, err := app.Write([]byte("hello")); err != nil {
@@ -255,8 +255,8 @@ func TestRejectedDialLosesNothing(t *testing.T) {
 		}
 		return s.Send(NewDialReject())
 	})
-	if err := WaitDialOK(limited(t), open(t, reject, contractInfo)); errs.Reason(err) != tunnel.ReasonRejected {
-		t.Fatalf("got %v", err)
+	if err := WaitDialOK(timeoutContext(t), open(t, reject, contractInfo)); errs.Reason(err) != tunnel.ReasonRejected {
+		t.Fatalf("unexpected error value: %v", err)
 	}
 	got := make(chan string, 1)
 	accept := codecs{}.serve(t, func(s managersvc.Manager_TunnelServer) error {
@@ -270,7 +270,7 @@ func TestRejectedDialLosesNothing(t *testing.T) {
 		return nil
 	})
 	s := open(t, accept, contractInfo)
-	if err := WaitDialOK(limited(t), s); err != nil {
+	if err := WaitDialOK(timeoutContext(t), s); err != nil {
 		t.Fatal(err)
 	}
 	startServe(t, s, Opener, local, Options{})

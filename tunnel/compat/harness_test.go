@@ -22,32 +22,32 @@ import (
 	"trivet/tunnel"
 )
 
-// testLimit bounds every wait for something that must happen.
-const testLimit = 30 * time.Second
+// testTimeout bounds waits for expected events.
+const testTimeout = 30 * time.Second
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// HTTP/2 windows as a server should have them: fixed, and that of a connection
-// larger than those of all streams that a test stalls.
+// Fixed HTTP/2 windows, as in production. The connection window exceeds the sum of
+// the stream windows that any test stalls.
 const (
 	streamWindow = 256 << 10
 	connWindow   = 16 << 20
 )
 
-// service is a manager that only has tunnels.
-type service struct {
+// tunnelService implements only Manager.Tunnel.
+type tunnelService struct {
 	managersvc.UnimplementedManagerServer
 	handle func(managersvc.Manager_TunnelServer) error
 }
 
-func (s service) Tunnel(t managersvc.Manager_TunnelServer) error { return s.handle(t) }
+func (s tunnelService) Tunnel(t managersvc.Manager_TunnelServer) error { return s.handle(t) }
 
-// eachCodec runs f with gRPC's codec, with ours, and with ours on servers only.
+// eachCodec runs f with Codec on neither side, both sides and the server only.
 func eachCodec(t *testing.T, f func(t *testing.T, c codecs)) {
 	for name, c := range map[string]codecs{
-		"default codec": {},
-		"own codec":     {server: true, client: true},
-		"mixed codecs":  {server: true},
+		"default codec":   {},
+		"zero-copy codec": {server: true, client: true},
+		"mixed codecs":    {server: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -70,7 +70,7 @@ func (c codecs) serve(t testing.TB, handle func(managersvc.Manager_TunnelServer)
 		opts = append(opts, grpc.ForceServerCodecV2(Codec{}))
 	}
 	srv := grpc.NewServer(opts...)
-	managersvc.RegisterManagerServer(srv, service{handle: handle})
+	managersvc.RegisterManagerServer(srv, tunnelService{handle: handle})
 	stopped := make(chan error, 1)
 	go func() { stopped <- srv.Serve(lis) }()
 	t.Cleanup(func() {
@@ -96,7 +96,7 @@ func (c codecs) serve(t testing.TB, handle func(managersvc.Manager_TunnelServer)
 	return cc
 }
 
-// dial makes a client stream that ends with the test.
+// dial starts a client stream that is canceled when the test ends.
 func dial(t testing.TB, cc grpc.ClientConnInterface) *ClientStream {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -108,47 +108,47 @@ func dial(t testing.TB, cc grpc.ClientConnInterface) *ClientStream {
 	return NewClientStream(s, cancel)
 }
 
-// open is dial and Open.
+// open starts a client stream and completes the handshake.
 func open(t testing.TB, cc grpc.ClientConnInterface, si StreamInfo) *ClientStream {
 	t.Helper()
 	s := dial(t, cc)
-	if _, err := Open(limited(t), s, si, ""); err != nil {
+	if _, err := Open(timeoutContext(t), s, si, ""); err != nil {
 		t.Fatal(err)
 	}
 	return s
 }
 
-func limited(t testing.TB) context.Context {
+func timeoutContext(t testing.TB) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), testLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// switchboard pairs streams by connection id and relays them.
-type switchboard struct {
+// relayServer pairs streams by connection ID and relays between them.
+type relayServer struct {
 	opts  Options
 	ctx   context.Context
-	stats chan RelayStats // of each relay that ended
+	stats chan RelayStats // one per finished relay
 
 	mu      sync.Mutex
-	waiting map[tunnel.ConnID]*half
+	waiting map[tunnel.ConnID]*pendingStream
 }
 
-type half struct {
+type pendingStream struct {
 	stream Stream
 	err    chan error
 }
 
-func newSwitchboard(ctx context.Context) *switchboard {
-	return &switchboard{ctx: ctx, waiting: map[tunnel.ConnID]*half{}, stats: make(chan RelayStats, 1000)}
+func newRelayServer(ctx context.Context) *relayServer {
+	return &relayServer{ctx: ctx, waiting: map[tunnel.ConnID]*pendingStream{}, stats: make(chan RelayStats, 1000)}
 }
 
-func (b *switchboard) handle(s managersvc.Manager_TunnelServer) error {
+func (b *relayServer) handle(s managersvc.Manager_TunnelServer) error {
 	return b.join(s.Context(), s)
 }
 
-func (b *switchboard) join(ctx context.Context, s Stream) error {
+func (b *relayServer) join(ctx context.Context, s Stream) error {
 	si, err := Accept(s)
 	if err != nil {
 		return err
@@ -156,7 +156,7 @@ func (b *switchboard) join(ctx context.Context, s Stream) error {
 	b.mu.Lock()
 	h := b.waiting[si.ConnID]
 	if h == nil {
-		h = &half{s, make(chan error, 1)}
+		h = &pendingStream{s, make(chan error, 1)}
 		b.waiting[si.ConnID] = h
 		b.mu.Unlock()
 		select {
@@ -174,8 +174,8 @@ func (b *switchboard) join(ctx context.Context, s Stream) error {
 	return st.ErrB
 }
 
-// pair opens two streams that a switchboard joins.
-func pair(t testing.TB, ccA, ccB grpc.ClientConnInterface, port uint16) (a, b *ClientStream) {
+// openPair opens two streams with the same connection ID.
+func openPair(t testing.TB, ccA, ccB grpc.ClientConnInterface, port uint16) (a, b *ClientStream) {
 	t.Helper()
 	si := infoFor(port)
 	a = open(t, ccA, si)
@@ -186,7 +186,7 @@ func pair(t testing.TB, ccA, ccB grpc.ClientConnInterface, port uint16) (a, b *C
 func infoFor(port uint16) StreamInfo {
 	si := contractInfo
 	dst := si.ConnID.Destination()
-	id, err := tunnel.NewConnID(tunnel.TCP, si.ConnID.Source(), netipAddrPort(dst, port))
+	id, err := tunnel.NewConnID(tunnel.TCP, si.ConnID.Source(), withPort(dst, port))
 	if err != nil {
 		panic(err)
 	}
@@ -213,23 +213,23 @@ func tcpPair(t testing.TB) (app, local *net.TCPConn) {
 	}
 	app, local = c.(*net.TCPConn), s.(*net.TCPConn)
 	t.Cleanup(func() { app.Close(); local.Close() })
-	if err := app.SetDeadline(time.Now().Add(2 * testLimit)); err != nil {
+	if err := app.SetDeadline(time.Now().Add(2 * testTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return app, local
 }
 
-// served is a Serve that runs.
-type served struct {
+// serveCall tracks a background call to Serve.
+type serveCall struct {
 	cancel context.CancelCauseFunc
 	stats  Stats
 	err    error
 	done   chan struct{}
 }
 
-func startServe(t testing.TB, s Stream, side Side, conn net.Conn, opts Options) *served {
+func startServe(t testing.TB, s Stream, side Side, conn net.Conn, opts Options) *serveCall {
 	ctx, cancel := context.WithCancelCause(context.Background())
-	r := &served{cancel: cancel, done: make(chan struct{})}
+	r := &serveCall{cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(r.done)
 		r.stats, r.err = Serve(ctx, s, side, conn, opts)
@@ -238,18 +238,18 @@ func startServe(t testing.TB, s Stream, side Side, conn net.Conn, opts Options) 
 	return r
 }
 
-func (r *served) wait(t testing.TB) (Stats, error) {
+func (r *serveCall) wait(t testing.TB) (Stats, error) {
 	t.Helper()
-	wait(t, r.done)
+	waitDone(t, r.done)
 	return r.stats, r.err
 }
 
-func wait(t testing.TB, done <-chan struct{}) {
+func waitDone(t testing.TB, done <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-done:
-	case <-time.After(testLimit):
-		t.Fatal("still running")
+	case <-time.After(testTimeout):
+		t.Fatal("timed out waiting for completion")
 	}
 }
 
@@ -258,8 +258,8 @@ func receive[T any](t testing.TB, ch <-chan T) T {
 	select {
 	case v := <-ch:
 		return v
-	case <-time.After(testLimit):
-		t.Fatal("nothing came")
+	case <-time.After(testTimeout):
+		t.Fatal("timed out waiting for a value")
 		panic("unreachable")
 	}
 }
@@ -272,8 +272,7 @@ func wantReset(t testing.TB, app net.Conn) {
 	}
 }
 
-// wantBroken fails unless the application, which may have read an end of data,
-// cannot write any more.
+// wantBroken fails the test unless writing to app ends in EPIPE or ECONNRESET.
 func wantBroken(t testing.TB, app net.Conn) {
 	t.Helper()
 	chunk := make([]byte, 1<<10)
@@ -290,53 +289,53 @@ func wantBroken(t testing.TB, app net.Conn) {
 	}
 }
 
-// wantFrame fails unless the next message has that code.
+// wantFrame returns the next frame, failing the test unless it has code c.
 func wantFrame(t testing.TB, s Stream, c Code) Frame {
 	t.Helper()
 	m, err := s.Recv()
 	if err != nil {
-		t.Fatalf("%v instead of %s", err, c)
+		t.Fatalf("Recv() = %v, want %s", err, c)
 	}
 	f, err := ParseFrame(m.GetPayload())
 	if err != nil || f.Code != c {
-		t.Fatalf("got %s, %v instead of %s", f.Code, err, c)
+		t.Fatalf("frame = %s, %v; want %s", f.Code, err, c)
 	}
 	return f
 }
 
-// wantHardEnd wants Disconnect, or the abort that follows it after a grace and
-// can overtake it on a machine that is busy enough.
-func wantHardEnd(t testing.TB, s Stream) {
+// wantDisconnect expects a Disconnect frame. Under load, the cancellation that
+// follows may overtake it, so that is accepted too.
+func wantDisconnect(t testing.TB, s Stream) {
 	t.Helper()
 	m, err := s.Recv()
 	if errs.Code(err) == codes.Canceled {
 		return
 	}
 	if err != nil {
-		t.Fatalf("%v instead of %s or an abort", err, CodeDisconnect)
+		t.Fatalf("Recv() = %v, want %s or Canceled", err, CodeDisconnect)
 	}
 	if f, err := ParseFrame(m.GetPayload()); err != nil || f.Code != CodeDisconnect {
-		t.Fatalf("got %s, %v instead of %s", f.Code, err, CodeDisconnect)
+		t.Fatalf("frame = %s, %v; want %s", f.Code, err, CodeDisconnect)
 	}
 }
 
-// fake is a Stream of channels, for tests on virtual time.
-type fake struct {
-	in   chan *manager.TunnelMessage // closed: io.EOF
+// fakeStream is a channel-backed Stream that works with synctest.
+type fakeStream struct {
+	in   chan *manager.TunnelMessage // close to make Recv return io.EOF
 	out  chan *manager.TunnelMessage
 	done chan struct{}
 	once sync.Once
 }
 
-func newFake() *fake {
-	return &fake{
+func newFakeStream() *fakeStream {
+	return &fakeStream{
 		in:   make(chan *manager.TunnelMessage),
 		out:  make(chan *manager.TunnelMessage, 16),
 		done: make(chan struct{}),
 	}
 }
 
-func (f *fake) Send(m *manager.TunnelMessage) error {
+func (f *fakeStream) Send(m *manager.TunnelMessage) error {
 	select {
 	case f.out <- m:
 		return nil
@@ -345,7 +344,7 @@ func (f *fake) Send(m *manager.TunnelMessage) error {
 	}
 }
 
-func (f *fake) Recv() (*manager.TunnelMessage, error) {
+func (f *fakeStream) Recv() (*manager.TunnelMessage, error) {
 	select {
 	case m, ok := <-f.in:
 		if !ok {
@@ -357,9 +356,11 @@ func (f *fake) Recv() (*manager.TunnelMessage, error) {
 	}
 }
 
-func (f *fake) Abort() { f.once.Do(func() { close(f.done) }) }
+func (f *fakeStream) Abort() { f.once.Do(func() { close(f.done) }) }
 
-// pipeConn is a net.Pipe end that can half close in name.
+// pipeConn adds a no-op CloseWrite to a net.Pipe connection.
 type pipeConn struct{ net.Conn }
 
 func (pipeConn) CloseWrite() error { return nil }
+
+func newKeepAlive() *manager.TunnelMessage { return newFrame(CodeKeepAlive, nil) }

@@ -5,38 +5,38 @@ import (
 	"time"
 )
 
-// idleWatch knows when something moved last. Its owner selects on C and asks
-// expired; any goroutine may call touch.
-type idleWatch struct {
-	// C is nil without a limit.
+// idleTimer detects inactivity. Its owner calls expired whenever C fires. Any
+// goroutine may call touch.
+type idleTimer struct {
+	// C is nil if the timeout is disabled.
 	C <-chan time.Time
 
-	limit time.Duration
-	start time.Time
-	last  atomic.Int64 // nanoseconds after start
-	timer *time.Timer
+	timeout time.Duration
+	start   time.Time
+	last    atomic.Int64 // nanoseconds after start
+	timer   *time.Timer
 }
 
-func newIdleWatch(limit time.Duration) *idleWatch {
-	w := &idleWatch{limit: limit, start: time.Now()}
-	if limit > 0 {
-		w.timer = time.NewTimer(limit)
+func newIdleTimer(timeout time.Duration) *idleTimer {
+	w := &idleTimer{timeout: timeout, start: time.Now()}
+	if timeout > 0 {
+		w.timer = time.NewTimer(timeout)
 		w.C = w.timer.C
 	}
 	return w
 }
 
-// touch starts the limit anew.
-func (w *idleWatch) touch() {
+// touch records activity.
+func (w *idleTimer) touch() {
 	if w.timer != nil {
 		w.last.Store(int64(time.Since(w.start)))
 	}
 }
 
-// expired is for the owner, after C fired: it reports whether the limit has
-// passed, and else waits for the rest of it.
-func (w *idleWatch) expired() bool {
-	rest := w.limit - (time.Since(w.start) - time.Duration(w.last.Load()))
+// expired reports whether the timeout has elapsed since the last activity. If not,
+// it rearms the timer.
+func (w *idleTimer) expired() bool {
+	rest := w.timeout - (time.Since(w.start) - time.Duration(w.last.Load()))
 	if rest <= 0 {
 		return true
 	}
@@ -44,7 +44,7 @@ func (w *idleWatch) expired() bool {
 	return false
 }
 
-func (w *idleWatch) stop() {
+func (w *idleTimer) stop() {
 	if w.timer != nil {
 		w.timer.Stop()
 	}

@@ -7,29 +7,29 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// message is a TunnelMessage that may still be in the transport's buffers. To
-// any codec but ours it is the embedded message; passed says afterwards which
-// of the two codecs it met. One goroutine uses it at a time.
+// message is a TunnelMessage that may be backed by gRPC's transport buffers. Codecs
+// other than Codec see only the embedded message. It is not safe for concurrent
+// use.
 type message struct {
 	*manager.TunnelMessage
-	// data is the encoded message, of which this one holds a reference, or nil
-	// if the embedded message counts. The payload starts at skip.
+	// data holds a reference to the encoded message, whose payload starts at offset
+	// skip. If data is nil, the embedded message holds the payload.
 	data mem.BufferSlice
 	skip int
-	// passed is set by Codec.
-	passed bool
+	// usedCodec is set when Codec handles the message.
+	usedCodec bool
 }
 
-// setNormal makes m a Normal message of a buffer that starts with its code; the
-// caller's reference passes to m.
+// setNormal makes m a Normal message, taking over the caller's reference to
+// payload. The payload must include the code.
 func (m *message) setNormal(payload mem.Buffer) {
 	head := protowire.AppendTag(make([]byte, 0, 8), 1, protowire.BytesType)
 	head = protowire.AppendVarint(head, uint64(payload.Len()))
 	m.data, m.skip = mem.BufferSlice{mem.SliceBuffer(head), payload}, len(head)
 }
 
-// release gives the buffers back and the embedded message away: a stream that
-// it was sent to may keep it.
+// release frees the buffers. It also drops the embedded message if it was used,
+// because a stream may retain it.
 func (m *message) release() {
 	keep := m.TunnelMessage
 	if m.data == nil || len(keep.GetPayload()) > 0 {
@@ -60,7 +60,7 @@ func (m *message) code() Code {
 		}
 		skip -= len(p)
 	}
-	panic("tunnel: message of buffers without a payload")
+	panic("tunnel: buffer-backed message has no payload")
 }
 
 // appendBody appends the parts of the body (the payload without its code) to

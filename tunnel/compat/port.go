@@ -11,14 +11,13 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// abortGrace is how long a hard close waits for a peer: for its window to take
-// the Disconnect frame, and for it to end the stream.
+// abortGrace bounds each wait during an abort: for the Disconnect frame to be sent,
+// and for the peer to end the stream.
 const abortGrace = 250 * time.Millisecond
 
-// errSendClosed reports a send after the end of the sending side.
 var errSendClosed = errors.New("sending side is closed")
 
-// msgStream is what lies below the generated streams.
+// msgStream is the untyped gRPC stream underneath a generated one.
 type msgStream interface {
 	SendMsg(m any) error
 	RecvMsg(m any) error
@@ -32,39 +31,38 @@ const (
 	sendClosed
 )
 
-// port is a Stream as the pumps use it: messages stay in the transport's
-// buffers where they can, sends are serialised, and the two ways to half close
-// look the same.
+// port wraps a Stream for forwarding. It avoids copies where possible, serializes
+// sends, and hides the difference between client and server half-close.
 type port struct {
 	stream Stream
-	// raw is nil if all that is known of the stream is Send and Recv.
+	// raw is nil unless the underlying gRPC stream is accessible.
 	raw msgStream
-	// closer is set on the client side of gRPC, gone on the server side.
-	closer  HalfCloser
-	gone    <-chan struct{}
-	aborter Aborter
+	// closer is set for client streams, clientDone for server streams.
+	closer     HalfCloser
+	clientDone <-chan struct{}
+	aborter    Aborter
 
 	mu    sync.Mutex
 	state sendState // guarded by mu
-	// codec says whether the stream has our codec: known after the first send.
+	// codec is true if the stream uses Codec. The first send determines it.
 	codec      bool // guarded by mu
 	codecKnown bool // guarded by mu
 }
 
 func newPort(s Stream, client bool) *port {
-	p := &port{stream: s, raw: rawOf(s)}
+	p := &port{stream: s, raw: unwrapStream(s)}
 	if client {
 		p.closer, _ = s.(HalfCloser)
 	} else if c, ok := s.(interface{ Context() context.Context }); ok {
-		p.gone = c.Context().Done()
+		p.clientDone = c.Context().Done()
 	}
 	p.aborter, _ = s.(Aborter)
 	return p
 }
 
-// rawOf returns what lies below s if Send and Recv of s are known to do no more
-// than to call it.
-func rawOf(s Stream) msgStream {
+// unwrapStream returns the gRPC stream underneath s, or nil if bypassing s is not
+// known to be safe.
+func unwrapStream(s Stream) msgStream {
 	if c, ok := s.(*ClientStream); ok {
 		s = c.BidiStreamingClient
 	}
@@ -89,14 +87,14 @@ func (p *port) recv(m *message) (err error) {
 	return p.raw.RecvMsg(m)
 }
 
-// send sends m and releases it, also after an error.
+// send sends m and releases it, even on error.
 func (p *port) send(m *message) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.sendLocked(m)
 }
 
-// sendLast is send for a frame that says that nothing follows it.
+// sendLast sends m and rejects further sends.
 func (p *port) sendLast(m *message) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -115,16 +113,16 @@ func (p *port) sendLocked(m *message) error {
 		return p.stream.Send(m.TunnelMessage)
 	}
 	if !p.codecKnown {
-		// Complete for either codec; Marshal tells which one it was.
+		// Make m valid for either codec; usedCodec then shows which one ran.
 		m.copyOut()
 	}
-	m.passed = false
+	m.usedCodec = false
 	err := p.raw.SendMsg(m)
-	p.codec, p.codecKnown = m.passed, true
+	p.codec, p.codecKnown = m.usedCodec, true
 	return err
 }
 
-// closeSend half closes once.
+// closeSend half-closes the stream. It is idempotent.
 func (p *port) closeSend() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -138,19 +136,18 @@ func (p *port) closeSend() error {
 	return p.stream.Send(NewCloseSend())
 }
 
-// sendEnded reports whether this end has half closed.
+// sendEnded reports whether the sending side is closed.
 func (p *port) sendEnded() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.state != sendOpen
 }
 
-// disconnect tries to say that nothing follows and reports whether the stream
-// took it, now or before. It never waits longer than abortGrace: a peer that
-// takes nothing learns of the end by the end of the stream.
+// disconnect tries for up to abortGrace to send Disconnect, and reports whether a
+// final frame has been sent.
 func (p *port) disconnect() bool {
 	if !p.mu.TryLock() {
-		return false // a send is stuck in front of it
+		return false // another send is blocked
 	}
 	switch {
 	case p.state == sendClosed:
@@ -176,11 +173,10 @@ func (p *port) disconnect() bool {
 	}
 }
 
-// abort ends the stream at once; the port must have an aborter. After that no
-// call of the stream blocks.
+// abort cancels the stream and unblocks its pending calls. p.aborter must be set.
 func (p *port) abort() {
 	p.aborter.Abort()
-	// What disconnect may have left behind ends too.
+	// Locking waits for any send that disconnect left running.
 	p.mu.Lock()
 	p.state = sendClosed
 	p.mu.Unlock()

@@ -11,28 +11,27 @@ import (
 	"trivet/internal/sockerr"
 )
 
-// partsHint is how many parts a message of largeRead bytes has in the usual
-// case, an HTTP/2 frame of 16 KiB each, with room for odd ones.
+// partsHint is enough buffers for a largeRead message split into 16 KiB HTTP/2
+// frames, with room to spare.
 const partsHint = 8
 
 var errAfterCloseSend = errors.New("data after closeSend")
 
-// awaiter is a connection that says when there is something to read, so that many
-// that are silent need no buffers.
+// awaiter is a connection that can block until it is readable, so that idle
+// connections hold no buffer.
 type awaiter interface{ Await() error }
 
-// connToStream reads the local connection and sends Normal frames. Nothing is
-// queued: the next read starts when the stream has taken the last one.
+// connToStream copies from the local connection to the stream, one frame at a time.
 func (e *endpoint) connToStream() outcome {
 	pool := smallBuffers
 	if e.opts.Datagram {
-		pool = largeBuffers // a short read would cut the datagram
+		pool = largeBuffers // a small buffer would truncate datagrams
 	}
 	var m message
 	waiter, _ := e.conn.(awaiter)
 	for {
 		if waiter != nil {
-			_ = waiter.Await() // Read has the same error
+			_ = waiter.Await() // Read returns the same error
 		}
 		b := pool.Get(0)
 		n, err := e.conn.Read((*b)[1:])
@@ -57,7 +56,7 @@ func (e *endpoint) connToStream() outcome {
 		}
 		switch {
 		case err == nil:
-		case errors.Is(err, io.EOF), e.over.Load() && errors.Is(err, os.ErrDeadlineExceeded):
+		case errors.Is(err, io.EOF), e.lingering.Load() && errors.Is(err, os.ErrDeadlineExceeded):
 			if err := e.port.closeSend(); err != nil {
 				return outcome{EndStream, err}
 			}
@@ -68,7 +67,7 @@ func (e *endpoint) connToStream() outcome {
 	}
 }
 
-// nextPool chooses the size of the next read after one of n bytes.
+// nextPool chooses the buffer size to use after a read of n bytes.
 func nextPool(p *bufferPool, n int, full bool) *bufferPool {
 	switch {
 	case full:
@@ -79,7 +78,7 @@ func nextPool(p *bufferPool, n int, full bool) *bufferPool {
 	return p
 }
 
-// streamToConn receives frames and writes what Normal ones carry.
+// streamToConn copies from the stream to the local connection.
 func (e *endpoint) streamToConn() outcome {
 	var (
 		m      message
@@ -111,7 +110,7 @@ func (e *endpoint) streamToConn() outcome {
 				return outcome{EndLocal, err}
 			}
 		case CodeCloseSend:
-			// An opener reads on: the server's end of the stream follows.
+			// An opener keeps reading until the server ends the stream.
 			if o := e.closeWrite(); o.end != EndClean || e.side == Server {
 				return o
 			}
@@ -136,10 +135,10 @@ func (e *endpoint) write(parts [][]byte) error {
 	switch {
 	case e.opts.Datagram:
 		var k int
-		k, err = e.conn.Write(joined(parts))
+		k, err = e.conn.Write(joinParts(parts))
 		n = int64(k)
 		if errors.Is(err, sockerr.MessageTooLong) {
-			// One datagram is lost, as any may be; the flow goes on.
+			// Drop the datagram but keep the flow open.
 			e.dropped.Add(1)
 			return nil
 		}
@@ -160,8 +159,8 @@ func (e *endpoint) write(parts [][]byte) error {
 	return err
 }
 
-// joined returns the parts as one slice.
-func joined(parts [][]byte) []byte {
+// joinParts concatenates parts, without copying if there is only one.
+func joinParts(parts [][]byte) []byte {
 	if len(parts) == 1 {
 		return parts[0]
 	}
@@ -172,7 +171,7 @@ func joined(parts [][]byte) []byte {
 	return b
 }
 
-// closeWrite passes the peer's end on to the application.
+// closeWrite propagates the peer's half-close to the application.
 func (e *endpoint) closeWrite() outcome {
 	c, ok := e.conn.(closeWriter)
 	if !ok || e.opts.Datagram {
@@ -184,5 +183,5 @@ func (e *endpoint) closeWrite() outcome {
 	return clean
 }
 
-// closeWriter is a connection that can half close.
+// closeWriter is a connection that supports half-close.
 type closeWriter interface{ CloseWrite() error }

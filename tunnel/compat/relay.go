@@ -14,20 +14,16 @@ import (
 	"trivet/tunnel"
 )
 
-// Relay joins two streams, after their handshakes, and returns when both
-// directions have ended or one did not end well. Messages pass unchanged, those
-// with unknown codes too; nothing is queued between Recv and Send, so a slow
-// reader slows its sender and nobody else. Either stream may be the server side
-// of an opener or (a HalfCloser) the client side of a stream to another server.
+// Relay forwards messages between two streams whose handshakes are complete, until
+// both directions close or either fails. Messages, including those with unknown
+// codes, are forwarded unchanged and unbuffered. Each stream may be a server stream
+// or a client stream (a HalfCloser); half-closes are translated between the two. If
+// one stream fails, the other receives Disconnect.
 //
-// A half close passes in whatever form the other stream knows. When a stream
-// breaks or violates the contract, the other one gets Disconnect. The caller,
-// which holds the handlers of the server-side streams, must let them return
-// promptly, with ErrA and ErrB: that is what ends a stream whose peer takes no
-// frame any more, and a call of Recv that is still parked in it. If both streams
-// are Aborters (ClientStream), nothing is left running.
+// Handlers of server streams must promptly return ErrA and ErrB, which unblocks any
+// pending Send or Recv. If both streams are Aborters, no goroutine outlives Relay.
 func Relay(ctx context.Context, a, b Stream, opts Options) RelayStats {
-	r := &relay{idle: newIdleWatch(opts.idle()), ended: make(chan directionEnd, 2)}
+	r := &relay{idle: newIdleTimer(opts.idle()), ended: make(chan directionEnd, 2)}
 	defer r.idle.stop()
 	r.ports[sideA] = openPort(a)
 	r.ports[sideB] = openPort(b)
@@ -44,7 +40,7 @@ func openPort(s Stream) *port {
 	return newPort(s, client)
 }
 
-// relaySide is a stream of a relay, and the direction that starts at it.
+// relaySide identifies a relayed stream and the direction that reads from it.
 type relaySide int
 
 const (
@@ -55,52 +51,50 @@ const (
 
 func (s relaySide) other() relaySide { return sideB - s }
 
-// directionEnd is how the direction that starts at from ended. The fault is the
-// stream that caused it, noSide after a clean end.
+// directionEnd is the result of one direction. fault is the stream that failed, or
+// noSide.
 type directionEnd struct {
 	outcome
 	fault relaySide
 }
 
-// relay is one call of Relay. Arrays are indexed by the side that a direction
-// starts at.
+// relay holds the state of a Relay call. Arrays are indexed by relaySide.
 type relay struct {
 	ports  [2]*port
 	bytes  [2]atomic.Uint64
 	shared [2]*atomic.Uint64 // nil without counters
-	idle   *idleWatch
-	ended  chan directionEnd // never blocks: it has room for both
-	over   [2]chan struct{}  // closed after the direction's end
+	idle   *idleTimer
+	ended  chan directionEnd // buffered for both directions
+	done   [2]chan struct{}  // closed when the direction finishes
 }
 
 func (r *relay) run(ctx context.Context) RelayStats {
 	for from := range r.ports {
-		r.over[from] = make(chan struct{})
+		r.done[from] = make(chan struct{})
 		go func() {
-			defer close(r.over[from])
+			defer close(r.done[from])
 			r.ended <- r.forward(relaySide(from))
 		}()
 	}
 
-	goneA, goneB := r.ports[sideA].gone, r.ports[sideB].gone
-	cutOff := noSide
+	goneA, goneB := r.ports[sideA].clientDone, r.ports[sideB].clientDone
+	truncated := noSide
 	for running := 2; running > 0; {
 		e := directionEnd{clean, noSide}
 		select {
 		case e = <-r.ended:
 			running--
 			if r.endedByServer(e) {
-				// Recv says how, and what the server had sent before that is
-				// still good: the other direction ends with the answer.
-				e, cutOff = directionEnd{clean, noSide}, e.fault
+				// Let the other direction deliver the server's remaining data and status.
+				e, truncated = directionEnd{clean, noSide}, e.fault
 			}
-			if running == 0 && cutOff != noSide && e.end == EndClean {
-				e = directionEnd{outcome{EndStream, errCutOff}, cutOff}
+			if running == 0 && truncated != noSide && e.end == EndClean {
+				e = directionEnd{outcome{EndStream, errTruncated}, truncated}
 			}
 		case <-goneA:
-			goneA, e = nil, r.gone(sideA)
+			goneA, e = nil, r.handleClientDone(sideA)
 		case <-goneB:
-			goneB, e = nil, r.gone(sideB)
+			goneB, e = nil, r.handleClientDone(sideB)
 		case <-r.idle.C:
 			if r.idle.expired() {
 				e.outcome = outcome{end: EndIdle}
@@ -115,35 +109,35 @@ func (r *relay) run(ctx context.Context) RelayStats {
 	return RelayStats{End: EndClean}
 }
 
-// endedByServer reports whether e is a send to a client stream that its server
-// had ended.
+// endedByServer reports whether a send failed because the remote server ended the
+// stream.
 func (r *relay) endedByServer(e directionEnd) bool {
 	return e.end == EndStream && errors.Is(e.err, io.EOF) && r.ports[e.fault].closer != nil
 }
 
-// gone judges the end of an opener's context: it is an orderly one if the opener
-// has been told that no more will come. (If it had more to say itself, its
-// direction fails.)
-func (r *relay) gone(s relaySide) directionEnd {
+// handleClientDone classifies the cancellation of a server stream's context. It is
+// clean if the sending side was already closed; the receiving direction reports its
+// own errors.
+func (r *relay) handleClientDone(s relaySide) directionEnd {
 	if r.ports[s].sendEnded() {
 		return directionEnd{clean, noSide}
 	}
-	return directionEnd{outcome{EndStream, errGone}, s}
+	return directionEnd{outcome{EndStream, errClientGone}, s}
 }
 
-// abort ends both streams at once, each in the way that is left to it.
+// abort tears down both streams and chooses the error for each handler.
 func (r *relay) abort(e directionEnd) RelayStats {
 	var (
-		told [2]bool
-		wg   sync.WaitGroup
+		notified [2]bool
+		wg       sync.WaitGroup
 	)
 	for s, p := range r.ports {
 		if relaySide(s) != e.fault {
-			wg.Go(func() { told[s] = p.disconnect() })
+			wg.Go(func() { notified[s] = p.disconnect() })
 		}
 	}
 	wg.Wait()
-	r.abortClients(told)
+	r.abortClients(notified)
 
 	st := RelayStats{End: e.end}
 	errOf := func(s relaySide) error {
@@ -151,20 +145,20 @@ func (r *relay) abort(e directionEnd) RelayStats {
 		switch {
 		case e.fault == noSide:
 			return e.asError()
-		case hard && (s == e.fault || told[s]):
+		case hard && (s == e.fault || notified[s]):
 			return nil
 		case s == e.fault:
 			return e.asError()
 		}
-		return errs.New(codes.Aborted, tunnel.ReasonDisconnected, "tunnel: the other end is gone")
+		return errs.New(codes.Aborted, tunnel.ReasonDisconnected, "tunnel: peer disconnected")
 	}
 	st.ErrA, st.ErrB = errOf(sideA), errOf(sideB)
 	return st
 }
 
-// abortClients ends the streams that no handler ends. Those that were told to
-// end get a moment to do so, because an abort could overtake the frame.
-func (r *relay) abortClients(told [2]bool) {
+// abortClients cancels the client streams. Those that were sent a final frame get a
+// grace period, because cancellation could overtake it.
+func (r *relay) abortClients(notified [2]bool) {
 	var wg sync.WaitGroup
 	clients := 0
 	for s, p := range r.ports {
@@ -173,11 +167,11 @@ func (r *relay) abortClients(told [2]bool) {
 		}
 		clients++
 		wg.Go(func() {
-			if told[s] {
+			if notified[s] {
 				grace := time.NewTimer(abortGrace)
 				defer grace.Stop()
 				select {
-				case <-r.over[s]:
+				case <-r.done[s]:
 				case <-grace.C:
 				}
 			}
@@ -186,12 +180,12 @@ func (r *relay) abortClients(told [2]bool) {
 	}
 	wg.Wait()
 	if clients == len(r.ports) {
-		<-r.over[sideA]
-		<-r.over[sideB]
+		<-r.done[sideA]
+		<-r.done[sideB]
 	}
 }
 
-// forward is one direction.
+// forward copies messages in one direction.
 func (r *relay) forward(from relaySide) directionEnd {
 	src, dst := r.ports[from], r.ports[from.other()]
 	var (
@@ -218,14 +212,14 @@ func (r *relay) forward(from relaySide) directionEnd {
 		code, n := m.code(), m.payloadLen()-1
 		switch {
 		case code == CodeDisconnect:
-			// Passed on by abort, which knows what dst can still be told.
+			// abort forwards the Disconnect if dst can still take it.
 			return directionEnd{outcome{end: EndDisconnected}, from}
 		case code == CodeCloseSend:
 			if err := dst.closeSend(); err != nil {
 				return directionEnd{outcome{EndStream, err}, from.other()}
 			}
-			// A client stream goes on until its server ends it; an opener that
-			// sends the frame instead of gRPC's half close has said it all.
+			// Read a client stream until its server ends it. From an opener, this frame
+			// is equivalent to gRPC's CloseSend.
 			if closed = true; src.closer == nil {
 				return directionEnd{clean, noSide}
 			}
@@ -233,7 +227,7 @@ func (r *relay) forward(from relaySide) directionEnd {
 		case code == CodeNormal && closed:
 			return directionEnd{outcome{EndMalformed, errAfterCloseSend}, from}
 		case closed:
-			continue // dst has been told that nothing follows
+			continue // dst is half-closed
 		}
 		send := dst.send
 		if code == CodeDialReject {

@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/test/wait"
 	"trivet/tunnel"
 )
 
@@ -28,7 +29,7 @@ const (
 	xferSize     = 4096
 )
 
-// sendXfer sends the messages that a published peer's own test sends.
+// sendXfer sends the same messages as the Telepresence stream test.
 func sendXfer(s Stream) error {
 	for i := range xferMessages {
 		b := make([]byte, xferSize)
@@ -66,7 +67,7 @@ func TestStreamXfer(t *testing.T) {
 	eachCodec(t, func(t *testing.T, c codecs) {
 		t.Run("client to server", func(t *testing.T) {
 			got := make(chan error, 1)
-			s := scripted(t, c, func(s managersvc.Manager_TunnelServer) error {
+			s := openScripted(t, c, func(s managersvc.Manager_TunnelServer) error {
 				got <- recvXfer(s)
 				return nil
 			})
@@ -78,7 +79,7 @@ func TestStreamXfer(t *testing.T) {
 			}
 		})
 		t.Run("server to client", func(t *testing.T) {
-			s := scripted(t, c, func(s managersvc.Manager_TunnelServer) error { return sendXfer(s) })
+			s := openScripted(t, c, func(s managersvc.Manager_TunnelServer) error { return sendXfer(s) })
 			if err := recvXfer(s); err != nil {
 				t.Fatal(err)
 			}
@@ -87,9 +88,9 @@ func TestStreamXfer(t *testing.T) {
 			}
 		})
 		t.Run("client to client", func(t *testing.T) {
-			board := newSwitchboard(t.Context())
-			cc := c.serve(t, board.handle)
-			a, b := pair(t, cc, cc, 1)
+			relaySrv := newRelayServer(t.Context())
+			cc := c.serve(t, relaySrv.handle)
+			a, b := openPair(t, cc, cc, 1)
 			sent := make(chan error, 1)
 			go func() { sent <- errors.Join(sendXfer(a), a.CloseSend()) }()
 			if err := errors.Join(recvXfer(b), receive(t, sent)); err != nil {
@@ -105,18 +106,18 @@ func TestStreamXfer(t *testing.T) {
 					t.Errorf("stream ended with %v", err)
 				}
 			}
-			if st, want := receive(t, board.stats), xferMessages*xferSize; st.AToB+st.BToA != uint64(want) || st.End != EndClean {
+			if st, want := receive(t, relaySrv.stats), xferMessages*xferSize; st.AToB+st.BToA != uint64(want) || st.End != EndClean {
 				t.Errorf("%+v", st)
 			}
 		})
 	})
 }
 
-// chain is two servers: the first one relays what it accepts to the second one,
-// which joins it with what arrives there.
-func chain(t testing.TB, c codecs) (ccA, ccB *grpc.ClientConn, first chan RelayStats, second *switchboard) {
+// startChain starts two servers. The first relays its streams to the second, which
+// pairs them.
+func startChain(t testing.TB, c codecs) (ccA, ccB *grpc.ClientConn, first chan RelayStats, second *relayServer) {
 	t.Helper()
-	second = newSwitchboard(context.Background())
+	second = newRelayServer(context.Background())
 	ccB = c.serve(t, second.handle)
 	first = make(chan RelayStats, 1000)
 	ccA = c.serve(t, func(s managersvc.Manager_TunnelServer) error {
@@ -141,25 +142,25 @@ func chain(t testing.TB, c codecs) (ccA, ccB *grpc.ClientConn, first chan RelayS
 	return ccA, ccB, first, second
 }
 
-// rig is two applications joined by two endpoints and one or two relays.
-type rig struct {
+// fixture connects two applications through two endpoints and one or two relays.
+type fixture struct {
 	appA, appB *net.TCPConn
-	a, b       *served
+	a, b       *serveCall
 }
 
-func startRig(t testing.TB, ccA, ccB grpc.ClientConnInterface) *rig {
+func startFixture(t testing.TB, ccA, ccB grpc.ClientConnInterface) *fixture {
 	t.Helper()
-	sA, sB := pair(t, ccA, ccB, 1)
+	sA, sB := openPair(t, ccA, ccB, 1)
 	appA, localA := tcpPair(t)
 	appB, localB := tcpPair(t)
-	return &rig{appA, appB, startServe(t, sA, Opener, localA, Options{}), startServe(t, sB, Opener, localB, Options{})}
+	return &fixture{appA, appB, startServe(t, sA, Opener, localA, Options{}), startServe(t, sB, Opener, localB, Options{})}
 }
 
-func (r *rig) wantClean(t testing.TB) {
+func (r *fixture) wantClean(t testing.TB) {
 	t.Helper()
-	for _, s := range []*served{r.a, r.b} {
+	for _, s := range []*serveCall{r.a, r.b} {
 		if st, err := s.wait(t); st.End != EndClean || err != nil {
-			t.Errorf("ended %s with %v", st.End, err)
+			t.Errorf("Serve() = %s, %v", st.End, err)
 		}
 	}
 }
@@ -168,28 +169,28 @@ func (r *rig) wantClean(t testing.TB) {
 func eachPath(t *testing.T, f func(t *testing.T, ccA, ccB grpc.ClientConnInterface)) {
 	eachCodec(t, func(t *testing.T, c codecs) {
 		t.Run("one relay", func(t *testing.T) {
-			cc := c.serve(t, newSwitchboard(context.Background()).handle)
+			cc := c.serve(t, newRelayServer(context.Background()).handle)
 			f(t, cc, cc)
 		})
 		t.Run("two relays", func(t *testing.T) {
-			ccA, ccB, _, _ := chain(t, c)
+			ccA, ccB, _, _ := startChain(t, c)
 			f(t, ccA, ccB)
 		})
 	})
 }
 
-func TestBulkBothWaysAtOnce(t *testing.T) {
+func TestBidirectionalTransfer(t *testing.T) {
 	t.Parallel()
-	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) { bulk(t, ccA, ccB, 4<<20) })
+	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) { testBulkTransfer(t, ccA, ccB, 4<<20) })
 	t.Run("large", func(t *testing.T) {
 		t.Parallel()
-		cc := codecs{server: true, client: true}.serve(t, newSwitchboard(context.Background()).handle)
-		bulk(t, cc, cc, 64<<20)
+		cc := codecs{server: true, client: true}.serve(t, newRelayServer(context.Background()).handle)
+		testBulkTransfer(t, cc, cc, 64<<20)
 	})
 }
 
-func bulk(t *testing.T, ccA, ccB grpc.ClientConnInterface, size int64) {
-	r := startRig(t, ccA, ccB)
+func testBulkTransfer(t *testing.T, ccA, ccB grpc.ClientConnInterface, size int64) {
+	r := startFixture(t, ccA, ccB)
 	type sum struct {
 		name       string
 		sent, recv hash.Hash
@@ -229,7 +230,7 @@ func TestHalfCloseLeavesTheOtherDirectionOpen(t *testing.T) {
 	t.Parallel()
 	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) {
 		for _, swap := range []bool{false, true} {
-			r := startRig(t, ccA, ccB)
+			r := startFixture(t, ccA, ccB)
 			x, y := r.appA, r.appB
 			if swap {
 				x, y = y, x
@@ -261,10 +262,10 @@ func TestResetPassesThrough(t *testing.T) {
 	t.Parallel()
 	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) {
 		for _, swap := range []bool{false, true} {
-			r := startRig(t, ccA, ccB)
-			x, y, far := r.appA, r.appB, r.b
+			r := startFixture(t, ccA, ccB)
+			x, y, remote := r.appA, r.appB, r.b
 			if swap {
-				x, y, far = y, x, r.a
+				x, y, remote = y, x, r.a
 			}
 			if _, err := x.Write([]byte("part")); err != nil {
 				t.Fatal(err)
@@ -274,18 +275,18 @@ func TestResetPassesThrough(t *testing.T) {
 			}
 			tunnel.Reset(x)
 			wantReset(t, y)
-			if st, err := far.wait(t); st.End != EndDisconnected || err == nil {
-				t.Errorf("far end ended %s with %v", st.End, err)
+			if st, err := remote.wait(t); st.End != EndDisconnected || err == nil {
+				t.Errorf("remote Serve() = %s, %v; want disconnected", st.End, err)
 			}
 		}
 	})
 }
 
-// A reset after a half close cannot travel as a frame any more.
+// An opener cannot send Disconnect after half-closing.
 func TestResetAfterHalfClosePassesThrough(t *testing.T) {
 	t.Parallel()
 	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) {
-		r := startRig(t, ccA, ccB)
+		r := startFixture(t, ccA, ccB)
 		if err := r.appA.CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
@@ -295,7 +296,7 @@ func TestResetAfterHalfClosePassesThrough(t *testing.T) {
 		tunnel.Reset(r.appA)
 		wantBroken(t, r.appB)
 		if st, err := r.b.wait(t); st.End == EndClean || err == nil {
-			t.Errorf("far end ended %s", st.End)
+			t.Errorf("remote Serve() = %s, want an error", st.End)
 		}
 	})
 }
@@ -303,7 +304,7 @@ func TestResetAfterHalfClosePassesThrough(t *testing.T) {
 func TestDialRejectPassesThrough(t *testing.T) {
 	t.Parallel()
 	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) {
-		a, b := pair(t, ccA, ccB, 1)
+		a, b := openPair(t, ccA, ccB, 1)
 		app, local := tcpPair(t)
 		r := startServe(t, a, Opener, local, Options{})
 		if err := b.Send(NewDialReject()); err != nil {
@@ -311,15 +312,15 @@ func TestDialRejectPassesThrough(t *testing.T) {
 		}
 		wantReset(t, app)
 		if st, err := r.wait(t); st.End != EndRejected || errs.Reason(err) != tunnel.ReasonRejected {
-			t.Errorf("ended %s with %v", st.End, err)
+			t.Errorf("Serve() = %s, %v", st.End, err)
 		}
 	})
 }
 
-func TestRelayPassesWhatItDoesNotKnow(t *testing.T) {
+func TestRelayForwardsUnknownFrames(t *testing.T) {
 	t.Parallel()
 	eachPath(t, func(t *testing.T, ccA, ccB grpc.ClientConnInterface) {
-		a, b := pair(t, ccA, ccB, 1)
+		a, b := openPair(t, ccA, ccB, 1)
 		for _, hex := range []string{"63 0102", "07", "04", "00", "01 02"} {
 			if err := a.Send(&manager.TunnelMessage{Payload: unhex(t, hex)}); err != nil {
 				t.Fatal(err)
@@ -332,12 +333,12 @@ func TestRelayPassesWhatItDoesNotKnow(t *testing.T) {
 	})
 }
 
-func TestRelayRefusesMessagesWithoutPayload(t *testing.T) {
+func TestRelayRejectsEmptyPayload(t *testing.T) {
 	t.Parallel()
 	eachCodec(t, func(t *testing.T, c codecs) {
-		board := newSwitchboard(t.Context())
-		cc := c.serve(t, board.handle)
-		a, b := pair(t, cc, cc, 1)
+		relaySrv := newRelayServer(t.Context())
+		cc := c.serve(t, relaySrv.handle)
+		a, b := openPair(t, cc, cc, 1)
 		if err := a.Send(&manager.TunnelMessage{}); err != nil {
 			t.Fatal(err)
 		}
@@ -348,8 +349,8 @@ func TestRelayRefusesMessagesWithoutPayload(t *testing.T) {
 		if _, err := b.Recv(); err == nil || errors.Is(err, io.EOF) {
 			t.Errorf("other side ended with %v", err)
 		}
-		if st := receive(t, board.stats); st.End != EndMalformed {
-			t.Errorf("ended %s", st.End)
+		if st := receive(t, relaySrv.stats); st.End != EndMalformed {
+			t.Errorf("unexpected End %s", st.End)
 		}
 	})
 }
@@ -357,10 +358,10 @@ func TestRelayRefusesMessagesWithoutPayload(t *testing.T) {
 func TestLostStreamDisconnectsTheOther(t *testing.T) {
 	t.Parallel()
 	eachCodec(t, func(t *testing.T, c codecs) {
-		board := newSwitchboard(t.Context())
-		cc := c.serve(t, board.handle)
-		a, b := pair(t, cc, cc, 1)
-		// Relayed both ways, so that both streams are in the relay's hands.
+		relaySrv := newRelayServer(t.Context())
+		cc := c.serve(t, relaySrv.handle)
+		a, b := openPair(t, cc, cc, 1)
+		// Exchange frames to ensure that the relay has started.
 		if err := errors.Join(a.Send(NewDialOK()), b.Send(NewDialOK())); err != nil {
 			t.Fatal(err)
 		}
@@ -371,21 +372,21 @@ func TestLostStreamDisconnectsTheOther(t *testing.T) {
 		if _, err := b.Recv(); status.Code(err) != codes.Aborted {
 			t.Errorf("other side ended with %v", err)
 		}
-		if st := receive(t, board.stats); st.End != EndStream {
-			t.Errorf("ended %s", st.End)
+		if st := receive(t, relaySrv.stats); st.End != EndStream {
+			t.Errorf("unexpected End %s", st.End)
 		}
 	})
 }
 
-// A peer server that ends its stream early cuts the opener off, whatever status
-// it ends with.
-func TestServerThatEndsEarlyCutsOffTheRelay(t *testing.T) {
+// If the upstream server ends its stream early, the opener gets an error even if
+// the status was OK.
+func TestRelayEarlyServerClose(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]error{"well": nil, "badly": status.Error(codes.ResourceExhausted, "full")} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eachCodec(t, func(t *testing.T, c codecs) {
-				far := c.serve(t, func(s managersvc.Manager_TunnelServer) error {
+				remote := c.serve(t, func(s managersvc.Manager_TunnelServer) error {
 					if _, err := Accept(s); err != nil {
 						return err
 					}
@@ -393,8 +394,8 @@ func TestServerThatEndsEarlyCutsOffTheRelay(t *testing.T) {
 					return errors.Join(s.Send(NewNormal([]byte("bye"))), end)
 				})
 				stats := make(chan RelayStats, 1)
-				s := scripted(t, c, func(s managersvc.Manager_TunnelServer) error {
-					st := Relay(context.Background(), s, open(t, far, contractInfo), Options{})
+				s := openScripted(t, c, func(s managersvc.Manager_TunnelServer) error {
+					st := Relay(context.Background(), s, open(t, remote, contractInfo), Options{})
 					stats <- st
 					return errs.Status(st.ErrA)
 				})
@@ -404,7 +405,7 @@ func TestServerThatEndsEarlyCutsOffTheRelay(t *testing.T) {
 					for s.Send(NewNormal(make([]byte, 1<<10))) == nil {
 					}
 				}()
-				// What the server had sent before still arrives.
+				// Data sent before the close still arrives.
 				if f := wantFrame(t, s, CodeNormal); string(f.Body) != "bye" {
 					t.Errorf("got %q", f.Body)
 				}
@@ -416,9 +417,9 @@ func TestServerThatEndsEarlyCutsOffTheRelay(t *testing.T) {
 					m, err = s.Recv()
 				}
 				if errors.Is(err, io.EOF) {
-					t.Error("the stream ended well")
+					t.Error("Recv() = io.EOF, want a failure status")
 				}
-				wait(t, sent)
+				waitDone(t, sent)
 				if st := receive(t, stats); st.End != EndStream || st.BToA != 3 || st.ErrA == nil || st.ErrB == nil {
 					t.Errorf("%+v", st)
 				}
@@ -427,23 +428,23 @@ func TestServerThatEndsEarlyCutsOffTheRelay(t *testing.T) {
 	}
 }
 
-// wrapped hides what lies below a stream, as a wrapper of a caller may.
-type wrapped struct{ Stream }
+// wrappedStream hides the underlying gRPC stream.
+type wrappedStream struct{ Stream }
 
-func TestRelayOfOtherStreams(t *testing.T) {
+func TestRelayWrappedStreams(t *testing.T) {
 	t.Parallel()
 	eachCodec(t, func(t *testing.T, c codecs) {
-		board := newSwitchboard(context.Background())
+		relaySrv := newRelayServer(context.Background())
 		cc := c.serve(t, func(s managersvc.Manager_TunnelServer) error {
-			return board.join(s.Context(), wrapped{s})
+			return relaySrv.join(s.Context(), wrappedStream{s})
 		})
-		a, b := pair(t, cc, cc, 1)
+		a, b := openPair(t, cc, cc, 1)
 		sent := make(chan error, 1)
 		go func() { sent <- errors.Join(sendXfer(a), a.CloseSend()) }()
 		if err := errors.Join(recvXfer(b), receive(t, sent), b.CloseSend()); err != nil {
 			t.Fatal(err)
 		}
-		if st := receive(t, board.stats); st.End != EndClean {
+		if st := receive(t, relaySrv.stats); st.End != EndClean {
 			t.Errorf("%+v", st)
 		}
 	})
@@ -451,9 +452,9 @@ func TestRelayOfOtherStreams(t *testing.T) {
 
 func TestDisconnectEndsBothHandlersCleanly(t *testing.T) {
 	t.Parallel()
-	board := newSwitchboard(t.Context())
-	cc := codecs{}.serve(t, board.handle)
-	a, b := pair(t, cc, cc, 1)
+	relaySrv := newRelayServer(t.Context())
+	cc := codecs{}.serve(t, relaySrv.handle)
+	a, b := openPair(t, cc, cc, 1)
 	if err := a.Send(NewDisconnect()); err != nil {
 		t.Fatal(err)
 	}
@@ -463,7 +464,7 @@ func TestDisconnectEndsBothHandlersCleanly(t *testing.T) {
 			t.Errorf("stream ended with %v", err)
 		}
 	}
-	if st := receive(t, board.stats); st.End != EndDisconnected || st.ErrA != nil || st.ErrB != nil {
+	if st := receive(t, relaySrv.stats); st.End != EndDisconnected || st.ErrA != nil || st.ErrB != nil {
 		t.Errorf("%+v", st)
 	}
 }
@@ -471,40 +472,40 @@ func TestDisconnectEndsBothHandlersCleanly(t *testing.T) {
 func TestCancelEndsRelay(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancelCause(context.Background())
-	board := newSwitchboard(ctx)
-	cc := codecs{}.serve(t, board.handle)
-	a, b := pair(t, cc, cc, 1)
-	cancel(errs.New(codes.Unavailable, "SERVER_STOPS", "the server stops"))
+	relaySrv := newRelayServer(ctx)
+	cc := codecs{}.serve(t, relaySrv.handle)
+	a, b := openPair(t, cc, cc, 1)
+	cancel(errs.New(codes.Unavailable, "SERVER_STOPS", "server is shutting down"))
 	for _, s := range []Stream{a, b} {
 		wantFrame(t, s, CodeDisconnect)
 		if _, err := s.Recv(); status.Code(err) != codes.Unavailable {
 			t.Errorf("stream ended with %v", err)
 		}
 	}
-	if st := receive(t, board.stats); st.End != EndCanceled {
-		t.Errorf("ended %s", st.End)
+	if st := receive(t, relaySrv.stats); st.End != EndCanceled {
+		t.Errorf("unexpected End %s", st.End)
 	}
 }
 
-// Nobody reads at either end, so no frame gets through to anybody.
+// Neither end reads, so Disconnect cannot be delivered.
 func TestCancelEndsAStalledRelay(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	board := newSwitchboard(ctx)
+	relaySrv := newRelayServer(ctx)
 	var counters tunnel.Counters
-	board.opts.Counters = &counters
-	cc := codecs{server: true}.serve(t, board.handle)
-	a, b := pair(t, cc, cc, 1)
+	relaySrv.opts.Counters = &counters
+	cc := codecs{server: true}.serve(t, relaySrv.handle)
+	a, b := openPair(t, cc, cc, 1)
 	for _, s := range []*ClientStream{a, b} {
 		go func() {
 			for s.Send(NewNormal(make([]byte, largeRead))) == nil {
 			}
 		}()
 	}
-	eventually(t, func() bool { return min(counters.In.Load(), counters.Out.Load()) >= largeRead })
+	wait.Until(t, "data to be sent", func() bool { return min(counters.In.Load(), counters.Out.Load()) >= largeRead })
 	cancel()
-	if st := receive(t, board.stats); st.End != EndCanceled || st.ErrA == nil || st.ErrB == nil {
+	if st := receive(t, relaySrv.stats); st.End != EndCanceled || st.ErrA == nil || st.ErrB == nil {
 		t.Errorf("%+v", st)
 	}
 }
@@ -512,11 +513,11 @@ func TestCancelEndsAStalledRelay(t *testing.T) {
 func TestRelayIdleLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		a, b := newFake(), newFake()
+		a, b := newFakeStream(), newFakeStream()
 		start := time.Now()
 		go func() {
 			time.Sleep(time.Hour)
-			a.in <- NewKeepAlive()
+			a.in <- newKeepAlive()
 		}()
 		st := Relay(t.Context(), a, b, Options{})
 		if st.End != EndIdle || errs.Reason(st.ErrA) != tunnel.ReasonIdle || errs.Reason(st.ErrB) != tunnel.ReasonIdle {
@@ -528,31 +529,30 @@ func TestRelayIdleLimit(t *testing.T) {
 	})
 }
 
-// One reader that takes nothing stops its own sender, after no more than the
-// windows hold, and nobody else on the same connections.
-func TestStalledReaderStallsNobodyElse(t *testing.T) {
+// A stalled reader blocks its sender once the windows fill, without affecting other
+// streams on the connection.
+func TestStalledReaderIsolation(t *testing.T) {
 	t.Parallel()
 	const (
 		stalled = 8
 		other   = 32 << 20
-		// Two hops, each with a window and gRPC's write quota of a stream, and
-		// a message or two under way.
+		// Each of two hops buffers a window, gRPC's write quota and a message or two.
 		bound = 2 * (streamWindow + 4*largeRead)
 	)
 	eachCodec(t, func(t *testing.T, c codecs) {
-		board := newSwitchboard(t.Context())
-		cc := c.serve(t, board.handle)
+		relaySrv := newRelayServer(t.Context())
+		cc := c.serve(t, relaySrv.handle)
 		counters := make([]tunnel.Counters, stalled)
 		for i := range stalled {
-			a, _ := pair(t, cc, cc, uint16(10+i))
+			a, _ := openPair(t, cc, cc, uint16(10+i))
 			app, local := tcpPair(t)
 			startServe(t, a, Opener, local, Options{Counters: &counters[i]})
 			go io.Copy(app, zeros{}) // ends with the test
 		}
 		for i := range counters {
-			eventually(t, func() bool { return counters[i].Out.Load() > 0 })
+			wait.Until(t, "data to be sent", func() bool { return counters[i].Out.Load() > 0 })
 		}
-		r := startRig(t, cc, cc)
+		r := startFixture(t, cc, cc)
 		sent := make(chan error, 1)
 		go func() {
 			_, err := io.CopyN(r.appA, zeros{}, other)

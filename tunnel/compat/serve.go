@@ -12,34 +12,28 @@ import (
 	"trivet/tunnel"
 )
 
-// lingerLimit is how long a local connection stays half open after the stream
-// has ended: long enough to take what was written to it, and to find out
-// whether the application had more to say.
-const lingerLimit = 10 * time.Second
+// lingerTimeout is how long the local connection may stay half-open after the
+// stream ends, to drain and to detect undelivered application data.
+const lingerTimeout = 10 * time.Second
 
-// Serve joins a stream, after its handshake, with a local connection, which it
-// owns from then on and closes. Half closes pass in both directions, each leaves
-// the other direction open. Everything else resets the connection (SO_LINGER 0,
-// below TLS if it is a TLS connection), so that an application cannot take a
-// truncated body for a complete one, and tells the peer by Disconnect.
+// Serve forwards data between conn and a stream whose handshake is complete. It
+// takes ownership of conn. Half-closes propagate in both directions. On any
+// failure, Serve resets conn (see [tunnel.Reset]) and sends Disconnect if it can.
 //
-// The error is nil after a clean end (Stats.End is EndClean), else an
-// *errs.Error that a handler can return. A handler must return it: the peer
-// must not take the end of the stream for a clean one.
+// The error is nil after a clean close and an *errs.Error otherwise. A stream
+// handler must return it, or the peer would see a clean close.
 //
-// An opener's clean end includes the server's: Serve waits until the server has
-// ended the stream, because ending it earlier would cut off what is still on
-// its way. If the stream is an Aborter (ClientStream), all goroutines have ended
-// when Serve returns. Else, after an error, some may be parked in a call of the
-// stream, which gRPC ends when the handler returns or the stream's context is
-// cancelled.
+// An opener waits for the server to end the stream, so that data in flight is not
+// lost. If s is an Aborter, no goroutine outlives Serve. Otherwise a goroutine may
+// remain blocked on s after an error, until the handler returns or the stream is
+// canceled.
 func Serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options) (Stats, error) {
 	e := &endpoint{
 		port:  newPort(s, side == Opener),
 		side:  side,
 		conn:  conn,
 		opts:  opts,
-		idle:  newIdleWatch(opts.idle()),
+		idle:  newIdleTimer(opts.idle()),
 		ended: make(chan endpointEnd, 2),
 	}
 	defer e.idle.stop()
@@ -53,51 +47,50 @@ func Serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options
 	}, o.asError()
 }
 
-// endpointEnd is how a direction ended: the one from the stream to the local
-// connection if in is set, else the other one.
+// endpointEnd is the result of one direction. in is true for streamToConn.
 type endpointEnd struct {
 	outcome
 	in bool
 }
 
-// endpoint is one call of Serve.
+// endpoint holds the state of a Serve call.
 type endpoint struct {
 	port *port
 	side Side
 	conn net.Conn
 	opts Options
-	idle *idleWatch
+	idle *idleTimer
 
 	ended chan endpointEnd
-	// over is set once the server has ended an opener's stream.
-	over atomic.Bool
+	// lingering is set once the server has ended an opener's stream.
+	lingering atomic.Bool
 
 	bytesIn, bytesOut, ignored, dropped atomic.Uint64
 }
 
-// check finds what would otherwise go wrong late.
-func (e *endpoint) check() error {
+// checkHalfClose verifies up front that the stream and connection can half-close.
+func (e *endpoint) checkHalfClose() error {
 	if e.side == Opener && e.port.closer == nil {
-		return errors.New("the opener's stream cannot half close")
+		return errors.New("opener stream does not support half-close")
 	}
 	if _, ok := e.conn.(closeWriter); !ok && !e.opts.Datagram {
-		return fmt.Errorf("%T cannot half close", e.conn)
+		return fmt.Errorf("%T does not support half-close", e.conn)
 	}
 	return nil
 }
 
 func (e *endpoint) run(ctx context.Context) outcome {
-	if err := e.check(); err != nil {
+	if err := e.checkHalfClose(); err != nil {
 		return e.abort(outcome{EndLocal, err}, 0)
 	}
-	// Until both directions have ended in order, whatever ends the connection
-	// is to be seen as a reset, the death of this process included.
+	// Until both directions close cleanly, any close must be a reset, even if this
+	// process crashes.
 	tunnel.ResetOnClose(e.conn, true)
 	go func() { e.ended <- endpointEnd{e.streamToConn(), true} }()
 	go func() { e.ended <- endpointEnd{e.connToStream(), false} }()
 
-	gone := e.port.gone
-	inEnded, cutOff := false, false
+	gone := e.port.clientDone
+	inEnded, truncated := false, false
 	for running := 2; running > 0; {
 		o := clean
 		select {
@@ -110,14 +103,14 @@ func (e *endpoint) run(ctx context.Context) outcome {
 					e.linger()
 				}
 			case !d.in && e.side == Opener && o.end == EndStream && errors.Is(o.err, io.EOF):
-				// The server has ended the stream. Recv says how, and what
-				// the server had sent before that is still good.
-				o, cutOff = clean, true
+				// The server ended the stream. Let the other direction deliver its
+				// remaining data and status.
+				o, truncated = clean, true
 			}
 		case <-gone:
-			// Gone after its half close and ours is a clean end.
+			// The client may disconnect once both sides have half-closed.
 			if gone = nil; !e.port.sendEnded() {
-				o = outcome{EndStream, errGone}
+				o = outcome{EndStream, errClientGone}
 			}
 		case <-e.idle.C:
 			if e.idle.expired() {
@@ -126,41 +119,39 @@ func (e *endpoint) run(ctx context.Context) outcome {
 		case <-ctx.Done():
 			o = outcome{EndCanceled, context.Cause(ctx)}
 		}
-		if o.end == EndClean && inEnded && cutOff {
-			o = outcome{EndStream, errCutOff}
+		if o.end == EndClean && inEnded && truncated {
+			o = outcome{EndStream, errTruncated}
 		}
 		if o.end != EndClean {
 			return e.abort(o, running)
 		}
 	}
-	// Both directions ended in order, so an error could not mean a loss.
+	// Both directions closed cleanly, so a Close error cannot mean data loss.
 	tunnel.ResetOnClose(e.conn, false)
 	_ = e.conn.Close()
 	return clean
 }
 
-// linger bounds how long the local connection may stay half open now that the
-// stream is over.
+// linger limits how long the local connection stays half-open.
 func (e *endpoint) linger() {
-	e.over.Store(true)
-	// It fails for a closed connection, which the other direction sees too.
-	_ = e.conn.SetReadDeadline(time.Now().Add(lingerLimit))
+	e.lingering.Store(true)
+	// Fails only on a closed connection, which connToStream reports.
+	_ = e.conn.SetReadDeadline(time.Now().Add(lingerTimeout))
 }
 
-// abort ends everything at once. It returns o.
+// abort tears down the connection and the stream, and returns o.
 func (e *endpoint) abort(o outcome, running int) outcome {
 	tunnel.Reset(e.conn)
-	told := true
+	notified := true
 	switch o.end {
 	case EndLocal, EndMalformed, EndIdle, EndCanceled:
-		told = e.port.disconnect()
+		notified = e.port.disconnect()
 	}
 	if e.port.aborter == nil {
-		return o // the end of the handler does the rest
+		return o // the stream ends when the handler returns
 	}
-	if told {
-		// The peer ends the stream in answer, or has done so; an abort could
-		// overtake the frame.
+	if notified {
+		// Give the peer time to end the stream: cancellation could overtake the frame.
 		running = e.drain(running, abortGrace)
 	}
 	e.port.abort()
@@ -168,12 +159,12 @@ func (e *endpoint) abort(o outcome, running int) outcome {
 	return o
 }
 
-// drain waits until that many directions have ended, at most limit if that is
-// not negative, and returns how many have not.
-func (e *endpoint) drain(running int, limit time.Duration) int {
+// drain waits up to timeout, or indefinitely if it is negative, for the running
+// directions to finish. It returns the number still running.
+func (e *endpoint) drain(running int, timeout time.Duration) int {
 	var expired <-chan time.Time
-	if limit >= 0 {
-		t := time.NewTimer(limit)
+	if timeout >= 0 {
+		t := time.NewTimer(timeout)
 		defer t.Stop()
 		expired = t.C
 	}

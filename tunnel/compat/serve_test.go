@@ -16,11 +16,12 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/test/wait"
 	"trivet/tunnel"
 )
 
-// scripted starts a server whose handler accepts and then runs script.
-func scripted(t testing.TB, c codecs, script func(s managersvc.Manager_TunnelServer) error) *ClientStream {
+// openScripted opens a stream to a server that runs script after the handshake.
+func openScripted(t testing.TB, c codecs, script func(s managersvc.Manager_TunnelServer) error) *ClientStream {
 	t.Helper()
 	return open(t, c.serve(t, func(s managersvc.Manager_TunnelServer) error {
 		if _, err := Accept(s); err != nil {
@@ -34,7 +35,7 @@ func TestOpenerEndsCleanly(t *testing.T) {
 	t.Parallel()
 	eachCodec(t, func(t *testing.T, c codecs) {
 		app, local := tcpPair(t)
-		s := scripted(t, c, func(s managersvc.Manager_TunnelServer) error {
+		s := openScripted(t, c, func(s managersvc.Manager_TunnelServer) error {
 			if f := wantFrame(t, s, CodeNormal); string(f.Body) != "ping" {
 				t.Errorf("server got %q", f.Body)
 			}
@@ -45,7 +46,7 @@ func TestOpenerEndsCleanly(t *testing.T) {
 				return err
 			}
 			if _, err := s.Recv(); !errors.Is(err, io.EOF) {
-				t.Errorf("server got %v, want the end", err)
+				t.Errorf("server Recv() = %v, want io.EOF", err)
 			}
 			return nil
 		})
@@ -53,8 +54,7 @@ func TestOpenerEndsCleanly(t *testing.T) {
 		if _, err := app.Write([]byte("ping")); err != nil {
 			t.Fatal(err)
 		}
-		// The application sees the end of the server's data while its own
-		// direction is open.
+		// The application reads EOF while it can still write.
 		if b, err := io.ReadAll(app); err != nil || string(b) != "pong" {
 			t.Fatalf("application read %q, %v", b, err)
 		}
@@ -63,16 +63,16 @@ func TestOpenerEndsCleanly(t *testing.T) {
 		}
 		st, err := r.wait(t)
 		if want := (Stats{BytesIn: 4, BytesOut: 4, End: EndClean}); err != nil || st != want {
-			t.Errorf("%+v, %v", st, err)
+			t.Errorf("Serve() = %+v, %v", st, err)
 		}
 	})
 }
 
-// served side: handler runs Serve, the test plays the opener.
+// serveHandler opens a stream to a server that runs Serve on local.
 func serveHandler(t testing.TB, c codecs, local net.Conn, opts Options) (*ClientStream, <-chan Stats) {
 	t.Helper()
 	stats := make(chan Stats, 1)
-	return scripted(t, c, func(s managersvc.Manager_TunnelServer) error {
+	return openScripted(t, c, func(s managersvc.Manager_TunnelServer) error {
 		st, err := Serve(s.Context(), s, Server, local, opts)
 		stats <- st
 		return errs.Status(err)
@@ -114,7 +114,7 @@ func TestServeResetsTheApplication(t *testing.T) {
 		script func(s managersvc.Manager_TunnelServer) error
 		end    End
 		reason string
-		// halfClosed: the application may have seen an end of data before.
+		// halfClosed is true if the application may read EOF before the reset.
 		halfClosed bool
 	}{
 		"on Disconnect": {func(s managersvc.Manager_TunnelServer) error {
@@ -133,14 +133,14 @@ func TestServeResetsTheApplication(t *testing.T) {
 			if err := s.Send(&manager.TunnelMessage{}); err != nil {
 				return err
 			}
-			wantHardEnd(t, s)
+			wantDisconnect(t, s)
 			return nil
 		}, EndMalformed, tunnel.ReasonMalformed, false},
 		"on data after closeSend": {func(s managersvc.Manager_TunnelServer) error {
 			if err := errors.Join(s.Send(NewCloseSend()), s.Send(normal)); err != nil {
 				return err
 			}
-			wantHardEnd(t, s)
+			wantDisconnect(t, s)
 			return nil
 		}, EndMalformed, tunnel.ReasonMalformed, true},
 	} {
@@ -148,9 +148,9 @@ func TestServeResetsTheApplication(t *testing.T) {
 			t.Parallel()
 			eachCodec(t, func(t *testing.T, cs codecs) {
 				app, local := tcpPair(t)
-				r := startServe(t, scripted(t, cs, c.script), Opener, local, Options{})
+				r := startServe(t, openScripted(t, cs, c.script), Opener, local, Options{})
 				if st, err := r.wait(t); st.End != c.end || errs.Reason(err) != c.reason {
-					t.Errorf("ended %s with %v", st.End, err)
+					t.Errorf("Serve() = %s, %v", st.End, err)
 				}
 				if c.halfClosed {
 					wantBroken(t, app)
@@ -184,13 +184,12 @@ func TestLostConnectionResetsTheApplication(t *testing.T) {
 	}
 	wantReset(t, app)
 	if st, err := r.wait(t); st.End != EndStream || st.BytesIn != 4 || err == nil {
-		t.Errorf("%+v, %v", st, err)
+		t.Errorf("Serve() = %+v, %v", st, err)
 	}
 }
 
-// The opener is gone after its own half close, so that Recv has nothing to
-// report any more.
-func TestGoneOpenerResetsTheApplication(t *testing.T) {
+// The opener disconnects after half-closing, so Recv cannot report it.
+func TestServeOpenerDisconnect(t *testing.T) {
 	t.Parallel()
 	app, local := tcpPair(t)
 	s, stats := serveHandler(t, codecs{}, local, Options{})
@@ -202,11 +201,11 @@ func TestGoneOpenerResetsTheApplication(t *testing.T) {
 	}
 	s.Abort()
 	if st := receive(t, stats); st.End != EndStream && st.End != EndCanceled {
-		t.Errorf("ended %s", st.End)
+		t.Errorf("unexpected End %s", st.End)
 	}
 }
 
-func TestApplicationsResetDisconnects(t *testing.T) {
+func TestLocalResetSendsDisconnect(t *testing.T) {
 	t.Parallel()
 	app, local := tcpPair(t)
 	s, stats := serveHandler(t, codecs{}, local, Options{})
@@ -216,7 +215,7 @@ func TestApplicationsResetDisconnects(t *testing.T) {
 		t.Errorf("stream ended with %v", err)
 	}
 	if st := receive(t, stats); st.End != EndLocal {
-		t.Errorf("ended %s", st.End)
+		t.Errorf("unexpected End %s", st.End)
 	}
 }
 
@@ -225,7 +224,7 @@ func TestUnknownFramesAreIgnoredAndCounted(t *testing.T) {
 	app, local := tcpPair(t)
 	s, stats := serveHandler(t, codecs{}, local, Options{})
 	for _, m := range []*manager.TunnelMessage{
-		{Payload: []byte{99, 1}}, NewDialOK(), NewKeepAlive(), NewStreamOK(), NewNormal(nil), NewNormal([]byte("x")),
+		{Payload: []byte{99, 1}}, NewDialOK(), newKeepAlive(), NewStreamOK(), NewNormal(nil), NewNormal([]byte("x")),
 	} {
 		if err := s.Send(m); err != nil {
 			t.Fatal(err)
@@ -242,11 +241,11 @@ func TestUnknownFramesAreIgnoredAndCounted(t *testing.T) {
 	}
 }
 
-// The server is content and ends the stream while the application still talks.
-func TestServerThatEndsEarlyCutsOff(t *testing.T) {
+// The server ends the stream with OK while the application is still writing.
+func TestEarlyServerCloseWhileWriting(t *testing.T) {
 	t.Parallel()
 	app, local := tcpPair(t)
-	s := scripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
+	s := openScripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
 		return s.Send(NewNormal([]byte("bye")))
 	})
 	r := startServe(t, s, Opener, local, Options{})
@@ -254,34 +253,34 @@ func TestServerThatEndsEarlyCutsOff(t *testing.T) {
 		t.Fatalf("application read %q, %v", b, err)
 	}
 	wantBroken(t, app)
-	if st, err := r.wait(t); st.End != EndStream || !errors.Is(err, errCutOff) {
-		t.Errorf("ended %s with %v", st.End, err)
+	if st, err := r.wait(t); st.End != EndStream || !errors.Is(err, errTruncated) {
+		t.Errorf("Serve() = %s, %v", st.End, err)
 	}
 }
 
-func TestServerThatEndsEarlyEndsASilentApplicationCleanly(t *testing.T) {
+func TestEarlyServerCloseWhileIdle(t *testing.T) {
 	t.Parallel()
 	app, local := tcpPair(t)
-	s := scripted(t, codecs{}, func(managersvc.Manager_TunnelServer) error { return nil })
+	s := openScripted(t, codecs{}, func(managersvc.Manager_TunnelServer) error { return nil })
 	r := startServe(t, s, Opener, local, Options{})
 	if b, err := io.ReadAll(app); err != nil || len(b) > 0 {
 		t.Fatalf("application read %q, %v", b, err)
 	}
 	app.Close()
 	if st, err := r.wait(t); st.End != EndClean || err != nil {
-		t.Errorf("ended %s with %v", st.End, err)
+		t.Errorf("Serve() = %s, %v", st.End, err)
 	}
 }
 
-// The opener may not leave before the server has delivered what is under way,
-// even when both directions are closed.
+// The opener must wait for the server to receive data in flight, even after both
+// directions are closed.
 func TestOpenerWaitsForTheServer(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
 	app, local := tcpPair(t)
 	closed := make(chan struct{})
 	got := make(chan int, 1)
-	s := scripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
+	s := openScripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
 		if err := s.Send(NewCloseSend()); err != nil {
 			return err
 		}
@@ -307,9 +306,9 @@ func TestOpenerWaitsForTheServer(t *testing.T) {
 	}
 	close(closed)
 	if st, err := r.wait(t); err != nil || st.BytesOut != size {
-		t.Errorf("%+v, %v", st, err)
+		t.Errorf("Serve() = %+v, %v", st, err)
 	}
-	// What a caller of Serve does next.
+	// Callers cancel the stream as soon as Serve returns.
 	s.Abort()
 	if n := receive(t, got); n != size {
 		t.Errorf("server received %d bytes of %d", n, size)
@@ -321,23 +320,23 @@ func TestOpenerWaitsForTheServer(t *testing.T) {
 
 func TestCancelEndsServe(t *testing.T) {
 	t.Parallel()
-	for name, why := range map[string]error{"plain": nil, "with a reason": errs.New(codes.PermissionDenied, "REVOKED", "revoked")} {
+	for name, cause := range map[string]error{"plain": nil, "with a reason": errs.New(codes.PermissionDenied, "REVOKED", "revoked")} {
 		t.Run("opener "+name, func(t *testing.T) {
 			t.Parallel()
 			app, local := tcpPair(t)
-			s := scripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
+			s := openScripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
 				wantFrame(t, s, CodeDisconnect)
 				return nil
 			})
 			r := startServe(t, s, Opener, local, Options{})
-			r.cancel(why)
+			r.cancel(cause)
 			st, err := r.wait(t)
 			want := tunnel.ReasonCanceled
-			if why != nil {
-				want = errs.Reason(why)
+			if cause != nil {
+				want = errs.Reason(cause)
 			}
 			if st.End != EndCanceled || errs.Reason(err) != want {
-				t.Errorf("ended %s with %v", st.End, err)
+				t.Errorf("Serve() = %s, %v", st.End, err)
 			}
 			wantReset(t, app)
 		})
@@ -347,7 +346,7 @@ func TestCancelEndsServe(t *testing.T) {
 		app, local := tcpPair(t)
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
-		s := scripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
+		s := openScripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
 			_, err := Serve(ctx, s, Server, local, Options{})
 			return errs.Status(err)
 		})
@@ -363,15 +362,15 @@ func TestCancelEndsServe(t *testing.T) {
 		app, local := tcpPair(t)
 		release := make(chan struct{})
 		defer close(release)
-		s := scripted(t, codecs{}, func(managersvc.Manager_TunnelServer) error { <-release; return nil })
+		s := openScripted(t, codecs{}, func(managersvc.Manager_TunnelServer) error { <-release; return nil })
 		var counters tunnel.Counters
 		r := startServe(t, s, Opener, local, Options{Counters: &counters})
 		go io.Copy(app, zeros{}) // ends with the reset
-		// More than the peer's window was taken: the next send has to wait.
-		eventually(t, func() bool { return counters.Out.Load() >= 64<<10 })
+		// Wait for the stream to back up.
+		wait.Until(t, "data to be sent", func() bool { return counters.Out.Load() >= 64<<10 })
 		r.cancel(nil)
 		if st, _ := r.wait(t); st.End != EndCanceled {
-			t.Errorf("ended %s", st.End)
+			t.Errorf("unexpected End %s", st.End)
 		}
 	})
 }
@@ -380,32 +379,22 @@ type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { return len(p), nil }
 
-func eventually(t testing.TB, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(testLimit); !ok(); {
-		if time.Now().After(deadline) {
-			t.Fatal("it never happened")
-		}
-		time.Sleep(time.Millisecond)
-	}
-}
-
-func TestServeRefusesWhatCannotHalfClose(t *testing.T) {
+func TestServeRequiresHalfClose(t *testing.T) {
 	t.Parallel()
 	a, b := net.Pipe()
 	defer b.Close()
-	f := newFake()
+	f := newFakeStream()
 	defer f.Abort()
 	if st, err := Serve(t.Context(), f, Server, a, Options{}); st.End != EndLocal || err == nil {
-		t.Errorf("a pipe: %s, %v", st.End, err)
+		t.Errorf("connection without CloseWrite: Serve() = %s, %v", st.End, err)
 	}
 	if _, err := b.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 		t.Errorf("the pipe was left open: %v", err)
 	}
-	f = newFake()
+	f = newFakeStream()
 	defer f.Abort()
 	if st, err := Serve(t.Context(), f, Opener, pipeConn{b}, Options{}); st.End != EndLocal || err == nil {
-		t.Errorf("a stream: %s, %v", st.End, err)
+		t.Errorf("stream without CloseSend: Serve() = %s, %v", st.End, err)
 	}
 }
 
@@ -423,12 +412,12 @@ func TestIdleLimits(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				app, local := net.Pipe()
-				f := newFake()
+				f := newFakeStream()
 				start := time.Now()
 				go func() {
-					// Each of these starts the limit anew.
+					// Each of these resets the timer.
 					time.Sleep(c.want - time.Second)
-					f.in <- NewKeepAlive()
+					f.in <- newKeepAlive()
 					time.Sleep(c.want - time.Second)
 					_, _ = app.Write([]byte("x"))
 					time.Sleep(c.want - time.Second)
@@ -437,9 +426,9 @@ func TestIdleLimits(t *testing.T) {
 				}()
 				st, err := Serve(t.Context(), f, Server, pipeConn{local}, c.opts)
 				if st.End != EndIdle || errs.Reason(err) != tunnel.ReasonIdle {
-					t.Errorf("ended %s with %v", st.End, err)
+					t.Errorf("Serve() = %s, %v", st.End, err)
 				}
-				// The fake does not answer Disconnect, which costs the grace.
+				// The fake ignores Disconnect, so the full grace period elapses.
 				if d, want := time.Since(start), 4*c.want-3*time.Second+abortGrace; d != want {
 					t.Errorf("ended after %s, want %s", d, want)
 				}
@@ -455,18 +444,18 @@ func TestIdleLimits(t *testing.T) {
 		t.Parallel()
 		synctest.Test(t, func(t *testing.T) {
 			_, local := net.Pipe()
-			f := newFake()
+			f := newFakeStream()
 			ctx, cancel := context.WithTimeout(t.Context(), 1000*time.Hour)
 			defer cancel()
 			if st, err := Serve(ctx, f, Server, pipeConn{local}, Options{Idle: -1}); st.End != EndCanceled ||
 				errs.Code(err) != codes.DeadlineExceeded {
-				t.Errorf("ended %s with %v", st.End, err)
+				t.Errorf("Serve() = %s, %v", st.End, err)
 			}
 		})
 	})
 }
 
-func TestDatagramsKeepTheirBounds(t *testing.T) {
+func TestDatagramBoundaries(t *testing.T) {
 	t.Parallel()
 	eachCodec(t, func(t *testing.T, c codecs) {
 		app, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -484,7 +473,7 @@ func TestDatagramsKeepTheirBounds(t *testing.T) {
 			if err := s.Send(NewNormal(pattern(n))); err != nil {
 				t.Fatal(err)
 			}
-			if err := app.SetDeadline(time.Now().Add(testLimit)); err != nil {
+			if err := app.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 				t.Fatal(err)
 			}
 			k, from, err := app.ReadFromUDP(buf)
@@ -498,7 +487,7 @@ func TestDatagramsKeepTheirBounds(t *testing.T) {
 				t.Fatalf("datagram of %d bytes came back with %d", n, len(f.Body))
 			}
 		}
-		// One that is too large costs itself only.
+		// An oversized datagram is dropped without ending the flow.
 		if err := errors.Join(s.Send(NewNormal(pattern(70000))), s.Send(NewNormal(pattern(2)))); err != nil {
 			t.Fatal(err)
 		}

@@ -10,44 +10,41 @@ import (
 	"trivet/tunnel"
 )
 
-// Stream is one end of a tunnel stream. The generated client and server
-// streams of Manager.Tunnel, Agent.Tunnel and Peer.Relay satisfy it.
+// Stream is one end of a tunnel stream. The generated client and server streams of
+// Manager.Tunnel, Agent.Tunnel and Peer.Relay implement it.
 //
-// One goroutine may call Send while another calls Recv. Recv returns io.EOF
-// after the other end closed its sending side (server side), or ended the
-// stream without an error (client side). A sent message belongs to the stream:
-// this package does not touch it afterwards.
+// Send and Recv may run concurrently. Recv returns io.EOF after the client
+// half-closes or the server ends the stream with OK. The stream may retain sent
+// messages.
 //
-// Two more methods are used if a stream has them: those of HalfCloser, which
-// mark the client side of gRPC, and those of Aborter. A stream without
-// CloseSend that has Context() context.Context is watched: when that context
-// ends, the opener is gone.
+// A Stream may also implement [HalfCloser], which marks it as a client stream, and
+// [Aborter]. If a server stream has a Context method, cancellation of that context
+// means that the opener disconnected.
 type Stream interface {
 	Send(*manager.TunnelMessage) error
 	Recv() (*manager.TunnelMessage, error)
 }
 
-// HalfCloser is the client side of a gRPC stream: it half closes without a
-// frame. After CloseSend nothing may be sent.
+// HalfCloser is implemented by client streams, which half-close without a frame.
+// Send must not be called after CloseSend.
 type HalfCloser interface {
 	CloseSend() error
 }
 
-// Aborter ends a stream at once: pending and later calls of Send and Recv
-// return an error, and the other end sees one.
+// An Aborter can cancel its stream. Pending and future calls to Send and Recv then
+// fail at both ends.
 type Aborter interface {
 	Abort()
 }
 
-// ClientStream is the client side of a gRPC stream with the means to abort it.
+// ClientStream is a gRPC client stream that implements Aborter.
 type ClientStream struct {
 	grpc.BidiStreamingClient[manager.TunnelMessage, manager.TunnelMessage]
 	cancel context.CancelFunc
 }
 
-// NewClientStream joins a stream and the cancel function of the context that
-// the stream was made with. The caller still has to call cancel in the end, as
-// gRPC demands; calling it early is Abort.
+// NewClientStream wraps s with the cancel function of its context. The caller must
+// eventually call cancel or Abort.
 func NewClientStream(
 	s grpc.BidiStreamingClient[manager.TunnelMessage, manager.TunnelMessage], cancel context.CancelFunc,
 ) *ClientStream {
@@ -57,38 +54,37 @@ func NewClientStream(
 // Abort cancels the stream's context.
 func (c *ClientStream) Abort() { c.cancel() }
 
-// Side says which end of a stream an endpoint holds.
+// Side identifies one end of a stream.
 type Side int
 
-// The two sides.
+// The sides of a stream.
 const (
-	// Opener sent StreamInfo. It half closes by gRPC's CloseSend, so its
-	// stream must be a HalfCloser.
+	// Opener sends StreamInfo. Its stream must be a HalfCloser.
 	Opener Side = iota + 1
-	// Server answered StreamOK. It half closes by a closeSend frame.
+	// Server responds with StreamOK. It half-closes with a closeSend frame.
 	Server
 )
 
-// End says how a stream ended.
+// End describes how a stream ended.
 type End int
 
-// The ends. All but EndClean cost the application a reset.
+// Every End except EndClean resets the application's connection.
 const (
-	// EndClean: both directions were closed by their senders.
+	// EndClean means both directions were closed by their senders.
 	EndClean End = iota + 1
-	// EndDisconnected: a peer sent Disconnect.
+	// EndDisconnected means a peer sent Disconnect.
 	EndDisconnected
-	// EndRejected: the dialling peer sent DialReject.
+	// EndRejected means a peer sent DialReject.
 	EndRejected
-	// EndLocal: reading or writing the local connection did not work.
+	// EndLocal means the local connection failed.
 	EndLocal
-	// EndStream: a stream broke.
+	// EndStream means a stream failed.
 	EndStream
-	// EndMalformed: a peer violated the contract.
+	// EndMalformed means a peer violated the protocol.
 	EndMalformed
-	// EndIdle: nothing moved for the idle limit.
+	// EndIdle means the idle timeout expired.
 	EndIdle
-	// EndCanceled: the context of the call ended.
+	// EndCanceled means the caller's context is done.
 	EndCanceled
 )
 
@@ -97,7 +93,7 @@ var endNames = [...]string{
 	EndStream: "stream", EndMalformed: "malformed", EndIdle: "idle", EndCanceled: "canceled",
 }
 
-// String returns a word fit for a metric label.
+// String returns a name suitable for a metric label.
 func (e End) String() string {
 	if e > 0 && int(e) < len(endNames) {
 		return endNames[e]
@@ -105,16 +101,15 @@ func (e End) String() string {
 	return "unknown"
 }
 
-// Options tune Serve and Relay. The zero value is a TCP connection.
+// Options configures Serve and Relay. The zero value suits TCP.
 type Options struct {
-	// Datagram says that every Normal frame is one datagram and that the local
-	// connection has no half close.
+	// Datagram maps each Normal frame to one datagram and disables half-close of the
+	// local connection.
 	Datagram bool
-	// Idle ends a stream on which nothing moves; zero means IdleTCP or
-	// IdleUDP, a negative value no limit.
+	// Idle is the idle timeout. Zero means tunnel.IdleTCP or tunnel.IdleUDP; a
+	// negative value disables it.
 	Idle time.Duration
-	// Counters, if set, are kept up to date while bytes move. The owner may
-	// share them among streams.
+	// Counters, if set, is updated as data is forwarded. Streams may share it.
 	Counters *tunnel.Counters
 }
 
@@ -128,28 +123,26 @@ func (o Options) idle() time.Duration {
 	return tunnel.IdleTCP
 }
 
-// Stats is what Serve moved and how it ended.
+// Stats summarizes a Serve call.
 type Stats struct {
-	// BytesIn came from the stream and were written to the local connection.
+	// BytesIn counts bytes written to the local connection.
 	BytesIn uint64
-	// BytesOut were read from the local connection and sent to the stream.
+	// BytesOut counts bytes sent to the stream.
 	BytesOut uint64
-	// Ignored counts frames that an endpoint has no use for: unknown codes and
-	// handshake frames out of place.
+	// Ignored counts unknown frames and misplaced handshake frames.
 	Ignored uint64
-	// Dropped counts datagrams that the local connection refused as too large.
+	// Dropped counts datagrams too large for the local connection.
 	Dropped uint64
-	// End says how it ended.
+	// End is the reason that forwarding stopped.
 	End End
 }
 
-// RelayStats is what Relay moved and how it ended.
+// RelayStats summarizes a Relay call.
 type RelayStats struct {
-	// AToB and BToA count the bytes of Normal frames that were sent on.
+	// AToB and BToA count forwarded payload bytes.
 	AToB, BToA uint64
-	// End says how it ended.
+	// End is the reason that forwarding stopped.
 	End End
-	// ErrA and ErrB are what the handlers of a and b should return: nil, or an
-	// error that maps to a gRPC status.
+	// ErrA and ErrB are the errors for the handlers of a and b to return.
 	ErrA, ErrB error
 }

@@ -12,27 +12,26 @@ import (
 	"trivet/tunnel"
 )
 
-// MaxSessionID is the longest session id that StreamInfo and Session may
-// carry, in bytes; published peers use 36 or 42.
+// MaxSessionID is the maximum length of a session ID in bytes. Telepresence uses 36
+// or 42.
 const MaxSessionID = 1024
 
-// StreamInfo is what an opener says first.
+// StreamInfo is the opener's first message.
 type StreamInfo struct {
-	// Version is the opener's tunnel version. Encoding it always sends
-	// Version (the constant); decoding stores what the peer sent.
+	// Version is the opener's protocol version. Encoding ignores it and sends the
+	// Version constant.
 	Version uint64
-	// RoundtripLatency and DialTimeout are the opener's expectations: a dial
-	// may take the sum of both. Negative values do not travel; a received
-	// value beyond what a Duration holds becomes the largest Duration.
+	// RoundtripLatency and DialTimeout add up to the time allowed for a dial. They
+	// must not be negative. Decoding saturates at the maximum Duration.
 	RoundtripLatency time.Duration
 	DialTimeout      time.Duration
-	// ConnID names the connection.
+	// ConnID identifies the connection.
 	ConnID tunnel.ConnID
-	// SessionID is the session of the opener, an agent's or a client's.
+	// SessionID is the opener's agent or client session.
 	SessionID string
 }
 
-// NewStreamInfo makes the message that opens a stream.
+// NewStreamInfo returns the message that opens a stream.
 func NewStreamInfo(si StreamInfo) (*manager.TunnelMessage, error) {
 	p, err := AppendStreamInfo([]byte{byte(CodeStreamInfo)}, si)
 	if err != nil {
@@ -65,8 +64,8 @@ func AppendStreamInfo(b []byte, si StreamInfo) ([]byte, error) {
 	return append(b, si.SessionID...), nil
 }
 
-// ParseStreamInfo reads the body of a StreamInfo frame. Bytes after the last
-// field are ignored: a later version may add some.
+// ParseStreamInfo parses the body of a StreamInfo frame. It ignores trailing bytes
+// for forward compatibility.
 func ParseStreamInfo(body []byte) (StreamInfo, error) {
 	d := decoder{b: body}
 	si := StreamInfo{
@@ -90,15 +89,15 @@ func ParseStreamInfo(body []byte) (StreamInfo, error) {
 	return si, nil
 }
 
-// ParseStreamOK reads the body of a StreamOK frame: the server's version.
+// ParseStreamOK returns the server version in the body of a StreamOK frame.
 func ParseStreamOK(body []byte) (uint64, error) {
 	d := decoder{b: body}
 	v := d.uvarint("version")
 	return v, d.err
 }
 
-// ParseSession reads the body of a Session frame. As in StreamInfo the id may
-// be empty: whether a session exists is for the caller to find out.
+// ParseSession returns the session ID in the body of a Session frame. The ID may be
+// empty; the caller checks that the session exists.
 func ParseSession(body []byte) (string, error) {
 	s := string(body)
 	return s, validateSession(s)
@@ -107,14 +106,14 @@ func ParseSession(body []byte) (string, error) {
 func validateSession(s string) error {
 	switch {
 	case len(s) > MaxSessionID:
-		return fmt.Errorf("session id has %d bytes, at most %d", len(s), MaxSessionID)
+		return fmt.Errorf("session id is %d bytes, limit is %d", len(s), MaxSessionID)
 	case !utf8.ValidString(s):
 		return errors.New("session id is not UTF-8")
 	}
 	return nil
 }
 
-// decoder reads fields until the first error, which it keeps.
+// decoder reads consecutive fields and retains the first error.
 type decoder struct {
 	b   []byte
 	err error
@@ -130,7 +129,7 @@ func (d *decoder) uvarint(field string) uint64 {
 		d.err = fmt.Errorf("%s: truncated", field)
 		return 0
 	case n < 0:
-		d.err = fmt.Errorf("%s: number does not fit 64 bits", field)
+		d.err = fmt.Errorf("%s: varint overflows 64 bits", field)
 		return 0
 	}
 	d.b = d.b[n:]
@@ -147,7 +146,7 @@ func (d *decoder) bytes(field string, limit int) []byte {
 	case d.err != nil:
 		return nil
 	case n > uint64(limit):
-		d.err = fmt.Errorf("%s has %d bytes, at most %d", field, n, limit)
+		d.err = fmt.Errorf("%s is %d bytes, limit is %d", field, n, limit)
 		return nil
 	case n > uint64(len(d.b)):
 		d.err = fmt.Errorf("%s: truncated", field)

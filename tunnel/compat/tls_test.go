@@ -13,7 +13,7 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// tlsPair is tcpPair under TLS.
+// tlsPair is like tcpPair but returns TLS connections.
 func tlsPair(t testing.TB) (app, local *tls.Conn) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -30,7 +30,7 @@ func tlsPair(t testing.TB) (app, local *tls.Conn) {
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
 	})
-	// The test is about how the connection ends, not about who is there.
+	// Authentication is irrelevant to these tests.
 	app = tls.Client(a, &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true})
 	done := make(chan error, 1)
 	go func() { done <- local.Handshake() }()
@@ -43,12 +43,12 @@ func tlsPair(t testing.TB) (app, local *tls.Conn) {
 	return app, local
 }
 
-// TLS has an end of data of its own, which an abort must not send.
-func TestAbortBelowTLSIsNoEndOfData(t *testing.T) {
+// An abort must not send the TLS close_notify alert.
+func TestTLSAbort(t *testing.T) {
 	t.Parallel()
 	app, local := tlsPair(t)
 	end := make(chan struct{})
-	s := scripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
+	s := openScripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
 		if err := s.Send(NewNormal([]byte("part"))); err != nil {
 			return err
 		}
@@ -66,10 +66,10 @@ func TestAbortBelowTLSIsNoEndOfData(t *testing.T) {
 	}
 }
 
-func TestCleanEndThroughTLS(t *testing.T) {
+func TestTLSCleanClose(t *testing.T) {
 	t.Parallel()
 	app, local := tlsPair(t)
-	s := scripted(t, codecs{server: true, client: true}, func(s managersvc.Manager_TunnelServer) error {
+	s := openScripted(t, codecs{server: true, client: true}, func(s managersvc.Manager_TunnelServer) error {
 		for {
 			m, err := s.Recv()
 			if err != nil {
@@ -91,6 +91,6 @@ func TestCleanEndThroughTLS(t *testing.T) {
 		t.Errorf("%d bytes came back, %v", len(b), err)
 	}
 	if st, err := r.wait(t); st.End != EndClean || err != nil {
-		t.Errorf("ended %s with %v", st.End, err)
+		t.Errorf("Serve() = %s, %v", st.End, err)
 	}
 }

@@ -85,7 +85,7 @@ func (s *Service) WatchLogLevel(_ *emptypb.Empty, stream grpc.ServerStreamingSer
 	for {
 		now := time.Now()
 		level := settings.LogLevelOf(root, now, keys...)
-		if level != sent && (level.Level != "" || sent.In(now)) {
+		if level != sent && (level.Level != "" || sent.ActiveAt(now)) {
 			msg := &manager.LogLevelRequest{LogLevel: level.Level}
 			if !level.Until.IsZero() {
 				msg.Duration = durationpb.New(level.Remaining(now))

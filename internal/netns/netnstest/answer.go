@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// Answer answers each datagram that comes to conn with a name and the datagram, until
-// the test ends, and closes conn then.
-func Answer(t testing.TB, conn *net.UDPConn, name string) {
+// EchoUDP echoes each datagram on conn, prefixed with name and a space. It closes
+// conn when the test ends.
+func EchoUDP(t testing.TB, conn *net.UDPConn, name string) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -17,7 +17,7 @@ func Answer(t testing.TB, conn *net.UDPConn, name string) {
 			if err != nil {
 				return
 			}
-			_, _ = conn.WriteToUDPAddrPort(append([]byte(name+" "), b[:n]...), from) // who has asked asks again
+			_, _ = conn.WriteToUDPAddrPort(append([]byte(name+" "), b[:n]...), from) // clients retry
 		}
 	}()
 	t.Cleanup(func() { conn.Close(); <-done })

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxSubnets is how many links all test processes of a machine can have.
+// maxSubnets is the machine-wide limit on test links.
 const maxSubnets = 256
 
 // End is one end of a link.
@@ -23,12 +23,12 @@ type End struct {
 	V4, V6 netip.Addr
 }
 
-// Connect joins two namespaces by a veth pair. a's end has the addresses
-// ending in 1, b's those ending in 2.
+// Connect links two namespaces with a veth pair. Addresses end in 1 for a and 2 for
+// b.
 func Connect(t testing.TB, a, b *Namespace) (End, End) {
 	t.Helper()
-	x := subnet(t)
-	// Unique on the machine, so also where one end is in Host.
+	x := reserveSubnet(t)
+	// Names must be unique machine-wide because one end may be in Host.
 	name := func(side string) string { return fmt.Sprintf("tv%d%s", x, side) }
 	ends := [2]End{}
 	for i, side := range []string{"a", "b"} {
@@ -46,14 +46,14 @@ func Connect(t testing.TB, a, b *Namespace) (End, End) {
 	if err != nil {
 		t.Fatalf("join %s and %s: %v", a.Name, b.Name, err)
 	}
-	// Deleting one end deletes both, at once; namespaces go some time later.
+	// Delete the pair explicitly: namespace teardown is asynchronous.
 	t.Cleanup(func() {
 		if err := a.nl.LinkDel(veth); err != nil {
 			t.Errorf("remove link %s: %v", veth.Name, err)
 		}
 	})
-	// Both ends up before the first address: an interface that gets its address
-	// without a carrier learns of the carrier up to a second late.
+	// Bring both ends up first. Adding an address before there is a carrier delays
+	// the link by up to a second.
 	for i, ns := range []*Namespace{a, b} {
 		ns.SetUp(t, ends[i].Iface, true)
 	}
@@ -64,10 +64,9 @@ func Connect(t testing.TB, a, b *Namespace) (End, End) {
 	return ends[0], ends[1]
 }
 
-// subnet reserves a subnet number until the test ends. The reservation is an
-// abstract unix socket: exclusive among all processes here, and gone with a
-// killed one.
-func subnet(t testing.TB) int {
+// reserveSubnet reserves a subnet number for the test by binding an abstract Unix
+// socket, which the kernel releases even if the process is killed.
+func reserveSubnet(t testing.TB) int {
 	t.Helper()
 	for i := range maxSubnets {
 		x := (os.Getpid() + i) % maxSubnets

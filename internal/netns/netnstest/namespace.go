@@ -22,16 +22,15 @@ import (
 const namePrefix = "trivet-"
 
 var (
-	// made numbers the namespaces of this process.
-	made     atomic.Uint64
-	reapOnce sync.Once
+	namespaceSeq atomic.Uint64
+	reapOnce     sync.Once
 )
 
-// Namespace is a network namespace of a test.
+// Namespace is a network namespace used by a test.
 type Namespace struct {
-	// Name is what iproute2 calls it; empty for the machine's own.
+	// Name is the iproute2 name. Only New sets it.
 	Name string
-	// Path can be given to netns.Open, also by another process.
+	// Path can be passed to netns.Open by any process.
 	Path string
 	// NS is open until the test ends.
 	NS *netns.Handle
@@ -39,8 +38,7 @@ type Namespace struct {
 	nl *netlink.Handle
 }
 
-// Require skips the test when this process cannot make network namespaces, and
-// says why.
+// Require skips the test if the process cannot create network namespaces.
 func Require(t testing.TB) {
 	t.Helper()
 	h, err := netns.New()
@@ -56,16 +54,15 @@ func Require(t testing.TB) {
 	}
 }
 
-// New makes a namespace with loopback up and a name; both go away with the
-// test.
+// New creates a named namespace with loopback up. It is removed when the test ends.
 func New(t testing.TB) *Namespace {
 	t.Helper()
-	reapOnce.Do(reap)
+	reapOnce.Do(removeStale)
 	h, err := netns.New()
 	if err != nil {
 		t.Fatal(err)
 	}
-	ns := &Namespace{Name: fmt.Sprintf("%s%d-%d", namePrefix, os.Getpid(), made.Add(1)), NS: h}
+	ns := &Namespace{Name: fmt.Sprintf("%s%d-%d", namePrefix, os.Getpid(), namespaceSeq.Add(1)), NS: h}
 	t.Cleanup(func() { ns.NS.Close() })
 	if ns.Path, err = h.Bind(ns.Name); err != nil {
 		t.Fatal(err)
@@ -75,13 +72,12 @@ func New(t testing.TB) *Namespace {
 			t.Error(err)
 		}
 	})
-	ns.open(t)
+	ns.openNetlink(t)
 	ns.SetUp(t, "lo", true)
 	return ns
 }
 
-// Host returns the namespace that the test process itself is in. Only the
-// links made to it are removed with the test.
+// Host returns the test process's own namespace.
 func Host(t testing.TB) *Namespace {
 	t.Helper()
 	h, err := netns.Current()
@@ -90,12 +86,11 @@ func Host(t testing.TB) *Namespace {
 	}
 	t.Cleanup(func() { h.Close() })
 	ns := &Namespace{Path: fmt.Sprintf("/proc/%d/ns/net", os.Getpid()), NS: h}
-	ns.open(t)
+	ns.openNetlink(t)
 	return ns
 }
 
-// Open returns the namespace at path, which somebody else made: that of a
-// container, for example.
+// Open returns the existing namespace at path, such as a container's.
 func Open(t testing.TB, path string) *Namespace {
 	t.Helper()
 	h, err := netns.Open(path)
@@ -104,11 +99,11 @@ func Open(t testing.TB, path string) *Namespace {
 	}
 	t.Cleanup(func() { h.Close() })
 	ns := &Namespace{Path: path, NS: h}
-	ns.open(t)
+	ns.openNetlink(t)
 	return ns
 }
 
-// SetUp sets an interface up or down; down is how a test cuts a cable.
+// SetUp brings an interface up or down.
 func (ns *Namespace) SetUp(t testing.TB, iface string, up bool) {
 	t.Helper()
 	link, err := ns.nl.LinkByName(iface)
@@ -124,8 +119,7 @@ func (ns *Namespace) SetUp(t testing.TB, iface string, up bool) {
 	}
 }
 
-// AddAddress gives an interface an address, usable at once (no duplicate
-// address detection).
+// AddAddress adds an address to an interface, skipping duplicate address detection.
 func (ns *Namespace) AddAddress(t testing.TB, iface string, prefix netip.Prefix) {
 	t.Helper()
 	link, err := ns.nl.LinkByName(iface)
@@ -144,19 +138,6 @@ func (ns *Namespace) AddAddress(t testing.TB, iface string, prefix netip.Prefix)
 	}
 }
 
-// AddDefaultRoute sends what no other route takes via a neighbour.
-func (ns *Namespace) AddDefaultRoute(t testing.TB, iface string, via netip.Addr) {
-	t.Helper()
-	link, err := ns.nl.LinkByName(iface)
-	if err != nil {
-		t.Fatalf("find interface %s in %s: %v", iface, ns.Name, err)
-	}
-	route := &netlink.Route{LinkIndex: link.Attrs().Index, Gw: via.AsSlice()}
-	if err := ns.nl.RouteAdd(route); err != nil {
-		t.Fatalf("add default route via %v in %s: %v", via, ns.Name, err)
-	}
-}
-
 // Sysctl sets a net.* setting of the namespace, by its path below
 // /proc/sys/net ("ipv6/conf/all/disable_ipv6").
 func (ns *Namespace) Sysctl(t testing.TB, name, value string) {
@@ -170,8 +151,8 @@ func (ns *Namespace) Sysctl(t testing.TB, name, value string) {
 	}
 }
 
-// open makes the netlink sockets of the namespace.
-func (ns *Namespace) open(t testing.TB) {
+// openNetlink opens a netlink handle in the namespace.
+func (ns *Namespace) openNetlink(t testing.TB) {
 	t.Helper()
 	err := ns.NS.Do(func() (err error) {
 		ns.nl, err = netlink.NewHandle(unix.NETLINK_ROUTE)
@@ -183,9 +164,9 @@ func (ns *Namespace) open(t testing.TB) {
 	t.Cleanup(ns.nl.Close)
 }
 
-// reap removes the names that dead test processes left, this one's predecessor
-// of the same id included.
-func reap() {
+// removeStale removes namespaces left by dead processes, including one that had
+// this PID.
+func removeStale() {
 	paths, err := filepath.Glob(filepath.Join(netns.NamesDir, namePrefix+"*-*"))
 	if err != nil {
 		return
@@ -193,7 +174,7 @@ func reap() {
 	for _, path := range paths {
 		pid, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(path), namePrefix), "-")
 		if n, err := strconv.Atoi(pid); err == nil && (n == os.Getpid() || errors.Is(unix.Kill(n, 0), unix.ESRCH)) {
-			// Another process may have been quicker.
+			// Another process may have removed it already.
 			_ = netns.Unbind(filepath.Base(path))
 		}
 	}

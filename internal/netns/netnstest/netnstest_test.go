@@ -14,17 +14,17 @@ import (
 	"trivet/internal/netns/netnstest"
 )
 
-func TestConnectedNamespacesTalkOverBothFamilies(t *testing.T) {
+func TestConnectDualStack(t *testing.T) {
 	netnstest.Require(t)
-	visitor, pod := netnstest.New(t), netnstest.New(t)
-	from, end := netnstest.Connect(t, visitor, pod)
+	client, pod := netnstest.New(t), netnstest.New(t)
+	from, end := netnstest.Connect(t, client, pod)
 	ln, err := netns.Listen(t.Context(), pod.NS, "tcp", ":8080")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
 	for _, addr := range []string{end.V4.String(), end.V6.String()} {
-		conn, err := netns.Dial(t.Context(), visitor.NS, "tcp", net.JoinHostPort(addr, "8080"), nil)
+		conn, err := netns.Dial(t.Context(), client.NS, "tcp", net.JoinHostPort(addr, "8080"), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -35,7 +35,7 @@ func TestConnectedNamespacesTalkOverBothFamilies(t *testing.T) {
 		}
 		defer got.Close()
 		if got.RemoteAddr().String() != conn.LocalAddr().String() {
-			t.Errorf("visitor %v arrived as %v (ends %v, %v)", conn.LocalAddr(), got.RemoteAddr(), from, end)
+			t.Errorf("client address %v, server saw %v (ends %v, %v)", conn.LocalAddr(), got.RemoteAddr(), from, end)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func TestHostReachesNamespace(t *testing.T) {
 	conn.Close()
 }
 
-func TestNothingIsLeftBehind(t *testing.T) {
+func TestCleanup(t *testing.T) {
 	netnstest.Require(t)
 	var path, iface string
 	t.Run("inner", func(t *testing.T) {
@@ -65,15 +65,14 @@ func TestNothingIsLeftBehind(t *testing.T) {
 		path, iface = ns.Path, end.Iface
 	})
 	if _, err := os.Stat(path); !os.IsNotExist(err) {
-		t.Errorf("stat of the namespace's name: %v, want none", err)
+		t.Errorf("Stat(namespace) = %v, want ErrNotExist", err)
 	}
 	if _, err := net.InterfaceByName(iface); err == nil {
-		t.Errorf("interface %s is still there", iface)
+		t.Errorf("interface %s was not removed", iface)
 	}
 }
 
-// TestNamesAreInASharedMount: otherwise the first `ip netns add` of anybody
-// would put a mount over the names, and nobody could remove them.
+// Without a shared mount, the first `ip netns add` would cover the existing names.
 func TestNamesAreInASharedMount(t *testing.T) {
 	netnstest.Require(t)
 	netnstest.New(t)
@@ -89,8 +88,7 @@ func TestNamesAreInASharedMount(t *testing.T) {
 	t.Errorf("no shared mount at %s:\n%s", netns.NamesDir, mounts)
 }
 
-// TestNamesOfDeadProcessesAreReaped leaves a name behind as a killed process
-// would and has a new process make a namespace.
+// A new process removes the namespaces of dead processes, but not of live ones.
 func TestNamesOfDeadProcessesAreReaped(t *testing.T) {
 	netnstest.Require(t)
 	if os.Getenv("TRIVET_NETNSTEST_CHILD") != "" {
@@ -115,14 +113,14 @@ func TestNamesOfDeadProcessesAreReaped(t *testing.T) {
 		t.Fatalf("child: %v\n%s", err, out)
 	}
 	if _, err := os.Stat(stale); !os.IsNotExist(err) {
-		t.Errorf("stat of the dead process's name: %v, want none", err)
+		t.Errorf("Stat(stale namespace) = %v, want ErrNotExist", err)
 	}
 	if _, err := os.Stat(live.Path); err != nil {
-		t.Errorf("a living process's name: %v", err)
+		t.Errorf("Stat(live namespace) = %v", err)
 	}
 }
 
-func TestSysctlIsOfTheNamespace(t *testing.T) {
+func TestSysctlIsolation(t *testing.T) {
 	netnstest.Require(t)
 	const name = "ipv4/ip_default_ttl"
 	before, err := os.ReadFile("/proc/sys/net/" + name)

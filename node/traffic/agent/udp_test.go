@@ -91,7 +91,7 @@ func startUDPEcho(t *testing.T, ns *netnstest.Namespace, address, name string) *
 	if err := listen(); err != nil {
 		t.Fatal(err)
 	}
-	netnstest.Answer(t, conn.(*net.UDPConn), name)
+	netnstest.EchoUDP(t, conn.(*net.UDPConn), name)
 	return conn.(*net.UDPConn)
 }
 

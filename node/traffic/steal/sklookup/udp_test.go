@@ -38,7 +38,7 @@ func (r *fixture) udpApp(t *testing.T, network, address, name string, connect ne
 			t.Fatal(err)
 		}
 	}
-	netnstest.Answer(t, conn, name)
+	netnstest.EchoUDP(t, conn, name)
 }
 
 // packetConn opens an unconnected UDP socket in ns.

@@ -173,7 +173,7 @@ func newListCmd(a *cli.App) *cobra.Command {
 				}
 				if l, err := settings.ParseLogLevel(r.GetValue()); err != nil {
 					a.Printer().Notef("Warning: ignoring invalid override %s: %s", k.GetKey(), render.Cause(err))
-				} else if l.In(a.Now()) {
+				} else if l.ActiveAt(a.Now()) {
 					rows = append(rows, viewLevel(k.GetKey(), l))
 				}
 			}
