@@ -1,9 +1,7 @@
-// Package debugapi holds the messages of the published debug contract of a
-// node: traces, logs, images and kubeconfigs.
+// Package debugapi contains the generated messages of the Metropolis node debug
+// API: traces, logs, images and kubeconfigs. Names, numbers and types are defined
+// upstream and must not change.
 //
-// Every name, number and type is the contract's and is never changed to suit
-// trivet. The package is generated and has no dependency on gRPC; the service
-// is in package debugsvc, the log entries in package logentry. Messages follow
-// the rules of Go protobuf: reading one from several goroutines is safe,
-// changing it needs an owner.
+// It does not depend on gRPC. The service is in package debugsvc and log entries
+// are in package logentry.
 package debugapi

@@ -15,8 +15,8 @@ import (
 	"trivet/proto/metropolis/logentry"
 )
 
-// TestEncoding holds messages against bytes that were put together by hand: a
-// tag (number<<3 | wire type), a length where there is one, the value.
+// TestEncoding compares messages with hand-assembled bytes: a tag (number<<3 | wire
+// type), an optional length and the value.
 func TestEncoding(t *testing.T) {
 	t.Parallel()
 	cases := []struct {
@@ -95,9 +95,8 @@ func TestEncoding(t *testing.T) {
 	}
 }
 
-// TestTextFormsTakeTheNamesOfBothGenerations: people call the service with tools
-// that speak JSON, and copy requests from documents of either age.
-func TestTextFormsTakeTheNamesOfBothGenerations(t *testing.T) {
+// JSON requests may use either the original or the prefixed enum names.
+func TestJSONAcceptsEnumAliases(t *testing.T) {
 	t.Parallel()
 	want := &debugapi.GetLogsRequest{
 		BacklogMode: debugapi.GetLogsRequest_BACKLOG_ALL,

@@ -14,8 +14,8 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// TestEncoding holds messages against bytes that were put together by hand:
-// a tag (number<<3 | wire type), a length where there is one, the value.
+// TestEncoding compares messages with hand-assembled bytes: a tag (number<<3 | wire
+// type), an optional length and the value.
 func TestEncoding(t *testing.T) {
 	t.Parallel()
 	cases := []struct {
@@ -135,8 +135,8 @@ func TestUnpackedIntegersDecode(t *testing.T) {
 	}
 }
 
-// TestEnsureAgentAnswerSuitsOlderClients: they decode the answer as Empty.
-func TestEnsureAgentAnswerSuitsOlderClients(t *testing.T) {
+// Telepresence 2.20 decodes the EnsureAgent response as Empty.
+func TestEnsureAgentResponseDecodesAsEmpty(t *testing.T) {
 	t.Parallel()
 	answer, err := proto.Marshal(&manager.AgentInfoSnapshot{
 		Agents: []*manager.AgentInfo{{Name: "web", Namespace: "default"}},
@@ -149,7 +149,7 @@ func TestEnsureAgentAnswerSuitsOlderClients(t *testing.T) {
 	}
 }
 
-// TestInstallIDPresence: an absent install id and an empty one stay apart.
+// An absent install ID must remain distinct from an empty one.
 func TestInstallIDPresence(t *testing.T) {
 	t.Parallel()
 	for in, present := range map[string]bool{"": false, "1a00": true} {
@@ -163,7 +163,7 @@ func TestInstallIDPresence(t *testing.T) {
 	}
 }
 
-// unhex decodes hexadecimal digits; blanks only group them.
+// unhex decodes hexadecimal digits, ignoring spaces.
 func unhex(t *testing.T, digits string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.ReplaceAll(digits, " ", ""))

@@ -1,7 +1,6 @@
-// Package deployer holds the messages of the published contract by which modules get
-// to nodes, and by which nodes tell what runs in their containers.
+// Package deployer contains the generated Tricorder messages for deploying modules
+// and listing container processes. Names, numbers and types are defined upstream
+// and must not change.
 //
-// Every name, number and type is the contract's and is never changed to suit trivet.
-// The package is generated and has no dependency on gRPC; the services are in package
-// deployersvc.
+// It does not depend on gRPC. The services are in package deployersvc.
 package deployer

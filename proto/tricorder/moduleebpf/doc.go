@@ -1,5 +1,4 @@
-// Package moduleebpf holds the half of a published module that runs in the kernel.
-//
-// Every name, number and type is the contract's and is never changed to suit trivet.
-// The package is generated.
+// Package moduleebpf contains the generated messages for the eBPF part of a
+// Tricorder module. Names, numbers and types are defined upstream and must not
+// change.
 package moduleebpf

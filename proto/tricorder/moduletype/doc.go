@@ -1,6 +1,4 @@
-// Package moduletype holds what both halves of a published module are described
-// with: formats, languages, and the table that it writes to.
-//
-// Every name, number and type is the contract's and is never changed to suit trivet.
-// The package is generated.
+// Package moduletype contains the generated code format, language and schema types
+// of Tricorder modules. Names, numbers and types are defined upstream and must not
+// change.
 package moduletype

@@ -1,5 +1,4 @@
-// Package modulewasm holds the half of a published module that makes rows of events.
-//
-// Every name, number and type is the contract's and is never changed to suit trivet.
-// The package is generated.
+// Package modulewasm contains the generated messages for the WASM part of a
+// Tricorder module. Names, numbers and types are defined upstream and must not
+// change.
 package modulewasm
