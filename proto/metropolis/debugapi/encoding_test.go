@@ -64,7 +64,7 @@ func TestEncoding(t *testing.T) {
 		{"a line of a trace", &debugapi.TraceEvent{RawLine: "l"}, "0a 01 6c"},
 		{"part of an image", &debugapi.ImagePart{DataPart: []byte{0, 255}}, "0a 02 00ff"},
 		{
-			"whom a kubeconfig is for",
+			"kubeconfig request",
 			&debugapi.GetDebugKubeconfigRequest{Id: "u", Groups: []string{"g"}},
 			"0a 01 75 12 01 67",
 		},
