@@ -128,7 +128,7 @@ func TestCompatPeersAreConfined(t *testing.T) {
 	wantCode(t, "client without a namespace", err, codes.FailedPrecondition, "is not managed")
 	agent := f.agentInfo()
 	_, err = stock.ArriveAsAgent(f.ctx, agent)
-	wantCode(t, "agent for a node-managed workload", err, codes.PermissionDenied, "runs on a node")
+	wantCode(t, "agent for a node-managed workload", err, codes.PermissionDenied, "is served by a node's agents")
 	agent.Namespace, agent.Name = "secret", "x"
 	_, err = stock.ArriveAsAgent(f.ctx, agent)
 	wantCode(t, "agent in another namespace", err, codes.FailedPrecondition, "is not managed")

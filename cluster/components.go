@@ -111,7 +111,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	})
 	s.fitness = &health.Fitness{Raft: s.replica, Disk: s.replica, Clocks: s.dir, Diverged: s.monitor.Diverged, Logger: s.log}
 	s.watch = deathwatch.New(deathwatch.Config{
-		Self: s.ID(), Raft: s.replica, Tell: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
+		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
 		Dial: func(ctx context.Context, address string) (net.Conn, error) {
 			return peers.DialWatch(ctx, address, peerTLS)
 		},

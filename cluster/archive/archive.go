@@ -25,34 +25,34 @@ const (
 	format = 1
 	// maxMeta bounds meta.json and SHA256SUMS.
 	maxMeta = 1 << 20
-	// maxState bounds state.bin; the size field of a tar ends there.
+	// maxState is the largest size that a USTAR header can hold.
 	maxState = 8<<30 - 1
 )
 
-// ErrDamaged: the archive is not what Write wrote.
+// ErrDamaged means that an archive is corrupt or truncated.
 var ErrDamaged = errors.New("the snapshot archive is damaged")
 
-// Meta says where a state comes from and what is in it.
+// Meta describes an archive's origin and content.
 type Meta struct {
 	Format int `json:"format"`
-	// ClusterID is the cluster's; Server and Version are those of who wrote it.
+	// ClusterID, Server and Version identify the writer.
 	ClusterID string    `json:"clusterId"`
 	Server    string    `json:"server"`
 	Version   string    `json:"version"`
 	CreatedAt time.Time `json:"createdAt"`
-	// Revision, Index and Term are where the state machine was.
+	// Revision, Index and Term are the state machine's position.
 	Revision uint64 `json:"revision"`
 	Index    uint64 `json:"index"`
 	Term     uint64 `json:"term"`
-	// RestoreEpoch counts the restores of the cluster up to then.
+	// RestoreEpoch is the number of earlier restores of the cluster.
 	RestoreEpoch   uint64 `json:"restoreEpoch"`
 	CommandVersion uint32 `json:"commandVersion"`
 	Schema         uint32 `json:"schema"`
-	// Digest of the state, hexadecimal, comparable among equal schemas.
+	// Digest is the hexadecimal state digest. It is comparable only within a schema.
 	Digest string `json:"digest"`
 	// StateBytes is the size of state.bin.
 	StateBytes int64 `json:"stateBytes"`
-	// Rows by table.
+	// Rows holds the row count of each table.
 	Rows map[string]int `json:"rows"`
 }
 
@@ -77,14 +77,14 @@ func describe(root *fsm.Root) Meta {
 	return m
 }
 
-// Origin is what an archive says of who wrote it.
+// Origin identifies the writer of an archive.
 type Origin struct {
 	Server, Version string
 	At              time.Time
 }
 
-// Write writes the archive of a snapshot and returns what its meta.json says.
-// The state is encoded twice, once for its size, so that nothing is buffered.
+// Write archives s to w and returns the metadata. To avoid buffering, it encodes
+// the state twice, first to learn its size.
 func Write(w io.Writer, s *fsm.Snapshot, from Origin) (Meta, error) {
 	m := describe(s.Root())
 	m.Server, m.Version, m.CreatedAt = from.Server, from.Version, from.At.UTC()
@@ -102,17 +102,17 @@ func Write(w io.Writer, s *fsm.Snapshot, from Origin) (Meta, error) {
 	out.file(metaName, raw)
 	out.begin(stateName, size)
 	if out.err == nil {
-		again := sha256.New()
-		n, err := s.WriteTo(io.MultiWriter(out, again))
+		secondHash := sha256.New()
+		n, err := s.WriteTo(io.MultiWriter(out, secondHash))
 		switch {
 		case err != nil:
 			out.err = err
-		case n != size || !bytes.Equal(again.Sum(nil), hash.Sum(nil)):
-			out.err = errors.New("the state was encoded in two ways")
+		case n != size || !bytes.Equal(secondHash.Sum(nil), hash.Sum(nil)):
+			out.err = errors.New("state encoding is not deterministic")
 		}
 	}
 	out.pad(size)
-	out.file(sumsName, sums(raw, hash.Sum(nil)))
+	out.file(sumsName, formatSums(raw, hash.Sum(nil)))
 	out.end()
 	if out.err != nil {
 		return m, fmt.Errorf("write the snapshot archive: %w", out.err)
@@ -128,21 +128,19 @@ func encodeMeta(m Meta) ([]byte, error) {
 	return append(raw, '\n'), nil
 }
 
-func sums(meta, state []byte) []byte {
+func formatSums(meta, state []byte) []byte {
 	sum := sha256.Sum256(meta)
 	return fmt.Appendf(nil, "%x  %s\n%x  %s\n", sum, metaName, state, stateName)
 }
 
-// Archive is an archive that was read and found whole.
+// An Archive is a verified and decoded snapshot archive.
 type Archive struct {
-	Meta Meta
-	// Snapshot is the state in it.
+	Meta     Meta
 	Snapshot *fsm.Snapshot
 }
 
-// Open reads an archive to its end, checks every byte of it and decodes the
-// state. ErrDamaged: it is not whole. Other errors say why this program cannot
-// use it.
+// Open reads, verifies and decodes an archive. If it is corrupt, the error wraps
+// [ErrDamaged].
 func Open(r io.Reader) (*Archive, error) {
 	in := &tarReader{r: r}
 	rawMeta, err := in.file(metaName, maxMeta)
@@ -154,7 +152,7 @@ func Open(r io.Reader) (*Archive, error) {
 		return nil, fmt.Errorf("%w: decode %s: %w", ErrDamaged, metaName, err)
 	}
 	if m.Format != format {
-		return nil, fmt.Errorf("the snapshot archive has format %d, this program knows %d", m.Format, format)
+		return nil, fmt.Errorf("unsupported snapshot archive format %d (want %d)", m.Format, format)
 	}
 	size, err := in.begin(stateName, maxState)
 	if err != nil {
@@ -163,7 +161,7 @@ func Open(r io.Reader) (*Archive, error) {
 	machine := fsm.New(fsm.Options{RingSize: 1})
 	hash := sha256.New()
 	body := &io.LimitedReader{R: r, N: size}
-	decode := machine.Restore(io.TeeReader(body, hash))
+	decodeErr := machine.Restore(io.TeeReader(body, hash))
 	if _, err := io.Copy(hash, body); err != nil {
 		return nil, fmt.Errorf("read %s: %w", stateName, err)
 	}
@@ -174,24 +172,25 @@ func Open(r io.Reader) (*Archive, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !bytes.Equal(want, sums(rawMeta, hash.Sum(nil))) {
-		return nil, fmt.Errorf("%w: its checksums do not match", ErrDamaged)
+	if !bytes.Equal(want, formatSums(rawMeta, hash.Sum(nil))) {
+		return nil, fmt.Errorf("%w: checksum mismatch", ErrDamaged)
 	}
 	if err := in.end(); err != nil {
 		return nil, err
 	}
-	// Only now: what is wrong with whole bytes is a matter of versions.
-	if decode != nil {
-		return nil, fmt.Errorf("decode %s: %w", stateName, decode)
+	// The checksums match, so a decode error indicates a version mismatch rather than
+	// corruption.
+	if decodeErr != nil {
+		return nil, fmt.Errorf("decode %s: %w", stateName, decodeErr)
 	}
-	if err := agree(m, machine.Root(), size); err != nil {
+	if err := verifyMeta(m, machine.Root(), size); err != nil {
 		return nil, err
 	}
 	return &Archive{Meta: m, Snapshot: machine.Snapshot()}, nil
 }
 
-// agree compares what meta.json says with the state.
-func agree(m Meta, root *fsm.Root, size int64) error {
+// verifyMeta checks m against the decoded state.
+func verifyMeta(m Meta, root *fsm.Root, size int64) error {
 	got := describe(root)
 	if m.Schema != got.Schema {
 		// The digest of another schema is not comparable.
@@ -199,7 +198,7 @@ func agree(m Meta, root *fsm.Root, size int64) error {
 	}
 	if m.ClusterID != got.ClusterID || m.Revision != got.Revision || m.Index != got.Index || m.Term != got.Term ||
 		m.RestoreEpoch != got.RestoreEpoch || m.Digest != got.Digest || m.StateBytes != size {
-		return fmt.Errorf("%w: %s is about another state", ErrDamaged, metaName)
+		return fmt.Errorf("%w: %s does not match the state", ErrDamaged, metaName)
 	}
 	return nil
 }

@@ -15,8 +15,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// state is a machine with some rows.
-func state(t testing.TB) *fsm.Machine {
+// newMachine returns a state machine with some rows.
+func newMachine(t testing.TB) *fsm.Machine {
 	t.Helper()
 	m := fsm.New(fsm.Options{})
 	entry := &commandv1.Entry{Commands: []*commandv1.Command{{
@@ -35,7 +35,7 @@ func state(t testing.TB) *fsm.Machine {
 	return m
 }
 
-func written(t testing.TB, m *fsm.Machine) ([]byte, Meta) {
+func writeArchive(t testing.TB, m *fsm.Machine) ([]byte, Meta) {
 	t.Helper()
 	var buf bytes.Buffer
 	meta, err := Write(&buf, m.Snapshot(), Origin{Server: "server-1", Version: "v1", At: time.Unix(1000, 0)})
@@ -45,9 +45,9 @@ func written(t testing.TB, m *fsm.Machine) ([]byte, Meta) {
 	return buf.Bytes(), meta
 }
 
-func TestWhatIsWrittenIsRead(t *testing.T) {
-	m := state(t)
-	raw, meta := written(t, m)
+func TestRoundTrip(t *testing.T) {
+	m := newMachine(t)
+	raw, meta := writeArchive(t, m)
 	got, err := Open(bytes.NewReader(raw))
 	if err != nil {
 		t.Fatal(err)
@@ -63,9 +63,8 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 	}
 }
 
-// TestAnyTarReadsIt: an operator without this program can look inside.
-func TestAnyTarReadsIt(t *testing.T) {
-	raw, meta := written(t, state(t))
+func TestArchiveIsStandardTar(t *testing.T) {
+	raw, meta := writeArchive(t, newMachine(t))
 	r := tar.NewReader(bytes.NewReader(raw))
 	var names []string
 	for {
@@ -77,7 +76,7 @@ func TestAnyTarReadsIt(t *testing.T) {
 			t.Fatal(err)
 		}
 		if h.Name == stateName && h.Size != meta.StateBytes {
-			t.Errorf("%s has %d bytes, meta.json says %d", h.Name, h.Size, meta.StateBytes)
+			t.Errorf("%s has %d bytes, want %d", h.Name, h.Size, meta.StateBytes)
 		}
 		names = append(names, h.Name)
 	}
@@ -86,19 +85,19 @@ func TestAnyTarReadsIt(t *testing.T) {
 	}
 }
 
-func TestEveryFlippedByteIsNoticed(t *testing.T) {
-	raw, _ := written(t, state(t))
+func TestCorruption(t *testing.T) {
+	raw, _ := writeArchive(t, newMachine(t))
 	for i := 0; i < len(raw); i += 3 {
 		bad := bytes.Clone(raw)
 		bad[i] ^= 1 << (i % 8)
 		if _, err := Open(bytes.NewReader(bad)); err == nil {
-			t.Fatalf("byte %d of %d was changed and nobody noticed", i, len(raw))
+			t.Fatalf("corruption of byte %d of %d was not detected", i, len(raw))
 		}
 	}
 }
 
-func TestEveryTruncationIsNoticed(t *testing.T) {
-	raw, _ := written(t, state(t))
+func TestTruncation(t *testing.T) {
+	raw, _ := writeArchive(t, newMachine(t))
 	for i := 0; i < len(raw); i += 7 {
 		if _, err := Open(bytes.NewReader(raw[:i])); !errors.Is(err, ErrDamaged) {
 			t.Fatalf("the first %d of %d bytes: %v", i, len(raw), err)
@@ -109,21 +108,21 @@ func TestEveryTruncationIsNoticed(t *testing.T) {
 	}
 }
 
-type broken struct{ left int }
+type failingWriter struct{ left int }
 
-func (b *broken) Write(p []byte) (int, error) {
+func (b *failingWriter) Write(p []byte) (int, error) {
 	if b.left -= len(p); b.left < 0 {
 		return 0, io.ErrShortWrite
 	}
 	return len(p), nil
 }
 
-func TestWriteSaysWhenItsWriterFails(t *testing.T) {
-	m := state(t)
-	raw, _ := written(t, m)
+func TestWriteError(t *testing.T) {
+	m := newMachine(t)
+	raw, _ := writeArchive(t, m)
 	for i := 0; i < len(raw); i += 101 {
-		if _, err := Write(&broken{i}, m.Snapshot(), Origin{}); !errors.Is(err, io.ErrShortWrite) {
-			t.Fatalf("a writer that takes %d bytes: %v", i, err)
+		if _, err := Write(&failingWriter{i}, m.Snapshot(), Origin{}); !errors.Is(err, io.ErrShortWrite) {
+			t.Fatalf("writer failing after %d bytes: Write() = %v, want ErrShortWrite", i, err)
 		}
 	}
 }

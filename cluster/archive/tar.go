@@ -11,29 +11,28 @@ import (
 )
 
 const (
-	block     = 512
+	blockSize = 512
 	sizeField = 124
 	sizeBytes = 12
-	// ending is the length of the zeros at the end of a tar.
-	ending = 2 * block
+	// trailerSize is the length of the zeros that end a tar.
+	trailerSize = 2 * blockSize
 )
 
-// header is the one way in which a file's header is written. That of an
-// archive that is read must be the same to the byte.
+// header returns the canonical tar header, which readers compare byte for byte.
 func header(name string, size int64) ([]byte, error) {
 	var buf bytes.Buffer
 	err := tar.NewWriter(&buf).WriteHeader(&tar.Header{
 		Format: tar.FormatUSTAR, Typeflag: tar.TypeReg, Name: name, Size: size, Mode: 0o600, ModTime: time.Unix(0, 0),
 	})
 	if err != nil {
-		return nil, fmt.Errorf("make the header of %s: %w", name, err)
+		return nil, fmt.Errorf("encode header of %s: %w", name, err)
 	}
 	return buf.Bytes(), nil
 }
 
-func padding(size int64) int64 { return (block - size%block) % block }
+func padding(size int64) int64 { return (blockSize - size%blockSize) % blockSize }
 
-// tarWriter writes after an error nothing more.
+// A tarWriter writes a canonical tar. Its first error is sticky.
 type tarWriter struct {
 	w   io.Writer
 	err error
@@ -69,28 +68,28 @@ func (t *tarWriter) file(name string, content []byte) {
 	t.pad(int64(len(content)))
 }
 
-func (t *tarWriter) end() { _, _ = t.Write(make([]byte, ending)) }
+func (t *tarWriter) end() { _, _ = t.Write(make([]byte, trailerSize)) }
 
-// tarReader reads what tarWriter wrote, and nothing else.
+// A tarReader accepts only the output of tarWriter.
 type tarReader struct{ r io.Reader }
 
 // begin reads a header and returns the size of the file.
 func (t *tarReader) begin(name string, limit int64) (int64, error) {
-	var raw [block]byte
+	var raw [blockSize]byte
 	if _, err := io.ReadFull(t.r, raw[:]); err != nil {
 		return 0, fmt.Errorf("%w: read the header of %s: %w", ErrDamaged, name, err)
 	}
 	digits := bytes.TrimRight(raw[sizeField:sizeField+sizeBytes], "\x00 ")
 	size, err := strconv.ParseInt(string(digits), 8, 64)
 	if err != nil || size < 0 {
-		return 0, fmt.Errorf("%w: there is no %s where it has to be", ErrDamaged, name)
+		return 0, fmt.Errorf("%w: missing or invalid header for %s", ErrDamaged, name)
 	}
 	want, err := header(name, size)
 	if err != nil || !bytes.Equal(raw[:], want) {
-		return 0, fmt.Errorf("%w: there is no %s where it has to be", ErrDamaged, name)
+		return 0, fmt.Errorf("%w: missing or invalid header for %s", ErrDamaged, name)
 	}
 	if size > limit {
-		return 0, fmt.Errorf("%s has %d bytes, at most %d are possible", name, size, limit)
+		return 0, fmt.Errorf("%s is %d bytes, exceeding the limit of %d", name, size, limit)
 	}
 	return size, nil
 }
@@ -100,10 +99,10 @@ func (t *tarReader) pad(size int64) error { return t.zeros(padding(size)) }
 func (t *tarReader) zeros(n int64) error {
 	raw := make([]byte, n)
 	if _, err := io.ReadFull(t.r, raw); err != nil {
-		return fmt.Errorf("%w: it ends too early: %w", ErrDamaged, err)
+		return fmt.Errorf("%w: truncated: %w", ErrDamaged, err)
 	}
 	if len(bytes.Trim(raw, "\x00")) > 0 {
-		return fmt.Errorf("%w: something is where nothing has to be", ErrDamaged)
+		return fmt.Errorf("%w: nonzero padding", ErrDamaged)
 	}
 	return nil
 }
@@ -121,13 +120,13 @@ func (t *tarReader) file(name string, limit int64) ([]byte, error) {
 }
 
 func (t *tarReader) end() error {
-	if err := t.zeros(ending); err != nil {
+	if err := t.zeros(trailerSize); err != nil {
 		return err
 	}
 	var one [1]byte
 	switch n, err := t.r.Read(one[:]); {
 	case n > 0:
-		return fmt.Errorf("%w: something follows its end", ErrDamaged)
+		return fmt.Errorf("%w: trailing data", ErrDamaged)
 	case err != nil && !errors.Is(err, io.EOF):
 		return fmt.Errorf("read the end of the snapshot archive: %w", err)
 	}

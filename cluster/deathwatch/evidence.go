@@ -10,103 +10,97 @@ import (
 )
 
 const (
-	// tellTimeout bounds the telling of one other server. It is longer than
-	// hearWithin, for which that one may hold its answer.
-	tellTimeout = 500 * time.Millisecond
-	// hearWithin is how long an answer is held for the own connection to end as
-	// well: those of one process end within milliseconds.
-	hearWithin = 200 * time.Millisecond
-	// agreeWithin is how long evidence waits for that of others. Then the
-	// timeouts have found the leader's end, or it is only a cut.
-	agreeWithin = time.Second
-	// freshFor is how long the evidence of another server counts. One that still
-	// sees no leader says so again when it is told; one that sees it again does
-	// not.
-	freshFor = 2 * time.Second
-	// casesKept bounds what is remembered: terms pass.
-	casesKept = 4
+	// exchangeTimeout bounds an evidence RPC. It must exceed observeTimeout.
+	exchangeTimeout = 500 * time.Millisecond
+	// observeTimeout is how long a response waits for this server to observe the exit
+	// too. A process's connections close within milliseconds of each other.
+	observeTimeout = 200 * time.Millisecond
+	// quorumTimeout bounds the wait for a majority. After that, Raft's timeouts take
+	// over.
+	quorumTimeout = time.Second
+	// evidenceTTL is how long another server's evidence counts. A server that still
+	// sees the failure renews it in the next exchange.
+	evidenceTTL = 2 * time.Second
+	// maxTallies limits the terms for which evidence is kept.
+	maxTallies = 4
 )
 
-// Evidence is what one voter knows about the end of a leader's process.
+// Evidence is one voter's observation of a leader's exit.
 type Evidence struct {
 	// From is the voter, Leader the leader of Term.
 	From   string
 	Leader string
 	Term   uint64
-	// Seen: From saw the end itself.
+	// Seen reports whether From observed the exit itself.
 	Seen bool
-	// LastTerm and LastIndex are where From's log ends.
+	// LastTerm and LastIndex identify From's last log entry.
 	LastTerm, LastIndex uint64
 	// Newest is the newest term that From has seen or voted in.
 	Newest uint64
 }
 
-// matter is what evidence is about.
-type matter struct {
+type leaderTerm struct {
 	leader string
 	term   uint64
 }
 
-// inquiry collects evidence about one leader of one term.
-type inquiry struct {
-	seen map[string]dated
+// A tally collects the evidence about one leader and term.
+type tally struct {
+	seen map[string]timedEvidence
 	// changed is closed when evidence arrives.
 	changed chan struct{}
 }
 
-type dated struct {
+type timedEvidence struct {
 	Evidence
 	at time.Time
 }
 
-// open returns the inquiry of a matter; the caller holds mu.
-func (w *Watch) open(m matter) *inquiry {
-	q := w.cases[m]
+// tallyLocked returns the tally for key, creating it if necessary.
+func (w *Watch) tallyLocked(key leaderTerm) *tally {
+	q := w.tallies[key]
 	if q == nil {
-		for len(w.cases) >= casesKept {
-			delete(w.cases, slices.MinFunc(slices.Collect(maps.Keys(w.cases)), func(a, b matter) int { return cmp.Compare(a.term, b.term) }))
+		for len(w.tallies) >= maxTallies {
+			delete(w.tallies, slices.MinFunc(slices.Collect(maps.Keys(w.tallies)), func(a, b leaderTerm) int { return cmp.Compare(a.term, b.term) }))
 		}
-		q = &inquiry{seen: make(map[string]dated), changed: make(chan struct{})}
-		w.cases[m] = q
+		q = &tally{seen: make(map[string]timedEvidence), changed: make(chan struct{})}
+		w.tallies[key] = q
 	}
 	return q
 }
 
-// record notes that a voter saw the end.
-func (w *Watch) record(m matter, e Evidence) {
+// record stores a voter's evidence.
+func (w *Watch) record(key leaderTerm, e Evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	q := w.open(m)
-	q.seen[e.From] = dated{e, time.Now()}
+	q := w.tallyLocked(key)
+	q.seen[e.From] = timedEvidence{e, time.Now()}
 	close(q.changed)
 	q.changed = make(chan struct{})
 }
 
-// withdraw takes this server's own evidence against a server back: its process
-// lives, the connection was cut.
+// withdraw retracts this server's evidence about a server that proved to be alive.
 func (w *Watch) withdraw(server string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for m, q := range w.cases {
-		if m.leader == server {
+	for key, q := range w.tallies {
+		if key.leader == server {
 			delete(q.seen, w.cfg.Self)
 		}
 	}
 }
 
-// own is this server's evidence as it is now.
-func (w *Watch) own(m matter, seen bool) Evidence {
-	e := Evidence{From: w.cfg.Self, Leader: m.leader, Term: m.term, Seen: seen, Newest: w.cfg.Raft.Term()}
+func (w *Watch) localEvidence(key leaderTerm, seen bool) Evidence {
+	e := Evidence{From: w.cfg.Self, Leader: key.leader, Term: key.term, Seen: seen, Newest: w.cfg.Raft.Term()}
 	e.LastTerm, e.LastIndex = w.cfg.Raft.LastEntry()
 	return e
 }
 
-// inquire tells the other voters what this server saw and waits until a
-// majority of the voters saw it too. It returns this server's place among
-// those, the best log first.
-func (w *Watch) inquire(ctx context.Context, m matter) (rank int, agreed bool) {
-	w.record(m, w.own(m, true))
-	ctx, cancel := context.WithTimeout(ctx, agreeWithin)
+// awaitQuorum shares this server's evidence and waits for a majority to agree. rank
+// orders the agreeing voters by log, starting at 0.
+func (w *Watch) awaitQuorum(ctx context.Context, key leaderTerm) (rank int, agreed bool) {
+	w.record(key, w.localEvidence(key, true))
+	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
@@ -114,15 +108,15 @@ func (w *Watch) inquire(ctx context.Context, m matter) (rank int, agreed bool) {
 	others := slices.Clone(w.voters)
 	w.mu.Unlock()
 	for _, v := range others {
-		if v.ID == w.cfg.Self || v.ID == m.leader {
+		if v.ID == w.cfg.Self || v.ID == key.leader {
 			continue
 		}
-		wg.Go(func() { w.tell(ctx, v, m) })
+		wg.Go(func() { w.exchange(ctx, v, key) })
 	}
 	for {
 		w.mu.Lock()
-		q := w.open(m)
-		rank, agreed = w.verdict(q)
+		q := w.tallyLocked(key)
+		rank, agreed = w.rankLocked(q)
 		changed := q.changed
 		w.mu.Unlock()
 		if agreed {
@@ -132,69 +126,68 @@ func (w *Watch) inquire(ctx context.Context, m matter) (rank int, agreed bool) {
 		case <-changed:
 		case <-ctx.Done():
 			w.mu.Lock()
-			w.lonely++
+			w.unconfirmed++
 			w.mu.Unlock()
-			w.cfg.Logger.Info("the leader seems to be gone, but no majority of the servers saw it", "leader", m.leader, "term", m.term)
+			w.cfg.Logger.Info("leader exit not confirmed by a majority", "leader", key.leader, "term", key.term)
 			return 0, false
 		}
 	}
 }
 
-// tell passes this server's evidence on and records what comes back.
-func (w *Watch) tell(ctx context.Context, to Server, m matter) {
-	ctx, cancel := context.WithTimeout(ctx, tellTimeout)
+// exchange sends this server's evidence and records the response.
+func (w *Watch) exchange(ctx context.Context, to Server, key leaderTerm) {
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
-	e, err := w.cfg.Tell(ctx, to, w.own(m, true))
+	e, err := w.cfg.Exchange(ctx, to, w.localEvidence(key, true))
 	if err != nil {
-		w.cfg.Logger.Debug("a server did not take the evidence", "server", to.ID, "err", err)
+		w.cfg.Logger.Debug("evidence exchange failed", "server", to.ID, "err", err)
 		return
 	}
 	if e.Seen && e.From == to.ID {
-		w.record(m, e)
+		w.record(key, e)
 	}
 }
 
-// verdict says whether a majority of the voters saw the end, and this server's
-// place among them; the caller holds mu.
-func (w *Watch) verdict(q *inquiry) (rank int, agreed bool) {
-	var saw []Evidence
+// rankLocked returns this server's rank and whether a majority observed the exit.
+func (w *Watch) rankLocked(q *tally) (rank int, agreed bool) {
+	var witnesses []Evidence
 	for _, v := range w.voters {
-		if e, ok := q.seen[v.ID]; ok && (v.ID == w.cfg.Self || time.Since(e.at) < freshFor) {
-			saw = append(saw, e.Evidence)
+		if e, ok := q.seen[v.ID]; ok && (v.ID == w.cfg.Self || time.Since(e.at) < evidenceTTL) {
+			witnesses = append(witnesses, e.Evidence)
 		}
 	}
-	slices.SortFunc(saw, func(a, b Evidence) int {
+	slices.SortFunc(witnesses, func(a, b Evidence) int {
 		return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), cmp.Compare(a.From, b.From))
 	})
-	rank = slices.IndexFunc(saw, func(e Evidence) bool { return e.From == w.cfg.Self })
-	return rank, rank >= 0 && len(saw) >= len(w.voters)/2+1
+	rank = slices.IndexFunc(witnesses, func(e Evidence) bool { return e.From == w.cfg.Self })
+	return rank, rank >= 0 && len(witnesses) >= len(w.voters)/2+1
 }
 
-// Hear takes another voter's evidence and answers with this server's own,
-// which it waits for a moment.
-func (w *Watch) Hear(ctx context.Context, e Evidence) Evidence {
-	m := matter{e.Leader, e.Term}
-	if leader, _ := w.cfg.Raft.Leader(); leader != m.leader || w.cfg.Raft.Term() != m.term {
-		return w.own(m, false)
+// HandleEvidence records another voter's evidence and returns this server's,
+// waiting briefly to observe the exit.
+func (w *Watch) HandleEvidence(ctx context.Context, e Evidence) Evidence {
+	key := leaderTerm{e.Leader, e.Term}
+	if leader, _ := w.cfg.Raft.Leader(); leader != key.leader || w.cfg.Raft.Term() != key.term {
+		return w.localEvidence(key, false)
 	}
 	if e.Seen {
-		w.record(m, e)
+		w.record(key, e)
 	}
-	ctx, cancel := context.WithTimeout(ctx, hearWithin)
+	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
 	for {
 		w.mu.Lock()
-		q := w.open(m)
+		q := w.tallyLocked(key)
 		_, seen := q.seen[w.cfg.Self]
 		changed := q.changed
 		w.mu.Unlock()
 		if seen {
-			return w.own(m, true)
+			return w.localEvidence(key, true)
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return w.own(m, false)
+			return w.localEvidence(key, false)
 		}
 	}
 }

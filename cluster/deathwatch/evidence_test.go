@@ -13,67 +13,65 @@ const (
 	bootB = "aaaaaaaa-0000-4000-8000-000000000002"
 )
 
-// TestCutThatOnlyOneServerSeesElectsNobody: the connection between one follower
-// and the leader is reset and its redial refused, as a firewall can do.
-func TestCutThatOnlyOneServerSeesElectsNobody(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
-		r.blind["c"] = true
+// A firewall resets one follower's connection to the leader and refuses its redial.
+func TestSingleWitnessStartsNoElection(t *testing.T) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
+		r.unaware["c"] = true
 		r.kill("addr-a")
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if r.elected() != 0 || r.Lonely() != 1 || r.told["c"] != 1 {
-			t.Fatalf("%d elections, %d times alone, c was told %d times; want none, once, once", r.elected(), r.Lonely(), r.told["c"])
+		if r.elected() != 0 || r.Unconfirmed() != 1 || r.exchanges["c"] != 1 {
+			t.Fatalf("elections, unconfirmed, exchanges = %d, %d, %d; want 0, 1, 1", r.elected(), r.Unconfirmed(), r.exchanges["c"])
 		}
-		// The leader dies in earnest: c says so and hears that b has no leader.
-		got := r.Hear(t.Context(), Evidence{From: "c", Leader: "a", Seen: true})
+		// When the leader really exits, b confirms c's report.
+		got := r.HandleEvidence(t.Context(), Evidence{From: "c", Leader: "a", Seen: true})
 		if !got.Seen || got.From != "b" {
-			t.Errorf("b answers %+v, want that it saw the end", got)
+			t.Errorf("HandleEvidence() = %+v, want Seen from b", got)
 		}
 	})
 }
 
 func TestEvidenceIsWithdrawnWhenTheLeaderIsSeenAgain(t *testing.T) {
-	inBubble(t, idB, func(t *testing.T, r *rig) {
-		r.blind["c"] = true
-		r.lead(idA)
+	withFixture(t, idB, func(t *testing.T, r *fixture) {
+		r.unaware["c"] = true
+		r.setLeader(idA)
 		r.Reconcile(r.ctx, []Server{{idA, "addr-a"}, {idB, "addr-b"}, {"c", "addr-c"}})
 		synctest.Wait()
 		r.greet(t, idA, bootA)
 		r.kill("addr-a")
-		time.Sleep(agreeWithin)
+		time.Sleep(quorumTimeout)
 		r.revive("addr-a")
 		time.Sleep(2 * retryMax)
 		synctest.Wait()
 		r.greet(t, idA, bootA)
 		synctest.Wait()
-		if got := r.Hear(t.Context(), Evidence{From: "c", Leader: idA, Seen: true}); got.Seen {
-			t.Error("it still says that it saw the end of a leader that it sees")
+		if got := r.HandleEvidence(t.Context(), Evidence{From: "c", Leader: idA, Seen: true}); got.Seen {
+			t.Error("evidence was not withdrawn after reconnecting")
 		}
-		// What c said meanwhile does not count for ever.
-		time.Sleep(freshFor)
+		// The evidence from c expires.
+		time.Sleep(evidenceTTL)
 		r.kill("addr-a")
 		time.Sleep(time.Minute)
 		if n := r.elected(); n != 0 {
-			t.Errorf("%d elections on evidence that is old", n)
+			t.Errorf("%d elections on expired evidence, want 0", n)
 		}
 	})
 }
 
-// TestQuickRestartOfTheLeaderIsItsEnd: the port is open again before the redial,
-// but by another process.
-func TestQuickRestartOfTheLeaderIsItsEnd(t *testing.T) {
+// A new process reopens the port before the redial.
+func TestQuickLeaderRestart(t *testing.T) {
 	for name, second := range map[string][2]string{"restarted": {idA, bootB}, "wiped": {idB, bootB}} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, "b", func(t *testing.T, r *rig) {
-				r.lead(idA)
+			withFixture(t, "b", func(t *testing.T, r *fixture) {
+				r.setLeader(idA)
 				r.Reconcile(r.ctx, []Server{{idA, "addr-a"}, {"b", "addr-b"}, {"c", "addr-c"}})
 				synctest.Wait()
 				r.greet(t, idA, bootA)
-				r.cut("addr-a")
+				r.disconnect("addr-a")
 				time.Sleep(retryMax)
 				synctest.Wait()
 				if r.elected() != 0 {
-					t.Fatal("an election because of a connection alone")
+					t.Fatal("a closed connection alone triggered an election")
 				}
 				r.greet(t, second[0], second[1])
 				synctest.Wait()
@@ -87,14 +85,14 @@ func TestQuickRestartOfTheLeaderIsItsEnd(t *testing.T) {
 
 const idB = "bbbbbbbb-0000-4000-8000-000000000000"
 
-// greet speaks for the process that accepted the newest connection to a.
-func (r *rig) greet(t *testing.T, id, boot string) {
+// greet sends a greeting on the latest connection to server a.
+func (r *fixture) greet(t *testing.T, id, boot string) {
 	t.Helper()
 	r.mu.Lock()
 	all := r.conns["addr-a"]
 	if len(all) == 0 {
 		r.mu.Unlock()
-		t.Fatal("nobody is connected")
+		t.Fatal("no watch connection")
 	}
 	conn := all[len(all)-1]
 	r.mu.Unlock()
@@ -105,7 +103,7 @@ func (r *rig) greet(t *testing.T, id, boot string) {
 }
 
 func TestTheBestLogGoesFirst(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		r.last["b"], r.last["c"] = 10, 11
 		begin := time.Now()
 		r.kill("addr-a")
@@ -118,12 +116,12 @@ func TestTheBestLogGoesFirst(t *testing.T) {
 }
 
 func TestLateWitnessIsWaitedFor(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
-		r.blind["c"] = true
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
+		r.unaware["c"] = true
 		begin := time.Now()
 		r.kill("addr-a")
 		time.Sleep(300 * time.Millisecond)
-		r.Hear(t.Context(), Evidence{From: "c", Leader: "a", Seen: true})
+		r.HandleEvidence(t.Context(), Evidence{From: "c", Leader: "a", Seen: true})
 		synctest.Wait()
 		if len(r.elects) != 1 || r.elects[0].Sub(begin) != 300*time.Millisecond {
 			t.Errorf("elections at %v after %v, want one when c had seen it too", r.elects, begin)
@@ -131,11 +129,11 @@ func TestLateWitnessIsWaitedFor(t *testing.T) {
 	})
 }
 
-func TestHearOfAnotherMatterAnswersAtOnce(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
+func TestUnrelatedEvidence(t *testing.T) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		begin := time.Now()
 		for _, e := range []Evidence{{From: "c", Leader: "x", Seen: true}, {From: "c", Leader: "a", Term: 7, Seen: true}} {
-			if got := r.Hear(t.Context(), e); got.Seen || time.Since(begin) > 0 {
+			if got := r.HandleEvidence(t.Context(), e); got.Seen || time.Since(begin) > 0 {
 				t.Errorf("%+v after %s", got, time.Since(begin))
 			}
 		}
@@ -143,7 +141,7 @@ func TestHearOfAnotherMatterAnswersAtOnce(t *testing.T) {
 }
 
 func TestServerThatMayNotLeadLeavesTheElectionToOthers(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		r.cfg.MayLead = func() bool { return false }
 		r.kill("addr-a")
 		time.Sleep(time.Minute)
@@ -153,13 +151,13 @@ func TestServerThatMayNotLeadLeavesTheElectionToOthers(t *testing.T) {
 	})
 }
 
-func TestOldInquiriesAreForgotten(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
+func TestTallyEviction(t *testing.T) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		for term := range uint64(20) {
-			r.record(matter{"a", term}, Evidence{From: "c"})
+			r.record(leaderTerm{"a", term}, Evidence{From: "c"})
 		}
-		if n := len(r.cases); n != casesKept {
-			t.Errorf("%d inquiries are kept, want %d", n, casesKept)
+		if n := len(r.tallies); n != maxTallies {
+			t.Errorf("%d tallies, want %d", n, maxTallies)
 		}
 	})
 }

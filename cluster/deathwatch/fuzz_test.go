@@ -6,16 +6,15 @@ import (
 	"testing"
 )
 
-// said is a connection on which the other side has said all that it will.
-type said struct {
+// fakeConn is a connection with fixed input.
+type fakeConn struct {
 	net.Conn
 	*bytes.Reader
 }
 
-func (s said) Read(p []byte) (int, error) { return s.Reader.Read(p) }
+func (s fakeConn) Read(p []byte) (int, error) { return s.Reader.Read(p) }
 
-// FuzzGreeting: a greeting is two ids and the end of a line, whatever follows
-// it, and nothing else is one.
+// FuzzGreeting checks that only two IDs and a newline parse as a greeting.
 func FuzzGreeting(f *testing.F) {
 	f.Add([]byte(idA + bootA + "\n"))
 	f.Add([]byte(idA + bootA + "\nmore"))
@@ -23,7 +22,7 @@ func FuzzGreeting(f *testing.F) {
 	f.Add([]byte(idA + "\n"))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, data []byte) {
-		g, ok := readGreeting(said{Reader: bytes.NewReader(data)})
+		g, ok := readGreeting(fakeConn{Reader: bytes.NewReader(data)})
 		if want := len(data) > 2*uuidLen && data[2*uuidLen] == '\n'; ok != want {
 			t.Fatalf("%q is a greeting: %t, want %t", data, ok, want)
 		}
@@ -31,13 +30,13 @@ func FuzzGreeting(f *testing.F) {
 			t.Errorf("%q was read as %q and %q", data, g.id, g.boot)
 		}
 		if !ok && g != (greeting{}) {
-			t.Errorf("no greeting, and yet %+v", g)
+			t.Errorf("readGreeting() = %+v on failure, want zero", g)
 		}
 	})
 }
 
-// FuzzEvidence: whatever others say, in whatever order, nobody elects without a
-// majority of the voters that saw the end, and what is remembered is bounded.
+// FuzzEvidence checks that agreement requires a majority of voters and that memory
+// is bounded.
 func FuzzEvidence(f *testing.F) {
 	f.Add([]byte("\x00\x01\x02"))
 	f.Add([]byte("\x01\x09\x11\x19\x21"))
@@ -48,27 +47,27 @@ func FuzzEvidence(f *testing.F) {
 		for _, id := range names[:5] {
 			w.voters = append(w.voters, Server{ID: id})
 		}
-		saw := make(map[matter]map[string]bool)
+		witnesses := make(map[leaderTerm]map[string]bool)
 		for i, x := range data {
-			m := matter{"a", uint64(x >> 6)}
-			e := Evidence{From: names[x&7], Leader: m.leader, Term: m.term, Seen: true, LastTerm: uint64(x >> 3 & 7), LastIndex: uint64(i)}
-			w.record(m, e)
-			if saw[m] == nil {
-				saw[m] = make(map[string]bool)
+			key := leaderTerm{"a", uint64(x >> 6)}
+			e := Evidence{From: names[x&7], Leader: key.leader, Term: key.term, Seen: true, LastTerm: uint64(x >> 3 & 7), LastIndex: uint64(i)}
+			w.record(key, e)
+			if witnesses[key] == nil {
+				witnesses[key] = make(map[string]bool)
 			}
-			saw[m][e.From] = true
-			rank, agreed := w.verdict(w.cases[m])
+			witnesses[key][e.From] = true
+			rank, agreed := w.rankLocked(w.tallies[key])
 			voters := 0
 			for _, v := range w.voters {
-				if saw[m][v.ID] {
+				if witnesses[key][v.ID] {
 					voters++
 				}
 			}
-			if agreed != (saw[m]["b"] && voters >= 3) || rank >= voters {
-				t.Fatalf("%d of 5 voters saw it, this one: %t; agreed %t, rank %d", voters, saw[m]["b"], agreed, rank)
+			if agreed != (witnesses[key]["b"] && voters >= 3) || rank >= voters {
+				t.Fatalf("%d of 5 voters saw it, this one: %t; agreed %t, rank %d", voters, witnesses[key]["b"], agreed, rank)
 			}
-			if len(w.cases) > casesKept {
-				t.Fatalf("%d inquiries are kept", len(w.cases))
+			if len(w.tallies) > maxTallies {
+				t.Fatalf("%d tallies exceed the limit", len(w.tallies))
 			}
 		}
 	})

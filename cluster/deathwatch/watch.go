@@ -9,79 +9,78 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"trivet/internal/retry"
 )
 
 const (
 	// rankDelay is how long each survivor waits for the one before it.
-	rankDelay     = 100 * time.Millisecond
-	electionEvery = time.Second
-	redialTimeout = 200 * time.Millisecond
-	// dialTimeout bounds the making of a watch connection, so that a server that
-	// hung or was cut off is watched again soon after it is back.
+	rankDelay           = 100 * time.Millisecond
+	minElectionInterval = time.Second
+	redialTimeout       = 200 * time.Millisecond
+	// dialTimeout is short so that watching resumes soon after a hang or partition.
 	dialTimeout = 2 * time.Second
-	// redialWithin is about half of the time spent on redials.
-	redialWithin = 64 * time.Millisecond
-	retryMin     = 50 * time.Millisecond
-	retryMax     = 200 * time.Millisecond
+	// maxRedialDelay is the last delay between redials, about half of their total.
+	maxRedialDelay = 64 * time.Millisecond
+	retryMin       = 50 * time.Millisecond
+	retryMax       = 200 * time.Millisecond
 )
 
 // Server is a voter.
 type Server struct{ ID, Address string }
 
-// Raft is what the watch needs of the replica.
+// Raft is the subset of the replica that a Watch uses.
 type Raft interface {
-	// Leader is the leader as this server knows it; empty when unknown.
+	// Leader returns the known leader, or empty strings.
 	Leader() (id, address string)
-	// Term is the current term.
+	// Term returns the current term.
 	Term() uint64
-	// VoteTerm is the term in which this server last gave its vote; one that is
-	// being given is waited for.
+	// VoteTerm returns the term of the last vote, waiting for one in progress.
 	VoteTerm() uint64
-	// LastEntry is where this server's log ends.
+	// LastEntry returns the position of the last log entry.
 	LastEntry() (term, index uint64)
 	// ElectNow starts an election.
 	ElectNow() error
 }
 
-// Config of a Watch.
+// Config configures a Watch.
 type Config struct {
-	// Self is this server's id.
+	// Self is this server's ID.
 	Self string
 	Raft Raft
 	// Dial opens a watch connection.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Tell passes evidence to another server and returns its answer.
-	Tell func(ctx context.Context, to Server, e Evidence) (Evidence, error)
-	// MayLead is false while this server must not become the leader; nil: it
-	// always may.
+	// Exchange sends evidence to another server and returns that server's.
+	Exchange func(ctx context.Context, to Server, e Evidence) (Evidence, error)
+	// MayLead, if set, reports whether this server may campaign.
 	MayLead func() bool
 	Logger  *slog.Logger
 }
 
-// Watch watches the other voters. Make it with New, feed it with Reconcile.
+// A Watch monitors the other voters. It is safe for concurrent use.
 type Watch struct {
 	cfg Config
-	// refused says whether an address answers that nobody listens.
+	// refused is replaced in tests.
 	refused func(ctx context.Context, address string) bool
 
-	mu       sync.Mutex
-	watched  map[Server]context.CancelFunc
-	voters   []Server
-	cases    map[matter]*inquiry
-	lastElec time.Time
-	lastTerm uint64
-	started  uint64
-	lonely   uint64
-	wg       sync.WaitGroup
+	mu          sync.Mutex
+	watched     map[Server]context.CancelFunc
+	voters      []Server
+	tallies     map[leaderTerm]*tally
+	lastElec    time.Time
+	lastTerm    uint64
+	started     uint64
+	unconfirmed uint64
+	wg          sync.WaitGroup
 }
 
-// New returns a watch of nobody.
+// New returns a Watch. Call Reconcile to start it.
 func New(cfg Config) *Watch {
-	return &Watch{cfg: cfg, refused: refused, watched: make(map[Server]context.CancelFunc), cases: make(map[matter]*inquiry)}
+	return &Watch{cfg: cfg, refused: refused, watched: make(map[Server]context.CancelFunc), tallies: make(map[leaderTerm]*tally)}
 }
 
-// Reconcile makes the watch follow voters (itself included in the list). What
-// it starts ends with ctx.
+// Reconcile sets the voters, including this server. The goroutines that it starts
+// stop when ctx is done.
 func (w *Watch) Reconcile(ctx context.Context, voters []Server) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -97,7 +96,7 @@ func (w *Watch) Reconcile(ctx context.Context, voters []Server) {
 			wctx, cancel := context.WithCancel(ctx)
 			w.watched[v] = cancel
 			w.wg.Add(1)
-			go w.follow(wctx, v)
+			go w.watchServer(wctx, v)
 		}
 	}
 	for v, cancel := range w.watched {
@@ -108,24 +107,24 @@ func (w *Watch) Reconcile(ctx context.Context, voters []Server) {
 	}
 }
 
-// Wait returns when everything that Reconcile started has ended.
+// Wait waits for the goroutines that Reconcile started.
 func (w *Watch) Wait() { w.wg.Wait() }
 
-// Elections is how many elections this watch has started.
+// Elections returns the number of elections started.
 func (w *Watch) Elections() uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.started
 }
 
-// Lonely is how often this watch saw the leader's end and no majority agreed.
-func (w *Watch) Lonely() uint64 {
+// Unconfirmed returns the number of observed exits that no majority confirmed.
+func (w *Watch) Unconfirmed() uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.lonely
+	return w.unconfirmed
 }
 
-func (w *Watch) follow(ctx context.Context, s Server) {
+func (w *Watch) watchServer(ctx context.Context, s Server) {
 	defer w.wg.Done()
 	delay := retryMin
 	boot := ""
@@ -136,30 +135,29 @@ func (w *Watch) follow(ctx context.Context, s Server) {
 		if err == nil {
 			delay = retryMin
 			w.cfg.Logger.Debug("watching a server", "watched", s.ID)
-			w.hold(ctx, conn, s, &boot)
+			w.watchConn(ctx, conn, s, &boot)
 			if ctx.Err() == nil {
-				w.ended(ctx, s, false)
+				w.handleDisconnect(ctx, s, false)
 			}
 		}
-		select {
-		case <-time.After(delay):
-			delay = min(2*delay, retryMax)
-		case <-ctx.Done():
+		if retry.Sleep(ctx, delay) != nil {
+			return
 		}
+		// No jitter: retryMax is a hard bound on how long a server goes unwatched.
+		delay = min(2*delay, retryMax)
 	}
 }
 
-// hold returns when the connection has ended. boot is the process that answered
-// last time.
-func (w *Watch) hold(ctx context.Context, conn net.Conn, s Server, boot *string) {
+// watchConn blocks until conn closes. boot tracks the server's last known boot ID.
+func (w *Watch) watchConn(ctx context.Context, conn net.Conn, s Server, boot *string) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 	defer conn.Close()
 	if g, ok := readGreeting(conn); ok {
 		switch {
 		case g.id != s.ID, *boot != "" && *boot != g.boot:
-			// The port is open, but it is another process that opened it.
-			w.ended(ctx, s, true)
+			// A different process now owns the port.
+			w.handleDisconnect(ctx, s, true)
 		default:
 			w.withdraw(s.ID)
 		}
@@ -167,56 +165,52 @@ func (w *Watch) hold(ctx context.Context, conn net.Conn, s Server, boot *string)
 			*boot = g.boot
 		}
 	}
-	// Nothing more is ever sent; whatever ends the read ends the connection.
+	// No data follows the greeting, so this returns only on close.
 	_, _ = io.Copy(io.Discard, conn)
 }
 
-// ended decides whether the end of a connection is the end of the leader.
-// replaced: another process has its port.
-func (w *Watch) ended(ctx context.Context, s Server, replaced bool) {
+// handleDisconnect starts an election if s is the leader and has exited. replaced
+// means that another process owns its port.
+func (w *Watch) handleDisconnect(ctx context.Context, s Server, replaced bool) {
 	term := w.cfg.Raft.Term()
 	leader, _ := w.cfg.Raft.Leader()
 	if leader != s.ID {
-		w.cfg.Logger.Debug("a watched server's connection ended; it does not lead", "watched", s.ID, "leader", leader)
+		w.cfg.Logger.Debug("watch connection to a follower closed", "watched", s.ID, "leader", leader)
 		return
 	}
 	if !replaced && !w.refused(ctx, s.Address) {
-		w.cfg.Logger.Debug("the leader's connection ended, but its port is open", "watched", s.ID)
+		w.cfg.Logger.Debug("watch connection to the leader closed, but its port is open", "watched", s.ID)
 		return
 	}
-	rank, agreed := w.inquire(ctx, matter{s.ID, term})
+	rank, agreed := w.awaitQuorum(ctx, leaderTerm{s.ID, term})
 	if !agreed {
 		return
 	}
-	if rank > 0 {
-		select {
-		case <-time.After(time.Duration(rank) * rankDelay):
-		case <-ctx.Done():
-			return
-		}
+	if rank > 0 && retry.Sleep(ctx, time.Duration(rank)*rankDelay) != nil {
+		return
 	}
 	w.elect(s.ID, term)
 }
 
-// elect starts an election unless somebody else's is under way or won.
+// elect starts an election unless another server has started or won one.
 func (w *Watch) elect(dead string, term uint64) {
 	if w.cfg.MayLead != nil && !w.cfg.MayLead() {
-		w.cfg.Logger.Info("the leader's process is gone; the election is left to others", "leader", dead)
+		w.cfg.Logger.Info("leader process exited; this server is not eligible to campaign", "leader", dead)
 		return
 	}
 	if id, _ := w.cfg.Raft.Leader(); id != dead && id != "" {
 		return
 	}
-	// An election that would take the vote of this one back would undo the
-	// victory of whoever was quicker, on slow disks regularly.
+	// Campaigning now would depose the candidate this server voted for, which is
+	// common on slow disks.
 	if vote := w.cfg.Raft.VoteTerm(); vote > term {
-		w.cfg.Logger.Debug("the leader's process is gone, another server has this one's vote already", "leader", dead, "term", vote)
+		w.cfg.Logger.Debug("leader process exited; already voted for another server", "leader", dead, "term", vote)
 		return
 	}
 	w.mu.Lock()
-	// A leader of a later term than last time means that somebody has won an
-	// election in between; only fruitless ones are held back.
-	if w.lastTerm == term && time.Since(w.lastElec) < electionEvery {
+	// Rate-limit only within a term. A new term means that the last election
+	// succeeded.
+	if w.lastTerm == term && time.Since(w.lastElec) < minElectionInterval {
 		w.mu.Unlock()
 		return
 	}
@@ -225,14 +219,13 @@ func (w *Watch) elect(dead string, term uint64) {
 	w.mu.Unlock()
 	w.cfg.Logger.Info("the leader's process is gone, starting an election", "leader", dead)
 	if err := w.cfg.Raft.ElectNow(); err != nil {
-		w.cfg.Logger.Warn("the election did not start", "err", err)
+		w.cfg.Logger.Warn("failed to start election", "err", err)
 	}
 }
 
-// refused redials until the address answers that nobody listens. A dying
-// process closes its descriptors one by one, so its connections can end a few
-// milliseconds before its listening socket does; an address that still accepts
-// after the last try belongs to a process that lives.
+// refused reports whether address refuses connections. It redials briefly, because
+// an exiting process may close its connections a few milliseconds before its
+// listener.
 func refused(ctx context.Context, address string) bool {
 	d := net.Dialer{Timeout: redialTimeout}
 	for wait := time.Millisecond; ; wait *= 2 {
@@ -243,18 +236,13 @@ func refused(ctx context.Context, address string) bool {
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return true
 		}
-		if wait > redialWithin {
-			return false
-		}
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		if wait > maxRedialDelay || retry.Sleep(ctx, wait) != nil {
 			return false
 		}
 	}
 }
 
-// greeting says which process accepted a watch connection.
+// A greeting identifies the process that accepted a watch connection.
 type greeting struct{ id, boot string }
 
 // uuidLen is the length of a UUID as text.
@@ -263,8 +251,7 @@ const uuidLen = 36
 // greetTimeout bounds the writing of a greeting.
 const greetTimeout = 2 * time.Second
 
-// readGreeting waits for the greeting; servers that send none are known by the
-// end of their connections alone.
+// readGreeting reads a greeting and reports whether it is well formed.
 func readGreeting(conn net.Conn) (greeting, bool) {
 	var buf [2*uuidLen + 1]byte
 	if _, err := io.ReadFull(conn, buf[:]); err != nil || buf[2*uuidLen] != '\n' {
@@ -291,7 +278,7 @@ func Accept(ln net.Listener, id, boot string) {
 		go func() {
 			defer wg.Done()
 			if conn.SetWriteDeadline(time.Now().Add(greetTimeout)) == nil {
-				// A peer that does not take it is gone; the read below says so.
+				// On failure the read below fails too.
 				_, _ = io.WriteString(conn, id+boot+"\n")
 			}
 			_, _ = io.Copy(io.Discard, conn)

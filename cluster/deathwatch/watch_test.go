@@ -15,39 +15,39 @@ import (
 	"go.uber.org/goleak"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(key *testing.M) { goleak.VerifyTestMain(key) }
 
-// rig is a watch on a virtual clock whose servers the test plays.
-type rig struct {
+// A fixture is a Watch with fake servers and a fake Raft.
+type fixture struct {
 	*Watch
-	ctx    context.Context // ends with the bubble
-	mu     sync.Mutex
-	leader string
-	term   uint64
-	vote   uint64
-	alive  map[string]bool
-	conns  map[string][]net.Conn
-	dials  map[string]int
-	elects []time.Time
-	fails  error
-	// blind are the voters that have not seen the leader's end.
-	blind map[string]bool
-	// last is where the logs end, by voter; told counts what each was told.
-	last map[string]uint64
-	told map[string]int
+	ctx      context.Context // ends with the bubble
+	mu       sync.Mutex
+	leader   string
+	term     uint64
+	vote     uint64
+	alive    map[string]bool
+	conns    map[string][]net.Conn
+	dials    map[string]int
+	elects   []time.Time
+	electErr error
+	// unaware holds the voters that have not observed the exit.
+	unaware map[string]bool
+	// last is each voter's last log index, and exchanges its RPC count.
+	last      map[string]uint64
+	exchanges map[string]int
 }
 
 var voters = []Server{{"a", "addr-a"}, {"b", "addr-b"}, {"c", "addr-c"}}
 
-// inBubble runs f with the watch of one of three voters; "a" leads.
-func inBubble(t *testing.T, self string, f func(t *testing.T, r *rig)) {
+// withFixture runs f in a synctest bubble as one of three voters. Server "a" leads.
+func withFixture(t *testing.T, self string, f func(t *testing.T, r *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{leader: "a", alive: make(map[string]bool), conns: make(map[string][]net.Conn), dials: make(map[string]int)}
-		r.blind, r.last, r.told = make(map[string]bool), make(map[string]uint64), make(map[string]int)
+		r := &fixture{leader: "a", alive: make(map[string]bool), conns: make(map[string][]net.Conn), dials: make(map[string]int)}
+		r.unaware, r.last, r.exchanges = make(map[string]bool), make(map[string]uint64), make(map[string]int)
 		for _, v := range voters {
 			r.alive[v.Address] = true
 		}
-		r.Watch = New(Config{Self: self, Raft: r, Dial: r.dial, Tell: r.tell, Logger: slog.New(slog.DiscardHandler)})
+		r.Watch = New(Config{Self: self, Raft: r, Dial: r.dial, Exchange: r.exchange, Logger: slog.New(slog.DiscardHandler)})
 		r.refused = func(_ context.Context, address string) bool {
 			r.mu.Lock()
 			defer r.mu.Unlock()
@@ -63,67 +63,67 @@ func inBubble(t *testing.T, self string, f func(t *testing.T, r *rig)) {
 	})
 }
 
-func (r *rig) dial(_ context.Context, address string) (net.Conn, error) {
+func (r *fixture) dial(_ context.Context, address string) (net.Conn, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.dials[address]++
 	if !r.alive[address] {
 		return nil, errors.New("connection refused")
 	}
-	here, there := net.Pipe()
-	r.conns[address] = append(r.conns[address], there)
-	return here, nil
+	local, remote := net.Pipe()
+	r.conns[address] = append(r.conns[address], remote)
+	return local, nil
 }
 
-func (r *rig) Leader() (id, address string) {
+func (r *fixture) Leader() (id, address string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.leader, ""
 }
 
-func (r *rig) LastEntry() (term, index uint64) {
+func (r *fixture) LastEntry() (term, index uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return 1, r.last[r.cfg.Self]
 }
 
-func (r *rig) tell(_ context.Context, to Server, e Evidence) (Evidence, error) {
+func (r *fixture) exchange(_ context.Context, to Server, e Evidence) (Evidence, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.told[to.ID]++
+	r.exchanges[to.ID]++
 	if !r.alive[to.Address] {
 		return Evidence{}, errors.New("connection refused")
 	}
-	return Evidence{From: to.ID, Leader: e.Leader, Term: e.Term, Seen: !r.blind[to.ID], LastTerm: 1, LastIndex: r.last[to.ID]}, nil
+	return Evidence{From: to.ID, Leader: e.Leader, Term: e.Term, Seen: !r.unaware[to.ID], LastTerm: 1, LastIndex: r.last[to.ID]}, nil
 }
 
-func (r *rig) Term() uint64 {
+func (r *fixture) Term() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.term
 }
 
-func (r *rig) VoteTerm() uint64 {
+func (r *fixture) VoteTerm() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.vote
 }
 
-func (r *rig) ElectNow() error {
+func (r *fixture) ElectNow() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.elects = append(r.elects, time.Now())
-	return r.fails
+	return r.electErr
 }
 
-func (r *rig) lead(id string) {
+func (r *fixture) setLeader(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.leader = id
 }
 
-// cut ends the connections to a server.
-func (r *rig) cut(address string) {
+// disconnect closes the connections to a server.
+func (r *fixture) disconnect(address string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.conns[address] {
@@ -132,32 +132,31 @@ func (r *rig) cut(address string) {
 	r.conns[address] = nil
 }
 
-// kill ends its process.
-func (r *rig) kill(address string) {
+// kill simulates a process exit.
+func (r *fixture) kill(address string) {
 	r.mu.Lock()
 	r.alive[address] = false
 	r.mu.Unlock()
-	r.cut(address)
+	r.disconnect(address)
 }
 
-func (r *rig) revive(address string) {
+func (r *fixture) revive(address string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.alive[address] = true
 }
 
-func (r *rig) elected() int {
+func (r *fixture) elected() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.elects)
 }
 
-// TestSurvivorsElectInTheOrderOfTheirRank: the first at once, the others one
-// delay after another, so that they do not split the votes.
+// Staggered elections avoid a split vote.
 func TestSurvivorsElectInTheOrderOfTheirRank(t *testing.T) {
 	for self, wait := range map[string]time.Duration{"b": 0, "c": rankDelay} {
 		t.Run(self, func(t *testing.T) {
-			inBubble(t, self, func(t *testing.T, r *rig) {
+			withFixture(t, self, func(t *testing.T, r *fixture) {
 				begin := time.Now()
 				r.kill("addr-a")
 				time.Sleep(rankDelay)
@@ -165,7 +164,7 @@ func TestSurvivorsElectInTheOrderOfTheirRank(t *testing.T) {
 				if len(r.elects) != 1 || r.elects[0].Sub(begin) != wait {
 					t.Fatalf("elections at %v after %v, want one %s later", r.elects, begin, wait)
 				}
-				// Nobody comes: the dead process stays dead, once is enough.
+				// One exit triggers only one election.
 				time.Sleep(time.Minute)
 				if n := r.elected(); n != 1 || r.Elections() != 1 {
 					t.Errorf("%d elections, %d counted, want one", n, r.Elections())
@@ -175,11 +174,11 @@ func TestSurvivorsElectInTheOrderOfTheirRank(t *testing.T) {
 	}
 }
 
-func TestNextInRankStandsBackForANewLeader(t *testing.T) {
-	inBubble(t, "c", func(t *testing.T, r *rig) {
+func TestRunnerUpYieldsToNewLeader(t *testing.T) {
+	withFixture(t, "c", func(t *testing.T, r *fixture) {
 		r.kill("addr-a")
 		time.Sleep(rankDelay / 2)
-		r.lead("b")
+		r.setLeader("b")
 		time.Sleep(time.Second)
 		if n := r.elected(); n != 0 {
 			t.Errorf("%d elections against the new leader", n)
@@ -187,7 +186,7 @@ func TestNextInRankStandsBackForANewLeader(t *testing.T) {
 	})
 }
 
-func TestNextInRankStandsBackForWhomItVoted(t *testing.T) {
+func TestRunnerUpYieldsAfterVoting(t *testing.T) {
 	for name, tc := range map[string]struct {
 		vote uint64
 		want int
@@ -195,7 +194,7 @@ func TestNextInRankStandsBackForWhomItVoted(t *testing.T) {
 		"voted": {vote: 2}, "refused its vote": {vote: 1, want: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, "c", func(t *testing.T, r *rig) {
+			withFixture(t, "c", func(t *testing.T, r *fixture) {
 				r.mu.Lock()
 				r.term, r.vote = 1, 1
 				r.mu.Unlock()
@@ -213,11 +212,11 @@ func TestNextInRankStandsBackForWhomItVoted(t *testing.T) {
 	}
 }
 
-func TestNextInRankGoesOnWhenNobodyWon(t *testing.T) {
-	inBubble(t, "c", func(t *testing.T, r *rig) {
+func TestRunnerUpCampaignsWithoutWinner(t *testing.T) {
+	withFixture(t, "c", func(t *testing.T, r *fixture) {
 		r.kill("addr-a")
 		time.Sleep(rankDelay / 2)
-		r.lead("") // the first one is a candidate
+		r.setLeader("") // the first one is a candidate
 		time.Sleep(time.Second)
 		if n := r.elected(); n != 1 {
 			t.Errorf("%d elections, want 1", n)
@@ -225,19 +224,18 @@ func TestNextInRankGoesOnWhenNobodyWon(t *testing.T) {
 	})
 }
 
-// TestLeaderThatLivesIsLeftAlone: its connection ended for some other reason.
-func TestLeaderThatLivesIsLeftAlone(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
+func TestLiveLeaderDisconnect(t *testing.T) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		for range 5 {
-			r.cut("addr-a")
+			r.disconnect("addr-a")
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
 		if n := r.elected(); n != 0 {
-			t.Errorf("%d elections against a leader that lives", n)
+			t.Errorf("%d elections against a live leader", n)
 		}
 		if n := r.dials["addr-a"]; n != 6 {
-			t.Errorf("it was dialled %d times, want once more after each cut", n)
+			t.Errorf("%d dials, want 6", n)
 		}
 		// It is watched again.
 		r.kill("addr-a")
@@ -248,8 +246,8 @@ func TestLeaderThatLivesIsLeftAlone(t *testing.T) {
 	})
 }
 
-func TestDeathOfAFollowerIsNoConcern(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
+func TestFollowerExitIsIgnored(t *testing.T) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		r.kill("addr-c")
 		time.Sleep(time.Second)
 		if n := r.elected(); n != 0 {
@@ -258,10 +256,9 @@ func TestDeathOfAFollowerIsNoConcern(t *testing.T) {
 	})
 }
 
-// TestFruitlessElectionsAreLimited: two in one term, within a second, mean that
-// nobody won; then the timeouts have their say. A later term is another matter.
-func TestFruitlessElectionsAreLimited(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
+// The limit is one election per second within a term.
+func TestElectionRateLimit(t *testing.T) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		die := func() {
 			r.kill("addr-a")
 			synctest.Wait()
@@ -274,7 +271,7 @@ func TestFruitlessElectionsAreLimited(t *testing.T) {
 		if n := r.elected(); n != 1 {
 			t.Errorf("%d elections within a second, want 1", n)
 		}
-		time.Sleep(electionEvery)
+		time.Sleep(minElectionInterval)
 		die()
 		if n := r.elected(); n != 2 {
 			t.Errorf("%d elections after the limit passed, want 2", n)
@@ -290,8 +287,8 @@ func TestFruitlessElectionsAreLimited(t *testing.T) {
 }
 
 func TestElectionThatDoesNotStartIsCounted(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
-		r.fails = errors.New("no")
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
+		r.electErr = errors.New("no")
 		r.kill("addr-a")
 		synctest.Wait()
 		if r.Elections() != 1 {
@@ -301,11 +298,11 @@ func TestElectionThatDoesNotStartIsCounted(t *testing.T) {
 }
 
 func TestReconcileFollowsTheVoters(t *testing.T) {
-	inBubble(t, "b", func(t *testing.T, r *rig) {
+	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if r.dials["addr-b"] != 0 {
-			t.Error("it watches itself")
+			t.Error("server dialed itself")
 		}
 		r.alive["addr-d"] = true
 		r.Reconcile(ctx, []Server{{"b", "addr-b"}, {"c", "addr-c"}, {"d", "addr-d"}})
@@ -316,15 +313,15 @@ func TestReconcileFollowsTheVoters(t *testing.T) {
 		r.kill("addr-a")
 		time.Sleep(time.Second)
 		if n := r.elected(); n != 0 {
-			t.Errorf("%d elections because of one that is no voter any more", n)
+			t.Errorf("%d elections for a removed voter, want 0", n)
 		}
 	})
 }
 
-func TestDialThatHangsIsGivenUp(t *testing.T) {
+func TestDialTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dials atomic.Int64
-		w := New(Config{Self: "b", Raft: &rig{}, Logger: slog.New(slog.DiscardHandler), Dial: func(ctx context.Context, _ string) (net.Conn, error) {
+		w := New(Config{Self: "b", Raft: &fixture{}, Logger: slog.New(slog.DiscardHandler), Dial: func(ctx context.Context, _ string) (net.Conn, error) {
 			dials.Add(1)
 			<-ctx.Done()
 			return nil, ctx.Err()
@@ -340,7 +337,6 @@ func TestDialThatHangsIsGivenUp(t *testing.T) {
 	})
 }
 
-// TestRealSockets: a listening socket lives exactly as long as its process.
 func TestRealSockets(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -353,16 +349,16 @@ func TestRealSockets(t *testing.T) {
 	address := ln.Addr().String()
 	elected := make(chan struct{}, 10)
 	w := New(Config{
-		Self: "b", Raft: electing(elected), Logger: slog.New(slog.DiscardHandler),
+		Self: "b", Raft: fakeRaft(elected), Logger: slog.New(slog.DiscardHandler),
 		Dial: func(ctx context.Context, address string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", address)
 		},
-		Tell: func(_ context.Context, to Server, e Evidence) (Evidence, error) {
+		Exchange: func(_ context.Context, to Server, e Evidence) (Evidence, error) {
 			return Evidence{From: to.ID, Leader: e.Leader, Term: e.Term, Seen: to.ID == "c"}, nil
 		},
 	})
 	if refused(ctx, address) {
-		t.Fatal("an open port is said to refuse")
+		t.Fatal("refused() = true for an open port")
 	}
 	wctx, stop := context.WithCancel(ctx)
 	watching := make(chan struct{})
@@ -390,16 +386,15 @@ func TestRealSockets(t *testing.T) {
 	}
 }
 
-type electing chan struct{}
+type fakeRaft chan struct{}
 
-func (electing) Leader() (id, address string)    { return idA, "" }
-func (electing) LastEntry() (term, index uint64) { return 1, 1 }
-func (electing) Term() uint64                    { return 1 }
-func (electing) VoteTerm() uint64                { return 1 }
-func (e electing) ElectNow() error               { e <- struct{}{}; return nil }
+func (fakeRaft) Leader() (id, address string)    { return idA, "" }
+func (fakeRaft) LastEntry() (term, index uint64) { return 1, 1 }
+func (fakeRaft) Term() uint64                    { return 1 }
+func (fakeRaft) VoteTerm() uint64                { return 1 }
+func (e fakeRaft) ElectNow() error               { e <- struct{}{}; return nil }
 
-// TestPortThatClosesLate: a process that is killed closes its descriptors one
-// by one, the connections before the listening socket in the worst case.
+// An exiting process may close its connections before its listener.
 func TestPortThatClosesLate(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -407,7 +402,7 @@ func TestPortThatClosesLate(t *testing.T) {
 	}
 	done := make(chan error, 1)
 	go func() {
-		// The first redial is taken, then the port closes.
+		// Accept the first redial, then close the port.
 		c, err := ln.Accept()
 		if err == nil {
 			err = c.Close()
@@ -415,7 +410,7 @@ func TestPortThatClosesLate(t *testing.T) {
 		done <- errors.Join(err, ln.Close())
 	}()
 	if !refused(t.Context(), ln.Addr().String()) {
-		t.Error("the port closed, but was not seen to refuse")
+		t.Error("refused() = false for a closed port")
 	}
 	if err := <-done; err != nil {
 		t.Error(err)
@@ -436,12 +431,11 @@ func TestAcceptEndsItsConnectionsWithTheListener(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		// What is sent is read and means nothing.
+		// Input is discarded.
 		if _, err := fmt.Fprint(c, "hello"); err != nil {
 			t.Fatal(err)
 		}
-		// Greeted means accepted: one that only waits for it is reset with the
-		// listener.
+		// The greeting proves that the connection has left the accept backlog.
 		_ = c.SetReadDeadline(time.Now().Add(30 * time.Second))
 		if g, ok := readGreeting(c); !ok || g != (greeting{idA, bootA}) {
 			t.Errorf("greeted by %v", g)

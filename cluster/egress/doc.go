@@ -1,17 +1,11 @@
-// Package egress decides on the connections that clients make into the cluster:
-// where they may go, and who dials them.
+// Package egress authorizes and routes clients' connections into the cluster.
 //
-// # Where to
+// A client may reach pod addresses and the subnets in the cluster's network
+// configuration (see docs/peers.md). Through the agent of a workload that it
+// intercepts, it may also reach whatever that workload can.
 //
-// A certificate of a client is no ticket to everything that a server can reach.
-// Clients get to the addresses of pods, and to the subnets that an operator has
-// told them to route here (the cluster's description, docs/peers.md). Through the
-// agent of a workload that they intercept they reach what its pods reach.
-//
-// # Who dials
-//
-// As in the published manager, with agents that take requests to dial: the one of
-// the pod that is meant, else one of a workload that the client intercepts, else
-// one of the client's namespace, else the manager. Servers often cannot reach the
-// network of a node's pods; its agents can.
+// Servers often cannot reach pod networks, so agents dial where possible. As in
+// Telepresence, the preference is the destination pod's agent, an agent of an
+// intercepted workload, an agent in the client's namespace, and finally the
+// manager.
 package egress

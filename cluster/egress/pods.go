@@ -10,44 +10,41 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// forgetAfter is how long the index outlives its last use: it keeps a state in
-// memory.
-const forgetAfter = time.Minute
+// indexTTL is how long an unused index is kept. It pins a state in memory.
+const indexTTL = time.Minute
 
-// State is what Pods follows.
+// State provides the replicated state that Pods indexes.
 type State interface {
 	Root() *fsm.Root
 	WatchFrom(root *fsm.Root) *fsm.Cursor
 }
 
-// Pods finds pods by address. Its methods may be called from any goroutine.
+// Pods indexes pods by address. It is safe for concurrent use.
 type Pods struct {
 	state State
 
 	mu     sync.Mutex
-	byIP   map[netip.Addr][]pod // guarded by mu; nil while nobody asks
+	byIP   map[netip.Addr][]pod // guarded by mu; nil while unused
 	cur    *fsm.Cursor          // guarded by mu
-	forget *time.Timer          // guarded by mu
+	expiry *time.Timer          // guarded by mu
 }
 
-// NewPods makes a Pods.
+// NewPods returns an index of state that is built on first use.
 func NewPods(state State) *Pods { return &Pods{state: state} }
 
-// pod is one that has an address: that of an agent, if session is set, or one
-// that a node has reported.
+// A pod was reported by an agent if session is set, and otherwise by a node.
 type pod struct {
 	namespace, session string
-	// compat marks what an agent without a certificate says.
+	// compat marks a report by an agent without a certificate.
 	compat bool
 }
 
-// at lists the pods with an address now. Agents without a certificate are among
-// them only where nobody else is: else one could draw the connections to
-// somebody's pod to itself.
-func (p *Pods) at(ip netip.Addr) []pod {
+// lookup returns the pods at ip. Agents without a certificate are included only if
+// no trusted pod has the address, so that they cannot hijack its connections.
+func (p *Pods) lookup(ip netip.Addr) []pod {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.followLocked()
+	p.syncLocked()
 	found := p.byIP[ip]
 	trusted := slices.DeleteFunc(slices.Clone(found), func(x pod) bool { return x.compat })
 	if len(trusted) == 0 {
@@ -56,22 +53,21 @@ func (p *Pods) at(ip netip.Addr) []pod {
 	return trusted
 }
 
-// followLocked brings the index up to date.
-func (p *Pods) followLocked() {
+func (p *Pods) syncLocked() {
 	if p.byIP == nil {
 		root := p.state.Root()
 		p.cur = p.state.WatchFrom(root)
 		p.rebuildLocked(root)
-		p.forget = time.AfterFunc(forgetAfter, p.drop)
+		p.expiry = time.AfterFunc(indexTTL, p.drop)
 	}
-	p.forget.Reset(forgetAfter)
+	p.expiry.Reset(indexTTL)
 	b := p.cur.Next()
 	if b.Full {
 		p.rebuildLocked(b.Root)
 		return
 	}
 	for _, e := range b.Events {
-		p.changeLocked(e)
+		p.applyEventLocked(e)
 	}
 }
 
@@ -84,31 +80,31 @@ func (p *Pods) drop() {
 func (p *Pods) rebuildLocked(root *fsm.Root) {
 	p.byIP = make(map[netip.Addr][]pod)
 	for row := range root.Sessions {
-		p.eachLocked(podsOfSession(row), true)
+		p.updateLocked(podsOfSession(row), true)
 	}
 	for row := range root.Workloads {
-		p.eachLocked(podsOfWorkload(row), true)
+		p.updateLocked(podsOfWorkload(row), true)
 	}
 }
 
-func (p *Pods) changeLocked(e fsm.Event) {
+func (p *Pods) applyEventLocked(e fsm.Event) {
 	switch e.Table {
 	case fsm.TableSessions:
 		before, _ := e.Old.(*commandv1.SessionRow)
 		after, _ := e.New.(*commandv1.SessionRow)
-		p.eachLocked(podsOfSession(before), false)
-		p.eachLocked(podsOfSession(after), true)
+		p.updateLocked(podsOfSession(before), false)
+		p.updateLocked(podsOfSession(after), true)
 	case fsm.TableWorkloads:
 		before, _ := e.Old.(*commandv1.WorkloadRow)
 		after, _ := e.New.(*commandv1.WorkloadRow)
-		p.eachLocked(podsOfWorkload(before), false)
-		p.eachLocked(podsOfWorkload(after), true)
+		p.updateLocked(podsOfWorkload(before), false)
+		p.updateLocked(podsOfWorkload(after), true)
 	}
 }
 
-// eachLocked adds or removes pods. Two pods of a workload may have one address,
-// so equal entries count.
-func (p *Pods) eachLocked(pods []located, add bool) {
+// updateLocked adds or removes pods. Duplicates are kept, because two pods of a
+// workload may share an address.
+func (p *Pods) updateLocked(pods []podAddr, add bool) {
 	for _, l := range pods {
 		if add {
 			p.byIP[l.ip] = append(p.byIP[l.ip], l.pod)
@@ -124,31 +120,30 @@ func (p *Pods) eachLocked(pods []located, add bool) {
 	}
 }
 
-// located is a pod and its address.
-type located struct {
+type podAddr struct {
 	ip netip.Addr
 	pod
 }
 
-func podsOfSession(row *commandv1.SessionRow) []located {
+func podsOfSession(row *commandv1.SessionRow) []podAddr {
 	a := row.GetAgent()
-	if ip := address(a.GetPodIp()); a != nil && ip.IsValid() {
-		return []located{{ip, pod{a.GetNamespace(), row.GetId(), row.GetCompat()}}}
+	if ip := parsePodIP(a.GetPodIp()); a != nil && ip.IsValid() {
+		return []podAddr{{ip, pod{a.GetNamespace(), row.GetId(), row.GetCompat()}}}
 	}
 	return nil
 }
 
-func podsOfWorkload(row *commandv1.WorkloadRow) (out []located) {
+func podsOfWorkload(row *commandv1.WorkloadRow) (out []podAddr) {
 	for _, reported := range row.GetPods() {
-		if ip := address(reported.GetIp()); ip.IsValid() {
-			out = append(out, located{ip, pod{namespace: row.GetNamespace()}})
+		if ip := parsePodIP(reported.GetIp()); ip.IsValid() {
+			out = append(out, podAddr{ip, pod{namespace: row.GetNamespace()}})
 		}
 	}
 	return out
 }
 
-// address reads a pod's; invalid if it is none that anybody could dial.
-func address(text string) netip.Addr {
+// parsePodIP returns the zero Addr unless text is a routable unicast address.
+func parsePodIP(text string) netip.Addr {
 	ip, err := netip.ParseAddr(text)
 	if err != nil || ip.IsLoopback() || ip.IsLinkLocalUnicast() || ip.IsUnspecified() || ip.IsMulticast() {
 		return netip.Addr{}

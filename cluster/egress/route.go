@@ -9,70 +9,69 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Question is what Choose decides on.
-type Question struct {
+// A Request describes an outbound connection.
+type Request struct {
 	Root   *fsm.Root
 	Client *commandv1.SessionRow
-	// To is where the client wants to get.
+	// To is the destination.
 	To netip.AddrPort
-	// Network is the cluster's description.
+	// Network is the cluster's network configuration.
 	Network settings.Network
-	// Manages says whether a namespace is the client's to use; the empty one
-	// stands for what belongs to none.
+	// Manages reports whether the client may use a namespace. The empty name stands
+	// for addresses outside all namespaces.
 	Manages func(namespace string) bool
-	// Dials says whether an agent's session takes requests to dial.
+	// Dials reports whether an agent session accepts dial requests.
 	Dials func(session string) bool
 }
 
-// Route is who dials. The zero value is a refusal.
+// A Route is a routing decision. The zero value denies the connection.
 type Route struct {
-	// Allowed says that the client may get there.
 	Allowed bool
 	// Agent is the session of the agent that dials, "" for the manager.
 	Agent string
 }
 
-// Choose decides on a connection. Of several agents that may dial it takes any.
-func (p *Pods) Choose(q Question) Route {
-	ip := q.To.Addr()
-	if q.Network.NoOutbound || q.To.Port() == 0 || !ip.IsValid() || ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != "" {
+// Choose authorizes a connection and selects its dialer.
+func (p *Pods) Choose(req Request) Route {
+	ip := req.To.Addr()
+	if req.Network.NoOutbound || req.To.Port() == 0 || !ip.IsValid() || ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != "" {
 		return Route{}
 	}
-	for _, never := range q.Network.NeverProxy {
+	for _, never := range req.Network.NeverProxy {
 		if never.Contains(ip) {
 			return Route{}
 		}
 	}
-	everywhere := q.Manages("")
-	allowed := everywhere && routed(q.Network, ip)
-	for _, pod := range p.at(ip) {
-		if !q.Manages(pod.namespace) {
+	unconfined := req.Manages("")
+	allowed := unconfined && routed(req.Network, ip)
+	for _, pod := range p.lookup(ip) {
+		if !req.Manages(pod.namespace) {
 			continue
 		}
-		// What an agent without a certificate says of its address is good for
-		// nothing but to ask that agent.
+		// An unauthenticated agent's claimed address permits routing only to that
+		// agent.
 		allowed = allowed || !pod.compat
-		if pod.session != "" && q.Dials(pod.session) {
+		if pod.session != "" && req.Dials(pod.session) {
 			return Route{Allowed: true, Agent: pod.session}
 		}
 	}
-	if everywhere && !ip.IsLoopback() && !ip.IsLinkLocalUnicast() || allowed {
-		if agent, ok := q.any(q.intercepted); ok {
+	if unconfined && !ip.IsLoopback() && !ip.IsLinkLocalUnicast() || allowed {
+		if agent, ok := req.pickAgent(req.interceptedAgents); ok {
 			return Route{Allowed: true, Agent: agent}
 		}
 	}
 	if !allowed {
 		return Route{}
 	}
-	if ns := q.Client.GetClient().GetNamespace(); ns != "" && q.Manages(ns) {
-		if agent, ok := q.any(q.in(ns)); ok {
+	if ns := req.Client.GetClient().GetNamespace(); ns != "" && req.Manages(ns) {
+		if agent, ok := req.pickAgent(req.agentsIn(ns)); ok {
 			return Route{Allowed: true, Agent: agent}
 		}
 	}
 	return Route{Allowed: true}
 }
 
-// routed says whether clients are told to route an address to the cluster.
+// routed reports whether clients are configured to route ip to the cluster.
 func routed(n settings.Network, ip netip.Addr) bool {
 	if ip == n.DNSAddress {
 		return true
@@ -87,10 +86,10 @@ func routed(n settings.Network, ip netip.Addr) bool {
 	return false
 }
 
-// intercepted lists the agents of what the client intercepts.
-func (q Question) intercepted(yield func(*commandv1.SessionRow) bool) {
-	for i := range q.Root.InterceptsOf(q.Client.GetId()) {
-		for a := range q.Root.AgentsOf(i.GetSpec().GetNamespace(), i.GetSpec().GetAgent()) {
+// interceptedAgents yields the agents of the workloads that the client intercepts.
+func (req Request) interceptedAgents(yield func(*commandv1.SessionRow) bool) {
+	for i := range req.Root.InterceptsOf(req.Client.GetId()) {
+		for a := range req.Root.AgentsOf(i.GetSpec().GetNamespace(), i.GetSpec().GetAgent()) {
 			if !yield(a) {
 				return
 			}
@@ -98,12 +97,12 @@ func (q Question) intercepted(yield func(*commandv1.SessionRow) bool) {
 	}
 }
 
-// in lists the agents of a namespace. Those without a certificate get nothing of
-// clients that have one and did not choose them.
-func (q Question) in(namespace string) func(func(*commandv1.SessionRow) bool) {
+// agentsIn yields a namespace's agents. Those without a certificate are skipped for
+// clients that have one.
+func (req Request) agentsIn(namespace string) func(func(*commandv1.SessionRow) bool) {
 	return func(yield func(*commandv1.SessionRow) bool) {
-		for a := range q.Root.AgentsIn(namespace) {
-			if a.GetCompat() && !q.Client.GetCompat() {
+		for a := range req.Root.AgentsIn(namespace) {
+			if a.GetCompat() && !req.Client.GetCompat() {
 				continue
 			}
 			if !yield(a) {
@@ -113,18 +112,18 @@ func (q Question) in(namespace string) func(func(*commandv1.SessionRow) bool) {
 	}
 }
 
-// maxCandidates bounds the agents that are looked at for one connection.
+// maxCandidates limits the agents considered per connection.
 const maxCandidates = 64
 
-// any is one of the agents that take requests to dial.
-func (q Question) any(agents func(func(*commandv1.SessionRow) bool)) (session string, ok bool) {
+// pickAgent returns a random agent that accepts dial requests.
+func (req Request) pickAgent(agents func(func(*commandv1.SessionRow) bool)) (session string, ok bool) {
 	seen, found := 0, 0
 	for a := range agents {
 		if seen++; seen > maxCandidates {
 			break
 		}
-		if q.Dials(a.GetId()) {
-			// Each with the same chance.
+		if req.Dials(a.GetId()) {
+			// Reservoir sampling.
 			if found++; rand.IntN(found) == 0 {
 				session = a.GetId()
 			}

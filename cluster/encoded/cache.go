@@ -7,118 +7,117 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// kept is how many states of one subject are kept: readers follow the newest,
-// but not all of them wake up at the same one.
-const kept = 4
+// statesPerKey exceeds one because watchers wake at slightly different revisions.
+const statesPerKey = 4
 
-// overhead is about what an entry costs beside its message and its name.
+// overhead approximates an entry's size in bytes, excluding its message and key.
 const overhead = 256
 
-// State names a state of the replicated data on one server.
+// State identifies a version of one server's replicated state.
 type State struct {
-	// Epoch counts the restores there: a revision means another state after one.
+	// Epoch counts restores, after which revisions may repeat.
 	Epoch, Revision uint64
 }
 
-// Cache keeps encoded messages. Make it with NewCache.
+// A Cache is an LRU cache of encoded messages. It is safe for concurrent use.
 type Cache struct {
 	limit int
 
-	mu       sync.Mutex
-	subjects map[string]*list.Element // of used; guarded by mu
-	used     *list.List               // of *subject, the one used last in front; guarded by mu
-	stats    Stats                    // guarded by mu
+	mu      sync.Mutex
+	buckets map[string]*list.Element // elements of lru; guarded by mu
+	lru     *list.List               // *bucket values, most recent first; guarded by mu
+	stats   Stats                    // guarded by mu
 }
 
-// Stats count what a cache did.
+// Stats holds a cache's counters.
 type Stats struct {
-	// Made are messages that were encoded, Shared those that were there.
-	Made, Shared uint64
-	// Bytes is about what it holds now.
+	// Misses counts messages that were encoded, and Hits those that were reused.
+	Misses, Hits uint64
+	// Bytes is the approximate current size.
 	Bytes int
 }
 
-// subject is what messages are about, with the newest of them, oldest first.
-type subject struct {
-	name   string
-	newest []*entry
+// A bucket holds the recent messages of one key, oldest first.
+type bucket struct {
+	name    string
+	entries []*entry
 }
 
 type entry struct {
 	at State
-	// encode does it once.
+	// encode is memoized.
 	encode func() (*Message, error)
 	// size is 0 until it is encoded; guarded by the cache's mu.
 	size int
 }
 
-// NewCache makes a cache that holds about limit bytes at most.
+// NewCache returns a cache limited to about limit bytes.
 func NewCache(limit int) *Cache {
-	return &Cache{limit: limit, subjects: make(map[string]*list.Element), used: list.New()}
+	return &Cache{limit: limit, buckets: make(map[string]*list.Element), lru: list.New()}
 }
 
-// Get returns the message about a subject at a state; build makes it if nobody
-// has asked for it before. Who asks meanwhile waits for that.
-func (c *Cache) Get(about string, at State, build func() proto.Message) (*Message, error) {
+// Get returns the message for key at a state, calling build on a miss. Concurrent
+// callers share one build.
+func (c *Cache) Get(key string, at State, build func() proto.Message) (*Message, error) {
 	c.mu.Lock()
-	s := c.subject(about)
-	for _, e := range s.newest {
+	s := c.bucketLocked(key)
+	for _, e := range s.entries {
 		if e.at == at {
-			c.stats.Shared++
+			c.stats.Hits++
 			c.mu.Unlock()
 			return e.encode()
 		}
 	}
 	e := &entry{at: at, encode: sync.OnceValues(func() (*Message, error) { return New(build()) })}
-	s.newest = append(s.newest, e)
-	if len(s.newest) > kept {
-		c.stats.Bytes -= s.newest[0].size
-		s.newest[0] = nil
-		s.newest = s.newest[1:]
+	s.entries = append(s.entries, e)
+	if len(s.entries) > statesPerKey {
+		c.stats.Bytes -= s.entries[0].size
+		s.entries[0] = nil
+		s.entries = s.entries[1:]
 	}
-	c.stats.Made++
+	c.stats.Misses++
 	c.mu.Unlock()
 
 	m, err := e.encode()
-	size := overhead + len(about)
+	size := overhead + len(key)
 	if err == nil {
 		size += len(m.data)
 	}
-	c.weigh(about, e, size)
+	c.account(key, e, size)
 	return m, err
 }
 
-// subject finds or makes one and notes its use; the caller holds mu.
-func (c *Cache) subject(name string) *subject {
-	if el := c.subjects[name]; el != nil {
-		c.used.MoveToFront(el)
-		return el.Value.(*subject)
+// bucketLocked finds or creates a bucket and marks it as recently used.
+func (c *Cache) bucketLocked(name string) *bucket {
+	if el := c.buckets[name]; el != nil {
+		c.lru.MoveToFront(el)
+		return el.Value.(*bucket)
 	}
-	s := &subject{name: name}
-	c.subjects[name] = c.used.PushFront(s)
+	s := &bucket{name: name}
+	c.buckets[name] = c.lru.PushFront(s)
 	return s
 }
 
-// weigh counts a message that is still there, and drops the subjects that were
-// used the longest time ago until all fits.
-func (c *Cache) weigh(about string, e *entry, size int) {
+// account records the size of e, if it is still cached, and evicts buckets until
+// the cache fits.
+func (c *Cache) account(key string, e *entry, size int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	el := c.subjects[about]
+	el := c.buckets[key]
 	if el == nil {
 		return
 	}
-	for _, x := range el.Value.(*subject).newest {
+	for _, x := range el.Value.(*bucket).entries {
 		if x == e {
 			e.size = size
 			c.stats.Bytes += size
 		}
 	}
 	for c.stats.Bytes > c.limit {
-		old := c.used.Back()
-		s := c.used.Remove(old).(*subject)
-		delete(c.subjects, s.name)
-		for _, x := range s.newest {
+		old := c.lru.Back()
+		s := c.lru.Remove(old).(*bucket)
+		delete(c.buckets, s.name)
+		for _, x := range s.entries {
 			c.stats.Bytes -= x.size
 		}
 	}

@@ -23,7 +23,7 @@ func TestEncodedMessageIsTheSameOnTheWire(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // it is not used up
+	for range 2 { // messages are reusable
 		for _, v := range []any{plain, m} {
 			data, err := codec.Marshal(v)
 			if err != nil {
@@ -38,8 +38,7 @@ func TestEncodedMessageIsTheSameOnTheWire(t *testing.T) {
 	}
 }
 
-// TestManyAskAndOneEncodes: for each state once, whoever comes first.
-func TestManyAskAndOneEncodes(t *testing.T) {
+func TestConcurrentGetEncodesOnce(t *testing.T) {
 	c := NewCache(1 << 20)
 	const readers, states = 50, 3
 	var mu sync.Mutex
@@ -68,56 +67,56 @@ func TestManyAskAndOneEncodes(t *testing.T) {
 			t.Errorf("%+v was encoded %d times", at, n)
 		}
 	}
-	if s := c.Stats(); s.Made != states || s.Shared != states*(readers-1) {
+	if s := c.Stats(); s.Misses != states || s.Hits != states*(readers-1) {
 		t.Errorf("counted %+v", s)
 	}
 }
 
-func TestWhatIsSharedDependsOnAllOfTheKey(t *testing.T) {
+func TestCacheKey(t *testing.T) {
 	c := NewCache(1 << 20)
-	for i, key := range []struct {
-		about string
-		at    State
+	for i, tc := range []struct {
+		key string
+		at  State
 	}{{"a", State{1, 1}}, {"b", State{1, 1}}, {"a", State{2, 1}}, {"a", State{1, 2}}} {
 		want := fmt.Sprint("message ", i)
-		m, err := c.Get(key.about, key.at, text(want))
+		m, err := c.Get(tc.key, tc.at, text(want))
 		if err != nil || !strings.Contains(string(m.data), want) {
-			t.Errorf("%+v: got %q, %v", key, m.data, err)
+			t.Errorf("%+v: got %q, %v", tc, m.data, err)
 		}
 	}
 }
 
-func TestOldStatesAndOldSubjectsAreDropped(t *testing.T) {
+func TestEviction(t *testing.T) {
 	const limit = 64 << 10
 	c := NewCache(limit)
-	get := func(about string, rev uint64) {
+	get := func(key string, rev uint64) {
 		t.Helper()
-		if _, err := c.Get(about, State{Revision: rev}, text(strings.Repeat("x", 1000))); err != nil {
+		if _, err := c.Get(key, State{Revision: rev}, text(strings.Repeat("x", 1000))); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for rev := range uint64(100) {
 		get("one", rev)
 	}
-	if got := c.Stats().Bytes; got > (kept+1)*(1000+2*overhead) {
-		t.Errorf("%d bytes are held of one subject", got)
+	if got := c.Stats().Bytes; got > (statesPerKey+1)*(1000+2*overhead) {
+		t.Errorf("one key holds %d bytes", got)
 	}
 	for i := range 1000 {
 		get(fmt.Sprint("subject ", i), 1)
 		get("one", 99) // in use
 		if got := c.Stats().Bytes; got > limit {
-			t.Fatalf("%d bytes are held, at most %d should be", got, limit)
+			t.Fatalf("Bytes = %d, want at most %d", got, limit)
 		}
 	}
-	if s := c.Stats(); s.Shared != 1000 {
-		t.Errorf("a subject in use was dropped: %+v", s)
+	if s := c.Stats(); s.Hits != 1000 {
+		t.Errorf("recently used key was evicted: %+v", s)
 	}
-	// One that does not fit is made and not kept.
+	// An oversized message is returned but not cached.
 	if _, err := c.Get("large", State{}, text(strings.Repeat("x", 2*limit))); err != nil {
 		t.Fatal(err)
 	}
-	if got := c.Stats().Bytes; got != 0 || len(c.subjects) != 0 || c.used.Len() != 0 {
-		t.Errorf("%d bytes of %d subjects are held", got, len(c.subjects))
+	if got := c.Stats().Bytes; got != 0 || len(c.buckets) != 0 || c.lru.Len() != 0 {
+		t.Errorf("cache holds %d bytes in %d buckets, want none", got, len(c.buckets))
 	}
 }
 

@@ -21,14 +21,13 @@ func New(m proto.Message) (*Message, error) {
 	return &Message{data}, nil
 }
 
-// Codec sends a *Message as it is. Everything else, and all that is received,
-// is the business of the codec in it.
+// Codec sends a *Message unchanged and delegates everything else.
 type Codec struct{ encoding.CodecV2 }
 
 // Marshal implements encoding.CodecV2.
 func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 	if m, ok := v.(*Message); ok {
-		// A buffer of this kind is not counted and never goes back to a pool.
+		// A SliceBuffer is never returned to a pool, so the data can be shared.
 		return mem.BufferSlice{mem.SliceBuffer(m.data)}, nil
 	}
 	return c.CodecV2.Marshal(v)

@@ -15,15 +15,15 @@ import (
 	"trivet/internal/pki"
 )
 
-// Reasons of refusals.
+// Error reasons.
 const (
 	ReasonRate    = "LIMIT_CALL_RATE"
 	ReasonWatches = "LIMIT_WATCHES"
 	ReasonTunnels = "LIMIT_TUNNELS"
 )
 
-// Config of a Limiter. In every field zero means the default, less than zero
-// no bound.
+// Config configures a Limiter. In each field, zero means the default and a negative
+// value means no limit.
 type Config struct {
 	// Watches bounds the open watches of one identity; default 64. A node, which
 	// watches for each of its pods, has NodeFactor times as many.
@@ -31,8 +31,8 @@ type Config struct {
 	// Tunnels bounds the open tunnels of one identity; default 256. A node has
 	// NodeFactor times as many.
 	Tunnels int `json:"tunnelsPerIdentity" doc:"open tunnels of one identity"`
-	// CallsPerSecond bounds the calls and new streams of one client, agent,
-	// viewer or debug identity; default 500. It may save up for two seconds.
+	// CallsPerSecond limits the calls and new streams of one client, agent, viewer or
+	// debug identity; default 500. The burst is twice the rate.
 	CallsPerSecond int `json:"callsPerSecond" doc:"calls per second of one identity that is not a server, node or operator"`
 	// Connections bounds the open connections of one identity; default 64.
 	Connections int `json:"connectionsPerIdentity" doc:"open connections of one identity"`
@@ -40,10 +40,10 @@ type Config struct {
 	MaxConnections int `json:"connections" doc:"open connections of the server"`
 }
 
-// NodeFactor is how many times a person's watches and tunnels a node may have.
+// NodeFactor multiplies the watch and tunnel limits for nodes.
 const NodeFactor = 64
 
-// WithDefaults fills in what is zero.
+// WithDefaults returns c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
 	for _, f := range []struct {
 		v *int
@@ -56,35 +56,34 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// maxIdentities bounds the identities that are remembered. One that is not
-// using anything is forgotten first, and starts afresh.
+// maxIdentities is the number of tracked identities at which idle ones are evicted.
 const maxIdentities = 16_384
 
-// Limiter counts what identities use. Make it with New.
+// A Limiter tracks usage per identity. It is safe for concurrent use.
 type Limiter struct {
 	cfg Config
 	now func() time.Time
 
 	mu      sync.Mutex
-	users   map[string]*user // guarded by mu
+	users   map[string]*usage // guarded by mu
 	refused map[string]uint64
 }
 
-// user is one identity; guarded by the limiter's mu.
-type user struct {
+// usage is the state of one identity, guarded by Limiter.mu.
+type usage struct {
 	watches, tunnels int
 	bucket           *rate.Limiter
 	seen             time.Time
 }
 
-// New makes a limiter.
+// New returns a Limiter.
 func New(cfg Config) *Limiter {
-	return &Limiter{cfg: cfg.WithDefaults(), now: time.Now, users: map[string]*user{}, refused: map[string]uint64{
+	return &Limiter{cfg: cfg.WithDefaults(), now: time.Now, users: map[string]*usage{}, refused: map[string]uint64{
 		ReasonRate: 0, ReasonWatches: 0, ReasonTunnels: 0,
 	}}
 }
 
-// Refused counts the refusals by reason.
+// Refused returns the number of rejected requests by reason.
 func (l *Limiter) Refused() map[string]uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,21 +94,22 @@ func (l *Limiter) Refused() map[string]uint64 {
 	return out
 }
 
-// Unary bounds calls. It comes after the guard, which says who calls.
+// Unary is an interceptor that limits the call rate. It must run after
+// authentication.
 func (l *Limiter) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-	if err := l.call(authz.Caller(ctx)); err != nil {
+	if err := l.allowCall(authz.Caller(ctx)); err != nil {
 		return nil, err
 	}
 	return next(ctx, req)
 }
 
-// Stream bounds streams.
+// Stream is an interceptor that limits the call rate and open streams.
 func (l *Limiter) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	id := authz.Caller(ss.Context())
-	if err := l.call(id); err != nil {
+	if err := l.allowCall(id); err != nil {
 		return err
 	}
-	done, err := l.open(id, info.FullMethod)
+	done, err := l.acquireStream(id, info.FullMethod)
 	if err != nil {
 		return err
 	}
@@ -117,8 +117,8 @@ func (l *Limiter) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerI
 	return next(srv, ss)
 }
 
-// call takes one call from an identity's budget.
-func (l *Limiter) call(id pki.ID) error {
+// allowCall takes one token from the identity's bucket.
+func (l *Limiter) allowCall(id pki.ID) error {
 	switch id.Role {
 	case pki.RoleServer, pki.RoleNode, pki.RoleOperator, "":
 		return nil
@@ -128,7 +128,7 @@ func (l *Limiter) call(id pki.ID) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	u := l.user(id)
+	u := l.usageLocked(id)
 	if u.bucket == nil {
 		u.bucket = rate.NewLimiter(rate.Limit(l.cfg.CallsPerSecond), 2*l.cfg.CallsPerSecond)
 	}
@@ -136,15 +136,15 @@ func (l *Limiter) call(id pki.ID) error {
 		return nil
 	}
 	l.refused[ReasonRate]++
-	return errs.New(codes.ResourceExhausted, ReasonRate, "%s makes more than %d calls a second", id, l.cfg.CallsPerSecond).
-		WithHint("call less often; limits.callsPerSecond of the servers raises it").WithRetry(time.Second)
+	return errs.New(codes.ResourceExhausted, ReasonRate, "%s exceeded the limit of %d calls per second", id, l.cfg.CallsPerSecond).
+		WithHint("reduce the call rate, or raise limits.callsPerSecond on the servers").WithRetry(time.Second)
 }
 
-// open counts a stream until done is called.
-func (l *Limiter) open(id pki.ID, method string) (done func(), err error) {
-	limit, reason, what := l.cfg.Watches, ReasonWatches, "watches"
+// acquireStream counts a stream against its limit until done is called.
+func (l *Limiter) acquireStream(id pki.ID, method string) (done func(), err error) {
+	limit, reason, kind := l.cfg.Watches, ReasonWatches, "watches"
 	if strings.HasSuffix(method, "/Tunnel") {
-		limit, reason, what = l.cfg.Tunnels, ReasonTunnels, "tunnels"
+		limit, reason, kind = l.cfg.Tunnels, ReasonTunnels, "tunnels"
 	}
 	if limit < 0 || id.Role == pki.RoleServer || id.Role == "" {
 		return func() {}, nil
@@ -154,15 +154,15 @@ func (l *Limiter) open(id pki.ID, method string) (done func(), err error) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	u := l.user(id)
+	u := l.usageLocked(id)
 	count := &u.watches
 	if reason == ReasonTunnels {
 		count = &u.tunnels
 	}
 	if *count >= limit {
 		l.refused[reason]++
-		return nil, errs.New(codes.ResourceExhausted, reason, "%s has %d %s open on this server, which is all it may", id, *count, what).
-			WithHint("close some; limits.%sPerIdentity of the servers raises it", what)
+		return nil, errs.New(codes.ResourceExhausted, reason, "%s reached the limit of %d open %s on this server", id, *count, kind).
+			WithHint("close some, or raise limits.%sPerIdentity on the servers", kind)
 	}
 	*count++
 	return func() {
@@ -172,24 +172,24 @@ func (l *Limiter) open(id pki.ID, method string) (done func(), err error) {
 	}, nil
 }
 
-// user finds or makes the record of an identity; the caller holds mu.
-func (l *Limiter) user(id pki.ID) *user {
+// usageLocked finds or creates the identity's record.
+func (l *Limiter) usageLocked(id pki.ID) *usage {
 	key, now := id.String(), l.now()
 	u := l.users[key]
 	if u == nil {
 		if len(l.users) >= maxIdentities {
-			l.forget(now)
+			l.evictIdle(now)
 		}
-		u = new(user)
+		u = new(usage)
 		l.users[key] = u
 	}
 	u.seen = now
 	return u
 }
 
-// forget makes room: whoever has nothing open and was not seen for as long as
-// it takes to fill a bucket again is the same as somebody new.
-func (l *Limiter) forget(now time.Time) {
+// evictIdle removes identities with no streams and a refilled bucket, which are
+// equivalent to new ones.
+func (l *Limiter) evictIdle(now time.Time) {
 	for key, u := range l.users {
 		if u.watches == 0 && u.tunnels == 0 && now.Sub(u.seen) > 2*time.Second {
 			delete(l.users, key)

@@ -23,7 +23,7 @@ const (
 	tunnel = "/telepresence.manager.Manager/Tunnel"
 )
 
-func refusedFor(t *testing.T, err error, reason string) {
+func wantRejected(t *testing.T, err error, reason string) {
 	t.Helper()
 	if errs.Code(err) != codes.ResourceExhausted || errs.From(err).Reason != reason || errs.From(err).Hint == "" {
 		t.Fatalf("got %v, want ResourceExhausted for %s with a hint", err, reason)
@@ -34,7 +34,7 @@ func TestStreamsOfAnIdentityAreBounded(t *testing.T) {
 	l := New(Config{Watches: 2, Tunnels: 1})
 	var done []func()
 	open := func(id pki.ID, method string) error {
-		d, err := l.open(id, method)
+		d, err := l.acquireStream(id, method)
 		if err == nil {
 			done = append(done, d)
 		}
@@ -45,23 +45,23 @@ func TestStreamsOfAnIdentityAreBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	refusedFor(t, open(alice, watch), ReasonWatches)
+	wantRejected(t, open(alice, watch), ReasonWatches)
 	if err := open(alice, tunnel); err != nil {
-		t.Fatalf("tunnels are counted apart: %v", err)
+		t.Fatalf("tunnel at the watch limit: %v", err)
 	}
-	refusedFor(t, open(alice, tunnel), ReasonTunnels)
+	wantRejected(t, open(alice, tunnel), ReasonTunnels)
 	if err := open(bob, watch); err != nil {
-		t.Fatalf("others are counted apart: %v", err)
+		t.Fatalf("another identity: %v", err)
 	}
 	for range 2 * NodeFactor {
 		if err := open(node, watch); err != nil {
-			t.Fatalf("a node watches for its pods: %v", err)
+			t.Fatalf("node watch: %v", err)
 		}
 	}
-	refusedFor(t, open(node, watch), ReasonWatches)
+	wantRejected(t, open(node, watch), ReasonWatches)
 	for range 10_000 {
 		if err := open(peer, watch); err != nil {
-			t.Fatalf("servers are not bounded: %v", err)
+			t.Fatalf("server watch: %v", err)
 		}
 	}
 	done[0]()
@@ -78,40 +78,40 @@ func TestCallsPerSecondAreBounded(t *testing.T) {
 	l := New(Config{CallsPerSecond: 10})
 	l.now = func() time.Time { return now }
 	for i := range 20 {
-		if err := l.call(alice); err != nil {
-			t.Fatalf("call %d of the two seconds saved up: %v", i, err)
+		if err := l.allowCall(alice); err != nil {
+			t.Fatalf("burst call %d: %v", i, err)
 		}
 	}
-	err := l.call(alice)
-	refusedFor(t, err, ReasonRate)
-	if err := l.call(bob); err != nil {
-		t.Fatalf("others are counted apart: %v", err)
+	err := l.allowCall(alice)
+	wantRejected(t, err, ReasonRate)
+	if err := l.allowCall(bob); err != nil {
+		t.Fatalf("another identity: %v", err)
 	}
 	now = now.Add(time.Second)
 	for i := range 10 {
-		if err := l.call(alice); err != nil {
+		if err := l.allowCall(alice); err != nil {
 			t.Fatalf("call %d a second later: %v", i, err)
 		}
 	}
-	refusedFor(t, l.call(alice), ReasonRate)
+	wantRejected(t, l.allowCall(alice), ReasonRate)
 	for range 1000 {
-		if err := l.call(node); err != nil {
+		if err := l.allowCall(node); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-func TestIdentitiesAreForgotten(t *testing.T) {
+func TestIdleIdentityEviction(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	l := New(Config{})
 	l.now = func() time.Time { return now }
-	done, err := l.open(alice, watch)
+	done, err := l.acquireStream(alice, watch)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range 3 * maxIdentities {
 		now = now.Add(time.Millisecond)
-		if err := l.call(pki.ID{Cluster: "test", Role: pki.RoleClient, Name: fmt.Sprint("user-", i)}); err != nil {
+		if err := l.allowCall(pki.ID{Cluster: "test", Role: pki.RoleClient, Name: fmt.Sprint("user-", i)}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -119,7 +119,7 @@ func TestIdentitiesAreForgotten(t *testing.T) {
 		t.Errorf("%d identities are remembered", n)
 	}
 	if u := l.users[alice.String()]; u == nil || u.watches != 1 {
-		t.Error("an identity with an open watch was forgotten")
+		t.Error("identity with an open watch was evicted")
 	}
 	done()
 }

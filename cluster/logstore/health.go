@@ -77,14 +77,6 @@ func (s *Store) Problems() []Problem {
 	return out
 }
 
-// Healthy reports whether there are no problems, and otherwise the first message.
-func (s *Store) Healthy() (ok bool, message string) {
-	if p := s.Problems(); len(p) > 0 {
-		return false, p[0].Message
-	}
-	return true, ""
-}
-
 // A sample is one measurement of disk usage.
 type sample struct {
 	at          time.Time

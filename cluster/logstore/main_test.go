@@ -95,3 +95,11 @@ func checkEntries(t testing.TB, s *Store, first, last uint64) {
 		}
 	}
 }
+
+// Healthy reports whether s has no problems, and otherwise the first message.
+func (s *Store) Healthy() (ok bool, message string) {
+	if p := s.Problems(); len(p) > 0 {
+		return false, p[0].Message
+	}
+	return true, ""
+}

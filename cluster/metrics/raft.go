@@ -81,7 +81,7 @@ func Membership(dir *membership.Directory, manager *membership.Manager, watch *d
 	return collector(func(e emitter) {
 		e.counter("raft_membership_changes_total", "Configuration changes made as leader.", manager.Changes())
 		e.counter("raft_death_watch_elections_total", "Elections started because the leader process exited.", watch.Elections())
-		e.counter("raft_death_watch_unconfirmed_total", "Suspected leader exits that no majority confirmed.", watch.Lonely())
+		e.counter("raft_death_watch_unconfirmed_total", "Suspected leader exits that no majority confirmed.", watch.Unconfirmed())
 		offsets, _ := dir.ClockOffsets()
 		for name, offset := range offsets {
 			e.labeledGauge("clock_offset_seconds", "How far another server's wall clock is ahead.", "server", name, offset.Seconds())

@@ -52,7 +52,7 @@ func Manager(svc *managerapi.Service, broker *dns.Broker) prometheus.Collector {
 
 		snapshots := svc.Snapshots()
 		e.counters("watch_snapshots_total", "Watch snapshots, newly encoded or shared from the cache.", "outcome",
-			counts{"encoded": snapshots.Made, "shared": snapshots.Shared})
+			counts{"encoded": snapshots.Misses, "shared": snapshots.Hits})
 		e.gauge("watch_snapshots_bytes", "Size of the cached watch snapshots.", float64(snapshots.Bytes))
 		e.counters("tunnel_reported_bytes_total", "Tunnel bytes reported by agents.", "direction", directions(svc.Reported()))
 	})

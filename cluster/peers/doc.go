@@ -1,7 +1,5 @@
-// Package peers is this server's way to the others: one shared gRPC connection
-// per address, Raft's stream layer over the same port, and the follow-up of
-// what the others say about their attachments.
+// Package peers manages connections to the other servers: a gRPC connection pool,
+// Raft's stream layer, and the streams that mirror their attachments.
 //
-// It owns connections, not decisions. Everything speaks TLS with the server's
-// own certificate and accepts only the role server at the other end.
+// All connections use mutual TLS and require the server role.
 package peers

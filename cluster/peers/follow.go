@@ -8,14 +8,16 @@ import (
 	"time"
 
 	"trivet/cluster/presence"
+	"trivet/internal/retry"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
 // Target is another server.
 type Target struct{ ID, Address string }
 
-// again is the pause between two streams to one server.
-const again = 50 * time.Millisecond
+// reconnectDelay is short and constant because dial requests cannot reach a server
+// while its attachments are unknown.
+const reconnectDelay = 50 * time.Millisecond
 
 // Follower keeps a stream of attachments from every other server and feeds
 // them into a view.
@@ -25,20 +27,20 @@ type Follower struct {
 	log  *slog.Logger
 
 	mu      sync.Mutex
-	streams map[string]*followed
+	streams map[string]*serverStream
 	wg      sync.WaitGroup
 }
 
-// followed is what follows one server, by id.
-type followed struct {
+// A serverStream is the goroutine that follows one server.
+type serverStream struct {
 	address string
 	cancel  context.CancelFunc
-	gone    chan struct{}
+	done    chan struct{}
 }
 
-// NewFollower feeds view.
+// NewFollower returns a Follower that updates view.
 func NewFollower(pool *Pool, view *presence.View, log *slog.Logger) *Follower {
-	return &Follower{pool: pool, view: view, log: log, streams: make(map[string]*followed)}
+	return &Follower{pool: pool, view: view, log: log, streams: make(map[string]*serverStream)}
 }
 
 // Reconcile makes the set of followed servers equal to want. Streams end with
@@ -53,22 +55,22 @@ func (f *Follower) Reconcile(ctx context.Context, want []Target) {
 		if old != nil && old.address == t.Address {
 			continue
 		}
-		before := make(chan struct{})
+		prevDone := make(chan struct{})
 		if old == nil {
-			close(before)
+			close(prevDone)
 		} else {
 			old.cancel()
-			before = old.gone
+			prevDone = old.done
 		}
 		sctx, cancel := context.WithCancel(ctx)
-		next := &followed{address: t.Address, cancel: cancel, gone: make(chan struct{})}
+		next := &serverStream{address: t.Address, cancel: cancel, done: make(chan struct{})}
 		f.streams[t.ID] = next
 		f.wg.Add(1)
-		go f.run(sctx, t, before, next.gone)
+		go f.run(sctx, t, prevDone, next.done)
 	}
 	for id, s := range f.streams {
 		if !keep[id] {
-			// It stays in the map, ended, in case the server comes back.
+			// Keep the entry so that a later stream can wait for this one.
 			s.cancel()
 			s.address = ""
 		}
@@ -78,25 +80,22 @@ func (f *Follower) Reconcile(ctx context.Context, want []Target) {
 // Wait returns when all streams have ended.
 func (f *Follower) Wait() { f.wg.Wait() }
 
-// run begins once what followed the server before has ended, or else the drop
-// with which that ends could hit what is new.
-func (f *Follower) run(ctx context.Context, t Target, before <-chan struct{}, gone chan<- struct{}) {
+// run follows t. It first waits for the previous stream, whose final Drop could
+// otherwise erase new data.
+func (f *Follower) run(ctx context.Context, t Target, prevDone <-chan struct{}, done chan<- struct{}) {
 	defer f.wg.Done()
-	defer close(gone)
-	<-before
+	defer close(done)
+	<-prevDone
 	for ctx.Err() == nil {
 		err := f.stream(ctx, t)
 		f.view.Drop(t.ID)
 		if ctx.Err() != nil {
 			return
 		}
-		f.log.Debug("attachments of a server are unknown", "server", t.ID, "err", err)
-		pause := time.NewTimer(again)
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
+		f.log.Debug("attachment stream disconnected; retrying", "server", t.ID, "err", err)
+		if retry.Sleep(ctx, reconnectDelay) != nil {
+			return
 		}
-		pause.Stop()
 	}
 }
 
@@ -116,7 +115,7 @@ func (f *Follower) stream(ctx context.Context, t Target) error {
 			return err
 		}
 		if u.GetServerId() != t.ID {
-			return fmt.Errorf("server %s answers at %s", u.GetServerId(), t.Address)
+			return fmt.Errorf("unexpected server %s at %s", u.GetServerId(), t.Address)
 		}
 		atts := make([]presence.Attachment, 0, len(u.GetAttachments()))
 		for _, a := range u.GetAttachments() {

@@ -31,46 +31,46 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const limit = 30 * time.Second
+const testTimeout = 30 * time.Second
 
 func testContext(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// world is a CA and what it issued.
-type world struct {
+// A fixture issues certificates from a test CA.
+type fixture struct {
 	t  *testing.T
 	ca *pki.CA
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	ca, err := pki.InitCA(filepath.Join(t.TempDir(), "ca"), "test", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &world{t, ca}
+	return &fixture{t, ca}
 }
 
-func (w *world) source(role pki.Role, name string) *pki.Source {
-	w.t.Helper()
-	b, err := w.ca.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: time.Hour}, time.Now())
+func (fx *fixture) source(role pki.Role, name string) *pki.Source {
+	fx.t.Helper()
+	b, err := fx.ca.Issue(pki.Template{ID: pki.ID{Cluster: "test", Role: role, Name: name}, TTL: time.Hour}, time.Now())
 	if err != nil {
-		w.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	return pki.NewSource(b)
 }
 
 var serverOnly = []pki.Role{pki.RoleServer}
 
-func (w *world) pool() *peers.Pool {
-	p := peers.NewPool(pki.ClientConfig(w.source(pki.RoleServer, "me"), pki.Policy{ALPN: []string{"h2"}, Roles: serverOnly}))
-	w.t.Cleanup(func() { p.Close() })
+func (fx *fixture) pool() *peers.Pool {
+	p := peers.NewPool(pki.ClientConfig(fx.source(pki.RoleServer, "me"), pki.Policy{ALPN: []string{"h2"}, Roles: serverOnly}))
+	fx.t.Cleanup(func() { p.Close() })
 	return p
 }
 
-// server is another server: its main port with the peer service behind it.
+// A server runs the peer service behind a port mux.
 type server struct {
 	t        *testing.T
 	registry *presence.Registry
@@ -81,17 +81,16 @@ type server struct {
 	stop     func()
 }
 
-// serve starts a server at address (port 0: any) under an id and a boot id.
-func (w *world) serve(address, id, boot string, role pki.Role) *server {
-	w.t.Helper()
+func (fx *fixture) serve(address, id, boot string, role pki.Role) *server {
+	fx.t.Helper()
 	var ln net.Listener
 	var err error
-	wait.Until(w.t, "the port is free", func() bool {
+	wait.Until(fx.t, "the port is free", func() bool {
 		ln, err = net.Listen("tcp", address)
 		return err == nil
 	})
-	s := &server{t: w.t, registry: presence.NewRegistry(), address: ln.Addr().String()}
-	mux := portmux.New(&counting{ln, &s.conns}, pki.ServerConfig(w.source(role, id), pki.Policy{
+	s := &server{t: fx.t, registry: presence.NewRegistry(), address: ln.Addr().String()}
+	mux := portmux.New(&countingListener{ln, &s.conns}, pki.ServerConfig(fx.source(role, id), pki.Policy{
 		ALPN: []string{"h2", peers.ALPNRaft, peers.ALPNWatch}, Roles: pki.Roles(),
 	}), portmux.Options{})
 	stopping := make(chan struct{})
@@ -114,24 +113,24 @@ func (w *world) serve(address, id, boot string, role pki.Role) *server {
 		close(stopping)
 		srv.Stop()
 		if err := mux.Close(); err != nil {
-			w.t.Error(err)
+			fx.t.Error(err)
 		}
 		for range 2 {
 			if err := <-done; err != nil {
-				w.t.Error(err)
+				fx.t.Error(err)
 			}
 		}
 	}
-	w.t.Cleanup(s.stop)
+	fx.t.Cleanup(s.stop)
 	return s
 }
 
-type counting struct {
+type countingListener struct {
 	net.Listener
 	n *atomic.Int64
 }
 
-func (c *counting) Accept() (net.Conn, error) {
+func (c *countingListener) Accept() (net.Conn, error) {
 	conn, err := c.Listener.Accept()
 	if err == nil {
 		c.n.Add(1)
@@ -139,8 +138,8 @@ func (c *counting) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// hears calls an rpc that every server answers and says whether it did.
-func hears(ctx context.Context, p *peers.Pool, address string) error {
+// ping checks that the server at address responds to RPCs.
+func ping(ctx context.Context, p *peers.Pool, address string) error {
 	c, err := p.Client(address)
 	if err != nil {
 		return err
@@ -152,13 +151,13 @@ func hears(ctx context.Context, p *peers.Pool, address string) error {
 	return fmt.Errorf("unexpected: %w", err)
 }
 
-func TestPoolSharesOneConnectionAndRemakesIt(t *testing.T) {
-	w := newWorld(t)
-	s := w.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
-	p := w.pool()
+func TestPoolReusesAndReconnects(t *testing.T) {
+	fx := newFixture(t)
+	s := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
+	p := fx.pool()
 	ctx := testContext(t)
 	for range 20 {
-		if err := hears(ctx, p, s.address); err != nil {
+		if err := ping(ctx, p, s.address); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -166,19 +165,19 @@ func TestPoolSharesOneConnectionAndRemakesIt(t *testing.T) {
 		t.Errorf("%d connections were made, want 1", n)
 	}
 	s.stop()
-	if err := hears(ctx, p, s.address); errs.Code(err) != codes.Unavailable {
+	if err := ping(ctx, p, s.address); errs.Code(err) != codes.Unavailable {
 		t.Errorf("while it is down: %v, want Unavailable", err)
 	}
-	again := w.serve(s.address, "s1", "b2", pki.RoleServer)
-	wait.Until(t, "the restarted server answers", func() bool { return hears(ctx, p, again.address) == nil })
+	again := fx.serve(s.address, "s1", "b2", pki.RoleServer)
+	wait.Until(t, "the restarted server answers", func() bool { return ping(ctx, p, again.address) == nil })
 }
 
-func TestClosedPoolGivesNothing(t *testing.T) {
-	w := newWorld(t)
-	s := w.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
-	p := w.pool()
+func TestClosedPool(t *testing.T) {
+	fx := newFixture(t)
+	s := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
+	p := fx.pool()
 	ctx := testContext(t)
-	if err := hears(ctx, p, s.address); err != nil {
+	if err := ping(ctx, p, s.address); err != nil {
 		t.Fatal(err)
 	}
 	c, err := p.Client(s.address)
@@ -193,7 +192,7 @@ func TestClosedPoolGivesNothing(t *testing.T) {
 	}
 	for _, a := range []string{s.address, "127.0.0.1:1"} {
 		if _, err := p.Client(a); err == nil {
-			t.Errorf("a closed pool gives a client of %s", a)
+			t.Errorf("Client(%s) succeeded on a closed pool", a)
 		}
 	}
 	if err := p.Close(); err != nil {
@@ -201,24 +200,24 @@ func TestClosedPoolGivesNothing(t *testing.T) {
 	}
 }
 
-func TestPoolRefusesWhoIsNoServer(t *testing.T) {
-	w := newWorld(t)
-	s := w.serve("127.0.0.1:0", "node-1", "b1", pki.RoleNode)
-	if err := hears(testContext(t), w.pool(), s.address); err == nil || !strings.Contains(err.Error(), "role node") {
+func TestPoolRequiresServerRole(t *testing.T) {
+	fx := newFixture(t)
+	s := fx.serve("127.0.0.1:0", "node-1", "b1", pki.RoleNode)
+	if err := ping(testContext(t), fx.pool(), s.address); err == nil || !strings.Contains(err.Error(), "role node") {
 		t.Errorf("a node in a server's place: %v, want an error about its role", err)
 	}
 }
 
 func TestStreamLayerAndWatchReachTheirListeners(t *testing.T) {
-	w := newWorld(t)
-	s := w.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
-	conf := pki.ClientConfig(w.source(pki.RoleServer, "me"), pki.Policy{ALPN: []string{"h2"}, Roles: serverOnly})
-	layer := peers.NewStreamLayer(s.raft, conf, limit)
+	fx := newFixture(t)
+	s := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
+	conf := pki.ClientConfig(fx.source(pki.RoleServer, "me"), pki.Policy{ALPN: []string{"h2"}, Roles: serverOnly})
+	layer := peers.NewStreamLayer(s.raft, conf, testTimeout)
 	for name, c := range map[string]struct {
 		dial func() (net.Conn, error)
 		ln   net.Listener
 	}{
-		"raft":  {func() (net.Conn, error) { return layer.Dial(raft.ServerAddress(s.address), limit) }, layer},
+		"raft":  {func() (net.Conn, error) { return layer.Dial(raft.ServerAddress(s.address), testTimeout) }, layer},
 		"watch": {func() (net.Conn, error) { return peers.DialWatch(testContext(t), s.address, conf) }, s.watch},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -241,39 +240,39 @@ func TestStreamLayerAndWatchReachTheirListeners(t *testing.T) {
 			}
 		})
 	}
-	if _, err := layer.Dial("127.0.0.1:1", limit); err == nil {
-		t.Error("dialled a port where nobody listens")
+	if _, err := layer.Dial("127.0.0.1:1", testTimeout); err == nil {
+		t.Error("Dial succeeded on a closed port")
 	}
 }
 
-// following starts a follower of a pool; it ends with the test.
-type following struct {
+// A testFollower is a Follower that stops when the test ends.
+type testFollower struct {
 	*peers.Follower
 	ctx  context.Context
 	view *presence.View
 }
 
-func (w *world) follow() *following {
+func (fx *fixture) follow() *testFollower {
 	ctx, cancel := context.WithCancel(context.Background())
-	f := &following{ctx: ctx, view: presence.NewView()}
-	f.Follower = peers.NewFollower(w.pool(), f.view, slog.New(slog.DiscardHandler))
-	w.t.Cleanup(func() { cancel(); f.Wait() })
+	f := &testFollower{ctx: ctx, view: presence.NewView()}
+	f.Follower = peers.NewFollower(fx.pool(), f.view, slog.New(slog.DiscardHandler))
+	fx.t.Cleanup(func() { cancel(); f.Wait() })
 	return f
 }
 
-func (f *following) expect(t *testing.T, session string, want ...string) {
+func (f *testFollower) expect(t *testing.T, session string, want ...string) {
 	t.Helper()
 	wait.Until(t, fmt.Sprintf("dial streams of %s on %v", session, want), func() bool {
 		return slices.Equal(f.view.DialServers(session), want)
 	})
 }
 
-func TestFollowerKnowsWhatOthersHold(t *testing.T) {
-	w := newWorld(t)
-	s1 := w.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
-	s2 := w.serve("127.0.0.1:0", "s2", "b1", pki.RoleServer)
+func TestFollowerMirrorsAttachments(t *testing.T) {
+	fx := newFixture(t)
+	s1 := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
+	s2 := fx.serve("127.0.0.1:0", "s2", "b1", pki.RoleServer)
 	before := s1.registry.OpenDial("a")
-	f := w.follow()
+	f := fx.follow()
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: s1.address}, {ID: "s2", Address: s2.address}})
 	f.expect(t, "a", "s1")
 	s2.registry.OpenDial("a")
@@ -283,60 +282,59 @@ func TestFollowerKnowsWhatOthersHold(t *testing.T) {
 	s1.registry.OpenDial("b")
 	f.expect(t, "b", "s1")
 
-	// A server that is gone holds nothing; one that returns starts anew.
+	// A stopped server loses its attachments and restarts with none.
 	s1.stop()
 	f.expect(t, "b")
 	f.expect(t, "a", "s2")
-	again := w.serve(s1.address, "s1", "b2", pki.RoleServer)
+	again := fx.serve(s1.address, "s1", "b2", pki.RoleServer)
 	again.registry.OpenDial("c")
 	f.expect(t, "c", "s1")
 	f.expect(t, "b")
 
-	// One that left the configuration is forgotten, and known again if it returns.
+	// A server can be removed and added again.
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s2", Address: s2.address}})
 	f.expect(t, "c")
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: s1.address}, {ID: "s2", Address: s2.address}})
 	f.expect(t, "c", "s1")
 
-	// One that moved is followed to where it is.
-	moved := w.serve("127.0.0.1:0", "s1", "b3", pki.RoleServer)
+	// An address change takes effect.
+	moved := fx.serve("127.0.0.1:0", "s1", "b3", pki.RoleServer)
 	moved.registry.OpenDial("d")
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: moved.address}, {ID: "s2", Address: s2.address}})
 	f.expect(t, "d", "s1")
 	f.expect(t, "c")
 }
 
-// TestFollowerIgnoresWhoIsSomebodyElse: what a server says counts only under
-// the id that the configuration has at its address.
-func TestFollowerIgnoresWhoIsSomebodyElse(t *testing.T) {
-	w := newWorld(t)
-	s := w.serve("127.0.0.1:0", "s9", "b1", pki.RoleServer)
+// Reports count only if the server has the ID configured for its address.
+func TestFollowerRejectsWrongID(t *testing.T) {
+	fx := newFixture(t)
+	s := fx.serve("127.0.0.1:0", "s9", "b1", pki.RoleServer)
 	s.registry.OpenDial("a")
-	real := w.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
-	f := w.follow()
+	genuine := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
+	f := fx.follow()
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: s.address}})
-	wait.Until(t, "it was asked", func() bool { return s.conns.Load() > 0 })
-	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: real.address}})
-	real.registry.OpenDial("b")
+	wait.Until(t, "follower connected", func() bool { return s.conns.Load() > 0 })
+	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: genuine.address}})
+	genuine.registry.OpenDial("b")
 	f.expect(t, "b", "s1")
 	f.expect(t, "a")
 	if got := f.view.Servers("a"); len(got) != 0 {
-		t.Errorf("session a is said to be on %v", got)
+		t.Errorf("Servers(a) = %v, want none", got)
 	}
 }
 
-// TestManyAttachmentsTakeManyMessages: one message could not carry them all.
+// The attachments exceed the size limit of one message.
 func TestManyAttachmentsTakeManyMessages(t *testing.T) {
-	w := newWorld(t)
-	s := w.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
+	fx := newFixture(t)
+	s := fx.serve("127.0.0.1:0", "s1", "b1", pki.RoleServer)
 	const n = 50_000
 	name := func(i int) string { return fmt.Sprintf("%0100d", i) }
 	for i := range n {
 		s.registry.OpenDial(name(i))
 	}
-	f := w.follow()
+	f := fx.follow()
 	f.Reconcile(f.ctx, []peers.Target{{ID: "s1", Address: s.address}})
-	wait.Until(t, "all are known", func() bool {
+	wait.Until(t, "all attachments received", func() bool {
 		for i := 0; i < n; i += 100 {
 			if len(f.view.DialServers(name(i))) == 0 {
 				return false

@@ -15,14 +15,15 @@ import (
 	"trivet/tunnel/compat"
 )
 
-// Redials are quick because a restarted server should be found at once, and
-// capped because two cores share everything.
+// Reconnect quickly to find a restarted server, but back off enough to spare the
+// CPU.
 var connectParams = grpc.ConnectParams{
 	Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond},
 	MinConnectTimeout: time.Second,
 }
 
-// keepaliveParams notice a hung server; its own side permits them.
+// keepaliveParams detect a hung server. The servers' enforcement policy allows this
+// rate.
 var keepaliveParams = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second, PermitWithoutStream: true}
 
 // Pool keeps one connection per address.
@@ -32,7 +33,7 @@ type Pool struct {
 	conns map[string]*grpc.ClientConn
 }
 
-// NewPool makes a pool that dials with conf.
+// NewPool returns a pool that dials with conf.
 func NewPool(conf *tls.Config) *Pool {
 	return &Pool{tls: conf, conns: make(map[string]*grpc.ClientConn)}
 }
@@ -46,8 +47,8 @@ func (p *Pool) Client(address string) (peersvc.PeerClient, error) {
 	return peersvc.NewPeerClient(c), nil
 }
 
-// Conn returns the connection to the server at address, which stays the pool's. It is made
-// when first used and remade by itself.
+// Conn returns the connection to address. It connects lazily, reconnects
+// automatically and is owned by the pool.
 func (p *Pool) Conn(address string) (*grpc.ClientConn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -72,7 +73,7 @@ func (p *Pool) Conn(address string) (*grpc.ClientConn, error) {
 	return c, nil
 }
 
-// Close closes all connections; the pool gives no more.
+// Close closes all connections. Later calls to Conn fail.
 func (p *Pool) Close() error {
 	p.mu.Lock()
 	conns := p.conns

@@ -17,47 +17,44 @@ import (
 const (
 	// ALPNRaft carries Raft's own connections.
 	ALPNRaft = "trivet-raft/1"
-	// ALPNWatch carries nothing: a connection that ends says that its server
-	// ended.
+	// ALPNWatch carries the idle connections that detect a server's exit.
 	ALPNWatch = "trivet-watch/1"
 )
 
 // StreamLayer carries Raft over the main port.
 type StreamLayer struct {
 	net.Listener
-	tls  *tls.Config
-	lost time.Duration
+	tls     *tls.Config
+	timeout time.Duration
 }
 
-// LostAfter is how long Raft's connections wait for a server that does not
-// answer, at raft multiplier 1.
+// LostAfter is the dial and TCP user timeout of Raft connections at multiplier 1.
 const LostAfter = time.Second
 
-// NewStreamLayer accepts from ln (the mux's listener for ALPNRaft) and dials
-// with conf. lost bounds a dial, and how long what was sent may stay without an
-// acknowledgement by the other host. Without it a cut network would come back
-// by the kernel's schedule, which waits about as long again as the cut took.
-// A stopped process is not affected: its kernel goes on to acknowledge.
-func NewStreamLayer(ln net.Listener, conf *tls.Config, lost time.Duration) *StreamLayer {
-	return &StreamLayer{Listener: ln, tls: withALPN(conf, ALPNRaft), lost: lost}
+// NewStreamLayer returns a layer that accepts from ln and dials with conf. timeout
+// bounds dials and unacknowledged data. Without it, TCP's backoff would delay
+// recovery from a partition by about the partition's length. A paused process is
+// unaffected, because its kernel still acknowledges.
+func NewStreamLayer(ln net.Listener, conf *tls.Config, timeout time.Duration) *StreamLayer {
+	return &StreamLayer{Listener: ln, tls: withALPN(conf, ALPNRaft), timeout: timeout}
 }
 
 // Dial connects to a server's main port and completes the handshake, within
 // timeout and the layer's own bound.
 func (s *StreamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), min(timeout, s.lost))
+	ctx, cancel := context.WithTimeout(context.Background(), min(timeout, s.timeout))
 	defer cancel()
-	return dialTLS(ctx, string(address), s.tls, giveUpAfter(s.lost))
+	return dialTLS(ctx, string(address), s.tls, withUserTimeout(s.timeout))
 }
 
-// giveUpAfter has a connection end when data was not acknowledged for so long.
-func giveUpAfter(d time.Duration) func(network, address string, c syscall.RawConn) error {
+// withUserTimeout returns a dialer control function that sets TCP_USER_TIMEOUT.
+func withUserTimeout(d time.Duration) func(network, address string, c syscall.RawConn) error {
 	return func(_, _ string, c syscall.RawConn) error {
-		var set error
+		var sockErr error
 		err := c.Control(func(fd uintptr) {
-			set = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+			sockErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
 		})
-		return errors.Join(err, set)
+		return errors.Join(err, sockErr)
 	}
 }
 

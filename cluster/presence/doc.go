@@ -1,10 +1,9 @@
-// Package presence knows which peers' streams are open where.
+// Package presence tracks which sessions have open streams on which servers.
 //
-// Registry holds the streams of this server; View holds what every server
-// said about its own. Both are soft state: nothing is written to the log, and
-// after a restart the streams themselves rebuild it. A server that cannot be
-// reached has no attachments, which is why its loss must never be taken for
-// the departure of the peers that were attached to it.
+// A [Registry] holds this server's streams, and a [View] aggregates the reports of
+// all servers. Both are soft state that reconnecting streams rebuild. An
+// unreachable server has no attachments, so its loss must not be mistaken for the
+// departure of its sessions.
 //
-// All methods may be called from any goroutine; none blocks.
+// All types are safe for concurrent use.
 package presence

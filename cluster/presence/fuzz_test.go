@@ -8,17 +8,17 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// FuzzView: the view says of a session what its servers said last, whatever
-// numbers they send.
+// FuzzView checks that the view reflects each server's latest report, even with
+// invalid counts.
 func FuzzView(f *testing.F) {
 	f.Add([]byte{0, 1, 2, 3, 4, 5, 6, 7})
 	f.Add([]byte{0xf0, 0x11, 0x22, 0x33, 0x0f})
 	f.Fuzz(func(t *testing.T, data []byte) {
-		type place struct{ server, session string }
+		type key struct{ server, session string }
 		v := NewView()
-		boots, model := make(map[string]string), make(map[place]Attachment)
+		boots, model := make(map[string]string), make(map[key]Attachment)
 		forget := func(server string) {
-			maps.DeleteFunc(model, func(p place, _ Attachment) bool { return p.server == server })
+			maps.DeleteFunc(model, func(p key, _ Attachment) bool { return p.server == server })
 		}
 		for ; len(data) >= 4; data = data[4:] {
 			server, session, boot := string('a'+data[0]%3), string('x'+data[0]>>2%3), string('0'+data[0]>>4%2)
@@ -35,14 +35,14 @@ func FuzzView(f *testing.F) {
 				forget(server)
 			}
 			boots[server] = boot
-			delete(model, place{server, session})
+			delete(model, key{server, session})
 			if a.DialStreams != 0 || a.WatchStreams != 0 {
-				model[place{server, session}] = a
+				model[key{server, session}] = a
 			}
 		}
 		for _, session := range []string{"x", "y", "z"} {
 			attached, dial := []string(nil), []string{}
-			for _, p := range slices.SortedFunc(maps.Keys(model), func(a, b place) int { return int(a.server[0]) - int(b.server[0]) }) {
+			for _, p := range slices.SortedFunc(maps.Keys(model), func(a, b key) int { return int(a.server[0]) - int(b.server[0]) }) {
 				if p.session != session {
 					continue
 				}

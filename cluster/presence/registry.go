@@ -11,24 +11,24 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// dialQueue bounds the dial requests that wait for one slow dial stream. Each
-// stands for a connection that somebody holds open meanwhile.
+// dialQueue limits the requests queued per dial stream. Each represents an open
+// connection.
 const dialQueue = 256
 
 var (
-	// ErrNotAttached: this server holds no dial stream of the session.
-	ErrNotAttached = errors.New("the session has no dial stream here")
-	// ErrQueueFull: the dial stream does not drain.
-	ErrQueueFull = errors.New("the session's dial stream does not keep up")
+	// ErrNotAttached means that the session has no dial stream on this server.
+	ErrNotAttached = errors.New("session has no dial stream on this server")
+	// ErrQueueFull means that the dial stream is not draining its queue.
+	ErrQueueFull = errors.New("session's dial queue is full")
 )
 
-// Attachment says which streams of one session are open on one server.
+// An Attachment counts one session's open streams on one server.
 type Attachment struct {
 	SessionID string
-	// DialStreams say that their owner is there: all of them can carry a request
-	// to dial, but for those that OpenOwner counts. WatchStreams say neither.
+	// DialStreams show that the session's owner is connected and, unless opened by
+	// OpenOwner, carry dial requests. WatchStreams do neither.
 	DialStreams, WatchStreams int
-	// EndedByPeer: no stream is left, and the peer ended the last one itself.
+	// EndedByPeer reports that no stream remains and that the peer closed the last.
 	EndedByPeer bool
 }
 
@@ -52,8 +52,7 @@ func NewRegistry() *Registry {
 	return &Registry{sessions: make(map[string]*entry), subs: make(map[*Subscription]struct{})}
 }
 
-// Dialer is one open dial stream. Most of them have nothing to send most of
-// the time, so an empty queue takes no memory.
+// A Dialer is an open dial stream. Most are idle, so an empty queue uses no memory.
 type Dialer struct {
 	reg     *Registry
 	session string
@@ -63,10 +62,10 @@ type Dialer struct {
 	once    sync.Once
 }
 
-// Ready delivers when there is something to Take.
+// Ready returns a channel that is signaled when requests are queued.
 func (d *Dialer) Ready() <-chan struct{} { return d.ready }
 
-// Take returns what the stream has to send, oldest first.
+// Take removes and returns the queued requests, oldest first.
 func (d *Dialer) Take() []*manager.DialRequest {
 	d.reg.mu.Lock()
 	defer d.reg.mu.Unlock()
@@ -75,11 +74,11 @@ func (d *Dialer) Take() []*manager.DialRequest {
 	return out
 }
 
-// Close removes the stream; endedByPeer says that the peer, not this server,
-// ended it. Further calls do nothing.
+// Close unregisters the stream, recording whether the peer ended it. It is
+// idempotent.
 func (d *Dialer) Close(endedByPeer bool) {
 	d.once.Do(func() {
-		d.reg.change(d.session, func(e *entry) {
+		d.reg.update(d.session, func(e *entry) {
 			for i, x := range e.dials {
 				if x == d {
 					e.dials = append(e.dials[:i:i], e.dials[i+1:]...)
@@ -94,7 +93,7 @@ func (d *Dialer) Close(endedByPeer bool) {
 // OpenDial registers a dial stream of a session. The caller must Close it.
 func (r *Registry) OpenDial(session string) *Dialer {
 	d := &Dialer{reg: r, session: session, since: time.Now(), ready: make(chan struct{}, 1)}
-	r.change(session, func(e *entry) { e.dials = append(e.dials, d) })
+	r.update(session, func(e *entry) { e.dials = append(e.dials, d) })
 	return d
 }
 
@@ -104,18 +103,18 @@ func (r *Registry) OpenWatch(session string) (closeWatch func(endedByPeer bool))
 	return r.open(session, func(e *entry, n int) { e.watches += n })
 }
 
-// OpenOwner is OpenWatch for peers that have no dial stream here, because agents
-// reach them otherwise: that they are there shows by their other streams.
+// OpenOwner is like OpenWatch for clients that have no dial stream. The stream
+// counts as proof that the owner is connected.
 func (r *Registry) OpenOwner(session string) (closeWatch func(endedByPeer bool)) {
 	return r.open(session, func(e *entry, n int) { e.owners += n })
 }
 
 func (r *Registry) open(session string, count func(e *entry, n int)) func(endedByPeer bool) {
-	r.change(session, func(e *entry) { count(e, 1) })
+	r.update(session, func(e *entry) { count(e, 1) })
 	var once sync.Once
 	return func(endedByPeer bool) {
 		once.Do(func() {
-			r.change(session, func(e *entry) {
+			r.update(session, func(e *entry) {
 				count(e, -1)
 				e.ended = endedByPeer
 			})
@@ -145,9 +144,10 @@ func (r *Registry) Offer(session string, req *manager.DialRequest) error {
 	return nil
 }
 
-// AskedFor is how long a session could be asked to dial here, or not at all
-// because it never can be; false: it may have been asked elsewhere.
-func (r *Registry) AskedFor(session string) (time.Duration, bool) {
+// DialStreamAge returns the age of the session's newest dial stream, or the maximum
+// duration for an owner that takes no dial requests. It returns false if this
+// server has neither.
+func (r *Registry) DialStreamAge(session string) (time.Duration, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch e := r.sessions[session]; {
@@ -161,10 +161,10 @@ func (r *Registry) AskedFor(session string) (time.Duration, bool) {
 	return 0, false
 }
 
-// Refused counts dial requests that found a full queue.
+// Refused returns the number of dial requests rejected by a full queue.
 func (r *Registry) Refused() uint64 { return r.refused.Load() }
 
-func (r *Registry) change(session string, f func(*entry)) {
+func (r *Registry) update(session string, f func(*entry)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	e := r.sessions[session]
@@ -187,8 +187,8 @@ func (e *entry) attachment(session string) Attachment {
 	return a
 }
 
-// Subscription follows a registry. Changes of one session that come faster
-// than the subscriber reads are merged, so it holds at most one per session.
+// A Subscription receives a registry's changes, coalesced to at most one per
+// session.
 type Subscription struct {
 	reg     *Registry
 	mu      sync.Mutex
@@ -196,7 +196,7 @@ type Subscription struct {
 	wake    chan struct{}
 }
 
-// Subscribe starts with everything that is open now.
+// Subscribe returns a subscription whose first batch holds all current attachments.
 func (r *Registry) Subscribe() *Subscription {
 	s := &Subscription{reg: r, pending: make(map[string]Attachment), wake: make(chan struct{}, 1)}
 	r.mu.Lock()

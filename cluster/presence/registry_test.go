@@ -42,7 +42,7 @@ func expect(t *testing.T, s *Subscription, want ...Attachment) {
 	}
 }
 
-func TestSubscriptionStartsWithWhatIsOpenAndFollows(t *testing.T) {
+func TestSubscription(t *testing.T) {
 	r := NewRegistry()
 	d := r.OpenDial("a")
 	closeWatch := r.OpenWatch("b")
@@ -52,16 +52,16 @@ func TestSubscriptionStartsWithWhatIsOpenAndFollows(t *testing.T) {
 	second := r.OpenDial("a")
 	expect(t, s, Attachment{SessionID: "a", DialStreams: 2})
 	d.Close(true)
-	d.Close(true) // once is enough
+	d.Close(true) // idempotent
 	expect(t, s, Attachment{SessionID: "a", DialStreams: 1})
 	second.Close(true)
 	expect(t, s, Attachment{SessionID: "a", EndedByPeer: true})
 	closeWatch(false)
-	closeWatch(true) // once is enough
+	closeWatch(true) // idempotent
 	expect(t, s, Attachment{SessionID: "b"})
 }
 
-func TestEmptyRegistryTellsSoAtOnce(t *testing.T) {
+func TestSubscribeToEmptyRegistry(t *testing.T) {
 	s := NewRegistry().Subscribe()
 	defer s.Close()
 	if got := next(t, s); len(got) != 0 {
@@ -69,9 +69,8 @@ func TestEmptyRegistryTellsSoAtOnce(t *testing.T) {
 	}
 }
 
-// TestWhoEndedTheLastStream: only the last one counts, because as long as one
-// is open the peer is there.
-func TestWhoEndedTheLastStream(t *testing.T) {
+// Only the last stream to close determines EndedByPeer.
+func TestEndedByPeer(t *testing.T) {
 	for _, c := range []struct {
 		first, last, want bool
 	}{{true, true, true}, {true, false, false}, {false, true, true}, {false, false, false}} {
@@ -83,7 +82,7 @@ func TestWhoEndedTheLastStream(t *testing.T) {
 		expect(t, s, Attachment{SessionID: "a", WatchStreams: 1})
 		w(c.last)
 		expect(t, s, Attachment{SessionID: "a", EndedByPeer: c.want})
-		// A new stream is a new beginning.
+		// A new stream resets the flag.
 		r.OpenWatch("a")(false)
 		expect(t, s, Attachment{SessionID: "a"})
 		s.Close()
@@ -100,7 +99,7 @@ func TestChangesOfOneSessionMerge(t *testing.T) {
 		r.OpenWatch("b")
 	}
 	expect(t, s, Attachment{SessionID: "a", EndedByPeer: true}, Attachment{SessionID: "b", WatchStreams: 1000})
-	// A stream that came back before anybody looked was never away.
+	// A close and reopen between reads are coalesced.
 	d := r.OpenDial("c")
 	next(t, s)
 	d.Close(true)
@@ -124,13 +123,13 @@ func TestSubscriptionEndsWithItsContextAndAfterClose(t *testing.T) {
 	}
 }
 
-// request waits for the next dial request of a stream that has one at most.
-func request(t *testing.T, d *Dialer) *manager.DialRequest {
+// takeRequest waits for exactly one dial request.
+func takeRequest(t *testing.T, d *Dialer) *manager.DialRequest {
 	t.Helper()
 	select {
 	case <-d.Ready():
 	case <-testContext(t).Done():
-		t.Fatal("there is no dial request")
+		t.Fatal("timed out waiting for a dial request")
 	}
 	got := d.Take()
 	if len(got) != 1 {
@@ -158,11 +157,11 @@ func TestOffersGoToTheNewestDialStream(t *testing.T) {
 		}
 		return req
 	}
-	if want, got := offer("1"), request(t, newer); got != want {
+	if want, got := offer("1"), takeRequest(t, newer); got != want {
 		t.Errorf("the newer stream got %v, want %v", got, want)
 	}
 	newer.Close(true)
-	if want, got := offer("2"), request(t, old); got != want {
+	if want, got := offer("2"), takeRequest(t, old); got != want {
 		t.Errorf("the older stream got %v, want %v once it is the only one", got, want)
 	}
 	old.Close(true)
@@ -185,7 +184,7 @@ func TestFullQueueRefusesAndCounts(t *testing.T) {
 	if r.Refused() != 1 {
 		t.Errorf("%d refusals were counted, want 1", r.Refused())
 	}
-	// Other sessions do not notice.
+	// Other sessions are unaffected.
 	r.OpenDial("b")
 	if err := r.Offer("b", new(manager.DialRequest)); err != nil {
 		t.Error(err)
@@ -199,7 +198,7 @@ func TestFullQueueRefusesAndCounts(t *testing.T) {
 	if err := r.Offer("a", new(manager.DialRequest)); err != nil {
 		t.Errorf("after the queue drained: %v", err)
 	}
-	request(t, d)
+	takeRequest(t, d)
 }
 
 func TestConcurrentUse(t *testing.T) {
@@ -220,14 +219,14 @@ func TestConcurrentUse(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	// Everything is closed, and whatever was merged, the last word is that.
+	// The final update of each session must show it closed.
 	last := make(map[string]Attachment)
 	for _, a := range next(t, s) {
 		last[a.SessionID] = a
 	}
 	for id, a := range last {
 		if want := (Attachment{SessionID: id, EndedByPeer: true}); a != want {
-			t.Errorf("the last word on %s is %+v", id, a)
+			t.Errorf("final attachment of %s = %+v, want closed by peer", id, a)
 		}
 	}
 	if len(r.sessions) != 0 {
@@ -235,7 +234,7 @@ func TestConcurrentUse(t *testing.T) {
 	}
 }
 
-// TestOwnersWithoutADialStream are there, but cannot be asked to dial.
+// Such owners are attached but accept no dial requests.
 func TestOwnersWithoutADialStream(t *testing.T) {
 	r := NewRegistry()
 	closeOwner := r.OpenOwner("a")
@@ -248,7 +247,7 @@ func TestOwnersWithoutADialStream(t *testing.T) {
 	closeWatch := r.OpenWatch("a")
 	expect(t, s, Attachment{SessionID: "a", DialStreams: 1, WatchStreams: 1})
 	closeOwner(true)
-	closeOwner(true) // once is enough
+	closeOwner(true) // idempotent
 	expect(t, s, Attachment{SessionID: "a", WatchStreams: 1})
 	closeWatch(true)
 	expect(t, s, Attachment{SessionID: "a", EndedByPeer: true})

@@ -7,34 +7,33 @@ import (
 	"sync"
 )
 
-// Listener follows a View. Its methods are called with the view locked and
-// must not block or call back.
+// A Listener observes a View. Its methods run with the view locked and must not
+// block or call back.
 type Listener interface {
-	// SetAttachments tells what one server said; full replaces all it said before.
+	// SetAttachments delivers a server's report. A full report replaces earlier ones.
 	SetAttachments(server, boot string, full bool, atts []Attachment)
-	// DropServer tells that a server cannot be reached.
+	// DropServer reports that a server is unreachable.
 	DropServer(server string)
 }
 
-// View is what all servers said of their streams.
+// A View holds the attachments of all servers.
 type View struct {
 	mu        sync.Mutex
 	servers   map[string]*serverView
 	listener  Listener
 	broadcast chan struct{}
-	said      uint64
+	version   uint64
 }
 
 type serverView struct {
 	boot string
-	atts map[string]held
+	atts map[string]versionedAttachment
 }
 
-// held is what a server last said of a session, and when: said grows with
-// everything that is said of anybody.
-type held struct {
+// versionedAttachment is an attachment and the view's version when it was reported.
+type versionedAttachment struct {
 	Attachment
-	said uint64
+	version uint64
 }
 
 // NewView returns an empty view.
@@ -42,23 +41,23 @@ func NewView() *View {
 	return &View{servers: make(map[string]*serverView), broadcast: make(chan struct{})}
 }
 
-// Set records what a server said. A new boot id forgets what an earlier
-// incarnation said.
+// Set records a server's report. A full report or a new boot ID replaces earlier
+// ones.
 func (v *View) Set(server, boot string, full bool, atts []Attachment) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	s := v.servers[server]
 	if s == nil || s.boot != boot || full {
 		full = true
-		s = &serverView{boot: boot, atts: make(map[string]held)}
+		s = &serverView{boot: boot, atts: make(map[string]versionedAttachment)}
 		v.servers[server] = s
 	}
-	v.said++
+	v.version++
 	for _, a := range atts {
 		if a.DialStreams == 0 && a.WatchStreams == 0 {
 			delete(s.atts, a.SessionID)
 		} else {
-			s.atts[a.SessionID] = held{a, v.said}
+			s.atts[a.SessionID] = versionedAttachment{a, v.version}
 		}
 	}
 	if v.listener != nil {
@@ -67,7 +66,7 @@ func (v *View) Set(server, boot string, full bool, atts []Attachment) {
 	v.wakeLocked()
 }
 
-// Drop forgets a server that cannot be reached.
+// Drop removes an unreachable server.
 func (v *View) Drop(server string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -86,8 +85,8 @@ func (v *View) wakeLocked() {
 	v.broadcast = make(chan struct{})
 }
 
-// SetListener hands everything known to l and from then on every change; nil
-// ends that.
+// SetListener sends l the current state and all later changes. Nil removes the
+// listener.
 func (v *View) SetListener(l Listener) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -104,36 +103,36 @@ func (v *View) SetListener(l Listener) {
 	}
 }
 
-// DialServers lists the servers that hold a dial stream of the session, by id.
+// DialServers returns the sorted IDs of the servers with a dial stream for session.
 func (v *View) DialServers(session string) []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	out := make([]string, 0, len(v.servers))
-	for _, o := range v.offersLocked(session) {
-		out = append(out, o.Server)
+	for _, target := range v.targetsLocked(session) {
+		out = append(out, target.Server)
 	}
 	return out
 }
 
-// Offer is a server to which a dial request can be passed. Two of the same
-// server are equal if the server has said nothing of the session in between.
-type Offer struct {
-	Server string
-	said   uint64
+// A DialTarget is a server that can deliver a dial request. Targets for the same
+// server are equal until it reports on the session again.
+type DialTarget struct {
+	Server  string
+	version uint64
 }
 
-func (v *View) offersLocked(session string) []Offer {
-	var out []Offer
+func (v *View) targetsLocked(session string) []DialTarget {
+	var out []DialTarget
 	for id, s := range v.servers {
 		if a := s.atts[session]; a.DialStreams > 0 {
-			out = append(out, Offer{id, a.said})
+			out = append(out, DialTarget{id, a.version})
 		}
 	}
-	slices.SortFunc(out, func(a, b Offer) int { return strings.Compare(a.Server, b.Server) })
+	slices.SortFunc(out, func(a, b DialTarget) int { return strings.Compare(a.Server, b.Server) })
 	return out
 }
 
-// Servers lists the servers that hold any stream of the session, by id.
+// Servers returns the sorted IDs of the servers with any stream for session.
 func (v *View) Servers(session string) []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -147,23 +146,23 @@ func (v *View) Servers(session string) []string {
 	return out
 }
 
-// WaitOffer returns as soon as there is an offer that is not in tried. A server
-// that refused is offered again once it has said something new of the session:
-// a peer that reconnects may come back to the same one.
-func (v *View) WaitOffer(ctx context.Context, session string, tried map[Offer]bool) (Offer, error) {
+// WaitDialTarget waits for a target that is not in tried. A server becomes eligible
+// again when it reports on the session, because the peer may have reconnected to
+// it.
+func (v *View) WaitDialTarget(ctx context.Context, session string, tried map[DialTarget]bool) (DialTarget, error) {
 	for {
 		v.mu.Lock()
-		offers, changed := v.offersLocked(session), v.broadcast
+		targets, changed := v.targetsLocked(session), v.broadcast
 		v.mu.Unlock()
-		for _, o := range offers {
-			if !tried[o] {
-				return o, nil
+		for _, target := range targets {
+			if !tried[target] {
+				return target, nil
 			}
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return Offer{}, ctx.Err()
+			return DialTarget{}, ctx.Err()
 		}
 	}
 }

@@ -15,10 +15,9 @@ func dial(session string, n int) Attachment { return Attachment{SessionID: sessi
 
 func watch(session string, n int) Attachment { return Attachment{SessionID: session, WatchStreams: n} }
 
-// record is a Listener that writes down what it is told.
-type record struct{ lines []string }
+type recordingListener struct{ lines []string }
 
-func (r *record) SetAttachments(server, boot string, full bool, atts []Attachment) {
+func (r *recordingListener) SetAttachments(server, boot string, full bool, atts []Attachment) {
 	var s []string
 	for _, a := range atts {
 		s = append(s, fmt.Sprintf("%s:%d/%d/%v", a.SessionID, a.DialStreams, a.WatchStreams, a.EndedByPeer))
@@ -27,17 +26,17 @@ func (r *record) SetAttachments(server, boot string, full bool, atts []Attachmen
 	r.lines = append(r.lines, fmt.Sprint(server, " ", boot, " ", full, " ", s))
 }
 
-func (r *record) DropServer(server string) { r.lines = append(r.lines, "drop "+server) }
+func (r *recordingListener) DropServer(server string) { r.lines = append(r.lines, "drop "+server) }
 
-func (r *record) expect(t *testing.T, want ...string) {
+func (r *recordingListener) expect(t *testing.T, want ...string) {
 	t.Helper()
 	if d := cmp.Diff(want, r.lines); d != "" {
-		t.Errorf("the listener was told (-want +got):\n%s", d)
+		t.Errorf("listener calls (-want +got):\n%s", d)
 	}
 	r.lines = nil
 }
 
-func TestViewKnowsWhoIsWhere(t *testing.T) {
+func TestViewServers(t *testing.T) {
 	v := NewView()
 	v.Set("s1", "b1", true, []Attachment{dial("a", 1), watch("b", 1)})
 	v.Set("s2", "b1", true, []Attachment{dial("a", 1)})
@@ -53,16 +52,15 @@ func TestViewKnowsWhoIsWhere(t *testing.T) {
 	check("a", []string{"s1", "s2"}, []string{"s1", "s2"})
 	check("b", nil, []string{"s1"})
 	check("c", nil, nil)
-	// A delta changes what it names only.
+	// A delta affects only the listed sessions.
 	v.Set("s1", "b1", false, []Attachment{{SessionID: "a", EndedByPeer: true}})
 	check("a", []string{"s2"}, []string{"s2"})
 	check("b", nil, []string{"s1"})
-	// A full one replaces all that this server said.
+	// A full report replaces the server's attachments.
 	v.Set("s1", "b1", true, []Attachment{dial("c", 1)})
 	check("b", nil, nil)
 	check("c", []string{"s1"}, []string{"s1"})
-	// A new incarnation knows nothing of the earlier one's streams, even if it
-	// does not say so.
+	// So does a new boot ID, even in a delta.
 	v.Set("s1", "b2", false, []Attachment{dial("d", 1)})
 	check("c", nil, nil)
 	check("d", []string{"s1"}, []string{"s1"})
@@ -71,10 +69,10 @@ func TestViewKnowsWhoIsWhere(t *testing.T) {
 	check("a", []string{"s2"}, []string{"s2"})
 }
 
-func TestListenerIsToldEverything(t *testing.T) {
+func TestListener(t *testing.T) {
 	v := NewView()
 	v.Set("s1", "b1", true, []Attachment{dial("a", 1), watch("b", 2)})
-	l := new(record)
+	l := new(recordingListener)
 	v.SetListener(l)
 	l.expect(t, "s1 b1 true [a:1/0/false b:0/2/false]")
 	v.Set("s1", "b1", false, []Attachment{{SessionID: "a", EndedByPeer: true}})
@@ -82,39 +80,39 @@ func TestListenerIsToldEverything(t *testing.T) {
 	v.Set("s1", "b2", false, []Attachment{dial("a", 1)})
 	l.expect(t, "s1 b2 true [a:1/0/false]")
 	v.Drop("s1")
-	v.Drop("s1") // it is gone already
-	v.Drop("s3") // never heard of
+	v.Drop("s1") // already dropped
+	v.Drop("s3") // unknown
 	l.expect(t, "drop s1")
 	v.SetListener(nil)
 	v.Set("s1", "b2", true, nil)
 	l.expect(t)
 }
 
-func TestWaitOffer(t *testing.T) {
+func TestWaitDialTarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := NewView()
-		tried := make(map[Offer]bool)
-		wait := func() <-chan Offer {
-			out := make(chan Offer, 1)
+		tried := make(map[DialTarget]bool)
+		wait := func() <-chan DialTarget {
+			out := make(chan DialTarget, 1)
 			go func() {
-				if o, err := v.WaitOffer(t.Context(), "a", tried); err == nil {
-					out <- o
+				if target, err := v.WaitDialTarget(t.Context(), "a", tried); err == nil {
+					out <- target
 				}
 			}()
 			synctest.Wait()
 			return out
 		}
-		none := func(out <-chan Offer, why string) {
+		none := func(out <-chan DialTarget, desc string) {
 			t.Helper()
 			synctest.Wait()
 			select {
-			case o := <-out:
-				t.Fatalf("%s: offered %v", why, o)
+			case target := <-out:
+				t.Fatalf("%s: unexpected target %v", desc, target)
 			default:
 			}
 		}
 		out := wait()
-		none(out, "nobody is attached")
+		none(out, "no attachments")
 		v.Set("s1", "b1", true, []Attachment{watch("a", 1)})
 		none(out, "a watch stream cannot dial")
 		v.Set("s2", "b1", true, []Attachment{dial("other", 1)})
@@ -122,30 +120,30 @@ func TestWaitOffer(t *testing.T) {
 		v.Set("s2", "b1", false, []Attachment{dial("a", 1)})
 		first := <-out
 		if first.Server != "s2" {
-			t.Fatalf("offered %v, want s2", first)
+			t.Fatalf("target = %v, want s2", first)
 		}
 		tried[first] = true
 		out = wait()
-		none(out, "it was tried")
+		none(out, "already tried")
 		v.Set("s2", "b1", false, []Attachment{dial("other", 2)})
-		none(out, "nothing new of this session")
-		// It reconnected to the same server, faster than anybody looked.
+		none(out, "unrelated update")
+		// The peer reconnects to the same server.
 		v.Set("s2", "b1", false, []Attachment{dial("a", 1)})
 		second := <-out
 		if second.Server != "s2" || second == first {
-			t.Fatalf("offered %v, want s2 anew", second)
+			t.Fatalf("target = %v, want a new one for s2", second)
 		}
 		tried[second] = true
 		out = wait()
 		v.Set("s1", "b1", false, []Attachment{dial("a", 1)})
-		if o := <-out; o.Server != "s1" {
-			t.Fatalf("offered %v, want s1", o)
+		if target := <-out; target.Server != "s1" {
+			t.Fatalf("target = %v, want s1", target)
 		}
 		v.Drop("s1")
 		ctx, cancel := context.WithCancel(t.Context())
 		end := make(chan error, 1)
 		go func() {
-			_, err := v.WaitOffer(ctx, "a", tried)
+			_, err := v.WaitDialTarget(ctx, "a", tried)
 			end <- err
 		}()
 		synctest.Wait()

@@ -1,8 +1,7 @@
-// Package recover works on the data directory of a server that does not run:
-// it gives it another configuration when a cluster has lost its majority for
-// good, and shows its state at a point in the past.
+// Package recover provides offline tools for a stopped server's data directory:
+// forcing a new Raft configuration after permanent loss of quorum, and inspecting
+// past state.
 //
-// It refuses a directory that a process has open and one without state. Recover
-// copies the directory before it changes anything; State works on a copy of its
-// own and changes nothing.
+// Both reject a directory that is in use or has no state. [Recover] makes a backup
+// first, and [State] works on a temporary copy.
 package recover

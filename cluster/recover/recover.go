@@ -16,16 +16,15 @@ import (
 	"trivet/fsm"
 )
 
-// ErrInUse: a process has the directory open.
+// ErrInUse means that a process has the directory open.
 var ErrInUse = errors.New("the data directory is in use: stop the server first")
 
-// Recover rewrites the configuration in a server's data directory to exactly
-// these members (replica.Recover says what that loses) and returns where the
-// directory's copy of before is.
+// Recover backs up dir, forces its configuration to members and returns the
+// backup's path. See [replica.Recover] for the data that may be lost.
 func Recover(ctx context.Context, dir string, members []replica.Member, now time.Time) (backup string, err error) {
 	dir = filepath.Clean(dir)
 	backup = dir + ".backup-" + now.UTC().Format("20060102T150405Z")
-	if err := duplicate(ctx, dir, backup); err != nil {
+	if err := copyDataDir(ctx, dir, backup); err != nil {
 		return "", err
 	}
 	if err := replica.Recover(dir, members); err != nil {
@@ -34,28 +33,28 @@ func Recover(ctx context.Context, dir string, members []replica.Member, now time
 	return backup, nil
 }
 
-// State returns the state of a stopped server at a point in its past. It needs
-// room for a copy of the directory among the temporary files.
+// State returns a stopped server's state at a past point. It needs temporary space
+// for a copy of dir.
 func State(ctx context.Context, dir string, at replica.At) (*fsm.Root, error) {
 	tmp, err := os.MkdirTemp("", "trivet-state-")
 	if err != nil {
-		return nil, fmt.Errorf("make room for a copy: %w", err)
+		return nil, fmt.Errorf("create temporary directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
 	work := filepath.Join(tmp, "data")
-	if err := duplicate(ctx, filepath.Clean(dir), work); err != nil {
+	if err := copyDataDir(ctx, filepath.Clean(dir), work); err != nil {
 		return nil, err
 	}
 	return replica.Replay(work, at)
 }
 
-// duplicate copies a directory that nobody uses; to must not exist. On an error
-// nothing is left of the copy.
-func duplicate(ctx context.Context, from, to string) (err error) {
+// copyDataDir copies an unused data directory to a new path. It removes a partial
+// copy.
+func copyDataDir(ctx context.Context, from, to string) (err error) {
 	if _, err := os.Stat(filepath.Join(from, "server-id")); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %s", replica.ErrNoState, from)
 	}
-	locks, err := lock(from)
+	locks, err := lockShared(from)
 	if err != nil {
 		return err
 	}
@@ -93,9 +92,9 @@ func duplicate(ctx context.Context, from, to string) (err error) {
 	return nil
 }
 
-// lock takes a shared lock of every database in a directory, which a server
-// that runs holds alone.
-func lock(dir string) ([]*os.File, error) {
+// lockShared takes a shared lock on every database in dir. That excludes a running
+// server but, unlike fsutil's exclusive locks, not other readers.
+func lockShared(dir string) ([]*os.File, error) {
 	var files []*os.File
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() || !strings.HasSuffix(path, ".db") {

@@ -31,18 +31,18 @@ func put(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, value
 	return got.GetRevision()
 }
 
-// TestLastServerGoesOnAlone: two of three are lost for good.
-func TestLastServerGoesOnAlone(t *testing.T) {
+// Two of three servers are lost permanently.
+func TestRecoverSingleSurvivor(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), clustertest.Timeout)
 	defer cancel()
-	left := c.Leader()
-	id := left.Server.ID()
-	op := operatorsvc.NewOperatorClient(c.Conn(left, pki.RoleOperator, "op"))
+	survivor := c.Leader()
+	id := survivor.Server.ID()
+	op := operatorsvc.NewOperatorClient(c.Conn(survivor, pki.RoleOperator, "op"))
 	first := put(ctx, t, op, "one")
 	put(ctx, t, op, "two")
 	last := put(ctx, t, op, "three")
-	// Many at once, which share entries of the log.
+	// Concurrent writes share log entries.
 	var wg sync.WaitGroup
 	for i := range 64 {
 		wg.Go(func() {
@@ -52,14 +52,14 @@ func TestLastServerGoesOnAlone(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	alone := []replica.Member{{ID: id, Address: left.Address, Voter: true}}
+	members := []replica.Member{{ID: id, Address: survivor.Address, Voter: true}}
 	now := time.Unix(1, 0)
-	if _, err := recover.Recover(ctx, left.DataDir, alone, now); !errors.Is(err, recover.ErrInUse) {
-		t.Fatalf("while it runs: %v", err)
+	if _, err := recover.Recover(ctx, survivor.DataDir, members, now); !errors.Is(err, recover.ErrInUse) {
+		t.Fatalf("Recover on a running server = %v, want ErrInUse", err)
 	}
-	for _, m := range append(c.Followers(), left) {
+	for _, m := range append(c.Followers(), survivor) {
 		c.Stop(m)
-		if m != left {
+		if m != survivor {
 			c.Forget(m)
 		}
 	}
@@ -67,38 +67,38 @@ func TestLastServerGoesOnAlone(t *testing.T) {
 		at   replica.At
 		want string
 	}{{replica.At{}, "three"}, {replica.At{Revision: last}, "three"}, {replica.At{Revision: last - 1}, "two"}, {replica.At{Revision: first}, "one"}} {
-		root, err := recover.State(ctx, left.DataDir, tc.at)
+		root, err := recover.State(ctx, survivor.DataDir, tc.at)
 		if err != nil {
 			t.Fatalf("at %+v: %v", tc.at, err)
 		}
 		if row, _ := root.Config("k"); string(row.GetValue()) != tc.want {
-			t.Errorf("at %+v it was %q, want %q", tc.at, row.GetValue(), tc.want)
+			t.Errorf("value at %+v = %q, want %q", tc.at, row.GetValue(), tc.want)
 		}
 	}
 	for r := last; r < last+64; r += 7 {
-		if root, err := recover.State(ctx, left.DataDir, replica.At{Revision: r}); err != nil || root.Revision() != r {
+		if root, err := recover.State(ctx, survivor.DataDir, replica.At{Revision: r}); err != nil || root.Revision() != r {
 			t.Errorf("at revision %d: %d, %v", r, root.Revision(), err)
 		}
 	}
-	if _, err := recover.Recover(ctx, left.DataDir, []replica.Member{{ID: "other", Address: "a:1", Voter: true}}, now.Add(time.Hour)); err == nil {
+	if _, err := recover.Recover(ctx, survivor.DataDir, []replica.Member{{ID: "other", Address: "a:1", Voter: true}}, now.Add(time.Hour)); err == nil {
 		t.Error("recovered without the server itself")
 	}
-	backup, err := recover.Recover(ctx, left.DataDir, alone, now)
+	backup, err := recover.Recover(ctx, survivor.DataDir, members, now)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(backup, "server-id")); err != nil {
-		t.Errorf("the copy of before: %v", err)
+		t.Errorf("backup: %v", err)
 	}
-	c.Restart(left)
-	op = operatorsvc.NewOperatorClient(c.Conn(left, pki.RoleOperator, "op"))
+	c.Restart(survivor)
+	op = operatorsvc.NewOperatorClient(c.Conn(survivor, pki.RoleOperator, "op"))
 	if got, err := op.GetConfig(ctx, &operatorv1.GetConfigRequest{Key: "k"}); err != nil || string(got.GetValue()) != "three" {
 		t.Errorf("after the recovery: %q, %v", got.GetValue(), err)
 	}
 	put(ctx, t, op, "four")
-	// What is before the snapshot that the recovery made is in the copy only.
+	// Only the backup retains history from before the recovery.
 	if _, err := recover.State(ctx, backup, replica.At{Revision: first}); err != nil {
-		t.Errorf("the copy: %v", err)
+		t.Errorf("State(backup): %v", err)
 	}
 }
 
@@ -111,6 +111,6 @@ func TestDirectoryWithoutStateIsRefused(t *testing.T) {
 		t.Errorf("state: %v", err)
 	}
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 0 {
-		t.Errorf("something was made there: %v, %v", entries, err)
+		t.Errorf("ReadDir() = %v, %v; want empty", entries, err)
 	}
 }

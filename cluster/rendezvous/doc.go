@@ -1,12 +1,10 @@
-// Package rendezvous brings the two ends of a tunnel together, also when they
-// arrived on different servers.
+// Package rendezvous pairs the two ends of a gRPC tunnel, which may connect to
+// different servers.
 //
-// The end that arrives first waits here under the session that is expected to
-// answer and the connection's id; the server that holds that session's dial
-// stream is asked to pass a dial request on; the end that arrives second finds
-// the first one, here or, through the other servers, there. From then on
-// frames pass through compat.Relay, one in flight per direction.
+// The first end waits under the connection ID and the target session. A dial
+// request reaches that session through the server that holds its dial stream. The
+// second end then finds the first, locally or on another server, and [compat.Relay]
+// copies frames between them, one at a time per direction.
 //
-// Nothing is stored: a tunnel lives as long as the two streams and the servers
-// they pass through.
+// Nothing is replicated: a tunnel ends with its streams or their servers.
 package rendezvous

@@ -19,48 +19,45 @@ import (
 )
 
 const (
-	// maxDial bounds how long an end waits for the other one, whatever its peer
-	// asks for.
+	// maxDial and minDial clamp the dial timeout that a peer requests.
 	maxDial = 30 * time.Second
-	// minDial is for peers that ask for less than any dial takes.
 	minDial = time.Second
-	// maxWaiting bounds the ends that wait at the same time. Each holds a
-	// stream and a user's connection.
+	// maxWaiting limits the unpaired ends. Each holds a stream and a user's
+	// connection.
 	maxWaiting = 8192
-	// recentOrigins bounds what is remembered of offers that came from other
-	// servers.
+	// recentOrigins limits the dial requests whose origin server is remembered.
 	recentOrigins = 8192
 )
 
-// Peers reaches the other servers by id.
+// Peers calls other servers by ID.
 type Peers interface {
-	// Others lists the ids of the other servers.
+	// Others returns the IDs of the other servers.
 	Others() []string
-	// Offer asks a server to pass a dial request on.
+	// Offer asks a server to deliver a dial request.
 	Offer(ctx context.Context, server string, offer *peerv1.DialOffer) (delivered bool, err error)
-	// Relay joins the end that waits on a server; ErrNobodyWaits if none does.
-	// The stream's life ends with ctx or its abort.
+	// Relay connects to the end waiting on server, or returns ErrNoWaiter. The stream
+	// lasts until it is aborted or ctx is done.
 	Relay(ctx context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error)
 }
 
-// ErrNobodyWaits: no end of that connection waits on that server.
-var ErrNobodyWaits = errors.New("nobody waits for this connection here")
+// ErrNoWaiter means that no end of the connection is waiting on the server.
+var ErrNoWaiter = errors.New("no pending tunnel for this connection")
 
-// Config of an Exchange.
+// Config configures an Exchange.
 type Config struct {
-	// Self is this server's id.
+	// Self is this server's ID.
 	Self     string
 	Registry *presence.Registry
 	View     *presence.View
 	Peers    Peers
-	// Idle ends tunnels on which nothing moves.
+	// Idle sets the tunnels' idle timeouts.
 	Idle   tunnel.IdleLimits
 	Logger *slog.Logger
-	// Stopping is closed when this server is on its way out; nil means never.
+	// Stopping, if set, is closed when shutdown begins.
 	Stopping <-chan struct{}
 }
 
-// Exchange pairs tunnel ends. All methods may be called from any goroutine.
+// An Exchange pairs tunnel ends. It is safe for concurrent use.
 type Exchange struct {
 	cfg Config
 
@@ -86,7 +83,7 @@ func (x *Exchange) options(k key) compat.Options {
 	return compat.Options{Datagram: k.datagram(), Idle: x.cfg.Idle.Of(k.id.Protocol())}
 }
 
-// waiter is an end that waits; its handler takes one arrival.
+// A waiter is a tunnel's first end. It accepts one arrival.
 type waiter struct{ arrivals chan *arrival }
 
 // arrival is the second end. Its handler waits for done and then returns err.
@@ -96,12 +93,13 @@ type arrival struct {
 	err    error
 }
 
-// New makes an Exchange.
+// New returns an Exchange.
 func New(cfg Config) *Exchange {
 	return &Exchange{cfg: cfg, waiting: make(map[key]*waiter), origins: make(map[key]string)}
 }
 
-// Stats are totals since the start; Open is the number of joined tunnels now.
+// Stats holds tunnel counters. Open and Waiting are current values; the rest are
+// cumulative.
 type Stats struct {
 	Open             int64
 	Total, Failed    uint64
@@ -121,18 +119,18 @@ func (x *Exchange) Stats() Stats {
 	}
 }
 
-// By says who opened a tunnel.
-type By int
+// An Initiator is the side that opened a tunnel.
+type Initiator int
 
-// The openers: an agent for one of its visitors, or a client on its own behalf.
+// Agents open inbound tunnels and clients outbound ones.
 const (
-	ByAgent By = iota
+	ByAgent Initiator = iota
 	ByClient
 )
 
-// Await makes the end that arrived first wait for one of session, which is
-// asked to dial, and then relays between the two until the tunnel ends.
-func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.StreamInfo, session string, by By) error {
+// Await sends session a dial request, waits for its end of the tunnel, and relays
+// between it and first until the tunnel closes.
+func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.StreamInfo, session string, by Initiator) error {
 	k := key{session, info.ConnID}
 	w, err := x.register(k)
 	if err != nil {
@@ -150,7 +148,7 @@ func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.S
 	opts := x.options(k)
 	opts.Counters = &x.counters
 	if by == ByClient {
-		// The counters count from the agent's point of view.
+		// Bytes are counted from the agent's point of view.
 		st := compat.Relay(ctx, second.stream, first, opts)
 		second.err = st.ErrA
 		close(second.done)
@@ -162,8 +160,8 @@ func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.S
 	return st.ErrA
 }
 
-// DialLimit is how long an end may take to answer: what its peer asks for, within
-// bounds. Either part may be as large as a Duration can be.
+// DialLimit returns the requested dial timeout plus round-trip latency, clamped
+// without overflow.
 func DialLimit(info compat.StreamInfo) time.Duration {
 	return min(max(min(info.DialTimeout, maxDial)+min(info.RoundtripLatency, maxDial), minDial), maxDial)
 }
@@ -172,10 +170,10 @@ func (x *Exchange) register(k key) (*waiter, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if _, dup := x.waiting[k]; dup {
-		return nil, errs.New(codes.AlreadyExists, "TUNNEL_DUPLICATE", "connection %s of session %q is being established already", k.id, k.session)
+		return nil, errs.New(codes.AlreadyExists, "TUNNEL_DUPLICATE", "connection %s of session %q is already being established", k.id, k.session)
 	}
 	if len(x.waiting) >= maxWaiting {
-		return nil, errs.New(codes.ResourceExhausted, "BACKPRESSURE", "%d connections wait for their other end already", len(x.waiting)).
+		return nil, errs.New(codes.ResourceExhausted, "BACKPRESSURE", "too many pending tunnels (%d)", len(x.waiting)).
 			WithRetry(time.Second)
 	}
 	w := &waiter{arrivals: make(chan *arrival, 1)}
@@ -183,7 +181,7 @@ func (x *Exchange) register(k key) (*waiter, error) {
 	return w, nil
 }
 
-// unregister also turns away an arrival that came too late.
+// unregister removes w and rejects a late arrival.
 func (x *Exchange) unregister(k key, w *waiter) {
 	x.mu.Lock()
 	if x.waiting[k] == w {
@@ -192,15 +190,14 @@ func (x *Exchange) unregister(k key, w *waiter) {
 	x.mu.Unlock()
 	select {
 	case a := <-w.arrivals:
-		a.err = nobody(k)
+		a.err = noWaiterError(k)
 		close(a.done)
 	default:
 	}
 }
 
-// dial passes the request to a server that holds the session's dial stream, to
-// the next one (or the same again, when the session has a new stream there) if
-// that fails, and waits for the other end.
+// dial delivers the dial request, trying each server that holds a dial stream of
+// the session, and waits for the second end.
 func (x *Exchange) dial(ctx context.Context, k key, w *waiter, info compat.StreamInfo, limit time.Duration) (*arrival, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -208,11 +205,11 @@ func (x *Exchange) dial(ctx context.Context, k key, w *waiter, info compat.Strea
 		ConnId:           info.ConnID.Bytes(),
 		RoundtripLatency: int64(info.RoundtripLatency), DialTimeout: int64(info.DialTimeout),
 	}
-	tried := make(map[presence.Offer]bool)
+	tried := make(map[presence.DialTarget]bool)
 	delivered := false
 	offers := make(chan bool, 1)
 	next := func() {
-		to, err := x.cfg.View.WaitOffer(ctx, k.session, tried)
+		to, err := x.cfg.View.WaitDialTarget(ctx, k.session, tried)
 		if err != nil {
 			return
 		}
@@ -235,16 +232,15 @@ func (x *Exchange) dial(ctx context.Context, k key, w *waiter, info compat.Strea
 		case <-ctx.Done():
 			return w.orElse(x.dialError(ctx, k, delivered, limit))
 		case <-x.cfg.Stopping:
-			// The other end could not get here any more. Nothing has been read
-			// from the visitor yet, so the peer can begin again elsewhere.
+			// The second end can no longer connect. No downstream data has been read, so
+			// the peer can retry elsewhere.
 			return w.orElse(errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").
-				WithHint("ask another server"))
+				WithHint("retry on another server"))
 		}
 	}
 }
 
-// orElse returns the arrival if it has come in the same instant as the end of
-// the wait.
+// orElse returns an arrival that raced with the end of the wait, or else err.
 func (w *waiter) orElse(err error) (*arrival, error) {
 	select {
 	case a := <-w.arrivals:
@@ -263,7 +259,7 @@ func (x *Exchange) dialError(ctx context.Context, k key, delivered bool, limit t
 			k.session, k.id.Destination(), limit)
 	default:
 		return errs.New(codes.Unavailable, "OWNER_NOT_ATTACHED", "session %q has no dial stream on any server", k.session).
-			WithHint("its peer is away; the tunnel can be opened when it is back").WithRetry(time.Second)
+			WithHint("retry after the session's owner reconnects").WithRetry(time.Second)
 	}
 }
 
@@ -272,7 +268,7 @@ func (x *Exchange) offer(ctx context.Context, server, session string, req *manag
 	ok := true
 	if server == x.cfg.Self {
 		if id, err := tunnel.ParseConnID(req.GetConnId()); err == nil {
-			x.remember(key{session, id}, server)
+			x.recordOrigin(key{session, id}, server)
 		}
 		err = x.cfg.Registry.Offer(session, req)
 	} else {
@@ -285,21 +281,21 @@ func (x *Exchange) offer(ctx context.Context, server, session string, req *manag
 	return true
 }
 
-// Offered takes another server's dial request for a session attached here and
-// remembers where the other end waits.
-func (x *Exchange) Offered(offer *peerv1.DialOffer) (delivered bool, err error) {
+// HandleOffer delivers another server's dial request to a local session and records
+// its origin.
+func (x *Exchange) HandleOffer(offer *peerv1.DialOffer) (delivered bool, err error) {
 	id, err := tunnel.ParseConnID(offer.GetRequest().GetConnId())
 	if err != nil {
 		return false, errs.New(codes.InvalidArgument, "TUNNEL_MALFORMED", "dial offer: %w", err)
 	}
-	x.remember(key{offer.GetSessionId(), id}, offer.GetOrigin())
+	x.recordOrigin(key{offer.GetSessionId(), id}, offer.GetOrigin())
 	if err := x.cfg.Registry.Offer(offer.GetSessionId(), offer.GetRequest()); err != nil {
 		return false, nil
 	}
 	return true, nil
 }
 
-func (x *Exchange) remember(k key, origin string) {
+func (x *Exchange) recordOrigin(k key, origin string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if _, known := x.origins[k]; !known {
@@ -312,77 +308,76 @@ func (x *Exchange) remember(k key, origin string) {
 	x.origins[k] = origin
 }
 
-// Answer brings the end that arrived second to the one that waits and returns
-// when the tunnel has ended; false at once if no end waits on any server.
+// Answer joins second to the waiting end and returns when the tunnel closes. joined
+// is false if no server has a waiting end.
 func (x *Exchange) Answer(ctx context.Context, second compat.Stream, info compat.StreamInfo) (joined bool, err error) {
 	k := key{info.SessionID, info.ConnID}
-	if err := x.JoinHere(ctx, second, k.session, k.id); !errors.Is(err, ErrNobodyWaits) {
+	if err := x.JoinLocal(ctx, second, k.session, k.id); !errors.Is(err, ErrNoWaiter) {
 		return true, err
 	}
 	for _, server := range x.candidates(k) {
 		rctx, cancel := context.WithCancel(ctx)
-		far, err := x.cfg.Peers.Relay(rctx, server, k.session, k.id)
+		remote, err := x.cfg.Peers.Relay(rctx, server, k.session, k.id)
 		if err != nil {
 			cancel()
-			if !errors.Is(err, ErrNobodyWaits) {
-				x.cfg.Logger.Debug("a server could not be asked for a tunnel's other end", "server", server, "err", err)
+			if !errors.Is(err, ErrNoWaiter) {
+				x.cfg.Logger.Debug("failed to look up tunnel on another server", "server", server, "err", err)
 			}
 			continue
 		}
-		st := compat.Relay(ctx, second, far, x.options(k))
+		st := compat.Relay(ctx, second, remote, x.options(k))
 		cancel()
 		return true, st.ErrA
 	}
 	return false, nil
 }
 
-// WasAsked says whether a session has been asked to dial through this server: a
-// tunnel of that session and connection is the answer, and one that comes when
-// nobody waits any more is late.
-func (x *Exchange) WasAsked(session string, id tunnel.ConnID) bool {
+// DialRequested reports whether a dial request for the connection passed through
+// this server. If so, a matching tunnel answers it, possibly too late.
+func (x *Exchange) DialRequested(session string, id tunnel.ConnID) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	k := key{session, id}
 	return x.waiting[k] != nil || x.origins[k] != ""
 }
 
-// MayAnswer says whether a tunnel of a session may be the answer to a request to
-// dial. One that has had its dial stream here for longer than any request lives
-// was asked here or not at all.
+// MayAnswer reports whether a tunnel could be answering a dial request. If the
+// session's local dial stream is older than maxDial, any live request passed
+// through this server.
 func (x *Exchange) MayAnswer(session string, id tunnel.ConnID) bool {
-	if x.WasAsked(session, id) {
+	if x.DialRequested(session, id) {
 		return true
 	}
-	if since, here := x.cfg.Registry.AskedFor(session); here {
+	if since, local := x.cfg.Registry.DialStreamAge(session); local {
 		return since < maxDial
 	}
 	return len(x.cfg.View.DialServers(session)) > 0
 }
 
-// Nobody is the error of an answer that nobody waits for.
-func (x *Exchange) Nobody(info compat.StreamInfo) error {
+// RejectUnmatched counts and returns the error for an answer with no waiting end.
+func (x *Exchange) RejectUnmatched(info compat.StreamInfo) error {
 	x.failed.Add(1)
-	return nobody(key{info.SessionID, info.ConnID})
+	return noWaiterError(key{info.SessionID, info.ConnID})
 }
 
-// Waits says whether an end for session waits on this server under id.
-func (x *Exchange) Waits(session string, id tunnel.ConnID) bool {
+// HasWaiter reports whether the connection's first end is waiting on this server.
+func (x *Exchange) HasWaiter(session string, id tunnel.ConnID) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.waiting[key{session, id}] != nil
 }
 
-// JoinHere is Answer without asking other servers: ErrNobodyWaits if the end
-// does not wait here.
-func (x *Exchange) JoinHere(ctx context.Context, second compat.Stream, session string, id tunnel.ConnID) error {
+// JoinLocal is like Answer but returns [ErrNoWaiter] instead of trying other
+// servers.
+func (x *Exchange) JoinLocal(ctx context.Context, second compat.Stream, session string, id tunnel.ConnID) error {
 	k := key{session, id}
 	x.mu.Lock()
 	w := x.waiting[k]
 	if w == nil {
 		x.mu.Unlock()
-		return ErrNobodyWaits
+		return ErrNoWaiter
 	}
-	// Whoever comes first gets it; a second arrival never displaces it.
+	// The first arrival wins.
 	delete(x.waiting, k)
 	a := &arrival{stream: second, done: make(chan struct{})}
 	w.arrivals <- a
@@ -391,14 +386,13 @@ func (x *Exchange) JoinHere(ctx context.Context, second compat.Stream, session s
 	case <-a.done:
 		return a.err
 	case <-ctx.Done():
-		// Relay sees the same end and closes done; waiting for it keeps the
-		// stream alive while it is still used.
+		// Relay sees the cancellation too. The stream must stay valid until it returns.
 		<-a.done
 		return a.err
 	}
 }
 
-// candidates lists the servers to ask, the one that made the offer first.
+// candidates returns the servers to try, starting with the request's origin.
 func (x *Exchange) candidates(k key) []string {
 	x.mu.Lock()
 	origin, known := x.origins[k]
@@ -416,7 +410,7 @@ func (x *Exchange) candidates(k key) []string {
 	return out
 }
 
-func nobody(k key) error {
-	return errs.New(codes.FailedPrecondition, "TUNNEL_NO_PEER", "nobody waits for connection %s of session %q", k.id, k.session).
-		WithHint("answer a dial request within its time")
+func noWaiterError(k key) error {
+	return errs.New(codes.FailedPrecondition, "TUNNEL_NO_PEER", "no pending tunnel for connection %s of session %q", k.id, k.session).
+		WithHint("respond to the dial request before it times out")
 }

@@ -29,45 +29,45 @@ func wantError(t *testing.T, err error, code codes.Code, reason string) {
 }
 
 func TestTwoEndsOnOneServer(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		d := r.attachHere()
+	withFixture(t, func(t *testing.T, r *fixture) {
+		d := r.attachLocal()
 		id := connID(t, 1)
 		first := r.await(id, 5*time.Second)
-		req := take(t, d)
+		req := takeRequest(t, d)
 		if string(req.GetConnId()) != string(id) || req.GetDialTimeout() != int64(5*time.Second) {
 			t.Errorf("dial request %v", req)
 		}
-		first.waits()
+		first.checkRunning()
 		if s := r.Stats(); s.Waiting != 1 || s.Open != 0 {
 			t.Errorf("stats while one waits: %+v", s)
 		}
 		second := r.answer(id)
-		first.waits()
+		first.checkRunning()
 		if s := r.Stats(); s.Waiting != 0 || s.Open != 1 {
 			t.Errorf("stats while the tunnel is open: %+v", s)
 		}
-		talk(t, first, second)
+		checkRoundTrip(t, first, second)
 		if s := r.Stats(); s != (Stats{Total: 1, BytesIn: uint64(len("request")), BytesTo: uint64(len("response"))}) {
 			t.Errorf("stats at the end: %+v", s)
 		}
 	})
 }
 
-func TestNobodyAnswersInTime(t *testing.T) {
+func TestDialTimeout(t *testing.T) {
 	for name, c := range map[string]struct{ asked, want time.Duration }{
-		"the peer's own time":    {7 * time.Second, 7 * time.Second},
-		"not less than a second": {time.Millisecond, minDial},
-		"not more than 30 s":     {time.Hour, maxDial},
-		"nor with the largest":   {math.MaxInt64, maxDial},
+		"requested": {7 * time.Second, 7 * time.Second},
+		"minimum":   {time.Millisecond, minDial},
+		"maximum":   {time.Hour, maxDial},
+		"overflow":  {math.MaxInt64, maxDial},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
-				r.attachHere()
+			withFixture(t, func(t *testing.T, r *fixture) {
+				r.attachLocal()
 				begin := time.Now()
 				err := <-r.await(connID(t, 1), c.asked).result
 				wantError(t, err, codes.DeadlineExceeded, "TUNNEL_TIMEOUT")
 				if !strings.Contains(err.Error(), "timeout while establishing bidipipe") {
-					t.Errorf("%q lacks the words that published peers know", err)
+					t.Errorf("%q lacks the text that Telepresence expects", err)
 				}
 				if took := time.Since(begin); took != c.want {
 					t.Errorf("gave up after %s, want %s", took, c.want)
@@ -82,7 +82,7 @@ func TestNobodyAnswersInTime(t *testing.T) {
 	}
 }
 
-func TestLatencyAddsToTheTime(t *testing.T) {
+func TestDialLimit(t *testing.T) {
 	info := compat.StreamInfo{DialTimeout: 3 * time.Second, RoundtripLatency: 2 * time.Second}
 	if got := DialLimit(info); got != 5*time.Second {
 		t.Errorf("got %s, want 5s", got)
@@ -93,8 +93,8 @@ func TestLatencyAddsToTheTime(t *testing.T) {
 	}
 }
 
-func TestOwnerThatIsNowhereAttached(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestOwnerNotAttached(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		err := <-r.await(connID(t, 1), 2*time.Second).result
 		wantError(t, err, codes.Unavailable, "OWNER_NOT_ATTACHED")
 		if e := errs.From(err); e.Hint == "" || e.RetryAfter == 0 {
@@ -103,20 +103,20 @@ func TestOwnerThatIsNowhereAttached(t *testing.T) {
 	})
 }
 
-func TestOwnerThatAttachesWhileOneWaits(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestOwnerAttachesLate(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		first := r.await(connID(t, 1), 5*time.Second)
 		time.Sleep(4 * time.Second)
-		d := r.attachHere()
-		take(t, d)
-		talk(t, first, r.answer(connID(t, 1)))
+		d := r.attachLocal()
+		takeRequest(t, d)
+		checkRoundTrip(t, first, r.answer(connID(t, 1)))
 	})
 }
 
-// TestOfferGoesOnUntilItIsDelivered: a server that refuses, one that cannot be
-// reached, and one where the owner turns up only then.
-func TestOfferGoesOnUntilItIsDelivered(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+// The first server declines, the second is unreachable, and the owner then attaches
+// to a third.
+func TestDialRequestFailover(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		var asked []string
 		r.peers.offer = func(_ context.Context, server string, o *peerv1.DialOffer) (bool, error) {
 			asked = append(asked, server)
@@ -131,87 +131,86 @@ func TestOfferGoesOnUntilItIsDelivered(t *testing.T) {
 			}
 			return true, nil
 		}
-		r.attached("s1")
-		r.attached("s2")
+		r.setAttached("s1")
+		r.setAttached("s2")
 		first := r.await(connID(t, 1), 5*time.Second)
 		if d := cmp.Diff([]string{"s1", "s2"}, asked); d != "" {
 			t.Fatalf("asked (-want +got):\n%s", d)
 		}
-		first.waits()
-		r.attached("s3")
-		first.waits()
+		first.checkRunning()
+		r.setAttached("s3")
+		first.checkRunning()
 		if d := cmp.Diff([]string{"s1", "s2", "s3"}, asked); d != "" {
 			t.Errorf("asked (-want +got):\n%s", d)
 		}
-		// Delivered: nobody else is asked, whoever attaches.
-		r.attached("s4")
-		first.waits()
+		// After delivery, new attachments get no request.
+		r.setAttached("s4")
+		first.checkRunning()
 		if len(asked) != 3 {
 			t.Errorf("asked %v after it was delivered", asked)
 		}
-		talk(t, first, r.answer(connID(t, 1)))
+		checkRoundTrip(t, first, r.answer(connID(t, 1)))
 	})
 }
 
-// TestOwnerThatReconnectsToTheSameServer: what the view knows lags behind the
-// registry, so the first offer meets a stream that has just gone.
+// The view lags the registry, so the first attempt targets a closed stream.
 func TestOwnerThatReconnectsToTheSameServer(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.attached("self")
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.setAttached("self")
 		first := r.await(connID(t, 1), 5*time.Second)
-		first.waits()
-		d := r.attachHere()
-		take(t, d)
-		talk(t, first, r.answer(connID(t, 1)))
+		first.checkRunning()
+		d := r.attachLocal()
+		takeRequest(t, d)
+		checkRoundTrip(t, first, r.answer(connID(t, 1)))
 	})
 }
 
-func TestSecondEndThatWaitsUnderTheSameID(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		d := r.attachHere()
+func TestDuplicateConnID(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		d := r.attachLocal()
 		first := r.await(connID(t, 1), 5*time.Second)
 		wantError(t, <-r.await(connID(t, 1), 5*time.Second).result, codes.AlreadyExists, "TUNNEL_DUPLICATE")
-		first.waits()
-		// Another connection of the same session is another matter.
+		first.checkRunning()
+		// Other connections of the session are independent.
 		other := r.await(connID(t, 2), 5*time.Second)
 		<-d.Ready()
 		if got := d.Take(); len(got) != 2 {
 			t.Errorf("%d dial requests, want one of each", len(got))
 		}
-		talk(t, first, r.answer(connID(t, 1)))
-		talk(t, other, r.answer(connID(t, 2)))
-		// The id is free again.
+		checkRoundTrip(t, first, r.answer(connID(t, 1)))
+		checkRoundTrip(t, other, r.answer(connID(t, 2)))
+		// The ID can be reused.
 		again := r.await(connID(t, 1), 5*time.Second)
-		talk(t, again, r.answer(connID(t, 1)))
+		checkRoundTrip(t, again, r.answer(connID(t, 1)))
 	})
 }
 
-func TestSecondArrivalDisplacesNobody(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.attachHere()
+func TestDuplicateAnswer(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.attachLocal()
 		first := r.await(connID(t, 1), 5*time.Second)
 		second := r.answer(connID(t, 1))
 		wantError(t, <-r.answer(connID(t, 1)).result, codes.FailedPrecondition, "TUNNEL_NO_PEER")
-		talk(t, first, second)
+		checkRoundTrip(t, first, second)
 	})
 }
 
 func TestAnswerNeedsTheRightSession(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.attachHere()
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.attachLocal()
 		first := r.await(connID(t, 1), 2*time.Second)
-		thief := handle(t, func(ctx context.Context, s compat.Stream) error {
-			return answered(ctx, r.Exchange, s, compat.StreamInfo{ConnID: connID(t, 1), SessionID: "another"})
+		impostor := handle(t, func(ctx context.Context, s compat.Stream) error {
+			return answerOrReject(ctx, r.Exchange, s, compat.StreamInfo{ConnID: connID(t, 1), SessionID: "another"})
 		})
-		wantError(t, <-thief.result, codes.FailedPrecondition, "TUNNEL_NO_PEER")
-		first.waits()
-		talk(t, first, r.answer(connID(t, 1)))
+		wantError(t, <-impostor.result, codes.FailedPrecondition, "TUNNEL_NO_PEER")
+		first.checkRunning()
+		checkRoundTrip(t, first, r.answer(connID(t, 1)))
 	})
 }
 
-func TestFirstEndThatGoesAway(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.attachHere()
+func TestWaiterCanceled(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.attachLocal()
 		first := r.await(connID(t, 1), 5*time.Second)
 		first.cancel()
 		wantError(t, <-first.result, codes.Canceled, "TUNNEL_CANCELED")
@@ -222,21 +221,21 @@ func TestFirstEndThatGoesAway(t *testing.T) {
 	})
 }
 
-func TestEndThatBreaksTakesTheOtherWithIt(t *testing.T) {
+func TestDisconnectPropagates(t *testing.T) {
 	for _, which := range []string{"first", "second"} {
 		t.Run(which, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
-				r.attachHere()
+			withFixture(t, func(t *testing.T, r *fixture) {
+				r.attachLocal()
 				first := r.await(connID(t, 1), 5*time.Second)
 				second := r.answer(connID(t, 1))
-				broken, left := first, second
+				broken, survivor := first, second
 				if which == "second" {
-					broken, left = second, first
+					broken, survivor = second, first
 				}
 				broken.cancel()
-				left.expect(compat.CodeDisconnect, "")
+				survivor.expect(compat.CodeDisconnect, "")
 				<-broken.result
-				<-left.result
+				<-survivor.result
 				if s := r.Stats(); s.Open != 0 {
 					t.Errorf("stats %+v", s)
 				}
@@ -245,24 +244,23 @@ func TestEndThatBreaksTakesTheOtherWithIt(t *testing.T) {
 	}
 }
 
-// TestArrivalThatLosesTheRace: it came between the end of the wait and the
-// waiting end's departure.
+// The arrival comes after the wait ends but before the waiter unregisters.
 func TestArrivalThatLosesTheRace(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		k := key{client, connID(t, 1)}
 		w, err := r.register(k)
 		if err != nil {
 			t.Fatal(err)
 		}
-		late := handle(t, func(ctx context.Context, s compat.Stream) error { return r.JoinHere(ctx, s, k.session, k.id) })
-		late.waits()
+		late := handle(t, func(ctx context.Context, s compat.Stream) error { return r.JoinLocal(ctx, s, k.session, k.id) })
+		late.checkRunning()
 		r.unregister(k, w)
 		wantError(t, <-late.result, codes.FailedPrecondition, "TUNNEL_NO_PEER")
 	})
 }
 
-func TestTooManyWait(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestWaiterLimit(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		for i := range maxWaiting {
 			r.waiting[key{fmt.Sprint(i), connID(t, 1)}] = new(waiter)
 		}
@@ -270,26 +268,26 @@ func TestTooManyWait(t *testing.T) {
 	})
 }
 
-func TestOfferedByAnotherServer(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+func TestHandleOffer(t *testing.T) {
+	withFixture(t, func(t *testing.T, r *fixture) {
 		offer := func(origin string, port uint16) *peerv1.DialOffer {
 			return &peerv1.DialOffer{SessionId: client, Origin: origin, Request: &manager.DialRequest{ConnId: connID(t, port).Bytes()}}
 		}
-		if ok, err := r.Offered(offer("s2", 1)); ok || err != nil {
+		if ok, err := r.HandleOffer(offer("s2", 1)); ok || err != nil {
 			t.Errorf("without a dial stream: %v, %v; want not delivered", ok, err)
 		}
-		d := r.attachHere()
+		d := r.attachLocal()
 		o := offer("s2", 1)
-		if ok, err := r.Offered(o); !ok || err != nil {
+		if ok, err := r.HandleOffer(o); !ok || err != nil {
 			t.Errorf("got %v, %v; want delivered", ok, err)
 		}
-		if got := take(t, d); got != o.GetRequest() {
+		if got := takeRequest(t, d); got != o.GetRequest() {
 			t.Errorf("the stream got %v", got)
 		}
-		_, err := r.Offered(&peerv1.DialOffer{SessionId: client, Request: &manager.DialRequest{ConnId: []byte("short")}})
+		_, err := r.HandleOffer(&peerv1.DialOffer{SessionId: client, Request: &manager.DialRequest{ConnId: []byte("short")}})
 		wantError(t, err, codes.InvalidArgument, "TUNNEL_MALFORMED")
 
-		// Who made the offer is asked first for the other end, whoever fails.
+		// The origin is tried first, and failures do not stop the search.
 		var asked []string
 		r.peers.others = []string{"s1", "s2", "s3"}
 		r.peers.relay = func(_ context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error) {
@@ -300,7 +298,7 @@ func TestOfferedByAnotherServer(t *testing.T) {
 			if server == "s2" {
 				return nil, errors.New("connection refused")
 			}
-			return nil, ErrNobodyWaits
+			return nil, ErrNoWaiter
 		}
 		wantError(t, <-r.answer(connID(t, 1)).result, codes.FailedPrecondition, "TUNNEL_NO_PEER")
 		if d := cmp.Diff([]string{"s2", "s1", "s3"}, asked); d != "" {
@@ -309,27 +307,27 @@ func TestOfferedByAnotherServer(t *testing.T) {
 	})
 }
 
-func TestOriginsAreForgottenInOrder(t *testing.T) {
-	r := newRig(t)
+func TestOriginEviction(t *testing.T) {
+	r := newFixture(t)
 	k := func(i int) key { return key{fmt.Sprint(i), connID(t, 1)} }
 	for i := range recentOrigins + 10 {
-		r.remember(k(i), "s1")
-		r.remember(k(i), "s2")
+		r.recordOrigin(k(i), "s1")
+		r.recordOrigin(k(i), "s2")
 	}
 	if len(r.origins) != recentOrigins || len(r.order) != recentOrigins {
-		t.Errorf("%d origins in an order of %d are remembered, want %d", len(r.origins), len(r.order), recentOrigins)
+		t.Errorf("len(origins), len(order) = %d, %d; want %d", len(r.origins), len(r.order), recentOrigins)
 	}
 	if _, ok := r.origins[k(9)]; ok {
-		t.Error("an old one is still there")
+		t.Error("old origin was not evicted")
 	}
 	if got := r.origins[k(10)]; got != "s2" {
-		t.Errorf("the oldest that fits is %q, want what was said last", got)
+		t.Errorf("oldest retained origin = %q, want s2", got)
 	}
 }
 
 func TestDatagramTunnelsEndWhenIdle(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.attachHere()
+	withFixture(t, func(t *testing.T, r *fixture) {
+		r.attachLocal()
 		raw := slices.Clone(connID(t, 1).Bytes())
 		raw[len(raw)-1] = byte(tunnel.UDP)
 		id, err := tunnel.ParseConnID(raw)
@@ -350,13 +348,13 @@ func TestDatagramTunnelsEndWhenIdle(t *testing.T) {
 }
 
 func TestStopsWaitingForAnOffer(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		// A server that hangs takes the offer and never answers.
+	withFixture(t, func(t *testing.T, r *fixture) {
+		// Simulate a hung server.
 		r.peers.offer = func(ctx context.Context, _ string, _ *peerv1.DialOffer) (bool, error) {
 			<-ctx.Done()
 			return false, ctx.Err()
 		}
-		r.attached("s1")
+		r.setAttached("s1")
 		begin := time.Now()
 		err := <-r.await(connID(t, 1), 3*time.Second).result
 		wantError(t, err, codes.Unavailable, "OWNER_NOT_ATTACHED")

@@ -12,17 +12,15 @@ import (
 	"trivet/tunnel"
 )
 
-// asked is a call of Peer.Relay that has metadata and nothing else: a handler
-// that uses more of it has found an end that is not there.
-type asked struct {
+// metadataStream is a Peer.Relay stream that panics on any call but Context.
+type metadataStream struct {
 	peersvc.Peer_RelayServer
 	ctx context.Context
 }
 
-func (a asked) Context() context.Context { return a.ctx }
+func (a metadataStream) Context() context.Context { return a.ctx }
 
-// FuzzRelayMetadata: a server that asks for the end of a tunnel is told either
-// that the question is malformed or that nobody waits.
+// FuzzRelayMetadata checks that any metadata yields InvalidArgument or NotFound.
 func FuzzRelayMetadata(f *testing.F) {
 	f.Add("client", []byte("\x0a\x00\x00\x05\x9c\x40\x7f\x00\x00\x01\x1f\x90\x06"), true)
 	f.Add("client", make([]byte, 37), true)
@@ -40,7 +38,7 @@ func FuzzRelayMetadata(f *testing.F) {
 		} else if string(parsed.Bytes()) != string(id) {
 			t.Errorf("id %x was read as %x", id, parsed.Bytes())
 		}
-		err := x.ServeRelay(asked{ctx: metadata.NewIncomingContext(t.Context(), md)})
+		err := x.ServeRelay(metadataStream{ctx: metadata.NewIncomingContext(t.Context(), md)})
 		if errs.Code(err) != want {
 			t.Errorf("session %q, id %x: %v, want %s", session, id, err, want)
 		}

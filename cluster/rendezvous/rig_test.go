@@ -32,7 +32,7 @@ func connID(t testing.TB, port uint16) tunnel.ConnID {
 	return id
 }
 
-// scriptedPeers are the other servers, as the test wants them.
+// scriptedPeers is a fake Peers.
 type scriptedPeers struct {
 	others []string
 	offer  func(ctx context.Context, server string, offer *peerv1.DialOffer) (bool, error)
@@ -50,13 +50,13 @@ func (p *scriptedPeers) Offer(ctx context.Context, server string, offer *peerv1.
 
 func (p *scriptedPeers) Relay(ctx context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error) {
 	if p.relay == nil {
-		return nil, ErrNobodyWaits
+		return nil, ErrNoWaiter
 	}
 	return p.relay(ctx, server, session, id)
 }
 
-// rig is the exchange of the server "self" on a virtual clock.
-type rig struct {
+// A fixture is the exchange of server "self".
+type fixture struct {
 	*Exchange
 	t     *testing.T
 	reg   *presence.Registry
@@ -64,35 +64,35 @@ type rig struct {
 	peers *scriptedPeers
 }
 
-func inBubble(t *testing.T, f func(t *testing.T, r *rig)) {
-	synctest.Test(t, func(t *testing.T) { f(t, newRig(t)) })
+func withFixture(t *testing.T, f func(t *testing.T, r *fixture)) {
+	synctest.Test(t, func(t *testing.T) { f(t, newFixture(t)) })
 }
 
-func newRig(t *testing.T) *rig {
-	r := &rig{t: t, reg: presence.NewRegistry(), view: presence.NewView(), peers: new(scriptedPeers)}
+func newFixture(t *testing.T) *fixture {
+	r := &fixture{t: t, reg: presence.NewRegistry(), view: presence.NewView(), peers: new(scriptedPeers)}
 	r.Exchange = New(Config{Self: "self", Registry: r.reg, View: r.view, Peers: r.peers, Logger: slog.New(slog.DiscardHandler)})
 	return r
 }
 
-// attached tells that a server holds a dial stream of the client.
-func (r *rig) attached(server string) {
+// setAttached records in the view that server holds the client's dial stream.
+func (r *fixture) setAttached(server string) {
 	r.view.Set(server, "boot", false, []presence.Attachment{{SessionID: client, DialStreams: 1}})
 }
 
-// attachHere opens a dial stream of the client on this server.
-func (r *rig) attachHere() *presence.Dialer {
+// attachLocal opens the client's dial stream on this server.
+func (r *fixture) attachLocal() *presence.Dialer {
 	d := r.reg.OpenDial(client)
-	r.attached("self")
+	r.setAttached("self")
 	return d
 }
 
-// take waits for the next dial request of a stream.
-func take(t *testing.T, d *presence.Dialer) *manager.DialRequest {
+// takeRequest waits for exactly one dial request.
+func takeRequest(t *testing.T, d *presence.Dialer) *manager.DialRequest {
 	t.Helper()
 	select {
 	case <-d.Ready():
 	case <-t.Context().Done():
-		t.Fatal("there is no dial request")
+		t.Fatal("timed out waiting for a dial request")
 	}
 	got := d.Take()
 	if len(got) != 1 {
@@ -101,9 +101,9 @@ func take(t *testing.T, d *presence.Dialer) *manager.DialRequest {
 	return got[0]
 }
 
-// end is a peer's end of a stream whose other end a handler has. As with gRPC,
-// the stream is over when the handler returns.
-type end struct {
+// peerEnd is the caller's side of a fake stream. As in gRPC, the stream ends when
+// the handler returns.
+type peerEnd struct {
 	t        *testing.T
 	ctx      context.Context
 	cancel   context.CancelFunc
@@ -112,9 +112,9 @@ type end struct {
 }
 
 // handle runs a handler on the server's end of a new stream.
-func handle(t *testing.T, f func(ctx context.Context, s compat.Stream) error) *end {
+func handle(t *testing.T, f func(ctx context.Context, s compat.Stream) error) *peerEnd {
 	t.Helper()
-	e := &end{t: t, up: make(chan *manager.TunnelMessage), down: make(chan *manager.TunnelMessage), result: make(chan error, 1)}
+	e := &peerEnd{t: t, up: make(chan *manager.TunnelMessage), down: make(chan *manager.TunnelMessage), result: make(chan error, 1)}
 	e.ctx, e.cancel = context.WithCancel(t.Context())
 	go func() {
 		err := f(e.ctx, (*serverEnd)(e))
@@ -125,7 +125,7 @@ func handle(t *testing.T, f func(ctx context.Context, s compat.Stream) error) *e
 	return e
 }
 
-func (e *end) send(m *manager.TunnelMessage) {
+func (e *peerEnd) send(m *manager.TunnelMessage) {
 	e.t.Helper()
 	select {
 	case e.up <- m:
@@ -134,9 +134,9 @@ func (e *end) send(m *manager.TunnelMessage) {
 	}
 }
 
-func (e *end) closeSend() { close(e.up) }
+func (e *peerEnd) closeSend() { close(e.up) }
 
-func (e *end) expect(code compat.Code, body string) {
+func (e *peerEnd) expect(code compat.Code, body string) {
 	e.t.Helper()
 	select {
 	case m := <-e.down:
@@ -149,8 +149,8 @@ func (e *end) expect(code compat.Code, body string) {
 	}
 }
 
-// waits fails if the handler has returned already.
-func (e *end) waits() {
+// checkRunning fails if the handler has returned.
+func (e *peerEnd) checkRunning() {
 	e.t.Helper()
 	synctest.Wait()
 	select {
@@ -160,8 +160,8 @@ func (e *end) waits() {
 	}
 }
 
-// serverEnd is the end that the handler has.
-type serverEnd end
+// serverEnd is the handler's side of the stream.
+type serverEnd peerEnd
 
 func (s *serverEnd) Context() context.Context { return s.ctx }
 
@@ -187,22 +187,22 @@ func (s *serverEnd) Recv() (*manager.TunnelMessage, error) {
 }
 
 // await starts an end that waits for the client.
-func (r *rig) await(id tunnel.ConnID, timeout time.Duration) *end {
+func (r *fixture) await(id tunnel.ConnID, timeout time.Duration) *peerEnd {
 	return handle(r.t, func(ctx context.Context, s compat.Stream) error {
 		return r.Await(ctx, s, compat.StreamInfo{ConnID: id, SessionID: "agent", DialTimeout: timeout}, client, ByAgent)
 	})
 }
 
 // answer starts the client's end.
-func (r *rig) answer(id tunnel.ConnID) *end {
+func (r *fixture) answer(id tunnel.ConnID) *peerEnd {
 	return handle(r.t, func(ctx context.Context, s compat.Stream) error {
-		return answered(ctx, r.Exchange, s, compat.StreamInfo{ConnID: id, SessionID: client})
+		return answerOrReject(ctx, r.Exchange, s, compat.StreamInfo{ConnID: id, SessionID: client})
 	})
 }
 
-// talk sends bytes both ways with a half close in each direction, after which
-// both ends are over.
-func talk(t *testing.T, first, second *end) {
+// checkRoundTrip exchanges data, half-closes both directions and waits for both
+// handlers.
+func checkRoundTrip(t *testing.T, first, second *peerEnd) {
 	t.Helper()
 	second.send(compat.NewDialOK())
 	first.expect(compat.CodeDialOK, "")
@@ -214,17 +214,17 @@ func talk(t *testing.T, first, second *end) {
 	first.expect(compat.CodeNormal, "response")
 	second.closeSend()
 	first.expect(compat.CodeCloseSend, "")
-	for name, e := range map[string]*end{"first": first, "second": second} {
+	for name, e := range map[string]*peerEnd{"first": first, "second": second} {
 		if err := <-e.result; err != nil {
-			t.Errorf("the %s end is over with %v, want nil", name, err)
+			t.Errorf("%s handler = %v, want nil", name, err)
 		}
 	}
 }
 
-// answered is an answer, or the error of one that nobody waits for.
-func answered(ctx context.Context, x *Exchange, s compat.Stream, info compat.StreamInfo) error {
+// answerOrReject calls Answer and rejects an unmatched tunnel.
+func answerOrReject(ctx context.Context, x *Exchange, s compat.Stream, info compat.StreamInfo) error {
 	if joined, err := x.Answer(ctx, s, info); joined {
 		return err
 	}
-	return x.Nobody(info)
+	return x.RejectUnmatched(info)
 }

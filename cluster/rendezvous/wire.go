@@ -24,15 +24,15 @@ const (
 	metaFound = "trivet-found"
 )
 
-// findTimeout bounds the question to one server whether an end waits there: a
-// server that hangs must not keep the others from being asked.
+// findTimeout bounds the lookup on one server so that a hung server cannot block
+// the search.
 const findTimeout = 2 * time.Second
 
 // Directory finds the other servers.
 type Directory interface {
-	// Others lists the ids of the other servers.
+	// Others returns the IDs of the other servers.
 	Others() []string
-	// ClientOf returns a client of a server by id.
+	// ClientOf returns a client for the server with the given ID.
 	ClientOf(id string) (peersvc.PeerClient, error)
 }
 
@@ -57,7 +57,7 @@ func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(ctx, MetaSession, session, MetaConnID, string(id.Bytes())))
-	// The stream lives on, so only the answer has a limit, not the context.
+	// A context deadline would also end the established stream.
 	limit := time.AfterFunc(findTimeout, cancel)
 	stream, err := c.Relay(ctx)
 	if err != nil {
@@ -66,7 +66,7 @@ func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.
 	}
 	head, err := stream.Header()
 	if err == nil && len(head.Get(metaFound)) == 0 {
-		// No header means that the call has ended; Recv says how.
+		// Without the header the call has ended, and Recv returns its status.
 		if _, err = stream.Recv(); err == nil {
 			err = errs.New(codes.Internal, "TUNNEL_MALFORMED", "server %s sent a frame before its header", server)
 		}
@@ -77,7 +77,7 @@ func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.
 	if err != nil {
 		cancel()
 		if errs.Code(err) == codes.NotFound {
-			return nil, ErrNobodyWaits
+			return nil, ErrNoWaiter
 		}
 		return nil, fmt.Errorf("join the tunnel on server %s: %w", server, err)
 	}
@@ -92,14 +92,14 @@ func (x *Exchange) ServeRelay(stream peersvc.Peer_RelayServer) error {
 	if err != nil || session == "" {
 		return errs.New(codes.InvalidArgument, "TUNNEL_MALFORMED", "relay: session or connection id is missing or malformed")
 	}
-	if !x.Waits(session, id) {
-		return errs.New(codes.NotFound, "TUNNEL_NO_PEER", "%w", ErrNobodyWaits)
+	if !x.HasWaiter(session, id) {
+		return errs.New(codes.NotFound, "TUNNEL_NO_PEER", "%w", ErrNoWaiter)
 	}
 	if err := stream.SendHeader(metadata.Pairs(metaFound, "1")); err != nil {
 		return err
 	}
-	err = x.JoinHere(stream.Context(), stream, session, id)
-	if errors.Is(err, ErrNobodyWaits) {
+	err = x.JoinLocal(stream.Context(), stream, session, id)
+	if errors.Is(err, ErrNoWaiter) {
 		return errs.New(codes.NotFound, "TUNNEL_NO_PEER", "%w", err)
 	}
 	return err

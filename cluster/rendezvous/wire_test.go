@@ -24,17 +24,17 @@ import (
 	"trivet/tunnel/compat"
 )
 
-// site is a server with an exchange behind real gRPC.
-type site struct {
+// A testServer serves an exchange over gRPC.
+type testServer struct {
 	managersvc.UnimplementedManagerServer
 	peersvc.UnimplementedPeerServer
-	*rig
+	*fixture
 	id    string
 	conn  *grpc.ClientConn
-	other map[string]*site
+	other map[string]*testServer
 }
 
-func (s *site) Others() []string {
+func (s *testServer) Others() []string {
 	var out []string
 	for id := range s.other {
 		out = append(out, id)
@@ -42,28 +42,30 @@ func (s *site) Others() []string {
 	return out
 }
 
-func (s *site) ClientOf(id string) (peersvc.PeerClient, error) {
+func (s *testServer) ClientOf(id string) (peersvc.PeerClient, error) {
 	if o := s.other[id]; o != nil {
 		return peersvc.NewPeerClient(o.conn), nil
 	}
 	return nil, errors.New("no such server")
 }
 
-func (s *site) Dial(_ context.Context, o *peerv1.DialOffer) (*peerv1.DialOfferResponse, error) {
-	ok, err := s.Offered(o)
+func (s *testServer) Dial(_ context.Context, o *peerv1.DialOffer) (*peerv1.DialOfferResponse, error) {
+	ok, err := s.HandleOffer(o)
 	return &peerv1.DialOfferResponse{Delivered: ok}, errs.Status(err)
 }
 
-func (s *site) Relay(stream peersvc.Peer_RelayServer) error { return errs.Status(s.ServeRelay(stream)) }
+func (s *testServer) Relay(stream peersvc.Peer_RelayServer) error {
+	return errs.Status(s.ServeRelay(stream))
+}
 
-// Tunnel is the manager's, without sessions: an agent sends a second message.
-func (s *site) Tunnel(stream managersvc.Manager_TunnelServer) error {
+// Tunnel mimics the manager's handler without session checks.
+func (s *testServer) Tunnel(stream managersvc.Manager_TunnelServer) error {
 	info, err := compat.Accept(stream)
 	if err != nil {
 		return errs.Status(err)
 	}
 	if info.SessionID == client {
-		return errs.Status(answered(stream.Context(), s.Exchange, stream, info))
+		return errs.Status(answerOrReject(stream.Context(), s.Exchange, stream, info))
 	}
 	to, err := compat.ReadSession(stream)
 	if err != nil {
@@ -72,7 +74,7 @@ func (s *site) Tunnel(stream managersvc.Manager_TunnelServer) error {
 	return errs.Status(s.Await(stream.Context(), stream, info, to, ByAgent))
 }
 
-func (s *site) dial(ctx context.Context) managersvc.Manager_TunnelClient {
+func (s *testServer) dial(ctx context.Context) managersvc.Manager_TunnelClient {
 	s.t.Helper()
 	stream, err := managersvc.NewManagerClient(s.conn).Tunnel(ctx)
 	if err != nil {
@@ -81,10 +83,10 @@ func (s *site) dial(ctx context.Context) managersvc.Manager_TunnelClient {
 	return stream
 }
 
-func newSites(t *testing.T, ids ...string) map[string]*site {
-	all := make(map[string]*site)
+func newTestServers(t *testing.T, ids ...string) map[string]*testServer {
+	all := make(map[string]*testServer)
 	for _, id := range ids {
-		s := &site{rig: newRig(t), id: id, other: make(map[string]*site)}
+		s := &testServer{fixture: newFixture(t), id: id, other: make(map[string]*testServer)}
 		s.cfg.Self, s.cfg.Peers = id, WirePeers{s}
 		for oid, o := range all {
 			s.other[oid], o.other[id] = o, s
@@ -119,7 +121,7 @@ func recv(t *testing.T, s managersvc.Manager_TunnelClient, code compat.Code, bod
 	t.Helper()
 	m, err := s.Recv()
 	if err != nil {
-		t.Fatalf("instead of frame %s %q: %v", code, body, err)
+		t.Fatalf("receive frame %s %q: %v", code, body, err)
 	}
 	f, err := compat.ParseFrame(m.GetPayload())
 	if err != nil || f.Code != code || string(f.Body) != body {
@@ -127,20 +129,19 @@ func recv(t *testing.T, s managersvc.Manager_TunnelClient, code compat.Code, bod
 	}
 }
 
-// join brings the ends of one connection together, the agent's on one server,
-// the client's on another.
-func join(t *testing.T, ctx context.Context, agentAt, clientAt *site, port uint16) (agent, owner managersvc.Manager_TunnelClient) {
+// join establishes a tunnel whose ends are on different servers.
+func join(t *testing.T, ctx context.Context, agentAt, clientAt *testServer, port uint16) (agent, owner managersvc.Manager_TunnelClient) {
 	t.Helper()
 	d := clientAt.reg.OpenDial(client)
 	t.Cleanup(func() { d.Close(true) })
-	for _, s := range []*site{agentAt, clientAt} {
-		s.attached(clientAt.id)
+	for _, s := range []*testServer{agentAt, clientAt} {
+		s.setAttached(clientAt.id)
 	}
 	agent = agentAt.dial(ctx)
 	if _, err := compat.Open(ctx, agent, compat.StreamInfo{ConnID: connID(t, port), SessionID: "agent", DialTimeout: 10 * time.Second}, client); err != nil {
 		t.Fatal(err)
 	}
-	req := take(t, d)
+	req := takeRequest(t, d)
 	id, err := tunnel.ParseConnID(req.GetConnId())
 	if err != nil {
 		t.Fatal(err)
@@ -159,8 +160,8 @@ func join(t *testing.T, ctx context.Context, agentAt, clientAt *site, port uint1
 func TestTunnelBetweenServers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	sites := newSites(t, "s1", "s2", "s3")
-	agent, owner := join(t, ctx, sites["s1"], sites["s3"], 1)
+	servers := newTestServers(t, "s1", "s2", "s3")
+	agent, owner := join(t, ctx, servers["s1"], servers["s3"], 1)
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -180,7 +181,7 @@ func TestTunnelBetweenServers(t *testing.T) {
 			t.Errorf("a stream ends with %v, %v; want OK", m, err)
 		}
 	}
-	for id, s := range sites {
+	for id, s := range servers {
 		if st := s.Stats(); st.Open != 0 || st.Waiting != 0 {
 			t.Errorf("%s: stats %+v", id, st)
 		}
@@ -192,35 +193,35 @@ func TestBrokenEndBetweenServers(t *testing.T) {
 		t.Run(which, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 			defer cancel()
-			sites := newSites(t, "s1", "s2")
+			servers := newTestServers(t, "s1", "s2")
 			actx, endAgent := context.WithCancel(ctx)
 			defer endAgent()
-			agent, owner := join(t, actx, sites["s1"], sites["s2"], 1)
-			left := owner
+			agent, owner := join(t, actx, servers["s1"], servers["s2"], 1)
+			survivor := owner
 			if which == "owner" {
-				left = agent
+				survivor = agent
 				if err := owner.Send(compat.NewDisconnect()); err != nil {
 					t.Fatal(err)
 				}
 			} else if err := agent.Send(compat.NewDisconnect()); err != nil {
 				t.Fatal(err)
 			}
-			recv(t, left, compat.CodeDisconnect, "")
-			if _, err := left.Recv(); err == nil {
-				t.Error("a frame after the end")
+			recv(t, survivor, compat.CodeDisconnect, "")
+			if _, err := survivor.Recv(); err == nil {
+				t.Error("received a frame after Disconnect")
 			}
 			if ctx.Err() != nil {
-				t.Error("it took until the limit of the test")
+				t.Error("stream stayed open until the test timeout")
 			}
 		})
 	}
 }
 
-func TestNobodyWaitsOnAnyServer(t *testing.T) {
+func TestNoWaiterOnAnyServer(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	sites := newSites(t, "s1", "s2", "s3")
-	owner := sites["s1"].dial(ctx)
+	servers := newTestServers(t, "s1", "s2", "s3")
+	owner := servers["s1"].dial(ctx)
 	if _, err := compat.Open(ctx, owner, compat.StreamInfo{ConnID: connID(t, 1), SessionID: client}, ""); err != nil {
 		t.Fatal(err)
 	}
@@ -231,7 +232,7 @@ func TestNobodyWaitsOnAnyServer(t *testing.T) {
 func TestRelayWithoutSessionOrID(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	s := newSites(t, "s1")["s1"]
+	s := newTestServers(t, "s1")["s1"]
 	for _, md := range []metadata.MD{
 		{}, metadata.Pairs(MetaSession, client), metadata.Pairs(MetaSession, client, MetaConnID, "short"), metadata.Pairs(MetaConnID, string(connID(t, 1))),
 	} {
@@ -244,7 +245,7 @@ func TestRelayWithoutSessionOrID(t *testing.T) {
 	}
 }
 
-// hungServer takes a call and never answers.
+// hungServer accepts calls and never responds.
 type hungServer struct{ peersvc.PeerClient }
 
 func (hungServer) Relay(ctx context.Context, _ ...grpc.CallOption) (grpc.BidiStreamingClient[manager.TunnelMessage, manager.TunnelMessage], error) {
@@ -263,12 +264,12 @@ type hungDirectory struct{}
 func (hungDirectory) Others() []string                            { return []string{"s1"} }
 func (hungDirectory) ClientOf(string) (peersvc.PeerClient, error) { return hungServer{}, nil }
 
-func TestServerThatHangsIsGivenUp(t *testing.T) {
+func TestRelayLookupTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begin := time.Now()
 		_, err := WirePeers{hungDirectory{}}.Relay(t.Context(), "s1", client, connID(t, 1))
-		if err == nil || errors.Is(err, ErrNobodyWaits) {
-			t.Errorf("got %v, want an error that says no more than that it did not answer", err)
+		if err == nil || errors.Is(err, ErrNoWaiter) {
+			t.Errorf("Relay() = %v, want an error other than ErrNoWaiter", err)
 		}
 		if took := time.Since(begin); took != findTimeout {
 			t.Errorf("took %s, want %s", took, findTimeout)

@@ -49,7 +49,7 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	if err != nil {
 		return errs.New(codes.InvalidArgument, "BAD_CONNECTION", "destination: %w", err)
 	}
-	query := egress.Question{
+	query := egress.Request{
 		Root: s.cfg.Core.Root(), Client: client, To: to, Manages: manages,
 		Dials: func(session string) bool { return session == agent.GetId() },
 	}

@@ -29,8 +29,8 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	}
 	route := s.route(ctx, row, info.ConnID.Destination())
 	switch {
-	case s.cfg.Exchange.WasAsked(row.GetId(), info.ConnID), local && !route.Allowed:
-		return s.cfg.Exchange.Nobody(info)
+	case s.cfg.Exchange.DialRequested(row.GetId(), info.ConnID), local && !route.Allowed:
+		return s.cfg.Exchange.RejectUnmatched(info)
 	case !route.Allowed:
 		return s.cfg.Outbound.Refuse(stream, notAllowed(info.ConnID.Destination()))
 	case route.Agent != "":
@@ -47,7 +47,7 @@ func notAllowed(to netip.AddrPort) error {
 func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip.AddrPort) egress.Route {
 	root := s.cfg.Core.Root()
 	confined := authz.Confined(ctx)
-	return s.pods.Choose(egress.Question{
+	return s.pods.Choose(egress.Request{
 		Root: root, Client: row, To: to, Network: s.network(root),
 		Manages: func(ns string) bool { return confined == nil || confined.Allows(ns) },
 		Dials:   func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 },
@@ -57,11 +57,11 @@ func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip
 // agentTunnel serves an agent's tunnel, which either answers a dial request or
 // carries an inbound connection to the client named in its second message.
 func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow) error {
-	if s.cfg.Exchange.WasAsked(row.GetId(), info.ConnID) {
+	if s.cfg.Exchange.DialRequested(row.GetId(), info.ConnID) {
 		if joined, err := s.cfg.Exchange.Answer(ctx, stream, info); joined {
 			return err
 		}
-		return s.cfg.Exchange.Nobody(info)
+		return s.cfg.Exchange.RejectUnmatched(info)
 	}
 	client, other, err := compat.ReadSecond(stream)
 	if err != nil {
@@ -72,7 +72,7 @@ func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_Tun
 		if joined, err := s.cfg.Exchange.Answer(ctx, compat.Unread(stream, other), info); joined {
 			return err
 		}
-		return s.cfg.Exchange.Nobody(info)
+		return s.cfg.Exchange.RejectUnmatched(info)
 	}
 	return s.serveInbound(ctx, stream, info, row, client)
 }

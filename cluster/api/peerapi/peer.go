@@ -157,7 +157,7 @@ func newUpdate(self *peerv1.ServerInfo, full bool, atts []presence.Attachment) *
 
 // Dial delivers a dial request to a session attached to this server.
 func (s *Service) Dial(_ context.Context, offer *peerv1.DialOffer) (*peerv1.DialOfferResponse, error) {
-	ok, err := s.cfg.Exchange.Offered(offer)
+	ok, err := s.cfg.Exchange.HandleOffer(offer)
 	if err != nil {
 		return nil, err
 	}

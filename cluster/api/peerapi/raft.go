@@ -43,7 +43,7 @@ func (s *Service) ConfirmTerm(context.Context, *peerv1.ConfirmTermRequest) (*pee
 
 // Evidence exchanges observations of a leader exit.
 func (s *Service) Evidence(ctx context.Context, e *peerv1.EvidenceRequest) (*peerv1.EvidenceResponse, error) {
-	local := s.cfg.DeathWatch.Hear(ctx, deathwatch.Evidence{
+	local := s.cfg.DeathWatch.HandleEvidence(ctx, deathwatch.Evidence{
 		From: e.GetId(), Leader: e.GetLeader(), Term: e.GetTerm(), Seen: true, LastTerm: e.GetLastTerm(), LastIndex: e.GetLastIndex(),
 	})
 	return &peerv1.EvidenceResponse{
