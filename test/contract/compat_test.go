@@ -135,7 +135,7 @@ var compatCases = []assertion{
 		spec := s.lonely("one")
 		spec.Metadata = existing.Kill.Metadata()
 		_, err := m.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: s.arriveAs(m, s.user("alice")), InterceptSpec: spec})
-		s.wants(err, codes.PermissionDenied, "a client without a certificate may not end connections that others have")
+		s.wants(err, codes.PermissionDenied, "a client without a certificate may not close existing connections")
 	}},
 	{"sessions of peers with certificates are unknown", func(s *site) {
 		_, err := s.stock().Remain(s.ctx, &manager.RemainRequest{Session: s.arrive()})

@@ -160,7 +160,7 @@ func TestProcessesOfContainers(t *testing.T) {
 	f.registerNode(0, "n1", "boot", silent)
 	for (<-first.requests).GetName() != "silent" {
 	}
-	lines(0, "n1", "n1 default-0 app", "node n1 has not answered about 1 of its containers")
+	lines(0, "n1", "n1 default-0 app", "node n1 did not report 1 of its containers")
 }
 
 func TestCollectorProtocolErrors(t *testing.T) {

@@ -52,7 +52,7 @@ func (s *Service) GetKnownWorkloadKinds(context.Context, *manager.SessionInfo) (
 func (s *Service) GetLogs(context.Context, *manager.GetLogsRequest) (*manager.LogsResponse, error) {
 	return &manager.LogsResponse{
 		PodLogs: map[string]string{}, PodYaml: map[string]string{},
-		ErrMsg: "GetLogs is deprecated: collect a support bundle with `trivet bundle`, or read the logs on the agents' hosts",
+		ErrMsg: "GetLogs is deprecated: collect a support bundle with `trivet operator bundle`, or read the logs on the agents' hosts",
 	}, nil
 }
 
