@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// greeterImage is what containers run.
+	// greeterImage is the image of all test containers.
 	greeterImage = "registry.test/greeter:1"
 	// snapshotter works on every file system.
 	snapshotter = "native"
@@ -32,36 +32,36 @@ const (
 
 // Spec describes a container.
 type Spec struct {
-	// Namespace is containerd's; "" means default.
+	// Namespace is the containerd namespace. Empty means "default".
 	Namespace string
 	ID        string
 	Labels    map[string]string
-	// Extensions are kept with the container, as the CRI does.
+	// Extensions are stored with the container, like CRI metadata.
 	Extensions map[string]typeurl.Any
-	// Env is added to the greeter's. It greets with the container's id unless GREETING
-	// says otherwise.
+	// Env holds additional environment variables. GREETING defaults to the container
+	// ID.
 	Env []string
-	// Mounts are folders of the machine, by where they are in the container.
+	// Mounts maps container paths to host directories, which are mounted read-only.
 	Mounts map[string]string
 	// Port is where the greeter listens; 0 means 8080.
 	Port uint16
-	// Net is the network namespace to join, "/proc/PID/ns/net" of another container for
-	// example; "" makes a new one. HostNetwork joins that of the test.
+	// Net is the path of a network namespace to join; empty creates a new one.
+	// HostNetwork joins the test's namespace instead.
 	Net         string
 	HostNetwork bool
 }
 
-// Container is one that runs, or did.
+// Container is a container created by [Daemon.Run].
 type Container struct {
 	Spec
-	// PID is that of its process.
+	// PID is the host PID of the container's process.
 	PID int
 
 	container client.Container
 	task      client.Task
 }
 
-// greeter is the program, built once per test process.
+// greeter returns the greeter binary, which is built once per test process.
 var greeter = sync.OnceValues(func() ([]byte, error) {
 	dir, err := os.MkdirTemp("", "trivet-greeter-")
 	if err != nil {
@@ -77,7 +77,7 @@ var greeter = sync.OnceValues(func() ([]byte, error) {
 	return os.ReadFile(path)
 })
 
-// Greeter is the image that containers run.
+// Greeter returns the image that test containers run.
 func Greeter(t testing.TB) Image {
 	t.Helper()
 	program, err := greeter()
@@ -87,12 +87,12 @@ func Greeter(t testing.TB) Image {
 	return Image{Name: greeterImage, Files: map[string][]byte{"greeter": program}, Entrypoint: []string{"/greeter"}}
 }
 
-// image returns the greeter's, ready to run.
+// image returns the greeter image, importing and unpacking it if necessary.
 func (d *Daemon) image(t testing.TB, namespace string) client.Image {
 	t.Helper()
 	ctx := In(t, namespace)
 	if i, err := d.Client.GetImage(ctx, greeterImage); err == nil {
-		if err := i.Unpack(ctx, snapshotter); err != nil { // which does nothing if it is
+		if err := i.Unpack(ctx, snapshotter); err != nil { // no-op if already unpacked
 			t.Fatalf("unpack the greeter: %v", err)
 		}
 		return i
@@ -111,13 +111,13 @@ func (d *Daemon) image(t testing.TB, namespace string) client.Image {
 	return i
 }
 
-// Run starts a container. It ends with the test.
+// Run starts a container that is removed when the test ends.
 func (d *Daemon) Run(t testing.TB, s Spec) *Container {
 	t.Helper()
 	s.Namespace, s.Port = cmp.Or(s.Namespace, "default"), cmp.Or(s.Port, defaultPort)
 	image := d.image(t, s.Namespace)
 	env := append([]string{"GREETING=" + s.ID, "PORT=" + strconv.Itoa(int(s.Port))}, s.Env...)
-	// Neither runc's notes nor the control group belong to a daemon, unless they are told to.
+	// By default, runc state and cgroups are shared between daemons.
 	group := "/" + filepath.Base(d.dir) + "-" + s.ID
 	runc := &options.Options{Root: filepath.Join(d.dir, "runc")}
 	opts := []oci.SpecOpts{oci.WithImageConfig(image), oci.WithEnv(env), oci.WithCgroup(group)}
@@ -139,21 +139,21 @@ func (d *Daemon) Run(t testing.TB, s Spec) *Container {
 	}
 	container, err := d.Client.NewContainer(In(t, s.Namespace), s.ID, all...)
 	if err != nil {
-		t.Fatalf("make container %s: %v", s.ID, err)
+		t.Fatalf("create container %s: %v", s.ID, err)
 	}
 	c := &Container{Spec: s, container: container}
 	c.Start(t)
 	return c
 }
 
-// Start starts a container that was stopped: with another process, and in another
-// network namespace unless it joins one.
+// Start starts a stopped container. It gets a new process and, unless it joins one,
+// a new network namespace.
 func (c *Container) Start(t testing.TB) {
 	t.Helper()
 	ctx := In(t, c.Namespace)
 	task, err := c.container.NewTask(ctx, cio.NullIO)
 	if err != nil {
-		t.Fatalf("make a task of container %s: %v", c.ID, err)
+		t.Fatalf("create task for container %s: %v", c.ID, err)
 	}
 	if err := task.Start(ctx); err != nil {
 		t.Fatalf("start container %s: %v", c.ID, err)
@@ -161,15 +161,15 @@ func (c *Container) Start(t testing.TB) {
 	c.task, c.PID = task, int(task.Pid())
 }
 
-// Stop ends the container's process and forgets it; the container stays.
+// Stop kills and deletes the container's task but keeps the container.
 func (c *Container) Stop(t testing.TB) {
 	t.Helper()
-	if err := endTask(In(t, c.Namespace), c.container); err != nil {
+	if err := deleteTask(In(t, c.Namespace), c.container); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// Remove ends the container and removes it.
+// Remove stops and deletes the container.
 func (c *Container) Remove(t testing.TB) {
 	t.Helper()
 	if err := removeContainer(In(t, c.Namespace), c.container); err != nil {
@@ -177,8 +177,7 @@ func (c *Container) Remove(t testing.TB) {
 	}
 }
 
-// Status is what containerd says about the container's process: running, paused,
-// stopped.
+// Status returns the task status, such as "running", "paused" or "stopped".
 func (c *Container) Status(t testing.TB) string {
 	t.Helper()
 	s, err := c.task.Status(In(t, c.Namespace))
@@ -188,7 +187,7 @@ func (c *Container) Status(t testing.TB) string {
 	return string(s.Status)
 }
 
-// Pause stops the container's processes; Resume lets them go on.
+// Pause freezes the container's processes.
 func (c *Container) Pause(t testing.TB) {
 	t.Helper()
 	if err := c.task.Pause(In(t, c.Namespace)); err != nil {
@@ -196,7 +195,7 @@ func (c *Container) Pause(t testing.TB) {
 	}
 }
 
-// Resume ends a pause.
+// Resume thaws a paused container.
 func (c *Container) Resume(t testing.TB) {
 	t.Helper()
 	if err := c.task.Resume(In(t, c.Namespace)); err != nil {
@@ -204,7 +203,8 @@ func (c *Container) Resume(t testing.TB) {
 	}
 }
 
-// NetPath names the container's network namespace for as long as its process runs.
+// NetPath returns the path of the container's network namespace. It is valid while
+// the process runs.
 func (c *Container) NetPath() string { return fmt.Sprintf("/proc/%d/ns/net", c.PID) }
 
 // Net returns the container's network namespace. It is held until the test ends.

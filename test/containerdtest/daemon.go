@@ -22,11 +22,11 @@ import (
 )
 
 const (
-	// startTimeout is how long the daemon may take to answer; machines are busy.
+	// startTimeout bounds daemon startup, allowing for a loaded machine.
 	startTimeout = 60 * time.Second
-	// callTimeout bounds what a test asks of it.
-	callTimeout = 60 * time.Second
-	pollEvery   = 20 * time.Millisecond
+	// callTimeout bounds calls to the daemon.
+	callTimeout  = 60 * time.Second
+	pollInterval = 20 * time.Millisecond
 
 	namePrefix = "trivet-ctrd-"
 	configFile = "config.toml"
@@ -34,22 +34,22 @@ const (
 
 var reapOnce sync.Once
 
-// Daemon is a containerd.
+// Daemon is a containerd instance private to one test.
 type Daemon struct {
-	// Address is its socket.
+	// Address is the path of the gRPC socket.
 	Address string
-	// Client is open until the test ends, also while the daemon is away.
+	// Client stays open until the test ends, even across daemon restarts.
 	Client *client.Client
 
 	dir     string
 	lock    *os.File
 	spawner *spawn.Spawner
 	cmd     *exec.Cmd
-	ended   chan struct{} // closed when cmd has ended
+	exited  chan struct{} // closed when cmd exits
 }
 
-// settings of a daemon that shares nothing with another one.
-const settings = `version = 2
+// configTemplate confines a daemon to one directory.
+const configTemplate = `version = 2
 root = "%[1]s/root"
 state = "%[1]s/state"
 disabled_plugins = [
@@ -63,7 +63,7 @@ address = "%[1]s/c.sock"
 address = "%[1]s/c.sock.ttrpc"
 `
 
-// Require skips the test where containers cannot be run, and says why.
+// Require skips the test if this machine cannot run containers.
 func Require(t testing.TB) {
 	t.Helper()
 	netnstest.Require(t)
@@ -74,7 +74,7 @@ func Require(t testing.TB) {
 	}
 }
 
-// lookPath finds a daemon's program, which may be where a user's PATH does not lead.
+// lookPath is like exec.LookPath but also searches /usr/sbin.
 func lookPath(tool string) (string, error) {
 	path, err := exec.LookPath(tool)
 	if err != nil {
@@ -83,12 +83,13 @@ func lookPath(tool string) (string, error) {
 	return path, nil
 }
 
-// Start starts a daemon. It ends with the test, and its containers with it.
+// Start starts a daemon. The daemon and its containers are removed when the test
+// ends.
 func Start(t testing.TB) *Daemon {
 	t.Helper()
 	Require(t)
 	reapOnce.Do(func() { reap(t) })
-	// Not the test's own folder: the path of a socket has to be short.
+	// t.TempDir can exceed the length limit for socket paths.
 	dir, err := os.MkdirTemp("", namePrefix)
 	if err != nil {
 		t.Fatal(err)
@@ -102,14 +103,15 @@ func Start(t testing.TB) *Daemon {
 			t.Errorf("remove containerd and its containers: %v", err)
 		}
 	})
-	if err := os.WriteFile(filepath.Join(dir, configFile), fmt.Appendf(nil, settings, dir), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, configFile), fmt.Appendf(nil, configTemplate, dir), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	d.Launch(t)
 	return d
 }
 
-// open makes the daemon that has its things in dir, and holds that until remove.
+// open returns a Daemon for dir without starting it. It locks dir until remove is
+// called.
 func open(dir string) (*Daemon, error) {
 	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -127,28 +129,29 @@ func open(dir string) (*Daemon, error) {
 	return d, nil
 }
 
-// reap removes what test processes have left that were killed: containers outlive
-// their daemon.
+// reap cleans up after killed test processes, whose containers outlive their
+// daemon.
 func reap(t testing.TB) {
-	// A state is made after the lock.
-	left, err := filepath.Glob(filepath.Join(os.TempDir(), namePrefix+"*", "state"))
+	// The state directory is created after the lock is taken, so this cannot match a
+	// daemon that is not yet locked.
+	leftovers, err := filepath.Glob(filepath.Join(os.TempDir(), namePrefix+"*", "state"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, state := range left {
+	for _, state := range leftovers {
 		dir := filepath.Dir(state)
 		d, err := open(dir)
 		if err != nil {
-			continue // somebody's, who lives
+			continue // locked by a running test
 		}
-		t.Logf("a killed test has left %s", dir)
+		t.Logf("removing %s, left by a killed test", dir)
 		if err := d.remove(); err != nil {
 			t.Logf("remove %s: %v", dir, err)
 		}
 	}
 }
 
-// Launch starts the daemon again after Kill, and waits until it answers.
+// Launch restarts the daemon after Kill and waits until it is ready.
 func (d *Daemon) Launch(t testing.TB) {
 	t.Helper()
 	if err := d.launch(t.Context()); err != nil {
@@ -168,16 +171,16 @@ func (d *Daemon) launch(ctx context.Context) error {
 	defer log.Close()
 	cmd := exec.Command(path, "--config", filepath.Join(d.dir, configFile))
 	cmd.Stdout, cmd.Stderr = log, log
-	// It looks for runc, which may be where only root's PATH leads.
+	// runc may be installed outside the user's PATH.
 	cmd.Env = append(os.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
 	if err := d.spawner.Start(cmd, nil, syscall.SIGTERM); err != nil {
 		return fmt.Errorf("start containerd: %w", err)
 	}
-	ended := make(chan struct{})
-	d.cmd, d.ended = cmd, ended
+	exited := make(chan struct{})
+	d.cmd, d.exited = cmd, exited
 	go func() {
-		defer close(ended)
-		_ = cmd.Wait() // how it ended is in its log
+		defer close(exited)
+		_ = cmd.Wait() // failures appear in the log
 	}()
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -187,34 +190,34 @@ func (d *Daemon) launch(ctx context.Context) error {
 			return nil
 		}
 		select {
-		case <-time.After(pollEvery):
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
-			return fmt.Errorf("waited in vain for an answer of containerd: %w", err)
-		case <-ended:
-			said, _ := os.ReadFile(log.Name())
-			return fmt.Errorf("containerd has ended:\n%s", said)
+			return fmt.Errorf("wait for containerd: %w", err)
+		case <-exited:
+			output, _ := os.ReadFile(log.Name())
+			return fmt.Errorf("containerd exited:\n%s", output)
 		}
 	}
 }
 
-// running tells whether the daemon was started and has not ended.
+// running reports whether the daemon has started and not exited.
 func (d *Daemon) running() bool {
 	select {
-	case <-d.ended:
+	case <-d.exited:
 		return false
 	default:
 		return d.cmd != nil
 	}
 }
 
-// Kill ends the daemon at once; its containers go on.
+// Kill kills the daemon. Its containers keep running.
 func (d *Daemon) Kill(t testing.TB) {
 	t.Helper()
 	d.Signal(t, syscall.SIGKILL)
-	<-d.ended
+	<-d.exited
 }
 
-// Signal sends the daemon a signal: SIGSTOP makes it one that does not answer.
+// Signal sends sig to the daemon. Use SIGSTOP to make it unresponsive.
 func (d *Daemon) Signal(t testing.TB, sig syscall.Signal) {
 	t.Helper()
 	if err := d.cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -222,53 +225,53 @@ func (d *Daemon) Signal(t testing.TB, sig syscall.Signal) {
 	}
 }
 
-// In returns a context for calls to one of containerd's namespaces, which ends with
-// the test or after a minute.
+// In returns a context for calls in a containerd namespace. It is canceled after a
+// minute or when the test ends.
 func In(t testing.TB, namespace string) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
 	t.Cleanup(cancel)
 	return namespaces.WithNamespace(ctx, namespace)
 }
 
-// remove ends everything that the test did not end itself.
+// remove deletes all containers, stops the daemon and removes its directory.
 func (d *Daemon) remove() error {
-	var problems []error
+	var errs []error
 	if _, err := os.Stat(filepath.Join(d.dir, "state")); err == nil && !d.running() {
-		// Only a daemon can end the containers of one that was killed.
-		problems = append(problems, d.launch(context.Background()))
+		// Removing containers requires a running daemon.
+		errs = append(errs, d.launch(context.Background()))
 	}
 	if d.running() {
 		_ = d.cmd.Process.Signal(syscall.SIGCONT) // a test may have stopped it
-		problems = append(problems, d.clear(), d.cmd.Process.Signal(syscall.SIGTERM))
-		<-d.ended
+		errs = append(errs, d.removeContainers(), d.cmd.Process.Signal(syscall.SIGTERM))
+		<-d.exited
 	}
 	d.spawner.Close()
-	return errors.Join(append(problems, d.Client.Close(), os.RemoveAll(d.dir), d.lock.Close())...)
+	return errors.Join(append(errs, d.Client.Close(), os.RemoveAll(d.dir), d.lock.Close())...)
 }
 
-// clear removes all containers.
-func (d *Daemon) clear() error {
+// removeContainers removes the containers in all namespaces.
+func (d *Daemon) removeContainers() error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	all, err := d.Client.NamespaceService().List(ctx)
 	if err != nil {
 		return err
 	}
-	var problems []error
+	var errs []error
 	for _, ns := range all {
 		ctx := namespaces.WithNamespace(ctx, ns)
 		containers, err := d.Client.Containers(ctx)
-		problems = append(problems, err)
+		errs = append(errs, err)
 		for _, c := range containers {
-			problems = append(problems, removeContainer(ctx, c))
+			errs = append(errs, removeContainer(ctx, c))
 		}
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// removeContainer ends and removes one that may be in any state.
+// removeContainer stops and deletes c, whatever its state.
 func removeContainer(ctx context.Context, c client.Container) error {
-	err := endTask(ctx, c)
+	err := deleteTask(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -278,7 +281,7 @@ func removeContainer(ctx context.Context, c client.Container) error {
 	return nil
 }
 
-func endTask(ctx context.Context, c client.Container) error {
+func deleteTask(ctx context.Context, c client.Container) error {
 	task, err := c.Task(ctx, nil)
 	if errdefs.IsNotFound(err) {
 		return nil
@@ -287,7 +290,7 @@ func endTask(ctx context.Context, c client.Container) error {
 		return err
 	}
 	if _, err := task.Delete(ctx, client.WithProcessKill); err != nil && !errdefs.IsNotFound(err) {
-		return fmt.Errorf("end task %s: %w", c.ID(), err)
+		return fmt.Errorf("delete task %s: %w", c.ID(), err)
 	}
 	return nil
 }

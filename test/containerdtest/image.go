@@ -13,15 +13,15 @@ import (
 	"testing"
 )
 
-// Image is an image of one layer.
+// Image is a single-layer container image.
 type Image struct {
 	// Name is the reference, with registry and tag.
 	Name string
-	// Files are the layer's, by path; all of them can be executed.
+	// Files maps paths to contents. All files are executable.
 	Files map[string][]byte
-	// Entrypoint and Env are those of the image's configuration.
+	// Entrypoint and Env are copied to the image configuration.
 	Entrypoint, Env []string
-	// Architecture is this machine's if it is empty.
+	// Architecture defaults to runtime.GOARCH.
 	Architecture string
 }
 
@@ -37,7 +37,7 @@ func Digest(data []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Tar makes an archive.
+// Tar returns a tar archive of files.
 func Tar(t testing.TB, files ...File) []byte {
 	t.Helper()
 	var out bytes.Buffer
@@ -66,8 +66,8 @@ func (i Image) Layer(t testing.TB) []byte {
 	return Tar(t, files...)
 }
 
-// Config returns the image's configuration, for a layer that is diffID when it is
-// not compressed.
+// Config returns the image configuration. diffID is the digest of the uncompressed
+// layer.
 func (i Image) Config(t testing.TB, diffID string) []byte {
 	t.Helper()
 	arch := i.Architecture
@@ -81,7 +81,7 @@ func (i Image) Config(t testing.TB, diffID string) []byte {
 	})
 }
 
-// Docker returns the files of the form that `docker save` writes.
+// Docker returns the files of a `docker save` archive.
 func (i Image) Docker(t testing.TB) []File {
 	t.Helper()
 	layer := i.Layer(t)
@@ -104,7 +104,7 @@ func (i Image) OCI(t testing.TB) []File {
 	return i.Layout(t, layer, "application/vnd.oci.image.layer.v1.tar", Digest(layer))
 }
 
-// Layout returns the files of an OCI image layout with this layer, as it is stored.
+// Layout returns the files of an OCI image layout that stores layer verbatim.
 func (i Image) Layout(t testing.TB, layer []byte, mediaType, diffID string) []File {
 	t.Helper()
 	config := i.Config(t, diffID)
@@ -122,10 +122,10 @@ func (i Image) Layout(t testing.TB, layer []byte, mediaType, diffID string) []Fi
 	}
 }
 
-// Blob is the file of an OCI image layout that holds data.
+// Blob returns the OCI layout file that stores data.
 func Blob(data []byte) File { return File{"blobs/sha256/" + Digest(data), data} }
 
-// Descriptor points to data.
+// Descriptor returns an OCI descriptor for data.
 func Descriptor(mediaType string, data []byte) map[string]any {
 	return map[string]any{"mediaType": mediaType, "digest": fmt.Sprintf("sha256:%s", Digest(data)), "size": len(data)}
 }

@@ -10,39 +10,38 @@ import (
 	"github.com/containerd/errdefs"
 )
 
-// Inventory lists everything that the daemon has in a namespace, for a comparison:
-// blobs, also those that are not complete, images, leases, snapshots and containers,
-// with what they do.
+// Inventory returns a sorted list of the blobs (including partial ones), images,
+// leases, snapshots and containers in a namespace, with each container's status.
 func (d *Daemon) Inventory(t testing.TB, namespace string) []string {
 	t.Helper()
 	ctx := In(t, namespace)
 	var out []string
-	note := func(kind, what string) { out = append(out, kind+" "+what) }
+	add := func(kind, name string) { out = append(out, kind+" "+name) }
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
-			t.Fatalf("take the inventory of containerd: %v", err)
+			t.Fatalf("list containerd resources: %v", err)
 		}
 	}
 	blobs := d.Client.ContentStore()
-	check(blobs.Walk(ctx, func(i content.Info) error { note("blob", i.Digest.String()); return nil }))
-	writing, err := blobs.ListStatuses(ctx)
+	check(blobs.Walk(ctx, func(i content.Info) error { add("blob", i.Digest.String()); return nil }))
+	ingests, err := blobs.ListStatuses(ctx)
 	check(err)
-	for _, s := range writing {
-		note("half a blob", s.Ref)
+	for _, s := range ingests {
+		add("partial blob", s.Ref)
 	}
 	images, err := d.Client.ImageService().List(ctx)
 	check(err)
 	for _, i := range images {
-		note("image", i.Name+" "+i.Target.Digest.String())
+		add("image", i.Name+" "+i.Target.Digest.String())
 	}
-	held, err := d.Client.LeasesService().List(ctx)
+	leases, err := d.Client.LeasesService().List(ctx)
 	check(err)
-	for _, l := range held {
-		note("lease", l.ID)
+	for _, l := range leases {
+		add("lease", l.ID)
 	}
 	check(d.Client.SnapshotService(snapshotter).Walk(ctx, func(_ context.Context, i snapshots.Info) error {
-		note("snapshot", i.Name)
+		add("snapshot", i.Name)
 		return nil
 	}))
 	containers, err := d.Client.Containers(ctx)
@@ -50,13 +49,13 @@ func (d *Daemon) Inventory(t testing.TB, namespace string) []string {
 	for _, c := range containers {
 		task, err := c.Task(ctx, nil)
 		if errdefs.IsNotFound(err) {
-			note("container", c.ID())
+			add("container", c.ID())
 			continue
 		}
 		check(err)
 		status, err := task.Status(ctx)
 		check(err)
-		note("container", c.ID()+" "+string(status.Status))
+		add("container", c.ID()+" "+string(status.Status))
 	}
 	slices.Sort(out)
 	return out

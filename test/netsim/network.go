@@ -14,42 +14,41 @@ import (
 
 // Defaults of Options.
 const (
-	// DefaultMTU is that of Ethernet.
+	// DefaultMTU is the Ethernet MTU.
 	DefaultMTU = 1500
-	// DefaultQueue holds a second of 64 Mbit/s.
+	// DefaultQueue holds one second of traffic at 64 Mbit/s.
 	DefaultQueue = 8 << 20
 )
 
-// DefaultSubnet is where hosts live. Namespaces are closed worlds, so networks
-// of several processes do not get in each other's way.
+// DefaultSubnet is the default for Options.Subnet. Networks are isolated, so they
+// can all use the same subnet.
 var DefaultSubnet = netip.MustParsePrefix("10.78.0.0/24")
 
-// Options of a Network. The zero value is usable.
+// Options configures a Network. The zero value selects the defaults.
 type Options struct {
-	// Subnet gives the hosts their addresses, from .1 on.
+	// Subnet provides the host addresses, starting at .1.
 	Subnet netip.Prefix
-	// MTU of the devices, bytes.
+	// MTU is the device MTU in bytes.
 	MTU int
-	// Queue bounds what waits on one directed pair, in bytes.
+	// Queue is the queue limit per direction, in bytes.
 	Queue int
-	// Seed of loss and jitter. Equal seeds and equal packets give equal fates.
+	// Seed makes loss and jitter reproducible for a given packet sequence.
 	Seed uint64
 }
 
 // Host is one namespace of a Network.
 type Host struct {
 	Name string
-	// Addr is its address in the network.
+	// Addr is the host's IPv4 address.
 	Addr netip.Addr
-	// NS belongs to the Network: it is closed with it.
+	// NS is owned and closed by the Network.
 	NS *netns.Handle
 
 	tun   *os.File
 	paths map[netip.Addr]*path // by destination; guarded by Network.mu
 }
 
-// Network carries packets between its hosts. Make it with New, end it with
-// Close.
+// Network forwards packets between its hosts.
 type Network struct {
 	opts  Options
 	stop  chan struct{}
@@ -63,7 +62,7 @@ type Network struct {
 	closed bool           // guarded by mu
 }
 
-// New makes a network without hosts.
+// New returns an empty network. The caller must close it.
 func New(o Options) *Network {
 	if !o.Subnet.IsValid() {
 		o.Subnet = DefaultSubnet
@@ -77,8 +76,8 @@ func New(o Options) *Network {
 	return &Network{opts: o, stop: make(chan struct{}), paths: make(map[Pair]*path), next: o.Subnet.Masked().Addr().Next()}
 }
 
-// Add makes a namespace with the next address of the subnet and joins it to
-// all hosts that are there. Names are unique.
+// Add creates a host with the next free address and connects it to all existing
+// hosts. The name must be unique.
 func (n *Network) Add(name string) (*Host, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -87,11 +86,11 @@ func (n *Network) Add(name string) (*Host, error) {
 	}
 	for _, h := range n.hosts {
 		if h.Name == name {
-			return nil, fmt.Errorf("add host %s: there is one of that name", name)
+			return nil, fmt.Errorf("add host %s: name already in use", name)
 		}
 	}
 	if !n.opts.Subnet.Contains(n.next) {
-		return nil, fmt.Errorf("add host %s: the subnet %v is full", name, n.opts.Subnet)
+		return nil, fmt.Errorf("add host %s: subnet %v is full", name, n.opts.Subnet)
 	}
 	ns, err := netns.New()
 	if err != nil {
@@ -103,24 +102,24 @@ func (n *Network) Add(name string) (*Host, error) {
 	}
 	n.next = n.next.Next()
 	for _, other := range n.hosts {
-		n.join(h, other)
-		n.join(other, h)
+		n.addPath(h, other)
+		n.addPath(other, h)
 	}
 	n.hosts = append(n.hosts, h)
-	n.wg.Go(func() { n.read(h) })
+	n.wg.Go(func() { n.readLoop(h) })
 	return h, nil
 }
 
-// join makes the path from one host to another. n.mu is held.
-func (n *Network) join(from, to *Host) {
+// addPath creates the path from one host to another. n.mu must be held.
+func (n *Network) addPath(from, to *Host) {
 	p := &path{
-		out: to.tun, bound: n.opts.Queue, wake: make(chan struct{}, 1), stop: n.stop,
+		out: to.tun, maxBytes: n.opts.Queue, wake: make(chan struct{}, 1), stop: n.stop,
 		rnd: rand.New(rand.NewPCG(n.opts.Seed, uint64(len(n.paths)))),
 	}
 	p.rule.Store(new(Rule))
 	n.paths[Pair{from.Name, to.Name}] = p
 	from.paths[to.Addr] = p
-	n.wg.Go(p.deliver)
+	n.wg.Go(p.deliverLoop)
 }
 
 // Set replaces the rule of one direction.
@@ -132,7 +131,7 @@ func (n *Network) Set(from, to string, r Rule) error {
 	defer n.mu.RUnlock()
 	p := n.paths[Pair{from, to}]
 	if p == nil {
-		return fmt.Errorf("rule for %s>%s: there is no such pair", from, to)
+		return fmt.Errorf("rule for %s>%s: unknown host pair", from, to)
 	}
 	p.rule.Store(&r)
 	return nil
@@ -143,7 +142,7 @@ func (n *Network) SetBoth(a, b string, r Rule) error {
 	return errors.Join(n.Set(a, b, r), n.Set(b, a, r))
 }
 
-// Heal takes all rules away.
+// Heal removes all rules.
 func (n *Network) Heal() {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -152,7 +151,7 @@ func (n *Network) Heal() {
 	}
 }
 
-// Rules returns the rules that do something.
+// Rules returns the nonzero rules.
 func (n *Network) Rules() map[Pair]Rule {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -176,12 +175,12 @@ func (n *Network) Counters() map[Pair]Counters {
 	return out
 }
 
-// Stray is the number of packets for nobody here: broadcasts, other protocols,
-// addresses without a host.
+// Stray returns the number of unroutable packets: broadcasts, non-IPv4 packets and
+// packets for unknown addresses.
 func (n *Network) Stray() uint64 { return n.stray.Load() }
 
-// Close ends the carrying and gives the namespaces up. Processes in them stay,
-// without a network.
+// Close stops forwarding and releases the namespaces. Processes in them keep
+// running without a network.
 func (n *Network) Close() error {
 	n.mu.Lock()
 	if n.closed {
@@ -203,8 +202,8 @@ func (n *Network) Close() error {
 	return errors.Join(errs...)
 }
 
-// read takes packets from a host's device until it is closed.
-func (n *Network) read(h *Host) {
+// readLoop forwards packets from the device of h until it is closed.
+func (n *Network) readLoop(h *Host) {
 	buf := make([]byte, n.opts.MTU+slack)
 	for {
 		size, err := h.tun.Read(buf)
@@ -212,8 +211,7 @@ func (n *Network) read(h *Host) {
 			if errors.Is(err, os.ErrClosed) || n.stopped() {
 				return
 			}
-			// The device is down for a moment, or the packet was larger than
-			// the MTU says; neither ends the host.
+			// The error is transient: the device is down or the packet exceeded the MTU.
 			n.stray.Add(1)
 			continue
 		}
@@ -230,7 +228,7 @@ func (n *Network) read(h *Host) {
 			n.stray.Add(1)
 			continue
 		}
-		p.take(packet)
+		p.forward(packet)
 	}
 }
 
@@ -243,11 +241,11 @@ func (n *Network) stopped() bool {
 	}
 }
 
-// destination reads the address that an IPv4 packet is for.
+// destination returns the destination address of an IPv4 packet.
 func destination(packet []byte) (netip.Addr, bool) {
-	const header, at = 20, 16
+	const header, offset = 20, 16
 	if len(packet) < header || packet[0]>>4 != 4 {
 		return netip.Addr{}, false
 	}
-	return netip.AddrFrom4([4]byte(packet[at : at+4])), true
+	return netip.AddrFrom4([4]byte(packet[offset : offset+4])), true
 }

@@ -18,11 +18,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// within bounds every wait for the outside world.
-const within = 10 * time.Second
+const timeout = 10 * time.Second
 
-// hosts makes a network with these hosts.
-func hosts(t *testing.T, o netsim.Options, names ...string) (*netsim.Network, []*netsim.Host) {
+// newNetwork returns a network with the named hosts.
+func newNetwork(t *testing.T, o netsim.Options, names ...string) (*netsim.Network, []*netsim.Host) {
 	t.Helper()
 	netnstest.Require(t)
 	if _, err := os.Stat("/dev/net/tun"); err != nil {
@@ -45,8 +44,8 @@ func hosts(t *testing.T, o netsim.Options, names ...string) (*netsim.Network, []
 	return n, out
 }
 
-// socket is a UDP socket of a host on port 9.
-func socket(t *testing.T, h *netsim.Host) *net.UDPConn {
+// listenUDP opens a UDP socket on port 9 of h.
+func listenUDP(t *testing.T, h *netsim.Host) *net.UDPConn {
 	t.Helper()
 	var c *net.UDPConn
 	err := h.NS.Do(func() (err error) {
@@ -70,7 +69,7 @@ func send(t *testing.T, from *net.UDPConn, to *netsim.Host, payload string) {
 func receive(t *testing.T, c *net.UDPConn) string {
 	t.Helper()
 	buf := make([]byte, 2000)
-	if err := c.SetReadDeadline(time.Now().Add(within)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		t.Fatal(err)
 	}
 	n, err := c.Read(buf)
@@ -80,21 +79,21 @@ func receive(t *testing.T, c *net.UDPConn) string {
 	return string(buf[:n])
 }
 
-// taken returns when all that from has sent so far was taken from its device,
-// with the help of another host: a host's packets are taken in order.
-func taken(t *testing.T, from *net.UDPConn, marker *netsim.Host) {
+// flush waits until the network has read every packet sent on from. A host's
+// packets are read in order, so it sends one more to marker and waits for that.
+func flush(t *testing.T, from *net.UDPConn, marker *netsim.Host) {
 	t.Helper()
-	to := socket(t, marker)
+	to := listenUDP(t, marker)
 	send(t, from, marker, "marker")
 	if got := receive(t, to); got != "marker" {
-		t.Fatalf("got %q", got)
+		t.Fatalf("received %q, want marker", got)
 	}
 }
 
-// count waits until the pair's counters are so.
-func count(t *testing.T, n *netsim.Network, from, to string, ok func(netsim.Counters) bool) netsim.Counters {
+// waitCounters waits until the counters of a pair satisfy ok and returns them.
+func waitCounters(t *testing.T, n *netsim.Network, from, to string, ok func(netsim.Counters) bool) netsim.Counters {
 	t.Helper()
-	deadline := time.Now().Add(within)
+	deadline := time.Now().Add(timeout)
 	for {
 		c := n.Counters()[netsim.Pair{From: from, To: to}]
 		if ok(c) {
@@ -108,7 +107,7 @@ func count(t *testing.T, n *netsim.Network, from, to string, ok func(netsim.Coun
 }
 
 func TestTCPBetweenHosts(t *testing.T) {
-	n, h := hosts(t, netsim.Options{}, "a", "b")
+	n, h := newNetwork(t, netsim.Options{}, "a", "b")
 	ln, err := netns.Listen(t.Context(), h[1].NS, "tcp4", ":80")
 	if err != nil {
 		t.Fatal(err)
@@ -137,29 +136,29 @@ func TestTCPBetweenHosts(t *testing.T) {
 	if g := <-got; g != size {
 		t.Errorf("%d bytes arrived, want %d", g, size)
 	}
-	count(t, n, "a", "b", func(c netsim.Counters) bool { return c.Bytes >= size })
+	waitCounters(t, n, "a", "b", func(c netsim.Counters) bool { return c.Bytes >= size })
 }
 
-func TestCutIsOfOneDirection(t *testing.T) {
-	n, h := hosts(t, netsim.Options{}, "a", "b", "c")
-	a, b, c := socket(t, h[0]), socket(t, h[1]), socket(t, h[2])
+func TestCutIsDirectional(t *testing.T) {
+	n, h := newNetwork(t, netsim.Options{}, "a", "b", "c")
+	a, b, c := listenUDP(t, h[0]), listenUDP(t, h[1]), listenUDP(t, h[2])
 	if err := n.Set("a", "b", netsim.Rule{Cut: true}); err != nil {
 		t.Fatal(err)
 	}
 	send(t, a, h[1], "lost")
-	count(t, n, "a", "b", func(c netsim.Counters) bool { return c.Cut == 1 })
+	waitCounters(t, n, "a", "b", func(c netsim.Counters) bool { return c.Cut == 1 })
 	send(t, b, h[0], "back")
 	send(t, a, h[2], "aside")
 	if got := receive(t, a); got != "back" {
-		t.Errorf("a got %q", got)
+		t.Errorf("a received %q, want back", got)
 	}
 	if got := receive(t, c); got != "aside" {
-		t.Errorf("c got %q", got)
+		t.Errorf("c received %q, want aside", got)
 	}
 	n.Heal()
 	send(t, a, h[1], "healed")
 	if got := receive(t, b); got != "healed" {
-		t.Errorf("b got %q, want only what was sent after the cut", got)
+		t.Errorf("b received %q, want healed", got)
 	}
 	want := netsim.Counters{Packets: 1, Bytes: 20 + 8 + 6, Cut: 1}
 	got := n.Counters()[netsim.Pair{From: "a", To: "b"}]
@@ -168,21 +167,21 @@ func TestCutIsOfOneDirection(t *testing.T) {
 	}
 }
 
-func TestLossIsAProbabilityAndRepeatable(t *testing.T) {
+func TestLossIsReproducible(t *testing.T) {
 	const packets = 1000
-	fates := func() netsim.Counters {
-		n, h := hosts(t, netsim.Options{Seed: 7}, "a", "b")
-		a := socket(t, h[0])
-		socket(t, h[1])
+	run := func() netsim.Counters {
+		n, h := newNetwork(t, netsim.Options{Seed: 7}, "a", "b")
+		a := listenUDP(t, h[0])
+		listenUDP(t, h[1])
 		if err := n.Set("a", "b", netsim.Rule{Loss: 0.3}); err != nil {
 			t.Fatal(err)
 		}
 		for range packets {
 			send(t, a, h[1], "x")
 		}
-		return count(t, n, "a", "b", func(c netsim.Counters) bool { return c.Packets+c.Dropped() == packets })
+		return waitCounters(t, n, "a", "b", func(c netsim.Counters) bool { return c.Packets+c.Dropped() == packets })
 	}
-	first, second := fates(), fates()
+	first, second := run(), run()
 	if first.Lost < 200 || first.Lost > 400 {
 		t.Errorf("%d of %d were lost, want about 300", first.Lost, packets)
 	}
@@ -192,98 +191,98 @@ func TestLossIsAProbabilityAndRepeatable(t *testing.T) {
 }
 
 func TestDelayKeepsOrderDespiteJitter(t *testing.T) {
-	n, h := hosts(t, netsim.Options{}, "a", "b", "c")
-	a, b := socket(t, h[0]), socket(t, h[1])
+	n, h := newNetwork(t, netsim.Options{}, "a", "b", "c")
+	a, b := listenUDP(t, h[0]), listenUDP(t, h[1])
 	const delay = 50 * time.Millisecond
 	if err := n.Set("a", "b", netsim.Rule{Delay: delay, Jitter: 20 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
-	begin := time.Now()
+	start := time.Now()
 	for i := range 50 {
 		send(t, a, h[1], string(rune('A'+i)))
 	}
-	taken(t, a, h[2])
-	// What comes after the rule is gone stays behind what waits.
+	flush(t, a, h[2])
+	// A packet sent after the rule is removed must not overtake queued packets.
 	n.Heal()
 	send(t, a, h[1], "last")
 	for i := range 50 {
 		got := receive(t, b)
-		if i == 0 && time.Since(begin) < delay {
-			t.Errorf("the first packet took %s", time.Since(begin))
+		if i == 0 && time.Since(start) < delay {
+			t.Errorf("first packet arrived after %s, before the delay elapsed", time.Since(start))
 		}
 		if got != string(rune('A'+i)) {
-			t.Fatalf("packet %d is %q", i, got)
+			t.Fatalf("packet %d = %q, out of order", i, got)
 		}
 	}
 	if got := receive(t, b); got != "last" {
-		t.Errorf("got %q after the others", got)
+		t.Errorf("final packet = %q, want last", got)
 	}
 	if c := n.Counters()[netsim.Pair{From: "a", To: "b"}]; c.Waited < 50 {
-		t.Errorf("%d packets waited", c.Waited)
+		t.Errorf("Waited = %d, want at least 50", c.Waited)
 	}
 }
 
-func TestCutDropsWhatWaits(t *testing.T) {
-	n, h := hosts(t, netsim.Options{}, "a", "b", "c")
-	a := socket(t, h[0])
+func TestCutDropsQueuedPackets(t *testing.T) {
+	n, h := newNetwork(t, netsim.Options{}, "a", "b", "c")
+	a := listenUDP(t, h[0])
 	if err := n.Set("a", "b", netsim.Rule{Delay: 200 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	send(t, a, h[1], "late")
-	taken(t, a, h[2])
+	flush(t, a, h[2])
 	if err := n.Set("a", "b", netsim.Rule{Cut: true}); err != nil {
 		t.Fatal(err)
 	}
-	got := count(t, n, "a", "b", func(c netsim.Counters) bool { return c.Cut == 1 })
+	got := waitCounters(t, n, "a", "b", func(c netsim.Counters) bool { return c.Cut == 1 })
 	if got.Packets != 0 {
 		t.Errorf("%+v", got)
 	}
 }
 
-func TestRateAndItsBound(t *testing.T) {
+func TestRateLimitAndQueueOverflow(t *testing.T) {
 	const queue, size = 10_000, 972
-	n, h := hosts(t, netsim.Options{Queue: queue}, "a", "b")
-	a, b := socket(t, h[0]), socket(t, h[1])
+	n, h := newNetwork(t, netsim.Options{Queue: queue}, "a", "b")
+	a, b := listenUDP(t, h[0]), listenUDP(t, h[1])
 	if err := n.Set("a", "b", netsim.Rule{Rate: 100_000}); err != nil {
 		t.Fatal(err)
 	}
-	begin := time.Now()
-	const packets = 30 // of 1000 bytes with their headers
+	start := time.Now()
+	const packets = 30 // 1000 bytes each, including headers
 	for range packets {
 		send(t, a, h[1], string(make([]byte, size)))
 	}
-	c := count(t, n, "a", "b", func(c netsim.Counters) bool { return c.Packets+c.Dropped() == packets })
+	c := waitCounters(t, n, "a", "b", func(c netsim.Counters) bool { return c.Packets+c.Dropped() == packets })
 	if c.Overflow < 10 || c.Packets < 10 {
 		t.Errorf("%+v: want about 10 queued and 20 dropped", c)
 	}
 	for range c.Packets {
 		receive(t, b)
 	}
-	if want := time.Duration(c.Packets) * 10 * time.Millisecond; time.Since(begin) < want {
-		t.Errorf("%d packets took %s, want at least %s", c.Packets, time.Since(begin), want)
+	if want := time.Duration(c.Packets) * 10 * time.Millisecond; time.Since(start) < want {
+		t.Errorf("%d packets took %s, want at least %s", c.Packets, time.Since(start), want)
 	}
 }
 
 func TestMisuse(t *testing.T) {
-	n, _ := hosts(t, netsim.Options{}, "a", "b")
+	n, _ := newNetwork(t, netsim.Options{}, "a", "b")
 	if _, err := n.Add("a"); err == nil {
-		t.Error("two hosts of one name")
+		t.Error("Add() accepted a duplicate name")
 	}
 	if err := n.Set("a", "nobody", netsim.Rule{}); err == nil {
-		t.Error("a rule for nobody")
+		t.Error("Set() accepted an unknown host")
 	}
 	for _, r := range []netsim.Rule{{Loss: 1.1}, {Loss: -1}, {Delay: -1}, {Jitter: -1}, {Rate: -1}} {
 		if err := n.SetBoth("a", "b", r); err == nil {
-			t.Errorf("%+v was taken", r)
+			t.Errorf("SetBoth() accepted invalid rule %+v", r)
 		}
 	}
 	if len(n.Rules()) != 0 {
-		t.Errorf("rules: %v", n.Rules())
+		t.Errorf("Rules() = %v, want none", n.Rules())
 	}
 	if err := n.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := n.Add("late"); !errors.Is(err, os.ErrClosed) {
-		t.Errorf("a host after the end: %v", err)
+		t.Errorf("Add() after Close = %v, want os.ErrClosed", err)
 	}
 }

@@ -8,28 +8,27 @@ import (
 	"time"
 )
 
-// path is one directed pair. take has one caller, the reader of the source;
-// deliver runs beside it.
+// path is one direction between two hosts. Only the source's readLoop calls
+// forward; deliverLoop runs concurrently.
 type path struct {
-	out   *os.File
-	bound int
-	rule  atomic.Pointer[Rule]
-	wake  chan struct{}
-	stop  chan struct{}
-	rnd   *rand.Rand // take's
+	out      *os.File
+	maxBytes int
+	rule     atomic.Pointer[Rule]
+	wake     chan struct{}
+	stop     chan struct{}
+	rnd      *rand.Rand // used only by forward
 
 	mu      sync.Mutex
-	waiting []parcel  // guarded by mu; in order of due
-	bytes   int       // guarded by mu; of waiting and the one being delivered
-	last    time.Time // guarded by mu; when the newest of them is due
-	free    time.Time // guarded by mu; when the rate lets the next one start
+	waiting []queuedPacket // guarded by mu; ordered by due time
+	bytes   int            // guarded by mu; includes the packet being delivered
+	last    time.Time      // guarded by mu; due time of the last queued packet
+	free    time.Time      // guarded by mu; when the rate limit admits the next packet
 
 	packets, octets, waited      atomic.Uint64
 	cut, lost, overflow, refused atomic.Uint64
 }
 
-// parcel is a packet that waits.
-type parcel struct {
+type queuedPacket struct {
 	data []byte
 	due  time.Time
 }
@@ -41,9 +40,9 @@ func (p *path) counters() Counters {
 	}
 }
 
-// take decides what becomes of a packet. The packet is the caller's again when
-// it returns.
-func (p *path) take(packet []byte) {
+// forward drops, queues or sends packet according to the rule. It does not retain
+// packet.
+func (p *path) forward(packet []byte) {
 	r := p.rule.Load()
 	switch {
 	case r.Cut:
@@ -53,20 +52,21 @@ func (p *path) take(packet []byte) {
 		p.lost.Add(1)
 		return
 	}
-	if !p.queue(packet, r) {
+	if !p.enqueue(packet, r) {
 		p.send(packet)
 	}
 }
 
-// queue lets the packet wait if it has to; false: it can be sent at once.
-func (p *path) queue(packet []byte, r *Rule) bool {
+// enqueue queues packet, or drops it if the queue is full. It returns false if the
+// caller should send the packet immediately.
+func (p *path) enqueue(packet []byte, r *Rule) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// Behind others that wait, also when there is no rule any more: order.
-	if !r.waits() && p.bytes == 0 {
+	// To preserve order, bypass the queue only when it is empty.
+	if !r.delays() && p.bytes == 0 {
 		return false
 	}
-	if p.bytes+len(packet) > p.bound {
+	if p.bytes+len(packet) > p.maxBytes {
 		p.overflow.Add(1)
 		return true
 	}
@@ -86,7 +86,7 @@ func (p *path) queue(packet []byte, r *Rule) bool {
 		due = p.last
 	}
 	p.last = due
-	p.waiting = append(p.waiting, parcel{data: append([]byte(nil), packet...), due: due})
+	p.waiting = append(p.waiting, queuedPacket{data: append([]byte(nil), packet...), due: due})
 	p.bytes += len(packet)
 	select {
 	case p.wake <- struct{}{}:
@@ -95,8 +95,8 @@ func (p *path) queue(packet []byte, r *Rule) bool {
 	return true
 }
 
-// deliver sends what waited, each at its time, until the network is closed.
-func (p *path) deliver() {
+// deliverLoop sends queued packets when they are due, until the network is closed.
+func (p *path) deliverLoop() {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for {
@@ -127,11 +127,11 @@ func (p *path) deliver() {
 	}
 }
 
-func (p *path) head() (parcel, bool) {
+func (p *path) head() (queuedPacket, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.waiting) == 0 {
-		return parcel{}, false
+		return queuedPacket{}, false
 	}
 	return p.waiting[0], true
 }
@@ -139,11 +139,11 @@ func (p *path) head() (parcel, bool) {
 func (p *path) shift(size int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.waiting[0] = parcel{}
+	p.waiting[0] = queuedPacket{}
 	p.waiting = p.waiting[1:]
 	p.bytes -= size
 	if len(p.waiting) == 0 {
-		p.waiting = nil // the array behind it has grown with the burst
+		p.waiting = nil // release the backing array after a burst
 		p.last = time.Time{}
 	}
 }

@@ -6,36 +6,36 @@ import (
 	"time"
 )
 
-// Rule is what happens to the packets from one host to another. The zero value
-// passes everything on at once.
+// Rule describes the impairment of one direction. The zero value forwards all
+// packets immediately.
 type Rule struct {
-	// Cut drops everything.
+	// Cut drops all packets.
 	Cut bool
 	// Loss is the probability with which a packet is dropped, 0 to 1.
 	Loss float64
 	// Delay is added to every packet, and up to Jitter more.
 	Delay, Jitter time.Duration
-	// Rate limits the pair, in bytes per second; 0: no limit.
+	// Rate is the bandwidth limit in bytes per second. Zero means unlimited.
 	Rate float64
 }
 
-// Validate reports everything that makes no sense.
+// Validate returns an error that lists all out-of-range fields.
 func (r Rule) Validate() error {
-	var problems []error
+	var errs []error
 	if r.Loss < 0 || r.Loss > 1 {
-		problems = append(problems, fmt.Errorf("loss %v is not between 0 and 1", r.Loss))
+		errs = append(errs, fmt.Errorf("loss %v is not between 0 and 1", r.Loss))
 	}
 	if r.Delay < 0 || r.Jitter < 0 {
-		problems = append(problems, fmt.Errorf("delay %v and jitter %v must not be negative", r.Delay, r.Jitter))
+		errs = append(errs, fmt.Errorf("delay %v and jitter %v must not be negative", r.Delay, r.Jitter))
 	}
 	if r.Rate < 0 {
-		problems = append(problems, fmt.Errorf("rate %v must not be negative", r.Rate))
+		errs = append(errs, fmt.Errorf("rate %v must not be negative", r.Rate))
 	}
-	return errors.Join(problems...)
+	return errors.Join(errs...)
 }
 
-// waits says that packets may have to wait under the rule.
-func (r Rule) waits() bool { return r.Delay > 0 || r.Jitter > 0 || r.Rate > 0 }
+// delays reports whether the rule can delay packets.
+func (r Rule) delays() bool { return r.Delay > 0 || r.Jitter > 0 || r.Rate > 0 }
 
 // Pair is a direction between two hosts, by name.
 type Pair struct{ From, To string }
@@ -43,19 +43,19 @@ type Pair struct{ From, To string }
 // String returns from>to.
 func (p Pair) String() string { return p.From + ">" + p.To }
 
-// Counters of one pair. They only grow.
+// Counters holds the cumulative statistics of one Pair.
 type Counters struct {
-	// Packets and Bytes were delivered; Waited of those had to wait first.
+	// Packets and Bytes count delivered traffic. Waited counts packets that were
+	// queued first.
 	Packets, Bytes, Waited uint64
-	// Dropped, by cause: the rule's cut and loss, the bound on what waits, and
-	// a device that did not take the packet.
+	// Packets dropped by Rule.Cut, Rule.Loss, a full queue and a failed device write.
 	Cut, Lost, Overflow, Refused uint64
 }
 
-// Dropped is the sum of all causes.
+// Dropped returns the total number of dropped packets.
 func (c Counters) Dropped() uint64 { return c.Cut + c.Lost + c.Overflow + c.Refused }
 
-// Sub is what happened since an earlier reading.
+// Sub returns the difference between c and an earlier reading.
 func (c Counters) Sub(before Counters) Counters {
 	return Counters{
 		Packets: c.Packets - before.Packets, Bytes: c.Bytes - before.Bytes, Waited: c.Waited - before.Waited,

@@ -16,15 +16,15 @@ import (
 const (
 	tunPath = "/dev/net/tun"
 	tunName = "tun0"
-	// slack is room behind the MTU; reads of larger packets would be cut.
+	// slack is read buffer space beyond the MTU. Larger packets are truncated.
 	slack = 64
-	// deviceQueue is how many packets the kernel keeps while the reader is
-	// busy; its default of 500 is one burst of a few connections.
+	// deviceQueue is the kernel's transmit queue length in packets. A burst from a
+	// few connections fills the default of 500.
 	deviceQueue = 4096
 )
 
-// openTUN makes a device in the namespace, with an address and up, and
-// loopback with it.
+// openTUN creates a TUN device with address addr in ns, and brings it and loopback
+// up.
 func openTUN(ns *netns.Handle, addr netip.Prefix, mtu int) (*os.File, error) {
 	var fd int
 	err := ns.Do(func() (err error) {
@@ -41,11 +41,11 @@ func openTUN(ns *netns.Handle, addr netip.Prefix, mtu int) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Only now: the poller takes a descriptor without a device for broken.
+	// Wrap fd only now: the poller treats an unattached TUN descriptor as failed.
 	return os.NewFile(uintptr(fd), tunPath), nil
 }
 
-// configure runs on a thread inside the namespace.
+// configure sets up the device. It must run on a thread inside the namespace.
 func configure(fd int, addr netip.Prefix, mtu int) error {
 	req, err := unix.NewIfreq(tunName)
 	if err != nil {
@@ -53,7 +53,7 @@ func configure(fd int, addr netip.Prefix, mtu int) error {
 	}
 	req.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, req); err != nil {
-		return fmt.Errorf("make a TUN device: %w", err)
+		return fmt.Errorf("create TUN device: %w", err)
 	}
 	nl, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -66,21 +66,21 @@ func configure(fd int, addr netip.Prefix, mtu int) error {
 	}
 	tun, err := nl.LinkByName(tunName)
 	if err != nil {
-		return fmt.Errorf("find the TUN device: %w", err)
+		return fmt.Errorf("find TUN device: %w", err)
 	}
 	ip := &netlink.Addr{IPNet: &net.IPNet{IP: addr.Addr().AsSlice(), Mask: net.CIDRMask(addr.Bits(), addr.Addr().BitLen())}}
 	for _, step := range []struct {
-		what string
-		do   func() error
+		op string
+		do func() error
 	}{
 		{"set loopback up", func() error { return nl.LinkSetUp(lo) }},
-		{"set the MTU", func() error { return nl.LinkSetMTU(tun, mtu) }},
-		{"set the queue", func() error { return nl.LinkSetTxQLen(tun, deviceQueue) }},
-		{"set the TUN device up", func() error { return nl.LinkSetUp(tun) }},
-		{"add the address", func() error { return nl.AddrAdd(tun, ip) }},
+		{"set MTU", func() error { return nl.LinkSetMTU(tun, mtu) }},
+		{"set queue length", func() error { return nl.LinkSetTxQLen(tun, deviceQueue) }},
+		{"set TUN device up", func() error { return nl.LinkSetUp(tun) }},
+		{"add address", func() error { return nl.AddrAdd(tun, ip) }},
 	} {
 		if err := step.do(); err != nil {
-			return fmt.Errorf("%s: %w", step.what, err)
+			return fmt.Errorf("%s: %w", step.op, err)
 		}
 	}
 	return nil

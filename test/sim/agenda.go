@@ -5,58 +5,58 @@ import (
 	"time"
 )
 
-// event is something that the model does at a time.
+// event is an action of the model, scheduled at a simulated time.
 type event struct {
 	at  time.Duration
 	seq uint64
-	// server is where it happens and boot the life of that server that it is
-	// for; nobody's if server is nil.
+	// server and boot identify the server process that runs the event. The event is
+	// independent of any server if server is nil.
 	server *server
 	boot   int
-	// peer says that it comes from a client or an agent.
+	// peer is set for messages from a client or agent.
 	peer bool
 	do   func()
 }
 
-// agenda is the events to come and those that are due.
-type agenda struct {
+// eventQueue holds future and due events.
+type eventQueue struct {
 	heap eventHeap
 	due  []*event
 	seq  uint64
 }
 
-func (a *agenda) add(e *event) {
-	a.seq++
-	e.seq = a.seq
-	heap.Push(&a.heap, e)
+func (q *eventQueue) add(e *event) {
+	q.seq++
+	e.seq = q.seq
+	heap.Push(&q.heap, e)
 }
 
-// collect moves what is due by now to due. What is for a server that does not
-// live any more is dropped, and what is for one that stands still waits there.
-func (a *agenda) collect(now time.Duration) {
-	for len(a.heap) > 0 && a.heap[0].at <= now {
-		e := heap.Pop(&a.heap).(*event)
+// collect moves the events scheduled up to now to the due list. It drops events for
+// crashed servers and defers those for paused servers.
+func (q *eventQueue) collect(now time.Duration) {
+	for len(q.heap) > 0 && q.heap[0].at <= now {
+		e := heap.Pop(&q.heap).(*event)
 		switch s := e.server; {
 		case s == nil:
-		case !s.lives(e.boot):
+		case !s.isRunning(e.boot):
 			continue
 		case s.paused:
 			s.waiting = append(s.waiting, e)
 			continue
 		}
-		a.due = append(a.due, e)
+		q.due = append(q.due, e)
 	}
 }
 
-// take takes the i-th of those that are due; nil if its server has died or
-// stands still since.
-func (a *agenda) take(i int) *event {
-	e := a.due[i]
-	n := copy(a.due[i:], a.due[i+1:])
-	a.due[i+n] = nil
-	a.due = a.due[:i+n]
+// take removes and returns the i-th due event. It returns nil if the event's server
+// has since crashed or paused.
+func (q *eventQueue) take(i int) *event {
+	e := q.due[i]
+	n := copy(q.due[i:], q.due[i+1:])
+	q.due[i+n] = nil
+	q.due = q.due[:i+n]
 	if s := e.server; s != nil {
-		if !s.lives(e.boot) {
+		if !s.isRunning(e.boot) {
 			return nil
 		}
 		if s.paused {
@@ -67,12 +67,12 @@ func (a *agenda) take(i int) *event {
 	return e
 }
 
-// next is when the first event comes that is not due yet.
-func (a *agenda) next() (time.Duration, bool) {
-	if len(a.heap) == 0 {
+// next returns the time of the earliest future event, if any.
+func (q *eventQueue) next() (time.Duration, bool) {
+	if len(q.heap) == 0 {
 		return 0, false
 	}
-	return a.heap[0].at, true
+	return q.heap[0].at, true
 }
 
 type eventHeap []*event

@@ -13,31 +13,30 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// canon is what happened, once for all servers: each entry from the moment at
-// which it was committed, each revision from the moment at which the first
-// server had it. Every server is held against it.
-type canon struct {
-	w         *world
-	entries   []entry
-	revisions []revision
-	executed  map[string]uint64
-	configs   map[string]configState
-	sessions  map[string]*sessionTruth
-	verdicts  map[verdictKey]string
+// history is the reference against which every server is checked. It records each
+// entry when it is committed and each revision when it is first applied.
+type history struct {
+	w             *world
+	entries       []entry
+	revisions     []revision
+	executed      map[string]uint64
+	configs       map[string]configState
+	sessions      map[string]*sessionTimes
+	earlyExpiries map[expiryKey]string
 }
 
-// revision is one command's.
+// revision records the effect of one command.
 type revision struct {
 	at     time.Duration
 	writer string
 	result outcome
 	events []change
-	// digest is that of the state, known for the last command of an entry.
+	// digest is the state digest. It is known only for the last command of an entry.
 	digest [32]byte
 	known  bool
 }
 
-// outcome is the part of a result by which servers are compared.
+// outcome is the part of a result that must match across servers.
 type outcome struct {
 	code     commandv1.Code
 	reason   string
@@ -45,7 +44,7 @@ type outcome struct {
 	revision uint64
 }
 
-// change is the part of an event by which servers and watches are compared.
+// change is the part of an event that must match across servers and watches.
 type change struct {
 	table  fsm.Table
 	key    string
@@ -54,34 +53,34 @@ type change struct {
 }
 
 func changeOf(e fsm.Event) change {
-	c := change{table: e.Table, key: e.Key, op: e.Op}
+	h := change{table: e.Table, key: e.Key, op: e.Op}
 	if row, ok := e.New.(interface{ GetModifyRevision() uint64 }); ok {
-		c.modify = row.GetModifyRevision()
+		h.modify = row.GetModifyRevision()
 	}
-	return c
+	return h
 }
 
-func (c *canon) init(w *world) {
-	*c = canon{
+func (h *history) init(w *world) {
+	*h = history{
 		w: w, executed: make(map[string]uint64), configs: make(map[string]configState),
-		sessions: make(map[string]*sessionTruth), verdicts: make(map[verdictKey]string),
+		sessions: make(map[string]*sessionTimes), earlyExpiries: make(map[expiryKey]string),
 	}
 }
 
-// commit takes in that a leader has committed an entry.
-func (c *canon) commit(i uint64, e entry) {
-	if i <= uint64(len(c.entries)) {
-		if was := c.entries[i-1]; was.term != e.term || !bytes.Equal(was.data, e.data) {
-			c.w.violate("entry %d was committed twice, in term %d and in term %d", i, was.term, e.term)
+// commit records that a leader committed e at index i.
+func (h *history) commit(i uint64, e entry) {
+	if i <= uint64(len(h.entries)) {
+		if prev := h.entries[i-1]; prev.term != e.term || !bytes.Equal(prev.data, e.data) {
+			h.w.failf("entry %d was committed twice, in term %d and in term %d", i, prev.term, e.term)
 		}
 		return
 	}
-	c.entries = append(c.entries, e)
-	c.w.note("commit", "", i, e.term)
+	h.entries = append(h.entries, e)
+	h.w.record("commit", "", i, e.term)
 }
 
-// writerOf names a numbered command; empty for others.
-func writerOf(cmd *commandv1.Command) string {
+// requestKey returns the deduplication key of cmd, or "" if it has no request ID.
+func requestKey(cmd *commandv1.Command) string {
 	r := cmd.GetRequestId()
 	if r == nil {
 		return ""
@@ -99,143 +98,143 @@ func writerOf(cmd *commandv1.Command) string {
 	return string(b)
 }
 
-// applied takes in that a server has applied an entry.
-func (c *canon) applied(
+// checkApplied records that s applied entry i and compares the effects with those
+// on other servers.
+func (h *history) checkApplied(
 	s *server, i, term uint64, cmds []*commandv1.Command, results []*commandv1.Result,
 	before *fsm.Root, batch fsm.Batch,
 ) {
-	w := c.w
+	w := h.w
 	root := s.machine.Root()
-	if i > uint64(len(c.entries)) || c.entries[i-1].term != term {
-		w.violate("%s applied entry %d of term %d, which was not committed", s.name, i, term)
+	if i > uint64(len(h.entries)) || h.entries[i-1].term != term {
+		w.failf("%s applied entry %d of term %d, which was not committed", s.name, i, term)
 		return
 	}
 	if batch.Resync {
-		w.violate("%s: the checks' own cursor lost events", s.name)
+		w.failf("%s: audit cursor lost events", s.name)
 		return
 	}
 	events := batch.Events
 	for k, cmd := range cmds {
 		n := before.Revision() + uint64(k) + 1
 		r := results[k]
-		is := revision{
-			at: w.now, writer: writerOf(cmd),
+		cur := revision{
+			at: w.now, writer: requestKey(cmd),
 			result: outcome{r.GetCode(), r.GetReason(), r.GetRepeated(), r.GetRevision()},
 		}
 		first := events
 		for len(events) > 0 && events[0].Revision == n {
-			is.events = append(is.events, changeOf(events[0]))
+			cur.events = append(cur.events, changeOf(events[0]))
 			events = events[1:]
 		}
 		switch {
-		case n > uint64(len(c.revisions)+1):
-			w.violate("%s came to revision %d; the newest was %d", s.name, n, len(c.revisions))
+		case n > uint64(len(h.revisions)+1):
+			w.failf("%s skipped to revision %d; latest is %d", s.name, n, len(h.revisions))
 			return
-		case n == uint64(len(c.revisions)+1):
-			c.revisions = append(c.revisions, is)
-			c.discovered(term, n, cmd, r, first[:len(is.events)], before, root)
+		case n == uint64(len(h.revisions)+1):
+			h.revisions = append(h.revisions, cur)
+			h.checkNewCommand(term, n, cmd, r, first[:len(cur.events)], before, root)
 		default:
-			was := &c.revisions[n-1]
-			if was.writer != is.writer || was.result != is.result || !slices.Equal(was.events, is.events) {
-				w.violate("revision %d of %s differs: %v, on another server %v", n, s.name, is, *was)
+			prev := &h.revisions[n-1]
+			if prev.writer != cur.writer || prev.result != cur.result || !slices.Equal(prev.events, cur.events) {
+				w.failf("revision %d of %s differs: %v, on another server %v", n, s.name, cur, *prev)
 				return
 			}
 		}
 	}
 	if len(events) > 0 {
-		w.violate("%s: event of revision %d in entry %d, which ends at %d", s.name, events[0].Revision, i, root.Revision())
+		w.failf("%s: event of revision %d in entry %d, which ends at %d", s.name, events[0].Revision, i, root.Revision())
 	}
-	c.digest(s, root)
+	h.checkDigest(s, root)
 }
 
-// digest compares a server's state at the end of an entry.
-func (c *canon) digest(s *server, root *fsm.Root) {
+// checkDigest compares the state of s with the history at an entry boundary.
+func (h *history) checkDigest(s *server, root *fsm.Root) {
 	n := root.Revision()
-	if n == 0 || n > uint64(len(c.revisions)) {
+	if n == 0 || n > uint64(len(h.revisions)) {
 		if n > 0 {
-			c.w.violate("%s is at revision %d; the newest was %d", s.name, n, len(c.revisions))
+			h.w.failf("%s is at revision %d; latest is %d", s.name, n, len(h.revisions))
 		}
 		return
 	}
-	r := &c.revisions[n-1]
+	r := &h.revisions[n-1]
 	d := root.Digest()
 	if r.known && r.digest != d {
-		c.w.violate("the state of %s at revision %d has another digest than on another server", s.name, n)
+		h.w.failf("state digest of %s at revision %d differs from another server's", s.name, n)
 	}
 	r.digest, r.known = d, true
 }
 
-// restored takes in that a server has a snapshot's state.
-func (c *canon) restored(s *server) { c.digest(s, s.machine.Root()) }
+// checkRestored verifies the state that s restored from a snapshot.
+func (h *history) checkRestored(s *server) { h.checkDigest(s, s.machine.Root()) }
 
-// discovered looks at a command that the first server has applied.
-func (c *canon) discovered(
+// checkNewCommand checks a command the first time any server applies it.
+func (h *history) checkNewCommand(
 	term, n uint64, cmd *commandv1.Command, r *commandv1.Result, events []fsm.Event, before, root *fsm.Root,
 ) {
-	w := c.w
+	w := h.w
 	w.counts.Commands++
-	w.note("revision", r.GetReason(), n, uint64(len(events)))
+	w.record("revision", r.GetReason(), n, uint64(len(events)))
 	if r.GetRepeated() {
 		w.counts.Repeated++
 	}
 	if want := cmd.GetExpectedTerm(); want != 0 && want != term {
 		w.counts.Fenced++
 		if len(events) > 0 {
-			w.violate("a %T of term %d took effect in term %d", cmd.GetOp(), want, term)
+			w.failf("a %T of term %d took effect in term %d", cmd.GetOp(), want, term)
 		}
 	}
-	ran := c.ran(n, cmd, r)
+	ran := h.recordExecution(n, cmd, r)
 	if r.GetRepeated() && len(events) > 0 {
-		w.violate("the repetition of %s took effect", writerOf(cmd))
+		w.failf("duplicate of %s took effect", requestKey(cmd))
 	}
 	if ran {
-		c.config(cmd, r, n)
+		h.checkPutConfig(cmd, r, n)
 	}
 	for _, e := range events {
 		switch e.Table {
 		case fsm.TableSessions:
-			c.sessionChanged(cmd, e)
+			h.sessionChanged(cmd, e)
 		case fsm.TableIntercepts:
-			c.interceptChanged(cmd, e, root)
+			h.interceptChanged(cmd, e, root)
 		}
 	}
 }
 
-// refusals are results of commands that were not looked at.
-var refusals = []string{
+// rejectReasons are the reasons for which a command is rejected before execution.
+var rejectReasons = []string{
 	fsm.ReasonStaleTerm, fsm.ReasonRequestForgotten, fsm.ReasonRequestReused, fsm.ReasonDedupeFull, fsm.ReasonIdentityDenied,
 }
 
-// ran says whether a command was carried out or refused for what it asks, and
-// that this happened once.
-func (c *canon) ran(n uint64, cmd *commandv1.Command, r *commandv1.Result) bool {
-	if r.GetRepeated() || slices.Contains(refusals, r.GetReason()) {
+// recordExecution reports whether cmd was executed, successfully or not. A second
+// execution is a violation.
+func (h *history) recordExecution(n uint64, cmd *commandv1.Command, r *commandv1.Result) bool {
+	if r.GetRepeated() || slices.Contains(rejectReasons, r.GetReason()) {
 		return false
 	}
-	if key := writerOf(cmd); key != "" {
-		if was, ok := c.executed[key]; ok {
-			c.w.violate("%s, a %T, was applied as revision %d and again as %d", key, cmd.GetOp(), was, n)
+	if key := requestKey(cmd); key != "" {
+		if prev, ok := h.executed[key]; ok {
+			h.w.failf("%s, a %T, was applied as revision %d and again as %d", key, cmd.GetOp(), prev, n)
 		}
-		c.executed[key] = n
+		h.executed[key] = n
 	}
 	return true
 }
 
-// acked takes in that a caller was told how its command has ended: from then on
-// it must be what it was told.
-func (c *canon) acked(cmd *commandv1.Command, r *commandv1.Result) {
+// checkAck verifies that a result returned to a caller matches the history.
+func (h *history) checkAck(cmd *commandv1.Command, r *commandv1.Result) {
 	n := r.GetRevision()
-	if slices.Contains(refusals, r.GetReason()) {
+	if slices.Contains(rejectReasons, r.GetReason()) {
 		return
 	}
-	c.w.counts.Acked++
-	key := writerOf(cmd)
-	if n == 0 || n > uint64(len(c.revisions)) {
-		c.w.violate("%s was acknowledged with revision %d; the newest is %d", key, n, len(c.revisions))
+	h.w.counts.Acked++
+	key := requestKey(cmd)
+	if n == 0 || n > uint64(len(h.revisions)) {
+		h.w.failf("%s was acknowledged with revision %d; latest is %d", key, n, len(h.revisions))
 		return
 	}
-	if has := c.revisions[n-1].writer; has != key {
-		c.w.violate("%s was acknowledged with revision %d, which is that of %s: the write is lost", key, n, has)
+	if actual := h.revisions[n-1].writer; actual != key {
+		h.w.failf("lost write: %s was acknowledged with revision %d, which belongs to %s", key, n, actual)
 	}
 }
 
@@ -245,43 +244,43 @@ type configState struct {
 	modify uint64
 }
 
-// config holds the result of a configuration write against the model.
-func (c *canon) config(cmd *commandv1.Command, r *commandv1.Result, n uint64) {
+// checkPutConfig compares the result of a configuration write with the model.
+func (h *history) checkPutConfig(cmd *commandv1.Command, r *commandv1.Result, n uint64) {
 	op := cmd.GetPutConfig()
 	if op == nil {
 		return
 	}
-	was := c.configs[op.GetKey()]
-	fits := op.IfModifyRevision == nil || op.GetIfModifyRevision() == was.modify
-	if fits != (r.GetCode() == commandv1.Code_CODE_OK) {
-		c.w.violate("put of %s at revision %d, compared with %d while it was %d: %v %s",
-			op.GetKey(), n, op.GetIfModifyRevision(), was.modify, r.GetCode(), r.GetReason())
+	prev := h.configs[op.GetKey()]
+	matches := op.IfModifyRevision == nil || op.GetIfModifyRevision() == prev.modify
+	if matches != (r.GetCode() == commandv1.Code_CODE_OK) {
+		h.w.failf("put %s at revision %d with precondition %d and current revision %d: unexpected result %v %s",
+			op.GetKey(), n, op.GetIfModifyRevision(), prev.modify, r.GetCode(), r.GetReason())
 	}
-	if fits {
-		c.configs[op.GetKey()] = configState{string(op.GetValue()), n}
+	if matches {
+		h.configs[op.GetKey()] = configState{string(op.GetValue()), n}
 	} else {
-		c.w.counts.Conflicts++
+		h.w.counts.Conflicts++
 	}
 }
 
-// checkConfigs holds a state against the model.
-func (c *canon) checkConfigs(s *server) {
+// checkConfigs compares the configuration on s with the model.
+func (h *history) checkConfigs(s *server) {
 	n := 0
 	for row := range s.machine.Root().Configs {
 		n++
-		if want := c.configs[row.GetKey()]; want.value != string(row.GetValue()) || want.modify != row.GetModifyRevision() {
-			c.w.violate("%s has %s at %d, want revision %d", s.name, row.GetKey(), row.GetModifyRevision(), want.modify)
+		if want := h.configs[row.GetKey()]; want.value != string(row.GetValue()) || want.modify != row.GetModifyRevision() {
+			h.w.failf("%s has %s at %d, want revision %d", s.name, row.GetKey(), row.GetModifyRevision(), want.modify)
 		}
 	}
-	if n != len(c.configs) {
-		c.w.violate("%s has %d configuration entries, want %d", s.name, n, len(c.configs))
+	if n != len(h.configs) {
+		h.w.failf("%s has %d configuration entries, want %d", s.name, n, len(h.configs))
 	}
 }
 
-// plant changes an entry as the planted bug would have it.
-func (w *world) plant(e *commandv1.Entry) {
+// injectBug modifies e to simulate the configured bug.
+func (w *world) injectBug(e *commandv1.Entry) {
 	for _, cmd := range e.GetCommands() {
-		switch w.Plant {
+		switch w.Inject {
 		case NoDedupe:
 			cmd.RequestId = nil
 		case NoFence:
@@ -290,29 +289,29 @@ func (w *world) plant(e *commandv1.Entry) {
 	}
 }
 
-// overshadow feeds the machine by which the projector is deceived: commands
-// about intercepts never reach it.
-func (s *server) overshadow(i uint64, e entry) {
+// applyToShadow applies e to the shadow state machine, omitting intercept commands
+// to hide them from the projector.
+func (s *server) applyToShadow(i uint64, e entry) {
 	if s.shadow == nil {
 		return
 	}
-	shown := new(commandv1.Entry)
-	if err := proto.Unmarshal(e.data, shown); err != nil {
-		s.w.violate("%s: decode entry %d: %v", s.name, i, err)
+	filtered := new(commandv1.Entry)
+	if err := proto.Unmarshal(e.data, filtered); err != nil {
+		s.w.failf("%s: decode entry %d: %v", s.name, i, err)
 		return
 	}
-	for _, cmd := range shown.GetCommands() {
-		about := cmd.GetCreateIntercept() != nil || cmd.GetReviewIntercept() != nil || cmd.GetSetIntercept() != nil
-		if about {
+	for _, cmd := range filtered.GetCommands() {
+		isIntercept := cmd.GetCreateIntercept() != nil || cmd.GetReviewIntercept() != nil || cmd.GetSetIntercept() != nil
+		if isIntercept {
 			cmd.Op, cmd.RequestId = nil, nil
 		}
 	}
-	if _, err := s.shadow.Apply(fsm.Position{Index: i, Term: e.term}, shown); err != nil {
-		s.w.violate("%s: apply entry %d to the shadow: %v", s.name, i, err)
+	if _, err := s.shadow.Apply(fsm.Position{Index: i, Term: e.term}, filtered); err != nil {
+		s.w.failf("%s: apply entry %d to the shadow: %v", s.name, i, err)
 	}
 }
 
-// ackEarly answers a batch before anybody else has it.
+// ackEarly acknowledges b before it is replicated.
 func (s *server) ackEarly(b *replica.Batch) {
 	n := s.machine.Root().Revision()
 	for i := s.applied + 1; i < s.log.last(); i++ {

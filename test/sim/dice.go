@@ -5,22 +5,22 @@ import (
 	"time"
 )
 
-// dice are a stream of choices.
-type dice struct{ r *rand.Rand }
+// rng is a deterministic source of random choices.
+type rng struct{ r *rand.Rand }
 
-// newDice makes a stream of its own for each purpose, so that one more choice
-// here does not change everything there.
-func newDice(seed, purpose uint64) dice {
-	return dice{rand.New(rand.NewPCG(seed, purpose))}
+// newRNG returns an independent stream for each purpose, so that an extra draw from
+// one does not perturb the others.
+func newRNG(seed, purpose uint64) rng {
+	return rng{rand.New(rand.NewPCG(seed, purpose))}
 }
 
-// n is from 0 to below n.
-func (d dice) n(n int) int { return d.r.IntN(n) }
+// intN returns an integer in [0, n).
+func (g rng) intN(n int) int { return g.r.IntN(n) }
 
-// oneIn is true once in n times.
-func (d dice) oneIn(n int) bool { return d.r.IntN(n) == 0 }
+// oneIn returns true with probability 1/n.
+func (g rng) oneIn(n int) bool { return g.r.IntN(n) == 0 }
 
-// between is at least lo and below hi.
-func (d dice) between(lo, hi time.Duration) time.Duration {
-	return lo + time.Duration(d.r.Int64N(int64(hi-lo)))
+// between returns a duration in [lo, hi).
+func (g rng) between(lo, hi time.Duration) time.Duration {
+	return lo + time.Duration(g.r.Int64N(int64(hi-lo)))
 }

@@ -2,39 +2,37 @@ package sim
 
 import "time"
 
-// fault does one bad thing and arranges for the next. Each of them ends by
-// itself.
-func (w *world) fault() {
+// injectFault injects one temporary fault and schedules the next.
+func (w *world) injectFault() {
 	if w.stopped {
 		return
 	}
-	// Now and then nothing happens for long enough for sessions to end, after a
-	// longer disturbance too.
-	next, long := w.chance.between(20*time.Millisecond, 4*time.Second), 30*time.Second
-	if w.chance.oneIn(12) {
-		next, long = w.chance.between(10*time.Second, 90*time.Second), time.Minute
+	// Occasionally leave a gap long enough for sessions to expire.
+	next, long := w.faults.between(20*time.Millisecond, 4*time.Second), 30*time.Second
+	if w.faults.oneIn(12) {
+		next, long = w.faults.between(10*time.Second, 90*time.Second), time.Minute
 	}
-	if w.Plant == DeafLeader {
+	if w.Inject == SkipLeaderCheck {
 		w.pauseLeader()
 		return
 	}
-	w.at(next, w.fault)
-	if !w.mayFault() {
+	w.after(next, w.injectFault)
+	if !w.reserveFault() {
 		return
 	}
-	s := w.servers[w.chance.n(servers)]
-	if w.chance.oneIn(2) {
-		s = w.someLeader(s)
+	s := w.servers[w.faults.intN(servers)]
+	if w.faults.oneIn(2) {
+		s = w.leaderOr(s)
 	}
-	switch w.chance.n(10) {
+	switch w.faults.intN(10) {
 	case 0, 1:
-		w.crash(s, w.span(w.chance.between(50*time.Millisecond, 20*time.Second)))
+		w.crash(s, w.maybeShorten(w.faults.between(50*time.Millisecond, 20*time.Second)))
 	case 2, 3:
-		w.pause(s, w.span(w.chance.between(50*time.Millisecond, long)))
+		w.pause(s, w.maybeShorten(w.faults.between(50*time.Millisecond, long)))
 	case 4, 5:
-		w.partition(s, w.span(w.chance.between(50*time.Millisecond, 15*time.Second)))
+		w.partition(s, w.maybeShorten(w.faults.between(50*time.Millisecond, 15*time.Second)))
 	case 6:
-		w.slow(s, w.span(w.chance.between(time.Second, 10*time.Second)))
+		w.slowApply(s, w.maybeShorten(w.faults.between(time.Second, 10*time.Second)))
 	case 7:
 		w.transfer(s)
 	case 8, 9:
@@ -42,8 +40,8 @@ func (w *world) fault() {
 	}
 }
 
-// mayFault counts a fault, unless there were enough.
-func (w *world) mayFault() bool {
+// reserveFault reports whether another fault is allowed and, if so, counts it.
+func (w *world) reserveFault() bool {
 	if w.stopped || w.Faults < 0 || w.Faults > 0 && w.counts.Faults >= w.Faults {
 		return false
 	}
@@ -51,56 +49,55 @@ func (w *world) mayFault() bool {
 	return true
 }
 
-// unlucky lets something happen to a leader within a moment, once in so many
-// times: right after it has proposed something, say.
-func (w *world) unlucky(s *server, oneIn int) {
-	if w.Plant == DeafLeader || !w.chance.oneIn(oneIn) || !w.mayFault() {
+// maybeDisrupt schedules an imminent fault on leader s with probability 1/oneIn.
+// Callers use it to hit narrow windows, such as just after a proposal.
+func (w *world) maybeDisrupt(s *server, oneIn int) {
+	if w.Inject == SkipLeaderCheck || !w.faults.oneIn(oneIn) || !w.reserveFault() {
 		return
 	}
 	s.soon(2*time.Millisecond, func() {
-		switch w.chance.n(5) {
+		switch w.faults.intN(5) {
 		case 0:
-			w.crash(s, w.span(w.chance.between(50*time.Millisecond, 10*time.Second)))
+			w.crash(s, w.maybeShorten(w.faults.between(50*time.Millisecond, 10*time.Second)))
 		case 1:
-			w.pause(s, w.span(w.chance.between(50*time.Millisecond, 10*time.Second)))
+			w.pause(s, w.maybeShorten(w.faults.between(50*time.Millisecond, 10*time.Second)))
 		case 2:
-			w.partition(s, w.span(w.chance.between(50*time.Millisecond, 10*time.Second)))
+			w.partition(s, w.maybeShorten(w.faults.between(50*time.Millisecond, 10*time.Second)))
 		default:
 			w.flap(s)
 		}
 	})
 }
 
-// stumble lets a server crash for a moment, once in so many times.
-func (w *world) stumble(s *server, oneIn int) {
-	if w.Plant != DeafLeader && w.chance.oneIn(oneIn) && w.mayFault() {
-		s.soon(500*time.Millisecond, func() { w.crash(s, w.chance.between(0, 200*time.Millisecond)) })
+// maybeCrash crashes s briefly with probability 1/oneIn.
+func (w *world) maybeCrash(s *server, oneIn int) {
+	if w.Inject != SkipLeaderCheck && w.faults.oneIn(oneIn) && w.reserveFault() {
+		s.soon(500*time.Millisecond, func() { w.crash(s, w.faults.between(0, 200*time.Millisecond)) })
 	}
 }
 
-// span is short more often than long.
-func (w *world) span(d time.Duration) time.Duration {
-	if w.chance.oneIn(2) {
+// maybeShorten returns d or d/10 with equal probability.
+func (w *world) maybeShorten(d time.Duration) time.Duration {
+	if w.faults.oneIn(2) {
 		return d / 10
 	}
 	return d
 }
 
-// pauseLeader is the only fault of runs with a DeafLeader: one long pause, which
-// nothing else disturbs and in which peers that have no other fate go on sending
-// keepalives to the server that stands still.
+// pauseLeader schedules the only fault of a SkipLeaderCheck run: one long pause,
+// during which peers keep sending keepalives to the paused leader.
 func (w *world) pauseLeader() {
-	w.at(10*time.Second, func() {
-		if w.mayFault() {
-			w.pause(w.someLeader(w.servers[0]), w.chance.between(30*time.Second, 50*time.Second))
+	w.after(10*time.Second, func() {
+		if w.reserveFault() {
+			w.pause(w.leaderOr(w.servers[0]), w.faults.between(30*time.Second, 50*time.Second))
 		}
 	})
 }
 
-// someLeader is a server that believes to lead, or s.
-func (w *world) someLeader(s *server) *server {
+// leaderOr returns a running server that considers itself leader, or else s.
+func (w *world) leaderOr(s *server) *server {
 	for _, o := range w.servers {
-		if o.alive && o.leads && !o.paused {
+		if o.alive && o.isLeader && !o.paused {
 			return o
 		}
 	}
@@ -112,10 +109,10 @@ func (w *world) crash(s *server, d time.Duration) {
 		return
 	}
 	s.crash()
-	w.at(d, func() {
+	w.after(d, func() {
 		if !s.alive {
 			w.counts.Restarts++
-			w.note("restart", s.name, s.log.last(), s.log.snapIndex)
+			w.record("restart", s.name, s.log.last(), s.log.snapIndex)
 			s.start()
 		}
 	})
@@ -127,19 +124,18 @@ func (w *world) pause(s *server, d time.Duration) {
 	}
 	s.pause()
 	boot := s.boot
-	w.at(d, func() {
-		if s.lives(boot) {
+	w.after(d, func() {
+		if s.isRunning(boot) {
 			s.resume()
 		}
 	})
 }
 
-// partition keeps a server from the others, in both directions or in one, or
-// from one of them.
+// partition isolates s for d: completely, in one direction, or from one server.
 func (w *world) partition(s *server, d time.Duration) {
 	w.counts.Partitions++
-	kind, other := w.chance.n(4), w.chance.n(servers)
-	w.note("partition", s.name, uint64(kind), uint64(other))
+	kind, other := w.faults.intN(4), w.faults.intN(servers)
+	w.record("partition", s.name, uint64(kind), uint64(other))
 	for o := range servers {
 		if o == s.i || kind == 3 && o != other {
 			continue
@@ -151,35 +147,35 @@ func (w *world) partition(s *server, d time.Duration) {
 			w.cut[o][s.i] = true
 		}
 	}
-	w.at(d, func() {
-		w.note("heal", s.name, 0, 0)
+	w.after(d, func() {
+		w.record("heal", s.name, 0, 0)
 		for o := range servers {
 			w.cut[s.i][o], w.cut[o][s.i] = false, false
 		}
 	})
 }
 
-// slow lets a server lag behind in what it applies.
-func (w *world) slow(s *server, d time.Duration) {
-	s.lag = w.chance.between(50*time.Millisecond, time.Second)
-	w.at(d, func() { s.lag = time.Millisecond })
+// slowApply makes s apply entries slowly for d.
+func (w *world) slowApply(s *server, d time.Duration) {
+	s.lag = w.faults.between(50*time.Millisecond, time.Second)
+	w.after(d, func() { s.lag = time.Millisecond })
 }
 
-// transfer lets a server stand for election although nobody is missing.
+// transfer makes s start an election even if the leader is healthy.
 func (w *world) transfer(s *server) {
-	if s.alive && !s.paused && !s.leads {
+	if s.alive && !s.paused && !s.isLeader {
 		s.elect()
 	}
 }
 
-// flap lets a leader lose its office and win it back before those on it know.
+// flap makes a leader step down and run for election before its actors notice.
 func (w *world) flap(s *server) {
-	if !s.alive || s.paused || !s.leads {
+	if !s.alive || s.paused || !s.isLeader {
 		return
 	}
-	for i := range 1 + w.chance.n(3) {
-		w.at(time.Duration(i)*w.chance.between(0, 20*time.Millisecond), func() {
-			if s.alive && !s.paused && s.leads {
+	for i := range 1 + w.faults.intN(3) {
+		w.after(time.Duration(i)*w.faults.between(0, 20*time.Millisecond), func() {
+			if s.alive && !s.paused && s.isLeader {
 				s.stepDown()
 				s.elect()
 			}
@@ -187,10 +183,10 @@ func (w *world) flap(s *server) {
 	}
 }
 
-// calm ends all faults.
-func (w *world) calm() {
+// heal ends all faults.
+func (w *world) heal() {
 	w.stopped, w.quiet = true, true
-	w.note("calm", "", 0, 0)
+	w.record("calm", "", 0, 0)
 	w.cut = cut{}
 	for _, s := range w.servers {
 		s.lag = time.Millisecond

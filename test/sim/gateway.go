@@ -13,58 +13,57 @@ import (
 )
 
 const (
-	// holdCall is how long a server keeps trying to get a write to a leader.
-	holdCall = 5 * time.Second
-	// attemptFor bounds the wait for one answer of the leader.
-	attemptFor = 2 * time.Second
-	retryPause = 50 * time.Millisecond
+	// callTimeout is how long a server retries forwarding a write to the leader.
+	callTimeout = 5 * time.Second
+	// attemptTimeout bounds the wait for one response from the leader.
+	attemptTimeout = 2 * time.Second
+	retryDelay     = 50 * time.Millisecond
 )
 
-// reply is what a caller hears; an error leaves open whether it happened.
+// reply receives the result of a write. After an error the outcome is unknown.
 type reply func(res *commandv1.Result, err error)
 
-var errUnknown = errors.New("the outcome is unknown")
+var errUnknown = errors.New("unknown outcome")
 
-// gateway is how a server takes writes and passes them to whoever leads.
+// gateway accepts writes on a server and forwards them to the leader.
 type gateway struct {
 	s *server
-	// next and open number the writes whose callers do not.
+	// next, low and open track the request numbers that the gateway assigns.
 	next, low uint64
 	open      map[uint64]bool
-	// here are the proposals at this server, shown those that wait for the state.
-	here  []*proposed
-	shown []*shownAt
+	proposals []*pendingProposal
+	waiters   []*revisionWaiter
 }
 
-// proposed is a write that waits for the own batcher.
-type proposed struct {
+// pendingProposal is a write queued in the local batcher.
+type pendingProposal struct {
 	p     *replica.Proposal
 	reply reply
 }
 
-// shownAt is an answer that waits for the own state to show it.
-type shownAt struct {
+// revisionWaiter is a callback that runs once the local state reaches a revision.
+type revisionWaiter struct {
 	revision uint64
 	do       func()
 }
 
 func (g *gateway) reset(s *server) { *g = gateway{s: s, next: 1, low: 1, open: make(map[uint64]bool)} }
 
-// call is one write at the gateway.
+// call is a write in progress.
 type call struct {
-	g      *gateway
-	boot   int // the life of the server in which it was taken
-	cmd    *commandv1.Command
-	number uint64 // ours; 0: the caller's
-	end    time.Duration
-	tries  int
-	done   bool
-	reply  reply
+	g        *gateway
+	boot     int // the server boot that accepted the write
+	cmd      *commandv1.Command
+	number   uint64 // 0 if the caller supplied the request ID
+	deadline time.Duration
+	tries    int
+	done     bool
+	reply    reply
 }
 
-// call takes a write. The answer comes once, unless the server dies.
+// call submits cmd. It calls r exactly once unless the server crashes.
 func (g *gateway) call(cmd *commandv1.Command, r reply) {
-	c := &call{g: g, boot: g.s.boot, cmd: cmd, end: g.s.w.now + holdCall, reply: r}
+	c := &call{g: g, boot: g.s.boot, cmd: cmd, deadline: g.s.w.now + callTimeout, reply: r}
 	if cmd.GetRequestId() == nil {
 		c.number = g.next
 		g.next++
@@ -77,7 +76,7 @@ func (g *gateway) call(cmd *commandv1.Command, r reply) {
 	c.try()
 }
 
-// lowest is the lowest number that somebody waits for.
+// lowest returns the lowest outstanding request number.
 func (g *gateway) lowest() uint64 {
 	for g.low < g.next && !g.open[g.low] {
 		g.low++
@@ -85,13 +84,13 @@ func (g *gateway) lowest() uint64 {
 	return g.low
 }
 
-// try sends the write to whoever leads, and again when no answer comes.
+// try sends the write to the leader and retries on an error or timeout.
 func (c *call) try() {
 	s := c.g.s
-	if c.done || !s.lives(c.boot) {
+	if c.done || !s.isRunning(c.boot) {
 		return
 	}
-	if s.w.now > c.end {
+	if s.w.now > c.deadline {
 		c.finish(nil, errUnknown)
 		return
 	}
@@ -103,11 +102,11 @@ func (c *call) try() {
 			c.try()
 		}
 	}
-	answer := func(res *commandv1.Result, err error) {
+	respond := func(res *commandv1.Result, err error) {
 		switch {
-		case c.done || !s.lives(c.boot) || err != nil && c.tries != try:
+		case c.done || !s.isRunning(c.boot) || err != nil && c.tries != try:
 		case err != nil:
-			s.after(retryPause, again)
+			s.after(retryDelay, again)
 		default:
 			c.finish(res, nil)
 		}
@@ -115,44 +114,44 @@ func (c *call) try() {
 	cmd := proto.CloneOf(c.cmd)
 	switch leader {
 	case nil:
-		s.after(retryPause, again)
+		s.after(retryDelay, again)
 	case s:
-		c.g.local(cmd, answer)
-		s.after(attemptFor, again)
+		c.g.proposeLocal(cmd, respond)
+		s.after(attemptTimeout, again)
 	default:
 		s.send(leader, 10*time.Millisecond, func() {
-			leader.gateway.local(cmd, func(res *commandv1.Result, err error) {
-				leader.send(s, 10*time.Millisecond, func() { answer(res, err) })
+			leader.gateway.proposeLocal(cmd, func(res *commandv1.Result, err error) {
+				leader.send(s, 10*time.Millisecond, func() { respond(res, err) })
 			})
 		})
-		s.after(attemptFor, again)
-		s.w.stumble(s, 100)
+		s.after(attemptTimeout, again)
+		s.w.maybeCrash(s, 100)
 	}
 }
 
-// local proposes at this server.
-func (g *gateway) local(cmd *commandv1.Command, r reply) {
+// proposeLocal proposes cmd on this server.
+func (g *gateway) proposeLocal(cmd *commandv1.Command, r reply) {
 	p, err := g.s.propose([]*commandv1.Command{cmd})
 	if err != nil {
 		r(nil, err)
 		return
 	}
-	g.here = append(g.here, &proposed{p, r})
+	g.proposals = append(g.proposals, &pendingProposal{p, r})
 }
 
-// finished looks which proposals have ended.
-func (g *gateway) finished() {
-	kept := g.here[:0]
-	var ended []*proposed
-	for _, x := range g.here {
+// completeProposals delivers the results of finished proposals.
+func (g *gateway) completeProposals() {
+	kept := g.proposals[:0]
+	var ended []*pendingProposal
+	for _, x := range g.proposals {
 		if isClosed(x.p.Done()) {
 			ended = append(ended, x)
 		} else {
 			kept = append(kept, x)
 		}
 	}
-	clear(g.here[len(kept):])
-	g.here = kept
+	clear(g.proposals[len(kept):])
+	g.proposals = kept
 	for _, x := range ended {
 		results, err := x.p.Outcome()
 		if err != nil {
@@ -163,7 +162,7 @@ func (g *gateway) finished() {
 	}
 }
 
-// finish answers the caller, once the own state shows what was written.
+// finish replies to the caller once the write is visible in the local state.
 func (c *call) finish(res *commandv1.Result, err error) {
 	c.done = true
 	delete(c.g.open, c.number)
@@ -172,43 +171,43 @@ func (c *call) finish(res *commandv1.Result, err error) {
 		c.reply(nil, err)
 		return
 	}
-	c.g.whenShown(res.GetRevision(), func() { c.reply(res, nil) })
+	c.g.afterRevision(res.GetRevision(), func() { c.reply(res, nil) })
 }
 
-func (g *gateway) whenShown(revision uint64, do func()) {
+func (g *gateway) afterRevision(revision uint64, do func()) {
 	if g.s.machine.Root().Revision() >= revision {
 		do()
 		return
 	}
-	g.shown = append(g.shown, &shownAt{revision, do})
+	g.waiters = append(g.waiters, &revisionWaiter{revision, do})
 }
 
-func (g *gateway) progressed(revision uint64) {
-	kept := g.shown[:0]
+func (g *gateway) notifyApplied(revision uint64) {
+	kept := g.waiters[:0]
 	var ready []func()
-	for _, x := range g.shown {
+	for _, x := range g.waiters {
 		if x.revision <= revision {
 			ready = append(ready, x.do)
 		} else {
 			kept = append(kept, x)
 		}
 	}
-	clear(g.shown[len(kept):])
-	g.shown = kept
+	clear(g.waiters[len(kept):])
+	g.waiters = kept
 	for _, do := range ready {
 		do()
 	}
 }
 
-// own proposes a command of the server itself, without a number, and says when
-// that is over, however it ended.
-func (g *gateway) own(cmd *commandv1.Command, over func()) {
+// proposeInternal proposes cmd without a request ID and calls finished afterwards,
+// regardless of the outcome.
+func (g *gateway) proposeInternal(cmd *commandv1.Command, finished func()) {
 	cmd.Version = fsm.CommandVersion
-	g.local(cmd, func(*commandv1.Result, error) { g.s.soon(10*time.Millisecond, over) })
+	g.proposeLocal(cmd, func(*commandv1.Result, error) { g.s.soon(10*time.Millisecond, finished) })
 }
 
-// register writes the server's row, so that answers kept for its earlier lives
-// are dropped.
+// register writes the server's row, which discards the deduplication records of its
+// previous boots.
 func (s *server) register() {
 	row, _ := s.machine.Root().Server(s.name)
 	seen := row.GetModifyRevision()
@@ -225,51 +224,51 @@ func (s *server) register() {
 	})
 }
 
-// touch passes a keepalive to whoever leads and answers when the leader has it
-// or does not know the session; it is held as long as that takes.
+// touch forwards a keepalive, retrying until a leader responds, and passes done
+// whether the session exists.
 func (g *gateway) touch(session string, done func(known bool)) {
-	s, boot, over := g.s, g.s.boot, false
-	answer := func(known bool) {
-		if !over && s.lives(boot) {
-			over = true
+	s, boot, finished := g.s, g.s.boot, false
+	respond := func(known bool) {
+		if !finished && s.isRunning(boot) {
+			finished = true
 			done(known)
 		}
 	}
 	switch leader := s.leader; leader {
 	case nil:
 	case s:
-		g.take(session, answer)
+		g.handleTouch(session, respond)
 	default:
 		s.send(leader, 10*time.Millisecond, func() {
-			leader.gateway.take(session, func(known bool) {
-				leader.send(s, 10*time.Millisecond, func() { answer(known) })
+			leader.gateway.handleTouch(session, func(known bool) {
+				leader.send(s, 10*time.Millisecond, func() { respond(known) })
 			})
 		})
 	}
-	s.after(s.w.net.between(attemptFor/20, attemptFor), func() {
-		if !over {
-			over = true
+	s.after(s.w.net.between(attemptTimeout/20, attemptTimeout), func() {
+		if !finished {
+			finished = true
 			g.touch(session, done)
 		}
 	})
 }
 
-// take gives a keepalive to the leader's tree here, and answers once a quorum,
-// asked after that, has confirmed that this server leads.
-func (g *gateway) take(session string, answer func(known bool)) {
+// handleTouch passes a keepalive to the local actor tree. It responds only after a
+// quorum has subsequently confirmed this server's leadership.
+func (g *gateway) handleTouch(session string, respond func(known bool)) {
 	s := g.s
-	t := s.toucher()
+	t := s.activeTree()
 	if t == nil {
 		return
 	}
 	known := t.Touch(session, time.Time{})
-	if s.w.Plant == DeafLeader {
-		answer(known)
+	if s.w.Inject == SkipLeaderCheck {
+		respond(known)
 		return
 	}
 	s.after(s.w.delay(5*time.Millisecond), func() {
-		if s.confirmed() {
-			answer(known)
+		if s.hasQuorum() {
+			respond(known)
 		}
 	})
 }

@@ -13,36 +13,35 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// lead runs the leader's tree while its server leads.
-type lead struct {
+// leadership runs the leader's actor tree while its server is the leader.
+type leadership struct {
 	s *server
-	// want is the term to be led, as far as the server was told; 0: none.
+	// want is the term from the last notification, or 0 on a follower.
 	want uint64
-	// news are the terms that it will be told of, in order.
-	news []uint64
+	// pending holds the terms of undelivered notifications, oldest first.
+	pending []uint64
 
-	tree      *actors.Leader
-	rep       *replicator
-	listening bool // keepalives and attachments reach the tree
-	stopping  *actors.Leader
-	init      bool // the first command of the cluster is on its way
+	tree         *actors.Leader
+	rep          *replicator
+	listening    bool // keepalives and attachments reach the tree
+	stopping     *actors.Leader
+	initializing bool // an InitCluster command is in flight
 }
 
-// tell passes on that leadership of a term was established, or, for 0, that it
-// has ended.
-func (s *server) tell(term uint64) {
-	l := &s.lead
-	l.news = append(l.news, term)
+// notifyLeadership asynchronously signals that s leads term or, if term is 0, that
+// it lost leadership.
+func (s *server) notifyLeadership(term uint64) {
+	l := &s.leadership
+	l.pending = append(l.pending, term)
 	s.soon(30*time.Millisecond, func() {
-		l.want = l.news[0]
-		l.news = l.news[1:]
-		l.move()
+		l.want = l.pending[0]
+		l.pending = l.pending[1:]
+		l.reconcile()
 	})
 }
 
-// move stops a tree that is not wanted any more and, when it has stopped,
-// starts the one that is.
-func (l *lead) move() {
+// reconcile stops the tree of a stale term and then starts one for the wanted term.
+func (l *leadership) reconcile() {
 	switch {
 	case l.tree != nil && l.rep.term != l.want:
 		l.listening = false
@@ -50,59 +49,59 @@ func (l *lead) move() {
 		l.stopping, l.tree = l.tree, nil
 		fallthrough
 	case l.stopping != nil:
-		if l.stopping.Stop(gone) != nil {
-			l.s.soon(5*time.Millisecond, l.move)
+		if l.stopping.Stop(canceledCtx) != nil {
+			l.s.soon(5*time.Millisecond, l.reconcile)
 			return
 		}
 		l.stopping = nil
 	}
 	if l.want != 0 && l.tree == nil {
-		l.begin()
+		l.startTree()
 	}
 }
 
-// gone is a context for asking without waiting.
-var gone = func() context.Context {
+// canceledCtx makes a blocking call return immediately.
+var canceledCtx = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	return ctx
 }()
 
-// begin starts the tree, in a new cluster after its first command.
-func (l *lead) begin() {
+// startTree starts the actor tree, first initializing the cluster if necessary.
+func (l *leadership) startTree() {
 	s := l.s
 	if s.machine.Root().Meta().GetClusterId() == "" {
-		if !l.init {
-			l.init = true
-			s.gateway.own(&commandv1.Command{
+		if !l.initializing {
+			l.initializing = true
+			s.gateway.proposeInternal(&commandv1.Command{
 				ExpectedTerm: l.want,
 				Op: &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{
 					ClusterId: "sim", DedupeKey: []byte("0123456789abcdef0123456789abcdef"),
 				}},
-			}, func() { l.init = false; l.move() })
+			}, func() { l.initializing = false; l.reconcile() })
 		}
 		return
 	}
 	term := l.want
-	l.rep = &replicator{s: s, term: term, began: s.w.now, start: s.machine.Root().Revision()}
+	l.rep = &replicator{s: s, term: term, startTime: s.w.now, startRevision: s.machine.Root().Revision()}
 	tree, err := actors.StartLeader(context.Background(), s.system, actors.Config{
-		Term: term, Replicator: l.rep, Limits: limits(s.w.Plant),
-		OnEscalate: func(err error) { s.w.violate("%s: the leader of term %d cannot go on: %v", s.name, term, err) },
+		Term: term, Replicator: l.rep, Limits: limits(s.w.Inject),
+		OnEscalate: func(err error) { s.w.failf("%s: leader of term %d failed: %v", s.name, term, err) },
 	})
 	if err != nil {
-		s.w.violate("%s: %v", s.name, err)
+		s.w.failf("%s: %v", s.name, err)
 		return
 	}
-	s.w.note("leads", s.name, term, s.machine.Root().Revision())
+	s.w.record("leads", s.name, term, s.machine.Root().Revision())
 	l.tree, l.listening = tree, true
 	s.view.SetListener(listener{s.w, tree})
 }
 
-// abandon ends the tree with its server: nothing of it has any effect any more.
-func (l *lead) abandon() {
+// abandon stops the trees of a crashed server without waiting.
+func (l *leadership) abandon() {
 	for _, t := range []*actors.Leader{l.tree, l.stopping} {
 		if t != nil {
-			_ = t.Stop(gone) // it stops; the stepper is what waits for it
+			_ = t.Stop(canceledCtx) // the caller waits by settling the stepper
 		}
 	}
 }
@@ -116,7 +115,7 @@ type listener struct {
 func (l listener) SetAttachments(server, boot string, full bool, atts []presence.Attachment) {
 	var out []actors.Attachment
 	for _, a := range atts {
-		if l.w.Plant == StickyOwner && a.DialStreams == 0 && !full {
+		if l.w.Inject == StickyOwner && a.DialStreams == 0 && !full {
 			continue
 		}
 		out = append(out, actors.Attachment{
@@ -128,36 +127,36 @@ func (l listener) SetAttachments(server, boot string, full bool, atts []presence
 
 func (l listener) DropServer(server string) { l.tree.DropServer(server) }
 
-// replicator is the server as the tree of a term sees it. Its methods that wait
-// are called by workers only.
+// replicator connects the actor tree of one term to its server. Only workers call
+// its blocking methods.
 type replicator struct {
 	s    *server
 	term uint64
-	// began is when the tree started, start the revision of the state then.
-	began time.Duration
-	start uint64
+	// startTime and startRevision record when the tree started.
+	startTime     time.Duration
+	startRevision uint64
 }
 
-var errDead = errors.New("the server is dead")
+var errServerDown = errors.New("server is down")
 
 // Propose queues the commands and waits for them.
 func (r *replicator) Propose(ctx context.Context, cmds ...*commandv1.Command) ([]*commandv1.Result, error) {
 	s := r.s
 	if !s.alive {
-		return nil, errDead
+		return nil, errServerDown
 	}
 	for _, c := range cmds {
 		c.Version = fsm.CommandVersion
 		if c.GetExpectedTerm() != r.term {
-			s.w.violate("%s proposed %T without its term", s.name, c.GetOp())
+			s.w.failf("%s proposed %T without its term", s.name, c.GetOp())
 		}
 	}
-	s.w.canon.judge(r, cmds)
+	s.w.history.checkProposal(r, cmds)
 	p, err := s.propose(cmds)
 	if err != nil {
 		return nil, err
 	}
-	s.w.unlucky(s, 2)
+	s.w.maybeDisrupt(s, 2)
 	end := s.w.now + limits(NoBug).ProposeTimeout
 	s.after(end-s.w.now, func() {})
 	s.stepper.Park(func() bool { return isClosed(p.Done()) || ctx.Err() != nil || !s.alive || s.w.now >= end })
@@ -167,42 +166,41 @@ func (r *replicator) Propose(ctx context.Context, cmds ...*commandv1.Command) ([
 	return nil, fmt.Errorf("%w: %w", replica.ErrUnknownOutcome, context.DeadlineExceeded)
 }
 
-// ConfirmLeader asks the others: some time after the call a quorum must be
-// there whose newest term is this one's.
+// ConfirmLeader waits for a quorum to confirm the term after the call began.
 func (r *replicator) ConfirmLeader(ctx context.Context) error {
 	s, w := r.s, r.s.w
 	for range 20 {
 		if !s.alive {
-			return errDead
+			return errServerDown
 		}
 		at := w.now + w.sched.between(time.Millisecond, 50*time.Millisecond)
 		s.after(at-w.now, func() {})
 		s.stepper.Park(func() bool { return w.now >= at || ctx.Err() != nil || !s.alive })
-		if !s.alive || ctx.Err() != nil || !s.leads || s.log.term != r.term {
+		if !s.alive || ctx.Err() != nil || !s.isLeader || s.log.term != r.term {
 			break
 		}
-		if s.confirmed() {
+		if s.hasQuorum() {
 			return nil
 		}
 	}
 	return replica.ErrNotLeader
 }
 
-// confirmed says whether a quorum that is asked now knows of no later leader.
-func (s *server) confirmed() bool {
+// hasQuorum reports whether s leads and can reach a quorum with no later term.
+func (s *server) hasQuorum() bool {
 	n := 0
 	for _, o := range s.w.servers {
-		if o == s || o.alive && !o.paused && s.w.path(s, o) && s.w.path(o, s) && o.log.term <= s.log.term {
+		if o == s || o.alive && !o.paused && s.w.canReach(s, o) && s.w.canReach(o, s) && o.log.term <= s.log.term {
 			n++
 		}
 	}
-	return s.leads && n >= quorum
+	return s.isLeader && n >= quorum
 }
 
-// Root is the newest state.
+// Root returns the current state.
 func (r *replicator) Root() *fsm.Root { return r.s.machine.Root() }
 
-// Watch follows the state.
+// Watch returns a cursor over the changes after a revision.
 func (r *replicator) Watch(after uint64) *fsm.Cursor {
 	if r.s.shadow != nil {
 		return r.s.shadow.WatchFrom(r.s.shadow.Root())

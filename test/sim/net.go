@@ -8,15 +8,14 @@ import (
 	"trivet/cluster/presence"
 )
 
-// cut says from which server to which nothing arrives.
+// cut marks the blocked network paths, indexed by source and destination.
 type cut [servers][servers]bool
 
-// path says whether something sent by a now would arrive at b now.
-func (w *world) path(a, b *server) bool { return !w.cut[a.i][b.i] }
+// canReach reports whether messages from a currently reach b.
+func (w *world) canReach(a, b *server) bool { return !w.cut[a.i][b.i] }
 
-// send lets something happen at another server, usually within a time, unless
-// the message is lost. It may happen twice, and in any order with what else was
-// sent.
+// send runs do on o, typically within usual. The message may be lost, duplicated or
+// reordered.
 func (s *server) send(o *server, usual time.Duration, do func()) {
 	w := s.w
 	if !o.alive {
@@ -24,7 +23,7 @@ func (s *server) send(o *server, usual time.Duration, do func()) {
 	}
 	n := 1
 	if !w.quiet {
-		switch w.net.n(100) {
+		switch w.net.intN(100) {
 		case 0, 1:
 			return
 		case 2:
@@ -33,17 +32,17 @@ func (s *server) send(o *server, usual time.Duration, do func()) {
 	}
 	for range n {
 		o.after(w.delay(usual), func() {
-			if w.path(s, o) {
+			if w.canReach(s, o) {
 				do()
 			}
 		})
 	}
 }
 
-// delay is the time on the way of one message.
+// delay returns a random message latency.
 func (w *world) delay(usual time.Duration) time.Duration {
 	if !w.quiet {
-		switch w.net.n(100) {
+		switch w.net.intN(100) {
 		case 0, 1, 2:
 			return w.net.between(usual, 200*time.Millisecond)
 		case 3:
@@ -53,19 +52,19 @@ func (w *world) delay(usual time.Duration) time.Duration {
 	return w.net.between(0, usual)
 }
 
-// holding is the streams of one session at a server.
-type holding struct {
+// sessionStreams counts the open streams of one session on a server.
+type sessionStreams struct {
 	session     string
 	dial, watch int
 	ended       bool
-	seq         uint64 // of the peer's last word
+	seq         uint64 // sequence number of the peer's latest update
 }
 
-// holdings are sorted by session.
-type holdings []holding
+// streamTable is sorted by session ID.
+type streamTable []sessionStreams
 
-func (h *holdings) at(session string) *holding {
-	i, ok := slices.BinarySearchFunc(*h, session, func(x holding, id string) int {
+func (h *streamTable) at(session string) *sessionStreams {
+	i, ok := slices.BinarySearchFunc(*h, session, func(x sessionStreams, id string) int {
 		switch {
 		case x.session < id:
 			return -1
@@ -75,36 +74,36 @@ func (h *holdings) at(session string) *holding {
 		return 0
 	})
 	if !ok {
-		*h = slices.Insert(*h, i, holding{session: session})
+		*h = slices.Insert(*h, i, sessionStreams{session: session})
 	}
 	return &(*h)[i]
 }
 
-func (h holding) attachment() presence.Attachment {
+func (h sessionStreams) attachment() presence.Attachment {
 	return presence.Attachment{
 		SessionID: h.session, DialStreams: h.dial, WatchStreams: h.watch,
 		EndedByPeer: h.ended && h.dial+h.watch == 0,
 	}
 }
 
-// hold sets the streams of a session at this server and tells everybody.
-func (s *server) hold(session string, dial, watch int, endedByPeer bool) {
-	h := s.held.at(session)
+// setStreams updates the stream counts of a session on s and broadcasts them.
+func (s *server) setStreams(session string, dial, watch int, endedByPeer bool) {
+	h := s.streams.at(session)
 	h.dial, h.watch, h.ended = dial, watch, endedByPeer
 	a := []presence.Attachment{h.attachment()}
-	s.w.note("streams", s.name+" "+session, uint64(dial), uint64(watch))
+	s.w.record("streams", s.name+" "+session, uint64(dial), uint64(watch))
 	for _, o := range s.w.servers {
 		if o == s {
 			s.view.Set(s.name, s.bootID(), false, a)
 		} else {
-			s.w.links[s.i][o.i].say(false, a)
+			s.w.links[s.i][o.i].send(false, a)
 		}
 	}
 }
 
 func (s *server) bootID() string { return fmt.Sprintf("boot%d", s.boot) }
 
-// connect makes new connections from and to a server that has started.
+// connect resets the links to and from a server that has just started.
 func (w *world) connect(s *server) {
 	for _, o := range w.servers {
 		if o != s && o != nil {
@@ -114,15 +113,15 @@ func (w *world) connect(s *server) {
 	}
 }
 
-// link is the connection on which one server tells another about its streams:
-// in order, complete, until it breaks.
+// link carries presence reports from one server to another. Delivery is reliable
+// and ordered until the connection breaks.
 type link struct {
 	w        *world
 	from, to *server
-	// conn counts the connections; up says that there is one.
+	// conn is incremented on every reset to invalidate pending events.
 	conn int
 	up   bool
-	// queue is what is on the way, in order.
+	// queue holds the reports in flight, oldest first.
 	queue []report
 }
 
@@ -132,7 +131,7 @@ type report struct {
 	atts []presence.Attachment
 }
 
-// reset lets the link begin anew soon.
+// reset drops the connection and schedules a redial.
 func (l *link) reset() {
 	l.conn++
 	l.up, l.queue = false, nil
@@ -141,42 +140,41 @@ func (l *link) reset() {
 
 func (l *link) redial() {
 	conn := l.conn
-	l.w.at(l.w.net.between(20*time.Millisecond, 500*time.Millisecond), func() {
+	l.w.after(l.w.net.between(20*time.Millisecond, 500*time.Millisecond), func() {
 		if l.conn != conn {
 			return
 		}
 		if !l.from.alive || !l.to.alive {
-			return // the start of either resets the link
+			return // a restart of either server resets the link
 		}
-		if l.from.paused || l.to.paused || !l.w.path(l.from, l.to) || !l.w.path(l.to, l.from) {
+		if l.from.paused || l.to.paused || !l.w.canReach(l.from, l.to) || !l.w.canReach(l.to, l.from) {
 			l.redial()
 			return
 		}
 		l.up = true
 		var all []presence.Attachment
-		for _, h := range l.from.held {
+		for _, h := range l.from.streams {
 			if h.dial+h.watch > 0 || h.ended {
 				all = append(all, h.attachment())
 			}
 		}
-		l.say(true, all)
+		l.send(true, all)
 	})
 }
 
-// say sends a message after those before it. If it cannot arrive, the
-// connection breaks.
-func (l *link) say(full bool, atts []presence.Attachment) {
+// send queues a report. The connection breaks if the report cannot be delivered.
+func (l *link) send(full bool, atts []presence.Attachment) {
 	if !l.up || !l.to.alive {
 		return
 	}
 	conn, boot := l.conn, l.from.bootID()
 	l.queue = append(l.queue, report{full, atts})
-	// Whichever of them comes first brings the oldest.
+	// Events may fire out of order, so each delivers the oldest report.
 	l.to.after(l.w.delay(3*time.Millisecond), func() {
 		switch {
 		case l.conn != conn:
-		case !l.w.path(l.from, l.to) || !l.w.quiet && l.w.net.oneIn(50):
-			l.breaks()
+		case !l.w.canReach(l.from, l.to) || !l.w.quiet && l.w.net.oneIn(50):
+			l.disconnect()
 		default:
 			r := l.queue[0]
 			l.queue = l.queue[1:]
@@ -185,8 +183,8 @@ func (l *link) say(full bool, atts []presence.Attachment) {
 	})
 }
 
-// breaks ends the connection; the other end finds out after a while.
-func (l *link) breaks() {
+// disconnect breaks the connection. The receiver notices after a delay.
+func (l *link) disconnect() {
 	l.reset()
 	conn := l.conn
 	l.to.after(l.w.net.between(0, 3*time.Second), func() {

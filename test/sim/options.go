@@ -8,26 +8,25 @@ import (
 	"trivet/actors"
 )
 
-// Options of one run.
+// Options configures one run.
 type Options struct {
-	// Seed chooses everything.
+	// Seed determines all random choices.
 	Seed uint64
-	// Chaos is the time during which faults happen, then the run is brought to
-	// rest; 0 means 150 seconds.
+	// Chaos is the duration of the fault injection phase. Zero means 150 seconds.
 	Chaos time.Duration
-	// Faults bounds the number of faults; 0 means that there is no bound,
-	// negative that there are none. See Shrink.
+	// Faults limits the number of faults. Zero means no limit, and a negative value
+	// means no faults. See [Simulator.Shrink].
 	Faults int
-	// Plant is the deliberate bug.
-	Plant Bug
-	// Trace, if set, is given each line of the trace when it happens.
+	// Inject selects a deliberate bug.
+	Inject Bug
+	// Trace, if set, receives each trace line as it is produced.
 	Trace func(string)
 
-	// until ends the run earlier; 0: no.
+	// until, if nonzero, ends the run early at this simulated time.
 	until time.Duration
 }
 
-// chaos is the time during which faults happen.
+// chaos returns o.Chaos or its default.
 func (o Options) chaos() time.Duration {
 	if o.Chaos == 0 {
 		return defaultChaos
@@ -35,76 +34,76 @@ func (o Options) chaos() time.Duration {
 	return o.Chaos
 }
 
-// Bug is a violation that a run can be given, to see that it is found.
+// Bug is a deliberate defect that the invariant checks must detect.
 type Bug int
 
-// The bugs.
+// Bugs that can be injected.
 const (
-	// NoBug is none.
+	// NoBug injects nothing.
 	NoBug Bug = iota
-	// AckEarly answers writes when the leader alone has them.
+	// AckEarly acknowledges writes before they are replicated.
 	AckEarly
 	// NoDedupe applies a repeated write again.
 	NoDedupe
-	// LoseHints keeps changes of intercepts from the projector for ever.
+	// LoseHints hides intercept changes from the projector.
 	LoseHints
-	// ExpireEarly expires agents after a tenth of their time.
+	// ExpireEarly expires agents after a tenth of their timeout.
 	ExpireEarly
 	// NoFence applies commands of an old term.
 	NoFence
-	// SkipEvent leaves events out of watches.
+	// SkipEvent drops watch events.
 	SkipEvent
-	// LoseEntry leaves an entry out on one server.
+	// LoseEntry skips a log entry on one server.
 	LoseEntry
-	// VoteForOld elects servers that lack what was committed.
+	// VoteForOld elects servers that lack committed entries.
 	VoteForOld
-	// StickyOwner never tells the leader that a stream has gone.
+	// StickyOwner never reports closed streams to the leader.
 	StickyOwner
-	// DeafLeader answers keepalives without asking whether it still leads.
-	DeafLeader
-	bugs
+	// SkipLeaderCheck acknowledges keepalives without confirming leadership.
+	SkipLeaderCheck
+	numBugs
 )
 
-var bugNames = [bugs]string{
+var bugNames = [numBugs]string{
 	"none", "ack-early", "no-dedupe", "lose-hints", "expire-early", "no-fence", "skip-event",
-	"lose-entry", "vote-for-old", "sticky-owner", "deaf-leader",
+	"lose-entry", "vote-for-old", "sticky-owner", "skip-leader-check",
 }
 
-// String is the name of the bug.
+// String returns the name of the bug.
 func (b Bug) String() string {
-	if b < 0 || b >= bugs {
+	if b < 0 || b >= numBugs {
 		return fmt.Sprintf("Bug(%d)", int(b))
 	}
 	return bugNames[b]
 }
 
-// Result is how a run went.
+// Result is the outcome of a run.
 type Result struct {
 	Seed uint64
 	// At is the simulated time at the end.
 	At time.Duration
-	// Failure says what was found to be wrong; empty: nothing.
+	// Failure describes the first violation. It is empty if the run passed.
 	Failure string
-	// Last is the end of the trace, one line for each thing of importance.
+	// Last holds the final lines of the trace.
 	Last []string
 	// Hash is a hash of the whole run.
 	Hash uint64
 	Counts
 }
 
-// Counts say how much a run did.
+// Counts records what a run exercised.
 type Counts struct {
-	// Steps is the number of choices of what to do next: of interleavings.
+	// Steps is the number of scheduling decisions.
 	Steps uint64
 	// Faults is the number of faults.
 	Faults int
-	// What the model did and saw.
+	// Event counts; see fields for their labels.
 	Elections, StaleLeaders, Truncated, Installs, Snapshots, Restarts, Pauses, Partitions int
 	Commands, Repeated, Fenced, Unknown, Acked, NotAcked                                  int
 	Touches, Expired, Intercepts, Away, Conflicts, Active, Batches, Resyncs, Moves        int
 }
 
-// Add adds another run's.
+// Add adds o to c.
 func (c *Counts) Add(o Counts) {
 	c.Steps += o.Steps
 	for i, p := range c.fields() {
@@ -133,7 +132,7 @@ func (c *Counts) fields() []count {
 		{"fenced", &c.Fenced},
 		{"outcomes unknown", &c.Unknown},
 		{"writes acknowledged", &c.Acked},
-		{"writes given up", &c.NotAcked},
+		{"writes abandoned", &c.NotAcked},
 		{"keepalives", &c.Touches},
 		{"sessions expired", &c.Expired},
 		{"intercepts", &c.Intercepts},
@@ -146,7 +145,7 @@ func (c *Counts) fields() []count {
 	}
 }
 
-// Missing names what never happened.
+// Missing returns the names of the counts that are zero.
 func (c *Counts) Missing() []string {
 	var out []string
 	for _, f := range c.fields() {
@@ -167,12 +166,11 @@ func (c *Counts) String() string {
 	return b.String()
 }
 
-// limits are those of a production server, but that clients do not live for a
-// day.
-func limits(plant Bug) actors.Limits {
+// limits returns the production limits with a shorter client session timeout.
+func limits(bug Bug) actors.Limits {
 	l := actors.DefaultLimits()
 	l.ClientPeriod = 4 * time.Minute
-	if plant == ExpireEarly {
+	if bug == ExpireEarly {
 		l.AgentPeriod /= 10
 		l.OlderAgentPeriod /= 10
 	}

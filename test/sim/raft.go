@@ -13,30 +13,28 @@ const (
 	leaderLease     = 250 * time.Millisecond
 )
 
-// entry is one entry of the log; without data it is the one with which a leader
-// begins.
+// entry is a Raft log entry. The no-op that starts a term has no data.
 type entry struct {
 	term     uint64
 	data     []byte
 	commands int
 }
 
-// log is what a server has on disk. A vote is the adoption of a term: whoever
-// has adopted it votes for nobody else in it.
+// log is a server's persistent Raft state. Adopting a term counts as the server's
+// only vote in that term.
 type log struct {
 	term uint64
-	// snapshot is the state at entry snapIndex; nil: the empty state at 0.
+	// snapshot is the state at snapIndex, or nil before the first snapshot.
 	snapshot  []byte
 	snapIndex uint64
-	// base is the number of entries that are not kept any more, baseTerm the
-	// term of the last of them.
+	// base and baseTerm are the index and term of the last compacted entry.
 	base, baseTerm uint64
 	entries        []entry
 }
 
 func (l *log) last() uint64 { return l.base + uint64(len(l.entries)) }
 
-// termAt is the term of an entry at or above base.
+// termAt returns the term of entry i, which must be at least base.
 func (l *log) termAt(i uint64) uint64 {
 	if i == l.base {
 		return l.baseTerm
@@ -46,7 +44,7 @@ func (l *log) termAt(i uint64) uint64 {
 
 func (l *log) at(i uint64) entry { return l.entries[i-l.base-1] }
 
-// compact forgets the entries up to i.
+// compact discards the entries up to and including i.
 func (l *log) compact(i uint64) {
 	if i <= l.base {
 		return
@@ -56,22 +54,22 @@ func (l *log) compact(i uint64) {
 	l.base, l.baseTerm = i, term
 }
 
-// raft is what a server knows of the log beyond what is on its disk.
+// raft is a server's volatile Raft state.
 type raft struct {
-	leads bool
-	// leader is who leads as far as the server knows; nil: nobody.
+	isLeader bool
+	// leader is the last known leader, or nil.
 	leader          *server
 	commit, applied uint64
-	// heard is when the leader was last heard of.
-	heard, patience time.Duration
-	// match and contact are the leader's, about the others.
+	// A follower starts an election once timeout has passed since lastContact.
+	lastContact, timeout time.Duration
+	// match and contact hold each follower's match index and last response time.
 	match   [servers]uint64
 	contact [servers]time.Duration
-	// first is the entry with which the present leadership began.
+	// first is the index of the no-op entry that started this leader's term.
 	first uint64
-	// pending are the batches whose entries are under way.
-	pending []pendingBatch
-	applies bool // an apply is on its way
+	// pending holds the batches that are appended but not yet applied.
+	pending        []pendingBatch
+	applyScheduled bool
 }
 
 type pendingBatch struct {
@@ -79,14 +77,14 @@ type pendingBatch struct {
 	batch *replica.Batch
 }
 
-// tick is the pulse of the log: heartbeats, the lease, elections.
+// tick drives heartbeats, the leader lease and elections.
 func (s *server) tick() {
-	every := 160 * time.Millisecond
+	interval := 160 * time.Millisecond
 	if !s.w.quiet {
-		every = s.w.sched.between(every/2, every)
+		interval = s.w.sched.between(interval/2, interval)
 	}
-	s.after(every, s.tick)
-	if s.leads {
+	s.after(interval, s.tick)
+	if s.isLeader {
 		s.replicateAll()
 		n := 0
 		for i := range servers {
@@ -99,25 +97,25 @@ func (s *server) tick() {
 		}
 		return
 	}
-	if s.w.now-s.heard > s.patience {
+	if s.w.now-s.lastContact > s.timeout {
 		s.elect()
 	}
 }
 
-// elect asks for the votes of those that can be reached.
+// elect runs an election among the reachable servers.
 func (s *server) elect() {
 	w := s.w
-	s.heard, s.patience = w.now, electionTimeout+w.sched.between(0, electionTimeout)
+	s.lastContact, s.timeout = w.now, electionTimeout+w.sched.between(0, electionTimeout)
 	term := s.log.term
 	var voters []*server
 	for _, v := range w.servers {
 		switch {
 		case v == s:
-		case !v.alive || v.paused || !w.path(s, v) || !w.path(v, s):
+		case !v.alive || v.paused || !w.canReach(s, v) || !w.canReach(v, s):
 			continue
-		case v.leader != nil && v != v.leader && w.now-v.heard < electionTimeout && !w.sched.oneIn(4):
-			continue // it hears a leader; a transfer of leadership goes past that
-		case w.Plant == VoteForOld:
+		case v.leader != nil && v != v.leader && w.now-v.lastContact < electionTimeout && !w.sched.oneIn(4):
+			continue // v has a live leader; only a leadership transfer overrides that
+		case w.Inject == VoteForOld:
 		case v.lastTerm() > s.lastTerm() || v.lastTerm() == s.lastTerm() && v.log.last() > s.log.last():
 			continue
 		}
@@ -131,13 +129,13 @@ func (s *server) elect() {
 		v.adopt(term+1, nil)
 	}
 	for _, o := range w.servers {
-		if o != s && o.alive && o.leads {
+		if o != s && o.alive && o.isLeader {
 			w.counts.StaleLeaders++
 		}
 	}
 	w.counts.Elections++
-	w.note("elected", s.name, term+1, s.log.last())
-	s.leads, s.leader = true, s
+	w.record("elected", s.name, term+1, s.log.last())
+	s.isLeader, s.leader = true, s
 	s.match = [servers]uint64{}
 	for i := range s.contact {
 		s.contact[i] = w.now
@@ -150,49 +148,48 @@ func (s *server) elect() {
 
 func (s *server) lastTerm() uint64 { return s.log.termAt(s.log.last()) }
 
-// adopt takes a term over if it is newer; a leader of an older one ends.
+// adopt records a term and its leader, stepping down if s is superseded.
 func (s *server) adopt(term uint64, leader *server) {
-	if term > s.log.term || leader != nil && leader != s && s.leads {
+	if term > s.log.term || leader != nil && leader != s && s.isLeader {
 		s.stepDown()
 	}
 	s.log.term = max(s.log.term, term)
 	s.leader = leader
 }
 
-// stepDown ends a leadership: of what is under way nobody here will know how it
-// ended.
+// stepDown gives up leadership and fails pending batches with an unknown outcome.
 func (s *server) stepDown() {
 	s.leader = nil
-	if !s.leads {
+	if !s.isLeader {
 		return
 	}
-	s.leads = false
-	s.heard = s.w.now
-	s.w.note("steps down", s.name, s.log.term, uint64(len(s.pending)))
+	s.isLeader = false
+	s.lastContact = s.w.now
+	s.w.record("steps down", s.name, s.log.term, uint64(len(s.pending)))
 	pending := s.pending
 	s.pending = nil
 	for _, p := range pending {
 		s.soon(20*time.Millisecond, func() { s.finish(p.batch, nil, replica.ErrUnknownOutcome) })
 	}
-	s.tell(0)
+	s.notifyLeadership(0)
 }
 
-// append puts a batch into the leader's own log.
+// append adds b to the leader's log and starts replicating it.
 func (s *server) append(b *replica.Batch) {
-	if !s.leads {
+	if !s.isLeader {
 		s.finish(b, nil, replica.ErrNotLeader)
 		return
 	}
 	s.w.counts.Batches++
 	s.log.entries = append(s.log.entries, entry{term: s.log.term, data: b.Data, commands: b.Commands})
-	s.w.note("append", s.name, s.log.last(), uint64(b.Commands))
-	if s.w.Plant == AckEarly && s.w.chance.oneIn(4) {
+	s.w.record("append", s.name, s.log.last(), uint64(b.Commands))
+	if s.w.Inject == AckEarly && s.w.faults.oneIn(4) {
 		s.ackEarly(b)
 	} else {
 		s.pending = append(s.pending, pendingBatch{s.log.last(), b})
 	}
 	s.replicateAll()
-	s.w.unlucky(s, 80)
+	s.w.maybeDisrupt(s, 80)
 }
 
 func (s *server) replicateAll() {
@@ -204,11 +201,10 @@ func (s *server) replicateAll() {
 	}
 }
 
-// replicate is the arrival of entries at o, and of the answer if that is not
-// lost.
+// replicate models an AppendEntries request arriving at o, and its response.
 func (s *server) replicate(o *server, term uint64) {
 	w := s.w
-	if !s.alive || !s.leads || s.log.term != term {
+	if !s.alive || !s.isLeader || s.log.term != term {
 		return
 	}
 	if o.log.term > term {
@@ -221,8 +217,8 @@ func (s *server) replicate(o *server, term uint64) {
 		return
 	}
 	o.adopt(term, s)
-	o.heard = w.now
-	matched, ok := s.ship(o)
+	o.lastContact = w.now
+	matched, ok := s.copyEntries(o)
 	if !ok {
 		return
 	}
@@ -231,56 +227,55 @@ func (s *server) replicate(o *server, term uint64) {
 		o.scheduleApply()
 	}
 	o.send(s, 2*time.Millisecond, func() {
-		if s.leads && s.log.term == term {
+		if s.isLeader && s.log.term == term {
 			s.contact[o.i] = w.now
 			s.match[o.i] = max(s.match[o.i], matched)
-			s.advance()
+			s.advanceCommit()
 		}
 	})
 }
 
-// ship brings o's log in step with s's, in part or in whole, and returns up to
-// where they are the same.
-func (s *server) ship(o *server) (uint64, bool) {
-	same := min(s.log.last(), o.log.last())
-	for same > o.log.base && same >= s.log.base && s.log.termAt(same) != o.log.termAt(same) {
-		same--
+// copyEntries copies some or all missing entries to o and returns the match index.
+func (s *server) copyEntries(o *server) (uint64, bool) {
+	matched := min(s.log.last(), o.log.last())
+	for matched > o.log.base && matched >= s.log.base && s.log.termAt(matched) != o.log.termAt(matched) {
+		matched--
 	}
-	// What o does not keep any more is committed, hence the same.
-	if same < s.log.base {
-		return s.install(o)
+	// Entries that o has compacted are committed, so they match.
+	if matched < s.log.base {
+		return s.installSnapshot(o)
 	}
-	if o.log.last() > same {
-		if same < o.commit {
-			s.w.violate("%s would overwrite entry %d of %s, committed up to %d", s.name, same+1, o.name, o.commit)
+	if o.log.last() > matched {
+		if matched < o.commit {
+			s.w.failf("%s would overwrite entry %d of %s, committed up to %d", s.name, matched+1, o.name, o.commit)
 			return 0, false
 		}
-		// Only entries that differ are cut off: a message that was overtaken must
-		// not undo what was stored since.
-		if s.log.last() > same {
-			s.w.counts.Truncated += int(o.log.last() - same)
-			s.w.note("truncate", o.name, same, o.log.last())
-			o.log.entries = o.log.entries[:same-o.log.base]
+		// Truncate only conflicting entries: a stale message must not undo later
+		// appends.
+		if s.log.last() > matched {
+			s.w.counts.Truncated += int(o.log.last() - matched)
+			s.w.record("truncate", o.name, matched, o.log.last())
+			o.log.entries = o.log.entries[:matched-o.log.base]
 		}
 	}
-	n := s.log.last() - same
+	n := s.log.last() - matched
 	if n > 1 && !s.w.quiet && s.w.net.oneIn(3) {
-		n = 1 + uint64(s.w.net.n(int(n)))
+		n = 1 + uint64(s.w.net.intN(int(n)))
 	}
-	for i := same + 1; i <= same+n; i++ {
+	for i := matched + 1; i <= matched+n; i++ {
 		o.log.entries = append(o.log.entries, s.log.at(i))
 	}
-	return same + n, true
+	return matched + n, true
 }
 
-// install gives o the leader's snapshot in place of entries that are not kept.
-func (s *server) install(o *server) (uint64, bool) {
+// installSnapshot sends o the leader's snapshot in place of compacted entries.
+func (s *server) installSnapshot(o *server) (uint64, bool) {
 	l := &s.log
 	if l.snapIndex <= o.applied {
 		return 0, false
 	}
 	s.w.counts.Installs++
-	s.w.note("install", o.name, l.snapIndex, o.applied)
+	s.w.record("install", o.name, l.snapIndex, o.applied)
 	keeps := o.log.last() >= l.snapIndex && o.log.base <= l.snapIndex && o.log.termAt(l.snapIndex) == l.termAt(l.snapIndex)
 	if keeps {
 		o.log.compact(l.snapIndex)
@@ -293,8 +288,9 @@ func (s *server) install(o *server) (uint64, bool) {
 	return l.snapIndex, true
 }
 
-// advance commits what a majority has, if an entry of this term is among it.
-func (s *server) advance() {
+// advanceCommit commits the entries stored on a quorum, provided that the last is
+// from the current term.
+func (s *server) advanceCommit() {
 	s.match[s.i] = s.log.last()
 	m := s.match
 	slices.Sort(m[:])
@@ -303,29 +299,29 @@ func (s *server) advance() {
 		return
 	}
 	for i := s.commit + 1; i <= n; i++ {
-		s.w.canon.commit(i, s.log.at(i))
+		s.w.history.commit(i, s.log.at(i))
 	}
 	s.commit = n
 	s.scheduleApply()
 }
 
 func (s *server) scheduleApply() {
-	if s.applies || s.applied >= s.commit {
+	if s.applyScheduled || s.applied >= s.commit {
 		return
 	}
-	s.applies = true
+	s.applyScheduled = true
 	s.soon(s.lag, func() {
-		s.applies = false
+		s.applyScheduled = false
 		s.applyNext()
 		s.scheduleApply()
 	})
 }
 
-// applyNext applies the next committed entry and answers whoever waits for it.
+// applyNext applies the next committed entry and completes its batch.
 func (s *server) applyNext() {
 	i := s.applied + 1
 	if i > s.commit {
-		return // a snapshot was faster
+		return // a snapshot already covered the entry
 	}
 	e := s.log.at(i)
 	results := s.apply(i, e)
@@ -335,24 +331,24 @@ func (s *server) applyNext() {
 		s.pending = s.pending[1:]
 		s.finish(b, results, nil)
 	}
-	if s.leads && i == s.first {
+	if s.isLeader && i == s.first {
 		s.clock.raise(s)
-		s.tell(s.log.term)
+		s.notifyLeadership(s.log.term)
 	}
-	if s.w.chance.oneIn(25) {
+	if s.w.faults.oneIn(25) {
 		s.takeSnapshot()
 	}
-	s.progressed()
+	s.notifyApplied()
 }
 
 func (s *server) takeSnapshot() {
 	var buf bytes.Buffer
 	if _, err := s.machine.Snapshot().WriteTo(&buf); err != nil {
-		s.w.violate("snapshot of %s: %v", s.name, err)
+		s.w.failf("snapshot of %s: %v", s.name, err)
 		return
 	}
 	s.w.counts.Snapshots++
 	s.log.snapshot, s.log.snapIndex = buf.Bytes(), s.applied
-	trail := uint64(s.w.chance.n(4))
+	trail := uint64(s.w.faults.intN(4))
 	s.log.compact(max(s.applied, trail) - trail)
 }

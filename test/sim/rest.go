@@ -8,41 +8,43 @@ import (
 )
 
 const (
-	// restTime is within which everything must be where it belongs once nothing
-	// disturbs any more: the period of an agent, and room for elections, retries
-	// and leases.
-	restTime = 2 * time.Minute
-	// desertedTime is within which every session must be gone once all peers are.
-	desertedTime = 5 * time.Minute
+	// convergeTime is the time allowed for convergence after the faults stop: the
+	// agent session timeout plus a margin for elections, retries and leases.
+	convergeTime = 2 * time.Minute
+	// expireTime is the time allowed for all sessions to expire after the peers are
+	// killed.
+	expireTime = 5 * time.Minute
 )
 
-// checkAgreement looks whether all servers have the same and one of them leads.
+// checkAgreement verifies that all servers have caught up. It returns the leader,
+// or nil if there is none or the run had already failed.
 func (w *world) checkAgreement() *server {
 	if w.failure != "" {
 		return nil
 	}
 	var leader *server
 	for _, s := range w.servers {
-		if s.applied != uint64(len(w.canon.entries)) {
-			w.violate("at rest %s has applied %d entries of %d", s.name, s.applied, len(w.canon.entries))
+		if s.applied != uint64(len(w.history.entries)) {
+			w.failf("not converged: %s applied %d of %d entries", s.name, s.applied, len(w.history.entries))
 		}
-		w.canon.checkConfigs(s)
-		if s.leads {
+		w.history.checkConfigs(s)
+		if s.isLeader {
 			leader = s
 		}
-		if n := len(s.gateway.here) + len(s.gateway.shown); n > 0 {
-			w.violate("at rest %d writes wait at %s", n, s.name)
+		if n := len(s.gateway.proposals) + len(s.gateway.waiters); n > 0 {
+			w.failf("not converged: %d writes pending on %s", n, s.name)
 		}
 	}
-	if leader == nil || leader.toucher() == nil || leader.lead.rep.term != leader.log.term {
-		w.violate("at rest nobody leads")
+	if leader == nil || leader.activeTree() == nil || leader.leadership.rep.term != leader.log.term {
+		w.failf("not converged: no leader")
 		return nil
 	}
 	return leader
 }
 
-// checkRest looks whether everything is where its inputs say.
-func (w *world) checkRest() {
+// checkConverged verifies that sessions, intercepts and actors match the state of
+// the peers.
+func (w *world) checkConverged() {
 	leader := w.checkAgreement()
 	if leader == nil {
 		return
@@ -55,11 +57,11 @@ func (w *world) checkRest() {
 			continue
 		}
 		if p.session == "" {
-			w.violate("at rest %s has no session", p.name)
+			w.failf("not converged: %s has no session", p.name)
 			return
 		}
 		if _, ok := root.Session(p.session); !ok {
-			w.violate("at rest the session %s of %s is gone", p.session, p.name)
+			w.failf("not converged: session %s of %s is missing", p.session, p.name)
 		}
 		bySession[p.session] = p
 		if p.agent {
@@ -75,7 +77,7 @@ func (w *world) checkRest() {
 		}
 		rows[0]++
 		if bySession[row.GetId()] == nil {
-			w.violate("at rest the session of the silent agent %s is still there", row.GetId())
+			w.failf("not converged: session %s of a dead agent still exists", row.GetId())
 		}
 	}
 	intercepts := 0
@@ -84,48 +86,48 @@ func (w *world) checkRest() {
 		owner := bySession[row.GetSessionId()]
 		w.checkIntercept(row, owner != nil && !owner.asleep, agents[row.GetSpec().GetAgent()] > 0)
 	}
-	st := leader.lead.tree.Stats()
+	st := leader.leadership.tree.Stats()
 	if st.Agents != rows[0] || st.Clients != rows[1] || st.Intercepts != intercepts || st.AwakeSessions != 0 || st.Quarantined != 0 {
-		w.violate("at rest the leader has %d agents, %d clients, %d intercepts, %d awake, %d quarantined; the state has %d, %d, %d",
+		w.failf("not converged: leader has %d agents, %d clients, %d intercepts, %d awake, %d quarantined; state has %d, %d, %d",
 			st.Agents, st.Clients, st.Intercepts, st.AwakeSessions, st.Quarantined, rows[0], rows[1], intercepts)
 	}
 }
 
 func (w *world) checkIntercept(row *commandv1.InterceptRow, present, agents bool) {
 	d, o := row.GetDisposition(), row.GetOwnerState()
-	bad := func(why string) {
-		w.violate("at rest intercept %s is %v, owner %v, although %s", row.GetId(), d, o, why)
+	bad := func(reason string) {
+		w.failf("not converged: intercept %s is %v, owner %v, although %s", row.GetId(), d, o, reason)
 	}
 	away := o == commandv1.OwnerState_OWNER_STATE_AWAY
 	active, waiting := d == manager.InterceptDispositionType_ACTIVE, d == manager.InterceptDispositionType_WAITING
 	if end := row.GetLeaseUntil(); end != 0 && end < epoch.Add(w.now-5*time.Second).UnixNano() {
-		bad("its lease is over")
+		bad("its lease has expired")
 	}
 	switch {
-	case !claims(d):
+	case !claimsTraffic(d):
 	case !agents && (active || waiting):
 		bad("there is no agent")
 	case agents && d == manager.InterceptDispositionType_NO_AGENT:
 		bad("there is an agent")
 	case present && (away || agents && o != commandv1.OwnerState_OWNER_STATE_PRESENT):
-		bad("its owner is there")
+		bad("its owner is connected")
 	case present && agents && !active:
-		bad("owner and agent are there")
+		bad("its owner and an agent are connected")
 	case !present && !away && (active || waiting):
 		bad("its owner is away")
 	}
 }
 
-// checkDeserted looks whether nothing is left of peers that have all gone.
-func (w *world) checkDeserted() {
+// checkAllExpired verifies that no session or intercept remains.
+func (w *world) checkAllExpired() {
 	leader := w.checkAgreement()
 	if leader == nil {
 		return
 	}
 	for row := range leader.machine.Root().Sessions {
-		w.violate("session %s is still there", row.GetId())
+		w.failf("session %s still exists", row.GetId())
 	}
 	for row := range leader.machine.Root().Intercepts {
-		w.violate("intercept %s is still there", row.GetId())
+		w.failf("intercept %s still exists", row.GetId())
 	}
 }

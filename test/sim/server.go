@@ -18,7 +18,7 @@ import (
 // ringSize is small, so that watches fall behind it.
 const ringSize = 64
 
-// server is one server. What is below raft is lost in a crash.
+// server is a simulated manager server. A crash loses the fields from raft on.
 type server struct {
 	w       *world
 	i       int
@@ -31,58 +31,57 @@ type server struct {
 
 	alive, paused bool
 	boot          int
-	// waiting is what reached it while it stood still.
+	// waiting holds the events deferred during a pause.
 	waiting []*event
 	log     log
 
 	raft
 	machine *fsm.Machine
-	// shadow stands in for the machine where the projector looks, if hints are to
-	// be lost.
-	shadow  *fsm.Machine
-	audit   *fsm.Cursor // of the checks
-	batcher *replica.Batcher
-	pumping bool
-	ids     int
-	clock   stampClock
-	gateway gateway
-	lead    lead
-	view    *presence.View
-	held    holdings
+	// shadow replaces machine as the projector's source under LoseHints.
+	shadow         *fsm.Machine
+	audit          *fsm.Cursor // feeds the invariant checks
+	batcher        *replica.Batcher
+	flushScheduled bool
+	ids            int
+	clock          stampClock
+	gateway        gateway
+	leadership     leadership
+	view           *presence.View
+	streams        streamTable
 }
 
 func newServer(w *world, i int, st *actor.Stepper, sys *actor.System) *server {
 	s := &server{w: w, i: i, name: "s" + fmt.Sprint(i), stepper: st, system: sys}
-	s.skew = w.chance.between(-time.Second, time.Second)
+	s.skew = w.faults.between(-time.Second, time.Second)
 	st.SetSkew(s.skew)
 	return s
 }
 
-// lives says whether the server is still in that life.
-func (s *server) lives(boot int) bool { return s.alive && s.boot == boot }
+// isRunning reports whether the given boot of the server is still up.
+func (s *server) isRunning(boot int) bool { return s.alive && s.boot == boot }
 
-// after lets something happen on the server, unless it dies before.
+// after runs do on the server after d, unless the server crashes first.
 func (s *server) after(d time.Duration, do func()) {
-	s.w.agenda.add(&event{at: s.w.now + d, server: s, boot: s.boot, do: do})
+	s.w.events.add(&event{at: s.w.now + d, server: s, boot: s.boot, do: do})
 }
 
-// hear lets something that a peer sent arrive after a while.
-func (s *server) hear(usual time.Duration, do func()) {
-	s.w.agenda.add(&event{at: s.w.now + s.w.delay(usual), server: s, boot: s.boot, peer: true, do: do})
+// recvFromPeer runs do after the network delay of a message from a peer.
+func (s *server) recvFromPeer(usual time.Duration, do func()) {
+	s.w.events.add(&event{at: s.w.now + s.w.delay(usual), server: s, boot: s.boot, peer: true, do: do})
 }
 
-// soon is after within a time.
+// soon is like after with a random delay of at most within.
 func (s *server) soon(within time.Duration, do func()) {
 	s.after(s.w.sched.between(0, within+1), do)
 }
 
-// start begins a life with what is on the disk.
+// start boots the server from its persistent state.
 func (s *server) start() {
 	s.alive, s.paused = true, false
-	s.raft = raft{heard: s.w.now, patience: electionTimeout + s.w.sched.between(0, electionTimeout)}
+	s.raft = raft{lastContact: s.w.now, timeout: electionTimeout + s.w.sched.between(0, electionTimeout)}
 	s.lag = time.Millisecond
 	s.machine = fsm.New(fsm.Options{RingSize: ringSize})
-	if s.w.Plant == LoseHints {
+	if s.w.Inject == LoseHints {
 		s.shadow = fsm.New(fsm.Options{RingSize: ringSize})
 	}
 	s.audit = s.machine.Watch(0)
@@ -91,47 +90,47 @@ func (s *server) start() {
 	}
 	s.commit = s.applied
 	s.batcher = replica.NewBatcher(func() int64 { return s.clock.now(s) }, s.newID)
-	s.pumping = false
+	s.flushScheduled = false
 	s.clock = stampClock{}
 	s.gateway.reset(s)
-	s.lead = lead{s: s}
+	s.leadership = leadership{s: s}
 	s.view = presence.NewView()
-	s.held = nil
+	s.streams = nil
 	s.w.connect(s)
 	s.soon(100*time.Millisecond, s.tick)
 	s.register()
 }
 
-// crash ends a life; only the disk remains.
+// crash kills the server. Only its persistent state survives.
 func (s *server) crash() {
-	s.w.note("crash", s.name, s.log.last(), s.applied)
+	s.w.record("crash", s.name, s.log.last(), s.applied)
 	s.stop()
 	s.boot++
 	s.waiting = nil
 	for _, o := range s.w.servers {
 		if o != s {
-			s.w.links[s.i][o.i].breaks()
+			s.w.links[s.i][o.i].disconnect()
 		}
 	}
 }
 
-// stop ends everything that the server does.
+// stop stops the server's actors and workers.
 func (s *server) stop() {
 	if !s.alive {
 		return
 	}
-	s.alive, s.paused, s.leads = false, false, false
-	s.lead.abandon()
+	s.alive, s.paused, s.isLeader = false, false, false
+	s.leadership.abandon()
 	s.stepper.Settle()
 	if n := s.stepper.Waiting(); n > 0 {
-		s.w.violate("%s: %d workers of the leader did not end with it", s.name, n)
+		s.w.failf("%s: leader leaked %d workers", s.name, n)
 	}
 }
 
-// pause lets the server stand still; resume gives it what came meanwhile.
+// pause freezes the server and defers its events until resume.
 func (s *server) pause() {
 	s.w.counts.Pauses++
-	s.w.note("pause", s.name, 0, 0)
+	s.w.record("pause", s.name, 0, 0)
 	s.paused = true
 }
 
@@ -139,112 +138,112 @@ func (s *server) resume() {
 	if !s.paused {
 		return
 	}
-	s.w.note("resume", s.name, uint64(len(s.waiting)), 0)
+	s.w.record("resume", s.name, uint64(len(s.waiting)), 0)
 	s.paused = false
-	// Peers may be heard before anything about the log is.
+	// Peer requests may be handled before any Raft message.
 	first := s.w.sched.between(0, 20*time.Millisecond)
 	for _, e := range s.waiting {
 		e.at = s.w.now
 		if !e.peer {
 			e.at += first
 		}
-		s.w.agenda.add(e)
+		s.w.events.add(e)
 	}
 	s.waiting = nil
 }
 
-// newID makes an id that no other server and no other life makes.
+// newID returns an ID that is unique across servers and boots.
 func (s *server) newID() string {
 	s.ids++
 	return fmt.Sprintf("id-%d-%d-%d", s.i, s.boot, s.ids)
 }
 
-// apply applies an entry to the machine and has it checked.
+// apply applies e to the state machine and checks it against the history.
 func (s *server) apply(i uint64, e entry) []*commandv1.Result {
 	if e.data == nil {
 		return nil
 	}
-	if s.w.Plant == LoseEntry && s.i == 1 && s.w.chance.oneIn(100) {
+	if s.w.Inject == LoseEntry && s.i == 1 && s.w.faults.oneIn(100) {
 		return nil
 	}
-	decoded, planted := new(commandv1.Entry), new(commandv1.Entry)
-	for _, to := range []*commandv1.Entry{decoded, planted} {
+	decoded, mutated := new(commandv1.Entry), new(commandv1.Entry)
+	for _, to := range []*commandv1.Entry{decoded, mutated} {
 		if err := proto.Unmarshal(e.data, to); err != nil {
-			s.w.violate("%s: decode entry %d: %v", s.name, i, err)
+			s.w.failf("%s: decode entry %d: %v", s.name, i, err)
 			return nil
 		}
 	}
-	s.w.plant(planted)
+	s.w.injectBug(mutated)
 	before := s.machine.Root()
-	results, err := s.machine.Apply(fsm.Position{Index: i, Term: e.term}, planted)
+	results, err := s.machine.Apply(fsm.Position{Index: i, Term: e.term}, mutated)
 	if err != nil {
-		s.w.violate("%s: apply entry %d: %v", s.name, i, err)
+		s.w.failf("%s: apply entry %d: %v", s.name, i, err)
 		return nil
 	}
-	s.overshadow(i, e)
-	s.w.canon.applied(s, i, e.term, decoded.Commands, results, before, s.audit.Next())
+	s.applyToShadow(i, e)
+	s.w.history.checkApplied(s, i, e.term, decoded.Commands, results, before, s.audit.Next())
 	return results
 }
 
-// restore replaces the machine's state by that of the snapshot.
+// restore loads the snapshot into the state machine.
 func (s *server) restore() {
 	if err := s.machine.Restore(bytes.NewReader(s.log.snapshot)); err != nil {
-		s.w.violate("%s: restore: %v", s.name, err)
+		s.w.failf("%s: restore: %v", s.name, err)
 		return
 	}
 	if s.shadow != nil {
 		if err := s.shadow.Restore(bytes.NewReader(s.log.snapshot)); err != nil {
-			s.w.violate("%s: restore shadow: %v", s.name, err)
+			s.w.failf("%s: restore shadow: %v", s.name, err)
 			return
 		}
 	}
 	s.applied = s.log.snapIndex
 	s.audit = s.machine.WatchFrom(s.machine.Root())
-	s.w.canon.restored(s)
-	s.progressed()
+	s.w.history.checkRestored(s)
+	s.notifyApplied()
 }
 
-// progressed tells those that wait for the state to come to a revision.
-func (s *server) progressed() { s.gateway.progressed(s.machine.Root().Revision()) }
+// notifyApplied runs the waiters whose revision has been reached.
+func (s *server) notifyApplied() { s.gateway.notifyApplied(s.machine.Root().Revision()) }
 
-// propose queues commands; the proposal ends when the batcher says so.
+// propose queues cmds in the batcher.
 func (s *server) propose(cmds []*commandv1.Command) (*replica.Proposal, error) {
-	if !s.leads {
+	if !s.isLeader {
 		return nil, replica.ErrNotLeader
 	}
 	p, err := s.batcher.Add(cmds)
-	s.pump()
+	s.scheduleFlush()
 	return p, err
 }
 
-// pump moves what is queued into the log.
-func (s *server) pump() {
-	if s.pumping {
+// scheduleFlush schedules appending the queued batches to the log.
+func (s *server) scheduleFlush() {
+	if s.flushScheduled {
 		return
 	}
-	s.pumping = true
+	s.flushScheduled = true
 	within := time.Millisecond
 	if !s.w.quiet && s.w.sched.oneIn(4) {
 		within = 50 * time.Millisecond // the disk is busy with other entries
 	}
 	s.soon(within, func() {
-		s.pumping = false
+		s.flushScheduled = false
 		if b := s.batcher.Next(); b != nil {
 			s.append(b)
-			s.pump()
+			s.scheduleFlush()
 		}
 	})
 }
 
-// finish ends a batch and lets those who wait for it know.
+// finish completes b and replies to its proposers.
 func (s *server) finish(b *replica.Batch, results []*commandv1.Result, err error) {
 	s.batcher.Finish(b, results, err)
-	s.pump()
-	s.gateway.finished()
+	s.scheduleFlush()
+	s.gateway.completeProposals()
 }
 
-// stampClock is the leader's time: the wall clock at the beginning, then the
-// monotonic one, and never before what was applied.
+// stampClock provides the leader's timestamps. It starts from the wall clock,
+// advances monotonically and never precedes the last applied entry.
 type stampClock struct {
 	base int64
 	at   time.Duration
@@ -272,13 +271,14 @@ func (c *stampClock) raise(s *server) {
 	}
 }
 
-// wall is the server's wall clock.
+// wall returns the server's wall clock time in Unix nanoseconds.
 func (s *server) wall() int64 { return epoch.Add(s.w.now + s.skew).UnixNano() }
 
-// toucher is where keepalives go while the server leads; nil: it does not.
-func (s *server) toucher() *actors.Leader {
-	if s.lead.listening {
-		return s.lead.tree
+// activeTree returns the actor tree that accepts keepalives, or nil if there is
+// none.
+func (s *server) activeTree() *actors.Leader {
+	if s.leadership.listening {
+		return s.leadership.tree
 	}
 	return nil
 }

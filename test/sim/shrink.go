@@ -2,13 +2,13 @@ package sim
 
 import "time"
 
-// Shrink looks for the shortest beginning of a failing run's faults with which
-// it still fails, and returns that run: the faults after it had no part in the
-// failure. If none fails with fewer, it is the run itself.
-func (g *Rig) Shrink(o Options, failed Result) (Options, Result) {
+// Shrink bisects a failed run for the shortest prefix of its faults that still
+// fails, and returns that run. It returns the original if no shorter one fails.
+func (sim *Simulator) Shrink(o Options, failed Result) (Options, Result) {
 	low, high := 0, failed.Faults // high fails
 	if failed.At < o.chaos() {
-		// While faults go on, the failure is looked for up to where it was.
+		// The run failed during fault injection, so stop each attempt just after that
+		// time.
 		o.until = failed.At + time.Second
 	}
 	best, result := o, failed
@@ -18,7 +18,7 @@ func (g *Rig) Shrink(o Options, failed Result) (Options, Result) {
 		if try.Faults == 0 {
 			try.Faults = -1
 		}
-		r := g.Run(try)
+		r := sim.Run(try)
 		if r.Failure == "" {
 			low = (low+high)/2 + 1
 			continue

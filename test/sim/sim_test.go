@@ -16,20 +16,20 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// enoughSeeds is how many runs are sure to have seen everything.
+// enoughSeeds is the number of runs after which every count must be nonzero.
 const enoughSeeds = 60
 
-// TestManager runs seeds for a while. The environment may say which and how
-// many:
+// TestManager simulates as many seeds as its budget allows. Environment variables
+// override the defaults:
 //
-//	TRIVET_SIM_SEED=n      begin with seed n; "fresh": with one never used before
-//	TRIVET_SIM_SEEDS=n     run n seeds, however long that takes
+//	TRIVET_SIM_SEED=n      start at seed n, or at a time-based seed if n is "fresh"
+//	TRIVET_SIM_SEEDS=n     run n seeds with no time limit
 //	TRIVET_SIM_FOR=10m     run for ten minutes
-//	TRIVET_SIM_FAULTS=n    no more than n faults each, as a report of a failure says
-//	TRIVET_SIM_TRACE=1     print everything that happens
+//	TRIVET_SIM_FAULTS=n    inject at most n faults per run
+//	TRIVET_SIM_TRACE=1     print the full trace
 func TestManager(t *testing.T) {
-	b := budgetOf(t)
-	t.Logf("from seed %d on", b.first)
+	b := budgetFromEnv(t)
+	t.Logf("starting at seed %d", b.first)
 	var (
 		next  atomic.Uint64
 		mu    sync.Mutex
@@ -37,60 +37,59 @@ func TestManager(t *testing.T) {
 		runs  int
 		wg    sync.WaitGroup
 	)
-	began := time.Now()
+	start := time.Now()
 	for range b.workers {
 		wg.Go(func() {
-			g := NewRig()
+			sim := New()
 			for {
 				n := next.Add(1) - 1
-				if b.over(n, time.Since(began)) || t.Failed() {
+				if b.exhausted(n, time.Since(start)) || t.Failed() {
 					return
 				}
 				o := Options{Seed: b.first + n, Faults: b.faults, Trace: b.trace}
-				r := g.Run(o)
+				r := sim.Run(o)
 				mu.Lock()
 				total.Add(r.Counts)
 				runs++
 				mu.Unlock()
 				if r.Failure != "" {
-					reportFailure(t, g, o, r)
+					reportFailure(t, sim, o, r)
 				}
 			}
 		})
 	}
 	wg.Wait()
-	took := time.Since(began)
-	t.Logf("%d runs, %.0f interleavings per second: %s", runs, float64(total.Steps)/took.Seconds(), &total)
+	elapsed := time.Since(start)
+	t.Logf("%d runs, %.0f interleavings per second: %s", runs, float64(total.Steps)/elapsed.Seconds(), &total)
 	if missing := total.Missing(); runs >= enoughSeeds && len(missing) > 0 {
-		t.Errorf("%d runs without %s: they prove nothing about that", runs, strings.Join(missing, ", "))
+		t.Errorf("%d runs never exercised: %s", runs, strings.Join(missing, ", "))
 	}
 }
 
-// reportFailure says what failed, in the shortest form in which it does, and how to
-// see it again.
-func reportFailure(t *testing.T, g *Rig, o Options, r Result) {
+// reportFailure shrinks a failed run and reports it with a command to reproduce it.
+func reportFailure(t *testing.T, sim *Simulator, o Options, r Result) {
 	t.Helper()
 	o.Trace = nil
-	o, r = g.Shrink(o, r)
-	t.Errorf("seed %d: %s\nthe last of what happened:\n%s\nagain: TRIVET_SIM_SEED=%d TRIVET_SIM_FAULTS=%d TRIVET_SIM_SEEDS=1 TRIVET_SIM_TRACE=1 go test -run TestManager -v ./test/sim",
+	o, r = sim.Shrink(o, r)
+	t.Errorf("seed %d: %s\nend of trace:\n%s\nreproduce: TRIVET_SIM_SEED=%d TRIVET_SIM_FAULTS=%d TRIVET_SIM_SEEDS=1 TRIVET_SIM_TRACE=1 go test -run TestManager -v ./test/sim",
 		o.Seed, r.Failure, strings.Join(r.Last, "\n"), o.Seed, o.Faults)
 }
 
-// budget is which seeds are run.
+// budget selects the seeds to run.
 type budget struct {
 	first   uint64
-	seeds   uint64        // 0: as many as fit into the time
-	time    time.Duration // 0: as long as it takes
+	seeds   uint64        // 0 means no limit
+	time    time.Duration // 0 means no limit
 	faults  int
 	workers int
 	trace   func(string)
 }
 
-func (b budget) over(n uint64, took time.Duration) bool {
-	return b.seeds > 0 && n >= b.seeds || b.time > 0 && took >= b.time
+func (b budget) exhausted(n uint64, elapsed time.Duration) bool {
+	return b.seeds > 0 && n >= b.seeds || b.time > 0 && elapsed >= b.time
 }
 
-func budgetOf(t *testing.T) budget {
+func budgetFromEnv(t *testing.T) budget {
 	t.Helper()
 	b := budget{first: 1, time: 20 * time.Second, workers: runtime.GOMAXPROCS(0)}
 	if testing.Short() {
@@ -129,10 +128,10 @@ func budgetOf(t *testing.T) budget {
 	return b
 }
 
-// TestEqualSeedsGiveEqualRuns: on another rig, and after other runs.
-func TestEqualSeedsGiveEqualRuns(t *testing.T) {
+// A run must not depend on the simulator instance, earlier runs or tracing.
+func TestDeterminism(t *testing.T) {
 	t.Parallel()
-	a, b := NewRig(), NewRig()
+	a, b := New(), New()
 	hashes := make(map[uint64]bool)
 	for _, o := range []Options{{Seed: 1, until: 40 * time.Second}, {Seed: 2, Chaos: 3 * time.Second}} {
 		first := a.Run(o)
@@ -148,83 +147,82 @@ func TestEqualSeedsGiveEqualRuns(t *testing.T) {
 		hashes[first.Hash] = true
 	}
 	if len(hashes) != 2 {
-		t.Errorf("different seeds gave %d different runs", len(hashes))
+		t.Errorf("got %d distinct runs, want 2", len(hashes))
 	}
 }
 
-// planted are the deliberate bugs, what each is to be found by, and within how
-// many seeds.
-var planted = []struct {
-	bug    Bug
-	says   string
-	within uint64
-	chaos  time.Duration
-	until  time.Duration
+// bugCases lists each bug with a substring of the failure that it must cause.
+var bugCases = []struct {
+	bug         Bug
+	wantFailure string
+	within      uint64
+	chaos       time.Duration
+	until       time.Duration
 }{
-	{AckEarly, "the write is lost", 60, time.Minute, 0},
+	{AckEarly, "lost write", 60, time.Minute, 0},
 	{NoDedupe, "and again as", 5, time.Minute, 0},
-	{LoseHints, "at rest", 20, 10 * time.Second, 0},
+	{LoseHints, "not converged", 20, 10 * time.Second, 0},
 	{ExpireEarly, "too early", 5, time.Minute, 0},
 	{NoFence, "took effect in term", 100, time.Minute, 0},
 	{SkipEvent, "watch", 5, time.Minute, 0},
 	{LoseEntry, "another", 20, time.Minute, 0},
 	{VoteForOld, "committed", 20, time.Minute, 0},
 	{StickyOwner, "its owner is away", 20, 10 * time.Second, 0},
-	{DeafLeader, "a keepalive was answered, too early", 40, 100 * time.Second, 100 * time.Second},
+	{SkipLeaderCheck, "a keepalive was answered, too early", 40, 100 * time.Second, 100 * time.Second},
 }
 
-func TestPlantedViolationsAreFound(t *testing.T) {
-	if len(planted) != int(bugs)-1 {
-		t.Errorf("%d of %d bugs are planted", len(planted), bugs-1)
+func TestInjectedBugsAreDetected(t *testing.T) {
+	if len(bugCases) != int(numBugs)-1 {
+		t.Errorf("bugCases covers %d of %d bugs", len(bugCases), numBugs-1)
 	}
-	for _, p := range planted {
+	for _, p := range bugCases {
 		t.Run(p.bug.String(), func(t *testing.T) {
 			t.Parallel()
-			g := NewRig()
+			sim := New()
 			var steps uint64
 			for seed := range p.within {
-				r := g.Run(Options{Seed: seed, Plant: p.bug, Chaos: p.chaos, until: p.until})
+				r := sim.Run(Options{Seed: seed, Inject: p.bug, Chaos: p.chaos, until: p.until})
 				steps += r.Steps
 				if r.Failure == "" {
 					continue
 				}
-				t.Logf("seed %d, after %d steps in all: %s", seed, steps, r.Failure)
-				if !strings.Contains(r.Failure, p.says) {
-					t.Errorf("it was found as something else than %q", p.says)
+				t.Logf("seed %d, after %d total steps: %s", seed, steps, r.Failure)
+				if !strings.Contains(r.Failure, p.wantFailure) {
+					t.Errorf("failure does not contain %q", p.wantFailure)
 				}
 				if len(r.Last) == 0 {
-					t.Error("there is no trace")
+					t.Error("trace is empty")
 				}
 				return
 			}
-			t.Errorf("not found within %d seeds, %d steps", p.within, steps)
+			t.Errorf("bug not detected in %d seeds (%d steps)", p.within, steps)
 		})
 	}
 }
 
-func TestShrinkKeepsTheFailure(t *testing.T) {
+func TestShrinkPreservesFailure(t *testing.T) {
 	t.Parallel()
-	g := NewRig()
-	o := Options{Plant: VoteForOld, Chaos: 20 * time.Second}
-	r := g.Run(o)
-	for ; r.Failure == ""; r = g.Run(o) {
+	sim := New()
+	o := Options{Inject: VoteForOld, Chaos: 20 * time.Second}
+	r := sim.Run(o)
+	for ; r.Failure == ""; r = sim.Run(o) {
 		if o.Seed++; o.Seed == 20 {
-			t.Fatal("nothing to shrink")
+			t.Fatal("no failing seed found")
 		}
 	}
-	small, again := g.Shrink(o, r)
-	if again.Failure == "" || again.Faults > r.Faults {
-		t.Errorf("from %d faults to %d: %q", r.Faults, again.Faults, again.Failure)
+	small, shrunk := sim.Shrink(o, r)
+	if shrunk.Failure == "" || shrunk.Faults > r.Faults {
+		t.Errorf("Shrink() of %d faults = %d faults, failure %q; want a failure with no more faults", r.Faults, shrunk.Faults, shrunk.Failure)
 	}
-	if repeated := g.Run(small); repeated.Hash != again.Hash {
-		t.Error("the shrunk run does not replay")
+	if repeated := sim.Run(small); repeated.Hash != shrunk.Hash {
+		t.Error("shrunk run is not reproducible")
 	}
 }
 
-func TestWithoutFaultsNothingIsLost(t *testing.T) {
+func TestRunWithoutFaults(t *testing.T) {
 	t.Parallel()
-	r := NewRig().Run(Options{Seed: 1, Faults: -1, Chaos: 30 * time.Second})
+	r := New().Run(Options{Seed: 1, Faults: -1, Chaos: 30 * time.Second})
 	if r.Failure != "" || r.Counts.Faults != 0 || r.Acked == 0 {
-		t.Errorf("%q with %v", r.Failure, &r.Counts)
+		t.Errorf("Run() = %q, %v; want success with acknowledged writes and no faults", r.Failure, &r.Counts)
 	}
 }

@@ -5,24 +5,23 @@ import (
 	"time"
 )
 
-// traceLines is how much of the end of a run is kept.
+// traceLines is the number of trace lines retained.
 const traceLines = 80
 
-// line is one thing that happened.
+// line is one trace record.
 type line struct {
-	at   time.Duration
-	step uint64
-	what string
-	who  string
-	a, b uint64
+	at      time.Duration
+	step    uint64
+	action  string
+	subject string
+	a, b    uint64
 }
 
 func (l line) String() string {
-	return fmt.Sprintf("%8d %12.3fms %-18s %-24s %d %d", l.step, float64(l.at)/1e6, l.what, l.who, l.a, l.b)
+	return fmt.Sprintf("%8d %12.3fms %-18s %-24s %d %d", l.step, float64(l.at)/1e6, l.action, l.subject, l.a, l.b)
 }
 
-// trace keeps the newest lines, and a hash of all of them: of two runs with
-// equal hashes it can be said that they were the same.
+// trace retains the latest lines and a hash of all lines, which identifies the run.
 type trace struct {
 	lines [traceLines]line
 	n     uint64
@@ -38,7 +37,7 @@ func (t *trace) add(l line) {
 	t.lines[t.n%traceLines] = l
 	t.n++
 	h := t.hash
-	for _, s := range []string{l.what, l.who} {
+	for _, s := range []string{l.action, l.subject} {
 		for i := range len(s) {
 			h = (h ^ uint64(s[i])) * fnvPrime
 		}
@@ -49,7 +48,7 @@ func (t *trace) add(l line) {
 	t.hash = h
 }
 
-// last returns the kept lines, the oldest first.
+// last returns the retained lines, oldest first.
 func (t *trace) last() []string {
 	var out []string
 	for i := max(t.n, traceLines) - traceLines; i < t.n; i++ {

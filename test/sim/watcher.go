@@ -7,18 +7,18 @@ import (
 	"trivet/fsm"
 )
 
-// watcher follows the state as a stream of changes, from server to server, and
-// holds what it was told against what the server has.
+// watcher consumes the change stream while switching servers, and compares the
+// result with each server's state.
 type watcher struct {
 	w      *world
 	name   string
-	at     *server
+	server *server
 	boot   int
 	cursor *fsm.Cursor
-	// seen is the newest revision it knows; began says that it knows any.
-	seen  uint64
-	began bool
-	rows  map[rowName]uint64
+	// seen is the latest revision received. It is valid if synced is set.
+	seen   uint64
+	synced bool
+	rows   map[rowName]uint64
 }
 
 type rowName struct {
@@ -26,48 +26,48 @@ type rowName struct {
 	key   string
 }
 
-// act reads what there is, now and then on another server.
-func (x *watcher) act() {
+// step reads pending events, occasionally switching servers first.
+func (x *watcher) step() {
 	w := x.w
-	w.at(w.life.between(10*time.Millisecond, 2*time.Second), x.act)
-	if x.at == nil || !x.at.lives(x.boot) || w.life.oneIn(15) {
-		x.move()
+	w.after(w.behavior.between(10*time.Millisecond, 2*time.Second), x.step)
+	if x.server == nil || !x.server.isRunning(x.boot) || w.behavior.oneIn(15) {
+		x.switchServer()
 	}
-	if x.at == nil || x.at.paused {
+	if x.server == nil || x.server.paused {
 		return
 	}
 	x.read()
 }
 
-// move goes on at some server.
-func (x *watcher) move() {
-	x.at = nil
-	s := x.w.servers[x.w.life.n(servers)]
+// switchServer resumes the watch on a random server.
+func (x *watcher) switchServer() {
+	x.server = nil
+	s := x.w.servers[x.w.behavior.intN(servers)]
 	if !s.alive || s.paused {
 		return
 	}
 	x.w.counts.Moves++
-	x.at, x.boot = s, s.boot
-	if !x.began && x.w.life.oneIn(2) {
+	x.server, x.boot = s, s.boot
+	if !x.synced && x.w.behavior.oneIn(2) {
 		root := s.machine.Root()
-		x.take(root)
+		x.load(root)
 		x.cursor = s.machine.WatchFrom(root)
 		return
 	}
 	x.cursor = s.machine.Watch(x.seen)
 }
 
-// take begins with a whole state.
-func (x *watcher) take(root *fsm.Root) {
+// load initializes the watcher from a full state.
+func (x *watcher) load(root *fsm.Root) {
 	x.rows = rowsOf(root)
-	x.seen, x.began = root.Revision(), true
+	x.seen, x.synced = root.Revision(), true
 }
 
-// read takes one batch.
+// read consumes and checks one batch.
 func (x *watcher) read() {
 	w := x.w
 	b := x.cursor.Next()
-	if w.Plant == SkipEvent && len(b.Events) > 0 && w.chance.oneIn(20) {
+	if w.Inject == SkipEvent && len(b.Events) > 0 && w.faults.oneIn(20) {
 		b.Events = b.Events[1:]
 	}
 	if len(b.Events) > 0 {
@@ -83,7 +83,7 @@ func (x *watcher) read() {
 		x.rows = make(map[rowName]uint64)
 	}
 	if !b.Resync {
-		x.order(b)
+		x.checkOrder(b)
 	}
 	for _, e := range b.Events {
 		if e.Table == fsm.TableMeta {
@@ -97,16 +97,16 @@ func (x *watcher) read() {
 		x.rows[name] = changeOf(e).modify
 	}
 	if b.Root.Revision() < x.seen && !b.Full {
-		return // this server is not there yet
+		return // this server is behind the watcher
 	}
-	x.seen, x.began = b.Root.Revision(), true
-	x.compare(b)
+	x.seen, x.synced = b.Root.Revision(), true
+	x.checkRows(b)
 }
 
-// order holds a batch of plain events against those of all servers: all of them,
-// once, in order.
-func (x *watcher) order(b fsm.Batch) {
-	c := &x.w.canon
+// checkOrder verifies that an incremental batch holds exactly the events of the
+// history, in order.
+func (x *watcher) checkOrder(b fsm.Batch) {
+	c := &x.w.history
 	var want []change
 	for n := x.seen + 1; n <= b.Root.Revision() && n <= uint64(len(c.revisions)); n++ {
 		want = append(want, c.revisions[n-1].events...)
@@ -116,27 +116,27 @@ func (x *watcher) order(b fsm.Batch) {
 		got[i] = changeOf(e)
 	}
 	if !slices.Equal(want, got) {
-		x.w.violate("%s at %s was told %v from revision %d to %d, want %v", x.name, x.at.name, got, x.seen, b.Root.Revision(), want)
+		x.w.failf("%s on %s received %v from revision %d to %d, want %v", x.name, x.server.name, got, x.seen, b.Root.Revision(), want)
 	}
 }
 
-// compare holds what the watcher knows against the state it leads to.
-func (x *watcher) compare(b fsm.Batch) {
+// checkRows compares the watcher's rows with the state after b.
+func (x *watcher) checkRows(b fsm.Batch) {
 	want := rowsOf(b.Root)
 	if len(want) != len(x.rows) {
-		x.w.violate("%s at %s knows %d rows of revision %d, there are %d (resync %v, full %v)",
-			x.name, x.at.name, len(x.rows), b.Root.Revision(), len(want), b.Resync, b.Full)
+		x.w.failf("%s on %s has %d rows at revision %d, want %d (resync %v, full %v)",
+			x.name, x.server.name, len(x.rows), b.Root.Revision(), len(want), b.Resync, b.Full)
 		return
 	}
 	for name, modify := range want {
 		if x.rows[name] != modify {
-			x.w.violate("%s at %s knows %v at %d, at revision %d it is of %d", x.name, x.at.name, name, x.rows[name], b.Root.Revision(), modify)
+			x.w.failf("%s on %s has row %v modified at %d as of revision %d, want %d", x.name, x.server.name, name, x.rows[name], b.Root.Revision(), modify)
 			return
 		}
 	}
 }
 
-// rowsOf lists all rows of which watches tell.
+// rowsOf returns the modify revision of every watched row.
 func rowsOf(root *fsm.Root) map[rowName]uint64 {
 	out := make(map[rowName]uint64)
 	for _, e := range fsm.Diff(nil, root) {

@@ -10,68 +10,66 @@ import (
 const (
 	servers = 3
 	quorum  = servers/2 + 1
-	// defaultChaos is how long faults happen.
+	// defaultChaos is the default for Options.Chaos.
 	defaultChaos = 150 * time.Second
 )
 
 // epoch is when every run begins.
 var epoch = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// Rig is what runs share: making a system of actors takes longer than many a
-// run. It belongs to one goroutine.
-type Rig struct {
+// Simulator runs simulations. It reuses its actor systems, which can take longer to
+// create than a run does. It is not safe for concurrent use.
+type Simulator struct {
 	steppers [servers]*actor.Stepper
 	systems  [servers]*actor.System
 }
 
-// NewRig makes a rig.
-func NewRig() *Rig {
-	g := &Rig{}
+// New returns a Simulator.
+func New() *Simulator {
+	sim := &Simulator{}
 	for i := range servers {
-		g.steppers[i] = actor.NewStepper(epoch)
-		g.systems[i] = actor.NewSystem(actor.Options{Stepper: g.steppers[i]})
-		g.steppers[i].Settle()
+		sim.steppers[i] = actor.NewStepper(epoch)
+		sim.systems[i] = actor.NewSystem(actor.Options{Stepper: sim.steppers[i]})
+		sim.steppers[i].Settle()
 	}
-	return g
+	return sim
 }
 
-// world is one run.
+// world is the state of one run.
 type world struct {
 	Options
-	// sched chooses what is next, net what happens to messages, chance when
-	// there are faults and which, life what peers do.
-	sched, net, chance, life dice
+	// Random streams for scheduling, the network, faults and peer behavior.
+	sched, net, faults, behavior rng
 
 	now     time.Duration
-	agenda  agenda
+	events  eventQueue
 	servers [servers]*server
 	links   [servers][servers]*link
 	peers   []*peer
 	writers []*configWriter
 	watches []*watcher
-	canon   canon
+	history history
 	trace   trace
 	counts  Counts
 	failure string
-	// stopped says that no fault happens any more, quiet that nothing is lost or
-	// slow either.
+	// stopped disables faults. quiet disables message loss and long delays.
 	stopped, quiet bool
 	cut            cut
 	calls          uint64
 }
 
-// Run makes one run.
-func (g *Rig) Run(o Options) Result {
+// Run runs one simulation.
+func (sim *Simulator) Run(o Options) Result {
 	o.Chaos = o.chaos()
 	w := &world{
-		Options: o, sched: newDice(o.Seed, 1), net: newDice(o.Seed, 2),
-		chance: newDice(o.Seed, 3), life: newDice(o.Seed, 4),
+		Options: o, sched: newRNG(o.Seed, 1), net: newRNG(o.Seed, 2),
+		faults: newRNG(o.Seed, 3), behavior: newRNG(o.Seed, 4),
 		trace: trace{hash: fnvOffset},
 	}
-	w.canon.init(w)
+	w.history.init(w)
 	for i := range servers {
-		g.steppers[i].Reset()
-		w.servers[i] = newServer(w, i, g.steppers[i], g.systems[i])
+		sim.steppers[i].Reset()
+		w.servers[i] = newServer(w, i, sim.steppers[i], sim.systems[i])
 	}
 	for i := range servers {
 		for j := range servers {
@@ -82,36 +80,37 @@ func (g *Rig) Run(o Options) Result {
 		s.start()
 	}
 	w.populate()
-	w.play()
-	w.end()
+	w.runPhases()
+	w.shutdown()
 	return Result{
 		Seed: o.Seed, At: w.now, Failure: w.failure, Last: w.trace.last(), Hash: w.trace.hash,
 		Counts: w.counts,
 	}
 }
 
-// play is the course of a run: disturbed, then brought to rest, then deserted.
-func (w *world) play() {
-	w.at(w.chance.between(0, time.Second), w.fault)
-	if !w.goOn(w.Chaos) {
+// runPhases injects faults, checks convergence, and finally kills all peers and
+// checks that their sessions expire.
+func (w *world) runPhases() {
+	w.after(w.faults.between(0, time.Second), w.injectFault)
+	if !w.runUntil(w.Chaos) {
 		return
 	}
-	w.calm()
-	if !w.goOn(w.Chaos + restTime) {
+	w.heal()
+	if !w.runUntil(w.Chaos + convergeTime) {
 		return
 	}
-	w.checkRest()
+	w.checkConverged()
 	for _, p := range w.peers {
-		p.silence()
+		p.kill()
 	}
-	if w.goOn(w.Chaos + restTime + desertedTime) {
-		w.checkDeserted()
+	if w.runUntil(w.Chaos + convergeTime + expireTime) {
+		w.checkAllExpired()
 	}
 }
 
-// goOn takes steps until the time has come; false: the run is over before,
-// because something is wrong or it was not to last so long.
-func (w *world) goOn(end time.Duration) bool {
+// runUntil steps until end. It returns false if a violation or Options.until ended
+// the run first.
+func (w *world) runUntil(end time.Duration) bool {
 	last := end
 	if w.Options.until > 0 {
 		last = min(end, w.Options.until)
@@ -122,10 +121,10 @@ func (w *world) goOn(end time.Duration) bool {
 	return last == end && w.failure == ""
 }
 
-// step does one of the things that can be done, or lets time pass to the next.
+// step runs one random runnable action, or advances the clock if there is none.
 func (w *world) step(end time.Duration) {
-	w.agenda.collect(w.now)
-	n := len(w.agenda.due)
+	w.events.collect(w.now)
+	n := len(w.events.due)
 	var runnable [servers]int
 	for i, s := range w.servers {
 		if s.alive && !s.paused {
@@ -134,21 +133,21 @@ func (w *world) step(end time.Duration) {
 		}
 	}
 	if n == 0 {
-		w.pass(w.nextTime(end))
+		w.advanceClock(w.nextTime(end))
 		return
 	}
 	if !w.quiet && w.sched.oneIn(100) {
-		w.pass(w.now + w.sched.between(0, 3*time.Millisecond)) // all processors are busy
+		w.advanceClock(w.now + w.sched.between(0, 3*time.Millisecond)) // simulate CPU contention
 	}
 	w.counts.Steps++
-	k := w.sched.n(n)
-	if k < len(w.agenda.due) {
-		if e := w.agenda.take(k); e != nil {
+	k := w.sched.intN(n)
+	if k < len(w.events.due) {
+		if e := w.events.take(k); e != nil {
 			e.do()
 		}
 		return
 	}
-	k -= len(w.agenda.due)
+	k -= len(w.events.due)
 	for i, s := range w.servers {
 		if k < runnable[i] {
 			s.stepper.Run(k)
@@ -158,10 +157,10 @@ func (w *world) step(end time.Duration) {
 	}
 }
 
-// nextTime is when the next thing can be done.
+// nextTime returns the time of the next event or timer, at most end.
 func (w *world) nextTime(end time.Duration) time.Duration {
 	next := end
-	if at, ok := w.agenda.next(); ok {
+	if at, ok := w.events.next(); ok {
 		next = min(next, at)
 	}
 	for _, s := range w.servers {
@@ -175,36 +174,36 @@ func (w *world) nextTime(end time.Duration) time.Duration {
 	return max(next, w.now)
 }
 
-func (w *world) pass(to time.Duration) {
+func (w *world) advanceClock(to time.Duration) {
 	w.now = to
 	for _, s := range w.servers {
 		s.stepper.SetElapsed(to)
 	}
 }
 
-// at lets something happen after d that no server has a part in.
-func (w *world) at(d time.Duration, do func()) {
-	w.agenda.add(&event{at: w.now + d, do: do})
+// after runs do after d, independently of any server.
+func (w *world) after(d time.Duration, do func()) {
+	w.events.add(&event{at: w.now + d, do: do})
 }
 
-// note puts a line into the trace.
-func (w *world) note(what, who string, a, b uint64) {
-	l := line{at: w.now, step: w.counts.Steps, what: what, who: who, a: a, b: b}
+// record adds a line to the trace.
+func (w *world) record(action, subject string, a, b uint64) {
+	l := line{at: w.now, step: w.counts.Steps, action: action, subject: subject, a: a, b: b}
 	w.trace.add(l)
 	if w.Trace != nil {
 		w.Trace(l.String())
 	}
 }
 
-// violate notes that something is wrong; the first such thing ends the run.
-func (w *world) violate(format string, args ...any) {
+// failf records an invariant violation. The first one ends the run.
+func (w *world) failf(format string, args ...any) {
 	if w.failure == "" {
 		w.failure = fmt.Sprintf("at step %d, %v: ", w.counts.Steps, w.now) + fmt.Sprintf(format, args...)
 	}
 }
 
-// end stops all actors, so that the rig can be used again.
-func (w *world) end() {
+// shutdown stops all actors so that the Simulator can be reused.
+func (w *world) shutdown() {
 	for _, s := range w.servers {
 		s.stop()
 	}

@@ -106,7 +106,7 @@ func startReplicas(t *testing.T, d *containerdtest.Daemon) replicas {
 	var out replicas
 	for i := range 2 {
 		r := &replica{from: downstreamNS, Container: d.Run(t, containerdtest.Spec{
-			Namespace: image.DefaultNamespace, Env: []string{"KNOWS_VISITORS=yes"},
+			Namespace: image.DefaultNamespace, Env: []string{"PRINT_REMOTE_ADDR=yes"},
 			ID:     fmt.Sprintf("%s-%d", harness.Workload, i),
 			Labels: map[string]string{"trivet/workload": harness.Workload, "trivet/port." + harness.PortName: "8080"},
 		})}

@@ -1,6 +1,6 @@
-// Command greeter is what runs in the containers of tests: it answers each visitor
-// of $PORT with the line $GREETING, with the visitor's address if it $KNOWS_VISITORS, and
-// then with what the visitor says.
+// Command greeter is the server in test containers. It listens on $PORT, writes the
+// line $GREETING to each connection and then echoes its input. If
+// $PRINT_REMOTE_ADDR is set, the line includes the remote address.
 package main
 
 import (
@@ -25,11 +25,11 @@ func main() {
 		go func() {
 			defer c.Close()
 			fmt.Fprint(c, os.Getenv("GREETING"))
-			if os.Getenv("KNOWS_VISITORS") != "" {
+			if os.Getenv("PRINT_REMOTE_ADDR") != "" {
 				fmt.Fprint(c, " ", c.RemoteAddr())
 			}
 			fmt.Fprintln(c)
-			_, _ = io.Copy(c, c) // it ends as the visitor does
+			_, _ = io.Copy(c, c) // an error means that the client disconnected
 		}()
 	}
 }
