@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Generates the Go code of every .proto below this folder, beside its source.
-# The plugins have the versions that go.mod pins and protoc is held to one
-# version, because all three write theirs into the code. The code is committed:
-# a second run must leave the tree as it was.
+# Generates Go code next to each .proto file. protoc and its plugins are pinned
+# because their versions appear in the output, which is committed and must be
+# reproducible.
 set -euo pipefail
 
 want_protoc="libprotoc 3.21.12"
@@ -34,8 +33,7 @@ PATH="$work/bin:$PATH" protoc -I proto \
   --go-grpc_out="$work/out" --go-grpc_opt=module=trivet \
   "${sources[@]}"
 
-# Only a run that went well touches the tree, and what it no longer produces
-# goes away with the .proto that it came from.
+# Update the tree only after protoc succeeds, and remove stale generated files.
 while IFS= read -r old; do
   [[ -e "$work/out/$old" ]] || rm -- "$old"
 done < <(find proto -name '*.pb.go')
