@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,8 +16,8 @@ import (
 	"github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/errdefs"
-	"golang.org/x/sys/unix"
 
+	"trivet/internal/fsutil"
 	"trivet/internal/netns/netnstest"
 	"trivet/internal/spawn"
 )
@@ -42,7 +43,7 @@ type Daemon struct {
 	Client *client.Client
 
 	dir     string
-	lock    *os.File
+	lock    io.Closer
 	spawner *spawn.Spawner
 	cmd     *exec.Cmd
 	exited  chan struct{} // closed when cmd exits
@@ -113,12 +114,8 @@ func Start(t testing.TB) *Daemon {
 // open returns a Daemon for dir without starting it. It locks dir until remove is
 // called.
 func open(dir string) (*Daemon, error) {
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := fsutil.TryLock(filepath.Join(dir, "lock"))
 	if err != nil {
-		return nil, err
-	}
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		lock.Close()
 		return nil, err
 	}
 	d := &Daemon{Address: filepath.Join(dir, "c.sock"), dir: dir, lock: lock, spawner: spawn.New()}

@@ -15,150 +15,152 @@ import (
 	"trivet/test/peersim"
 )
 
-// loner is a workload that no node has reported: its agents come with its pods.
-const loner = "loner"
+// sidecarWorkload is a workload that no node reports. Its agents run as sidecars.
+const sidecarWorkload = "sidecar"
 
-// plain connects to a server as published peers do.
-func (s *site) plain(server int) *grpc.ClientConn {
-	s.Helper()
-	cc, err := grpc.NewClient("passthrough:///"+s.w.c.Dev.CompatAddresses[server], grpc.WithTransportCredentials(insecure.NewCredentials()))
-	s.must(err)
-	s.Cleanup(func() { cc.Close() })
+// plaintextConn connects to a server's compat port, as stock peers do.
+func (f *fixture) plaintextConn(server int) *grpc.ClientConn {
+	f.Helper()
+	cc, err := grpc.NewClient("passthrough:///"+f.suite.c.Dev.CompatAddresses[server], grpc.WithTransportCredentials(insecure.NewCredentials()))
+	f.must(err)
+	f.Cleanup(func() { cc.Close() })
 	return cc
 }
 
-func (s *site) stock() managersvc.ManagerClient { return managersvc.NewManagerClient(s.plain(s.at)) }
+func (f *fixture) compatClient() managersvc.ManagerClient {
+	return managersvc.NewManagerClient(f.plaintextConn(f.server))
+}
 
-var compatCases = []assertion{
-	{"the health service says SERVING", func(s *site) {
-		got, err := healthpb.NewHealthClient(s.plain(s.at)).Check(s.ctx, new(healthpb.HealthCheckRequest))
-		s.must(err)
+var compatCases = []testCase{
+	{"health service reports SERVING", func(f *fixture) {
+		got, err := healthpb.NewHealthClient(f.plaintextConn(f.server)).Check(f.ctx, new(healthpb.HealthCheckRequest))
+		f.must(err)
 		if got.GetStatus() != healthpb.HealthCheckResponse_SERVING {
-			s.Error(got.GetStatus())
+			f.Errorf("health status = %s, want SERVING", got.GetStatus())
 		}
 	}},
-	{"an older agent and an older client, up to the bytes of a connection", func(s *site) {
-		a := peersim.StartOlderAgent(s.ctx, peersim.OlderAgentConfig{
-			Dial: peersim.Shared(s.plain(s.at)), Info: s.olderAgent(loner, 0), Containers: []string{"app"},
+	{"legacy agent and client relay a connection", func(f *fixture) {
+		a := peersim.StartLegacyAgent(f.ctx, peersim.LegacyAgentConfig{
+			Dial: peersim.Shared(f.plaintextConn(f.server)), Info: f.legacyAgent(sidecarWorkload, 0), Containers: []string{"app"},
 		})
-		s.Cleanup(a.Close)
-		c := peersim.StartOlderClient(s.ctx, peersim.OlderClientConfig{
-			Dial: peersim.Shared(s.plain(s.other())), Info: s.clientInfo(s.user("alice")), Root: true,
+		f.Cleanup(a.Close)
+		c := peersim.StartLegacyClient(f.ctx, peersim.LegacyClientConfig{
+			Dial: peersim.Shared(f.plaintextConn(f.otherServer())), Info: f.clientInfo(f.user("alice")), Root: true,
 		})
-		s.Cleanup(c.Close)
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		s.await(c.Record, 0, peersim.Is(peersim.Ready))
-		got, err := c.Intercept(s.ctx, s.lonely("one"))
-		s.must(err)
-		s.await(a.Record, 0, func(e peersim.Event) bool {
+		f.Cleanup(c.Close)
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		f.await(c.EventLog, 0, peersim.Is(peersim.Ready))
+		got, err := c.Intercept(f.ctx, f.sidecarSpec("one"))
+		f.must(err)
+		f.await(a.EventLog, 0, func(e peersim.Event) bool {
 			return e.Kind == peersim.Snapshot && strings.HasSuffix(e.Subject, "=ACTIVE")
 		})
-		t, err := a.Visit(s.ctx, got.GetId(), visitor(false))
-		s.must(err)
+		t, err := a.OpenInbound(f.ctx, got.GetId(), inboundConn(false))
+		f.must(err)
 		_, err = t.Write([]byte("hello"))
-		s.must(err)
-		back, err := t.RecvData()
-		s.must(err)
-		if string(back) != "hello" {
-			s.Errorf("%q came back", back)
+		f.must(err)
+		echoed, err := t.RecvData()
+		f.must(err)
+		if string(echoed) != "hello" {
+			f.Errorf("echo = %q, want hello", echoed)
 		}
-		s.must(t.CloseSend())
-		s.must(c.Remove(s.ctx, "one"))
+		f.must(t.CloseSend())
+		f.must(c.Remove(f.ctx, "one"))
 	}},
-	{"a newer agent and a newer client", func(s *site) {
-		a := peersim.StartNewerAgent(s.ctx, peersim.NewerAgentConfig{Dial: peersim.Shared(s.plain(s.at)), Info: s.newerAgent(loner, 0)})
-		s.Cleanup(a.Close)
-		c := peersim.StartNewerClient(s.ctx, peersim.NewerClientConfig{
-			Dial: peersim.Shared(s.plain(s.other())), Info: s.clientInfo(s.user("alice")), Root: true,
+	{"modern agent and client create an intercept", func(f *fixture) {
+		a := peersim.StartModernAgent(f.ctx, peersim.ModernAgentConfig{Dial: peersim.Shared(f.plaintextConn(f.server)), Info: f.modernAgent(sidecarWorkload, 0)})
+		f.Cleanup(a.Close)
+		c := peersim.StartModernClient(f.ctx, peersim.ModernClientConfig{
+			Dial: peersim.Shared(f.plaintextConn(f.otherServer())), Info: f.clientInfo(f.user("alice")), Root: true,
 		})
-		s.Cleanup(c.Close)
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		s.await(c.Record, 0, peersim.Is(peersim.Ready))
-		_, err := c.Intercept(s.ctx, s.lonely("one"))
-		s.must(err)
+		f.Cleanup(c.Close)
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		f.await(c.EventLog, 0, peersim.Is(peersim.Ready))
+		_, err := c.Intercept(f.ctx, f.sidecarSpec("one"))
+		f.must(err)
 	}},
-	{"a conflict does not tell whose session it is with", func(s *site) {
-		a := peersim.StartNewerAgent(s.ctx, peersim.NewerAgentConfig{Dial: peersim.Shared(s.plain(s.at)), Info: s.newerAgent(loner, 0)})
-		s.Cleanup(a.Close)
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		m := s.stock()
-		alice, bob := s.arriveAs(m, s.user("alice")), s.arriveAs(m, s.user("bob"))
-		_, err := m.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: alice, InterceptSpec: s.lonely("one")})
-		s.must(err)
-		req := &manager.CreateInterceptRequest{Session: bob, InterceptSpec: s.lonely("two")}
-		prepared, err := m.PrepareIntercept(s.ctx, req)
-		s.must(err)
-		_, err = m.CreateIntercept(s.ctx, req)
+	{"conflict error does not leak the session ID", func(f *fixture) {
+		a := peersim.StartModernAgent(f.ctx, peersim.ModernAgentConfig{Dial: peersim.Shared(f.plaintextConn(f.server)), Info: f.modernAgent(sidecarWorkload, 0)})
+		f.Cleanup(a.Close)
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		m := f.compatClient()
+		alice, bob := f.arriveAs(m, f.user("alice")), f.arriveAs(m, f.user("bob"))
+		_, err := m.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: alice, InterceptSpec: f.sidecarSpec("one")})
+		f.must(err)
+		req := &manager.CreateInterceptRequest{Session: bob, InterceptSpec: f.sidecarSpec("two")}
+		prepared, err := m.PrepareIntercept(f.ctx, req)
+		f.must(err)
+		_, err = m.CreateIntercept(f.ctx, req)
 		for _, text := range []string{prepared.GetError(), status.Convert(err).Message()} {
 			if !strings.Contains(text, `conflicts with intercept "one" of client`) || strings.Contains(text, alice.GetSessionId()) {
-				s.Errorf("%q", text)
+				f.Errorf("unexpected error text: %q", text)
 			}
 		}
 	}},
-	{"another namespace is not managed", func(s *site) {
-		m := s.stock()
-		sess := s.arriveAs(m, s.user("alice"))
-		unmanaged := func(what string, err error) {
-			s.Helper()
-			s.Log(what)
-			s.wants(err, codes.FailedPrecondition, "namespace elsewhere is not managed")
+	{"another namespace is not managed", func(f *fixture) {
+		m := f.compatClient()
+		sess := f.arriveAs(m, f.user("alice"))
+		unmanaged := func(desc string, err error) {
+			f.Helper()
+			f.Log(desc)
+			f.wantStatus(err, codes.FailedPrecondition, "namespace elsewhere is not managed")
 		}
-		info := s.clientInfo(s.user("alice"))
+		info := f.clientInfo(f.user("alice"))
 		info.Namespace = "elsewhere"
-		_, err := m.ArriveAsClient(s.ctx, info)
+		_, err := m.ArriveAsClient(f.ctx, info)
 		unmanaged("arriving", err)
-		agent := s.olderAgent(loner, 0)
+		agent := f.legacyAgent(sidecarWorkload, 0)
 		agent.Namespace = "elsewhere"
-		_, err = m.ArriveAsAgent(s.ctx, agent)
-		unmanaged("an agent", err)
-		spec := s.lonely("one")
+		_, err = m.ArriveAsAgent(f.ctx, agent)
+		unmanaged("agent arrival", err)
+		spec := f.sidecarSpec("one")
 		spec.Namespace = "elsewhere"
-		_, err = m.PrepareIntercept(s.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
+		_, err = m.PrepareIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
 		unmanaged("preparing", err)
-		_, err = m.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
+		_, err = m.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
 		unmanaged("intercepting", err)
-		_, err = m.EnsureAgent(s.ctx, &manager.EnsureAgentRequest{Session: sess, Name: loner, Namespace: "elsewhere"})
-		unmanaged("asking for an agent", err)
-		_, err = m.GetAgentConfig(s.ctx, &manager.AgentConfigRequest{Session: sess, Name: loner, Namespace: "elsewhere"})
-		unmanaged("an agent's configuration", err)
-		workloads, err := m.WatchWorkloads(s.ctx, &manager.WorkloadEventsRequest{SessionInfo: sess, Namespace: "elsewhere"})
-		unmanaged("workloads", refused(s, workloads, err))
-		pods, err := m.WatchAgentPodsInNamespacesDelta(s.ctx, &manager.AgentsRequest{Session: sess, Namespaces: []string{"elsewhere"}})
-		unmanaged("pods", refused(s, pods, err))
-		_, err = m.Depart(s.ctx, sess)
-		s.must(err)
-		_, err = m.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: sess, Client: info})
-		unmanaged("coming back", err)
+		_, err = m.EnsureAgent(f.ctx, &manager.EnsureAgentRequest{Session: sess, Name: sidecarWorkload, Namespace: "elsewhere"})
+		unmanaged("ensuring an agent", err)
+		_, err = m.GetAgentConfig(f.ctx, &manager.AgentConfigRequest{Session: sess, Name: sidecarWorkload, Namespace: "elsewhere"})
+		unmanaged("agent config", err)
+		workloads, err := m.WatchWorkloads(f.ctx, &manager.WorkloadEventsRequest{SessionInfo: sess, Namespace: "elsewhere"})
+		unmanaged("workloads", firstRecvErr(f, workloads, err))
+		pods, err := m.WatchAgentPodsInNamespacesDelta(f.ctx, &manager.AgentsRequest{Session: sess, Namespaces: []string{"elsewhere"}})
+		unmanaged("pods", firstRecvErr(f, pods, err))
+		_, err = m.Depart(f.ctx, sess)
+		f.must(err)
+		_, err = m.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sess, Client: info})
+		unmanaged("reconnecting", err)
 	}},
-	{"connections that others have are not to be ended", func(s *site) {
-		m := s.stock()
-		spec := s.lonely("one")
+	{"killing existing connections is denied", func(f *fixture) {
+		m := f.compatClient()
+		spec := f.sidecarSpec("one")
 		spec.Metadata = existing.Kill.Metadata()
-		_, err := m.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: s.arriveAs(m, s.user("alice")), InterceptSpec: spec})
-		s.wants(err, codes.PermissionDenied, "a client without a certificate may not close existing connections")
+		_, err := m.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: f.arriveAs(m, f.user("alice")), InterceptSpec: spec})
+		f.wantStatus(err, codes.PermissionDenied, "a client without a certificate may not close existing connections")
 	}},
-	{"sessions of peers with certificates are unknown", func(s *site) {
-		_, err := s.stock().Remain(s.ctx, &manager.RemainRequest{Session: s.arrive()})
-		s.wantsCode(err, codes.NotFound)
+	{"authenticated sessions are hidden", func(f *fixture) {
+		_, err := f.compatClient().Remain(f.ctx, &manager.RemainRequest{Session: f.arrive()})
+		f.wantCode(err, codes.NotFound)
 	}},
-	{"an ended session begins again for the same installation only", func(s *site) {
-		m := s.stock()
-		sess := s.arriveAs(m, s.user("alice"))
-		_, err := m.Depart(s.ctx, sess)
-		s.must(err)
-		_, err = m.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: sess, Client: s.clientInfo(s.user("mallory"))})
-		s.wants(err, codes.NotFound, "session %q not found", sess.GetSessionId())
-		_, err = m.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: sess, Client: s.clientInfo(s.user("alice"))})
-		s.must(err)
-		_, err = m.Remain(s.ctx, &manager.RemainRequest{Session: sess})
-		s.must(err)
+	{"only the same installation can restore a session", func(f *fixture) {
+		m := f.compatClient()
+		sess := f.arriveAs(m, f.user("alice"))
+		_, err := m.Depart(f.ctx, sess)
+		f.must(err)
+		_, err = m.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sess, Client: f.clientInfo(f.user("mallory"))})
+		f.wantStatus(err, codes.NotFound, "session %q not found", sess.GetSessionId())
+		_, err = m.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sess, Client: f.clientInfo(f.user("alice"))})
+		f.must(err)
+		_, err = m.Remain(f.ctx, &manager.RemainRequest{Session: sess})
+		f.must(err)
 	}},
 }
 
-// lonely asks for a port of the workload that no node has reported. Nobody knows
-// which ports it has, so that it is a number.
-func (s *site) lonely(name string) *manager.InterceptSpec {
-	spec := s.spec(name, loner)
+// sidecarSpec returns an intercept spec for sidecarWorkload. The port is numeric
+// because the manager does not know the workload's port names.
+func (f *fixture) sidecarSpec(name string) *manager.InterceptSpec {
+	spec := f.spec(name, sidecarWorkload)
 	spec.PortIdentifier = "8080"
 	return spec
 }

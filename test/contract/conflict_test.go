@@ -8,7 +8,7 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// filters are what an intercept asks for.
+// filters selects the traffic of an intercept.
 type filters struct {
 	headers map[string]string
 	paths   []string
@@ -16,7 +16,7 @@ type filters struct {
 	port    string
 }
 
-func (f filters) in(spec *manager.InterceptSpec) *manager.InterceptSpec {
+func (f filters) applyTo(spec *manager.InterceptSpec) *manager.InterceptSpec {
 	spec.HeaderFilters, spec.PathFilters, spec.Wiretap = f.headers, f.paths, f.wiretap
 	if f.port != "" {
 		spec.PortIdentifier = f.port
@@ -34,57 +34,57 @@ func header(kv ...string) filters {
 
 func paths(p ...string) filters { return filters{paths: p} }
 
-func (f filters) on(p ...string) filters {
+func (f filters) withPaths(p ...string) filters {
 	f.paths = p
 	return f
 }
 
-// conflict says whether somebody else's intercept is in the way of another.
-func conflict(there, asked filters, want bool) func(*site) {
-	return func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		made := s.create(sc.sess, there.in(s.spec("one", "web")))
-		bob := s.as(s.user("bob"))
-		spec := asked.in(s.spec("two", "web"))
-		spec.Client = s.user("bob")
-		req := &manager.CreateInterceptRequest{Session: s.arriveAs(bob, s.user("bob")), InterceptSpec: spec}
-		got, err := bob.PrepareIntercept(s.ctx, req)
-		s.must(err)
+// conflict returns a case that checks whether two users' intercepts conflict.
+func conflict(first, second filters, want bool) func(*fixture) {
+	return func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		created := f.create(p.sess, first.applyTo(f.spec("one", "web")))
+		bob := f.clientAs(f.user("bob"))
+		spec := second.applyTo(f.spec("two", "web"))
+		spec.Client = f.user("bob")
+		req := &manager.CreateInterceptRequest{Session: f.arriveAs(bob, f.user("bob")), InterceptSpec: spec}
+		got, err := bob.PrepareIntercept(f.ctx, req)
+		f.must(err)
 		if (got.GetError() != "") != want {
-			s.Errorf("PrepareIntercept says %q", got.GetError())
+			f.Errorf("unexpected PrepareIntercept error text %q", got.GetError())
 		}
-		if want && (got.GetErrorCategory() != 1 || !strings.Contains(got.GetError(), made.GetId()) || !strings.Contains(got.GetError(), s.user("alice"))) {
-			s.Errorf("the refusal says neither what nor who is in the way: %q", got.GetError())
+		if want && (got.GetErrorCategory() != 1 || !strings.Contains(got.GetError(), created.GetId()) || !strings.Contains(got.GetError(), f.user("alice"))) {
+			f.Errorf("error = %q, want a user error naming the conflicting intercept and its owner", got.GetError())
 		}
 		code := codes.OK
 		if want {
 			code = codes.FailedPrecondition
 		}
-		_, err = bob.CreateIntercept(s.ctx, req)
-		s.wantsCode(err, code)
+		_, err = bob.CreateIntercept(f.ctx, req)
+		f.wantCode(err, code)
 	}
 }
 
-var conflictCases = []assertion{
-	{"two global ones", conflict(filters{}, filters{}, true)},
-	{"a global one and one with a header", conflict(filters{}, header("x-user", "bob"), true)},
-	{"one with a path and a global one", conflict(paths("/a"), filters{}, true)},
-	{"other ports", conflict(filters{}, filters{port: "admin"}, false)},
-	{"the same port by number", conflict(filters{}, filters{port: "8080"}, true)},
-	{"a wiretap is asked for", conflict(filters{}, filters{wiretap: true}, false)},
-	{"a wiretap is there", conflict(filters{wiretap: true}, filters{}, false)},
-	{"headers against paths", conflict(header("x-user", "alice"), paths("/a"), false)},
-	{"headers with other values", conflict(header("x-user", "alice"), header("x-user", "bob"), false)},
-	{"the same header in another case", conflict(header("x-user", "alice"), header("X-User", "alice"), true)},
-	{"headers that are a subset", conflict(header("x-user", "alice"), header("x-user", "alice", "x-env", "test"), true)},
-	{"headers of which neither is a subset", conflict(header("x-user", "alice"), header("x-env", "test"), false)},
-	{"the same header, other paths", conflict(header("a", "b").on("/a"), header("a", "b").on("/b"), false)},
-	{"the same header, one without a path", conflict(header("a", "b").on("/a"), header("a", "b"), true)},
-	{"the same path", conflict(paths(":path-equal:/a"), paths("/a"), true)},
-	{"other paths", conflict(paths("/a"), paths("/b"), false)},
-	{"a prefix of a path", conflict(paths(":path-prefix:/api/"), paths("/api/v1"), true)},
-	{"a prefix of a prefix", conflict(paths(":path-prefix:/api/"), paths(":path-prefix:/api/v1/"), true)},
-	{"prefixes apart", conflict(paths(":path-prefix:/api/"), paths(":path-prefix:/web/"), false)},
-	{"a regex", conflict(paths(":path-regex:.*\\.png"), paths("/a"), true)},
-	{"an anchored regex with another literal", conflict(paths(":path-regex:^/img/.*"), paths("/api"), false)},
+var conflictCases = []testCase{
+	{"both global", conflict(filters{}, filters{}, true)},
+	{"global and header", conflict(filters{}, header("x-user", "bob"), true)},
+	{"path and global", conflict(paths("/a"), filters{}, true)},
+	{"different ports", conflict(filters{}, filters{port: "admin"}, false)},
+	{"same port by number", conflict(filters{}, filters{port: "8080"}, true)},
+	{"new wiretap", conflict(filters{}, filters{wiretap: true}, false)},
+	{"existing wiretap", conflict(filters{wiretap: true}, filters{}, false)},
+	{"header and path", conflict(header("x-user", "alice"), paths("/a"), false)},
+	{"different header values", conflict(header("x-user", "alice"), header("x-user", "bob"), false)},
+	{"header names are case-insensitive", conflict(header("x-user", "alice"), header("X-User", "alice"), true)},
+	{"header subset", conflict(header("x-user", "alice"), header("x-user", "alice", "x-env", "test"), true)},
+	{"disjoint headers", conflict(header("x-user", "alice"), header("x-env", "test"), false)},
+	{"same header, different paths", conflict(header("a", "b").withPaths("/a"), header("a", "b").withPaths("/b"), false)},
+	{"same header, one without a path", conflict(header("a", "b").withPaths("/a"), header("a", "b"), true)},
+	{"same path", conflict(paths(":path-equal:/a"), paths("/a"), true)},
+	{"different paths", conflict(paths("/a"), paths("/b"), false)},
+	{"prefix of a path", conflict(paths(":path-prefix:/api/"), paths("/api/v1"), true)},
+	{"prefix of a prefix", conflict(paths(":path-prefix:/api/"), paths(":path-prefix:/api/v1/"), true)},
+	{"disjoint prefixes", conflict(paths(":path-prefix:/api/"), paths(":path-prefix:/web/"), false)},
+	{"regex", conflict(paths(":path-regex:.*\\.png"), paths("/a"), true)},
+	{"anchored regex with a different prefix", conflict(paths(":path-regex:^/img/.*"), paths("/api"), false)},
 }

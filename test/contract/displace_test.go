@@ -12,65 +12,65 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// away is an intercept of the case's user, who has been away for so long that its
-// agent does not see it any more.
-func (s *site) away() (*scene, *manager.InterceptInfo) {
-	s.Helper()
-	sc := &scene{site: s, info: s.newerAgent("web", 0), sess: s.arrive()}
-	sc.agent = s.arriveAgent(sc.info)
-	theirs, err := s.node.WatchInterceptsDelta(s.ctx, sc.agent)
-	s.must(err)
-	made := s.create(sc.sess, s.spec("one", "web"))
-	s.approve(sc.agent, made.GetId(), sc.info.GetPodIp())
-	until(s, theirs, "its owner is away", func(m *manager.InterceptInfoDelta) bool {
-		return slices.Contains(m.GetRemovals(), made.GetId()) ||
-			m.GetUpserts()[made.GetId()].GetDisposition() == manager.InterceptDispositionType_NO_CLIENT
+// abandonedIntercept creates an intercept whose owner has no dial stream, and waits
+// until the manager withdraws it from the agent.
+func (f *fixture) abandonedIntercept() (*pair, *manager.InterceptInfo) {
+	f.Helper()
+	p := &pair{fixture: f, info: f.modernAgent("web", 0), sess: f.arrive()}
+	p.agent = f.arriveAgent(p.info)
+	otherWatch, err := f.node.WatchInterceptsDelta(f.ctx, p.agent)
+	f.must(err)
+	created := f.create(p.sess, f.spec("one", "web"))
+	f.approve(p.agent, created.GetId(), p.info.GetPodIp())
+	recvUntil(f, otherWatch, "intercept withdrawn", func(m *manager.InterceptInfoDelta) bool {
+		return slices.Contains(m.GetRemovals(), created.GetId()) ||
+			m.GetUpserts()[created.GetId()].GetDisposition() == manager.InterceptDispositionType_NO_CLIENT
 	})
-	return sc, made
+	return p, created
 }
 
-var displaceCases = []assertion{
-	{"somebody else displaces an absent owner by force only, and hears whose it was", func(s *site) {
-		_, made := s.away()
-		name := s.user("bob")
-		bob := s.as(name)
-		spec := s.spec("two", "web")
+var displaceCases = []testCase{
+	{"displacing an absent owner requires force", func(f *fixture) {
+		_, created := f.abandonedIntercept()
+		name := f.user("bob")
+		bob := f.clientAs(name)
+		spec := f.spec("two", "web")
 		spec.Client = name
-		req := &manager.CreateInterceptRequest{Session: s.arriveAs(bob, name), InterceptSpec: spec}
-		prepared, err := bob.PrepareIntercept(s.ctx, req)
-		s.must(err)
-		if !strings.Contains(prepared.GetError(), made.GetId()) || prepared.GetErrorCategory() != 1 {
-			s.Errorf("%v", prepared)
+		req := &manager.CreateInterceptRequest{Session: f.arriveAs(bob, name), InterceptSpec: spec}
+		prepared, err := bob.PrepareIntercept(f.ctx, req)
+		f.must(err)
+		if !strings.Contains(prepared.GetError(), created.GetId()) || prepared.GetErrorCategory() != 1 {
+			f.Errorf("PrepareIntercept() = %v, want a user error", prepared)
 		}
-		_, err = bob.CreateIntercept(s.ctx, req)
-		s.wantsCode(err, codes.FailedPrecondition)
-		if !strings.Contains(err.Error(), s.user("alice")) {
-			s.Errorf("%v does not say whose it is", err)
+		_, err = bob.CreateIntercept(f.ctx, req)
+		f.wantCode(err, codes.FailedPrecondition)
+		if !strings.Contains(err.Error(), f.user("alice")) {
+			f.Errorf("error %v does not name the owner", err)
 		}
-		op := operatorsvc.NewOperatorClient(s.w.conn(s, s.at, pki.RoleClient, name))
-		_, err = op.CreateIntercept(s.ctx, &operatorv1.CreateInterceptRequest{Request: req, Force: true})
-		s.must(err)
-		got, err := s.client.GetIntercept(s.ctx, &manager.GetInterceptRequest{Name: made.GetId()})
-		s.must(err)
+		op := operatorsvc.NewOperatorClient(f.suite.conn(f, f.server, pki.RoleClient, name))
+		_, err = op.CreateIntercept(f.ctx, &operatorv1.CreateInterceptRequest{Request: req, Force: true})
+		f.must(err)
+		got, err := f.client.GetIntercept(f.ctx, &manager.GetInterceptRequest{Name: created.GetId()})
+		f.must(err)
 		if got.GetDisposition() != manager.InterceptDispositionType_AGENT_ERROR || !strings.Contains(got.GetMessage(), name) {
-			s.Errorf("the displaced one is %s: %q", got.GetDisposition(), got.GetMessage())
+			f.Errorf("displaced intercept = %s %q, want AGENT_ERROR naming the new owner", got.GetDisposition(), got.GetMessage())
 		}
 	}},
-	{"who comes back under another session takes the same intercept again", func(s *site) {
-		_, made := s.away()
-		again := s.create(s.arrive(), s.spec("one", "web"))
-		if again.GetId() == made.GetId() || again.GetDisposition() != manager.InterceptDispositionType_WAITING {
-			s.Errorf("%v", again)
+	{"owner reclaims the intercept from a new session", func(f *fixture) {
+		_, created := f.abandonedIntercept()
+		again := f.create(f.arrive(), f.spec("one", "web"))
+		if again.GetId() == created.GetId() || again.GetDisposition() != manager.InterceptDispositionType_WAITING {
+			f.Errorf("unexpected intercept: %v", again)
 		}
 	}},
-	{"an owner who is there is not displaced", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		s.create(sc.sess, s.spec("one", "web"))
-		name := s.user("bob")
-		op := operatorsvc.NewOperatorClient(s.w.conn(s, s.at, pki.RoleClient, name))
-		_, err := op.CreateIntercept(s.ctx, &operatorv1.CreateInterceptRequest{
-			Request: &manager.CreateInterceptRequest{Session: s.arriveAs(s.as(name), name), InterceptSpec: s.spec("two", "web")}, Force: true,
+	{"connected owner cannot be displaced", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		f.create(p.sess, f.spec("one", "web"))
+		name := f.user("bob")
+		op := operatorsvc.NewOperatorClient(f.suite.conn(f, f.server, pki.RoleClient, name))
+		_, err := op.CreateIntercept(f.ctx, &operatorv1.CreateInterceptRequest{
+			Request: &manager.CreateInterceptRequest{Session: f.arriveAs(f.clientAs(name), name), InterceptSpec: f.spec("two", "web")}, Force: true,
 		})
-		s.wantsCode(err, codes.FailedPrecondition)
+		f.wantCode(err, codes.FailedPrecondition)
 	}},
 }

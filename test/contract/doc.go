@@ -1,11 +1,9 @@
-// Package contract holds the servers to the published contract of
-// telepresence.manager.Manager, line by line: what each rpc answers, what each
-// watch shows and when it ends, how tunnels go, and the cases of the published
-// manager's own tests. It knows the product by its binary alone: three server
-// processes, asked through each of them in turn, by the peers of package peersim
-// and by plain calls. Only the test of what expires runs a server of its own.
+// Package contract tests conformance to the telepresence.manager.Manager contract:
+// RPC responses, watches, tunnels and the scenarios from Telepresence's own manager
+// tests. It starts three server processes and runs every case against each, using
+// direct RPCs and package peersim. Only the expiry test runs an in-process server.
 //
-// Cases are rows of tables, named after what they assert. Each gets a namespace
-// with workloads, and identities, of its own, so that all of them run at the
-// same time on one cluster.
+// Each case has its own namespace, workloads and identities, so cases run in
+// parallel on one cluster. As in peersim, "legacy" means Telepresence 2.20 and
+// "modern" means 2.28 to 2.30.
 package contract

@@ -6,81 +6,80 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// emptyCases are about names that are empty where the contract does not look at
-// them.
-var emptyCases = []assertion{
-	{"an intercept without a name is one like any other", onScene(func(s *scene) {
-		made := s.create(s.sess, s.spec("", s.info.GetName()))
-		if made.GetId() != s.sess.GetSessionId()+":" || made.GetDisposition() != manager.InterceptDispositionType_WAITING {
-			s.Errorf("%v", made)
+// emptyCases cover empty values that the contract does not validate.
+var emptyCases = []testCase{
+	{"empty intercept name is valid", withPair(func(f *pair) {
+		created := f.create(f.sess, f.spec("", f.info.GetName()))
+		if created.GetId() != f.sess.GetSessionId()+":" || created.GetDisposition() != manager.InterceptDispositionType_WAITING {
+			f.Errorf("unexpected intercept: %v", created)
 		}
-		s.approve(s.agent, made.GetId(), s.info.GetPodIp())
-		got, err := s.client.GetIntercept(s.ctx, &manager.GetInterceptRequest{Session: s.sess})
-		s.must(err)
-		if got.GetId() != made.GetId() || got.GetDisposition() != manager.InterceptDispositionType_ACTIVE {
-			s.Errorf("%v", got)
+		f.approve(f.agent, created.GetId(), f.info.GetPodIp())
+		got, err := f.client.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: f.sess})
+		f.must(err)
+		if got.GetId() != created.GetId() || got.GetDisposition() != manager.InterceptDispositionType_ACTIVE {
+			f.Errorf("unexpected response: %v", got)
 		}
-		_, err = s.client.RemoveIntercept(s.ctx, &manager.RemoveInterceptRequest2{Session: s.sess})
-		s.must(err)
-		_, err = s.client.GetIntercept(s.ctx, &manager.GetInterceptRequest{Session: s.sess})
-		s.wants(err, codes.NotFound, `Intercept named "" not found`)
-		_, err = s.client.GetIntercept(s.ctx, new(manager.GetInterceptRequest))
-		s.wants(err, codes.NotFound, `Intercept named "" not found`)
+		_, err = f.client.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: f.sess})
+		f.must(err)
+		_, err = f.client.GetIntercept(f.ctx, &manager.GetInterceptRequest{Session: f.sess})
+		f.wantStatus(err, codes.NotFound, `Intercept named "" not found`)
+		_, err = f.client.GetIntercept(f.ctx, new(manager.GetInterceptRequest))
+		f.wantStatus(err, codes.NotFound, `Intercept named "" not found`)
 	})},
-	{"no session is an unknown one", func(s *site) {
+	{"missing session is NotFound", func(f *fixture) {
 		unknown := func(err error) {
-			s.Helper()
-			s.wants(err, codes.NotFound, `session "" not found`)
+			f.Helper()
+			f.wantStatus(err, codes.NotFound, `session "" not found`)
 		}
-		_, err := s.client.CreateIntercept(s.ctx, new(manager.CreateInterceptRequest))
+		_, err := f.client.CreateIntercept(f.ctx, new(manager.CreateInterceptRequest))
 		unknown(err)
-		_, err = s.client.PrepareIntercept(s.ctx, new(manager.CreateInterceptRequest))
+		_, err = f.client.PrepareIntercept(f.ctx, new(manager.CreateInterceptRequest))
 		unknown(err)
-		_, err = s.client.EnsureAgent(s.ctx, new(manager.EnsureAgentRequest))
+		_, err = f.client.EnsureAgent(f.ctx, new(manager.EnsureAgentRequest))
 		unknown(err)
-		_, err = s.client.GetAgentConfig(s.ctx, new(manager.AgentConfigRequest))
+		_, err = f.client.GetAgentConfig(f.ctx, new(manager.AgentConfigRequest))
 		unknown(err)
-		_, err = s.client.UninstallAgents(s.ctx, new(manager.UninstallAgentsRequest))
+		_, err = f.client.UninstallAgents(f.ctx, new(manager.UninstallAgentsRequest))
 		unknown(err)
-		_, err = s.client.Lookup(s.ctx, new(manager.LookupRequest))
+		_, err = f.client.Lookup(f.ctx, new(manager.LookupRequest))
 		unknown(err)
-		_, err = s.client.LookupDNS(s.ctx, new(manager.DNSRequest))
+		_, err = f.client.LookupDNS(f.ctx, new(manager.DNSRequest))
 		unknown(err)
-		_, err = s.node.ReconnectAgent(s.ctx, new(manager.ReconnectAgentRequest))
+		_, err = f.node.ReconnectAgent(f.ctx, new(manager.ReconnectAgentRequest))
 		unknown(err)
-		pods, err := s.client.WatchAgentPods(s.ctx, nobody(""))
-		unknown(refused(s, pods, err))
-		dials, err := s.client.WatchDial(s.ctx, nobody(""))
-		unknown(refused(s, dials, err))
-		workloads, err := s.client.WatchWorkloads(s.ctx, &manager.WorkloadEventsRequest{SessionInfo: nobody("")})
-		unknown(refused(s, workloads, err))
-		_, err = s.client.RemoveIntercept(s.ctx, new(manager.RemoveInterceptRequest2))
-		s.wants(err, codes.NotFound, `Client session "" not found`)
+		pods, err := f.client.WatchAgentPods(f.ctx, sessionWithID(""))
+		unknown(firstRecvErr(f, pods, err))
+		dials, err := f.client.WatchDial(f.ctx, sessionWithID(""))
+		unknown(firstRecvErr(f, dials, err))
+		workloads, err := f.client.WatchWorkloads(f.ctx, &manager.WorkloadEventsRequest{SessionInfo: sessionWithID("")})
+		unknown(firstRecvErr(f, workloads, err))
+		_, err = f.client.RemoveIntercept(f.ctx, new(manager.RemoveInterceptRequest2))
+		f.wantStatus(err, codes.NotFound, `Client session "" not found`)
 	}},
-	{"RemoveIntercept of an agent's session", func(s *site) {
-		agent := s.arriveAgent(s.newerAgent("web", 0))
-		_, err := s.client.RemoveIntercept(s.ctx, &manager.RemoveInterceptRequest2{Session: agent, Name: "one"})
-		s.wants(err, codes.NotFound, "Client session %q not found", agent.GetSessionId())
+	{"RemoveIntercept of an agent's session", func(f *fixture) {
+		agent := f.arriveAgent(f.modernAgent("web", 0))
+		_, err := f.client.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: agent, Name: "one"})
+		f.wantStatus(err, codes.NotFound, "Client session %q not found", agent.GetSessionId())
 	}},
-	{"a review by nobody is ignored, one of nothing is not", func(s *site) {
-		_, err := s.node.ReviewIntercept(s.ctx, new(manager.ReviewInterceptRequest))
-		s.must(err)
-		_, err = s.node.ReviewIntercept(s.ctx, &manager.ReviewInterceptRequest{Session: s.arriveAgent(s.newerAgent("web", 0))})
-		s.wants(err, codes.NotFound, `Intercept with ID "" not found for this session`)
+	{"ReviewIntercept ignores an empty session but rejects an empty ID", func(f *fixture) {
+		_, err := f.node.ReviewIntercept(f.ctx, new(manager.ReviewInterceptRequest))
+		f.must(err)
+		_, err = f.node.ReviewIntercept(f.ctx, &manager.ReviewInterceptRequest{Session: f.arriveAgent(f.modernAgent("web", 0))})
+		f.wantStatus(err, codes.NotFound, `Intercept with ID "" not found for this session`)
 	}},
-	{"an intercept of nothing lacks a client first", func(s *site) {
-		_, err := s.client.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: s.arrive()})
-		s.wants(err, codes.InvalidArgument, "client must not be empty")
+	{"CreateIntercept without a spec reports the missing client", func(f *fixture) {
+		_, err := f.client.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: f.arrive()})
+		f.wantStatus(err, codes.InvalidArgument, "client must not be empty")
 	}},
-	{"preparing nothing is the user's error, with OK", onScene(func(s *scene) {
-		for _, spec := range []*manager.InterceptSpec{nil, s.spec("one", "")} {
-			if got := s.prepare(spec); got.GetError() == "" || got.GetErrorCategory() != 1 {
-				s.Errorf("%v", got)
+	{"PrepareIntercept without a workload returns a user error", withPair(func(f *pair) {
+		for _, spec := range []*manager.InterceptSpec{nil, f.spec("one", "")} {
+			if got := f.prepare(spec); got.GetError() == "" || got.GetErrorCategory() != 1 {
+				f.Errorf("PrepareIntercept() = %v, want a user error", got)
 			}
 		}
 	})},
-	{"an agent of a workload without a name", func(s *site) {
-		_, err := s.client.EnsureAgent(s.ctx, &manager.EnsureAgentRequest{Session: s.arrive()})
-		s.wantsCode(err, codes.NotFound)
+	{"EnsureAgent without a workload", func(f *fixture) {
+		_, err := f.client.EnsureAgent(f.ctx, &manager.EnsureAgentRequest{Session: f.arrive()})
+		f.wantCode(err, codes.NotFound)
 	}},
 }

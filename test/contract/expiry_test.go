@@ -18,31 +18,30 @@ import (
 	"trivet/test/harness"
 )
 
-// TestPeriods holds the released periods to the contract. That a session lives for
-// its period, to the tick, is tested in virtual time where they are measured.
-func TestPeriods(t *testing.T) {
+// TestDefaultSessionTimeouts compares the defaults with the contract. Package
+// actors tests the exact expiry times on a virtual clock.
+func TestDefaultSessionTimeouts(t *testing.T) {
 	l := actors.DefaultLimits()
 	for name, p := range map[string][2]time.Duration{
-		"a newer agent's":  {l.AgentPeriod, 70 * time.Second},
-		"an older agent's": {l.OlderAgentPeriod, 15 * time.Second},
-		"a client's":       {l.ClientPeriod, 24 * time.Hour},
+		"modern agent": {l.AgentPeriod, 70 * time.Second},
+		"legacy agent": {l.OlderAgentPeriod, 15 * time.Second},
+		"client":       {l.ClientPeriod, 24 * time.Hour},
 	} {
 		if p[0] != p[1] {
-			t.Errorf("%s is %s, want %s", name, p[0], p[1])
+			t.Errorf("%s timeout = %s, want %s", name, p[0], p[1])
 		}
 	}
 }
 
-// TestExpiry: each kind of session ends by a period of its own, which no flag of a
-// server sets; so this server runs in the test, with one period short and the
-// others long.
+// TestExpiry checks that each kind of session has its own timeout. No flag sets the
+// timeouts, so the server runs in process.
 func TestExpiry(t *testing.T) {
 	const short, long = 500 * time.Millisecond, time.Hour
-	for _, gone := range []string{"older", "newer", "client"} {
-		t.Run(gone, func(t *testing.T) {
+	for _, expiring := range []string{"legacy", "modern", "client"} {
+		t.Run(expiring, func(t *testing.T) {
 			t.Parallel()
 			period := func(kind string) time.Duration {
-				if kind == gone {
+				if kind == expiring {
 					return short
 				}
 				return long
@@ -51,7 +50,7 @@ func TestExpiry(t *testing.T) {
 				c.Compat = cluster.Compat{Listen: "127.0.0.1:0", Clients: true, Agents: true, Namespaces: []string{"*"}}
 				c.Limits = actors.DefaultLimits()
 				c.Limits.Tick = 50 * time.Millisecond
-				c.Limits.OlderAgentPeriod, c.Limits.AgentPeriod, c.Limits.ClientPeriod = period("older"), period("newer"), period("client")
+				c.Limits.OlderAgentPeriod, c.Limits.AgentPeriod, c.Limits.ClientPeriod = period("legacy"), period("modern"), period("client")
 				c.Limits.EndedAgentPeriod = long
 			})
 			cc, err := grpc.NewClient(c.Servers[0].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -59,27 +58,28 @@ func TestExpiry(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { cc.Close() })
-			s := &site{T: t, ctx: harness.Deadline(t, patience), ns: "default"}
-			s.client = managersvc.NewManagerClient(cc)
-			s.node = s.client
-			sessions := map[string]*manager.SessionInfo{"client": s.arrive(), "newer": s.arriveAgent(s.newerAgent("db", 0))}
-			if gone != "newer" {
-				// It has shown its age once it waits for requests to dial.
-				sessions["older"] = s.arriveAgent(s.olderAgent("web", 0))
-				s.present(s.node, sessions["older"])
+			f := &fixture{T: t, ctx: harness.Deadline(t, caseTimeout), ns: "default"}
+			f.client = managersvc.NewManagerClient(cc)
+			f.node = f.client
+			sessions := map[string]*manager.SessionInfo{"client": f.arrive(), "modern": f.arriveAgent(f.modernAgent("db", 0))}
+			if expiring != "modern" {
+				// Calling WatchDial identifies the agent as legacy.
+				sessions["legacy"] = f.arriveAgent(f.legacyAgent("web", 0))
+				f.watchDial(f.node, sessions["legacy"])
 			}
-			// Its watch ends with it; one that comes too late finds it gone.
-			watch, err := s.client.WatchIntercepts(s.ctx, sessions[gone])
+			// The watch ends with the session, or fails if the session has already
+			// expired.
+			watch, err := f.client.WatchIntercepts(f.ctx, sessions[expiring])
 			for err == nil {
 				_, err = watch.Recv()
 			}
 			if !errors.Is(err, io.EOF) {
-				s.wantsCode(err, codes.NotFound)
+				f.wantCode(err, codes.NotFound)
 			}
 			for kind, sess := range sessions {
-				_, err := s.client.Remain(s.ctx, &manager.RemainRequest{Session: sess})
-				if kind == gone {
-					s.wants(err, codes.NotFound, "Session %q not found", sess.GetSessionId())
+				_, err := f.client.Remain(f.ctx, &manager.RemainRequest{Session: sess})
+				if kind == expiring {
+					f.wantStatus(err, codes.NotFound, "Session %q not found", sess.GetSessionId())
 				} else if err != nil {
 					t.Errorf("%s: %v", kind, err)
 				}

@@ -30,34 +30,33 @@ import (
 	"trivet/test/peersim"
 )
 
-// together is how many cases run at a time: most wait for something.
-const together = "12"
+// parallelism can exceed the CPU count because cases mostly wait.
+const parallelism = "12"
 
 func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", together); err != nil {
+	if err := flag.Set("test.parallel", parallelism); err != nil {
 		panic(err)
 	}
 	os.Exit(harness.Main(m))
 }
 
-// patience bounds a case, far above what it takes on an idle machine.
-const patience = 60 * time.Second
+// caseTimeout bounds one case, with ample margin for a loaded machine.
+const caseTimeout = 60 * time.Second
 
-// idleTCP ends TCP tunnels on which nothing moves; servers wait two hours if they
-// are not told otherwise.
+// idleTCP is the idle timeout for TCP tunnels, shortened from the default of two
+// hours.
 const idleTCP = 30 * time.Second
 
-// a case asserts one thing of the contract.
-type assertion struct {
-	// name says what holds.
+// testCase checks one property of the contract.
+type testCase struct {
 	name string
-	run  func(*site)
+	run  func(*fixture)
 }
 
-// tables are all of them.
+// tables lists the cases that TestContract runs.
 var tables = []struct {
 	name string
-	rows []assertion
+	rows []testCase
 }{
 	{"arrival", arrivalCases},
 	{"liveness", livenessCases},
@@ -74,7 +73,7 @@ var tables = []struct {
 	{"empty", emptyCases},
 	{"settings", settingsCases},
 	{"log level", logLevelCases},
-	{"names", nameCases},
+	{"dns", dnsCases},
 	{"uninstall", uninstallCases},
 	{"watch intercepts", watchInterceptCases},
 	{"watch agents", watchAgentCases},
@@ -84,13 +83,13 @@ var tables = []struct {
 	{"tunnel", tunnelCases},
 	{"outbound", outboundCases},
 	{"without a certificate", compatCases},
-	{"published test", publishedCases},
+	{"upstream", upstreamCases},
 	{"peer", peerCases},
 }
 
 // TestContract runs every case through every server.
 func TestContract(t *testing.T) {
-	w := newWorld(t)
+	s := newSuite(t)
 	for server := range 3 {
 		t.Run(fmt.Sprintf("server %d", server+1), func(t *testing.T) {
 			t.Parallel()
@@ -101,10 +100,10 @@ func TestContract(t *testing.T) {
 				t.Run(table.name, func(t *testing.T) {
 					t.Parallel()
 					for i, row := range table.rows {
-						place := first + i
+						index := first + i
 						t.Run(row.name, func(t *testing.T) {
 							t.Parallel()
-							row.run(w.site(t, server, place))
+							row.run(s.newFixture(t, server, index))
 						})
 					}
 				})
@@ -113,20 +112,20 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// workloads are those of each namespace: web has three pods, db one.
+// workloads maps the workloads in every namespace to their pod counts.
 var workloads = map[string]int{"web": 3, "db": 1}
 
 const kind = "Deployment"
 
-// world is the cluster with a node that reported the workloads of all cases.
-type world struct {
-	c    *harness.Cluster
-	ca   *pki.CA
-	node grpc.BidiStreamingClient[nodev1.NodeReport, nodev1.DesiredState]
-	// orders are what the node is to run.
-	orders orders
+// suite is the shared cluster, with a fake node that reports the workloads of all
+// cases.
+type suite struct {
+	c       *harness.Cluster
+	ca      *pki.CA
+	node    grpc.BidiStreamingClient[nodev1.NodeReport, nodev1.DesiredState]
+	desired desiredState
 
-	// network is held by a case that changes the description of the network.
+	// network serializes cases that modify the cluster's network configuration.
 	network sync.Mutex
 
 	mu      sync.Mutex
@@ -135,7 +134,7 @@ type world struct {
 	nodes [3]*grpc.ClientConn
 }
 
-func newWorld(t *testing.T) *world {
+func newSuite(t *testing.T) *suite {
 	total := 0
 	for _, table := range tables {
 		total += 3 * len(table.rows)
@@ -144,9 +143,9 @@ func newWorld(t *testing.T) *world {
 	for i := range all {
 		all[i] = namespace(i)
 	}
-	// The servers inherit these, which lie over their configuration.
+	// The servers inherit these variables, which override their configuration files.
 	for variable, value := range map[string]string{
-		"TRIVET_SERVER_NAME_SERVERS": dnstest.Listen(t, farZone), "TRIVET_SERVER_TUNNEL_IDLE_TCP": idleTCP.String(),
+		"TRIVET_SERVER_NAME_SERVERS": dnstest.Listen(t, externalZone), "TRIVET_SERVER_TUNNEL_IDLE_TCP": idleTCP.String(),
 	} {
 		t.Setenv(variable, value)
 	}
@@ -155,20 +154,20 @@ func newWorld(t *testing.T) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{c: c, ca: ca, sources: make(map[pki.ID]*pki.Source)}
+	s := &suite{c: c, ca: ca, sources: make(map[pki.ID]*pki.Source)}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	t.Cleanup(func() {
 		cancel()
 		<-done
-		for _, cc := range w.nodes {
+		for _, cc := range s.nodes {
 			cc.Close()
 		}
 	})
-	for server := range w.nodes {
-		w.nodes[server] = w.dial(t, server, pki.RoleNode, harness.NodeName)
+	for server := range s.nodes {
+		s.nodes[server] = s.dial(t, server, pki.RoleNode, harness.NodeName)
 	}
-	if w.node, err = nodesvc.NewNodeControlClient(w.nodes[0]).Sync(ctx); err != nil {
+	if s.node, err = nodesvc.NewNodeControlClient(s.nodes[0]).Sync(ctx); err != nil {
 		t.Fatal(err)
 	}
 	var list []*nodev1.Workload
@@ -177,22 +176,22 @@ func newWorld(t *testing.T) *world {
 			list = append(list, workload(namespace(i), name))
 		}
 	}
-	if err := w.node.Send(&nodev1.NodeReport{
+	if err := s.node.Send(&nodev1.NodeReport{
 		Hello:     &nodev1.NodeHello{Name: harness.NodeName, BootId: "boot", Version: "v1", StealBackend: "proxy"},
 		Workloads: &nodev1.Workloads{Workloads: list},
 	}); err != nil {
 		t.Fatal(err)
 	}
-	first, err := w.node.Recv()
+	first, err := s.node.Recv()
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.orders.take(first)
-	op := operatorsvc.NewOperatorClient(w.conn(t, 0, pki.RoleOperator, "operator"))
+	s.desired.update(first)
+	op := operatorsvc.NewOperatorClient(s.conn(t, 0, pki.RoleOperator, "operator"))
 	if _, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "telepresence/cluster.yaml", Value: []byte(routedNetwork)}); err != nil {
 		t.Fatal(err)
 	}
-	// With this one, policies of cases are about their namespaces only.
+	// A catch-all policy keeps one case's policy from affecting other namespaces.
 	if _, err := op.PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
 		Name: "everybody", Order: 100, AllowSteal: true, AllowCopy: true, AllowReplace: true,
 	}}); err != nil {
@@ -201,41 +200,42 @@ func newWorld(t *testing.T) *world {
 	go func() {
 		defer close(done)
 		for {
-			o, err := w.node.Recv()
+			d, err := s.node.Recv()
 			if err != nil {
 				return
 			}
-			w.orders.take(o)
+			s.desired.update(d)
 		}
 	}()
-	return w
+	return s
 }
 
-// orders are the newest ones of the node.
-type orders struct {
+// desiredState tracks the latest state sent to the node.
+type desiredState struct {
 	mu      sync.Mutex
-	newest  *nodev1.DesiredState // guarded by mu
-	changed chan struct{}        // guarded by mu; closed with the next ones
+	latest  *nodev1.DesiredState // guarded by mu
+	changed chan struct{}        // guarded by mu; closed on the next update
 }
 
-func (o *orders) take(n *nodev1.DesiredState) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.changed != nil {
-		close(o.changed)
+func (d *desiredState) update(n *nodev1.DesiredState) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.changed != nil {
+		close(d.changed)
 	}
-	o.newest, o.changed = n, make(chan struct{})
+	d.latest, d.changed = n, make(chan struct{})
 }
 
-// await waits until the node is to run agents of these workloads of a namespace.
-func (o *orders) await(s *site, ns, want string) {
-	s.Helper()
+// await waits until the node is assigned agents in ns for exactly the
+// space-separated workloads in want.
+func (d *desiredState) await(f *fixture, ns, want string) {
+	f.Helper()
 	for {
-		o.mu.Lock()
-		newest, changed := o.newest, o.changed
-		o.mu.Unlock()
+		d.mu.Lock()
+		latest, changed := d.latest, d.changed
+		d.mu.Unlock()
 		names := map[string]bool{}
-		for _, a := range newest.GetAgents() {
+		for _, a := range latest.GetAgents() {
 			if a.GetNamespace() == ns {
 				names[a.GetWorkload()] = true
 			}
@@ -246,8 +246,8 @@ func (o *orders) await(s *site, ns, want string) {
 		}
 		select {
 		case <-changed:
-		case <-s.ctx.Done():
-			s.Fatalf("the node is to run agents of %q, want %q", got, want)
+		case <-f.ctx.Done():
+			f.Fatalf("workloads with assigned agents = %q, want %q", got, want)
 		}
 	}
 }
@@ -274,108 +274,109 @@ func workload(ns, name string) *nodev1.Workload {
 	return w
 }
 
-// conn connects an identity to one server. It ends with the case.
-func (w *world) conn(t testing.TB, server int, role pki.Role, name string) *grpc.ClientConn {
+// conn connects to a server with the given identity until the test ends.
+func (s *suite) conn(t testing.TB, server int, role pki.Role, name string) *grpc.ClientConn {
 	t.Helper()
-	cc := w.dial(t, server, role, name)
+	cc := s.dial(t, server, role, name)
 	t.Cleanup(func() { cc.Close() })
 	return cc
 }
 
-func (w *world) dial(t testing.TB, server int, role pki.Role, name string) *grpc.ClientConn {
+func (s *suite) dial(t testing.TB, server int, role pki.Role, name string) *grpc.ClientConn {
 	t.Helper()
-	creds := portmux.ClientCredentials(pki.ClientConfig(w.source(t, role, name), pki.Policy{ALPN: []string{"h2"}}), nil)
-	cc, err := grpc.NewClient("passthrough:///"+w.c.Dev.Addresses[server], grpc.WithTransportCredentials(creds))
+	creds := portmux.ClientCredentials(pki.ClientConfig(s.source(t, role, name), pki.Policy{ALPN: []string{"h2"}}), nil)
+	cc, err := grpc.NewClient("passthrough:///"+s.c.Dev.Addresses[server], grpc.WithTransportCredentials(creds))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return cc
 }
 
-// source is an identity's certificate.
-func (w *world) source(t testing.TB, role pki.Role, name string) *pki.Source {
+// source returns the credentials of an identity, issuing them on first use.
+func (s *suite) source(t testing.TB, role pki.Role, name string) *pki.Source {
 	t.Helper()
 	id := pki.ID{Cluster: devenv.ClusterName, Role: role, Name: name}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if src := w.sources[id]; src != nil {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if src := s.sources[id]; src != nil {
 		return src
 	}
-	b, err := w.ca.Issue(pki.Template{ID: id}, time.Now())
+	b, err := s.ca.Issue(pki.Template{ID: id}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.sources[id] = pki.NewSource(b)
-	return w.sources[id]
+	s.sources[id] = pki.NewSource(b)
+	return s.sources[id]
 }
 
-// site is what a case has to itself.
-type site struct {
+// fixture holds the state of one case.
+type fixture struct {
 	*testing.T
-	ctx context.Context
-	w   *world
-	// at is the server through which the case asks.
-	at int
-	ns string
-	// client is the user's way, node that of the agents.
+	ctx   context.Context
+	suite *suite
+	// server is the index of the server under test.
+	server int
+	ns     string
+	// client authenticates as the user alice, and node as the node that runs the
+	// agents.
 	client, node managersvc.ManagerClient
 }
 
-func (w *world) site(t *testing.T, server, place int) *site {
-	s := &site{T: t, ctx: harness.Deadline(t, patience), w: w, at: server, ns: namespace(place)}
-	s.client, s.node = s.as(s.user("alice")), managersvc.NewManagerClient(w.nodes[server])
-	return s
+func (suite *suite) newFixture(t *testing.T, server, index int) *fixture {
+	f := &fixture{T: t, ctx: harness.Deadline(t, caseTimeout), suite: suite, server: server, ns: namespace(index)}
+	f.client, f.node = f.clientAs(f.user("alice")), managersvc.NewManagerClient(suite.nodes[server])
+	return f
 }
 
-// user makes a name that only this case has.
-func (s *site) user(name string) string { return name + "-" + s.ns }
+// user returns a user name that is unique to this case.
+func (f *fixture) user(name string) string { return name + "-" + f.ns }
 
-// as is the way of another user.
-func (s *site) as(name string) managersvc.ManagerClient { return s.asAt(s.at, name) }
+// clientAs returns a manager client that authenticates as the named user.
+func (f *fixture) clientAs(name string) managersvc.ManagerClient { return f.clientAt(f.server, name) }
 
-func (s *site) asAt(server int, name string) managersvc.ManagerClient {
-	return managersvc.NewManagerClient(s.w.conn(s, server, pki.RoleClient, name))
+func (f *fixture) clientAt(server int, name string) managersvc.ManagerClient {
+	return managersvc.NewManagerClient(f.suite.conn(f, server, pki.RoleClient, name))
 }
 
-// operator is the way of somebody who may do what clients may, and more.
-func (s *site) operator() managersvc.ManagerClient {
-	return managersvc.NewManagerClient(s.w.conn(s, s.at, pki.RoleOperator, s.user("operator")))
+// operator returns a manager client with the operator role.
+func (f *fixture) operator() managersvc.ManagerClient {
+	return managersvc.NewManagerClient(f.suite.conn(f, f.server, pki.RoleOperator, f.user("operator")))
 }
 
-// other is another server than the case's own.
-func (s *site) other() int { return (s.at + 1) % 3 }
+// otherServer returns the index of a server other than the one under test.
+func (f *fixture) otherServer() int { return (f.server + 1) % 3 }
 
-func (s *site) clientInfo(name string) *manager.ClientInfo {
-	return &manager.ClientInfo{Name: name, InstallId: "install-" + name, Product: "telepresence", Version: "2.30.0", Namespace: s.ns}
+func (f *fixture) clientInfo(name string) *manager.ClientInfo {
+	return &manager.ClientInfo{Name: name, InstallId: "install-" + name, Product: "telepresence", Version: "2.30.0", Namespace: f.ns}
 }
 
-// olderAgent and newerAgent are what an agent of the workload's n-th pod arrives
-// with.
-func (s *site) olderAgent(name string, n int) *manager.AgentInfo {
+// legacyAgent returns the AgentInfo of a legacy agent in the workload's n-th pod.
+func (f *fixture) legacyAgent(name string, n int) *manager.AgentInfo {
 	return &manager.AgentInfo{
-		Name: name, Namespace: s.ns, PodName: podName(name, n), PodIp: podIP(name, n), ApiPort: 9999, Product: "telepresence", Version: "2.20.2",
+		Name: name, Namespace: f.ns, PodName: podName(name, n), PodIp: podIP(name, n), ApiPort: 9999, Product: "telepresence", Version: "2.20.2",
 		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: "telepresence", Version: "2.20.2"}},
 	}
 }
 
-func (s *site) newerAgent(name string, n int) *manager.AgentInfo {
-	a := s.olderAgent(name, n)
-	a.Kind, a.PodUid, a.Version = kind, podUID(s.ns, name, n), "2.30.0"
+func (f *fixture) modernAgent(name string, n int) *manager.AgentInfo {
+	a := f.legacyAgent(name, n)
+	a.Kind, a.PodUid, a.Version = kind, podUID(f.ns, name, n), "2.30.0"
 	a.Mechanisms[0].Version = "2.30.0"
 	a.Containers = map[string]*manager.AgentInfo_ContainerInfo{"app": {MountPoint: "/tel_app_mounts/app", Mounts: map[string]int32{"/data": 1}}}
 	return a
 }
 
-// both runs a case with the agents of each generation.
-func both(run func(s *site, agent func(name string, n int) *manager.AgentInfo)) func(*site) {
-	return func(s *site) {
+// forEachAgentVersion runs a case once with legacy agents and once with modern
+// agents.
+func forEachAgentVersion(run func(f *fixture, agent func(name string, n int) *manager.AgentInfo)) func(*fixture) {
+	return func(f *fixture) {
 		for _, g := range []struct {
 			name  string
 			agent func(string, int) *manager.AgentInfo
 			wl    string
-		}{{"older", s.olderAgent, "web"}, {"newer", s.newerAgent, "db"}} {
-			s.Run(g.name, func(t *testing.T) {
-				sub := *s
+		}{{"legacy", f.legacyAgent, "web"}, {"modern", f.modernAgent, "db"}} {
+			f.Run(g.name, func(t *testing.T) {
+				sub := *f
 				sub.T = t
 				run(&sub, func(_ string, n int) *manager.AgentInfo { return g.agent(g.wl, n) })
 			})
@@ -383,101 +384,101 @@ func both(run func(s *site, agent func(name string, n int) *manager.AgentInfo)) 
 	}
 }
 
-// arrive begins a session of the case's user.
-func (s *site) arrive() *manager.SessionInfo {
-	s.Helper()
-	return s.arriveAs(s.client, s.user("alice"))
+// arrive starts a client session for alice.
+func (f *fixture) arrive() *manager.SessionInfo {
+	f.Helper()
+	return f.arriveAs(f.client, f.user("alice"))
 }
 
-func (s *site) arriveAs(m managersvc.ManagerClient, name string) *manager.SessionInfo {
-	s.Helper()
-	got, err := m.ArriveAsClient(s.ctx, s.clientInfo(name))
-	s.must(err)
+func (f *fixture) arriveAs(m managersvc.ManagerClient, name string) *manager.SessionInfo {
+	f.Helper()
+	got, err := m.ArriveAsClient(f.ctx, f.clientInfo(name))
+	f.must(err)
 	return got
 }
 
-// arriveAgent begins an agent's session.
-func (s *site) arriveAgent(info *manager.AgentInfo) *manager.SessionInfo {
-	s.Helper()
-	got, err := s.node.ArriveAsAgent(s.ctx, info)
-	s.must(err)
-	s.Cleanup(func() { _, _ = s.node.Depart(context.WithoutCancel(s.ctx), got) })
+// arriveAgent starts an agent session that departs when the test ends.
+func (f *fixture) arriveAgent(info *manager.AgentInfo) *manager.SessionInfo {
+	f.Helper()
+	got, err := f.node.ArriveAsAgent(f.ctx, info)
+	f.must(err)
+	f.Cleanup(func() { _, _ = f.node.Depart(context.WithoutCancel(f.ctx), got) })
 	return got
 }
 
-// spec asks for the http port of a workload.
-func (s *site) spec(name, agent string) *manager.InterceptSpec {
+// spec returns an intercept spec for a workload's http port.
+func (f *fixture) spec(name, agent string) *manager.InterceptSpec {
 	return &manager.InterceptSpec{
-		Name: name, Client: s.user("alice"), Agent: agent, Namespace: s.ns, Mechanism: "tcp", PortIdentifier: "http",
+		Name: name, Client: f.user("alice"), Agent: agent, Namespace: f.ns, Mechanism: "tcp", PortIdentifier: "http",
 		TargetHost: "127.0.0.1", TargetPort: 9090, DialTimeout: int64(5 * time.Second), RoundtripLatency: int64(time.Second),
 	}
 }
 
-func (s *site) create(sess *manager.SessionInfo, spec *manager.InterceptSpec) *manager.InterceptInfo {
-	s.Helper()
-	got, err := s.client.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
-	s.must(err)
+func (f *fixture) create(sess *manager.SessionInfo, spec *manager.InterceptSpec) *manager.InterceptInfo {
+	f.Helper()
+	got, err := f.client.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
+	f.must(err)
 	return got
 }
 
-// approve is an agent's verdict that it serves an intercept.
-func (s *site) approve(agent *manager.SessionInfo, id, podIP string) {
-	s.Helper()
-	_, err := s.node.ReviewIntercept(s.ctx, &manager.ReviewInterceptRequest{
+// approve reviews an intercept as ACTIVE on behalf of agent.
+func (f *fixture) approve(agent *manager.SessionInfo, id, podIP string) {
+	f.Helper()
+	_, err := f.node.ReviewIntercept(f.ctx, &manager.ReviewInterceptRequest{
 		Session: agent, Id: id, Disposition: manager.InterceptDispositionType_ACTIVE, PodIp: podIP, MechanismArgsDesc: "all TCP connections",
 	})
-	s.must(err)
+	f.must(err)
 }
 
-// present opens the dial stream by which the owner of intercepts is there.
-func (s *site) present(m managersvc.ManagerClient, sess *manager.SessionInfo) grpc.ServerStreamingClient[manager.DialRequest] {
-	s.Helper()
-	dials, err := m.WatchDial(s.ctx, sess)
-	s.must(err)
+// watchDial opens a dial stream, which marks the session as connected.
+func (f *fixture) watchDial(m managersvc.ManagerClient, sess *manager.SessionInfo) grpc.ServerStreamingClient[manager.DialRequest] {
+	f.Helper()
+	dials, err := m.WatchDial(f.ctx, sess)
+	f.must(err)
 	_, err = dials.Header()
-	s.must(err)
+	f.must(err)
 	return dials
 }
 
-// older plays an agent of the older generation.
-func (s *site) older(name string, n int, tune ...func(*peersim.OlderAgentConfig)) *peersim.OlderAgent {
-	s.Helper()
-	cfg := peersim.OlderAgentConfig{
-		Dial: peersim.Shared(s.nodeConn()), Info: s.olderAgent(name, n), Containers: []string{"app"},
+// startLegacyAgent starts a simulated legacy agent in the workload's n-th pod.
+func (f *fixture) startLegacyAgent(name string, n int, opts ...func(*peersim.LegacyAgentConfig)) *peersim.LegacyAgent {
+	f.Helper()
+	cfg := peersim.LegacyAgentConfig{
+		Dial: peersim.Shared(f.nodeConn()), Info: f.legacyAgent(name, n), Containers: []string{"app"},
 	}
-	for _, f := range tune {
-		f(&cfg)
+	for _, opt := range opts {
+		opt(&cfg)
 	}
-	a := peersim.StartOlderAgent(s.ctx, cfg)
-	s.Cleanup(a.Close)
+	a := peersim.StartLegacyAgent(f.ctx, cfg)
+	f.Cleanup(a.Close)
 	return a
 }
 
-// newer plays an agent of the newer generation.
-func (s *site) newer(name string, n int) *peersim.NewerAgent {
-	s.Helper()
-	a := peersim.StartNewerAgent(s.ctx, peersim.NewerAgentConfig{
-		Dial: peersim.Shared(s.nodeConn()), Info: s.newerAgent(name, n),
+// startModernAgent starts a simulated modern agent in the workload's n-th pod.
+func (f *fixture) startModernAgent(name string, n int) *peersim.ModernAgent {
+	f.Helper()
+	a := peersim.StartModernAgent(f.ctx, peersim.ModernAgentConfig{
+		Dial: peersim.Shared(f.nodeConn()), Info: f.modernAgent(name, n),
 	})
-	s.Cleanup(a.Close)
+	f.Cleanup(a.Close)
 	return a
 }
 
-// nodeAt is the agents' way through another server.
-func (s *site) nodeAt(server int) managersvc.ManagerClient {
-	return managersvc.NewManagerClient(s.w.nodes[server])
+// nodeAt returns the node's manager client for the given server.
+func (f *fixture) nodeAt(server int) managersvc.ManagerClient {
+	return managersvc.NewManagerClient(f.suite.nodes[server])
 }
 
-// levels lets one case at a time change how much is logged, which all share.
-var levels sync.Mutex
+// logLevelMu serializes cases that change the cluster-wide log level.
+var logLevelMu sync.Mutex
 
-// quick is a rhythm for cases that are about what comes after a pause.
-var quick = peersim.Rhythm{Remain: 50 * time.Millisecond, Retry: 50 * time.Millisecond}
+// fastTiming speeds up cases that wait for a keepalive or retry.
+var fastTiming = peersim.Timing{Remain: 50 * time.Millisecond, Retry: 50 * time.Millisecond}
 
-func quickly(c *peersim.OlderAgentConfig) { c.Rhythm = quick }
+func withFastTiming(c *peersim.LegacyAgentConfig) { c.Timing = fastTiming }
 
-func (s *site) clientConn(at int, name string) *grpc.ClientConn {
-	return s.w.conn(s, at, pki.RoleClient, name)
+func (f *fixture) clientConn(server int, name string) *grpc.ClientConn {
+	return f.suite.conn(f, server, pki.RoleClient, name)
 }
 
-func (s *site) nodeConn() *grpc.ClientConn { return s.w.nodes[s.at] }
+func (f *fixture) nodeConn() *grpc.ClientConn { return f.suite.nodes[f.server] }

@@ -18,18 +18,18 @@ import (
 	"trivet/test/peersim"
 )
 
-// qtypeA is the type of questions for IPv4 addresses.
+// qtypeA is the DNS query type for IPv4 addresses.
 const qtypeA = 1
 
-// localhostA is the contract's example of an answer.
+// localhostA is the example A record from the contract.
 var localhostA, _ = hex.DecodeString("096c6f63616c686f737400" + "0001" + "0001" + "00000004" + "0004" + "7f000001")
 
-// recordA is the one record of a name.
+// recordA returns an A record in wire format.
 func recordA(name, ip string) []byte {
 	return record(name, qtypeA, netip.MustParseAddr(ip).AsSlice())
 }
 
-// record is a record in wire form (RFC 1035, section 4.1.3).
+// record returns a resource record in wire format (RFC 1035, section 4.1.3).
 func record(name string, qtype uint16, data []byte) []byte {
 	b := binary.BigEndian.AppendUint16(wireName(name), qtype)
 	b = append(b, 0, 1, 0, 0, 0, 4)
@@ -44,300 +44,300 @@ func wireName(name string) []byte {
 	return append(b, 0)
 }
 
-// far is a name that only the servers' name server knows.
-const far = "far.example."
+// externalName exists only on the upstream name server.
+const externalName = "far.example."
 
-var farZone = dnstest.Zone{
-	far:                       {"AAAA 2001:db8::1", "MX 10 mail.example.", "NS ns.example.", "SRV 1 2 80 web.example.", "TXT text"},
-	"alias.example.":          {"CNAME " + far},
-	"1.2.0.192.in-addr.arpa.": {"PTR " + far},
+var externalZone = dnstest.Zone{
+	externalName:              {"AAAA 2001:db8::1", "MX 10 mail.example.", "NS ns.example.", "SRV 1 2 80 web.example.", "TXT text"},
+	"alias.example.":          {"CNAME " + externalName},
+	"1.2.0.192.in-addr.arpa.": {"PTR " + externalName},
 }
 
-// farRecords are the answers, by type.
-var farRecords = []struct {
+// externalRecords lists the expected answer for each query type.
+var externalRecords = []struct {
 	qtype uint16
 	name  string
 	data  []byte
 }{
-	{2, far, wireName("ns.example.")},
-	{5, "alias.example.", wireName(far)},
-	{12, "1.2.0.192.in-addr.arpa.", wireName(far)},
-	{15, far, append([]byte{0, 10}, wireName("mail.example.")...)},
-	{16, far, []byte("\x04text")},
-	{28, far, netip.MustParseAddr("2001:db8::1").AsSlice()},
-	{33, far, append([]byte{0, 1, 0, 2, 0, 80}, wireName("web.example.")...)},
+	{2, externalName, wireName("ns.example.")},
+	{5, "alias.example.", wireName(externalName)},
+	{12, "1.2.0.192.in-addr.arpa.", wireName(externalName)},
+	{15, externalName, append([]byte{0, 10}, wireName("mail.example.")...)},
+	{16, externalName, []byte("\x04text")},
+	{28, externalName, netip.MustParseAddr("2001:db8::1").AsSlice()},
+	{33, externalName, append([]byte{0, 1, 0, 2, 0, 80}, wireName("web.example.")...)},
 }
 
-// resolving is an older agent that answers every question so.
-func resolving(answer *manager.DNSResponse) func(*peersim.OlderAgentConfig) {
-	return func(c *peersim.OlderAgentConfig) {
+// withDNSAnswer makes a legacy agent return answer for every query.
+func withDNSAnswer(answer *manager.DNSResponse) func(*peersim.LegacyAgentConfig) {
+	return func(c *peersim.LegacyAgentConfig) {
 		c.Resolve = func(*manager.DNSRequest) *manager.DNSResponse { return answer }
 	}
 }
 
-// askable waits until an agent can be asked: it has shown its age by then.
-func (s *site) askable(a *peersim.OlderAgent) {
-	s.Helper()
-	s.await(a.Record, 0, peersim.Is(peersim.Ready))
-	// The stream's header comes when the manager can ask over it; a peer does not
-	// tell, so a question of somebody who must ask the agent does.
-	probe := s.as(s.user("probe"))
-	sess := s.arriveAs(probe, s.user("probe"))
+// waitDNSReady waits until the manager forwards DNS queries to a.
+func (f *fixture) waitDNSReady(a *peersim.LegacyAgent) {
+	f.Helper()
+	f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+	// peersim does not report when its DNS stream is registered, so probe until a
+	// query arrives.
+	probe := f.clientAs(f.user("probe"))
+	sess := f.arriveAs(probe, f.user("probe"))
 	for a.Count(peersim.Resolved) == 0 {
-		_, err := probe.LookupDNS(s.ctx, &manager.DNSRequest{Session: sess, Name: "probe.invalid.", Type: qtypeA})
-		s.must(err)
+		_, err := probe.LookupDNS(f.ctx, &manager.DNSRequest{Session: sess, Name: "probe.invalid.", Type: qtypeA})
+		f.must(err)
 	}
-	_, err := probe.Depart(s.ctx, sess)
-	s.must(err)
+	_, err := probe.Depart(f.ctx, sess)
+	f.must(err)
 }
 
-// lookup asks for an address.
-func (s *site) lookup(sess *manager.SessionInfo, name string) *manager.DNSResponse {
-	s.Helper()
-	got, err := s.client.LookupDNS(s.ctx, &manager.DNSRequest{Session: sess, Name: name, Type: qtypeA})
-	s.must(err)
+// lookup sends an A query for name.
+func (f *fixture) lookup(sess *manager.SessionInfo, name string) *manager.DNSResponse {
+	f.Helper()
+	got, err := f.client.LookupDNS(f.ctx, &manager.DNSRequest{Session: sess, Name: name, Type: qtypeA})
+	f.must(err)
 	return got
 }
 
-var nameCases = []assertion{
-	{"LookupDNS of an unknown session", func(s *site) {
-		_, err := s.client.LookupDNS(s.ctx, &manager.DNSRequest{Session: nobody("none"), Name: "localhost.", Type: qtypeA})
-		s.wants(err, codes.NotFound, `session "none" not found`)
+var dnsCases = []testCase{
+	{"LookupDNS with an unknown session", func(f *fixture) {
+		_, err := f.client.LookupDNS(f.ctx, &manager.DNSRequest{Session: sessionWithID("none"), Name: "localhost.", Type: qtypeA})
+		f.wantStatus(err, codes.NotFound, `session "none" not found`)
 	}},
-	{"the manager resolves when there is no agent, in wire form and under the name that was asked for", func(s *site) {
-		sess := s.arrive()
-		for _, name := range []string{"db.", "db." + s.ns + ".", "db." + s.ns + ".svc.cluster.local."} {
-			if got := s.lookup(sess, name); got.GetRCode() != 0 || !bytes.Equal(got.GetRrs(), recordA(name, podIP("db", 0))) {
-				s.Errorf("%s: code %d, %x", name, got.GetRCode(), got.GetRrs())
+	{"manager resolves workload names when there is no agent", func(f *fixture) {
+		sess := f.arrive()
+		for _, name := range []string{"db.", "db." + f.ns + ".", "db." + f.ns + ".svc.cluster.local."} {
+			if got := f.lookup(sess, name); got.GetRCode() != 0 || !bytes.Equal(got.GetRrs(), recordA(name, podIP("db", 0))) {
+				f.Errorf("LookupDNS(%s): unexpected rcode %d, records %x", name, got.GetRCode(), got.GetRrs())
 			}
 		}
 	}},
-	{"a name that is not there", func(s *site) {
-		if got := s.lookup(s.arrive(), "none."); got.GetRCode() != 3 || len(got.GetRrs()) != 0 {
-			s.Errorf("code %d, %x", got.GetRCode(), got.GetRrs())
+	{"nonexistent name", func(f *fixture) {
+		if got := f.lookup(f.arrive(), "none."); got.GetRCode() != 3 || len(got.GetRrs()) != 0 {
+			f.Errorf("LookupDNS(): unexpected rcode %d, records %x", got.GetRCode(), got.GetRrs())
 		}
 	}},
-	{"a name without an address of that type", func(s *site) {
-		got, err := s.client.LookupDNS(s.ctx, &manager.DNSRequest{Session: s.arrive(), Name: "db.", Type: 28})
-		s.must(err)
+	{"no record of the requested type", func(f *fixture) {
+		got, err := f.client.LookupDNS(f.ctx, &manager.DNSRequest{Session: f.arrive(), Name: "db.", Type: 28})
+		f.must(err)
 		if got.GetRCode() != 0 || len(got.GetRrs()) != 0 {
-			s.Errorf("code %d, %x", got.GetRCode(), got.GetRrs())
+			f.Errorf("LookupDNS(): unexpected rcode %d, records %x", got.GetRCode(), got.GetRrs())
 		}
 	}},
-	{"an older agent of the client's namespace answers", func(s *site) {
+	{"legacy agent in the client's namespace answers", func(f *fixture) {
 		answer := &manager.DNSResponse{Rrs: localhostA}
-		a := s.older("web", 0, resolving(answer))
-		s.askable(a)
-		sess := s.arrive()
-		same(s, answer, s.lookup(sess, "db."))
-		e, _ := s.await(a.Record, 0, peersim.About(peersim.Resolved, "db."))
+		a := f.startLegacyAgent("web", 0, withDNSAnswer(answer))
+		f.waitDNSReady(a)
+		sess := f.arrive()
+		wantEqual(f, answer, f.lookup(sess, "db."))
+		e, _ := f.await(a.EventLog, 0, peersim.About(peersim.Resolved, "db."))
 		if e.Err != nil {
-			s.Error(e.Err)
+			f.Error(e.Err)
 		}
 	}},
-	{"an agent of what the client intercepts comes before others", func(s *site) {
-		web, db := s.older("web", 0, resolving(&manager.DNSResponse{RCode: 3})), s.older("db", 0, resolving(&manager.DNSResponse{Rrs: localhostA}))
-		s.askable(web)
-		s.askable(db)
-		sess := s.arrive()
-		s.create(sess, s.spec("one", "db"))
+	{"agent of an intercepted workload is preferred", func(f *fixture) {
+		web, db := f.startLegacyAgent("web", 0, withDNSAnswer(&manager.DNSResponse{RCode: 3})), f.startLegacyAgent("db", 0, withDNSAnswer(&manager.DNSResponse{Rrs: localhostA}))
+		f.waitDNSReady(web)
+		f.waitDNSReady(db)
+		sess := f.arrive()
+		f.create(sess, f.spec("one", "db"))
 		for range 4 {
-			if got := s.lookup(sess, "name."); got.GetRCode() != 0 {
-				s.Fatalf("code %d: the other agent answered", got.GetRCode())
+			if got := f.lookup(sess, "name."); got.GetRCode() != 0 {
+				f.Fatalf("rcode = %d, want 0 from the intercepted workload's agent", got.GetRCode())
 			}
 		}
 	}},
-	{"the lowest code of two agents is the answer", func(s *site) {
-		a, b := s.older("web", 0, resolving(&manager.DNSResponse{RCode: 3})), s.older("web", 1, resolving(&manager.DNSResponse{Rrs: localhostA}))
-		s.askable(a)
-		s.askable(b)
-		sess := s.arrive()
+	{"lowest rcode wins", func(f *fixture) {
+		a, b := f.startLegacyAgent("web", 0, withDNSAnswer(&manager.DNSResponse{RCode: 3})), f.startLegacyAgent("web", 1, withDNSAnswer(&manager.DNSResponse{Rrs: localhostA}))
+		f.waitDNSReady(a)
+		f.waitDNSReady(b)
+		sess := f.arrive()
 		for range 4 {
-			if got := s.lookup(sess, "name."); got.GetRCode() != 0 || !bytes.Equal(got.GetRrs(), localhostA) {
-				s.Fatalf("code %d, %x", got.GetRCode(), got.GetRrs())
+			if got := f.lookup(sess, "name."); got.GetRCode() != 0 || !bytes.Equal(got.GetRrs(), localhostA) {
+				f.Fatalf("LookupDNS(): unexpected rcode %d, records %x", got.GetRCode(), got.GetRrs())
 			}
 		}
 	}},
-	{"no more than two agents are asked", func(s *site) {
-		var agents []*peersim.OlderAgent
+	{"at most two agents are queried", func(f *fixture) {
+		var agents []*peersim.LegacyAgent
 		for n := range 3 {
-			agents = append(agents, s.older("web", n, resolving(&manager.DNSResponse{Rrs: localhostA})))
+			agents = append(agents, f.startLegacyAgent("web", n, withDNSAnswer(&manager.DNSResponse{Rrs: localhostA})))
 		}
 		for _, a := range agents {
-			s.askable(a)
+			f.waitDNSReady(a)
 		}
-		s.lookup(s.arrive(), "once.")
-		asked := 0
+		f.lookup(f.arrive(), "once.")
+		queried := 0
 		for _, a := range agents {
 			if slices.ContainsFunc(a.Since(0), peersim.About(peersim.Resolved, "once.")) {
-				asked++
+				queried++
 			}
 		}
-		if asked > 2 {
-			s.Errorf("%d agents were asked", asked)
+		if queried > 2 {
+			f.Errorf("queried %d agents, want at most 2", queried)
 		}
 	}},
-	{"an agent's no ends the lookup", func(s *site) {
-		s.askable(s.older("web", 0, resolving(&manager.DNSResponse{RCode: 3})))
-		if got := s.lookup(s.arrive(), "db."); got.GetRCode() != 3 || len(got.GetRrs()) != 0 {
-			s.Errorf("code %d, %x", got.GetRCode(), got.GetRrs())
+	{"NXDOMAIN from an agent is final", func(f *fixture) {
+		f.waitDNSReady(f.startLegacyAgent("web", 0, withDNSAnswer(&manager.DNSResponse{RCode: 3})))
+		if got := f.lookup(f.arrive(), "db."); got.GetRCode() != 3 || len(got.GetRrs()) != 0 {
+			f.Errorf("LookupDNS(): unexpected rcode %d, records %x", got.GetRCode(), got.GetRrs())
 		}
 	}},
-	{"two equal questions at the same time have an answer each", func(s *site) {
-		s.askable(s.older("web", 0, resolving(&manager.DNSResponse{Rrs: localhostA})))
-		sess := s.arrive()
+	{"concurrent identical queries are all answered", func(f *fixture) {
+		f.waitDNSReady(f.startLegacyAgent("web", 0, withDNSAnswer(&manager.DNSResponse{Rrs: localhostA})))
+		sess := f.arrive()
 		var wg sync.WaitGroup
 		for range 16 {
 			wg.Go(func() {
-				got, err := s.client.LookupDNS(s.ctx, &manager.DNSRequest{Session: sess, Name: "same.", Type: qtypeA})
+				got, err := f.client.LookupDNS(f.ctx, &manager.DNSRequest{Session: sess, Name: "same.", Type: qtypeA})
 				if err != nil || !bytes.Equal(got.GetRrs(), localhostA) {
-					s.Errorf("%v, %v", got, err)
+					f.Errorf("unexpected response %v, error %v", got, err)
 				}
 			})
 		}
 		wg.Wait()
 	}},
-	{"an agent that does not answer is not waited for beyond a second", func(s *site) {
-		ctx := s.ctx
-		agent := s.arriveAgent(s.olderAgent("web", 0))
-		stream, err := s.node.WatchLookupDNS(ctx, agent)
-		s.must(err)
+	{"manager resolves after an agent times out", func(f *fixture) {
+		ctx := f.ctx
+		agent := f.arriveAgent(f.legacyAgent("web", 0))
+		stream, err := f.node.WatchLookupDNS(ctx, agent)
+		f.must(err)
 		_, err = stream.Header()
-		s.must(err)
-		sess := s.arrive()
-		if got := s.lookup(sess, "db."); !bytes.Equal(got.GetRrs(), recordA("db.", podIP("db", 0))) {
-			s.Errorf("code %d, %x", got.GetRCode(), got.GetRrs())
+		f.must(err)
+		sess := f.arrive()
+		if got := f.lookup(sess, "db."); !bytes.Equal(got.GetRrs(), recordA("db.", podIP("db", 0))) {
+			f.Errorf("LookupDNS(): unexpected rcode %d, records %x", got.GetRCode(), got.GetRrs())
 		}
-		q := recv(s, stream)
+		q := recv(f, stream)
 		if q.GetName() != "db." || q.GetType() != qtypeA || q.GetSession().GetSessionId() != sess.GetSessionId() {
-			s.Errorf("the agent was asked %v", q)
+			f.Errorf("agent received unexpected query %v", q)
 		}
-		// Its answer comes too late, which is no error.
-		_, err = s.node.AgentLookupDNSResponse(ctx, &manager.DNSAgentResponse{Session: agent, Request: q})
-		s.must(err)
+		// A late response is not an error.
+		_, err = f.node.AgentLookupDNSResponse(ctx, &manager.DNSAgentResponse{Session: agent, Request: q})
+		f.must(err)
 	}},
-	{"the name of an address", func(s *site) {
-		got, err := s.client.LookupDNS(s.ctx, &manager.DNSRequest{Session: s.arrive(), Name: "1.0.0.127.in-addr.arpa.", Type: 12})
-		s.must(err)
+	{"reverse lookup", func(f *fixture) {
+		got, err := f.client.LookupDNS(f.ctx, &manager.DNSRequest{Session: f.arrive(), Name: "1.0.0.127.in-addr.arpa.", Type: 12})
+		f.must(err)
 		if got.GetRCode() != 0 || !bytes.Contains(got.GetRrs(), []byte("\tlocalhost\x00")) {
-			s.Errorf("code %d, %q", got.GetRCode(), got.GetRrs())
+			f.Errorf("LookupDNS() = rcode %d, %q; want localhost", got.GetRCode(), got.GetRrs())
 		}
 	}},
-	{"each type that is supported", func(s *site) {
-		sess := s.arrive()
-		for _, r := range farRecords {
-			got, err := s.client.LookupDNS(s.ctx, &manager.DNSRequest{Session: sess, Name: r.name, Type: uint32(r.qtype)})
-			s.must(err)
+	{"supported query types", func(f *fixture) {
+		sess := f.arrive()
+		for _, r := range externalRecords {
+			got, err := f.client.LookupDNS(f.ctx, &manager.DNSRequest{Session: sess, Name: r.name, Type: uint32(r.qtype)})
+			f.must(err)
 			if want := record(r.name, r.qtype, r.data); got.GetRCode() != 0 || !bytes.Equal(got.GetRrs(), want) {
-				s.Errorf("type %d: code %d\n got %x\nwant %x", r.qtype, got.GetRCode(), got.GetRrs(), want)
+				f.Errorf("type %d: code %d\n got %x\nwant %x", r.qtype, got.GetRCode(), got.GetRrs(), want)
 			}
 		}
 	}},
-	{"a type that is not supported", func(s *site) {
-		sess, err := s.client.ArriveAsClient(s.ctx, s.olderClientInfo())
-		s.must(err)
-		_, err = s.client.LookupDNS(s.ctx, &manager.DNSRequest{Session: sess, Name: "localhost.", Type: 257})
-		s.wantsCode(err, codes.Unimplemented)
+	{"unsupported query type", func(f *fixture) {
+		sess, err := f.client.ArriveAsClient(f.ctx, f.legacyClientInfo())
+		f.must(err)
+		_, err = f.client.LookupDNS(f.ctx, &manager.DNSRequest{Session: sess, Name: "localhost.", Type: 257})
+		f.wantCode(err, codes.Unimplemented)
 	}},
-	{"WatchLookupDNS of an unknown session", func(s *site) {
-		stream, err := s.node.WatchLookupDNS(s.ctx, nobody("agent:none"))
-		s.wants(refused(s, stream, err), codes.NotFound, `session "agent:none" not found`)
+	{"WatchLookupDNS with an unknown session", func(f *fixture) {
+		stream, err := f.node.WatchLookupDNS(f.ctx, sessionWithID("agent:none"))
+		f.wantStatus(firstRecvErr(f, stream, err), codes.NotFound, `session "agent:none" not found`)
 	}},
-	{"WatchLookupDNS ends with OK when the session does", func(s *site) {
-		agent := s.arriveAgent(s.olderAgent("web", 0))
-		stream, err := s.node.WatchLookupDNS(s.ctx, agent)
-		s.must(err)
+	{"WatchLookupDNS ends with OK when the session does", func(f *fixture) {
+		agent := f.arriveAgent(f.legacyAgent("web", 0))
+		stream, err := f.node.WatchLookupDNS(f.ctx, agent)
+		f.must(err)
 		_, err = stream.Header()
-		s.must(err)
-		_, err = s.node.Depart(s.ctx, agent)
-		s.must(err)
-		ends(s, stream, codes.OK)
+		f.must(err)
+		_, err = f.node.Depart(f.ctx, agent)
+		f.must(err)
+		wantStreamEnd(f, stream, codes.OK)
 	}},
-	{"Lookup of an unknown session", func(s *site) {
-		_, err := s.client.Lookup(s.ctx, &manager.LookupRequest{Session: nobody("none"), Name: "localhost."})
-		s.wants(err, codes.NotFound, `session "none" not found`)
+	{"Lookup with an unknown session", func(f *fixture) {
+		_, err := f.client.Lookup(f.ctx, &manager.LookupRequest{Session: sessionWithID("none"), Name: "localhost."})
+		f.wantStatus(err, codes.NotFound, `session "none" not found`)
 	}},
-	{"Lookup needs a name that ends with a dot", func(s *site) {
-		sess := s.arrive()
+	{"Lookup requires a name that ends with a dot", func(f *fixture) {
+		sess := f.arrive()
 		for _, name := range []string{"", ".", "localhost"} {
-			_, err := s.client.Lookup(s.ctx, &manager.LookupRequest{Session: sess, Name: name})
-			s.wants(err, codes.InvalidArgument, "empty name")
+			_, err := f.client.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: name})
+			f.wantStatus(err, codes.InvalidArgument, "empty name")
 		}
 	}},
-	{"Lookup answers addresses", func(s *site) {
-		sess := s.arrive()
-		got, err := s.client.Lookup(s.ctx, &manager.LookupRequest{Session: sess, Name: "db."})
-		s.must(err)
+	{"Lookup returns addresses", func(f *fixture) {
+		sess := f.arrive()
+		got, err := f.client.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: "db."})
+		f.must(err)
 		ip := netip.MustParseAddr(podIP("db", 0)).AsSlice()
 		if len(got.GetIps()) != 1 || !bytes.Equal(got.GetIps()[0], ip) {
-			s.Errorf("%x, want %x", got.GetIps(), ip)
+			f.Errorf("Lookup(db.) = %x, want %x", got.GetIps(), ip)
 		}
-		got, err = s.client.Lookup(s.ctx, &manager.LookupRequest{Session: sess, Name: "none."})
-		s.must(err)
+		got, err = f.client.Lookup(f.ctx, &manager.LookupRequest{Session: sess, Name: "none."})
+		f.must(err)
 		if len(got.GetIps()) != 0 {
-			s.Errorf("%x for what is not there", got.GetIps())
+			f.Errorf("Lookup(none.) = %x, want no addresses", got.GetIps())
 		}
 	}},
 }
 
-func (s *site) olderClientInfo() *manager.ClientInfo {
-	info := s.clientInfo(s.user("alice"))
+func (f *fixture) legacyClientInfo() *manager.ClientInfo {
+	info := f.clientInfo(f.user("alice"))
 	info.Version = "2.20.2"
 	return info
 }
 
-var uninstallCases = []assertion{
-	{"an unknown client", func(s *site) {
-		_, err := s.client.UninstallAgents(s.ctx, &manager.UninstallAgentsRequest{SessionInfo: nobody("none")})
-		s.wants(err, codes.NotFound, `session "none" not found`)
+var uninstallCases = []testCase{
+	{"unknown client", func(f *fixture) {
+		_, err := f.client.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: sessionWithID("none")})
+		f.wantStatus(err, codes.NotFound, `session "none" not found`)
 	}},
-	{"a workload that is missing, before any other goes", func(s *site) {
-		agent := s.arriveAgent(s.newerAgent("web", 0))
-		_, err := s.client.UninstallAgents(s.ctx, &manager.UninstallAgentsRequest{SessionInfo: s.arrive(), Agents: []string{"web", "none"}})
-		s.wants(err, codes.NotFound, "Workload none.%s not found", s.ns)
-		_, err = s.node.Remain(s.ctx, &manager.RemainRequest{Session: agent})
-		s.must(err)
+	{"unknown workload fails before any agent is removed", func(f *fixture) {
+		agent := f.arriveAgent(f.modernAgent("web", 0))
+		_, err := f.client.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: f.arrive(), Agents: []string{"web", "none"}})
+		f.wantStatus(err, codes.NotFound, "Workload none.%s not found", f.ns)
+		_, err = f.node.Remain(f.ctx, &manager.RemainRequest{Session: agent})
+		f.must(err)
 	}},
-	{"nodes are not to run agents of named workloads any more, or of all", func(s *site) {
-		sess := s.arrive()
+	{"unassigns the agents of named or all workloads", func(f *fixture) {
+		sess := f.arrive()
 		for _, name := range []string{"db", "web"} {
-			s.arriveAgent(s.newerAgent(name, 0))
+			f.arriveAgent(f.modernAgent(name, 0))
 			if name == "web" {
-				s.arriveAgent(s.newerAgent(name, 1))
-				s.arriveAgent(s.newerAgent(name, 2))
+				f.arriveAgent(f.modernAgent(name, 1))
+				f.arriveAgent(f.modernAgent(name, 2))
 			}
-			_, err := s.client.EnsureAgent(s.ctx, &manager.EnsureAgentRequest{Session: sess, Name: name})
-			s.must(err)
+			_, err := f.client.EnsureAgent(f.ctx, &manager.EnsureAgentRequest{Session: sess, Name: name})
+			f.must(err)
 		}
-		s.w.orders.await(s, s.ns, "db web")
-		_, err := s.client.UninstallAgents(s.ctx, &manager.UninstallAgentsRequest{SessionInfo: sess, Agents: []string{"web"}})
-		s.must(err)
-		s.w.orders.await(s, s.ns, "db")
-		_, err = s.client.UninstallAgents(s.ctx, &manager.UninstallAgentsRequest{SessionInfo: sess})
-		s.must(err)
-		s.w.orders.await(s, s.ns, "")
+		f.suite.desired.await(f, f.ns, "db web")
+		_, err := f.client.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: sess, Agents: []string{"web"}})
+		f.must(err)
+		f.suite.desired.await(f, f.ns, "db")
+		_, err = f.client.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: sess})
+		f.must(err)
+		f.suite.desired.await(f, f.ns, "")
 	}},
-	{"a client takes none from somebody else's intercept, an operator does", func(s *site) {
-		sc := s.scene(s.newerAgent("db", 0))
-		_, err := s.client.EnsureAgent(s.ctx, &manager.EnsureAgentRequest{Session: sc.sess, Name: "db"})
-		s.must(err)
-		s.create(sc.sess, s.spec("one", "db"))
-		bob, op := s.as(s.user("bob")), s.operator()
-		_, err = bob.UninstallAgents(s.ctx, &manager.UninstallAgentsRequest{SessionInfo: s.arriveAs(bob, s.user("bob"))})
-		s.wants(err, codes.FailedPrecondition, "the agents of workload db.%s serve an intercept of client %q", s.ns, s.user("alice"))
-		s.w.orders.await(s, s.ns, "db")
-		_, err = op.UninstallAgents(s.ctx, &manager.UninstallAgentsRequest{SessionInfo: s.arriveAs(op, s.user("operator"))})
-		s.must(err)
-		s.w.orders.await(s, s.ns, "")
+	{"only an operator can remove agents that serve another user", func(f *fixture) {
+		p := f.newPair(f.modernAgent("db", 0))
+		_, err := f.client.EnsureAgent(f.ctx, &manager.EnsureAgentRequest{Session: p.sess, Name: "db"})
+		f.must(err)
+		f.create(p.sess, f.spec("one", "db"))
+		bob, op := f.clientAs(f.user("bob")), f.operator()
+		_, err = bob.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: f.arriveAs(bob, f.user("bob"))})
+		f.wantStatus(err, codes.FailedPrecondition, "the agents of workload db.%s serve an intercept of client %q", f.ns, f.user("alice"))
+		f.suite.desired.await(f, f.ns, "db")
+		_, err = op.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: f.arriveAs(op, f.user("operator"))})
+		f.must(err)
+		f.suite.desired.await(f, f.ns, "")
 	}},
-	{"agents that came with their pods stay", func(s *site) {
-		info := s.newerAgent(loner, 0)
-		m := managersvc.NewManagerClient(s.w.conn(s, s.at, pki.RoleAgent, strings.Join([]string{s.ns, "deployment", loner, info.GetPodUid()}, "/")))
-		agent, err := m.ArriveAsAgent(s.ctx, info)
-		s.must(err)
-		_, err = s.client.UninstallAgents(s.ctx, &manager.UninstallAgentsRequest{SessionInfo: s.arrive(), Agents: []string{loner}})
-		s.wants(err, codes.FailedPrecondition, "the agents of workload loner.%s are not run by a node", s.ns)
-		_, err = m.Remain(s.ctx, &manager.RemainRequest{Session: agent})
-		s.must(err)
+	{"sidecar agents cannot be uninstalled", func(f *fixture) {
+		info := f.modernAgent(sidecarWorkload, 0)
+		m := managersvc.NewManagerClient(f.suite.conn(f, f.server, pki.RoleAgent, strings.Join([]string{f.ns, "deployment", sidecarWorkload, info.GetPodUid()}, "/")))
+		agent, err := m.ArriveAsAgent(f.ctx, info)
+		f.must(err)
+		_, err = f.client.UninstallAgents(f.ctx, &manager.UninstallAgentsRequest{SessionInfo: f.arrive(), Agents: []string{sidecarWorkload}})
+		f.wantStatus(err, codes.FailedPrecondition, "the agents of workload sidecar.%s are not run by a node", f.ns)
+		_, err = m.Remain(f.ctx, &manager.RemainRequest{Session: agent})
+		f.must(err)
 	}},
 }

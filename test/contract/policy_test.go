@@ -9,43 +9,43 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// only has an operator allow this in the case's namespace, and nothing else.
-func (s *site) only(p *operatorv1.Policy) {
-	s.Helper()
-	p.Name, p.Namespaces = s.ns, []string{s.ns}
-	op := operatorsvc.NewOperatorClient(s.w.conn(s, s.at, pki.RoleOperator, s.user("operator")))
-	_, err := op.PutPolicy(s.ctx, &operatorv1.PutPolicyRequest{Policy: p})
-	s.must(err)
+// setPolicy makes p the policy of the case's namespace.
+func (f *fixture) setPolicy(p *operatorv1.Policy) {
+	f.Helper()
+	p.Name, p.Namespaces = f.ns, []string{f.ns}
+	op := operatorsvc.NewOperatorClient(f.suite.conn(f, f.server, pki.RoleOperator, f.user("operator")))
+	_, err := op.PutPolicy(f.ctx, &operatorv1.PutPolicyRequest{Policy: p})
+	f.must(err)
 }
 
-// policyCases: policies do what INTERCEPT_ALLOW_GLOBAL does for the published
-// manager (docs/adr/0012).
-var policyCases = []assertion{
-	{"intercepts of everything, and replace, can be forbidden", func(s *site) {
-		s.only(&operatorv1.Policy{AllowSteal: true, AllowCopy: true, RequireFilter: true})
-		s.arriveAgent(s.newerAgent("web", 0))
-		sess := s.arrive()
-		all, replace, some := s.spec("all", "web"), s.spec("replace", "web"), s.spec("some", "web")
+// policyCases cover policies, which replace Telepresence's INTERCEPT_ALLOW_GLOBAL
+// (docs/adr/0012).
+var policyCases = []testCase{
+	{"global and replace intercepts can be denied", func(f *fixture) {
+		f.setPolicy(&operatorv1.Policy{AllowSteal: true, AllowCopy: true, RequireFilter: true})
+		f.arriveAgent(f.modernAgent("web", 0))
+		sess := f.arrive()
+		all, replace, some := f.spec("all", "web"), f.spec("replace", "web"), f.spec("some", "web")
 		replace.Replace, replace.HeaderFilters = true, map[string]string{"x-user": "alice"}
 		some.HeaderFilters = replace.HeaderFilters
 		for _, spec := range []*manager.InterceptSpec{all, replace} {
-			_, err := s.client.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
-			s.wantsCode(err, codes.PermissionDenied)
-			got, err := s.client.PrepareIntercept(s.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
-			s.must(err)
+			_, err := f.client.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
+			f.wantCode(err, codes.PermissionDenied)
+			got, err := f.client.PrepareIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec})
+			f.must(err)
 			if got.GetError() == "" {
-				s.Errorf("%s: a dry run finds nothing wrong", spec.GetName())
+				f.Errorf("PrepareIntercept(%s) succeeded, want a policy error", spec.GetName())
 			}
 		}
-		s.create(sess, some)
+		f.create(sess, some)
 	}},
-	{"the newest policy decides at once, through any server", func(s *site) {
-		s.arriveAgent(s.newerAgent("web", 0))
-		sess := s.arrive()
-		s.only(&operatorv1.Policy{AllowCopy: true})
-		_, err := s.asAt(s.other(), s.user("alice")).CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: s.spec("one", "web")})
-		s.wantsCode(err, codes.PermissionDenied)
-		s.only(&operatorv1.Policy{AllowSteal: true})
-		s.create(sess, s.spec("one", "web"))
+	{"policy updates apply immediately on every server", func(f *fixture) {
+		f.arriveAgent(f.modernAgent("web", 0))
+		sess := f.arrive()
+		f.setPolicy(&operatorv1.Policy{AllowCopy: true})
+		_, err := f.clientAt(f.otherServer(), f.user("alice")).CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: f.spec("one", "web")})
+		f.wantCode(err, codes.PermissionDenied)
+		f.setPolicy(&operatorv1.Policy{AllowSteal: true})
+		f.create(sess, f.spec("one", "web"))
 	}},
 }

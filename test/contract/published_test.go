@@ -11,250 +11,251 @@ import (
 	"trivet/test/peersim"
 )
 
-// publishedCases follow the tests of the published manager.
-var publishedCases = []assertion{
-	{"connect: from arrival to departure of clients, agents and an intercept", connect},
-	{"a client has one session", func(s *site) {
-		a, b := s.arrive(), s.arrive()
+// upstreamCases mirror the tests of the Telepresence traffic manager.
+var upstreamCases = []testCase{
+	{"session and intercept lifecycle", testLifecycle},
+	{"second arrival keeps the first session valid", func(f *fixture) {
+		a, b := f.arrive(), f.arrive()
 		for _, sess := range []*manager.SessionInfo{a, b} {
-			_, err := s.client.Remain(s.ctx, &manager.RemainRequest{Session: sess})
-			s.must(err)
+			_, err := f.client.Remain(f.ctx, &manager.RemainRequest{Session: sess})
+			f.must(err)
 		}
 	}},
-	{"agents are found by name and namespace", func(s *site) {
-		s.arriveAgent(s.newerAgent("db", 0))
-		s.arriveAgent(s.newerAgent("web", 0))
-		s.arriveAgent(s.newerAgent("web", 1))
-		sess := s.arrive()
+	{"agents are found by name and namespace", func(f *fixture) {
+		f.arriveAgent(f.modernAgent("db", 0))
+		f.arriveAgent(f.modernAgent("web", 0))
+		f.arriveAgent(f.modernAgent("web", 1))
+		sess := f.arrive()
 		for name, want := range map[string]int{"db": 1} {
-			got, err := s.client.EnsureAgent(s.ctx, &manager.EnsureAgentRequest{Session: sess, Name: name, Namespace: s.ns})
-			s.must(err)
+			got, err := f.client.EnsureAgent(f.ctx, &manager.EnsureAgentRequest{Session: sess, Name: name, Namespace: f.ns})
+			f.must(err)
 			if len(got.GetAgents()) != want {
-				s.Errorf("%d agents of %s", len(got.GetAgents()), name)
+				f.Errorf("unexpected agent count %d for %s", len(got.GetAgents()), name)
 			}
 		}
-		_, err := s.client.EnsureAgent(s.ctx, &manager.EnsureAgentRequest{Session: sess, Name: "none", Namespace: s.ns})
-		s.wantsCode(err, codes.NotFound)
+		_, err := f.client.EnsureAgent(f.ctx, &manager.EnsureAgentRequest{Session: sess, Name: "none", Namespace: f.ns})
+		f.wantCode(err, codes.NotFound)
 	}},
 }
 
-// connect is the published manager's own walk through a session's life.
-func connect(s *site) {
-	got, err := s.client.Version(s.ctx, none)
-	s.must(err)
+// testLifecycle mirrors the upstream connect test, from arrival to departure.
+func testLifecycle(f *fixture) {
+	got, err := f.client.Version(f.ctx, empty)
+	f.must(err)
 	if got.GetVersion() == "" {
-		s.Error("no version")
+		f.Error("version is empty")
 	}
-	passing := s.arrive()
-	_, err = s.client.Depart(s.ctx, passing)
-	s.must(err)
+	departed := f.arrive()
+	_, err = f.client.Depart(f.ctx, departed)
+	f.must(err)
 
-	alice := s.arrive()
-	s.present(s.client, alice)
-	agents, err := s.client.WatchAgents(s.ctx, alice)
-	s.must(err)
-	same(s, new(manager.AgentInfoSnapshot), recv(s, agents))
-	own, err := s.client.WatchIntercepts(s.ctx, alice)
-	s.must(err)
-	same(s, new(manager.InterceptInfoSnapshot), recv(s, own))
+	alice := f.arrive()
+	f.watchDial(f.client, alice)
+	agents, err := f.client.WatchAgents(f.ctx, alice)
+	f.must(err)
+	wantEqual(f, new(manager.AgentInfoSnapshot), recv(f, agents))
+	own, err := f.client.WatchIntercepts(f.ctx, alice)
+	f.must(err)
+	wantEqual(f, new(manager.InterceptInfoSnapshot), recv(f, own))
 
-	hello := s.olderAgent("db", 0)
-	helloSession := s.arriveAgent(hello)
-	theirs, err := s.node.WatchIntercepts(s.ctx, helloSession)
-	s.must(err)
-	same(s, new(manager.InterceptInfoSnapshot), recv(s, theirs))
-	same(s, &manager.AgentInfoSnapshot{Agents: []*manager.AgentInfo{hello}}, recv(s, agents))
+	hello := f.legacyAgent("db", 0)
+	helloSession := f.arriveAgent(hello)
+	otherWatch, err := f.node.WatchIntercepts(f.ctx, helloSession)
+	f.must(err)
+	wantEqual(f, new(manager.InterceptInfoSnapshot), recv(f, otherWatch))
+	wantEqual(f, &manager.AgentInfoSnapshot{Agents: []*manager.AgentInfo{hello}}, recv(f, agents))
 
 	var demos []*manager.SessionInfo
 	for n := range 2 {
-		demos = append(demos, s.arriveAgent(s.olderAgent("web", n)))
+		demos = append(demos, f.arriveAgent(f.legacyAgent("web", n)))
 	}
 	count := func(n int) func(*manager.AgentInfoSnapshot) bool {
 		return func(m *manager.AgentInfoSnapshot) bool { return len(m.GetAgents()) == n }
 	}
-	until(s, agents, "three agents", count(3))
+	recvUntil(f, agents, "three agents", count(3))
 	for _, sess := range append(slices.Clone(demos), helloSession) {
-		_, err = s.node.Remain(s.ctx, &manager.RemainRequest{Session: sess})
-		s.must(err)
+		_, err = f.node.Remain(f.ctx, &manager.RemainRequest{Session: sess})
+		f.must(err)
 	}
-	_, err = s.client.Remain(s.ctx, &manager.RemainRequest{Session: alice})
-	s.must(err)
-	fourth := s.arriveAgent(s.olderAgent("web", 2))
-	until(s, agents, "four agents", count(4))
-	_, err = s.node.Depart(s.ctx, fourth)
-	s.must(err)
-	until(s, agents, "three agents again", count(3))
+	_, err = f.client.Remain(f.ctx, &manager.RemainRequest{Session: alice})
+	f.must(err)
+	fourth := f.arriveAgent(f.legacyAgent("web", 2))
+	recvUntil(f, agents, "four agents", count(4))
+	_, err = f.node.Depart(f.ctx, fourth)
+	f.must(err)
+	recvUntil(f, agents, "three agents again", count(3))
 
-	spec := s.spec("first", "db")
-	made := s.create(alice, spec)
-	if made.GetSpec().GetName() != spec.GetName() || made.GetSpec().GetAgent() != spec.GetAgent() || made.GetSpec().GetTargetPort() != spec.GetTargetPort() {
-		s.Errorf("made %v of %v", made.GetSpec(), spec)
+	spec := f.spec("first", "db")
+	created := f.create(alice, spec)
+	if created.GetSpec().GetName() != spec.GetName() || created.GetSpec().GetAgent() != spec.GetAgent() || created.GetSpec().GetTargetPort() != spec.GetTargetPort() {
+		f.Errorf("created spec = %v, want %v", created.GetSpec(), spec)
 	}
-	until(s, own, "the client sees it wait", shows("first=WAITING"))
-	until(s, theirs, "the agent sees it wait", shows("first=WAITING"))
-	s.approve(helloSession, made.GetId(), hello.GetPodIp())
-	until(s, own, "the client sees it served", shows("first=ACTIVE"))
-	until(s, theirs, "the agent sees it served", shows("first=ACTIVE"))
-	again := s.spec("first", "db")
+	recvUntil(f, own, "client sees WAITING", hasStates("first=WAITING"))
+	recvUntil(f, otherWatch, "agent sees WAITING", hasStates("first=WAITING"))
+	f.approve(helloSession, created.GetId(), hello.GetPodIp())
+	recvUntil(f, own, "client sees ACTIVE", hasStates("first=ACTIVE"))
+	recvUntil(f, otherWatch, "agent sees ACTIVE", hasStates("first=ACTIVE"))
+	again := f.spec("first", "db")
 	again.TargetPort++
-	if got, err := s.client.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: alice, InterceptSpec: again}); err == nil || got != nil {
-		s.Errorf("created again: %v, %v", got, err)
+	if got, err := f.client.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: alice, InterceptSpec: again}); err == nil || got != nil {
+		f.Errorf("duplicate CreateIntercept() = %v, %v; want an error", got, err)
 	}
-	_, err = s.client.RemoveIntercept(s.ctx, &manager.RemoveInterceptRequest2{Session: alice, Name: "first"})
-	s.must(err)
-	until(s, own, "the client sees it gone", shows(""))
-	until(s, theirs, "the agent sees it gone", shows(""))
-	if _, err = s.client.RemoveIntercept(s.ctx, &manager.RemoveInterceptRequest2{Session: passing, Name: "first"}); err == nil {
-		s.Error("a departed client removed it")
+	_, err = f.client.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: alice, Name: "first"})
+	f.must(err)
+	recvUntil(f, own, "client sees the removal", hasStates(""))
+	recvUntil(f, otherWatch, "agent sees the removal", hasStates(""))
+	if _, err = f.client.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: departed, Name: "first"}); err == nil {
+		f.Error("RemoveIntercept() succeeded for a departed session")
 	}
 	for _, sess := range append(demos, helloSession) {
-		_, err = s.node.Depart(s.ctx, sess)
-		s.must(err)
+		_, err = f.node.Depart(f.ctx, sess)
+		f.must(err)
 	}
-	_, err = s.client.Depart(s.ctx, alice)
-	s.must(err)
+	_, err = f.client.Depart(f.ctx, alice)
+	f.must(err)
 }
 
-// olderClient plays one through a server.
-func (s *site) olderClient(at int, name string) *peersim.OlderClient {
-	s.Helper()
-	c := peersim.StartOlderClient(s.ctx, peersim.OlderClientConfig{
-		Dial: peersim.Shared(s.clientConn(at, name)), Info: s.clientInfo(name), Root: true,
+// startLegacyClient starts a simulated legacy client on the given server.
+func (f *fixture) startLegacyClient(server int, name string) *peersim.LegacyClient {
+	f.Helper()
+	c := peersim.StartLegacyClient(f.ctx, peersim.LegacyClientConfig{
+		Dial: peersim.Shared(f.clientConn(server, name)), Info: f.clientInfo(name), Root: true,
 	})
-	s.Cleanup(c.Close)
+	f.Cleanup(c.Close)
 	return c
 }
 
-func (s *site) newerClient(at int, name string) *peersim.NewerClient {
-	s.Helper()
-	c := peersim.StartNewerClient(s.ctx, peersim.NewerClientConfig{
-		Dial: peersim.Shared(s.clientConn(at, name)), Info: s.clientInfo(name), Root: true,
+func (f *fixture) startModernClient(server int, name string) *peersim.ModernClient {
+	f.Helper()
+	c := peersim.StartModernClient(f.ctx, peersim.ModernClientConfig{
+		Dial: peersim.Shared(f.clientConn(server, name)), Info: f.clientInfo(name), Root: true,
 	})
-	s.Cleanup(c.Close)
+	f.Cleanup(c.Close)
 	return c
 }
 
-var peerCases = []assertion{
-	{"an older agent gets ready, is kept alive and departs", func(s *site) {
-		a := s.older("web", 0, quickly)
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		e, _ := s.await(a.Record, 0, peersim.Is(peersim.Remained))
+var peerCases = []testCase{
+	{"legacy agent lifecycle", func(f *fixture) {
+		a := f.startLegacyAgent("web", 0, withFastTiming)
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		e, _ := f.await(a.EventLog, 0, peersim.Is(peersim.Remained))
 		if e.Err != nil {
-			s.Error(e.Err)
+			f.Error(e.Err)
 		}
 		a.Close()
-		if e, _ := s.await(a.Record, 0, peersim.Is(peersim.Departed)); e.Err != nil {
-			s.Error(e.Err)
+		if e, _ := f.await(a.EventLog, 0, peersim.Is(peersim.Departed)); e.Err != nil {
+			f.Error(e.Err)
 		}
-		if a.Count(peersim.Dead)+a.Count(peersim.Broken) != 0 {
-			s.Errorf("%v", a.Since(0))
+		if a.Count(peersim.WatchStopped)+a.Count(peersim.Broken) != 0 {
+			f.Errorf("unexpected events: %v", a.Since(0))
 		}
 	}},
-	{"a newer agent gets ready with deltas and departs", func(s *site) {
-		a := s.newer("web", 0)
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
+	{"modern agent lifecycle", func(f *fixture) {
+		a := f.startModernAgent("web", 0)
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
 		a.Close()
-		if e, _ := s.await(a.Record, 0, peersim.Is(peersim.Departed)); e.Err != nil {
-			s.Error(e.Err)
+		if e, _ := f.await(a.EventLog, 0, peersim.Is(peersim.Departed)); e.Err != nil {
+			f.Error(e.Err)
 		}
 	}},
-	{"an older client's intercept is approved by an older agent, and its bytes come back", func(s *site) {
-		a, c := s.older("web", 0), s.olderClient(s.other(), s.user("alice"))
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		s.await(c.Record, 0, peersim.Is(peersim.Ready))
-		got, err := c.Intercept(s.ctx, s.spec("one", "web"))
-		s.must(err)
+	{"legacy client intercepts traffic from a legacy agent", func(f *fixture) {
+		a, c := f.startLegacyAgent("web", 0), f.startLegacyClient(f.otherServer(), f.user("alice"))
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		f.await(c.EventLog, 0, peersim.Is(peersim.Ready))
+		got, err := c.Intercept(f.ctx, f.spec("one", "web"))
+		f.must(err)
 		if got.GetPodName() != podName("web", 0) {
-			s.Errorf("served by %s", got.GetPodName())
+			f.Errorf("intercept served by unexpected pod %s", got.GetPodName())
 		}
-		s.await(a.Record, 0, func(e peersim.Event) bool {
+		f.await(a.EventLog, 0, func(e peersim.Event) bool {
 			return e.Kind == peersim.Snapshot && strings.HasSuffix(e.Subject, "=ACTIVE")
 		})
-		s.await(c.Record, 0, func(e peersim.Event) bool { return e.Kind == peersim.Pods && strings.HasSuffix(e.Subject, "*") })
-		conn := visitor(false)
-		t, err := a.Visit(s.ctx, got.GetId(), conn)
-		s.must(err)
+		f.await(c.EventLog, 0, func(e peersim.Event) bool { return e.Kind == peersim.Pods && strings.HasSuffix(e.Subject, "*") })
+		conn := inboundConn(false)
+		t, err := a.OpenInbound(f.ctx, got.GetId(), conn)
+		f.must(err)
 		_, err = t.Write([]byte("hello"))
-		s.must(err)
-		back, err := t.RecvData()
-		s.must(err)
-		if string(back) != "hello" {
-			s.Errorf("%q came back", back)
+		f.must(err)
+		echoed, err := t.RecvData()
+		f.must(err)
+		if string(echoed) != "hello" {
+			f.Errorf("echo = %q, want hello", echoed)
 		}
-		s.must(t.CloseSend())
-		s.await(c.Record, 0, peersim.About(peersim.Tunnelled, conn.String()))
-		s.must(a.Report(c.Session().GetSessionId(), 5, 5))
-		s.must(c.Remove(s.ctx, "one"))
-		s.await(c.Record, c.Mark()-1, func(peersim.Event) bool { return len(c.Intercepts()) == 0 })
+		f.must(t.CloseSend())
+		f.await(c.EventLog, 0, peersim.About(peersim.TunnelClosed, conn.String()))
+		f.must(a.Report(c.Session().GetSessionId(), 5, 5))
+		f.must(c.Remove(f.ctx, "one"))
+		f.await(c.EventLog, c.Mark()-1, func(peersim.Event) bool { return len(c.Intercepts()) == 0 })
 	}},
-	{"a newer client's intercept is approved by a newer agent", func(s *site) {
-		a, c := s.newer("web", 0), s.newerClient(s.other(), s.user("alice"))
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		s.await(c.Record, 0, peersim.Is(peersim.Ready))
-		_, err := c.Intercept(s.ctx, s.spec("one", "web"))
-		s.must(err)
-		s.await(c.Record, 0, func(e peersim.Event) bool { return e.Kind == peersim.Pods && strings.HasSuffix(e.Subject, "*") })
+	{"modern agent approves a modern client's intercept", func(f *fixture) {
+		a, c := f.startModernAgent("web", 0), f.startModernClient(f.otherServer(), f.user("alice"))
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		f.await(c.EventLog, 0, peersim.Is(peersim.Ready))
+		_, err := c.Intercept(f.ctx, f.spec("one", "web"))
+		f.must(err)
+		f.await(c.EventLog, 0, func(e peersim.Event) bool { return e.Kind == peersim.Pods && strings.HasSuffix(e.Subject, "*") })
 	}},
-	{"a newer client, which has no dial stream here, keeps its intercept", func(s *site) {
-		a := s.newer("web", 0)
-		c := peersim.StartNewerClient(s.ctx, peersim.NewerClientConfig{
-			Dial: peersim.Shared(s.clientConn(s.at, s.user("alice"))), Info: s.clientInfo(s.user("alice")), Rhythm: peersim.Rhythm{Remain: 4 * time.Second},
+	{"modern client keeps its intercept without a dial stream", func(f *fixture) {
+		a := f.startModernAgent("web", 0)
+		c := peersim.StartModernClient(f.ctx, peersim.ModernClientConfig{
+			Dial: peersim.Shared(f.clientConn(f.server, f.user("alice"))), Info: f.clientInfo(f.user("alice")), Timing: peersim.Timing{Remain: 4 * time.Second},
 		})
 		defer c.Close()
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		s.await(c.Record, 0, peersim.Is(peersim.Ready))
-		made, err := c.Intercept(s.ctx, s.spec("one", "web"))
-		s.must(err)
-		_, mark := s.await(a.Record, 0, peersim.About(peersim.Snapshot, made.GetId()+"=ACTIVE"))
-		// Two keepalives are longer than an absent owner is waited for.
-		_, seen := s.await(c.Record, c.Mark(), peersim.Is(peersim.Remained))
-		s.await(c.Record, seen, peersim.Is(peersim.Remained))
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		f.await(c.EventLog, 0, peersim.Is(peersim.Ready))
+		created, err := c.Intercept(f.ctx, f.spec("one", "web"))
+		f.must(err)
+		_, mark := f.await(a.EventLog, 0, peersim.About(peersim.Snapshot, created.GetId()+"=ACTIVE"))
+		// Two keepalive intervals exceed the grace period for an absent owner.
+		_, seen := f.await(c.EventLog, c.Mark(), peersim.Is(peersim.Remained))
+		f.await(c.EventLog, seen, peersim.Is(peersim.Remained))
 		for _, e := range a.Since(mark) {
-			s.Errorf("the agent saw: %v", e)
+			f.Errorf("unexpected agent event: %v", e)
 		}
 	}},
-	{"of two that wait for one port an agent serves the first and refuses the second", func(s *site) {
-		// Both are of one client: others are refused by the manager.
-		sc := s.scene(s.newerAgent("web", 1))
-		a := s.spec("a", "web")
+	{"agent approves only the first intercept on a port", func(f *fixture) {
+		// Use one client, so that the agent rather than the manager rejects the second
+		// intercept.
+		p := f.newPair(f.modernAgent("web", 1))
+		a := f.spec("a", "web")
 		a.HeaderFilters = map[string]string{"x": "1"}
-		b := s.spec("b", "web")
+		b := f.spec("b", "web")
 		b.HeaderFilters = map[string]string{"x": "2"}
-		see := sc.own()
-		s.create(sc.sess, a)
-		s.create(sc.sess, b)
-		s.newer("web", 0)
-		see("a=ACTIVE b=AGENT_ERROR")
+		waitState := p.watchOwn()
+		f.create(p.sess, a)
+		f.create(p.sess, b)
+		f.startModernAgent("web", 0)
+		waitState("a=ACTIVE b=AGENT_ERROR")
 	}},
-	{"a client of a departed session arrives anew", func(s *site) {
-		c := peersim.StartOlderClient(s.ctx, peersim.OlderClientConfig{
-			Dial: peersim.Shared(s.clientConn(s.at, s.user("alice"))), Info: s.clientInfo(s.user("alice")), Rhythm: quick,
+	{"legacy client arrives again after losing its session", func(f *fixture) {
+		c := peersim.StartLegacyClient(f.ctx, peersim.LegacyClientConfig{
+			Dial: peersim.Shared(f.clientConn(f.server, f.user("alice"))), Info: f.clientInfo(f.user("alice")), Timing: fastTiming,
 		})
 		defer c.Close()
-		s.await(c.Record, 0, peersim.Is(peersim.Ready))
-		_, err := s.client.Depart(s.ctx, c.Session())
-		s.must(err)
-		_, mark := s.await(c.Record, 0, peersim.Is(peersim.Ended))
-		s.await(c.Record, mark, peersim.Is(peersim.Arrived))
+		f.await(c.EventLog, 0, peersim.Is(peersim.Ready))
+		_, err := f.client.Depart(f.ctx, c.Session())
+		f.must(err)
+		_, mark := f.await(c.EventLog, 0, peersim.Is(peersim.Ended))
+		f.await(c.EventLog, mark, peersim.Is(peersim.Arrived))
 	}},
-	{"an older agent whose session is gone arrives anew", func(s *site) {
-		a := s.older("web", 0, quickly)
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		_, err := s.node.Depart(s.ctx, a.Session())
-		s.must(err)
-		_, mark := s.await(a.Record, 0, peersim.Is(peersim.Ended))
-		s.await(a.Record, mark, peersim.Is(peersim.Ready))
+	{"legacy agent arrives again after losing its session", func(f *fixture) {
+		a := f.startLegacyAgent("web", 0, withFastTiming)
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		_, err := f.node.Depart(f.ctx, a.Session())
+		f.must(err)
+		_, mark := f.await(a.EventLog, 0, peersim.Is(peersim.Ended))
+		f.await(a.EventLog, mark, peersim.Is(peersim.Ready))
 	}},
-	{"a newer agent whose session is gone has it back", func(s *site) {
-		a := peersim.StartNewerAgent(s.ctx, peersim.NewerAgentConfig{
-			Dial: peersim.Shared(s.nodeConn()), Info: s.newerAgent("web", 0), Rhythm: quick,
+	{"modern agent restores its session", func(f *fixture) {
+		a := peersim.StartModernAgent(f.ctx, peersim.ModernAgentConfig{
+			Dial: peersim.Shared(f.nodeConn()), Info: f.modernAgent("web", 0), Timing: fastTiming,
 		})
 		defer a.Close()
-		s.await(a.Record, 0, peersim.Is(peersim.Ready))
-		_, err := s.node.Depart(s.ctx, a.Session())
-		s.must(err)
-		_, mark := s.await(a.Record, 0, peersim.Is(peersim.Broken))
-		_, mark = s.await(a.Record, mark, func(e peersim.Event) bool { return e.Kind == peersim.Reconnected && e.Err == nil })
-		s.await(a.Record, mark, peersim.Is(peersim.Snapshot))
+		f.await(a.EventLog, 0, peersim.Is(peersim.Ready))
+		_, err := f.node.Depart(f.ctx, a.Session())
+		f.must(err)
+		_, mark := f.await(a.EventLog, 0, peersim.Is(peersim.Broken))
+		_, mark = f.await(a.EventLog, mark, func(e peersim.Event) bool { return e.Kind == peersim.Reconnected && e.Err == nil })
+		f.await(a.EventLog, mark, peersim.Is(peersim.Snapshot))
 	}},
 }

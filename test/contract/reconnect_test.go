@@ -8,137 +8,136 @@ import (
 	"trivet/test/peersim"
 )
 
-// claim is an intercept as a client says it had it: served, with all that an agent
-// could have said.
-func claim(id string, spec *manager.InterceptSpec) *manager.InterceptInfo {
+// forgedIntercept returns an ACTIVE intercept with forged review fields, as an
+// untrusted client might send on reconnect.
+func forgedIntercept(id string, spec *manager.InterceptSpec) *manager.InterceptInfo {
 	return &manager.InterceptInfo{
-		Id: id, Spec: spec, Disposition: manager.InterceptDispositionType_ACTIVE, Message: "believe me", PodIp: "10.66.66.66", PodName: "evil",
+		Id: id, Spec: spec, Disposition: manager.InterceptDispositionType_ACTIVE, Message: "forged", PodIp: "10.66.66.66", PodName: "evil",
 		Environment: map[string]string{"A": "b"},
 	}
 }
 
-// ended begins a session and ends it.
-func (s *site) ended(m managersvc.ManagerClient, name string) *manager.SessionInfo {
-	s.Helper()
-	sess := s.arriveAs(m, name)
-	_, err := m.Depart(s.ctx, sess)
-	s.must(err)
+// departedSession returns a session that has already departed.
+func (f *fixture) departedSession(m managersvc.ManagerClient, name string) *manager.SessionInfo {
+	f.Helper()
+	sess := f.arriveAs(m, name)
+	_, err := m.Depart(f.ctx, sess)
+	f.must(err)
 	return sess
 }
 
-// restoreCases are about ReconnectClient of a session that the manager does not
-// have any more.
-var restoreCases = []assertion{
-	{"the client has its session back under the old id", func(s *site) {
-		sess := s.ended(s.client, s.user("alice"))
-		// Through another server than the one that gave the id.
-		m := s.asAt(s.other(), s.user("alice"))
+// restoreCases cover ReconnectClient for sessions that no longer exist.
+var restoreCases = []testCase{
+	{"session keeps its ID", func(f *fixture) {
+		sess := f.departedSession(f.client, f.user("alice"))
+		// Use a server other than the one that issued the ID.
+		m := f.clientAt(f.otherServer(), f.user("alice"))
 		for range 2 {
-			_, err := m.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: sess, Client: s.clientInfo(s.user("alice"))})
-			s.must(err)
+			_, err := m.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sess, Client: f.clientInfo(f.user("alice"))})
+			f.must(err)
 		}
-		_, err := s.client.Remain(s.ctx, &manager.RemainRequest{Session: sess})
-		s.must(err)
+		_, err := f.client.Remain(f.ctx, &manager.RemainRequest{Session: sess})
+		f.must(err)
 	}},
-	{"its intercepts wait for an agent again, whatever it says of them", onScene(func(s *scene) {
-		spec := s.spec("one", s.info.GetName())
-		made := s.create(s.sess, spec)
-		_, err := s.client.Depart(s.ctx, s.sess)
-		s.must(err)
-		_, err = s.client.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{
-			Session: s.sess, Client: s.clientInfo(s.user("alice")), Intercepts: []*manager.InterceptInfo{claim(made.GetId(), made.GetSpec())},
+	{"intercepts are reset to WAITING", withPair(func(f *pair) {
+		spec := f.spec("one", f.info.GetName())
+		created := f.create(f.sess, spec)
+		_, err := f.client.Depart(f.ctx, f.sess)
+		f.must(err)
+		_, err = f.client.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{
+			Session: f.sess, Client: f.clientInfo(f.user("alice")), Intercepts: []*manager.InterceptInfo{forgedIntercept(created.GetId(), created.GetSpec())},
 		})
-		s.must(err)
-		s.present(s.client, s.sess)
-		got := s.own()("one=WAITING")
-		made.ModifiedAt = got.GetModifiedAt()
-		same(s.site, made, got)
-		s.approve(s.agent, got.GetId(), s.info.GetPodIp())
-		s.own()("one=ACTIVE")
+		f.must(err)
+		f.watchDial(f.client, f.sess)
+		got := f.watchOwn()("one=WAITING")
+		created.ModifiedAt = got.GetModifiedAt()
+		wantEqual(f.fixture, created, got)
+		f.approve(f.agent, got.GetId(), f.info.GetPodIp())
+		f.watchOwn()("one=ACTIVE")
 	})},
-	{"neither others' intercepts nor agents are believed in", func(s *site) {
-		bob := s.as(s.user("bob"))
-		bobs := s.arriveAs(bob, s.user("bob"))
-		s.arriveAgent(s.newerAgent("db", 0))
-		sess := s.ended(s.client, s.user("alice"))
-		_, err := s.client.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{
-			Session: sess, Client: s.clientInfo(s.user("alice")),
-			Intercepts: []*manager.InterceptInfo{claim(bobs.GetSessionId()+":one", s.spec("one", "db")), claim("", s.spec("two", "db")), {}},
-			Agents:     []*manager.AgentInfo{s.newerAgent("web", 0)},
+	{"claimed agents and foreign intercepts are ignored", func(f *fixture) {
+		bob := f.clientAs(f.user("bob"))
+		bobSession := f.arriveAs(bob, f.user("bob"))
+		f.arriveAgent(f.modernAgent("db", 0))
+		sess := f.departedSession(f.client, f.user("alice"))
+		_, err := f.client.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{
+			Session: sess, Client: f.clientInfo(f.user("alice")),
+			Intercepts: []*manager.InterceptInfo{forgedIntercept(bobSession.GetSessionId()+":one", f.spec("one", "db")), forgedIntercept("", f.spec("two", "db")), {}},
+			Agents:     []*manager.AgentInfo{f.modernAgent("web", 0)},
 		})
-		s.must(err)
-		for m, sess := range map[managersvc.ManagerClient]*manager.SessionInfo{s.client: sess, bob: bobs} {
-			watch, err := m.WatchIntercepts(s.ctx, sess)
-			s.must(err)
-			if m := recv(s, watch); len(m.GetIntercepts()) != 0 {
-				s.Errorf("it believes in %s", states(m.GetIntercepts()))
+		f.must(err)
+		for m, sess := range map[managersvc.ManagerClient]*manager.SessionInfo{f.client: sess, bob: bobSession} {
+			watch, err := m.WatchIntercepts(f.ctx, sess)
+			f.must(err)
+			if m := recv(f, watch); len(m.GetIntercepts()) != 0 {
+				f.Errorf("intercepts = %s, want none", states(m.GetIntercepts()))
 			}
 		}
-		agents, err := s.client.WatchAgents(s.ctx, sess)
-		s.must(err)
-		if m := recv(s, agents); pods(m) != podName("db", 0) {
-			s.Errorf("it believes in agents %s", pods(m))
+		agents, err := f.client.WatchAgents(f.ctx, sess)
+		f.must(err)
+		if m := recv(f, agents); pods(m) != podName("db", 0) {
+			f.Errorf("unexpected agents: %s", pods(m))
 		}
 	}},
-	{"an intercept that is in somebody's way by now is not there", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		made := s.create(sc.sess, s.spec("one", "web"))
-		other := s.spec("two", "web")
+	{"conflicting intercept is not restored", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		created := f.create(p.sess, f.spec("one", "web"))
+		other := f.spec("two", "web")
 		other.PortIdentifier = "admin"
-		second := s.create(sc.sess, other)
-		_, err := s.client.Depart(s.ctx, sc.sess)
-		s.must(err)
-		bob := s.as(s.user("bob"))
-		bobs := s.arriveAs(bob, s.user("bob"))
-		s.present(bob, bobs)
-		_, err = bob.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: bobs, InterceptSpec: s.spec("one", "web")})
-		s.must(err)
-		_, err = s.client.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{
-			Session: sc.sess, Client: s.clientInfo(s.user("alice")),
-			Intercepts: []*manager.InterceptInfo{claim(made.GetId(), made.GetSpec()), claim(second.GetId(), second.GetSpec())},
+		second := f.create(p.sess, other)
+		_, err := f.client.Depart(f.ctx, p.sess)
+		f.must(err)
+		bob := f.clientAs(f.user("bob"))
+		bobSession := f.arriveAs(bob, f.user("bob"))
+		f.watchDial(bob, bobSession)
+		_, err = bob.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: f.spec("one", "web")})
+		f.must(err)
+		_, err = f.client.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{
+			Session: p.sess, Client: f.clientInfo(f.user("alice")),
+			Intercepts: []*manager.InterceptInfo{forgedIntercept(created.GetId(), created.GetSpec()), forgedIntercept(second.GetId(), second.GetSpec())},
 		})
-		s.must(err)
-		sc.own()("two=WAITING")
+		f.must(err)
+		p.watchOwn()("two=WAITING")
 	}},
-	{"nobody gets a session that was somebody else's", func(s *site) {
-		sess := s.ended(s.client, s.user("alice"))
-		bob := s.as(s.user("bob"))
-		for _, info := range []*manager.ClientInfo{s.clientInfo(s.user("bob")), s.clientInfo(s.user("alice"))} {
-			_, err := bob.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: sess, Client: info})
-			s.wants(err, codes.NotFound, "session %q not found", sess.GetSessionId())
+	{"another user cannot restore the session", func(f *fixture) {
+		sess := f.departedSession(f.client, f.user("alice"))
+		bob := f.clientAs(f.user("bob"))
+		for _, info := range []*manager.ClientInfo{f.clientInfo(f.user("bob")), f.clientInfo(f.user("alice"))} {
+			_, err := bob.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sess, Client: info})
+			f.wantStatus(err, codes.NotFound, "session %q not found", sess.GetSessionId())
 		}
-		_, err := s.client.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: sess, Client: s.clientInfo(s.user("alice"))})
-		s.must(err)
-		_, err = bob.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: sess, Client: s.clientInfo(s.user("alice"))})
-		s.wantsCode(err, codes.PermissionDenied)
+		_, err := f.client.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sess, Client: f.clientInfo(f.user("alice"))})
+		f.must(err)
+		_, err = bob.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sess, Client: f.clientInfo(f.user("alice"))})
+		f.wantCode(err, codes.PermissionDenied)
 	}},
-	{"an id that the manager never gave is unknown", func(s *site) {
-		agent := s.arriveAgent(s.newerAgent("web", 0))
+	{"ID that was never issued is NotFound", func(f *fixture) {
+		agent := f.arriveAgent(f.modernAgent("web", 0))
 		for _, id := range []string{"", "mine", "00000000-0000-4000-8000-000000000000", agent.GetSessionId()} {
-			_, err := s.client.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: nobody(id), Client: s.clientInfo(s.user("alice"))})
-			s.wants(err, codes.NotFound, "session %q not found", id)
+			_, err := f.client.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sessionWithID(id), Client: f.clientInfo(f.user("alice"))})
+			f.wantStatus(err, codes.NotFound, "session %q not found", id)
 		}
 	}},
-	{"the client introduces itself as it does on arrival", func(s *site) {
-		sess := s.ended(s.client, s.user("alice"))
-		info := s.clientInfo(s.user("alice"))
+	{"client info is validated", func(f *fixture) {
+		sess := f.departedSession(f.client, f.user("alice"))
+		info := f.clientInfo(f.user("alice"))
 		info.Version = "2.5.9"
-		_, err := s.client.ReconnectClient(s.ctx, &manager.ReconnectClientRequest{Session: sess, Client: info})
-		s.wants(err, codes.InvalidArgument, "client version must be at least 2.6.0")
+		_, err := f.client.ReconnectClient(f.ctx, &manager.ReconnectClientRequest{Session: sess, Client: info})
+		f.wantStatus(err, codes.InvalidArgument, "client version must be at least 2.6.0")
 	}},
-	{"a newer client whose session is gone goes on with it", func(s *site) {
-		c := peersim.StartNewerClient(s.ctx, peersim.NewerClientConfig{
-			Dial: peersim.Shared(s.clientConn(s.at, s.user("alice"))), Info: s.clientInfo(s.user("alice")), Rhythm: quick,
+	{"modern client restores its session", func(f *fixture) {
+		c := peersim.StartModernClient(f.ctx, peersim.ModernClientConfig{
+			Dial: peersim.Shared(f.clientConn(f.server, f.user("alice"))), Info: f.clientInfo(f.user("alice")), Timing: fastTiming,
 		})
 		defer c.Close()
-		s.await(c.Record, 0, peersim.Is(peersim.Ready))
+		f.await(c.EventLog, 0, peersim.Is(peersim.Ready))
 		sess := c.Session()
-		_, err := s.client.Depart(s.ctx, sess)
-		s.must(err)
-		e, mark := s.await(c.Record, 0, peersim.Is(peersim.Reconnected))
+		_, err := f.client.Depart(f.ctx, sess)
+		f.must(err)
+		e, mark := f.await(c.EventLog, 0, peersim.Is(peersim.Reconnected))
 		if e.Err != nil || e.Session != sess.GetSessionId() {
-			s.Errorf("%v; its session was %s", e, sess.GetSessionId())
+			f.Errorf("event = %v, want a successful reconnect of session %s", e, sess.GetSessionId())
 		}
-		s.await(c.Record, mark, func(e peersim.Event) bool { return e.Kind == peersim.Remained && e.Err == nil })
+		f.await(c.EventLog, mark, func(e peersim.Event) bool { return e.Kind == peersim.Remained && e.Err == nil })
 	}},
 }

@@ -17,64 +17,65 @@ import (
 	"trivet/test/peersim"
 )
 
-func (s *site) must(err error) {
-	s.Helper()
+func (f *fixture) must(err error) {
+	f.Helper()
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 }
 
-// wants checks a status with its exact text.
-func (s *site) wants(err error, code codes.Code, format string, args ...any) {
-	s.Helper()
+// wantStatus checks the code and exact message of err.
+func (f *fixture) wantStatus(err error, code codes.Code, format string, args ...any) {
+	f.Helper()
 	text := fmt.Sprintf(format, args...)
 	if got := status.Convert(err); got.Code() != code || got.Message() != text {
-		s.Errorf("%s %q, want %s %q", got.Code(), got.Message(), code, text)
+		f.Errorf("status = %s %q, want %s %q", got.Code(), got.Message(), code, text)
 	}
 }
 
-// wantsCode checks a status whose text the contract leaves open.
-func (s *site) wantsCode(err error, code codes.Code) {
-	s.Helper()
+// wantCode checks only the code of err, for messages that the contract does not
+// specify.
+func (f *fixture) wantCode(err error, code codes.Code) {
+	f.Helper()
 	if got := status.Convert(err); got.Code() != code {
-		s.Errorf("%s %q, want %s", got.Code(), got.Message(), code)
+		f.Errorf("status = %s %q, want %s", got.Code(), got.Message(), code)
 	}
 }
 
-// same compares messages.
-func same[M any](s *site, want, got M) {
-	s.Helper()
+// wantEqual compares messages, ignoring the order of repeated strings.
+func wantEqual[M any](f *fixture, want, got M) {
+	f.Helper()
 	if d := cmp.Diff(want, got, protocmp.Transform(), protocmp.SortRepeated(func(a, b string) bool { return a < b })); d != "" {
-		s.Errorf("(-want +got):\n%s", d)
+		f.Errorf("(-want +got):\n%s", d)
 	}
 }
 
-// recv is a stream's next message.
-func recv[M any](s *site, stream grpc.ServerStreamingClient[M]) *M {
-	s.Helper()
+// recv returns the next message on stream.
+func recv[M any](f *fixture, stream grpc.ServerStreamingClient[M]) *M {
+	f.Helper()
 	m, err := stream.Recv()
-	s.must(err)
+	f.must(err)
 	return m
 }
 
-// until receives until is holds; messages in between are allowed.
-func until[M any](s *site, stream grpc.ServerStreamingClient[M], what string, is func(*M) bool) *M {
-	s.Helper()
+// recvUntil returns the first message that satisfies match.
+func recvUntil[M any](f *fixture, stream grpc.ServerStreamingClient[M], desc string, match func(*M) bool) *M {
+	f.Helper()
 	var last *M
 	for {
 		m, err := stream.Recv()
 		if err != nil {
-			s.Fatalf("%s: %v; the last message was %v", what, err, last)
+			f.Fatalf("waiting for %q: %v; last message: %v", desc, err, last)
 		}
-		if last = m; is(m) {
+		if last = m; match(m) {
 			return m
 		}
 	}
 }
 
-// ends receives until the stream ends, and wants a status of it.
-func ends[M any](s *site, stream grpc.ServerStreamingClient[M], code codes.Code) {
-	s.Helper()
+// wantStreamEnd drains stream and checks its final status.
+func wantStreamEnd[M any](f *fixture, stream grpc.ServerStreamingClient[M], code codes.Code) {
+	f.Helper()
 	for {
 		_, err := stream.Recv()
 		if err == nil {
@@ -83,20 +84,20 @@ func ends[M any](s *site, stream grpc.ServerStreamingClient[M], code codes.Code)
 		if errors.Is(err, io.EOF) {
 			err = nil
 		}
-		s.wantsCode(err, code)
+		f.wantCode(err, code)
 		return
 	}
 }
 
-// refused is the status of a stream's first receive.
-func refused[M any](s *site, stream grpc.ServerStreamingClient[M], err error) error {
-	s.Helper()
-	s.must(err)
+// firstRecvErr returns the error from the first Recv on stream.
+func firstRecvErr[M any](f *fixture, stream grpc.ServerStreamingClient[M], err error) error {
+	f.Helper()
+	f.must(err)
 	_, err = stream.Recv()
 	return err
 }
 
-// states lists intercepts as "name=STATE", by id.
+// states formats intercepts as "name=STATE name=STATE".
 func states(list []*manager.InterceptInfo) string {
 	out := make([]string, len(list))
 	for i, v := range list {
@@ -105,12 +106,12 @@ func states(list []*manager.InterceptInfo) string {
 	return strings.Join(out, " ")
 }
 
-// shows matches a snapshot of intercepts.
-func shows(want string) func(*manager.InterceptInfoSnapshot) bool {
+// hasStates returns a matcher for snapshots whose states equal want.
+func hasStates(want string) func(*manager.InterceptInfoSnapshot) bool {
 	return func(m *manager.InterceptInfoSnapshot) bool { return states(m.GetIntercepts()) == want }
 }
 
-// pods lists agents by their pods.
+// pods returns the agents' pod names, sorted and space-separated.
 func pods(m *manager.AgentInfoSnapshot) string {
 	var out []string
 	for _, a := range m.GetAgents() {
@@ -120,25 +121,12 @@ func pods(m *manager.AgentInfoSnapshot) string {
 	return strings.Join(out, " ")
 }
 
-// sees waits for an event of a peer.
-func (s *site) sees(r interface {
-	Since(uint64) []peersim.Event
-}, wait func() error,
-) {
-	s.Helper()
-	if err := wait(); err != nil {
-		s.Fatalf("%v; the peer's record: %v", err, r.Since(0))
+// await waits for a matching peer event at or after mark.
+func (f *fixture) await(r *peersim.EventLog, mark uint64, match func(peersim.Event) bool) (peersim.Event, uint64) {
+	f.Helper()
+	e, next, err := r.Wait(f.ctx, mark, match)
+	if err != nil {
+		f.Fatalf("%v; events: %v", err, r.Since(0))
 	}
-}
-
-// await waits for an event of a peer from mark on.
-func (s *site) await(r *peersim.Record, mark uint64, is func(peersim.Event) bool) (peersim.Event, uint64) {
-	s.Helper()
-	var e peersim.Event
-	var next uint64
-	s.sees(r, func() (err error) {
-		e, next, err = r.Wait(s.ctx, mark, is)
-		return err
-	})
 	return e, next
 }

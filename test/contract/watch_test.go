@@ -15,292 +15,292 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-var watchInterceptCases = []assertion{
-	{"an unknown session", func(s *site) {
-		stream, err := s.client.WatchIntercepts(s.ctx, nobody("none"))
-		s.wants(refused(s, stream, err), codes.NotFound, `session "none" not found`)
-		deltas, err := s.client.WatchInterceptsDelta(s.ctx, nobody("none"))
-		s.wants(refused(s, deltas, err), codes.NotFound, `session "none" not found`)
+var watchInterceptCases = []testCase{
+	{"unknown session", func(f *fixture) {
+		stream, err := f.client.WatchIntercepts(f.ctx, sessionWithID("none"))
+		f.wantStatus(firstRecvErr(f, stream, err), codes.NotFound, `session "none" not found`)
+		deltas, err := f.client.WatchInterceptsDelta(f.ctx, sessionWithID("none"))
+		f.wantStatus(firstRecvErr(f, deltas, err), codes.NotFound, `session "none" not found`)
 	}},
-	{"no session: all of them, for operators only", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		made := s.create(sc.sess, s.spec("one", "web"))
-		all, err := s.operator().WatchIntercepts(s.ctx, nobody(""))
-		s.must(err)
-		until(s, all, "one of many", func(m *manager.InterceptInfoSnapshot) bool {
-			return slices.ContainsFunc(m.GetIntercepts(), func(i *manager.InterceptInfo) bool { return i.GetId() == made.GetId() })
+	{"only operators can watch without a session", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		created := f.create(p.sess, f.spec("one", "web"))
+		all, err := f.operator().WatchIntercepts(f.ctx, sessionWithID(""))
+		f.must(err)
+		recvUntil(f, all, "intercept listed", func(m *manager.InterceptInfoSnapshot) bool {
+			return slices.ContainsFunc(m.GetIntercepts(), func(i *manager.InterceptInfo) bool { return i.GetId() == created.GetId() })
 		})
-		own, err := s.client.WatchIntercepts(s.ctx, nobody(""))
-		s.wantsCode(refused(s, own, err), codes.PermissionDenied)
+		own, err := f.client.WatchIntercepts(f.ctx, sessionWithID(""))
+		f.wantCode(firstRecvErr(f, own, err), codes.PermissionDenied)
 	}},
-	{"the first message comes at once, empty", func(s *site) {
-		sess, agent := s.arrive(), s.arriveAgent(s.olderAgent("web", 0))
-		a, err := s.client.WatchIntercepts(s.ctx, sess)
-		s.must(err)
-		same(s, new(manager.InterceptInfoSnapshot), recv(s, a))
-		b, err := s.client.WatchInterceptsDelta(s.ctx, sess)
-		s.must(err)
-		same(s, new(manager.InterceptInfoDelta), recv(s, b))
-		c, err := s.node.WatchIntercepts(s.ctx, agent)
-		s.must(err)
-		same(s, new(manager.InterceptInfoSnapshot), recv(s, c))
+	{"initial empty message is sent immediately", func(f *fixture) {
+		sess, agent := f.arrive(), f.arriveAgent(f.legacyAgent("web", 0))
+		a, err := f.client.WatchIntercepts(f.ctx, sess)
+		f.must(err)
+		wantEqual(f, new(manager.InterceptInfoSnapshot), recv(f, a))
+		b, err := f.client.WatchInterceptsDelta(f.ctx, sess)
+		f.must(err)
+		wantEqual(f, new(manager.InterceptInfoDelta), recv(f, b))
+		c, err := f.node.WatchIntercepts(f.ctx, agent)
+		f.must(err)
+		wantEqual(f, new(manager.InterceptInfoSnapshot), recv(f, c))
 	}},
-	{"a client sees its own only, an agent those of its workload", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		db := s.arriveAgent(s.newerAgent("db", 0))
-		bob := s.as(s.user("bob"))
-		bobs := s.arriveAs(bob, s.user("bob"))
-		s.present(bob, bobs)
-		s.create(sc.sess, s.spec("a", "web"))
-		spec := s.spec("b", "web")
+	{"clients see their own intercepts and agents their workload's", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		db := f.arriveAgent(f.modernAgent("db", 0))
+		bob := f.clientAs(f.user("bob"))
+		bobSession := f.arriveAs(bob, f.user("bob"))
+		f.watchDial(bob, bobSession)
+		f.create(p.sess, f.spec("a", "web"))
+		spec := f.spec("b", "web")
 		spec.PortIdentifier = "admin"
-		_, err := bob.CreateIntercept(s.ctx, &manager.CreateInterceptRequest{Session: bobs, InterceptSpec: spec})
-		s.must(err)
-		s.create(sc.sess, s.spec("c", "db"))
-		own, err := s.client.WatchIntercepts(s.ctx, sc.sess)
-		s.must(err)
-		until(s, own, "the client's", shows("a=WAITING c=WAITING"))
-		web, err := s.node.WatchIntercepts(s.ctx, sc.agent)
-		s.must(err)
-		m := until(s, web, "the agent's", func(m *manager.InterceptInfoSnapshot) bool { return len(m.GetIntercepts()) == 2 })
+		_, err := bob.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: spec})
+		f.must(err)
+		f.create(p.sess, f.spec("c", "db"))
+		own, err := f.client.WatchIntercepts(f.ctx, p.sess)
+		f.must(err)
+		recvUntil(f, own, "client view", hasStates("a=WAITING c=WAITING"))
+		web, err := f.node.WatchIntercepts(f.ctx, p.agent)
+		f.must(err)
+		m := recvUntil(f, web, "web agent view", func(m *manager.InterceptInfoSnapshot) bool { return len(m.GetIntercepts()) == 2 })
 		var ids []string
 		for _, i := range m.GetIntercepts() {
 			ids = append(ids, i.GetId())
 		}
 		if !slices.IsSorted(ids) {
-			s.Errorf("not in the order of ids: %v", ids)
+			f.Errorf("IDs = %v, want sorted", ids)
 		}
-		dbs, err := s.node.WatchIntercepts(s.ctx, db)
-		s.must(err)
-		until(s, dbs, "the other agent's", shows("c=WAITING"))
+		dbs, err := f.node.WatchIntercepts(f.ctx, db)
+		f.must(err)
+		recvUntil(f, dbs, "db agent view", hasStates("c=WAITING"))
 	}},
-	{"agents see WAITING, ACTIVE and AGENT_ERROR, not NO_MECHANISM", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		watch, err := s.node.WatchIntercepts(s.ctx, sc.agent)
-		s.must(err)
-		lacking := s.spec("lacking", "web")
+	{"agents see WAITING, ACTIVE and AGENT_ERROR, not NO_MECHANISM", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		watch, err := f.node.WatchIntercepts(f.ctx, p.agent)
+		f.must(err)
+		lacking := f.spec("lacking", "web")
 		lacking.Mechanism, lacking.PortIdentifier = "grpc", "dns"
-		s.create(sc.sess, lacking)
-		a := s.create(sc.sess, s.spec("a", "web"))
-		until(s, watch, "it waits", shows("a=WAITING"))
-		s.approve(sc.agent, a.GetId(), podIP("web", 0))
-		until(s, watch, "it is served", shows("a=ACTIVE"))
-		spec := s.spec("b", "web")
+		f.create(p.sess, lacking)
+		a := f.create(p.sess, f.spec("a", "web"))
+		recvUntil(f, watch, "intercept waiting", hasStates("a=WAITING"))
+		f.approve(p.agent, a.GetId(), podIP("web", 0))
+		recvUntil(f, watch, "intercept active", hasStates("a=ACTIVE"))
+		spec := f.spec("b", "web")
 		spec.PortIdentifier = "admin"
-		b := s.create(sc.sess, spec)
-		_, err = s.node.ReviewIntercept(s.ctx, &manager.ReviewInterceptRequest{
-			Session: sc.agent, Id: b.GetId(), Disposition: manager.InterceptDispositionType_AGENT_ERROR,
+		b := f.create(p.sess, spec)
+		_, err = f.node.ReviewIntercept(f.ctx, &manager.ReviewInterceptRequest{
+			Session: p.agent, Id: b.GetId(), Disposition: manager.InterceptDispositionType_AGENT_ERROR,
 		})
-		s.must(err)
-		until(s, watch, "one is refused", shows("a=ACTIVE b=AGENT_ERROR"))
+		f.must(err)
+		recvUntil(f, watch, "second intercept rejected", hasStates("a=ACTIVE b=AGENT_ERROR"))
 	}},
-	{"deltas: all at first, then changes, and removals for what leaves", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		a := s.create(sc.sess, s.spec("a", "web"))
-		own, err := s.client.WatchInterceptsDelta(s.ctx, sc.sess)
-		s.must(err)
-		theirs, err := s.node.WatchInterceptsDelta(s.ctx, sc.agent)
-		s.must(err)
-		if m := recv(s, own); len(m.GetUpserts()) != 1 || m.GetUpserts()[a.GetId()].GetSpec().GetName() != "a" || len(m.GetRemovals()) != 0 {
-			s.Errorf("first: %v", m)
+	{"deltas report initial state, updates and removals", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		a := f.create(p.sess, f.spec("a", "web"))
+		own, err := f.client.WatchInterceptsDelta(f.ctx, p.sess)
+		f.must(err)
+		otherWatch, err := f.node.WatchInterceptsDelta(f.ctx, p.agent)
+		f.must(err)
+		if m := recv(f, own); len(m.GetUpserts()) != 1 || m.GetUpserts()[a.GetId()].GetSpec().GetName() != "a" || len(m.GetRemovals()) != 0 {
+			f.Errorf("unexpected initial delta: %v", m)
 		}
-		recv(s, theirs)
-		s.approve(sc.agent, a.GetId(), podIP("web", 0))
+		recv(f, otherWatch)
+		f.approve(p.agent, a.GetId(), podIP("web", 0))
 		active := func(m *manager.InterceptInfoDelta) bool {
 			return m.GetUpserts()[a.GetId()].GetDisposition() == manager.InterceptDispositionType_ACTIVE
 		}
-		until(s, own, "ACTIVE", active)
-		until(s, theirs, "ACTIVE", active)
-		_, err = s.client.RemoveIntercept(s.ctx, &manager.RemoveInterceptRequest2{Session: sc.sess, Name: "a"})
-		s.must(err)
+		recvUntil(f, own, "ACTIVE", active)
+		recvUntil(f, otherWatch, "ACTIVE", active)
+		_, err = f.client.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: p.sess, Name: "a"})
+		f.must(err)
 		gone := func(m *manager.InterceptInfoDelta) bool { return slices.Equal(m.GetRemovals(), []string{a.GetId()}) }
-		until(s, own, "gone", gone)
-		until(s, theirs, "gone", gone)
+		recvUntil(f, own, "gone", gone)
+		recvUntil(f, otherWatch, "gone", gone)
 	}},
-	{"deltas: what an agent may not see any more is a removal", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		a := s.create(sc.sess, s.spec("a", "web"))
-		theirs, err := s.node.WatchInterceptsDelta(s.ctx, sc.agent)
-		s.must(err)
-		until(s, theirs, "there", func(m *manager.InterceptInfoDelta) bool { return m.GetUpserts()[a.GetId()] != nil })
-		odd := s.newerAgent("web", 1)
-		odd.Version = "2.30.1"
-		s.arriveAgent(odd)
-		until(s, theirs, "NO_AGENT is not for agents", func(m *manager.InterceptInfoDelta) bool { return slices.Contains(m.GetRemovals(), a.GetId()) })
+	{"deltas report a newly hidden intercept as removed", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		a := f.create(p.sess, f.spec("a", "web"))
+		otherWatch, err := f.node.WatchInterceptsDelta(f.ctx, p.agent)
+		f.must(err)
+		recvUntil(f, otherWatch, "there", func(m *manager.InterceptInfoDelta) bool { return m.GetUpserts()[a.GetId()] != nil })
+		mismatched := f.modernAgent("web", 1)
+		mismatched.Version = "2.30.1"
+		f.arriveAgent(mismatched)
+		recvUntil(f, otherWatch, "NO_AGENT intercept hidden", func(m *manager.InterceptInfoDelta) bool { return slices.Contains(m.GetRemovals(), a.GetId()) })
 	}},
-	{"what is equal is not sent again", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		watch, err := s.client.WatchInterceptsDelta(s.ctx, sc.sess)
-		s.must(err)
-		recv(s, watch)
-		s.arriveAgent(s.newerAgent("web", 1)) // nothing that the watch shows
-		a := s.create(sc.sess, s.spec("a", "web"))
-		if m := recv(s, watch); m.GetUpserts()[a.GetId()] == nil {
-			s.Errorf("next came %v", m)
+	{"unchanged state is not resent", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		watch, err := f.client.WatchInterceptsDelta(f.ctx, p.sess)
+		f.must(err)
+		recv(f, watch)
+		f.arriveAgent(f.modernAgent("web", 1)) // must not produce a delta
+		a := f.create(p.sess, f.spec("a", "web"))
+		if m := recv(f, watch); m.GetUpserts()[a.GetId()] == nil {
+			f.Errorf("delta = %v, want the new intercept", m)
 		}
 	}},
 }
 
-var watchAgentCases = []assertion{
-	{"an unknown session, or none", func(s *site) {
+var watchAgentCases = []testCase{
+	{"unknown or empty session", func(f *fixture) {
 		for _, id := range []string{"none", ""} {
-			a, err := s.client.WatchAgents(s.ctx, nobody(id))
-			s.wants(refused(s, a, err), codes.NotFound, "session %q not found", id)
-			b, err := s.client.WatchAgentsDelta(s.ctx, nobody(id))
-			s.wants(refused(s, b, err), codes.NotFound, "session %q not found", id)
-			c, err := s.client.WatchAgentsNS(s.ctx, &manager.AgentsRequest{Session: nobody(id), Namespaces: []string{s.ns}})
-			s.wants(refused(s, c, err), codes.NotFound, "session %q not found", id)
+			a, err := f.client.WatchAgents(f.ctx, sessionWithID(id))
+			f.wantStatus(firstRecvErr(f, a, err), codes.NotFound, "session %q not found", id)
+			b, err := f.client.WatchAgentsDelta(f.ctx, sessionWithID(id))
+			f.wantStatus(firstRecvErr(f, b, err), codes.NotFound, "session %q not found", id)
+			c, err := f.client.WatchAgentsNS(f.ctx, &manager.AgentsRequest{Session: sessionWithID(id), Namespaces: []string{f.ns}})
+			f.wantStatus(firstRecvErr(f, c, err), codes.NotFound, "session %q not found", id)
 		}
 	}},
-	{"empty at once, then what arrives and leaves", both(func(s *site, agent func(string, int) *manager.AgentInfo) {
-		watch, err := s.client.WatchAgents(s.ctx, s.arrive())
-		s.must(err)
-		before := pods(recv(s, watch)) // of the other generation
+	{"reports arrivals and departures", forEachAgentVersion(func(f *fixture, agent func(string, int) *manager.AgentInfo) {
+		watch, err := f.client.WatchAgents(f.ctx, f.arrive())
+		f.must(err)
+		before := pods(recv(f, watch)) // may include the other subtest's agent
 		info := agent("", 0)
-		sess := s.arriveAgent(info)
-		until(s, watch, "arrived", func(m *manager.AgentInfoSnapshot) bool { return strings.Contains(pods(m), info.GetPodName()) })
-		_, err = s.node.Depart(s.ctx, sess)
-		s.must(err)
-		until(s, watch, "left", func(m *manager.AgentInfoSnapshot) bool { return pods(m) == before })
+		sess := f.arriveAgent(info)
+		recvUntil(f, watch, "arrived", func(m *manager.AgentInfoSnapshot) bool { return strings.Contains(pods(m), info.GetPodName()) })
+		_, err = f.node.Depart(f.ctx, sess)
+		f.must(err)
+		recvUntil(f, watch, "left", func(m *manager.AgentInfoSnapshot) bool { return pods(m) == before })
 	})},
-	{"only those of the connected namespace", func(s *site) {
-		s.arriveAgent(s.newerAgent("web", 0))
-		info := s.clientInfo("alice")
+	{"limited to the connected namespace", func(f *fixture) {
+		f.arriveAgent(f.modernAgent("web", 0))
+		info := f.clientInfo("alice")
 		info.Namespace = "elsewhere"
-		sess, err := s.client.ArriveAsClient(s.ctx, info)
-		s.must(err)
-		watch, err := s.client.WatchAgents(s.ctx, sess)
-		s.must(err)
-		if m := recv(s, watch); len(m.GetAgents()) != 0 {
-			s.Errorf("%s", pods(m))
+		sess, err := f.client.ArriveAsClient(f.ctx, info)
+		f.must(err)
+		watch, err := f.client.WatchAgents(f.ctx, sess)
+		f.must(err)
+		if m := recv(f, watch); len(m.GetAgents()) != 0 {
+			f.Errorf("unexpected agent pods: %s", pods(m))
 		}
-		listed, err := s.client.WatchAgentsNS(s.ctx, &manager.AgentsRequest{Session: sess, Namespaces: []string{s.ns, "nowhere"}})
-		s.must(err)
-		if m := recv(s, listed); pods(m) != podName("web", 0) {
-			s.Errorf("%s", pods(m))
+		listed, err := f.client.WatchAgentsNS(f.ctx, &manager.AgentsRequest{Session: sess, Namespaces: []string{f.ns, "nowhere"}})
+		f.must(err)
+		if m := recv(f, listed); pods(m) != podName("web", 0) {
+			f.Errorf("unexpected agent pods: %s", pods(m))
 		}
 	}},
-	{"an agent sees those of its namespace too", both(func(s *site, agent func(string, int) *manager.AgentInfo) {
-		sess := s.arriveAgent(agent("", 0))
-		watch, err := s.node.WatchAgents(s.ctx, sess)
-		s.must(err)
-		until(s, watch, "itself", func(m *manager.AgentInfoSnapshot) bool { return strings.Contains(pods(m), agent("", 0).GetPodName()) })
-		listed, err := s.node.WatchAgentsNS(s.ctx, &manager.AgentsRequest{Session: sess, Namespaces: []string{s.ns, namespace(0)}})
-		s.must(err)
-		for _, a := range recv(s, listed).GetAgents() {
-			if a.GetNamespace() != s.ns {
-				s.Errorf("it sees an agent of %s", a.GetNamespace())
+	{"agent can watch its own namespace", forEachAgentVersion(func(f *fixture, agent func(string, int) *manager.AgentInfo) {
+		sess := f.arriveAgent(agent("", 0))
+		watch, err := f.node.WatchAgents(f.ctx, sess)
+		f.must(err)
+		recvUntil(f, watch, "itself", func(m *manager.AgentInfoSnapshot) bool { return strings.Contains(pods(m), agent("", 0).GetPodName()) })
+		listed, err := f.node.WatchAgentsNS(f.ctx, &manager.AgentsRequest{Session: sess, Namespaces: []string{f.ns, namespace(0)}})
+		f.must(err)
+		for _, a := range recv(f, listed).GetAgents() {
+			if a.GetNamespace() != f.ns {
+				f.Errorf("watch includes an agent in namespace %s", a.GetNamespace())
 			}
 		}
-		_, err = s.node.Depart(s.ctx, sess)
-		s.must(err)
-		ends(s, watch, codes.OK)
+		_, err = f.node.Depart(f.ctx, sess)
+		f.must(err)
+		wantStreamEnd(f, watch, codes.OK)
 	})},
-	{"deltas by session id", func(s *site) {
-		first := s.arriveAgent(s.newerAgent("web", 0))
-		watch, err := s.client.WatchAgentsDelta(s.ctx, s.arrive())
-		s.must(err)
-		if m := recv(s, watch); !slices.Equal(slices.Collect(maps.Keys(m.GetUpserts())), []string{first.GetSessionId()}) {
-			s.Errorf("first: %v", m)
+	{"deltas by session ID", func(f *fixture) {
+		first := f.arriveAgent(f.modernAgent("web", 0))
+		watch, err := f.client.WatchAgentsDelta(f.ctx, f.arrive())
+		f.must(err)
+		if m := recv(f, watch); !slices.Equal(slices.Collect(maps.Keys(m.GetUpserts())), []string{first.GetSessionId()}) {
+			f.Errorf("unexpected initial delta: %v", m)
 		}
-		second := s.arriveAgent(s.olderAgent("web", 1))
-		if m := recv(s, watch); !slices.Equal(slices.Collect(maps.Keys(m.GetUpserts())), []string{second.GetSessionId()}) || len(m.GetRemovals()) != 0 {
-			s.Errorf("arrived: %v", m)
+		second := f.arriveAgent(f.legacyAgent("web", 1))
+		if m := recv(f, watch); !slices.Equal(slices.Collect(maps.Keys(m.GetUpserts())), []string{second.GetSessionId()}) || len(m.GetRemovals()) != 0 {
+			f.Errorf("unexpected delta after arrival: %v", m)
 		}
-		_, err = s.node.Depart(s.ctx, first)
-		s.must(err)
-		if m := recv(s, watch); len(m.GetUpserts()) != 0 || !slices.Equal(m.GetRemovals(), []string{first.GetSessionId()}) {
-			s.Errorf("left: %v", m)
+		_, err = f.node.Depart(f.ctx, first)
+		f.must(err)
+		if m := recv(f, watch); len(m.GetUpserts()) != 0 || !slices.Equal(m.GetRemovals(), []string{first.GetSessionId()}) {
+			f.Errorf("unexpected delta after departure: %v", m)
 		}
 	}},
 }
 
-var watchPodCases = []assertion{
-	{"an unknown session", func(s *site) {
-		a, err := s.client.WatchAgentPods(s.ctx, nobody("none"))
-		s.wants(refused(s, a, err), codes.NotFound, `session "none" not found`)
-		b, err := s.client.WatchAgentPodsDelta(s.ctx, nobody("none"))
-		s.wants(refused(s, b, err), codes.NotFound, `session "none" not found`)
-		c, err := s.client.WatchAgentPodsInNamespacesDelta(s.ctx, &manager.AgentsRequest{Session: nobody("none")})
-		s.wants(refused(s, c, err), codes.NotFound, `session "none" not found`)
+var watchPodCases = []testCase{
+	{"unknown session", func(f *fixture) {
+		a, err := f.client.WatchAgentPods(f.ctx, sessionWithID("none"))
+		f.wantStatus(firstRecvErr(f, a, err), codes.NotFound, `session "none" not found`)
+		b, err := f.client.WatchAgentPodsDelta(f.ctx, sessionWithID("none"))
+		f.wantStatus(firstRecvErr(f, b, err), codes.NotFound, `session "none" not found`)
+		c, err := f.client.WatchAgentPodsInNamespacesDelta(f.ctx, &manager.AgentsRequest{Session: sessionWithID("none")})
+		f.wantStatus(firstRecvErr(f, c, err), codes.NotFound, `session "none" not found`)
 	}},
-	{"an agent's session", func(s *site) {
-		agent := s.arriveAgent(s.newerAgent("web", 0))
-		a, err := s.client.WatchAgentPods(s.ctx, agent)
-		s.wants(refused(s, a, err), codes.NotFound, "session %q not found", agent.GetSessionId())
+	{"agent's session", func(f *fixture) {
+		agent := f.arriveAgent(f.modernAgent("web", 0))
+		a, err := f.client.WatchAgentPods(f.ctx, agent)
+		f.wantStatus(firstRecvErr(f, a, err), codes.NotFound, "session %q not found", agent.GetSessionId())
 	}},
-	{"all that is to know of a pod", func(s *site) {
-		agent := s.newerAgent("web", 0)
-		s.arriveAgent(agent)
-		s.arriveAgent(s.olderAgent("web", 1))
-		watch, err := s.client.WatchAgentPods(s.ctx, s.arrive())
-		s.must(err)
-		m := recv(s, watch)
+	{"pod fields", func(f *fixture) {
+		agent := f.modernAgent("web", 0)
+		f.arriveAgent(agent)
+		f.arriveAgent(f.legacyAgent("web", 1))
+		watch, err := f.client.WatchAgentPods(f.ctx, f.arrive())
+		f.must(err)
+		m := recv(f, watch)
 		slices.SortFunc(m.Agents, func(a, b *manager.AgentPodInfo) int { return strings.Compare(a.GetPodName(), b.GetPodName()) })
 		ip := netip.MustParseAddr(podIP("web", 0)).As4()
 		ip1 := netip.MustParseAddr(podIP("web", 1)).As4()
-		same(s, []*manager.AgentPodInfo{
-			{PodName: podName("web", 0), Namespace: s.ns, PodIp: ip[:], ApiPort: 9999, WorkloadName: "web", PodId: agent.GetPodUid()},
-			{PodName: podName("web", 1), Namespace: s.ns, PodIp: ip1[:], ApiPort: 9999, WorkloadName: "web"},
+		wantEqual(f, []*manager.AgentPodInfo{
+			{PodName: podName("web", 0), Namespace: f.ns, PodIp: ip[:], ApiPort: 9999, WorkloadName: "web", PodId: agent.GetPodUid()},
+			{PodName: podName("web", 1), Namespace: f.ns, PodIp: ip1[:], ApiPort: 9999, WorkloadName: "web"},
 		}, m.GetAgents())
 	}},
-	{"intercepted by the asking client only, and not any more", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		bob := s.as(s.user("bob"))
-		own, err := s.client.WatchAgentPods(s.ctx, sc.sess)
-		s.must(err)
-		recv(s, own)
-		s.create(sc.sess, s.spec("one", "web"))
-		until(s, own, "intercepted", func(m *manager.AgentPodInfoSnapshot) bool { return m.GetAgents()[0].GetIntercepted() })
-		theirs, err := bob.WatchAgentPods(s.ctx, s.arriveAs(bob, s.user("bob")))
-		s.must(err)
-		if m := recv(s, theirs); len(m.GetAgents()) != 1 || m.GetAgents()[0].GetIntercepted() {
-			s.Errorf("bob sees %v", m)
+	{"Intercepted reflects only the caller's intercepts", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		bob := f.clientAs(f.user("bob"))
+		own, err := f.client.WatchAgentPods(f.ctx, p.sess)
+		f.must(err)
+		recv(f, own)
+		f.create(p.sess, f.spec("one", "web"))
+		recvUntil(f, own, "intercepted", func(m *manager.AgentPodInfoSnapshot) bool { return m.GetAgents()[0].GetIntercepted() })
+		otherWatch, err := bob.WatchAgentPods(f.ctx, f.arriveAs(bob, f.user("bob")))
+		f.must(err)
+		if m := recv(f, otherWatch); len(m.GetAgents()) != 1 || m.GetAgents()[0].GetIntercepted() {
+			f.Errorf("bob's snapshot = %v, want one pod that is not intercepted", m)
 		}
-		_, err = s.client.RemoveIntercept(s.ctx, &manager.RemoveInterceptRequest2{Session: sc.sess, Name: "one"})
-		s.must(err)
-		until(s, own, "not intercepted", func(m *manager.AgentPodInfoSnapshot) bool { return !m.GetAgents()[0].GetIntercepted() })
+		_, err = f.client.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: p.sess, Name: "one"})
+		f.must(err)
+		recvUntil(f, own, "not intercepted", func(m *manager.AgentPodInfoSnapshot) bool { return !m.GetAgents()[0].GetIntercepted() })
 	}},
-	{"deltas: all, then the pod whose state flips, then its removal", func(s *site) {
-		sc := s.scene(s.newerAgent("web", 0))
-		id := sc.agent.GetSessionId()
+	{"deltas report initial state, updates and removals", func(f *fixture) {
+		p := f.newPair(f.modernAgent("web", 0))
+		id := p.agent.GetSessionId()
 		for _, form := range []string{"connected", "listed"} {
 			var next func() *manager.AgentPodInfoDelta
 			if form == "connected" {
-				stream, err := s.client.WatchAgentPodsDelta(s.ctx, sc.sess)
-				s.must(err)
-				next = func() *manager.AgentPodInfoDelta { return recv(s, stream) }
+				stream, err := f.client.WatchAgentPodsDelta(f.ctx, p.sess)
+				f.must(err)
+				next = func() *manager.AgentPodInfoDelta { return recv(f, stream) }
 			} else {
 				// An empty namespace is the connected one.
-				stream, err := s.client.WatchAgentPodsInNamespacesDelta(s.ctx, &manager.AgentsRequest{Session: sc.sess, Namespaces: []string{"", "nowhere"}})
-				s.must(err)
-				next = func() *manager.AgentPodInfoDelta { return recv(s, stream) }
+				stream, err := f.client.WatchAgentPodsInNamespacesDelta(f.ctx, &manager.AgentsRequest{Session: p.sess, Namespaces: []string{"", "nowhere"}})
+				f.must(err)
+				next = func() *manager.AgentPodInfoDelta { return recv(f, stream) }
 			}
 			if m := next(); len(m.GetUpserts()) != 1 || m.GetUpserts()[id].GetIntercepted() {
-				s.Errorf("%s, first: %v", form, m)
+				f.Errorf("%s: unexpected initial delta: %v", form, m)
 			}
-			s.create(sc.sess, s.spec("one", "web"))
+			f.create(p.sess, f.spec("one", "web"))
 			if m := next(); len(m.GetUpserts()) != 1 || !m.GetUpserts()[id].GetIntercepted() {
-				s.Errorf("%s, intercepted: %v", form, m)
+				f.Errorf("%s: unexpected delta after CreateIntercept: %v", form, m)
 			}
-			_, err := s.client.RemoveIntercept(s.ctx, &manager.RemoveInterceptRequest2{Session: sc.sess, Name: "one"})
-			s.must(err)
+			_, err := f.client.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: p.sess, Name: "one"})
+			f.must(err)
 			if m := next(); len(m.GetUpserts()) != 1 || m.GetUpserts()[id].GetIntercepted() {
-				s.Errorf("%s, not intercepted: %v", form, m)
+				f.Errorf("%s: unexpected delta after RemoveIntercept: %v", form, m)
 			}
-			second := s.arriveAgent(s.newerAgent("web", 1))
+			second := f.arriveAgent(f.modernAgent("web", 1))
 			next()
-			_, err = s.node.Depart(s.ctx, second)
-			s.must(err)
+			_, err = f.node.Depart(f.ctx, second)
+			f.must(err)
 			if m := next(); len(m.GetUpserts()) != 0 || !slices.Equal(m.GetRemovals(), []string{second.GetSessionId()}) {
-				s.Errorf("%s, left: %v", form, m)
+				f.Errorf("%s: unexpected delta after Depart: %v", form, m)
 			}
 		}
 	}},
 }
 
-// event finds what a delta says of a workload.
-func event(m *manager.WorkloadEventsDelta, name string) *manager.WorkloadEvent {
+// findEvent returns the event for the named workload, or nil.
+func findEvent(m *manager.WorkloadEventsDelta, name string) *manager.WorkloadEvent {
 	for _, e := range m.GetEvents() {
 		if e.GetWorkload().GetName() == name {
 			return e
@@ -309,108 +309,108 @@ func event(m *manager.WorkloadEventsDelta, name string) *manager.WorkloadEvent {
 	return nil
 }
 
-var watchWorkloadCases = []assertion{
-	{"no session at all", func(s *site) {
-		stream, err := s.client.WatchWorkloads(s.ctx, new(manager.WorkloadEventsRequest))
-		s.wants(refused(s, stream, err), codes.InvalidArgument, "SessionInfo is required")
+var watchWorkloadCases = []testCase{
+	{"missing session", func(f *fixture) {
+		stream, err := f.client.WatchWorkloads(f.ctx, new(manager.WorkloadEventsRequest))
+		f.wantStatus(firstRecvErr(f, stream, err), codes.InvalidArgument, "SessionInfo is required")
 	}},
-	{"an unknown session", func(s *site) {
-		stream, err := s.client.WatchWorkloads(s.ctx, &manager.WorkloadEventsRequest{SessionInfo: nobody("none")})
-		s.wants(refused(s, stream, err), codes.NotFound, `session "none" not found`)
+	{"unknown session", func(f *fixture) {
+		stream, err := f.client.WatchWorkloads(f.ctx, &manager.WorkloadEventsRequest{SessionInfo: sessionWithID("none")})
+		f.wantStatus(firstRecvErr(f, stream, err), codes.NotFound, `session "none" not found`)
 	}},
-	{"everything at first, as added", func(s *site) {
-		for _, ns := range []string{"", s.ns} {
-			stream, err := s.client.WatchWorkloads(s.ctx, &manager.WorkloadEventsRequest{SessionInfo: s.arrive(), Namespace: ns})
-			s.must(err)
-			m := recv(s, stream)
+	{"initial delta adds all workloads", func(f *fixture) {
+		for _, ns := range []string{"", f.ns} {
+			stream, err := f.client.WatchWorkloads(f.ctx, &manager.WorkloadEventsRequest{SessionInfo: f.arrive(), Namespace: ns})
+			f.must(err)
+			m := recv(f, stream)
 			if len(m.GetEvents()) != len(workloads) {
-				s.Fatalf("%d workloads", len(m.GetEvents()))
+				f.Fatalf("got %d events, want one per workload", len(m.GetEvents()))
 			}
 			for name := range workloads {
-				w := event(m, name)
+				w := findEvent(m, name)
 				if w.GetType() != manager.WorkloadEvent_ADDED_UNSPECIFIED || w.GetWorkload().GetKind() != manager.WorkloadInfo_DEPLOYMENT ||
-					w.GetWorkload().GetNamespace() != s.ns || w.GetWorkload().GetState() != manager.WorkloadInfo_AVAILABLE ||
+					w.GetWorkload().GetNamespace() != f.ns || w.GetWorkload().GetState() != manager.WorkloadInfo_AVAILABLE ||
 					w.GetWorkload().GetAgentState() != manager.WorkloadInfo_NO_AGENT_UNSPECIFIED {
-					s.Errorf("%s: %v", name, w)
+					f.Errorf("%s: %v", name, w)
 				}
 			}
 		}
 	}},
-	{"the state of the agent: none, INSTALLED, INTERCEPTED with its clients, and back", func(s *site) {
-		sess := s.arrive()
-		s.present(s.client, sess)
-		stream, err := s.client.WatchWorkloads(s.ctx, &manager.WorkloadEventsRequest{SessionInfo: sess})
-		s.must(err)
-		recv(s, stream)
+	{"agent state transitions", func(f *fixture) {
+		sess := f.arrive()
+		f.watchDial(f.client, sess)
+		stream, err := f.client.WatchWorkloads(f.ctx, &manager.WorkloadEventsRequest{SessionInfo: sess})
+		f.must(err)
+		recv(f, stream)
 		next := func(want manager.WorkloadInfo_AgentState) *manager.WorkloadEvent {
-			s.Helper()
-			m := until(s, stream, want.String(), func(m *manager.WorkloadEventsDelta) bool {
-				e := event(m, "web")
+			f.Helper()
+			m := recvUntil(f, stream, want.String(), func(m *manager.WorkloadEventsDelta) bool {
+				e := findEvent(m, "web")
 				return e != nil && e.GetWorkload().GetAgentState() == want
 			})
 			if m.GetSince() == nil {
-				s.Error("no time of the delta before")
+				f.Error("Since is not set")
 			}
-			e := event(m, "web")
+			e := findEvent(m, "web")
 			if e.GetType() != manager.WorkloadEvent_MODIFIED {
-				s.Errorf("%s", e.GetType())
+				f.Errorf("unexpected event type: %s", e.GetType())
 			}
 			return e
 		}
-		agent := s.arriveAgent(s.newerAgent("web", 0))
+		agent := f.arriveAgent(f.modernAgent("web", 0))
 		next(manager.WorkloadInfo_INSTALLED)
-		made := s.create(sess, s.spec("one", "web"))
-		s.approve(agent, made.GetId(), podIP("web", 0))
+		created := f.create(sess, f.spec("one", "web"))
+		f.approve(agent, created.GetId(), podIP("web", 0))
 		if e := next(manager.WorkloadInfo_INTERCEPTED); len(e.GetWorkload().GetInterceptClients()) != 1 ||
-			e.GetWorkload().GetInterceptClients()[0].GetClient() != s.user("alice") {
-			s.Errorf("clients %v", e.GetWorkload().GetInterceptClients())
+			e.GetWorkload().GetInterceptClients()[0].GetClient() != f.user("alice") {
+			f.Errorf("intercept clients = %v, want only alice", e.GetWorkload().GetInterceptClients())
 		}
-		_, err = s.client.RemoveIntercept(s.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: "one"})
-		s.must(err)
+		_, err = f.client.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: "one"})
+		f.must(err)
 		next(manager.WorkloadInfo_INSTALLED)
-		_, err = s.node.Depart(s.ctx, agent)
-		s.must(err)
+		_, err = f.node.Depart(f.ctx, agent)
+		f.must(err)
 		next(manager.WorkloadInfo_NO_AGENT_UNSPECIFIED)
 	}},
 }
 
-var watchNetworkCases = []assertion{
-	{"an unknown session", func(s *site) {
-		stream, err := s.client.WatchClusterInfo(s.ctx, nobody("none"))
-		s.wants(refused(s, stream, err), codes.NotFound, `session "none" not found`)
+var watchNetworkCases = []testCase{
+	{"unknown session", func(f *fixture) {
+		stream, err := f.client.WatchClusterInfo(f.ctx, sessionWithID("none"))
+		f.wantStatus(firstRecvErr(f, stream, err), codes.NotFound, `session "none" not found`)
 	}},
-	{"a change of the network is told", func(s *site) {
-		s.w.network.Lock() // all cases have one network
-		defer s.w.network.Unlock()
-		stream, err := s.client.WatchClusterInfo(s.ctx, s.arrive())
-		s.must(err)
-		recv(s, stream)
-		never := netip.AddrFrom4([4]byte{192, 0, 2, byte(outward.Add(1))})
-		op := operatorsvc.NewOperatorClient(s.w.conn(s, s.at, pki.RoleOperator, s.user("operator")))
-		_, err = op.PutConfig(s.ctx, &operatorv1.PutConfigRequest{
+	{"configuration changes are streamed", func(f *fixture) {
+		f.suite.network.Lock()
+		defer f.suite.network.Unlock()
+		stream, err := f.client.WatchClusterInfo(f.ctx, f.arrive())
+		f.must(err)
+		recv(f, stream)
+		never := netip.AddrFrom4([4]byte{192, 0, 2, byte(addrSeq.Add(1))})
+		op := operatorsvc.NewOperatorClient(f.suite.conn(f, f.server, pki.RoleOperator, f.user("operator")))
+		_, err = op.PutConfig(f.ctx, &operatorv1.PutConfigRequest{
 			Key: "telepresence/cluster.yaml", Value: []byte(routedNetwork + "neverProxy: [" + never.String() + "/32]\n"),
 		})
-		s.must(err)
-		for told := false; !told; {
-			told = slices.ContainsFunc(recv(s, stream).GetRouting().GetNeverProxySubnets(), func(n *manager.IPNet) bool {
+		f.must(err)
+		for found := false; !found; {
+			found = slices.ContainsFunc(recv(f, stream).GetRouting().GetNeverProxySubnets(), func(n *manager.IPNet) bool {
 				return bytes.Equal(n.GetIp(), never.AsSlice()) && n.GetMask() == 32
 			})
 		}
 	}},
-	{"both generations learn domain and subnets at once", func(s *site) {
-		for _, sess := range []*manager.SessionInfo{nobody(""), s.arrive()} {
-			stream, err := s.client.WatchClusterInfo(s.ctx, sess)
-			s.must(err)
-			m := recv(s, stream)
+	{"initial message has legacy and modern fields", func(f *fixture) {
+		for _, sess := range []*manager.SessionInfo{sessionWithID(""), f.arrive()} {
+			stream, err := f.client.WatchClusterInfo(f.ctx, sess)
+			f.must(err)
+			m := recv(f, stream)
 			if d := m.GetDns().GetClusterDomain(); !strings.HasSuffix(d, ".") || d != m.GetClusterDomain() {
-				s.Errorf("domains %q and %q", d, m.GetClusterDomain())
+				f.Errorf("cluster domains = %q, %q; want equal and fully qualified", d, m.GetClusterDomain())
 			}
 			want := netip.MustParsePrefix(podIP("web", 0) + "/24").Masked().Addr().As4()
 			if !slices.ContainsFunc(m.GetPodSubnets(), func(n *manager.IPNet) bool { return bytes.Equal(n.GetIp(), want[:]) && n.GetMask() == 24 }) {
-				s.Errorf("pod subnets %v", m.GetPodSubnets())
+				f.Errorf("pod subnets = %v, want the web pods' /24 included", m.GetPodSubnets())
 			}
 			if m.GetRouting() == nil || len(m.GetManagerPodIp()) != 4 || m.GetManagerPodPort() == 0 {
-				s.Errorf("routing %v, manager %v:%d", m.GetRouting(), m.GetManagerPodIp(), m.GetManagerPodPort())
+				f.Errorf("routing = %v, manager = %v:%d; want all set", m.GetRouting(), m.GetManagerPodIp(), m.GetManagerPodPort())
 			}
 		}
 	}},

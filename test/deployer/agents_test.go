@@ -34,7 +34,7 @@ func TestStockAgents(t *testing.T) {
 	f.registerNode(1, "worker", "boot", nil)
 	native := &peersim.ModuleAgent{Node: "worker", Replaces: true}
 	f.runAgent(native, f.Conn(f.Servers[1], pki.RoleNode, "worker"))
-	stock := &peersim.ModuleAgent{Node: "worker", Behaviour: compile}
+	stock := &peersim.ModuleAgent{Node: "worker", Behavior: compile}
 	kill, _ := f.runAgent(stock, f.dialCompat(0))
 	f.waitForInstances(name, map[string]string{"compat:worker": "RUNNING", "worker": "RUNNING"})
 	runs := func(text string) {
@@ -177,7 +177,7 @@ func TestAgentProtocolErrors(t *testing.T) {
 // module is still rolled back before the first wave.
 func TestStockAgentsSkipPreflight(t *testing.T) {
 	f := newFixture(t, 1)
-	agent := &peersim.ModuleAgent{Node: "n", Behaviour: compile}
+	agent := &peersim.ModuleAgent{Node: "n", Behavior: compile}
 	f.runAgent(agent, f.dialCompat(0))
 	wait.Until(t, "node is registered", func() bool {
 		nodes, err := f.operator().ListNodes(f.ctx, new(operatorv1.ListNodesRequest))

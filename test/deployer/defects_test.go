@@ -41,7 +41,7 @@ func (f *fixture) startFleet(behavior func(*deployer.DeployModuleReq) peersim.An
 	conn := f.dialCompat(0)
 	var kills []func()
 	for i := range fleetSize {
-		a := &peersim.ModuleAgent{Node: fmt.Sprint("n", i), Behaviour: behavior}
+		a := &peersim.ModuleAgent{Node: fmt.Sprint("n", i), Behavior: behavior}
 		k, _ := f.runAgent(a, conn)
 		agents, kills = append(agents, a), append(kills, k)
 	}
@@ -136,7 +136,7 @@ func TestFastResponsesAreRecorded(t *testing.T) {
 
 func TestDeadAgentsBlockNothing(t *testing.T) {
 	f := newFixture(t, 1)
-	agent := &peersim.ModuleAgent{Node: "n", Behaviour: func(*deployer.DeployModuleReq) peersim.Answer { return peersim.Answer{Dies: true} }}
+	agent := &peersim.ModuleAgent{Node: "n", Behavior: func(*deployer.DeployModuleReq) peersim.Answer { return peersim.Answer{Dies: true} }}
 	name := f.deploy(tricorderBundle(t, "int first;"))
 	_, died := f.runAgent(agent, f.dialCompat(0))
 	<-died
@@ -167,7 +167,7 @@ func TestFailureReasonIsRecorded(t *testing.T) {
 	f := newFixture(t, 1)
 	const reason = "line 7: no such probe"
 	name := f.deploy(tricorderBundle(t, "int x;"))
-	f.runAgent(&peersim.ModuleAgent{Node: "n", Behaviour: func(*deployer.DeployModuleReq) peersim.Answer {
+	f.runAgent(&peersim.ModuleAgent{Node: "n", Behavior: func(*deployer.DeployModuleReq) peersim.Answer {
 		return peersim.Answer{Failure: reason}
 	}}, f.dialCompat(0))
 	f.waitForInstances(name, map[string]string{"compat:n": "FAILED " + reason})
@@ -181,7 +181,7 @@ func TestFailureReasonIsRecorded(t *testing.T) {
 func TestDeleteRequiresConfirmedUndeploy(t *testing.T) {
 	f := newFixture(t, 1)
 	gone := make(chan struct{})
-	f.runAgent(&peersim.ModuleAgent{Node: "n", Behaviour: func(req *deployer.DeployModuleReq) peersim.Answer {
+	f.runAgent(&peersim.ModuleAgent{Node: "n", Behavior: func(req *deployer.DeployModuleReq) peersim.Answer {
 		if req.GetDeploy() == deployer.DeployModuleReq_UNDEPLOY {
 			<-gone
 		}

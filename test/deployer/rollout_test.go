@@ -14,7 +14,7 @@ import (
 // runNode registers a trivet node and starts its module agent.
 func (f *fixture) runNode(name string, behavior func(*deployer.DeployModuleReq) peersim.Answer) (agent *peersim.ModuleAgent, kill func()) {
 	f.registerNode(0, name, "boot", nil)
-	agent = &peersim.ModuleAgent{Node: name, Replaces: true, Behaviour: behavior}
+	agent = &peersim.ModuleAgent{Node: name, Replaces: true, Behavior: behavior}
 	kill, _ = f.runAgent(agent, f.Conn(f.Servers[0], pki.RoleNode, name))
 	return agent, kill
 }

@@ -2,6 +2,7 @@ package netsim_test
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"trivet/internal/netns"
 	"trivet/internal/netns/netnstest"
 	"trivet/test/netsim"
+	"trivet/test/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -93,17 +95,15 @@ func flush(t *testing.T, from *net.UDPConn, marker *netsim.Host) {
 // waitCounters waits until the counters of a pair satisfy ok and returns them.
 func waitCounters(t *testing.T, n *netsim.Network, from, to string, ok func(netsim.Counters) bool) netsim.Counters {
 	t.Helper()
-	deadline := time.Now().Add(timeout)
-	for {
-		c := n.Counters()[netsim.Pair{From: from, To: to}]
-		if ok(c) {
-			return c
+	var c netsim.Counters
+	pair := netsim.Pair{From: from, To: to}
+	wait.For(t, timeout, "counters of "+pair.String(), func() error {
+		if c = n.Counters()[pair]; !ok(c) {
+			return fmt.Errorf("got %+v", c)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%s>%s: %+v", from, to, c)
-		}
-		time.Sleep(time.Millisecond)
-	}
+		return nil
+	})
+	return c
 }
 
 func TestTCPBetweenHosts(t *testing.T) {
@@ -235,7 +235,7 @@ func TestCutDropsQueuedPackets(t *testing.T) {
 	}
 	got := waitCounters(t, n, "a", "b", func(c netsim.Counters) bool { return c.Cut == 1 })
 	if got.Packets != 0 {
-		t.Errorf("%+v", got)
+		t.Errorf("counters = %+v, want no delivered packets", got)
 	}
 }
 

@@ -14,70 +14,69 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// user is what clients of both generations have: a session, what they know of
-// their intercepts, and what a user may ask for.
-type user struct {
+// baseClient holds the session state and user operations common to both clients.
+type baseClient struct {
 	*peer
 
 	mu         sync.Mutex
-	session    *manager.SessionInfo     // guarded by mu; nil while there is none
-	manager    managersvc.ManagerClient // guarded by mu; of the session
+	session    *manager.SessionInfo     // guarded by mu; nil while disconnected
+	manager    managersvc.ManagerClient // guarded by mu
 	intercepts []*manager.InterceptInfo // guarded by mu
 }
 
-// ErrNoSession: the client is not connected.
-var ErrNoSession = errors.New("the client has no session")
+// ErrNoSession is returned when the client is not connected.
+var ErrNoSession = errors.New("client has no session")
 
-func (u *user) enter(s *manager.SessionInfo, m managersvc.ManagerClient) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.session, u.manager, u.intercepts = s, m, nil
+func (c *baseClient) setSession(s *manager.SessionInfo, m managersvc.ManagerClient) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.session, c.manager, c.intercepts = s, m, nil
 }
 
-func (u *user) know(s *manager.SessionInfo, list []*manager.InterceptInfo) {
-	u.mu.Lock()
-	u.intercepts = slices.Clone(list)
-	u.mu.Unlock()
-	u.add(Event{Kind: Snapshot, Session: s.GetSessionId(), Subject: summary(list)})
+func (c *baseClient) setIntercepts(s *manager.SessionInfo, list []*manager.InterceptInfo) {
+	c.mu.Lock()
+	c.intercepts = slices.Clone(list)
+	c.mu.Unlock()
+	c.add(Event{Kind: Snapshot, Session: s.GetSessionId(), Subject: summary(list)})
 }
 
-// Session is the client's session, nil while it has none.
-func (u *user) Session() *manager.SessionInfo {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	return u.session
+// Session returns the current session, or nil if there is none.
+func (c *baseClient) Session() *manager.SessionInfo {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.session
 }
 
-// Intercepts lists the client's own as it knows them.
-func (u *user) Intercepts() []*manager.InterceptInfo {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	return slices.Clone(u.intercepts)
+// Intercepts returns the client's latest view of its intercepts.
+func (c *baseClient) Intercepts() []*manager.InterceptInfo {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.intercepts)
 }
 
-// Manager is the manager as the session reaches it.
-func (u *user) Manager() (managersvc.ManagerClient, *manager.SessionInfo, error) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.session == nil {
+// Manager returns the current manager client and session, or [ErrNoSession].
+func (c *baseClient) Manager() (managersvc.ManagerClient, *manager.SessionInfo, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.session == nil {
 		return nil, nil, ErrNoSession
 	}
-	return u.manager, u.session, nil
+	return c.manager, c.session, nil
 }
 
-// fill completes a spec with what PrepareIntercept found.
-func fill(spec *manager.InterceptSpec, p *manager.PreparedIntercept) {
+// applyPrepared copies the result of PrepareIntercept into spec.
+func applyPrepared(spec *manager.InterceptSpec, p *manager.PreparedIntercept) {
 	spec.Namespace, spec.WorkloadKind = p.GetNamespace(), p.GetWorkloadKind()
 	spec.ServiceName, spec.ServiceUid, spec.ServicePortName, spec.ServicePort = p.GetServiceName(), p.GetServiceUid(), p.GetServicePortName(), p.GetServicePort()
 	spec.Protocol, spec.ContainerName, spec.ContainerPort = p.GetProtocol(), p.GetContainerName(), p.GetContainerPort()
 	spec.PodPorts, spec.ServiceIps = p.GetPodPorts(), p.GetServiceIps()
 }
 
-// Intercept prepares and creates an intercept, as a user does, and waits until
-// its state is known: an error unless it is ACTIVE. The spec is completed with
-// what PrepareIntercept found.
-func (u *user) Intercept(ctx context.Context, spec *manager.InterceptSpec) (*manager.InterceptInfo, error) {
-	m, s, err := u.Manager()
+// Intercept prepares and creates an intercept and waits for it to leave WAITING. It
+// returns an error unless the intercept becomes ACTIVE. It updates spec with the
+// result of PrepareIntercept.
+func (c *baseClient) Intercept(ctx context.Context, spec *manager.InterceptSpec) (*manager.InterceptInfo, error) {
+	m, s, err := c.Manager()
 	if err != nil {
 		return nil, err
 	}
@@ -89,24 +88,24 @@ func (u *user) Intercept(ctx context.Context, spec *manager.InterceptSpec) (*man
 	if p.GetError() != "" {
 		return nil, errors.New(p.GetError())
 	}
-	fill(spec, p)
-	mark := u.Mark()
-	made, err := m.CreateIntercept(ctx, req)
+	applyPrepared(spec, p)
+	mark := c.Mark()
+	created, err := m.CreateIntercept(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	settled := made
+	settled := created
 	seen := func(Event) bool {
-		for _, i := range u.Intercepts() {
-			if i.GetId() == made.GetId() && i.GetDisposition() != manager.InterceptDispositionType_WAITING {
+		for _, i := range c.Intercepts() {
+			if i.GetId() == created.GetId() && i.GetDisposition() != manager.InterceptDispositionType_WAITING {
 				settled = i
 				return true
 			}
 		}
 		return false
 	}
-	if _, _, err := u.Wait(ctx, mark, seen); err != nil {
-		return made, fmt.Errorf("intercept %s stays %s: %w", made.GetId(), made.GetDisposition(), err)
+	if _, _, err := c.Wait(ctx, mark, seen); err != nil {
+		return created, fmt.Errorf("intercept %s is still %s: %w", created.GetId(), created.GetDisposition(), err)
 	}
 	if settled.GetDisposition() != manager.InterceptDispositionType_ACTIVE {
 		return settled, fmt.Errorf("intercept %s is %s: %s", settled.GetId(), settled.GetDisposition(), settled.GetMessage())
@@ -115,8 +114,8 @@ func (u *user) Intercept(ctx context.Context, spec *manager.InterceptSpec) (*man
 }
 
 // Remove removes an intercept by name.
-func (u *user) Remove(ctx context.Context, name string) error {
-	m, s, err := u.Manager()
+func (c *baseClient) Remove(ctx context.Context, name string) error {
+	m, s, err := c.Manager()
 	if err != nil {
 		return err
 	}
@@ -124,12 +123,11 @@ func (u *user) Remove(ctx context.Context, name string) error {
 	return err
 }
 
-// learn asks what a client asks for after its session began. Only one answer
-// can spoil it.
-func learn(ctx context.Context, m managersvc.ManagerClient, s *manager.SessionInfo) error {
+// fetchConfig makes the calls that a stock client makes after it arrives.
+func fetchConfig(ctx context.Context, m managersvc.ManagerClient, s *manager.SessionInfo) error {
 	if _, err := m.GetKnownWorkloadKinds(ctx, s); err != nil && code(err) != codes.Unimplemented {
 		return fmt.Errorf("GetKnownWorkloadKinds: %w", err)
 	}
-	_, _ = m.GetClientConfig(ctx, new(emptypb.Empty)) // an error is only noted
+	_, _ = m.GetClientConfig(ctx, new(emptypb.Empty)) // the stock client only logs this error
 	return nil
 }

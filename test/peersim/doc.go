@@ -1,31 +1,25 @@
-// Package peersim plays the published peers, foremost those of telepresence.manager.Manager:
-// agents and clients of the older generation (2024) and of the newer one, made
-// from the published contract alone. It shares no code with what this project
-// serves or runs, so that an error in one is not repeated in the other.
+// Package peersim simulates stock Telepresence agents and clients and stock
+// Tricorder agents. It is written from the upstream contracts and deliberately
+// shares no code with the product, so that the two cannot share a bug.
 //
-// A peer does what its stock counterpart does on its own: it arrives, keeps
-// itself alive, opens its watches, reviews intercepts, answers dial requests and
-// name questions, and tears itself down or comes back, each on the answers that
-// make the stock one do so. What a user makes a stock peer do, a test calls.
+// Legacy peers behave like Telepresence 2.20, and modern peers like 2.28 to 2.30.
+// Each arrives, sends keepalives, opens watches and handles requests on its own.
+// Tests call methods for the actions of a user. The peers recover from errors as
+// their stock counterparts do:
+//   - [LegacyAgent] ends its session on an RPC or stream error, departs, and
+//     arrives again on a later tick. It does not reopen a dial, DNS or log level
+//     stream that ended cleanly.
+//   - [ModernAgent] never abandons its session. It reopens a broken watch after
+//     calling ReconnectAgent.
+//   - [LegacyClient] departs when a keepalive returns NotFound or Unavailable. If
+//     Depart also fails, it tries to reuse the session.
+//   - [ModernClient] redials and calls ReconnectClient when a keepalive fails.
 //
-//   - [OlderAgent]: any error of a call or stream ends its session; it departs
-//     and arrives again on a later tick. A clean end of its dial, name or log
-//     level stream leaves that function dead.
-//   - [NewerAgent]: nothing ends its session; a broken watch is opened again
-//     after ReconnectAgent.
-//   - [OlderClient]: NotFound or Unavailable to a keepalive ends its session,
-//     with a Depart that deletes it if it gets through; the session of a Depart
-//     that did not is tried again.
-//   - [NewerClient]: a keepalive that fails makes it dial again and call
-//     ReconnectClient.
+// [ModuleAgent] simulates a Tricorder agent.
 //
-// [ModuleAgent] plays the published agents of tricorder.deployer.servicepb, which run modules.
-//
-// A peer belongs to who started it, lives until its context ends, Close or Kill,
-// and has no goroutine left after the latter two. It keeps a bounded record of what it
-// saw, on which tests wait. What it takes in is bounded: one dial stream is worked
-// off by at most Limits.Tunnels tunnels at a time, and what is beyond is refused
-// and counted by the record. A peer costs two to seven goroutines beside those
-// that gRPC has for its streams, so that thousands fit into a process; many may
-// share a connection (see [Shared]).
+// A Telepresence peer runs until its context is canceled or Close or Kill is
+// called; both methods wait for its goroutines. Tests wait on the peer's bounded
+// [EventLog]. Dial requests beyond Limits.Tunnels are dropped and logged as
+// [DialDropped]. A peer uses two to seven goroutines besides those of gRPC, so one
+// process can run thousands, optionally over a [Shared] connection.
 package peersim

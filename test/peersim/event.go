@@ -7,57 +7,61 @@ import (
 	"time"
 )
 
-// Kind says what a peer saw or did.
+// Kind is the type of an [Event].
 type Kind string
 
-// The kinds of events. Subject and Err of an event are as said here.
+// Event kinds.
 const (
-	// Arrived: a session began; Session is its id.
+	// Arrived means that a new session began.
 	Arrived Kind = "arrived"
-	// Reused: a client went on with a session that it remembered.
+	// Reused means that a client resumed its cached session.
 	Reused Kind = "reused"
-	// Ready: all watches are open and the first intercepts are known.
+	// Ready means that the watches are started and the first intercept list has
+	// arrived.
 	Ready Kind = "ready"
-	// Remained: a keepalive was answered; Err if not with OK.
+	// Remained means that Remain returned Err.
 	Remained Kind = "remained"
-	// Snapshot: the intercepts that the peer knows changed; Subject lists them.
+	// Snapshot means that the peer's intercepts changed. Subject lists them.
 	Snapshot Kind = "snapshot"
-	// Dropped: the peer let go of all intercepts, as if none were left.
+	// Dropped means that the peer discarded all its intercepts.
 	Dropped Kind = "dropped"
-	// Reviewed: an agent gave its verdict on the intercept Subject.
+	// Reviewed means that an agent reviewed the intercept with ID Subject.
 	Reviewed Kind = "reviewed"
-	// Reached: a client is connected to the agent at the address Subject.
-	Reached Kind = "reached"
-	// Asked: a dial request came; Subject is the connection.
-	Asked Kind = "asked"
-	// Refused: a dial request was not worked off, for too many are; Subject is
-	// the connection.
-	Refused Kind = "refused"
-	// Tunnelled: a tunnel that answered a dial request is over.
-	Tunnelled Kind = "tunnelled"
-	// Resolved: an agent answered a question; Subject is the name.
+	// AgentConnected means that a client connected to the agent at address Subject.
+	AgentConnected Kind = "agent connected"
+	// DialRequested means that a dial request arrived for the connection Subject.
+	DialRequested Kind = "dial requested"
+	// DialDropped means that the dial request for the connection Subject exceeded
+	// Limits.Tunnels.
+	DialDropped Kind = "dial dropped"
+	// TunnelClosed means that the tunnel opened for a dial request ended.
+	TunnelClosed Kind = "tunnel closed"
+	// Resolved means that an agent answered a DNS query for the name Subject.
 	Resolved Kind = "resolved"
-	// Level: an agent was told a log level, Subject.
+	// Level means that an agent received the log level Subject.
 	Level Kind = "level"
-	// Pods: a client's list of pods changed; Subject counts them.
+	// Pods means that a client's agent pods changed. Subject lists them.
 	Pods Kind = "pods"
-	// Network: a client was told about the network.
+	// Network means that a client received a ClusterInfo.
 	Network Kind = "network"
-	// Broken: the stream of the rpc Subject ended; nil Err means OK.
+	// Broken means that the stream of the RPC Subject ended with Err, which may be
+	// nil.
 	Broken Kind = "broken"
-	// Dead: the function of the rpc Subject is off for the rest of the session.
-	Dead Kind = "dead"
-	// Reconnected: ReconnectAgent or ReconnectClient was answered.
+	// WatchStopped means that the peer will not reopen the RPC Subject in this
+	// session.
+	WatchStopped Kind = "watch stopped"
+	// Reconnected means that ReconnectAgent or ReconnectClient returned Err.
 	Reconnected Kind = "reconnected"
-	// Failed: an attempt to begin a session failed at the rpc Subject.
+	// Failed means that an attempt to start a session failed at the step Subject.
 	Failed Kind = "failed"
-	// Departed: Depart was called; Err is its answer.
+	// Departed means that Depart returned Err.
 	Departed Kind = "departed"
-	// Ended: the peer gave its session up; Err is why, nil when it was told to.
+	// Ended means that the peer abandoned its session. Err is nil if the peer was
+	// stopped.
 	Ended Kind = "ended"
 )
 
-// Event is one thing that a peer saw or did.
+// Event is an entry in a peer's [EventLog].
 type Event struct {
 	At      time.Time
 	Kind    Kind
@@ -77,117 +81,116 @@ func (e Event) String() string {
 	return s
 }
 
-// defaultRecord is how many events a peer keeps.
-const defaultRecord = 256
+// defaultEvents is the default for Limits.Events.
+const defaultEvents = 256
 
-// Record keeps the last events of a peer and the number of all by kind. The
-// oldest go first. It may be used by several goroutines.
-type Record struct {
+// EventLog retains a peer's most recent events and counts all events by kind. It is
+// safe for concurrent use.
+type EventLog struct {
 	limit int
 
 	mu     sync.Mutex
 	events []Event      // guarded by mu; a ring once it is full
-	first  uint64       // guarded by mu; number of the oldest event
+	first  uint64       // guarded by mu; position of the oldest retained event
 	total  uint64       // guarded by mu
 	counts map[Kind]int // guarded by mu
-	// waiters is guarded by mu; each has room for one call to look.
+	// waiters is guarded by mu. Each channel buffers one wakeup.
 	waiters map[chan struct{}]struct{}
 }
 
-func newRecord(limit int) *Record {
+func newEventLog(limit int) *EventLog {
 	if limit <= 0 {
-		limit = defaultRecord
+		limit = defaultEvents
 	}
-	return &Record{limit: limit, counts: make(map[Kind]int), waiters: make(map[chan struct{}]struct{})}
+	return &EventLog{limit: limit, counts: make(map[Kind]int), waiters: make(map[chan struct{}]struct{})}
 }
 
-func (r *Record) add(e Event) {
+func (l *EventLog) add(e Event) {
 	e.At = time.Now()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(r.events) < r.limit {
-		r.events = append(r.events, e)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.events) < l.limit {
+		l.events = append(l.events, e)
 	} else {
-		r.events[r.total%uint64(r.limit)] = e
-		r.first++
+		l.events[l.total%uint64(l.limit)] = e
+		l.first++
 	}
-	r.total++
-	r.counts[e.Kind]++
-	for w := range r.waiters {
+	l.total++
+	l.counts[e.Kind]++
+	for w := range l.waiters {
 		select {
 		case w <- struct{}{}:
-		default: // it has not looked since the last one
+		default: // a wakeup is already pending
 		}
 	}
 }
 
-// Count is how many events of a kind there were, those that are gone too.
-func (r *Record) Count(k Kind) int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.counts[k]
+// Count returns the number of events of kind k, including evicted ones.
+func (l *EventLog) Count(k Kind) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.counts[k]
 }
 
-// Mark is the place in the record after the newest event.
-func (r *Record) Mark() uint64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.total
+// Mark returns the position of the next event, for use with Since and Wait.
+func (l *EventLog) Mark() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.total
 }
 
-// Lost is how many events are not kept any more.
-func (r *Record) Lost() uint64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.first
+// Lost returns the number of evicted events.
+func (l *EventLog) Lost() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.first
 }
 
-// Since lists the events from a mark on, as far as they are kept.
-func (r *Record) Since(mark uint64) []Event {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// Since returns the retained events at or after mark.
+func (l *EventLog) Since(mark uint64) []Event {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	var out []Event
-	for n := max(mark, r.first); n < r.total; n++ {
-		out = append(out, r.events[n%uint64(r.limit)])
+	for n := max(mark, l.first); n < l.total; n++ {
+		out = append(out, l.events[n%uint64(l.limit)])
 	}
 	return out
 }
 
-// Wait returns the first event from mark on for which is holds, and the mark
-// after it. Events that are not kept any more are passed over. An error says
-// that ctx ended first.
-func (r *Record) Wait(ctx context.Context, mark uint64, is func(Event) bool) (Event, uint64, error) {
+// Wait blocks until a retained event at or after mark satisfies match, and returns
+// the event and the following position. It fails only if ctx is done first.
+func (l *EventLog) Wait(ctx context.Context, mark uint64, match func(Event) bool) (Event, uint64, error) {
 	w := make(chan struct{}, 1)
-	r.mu.Lock()
-	r.waiters[w] = struct{}{}
-	r.mu.Unlock()
+	l.mu.Lock()
+	l.waiters[w] = struct{}{}
+	l.mu.Unlock()
 	defer func() {
-		r.mu.Lock()
-		delete(r.waiters, w)
-		r.mu.Unlock()
+		l.mu.Lock()
+		delete(l.waiters, w)
+		l.mu.Unlock()
 	}()
 	for {
-		r.mu.Lock()
-		mark = max(mark, r.first)
-		for ; mark < r.total; mark++ {
-			if e := r.events[mark%uint64(r.limit)]; is(e) {
-				r.mu.Unlock()
+		l.mu.Lock()
+		mark = max(mark, l.first)
+		for ; mark < l.total; mark++ {
+			if e := l.events[mark%uint64(l.limit)]; match(e) {
+				l.mu.Unlock()
 				return e, mark + 1, nil
 			}
 		}
-		r.mu.Unlock()
+		l.mu.Unlock()
 		select {
 		case <-w:
 		case <-ctx.Done():
-			return Event{}, mark, fmt.Errorf("wait for an event of a peer: %w", ctx.Err())
+			return Event{}, mark, fmt.Errorf("wait for peer event: %w", ctx.Err())
 		}
 	}
 }
 
-// Is matches events of a kind.
+// Is returns a matcher for events of kind k.
 func Is(k Kind) func(Event) bool { return func(e Event) bool { return e.Kind == k } }
 
-// About matches events of a kind with a subject.
+// About returns a matcher for events with the given kind and subject.
 func About(k Kind, subject string) func(Event) bool {
 	return func(e Event) bool { return e.Kind == k && e.Subject == subject }
 }

@@ -11,7 +11,7 @@ import (
 // Code is the first byte of a tunnel message.
 type Code byte
 
-// The codes of the contract.
+// Message codes of the Telepresence tunnel protocol.
 const (
 	Normal     Code = 0
 	StreamInfo Code = 1
@@ -24,10 +24,10 @@ const (
 	Session    Code = 8
 )
 
-// tunnelVersion is what both generations say.
+// tunnelVersion is the protocol version that both legacy and modern peers send.
 const tunnelVersion = 2
 
-// Protocols of a connection.
+// IP protocol numbers for Conn.Protocol.
 const (
 	TCP = 6
 	UDP = 17
@@ -39,17 +39,17 @@ type Frame struct {
 	Body []byte
 }
 
-// payload is the frame as TunnelMessage carries it.
+// payload encodes f for a TunnelMessage.
 func (f Frame) payload() []byte { return append([]byte{byte(f.Code)}, f.Body...) }
 
 func parseFrame(payload []byte) (Frame, error) {
 	if len(payload) == 0 {
-		return Frame{}, errors.New("a tunnel message without a code")
+		return Frame{}, errors.New("empty tunnel message")
 	}
 	return Frame{Code: Code(payload[0]), Body: payload[1:]}, nil
 }
 
-// Info is what the opener of a tunnel says first.
+// Info is the handshake message that opens a tunnel.
 type Info struct {
 	Version              uint64
 	Latency, DialTimeout time.Duration
@@ -57,7 +57,7 @@ type Info struct {
 	Session              string
 }
 
-// Frame writes the message.
+// Frame encodes i as a StreamInfo frame.
 func (i Info) Frame() Frame {
 	b := binary.AppendUvarint(nil, i.Version)
 	b = binary.AppendUvarint(b, uint64(i.Latency))
@@ -68,7 +68,7 @@ func (i Info) Frame() Frame {
 	return Frame{StreamInfo, append(b, i.Session...)}
 }
 
-// Conn is a connection as its id describes it.
+// Conn is a decoded connection ID.
 type Conn struct {
 	From, To netip.AddrPort
 	Protocol byte
@@ -79,7 +79,7 @@ func (c Conn) String() string {
 	return fmt.Sprintf("%s %s -> %s", name, c.From, c.To)
 }
 
-// ID is the connection's id: 13 bytes if both addresses are IPv4, else 37.
+// ID encodes c in 13 bytes if both addresses are IPv4, and otherwise in 37.
 func (c Conn) ID() []byte {
 	from, to := c.From.Addr().Unmap(), c.To.Addr().Unmap()
 	var b []byte
@@ -98,7 +98,7 @@ func (c Conn) ID() []byte {
 	return append(b, c.Protocol)
 }
 
-// ParseConn reads a connection's id.
+// ParseConn decodes a connection ID.
 func ParseConn(id []byte) (Conn, error) {
 	n := 0
 	switch len(id) {
@@ -107,7 +107,7 @@ func ParseConn(id []byte) (Conn, error) {
 	case 37:
 		n = 16
 	default:
-		return Conn{}, fmt.Errorf("a connection id of %d bytes, not 13 or 37", len(id))
+		return Conn{}, fmt.Errorf("connection ID has %d bytes, want 13 or 37", len(id))
 	}
 	end := func(b []byte) netip.AddrPort {
 		ip, _ := netip.AddrFromSlice(b[:n]) // 4 or 16 bytes

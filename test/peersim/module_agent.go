@@ -16,27 +16,27 @@ import (
 	"trivet/proto/tricorder/module"
 )
 
-// ErrDied is what Run returns for an agent whose behaviour was to die.
-var ErrDied = errors.New("the agent died while it was asked")
+// ErrDied is returned by [ModuleAgent.Run] after an Answer with Dies set.
+var ErrDied = errors.New("agent crashed while handling a request")
 
-// errNoRecord is what a published agent says to UNDEPLOY of what it does not have.
+// errNoRecord is the stock agent's error text for undeploying an unknown module.
 const errNoRecord = "could not find deployment record"
 
-// ModuleAgent plays a published agent of tricorder.deployer.servicepb. It does one thing after
-// the other, says only SUCCEEDED or FAILED, keeps what it runs when its stream breaks, and opens
-// another one. What it is told to run a second time it does not look at: such agents go by the
-// module's id alone. Set Replaces for an agent that takes the new one in place of the old, as
-// those of trivet's nodes do.
+// ModuleAgent simulates a stock Tricorder agent. It handles requests sequentially
+// and reports only SUCCEEDED or FAILED. If its stream breaks, it keeps its modules
+// and reconnects. By default it ignores a second deployment of the same module ID.
 //
-// Its fields may not be changed while it runs.
+// Its fields must not be modified while it runs.
 type ModuleAgent struct {
-	// Node is where it says that it is, Pod the UID of its pod; empty: one of its own.
+	// Node and Pod are the reported node name and pod UID. Pod defaults to a random
+	// UID.
 	Node, Pod string
-	// Replaces has it run what comes under an id that it knows.
+	// Replaces makes a deployment replace the module with the same ID, as trivet
+	// nodes do.
 	Replaces bool
-	// Behaviour is asked about everything that the agent is told; nil: it does all that.
-	Behaviour func(*deployer.DeployModuleReq) Answer
-	// Retry is the pause before it opens a broken stream again; 0: 20 ms.
+	// Behavior, if set, decides how the agent handles each request.
+	Behavior func(*deployer.DeployModuleReq) Answer
+	// Retry is the delay before reopening a broken stream. The default is 20 ms.
 	Retry time.Duration
 
 	mu      sync.Mutex
@@ -44,28 +44,29 @@ type ModuleAgent struct {
 	broken  error                     // guarded by mu
 }
 
-// Answer is what an agent does about one request. The zero value: it does it, and says so.
+// Answer describes how a ModuleAgent handles one request. The zero value applies
+// the request and responds once.
 type Answer struct {
-	// Failure is why it could not; empty: it could.
+	// Failure, if set, fails the request with this description.
 	Failure string
-	// After is how long it takes.
+	// After delays the request.
 	After time.Duration
-	// Silent agents do it and say nothing.
+	// Silent suppresses the response.
 	Silent bool
-	// Twice has it answer two times.
+	// Twice duplicates the response.
 	Twice bool
-	// Dies ends the agent before it has done anything.
+	// Dies crashes the agent before it applies the request.
 	Dies bool
 }
 
-// Run is the life of one process of the agent, which begins with nothing and under a new id. It
-// returns when ctx ends, or with ErrDied.
+// Run simulates one agent process, which starts with a new ID and no modules. It
+// returns ctx.Err() or [ErrDied].
 func (a *ModuleAgent) Run(ctx context.Context, conn grpc.ClientConnInterface) error {
 	pod := a.Pod
 	if pod == "" {
 		pod = uuid.NewString()
 	}
-	me := &deployer.Agent{Id: uuid.NewString(), PodId: pod, NodeName: a.Node}
+	info := &deployer.Agent{Id: uuid.NewString(), PodId: pod, NodeName: a.Node}
 	a.mu.Lock()
 	a.running = make(map[string]*module.Module)
 	a.mu.Unlock()
@@ -79,42 +80,42 @@ func (a *ModuleAgent) Run(ctx context.Context, conn grpc.ClientConnInterface) er
 		retry = 20 * time.Millisecond
 	}
 	for {
-		err := a.serve(ctx, conn, me)
+		err := a.serve(ctx, conn, info)
 		if errors.Is(err, ErrDied) {
 			return err
 		}
 		a.mu.Lock()
 		a.broken = err
 		a.mu.Unlock()
-		if !pause(ctx, retry) {
+		if !sleep(ctx, retry) {
 			return ctx.Err()
 		}
 	}
 }
 
-// Running returns what the agent runs, by module id; nil when it has no process.
+// Running returns the deployed modules by ID, or nil if the agent is not running.
 func (a *ModuleAgent) Running() map[string]*module.Module {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return maps.Clone(a.running)
 }
 
-// Broken returns why its last stream ended; nil: none has, or cleanly.
+// Broken returns the error that ended the last stream, if any.
 func (a *ModuleAgent) Broken() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.broken
 }
 
-func (a *ModuleAgent) serve(ctx context.Context, conn grpc.ClientConnInterface, me *deployer.Agent) error {
+func (a *ModuleAgent) serve(ctx context.Context, conn grpc.ClientConnInterface, info *deployer.Agent) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx)
 	if err != nil {
 		return err
 	}
-	// Whatever is wrong with a stream to send on, receiving says.
-	_ = stream.Send(&deployer.DeployModuleResp{Agent: me})
+	// Recv reports the cause of any Send failure.
+	_ = stream.Send(&deployer.DeployModuleResp{Agent: info})
 	for {
 		req, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -123,29 +124,29 @@ func (a *ModuleAgent) serve(ctx context.Context, conn grpc.ClientConnInterface, 
 		if err != nil {
 			return err
 		}
-		var how Answer
-		if a.Behaviour != nil {
-			how = a.Behaviour(req)
+		var answer Answer
+		if a.Behavior != nil {
+			answer = a.Behavior(req)
 		}
-		if !pause(ctx, how.After) {
+		if !sleep(ctx, answer.After) {
 			return ctx.Err()
 		}
-		if how.Dies {
+		if answer.Dies {
 			return ErrDied
 		}
-		resp := a.do(req, how.Failure)
-		if how.Silent {
+		resp := a.apply(req, answer.Failure)
+		if answer.Silent {
 			continue
 		}
 		_ = stream.Send(resp)
-		if how.Twice {
+		if answer.Twice {
 			_ = stream.Send(resp)
 		}
 	}
 }
 
-// do does what is asked, unless it cannot be done.
-func (a *ModuleAgent) do(req *deployer.DeployModuleReq, failure string) *deployer.DeployModuleResp {
+// apply executes req, or fails it with failure, and returns the response.
+func (a *ModuleAgent) apply(req *deployer.DeployModuleReq, failure string) *deployer.DeployModuleResp {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	id := req.GetModuleId()
@@ -153,13 +154,13 @@ func (a *ModuleAgent) do(req *deployer.DeployModuleReq, failure string) *deploye
 	deploy := req.GetDeploy() == deployer.DeployModuleReq_DEPLOY
 	switch {
 	case deploy && known && !a.Replaces:
-		failure = "" // there is nothing to do
+		failure = "" // already deployed
 	case !deploy && !known && a.Replaces:
 		failure = ""
 	case !deploy && !known:
 		failure = errNoRecord
 	case failure != "" && deploy:
-		delete(a.running, id) // what it replaced is gone by then
+		delete(a.running, id) // the previous module is unloaded first
 	case failure != "":
 	case deploy:
 		a.running[id] = req.GetModule()

@@ -19,14 +19,14 @@ import (
 // deployerStream is the server's end of an agent's stream.
 type deployerStream = grpc.BidiStreamingServer[deployer.DeployModuleResp, deployer.DeployModuleReq]
 
-// deployers hands the streams of agents to a test, which ends them.
-type deployers struct {
+// fakeDeployer passes agent streams to the test, which ends them through end.
+type fakeDeployer struct {
 	deployersvc.UnimplementedModuleDeployerServer
 	streams chan deployerStream
 	end     chan error
 }
 
-func (d deployers) DeployModule(s deployerStream) error {
+func (d fakeDeployer) DeployModule(s deployerStream) error {
 	select {
 	case d.streams <- s:
 	case <-s.Context().Done():
@@ -40,10 +40,10 @@ func (d deployers) DeployModule(s deployerStream) error {
 	}
 }
 
-// runModuleAgent runs an agent against a manager that the test plays. ended has what Run returns.
-func runModuleAgent(t *testing.T, a *ModuleAgent) (d deployers, ended chan error) {
+// runModuleAgent runs a against a fakeDeployer. ended receives the result of Run.
+func runModuleAgent(t *testing.T, a *ModuleAgent) (d fakeDeployer, ended chan error) {
 	t.Helper()
-	d = deployers{streams: make(chan deployerStream), end: make(chan error)}
+	d = fakeDeployer{streams: make(chan deployerStream), end: make(chan error)}
 	lis := bufconn.Listen(1 << 20)
 	srv := grpc.NewServer()
 	deployersvc.RegisterModuleDeployerServer(srv, d)
@@ -71,87 +71,85 @@ func runModuleAgent(t *testing.T, a *ModuleAgent) (d deployers, ended chan error
 	return d, ended
 }
 
-// arrives takes an agent's next stream and its first word.
-func (d deployers) arrives(t *testing.T) (deployerStream, *deployer.Agent) {
+// accept returns the next stream and the agent identified by its first message.
+func (d fakeDeployer) accept(t *testing.T) (deployerStream, *deployer.Agent) {
 	t.Helper()
 	s := <-d.streams
 	first, err := s.Recv()
 	if err != nil || first.GetAgent() == nil {
-		t.Fatalf("the first word is %v, %v", first, err)
+		t.Fatalf("first Recv() = %v, %v; want an agent", first, err)
 	}
 	return s, first.GetAgent()
 }
 
-func order(t *testing.T, s deployerStream, id string, deploy deployer.DeployModuleReq_DEPLOY_STATUS, name string) {
+func sendRequest(t *testing.T, s deployerStream, id string, deploy deployer.DeployModuleReq_DEPLOY_STATUS, name string) {
 	t.Helper()
 	if err := s.Send(&deployer.DeployModuleReq{ModuleId: id, Deploy: deploy, Module: &module.Module{Name: name}}); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func answers(t *testing.T, s deployerStream, id string, want deployer.ModuleInstanceState, desc string) {
+func wantResponse(t *testing.T, s deployerStream, id string, want deployer.ModuleInstanceState, desc string) {
 	t.Helper()
 	r, err := s.Recv()
 	if err != nil || r.GetModuleId() != id || r.GetState() != want || r.GetDesc() != desc || r.GetAgent() != nil {
-		t.Fatalf("it answers %v, %v; want %s %s %q", r, err, id, want, desc)
+		t.Fatalf("Recv() = %v, %v; want %s %s %q", r, err, id, want, desc)
 	}
 }
 
 const (
-	deploy   = deployer.DeployModuleReq_DEPLOY
-	undeploy = deployer.DeployModuleReq_UNDEPLOY
-	did      = deployer.ModuleInstanceState_SUCCEEDED
-	didNot   = deployer.ModuleInstanceState_FAILED
+	deploy         = deployer.DeployModuleReq_DEPLOY
+	undeploy       = deployer.DeployModuleReq_UNDEPLOY
+	stateSucceeded = deployer.ModuleInstanceState_SUCCEEDED
+	stateFailed    = deployer.ModuleInstanceState_FAILED
 )
 
-// TestModuleAgentKeepsWhatItRuns over the end of its stream, and goes by ids.
-func TestModuleAgentKeepsWhatItRuns(t *testing.T) {
+func TestModuleAgentKeepsModulesAcrossReconnect(t *testing.T) {
 	a := &ModuleAgent{Node: "n1"}
 	d, _ := runModuleAgent(t, a)
-	s, before := d.arrives(t)
-	order(t, s, "m", deploy, "first")
-	answers(t, s, "m", did, "")
-	order(t, s, "m", deploy, "second")
-	answers(t, s, "m", did, "")
-	d.end <- errors.New("the manager says so")
-	s, after := d.arrives(t)
+	s, before := d.accept(t)
+	sendRequest(t, s, "m", deploy, "first")
+	wantResponse(t, s, "m", stateSucceeded, "")
+	sendRequest(t, s, "m", deploy, "second")
+	wantResponse(t, s, "m", stateSucceeded, "")
+	d.end <- errors.New("injected error")
+	s, after := d.accept(t)
 	if before.GetNodeName() != "n1" || before.GetId() != after.GetId() || before.GetPodId() != after.GetPodId() {
-		t.Errorf("it was %v and is %v", before, after)
+		t.Errorf("agent = %v, then %v; want the same agent on n1", before, after)
 	}
 	if got := a.Running(); len(got) != 1 || got["m"].GetName() != "first" || a.Broken() == nil {
-		t.Errorf("it runs %v after %v", got, a.Broken())
+		t.Errorf("Running() = %v, Broken() = %v; want the first module and an error", got, a.Broken())
 	}
-	order(t, s, "m", undeploy, "")
-	answers(t, s, "m", did, "")
-	order(t, s, "m", undeploy, "")
-	answers(t, s, "m", didNot, errNoRecord)
+	sendRequest(t, s, "m", undeploy, "")
+	wantResponse(t, s, "m", stateSucceeded, "")
+	sendRequest(t, s, "m", undeploy, "")
+	wantResponse(t, s, "m", stateFailed, errNoRecord)
 	if got := a.Running(); len(got) != 0 {
-		t.Errorf("it still runs %v", got)
+		t.Errorf("Running() = %v, want none", got)
 	}
 }
 
-// TestModuleAgentBehaves as it was told to.
-func TestModuleAgentBehaves(t *testing.T) {
-	a := &ModuleAgent{Node: "n1", Replaces: true, Behaviour: func(r *deployer.DeployModuleReq) Answer {
+func TestModuleAgentBehavior(t *testing.T) {
+	a := &ModuleAgent{Node: "n1", Replaces: true, Behavior: func(r *deployer.DeployModuleReq) Answer {
 		return map[string]Answer{
 			"fails": {Failure: "no such probe"}, "silent": {Silent: true}, "slow": {After: time.Millisecond}, "twice": {Twice: true}, "dies": {Dies: true},
 		}[r.GetModule().GetName()]
 	}}
 	d, ended := runModuleAgent(t, a)
-	s, _ := d.arrives(t)
-	order(t, s, "m", deploy, "slow")
-	answers(t, s, "m", did, "")
-	order(t, s, "m", deploy, "twice")
-	answers(t, s, "m", did, "")
-	answers(t, s, "m", did, "")
-	order(t, s, "n", deploy, "silent")
-	order(t, s, "m", deploy, "fails")
-	answers(t, s, "m", didNot, "no such probe")
+	s, _ := d.accept(t)
+	sendRequest(t, s, "m", deploy, "slow")
+	wantResponse(t, s, "m", stateSucceeded, "")
+	sendRequest(t, s, "m", deploy, "twice")
+	wantResponse(t, s, "m", stateSucceeded, "")
+	wantResponse(t, s, "m", stateSucceeded, "")
+	sendRequest(t, s, "n", deploy, "silent")
+	sendRequest(t, s, "m", deploy, "fails")
+	wantResponse(t, s, "m", stateFailed, "no such probe")
 	if got := a.Running(); len(got) != 1 || got["n"].GetName() != "silent" {
-		t.Errorf("it runs %v", got)
+		t.Errorf("Running() = %v, want only module n", got)
 	}
-	order(t, s, "m", deploy, "dies")
+	sendRequest(t, s, "m", deploy, "dies")
 	if err := <-ended; !errors.Is(err, ErrDied) || a.Running() != nil {
-		t.Errorf("it ended with %v and runs %v", err, a.Running())
+		t.Errorf("Run() = %v, Running() = %v; want ErrDied, nil", err, a.Running())
 	}
 }

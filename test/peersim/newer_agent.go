@@ -12,38 +12,38 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// NewerAgentConfig describes an agent of the newer generation.
-type NewerAgentConfig struct {
+// ModernAgentConfig configures a [ModernAgent].
+type ModernAgentConfig struct {
 	Dial Dialer
-	// Info is what the agent arrives with: its pod's uid and, by container, the
-	// environments, too.
+	// Info is sent on arrival. Modern agents include the pod UID and per-container
+	// environments.
 	Info   *manager.AgentInfo
-	Rhythm Rhythm
+	Timing Timing
 	Limits Limits
 }
 
-// NewerAgent is a running agent of the newer generation. It opens no tunnels at
-// the manager: visitors reach the client over streams that the client opens to
-// the agent, which are not played here.
-type NewerAgent struct {
+// ModernAgent simulates a Telepresence 2.28 to 2.30 agent. Such agents carry
+// traffic over streams that clients open directly to them, which are not simulated.
+type ModernAgent struct {
 	*peer
-	cfg NewerAgentConfig
+	cfg ModernAgentConfig
 
 	mu      sync.Mutex
 	session *manager.SessionInfo     // guarded by mu
 	served  []*manager.InterceptInfo // guarded by mu
 }
 
-// StartNewerAgent starts an agent. It ends with ctx, Close or Kill.
-func StartNewerAgent(ctx context.Context, cfg NewerAgentConfig) *NewerAgent {
-	a := &NewerAgent{cfg: cfg, peer: newPeer(ctx, cfg.Rhythm.or(Rhythm{
+// StartModernAgent starts an agent that runs until ctx is done or Close or Kill is
+// called.
+func StartModernAgent(ctx context.Context, cfg ModernAgentConfig) *ModernAgent {
+	a := &ModernAgent{cfg: cfg, peer: newPeer(ctx, cfg.Timing.withDefaults(Timing{
 		Remain: 60 * time.Second, Retry: 5 * time.Second, Depart: time.Second,
 	}), cfg.Limits)}
 	a.start(a.run)
 	return a
 }
 
-func (a *NewerAgent) run() {
+func (a *ModernAgent) run() {
 	conn, release, err := a.cfg.Dial(a.ctx)
 	if err != nil {
 		a.add(Event{Kind: Failed, Subject: "dial", Err: err})
@@ -60,8 +60,8 @@ func (a *NewerAgent) run() {
 	a.mu.Unlock()
 	var wg sync.WaitGroup
 	wg.Go(func() { a.watch(m, s) })
-	for a.pause(a.rhythm.Remain) {
-		// What is answered does not matter.
+	for a.sleep(a.timing.Remain) {
+		// The stock agent ignores keepalive errors.
 		_, err := m.Remain(a.ctx, &manager.RemainRequest{Session: s})
 		if a.ctx.Err() == nil {
 			a.add(Event{Kind: Remained, Session: s.GetSessionId(), Err: err})
@@ -72,8 +72,8 @@ func (a *NewerAgent) run() {
 	a.depart(m, s)
 }
 
-// arrive tries until it has a session; nil when the peer is to end.
-func (a *NewerAgent) arrive(m managersvc.ManagerClient) *manager.SessionInfo {
+// arrive retries until it has a session. It returns nil if the agent is stopped.
+func (a *ModernAgent) arrive(m managersvc.ManagerClient) *manager.SessionInfo {
 	for {
 		err := checkVersion(a.ctx, m)
 		if err == nil {
@@ -87,21 +87,21 @@ func (a *NewerAgent) arrive(m managersvc.ManagerClient) *manager.SessionInfo {
 			return nil
 		}
 		a.add(Event{Kind: Failed, Subject: "ArriveAsAgent", Err: err})
-		if !a.pause(a.rhythm.Retry) {
+		if !a.sleep(a.timing.Retry) {
 			return nil
 		}
 	}
 }
 
-// watch follows the intercepts; before it opens a broken watch again it calls
-// ReconnectAgent.
-func (a *NewerAgent) watch(m managersvc.ManagerClient, s *manager.SessionInfo) {
+// watch watches and reviews intercepts. It calls ReconnectAgent before reopening a
+// broken stream.
+func (a *ModernAgent) watch(m managersvc.ManagerClient, s *manager.SessionInfo) {
 	w := &interceptWatch{session: s, manager: m}
 	r := newReviewer(nil)
 	ready := false
 	for {
 		err := w.run(a.ctx, func(list []*manager.InterceptInfo) error {
-			verdicts := r.handle(list)
+			reviews := r.handle(list)
 			a.mu.Lock()
 			a.served = r.served(list)
 			a.mu.Unlock()
@@ -110,14 +110,14 @@ func (a *NewerAgent) watch(m managersvc.ManagerClient, s *manager.SessionInfo) {
 				ready = true
 				a.add(Event{Kind: Ready, Session: s.GetSessionId()})
 			}
-			return review(a.ctx, a.peer, m, s, verdicts, func(v *manager.ReviewInterceptRequest) { v.PodIp = a.cfg.Info.GetPodIp() })
+			return sendReviews(a.ctx, a.peer, m, s, reviews, func(v *manager.ReviewInterceptRequest) { v.PodIp = a.cfg.Info.GetPodIp() })
 		})
 		if a.ctx.Err() != nil {
 			return
 		}
 		a.add(Event{Kind: Broken, Session: s.GetSessionId(), Subject: w.rpc(), Err: err})
 		for {
-			if !a.pause(a.rhythm.Retry) {
+			if !a.sleep(a.timing.Retry) {
 				return
 			}
 			_, err := m.ReconnectAgent(a.ctx, &manager.ReconnectAgentRequest{Session: s, Agent: a.cfg.Info})
@@ -132,23 +132,23 @@ func (a *NewerAgent) watch(m managersvc.ManagerClient, s *manager.SessionInfo) {
 	}
 }
 
-// Session is the agent's session, nil before it has arrived.
-func (a *NewerAgent) Session() *manager.SessionInfo {
+// Session returns the agent's session, or nil before it has arrived.
+func (a *ModernAgent) Session() *manager.SessionInfo {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.session
 }
 
-// Serves lists the intercepts that the agent serves. It goes on serving them
-// while its watch is broken.
-func (a *NewerAgent) Serves() []*manager.InterceptInfo {
+// Serves returns the intercepts that the agent serves. It keeps serving them while
+// its watch is broken.
+func (a *ModernAgent) Serves() []*manager.InterceptInfo {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.served)
 }
 
-// interceptWatch follows intercepts in changes, or in snapshots where the
-// manager does not serve those.
+// interceptWatch watches intercept deltas, falling back to snapshots if deltas are
+// unimplemented.
 type interceptWatch struct {
 	session   *manager.SessionInfo
 	manager   managersvc.ManagerClient
@@ -162,8 +162,8 @@ func (w *interceptWatch) rpc() string {
 	return "WatchInterceptsDelta"
 }
 
-// run gives every list to take until the stream ends.
-func (w *interceptWatch) run(ctx context.Context, take func([]*manager.InterceptInfo) error) error {
+// run calls handle with the full list after every update, until the stream ends.
+func (w *interceptWatch) run(ctx context.Context, handle func([]*manager.InterceptInfo) error) error {
 	if !w.snapshots {
 		known := make(map[string]*manager.InterceptInfo)
 		stream, err := w.manager.WatchInterceptsDelta(ctx, w.session)
@@ -174,7 +174,7 @@ func (w *interceptWatch) run(ctx context.Context, take func([]*manager.Intercept
 			for _, id := range d.GetRemovals() {
 				delete(known, id)
 			}
-			return take(sorted(known))
+			return handle(sortedValues(known))
 		})
 		if code(err) != codes.Unimplemented {
 			return err
@@ -182,5 +182,5 @@ func (w *interceptWatch) run(ctx context.Context, take func([]*manager.Intercept
 		w.snapshots = true
 	}
 	stream, err := w.manager.WatchIntercepts(ctx, w.session)
-	return receive(stream, err, func(snap *manager.InterceptInfoSnapshot) error { return take(snap.GetIntercepts()) })
+	return receive(stream, err, func(snap *manager.InterceptInfoSnapshot) error { return handle(snap.GetIntercepts()) })
 }

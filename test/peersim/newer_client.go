@@ -15,63 +15,61 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// NewerClientConfig describes a client of the newer generation.
-type NewerClientConfig struct {
+// ModernClientConfig configures a [ModernClient].
+type ModernClientConfig struct {
 	Dial Dialer
 	Info *manager.ClientInfo
-	// Active says when the user last did something; nil: just now. Keepalives
-	// report it.
+	// Active returns the last activity time to report in keepalives. It defaults to
+	// time.Now.
 	Active func() time.Time
-	// Root adds what the root daemon does: it follows the network and the pods.
+	// Root also simulates the root daemon, which watches cluster info and agent pods.
 	Root bool
-	// Agents, if set, reaches the agents of pods that the client intercepts, by
-	// their addresses; dial requests that come from there reach Target, nil being
-	// an echo. It needs Root.
+	// Agents, if set, returns a Dialer for the agent of an intercepted pod. It
+	// requires Root. Target, which defaults to Echo, handles the agents' dial
+	// requests.
 	Agents func(address string) Dialer
 	Target Target
-	Rhythm Rhythm
+	Timing Timing
 	Limits Limits
 }
 
-// NewerClient is a running client of the newer generation. It has no dial stream
-// at the manager: agents reach it over streams that it opens to them.
-type NewerClient struct {
-	user
-	cfg NewerClientConfig
-
-	amu    sync.Mutex
-	agents map[string]*manager.AgentPodInfo // guarded by amu; by session id
+// ModernClient simulates a Telepresence 2.28 to 2.30 client. It receives dial
+// requests directly from agents instead of through the manager.
+type ModernClient struct {
+	baseClient
+	cfg ModernClientConfig
 }
 
-// StartNewerClient starts a client. It ends with ctx, Close or Kill.
-func StartNewerClient(ctx context.Context, cfg NewerClientConfig) *NewerClient {
-	c := &NewerClient{cfg: cfg, user: user{peer: newPeer(ctx, cfg.Rhythm.or(Rhythm{
+// StartModernClient starts a client that runs until ctx is done or Close or Kill is
+// called.
+func StartModernClient(ctx context.Context, cfg ModernClientConfig) *ModernClient {
+	c := &ModernClient{cfg: cfg, baseClient: baseClient{peer: newPeer(ctx, cfg.Timing.withDefaults(Timing{
 		Remain: 5 * time.Second, Retry: 5 * time.Second, Call: 15 * time.Second, Depart: 3 * time.Second, Backoff: 100 * time.Millisecond,
 	}), cfg.Limits)}}
 	c.start(c.run)
 	return c
 }
 
-func (c *NewerClient) run() {
+func (c *ModernClient) run() {
 	var s *manager.SessionInfo
 	for {
-		next := c.life(s)
+		next := c.runConn(s)
 		if c.ctx.Err() != nil {
 			return
 		}
-		if s = next; s == nil && !c.pause(c.rhythm.Retry) {
+		if s = next; s == nil && !c.sleep(c.timing.Retry) {
 			return
 		}
 	}
 }
 
-// life is one connection. It returns the session to go on with over the next
-// one, nil for a new one.
-func (c *NewerClient) life(old *manager.SessionInfo) *manager.SessionInfo {
+// runConn runs one manager connection. It returns the session to resume on the
+// next, or nil to start a new session.
+func (c *ModernClient) runConn(old *manager.SessionInfo) *manager.SessionInfo {
 	conn, release, err := c.cfg.Dial(c.ctx)
 	if err != nil {
 		c.add(Event{Kind: Failed, Subject: "dial", Err: err})
-		c.pause(c.rhythm.Retry)
+		c.sleep(c.timing.Retry)
 		return old
 	}
 	defer release()
@@ -82,15 +80,15 @@ func (c *NewerClient) life(old *manager.SessionInfo) *manager.SessionInfo {
 			c.add(Event{Kind: Failed, Subject: "connect", Err: err})
 		}
 		if old != nil && code(err) != codes.NotFound {
-			c.pause(c.rhythm.Retry)
+			c.sleep(c.timing.Retry)
 			return old
 		}
-		c.enter(nil, nil)
+		c.setSession(nil, nil)
 		return nil
 	}
-	err = c.keep(s, m)
+	err = c.runSession(s, m)
 	if c.ctx.Err() != nil {
-		c.enter(nil, nil)
+		c.setSession(nil, nil)
 		c.add(Event{Kind: Ended, Session: s.GetSessionId()})
 		c.depart(m, s)
 		return nil
@@ -99,10 +97,9 @@ func (c *NewerClient) life(old *manager.SessionInfo) *manager.SessionInfo {
 	return s
 }
 
-// connect begins a session, or tells the manager all about the one that the
-// client has.
-func (c *NewerClient) connect(m managersvc.ManagerClient, s *manager.SessionInfo) (*manager.SessionInfo, error) {
-	ctx, cancel := context.WithTimeout(c.ctx, c.rhythm.Call)
+// connect resumes session s, or starts a new session if s is nil.
+func (c *ModernClient) connect(m managersvc.ManagerClient, s *manager.SessionInfo) (*manager.SessionInfo, error) {
+	ctx, cancel := context.WithTimeout(c.ctx, c.timing.Call)
 	defer cancel()
 	if s != nil {
 		_, err := m.ReconnectClient(ctx, &manager.ReconnectClientRequest{Session: s, Client: c.cfg.Info, Intercepts: c.Intercepts()})
@@ -123,23 +120,23 @@ func (c *NewerClient) connect(m managersvc.ManagerClient, s *manager.SessionInfo
 		return nil, err
 	}
 	c.add(Event{Kind: Arrived, Session: s.GetSessionId()})
-	c.enter(s, m)
-	return s, learn(ctx, m, s)
+	c.setSession(s, m)
+	return s, fetchConfig(ctx, m, s)
 }
 
-// keep keeps a session until a keepalive fails.
-func (c *NewerClient) keep(s *manager.SessionInfo, m managersvc.ManagerClient) error {
+// runSession runs the watches and keepalives until a keepalive fails.
+func (c *ModernClient) runSession(s *manager.SessionInfo, m managersvc.ManagerClient) error {
 	ctx, cancel := context.WithCancel(c.ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	c.follow(ctx, &wg, s, m)
-	for pause(ctx, c.rhythm.Remain) {
+	c.startWatches(ctx, &wg, s, m)
+	for sleep(ctx, c.timing.Remain) {
 		active := time.Now()
 		if c.cfg.Active != nil {
 			active = c.cfg.Active()
 		}
-		rctx, done := context.WithTimeout(ctx, c.rhythm.Call)
+		rctx, done := context.WithTimeout(ctx, c.timing.Call)
 		_, err := m.Remain(rctx, &manager.RemainRequest{Session: s, LastActivity: timestamppb.New(active)})
 		done()
 		if ctx.Err() != nil {
@@ -153,22 +150,22 @@ func (c *NewerClient) keep(s *manager.SessionInfo, m managersvc.ManagerClient) e
 	return nil
 }
 
-// follow opens the watches of a session, and again when they break.
-func (c *NewerClient) follow(ctx context.Context, wg *sync.WaitGroup, s *manager.SessionInfo, m managersvc.ManagerClient) {
-	watch := func(rpc func() string, run func(opened func()) error) {
+// startWatches starts the session's watches, which reopen with backoff.
+func (c *ModernClient) startWatches(ctx context.Context, wg *sync.WaitGroup, s *manager.SessionInfo, m managersvc.ManagerClient) {
+	watch := func(rpc func() string, run func(resetBackoff func()) error) {
 		wg.Go(func() {
-			wait := c.rhythm.Backoff
+			wait := c.timing.Backoff
 			for {
-				err := run(func() { wait = c.rhythm.Backoff })
+				err := run(func() { wait = c.timing.Backoff })
 				if ctx.Err() != nil {
 					return
 				}
 				c.add(Event{Kind: Broken, Session: s.GetSessionId(), Subject: rpc(), Err: err})
 				if code(err) == codes.Unimplemented {
-					c.add(Event{Kind: Dead, Session: s.GetSessionId(), Subject: rpc()})
+					c.add(Event{Kind: WatchStopped, Session: s.GetSessionId(), Subject: rpc()})
 					return
 				}
-				if !pause(ctx, wait) {
+				if !sleep(ctx, wait) {
 					return
 				}
 				wait = min(2*wait, longBackoff)
@@ -177,10 +174,10 @@ func (c *NewerClient) follow(ctx context.Context, wg *sync.WaitGroup, s *manager
 	}
 	intercepts := &interceptWatch{session: s, manager: m}
 	ready := false
-	watch(intercepts.rpc, func(opened func()) error {
+	watch(intercepts.rpc, func(resetBackoff func()) error {
 		return intercepts.run(ctx, func(list []*manager.InterceptInfo) error {
-			opened()
-			c.know(s, list)
+			resetBackoff()
+			c.setIntercepts(s, list)
 			if !ready {
 				ready = true
 				c.add(Event{Kind: Ready, Session: s.GetSessionId()})
@@ -191,37 +188,27 @@ func (c *NewerClient) follow(ctx context.Context, wg *sync.WaitGroup, s *manager
 	if !c.cfg.Root {
 		return
 	}
-	reach := newReach(ctx, wg, c, s)
+	conns := newAgentConns(ctx, wg, c, s)
 	pods := &podWatch{session: s, manager: m, namespaces: []string{c.cfg.Info.GetNamespace()}}
-	watch(pods.rpc, func(opened func()) error {
+	watch(pods.rpc, func(resetBackoff func()) error {
 		return pods.run(ctx, func(known map[string]*manager.AgentPodInfo) error {
-			opened()
-			c.amu.Lock()
-			c.agents = known
-			c.amu.Unlock()
-			reach.follow(known)
-			c.add(Event{Kind: Pods, Session: s.GetSessionId(), Subject: podSummary(sorted(known))})
+			resetBackoff()
+			conns.reconcile(known)
+			c.add(Event{Kind: Pods, Session: s.GetSessionId(), Subject: podSummary(sortedValues(known))})
 			return nil
 		})
 	})
-	watch(func() string { return "WatchClusterInfo" }, func(opened func()) error {
+	watch(func() string { return "WatchClusterInfo" }, func(resetBackoff func()) error {
 		stream, err := m.WatchClusterInfo(ctx, s)
 		return receive(stream, err, func(*manager.ClusterInfo) error {
-			opened()
+			resetBackoff()
 			c.add(Event{Kind: Network, Session: s.GetSessionId()})
 			return nil
 		})
 	})
 }
 
-// Agents lists the pods that the client knows, by the agents' sessions.
-func (c *NewerClient) Agents() []*manager.AgentPodInfo {
-	c.amu.Lock()
-	defer c.amu.Unlock()
-	return sorted(c.agents)
-}
-
-// podSummary lists pods, those that the client intercepts with a "*".
+// podSummary returns the sorted pod names, with "*" after intercepted pods.
 func podSummary(pods []*manager.AgentPodInfo) string {
 	out := make([]string, len(pods))
 	for i, p := range pods {
@@ -234,21 +221,22 @@ func podSummary(pods []*manager.AgentPodInfo) string {
 	return strings.Join(out, " ")
 }
 
-// podWatch follows pods with the newest rpc that the manager serves.
+// podWatch watches agent pods with the most recent RPC that the manager implements.
 type podWatch struct {
 	session    *manager.SessionInfo
 	manager    managersvc.ManagerClient
 	namespaces []string
-	// form is 0 for namespaces, 1 for changes, 2 for snapshots.
-	form int
+	// variant is 0 for multi-namespace deltas, 1 for deltas and 2 for snapshots.
+	variant int
 }
 
 func (w *podWatch) rpc() string {
-	return [...]string{"WatchAgentPodsInNamespacesDelta", "WatchAgentPodsDelta", "WatchAgentPods"}[w.form]
+	return [...]string{"WatchAgentPodsInNamespacesDelta", "WatchAgentPodsDelta", "WatchAgentPods"}[w.variant]
 }
 
-// run gives a new map of all pods to take until the stream ends.
-func (w *podWatch) run(ctx context.Context, take func(map[string]*manager.AgentPodInfo) error) error {
+// run calls handle with a new map of all pods after every update, until the stream
+// ends.
+func (w *podWatch) run(ctx context.Context, handle func(map[string]*manager.AgentPodInfo) error) error {
 	known := make(map[string]*manager.AgentPodInfo)
 	change := func(d *manager.AgentPodInfoDelta) error {
 		next := make(map[string]*manager.AgentPodInfo, len(known)+len(d.GetUpserts()))
@@ -262,11 +250,11 @@ func (w *podWatch) run(ctx context.Context, take func(map[string]*manager.AgentP
 			delete(next, id)
 		}
 		known = next
-		return take(next)
+		return handle(next)
 	}
-	for ; w.form < 2; w.form++ {
+	for ; w.variant < 2; w.variant++ {
 		var err error
-		if w.form == 0 {
+		if w.variant == 0 {
 			stream, serr := w.manager.WatchAgentPodsInNamespacesDelta(ctx, &manager.AgentsRequest{Session: w.session, Namespaces: w.namespaces})
 			err = receive(stream, serr, change)
 		} else {
@@ -283,6 +271,6 @@ func (w *podWatch) run(ctx context.Context, take func(map[string]*manager.AgentP
 		for i, p := range snap.GetAgents() {
 			all[fmt.Sprintf("%06d", i)] = p // a snapshot has no ids
 		}
-		return take(all)
+		return handle(all)
 	})
 }

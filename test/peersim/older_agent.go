@@ -17,52 +17,53 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// OlderAgentConfig describes an agent of the older generation.
-type OlderAgentConfig struct {
+// LegacyAgentConfig configures a [LegacyAgent].
+type LegacyAgentConfig struct {
 	Dial Dialer
-	// Info is what the agent arrives with. Older agents know neither their pod's
-	// uid nor its containers nor a kind.
+	// Info is sent on arrival. Legacy agents omit the pod UID, containers and
+	// workload kind.
 	Info *manager.AgentInfo
-	// Containers are the names of the pod's containers; none: any will do.
+	// Containers names the pod's containers. If it is empty, any name matches.
 	Containers []string
-	// Environment and MountPoint go into every approval.
+	// Environment and MountPoint are included in every approval.
 	Environment map[string]string
 	MountPoint  string
-	// Resolve answers names; nil: there is no such name.
+	// Resolve answers DNS queries. If it is nil, responses are empty.
 	Resolve func(*manager.DNSRequest) *manager.DNSResponse
-	// Target is what outbound dial requests reach; nil: an echo.
+	// Target handles outbound dial requests. It defaults to Echo.
 	Target Target
-	Rhythm Rhythm
+	Timing Timing
 	Limits Limits
 }
 
-// OlderAgent is a running agent of the older generation.
-type OlderAgent struct {
+// LegacyAgent simulates a Telepresence 2.20 agent.
+type LegacyAgent struct {
 	*peer
-	cfg OlderAgentConfig
+	cfg LegacyAgentConfig
 
 	mu      sync.Mutex
-	session *manager.SessionInfo     // guarded by mu; nil while there is none
-	manager managersvc.ManagerClient // guarded by mu; of the session
+	session *manager.SessionInfo     // guarded by mu; nil while disconnected
+	manager managersvc.ManagerClient // guarded by mu
 	served  []*manager.InterceptInfo // guarded by mu
 }
 
-// StartOlderAgent starts an agent. It ends with ctx, Close or Kill.
-func StartOlderAgent(ctx context.Context, cfg OlderAgentConfig) *OlderAgent {
-	a := &OlderAgent{cfg: cfg, peer: newPeer(ctx, cfg.Rhythm.or(Rhythm{
+// StartLegacyAgent starts an agent that runs until ctx is done or Close or Kill is
+// called.
+func StartLegacyAgent(ctx context.Context, cfg LegacyAgentConfig) *LegacyAgent {
+	a := &LegacyAgent{cfg: cfg, peer: newPeer(ctx, cfg.Timing.withDefaults(Timing{
 		Remain: 5 * time.Second, Retry: 5 * time.Second, Depart: time.Second,
 	}), cfg.Limits)}
 	a.start(a.run)
 	return a
 }
 
-func (a *OlderAgent) run() {
-	tick := time.NewTicker(a.rhythm.Retry)
+func (a *LegacyAgent) run() {
+	tick := time.NewTicker(a.timing.Retry)
 	defer tick.Stop()
 	for {
-		a.life()
+		a.runConn()
 		select {
-		case <-tick.C: // one that came during the session is no pause
+		case <-tick.C: // discard a tick that fired during the session
 		default:
 		}
 		select {
@@ -73,8 +74,8 @@ func (a *OlderAgent) run() {
 	}
 }
 
-// life is one session, or an attempt at one.
-func (a *OlderAgent) life() {
+// runConn connects to the manager and runs one session.
+func (a *LegacyAgent) runConn() {
 	conn, release, err := a.cfg.Dial(a.ctx)
 	if err != nil {
 		a.add(Event{Kind: Failed, Subject: "dial", Err: err})
@@ -92,9 +93,9 @@ func (a *OlderAgent) life() {
 		return
 	}
 	a.add(Event{Kind: Arrived, Session: s.GetSessionId()})
-	a.enter(s, m)
-	err = a.keep(s, m)
-	a.enter(nil, nil)
+	a.setSession(s, m)
+	err = a.runSession(s, m)
+	a.setSession(nil, nil)
 	a.add(Event{Kind: Dropped, Session: s.GetSessionId()})
 	if a.ctx.Err() != nil {
 		err = nil
@@ -103,19 +104,19 @@ func (a *OlderAgent) life() {
 	a.depart(m, s)
 }
 
-func (a *OlderAgent) enter(s *manager.SessionInfo, m managersvc.ManagerClient) {
+func (a *LegacyAgent) setSession(s *manager.SessionInfo, m managersvc.ManagerClient) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.session, a.manager, a.served = s, m, nil
 }
 
-// keep keeps a session until the first error of anything in it.
-func (a *OlderAgent) keep(s *manager.SessionInfo, m managersvc.ManagerClient) error {
-	ctx, end := context.WithCancelCause(a.ctx)
+// runSession runs the watches and keepalives until one of them fails.
+func (a *LegacyAgent) runSession(s *manager.SessionInfo, m managersvc.ManagerClient) error {
+	ctx, cancel := context.WithCancelCause(a.ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer end(nil)
-	// watch runs a stream; a clean end of it only leaves its function dead.
+	defer cancel(nil)
+	// A stream that ends cleanly is not reopened, but the session continues.
 	watch := func(rpc string, run func() error) {
 		wg.Go(func() {
 			err := run()
@@ -124,17 +125,17 @@ func (a *OlderAgent) keep(s *manager.SessionInfo, m managersvc.ManagerClient) er
 			}
 			a.add(Event{Kind: Broken, Session: s.GetSessionId(), Subject: rpc, Err: err})
 			if err == nil {
-				a.add(Event{Kind: Dead, Session: s.GetSessionId(), Subject: rpc})
+				a.add(Event{Kind: WatchStopped, Session: s.GetSessionId(), Subject: rpc})
 				return
 			}
-			end(err)
+			cancel(err)
 		})
 	}
-	watch("WatchLookupDNS", func() error { return a.names(ctx, s, m) })
+	watch("WatchLookupDNS", func() error { return a.serveDNS(ctx, s, m) })
 	watch("WatchDial", func() error {
 		stream, err := m.WatchDial(ctx, s)
 		return receive(stream, err, func(req *manager.DialRequest) error {
-			a.answer(ctx, &wg, m, s.GetSessionId(), req, a.cfg.Target)
+			a.handleDial(ctx, &wg, m, s.GetSessionId(), req, a.cfg.Target)
 			return nil
 		})
 	})
@@ -146,44 +147,44 @@ func (a *OlderAgent) keep(s *manager.SessionInfo, m managersvc.ManagerClient) er
 		})
 	})
 	watch("WatchIntercepts", func() error {
-		if err := a.intercepts(ctx, s, m); err != nil {
+		if err := a.watchIntercepts(ctx, s, m); err != nil {
 			return err
 		}
-		return io.EOF // the one stream that must not end
+		return io.EOF // even a clean end of this stream ends the session
 	})
-	for pause(ctx, a.rhythm.Remain) {
+	for sleep(ctx, a.timing.Remain) {
 		_, err := m.Remain(ctx, &manager.RemainRequest{Session: s})
 		if ctx.Err() != nil {
 			break
 		}
 		a.add(Event{Kind: Remained, Session: s.GetSessionId(), Err: err})
 		if err != nil {
-			end(err)
+			cancel(err)
 		}
 	}
 	return context.Cause(ctx)
 }
 
-func (a *OlderAgent) names(ctx context.Context, s *manager.SessionInfo, m managersvc.ManagerClient) error {
+func (a *LegacyAgent) serveDNS(ctx context.Context, s *manager.SessionInfo, m managersvc.ManagerClient) error {
 	stream, err := m.WatchLookupDNS(ctx, s)
 	return receive(stream, err, func(req *manager.DNSRequest) error {
 		answer := &manager.DNSAgentResponse{Session: s, Request: req}
 		if a.cfg.Resolve != nil {
 			answer.Response = a.cfg.Resolve(req)
 		}
-		// A failure is only noted.
+		// The stock agent only logs this error.
 		_, err := m.AgentLookupDNSResponse(ctx, answer)
 		a.add(Event{Kind: Resolved, Session: s.GetSessionId(), Subject: req.GetName(), Err: err})
 		return nil
 	})
 }
 
-func (a *OlderAgent) intercepts(ctx context.Context, s *manager.SessionInfo, m managersvc.ManagerClient) error {
+func (a *LegacyAgent) watchIntercepts(ctx context.Context, s *manager.SessionInfo, m managersvc.ManagerClient) error {
 	r := newReviewer(a.cfg.Containers)
 	ready := false
 	stream, err := m.WatchIntercepts(ctx, s)
 	return receive(stream, err, func(snap *manager.InterceptInfoSnapshot) error {
-		verdicts := r.handle(snap.GetIntercepts())
+		reviews := r.handle(snap.GetIntercepts())
 		a.mu.Lock()
 		a.served = r.served(snap.GetIntercepts())
 		a.mu.Unlock()
@@ -192,7 +193,7 @@ func (a *OlderAgent) intercepts(ctx context.Context, s *manager.SessionInfo, m m
 			ready = true
 			a.add(Event{Kind: Ready, Session: s.GetSessionId()})
 		}
-		return review(ctx, a.peer, m, s, verdicts, func(v *manager.ReviewInterceptRequest) {
+		return sendReviews(ctx, a.peer, m, s, reviews, func(v *manager.ReviewInterceptRequest) {
 			v.PodIp, v.MountPoint, v.Environment = a.cfg.Info.GetPodIp(), a.cfg.MountPoint, a.cfg.Environment
 		})
 	})
@@ -206,11 +207,11 @@ func newReviewer(containers []string) *reviewer {
 	return r
 }
 
-// review sends verdicts; that an intercept is gone by then is no error.
-func review(ctx context.Context, p *peer, m managersvc.ManagerClient, s *manager.SessionInfo, verdicts []*manager.ReviewInterceptRequest,
+// sendReviews sends reviews, ignoring intercepts that no longer exist.
+func sendReviews(ctx context.Context, p *peer, m managersvc.ManagerClient, s *manager.SessionInfo, reviews []*manager.ReviewInterceptRequest,
 	fill func(*manager.ReviewInterceptRequest),
 ) error {
-	for _, v := range verdicts {
+	for _, v := range reviews {
 		v.Session = s
 		if v.GetDisposition() == manager.InterceptDispositionType_ACTIVE {
 			fill(v)
@@ -227,7 +228,7 @@ func review(ctx context.Context, p *peer, m managersvc.ManagerClient, s *manager
 	return nil
 }
 
-// summary lists intercepts with their dispositions, as "id=STATE id=STATE".
+// summary formats intercepts as "id=STATE id=STATE".
 func summary(list []*manager.InterceptInfo) string {
 	out := make([]string, len(list))
 	for i, v := range list {
@@ -237,27 +238,27 @@ func summary(list []*manager.InterceptInfo) string {
 	return strings.Join(out, " ")
 }
 
-// Session is the agent's session, nil while it has none.
-func (a *OlderAgent) Session() *manager.SessionInfo {
+// Session returns the current session, or nil if there is none.
+func (a *LegacyAgent) Session() *manager.SessionInfo {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.session
 }
 
-// Serves lists the intercepts that the agent serves.
-func (a *OlderAgent) Serves() []*manager.InterceptInfo {
+// Serves returns the intercepts that the agent serves.
+func (a *LegacyAgent) Serves() []*manager.InterceptInfo {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.served)
 }
 
-// ErrNotServed: the agent serves no such intercept, so that the visitor reaches
-// the app.
-var ErrNotServed = errors.New("the agent does not serve this intercept")
+// ErrNotServed is returned for an intercept that the agent does not serve. A stock
+// agent would pass the connection to the application.
+var ErrNotServed = errors.New("intercept not served by this agent")
 
-// Visit opens the tunnel of a visitor's connection to an intercepted port. Data
-// may be sent at once; DialOK or DialReject come back.
-func (a *OlderAgent) Visit(ctx context.Context, intercept string, from Conn) (*Tunnel, error) {
+// OpenInbound opens a tunnel for an inbound connection to an intercepted port. The
+// caller may send data before DialOK or DialReject arrives.
+func (a *LegacyAgent) OpenInbound(ctx context.Context, intercept string, from Conn) (*Tunnel, error) {
 	a.mu.Lock()
 	s, m := a.session, a.manager
 	var spec *manager.InterceptSpec
@@ -277,9 +278,9 @@ func (a *OlderAgent) Visit(ctx context.Context, intercept string, from Conn) (*T
 	}, client)
 }
 
-// Report sends the byte counts of a visit that is over, as agents do, without
-// caring for the answer beyond a second.
-func (a *OlderAgent) Report(client string, in, out uint64) error {
+// Report sends the byte counts of a finished connection, with the stock agent's
+// one-second timeout.
+func (a *LegacyAgent) Report(client string, in, out uint64) error {
 	a.mu.Lock()
 	m := a.manager
 	a.mu.Unlock()
@@ -292,8 +293,8 @@ func (a *OlderAgent) Report(client string, in, out uint64) error {
 	return err
 }
 
-// sorted lists the values of a map by key.
-func sorted[V any](m map[string]V) []V {
+// sortedValues returns the values of m in key order.
+func sortedValues[V any](m map[string]V) []V {
 	out := make([]V, 0, len(m))
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		out = append(out, m[k])

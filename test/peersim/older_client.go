@@ -11,41 +11,43 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// OlderClientConfig describes a client of the older generation.
-type OlderClientConfig struct {
+// LegacyClientConfig configures a [LegacyClient].
+type LegacyClientConfig struct {
 	Dial Dialer
 	Info *manager.ClientInfo
-	// Target is what dial requests reach; nil: an echo.
+	// Target handles dial requests. It defaults to Echo.
 	Target Target
-	// Root adds what the root daemon does: it follows the network and the pods.
+	// Root also simulates the root daemon, which watches cluster info and agent pods.
 	Root   bool
-	Rhythm Rhythm
+	Timing Timing
 	Limits Limits
 }
 
-// OlderClient is a running client of the older generation.
-type OlderClient struct {
-	user
-	cfg OlderClientConfig
+// LegacyClient simulates a Telepresence 2.20 client.
+type LegacyClient struct {
+	baseClient
+	cfg LegacyClientConfig
 
-	// cached is the session that a file of the user's remembers; only the run
-	// goroutine touches it.
+	// cached models the session file in the user's cache. Only the client's main
+	// goroutine accesses it.
 	cached *manager.SessionInfo
 }
 
-// StartOlderClient starts a client. It ends with ctx, Close or Kill.
-func StartOlderClient(ctx context.Context, cfg OlderClientConfig) *OlderClient {
-	c := &OlderClient{cfg: cfg, user: user{peer: newPeer(ctx, cfg.Rhythm.or(Rhythm{
+// StartLegacyClient starts a client that runs until ctx is done or Close or Kill is
+// called.
+func StartLegacyClient(ctx context.Context, cfg LegacyClientConfig) *LegacyClient {
+	c := &LegacyClient{cfg: cfg, baseClient: baseClient{peer: newPeer(ctx, cfg.Timing.withDefaults(Timing{
 		Remain: 5 * time.Second, Retry: 5 * time.Second, Call: 15 * time.Second, Depart: 3 * time.Second, Backoff: 100 * time.Millisecond,
 	}), cfg.Limits)}}
 	c.start(func() {
 		for {
-			ended := c.life()
+			ended := c.runConn()
 			if c.ctx.Err() != nil {
 				return
 			}
-			// A session that ended is followed by a fresh connect at once.
-			if !ended && !c.pause(c.rhythm.Retry) {
+			// Reconnect immediately after a session ends; wait only after a failed
+			// attempt.
+			if !ended && !c.sleep(c.timing.Retry) {
 				return
 			}
 		}
@@ -53,8 +55,9 @@ func StartOlderClient(ctx context.Context, cfg OlderClientConfig) *OlderClient {
 	return c
 }
 
-// life is one connection with one session; ended says that there was one.
-func (c *OlderClient) life() (ended bool) {
+// runConn connects to the manager and runs one session. It reports whether a
+// session was established.
+func (c *LegacyClient) runConn() (hadSession bool) {
 	conn, release, err := c.cfg.Dial(c.ctx)
 	if err != nil {
 		c.add(Event{Kind: Failed, Subject: "dial", Err: err})
@@ -69,10 +72,10 @@ func (c *OlderClient) life() (ended bool) {
 		}
 		return false
 	}
-	c.enter(s, m)
+	c.setSession(s, m)
 	c.cached = s
-	err = c.keep(s, m)
-	c.enter(nil, nil)
+	err = c.runSession(s, m)
+	c.setSession(nil, nil)
 	c.add(Event{Kind: Dropped, Session: s.GetSessionId()})
 	c.add(Event{Kind: Ended, Session: s.GetSessionId(), Err: err})
 	if c.depart(m, s) {
@@ -81,9 +84,10 @@ func (c *OlderClient) life() (ended bool) {
 	return true
 }
 
-// connect begins a session, or goes on with the one that is remembered.
-func (c *OlderClient) connect(m managersvc.ManagerClient) (*manager.SessionInfo, error) {
-	ctx, cancel := context.WithTimeout(c.ctx, c.rhythm.Call)
+// connect resumes the cached session if it is valid, and otherwise starts a new
+// one.
+func (c *LegacyClient) connect(m managersvc.ManagerClient) (*manager.SessionInfo, error) {
+	ctx, cancel := context.WithTimeout(c.ctx, c.timing.Call)
 	defer cancel()
 	if err := checkVersion(ctx, m); err != nil {
 		return nil, err
@@ -104,18 +108,19 @@ func (c *OlderClient) connect(m managersvc.ManagerClient) (*manager.SessionInfo,
 		}
 		c.add(Event{Kind: Arrived, Session: s.GetSessionId()})
 	}
-	return s, learn(ctx, m, s)
+	return s, fetchConfig(ctx, m, s)
 }
 
-// keep keeps a session until a keepalive says that it is over.
-func (c *OlderClient) keep(s *manager.SessionInfo, m managersvc.ManagerClient) error {
+// runSession runs the watches and keepalives until Remain returns NotFound or
+// Unavailable.
+func (c *LegacyClient) runSession(s *manager.SessionInfo, m managersvc.ManagerClient) error {
 	ctx, cancel := context.WithCancel(c.ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	c.follow(ctx, &wg, s, m)
-	for pause(ctx, c.rhythm.Remain) {
-		rctx, done := context.WithTimeout(ctx, c.rhythm.Call)
+	c.startWatches(ctx, &wg, s, m)
+	for sleep(ctx, c.timing.Remain) {
+		rctx, done := context.WithTimeout(ctx, c.timing.Call)
 		_, err := m.Remain(rctx, &manager.RemainRequest{Session: s})
 		done()
 		if ctx.Err() != nil {
@@ -130,36 +135,36 @@ func (c *OlderClient) keep(s *manager.SessionInfo, m managersvc.ManagerClient) e
 	return nil
 }
 
-// follow opens the watches of a session.
-func (c *OlderClient) follow(ctx context.Context, wg *sync.WaitGroup, s *manager.SessionInfo, m managersvc.ManagerClient) {
-	// watch opens a stream again and again, for as long as again says so.
-	watch := func(rpc string, longest time.Duration, again func(error) bool, run func(opened func()) error) {
+// startWatches starts the session's watches.
+func (c *LegacyClient) startWatches(ctx context.Context, wg *sync.WaitGroup, s *manager.SessionInfo, m managersvc.ManagerClient) {
+	// watch reopens a stream with backoff while retryable returns true.
+	watch := func(rpc string, maxDelay time.Duration, retryable func(error) bool, run func(resetBackoff func()) error) {
 		wg.Go(func() {
-			wait := c.rhythm.Backoff
+			wait := c.timing.Backoff
 			for {
-				err := run(func() { wait = c.rhythm.Backoff })
+				err := run(func() { wait = c.timing.Backoff })
 				if ctx.Err() != nil {
 					return
 				}
 				c.add(Event{Kind: Broken, Session: s.GetSessionId(), Subject: rpc, Err: err})
-				if !again(err) {
-					c.add(Event{Kind: Dead, Session: s.GetSessionId(), Subject: rpc})
+				if !retryable(err) {
+					c.add(Event{Kind: WatchStopped, Session: s.GetSessionId(), Subject: rpc})
 					return
 				}
-				if !pause(ctx, wait) {
+				if !sleep(ctx, wait) {
 					return
 				}
-				wait = min(2*wait, longest)
+				wait = min(2*wait, maxDelay)
 			}
 		})
 	}
 	always := func(error) bool { return true }
 	ready := false
-	watch("WatchIntercepts", shortBackoff, always, func(opened func()) error {
+	watch("WatchIntercepts", shortBackoff, always, func(resetBackoff func()) error {
 		stream, err := m.WatchIntercepts(ctx, s)
 		err = receive(stream, err, func(snap *manager.InterceptInfoSnapshot) error {
-			opened()
-			c.know(s, snap.GetIntercepts())
+			resetBackoff()
+			c.setIntercepts(s, snap.GetIntercepts())
 			if !ready {
 				ready = true
 				c.add(Event{Kind: Ready, Session: s.GetSessionId()})
@@ -167,50 +172,41 @@ func (c *OlderClient) follow(ctx context.Context, wg *sync.WaitGroup, s *manager
 			return nil
 		})
 		if ctx.Err() == nil {
-			c.know(s, nil) // the stock client takes the end for an empty list
+			c.setIntercepts(s, nil) // the stock client treats the end of the stream as an empty list
 		}
 		return err
 	})
-	watch("WatchDial", shortBackoff, always, func(opened func()) error {
+	watch("WatchDial", shortBackoff, always, func(resetBackoff func()) error {
 		stream, err := m.WatchDial(ctx, s)
 		return receive(stream, err, func(req *manager.DialRequest) error {
-			opened()
-			c.answer(ctx, wg, m, s.GetSessionId(), req, c.cfg.Target)
+			resetBackoff()
+			c.handleDial(ctx, wg, m, s.GetSessionId(), req, c.cfg.Target)
 			return nil
 		})
 	})
 	if !c.cfg.Root {
 		return
 	}
-	watch("WatchAgentPods", longBackoff, func(err error) bool { return code(err) == codes.Unavailable }, func(opened func()) error {
+	watch("WatchAgentPods", longBackoff, func(err error) bool { return code(err) == codes.Unavailable }, func(resetBackoff func()) error {
 		stream, err := m.WatchAgentPods(ctx, s)
 		return receive(stream, err, func(snap *manager.AgentPodInfoSnapshot) error {
-			opened()
+			resetBackoff()
 			c.add(Event{Kind: Pods, Session: s.GetSessionId(), Subject: podSummary(snap.GetAgents())})
 			return nil
 		})
 	})
-	watch("WatchClusterInfo", longBackoff, func(err error) bool { return code(err) != codes.Canceled }, func(opened func()) error {
+	watch("WatchClusterInfo", longBackoff, func(err error) bool { return code(err) != codes.Canceled }, func(resetBackoff func()) error {
 		stream, err := m.WatchClusterInfo(ctx, s)
 		return receive(stream, err, func(*manager.ClusterInfo) error {
-			opened()
+			resetBackoff()
 			c.add(Event{Kind: Network, Session: s.GetSessionId()})
 			return nil
 		})
 	})
 }
 
-// LookupDNS asks for a name that ends with a dot.
-func (c *OlderClient) LookupDNS(ctx context.Context, name string, qtype uint32) (*manager.DNSResponse, error) {
-	m, s, err := c.Manager()
-	if err != nil {
-		return nil, err
-	}
-	return m.LookupDNS(ctx, &manager.DNSRequest{Session: s, Name: name, Type: qtype})
-}
-
 // DialOut opens the tunnel of an outbound connection.
-func (c *OlderClient) DialOut(ctx context.Context, conn Conn) (*Tunnel, error) {
+func (c *LegacyClient) DialOut(ctx context.Context, conn Conn) (*Tunnel, error) {
 	m, s, err := c.Manager()
 	if err != nil {
 		return nil, err

@@ -18,33 +18,32 @@ import (
 	"trivet/proto/telepresence/managersvc"
 )
 
-// Dialer makes a connection to a manager. release is called when the peer needs
-// it no more.
+// Dialer opens a gRPC connection. The peer calls release when it is done with it.
 type Dialer func(ctx context.Context) (conn grpc.ClientConnInterface, release func(), err error)
 
-// Shared is a Dialer for a connection that many peers use and somebody else
-// closes.
+// Shared returns a Dialer that always returns conn. The caller remains responsible
+// for closing conn.
 func Shared(conn grpc.ClientConnInterface) Dialer {
 	return func(context.Context) (grpc.ClientConnInterface, func(), error) { return conn, func() {}, nil }
 }
 
-// Rhythm has the times of a peer. Zero means what stock peers have.
-type Rhythm struct {
-	// Remain is the pause between keepalives: 5 s, and 60 s for newer agents.
+// Timing holds a peer's intervals and timeouts. Zero fields take the stock defaults
+// listed here.
+type Timing struct {
+	// Remain is the keepalive interval: 5 s, or 60 s for modern agents.
 	Remain time.Duration
-	// Retry is the pause between attempts to begin a session or to open a
-	// broken watch: 5 s.
+	// Retry is the delay between attempts to start a session or reopen a watch: 5 s.
 	Retry time.Duration
-	// Call bounds the calls of clients: 15 s. Those of agents have no bound.
+	// Call is the RPC timeout of clients: 15 s. Agents have none.
 	Call time.Duration
-	// Depart bounds Depart: 1 s of agents, 3 s of clients.
+	// Depart is the timeout for Depart: 1 s for agents, 3 s for clients.
 	Depart time.Duration
-	// Backoff is the first pause before a client opens a broken watch again,
-	// 100 ms; it doubles to 3 s or, for pods and network, to 15 s.
+	// Backoff is the initial delay before a client reopens a watch: 100 ms. It
+	// doubles up to 3 s or 15 s, depending on the watch.
 	Backoff time.Duration
 }
 
-func (r Rhythm) or(d Rhythm) Rhythm {
+func (r Timing) withDefaults(d Timing) Timing {
 	for _, f := range []struct{ v, d *time.Duration }{
 		{&r.Remain, &d.Remain}, {&r.Retry, &d.Retry}, {&r.Call, &d.Call}, {&r.Depart, &d.Depart}, {&r.Backoff, &d.Backoff},
 	} {
@@ -55,40 +54,40 @@ func (r Rhythm) or(d Rhythm) Rhythm {
 	return r
 }
 
-// Longest pauses before a client opens a broken watch again.
+// Maximum delays before a client reopens a watch.
 const (
 	shortBackoff = 3 * time.Second
 	longBackoff  = 15 * time.Second
 )
 
-// Limits bound a peer. Zero means the default.
+// Limits bounds a peer's resource use. Zero fields take their defaults.
 type Limits struct {
-	// Record is how many events are kept; default 256.
-	Record int
-	// Tunnels is how many dial requests are worked off at the same time;
-	// default 64. More are refused.
+	// Events is the capacity of the event log. The default is 256.
+	Events int
+	// Tunnels is the maximum number of concurrent dial requests; more are dropped.
+	// The default is 64.
 	Tunnels int
 }
 
 const defaultTunnels = 64
 
-// peer is what all have in common.
+// peer holds the state common to agents and clients.
 type peer struct {
-	*Record
-	rhythm Rhythm
+	*EventLog
+	timing Timing
 
-	ctx    context.Context // the peer's life
+	ctx    context.Context // canceled when the peer stops
 	stop   context.CancelFunc
 	killed atomic.Bool
 	done   chan struct{}
 	slots  chan struct{} // one per tunnel in progress
 }
 
-func newPeer(ctx context.Context, r Rhythm, l Limits) *peer {
+func newPeer(ctx context.Context, r Timing, l Limits) *peer {
 	if l.Tunnels <= 0 {
 		l.Tunnels = defaultTunnels
 	}
-	p := &peer{Record: newRecord(l.Record), rhythm: r, done: make(chan struct{}), slots: make(chan struct{}, l.Tunnels)}
+	p := &peer{EventLog: newEventLog(l.Events), timing: r, done: make(chan struct{}), slots: make(chan struct{}, l.Tunnels)}
 	p.ctx, p.stop = context.WithCancel(ctx)
 	return p
 }
@@ -101,24 +100,23 @@ func (p *peer) start(run func()) {
 	}()
 }
 
-// Close makes the peer leave as a stock one does that is told to, with a
-// Depart, and waits until it is gone.
+// Close stops the peer gracefully, with a Depart, and waits for it to exit.
 func (p *peer) Close() {
 	p.stop()
 	<-p.done
 }
 
-// Kill makes the peer vanish as a process that is killed, and waits until it is
-// gone. Its connection is released.
+// Kill simulates a crash: it stops the peer without a Depart and waits for it to
+// release its connection and exit.
 func (p *peer) Kill() {
 	p.killed.Store(true)
 	p.Close()
 }
 
-// pause waits; false when the peer is to end.
-func (p *peer) pause(d time.Duration) bool { return pause(p.ctx, d) }
+// sleep waits for d. It returns false if the peer is stopped first.
+func (p *peer) sleep(d time.Duration) bool { return sleep(p.ctx, d) }
 
-func pause(ctx context.Context, d time.Duration) bool {
+func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -129,31 +127,33 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// depart calls Depart and says whether it was answered.
+// depart calls Depart, unless the peer was killed, and reports whether it
+// succeeded.
 func (p *peer) depart(m managersvc.ManagerClient, s *manager.SessionInfo) bool {
 	if p.killed.Load() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(p.ctx), p.rhythm.Depart)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(p.ctx), p.timing.Depart)
 	defer cancel()
 	_, err := m.Depart(ctx, s)
 	p.add(Event{Kind: Departed, Session: s.GetSessionId(), Err: err})
 	return err == nil
 }
 
-// checkVersion asks who is there: peers give up on what is no version.
+// checkVersion fails unless the manager reports a semantic version, as stock peers
+// require.
 func checkVersion(ctx context.Context, m managersvc.ManagerClient) error {
 	v, err := m.Version(ctx, new(emptypb.Empty))
 	if err != nil {
 		return err
 	}
-	if !semantic(v.GetVersion()) {
-		return errors.New("the manager's version " + v.GetVersion() + " is no semantic version")
+	if !isSemver(v.GetVersion()) {
+		return errors.New("manager version " + v.GetVersion() + " is not a semantic version")
 	}
 	return nil
 }
 
-func semantic(v string) bool {
+func isSemver(v string) bool {
 	v, _, _ = strings.Cut(strings.TrimPrefix(v, "v"), "+")
 	v, _, _ = strings.Cut(v, "-")
 	parts := strings.Split(v, ".")
@@ -168,9 +168,9 @@ func semantic(v string) bool {
 	return true
 }
 
-// receive gives all messages of a stream to take; nil when the stream ended
-// with OK.
-func receive[M any](stream grpc.ServerStreamingClient[M], err error, take func(*M) error) error {
+// receive calls handle for each message on stream. It returns nil if the stream
+// ends with OK.
+func receive[M any](stream grpc.ServerStreamingClient[M], err error, handle func(*M) error) error {
 	if err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func receive[M any](stream grpc.ServerStreamingClient[M], err error, take func(*
 			return nil
 		}
 		if err == nil {
-			err = take(m)
+			err = handle(m)
 		}
 		if err != nil {
 			return err
@@ -188,16 +188,15 @@ func receive[M any](stream grpc.ServerStreamingClient[M], err error, take func(*
 	}
 }
 
-// Target makes the connection that a dial request asks for.
+// Target opens the local connection for a dial request.
 type Target func(ctx context.Context, to Conn) (io.ReadWriteCloser, error)
 
-// echo is the default target: it says what it is told.
 type echo struct {
 	*io.PipeReader
 	*io.PipeWriter
 }
 
-// Echo is a Target that sends back what it gets.
+// Echo is a Target that echoes its input.
 func Echo(context.Context, Conn) (io.ReadWriteCloser, error) {
 	r, w := io.Pipe()
 	return echo{r, w}, nil
@@ -205,24 +204,24 @@ func Echo(context.Context, Conn) (io.ReadWriteCloser, error) {
 
 func (e echo) Close() error { return errors.Join(e.PipeWriter.Close(), e.PipeReader.Close()) }
 
-// answer works a dial request off in a goroutine of wg: it opens a tunnel with
-// the same id for the session, dials, says how that went and joins the two.
-func (p *peer) answer(ctx context.Context, wg *sync.WaitGroup, m Tunneler, session string, req *manager.DialRequest, target Target) {
+// handleDial serves req in a goroutine of wg: it opens a tunnel with the same
+// connection ID, dials target, reports the result and relays data.
+func (p *peer) handleDial(ctx context.Context, wg *sync.WaitGroup, m Tunneler, session string, req *manager.DialRequest, target Target) {
 	conn, err := ParseConn(req.GetConnId())
-	p.add(Event{Kind: Asked, Session: session, Subject: conn.String(), Err: err})
+	p.add(Event{Kind: DialRequested, Session: session, Subject: conn.String(), Err: err})
 	if err != nil {
 		return
 	}
 	select {
 	case p.slots <- struct{}{}:
 	default:
-		p.add(Event{Kind: Refused, Session: session, Subject: conn.String()})
+		p.add(Event{Kind: DialDropped, Session: session, Subject: conn.String()})
 		return
 	}
 	wg.Go(func() {
 		defer func() { <-p.slots }()
 		err := p.dial(ctx, m, session, req, conn, target)
-		p.add(Event{Kind: Tunnelled, Session: session, Subject: conn.String(), Err: err})
+		p.add(Event{Kind: TunnelClosed, Session: session, Subject: conn.String(), Err: err})
 	})
 }
 
@@ -252,8 +251,8 @@ func (p *peer) dial(ctx context.Context, m Tunneler, session string, req *manage
 	return errors.Join(err, drain(t))
 }
 
-// drain waits for the end of a tunnel whose sending side is closed, so that
-// what was sent is not cut off.
+// drain waits for a half-closed tunnel to end, so that closing it does not discard
+// sent data.
 func drain(t *Tunnel) error {
 	for {
 		if _, err := t.Recv(); err != nil {

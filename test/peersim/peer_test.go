@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
 	"net/netip"
@@ -17,20 +18,20 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-const patience = 20 * time.Second
+const testTimeout = 20 * time.Second
 
-func ctxOf(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+func testContext(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// await waits for an event from mark on.
-func await(t *testing.T, r *Record, mark uint64, is func(Event) bool) (Event, uint64) {
+// await waits for a matching event at or after mark.
+func await(t *testing.T, r *EventLog, mark uint64, match func(Event) bool) (Event, uint64) {
 	t.Helper()
-	e, next, err := r.Wait(ctxOf(t), mark, is)
+	e, next, err := r.Wait(testContext(t), mark, match)
 	if err != nil {
-		t.Fatalf("%v; the record: %v", err, r.Since(0))
+		t.Fatalf("%v; events: %v", err, r.Since(0))
 	}
 	return e, next
 }
@@ -39,8 +40,8 @@ func push[M any](t *testing.T, c chan<- M, m M) {
 	t.Helper()
 	select {
 	case c <- m:
-	case <-time.After(patience):
-		t.Fatal("nobody takes what the manager has to say")
+	case <-time.After(testTimeout):
+		t.Fatal("timed out waiting for an open stream")
 	}
 }
 
@@ -73,30 +74,30 @@ func TestWireExample(t *testing.T) {
 	f := Info{Version: 2, Latency: 2 * time.Second, DialTimeout: 3 * time.Second, ConnID: conn.ID(), Session: "agent:1111"}.Frame()
 	want := strings.ReplaceAll("01 02 80a8d6b907 80bcc1960b 0d 0a000005 9c40 7f000001 1f90 06 0a 6167656e743a31313131", " ", "")
 	if got := hex.EncodeToString(f.payload()); got != want {
-		t.Errorf("the contract's example is\n%s, not\n%s", want, got)
+		t.Errorf("StreamInfo payload:\nwant %s\n got %s", want, got)
 	}
 	for _, c := range []Conn{conn, {From: netip.MustParseAddrPort("[fd00::1]:1"), To: conn.To, Protocol: UDP}} {
 		if got, err := ParseConn(c.ID()); err != nil || got != c {
-			t.Errorf("%v came back as %v, %v", c, got, err)
+			t.Errorf("round trip of %v = %v, %v", c, got, err)
 		}
 	}
 	if n := len((Conn{From: netip.MustParseAddrPort("[fd00::1]:1"), To: conn.To}).ID()); n != 37 {
-		t.Errorf("an id with an IPv6 side has %d bytes", n)
+		t.Errorf("len(ID()) with an IPv6 address = %d, want 37", n)
 	}
 	if _, err := ParseConn(make([]byte, 14)); err == nil {
-		t.Error("an id of 14 bytes is taken")
+		t.Error("ParseConn() accepted a 14-byte ID")
 	}
 }
 
-// TestReviewsOfAnAgent has the cases of the contract's table.
-func TestReviewsOfAnAgent(t *testing.T) {
+// The cases come from the review table in the Telepresence contract.
+func TestReviewer(t *testing.T) {
 	t.Parallel()
 	one := func(d manager.InterceptDispositionType) *manager.InterceptInfo { return intercept("intercept-01", d) }
 	two := func(d manager.InterceptDispositionType) *manager.InterceptInfo { return intercept("intercept-02", d) }
 	other := intercept("intercept-03", waiting)
 	other.Spec.PortIdentifier = "admin"
-	strange := intercept("intercept-04", waiting)
-	strange.Spec.ContainerName = "none"
+	badContainer := intercept("intercept-04", waiting)
+	badContainer.Spec.ContainerName = "none"
 	for _, c := range []struct {
 		name  string
 		lists [][]*manager.InterceptInfo
@@ -105,7 +106,7 @@ func TestReviewsOfAnAgent(t *testing.T) {
 		{"none", [][]*manager.InterceptInfo{{}}, ""},
 		{"no ports and no client", [][]*manager.InterceptInfo{{one(manager.InterceptDispositionType_NO_PORTS), two(manager.InterceptDispositionType_NO_CLIENT)}}, ""},
 		{
-			"two wait",
+			"two waiting",
 			[][]*manager.InterceptInfo{{one(waiting), two(waiting)}},
 			`intercept-01 ACTIVE; intercept-02 AGENT_ERROR Conflicts with the currently-waiting-to-be-served intercept "intercept-01"`,
 		},
@@ -114,11 +115,11 @@ func TestReviewsOfAnAgent(t *testing.T) {
 			[][]*manager.InterceptInfo{{one(waiting)}, {one(active), two(waiting)}},
 			`intercept-01 ACTIVE; intercept-02 AGENT_ERROR Conflicts with the currently-served intercept "intercept-01"`,
 		},
-		{"none left, and again", [][]*manager.InterceptInfo{{one(active)}, {}, {two(waiting)}}, "intercept-02 ACTIVE"},
+		{"port reused after removal", [][]*manager.InterceptInfo{{one(active)}, {}, {two(waiting)}}, "intercept-02 ACTIVE"},
 		{"another port", [][]*manager.InterceptInfo{{one(active), other}}, "intercept-03 ACTIVE"},
-		{"no such container", [][]*manager.InterceptInfo{{strange}}, `intercept-04 AGENT_ERROR No match for container "none"`},
+		{"no such container", [][]*manager.InterceptInfo{{badContainer}}, `intercept-04 AGENT_ERROR No match for container "none"`},
 		{
-			"a later one in order stays chosen",
+			"active intercept wins regardless of order",
 			[][]*manager.InterceptInfo{{two(active)}, {one(waiting), two(active)}},
 			`intercept-01 AGENT_ERROR Conflicts with the currently-served intercept "intercept-02"`,
 		},
@@ -136,139 +137,138 @@ func TestReviewsOfAnAgent(t *testing.T) {
 	}
 }
 
-func TestOlderAgentEndsItsSessionOnAnyError(t *testing.T) {
+func TestLegacyAgentEndsSessionOnError(t *testing.T) {
 	t.Parallel()
 	for _, rpc := range []string{"Remain", "WatchLookupDNS", "WatchDial", "WatchLogLevel", "WatchIntercepts", "ReviewIntercept"} {
 		t.Run(rpc, func(t *testing.T) {
 			t.Parallel()
-			f := newFake()
-			f.say(rpc, codes.Aborted)
+			f := newFakeManager()
+			f.setStatus(rpc, codes.Aborted)
 			if strings.HasPrefix(rpc, "Watch") {
-				f.say(rpc, codes.Unimplemented)
+				f.setStatus(rpc, codes.Unimplemented)
 			}
-			a := StartOlderAgent(t.Context(), OlderAgentConfig{Dial: f.serve(t), Info: agentInfo(), Rhythm: quick})
+			a := StartLegacyAgent(t.Context(), LegacyAgentConfig{Dial: f.serve(t), Info: agentInfo(), Timing: fastTiming})
 			defer a.Close()
 			if rpc == "ReviewIntercept" {
 				push(t, f.snapshots, snapshot(intercept("i", waiting)))
 			}
-			e, mark := await(t, a.Record, 0, Is(Ended))
+			e, mark := await(t, a.EventLog, 0, Is(Ended))
 			if e.Err == nil || e.Session != "agent:1" {
-				t.Errorf("ended: %v", e)
+				t.Errorf("event = %v, want session agent:1 to end with an error", e)
 			}
-			await(t, a.Record, 0, Is(Dropped))
-			_, mark = await(t, a.Record, mark, Is(Departed))
-			f.say(rpc, codes.OK)
-			_, mark = await(t, a.Record, mark, Is(Arrived))
-			await(t, a.Record, mark, Is(Ready))
+			await(t, a.EventLog, 0, Is(Dropped))
+			_, mark = await(t, a.EventLog, mark, Is(Departed))
+			f.setStatus(rpc, codes.OK)
+			_, mark = await(t, a.EventLog, mark, Is(Arrived))
+			await(t, a.EventLog, mark, Is(Ready))
 		})
 	}
 }
 
-func TestOlderAgentLivesOn(t *testing.T) {
+func TestLegacyAgentSurvivesNonFatalErrors(t *testing.T) {
 	t.Parallel()
-	f := newFake()
-	f.say("AgentLookupDNSResponse", codes.Internal)
-	f.say("ReviewIntercept", codes.NotFound)
-	a := StartOlderAgent(t.Context(), OlderAgentConfig{
-		Dial: f.serve(t), Info: agentInfo(), Rhythm: quick, MountPoint: "/m", Environment: map[string]string{"A": "b"},
+	f := newFakeManager()
+	f.setStatus("AgentLookupDNSResponse", codes.Internal)
+	f.setStatus("ReviewIntercept", codes.NotFound)
+	a := StartLegacyAgent(t.Context(), LegacyAgentConfig{
+		Dial: f.serve(t), Info: agentInfo(), Timing: fastTiming, MountPoint: "/m", Environment: map[string]string{"A": "b"},
 		Resolve: func(*manager.DNSRequest) *manager.DNSResponse { return &manager.DNSResponse{RCode: 3} },
 	})
-	await(t, a.Record, 0, Is(Ready))
-	push(t, f.questions, &manager.DNSRequest{Name: "db.", Type: 1})
-	if e, _ := await(t, a.Record, 0, About(Resolved, "db.")); e.Err == nil {
-		t.Error("the answer should have failed")
+	await(t, a.EventLog, 0, Is(Ready))
+	push(t, f.queries, &manager.DNSRequest{Name: "db.", Type: 1})
+	if e, _ := await(t, a.EventLog, 0, About(Resolved, "db.")); e.Err == nil {
+		t.Error("AgentLookupDNSResponse succeeded, want an error")
 	}
 	push(t, f.snapshots, snapshot(intercept("i", waiting)))
-	await(t, a.Record, 0, About(Reviewed, "i"))
+	await(t, a.EventLog, 0, About(Reviewed, "i"))
 	push(t, f.levels, &manager.LogLevelRequest{LogLevel: "trace"})
-	await(t, a.Record, 0, About(Level, "trace"))
+	await(t, a.EventLog, 0, About(Level, "trace"))
 	for _, rpc := range []string{"WatchLookupDNS", "WatchDial", "WatchLogLevel"} {
 		push(t, f.end(rpc), nil)
-		await(t, a.Record, 0, About(Dead, rpc))
+		await(t, a.EventLog, 0, About(WatchStopped, rpc))
 	}
 	mark := a.Mark()
-	await(t, a.Record, mark, Is(Remained))
+	await(t, a.EventLog, mark, Is(Remained))
 	if n := a.Count(Ended); n != 0 {
-		t.Errorf("it ended %d times", n)
+		t.Errorf("Count(Ended) = %d, want 0", n)
 	}
 	a.Close()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if r := f.review[0]; r.GetDisposition() != active || r.GetPodIp() != "10.0.0.5" || r.GetMountPoint() != "/m" ||
+	if r := f.reviews[0]; r.GetDisposition() != active || r.GetPodIp() != "10.0.0.5" || r.GetMountPoint() != "/m" ||
 		r.GetEnvironment()["A"] != "b" || r.GetMechanismArgsDesc() != "all TCP connections" || r.GetSession().GetSessionId() != "agent:1" {
-		t.Errorf("the review was %v", r)
+		t.Errorf("unexpected review: %v", r)
 	}
 	if len(f.dns) != 1 || f.dns[0].GetRequest().GetName() != "db." || f.dns[0].GetResponse().GetRCode() != 3 {
-		t.Errorf("the answers were %v", f.dns)
+		t.Errorf("DNS responses = %v, want one NXDOMAIN for db.", f.dns)
 	}
 	if f.calls["Depart"] != 1 {
-		t.Errorf("%d Departs", f.calls["Depart"])
+		t.Errorf("unexpected number of Depart calls: %d", f.calls["Depart"])
 	}
 }
 
-// TestOlderAgentDropsInterceptsWithTheWatch: the end of its intercepts' stream,
-// OK or not, ends the session.
-func TestOlderAgentDropsInterceptsWithTheWatch(t *testing.T) {
+// Even a clean end of WatchIntercepts ends the session.
+func TestLegacyAgentDropsInterceptsWhenWatchEnds(t *testing.T) {
 	t.Parallel()
-	f := newFake()
-	a := StartOlderAgent(t.Context(), OlderAgentConfig{Dial: f.serve(t), Info: agentInfo(), Rhythm: quick})
+	f := newFakeManager()
+	a := StartLegacyAgent(t.Context(), LegacyAgentConfig{Dial: f.serve(t), Info: agentInfo(), Timing: fastTiming})
 	defer a.Kill()
 	push(t, f.snapshots, snapshot(intercept("i", active)))
-	await(t, a.Record, 0, About(Snapshot, "i=ACTIVE"))
+	await(t, a.EventLog, 0, About(Snapshot, "i=ACTIVE"))
 	push(t, f.end("WatchIntercepts"), nil)
-	await(t, a.Record, 0, Is(Ended))
+	await(t, a.EventLog, 0, Is(Ended))
 	if n := len(a.Serves()); n != 0 {
-		t.Errorf("it still serves %d", n)
+		t.Errorf("len(Serves()) = %d, want 0", n)
 	}
 }
 
 func TestKilledPeersDoNotDepart(t *testing.T) {
 	t.Parallel()
-	f := newFake()
+	f := newFakeManager()
 	dial := f.serve(t)
-	a := StartOlderAgent(t.Context(), OlderAgentConfig{Dial: dial, Info: agentInfo(), Rhythm: quick})
-	await(t, a.Record, 0, Is(Ready))
+	a := StartLegacyAgent(t.Context(), LegacyAgentConfig{Dial: dial, Info: agentInfo(), Timing: fastTiming})
+	await(t, a.EventLog, 0, Is(Ready))
 	a.Kill()
-	c := StartNewerClient(t.Context(), NewerClientConfig{Dial: dial, Info: new(manager.ClientInfo), Rhythm: quick})
-	await(t, c.Record, 0, Is(Ready))
+	c := StartModernClient(t.Context(), ModernClientConfig{Dial: dial, Info: new(manager.ClientInfo), Timing: fastTiming})
+	await(t, c.EventLog, 0, Is(Ready))
 	c.Kill()
-	if n := f.called("Depart"); n != 0 {
-		t.Errorf("%d Departs", n)
+	if n := f.callCount("Depart"); n != 0 {
+		t.Errorf("unexpected number of Depart calls: %d", n)
 	}
 }
 
-func TestNewerAgentComesBackWithReconnect(t *testing.T) {
+func TestModernAgentReconnects(t *testing.T) {
 	t.Parallel()
-	f := newFake()
-	f.say("Remain", codes.Internal)
-	a := StartNewerAgent(t.Context(), NewerAgentConfig{Dial: f.serve(t), Info: agentInfo(), Rhythm: quick})
-	await(t, a.Record, 0, Is(Ready))
+	f := newFakeManager()
+	f.setStatus("Remain", codes.Internal)
+	a := StartModernAgent(t.Context(), ModernAgentConfig{Dial: f.serve(t), Info: agentInfo(), Timing: fastTiming})
+	await(t, a.EventLog, 0, Is(Ready))
 	push(t, f.deltas, &manager.InterceptInfoDelta{Upserts: map[string]*manager.InterceptInfo{"i": intercept("i", waiting)}})
-	_, mark := await(t, a.Record, 0, About(Reviewed, "i"))
-	f.say("ReconnectAgent", codes.Unavailable)
-	f.say("WatchInterceptsDelta", codes.Unimplemented)
+	_, mark := await(t, a.EventLog, 0, About(Reviewed, "i"))
+	f.setStatus("ReconnectAgent", codes.Unavailable)
+	f.setStatus("WatchInterceptsDelta", codes.Unimplemented)
 	push(t, f.end("WatchInterceptsDelta"), status.Error(codes.Unavailable, "gone"))
-	e, mark := await(t, a.Record, mark, Is(Reconnected))
+	e, mark := await(t, a.EventLog, mark, Is(Reconnected))
 	if e.Err == nil {
 		t.Error("ReconnectAgent should have failed")
 	}
-	f.say("ReconnectAgent", codes.OK)
-	_, mark = await(t, a.Record, mark, func(e Event) bool { return e.Kind == Reconnected && e.Err == nil })
-	await(t, a.Record, mark, Is(Snapshot))
-	if f.called("WatchIntercepts") == 0 {
-		t.Error("it did not step down to snapshots")
+	f.setStatus("ReconnectAgent", codes.OK)
+	_, mark = await(t, a.EventLog, mark, func(e Event) bool { return e.Kind == Reconnected && e.Err == nil })
+	await(t, a.EventLog, mark, Is(Snapshot))
+	if f.callCount("WatchIntercepts") == 0 {
+		t.Error("agent did not fall back to WatchIntercepts")
 	}
 	if a.Count(Arrived) != 1 || a.Count(Ended) != 0 {
-		t.Errorf("arrived %d times, ended %d times", a.Count(Arrived), a.Count(Ended))
+		t.Errorf("arrived %d times, ended %d times; want 1, 0", a.Count(Arrived), a.Count(Ended))
 	}
-	await(t, a.Record, a.Mark(), Is(Remained))
+	await(t, a.EventLog, a.Mark(), Is(Remained))
 	a.Close()
-	if f.called("Depart") != 1 {
-		t.Error("no Depart")
+	if f.callCount("Depart") != 1 {
+		t.Error("agent did not call Depart exactly once")
 	}
 }
 
-func TestOlderClientAndItsKeepalive(t *testing.T) {
+func TestLegacyClientKeepaliveErrors(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		code codes.Code
@@ -276,150 +276,150 @@ func TestOlderClientAndItsKeepalive(t *testing.T) {
 	}{{codes.NotFound, true}, {codes.Unavailable, true}, {codes.Aborted, false}, {codes.DeadlineExceeded, false}, {codes.Internal, false}} {
 		t.Run(c.code.String(), func(t *testing.T) {
 			t.Parallel()
-			f := newFake()
-			p := StartOlderClient(t.Context(), OlderClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Rhythm: quick})
+			f := newFakeManager()
+			p := StartLegacyClient(t.Context(), LegacyClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Timing: fastTiming})
 			defer p.Close()
-			await(t, p.Record, 0, Is(Ready))
-			f.say("Remain", c.code)
+			await(t, p.EventLog, 0, Is(Ready))
+			f.setStatus("Remain", c.code)
 			failed := func(e Event) bool { return e.Kind == Remained && e.Err != nil }
-			_, mark := await(t, p.Record, 0, failed)
+			_, mark := await(t, p.EventLog, 0, failed)
 			if !c.ends {
-				await(t, p.Record, mark, failed)
+				await(t, p.EventLog, mark, failed)
 				if p.Count(Ended) != 0 {
-					t.Error("it gave up")
+					t.Error("client ended its session, want it kept")
 				}
 				return
 			}
-			await(t, p.Record, mark, Is(Ended))
-			_, mark = await(t, p.Record, mark, Is(Departed))
-			f.say("Remain", codes.OK)
-			await(t, p.Record, mark, Is(Arrived)) // the Depart was answered, so the session is forgotten
+			await(t, p.EventLog, mark, Is(Ended))
+			_, mark = await(t, p.EventLog, mark, Is(Departed))
+			f.setStatus("Remain", codes.OK)
+			await(t, p.EventLog, mark, Is(Arrived)) // a successful Depart clears the cached session
 		})
 	}
 }
 
-func TestOlderClientReusesASessionThatItCouldNotDepart(t *testing.T) {
+func TestLegacyClientReusesSessionAfterFailedDepart(t *testing.T) {
 	t.Parallel()
-	f := newFake()
-	p := StartOlderClient(t.Context(), OlderClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Rhythm: quick})
+	f := newFakeManager()
+	p := StartLegacyClient(t.Context(), LegacyClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Timing: fastTiming})
 	defer p.Close()
-	await(t, p.Record, 0, Is(Ready))
-	f.say("Depart", codes.Unavailable)
-	f.say("Version", codes.Unavailable) // the manager is away
-	f.say("Remain", codes.Unavailable)
-	_, mark := await(t, p.Record, 0, Is(Departed))
-	_, mark = await(t, p.Record, mark, Is(Failed))
-	f.say("Remain", codes.OK)
-	f.say("Version", codes.OK)
-	e, _ := await(t, p.Record, mark, func(e Event) bool { return e.Kind == Arrived || e.Kind == Reused })
+	await(t, p.EventLog, 0, Is(Ready))
+	f.setStatus("Depart", codes.Unavailable)
+	f.setStatus("Version", codes.Unavailable) // the manager is down
+	f.setStatus("Remain", codes.Unavailable)
+	_, mark := await(t, p.EventLog, 0, Is(Departed))
+	_, mark = await(t, p.EventLog, mark, Is(Failed))
+	f.setStatus("Remain", codes.OK)
+	f.setStatus("Version", codes.OK)
+	e, _ := await(t, p.EventLog, mark, func(e Event) bool { return e.Kind == Arrived || e.Kind == Reused })
 	if e.Kind != Reused || e.Session != "client-1" {
-		t.Errorf("it came back as %v", e)
+		t.Errorf("event = %v, want session client-1 reused", e)
 	}
 }
 
-func TestOlderClientsWatches(t *testing.T) {
+func TestLegacyClientReopensWatches(t *testing.T) {
 	t.Parallel()
-	f := newFake()
-	p := StartOlderClient(t.Context(), OlderClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Rhythm: quick, Root: true})
+	f := newFakeManager()
+	p := StartLegacyClient(t.Context(), LegacyClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Timing: fastTiming, Root: true})
 	defer p.Close()
 	push(t, f.snapshots, snapshot(intercept("i", active)))
-	_, mark := await(t, p.Record, 0, About(Snapshot, "i=ACTIVE"))
+	_, mark := await(t, p.EventLog, 0, About(Snapshot, "i=ACTIVE"))
 	push(t, f.end("WatchIntercepts"), status.Error(codes.Internal, "broken"))
-	e, mark := await(t, p.Record, mark, Is(Snapshot))
+	e, mark := await(t, p.EventLog, mark, Is(Snapshot))
 	if e.Subject != "" {
-		t.Errorf("a broken watch is no empty snapshot but %q", e.Subject)
+		t.Errorf("snapshot after a broken watch = %q, want empty", e.Subject)
 	}
-	push(t, f.snapshots, snapshot(intercept("i", active))) // it is open again
-	await(t, p.Record, mark, About(Snapshot, "i=ACTIVE"))
-	again := func(rpc string, err error, dead bool) {
+	push(t, f.snapshots, snapshot(intercept("i", active))) // blocks until the watch is reopened
+	await(t, p.EventLog, mark, About(Snapshot, "i=ACTIVE"))
+	breakWatch := func(rpc string, err error, dead bool) {
 		t.Helper()
 		mark := p.Mark()
-		n := f.called(rpc)
+		n := f.callCount(rpc)
 		push(t, f.end(rpc), err)
-		await(t, p.Record, mark, About(Broken, rpc))
+		await(t, p.EventLog, mark, About(Broken, rpc))
 		if dead {
-			await(t, p.Record, mark, About(Dead, rpc))
+			await(t, p.EventLog, mark, About(WatchStopped, rpc))
 			return
 		}
-		for f.called(rpc) == n {
-			await(t, p.Record, p.Mark(), Is(Remained)) // a tick
+		for f.callCount(rpc) == n {
+			await(t, p.EventLog, p.Mark(), Is(Remained)) // poll once per keepalive
 		}
 	}
-	again("WatchDial", nil, false)
-	again("WatchAgentPods", status.Error(codes.Unavailable, ""), false)
-	again("WatchAgentPods", nil, true)
-	again("WatchClusterInfo", nil, false)
-	again("WatchClusterInfo", status.Error(codes.Internal, ""), false)
-	again("WatchClusterInfo", status.Error(codes.Canceled, ""), true)
+	breakWatch("WatchDial", nil, false)
+	breakWatch("WatchAgentPods", status.Error(codes.Unavailable, ""), false)
+	breakWatch("WatchAgentPods", nil, true)
+	breakWatch("WatchClusterInfo", nil, false)
+	breakWatch("WatchClusterInfo", status.Error(codes.Internal, ""), false)
+	breakWatch("WatchClusterInfo", status.Error(codes.Canceled, ""), true)
 }
 
-func TestOlderClientToleratesOnlyMissingKinds(t *testing.T) {
+func TestLegacyClientWorkloadKindsErrors(t *testing.T) {
 	t.Parallel()
-	f := newFake()
-	f.say("GetKnownWorkloadKinds", codes.Internal)
-	f.say("GetClientConfig", codes.Internal)
-	p := StartOlderClient(t.Context(), OlderClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Rhythm: quick})
+	f := newFakeManager()
+	f.setStatus("GetKnownWorkloadKinds", codes.Internal)
+	f.setStatus("GetClientConfig", codes.Internal)
+	p := StartLegacyClient(t.Context(), LegacyClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Timing: fastTiming})
 	defer p.Close()
-	_, mark := await(t, p.Record, 0, Is(Failed))
-	f.say("GetKnownWorkloadKinds", codes.Unimplemented)
-	await(t, p.Record, mark, Is(Ready))
+	_, mark := await(t, p.EventLog, 0, Is(Failed))
+	f.setStatus("GetKnownWorkloadKinds", codes.Unimplemented)
+	await(t, p.EventLog, mark, Is(Ready))
 }
 
-func TestNewerClientReconnects(t *testing.T) {
+func TestModernClientReconnects(t *testing.T) {
 	t.Parallel()
-	f := newFake()
-	p := StartNewerClient(t.Context(), NewerClientConfig{Dial: f.serve(t), Info: &manager.ClientInfo{Name: "alice", Namespace: "default"}, Rhythm: quick, Root: true})
+	f := newFakeManager()
+	p := StartModernClient(t.Context(), ModernClientConfig{Dial: f.serve(t), Info: &manager.ClientInfo{Name: "alice", Namespace: "default"}, Timing: fastTiming, Root: true})
 	defer p.Close()
-	await(t, p.Record, 0, func(e Event) bool { return e.Kind == Pods })
-	if f.called("WatchAgentPods") != 1 {
-		t.Error("it did not step down to the pods' snapshots")
+	await(t, p.EventLog, 0, func(e Event) bool { return e.Kind == Pods })
+	if f.callCount("WatchAgentPods") != 1 {
+		t.Error("client did not fall back to WatchAgentPods")
 	}
 	push(t, f.deltas, &manager.InterceptInfoDelta{Upserts: map[string]*manager.InterceptInfo{"i": intercept("i", active)}})
-	_, mark := await(t, p.Record, 0, About(Snapshot, "i=ACTIVE"))
-	f.say("Remain", codes.DeadlineExceeded)
-	_, mark = await(t, p.Record, mark, Is(Reconnected))
-	f.say("Remain", codes.OK)
-	await(t, p.Record, mark, Is(Snapshot))
+	_, mark := await(t, p.EventLog, 0, About(Snapshot, "i=ACTIVE"))
+	f.setStatus("Remain", codes.DeadlineExceeded)
+	_, mark = await(t, p.EventLog, mark, Is(Reconnected))
+	f.setStatus("Remain", codes.OK)
+	await(t, p.EventLog, mark, Is(Snapshot))
 	f.mu.Lock()
-	if r := f.resume[0]; r.GetSession().GetSessionId() != "client-1" || r.GetClient().GetName() != "alice" || len(r.GetIntercepts()) != 1 {
-		t.Errorf("ReconnectClient was %v", r)
+	if r := f.reconnects[0]; r.GetSession().GetSessionId() != "client-1" || r.GetClient().GetName() != "alice" || len(r.GetIntercepts()) != 1 {
+		t.Errorf("unexpected ReconnectClient request: %v", r)
 	}
 	f.mu.Unlock()
 	if p.Count(Arrived) != 1 {
-		t.Errorf("it arrived %d times", p.Count(Arrived))
+		t.Errorf("Count(Arrived) = %d, want 1", p.Count(Arrived))
 	}
-	// A session that is gone is a new one.
-	f.say("ReconnectClient", codes.NotFound)
-	f.say("Remain", codes.NotFound)
+	// The client starts a new session if the old one is not found.
+	f.setStatus("ReconnectClient", codes.NotFound)
+	f.setStatus("Remain", codes.NotFound)
 	mark = p.Mark()
-	await(t, p.Record, mark, Is(Failed))
-	f.say("Remain", codes.OK)
-	await(t, p.Record, mark, Is(Arrived))
+	await(t, p.EventLog, mark, Is(Failed))
+	f.setStatus("Remain", codes.OK)
+	await(t, p.EventLog, mark, Is(Arrived))
 }
 
-// TestTunnelOfAVisit: the agent's side opens, names the client and sends data at
-// once; the client answers the request with the same connection.
-func TestTunnelOfAVisit(t *testing.T) {
+// The agent opens the tunnel, identifies the client and sends data without waiting
+// for DialOK.
+func TestInboundTunnel(t *testing.T) {
 	t.Parallel()
-	f := newFake()
+	f := newFakeManager()
 	dial := f.serve(t)
-	a := StartOlderAgent(t.Context(), OlderAgentConfig{Dial: dial, Info: agentInfo(), Rhythm: quick})
+	a := StartLegacyAgent(t.Context(), LegacyAgentConfig{Dial: dial, Info: agentInfo(), Timing: fastTiming})
 	defer a.Kill()
 	push(t, f.snapshots, snapshot(intercept("i", waiting)))
-	await(t, a.Record, 0, About(Reviewed, "i"))
+	await(t, a.EventLog, 0, About(Reviewed, "i"))
 	push(t, f.snapshots, snapshot(intercept("i", active)))
-	await(t, a.Record, 0, About(Snapshot, "i=ACTIVE"))
-	ctx := ctxOf(t)
+	await(t, a.EventLog, 0, About(Snapshot, "i=ACTIVE"))
+	ctx := testContext(t)
 	conn := Conn{From: netip.MustParseAddrPort("10.0.0.9:40000"), To: netip.MustParseAddrPort("127.0.0.1:9090"), Protocol: TCP}
-	if _, err := a.Visit(ctx, "none", conn); err != ErrNotServed {
-		t.Errorf("a visit of what is not served: %v", err)
+	if _, err := a.OpenInbound(ctx, "none", conn); !errors.Is(err, ErrNotServed) {
+		t.Errorf("OpenInbound(none) = %v, want ErrNotServed", err)
 	}
-	visits := make(chan error, 1)
+	openErr := make(chan error, 1)
 	var tun *Tunnel
 	go func() {
 		var err error
-		tun, err = a.Visit(ctx, "i", conn)
-		visits <- err
+		tun, err = a.OpenInbound(ctx, "i", conn)
+		openErr <- err
 	}()
 	up := <-f.tunnels
 	recv := func(want Code) []byte {
@@ -436,7 +436,7 @@ func TestTunnelOfAVisit(t *testing.T) {
 	}
 	info := recv(StreamInfo)
 	if !bytes.Contains(info, conn.ID()) || !bytes.HasSuffix(info, []byte("agent:1")) {
-		t.Errorf("StreamInfo %x", info)
+		t.Errorf("StreamInfo = %x, want the connection ID and agent:1", info)
 	}
 	send := func(f Frame) {
 		t.Helper()
@@ -446,51 +446,51 @@ func TestTunnelOfAVisit(t *testing.T) {
 	}
 	send(Frame{StreamOK, []byte{2}})
 	if got := string(recv(Session)); got != "client-9" {
-		t.Errorf("the client is %q", got)
+		t.Errorf("client session = %q, want client-9", got)
 	}
-	if err := <-visits; err != nil {
+	if err := <-openErr; err != nil {
 		t.Fatal(err)
 	}
 	if _, err := tun.Write([]byte("hello")); err != nil {
 		t.Fatal(err)
 	}
 	if got := string(recv(Normal)); got != "hello" {
-		t.Errorf("got %q", got)
+		t.Errorf("data = %q, want hello", got)
 	}
 	send(Frame{Code: DialOK})
 	send(Frame{Code: KeepAlive})
 	send(Frame{Normal, []byte("hi")})
 	send(Frame{Code: CloseSend})
 	if got, err := tun.RecvData(); err != nil || string(got) != "hi" {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("RecvData() = %q, %v; want hi", got, err)
 	}
-	if _, err := tun.RecvData(); err != io.EOF {
-		t.Errorf("after closeSend: %v", err)
+	if _, err := tun.RecvData(); !errors.Is(err, io.EOF) {
+		t.Errorf("RecvData() after CloseSend = %v, want EOF", err)
 	}
 	if err := tun.CloseSend(); err != nil {
 		t.Error(err)
 	}
-	if _, err := up.Recv(); err != io.EOF {
-		t.Errorf("after the agent's half close: %v", err)
+	if _, err := up.Recv(); !errors.Is(err, io.EOF) {
+		t.Errorf("Recv() after the agent's half-close = %v, want EOF", err)
 	}
 	push(t, f.end("Tunnel"), nil)
 }
 
-func TestClientAnswersADialRequest(t *testing.T) {
+func TestClientHandlesDialRequest(t *testing.T) {
 	t.Parallel()
-	f := newFake()
-	c := StartOlderClient(t.Context(), OlderClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Rhythm: quick, Limits: Limits{Tunnels: 1}})
+	f := newFakeManager()
+	c := StartLegacyClient(t.Context(), LegacyClientConfig{Dial: f.serve(t), Info: new(manager.ClientInfo), Timing: fastTiming, Limits: Limits{Tunnels: 1}})
 	defer c.Close()
-	await(t, c.Record, 0, Is(Ready))
+	await(t, c.EventLog, 0, Is(Ready))
 	conn := Conn{From: netip.MustParseAddrPort("10.0.0.9:40000"), To: netip.MustParseAddrPort("127.0.0.1:9090"), Protocol: TCP}
 	push(t, f.dials, &manager.DialRequest{ConnId: conn.ID(), DialTimeout: int64(time.Second)})
 	down := <-f.tunnels
 	if m, err := down.Recv(); err != nil || !bytes.Contains(m.GetPayload(), conn.ID()) || !bytes.HasSuffix(m.GetPayload(), []byte("client-1")) {
-		t.Fatalf("%x, %v", m.GetPayload(), err)
+		t.Fatalf("Recv() = %x, %v; want the connection ID and client-1", m.GetPayload(), err)
 	}
-	// Another one is too many.
+	// A second request exceeds the limit.
 	push(t, f.dials, &manager.DialRequest{ConnId: conn.ID()})
-	await(t, c.Record, 0, Is(Refused))
+	await(t, c.EventLog, 0, Is(DialDropped))
 	for _, frame := range []Frame{{StreamOK, []byte{2}}, {Normal, []byte("echo me")}} {
 		if err := down.Send(&manager.TunnelMessage{Payload: frame.payload()}); err != nil {
 			t.Fatal(err)
@@ -498,71 +498,70 @@ func TestClientAnswersADialRequest(t *testing.T) {
 	}
 	for _, want := range []string{"\x04", "\x00echo me"} {
 		if m, err := down.Recv(); err != nil || string(m.GetPayload()) != want {
-			t.Fatalf("%q, %v, want %q", m.GetPayload(), err, want)
+			t.Fatalf("Recv() = %q, %v; want %q", m.GetPayload(), err, want)
 		}
 	}
 	push(t, f.end("Tunnel"), nil)
-	if e, _ := await(t, c.Record, 0, Is(Tunnelled)); e.Err != nil {
+	if e, _ := await(t, c.EventLog, 0, Is(TunnelClosed)); e.Err != nil {
 		t.Error(e)
 	}
 }
 
-func TestRecordIsBounded(t *testing.T) {
+func TestEventLogIsBounded(t *testing.T) {
 	t.Parallel()
-	r := newRecord(4)
+	r := newEventLog(4)
 	for i := range 10 {
 		r.add(Event{Kind: Level, Subject: fmt.Sprint(i)})
 	}
 	if r.Count(Level) != 10 || r.Lost() != 6 || r.Mark() != 10 {
-		t.Errorf("counted %d, lost %d, mark %d", r.Count(Level), r.Lost(), r.Mark())
+		t.Errorf("Count, Lost, Mark = %d, %d, %d; want 10, 6, 10", r.Count(Level), r.Lost(), r.Mark())
 	}
 	var got string
 	for _, e := range r.Since(0) {
 		got += e.Subject
 	}
 	if got != "6789" {
-		t.Errorf("kept %q", got)
+		t.Errorf("retained events = %q, want 6789", got)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, _, err := r.Wait(ctx, 0, About(Level, "5")); err == nil {
-		t.Error("waited for what is gone, without an error")
+		t.Error("Wait() matched an evicted event")
 	}
 }
 
-// TestManyPeersShareAConnection: all arrive and become ready over one.
-func TestManyPeersShareAConnection(t *testing.T) {
+func TestSharedConnection(t *testing.T) {
 	t.Parallel()
-	f := newFake()
+	f := newFakeManager()
 	conn, release, err := f.serve(t)(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer release()
 	const each = 200
-	slow := Rhythm{Remain: 5 * time.Second}
+	slow := Timing{Remain: 5 * time.Second}
 	type running interface {
 		Wait(context.Context, uint64, func(Event) bool) (Event, uint64, error)
 		Kill()
 	}
 	var peers []running
 	for range each {
-		d, l := Shared(conn), Limits{Record: 16}
+		d, l := Shared(conn), Limits{Events: 16}
 		peers = append(peers,
-			StartOlderAgent(t.Context(), OlderAgentConfig{Dial: d, Info: agentInfo(), Rhythm: slow, Limits: l}),
-			StartNewerAgent(t.Context(), NewerAgentConfig{Dial: d, Info: agentInfo(), Rhythm: slow, Limits: l}),
-			StartOlderClient(t.Context(), OlderClientConfig{Dial: d, Info: new(manager.ClientInfo), Rhythm: slow, Limits: l}),
-			StartNewerClient(t.Context(), NewerClientConfig{Dial: d, Info: new(manager.ClientInfo), Rhythm: slow, Limits: l}))
+			StartLegacyAgent(t.Context(), LegacyAgentConfig{Dial: d, Info: agentInfo(), Timing: slow, Limits: l}),
+			StartModernAgent(t.Context(), ModernAgentConfig{Dial: d, Info: agentInfo(), Timing: slow, Limits: l}),
+			StartLegacyClient(t.Context(), LegacyClientConfig{Dial: d, Info: new(manager.ClientInfo), Timing: slow, Limits: l}),
+			StartModernClient(t.Context(), ModernClientConfig{Dial: d, Info: new(manager.ClientInfo), Timing: slow, Limits: l}))
 	}
 	for i, p := range peers {
-		if _, _, err := p.Wait(ctxOf(t), 0, Is(Ready)); err != nil {
+		if _, _, err := p.Wait(testContext(t), 0, Is(Ready)); err != nil {
 			t.Errorf("peer %d: %v", i, err)
 		}
 	}
 	for _, p := range peers {
 		p.Kill()
 	}
-	if n := f.called("ArriveAsAgent") + f.called("ArriveAsClient"); n != 4*each {
-		t.Errorf("%d arrivals of %d peers", n, 4*each)
+	if n := f.callCount("ArriveAsAgent") + f.callCount("ArriveAsClient"); n != 4*each {
+		t.Errorf("got %d arrivals, want %d", n, 4*each)
 	}
 }

@@ -9,24 +9,24 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// reach connects a newer client to the agents of the pods that it intercepts,
-// which then ask it to dial. Only the watch of pods touches it.
-type reach struct {
+// agentConns manages a modern client's connections to the agents of intercepted
+// pods. Only the pod watch goroutine calls reconcile.
+type agentConns struct {
 	ctx     context.Context
 	wg      *sync.WaitGroup
-	client  *NewerClient
+	client  *ModernClient
 	session *manager.SessionInfo
 	open    map[string]context.CancelFunc // by address
 }
 
-func newReach(ctx context.Context, wg *sync.WaitGroup, c *NewerClient, s *manager.SessionInfo) *reach {
-	return &reach{ctx: ctx, wg: wg, client: c, session: s, open: make(map[string]context.CancelFunc)}
+func newAgentConns(ctx context.Context, wg *sync.WaitGroup, c *ModernClient, s *manager.SessionInfo) *agentConns {
+	return &agentConns{ctx: ctx, wg: wg, client: c, session: s, open: make(map[string]context.CancelFunc)}
 }
 
-// follow connects to agents that are new in the list, and leaves those that are
-// gone from it.
-func (r *reach) follow(pods map[string]*manager.AgentPodInfo) {
-	if r.client.cfg.Agents == nil {
+// reconcile connects to the agents of intercepted pods and disconnects from all
+// others.
+func (a *agentConns) reconcile(pods map[string]*manager.AgentPodInfo) {
+	if a.client.cfg.Agents == nil {
 		return
 	}
 	want := make(map[string]bool)
@@ -37,54 +37,54 @@ func (r *reach) follow(pods map[string]*manager.AgentPodInfo) {
 		}
 		address := netip.AddrPortFrom(ip, uint16(p.GetApiPort())).String()
 		want[address] = true
-		if r.open[address] == nil {
-			ctx, cancel := context.WithCancel(r.ctx)
-			r.open[address] = cancel
-			r.wg.Go(func() { r.keep(ctx, address) })
+		if a.open[address] == nil {
+			ctx, cancel := context.WithCancel(a.ctx)
+			a.open[address] = cancel
+			a.wg.Go(func() { a.run(ctx, address) })
 		}
 	}
-	for address, cancel := range r.open {
+	for address, cancel := range a.open {
 		if !want[address] {
 			cancel()
-			delete(r.open, address)
+			delete(a.open, address)
 		}
 	}
 }
 
-// keep takes an agent's requests to dial, again after each end of its stream.
-func (r *reach) keep(ctx context.Context, address string) {
-	c := r.client
+// run serves an agent's dial requests, reconnecting until ctx is done.
+func (a *agentConns) run(ctx context.Context, address string) {
+	c := a.client
 	for {
-		err := r.take(ctx, address)
+		err := a.serveDials(ctx, address)
 		if ctx.Err() != nil {
 			return
 		}
-		c.add(Event{Kind: Broken, Session: r.session.GetSessionId(), Subject: "agent " + address, Err: err})
-		if !pause(ctx, c.rhythm.Backoff) {
+		c.add(Event{Kind: Broken, Session: a.session.GetSessionId(), Subject: "agent " + address, Err: err})
+		if !sleep(ctx, c.timing.Backoff) {
 			return
 		}
 	}
 }
 
-func (r *reach) take(ctx context.Context, address string) error {
-	c := r.client
+func (a *agentConns) serveDials(ctx context.Context, address string) error {
+	c := a.client
 	conn, release, err := c.cfg.Agents(address)(ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
 	agent := agentsvc.NewAgentClient(conn)
-	stream, err := agent.WatchDial(ctx, r.session)
+	stream, err := agent.WatchDial(ctx, a.session)
 	if err != nil {
 		return err
 	}
-	// The header says that the agent can ask from now on.
+	// The agent sends the header once it has registered the stream.
 	if _, err := stream.Header(); err != nil {
 		return err
 	}
-	c.add(Event{Kind: Reached, Session: r.session.GetSessionId(), Subject: address})
+	c.add(Event{Kind: AgentConnected, Session: a.session.GetSessionId(), Subject: address})
 	return receive(stream, nil, func(req *manager.DialRequest) error {
-		c.answer(ctx, r.wg, agent, r.session.GetSessionId(), req, c.cfg.Target)
+		c.handleDial(ctx, a.wg, agent, a.session.GetSessionId(), req, c.cfg.Target)
 		return nil
 	})
 }

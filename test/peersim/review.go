@@ -6,37 +6,37 @@ import (
 	"trivet/proto/telepresence/manager"
 )
 
-// reviewer decides as a stock agent does: of the intercepts of one port it
-// serves one, the first that it finds; the others of that port get an error.
+// reviewer reviews intercepts like a stock agent: it approves the first for each
+// port and rejects the rest.
 type reviewer struct {
-	// containers are those of the pod; none: any will do.
+	// containers is the set of container names. If it is empty, any name matches.
 	containers map[string]bool
-	// chosen is the intercept that each port serves, by id.
+	// chosen maps each port to the ID of the intercept served on it.
 	chosen map[string]string
 }
 
-// port tells the intercepts of one port from those of another.
-func port(spec *manager.InterceptSpec) string {
+// portKey identifies the port that spec intercepts.
+func portKey(spec *manager.InterceptSpec) string {
 	if n := spec.GetContainerPort(); n != 0 {
 		return fmt.Sprintf("%d/%s", n, spec.GetProtocol())
 	}
 	return spec.GetPortIdentifier()
 }
 
-// handle returns the verdicts on what waits, in the order of the list.
+// handle returns a review for each waiting intercept, in list order.
 func (r *reviewer) handle(list []*manager.InterceptInfo) []*manager.ReviewInterceptRequest {
 	const active, waiting = manager.InterceptDispositionType_ACTIVE, manager.InterceptDispositionType_WAITING
 	byID := make(map[string]*manager.InterceptInfo, len(list))
 	chosen := make(map[string]string)
 	for _, i := range list {
 		byID[i.GetId()] = i
-		if p := port(i.GetSpec()); r.chosen[p] == i.GetId() && (i.GetDisposition() == active || i.GetDisposition() == waiting) {
+		if p := portKey(i.GetSpec()); r.chosen[p] == i.GetId() && (i.GetDisposition() == active || i.GetDisposition() == waiting) {
 			chosen[p] = i.GetId()
 		}
 	}
 	for _, want := range []manager.InterceptDispositionType{active, waiting} {
 		for _, i := range list {
-			if p := port(i.GetSpec()); i.GetDisposition() == want && chosen[p] == "" && r.has(i) {
+			if p := portKey(i.GetSpec()); i.GetDisposition() == want && chosen[p] == "" && r.hasContainer(i) {
 				chosen[p] = i.GetId()
 			}
 		}
@@ -48,8 +48,8 @@ func (r *reviewer) handle(list []*manager.InterceptInfo) []*manager.ReviewInterc
 			continue
 		}
 		v := &manager.ReviewInterceptRequest{Id: i.GetId(), Disposition: manager.InterceptDispositionType_AGENT_ERROR}
-		switch c := chosen[port(i.GetSpec())]; {
-		case !r.has(i):
+		switch c := chosen[portKey(i.GetSpec())]; {
+		case !r.hasContainer(i):
 			v.Message = fmt.Sprintf("No match for container %q", i.GetSpec().GetContainerName())
 		case c == i.GetId():
 			v.Disposition, v.MechanismArgsDesc = active, "all TCP connections"
@@ -63,16 +63,16 @@ func (r *reviewer) handle(list []*manager.InterceptInfo) []*manager.ReviewInterc
 	return out
 }
 
-func (r *reviewer) has(i *manager.InterceptInfo) bool {
+func (r *reviewer) hasContainer(i *manager.InterceptInfo) bool {
 	name := i.GetSpec().GetContainerName()
 	return name == "" || len(r.containers) == 0 || r.containers[name]
 }
 
-// served lists the intercepts of the list that the agent serves.
+// served returns the intercepts in list that the agent serves.
 func (r *reviewer) served(list []*manager.InterceptInfo) []*manager.InterceptInfo {
 	var out []*manager.InterceptInfo
 	for _, i := range list {
-		if i.GetDisposition() == manager.InterceptDispositionType_ACTIVE && r.chosen[port(i.GetSpec())] == i.GetId() {
+		if i.GetDisposition() == manager.InterceptDispositionType_ACTIVE && r.chosen[portKey(i.GetSpec())] == i.GetId() {
 			out = append(out, i)
 		}
 	}

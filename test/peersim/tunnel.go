@@ -16,17 +16,18 @@ import (
 type Tunnel struct {
 	stream grpc.BidiStreamingClient[manager.TunnelMessage, manager.TunnelMessage]
 	cancel context.CancelFunc
-	// Peer is the version that the manager answered with.
+	// Peer is the protocol version from the StreamOK frame.
 	Peer []byte
 }
 
-// Tunneler is where tunnels are opened: the manager, or an agent in its pod.
+// Tunneler is a manager or agent client that can open tunnels.
 type Tunneler interface {
 	Tunnel(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[manager.TunnelMessage, manager.TunnelMessage], error)
 }
 
-// OpenTunnel opens a tunnel and waits for the answer. It ends with ctx or Close.
-// An agent then names the client's session; a client leaves client empty.
+// OpenTunnel opens a tunnel and completes the handshake. The tunnel lasts until ctx
+// is done or Close is called. For an inbound connection, an agent passes the
+// client's session ID as client; otherwise it is empty.
 func OpenTunnel(ctx context.Context, m Tunneler, info Info, client string) (*Tunnel, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	t := &Tunnel{cancel: cancel}
@@ -44,7 +45,7 @@ func (t *Tunnel) open(ctx context.Context, m Tunneler, info Info, client string)
 	if info.Version == 0 {
 		info.Version = tunnelVersion
 	}
-	// What a Send misses because the stream is over, the status says.
+	// After io.EOF, Recv returns the stream's status.
 	if err := t.Send(info.Frame()); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -53,7 +54,7 @@ func (t *Tunnel) open(ctx context.Context, m Tunneler, info Info, client string)
 		return err
 	}
 	if answer.Code != StreamOK {
-		return fmt.Errorf("the first answer of the tunnel has code %d, not %d", answer.Code, StreamOK)
+		return fmt.Errorf("tunnel handshake: got code %d, want %d", answer.Code, StreamOK)
 	}
 	t.Peer = answer.Body
 	if client == "" {
@@ -62,12 +63,12 @@ func (t *Tunnel) open(ctx context.Context, m Tunneler, info Info, client string)
 	return t.Send(Frame{Session, []byte(client)})
 }
 
-// Send sends a frame. After io.EOF the stream is over, and Recv says why.
+// Send sends a frame. If it returns io.EOF, Recv returns the stream's status.
 func (t *Tunnel) Send(f Frame) error {
 	return t.stream.Send(&manager.TunnelMessage{Payload: f.payload()})
 }
 
-// Write sends bytes of the connection.
+// Write sends p as one data frame.
 func (t *Tunnel) Write(p []byte) (int, error) {
 	if err := t.Send(Frame{Normal, p}); err != nil {
 		return 0, err
@@ -75,7 +76,7 @@ func (t *Tunnel) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Recv receives a frame; io.EOF after the last one.
+// Recv returns the next frame, or io.EOF at the end of the stream.
 func (t *Tunnel) Recv() (Frame, error) {
 	msg, err := t.stream.Recv()
 	if err != nil {
@@ -84,8 +85,8 @@ func (t *Tunnel) Recv() (Frame, error) {
 	return parseFrame(msg.GetPayload())
 }
 
-// RecvData receives bytes of the connection, passing over frames that mean
-// nothing to it; io.EOF when the other end has no more.
+// RecvData returns the body of the next data frame, skipping informational frames.
+// It returns io.EOF once the other end has half-closed.
 func (t *Tunnel) RecvData() ([]byte, error) {
 	for {
 		f, err := t.Recv()
@@ -98,22 +99,22 @@ func (t *Tunnel) RecvData() ([]byte, error) {
 		case CloseSend:
 			return nil, io.EOF
 		case Disconnect:
-			return nil, errors.New("the tunnel was disconnected")
+			return nil, errors.New("tunnel disconnected")
 		case DialReject:
-			return nil, errors.New("the dial was rejected")
+			return nil, errors.New("dial rejected")
 		}
 	}
 }
 
-// CloseSend says that no more data comes from here: an opener half closes.
+// CloseSend half-closes the tunnel.
 func (t *Tunnel) CloseSend() error { return t.stream.CloseSend() }
 
 // Close ends the tunnel.
 func (t *Tunnel) Close() { t.cancel() }
 
-// serve joins the tunnel with a local connection until either is over. Like the
-// stock endpoint it closes the local connection fully when the tunnel's other
-// end has no more data. It returns the bytes that came and went.
+// serve relays data between the tunnel and local, and returns the bytes received
+// and sent. Like a stock endpoint, it closes local fully when the other end
+// half-closes.
 func (t *Tunnel) serve(local io.ReadWriteCloser) (in, out uint64, err error) {
 	done := make(chan error, 1)
 	var up uint64
@@ -149,7 +150,7 @@ func (t *Tunnel) serve(local io.ReadWriteCloser) (in, out uint64, err error) {
 	}
 	err = errors.Join(err, local.Close())
 	if err != nil {
-		t.Close() // a write that waits for the other end ends with it
+		t.Close() // unblock a pending write
 	}
 	<-done
 	return in, up, err

@@ -65,16 +65,16 @@ type attachment struct{ server atomic.Int32 }
 
 type pairV220 struct {
 	agentAt, clientAt attachment
-	agent             *peersim.OlderAgent
-	client            *peersim.OlderClient
+	agent             *peersim.LegacyAgent
+	client            *peersim.LegacyClient
 	spec              *manager.InterceptSpec
 	id                string
 }
 
 type pairV230 struct {
 	agentAt, clientAt attachment
-	agent             *peersim.NewerAgent
-	client            *peersim.NewerClient
+	agent             *peersim.ModernAgent
+	client            *peersim.ModernClient
 	id                string
 }
 
@@ -88,26 +88,26 @@ func newFleet(t *testing.T) *fleet {
 	ctx := harness.Deadline(t, waitTimeout)
 	for i := range numPairs {
 		o := &pairV220{spec: interceptSpec("v220", i)}
-		o.agent = peersim.StartOlderAgent(t.Context(), peersim.OlderAgentConfig{
+		o.agent = peersim.StartLegacyAgent(t.Context(), peersim.LegacyAgentConfig{
 			Dial: f.dialer(t, pki.RoleNode, harness.NodeName, i%3, &o.agentAt), Info: agentInfo("v220", i),
 		})
 		t.Cleanup(o.agent.Close)
-		o.client = peersim.StartOlderClient(t.Context(), peersim.OlderClientConfig{
+		o.client = peersim.StartLegacyClient(t.Context(), peersim.LegacyClientConfig{
 			Dial: f.dialer(t, pki.RoleClient, workloadOf("v220", i), i/3, &o.clientAt), Info: clientInfo("v220", i), Root: true,
 		})
 		t.Cleanup(o.client.Close)
 		n := new(pairV230)
 		info := agentInfo("v230", i)
 		info.Kind, info.PodUid = "Deployment", info.GetPodName()
-		n.agent = peersim.StartNewerAgent(t.Context(), peersim.NewerAgentConfig{
+		n.agent = peersim.StartModernAgent(t.Context(), peersim.ModernAgentConfig{
 			Dial: f.dialer(t, pki.RoleNode, harness.NodeName, i%3, &n.agentAt), Info: info,
 		})
 		t.Cleanup(n.agent.Close)
-		n.client = peersim.StartNewerClient(t.Context(), peersim.NewerClientConfig{
+		n.client = peersim.StartModernClient(t.Context(), peersim.ModernClientConfig{
 			Dial: f.dialer(t, pki.RoleClient, workloadOf("v230", i), i/3, &n.clientAt), Info: clientInfo("v230", i), Root: true,
 		})
 		t.Cleanup(n.client.Close)
-		for _, r := range []*peersim.Record{o.agent.Record, o.client.Record, n.agent.Record, n.client.Record} {
+		for _, r := range []*peersim.EventLog{o.agent.EventLog, o.client.EventLog, n.agent.EventLog, n.client.EventLog} {
 			f.await(ctx, t, r, 0, peersim.Is(peersim.Ready))
 		}
 		o.create(ctx, t)
@@ -248,7 +248,7 @@ func (f *fleet) startFakeNode(t *testing.T) {
 	}
 }
 
-func (f *fleet) await(ctx context.Context, t *testing.T, r *peersim.Record, mark uint64, match func(peersim.Event) bool) peersim.Event {
+func (f *fleet) await(ctx context.Context, t *testing.T, r *peersim.EventLog, mark uint64, match func(peersim.Event) bool) peersim.Event {
 	t.Helper()
 	e, _, err := r.Wait(ctx, mark, match)
 	if err != nil {
@@ -259,7 +259,7 @@ func (f *fleet) await(ctx context.Context, t *testing.T, r *peersim.Record, mark
 
 // disruptions returns the events since mark that a peer must not see while its
 // server is up.
-func disruptions(r *peersim.Record, mark uint64) []peersim.Event {
+func disruptions(r *peersim.EventLog, mark uint64) []peersim.Event {
 	return slices.DeleteFunc(r.Since(mark), func(e peersim.Event) bool {
 		switch e.Kind {
 		case peersim.Snapshot, peersim.Pods, peersim.Network, peersim.Reviewed, peersim.Level:
@@ -275,26 +275,26 @@ func disruptions(r *peersim.Record, mark uint64) []peersim.Event {
 func (f *fleet) runRound(t *testing.T) {
 	leader := f.c.Leader(t)
 	type peer struct {
-		*peersim.Record
+		*peersim.EventLog
 		name         string
 		mark         uint64
 		disconnected bool
 	}
 	var all []peer
-	add := func(name string, r *peersim.Record, at *attachment) peer {
+	add := func(name string, r *peersim.EventLog, at *attachment) peer {
 		p := peer{r, name, r.Mark(), int(at.server.Load()) == leader}
 		all = append(all, p)
 		return p
 	}
 	var agentsV220, clientsV220 []peer
 	for i, o := range f.v220 {
-		agentsV220 = append(agentsV220, add(fmt.Sprintf("2.20 agent %d", i), o.agent.Record, &o.agentAt))
-		clientsV220 = append(clientsV220, add(fmt.Sprintf("2.20 client %d", i), o.client.Record, &o.clientAt))
+		agentsV220 = append(agentsV220, add(fmt.Sprintf("2.20 agent %d", i), o.agent.EventLog, &o.agentAt))
+		clientsV220 = append(clientsV220, add(fmt.Sprintf("2.20 client %d", i), o.client.EventLog, &o.clientAt))
 	}
 	var agentsV230 []peer
 	for i, n := range f.v230 {
-		agentsV230 = append(agentsV230, add(fmt.Sprintf("2.30 agent %d", i), n.agent.Record, &n.agentAt))
-		add(fmt.Sprintf("2.30 client %d", i), n.client.Record, &n.clientAt)
+		agentsV230 = append(agentsV230, add(fmt.Sprintf("2.30 agent %d", i), n.agent.EventLog, &n.agentAt))
+		add(fmt.Sprintf("2.30 client %d", i), n.client.EventLog, &n.clientAt)
 	}
 	if err := f.c.Dev.Servers[leader].Kill(); err != nil {
 		t.Fatal(err)
@@ -308,7 +308,7 @@ func (f *fleet) runRound(t *testing.T) {
 		if agentsV230[i].disconnected {
 			// The agent serves its cached state until it reconnects, so wait for that
 			// first.
-			f.await(ctx, t, n.agent.Record, agentsV230[i].mark, func(e peersim.Event) bool { return e.Kind == peersim.Reconnected && e.Err == nil })
+			f.await(ctx, t, n.agent.EventLog, agentsV230[i].mark, func(e peersim.Event) bool { return e.Kind == peersim.Reconnected && e.Err == nil })
 		}
 		f.awaitRecoveryV230(t, n)
 	}
@@ -317,7 +317,7 @@ func (f *fleet) runRound(t *testing.T) {
 			f.disconnected++
 			continue
 		}
-		if events := disruptions(p.Record, p.mark); len(events) > 0 {
+		if events := disruptions(p.EventLog, p.mark); len(events) > 0 {
 			t.Errorf("%s was disrupted although its server is up: %v", p.name, events)
 		}
 	}
@@ -330,7 +330,7 @@ func (f *fleet) awaitRecoveryV220(ctx context.Context, t *testing.T, o *pairV220
 	t.Helper()
 	arrived := time.Now()
 	if agentDisconnected {
-		arrived = f.await(ctx, t, o.agent.Record, agentMark, peersim.Is(peersim.Arrived)).At
+		arrived = f.await(ctx, t, o.agent.EventLog, agentMark, peersim.Is(peersim.Arrived)).At
 	}
 	// A client whose Depart succeeded has lost its intercept. Recreate it, as the
 	// user would.

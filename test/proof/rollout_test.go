@@ -103,7 +103,7 @@ func newRolloutFixture(t *testing.T) *rolloutFixture {
 		if err != nil {
 			t.Fatal(err)
 		}
-		agent := &peersim.ModuleAgent{Node: name, Replaces: true, Behaviour: func(req *deployer.DeployModuleReq) peersim.Answer {
+		agent := &peersim.ModuleAgent{Node: name, Replaces: true, Behavior: func(req *deployer.DeployModuleReq) peersim.Answer {
 			a := peersim.Answer{After: rand.N(50 * time.Millisecond)}
 			if digest := assignedDigest(req); f.failing(digest, i) {
 				a.Failure = "kernel function not found"

@@ -14,7 +14,6 @@ type sessionTimes struct {
 	lastAlive time.Duration
 	// ended is when the peer last closed its streams deliberately, or 0.
 	ended time.Duration
-	gone  time.Duration
 }
 
 func (h *history) timesFor(session string) *sessionTimes {
@@ -84,7 +83,6 @@ func (h *history) sessionChanged(cmd *commandv1.Command, e fsm.Event) {
 	if e.Op != fsm.Delete {
 		return
 	}
-	h.timesFor(e.Key).gone = w.now
 	for _, item := range cmd.GetExpireSessions().GetItems() {
 		if item.GetSessionId() != e.Key {
 			continue

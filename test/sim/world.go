@@ -55,7 +55,6 @@ type world struct {
 	// stopped disables faults. quiet disables message loss and long delays.
 	stopped, quiet bool
 	cut            cut
-	calls          uint64
 }
 
 // Run runs one simulation.

@@ -36,7 +36,6 @@ func (w *world) write(s *server, cmd *commandv1.Command, r reply) {
 		}
 		r(res, err)
 	}
-	w.calls++
 	if s.alive {
 		s.recvFromPeer(5*time.Millisecond, func() {
 			s.gateway.call(cmd, func(res *commandv1.Result, err error) {

@@ -61,11 +61,11 @@ func TestCompatListeners(t *testing.T) {
 	c := harness.StartCompat(t)
 	local := harness.StartLocal(t)
 	t.Run("2.20 client through the manager", func(t *testing.T) {
-		alice := peersim.StartOlderClient(t.Context(), peersim.OlderClientConfig{
+		alice := peersim.StartLegacyClient(t.Context(), peersim.LegacyClientConfig{
 			Dial: peersim.Shared(dialCompat(t, c, 1)), Info: clientInfo("alice", "2.20.2", harness.Namespace), Target: dialLocal, Root: true,
 		})
 		defer alice.Close()
-		awaitPeerReady(t, alice.Record)
+		awaitPeerReady(t, alice.EventLog)
 		if _, err := alice.Intercept(harness.Deadline(t, waitTimeout), interceptSpec("alice", "one", local.Port)); err != nil {
 			t.Fatal(err)
 		}
@@ -76,16 +76,16 @@ func TestCompatListeners(t *testing.T) {
 		awaitReleased(t, c)
 	})
 	t.Run("2.30 client through the agent", func(t *testing.T) {
-		bob := peersim.StartNewerClient(t.Context(), peersim.NewerClientConfig{
+		bob := peersim.StartModernClient(t.Context(), peersim.ModernClientConfig{
 			Dial: peersim.Shared(dialCompat(t, c, 2)), Info: clientInfo("bob", "2.30.0", harness.Namespace), Target: dialLocal, Root: true,
 			Agents: func(address string) peersim.Dialer { return peersim.Shared(c.DialAgent(t, address)) },
 		})
 		defer bob.Close()
-		awaitPeerReady(t, bob.Record)
+		awaitPeerReady(t, bob.EventLog)
 		if _, err := bob.Intercept(harness.Deadline(t, waitTimeout), interceptSpec("bob", "one", local.Port)); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := bob.Wait(harness.Deadline(t, waitTimeout), 0, peersim.Is(peersim.Reached)); err != nil {
+		if _, _, err := bob.Wait(harness.Deadline(t, waitTimeout), 0, peersim.Is(peersim.AgentConnected)); err != nil {
 			t.Fatal(err)
 		}
 		wantBackend(t, c, harness.Local)
@@ -112,7 +112,7 @@ func TestCompatListeners(t *testing.T) {
 	t.Run("restrictions", func(t *testing.T) { testCompatRestrictions(t, c) })
 }
 
-func awaitPeerReady(t *testing.T, r *peersim.Record) {
+func awaitPeerReady(t *testing.T, r *peersim.EventLog) {
 	t.Helper()
 	if _, _, err := r.Wait(harness.Deadline(t, waitTimeout), 0, peersim.Is(peersim.Ready)); err != nil {
 		t.Fatal(err)
