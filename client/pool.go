@@ -122,7 +122,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	}
 	p.ctx, p.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	p.renewal.Go(func() {
-		enroll.Keep(p.ctx, source, enroll.Asker(source, opts.Dialer, func() []string { return c.Servers }), opts.Log)
+		enroll.AutoRenew(p.ctx, source, enroll.RemoteSigner(source, opts.Dialer, func() []string { return c.Servers }), opts.Log)
 	})
 	if _, err := p.servers.Current(ctx); err != nil {
 		p.Close()

@@ -61,7 +61,7 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 		DataDir: cfg.DataDir, Advertise: cfg.Advertise, Cluster: s.local.Identity.Cluster, Machine: s.machine, Stream: gate,
 		Multiplier: cfg.Multiplier, SnapshotThreshold: cfg.SnapshotThreshold, SnapshotInterval: cfg.SnapshotInterval,
 		TrailingLogs: cfg.TrailingLogs, NoSync: cfg.NoSync, Logger: s.log,
-		AskTerm: func(ctx context.Context, v replica.Voter) (uint64, error) {
+		QueryTerm: func(ctx context.Context, v replica.Voter) (uint64, error) {
 			return s.pool.ConfirmTerm(ctx, v.ID, v.Address)
 		},
 	})
@@ -111,7 +111,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	})
 	s.fitness = &health.Fitness{Raft: s.replica, Disk: s.replica, Clocks: s.dir, Diverged: s.monitor.Diverged, Logger: s.log}
 	s.watch = deathwatch.New(deathwatch.Config{
-		Self: s.ID(), Raft: s.replica, Tell: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
+		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
 		Dial: func(ctx context.Context, address string) (net.Conn, error) {
 			return peers.DialWatch(ctx, address, peerTLS)
 		},

@@ -33,7 +33,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/proto/trivet/process/v1/processsvc"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // services holds the request-serving components while they are wired together.
@@ -42,7 +42,7 @@ type services struct {
 	guard     *authz.Guard
 	limiter   *limits.Limiter
 	exchange  *rendezvous.Exchange
-	outbound  *tunnel.Dialer
+	outbound  *compat.Dialer
 	dns       *dns.Broker
 	manager   *managerapi.Service
 	modules   *moduleapi.Service
@@ -56,7 +56,7 @@ func (s *Server) wireServices() (err error) {
 	svc := &services{
 		guard:    &authz.Guard{Denied: s.denyList.Lookup, Logger: s.log},
 		limiter:  limits.New(cfg.Quotas),
-		outbound: &tunnel.Dialer{Idle: cfg.TunnelIdle},
+		outbound: &compat.Dialer{Idle: cfg.TunnelIdle},
 		dns:      dns.NewBroker(),
 		metrics:  prometheus.NewRegistry(),
 	}
@@ -78,7 +78,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
 		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Address: cfg.Advertise, Compat: cfg.Compat.confinement(),
 		Names:    dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
-		Resolver: dns.NewResolver(cfg.DNS), SendingAway: s.ports.Disconnecting, Stopping: s.stopping, Logger: s.log,
+		Resolver: dns.NewResolver(cfg.DNS), Shedding: s.ports.Disconnecting, Stopping: s.stopping, Logger: s.log,
 	})
 	s.relay = relay.New(relay.Config{
 		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, LocateNode: s.relaysOfNode, Denied: s.denyList.Contains,
@@ -95,7 +95,7 @@ func (s *Server) wireServices() (err error) {
 		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns),
 	)
 	evictor := identity.Evictor{
-		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, CloseConns: s.ports.Mux.End, Logger: s.log,
+		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, CloseConns: s.ports.Mux.Disconnect, Logger: s.log,
 	}
 	s.tasks = append(s.tasks, svc.authority.Run, evictor.Run, s.sweepBundles)
 	return nil

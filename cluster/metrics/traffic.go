@@ -8,7 +8,7 @@ import (
 	"trivet/cluster/presence"
 	"trivet/cluster/relay"
 	"trivet/cluster/rendezvous"
-	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Relay returns a collector for relayed carrier connections.
@@ -25,7 +25,7 @@ func Relay(r *relay.Relay) prometheus.Collector {
 }
 
 // Tunnels returns a collector for Telepresence gRPC tunnels.
-func Tunnels(exchange *rendezvous.Exchange, dialer *tunnel.Dialer, registry *presence.Registry) prometheus.Collector {
+func Tunnels(exchange *rendezvous.Exchange, dialer *compat.Dialer, registry *presence.Registry) prometheus.Collector {
 	return collector(func(e emitter) {
 		in := exchange.Stats()
 		e.gauge("tunnels", "Open gRPC tunnels.", float64(in.Open))
@@ -52,7 +52,7 @@ func Manager(svc *managerapi.Service, broker *dns.Broker) prometheus.Collector {
 
 		snapshots := svc.Snapshots()
 		e.counters("watch_snapshots_total", "Watch snapshots, newly encoded or shared from the cache.", "outcome",
-			counts{"encoded": snapshots.Made, "shared": snapshots.Shared})
+			counts{"encoded": snapshots.Misses, "shared": snapshots.Hits})
 		e.gauge("watch_snapshots_bytes", "Size of the cached watch snapshots.", float64(snapshots.Bytes))
 		e.counters("tunnel_reported_bytes_total", "Tunnel bytes reported by agents.", "direction", directions(svc.Reported()))
 	})

@@ -13,6 +13,7 @@ import (
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 // Metadata of Peer.Relay.
@@ -23,15 +24,15 @@ const (
 	metaFound = "trivet-found"
 )
 
-// findTimeout bounds the question to one server whether an end waits there: a
-// server that hangs must not keep the others from being asked.
+// findTimeout bounds the lookup on one server so that a hung server cannot block
+// the search.
 const findTimeout = 2 * time.Second
 
 // Directory finds the other servers.
 type Directory interface {
-	// Others lists the ids of the other servers.
+	// Others returns the IDs of the other servers.
 	Others() []string
-	// ClientOf returns a client of a server by id.
+	// ClientOf returns a client for the server with the given ID.
 	ClientOf(id string) (peersvc.PeerClient, error)
 }
 
@@ -50,13 +51,13 @@ func (w WirePeers) Offer(ctx context.Context, server string, offer *peerv1.DialO
 
 // Relay calls Peer.Relay and waits until the other server has found the
 // waiting end.
-func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.ConnID) (tunnel.Stream, error) {
+func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.ConnID) (compat.Stream, error) {
 	c, err := w.ClientOf(server)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(ctx, MetaSession, session, MetaConnID, string(id.Bytes())))
-	// The stream lives on, so only the answer has a limit, not the context.
+	// A context deadline would also end the established stream.
 	limit := time.AfterFunc(findTimeout, cancel)
 	stream, err := c.Relay(ctx)
 	if err != nil {
@@ -65,7 +66,7 @@ func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.
 	}
 	head, err := stream.Header()
 	if err == nil && len(head.Get(metaFound)) == 0 {
-		// No header means that the call has ended; Recv says how.
+		// Without the header the call has ended, and Recv returns its status.
 		if _, err = stream.Recv(); err == nil {
 			err = errs.New(codes.Internal, "TUNNEL_MALFORMED", "server %s sent a frame before its header", server)
 		}
@@ -76,11 +77,11 @@ func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.
 	if err != nil {
 		cancel()
 		if errs.Code(err) == codes.NotFound {
-			return nil, ErrNobodyWaits
+			return nil, ErrNoWaiter
 		}
 		return nil, fmt.Errorf("join the tunnel on server %s: %w", server, err)
 	}
-	return tunnel.NewClientStream(stream, cancel), nil
+	return compat.NewClientStream(stream, cancel), nil
 }
 
 // ServeRelay is the handler of Peer.Relay.
@@ -91,14 +92,14 @@ func (x *Exchange) ServeRelay(stream peersvc.Peer_RelayServer) error {
 	if err != nil || session == "" {
 		return errs.New(codes.InvalidArgument, "TUNNEL_MALFORMED", "relay: session or connection id is missing or malformed")
 	}
-	if !x.Waits(session, id) {
-		return errs.New(codes.NotFound, "TUNNEL_NO_PEER", "%w", ErrNobodyWaits)
+	if !x.HasWaiter(session, id) {
+		return errs.New(codes.NotFound, "TUNNEL_NO_PEER", "%w", ErrNoWaiter)
 	}
 	if err := stream.SendHeader(metadata.Pairs(metaFound, "1")); err != nil {
 		return err
 	}
-	err = x.JoinHere(stream.Context(), stream, session, id)
-	if errors.Is(err, ErrNobodyWaits) {
+	err = x.JoinLocal(stream.Context(), stream, session, id)
+	if errors.Is(err, ErrNoWaiter) {
 		return errs.New(codes.NotFound, "TUNNEL_NO_PEER", "%w", err)
 	}
 	return err

@@ -13,65 +13,66 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
-// clientTunnel is a client's end of a tunnel: the answer to a request to dial, or
-// a connection that the client makes into the cluster.
-func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info tunnel.StreamInfo, row *commandv1.SessionRow) error {
-	// A client never routes its own loopback address here, so that one is an
-	// answer, wherever it was asked for.
+// clientTunnel serves a client's tunnel, which either answers a dial request or
+// opens an outbound connection.
+func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow) error {
+	// Clients never route loopback addresses here, so such a tunnel answers a dial
+	// request, possibly one from another server.
 	local := info.ConnID.Destination().Addr().IsLoopback()
 	if local || s.cfg.Exchange.MayAnswer(row.GetId(), info.ConnID) {
 		if joined, err := s.cfg.Exchange.Answer(ctx, stream, info); joined {
 			return err
 		}
 	}
-	way := s.route(ctx, row, info.ConnID.Destination())
+	route := s.route(ctx, row, info.ConnID.Destination())
 	switch {
-	case s.cfg.Exchange.WasAsked(row.GetId(), info.ConnID), local && !way.Allowed:
-		return s.cfg.Exchange.Nobody(info)
-	case !way.Allowed:
+	case s.cfg.Exchange.DialRequested(row.GetId(), info.ConnID), local && !route.Allowed:
+		return s.cfg.Exchange.RejectUnmatched(info)
+	case !route.Allowed:
 		return s.cfg.Outbound.Refuse(stream, notAllowed(info.ConnID.Destination()))
-	case way.Agent != "":
-		return s.cfg.Exchange.Await(ctx, stream, info, way.Agent, rendezvous.ByClient)
+	case route.Agent != "":
+		return s.cfg.Exchange.Await(ctx, stream, info, route.Agent, rendezvous.ByClient)
 	}
-	return s.cfg.Outbound.Serve(ctx, stream, tunnel.Server, info, tunnel.SystemDial)
+	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, tunnel.SystemDial)
 }
 
 func notAllowed(to netip.AddrPort) error {
-	return errs.New(codes.PermissionDenied, "OUTBOUND_NOT_ALLOWED", "%s is not for clients to connect to", to).
-		WithHint("clients reach pods and the subnets of the cluster's description; see docs/peers.md")
+	return errs.New(codes.PermissionDenied, "OUTBOUND_NOT_ALLOWED", "outbound connections to %s are not allowed", to).
+		WithHint("clients may connect only to pods and configured cluster subnets; see docs/peers.md")
 }
 
 func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip.AddrPort) egress.Route {
 	root := s.cfg.Core.Root()
 	confined := authz.Confined(ctx)
-	return s.pods.Choose(egress.Question{
+	return s.pods.Choose(egress.Request{
 		Root: root, Client: row, To: to, Network: s.network(root),
 		Manages: func(ns string) bool { return confined == nil || confined.Allows(ns) },
 		Dials:   func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 },
 	})
 }
 
-// agentTunnel is an agent's end: the answer to a request to dial, or a visitor's
-// connection for the client that its second message names.
-func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info tunnel.StreamInfo, row *commandv1.SessionRow) error {
-	if s.cfg.Exchange.WasAsked(row.GetId(), info.ConnID) {
+// agentTunnel serves an agent's tunnel, which either answers a dial request or
+// carries an inbound connection to the client named in its second message.
+func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_TunnelServer, info compat.StreamInfo, row *commandv1.SessionRow) error {
+	if s.cfg.Exchange.DialRequested(row.GetId(), info.ConnID) {
 		if joined, err := s.cfg.Exchange.Answer(ctx, stream, info); joined {
 			return err
 		}
-		return s.cfg.Exchange.Nobody(info)
+		return s.cfg.Exchange.RejectUnmatched(info)
 	}
-	client, other, err := tunnel.ReadSecond(stream)
+	client, other, err := compat.ReadSecond(stream)
 	if err != nil {
 		if other == nil {
 			return err
 		}
-		// It was asked through another server than the one that it answers on.
-		if joined, err := s.cfg.Exchange.Answer(ctx, tunnel.Unread(stream, other), info); joined {
+		// The dial request went through another server.
+		if joined, err := s.cfg.Exchange.Answer(ctx, compat.Unread(stream, other), info); joined {
 			return err
 		}
-		return s.cfg.Exchange.Nobody(info)
+		return s.cfg.Exchange.RejectUnmatched(info)
 	}
-	return s.visit(ctx, stream, info, row, client)
+	return s.serveInbound(ctx, stream, info, row, client)
 }

@@ -13,6 +13,7 @@ import (
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
+	"trivet/tunnel/compat"
 )
 
 const (
@@ -33,8 +34,8 @@ var errStopped = errs.New(codes.Unavailable, agentapi.ReasonStopping, "agent abo
 
 // A compatTunnel is an established Telepresence gRPC tunnel.
 type compatTunnel struct {
-	stream tunnel.Stream
-	side   tunnel.Side
+	stream compat.Stream
+	side   compat.Side
 	// close must be called exactly once, with the result of serving the tunnel.
 	close func(error)
 }
@@ -52,7 +53,7 @@ func (c *connection) serveCompat(ctx context.Context, id tunnel.ConnID) (outcome
 	if c.protocol == steal.UDP {
 		defer c.closeWithRoute()()
 	}
-	_, err = tunnel.Serve(ctx, t.stream, t.side, c.conn, tunnel.Options{
+	_, err = compat.Serve(ctx, t.stream, t.side, c.conn, compat.Options{
 		Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: c.forwarder.metrics.bytes,
 	})
 	return c.classifyEnd(err)
@@ -147,11 +148,11 @@ func (d *compatDialer) dial(ctx context.Context, deadline time.Time) (*compatTun
 // next server. It gives up when attempt is done.
 func (d *compatDialer) dialOnce(ctx, attempt context.Context) (*compatTunnel, error) {
 	to := d.to
-	info := tunnel.StreamInfo{RoundtripLatency: to.Latency, DialTimeout: to.DialTimeout, ConnID: d.id, SessionID: to.Client}
+	info := compat.StreamInfo{RoundtripLatency: to.Latency, DialTimeout: to.DialTimeout, ConnID: d.id, SessionID: to.Client}
 	answer, err := d.pod.requestDial(attempt, to.Client, info)
 	switch {
 	case err == nil:
-		return &compatTunnel{answer.Stream, tunnel.Server, answer.Close}, nil
+		return &compatTunnel{answer.Stream, compat.Server, answer.Close}, nil
 	case !errors.Is(err, agentapi.ErrNoDialStream):
 		return nil, err
 	}
@@ -167,15 +168,15 @@ func (d *compatDialer) dialOnce(ctx, attempt context.Context) (*compatTunnel, er
 	if err != nil {
 		return nil, err
 	}
-	stream, err := tunnel.Connect(ctx, openCtx, conn, info, to.Client)
+	stream, err := compat.Connect(ctx, openCtx, conn, info, to.Client)
 	if err != nil {
 		return nil, err
 	}
-	if err := tunnel.WaitDialOK(attempt, stream); err != nil {
+	if err := compat.WaitDialOK(attempt, stream); err != nil {
 		stream.Abort()
 		return nil, err
 	}
-	return &compatTunnel{stream, tunnel.Opener, func(error) { stream.Abort() }}, nil
+	return &compatTunnel{stream, compat.Opener, func(error) { stream.Abort() }}, nil
 }
 
 // isResponse reports whether the result of a dial came from the client.

@@ -14,6 +14,7 @@ import (
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
+	"trivet/tunnel/compat"
 )
 
 // Limits that protect the node from connection floods and unresponsive clients.
@@ -62,7 +63,7 @@ type Forwarder struct {
 	// slots is a semaphore for the open stolen connections.
 	slots chan struct{}
 	// dialer makes the outbound connections of all pods.
-	dialer *tunnel.Dialer
+	dialer *compat.Dialer
 }
 
 // message is a message to the forwarder actor.
@@ -117,7 +118,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	if cfg.FlowIdleTimeout == 0 {
 		cfg.FlowIdleTimeout = tunnel.IdleUDP
 	}
-	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), slots: make(chan struct{}, cfg.MaxOpen), dialer: new(tunnel.Dialer)}
+	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), slots: make(chan struct{}, cfg.MaxOpen), dialer: new(compat.Dialer)}
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
 		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,
@@ -152,7 +153,7 @@ func defaultMaxOpen() int {
 }
 
 // Dialer returns the dialer shared by all outbound connections from pods.
-func (f *Forwarder) Dialer() *tunnel.Dialer { return f.dialer }
+func (f *Forwarder) Dialer() *compat.Dialer { return f.dialer }
 
 // enqueue takes ownership of s and of the slot that the caller acquired for it. The
 // actor never blocks, so any wait for its mailbox is short.

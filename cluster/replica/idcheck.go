@@ -1,0 +1,128 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// idLen is the length of a server ID, a textual UUID.
+const idLen = 36
+
+// preambleTimeout bounds the wait for the ID at the start of a connection.
+const preambleTimeout = 5 * time.Second
+
+// idCheckLayer ensures that Raft reaches the intended server. The dialer first
+// sends the target's ID, and any other server closes the connection. Otherwise a
+// wiped server that returned at the same address would vote and acknowledge entries
+// as its former self.
+type idCheckLayer struct {
+	raft.StreamLayer
+	self raft.ServerID
+}
+
+// Dial connects to an address from addressBook, "<id>@<host:port>".
+func (a idCheckLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	id, target, ok := strings.Cut(string(address), "@")
+	if !ok || len(id) != idLen {
+		return nil, fmt.Errorf("dial %s: server is not in the Raft configuration", address)
+	}
+	conn, err := a.StreamLayer.Dial(raft.ServerAddress(target), timeout)
+	if err != nil {
+		return nil, err
+	}
+	err = errors.Join(conn.SetWriteDeadline(time.Now().Add(timeout)), writeAll(conn, id), conn.SetWriteDeadline(time.Time{}))
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("send preamble to server %s at %s: %w", id, target, err), conn.Close())
+	}
+	return conn, nil
+}
+
+func writeAll(w io.Writer, s string) error {
+	_, err := io.WriteString(w, s)
+	return err
+}
+
+// Accept defers the ID check to the first Read so that a slow peer cannot block the
+// accept loop.
+func (a idCheckLayer) Accept() (net.Conn, error) {
+	conn, err := a.StreamLayer.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &idCheckConn{Conn: conn, self: a.self}, nil
+}
+
+type idCheckConn struct {
+	net.Conn
+	self raft.ServerID
+	once sync.Once
+	err  error
+}
+
+// Read returns the data that follows the ID.
+func (c *idCheckConn) Read(p []byte) (int, error) {
+	c.once.Do(func() { c.err = c.check() })
+	if c.err != nil {
+		return 0, c.err
+	}
+	return c.Conn.Read(p)
+}
+
+func (c *idCheckConn) check() error {
+	var id [idLen]byte
+	if err := c.SetReadDeadline(time.Now().Add(preambleTimeout)); err != nil {
+		return err
+	}
+	if _, err := io.ReadFull(c.Conn, id[:]); err != nil {
+		return err
+	}
+	if string(id[:]) != string(c.self) {
+		return errors.Join(fmt.Errorf("connection from %s is for server %q, not %s", c.RemoteAddr(), id[:], c.self), c.Close())
+	}
+	return c.SetReadDeadline(time.Time{})
+}
+
+// addressBook resolves a server ID to "<id>@<host:port>".
+type addressBook struct {
+	raft atomic.Pointer[raft.Raft]
+	// silent disables all outgoing Raft RPCs.
+	silent atomic.Bool
+}
+
+// Silence stops outgoing Raft RPCs so that a removed server cannot disrupt the
+// cluster with elections.
+func (r *Replica) Silence() { r.book.silent.Store(true) }
+
+// ServerAddr implements raft.ServerAddressProvider.
+func (b *addressBook) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
+	if b.silent.Load() {
+		return "", errors.New("this server was removed from the cluster")
+	}
+	r := b.raft.Load()
+	if r == nil {
+		return "", errors.New("the replica is starting")
+	}
+	f := r.GetConfiguration()
+	if err := f.Error(); err != nil {
+		return "", fmt.Errorf("read configuration: %w", err)
+	}
+	for _, s := range f.Configuration().Servers {
+		if s.ID == id {
+			return raft.ServerAddress(string(id) + "@" + string(s.Address)), nil
+		}
+	}
+	return "", fmt.Errorf("server %s is not in the configuration", id)
+}
+
+// EncodePeer implements raft.Transport. It omits the ID prefix.
+func (t transport) EncodePeer(_ raft.ServerID, address raft.ServerAddress) []byte {
+	return []byte(address)
+}

@@ -1,0 +1,133 @@
+package sim
+
+import (
+	"time"
+
+	"trivet/proto/telepresence/manager"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+const (
+	// convergeTime is the time allowed for convergence after the faults stop: the
+	// agent session timeout plus a margin for elections, retries and leases.
+	convergeTime = 2 * time.Minute
+	// expireTime is the time allowed for all sessions to expire after the peers are
+	// killed.
+	expireTime = 5 * time.Minute
+)
+
+// checkAgreement verifies that all servers have caught up. It returns the leader,
+// or nil if there is none or the run had already failed.
+func (w *world) checkAgreement() *server {
+	if w.failure != "" {
+		return nil
+	}
+	var leader *server
+	for _, s := range w.servers {
+		if s.applied != uint64(len(w.history.entries)) {
+			w.failf("not converged: %s applied %d of %d entries", s.name, s.applied, len(w.history.entries))
+		}
+		w.history.checkConfigs(s)
+		if s.isLeader {
+			leader = s
+		}
+		if n := len(s.gateway.proposals) + len(s.gateway.waiters); n > 0 {
+			w.failf("not converged: %d writes pending on %s", n, s.name)
+		}
+	}
+	if leader == nil || leader.activeTree() == nil || leader.leadership.rep.term != leader.log.term {
+		w.failf("not converged: no leader")
+		return nil
+	}
+	return leader
+}
+
+// checkConverged verifies that sessions, intercepts and actors match the state of
+// the peers.
+func (w *world) checkConverged() {
+	leader := w.checkAgreement()
+	if leader == nil {
+		return
+	}
+	root := leader.machine.Root()
+	bySession := make(map[string]*peer)
+	agents := make(map[string]int)
+	for _, p := range w.peers {
+		if !p.alive {
+			continue
+		}
+		if p.session == "" {
+			w.failf("not converged: %s has no session", p.name)
+			return
+		}
+		if _, ok := root.Session(p.session); !ok {
+			w.failf("not converged: session %s of %s is missing", p.session, p.name)
+		}
+		bySession[p.session] = p
+		if p.agent {
+			agents[p.workload]++
+		}
+	}
+	rows := [2]int{}
+	for row := range root.Sessions {
+		client := row.GetKind() == commandv1.SessionKind_SESSION_KIND_CLIENT
+		if client {
+			rows[1]++
+			continue
+		}
+		rows[0]++
+		if bySession[row.GetId()] == nil {
+			w.failf("not converged: session %s of a dead agent still exists", row.GetId())
+		}
+	}
+	intercepts := 0
+	for row := range root.Intercepts {
+		intercepts++
+		owner := bySession[row.GetSessionId()]
+		w.checkIntercept(row, owner != nil && !owner.asleep, agents[row.GetSpec().GetAgent()] > 0)
+	}
+	st := leader.leadership.tree.Stats()
+	if st.Agents != rows[0] || st.Clients != rows[1] || st.Intercepts != intercepts || st.AwakeSessions != 0 || st.Quarantined != 0 {
+		w.failf("not converged: leader has %d agents, %d clients, %d intercepts, %d awake, %d quarantined; state has %d, %d, %d",
+			st.Agents, st.Clients, st.Intercepts, st.AwakeSessions, st.Quarantined, rows[0], rows[1], intercepts)
+	}
+}
+
+func (w *world) checkIntercept(row *commandv1.InterceptRow, present, agents bool) {
+	d, o := row.GetDisposition(), row.GetOwnerState()
+	bad := func(reason string) {
+		w.failf("not converged: intercept %s is %v, owner %v, although %s", row.GetId(), d, o, reason)
+	}
+	away := o == commandv1.OwnerState_OWNER_STATE_AWAY
+	active, waiting := d == manager.InterceptDispositionType_ACTIVE, d == manager.InterceptDispositionType_WAITING
+	if end := row.GetLeaseUntil(); end != 0 && end < epoch.Add(w.now-5*time.Second).UnixNano() {
+		bad("its lease has expired")
+	}
+	switch {
+	case !claimsTraffic(d):
+	case !agents && (active || waiting):
+		bad("there is no agent")
+	case agents && d == manager.InterceptDispositionType_NO_AGENT:
+		bad("there is an agent")
+	case present && (away || agents && o != commandv1.OwnerState_OWNER_STATE_PRESENT):
+		bad("its owner is connected")
+	case present && agents && !active:
+		bad("its owner and an agent are connected")
+	case !present && !away && (active || waiting):
+		bad("its owner is away")
+	}
+}
+
+// checkAllExpired verifies that no session or intercept remains.
+func (w *world) checkAllExpired() {
+	leader := w.checkAgreement()
+	if leader == nil {
+		return
+	}
+	for row := range leader.machine.Root().Sessions {
+		w.failf("session %s still exists", row.GetId())
+	}
+	for row := range leader.machine.Root().Intercepts {
+		w.failf("intercept %s still exists", row.GetId())
+	}
+}

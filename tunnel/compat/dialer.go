@@ -1,0 +1,119 @@
+package compat
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/tunnel"
+)
+
+const (
+	// dialTimeout applies if the client requests none. It is the Telepresence
+	// default.
+	dialTimeout = 3 * time.Second
+	// maxDialTimeout caps the requested timeout.
+	maxDialTimeout = 30 * time.Second
+	// rejectTimeout bounds the delivery of a DialReject frame.
+	rejectTimeout = time.Second
+)
+
+// A Dialer connects tunnel streams to their targets. The caller is responsible for
+// authorization. A Dialer is safe for concurrent use.
+type Dialer struct {
+	// MaxOpen limits concurrent connections. Zero means [tunnel.MaxDialled].
+	MaxOpen int64
+	// Idle holds the idle timeouts.
+	Idle tunnel.IdleLimits
+
+	counters                 tunnel.Counters
+	open                     atomic.Int64
+	reached, failed, refused atomic.Uint64
+}
+
+// DialerStats holds a Dialer's statistics. All but Open are cumulative.
+type DialerStats struct {
+	Open                     int64
+	Reached, Failed, Refused uint64
+	// FromPeers and ToPeers count bytes.
+	FromPeers, ToPeers uint64
+}
+
+// Stats returns the counters.
+func (d *Dialer) Stats() DialerStats {
+	return DialerStats{
+		Open: d.open.Load(), Reached: d.reached.Load(), Failed: d.failed.Load(), Refused: d.refused.Load(),
+		FromPeers: d.counters.In.Load(), ToPeers: d.counters.Out.Load(),
+	}
+}
+
+// Refuse sends DialReject without dialing. It returns cause, or the send error, for
+// the stream handler to return.
+func (d *Dialer) Refuse(s Stream, cause error) error {
+	d.refused.Add(1)
+	return reject(s, cause)
+}
+
+// Serve dials the target in info and forwards data until the connection closes. The
+// handshake on s must be complete. A stream handler should return the error.
+func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo, dial tunnel.DialFunc) error {
+	limit := d.MaxOpen
+	if limit == 0 {
+		limit = tunnel.MaxDialled
+	}
+	defer d.open.Add(-1)
+	if d.open.Add(1) > limit {
+		return d.Refuse(s, errs.New(codes.ResourceExhausted, tunnel.ReasonDialsFull, "outbound connection limit of %d reached", limit).
+			WithHint("use another server or agent").WithRetry(time.Second))
+	}
+	timeout := info.DialTimeout
+	if timeout <= 0 {
+		timeout = dialTimeout
+	}
+	dctx, cancel := context.WithTimeout(ctx, min(timeout, maxDialTimeout))
+	conn, err := dial(dctx, info.ConnID.Protocol().String(), info.ConnID.Destination().String())
+	cancel()
+	if err != nil {
+		d.failed.Add(1)
+		return reject(s, errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s: %w", info.ConnID.Destination(), err))
+	}
+	d.reached.Add(1)
+	if err := s.Send(NewDialOK()); err != nil {
+		_ = conn.Close()
+		return err
+	}
+	p := info.ConnID.Protocol()
+	_, err = Serve(ctx, s, side, conn, Options{Datagram: p == tunnel.UDP, Idle: d.Idle.Of(p), Counters: &d.counters})
+	return err
+}
+
+// reject sends DialReject and returns cause. A server stream is flushed when its
+// handler returns; a client stream has to wait for delivery.
+func reject(s Stream, cause error) error {
+	if c, ok := s.(*ClientStream); ok {
+		c.Reject()
+		return cause
+	}
+	if err := s.Send(NewDialReject()); err != nil {
+		return err
+	}
+	return cause
+}
+
+// Reject sends DialReject and waits briefly for the server to end the stream, since
+// canceling could discard the frame. The stream is unusable afterward.
+func (s *ClientStream) Reject() {
+	if s.Send(NewDialReject()) != nil || s.CloseSend() != nil {
+		return
+	}
+	abort := time.AfterFunc(rejectTimeout, s.Abort)
+	defer abort.Stop()
+	for {
+		if _, err := s.Recv(); err != nil {
+			return
+		}
+	}
+}
