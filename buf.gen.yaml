@@ -4,6 +4,8 @@ plugins:
   - local: [go, tool, protoc-gen-go]
     out: .
     opt: module=trivet
+    strategy: all
   - local: [go, tool, protoc-gen-go-grpc]
     out: .
     opt: module=trivet
+    strategy: all

@@ -17,5 +17,8 @@ lint:
     - RPC_RESPONSE_STANDARD_NAME
   # The upstream contracts are served unchanged; proto/contract_test.go pins them.
   ignore: [proto/metropolis, proto/telepresence, proto/tricorder]
+  ignore_only:
+    # Code mirrors the gRPC status codes, where 0 is OK.
+    ENUM_ZERO_VALUE_SUFFIX: [proto/trivet/command/v1/rows.proto]
 breaking:
   use: [WIRE_JSON]
