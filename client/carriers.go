@@ -143,7 +143,7 @@ func (c *carrierSet) close() {
 }
 
 // reportResume batches resumptions into one event, since a failed relay usually
-// affects many connections.
+// affects the carriers of several nodes.
 func (c *carrierSet) reportResume(pause time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -153,16 +153,12 @@ func (c *carrierSet) reportResume(pause time.Duration) {
 	}
 	time.AfterFunc(resumeBatchDelay, func() {
 		c.mu.Lock()
-		count, longest := c.resumes, c.longestPause
+		longest := c.longestPause
 		c.resumes, c.longestPause = 0, 0
 		c.mu.Unlock()
-		subject := "1 connection"
-		if count > 1 {
-			subject = fmt.Sprintf("%d connections", count)
-		}
 		c.s.emit(Event{
 			Kind: EventResumed, Duration: longest,
-			Message: fmt.Sprintf("%s resumed on another path without data loss (longest pause %s)", subject, longest.Round(time.Millisecond)),
+			Message: fmt.Sprintf("connections resumed on another path without data loss (longest pause %s)", longest.Round(time.Millisecond)),
 		})
 	})
 }
