@@ -32,11 +32,6 @@ func StartEchoIn(t testing.TB, ns *netnstest.Namespace) int {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return ServeEcho(t, ln)
-}
-
-// ServeEcho is like [StartEcho] but takes ownership of an existing listener.
-func ServeEcho(t testing.TB, ln net.Listener) int {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {

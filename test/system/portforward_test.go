@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"trivet/client"
-	"trivet/internal/launch"
 	"trivet/internal/netns/netnstest"
 	"trivet/internal/provision"
 	"trivet/internal/render"
@@ -71,11 +70,7 @@ func (p *backgroundCLI) wantExit(t *testing.T, code int, pattern string) {
 // startPodEcho starts an echo server on the pod's loopback and returns its port.
 func startPodEcho(t *testing.T, c *harness.Cluster) string {
 	t.Helper()
-	ln, err := launch.Listen(c.Pod.NS, "127.0.0.1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return fmt.Sprint(harness.ServeEcho(t, ln))
+	return fmt.Sprint(harness.StartEchoIn(t, c.Pod))
 }
 
 // killRelay kills a server that relays a carrier and returns its index.
