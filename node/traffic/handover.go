@@ -109,7 +109,7 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 	drainCtx, cancel := context.WithTimeout(ctx, p.cfg.Handover.DrainTimeout)
 	defer cancel()
 	drained := make(chan error, 1)
-	go func() { drained <- p.drain(drainCtx) }()
+	go func() { drained <- p.drain(drainCtx, p.cfg.Handover.DrainTimeout) }()
 	select {
 	case err := <-failed:
 		cancel()
@@ -119,12 +119,14 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 	}
 }
 
-// drain waits until all connections have closed and clients have acknowledged
-// their data.
-func (p *process) drain(ctx context.Context) error {
+// drain waits until all connections have closed, and then up to flushTimeout for
+// clients to acknowledge their data.
+func (p *process) drain(ctx context.Context, flushTimeout time.Duration) error {
 	if p.cfg.Native != nil {
 		// Clients keep opening streams until they have acknowledged the retirement.
-		_ = p.cfg.Native.Flush(ctx)
+		ctx, cancel := context.WithTimeout(ctx, flushTimeout)
+	defer cancel()
+	_ = p.cfg.Native.Flush(ctx)
 	}
 	if err := p.forwarder.Drain(ctx); err != nil {
 		if ctx.Err() != nil {
@@ -135,6 +137,8 @@ func (p *process) drain(ctx context.Context) error {
 	if p.cfg.Native == nil {
 		return nil
 	}
-	_ = p.cfg.Native.Flush(ctx) // fails only at the drain timeout
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
+	defer cancel()
+	_ = p.cfg.Native.Flush(ctx) // fails only on timeout
 	return nil
 }

@@ -33,6 +33,8 @@ const (
 	// retireTimeout bounds stopping the agents, and stopTimeout each later step.
 	retireTimeout = 5 * time.Second
 	stopTimeout   = 5 * time.Second
+	// shutdownFlushTimeout keeps a client that is gone from delaying shutdown for long.
+	shutdownFlushTimeout = 2 * time.Second
 )
 
 // Config holds the dependencies of Run.
@@ -287,7 +289,9 @@ func (p *process) stop(ctx context.Context) error {
 		return err
 	})
 	if p.forwarder != nil {
-		step(p.cfg.ShutdownGrace, "drain connections", p.drain)
+		step(p.cfg.ShutdownGrace, "drain connections", func(ctx context.Context) error {
+			return p.drain(ctx, shutdownFlushTimeout)
+		})
 		step(stopTimeout, "reset connections", p.forwarder.Stop)
 	}
 	step(stopTimeout, "stop actors", p.system.Shutdown)
