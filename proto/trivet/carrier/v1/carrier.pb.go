@@ -680,9 +680,9 @@ type Missed struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the intercept.
 	Intercept string `protobuf:"bytes,1,opt,name=intercept,proto3" json:"intercept,omitempty"`
-	// The number of connections or UDP flows since the previous report.
+	// The number of connections since the previous report, or 0 if it is unknown.
 	Count uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	// The reason label of trivet_node_connections_total, such as "owner_away".
+	// The cause, such as "owner_away" or "node_stalled".
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Whether the connections were reset instead of going to the application.
 	Dropped       bool `protobuf:"varint,4,opt,name=dropped,proto3" json:"dropped,omitempty"`

@@ -149,10 +149,8 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "List the intercepted connections open on this machine",
 		Long: `List the intercepted connections open on this machine.
 
-PATH is "direct" for a connection straight from the node, "relay" for one that
-passes through a server and survives its failure, and "server" for the
-Telepresence gRPC tunnel, which cannot resume. It is empty while a connection is
-switching paths.`,
+PATH is "direct" for a connection straight from the node and "relay" for one
+that passes through a server. It is empty while a connection is switching paths.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			before, err := listTunnels(cmd.Context(), a)

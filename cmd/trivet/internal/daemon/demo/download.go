@@ -126,8 +126,7 @@ func (d *demo) fetch(ctx context.Context, m *meter) (string, error) {
 }
 
 // findRelay waits until the node has a carrier and returns the server that relays
-// the most streams. Before that, connections use the Telepresence gRPC tunnel,
-// which cannot resume.
+// the most streams.
 func (d *demo) findRelay(ctx context.Context) (int, error) {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
