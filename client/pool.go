@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"slices"
 	"sync"
@@ -32,10 +33,18 @@ const (
 )
 
 // A Dialer opens connections to host:port addresses.
-type Dialer = dialer.Dialer
+type Dialer interface {
+	// Dial connects to address. ctx does not affect the connection once Dial has returned.
+	Dial(ctx context.Context, address string) (net.Conn, error)
+}
 
 // DialerFunc adapts a function to the [Dialer] interface.
-type DialerFunc = dialer.Func
+type DialerFunc func(ctx context.Context, address string) (net.Conn, error)
+
+// Dial calls f.
+func (f DialerFunc) Dial(ctx context.Context, address string) (net.Conn, error) {
+	return f(ctx, address)
+}
 
 // Options configures a [Pool]. Zero fields select the defaults.
 type Options struct {
