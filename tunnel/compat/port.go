@@ -15,6 +15,10 @@ import (
 // and for the peer to end the stream.
 const abortGrace = 250 * time.Millisecond
 
+// resetGrace replaces abortGrace when an application resets its connection, because
+// its last data may still be queued ahead of the Disconnect frame.
+const resetGrace = 5 * time.Second
+
 var errSendClosed = errors.New("sending side is closed")
 
 // msgStream is the untyped gRPC stream underneath a generated one.
@@ -143,9 +147,9 @@ func (p *port) sendEnded() bool {
 	return p.state != sendOpen
 }
 
-// disconnect tries for up to abortGrace to send Disconnect, and reports whether a
+// disconnect tries for up to timeout to send Disconnect, and reports whether a
 // final frame has been sent.
-func (p *port) disconnect() bool {
+func (p *port) disconnect(timeout time.Duration) bool {
 	if !p.mu.TryLock() {
 		return false // another send is blocked
 	}
@@ -163,7 +167,7 @@ func (p *port) disconnect() bool {
 		defer p.mu.Unlock()
 		sent <- p.stream.Send(NewDisconnect())
 	}()
-	grace := time.NewTimer(abortGrace)
+	grace := time.NewTimer(timeout)
 	defer grace.Stop()
 	select {
 	case err := <-sent:

@@ -54,7 +54,7 @@ func (e *endpoint) connToStream() outcome {
 		} else {
 			pool.Put(b)
 		}
-		switch {
+		switch err = e.guard.ReadError(e.conn, err); {
 		case err == nil:
 		case errors.Is(err, io.EOF), e.lingering.Load() && errors.Is(err, os.ErrDeadlineExceeded):
 			if err := e.port.closeSend(); err != nil {
@@ -78,7 +78,8 @@ func nextPool(p *bufferPool, n int, full bool) *bufferPool {
 	return p
 }
 
-// streamToConn copies from the stream to the local connection.
+// streamToConn copies from the stream to the local connection. After a failed
+// write it discards data, so that a peer that is still sending gets to read.
 func (e *endpoint) streamToConn() outcome {
 	var (
 		m      message
@@ -93,7 +94,8 @@ func (e *endpoint) streamToConn() outcome {
 		case errors.Is(err, io.EOF) && closed:
 			return clean
 		case errors.Is(err, io.EOF):
-			return e.closeWrite()
+			e.closeWrite()
+			return clean
 		case err != nil:
 			return outcome{EndStream, err}
 		}
@@ -106,13 +108,15 @@ func (e *endpoint) streamToConn() outcome {
 			if closed {
 				return outcome{EndMalformed, errAfterCloseSend}
 			}
-			if err := e.write(m.appendBody(parts[:0])); err != nil {
+			_, err := e.guard.Write(func() (int, error) { return 0, e.write(m.appendBody(parts[:0])) })
+			if err != nil && e.opts.Datagram {
 				return outcome{EndLocal, err}
 			}
+			e.reportWriteError(err)
 		case CodeCloseSend:
 			// An opener keeps reading until the server ends the stream.
-			if o := e.closeWrite(); o.end != EndClean || e.side == Server {
-				return o
+			if e.closeWrite(); e.side == Server {
+				return clean
 			}
 			closed = true
 		case CodeDisconnect:
@@ -172,15 +176,18 @@ func joinParts(parts [][]byte) []byte {
 }
 
 // closeWrite propagates the peer's half-close to the application.
-func (e *endpoint) closeWrite() outcome {
-	c, ok := e.conn.(closeWriter)
-	if !ok || e.opts.Datagram {
-		return clean
+func (e *endpoint) closeWrite() {
+	if c, ok := e.conn.(closeWriter); ok && !e.opts.Datagram {
+		e.reportWriteError(c.CloseWrite())
 	}
-	if err := c.CloseWrite(); err != nil {
-		return outcome{EndLocal, err}
+}
+
+// reportWriteError passes the first non-nil err to run.
+func (e *endpoint) reportWriteError(err error) {
+	if err != nil && !e.writeFailed {
+		e.writeFailed = true
+		e.ended <- endpointEnd{outcome: outcome{EndLocal, err}, discarding: true}
 	}
-	return clean
 }
 
 // closeWriter is a connection that supports half-close.

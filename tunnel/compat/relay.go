@@ -131,13 +131,17 @@ func (r *relay) abort(e directionEnd) RelayStats {
 		notified [2]bool
 		wg       sync.WaitGroup
 	)
+	grace := abortGrace
+	if e.end == EndDisconnected {
+		grace = resetGrace
+	}
 	for s, p := range r.ports {
 		if relaySide(s) != e.fault {
-			wg.Go(func() { notified[s] = p.disconnect() })
+			wg.Go(func() { notified[s] = p.disconnect(grace) })
 		}
 	}
 	wg.Wait()
-	r.abortClients(notified)
+	r.abortClients(notified, grace)
 
 	st := RelayStats{End: e.end}
 	errOf := func(s relaySide) error {
@@ -158,7 +162,7 @@ func (r *relay) abort(e directionEnd) RelayStats {
 
 // abortClients cancels the client streams. Those that were sent a final frame get a
 // grace period, because cancellation could overtake it.
-func (r *relay) abortClients(notified [2]bool) {
+func (r *relay) abortClients(notified [2]bool, timeout time.Duration) {
 	var wg sync.WaitGroup
 	clients := 0
 	for s, p := range r.ports {
@@ -168,7 +172,7 @@ func (r *relay) abortClients(notified [2]bool) {
 		clients++
 		wg.Go(func() {
 			if notified[s] {
-				grace := time.NewTimer(abortGrace)
+				grace := time.NewTimer(timeout)
 				defer grace.Stop()
 				select {
 				case <-r.done[s]:

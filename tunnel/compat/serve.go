@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,6 +20,7 @@ const lingerTimeout = 10 * time.Second
 // Serve forwards data between conn and a stream whose handshake is complete. It
 // takes ownership of conn. Half-closes propagate in both directions. On any
 // failure, Serve resets conn (see [tunnel.Reset]) and sends Disconnect if it can.
+// A reset by either application follows the data that preceded it.
 //
 // The error is nil after a clean close and an *errs.Error otherwise. A stream
 // handler must return it, or the peer would see a clean close.
@@ -34,7 +36,7 @@ func Serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options
 		conn:  conn,
 		opts:  opts,
 		idle:  newIdleTimer(opts.idle()),
-		ended: make(chan endpointEnd, 2),
+		ended: make(chan endpointEnd, 3), // both directions and a write error
 	}
 	defer e.idle.stop()
 	o := e.run(ctx)
@@ -51,6 +53,8 @@ func Serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options
 type endpointEnd struct {
 	outcome
 	in bool
+	// discarding marks a write error, after which streamToConn is still running.
+	discarding bool
 }
 
 // endpoint holds the state of a Serve call.
@@ -60,6 +64,9 @@ type endpoint struct {
 	conn net.Conn
 	opts Options
 	idle *idleTimer
+
+	guard       tunnel.ResetGuard
+	writeFailed bool // owned by streamToConn
 
 	ended chan endpointEnd
 	// lingering is set once the server has ended an opener's stream.
@@ -86,19 +93,26 @@ func (e *endpoint) run(ctx context.Context) outcome {
 	// Until both directions close cleanly, any close must be a reset, even if this
 	// process crashes.
 	tunnel.ResetOnClose(e.conn, true)
-	go func() { e.ended <- endpointEnd{e.streamToConn(), true} }()
-	go func() { e.ended <- endpointEnd{e.connToStream(), false} }()
+	go func() { e.ended <- endpointEnd{outcome: e.streamToConn(), in: true} }()
+	go func() { e.ended <- endpointEnd{outcome: e.connToStream()} }()
 
 	gone := e.port.clientDone
-	inEnded, truncated := false, false
+	var inEnded, outEnded, truncated bool
+	writeFailure := clean
+	var stalled <-chan time.Time
 	for running := 2; running > 0; {
 		o := clean
 		select {
 		case d := <-e.ended:
+			if d.discarding {
+				// The connection may still hold a response. Let connToStream send it.
+				writeFailure, stalled = d.outcome, time.After(tunnel.DrainTimeout)
+				break
+			}
 			running--
+			inEnded, outEnded = inEnded || d.in, outEnded || !d.in
 			switch o = d.outcome; {
 			case d.in && o.end == EndClean:
-				inEnded = true
 				if e.side == Opener {
 					e.linger()
 				}
@@ -107,6 +121,8 @@ func (e *endpoint) run(ctx context.Context) outcome {
 				// remaining data and status.
 				o, truncated = clean, true
 			}
+		case <-stalled:
+			o = writeFailure
 		case <-gone:
 			// The client may disconnect once both sides have half-closed.
 			if gone = nil; !e.port.sendEnded() {
@@ -121,6 +137,12 @@ func (e *endpoint) run(ctx context.Context) outcome {
 		}
 		if o.end == EndClean && inEnded && truncated {
 			o = outcome{EndStream, errTruncated}
+		}
+		if o.end == EndClean && outEnded {
+			o = writeFailure
+		}
+		if inEnded && (o.end == EndDisconnected || o.end == EndStream) && !e.opts.Datagram {
+			e.resetAfterData(ctx)
 		}
 		if o.end != EndClean {
 			return e.abort(o, running)
@@ -139,19 +161,35 @@ func (e *endpoint) linger() {
 	_ = e.conn.SetReadDeadline(time.Now().Add(lingerTimeout))
 }
 
+// resetAfterData resets the connection once the application has the data written so
+// far. It discards input meanwhile, in case the application writes before it reads.
+func (e *endpoint) resetAfterData(ctx context.Context) {
+	var wg sync.WaitGroup
+	wg.Go(func() { _, _ = io.Copy(io.Discard, e.conn) })
+	tunnel.Drain(ctx, e.conn)
+	tunnel.Reset(e.conn)
+	wg.Wait()
+}
+
 // abort tears down the connection and the stream, and returns o.
 func (e *endpoint) abort(o outcome, running int) outcome {
 	tunnel.Reset(e.conn)
-	notified := true
+	notified, grace := true, abortGrace
+	if o.end == EndLocal && !e.opts.Datagram {
+		grace = resetGrace
+	}
 	switch o.end {
 	case EndLocal, EndMalformed, EndIdle, EndCanceled:
-		notified = e.port.disconnect()
+		notified = e.port.disconnect(grace)
 	}
 	if e.port.aborter == nil {
 		return o // the stream ends when the handler returns
 	}
 	if notified {
 		// Give the peer time to end the stream: cancellation could overtake the frame.
+		running = e.drain(running, grace)
+	} else if o.end == EndLocal {
+		// After a half-close, only cancellation can signal the reset.
 		running = e.drain(running, abortGrace)
 	}
 	e.port.abort()
@@ -168,9 +206,12 @@ func (e *endpoint) drain(running int, timeout time.Duration) int {
 		defer t.Stop()
 		expired = t.C
 	}
-	for ; running > 0; running-- {
+	for running > 0 {
 		select {
-		case <-e.ended:
+		case d := <-e.ended:
+			if !d.discarding {
+				running--
+			}
 		case <-expired:
 			return running
 		}
