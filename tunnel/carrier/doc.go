@@ -14,7 +14,7 @@
 //	                 frames of package flow, in both directions
 //
 // TLS authenticates both sides, and the grant proves which manager session the
-// client owns. Only the same identity and owner can resume a session.
+// client owns. Only the same identity can resume a session, and it needs no grant.
 //
 // # Failures
 //

@@ -117,7 +117,7 @@ func (f *fixture) issue(role pki.Role, name string) *pki.Source {
 
 func (f *fixture) clientTLS(name string) *tls.Config {
 	cfg := pki.ClientConfig(f.issue(pki.RoleClient, name), pki.Policy{ALPN: []string{ALPN}, Roles: []pki.Role{pki.RoleNode}})
-	cfg.CurvePreferences = []tls.CurveID{tls.X25519} // a shorter handshake has fewer bytes to cut
+	cfg.CurvePreferences = []tls.CurveID{tls.CurveP256} // a shorter handshake has fewer bytes to cut
 	return cfg
 }
 

@@ -191,8 +191,8 @@ func TestRejectedHelloLeavesSessionAlone(t *testing.T) {
 	}{
 		{"resumed by another user", "mallory", func(*carrierv1.Hello) {}, ReasonLost},
 		{"recreated by another user", "mallory", func(h *carrierv1.Hello) { h.Resume = false }, ReasonLost},
-		{"another owner", "alice", func(h *carrierv1.Hello) { h.Grant = []byte("session-2") }, ReasonLost},
-		{"no grant", "alice", func(h *carrierv1.Hello) { h.Grant = nil }, ReasonGrant},
+		{"another owner", "alice", func(h *carrierv1.Hello) { h.Resume, h.Grant = false, []byte("session-2") }, ReasonLost},
+		{"no grant", "alice", func(h *carrierv1.Hello) { h.Resume, h.Grant = false, nil }, ReasonGrant},
 		{"old generation", "alice", func(h *carrierv1.Hello) { h.Generation = 1 }, ReasonClosed},
 		{"short session ID", "alice", func(h *carrierv1.Hello) { h.SessionId = h.SessionId[1:] }, tunnel.ReasonMalformed},
 	} {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 	"net"
+	"runtime/debug"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -29,6 +31,10 @@ func cutAfter(w io.Writer, limit int, cuts *atomic.Int64) io.Writer {
 // TestCarrierCutAtEveryByte covers the TLS handshake, the Hello exchange and the life
 // of a stream from each side.
 func TestCarrierCutAtEveryByte(t *testing.T) {
+	step := int64(1)
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		step = 19 // thousands of handshakes would take minutes
+	}
 	for name, direction := range map[string]int{"to node": toNode, "to client": toClient} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -41,7 +47,7 @@ func TestCarrierCutAtEveryByte(t *testing.T) {
 					}
 					return cutAfter(w, int(offset.Load()), &cuts)
 				}
-				for ; !t.Failed(); offset.Add(1) {
+				for ; !t.Failed(); offset.Add(step) {
 					f.start()
 					a, b := f.inbound()
 					c, d := f.outbound()
