@@ -30,23 +30,29 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 	if dialed.SourceErr != nil {
 		c.forwarder.metrics.sourceLost.WithLabelValues(dialed.SourceErr.Reason).Inc()
 	}
-	if err := c.writeReplay(ctx, app); err != nil {
-		tunnel.Reset(app)
-		tunnel.Reset(c.conn)
-		return outcomeReset, reasonAppUnreachable
-	}
-	tunnel.Splice(ctx, c.conn, app)
+	tunnel.Splice(ctx, &replayConn{Conn: c.conn, replay: c.replay}, app)
 	return outcomeApp, cause
 }
 
-// writeReplay sends app the data that was read for the client.
-func (c *connection) writeReplay(ctx context.Context, app net.Conn) error {
-	defer context.AfterFunc(ctx, func() { tunnel.Reset(app) })()
-	for _, p := range c.replay {
-		if _, err := app.Write(p); err != nil {
-			return err
-		}
+// A replayConn first returns the data that was already read for the client.
+type replayConn struct {
+	net.Conn
+	replay net.Buffers
+}
+
+func (c *replayConn) Read(p []byte) (int, error) {
+	if n, _ := c.replay.Read(p); n > 0 {
+		return n, nil
 	}
-	c.replay = nil
+	return c.Conn.Read(p)
+}
+
+// NetConn lets package tunnel drain and reset the socket.
+func (c *replayConn) NetConn() net.Conn { return c.Conn }
+
+func (c *replayConn) CloseWrite() error {
+	if w, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return w.CloseWrite()
+	}
 	return nil
 }

@@ -130,7 +130,10 @@ func (c *connection) forwardFlowToApp(ctx context.Context, cause reason) (outcom
 		c.conn.Close()
 		return outcomeReset, reasonAppUnreachable
 	}
-	_ = c.writeReplay(ctx, app) // any datagram may be lost
+	for _, p := range c.replay {
+		_, _ = app.Write(p) // any datagram may be lost
+	}
+	c.replay = nil
 	idle := time.NewTimer(c.idleTimeout)
 	defer idle.Stop()
 	ended := make(chan error, 2)
