@@ -20,8 +20,8 @@ func decideAgent(row *commandv1.SessionRow, m sessionState, now instant, ev sess
 // every session gets after a failover.
 func agentDeadline(row *commandv1.SessionRow, m sessionState, lim *Limits) instant {
 	period := lim.AgentPeriod
-	if row.Generation == commandv1.Generation_GENERATION_OLDER {
-		period = lim.OlderAgentPeriod
+	if row.Generation == commandv1.Generation_GENERATION_LEGACY {
+		period = lim.LegacyAgentPeriod
 	}
 	if faults.Planted(faults.EarlyExpiry) {
 		period /= 10

@@ -13,8 +13,8 @@ import (
 const (
 	agentKind  = commandv1.SessionKind_SESSION_KIND_AGENT
 	clientKind = commandv1.SessionKind_SESSION_KIND_CLIENT
-	older      = commandv1.Generation_GENERATION_OLDER
-	newer      = commandv1.Generation_GENERATION_NEWER
+	legacy     = commandv1.Generation_GENERATION_LEGACY
+	modern     = commandv1.Generation_GENERATION_MODERN
 )
 
 // at returns the instant that many seconds after the leader's start.
@@ -22,8 +22,8 @@ func at(seconds float64) instant { return instant(seconds * float64(time.Second)
 
 func TestDecideSession(t *testing.T) {
 	lim := DefaultLimits()
-	agent := &commandv1.SessionRow{Id: "agent:1", Kind: agentKind, Generation: newer, ModifyRevision: 7}
-	oldAgent := &commandv1.SessionRow{Id: "agent:2", Kind: agentKind, Generation: older, ModifyRevision: 7}
+	agent := &commandv1.SessionRow{Id: "agent:1", Kind: agentKind, Generation: modern, ModifyRevision: 7}
+	legacyAgent := &commandv1.SessionRow{Id: "agent:2", Kind: agentKind, Generation: legacy, ModifyRevision: 7}
 	client := &commandv1.SessionRow{Id: "c", Kind: clientKind, ModifyRevision: 7}
 	tick := sessionEvent{Kind: sessionTick}
 
@@ -55,13 +55,13 @@ func TestDecideSession(t *testing.T) {
 			want: sessionState{LastSeen: at(10), InFlight: 7}, expire: true,
 		},
 		{
-			name: "older agent at its deadline",
-			row:  oldAgent, state: sessionState{LastSeen: at(10)}, now: at(25), ev: tick,
+			name: "legacy agent at its deadline",
+			row:  legacyAgent, state: sessionState{LastSeen: at(10)}, now: at(25), ev: tick,
 			want: sessionState{LastSeen: at(10)}, wake: 1,
 		},
 		{
-			name: "older agent after its deadline",
-			row:  oldAgent, state: sessionState{LastSeen: at(10)}, now: at(25) + 1, ev: tick,
+			name: "legacy agent after its deadline",
+			row:  legacyAgent, state: sessionState{LastSeen: at(10)}, now: at(25) + 1, ev: tick,
 			want: sessionState{LastSeen: at(10), InFlight: 7}, expire: true,
 		},
 		{

@@ -227,9 +227,9 @@ func isExpire(c *commandv1.Command) bool { return c.GetExpireSessions() != nil }
 func (w *fakeReplicator) addAgent(pod string, gen commandv1.Generation) string {
 	w.t.Helper()
 	id := w.must(arriveAgent(pod, 8022)).GetSession().GetId()
-	if gen == older {
+	if gen == legacy {
 		w.must(&commandv1.Command{Op: &commandv1.Command_SetGeneration{
-			SetGeneration: &commandv1.SetGeneration{SessionId: id, Generation: older},
+			SetGeneration: &commandv1.SetGeneration{SessionId: id, Generation: legacy},
 		}})
 	}
 	return id

@@ -14,7 +14,7 @@ import (
 func (s *fixture) startWithIntercept() (agent, client, icept string) {
 	s.t.Helper()
 	s.start()
-	agent, client = s.addAgent("p", newer), s.addClient("c")
+	agent, client = s.addAgent("p", modern), s.addClient("c")
 	s.attach("a", client, 1, 1)
 	icept = s.addIntercept(client, "web", 0)
 	s.review(agent, icept)
@@ -63,10 +63,10 @@ func TestInterceptFollowsItsOwner(t *testing.T) {
 	})
 }
 
-func TestOwnerOfAWaitingInterceptComesBackPresent(t *testing.T) {
+func TestWaitingInterceptOwnerReconnects(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		agent, client := s.addAgent("p", newer), s.addClient("c")
+		agent, client := s.addAgent("p", modern), s.addClient("c")
 		s.keepAlive(agent)
 		icept := s.addIntercept(client, "web", 0)
 		s.advance(10*time.Second - 1)
@@ -147,7 +147,7 @@ func TestAgentChangesWhileOwnerIsAway(t *testing.T) {
 		s.attach("a", client, 0, 0)
 		s.advance(time.Minute)
 		s.wantIntercept(icept, dispNoAgent, ownerPresent, "owner lost without an agent")
-		s.addAgent("q", newer)
+		s.addAgent("q", modern)
 		s.advance(0)
 		s.wantIntercept(icept, dispWaiting, ownerAway, "agent arrived after the owner left")
 		if got := s.leader.Stats(); got.AgentsLost != 1 || got.AgentsBack != 1 {
@@ -159,7 +159,7 @@ func TestAgentChangesWhileOwnerIsAway(t *testing.T) {
 func TestLeaseEnds(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		agent, client := s.addAgent("p", newer), s.addClient("c")
+		agent, client := s.addAgent("p", modern), s.addClient("c")
 		s.keepAlive(agent)
 		s.attach("a", client, 1, 0)
 		leased := s.addIntercept(client, "leased", 2*time.Hour)
@@ -269,7 +269,7 @@ func TestManyInterceptsOfOneOwner(t *testing.T) {
 	const n = 300
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		agent, client := s.addAgent("p", newer), s.addClient("c")
+		agent, client := s.addAgent("p", modern), s.addClient("c")
 		s.keepAlive(agent)
 		s.attach("a", client, 1, 0)
 		var cmds []*commandv1.Command

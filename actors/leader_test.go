@@ -46,7 +46,7 @@ func TestStartLeaderErrors(t *testing.T) {
 	}
 }
 
-func TestReadyComesAfterEveryRowHasItsActor(t *testing.T) {
+func TestReadyWaitsForRowActors(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		var cmds []*commandv1.Command
 		for i := range 5000 {
@@ -98,7 +98,7 @@ func TestStaleTermStopsTheTree(t *testing.T) {
 func TestStopCancelsProposals(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		_, client, _ := s.startWithIntercept()
-		idle := s.addAgent("idle", older)
+		idle := s.addAgent("idle", legacy)
 		s.withLock(func() { s.onPropose = func(*commandv1.Command) fault { return hang } })
 		s.attach("a", client, 0, 0)
 		s.advance(17 * time.Second)
@@ -124,7 +124,7 @@ func TestStopEndsWithItsContext(t *testing.T) {
 		s.withLock(func() {
 			s.onConfirm = func() error { <-release; return nil } // ignores its context
 		})
-		s.addAgent("p", older)
+		s.addAgent("p", legacy)
 		s.advance(17 * time.Second)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
@@ -175,7 +175,7 @@ func TestPoisonedRowIsQuarantinedAlone(t *testing.T) {
 func TestTooManyPoisonedRowsEscalate(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		agent, client := s.addAgent("p", newer), s.addClient("c")
+		agent, client := s.addAgent("p", modern), s.addClient("c")
 		s.keepAlive(agent)
 		for i := range 25 {
 			s.addIntercept(client, sessionName(i), 0)
@@ -210,7 +210,7 @@ func TestJanitorThatKeepsFailingEscalates(t *testing.T) {
 			s.onConfirm = func() error { panic("injected failure") }
 		})
 		for i := range 10 {
-			s.addAgent(sessionName(i), older)
+			s.addAgent(sessionName(i), legacy)
 			s.advance(3 * time.Second)
 		}
 		s.advance(30 * time.Second)
@@ -229,7 +229,7 @@ func TestJanitorThatKeepsFailingEscalates(t *testing.T) {
 func TestJanitorRestart(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		id := s.addAgent("p", older)
+		id := s.addAgent("p", legacy)
 		first := true
 		s.withLock(func() {
 			s.onConfirm = func() error {
@@ -280,7 +280,7 @@ func TestProjectorCatchesUpAfterAnOverrun(t *testing.T) {
 		s.start()
 		client := s.addClient("c")
 		gone := s.addClient("gone")
-		agent := s.addAgent("p", newer)
+		agent := s.addAgent("p", modern)
 		s.keepAlive(agent)
 		s.attach("a", client, 1, 0)
 		old := s.addIntercept(client, "old", 0)
@@ -316,7 +316,7 @@ func TestProjectorCatchesUpAfterAnOverrun(t *testing.T) {
 func TestSessionQuarantine(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		id := s.addAgent("p", older)
+		id := s.addAgent("p", legacy)
 		s.withLock(func() {
 			s.onRoot = func(caller string) {
 				if strings.Contains(caller, "(*sessionActor).reconcile") {

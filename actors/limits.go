@@ -12,9 +12,9 @@ type Limits struct {
 	// AgentPeriod is how long an agent session lives after its last Remain. Current
 	// Telepresence agents send one per minute.
 	AgentPeriod time.Duration
-	// OlderAgentPeriod replaces AgentPeriod for agents that use the older protocol,
+	// LegacyAgentPeriod replaces AgentPeriod for agents that use the legacy protocol,
 	// which sends Remain every 5 s.
-	OlderAgentPeriod time.Duration
+	LegacyAgentPeriod time.Duration
 	// EndedAgentPeriod caps the remaining time after an agent closes its last stream.
 	EndedAgentPeriod time.Duration
 	// ClientPeriod is how long a client session lives after its last activity.
@@ -63,7 +63,7 @@ type Limits struct {
 func DefaultLimits() Limits {
 	return Limits{
 		AgentPeriod:       70 * time.Second,
-		OlderAgentPeriod:  15 * time.Second,
+		LegacyAgentPeriod: 15 * time.Second,
 		EndedAgentPeriod:  15 * time.Second,
 		ClientPeriod:      24 * time.Hour,
 		OwnerGrace:        5 * time.Second,
@@ -90,7 +90,7 @@ func (l Limits) validate() error {
 		d    time.Duration
 	}{
 		{"agent period", l.AgentPeriod},
-		{"older agent period", l.OlderAgentPeriod},
+		{"legacy agent period", l.LegacyAgentPeriod},
 		{"ended agent period", l.EndedAgentPeriod},
 		{"client period", l.ClientPeriod},
 		{"owner grace", l.OwnerGrace},

@@ -191,7 +191,7 @@ func (h *history) arrive(s step) {
 	h.apply(arriveAgent(fmt.Sprint("p", s.a), int32(s.c)))
 	if s.b == 0 {
 		h.apply(&commandv1.Command{Op: &commandv1.Command_SetGeneration{
-			SetGeneration: &commandv1.SetGeneration{SessionId: id, Generation: older},
+			SetGeneration: &commandv1.SetGeneration{SessionId: id, Generation: legacy},
 		}})
 	}
 	after, _ := h.m.Root().Session(id)
@@ -311,7 +311,7 @@ func (h *history) deadline(row *commandv1.SessionRow) time.Time {
 	if row.Kind == agentKind {
 		period = 70 * time.Second
 	}
-	if row.Generation == older {
+	if row.Generation == legacy {
 		period = 15 * time.Second
 	}
 	later := func(a, b time.Time) time.Time {

@@ -25,8 +25,8 @@ func TestSessionsExpireAfterTheirPeriodAndNotBefore(t *testing.T) {
 		arrive func(*fakeReplicator) string
 		period time.Duration
 	}{
-		{"agent", func(w *fakeReplicator) string { return w.addAgent("p", newer) }, 70 * time.Second},
-		{"older agent", func(w *fakeReplicator) string { return w.addAgent("p", older) }, 15 * time.Second},
+		{"agent", func(w *fakeReplicator) string { return w.addAgent("p", modern) }, 70 * time.Second},
+		{"legacy agent", func(w *fakeReplicator) string { return w.addAgent("p", legacy) }, 15 * time.Second},
 		{"client", func(w *fakeReplicator) string { return w.addClient("c") }, 24 * time.Hour},
 	} {
 		run := func(suffix string, f func(t *testing.T, s *fixture, slack time.Duration)) {
@@ -79,10 +79,10 @@ func TestSessionsExpireAfterTheirPeriodAndNotBefore(t *testing.T) {
 func TestSetGenerationShortensPeriod(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.start()
-		id := s.addAgent("p", newer)
+		id := s.addAgent("p", modern)
 		s.advance(30 * time.Second)
 		s.must(&commandv1.Command{Op: &commandv1.Command_SetGeneration{
-			SetGeneration: &commandv1.SetGeneration{SessionId: id, Generation: older},
+			SetGeneration: &commandv1.SetGeneration{SessionId: id, Generation: legacy},
 		}})
 		s.advance(15 * time.Second)
 		s.wantSession(id, true, "15 s after SetGeneration")
@@ -112,9 +112,9 @@ func TestClientLastActivity(t *testing.T) {
 	})
 }
 
-func TestEveryFailoverGivesAFullPeriod(t *testing.T) {
+func TestFailoverRestartsExpiryPeriod(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		ids := []string{s.addAgent("new", newer), s.addAgent("old", older), s.addClient("c")}
+		ids := []string{s.addAgent("new", modern), s.addAgent("old", legacy), s.addClient("c")}
 		s.start()
 		for range 20 {
 			s.advance(14 * time.Second) // less than the shortest period
@@ -124,18 +124,18 @@ func TestEveryFailoverGivesAFullPeriod(t *testing.T) {
 			s.wantSession(id, true, "280 s without a Remain, through 20 leaders")
 		}
 		s.advance(15 * time.Second)
-		s.wantSession(ids[1], true, "at the older agent's deadline")
+		s.wantSession(ids[1], true, "at the legacy agent's deadline")
 		s.advance(slack)
 		s.wantSession(ids[1], false, "after the deadline")
 		s.advance(55*time.Second - slack)
-		s.wantSession(ids[0], true, "at the newer agent's deadline")
+		s.wantSession(ids[0], true, "at the modern agent's deadline")
 		s.advance(slack)
 		s.wantSession(ids[0], false, "after the deadline")
 		s.wantSession(ids[2], true, "within the client's period")
 	})
 }
 
-func TestPeerThatEndsItsStreamsHas15Seconds(t *testing.T) {
+func TestEndedStreamsShortenExpiry(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		then func(s *fixture, id string) // 10 s after the end
@@ -150,7 +150,7 @@ func TestPeerThatEndsItsStreamsHas15Seconds(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			withFixture(t, func(t *testing.T, s *fixture) {
 				s.start()
-				id := s.addAgent("p", newer)
+				id := s.addAgent("p", modern)
 				s.attach("a", id, 1, 3)
 				s.advance(5 * time.Second)
 				s.endedByPeer("a", id)
@@ -187,7 +187,7 @@ func TestServerFailureKeepsDeadlines(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			withFixture(t, func(t *testing.T, s *fixture) {
 				s.start()
-				id := s.addAgent("p", newer)
+				id := s.addAgent("p", modern)
 				s.attach("a", id, 1, 3)
 				tc.lose(s, id)
 				s.advance(70 * time.Second)
@@ -201,7 +201,7 @@ func TestServerFailureKeepsDeadlines(t *testing.T) {
 
 func TestEndAfterAFailoverLeavesTheFullPeriod(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		id := s.addAgent("p", newer)
+		id := s.addAgent("p", modern)
 		s.start()
 		s.attach("a", id, 0, 1)
 		s.endedByPeer("a", id)
@@ -214,7 +214,7 @@ func TestEndAfterAFailoverLeavesTheFullPeriod(t *testing.T) {
 
 func TestNothingExpiresWithoutAQuorum(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		id := s.addAgent("p", newer)
+		id := s.addAgent("p", modern)
 		s.onConfirm = func() error { return errors.New("no quorum") }
 		s.start()
 		s.advance(10 * time.Minute)
@@ -230,7 +230,7 @@ func TestNothingExpiresWithoutAQuorum(t *testing.T) {
 
 func TestHeartbeatDuringConfirmationCancelsExpiry(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		id := s.addAgent("p", newer)
+		id := s.addAgent("p", modern)
 		s.start()
 		leader := s.leader
 		s.withLock(func() {
@@ -265,7 +265,7 @@ func TestExpiryWithUnknownOutcomeIsTriedAgain(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			withFixture(t, func(t *testing.T, s *fixture) {
-				id := s.addAgent("p", newer)
+				id := s.addAgent("p", modern)
 				first := true
 				s.onPropose = func(*commandv1.Command) fault {
 					if !first {
@@ -317,7 +317,7 @@ func TestMassExpiryIsBatched(t *testing.T) {
 
 func TestPauseOfTheLeaderMovesAllDeadlines(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		agent, client := s.addAgent("p", newer), s.addClient("c")
+		agent, client := s.addAgent("p", modern), s.addClient("c")
 		s.start()
 		s.attach("a", client, 1, 0)
 		icept := s.addIntercept(client, "web", 0)
@@ -345,7 +345,7 @@ func TestPauseOfTheLeaderMovesAllDeadlines(t *testing.T) {
 
 func TestTouchBeforeTheSessionWasLoadedCounts(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		id := s.addAgent("p", newer)
+		id := s.addAgent("p", modern)
 		s.start()
 		s.leader.sessions.remove(id) // as if the projector had not loaded it yet
 		s.advance(5 * time.Second)
@@ -362,11 +362,11 @@ func TestTouchBeforeTheSessionWasLoadedCounts(t *testing.T) {
 
 func TestSessionIDReuse(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		id := s.addAgent("p", newer)
+		id := s.addAgent("p", modern)
 		s.start()
 		s.advance(60 * time.Second)
 		s.depart(id)
-		s.addAgent("p", newer)
+		s.addAgent("p", modern)
 		synctest.Wait()
 		s.advance(70 * time.Second)
 		s.wantSession(id, true, "a period after it came back")
@@ -378,7 +378,7 @@ func TestSessionIDReuse(t *testing.T) {
 // A session that is deleted and recreated in one entry is not inherited.
 func TestSessionReplacedInOneStep(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		id := s.addAgent("p", newer)
+		id := s.addAgent("p", modern)
 		s.start()
 		s.advance(time.Second)
 		s.apply(&commandv1.Command{Op: &commandv1.Command_Depart{Depart: &commandv1.Depart{SessionId: id}}},

@@ -103,7 +103,7 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	if err := enroll.Refresh(ctx, source, opts.Dialer, c.Servers); err != nil {
 		return nil, err
 	}
-	if err := source.Bundle().ValidAt(time.Now()); err != nil {
+	if err := source.Credentials().ValidAt(time.Now()); err != nil {
 		return nil, err
 	}
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))

@@ -123,7 +123,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.health = health.NewChecker(s.stopping,
 		func() health.Check { return health.CheckLeader(s.replica) },
 		func() health.Check { return health.CheckDisk(s.replica) },
-		func() health.Check { return health.CheckCertificate(cfg.Source.Bundle().NotAfter) },
+		func() health.Check { return health.CheckCertificate(cfg.Source.Credentials().NotAfter) },
 		s.discovery.Check,
 		func() health.Check { return health.CheckClock(s.dir) },
 		func() health.Check {

@@ -130,7 +130,7 @@ func (c Config) Validate() error {
 	}
 	if c.Source == nil {
 		addf("no certificate")
-	} else if id := c.Source.Bundle().ID; id.Role != pki.RoleServer {
+	} else if id := c.Source.Credentials().ID; id.Role != pki.RoleServer {
 		addf("certificate is for %s, not for a server", id)
 	} else if id.Name != c.Name {
 		addf("certificate is for server %q, but the configuration names %q", id.Name, c.Name)

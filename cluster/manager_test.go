@@ -42,7 +42,7 @@ const podUID = "pod-uid-1"
 // shortLimits shortens the leader's timeouts so that tests can observe them.
 func shortLimits(c *cluster.Config) {
 	l := actors.DefaultLimits()
-	l.AgentPeriod, l.OlderAgentPeriod, l.EndedAgentPeriod = 60*time.Second, 2*time.Second, 2*time.Second
+	l.AgentPeriod, l.LegacyAgentPeriod, l.EndedAgentPeriod = 60*time.Second, 2*time.Second, 2*time.Second
 	l.OwnerGrace, l.FailoverGrace, l.Tick = 300*time.Millisecond, 600*time.Millisecond, 50*time.Millisecond
 	c.Limits = l
 }

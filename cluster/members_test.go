@@ -236,7 +236,7 @@ func TestNonMemberFailsFast(t *testing.T) {
 		t.Errorf("status: %v", err)
 	}
 	dir := t.TempDir()
-	if err := c.Source(pki.RoleOperator, "op").Bundle().Write(dir); err != nil {
+	if err := c.Source(pki.RoleOperator, "op").Credentials().Write(dir); err != nil {
 		t.Fatal(err)
 	}
 	pool, err := client.Dial(ctx, client.Context{Servers: []string{joined.Address, c.Leader().Address}, Credentials: dir}, client.Options{})

@@ -80,7 +80,7 @@ func Start(cfg Config) (*Server, error) {
 		return nil, fmt.Errorf("server configuration: %w", err)
 	}
 	s := &Server{cfg: cfg, log: cfg.Logger, stopping: make(chan struct{}), local: membership.Local{
-		Identity: cfg.Source.Bundle().ID, Address: cfg.Advertise, BootID: uuid.NewString(), Version: cfg.Version, Started: time.Now(),
+		Identity: cfg.Source.Credentials().ID, Address: cfg.Advertise, BootID: uuid.NewString(), Version: cfg.Version, Started: time.Now(),
 	}}
 	peerTLS := pki.ClientConfig(cfg.Source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
 	gate, err := s.open(peerTLS)

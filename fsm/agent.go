@@ -166,7 +166,7 @@ func (t *tx) putAgent(
 			CreatedAt: t.now(),
 		}
 		if op.GetInfo().GetPodUid() != "" {
-			row.Generation = commandv1.Generation_GENERATION_NEWER
+			row.Generation = commandv1.Generation_GENERATION_MODERN
 		}
 	}
 	row.Agent, row.SealedEnvironments = op.GetInfo(), sealed

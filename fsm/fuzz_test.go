@@ -65,7 +65,7 @@ func seedCommands(r *fixture) []*commandv1.Command {
 		"init c1", "server s1 b2 req=server/s1/b2:1:1", "put a b", "delete greeting if=7",
 		"identity spiffe://c/client/alice denied", "token t2 role=client", "enroll t1 role=client name=alice key=k",
 		"revoke t1", "arrive-client bob", "arrive-agent web uid=w2", "depart alice", "expire alice@8 agent:w1@9",
-		"set-generation agent:w1 older", "create alice two agent=web cport=81 header=X:y path=/api force",
+		"set-generation agent:w1 legacy", "create alice two agent=web cport=81 header=X:y path=/api force",
 		"remove alice one", "remove intercept=alice:one", "review agent:w1 alice:one agent_error",
 		"set alice:one seen=11 owner=away", "put-node n2", "report n1 default/web=web-1@app:http:80",
 		"ensure-agent alice default web", "uninstall alice default web", "remove-node n1",

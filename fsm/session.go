@@ -111,7 +111,7 @@ func (t *tx) removeSession(row *commandv1.SessionRow) {
 	}
 }
 
-// setGeneration records that a peer uses the older Telepresence protocol. It never
+// setGeneration records that a peer uses the legacy Telepresence protocol. It never
 // records the opposite, because not calling an RPC proves nothing.
 func (t *tx) setGeneration(op *commandv1.SetGeneration) *commandv1.Result {
 	row, ok := t.work.sessions.get(op.GetSessionId())
@@ -119,10 +119,10 @@ func (t *tx) setGeneration(op *commandv1.SetGeneration) *commandv1.Result {
 		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonSessionNotFound,
 			"Session %q not found", op.GetSessionId())
 	}
-	older := commandv1.Generation_GENERATION_OLDER
-	if op.GetGeneration() == older && row.GetGeneration() != older {
+	legacy := commandv1.Generation_GENERATION_LEGACY
+	if op.GetGeneration() == legacy && row.GetGeneration() != legacy {
 		row = edit(row)
-		row.Generation = older
+		row.Generation = legacy
 		put(t, &t.work.sessions, row)
 	}
 	return withSession(row)

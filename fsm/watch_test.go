@@ -108,7 +108,7 @@ func TestWatchFutureRevision(t *testing.T) {
 	}
 }
 
-func TestSlowWatcherGetsTheDifference(t *testing.T) {
+func TestSlowWatcherReceivesDiff(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, Options{RingSize: 4})
 	r.mustApply(cmdPutConfig("gone", "x"))
@@ -173,7 +173,7 @@ func TestEntryLargerThanTheRing(t *testing.T) {
 	}
 }
 
-func TestRestoreGivesTheDifference(t *testing.T) {
+func TestRestoreEmitsDiff(t *testing.T) {
 	t.Parallel()
 	source := newFixture(t, Options{})
 	source.mustApply(cmdPutConfig("same", "x"))

@@ -92,7 +92,7 @@ func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	if w := certs.Bundle().Warning(); w != "" {
+	if w := certs.Credentials().Warning(); w != "" {
 		logger.Warn("private key has unsafe permissions", "warning", w)
 	}
 	rctx, cancel := context.WithTimeout(ctx, renewTimeout)
@@ -100,13 +100,13 @@ func preflight(ctx context.Context, cfg *Config, logger *slog.Logger) error {
 	if err := enroll.Refresh(rctx, certs, dialer.TCP{}, cfg.Servers); err != nil {
 		return err
 	}
-	bundle := certs.Bundle()
-	if err := bundle.ValidAt(time.Now()); err != nil {
+	creds := certs.Credentials()
+	if err := creds.ValidAt(time.Now()); err != nil {
 		return err
 	}
-	if bundle.ID.Role != pki.RoleNode || bundle.ID.Name != cfg.Name {
+	if creds.ID.Role != pki.RoleNode || creds.ID.Name != cfg.Name {
 		return errs.New(codes.FailedPrecondition, "WRONG_CERTIFICATE",
-			"certificate in %s identifies %s, not node %q", cfg.Credentials, bundle.ID, cfg.Name).
+			"certificate in %s identifies %s, not node %q", cfg.Credentials, creds.ID, cfg.Name).
 			WithHint("set name to match the certificate, or set credentials to this node's credentials directory")
 	}
 	if cfg.WorkloadsFile != "" {

@@ -5,9 +5,9 @@ import (
 	"net"
 )
 
-// MaxDialled is the default limit on open outbound connections. Each uses a file
+// MaxDialed is the default limit on open outbound connections. Each uses a file
 // descriptor and two goroutines.
-const MaxDialled = 8192
+const MaxDialed = 8192
 
 // A DialFunc connects to a literal IP address and port over "tcp" or "udp".
 type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)

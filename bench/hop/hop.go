@@ -129,7 +129,7 @@ func (h Hop) handleProfileSignals(ctx context.Context) (wait func()) {
 }
 
 func (h Hop) loadCredentials() (*pki.Source, error) {
-	b, err := pki.LoadBundle(h.Certs)
+	b, err := pki.LoadCredentials(h.Certs)
 	if err != nil {
 		return nil, err
 	}

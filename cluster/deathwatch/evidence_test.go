@@ -102,7 +102,7 @@ func (r *fixture) greet(t *testing.T, id, boot string) {
 	synctest.Wait()
 }
 
-func TestTheBestLogGoesFirst(t *testing.T) {
+func TestMostCompleteLogRanksFirst(t *testing.T) {
 	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		r.last["b"], r.last["c"] = 10, 11
 		begin := time.Now()
@@ -140,7 +140,7 @@ func TestUnrelatedEvidence(t *testing.T) {
 	})
 }
 
-func TestServerThatMayNotLeadLeavesTheElectionToOthers(t *testing.T) {
+func TestIneligibleServerDoesNotCampaign(t *testing.T) {
 	withFixture(t, "b", func(t *testing.T, r *fixture) {
 		r.cfg.MayLead = func() bool { return false }
 		r.kill("addr-a")

@@ -488,7 +488,7 @@ func TestFullWindowEndsWithTheContext(t *testing.T) {
 	})
 }
 
-func TestDigestIsOfTheOperationOnly(t *testing.T) {
+func TestDigestCoversOnlyOperation(t *testing.T) {
 	a, err := new(Engine).payloadDigest(&commandv1.Command{Version: 1, Identity: "x", StampedId: "y", Op: put("k").GetOp()})
 	if err != nil {
 		t.Fatal(err)

@@ -148,7 +148,7 @@ func TestTouchWaitsForLeader(t *testing.T) {
 	})
 }
 
-func TestTouchLeavesAHungLeader(t *testing.T) {
+func TestTouchAbandonsHungLeader(t *testing.T) {
 	withFixture(t, func(t *testing.T, r *fixture) {
 		var got touchRecorder
 		r.addPeer("b").touch = func(ctx context.Context, _ []*peerv1.Touch) error { <-ctx.Done(); return ctx.Err() }

@@ -86,9 +86,9 @@ type Authority struct {
 	limiter *rate.Limiter
 
 	mu       sync.Mutex
-	ca       *pki.CA // cached for caRow and caBundle; guarded by mu
+	ca       *pki.CA // cached for caRow and caCreds; guarded by mu
 	caRow    *commandv1.KeyRow
-	caBundle *pki.Bundle
+	caCreds  *pki.Credentials
 	fallback []byte // copy of the issuing CA on disk; guarded by mu
 }
 
@@ -97,7 +97,7 @@ func New(cfg Config) (*Authority, error) {
 	if cfg.TTL == nil {
 		cfg.TTL = pki.DefaultTTL
 	}
-	if w := cfg.Source.Bundle().Warning(); w != "" {
+	if w := cfg.Source.Credentials().Warning(); w != "" {
 		cfg.Logger.Warn("private key has insecure permissions", "warning", w)
 	}
 	if err := cfg.Sealer.Ring().Save(cfg.DataDir); err != nil {
@@ -130,15 +130,15 @@ func (a *Authority) activeCA(root *fsm.Root) (*pki.CA, error) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	bundle := a.cfg.Source.Bundle()
-	if a.ca != nil && a.caRow == row && a.caBundle == bundle {
+	creds := a.cfg.Source.Credentials()
+	if a.ca != nil && a.caRow == row && a.caCreds == creds {
 		return a.ca, nil
 	}
-	ca, err := provision.SealedCA{ID: row.GetId(), Certificate: row.GetPublic(), SealedKey: row.GetSealed()}.Open(a.cfg.Sealer.Ring(), bundle.RootPEM())
+	ca, err := provision.SealedCA{ID: row.GetId(), Certificate: row.GetPublic(), SealedKey: row.GetSealed()}.Open(a.cfg.Sealer.Ring(), creds.RootPEM())
 	if err != nil {
 		return nil, err
 	}
-	a.ca, a.caRow, a.caBundle = ca, row, bundle
+	a.ca, a.caRow, a.caCreds = ca, row, creds
 	return ca, nil
 }
 
@@ -150,13 +150,13 @@ func (a *Authority) sign(ca *pki.CA, id pki.ID, csr []byte) (pki.Signed, error) 
 		ttl = min(ttl, remaining)
 	}
 	chain, err := ca.SignCSR(csr, pki.Template{ID: id, TTL: ttl}, now)
-	return pki.Signed{Chain: chain, Roots: a.cfg.Source.Bundle().RootPEM()}, err
+	return pki.Signed{Chain: chain, Roots: a.cfg.Source.Credentials().RootPEM()}, err
 }
 
 // renewSelf issues this server's next certificate. It uses only local state, so the
 // cluster can restart after every server certificate has expired.
 func (a *Authority) renewSelf(_ context.Context, csr []byte) (pki.Signed, error) {
-	id := a.cfg.Source.Bundle().ID
+	id := a.cfg.Source.Credentials().ID
 	root := a.cfg.Core.Root()
 	if row, ok := root.Identity(id.String()); ok && row.GetDenied() {
 		return pki.Signed{}, errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", id, row.GetReason()).
@@ -185,7 +185,7 @@ func (a *Authority) fallbackCA(notFound error) (*pki.CA, error) {
 	if err != nil {
 		return nil, err
 	}
-	return i.Open(a.cfg.Sealer.Ring(), a.cfg.Source.Bundle().RootPEM())
+	return i.Open(a.cfg.Sealer.Ring(), a.cfg.Source.Credentials().RootPEM())
 }
 
 // serverAddresses returns the sorted addresses of all servers.

@@ -116,10 +116,10 @@ func TestEnroll(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := pki.ID{Cluster: "test", Role: pki.RoleClient, Name: "alice"}
-	if got.Bundle.ID != want || got.Keyring != nil {
-		t.Errorf("got %s, keyring %v", got.Bundle.ID, got.Keyring)
+	if got.Credentials.ID != want || got.Keyring != nil {
+		t.Errorf("got %s, keyring %v", got.Credentials.ID, got.Keyring)
 	}
-	if remaining := time.Until(got.Bundle.NotAfter); remaining < 11*time.Hour || remaining > 12*time.Hour {
+	if remaining := time.Until(got.Credentials.NotAfter); remaining < 11*time.Hour || remaining > 12*time.Hour {
 		t.Errorf("certificate lifetime = %s, want 12h", remaining)
 	}
 	many := f.createToken(&operatorv1.CreateTokenRequest{Role: "client", Uses: 1000})
@@ -236,7 +236,7 @@ func TestEnrollIsIdempotent(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "b")
 	f.enrollAndDropResponse(dir, text, f.Servers[0].Address)
 	got, err := f.join(dir, text, "", "")
-	if err != nil || got.Bundle.ID.Name != "n1" {
+	if err != nil || got.Credentials.ID.Name != "n1" {
 		t.Errorf("unexpected result: %v, %v", got, err)
 	}
 	if _, err := f.join(filepath.Join(t.TempDir(), "c"), text, "", ""); errs.Reason(err) != "TOKEN_USED" {
@@ -300,13 +300,13 @@ func TestRenewal(t *testing.T) {
 		"debug, valid":  {old(pki.RoleDebug, "dora", -time.Minute), "NOT_RENEWABLE"},
 		"server, 1 h":   {old(pki.RoleServer, "server-9", time.Hour), ""},
 	} {
-		before := c.src.Bundle()
+		before := c.src.Credentials()
 		err := renew(c.src)
 		if errs.Reason(err) != c.reason {
 			t.Errorf("%s: %v (%s), want %q", name, err, errs.Reason(err), c.reason)
 		}
-		if err == nil && (!c.src.Bundle().NotAfter.After(time.Now()) || c.src.Bundle() == before) {
-			t.Errorf("%s: certificate was not renewed; expires at %s", name, c.src.Bundle().NotAfter)
+		if err == nil && (!c.src.Credentials().NotAfter.After(time.Now()) || c.src.Credentials() == before) {
+			t.Errorf("%s: certificate was not renewed; expires at %s", name, c.src.Credentials().NotAfter)
 		}
 	}
 	// A denied identity can neither renew nor enroll.
@@ -372,7 +372,7 @@ func TestRotation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if issuer := got.Bundle.Leaf(); issuer.CheckSignatureFrom(next.Issuing()) != nil {
+		if issuer := got.Credentials.Leaf(); issuer.CheckSignatureFrom(next.Issuing()) != nil {
 			t.Errorf("%s did not sign with the new CA", m.Name)
 		}
 		v := managersvc.NewManagerClient(f.ConnWith(m, before))

@@ -89,7 +89,7 @@ func (a *Authority) requestedID(row *commandv1.TokenRow, role pki.Role, name str
 		}
 		name = glob
 	}
-	id := pki.ID{Cluster: a.cfg.Source.Bundle().ID.Cluster, Role: role, Name: name}
+	id := pki.ID{Cluster: a.cfg.Source.Credentials().ID.Cluster, Role: role, Name: name}
 	if err := id.Validate(); err != nil {
 		e := errs.From(err)
 		e.Code = codes.InvalidArgument

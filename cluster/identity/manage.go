@@ -69,13 +69,13 @@ func (a *Authority) CreateToken(ctx context.Context, caller string, req *operato
 // activates it. Existing certificates stay valid, as their chains include the
 // previous CA.
 func (a *Authority) RotateIssuing(ctx context.Context, caller string, certPEM, keyPEM []byte) (*commandv1.KeyRow, error) {
-	ca, err := pki.ParseCA(a.cfg.Source.Bundle().RootPEM(), certPEM, keyPEM)
+	ca, err := pki.ParseCA(a.cfg.Source.Credentials().RootPEM(), certPEM, keyPEM)
 	if err != nil {
 		e := errs.From(err)
 		e.Code = codes.InvalidArgument
 		return nil, e
 	}
-	if own := a.cfg.Source.Bundle().ID.Cluster; ca.Cluster != own {
+	if own := a.cfg.Source.Credentials().ID.Cluster; ca.Cluster != own {
 		return nil, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "CA belongs to cluster %q, not %q", ca.Cluster, own)
 	}
 	if now := a.now(); now.After(ca.NotAfter()) {
@@ -139,9 +139,9 @@ func (a *Authority) Describe(ctx context.Context) (*operatorv1.GetAuthorityRespo
 	if err != nil {
 		return nil, err
 	}
-	ring, bundle := a.cfg.Sealer.Ring(), a.cfg.Source.Bundle()
+	ring, creds := a.cfg.Sealer.Ring(), a.cfg.Source.Credentials()
 	out := &operatorv1.GetAuthorityResponse{
-		ClusterName: bundle.ID.Cluster, Roots: bundle.RootPEM(), SealKeyIds: ring.IDs(), SealKeyId: ring.Active(),
+		ClusterName: creds.ID.Cluster, Roots: creds.RootPEM(), SealKeyIds: ring.IDs(), SealKeyId: ring.Active(),
 	}
 	for _, row := range keyRows(root, KindIssuing) {
 		out.Issuers = append(out.Issuers, Issuer(row))
@@ -155,7 +155,7 @@ func (a *Authority) SetDenied(ctx context.Context, caller pki.ID, req *engine.Re
 	if err != nil {
 		return 0, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "%w", err).WithHint("use the form spiffe://CLUSTER/ROLE/NAME")
 	}
-	switch own := a.cfg.Source.Bundle().ID.Cluster; {
+	switch own := a.cfg.Source.Credentials().ID.Cluster; {
 	case id.Cluster != own:
 		return 0, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "%s does not belong to cluster %q", id, own)
 	case in.GetDenied() && id == caller:

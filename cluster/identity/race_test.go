@@ -70,7 +70,7 @@ func TestEnrollRetryAfterFailover(t *testing.T) {
 		others = append(others, m.Address)
 	}
 	got, err := f.join(dir, text, "", "", others...)
-	if err != nil || got.Bundle.ID.Name != "n1" {
+	if err != nil || got.Credentials.ID.Name != "n1" {
 		t.Errorf("unexpected result: %v, %v", got, err)
 	}
 	if _, err := enroll.Join(f.ctx, filepath.Join(t.TempDir(), "c"), enroll.Request{Token: text, Servers: others}); errs.Reason(err) != "TOKEN_USED" {

@@ -49,7 +49,7 @@ func TestRestartWithExpiredCertificates(t *testing.T) {
 	}
 	f.Leader()
 	for name, src := range sources {
-		if remaining := time.Until(src.Bundle().NotAfter); remaining < 6*24*time.Hour {
+		if remaining := time.Until(src.Credentials().NotAfter); remaining < 6*24*time.Hour {
 			t.Errorf("%s: certificate expires in %s, want at least 6 days", name, remaining)
 		}
 	}

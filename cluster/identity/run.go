@@ -109,7 +109,7 @@ func (a *Authority) importCA(ctx context.Context) error {
 		return err
 	}
 	ring := a.cfg.Sealer.Ring()
-	ca, err := i.Open(ring, a.cfg.Source.Bundle().RootPEM())
+	ca, err := i.Open(ring, a.cfg.Source.Credentials().RootPEM())
 	if err != nil {
 		return err
 	}

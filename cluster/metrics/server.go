@@ -34,7 +34,7 @@ func Health(checker *health.Checker, fitness *health.Fitness) prometheus.Collect
 // Identity returns a collector for the server certificate and sealed secrets.
 func Identity(source *pki.Source, sealer *identity.Sealer) prometheus.Collector {
 	return collector(func(e emitter) {
-		e.labeledGauge("cert_expiry_seconds", "Certificate expiry as Unix time.", "cert", "server", float64(source.Bundle().NotAfter.Unix()))
+		e.labeledGauge("cert_expiry_seconds", "Certificate expiry as Unix time.", "cert", "server", float64(source.Credentials().NotAfter.Unix()))
 		e.counter("environments_dropped_total", "Environments omitted because they exceeded the size limit.", sealer.Dropped())
 	})
 }

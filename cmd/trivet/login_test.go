@@ -149,7 +149,7 @@ func TestExpiredCertificateIsRenewed(t *testing.T) {
 		t.Fatal(err)
 	}
 	fx.mustRun("status", "--context", "slept")
-	b, err := pki.LoadBundle(filepath.Join(fx.home, "slept"))
+	b, err := pki.LoadCredentials(filepath.Join(fx.home, "slept"))
 	if err != nil || time.Until(b.NotAfter) < 11*time.Hour {
 		t.Errorf("stored certificate expires %v (error %v), want it renewed", b.NotAfter, err)
 	}

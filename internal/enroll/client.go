@@ -45,7 +45,7 @@ type Request struct {
 
 // Result is the outcome of Join.
 type Result struct {
-	Bundle *pki.Bundle
+	Credentials *pki.Credentials
 	// Servers are the main addresses of all servers.
 	Servers []string
 	// Keyring is set only for servers. Join saves it with the credentials.
@@ -65,7 +65,7 @@ func Join(ctx context.Context, dir string, r Request) (*Result, error) {
 	conf := pki.EnrollConfig(token.RootHash, r.Now)
 	creds := serverpool.Credentials{TLS: conf, Explain: explainJoin}
 	out := new(Result)
-	out.Bundle, err = pki.Obtain(ctx, dir, func(ctx context.Context, csr []byte) (pki.Signed, error) {
+	out.Credentials, err = pki.Obtain(ctx, dir, func(ctx context.Context, csr []byte) (pki.Signed, error) {
 		resp, err := callServers(ctx, r.Dialer, r.Servers, creds, func(ctx context.Context, c operatorsvc.EnrollmentClient) (*operatorv1.EnrollResponse, error) {
 			return c.Enroll(ctx, &operatorv1.EnrollRequest{Token: r.Token, Role: string(r.Role), Name: r.Name, Csr: csr})
 		})

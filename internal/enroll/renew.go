@@ -50,12 +50,12 @@ func AutoRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slo
 // untilDue returns the time until renewal, delayed by the fraction jitter of the
 // remaining lifetime.
 func untilDue(src *pki.Source, jitter float64) time.Duration {
-	b := src.Bundle()
-	if !pki.Renewable(b.ID.Role) {
+	creds := src.Credentials()
+	if !pki.Renewable(creds.ID.Role) {
 		return checkInterval
 	}
-	at := b.RenewAt()
-	at = at.Add(time.Duration(jitter * float64(b.NotAfter.Sub(at))))
+	at := creds.RenewAt()
+	at = at.Add(time.Duration(jitter * float64(creds.NotAfter.Sub(at))))
 	return at.Sub(src.Now())
 }
 
@@ -63,10 +63,10 @@ func untilDue(src *pki.Source, jitter float64) time.Duration {
 func tryRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog.Logger) bool {
 	rctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
-	before := src.Bundle()
+	before := src.Credentials()
 	err := src.Renew(rctx, sign)
-	if src.Bundle() != before {
-		log.Info("certificate renewed", "identity", before.ID.String(), "until", src.Bundle().NotAfter.UTC().Format(time.RFC3339))
+	if src.Credentials() != before {
+		log.Info("certificate renewed", "identity", before.ID.String(), "until", src.Credentials().NotAfter.UTC().Format(time.RFC3339))
 		if err != nil {
 			log.Warn("failed to save renewed certificate", "err", err, "hint", errs.From(err).Hint)
 		}
@@ -83,14 +83,14 @@ func tryRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog
 // Refresh renews src's certificate if it is due. It returns an error only if the
 // certificate has expired and could not be renewed.
 func Refresh(ctx context.Context, src *pki.Source, d dialer.Dialer, servers []string) error {
-	b := src.Bundle()
+	creds := src.Credentials()
 	now := src.Now()
-	expired := now.After(b.NotAfter)
+	expired := now.After(creds.NotAfter)
 	switch {
-	case !pki.Renewable(b.ID.Role), now.Before(b.RenewAt()):
+	case !pki.Renewable(creds.ID.Role), now.Before(creds.RenewAt()):
 		return nil
-	case expired && now.Sub(b.NotAfter) > pki.RefreshWindow(b.ID.Role):
-		return b.ValidAt(now)
+	case expired && now.Sub(creds.NotAfter) > pki.RefreshWindow(creds.ID.Role):
+		return creds.ValidAt(now)
 	}
 	timeout := refreshTimeout
 	if expired {
@@ -100,11 +100,11 @@ func Refresh(ctx context.Context, src *pki.Source, d dialer.Dialer, servers []st
 	defer cancel()
 	err := src.Renew(rctx, RemoteSigner(src, d, func() []string { return servers }))
 	switch {
-	case src.Bundle() != b, !expired:
+	case src.Credentials() != creds, !expired:
 		return nil
 	case isHandshakeRejection(err):
 		// The expiry is more useful to the user than the rejection.
-		return b.ValidAt(now)
+		return creds.ValidAt(now)
 	}
 	return err
 }

@@ -43,7 +43,7 @@ func (f *fixture) sign(_ context.Context, csr []byte) (pki.Signed, error) {
 	if f.fail.Load() {
 		return pki.Signed{}, errors.New("no server")
 	}
-	chain, err := f.ca.SignCSR(csr, pki.Template{ID: f.src.Bundle().ID}, time.Now())
+	chain, err := f.ca.SignCSR(csr, pki.Template{ID: f.src.Credentials().ID}, time.Now())
 	return pki.Signed{Chain: chain, Roots: f.ca.RootPEM()}, err
 }
 
@@ -64,7 +64,7 @@ func TestAutoRenew(t *testing.T) {
 		f.startAutoRenew(t)
 		for hour := range 30 * 24 {
 			time.Sleep(time.Hour)
-			if left := time.Until(f.src.Bundle().NotAfter); left < 6*time.Hour {
+			if left := time.Until(f.src.Credentials().NotAfter); left < 6*time.Hour {
 				t.Fatalf("%s left after %d hours", left, hour)
 			}
 		}
@@ -86,7 +86,7 @@ func TestAutoRenewRetries(t *testing.T) {
 		}
 		f.fail.Store(false)
 		time.Sleep(retryMax*5/4 + checkInterval) // the backoff has 25% jitter
-		if left := time.Until(f.src.Bundle().NotAfter); left < 11*time.Hour {
+		if left := time.Until(f.src.Credentials().NotAfter); left < 11*time.Hour {
 			t.Errorf("%s left after servers recovered, want at least 11h", left)
 		}
 	})
@@ -100,7 +100,7 @@ func TestAutoRenewAfterSuspend(t *testing.T) {
 		time.Sleep(20 * time.Hour)
 		f.startAutoRenew(t)
 		synctest.Wait()
-		if left := time.Until(f.src.Bundle().NotAfter); left < 11*time.Hour {
+		if left := time.Until(f.src.Credentials().NotAfter); left < 11*time.Hour {
 			t.Errorf("%s left", left)
 		}
 	})

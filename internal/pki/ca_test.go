@@ -169,12 +169,12 @@ func TestSignCSR(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := ParseBundle(ca.RootPEM(), chain, key)
+	creds, err := ParseCredentials(ca.RootPEM(), chain, key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if b.ID != tmpl.ID || b.Leaf().VerifyHostname("n1.example.com") != nil || b.Leaf().VerifyHostname("192.0.2.1") != nil {
-		t.Errorf("signed %v, %v, %v", b.ID, b.Leaf().DNSNames, b.Leaf().IPAddresses)
+	if creds.ID != tmpl.ID || creds.Leaf().VerifyHostname("n1.example.com") != nil || creds.Leaf().VerifyHostname("192.0.2.1") != nil {
+		t.Errorf("signed %v, %v, %v", creds.ID, creds.Leaf().DNSNames, creds.Leaf().IPAddresses)
 	}
 }
 

@@ -26,13 +26,13 @@ const (
 )
 
 const (
-	bundleExistsHint = "choose another directory, or remove the existing credentials if they are unused"
-	bundleHint       = "the credentials are incomplete or corrupt; replace them with newly issued ones"
+	credentialsExistHint = "choose another directory, or remove the existing credentials if they are unused"
+	credentialsHint      = "the credentials are incomplete or corrupt; replace them with newly issued ones"
 )
 
-// A Bundle holds a process's credentials: its certificate chain, its private key
+// Credentials holds the certificate chain of a process, its private key
 // and the cluster's roots. It is immutable.
-type Bundle struct {
+type Credentials struct {
 	// ID is the identity of the leaf.
 	ID ID
 	// NotBefore and NotAfter bound the period in which the entire chain is valid.
@@ -47,58 +47,58 @@ type Bundle struct {
 	roots   *x509.CertPool
 }
 
-// ParseBundle parses PEM credentials. It verifies that the key matches the leaf,
+// ParseCredentials parses PEM credentials. It verifies that the key matches the leaf,
 // that the leaf has an identity and that it chains to a root. Use ValidAt to check
 // expiry.
-func ParseBundle(rootPEM, chainPEM, keyPEM []byte) (*Bundle, error) {
-	return parseBundle(rootPEM, chainPEM, keyPEM, "")
+func ParseCredentials(rootPEM, chainPEM, keyPEM []byte) (*Credentials, error) {
+	return parseCredentials(rootPEM, chainPEM, keyPEM, "")
 }
 
-func parseBundle(rootPEM, chainPEM, keyPEM []byte, dir string) (*Bundle, error) {
+func parseCredentials(rootPEM, chainPEM, keyPEM []byte, dir string) (*Credentials, error) {
 	rootName := filepath.Join(dir, RootFile)
 	chainName := filepath.Join(dir, ChainFile)
 	keyName := filepath.Join(dir, KeyFile)
 	rootCerts, err := parseCerts(rootPEM, rootName)
 	if err != nil {
-		return nil, withHint(err, bundleHint)
+		return nil, withHint(err, credentialsHint)
 	}
 	chain, err := parseCerts(chainPEM, chainName)
 	if err != nil {
-		return nil, withHint(err, bundleHint)
+		return nil, withHint(err, credentialsHint)
 	}
 	key, err := parseKey(keyPEM, keyName)
 	if err != nil {
-		return nil, withHint(err, bundleHint)
+		return nil, withHint(err, credentialsHint)
 	}
 	if !keyMatches(chain[0], key) {
 		return nil, errs.New(codes.FailedPrecondition, ReasonKeyMismatch,
 			"%s does not match the first certificate in %s", keyName, chainName).
 			WithHint("use a key and certificate that were issued together")
 	}
-	b := &Bundle{
+	creds := &Credentials{
 		dir: dir, rootPEM: rootPEM, keyPEM: keyPEM, chain: chain, roots: x509.NewCertPool(),
 		NotBefore: chain[0].NotBefore, NotAfter: chain[0].NotAfter,
 	}
-	if b.ID, err = CertID(chain[0]); err != nil {
+	if creds.ID, err = CertID(chain[0]); err != nil {
 		return nil, err
 	}
 	for _, c := range rootCerts {
-		b.roots.AddCert(c)
+		creds.roots.AddCert(c)
 	}
 	for _, c := range chain[1:] {
-		if c.NotAfter.Before(b.NotAfter) {
-			b.NotAfter = c.NotAfter
+		if c.NotAfter.Before(creds.NotAfter) {
+			creds.NotAfter = c.NotAfter
 		}
-		if c.NotBefore.After(b.NotBefore) {
-			b.NotBefore = c.NotBefore
+		if c.NotBefore.After(creds.NotBefore) {
+			creds.NotBefore = c.NotBefore
 		}
 	}
 	// Verify as of NotAfter so that expired credentials can be loaded for renewal.
-	if err := verifyChain(chain, b.roots, x509.ExtKeyUsageClientAuth, b.NotAfter); err != nil {
+	if err := verifyChain(chain, creds.roots, x509.ExtKeyUsageClientAuth, creds.NotAfter); err != nil {
 		return nil, err
 	}
-	b.cert = tlsCertificate(chain, key)
-	return b, nil
+	creds.cert = tlsCertificate(chain, key)
+	return creds, nil
 }
 
 func tlsCertificate(chain []*x509.Certificate, key *ecdsa.PrivateKey) tls.Certificate {
@@ -109,26 +109,26 @@ func tlsCertificate(chain []*x509.Certificate, key *ecdsa.PrivateKey) tls.Certif
 	return c
 }
 
-// LoadBundle reads the credentials in dir and verifies them like ParseBundle. It
+// LoadCredentials reads the credentials in dir and verifies them like ParseCredentials. It
 // completes a renewal that was interrupted by a crash.
-func LoadBundle(dir string) (*Bundle, error) {
+func LoadCredentials(dir string) (*Credentials, error) {
 	data := map[string][]byte{}
 	for _, name := range []string{RootFile, ChainFile, KeyFile} {
-		b, err := readFile(dir, name, "specify a directory with complete credentials, or issue new ones")
+		creds, err := readFile(dir, name, "specify a directory with complete credentials, or issue new ones")
 		if err != nil {
 			return nil, err
 		}
-		data[name] = b
+		data[name] = creds
 	}
-	b, err := parseBundle(data[RootFile], data[ChainFile], data[KeyFile], dir)
+	creds, err := parseCredentials(data[RootFile], data[ChainFile], data[KeyFile], dir)
 	if errs.Reason(err) == ReasonKeyMismatch {
-		b, err = completeReplace(dir, data[RootFile], data[ChainFile], err)
+		creds, err = completeReplace(dir, data[RootFile], data[ChainFile], err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	b.warning = keyWarning(filepath.Join(dir, KeyFile))
-	return b, nil
+	creds.warning = keyWarning(filepath.Join(dir, KeyFile))
+	return creds, nil
 }
 
 // keyWarning returns a warning if other users can access the key at path.
@@ -140,25 +140,25 @@ func keyWarning(path string) string {
 	return fmt.Sprintf("%s has mode %04o and exposes the private key to other users; run: chmod 600 %s", path, info.Mode().Perm(), path)
 }
 
-// Write saves b in dir, creating dir if necessary. It fails if any of the files
+// Write saves c in dir, creating dir if necessary. It fails if any of the files
 // exists.
-func (b *Bundle) Write(dir string) error {
-	return writeNew(dir, bundleExistsHint, []file{
-		{RootFile, b.rootPEM},
-		{KeyFile, b.keyPEM},
-		{ChainFile, encodeCerts(b.chain...)}, // written last to mark completion
+func (c *Credentials) Write(dir string) error {
+	return writeNew(dir, credentialsExistHint, []file{
+		{RootFile, c.rootPEM},
+		{KeyFile, c.keyPEM},
+		{ChainFile, encodeCerts(c.chain...)}, // written last to mark completion
 	})
 }
 
 // ValidAt returns an error with ReasonExpired or ReasonNotYetValid if the chain is
 // not valid at now.
-func (b *Bundle) ValidAt(now time.Time) error {
-	hint := renewHint(b.ID, b.dir)
-	if err := checkValidity(b.Leaf(), now, "your certificate ("+b.ID.String()+")", hint); err != nil {
+func (c *Credentials) ValidAt(now time.Time) error {
+	hint := renewHint(c.ID, c.dir)
+	if err := checkValidity(c.Leaf(), now, "your certificate ("+c.ID.String()+")", hint); err != nil {
 		return err
 	}
-	for _, c := range b.chain[1:] {
-		if err := checkValidity(c, now, "the issuing CA of your certificate ("+b.ID.String()+")", hint); err != nil {
+	for _, cert := range c.chain[1:] {
+		if err := checkValidity(cert, now, "the issuing CA of your certificate ("+c.ID.String()+")", hint); err != nil {
 			return err
 		}
 	}
@@ -168,22 +168,22 @@ func (b *Bundle) ValidAt(now time.Time) error {
 // RenewAt returns the time at which a third of the lifetime remains. The lifetime
 // is capped at the role's default, so that a long-lived certificate is not replaced
 // early by a short-lived one.
-func (b *Bundle) RenewAt() time.Time {
-	lifetime := min(b.NotAfter.Sub(b.NotBefore), DefaultTTL(b.ID.Role)+Skew)
-	return b.NotAfter.Add(-lifetime / 3)
+func (c *Credentials) RenewAt() time.Time {
+	lifetime := min(c.NotAfter.Sub(c.NotBefore), DefaultTTL(c.ID.Role)+Skew)
+	return c.NotAfter.Add(-lifetime / 3)
 }
 
 // Warning returns a user-facing warning about file permissions, or "".
-func (b *Bundle) Warning() string { return b.warning }
+func (c *Credentials) Warning() string { return c.warning }
 
 // Leaf returns the leaf certificate. The caller must not modify it.
-func (b *Bundle) Leaf() *x509.Certificate { return b.chain[0] }
+func (c *Credentials) Leaf() *x509.Certificate { return c.chain[0] }
 
 // Roots returns the trusted roots. The caller must not modify them.
-func (b *Bundle) Roots() *x509.CertPool { return b.roots }
+func (c *Credentials) Roots() *x509.CertPool { return c.roots }
 
 // RootPEM returns the contents of RootFile. The caller must not modify them.
-func (b *Bundle) RootPEM() []byte { return b.rootPEM }
+func (c *Credentials) RootPEM() []byte { return c.rootPEM }
 
 // ChainPEM returns the contents of ChainFile.
-func (b *Bundle) ChainPEM() []byte { return encodeCerts(b.chain...) }
+func (c *Credentials) ChainPEM() []byte { return encodeCerts(c.chain...) }

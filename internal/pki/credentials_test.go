@@ -14,7 +14,7 @@ import (
 	"trivet/internal/errs"
 )
 
-func TestBundleRoundTrip(t *testing.T) {
+func TestCredentialsRoundTrip(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	b := issue(t, ca, RoleNode, "n1", 24*time.Hour)
@@ -22,7 +22,7 @@ func TestBundleRoundTrip(t *testing.T) {
 	if err := b.Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	got, err := LoadBundle(dir)
+	got, err := LoadCredentials(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,12 +84,12 @@ func TestWriteCleansUpOnError(t *testing.T) {
 	}
 }
 
-func TestLoadBundleErrors(t *testing.T) {
+func TestLoadCredentialsErrors(t *testing.T) {
 	t.Parallel()
 	ca, foreign := newTestCA(t, "prod"), newTestCA(t, "prod")
 	good := issue(t, ca, RoleClient, "alice", 0)
 	other := issue(t, ca, RoleClient, "bob", 0)
-	foreignBundle := issue(t, foreign, RoleClient, "alice", 0)
+	foreignCredentials := issue(t, foreign, RoleClient, "alice", 0)
 	set := func(name string, data []byte) func(map[string][]byte) {
 		return func(files map[string][]byte) { files[name] = data }
 	}
@@ -107,7 +107,7 @@ func TestLoadBundleErrors(t *testing.T) {
 		{"chain is empty", set(ChainFile, nil), ReasonInvalid},
 		{"chain is huge", set(ChainFile, make([]byte, maxFileSize+1)), ReasonInvalid},
 		{"chain without issuing CA", set(ChainFile, encodeCerts(good.Leaf())), ReasonForeignCA},
-		{"root of another CA", set(RootFile, foreignBundle.rootPEM), ReasonForeignCA},
+		{"root of another CA", set(RootFile, foreignCredentials.rootPEM), ReasonForeignCA},
 		{"no identity", func(f map[string][]byte) {
 			b := forge(t, ca, ca, forged{})
 			f[ChainFile], f[KeyFile] = b.ChainPEM(), b.keyPEM
@@ -123,9 +123,9 @@ func TestLoadBundleErrors(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			_, err := LoadBundle(dir)
+			_, err := LoadCredentials(dir)
 			if errs.Reason(err) != tc.want {
-				t.Fatalf("LoadBundle: %v (%s), want %s", err, errs.Reason(err), tc.want)
+				t.Fatalf("LoadCredentials: %v (%s), want %s", err, errs.Reason(err), tc.want)
 			}
 			if errs.From(err).Hint == "" {
 				t.Errorf("error has no hint: %v", err)
@@ -134,27 +134,27 @@ func TestLoadBundleErrors(t *testing.T) {
 	}
 }
 
-func TestLoadExpiredBundle(t *testing.T) {
+func TestLoadExpiredCredentials(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	dir := t.TempDir()
 	if err := issue(t, ca, RoleServer, "s1", time.Hour).Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	b, err := LoadBundle(dir)
+	creds, err := LoadCredentials(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := testNow.Add(time.Hour); !b.NotAfter.Equal(want) {
-		t.Errorf("NotAfter = %v, want %v", b.NotAfter, want)
+	if want := testNow.Add(time.Hour); !creds.NotAfter.Equal(want) {
+		t.Errorf("NotAfter = %v, want %v", creds.NotAfter, want)
 	}
-	if left := b.NotAfter.Sub(b.RenewAt()); left != (time.Hour+Skew)/3 {
+	if left := creds.NotAfter.Sub(creds.RenewAt()); left != (time.Hour+Skew)/3 {
 		t.Errorf("%v left at RenewAt, want a third", left)
 	}
 	for at, want := range map[time.Duration]string{
 		0: "", time.Hour: "", time.Hour + time.Second: ReasonExpired, -2 * Skew: ReasonNotYetValid, -Skew: "",
 	} {
-		err := b.ValidAt(testNow.Add(at))
+		err := creds.ValidAt(testNow.Add(at))
 		if errs.Reason(err) != want {
 			t.Errorf("at %v: %v, want %q", at, err, want)
 		}
@@ -164,11 +164,11 @@ func TestLoadExpiredBundle(t *testing.T) {
 	}
 }
 
-func TestBundleExpiresWithIssuer(t *testing.T) {
+func TestCredentialsExpireWithIssuer(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	b := forge(t, ca, ca, forged{uris: []string{"spiffe://prod/node/n"}, notAfter: testNow.Add(2 * IssuingTTL)})
-	got, err := ParseBundle(b.rootPEM, b.ChainPEM(), b.keyPEM)
+	got, err := ParseCredentials(b.rootPEM, b.ChainPEM(), b.keyPEM)
 	if err != nil {
 		t.Fatal(err)
 	}

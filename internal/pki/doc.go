@@ -21,8 +21,8 @@
 //
 // # Concurrency
 //
-// All types are safe for concurrent use. [CA] and [Bundle] are immutable, and a
-// [Source] replaces its Bundle atomically.
+// All types are safe for concurrent use. [CA] and [Credentials] are immutable, and a
+// [Source] replaces its Credentials atomically.
 //
 // # Example
 //

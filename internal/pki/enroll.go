@@ -50,13 +50,13 @@ func RootHash(root *x509.Certificate) []byte {
 
 // enrollConfig returns the server configuration for ALPNEnroll. The chain includes
 // the roots because a joining peer has only a root hash.
-func enrollConfig(src *Source, b *Bundle) (*tls.Config, error) {
-	roots, err := parseCerts(b.rootPEM, RootFile)
+func enrollConfig(src *Source, creds *Credentials) (*tls.Config, error) {
+	roots, err := parseCerts(creds.rootPEM, RootFile)
 	if err != nil {
 		return nil, err
 	}
-	cert := b.cert
-	cert.Certificate = slices.Clone(b.cert.Certificate)
+	cert := creds.cert
+	cert.Certificate = slices.Clone(creds.cert.Certificate)
 	for _, r := range roots {
 		cert.Certificate = append(cert.Certificate, r.Raw)
 	}
@@ -71,7 +71,7 @@ func enrollConfig(src *Source, b *Bundle) (*tls.Config, error) {
 			if len(cs.PeerCertificates) == 0 {
 				return nil
 			}
-			return verifyRenewing(cs.PeerCertificates, b, src.now())
+			return verifyRenewing(cs.PeerCertificates, creds, src.now())
 		},
 	}, nil
 }
@@ -79,23 +79,23 @@ func enrollConfig(src *Source, b *Bundle) (*tls.Config, error) {
 // divertEnroll wraps a GetConfigForClient callback to use enrollConfig for clients
 // that offer ALPNEnroll.
 func divertEnroll(src *Source, choose func(*tls.ClientHelloInfo) (*tls.Config, error)) func(*tls.ClientHelloInfo) (*tls.Config, error) {
-	type perBundle struct {
-		bundle *Bundle
-		conf   *tls.Config
+	type cachedConfig struct {
+		creds *Credentials
+		conf  *tls.Config
 	}
-	var cache atomic.Pointer[perBundle]
+	var cache atomic.Pointer[cachedConfig]
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !slices.Contains(hello.SupportedProtos, ALPNEnroll) {
 			return choose(hello)
 		}
-		b := src.Bundle()
+		creds := src.Credentials()
 		c := cache.Load()
-		if c == nil || c.bundle != b {
-			conf, err := enrollConfig(src, b)
+		if c == nil || c.creds != creds {
+			conf, err := enrollConfig(src, creds)
 			if err != nil {
 				return nil, err
 			}
-			c = &perBundle{bundle: b, conf: conf}
+			c = &cachedConfig{creds: creds, conf: conf}
 			cache.Store(c)
 		}
 		return c.conf, nil
@@ -104,7 +104,7 @@ func divertEnroll(src *Source, choose func(*tls.ClientHelloInfo) (*tls.Config, e
 
 // verifyRenewing is like verifyPeer but accepts any role, and certificates that
 // expired within the RefreshWindow.
-func verifyRenewing(certs []*x509.Certificate, b *Bundle, now time.Time) error {
+func verifyRenewing(certs []*x509.Certificate, creds *Credentials, now time.Time) error {
 	leaf := certs[0]
 	id, err := CertID(leaf)
 	if err != nil {
@@ -115,17 +115,17 @@ func verifyRenewing(certs []*x509.Certificate, b *Bundle, now time.Time) error {
 		// A leaf never outlives its issuer, so the whole chain was valid then.
 		at = leaf.NotAfter
 	}
-	if err := verifyChain(certs, b.roots, x509.ExtKeyUsageClientAuth, at); err != nil {
+	if err := verifyChain(certs, creds.roots, x509.ExtKeyUsageClientAuth, at); err != nil {
 		return err
 	}
 	if leaf.IsCA {
 		return errs.New(codes.Unauthenticated, ReasonInvalid, "%s is a CA", describeCert(leaf)).
 			WithHint("use a leaf certificate")
 	}
-	if id.Cluster != b.ID.Cluster {
+	if id.Cluster != creds.ID.Cluster {
 		return errs.New(codes.Unauthenticated, ReasonWrongCluster,
-			"%s belongs to cluster %q, expected %q", describeCert(leaf), id.Cluster, b.ID.Cluster).
-			WithHint("use credentials for cluster %s", b.ID.Cluster)
+			"%s belongs to cluster %q, expected %q", describeCert(leaf), id.Cluster, creds.ID.Cluster).
+			WithHint("use credentials for cluster %s", creds.ID.Cluster)
 	}
 	return nil
 }

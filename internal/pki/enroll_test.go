@@ -62,13 +62,13 @@ func TestRenewalAuthentication(t *testing.T) {
 	t.Parallel()
 	ca, foreign := newTestCA(t, "prod"), newTestCA(t, "prod")
 	now := testNow.Add(10 * 24 * time.Hour)
-	leaf := func(role Role, expiredFor time.Duration) *Bundle {
+	leaf := func(role Role, expiredFor time.Duration) *Credentials {
 		return issue(t, ca, role, "x", now.Sub(testNow)-expiredFor)
 	}
 	uri := "spiffe://prod/client/x"
 	cases := []struct {
 		name         string
-		b            *Bundle
+		b            *Credentials
 		enrollReason string // empty if accepted
 		h2           bool
 	}{

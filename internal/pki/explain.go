@@ -63,7 +63,7 @@ func ExplainHandshake(err error, local *Source) error {
 	}
 	if isClosedByPeer(err) {
 		// A connection reset can discard the alert.
-		if localErr := local.Bundle().ValidAt(local.now()); localErr != nil {
+		if localErr := local.Credentials().ValidAt(local.now()); localErr != nil {
 			return localErr
 		}
 	}
@@ -91,7 +91,7 @@ func remoteAlert(err error) (tls.AlertError, bool) {
 }
 
 func explainAlert(alert tls.AlertError, err error, local *Source) error {
-	b := local.Bundle()
+	creds := local.Credentials()
 	switch alert {
 	case alertNoALPN:
 		return errs.New(codes.Unavailable, ReasonProtocol, "peer supports none of the requested protocols: %w", err).
@@ -102,27 +102,27 @@ func explainAlert(alert tls.AlertError, err error, local *Source) error {
 	}
 	// The remaining alerts concern the local certificate, so check its validity
 	// first.
-	if localErr := b.ValidAt(local.now()); localErr != nil {
+	if localErr := creds.ValidAt(local.now()); localErr != nil {
 		return localErr
 	}
 	switch alert {
 	case alertExpired:
 		return errs.New(codes.Unauthenticated, ReasonExpired,
 			"peer rejected your certificate (%s) as expired, but it is valid from %s to %s: %w",
-			b.ID, formatTime(b.NotBefore), formatTime(b.NotAfter), err).
+			creds.ID, formatTime(creds.NotBefore), formatTime(creds.NotAfter), err).
 			WithHint("check the clocks on both machines; the local time is %s", formatTime(local.now()))
 	case alertUnknownCA:
 		return errs.New(codes.Unauthenticated, ReasonForeignCA,
-			"peer does not trust the CA of your certificate (%s): %w", b.ID, err).WithHint("%s", foreignHint)
+			"peer does not trust the CA of your certificate (%s): %w", creds.ID, err).WithHint("%s", foreignHint)
 	case alertCertificateNeeded:
 		return errs.New(codes.Unauthenticated, ReasonNoIdentity,
 			"peer requires a client certificate: %w", err).
 			WithHint("connect with credentials for this cluster")
 	default:
 		return errs.New(codes.PermissionDenied, ReasonRefused,
-			"peer rejected your certificate (%s): %w", b.ID, err).
+			"peer rejected your certificate (%s): %w", creds.ID, err).
 			WithHint("the certificate has not expired, so the peer does not accept role %s, cluster %s or this identity; "+
-				"see the peer's log for details", b.ID.Role, b.ID.Cluster)
+				"see the peer's log for details", creds.ID.Role, creds.ID.Cluster)
 	}
 }
 

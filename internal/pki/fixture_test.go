@@ -28,7 +28,7 @@ func newTestCA(t *testing.T, cluster string) *CA {
 	return ca
 }
 
-func issue(t *testing.T, ca *CA, role Role, name string, ttl time.Duration) *Bundle {
+func issue(t *testing.T, ca *CA, role Role, name string, ttl time.Duration) *Credentials {
 	t.Helper()
 	b, err := ca.Issue(Template{ID: ID{ca.Cluster, role, name}, TTL: ttl}, testNow)
 	if err != nil {
@@ -48,7 +48,7 @@ type forged struct {
 }
 
 // forge returns credentials for f without validating them.
-func forge(t *testing.T, ca *CA, trust *CA, f forged) *Bundle {
+func forge(t *testing.T, ca *CA, trust *CA, f forged) *Credentials {
 	t.Helper()
 	key, err := newKey()
 	if err != nil {
@@ -87,15 +87,15 @@ func forge(t *testing.T, ca *CA, trust *CA, f forged) *Bundle {
 	if f.leafOnly || f.selfSigned {
 		chain = chain[:1]
 	}
-	b := &Bundle{
+	creds := &Credentials{
 		ID: ID{ca.Cluster, RoleClient, "forged"}, NotBefore: tmpl.NotBefore, NotAfter: tmpl.NotAfter,
 		chain: chain, cert: tlsCertificate(chain, key), roots: x509.NewCertPool(), rootPEM: trust.RootPEM(),
 	}
-	b.roots.AddCert(trust.root)
-	if b.keyPEM, err = encodeKey(key); err != nil {
+	creds.roots.AddCert(trust.root)
+	if creds.keyPEM, err = encodeKey(key); err != nil {
 		t.Fatal(err)
 	}
-	return b
+	return creds
 }
 
 func signCert(t *testing.T, tmpl, parent *x509.Certificate, pub *ecdsa.PublicKey, key *ecdsa.PrivateKey) *x509.Certificate {

@@ -50,7 +50,7 @@ type Template struct {
 }
 
 // Issue generates a key and issues a certificate for it.
-func (ca *CA) Issue(t Template, now time.Time) (*Bundle, error) {
+func (ca *CA) Issue(t Template, now time.Time) (*Credentials, error) {
 	key, err := newKey()
 	if err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ func (ca *CA) Issue(t Template, now time.Time) (*Bundle, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ParseBundle(ca.RootPEM(), chainPEM, keyPEM)
+	return ParseCredentials(ca.RootPEM(), chainPEM, keyPEM)
 }
 
 // SignCSR issues a certificate for the key in a PEM CSR and returns the PEM chain.
@@ -118,7 +118,7 @@ func parseCSR(csrPEM []byte) (*ecdsa.PublicKey, error) {
 }
 
 // NewCSR generates a key and a CSR for it. Pass the key and the signed chain to
-// ParseBundle.
+// ParseCredentials.
 func NewCSR() (csrPEM, keyPEM []byte, err error) {
 	key, err := newKey()
 	if err != nil {

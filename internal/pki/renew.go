@@ -34,7 +34,7 @@ type SignFunc func(ctx context.Context, csrPEM []byte) (Signed, error)
 // Obtain requests initial credentials through sign and saves them in dir, creating
 // it if necessary. The key is saved first, so that a retry after a crash or a lost
 // response reuses it.
-func Obtain(ctx context.Context, dir string, sign SignFunc) (*Bundle, error) {
+func Obtain(ctx context.Context, dir string, sign SignFunc) (*Credentials, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create directory: %w", err)
 	}
@@ -47,14 +47,14 @@ func Obtain(ctx context.Context, dir string, sign SignFunc) (*Bundle, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := requestBundle(ctx, sign, csrPEM, keyPEM, dir)
+	creds, err := requestCredentials(ctx, sign, csrPEM, keyPEM, dir)
 	if err != nil {
 		return nil, err
 	}
-	if err := b.replace(dir, nil); err != nil {
+	if err := creds.replace(dir, nil); err != nil {
 		return nil, err
 	}
-	return b, nil
+	return creds, nil
 }
 
 // Renew switches s to a new key and certificate. If another process has already
@@ -66,11 +66,11 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 		if err != nil {
 			return err
 		}
-		b, err := requestBundle(ctx, sign, csrPEM, keyPEM, "")
+		creds, err := requestCredentials(ctx, sign, csrPEM, keyPEM, "")
 		if err != nil {
 			return err
 		}
-		return s.Set(b)
+		return s.Set(creds)
 	}
 	unlock, err := lock(ctx, s.dir)
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
@@ -80,22 +80,22 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 		return err
 	}
 	defer unlock()
-	if b, err := LoadBundle(s.dir); err == nil && b.NotAfter.After(s.Bundle().NotAfter) && s.now().Before(b.RenewAt()) {
-		return s.Set(b)
+	if creds, err := LoadCredentials(s.dir); err == nil && creds.NotAfter.After(s.Credentials().NotAfter) && s.now().Before(creds.RenewAt()) {
+		return s.Set(creds)
 	}
 	keyPEM, csrPEM, err := nextKey(s.dir)
 	if err != nil {
 		return s.renewInMemory(ctx, sign, err)
 	}
-	b, err := requestBundle(ctx, sign, csrPEM, keyPEM, s.dir)
+	creds, err := requestCredentials(ctx, sign, csrPEM, keyPEM, s.dir)
 	if err != nil {
 		return err
 	}
-	if b.ID != s.Bundle().ID {
-		return s.Set(b) // reports the identity mismatch
+	if creds.ID != s.Credentials().ID {
+		return s.Set(creds) // reports the identity mismatch
 	}
-	saveErr := b.replace(s.dir, nil)
-	if err := s.Set(b); err != nil {
+	saveErr := creds.replace(s.dir, nil)
+	if err := s.Set(creds); err != nil {
 		return err
 	}
 	if saveErr != nil {
@@ -111,11 +111,11 @@ func (s *Source) renewInMemory(ctx context.Context, sign SignFunc, cause error) 
 	if err != nil {
 		return err
 	}
-	b, err := requestBundle(ctx, sign, csrPEM, keyPEM, s.dir)
+	creds, err := requestCredentials(ctx, sign, csrPEM, keyPEM, s.dir)
 	if err != nil {
 		return err
 	}
-	if err := s.Set(b); err != nil {
+	if err := s.Set(creds); err != nil {
 		return err
 	}
 	return notStoredError(s.dir, cause)
@@ -127,17 +127,17 @@ func notStoredError(dir string, cause error) error {
 		WithHint("make the directory writable; otherwise a restart reverts to the old certificate")
 }
 
-// requestBundle submits a CSR and verifies the resulting credentials.
-func requestBundle(ctx context.Context, sign SignFunc, csrPEM, keyPEM []byte, dir string) (*Bundle, error) {
+// requestCredentials submits a CSR and verifies the resulting credentials.
+func requestCredentials(ctx context.Context, sign SignFunc, csrPEM, keyPEM []byte, dir string) (*Credentials, error) {
 	signed, err := sign(ctx, csrPEM)
 	if err != nil {
 		return nil, err
 	}
-	b, err := parseBundle(signed.Roots, signed.Chain, keyPEM, dir)
+	creds, err := parseCredentials(signed.Roots, signed.Chain, keyPEM, dir)
 	if err != nil {
 		return nil, fmt.Errorf("verify issued certificate: %w", err)
 	}
-	return b, nil
+	return creds, nil
 }
 
 // nextKey loads or creates the pending key in dir and returns it with a CSR.
@@ -161,11 +161,11 @@ func nextKey(dir string) (keyPEM, csrPEM []byte, err error) {
 	return keyPEM, csrPEM, nil
 }
 
-// replace overwrites the credentials in dir with b, whose key must be in
-// nextKeyFile. After a crash, LoadBundle returns the new credentials if the chain
+// replace overwrites the credentials in dir with c, whose key must be in
+// nextKeyFile. After a crash, LoadCredentials returns the new credentials if the chain
 // was written and the old ones otherwise. Tests use step, which runs after each
 // step, to simulate a crash.
-func (b *Bundle) replace(dir string, step func(string) error) error {
+func (c *Credentials) replace(dir string, step func(string) error) error {
 	if step == nil {
 		step = func(string) error { return nil }
 	}
@@ -174,15 +174,15 @@ func (b *Bundle) replace(dir string, step func(string) error) error {
 		name string
 		do   func() error
 	}{
-		// LoadBundle requires KeyFile, which is missing on first enrollment.
+		// LoadCredentials requires KeyFile, which is missing on first enrollment.
 		{"key", func() error {
 			if _, err := os.Lstat(key); !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
-			return writeFile(key, b.keyPEM)
+			return writeFile(key, c.keyPEM)
 		}},
-		{"roots", func() error { return writeFile(filepath.Join(dir, RootFile), b.rootPEM) }},
-		{"chain", func() error { return writeFile(filepath.Join(dir, ChainFile), b.ChainPEM()) }},
+		{"roots", func() error { return writeFile(filepath.Join(dir, RootFile), c.rootPEM) }},
+		{"chain", func() error { return writeFile(filepath.Join(dir, ChainFile), c.ChainPEM()) }},
 		{"sync", func() error { return fsutil.SyncDir(dir) }},
 		{"next", func() error { return os.Rename(next, key) }},
 	} {
@@ -198,21 +198,21 @@ func (b *Bundle) replace(dir string, step func(string) error) error {
 
 // completeReplace finishes a replace that was interrupted after writing the chain.
 // It returns mismatch if nextKeyFile does not hold the matching key.
-func completeReplace(dir string, rootPEM, chainPEM []byte, mismatch error) (*Bundle, error) {
+func completeReplace(dir string, rootPEM, chainPEM []byte, mismatch error) (*Credentials, error) {
 	next := filepath.Join(dir, nextKeyFile)
 	keyPEM, err := os.ReadFile(next)
 	if err != nil {
 		return nil, mismatch
 	}
-	b, err := parseBundle(rootPEM, chainPEM, keyPEM, dir)
+	creds, err := parseCredentials(rootPEM, chainPEM, keyPEM, dir)
 	if err != nil {
 		return nil, mismatch
 	}
 	// The rename is optional: this process may have read-only access.
 	if err := os.Rename(next, filepath.Join(dir, KeyFile)); err == nil {
-		return b, fsutil.SyncDir(dir)
+		return creds, fsutil.SyncDir(dir)
 	}
-	return b, nil
+	return creds, nil
 }
 
 // lock excludes other processes from renewing the credentials in dir.

@@ -49,7 +49,7 @@ func newSigner(t *testing.T) *signer {
 func TestObtainReusesKey(t *testing.T) {
 	t.Parallel()
 	s := newSigner(t)
-	dir := filepath.Join(t.TempDir(), "bundle")
+	dir := filepath.Join(t.TempDir(), "creds")
 	s.err = errors.New("response lost")
 	for range 2 {
 		if _, err := Obtain(t.Context(), dir, s.sign); !errors.Is(err, s.err) {
@@ -64,7 +64,7 @@ func TestObtainReusesKey(t *testing.T) {
 	if len(s.keys) != 1 {
 		t.Errorf("requests used %d keys, want 1", len(s.keys))
 	}
-	got, err := LoadBundle(dir)
+	got, err := LoadCredentials(dir)
 	if err != nil || !got.Leaf().Equal(b.Leaf()) || got.ID != s.id {
 		t.Errorf("on disk: %v, %v", got, err)
 	}
@@ -91,18 +91,18 @@ func TestRenewChangesKeyAndFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old := src.Bundle()
+	old := src.Credentials()
 	if err := src.Renew(t.Context(), s.sign); err != nil {
 		t.Fatal(err)
 	}
-	if got := src.Bundle(); !got.NotAfter.After(old.NotAfter) || len(s.keys) != 2 {
+	if got := src.Credentials(); !got.NotAfter.After(old.NotAfter) || len(s.keys) != 2 {
 		t.Errorf("NotAfter = %v (was %v) with %d keys, want a later expiry and 2 keys", got.NotAfter, old.NotAfter, len(s.keys))
 	}
 	// A second process picks up the renewed files.
 	if err := sharing.Renew(t.Context(), s.sign); err != nil {
 		t.Fatal(err)
 	}
-	if !sharing.Bundle().Leaf().Equal(src.Bundle().Leaf()) || len(s.keys) != 2 {
+	if !sharing.Credentials().Leaf().Equal(src.Credentials().Leaf()) || len(s.keys) != 2 {
 		t.Errorf("second process did not reuse the renewal: %d keys, want 2", len(s.keys))
 	}
 }
@@ -123,7 +123,7 @@ func TestReplaceSurvivesACrashAtEachStep(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.now = s.now.Add(time.Hour)
-		second, err := requestBundle(t.Context(), s.sign, csr, keyPEM, dir)
+		second, err := requestCredentials(t.Context(), s.sign, csr, keyPEM, dir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -136,7 +136,7 @@ func TestReplaceSurvivesACrashAtEachStep(t *testing.T) {
 		if !errors.Is(err, crash) {
 			t.Fatalf("%s: %v", at, err)
 		}
-		got, err := LoadBundle(dir)
+		got, err := LoadCredentials(dir)
 		if err != nil {
 			t.Errorf("after %s: %v", at, err)
 			continue
@@ -148,7 +148,7 @@ func TestReplaceSurvivesACrashAtEachStep(t *testing.T) {
 		if !got.Leaf().Equal(want.Leaf()) {
 			t.Errorf("after %s: loaded the wrong certificate", at)
 		}
-		if again, err := LoadBundle(dir); err != nil || !again.Leaf().Equal(want.Leaf()) {
+		if again, err := LoadCredentials(dir); err != nil || !again.Leaf().Equal(want.Leaf()) {
 			t.Errorf("after %s, read again: %v", at, err)
 		}
 		if _, err := Obtain(t.Context(), dir, s.sign); err != nil {
@@ -164,8 +164,8 @@ func TestRenewWithoutFiles(t *testing.T) {
 	if err := src.Renew(t.Context(), s.sign); err != nil {
 		t.Fatal(err)
 	}
-	if !src.Bundle().NotAfter.Equal(testNow.Add(24 * time.Hour)) {
-		t.Errorf("NotAfter = %v, want 24h after testNow", src.Bundle().NotAfter)
+	if !src.Credentials().NotAfter.Equal(testNow.Add(24 * time.Hour)) {
+		t.Errorf("NotAfter = %v, want 24h after testNow", src.Credentials().NotAfter)
 	}
 	s.id.Name = "n2"
 	if err := src.Renew(t.Context(), s.sign); errs.Reason(err) != ReasonInvalid {
@@ -196,8 +196,8 @@ func TestRenewWriteFailure(t *testing.T) {
 	if errs.Reason(err) != ReasonNotStored {
 		t.Errorf("got %v, want %s", err, ReasonNotStored)
 	}
-	if !src.Bundle().NotAfter.Equal(s.now.Add(24 * time.Hour)) {
-		t.Errorf("NotAfter = %v, want the renewed expiry", src.Bundle().NotAfter)
+	if !src.Credentials().NotAfter.Equal(s.now.Add(24 * time.Hour)) {
+		t.Errorf("NotAfter = %v, want the renewed expiry", src.Credentials().NotAfter)
 	}
 }
 
@@ -254,17 +254,17 @@ func TestKeyPermissionWarning(t *testing.T) {
 	if err := issue(t, newTestCA(t, "prod"), RoleNode, "n1", time.Hour).Write(filepath.Join(dir, "b")); err != nil {
 		t.Fatal(err)
 	}
-	b, err := LoadBundle(filepath.Join(dir, "b"))
-	if err != nil || b.Warning() != "" {
-		t.Errorf("Warning() = %q, error = %v", b.Warning(), err)
+	creds, err := LoadCredentials(filepath.Join(dir, "b"))
+	if err != nil || creds.Warning() != "" {
+		t.Errorf("Warning() = %q, error = %v", creds.Warning(), err)
 	}
 	path := filepath.Join(dir, "b", KeyFile)
 	if err := os.Chmod(path, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	b, err = LoadBundle(filepath.Join(dir, "b"))
+	creds, err = LoadCredentials(filepath.Join(dir, "b"))
 	want := path + " has mode 0644 and exposes the private key to other users; run: chmod 600 " + path
-	if err != nil || b.Warning() != want {
-		t.Errorf("Warning() = %q, error = %v", b.Warning(), err)
+	if err != nil || creds.Warning() != want {
+		t.Errorf("Warning() = %q, error = %v", creds.Warning(), err)
 	}
 }

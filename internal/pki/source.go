@@ -18,7 +18,7 @@ type Source struct {
 	now func() time.Time
 
 	mu  sync.Mutex // serializes writes to cur
-	cur atomic.Pointer[Bundle]
+	cur atomic.Pointer[Credentials]
 }
 
 // A SourceOption configures a Source.
@@ -30,29 +30,29 @@ func WithClock(now func() time.Time) SourceOption {
 }
 
 // OpenSource loads the credentials in dir. It accepts expired credentials so that
-// they can be renewed; check Bundle().ValidAt before serving.
+// they can be renewed; check Credentials().ValidAt before serving.
 func OpenSource(dir string, opts ...SourceOption) (*Source, error) {
-	b, err := LoadBundle(dir)
+	creds, err := LoadCredentials(dir)
 	if err != nil {
 		return nil, err
 	}
-	s := NewSource(b, opts...)
+	s := NewSource(creds, opts...)
 	s.dir = dir
 	return s, nil
 }
 
-// NewSource returns an in-memory Source that holds b.
-func NewSource(b *Bundle, opts ...SourceOption) *Source {
+// NewSource returns an in-memory Source that holds creds.
+func NewSource(creds *Credentials, opts ...SourceOption) *Source {
 	s := &Source{now: time.Now}
 	for _, o := range opts {
 		o(s)
 	}
-	s.cur.Store(b)
+	s.cur.Store(creds)
 	return s
 }
 
-// Bundle returns the current credentials. Do not cache them across handshakes.
-func (s *Source) Bundle() *Bundle { return s.cur.Load() }
+// Credentials returns the current credentials. Do not cache them across handshakes.
+func (s *Source) Credentials() *Credentials { return s.cur.Load() }
 
 // Dir returns the credentials directory, or "" for an in-memory Source.
 func (s *Source) Dir() string { return s.dir }
@@ -61,29 +61,29 @@ func (s *Source) Dir() string { return s.dir }
 // current credentials remain in use.
 func (s *Source) Reload() error {
 	if s.dir == "" {
-		return fmt.Errorf("reload credentials for %s: not loaded from a directory", s.Bundle().ID)
+		return fmt.Errorf("reload credentials for %s: not loaded from a directory", s.Credentials().ID)
 	}
-	b, err := LoadBundle(s.dir)
+	creds, err := LoadCredentials(s.dir)
 	if err != nil {
 		return fmt.Errorf("reload credentials: %w", err)
 	}
-	return s.Set(b)
+	return s.Set(creds)
 }
 
-// Set replaces the credentials in memory. b must be currently valid and have the
+// Set replaces the credentials in memory. creds must be currently valid and have the
 // same identity.
-func (s *Source) Set(b *Bundle) error {
+func (s *Source) Set(creds *Credentials) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if old := s.Bundle().ID; b.ID != old {
+	if old := s.Credentials().ID; creds.ID != old {
 		return errs.New(codes.FailedPrecondition, ReasonInvalid,
-			"replace credentials: new identity %s does not match %s", b.ID, old).
+			"replace credentials: new identity %s does not match %s", creds.ID, old).
 			WithHint("restart the process to change its identity")
 	}
-	if err := b.ValidAt(s.now()); err != nil {
+	if err := creds.ValidAt(s.now()); err != nil {
 		return fmt.Errorf("replace credentials: %w", err)
 	}
-	s.cur.Store(b)
+	s.cur.Store(creds)
 	return nil
 }
 
@@ -95,9 +95,9 @@ func LoadSource(dir, caPEM, certPEM, keyPEM string) (*Source, error) {
 	if dir != "" {
 		return OpenSource(dir)
 	}
-	b, err := ParseBundle([]byte(caPEM), []byte(certPEM), []byte(keyPEM))
+	creds, err := ParseCredentials([]byte(caPEM), []byte(certPEM), []byte(keyPEM))
 	if err != nil {
 		return nil, err
 	}
-	return NewSource(b), nil
+	return NewSource(creds), nil
 }

@@ -9,10 +9,10 @@ import (
 	"trivet/internal/errs"
 )
 
-// overwriteBundle replaces the credentials in dir.
-func overwriteBundle(t *testing.T, dir string, b *Bundle) {
+// overwriteCredentials replaces the credentials in dir.
+func overwriteCredentials(t *testing.T, dir string, creds *Credentials) {
 	t.Helper()
-	for name, data := range map[string][]byte{RootFile: b.rootPEM, ChainFile: b.ChainPEM(), KeyFile: b.keyPEM} {
+	for name, data := range map[string][]byte{RootFile: creds.rootPEM, ChainFile: creds.ChainPEM(), KeyFile: creds.keyPEM} {
 		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -23,7 +23,7 @@ func TestReloadReachesRunningConfigurations(t *testing.T) {
 	t.Parallel()
 	ca, next := newTestCA(t, "prod"), newTestCA(t, "prod")
 	dir := t.TempDir()
-	overwriteBundle(t, dir, issue(t, ca, RoleServer, "s1", time.Hour))
+	overwriteCredentials(t, dir, issue(t, ca, RoleServer, "s1", time.Hour))
 	server, err := OpenSource(dir, clockAt(testNow))
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +36,7 @@ func TestReloadReachesRunningConfigurations(t *testing.T) {
 		t.Fatalf("before reload: %v", out.serverErr)
 	}
 	renewed := issue(t, ca, RoleServer, "s1", 2*time.Hour)
-	overwriteBundle(t, dir, renewed)
+	overwriteCredentials(t, dir, renewed)
 	if err := server.Reload(); err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +48,7 @@ func TestReloadReachesRunningConfigurations(t *testing.T) {
 	// Both roots are trusted during rotation.
 	both := issue(t, next, RoleServer, "s1", time.Hour)
 	both.rootPEM = append(ca.RootPEM(), next.RootPEM()...)
-	overwriteBundle(t, dir, both)
+	overwriteCredentials(t, dir, both)
 	if err := server.Reload(); err != nil {
 		t.Fatal(err)
 	}
@@ -61,13 +61,13 @@ func TestReloadReachesRunningConfigurations(t *testing.T) {
 	}
 }
 
-func TestFailedReloadKeepsTheOldBundle(t *testing.T) {
+func TestFailedReloadKeepsTheOldCredentials(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
 	first := issue(t, ca, RoleServer, "s1", time.Hour)
 	for _, tc := range []struct {
 		name string
-		next *Bundle
+		next *Credentials
 		want string
 	}{
 		{"another identity", issue(t, ca, RoleServer, "s2", time.Hour), ReasonInvalid},
@@ -75,22 +75,22 @@ func TestFailedReloadKeepsTheOldBundle(t *testing.T) {
 			"expired",
 			forge(t, ca, ca, forged{uris: []string{first.ID.String()}, notAfter: testNow.Add(-time.Minute)}), ReasonExpired,
 		},
-		{"half written", &Bundle{rootPEM: first.rootPEM, keyPEM: issue(t, ca, RoleServer, "s1", 0).keyPEM, chain: first.chain}, ReasonKeyMismatch},
+		{"half written", &Credentials{rootPEM: first.rootPEM, keyPEM: issue(t, ca, RoleServer, "s1", 0).keyPEM, chain: first.chain}, ReasonKeyMismatch},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			overwriteBundle(t, dir, first)
+			overwriteCredentials(t, dir, first)
 			src, err := OpenSource(dir, clockAt(testNow))
 			if err != nil {
 				t.Fatal(err)
 			}
-			before := src.Bundle()
-			overwriteBundle(t, dir, tc.next)
+			before := src.Credentials()
+			overwriteCredentials(t, dir, tc.next)
 			if err := src.Reload(); errs.Reason(err) != tc.want {
 				t.Errorf("Reload: %v (%s), want %s", err, errs.Reason(err), tc.want)
 			}
-			if src.Bundle() != before {
+			if src.Credentials() != before {
 				t.Error("failed Reload() replaced the credentials")
 			}
 		})

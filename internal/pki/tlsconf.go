@@ -46,38 +46,38 @@ func (p Policy) rolesFor(alpn string) []Role {
 // alert, and by VerifyConnection, so that a resumed session cannot outlive its
 // certificate or root.
 func ServerConfig(src *Source, p Policy) *tls.Config {
-	build := func(b *Bundle) *tls.Config {
+	build := func(creds *Credentials) *tls.Config {
 		return &tls.Config{
 			MinVersion: tls.VersionTLS13,
 			NextProtos: slices.Clone(p.ALPN),
 			Time:       src.now,
 			ClientAuth: tls.RequireAndVerifyClientCert,
-			ClientCAs:  b.roots,
+			ClientCAs:  creds.roots,
 			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-				return &src.Bundle().cert, nil
+				return &src.Credentials().cert, nil
 			},
 			VerifyConnection: func(cs tls.ConnectionState) error {
-				return verifyPeer(cs, src.Bundle(), p, x509.ExtKeyUsageClientAuth, src.now())
+				return verifyPeer(cs, src.Credentials(), p, x509.ExtKeyUsageClientAuth, src.now())
 			},
 		}
 	}
-	type perBundle struct {
-		bundle *Bundle
-		conf   *tls.Config
+	type cachedConfig struct {
+		creds *Credentials
+		conf  *tls.Config
 	}
-	var cache atomic.Pointer[perBundle]
-	first := src.Bundle()
+	var cache atomic.Pointer[cachedConfig]
+	first := src.Credentials()
 	conf := build(first)
 	// ClientCAs has no callback, so new roots need a new configuration. Session
 	// ticket keys are inherited from the outer one.
 	conf.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		b := src.Bundle()
-		if b == first {
+		creds := src.Credentials()
+		if creds == first {
 			return nil, nil
 		}
 		c := cache.Load()
-		if c == nil || c.bundle != b {
-			c = &perBundle{bundle: b, conf: build(b)}
+		if c == nil || c.creds != creds {
+			c = &cachedConfig{creds: creds, conf: build(creds)}
 			cache.Store(c)
 		}
 		return c.conf, nil
@@ -104,10 +104,10 @@ func ClientConfig(src *Source, p Policy) *tls.Config {
 		Time:               src.now,
 		InsecureSkipVerify: true,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return &src.Bundle().cert, nil
+			return &src.Credentials().cert, nil
 		},
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			return verifyPeer(cs, src.Bundle(), p, x509.ExtKeyUsageServerAuth, src.now())
+			return verifyPeer(cs, src.Credentials(), p, x509.ExtKeyUsageServerAuth, src.now())
 		},
 	}
 }

@@ -25,7 +25,7 @@ func TestServerVerifiesClient(t *testing.T) {
 
 	for _, tc := range []struct {
 		name         string
-		client       *Bundle
+		client       *Credentials
 		server, user string // reasons; "" for none
 	}{
 		{"valid", issue(t, ca, RoleClient, "alice", 0), "", ""},
@@ -118,7 +118,7 @@ func TestClientVerifiesServer(t *testing.T) {
 	client := NewSource(issue(t, ca, RoleClient, "alice", 0), clockAt(testNow))
 	for _, tc := range []struct {
 		name   string
-		server *Bundle
+		server *Credentials
 		policy Policy
 		want   string
 	}{

@@ -65,11 +65,11 @@ func chainError(err error, certs []*x509.Certificate, now time.Time) error {
 
 // verifyPeer checks a peer against p. Clients and servers call it for both full and
 // resumed handshakes.
-func verifyPeer(cs tls.ConnectionState, b *Bundle, p Policy, usage x509.ExtKeyUsage, now time.Time) error {
+func verifyPeer(cs tls.ConnectionState, creds *Credentials, p Policy, usage x509.ExtKeyUsage, now time.Time) error {
 	if len(cs.PeerCertificates) == 0 {
 		return noCertificate()
 	}
-	if err := verifyChain(cs.PeerCertificates, b.roots, usage, now); err != nil {
+	if err := verifyChain(cs.PeerCertificates, creds.roots, usage, now); err != nil {
 		return err
 	}
 	leaf := cs.PeerCertificates[0]
@@ -81,10 +81,10 @@ func verifyPeer(cs tls.ConnectionState, b *Bundle, p Policy, usage x509.ExtKeyUs
 		return errs.New(codes.Unauthenticated, ReasonInvalid, "%s is a CA", describeCert(leaf)).
 			WithHint("use a leaf certificate")
 	}
-	if id.Cluster != b.ID.Cluster {
+	if id.Cluster != creds.ID.Cluster {
 		return errs.New(codes.Unauthenticated, ReasonWrongCluster,
-			"%s belongs to cluster %q, expected %q", describeCert(leaf), id.Cluster, b.ID.Cluster).
-			WithHint("use credentials for cluster %s", b.ID.Cluster)
+			"%s belongs to cluster %q, expected %q", describeCert(leaf), id.Cluster, creds.ID.Cluster).
+			WithHint("use credentials for cluster %s", creds.ID.Cluster)
 	}
 	if roles := p.rolesFor(cs.NegotiatedProtocol); !slices.Contains(roles, id.Role) {
 		return errs.New(codes.PermissionDenied, ReasonWrongRole,

@@ -85,7 +85,7 @@ func Run(ctx context.Context, cfg Config) error {
 	cfg.Registry.MustRegister(runs, router)
 
 	agent, err := deploy.New(deploy.Config{
-		Agent:   &deployer.Agent{Id: uuid.NewString(), NodeName: cfg.Certs.Bundle().ID.Name},
+		Agent:   &deployer.Agent{Id: uuid.NewString(), NodeName: cfg.Certs.Credentials().ID.Name},
 		Actors:  cfg.Actors,
 		Trusted: trusted,
 		Fetch: func(ctx context.Context, digest modbundle.Digest) ([]byte, []byte, error) {

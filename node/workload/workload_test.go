@@ -42,7 +42,7 @@ workloads:
     netns: /run/netns/web
     containers:
     - name: app
-      env: {COLOUR: blue}
+      env: {COLOR: blue}
       ports: [{name: http, port: 8080}, {port: 53, protocol: udp}]
 - namespace: apps
   name: api
@@ -188,7 +188,7 @@ func TestParseErrors(t *testing.T) {
 func TestEnvironmentMergesProcessAndFile(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command("sleep", "60")
-	cmd.Env = []string{"COLOUR=red", "SIZE=big", "EMPTY="}
+	cmd.Env = []string{"COLOR=red", "SIZE=big", "EMPTY="}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -196,7 +196,7 @@ func TestEnvironmentMergesProcessAndFile(t *testing.T) {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	})
-	doc := strings.Replace(validFile, "env: {COLOUR: blue}", "env: {COLOUR: blue}\n      pid: "+strconv.Itoa(cmd.Process.Pid), 1)
+	doc := strings.Replace(validFile, "env: {COLOR: blue}", "env: {COLOR: blue}\n      pid: "+strconv.Itoa(cmd.Process.Pid), 1)
 	app := parse(t, "node-a", doc).Workloads[1].Pods[0].Containers[0]
 	// Between fork and exec the process still has its parent's environment.
 	var env map[string]string
@@ -209,12 +209,12 @@ func TestEnvironmentMergesProcessAndFile(t *testing.T) {
 			break
 		}
 	}
-	if d := cmp.Diff(map[string]string{"COLOUR": "blue", "SIZE": "big", "EMPTY": ""}, env); d != "" {
+	if d := cmp.Diff(map[string]string{"COLOR": "blue", "SIZE": "big", "EMPTY": ""}, env); d != "" {
 		t.Errorf("environment (-want +got):\n%s", d)
 	}
 	gone := parse(t, "node-a", strings.Replace(doc, strconv.Itoa(cmd.Process.Pid), "999999999", 1))
 	env, err := gone.Workloads[1].Pods[0].Containers[0].Environment()
-	if err == nil || env["COLOUR"] != "blue" {
+	if err == nil || env["COLOR"] != "blue" {
 		t.Errorf("Environment() of an exited process = %v, %v; want declared variables and an error", env, err)
 	}
 }

@@ -24,7 +24,7 @@ func TestDefaultSessionTimeouts(t *testing.T) {
 	l := actors.DefaultLimits()
 	for name, p := range map[string][2]time.Duration{
 		"modern agent": {l.AgentPeriod, 70 * time.Second},
-		"legacy agent": {l.OlderAgentPeriod, 15 * time.Second},
+		"legacy agent": {l.LegacyAgentPeriod, 15 * time.Second},
 		"client":       {l.ClientPeriod, 24 * time.Hour},
 	} {
 		if p[0] != p[1] {
@@ -50,7 +50,7 @@ func TestExpiry(t *testing.T) {
 				c.Compat = cluster.Compat{Listen: "127.0.0.1:0", Clients: true, Agents: true, Namespaces: []string{"*"}}
 				c.Limits = actors.DefaultLimits()
 				c.Limits.Tick = 50 * time.Millisecond
-				c.Limits.OlderAgentPeriod, c.Limits.AgentPeriod, c.Limits.ClientPeriod = period("legacy"), period("modern"), period("client")
+				c.Limits.LegacyAgentPeriod, c.Limits.AgentPeriod, c.Limits.ClientPeriod = period("legacy"), period("modern"), period("client")
 				c.Limits.EndedAgentPeriod = long
 			})
 			cc, err := grpc.NewClient(c.Servers[0].Server.Ports().Compat.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -152,17 +152,17 @@ func (m *Manager) AddServer() {
 // Credentials returns new in-memory credentials for an identity.
 func (m *Manager) Credentials(role pki.Role, name string) *pki.Source {
 	m.t.Helper()
-	bundle, err := m.CA.Issue(pki.Template{ID: pki.ID{Cluster: Cluster, Role: role, Name: name}, TTL: time.Hour}, time.Now())
+	creds, err := m.CA.Issue(pki.Template{ID: pki.ID{Cluster: Cluster, Role: role, Name: name}, TTL: time.Hour}, time.Now())
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	return pki.NewSource(bundle)
+	return pki.NewSource(creds)
 }
 
 // Issue writes new credentials for an identity to dir.
 func (m *Manager) Issue(role pki.Role, name, dir string) {
 	m.t.Helper()
-	if err := m.Credentials(role, name).Bundle().Write(dir); err != nil {
+	if err := m.Credentials(role, name).Credentials().Write(dir); err != nil {
 		m.t.Fatal(err)
 	}
 }

@@ -58,8 +58,8 @@ func (h *history) earliestExpiry(r *replicator, row *commandv1.SessionRow) (time
 	switch {
 	case client:
 		period = lim.ClientPeriod
-	case row.GetGeneration() == commandv1.Generation_GENERATION_OLDER:
-		period = lim.OlderAgentPeriod
+	case row.GetGeneration() == commandv1.Generation_GENERATION_LEGACY:
+		period = lim.LegacyAgentPeriod
 	}
 	t := h.timesFor(row.GetId())
 	lastAlive, reason := t.lastAlive, "a keepalive was answered"

@@ -172,7 +172,7 @@ func limits(bug Bug) actors.Limits {
 	l.ClientPeriod = 4 * time.Minute
 	if bug == ExpireEarly {
 		l.AgentPeriod /= 10
-		l.OlderAgentPeriod /= 10
+		l.LegacyAgentPeriod /= 10
 	}
 	return l
 }

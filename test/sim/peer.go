@@ -209,7 +209,7 @@ func (p *peer) arrive() {
 		p.ensureStreams()
 		if p.legacy {
 			p.w.write(p.server, p.command(&commandv1.Command{Op: &commandv1.Command_SetGeneration{SetGeneration: &commandv1.SetGeneration{
-				SessionId: p.session, Generation: commandv1.Generation_GENERATION_OLDER,
+				SessionId: p.session, Generation: commandv1.Generation_GENERATION_LEGACY,
 			}}}), func(*commandv1.Result, error) {})
 		}
 	})

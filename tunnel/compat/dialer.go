@@ -24,7 +24,7 @@ const (
 // A Dialer connects tunnel streams to their targets. The caller is responsible for
 // authorization. A Dialer is safe for concurrent use.
 type Dialer struct {
-	// MaxOpen limits concurrent connections. Zero means [tunnel.MaxDialled].
+	// MaxOpen limits concurrent connections. Zero means [tunnel.MaxDialed].
 	MaxOpen int64
 	// Idle holds the idle timeouts.
 	Idle tunnel.IdleLimits
@@ -62,7 +62,7 @@ func (d *Dialer) Refuse(s Stream, cause error) error {
 func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo, dial tunnel.DialFunc) error {
 	limit := d.MaxOpen
 	if limit == 0 {
-		limit = tunnel.MaxDialled
+		limit = tunnel.MaxDialed
 	}
 	defer d.open.Add(-1)
 	if d.open.Add(1) > limit {

@@ -87,7 +87,7 @@ func (s *Service) markLegacyAgent(ctx context.Context, row *commandv1.SessionRow
 		return nil
 	}
 	_, err := s.cfg.Core.Propose(ctx, row.GetIdentity(), nil, &commandv1.Command{Op: &commandv1.Command_SetGeneration{
-		SetGeneration: &commandv1.SetGeneration{SessionId: row.GetId(), Generation: commandv1.Generation_GENERATION_OLDER},
+		SetGeneration: &commandv1.SetGeneration{SessionId: row.GetId(), Generation: commandv1.Generation_GENERATION_LEGACY},
 	}})
 	return err
 }
@@ -246,7 +246,7 @@ func agentsFor(root *fsm.Root, sess *commandv1.SessionRow) []string {
 	seen := make(map[string]bool)
 	var out []string
 	add := func(row *commandv1.SessionRow) {
-		if row.GetGeneration() == commandv1.Generation_GENERATION_OLDER && !seen[row.GetId()] {
+		if row.GetGeneration() == commandv1.Generation_GENERATION_LEGACY && !seen[row.GetId()] {
 			seen[row.GetId()] = true
 			out = append(out, row.GetId())
 		}

@@ -13,13 +13,13 @@ import (
 
 func TestPolicyWithholdsVariables(t *testing.T) {
 	t.Parallel()
-	env := map[string]string{"DB_PASSWORD": "x", "COLOUR": "blue"}
+	env := map[string]string{"DB_PASSWORD": "x", "COLOR": "blue"}
 	for _, c := range []struct {
 		globs []string
 		want  map[string]string
 	}{
-		{nil, map[string]string{"DB_PASSWORD": "x", "COLOUR": "blue"}},
-		{[]string{"*PASSWORD"}, map[string]string{"COLOUR": "blue"}},
+		{nil, map[string]string{"DB_PASSWORD": "x", "COLOR": "blue"}},
+		{[]string{"*PASSWORD"}, map[string]string{"COLOR": "blue"}},
 		{[]string{"*"}, map[string]string{}},
 	} {
 		got := withoutWithheld(&commandv1.PolicyRow{WithheldEnvironment: c.globs}, env)

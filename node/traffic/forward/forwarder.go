@@ -37,7 +37,7 @@ const mailboxSize = 1024
 
 // maxDials bounds the workers for outbound connections. The dialer's own limit is
 // lower, so that clients normally get an error.
-const maxDials = 2 * tunnel.MaxDialled
+const maxDials = 2 * tunnel.MaxDialed
 
 // Config configures a Forwarder.
 type Config struct {

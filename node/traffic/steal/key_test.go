@@ -19,7 +19,7 @@ func TestKeyString(t *testing.T) {
 	}
 }
 
-func TestWildcardIsOfTheSameFamily(t *testing.T) {
+func TestWildcardKeepsAddressFamily(t *testing.T) {
 	all := AnyAddress(80)
 	for addr, want := range map[string]Key{"10.0.0.7": all[0], "fd77::7": all[1], "::": all[1]} {
 		k := Key{Addr: netip.MustParseAddr(addr), Port: 80, Protocol: TCP}

@@ -149,8 +149,8 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	if src, err := Credentials(c); err == nil && src.Bundle().Warning() != "" {
-		a.Printer().Notef("Warning: %s", src.Bundle().Warning())
+	if src, err := Credentials(c); err == nil && src.Credentials().Warning() != "" {
+		a.Printer().Notef("Warning: %s", src.Credentials().Warning())
 	}
 	return client.Dial(ctx, c, client.Options{Consistency: a.Consistency()})
 }

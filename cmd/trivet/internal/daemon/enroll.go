@@ -29,7 +29,7 @@ func enrollIfNeeded(ctx context.Context, a *cli.App, dir string, req enroll.Requ
 	if err != nil {
 		return fmt.Errorf("enroll %s %s: %w", req.Role, req.Name, err)
 	}
-	a.Printer().Notef("enrolled as %s; credentials saved in %s", resp.Bundle.ID, dir)
+	a.Printer().Notef("enrolled as %s; credentials saved in %s", resp.Credentials.ID, dir)
 	return nil
 }
 

@@ -267,7 +267,7 @@ func TestProxyConnectionsAreBounded(t *testing.T) {
 	})
 }
 
-func TestProxyPassesHalfCloseOn(t *testing.T) {
+func TestProxyPropagatesHalfClose(t *testing.T) {
 	app := listenLoopback(t)
 	_, proxyAddr := newProxy(t, func(c *Config) { c.Routes[0].App = addrOf(app) })
 	var wg sync.WaitGroup
@@ -304,7 +304,7 @@ func TestProxyPassesHalfCloseOn(t *testing.T) {
 	}
 }
 
-func TestProxyPassesResetsOn(t *testing.T) {
+func TestProxyPropagatesResets(t *testing.T) {
 	app := listenLoopback(t)
 	_, proxyAddr := newProxy(t, func(c *Config) { c.Routes[0].App = addrOf(app) })
 	downstream := dialLoopback(t, proxyAddr)

@@ -154,22 +154,22 @@ const (
 	Generation_GENERATION_UNSPECIFIED Generation = 0
 	// Calls WatchDial or WatchLookupDNS on the manager and sends Remain every 5
 	// s.
-	Generation_GENERATION_OLDER Generation = 1
+	Generation_GENERATION_LEGACY Generation = 1
 	// Keeps its own state and sends Remain once a minute.
-	Generation_GENERATION_NEWER Generation = 2
+	Generation_GENERATION_MODERN Generation = 2
 )
 
 // Enum value maps for Generation.
 var (
 	Generation_name = map[int32]string{
 		0: "GENERATION_UNSPECIFIED",
-		1: "GENERATION_OLDER",
-		2: "GENERATION_NEWER",
+		1: "GENERATION_LEGACY",
+		2: "GENERATION_MODERN",
 	}
 	Generation_value = map[string]int32{
 		"GENERATION_UNSPECIFIED": 0,
-		"GENERATION_OLDER":       1,
-		"GENERATION_NEWER":       2,
+		"GENERATION_LEGACY":      1,
+		"GENERATION_MODERN":      2,
 	}
 )
 
@@ -3068,12 +3068,12 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\vSessionKind\x12\x1c\n" +
 	"\x18SESSION_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13SESSION_KIND_CLIENT\x10\x01\x12\x16\n" +
-	"\x12SESSION_KIND_AGENT\x10\x02*T\n" +
+	"\x12SESSION_KIND_AGENT\x10\x02*V\n" +
 	"\n" +
 	"Generation\x12\x1a\n" +
-	"\x16GENERATION_UNSPECIFIED\x10\x00\x12\x14\n" +
-	"\x10GENERATION_OLDER\x10\x01\x12\x14\n" +
-	"\x10GENERATION_NEWER\x10\x02*r\n" +
+	"\x16GENERATION_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11GENERATION_LEGACY\x10\x01\x12\x15\n" +
+	"\x11GENERATION_MODERN\x10\x02*r\n" +
 	"\n" +
 	"OwnerState\x12\x1b\n" +
 	"\x17OWNER_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +

@@ -30,7 +30,7 @@ func viewContext(c client.Context, current bool) contextView {
 		Name: c.Name, Current: current, Servers: append([]string{}, c.Servers...), Namespace: c.Namespace, Credentials: c.Credentials,
 	}
 	if src, err := cli.Credentials(c); err == nil {
-		v.Identity = src.Bundle().ID.String()
+		v.Identity = src.Credentials().ID.String()
 	}
 	return v
 }

@@ -149,10 +149,10 @@ func checkCredentials(a *cli.App, c client.Context) []Finding {
 	if err != nil {
 		return []Finding{{"context", "certificate", "critical", render.Cause(err), errs.From(err).Hint}}
 	}
-	return []Finding{certificateFinding(src.Bundle(), a.Now())}
+	return []Finding{certificateFinding(src.Credentials(), a.Now())}
 }
 
-func certificateFinding(b *pki.Bundle, now time.Time) Finding {
+func certificateFinding(b *pki.Credentials, now time.Time) Finding {
 	f := Finding{"context", "certificate", "ok", fmt.Sprintf("%s, valid until %s", b.ID, b.NotAfter.UTC().Format(time.RFC3339)), ""}
 	if err := b.ValidAt(now); err != nil {
 		f.Level, f.Message, f.Hint = "critical", render.Cause(err), errs.From(err).Hint

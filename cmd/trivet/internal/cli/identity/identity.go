@@ -106,7 +106,7 @@ func identityURI(a *cli.App, text string) (string, error) {
 		return "", err
 	}
 	role, name, _ := strings.Cut(text, "/")
-	id := pki.ID{Cluster: src.Bundle().ID.Cluster, Role: pki.Role(role), Name: name}
+	id := pki.ID{Cluster: src.Credentials().ID.Cluster, Role: pki.Role(role), Name: name}
 	if err := id.Validate(); err != nil {
 		return "", cli.Usagef("invalid identity %q: %w", text, err).WithHint("use ROLE/NAME, such as client/alice")
 	}

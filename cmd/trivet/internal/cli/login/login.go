@@ -86,7 +86,7 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 	if err != nil {
 		return err
 	}
-	id := resp.Bundle.ID
+	id := resp.Credentials.ID
 	c := client.Context{Name: a.Flags.Context, Servers: servers, Credentials: dir, Namespace: a.Flags.Namespace}
 	if c.Name == "" {
 		c.Name = id.Cluster
@@ -99,7 +99,7 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 		return err
 	}
 	removeUnusedCredentials(a, file, old.Credentials)
-	a.Printer().Notef("logged in as %s until %s; switched to context %s", id, resp.Bundle.NotAfter.Local().Format("2006-01-02 15:04"), c.Name)
+	a.Printer().Notef("logged in as %s until %s; switched to context %s", id, resp.Credentials.NotAfter.Local().Format("2006-01-02 15:04"), c.Name)
 	return nil
 }
 

@@ -31,7 +31,7 @@ const (
 //
 // Carriers issues the tickets with which clients and nodes connect through relays.
 type CarriersClient interface {
-	// GetRelayTickets returns single-use tickets for a node service. Callers that
+	// GetRelayTickets returns reusable tickets for a node service. Callers that
 	// keep connecting must call it again before the tickets expire. A user's
 	// request for any service but SERVICE_TUNNEL is recorded in the audit log.
 	//
@@ -102,7 +102,7 @@ func (c *carriersClient) CheckPodAccess(ctx context.Context, in *v1.CheckPodAcce
 //
 // Carriers issues the tickets with which clients and nodes connect through relays.
 type CarriersServer interface {
-	// GetRelayTickets returns single-use tickets for a node service. Callers that
+	// GetRelayTickets returns reusable tickets for a node service. Callers that
 	// keep connecting must call it again before the tickets expire. A user's
 	// request for any service but SERVICE_TUNNEL is recorded in the audit log.
 	//
